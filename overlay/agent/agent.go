@@ -52,7 +52,7 @@ type loop struct {
 type common struct {
 	Config
 	runCtx       context.Context // canceled when the loop stops
-	planChanged  wake.Signal     // signals a change of planner.planned
+	planChanged  wake.Signal     // signals a change of planner.latest
 	tableChanged wake.Signal     // signals a change of planner.table
 	replanned    broadcast       // resumes the polls that had nothing to check
 
@@ -131,8 +131,8 @@ func newState(a *Agent, saved Saved) *state {
 	for _, g := range saved.Networks {
 		st.updateNetwork(g).saved = g.Revision
 	}
-	for id, runs := range saved.Released {
-		st.network(id).held.SetReleased(runs)
+	for id, ranges := range saved.Released {
+		st.network(id).held.SetReleased(ranges)
 	}
 	st.adoptLocalNetworks()
 	return st

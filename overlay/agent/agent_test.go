@@ -39,7 +39,7 @@ var (
 	nodeKey = ed25519.NewKeyFromSeed([]byte(strings.Repeat("n", 32)))
 )
 
-// world is an in-memory fake of all the agent's dependencies. It is safe for concurrent use.
+// fakeEnv is an in-memory fake of all the agent's dependencies. It is safe for concurrent use.
 type world struct {
 	mu          sync.Mutex
 	facts       *overlay.ClusterState
@@ -60,7 +60,7 @@ type world struct {
 	skipped     []overlay.Version
 	floors      bool // the other node supports compaction
 	silent      []overlay.NodeID
-	acks        time.Duration // until all have acknowledged
+	acks        time.Duration // time until all peers have acknowledged
 	saved       Saved
 	saveErr     error
 	slow        *slowDisk
@@ -73,15 +73,15 @@ type world struct {
 	links       []string
 	drawn       uint32 // counter behind Random
 	obstacles   []string
-	bound       []datapath.Port // by host processes
-	def         overlay.Network // of blue
+	bound       []datapath.Port // ports that host processes listen on
+	def         overlay.Network // definition of network blue
 	stated      overlay.Version
 	inodes      map[string]uint64 // of namespaces; default 7
 	routes      []netip.Prefix
 	boot        string
 	probeErrs   map[string]string // probe failures by namespace path
-	probed      map[string]int    // how often they were probed
-	followDelay time.Duration     // how long Resolver.Follow takes
+	probed      map[string]int    // number of probes by namespace path
+	followDelay time.Duration     // how long Resolver.Sync takes
 	table       *zone.Table       // the resolver's current table
 	connected   func(path string) (bool, error)
 	claimed     []netip.Addr // used by other machines on the segment
@@ -94,23 +94,39 @@ type world struct {
 	scanned   []datapath.PortForward // its last argument
 }
 
-// gone is the inode of a namespace that does not exist.
+// noInode is the inode of a namespace that does not exist.
 const gone = ^uint64(0)
 
 func newWorld() *world {
 	return &world{
-		def: blueNet, factsCh: make(chan struct{}, 1), peersCh: make(chan struct{}, 1), size: 4, limit: 8, ended: make(chan struct{}), publishedCh: make(chan overlay.Signed, 64), announced: make(chan datapath.Announced),
-		broken: map[datapath.Owner]error{}, probeErrs: map[string]string{}, probed: map[string]int{}, inodes: map[string]uint64{}, boot: "b1", saved: Saved{Counters: map[overlay.NetworkID]records.Counter{}, Released: map[overlay.NetworkID][]overlay.GrantedRange{}},
+		def: blueNet, size: 4, limit: 8, boot: "b1",
+		factsCh:     make(chan struct{}, 1),
+		peersCh:     make(chan struct{}, 1),
+		ended:       make(chan struct{}),
+		publishedCh: make(chan overlay.Signed, 64),
+		announced:   make(chan datapath.Announced),
+		broken:      map[datapath.Owner]error{},
+		probeErrs:   map[string]string{},
+		probed:      map[string]int{},
+		inodes:      map[string]uint64{},
+		saved: Saved{
+			Counters: map[overlay.NetworkID]records.Counter{},
+			Released: map[overlay.NetworkID][]overlay.GrantedRange{},
+		},
 		facts: &overlay.ClusterState{V: 1, Place: place, Level: overlay.Level, Params: overlay.Params{DataPathPort: 4789}, Nodes: map[overlay.NodeID]overlay.Node{
-			other: {ID: other, Name: "bee", Role: overlay.Manager},
+			other: {ID: other, Name: "node-b", Role: overlay.Manager},
 		}},
 	}
 }
 
 type factsOf struct{ *world }
 
-func (w factsOf) Facts() *overlay.ClusterState { w.mu.Lock(); defer w.mu.Unlock(); return w.facts }
-func (w factsOf) Changed() <-chan struct{}     { return w.factsCh }
+func (env factsOf) Facts() *overlay.ClusterState {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	return env.facts
+}
+func (env factsOf) Changed() <-chan struct{} { return env.factsCh }
 
 var blueNet = overlay.Network{ID: blue, VNI: overlay.MinVNI, NetworkSpec: overlay.NetworkSpec{
 	Name: "blue", Driver: overlay.DriverOverlay, IPv4: true, IPv6: true,
@@ -120,22 +136,22 @@ var blueNet = overlay.Network{ID: blue, VNI: overlay.MinVNI, NetworkSpec: overla
 	},
 }}
 
-func (w *world) Grant(_ context.Context, ref string, want int, addrs []netip.Addr, mac overlay.MAC) (NetworkLeases, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.down {
-		return NetworkLeases{}, overlay.Errorf(overlay.Unavailable, "no manager answers")
+func (env *world) Grant(_ context.Context, ref string, want int, addrs []netip.Addr, mac overlay.MAC) (NetworkLeases, error) {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	if env.down {
+		return NetworkLeases{}, overlay.Errorf(overlay.Unavailable, "no manager is reachable")
 	}
 	if ref != "blue" && ref != string(blue) {
-		return NetworkLeases{}, overlay.Errorf(overlay.NotFound, "there is no network %q", ref)
+		return NetworkLeases{}, overlay.Errorf(overlay.NotFound, "network %q not found", ref)
 	}
-	w.grants++
-	w.grantMAC = mac
-	n := min(w.grants*w.size, w.limit)
-	if n == (w.grants-1)*w.size && want > 0 {
+	env.grants++
+	env.grantMAC = mac
+	n := min(env.grants*env.size, env.limit)
+	if n == (env.grants-1)*env.size && want > 0 {
 		return NetworkLeases{}, overlay.Errorf(overlay.Exhausted, "network blue is full")
 	}
-	l := overlay.Lease{V: 1, Place: place, Network: blue, Node: self, Key: nodeKey.Public().(ed25519.PublicKey), Index: uint64(w.grants)}
+	l := overlay.Lease{V: 1, Place: place, Network: blue, Node: self, Key: nodeKey.Public().(ed25519.PublicKey), Index: uint64(env.grants)}
 	add := func(first string, n int) {
 		a := netip.MustParseAddr(first)
 		last := a
@@ -147,147 +163,147 @@ func (w *world) Grant(_ context.Context, ref string, want int, addrs []netip.Add
 	add("10.20.0.2", n)
 	add("fd00:20::2", n)
 	for _, a := range addrs {
-		l.Grants = append(l.Grants, overlay.GrantedRange{First: a, Last: a, Index: uint64(w.grants)})
+		l.Grants = append(l.Grants, overlay.GrantedRange{First: a, Last: a, Index: uint64(env.grants)})
 	}
-	return w.grant(l)
+	return env.grant(l)
 }
 
-func (w *world) Enter(ctx context.Context, id overlay.NetworkID) (NetworkLeases, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.down {
-		return NetworkLeases{}, overlay.Errorf(overlay.Unavailable, "no manager answers")
+func (env *world) Enter(ctx context.Context, id overlay.NetworkID) (NetworkLeases, error) {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	if env.down {
+		return NetworkLeases{}, overlay.Errorf(overlay.Unavailable, "no manager is reachable")
 	}
-	w.grants++
-	return w.grant(overlay.Lease{V: 1, Place: place, Network: id, Node: self, Key: nodeKey.Public().(ed25519.PublicKey), Index: uint64(w.grants)})
+	env.grants++
+	return env.grant(overlay.Lease{V: 1, Place: place, Network: id, Node: self, Key: nodeKey.Public().(ed25519.PublicKey), Index: uint64(env.grants)})
 }
 
-func (w *world) Hear(context.Context, overlay.NetworkID) {}
+func (env *world) Hear(context.Context, overlay.NetworkID) {}
 
-func (w *world) Refill(ctx context.Context, id overlay.NetworkID) (NetworkLeases, error) {
-	return w.Grant(ctx, string(id), 0, nil, overlay.MAC{})
+func (env *world) Refill(ctx context.Context, id overlay.NetworkID) (NetworkLeases, error) {
+	return env.Grant(ctx, string(id), 0, nil, overlay.MAC{})
 }
 
-func (w *world) Move(ctx context.Context, id overlay.NetworkID, _ string, addrs []netip.Addr) (NetworkLeases, error) {
-	return w.Grant(ctx, string(id), 0, addrs, overlay.MAC{})
+func (env *world) Move(ctx context.Context, id overlay.NetworkID, _ string, addrs []netip.Addr) (NetworkLeases, error) {
+	return env.Grant(ctx, string(id), 0, addrs, overlay.MAC{})
 }
 
 // Release verifies a release and removes its addresses from the lease.
-func (w *world) Release(_ context.Context, s overlay.Signed) (NetworkLeases, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.down {
-		return NetworkLeases{}, overlay.Errorf(overlay.Unavailable, "no manager answers")
+func (env *world) Release(_ context.Context, s overlay.Signed) (NetworkLeases, error) {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	if env.down {
+		return NetworkLeases{}, overlay.Errorf(overlay.Unavailable, "no manager is reachable")
 	}
 	r, err := overlay.Trust{Place: place}.CheckRelease(s, self, nodeKey.Public().(ed25519.PublicKey))
 	if err != nil {
 		return NetworkLeases{}, err
 	}
-	w.released = append(w.released, r)
-	l := w.lease
+	env.released = append(env.released, r)
+	l := env.lease
 	l.Index++
 	l.Grants, _ = overlay.Split(l.Grants, r.Grants)
-	return w.grant(l)
+	return env.grant(l)
 }
 
 // grant signs l and returns it as the managers would. The caller must hold mu.
-func (w *world) grant(l overlay.Lease) (NetworkLeases, error) {
-	w.lease = l
+func (env *world) grant(l overlay.Lease) (NetworkLeases, error) {
+	env.lease = l
 	s, err := overlay.Sign(overlay.DomainLease, ring, l)
-	return NetworkLeases{Network: w.def, Leases: map[overlay.NodeID]overlay.Signed{self: s}, Revision: w.facts.Revision + l.Index}, err
+	return NetworkLeases{Network: env.def, Leases: map[overlay.NodeID]overlay.Signed{self: s}, Revision: env.facts.Revision + l.Index}, err
 }
 
-func (w *world) Publish(ctx context.Context, _ overlay.NetworkID, r []overlay.Signed, _ overlay.Signed) ([]overlay.NodeID, error) {
-	w.mu.Lock()
-	w.published = append(w.published, r...)
+func (env *world) Publish(ctx context.Context, _ overlay.NetworkID, r []overlay.Signed, _ overlay.Signed) ([]overlay.NodeID, error) {
+	env.mu.Lock()
+	env.published = append(env.published, r...)
 	for _, s := range r {
-		w.publishedCh <- s
+		env.publishedCh <- s
 	}
-	silent, acks := w.silent, w.acks
-	w.mu.Unlock()
+	unacked, acks := env.silent, env.acks
+	env.mu.Unlock()
 	if acks > 0 {
 		select {
 		case <-time.After(acks):
 		case <-ctx.Done():
-			silent = []overlay.NodeID{other}
+			unacked = []overlay.NodeID{other}
 		}
 	}
-	return silent, nil
+	return unacked, nil
 }
 
-func (w *world) Skip(_ overlay.NetworkID, from, to overlay.Version) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (env *world) Skip(_ overlay.NetworkID, from, to overlay.Version) {
+	env.mu.Lock()
+	defer env.mu.Unlock()
 	for v := from; v.Compare(to) <= 0; v.Number++ {
-		w.skipped = append(w.skipped, v)
+		env.skipped = append(env.skipped, v)
 	}
 }
 
-func (w *world) Sync(_ context.Context, id overlay.NetworkID, _ overlay.Signed) error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.early = w.early || !w.named[id]
-	return w.syncErr
+func (env *world) Sync(_ context.Context, id overlay.NetworkID, _ overlay.Signed) error {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	env.early = env.early || !env.named[id]
+	return env.syncErr
 }
 
-func (w *world) SetParticipants(networks map[overlay.NetworkID][]overlay.NodeID, _ []overlay.NodeID) {
-	time.Sleep(w.setDelay)
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.named = map[overlay.NetworkID]bool{}
+func (env *world) SetParticipants(networks map[overlay.NetworkID][]overlay.NodeID, _ []overlay.NodeID) {
+	time.Sleep(env.setDelay)
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	env.named = map[overlay.NetworkID]bool{}
 	for id := range networks {
-		w.named[id] = true
+		env.named[id] = true
 	}
 }
 
-func (w *world) Suspended() map[overlay.NodeID]time.Time { return nil }
+func (env *world) Suspended() map[overlay.NodeID]time.Time { return nil }
 
-func (w *world) Claims(overlay.NetworkID) []*overlay.Claim {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return slices.Clone(w.claims)
+func (env *world) Claims(overlay.NetworkID) []*overlay.Claim {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	return slices.Clone(env.claims)
 }
 
-func (w *world) Stated(overlay.NetworkID) overlay.Version {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.stated
+func (env *world) Stated(overlay.NetworkID) overlay.Version {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	return env.stated
 }
 
-func (w *world) Nodes() map[overlay.NodeID]overlay.NodeRecord {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	bee := overlay.NodeRecord{Name: "bee", DataPath4: netip.MustParseAddr("192.0.2.2"), MTU: 1500}
-	if w.floors {
-		bee.Hello.Reads = overlay.Reads()
+func (env *world) Nodes() map[overlay.NodeID]overlay.NodeRecord {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	peer := overlay.NodeRecord{Name: "node-b", DataPath4: netip.MustParseAddr("192.0.2.2"), MTU: 1500}
+	if env.floors {
+		peer.Hello.Reads = overlay.Reads()
 	}
-	all := map[overlay.NodeID]overlay.NodeRecord{self: {Name: "ay", DataPath4: netip.MustParseAddr("192.0.2.1"), MTU: 1500}, other: bee}
-	maps.Copy(all, w.nodes)
+	all := map[overlay.NodeID]overlay.NodeRecord{self: {Name: "node-a", DataPath4: netip.MustParseAddr("192.0.2.1"), MTU: 1500}, other: peer}
+	maps.Copy(all, env.nodes)
 	return all
 }
-func (w *world) Revision() uint64         { return 0 }
-func (w *world) Applied(uint64)           {}
-func (w *world) Changed() <-chan struct{} { return w.peersCh }
+func (env *world) Revision() uint64         { return 0 }
+func (env *world) Applied(uint64)           {}
+func (env *world) Changed() <-chan struct{} { return env.peersCh }
 
-func (w *world) Set(c datapath.Config) uint64 {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.gen++
-	w.config = c
-	return w.gen
+func (env *world) Set(c datapath.Config) uint64 {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	env.gen++
+	env.config = c
+	return env.gen
 }
 
-func (w *world) Wait(_ context.Context, _ uint64, owners ...datapath.Owner) error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (env *world) Wait(_ context.Context, _ uint64, owners ...datapath.Owner) error {
+	env.mu.Lock()
+	defer env.mu.Unlock()
 	for _, o := range owners {
-		for _, l := range w.config.Links {
-			if err := w.broken[datapath.Owner(l.Peer.Name)]; err != nil && l.Owner == o {
+		for _, l := range env.config.Links {
+			if err := env.broken[datapath.Owner(l.Peer.Name)]; err != nil && l.Owner == o {
 				return err
 			}
 		}
-		for _, a := range w.config.Addresses {
-			if a.Owner == o && slices.Contains(w.claimed, a.Prefix.Addr()) {
+		for _, a := range env.config.Addresses {
+			if a.Owner == o && slices.Contains(env.claimed, a.Prefix.Addr()) {
 				return datapath.Errorf(datapath.Claimed, "address %s is in use", a.Prefix.Addr())
 			}
 		}
@@ -295,10 +311,10 @@ func (w *world) Wait(_ context.Context, _ uint64, owners ...datapath.Owner) erro
 	return nil
 }
 
-func (w *world) Inode(path string) (uint64, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	switch inode := w.inodes[path]; {
+func (env *world) Inode(path string) (uint64, error) {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	switch inode := env.inodes[path]; {
 	case path == "/missing" || inode == gone:
 		return 0, overlay.Errorf(overlay.NotFound, "namespace %s does not exist", path)
 	case inode != 0:
@@ -309,147 +325,147 @@ func (w *world) Inode(path string) (uint64, error) {
 	return 7, nil
 }
 
-// tunnelsOf implements Tunnels.
+// fakeTunnels implements Tunnels.
 type tunnelsOf struct{ w *world }
 
 func (t tunnelsOf) Tunnels() plan.Tunnels    { return plan.Tunnels{} }
 func (t tunnelsOf) Changed() <-chan struct{} { return nil }
 
-func (w *world) LinkOf(path string, _ datapath.Owner) (datapath.NS, string, error) {
-	inode, err := w.Inode(path)
+func (env *world) LinkOf(path string, _ datapath.Owner) (datapath.NS, string, error) {
+	inode, err := env.Inode(path)
 	return datapath.NS{Path: path, Inode: inode}, "eth0", err
 }
 
-func (w *world) Listen(ctx context.Context, at datapath.ListenPoint, heard func(datapath.Announced)) error {
-	w.set(func() { w.listenedFor = at.Addrs })
-	heard(datapath.Announced{})
+func (env *world) Listen(ctx context.Context, at datapath.ListenPoint, report func(datapath.Announced)) error {
+	env.set(func() { env.listenedFor = at.Addrs })
+	report(datapath.Announced{})
 	for {
 		select {
-		case s := <-w.announced:
-			heard(s)
+		case s := <-env.announced:
+			report(s)
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 }
 
-func (w *world) Routes() ([]netip.Prefix, error) { return w.routes, nil }
-func (w *world) Unclaimed(_ string, ip netip.Addr) error {
-	if slices.Contains(w.claimed, ip) {
+func (env *world) Routes() ([]netip.Prefix, error) { return env.routes, nil }
+func (env *world) Unclaimed(_ string, ip netip.Addr) error {
+	if slices.Contains(env.claimed, ip) {
 		return datapath.Errorf(datapath.Claimed, "address %s is in use", ip)
 	}
 	return nil
 }
-func (w *world) LinkNames(datapath.NS) ([]string, error) { return w.links, nil }
-func (w *world) Err(datapath.Owner) error                { return nil }
-func (w *world) ProcessOnPort(datapath.Port) string      { return "nginx (PID 7)" }
-func (w *world) Obstacles(bool, ...uint16) []string      { return w.obstacles }
+func (env *world) LinkNames(datapath.NS) ([]string, error) { return env.links, nil }
+func (env *world) Err(datapath.Owner) error                { return nil }
+func (env *world) ProcessOnPort(datapath.Port) string      { return "nginx (PID 7)" }
+func (env *world) Obstacles(bool, ...uint16) []string      { return env.obstacles }
 
-func (w *world) ListeningPorts(among ...datapath.PortForward) ([]datapath.Port, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.portScans, w.scanned = w.portScans+1, among
-	return w.bound, nil
+func (env *world) ListeningPorts(among ...datapath.PortForward) ([]datapath.Port, error) {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	env.portScans, env.scanned = env.portScans+1, among
+	return env.bound, nil
 }
 
-func (w *world) Load() (Saved, error) { w.mu.Lock(); defer w.mu.Unlock(); return w.saved, nil }
-func (w *world) Save(c Change) error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if at := w.slow; at != nil && at.hold(c) {
-		w.mu.Unlock()
+func (env *world) Load() (Saved, error) { env.mu.Lock(); defer env.mu.Unlock(); return env.saved, nil }
+func (env *world) Save(c Change) error {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	if at := env.slow; at != nil && at.hold(c) {
+		env.mu.Unlock()
 		at.held <- struct{}{}
 		<-at.release
-		w.mu.Lock()
+		env.mu.Lock()
 		if at.err != nil {
 			return at.err
 		}
 	}
-	if w.saveErr != nil {
-		return w.saveErr
+	if env.saveErr != nil {
+		return env.saveErr
 	}
-	w.saved.Endpoints = slices.DeleteFunc(w.saved.Endpoints, func(r Row) bool { return slices.Contains(c.Delete, r.ID) })
+	env.saved.Endpoints = slices.DeleteFunc(env.saved.Endpoints, func(r Row) bool { return slices.Contains(c.Delete, r.ID) })
 	if c.Put != nil {
-		w.saved.Endpoints = slices.DeleteFunc(w.saved.Endpoints, func(r Row) bool { return r.ID == c.Put.ID })
-		w.saved.Endpoints = append(w.saved.Endpoints, *c.Put)
+		env.saved.Endpoints = slices.DeleteFunc(env.saved.Endpoints, func(r Row) bool { return r.ID == c.Put.ID })
+		env.saved.Endpoints = append(env.saved.Endpoints, *c.Put)
 	}
 	for _, r := range c.Records {
-		w.saved.Records = append(w.saved.Records, r)
-		w.saved.Counters[c.Network] = c.Counter
+		env.saved.Records = append(env.saved.Records, r)
+		env.saved.Counters[c.Network] = c.Counter
 	}
 	if c.Floor != (overlay.Version{}) {
-		w.saved.Records = slices.DeleteFunc(w.saved.Records, func(r records.Statement) bool { return r.Version().Compare(c.Floor) <= 0 })
+		env.saved.Records = slices.DeleteFunc(env.saved.Records, func(r records.Statement) bool { return r.Version().Compare(c.Floor) <= 0 })
 	}
 	if c.Released != nil {
-		w.saved.Released[c.Network] = *c.Released
+		env.saved.Released[c.Network] = *c.Released
 	}
 	if c.Grant != nil {
-		w.saved.Networks = append(w.saved.Networks, *c.Grant)
+		env.saved.Networks = append(env.saved.Networks, *c.Grant)
 	}
 	return nil
 }
 
-func (w *world) SetTable(t *zone.Table) { w.mu.Lock(); defer w.mu.Unlock(); w.table = t }
-func (w *world) Follow() bool           { time.Sleep(w.followDelay); return false }
+func (env *world) SetTable(t *zone.Table) { env.mu.Lock(); defer env.mu.Unlock(); env.table = t }
+func (env *world) Follow() bool           { time.Sleep(env.followDelay); return false }
 
-func (w *world) Started(pid int) (uint64, error) { return uint64(pid) * 10, nil }
-func (w *world) Ended(ctx context.Context, _ int, _ uint64) error {
-	w.mu.Lock()
-	err := w.endedErr
-	w.endedErr = nil
-	w.mu.Unlock()
+func (env *world) Started(pid int) (uint64, error) { return uint64(pid) * 10, nil }
+func (env *world) Ended(ctx context.Context, _ int, _ uint64) error {
+	env.mu.Lock()
+	err := env.endedErr
+	env.endedErr = nil
+	env.mu.Unlock()
 	if err != nil {
 		return err
 	}
 	select {
-	case <-w.ended:
+	case <-env.ended:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
-func (w *world) Probe(_ context.Context, ns datapath.NS, _ overlay.Health, _ netip.AddrPort) error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.probed[ns.Path]++
-	if why := w.probeErrs[ns.Path]; why != "" {
-		return errors.New(why)
+func (env *world) Probe(_ context.Context, ns datapath.NS, _ overlay.Health, _ netip.AddrPort) error {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	env.probed[ns.Path]++
+	if reason := env.probeErrs[ns.Path]; reason != "" {
+		return errors.New(reason)
 	}
 	return nil
 }
 
-func (w *world) Connected(ns datapath.NS, _ []netip.Addr) (bool, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.connected == nil {
+func (env *world) Connected(ns datapath.NS, _ []netip.Addr) (bool, error) {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	if env.connected == nil {
 		return false, nil
 	}
-	return w.connected(ns.Path)
+	return env.connected(ns.Path)
 }
 
-// start runs an agent in w until the test ends or stop is called.
-func start(t testing.TB, w *world) (a *Agent, stop func()) {
+// start runs an agent in env until the test ends or stop is called.
+func start(t testing.TB, env *world) (a *Agent, stop func()) {
 	t.Helper()
-	return startWithStore(t, w, w)
+	return startWithStore(t, env, env)
 }
 
-func startWithStore(t testing.TB, w *world, store Store) (a *Agent, stop func()) {
+func startWithStore(t testing.TB, env *world, store Store) (a *Agent, stop func()) {
 	t.Helper()
 	a, err := New(Config{
-		Self: self, Name: "ay", Key: nodeKey, Boot: w.boot, Facts: factsOf{w}, Control: w, Peers: w, Tunnels: tunnelsOf{w}, Datapath: w, Processes: w, Workloads: w, Resolver: w, Store: store,
+		Self: self, Name: "node-a", Key: nodeKey, Boot: env.boot, Facts: factsOf{env}, Control: env, Peers: env, Tunnels: tunnelsOf{env}, Datapath: env, Processes: env, Workloads: env, Resolver: env, Store: store,
 		Random: func(b []byte) {
-			w.drawn++
-			b[0], b[1], b[len(b)-1] = byte(w.drawn), byte(w.drawn>>8), byte(w.drawn>>16)
+			env.drawn++
+			b[0], b[1], b[len(b)-1] = byte(env.drawn), byte(env.drawn>>8), byte(env.drawn>>16)
 		}, Log: slog.New(slog.NewTextHandler(io.Discard, nil)),
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	ran := make(chan struct{})
-	go func() { defer close(ran); _ = a.Run(ctx) }()
-	stop = func() { cancel(); <-ran }
+	done := make(chan struct{})
+	go func() { defer close(done); _ = a.Run(ctx) }()
+	stop = func() { cancel(); <-done }
 	t.Cleanup(stop)
 	return a, stop
 }
@@ -469,124 +485,126 @@ func detach(ctx context.Context, a *Agent, name, network string) error {
 }
 
 func TestAttachIsLocalAfterTheFirst(t *testing.T) {
-	w := newWorld()
-	w.size = 8
-	a, _ := start(t, w)
+	env := newWorld()
+	env.size = 8
+	a, _ := start(t, env)
 	first := attach(t, a, "web")
 	if first.IPv4.String() != "10.20.0.2/24" || first.IPv6.String() != "fd00:20::2/64" || first.State != overlay.EndpointReady || first.Interface != "eth0" {
 		t.Fatalf("first endpoint: %+v", first)
 	}
-	w.mu.Lock()
-	w.down = true
-	w.mu.Unlock()
+	env.mu.Lock()
+	env.down = true
+	env.mu.Unlock()
 	if e := attach(t, a, "db"); e.IPv4.String() != "10.20.0.3/24" {
-		t.Errorf("second endpoint has %s", e.IPv4)
+		t.Errorf("second endpoint has %s, want 10.20.0.3/24", e.IPv4)
 	}
-	if again := attach(t, a, "web"); again.ID != first.ID {
-		t.Errorf("a repeated attach made another endpoint")
+	if retry := attach(t, a, "web"); retry.ID != first.ID {
+		t.Errorf("a repeated attach created a second endpoint")
 	}
-	if len(w.saved.Endpoints) != 2 || len(w.published) != 3 || string(w.published[2].Body) != string(w.published[0].Body) {
-		t.Errorf("%d endpoints saved, %d records published; want 2 and 3, the last a repeat of the first", len(w.saved.Endpoints), len(w.published))
+	if len(env.saved.Endpoints) != 2 || len(env.published) != 3 || string(env.published[2].Body) != string(env.published[0].Body) {
+		t.Errorf("%d endpoints saved, %d records published; want 2 and 3, the last a repeat of the first", len(env.saved.Endpoints), len(env.published))
 	}
 	var r overlay.Record
-	if err := w.published[1].Decode(overlay.DomainRecord, &r); err != nil || r.Number != 2 || r.Workload != "db" || r.Owner != self {
+	if err := env.published[1].Decode(overlay.DomainRecord, &r); err != nil || r.Number != 2 || r.Workload != "db" || r.Owner != self {
 		t.Errorf("second record: %+v, %v", r, err)
 	}
 }
 
 // Only a network's first attach on a node warns about the host's firewall.
 func TestFirstAttachWarnsAboutFirewall(t *testing.T) {
-	w := newWorld()
-	w.obstacles = []string{"the chain `inet other forward` drops what workloads send out"}
-	a, _ := start(t, w)
+	env := newWorld()
+	env.obstacles = []string{"chain `inet other forward` drops egress traffic"}
+	a, _ := start(t, env)
 	for i, name := range []string{"a", "b"} {
 		r, err := a.Attach(t.Context(), overlay.AttachRequest{Name: name, Network: "blue"})
 		if err != nil || (len(r.Warnings) == 1) != (i == 0) {
-			t.Errorf("%s: warnings %q, %v", name, r.Warnings, err)
+			t.Errorf("attach %s: warnings %q, error %v; want a warning only for the first attach", name, r.Warnings, err)
 		}
 	}
 }
 
 func TestLeaseIsRefilledThenFull(t *testing.T) {
-	w := newWorld() // 4 addresses per grant, 8 in all
-	a, _ := start(t, w)
+	env := newWorld() // 4 addresses per grant, 8 in all
+	a, _ := start(t, env)
 	seen := map[string]bool{}
 	for _, name := range []string{"a", "b", "c", "d", "e", "f", "g", "h"} {
 		seen[attach(t, a, name).IPv4.String()] = true
 	}
 	if len(seen) != 8 {
-		t.Fatalf("8 workloads have %d addresses", len(seen))
+		t.Fatalf("8 workloads have %d distinct addresses", len(seen))
 	}
 	_, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "i", Network: "blue"})
 	if overlay.KindOf(err) != overlay.Exhausted {
-		t.Fatalf("ninth attach: %v", err)
+		t.Fatalf("ninth attach: got %v, want kind Exhausted", err)
 	}
 	if err := detach(t.Context(), a, "c", ""); err != nil {
 		t.Fatal(err)
 	}
 	if e := attach(t, a, "i"); e.IPv4.String() != "10.20.0.4/24" {
-		t.Errorf("after a detach, got %s", e.IPv4)
+		t.Errorf("attach after a detach got %s, want the freed address 10.20.0.4/24", e.IPv4)
 	}
 }
 
 func TestAddressesAreReusedLast(t *testing.T) {
-	w := newWorld()
-	w.size = 8
-	a, _ := start(t, w)
-	gone := attach(t, a, "web").IPv4
+	env := newWorld()
+	env.size = 8
+	a, _ := start(t, env)
+	freed := attach(t, a, "web").IPv4
 	if err := detach(t.Context(), a, "web", "blue"); err != nil {
 		t.Fatal(err)
 	}
-	if e := attach(t, a, "db"); e.IPv4 == gone {
+	if e := attach(t, a, "db"); e.IPv4 == freed {
 		t.Errorf("a freed address was reused while others were available")
 	}
 }
 
 func TestAttachErrors(t *testing.T) {
 	cases := []struct {
-		name string
-		req  overlay.AttachRequest
-		prep func(*world)
-		kind overlay.Kind
-		says string
+		name    string
+		req     overlay.AttachRequest
+		prep    func(*world)
+		kind    overlay.Kind
+		wantErr string
 	}{
 		{"unknown network", overlay.AttachRequest{Name: "x", Network: "red"}, nil, overlay.NotFound, "red"},
 		{"bad name", overlay.AttachRequest{Name: "a b", Network: "blue"}, nil, overlay.Invalid, "a b"},
 		{"reserved name", overlay.AttachRequest{Name: "heddle-wg", Network: "blue"}, nil, overlay.Invalid, "choose another"},
 		{"reserved namespace", overlay.AttachRequest{Name: "x", Network: "blue", Netns: "/run/netns/heddle-b10000000000"}, nil, overlay.Invalid, "heddle reserves"},
-		{"no manager", overlay.AttachRequest{Name: "x", Network: "blue"}, func(w *world) { w.down = true }, overlay.Unavailable, "no manager"},
+		{"no manager", overlay.AttachRequest{Name: "x", Network: "blue"}, func(env *world) { env.down = true }, overlay.Unavailable, "no manager"},
 		{"no namespace", overlay.AttachRequest{Name: "x", Network: "blue", Netns: "/missing"}, nil, overlay.NotFound, "/missing"},
-		{"process in the host's namespace", overlay.AttachRequest{Name: "x", Network: "blue", PID: 1}, func(w *world) { w.inodes["/proc/1/ns/net"] = 1 }, overlay.Invalid, "heddle attach x --network blue --host"},
-		{"the host's own namespace", overlay.AttachRequest{Name: "x", Network: "blue", Netns: "/host"}, func(w *world) { w.inodes["/host"] = 1 }, overlay.Invalid, "--host"},
-		{"address of no subnet", overlay.AttachRequest{Name: "x", Network: "blue", IP: netip.MustParseAddr("10.99.0.1")}, nil, overlay.Invalid, "10.99.0.1"},
-		{"taken interface name", overlay.AttachRequest{Name: "x", Network: "blue", Netns: "/ns", IfName: "lan0"}, func(w *world) { w.links = []string{"lo", "lan0"} }, overlay.Exists, "lan0"},
-		{"full disk", overlay.AttachRequest{Name: "x", Network: "blue"}, func(w *world) { w.saveErr = errors.New("no space left on device") }, overlay.Internal, "no space"},
-		{"port of a host process", overlay.AttachRequest{Name: "x", Network: "blue", Publish: []overlay.Publish{{Port: 80, Target: 80, Proto: "tcp"}}}, func(w *world) {
-			w.bound = []datapath.Port{{Proto: "tcp", Port: 80, At: netip.MustParseAddr("192.0.2.1")}}
+		{"process in the host's namespace", overlay.AttachRequest{Name: "x", Network: "blue", PID: 1}, func(env *world) { env.inodes["/proc/1/ns/net"] = 1 }, overlay.Invalid, "heddle attach x --network blue --host"},
+		{"the host's own namespace", overlay.AttachRequest{Name: "x", Network: "blue", Netns: "/host"}, func(env *world) { env.inodes["/host"] = 1 }, overlay.Invalid, "--host"},
+		{"address outside the subnets", overlay.AttachRequest{Name: "x", Network: "blue", IP: netip.MustParseAddr("10.99.0.1")}, nil, overlay.Invalid, "10.99.0.1"},
+		{"interface name in use", overlay.AttachRequest{Name: "x", Network: "blue", Netns: "/ns", IfName: "lan0"}, func(env *world) { env.links = []string{"lo", "lan0"} }, overlay.Exists, "lan0"},
+		{"full disk", overlay.AttachRequest{Name: "x", Network: "blue"}, func(env *world) { env.saveErr = errors.New("no space left on device") }, overlay.Internal, "no space"},
+		{"port of a host process", overlay.AttachRequest{Name: "x", Network: "blue", Publish: []overlay.Publish{{Port: 80, Target: 80, Proto: "tcp"}}}, func(env *world) {
+			env.bound = []datapath.Port{{Proto: "tcp", Port: 80, At: netip.MustParseAddr("192.0.2.1")}}
 		}, overlay.InUse, "in use by process nginx (PID 7)"},
-		{"a port of a service", overlay.AttachRequest{Name: "x", Network: "blue", Publish: []overlay.Publish{{Port: 80, Target: 80, Proto: "tcp"}}}, func(w *world) {
+		{"port of a service", overlay.AttachRequest{Name: "x", Network: "blue", Publish: []overlay.Publish{{Port: 80, Target: 80, Proto: "tcp"}}}, func(env *world) {
 			// Use another network, because this node enters the network of an ingress service.
-			w.facts.Services = immutable.Of(map[overlay.ServiceID]overlay.Service{"s": {ID: "s", Network: "red", ServiceSpec: overlay.ServiceSpec{
+			env.facts.Services = immutable.Of(map[overlay.ServiceID]overlay.Service{"s": {ID: "s", Network: "red", ServiceSpec: overlay.ServiceSpec{
 				Name: "web", Publish: []overlay.Publish{{Port: 80, Target: 8080, Proto: "tcp", Mode: overlay.PublishIngress}},
 			}}})
 		}, overlay.InUse, "in use by service web"},
-		{"kernel refuses", overlay.AttachRequest{Name: "x", Network: "blue"}, func(w *world) { w.broken["eth0"] = overlay.Errorf(overlay.Exists, "foreign eth0") }, overlay.Exists, "foreign"},
+		{"kernel error", overlay.AttachRequest{Name: "x", Network: "blue"}, func(env *world) { env.broken["eth0"] = overlay.Errorf(overlay.Exists, "foreign eth0") }, overlay.Exists, "foreign"},
 	}
 	for _, tc := range cases {
 		t.Run(tc.name, func(t *testing.T) {
-			w := newWorld()
+			env := newWorld()
 			if tc.prep != nil {
-				tc.prep(w)
+				tc.prep(env)
 			}
-			a, _ := start(t, w)
+			a, _ := start(t, env)
 			_, err := a.Attach(t.Context(), tc.req)
-			if overlay.KindOf(err) != tc.kind || !strings.Contains(err.Error(), tc.says) {
-				t.Fatalf("got %s %v, want %s with %q", overlay.KindOf(err), err, tc.kind, tc.says)
+			if overlay.KindOf(err) != tc.kind || !strings.Contains(err.Error(), tc.wantErr) {
+				t.Fatalf("got %s %v, want %s with %q", overlay.KindOf(err), err, tc.kind, tc.wantErr)
 			}
 			rows, err := a.Endpoints(t.Context())
-			if err != nil || len(rows) != 0 || len(w.config.Links) != 0 || len(w.saved.Endpoints) != 0 {
-				t.Errorf("the failed attach was not rolled back: %v %v %v", rows, w.config.Links, w.saved.Endpoints)
-			}
+			env.set(func() { // the agent may still be replanning
+				if err != nil || len(rows) != 0 || len(env.config.Links) != 0 || len(env.saved.Endpoints) != 0 {
+					t.Errorf("the failed attach was not rolled back: %v %v %v", rows, env.config.Links, env.saved.Endpoints)
+				}
+			})
 		})
 	}
 }
@@ -594,99 +612,99 @@ func TestAttachErrors(t *testing.T) {
 // An endpoint that cannot be deleted from disk stays attached, because it would reappear at the
 // next start.
 func TestDetachOnAFullDisk(t *testing.T) {
-	w := newWorld()
-	a, stop := start(t, w)
+	env := newWorld()
+	a, stop := start(t, env)
 	e := attach(t, a, "web")
-	<-w.publishedCh
-	w.set(func() { w.saveErr = errors.New("no space left on device") })
+	<-env.publishedCh
+	env.set(func() { env.saveErr = errors.New("no space left on device") })
 	if err := detach(t.Context(), a, "web", ""); err == nil || !strings.Contains(err.Error(), "no space") {
-		t.Fatalf("detached: %v", err)
+		t.Fatalf("Detach on a full disk = %v, want a disk error", err)
 	}
-	if rows, err := a.Endpoints(t.Context()); err != nil || len(rows) != 1 || rows[0].State != overlay.EndpointReady || len(w.config.Links) == 0 {
-		t.Errorf("%+v, %v", rows, err)
+	if rows, err := a.Endpoints(t.Context()); err != nil || len(rows) != 1 || rows[0].State != overlay.EndpointReady || len(env.config.Links) == 0 {
+		t.Errorf("after the failed detach: endpoints %+v, error %v; want one ready endpoint", rows, err)
 	}
 	select {
-	case <-w.publishedCh:
+	case <-env.publishedCh:
 		t.Error("a tombstone was published")
 	default:
 	}
-	if want := []overlay.Version{{Incarnation: 1, Number: 2}}; !slices.Equal(w.skipped, want) {
-		t.Errorf("skipped versions are %v, want %v", w.skipped, want)
+	if want := []overlay.Version{{Incarnation: 1, Number: 2}}; !slices.Equal(env.skipped, want) {
+		t.Errorf("skipped versions are %v, want %v", env.skipped, want)
 	}
-	w.set(func() { w.saveErr = nil })
+	env.set(func() { env.saveErr = nil })
 	if err := detach(t.Context(), a, "web", ""); err != nil {
 		t.Fatal(err)
 	}
-	<-w.publishedCh
+	<-env.publishedCh
 	stop()
-	again, _ := start(t, w)
-	if rows, err := again.Endpoints(t.Context()); err != nil || len(rows) > 0 {
-		t.Errorf("%s is back: %+v, %v", e.Name, rows, err)
+	retry, _ := start(t, env)
+	if rows, err := retry.Endpoints(t.Context()); err != nil || len(rows) > 0 {
+		t.Errorf("%s reappeared after a restart: %+v, %v", e.Name, rows, err)
 	}
 }
 
 func TestAttachPicksFreeInterfaceName(t *testing.T) {
-	w := newWorld()
-	w.links = []string{"lo", "eth0"}
-	a, _ := start(t, w)
+	env := newWorld()
+	env.links = []string{"lo", "eth0"}
+	a, _ := start(t, env)
 	r, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue", Netns: "/ns"})
 	if err != nil || r.Endpoint.Interface != "eth1" {
 		t.Errorf("interface %q, %v; want eth1", r.Endpoint.Interface, err)
 	}
 	_, err = a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue", Netns: "/elsewhere"})
 	if overlay.KindOf(err) != overlay.Exists {
-		t.Errorf("the same workload in another namespace: %v", err)
+		t.Errorf("attaching the same workload in another namespace: got %v, want kind Exists", err)
 	}
 }
 
 func TestRequestedAddressOutsideLease(t *testing.T) {
-	w := newWorld()
-	a, _ := start(t, w)
+	env := newWorld()
+	a, _ := start(t, env)
 	r, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue", IP: netip.MustParseAddr("10.20.0.77")})
 	if err != nil || r.Endpoint.IPv4.String() != "10.20.0.77/24" {
-		t.Fatalf("%v %v", r.Endpoint.IPv4, err)
+		t.Fatalf("got address %v, error %v; want 10.20.0.77/24", r.Endpoint.IPv4, err)
 	}
 	_, err = a.Attach(t.Context(), overlay.AttachRequest{Name: "db", Network: "blue", IP: netip.MustParseAddr("10.20.0.77")})
 	if overlay.KindOf(err) != overlay.Exists || !strings.Contains(err.Error(), "web") {
-		t.Errorf("an address in use: %v", err)
+		t.Errorf("requesting an address in use: got %v, want kind Exists naming web", err)
 	}
 }
 
 func TestSilentParticipantsAreNamed(t *testing.T) {
-	w := newWorld()
-	w.silent = []overlay.NodeID{other}
-	a, _ := start(t, w)
+	env := newWorld()
+	env.silent = []overlay.NodeID{other}
+	a, _ := start(t, env)
 	r, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue"})
-	if err != nil || !slices.Equal(r.Silent, []string{"bee"}) {
-		t.Errorf("silent %v, %v", r.Silent, err)
+	if err != nil || !slices.Equal(r.Silent, []string{"node-b"}) {
+		t.Errorf("Silent = %v, error %v; want [node-b]", r.Silent, err)
 	}
 }
 
 // After a restart, the endpoints are unchanged and record numbers continue.
 func TestRestart(t *testing.T) {
-	w := newWorld()
-	w.size = 8
-	a, stop := start(t, w)
+	env := newWorld()
+	env.size = 8
+	a, stop := start(t, env)
 	before := attach(t, a, "web")
 	attach(t, a, "db")
 	if err := detach(t.Context(), a, "db", ""); err != nil {
 		t.Fatal(err)
 	}
 	stop()
-	w.published, w.down = nil, true // the cluster state also predates the attach
-	a, _ = start(t, w)
+	env.published, env.down = nil, true // the cluster state also predates the attach
+	a, _ = start(t, env)
 	rows, err := a.Endpoints(t.Context())
 	if err != nil || len(rows) != 1 || rows[0].ID != before.ID || rows[0].IPv4 != before.IPv4 {
 		t.Fatalf("after a restart: %+v %v", rows, err)
 	}
-	if len(w.published) != 2 {
-		t.Errorf("republished %d records, want the endpoint and the tombstone", len(w.published))
+	if len(env.published) != 2 {
+		t.Errorf("republished %d records, want the endpoint and the tombstone", len(env.published))
 	}
 	if e := attach(t, a, "new"); e.IPv4.String() != "10.20.0.4/24" {
 		t.Errorf("the new endpoint got %s, want an address that was not just freed", e.IPv4)
 	}
 	var r overlay.Record
-	if err := w.published[2].Decode(overlay.DomainRecord, &r); err != nil || r.Number != 4 {
+	if err := env.published[2].Decode(overlay.DomainRecord, &r); err != nil || r.Number != 4 {
 		t.Errorf("the next change has number %d (%v), want 4", r.Number, err)
 	}
 }
@@ -695,16 +713,16 @@ func TestRestart(t *testing.T) {
 // remote endpoints would be removed.
 func TestParticipantsAreSetBeforeSync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		a, stop := start(t, w)
+		env := newWorld()
+		a, stop := start(t, env)
 		attach(t, a, "web")
 		stop()
-		w.named, w.early, w.setDelay = nil, false, time.Millisecond
-		_, stop = start(t, w)
+		env.named, env.early, env.setDelay = nil, false, time.Millisecond
+		_, stop = start(t, env)
 		defer stop()
 		time.Sleep(time.Second)
-		w.set(func() {
-			if w.early || !w.named[blue] {
+		env.set(func() {
+			if env.early || !env.named[blue] {
 				t.Error("Sync was called before SetParticipants")
 			}
 		})
@@ -712,43 +730,41 @@ func TestParticipantsAreSetBeforeSync(t *testing.T) {
 }
 
 func TestRemovedNetworkAndNode(t *testing.T) {
-	w := newWorld()
-	a, _ := start(t, w)
+	env := newWorld()
+	a, _ := start(t, env)
 	attach(t, a, "web")
-	tell := func(f overlay.ClusterState) {
-		w.mu.Lock()
-		w.facts = &f
-		w.mu.Unlock()
-		w.factsCh <- struct{}{}
+	env.set(func() {
+		env.facts = &overlay.ClusterState{V: 1, Revision: 99, Place: place, Nodes: map[overlay.NodeID]overlay.Node{}}
+	})
+	for range 2 { // the second send returns only after the loop has received the first
+		env.factsCh <- struct{}{}
 	}
-	tell(overlay.ClusterState{V: 1, Revision: 99, Place: place, Nodes: map[overlay.NodeID]overlay.Node{}})
-	for range 2 { // the second call runs after the loop has seen the new state
-		if _, err := a.Endpoints(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+	rows, err := a.Endpoints(t.Context())
+	if err != nil {
+		t.Fatal(err)
 	}
-	if rows, _ := a.Endpoints(t.Context()); len(rows) != 0 {
-		t.Errorf("endpoints of a removed network: %v", rows)
+	if len(rows) != 0 {
+		t.Errorf("endpoints remain after their network was removed: %v", rows)
 	}
 }
 
 // A workload is detached when its process exits, even if the first attempt to watch it failed.
 func TestSessionEnds(t *testing.T) {
-	for _, blind := range []error{nil, errors.New("too many open files")} {
-		synctest.Test(t, func(t *testing.T) { testSessionEnds(t, blind) })
+	for _, watchErr := range []error{nil, errors.New("too many open files")} {
+		synctest.Test(t, func(t *testing.T) { testSessionEnds(t, watchErr) })
 	}
 }
 
-func testSessionEnds(t *testing.T, blind error) {
-	w := newWorld()
-	w.endedErr = blind
-	a, stop := start(t, w)
+func testSessionEnds(t *testing.T, watchErr error) {
+	env := newWorld()
+	env.endedErr = watchErr
+	a, stop := start(t, env)
 	defer stop()
 	if _, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "job", Network: "blue", Session: 42}); err != nil {
 		t.Fatal(err)
 	}
-	close(w.ended)
-	for s := range w.publishedCh {
+	close(env.ended)
+	for s := range env.publishedCh {
 		var r overlay.Record
 		if err := s.Decode(overlay.DomainRecord, &r); err != nil {
 			t.Fatal(err)
@@ -758,6 +774,6 @@ func testSessionEnds(t *testing.T, blind error) {
 		}
 	}
 	if rows, err := a.Endpoints(t.Context()); err != nil || len(rows) != 0 {
-		t.Errorf("endpoints after the process ended: %v %v", rows, err)
+		t.Errorf("endpoints remain after the process exited: %v, %v", rows, err)
 	}
 }

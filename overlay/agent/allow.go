@@ -31,37 +31,37 @@ func (st *state) listenPoints() sharedip.ListenPoints {
 	out := sharedip.ListenPoints{}
 	for _, e := range st.endpoints {
 		n := st.network(e.Network)
-		mine := e.Allow.Within(n.def.Allow).Addresses
-		if len(mine) == 0 || n.def.Driver != overlay.DriverOverlay ||
+		allowed := e.Allow.Within(n.def.Allow).Addresses
+		if len(allowed) == 0 || n.def.Driver != overlay.DriverOverlay ||
 			e.state == overlay.EndpointLost || st.isTornDown(n) {
 			continue
 		}
-		at, known := out[e.Network]
+		point, known := out[e.Network]
 		if !known {
-			at = datapath.ListenPoint{
+			point = datapath.ListenPoint{
 				NS:   datapath.Namespace{Name: n.def.NamespaceName()}.NS(),
 				Link: plan.BridgeName, MAC: plan.GatewayMAC,
 			}
 			for _, s := range n.def.Subnets {
-				at.From = append(at.From, s.Gateway)
+				point.From = append(point.From, s.Gateway)
 			}
 		}
-		for _, ip := range mine {
-			if !slices.Contains(at.Addrs, ip) {
-				at.Addrs = append(at.Addrs, ip)
+		for _, ip := range allowed {
+			if !slices.Contains(point.Addrs, ip) {
+				point.Addrs = append(point.Addrs, ip)
 			}
 		}
-		slices.SortFunc(at.Addrs, netip.Addr.Compare)
-		out[e.Network] = at
+		slices.SortFunc(point.Addrs, netip.Addr.Compare)
+		out[e.Network] = point
 	}
 	return out
 }
 
 // takeOver applies announcements of shared addresses, waiting for endpoints that are busy.
-func (a *Agent) takeOver(ctx context.Context, id overlay.NetworkID, heard sharedip.Announcements) {
+func (a *Agent) takeOver(ctx context.Context, id overlay.NetworkID, announcements sharedip.Announcements) {
 	for {
 		var busy chan struct{}
-		if a.do(ctx, func(st *state) { busy = st.takeOver(id, heard) }) != nil || busy == nil {
+		if a.do(ctx, func(st *state) { busy = st.takeOver(id, announcements) }) != nil || busy == nil {
 			return
 		}
 		if await(ctx, busy, "a pending operation on a workload") != nil {
@@ -72,7 +72,7 @@ func (a *Agent) takeOver(ctx context.Context, id overlay.NetworkID, heard shared
 
 // takeOver republishes the local endpoints whose shared addresses change because of the
 // announcements. If one of them is busy, it does nothing and returns the channel to wait on.
-func (st *state) takeOver(id overlay.NetworkID, heard sharedip.Announcements) (busy chan struct{}) {
+func (st *state) takeOver(id overlay.NetworkID, announcements sharedip.Announcements) (busy chan struct{}) {
 	n := st.network(id)
 	var local []plan.Endpoint
 	for _, e := range st.endpoints {
@@ -80,15 +80,15 @@ func (st *state) takeOver(id overlay.NetworkID, heard sharedip.Announcements) (b
 			local = append(local, e.planned())
 		}
 	}
-	taken := heard.Taken(n.def, local, st.remoteClaims(n), time.Now())
+	taken := announcements.Taken(n.def, local, st.remoteClaims(n), time.Now())
 	for id := range taken {
 		if busy := st.endpoints[id].changing; busy != nil {
 			return busy
 		}
 	}
-	for id, now := range taken {
+	for id, addrs := range taken {
 		e := st.endpoints[id]
-		e.Taken = now
+		e.Taken = addrs
 		st.republishEndpoint(e)
 	}
 	return nil

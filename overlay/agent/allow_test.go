@@ -18,25 +18,25 @@ var (
 )
 
 func allowing() *world {
-	w := newWorld()
-	w.def.Allow = overlay.Allowance{Addresses: []netip.Addr{shared}, Sources: []netip.Prefix{netip.MustParsePrefix("192.168.0.0/16")}}
-	return w
+	env := newWorld()
+	env.def.Allow = overlay.Allowance{Addresses: []netip.Addr{shared}, Sources: []netip.Prefix{netip.MustParsePrefix("192.168.0.0/16")}}
+	return env
 }
 
 // A workload may use only what its network allows. A repeated attach updates the allowance in
 // place.
 func TestAllowances(t *testing.T) {
-	w := allowing()
-	a, _ := start(t, w)
+	env := allowing()
+	a, _ := start(t, env)
 	guard := func() string {
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		return w.config.SourceGuards[0].Allows()
+		env.mu.Lock()
+		defer env.mu.Unlock()
+		return env.config.SourceGuards[0].Allows()
 	}
 	for _, tt := range []struct {
-		allow overlay.Allowance
-		says  string
-		guard string
+		allow   overlay.Allowance
+		wantErr string
+		guard   string
 	}{
 		{overlay.Allowance{}, "", " 10.20.0.2 fd00:20::2"},
 		{overlay.Allowance{Addresses: []netip.Addr{netip.MustParseAddr("10.20.0.51")}}, "network update blue --allow-address 10.20.0.51", " 10.20.0.2 fd00:20::2"},
@@ -44,8 +44,8 @@ func TestAllowances(t *testing.T) {
 		{overlay.Allowance{Addresses: []netip.Addr{shared}, Sources: []netip.Prefix{behind}}, "", " 10.20.0.2 10.20.0.50 fd00:20::2 and [192.168.50.0/24] but [10.20.0.0/24"},
 	} {
 		_, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue", Allow: tt.allow})
-		if tt.says == "" != (err == nil) || err != nil && !strings.Contains(err.Error(), tt.says) {
-			t.Errorf("%+v: %v", tt.allow, err)
+		if tt.wantErr == "" != (err == nil) || err != nil && !strings.Contains(err.Error(), tt.wantErr) {
+			t.Errorf("attach with allowance %+v: unexpected result %v", tt.allow, err)
 		}
 		if got := guard(); !strings.Contains(got, tt.guard) {
 			t.Errorf("%+v: the source guard allows %s", tt.allow, got)
@@ -61,8 +61,8 @@ func TestAllowances(t *testing.T) {
 // only if it has no responsive owner.
 func TestSharedAddressOwnership(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := allowing()
-		a, stop := start(t, w)
+		env := allowing()
+		a, stop := start(t, env)
 		macs := map[string]datapath.MAC{}
 		for _, name := range []string{"one", "two"} {
 			r, err := a.Attach(t.Context(), overlay.AttachRequest{Name: name, Network: "blue", Allow: overlay.Allowance{Addresses: []netip.Addr{shared}}})
@@ -70,18 +70,18 @@ func TestSharedAddressOwnership(t *testing.T) {
 				t.Fatal(err)
 			}
 			macs[name] = datapath.MAC(r.Endpoint.MAC)
-			w.set(func() {
-				if !slices.Contains(w.listenedFor, shared) {
+			env.set(func() {
+				if !slices.Contains(env.listenedFor, shared) {
 					t.Errorf("Attach of %s returned before the listener was ready", name)
 				}
 			})
 		}
-		far := claim(other, "far", "10.20.0.9", overlay.MAC{2, 9})
-		macs["far"] = datapath.MAC(far.Record.MAC)
-		goesTo := func() (to string) {
-			w.mu.Lock()
-			defer w.mu.Unlock()
-			for _, n := range w.config.Neighbors {
+		remote := claim(other, "remote", "10.20.0.9", overlay.MAC{2, 9})
+		macs["remote"] = datapath.MAC(remote.Record.MAC)
+		owner := func() (to string) {
+			env.mu.Lock()
+			defer env.mu.Unlock()
+			for _, n := range env.config.Neighbors {
 				for name, mac := range macs {
 					if n.IP == shared && n.MAC == mac {
 						to = name
@@ -90,10 +90,10 @@ func TestSharedAddressOwnership(t *testing.T) {
 			}
 			return to
 		}
-		says := func(name string, unasked bool) func() {
+		announce := func(name string, unsolicited bool) func() {
 			return func() {
 				select {
-				case w.announced <- datapath.Announced{IP: shared, MAC: macs[name], Unasked: unasked}:
+				case env.announced <- datapath.Announced{IP: shared, MAC: macs[name], Unasked: unsolicited}:
 				case <-time.After(time.Second):
 					t.Errorf("no listener received the announcement of %s", name)
 				}
@@ -105,29 +105,29 @@ func TestSharedAddressOwnership(t *testing.T) {
 			wait time.Duration
 			to   string
 		}{
-			{"nobody has it", func() {}, 0, ""},
-			{"one answers", says("one", false), 0, "one"},
-			{"two answers, too", says("two", false), 0, "one"},
-			{"two takes it over", says("two", true), 0, "two"},
+			{"no announcement yet", func() {}, 0, ""},
+			{"one replies", announce("one", false), 0, "one"},
+			{"two also replies", announce("two", false), 0, "one"},
+			{"two announces", announce("two", true), 0, "two"},
 			{"a remote workload has an older claim", func() {
-				far.Record.Taken = []overlay.Taken{{IP: shared, Turn: 1}}
-				w.set(func() { w.claims = []*overlay.Claim{far} })
-				w.peersCh <- struct{}{}
+				remote.Record.Taken = []overlay.Taken{{IP: shared, Turn: 1}}
+				env.set(func() { env.claims = []*overlay.Claim{remote} })
+				env.peersCh <- struct{}{}
 			}, 0, "two"},
 			{"the remote workload takes it over with a fast clock", func() {
-				next := *far
+				next := *remote
 				next.Record.Taken = []overlay.Taken{{IP: shared, Turn: uint64(time.Now().Add(time.Hour).UnixMilli())}}
-				w.set(func() { w.claims = []*overlay.Claim{&next} })
-				w.peersCh <- struct{}{}
-			}, 0, "far"},
-			{"one answers still", says("one", false), 0, "far"},
-			{"one takes it over", says("one", true), 0, "one"},
-			{"one is quiet and has no rival", func() {}, 5 * time.Second, "one"},
-			{"two answers instead", says("two", false), 0, "two"},
+				env.set(func() { env.claims = []*overlay.Claim{&next} })
+				env.peersCh <- struct{}{}
+			}, 0, "remote"},
+			{"one replies again", announce("one", false), 0, "remote"},
+			{"one announces", announce("one", true), 0, "one"},
+			{"one is unresponsive, with no other claimant", func() {}, 5 * time.Second, "one"},
+			{"two replies while one is unresponsive", announce("two", false), 0, "two"},
 		} {
 			step.do()
 			time.Sleep(100*time.Millisecond + step.wait)
-			if got := goesTo(); got != step.to {
+			if got := owner(); got != step.to {
 				t.Errorf("%s: the owner is %q, want %q", step.name, got, step.to)
 			}
 		}

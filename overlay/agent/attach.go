@@ -51,7 +51,7 @@ func (a *Agent) Attach(
 	return reply, err
 }
 
-// attaching is an attach in progress: the endpoint and the record to save and publish.
+// attachOp is an attach in progress: the endpoint and the record to save and publish.
 type attaching struct {
 	// e and n belong to the loop. Code outside it reads the copies below.
 	e *endpoint
@@ -76,32 +76,32 @@ func (a *Agent) attachEndpoint(
 	ctx context.Context, id overlay.NetworkID, r overlay.AttachRequest, t target,
 	reply *overlay.AttachReply,
 ) (err error) {
-	var at attaching
+	var op attaching
 	for tries := 1; ; tries++ {
-		if at, err = a.createEndpoint(ctx, id, r, t); err != nil {
+		if op, err = a.createEndpoint(ctx, id, r, t); err != nil {
 			return err
 		}
 		httpjson.Waiting(ctx, "the kernel and the other participants")
-		if at.repeated {
+		if op.repeated {
 			// The first request may have been interrupted before its record was published.
-			reply.Silent, err = a.records.publish(ctx, at.statement)
-			err = first(a.Datapath.Wait(ctx, at.gen, at.owners...), err)
+			reply.Silent, err = a.records.publish(ctx, op.statement)
+			err = first(a.Datapath.Wait(ctx, op.gen, op.owners...), err)
 			break
 		}
-		if reply.Silent, err = a.activate(ctx, at); err == nil {
-			reply.Warnings = a.warnings(at)
+		if reply.Silent, err = a.activate(ctx, op); err == nil {
+			reply.Warnings = a.warnings(op)
 			break
 		}
-		a.undoAttach(at)
-		if !a.leases.noteForeign(ctx, id, at.e.IPs, err) || at.wasLost ||
+		a.undoAttach(op)
+		if !a.leases.noteForeign(ctx, id, op.e.IPs, err) || op.wasLost ||
 			len(requestedAddrs(r)) > 0 || tries == maxAddressTries {
 			return err
 		}
 	}
 	a.listener.Update(ctx, r.Allow.Addresses)
 	_ = a.do(context.WithoutCancel(ctx), func(st *state) {
-		n := st.network(at.e.Network)
-		reply.Endpoint, reply.UnknownService = st.row(at.e, n), at.e.namesUnknownService(n)
+		n := st.network(op.e.Network)
+		reply.Endpoint, reply.UnknownService = st.row(op.e, n), op.e.namesUnknownService(n)
 	})
 	return err
 }
@@ -110,7 +110,7 @@ func (a *Agent) attachEndpoint(
 // and requests more addresses if the lease is exhausted.
 func (a *Agent) createEndpoint(
 	ctx context.Context, id overlay.NetworkID, r overlay.AttachRequest, t target,
-) (at attaching, err error) {
+) (op attaching, err error) {
 	defer trace.StartRegion(ctx, "attach: plan").End()
 	r.MAC = a.leases.chooseMAC(id, r)
 	for {
@@ -119,8 +119,8 @@ func (a *Agent) createEndpoint(
 			if busy = st.endpoints.changing(id, r.Name); busy != nil {
 				return nil
 			}
-			if at, err = st.planEndpoint(id, r, t); err == nil {
-				at.def, at.owners, at.publish = at.n.def, at.e.owners(), at.e.Publish
+			if op, err = st.planEndpoint(id, r, t); err == nil {
+				op.def, op.owners, op.publish = op.n.def, op.e.owners(), op.e.Publish
 			}
 			return err
 		})
@@ -128,11 +128,11 @@ func (a *Agent) createEndpoint(
 			a.leases.returnIdle(ctx, id)
 		}
 		if busy == nil || err != nil {
-			return at, err
+			return op, err
 		}
 		httpjson.Waiting(ctx, "a pending operation on "+r.Name)
 		if err := await(ctx, busy, "a pending operation on "+r.Name); err != nil {
-			return at, err
+			return op, err
 		}
 	}
 }
@@ -141,10 +141,10 @@ func (a *Agent) createEndpoint(
 // endpoint's resources and registers it.
 func (st *state) planEndpoint(
 	id overlay.NetworkID, r overlay.AttachRequest, t target,
-) (at attaching, err error) {
+) (op attaching, err error) {
 	n := st.network(id)
 	if n.def.ID == "" {
-		return at, overlay.Errorf(overlay.NotFound,
+		return op, overlay.Errorf(overlay.NotFound,
 			"network %s was removed during the attach",
 			r.Network)
 	}
@@ -152,7 +152,7 @@ func (st *state) planEndpoint(
 	old, err := st.checkAttach(n, r, t)
 	switch {
 	case err != nil:
-		return at, err
+		return op, err
 	case old != nil && old.state != overlay.EndpointLost:
 		if old.allow(r.Allow) {
 			st.republishEndpoint(old)
@@ -163,19 +163,19 @@ func (st *state) planEndpoint(
 	}
 	e, err := st.allocate(n, r, t, old)
 	if err != nil {
-		return at, err
+		return op, err
 	}
-	at = attaching{
+	op = attaching{
 		e: e, n: n, wasLost: old != nil, fixedIfName: r.IfName != "",
 		first: len(st.endpoints.used(id)) == 0,
 	}
-	return at, st.register(&at)
+	return op, st.register(&op)
 }
 
 // checkAttach applies the admission rules. A workload has at most one endpoint per network, so it
 // also returns the existing endpoint if the request is a repeat or the endpoint was lost.
 func (st *state) checkAttach(n *network, r overlay.AttachRequest, t target) (old *endpoint, err error) {
-	asked := admission.Attach{
+	check := admission.Attach{
 		AttachRequest: r, Network: &n.def, Place: t.Place, NodeName: st.Name,
 		Node: st.Facts.Facts().Nodes[st.Self], Routes: t.routes, Links: t.links,
 		MACHolder: func(mac overlay.MAC) string {
@@ -184,7 +184,7 @@ func (st *state) checkAttach(n *network, r overlay.AttachRequest, t target) (old
 	}
 	for _, e := range st.endpoints {
 		if e.state != overlay.EndpointLost {
-			asked.Neighbors = append(asked.Neighbors, admission.Neighbor{
+			check.Neighbors = append(check.Neighbors, admission.Neighbor{
 				Workload: e.Workload, Network: &st.network(e.Network).def, Namespace: e.Namespace,
 				Host: e.Host, MAC: e.MAC, Tap: e.Tap.Name,
 			})
@@ -193,11 +193,11 @@ func (st *state) checkAttach(n *network, r overlay.AttachRequest, t target) (old
 			old = e
 		}
 	}
-	if err := asked.Check(); err != nil {
+	if err := check.Check(); err != nil {
 		return nil, err
 	}
 	if old == nil || old.state == overlay.EndpointLost {
-		return old, asked.CheckNew()
+		return old, check.CheckNew()
 	}
 	if option := old.differingOption(r, t); option != "" {
 		return nil, overlay.Errorf(overlay.Exists,
@@ -265,12 +265,12 @@ func (e *endpoint) differingOption(r overlay.AttachRequest, t target) string {
 func (st *state) allocate(
 	n *network, r overlay.AttachRequest, t target, lost *endpoint,
 ) (e *endpoint, err error) {
-	var kept Row
+	var previous Row
 	if lost != nil {
-		kept = lost.Row
+		previous = lost.Row
 	}
 	e = &endpoint{state: overlay.EndpointPending, Row: Row{
-		V: 1, ID: kept.ID, Network: n.def.ID, Workload: r.Name, MAC: r.MAC,
+		V: 1, ID: previous.ID, Network: n.def.ID, Workload: r.Name, MAC: r.MAC,
 		Namespace: t.NS, Make: t.Make, Host: t.Host, Boot: st.Boot, PID: t.session,
 		Started: t.start,
 		Aliases: r.Aliases, Service: r.Service, Labels: r.Labels, Priority: r.GwPriority,
@@ -279,8 +279,8 @@ func (st *state) allocate(
 	if lost == nil {
 		e.ID = overlay.NewID[overlay.EndpointID](random[[16]byte](st.Random))
 	}
-	if e.MAC.IsZero() && !st.isMACInUse(n, r, kept.MAC) {
-		e.MAC = kept.MAC
+	if e.MAC.IsZero() && !st.isMACInUse(n, r, previous.MAC) {
+		e.MAC = previous.MAC
 	}
 	if e.MAC.IsZero() && !n.def.HasNoMACs() {
 		e.MAC = overlay.MACFrom(random[[6]byte](st.Random))
@@ -291,20 +291,20 @@ func (st *state) allocate(
 	}
 	st.reclaimRequested(n, r.Name, requestedAddrs(r))
 	if err := st.reclaiming(n, func(used leases.Used) (err error) {
-		asked := leases.Request{Workload: r.Name, IP: r.IP, IP6: r.IP6, Kept: kept.IPs}
+		requested := leases.Request{Workload: r.Name, IP: r.IP, IP6: r.IP6, Kept: previous.IPs}
 		// Docker requests no IPv6 address for a container that has IPv6 disabled.
-		asked.NoIPv6 = t.Handover && r.IP.IsValid() && !r.IP6.IsValid()
-		e.IPs, err = n.held.Choose(n.def, asked, used, time.Now())
+		requested.NoIPv6 = t.Handover && r.IP.IsValid() && !r.IP6.IsValid()
+		e.IPs, err = n.held.Choose(n.def, requested, used, time.Now())
 		return err
 	}); err != nil {
 		return nil, err
 	}
 	if len(r.Publish) > 0 {
-		asked := st.portRequest(n, r, kept.Publish, t.bound)
-		if err := asked.Reachable(); err != nil {
+		requested := st.portRequest(n, r, previous.Publish, t.bound)
+		if err := requested.Reachable(); err != nil {
 			return nil, err
 		}
-		if e.Publish, err = asked.Choose(); err != nil {
+		if e.Publish, err = requested.Choose(); err != nil {
 			return nil, err
 		}
 	}
@@ -319,67 +319,67 @@ func (st *state) allocate(
 }
 
 // register signs the new endpoint's record and adds the endpoint to the plan.
-func (st *state) register(at *attaching) (err error) {
-	e, n := at.e, at.n
+func (st *state) register(op *attaching) (err error) {
+	e, n := op.e, op.n
 	if len(st.healthChecks(e)) > 0 {
 		e.Health, e.Since = overlay.HealthStarting, time.Now().Unix()
 	}
-	if at.statement, err = st.sign(e, e.record()); err != nil {
+	if op.statement, err = st.sign(e, e.record()); err != nil {
 		return err
 	}
 	if n.saved != n.revision {
 		// The cluster state is saved asynchronously, so save the network and its leases together
 		// with the endpoint that depends on them.
-		at.change.Grant = &NetworkLeases{n.def, n.leases, n.revision}
+		op.change.Grant = &NetworkLeases{n.def, n.leases, n.revision}
 		n.saved = n.revision
 	}
 	e.beginChange()
 	st.endpoints[e.ID] = e
 	if !n.synced {
 		st.fetchRecords(n.def.ID)
-		at.synced = n.done
+		op.synced = n.done
 	}
 	st.refillLease(n)
-	at.gen = st.replan()
+	op.gen = st.replan()
 	return nil
 }
 
 // activate saves the endpoint and publishes its record while the datapath programs the kernel, then
 // marks it ready. It returns the nodes that did not acknowledge the record in time.
-func (a *Agent) activate(ctx context.Context, at attaching) (silent []string, err error) {
+func (a *Agent) activate(ctx context.Context, op attaching) (unacked []string, err error) {
 	published := make(chan error, 1)
 	go func() { // finishes before activate returns
 		saving := trace.StartRegion(ctx, "attach: save")
-		err := a.save(at.change)
+		err := a.save(op.change)
 		saving.End()
-		if err == nil && at.synced != nil {
+		if err == nil && op.synced != nil {
 			// Peers may send traffic as soon as they have the record. If the workload cannot
 			// resolve the sender's address yet, it retries only after a full second.
-			err = a.waitForRemoteEntries(ctx, at)
+			err = a.waitForRemoteEntries(ctx, op)
 		}
 		if err == nil {
 			pushing := trace.StartRegion(ctx, "attach: push")
-			silent, err = a.records.publish(ctx, at.statement)
+			unacked, err = a.records.publish(ctx, op.statement)
 			pushing.End()
 		}
 		published <- err
 	}()
-	err = a.Datapath.Wait(ctx, at.gen, at.owners...)
-	if err = first(<-published, err); err == nil && at.def.HasPluginDriver() {
-		httpjson.Waiting(ctx, "driver "+at.def.Driver)
-		err = a.links.create(ctx, at.e, at.fixedIfName)
+	err = a.Datapath.Wait(ctx, op.gen, op.owners...)
+	if err = first(<-published, err); err == nil && op.def.HasPluginDriver() {
+		httpjson.Waiting(ctx, "driver "+op.def.Driver)
+		err = a.links.create(ctx, op.e, op.fixedIfName)
 	}
 	if err != nil {
 		return nil, err
 	}
 	a.Resolver.Follow()
-	return silent, a.do(context.WithoutCancel(ctx), func(st *state) {
-		at.e.state = overlay.EndpointReady
-		st.logRoutineEvent(at.e, "attached")
-		at.e.endChange()
-		st.watch(at.e)
-		st.updateHealthChecks(at.e)
-		if at.e.isExposed(st.Facts.Facts()) {
+	return unacked, a.do(context.WithoutCancel(ctx), func(st *state) {
+		op.e.state = overlay.EndpointReady
+		st.logRoutineEvent(op.e, "attached")
+		op.e.endChange()
+		st.watch(op.e)
+		st.updateHealthChecks(op.e)
+		if op.e.isExposed(st.Facts.Facts()) {
 			st.replan() // make it reachable for local workloads too
 			return
 		}
@@ -389,9 +389,9 @@ func (a *Agent) activate(ctx context.Context, at attaching) (silent []string, er
 
 // waitForRemoteEntries waits until the other participants' endpoints have been fetched and
 // programmed into the kernel.
-func (a *Agent) waitForRemoteEntries(ctx context.Context, at attaching) error {
+func (a *Agent) waitForRemoteEntries(ctx context.Context, op attaching) error {
 	select {
-	case <-at.synced:
+	case <-op.synced:
 	case <-ctx.Done():
 		return overlay.Errorf(overlay.Unavailable, "gave up waiting for the other participants: %w",
 			ctx.Err())
@@ -400,18 +400,18 @@ func (a *Agent) waitForRemoteEntries(ctx context.Context, at attaching) error {
 	if err := a.do(ctx, func(st *state) { gen = st.replan() }); err != nil {
 		return err
 	}
-	return a.Datapath.Wait(ctx, gen, at.owners...)
+	return a.Datapath.Wait(ctx, gen, op.owners...)
 }
 
 // warnings returns problems that may make the new endpoint unreachable.
-func (c *common) warnings(at attaching) (all []string) {
-	n := at.def
+func (c *common) warnings(op attaching) (all []string) {
+	n := op.def
 	// Only the first attach reports firewall problems; later ones would repeat them.
-	if at.first && !n.HasNoLinks() && !n.IsOnHostSegment() && !n.HasPluginDriver() {
+	if op.first && !n.HasNoLinks() && !n.IsOnHostSegment() && !n.HasPluginDriver() {
 		all = c.Datapath.Obstacles(!n.Internal, dataPathPorts(n, c.Facts.Facts(),
 			c.Tunnels.Tunnels())...)
 	}
-	for _, p := range ports.Unreachable(n, at.publish) {
+	for _, p := range ports.Unreachable(n, op.publish) {
 		all = append(all, ports.UnreachableWarning(n, p))
 	}
 	return all
@@ -429,21 +429,21 @@ func dataPathPorts(n overlay.Network, f *overlay.ClusterState, t plan.Tunnels) [
 }
 
 // undoAttach rolls back a failed attach.
-func (a *Agent) undoAttach(at attaching) {
+func (a *Agent) undoAttach(op attaching) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	a.skipRecord(at.Statement)
+	a.skipRecord(op.Statement)
 	_ = a.do(ctx, func(st *state) {
-		at.n.saved = 0 // the leases may not have been saved
-		if at.wasLost {
-			st.markLost(at.e)
+		op.n.saved = 0 // the leases may not have been saved
+		if op.wasLost {
+			st.markLost(op.e)
 		}
 	})
-	if at.wasLost {
+	if op.wasLost {
 		return
 	}
-	if err := a.deleteEndpoint(ctx, at.e); err != nil {
-		a.Log.Error("failed to roll back attach", "endpoint", at.e.ID, "err", err)
+	if err := a.deleteEndpoint(ctx, op.e); err != nil {
+		a.Log.Error("failed to roll back attach", "endpoint", op.e.ID, "err", err)
 	}
 }
 

@@ -97,11 +97,11 @@ type Datapath interface {
 	Routes() ([]netip.Prefix, error)
 	// Listen reports address announcements in a network until ctx is done. It first reports a zero
 	// value, after which no announcement is missed.
-	Listen(ctx context.Context, at datapath.ListenPoint, heard func(datapath.Announced)) error
+	Listen(ctx context.Context, at datapath.ListenPoint, report func(datapath.Announced)) error
 	// Unclaimed returns an error if another machine on the link's segment uses the address.
 	Unclaimed(link string, ip netip.Addr) error
 	// ListeningPorts returns the ports that host processes listen on. If among is not empty, it
-	// looks only at those ports.
+	// checks only those ports.
 	ListeningPorts(among ...datapath.PortForward) ([]datapath.Port, error)
 	// ProcessOnPort returns the name of the process that listens on a port, or "" if it is unknown.
 	ProcessOnPort(p datapath.Port) string

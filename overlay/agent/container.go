@@ -17,11 +17,11 @@ func (a *Agent) Reattach(ctx context.Context, container overlay.ContainerRef, pi
 	if err != nil {
 		return err
 	}
-	var again []overlay.AttachRequest
+	var requests []overlay.AttachRequest
 	for {
 		var busy chan struct{}
 		if err := a.do(ctx, func(st *state) {
-			again = nil
+			requests = nil
 			for _, e := range st.endpoints {
 				if e.Container != container || e.leaving != nil ||
 					e.state != overlay.EndpointLost && e.Namespace.Path == path ||
@@ -35,7 +35,7 @@ func (a *Agent) Reattach(ctx context.Context, container overlay.ContainerRef, pi
 				if e.state != overlay.EndpointLost {
 					st.markLost(e)
 				}
-				again = append(again, e.request(pid))
+				requests = append(requests, e.request(pid))
 			}
 		}); err != nil {
 			return err
@@ -47,10 +47,10 @@ func (a *Agent) Reattach(ctx context.Context, container overlay.ContainerRef, pi
 			return err
 		}
 	}
-	slices.SortFunc(again, func(x, y overlay.AttachRequest) int {
+	slices.SortFunc(requests, func(x, y overlay.AttachRequest) int {
 		return cmp.Compare(x.IfName, y.IfName)
 	})
-	for _, r := range again {
+	for _, r := range requests {
 		if _, err := a.Attach(ctx, r); err != nil {
 			return err
 		}
@@ -73,8 +73,8 @@ func (l *loop) inNamespace(ctx context.Context, path string) (all []Row, err err
 		}
 	})
 	return slices.DeleteFunc(all, func(r Row) bool { // the kernel reuses inode numbers
-		now, err := l.Datapath.Inode(r.Namespace.Path)
-		return err != nil || now != inode
+		current, err := l.Datapath.Inode(r.Namespace.Path)
+		return err != nil || current != inode
 	}), err
 }
 
@@ -97,15 +97,15 @@ func (a *Agent) shareNamespace(ctx context.Context, t *target, r overlay.AttachR
 		return err
 	}
 	t.NS.Path = existing[0].Namespace.Path
-	var asked overlay.Network
+	var network overlay.Network
 	err = a.do(ctx, func(st *state) {
 		if n := st.findNetwork(r.Network); n != nil {
-			asked = n.def
+			network = n.def
 		}
 	})
 	for _, e := range existing {
 		switch {
-		case e.Network != asked.ID:
+		case e.Network != network.ID:
 		case t.Handover && e.Container.ID != "":
 			_, err = a.Detach(ctx, overlay.DetachRequest{
 				Name: e.Workload, Network: string(e.Network), Grace: new(time.Duration),
@@ -113,7 +113,7 @@ func (a *Agent) shareNamespace(ctx context.Context, t *target, r overlay.AttachR
 		case manual && e.Container.ID == "":
 			return overlay.Errorf(overlay.Exists,
 				"the container is already attached to network %s as workload %s with interface %s; disconnect it first",
-				asked.Name, e.Workload, e.IfName)
+				network.Name, e.Workload, e.IfName)
 		}
 	}
 	return err

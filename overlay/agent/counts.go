@@ -18,16 +18,16 @@ type Counts struct {
 // Counts returns a summary of each network in which the node has an endpoint, a lease or a service.
 func (l *loop) Counts(ctx context.Context) (all []Counts, err error) {
 	err = l.do(ctx, func(st *state) {
-		at := map[overlay.NetworkID]map[overlay.EndpointState]int{}
+		byState := map[overlay.NetworkID]map[overlay.EndpointState]int{}
 		for _, e := range st.endpoints {
-			if at[e.Network] == nil {
-				at[e.Network] = map[overlay.EndpointState]int{}
+			if byState[e.Network] == nil {
+				byState[e.Network] = map[overlay.EndpointState]int{}
 			}
-			at[e.Network][st.displayState(e)]++
+			byState[e.Network][st.displayState(e)]++
 		}
 		for id, n := range st.networks {
 			c := Counts{
-				Network: n.def, Endpoints: at[id], Leased: n.held.Size(),
+				Network: n.def, Endpoints: byState[id], Leased: n.held.Size(),
 				Services: n.services.found,
 			}
 			if n.def.ID != "" && (len(c.Endpoints)+len(c.Services) > 0 || c.Leased > 0) {

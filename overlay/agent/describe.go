@@ -22,10 +22,10 @@ func (a *Agent) Describe(ctx context.Context, d overlay.Description) error {
 			if busy, err = st.claimName(d); busy != nil || err != nil {
 				return
 			}
-			for id, is := range d.Endpoints {
+			for id, desc := range d.Endpoints {
 				if e := st.endpoints[id]; e != nil && e.state == overlay.EndpointReady &&
 					e.leaving == nil {
-					st.rename(e, d.Name, is)
+					st.rename(e, d.Name, desc)
 				}
 			}
 		}); e != nil || err != nil || busy == nil {
@@ -59,12 +59,12 @@ func (st *state) claimName(d overlay.Description) (busy chan struct{}, err error
 }
 
 // rename updates an endpoint's name, aliases, labels and service.
-func (st *state) rename(e *endpoint, name string, is overlay.Described) {
-	if e.Workload == name && slices.Equal(e.Aliases, is.Aliases) &&
-		maps.Equal(e.Labels, is.Labels) && e.Service == is.Service {
+func (st *state) rename(e *endpoint, name string, desc overlay.Described) {
+	if e.Workload == name && slices.Equal(e.Aliases, desc.Aliases) &&
+		maps.Equal(e.Labels, desc.Labels) && e.Service == desc.Service {
 		return
 	}
-	e.Workload, e.Aliases, e.Labels, e.Service = name, is.Aliases, is.Labels, is.Service
+	e.Workload, e.Aliases, e.Labels, e.Service = name, desc.Aliases, desc.Labels, desc.Service
 	if e.Health == "" && len(st.healthChecks(e)) > 0 {
 		e.Health, e.Since = overlay.HealthStarting, time.Now().Unix()
 	}

@@ -24,11 +24,11 @@ func (a *Agent) Detach(
 	if err := r.Validate(); err != nil {
 		return reply, err
 	}
-	gone, err := a.endpointsOf(ctx, r.Name, r.Network)
+	matches, err := a.endpointsOf(ctx, r.Name, r.Network)
 	if err != nil {
 		return reply, err
 	}
-	if len(gone) == 0 {
+	if len(matches) == 0 {
 		if r.Network != "" {
 			return reply, overlay.Errorf(overlay.NotFound,
 				"%s is not attached to network %s on this node; list local endpoints with `heddle endpoint ls --local`",
@@ -42,44 +42,44 @@ func (a *Agent) Detach(
 	if r.Grace != nil {
 		grace = *r.Grace
 	}
-	reply.Silent, err = a.removeEndpoints(ctx, gone, grace)
+	reply.Silent, err = a.removeEndpoints(ctx, matches, grace)
 	return reply, err
 }
 
 // endpointsOf returns a workload's endpoints in the network ref, or in all networks if ref is
 // empty.
-func (a *Agent) endpointsOf(ctx context.Context, name, ref string) (all []*endpoint, err error) {
+func (a *Agent) endpointsOf(ctx context.Context, name, ref string) (matches []*endpoint, err error) {
 	err = a.do(ctx, func(st *state) {
-		var in []*network
+		var networks []*network
 		for _, e := range st.endpoints {
 			if e.Workload == name {
-				all, in = append(all, e), append(in, st.network(e.Network))
+				matches, networks = append(matches, e), append(networks, st.network(e.Network))
 			}
 		}
 		if ref != "" {
-			n, err := findAmong(st.Facts.Facts(), ref, in)
-			all = slices.DeleteFunc(all, func(e *endpoint) bool {
+			n, err := findAmong(st.Facts.Facts(), ref, networks)
+			matches = slices.DeleteFunc(matches, func(e *endpoint) bool {
 				return err != nil || e.Network != n.def.ID
 			})
 		}
 	})
-	return all, err
+	return matches, err
 }
 
 // removeEndpoints removes endpoints concurrently, so that their grace periods overlap. It returns
 // the nodes that did not acknowledge the drain, and the first error.
 func (a *Agent) removeEndpoints(
 	ctx context.Context, all []*endpoint, grace time.Duration,
-) (silent []string, err error) {
-	late, errs := make([][]string, len(all)), make([]error, len(all))
-	var each sync.WaitGroup
+) (unacked []string, err error) {
+	perEndpoint, errs := make([][]string, len(all)), make([]error, len(all))
+	var wg sync.WaitGroup
 	for i, e := range all {
-		each.Go(func() { late[i], errs[i] = a.removeEndpoint(ctx, e, grace) })
+		wg.Go(func() { perEndpoint[i], errs[i] = a.removeEndpoint(ctx, e, grace) })
 	}
-	each.Wait()
-	silent = slices.Concat(late...)
-	slices.Sort(silent)
-	return slices.Compact(silent), first(errs...)
+	wg.Wait()
+	unacked = slices.Concat(perEndpoint...)
+	slices.Sort(unacked)
+	return slices.Compact(unacked), first(errs...)
 }
 
 // removeEndpoint removes an endpoint after any pending operation on it has finished. If it is
@@ -91,9 +91,9 @@ func (a *Agent) removeEndpoint(
 	for {
 		var busy chan struct{}
 		var l *leaving
-		there := false
+		exists := false
 		if err := a.do(ctx, func(st *state) {
-			if there = st.endpoints[e.ID] == e; !there {
+			if exists = st.endpoints[e.ID] == e; !exists {
 				return
 			}
 			if l, busy = e.leaving, e.changing; l != nil {
@@ -105,7 +105,7 @@ func (a *Agent) removeEndpoint(
 					l = st.startLeaving(e, grace)
 				}
 			}
-		}); err != nil || !there {
+		}); err != nil || !exists {
 			return nil, err
 		}
 		switch {
@@ -181,15 +181,15 @@ func (a *Agent) deleteEndpoint(ctx context.Context, e *endpoint) error {
 
 // processEnded detaches the workloads that were tied to a process.
 func (a *Agent) processEnded(ctx context.Context, p probes.Process) {
-	var gone []*endpoint
+	var matches []*endpoint
 	_ = a.do(ctx, func(st *state) {
 		for _, e := range st.endpoints {
 			if e.PID == p.PID && e.Started == p.Started {
-				gone = append(gone, e)
+				matches = append(matches, e)
 			}
 		}
 	})
-	for _, e := range gone {
+	for _, e := range matches {
 		a.removeUntilDone(ctx, e)
 	}
 }
@@ -286,8 +286,8 @@ func (a *Agent) Network(id overlay.NetworkID) (def overlay.Network, mtu int, ok 
 	_ = a.do(context.Background(), func(st *state) {
 		for _, e := range st.endpoints {
 			if e.Network == id {
-				n, there := st.view().Networks[id]
-				def, mtu, ok = n.Network, n.MTU, there
+				n, exists := st.view().Networks[id]
+				def, mtu, ok = n.Network, n.MTU, exists
 				return
 			}
 		}

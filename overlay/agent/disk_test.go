@@ -23,12 +23,12 @@ type slowDisk struct {
 
 var errKilled = errors.New("killed")
 
-// slowDown blocks the writes that hold selects until free is called with their result.
-func (w *world) slowDown(hold func(Change) bool) (held <-chan struct{}, free func(error)) {
+// blockWrites blocks the writes that hold selects until unblock is called with their result.
+func (env *world) slowDown(hold func(Change) bool) (held <-chan struct{}, unblock func(error)) {
 	d := &slowDisk{hold: hold, held: make(chan struct{}, 64), release: make(chan struct{})}
-	w.set(func() { w.slow = d })
+	env.set(func() { env.slow = d })
 	return d.held, func(err error) {
-		w.set(func() { w.slow, d.err = nil, err })
+		env.set(func() { env.slow, d.err = nil, err })
 		close(d.release)
 	}
 }
@@ -39,10 +39,10 @@ func deletes(c Change) bool { return len(c.Delete) > 0 }
 func TestARepeatedAttachWaitsForTheFirst(t *testing.T) {
 	for _, outcome := range []error{nil, errKilled} {
 		synctest.Test(t, func(t *testing.T) {
-			w := newWorld()
-			a, stop := start(t, w)
+			env := newWorld()
+			a, stop := start(t, env)
 			defer stop()
-			held, free := w.slowDown(func(c Change) bool { return c.Put != nil })
+			held, unblock := env.slowDown(func(c Change) bool { return c.Put != nil })
 			attach := func(ctx context.Context) <-chan error {
 				done := make(chan error, 1)
 				go func() { _, err := a.Attach(ctx, overlay.AttachRequest{Name: "web", Network: "blue"}); done <- err }()
@@ -54,22 +54,22 @@ func TestARepeatedAttachWaitsForTheFirst(t *testing.T) {
 			impatient, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
 			if err := <-attach(impatient); overlay.KindOf(err) != overlay.Unavailable {
-				t.Errorf("a caller that gives up got %v", err)
+				t.Errorf("attach with an expired context: got %v, want kind Unavailable", err)
 			}
 			select {
 			case err := <-second:
 				t.Errorf("the second attach returned %v while the first was in progress", err)
 			default:
 			}
-			free(outcome)
+			unblock(outcome)
 			if err := <-first; !errors.Is(err, outcome) {
-				t.Errorf("the first: %v", err)
+				t.Errorf("first attach: unexpected result %v", err)
 			}
 			if err := <-second; err != nil {
-				t.Errorf("the second: %v", err)
+				t.Errorf("second attach failed: %v", err)
 			}
-			if e := w.row(t, a, "web"); e.State != overlay.EndpointReady || len(w.saved.Endpoints) != 1 {
-				t.Errorf("%+v, on the disk %+v", e, w.saved.Endpoints)
+			if e := env.row(t, a, "web"); e.State != overlay.EndpointReady || len(env.saved.Endpoints) != 1 {
+				t.Errorf("endpoint is %+v and stored endpoints are %+v; want one ready endpoint", e, env.saved.Endpoints)
 			}
 		})
 	}
@@ -78,14 +78,14 @@ func TestARepeatedAttachWaitsForTheFirst(t *testing.T) {
 // An attach succeeds while the workload's lost endpoint is being detached.
 func TestAttachDuringDetachOfLostEndpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		w.size = 8
-		a, stop := start(t, w)
+		env := newWorld()
+		env.size = 8
+		a, stop := start(t, env)
 		defer stop()
 		attachIn(t, a, "web", "/web")
-		w.set(func() { w.inodes["/web"], w.inodes["/web2"] = gone, 9 })
+		env.set(func() { env.inodes["/web"], env.inodes["/web2"] = gone, 9 })
 		time.Sleep(3 * time.Second)
-		held, free := w.slowDown(deletes)
+		held, unblock := env.slowDown(deletes)
 		detached, attached := make(chan error, 1), make(chan error, 1)
 		go func() { detached <- detach(t.Context(), a, "web", "") }()
 		<-held
@@ -94,12 +94,12 @@ func TestAttachDuringDetachOfLostEndpoint(t *testing.T) {
 			attached <- err
 		}()
 		synctest.Wait()
-		free(nil)
+		unblock(nil)
 		if err := errors.Join(<-detached, <-attached); err != nil {
 			t.Fatal(err)
 		}
-		if e := w.row(t, a, "web"); e.State != overlay.EndpointReady || e.Namespace != "/web2" || len(w.wanted(e)) == 0 {
-			t.Errorf("%+v", e)
+		if e := env.row(t, a, "web"); e.State != overlay.EndpointReady || e.Namespace != "/web2" || len(env.wanted(e)) == 0 {
+			t.Errorf("endpoint is %+v, want it ready in /web2", e)
 		}
 	})
 }
@@ -110,28 +110,28 @@ func TestReclaimedAddressStaysReclaimedAfterCrash(t *testing.T) {
 	for name, take := range map[string]func(*testing.T, *Agent, netip.Addr){
 		"released": func(t *testing.T, a *Agent, ip netip.Addr) {
 			if r, err := a.Release(t.Context(), overlay.ReleaseRequest{Network: blue, Addrs: []netip.Addr{ip}}); err != nil || r.Release == nil {
-				t.Fatalf("%+v, %v", r, err)
+				t.Fatalf("Release = %+v, %v; want a release", r, err)
 			}
 		},
-		"another's": func(t *testing.T, a *Agent, _ netip.Addr) { attach(t, a, "next") },
+		"reassigned": func(t *testing.T, a *Agent, _ netip.Addr) { attach(t, a, "next") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld()
-				w.size, w.limit = 1, 1
-				a, stop := start(t, w)
+				env := newWorld()
+				env.size, env.limit = 1, 1
+				a, stop := start(t, env)
 				web := attachIn(t, a, "web", "/web")
-				w.set(func() { w.inodes["/web"], w.inodes["/web2"] = gone, 9 })
+				env.set(func() { env.inodes["/web"], env.inodes["/web2"] = gone, 9 })
 				time.Sleep(3 * time.Second)
-				_, free := w.slowDown(func(c Change) bool { return deletes(c) && c.Released == nil && c.Put == nil })
+				_, unblock := env.slowDown(func(c Change) bool { return deletes(c) && c.Released == nil && c.Put == nil })
 				take(t, a, web.IPv4.Addr())
-				free(errKilled)
+				unblock(errKilled)
 				stop()
-				w.set(func() { w.limit = 8 })
-				a, stop = start(t, w)
+				env.set(func() { env.limit = 8 })
+				a, stop = start(t, env)
 				defer stop()
-				if again := attachIn(t, a, "web", "/web2"); again.IPv4 == web.IPv4 {
-					t.Errorf("got the old address %s again", again.IPv4)
+				if retry := attachIn(t, a, "web", "/web2"); retry.IPv4 == web.IPv4 {
+					t.Errorf("got the old address %s again", retry.IPv4)
 				}
 			})
 		})
@@ -142,28 +142,28 @@ func TestReclaimedAddressStaysReclaimedAfterCrash(t *testing.T) {
 // of its address.
 func TestFailedRollbackLeavesNoRow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		w.size, w.limit = 1, 1
-		a, stop := start(t, w)
-		w.set(func() { w.broken["eth0"] = overlay.Errorf(overlay.Exists, "foreign eth0") })
-		_, free := w.slowDown(deletes)
+		env := newWorld()
+		env.size, env.limit = 1, 1
+		a, stop := start(t, env)
+		env.set(func() { env.broken["eth0"] = overlay.Errorf(overlay.Exists, "foreign eth0") })
+		_, unblock := env.slowDown(deletes)
 		failed := make(chan error, 1)
 		go func() {
 			_, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue"})
 			failed <- err
 		}()
 		synctest.Wait()
-		free(errKilled)
+		unblock(errKilled)
 		if err := <-failed; err == nil {
-			t.Fatal("Attach succeeded")
+			t.Fatal("Attach succeeded despite a kernel error")
 		}
-		w.set(func() { delete(w.broken, "eth0") })
+		env.set(func() { delete(env.broken, "eth0") })
 		attach(t, a, "next")
 		stop()
-		a, stop = start(t, w)
+		a, stop = start(t, env)
 		defer stop()
 		if rows, err := a.Endpoints(t.Context()); err != nil || len(rows) != 1 || rows[0].Name != "next" {
-			t.Errorf("%+v, %v", rows, err)
+			t.Errorf("endpoints after a restart: %+v, %v; want only next", rows, err)
 		}
 	})
 }
@@ -171,19 +171,19 @@ func TestFailedRollbackLeavesNoRow(t *testing.T) {
 // A node that is killed while starting a new incarnation completes it at the next start.
 func TestCrashDuringNewIncarnation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		w.size = 8
-		a, stop := start(t, w)
+		env := newWorld()
+		env.size = 8
+		a, stop := start(t, env)
 		attach(t, a, "web")
 		attach(t, a, "db")
-		w.set(func() { w.stated = overlay.Version{Incarnation: 1, Number: 50} })
-		_, free := w.slowDown(func(c Change) bool { return c.Put == nil && len(c.Records) > 1 })
-		w.peersCh <- struct{}{}
+		env.set(func() { env.stated = overlay.Version{Incarnation: 1, Number: 50} })
+		_, unblock := env.slowDown(func(c Change) bool { return c.Put == nil && len(c.Records) > 1 })
+		env.peersCh <- struct{}{}
 		synctest.Wait()
-		all := func(when string) {
+		checkPublished := func(when string) {
 			t.Helper()
 			newest := map[string]uint64{}
-			for _, s := range w.published {
+			for _, s := range env.published {
 				r := record(t, s)
 				newest[r.Workload] = max(newest[r.Workload], r.Incarnation)
 			}
@@ -192,42 +192,42 @@ func TestCrashDuringNewIncarnation(t *testing.T) {
 					t.Errorf("%s was published in incarnation %d %s, want 2", name, newest[name], when)
 				}
 			}
-			w.set(func() { w.published = nil })
+			env.set(func() { env.published = nil })
 		}
 		attach(t, a, "late") // saves the new incarnation and invalidates the old one
-		all("with its first record")
-		free(errKilled)
+		checkPublished("with its first record")
+		unblock(errKilled)
 		stop()
-		_, stop = start(t, w)
+		_, stop = start(t, env)
 		defer stop()
 		synctest.Wait()
-		all("after a restart")
+		checkPublished("after a restart")
 	})
 }
 
 // A release does not fragment a lease into more ranges than fit in a signed message.
 func TestReleaseLimitsFragmentation(t *testing.T) {
-	w := newWorld()
-	w.size, w.limit = 240, 240
-	a, _ := start(t, w)
+	env := newWorld()
+	env.size, env.limit = 240, 240
+	a, _ := start(t, env)
 	attach(t, a, "web")
-	var asked []netip.Addr
+	var requested []netip.Addr
 	ip := netip.MustParseAddr("10.20.0.3")
 	for range 115 {
-		asked = append(asked, ip)
+		requested = append(requested, ip)
 		ip = ip.Next().Next()
 	}
-	r, err := a.Release(t.Context(), overlay.ReleaseRequest{Network: blue, Addrs: asked})
+	r, err := a.Release(t.Context(), overlay.ReleaseRequest{Network: blue, Addrs: requested})
 	if err != nil || r.Release == nil {
-		t.Fatalf("%+v, %v", r, err)
+		t.Fatalf("Release = %+v, %v; want a release", r, err)
 	}
 	var s overlay.Release
 	if err := r.Release.Decode(overlay.DomainRelease, &s); err != nil {
 		t.Fatal(err)
 	}
-	left, _ := overlay.Split(w.leased().Grants, s.Grants)
-	if len(s.Grants) < leases.MaxRuns/2 || len(s.Grants) > leases.MaxRuns || len(left) > leases.MaxRuns {
-		t.Errorf("released %d ranges, leaving %d in the lease", len(s.Grants), len(left))
+	remaining, _ := overlay.Split(env.leased().Grants, s.Grants)
+	if len(s.Grants) < leases.MaxRuns/2 || len(s.Grants) > leases.MaxRuns || len(remaining) > leases.MaxRuns {
+		t.Errorf("released %d ranges, leaving %d in the lease", len(s.Grants), len(remaining))
 	}
 }
 
@@ -235,21 +235,21 @@ func TestReleaseLimitsFragmentation(t *testing.T) {
 func TestCanceledDetachPublishesTombstone(t *testing.T) {
 	for range 20 { // with a canceled context, do picks a select case at random
 		synctest.Test(t, func(t *testing.T) {
-			w := newWorld()
-			a, stop := start(t, w)
+			env := newWorld()
+			a, stop := start(t, env)
 			defer stop()
 			attach(t, a, "web")
-			held, free := w.slowDown(deletes)
-			w.set(func() { w.published = nil })
+			held, unblock := env.slowDown(deletes)
+			env.set(func() { env.published = nil })
 			ctx, cancel := context.WithCancel(t.Context())
 			done := make(chan error, 1)
 			go func() { done <- detach(ctx, a, "web", "") }()
 			<-held
 			cancel()
-			free(nil)
+			unblock(nil)
 			<-done
-			if len(w.published) != 1 || !record(t, w.published[0]).Deleted {
-				t.Errorf("published %d records, want only the tombstone", len(w.published))
+			if len(env.published) != 1 || !record(t, env.published[0]).Deleted {
+				t.Errorf("published %d records, want only the tombstone", len(env.published))
 			}
 		})
 	}

@@ -25,8 +25,8 @@ const (
 	noDrain = -time.Second // skips draining, including its announcement
 )
 
-// leaving tracks a draining endpoint. The endpoint is announced as leaving so that it receives no
-// new connections, and is removed after a grace period.
+// drain tracks a draining endpoint. The endpoint is announced as leaving so that it receives no new
+// connections, and is removed after a grace period.
 type leaving struct {
 	shortened chan time.Time // carries an earlier deadline; capacity 1
 	done      chan struct{}  // closed when the removal has succeeded or failed
@@ -91,10 +91,10 @@ func (a *Agent) announceLeaving(runCtx context.Context, s statement) ([]string, 
 	}
 	ctx, cancel := context.WithTimeout(runCtx, drainAckTimeout)
 	defer cancel()
-	silent, err := a.records.publishUntil(ctx, s)
+	unacked, err := a.records.publishUntil(ctx, s)
 	// Errors in individual objects are reported to their owners.
 	_ = a.Datapath.Wait(ctx, gen)
-	return silent, err
+	return unacked, err
 }
 
 // servesUDP reports whether a published port or a service forwards UDP to the endpoint.
@@ -110,17 +110,17 @@ func (e *endpoint) servesUDP(f *overlay.ClusterState) bool {
 // finishLeaving waits until the endpoint has no connections or the grace period ends, then deletes
 // it. If the agent stops first, draining resumes at the next start.
 func (a *Agent) finishLeaving(runCtx context.Context, e *endpoint, l *leaving, end time.Time) error {
-	var stays time.Time
+	var notBefore time.Time
 	_ = a.do(runCtx, func(st *state) {
 		if e.servesUDP(st.Facts.Facts()) {
-			stays = time.Now().Add(udpReplyTime)
+			notBefore = time.Now().Add(udpReplyTime)
 		}
 		if st.planner.table.Zones()[e.Network].HasProxy() {
-			stays = time.Now().Add(proxyRefreshTime)
+			notBefore = time.Now().Add(proxyRefreshTime)
 		}
 	})
 	probes.Grace{End: end, Shortened: l.shortened}.Await(runCtx, func() (bool, error) {
-		if time.Now().Before(stays) || e.Namespace.IsVM() { // a VM's connections are not visible
+		if time.Now().Before(notBefore) || e.Namespace.IsVM() { // a VM's connections are not visible
 			return true, nil
 		}
 		return a.Workloads.Connected(e.Namespace, e.IPs)
@@ -128,9 +128,9 @@ func (a *Agent) finishLeaving(runCtx context.Context, e *endpoint, l *leaving, e
 		a.Log.Warn("failed to list workload's connections; waiting for the full grace period",
 			"workload", e.Workload, "err", err)
 	})
-	there := false
+	exists := false
 	if a.do(runCtx, func(st *state) {
-		if there = st.endpoints[e.ID] == e; !there { // its network was removed
+		if exists = st.endpoints[e.ID] == e; !exists { // its network was removed
 			e.endChange()
 		}
 	}) != nil {
@@ -138,7 +138,7 @@ func (a *Agent) finishLeaving(runCtx context.Context, e *endpoint, l *leaving, e
 			"the daemon is stopping; %s receives no new connections and will be detached after the restart",
 			e.Workload)
 	}
-	if !there {
+	if !exists {
 		return nil
 	}
 	err := a.deleteEndpoint(runCtx, e)

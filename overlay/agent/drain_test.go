@@ -13,7 +13,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/immutable"
 )
 
-// departing is a world in which a service backend is being detached.
+// drainTest is an environment in which a service backend is being detached.
 type departing struct {
 	*world
 	t    *testing.T
@@ -25,7 +25,7 @@ type departing struct {
 	late []string
 }
 
-// depart runs prepare, starts detaching a backend, and runs f shortly afterwards.
+// testDrain runs prepare, starts detaching a backend, and runs f shortly afterwards.
 func depart(t *testing.T, grace string, prepare func(*departing), f func(*departing)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -67,8 +67,8 @@ func (d *departing) detach(grace string) chan error {
 func (d *departing) wantDraining(when string) {
 	d.t.Helper()
 	e := d.row(d.t, d.a, "w1")
-	if in := backendStates(d.t, d.a); e.Health != overlay.HealthLeaving || e.State != overlay.EndpointReady || len(d.wanted(e)) == 0 || in != "w1 leaving" {
-		d.t.Errorf("%s: endpoint %+v, backends %s", when, e, in)
+	if states := backendStates(d.t, d.a); e.Health != overlay.HealthLeaving || e.State != overlay.EndpointReady || len(d.wanted(e)) == 0 || states != "w1 leaving" {
+		d.t.Errorf("%s: endpoint %+v, backends %s", when, e, states)
 	}
 	select {
 	case err := <-d.done:
@@ -98,17 +98,17 @@ func TestDetachDrainsConnections(t *testing.T) {
 	depart(t, "", nothing, func(d *departing) {
 		d.wantDraining("a connection is open")
 		time.Sleep(5 * time.Second)
-		d.wantDraining("it is still open")
+		d.wantDraining("the connection is still open")
 		set(d, func() { d.busy = false })
 		d.wantGone("the last connection closed", 0, 150*time.Millisecond)
 	})
-	depart(t, "", nothing, func(d *departing) { d.wantGone("a connection stays", defaultGrace-time.Second, defaultGrace) })
+	depart(t, "", nothing, func(d *departing) { d.wantGone("default grace period expires", defaultGrace-time.Second, defaultGrace) })
 	depart(t, "3s", nothing, func(d *departing) {
-		d.wantGone("a connection stays, with a grace", 2900*time.Millisecond, 3*time.Second)
+		d.wantGone("custom grace period expires", 2900*time.Millisecond, 3*time.Second)
 	})
-	depart(t, "0s", nothing, func(d *departing) { d.wantGone("without grace", 0, time.Millisecond) })
-	quiet := func(d *departing) { d.busy = false }
-	depart(t, "", quiet, func(d *departing) { d.wantGone("without connections", 0, 50*time.Millisecond) })
+	depart(t, "0s", nothing, func(d *departing) { d.wantGone("no grace period", 0, time.Millisecond) })
+	idle := func(d *departing) { d.busy = false }
+	depart(t, "", idle, func(d *departing) { d.wantGone("without connections", 0, 50*time.Millisecond) })
 	udp := func(d *departing) {
 		d.set(func() {
 			f := *d.facts
@@ -122,25 +122,25 @@ func TestDetachDrainsConnections(t *testing.T) {
 	depart(t, "", udp, func(d *departing) {
 		d.wantGone("with UDP replies outstanding", udpReplyTime-time.Millisecond, udpReplyTime+150*time.Millisecond)
 	})
-	unseen := func(d *departing) { d.err = errors.New("no sock_diag") }
-	depart(t, "4s", unseen, func(d *departing) { d.wantGone("connections cannot be listed", 3900*time.Millisecond, 4*time.Second) })
-	gone := func(d *departing) { d.err = overlay.Errorf(overlay.NotFound, "no namespace") }
-	depart(t, "", gone, func(d *departing) { d.wantGone("without a namespace", 0, time.Millisecond) })
+	listingFails := func(d *departing) { d.err = errors.New("no sock_diag") }
+	depart(t, "4s", listingFails, func(d *departing) { d.wantGone("connections cannot be listed", 3900*time.Millisecond, 4*time.Second) })
+	noNamespace := func(d *departing) { d.err = overlay.Errorf(overlay.NotFound, "no namespace") }
+	depart(t, "", noNamespace, func(d *departing) { d.wantGone("without a namespace", 0, time.Millisecond) })
 	for acks, at := range map[time.Duration]time.Duration{300 * time.Millisecond: 400 * time.Millisecond, time.Hour: drainAckTimeout + 100*time.Millisecond} {
 		depart(t, "", func(d *departing) { set(d, func() { d.busy, d.acks = false, acks }) }, func(d *departing) {
 			time.Sleep(min(acks, drainAckTimeout) - 10*time.Millisecond)
-			d.wantDraining("not all have acknowledged")
+			d.wantDraining("waiting for acknowledgments")
 			d.wantGone("all acknowledged or the wait timed out", 0, at-min(acks, drainAckTimeout)+50*time.Millisecond)
-			if late := len(d.late) > 0; late != (acks > drainAckTimeout) {
-				t.Errorf("silent nodes are %v", d.late)
+			if unacked := len(d.late) > 0; unacked != (acks > drainAckTimeout) {
+				t.Errorf("unexpected list of unresponsive nodes %v", d.late)
 			}
 		})
 	}
 	depart(t, "", func(d *departing) { set(d, func() { d.silent = []overlay.NodeID{other} }) }, func(d *departing) {
 		set(d, func() { d.busy = false })
-		d.wantGone("one does not acknowledge", 0, 150*time.Millisecond)
-		if !slices.Equal(d.late, []string{"bee"}) {
-			t.Errorf("silent nodes are %v", d.late)
+		d.wantGone("one node does not acknowledge", 0, 150*time.Millisecond)
+		if !slices.Equal(d.late, []string{"node-b"}) {
+			t.Errorf("unresponsive nodes are %v, want [node-b]", d.late)
 		}
 	})
 }
@@ -148,10 +148,10 @@ func TestDetachDrainsConnections(t *testing.T) {
 // A workload without a service or published ports is removed immediately, with a single record.
 func TestNoDrainWithoutClients(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		w.connected = func(string) (bool, error) { t.Error("Connected was called"); return true, nil }
-		w.serve(tcp)
-		a, stop := start(t, w)
+		env := newWorld()
+		env.connected = func(string) (bool, error) { t.Error("Connected was called"); return true, nil }
+		env.serve(tcp)
+		a, stop := start(t, env)
 		defer stop()
 		r := overlay.AttachRequest{Name: "db", Network: "blue", Netns: "/db", Labels: map[string]string{"tier": "back"}, Aliases: []string{"store"}}
 		if _, err := a.Attach(t.Context(), r); err != nil {
@@ -161,13 +161,13 @@ func TestNoDrainWithoutClients(t *testing.T) {
 		if err := detach(t.Context(), a, "db", ""); err != nil {
 			t.Fatal(err)
 		}
-		if got := w.takePublished(t); got != `"" gone` || time.Since(begin) > 0 {
+		if got := env.takePublished(t); got != `"" gone` || time.Since(begin) > 0 {
 			t.Errorf("published %s after %s", got, time.Since(begin))
 		}
 		attachTo(t, a, "web", "w1", "/w1") // so is a backend that has no possible clients
 		time.Sleep(time.Second)
-		w.takePublished(t)
-		if err := detach(t.Context(), a, "w1", ""); err != nil || w.takePublished(t) != "gone" {
+		env.takePublished(t)
+		if err := detach(t.Context(), a, "w1", ""); err != nil || env.takePublished(t) != "gone" {
 			t.Error(err)
 		}
 	})
@@ -196,7 +196,7 @@ func TestSecondDetachShortensGrace(t *testing.T) {
 			t.Errorf("a caller that gives up got %v", err)
 		}
 		d.wantDraining("a caller gave up")
-		d.wantGone("the grace is over", 8*time.Second, 9*time.Second)
+		d.wantGone("the grace period expired", 8*time.Second, 9*time.Second)
 	})
 }
 
@@ -213,14 +213,14 @@ func TestAttachWhileDraining(t *testing.T) {
 			t.Error(err)
 		}
 		if e := <-attached; e.ID == before.ID || e.IPv4 == before.IPv4 || e.Namespace != "/elsewhere" {
-			t.Errorf("%+v, before %+v", e, before)
+			t.Errorf("new endpoint is %+v, want a different ID and address from %+v", e, before)
 		}
 	})
 }
 
 // Draining resumes after a restart, with the original deadline.
 func TestRestartWhileDraining(t *testing.T) {
-	for name, away := range map[string]time.Duration{"for a moment": time.Second, "for longer": time.Minute} {
+	for name, downtime := range map[string]time.Duration{"short downtime": time.Second, "long downtime": time.Minute} {
 		depart(t, "", nothing, func(d *departing) {
 			time.Sleep(time.Second)
 			d.stop()
@@ -228,20 +228,20 @@ func TestRestartWhileDraining(t *testing.T) {
 				t.Errorf("%s: the waiting caller got %v", name, err)
 			}
 			d.takePublished(d.t)
-			time.Sleep(away)
+			time.Sleep(downtime)
 			d.a, d.stop = start(d.t, d.world)
 			begin := time.Now()
 			for len(d.row(d.t, d.a, "w1").ID) > 0 {
-				if away < defaultGrace && time.Since(begin) < 7*time.Second {
+				if downtime < defaultGrace && time.Since(begin) < 7*time.Second {
 					d.wantDraining("restarted")
 				}
 				time.Sleep(10 * time.Millisecond)
 			}
-			if took, most := time.Since(begin), max(0, defaultGrace-away)+20*time.Millisecond; took > most || d.takePublished(d.t) != `"" "leaving" gone` {
-				t.Errorf("%s: it took %s, want at most %s", name, took, most)
+			if took, limit := time.Since(begin), max(0, defaultGrace-downtime)+20*time.Millisecond; took > limit || d.takePublished(d.t) != `"" "leaving" gone` {
+				t.Errorf("%s: it took %s, want at most %s", name, took, limit)
 			}
 			if len(d.saved.Endpoints) != 1 {
-				t.Errorf("%s: on the disk: %+v", name, d.saved.Endpoints)
+				t.Errorf("%s: stored endpoints are %+v, want only the client", name, d.saved.Endpoints)
 			}
 		})
 	}
@@ -272,11 +272,11 @@ func TestDrainOnAFullDisk(t *testing.T) {
 	full := errors.New("no space left on device")
 	depart(t, "", func(d *departing) { d.set(func() { d.saveErr = full }) }, func(d *departing) {
 		if err := <-d.done; !errors.Is(err, full) {
-			t.Errorf("Detach returned %v", err)
+			t.Errorf("Detach returned %v, want the disk error", err)
 		}
 		e := d.row(d.t, d.a, "w1")
-		if in := backendStates(d.t, d.a); e.Health != "healthy" || in != "w1" || d.takePublished(d.t) != "" {
-			t.Errorf("endpoint %+v, backends %s", e, in)
+		if states := backendStates(d.t, d.a); e.Health != "healthy" || states != "w1" || d.takePublished(d.t) != "" {
+			t.Errorf("after the failed drain: endpoint %+v, backends %s; want it healthy and active", e, states)
 		}
 		d.set(func() { d.saveErr, d.probeErrs["/w1"] = nil, "refused" })
 		time.Sleep(2 * time.Second)
@@ -297,13 +297,13 @@ func TestDropWaitsForNoConnection(t *testing.T) {
 		d.takePublished(d.t)
 		begin := time.Now()
 		if err := d.a.Drop(d.t.Context()); err != nil || time.Since(begin) > time.Millisecond {
-			t.Errorf("after %s: %v", time.Since(begin), err)
+			t.Errorf("DetachAll took %s and returned %v; want immediate success", time.Since(begin), err)
 		}
 		if err := <-d.done; err != nil {
 			t.Error(err)
 		}
 		if got := d.takePublished(d.t); got != "gone gone gone" {
-			t.Errorf("published %s", got)
+			t.Errorf("published %s, want three tombstones", got)
 		}
 	})
 }

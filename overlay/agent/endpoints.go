@@ -14,7 +14,7 @@ import (
 // endpoints is the set of local endpoints.
 type endpoints map[overlay.EndpointID]*endpoint
 
-// target returns where a workload is attached, or nil.
+// target returns the location of an attached workload, or nil if it is not attached.
 func (all endpoints) target(workload string) *target {
 	for _, e := range all {
 		if e.Workload == workload && e.state != overlay.EndpointLost && e.leaving == nil {

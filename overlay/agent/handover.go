@@ -70,11 +70,11 @@ func (st *state) watch(e *endpoint) {
 // if the endpoint is busy and the caller must retry.
 func (a *Agent) finishHandover(
 	ctx context.Context, e *endpoint, ns datapath.NS, link string,
-) (over bool) {
+) (done bool) {
 	var c Change
 	if a.do(ctx, func(st *state) {
-		if over = st.endpoints[e.ID] != e || e.state == overlay.EndpointLost ||
-			e.leaving != nil; over || e.changing != nil {
+		if done = st.endpoints[e.ID] != e || e.state == overlay.EndpointLost ||
+			e.leaving != nil; done || e.changing != nil {
 			return
 		}
 		e.beginChange()
@@ -84,7 +84,7 @@ func (a *Agent) finishHandover(
 		c.Put = &row
 		st.replan()
 	}) != nil || c.Put == nil {
-		return over
+		return done
 	}
 	if err := a.save(c); err != nil {
 		a.Log.Error("failed to save workload's namespace; it will be looked up again at the next start",

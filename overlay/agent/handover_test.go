@@ -12,7 +12,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/probes"
 )
 
-// hand attaches a workload whose namespace a runtime creates later.
+// attachHandover attaches a workload whose namespace a runtime creates later.
 func hand(t *testing.T, a *Agent, name, sandbox string, ip netip.Addr) (overlay.Endpoint, error) {
 	t.Helper()
 	r, err := a.Attach(t.Context(), overlay.AttachRequest{Name: name, Network: "blue", IP: ip, Sandbox: sandbox})
@@ -20,10 +20,10 @@ func hand(t *testing.T, a *Agent, name, sandbox string, ip netip.Addr) (overlay.
 }
 
 // workloadEnd returns the planned workload side of an endpoint's veth.
-func (w *world) workloadEnd(e overlay.Endpoint) (p datapath.Peer) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for _, l := range w.config.Links {
+func (env *world) workloadEnd(e overlay.Endpoint) (p datapath.Peer) {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	for _, l := range env.config.Links {
 		if l.Owner == datapath.Owner(e.ID) {
 			p = l.Peer
 		}
@@ -35,14 +35,14 @@ func (w *world) workloadEnd(e overlay.Endpoint) (p datapath.Peer) {
 // except that its addresses are not kept when it is lost.
 func TestHandover(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		w.inodes["/sandbox"], w.inodes["/never"] = gone, gone
-		a, stop := start(t, w)
+		env := newWorld()
+		env.inodes["/sandbox"], env.inodes["/never"] = gone, gone
+		a, stop := start(t, env)
 		e, err := hand(t, a, "job", "/sandbox", netip.Addr{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if p := w.workloadEnd(e); !p.Handed || p.NS != (datapath.NS{}) || p.Name != e.Interface || !strings.HasPrefix(p.Name, handoverPrefix) {
+		if p := env.workloadEnd(e); !p.Handed || p.NS != (datapath.NS{}) || p.Name != e.Interface || !strings.HasPrefix(p.Name, handoverPrefix) {
 			t.Errorf("before the handover, the interface is planned as %+v", p)
 		}
 		if _, err := hand(t, a, "idle", "/never", netip.Addr{}); err != nil {
@@ -50,45 +50,45 @@ func TestHandover(t *testing.T) {
 		}
 		time.Sleep(5 * time.Second)
 		stop() // the handover survives a restart
-		a, stop = start(t, w)
+		a, stop = start(t, env)
 		defer stop()
-		w.set(func() { w.inodes["/sandbox"] = 5 })
+		env.set(func() { env.inodes["/sandbox"] = 5 })
 		time.Sleep(time.Second)
-		if p := w.workloadEnd(e); p.Handed || p.NS != (datapath.NS{Path: "/sandbox", Inode: 5}) || p.Name != "eth0" {
+		if p := env.workloadEnd(e); p.Handed || p.NS != (datapath.NS{Path: "/sandbox", Inode: 5}) || p.Name != "eth0" {
 			t.Errorf("after the handover, the interface is planned as %+v", p)
 		}
 		time.Sleep(handoverTimeout)
-		if left := w.row(t, a, "idle"); left.Name != "" {
-			t.Errorf("endpoint remains after the handover timed out: %+v", left)
+		if remaining := env.row(t, a, "idle"); remaining.Name != "" {
+			t.Errorf("endpoint remains after the handover timed out: %+v", remaining)
 		}
-		w.set(func() { w.inodes["/sandbox"] = gone })
+		env.set(func() { env.inodes["/sandbox"] = gone })
 		time.Sleep(2 * probes.NamespacePollInterval)
-		if left := w.row(t, a, "job"); left.Name != "" || len(w.saved.Endpoints) > 0 {
-			t.Errorf("endpoint remains without its namespace: %+v", left)
+		if remaining := env.row(t, a, "job"); remaining.Name != "" || len(env.saved.Endpoints) > 0 {
+			t.Errorf("endpoint remains without its namespace: %+v", remaining)
 		}
 	})
 }
 
 // A network without interfaces rejects a handover.
 func TestHandoverNeedsAnInterface(t *testing.T) {
-	w := newWorld()
-	w.def.Driver = overlay.DriverNone
-	a, _ := start(t, w)
-	if _, err := hand(t, a, "job", "/sandbox", netip.Addr{}); overlay.KindOf(err) != overlay.Unsupported || len(w.saved.Endpoints) > 0 {
-		t.Errorf("got %v and stored endpoints %v", err, w.saved.Endpoints)
+	env := newWorld()
+	env.def.Driver = overlay.DriverNone
+	a, _ := start(t, env)
+	if _, err := hand(t, a, "job", "/sandbox", netip.Addr{}); overlay.KindOf(err) != overlay.Unsupported || len(env.saved.Endpoints) > 0 {
+		t.Errorf("got %v and stored endpoints %v", err, env.saved.Endpoints)
 	}
 }
 
 // A reserved address goes only to the workload that it was reserved for.
 func TestReserve(t *testing.T) {
-	w := newWorld()
-	w.size = 8
-	a, _ := start(t, w)
-	reserve := func(asked string) (netip.Addr, error) {
+	env := newWorld()
+	env.size = 8
+	a, _ := start(t, env)
+	reserve := func(requested string) (netip.Addr, error) {
 		t.Helper()
 		var ip netip.Addr
-		if asked != "" {
-			ip = netip.MustParseAddr(asked)
+		if requested != "" {
+			ip = netip.MustParseAddr(requested)
 		}
 		return a.Reserve(t.Context(), blue, true, ip)
 	}
@@ -97,13 +97,13 @@ func TestReserve(t *testing.T) {
 		t.Fatal(first, err)
 	}
 	if e := attach(t, a, "web"); e.IPv4.Addr() == first {
-		t.Errorf("another workload has %s", first)
+		t.Errorf("reserved address %s was given to another workload", first)
 	}
 	if _, err := reserve(first.String()); overlay.KindOf(err) != overlay.Exists {
-		t.Errorf("it was reserved twice: %v", err)
+		t.Errorf("reserving an address twice: got %v, want kind Exists", err)
 	}
 	if _, err := reserve("10.99.0.1"); overlay.KindOf(err) != overlay.Invalid {
-		t.Errorf("an address of no subnet: %v", err)
+		t.Errorf("reserving an address outside the subnets: got %v, want kind Invalid", err)
 	}
 	if e, err := hand(t, a, "job", "/sandbox", first); err != nil || e.IPv4.Addr() != first {
 		t.Errorf("attach with the reserved address: got %s, %v", e.IPv4, err)
@@ -112,7 +112,7 @@ func TestReserve(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := reserve(first.String()); overlay.KindOf(err) != overlay.Exists {
-		t.Errorf("the address of a workload was reserved: %v", err)
+		t.Errorf("reserving a workload's address: got %v, want kind Exists", err)
 	}
 	second, err := reserve("10.20.0.7")
 	if err != nil {
@@ -128,9 +128,9 @@ func TestReserve(t *testing.T) {
 
 // Publish changes an attached workload's ports atomically.
 func TestPublishLater(t *testing.T) {
-	w := newWorld()
-	w.bound = []datapath.Port{{Proto: "tcp", Port: 22}}
-	a, _ := start(t, w)
+	env := newWorld()
+	env.bound = []datapath.Port{{Proto: "tcp", Port: 22}}
+	a, _ := start(t, env)
 	e := attach(t, a, "web")
 	for _, tc := range []struct {
 		ports []overlay.Publish
@@ -144,10 +144,10 @@ func TestPublishLater(t *testing.T) {
 	} {
 		err := a.Publish(t.Context(), e.ID, tc.ports)
 		if err != nil && overlay.KindOf(err) != tc.kind || err == nil && tc.kind != "" {
-			t.Errorf("%v: %v", tc.ports, err)
+			t.Errorf("Publish(%v): unexpected result %v", tc.ports, err)
 		}
-		if got := w.row(t, a, "web").Publish; len(got) != tc.want || len(w.hostPorts()) != tc.want {
-			t.Errorf("%v: the workload has %v, the host %v", tc.ports, got, w.hostPorts())
+		if got := env.row(t, a, "web").Publish; len(got) != tc.want || len(env.hostPorts()) != tc.want {
+			t.Errorf("after Publish(%v): the endpoint has ports %v and the host %v", tc.ports, got, env.hostPorts())
 		}
 	}
 	if err := a.Publish(t.Context(), "e9", nil); overlay.KindOf(err) != overlay.NotFound {

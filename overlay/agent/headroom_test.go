@@ -17,27 +17,27 @@ func TestPartitionedNodeCanAttach(t *testing.T) {
 		label     string
 	}{{1, 7, ""}, {3, 5, ""}, {4, 4, ""}, {9, 9, ""}, {50, 50, ""}, {1, 60, "60"}} {
 		synctest.Test(t, func(t *testing.T) {
-			w := newWorld()
-			w.size, w.limit = 8, 240
+			env := newWorld()
+			env.size, env.limit = 8, 240
 			if tt.label != "" {
-				w.def.Labels = map[string]string{overlay.LabelReserve: tt.label}
+				env.def.Labels = map[string]string{overlay.LabelReserve: tt.label}
 			}
-			a, stop := start(t, w)
+			a, stop := start(t, env)
 			defer stop()
 			add := func(from, n int) {
 				t.Helper()
 				for i := range n {
 					attach(t, a, fmt.Sprint("w", from+i))
-					<-w.publishedCh
+					<-env.publishedCh
 				}
 			}
 			add(0, tt.had)
 			synctest.Wait()
-			w.set(func() { w.down = true })
+			env.set(func() { env.down = true })
 			add(tt.had, tt.more)
-			w.set(func() { w.down = false })
+			env.set(func() { env.down = false })
 			time.Sleep(2 * maintenanceInterval)
-			w.set(func() { w.down = true })
+			env.set(func() { env.down = true })
 			add(tt.had+tt.more, tt.had+tt.more)
 		})
 	}

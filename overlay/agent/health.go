@@ -43,19 +43,19 @@ func (st *state) updateHealthChecks(e *endpoint) {
 		e.changing != nil {
 		return
 	}
-	at := probes.Endpoint{ID: e.ID, Namespace: e.Namespace, IPs: e.IPs, Stated: e.Health}
+	target := probes.Endpoint{ID: e.ID, Namespace: e.Namespace, IPs: e.IPs, Stated: e.Health}
 	if e.Namespace.IsVM() { // a VM is probed from its gateway
-		at.Namespace = datapath.Namespace{Name: overlay.Network{ID: e.Network}.NamespaceName()}.NS()
+		target.Namespace = datapath.Namespace{Name: overlay.Network{ID: e.Network}.NamespaceName()}.NS()
 	}
-	if now, known := st.health.Follow(st.runCtx, at, st.healthChecks(e)); known &&
-		now != e.Health {
+	if status, known := st.health.Follow(st.runCtx, target, st.healthChecks(e)); known &&
+		status != e.Health {
 		// Keep the timestamp if only the reason changed.
-		if health.ParseVerdict(now).State != health.ParseVerdict(e.Health).State || e.Since == 0 {
+		if health.ParseVerdict(status).State != health.ParseVerdict(e.Health).State || e.Since == 0 {
 			e.Since = time.Now().Unix()
 		}
-		e.Health = now
+		e.Health = status
 		st.Log.Info("workload health changed", "workload", e.Workload, "network",
-			st.network(e.Network).def.Name, "health", now)
+			st.network(e.Network).def.Name, "health", status)
 		st.republishEndpoint(e)
 	}
 }

@@ -12,21 +12,21 @@ import (
 )
 
 // serve adds the service web to network blue, with health check h.
-func (w *world) serve(h overlay.Health) {
+func (env *world) serve(h overlay.Health) {
 	id := overlay.ServiceID("5e000000000000000000000000000000")
-	w.set(func() {
-		f := *w.facts
+	env.set(func() {
+		f := *env.facts
 		f.Revision++
 		f.Services = immutable.Of(map[overlay.ServiceID]overlay.Service{id: {ID: id, Network: blue, Updated: f.Revision, ServiceSpec: overlay.ServiceSpec{
 			Name: "web", Mode: overlay.ModeVIP, Ports: []overlay.ServicePort{{Proto: "tcp", Port: 80, Target: 8080}}, Health: h, Selector: map[string]string{"tier": "front"},
 		}}})
-		if n, ok := w.saved.Counters[blue]; ok && n.Number > 0 {
+		if n, ok := env.saved.Counters[blue]; ok && n.Number > 0 {
 			f.Networks = immutable.Of(map[overlay.NetworkID]overlay.Network{blue: blueNet})
 		}
-		w.facts = &f
+		env.facts = &f
 	})
 	select {
-	case w.factsCh <- struct{}{}:
+	case env.factsCh <- struct{}{}:
 	default:
 	}
 }
@@ -41,12 +41,12 @@ func attachTo(t *testing.T, a *Agent, service, name, netns string) overlay.Endpo
 }
 
 // takePublished returns the health, or "gone", of each record published since the last call.
-func (w *world) takePublished(t *testing.T) string {
+func (env *world) takePublished(t *testing.T) string {
 	t.Helper()
 	var all []string
 	for {
 		select {
-		case s := <-w.publishedCh:
+		case s := <-env.publishedCh:
 			if r := record(t, s); r.Deleted {
 				all = append(all, "gone")
 			} else {
@@ -60,8 +60,8 @@ func (w *world) takePublished(t *testing.T) string {
 }
 
 // probes returns how often a namespace has been probed.
-func (w *world) probes(netns string) (n int) {
-	w.set(func() { n = w.probed[netns] })
+func (env *world) probes(netns string) (n int) {
+	env.set(func() { n = env.probed[netns] })
 	return n
 }
 
@@ -73,7 +73,7 @@ func backendStates(t *testing.T, a *Agent) string {
 		for _, s := range st.findBackends(st.network(blue), st.endpoints.in(blue), st.Peers.Claims(blue)) {
 			for _, b := range s.Backends {
 				if b.Used != (b.Out == "") || b.Since.After(time.Now()) {
-					t.Errorf("%+v", b)
+					t.Errorf("inconsistent backend %+v", b)
 				}
 				all = append(all, strings.TrimSpace(b.Workload+" "+string(b.Out)))
 			}
@@ -90,66 +90,66 @@ var tcp = overlay.Health{Kind: overlay.HealthTCP}
 // healthy when it recovers. Only changes are published.
 func TestHealth(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		w.serve(tcp)
-		a, stop := start(t, w)
-		state := func(when, told, row, inRotation string) {
+		env := newWorld()
+		env.serve(tcp)
+		a, stop := start(t, env)
+		check := func(when, wantPublished, wantHealth, wantBackends string) {
 			t.Helper()
 			synctest.Wait()
-			if got := w.takePublished(t); got != told {
-				t.Errorf("%s: published %s, want %s", when, got, told)
+			if got := env.takePublished(t); got != wantPublished {
+				t.Errorf("%s: published %s, want %s", when, got, wantPublished)
 			}
-			if got := w.row(t, a, "w1").Health; got != row {
-				t.Errorf("%s: health is %q, want %q", when, got, row)
+			if got := env.row(t, a, "w1").Health; got != wantHealth {
+				t.Errorf("%s: health is %q, want %q", when, got, wantHealth)
 			}
-			if got := backendStates(t, a); got != inRotation {
-				t.Errorf("%s: backends are %s, want %s", when, got, inRotation)
+			if got := backendStates(t, a); got != wantBackends {
+				t.Errorf("%s: backends are %s, want %s", when, got, wantBackends)
 			}
 		}
-		w.set(func() { w.probeErrs["/w1"] = "refused" })
+		env.set(func() { env.probeErrs["/w1"] = "refused" })
 		attachTo(t, a, "web", "w1", "/w1")
-		state("attached", `"starting"`, "starting", "w1 starting")
+		check("attached", `"starting"`, "starting", "w1 starting")
 		time.Sleep(25 * time.Second)
-		state("it does not start", `"starting: refused"`, "starting: refused", "w1 starting")
+		check("still starting", `"starting: refused"`, "starting: refused", "w1 starting")
 		time.Sleep(10 * time.Second)
-		state("it never starts", `"unhealthy: refused"`, "unhealthy: refused", "w1 unhealthy")
+		check("start period expired", `"unhealthy: refused"`, "unhealthy: refused", "w1 unhealthy")
 		if got := a.ServiceProblems(t.Context()); len(got) != 1 ||
 			!strings.Contains(got[0], "has no working backend") {
 			t.Errorf("problems without a working backend: %q", got)
 		}
-		w.set(func() { delete(w.probeErrs, "/w1") })
+		env.set(func() { delete(env.probeErrs, "/w1") })
 		time.Sleep(550 * time.Millisecond)
-		state("it starts", `"healthy"`, "healthy", "w1")
+		check("first probe passed", `"healthy"`, "healthy", "w1")
 		if got := a.ServiceProblems(t.Context()); len(got) > 0 {
 			t.Errorf("problems with a working backend: %q", got)
 		}
 		time.Sleep(time.Minute)
-		w.set(func() { w.probeErrs["/w1"] = "refused\nby all" })
+		env.set(func() { env.probeErrs["/w1"] = "refused\nby host" })
 		time.Sleep(1100 * time.Millisecond)
-		state("it is killed", `"unhealthy: refused by all"`, "unhealthy: refused by all", "w1 unhealthy")
-		w.set(func() { w.probeErrs["/w1"] = "otherwise" })
+		check("probes fail", `"unhealthy: refused by host"`, "unhealthy: refused by host", "w1 unhealthy")
+		env.set(func() { env.probeErrs["/w1"] = "otherwise" })
 		time.Sleep(time.Minute)
-		state("it fails for another reason", `"unhealthy: otherwise"`, "unhealthy: otherwise", "w1 unhealthy")
+		check("failure reason changed", `"unhealthy: otherwise"`, "unhealthy: otherwise", "w1 unhealthy")
 		stop()
-		a, stop = start(t, w)
+		a, stop = start(t, env)
 		time.Sleep(time.Minute)
-		state("restarted", `"unhealthy: otherwise"`, "unhealthy: otherwise", "w1 unhealthy") // the same record is republished
-		w.set(func() { delete(w.probeErrs, "/w1") })
+		check("restarted", `"unhealthy: otherwise"`, "unhealthy: otherwise", "w1 unhealthy") // the same record is republished
+		env.set(func() { delete(env.probeErrs, "/w1") })
 		time.Sleep(550 * time.Millisecond)
-		state("it is back", `"healthy"`, "healthy", "w1")
+		check("recovered", `"healthy"`, "healthy", "w1")
 		stop()
-		w.set(func() { w.probeErrs["/w1"] = "refused" })
-		a, stop = start(t, w)
+		env.set(func() { env.probeErrs["/w1"] = "refused" })
+		a, stop = start(t, env)
 		defer stop()
-		state("restarted, and its first probe failed", `"healthy"`, "healthy", "w1")
+		check("first probe after a restart failed", `"healthy"`, "healthy", "w1")
 		time.Sleep(600 * time.Millisecond)
-		state("so did the next", `"unhealthy: refused"`, "unhealthy: refused", "w1 unhealthy")
-		w.serve(overlay.Health{})
-		state("it has no check any more", `""`, "", "w1")
-		before := w.probes("/w1")
+		check("second probe failed", `"unhealthy: refused"`, "unhealthy: refused", "w1 unhealthy")
+		env.serve(overlay.Health{})
+		check("check removed", `""`, "", "w1")
+		before := env.probes("/w1")
 		time.Sleep(time.Minute)
-		if w.probes("/w1") > before {
-			t.Error("it is still probed")
+		if env.probes("/w1") > before {
+			t.Error("the workload is still probed after its check was removed")
 		}
 	})
 }
@@ -158,29 +158,29 @@ func TestHealth(t *testing.T) {
 // there is a result.
 func TestHealthCheckAddedLater(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		w.size = 8
-		w.serve(overlay.Health{})
-		a, stop := start(t, w)
+		env := newWorld()
+		env.size = 8
+		env.serve(overlay.Health{})
+		a, stop := start(t, env)
 		defer stop()
 		attachTo(t, a, "web", "w1", "/w1")
 		attachTo(t, a, "web", "w2", "/w2")
 		attachTo(t, a, "other", "w3", "/w3")
 		time.Sleep(time.Second)
-		if got := w.takePublished(t); got != `"" "" ""` {
-			t.Errorf("published %s", got)
+		if got := env.takePublished(t); got != `"" "" ""` {
+			t.Errorf("published %s, want three records without health", got)
 		}
-		w.set(func() { w.probeErrs["/w2"], w.probeErrs["/w3"] = "refused", "refused" })
-		w.serve(tcp)
+		env.set(func() { env.probeErrs["/w2"], env.probeErrs["/w3"] = "refused", "refused" })
+		env.serve(tcp)
 		synctest.Wait()
-		if got, in := w.takePublished(t), backendStates(t, a); got != `"healthy"` || !strings.Contains(in, "w1") || !strings.Contains(in, "w2") || strings.Contains(in, "unhealthy") {
+		if got, in := env.takePublished(t), backendStates(t, a); got != `"healthy"` || !strings.Contains(in, "w1") || !strings.Contains(in, "w2") || strings.Contains(in, "unhealthy") {
 			t.Errorf("published %s; backends are %s", got, in)
 		}
 		time.Sleep(550 * time.Millisecond)
-		if got := w.takePublished(t); got != `"unhealthy: refused"` {
-			t.Errorf("published %s", got)
+		if got := env.takePublished(t); got != `"unhealthy: refused"` {
+			t.Errorf("published %s, want unhealthy", got)
 		}
-		if w.probes("/w3") > 0 {
+		if env.probes("/w3") > 0 {
 			t.Error("a workload outside the service was probed")
 		}
 	})
@@ -189,9 +189,9 @@ func TestHealthCheckAddedLater(t *testing.T) {
 // A workload is healthy when it passes both its own check and its service's.
 func TestAllChecksCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		w.serve(tcp)
-		a, stop := start(t, w)
+		env := newWorld()
+		env.serve(tcp)
+		a, stop := start(t, env)
 		defer stop()
 		_, err := a.Attach(t.Context(), overlay.AttachRequest{
 			Name: "w1", Network: "blue", Netns: "/w1", Labels: map[string]string{"tier": "front"},
@@ -201,11 +201,11 @@ func TestAllChecksCount(t *testing.T) {
 			t.Fatal(err)
 		}
 		synctest.Wait()
-		if got := w.takePublished(t); got != `"starting" "healthy"` {
-			t.Errorf("published %s", got)
+		if got := env.takePublished(t); got != `"starting" "healthy"` {
+			t.Errorf("published %s, want starting and then healthy", got)
 		}
 		time.Sleep(101 * time.Second)
-		if n := w.probes("/w1"); n < 200+9 || n > 225+12 {
+		if n := env.probes("/w1"); n < 200+9 || n > 225+12 {
 			t.Errorf("there were %d probes of two checks, every 0.5 and every 10 s", n)
 		}
 	})
@@ -219,28 +219,28 @@ func TestProbesEndWithTheWorkload(t *testing.T) {
 				t.Fatal(err)
 			}
 		},
-		"lost": func(t *testing.T, w *world, a *Agent) { w.set(func() { w.inodes["/w1"] = gone }) },
-		"its network is removed": func(t *testing.T, w *world, a *Agent) {
-			w.set(func() {
-				w.facts = &overlay.ClusterState{V: 1, Revision: 99, Place: place, Nodes: map[overlay.NodeID]overlay.Node{}}
+		"lost": func(t *testing.T, env *world, a *Agent) { env.set(func() { env.inodes["/w1"] = gone }) },
+		"its network is removed": func(t *testing.T, env *world, a *Agent) {
+			env.set(func() {
+				env.facts = &overlay.ClusterState{V: 1, Revision: 99, Place: place, Nodes: map[overlay.NodeID]overlay.Node{}}
 			})
-			w.factsCh <- struct{}{}
+			env.factsCh <- struct{}{}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld()
-				w.serve(tcp)
-				a, stop := start(t, w)
+				env := newWorld()
+				env.serve(tcp)
+				a, stop := start(t, env)
 				defer stop()
 				attachTo(t, a, "web", "w1", "/w1")
 				time.Sleep(time.Minute)
-				end(t, w, a)
+				end(t, env, a)
 				time.Sleep(3 * time.Second)
-				before := w.probes("/w1")
+				before := env.probes("/w1")
 				time.Sleep(time.Minute)
-				if before < 100 || w.probes("/w1") > before {
-					t.Errorf("%d probes, then %d", before, w.probes("/w1"))
+				if before < 100 || env.probes("/w1") > before {
+					t.Errorf("%d probes before the removal and %d a minute later; want them to stop", before, env.probes("/w1"))
 				}
 			})
 		})
@@ -250,17 +250,17 @@ func TestProbesEndWithTheWorkload(t *testing.T) {
 // Health changes are published even if the disk is full.
 func TestHealthOnAFullDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		w.serve(tcp)
-		a, stop := start(t, w)
+		env := newWorld()
+		env.serve(tcp)
+		a, stop := start(t, env)
 		defer stop()
 		attachTo(t, a, "web", "w1", "/w1")
 		time.Sleep(time.Second)
-		w.takePublished(t)
-		w.set(func() { w.saveErr, w.probeErrs["/w1"] = errors.New("no space left on device"), "refused" })
+		env.takePublished(t)
+		env.set(func() { env.saveErr, env.probeErrs["/w1"] = errors.New("no space left on device"), "refused" })
 		time.Sleep(time.Minute)
-		if got := w.takePublished(t); got != `"unhealthy: refused"` {
-			t.Errorf("published %s", got)
+		if got := env.takePublished(t); got != `"unhealthy: refused"` {
+			t.Errorf("published %s, want unhealthy", got)
 		}
 	})
 }
@@ -269,22 +269,22 @@ func TestHealthOnAFullDisk(t *testing.T) {
 func TestNoNewWorkloads(t *testing.T) {
 	for _, av := range []overlay.Availability{overlay.Pause, overlay.Drain} {
 		synctest.Test(t, func(t *testing.T) {
-			w := newWorld()
-			w.size = 8
-			w.serve(tcp)
-			a, stop := start(t, w)
+			env := newWorld()
+			env.size = 8
+			env.serve(tcp)
+			a, stop := start(t, env)
 			defer stop()
 			attachTo(t, a, "web", "w1", "/w1")
 			time.Sleep(time.Second)
 			set := func(av overlay.Availability) {
-				w.set(func() {
-					f := *w.facts
+				env.set(func() {
+					f := *env.facts
 					f.Revision++
 					f.Networks = immutable.Of(map[overlay.NetworkID]overlay.Network{blue: blueNet})
-					f.Nodes = map[overlay.NodeID]overlay.Node{self: {ID: self, Name: "ay", Availability: av}}
-					w.facts = &f
+					f.Nodes = map[overlay.NodeID]overlay.Node{self: {ID: self, Name: "node-a", Availability: av}}
+					env.facts = &f
 				})
-				w.factsCh <- struct{}{}
+				env.factsCh <- struct{}{}
 				synctest.Wait()
 			}
 			set(av)
@@ -292,7 +292,7 @@ func TestNoNewWorkloads(t *testing.T) {
 			if overlay.KindOf(err) != overlay.Denied || !strings.Contains(err.Error(), string(av)) {
 				t.Errorf("%s: attaching a new workload: %v", av, err)
 			}
-			attachTo(t, a, "web", "w1", "/w1") // again
+			attachTo(t, a, "web", "w1", "/w1") // a repeated attach still succeeds
 			want := map[overlay.Availability]string{overlay.Pause: "w1", overlay.Drain: "w1 draining"}[av]
 			if got := backendStates(t, a); got != want {
 				t.Errorf("%s: backends are %s, want %s", av, got, want)

@@ -9,22 +9,22 @@ import (
 // If peers hold records that this node has forgotten, it reissues its records in a new incarnation
 // and keeps that across restarts. This holds even if it has since reached the same number.
 func TestForgottenIncarnation(t *testing.T) {
-	for _, theirs := range []uint64{9, 1} {
-		testForgottenIncarnation(t, theirs)
+	for _, peerNumber := range []uint64{9, 1} {
+		testForgottenIncarnation(t, peerNumber)
 	}
 }
 
-func testForgottenIncarnation(t *testing.T, theirs uint64) {
-	w := newWorld()
-	a, stop := start(t, w)
+func testForgottenIncarnation(t *testing.T, peerNumber uint64) {
+	env := newWorld()
+	a, stop := start(t, env)
 	e := attach(t, a, "web")
-	<-w.publishedCh
-	w.set(func() { w.stated = overlay.Version{Incarnation: 1, Number: theirs} })
-	w.peersCh <- struct{}{}
+	<-env.publishedCh
+	env.set(func() { env.stated = overlay.Version{Incarnation: 1, Number: peerNumber} })
+	env.peersCh <- struct{}{}
 	seen := map[overlay.EndpointID]overlay.Record{}
 	for range 2 {
 		var r overlay.Record
-		if err := (<-w.publishedCh).Decode(overlay.DomainRecord, &r); err != nil {
+		if err := (<-env.publishedCh).Decode(overlay.DomainRecord, &r); err != nil {
 			t.Fatal(err)
 		}
 		seen[r.Endpoint] = r
@@ -32,19 +32,19 @@ func testForgottenIncarnation(t *testing.T, theirs uint64) {
 	if r := seen[e.ID]; r.Incarnation != 2 || r.Deleted || len(r.IPs) != 2 {
 		t.Errorf("web was published as %+v", r)
 	}
-	w.set(func() { w.stated = overlay.Version{Incarnation: 2, Number: 2} })
+	env.set(func() { env.stated = overlay.Version{Incarnation: 2, Number: 2} })
 	stop()
-	a, _ = start(t, w)
-	for range len(w.saved.Records) { // stored records are republished at startup
+	a, _ = start(t, env)
+	for range len(env.saved.Records) { // stored records are republished at startup
 		select {
-		case <-w.publishedCh:
+		case <-env.publishedCh:
 		default:
 		}
 	}
 	attach(t, a, "db")
 	var r overlay.Record
 	for r.Workload != "db" {
-		if err := (<-w.publishedCh).Decode(overlay.DomainRecord, &r); err != nil {
+		if err := (<-env.publishedCh).Decode(overlay.DomainRecord, &r); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -180,9 +180,9 @@ func (l *leaseClient) forgetReleased(ctx context.Context, id overlay.NetworkID) 
 		if !known {
 			return
 		}
-		if left, less := n.held.PendingRelease(); less {
+		if pending, shrunk := n.held.PendingRelease(); shrunk {
 			c = n.change()
-			c.Grant, c.Released = &NetworkLeases{n.def, n.leases, n.revision}, &left
+			c.Grant, c.Released = &NetworkLeases{n.def, n.leases, n.revision}, &pending
 		}
 	}); err != nil || c.Grant == nil {
 		return err
@@ -209,13 +209,13 @@ func (l *leaseClient) lock(id overlay.NetworkID) (done func()) {
 }
 
 // pluginIPAMNetwork returns the network if it uses an IPAM plugin, or else nil.
-func (l *leaseClient) pluginIPAMNetwork(id overlay.NetworkID) (lent *network) {
+func (l *leaseClient) pluginIPAMNetwork(id overlay.NetworkID) (found *network) {
 	_ = l.do(context.Background(), func(st *state) {
 		if n := st.networks[id]; n != nil && n.def.HasRemoteIPAM() {
-			lent = n
+			found = n
 		}
 	})
-	return lent
+	return found
 }
 
 // returnIdle immediately releases the idle addresses of a network that uses an IPAM plugin.
@@ -286,21 +286,21 @@ func (l *leaseClient) enterIngress(
 			l.Log.Warn("failed to enter the network of an ingress service; retrying",
 				"network", name, "err", err)
 		}
-		over := false
+		done := false
 		if l.do(ctx, func(st *state) {
 			if st.networks[id] != n {
-				over = true
+				done = true
 				return
 			}
 			if err == nil {
 				st.updateNetwork(g)
 			}
-			if over = err == nil || !hasIngressService(st.Facts.Facts(), id); over {
+			if done = err == nil || !hasIngressService(st.Facts.Facts(), id); done {
 				n.entering = false
 				st.applyClusterState()
 				st.replan()
 			}
-		}) != nil || over {
+		}) != nil || done {
 			return
 		}
 		select {

@@ -81,20 +81,22 @@ func (a *Agent) watchHostListeners(ctx context.Context) {
 
 // isPublished reports whether a service publishes a port that conflicts with p.
 func isPublished(f *overlay.ClusterState, p datapath.Port) bool {
-	own := overlay.Publish{Proto: p.Proto, Port: p.Port, Addr: p.At}
+	listener := overlay.Publish{Proto: p.Proto, Port: p.Port, Addr: p.At}
 	for _, s := range f.Services.All() {
-		if slices.ContainsFunc(s.Publish, own.Clashes) {
+		if slices.ContainsFunc(s.Publish, listener.Clashes) {
 			return true
 		}
 	}
 	return false
 }
 
-// maxKept limits the results of Keeps, because finding a port's process scans all processes.
+// maxHostListeners limits the results of HostListeners, because finding a port's process scans all
+// processes.
 const maxKept = 16
 
-// Keeps returns the ports among wanted that a host process listens on, and therefore keeps.
-func (a *Agent) Keeps(wanted []overlay.Publish) (kept []overlay.KeptPort, err error) {
+// HostListeners returns the requested ports that a host process listens on. Services do not take
+// such ports over.
+func (a *Agent) Keeps(requested []overlay.Publish) (listeners []overlay.KeptPort, err error) {
 	bound, err := a.Datapath.ListeningPorts()
 	if err != nil {
 		return nil, err
@@ -102,16 +104,16 @@ func (a *Agent) Keeps(wanted []overlay.Publish) (kept []overlay.KeptPort, err er
 	seen := map[overlay.ProtoPort]bool{}
 	for _, b := range bound {
 		b = ports.Widened(b)
-		at := overlay.ProtoPort{Proto: b.Proto, Port: b.Port}
-		if seen[at] || len(kept) == maxKept || !slices.ContainsFunc(wanted,
+		key := overlay.ProtoPort{Proto: b.Proto, Port: b.Port}
+		if seen[key] || len(listeners) == maxKept || !slices.ContainsFunc(requested,
 			(overlay.Publish{Proto: b.Proto, Port: b.Port, Addr: b.At}).Clashes) {
 			continue
 		}
-		seen[at] = true
-		kept = append(kept, overlay.KeptPort{
+		seen[key] = true
+		listeners = append(listeners, overlay.KeptPort{
 			Proto: b.Proto, Port: b.Port, At: b.At,
 			Program: a.Datapath.ProcessOnPort(datapath.Port{Proto: b.Proto, Port: b.Port}),
 		})
 	}
-	return kept, nil
+	return listeners, nil
 }

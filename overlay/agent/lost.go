@@ -32,20 +32,20 @@ func (a *Agent) watchNamespaces(ctx context.Context) {
 // checkNamespaces checks the namespaces of one workload, or of all if workload is empty. It reports
 // whether any endpoint is in a namespace that heddle did not create.
 func (l *loop) checkNamespaces(ctx context.Context, workload string) (external bool) {
-	given := map[overlay.EndpointID]datapath.NS{}
+	namespaces := map[overlay.EndpointID]datapath.NS{}
 	_ = l.do(ctx, func(st *state) {
 		for id, e := range st.endpoints {
 			external = external || e.hasExternalNamespace()
 			if e.state == overlay.EndpointReady && e.hasExternalNamespace() && e.HostIfName == "" &&
 				(workload == "" || e.Workload == workload) {
-				given[id] = e.Namespace
+				namespaces[id] = e.Namespace
 			}
 		}
 	})
-	if gone := probes.Missing(given, l.Datapath.Inode); len(gone) > 0 {
+	if gone := probes.Missing(namespaces, l.Datapath.Inode); len(gone) > 0 {
 		_ = l.do(ctx, func(st *state) {
 			for _, id := range gone {
-				if e := st.endpoints[id]; e != nil && e.Namespace == given[id] {
+				if e := st.endpoints[id]; e != nil && e.Namespace == namespaces[id] {
 					st.namespaceGone(e)
 				}
 			}
@@ -121,16 +121,16 @@ func (st *state) dropLost(e *endpoint) {
 
 // reclaimLostAddresses drops the lost endpoints that hold one of addrs or, if addrs is empty, up to
 // want of them. It reports whether it dropped any.
-func (st *state) reclaimLostAddresses(n *network, want int, addrs []netip.Addr) (any bool) {
+func (st *state) reclaimLostAddresses(n *network, want int, addrs []netip.Addr) (dropped bool) {
 	for _, e := range st.endpoints.lost(n.def.ID) {
-		named := slices.ContainsFunc(e.IPs, func(ip netip.Addr) bool {
+		requested := slices.ContainsFunc(e.IPs, func(ip netip.Addr) bool {
 			return slices.Contains(addrs, ip)
 		})
-		if named || want > 0 && len(addrs) == 0 {
+		if requested || want > 0 && len(addrs) == 0 {
 			st.dropLost(e)
 			want--
-			any = true
+			dropped = true
 		}
 	}
-	return any
+	return dropped
 }

@@ -19,7 +19,7 @@ func attachIn(t *testing.T, a *Agent, name, netns string) overlay.Endpoint {
 	return r.Endpoint
 }
 
-func (w *world) row(t *testing.T, a *Agent, name string) overlay.Endpoint {
+func (env *world) row(t *testing.T, a *Agent, name string) overlay.Endpoint {
 	t.Helper()
 	rows, err := a.Endpoints(t.Context())
 	if err != nil {
@@ -37,48 +37,48 @@ func (w *world) row(t *testing.T, a *Agent, name string) overlay.Endpoint {
 // addresses and MAC are kept for the same name; then they are freed.
 func TestLostNamespaces(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		w.size = 8
-		a, stop := start(t, w)
+		env := newWorld()
+		env.size = 8
+		a, stop := start(t, env)
 		defer stop()
 		web, db := attachIn(t, a, "web", "/web"), attachIn(t, a, "db", "/db")
-		attach(t, a, "made") // heddle recreates namespaces that it created
+		attach(t, a, "managed") // heddle recreates namespaces that it created
 		time.Sleep(5 * time.Second)
 		for range 3 {
-			<-w.publishedCh
+			<-env.publishedCh
 		}
-		w.set(func() { w.inodes["/web"], w.inodes["/db"], w.inodes["/run/netns/made"] = gone, 8, gone })
+		env.set(func() { env.inodes["/web"], env.inodes["/db"], env.inodes["/run/netns/managed"] = gone, 8, gone })
 		time.Sleep(2 * time.Second)
 		for _, e := range []overlay.Endpoint{web, db} {
-			r := record(t, <-w.publishedCh)
-			if got := w.row(t, a, e.Name); !r.Deleted || got.State != overlay.EndpointLost || got.IPv4 != e.IPv4 {
-				t.Errorf("%s: %+v, and a record %+v", e.Name, got, r)
+			r := record(t, <-env.publishedCh)
+			if got := env.row(t, a, e.Name); !r.Deleted || got.State != overlay.EndpointLost || got.IPv4 != e.IPv4 {
+				t.Errorf("%s: endpoint %+v, record %+v; want a lost endpoint and a tombstone", e.Name, got, r)
 			}
 		}
-		if s := w.row(t, a, "made").State; s != overlay.EndpointReady {
+		if s := env.row(t, a, "managed").State; s != overlay.EndpointReady {
 			t.Errorf("the workload in heddle's namespace is %s", s)
 		}
-		if n := len(w.wanted(web)) + len(w.wanted(db)); n != 0 {
+		if n := len(env.wanted(web)) + len(env.wanted(db)); n != 0 {
 			t.Errorf("%d links of lost endpoints are still planned", n)
 		}
 		if e := attach(t, a, "new"); e.IPv4 == web.IPv4 || e.IPv4 == db.IPv4 {
-			t.Errorf("another workload got %s", e.IPv4)
+			t.Errorf("another workload got the lost address %s", e.IPv4)
 		}
-		w.set(func() { w.inodes["/web2"] = 9 })
-		again := attachIn(t, a, "web", "/web2")
-		if again.IPv4 != web.IPv4 || again.IPv6 != web.IPv6 || again.MAC != web.MAC || again.State != overlay.EndpointReady || again.Namespace != "/web2" {
-			t.Errorf("attached again: %+v, before %+v", again, web)
+		env.set(func() { env.inodes["/web2"] = 9 })
+		retry := attachIn(t, a, "web", "/web2")
+		if retry.IPv4 != web.IPv4 || retry.IPv6 != web.IPv6 || retry.MAC != web.MAC || retry.State != overlay.EndpointReady || retry.Namespace != "/web2" {
+			t.Errorf("attached again: %+v, before %+v", retry, web)
 		}
 		time.Sleep(11 * time.Minute)
-		if got := w.row(t, a, "db"); got.Name != "" {
-			t.Errorf("after 11 minutes: %+v", got)
+		if got := env.row(t, a, "db"); got.Name != "" {
+			t.Errorf("the lost endpoint has not expired after 11 minutes: %+v", got)
 		}
 		if e := attachIn(t, a, "db", "/db2"); e.IPv4 == db.IPv4 || e.ID == db.ID {
 			t.Errorf("after 11 minutes db got %s again, which should be allocated last", e.IPv4)
 		}
 		stop()
-		if len(w.saved.Endpoints) != 4 { // made, new, web, db
-			t.Errorf("on the disk: %+v", w.saved.Endpoints)
+		if len(env.saved.Endpoints) != 4 { // managed, new, web, db
+			t.Errorf("stored endpoints are %+v, want 4", env.saved.Endpoints)
 		}
 	})
 }
@@ -92,10 +92,10 @@ func record(t *testing.T, s overlay.Signed) (r overlay.Record) {
 }
 
 // wanted returns the names of the links planned for an endpoint.
-func (w *world) wanted(e overlay.Endpoint) (names []string) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for _, l := range w.config.Links {
+func (env *world) wanted(e overlay.Endpoint) (names []string) {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	for _, l := range env.config.Links {
 		if string(l.Owner) == string(e.ID) {
 			names = append(names, l.Name)
 		}
@@ -106,16 +106,16 @@ func (w *world) wanted(e overlay.Endpoint) (names []string) {
 // When the lease is full, the addresses of lost endpoints are reclaimed, oldest first.
 func TestFullLeaseReclaimsLostAddresses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		w.size, w.limit = 4, 4
-		a, stop := start(t, w)
+		env := newWorld()
+		env.size, env.limit = 4, 4
+		a, stop := start(t, env)
 		defer stop()
 		var first []overlay.Endpoint
 		for i := range 4 {
 			path := fmt.Sprint("/", i)
 			first = append(first, attachIn(t, a, fmt.Sprint("w", i), path))
 			if i < 2 {
-				w.set(func() { w.inodes[path] = gone })
+				env.set(func() { env.inodes[path] = gone })
 				time.Sleep(3 * time.Second)
 			}
 		}
@@ -127,49 +127,49 @@ func TestFullLeaseReclaimsLostAddresses(t *testing.T) {
 			t.Errorf("a manager asks for a lost workload's address: %+v, %v", r, err)
 		}
 		if _, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "more", Network: "blue"}); overlay.KindOf(err) != overlay.Exhausted {
-			t.Errorf("all are in use: %v", err)
+			t.Errorf("attach with all addresses in use: got %v, want kind Exhausted", err)
 		}
 	})
 }
 
 // After a reboot, external namespaces are lost even if their paths and inodes are reused.
 func TestReboot(t *testing.T) {
-	w := newWorld()
-	w.size = 8
-	a, stop := start(t, w)
-	web, made := attachIn(t, a, "web", "/web"), attach(t, a, "made")
+	env := newWorld()
+	env.size = 8
+	a, stop := start(t, env)
+	web, managed := attachIn(t, a, "web", "/web"), attach(t, a, "managed")
 	host, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "me", Network: "blue", Host: true})
 	if err != nil {
 		t.Fatal(err)
 	}
 	stop()
-	w.boot = "b2"
-	a, stop = start(t, w)
-	if s := w.row(t, a, "web").State; s != overlay.EndpointLost {
-		t.Errorf("web is %s", s)
+	env.boot = "b2"
+	a, stop = start(t, env)
+	if s := env.row(t, a, "web").State; s != overlay.EndpointLost {
+		t.Errorf("web is %s after a reboot, want lost", s)
 	}
-	for _, e := range []overlay.Endpoint{made, host.Endpoint} {
-		if got := w.row(t, a, e.Name); got.State != overlay.EndpointReady || got.IPv4 != e.IPv4 || len(w.wanted(e)) != 1 {
-			t.Errorf("%s: %+v", e.Name, got)
+	for _, e := range []overlay.Endpoint{managed, host.Endpoint} {
+		if got := env.row(t, a, e.Name); got.State != overlay.EndpointReady || got.IPv4 != e.IPv4 || len(env.wanted(e)) != 1 {
+			t.Errorf("%s is %+v after a reboot, want it ready with the same address", e.Name, got)
 		}
 	}
 	if e := attachIn(t, a, "web", "/web"); e.IPv4 != web.IPv4 {
 		t.Errorf("web got %s, had %s", e.IPv4, web.IPv4)
 	}
 	stop()
-	a, _ = start(t, w)
-	if e := w.row(t, a, "web"); e.State != overlay.EndpointReady || e.IPv4 != web.IPv4 {
+	a, _ = start(t, env)
+	if e := env.row(t, a, "web"); e.State != overlay.EndpointReady || e.IPv4 != web.IPv4 {
 		t.Errorf("after a restart: %+v", e)
 	}
 }
 
 // An attach to an additional network reuses the workload's location, and cannot specify another.
 func TestWorkloadHasOneNamespace(t *testing.T) {
-	w := newWorld()
-	w.size = 8
-	a, _ := start(t, w)
+	env := newWorld()
+	env.size = 8
+	a, _ := start(t, env)
 	attachIn(t, a, "web", "/web")
-	w.set(func() { w.inodes["/other"] = 9 })
+	env.set(func() { env.inodes["/other"] = 9 })
 	for _, tc := range []struct {
 		r    overlay.AttachRequest
 		kind overlay.Kind
@@ -179,7 +179,7 @@ func TestWorkloadHasOneNamespace(t *testing.T) {
 		{overlay.AttachRequest{Name: "db", Network: "blue", Connect: true}, overlay.NotFound},
 	} {
 		if _, err := a.Attach(t.Context(), tc.r); overlay.KindOf(err) != tc.kind {
-			t.Errorf("%+v: %v", tc.r, err)
+			t.Errorf("Attach(%+v): wrong error kind: %v", tc.r, err)
 		}
 	}
 	r, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue", Connect: true})
@@ -190,9 +190,9 @@ func TestWorkloadHasOneNamespace(t *testing.T) {
 
 // A name is rejected only if its namespace would be one of heddle's own.
 func TestNamesWithHeddlePrefix(t *testing.T) {
-	w := newWorld()
-	w.size = 8
-	a, _ := start(t, w)
+	env := newWorld()
+	env.size = 8
+	a, _ := start(t, env)
 	for _, r := range []overlay.AttachRequest{
 		{Name: "heddle-web", Network: "blue"},
 		{Name: "heddle-wg0", Network: "blue"},
@@ -213,23 +213,23 @@ func TestNamesWithHeddlePrefix(t *testing.T) {
 }
 
 func TestAttachHost(t *testing.T) {
-	w := newWorld()
-	w.size = 8
-	w.links = []string{"lo", "eth0", "heddle0"}
-	a, _ := start(t, w)
-	w.routes = []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}
+	env := newWorld()
+	env.size = 8
+	env.links = []string{"lo", "eth0", "heddle0"}
+	a, _ := start(t, env)
+	env.routes = []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}
 	_, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "me", Network: "blue", Host: true})
 	if overlay.KindOf(err) != overlay.Exists {
-		t.Fatalf("a host route overlaps: %v", err)
+		t.Fatalf("attach with an overlapping host route: got %v, want kind Exists", err)
 	}
-	w.routes = []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}
+	env.routes = []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}
 	r, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "me", Network: "blue", Host: true})
 	if err != nil || r.Endpoint.Interface != "heddle1" || r.Endpoint.Namespace != "" {
-		t.Fatalf("%+v, %v", r.Endpoint, err)
+		t.Fatalf("Attach = %+v, %v; want interface heddle1 in the host's namespace", r.Endpoint, err)
 	}
-	for _, route := range w.config.Routes {
+	for _, route := range env.config.Routes {
 		if route.NS.Path == "" && !route.Prefix.Addr().IsLoopback() && !route.Pinned {
-			t.Errorf("the host gets a route %v", route)
+			t.Errorf("unexpected host route %v", route)
 		}
 	}
 }

@@ -20,10 +20,10 @@ func claim(node overlay.NodeID, endpoint, ip string, mac overlay.MAC) *overlay.C
 }
 
 // vtepsFor returns the VTEPs of the planned FDB entries for a MAC address.
-func (w *world) vtepsFor(mac overlay.MAC) (to []string) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for _, f := range w.config.FDB {
+func (env *world) vtepsFor(mac overlay.MAC) (to []string) {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	for _, f := range env.config.FDB {
 		if overlay.MAC(f.MAC) == mac {
 			to = append(to, f.VTEP.String())
 		}
@@ -34,55 +34,55 @@ func (w *world) vtepsFor(mac overlay.MAC) (to []string) {
 // A node that claims a MAC address already in use receives none of its frames, and the conflict is
 // reported.
 func TestFirstClaimantKeepsMAC(t *testing.T) {
-	w := newWorld()
-	w.facts.Nodes[other], w.facts.Nodes[third] = overlay.Node{ID: other, Name: "bee", Number: 2}, overlay.Node{ID: third, Name: "sea", Number: 1}
-	w.nodes = map[overlay.NodeID]overlay.NodeRecord{third: {Name: "sea", DataPath4: netip.MustParseAddr("192.0.2.3"), MTU: 1500}}
-	a, _ := start(t, w)
-	here := attach(t, a, "web")
+	env := newWorld()
+	env.facts.Nodes[other], env.facts.Nodes[third] = overlay.Node{ID: other, Name: "node-b", Number: 2}, overlay.Node{ID: third, Name: "node-c", Number: 1}
+	env.nodes = map[overlay.NodeID]overlay.NodeRecord{third: {Name: "node-c", DataPath4: netip.MustParseAddr("192.0.2.3"), MTU: 1500}}
+	a, _ := start(t, env)
+	local := attach(t, a, "web")
 	db := overlay.MAC{2, 1, 1, 1, 1, 1}
 	honest := claim(other, "db", "10.20.0.9", db)
-	hear := func(claims ...*overlay.Claim) {
+	setClaims := func(claims ...*overlay.Claim) {
 		t.Helper()
-		w.set(func() { w.claims = claims })
+		env.set(func() { env.claims = claims })
 		_ = a.do(t.Context(), func(st *state) { st.replan() })
 	}
-	hear(honest)
+	setClaims(honest)
 	for _, tt := range []struct {
 		name  string
 		mac   overlay.MAC
 		to    string
 		first string
 	}{
-		{"another node's workload", db, "192.0.2.2", "db on bee"},
-		{"a workload here", here.MAC, "invalid IP", ""},
+		{"another node's workload", db, "192.0.2.2", "db on node-b"},
+		{"a local workload", local.MAC, "invalid IP", ""},
 		{"the gateway", overlay.MAC(plan.GatewayMAC), "", "the gateway"},
-		{"another node's router", routerOf(t, w, other), "192.0.2.2", "node bee itself"},
-		{"this node's router", overlay.MAC{0xfe, 0xaa}, "", "node ay itself"},
+		{"another node's router", routerOf(t, env, other), "192.0.2.2", "node node-b itself"},
+		{"this node's router", overlay.MAC{0xfe, 0xaa}, "", "node node-a itself"},
 	} {
-		hear(honest, claim(third, "evil", "10.20.0.10", tt.mac))
-		if got := strings.Join(w.vtepsFor(tt.mac), " "); got != tt.to {
+		setClaims(honest, claim(third, "evil", "10.20.0.10", tt.mac))
+		if got := strings.Join(env.vtepsFor(tt.mac), " "); got != tt.to {
 			t.Errorf("%s: its frames go to %q, want %q", tt.name, got, tt.to)
 		}
 		lines := a.Disputes(t.Context())
-		if tt.first != "" && (len(lines) != 1 || !strings.Contains(lines[0], "evil on sea") || !strings.Contains(lines[0], tt.first+" had first")) {
-			t.Errorf("%s: disputes %q", tt.name, lines)
+		if tt.first != "" && (len(lines) != 1 || !strings.Contains(lines[0], "evil on node-c") || !strings.Contains(lines[0], tt.first+" had first")) {
+			t.Errorf("%s: unexpected conflicts %q", tt.name, lines)
 		}
 	}
-	hear(claim(third, "evil", "10.20.0.10", db))
-	if got := w.vtepsFor(db); !slices.Equal(got, []string{"192.0.2.3"}) || len(a.Disputes(t.Context())) > 0 {
+	setClaims(claim(third, "evil", "10.20.0.10", db))
+	if got := env.vtepsFor(db); !slices.Equal(got, []string{"192.0.2.3"}) || len(a.Disputes(t.Context())) > 0 {
 		t.Errorf("after the first claimant left, frames go to %v and disputes are %v", got, a.Disputes(t.Context()))
 	}
-	_, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "twin", Network: "blue", MAC: db})
-	if overlay.KindOf(err) != overlay.Exists || !strings.Contains(err.Error(), "evil on sea already uses --mac 02:01:01:01:01:01") {
-		t.Errorf("an attach with another's MAC: %v", err)
+	_, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "duplicate", Network: "blue", MAC: db})
+	if overlay.KindOf(err) != overlay.Exists || !strings.Contains(err.Error(), "evil on node-c already uses --mac 02:01:01:01:01:01") {
+		t.Errorf("attach with a MAC in use on another node: got %v, want kind Exists", err)
 	}
 }
 
 // routerOf returns the MAC address of a node's router.
-func routerOf(t *testing.T, w *world, id overlay.NodeID) overlay.MAC {
+func routerOf(t *testing.T, env *world, id overlay.NodeID) overlay.MAC {
 	t.Helper()
-	for mac, whose := range plan.Routers(w.Nodes()) {
-		if whose == "node "+w.Nodes()[id].Name+" itself" {
+	for mac, owner := range plan.Routers(env.Nodes()) {
+		if owner == "node "+env.Nodes()[id].Name+" itself" {
 			return mac
 		}
 	}

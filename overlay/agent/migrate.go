@@ -75,8 +75,8 @@ func (st *state) planMigration(
 
 // inherit copies a record's MAC and IP addresses to r, and also its service, aliases and labels
 // unless r has its own. It reports false if r requested a different MAC or IP address.
-func inherit(r *overlay.AttachRequest, remote *overlay.Record) (agrees bool) {
-	agrees = (r.MAC.IsZero() || r.MAC == remote.MAC) && !slices.ContainsFunc(requestedAddrs(*r),
+func inherit(r *overlay.AttachRequest, remote *overlay.Record) (compatible bool) {
+	compatible = (r.MAC.IsZero() || r.MAC == remote.MAC) && !slices.ContainsFunc(requestedAddrs(*r),
 		func(ip netip.Addr) bool { return !slices.Contains(remote.IPs, ip) })
 	r.MAC, r.Service = remote.MAC, cmp.Or(r.Service, remote.Service)
 	for _, ip := range remote.IPs {
@@ -92,7 +92,7 @@ func inherit(r *overlay.AttachRequest, remote *overlay.Record) (agrees bool) {
 	if len(r.Labels) == 0 {
 		r.Labels = remote.Labels
 	}
-	return agrees
+	return compatible
 }
 
 // addressFlags returns the command-line flags for the MAC and IP addresses of r.
@@ -110,7 +110,7 @@ func addressFlags(r overlay.AttachRequest) string {
 // migrateAway detaches a virtual machine that another node is taking over. It returns once that is
 // saved, without waiting the tens of milliseconds that the kernel takes to delete the interfaces.
 func (a *Agent) migrateAway(ctx context.Context, r overlay.ReleaseRequest) error {
-	for begun := false; !begun; {
+	for started := false; !started; {
 		var changed chan struct{}
 		err := a.do(ctx, func(st *state) {
 			for _, e := range st.endpoints {
@@ -118,7 +118,7 @@ func (a *Agent) migrateAway(ctx context.Context, r overlay.ReleaseRequest) error
 					!slices.Equal(e.IPs, r.Addrs) {
 					continue
 				}
-				if begun = e.changing == nil; begun {
+				if started = e.changing == nil; started {
 					st.beginMigrateAway(e)
 				}
 				changed = e.changing

@@ -14,10 +14,10 @@ import (
 type Resolver interface {
 	// SetTable sets the table to answer queries from. It does not block.
 	SetTable(*zone.Table)
-	// Follow opens and closes DNS sockets to match the latest table. When it returns, every network
+	// Sync opens and closes DNS sockets to match the latest table. When it returns, every network
 	// that exists in the kernel is served. It reports whether it must be called again
 	// periodically, to check the sockets or to retry a failure.
-	Follow() (again bool)
+	Follow() (tick bool)
 }
 
 // resolverSyncInterval bounds how long a missing DNS socket goes unnoticed.
@@ -80,16 +80,16 @@ func (e *endpoint) nameEntry() zone.Endpoint {
 
 // syncResolver keeps the resolver's sockets in sync with the networks.
 func (a *Agent) syncResolver(ctx context.Context) {
-	var again <-chan time.Time
+	var tick <-chan time.Time
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-a.tableChanged:
-		case <-again:
+		case <-tick:
 		}
-		if again = nil; a.Resolver.Follow() {
-			again = wake.Tick(resolverSyncInterval)
+		if tick = nil; a.Resolver.Follow() {
+			tick = wake.Tick(resolverSyncInterval)
 		}
 	}
 }

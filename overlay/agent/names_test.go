@@ -13,10 +13,10 @@ import (
 )
 
 // lookup returns the DNS answer that a workload gets for a name.
-func (w *world) lookup(name string) string {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	a := w.table.Client(blue, netip.MustParseAddr("10.20.0.2"))
+func (env *world) lookup(name string) string {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	a := env.table.Client(blue, netip.MustParseAddr("10.20.0.2"))
 	if a == nil {
 		return "unknown client"
 	}
@@ -27,36 +27,36 @@ func (w *world) lookup(name string) string {
 
 // A name resolves when Attach returns, and no longer when Detach returns.
 func TestNamesFollowEndpoints(t *testing.T) {
-	w := newWorld()
-	w.size = 8
-	a, _ := start(t, w)
+	env := newWorld()
+	env.size = 8
+	a, _ := start(t, env)
 	attach(t, a, "first")
 	if _, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue", Aliases: []string{"www"}}); err != nil {
 		t.Fatal(err)
 	}
 	for name, want := range map[string]string{"first": "[10.20.0.2 fd00:20::2] true", "web": "[10.20.0.3 fd00:20::3] true", "www": "[10.20.0.3 fd00:20::3] true", "nobody": "[] false"} {
-		if got := w.lookup(name); got != want {
+		if got := env.lookup(name); got != want {
 			t.Errorf("%s is %s, want %s", name, got, want)
 		}
 	}
 	if err := detach(t.Context(), a, "web", ""); err != nil {
 		t.Fatal(err)
 	}
-	if got := w.lookup("www"); got != "[] false" {
-		t.Errorf("after its detach www is %s", got)
+	if got := env.lookup("www"); got != "[] false" {
+		t.Errorf("www resolves to %s after the detach, want no answer", got)
 	}
 }
 
 // The DNS sockets are open when Attach returns.
 func TestAnAttachWaitsForTheResolver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		w.followDelay = 20 * time.Millisecond
-		a, stop := start(t, w)
+		env := newWorld()
+		env.followDelay = 20 * time.Millisecond
+		a, stop := start(t, env)
 		defer stop()
 		begin := time.Now()
 		attach(t, a, "first")
-		if took := time.Since(begin); took < w.followDelay {
+		if took := time.Since(begin); took < env.followDelay {
 			t.Errorf("Attach returned after %s, before the resolver was ready", took)
 		}
 	})
@@ -64,28 +64,28 @@ func TestAnAttachWaitsForTheResolver(t *testing.T) {
 
 // A drained node's workloads are omitted from DNS but can still send queries.
 func TestDrainedNodeIsOmittedFromDNS(t *testing.T) {
-	w := newWorld()
-	a, _ := start(t, w)
+	env := newWorld()
+	a, _ := start(t, env)
 	attach(t, a, "first")
-	w.mu.Lock()
-	f := *w.facts
+	env.mu.Lock()
+	f := *env.facts
 	f.Revision++
-	f.Nodes = map[overlay.NodeID]overlay.Node{self: {ID: self, Name: "ay", Availability: overlay.Drain}, other: f.Nodes[other]}
-	w.facts = &f
-	w.mu.Unlock()
-	w.factsCh <- struct{}{}
+	f.Nodes = map[overlay.NodeID]overlay.Node{self: {ID: self, Name: "node-a", Availability: overlay.Drain}, other: f.Nodes[other]}
+	env.facts = &f
+	env.mu.Unlock()
+	env.factsCh <- struct{}{}
 	_, err := a.Resolve(t.Context(), overlay.ResolveRequest{Name: "first", Network: "blue"})
 	for overlay.KindOf(err) != overlay.Unavailable || err == nil { // until the loop has seen the new state
 		_, err = a.Resolve(t.Context(), overlay.ResolveRequest{Name: "first", Network: "blue"})
 	}
-	if got := w.lookup("first"); got != "[] true" || !strings.Contains(err.Error(), "is active") {
-		t.Errorf("first is %s; %v", got, err)
+	if got := env.lookup("first"); got != "[] true" || !strings.Contains(err.Error(), "is active") {
+		t.Errorf("lookup of first = %s, Resolve error %v; want a known name with no address", got, err)
 	}
 }
 
 func TestResolve(t *testing.T) {
-	w := newWorld()
-	a, _ := start(t, w)
+	env := newWorld()
+	a, _ := start(t, env)
 	attach(t, a, "web")
 	for _, tc := range []struct {
 		name, network string
@@ -117,6 +117,6 @@ func TestResolve(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := a.Resolve(t.Context(), overlay.ResolveRequest{Name: "web", Network: "blue"}); overlay.KindOf(err) != overlay.NotFound {
-		t.Errorf("without a workload: %v", err)
+		t.Errorf("Resolve in a network without workloads: got %v, want kind NotFound", err)
 	}
 }

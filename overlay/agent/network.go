@@ -80,9 +80,9 @@ func (n *network) change() Change {
 // hasLeft reports whether the node participated in the network without addresses, and no longer
 // does.
 func (n *network) hasLeft(f *overlay.ClusterState, self overlay.NodeID) bool {
-	_, was := n.leases[self]
-	_, is := f.Leases[n.def.ID][self]
-	return was && !is && n.held.IsEmpty()
+	_, wasMember := n.leases[self]
+	_, isMember := f.Leases[n.def.ID][self]
+	return wasMember && !isMember && n.held.IsEmpty()
 }
 
 func (n *network) participants() []overlay.NodeID { return slices.Sorted(maps.Keys(n.leases)) }
@@ -110,7 +110,7 @@ func (st *state) updateNetwork(g NetworkLeases) *network {
 // gossip.
 func (st *state) applyClusterState() {
 	f := st.Facts.Facts()
-	if _, out := f.Removals[st.Self]; out && !st.removed {
+	if _, removed := f.Removals[st.Self]; removed && !st.removed {
 		st.removed = true
 		st.Log.Warn("this node was removed from the cluster; tearing down its overlay networks",
 			"node", st.Self)
@@ -131,21 +131,21 @@ func (st *state) applyClusterState() {
 			st.forgetNetwork(id)
 		}
 	}
-	follow := map[overlay.NetworkID][]overlay.NodeID{}
+	participants := map[overlay.NetworkID][]overlay.NodeID{}
 	for id, leases := range f.Leases { // a manager observes all networks
-		follow[id] = slices.Sorted(maps.Keys(leases))
+		participants[id] = slices.Sorted(maps.Keys(leases))
 	}
 	for id, n := range st.networks {
 		if n.def.ID == "" {
 			continue
 		}
-		follow[id] = n.participants()
+		participants[id] = n.participants()
 	}
 	var managers []overlay.NodeID
 	for _, m := range f.Managers() {
 		managers = append(managers, m.ID)
 	}
-	st.Peers.SetParticipants(follow, managers)
+	st.Peers.SetParticipants(participants, managers)
 	st.enterIngressNetworks()
 	for id, n := range st.networks { // fetching requires the participants set above
 		if n.def.ID != "" {

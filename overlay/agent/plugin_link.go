@@ -39,15 +39,15 @@ const (
 
 // pluginLink describes the endpoint to its network plugin.
 func (e *endpoint) pluginLink(def overlay.Network) PluginLink {
-	g := PluginLink{
+	link := PluginLink{
 		Endpoint: e.ID, Namespace: e.Namespace, MAC: e.MAC, IfName: e.IfName,
 		Link: e.Link,
 	}
 	for _, ip := range e.IPs {
 		s, _ := def.SubnetOf(ip)
-		g.Addrs = append(g.Addrs, netip.PrefixFrom(ip, s.Prefix.Bits()))
+		link.Addrs = append(link.Addrs, netip.PrefixFrom(ip, s.Prefix.Bits()))
 	}
-	return g
+	return link
 }
 
 // pluginLinks manages the interfaces that network plugins create.
@@ -57,23 +57,23 @@ type pluginLinks struct{ *loop }
 // caller must have called beginChange.
 func (p *pluginLinks) create(ctx context.Context, e *endpoint, fixed bool) error {
 	var def overlay.Network
-	var g PluginLink
+	var link PluginLink
 	if err := p.do(ctx, func(st *state) {
 		def = st.network(e.Network).def
-		g = e.pluginLink(def)
+		link = e.pluginLink(def)
 	}); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, pluginTimeout)
 	defer cancel()
-	g.Fixed = fixed
-	g, err := p.Drivers.Join(ctx, def, g)
+	link.Fixed = fixed
+	link, err := p.Drivers.Join(ctx, def, link)
 	if err != nil {
 		return err
 	}
 	var c Change
 	if err = p.do(context.WithoutCancel(ctx), func(st *state) {
-		e.Link, e.IfName, e.Boot = g.Link, g.IfName, st.Boot
+		e.Link, e.IfName, e.Boot = link.Link, link.IfName, st.Boot
 		row := e.Row
 		c = st.network(e.Network).change()
 		c.Put = &row
@@ -86,19 +86,19 @@ func (p *pluginLinks) create(ctx context.Context, e *endpoint, fixed bool) error
 // remove returns the endpoint's interface to its plugin, if it has one.
 func (p *pluginLinks) remove(ctx context.Context, e *endpoint) error {
 	var def overlay.Network
-	var g PluginLink
+	var link PluginLink
 	if err := p.do(ctx, func(st *state) {
 		if e.Link != "" {
 			def = st.network(e.Network).def
-			g = e.pluginLink(def)
+			link = e.pluginLink(def)
 			e.Link = ""
 		}
-	}); err != nil || g.Link == "" {
+	}); err != nil || link.Link == "" {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, pluginTimeout)
 	defer cancel()
-	if err := p.Drivers.Leave(ctx, def, g); err != nil {
+	if err := p.Drivers.Leave(ctx, def, link); err != nil {
 		return overlay.Errorf(overlay.KindOf(err),
 			"%s was detached from network %s, but notifying its driver failed: %w",
 			e.Workload, def.Name, err)
@@ -122,9 +122,9 @@ func (p *pluginLinks) repair(ctx context.Context) {
 				}
 			}
 		})
-		for e, g := range candidates {
-			links, err := p.Datapath.LinkNames(g.Namespace)
-			if err != nil || g.Link != "" && slices.Contains(links, g.IfName) {
+		for e, link := range candidates {
+			links, err := p.Datapath.LinkNames(link.Namespace)
+			if err != nil || link.Link != "" && slices.Contains(links, link.IfName) {
 				continue // a missing namespace is marked lost or recreated elsewhere
 			}
 			if err := p.recreate(ctx, e); err != nil && ctx.Err() == nil {
@@ -139,22 +139,22 @@ func (p *pluginLinks) repair(ctx context.Context) {
 
 // recreate tells the plugin to delete the endpoint's old interface, then creates a new one.
 func (p *pluginLinks) recreate(ctx context.Context, e *endpoint) error {
-	begun := false
+	started := false
 	var gen uint64
 	var def overlay.Network
-	var g PluginLink
+	var link PluginLink
 	if err := p.do(ctx, func(st *state) {
-		if begun = st.endpoints[e.ID] == e && e.changing == nil; begun {
+		if started = st.endpoints[e.ID] == e && e.changing == nil; started {
 			e.beginChange()
 			def = st.network(e.Network).def
-			g = e.pluginLink(def)
+			link = e.pluginLink(def)
 			gen = st.replan()
 		}
-	}); err != nil || !begun {
+	}); err != nil || !started {
 		return err
 	}
 	defer func() { _ = p.do(context.Background(), func(st *state) { e.endChange() }) }()
-	_ = p.Drivers.Leave(ctx, def, g) // the plugin may not know the endpoint
+	_ = p.Drivers.Leave(ctx, def, link) // the plugin may not know the endpoint
 	if e.Make != "" {
 		if err := p.Datapath.Wait(ctx, gen, plan.NamespaceOwner(e.Make)); err != nil {
 			return err

@@ -13,31 +13,31 @@ import (
 // The host's sockets are inspected only while a service publishes a port, and only for that port.
 func TestHostListenersArePolledOnlyForServices(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		a, stop := start(t, w)
+		env := newWorld()
+		a, stop := start(t, env)
 		defer stop()
 		scansIn := func(d time.Duration) (n int) {
 			synctest.Wait()
-			w.set(func() { w.portScans = 0 })
+			env.set(func() { env.portScans = 0 })
 			time.Sleep(d)
 			synctest.Wait()
-			w.set(func() { n = w.portScans })
+			env.set(func() { n = env.portScans })
 			return n
 		}
 		attach(t, a, "web")
 		if n := scansIn(10 * time.Minute); n != 0 {
 			t.Errorf("%d scans without a published port", n)
 		}
-		w.setIngress(true)
+		env.setIngress(true)
 		if n := scansIn(30 * ports.PollInterval); n != 30 {
 			t.Errorf("%d scans in 30 intervals", n)
 		}
-		w.set(func() {
-			if len(w.scanned) != 1 || w.scanned[0].Proto != "tcp" || w.scanned[0].Port != 80 {
-				t.Errorf("scanned %v, want only 80/tcp", w.scanned)
+		env.set(func() {
+			if len(env.scanned) != 1 || env.scanned[0].Proto != "tcp" || env.scanned[0].Port != 80 {
+				t.Errorf("scanned %v, want only 80/tcp", env.scanned)
 			}
 		})
-		w.setIngress(false)
+		env.setIngress(false)
 		if n := scansIn(10 * time.Minute); n != 0 {
 			t.Errorf("%d scans after the service was removed", n)
 		}

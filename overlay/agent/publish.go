@@ -11,10 +11,10 @@ import (
 
 // portRequest returns a workload's request for published ports, along with the ports in use.
 func (st *state) portRequest(
-	n *network, r overlay.AttachRequest, kept []overlay.Publish, bound []datapath.Port,
+	n *network, r overlay.AttachRequest, previous []overlay.Publish, bound []datapath.Port,
 ) ports.Request {
 	return ports.Request{
-		Network: n.def, Workload: r.Name, Ports: r.Publish, Kept: kept,
+		Network: n.def, Workload: r.Name, Ports: r.Publish, Kept: previous,
 		Held: append(st.portHolders(), ports.Programs(bound)...), Program: st.Datapath.ProcessOnPort,
 	}
 }
@@ -50,8 +50,8 @@ func (st *state) portHolders() (out []ports.Holder) {
 
 // carriesIngress reports whether the network's ingress services, if any, need it on this node.
 func (n *network) carriesIngress(self overlay.NodeID) bool {
-	_, in := n.leases[self]
-	return in && !n.def.Internal
+	_, member := n.leases[self]
+	return member && !n.def.Internal
 }
 
 // ingressNetworks returns the networks in which a service has an ingress port.
@@ -74,7 +74,7 @@ func (st *state) enterIngressNetworks() {
 			continue
 		}
 		n := st.network(s.Network)
-		if _, in := n.leases[st.Self]; in || n.entering {
+		if _, member := n.leases[st.Self]; member || n.entering {
 			continue
 		}
 		n.entering = true
@@ -94,7 +94,7 @@ func hasIngressService(f *overlay.ClusterState, id overlay.NetworkID) bool {
 
 // Publish replaces an endpoint's published ports.
 func (a *Agent) Publish(
-	ctx context.Context, id overlay.EndpointID, wanted []overlay.Publish,
+	ctx context.Context, id overlay.EndpointID, requested []overlay.Publish,
 ) error {
 	bound, err := a.Datapath.ListeningPorts()
 	if err != nil {
@@ -117,18 +117,18 @@ func (a *Agent) Publish(
 			}
 			n := st.network(e.Network)
 			before, e.Publish = e.Publish, nil // it may keep its own ports
-			now, refused := st.portRequest(n, overlay.AttachRequest{Name: e.Workload, Publish: wanted},
+			chosen, chooseErr := st.portRequest(n, overlay.AttachRequest{Name: e.Workload, Publish: requested},
 				before, bound).Choose()
-			if err = refused; err != nil {
+			if err = chooseErr; err != nil {
 				e.Publish = before
 				return
 			}
 			// Only warn, because Docker serves these ports with a process of its own.
-			for _, p := range ports.Unreachable(n.def, now) {
+			for _, p := range ports.Unreachable(n.def, chosen) {
 				st.Log.Warn(ports.UnreachableWarning(n.def, p), "workload", e.Workload)
 			}
 			e.beginChange()
-			e.Publish = now
+			e.Publish = chosen
 			row := e.Row
 			c = n.change()
 			c.Put = &row

@@ -32,11 +32,11 @@ func tcpPort(addr string, port, target uint16) overlay.Publish {
 }
 
 // hostPorts returns the planned host ports, and whether each accepts new connections.
-func (w *world) hostPorts() (all map[uint16]bool) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (env *world) hostPorts() (all map[uint16]bool) {
+	env.mu.Lock()
+	defer env.mu.Unlock()
 	all = map[uint16]bool{}
-	for _, e := range w.config.PublishedPorts {
+	for _, e := range env.config.PublishedPorts {
 		if e.Owner == plan.PublishOwner {
 			for _, p := range e.Workloads.Ports {
 				all[p.Port] = all[p.Port] || !p.To[0].Leaves
@@ -47,15 +47,15 @@ func (w *world) hostPorts() (all map[uint16]bool) {
 }
 
 func TestPublishedPortConflicts(t *testing.T) {
-	w := newWorld()
-	w.size = 8
-	a, _ := start(t, w)
+	env := newWorld()
+	env.size = 8
+	a, _ := start(t, env)
 	if _, err := attachWith(t, a, "web", tcpPort("", 8080, 80), tcpPort("192.0.2.1", 8443, 443)); err != nil {
 		t.Fatal(err)
 	}
 	for _, tt := range []struct {
-		port overlay.Publish
-		says string // expected error; empty if the port is free
+		port    overlay.Publish
+		wantErr string // expected error; empty if the port is free
 	}{
 		{tcpPort("", 8080, 80), "host port 8080/tcp is in use by workload web; choose another port or free this one"},
 		{tcpPort("192.0.2.2", 8080, 80), "host port 8080/tcp is in use by workload web; choose another port or free this one"},
@@ -66,12 +66,12 @@ func TestPublishedPortConflicts(t *testing.T) {
 	} {
 		_, err := attachWith(t, a, "db", tt.port)
 		if got := ""; err != nil {
-			if got = err.Error(); got != tt.says {
-				t.Errorf("%s: %s", tt.port, got)
+			if got = err.Error(); got != tt.wantErr {
+				t.Errorf("publishing %s: unexpected error %s", tt.port, got)
 			}
 			continue
 		}
-		if tt.says != "" {
+		if tt.wantErr != "" {
 			t.Errorf("%s was published twice", tt.port)
 		}
 		if err := detach(t.Context(), a, "db", ""); err != nil {
@@ -94,52 +94,52 @@ func TestPublishedPortConflicts(t *testing.T) {
 
 // Docker publishes a container's ports in both its IPv4-only and its IPv6-only network.
 func TestPortsOfNetworksOfOneFamily(t *testing.T) {
-	w := newWorld()
-	w.def.IPv6, w.def.Subnets = false, blueNet.Subnets[:1]
-	a, _ := start(t, w)
+	env := newWorld()
+	env.def.IPv6, env.def.Subnets = false, blueNet.Subnets[:1]
+	a, _ := start(t, env)
 	if _, err := attachWith(t, a, "web", tcpPort("", 8080, 80)); err != nil {
 		t.Fatal(err)
 	}
-	six := overlay.Network{NetworkSpec: overlay.NetworkSpec{Name: "six", IPv6: true, Subnets: blueNet.Subnets[1:]}}
-	asked := overlay.AttachRequest{Name: "web", Publish: []overlay.Publish{tcpPort("", 8080, 80), tcpPort("", 0, 81)}}
+	v6Only := overlay.Network{NetworkSpec: overlay.NetworkSpec{Name: "six", IPv6: true, Subnets: blueNet.Subnets[1:]}}
+	requested := overlay.AttachRequest{Name: "web", Publish: []overlay.Publish{tcpPort("", 8080, 80), tcpPort("", 0, 81)}}
 	for _, tt := range []struct {
 		def   overlay.Network
 		bound []datapath.Port
 		kind  overlay.Kind
 	}{
-		{six, nil, ""},
-		{six, []datapath.Port{{Proto: "tcp", Port: 8080}}, overlay.InUse},
-		{w.def, nil, overlay.InUse},
+		{v6Only, nil, ""},
+		{v6Only, []datapath.Port{{Proto: "tcp", Port: 8080}}, overlay.InUse},
+		{env.def, nil, overlay.InUse},
 		{blueNet, nil, overlay.InUse},
 	} {
 		var err error
-		if do := a.do(t.Context(), func(st *state) { _, err = st.portRequest(&network{def: tt.def}, asked, nil, tt.bound).Choose() }); do != nil {
-			t.Fatal(do)
+		if doErr := a.do(t.Context(), func(st *state) { _, err = st.portRequest(&network{def: tt.def}, requested, nil, tt.bound).Choose() }); doErr != nil {
+			t.Fatal(doErr)
 		}
 		if err != nil && overlay.KindOf(err) != tt.kind || err == nil && tt.kind != "" {
-			t.Errorf("in %s, beside %v: %v", tt.def.Name, tt.bound, err)
+			t.Errorf("network %s with host listeners %v: unexpected result %v", tt.def.Name, tt.bound, err)
 		}
 	}
 }
 
 func TestDynamicPorts(t *testing.T) {
-	w := newWorld()
-	w.bound = []datapath.Port{{Proto: "tcp", Port: 30000}, {Proto: "udp", Port: 30001}}
-	a, stop := start(t, w)
+	env := newWorld()
+	env.bound = []datapath.Port{{Proto: "tcp", Port: 30000}, {Proto: "udp", Port: 30001}}
+	a, stop := start(t, env)
 	got, err := attachWith(t, a, "web", tcpPort("", 0, 80), tcpPort("", 30002, 81), tcpPort("", 0, 82))
 	if err != nil || len(got) != 3 || got[0].Port != 30001 || got[2].Port != 30003 {
-		t.Fatalf("got %v, %v", got, err)
+		t.Fatalf("got ports %v, %v; want 30001, 30002 and 30003", got, err)
 	}
-	if again, err := attachWith(t, a, "web", tcpPort("", 0, 80), tcpPort("", 30002, 81), tcpPort("", 0, 82)); err != nil || again[0] != got[0] {
-		t.Errorf("asked again: %v, %v", again, err)
+	if retry, err := attachWith(t, a, "web", tcpPort("", 0, 80), tcpPort("", 30002, 81), tcpPort("", 0, 82)); err != nil || retry[0] != got[0] {
+		t.Errorf("repeated attach got %v, %v; want the same ports", retry, err)
 	}
 	stop()
-	a, _ = start(t, w)
+	a, _ = start(t, env)
 	rows, err := a.Endpoints(t.Context())
 	if err != nil || len(rows) != 1 || len(rows[0].Publish) != 3 || rows[0].Publish[2] != got[2] {
 		t.Errorf("after a restart: %v, %v", rows, err)
 	}
-	if p := w.hostPorts(); !p[30001] || !p[30002] || !p[30003] || len(p) != 3 {
+	if p := env.hostPorts(); !p[30001] || !p[30002] || !p[30003] || len(p) != 3 {
 		t.Errorf("planned host ports are %v", p)
 	}
 }
@@ -147,44 +147,44 @@ func TestDynamicPorts(t *testing.T) {
 // A wildcard address of a family that the network lacks causes only a warning, because it is often
 // copied from examples.
 func TestAddressesOfAnotherFamily(t *testing.T) {
-	w := newWorld()
-	w.def.IPv6, w.def.Subnets = false, blueNet.Subnets[:1]
-	a, _ := start(t, w)
+	env := newWorld()
+	env.def.IPv6, env.def.Subnets = false, blueNet.Subnets[:1]
+	a, _ := start(t, env)
 	ports := []overlay.Publish{tcpPort("0.0.0.0", 8081, 80), tcpPort("::", 8081, 80)}
 	r, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue", Publish: ports})
 	if err != nil || len(r.Warnings) != 1 || !strings.Contains(r.Warnings[0], "port [::]:8081:80/tcp is unreachable because network blue has no IPv6") {
-		t.Errorf("%v, %v", r.Warnings, err)
+		t.Errorf("got warnings %v, error %v; want one warning about IPv6", r.Warnings, err)
 	}
 	if err := a.Publish(t.Context(), r.Endpoint.ID, append(ports, tcpPort("2001:db8::1", 8083, 80))); err != nil {
-		t.Errorf("a container: %v", err)
+		t.Errorf("Publish with an unreachable address failed: %v", err)
 	}
 	if _, err := attachWith(t, a, "db", tcpPort("2001:db8::1", 8082, 80)); err == nil || !strings.Contains(err.Error(), "network blue has no IPv6") {
-		t.Errorf("at one address: %v", err)
+		t.Errorf("attach with a specific IPv6 address: got %v, want an error", err)
 	}
 }
 
 // A port range of any width is one entry. It also matches the individual ports that older versions
 // stored.
 func TestRangesOfPorts(t *testing.T) {
-	w := newWorld()
-	w.bound = []datapath.Port{{Proto: "udp", Port: 20500}}
-	a, _ := start(t, w)
+	env := newWorld()
+	env.bound = []datapath.Port{{Proto: "udp", Port: 20500}}
+	a, _ := start(t, env)
 	media := overlay.Publish{Port: 30000, Target: 30000, Count: 10000, Proto: "udp"}
-	row := []overlay.Publish{tcpPort("", 9000, 80), tcpPort("", 9001, 81), tcpPort("", 9002, 82), media}
+	requested := []overlay.Publish{tcpPort("", 9000, 80), tcpPort("", 9001, 81), tcpPort("", 9002, 82), media}
 	for range 2 {
-		got, err := attachWith(t, a, "web", row...)
+		got, err := attachWith(t, a, "web", requested...)
 		if err != nil || len(got) != 2 || got[0].Count != 3 || got[1] != media {
-			t.Fatalf("got %v, %v", got, err)
+			t.Fatalf("got ports %v, %v; want two ranges", got, err)
 		}
 	}
-	for port, says := range map[overlay.Publish]string{
+	for port, wantErr := range map[overlay.Publish]string{
 		{Port: 39000, Target: 1, Count: 2000, Proto: "udp"}: "port 39000/udp is in use by workload web",
 		{Port: 29000, Target: 1, Count: 2000, Proto: "udp"}: "port 30000/udp is in use by workload web",
 		{Port: 20000, Target: 1, Count: 1000, Proto: "udp"}: "port 20500/udp is in use by process nginx",
 		{Target: 1, Count: 300, Proto: "udp"}:               "to publish 1-300/udp",
 	} {
-		if _, err := attachWith(t, a, "db", port); err == nil || !strings.Contains(err.Error(), says) {
-			t.Errorf("%s: %v; want %q", port, err, says)
+		if _, err := attachWith(t, a, "db", port); err == nil || !strings.Contains(err.Error(), wantErr) {
+			t.Errorf("%s: %v; want %q", port, err, wantErr)
 		}
 	}
 	if got, err := attachWith(t, a, "db", overlay.Publish{Target: 1, Count: 300, Proto: "tcp"}); err != nil || got[0].Port != 30000 {
@@ -201,15 +201,15 @@ func TestRangesOfPorts(t *testing.T) {
 // client that binds the port briefly does not.
 func TestHostProcessKeepsListeningPort(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
+		env := newWorld()
 		sshd := datapath.Port{Proto: "tcp", Port: 80}
-		w.bound = []datapath.Port{sshd}
-		a, stop := start(t, w)
+		env.bound = []datapath.Port{sshd}
+		a, stop := start(t, env)
 		defer stop()
 		kept := func() (out []datapath.Port) {
-			w.mu.Lock()
-			defer w.mu.Unlock()
-			for _, e := range w.config.PublishedPorts {
+			env.mu.Lock()
+			defer env.mu.Unlock()
+			for _, e := range env.config.PublishedPorts {
 				out = append(out, e.Services.Kept...)
 			}
 			return out
@@ -217,133 +217,133 @@ func TestHostProcessKeepsListeningPort(t *testing.T) {
 		if _, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue", Service: "shop"}); err != nil {
 			t.Fatal(err)
 		}
-		w.setIngress(true)
+		env.setIngress(true)
 		synctest.Wait()
 		if got := kept(); !slices.Equal(got, []datapath.Port{sshd}) {
-			t.Fatalf("when the service is published: %v", got)
+			t.Fatalf("reserved host ports after the service is published: %v, want sshd's", got)
 		}
 		time.Sleep(ports.PollInterval / 2) // between two polls
-		w.set(func() { w.bound = nil })
+		env.set(func() { env.bound = nil })
 		time.Sleep(ports.HoldTime / 2)
 		if got := kept(); len(got) != 1 {
-			t.Errorf("while sshd restarts: %v", got)
+			t.Errorf("reserved host ports while sshd restarts: %v, want sshd's", got)
 		}
 		time.Sleep(ports.HoldTime)
 		if got := kept(); len(got) != 0 {
-			t.Errorf("without it: %v", got)
+			t.Errorf("reserved host ports after sshd has stopped: %v, want none", got)
 		}
-		w.set(func() { w.bound = []datapath.Port{sshd} })
+		env.set(func() { env.bound = []datapath.Port{sshd} })
 		time.Sleep(ports.PollInterval)
-		w.set(func() { w.bound = nil })
+		env.set(func() { env.bound = nil })
 		time.Sleep(3 * ports.PollInterval)
 		if got := kept(); len(got) != 0 {
-			t.Errorf("after a short-lived client: %v", got)
+			t.Errorf("reserved host ports after a short-lived client: %v, want none", got)
 		}
-		w.set(func() { w.bound = []datapath.Port{sshd} })
+		env.set(func() { env.bound = []datapath.Port{sshd} })
 		time.Sleep(3 * ports.PollInterval)
 		if got := kept(); len(got) != 1 {
-			t.Errorf("when it listens again: %v", got)
+			t.Errorf("reserved host ports after sshd listens again: %v, want sshd's", got)
 		}
 	})
 }
 
 func TestNothingIsPublishedFromAnInternalNetwork(t *testing.T) {
-	w := newWorld()
-	w.def.Internal = true
-	a, _ := start(t, w)
+	env := newWorld()
+	env.def.Internal = true
+	a, _ := start(t, env)
 	_, err := attachWith(t, a, "web", tcpPort("", 8080, 80))
 	if overlay.KindOf(err) != overlay.Invalid {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want kind Invalid", err)
 	}
 }
 
 // A workload with published ports is drained even if it is alone in its network.
 func TestPublishedPortsAreDrained(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
+		env := newWorld()
 		busy := true
-		w.connected = func(string) (bool, error) { return busy, nil }
-		a, stop := start(t, w)
+		env.connected = func(string) (bool, error) { return busy, nil }
+		a, stop := start(t, env)
 		defer stop()
 		if _, err := attachWith(t, a, "web", tcpPort("", 8080, 80)); err != nil {
 			t.Fatal(err)
 		}
-		if p := w.hostPorts(); !p[8080] {
+		if p := env.hostPorts(); !p[8080] {
 			t.Fatalf("planned host ports are %v", p)
 		}
 		done := make(chan error, 1)
 		go func() { done <- detach(t.Context(), a, "web", "") }()
 		time.Sleep(5 * time.Second)
-		if p := w.hostPorts(); p[8080] || len(p) != 1 {
-			t.Errorf("while draining: %v", p)
+		if p := env.hostPorts(); p[8080] || len(p) != 1 {
+			t.Errorf("host ports while draining: %v, want 8080 closed to new connections", p)
 		}
-		w.set(func() { busy = false })
+		env.set(func() { busy = false })
 		if err := <-done; err != nil {
 			t.Error(err)
 		}
-		if p := w.hostPorts(); len(p) != 0 {
-			t.Errorf("afterwards: %v", p)
+		if p := env.hostPorts(); len(p) != 0 {
+			t.Errorf("host ports after the detach: %v, want none", p)
 		}
 	})
 }
 
 // setIngress adds an ingress service to the cluster state, or removes it.
-func (w *world) setIngress(there bool) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	f := *w.facts
+func (env *world) setIngress(exists bool) {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	f := *env.facts
 	f.Revision += 10
-	f.Networks = immutable.Of(map[overlay.NetworkID]overlay.Network{blue: w.def})
+	f.Networks = immutable.Of(map[overlay.NetworkID]overlay.Network{blue: env.def})
 	f.Services = immutable.Map[overlay.ServiceID, overlay.Service]{}
-	if there {
+	if exists {
 		f.Services = immutable.Of(map[overlay.ServiceID]overlay.Service{"s1": {ID: "s1", Network: blue, ServiceSpec: overlay.ServiceSpec{
 			Name: "shop", Publish: []overlay.Publish{{Port: 80, Target: 80, Proto: "tcp", Mode: overlay.PublishIngress}},
 		}}})
 	}
-	if f.Leases = nil; w.lease.Network == blue {
-		s, _ := overlay.Sign(overlay.DomainLease, ring, w.lease)
+	if f.Leases = nil; env.lease.Network == blue {
+		s, _ := overlay.Sign(overlay.DomainLease, ring, env.lease)
 		f.Leases = map[overlay.NetworkID]map[overlay.NodeID]overlay.Signed{blue: {self: s}}
 	}
-	w.facts = &f
-	w.factsCh <- struct{}{}
+	env.facts = &f
+	env.factsCh <- struct{}{}
 }
 
 // A node enters an ingress service's network once a manager is reachable, and keeps it in the
 // kernel while the service exists.
 func TestEntersForIngress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		w.down = true
-		_, stop := start(t, w)
+		env := newWorld()
+		env.down = true
+		_, stop := start(t, env)
 		defer stop()
-		links := func() int { w.mu.Lock(); defer w.mu.Unlock(); return len(w.config.Links) }
-		w.setIngress(true)
+		links := func() int { env.mu.Lock(); defer env.mu.Unlock(); return len(env.config.Links) }
+		env.setIngress(true)
 		time.Sleep(time.Minute)
 		if n := links(); n != 0 {
 			t.Fatalf("%d links without a lease", n)
 		}
-		w.set(func() { w.down = false })
+		env.set(func() { env.down = false })
 		time.Sleep(maxEnterBackoff + time.Second)
-		if links() == 0 || len(w.lease.Grants) != 0 {
-			t.Fatalf("%d links with lease %+v", links(), w.lease)
+		if links() == 0 || len(env.lease.Grants) != 0 {
+			t.Fatalf("%d links with lease %+v", links(), env.lease)
 		}
-		grants := w.grants
-		w.setIngress(true)
+		grants := env.grants
+		env.setIngress(true)
 		time.Sleep(time.Minute)
-		if links() == 0 || w.grants != grants {
-			t.Errorf("%d links; managers were asked %d times more", links(), w.grants-grants)
+		if links() == 0 || env.grants != grants {
+			t.Errorf("%d links; managers were asked %d times more", links(), env.grants-grants)
 		}
-		w.setIngress(false)
+		env.setIngress(false)
 		time.Sleep(time.Second)
 		if n := links(); n != 0 {
 			t.Errorf("%d links without the service", n)
 		}
-		w.set(func() { w.lease = overlay.Lease{} }) // the managers revoked the lease
-		w.setIngress(false)
-		w.setIngress(true)
+		env.set(func() { env.lease = overlay.Lease{} }) // the managers revoked the lease
+		env.setIngress(false)
+		env.setIngress(true)
 		time.Sleep(time.Second)
-		if links() == 0 || w.grants != grants+1 {
-			t.Errorf("%d links when there is such a service again; managers were asked %d times", links(), w.grants-grants)
+		if links() == 0 || env.grants != grants+1 {
+			t.Errorf("after the service was recreated: %d links and %d new grants, want links and 1 grant", links(), env.grants-grants)
 		}
 	})
 }
@@ -351,18 +351,18 @@ func TestEntersForIngress(t *testing.T) {
 // Unresponsive participants delay published ports only for settleTime.
 func TestPublishedPortsSettle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		w.syncErr = errors.New("nobody answers")
-		_, stop := start(t, w)
+		env := newWorld()
+		env.syncErr = errors.New("peers are unreachable")
+		_, stop := start(t, env)
 		defer stop()
-		w.setIngress(true)
-		partial := func() (any bool) {
-			w.mu.Lock()
-			defer w.mu.Unlock()
-			for _, e := range w.config.PublishedPorts {
-				any = any || e.Partial
+		env.setIngress(true)
+		partial := func() (found bool) {
+			env.mu.Lock()
+			defer env.mu.Unlock()
+			for _, e := range env.config.PublishedPorts {
+				found = found || e.Partial
 			}
-			return any || len(w.config.PublishedPorts) == 0
+			return found || len(env.config.PublishedPorts) == 0
 		}
 		time.Sleep(settleTime / 2)
 		if !partial() {

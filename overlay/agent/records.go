@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// ackTimeout is how long an attach waits for peers before it reports them as silent.
+	// ackTimeout is how long an attach waits for peers before it reports them as unresponsive.
 	ackTimeout       = 100 * time.Millisecond
 	publishBatchSize = 1024 // records per push
 )
@@ -75,14 +75,14 @@ func (st *state) republishRecords() {
 	for id, n := range st.networks {
 		lease, ok := n.leases[st.Self]
 		all := st.endpoints.records(id)
-		half := n.records.NeedsReissue(all)
-		if !ok || n.records.Counter().Number == 0 && !half {
+		interrupted := n.records.NeedsReissue(all)
+		if !ok || n.records.Counter().Number == 0 && !interrupted {
 			continue
 		}
-		if half {
+		if interrupted {
 			c := n.change()
-			n.reissue(st.common, &c, func(by records.Signer) ([]records.Statement, error) {
-				return n.records.Reissue(by, all)
+			n.reissue(st.common, &c, func(signer records.Signer) ([]records.Statement, error) {
+				return n.records.Reissue(signer, all)
 			})
 			st.spawn(func(a *Agent) { a.records.saveUntilDone(a.runCtx, c) })
 		}
@@ -105,16 +105,16 @@ func (st *state) republishRecords() {
 // reissues the records of its live endpoints.
 func (st *state) startNewIncarnations() {
 	for id, n := range st.networks {
-		stated := st.Peers.Stated(id)
+		remote := st.Peers.Stated(id)
 		lease, leased := n.leases[st.Self]
-		if n.def.ID == "" || !leased || !n.records.IsBehind(stated) {
+		if n.def.ID == "" || !leased || !n.records.IsBehind(remote) {
 			continue
 		}
 		st.Log.Warn("peers hold newer records than this node remembers, possibly because its disk was restored from a snapshot; republishing its endpoints",
-			"network", n.def.Name, "theirs", stated, "own", overlay.Version(n.records.Counter()))
+			"network", n.def.Name, "theirs", remote, "own", overlay.Version(n.records.Counter()))
 		c := n.change()
-		n.reissue(st.common, &c, func(by records.Signer) ([]records.Statement, error) {
-			return n.records.Begin(by, stated.Incarnation+1, st.endpoints.records(id))
+		n.reissue(st.common, &c, func(signer records.Signer) ([]records.Statement, error) {
+			return n.records.Begin(signer, remote.Incarnation+1, st.endpoints.records(id))
 		})
 		st.spawn(func(a *Agent) {
 			if !a.records.saveUntilDone(a.runCtx, c) {
@@ -137,11 +137,11 @@ func (st *state) startNewIncarnations() {
 // reissue adds the records that step signs to c, which then also drops the records of earlier
 // incarnations.
 func (n *network) reissue(
-	by *common, c *Change, step func(records.Signer) ([]records.Statement, error),
+	deps *common, c *Change, step func(records.Signer) ([]records.Statement, error),
 ) {
 	var err error
-	if c.Records, err = step(n.signer(by)); err != nil {
-		by.Log.Error("failed to sign endpoint records", "network", n.def.Name, "err", err)
+	if c.Records, err = step(n.signer(deps)); err != nil {
+		deps.Log.Error("failed to sign endpoint records", "network", n.def.Name, "err", err)
 	}
 	c.Counter = n.records.Counter()
 	c.Floor = overlay.Version{Incarnation: c.Counter.Incarnation}
@@ -152,7 +152,7 @@ type recordPublisher struct{ *loop }
 
 // publish publishes a saved record. It returns the nodes that did not acknowledge it within
 // ackTimeout.
-func (p *recordPublisher) publish(ctx context.Context, s statement) (silent []string, err error) {
+func (p *recordPublisher) publish(ctx context.Context, s statement) (unacked []string, err error) {
 	wait, cancel := context.WithTimeout(ctx, ackTimeout)
 	defer cancel()
 	return p.publishUntil(wait, s)
@@ -162,23 +162,23 @@ func (p *recordPublisher) publish(ctx context.Context, s statement) (silent []st
 // invalidates all earlier ones, so any reissued records are sent along with it.
 func (p *recordPublisher) publishUntil(
 	ctx context.Context, s statement,
-) (silent []string, err error) {
-	var restated []records.Statement
+) (unacked []string, err error) {
+	var reissued []records.Statement
 	// Publish even if the caller has given up.
 	_ = p.do(context.WithoutCancel(ctx), func(st *state) {
 		if n := st.networks[s.Network]; n != nil {
-			restated = n.records.Reissued()
+			reissued = n.records.Reissued()
 		}
 	})
-	late, err := p.Peers.Publish(ctx, s.Network, records.Signed(append(restated, s.Statement)),
+	ids, err := p.Peers.Publish(ctx, s.Network, records.Signed(append(reissued, s.Statement)),
 		s.lease)
 	if err != nil {
 		p.skipRecord(s.Statement)
 	}
-	for _, node := range late {
-		silent = append(silent, p.Facts.Facts().NodeName(node))
+	for _, node := range ids {
+		unacked = append(unacked, p.Facts.Facts().NodeName(node))
 	}
-	return silent, err
+	return unacked, err
 }
 
 // skipRecord declares that a record will never be published, so that peers do not wait for it.
@@ -249,10 +249,10 @@ func (n *network) allSupportCompaction(c *common) bool {
 func (c *common) publishWithoutWaiting(
 	id overlay.NetworkID, all []records.Statement, lease overlay.Signed,
 ) error {
-	now, cancel := context.WithCancel(context.Background())
+	canceled, cancel := context.WithCancel(context.Background())
 	cancel()
 	for part := range slices.Chunk(records.Signed(all), publishBatchSize) {
-		if _, err := c.Peers.Publish(now, id, part, lease); err != nil {
+		if _, err := c.Peers.Publish(canceled, id, part, lease); err != nil {
 			return err
 		}
 	}

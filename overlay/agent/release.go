@@ -25,11 +25,11 @@ func (a *Agent) Release(
 	}
 	reply.InUse = map[netip.Addr]string{}
 	reply.Release, err = a.leases.release(ctx, r.Network,
-		func(st *state, n *network) (runs []overlay.GrantedRange) {
-			lacking := n.held.Shortfall(n.def, r.Want, st.endpoints.used(r.Network))
-			st.reclaimLostAddresses(n, lacking, r.Addrs)
-			runs, reply.InUse = n.held.Releasable(r, st.endpoints.used(r.Network))
-			return runs
+		func(st *state, n *network) (ranges []overlay.GrantedRange) {
+			shortfall := n.held.Shortfall(n.def, r.Want, st.endpoints.used(r.Network))
+			st.reclaimLostAddresses(n, shortfall, r.Addrs)
+			ranges, reply.InUse = n.held.Releasable(r, st.endpoints.used(r.Network))
+			return ranges
 		})
 	return reply, err
 }
@@ -67,13 +67,14 @@ func (a *Agent) maintainLeases(ctx context.Context) {
 	})
 }
 
-// Forgot returns nil once the kernel has no entries that point to a removed node. It fails while
-// the node has not fetched a network's records, because stale entries are kept until then.
+// ConfirmNodeRemoved returns nil once the kernel has no entries that point to a removed node. It
+// fails while the node has not fetched a network's records, because stale entries are kept until
+// then.
 func (a *Agent) Forgot(ctx context.Context, node overlay.NodeID) error {
 	var gen uint64
-	knows, partial := false, ""
+	removed, partial := false, ""
 	if err := a.do(ctx, func(st *state) {
-		if _, knows = st.Facts.Facts().Removals[node]; knows {
+		if _, removed = st.Facts.Facts().Removals[node]; removed {
 			v := st.view()
 			for _, n := range v.Networks {
 				if n.Partial {
@@ -86,7 +87,7 @@ func (a *Agent) Forgot(ctx context.Context, node overlay.NodeID) error {
 		return err
 	}
 	switch {
-	case !knows:
+	case !removed:
 		return overlay.Errorf(overlay.Unavailable,
 			"this node has not yet received the removal of node %s",
 			node.Short())

@@ -24,15 +24,15 @@ func held(l overlay.Lease, v4 bool) (n int) {
 	return n
 }
 
-func (w *world) leased() overlay.Lease {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.lease
+func (env *world) leased() overlay.Lease {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	return env.lease
 }
 
-func (w *world) set(f func()) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (env *world) set(f func()) {
+	env.mu.Lock()
+	defer env.mu.Unlock()
 	f()
 }
 
@@ -40,53 +40,53 @@ func (w *world) set(f func()) {
 // in use are not.
 func TestALeaseShrinks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		w.size, w.limit = 72, 72
-		a, stop := start(t, w)
-		kept := map[string]netip.Addr{}
+		env := newWorld()
+		env.size, env.limit = 72, 72
+		a, stop := start(t, env)
+		inUse := map[string]netip.Addr{}
 		for i := range 60 {
 			e := attach(t, a, fmt.Sprint("w", i))
-			<-w.publishedCh
+			<-env.publishedCh
 			if i%12 == 0 {
-				kept[e.Name] = e.IPv4.Addr()
+				inUse[e.Name] = e.IPv4.Addr()
 			}
 		}
 		time.Sleep(5 * time.Minute)
-		if n := held(w.leased(), true); n != 72 {
-			t.Errorf("60 are attached and %d addresses are leased, of 72", n)
+		if n := held(env.leased(), true); n != 72 {
+			t.Errorf("with 60 workloads attached, %d addresses are leased; want 72", n)
 		}
 		for i := range 60 {
 			if i%12 != 0 {
 				if err := detach(t.Context(), a, fmt.Sprint("w", i), ""); err != nil {
 					t.Fatal(err)
 				}
-				<-w.publishedCh
+				<-env.publishedCh
 			}
 		}
 		time.Sleep(2 * time.Minute)
 		for _, v4 := range []bool{true, false} {
-			if n := held(w.leased(), v4); n > 5+2*5+leases.Reserve+3 || n < 5+leases.Reserve {
-				t.Errorf("5 are attached and %d addresses are leased", n)
+			if n := held(env.leased(), v4); n > 5+2*5+leases.Reserve+3 || n < 5+leases.Reserve {
+				t.Errorf("with 5 workloads attached, %d addresses are leased; want only the headroom and reserve", n)
 			}
 		}
-		for name, ip := range kept {
-			if _, ok := w.leased().Granted(ip); !ok {
+		for name, ip := range inUse {
+			if _, ok := env.leased().Granted(ip); !ok {
 				t.Errorf("%s was released while %s uses it", ip, name)
 			}
 		}
-		w.set(func() {
-			if n := w.saved.Networks[len(w.saved.Networks)-1].Revision; len(w.saved.Released[blue]) > 0 || n != w.lease.Index {
-				t.Errorf("the disk has released addresses %v with the lease of revision %d", w.saved.Released[blue], n)
+		env.set(func() {
+			if n := env.saved.Networks[len(env.saved.Networks)-1].Revision; len(env.saved.Released[blue]) > 0 || n != env.lease.Index {
+				t.Errorf("the disk has released addresses %v with the lease of revision %d", env.saved.Released[blue], n)
 			}
 		})
 		stop()
-		again, _ := start(t, w)
-		if e := attach(t, again, "new"); e.IPv4.Addr() == kept["w0"] {
+		retry, _ := start(t, env)
+		if e := attach(t, retry, "new"); e.IPv4.Addr() == inUse["w0"] {
 			t.Errorf("%s was allocated twice", e.IPv4)
-		} else if _, ok := w.leased().Granted(e.IPv4.Addr()); !ok {
+		} else if _, ok := env.leased().Granted(e.IPv4.Addr()); !ok {
 			t.Errorf("%s is not leased any more", e.IPv4)
 		}
-		<-w.publishedCh
+		<-env.publishedCh
 	})
 }
 
@@ -94,53 +94,53 @@ func TestALeaseShrinks(t *testing.T) {
 // the release.
 func TestReleasedAddressesAreNotUsed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		w.size, w.limit = 6, 6 // .2 to .7
-		a, stop := start(t, w)
+		env := newWorld()
+		env.size, env.limit = 6, 6 // .2 to .7
+		a, stop := start(t, env)
 		attach(t, a, "a")
-		<-w.publishedCh
+		<-env.publishedCh
 		r, err := a.Release(t.Context(), overlay.ReleaseRequest{Network: blue, Want: 3})
 		if err != nil || r.Release == nil {
-			t.Fatalf("%+v, %v", r, err)
+			t.Fatalf("Release = %+v, %v; want a release", r, err)
 		}
-		w.set(func() { w.down = true })
+		env.set(func() { env.down = true })
 		stop()
-		a, _ = start(t, w)
+		a, _ = start(t, env)
 		for _, name := range []string{"b", "c"} {
 			if e := attach(t, a, name); netip.MustParseAddr("10.20.0.4").Less(e.IPv4.Addr()) {
 				t.Errorf("released address %s was allocated to %s", e.IPv4, name)
 			}
-			<-w.publishedCh
+			<-env.publishedCh
 		}
 		if d, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "d", Network: "blue"}); err == nil {
 			t.Errorf("a fourth workload got %s from a lease of three addresses", d.Endpoint.IPv4)
 		}
-		w.set(func() { w.down, w.limit = false, 3 }) // other nodes have leased the rest
+		env.set(func() { env.down, env.limit = false, 3 }) // other nodes have leased the rest
 		time.Sleep(2 * maintenanceInterval)
-		if n := held(w.leased(), true); n != 3 {
+		if n := held(env.leased(), true); n != 3 {
 			t.Errorf("%d addresses are leased, want 3", n)
 		}
-		w.set(func() {
-			if len(w.saved.Released[blue]) > 0 {
-				t.Errorf("released addresses were never forgotten: %v", w.saved.Released[blue])
+		env.set(func() {
+			if len(env.saved.Released[blue]) > 0 {
+				t.Errorf("released addresses were never forgotten: %v", env.saved.Released[blue])
 			}
 		})
 	})
 }
 
 func TestReleaseSpecificAddresses(t *testing.T) {
-	w := newWorld()
-	w.size, w.limit = 6, 6
-	a, _ := start(t, w)
+	env := newWorld()
+	env.size, env.limit = 6, 6
+	a, _ := start(t, env)
 	e := attach(t, a, "a")
 	idle := netip.MustParseAddr("10.20.0.5")
 	r, err := a.Release(t.Context(), overlay.ReleaseRequest{Network: blue, Addrs: []netip.Addr{e.IPv4.Addr(), idle}})
 	if err != nil || r.InUse[e.IPv4.Addr()] != "a" || len(r.InUse) != 1 {
-		t.Fatalf("%+v, %v", r, err)
+		t.Fatalf("Release = %+v, %v; want one address reported in use by a", r, err)
 	}
 	var s overlay.Release
 	if err := r.Release.Decode(overlay.DomainRelease, &s); err != nil || len(s.Grants) != 1 || s.Grants[0].First != idle || s.Grants[0].Last != idle {
-		t.Errorf("%+v, %v", s, err)
+		t.Errorf("release is %+v, %v; want only the idle address", s, err)
 	}
 	if r, err := a.Release(t.Context(), overlay.ReleaseRequest{Network: "c1000000000000000000000000000000", Want: 1}); err != nil || r.Release != nil {
 		t.Errorf("unknown network: got %+v, %v", r, err)
@@ -149,15 +149,15 @@ func TestReleaseSpecificAddresses(t *testing.T) {
 
 // If a release cannot be saved, the node keeps the address.
 func TestReleaseOnAFullDisk(t *testing.T) {
-	w := newWorld()
-	w.size, w.limit = 2, 2
-	a, _ := start(t, w)
+	env := newWorld()
+	env.size, env.limit = 2, 2
+	a, _ := start(t, env)
 	attach(t, a, "a")
-	w.set(func() { w.saveErr = errors.New("no space left on device") })
+	env.set(func() { env.saveErr = errors.New("no space left on device") })
 	if r, err := a.Release(t.Context(), overlay.ReleaseRequest{Network: blue, Want: 1}); err == nil || r.Release != nil {
-		t.Errorf("%+v, %v", r, err)
+		t.Errorf("Release on a full disk = %+v, %v; want an error and no release", r, err)
 	}
-	w.set(func() { w.saveErr = nil })
+	env.set(func() { env.saveErr = nil })
 	attach(t, a, "b")
 }
 
@@ -166,21 +166,21 @@ func TestReleaseOnAFullDisk(t *testing.T) {
 func TestRemovalIsConfirmedOnlyAfterSync(t *testing.T) {
 	for _, partial := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			w := newWorld()
-			a, stop := start(t, w)
+			env := newWorld()
+			a, stop := start(t, env)
 			attach(t, a, "web")
 			stop()
 			if partial {
-				w.syncErr = overlay.Errorf(overlay.Unavailable, "no answer")
+				env.syncErr = overlay.Errorf(overlay.Unavailable, "no answer")
 			}
-			f := *w.facts
+			f := *env.facts
 			f.Removals = map[overlay.NodeID]overlay.Signed{other: {}}
-			w.facts = &f
-			a, stop = start(t, w)
+			env.facts = &f
+			a, stop = start(t, env)
 			defer stop()
 			time.Sleep(time.Second)
 			if err := a.Forgot(t.Context(), other); (overlay.KindOf(err) == overlay.Unavailable) != partial {
-				t.Errorf("partial is %v: %v", partial, err)
+				t.Errorf("with partial records = %v: ConfirmNodeRemoved returned %v", partial, err)
 			}
 		})
 	}
@@ -188,27 +188,27 @@ func TestRemovalIsConfirmedOnlyAfterSync(t *testing.T) {
 
 // A failed fetch is retried promptly, because the kernel keeps stale entries until it succeeds.
 func TestFailedFetchIsRetried(t *testing.T) {
-	for _, away := range []time.Duration{0, 3 * time.Second, time.Minute} {
+	for _, outage := range []time.Duration{0, 3 * time.Second, time.Minute} {
 		synctest.Test(t, func(t *testing.T) {
-			w := newWorld()
-			w.syncErr = overlay.Errorf(overlay.Unavailable, "no answer")
-			a, stop := start(t, w)
+			env := newWorld()
+			env.syncErr = overlay.Errorf(overlay.Unavailable, "no answer")
+			a, stop := start(t, env)
 			defer stop()
 			partial := func() bool {
 				synctest.Wait()
-				w.mu.Lock()
-				defer w.mu.Unlock()
-				return slices.ContainsFunc(w.config.Namespaces, func(n datapath.Namespace) bool { return n.Partial })
+				env.mu.Lock()
+				defer env.mu.Unlock()
+				return slices.ContainsFunc(env.config.Namespaces, func(n datapath.Namespace) bool { return n.Partial })
 			}
 			time.Sleep(300 * time.Millisecond)
 			attach(t, a, "web")
-			time.Sleep(away)
+			time.Sleep(outage)
 			if !partial() {
 				t.Error("the network is not partial although the fetch failed")
 			}
-			w.set(func() { w.syncErr = nil })
-			if time.Sleep(min(100*time.Millisecond+away, time.Second)); partial() {
-				t.Errorf("the fetch was not retried after an outage of %s", away)
+			env.set(func() { env.syncErr = nil })
+			if time.Sleep(min(100*time.Millisecond+outage, time.Second)); partial() {
+				t.Errorf("the fetch was not retried after an outage of %s", outage)
 			}
 		})
 	}

@@ -12,29 +12,29 @@ import (
 // endpoint. A new workload requests an address instead of taking a lost one.
 func TestIPAMPluginLeaseHasNoSpares(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		w.size, w.def.IPAM.Driver = 1, "lender"
-		a, _ := start(t, w)
+		env := newWorld()
+		env.size, env.def.IPAM.Driver = 1, "fake-ipam"
+		a, _ := start(t, env)
 		expect := func(when string, grants, leased int) {
 			t.Helper()
-			w.set(func() {
-				if n := held(w.lease, true); w.grants != grants || n != leased {
-					t.Errorf("%s: %d grants and %d addresses, want %d and %d", when, w.grants, n, grants, leased)
+			env.set(func() {
+				if n := held(env.lease, true); env.grants != grants || n != leased {
+					t.Errorf("%s: %d grants and %d addresses, want %d and %d", when, env.grants, n, grants, leased)
 				}
 			})
 		}
 		web := attachIn(t, a, "web", "/web")
 		expect("one workload", 1, 1)
-		w.set(func() { w.inodes["/web"] = gone })
+		env.set(func() { env.inodes["/web"] = gone })
 		time.Sleep(2 * time.Second)
 		db := attach(t, a, "db")
 		expect("the first is lost", 2, 2)
-		w.set(func() {
-			if db.MAC.IsZero() || w.grantMAC != db.MAC {
-				t.Errorf("the address was requested with MAC %s, but the endpoint has %s", w.grantMAC, db.MAC)
+		env.set(func() {
+			if db.MAC.IsZero() || env.grantMAC != db.MAC {
+				t.Errorf("the address was requested with MAC %s, but the endpoint has %s", env.grantMAC, db.MAC)
 			}
 		})
-		if lost := w.row(t, a, "web"); lost.State != overlay.EndpointLost || lost.IPv4 != web.IPv4 || db.IPv4 == web.IPv4 {
+		if lost := env.row(t, a, "web"); lost.State != overlay.EndpointLost || lost.IPv4 != web.IPv4 || db.IPv4 == web.IPv4 {
 			t.Errorf("web had %s and is %+v; db has %s", web.IPv4, lost, db.IPv4)
 		}
 		if err := detach(t.Context(), a, "db", ""); err != nil {

@@ -10,14 +10,14 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/leases"
 )
 
-// Reserve sets aside an address for a workload that will be attached later: asked if it is valid,
-// or else any address of the family. Reservations do not survive a daemon restart.
+// Reserve sets aside an address for a workload that will be attached later: requested if it is
+// valid, or else any address of the family. Reservations do not survive a daemon restart.
 func (a *Agent) Reserve(
-	ctx context.Context, id overlay.NetworkID, v4 bool, asked netip.Addr,
+	ctx context.Context, id overlay.NetworkID, v4 bool, requested netip.Addr,
 ) (ip netip.Addr, err error) {
 	for tries := 1; ; tries++ {
-		ip, segment, err := a.reserve(ctx, id, v4, asked)
-		if err != nil || asked.IsValid() || segment == "" || tries == maxAddressTries {
+		ip, segment, err := a.reserve(ctx, id, v4, requested)
+		if err != nil || requested.IsValid() || segment == "" || tries == maxAddressTries {
 			return ip, err // a requested address is checked when it is used
 		}
 		if err := a.Datapath.Unclaimed(segment, ip); !a.leases.noteForeign(ctx, id,
@@ -33,13 +33,13 @@ func (a *Agent) Reserve(
 // reserve is like Reserve but does not probe the segment for other users of the address. It returns
 // the parent interface to probe, if any.
 func (a *Agent) reserve(
-	ctx context.Context, id overlay.NetworkID, v4 bool, asked netip.Addr,
+	ctx context.Context, id overlay.NetworkID, v4 bool, requested netip.Addr,
 ) (ip netip.Addr, segment string, err error) {
 	r := overlay.AttachRequest{Network: string(id)}
-	if asked.IsValid() && v4 {
-		r.IP = asked
-	} else if asked.IsValid() {
-		r.IP6 = asked
+	if requested.IsValid() && v4 {
+		r.IP = requested
+	} else if requested.IsValid() {
+		r.IP6 = requested
 	}
 	if _, err := a.leases.enter(ctx, r); err != nil {
 		return ip, "", err
@@ -52,11 +52,11 @@ func (a *Agent) reserve(
 		if err := admission.Active(st.Facts.Facts().Nodes[st.Self], n.def); err != nil {
 			return err
 		}
-		if asked.IsValid() { // an explicit request takes precedence over a lost endpoint
-			st.reclaimRequested(n, "", []netip.Addr{asked})
+		if requested.IsValid() { // an explicit request takes precedence over a lost endpoint
+			st.reclaimRequested(n, "", []netip.Addr{requested})
 		}
 		err := st.reclaiming(n, func(used leases.Used) (err error) {
-			ip, err = n.held.Reserve(n.def, v4, asked, used, time.Now())
+			ip, err = n.held.Reserve(n.def, v4, requested, used, time.Now())
 			return err
 		})
 		if err == nil {

@@ -29,13 +29,13 @@ func (a *Agent) Resolve(
 
 // lookUpName returns the addresses of a name.
 func (st *state) lookUpName(r overlay.ResolveRequest) ([]netip.Addr, error) {
-	asker, err := st.dnsClientIn(r.Network)
+	client, err := st.dnsClientIn(r.Network)
 	if err != nil {
 		return nil, err
 	}
-	network := asker.Zones()[0].Name
+	network := client.Zones()[0].Name
 	short, _ := zone.TrimDomain(strings.TrimSuffix(strings.ToLower(r.Name), "."))
-	ips, known := asker.Addrs(short)
+	ips, known := client.Addrs(short)
 	switch {
 	case len(ips) > 0:
 		slices.SortFunc(ips, netip.Addr.Compare)
@@ -44,7 +44,7 @@ func (st *state) lookUpName(r overlay.ResolveRequest) ([]netip.Addr, error) {
 		return nil, overlay.Errorf(overlay.Unavailable,
 			"%s has no address in network %s: no workload of that name is active; check `heddle node ls` and `heddle endpoint ls`",
 			r.Name, network)
-	case asker.Partial():
+	case client.Partial():
 		return nil, overlay.Errorf(overlay.Unavailable,
 			"%s is not yet known in network %s: this node has not heard from the other participants since it started; try again",
 			r.Name, network)
@@ -81,8 +81,8 @@ func (st *state) dnsClientIn(ref string) (*zone.Client, error) {
 		return nil, err
 	}
 	id := n.def.ID
-	if asker := st.planner.table.HostClient(id); asker != nil {
-		return asker, nil
+	if client := st.planner.table.HostClient(id); client != nil {
+		return client, nil
 	}
 	claims := st.remoteClaims(n)
 	in := st.nameInput()

@@ -11,27 +11,27 @@ import (
 
 // onSegment returns a world whose network blue is a macvlan on eth0.
 func onSegment() *world {
-	w := newWorld()
-	w.def.Driver, w.def.Options = overlay.DriverMacvlan, map[string]string{"parent": "eth0"}
-	return w
+	env := newWorld()
+	env.def.Driver, env.def.Options = overlay.DriverMacvlan, map[string]string{"parent": "eth0"}
+	return env
 }
 
 // Other machines on a segment may use leased addresses. An attach skips them silently unless it
 // requested one.
 func TestAttachSkipsAddressesUsedOnSegment(t *testing.T) {
-	w := onSegment()
+	env := onSegment()
 	for _, ip := range []string{"10.20.0.2", "10.20.0.3", "fd00:20::4", "10.20.0.5"} { // covers the whole first lease
-		w.claimed = append(w.claimed, netip.MustParseAddr(ip))
+		env.claimed = append(env.claimed, netip.MustParseAddr(ip))
 	}
-	a, _ := start(t, w)
+	a, _ := start(t, env)
 	if got := attach(t, a, "web"); got.IPv4.String() != "10.20.0.6/24" || got.IPv6.String() != "fd00:20::6/64" {
-		t.Errorf("got addresses %s and %s", got.IPv4, got.IPv6)
+		t.Errorf("got addresses %s and %s, want the first unused ones (.6 and ::6)", got.IPv4, got.IPv6)
 	}
-	w.set(func() { w.claimed = append(w.claimed, netip.MustParseAddr("10.20.0.7")) })
+	env.set(func() { env.claimed = append(env.claimed, netip.MustParseAddr("10.20.0.7")) })
 	if ip, err := a.Reserve(t.Context(), blue, true, netip.Addr{}); ip.String() != "10.20.0.8" || err != nil {
-		t.Errorf("Reserve returned %s, %v", ip, err)
+		t.Errorf("Reserve = %s, %v; want 10.20.0.8", ip, err)
 	}
-	_, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "db", Network: "blue", IP: w.claimed[0]})
+	_, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "db", Network: "blue", IP: env.claimed[0]})
 	if err == nil || !strings.Contains(err.Error(), "10.20.0.2 is in use") {
 		t.Errorf("requesting a used address: got %v", err)
 	}
@@ -40,30 +40,30 @@ func TestAttachSkipsAddressesUsedOnSegment(t *testing.T) {
 // Probing from a parent interface does not detect its own subinterfaces, so the agent must track
 // their addresses.
 func TestAddressesAreUniquePerParent(t *testing.T) {
-	w := onSegment()
-	a, _ := start(t, w)
+	env := onSegment()
+	a, _ := start(t, env)
 	err := a.do(t.Context(), func(st *state) {
-		st.network("red").def = overlay.Network{ID: "red", NetworkSpec: w.def.NetworkSpec}
+		st.network("red").def = overlay.Network{ID: "red", NetworkSpec: env.def.NetworkSpec}
 		st.network("red").def.Name = "red"
-		st.endpoints["e1"] = &endpoint{Row: Row{ID: "e1", Network: "red", Workload: "there", IPs: []netip.Addr{netip.MustParseAddr("10.20.0.2")}}}
+		st.endpoints["e1"] = &endpoint{Row: Row{ID: "e1", Network: "red", Workload: "other", IPs: []netip.Addr{netip.MustParseAddr("10.20.0.2")}}}
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if got := attach(t, a, "web"); got.IPv4.String() != "10.20.0.3/24" {
-		t.Errorf("got address %s", got.IPv4)
+		t.Errorf("got address %s, want 10.20.0.3/24", got.IPv4)
 	}
 	_, err = a.Attach(t.Context(), overlay.AttachRequest{Name: "db", Network: "blue", IP: netip.MustParseAddr("10.20.0.2")})
-	if err == nil || !strings.Contains(err.Error(), "in use by there in network red") {
+	if err == nil || !strings.Contains(err.Error(), "in use by other in network red") {
 		t.Errorf("requesting a used address: got %v", err)
 	}
 }
 
 // A workload cannot be attached to two networks with overlapping subnets.
 func TestAttachRejectsOverlappingNetworks(t *testing.T) {
-	w := newWorld()
-	a, _ := start(t, w)
-	there := func(subnet string) {
+	env := newWorld()
+	a, _ := start(t, env)
+	exists := func(subnet string) {
 		t.Helper()
 		if err := a.do(t.Context(), func(st *state) {
 			st.network("red").def = overlay.Network{ID: "red", NetworkSpec: overlay.NetworkSpec{Name: "red", Driver: overlay.DriverBridge, Subnets: []overlay.Subnet{{Prefix: netip.MustParsePrefix(subnet)}}}}
@@ -72,12 +72,12 @@ func TestAttachRejectsOverlappingNetworks(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for subnet, fits := range map[string]bool{"10.20.0.0/24": false, "10.20.0.128/25": false, "10.0.0.0/8": false, "10.20.1.0/24": true} {
-		there(subnet)
-		for _, r := range []overlay.AttachRequest{{Name: "web", Connect: true}, {Name: "beside", Netns: "/run/netns/shared"}, {Name: "docker", Sandbox: "/run/netns/shared"}} {
+	for subnet, ok := range map[string]bool{"10.20.0.0/24": false, "10.20.0.128/25": false, "10.0.0.0/8": false, "10.20.1.0/24": true} {
+		exists(subnet)
+		for _, r := range []overlay.AttachRequest{{Name: "web", Connect: true}, {Name: "sidecar", Netns: "/run/netns/shared"}, {Name: "docker", Sandbox: "/run/netns/shared"}} {
 			r.Network = "blue"
 			_, err := a.Attach(t.Context(), r)
-			if fits && err != nil || !fits && (err == nil || !strings.Contains(err.Error(), "networks red ("+subnet+") and blue (10.20.0.0/24)") || !strings.Contains(err.Error(), "--subnet")) {
+			if ok && err != nil || !ok && (err == nil || !strings.Contains(err.Error(), "networks red ("+subnet+") and blue (10.20.0.0/24)") || !strings.Contains(err.Error(), "--subnet")) {
 				t.Errorf("%s, in a network with %s: %v", r.Name, subnet, err)
 			}
 			if err == nil {

@@ -40,14 +40,14 @@ func (s *serviceState) update(f *overlay.ClusterState, id overlay.NetworkID) {
 }
 
 // selecting returns the services that select r, sorted by name.
-func (s *serviceState) selecting(r *overlay.Record) (in []overlay.Service) {
+func (s *serviceState) selecting(r *overlay.Record) (matches []overlay.Service) {
 	for i := range s.input.Services {
 		if service := &s.input.Services[i]; service.Selects(r) {
-			in = append(in, *service)
+			matches = append(matches, *service)
 		}
 	}
-	slices.SortFunc(in, func(x, y overlay.Service) int { return cmp.Compare(x.Name, y.Name) })
-	return in
+	slices.SortFunc(matches, func(x, y overlay.Service) int { return cmp.Compare(x.Name, y.Name) })
+	return matches
 }
 
 // next returns the services with their backends, given the records of live endpoints.
@@ -127,18 +127,18 @@ func (n *network) isUnsettled() bool { return !n.synced && time.Since(n.since) <
 
 // servicesOf returns the services of a network, sorted by name. If e is not nil, it returns only
 // those that select e.
-func servicesOf(f *overlay.ClusterState, id overlay.NetworkID, e *endpoint) (in []overlay.Service) {
+func servicesOf(f *overlay.ClusterState, id overlay.NetworkID, e *endpoint) (matches []overlay.Service) {
 	var r overlay.Record
 	if e != nil {
 		r = e.record()
 	}
 	for _, s := range f.Services.All() {
 		if s.Network == id && (e == nil || s.Selects(&r)) {
-			in = append(in, s)
+			matches = append(matches, s)
 		}
 	}
-	slices.SortFunc(in, func(x, y overlay.Service) int { return cmp.Compare(x.Name, y.Name) })
-	return in
+	slices.SortFunc(matches, func(x, y overlay.Service) int { return cmp.Compare(x.Name, y.Name) })
+	return matches
 }
 
 // isExposed reports whether the endpoint is reachable through a service, a published port or a

@@ -9,7 +9,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// demanding returns a request that names everything that an endpoint can hold.
+// exclusiveRequest returns a request that specifies every resource that an endpoint can hold.
 func demanding(name string) overlay.AttachRequest {
 	return overlay.AttachRequest{
 		Name: name, Network: "blue", Netns: "/pod", IfName: "net1", Aliases: []string{"shop"},
@@ -27,7 +27,7 @@ func mustAttach(t *testing.T, a *Agent, r overlay.AttachRequest) overlay.Endpoin
 	return reply.Endpoint
 }
 
-// delayedStore makes the loss of an endpoint reach the disk after its successor has asked.
+// delayedStore delays writes, so that an endpoint's loss is saved after its successor's request.
 type delayedStore struct{ Store }
 
 func (s delayedStore) Save(c Change) error {
@@ -48,20 +48,20 @@ func TestSuccessorAfterReboot(t *testing.T) {
 		for _, name := range []string{"old", "new"} {
 			t.Run(kind+"/"+name, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					w := newWorld()
-					a, stop := start(t, w)
-					attachPredecessor(t, w, a)
+					env := newWorld()
+					a, stop := start(t, env)
+					attachPredecessor(t, env, a)
 					stop()
-					w.boot = "b2"
-					a, stop = startWithStore(t, w, delayedStore{w})
+					env.boot = "b2"
+					a, stop = startWithStore(t, env, delayedStore{env})
 					defer stop()
 					r := demanding(name)
 					if e := mustAttach(t, a, r); e.IPv4.Addr() != r.IP || e.MAC != r.MAC || len(e.Publish) != 1 {
 						t.Errorf("got %+v, want %+v", e, r)
 					}
 					stop()
-					if len(w.saved.Endpoints) != 1 || w.saved.Endpoints[0].Workload != name {
-						t.Errorf("stored endpoints: %+v", w.saved.Endpoints)
+					if len(env.saved.Endpoints) != 1 || env.saved.Endpoints[0].Workload != name {
+						t.Errorf("stored endpoints: %+v", env.saved.Endpoints)
 					}
 				})
 			})
@@ -72,12 +72,12 @@ func TestSuccessorAfterReboot(t *testing.T) {
 // Docker reserves an address before it creates the endpoint.
 func TestReserveAfterReboot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		a, stop := start(t, w)
+		env := newWorld()
+		a, stop := start(t, env)
 		old := mustAttach(t, a, demanding("old"))
 		stop()
-		w.boot = "b2"
-		a, stop = startWithStore(t, w, delayedStore{w})
+		env.boot = "b2"
+		a, stop = startWithStore(t, env, delayedStore{env})
 		defer stop()
 		if _, err := a.Reserve(t.Context(), blue, true, old.IPv4.Addr()); err != nil {
 			t.Error(err)
@@ -87,22 +87,22 @@ func TestReserveAfterReboot(t *testing.T) {
 
 func TestSuccessorBeforeTheLossIsNoticed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		a, stop := start(t, w)
+		env := newWorld()
+		a, stop := start(t, env)
 		defer stop()
 		mustAttach(t, a, demanding("old"))
-		w.set(func() { w.inodes["/pod"] = 8 })
+		env.set(func() { env.inodes["/pod"] = 8 })
 		mustAttach(t, a, demanding("new"))
 	})
 }
 
 func TestLostEndpointReturnsAfterItsMACWasTaken(t *testing.T) {
-	w := newWorld()
-	a, stop := start(t, w)
+	env := newWorld()
+	a, stop := start(t, env)
 	old := mustAttach(t, a, overlay.AttachRequest{Name: "old", Network: "blue", Netns: "/old", MAC: overlay.MAC{2, 5: 7}})
 	stop()
-	w.boot = "b2"
-	a, _ = start(t, w)
+	env.boot = "b2"
+	a, _ = start(t, env)
 	mustAttach(t, a, overlay.AttachRequest{Name: "new", Network: "blue", MAC: old.MAC})
 	if e := attachIn(t, a, "old", "/old"); e.MAC == old.MAC || e.IPv4 != old.IPv4 {
 		t.Errorf("got %s and %s, want %s and a new MAC", e.IPv4, e.MAC, old.IPv4)

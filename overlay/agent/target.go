@@ -26,19 +26,19 @@ type target struct {
 // findTarget locates and inspects the request's workload, outside the loop. A workload has one
 // location, so an attach to an additional network reuses it.
 func (a *Agent) findTarget(ctx context.Context, r overlay.AttachRequest) (t target, err error) {
-	named := r.Host || r.PID != 0 || r.Netns != "" || r.Sandbox != "" || r.Tap.Name != ""
+	explicit := r.Host || r.PID != 0 || r.Netns != "" || r.Sandbox != "" || r.Tap.Name != ""
 	a.noticeDeadHolders(ctx, r)
-	var there *target
-	if err := a.do(ctx, func(st *state) { there = st.endpoints.target(r.Name) }); err != nil {
+	var current *target
+	if err := a.do(ctx, func(st *state) { current = st.endpoints.target(r.Name) }); err != nil {
 		return t, err
 	}
 	switch {
-	case there == nil && r.Connect:
+	case current == nil && r.Connect:
 		return t, overlay.Errorf(overlay.NotFound,
 			"%s is not attached on this node; attach it with `heddle attach %s --network %s`",
 			r.Name, r.Name, r.Network)
-	case there != nil && !named && r.Session == 0:
-		t = *there
+	case current != nil && !explicit && r.Session == 0:
+		t = *current
 	case r.Tap.Name != "":
 		t.NS = datapath.VM(r.Name)
 	case r.Host:
@@ -68,10 +68,10 @@ func (a *Agent) findTarget(ctx context.Context, r overlay.AttachRequest) (t targ
 	if err := a.inspectTarget(&t, r); err != nil {
 		return t, err
 	}
-	if there != nil && (there.NS != t.NS || there.Host != t.Host) {
+	if current != nil && (current.NS != t.NS || current.Host != t.Host) {
 		return t, overlay.Errorf(overlay.Exists,
 			"%s is already attached in %s; detach it first or use another name",
-			r.Name, there.Place)
+			r.Name, current.Place)
 	}
 	return t, err
 }

@@ -25,29 +25,29 @@ type peerView struct {
 }
 
 // receive applies all published records.
-func (h *peerView) receive(w *world) {
-	w.set(func() {
-		for _, s := range w.published {
+func (peer *peerView) receive(env *world) {
+	env.set(func() {
+		for _, s := range env.published {
 			var r overlay.Record
 			if err := s.Decode(overlay.DomainRecord, &r); err != nil {
-				h.t.Fatal(err)
+				peer.t.Fatal(err)
 			}
-			if r.Version().Compare(h.held[r.Endpoint].Version()) > 0 && r.Version().Compare(h.floor) > 0 {
-				h.held[r.Endpoint] = r
+			if r.Version().Compare(peer.held[r.Endpoint].Version()) > 0 && r.Version().Compare(peer.floor) > 0 {
+				peer.held[r.Endpoint] = r
 			}
 			if r.Floor > 0 {
-				h.floor = overlay.Version{Incarnation: r.Incarnation, Number: r.Floor}
+				peer.floor = overlay.Version{Incarnation: r.Incarnation, Number: r.Floor}
 			}
-			maps.DeleteFunc(h.held, func(_ overlay.EndpointID, old overlay.Record) bool { return old.Version().Compare(h.floor) <= 0 })
+			maps.DeleteFunc(peer.held, func(_ overlay.EndpointID, old overlay.Record) bool { return old.Version().Compare(peer.floor) <= 0 })
 		}
-		w.published = nil
+		env.published = nil
 	})
-	h.most = max(h.most, len(h.held))
+	peer.most = max(peer.most, len(peer.held))
 }
 
 // live returns the workloads that the peer considers live.
-func (h *peerView) live() (names []string) {
-	for _, r := range h.held {
+func (peer *peerView) live() (names []string) {
+	for _, r := range peer.held {
 		if !r.Deleted {
 			names = append(names, r.Workload)
 		}
@@ -77,13 +77,13 @@ func kept(t *testing.T, a *Agent) (n int) {
 }
 
 // listen drains the channel of published records until the test ends.
-func (w *world) listen(t *testing.T) {
+func (env *world) listen(t *testing.T) {
 	end := make(chan struct{})
 	var g sync.WaitGroup
 	g.Go(func() {
 		for {
 			select {
-			case <-w.publishedCh:
+			case <-env.publishedCh:
 			case <-end:
 				return
 			}
@@ -96,11 +96,11 @@ func (w *world) listen(t *testing.T) {
 // lose a live endpoint.
 func TestTombstonesAreCompacted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		w.floors = true
-		w.listen(t)
-		a, stop := start(t, w)
-		h := peerView{t: t, held: map[overlay.EndpointID]overlay.Record{}}
+		env := newWorld()
+		env.floors = true
+		env.listen(t)
+		a, stop := start(t, env)
+		peer := peerView{t: t, held: map[overlay.EndpointID]overlay.Record{}}
 		var want []string
 		for i := range 3 {
 			attach(t, a, fmt.Sprint("stays-", i))
@@ -108,26 +108,26 @@ func TestTombstonesAreCompacted(t *testing.T) {
 			for range *churn / 300 {
 				cycle(t, a, 100)
 				time.Sleep(maintenanceInterval)
-				attach(t, a, "stays-0") // again
-				if h.receive(w); !slices.Equal(h.live(), want) {
-					t.Fatalf("the peer sees %v, want %v", h.live(), want)
+				attach(t, a, "stays-0") // a repeated attach republishes the record
+				if peer.receive(env); !slices.Equal(peer.live(), want) {
+					t.Fatalf("the peer sees %v, want %v", peer.live(), want)
 				}
-				w.set(func() {
-					if n := len(w.saved.Records); n > 1000 {
+				env.set(func() {
+					if n := len(env.saved.Records); n > 1000 {
 						t.Errorf("%d records are on the disk", n)
 					}
 				})
 			}
 		}
 		stop()
-		a, stop = start(t, w)
+		a, stop = start(t, env)
 		defer stop()
 		attach(t, a, "after")
-		if h.receive(w); !slices.Equal(h.live(), append([]string{"after"}, want...)) {
-			t.Errorf("after a restart the peer sees %v", h.live())
+		if peer.receive(env); !slices.Equal(peer.live(), append([]string{"after"}, want...)) {
+			t.Errorf("after a restart the peer sees %v", peer.live())
 		}
-		if n := kept(t, a); h.most > 2*records.KeptTombstones+200 || n > 2*records.KeptTombstones+200 {
-			t.Errorf("others held up to %d records, and this node holds %d", h.most, n)
+		if n := kept(t, a); peer.most > 2*records.KeptTombstones+200 || n > 2*records.KeptTombstones+200 {
+			t.Errorf("the peer held up to %d records and this node holds %d; want both bounded", peer.most, n)
 		}
 	})
 }
@@ -135,16 +135,16 @@ func TestTombstonesAreCompacted(t *testing.T) {
 // Nothing is compacted while a peer does not support compaction watermarks.
 func TestNoCompactionWithOldPeers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		w.listen(t)
-		a, stop := start(t, w)
+		env := newWorld()
+		env.listen(t)
+		a, stop := start(t, env)
 		defer stop()
 		cycle(t, a, 1000)
 		time.Sleep(2 * maintenanceInterval)
 		if n := kept(t, a); n != 1000 {
 			t.Errorf("%d tombstones are left of 1000", n)
 		}
-		w.set(func() { w.floors = true })
+		env.set(func() { env.floors = true })
 		time.Sleep(2 * maintenanceInterval)
 		if n := kept(t, a); n > records.KeptTombstones+1 {
 			t.Errorf("%d tombstones are left after all peers support compaction", n)
@@ -156,14 +156,14 @@ func TestNoCompactionWithOldPeers(t *testing.T) {
 func TestCompactionDuringAttach(t *testing.T) {
 	for _, outcome := range []error{nil, errKilled} {
 		synctest.Test(t, func(t *testing.T) {
-			w := newWorld()
-			w.floors = true
-			w.listen(t)
-			a, stop := start(t, w)
+			env := newWorld()
+			env.floors = true
+			env.listen(t)
+			a, stop := start(t, env)
 			defer stop()
-			h := peerView{t: t, held: map[overlay.EndpointID]overlay.Record{}}
+			peer := peerView{t: t, held: map[overlay.EndpointID]overlay.Record{}}
 			cycle(t, a, 300)
-			held, free := w.slowDown(func(c Change) bool { return c.Put != nil && c.Put.Workload == "slow" })
+			held, free := env.slowDown(func(c Change) bool { return c.Put != nil && c.Put.Workload == "slow" })
 			attached := make(chan error, 1)
 			go func() {
 				_, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "slow", Network: "blue"})
@@ -172,19 +172,19 @@ func TestCompactionDuringAttach(t *testing.T) {
 			<-held
 			cycle(t, a, 300)
 			time.Sleep(2 * maintenanceInterval)
-			if h.receive(w); len(h.held) > 2*records.KeptTombstones+300 || len(h.live()) > 0 {
-				t.Errorf("the peer holds %d of 600 records; live: %v", len(h.held), h.live())
+			if peer.receive(env); len(peer.held) > 2*records.KeptTombstones+300 || len(peer.live()) > 0 {
+				t.Errorf("the peer holds %d of 600 records; live: %v", len(peer.held), peer.live())
 			}
 			free(outcome)
 			var want []string
 			if err := <-attached; err == nil {
 				want = append(want, "slow")
-			} else if len(w.skipped) == 0 {
+			} else if len(env.skipped) == 0 {
 				t.Error("the unpublished record's version was not skipped")
 			}
 			for range 2 {
-				if h.receive(w); !slices.Equal(h.live(), want) {
-					t.Errorf("live workloads are %v, want %v", h.live(), want)
+				if peer.receive(env); !slices.Equal(peer.live(), want) {
+					t.Errorf("live workloads are %v, want %v", peer.live(), want)
 				}
 				cycle(t, a, 300)
 				time.Sleep(2 * maintenanceInterval)
@@ -196,24 +196,24 @@ func TestCompactionDuringAttach(t *testing.T) {
 // A compaction that cannot be saved is not published, and its versions are skipped.
 func TestTombstonesOnAFullDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		w.floors = true
-		w.listen(t)
-		a, stop := start(t, w)
+		env := newWorld()
+		env.floors = true
+		env.listen(t)
+		a, stop := start(t, env)
 		defer stop()
 		attach(t, a, "stays")
 		cycle(t, a, 400)
-		w.set(func() { w.published, w.saveErr = nil, errKilled })
+		env.set(func() { env.published, env.saveErr = nil, errKilled })
 		time.Sleep(maintenanceInterval + time.Second)
-		w.set(func() {
-			if len(w.published) > 0 || len(w.skipped) != 2 {
-				t.Errorf("published %d records and skipped %v; want none published and two skipped", len(w.published), w.skipped)
+		env.set(func() {
+			if len(env.published) > 0 || len(env.skipped) != 2 {
+				t.Errorf("published %d records and skipped %v; want none published and two skipped", len(env.published), env.skipped)
 			}
-			w.saveErr = nil
+			env.saveErr = nil
 		})
 		time.Sleep(maintenanceInterval)
 		if n := kept(t, a); n > records.KeptTombstones+2 {
-			t.Errorf("%d records are kept", n)
+			t.Errorf("%d records remain after the compaction was retried", n)
 		}
 	})
 }

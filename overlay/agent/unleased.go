@@ -16,57 +16,57 @@ import (
 // and requests any that it lacks. It returns true if the node must stay in the network.
 func (st *state) reconcileLease(f *overlay.ClusterState, n *network) bool {
 	id := n.def.ID
-	_, has := f.Leases[id][st.Self]
-	if has && n.compared {
+	_, leased := f.Leases[id][st.Self]
+	if leased && n.compared {
 		return true
 	}
-	_, there := f.Network(id)
-	if !there || st.removed || n.def.Scope() == overlay.ScopeNode {
+	_, exists := f.Network(id)
+	if !exists || st.removed || n.def.Scope() == overlay.ScopeNode {
 		return false
 	}
 	if len(st.endpoints.used(id)) == 0 {
-		n.compared = has
+		n.compared = leased
 		return false
 	}
-	if !has {
+	if !leased {
 		n.leases, n.revision = f.Leases[id], f.Since(n.def)
 		n.held.Update(overlay.Lease{})
 	}
-	lost := st.unleased(n)
-	if n.compared = len(lost) == 0; !n.compared && !n.reclaiming {
+	missing := st.unleased(n)
+	if n.compared = len(missing) == 0; !n.compared && !n.reclaiming {
 		n.reclaiming = true
-		st.spawn(func(a *Agent) { a.reclaimAddresses(n, id, lost) })
+		st.spawn(func(a *Agent) { a.reclaimAddresses(n, id, missing) })
 	}
 	return true
 }
 
 // reclaimAddresses requests addresses one at a time, so that a conflict on one does not fail the
 // rest.
-func (a *Agent) reclaimAddresses(n *network, id overlay.NetworkID, lost []netip.Addr) {
-	again := false
-	for _, ip := range lost {
+func (a *Agent) reclaimAddresses(n *network, id overlay.NetworkID, missing []netip.Addr) {
+	retry := false
+	for _, ip := range missing {
 		err := a.leases.request(a.runCtx, id, 0, []netip.Addr{ip}, overlay.MAC{})
 		if err != nil && a.runCtx.Err() == nil {
-			again = again || overlay.KindOf(err) == overlay.Unavailable
+			retry = retry || overlay.KindOf(err) == overlay.Unavailable
 			a.Log.Warn("failed to lease a workload's address again after the managers lost the lease",
 				"network", id, "address", ip, "err", err)
 		}
 	}
 	_ = a.do(a.runCtx, func(st *state) {
-		n.reclaiming, n.compared = false, !again
+		n.reclaiming, n.compared = false, !retry
 		st.replan()
 	})
 }
 
 // unleased returns the addresses that local workloads use but that are not in the node's lease.
-func (st *state) unleased(n *network) (lost []netip.Addr) {
+func (st *state) unleased(n *network) (missing []netip.Addr) {
 	for ip := range st.endpoints.used(n.def.ID) {
 		if !n.held.Has(ip) {
-			lost = append(lost, ip)
+			missing = append(missing, ip)
 		}
 	}
-	slices.SortFunc(lost, netip.Addr.Compare)
-	return lost
+	slices.SortFunc(missing, netip.Addr.Compare)
+	return missing
 }
 
 // unleasedLines returns a line for each workload address that is not in the node's lease.

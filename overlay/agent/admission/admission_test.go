@@ -28,20 +28,20 @@ func TestRules(t *testing.T) {
 		"10.1.0.0/24"), network(overlay.DriverOverlay, "red", "10.1.0.0/16")
 	none, host := network(overlay.DriverNone, "none", ""), network(overlay.DriverHost, "host", "")
 	plugin := network("weave", "woven", "10.2.0.0/24")
-	apart := network(overlay.DriverMacvlan, "lan", "10.3.0.0/24")
-	apart.Parents = overlay.Parents{overlay.OtherNodes: "eth7"}
+	macvlan := network(overlay.DriverMacvlan, "lan", "10.3.0.0/24")
+	macvlan.Parents = overlay.Parents{overlay.OtherNodes: "eth7"}
 	mac := overlay.MAC{2, 1}
-	at := func(n overlay.Network) Neighbor {
+	neighbor := func(n overlay.Network) Neighbor {
 		return Neighbor{
 			Workload: "web", Network: &n, Namespace: datapath.NS{Path: "/web"},
 			MAC: mac,
 		}
 	}
 	for _, tt := range []struct {
-		name string
-		to   overlay.Network
-		ask  func(*Attach)
-		says string // part of the expected error, if any
+		name    string
+		network overlay.Network
+		modify  func(*Attach)
+		wantErr string // part of the expected error, if any
 	}{
 		{"valid attach", blue, func(*Attach) {}, ""},
 		{
@@ -62,9 +62,9 @@ func TestRules(t *testing.T) {
 		},
 		{
 			"driver none as a second network", none,
-			func(a *Attach) { a.Neighbors = []Neighbor{at(blue)} }, "cannot also be attached to none (driver none)",
+			func(a *Attach) { a.Neighbors = []Neighbor{neighbor(blue)} }, "cannot also be attached to none (driver none)",
 		},
-		{"missing parent", apart, func(*Attach) {}, "node ay has no interface eth7"},
+		{"missing parent", macvlan, func(*Attach) {}, "node node-a has no interface eth7"},
 		{
 			"service in a node-local network", network(overlay.DriverBridge, "own", "10.4.0.0/24"),
 			func(a *Attach) { a.Service = "shop" }, "omit --service",
@@ -82,16 +82,16 @@ func TestRules(t *testing.T) {
 			func(a *Attach) { a.Node.Availability = overlay.Drain }, "does not accept new endpoints",
 		},
 		{
-			"the last port of a bridge", blue,
-			func(a *Attach) { a.Name, a.Neighbors = "db", slices.Repeat([]Neighbor{at(blue)}, 1021) }, "",
+			"last free bridge port", blue,
+			func(a *Attach) { a.Name, a.Neighbors = "db", slices.Repeat([]Neighbor{neighbor(blue)}, 1021) }, "",
 		},
 		{
 			"full bridge", blue,
-			func(a *Attach) { a.Name, a.Neighbors = "db", slices.Repeat([]Neighbor{at(blue)}, 1022) }, "a Linux bridge has at most 1023 ports",
+			func(a *Attach) { a.Name, a.Neighbors = "db", slices.Repeat([]Neighbor{neighbor(blue)}, 1022) }, "a Linux bridge has at most 1023 ports",
 		},
 		{
 			"overlapping networks", blue,
-			func(a *Attach) { a.Neighbors = []Neighbor{at(red)} }, "networks red (10.1.0.0/16) and blue (10.1.0.0/24)",
+			func(a *Attach) { a.Neighbors = []Neighbor{neighbor(red)} }, "networks red (10.1.0.0/16) and blue (10.1.0.0/24)",
 		},
 		{
 			"the gateway's MAC", blue,
@@ -99,36 +99,36 @@ func TestRules(t *testing.T) {
 		},
 		{
 			"a neighbour's MAC", blue,
-			func(a *Attach) { a.Name, a.MAC, a.Neighbors = "db", mac, []Neighbor{at(blue)} }, "web already uses --mac",
+			func(a *Attach) { a.Name, a.MAC, a.Neighbors = "db", mac, []Neighbor{neighbor(blue)} }, "web already uses --mac",
 		},
 		{
 			"a MAC of another network", blue,
-			func(a *Attach) { a.Name, a.MAC, a.Neighbors = "db", mac, []Neighbor{at(plugin)} }, "",
+			func(a *Attach) { a.Name, a.MAC, a.Neighbors = "db", mac, []Neighbor{neighbor(plugin)} }, "",
 		},
 		{
 			"a MAC on another node", blue,
-			func(a *Attach) { a.MAC = overlay.MAC{2, 9} }, "far on bee already uses --mac",
+			func(a *Attach) { a.MAC = overlay.MAC{2, 9} }, "db on node-b already uses --mac",
 		},
 		{
-			"a subnet that the host routes", blue,
+			"subnet overlaps a host route", blue,
 			func(a *Attach) { a.Host, a.Routes = true, []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")} }, "its route to 10.0.0.0/8",
 		},
 	} {
 		a := Attach{
-			AttachRequest: overlay.AttachRequest{Name: "web"}, Network: &tt.to, NodeName: "ay",
-			Node:      overlay.Node{Name: "ay"},
-			MACHolder: func(m overlay.MAC) string { return map[overlay.MAC]string{{2, 9}: "far on bee"}[m] },
+			AttachRequest: overlay.AttachRequest{Name: "web"}, Network: &tt.network, NodeName: "node-a",
+			Node:      overlay.Node{Name: "node-a"},
+			MACHolder: func(m overlay.MAC) string { return map[overlay.MAC]string{{2, 9}: "db on node-b"}[m] },
 		}
-		tt.ask(&a)
+		tt.modify(&a)
 		err := a.Check()
 		if err == nil {
 			err = a.CheckNew()
 		}
 		if got := ""; err != nil {
-			if got = err.Error(); tt.says == "" || !strings.Contains(got, tt.says) {
-				t.Errorf("%s: %s, want %q", tt.name, got, tt.says)
+			if got = err.Error(); tt.wantErr == "" || !strings.Contains(got, tt.wantErr) {
+				t.Errorf("%s: got error %q, want %q", tt.name, got, tt.wantErr)
 			}
-		} else if tt.says != "" {
+		} else if tt.wantErr != "" {
 			t.Errorf("%s: the attach was allowed", tt.name)
 		}
 	}

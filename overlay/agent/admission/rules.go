@@ -105,13 +105,13 @@ func checkDriverOptions(a Attach) error {
 // checkAllowance rejects additional addresses and sources that the network does not allow.
 func checkAllowance(a Attach) error {
 	n := a.Network
-	left := a.Allow.Without(a.Allow.Within(n.Allow))
-	for _, ip := range left.Addresses {
+	denied := a.Allow.Without(a.Allow.Within(n.Allow))
+	for _, ip := range denied.Addresses {
 		return overlay.Errorf(overlay.Denied,
 			"network %s does not allow the additional address %s; to allow it, run `heddle network update %s --allow-address %s` on a manager",
 			n.Name, ip, n.Name, ip)
 	}
-	for _, p := range left.Sources {
+	for _, p := range denied.Sources {
 		return overlay.Errorf(overlay.Denied,
 			"network %s does not allow workloads to route for %s; to allow it, run `heddle network update %s --allow-source %s` on a manager",
 			n.Name, p, n.Name, p)
@@ -209,10 +209,10 @@ func checkMAC(a Attach) error {
 				e.Workload, a.MAC, n.Name)
 		}
 	}
-	if by := a.MACHolder(a.MAC); by != "" {
+	if holder := a.MACHolder(a.MAC); holder != "" {
 		return overlay.Errorf(overlay.Exists,
 			"%s already uses --mac %s in network %s; choose another or omit it",
-			by, a.MAC, n.Name)
+			holder, a.MAC, n.Name)
 	}
 	return nil
 }

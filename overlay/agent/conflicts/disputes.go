@@ -37,11 +37,11 @@ func (r *Report) Lines() []string { return slices.Sorted(maps.Values(r.lines)) }
 // New yields the node name and line of each conflict that is not in before, which may be nil.
 func (r *Report) New(before *Report) iter.Seq2[string, string] {
 	return func(yield func(node, line string) bool) {
-		for at, line := range r.lines {
-			if before != nil && before.lines[at] != "" {
+		for key, line := range r.lines {
+			if before != nil && before.lines[key] != "" {
 				continue
 			}
-			if !yield(r.facts.NodeName(at.node), line) {
+			if !yield(r.facts.NodeName(key.node), line) {
 				return
 			}
 		}
@@ -92,41 +92,41 @@ func (m *MACs) Undisputed(
 	for _, d := range m.holders.settle(r.number) {
 		first[macOf{d.what, d.late}] = d.first
 	}
-	taken := len(first) > 0
+	conflict := len(first) > 0
 	for mac := range reserved {
-		taken = taken || m.holders.has(mac)
+		conflict = conflict || m.holders.has(mac)
 	}
-	if !taken {
+	if !conflict {
 		return claims
 	}
 	return slices.DeleteFunc(slices.Clone(claims), func(c *overlay.Claim) bool {
-		whose, by := reserved[c.Record.MAC], first[macOf{c.Record.MAC, c.Record.Owner}]
-		if whose == "" && by == "" {
+		owner, firstNode := reserved[c.Record.MAC], first[macOf{c.Record.MAC, c.Record.Owner}]
+		if owner == "" && firstNode == "" {
 			return false
 		}
-		if whose == "" {
-			whose = workloadWith(claims, macOf{c.Record.MAC, by}) + " on " + r.facts.NodeName(by)
+		if owner == "" {
+			owner = workloadWith(claims, macOf{c.Record.MAC, firstNode}) + " on " + r.facts.NodeName(firstNode)
 		}
-		r.addMAC(n, &c.Record, whose)
+		r.addMAC(n, &c.Record, owner)
 		return c.Record.Owner != r.self
 	})
 }
 
 // addMAC reports a conflicting claim to a MAC address, at most once per node and network.
-func (r *Report) addMAC(n overlay.Network, c *overlay.Record, whose string) {
-	at := claimant{n.ID, c.Owner}
-	if r.lines[at] != "" {
+func (r *Report) addMAC(n overlay.Network, c *overlay.Record, owner string) {
+	key := claimant{n.ID, c.Owner}
+	if r.lines[key] != "" {
 		return
 	}
 	node := r.facts.NodeName(c.Owner)
-	r.lines[at] = fmt.Sprintf(
+	r.lines[key] = fmt.Sprintf(
 		"%s on %s claims MAC address %s in network %s, which %s had first, so %s is unreachable; attach it again without --mac or, if the node is compromised, remove it with `heddle node rm %s`",
-		c.Workload, node, c.MAC, n.Name, whose, c.Workload, node)
+		c.Workload, node, c.MAC, n.Name, owner, c.Workload, node)
 }
 
-func workloadWith(claims []*overlay.Claim, of macOf) string {
+func workloadWith(claims []*overlay.Claim, claim macOf) string {
 	for _, c := range claims {
-		if c.Record.MAC == of.mac && c.Record.Owner == of.node {
+		if c.Record.MAC == claim.mac && c.Record.Owner == claim.node {
 			return c.Record.Workload
 		}
 	}
@@ -164,9 +164,9 @@ func (k *Keys) update(nodes map[overlay.NodeID]overlay.NodeRecord) {
 	if k.claimed == nil {
 		k.claimed = map[overlay.NodeID][2]overlay.WireGuardKey{}
 	}
-	for id, was := range k.claimed {
+	for id, old := range k.claimed {
 		if nodes[id].WireGuard == nil {
-			k.remove(id, was)
+			k.remove(id, old)
 			delete(k.claimed, id)
 		}
 	}
@@ -174,17 +174,17 @@ func (k *Keys) update(nodes map[overlay.NodeID]overlay.NodeRecord) {
 		if node.WireGuard == nil {
 			continue
 		}
-		now := [2]overlay.WireGuardKey{node.WireGuard.Tunnels[0].Key, node.WireGuard.Tunnels[1].Key}
-		if was := k.claimed[id]; was != now {
-			k.holders.add(now[0], id)
-			k.holders.add(now[1], id)
-			k.remove(id, was)
-			k.claimed[id] = now
+		keys := [2]overlay.WireGuardKey{node.WireGuard.Tunnels[0].Key, node.WireGuard.Tunnels[1].Key}
+		if old := k.claimed[id]; old != keys {
+			k.holders.add(keys[0], id)
+			k.holders.add(keys[1], id)
+			k.remove(id, old)
+			k.claimed[id] = keys
 		}
 	}
 }
 
-func (k *Keys) remove(id overlay.NodeID, was [2]overlay.WireGuardKey) {
-	k.holders.remove(was[0], id)
-	k.holders.remove(was[1], id)
+func (k *Keys) remove(id overlay.NodeID, old [2]overlay.WireGuardKey) {
+	k.holders.remove(old[0], id)
+	k.holders.remove(old[1], id)
 }

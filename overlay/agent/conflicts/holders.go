@@ -16,7 +16,7 @@ type holders[K comparable] struct {
 	turn      uint32                 // number of calls to settle
 }
 
-// holder is the node that holds a value, and the turn in which it got it.
+// holder is the node that holds a value, and the round in which it acquired it.
 type holder struct {
 	node  overlay.NodeID
 	since uint32
@@ -29,74 +29,74 @@ type dispute[K comparable] struct {
 }
 
 // add records a node's claim to a value.
-func (h *holders[K]) add(what K, node overlay.NodeID) {
-	var nothing K
-	if what == nothing {
+func (h *holders[K]) add(value K, node overlay.NodeID) {
+	var zero K
+	if value == zero {
 		return
 	}
 	if h.first == nil {
 		h.first, h.rivals = map[K]holder{}, map[K][]overlay.NodeID{}
 	}
-	is, held := h.first[what]
+	current, held := h.first[value]
 	switch {
 	case !held:
-		h.first[what] = holder{node, h.turn}
-	case h.rivals[what] == nil:
-		h.rivals[what] = []overlay.NodeID{is.node, node}
+		h.first[value] = holder{node, h.turn}
+	case h.rivals[value] == nil:
+		h.rivals[value] = []overlay.NodeID{current.node, node}
 	default:
-		h.rivals[what] = append(h.rivals[what], node)
+		h.rivals[value] = append(h.rivals[value], node)
 	}
 }
 
 // remove withdraws a claim. It takes effect in settle, so a node that renews the claim before then
 // keeps the value.
-func (h *holders[K]) remove(what K, node overlay.NodeID) {
-	var nothing K
-	if what != nothing {
-		h.withdrawn = append(h.withdrawn, dispute[K]{what: what, late: node})
+func (h *holders[K]) remove(value K, node overlay.NodeID) {
+	var zero K
+	if value != zero {
+		h.withdrawn = append(h.withdrawn, dispute[K]{what: value, late: node})
 	}
 }
 
 // has reports whether any node claims the value.
-func (h *holders[K]) has(what K) bool {
-	_, held := h.first[what]
+func (h *holders[K]) has(value K) bool {
+	_, held := h.first[value]
 	return held
 }
 
 // settle applies withdrawals and returns the current disputes. If claims arrive together, as after
 // a restart, the node with the lowest number wins because it joined first.
-func (h *holders[K]) settle(number func(overlay.NodeID) uint32) (late []dispute[K]) {
-	for _, g := range h.withdrawn {
-		if all := h.rivals[g.what]; len(all) > 0 {
-			i := slices.Index(all, g.late)
-			h.rivals[g.what] = slices.Delete(all, i, i+1)
+func (h *holders[K]) settle(number func(overlay.NodeID) uint32) (disputes []dispute[K]) {
+	for _, w := range h.withdrawn {
+		if all := h.rivals[w.what]; len(all) > 0 {
+			i := slices.Index(all, w.late)
+			h.rivals[w.what] = slices.Delete(all, i, i+1)
 		} else {
-			delete(h.first, g.what)
+			delete(h.first, w.what)
 		}
 	}
 	h.withdrawn = nil
-	for what, all := range h.rivals {
+	for value, all := range h.rivals {
 		if len(all) == 0 {
-			delete(h.rivals, what)
-			delete(h.first, what)
+			delete(h.rivals, value)
+			delete(h.first, value)
 			continue
 		}
-		is := h.first[what]
-		if is.since == h.turn || !slices.Contains(all, is.node) {
+		current := h.first[value]
+		if current.since == h.turn || !slices.Contains(all, current.node) {
 			oldest := func(a, b overlay.NodeID) int { return cmp.Compare(number(a), number(b)) }
-			is = holder{slices.MinFunc(all, oldest), h.turn}
-			h.first[what] = is
+			current = holder{slices.MinFunc(all, oldest), h.turn}
+			h.first[value] = current
 		}
 		if len(all) == 1 {
-			delete(h.rivals, what)
+			delete(h.rivals, value)
 			continue
 		}
 		for i, node := range all {
-			if node != is.node && !slices.Contains(all[:i], node) {
-				late = append(late, dispute[K]{what, is.node, node})
+			if node != current.node && !slices.Contains(all[:i], node) {
+				disputes = append(disputes, dispute[K]{value, current.node, node})
 			}
 		}
 	}
 	h.turn++
-	return late
+	return disputes
 }

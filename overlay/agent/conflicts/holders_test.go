@@ -16,58 +16,58 @@ func TestFirstClaimantWins(t *testing.T) {
 	number := func(id overlay.NodeID) uint32 { return uint32(id[0]) }
 	rapid.Check(t, func(t *rapid.T) {
 		var h holders[string]
-		has, before := map[string]overlay.NodeID{}, map[string]map[overlay.NodeID]bool{}
+		owner, before := map[string]overlay.NodeID{}, map[string]map[overlay.NodeID]bool{}
 		for range rapid.IntRange(1, 20).Draw(t, "turns") {
-			said := map[string]map[overlay.NodeID]bool{}
-			for _, what := range []string{"x", "y"} {
-				said[what] = map[overlay.NodeID]bool{}
+			claims := map[string]map[overlay.NodeID]bool{}
+			for _, value := range []string{"x", "y"} {
+				claims[value] = map[overlay.NodeID]bool{}
 				for _, id := range rapid.SliceOfN(rapid.SampledFrom([]overlay.NodeID{
 					"a", "b",
 					"c",
-				}), 0, 3).Draw(t, what) {
-					said[what][id] = true
+				}), 0, 3).Draw(t, value) {
+					claims[value][id] = true
 				}
 			}
-			told := func(tell func(string, overlay.NodeID),
-				said map[string]map[overlay.NodeID]bool,
+			forEach := func(apply func(string, overlay.NodeID),
+				claims map[string]map[overlay.NodeID]bool,
 			) {
-				for what, nodes := range said {
+				for value, nodes := range claims {
 					for id := range nodes {
-						tell(what, id)
+						apply(value, id)
 					}
 				}
 			}
 			if rapid.Bool().Draw(t, "add before remove") {
-				told(h.add, said)
-				told(h.remove, before)
+				forEach(h.add, claims)
+				forEach(h.remove, before)
 			} else {
-				told(h.remove, before)
-				told(h.add, said)
+				forEach(h.remove, before)
+				forEach(h.add, claims)
 			}
-			before = said
-			late := h.settle(number)
+			before = claims
+			disputes := h.settle(number)
 			want := map[string]bool{}
-			for what, nodes := range said {
-				if !nodes[has[what]] {
-					delete(has, what)
+			for value, nodes := range claims {
+				if !nodes[owner[value]] {
+					delete(owner, value)
 					for id := range nodes {
-						if first, held := has[what]; !held || id < first {
-							has[what] = id
+						if first, held := owner[value]; !held || id < first {
+							owner[value] = id
 						}
 					}
 				}
 				for id := range nodes {
-					if id != has[what] {
-						want[fmt.Sprint(what, has[what], id)] = true
+					if id != owner[value] {
+						want[fmt.Sprint(value, owner[value], id)] = true
 					}
 				}
 			}
 			got := map[string]bool{}
-			for _, d := range late {
+			for _, d := range disputes {
 				got[fmt.Sprint(d.what, d.first, d.late)] = true
 			}
 			if !maps.Equal(got, want) {
-				t.Fatalf("claims %v: disputes are %v, want %v", said, got, want)
+				t.Fatalf("claims %v: disputes are %v, want %v", claims, got, want)
 			}
 		}
 	})

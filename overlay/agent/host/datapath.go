@@ -92,9 +92,9 @@ func (k Datapath) Routes() ([]netip.Prefix, error) {
 }
 
 func (k Datapath) Listen(
-	ctx context.Context, at datapath.ListenPoint, heard func(datapath.Announced),
+	ctx context.Context, at datapath.ListenPoint, report func(datapath.Announced),
 ) error {
-	return k.Kernel.Listen(ctx, at, heard)
+	return k.Kernel.Listen(ctx, at, report)
 }
 
 func (k Datapath) Unclaimed(link string, ip netip.Addr) error {

@@ -51,38 +51,38 @@ func (d Drivers) Remove(ctx context.Context, n overlay.Network) error {
 
 // Join implements agent.Drivers.
 func (d Drivers) Join(
-	ctx context.Context, n overlay.Network, g agent.PluginLink,
+	ctx context.Context, n overlay.Network, link agent.PluginLink,
 ) (agent.PluginLink, error) {
 	p, err := d.Find(ctx, n.Driver, NetworkDriver)
 	if err != nil {
-		return g, err
+		return link, err
 	}
-	made, err := p.Join(ctx, n.ID, docker.Endpoint{
-		ID: g.Endpoint, MAC: g.MAC, Addrs: g.Addrs, Namespace: g.Namespace.Path,
+	joined, err := p.Join(ctx, n.ID, docker.Endpoint{
+		ID: link.Endpoint, MAC: link.MAC, Addrs: link.Addrs, Namespace: link.Namespace.Path,
 	})
 	if err != nil {
-		return g, err
+		return link, err
 	}
-	g.Link = made.Link
-	if !g.Fixed && made.Prefix != "" {
-		g.IfName, err = d.freeName(g.Namespace, made.Prefix)
+	link.Link = joined.Link
+	if !link.Fixed && joined.Prefix != "" {
+		link.IfName, err = d.freeName(link.Namespace, joined.Prefix)
 	}
 	if err == nil {
-		given := pluginLink(g)
-		given.MAC, given.Prefixes = datapath.MAC(g.MAC), g.Addrs
-		for i, r := range made.Routes {
-			given.Routes = append(given.Routes,
+		config := pluginLink(link)
+		config.MAC, config.Prefixes = datapath.MAC(link.MAC), link.Addrs
+		for i, r := range joined.Routes {
+			config.Routes = append(config.Routes,
 				datapath.Route{Prefix: r.Prefix, Via: r.Via, Metric: plan.ForeignMetric + i})
 		}
-		err = WithKind(d.Kernel.Take(given))
+		err = WithKind(d.Kernel.Take(config))
 	}
 	if err != nil {
 		err = overlay.Errorf(overlay.KindOf(err),
 			"failed to move interface %s of driver %s into %s: %w",
-			g.Link, n.Driver, g.Namespace.Path, err)
-		_ = d.leave(context.WithoutCancel(ctx), p, n, g)
+			link.Link, n.Driver, link.Namespace.Path, err)
+		_ = d.leave(context.WithoutCancel(ctx), p, n, link)
 	}
-	return g, err
+	return link, err
 }
 
 // freeName returns the first unused interface name with the prefix in a namespace.
@@ -96,29 +96,29 @@ func (d Drivers) freeName(ns datapath.NS, prefix string) (string, error) {
 }
 
 // Leave implements agent.Drivers.
-func (d Drivers) Leave(ctx context.Context, n overlay.Network, g agent.PluginLink) error {
+func (d Drivers) Leave(ctx context.Context, n overlay.Network, link agent.PluginLink) error {
 	p, err := d.Find(ctx, n.Driver, NetworkDriver)
 	if err != nil {
 		return err
 	}
-	return d.leave(ctx, p, n, g)
+	return d.leave(ctx, p, n, link)
 }
 
 // leave runs every cleanup step, even if an earlier one fails.
 func (d Drivers) leave(
-	ctx context.Context, p *docker.Plugin, n overlay.Network, g agent.PluginLink,
+	ctx context.Context, p *docker.Plugin, n overlay.Network, link agent.PluginLink,
 ) error {
-	left := p.Leave(ctx, n.ID, g.Endpoint)
-	var back error
-	if g.Link != "" {
-		back = WithKind(d.Kernel.GiveBack(pluginLink(g)))
+	leaveErr := p.Leave(ctx, n.ID, link.Endpoint)
+	var restoreErr error
+	if link.Link != "" {
+		restoreErr = WithKind(d.Kernel.GiveBack(pluginLink(link)))
 	}
-	if err := errors.Join(back, p.DeleteEndpoint(ctx, n.ID, g.Endpoint)); err != nil {
+	if err := errors.Join(restoreErr, p.DeleteEndpoint(ctx, n.ID, link.Endpoint)); err != nil {
 		return err
 	}
-	return left
+	return leaveErr
 }
 
-func pluginLink(g agent.PluginLink) datapath.PluginLink {
-	return datapath.PluginLink{Name: g.Link, NS: g.Namespace, As: g.IfName}
+func pluginLink(link agent.PluginLink) datapath.PluginLink {
+	return datapath.PluginLink{Name: link.Link, NS: link.Namespace, As: link.IfName}
 }

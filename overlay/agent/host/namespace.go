@@ -19,9 +19,9 @@ func lastingPath(ns datapath.NS) datapath.NS {
 		return ns
 	}
 	all, _ := filepath.Glob("/proc/[0-9]*/ns/net") // the pattern is well-formed
-	first, in := uint64(0), fmt.Sprintf("net:[%d]", ns.Inode)
+	earliest, want := uint64(0), fmt.Sprintf("net:[%d]", ns.Inode)
 	for _, path := range all {
-		if of, err := os.Readlink(path); err != nil || of != in {
+		if target, err := os.Readlink(path); err != nil || target != want {
 			continue
 		}
 		var pid int
@@ -29,8 +29,8 @@ func lastingPath(ns datapath.NS) datapath.NS {
 			continue
 		}
 		if started, err := (Processes{}).Started(pid); err == nil &&
-			(first == 0 || started < first) {
-			first, ns.Path = started, path
+			(earliest == 0 || started < earliest) {
+			earliest, ns.Path = started, path
 		}
 	}
 	return ns

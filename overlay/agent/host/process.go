@@ -70,12 +70,12 @@ func readable(ctx context.Context, f *os.File) error {
 	if err != nil {
 		return err
 	}
-	var failed error
+	var pollErr error
 	err = raw.Read(func(fd uintptr) bool {
 		p := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
 		n, err := unix.Poll(p, 0)
 		if err != nil && err != syscall.EINTR {
-			failed = err
+			pollErr = err
 			return true
 		}
 		return n > 0
@@ -83,8 +83,8 @@ func readable(ctx context.Context, f *os.File) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	if failed != nil {
-		return failed
+	if pollErr != nil {
+		return pollErr
 	}
 	return err
 }

@@ -24,7 +24,7 @@ func TestProcessEnds(t *testing.T) {
 	go func() { ended <- Processes{}.Ended(ctx, pid, started) }()
 	cancel()
 	if err := <-ended; !errors.Is(err, context.Canceled) {
-		t.Fatalf("Ended of a living process after cancel: %v", err)
+		t.Fatalf("Ended for a running process after cancel = %v, want context.Canceled", err)
 	}
 	go func() { ended <- Processes{}.Ended(t.Context(), pid, started) }()
 	if err := cmd.Process.Kill(); err != nil {
@@ -35,7 +35,7 @@ func TestProcessEnds(t *testing.T) {
 		t.Fatalf("Ended after the process was killed: %v", err)
 	}
 	if err := (Processes{}).Ended(t.Context(), pid, started); err != nil {
-		t.Fatalf("Ended of a process that is gone: %v", err)
+		t.Fatalf("Ended for a process that has already exited = %v, want nil", err)
 	}
 }
 

@@ -35,6 +35,6 @@ func (w Workloads) Probe(
 }
 
 func (w Workloads) Connected(ns datapath.NS, ips []netip.Addr) (bool, error) {
-	is, err := w.Kernel.Connected(ns, ips)
-	return is, WithKind(err)
+	connected, err := w.Kernel.Connected(ns, ips)
+	return connected, WithKind(err)
 }

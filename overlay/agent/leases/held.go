@@ -108,33 +108,33 @@ type Request struct {
 // Choose returns one address for each of the network's families: the requested one, the kept one,
 // or else the next idle one.
 func (h *Held) Choose(
-	n overlay.Network, a Request, used Used, now time.Time,
+	n overlay.Network, req Request, used Used, now time.Time,
 ) (ips []netip.Addr, err error) {
 	for _, v4 := range []bool{true, false} {
-		asked, flag := a.IP, "--ip"
+		requested, flag := req.IP, "--ip"
 		if !v4 {
-			if a.NoIPv6 {
+			if req.NoIPv6 {
 				continue
 			}
-			asked, flag = a.IP6, "--ip6"
+			requested, flag = req.IP6, "--ip6"
 		}
-		i := slices.IndexFunc(a.Kept, func(ip netip.Addr) bool { return ip.Is4() == v4 })
-		if i >= 0 && !asked.IsValid() {
-			if _, ok := h.usable().Granted(a.Kept[i]); ok {
-				ips = append(ips, a.Kept[i])
+		i := slices.IndexFunc(req.Kept, func(ip netip.Addr) bool { return ip.Is4() == v4 })
+		if i >= 0 && !requested.IsValid() {
+			if _, ok := h.usable().Granted(req.Kept[i]); ok {
+				ips = append(ips, req.Kept[i])
 				continue
 			}
 		}
-		ip, found, err := h.pick(n, v4, asked, a.Workload, used, now)
+		ip, found, err := h.pick(n, v4, requested, req.Workload, used, now)
 		switch {
 		case err != nil:
 			return nil, err
 		case found:
 			ips = append(ips, ip)
-		case asked.IsValid():
+		case requested.IsValid():
 			return nil, overlay.Errorf(overlay.Invalid,
 				"%s %s is not in a subnet of network %s; list the subnets with `heddle network inspect %s`",
-				flag, asked, n.Name, n.Name)
+				flag, requested, n.Name, n.Name)
 		}
 	}
 	return ips, nil
@@ -143,15 +143,15 @@ func (h *Held) Choose(
 // pick returns an address from the first subnet of the family that has one. found reports whether
 // any subnet matches.
 func (h *Held) pick(
-	n overlay.Network, v4 bool, asked netip.Addr, workload string, used Used, now time.Time,
+	n overlay.Network, v4 bool, requested netip.Addr, workload string, used Used, now time.Time,
 ) (ip netip.Addr, found bool, err error) {
 	for _, s := range n.Subnets {
-		if s.Prefix.Addr().Is4() != v4 || asked.IsValid() && !s.Prefix.Contains(asked) {
+		if s.Prefix.Addr().Is4() != v4 || requested.IsValid() && !s.Prefix.Contains(requested) {
 			continue
 		}
 		found = true
-		if asked.IsValid() {
-			ip, err = asked, h.checkAvailable(n, asked, workload, used)
+		if requested.IsValid() {
+			ip, err = requested, h.checkAvailable(n, requested, workload, used)
 		} else {
 			ip, err = h.next(s, used, now)
 		}
@@ -163,13 +163,13 @@ func (h *Held) pick(
 }
 
 // checkAvailable returns an error if another workload uses the address or it is not leased.
-func (h *Held) checkAvailable(n overlay.Network, asked netip.Addr, workload string, used Used) error {
-	if by := h.holder(asked, used); by != "" && by != workload {
+func (h *Held) checkAvailable(n overlay.Network, requested netip.Addr, workload string, used Used) error {
+	if holder := h.holder(requested, used); holder != "" && holder != workload {
 		return overlay.Errorf(overlay.Exists,
 			"address %s in network %s is in use by %s on this node; choose another address or detach that workload",
-			asked, n.Name, by)
+			requested, n.Name, holder)
 	}
-	if _, ok := h.usable().Granted(asked); !ok {
+	if _, ok := h.usable().Granted(requested); !ok {
 		return ErrNotLeased
 	}
 	return nil
@@ -195,12 +195,12 @@ func (h *Held) next(s overlay.Subnet, used Used, now time.Time) (best netip.Addr
 	return best, nil
 }
 
-// Reserve sets aside an address for a workload that will be attached later: asked if it is valid,
-// or else the next idle address of the family.
+// Reserve sets aside an address for a workload that will be attached later: requested if it is
+// valid, or else the next idle address of the family.
 func (h *Held) Reserve(
-	n overlay.Network, v4 bool, asked netip.Addr, used Used, now time.Time,
+	n overlay.Network, v4 bool, requested netip.Addr, used Used, now time.Time,
 ) (netip.Addr, error) {
-	ip, found, err := h.pick(n, v4, asked, "", used, now)
+	ip, found, err := h.pick(n, v4, requested, "", used, now)
 	if !found {
 		return ip, overlay.Errorf(overlay.Invalid, "network %s has no subnet for that address",
 			n.Name)

@@ -44,57 +44,57 @@ func TestChoose(t *testing.T) {
 	for _, tt := range []struct {
 		name string
 		prep func(*Held)
-		ask  Request
+		req  Request
 		used Used
 		want string // addresses, or part of the error
 		err  error
 	}{
-		{name: "the next", used: Used{ip("10.1.0.2"): "db"}, want: "[10.1.0.3 fd00::2]"},
-		{name: "the one asked for", ask: Request{IP: ip("10.1.0.5")}, want: "[10.1.0.5 fd00::2]"},
+		{name: "next idle address", used: Used{ip("10.1.0.2"): "db"}, want: "[10.1.0.3 fd00::2]"},
+		{name: "requested address", req: Request{IP: ip("10.1.0.5")}, want: "[10.1.0.5 fd00::2]"},
 		{
-			name: "the one that it had", ask: Request{
+			name: "previous address", req: Request{
 				Workload: "web",
 				Kept:     []netip.Addr{ip("10.1.0.4"), ip("fd00::4")},
 			},
 			used: Used{ip("10.1.0.4"): "web", ip("fd00::4"): "web"}, want: "[10.1.0.4 fd00::4]",
 		},
 		{
-			name: "a kept address that is no longer leased",
-			ask:  Request{Kept: []netip.Addr{ip("10.1.0.9")}}, want: "[10.1.0.2 fd00::2]",
+			name: "previous address is no longer leased",
+			req:  Request{Kept: []netip.Addr{ip("10.1.0.9")}}, want: "[10.1.0.2 fd00::2]",
 		},
 		{
-			name: "the least recently used", want: "[10.1.0.5 fd00::2]",
+			name: "least recently used address", want: "[10.1.0.5 fd00::2]",
 			prep: func(h *Held) {
 				h.MarkReleased([]netip.Addr{ip("10.1.0.4")})
 				h.MarkReleased([]netip.Addr{ip("10.1.0.2"), ip("10.1.0.3")})
 			},
 		},
-		{name: "none that another machine has", want: "[10.1.0.3 fd00::2]", prep: func(h *Held) {
+		{name: "skips an address used by another machine", want: "[10.1.0.3 fd00::2]", prep: func(h *Held) {
 			h.NoteForeign([]netip.Addr{ip("10.1.0.2")}, now)
 		}},
 		{
-			name: "one that another machine had long ago", want: "[10.1.0.2 fd00::2]",
+			name: "reuses such an address after the TTL", want: "[10.1.0.2 fd00::2]",
 			prep: func(h *Held) {
 				h.NoteForeign([]netip.Addr{ip("10.1.0.2")}, now.Add(-foreignAddrTTL-1))
 			},
 		},
 		{
-			name: "none that was released", want: "[10.1.0.4 fd00::2]",
+			name: "skips released addresses", want: "[10.1.0.4 fd00::2]",
 			prep: func(h *Held) {
 				h.Release([]overlay.GrantedRange{run("10.1.0.2", "10.1.0.3")})
 			},
 		},
 		{
-			name: "another's", ask: Request{Workload: "web", IP: ip("10.1.0.2")},
+			name: "address in use", req: Request{Workload: "web", IP: ip("10.1.0.2")},
 			used: Used{ip("10.1.0.2"): "db"}, want: "in use by db",
 		},
 		{
-			name: "one of no subnet", ask: Request{IP6: ip("fd01::1")},
+			name: "address outside the subnets", req: Request{IP6: ip("fd01::1")},
 			want: "--ip6 fd01::1 is not in a subnet of network blue",
 		},
-		{name: "one that is not leased", ask: Request{IP: ip("10.1.0.9")}, err: ErrNotLeased},
+		{name: "address not in the lease", req: Request{IP: ip("10.1.0.9")}, err: ErrNotLeased},
 		{
-			name: "none is left", err: ErrFull,
+			name: "lease exhausted", err: ErrFull,
 			prep: func(h *Held) { h.Release([]overlay.GrantedRange{run("fd00::2", "fd00::5")}) },
 		},
 	} {
@@ -102,13 +102,13 @@ func TestChoose(t *testing.T) {
 		if tt.prep != nil {
 			tt.prep(h)
 		}
-		ips, err := h.Choose(blue, tt.ask, tt.used, now)
+		ips, err := h.Choose(blue, tt.req, tt.used, now)
 		got := fmt.Sprint(ips)
 		if err != nil {
 			got = err.Error()
 		}
 		if !strings.Contains(got, tt.want) || tt.err != nil && !errors.Is(err, tt.err) {
-			t.Errorf("%s: %s, want %s%v", tt.name, got, tt.want, tt.err)
+			t.Errorf("%s: got %s, want %s%v", tt.name, got, tt.want, tt.err)
 		}
 	}
 }
@@ -118,14 +118,14 @@ func TestAllocatedAddressesAreUnique(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h, used, now := holding(), Used{}, time.Unix(1e9, 0)
 		for i := range rapid.IntRange(1, 30).Draw(t, "steps") {
-			given := map[netip.Addr]bool{}
+			released := map[netip.Addr]bool{}
 			for _, r := range h.Released() {
 				for ip := r.First; r.Has(ip); ip = ip.Next() {
-					given[ip] = true
+					released[ip] = true
 				}
 			}
 			var ips []netip.Addr
-			switch rapid.SampledFrom([]string{"attach", "reserve", "detach", "give back"}).Draw(t,
+			switch rapid.SampledFrom([]string{"attach", "reserve", "detach", "release"}).Draw(t,
 				"step") {
 			case "attach":
 				ips, _ = h.Choose(blue, Request{Workload: fmt.Sprint(i)}, used, now)
@@ -140,14 +140,14 @@ func TestAllocatedAddressesAreUnique(t *testing.T) {
 					delete(used, all[0])
 					h.MarkReleased(all[:1])
 				}
-			case "give back":
-				runs, _ := h.Releasable(overlay.ReleaseRequest{Want: 1}, used)
-				h.Release(runs)
+			case "release":
+				ranges, _ := h.Releasable(overlay.ReleaseRequest{Want: 1}, used)
+				h.Release(ranges)
 			}
 			for _, ip := range ips {
-				if _, leased := h.lease.Granted(ip); !leased || used[ip] != "" || given[ip] {
+				if _, leased := h.lease.Granted(ip); !leased || used[ip] != "" || released[ip] {
 					t.Fatalf("allocated %s; leased %v, used by %q, released %v", ip, leased,
-						used[ip], given[ip])
+						used[ip], released[ip])
 				}
 				used[ip] = fmt.Sprint("w", i)
 			}

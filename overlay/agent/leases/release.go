@@ -65,17 +65,17 @@ func (h *Held) Shortfall(n overlay.Network, want int, used Used) int {
 // requested addresses that are not idle.
 func (h *Held) Releasable(
 	r overlay.ReleaseRequest, used Used,
-) (runs []overlay.GrantedRange, inUse map[netip.Addr]string) {
+) (ranges []overlay.GrantedRange, inUse map[netip.Addr]string) {
 	inUse = map[netip.Addr]string{}
 	for _, v4 := range []bool{true, false} {
 		idle, _ := h.idle(v4, used)
 		if len(r.Addrs) == 0 {
-			runs = append(runs, idle[:min(r.Want, len(idle))]...)
+			ranges = append(ranges, idle[:min(r.Want, len(idle))]...)
 			continue
 		}
 		for _, g := range idle {
 			if slices.Contains(r.Addrs, g.First) {
-				runs = append(runs, g)
+				ranges = append(ranges, g)
 			}
 		}
 	}
@@ -84,61 +84,61 @@ func (h *Held) Releasable(
 			inUse[ip] = by
 		}
 	}
-	return runs, inUse
+	return ranges, inUse
 }
 
 // Surplus returns the idle addresses that exceeded the reserve in both this call and the previous
 // one. With an IPAM plugin, it returns all idle addresses.
-func (h *Held) Surplus(n overlay.Network, used Used) (runs []overlay.GrantedRange) {
+func (h *Held) Surplus(n overlay.Network, used Used) (ranges []overlay.GrantedRange) {
 	for i, v4 := range []bool{true, false} {
 		idle, inUse := h.idle(v4, used)
 		if n.HasRemoteIPAM() {
-			runs = append(runs, idle...)
+			ranges = append(ranges, idle...)
 			continue
 		}
 		// Keep twice the headroom, so that a refill is not released again.
-		over := max(0, len(idle)-Reserve-2*headroom(n, inUse))
-		if least := min(over, h.surplus[i]); least >= slack {
-			runs = append(runs, idle[:least]...)
-			over -= least
+		excess := max(0, len(idle)-Reserve-2*headroom(n, inUse))
+		if least := min(excess, h.surplus[i]); least >= slack {
+			ranges = append(ranges, idle[:least]...)
+			excess -= least
 		}
-		h.surplus[i] = over
+		h.surplus[i] = excess
 	}
-	return runs
+	return ranges
 }
 
 // Released returns the released addresses that are still in the lease.
 func (h *Held) Released() []overlay.GrantedRange { return h.released }
 
 // SetReleased replaces the released addresses.
-func (h *Held) SetReleased(runs []overlay.GrantedRange) { h.released = runs }
+func (h *Held) SetReleased(ranges []overlay.GrantedRange) { h.released = ranges }
 
 // Release marks ranges as released. It skips any that would fragment the lease or the release into
 // more than MaxRuns ranges.
-func (h *Held) Release(runs []overlay.GrantedRange) {
+func (h *Held) Release(ranges []overlay.GrantedRange) {
 	released := slices.Clip(h.released)
-	for _, r := range merge(runs) {
-		more := merge(append(slices.Clone(released), r))
-		left, _ := overlay.Split(h.lease.Grants, more)
-		if len(more) <= MaxRuns && (len(left) <= MaxRuns || len(left) <= len(h.lease.Grants)) {
-			released = more
+	for _, r := range merge(ranges) {
+		merged := merge(append(slices.Clone(released), r))
+		remaining, _ := overlay.Split(h.lease.Grants, merged)
+		if len(merged) <= MaxRuns && (len(remaining) <= MaxRuns || len(remaining) <= len(h.lease.Grants)) {
+			released = merged
 		}
 	}
 	h.released = released
 }
 
-// PendingRelease returns the released addresses that are still in the lease. less reports whether
+// PendingRelease returns the released addresses that are still in the lease. shrunk reports whether
 // the managers have removed some since they were set.
-func (h *Held) PendingRelease() (left []overlay.GrantedRange, less bool) {
-	_, left = overlay.Split(h.lease.Grants, h.released)
-	return left, len(left) < len(h.released)
+func (h *Held) PendingRelease() (remaining []overlay.GrantedRange, shrunk bool) {
+	_, remaining = overlay.Split(h.lease.Grants, h.released)
+	return remaining, len(remaining) < len(h.released)
 }
 
 // merge joins adjacent ranges to keep signed messages short.
-func merge(runs []overlay.GrantedRange) []overlay.GrantedRange {
-	slices.SortFunc(runs, func(x, y overlay.GrantedRange) int { return x.First.Compare(y.First) })
+func merge(ranges []overlay.GrantedRange) []overlay.GrantedRange {
+	slices.SortFunc(ranges, func(x, y overlay.GrantedRange) int { return x.First.Compare(y.First) })
 	var out []overlay.GrantedRange
-	for _, r := range runs {
+	for _, r := range ranges {
 		if i := len(out) - 1; i >= 0 && out[i].Index == r.Index && out[i].Last.Next() == r.First {
 			out[i].Last = r.Last
 			continue

@@ -77,11 +77,11 @@ func (c Control) Release(ctx context.Context, s overlay.Signed) (agent.NetworkLe
 }
 
 // drop removes ranges from a network's grants.
-func (n *Networks) drop(ref string, runs []overlay.GrantedRange) (agent.NetworkLeases, error) {
+func (n *Networks) drop(ref string, ranges []overlay.GrantedRange) (agent.NetworkLeases, error) {
 	return n.change(ref, func(o *Network) (bool, error) {
-		left, taken := overlay.Split(o.Grants, runs)
-		o.Grants = left
-		return len(taken) > 0, nil
+		remaining, removed := overlay.Split(o.Grants, ranges)
+		o.Grants = remaining
+		return len(removed) > 0, nil
 	})
 }
 
@@ -90,12 +90,12 @@ func (n *Networks) grow(
 	ref string, pick func(Network) ([]ipam.Range, error),
 ) (agent.NetworkLeases, error) {
 	return n.change(ref, func(o *Network) (bool, error) {
-		runs, err := pick(*o)
-		for _, r := range runs {
+		ranges, err := pick(*o)
+		for _, r := range ranges {
 			o.Grants = append(slices.Clip(o.Grants),
 				overlay.GrantedRange{First: r.First, Last: r.Last, Index: n.state.Revision + 1})
 		}
-		return len(runs) > 0, err
+		return len(ranges) > 0, err
 	})
 }
 
@@ -136,7 +136,7 @@ func pick(o Network, want uint64, addrs []netip.Addr) ([]ipam.Range, error) {
 		held[family(g.First)] += r.Len()
 	}
 	var out []ipam.Range
-	named := [2]bool{}
+	requestedFamily := [2]bool{}
 	for _, a := range addrs {
 		s, in := o.SubnetOf(a)
 		switch {
@@ -149,7 +149,7 @@ func pick(o Network, want uint64, addrs []netip.Addr) ([]ipam.Range, error) {
 				"address %s is reserved in network %s as the gateway, an auxiliary address or the subnet's own address; choose another",
 				a, o.Name)
 		}
-		named[family(a)] = true
+		requestedFamily[family(a)] = true
 		if !used.Has(a) {
 			used.Add(ipam.Range{First: a, Last: a})
 			out = append(out, ipam.Range{First: a, Last: a})
@@ -168,13 +168,13 @@ func pick(o Network, want uint64, addrs []netip.Addr) ([]ipam.Range, error) {
 		if n == 0 {
 			n = ipam.GrantSize(ipam.Free(subnets, used), held[f])
 		}
-		runs := ipam.Pick(subnets, used, n)
-		if len(runs) == 0 && !named[f] {
+		ranges := ipam.Pick(subnets, used, n)
+		if len(ranges) == 0 && !requestedFamily[f] {
 			return nil, overlay.Errorf(overlay.Exhausted,
 				"subnet %s of network %s has no free address; detach workloads, or add a subnet with `heddle network update %s --subnet CIDR`",
 				subnets[0].Prefix, o.Name, o.Name)
 		}
-		out = append(out, runs...)
+		out = append(out, ranges...)
 	}
 	return out, nil
 }

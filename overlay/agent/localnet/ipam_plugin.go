@@ -19,18 +19,18 @@ type IPAM interface {
 	// allocated.
 	RequestPool(
 		s overlay.Subnet, v4 bool, options map[string]string,
-	) (pool string, given overlay.Subnet, err error)
+	) (pool string, subnet overlay.Subnet, err error)
 	// ReleasePool releases a subnet with its gateway and auxiliary addresses.
 	ReleasePool(pool string, s overlay.Subnet) error
-	// RequestAddress requests the address asked, or any address if it is not set. mac is the MAC
+	// RequestAddress requests a specific address, or any if requested is not set. mac is the MAC
 	// address that will use it, if known.
-	RequestAddress(pool string, asked netip.Addr, mac overlay.MAC) (netip.Addr, error)
+	RequestAddress(pool string, requested netip.Addr, mac overlay.MAC) (netip.Addr, error)
 	ReleaseAddress(pool string, a netip.Addr) error
 	// Replay restores a subnet and its addresses in a plugin that requires replay after a restart.
 	// It returns the current pool ID.
 	Replay(
-		pool string, s overlay.Subnet, options map[string]string, given []netip.Addr,
-	) (now string, err error)
+		pool string, s overlay.Subnet, options map[string]string, allocated []netip.Addr,
+	) (newPool string, err error)
 }
 
 // requestPools fills in a spec's subnets from its IPAM plugin: the specified ones, and one for each
@@ -42,22 +42,22 @@ func (n *Networks) requestPools(
 	if err != nil {
 		return spec, nil, err
 	}
-	named := spec.Subnets
+	specified := spec.Subnets
 	spec.Subnets = nil
-	for f, wanted := range []bool{spec.IPv4, spec.IPv6} {
-		asks := slices.DeleteFunc(slices.Clone(named),
+	for f, enabled := range []bool{spec.IPv4, spec.IPv6} {
+		requests := slices.DeleteFunc(slices.Clone(specified),
 			func(s overlay.Subnet) bool { return family(s.Prefix.Addr()) != f })
-		if wanted && len(asks) == 0 {
-			asks = []overlay.Subnet{{}}
+		if enabled && len(requests) == 0 {
+			requests = []overlay.Subnet{{}}
 		}
-		for _, s := range asks {
-			pool, given, err := n.pool(driver, spec, s, f == 0)
+		for _, s := range requests {
+			pool, subnet, err := n.pool(driver, spec, s, f == 0)
 			if err != nil {
 				// Report the original error.
 				_ = n.releaseAll(Network{Network: overlay.Network{NetworkSpec: spec}, Pools: pools})
 				return spec, nil, err
 			}
-			pools, spec.Subnets = append(pools, pool), append(spec.Subnets, given)
+			pools, spec.Subnets = append(pools, pool), append(spec.Subnets, subnet)
 		}
 	}
 	return spec, pools, nil
@@ -70,23 +70,23 @@ const maxPools = 32
 // host's routes or other networks, unless the network is on an existing segment. Conflicting
 // subnets are held until the end, so that the plugin does not offer them again.
 func (n *Networks) pool(
-	driver IPAM, spec overlay.NetworkSpec, asked overlay.Subnet, v4 bool,
-) (pool string, given overlay.Subnet, err error) {
+	driver IPAM, spec overlay.NetworkSpec, requested overlay.Subnet, v4 bool,
+) (pool string, subnet overlay.Subnet, err error) {
 	routes, err := n.Routes()
 	if err != nil {
-		return "", given, err
+		return "", subnet, err
 	}
 	for range maxPools {
-		pool, given, err = driver.RequestPool(asked, v4, spec.IPAM.Options)
-		if err != nil || asked.Prefix.IsValid() ||
-			spec.IsOnHostSegment() && !spec.IsReachedByRoutes() || n.isFree(given.Prefix, routes) {
-			return pool, given, err
+		pool, subnet, err = driver.RequestPool(requested, v4, spec.IPAM.Options)
+		if err != nil || requested.Prefix.IsValid() ||
+			spec.IsOnHostSegment() && !spec.IsReachedByRoutes() || n.isFree(subnet.Prefix, routes) {
+			return pool, subnet, err
 		}
-		defer driver.ReleasePool(pool, given) // best effort
+		defer driver.ReleasePool(pool, subnet) // best effort
 	}
-	return "", given, overlay.Errorf(overlay.Exhausted,
+	return "", subnet, overlay.Errorf(overlay.Exhausted,
 		"IPAM driver %s offers only subnets that overlap this host's routes or networks, most recently %s; specify a subnet with --subnet",
-		spec.IPAM.Driver, given.Prefix)
+		spec.IPAM.Driver, subnet.Prefix)
 }
 
 // isFree reports whether p overlaps neither the routes nor an existing network.
@@ -131,8 +131,8 @@ func releaseAddrs(driver IPAM, o Network, all []netip.Addr) (done []netip.Addr, 
 	return done, nil
 }
 
-func addrs(runs []overlay.GrantedRange) (all []netip.Addr) {
-	for _, run := range runs {
+func addrs(ranges []overlay.GrantedRange) (all []netip.Addr) {
+	for _, run := range ranges {
 		for a := run.First; run.Has(a); a = a.Next() {
 			all = append(all, a)
 		}
@@ -142,15 +142,15 @@ func addrs(runs []overlay.GrantedRange) (all []netip.Addr) {
 
 // grants converts addresses to ranges. All ranges have the same index so that adjacent addresses
 // merge, because a lease holds only about a hundred ranges.
-func (o Network) grants(all []netip.Addr) (runs []overlay.GrantedRange) {
+func (o Network) grants(all []netip.Addr) (ranges []overlay.GrantedRange) {
 	var s ipam.Set
 	for _, a := range all {
 		s.Add(ipam.Range{First: a, Last: a})
 	}
 	for _, r := range s.Ranges() {
-		runs = append(runs, overlay.GrantedRange{First: r.First, Last: r.Last, Index: o.Created})
+		ranges = append(ranges, overlay.GrantedRange{First: r.First, Last: r.Last, Index: o.Created})
 	}
-	return runs
+	return ranges
 }
 
 // pluginIPAMNetwork returns the network if it uses an IPAM plugin.
@@ -164,22 +164,22 @@ func (n *Networks) pluginIPAMNetwork(ref string) (o Network, ok bool) {
 	return n.state.Networks[i], true
 }
 
-// grantFromPlugin grants addresses from the network's IPAM plugin: asks, plus want of each family.
-// It does not hold mu while it calls the plugin.
+// grantFromPlugin grants addresses from the network's IPAM plugin: requests, plus want of each
+// family. It does not hold mu while it calls the plugin.
 func (c Control) grantFromPlugin(
-	o Network, want int, asks []netip.Addr, mac overlay.MAC,
+	o Network, want int, requests []netip.Addr, mac overlay.MAC,
 ) (g agent.NetworkLeases, err error) {
-	for _, unnamed := range []netip.Addr{netip.IPv4Unspecified(), netip.IPv6Unspecified()} {
+	for _, unspecified := range []netip.Addr{netip.IPv4Unspecified(), netip.IPv6Unspecified()} {
 		if slices.ContainsFunc(o.Subnets, func(s overlay.Subnet) bool {
-			return family(s.Prefix.Addr()) == family(unnamed)
+			return family(s.Prefix.Addr()) == family(unspecified)
 		}) {
-			asks = append(slices.Clip(asks), slices.Repeat([]netip.Addr{unnamed}, want)...)
+			requests = append(slices.Clip(requests), slices.Repeat([]netip.Addr{unspecified}, want)...)
 		}
 	}
 	held := addrs(o.Grants)
-	asks = slices.DeleteFunc(slices.Clone(asks),
+	requests = slices.DeleteFunc(slices.Clone(requests),
 		func(a netip.Addr) bool { return slices.Contains(held, a) })
-	if len(asks) == 0 {
+	if len(requests) == 0 {
 		return c.change(string(o.ID), func(*Network) (bool, error) { return false, nil })
 	}
 	driver, err := c.IPAM(o.IPAM.Driver)
@@ -187,9 +187,9 @@ func (c Control) grantFromPlugin(
 		return g, err
 	}
 	var got []netip.Addr
-	for _, asked := range asks {
+	for _, requested := range requests {
 		var a netip.Addr
-		if a, err = requestAddr(driver, o, append(held, got...), asked, mac); err != nil {
+		if a, err = requestAddr(driver, o, append(held, got...), requested, mac); err != nil {
 			break
 		}
 		got = append(got, a)
@@ -206,24 +206,24 @@ func (c Control) grantFromPlugin(
 	return g, err
 }
 
-// requestAddr requests an address from the plugin: asked, or any address of its family if asked is
-// unspecified. A plugin that has lost its state may return addresses that are already held; those
-// are skipped.
+// requestAddr requests an address from the plugin: the requested one, or any address of its family
+// if it is unspecified. A plugin that has lost its state may return addresses that are already
+// held; those are skipped.
 func requestAddr(
-	driver IPAM, o Network, held []netip.Addr, asked netip.Addr, mac overlay.MAC,
+	driver IPAM, o Network, held []netip.Addr, requested netip.Addr, mac overlay.MAC,
 ) (a netip.Addr, err error) {
 	err = overlay.Errorf(overlay.Invalid,
 		"%s is not in a subnet of network %s; list the subnets with `heddle network inspect %s`",
-		asked, o.Name, o.Name)
+		requested, o.Name, o.Name)
 	for i, s := range o.Subnets {
-		named := asked
-		if asked.IsUnspecified() && family(asked) == family(s.Prefix.Addr()) {
-			named = netip.Addr{}
-		} else if !s.Prefix.Contains(asked) {
+		exact := requested
+		if requested.IsUnspecified() && family(requested) == family(s.Prefix.Addr()) {
+			exact = netip.Addr{}
+		} else if !s.Prefix.Contains(requested) {
 			continue
 		}
 		for range 1 + len(held) {
-			if a, err = driver.RequestAddress(o.Pools[i], named, mac); err != nil ||
+			if a, err = driver.RequestAddress(o.Pools[i], exact, mac); err != nil ||
 				!slices.Contains(held, a) {
 				break
 			}
@@ -235,7 +235,7 @@ func requestAddr(
 			return a, overlay.Errorf(overlay.Internal,
 				"IPAM driver %s returned address %s, which is already in use in network %s; check the driver's log",
 				o.IPAM.Driver, a, o.Name)
-		case !s.Prefix.Contains(a) || named.IsValid() && a != named:
+		case !s.Prefix.Contains(a) || exact.IsValid() && a != exact:
 			_ = driver.ReleaseAddress(o.Pools[i], a) // report the error below
 			return a, overlay.Errorf(overlay.Internal,
 				"IPAM driver %s returned address %s, which does not match the request in subnet %s of network %s; check the driver's log, or omit --ip",
@@ -248,16 +248,16 @@ func requestAddr(
 
 // releaseToPlugin releases addresses to the network's IPAM plugin. Those that it fails to release
 // stay granted.
-func (c Control) releaseToPlugin(o Network, runs []overlay.GrantedRange) (agent.NetworkLeases, error) {
-	_, runs = overlay.Split(o.Grants, runs)
+func (c Control) releaseToPlugin(o Network, ranges []overlay.GrantedRange) (agent.NetworkLeases, error) {
+	_, ranges = overlay.Split(o.Grants, ranges)
 	driver, err := c.IPAM(o.IPAM.Driver)
 	if err != nil {
 		return agent.NetworkLeases{}, err
 	}
-	done, unreturned := releaseAddrs(driver, o, addrs(runs))
+	done, releaseErr := releaseAddrs(driver, o, addrs(ranges))
 	g, err := c.drop(string(o.ID), o.grants(done))
 	if err == nil {
-		err = unreturned
+		err = releaseErr
 	}
 	return g, err
 }
@@ -295,9 +295,9 @@ func (n *Networks) replay(o Network) error {
 	}
 	pools := slices.Clone(o.Pools)
 	for i, s := range o.Subnets {
-		given := slices.DeleteFunc(addrs(o.Grants),
+		allocated := slices.DeleteFunc(addrs(o.Grants),
 			func(a netip.Addr) bool { return !s.Prefix.Contains(a) })
-		if pools[i], err = driver.Replay(pools[i], s, o.IPAM.Options, given); err != nil {
+		if pools[i], err = driver.Replay(pools[i], s, o.IPAM.Options, allocated); err != nil {
 			return err
 		}
 	}

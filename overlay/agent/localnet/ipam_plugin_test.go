@@ -23,10 +23,10 @@ func (s *fakeIPAM) logCall(format string, args ...any) {
 	s.calls = append(s.calls, fmt.Sprintf(format, args...))
 }
 
-func (s *fakeIPAM) RequestPool(asked overlay.Subnet, v4 bool, _ map[string]string) (string, overlay.Subnet, error) {
+func (s *fakeIPAM) RequestPool(requested overlay.Subnet, v4 bool, _ map[string]string) (string, overlay.Subnet, error) {
 	p := "fd01::/64"
-	if asked.Prefix.IsValid() {
-		p = asked.Prefix.String()
+	if requested.Prefix.IsValid() {
+		p = requested.Prefix.String()
 	} else if v4 && len(s.next) > 0 {
 		p, s.next = s.next[0], s.next[1:]
 	} else if v4 {
@@ -34,10 +34,10 @@ func (s *fakeIPAM) RequestPool(asked overlay.Subnet, v4 bool, _ map[string]strin
 	} else if s.odd {
 		p = "fd01::/127"
 	}
-	asked.Prefix = netip.MustParsePrefix(p)
-	asked.Gateway = asked.Prefix.Addr().Next()
+	requested.Prefix = netip.MustParsePrefix(p)
+	requested.Gateway = requested.Prefix.Addr().Next()
 	s.logCall("pool %s", p)
-	return "p" + asked.Prefix.String(), asked, nil
+	return "p" + requested.Prefix.String(), requested, nil
 }
 
 func (s *fakeIPAM) ReleasePool(pool string, _ overlay.Subnet) error {
@@ -45,19 +45,19 @@ func (s *fakeIPAM) ReleasePool(pool string, _ overlay.Subnet) error {
 	return nil
 }
 
-func (s *fakeIPAM) RequestAddress(pool string, asked netip.Addr, _ overlay.MAC) (a netip.Addr, err error) {
+func (s *fakeIPAM) RequestAddress(pool string, requested netip.Addr, _ overlay.MAC) (a netip.Addr, err error) {
 	for i, f := range s.free {
-		if a = netip.MustParseAddr(f); netip.MustParsePrefix(pool[1:]).Contains(a) && (!asked.IsValid() || s.odd || a == asked) {
+		if a = netip.MustParseAddr(f); netip.MustParsePrefix(pool[1:]).Contains(a) && (!requested.IsValid() || s.odd || a == requested) {
 			s.free = slices.Delete(s.free, i, i+1)
 			s.logCall("%s", a)
 			return a, nil
 		}
 	}
-	return a, errors.New("none is left")
+	return a, errors.New("pool exhausted")
 }
 
 func (s *fakeIPAM) Replay(pool string, n overlay.Subnet, _ map[string]string, given []netip.Addr) (string, error) {
-	s.logCall("again %s %v", n.Prefix, given)
+	s.logCall("replay %s %v", n.Prefix, given)
 	return pool + "'", nil
 }
 
@@ -68,8 +68,8 @@ func (s *fakeIPAM) ReleaseAddress(_ string, a netip.Addr) error {
 }
 
 func pluginSpec() overlay.NetworkSpec {
-	s := spec("lent")
-	s.IPAM.Driver = "shelf"
+	s := spec("external")
+	s.IPAM.Driver = "fake-ipam"
 	return s
 }
 
@@ -97,11 +97,11 @@ func TestIPAMPluginAllocationsAreReleased(t *testing.T) {
 	expect("network created", "pool 10.1.0.0/24 pool fd01::/64")
 	c := Control{Networks: n}
 	grant := func(want int, addrs ...string) error {
-		var asked []netip.Addr
+		var requested []netip.Addr
 		for _, a := range addrs {
-			asked = append(asked, netip.MustParseAddr(a))
+			requested = append(requested, netip.MustParseAddr(a))
 		}
-		_, err := c.Grant(t.Context(), "lent", want, asked, overlay.MAC{})
+		_, err := c.Grant(t.Context(), "external", want, requested, overlay.MAC{})
 		return err
 	}
 	if err := errors.Join(grant(1), grant(0, "10.1.0.6"), grant(0, "10.1.0.5")); err != nil {
@@ -112,7 +112,7 @@ func TestIPAMPluginAllocationsAreReleased(t *testing.T) {
 		t.Errorf("adjacent addresses were not merged: %s", got)
 	}
 	n.Replay(t.Context())
-	expect("after a restart", "again 10.1.0.0/24 [10.1.0.5 10.1.0.6] again fd01::/64 [fd01::5]")
+	expect("after a restart", "replay 10.1.0.0/24 [10.1.0.5 10.1.0.6] replay fd01::/64 [fd01::5]")
 	if got := fmt.Sprint(d.Networks[0].Pools); got != "[p10.1.0.0/24' pfd01::/64']" {
 		t.Errorf("pool IDs after replay are %s", got)
 	}
@@ -129,7 +129,7 @@ func TestIPAMPluginAllocationsAreReleased(t *testing.T) {
 	if err := grant(0, "10.9.0.1"); overlay.KindOf(err) != overlay.Invalid {
 		t.Errorf("address outside the subnets: got %v", err)
 	}
-	if _, err := n.Update("lent", overlay.NetworkUpdate{Subnets: []overlay.Subnet{{Prefix: netip.MustParsePrefix("10.2.0.0/24")}}}); overlay.KindOf(err) != overlay.Unsupported {
+	if _, err := n.Update("external", overlay.NetworkUpdate{Subnets: []overlay.Subnet{{Prefix: netip.MustParsePrefix("10.2.0.0/24")}}}); overlay.KindOf(err) != overlay.Unsupported {
 		t.Errorf("adding a subnet: got %v", err)
 	}
 	release, err := overlay.Sign(overlay.DomainRelease, key, overlay.Release{V: 1, Network: d.Networks[0].ID, Node: self, Grants: []overlay.GrantedRange{{First: netip.MustParseAddr("10.1.0.5"), Last: netip.MustParseAddr("10.1.0.5"), Index: d.Networks[0].Created}}})
@@ -137,7 +137,7 @@ func TestIPAMPluginAllocationsAreReleased(t *testing.T) {
 		_, err = c.Release(t.Context(), release)
 	}
 	if err == nil {
-		err = n.Remove("lent")
+		err = n.Remove("external")
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -149,33 +149,33 @@ func TestIPAMPluginAllocationsAreReleased(t *testing.T) {
 // that the user specifies, or that belongs to a segment, may.
 func TestIPAMPluginSubnetsDoNotOverlap(t *testing.T) {
 	for _, tt := range []struct {
-		what   string
-		change func(*overlay.NetworkSpec)
-		next   []string
-		asks   string // expected plugin calls; empty if creation must fail
+		name      string
+		change    func(*overlay.NetworkSpec)
+		next      []string
+		wantCalls string // expected plugin calls; empty if creation must fail
 	}{
-		{"the second is free", func(*overlay.NetworkSpec) {}, []string{"10.8.1.0/24"}, "pool 10.8.1.0/24 pool 10.1.0.0/24 -p10.8.1.0/24"},
-		{"another network has the first", func(*overlay.NetworkSpec) {}, []string{"10.20.0.0/16", "10.8.0.0/16"}, "pool 10.20.0.0/16 pool 10.8.0.0/16 pool 10.1.0.0/24 -p10.8.0.0/16 -p10.20.0.0/16"},
-		{"none is free", func(*overlay.NetworkSpec) {}, slices.Repeat([]string{"10.8.1.0/24"}, maxPools), ""},
-		{"a subnet is named", func(s *overlay.NetworkSpec) { s.Subnets = spec("x", "10.8.1.0/24").Subnets }, nil, "pool 10.8.1.0/24"},
-		{"a segment has it", func(s *overlay.NetworkSpec) { s.Driver, s.Options = "macvlan", map[string]string{"parent": "eth0"} }, []string{"10.8.1.0/24"}, "pool 10.8.1.0/24"},
+		{"first subnet overlaps a route", func(*overlay.NetworkSpec) {}, []string{"10.8.1.0/24"}, "pool 10.8.1.0/24 pool 10.1.0.0/24 -p10.8.1.0/24"},
+		{"first subnet overlaps another network", func(*overlay.NetworkSpec) {}, []string{"10.20.0.0/16", "10.8.0.0/16"}, "pool 10.20.0.0/16 pool 10.8.0.0/16 pool 10.1.0.0/24 -p10.8.0.0/16 -p10.20.0.0/16"},
+		{"no subnet is free", func(*overlay.NetworkSpec) {}, slices.Repeat([]string{"10.8.1.0/24"}, maxPools), ""},
+		{"explicit subnet", func(s *overlay.NetworkSpec) { s.Subnets = spec("x", "10.8.1.0/24").Subnets }, nil, "pool 10.8.1.0/24"},
+		{"subnet of an existing segment", func(s *overlay.NetworkSpec) { s.Driver, s.Options = "macvlan", map[string]string{"parent": "eth0"} }, []string{"10.8.1.0/24"}, "pool 10.8.1.0/24"},
 	} {
 		s := &fakeIPAM{next: tt.next}
 		n := open(t, &disk{}, "10.8.0.0/16")
 		n.IPAM = func(string) (IPAM, error) { return s, nil }
 		mustCreate(t, n, spec("other", "10.20.0.0/16"))
-		lent := pluginSpec()
-		lent.IPv6 = false
-		tt.change(&lent)
-		_, err := n.Create(lent)
-		if tt.asks == "" {
+		netSpec := pluginSpec()
+		netSpec.IPv6 = false
+		tt.change(&netSpec)
+		_, err := n.Create(netSpec)
+		if tt.wantCalls == "" {
 			if given := strings.Count(strings.Join(s.calls, " "), "-p10.8.1.0/24"); err == nil || !strings.Contains(err.Error(), "specify a subnet") || given != maxPools {
-				t.Errorf("%s: got %v and %d released pools", tt.what, err, given)
+				t.Errorf("%s: got %v and %d released pools", tt.name, err, given)
 			}
 			continue
 		}
-		if got := strings.Join(s.calls, " "); err != nil || got != tt.asks {
-			t.Errorf("%s: plugin calls are %s, want %s; %v", tt.what, got, tt.asks, err)
+		if got := strings.Join(s.calls, " "); err != nil || got != tt.wantCalls {
+			t.Errorf("%s: plugin calls are %s, want %s; %v", tt.name, got, tt.wantCalls, err)
 		}
 	}
 }

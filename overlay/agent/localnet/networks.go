@@ -143,16 +143,16 @@ func (n *Networks) create(spec overlay.NetworkSpec, pools []string) (overlay.Net
 	var id [16]byte
 	n.Random(id[:])
 	next := n.next()
-	made := Network{
+	created := Network{
 		Network: overlay.Network{
 			ID: overlay.NewID[overlay.NetworkID](id), NetworkSpec: spec, Created: next.Revision,
 		}, Pools: pools,
 	}
-	next.Networks = append(next.Networks, made)
+	next.Networks = append(next.Networks, created)
 	if err := n.commit(next); err != nil {
 		return overlay.NetworkRow{}, err
 	}
-	return n.row(made), nil
+	return n.row(created), nil
 }
 
 // checkSharedParent returns an error if spec cannot share its parent interface with the other
@@ -172,30 +172,30 @@ func (n *Networks) checkSharedParent(spec overlay.NetworkSpec, i int) error {
 func (n *Networks) complete(
 	spec overlay.NetworkSpec, routes []netip.Prefix,
 ) (overlay.NetworkSpec, error) {
-	return ipam.Complete(spec, func(v4 bool, beside []netip.Prefix) (netip.Prefix, error) {
-		return n.freeSubnet(v4, 0, slices.Concat(beside, routes))
+	return ipam.Complete(spec, func(v4 bool, avoid []netip.Prefix) (netip.Prefix, error) {
+		return n.freeSubnet(v4, 0, slices.Concat(avoid, routes))
 	})
 }
 
-// Subnet returns a free subnet that overlaps neither the host's routes nor beside. If bits is 0, it
+// Subnet returns a free subnet that overlaps neither the host's routes nor avoid. If bits is 0, it
 // has the default size.
-func (n *Networks) Subnet(v4 bool, bits int, beside []netip.Prefix) (netip.Prefix, error) {
+func (n *Networks) Subnet(v4 bool, bits int, avoid []netip.Prefix) (netip.Prefix, error) {
 	routes, err := n.Routes()
 	if err != nil {
 		return netip.Prefix{}, err
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.freeSubnet(v4, bits, slices.Concat(beside, routes))
+	return n.freeSubnet(v4, bits, slices.Concat(avoid, routes))
 }
 
-// freeSubnet returns the pool's first subnet that overlaps neither another network nor beside.
-func (n *Networks) freeSubnet(v4 bool, length int, beside []netip.Prefix) (netip.Prefix, error) {
+// freeSubnet returns the pool's first subnet that overlaps neither another network nor avoid.
+func (n *Networks) freeSubnet(v4 bool, length int, avoid []netip.Prefix) (netip.Prefix, error) {
 	pool, bits, example := Pool4, bits4, "10.20.0.0/16"
 	if !v4 {
 		pool, bits, example = n.pool6(), bits6, "fd00:20::/64"
 	}
-	p, ok := ipam.NextSubnet([]netip.Prefix{pool}, v4, cmp.Or(length, bits), n.used(), beside)
+	p, ok := ipam.NextSubnet([]netip.Prefix{pool}, v4, cmp.Or(length, bits), n.used(), avoid)
 	if !ok {
 		return p, overlay.Errorf(overlay.Exhausted,
 			"no free subnet in %s that does not overlap this host's routes; specify one, for example --subnet %s",
@@ -277,9 +277,9 @@ func (n *Networks) Update(ref string, u overlay.NetworkUpdate) (overlay.NetworkR
 func without(grants []overlay.GrantedRange, a netip.Addr) []overlay.GrantedRange {
 	for _, g := range grants {
 		if g.Has(a) {
-			left, _ := overlay.Split(grants,
+			remaining, _ := overlay.Split(grants,
 				[]overlay.GrantedRange{{First: a, Last: a, Index: g.Index}})
-			return left
+			return remaining
 		}
 	}
 	return grants
@@ -287,40 +287,40 @@ func without(grants []overlay.GrantedRange, a netip.Addr) []overlay.GrantedRange
 
 // Remove removes a network that has no endpoints.
 func (n *Networks) Remove(ref string) error {
-	gone, err := n.remove(ref)
+	removed, err := n.remove(ref)
 	if err != nil {
 		return err
 	}
-	if err := n.releaseAll(gone); err != nil {
+	if err := n.releaseAll(removed); err != nil {
 		return overlay.Errorf(overlay.KindOf(err),
-			"network %s was removed, but notifying its IPAM driver failed: %w", gone.Name, err)
+			"network %s was removed, but notifying its IPAM driver failed: %w", removed.Name, err)
 	}
 	return nil
 }
 
-func (n *Networks) remove(ref string) (gone Network, err error) {
+func (n *Networks) remove(ref string) (removed Network, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	i, err := n.find(ref)
 	if err != nil {
-		return gone, err
+		return removed, err
 	}
-	gone = n.state.Networks[i]
-	if eps := n.row(gone).Endpoints; len(eps) > 0 {
+	removed = n.state.Networks[i]
+	if eps := n.row(removed).Endpoints; len(eps) > 0 {
 		var names []string
 		for _, e := range eps {
 			names = append(names, e.Name)
 		}
-		return gone, overlay.Errorf(overlay.InUse, "network %s is in use by %s; detach them first",
-			gone.Name, overlay.Several(names))
+		return removed, overlay.Errorf(overlay.InUse, "network %s is in use by %s; detach them first",
+			removed.Name, overlay.Several(names))
 	}
 	next := n.next()
 	next.Networks = slices.Delete(next.Networks, i, i+1)
 	if err := n.commit(next); err != nil {
-		return gone, err
+		return removed, err
 	}
-	delete(n.claims, gone.ID)
-	return gone, nil
+	delete(n.claims, removed.ID)
+	return removed, nil
 }
 
 // Row returns the API representation of a network.
@@ -348,13 +348,13 @@ func (n *Networks) Rows() []overlay.NetworkRow {
 	return all
 }
 
-// NameConflicts returns a warning for each node-local network that has the name of a cluster
-// network in theirs.
-func (n *Networks) NameConflicts(theirs map[string]overlay.NetworkID) (out []string) {
+// NameConflicts returns a warning for each node-local network that has the same name as one of the
+// cluster's networks.
+func (n *Networks) NameConflicts(cluster map[string]overlay.NetworkID) (out []string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, o := range n.state.Networks {
-		if id, both := theirs[o.Name]; both {
+		if id, conflict := cluster[o.Name]; conflict {
 			out = append(out,
 				fmt.Sprintf(
 					"both this node and the cluster have a network named %s; on this node the name refers to the node-local network, so use ID %s for the cluster's, or rename one of them",

@@ -24,7 +24,7 @@ func (d *disk) LoadOwn() (State, error) { return d.State, nil }
 
 func open(t *testing.T, d *disk, routes ...string) *Networks {
 	t.Helper()
-	drawn := byte(0)
+	calls := byte(0)
 	n, err := Open(Config{
 		Store: d, News: wake.New(),
 		Routes: func() (all []netip.Prefix, _ error) {
@@ -33,7 +33,7 @@ func open(t *testing.T, d *disk, routes ...string) *Networks {
 			}
 			return all, nil
 		},
-		Random: func(b []byte) { drawn++; b[0], b[1] = byte(len(d.Networks)), drawn },
+		Random: func(b []byte) { calls++; b[0], b[1] = byte(len(d.Networks)), calls },
 	})
 	if err == nil {
 		err = n.SetSelf(Self{self, "a", key})
@@ -61,7 +61,7 @@ func mustCreate(t *testing.T, n *Networks, s overlay.NetworkSpec) (id overlay.Ne
 	}
 	var all []string
 	for _, c := range row.IPAM.Config {
-		all = append(all, c.Subnet.String()+" by "+c.Gateway.String())
+		all = append(all, c.Subnet.String()+" via "+c.Gateway.String())
 	}
 	return row.ID, strings.Join(all, ", ")
 }
@@ -72,9 +72,9 @@ func TestSubnetsAreChosen(t *testing.T) {
 		spec overlay.NetworkSpec
 		want string
 	}{
-		{spec("one"), "10.96.1.0/24 by 10.96.1.1, fdaa:102:304::/64 by fdaa:102:304::1"},
-		{spec("two"), "10.96.3.0/24 by 10.96.3.1, fdaa:102:304:1::/64 by fdaa:102:304:1::1"},
-		{spec("three", "10.20.0.0/16"), "10.20.0.0/16 by 10.20.0.1, fdaa:102:304:2::/64 by fdaa:102:304:2::1"},
+		{spec("one"), "10.96.1.0/24 via 10.96.1.1, fdaa:102:304::/64 via fdaa:102:304::1"},
+		{spec("two"), "10.96.3.0/24 via 10.96.3.1, fdaa:102:304:1::/64 via fdaa:102:304:1::1"},
+		{spec("three", "10.20.0.0/16"), "10.20.0.0/16 via 10.20.0.1, fdaa:102:304:2::/64 via fdaa:102:304:2::1"},
 	} {
 		if _, got := mustCreate(t, n, tt.spec); got != tt.want {
 			t.Errorf("%s has %s, want %s", tt.spec.Name, got, tt.want)
@@ -88,16 +88,16 @@ func TestCreateRefuses(t *testing.T) {
 	tight := spec("tight", "10.20.0.0/30")
 	tight.Subnets[0].Aux = map[string]netip.Addr{"a": netip.MustParseAddr("10.20.0.1"), "b": netip.MustParseAddr("10.20.0.2")}
 	for _, tt := range []struct {
-		spec overlay.NetworkSpec
-		kind overlay.Kind
-		says string
+		spec    overlay.NetworkSpec
+		kind    overlay.Kind
+		wantErr string
 	}{
 		{spec("one"), overlay.Exists, "heddle network rm one"},
 		{tight, overlay.Invalid, "gateway"},
 		{spec("no name"), overlay.Invalid, "no name"},
 	} {
-		if _, err := n.Create(tt.spec); overlay.KindOf(err) != tt.kind || !strings.Contains(err.Error(), tt.says) {
-			t.Errorf("%s: %v, want %v and %q", tt.spec.Name, err, tt.kind, tt.says)
+		if _, err := n.Create(tt.spec); overlay.KindOf(err) != tt.kind || !strings.Contains(err.Error(), tt.wantErr) {
+			t.Errorf("%s: %v, want %v and %q", tt.spec.Name, err, tt.kind, tt.wantErr)
 		}
 	}
 }
@@ -107,7 +107,7 @@ func TestGrants(t *testing.T) {
 	d := &disk{}
 	n := open(t, d)
 	id, _ := mustCreate(t, n, spec("one", "10.20.0.0/29", "fd00:20::/64"))
-	has := func(n *Networks) (all []string) {
+	granted := func(n *Networks) (all []string) {
 		f := StateSource{Networks: n}.Facts()
 		var l overlay.Lease
 		if err := f.Leases[id][self].Decode(overlay.DomainLease, &l); err != nil {
@@ -145,23 +145,23 @@ func TestGrants(t *testing.T) {
 		if err := grant(tt.want, tt.addr...); overlay.KindOf(err) != tt.kind && (err != nil || tt.kind != "") {
 			t.Errorf("grant %d %v: %v, want %q", tt.want, tt.addr, err, tt.kind)
 		}
-		if got := strings.Join(has(n), " "); got != tt.has {
+		if got := strings.Join(granted(n), " "); got != tt.has {
 			t.Errorf("after %d %v the node has %s, want %s", tt.want, tt.addr, got, tt.has)
 		}
 	}
-	before := has(n)
-	if n = open(t, d); !slices.Equal(has(n), before) {
-		t.Errorf("after a restart the node has %s, want %s", has(n), before)
+	before := granted(n)
+	if n = open(t, d); !slices.Equal(granted(n), before) {
+		t.Errorf("after a restart the node has %s, want %s", granted(n), before)
 	}
-	back := n.state.Networks[0].Grants[:1]
-	s, err := overlay.Sign(overlay.DomainRelease, key, overlay.Release{V: 1, Network: id, Node: self, Grants: back})
+	released := n.state.Networks[0].Grants[:1]
+	s, err := overlay.Sign(overlay.DomainRelease, key, overlay.Release{V: 1, Network: id, Node: self, Grants: released})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := (Control{Networks: n}).Release(t.Context(), s); err != nil {
 		t.Fatal(err)
 	}
-	if slices.Contains(has(n), "10.20.0.2-10.20.0.2") {
+	if slices.Contains(granted(n), "10.20.0.2-10.20.0.2") {
 		t.Error("the released address is still granted")
 	}
 }
@@ -170,7 +170,7 @@ func TestGrants(t *testing.T) {
 func TestRemove(t *testing.T) {
 	n := open(t, &disk{})
 	id, _ := mustCreate(t, n, spec("one"))
-	state := func(number uint64, deleted bool) {
+	publish := func(number uint64, deleted bool) {
 		s, err := overlay.Sign(overlay.DomainRecord, key, overlay.Record{V: 1, Network: id, Endpoint: "e1", Owner: self, Incarnation: 1, Number: number, Workload: "web", Names: []string{"web"}, Deleted: deleted})
 		if err != nil {
 			t.Fatal(err)
@@ -179,11 +179,11 @@ func TestRemove(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	state(1, false)
+	publish(1, false)
 	if err := n.Remove("one"); overlay.KindOf(err) != overlay.InUse || !strings.Contains(err.Error(), "web") {
 		t.Errorf("removing a network in use: got %v", err)
 	}
-	state(2, true)
+	publish(2, true)
 	if err := n.Remove("one"); err != nil {
 		t.Error(err)
 	}
@@ -197,22 +197,22 @@ func TestMergeWithClusterState(t *testing.T) {
 	n := open(t, &disk{})
 	id, _ := mustCreate(t, n, spec("one"))
 	const blue = overlay.NetworkID("b1000000000000000000000000000000")
-	theirs := &overlay.ClusterState{Revision: 7, Networks: immutable.Of(map[overlay.NetworkID]overlay.Network{blue: {ID: blue, NetworkSpec: overlay.NetworkSpec{Name: "blue", Driver: overlay.DriverOverlay}}})}
-	facts := StateSource{n, func() *overlay.ClusterState { return theirs }}
-	f := facts.Facts()
+	cluster := &overlay.ClusterState{Revision: 7, Networks: immutable.Of(map[overlay.NetworkID]overlay.Network{blue: {ID: blue, NetworkSpec: overlay.NetworkSpec{Name: "blue", Driver: overlay.DriverOverlay}}})}
+	source := StateSource{n, func() *overlay.ClusterState { return cluster }}
+	f := source.Facts()
 	if f.Networks.Len() != 2 || f.Since(f.Networks.At(blue)) != 7 || f.Since(f.Networks.At(id)) != n.state.Revision || f.Leases[id][self].Body == nil {
 		t.Errorf("merged state is %+v", f)
 	}
-	if facts.Facts() != f {
+	if source.Facts() != f {
 		t.Error("unchanged state has a different pointer")
 	}
 	if err := n.Remove("one"); err != nil {
 		t.Fatal(err)
 	}
-	if later := facts.Facts(); later.Networks.Len() != 1 || later.Own <= f.Own {
+	if later := source.Facts(); later.Networks.Len() != 1 || later.Own <= f.Own {
 		t.Errorf("merged state after a removal is %+v", later)
 	}
-	if theirs.Networks.Len() != 1 {
+	if cluster.Networks.Len() != 1 {
 		t.Error("merging modified the cluster state")
 	}
 }

@@ -10,7 +10,7 @@ import (
 
 func TestNetworksShareAParent(t *testing.T) {
 	n := open(t, &disk{})
-	on := func(driver, parent, mode, part string) overlay.NetworkSpec {
+	specOn := func(driver, parent, mode, part string) overlay.NetworkSpec {
 		s := spec(strings.ReplaceAll(driver+parent+mode+part, "/", "-"))
 		s.Driver, s.IPv6, s.Options = driver, false, map[string]string{"parent": parent, "mode": mode}
 		if mode == "" {
@@ -20,24 +20,24 @@ func TestNetworksShareAParent(t *testing.T) {
 		return s
 	}
 	for _, tt := range []struct {
-		spec overlay.NetworkSpec
-		says string
+		spec    overlay.NetworkSpec
+		wantErr string
 	}{
-		{on("macvlan", "eth0", "", "10.5.0.0/26"), ""},
-		{on("macvlan", "eth0", "private", "10.5.0.64/26"), ""},
-		{on("macvlan", "eth0", "bridge", "10.5.0.32/27"), "--ip-range"},
-		{on("macvlan", "eth0.10", "", "10.5.0.0/26"), ""},
-		{on("ipvlan", "eth0", "", "10.5.0.128/26"), "use driver macvlan"},
-		{on("ipvlan", "eth1", "l3", "10.5.0.0/26"), ""},
-		{on("ipvlan", "eth1", "l2", "10.5.0.64/26"), "mode=l3 and flag=bridge"},
+		{specOn("macvlan", "eth0", "", "10.5.0.0/26"), ""},
+		{specOn("macvlan", "eth0", "private", "10.5.0.64/26"), ""},
+		{specOn("macvlan", "eth0", "bridge", "10.5.0.32/27"), "--ip-range"},
+		{specOn("macvlan", "eth0.10", "", "10.5.0.0/26"), ""},
+		{specOn("ipvlan", "eth0", "", "10.5.0.128/26"), "use driver macvlan"},
+		{specOn("ipvlan", "eth1", "l3", "10.5.0.0/26"), ""},
+		{specOn("ipvlan", "eth1", "l2", "10.5.0.64/26"), "mode=l3 and flag=bridge"},
 	} {
 		_, err := n.Create(tt.spec)
-		if (err == nil) != (tt.says == "") || err != nil && !strings.Contains(err.Error(), tt.says) {
-			t.Errorf("%s: %v, want %q", tt.spec.Name, err, tt.says)
+		if (err == nil) != (tt.wantErr == "") || err != nil && !strings.Contains(err.Error(), tt.wantErr) {
+			t.Errorf("%s: %v, want %q", tt.spec.Name, err, tt.wantErr)
 		}
 	}
 	more := overlay.NetworkUpdate{Subnets: []overlay.Subnet{{Prefix: netip.MustParsePrefix("10.5.1.0/24")}}}
-	first, second := on("macvlan", "eth0", "", "10.5.0.0/26").Name, on("macvlan", "eth0", "private", "10.5.0.64/26").Name
+	first, second := specOn("macvlan", "eth0", "", "10.5.0.0/26").Name, specOn("macvlan", "eth0", "private", "10.5.0.64/26").Name
 	if _, err := n.Update(first, more); err != nil {
 		t.Error(err)
 	}

@@ -11,7 +11,7 @@ import (
 // a cluster, it provides only those networks.
 type StateSource struct {
 	*Networks
-	Cluster func() *overlay.ClusterState // nil outside a cluster; changes are signaled on News
+	Cluster func() *overlay.ClusterState // nil outside a cluster; changes are signaled on Notify
 }
 
 var _ agent.ClusterStateSource = StateSource{}
@@ -30,16 +30,16 @@ func (n *Networks) merge(cluster func() *overlay.ClusterState) *overlay.ClusterS
 		return n.facts
 	}
 	if c := cluster(); n.merged.cluster != c || n.merged.own != n.facts {
-		both := *c
-		both.Own = n.facts.Own
-		both.Leases = union(c.Leases, n.facts.Leases)
+		merged := *c
+		merged.Own = n.facts.Own
+		merged.Leases = union(c.Leases, n.facts.Leases)
 		if own := n.facts.Networks; own.Len() > 0 {
-			both.Networks = c.Networks.With(nil, own.All())
+			merged.Networks = c.Networks.With(nil, own.All())
 			if c.Catalog.Len() > 0 {
-				both.Catalog = c.Catalog.With(nil, own.All())
+				merged.Catalog = c.Catalog.With(nil, own.All())
 			}
 		}
-		n.merged = mergedState{c, n.facts, &both}
+		n.merged = mergedState{c, n.facts, &merged}
 	}
 	return n.merged.both
 }

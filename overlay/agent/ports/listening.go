@@ -14,8 +14,8 @@ const (
 	HoldTime     = 10 * time.Second // lets a restarting process keep its ports
 )
 
-// Listening tracks the ports that host processes listen on. A port counts from the second time it
-// is seen, because UDP clients bind ports briefly, until HoldTime after the last time.
+// Listening tracks the ports that host processes listen on. A port is active from the second time
+// it is seen, because UDP clients bind ports briefly, until HoldTime after the last time.
 type Listening map[datapath.Port]*portState
 
 type portState struct {
@@ -32,17 +32,17 @@ func Widened(p datapath.Port) datapath.Port {
 	return p
 }
 
-// Update records the currently bound ports, and returns those that started or stopped counting. If
-// first is set, they count immediately.
+// Update records the currently bound ports, and returns those that became active or inactive. If
+// immediate is set, new ports are active at once.
 func (l Listening) Update(
-	now time.Time, bound []datapath.Port, first bool,
+	now time.Time, bound []datapath.Port, immediate bool,
 ) (changed []datapath.Port) {
 	for _, p := range bound {
 		p = Widened(p)
 		s := l[p]
 		switch {
 		case s == nil:
-			s = &portState{counts: first}
+			s = &portState{counts: immediate}
 			l[p] = s
 		case !s.counts && s.last != now:
 			s.counts = true
@@ -62,7 +62,7 @@ func (l Listening) Update(
 	return changed
 }
 
-// Ports returns the ports that count, sorted.
+// Ports returns the active ports, sorted.
 func (l Listening) Ports() (all []datapath.Port) {
 	for p, s := range l {
 		if s.counts {

@@ -10,7 +10,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Holder is a host port in use. By describes its user, and is empty for a host process.
+// Holder is a host port in use. Owner describes its user, and is empty for a host process.
 type Holder struct {
 	overlay.Publish
 	By string
@@ -39,12 +39,12 @@ type Request struct {
 
 // Reachable rejects a host address of a family that the network lacks, unless it is the wildcard
 // address.
-func (a Request) Reachable() error {
-	for _, p := range Unreachable(a.Network, a.Ports) {
+func (r Request) Reachable() error {
+	for _, p := range Unreachable(r.Network, r.Ports) {
 		if !p.Addr.IsUnspecified() {
 			return overlay.Errorf(overlay.Invalid,
 				"cannot publish port %d on %s because network %s has no %s; specify another host address or omit it",
-				p.Port, p.Addr, a.Network.Name, family(p.Addr))
+				p.Port, p.Addr, r.Network.Name, family(p.Addr))
 		}
 	}
 	return nil
@@ -52,20 +52,20 @@ func (a Request) Reachable() error {
 
 // Choose allocates the host ports: the requested ones, those that the workload had before, or else
 // the first free ones.
-func (a Request) Choose() (out []overlay.Publish, err error) {
-	n := a.Network
-	if len(a.Ports) > 0 && n.IsOnHostSegment() && n.Parent() != "" {
+func (r Request) Choose() (out []overlay.Publish, err error) {
+	n := r.Network
+	if len(r.Ports) > 0 && n.IsOnHostSegment() && n.Parent() != "" {
 		return nil, overlay.Errorf(overlay.Invalid,
 			"cannot publish ports of %s: it is directly reachable on the segment of %s in network %s; omit --publish",
-			a.Workload, n.Parent(), n.Name)
+			r.Workload, n.Parent(), n.Name)
 	}
-	if len(a.Ports) > 0 && n.Internal {
+	if len(r.Ports) > 0 && n.Internal {
 		return nil, overlay.Errorf(overlay.Invalid,
 			"network %s is internal and cannot be reached from outside; attach %s to another network to publish its ports",
-			n.Name, a.Workload)
+			n.Name, r.Workload)
 	}
-	held := slices.Clip(a.Held)
-	for _, p := range overlay.Ranges(a.Ports) {
+	held := slices.Clip(r.Held)
+	for _, p := range overlay.Ranges(r.Ports) {
 		holder := func(port uint16) *Holder {
 			at := n.Opened(p)
 			at.Port = port
@@ -75,15 +75,15 @@ func (a Request) Choose() (out []overlay.Publish, err error) {
 			return nil
 		}
 		if p.Port == 0 {
-			if p.Port = freePort(p, a.Kept, holder); p.Port == 0 {
+			if p.Port = freePort(p, r.Kept, holder); p.Port == 0 {
 				return nil, overlay.Errorf(overlay.Exhausted,
 					"not enough free host ports between %d and %d to publish %s/%s of %s; specify a host port",
-					overlay.FirstDynamicPort, overlay.LastDynamicPort, overlay.PortRange(p.Target, p.Size()), p.Proto, a.Workload)
+					overlay.FirstDynamicPort, overlay.LastDynamicPort, overlay.PortRange(p.Target, p.Size()), p.Proto, r.Workload)
 			}
 		} else if h := holder(p.Port); h != nil {
 			return nil, overlay.Errorf(overlay.InUse,
 				"host port %d/%s is in use by %s; choose another port or free this one",
-				max(h.Port, p.Port), p.Proto, a.name(*h)) // the first port of the overlap
+				max(h.Port, p.Port), p.Proto, r.name(*h)) // the first port of the overlap
 		}
 		out = append(out, p)
 		held = append(held, Holder{Publish: n.Opened(p)})
@@ -92,11 +92,11 @@ func (a Request) Choose() (out []overlay.Publish, err error) {
 }
 
 // name describes the user of a port.
-func (a Request) name(h Holder) string {
+func (r Request) name(h Holder) string {
 	if h.By != "" {
 		return h.By
 	}
-	if name := a.Program(datapath.Port{Proto: h.Proto, Port: h.Port}); name != "" {
+	if name := r.Program(datapath.Port{Proto: h.Proto, Port: h.Port}); name != "" {
 		return "process " + name
 	}
 	return "a host process"
@@ -116,10 +116,10 @@ func family(a netip.Addr) string {
 	return "IPv6"
 }
 
-// freePort returns a free host port, or the start of a free range, preferring the one in kept. It
+// freePort returns a free host port, or the start of a free range, preferring one in previous. It
 // returns 0 if there is none.
-func freePort(p overlay.Publish, kept []overlay.Publish, holder func(port uint16) *Holder) uint16 {
-	for _, k := range kept {
+func freePort(p overlay.Publish, previous []overlay.Publish, holder func(port uint16) *Holder) uint16 {
+	for _, k := range previous {
 		if k.Addr == p.Addr && k.Proto == p.Proto && k.Target == p.Target && k.Size() == p.Size() &&
 			k.Port >= overlay.FirstDynamicPort && k.Last() <= overlay.LastDynamicPort &&
 			holder(k.Port) == nil {
@@ -138,8 +138,8 @@ func freePort(p overlay.Publish, kept []overlay.Publish, holder func(port uint16
 
 // Same reports whether a repeated request matches the published ports. Older versions stored ranges
 // as individual ports.
-func Same(asked, have []overlay.Publish) bool {
-	return slices.EqualFunc(overlay.Singly(overlay.Ranges(asked)), overlay.Singly(have),
+func Same(requested, have []overlay.Publish) bool {
+	return slices.EqualFunc(overlay.Singly(overlay.Ranges(requested)), overlay.Singly(have),
 		func(a, h overlay.Publish) bool {
 			if a.Port == 0 {
 				a.Port = h.Port

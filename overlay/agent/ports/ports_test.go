@@ -22,46 +22,46 @@ func TestChoose(t *testing.T) {
 	}
 	first := uint16(overlay.FirstDynamicPort)
 	for _, tt := range []struct {
-		name string
-		ask  Request
-		port uint16
-		says string // part of the expected error, if any
+		name    string
+		req     Request
+		port    uint16
+		wantErr string // part of the expected error, if any
 	}{
-		{"the one asked for", Request{Ports: []overlay.Publish{tcp(8080)}}, 8080, ""},
-		{"the first", Request{Ports: []overlay.Publish{tcp(0)}}, first, ""},
-		{"the first that nobody has", Request{
+		{"requested port", Request{Ports: []overlay.Publish{tcp(8080)}}, 8080, ""},
+		{"first dynamic port", Request{Ports: []overlay.Publish{tcp(0)}}, first, ""},
+		{"first free dynamic port", Request{
 			Ports: []overlay.Publish{tcp(0)}, Held: []Holder{{Publish: tcp(first), By: "db"}},
 		}, first + 1, ""},
-		{"the one that it had", Request{
+		{"previous port", Request{
 			Ports: []overlay.Publish{tcp(0)}, Kept: []overlay.Publish{tcp(first + 9)},
 		}, first + 9, ""},
-		{"another workload's", Request{
+		{"port of another workload", Request{
 			Ports: []overlay.Publish{tcp(80)}, Held: []Holder{{
 				Publish: tcp(80),
 				By:      "workload db",
 			}},
 		}, 0, "in use by workload db"},
-		{"a program's", Request{
+		{"port of a host process", Request{
 			Ports: []overlay.Publish{tcp(80)}, Held: Programs([]datapath.Port{{
 				Proto: "tcp",
 				Port:  80,
 			}}),
 		}, 0, "in use by process nginx"},
 	} {
-		tt.ask.Network, tt.ask.Program = blue, func(datapath.Port) string { return "nginx" }
-		got, err := tt.ask.Choose()
+		tt.req.Network, tt.req.Program = blue, func(datapath.Port) string { return "nginx" }
+		got, err := tt.req.Choose()
 		switch {
-		case tt.says != "":
-			if err == nil || !strings.Contains(err.Error(), tt.says) {
-				t.Errorf("%s: %v, %v; want %q", tt.name, got, err, tt.says)
+		case tt.wantErr != "":
+			if err == nil || !strings.Contains(err.Error(), tt.wantErr) {
+				t.Errorf("%s: got %v, %v; want error %q", tt.name, got, err, tt.wantErr)
 			}
 		case err != nil || len(got) != 1 || got[0].Port != tt.port:
-			t.Errorf("%s: %v, %v; want %d", tt.name, got, err, tt.port)
+			t.Errorf("%s: got %v, %v; want port %d", tt.name, got, err, tt.port)
 		}
 	}
 }
 
-// A port counts from the second time it is seen until HoldTime after the last.
+// A port is active from the second time it is seen until HoldTime after the last.
 func TestListening(t *testing.T) {
 	l, at := Listening{}, time.Unix(1e9, 0)
 	sshd := []datapath.Port{{Proto: "tcp", Port: 22}}
@@ -69,7 +69,7 @@ func TestListening(t *testing.T) {
 		after   time.Duration
 		bound   []datapath.Port
 		changed int
-		counts  int
+		active  int
 	}{
 		{0, sshd, 0, 0},
 		{time.Second, sshd, 1, 1},
@@ -77,8 +77,8 @@ func TestListening(t *testing.T) {
 		{time.Second + HoldTime, nil, 1, 0},
 	} {
 		changed := l.Update(at.Add(step.after), step.bound, false)
-		if len(changed) != step.changed || len(l.Ports()) != step.counts {
-			t.Errorf("poll %d: changed %v, counting %v", i, changed, l.Ports())
+		if len(changed) != step.changed || len(l.Ports()) != step.active {
+			t.Errorf("poll %d: changed %v, active %v; want %d and %d ports", i, changed, l.Ports(), step.changed, step.active)
 		}
 	}
 }

@@ -40,7 +40,7 @@ type check struct {
 	stop    context.CancelFunc
 }
 
-// Endpoint is the target of health checks. Stated is its last published health.
+// Endpoint is the target of health checks. Published is its last published health.
 type Endpoint struct {
 	ID        overlay.EndpointID
 	Namespace datapath.NS
@@ -56,7 +56,7 @@ type Endpoint struct {
 // does not deactivate a backend before a probe fails.
 func (p *Health) Follow(
 	ctx context.Context, e Endpoint, wanted []overlay.Health,
-) (now string, known bool) {
+) (status string, known bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.checks == nil {
@@ -104,22 +104,22 @@ func (p *Health) Wait() { p.tasks.Wait() }
 func (p *Health) start(ctx context.Context, e Endpoint, h overlay.Health) *check {
 	ctx, stop := context.WithCancel(ctx)
 	c := &check{what: h, verdict: health.ParseVerdict(e.Stated), stop: stop}
-	course, began := health.NewCheckState(h, c.verdict), time.Now()
+	state, started := health.NewCheckState(h, c.verdict), time.Now()
 	p.tasks.Go(func() {
 		defer stop()
-		for heard := false; ctx.Err() == nil; {
-			failed := p.probe(ctx, e, h)
+		for reported := false; ctx.Err() == nil; {
+			failure := p.probe(ctx, e, h)
 			if ctx.Err() != nil {
 				return
 			}
-			changed := course.Observe(failed)
-			if time.Since(began) >= health.StartPeriod && course.EndStart() {
+			changed := state.Observe(failure)
+			if time.Since(started) >= health.StartPeriod && state.EndStart() {
 				changed = true
 			}
-			if changed || !heard && failed == "" {
-				heard = true
+			if changed || !reported && failure == "" {
+				reported = true
 				p.mu.Lock()
-				c.verdict, c.probed = course.Verdict(), true
+				c.verdict, c.probed = state.Verdict(), true
 				p.mu.Unlock()
 				p.Changed(ctx, e.ID)
 			}

@@ -77,8 +77,8 @@ func Missing(
 	all map[overlay.EndpointID]datapath.NS, inode func(path string) (uint64, error),
 ) (gone []overlay.EndpointID) {
 	for id, ns := range all {
-		now, err := inode(ns.Path)
-		if err == nil && now != ns.Inode || overlay.KindOf(err) == overlay.NotFound {
+		current, err := inode(ns.Path)
+		if err == nil && current != ns.Inode || overlay.KindOf(err) == overlay.NotFound {
 			gone = append(gone, id)
 		}
 	}
@@ -92,39 +92,39 @@ type Grace struct {
 }
 
 // Await returns when connected reports no connections twice in a row, the namespace is gone, the
-// grace period ends or ctx is done. If connected fails otherwise, Await calls unseen and waits for
+// grace period ends or ctx is done. If connected fails otherwise, Await calls onError and waits for
 // the full grace period.
-func (g Grace) Await(ctx context.Context, connected func() (bool, error), unseen func(error)) {
-	over, look := time.NewTimer(time.Until(g.End)), time.NewTimer(0)
-	defer over.Stop()
-	defer look.Stop()
-	wait, quiet := minConnPoll, false
+func (g Grace) Await(ctx context.Context, connected func() (bool, error), onError func(error)) {
+	deadline, poll := time.NewTimer(time.Until(g.End)), time.NewTimer(0)
+	defer deadline.Stop()
+	defer poll.Stop()
+	wait, wasIdle := minConnPoll, false
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-over.C:
+		case <-deadline.C:
 			return
 		case sooner := <-g.Shortened:
 			if sooner.Before(g.End) {
 				g.End = sooner
-				over.Reset(time.Until(g.End))
+				deadline.Reset(time.Until(g.End))
 			}
 			continue
-		case <-look.C:
+		case <-poll.C:
 		}
 		busy, err := connected()
 		switch {
-		case overlay.KindOf(err) == overlay.NotFound, err == nil && !busy && quiet:
+		case overlay.KindOf(err) == overlay.NotFound, err == nil && !busy && wasIdle:
 			return
 		case err != nil:
-			unseen(err)
+			onError(err)
 			continue
 		case busy:
-			wait, quiet = min(2*wait, maxConnPoll), false
+			wait, wasIdle = min(2*wait, maxConnPoll), false
 		default:
-			wait, quiet = minConnPoll, true
+			wait, wasIdle = minConnPoll, true
 		}
-		look.Reset(wait)
+		poll.Reset(wait)
 	}
 }

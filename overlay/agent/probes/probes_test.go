@@ -17,15 +17,15 @@ import (
 
 var tcp = overlay.Health{Kind: overlay.HealthTCP, Port: 80}.DefaultHealth()
 
-// Follow runs exactly the given checks. Until the first result, a new endpoint's health is unknown
+// Set runs exactly the given checks. Until the first result, a new endpoint's health is unknown
 // and a published health is kept.
 func TestFollow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var probed, changed atomic.Int32
-		var sick atomic.Bool
+		var failing atomic.Bool
 		p := Health{
 			Probe: func(context.Context, datapath.NS, overlay.Health, netip.AddrPort) error {
-				if probed.Add(1); sick.Load() {
+				if probed.Add(1); failing.Load() {
 					return errors.New("refused")
 				}
 				return nil
@@ -35,31 +35,31 @@ func TestFollow(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer p.Wait()
 		defer cancel()
-		follow := func(when, stated string, checks []overlay.Health, want string, wantKnown bool) {
+		check := func(when, published string, checks []overlay.Health, want string, wantKnown bool) {
 			t.Helper()
 			synctest.Wait()
-			now, known := p.Follow(ctx, Endpoint{ID: "e1", Stated: stated}, checks)
-			if now != want || known != wantKnown {
-				t.Errorf("%s: got %q, known %v; want %q, %v", when, now, known, want, wantKnown)
+			got, known := p.Follow(ctx, Endpoint{ID: "e1", Stated: published}, checks)
+			if got != want || known != wantKnown {
+				t.Errorf("%s: got %q, known %v; want %q, %v", when, got, known, want, wantKnown)
 			}
 		}
-		follow("a new one", "", []overlay.Health{tcp}, "healthy", false)
-		follow("after the first probe", "", []overlay.Health{tcp}, "healthy", true)
-		follow("a second check", "healthy", []overlay.Health{
+		check("new endpoint", "", []overlay.Health{tcp}, "healthy", false)
+		check("after the first probe", "", []overlay.Health{tcp}, "healthy", true)
+		check("a second check", "healthy", []overlay.Health{
 			tcp,
 			{Kind: overlay.HealthTCP, Port: 81, Interval: time.Hour},
 		}, "healthy", true)
-		sick.Store(true)
+		failing.Store(true)
 		time.Sleep(time.Minute)
-		follow("it fails", "healthy", []overlay.Health{tcp}, "unhealthy: refused", true)
+		check("after the probe fails", "healthy", []overlay.Health{tcp}, "unhealthy: refused", true)
 		if n := changed.Load(); n < 2 || n > 3 {
-			t.Errorf("Changed was called %d times", n)
+			t.Errorf("Changed was called %d times, want 2 or 3", n)
 		}
-		follow("without checks", "unhealthy", nil, "", true)
+		check("without checks", "unhealthy", nil, "", true)
 		before := probed.Load()
 		time.Sleep(time.Minute)
 		if n := probed.Load(); n != before {
-			t.Errorf("%d probes without a check", n-before)
+			t.Errorf("%d probes ran after all checks were removed", n-before)
 		}
 	})
 }
@@ -67,10 +67,10 @@ func TestFollow(t *testing.T) {
 // A process's exit is reported once, even if it is watched repeatedly and the first attempt fails.
 func TestWatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var looks, gone atomic.Int32
+		var calls, gone atomic.Int32
 		w := Processes{
 			Ended: func(context.Context, int, uint64) error {
-				if looks.Add(1) == 1 {
+				if calls.Add(1) == 1 {
 					return errors.New("too many open files")
 				}
 				return nil
@@ -82,8 +82,8 @@ func TestWatch(t *testing.T) {
 			w.Watch(t.Context(), Process{PID: 7})
 		}
 		w.Wait()
-		if looks.Load() != 2 || gone.Load() != 1 {
-			t.Errorf("Ended was called %d times and Gone %d times, want 2 and 1", looks.Load(), gone.Load())
+		if calls.Load() != 2 || gone.Load() != 1 {
+			t.Errorf("Ended was called %d times and Gone %d times, want 2 and 1", calls.Load(), gone.Load())
 		}
 	})
 }
@@ -93,14 +93,14 @@ func TestMissing(t *testing.T) {
 		switch path {
 		case "/gone":
 			return 0, overlay.Errorf(overlay.NotFound, "no namespace")
-		case "/unseen":
+		case "/unreadable":
 			return 0, errors.New("too many open files")
 		}
 		return 7, nil
 	}
 	for ns, want := range map[datapath.NS]bool{
 		{Path: "/there", Inode: 7}: false,
-		{Path: "/other", Inode: 6}: true, {Path: "/gone"}: true, {Path: "/unseen"}: false,
+		{Path: "/other", Inode: 6}: true, {Path: "/gone"}: true, {Path: "/unreadable"}: false,
 	} {
 		if got := Missing(map[overlay.EndpointID]datapath.NS{"e1": ns},
 			inode); len(got) == 1 != want {
@@ -117,10 +117,10 @@ func TestGrace(t *testing.T) {
 		want time.Duration
 	}{
 		"no connection":         {want: minConnPoll},
-		"one ends":              {busy: time.Second, want: time.Second + maxConnPoll + minConnPoll},
-		"one stays":             {busy: time.Hour, want: 10 * time.Second},
+		"connection closes":     {busy: time.Second, want: time.Second + maxConnPoll + minConnPoll},
+		"connection stays open": {busy: time.Hour, want: 10 * time.Second},
 		"shortened":             {busy: time.Hour, cut: 2 * time.Second, want: 2 * time.Second},
-		"unseen":                {err: errors.New("no sock_diag"), want: 10 * time.Second},
+		"listing fails":         {err: errors.New("no sock_diag"), want: 10 * time.Second},
 		"its namespace is gone": {err: overlay.Errorf(overlay.NotFound, "no namespace")},
 	} {
 		synctest.Test(t, func(t *testing.T) {

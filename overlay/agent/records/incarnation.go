@@ -17,8 +17,8 @@ type Endpoint struct {
 
 // IsBehind reports whether peers hold a newer record of this node than it had on disk at startup,
 // as after a restore from a snapshot. The node may have reused those numbers since.
-func (l *Log) IsBehind(stated overlay.Version) bool {
-	return stated.Compare(l.known) > 0 && stated.Incarnation >= l.counter.Incarnation
+func (l *Log) IsBehind(remote overlay.Version) bool {
+	return remote.Compare(l.known) > 0 && remote.Incarnation >= l.counter.Incarnation
 }
 
 // Renew starts an incarnation. This invalidates all earlier records, so the records of live
@@ -28,10 +28,10 @@ func (l *Log) Renew(incarnation uint64) {
 }
 
 // Begin starts an incarnation and reissues the records of live endpoints. Reissued returns them
-// until Settle is called.
-func (l *Log) Begin(by Signer, incarnation uint64, all []Endpoint) (s []Statement, err error) {
+// until FinishReissue is called.
+func (l *Log) Begin(signer Signer, incarnation uint64, all []Endpoint) (s []Statement, err error) {
 	l.Renew(incarnation)
-	s, err = l.Reissue(by, all)
+	s, err = l.Reissue(signer, all)
 	l.reissued = s
 	return s, err
 }
@@ -65,23 +65,23 @@ func (l *Log) isOld(e Endpoint) bool {
 // Reissue drops the records of earlier incarnations and signs one for each live endpoint that then
 // has none. It adds a placeholder tombstone, so that even an empty incarnation is announced.
 // Records that cannot be signed are omitted and reported in err.
-func (l *Log) Reissue(by Signer, all []Endpoint) (s []Statement, err error) {
+func (l *Log) Reissue(signer Signer, all []Endpoint) (s []Statement, err error) {
 	maps.DeleteFunc(l.newest, func(_ overlay.EndpointID, s entry) bool {
 		return s.version.Incarnation < l.counter.Incarnation
 	})
-	next := []overlay.Record{{Endpoint: by.NewID(), Deleted: true}}
+	next := []overlay.Record{{Endpoint: signer.NewID(), Deleted: true}}
 	for _, e := range all {
 		if l.isOld(e) {
 			next = append(next, e.Record)
 		}
 	}
 	for _, r := range next {
-		now, failed := l.Append(by, r)
-		if failed != nil {
-			err = errors.Join(err, failed)
+		signed, signErr := l.Append(signer, r)
+		if signErr != nil {
+			err = errors.Join(err, signErr)
 			continue
 		}
-		s = append(s, now)
+		s = append(s, signed)
 	}
 	return s, err
 }

@@ -90,7 +90,7 @@ func (l *Log) Counter() Counter { return l.counter }
 // Newest returns an endpoint's latest statement.
 func (l *Log) Newest(id overlay.EndpointID) Statement { return l.newest[id].Statement }
 
-// Reissued returns the records from Begin. Until Settle, they must accompany everything that is
+// Reissued returns the records from Begin. Until FinishReissue, they must accompany everything that is
 // saved or published.
 func (l *Log) Reissued() []Statement { return slices.Clone(l.reissued) }
 
@@ -114,8 +114,8 @@ func Signed(all []Statement) (s []overlay.Signed) {
 
 // Append signs an endpoint's next record and adds it to the log. It must be saved before it is
 // published.
-func (l *Log) Append(by Signer, r overlay.Record) (Statement, error) {
-	s, err := l.sign(by, r)
+func (l *Log) Append(signer Signer, r overlay.Record) (Statement, error) {
+	s, err := l.sign(signer, r)
 	if err == nil {
 		l.newest[r.Endpoint] = s
 	}
@@ -123,10 +123,10 @@ func (l *Log) Append(by Signer, r overlay.Record) (Statement, error) {
 }
 
 // sign signs a record with the next number, without adding it to the log.
-func (l *Log) sign(by Signer, r overlay.Record) (entry, error) {
-	r.V, r.Place, r.Network, r.Owner = 1, by.Place, l.network, by.Self
-	r.Incarnation, r.Number, r.Lease = l.counter.Incarnation, l.counter.Number+1, by.Lease.Digest()
-	s, err := overlay.Sign(overlay.DomainRecord, by.Key, r.SplitNames())
+func (l *Log) sign(signer Signer, r overlay.Record) (entry, error) {
+	r.V, r.Place, r.Network, r.Owner = 1, signer.Place, l.network, signer.Self
+	r.Incarnation, r.Number, r.Lease = l.counter.Incarnation, l.counter.Number+1, signer.Lease.Digest()
+	s, err := overlay.Sign(overlay.DomainRecord, signer.Key, r.SplitNames())
 	if err == nil {
 		l.counter.Number++
 	}

@@ -19,30 +19,30 @@ type peer struct {
 	held   map[overlay.EndpointID]overlay.Record
 }
 
-func (l *peer) receive(t *rapid.T, all []Statement) {
+func (p *peer) receive(t *rapid.T, all []Statement) {
 	for _, s := range all {
 		var r overlay.Record
 		if err := s.Signed.Decode(overlay.DomainRecord, &r); err != nil {
 			t.Fatal(err)
 		}
-		if r.Version().Compare(l.held[r.Endpoint].Version()) > 0 &&
-			r.Version().Compare(l.floor) > 0 {
-			l.held[r.Endpoint] = r
+		if r.Version().Compare(p.held[r.Endpoint].Version()) > 0 &&
+			r.Version().Compare(p.floor) > 0 {
+			p.held[r.Endpoint] = r
 		}
 		if r.Floor > 0 {
-			l.floor = overlay.Version{Incarnation: r.Incarnation, Number: r.Floor}
+			p.floor = overlay.Version{Incarnation: r.Incarnation, Number: r.Floor}
 		}
-		l.newest = max(l.newest, r.Incarnation)
+		p.newest = max(p.newest, r.Incarnation)
 	}
 }
 
 // live returns the endpoints that the peer considers live.
-func (l *peer) live() []overlay.EndpointID {
-	maps.DeleteFunc(l.held, func(_ overlay.EndpointID, old overlay.Record) bool {
-		return old.Version().Compare(l.floor) <= 0 || old.Incarnation < l.newest
+func (p *peer) live() []overlay.EndpointID {
+	maps.DeleteFunc(p.held, func(_ overlay.EndpointID, old overlay.Record) bool {
+		return old.Version().Compare(p.floor) <= 0 || old.Incarnation < p.newest
 	})
 	var ids []overlay.EndpointID
-	for id, r := range l.held {
+	for id, r := range p.held {
 		if !r.Deleted {
 			ids = append(ids, id)
 		}
@@ -56,21 +56,21 @@ func (l *peer) live() []overlay.EndpointID {
 func TestPeerSeesLiveEndpoints(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		ids := 0
-		by := Signer{
+		signer := Signer{
 			Key: ed25519.NewKeyFromSeed(make([]byte, 32)), Self: "aa",
 			NewID: func() overlay.EndpointID { ids++; return overlay.EndpointID(fmt.Sprint(ids)) },
 		}
 		l, other := Load("b1", Counter{},
 			nil), peer{held: map[overlay.EndpointID]overlay.Record{}}
-		stands := map[overlay.EndpointID]bool{}
+		live := map[overlay.EndpointID]bool{}
 		all := func() (out []Endpoint) {
-			for id := range stands {
+			for id := range live {
 				out = append(out, Endpoint{Record: overlay.Record{Endpoint: id}})
 			}
 			return out
 		}
-		say := func(r overlay.Record) {
-			s, err := l.Append(by, r)
+		publish := func(r overlay.Record) {
+			s, err := l.Append(signer, r)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -82,15 +82,15 @@ func TestPeerSeesLiveEndpoints(t *testing.T) {
 				"restore",
 			}).Draw(t, "step") {
 			case "attach":
-				id := by.NewID()
-				stands[id] = true
-				say(overlay.Record{Endpoint: id})
+				id := signer.NewID()
+				live[id] = true
+				publish(overlay.Record{Endpoint: id})
 			case "churn":
 				for range 3 * KeptTombstones / 2 {
-					say(overlay.Record{Endpoint: by.NewID(), Deleted: true})
+					publish(overlay.Record{Endpoint: signer.NewID(), Deleted: true})
 				}
 			case "compact":
-				c, err := l.Compact(by, all())
+				c, err := l.Compact(signer, all())
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -98,30 +98,30 @@ func TestPeerSeesLiveEndpoints(t *testing.T) {
 					l.Compacted(c)
 				}
 				other.live()
-				if most := 2*(KeptTombstones+len(stands)) + 1; len(l.All()) > most ||
-					len(other.held) > most {
+				if limit := 2*(KeptTombstones+len(live)) + 1; len(l.All()) > limit ||
+					len(other.held) > limit {
 					t.Fatalf("the log has %d statements and the peer %d, for %d live endpoints",
-						len(l.All()), len(other.held), len(stands))
+						len(l.All()), len(other.held), len(live))
 				}
 			case "restart":
 				l = Load("b1", l.Counter(), l.All())
 			case "restore":
-				stated := overlay.Version(l.Counter())
+				remote := overlay.Version(l.Counter())
 				l = Load("b1", Counter{}, nil)
-				if stated.Number == 0 {
+				if remote.Number == 0 {
 					continue
 				}
-				if !l.IsBehind(stated) {
-					t.Fatalf("IsBehind(%v) = false after a restore", stated)
+				if !l.IsBehind(remote) {
+					t.Fatalf("IsBehind(%v) = false after a restore", remote)
 				}
-				s, err := l.Begin(by, stated.Incarnation+1, all())
+				s, err := l.Begin(signer, remote.Incarnation+1, all())
 				if err != nil {
 					t.Fatal(err)
 				}
 				other.receive(t, s)
 				l.Settle(l.Counter().Incarnation)
 			}
-			if held, want := other.live(), slices.Sorted(maps.Keys(stands)); !slices.Equal(held,
+			if held, want := other.live(), slices.Sorted(maps.Keys(live)); !slices.Equal(held,
 				want) {
 				t.Fatalf("the peer sees live endpoints %v, want %v", held, want)
 			}

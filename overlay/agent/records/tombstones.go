@@ -22,7 +22,7 @@ type Compaction struct {
 
 // Compact signs a compaction if there are many tombstones. If it returns an error, the statements
 // must not be published.
-func (l *Log) Compact(by Signer, all []Endpoint) (c Compaction, err error) {
+func (l *Log) Compact(signer Signer, all []Endpoint) (c Compaction, err error) {
 	floor, due := l.floor(all)
 	if !due {
 		return c, nil
@@ -33,9 +33,9 @@ func (l *Log) Compact(by Signer, all []Endpoint) (c Compaction, err error) {
 			next = append(next, e.Record)
 		}
 	}
-	next = append(next, overlay.Record{Endpoint: by.NewID(), Deleted: true, Floor: floor.Number})
+	next = append(next, overlay.Record{Endpoint: signer.NewID(), Deleted: true, Floor: floor.Number})
 	for _, r := range next {
-		s, err := l.sign(by, r)
+		s, err := l.sign(signer, r)
 		if err != nil {
 			return c, err
 		}
@@ -48,28 +48,28 @@ func (l *Log) Compact(by Signer, all []Endpoint) (c Compaction, err error) {
 // floor returns the watermark for a compaction, and whether one is due.
 func (l *Log) floor(all []Endpoint) (floor overlay.Version, due bool) {
 	floor = overlay.Version(l.counter)
-	standing := map[overlay.EndpointID]bool{}
+	live := map[overlay.EndpointID]bool{}
 	for _, e := range all {
 		id := e.Record.Endpoint
 		if !e.Lost {
-			standing[id] = true
+			live[id] = true
 		}
 		if v := l.newest[id].version; e.Changing && v.Incarnation == l.counter.Incarnation {
 			// This record may not be saved or published yet.
 			floor.Number = min(floor.Number, v.Number-1)
 		}
 	}
-	if len(l.newest) < 2*(KeptTombstones+len(standing)) || len(l.reissued) > 0 {
+	if len(l.newest) < 2*(KeptTombstones+len(live)) || len(l.reissued) > 0 {
 		return floor, false
 	}
-	var gone []overlay.Version
+	var tombstones []overlay.Version
 	for id, s := range l.newest {
-		if !standing[id] {
-			gone = append(gone, s.version)
+		if !live[id] {
+			tombstones = append(tombstones, s.version)
 		}
 	}
-	slices.SortFunc(gone, overlay.Version.Compare)
-	if last := gone[len(gone)-1-KeptTombstones]; last.Compare(floor) < 0 {
+	slices.SortFunc(tombstones, overlay.Version.Compare)
+	if last := tombstones[len(tombstones)-1-KeptTombstones]; last.Compare(floor) < 0 {
 		floor = last
 	}
 	return floor, floor.Incarnation == l.counter.Incarnation && floor.Number > 0

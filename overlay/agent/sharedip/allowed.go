@@ -27,18 +27,18 @@ func (s Announcements) Taken(
 	n overlay.Network, local []plan.Endpoint, remote []*overlay.Claim, now time.Time,
 ) map[overlay.EndpointID][]overlay.Taken {
 	before := plan.Holders(n, local, remote)
-	here := map[overlay.MAC]plan.Endpoint{}
+	byMAC := map[overlay.MAC]plan.Endpoint{}
 	for _, e := range local {
-		here[e.MAC] = e
+		byMAC[e.MAC] = e
 	}
-	next := s.holders(n, here, before, now)
+	next := s.holders(n, byMAC, before, now)
 	changed := map[overlay.EndpointID]bool{}
 	for ip, h := range next {
-		if e, local := here[h.MAC]; !local || e.ID != h.Endpoint {
+		if e, local := byMAC[h.MAC]; !local || e.ID != h.Endpoint {
 			continue
 		}
 		h.Quiet = h.Quiet || s.Quiet(ip, h.MAC)
-		if was := before[ip]; h.Taken != was.Taken || h.Endpoint != was.Endpoint {
+		if old := before[ip]; h.Taken != old.Taken || h.Endpoint != old.Endpoint {
 			next[ip], changed[h.Endpoint] = h, true
 		}
 	}
@@ -62,21 +62,21 @@ func (s Announcements) Taken(
 
 // holders returns the owner of each address after the announcements.
 func (s Announcements) holders(
-	n overlay.Network, here map[overlay.MAC]plan.Endpoint, before map[netip.Addr]plan.Holder,
+	n overlay.Network, byMAC map[overlay.MAC]plan.Endpoint, before map[netip.Addr]plan.Holder,
 	now time.Time,
 ) map[netip.Addr]plan.Holder {
 	next := maps.Clone(before)
 	for _, a := range s.All {
-		e, local := here[overlay.MAC(a.MAC)]
+		e, local := byMAC[overlay.MAC(a.MAC)]
 		if !local || !slices.Contains(e.Allow.Within(n.Allow).Addresses, a.IP) {
 			continue
 		}
-		switch is := next[a.IP]; {
-		case is.Endpoint == e.ID:
-			is.Quiet = false
-			next[a.IP] = is
-		case a.Unasked || is.Turn == 0 || is.Quiet:
-			turn := max(is.Turn+1, uint64(now.UnixMilli()))
+		switch current := next[a.IP]; {
+		case current.Endpoint == e.ID:
+			current.Quiet = false
+			next[a.IP] = current
+		case a.Unasked || current.Turn == 0 || current.Quiet:
+			turn := max(current.Turn+1, uint64(now.UnixMilli()))
 			next[a.IP] = plan.Holder{
 				Taken: overlay.Taken{IP: a.IP, Turn: turn}, Endpoint: e.ID,
 				MAC: e.MAC,

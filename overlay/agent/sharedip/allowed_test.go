@@ -18,29 +18,29 @@ func TestTaken(t *testing.T) {
 	n := overlay.Network{NetworkSpec: overlay.NetworkSpec{Allow: allow}}
 	one, two := overlay.MAC{2, 1}, overlay.MAC{2, 2}
 	for _, tt := range []struct {
-		name    string
-		has     overlay.Taken // the first endpoint's current claim
-		by      overlay.MAC
-		unasked bool
-		want    overlay.EndpointID // the endpoint whose addresses change
-		turn    uint64
+		name        string
+		has         overlay.Taken // the first endpoint's current claim
+		by          overlay.MAC
+		unsolicited bool
+		want        overlay.EndpointID // the endpoint whose addresses change
+		turn        uint64
 	}{
-		{"the first answers", overlay.Taken{}, one, false, "e1", 5000},
-		{"the second answers, too", overlay.Taken{IP: ip, Turn: 7}, two, false, "", 0},
-		{"the second takes it over", overlay.Taken{IP: ip, Turn: 7}, two, true, "e2", 5000},
+		{"reply for an unowned address", overlay.Taken{}, one, false, "e1", 5000},
+		{"reply for an owned address", overlay.Taken{IP: ip, Turn: 7}, two, false, "", 0},
+		{"unsolicited announcement", overlay.Taken{IP: ip, Turn: 7}, two, true, "e2", 5000},
 		{
-			"the second takes it over with a slow clock",
+			"unsolicited announcement with a slow clock",
 			overlay.Taken{IP: ip, Turn: 9000},
 			two, true, "e2",
 			9001,
 		},
 		{
-			"the first is quiet, and the second answers",
+			"reply while the owner is unresponsive",
 			overlay.Taken{IP: ip, Turn: 7, Quiet: true},
 			two, false, "e2", 5000,
 		},
 		{
-			"an unknown MAC announces it",
+			"announcement from an unknown MAC",
 			overlay.Taken{IP: ip, Turn: 7},
 			overlay.MAC{2, 3},
 			true, "",
@@ -54,14 +54,14 @@ func TestTaken(t *testing.T) {
 		if tt.has.Turn > 0 {
 			local[0].Taken = []overlay.Taken{tt.has}
 		}
-		said := Announcements{
-			All:   []datapath.Announced{{IP: ip, MAC: datapath.MAC(tt.by), Unasked: tt.unasked}},
+		batch := Announcements{
+			All:   []datapath.Announced{{IP: ip, MAC: datapath.MAC(tt.by), Unasked: tt.unsolicited}},
 			Quiet: func(netip.Addr, overlay.MAC) bool { return false },
 		}
-		got := said.Taken(n, local, nil, now)
+		got := batch.Taken(n, local, nil, now)
 		if tt.want == "" {
 			if len(got) > 0 {
-				t.Errorf("%s: %v", tt.name, got)
+				t.Errorf("%s: got %v, want no change", tt.name, got)
 			}
 			continue
 		}

@@ -34,7 +34,7 @@ type Listener struct {
 	Changed func() <-chan struct{}
 	// Listen reports address announcements until ctx is done. It first reports a zero value, after
 	// which no announcement is missed.
-	Listen func(ctx context.Context, at datapath.ListenPoint, heard func(datapath.Announced)) error
+	Listen func(ctx context.Context, at datapath.ListenPoint, report func(datapath.Announced)) error
 	// Heard is called with each batch of announcements.
 	Heard func(context.Context, overlay.NetworkID, Announcements)
 	Log   *slog.Logger
@@ -57,9 +57,9 @@ type watcher struct {
 }
 
 // await waits until the watcher is listening, for at most pollInterval.
-func (p watcher) await(ctx context.Context) {
+func (w watcher) await(ctx context.Context) {
 	select {
-	case <-p.ready:
+	case <-w.ready:
 	case <-time.After(pollInterval):
 	case <-ctx.Done():
 	}
@@ -92,42 +92,42 @@ func (l *Listener) Run(ctx context.Context) {
 	var all sync.WaitGroup
 	defer all.Wait()
 	defer close(l.ended)
-	for asked := (chan struct{})(nil); ; {
+	for request := (chan struct{})(nil); ; {
 		changed := l.Changed()
 		wanted, err := l.Wanted(ctx)
 		if err != nil {
 			return
 		}
 		for id, at := range wanted {
-			old, listens := watchers[id]
-			if listens && old.at == fmt.Sprint(at) {
+			old, running := watchers[id]
+			if running && old.at == fmt.Sprint(at) {
 				continue
 			}
-			life, stop := context.WithCancel(ctx)
-			p := watcher{fmt.Sprint(at), stop, make(chan struct{})}
-			watchers[id] = p
-			all.Go(func() { l.listenIn(life, id, at, p.ready) })
-			if listens { // overlap the two so that nothing is missed
-				p.await(ctx)
+			watchCtx, stop := context.WithCancel(ctx)
+			w := watcher{fmt.Sprint(at), stop, make(chan struct{})}
+			watchers[id] = w
+			all.Go(func() { l.listenIn(watchCtx, id, at, w.ready) })
+			if running { // overlap the two so that nothing is missed
+				w.await(ctx)
 				old.stop()
 			}
 		}
-		for id, p := range watchers {
-			if _, still := wanted[id]; !still {
-				p.stop()
+		for id, w := range watchers {
+			if _, ok := wanted[id]; !ok {
+				w.stop()
 				delete(watchers, id)
 			}
 		}
-		if asked != nil {
-			for _, p := range watchers {
-				p.await(ctx)
+		if request != nil {
+			for _, w := range watchers {
+				w.await(ctx)
 			}
-			close(asked)
+			close(request)
 		}
 		if len(watchers) > 0 {
 			changed = nil
 		}
-		asked = l.awaitUpdate(ctx, changed)
+		request = l.awaitUpdate(ctx, changed)
 	}
 }
 
@@ -142,8 +142,8 @@ func (l *Listener) awaitUpdate(ctx context.Context, changed <-chan struct{}) cha
 		select {
 		case <-changed:
 			changed = nil
-		case asked := <-l.updates:
-			return asked
+		case request := <-l.updates:
+			return request
 		case <-poll:
 			return nil
 		case <-ctx.Done():
@@ -152,7 +152,7 @@ func (l *Listener) awaitUpdate(ctx context.Context, changed <-chan struct{}) cha
 	}
 }
 
-// listenIn passes a network's announcements to Heard in batches until ctx is done.
+// listenIn passes a network's announcements to Handle in batches until ctx is done.
 func (l *Listener) listenIn(
 	ctx context.Context, id overlay.NetworkID, at datapath.ListenPoint, ready chan struct{},
 ) {
@@ -160,11 +160,11 @@ func (l *Listener) listenIn(
 	var reader sync.WaitGroup
 	defer reader.Wait()
 	reader.Go(func() { l.read(ctx, id, at, announced, sync.OnceFunc(func() { close(ready) })) })
-	answered := map[netip.Addr]map[overlay.MAC]time.Time{}
+	lastReply := map[netip.Addr]map[overlay.MAC]time.Time{}
 	for _, ip := range at.Addrs {
-		answered[ip] = map[overlay.MAC]time.Time{}
+		lastReply[ip] = map[overlay.MAC]time.Time{}
 	}
-	begun, tick := time.Now(), time.NewTicker(pollInterval)
+	started, tick := time.Now(), time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
 		var all []datapath.Announced
@@ -179,10 +179,10 @@ func (l *Listener) listenIn(
 			return
 		}
 		for _, s := range all {
-			answered[s.IP][overlay.MAC(s.MAC)] = time.Now()
+			lastReply[s.IP][overlay.MAC(s.MAC)] = time.Now()
 		}
 		l.Heard(ctx, id, Announcements{all, func(ip netip.Addr, mac overlay.MAC) bool {
-			return time.Since(begun) > quietAfter && time.Since(answered[ip][mac]) > quietAfter
+			return time.Since(started) > quietAfter && time.Since(lastReply[ip][mac]) > quietAfter
 		}})
 	}
 }

@@ -149,10 +149,10 @@ func each(tx *bbolt.Tx, visit func(bucket, k, v []byte) error) error {
 func verify(owner overlay.NodeID) func(*bbolt.DB) error {
 	return func(db *bbolt.DB) error {
 		return db.View(func(tx *bbolt.Tx) error {
-			known := summed(tx)
+			hasSums := summed(tx)
 			if err := each(tx, func(bucket, k, v []byte) error {
-				if known && string(tx.Bucket(sums).Get(sumKey(bucket, k))) != string(sumOf(v)) ||
-					!known && !json.Valid(v) {
+				if hasSums && string(tx.Bucket(sums).Get(sumKey(bucket, k))) != string(sumOf(v)) ||
+					!hasSums && !json.Valid(v) {
 					return fmt.Errorf("%w: %s %q failed its integrity check", disk.ErrDamaged,
 						bucket, k)
 				}
@@ -160,9 +160,9 @@ func verify(owner overlay.NodeID) func(*bbolt.DB) error {
 			}); err != nil {
 				return err
 			}
-			if of := ownerOf(tx); owner != "" && of != "" && of != owner {
+			if actual := ownerOf(tx); owner != "" && actual != "" && actual != owner {
 				return fmt.Errorf("%w: it belongs to node %s, but this is node %s", disk.ErrDamaged,
-					of.Short(), owner.Short())
+					actual.Short(), owner.Short())
 			}
 			return nil
 		})

@@ -25,53 +25,53 @@ func TestLock(t *testing.T) {
 		return s
 	}
 	s := open()
-	do := func(err error) {
+	must := func(err error) {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
 	plain := []byte("YSBnb3NzaXAga2V5LCB3aGljaCBpcyBhIHNlY3JldC4=") // base64 of it
-	holds := func() bool {
+	hasPlaintext := func() bool {
 		t.Helper()
-		do(s.Close()) // brings the backup copy up to date
+		must(s.Close()) // brings the backup copy up to date
 		found := false
 		files, _ := filepath.Glob(path + "*")
 		for _, file := range files {
 			b, err := os.ReadFile(file)
-			do(err)
+			must(err)
 			found = found || bytes.Contains(b, plain)
 		}
 		s = open()
 		return found
 	}
 	for range 3 {
-		do(s.SaveFacts(f))
-		do(s.SaveTunnelKeys(tunnel.Keys{}))
+		must(s.SaveFacts(f))
+		must(s.SaveTunnelKeys(tunnel.Keys{}))
 	}
-	if !holds() {
+	if !hasPlaintext() {
 		t.Fatal("the test cannot find the unencrypted secret")
 	}
 	lock := autolock.New()
-	do(s.SetLock(lock))
-	if holds() {
+	must(s.SetLock(lock))
+	if hasPlaintext() {
 		t.Error("the secret can be read")
 	}
 	if _, err := s.LoadFacts(); err == nil {
 		t.Error("the cluster state can be read without the key")
 	}
-	do(s.SetLock(lock))
+	must(s.SetLock(lock))
 	got, err := s.LoadFacts()
-	do(err)
+	must(err)
 	if got.Revision != 7 || !bytes.Equal(got.GossipKeys[0], secret) {
 		t.Errorf("the cluster state is %+v", got)
 	}
-	do(s.SaveFacts(f))
-	if holds() {
+	must(s.SaveFacts(f))
+	if hasPlaintext() {
 		t.Error("a secret written after encryption can be read")
 	}
 	if s.Replaced != nil {
 		t.Error(s.Replaced)
 	}
-	do(s.Close())
+	must(s.Close())
 }

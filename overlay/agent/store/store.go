@@ -78,16 +78,16 @@ type Store struct {
 // Open opens or creates the file. It fails if another process has it open. A file whose identity is
 // not owner's is treated as corrupt, provided that the backup copy is owner's.
 func Open(path string, owner overlay.NodeID) (*Store, error) {
-	ofCopy := copyOwner(path)
-	if owner != ofCopy {
+	backupOwner := copyOwner(path)
+	if owner != backupOwner {
 		owner = "" // the identity file may be the one that is wrong
 	}
-	db, why, err := disk.Restore(path, verify(owner))
+	db, reason, err := disk.Restore(path, verify(owner))
 	if err != nil {
 		return nil, err
 	}
 	s := &Store{
-		Replaced: why, path: path, db: db, changed: wake.New(), stop: make(chan struct{}),
+		Replaced: reason, path: path, db: db, changed: wake.New(), stop: make(chan struct{}),
 		copied: make(chan struct{}),
 	}
 	if err := s.prepare(); err != nil {
@@ -96,14 +96,15 @@ func Open(path string, owner overlay.NodeID) (*Store, error) {
 	}
 	// A full or read-only disk must not prevent the daemon from starting.
 	_ = s.sumAll()
-	if ofCopy == "" || why != nil { // the copy is missing, or may have been discarded as corrupt
+	if backupOwner == "" || reason != nil { // the copy is missing, or may have been discarded as corrupt
 		_ = disk.Copy(db)
 	}
 	go s.copy()
 	return s, nil
 }
 
-// The backup copy is written copyAfter a change, and takes at most 1/copyShare of the time.
+// The backup copy is written backupDelay after a change, and takes at most 1/backupTimeDivisor of
+// the time.
 const (
 	copyAfter = time.Second
 	copyShare = 20
@@ -127,11 +128,11 @@ func (s *Store) copy() {
 		case <-time.After(pause):
 		case <-s.stop:
 		}
-		begun := time.Now()
+		start := time.Now()
 		s.mu.RLock()
 		_ = disk.Copy(s.db)
 		s.mu.RUnlock()
-		pause = max(copyAfter, copyShare*time.Since(begun))
+		pause = max(copyAfter, copyShare*time.Since(start))
 	}
 }
 
@@ -208,9 +209,9 @@ func (s *Store) Leave() error {
 	if err != nil {
 		return err
 	}
-	mine := map[overlay.NetworkID]bool{}
+	local := map[overlay.NetworkID]bool{}
 	for _, n := range o.Networks {
-		mine[n.ID] = true
+		local[n.ID] = true
 	}
 	err = s.update(func(tx *bbolt.Tx) error {
 		return errors.Join(
@@ -219,13 +220,13 @@ func (s *Store) Leave() error {
 			}),
 			retain(tx, endpoints, func(_, b []byte) bool {
 				var r agent.Row
-				return json.Unmarshal(b, &r) == nil && mine[r.Network]
+				return json.Unmarshal(b, &r) == nil && local[r.Network]
 			}),
 			retain(tx, statements,
-				func(k, _ []byte) bool { return mine[overlay.NetworkID(k[:min(len(k), idLen)])] }),
-			retain(tx, counters, func(k, _ []byte) bool { return mine[overlay.NetworkID(k)] }),
-			retain(tx, networks, func(k, _ []byte) bool { return mine[overlay.NetworkID(k)] }),
-			retain(tx, barred, func(k, _ []byte) bool { return mine[overlay.NetworkID(k)] }))
+				func(k, _ []byte) bool { return local[overlay.NetworkID(k[:min(len(k), idLen)])] }),
+			retain(tx, counters, func(k, _ []byte) bool { return local[overlay.NetworkID(k)] }),
+			retain(tx, networks, func(k, _ []byte) bool { return local[overlay.NetworkID(k)] }),
+			retain(tx, barred, func(k, _ []byte) bool { return local[overlay.NetworkID(k)] }))
 	})
 	if err != nil {
 		return overlay.Errorf(overlay.Internal, "failed to clear the node's store: %w", err)
@@ -290,9 +291,9 @@ func (s *Store) Load() (agent.Saved, error) {
 				return err
 			}),
 			tx.Bucket(barred).ForEach(func(k, b []byte) error {
-				var runs []overlay.GrantedRange
-				err := json.Unmarshal(b, &runs)
-				out.Released[overlay.NetworkID(k)] = runs
+				var ranges []overlay.GrantedRange
+				err := json.Unmarshal(b, &ranges)
+				out.Released[overlay.NetworkID(k)] = ranges
 				return err
 			}))
 	})

@@ -44,12 +44,12 @@ func TestSaveAndLoad(t *testing.T) {
 	row := func(id overlay.NetworkID, e overlay.EndpointID) *agent.Row {
 		return &agent.Row{V: 1, Network: id, ID: e}
 	}
-	barred := []overlay.GrantedRange{}
+	released := []overlay.GrantedRange{}
 	for i, c := range []agent.Change{
 		{Network: blue, Counter: records.Counter{Incarnation: 1, Number: 7}, Put: row(blue, web), Records: []records.Statement{statement(blue, web, 1, 7)}},
 		{Network: blue, Counter: records.Counter{Incarnation: 1, Number: 5}, Records: []records.Statement{statement(blue, web, 1, 5)}}, // late
 		{Network: blue, Counter: records.Counter{Incarnation: 2, Number: 1}, Records: []records.Statement{statement(blue, web, 2, 1)}},
-		{Network: blue, Delete: []overlay.EndpointID{web, db}, Put: row(blue, db), Released: &barred}, // one row replaces another
+		{Network: blue, Delete: []overlay.EndpointID{web, db}, Put: row(blue, db), Released: &released}, // one row replaces another
 		{Network: blue, Records: []records.Statement{statement(blue, gone, 1, 9), statement(blue, last, 2, 3)}},
 		{Network: blue, Records: []records.Statement{statement(blue, web, 2, 4)}, Floor: overlay.Version{Incarnation: 2, Number: 3}},
 		{Network: red, Put: row(red, web), Records: []records.Statement{statement(red, web, 1, 1)}},
@@ -89,7 +89,7 @@ func TestOpenTwice(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "node.db")
 	open(t, path)
 	if _, err := Open(path, ""); overlay.KindOf(err) != overlay.InUse {
-		t.Errorf("a second daemon: %v", err)
+		t.Errorf("opening the store twice: got %v, want kind InUse", err)
 	}
 }
 
@@ -126,7 +126,7 @@ func TestClusterStateIsParsedOnce(t *testing.T) {
 	s = open(t, path)
 	f, err := s.LoadFacts()
 	if again, _ := s.LoadFacts(); err != nil || f.Revision != 7 || again != f {
-		t.Errorf("%+v and %+v, %v", f, again, err)
+		t.Errorf("LoadFacts = %+v, then %+v, %v; want the same state at revision 7", f, again, err)
 	}
 	if err := s.Leave(); err != nil {
 		t.Fatal(err)

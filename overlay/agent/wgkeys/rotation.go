@@ -103,9 +103,9 @@ func (r *Rotator) tryEncryption() bool {
 		return false
 	}
 	kind, err := r.cfg.Kernel.Encryption()
-	if why := fmt.Sprint(err); err != nil && why != r.problem {
+	if reason := fmt.Sprint(err); err != nil && reason != r.problem {
 		r.cfg.Log.Warn("this node cannot participate in encrypted networks", "err", err)
-		r.problem = why
+		r.problem = reason
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -241,10 +241,10 @@ func (r *Rotator) moving() bool {
 	if len(r.sessions) == 0 {
 		return false
 	}
-	says, nodes := r.advertised(), r.cfg.Nodes()
+	advertised, nodes := r.advertised(), r.cfg.Nodes()
 	for id, s := range r.sessions {
 		if w := nodes[id].WireGuard; w != nil {
-			if now, wanted := tunnel.Choose(says, *w, s); now != wanted || s.By != now {
+			if now, wanted := tunnel.Choose(advertised, *w, s); now != wanted || s.By != now {
 				return true
 			}
 		}
@@ -260,7 +260,7 @@ func (r *Rotator) pollSessions() {
 		return
 	}
 	r.mu.Lock()
-	fresh := r.noteNewKeys(sessions, time.Now())
+	announced := r.noteNewKeys(sessions, time.Now())
 	seen := sessionsByNode(sessions, r.advertised(), r.cfg.Nodes(), r.since, r.received, time.Now())
 	changed := !maps.EqualFunc(seen, r.sessions, tunnel.Session.Equivalent)
 	r.sessions, r.received = seen, map[peerKey]uint64{}
@@ -271,7 +271,7 @@ func (r *Rotator) pollSessions() {
 	if changed {
 		r.changed.Send()
 	}
-	if fresh {
+	if announced {
 		r.announceKeys()
 	}
 }
@@ -279,22 +279,22 @@ func (r *Rotator) pollSessions() {
 // noteNewKeys marks new keys as announced once their devices have them, and reports whether there
 // were any. Announcing only then ensures that a session made with the old key is not mistaken for
 // one with the new key, and that a peer's first handshake succeeds. The caller must hold mu.
-func (r *Rotator) noteNewKeys(sessions []hostinfo.Session, now time.Time) (fresh bool) {
+func (r *Rotator) noteNewKeys(sessions []hostinfo.Session, now time.Time) (announced bool) {
 	for i, key := range r.public {
 		old := func(s hostinfo.Session) bool {
 			device, _ := plan.DeviceIndex(s.Link)
 			return device == i && overlay.WireGuardKey(s.Own) != key
 		}
 		if r.announced[i] != key && !slices.ContainsFunc(sessions, old) {
-			r.announced[i], r.since[i], fresh = key, now, true
+			r.announced[i], r.since[i], announced = key, now, true
 		}
 	}
-	if fresh && !r.renewing() {
+	if announced && !r.renewing() {
 		close(r.renewed)
 		r.renewed = make(chan struct{})
 		r.cfg.Log.Info("rotated WireGuard keys")
 	}
-	return fresh
+	return announced
 }
 
 // peerKey identifies a peer of a device.
@@ -306,9 +306,9 @@ type peerKey struct {
 // sessionsByNode groups the kernel's sessions by node. It ignores handshakes from before this
 // node's current key was announced. received holds the byte counters from the last poll.
 func sessionsByNode(
-	sessions []hostinfo.Session, says overlay.WireGuard,
+	sessions []hostinfo.Session, advertised overlay.WireGuard,
 	nodes map[overlay.NodeID]overlay.NodeRecord,
-	told [2]time.Time, received map[peerKey]uint64, now time.Time,
+	announcedAt [2]time.Time, received map[peerKey]uint64, now time.Time,
 ) map[overlay.NodeID]tunnel.Session {
 	type peer struct {
 		device int
@@ -331,8 +331,8 @@ func sessionsByNode(
 			continue
 		}
 		p := out[id]
-		if s.Handshake.After(told[i]) && now.Sub(s.Handshake) < sessionLife {
-			p.Made[i] = tunnel.Between(says, *nodes[id].WireGuard, i)
+		if s.Handshake.After(announcedAt[i]) && now.Sub(s.Handshake) < sessionLife {
+			p.Made[i] = tunnel.Between(advertised, *nodes[id].WireGuard, i)
 		}
 		p.Heard[i] = s.Received > received[peerKey{s.Link, s.Key}]
 		if s.Routed {

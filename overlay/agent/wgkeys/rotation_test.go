@@ -17,43 +17,43 @@ import (
 // key. That session dies with the old key and must not be used.
 func TestOldKeySessionDoesNotCountForNewKey(t *testing.T) {
 	start := time.Now()
-	tun := &Rotator{
+	r := &Rotator{
 		cfg:     Config{Ports: make([]uint16, 2), Log: slog.New(slog.DiscardHandler)},
 		renewed: make(chan struct{}),
 	}
-	tun.use(tunnel.New(start, generateKey))
-	tun.announced, tun.since = tun.public, tun.keys.Made
-	old := tun.public[0]
+	r.use(tunnel.New(start, generateKey))
+	r.announced, r.since = r.public, r.keys.Made
+	old := r.public[0]
 
 	peer := overlay.NodeRecord{WireGuard: &overlay.WireGuard{}}
 	peer.WireGuard.Tunnels[0].Key = overlay.WireGuardKey{1}
-	stands := func(own overlay.WireGuardKey, handshake, now time.Time) bool {
+	established := func(own overlay.WireGuardKey, handshake, now time.Time) bool {
 		seen := []hostinfo.Session{
 			{
 				Link: "heddle-wg0", Own: datapath.PublicKey(own), Key: datapath.PublicKey{1},
 				Handshake: handshake,
 			},
 		}
-		tun.noteNewKeys(seen, now)
-		s := sessionsByNode(seen, tun.advertised(), map[overlay.NodeID]overlay.NodeRecord{"peer": peer},
-			tun.since, nil, now)["peer"]
-		return s.Made[0] == tunnel.Between(tun.advertised(), *peer.WireGuard, 0)
+		r.noteNewKeys(seen, now)
+		s := sessionsByNode(seen, r.advertised(), map[overlay.NodeID]overlay.NodeRecord{"peer": peer},
+			r.since, nil, now)["peer"]
+		return s.Made[0] == tunnel.Between(r.advertised(), *peer.WireGuard, 0)
 	}
-	next := tun.keys
+	next := r.keys
 	next.Private[0], next.Made[0] = generateKey(), start.Add(time.Second)
-	tun.use(next)
+	r.use(next)
 	late := start.Add(2 * time.Second) // a handshake, before the device has the new key
-	stands(old, late, start.Add(3*time.Second))
-	if says := tun.advertised().Tunnels[0]; says.Key != old || !says.Leaving {
-		t.Errorf("advertised %+v before the device has the new key", says)
+	established(old, late, start.Add(3*time.Second))
+	if advertised := r.advertised().Tunnels[0]; advertised.Key != old || !advertised.Leaving {
+		t.Errorf("advertised %+v before the device has the new key", advertised)
 	}
-	if stands(tun.public[0], late, start.Add(4*time.Second)) {
+	if established(r.public[0], late, start.Add(4*time.Second)) {
 		t.Error("a session with the old key counts as one with the new")
 	}
-	if says := tun.advertised().Tunnels[0]; says.Key != tun.public[0] || says.Leaving {
-		t.Errorf("advertised %+v after the device has the new key", says)
+	if advertised := r.advertised().Tunnels[0]; advertised.Key != r.public[0] || advertised.Leaving {
+		t.Errorf("advertised %+v after the device has the new key", advertised)
 	}
-	if !stands(tun.public[0], start.Add(5*time.Second), start.Add(6*time.Second)) {
+	if !established(r.public[0], start.Add(5*time.Second), start.Add(6*time.Second)) {
 		t.Error("a session with the new key does not count")
 	}
 }
