@@ -62,7 +62,7 @@ func (d *Daemon) knownNetworks(m *member) map[overlay.NetworkID]agent.NetworkLea
 	for id, def := range f.Networks.All() {
 		known[id] = agent.NetworkLeases{Network: def, Leases: f.Leases[id], Revision: f.Revision}
 	}
-	for _, here := range m.agent.Granted() {
+	for _, here := range m.agent.Leases() {
 		id := here.Network.ID
 		if known[id].Revision < here.Revision && !d.core.localNets.Has(string(id)) {
 			known[id] = here

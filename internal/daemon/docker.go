@@ -63,7 +63,7 @@ func (n dockerNode) Network(id overlay.NetworkID) (overlay.Network, bool) {
 	if err != nil {
 		return overlay.Network{}, false
 	}
-	for _, g := range a.Granted() {
+	for _, g := range a.Leases() {
 		if g.Network.ID == id {
 			return g.Network, true
 		}
@@ -202,7 +202,7 @@ func (n dockerNode) Return(ctx context.Context, id overlay.NetworkID, ip netip.A
 	if err != nil {
 		return err
 	}
-	return a.Return(ctx, id, ip)
+	return a.Unreserve(ctx, id, ip)
 }
 
 // HoldPorts prevents other processes from binding the given TCP host ports, and releases all other

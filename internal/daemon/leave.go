@@ -70,7 +70,7 @@ func (ms *membership) Leave(ctx context.Context, force bool) error {
 // failures.
 func (m *member) depart(ctx context.Context, force bool) error {
 	httpjson.Waiting(ctx, "the other participants")
-	if err := m.agent.Drop(ctx); err != nil && !force {
+	if err := m.agent.DetachAll(ctx); err != nil && !force {
 		return err
 	}
 	httpjson.Waiting(ctx, "the managers")

@@ -41,11 +41,11 @@ func (c managerControl) granted(
 	}
 }
 
-// Hear waits for the cluster state of a network in which this node has just obtained a lease. That
+// AwaitNetwork waits for the cluster state of a network in which this node has just obtained a lease. That
 // state includes the network's services, and a workload attached before it arrives would not be
 // recognized as a backend. The attach proceeds after a timeout, which can occur if the manager that
 // streams the state lags behind the one that granted the lease.
-func (c managerControl) Hear(ctx context.Context, id overlay.NetworkID) {
+func (c managerControl) AwaitNetwork(ctx context.Context, id overlay.NetworkID) {
 	ctx, cancel := context.WithTimeout(ctx, stateTimeout)
 	defer cancel()
 	err := c.m.watcher.Load().Await(ctx,
@@ -108,7 +108,7 @@ func (h nodeService) Forgot(ctx context.Context, n overlay.NodeID) error {
 	if a == nil {
 		return errStarting
 	}
-	return a.Forgot(ctx, n)
+	return a.ConfirmNodeRemoved(ctx, n)
 }
 
 func (h nodeService) TakeKeys(ctx context.Context, revision uint64) error {
@@ -128,7 +128,7 @@ func (h nodeService) Keeps(_ context.Context, ports []overlay.Publish) ([]overla
 	if a == nil {
 		return nil, errStarting
 	}
-	return a.Keeps(ports)
+	return a.HostListeners(ports)
 }
 
 func (h nodeService) Held(_ context.Context, since uint64) (overlay.Held, error) {
@@ -140,7 +140,7 @@ func (h nodeService) Held(_ context.Context, since uint64) (overlay.Held, error)
 	// A non-voter does not count toward quorum.
 	manager := h.m.role.running()
 	held.Manager = manager != nil && manager.Voter()
-	for _, n := range a.Granted() { // grants may be newer than the cluster state
+	for _, n := range a.Leases() { // grants may be newer than the cluster state
 		if n.Network.Scope() == overlay.ScopeNode {
 			continue
 		}

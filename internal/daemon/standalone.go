@@ -65,7 +65,7 @@ func (ms *membership) runStandalone() error {
 // awaitStandalone waits until the kernel has only the state that a standalone node needs.
 func (ms *membership) awaitStandalone(ctx context.Context) error {
 	if l := ms.currentStandalone(); l != nil {
-		return l.agent.Settled(ctx)
+		return l.agent.WaitApplied(ctx)
 	}
 	return host.WithKind(ms.core.loop.Wait(ctx, ms.core.loop.Set(datapath.Config{})))
 }

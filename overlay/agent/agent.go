@@ -86,13 +86,13 @@ func New(c Config) (*Agent, error) {
 		links: pluginLinks{l},
 	}
 	a.health = &probes.Health{Probe: c.Workloads.Probe, Changed: a.healthChanged}
-	a.processes = &probes.Processes{Ended: c.Processes.Ended, Gone: a.processEnded, Log: c.Log}
+	a.processes = &probes.Processes{Ended: c.Processes.Ended, OnExit: a.processEnded, Log: c.Log}
 	a.listener = sharedip.New(sharedip.Listener{
-		Wanted: func(ctx context.Context) (at sharedip.ListenPoints, err error) {
+		Points: func(ctx context.Context) (at sharedip.ListenPoints, err error) {
 			err = a.do(ctx, func(st *state) { at = st.listenPoints() })
 			return at, err
 		},
-		Changed: a.replanned.next, Listen: c.Datapath.Listen, Heard: a.takeOver, Log: c.Log,
+		Changed: a.replanned.next, Listen: c.Datapath.Listen, Handle: a.takeOver, Log: c.Log,
 	})
 	a.run = newState(a, saved).run
 	return a, nil
@@ -109,7 +109,7 @@ func newState(a *Agent, saved Saved) *state {
 	}
 	for _, row := range saved.Endpoints {
 		e := &endpoint{Row: row, state: overlay.EndpointReady}
-		if row.Lost != 0 {
+		if row.LostAt != 0 {
 			e.state = overlay.EndpointLost
 		}
 		st.endpoints[row.ID] = e
@@ -125,14 +125,14 @@ func newState(a *Agent, saved Saved) *state {
 		n := st.network(id)
 		n.records = records.Load(id, saved.Counters[id], all)
 		for _, s := range n.records.All() {
-			n.held.MarkReleased(s.Released)
+			n.addrs.MarkReleased(s.Released)
 		}
 	}
 	for _, g := range saved.Networks {
-		st.updateNetwork(g).saved = g.Revision
+		st.updateNetwork(g).savedRevision = g.Revision
 	}
 	for id, ranges := range saved.Released {
-		st.network(id).held.SetReleased(ranges)
+		st.network(id).addrs.SetReleased(ranges)
 	}
 	st.adoptLocalNetworks()
 	return st
@@ -161,7 +161,7 @@ func (a *Agent) Run(ctx context.Context) error {
 func (st *state) run(ctx context.Context) {
 	st.republishRecords()
 	st.markLostAfterReboot()
-	st.resumeLeaving()
+	st.resumeDrains()
 	st.applyClusterState()
 	st.updateAllHealthChecks()
 	st.replan()
@@ -213,15 +213,15 @@ func (l *loop) save(c Change) error {
 	}
 	return l.do(context.Background(), func(st *state) {
 		if n := st.networks[c.Network]; n != nil {
-			n.undeleted = slices.DeleteFunc(n.undeleted, func(id overlay.EndpointID) bool {
+			n.pendingDeletes = slices.DeleteFunc(n.pendingDeletes, func(id overlay.EndpointID) bool {
 				return slices.Contains(c.Delete, id)
 			})
 		}
 	})
 }
 
-// pause sleeps for d or until ctx is done.
-func pause(ctx context.Context, d time.Duration) {
+// sleep sleeps for d or until ctx is done.
+func sleep(ctx context.Context, d time.Duration) {
 	select {
 	case <-ctx.Done():
 	case <-time.After(d):
@@ -243,8 +243,8 @@ func await(ctx context.Context, done <-chan struct{}, what string) error {
 	}
 }
 
-// first returns the first non-nil error.
-func first(errs ...error) error {
+// firstError returns the first non-nil error.
+func firstError(errs ...error) error {
 	for _, err := range errs {
 		if err != nil {
 			return err

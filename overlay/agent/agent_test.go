@@ -34,78 +34,78 @@ const (
 )
 
 var (
-	place   = overlay.Place{Cluster: "c1", Epoch: 1}
-	ring    = ed25519.NewKeyFromSeed(make([]byte, 32))
-	nodeKey = ed25519.NewKeyFromSeed([]byte(strings.Repeat("n", 32)))
+	place      = overlay.Place{Cluster: "c1", Epoch: 1}
+	managerKey = ed25519.NewKeyFromSeed(make([]byte, 32))
+	nodeKey    = ed25519.NewKeyFromSeed([]byte(strings.Repeat("n", 32)))
 )
 
 // fakeEnv is an in-memory fake of all the agent's dependencies. It is safe for concurrent use.
 type world struct {
-	mu          sync.Mutex
-	facts       *overlay.ClusterState
-	factsCh     chan struct{}
-	peersCh     chan struct{}
-	grants      int         // number of requests to the managers
-	grantMAC    overlay.MAC // from the last Grant
-	size        int         // addresses of each family per grant
-	limit       int         // addresses of the network
-	lease       overlay.Lease
-	released    []overlay.Release
-	down        bool
-	config      datapath.Config
-	gen         uint64
-	broken      map[datapath.Owner]error
-	published   []overlay.Signed
-	publishedCh chan overlay.Signed // receives each published record
-	skipped     []overlay.Version
-	floors      bool // the other node supports compaction
-	silent      []overlay.NodeID
-	acks        time.Duration // time until all peers have acknowledged
-	saved       Saved
-	saveErr     error
-	slow        *slowDisk
-	syncErr     error
-	setDelay    time.Duration              // how long SetParticipants takes
-	named       map[overlay.NetworkID]bool // networks passed to SetParticipants
-	early       bool                       // Sync was called before SetParticipants
-	ended       chan struct{}
-	endedErr    error // returned by the next call to Ended
-	links       []string
-	drawn       uint32 // counter behind Random
-	obstacles   []string
-	bound       []datapath.Port // ports that host processes listen on
-	def         overlay.Network // definition of network blue
-	stated      overlay.Version
-	inodes      map[string]uint64 // of namespaces; default 7
-	routes      []netip.Prefix
-	boot        string
-	probeErrs   map[string]string // probe failures by namespace path
-	probed      map[string]int    // number of probes by namespace path
-	followDelay time.Duration     // how long Resolver.Sync takes
-	table       *zone.Table       // the resolver's current table
-	connected   func(path string) (bool, error)
-	claimed     []netip.Addr // used by other machines on the segment
-	claims      []*overlay.Claim
-	listenedFor []netip.Addr                          // addresses passed to Listen
-	announced   chan datapath.Announced               // announcements for Listen to report
-	nodes       map[overlay.NodeID]overlay.NodeRecord // in addition to the two default nodes
+	mu               sync.Mutex
+	facts            *overlay.ClusterState
+	clusterCh        chan struct{}
+	peersCh          chan struct{}
+	grants           int         // number of requests to the managers
+	grantMAC         overlay.MAC // from the last Grant
+	size             int         // addresses of each family per grant
+	addrLimit        int         // addresses of the network
+	lease            overlay.Lease
+	released         []overlay.Release
+	managersDown     bool
+	config           datapath.Config
+	gen              uint64
+	linkErrs         map[datapath.Owner]error
+	published        []overlay.Signed
+	publishedCh      chan overlay.Signed // receives each published record
+	skipped          []overlay.Version
+	peerCompacts     bool // the other node supports compaction
+	unacked          []overlay.NodeID
+	ackDelay         time.Duration // time until all peers have acknowledged
+	saved            Saved
+	saveErr          error
+	slow             *slowDisk
+	syncErr          error
+	setDelay         time.Duration              // how long SetParticipants takes
+	tracked          map[overlay.NetworkID]bool // networks passed to SetParticipants
+	syncedTooEarly   bool                       // Sync was called before SetParticipants
+	ended            chan struct{}
+	endedErr         error // returned by the next call to Ended
+	links            []string
+	randomCalls      uint32 // counter behind Random
+	firewallProblems []string
+	listening        []datapath.Port // ports that host processes listen on
+	def              overlay.Network // definition of network blue
+	stated           overlay.Version
+	inodes           map[string]uint64 // of namespaces; default 7
+	routes           []netip.Prefix
+	boot             string
+	probeErrs        map[string]string // probe failures by namespace path
+	probed           map[string]int    // number of probes by namespace path
+	resolverDelay    time.Duration     // how long Resolver.SyncSockets takes
+	table            *zone.Table       // the resolver's current table
+	connected        func(path string) (bool, error)
+	usedOnSegment    []netip.Addr // used by other machines on the segment
+	claims           []*overlay.Claim
+	listenedFor      []netip.Addr                          // addresses passed to Listen
+	announced        chan datapath.Announced               // announcements for Listen to report
+	nodes            map[overlay.NodeID]overlay.NodeRecord // in addition to the two default nodes
 
 	portScans int                    // calls to ListeningPorts
 	scanned   []datapath.PortForward // its last argument
 }
 
 // noInode is the inode of a namespace that does not exist.
-const gone = ^uint64(0)
+const noInode = ^uint64(0)
 
 func newWorld() *world {
 	return &world{
-		def: blueNet, size: 4, limit: 8, boot: "b1",
-		factsCh:     make(chan struct{}, 1),
+		def: blueNet, size: 4, addrLimit: 8, boot: "b1",
+		clusterCh:   make(chan struct{}, 1),
 		peersCh:     make(chan struct{}, 1),
 		ended:       make(chan struct{}),
 		publishedCh: make(chan overlay.Signed, 64),
 		announced:   make(chan datapath.Announced),
-		broken:      map[datapath.Owner]error{},
+		linkErrs:    map[datapath.Owner]error{},
 		probeErrs:   map[string]string{},
 		probed:      map[string]int{},
 		inodes:      map[string]uint64{},
@@ -119,14 +119,14 @@ func newWorld() *world {
 	}
 }
 
-type factsOf struct{ *world }
+type fakeClusterState struct{ *world }
 
-func (env factsOf) Facts() *overlay.ClusterState {
+func (env fakeClusterState) Facts() *overlay.ClusterState {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	return env.facts
 }
-func (env factsOf) Changed() <-chan struct{} { return env.factsCh }
+func (env fakeClusterState) Changed() <-chan struct{} { return env.clusterCh }
 
 var blueNet = overlay.Network{ID: blue, VNI: overlay.MinVNI, NetworkSpec: overlay.NetworkSpec{
 	Name: "blue", Driver: overlay.DriverOverlay, IPv4: true, IPv6: true,
@@ -139,7 +139,7 @@ var blueNet = overlay.Network{ID: blue, VNI: overlay.MinVNI, NetworkSpec: overla
 func (env *world) Grant(_ context.Context, ref string, want int, addrs []netip.Addr, mac overlay.MAC) (NetworkLeases, error) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
-	if env.down {
+	if env.managersDown {
 		return NetworkLeases{}, overlay.Errorf(overlay.Unavailable, "no manager is reachable")
 	}
 	if ref != "blue" && ref != string(blue) {
@@ -147,7 +147,7 @@ func (env *world) Grant(_ context.Context, ref string, want int, addrs []netip.A
 	}
 	env.grants++
 	env.grantMAC = mac
-	n := min(env.grants*env.size, env.limit)
+	n := min(env.grants*env.size, env.addrLimit)
 	if n == (env.grants-1)*env.size && want > 0 {
 		return NetworkLeases{}, overlay.Errorf(overlay.Exhausted, "network blue is full")
 	}
@@ -171,14 +171,14 @@ func (env *world) Grant(_ context.Context, ref string, want int, addrs []netip.A
 func (env *world) Enter(ctx context.Context, id overlay.NetworkID) (NetworkLeases, error) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
-	if env.down {
+	if env.managersDown {
 		return NetworkLeases{}, overlay.Errorf(overlay.Unavailable, "no manager is reachable")
 	}
 	env.grants++
 	return env.grant(overlay.Lease{V: 1, Place: place, Network: id, Node: self, Key: nodeKey.Public().(ed25519.PublicKey), Index: uint64(env.grants)})
 }
 
-func (env *world) Hear(context.Context, overlay.NetworkID) {}
+func (env *world) AwaitNetwork(context.Context, overlay.NetworkID) {}
 
 func (env *world) Refill(ctx context.Context, id overlay.NetworkID) (NetworkLeases, error) {
 	return env.Grant(ctx, string(id), 0, nil, overlay.MAC{})
@@ -192,7 +192,7 @@ func (env *world) Move(ctx context.Context, id overlay.NetworkID, _ string, addr
 func (env *world) Release(_ context.Context, s overlay.Signed) (NetworkLeases, error) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
-	if env.down {
+	if env.managersDown {
 		return NetworkLeases{}, overlay.Errorf(overlay.Unavailable, "no manager is reachable")
 	}
 	r, err := overlay.Trust{Place: place}.CheckRelease(s, self, nodeKey.Public().(ed25519.PublicKey))
@@ -209,7 +209,7 @@ func (env *world) Release(_ context.Context, s overlay.Signed) (NetworkLeases, e
 // grant signs l and returns it as the managers would. The caller must hold mu.
 func (env *world) grant(l overlay.Lease) (NetworkLeases, error) {
 	env.lease = l
-	s, err := overlay.Sign(overlay.DomainLease, ring, l)
+	s, err := overlay.Sign(overlay.DomainLease, managerKey, l)
 	return NetworkLeases{Network: env.def, Leases: map[overlay.NodeID]overlay.Signed{self: s}, Revision: env.facts.Revision + l.Index}, err
 }
 
@@ -219,7 +219,7 @@ func (env *world) Publish(ctx context.Context, _ overlay.NetworkID, r []overlay.
 	for _, s := range r {
 		env.publishedCh <- s
 	}
-	unacked, acks := env.silent, env.acks
+	unacked, acks := env.unacked, env.ackDelay
 	env.mu.Unlock()
 	if acks > 0 {
 		select {
@@ -242,7 +242,7 @@ func (env *world) Skip(_ overlay.NetworkID, from, to overlay.Version) {
 func (env *world) Sync(_ context.Context, id overlay.NetworkID, _ overlay.Signed) error {
 	env.mu.Lock()
 	defer env.mu.Unlock()
-	env.early = env.early || !env.named[id]
+	env.syncedTooEarly = env.syncedTooEarly || !env.tracked[id]
 	return env.syncErr
 }
 
@@ -250,9 +250,9 @@ func (env *world) SetParticipants(networks map[overlay.NetworkID][]overlay.NodeI
 	time.Sleep(env.setDelay)
 	env.mu.Lock()
 	defer env.mu.Unlock()
-	env.named = map[overlay.NetworkID]bool{}
+	env.tracked = map[overlay.NetworkID]bool{}
 	for id := range networks {
-		env.named[id] = true
+		env.tracked[id] = true
 	}
 }
 
@@ -274,7 +274,7 @@ func (env *world) Nodes() map[overlay.NodeID]overlay.NodeRecord {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	peer := overlay.NodeRecord{Name: "node-b", DataPath4: netip.MustParseAddr("192.0.2.2"), MTU: 1500}
-	if env.floors {
+	if env.peerCompacts {
 		peer.Hello.Reads = overlay.Reads()
 	}
 	all := map[overlay.NodeID]overlay.NodeRecord{self: {Name: "node-a", DataPath4: netip.MustParseAddr("192.0.2.1"), MTU: 1500}, other: peer}
@@ -298,12 +298,12 @@ func (env *world) Wait(_ context.Context, _ uint64, owners ...datapath.Owner) er
 	defer env.mu.Unlock()
 	for _, o := range owners {
 		for _, l := range env.config.Links {
-			if err := env.broken[datapath.Owner(l.Peer.Name)]; err != nil && l.Owner == o {
+			if err := env.linkErrs[datapath.Owner(l.Peer.Name)]; err != nil && l.Owner == o {
 				return err
 			}
 		}
 		for _, a := range env.config.Addresses {
-			if a.Owner == o && slices.Contains(env.claimed, a.Prefix.Addr()) {
+			if a.Owner == o && slices.Contains(env.usedOnSegment, a.Prefix.Addr()) {
 				return datapath.Errorf(datapath.Claimed, "address %s is in use", a.Prefix.Addr())
 			}
 		}
@@ -315,7 +315,7 @@ func (env *world) Inode(path string) (uint64, error) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	switch inode := env.inodes[path]; {
-	case path == "/missing" || inode == gone:
+	case path == "/missing" || inode == noInode:
 		return 0, overlay.Errorf(overlay.NotFound, "namespace %s does not exist", path)
 	case inode != 0:
 		return inode, nil
@@ -326,10 +326,10 @@ func (env *world) Inode(path string) (uint64, error) {
 }
 
 // fakeTunnels implements Tunnels.
-type tunnelsOf struct{ w *world }
+type fakeTunnels struct{ w *world }
 
-func (t tunnelsOf) Tunnels() plan.Tunnels    { return plan.Tunnels{} }
-func (t tunnelsOf) Changed() <-chan struct{} { return nil }
+func (t fakeTunnels) Tunnels() plan.Tunnels    { return plan.Tunnels{} }
+func (t fakeTunnels) Changed() <-chan struct{} { return nil }
 
 func (env *world) LinkOf(path string, _ datapath.Owner) (datapath.NS, string, error) {
 	inode, err := env.Inode(path)
@@ -350,8 +350,8 @@ func (env *world) Listen(ctx context.Context, at datapath.ListenPoint, report fu
 }
 
 func (env *world) Routes() ([]netip.Prefix, error) { return env.routes, nil }
-func (env *world) Unclaimed(_ string, ip netip.Addr) error {
-	if slices.Contains(env.claimed, ip) {
+func (env *world) CheckAddressConflict(_ string, ip netip.Addr) error {
+	if slices.Contains(env.usedOnSegment, ip) {
 		return datapath.Errorf(datapath.Claimed, "address %s is in use", ip)
 	}
 	return nil
@@ -359,13 +359,13 @@ func (env *world) Unclaimed(_ string, ip netip.Addr) error {
 func (env *world) LinkNames(datapath.NS) ([]string, error) { return env.links, nil }
 func (env *world) Err(datapath.Owner) error                { return nil }
 func (env *world) ProcessOnPort(datapath.Port) string      { return "nginx (PID 7)" }
-func (env *world) Obstacles(bool, ...uint16) []string      { return env.obstacles }
+func (env *world) Obstacles(bool, ...uint16) []string      { return env.firewallProblems }
 
 func (env *world) ListeningPorts(among ...datapath.PortForward) ([]datapath.Port, error) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	env.portScans, env.scanned = env.portScans+1, among
-	return env.bound, nil
+	return env.listening, nil
 }
 
 func (env *world) Load() (Saved, error) { env.mu.Lock(); defer env.mu.Unlock(); return env.saved, nil }
@@ -406,7 +406,7 @@ func (env *world) Save(c Change) error {
 }
 
 func (env *world) SetTable(t *zone.Table) { env.mu.Lock(); defer env.mu.Unlock(); env.table = t }
-func (env *world) Follow() bool           { time.Sleep(env.followDelay); return false }
+func (env *world) SyncSockets() bool             { time.Sleep(env.resolverDelay); return false }
 
 func (env *world) Started(pid int) (uint64, error) { return uint64(pid) * 10, nil }
 func (env *world) Ended(ctx context.Context, _ int, _ uint64) error {
@@ -453,10 +453,10 @@ func start(t testing.TB, env *world) (a *Agent, stop func()) {
 func startWithStore(t testing.TB, env *world, store Store) (a *Agent, stop func()) {
 	t.Helper()
 	a, err := New(Config{
-		Self: self, Name: "node-a", Key: nodeKey, Boot: env.boot, Facts: factsOf{env}, Control: env, Peers: env, Tunnels: tunnelsOf{env}, Datapath: env, Processes: env, Workloads: env, Resolver: env, Store: store,
+		Self: self, Name: "node-a", Key: nodeKey, Boot: env.boot, Facts: fakeClusterState{env}, Control: env, Peers: env, Tunnels: fakeTunnels{env}, Datapath: env, Processes: env, Workloads: env, Resolver: env, Store: store,
 		Random: func(b []byte) {
-			env.drawn++
-			b[0], b[1], b[len(b)-1] = byte(env.drawn), byte(env.drawn>>8), byte(env.drawn>>16)
+			env.randomCalls++
+			b[0], b[1], b[len(b)-1] = byte(env.randomCalls), byte(env.randomCalls>>8), byte(env.randomCalls>>16)
 		}, Log: slog.New(slog.NewTextHandler(io.Discard, nil)),
 	})
 	if err != nil {
@@ -493,7 +493,7 @@ func TestAttachIsLocalAfterTheFirst(t *testing.T) {
 		t.Fatalf("first endpoint: %+v", first)
 	}
 	env.mu.Lock()
-	env.down = true
+	env.managersDown = true
 	env.mu.Unlock()
 	if e := attach(t, a, "db"); e.IPv4.String() != "10.20.0.3/24" {
 		t.Errorf("second endpoint has %s, want 10.20.0.3/24", e.IPv4)
@@ -513,7 +513,7 @@ func TestAttachIsLocalAfterTheFirst(t *testing.T) {
 // Only a network's first attach on a node warns about the host's firewall.
 func TestFirstAttachWarnsAboutFirewall(t *testing.T) {
 	env := newWorld()
-	env.obstacles = []string{"chain `inet other forward` drops egress traffic"}
+	env.firewallProblems = []string{"chain `inet other forward` drops egress traffic"}
 	a, _ := start(t, env)
 	for i, name := range []string{"a", "b"} {
 		r, err := a.Attach(t.Context(), overlay.AttachRequest{Name: name, Network: "blue"})
@@ -570,7 +570,7 @@ func TestAttachErrors(t *testing.T) {
 		{"bad name", overlay.AttachRequest{Name: "a b", Network: "blue"}, nil, overlay.Invalid, "a b"},
 		{"reserved name", overlay.AttachRequest{Name: "heddle-wg", Network: "blue"}, nil, overlay.Invalid, "choose another"},
 		{"reserved namespace", overlay.AttachRequest{Name: "x", Network: "blue", Netns: "/run/netns/heddle-b10000000000"}, nil, overlay.Invalid, "heddle reserves"},
-		{"no manager", overlay.AttachRequest{Name: "x", Network: "blue"}, func(env *world) { env.down = true }, overlay.Unavailable, "no manager"},
+		{"no manager", overlay.AttachRequest{Name: "x", Network: "blue"}, func(env *world) { env.managersDown = true }, overlay.Unavailable, "no manager"},
 		{"no namespace", overlay.AttachRequest{Name: "x", Network: "blue", Netns: "/missing"}, nil, overlay.NotFound, "/missing"},
 		{"process in the host's namespace", overlay.AttachRequest{Name: "x", Network: "blue", PID: 1}, func(env *world) { env.inodes["/proc/1/ns/net"] = 1 }, overlay.Invalid, "heddle attach x --network blue --host"},
 		{"the host's own namespace", overlay.AttachRequest{Name: "x", Network: "blue", Netns: "/host"}, func(env *world) { env.inodes["/host"] = 1 }, overlay.Invalid, "--host"},
@@ -578,7 +578,7 @@ func TestAttachErrors(t *testing.T) {
 		{"interface name in use", overlay.AttachRequest{Name: "x", Network: "blue", Netns: "/ns", IfName: "lan0"}, func(env *world) { env.links = []string{"lo", "lan0"} }, overlay.Exists, "lan0"},
 		{"full disk", overlay.AttachRequest{Name: "x", Network: "blue"}, func(env *world) { env.saveErr = errors.New("no space left on device") }, overlay.Internal, "no space"},
 		{"port of a host process", overlay.AttachRequest{Name: "x", Network: "blue", Publish: []overlay.Publish{{Port: 80, Target: 80, Proto: "tcp"}}}, func(env *world) {
-			env.bound = []datapath.Port{{Proto: "tcp", Port: 80, At: netip.MustParseAddr("192.0.2.1")}}
+			env.listening = []datapath.Port{{Proto: "tcp", Port: 80, At: netip.MustParseAddr("192.0.2.1")}}
 		}, overlay.InUse, "in use by process nginx (PID 7)"},
 		{"port of a service", overlay.AttachRequest{Name: "x", Network: "blue", Publish: []overlay.Publish{{Port: 80, Target: 80, Proto: "tcp"}}}, func(env *world) {
 			// Use another network, because this node enters the network of an ingress service.
@@ -586,7 +586,7 @@ func TestAttachErrors(t *testing.T) {
 				Name: "web", Publish: []overlay.Publish{{Port: 80, Target: 8080, Proto: "tcp", Mode: overlay.PublishIngress}},
 			}}})
 		}, overlay.InUse, "in use by service web"},
-		{"kernel error", overlay.AttachRequest{Name: "x", Network: "blue"}, func(env *world) { env.broken["eth0"] = overlay.Errorf(overlay.Exists, "foreign eth0") }, overlay.Exists, "foreign"},
+		{"kernel error", overlay.AttachRequest{Name: "x", Network: "blue"}, func(env *world) { env.linkErrs["eth0"] = overlay.Errorf(overlay.Exists, "foreign eth0") }, overlay.Exists, "foreign"},
 	}
 	for _, tc := range cases {
 		t.Run(tc.name, func(t *testing.T) {
@@ -670,9 +670,9 @@ func TestRequestedAddressOutsideLease(t *testing.T) {
 	}
 }
 
-func TestSilentParticipantsAreNamed(t *testing.T) {
+func TestAttachReportsUnresponsiveNodes(t *testing.T) {
 	env := newWorld()
-	env.silent = []overlay.NodeID{other}
+	env.unacked = []overlay.NodeID{other}
 	a, _ := start(t, env)
 	r, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue"})
 	if err != nil || !slices.Equal(r.Silent, []string{"node-b"}) {
@@ -691,7 +691,7 @@ func TestRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	stop()
-	env.published, env.down = nil, true // the cluster state also predates the attach
+	env.published, env.managersDown = nil, true // the cluster state also predates the attach
 	a, _ = start(t, env)
 	rows, err := a.Endpoints(t.Context())
 	if err != nil || len(rows) != 1 || rows[0].ID != before.ID || rows[0].IPv4 != before.IPv4 {
@@ -717,12 +717,12 @@ func TestParticipantsAreSetBeforeSync(t *testing.T) {
 		a, stop := start(t, env)
 		attach(t, a, "web")
 		stop()
-		env.named, env.early, env.setDelay = nil, false, time.Millisecond
+		env.tracked, env.syncedTooEarly, env.setDelay = nil, false, time.Millisecond
 		_, stop = start(t, env)
 		defer stop()
 		time.Sleep(time.Second)
 		env.set(func() {
-			if env.early || !env.named[blue] {
+			if env.syncedTooEarly || !env.tracked[blue] {
 				t.Error("Sync was called before SetParticipants")
 			}
 		})
@@ -737,7 +737,7 @@ func TestRemovedNetworkAndNode(t *testing.T) {
 		env.facts = &overlay.ClusterState{V: 1, Revision: 99, Place: place, Nodes: map[overlay.NodeID]overlay.Node{}}
 	})
 	for range 2 { // the second send returns only after the loop has received the first
-		env.factsCh <- struct{}{}
+		env.clusterCh <- struct{}{}
 	}
 	rows, err := a.Endpoints(t.Context())
 	if err != nil {

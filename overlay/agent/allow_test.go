@@ -13,11 +13,11 @@ import (
 )
 
 var (
-	shared = netip.MustParseAddr("10.20.0.50")
-	behind = netip.MustParsePrefix("192.168.50.0/24")
+	shared       = netip.MustParseAddr("10.20.0.50")
+	routedSubnet = netip.MustParsePrefix("192.168.50.0/24")
 )
 
-func allowing() *world {
+func newEnvWithAllowance() *world {
 	env := newWorld()
 	env.def.Allow = overlay.Allowance{Addresses: []netip.Addr{shared}, Sources: []netip.Prefix{netip.MustParsePrefix("192.168.0.0/16")}}
 	return env
@@ -26,7 +26,7 @@ func allowing() *world {
 // A workload may use only what its network allows. A repeated attach updates the allowance in
 // place.
 func TestAllowances(t *testing.T) {
-	env := allowing()
+	env := newEnvWithAllowance()
 	a, _ := start(t, env)
 	guard := func() string {
 		env.mu.Lock()
@@ -41,7 +41,7 @@ func TestAllowances(t *testing.T) {
 		{overlay.Allowance{}, "", " 10.20.0.2 fd00:20::2"},
 		{overlay.Allowance{Addresses: []netip.Addr{netip.MustParseAddr("10.20.0.51")}}, "network update blue --allow-address 10.20.0.51", " 10.20.0.2 fd00:20::2"},
 		{overlay.Allowance{Sources: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}}, "network update blue --allow-source 0.0.0.0/0", " 10.20.0.2 fd00:20::2"},
-		{overlay.Allowance{Addresses: []netip.Addr{shared}, Sources: []netip.Prefix{behind}}, "", " 10.20.0.2 10.20.0.50 fd00:20::2 and [192.168.50.0/24] but [10.20.0.0/24"},
+		{overlay.Allowance{Addresses: []netip.Addr{shared}, Sources: []netip.Prefix{routedSubnet}}, "", " 10.20.0.2 10.20.0.50 fd00:20::2 and [192.168.50.0/24] but [10.20.0.0/24"},
 	} {
 		_, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue", Allow: tt.allow})
 		if tt.wantErr == "" != (err == nil) || err != nil && !strings.Contains(err.Error(), tt.wantErr) {
@@ -61,7 +61,7 @@ func TestAllowances(t *testing.T) {
 // only if it has no responsive owner.
 func TestSharedAddressOwnership(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := allowing()
+		env := newEnvWithAllowance()
 		a, stop := start(t, env)
 		macs := map[string]datapath.MAC{}
 		for _, name := range []string{"one", "two"} {

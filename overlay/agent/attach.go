@@ -52,7 +52,7 @@ func (a *Agent) Attach(
 }
 
 // attachOp is an attach in progress: the endpoint and the record to save and publish.
-type attaching struct {
+type attachOp struct {
 	// e and n belong to the loop. Code outside it reads the copies below.
 	e *endpoint
 	n *network
@@ -76,7 +76,7 @@ func (a *Agent) attachEndpoint(
 	ctx context.Context, id overlay.NetworkID, r overlay.AttachRequest, t target,
 	reply *overlay.AttachReply,
 ) (err error) {
-	var op attaching
+	var op attachOp
 	for tries := 1; ; tries++ {
 		if op, err = a.createEndpoint(ctx, id, r, t); err != nil {
 			return err
@@ -85,7 +85,7 @@ func (a *Agent) attachEndpoint(
 		if op.repeated {
 			// The first request may have been interrupted before its record was published.
 			reply.Silent, err = a.records.publish(ctx, op.statement)
-			err = first(a.Datapath.Wait(ctx, op.gen, op.owners...), err)
+			err = firstError(a.Datapath.Wait(ctx, op.gen, op.owners...), err)
 			break
 		}
 		if reply.Silent, err = a.activate(ctx, op); err == nil {
@@ -101,7 +101,7 @@ func (a *Agent) attachEndpoint(
 	a.listener.Update(ctx, r.Allow.Addresses)
 	_ = a.do(context.WithoutCancel(ctx), func(st *state) {
 		n := st.network(op.e.Network)
-		reply.Endpoint, reply.UnknownService = st.row(op.e, n), op.e.namesUnknownService(n)
+		reply.Endpoint, reply.UnknownService = st.apiEndpoint(op.e, n), op.e.namesUnknownService(n)
 	})
 	return err
 }
@@ -110,12 +110,12 @@ func (a *Agent) attachEndpoint(
 // and requests more addresses if the lease is exhausted.
 func (a *Agent) createEndpoint(
 	ctx context.Context, id overlay.NetworkID, r overlay.AttachRequest, t target,
-) (op attaching, err error) {
+) (op attachOp, err error) {
 	defer trace.StartRegion(ctx, "attach: plan").End()
 	r.MAC = a.leases.chooseMAC(id, r)
 	for {
 		var busy chan struct{}
-		err = a.leases.with(ctx, id, r, func(st *state) (err error) {
+		err = a.leases.withAddresses(ctx, id, r, func(st *state) (err error) {
 			if busy = st.endpoints.changing(id, r.Name); busy != nil {
 				return nil
 			}
@@ -141,7 +141,7 @@ func (a *Agent) createEndpoint(
 // endpoint's resources and registers it.
 func (st *state) planEndpoint(
 	id overlay.NetworkID, r overlay.AttachRequest, t target,
-) (op attaching, err error) {
+) (op attachOp, err error) {
 	n := st.network(id)
 	if n.def.ID == "" {
 		return op, overlay.Errorf(overlay.NotFound,
@@ -157,7 +157,7 @@ func (st *state) planEndpoint(
 		if old.allow(r.Allow) {
 			st.republishEndpoint(old)
 		}
-		return attaching{e: old, n: n, repeated: true, gen: st.replan(), statement: statement{
+		return attachOp{e: old, n: n, repeated: true, gen: st.replan(), statement: statement{
 			Statement: n.records.Newest(old.ID), lease: n.leases[st.Self],
 		}}, nil
 	}
@@ -165,9 +165,9 @@ func (st *state) planEndpoint(
 	if err != nil {
 		return op, err
 	}
-	op = attaching{
+	op = attachOp{
 		e: e, n: n, wasLost: old != nil, fixedIfName: r.IfName != "",
-		first: len(st.endpoints.used(id)) == 0,
+		first: len(st.endpoints.usedAddrs(id)) == 0,
 	}
 	return op, st.register(&op)
 }
@@ -271,9 +271,9 @@ func (st *state) allocate(
 	}
 	e = &endpoint{state: overlay.EndpointPending, Row: Row{
 		V: 1, ID: previous.ID, Network: n.def.ID, Workload: r.Name, MAC: r.MAC,
-		Namespace: t.NS, Make: t.Make, Host: t.Host, Boot: st.Boot, PID: t.session,
-		Started: t.start,
-		Aliases: r.Aliases, Service: r.Service, Labels: r.Labels, Priority: r.GwPriority,
+		Namespace: t.NS, Make: t.Make, Host: t.Host, BootID: st.Boot, PID: t.session,
+		PIDStartTime: t.sessionStart,
+		Aliases:      r.Aliases, Service: r.Service, Labels: r.Labels, Priority: r.GwPriority,
 		Check: r.Health, Container: r.Container, Allow: r.Allow,
 	}}
 	if lost == nil {
@@ -286,22 +286,22 @@ func (st *state) allocate(
 		e.MAC = overlay.MACFrom(random[[6]byte](st.Random))
 	}
 	if t.Handover { // the runtime reserved the addresses earlier
-		n.held.Unreserve(r.IP)
-		n.held.Unreserve(r.IP6)
+		n.addrs.Unreserve(r.IP)
+		n.addrs.Unreserve(r.IP6)
 	}
 	st.reclaimRequested(n, r.Name, requestedAddrs(r))
-	if err := st.reclaiming(n, func(used leases.Used) (err error) {
-		requested := leases.Request{Workload: r.Name, IP: r.IP, IP6: r.IP6, Kept: previous.IPs}
+	if err := st.withReclaim(n, func(used leases.Used) (err error) {
+		requested := leases.Request{Workload: r.Name, IP: r.IP, IP6: r.IP6, Previous: previous.IPs}
 		// Docker requests no IPv6 address for a container that has IPv6 disabled.
 		requested.NoIPv6 = t.Handover && r.IP.IsValid() && !r.IP6.IsValid()
-		e.IPs, err = n.held.Choose(n.def, requested, used, time.Now())
+		e.IPs, err = n.addrs.Choose(n.def, requested, used, time.Now())
 		return err
 	}); err != nil {
 		return nil, err
 	}
 	if len(r.Publish) > 0 {
-		requested := st.portRequest(n, r, previous.Publish, t.bound)
-		if err := requested.Reachable(); err != nil {
+		requested := st.portRequest(n, r, previous.Publish, t.listening)
+		if err := requested.CheckReachable(); err != nil {
 			return nil, err
 		}
 		if e.Publish, err = requested.Choose(); err != nil {
@@ -319,7 +319,7 @@ func (st *state) allocate(
 }
 
 // register signs the new endpoint's record and adds the endpoint to the plan.
-func (st *state) register(op *attaching) (err error) {
+func (st *state) register(op *attachOp) (err error) {
 	e, n := op.e, op.n
 	if len(st.healthChecks(e)) > 0 {
 		e.Health, e.Since = overlay.HealthStarting, time.Now().Unix()
@@ -327,17 +327,17 @@ func (st *state) register(op *attaching) (err error) {
 	if op.statement, err = st.sign(e, e.record()); err != nil {
 		return err
 	}
-	if n.saved != n.revision {
+	if n.savedRevision != n.revision {
 		// The cluster state is saved asynchronously, so save the network and its leases together
 		// with the endpoint that depends on them.
 		op.change.Grant = &NetworkLeases{n.def, n.leases, n.revision}
-		n.saved = n.revision
+		n.savedRevision = n.revision
 	}
 	e.beginChange()
 	st.endpoints[e.ID] = e
 	if !n.synced {
 		st.fetchRecords(n.def.ID)
-		op.synced = n.done
+		op.synced = n.syncDone
 	}
 	st.refillLease(n)
 	op.gen = st.replan()
@@ -346,7 +346,7 @@ func (st *state) register(op *attaching) (err error) {
 
 // activate saves the endpoint and publishes its record while the datapath programs the kernel, then
 // marks it ready. It returns the nodes that did not acknowledge the record in time.
-func (a *Agent) activate(ctx context.Context, op attaching) (unacked []string, err error) {
+func (a *Agent) activate(ctx context.Context, op attachOp) (unacked []string, err error) {
 	published := make(chan error, 1)
 	go func() { // finishes before activate returns
 		saving := trace.StartRegion(ctx, "attach: save")
@@ -365,14 +365,14 @@ func (a *Agent) activate(ctx context.Context, op attaching) (unacked []string, e
 		published <- err
 	}()
 	err = a.Datapath.Wait(ctx, op.gen, op.owners...)
-	if err = first(<-published, err); err == nil && op.def.HasPluginDriver() {
+	if err = firstError(<-published, err); err == nil && op.def.HasPluginDriver() {
 		httpjson.Waiting(ctx, "driver "+op.def.Driver)
 		err = a.links.create(ctx, op.e, op.fixedIfName)
 	}
 	if err != nil {
 		return nil, err
 	}
-	a.Resolver.Follow()
+	a.Resolver.SyncSockets()
 	return unacked, a.do(context.WithoutCancel(ctx), func(st *state) {
 		op.e.state = overlay.EndpointReady
 		st.logRoutineEvent(op.e, "attached")
@@ -389,7 +389,7 @@ func (a *Agent) activate(ctx context.Context, op attaching) (unacked []string, e
 
 // waitForRemoteEntries waits until the other participants' endpoints have been fetched and
 // programmed into the kernel.
-func (a *Agent) waitForRemoteEntries(ctx context.Context, op attaching) error {
+func (a *Agent) waitForRemoteEntries(ctx context.Context, op attachOp) error {
 	select {
 	case <-op.synced:
 	case <-ctx.Done():
@@ -404,7 +404,7 @@ func (a *Agent) waitForRemoteEntries(ctx context.Context, op attaching) error {
 }
 
 // warnings returns problems that may make the new endpoint unreachable.
-func (c *common) warnings(op attaching) (all []string) {
+func (c *common) warnings(op attachOp) (all []string) {
 	n := op.def
 	// Only the first attach reports firewall problems; later ones would repeat them.
 	if op.first && !n.HasNoLinks() && !n.IsOnHostSegment() && !n.HasPluginDriver() {
@@ -429,12 +429,12 @@ func dataPathPorts(n overlay.Network, f *overlay.ClusterState, t plan.Tunnels) [
 }
 
 // undoAttach rolls back a failed attach.
-func (a *Agent) undoAttach(op attaching) {
+func (a *Agent) undoAttach(op attachOp) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	a.skipRecord(op.Statement)
 	_ = a.do(ctx, func(st *state) {
-		op.n.saved = 0 // the leases may not have been saved
+		op.n.savedRevision = 0 // the leases may not have been saved
 		if op.wasLost {
 			st.markLost(op.e)
 		}

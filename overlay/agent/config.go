@@ -29,8 +29,8 @@ type Control interface {
 	// the VM.
 	Move(ctx context.Context, network overlay.NetworkID, vm string,
 		addrs []netip.Addr) (NetworkLeases, error)
-	// Hear waits briefly for the cluster state to include a network that was just granted.
-	Hear(ctx context.Context, network overlay.NetworkID)
+	// AwaitNetwork waits briefly for the cluster state to include a network that was just granted.
+	AwaitNetwork(ctx context.Context, network overlay.NetworkID)
 	// Refill is like Grant for spare addresses. It grants none if the network is nearly full.
 	Refill(ctx context.Context, network overlay.NetworkID) (NetworkLeases, error)
 	// Enter makes this node a participant of a network without leasing any addresses.
@@ -98,8 +98,8 @@ type Datapath interface {
 	// Listen reports address announcements in a network until ctx is done. It first reports a zero
 	// value, after which no announcement is missed.
 	Listen(ctx context.Context, at datapath.ListenPoint, report func(datapath.Announced)) error
-	// Unclaimed returns an error if another machine on the link's segment uses the address.
-	Unclaimed(link string, ip netip.Addr) error
+	// CheckAddressConflict returns an error if another machine on the link's segment uses the address.
+	CheckAddressConflict(link string, ip netip.Addr) error
 	// ListeningPorts returns the ports that host processes listen on. If among is not empty, it
 	// checks only those ports.
 	ListeningPorts(among ...datapath.PortForward) ([]datapath.Port, error)

@@ -34,17 +34,17 @@ func TestDescribe(t *testing.T) {
 		if r.Endpoint != anon.ID || r.Workload != "web" || !slices.Equal(r.Names, []string{"web", "shop"}) || r.Service != "store" || r.Labels["tier"] != "front" || r.IPs[0] != anon.IPv4.Addr() {
 			t.Errorf("Describe published %+v, want the new name, alias, service and label", r)
 		}
-		if got := env.row(t, a, "web"); got.ID != anon.ID || got.MAC != anon.MAC || got.Service != "store" {
+		if got := env.endpoint(t, a, "web"); got.ID != anon.ID || got.MAC != anon.MAC || got.Service != "store" {
 			t.Errorf("after Describe the endpoint is %+v, want the same ID and MAC with service store", got)
 		}
 		d.Name = "db"
-		if err := a.Describe(t.Context(), d); overlay.KindOf(err) != overlay.Exists || env.row(t, a, "web").ID != anon.ID {
+		if err := a.Describe(t.Context(), d); overlay.KindOf(err) != overlay.Exists || env.endpoint(t, a, "web").ID != anon.ID {
 			t.Errorf("taking another workload's name: got %v, want kind Exists", err)
 		}
-		env.set(func() { env.inodes["/c3"] = gone })
+		env.set(func() { env.inodes["/c3"] = noInode })
 		time.Sleep(2 * time.Second)
 		d.Name = "old"
-		if err := a.Describe(t.Context(), d); err != nil || env.row(t, a, "old").ID != anon.ID {
+		if err := a.Describe(t.Context(), d); err != nil || env.endpoint(t, a, "old").ID != anon.ID {
 			t.Errorf("taking a lost workload's name: got %v, want success", err)
 		}
 		d.Name = "-"
@@ -60,7 +60,7 @@ func TestDescribe(t *testing.T) {
 
 // A restarted container gets its name immediately, even while its previous endpoint is draining.
 func TestDescribeReusesNameOfDrainingEndpoint(t *testing.T) {
-	depart(t, "5s", nothing, func(d *departing) {
+	testDrain(t, "5s", noSetup, func(d *departing) {
 		retry, begin := attachIn(d.t, d.a, "docker-0123456789ab", "/again"), time.Now()
 		err := d.a.Describe(d.t.Context(), overlay.Description{Name: "w1", Endpoints: map[overlay.EndpointID]overlay.Described{retry.ID: {}}})
 		if took := time.Since(begin); err != nil || took > 300*time.Millisecond {
@@ -69,7 +69,7 @@ func TestDescribeReusesNameOfDrainingEndpoint(t *testing.T) {
 		if err := <-d.done; err != nil {
 			d.t.Error(err)
 		}
-		if e := d.row(d.t, d.a, "w1"); e.ID != retry.ID {
+		if e := d.endpoint(d.t, d.a, "w1"); e.ID != retry.ID {
 			d.t.Errorf("w1 is %+v, want %s", e, retry.ID)
 		}
 	})
@@ -87,24 +87,24 @@ func TestReattach(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		env.set(func() { env.inodes["/proc/7/ns/net"] = gone })
+		env.set(func() { env.inodes["/proc/7/ns/net"] = noInode })
 		time.Sleep(time.Hour)
-		if got := env.row(t, a, "web"); got.State != overlay.EndpointLost {
+		if got := env.endpoint(t, a, "web"); got.State != overlay.EndpointLost {
 			t.Errorf("while the container is stopped the endpoint is %+v, want it lost", got)
 		}
 		for _, pid := range []int{8, 8, 9} { // the last restart happens before the loss is noticed
-			env.set(func() { env.inodes[processNS(pid-1)] = gone })
+			env.set(func() { env.inodes[processNS(pid-1)] = noInode })
 			if err := a.Reattach(t.Context(), ref, pid); err != nil {
 				t.Fatal(err)
 			}
-			got, want := env.row(t, a, "web"), first.Endpoint
+			got, want := env.endpoint(t, a, "web"), first.Endpoint
 			want.Namespace = processNS(pid)
 			if got.ID != want.ID || got.IPv4 != want.IPv4 || got.IPv6 != want.IPv6 || got.MAC != want.MAC || got.Namespace != want.Namespace || got.State != want.State ||
 				got.Interface != "net0" || !slices.Equal(got.Aliases, want.Aliases) || got.Container != ref {
 				t.Errorf("PID %d: got %+v, want %+v", pid, got, want)
 			}
 		}
-		if err := a.Reattach(t.Context(), overlay.ContainerRef{ID: "c1"}, 10); err != nil || env.row(t, a, "web").Namespace != processNS(9) {
+		if err := a.Reattach(t.Context(), overlay.ContainerRef{ID: "c1"}, 10); err != nil || env.endpoint(t, a, "web").Namespace != processNS(9) {
 			t.Errorf("Reattach for another engine's container returned %v or moved the endpoint", err)
 		}
 	})
@@ -117,7 +117,7 @@ func TestAttachRightAfterNamespaceDeletion(t *testing.T) {
 		a, stop := start(t, env)
 		defer stop()
 		first := attachIn(t, a, "web", "/c1")
-		env.set(func() { env.inodes["/c1"] = gone })
+		env.set(func() { env.inodes["/c1"] = noInode })
 		if retry := attachIn(t, a, "web", "/c2"); retry.IPv4 != first.IPv4 || retry.Namespace != "/c2" {
 			t.Errorf("got %+v, previously %+v", retry, first)
 		}

@@ -27,8 +27,8 @@ func (l *loop) Counts(ctx context.Context) (all []Counts, err error) {
 		}
 		for id, n := range st.networks {
 			c := Counts{
-				Network: n.def, Endpoints: byState[id], Leased: n.held.Size(),
-				Services: n.services.found,
+				Network: n.def, Endpoints: byState[id], Leased: n.addrs.Size(),
+				Services: n.services.current,
 			}
 			if n.def.ID != "" && (len(c.Endpoints)+len(c.Services) > 0 || c.Leased > 0) {
 				all = append(all, c)

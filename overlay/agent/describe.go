@@ -29,7 +29,7 @@ func (a *Agent) Describe(ctx context.Context, d overlay.Description) error {
 				}
 			}
 		}); e != nil || err != nil || busy == nil {
-			return first(e, err)
+			return firstError(e, err)
 		}
 		if err := await(ctx, busy, "a pending operation on "+d.Name); err != nil {
 			return err

@@ -79,7 +79,7 @@ func (a *Agent) removeEndpoints(
 	wg.Wait()
 	unacked = slices.Concat(perEndpoint...)
 	slices.Sort(unacked)
-	return slices.Compact(unacked), first(errs...)
+	return slices.Compact(unacked), firstError(errs...)
 }
 
 // removeEndpoint removes an endpoint after any pending operation on it has finished. If it is
@@ -102,7 +102,7 @@ func (a *Agent) removeEndpoint(
 				e.beginChange()
 				if grace != noDrain && e.state == overlay.EndpointReady &&
 					st.endpoints.hasClients(e, st.network(e.Network), st.Facts.Facts()) {
-					l = st.startLeaving(e, grace)
+					l = st.startDrain(e, grace)
 				}
 			}
 		}); err != nil || !exists {
@@ -144,7 +144,7 @@ func (a *Agent) deleteEndpoint(ctx context.Context, e *endpoint) error {
 		c.Put, c.Delete = nil, append(c.Delete, e.ID)
 		c.Records[len(c.Records)-1].Released = e.IPs
 	}); e != nil || err != nil {
-		return first(e, err)
+		return firstError(e, err)
 	}
 	saveErr := a.save(tombstone.change)
 	var gen uint64
@@ -159,10 +159,10 @@ func (a *Agent) deleteEndpoint(ctx context.Context, e *endpoint) error {
 		}
 		st.health.Stop(e.ID)
 		if saveErr != nil { // delete the row with the next change
-			n.undeleted = append(n.undeleted, e.ID)
+			n.pendingDeletes = append(n.pendingDeletes, e.ID)
 		}
 		delete(st.endpoints, e.ID)
-		n.held.MarkReleased(e.IPs)
+		n.addrs.MarkReleased(e.IPs)
 		if e.state != overlay.EndpointPending {
 			st.logRoutineEvent(e, "detached")
 		}
@@ -171,10 +171,10 @@ func (a *Agent) deleteEndpoint(ctx context.Context, e *endpoint) error {
 		}
 		gen = st.replan()
 	}); e != nil || err != nil {
-		return first(e, err)
+		return firstError(e, err)
 	}
 	_, err = a.records.publish(ctx, tombstone)
-	err = first(err, a.Datapath.Wait(ctx, gen, e.owners()...), pluginErr)
+	err = firstError(err, a.Datapath.Wait(ctx, gen, e.owners()...), pluginErr)
 	a.leases.returnIdle(uncancelable, e.Network)
 	return err
 }
@@ -184,7 +184,7 @@ func (a *Agent) processEnded(ctx context.Context, p probes.Process) {
 	var matches []*endpoint
 	_ = a.do(ctx, func(st *state) {
 		for _, e := range st.endpoints {
-			if e.PID == p.PID && e.Started == p.Started {
+			if e.PID == p.PID && e.PIDStartTime == p.Started {
 				matches = append(matches, e)
 			}
 		}
@@ -204,7 +204,7 @@ func (a *Agent) removeUntilDone(ctx context.Context, e *endpoint) {
 		}
 		a.Log.Error("failed to detach workload; retrying", "endpoint", e.ID, "err",
 			err)
-		pause(ctx, maintenanceInterval)
+		sleep(ctx, maintenanceInterval)
 	}
 }
 
@@ -213,7 +213,7 @@ func (a *Agent) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
 	var rows []overlay.Endpoint
 	err := a.do(ctx, func(st *state) {
 		for _, e := range st.endpoints {
-			rows = append(rows, st.row(e, st.network(e.Network)))
+			rows = append(rows, st.apiEndpoint(e, st.network(e.Network)))
 		}
 	})
 	slices.SortFunc(rows, func(x, y overlay.Endpoint) int {
@@ -222,8 +222,8 @@ func (a *Agent) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
 	return rows, err
 }
 
-// Settled waits until the kernel matches the current desired state.
-func (a *Agent) Settled(ctx context.Context) error {
+// WaitApplied waits until the kernel matches the current desired state.
+func (a *Agent) WaitApplied(ctx context.Context) error {
 	var gen uint64
 	if err := a.do(ctx, func(st *state) { gen = st.replan() }); err != nil {
 		return err
@@ -231,8 +231,8 @@ func (a *Agent) Settled(ctx context.Context) error {
 	return a.Datapath.Wait(ctx, gen)
 }
 
-// Drop detaches all local endpoints from cluster networks, without a grace period.
-func (a *Agent) Drop(ctx context.Context) error {
+// DetachAll detaches all local endpoints from cluster networks, without a grace period.
+func (a *Agent) DetachAll(ctx context.Context) error {
 	var all []*endpoint
 	if err := a.do(ctx, func(st *state) {
 		for _, e := range st.endpoints {
@@ -247,8 +247,8 @@ func (a *Agent) Drop(ctx context.Context) error {
 	return err
 }
 
-// row returns the API representation of an endpoint.
-func (c *common) row(e *endpoint, n *network) overlay.Endpoint {
+// apiEndpoint returns the API representation of an endpoint.
+func (c *common) apiEndpoint(e *endpoint, n *network) overlay.Endpoint {
 	r := overlay.Endpoint{
 		ID: e.ID, Name: e.Workload, Node: c.Self, NodeName: c.Name, NetworkID: e.Network,
 		NetworkName: n.def.Name, Driver: n.def.Driver, Scope: n.def.Scope(),

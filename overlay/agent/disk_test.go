@@ -24,7 +24,7 @@ type slowDisk struct {
 var errKilled = errors.New("killed")
 
 // blockWrites blocks the writes that hold selects until unblock is called with their result.
-func (env *world) slowDown(hold func(Change) bool) (held <-chan struct{}, unblock func(error)) {
+func (env *world) blockWrites(hold func(Change) bool) (held <-chan struct{}, unblock func(error)) {
 	d := &slowDisk{hold: hold, held: make(chan struct{}, 64), release: make(chan struct{})}
 	env.set(func() { env.slow = d })
 	return d.held, func(err error) {
@@ -36,13 +36,13 @@ func (env *world) slowDown(hold func(Change) bool) (held <-chan struct{}, unbloc
 func deletes(c Change) bool { return len(c.Delete) > 0 }
 
 // A repeated attach waits for the first one to finish, and does the attach itself if that fails.
-func TestARepeatedAttachWaitsForTheFirst(t *testing.T) {
+func TestRepeatedAttachWaitsForFirst(t *testing.T) {
 	for _, outcome := range []error{nil, errKilled} {
 		synctest.Test(t, func(t *testing.T) {
 			env := newWorld()
 			a, stop := start(t, env)
 			defer stop()
-			held, unblock := env.slowDown(func(c Change) bool { return c.Put != nil })
+			held, unblock := env.blockWrites(func(c Change) bool { return c.Put != nil })
 			attach := func(ctx context.Context) <-chan error {
 				done := make(chan error, 1)
 				go func() { _, err := a.Attach(ctx, overlay.AttachRequest{Name: "web", Network: "blue"}); done <- err }()
@@ -68,7 +68,7 @@ func TestARepeatedAttachWaitsForTheFirst(t *testing.T) {
 			if err := <-second; err != nil {
 				t.Errorf("second attach failed: %v", err)
 			}
-			if e := env.row(t, a, "web"); e.State != overlay.EndpointReady || len(env.saved.Endpoints) != 1 {
+			if e := env.endpoint(t, a, "web"); e.State != overlay.EndpointReady || len(env.saved.Endpoints) != 1 {
 				t.Errorf("endpoint is %+v and stored endpoints are %+v; want one ready endpoint", e, env.saved.Endpoints)
 			}
 		})
@@ -83,9 +83,9 @@ func TestAttachDuringDetachOfLostEndpoint(t *testing.T) {
 		a, stop := start(t, env)
 		defer stop()
 		attachIn(t, a, "web", "/web")
-		env.set(func() { env.inodes["/web"], env.inodes["/web2"] = gone, 9 })
+		env.set(func() { env.inodes["/web"], env.inodes["/web2"] = noInode, 9 })
 		time.Sleep(3 * time.Second)
-		held, unblock := env.slowDown(deletes)
+		held, unblock := env.blockWrites(deletes)
 		detached, attached := make(chan error, 1), make(chan error, 1)
 		go func() { detached <- detach(t.Context(), a, "web", "") }()
 		<-held
@@ -98,7 +98,7 @@ func TestAttachDuringDetachOfLostEndpoint(t *testing.T) {
 		if err := errors.Join(<-detached, <-attached); err != nil {
 			t.Fatal(err)
 		}
-		if e := env.row(t, a, "web"); e.State != overlay.EndpointReady || e.Namespace != "/web2" || len(env.wanted(e)) == 0 {
+		if e := env.endpoint(t, a, "web"); e.State != overlay.EndpointReady || e.Namespace != "/web2" || len(env.plannedLinks(e)) == 0 {
 			t.Errorf("endpoint is %+v, want it ready in /web2", e)
 		}
 	})
@@ -118,16 +118,16 @@ func TestReclaimedAddressStaysReclaimedAfterCrash(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				env := newWorld()
-				env.size, env.limit = 1, 1
+				env.size, env.addrLimit = 1, 1
 				a, stop := start(t, env)
 				web := attachIn(t, a, "web", "/web")
-				env.set(func() { env.inodes["/web"], env.inodes["/web2"] = gone, 9 })
+				env.set(func() { env.inodes["/web"], env.inodes["/web2"] = noInode, 9 })
 				time.Sleep(3 * time.Second)
-				_, unblock := env.slowDown(func(c Change) bool { return deletes(c) && c.Released == nil && c.Put == nil })
+				_, unblock := env.blockWrites(func(c Change) bool { return deletes(c) && c.Released == nil && c.Put == nil })
 				take(t, a, web.IPv4.Addr())
 				unblock(errKilled)
 				stop()
-				env.set(func() { env.limit = 8 })
+				env.set(func() { env.addrLimit = 8 })
 				a, stop = start(t, env)
 				defer stop()
 				if retry := attachIn(t, a, "web", "/web2"); retry.IPv4 == web.IPv4 {
@@ -143,10 +143,10 @@ func TestReclaimedAddressStaysReclaimedAfterCrash(t *testing.T) {
 func TestFailedRollbackLeavesNoRow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newWorld()
-		env.size, env.limit = 1, 1
+		env.size, env.addrLimit = 1, 1
 		a, stop := start(t, env)
-		env.set(func() { env.broken["eth0"] = overlay.Errorf(overlay.Exists, "foreign eth0") })
-		_, unblock := env.slowDown(deletes)
+		env.set(func() { env.linkErrs["eth0"] = overlay.Errorf(overlay.Exists, "foreign eth0") })
+		_, unblock := env.blockWrites(deletes)
 		failed := make(chan error, 1)
 		go func() {
 			_, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue"})
@@ -157,7 +157,7 @@ func TestFailedRollbackLeavesNoRow(t *testing.T) {
 		if err := <-failed; err == nil {
 			t.Fatal("Attach succeeded despite a kernel error")
 		}
-		env.set(func() { delete(env.broken, "eth0") })
+		env.set(func() { delete(env.linkErrs, "eth0") })
 		attach(t, a, "next")
 		stop()
 		a, stop = start(t, env)
@@ -177,7 +177,7 @@ func TestCrashDuringNewIncarnation(t *testing.T) {
 		attach(t, a, "web")
 		attach(t, a, "db")
 		env.set(func() { env.stated = overlay.Version{Incarnation: 1, Number: 50} })
-		_, unblock := env.slowDown(func(c Change) bool { return c.Put == nil && len(c.Records) > 1 })
+		_, unblock := env.blockWrites(func(c Change) bool { return c.Put == nil && len(c.Records) > 1 })
 		env.peersCh <- struct{}{}
 		synctest.Wait()
 		checkPublished := func(when string) {
@@ -208,7 +208,7 @@ func TestCrashDuringNewIncarnation(t *testing.T) {
 // A release does not fragment a lease into more ranges than fit in a signed message.
 func TestReleaseLimitsFragmentation(t *testing.T) {
 	env := newWorld()
-	env.size, env.limit = 240, 240
+	env.size, env.addrLimit = 240, 240
 	a, _ := start(t, env)
 	attach(t, a, "web")
 	var requested []netip.Addr
@@ -226,7 +226,7 @@ func TestReleaseLimitsFragmentation(t *testing.T) {
 		t.Fatal(err)
 	}
 	remaining, _ := overlay.Split(env.leased().Grants, s.Grants)
-	if len(s.Grants) < leases.MaxRuns/2 || len(s.Grants) > leases.MaxRuns || len(remaining) > leases.MaxRuns {
+	if len(s.Grants) < leases.MaxRanges/2 || len(s.Grants) > leases.MaxRanges || len(remaining) > leases.MaxRanges {
 		t.Errorf("released %d ranges, leaving %d in the lease", len(s.Grants), len(remaining))
 	}
 }
@@ -239,7 +239,7 @@ func TestCanceledDetachPublishesTombstone(t *testing.T) {
 			a, stop := start(t, env)
 			defer stop()
 			attach(t, a, "web")
-			held, unblock := env.slowDown(deletes)
+			held, unblock := env.blockWrites(deletes)
 			env.set(func() { env.published = nil })
 			ctx, cancel := context.WithCancel(t.Context())
 			done := make(chan error, 1)

@@ -30,7 +30,7 @@ const (
 type leaving struct {
 	shortened chan time.Time // carries an earlier deadline; capacity 1
 	done      chan struct{}  // closed when the removal has succeeded or failed
-	silent    []string       // nodes that did not acknowledge; like err, valid after done
+	unacked   []string       // nodes that did not acknowledge; like err, valid after done
 	err       error
 }
 
@@ -46,8 +46,8 @@ func (l *leaving) shorten(end time.Time) {
 	l.shortened <- end
 }
 
-// startLeaving starts draining an endpoint. The caller must have called beginChange.
-func (st *state) startLeaving(e *endpoint, grace time.Duration) *leaving {
+// startDrain starts draining an endpoint. The caller must have called beginChange.
+func (st *state) startDrain(e *endpoint, grace time.Duration) *leaving {
 	l := &leaving{shortened: make(chan time.Time, 1), done: make(chan struct{})}
 	e.leaving = l
 	before, end := e.Row, time.Now().Add(grace)
@@ -74,17 +74,17 @@ func (st *state) startLeaving(e *endpoint, grace time.Duration) *leaving {
 			})
 			return
 		}
-		l.silent, l.err = a.announceLeaving(a.runCtx, s)
-		if err := a.finishLeaving(a.runCtx, e, l, end); err != nil {
+		l.unacked, l.err = a.announceDrain(a.runCtx, s)
+		if err := a.finishDrain(a.runCtx, e, l, end); err != nil {
 			l.err = err
 		}
 	})
 	return l
 }
 
-// announceLeaving publishes the record of a draining endpoint and waits for peers to apply it. It
+// announceDrain publishes the record of a draining endpoint and waits for peers to apply it. It
 // returns the nodes that did not acknowledge it in time.
-func (a *Agent) announceLeaving(runCtx context.Context, s statement) ([]string, error) {
+func (a *Agent) announceDrain(runCtx context.Context, s statement) ([]string, error) {
 	var gen uint64
 	if err := a.do(runCtx, func(st *state) { gen = st.replan() }); err != nil {
 		return nil, err
@@ -107,9 +107,9 @@ func (e *endpoint) servesUDP(f *overlay.ClusterState) bool {
 		})
 }
 
-// finishLeaving waits until the endpoint has no connections or the grace period ends, then deletes
+// finishDrain waits until the endpoint has no connections or the grace period ends, then deletes
 // it. If the agent stops first, draining resumes at the next start.
-func (a *Agent) finishLeaving(runCtx context.Context, e *endpoint, l *leaving, end time.Time) error {
+func (a *Agent) finishDrain(runCtx context.Context, e *endpoint, l *leaving, end time.Time) error {
 	var notBefore time.Time
 	_ = a.do(runCtx, func(st *state) {
 		if e.servesUDP(st.Facts.Facts()) {
@@ -146,8 +146,8 @@ func (a *Agent) finishLeaving(runCtx context.Context, e *endpoint, l *leaving, e
 	return err
 }
 
-// resumeLeaving resumes the drains that were in progress when the daemon stopped.
-func (st *state) resumeLeaving() {
+// resumeDrains resumes the drains that were in progress when the daemon stopped.
+func (st *state) resumeDrains() {
 	for _, e := range st.endpoints {
 		if e.Leaving == 0 || e.state == overlay.EndpointLost {
 			continue
@@ -156,7 +156,7 @@ func (st *state) resumeLeaving() {
 		if latest := time.Now().Add(overlay.MaxGrace); end.After(latest) { // the clock went backwards
 			end = latest
 		}
-		if e.hasExternalNamespace() && e.Boot != st.Boot { // the namespace did not survive the reboot
+		if e.hasExternalNamespace() && e.BootID != st.Boot { // the namespace did not survive the reboot
 			end = time.Now()
 		}
 		l := &leaving{shortened: make(chan time.Time, 1), done: make(chan struct{})}
@@ -164,7 +164,7 @@ func (st *state) resumeLeaving() {
 		e.beginChange()
 		st.spawn(func(a *Agent) {
 			defer close(l.done)
-			if l.err = a.finishLeaving(a.runCtx, e, l, end); l.err != nil && a.runCtx.Err() == nil {
+			if l.err = a.finishDrain(a.runCtx, e, l, end); l.err != nil && a.runCtx.Err() == nil {
 				a.Log.Error("failed to detach drained workload; retrying", "endpoint", e.ID,
 					"err", l.err)
 				a.removeUntilDone(a.runCtx, e)
@@ -178,7 +178,7 @@ func (st *state) resumeLeaving() {
 func (l *leaving) await(ctx context.Context, workload string) ([]string, error) {
 	select {
 	case <-l.done:
-		return l.silent, l.err
+		return l.unacked, l.err
 	case <-ctx.Done():
 		return nil, overlay.Errorf(overlay.Unavailable,
 			"gave up waiting for the connections of %s to close: %w; it receives no new connections and will be detached when they close or the grace period ends (use --grace 0 to detach it now)",

@@ -16,17 +16,17 @@ import (
 // drainTest is an environment in which a service backend is being detached.
 type departing struct {
 	*world
-	t    *testing.T
-	a    *Agent
-	stop func()
-	busy bool  // a connection is open
-	err  error // error from listing connections
-	done chan error
-	late []string
+	t       *testing.T
+	a       *Agent
+	stop    func()
+	busy    bool  // a connection is open
+	err     error // error from listing connections
+	done    chan error
+	unacked []string
 }
 
 // testDrain runs prepare, starts detaching a backend, and runs f shortly afterwards.
-func depart(t *testing.T, grace string, prepare func(*departing), f func(*departing)) {
+func testDrain(t *testing.T, grace string, prepare func(*departing), f func(*departing)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		d := &departing{world: newWorld(), t: t, busy: true}
@@ -46,7 +46,7 @@ func depart(t *testing.T, grace string, prepare func(*departing), f func(*depart
 	})
 }
 
-func nothing(*departing) {}
+func noSetup(*departing) {}
 
 // detach starts detaching w1 with the given grace period, or the default if it is empty.
 func (d *departing) detach(grace string) chan error {
@@ -57,7 +57,7 @@ func (d *departing) detach(grace string) chan error {
 	done := make(chan error, 1)
 	go func() {
 		reply, err := d.a.Detach(d.t.Context(), r)
-		d.set(func() { d.late = append(d.late, reply.Silent...) })
+		d.set(func() { d.unacked = append(d.unacked, reply.Silent...) })
 		done <- err
 	}()
 	return done
@@ -66,8 +66,8 @@ func (d *departing) detach(grace string) chan error {
 // wantDraining checks that the workload is draining and still attached.
 func (d *departing) wantDraining(when string) {
 	d.t.Helper()
-	e := d.row(d.t, d.a, "w1")
-	if states := backendStates(d.t, d.a); e.Health != overlay.HealthLeaving || e.State != overlay.EndpointReady || len(d.wanted(e)) == 0 || states != "w1 leaving" {
+	e := d.endpoint(d.t, d.a, "w1")
+	if states := backendStates(d.t, d.a); e.Health != overlay.HealthLeaving || e.State != overlay.EndpointReady || len(d.plannedLinks(e)) == 0 || states != "w1 leaving" {
 		d.t.Errorf("%s: endpoint %+v, backends %s", when, e, states)
 	}
 	select {
@@ -95,20 +95,20 @@ func (d *departing) wantGone(when string, from, to time.Duration) {
 // A backend is removed when its last connection closes or its grace period ends.
 func TestDetachDrainsConnections(t *testing.T) {
 	set := func(d *departing, f func()) { d.set(f) }
-	depart(t, "", nothing, func(d *departing) {
+	testDrain(t, "", noSetup, func(d *departing) {
 		d.wantDraining("a connection is open")
 		time.Sleep(5 * time.Second)
 		d.wantDraining("the connection is still open")
 		set(d, func() { d.busy = false })
 		d.wantGone("the last connection closed", 0, 150*time.Millisecond)
 	})
-	depart(t, "", nothing, func(d *departing) { d.wantGone("default grace period expires", defaultGrace-time.Second, defaultGrace) })
-	depart(t, "3s", nothing, func(d *departing) {
+	testDrain(t, "", noSetup, func(d *departing) { d.wantGone("default grace period expires", defaultGrace-time.Second, defaultGrace) })
+	testDrain(t, "3s", noSetup, func(d *departing) {
 		d.wantGone("custom grace period expires", 2900*time.Millisecond, 3*time.Second)
 	})
-	depart(t, "0s", nothing, func(d *departing) { d.wantGone("no grace period", 0, time.Millisecond) })
+	testDrain(t, "0s", noSetup, func(d *departing) { d.wantGone("no grace period", 0, time.Millisecond) })
 	idle := func(d *departing) { d.busy = false }
-	depart(t, "", idle, func(d *departing) { d.wantGone("without connections", 0, 50*time.Millisecond) })
+	testDrain(t, "", idle, func(d *departing) { d.wantGone("without connections", 0, 50*time.Millisecond) })
 	udp := func(d *departing) {
 		d.set(func() {
 			f := *d.facts
@@ -119,28 +119,28 @@ func TestDetachDrainsConnections(t *testing.T) {
 			d.facts, d.busy = &f, false
 		})
 	}
-	depart(t, "", udp, func(d *departing) {
+	testDrain(t, "", udp, func(d *departing) {
 		d.wantGone("with UDP replies outstanding", udpReplyTime-time.Millisecond, udpReplyTime+150*time.Millisecond)
 	})
 	listingFails := func(d *departing) { d.err = errors.New("no sock_diag") }
-	depart(t, "4s", listingFails, func(d *departing) { d.wantGone("connections cannot be listed", 3900*time.Millisecond, 4*time.Second) })
+	testDrain(t, "4s", listingFails, func(d *departing) { d.wantGone("connections cannot be listed", 3900*time.Millisecond, 4*time.Second) })
 	noNamespace := func(d *departing) { d.err = overlay.Errorf(overlay.NotFound, "no namespace") }
-	depart(t, "", noNamespace, func(d *departing) { d.wantGone("without a namespace", 0, time.Millisecond) })
+	testDrain(t, "", noNamespace, func(d *departing) { d.wantGone("without a namespace", 0, time.Millisecond) })
 	for acks, at := range map[time.Duration]time.Duration{300 * time.Millisecond: 400 * time.Millisecond, time.Hour: drainAckTimeout + 100*time.Millisecond} {
-		depart(t, "", func(d *departing) { set(d, func() { d.busy, d.acks = false, acks }) }, func(d *departing) {
+		testDrain(t, "", func(d *departing) { set(d, func() { d.busy, d.ackDelay = false, acks }) }, func(d *departing) {
 			time.Sleep(min(acks, drainAckTimeout) - 10*time.Millisecond)
 			d.wantDraining("waiting for acknowledgments")
 			d.wantGone("all acknowledged or the wait timed out", 0, at-min(acks, drainAckTimeout)+50*time.Millisecond)
-			if unacked := len(d.late) > 0; unacked != (acks > drainAckTimeout) {
-				t.Errorf("unexpected list of unresponsive nodes %v", d.late)
+			if unacked := len(d.unacked) > 0; unacked != (acks > drainAckTimeout) {
+				t.Errorf("unexpected list of unresponsive nodes %v", d.unacked)
 			}
 		})
 	}
-	depart(t, "", func(d *departing) { set(d, func() { d.silent = []overlay.NodeID{other} }) }, func(d *departing) {
+	testDrain(t, "", func(d *departing) { set(d, func() { d.unacked = []overlay.NodeID{other} }) }, func(d *departing) {
 		set(d, func() { d.busy = false })
 		d.wantGone("one node does not acknowledge", 0, 150*time.Millisecond)
-		if !slices.Equal(d.late, []string{"node-b"}) {
-			t.Errorf("unresponsive nodes are %v, want [node-b]", d.late)
+		if !slices.Equal(d.unacked, []string{"node-b"}) {
+			t.Errorf("unresponsive nodes are %v, want [node-b]", d.unacked)
 		}
 	})
 }
@@ -176,7 +176,7 @@ func TestNoDrainWithoutClients(t *testing.T) {
 // A second detach can shorten the grace period but not extend it. A caller that gives up does not
 // affect it.
 func TestSecondDetachShortensGrace(t *testing.T) {
-	depart(t, "", nothing, func(d *departing) {
+	testDrain(t, "", noSetup, func(d *departing) {
 		time.Sleep(time.Second)
 		longer, shorter := d.detach("1m"), d.detach("2s")
 		time.Sleep(time.Second)
@@ -189,7 +189,7 @@ func TestSecondDetachShortensGrace(t *testing.T) {
 			}
 		}
 	})
-	depart(t, "", nothing, func(d *departing) {
+	testDrain(t, "", noSetup, func(d *departing) {
 		ctx, cancel := context.WithTimeout(d.t.Context(), time.Second)
 		defer cancel()
 		if err := detach(ctx, d.a, "w1", ""); overlay.KindOf(err) != overlay.Unavailable || !strings.Contains(err.Error(), "--grace 0") {
@@ -202,8 +202,8 @@ func TestSecondDetachShortensGrace(t *testing.T) {
 
 // An attach of the same name waits for the drain, and may use another namespace.
 func TestAttachWhileDraining(t *testing.T) {
-	depart(t, "", nothing, func(d *departing) {
-		before := d.row(d.t, d.a, "w1")
+	testDrain(t, "", noSetup, func(d *departing) {
+		before := d.endpoint(d.t, d.a, "w1")
 		attached := make(chan overlay.Endpoint)
 		go func() { attached <- attachTo(d.t, d.a, "web", "w1", "/elsewhere") }()
 		time.Sleep(time.Second)
@@ -221,7 +221,7 @@ func TestAttachWhileDraining(t *testing.T) {
 // Draining resumes after a restart, with the original deadline.
 func TestRestartWhileDraining(t *testing.T) {
 	for name, downtime := range map[string]time.Duration{"short downtime": time.Second, "long downtime": time.Minute} {
-		depart(t, "", nothing, func(d *departing) {
+		testDrain(t, "", noSetup, func(d *departing) {
 			time.Sleep(time.Second)
 			d.stop()
 			if err := <-d.done; overlay.KindOf(err) != overlay.Unavailable {
@@ -231,7 +231,7 @@ func TestRestartWhileDraining(t *testing.T) {
 			time.Sleep(downtime)
 			d.a, d.stop = start(d.t, d.world)
 			begin := time.Now()
-			for len(d.row(d.t, d.a, "w1").ID) > 0 {
+			for len(d.endpoint(d.t, d.a, "w1").ID) > 0 {
 				if downtime < defaultGrace && time.Since(begin) < 7*time.Second {
 					d.wantDraining("restarted")
 				}
@@ -245,23 +245,23 @@ func TestRestartWhileDraining(t *testing.T) {
 			}
 		})
 	}
-	depart(t, "", nothing, func(d *departing) {
+	testDrain(t, "", noSetup, func(d *departing) {
 		d.stop()
 		<-d.done
 		d.set(func() { d.busy = false })
 		d.a, d.stop = start(d.t, d.world)
 		time.Sleep(50 * time.Millisecond)
-		if e := d.row(d.t, d.a, "w1"); e.ID != "" {
+		if e := d.endpoint(d.t, d.a, "w1"); e.ID != "" {
 			t.Errorf("endpoint remains after its connections closed: %+v", e)
 		}
 	})
-	depart(t, "10m", nothing, func(d *departing) {
+	testDrain(t, "10m", noSetup, func(d *departing) {
 		d.stop()
 		<-d.done
 		d.boot = "b2"
 		d.a, d.stop = start(d.t, d.world)
 		time.Sleep(50 * time.Millisecond)
-		if e := d.row(d.t, d.a, "w1"); e.ID != "" {
+		if e := d.endpoint(d.t, d.a, "w1"); e.ID != "" {
 			t.Errorf("endpoint remains after a reboot: %+v", e)
 		}
 	})
@@ -270,11 +270,11 @@ func TestRestartWhileDraining(t *testing.T) {
 // If the drain cannot be saved, the endpoint is unchanged.
 func TestDrainOnAFullDisk(t *testing.T) {
 	full := errors.New("no space left on device")
-	depart(t, "", func(d *departing) { d.set(func() { d.saveErr = full }) }, func(d *departing) {
+	testDrain(t, "", func(d *departing) { d.set(func() { d.saveErr = full }) }, func(d *departing) {
 		if err := <-d.done; !errors.Is(err, full) {
 			t.Errorf("Detach returned %v, want the disk error", err)
 		}
-		e := d.row(d.t, d.a, "w1")
+		e := d.endpoint(d.t, d.a, "w1")
 		if states := backendStates(d.t, d.a); e.Health != "healthy" || states != "w1" || d.takePublished(d.t) != "" {
 			t.Errorf("after the failed drain: endpoint %+v, backends %s; want it healthy and active", e, states)
 		}
@@ -290,13 +290,13 @@ func TestDrainOnAFullDisk(t *testing.T) {
 }
 
 // Leaving the cluster does not wait for connections.
-func TestDropWaitsForNoConnection(t *testing.T) {
-	depart(t, "", nothing, func(d *departing) {
+func TestDetachAllDoesNotDrain(t *testing.T) {
+	testDrain(t, "", noSetup, func(d *departing) {
 		attachTo(d.t, d.a, "web", "w2", "/w2")
 		synctest.Wait()
 		d.takePublished(d.t)
 		begin := time.Now()
-		if err := d.a.Drop(d.t.Context()); err != nil || time.Since(begin) > time.Millisecond {
+		if err := d.a.DetachAll(d.t.Context()); err != nil || time.Since(begin) > time.Millisecond {
 			t.Errorf("DetachAll took %s and returned %v; want immediate success", time.Since(begin), err)
 		}
 		if err := <-d.done; err != nil {

@@ -18,7 +18,7 @@ type endpoints map[overlay.EndpointID]*endpoint
 func (all endpoints) target(workload string) *target {
 	for _, e := range all {
 		if e.Workload == workload && e.state != overlay.EndpointLost && e.leaving == nil {
-			return &target{Place: e.location(), session: e.PID, start: e.Started}
+			return &target{Place: e.location(), session: e.PID, sessionStart: e.PIDStartTime}
 		}
 	}
 	return nil
@@ -93,13 +93,13 @@ func (all endpoints) lost(id overlay.NetworkID) (out []*endpoint) {
 		}
 	}
 	slices.SortFunc(out, func(x, y *endpoint) int {
-		return cmp.Or(cmp.Compare(x.Lost, y.Lost), cmp.Compare(x.ID, y.ID))
+		return cmp.Or(cmp.Compare(x.LostAt, y.LostAt), cmp.Compare(x.ID, y.ID))
 	})
 	return out
 }
 
-// used returns the addresses of the local endpoints in a network, with their workloads.
-func (all endpoints) used(id overlay.NetworkID) leases.Used {
+// usedAddrs returns the addresses of the local endpoints in a network, with their workloads.
+func (all endpoints) usedAddrs(id overlay.NetworkID) leases.Used {
 	used := leases.Used{}
 	for _, e := range all {
 		if e.Network == id {
@@ -124,8 +124,8 @@ func (all endpoints) records(id overlay.NetworkID) (out []records.Endpoint) {
 	return out
 }
 
-// isAlone reports whether e is the only live local endpoint in its network.
-func (all endpoints) isAlone(e *endpoint) bool {
+// isOnlyEndpoint reports whether e is the only live local endpoint in its network.
+func (all endpoints) isOnlyEndpoint(e *endpoint) bool {
 	for _, o := range all {
 		if o != e && o.Network == e.Network && o.state != overlay.EndpointLost {
 			return false

@@ -30,7 +30,7 @@ func handoverIfName(id overlay.EndpointID) string { return handoverPrefix + stri
 // after the interface comes up. If the handover times out, the workload is detached.
 func (st *state) watch(e *endpoint) {
 	if e.PID != 0 {
-		st.processes.Watch(st.runCtx, probes.Process{PID: e.PID, Started: e.Started})
+		st.processes.Watch(st.runCtx, probes.Process{PID: e.PID, Started: e.PIDStartTime})
 	}
 	if e.HostIfName == "" {
 		return

@@ -13,7 +13,7 @@ import (
 )
 
 // attachHandover attaches a workload whose namespace a runtime creates later.
-func hand(t *testing.T, a *Agent, name, sandbox string, ip netip.Addr) (overlay.Endpoint, error) {
+func attachHandover(t *testing.T, a *Agent, name, sandbox string, ip netip.Addr) (overlay.Endpoint, error) {
 	t.Helper()
 	r, err := a.Attach(t.Context(), overlay.AttachRequest{Name: name, Network: "blue", IP: ip, Sandbox: sandbox})
 	return r.Endpoint, err
@@ -36,16 +36,16 @@ func (env *world) workloadEnd(e overlay.Endpoint) (p datapath.Peer) {
 func TestHandover(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newWorld()
-		env.inodes["/sandbox"], env.inodes["/never"] = gone, gone
+		env.inodes["/sandbox"], env.inodes["/never"] = noInode, noInode
 		a, stop := start(t, env)
-		e, err := hand(t, a, "job", "/sandbox", netip.Addr{})
+		e, err := attachHandover(t, a, "job", "/sandbox", netip.Addr{})
 		if err != nil {
 			t.Fatal(err)
 		}
 		if p := env.workloadEnd(e); !p.Handed || p.NS != (datapath.NS{}) || p.Name != e.Interface || !strings.HasPrefix(p.Name, handoverPrefix) {
 			t.Errorf("before the handover, the interface is planned as %+v", p)
 		}
-		if _, err := hand(t, a, "idle", "/never", netip.Addr{}); err != nil {
+		if _, err := attachHandover(t, a, "idle", "/never", netip.Addr{}); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(5 * time.Second)
@@ -58,12 +58,12 @@ func TestHandover(t *testing.T) {
 			t.Errorf("after the handover, the interface is planned as %+v", p)
 		}
 		time.Sleep(handoverTimeout)
-		if remaining := env.row(t, a, "idle"); remaining.Name != "" {
+		if remaining := env.endpoint(t, a, "idle"); remaining.Name != "" {
 			t.Errorf("endpoint remains after the handover timed out: %+v", remaining)
 		}
-		env.set(func() { env.inodes["/sandbox"] = gone })
+		env.set(func() { env.inodes["/sandbox"] = noInode })
 		time.Sleep(2 * probes.NamespacePollInterval)
-		if remaining := env.row(t, a, "job"); remaining.Name != "" || len(env.saved.Endpoints) > 0 {
+		if remaining := env.endpoint(t, a, "job"); remaining.Name != "" || len(env.saved.Endpoints) > 0 {
 			t.Errorf("endpoint remains without its namespace: %+v", remaining)
 		}
 	})
@@ -74,7 +74,7 @@ func TestHandoverNeedsAnInterface(t *testing.T) {
 	env := newWorld()
 	env.def.Driver = overlay.DriverNone
 	a, _ := start(t, env)
-	if _, err := hand(t, a, "job", "/sandbox", netip.Addr{}); overlay.KindOf(err) != overlay.Unsupported || len(env.saved.Endpoints) > 0 {
+	if _, err := attachHandover(t, a, "job", "/sandbox", netip.Addr{}); overlay.KindOf(err) != overlay.Unsupported || len(env.saved.Endpoints) > 0 {
 		t.Errorf("got %v and stored endpoints %v", err, env.saved.Endpoints)
 	}
 }
@@ -105,10 +105,10 @@ func TestReserve(t *testing.T) {
 	if _, err := reserve("10.99.0.1"); overlay.KindOf(err) != overlay.Invalid {
 		t.Errorf("reserving an address outside the subnets: got %v, want kind Invalid", err)
 	}
-	if e, err := hand(t, a, "job", "/sandbox", first); err != nil || e.IPv4.Addr() != first {
+	if e, err := attachHandover(t, a, "job", "/sandbox", first); err != nil || e.IPv4.Addr() != first {
 		t.Errorf("attach with the reserved address: got %s, %v", e.IPv4, err)
 	}
-	if err := a.Return(t.Context(), blue, first); err != nil {
+	if err := a.Unreserve(t.Context(), blue, first); err != nil {
 		t.Error(err)
 	}
 	if _, err := reserve(first.String()); overlay.KindOf(err) != overlay.Exists {
@@ -118,7 +118,7 @@ func TestReserve(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := a.Return(t.Context(), blue, second); err != nil {
+	if err := a.Unreserve(t.Context(), blue, second); err != nil {
 		t.Error(err)
 	}
 	if _, err := reserve(second.String()); err != nil {
@@ -129,7 +129,7 @@ func TestReserve(t *testing.T) {
 // Publish changes an attached workload's ports atomically.
 func TestPublishLater(t *testing.T) {
 	env := newWorld()
-	env.bound = []datapath.Port{{Proto: "tcp", Port: 22}}
+	env.listening = []datapath.Port{{Proto: "tcp", Port: 22}}
 	a, _ := start(t, env)
 	e := attach(t, a, "web")
 	for _, tc := range []struct {
@@ -146,7 +146,7 @@ func TestPublishLater(t *testing.T) {
 		if err != nil && overlay.KindOf(err) != tc.kind || err == nil && tc.kind != "" {
 			t.Errorf("Publish(%v): unexpected result %v", tc.ports, err)
 		}
-		if got := env.row(t, a, "web").Publish; len(got) != tc.want || len(env.hostPorts()) != tc.want {
+		if got := env.endpoint(t, a, "web").Publish; len(got) != tc.want || len(env.hostPorts()) != tc.want {
 			t.Errorf("after Publish(%v): the endpoint has ports %v and the host %v", tc.ports, got, env.hostPorts())
 		}
 	}

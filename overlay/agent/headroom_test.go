@@ -18,7 +18,7 @@ func TestPartitionedNodeCanAttach(t *testing.T) {
 	}{{1, 7, ""}, {3, 5, ""}, {4, 4, ""}, {9, 9, ""}, {50, 50, ""}, {1, 60, "60"}} {
 		synctest.Test(t, func(t *testing.T) {
 			env := newWorld()
-			env.size, env.limit = 8, 240
+			env.size, env.addrLimit = 8, 240
 			if tt.label != "" {
 				env.def.Labels = map[string]string{overlay.LabelReserve: tt.label}
 			}
@@ -33,11 +33,11 @@ func TestPartitionedNodeCanAttach(t *testing.T) {
 			}
 			add(0, tt.had)
 			synctest.Wait()
-			env.set(func() { env.down = true })
+			env.set(func() { env.managersDown = true })
 			add(tt.had, tt.more)
-			env.set(func() { env.down = false })
+			env.set(func() { env.managersDown = false })
 			time.Sleep(2 * maintenanceInterval)
-			env.set(func() { env.down = true })
+			env.set(func() { env.managersDown = true })
 			add(tt.had+tt.more, tt.had+tt.more)
 		})
 	}

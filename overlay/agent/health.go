@@ -43,11 +43,11 @@ func (st *state) updateHealthChecks(e *endpoint) {
 		e.changing != nil {
 		return
 	}
-	target := probes.Endpoint{ID: e.ID, Namespace: e.Namespace, IPs: e.IPs, Stated: e.Health}
+	target := probes.Endpoint{ID: e.ID, Namespace: e.Namespace, IPs: e.IPs, Published: e.Health}
 	if e.Namespace.IsVM() { // a VM is probed from its gateway
 		target.Namespace = datapath.Namespace{Name: overlay.Network{ID: e.Network}.NamespaceName()}.NS()
 	}
-	if status, known := st.health.Follow(st.runCtx, target, st.healthChecks(e)); known &&
+	if status, known := st.health.Set(st.runCtx, target, st.healthChecks(e)); known &&
 		status != e.Health {
 		// Keep the timestamp if only the reason changed.
 		if health.ParseVerdict(status).State != health.ParseVerdict(e.Health).State || e.Since == 0 {

@@ -26,7 +26,7 @@ func (env *world) serve(h overlay.Health) {
 		env.facts = &f
 	})
 	select {
-	case env.factsCh <- struct{}{}:
+	case env.clusterCh <- struct{}{}:
 	default:
 	}
 }
@@ -99,7 +99,7 @@ func TestHealth(t *testing.T) {
 			if got := env.takePublished(t); got != wantPublished {
 				t.Errorf("%s: published %s, want %s", when, got, wantPublished)
 			}
-			if got := env.row(t, a, "w1").Health; got != wantHealth {
+			if got := env.endpoint(t, a, "w1").Health; got != wantHealth {
 				t.Errorf("%s: health is %q, want %q", when, got, wantHealth)
 			}
 			if got := backendStates(t, a); got != wantBackends {
@@ -187,7 +187,7 @@ func TestHealthCheckAddedLater(t *testing.T) {
 }
 
 // A workload is healthy when it passes both its own check and its service's.
-func TestAllChecksCount(t *testing.T) {
+func TestAllHealthChecksMustPass(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newWorld()
 		env.serve(tcp)
@@ -219,12 +219,12 @@ func TestProbesEndWithTheWorkload(t *testing.T) {
 				t.Fatal(err)
 			}
 		},
-		"lost": func(t *testing.T, env *world, a *Agent) { env.set(func() { env.inodes["/w1"] = gone }) },
+		"lost": func(t *testing.T, env *world, a *Agent) { env.set(func() { env.inodes["/w1"] = noInode }) },
 		"its network is removed": func(t *testing.T, env *world, a *Agent) {
 			env.set(func() {
 				env.facts = &overlay.ClusterState{V: 1, Revision: 99, Place: place, Nodes: map[overlay.NodeID]overlay.Node{}}
 			})
-			env.factsCh <- struct{}{}
+			env.clusterCh <- struct{}{}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -266,7 +266,7 @@ func TestHealthOnAFullDisk(t *testing.T) {
 }
 
 // A paused or drained node rejects new workloads and keeps its existing ones.
-func TestNoNewWorkloads(t *testing.T) {
+func TestPausedOrDrainedNodeRejectsAttach(t *testing.T) {
 	for _, av := range []overlay.Availability{overlay.Pause, overlay.Drain} {
 		synctest.Test(t, func(t *testing.T) {
 			env := newWorld()
@@ -284,7 +284,7 @@ func TestNoNewWorkloads(t *testing.T) {
 					f.Nodes = map[overlay.NodeID]overlay.Node{self: {ID: self, Name: "node-a", Availability: av}}
 					env.facts = &f
 				})
-				env.factsCh <- struct{}{}
+				env.clusterCh <- struct{}{}
 				synctest.Wait()
 			}
 			set(av)

@@ -48,7 +48,7 @@ func (l *leaseClient) enter(
 		}
 		// Wait for the network's services, which determine the workload's health checks.
 		if r.Service != "" || len(r.Labels) > 0 {
-			l.Control.Hear(ctx, g.Network.ID)
+			l.Control.AwaitNetwork(ctx, g.Network.ID)
 		}
 		if err := l.do(ctx, func(st *state) {
 			id = st.updateNetwork(g).def.ID
@@ -60,9 +60,9 @@ func (l *leaseClient) enter(
 	return id, nil
 }
 
-// with runs step in the loop. If step fails because the lease lacks an address, with requests more
+// withAddresses runs step in the loop. If step fails because the lease lacks an address, with requests more
 // addresses and retries.
-func (l *leaseClient) with(
+func (l *leaseClient) withAddresses(
 	ctx context.Context, id overlay.NetworkID, r overlay.AttachRequest, step func(*state) error,
 ) error {
 	if err := l.awaitDeadEndpoints(ctx, id); err != nil {
@@ -123,9 +123,9 @@ func (l *leaseClient) release(
 		if !known {
 			return
 		}
-		before = n.held.Released()
-		n.held.Release(choose(st, n))
-		released = n.held.Released()
+		before = n.addrs.Released()
+		n.addrs.Release(choose(st, n))
+		released = n.addrs.Released()
 		c = n.change()
 		c.Released = &released
 		statement = overlay.Release{
@@ -141,7 +141,7 @@ func (l *leaseClient) release(
 		err = l.save(c)
 	}
 	if err != nil { // the release was never sent, so keep the addresses
-		_ = l.do(context.Background(), func(st *state) { st.network(id).held.SetReleased(before) })
+		_ = l.do(context.Background(), func(st *state) { st.network(id).addrs.SetReleased(before) })
 		return nil, err
 	}
 	return &s, nil
@@ -154,7 +154,7 @@ func (l *leaseClient) shrink(ctx context.Context, id overlay.NetworkID) error {
 		return err
 	}
 	s, err := l.release(ctx, id, func(st *state, n *network) []overlay.GrantedRange {
-		return n.held.Surplus(n.def, st.endpoints.used(id))
+		return n.addrs.Surplus(n.def, st.endpoints.usedAddrs(id))
 	})
 	if err != nil || s == nil {
 		return err
@@ -180,7 +180,7 @@ func (l *leaseClient) forgetReleased(ctx context.Context, id overlay.NetworkID) 
 		if !known {
 			return
 		}
-		if pending, shrunk := n.held.PendingRelease(); shrunk {
+		if pending, shrunk := n.addrs.PendingRelease(); shrunk {
 			c = n.change()
 			c.Grant, c.Released = &NetworkLeases{n.def, n.leases, n.revision}, &pending
 		}
@@ -192,8 +192,8 @@ func (l *leaseClient) forgetReleased(ctx context.Context, id overlay.NetworkID) 
 	}
 	return l.do(ctx, func(st *state) {
 		n := st.network(id)
-		n.held.SetReleased(*c.Released)
-		n.saved = max(n.saved, c.Grant.Revision)
+		n.addrs.SetReleased(*c.Released)
+		n.savedRevision = max(n.savedRevision, c.Grant.Revision)
 	})
 }
 
@@ -256,15 +256,15 @@ func (l *leaseClient) noteForeign(
 	ctx context.Context, id overlay.NetworkID, ips []netip.Addr, err error,
 ) bool {
 	return datapath.FaultOf(err) == datapath.Claimed && l.do(ctx, func(st *state) {
-		st.network(id).held.NoteForeign(ips, time.Now())
+		st.network(id).addrs.NoteForeign(ips, time.Now())
 	}) == nil
 }
 
-// reclaiming runs a step that needs an address. While the lease is full, it drops lost endpoints
+// withReclaim runs a step that needs an address. While the lease is full, it drops lost endpoints
 // one at a time to free theirs.
-func (st *state) reclaiming(n *network, step func(leases.Used) error) error {
+func (st *state) withReclaim(n *network, step func(leases.Used) error) error {
 	for {
-		used := st.endpoints.used(n.def.ID)
+		used := st.endpoints.usedAddrs(n.def.ID)
 		st.addSegmentAddresses(n, used)
 		err := step(used)
 		if !errors.Is(err, leases.ErrFull) || n.def.HasRemoteIPAM() ||

@@ -12,7 +12,7 @@ import (
 
 // servicePorts holds the ports that the services in a cluster state publish.
 type servicePorts struct {
-	of     *overlay.ClusterState
+	source *overlay.ClusterState
 	ranges []datapath.PortForward // never modified
 	known  map[portRange]bool
 }
@@ -24,10 +24,10 @@ type portRange struct {
 
 // update switches to the services in f, and reports whether they publish an additional range.
 func (s *servicePorts) update(f *overlay.ClusterState) (added bool) {
-	if s.of == f {
+	if s.source == f {
 		return false
 	}
-	next := servicePorts{of: f, known: map[portRange]bool{}}
+	next := servicePorts{source: f, known: map[portRange]bool{}}
 	for _, service := range f.Services.All() {
 		for _, p := range service.Publish {
 			if r := (portRange{p.Proto, p.Port, p.Count}); !next.known[r] {
@@ -92,11 +92,11 @@ func isPublished(f *overlay.ClusterState, p datapath.Port) bool {
 
 // maxHostListeners limits the results of HostListeners, because finding a port's process scans all
 // processes.
-const maxKept = 16
+const maxHostListeners = 16
 
 // HostListeners returns the requested ports that a host process listens on. Services do not take
 // such ports over.
-func (a *Agent) Keeps(requested []overlay.Publish) (listeners []overlay.KeptPort, err error) {
+func (a *Agent) HostListeners(requested []overlay.Publish) (listeners []overlay.KeptPort, err error) {
 	bound, err := a.Datapath.ListeningPorts()
 	if err != nil {
 		return nil, err
@@ -105,7 +105,7 @@ func (a *Agent) Keeps(requested []overlay.Publish) (listeners []overlay.KeptPort
 	for _, b := range bound {
 		b = ports.Widened(b)
 		key := overlay.ProtoPort{Proto: b.Proto, Port: b.Port}
-		if seen[key] || len(listeners) == maxKept || !slices.ContainsFunc(requested,
+		if seen[key] || len(listeners) == maxHostListeners || !slices.ContainsFunc(requested,
 			(overlay.Publish{Proto: b.Proto, Port: b.Port, Addr: b.At}).Clashes) {
 			continue
 		}

@@ -76,7 +76,7 @@ func (st *state) markLost(e *endpoint) {
 	if e.changing == nil {
 		e.beginChange()
 	}
-	e.state, e.Lost = overlay.EndpointLost, time.Now().Unix()
+	e.state, e.LostAt = overlay.EndpointLost, time.Now().Unix()
 	e.Health, e.Since = "", 0
 	st.health.Stop(e.ID)
 	st.network(e.Network).linger = time.Now().Add(lingerTime)
@@ -108,8 +108,8 @@ func (st *state) markLost(e *endpoint) {
 func (st *state) dropLost(e *endpoint) {
 	n := st.network(e.Network)
 	delete(st.endpoints, e.ID)
-	n.held.MarkReleased(e.IPs)
-	n.undeleted = append(n.undeleted, e.ID)
+	n.addrs.MarkReleased(e.IPs)
+	n.pendingDeletes = append(n.pendingDeletes, e.ID)
 	c := n.change()
 	st.spawn(func(a *Agent) {
 		if err := a.save(c); err != nil {

@@ -19,7 +19,7 @@ func attachIn(t *testing.T, a *Agent, name, netns string) overlay.Endpoint {
 	return r.Endpoint
 }
 
-func (env *world) row(t *testing.T, a *Agent, name string) overlay.Endpoint {
+func (env *world) endpoint(t *testing.T, a *Agent, name string) overlay.Endpoint {
 	t.Helper()
 	rows, err := a.Endpoints(t.Context())
 	if err != nil {
@@ -47,18 +47,18 @@ func TestLostNamespaces(t *testing.T) {
 		for range 3 {
 			<-env.publishedCh
 		}
-		env.set(func() { env.inodes["/web"], env.inodes["/db"], env.inodes["/run/netns/managed"] = gone, 8, gone })
+		env.set(func() { env.inodes["/web"], env.inodes["/db"], env.inodes["/run/netns/managed"] = noInode, 8, noInode })
 		time.Sleep(2 * time.Second)
 		for _, e := range []overlay.Endpoint{web, db} {
 			r := record(t, <-env.publishedCh)
-			if got := env.row(t, a, e.Name); !r.Deleted || got.State != overlay.EndpointLost || got.IPv4 != e.IPv4 {
+			if got := env.endpoint(t, a, e.Name); !r.Deleted || got.State != overlay.EndpointLost || got.IPv4 != e.IPv4 {
 				t.Errorf("%s: endpoint %+v, record %+v; want a lost endpoint and a tombstone", e.Name, got, r)
 			}
 		}
-		if s := env.row(t, a, "managed").State; s != overlay.EndpointReady {
+		if s := env.endpoint(t, a, "managed").State; s != overlay.EndpointReady {
 			t.Errorf("the workload in heddle's namespace is %s", s)
 		}
-		if n := len(env.wanted(web)) + len(env.wanted(db)); n != 0 {
+		if n := len(env.plannedLinks(web)) + len(env.plannedLinks(db)); n != 0 {
 			t.Errorf("%d links of lost endpoints are still planned", n)
 		}
 		if e := attach(t, a, "new"); e.IPv4 == web.IPv4 || e.IPv4 == db.IPv4 {
@@ -70,7 +70,7 @@ func TestLostNamespaces(t *testing.T) {
 			t.Errorf("attached again: %+v, before %+v", retry, web)
 		}
 		time.Sleep(11 * time.Minute)
-		if got := env.row(t, a, "db"); got.Name != "" {
+		if got := env.endpoint(t, a, "db"); got.Name != "" {
 			t.Errorf("the lost endpoint has not expired after 11 minutes: %+v", got)
 		}
 		if e := attachIn(t, a, "db", "/db2"); e.IPv4 == db.IPv4 || e.ID == db.ID {
@@ -91,8 +91,8 @@ func record(t *testing.T, s overlay.Signed) (r overlay.Record) {
 	return r
 }
 
-// wanted returns the names of the links planned for an endpoint.
-func (env *world) wanted(e overlay.Endpoint) (names []string) {
+// plannedLinks returns the names of the links planned for an endpoint.
+func (env *world) plannedLinks(e overlay.Endpoint) (names []string) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	for _, l := range env.config.Links {
@@ -107,7 +107,7 @@ func (env *world) wanted(e overlay.Endpoint) (names []string) {
 func TestFullLeaseReclaimsLostAddresses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newWorld()
-		env.size, env.limit = 4, 4
+		env.size, env.addrLimit = 4, 4
 		a, stop := start(t, env)
 		defer stop()
 		var first []overlay.Endpoint
@@ -115,7 +115,7 @@ func TestFullLeaseReclaimsLostAddresses(t *testing.T) {
 			path := fmt.Sprint("/", i)
 			first = append(first, attachIn(t, a, fmt.Sprint("w", i), path))
 			if i < 2 {
-				env.set(func() { env.inodes[path] = gone })
+				env.set(func() { env.inodes[path] = noInode })
 				time.Sleep(3 * time.Second)
 			}
 		}
@@ -145,11 +145,11 @@ func TestReboot(t *testing.T) {
 	stop()
 	env.boot = "b2"
 	a, stop = start(t, env)
-	if s := env.row(t, a, "web").State; s != overlay.EndpointLost {
+	if s := env.endpoint(t, a, "web").State; s != overlay.EndpointLost {
 		t.Errorf("web is %s after a reboot, want lost", s)
 	}
 	for _, e := range []overlay.Endpoint{managed, host.Endpoint} {
-		if got := env.row(t, a, e.Name); got.State != overlay.EndpointReady || got.IPv4 != e.IPv4 || len(env.wanted(e)) != 1 {
+		if got := env.endpoint(t, a, e.Name); got.State != overlay.EndpointReady || got.IPv4 != e.IPv4 || len(env.plannedLinks(e)) != 1 {
 			t.Errorf("%s is %+v after a reboot, want it ready with the same address", e.Name, got)
 		}
 	}
@@ -158,7 +158,7 @@ func TestReboot(t *testing.T) {
 	}
 	stop()
 	a, _ = start(t, env)
-	if e := env.row(t, a, "web"); e.State != overlay.EndpointReady || e.IPv4 != web.IPv4 {
+	if e := env.endpoint(t, a, "web"); e.State != overlay.EndpointReady || e.IPv4 != web.IPv4 {
 		t.Errorf("after a restart: %+v", e)
 	}
 }

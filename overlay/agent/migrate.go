@@ -24,7 +24,7 @@ func (a *Agent) migrateVM(
 	if e := a.do(ctx, func(st *state) {
 		remote, err = st.planMigration(st.network(id), r, t)
 	}); e != nil || err != nil || remote == nil {
-		return "", first(e, err)
+		return "", firstError(e, err)
 	}
 	from = a.Facts.Facts().NodeName(remote.Owner)
 	httpjson.Waiting(ctx, "node "+from+" to detach "+r.Name)
@@ -39,7 +39,7 @@ func (a *Agent) migrateVM(
 // awaitRecords waits for any fetch of the network's remote records to finish.
 func (a *Agent) awaitRecords(ctx context.Context, id overlay.NetworkID) error {
 	var fetched chan struct{}
-	err := a.do(ctx, func(st *state) { fetched = st.network(id).done })
+	err := a.do(ctx, func(st *state) { fetched = st.network(id).syncDone })
 	if err != nil || fetched == nil {
 		return err
 	}
@@ -67,10 +67,10 @@ func (st *state) planMigration(
 	if len(r.Publish) == 0 {
 		return remote, nil
 	}
-	ports := st.portRequest(n, *r, nil, t.bound)
+	ports := st.portRequest(n, *r, nil, t.listening)
 	ports.Ports = n.def.Bound(ports.Ports)
 	_, err = ports.Choose()
-	return remote, first(ports.Reachable(), err)
+	return remote, firstError(ports.CheckReachable(), err)
 }
 
 // inherit copies a record's MAC and IP addresses to r, and also its service, aliases and labels

@@ -8,7 +8,7 @@ import (
 )
 
 // Another node can take an address in use only from a virtual machine that it names.
-func TestOnlyVirtualMachinesMove(t *testing.T) {
+func TestOnlyVMsMigrate(t *testing.T) {
 	a, _ := start(t, newWorld())
 	addrs := map[string][]netip.Addr{}
 	for name, tap := range map[string]string{"web": "", "vm1": "tap0"} {

@@ -14,10 +14,10 @@ import (
 type Resolver interface {
 	// SetTable sets the table to answer queries from. It does not block.
 	SetTable(*zone.Table)
-	// Sync opens and closes DNS sockets to match the latest table. When it returns, every network
+	// SyncSockets opens and closes DNS sockets to match the latest table. When it returns, every network
 	// that exists in the kernel is served. It reports whether it must be called again
 	// periodically, to check the sockets or to retry a failure.
-	Follow() (tick bool)
+	SyncSockets() (again bool)
 }
 
 // resolverSyncInterval bounds how long a missing DNS socket goes unnoticed.
@@ -88,7 +88,7 @@ func (a *Agent) syncResolver(ctx context.Context) {
 		case <-a.tableChanged:
 		case <-tick:
 		}
-		if tick = nil; a.Resolver.Follow() {
+		if tick = nil; a.Resolver.SyncSockets() {
 			tick = wake.Tick(resolverSyncInterval)
 		}
 	}

@@ -48,15 +48,15 @@ func TestNamesFollowEndpoints(t *testing.T) {
 }
 
 // The DNS sockets are open when Attach returns.
-func TestAnAttachWaitsForTheResolver(t *testing.T) {
+func TestAttachWaitsForResolver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newWorld()
-		env.followDelay = 20 * time.Millisecond
+		env.resolverDelay = 20 * time.Millisecond
 		a, stop := start(t, env)
 		defer stop()
 		begin := time.Now()
 		attach(t, a, "first")
-		if took := time.Since(begin); took < env.followDelay {
+		if took := time.Since(begin); took < env.resolverDelay {
 			t.Errorf("Attach returned after %s, before the resolver was ready", took)
 		}
 	})
@@ -73,7 +73,7 @@ func TestDrainedNodeIsOmittedFromDNS(t *testing.T) {
 	f.Nodes = map[overlay.NodeID]overlay.Node{self: {ID: self, Name: "node-a", Availability: overlay.Drain}, other: f.Nodes[other]}
 	env.facts = &f
 	env.mu.Unlock()
-	env.factsCh <- struct{}{}
+	env.clusterCh <- struct{}{}
 	_, err := a.Resolve(t.Context(), overlay.ResolveRequest{Name: "first", Network: "blue"})
 	for overlay.KindOf(err) != overlay.Unavailable || err == nil { // until the loop has seen the new state
 		_, err = a.Resolve(t.Context(), overlay.ResolveRequest{Name: "first", Network: "blue"})

@@ -31,39 +31,39 @@ const (
 
 // network is the node's state for a network that it participates in. It is owned by the loop.
 type network struct {
-	def      overlay.Network // zero until the cluster state or a grant defines it
-	leases   map[overlay.NodeID]overlay.Signed
-	held     leases.Held  // this node's addresses
-	revision uint64       // revision of leases
-	saved    uint64       // revision on disk
-	records  *records.Log // this node's records
+	def           overlay.Network // zero until the cluster state or a grant defines it
+	leases        map[overlay.NodeID]overlay.Signed
+	addrs         leases.Allocator // this node's addresses
+	revision      uint64           // revision of leases
+	savedRevision uint64           // revision on disk
+	records       *records.Log     // this node's records
 	// synced is set once the participants' records have been fetched.
 	synced   bool
 	syncing  bool          // a fetch is in progress
-	done     chan struct{} // closed when that fetch ends
+	syncDone chan struct{} // closed when that fetch ends
 	syncWait time.Duration // current backoff after a failed fetch
 	syncNext time.Time     // earliest time for the next fetch
 	// refill is closed when the refill in progress ends. It is nil if there is none.
-	refill       chan struct{}
-	refillFailed bool                 // the last refill reached no manager
-	undeleted    []overlay.EndpointID // deleted endpoints whose rows may still be on disk
-	services     serviceState
-	linger       time.Time // when its kernel objects may be removed, if it has no endpoints
-	since        time.Time // when this entry was created
+	refill         chan struct{}
+	refillFailed   bool                 // the last refill reached no manager
+	pendingDeletes []overlay.EndpointID // deleted endpoints whose rows may still be on disk
+	services       serviceState
+	linger         time.Time // when its kernel objects may be removed, if it has no endpoints
+	created        time.Time // when this entry was created
 	// remoteIPAM is held while addresses are requested from or released to an IPAM plugin.
-	remoteIPAM sync.Mutex
-	entering   bool // a lease is being requested for an ingress service
-	reclaiming bool // addresses in use but missing from the lease are being requested
-	compared   bool // the current lease has been compared with the addresses in use
-	mtu        plan.MTUTracker
-	macs       conflicts.MACs
+	remoteIPAM   sync.Mutex
+	entering     bool // a lease is being requested for an ingress service
+	reclaiming   bool // addresses in use but missing from the lease are being requested
+	leaseChecked bool // the current lease has been compared with the addresses in use
+	mtu          plan.MTUTracker
+	macs         conflicts.MACs
 }
 
 // network returns the entry for id, creating it if necessary.
 func (st *state) network(id overlay.NetworkID) *network {
 	n := st.networks[id]
 	if n == nil {
-		n = &network{since: time.Now(), records: records.Load(id, records.Counter{}, nil)}
+		n = &network{created: time.Now(), records: records.Load(id, records.Counter{}, nil)}
 		st.networks[id] = n
 	}
 	return n
@@ -73,7 +73,7 @@ func (st *state) network(id overlay.NetworkID) *network {
 func (n *network) change() Change {
 	return Change{
 		Network: n.def.ID, Counter: n.records.Counter(),
-		Delete: slices.Clone(n.undeleted), Records: n.records.Reissued(),
+		Delete: slices.Clone(n.pendingDeletes), Records: n.records.Reissued(),
 	}
 }
 
@@ -82,7 +82,7 @@ func (n *network) change() Change {
 func (n *network) hasLeft(f *overlay.ClusterState, self overlay.NodeID) bool {
 	_, wasMember := n.leases[self]
 	_, isMember := f.Leases[n.def.ID][self]
-	return wasMember && !isMember && n.held.IsEmpty()
+	return wasMember && !isMember && n.addrs.IsEmpty()
 }
 
 func (n *network) participants() []overlay.NodeID { return slices.Sorted(maps.Keys(n.leases)) }
@@ -94,13 +94,13 @@ func (st *state) updateNetwork(g NetworkLeases) *network {
 		return n
 	}
 	if !bytes.Equal(n.leases[st.Self].Body, g.Leases[st.Self].Body) {
-		n.compared = false
+		n.leaseChecked = false
 	}
 	n.def, n.leases, n.revision = st.withLocalParent(g.Network, n.def), g.Leases, g.Revision
 	if s, ok := g.Leases[st.Self]; ok {
 		var l overlay.Lease
 		if err := s.Decode(overlay.DomainLease, &l); err == nil {
-			n.held.Update(l)
+			n.addrs.Update(l)
 		}
 	}
 	return n
@@ -154,9 +154,9 @@ func (st *state) applyClusterState() {
 	}
 }
 
-// Granted returns the networks in which this node has a lease. They can be newer than the cluster
+// Leases returns the networks in which this node has a lease. They can be newer than the cluster
 // state, because the response to a grant may arrive first.
-func (a *Agent) Granted() (all []NetworkLeases) {
+func (a *Agent) Leases() (all []NetworkLeases) {
 	_ = a.do(context.Background(), func(st *state) {
 		for _, n := range st.networks {
 			if _, ok := n.leases[st.Self]; ok {
@@ -179,7 +179,7 @@ func (st *state) forgetNetwork(id overlay.NetworkID) {
 	}
 	delete(st.networks, id)
 	st.spawn(func(a *Agent) {
-		if err := a.Store.Save(Change{Network: id, Forget: true}); err != nil {
+		if err := a.Store.Save(Change{Network: id, DeleteNetwork: true}); err != nil {
 			a.Log.Error("failed to delete removed network from disk", "network", id, "err", err)
 		}
 	})
@@ -192,7 +192,7 @@ func (st *state) fetchRecords(id overlay.NetworkID) {
 	if n.synced || n.syncing || time.Now().Before(n.syncNext) {
 		return
 	}
-	n.syncing, n.done = true, make(chan struct{})
+	n.syncing, n.syncDone = true, make(chan struct{})
 	lease := n.leases[st.Self]
 	st.spawn(func(a *Agent) {
 		ctx, cancel := context.WithTimeout(a.runCtx, syncTimeout)
@@ -200,7 +200,7 @@ func (st *state) fetchRecords(id overlay.NetworkID) {
 		err := a.Peers.Sync(ctx, id, lease)
 		_ = a.do(context.Background(), func(st *state) {
 			n.syncing, n.synced = false, err == nil
-			close(n.done)
+			close(n.syncDone)
 			if err != nil {
 				st.fetchRecordsLater(id, n, err)
 			}
@@ -250,12 +250,12 @@ func (st *state) findNetwork(ref string) *network {
 // refillLease requests more addresses in the background if the lease is low, and repeats as long as
 // the lease grows. If no manager is reachable, maintainLeases retries.
 func (st *state) refillLease(n *network) {
-	if n.refill != nil || !n.held.IsLow(n.def, st.endpoints.used(n.def.ID)) {
+	if n.refill != nil || !n.addrs.IsLow(n.def, st.endpoints.usedAddrs(n.def.ID)) {
 		return
 	}
 	done := make(chan struct{})
 	n.refill = done
-	id, size, warned := n.def.ID, n.held.Size(), n.refillFailed
+	id, size, warned := n.def.ID, n.addrs.Size(), n.refillFailed
 	st.spawn(func(a *Agent) {
 		g, err := a.Control.Refill(a.runCtx, id)
 		if err == nil {
@@ -266,7 +266,7 @@ func (st *state) refillLease(n *network) {
 		}
 		_ = a.do(context.Background(), func(st *state) {
 			n.refill, n.refillFailed = nil, overlay.KindOf(err) == overlay.Unavailable
-			if n.held.Size() > size {
+			if n.addrs.Size() > size {
 				st.refillLease(n)
 			}
 		})

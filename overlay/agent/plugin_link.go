@@ -27,7 +27,7 @@ type PluginLink struct {
 	MAC       overlay.MAC
 	Addrs     []netip.Prefix // with the prefix lengths of their subnets
 	IfName    string         // name in Namespace
-	Fixed     bool           // IfName overrides the name that the plugin suggests
+	FixedName bool           // IfName overrides the name that the plugin suggests
 	Link      string         // name on the host
 }
 
@@ -66,14 +66,14 @@ func (p *pluginLinks) create(ctx context.Context, e *endpoint, fixed bool) error
 	}
 	ctx, cancel := context.WithTimeout(ctx, pluginTimeout)
 	defer cancel()
-	link.Fixed = fixed
+	link.FixedName = fixed
 	link, err := p.Drivers.Join(ctx, def, link)
 	if err != nil {
 		return err
 	}
 	var c Change
 	if err = p.do(context.WithoutCancel(ctx), func(st *state) {
-		e.Link, e.IfName, e.Boot = link.Link, link.IfName, st.Boot
+		e.Link, e.IfName, e.BootID = link.Link, link.IfName, st.Boot
 		row := e.Row
 		c = st.network(e.Network).change()
 		c.Put = &row

@@ -14,8 +14,8 @@ func (st *state) portRequest(
 	n *network, r overlay.AttachRequest, previous []overlay.Publish, bound []datapath.Port,
 ) ports.Request {
 	return ports.Request{
-		Network: n.def, Workload: r.Name, Ports: r.Publish, Kept: previous,
-		Held: append(st.portHolders(), ports.Programs(bound)...), Program: st.Datapath.ProcessOnPort,
+		Network: n.def, Workload: r.Name, Ports: r.Publish, Previous: previous,
+		InUse: append(st.portHolders(), ports.HostListeners(bound)...), ProcessName: st.Datapath.ProcessOnPort,
 	}
 }
 
@@ -30,7 +30,7 @@ func (st *state) portHolders() (out []ports.Holder) {
 			if len(ports.Unreachable(n, []overlay.Publish{p})) == 0 {
 				out = append(out, ports.Holder{
 					Publish: n.Opened(p),
-					By:      "workload " + e.Workload,
+					Owner:   "workload " + e.Workload,
 				})
 			}
 		}
@@ -40,7 +40,7 @@ func (st *state) portHolders() (out []ports.Holder) {
 		for _, p := range s.Publish {
 			out = append(out, ports.Holder{
 				Publish: f.Networks.At(s.Network).Opened(p),
-				By: fmt.Sprintf("service %s in network %s", s.Name,
+				Owner: fmt.Sprintf("service %s in network %s", s.Name,
 					f.Networks.At(s.Network).Name),
 			})
 		}
@@ -106,7 +106,7 @@ func (a *Agent) Publish(
 		var c Change
 		var gen uint64
 		var e *endpoint
-		if err := first(a.do(ctx, func(st *state) {
+		if err := firstError(a.do(ctx, func(st *state) {
 			if e = st.endpoints[id]; e == nil || e.state != overlay.EndpointReady {
 				err = overlay.Errorf(overlay.NotFound, "endpoint %s is not attached on this node",
 					id.Short())
@@ -142,7 +142,7 @@ func (a *Agent) Publish(
 			}
 			continue
 		}
-		err := first(a.save(c), a.Datapath.Wait(ctx, gen, e.owners()...))
+		err := firstError(a.save(c), a.Datapath.Wait(ctx, gen, e.owners()...))
 		_ = a.do(context.WithoutCancel(ctx), func(st *state) {
 			if err != nil {
 				e.Publish = before

@@ -93,7 +93,7 @@ func TestPublishedPortConflicts(t *testing.T) {
 }
 
 // Docker publishes a container's ports in both its IPv4-only and its IPv6-only network.
-func TestPortsOfNetworksOfOneFamily(t *testing.T) {
+func TestPortsInSingleStackNetworks(t *testing.T) {
 	env := newWorld()
 	env.def.IPv6, env.def.Subnets = false, blueNet.Subnets[:1]
 	a, _ := start(t, env)
@@ -124,7 +124,7 @@ func TestPortsOfNetworksOfOneFamily(t *testing.T) {
 
 func TestDynamicPorts(t *testing.T) {
 	env := newWorld()
-	env.bound = []datapath.Port{{Proto: "tcp", Port: 30000}, {Proto: "udp", Port: 30001}}
+	env.listening = []datapath.Port{{Proto: "tcp", Port: 30000}, {Proto: "udp", Port: 30001}}
 	a, stop := start(t, env)
 	got, err := attachWith(t, a, "web", tcpPort("", 0, 80), tcpPort("", 30002, 81), tcpPort("", 0, 82))
 	if err != nil || len(got) != 3 || got[0].Port != 30001 || got[2].Port != 30003 {
@@ -146,7 +146,7 @@ func TestDynamicPorts(t *testing.T) {
 
 // A wildcard address of a family that the network lacks causes only a warning, because it is often
 // copied from examples.
-func TestAddressesOfAnotherFamily(t *testing.T) {
+func TestPublishOnMissingAddressFamily(t *testing.T) {
 	env := newWorld()
 	env.def.IPv6, env.def.Subnets = false, blueNet.Subnets[:1]
 	a, _ := start(t, env)
@@ -165,9 +165,9 @@ func TestAddressesOfAnotherFamily(t *testing.T) {
 
 // A port range of any width is one entry. It also matches the individual ports that older versions
 // stored.
-func TestRangesOfPorts(t *testing.T) {
+func TestPortRanges(t *testing.T) {
 	env := newWorld()
-	env.bound = []datapath.Port{{Proto: "udp", Port: 20500}}
+	env.listening = []datapath.Port{{Proto: "udp", Port: 20500}}
 	a, _ := start(t, env)
 	media := overlay.Publish{Port: 30000, Target: 30000, Count: 10000, Proto: "udp"}
 	requested := []overlay.Publish{tcpPort("", 9000, 80), tcpPort("", 9001, 81), tcpPort("", 9002, 82), media}
@@ -203,7 +203,7 @@ func TestHostProcessKeepsListeningPort(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newWorld()
 		sshd := datapath.Port{Proto: "tcp", Port: 80}
-		env.bound = []datapath.Port{sshd}
+		env.listening = []datapath.Port{sshd}
 		a, stop := start(t, env)
 		defer stop()
 		kept := func() (out []datapath.Port) {
@@ -223,7 +223,7 @@ func TestHostProcessKeepsListeningPort(t *testing.T) {
 			t.Fatalf("reserved host ports after the service is published: %v, want sshd's", got)
 		}
 		time.Sleep(ports.PollInterval / 2) // between two polls
-		env.set(func() { env.bound = nil })
+		env.set(func() { env.listening = nil })
 		time.Sleep(ports.HoldTime / 2)
 		if got := kept(); len(got) != 1 {
 			t.Errorf("reserved host ports while sshd restarts: %v, want sshd's", got)
@@ -232,14 +232,14 @@ func TestHostProcessKeepsListeningPort(t *testing.T) {
 		if got := kept(); len(got) != 0 {
 			t.Errorf("reserved host ports after sshd has stopped: %v, want none", got)
 		}
-		env.set(func() { env.bound = []datapath.Port{sshd} })
+		env.set(func() { env.listening = []datapath.Port{sshd} })
 		time.Sleep(ports.PollInterval)
-		env.set(func() { env.bound = nil })
+		env.set(func() { env.listening = nil })
 		time.Sleep(3 * ports.PollInterval)
 		if got := kept(); len(got) != 0 {
 			t.Errorf("reserved host ports after a short-lived client: %v, want none", got)
 		}
-		env.set(func() { env.bound = []datapath.Port{sshd} })
+		env.set(func() { env.listening = []datapath.Port{sshd} })
 		time.Sleep(3 * ports.PollInterval)
 		if got := kept(); len(got) != 1 {
 			t.Errorf("reserved host ports after sshd listens again: %v, want sshd's", got)
@@ -247,7 +247,7 @@ func TestHostProcessKeepsListeningPort(t *testing.T) {
 	})
 }
 
-func TestNothingIsPublishedFromAnInternalNetwork(t *testing.T) {
+func TestInternalNetworkRejectsPublishedPorts(t *testing.T) {
 	env := newWorld()
 	env.def.Internal = true
 	a, _ := start(t, env)
@@ -301,19 +301,19 @@ func (env *world) setIngress(exists bool) {
 		}}})
 	}
 	if f.Leases = nil; env.lease.Network == blue {
-		s, _ := overlay.Sign(overlay.DomainLease, ring, env.lease)
+		s, _ := overlay.Sign(overlay.DomainLease, managerKey, env.lease)
 		f.Leases = map[overlay.NetworkID]map[overlay.NodeID]overlay.Signed{blue: {self: s}}
 	}
 	env.facts = &f
-	env.factsCh <- struct{}{}
+	env.clusterCh <- struct{}{}
 }
 
 // A node enters an ingress service's network once a manager is reachable, and keeps it in the
 // kernel while the service exists.
-func TestEntersForIngress(t *testing.T) {
+func TestNodeEntersIngressNetwork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newWorld()
-		env.down = true
+		env.managersDown = true
 		_, stop := start(t, env)
 		defer stop()
 		links := func() int { env.mu.Lock(); defer env.mu.Unlock(); return len(env.config.Links) }
@@ -322,7 +322,7 @@ func TestEntersForIngress(t *testing.T) {
 		if n := links(); n != 0 {
 			t.Fatalf("%d links without a lease", n)
 		}
-		env.set(func() { env.down = false })
+		env.set(func() { env.managersDown = false })
 		time.Sleep(maxEnterBackoff + time.Second)
 		if links() == 0 || len(env.lease.Grants) != 0 {
 			t.Fatalf("%d links with lease %+v", links(), env.lease)

@@ -122,7 +122,7 @@ func (st *state) startNewIncarnations() {
 			}
 			defer func() {
 				_ = a.do(context.Background(), func(*state) {
-					n.records.Settle(c.Counter.Incarnation)
+					n.records.FinishReissue(c.Counter.Incarnation)
 				})
 			}()
 			wait, cancel := context.WithTimeout(a.runCtx, ackTimeout)
@@ -195,7 +195,7 @@ func (p *recordPublisher) saveUntilDone(ctx context.Context, c Change) bool {
 			return true
 		}
 		p.Log.Error("failed to save reissued records; retrying", "network", c.Network, "err", err)
-		if pause(ctx, maintenanceInterval); ctx.Err() != nil {
+		if sleep(ctx, maintenanceInterval); ctx.Err() != nil {
 			return false
 		}
 	}
@@ -213,7 +213,7 @@ func (p *recordPublisher) compact(ctx context.Context, id overlay.NetworkID) err
 			c, lease = n.change(), n.leases[st.Self]
 		}
 	}); e != nil || len(done.Statements) == 0 {
-		return first(e, err)
+		return firstError(e, err)
 	}
 	c.Records, c.Floor = done.Statements, done.Floor
 	if err == nil {

@@ -26,9 +26,9 @@ func (a *Agent) Release(
 	reply.InUse = map[netip.Addr]string{}
 	reply.Release, err = a.leases.release(ctx, r.Network,
 		func(st *state, n *network) (ranges []overlay.GrantedRange) {
-			shortfall := n.held.Shortfall(n.def, r.Want, st.endpoints.used(r.Network))
+			shortfall := n.addrs.Shortfall(n.def, r.Want, st.endpoints.usedAddrs(r.Network))
 			st.reclaimLostAddresses(n, shortfall, r.Addrs)
-			ranges, reply.InUse = n.held.Releasable(r, st.endpoints.used(r.Network))
+			ranges, reply.InUse = n.addrs.Releasable(r, st.endpoints.usedAddrs(r.Network))
 			return ranges
 		})
 	return reply, err
@@ -44,7 +44,7 @@ func (a *Agent) maintainLeases(ctx context.Context) {
 			for id, n := range st.networks {
 				if n.def.ID != "" {
 					for _, e := range st.endpoints.lost(id) {
-						if time.Since(time.Unix(e.Lost, 0)) >= lostEndpointTTL {
+						if time.Since(time.Unix(e.LostAt, 0)) >= lostEndpointTTL {
 							st.dropLost(e)
 						}
 					}
@@ -70,7 +70,7 @@ func (a *Agent) maintainLeases(ctx context.Context) {
 // ConfirmNodeRemoved returns nil once the kernel has no entries that point to a removed node. It
 // fails while the node has not fetched a network's records, because stale entries are kept until
 // then.
-func (a *Agent) Forgot(ctx context.Context, node overlay.NodeID) error {
+func (a *Agent) ConfirmNodeRemoved(ctx context.Context, node overlay.NodeID) error {
 	var gen uint64
 	removed, partial := false, ""
 	if err := a.do(ctx, func(st *state) {

@@ -14,8 +14,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/leases"
 )
 
-// held counts a lease's addresses of a family.
-func held(l overlay.Lease, v4 bool) (n int) {
+// countAddrs counts a lease's addresses of a family.
+func countAddrs(l overlay.Lease, v4 bool) (n int) {
 	for _, g := range l.Grants {
 		for ip := g.First; ip.Is4() == v4 && g.Has(ip); ip = ip.Next() {
 			n++
@@ -38,10 +38,10 @@ func (env *world) set(f func()) {
 
 // After 55 of 60 workloads are detached, idle addresses are released within two minutes, and those
 // in use are not.
-func TestALeaseShrinks(t *testing.T) {
+func TestLeaseShrinks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newWorld()
-		env.size, env.limit = 72, 72
+		env.size, env.addrLimit = 72, 72
 		a, stop := start(t, env)
 		inUse := map[string]netip.Addr{}
 		for i := range 60 {
@@ -52,7 +52,7 @@ func TestALeaseShrinks(t *testing.T) {
 			}
 		}
 		time.Sleep(5 * time.Minute)
-		if n := held(env.leased(), true); n != 72 {
+		if n := countAddrs(env.leased(), true); n != 72 {
 			t.Errorf("with 60 workloads attached, %d addresses are leased; want 72", n)
 		}
 		for i := range 60 {
@@ -65,7 +65,7 @@ func TestALeaseShrinks(t *testing.T) {
 		}
 		time.Sleep(2 * time.Minute)
 		for _, v4 := range []bool{true, false} {
-			if n := held(env.leased(), v4); n > 5+2*5+leases.Reserve+3 || n < 5+leases.Reserve {
+			if n := countAddrs(env.leased(), v4); n > 5+2*5+leases.Reserve+3 || n < 5+leases.Reserve {
 				t.Errorf("with 5 workloads attached, %d addresses are leased; want only the headroom and reserve", n)
 			}
 		}
@@ -95,7 +95,7 @@ func TestALeaseShrinks(t *testing.T) {
 func TestReleasedAddressesAreNotUsed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newWorld()
-		env.size, env.limit = 6, 6 // .2 to .7
+		env.size, env.addrLimit = 6, 6 // .2 to .7
 		a, stop := start(t, env)
 		attach(t, a, "a")
 		<-env.publishedCh
@@ -103,7 +103,7 @@ func TestReleasedAddressesAreNotUsed(t *testing.T) {
 		if err != nil || r.Release == nil {
 			t.Fatalf("Release = %+v, %v; want a release", r, err)
 		}
-		env.set(func() { env.down = true })
+		env.set(func() { env.managersDown = true })
 		stop()
 		a, _ = start(t, env)
 		for _, name := range []string{"b", "c"} {
@@ -115,9 +115,9 @@ func TestReleasedAddressesAreNotUsed(t *testing.T) {
 		if d, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "d", Network: "blue"}); err == nil {
 			t.Errorf("a fourth workload got %s from a lease of three addresses", d.Endpoint.IPv4)
 		}
-		env.set(func() { env.down, env.limit = false, 3 }) // other nodes have leased the rest
+		env.set(func() { env.managersDown, env.addrLimit = false, 3 }) // other nodes have leased the rest
 		time.Sleep(2 * maintenanceInterval)
-		if n := held(env.leased(), true); n != 3 {
+		if n := countAddrs(env.leased(), true); n != 3 {
 			t.Errorf("%d addresses are leased, want 3", n)
 		}
 		env.set(func() {
@@ -130,7 +130,7 @@ func TestReleasedAddressesAreNotUsed(t *testing.T) {
 
 func TestReleaseSpecificAddresses(t *testing.T) {
 	env := newWorld()
-	env.size, env.limit = 6, 6
+	env.size, env.addrLimit = 6, 6
 	a, _ := start(t, env)
 	e := attach(t, a, "a")
 	idle := netip.MustParseAddr("10.20.0.5")
@@ -150,7 +150,7 @@ func TestReleaseSpecificAddresses(t *testing.T) {
 // If a release cannot be saved, the node keeps the address.
 func TestReleaseOnAFullDisk(t *testing.T) {
 	env := newWorld()
-	env.size, env.limit = 2, 2
+	env.size, env.addrLimit = 2, 2
 	a, _ := start(t, env)
 	attach(t, a, "a")
 	env.set(func() { env.saveErr = errors.New("no space left on device") })
@@ -179,7 +179,7 @@ func TestRemovalIsConfirmedOnlyAfterSync(t *testing.T) {
 			a, stop = start(t, env)
 			defer stop()
 			time.Sleep(time.Second)
-			if err := a.Forgot(t.Context(), other); (overlay.KindOf(err) == overlay.Unavailable) != partial {
+			if err := a.ConfirmNodeRemoved(t.Context(), other); (overlay.KindOf(err) == overlay.Unavailable) != partial {
 				t.Errorf("with partial records = %v: ConfirmNodeRemoved returned %v", partial, err)
 			}
 		})

@@ -18,14 +18,14 @@ func TestIPAMPluginLeaseHasNoSpares(t *testing.T) {
 		expect := func(when string, grants, leased int) {
 			t.Helper()
 			env.set(func() {
-				if n := held(env.lease, true); env.grants != grants || n != leased {
+				if n := countAddrs(env.lease, true); env.grants != grants || n != leased {
 					t.Errorf("%s: %d grants and %d addresses, want %d and %d", when, env.grants, n, grants, leased)
 				}
 			})
 		}
 		web := attachIn(t, a, "web", "/web")
 		expect("one workload", 1, 1)
-		env.set(func() { env.inodes["/web"] = gone })
+		env.set(func() { env.inodes["/web"] = noInode })
 		time.Sleep(2 * time.Second)
 		db := attach(t, a, "db")
 		expect("the first is lost", 2, 2)
@@ -34,7 +34,7 @@ func TestIPAMPluginLeaseHasNoSpares(t *testing.T) {
 				t.Errorf("the address was requested with MAC %s, but the endpoint has %s", env.grantMAC, db.MAC)
 			}
 		})
-		if lost := env.row(t, a, "web"); lost.State != overlay.EndpointLost || lost.IPv4 != web.IPv4 || db.IPv4 == web.IPv4 {
+		if lost := env.endpoint(t, a, "web"); lost.State != overlay.EndpointLost || lost.IPv4 != web.IPv4 || db.IPv4 == web.IPv4 {
 			t.Errorf("web had %s and is %+v; db has %s", web.IPv4, lost, db.IPv4)
 		}
 		if err := detach(t.Context(), a, "db", ""); err != nil {

@@ -20,11 +20,11 @@ func (a *Agent) Reserve(
 		if err != nil || requested.IsValid() || segment == "" || tries == maxAddressTries {
 			return ip, err // a requested address is checked when it is used
 		}
-		if err := a.Datapath.Unclaimed(segment, ip); !a.leases.noteForeign(ctx, id,
+		if err := a.Datapath.CheckAddressConflict(segment, ip); !a.leases.noteForeign(ctx, id,
 			[]netip.Addr{ip}, err) {
 			return ip, nil
 		}
-		if err := a.Return(ctx, id, ip); err != nil {
+		if err := a.Unreserve(ctx, id, ip); err != nil {
 			return ip, err
 		}
 	}
@@ -44,19 +44,19 @@ func (a *Agent) reserve(
 	if _, err := a.leases.enter(ctx, r); err != nil {
 		return ip, "", err
 	}
-	err = a.leases.with(ctx, id, r, func(st *state) error {
+	err = a.leases.withAddresses(ctx, id, r, func(st *state) error {
 		n := st.network(id)
 		if n.def.ID == "" {
 			return overlay.Errorf(overlay.NotFound, "network %s has been removed", id.Short())
 		}
-		if err := admission.Active(st.Facts.Facts().Nodes[st.Self], n.def); err != nil {
+		if err := admission.CheckAvailability(st.Facts.Facts().Nodes[st.Self], n.def); err != nil {
 			return err
 		}
 		if requested.IsValid() { // an explicit request takes precedence over a lost endpoint
 			st.reclaimRequested(n, "", []netip.Addr{requested})
 		}
-		err := st.reclaiming(n, func(used leases.Used) (err error) {
-			ip, err = n.held.Reserve(n.def, v4, requested, used, time.Now())
+		err := st.withReclaim(n, func(used leases.Used) (err error) {
+			ip, err = n.addrs.Reserve(n.def, v4, requested, used, time.Now())
 			return err
 		})
 		if err == nil {
@@ -70,11 +70,11 @@ func (a *Agent) reserve(
 	return ip, segment, err
 }
 
-// Return cancels a reservation. It has no effect on an endpoint that uses the address.
-func (a *Agent) Return(ctx context.Context, id overlay.NetworkID, ip netip.Addr) error {
+// Unreserve cancels a reservation. It has no effect on an endpoint that uses the address.
+func (a *Agent) Unreserve(ctx context.Context, id overlay.NetworkID, ip netip.Addr) error {
 	return a.do(ctx, func(st *state) {
-		if n := st.networks[id]; n != nil && n.held.Unreserve(ip) {
-			n.held.MarkReleased([]netip.Addr{ip})
+		if n := st.networks[id]; n != nil && n.addrs.Unreserve(ip) {
+			n.addrs.MarkReleased([]netip.Addr{ip})
 		}
 	})
 }

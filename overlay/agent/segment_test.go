@@ -9,8 +9,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// onSegment returns a world whose network blue is a macvlan on eth0.
-func onSegment() *world {
+// newMacvlanEnv returns a world whose network blue is a macvlan on eth0.
+func newMacvlanEnv() *world {
 	env := newWorld()
 	env.def.Driver, env.def.Options = overlay.DriverMacvlan, map[string]string{"parent": "eth0"}
 	return env
@@ -19,19 +19,19 @@ func onSegment() *world {
 // Other machines on a segment may use leased addresses. An attach skips them silently unless it
 // requested one.
 func TestAttachSkipsAddressesUsedOnSegment(t *testing.T) {
-	env := onSegment()
+	env := newMacvlanEnv()
 	for _, ip := range []string{"10.20.0.2", "10.20.0.3", "fd00:20::4", "10.20.0.5"} { // covers the whole first lease
-		env.claimed = append(env.claimed, netip.MustParseAddr(ip))
+		env.usedOnSegment = append(env.usedOnSegment, netip.MustParseAddr(ip))
 	}
 	a, _ := start(t, env)
 	if got := attach(t, a, "web"); got.IPv4.String() != "10.20.0.6/24" || got.IPv6.String() != "fd00:20::6/64" {
 		t.Errorf("got addresses %s and %s, want the first unused ones (.6 and ::6)", got.IPv4, got.IPv6)
 	}
-	env.set(func() { env.claimed = append(env.claimed, netip.MustParseAddr("10.20.0.7")) })
+	env.set(func() { env.usedOnSegment = append(env.usedOnSegment, netip.MustParseAddr("10.20.0.7")) })
 	if ip, err := a.Reserve(t.Context(), blue, true, netip.Addr{}); ip.String() != "10.20.0.8" || err != nil {
 		t.Errorf("Reserve = %s, %v; want 10.20.0.8", ip, err)
 	}
-	_, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "db", Network: "blue", IP: env.claimed[0]})
+	_, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "db", Network: "blue", IP: env.usedOnSegment[0]})
 	if err == nil || !strings.Contains(err.Error(), "10.20.0.2 is in use") {
 		t.Errorf("requesting a used address: got %v", err)
 	}
@@ -40,7 +40,7 @@ func TestAttachSkipsAddressesUsedOnSegment(t *testing.T) {
 // Probing from a parent interface does not detect its own subinterfaces, so the agent must track
 // their addresses.
 func TestAddressesAreUniquePerParent(t *testing.T) {
-	env := onSegment()
+	env := newMacvlanEnv()
 	a, _ := start(t, env)
 	err := a.do(t.Context(), func(st *state) {
 		st.network("red").def = overlay.Network{ID: "red", NetworkSpec: env.def.NetworkSpec}

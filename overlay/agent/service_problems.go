@@ -15,8 +15,8 @@ func (a *Agent) ServiceProblems(ctx context.Context) (lines []string) {
 	_ = a.do(ctx, func(st *state) {
 		for _, n := range st.networks {
 			// Backends are tracked only while the network is set up on this node.
-			if st.endpoints.inNetwork(n.def.ID) && !n.isUnsettled() {
-				lines = append(lines, withoutBackends(n.def.Name, n.services.found)...)
+			if st.endpoints.anyReadyIn(n.def.ID) && !n.isUnsettled() {
+				lines = append(lines, withoutBackends(n.def.Name, n.services.current)...)
 			}
 		}
 		for _, e := range st.endpoints {
@@ -34,12 +34,12 @@ func (a *Agent) ServiceProblems(ctx context.Context) (lines []string) {
 
 // namesUnknownService reports whether the endpoint names a service that its network does not have.
 func (e *endpoint) namesUnknownService(n *network) bool {
-	return e.Service != "" && !slices.ContainsFunc(n.services.found,
+	return e.Service != "" && !slices.ContainsFunc(n.services.current,
 		func(s *services.Service) bool { return s.Name == e.Service })
 }
 
-// inNetwork reports whether a ready endpoint is in the network.
-func (all endpoints) inNetwork(id overlay.NetworkID) bool {
+// anyReadyIn reports whether a ready endpoint is in the network.
+func (all endpoints) anyReadyIn(id overlay.NetworkID) bool {
 	for _, e := range all {
 		if e.Network == id && e.state == overlay.EndpointReady {
 			return true

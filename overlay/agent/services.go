@@ -18,8 +18,8 @@ type serviceState struct {
 	input      services.Input
 	source     *overlay.ClusterState // the cluster state that input was built from
 	finder     services.Finder
-	found      []*services.Service // the finder's latest result
-	balanced   plan.VIPSet
+	current    []*services.Service // the finder's latest result
+	vipSet     plan.VIPSet
 	affine     plan.AffinityVIPs
 	nextReplan time.Time // when the next replan for a slow start is due
 }
@@ -56,14 +56,14 @@ func (s *serviceState) next(
 ) []*services.Service {
 	in := s.input
 	in.Records, in.Nodes, in.Suspended = records, s.source.Nodes, suspended
-	s.found = s.finder.Next(in)
-	return s.found
+	s.current = s.finder.Next(in)
+	return s.current
 }
 
 // vips returns the VIPs of the services, with their backends.
 func (s *serviceState) vips(found []*services.Service) []*datapath.VIP {
-	s.balanced = s.balanced.Update(found)
-	return s.balanced.VIPs
+	s.vipSet = s.vipSet.Update(found)
+	return s.vipSet.VIPs
 }
 
 // findBackends returns a network's services with their backends. Changes to local endpoints take
@@ -72,7 +72,7 @@ func (st *state) findBackends(
 	n *network, local []*endpoint, claims []*overlay.Claim,
 ) []*services.Service {
 	if n.services.update(st.Facts.Facts(), n.def.ID); len(n.services.input.Services) == 0 {
-		n.services.found = nil
+		n.services.current = nil
 		return nil
 	}
 	records := make([]*overlay.Record, 0, len(claims)+len(local))
@@ -117,13 +117,13 @@ func (s *serviceState) awaitSlowStart(st *state) {
 	}
 	s.nextReplan = due
 	st.spawn(func(a *Agent) {
-		pause(a.runCtx, time.Until(due))
+		sleep(a.runCtx, time.Until(due))
 		_ = a.do(a.runCtx, func(st *state) { st.replan() })
 	})
 }
 
 // isUnsettled reports whether backends may be missing, as they are just after a start.
-func (n *network) isUnsettled() bool { return !n.synced && time.Since(n.since) < settleTime }
+func (n *network) isUnsettled() bool { return !n.synced && time.Since(n.created) < settleTime }
 
 // servicesOf returns the services of a network, sorted by name. If e is not nil, it returns only
 // those that select e.
@@ -151,6 +151,6 @@ func (e *endpoint) isExposed(f *overlay.ClusterState) bool {
 // hasClients reports whether the endpoint may have inbound connections to drain. Without published
 // ports, that requires another endpoint or participant in its network.
 func (all endpoints) hasClients(e *endpoint, n *network, f *overlay.ClusterState) bool {
-	alone := len(n.leases) <= 1 && all.isAlone(e)
+	alone := len(n.leases) <= 1 && all.isOnlyEndpoint(e)
 	return len(e.Publish) > 0 || !alone && e.isExposed(f)
 }

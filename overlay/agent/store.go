@@ -35,9 +35,9 @@ type Change struct {
 	Floor   overlay.Version // records up to this version are deleted
 	Put     *Row
 	Delete  []overlay.EndpointID
-	// Forget deletes the network's counter, rows and records.
-	Forget   bool
-	Released *[]overlay.GrantedRange // if set, replaces the released addresses
+	// DeleteNetwork deletes the network's counter, rows and records.
+	DeleteNetwork bool
+	Released      *[]overlay.GrantedRange // if set, replaces the released addresses
 }
 
 // Row is the stored form of a local endpoint.
@@ -66,13 +66,13 @@ type Row struct {
 	Allow            overlay.Allowance `json:"allow,omitzero"`
 	Taken            []overlay.Taken   `json:"taken,omitempty"`
 	PID              int               `json:"pid,omitempty"` // the process whose exit detaches it
-	Started          uint64            `json:"started,omitempty"`
+	PIDStartTime     uint64            `json:"started,omitempty"`
 	Host             bool              `json:"host,omitempty"` // Namespace is the host's
 	// Priority is the priority of the default route through this endpoint.
 	Priority int    `json:"gwPriority,omitempty"`
-	Boot     string `json:"boot,omitempty"` // boot ID at the time of the attach
-	// Lost is when Namespace was found to be gone, in Unix seconds, or 0.
-	Lost   int64          `json:"lost,omitempty"`
+	BootID   string `json:"boot,omitempty"` // boot ID at the time of the attach
+	// LostAt is when Namespace was found to be gone, in Unix seconds, or 0.
+	LostAt int64          `json:"lost,omitempty"`
 	Check  overlay.Health `json:"check,omitzero"`   // in addition to the checks of its services
 	Health string         `json:"health,omitempty"` // as last published
 	Since  int64          `json:"since,omitempty"`  // when Health changed, in Unix seconds

@@ -13,12 +13,12 @@ import (
 
 // diedInReboot reports whether the endpoint depends on a namespace or a process of an earlier boot.
 func (e *endpoint) diedInReboot(boot string) bool {
-	return e.Boot != boot && (e.hasExternalNamespace() || e.PID != 0)
+	return e.BootID != boot && (e.hasExternalNamespace() || e.PID != 0)
 }
 
-// noticeDeadHolders finds workloads that ended since the last periodic check and may hold something
+// detectDeadEndpoints finds workloads that ended since the last periodic check and may hold something
 // that the request needs. A runtime can replace a container faster than that.
-func (l *loop) noticeDeadHolders(ctx context.Context, r overlay.AttachRequest) {
+func (l *loop) detectDeadEndpoints(ctx context.Context, r overlay.AttachRequest) {
 	if len(requestedAddrs(r)) > 0 || !r.MAC.IsZero() || len(r.Publish) > 0 {
 		l.checkNamespaces(ctx, "")
 		return

@@ -10,7 +10,7 @@ import (
 )
 
 // exclusiveRequest returns a request that specifies every resource that an endpoint can hold.
-func demanding(name string) overlay.AttachRequest {
+func exclusiveRequest(name string) overlay.AttachRequest {
 	return overlay.AttachRequest{
 		Name: name, Network: "blue", Netns: "/pod", IfName: "net1", Aliases: []string{"shop"},
 		IP: netip.MustParseAddr("10.20.0.3"), IP6: netip.MustParseAddr("fd00:20::3"),
@@ -37,9 +37,9 @@ func (s delayedStore) Save(c Change) error {
 
 func TestSuccessorAfterReboot(t *testing.T) {
 	predecessors := map[string]func(*testing.T, *world, *Agent){
-		"container": func(t *testing.T, _ *world, a *Agent) { mustAttach(t, a, demanding("old")) },
+		"container": func(t *testing.T, _ *world, a *Agent) { mustAttach(t, a, exclusiveRequest("old")) },
 		"heddle run": func(t *testing.T, _ *world, a *Agent) {
-			r := demanding("old")
+			r := exclusiveRequest("old")
 			r.Netns, r.Session = "", 4711
 			mustAttach(t, a, r)
 		},
@@ -55,7 +55,7 @@ func TestSuccessorAfterReboot(t *testing.T) {
 					env.boot = "b2"
 					a, stop = startWithStore(t, env, delayedStore{env})
 					defer stop()
-					r := demanding(name)
+					r := exclusiveRequest(name)
 					if e := mustAttach(t, a, r); e.IPv4.Addr() != r.IP || e.MAC != r.MAC || len(e.Publish) != 1 {
 						t.Errorf("got %+v, want %+v", e, r)
 					}
@@ -74,7 +74,7 @@ func TestReserveAfterReboot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newWorld()
 		a, stop := start(t, env)
-		old := mustAttach(t, a, demanding("old"))
+		old := mustAttach(t, a, exclusiveRequest("old"))
 		stop()
 		env.boot = "b2"
 		a, stop = startWithStore(t, env, delayedStore{env})
@@ -90,9 +90,9 @@ func TestSuccessorBeforeTheLossIsNoticed(t *testing.T) {
 		env := newWorld()
 		a, stop := start(t, env)
 		defer stop()
-		mustAttach(t, a, demanding("old"))
+		mustAttach(t, a, exclusiveRequest("old"))
 		env.set(func() { env.inodes["/pod"] = 8 })
-		mustAttach(t, a, demanding("new"))
+		mustAttach(t, a, exclusiveRequest("new"))
 	})
 }
 

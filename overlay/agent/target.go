@@ -16,18 +16,18 @@ import (
 // target is the location of a workload and what was found there.
 type target struct {
 	admission.Place
-	links   []string        // interfaces in its namespace
-	session int             // the process whose exit detaches it, or 0
-	start   uint64          // start time of that process
-	bound   []datapath.Port // the host's listening ports, if ports are to be published
-	routes  []netip.Prefix  // the host's routes, if the host itself is to be attached
+	links        []string        // interfaces in its namespace
+	session      int             // the process whose exit detaches it, or 0
+	sessionStart uint64          // start time of that process
+	listening    []datapath.Port // the host's listening ports, if ports are to be published
+	routes       []netip.Prefix  // the host's routes, if the host itself is to be attached
 }
 
 // findTarget locates and inspects the request's workload, outside the loop. A workload has one
 // location, so an attach to an additional network reuses it.
 func (a *Agent) findTarget(ctx context.Context, r overlay.AttachRequest) (t target, err error) {
 	explicit := r.Host || r.PID != 0 || r.Netns != "" || r.Sandbox != "" || r.Tap.Name != ""
-	a.noticeDeadHolders(ctx, r)
+	a.detectDeadEndpoints(ctx, r)
 	var current *target
 	if err := a.do(ctx, func(st *state) { current = st.endpoints.target(r.Name) }); err != nil {
 		return t, err
@@ -99,10 +99,10 @@ func (c *common) inspectTarget(t *target, r overlay.AttachRequest) (err error) {
 	}
 	if r.Session != 0 {
 		t.session = r.Session
-		t.start, err = c.Processes.Started(r.Session)
+		t.sessionStart, err = c.Processes.Started(r.Session)
 	}
 	if err == nil && len(r.Publish) > 0 && !r.PortsReserved {
-		t.bound, err = c.Datapath.ListeningPorts()
+		t.listening, err = c.Datapath.ListeningPorts()
 	}
 	if err == nil && r.Host {
 		t.routes, err = c.Datapath.Routes()

@@ -19,7 +19,7 @@ var churn = flag.Int("churn", 3000, "number of workloads to attach and detach in
 // peerView models the records that another node holds if no message is lost.
 type peerView struct {
 	t     *testing.T
-	most  int
+	peak  int
 	floor overlay.Version
 	held  map[overlay.EndpointID]overlay.Record
 }
@@ -42,7 +42,7 @@ func (peer *peerView) receive(env *world) {
 		}
 		env.published = nil
 	})
-	peer.most = max(peer.most, len(peer.held))
+	peer.peak = max(peer.peak, len(peer.held))
 }
 
 // live returns the workloads that the peer considers live.
@@ -67,8 +67,8 @@ func cycle(t *testing.T, a *Agent, n int) {
 	}
 }
 
-// kept returns the number of records in the agent's log.
-func kept(t *testing.T, a *Agent) (n int) {
+// logSize returns the number of records in the agent's log.
+func logSize(t *testing.T, a *Agent) (n int) {
 	t.Helper()
 	if err := a.do(t.Context(), func(st *state) { n = len(st.networks[blue].records.All()) }); err != nil {
 		t.Fatal(err)
@@ -76,8 +76,8 @@ func kept(t *testing.T, a *Agent) (n int) {
 	return n
 }
 
-// listen drains the channel of published records until the test ends.
-func (env *world) listen(t *testing.T) {
+// discardPublished drains the channel of published records until the test ends.
+func (env *world) discardPublished(t *testing.T) {
 	end := make(chan struct{})
 	var g sync.WaitGroup
 	g.Go(func() {
@@ -97,8 +97,8 @@ func (env *world) listen(t *testing.T) {
 func TestTombstonesAreCompacted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newWorld()
-		env.floors = true
-		env.listen(t)
+		env.peerCompacts = true
+		env.discardPublished(t)
 		a, stop := start(t, env)
 		peer := peerView{t: t, held: map[overlay.EndpointID]overlay.Record{}}
 		var want []string
@@ -126,8 +126,8 @@ func TestTombstonesAreCompacted(t *testing.T) {
 		if peer.receive(env); !slices.Equal(peer.live(), append([]string{"after"}, want...)) {
 			t.Errorf("after a restart the peer sees %v", peer.live())
 		}
-		if n := kept(t, a); peer.most > 2*records.KeptTombstones+200 || n > 2*records.KeptTombstones+200 {
-			t.Errorf("the peer held up to %d records and this node holds %d; want both bounded", peer.most, n)
+		if n := logSize(t, a); peer.peak > 2*records.KeptTombstones+200 || n > 2*records.KeptTombstones+200 {
+			t.Errorf("the peer held up to %d records and this node holds %d; want both bounded", peer.peak, n)
 		}
 	})
 }
@@ -136,17 +136,17 @@ func TestTombstonesAreCompacted(t *testing.T) {
 func TestNoCompactionWithOldPeers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newWorld()
-		env.listen(t)
+		env.discardPublished(t)
 		a, stop := start(t, env)
 		defer stop()
 		cycle(t, a, 1000)
 		time.Sleep(2 * maintenanceInterval)
-		if n := kept(t, a); n != 1000 {
+		if n := logSize(t, a); n != 1000 {
 			t.Errorf("%d tombstones are left of 1000", n)
 		}
-		env.set(func() { env.floors = true })
+		env.set(func() { env.peerCompacts = true })
 		time.Sleep(2 * maintenanceInterval)
-		if n := kept(t, a); n > records.KeptTombstones+1 {
+		if n := logSize(t, a); n > records.KeptTombstones+1 {
 			t.Errorf("%d tombstones are left after all peers support compaction", n)
 		}
 	})
@@ -157,13 +157,13 @@ func TestCompactionDuringAttach(t *testing.T) {
 	for _, outcome := range []error{nil, errKilled} {
 		synctest.Test(t, func(t *testing.T) {
 			env := newWorld()
-			env.floors = true
-			env.listen(t)
+			env.peerCompacts = true
+			env.discardPublished(t)
 			a, stop := start(t, env)
 			defer stop()
 			peer := peerView{t: t, held: map[overlay.EndpointID]overlay.Record{}}
 			cycle(t, a, 300)
-			held, free := env.slowDown(func(c Change) bool { return c.Put != nil && c.Put.Workload == "slow" })
+			held, free := env.blockWrites(func(c Change) bool { return c.Put != nil && c.Put.Workload == "slow" })
 			attached := make(chan error, 1)
 			go func() {
 				_, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "slow", Network: "blue"})
@@ -197,8 +197,8 @@ func TestCompactionDuringAttach(t *testing.T) {
 func TestTombstonesOnAFullDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newWorld()
-		env.floors = true
-		env.listen(t)
+		env.peerCompacts = true
+		env.discardPublished(t)
 		a, stop := start(t, env)
 		defer stop()
 		attach(t, a, "stays")
@@ -212,7 +212,7 @@ func TestTombstonesOnAFullDisk(t *testing.T) {
 			env.saveErr = nil
 		})
 		time.Sleep(maintenanceInterval)
-		if n := kept(t, a); n > records.KeptTombstones+2 {
+		if n := logSize(t, a); n > records.KeptTombstones+2 {
 			t.Errorf("%d records remain after the compaction was retried", n)
 		}
 	})

@@ -17,23 +17,23 @@ import (
 func (st *state) reconcileLease(f *overlay.ClusterState, n *network) bool {
 	id := n.def.ID
 	_, leased := f.Leases[id][st.Self]
-	if leased && n.compared {
+	if leased && n.leaseChecked {
 		return true
 	}
 	_, exists := f.Network(id)
 	if !exists || st.removed || n.def.Scope() == overlay.ScopeNode {
 		return false
 	}
-	if len(st.endpoints.used(id)) == 0 {
-		n.compared = leased
+	if len(st.endpoints.usedAddrs(id)) == 0 {
+		n.leaseChecked = leased
 		return false
 	}
 	if !leased {
 		n.leases, n.revision = f.Leases[id], f.Since(n.def)
-		n.held.Update(overlay.Lease{})
+		n.addrs.Update(overlay.Lease{})
 	}
 	missing := st.unleased(n)
-	if n.compared = len(missing) == 0; !n.compared && !n.reclaiming {
+	if n.leaseChecked = len(missing) == 0; !n.leaseChecked && !n.reclaiming {
 		n.reclaiming = true
 		st.spawn(func(a *Agent) { a.reclaimAddresses(n, id, missing) })
 	}
@@ -53,15 +53,15 @@ func (a *Agent) reclaimAddresses(n *network, id overlay.NetworkID, missing []net
 		}
 	}
 	_ = a.do(a.runCtx, func(st *state) {
-		n.reclaiming, n.compared = false, !retry
+		n.reclaiming, n.leaseChecked = false, !retry
 		st.replan()
 	})
 }
 
 // unleased returns the addresses that local workloads use but that are not in the node's lease.
 func (st *state) unleased(n *network) (missing []netip.Addr) {
-	for ip := range st.endpoints.used(n.def.ID) {
-		if !n.held.Has(ip) {
+	for ip := range st.endpoints.usedAddrs(n.def.ID) {
+		if !n.addrs.Has(ip) {
 			missing = append(missing, ip)
 		}
 	}
@@ -74,7 +74,7 @@ func (st *state) unleasedLines() (lines []string) {
 	for _, e := range st.endpoints {
 		n := st.networks[e.Network]
 		for _, ip := range e.IPs {
-			if n != nil && !n.held.Has(ip) {
+			if n != nil && !n.addrs.Has(ip) {
 				lines = append(lines, fmt.Sprintf(
 					"workload %s has address %s in network %s, which is no longer leased to this node; detach it and attach it again",
 					e.Workload, ip, n.def.Name))

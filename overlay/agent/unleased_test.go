@@ -12,7 +12,7 @@ import (
 
 // If the managers lose this node's lease, it requests its workloads' addresses again. Until it has
 // them, it reports the problem and allocates nothing from the old lease.
-func TestManagersHaveLostALease(t *testing.T) {
+func TestLostLeaseIsRequestedAgain(t *testing.T) {
 	env := newWorld()
 	a, _ := start(t, env)
 	web := attach(t, a, "web")
@@ -24,7 +24,7 @@ func TestManagersHaveLostALease(t *testing.T) {
 			f := *env.facts
 			f.Revision += 1 << 32
 			f.Catalog = immutable.Of(map[overlay.NetworkID]overlay.Network{blue: env.def})
-			env.facts, env.down = &f, down
+			env.facts, env.managersDown = &f, down
 			env.lease = overlay.Lease{V: 1, Place: place, Network: blue, Node: self, Key: nodeKey.Public().(ed25519.PublicKey)}
 		})
 		_ = a.do(t.Context(), func(st *state) { st.applyClusterState() })

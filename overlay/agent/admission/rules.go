@@ -119,10 +119,10 @@ func checkAllowance(a Attach) error {
 	return nil
 }
 
-func checkAvailability(a Attach) error { return Active(a.Node, *a.Network) }
+func checkAvailability(a Attach) error { return CheckAvailability(a.Node, *a.Network) }
 
-// Active rejects new endpoints in a cluster network if the node is paused or drained.
-func Active(node overlay.Node, n overlay.Network) error {
+// CheckAvailability rejects new endpoints in a cluster network if the node is paused or drained.
+func CheckAvailability(node overlay.Node, n overlay.Network) error {
 	if node.Availability == overlay.Active || node.Availability == "" ||
 		n.Scope() == overlay.ScopeNode {
 		return nil

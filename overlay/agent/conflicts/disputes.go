@@ -63,8 +63,8 @@ type MACs struct {
 	claims  []*overlay.Claim // from the previous call
 }
 
-// macOf is a node's claim to a MAC address.
-type macOf struct {
+// macClaim is a node's claim to a MAC address.
+type macClaim struct {
 	mac  overlay.MAC
 	node overlay.NodeID
 }
@@ -88,9 +88,9 @@ func (m *MACs) Undisputed(
 		}
 	})
 	m.claims = claims
-	first := map[macOf]overlay.NodeID{} // maps a later claim to the first claimant
-	for _, d := range m.holders.settle(r.number) {
-		first[macOf{d.what, d.late}] = d.first
+	first := map[macClaim]overlay.NodeID{} // maps a later claim to the first claimant
+	for _, d := range m.holders.resolve(r.number) {
+		first[macClaim{d.value, d.later}] = d.first
 	}
 	conflict := len(first) > 0
 	for mac := range reserved {
@@ -100,12 +100,12 @@ func (m *MACs) Undisputed(
 		return claims
 	}
 	return slices.DeleteFunc(slices.Clone(claims), func(c *overlay.Claim) bool {
-		owner, firstNode := reserved[c.Record.MAC], first[macOf{c.Record.MAC, c.Record.Owner}]
+		owner, firstNode := reserved[c.Record.MAC], first[macClaim{c.Record.MAC, c.Record.Owner}]
 		if owner == "" && firstNode == "" {
 			return false
 		}
 		if owner == "" {
-			owner = workloadWith(claims, macOf{c.Record.MAC, firstNode}) + " on " + r.facts.NodeName(firstNode)
+			owner = workloadWith(claims, macClaim{c.Record.MAC, firstNode}) + " on " + r.facts.NodeName(firstNode)
 		}
 		r.addMAC(n, &c.Record, owner)
 		return c.Record.Owner != r.self
@@ -124,7 +124,7 @@ func (r *Report) addMAC(n overlay.Network, c *overlay.Record, owner string) {
 		c.Workload, node, c.MAC, n.Name, owner, c.Workload, node)
 }
 
-func workloadWith(claims []*overlay.Claim, claim macOf) string {
+func workloadWith(claims []*overlay.Claim, claim macClaim) string {
 	for _, c := range claims {
 		if c.Record.MAC == claim.mac && c.Record.Owner == claim.node {
 			return c.Record.Workload
@@ -145,17 +145,17 @@ func (k *Keys) Undisputed(
 	r *Report, nodes map[overlay.NodeID]overlay.NodeRecord,
 ) map[overlay.NodeID]overlay.NodeRecord {
 	k.update(nodes)
-	for _, d := range k.holders.settle(r.number) {
-		first, second := r.facts.NodeName(d.first), r.facts.NodeName(d.late)
-		r.lines[claimant{node: d.late}] = fmt.Sprintf(
+	for _, d := range k.holders.resolve(r.number) {
+		first, second := r.facts.NodeName(d.first), r.facts.NodeName(d.later)
+		r.lines[claimant{node: d.later}] = fmt.Sprintf(
 			"nodes %s and %s both claim WireGuard key %s; %s had it first, so %s is unreachable in encrypted networks; run `heddle key rotate` on that node or, if it is compromised, remove it with `heddle node rm %s`",
-			first, second, d.what, first, second, second)
-		if d.late == r.self {
-			d.late = d.first
+			first, second, d.value, first, second, second)
+		if d.later == r.self {
+			d.later = d.first
 		}
-		node := nodes[d.late]
+		node := nodes[d.later]
 		node.WireGuard = nil
-		nodes[d.late] = node
+		nodes[d.later] = node
 	}
 	return nodes
 }

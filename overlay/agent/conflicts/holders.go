@@ -11,9 +11,9 @@ import (
 // it. Claims are added and removed incrementally, and claims to the zero K are ignored.
 type holders[K comparable] struct {
 	first     map[K]holder
-	rivals    map[K][]overlay.NodeID // all claimants of values with more than one claim
-	withdrawn []dispute[K]           // claims withdrawn since the last settle
-	turn      uint32                 // number of calls to settle
+	claimants map[K][]overlay.NodeID // all claimants of values with more than one claim
+	withdrawn []conflict[K]          // claims withdrawn since the last settle
+	round     uint32                 // number of calls to settle
 }
 
 // holder is the node that holds a value, and the round in which it acquired it.
@@ -22,10 +22,10 @@ type holder struct {
 	since uint32
 }
 
-// dispute is a node's claim to a value that another node had first.
-type dispute[K comparable] struct {
-	what        K
-	first, late overlay.NodeID
+// conflict is a node's claim to a value that another node had first.
+type conflict[K comparable] struct {
+	value        K
+	first, later overlay.NodeID
 }
 
 // add records a node's claim to a value.
@@ -35,16 +35,16 @@ func (h *holders[K]) add(value K, node overlay.NodeID) {
 		return
 	}
 	if h.first == nil {
-		h.first, h.rivals = map[K]holder{}, map[K][]overlay.NodeID{}
+		h.first, h.claimants = map[K]holder{}, map[K][]overlay.NodeID{}
 	}
 	current, held := h.first[value]
 	switch {
 	case !held:
-		h.first[value] = holder{node, h.turn}
-	case h.rivals[value] == nil:
-		h.rivals[value] = []overlay.NodeID{current.node, node}
+		h.first[value] = holder{node, h.round}
+	case h.claimants[value] == nil:
+		h.claimants[value] = []overlay.NodeID{current.node, node}
 	default:
-		h.rivals[value] = append(h.rivals[value], node)
+		h.claimants[value] = append(h.claimants[value], node)
 	}
 }
 
@@ -53,7 +53,7 @@ func (h *holders[K]) add(value K, node overlay.NodeID) {
 func (h *holders[K]) remove(value K, node overlay.NodeID) {
 	var zero K
 	if value != zero {
-		h.withdrawn = append(h.withdrawn, dispute[K]{what: value, late: node})
+		h.withdrawn = append(h.withdrawn, conflict[K]{value: value, later: node})
 	}
 }
 
@@ -63,40 +63,40 @@ func (h *holders[K]) has(value K) bool {
 	return held
 }
 
-// settle applies withdrawals and returns the current disputes. If claims arrive together, as after
+// resolve applies withdrawals and returns the current disputes. If claims arrive together, as after
 // a restart, the node with the lowest number wins because it joined first.
-func (h *holders[K]) settle(number func(overlay.NodeID) uint32) (disputes []dispute[K]) {
+func (h *holders[K]) resolve(number func(overlay.NodeID) uint32) (disputes []conflict[K]) {
 	for _, w := range h.withdrawn {
-		if all := h.rivals[w.what]; len(all) > 0 {
-			i := slices.Index(all, w.late)
-			h.rivals[w.what] = slices.Delete(all, i, i+1)
+		if all := h.claimants[w.value]; len(all) > 0 {
+			i := slices.Index(all, w.later)
+			h.claimants[w.value] = slices.Delete(all, i, i+1)
 		} else {
-			delete(h.first, w.what)
+			delete(h.first, w.value)
 		}
 	}
 	h.withdrawn = nil
-	for value, all := range h.rivals {
+	for value, all := range h.claimants {
 		if len(all) == 0 {
-			delete(h.rivals, value)
+			delete(h.claimants, value)
 			delete(h.first, value)
 			continue
 		}
 		current := h.first[value]
-		if current.since == h.turn || !slices.Contains(all, current.node) {
+		if current.since == h.round || !slices.Contains(all, current.node) {
 			oldest := func(a, b overlay.NodeID) int { return cmp.Compare(number(a), number(b)) }
-			current = holder{slices.MinFunc(all, oldest), h.turn}
+			current = holder{slices.MinFunc(all, oldest), h.round}
 			h.first[value] = current
 		}
 		if len(all) == 1 {
-			delete(h.rivals, value)
+			delete(h.claimants, value)
 			continue
 		}
 		for i, node := range all {
 			if node != current.node && !slices.Contains(all[:i], node) {
-				disputes = append(disputes, dispute[K]{value, current.node, node})
+				disputes = append(disputes, conflict[K]{value, current.node, node})
 			}
 		}
 	}
-	h.turn++
+	h.round++
 	return disputes
 }

@@ -45,7 +45,7 @@ func TestFirstClaimantWins(t *testing.T) {
 				forEach(h.add, claims)
 			}
 			before = claims
-			disputes := h.settle(number)
+			disputes := h.resolve(number)
 			want := map[string]bool{}
 			for value, nodes := range claims {
 				if !nodes[owner[value]] {
@@ -64,7 +64,7 @@ func TestFirstClaimantWins(t *testing.T) {
 			}
 			got := map[string]bool{}
 			for _, d := range disputes {
-				got[fmt.Sprint(d.what, d.first, d.late)] = true
+				got[fmt.Sprint(d.value, d.first, d.later)] = true
 			}
 			if !maps.Equal(got, want) {
 				t.Fatalf("claims %v: disputes are %v, want %v", claims, got, want)

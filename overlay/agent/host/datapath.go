@@ -83,7 +83,7 @@ func (k Datapath) LinkNames(ns datapath.NS) ([]string, error) {
 
 func (k Datapath) LinkOf(path string, owner datapath.Owner) (datapath.NS, string, error) {
 	ns, link, err := k.Kernel.LinkOf(path, owner)
-	return lastingPath(ns), link, WithKind(err)
+	return stablePath(ns), link, WithKind(err)
 }
 
 func (k Datapath) Routes() ([]netip.Prefix, error) {
@@ -97,7 +97,7 @@ func (k Datapath) Listen(
 	return k.Kernel.Listen(ctx, at, report)
 }
 
-func (k Datapath) Unclaimed(link string, ip netip.Addr) error {
+func (k Datapath) CheckAddressConflict(link string, ip netip.Addr) error {
 	return WithKind(k.Kernel.CheckAddressConflict(link, ip))
 }
 

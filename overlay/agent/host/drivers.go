@@ -64,7 +64,7 @@ func (d Drivers) Join(
 		return link, err
 	}
 	link.Link = joined.Link
-	if !link.Fixed && joined.Prefix != "" {
+	if !link.FixedName && joined.Prefix != "" {
 		link.IfName, err = d.freeName(link.Namespace, joined.Prefix)
 	}
 	if err == nil {

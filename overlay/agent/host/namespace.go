@@ -11,9 +11,9 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// lastingPath replaces a path that reaches a namespace through another process with the path of the
+// stablePath replaces a path that reaches a namespace through another process with the path of the
 // oldest process inside it, because a container's namespace outlives its engine.
-func lastingPath(ns datapath.NS) datapath.NS {
+func stablePath(ns datapath.NS) datapath.NS {
 	if ns.Inode == 0 || !strings.HasPrefix(ns.Path, "/proc/") ||
 		strings.HasSuffix(ns.Path, "/ns/net") {
 		return ns

@@ -60,12 +60,12 @@ func (p Processes) Ended(ctx context.Context, pid int, started uint64) error {
 	}
 	stop := context.AfterFunc(ctx, func() { f.Close() })
 	defer stop()
-	return readable(ctx, f)
+	return waitReadable(ctx, f)
 }
 
-// readable waits in the runtime's poller until f is readable, which a pidfd is once its process has
+// waitReadable waits in the runtime's poller until f is readable, which a pidfd is once its process has
 // exited.
-func readable(ctx context.Context, f *os.File) error {
+func waitReadable(ctx context.Context, f *os.File) error {
 	raw, err := f.SyscallConn()
 	if err != nil {
 		return err

@@ -27,8 +27,8 @@ var (
 // Used maps the addresses of local workloads to the workloads' names.
 type Used map[netip.Addr]string
 
-// Held is the set of addresses that this node holds in one network. The zero value is empty.
-type Held struct {
+// Allocator is the set of addresses that this node holds in one network. The zero value is empty.
+type Allocator struct {
 	lease overlay.Lease
 	// released lists ranges of the lease that were released and must not be used.
 	released []overlay.GrantedRange
@@ -43,19 +43,19 @@ type Held struct {
 }
 
 // Update replaces the lease. Its index may decrease if the managers were restored from a backup.
-func (h *Held) Update(l overlay.Lease) { h.lease = l }
+func (h *Allocator) Update(l overlay.Lease) { h.lease = l }
 
 // Has reports whether ip is in the lease.
-func (h *Held) Has(ip netip.Addr) bool {
+func (h *Allocator) Has(ip netip.Addr) bool {
 	_, has := h.lease.Granted(ip)
 	return has
 }
 
 // IsEmpty reports whether the lease has no addresses.
-func (h *Held) IsEmpty() bool { return len(h.lease.Grants) == 0 }
+func (h *Allocator) IsEmpty() bool { return len(h.lease.Grants) == 0 }
 
 // usable returns the lease without the released addresses.
-func (h *Held) usable() overlay.Lease {
+func (h *Allocator) usable() overlay.Lease {
 	l := h.lease
 	if len(h.released) > 0 {
 		l.Grants, _ = overlay.Split(l.Grants, h.released)
@@ -64,7 +64,7 @@ func (h *Held) usable() overlay.Lease {
 }
 
 // holder returns the user of an address, or "" if it is idle.
-func (h *Held) holder(ip netip.Addr, used Used) string {
+func (h *Allocator) holder(ip netip.Addr, used Used) string {
 	if h.reserved[ip] {
 		return reservedFor
 	}
@@ -73,7 +73,7 @@ func (h *Held) holder(ip netip.Addr, used Used) string {
 
 // MarkReleased moves freed addresses to the end of the allocation order, because neighbors may
 // still have their old MAC addresses cached.
-func (h *Held) MarkReleased(ips []netip.Addr) {
+func (h *Allocator) MarkReleased(ips []netip.Addr) {
 	if h.lastReleased == nil {
 		h.lastReleased = map[netip.Addr]uint64{}
 	}
@@ -85,7 +85,7 @@ func (h *Held) MarkReleased(ips []netip.Addr) {
 
 // NoteForeign records that another machine on the segment uses the addresses. They are avoided for
 // foreignAddrTTL.
-func (h *Held) NoteForeign(ips []netip.Addr, now time.Time) {
+func (h *Allocator) NoteForeign(ips []netip.Addr, now time.Time) {
 	if h.foreign == nil {
 		h.foreign = map[netip.Addr]time.Time{}
 	}
@@ -101,13 +101,13 @@ func (h *Held) NoteForeign(ips []netip.Addr, now time.Time) {
 type Request struct {
 	Workload string
 	IP, IP6  netip.Addr
-	Kept     []netip.Addr // addresses of its lost endpoint
+	Previous []netip.Addr // addresses of its lost endpoint
 	NoIPv6   bool         // the workload has IPv6 disabled
 }
 
 // Choose returns one address for each of the network's families: the requested one, the kept one,
 // or else the next idle one.
-func (h *Held) Choose(
+func (h *Allocator) Choose(
 	n overlay.Network, req Request, used Used, now time.Time,
 ) (ips []netip.Addr, err error) {
 	for _, v4 := range []bool{true, false} {
@@ -118,10 +118,10 @@ func (h *Held) Choose(
 			}
 			requested, flag = req.IP6, "--ip6"
 		}
-		i := slices.IndexFunc(req.Kept, func(ip netip.Addr) bool { return ip.Is4() == v4 })
+		i := slices.IndexFunc(req.Previous, func(ip netip.Addr) bool { return ip.Is4() == v4 })
 		if i >= 0 && !requested.IsValid() {
-			if _, ok := h.usable().Granted(req.Kept[i]); ok {
-				ips = append(ips, req.Kept[i])
+			if _, ok := h.usable().Granted(req.Previous[i]); ok {
+				ips = append(ips, req.Previous[i])
 				continue
 			}
 		}
@@ -142,7 +142,7 @@ func (h *Held) Choose(
 
 // pick returns an address from the first subnet of the family that has one. found reports whether
 // any subnet matches.
-func (h *Held) pick(
+func (h *Allocator) pick(
 	n overlay.Network, v4 bool, requested netip.Addr, workload string, used Used, now time.Time,
 ) (ip netip.Addr, found bool, err error) {
 	for _, s := range n.Subnets {
@@ -163,7 +163,7 @@ func (h *Held) pick(
 }
 
 // checkAvailable returns an error if another workload uses the address or it is not leased.
-func (h *Held) checkAvailable(n overlay.Network, requested netip.Addr, workload string, used Used) error {
+func (h *Allocator) checkAvailable(n overlay.Network, requested netip.Addr, workload string, used Used) error {
 	if holder := h.holder(requested, used); holder != "" && holder != workload {
 		return overlay.Errorf(overlay.Exists,
 			"address %s in network %s is in use by %s on this node; choose another address or detach that workload",
@@ -176,7 +176,7 @@ func (h *Held) checkAvailable(n overlay.Network, requested netip.Addr, workload 
 }
 
 // next returns the subnet's least recently used idle address.
-func (h *Held) next(s overlay.Subnet, used Used, now time.Time) (best netip.Addr, err error) {
+func (h *Allocator) next(s overlay.Subnet, used Used, now time.Time) (best netip.Addr, err error) {
 	for _, g := range h.usable().Grants {
 		for ip := g.First; g.Has(ip); ip = ip.Next() {
 			at, foreign := h.foreign[ip]
@@ -197,7 +197,7 @@ func (h *Held) next(s overlay.Subnet, used Used, now time.Time) (best netip.Addr
 
 // Reserve sets aside an address for a workload that will be attached later: requested if it is
 // valid, or else the next idle address of the family.
-func (h *Held) Reserve(
+func (h *Allocator) Reserve(
 	n overlay.Network, v4 bool, requested netip.Addr, used Used, now time.Time,
 ) (netip.Addr, error) {
 	ip, found, err := h.pick(n, v4, requested, "", used, now)
@@ -215,7 +215,7 @@ func (h *Held) Reserve(
 }
 
 // Unreserve cancels a reservation and reports whether there was one.
-func (h *Held) Unreserve(ip netip.Addr) bool {
+func (h *Allocator) Unreserve(ip netip.Addr) bool {
 	reserved := h.reserved[ip]
 	delete(h.reserved, ip)
 	return reserved

@@ -22,19 +22,19 @@ var blue = overlay.Network{ID: "b1", NetworkSpec: overlay.NetworkSpec{
 	},
 }}
 
-func run(first, last string) overlay.GrantedRange {
+func addrRange(first, last string) overlay.GrantedRange {
 	return overlay.GrantedRange{
 		First: netip.MustParseAddr(first), Last: netip.MustParseAddr(last),
 		Index: 1,
 	}
 }
 
-// holding returns a lease of 10.1.0.2 to 10.1.0.5 and four IPv6 addresses.
-func holding() *Held {
-	h := &Held{}
+// newAllocator returns a lease of 10.1.0.2 to 10.1.0.5 and four IPv6 addresses.
+func newAllocator() *Allocator {
+	h := &Allocator{}
 	h.Update(overlay.Lease{Index: 2, Grants: []overlay.GrantedRange{
-		run("10.1.0.2", "10.1.0.5"),
-		run("fd00::2", "fd00::5"),
+		addrRange("10.1.0.2", "10.1.0.5"),
+		addrRange("fd00::2", "fd00::5"),
 	}})
 	return h
 }
@@ -43,7 +43,7 @@ func TestChoose(t *testing.T) {
 	ip, now := netip.MustParseAddr, time.Unix(1e9, 0)
 	for _, tt := range []struct {
 		name string
-		prep func(*Held)
+		prep func(*Allocator)
 		req  Request
 		used Used
 		want string // addresses, or part of the error
@@ -54,34 +54,34 @@ func TestChoose(t *testing.T) {
 		{
 			name: "previous address", req: Request{
 				Workload: "web",
-				Kept:     []netip.Addr{ip("10.1.0.4"), ip("fd00::4")},
+				Previous: []netip.Addr{ip("10.1.0.4"), ip("fd00::4")},
 			},
 			used: Used{ip("10.1.0.4"): "web", ip("fd00::4"): "web"}, want: "[10.1.0.4 fd00::4]",
 		},
 		{
 			name: "previous address is no longer leased",
-			req:  Request{Kept: []netip.Addr{ip("10.1.0.9")}}, want: "[10.1.0.2 fd00::2]",
+			req:  Request{Previous: []netip.Addr{ip("10.1.0.9")}}, want: "[10.1.0.2 fd00::2]",
 		},
 		{
 			name: "least recently used address", want: "[10.1.0.5 fd00::2]",
-			prep: func(h *Held) {
+			prep: func(h *Allocator) {
 				h.MarkReleased([]netip.Addr{ip("10.1.0.4")})
 				h.MarkReleased([]netip.Addr{ip("10.1.0.2"), ip("10.1.0.3")})
 			},
 		},
-		{name: "skips an address used by another machine", want: "[10.1.0.3 fd00::2]", prep: func(h *Held) {
+		{name: "skips an address used by another machine", want: "[10.1.0.3 fd00::2]", prep: func(h *Allocator) {
 			h.NoteForeign([]netip.Addr{ip("10.1.0.2")}, now)
 		}},
 		{
 			name: "reuses such an address after the TTL", want: "[10.1.0.2 fd00::2]",
-			prep: func(h *Held) {
+			prep: func(h *Allocator) {
 				h.NoteForeign([]netip.Addr{ip("10.1.0.2")}, now.Add(-foreignAddrTTL-1))
 			},
 		},
 		{
 			name: "skips released addresses", want: "[10.1.0.4 fd00::2]",
-			prep: func(h *Held) {
-				h.Release([]overlay.GrantedRange{run("10.1.0.2", "10.1.0.3")})
+			prep: func(h *Allocator) {
+				h.Release([]overlay.GrantedRange{addrRange("10.1.0.2", "10.1.0.3")})
 			},
 		},
 		{
@@ -95,10 +95,10 @@ func TestChoose(t *testing.T) {
 		{name: "address not in the lease", req: Request{IP: ip("10.1.0.9")}, err: ErrNotLeased},
 		{
 			name: "lease exhausted", err: ErrFull,
-			prep: func(h *Held) { h.Release([]overlay.GrantedRange{run("fd00::2", "fd00::5")}) },
+			prep: func(h *Allocator) { h.Release([]overlay.GrantedRange{addrRange("fd00::2", "fd00::5")}) },
 		},
 	} {
-		h := holding()
+		h := newAllocator()
 		if tt.prep != nil {
 			tt.prep(h)
 		}
@@ -116,7 +116,7 @@ func TestChoose(t *testing.T) {
 // After any sequence of operations, an allocated address is unique, leased and not released.
 func TestAllocatedAddressesAreUnique(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		h, used, now := holding(), Used{}, time.Unix(1e9, 0)
+		h, used, now := newAllocator(), Used{}, time.Unix(1e9, 0)
 		for i := range rapid.IntRange(1, 30).Draw(t, "steps") {
 			released := map[netip.Addr]bool{}
 			for _, r := range h.Released() {
@@ -157,8 +157,8 @@ func TestAllocatedAddressesAreUnique(t *testing.T) {
 
 // An address is surplus only if it is idle in two consecutive calls.
 func TestSurplus(t *testing.T) {
-	h := &Held{}
-	h.Update(overlay.Lease{Grants: []overlay.GrantedRange{run("10.1.0.2", "10.1.0.31")}})
+	h := &Allocator{}
+	h.Update(overlay.Lease{Grants: []overlay.GrantedRange{addrRange("10.1.0.2", "10.1.0.31")}})
 	for i, want := range []int{0, 30 - Reserve} {
 		if got := h.Surplus(blue, nil); len(got) != want {
 			t.Errorf("call %d: %d surplus addresses, want %d", i, len(got), want)

@@ -8,10 +8,10 @@ import (
 )
 
 const (
-	Reserve = 8  // idle addresses per family to keep in addition to the headroom
-	MaxRuns = 96 // maximum ranges in a lease or release, so that it fits in a signed message
+	Reserve   = 8  // idle addresses per family to keep in addition to the headroom
+	MaxRanges = 96 // maximum ranges in a lease or release, so that it fits in a signed message
 
-	slack = 4 // smallest surplus worth releasing
+	minSurplus = 4 // smallest surplus worth releasing
 )
 
 // headroom returns how many more workloads the node must be able to attach without a manager: as
@@ -19,7 +19,7 @@ const (
 func headroom(n overlay.Network, inUse int) int { return max(inUse, n.Reserve()) }
 
 // idle returns a family's unused addresses, highest first, and the number in use.
-func (h *Held) idle(v4 bool, used Used) (idle []overlay.GrantedRange, inUse int) {
+func (h *Allocator) idle(v4 bool, used Used) (idle []overlay.GrantedRange, inUse int) {
 	for _, g := range h.usable().Grants {
 		for ip := g.First; ip.Is4() == v4 && g.Has(ip); ip = ip.Next() {
 			if h.holder(ip, used) != "" {
@@ -35,7 +35,7 @@ func (h *Held) idle(v4 bool, used Used) (idle []overlay.GrantedRange, inUse int)
 
 // IsLow reports whether the lease needs a refill because either family is down to its headroom.
 // Networks with an IPAM plugin keep no spare addresses.
-func (h *Held) IsLow(n overlay.Network, used Used) bool {
+func (h *Allocator) IsLow(n overlay.Network, used Used) bool {
 	return !n.HasRemoteIPAM() && slices.ContainsFunc(n.Subnets, func(s overlay.Subnet) bool {
 		idle, inUse := h.idle(s.Prefix.Addr().Is4(), used)
 		return len(idle) <= headroom(n, inUse)
@@ -43,7 +43,7 @@ func (h *Held) IsLow(n overlay.Network, used Used) bool {
 }
 
 // Size returns the number of usable addresses in both families.
-func (h *Held) Size() (n int) {
+func (h *Allocator) Size() (n int) {
 	for _, g := range h.usable().Grants {
 		for ip := g.First; g.Has(ip); ip = ip.Next() {
 			n++
@@ -53,7 +53,7 @@ func (h *Held) Size() (n int) {
 }
 
 // Shortfall returns want minus the number of idle addresses in the network's first family.
-func (h *Held) Shortfall(n overlay.Network, want int, used Used) int {
+func (h *Allocator) Shortfall(n overlay.Network, want int, used Used) int {
 	if len(n.Subnets) == 0 {
 		return 0
 	}
@@ -63,7 +63,7 @@ func (h *Held) Shortfall(n overlay.Network, want int, used Used) int {
 
 // Releasable returns the idle addresses that satisfy a manager's request, and the users of any
 // requested addresses that are not idle.
-func (h *Held) Releasable(
+func (h *Allocator) Releasable(
 	r overlay.ReleaseRequest, used Used,
 ) (ranges []overlay.GrantedRange, inUse map[netip.Addr]string) {
 	inUse = map[netip.Addr]string{}
@@ -89,7 +89,7 @@ func (h *Held) Releasable(
 
 // Surplus returns the idle addresses that exceeded the reserve in both this call and the previous
 // one. With an IPAM plugin, it returns all idle addresses.
-func (h *Held) Surplus(n overlay.Network, used Used) (ranges []overlay.GrantedRange) {
+func (h *Allocator) Surplus(n overlay.Network, used Used) (ranges []overlay.GrantedRange) {
 	for i, v4 := range []bool{true, false} {
 		idle, inUse := h.idle(v4, used)
 		if n.HasRemoteIPAM() {
@@ -98,7 +98,7 @@ func (h *Held) Surplus(n overlay.Network, used Used) (ranges []overlay.GrantedRa
 		}
 		// Keep twice the headroom, so that a refill is not released again.
 		excess := max(0, len(idle)-Reserve-2*headroom(n, inUse))
-		if least := min(excess, h.surplus[i]); least >= slack {
+		if least := min(excess, h.surplus[i]); least >= minSurplus {
 			ranges = append(ranges, idle[:least]...)
 			excess -= least
 		}
@@ -108,19 +108,19 @@ func (h *Held) Surplus(n overlay.Network, used Used) (ranges []overlay.GrantedRa
 }
 
 // Released returns the released addresses that are still in the lease.
-func (h *Held) Released() []overlay.GrantedRange { return h.released }
+func (h *Allocator) Released() []overlay.GrantedRange { return h.released }
 
 // SetReleased replaces the released addresses.
-func (h *Held) SetReleased(ranges []overlay.GrantedRange) { h.released = ranges }
+func (h *Allocator) SetReleased(ranges []overlay.GrantedRange) { h.released = ranges }
 
 // Release marks ranges as released. It skips any that would fragment the lease or the release into
-// more than MaxRuns ranges.
-func (h *Held) Release(ranges []overlay.GrantedRange) {
+// more than MaxRanges ranges.
+func (h *Allocator) Release(ranges []overlay.GrantedRange) {
 	released := slices.Clip(h.released)
 	for _, r := range merge(ranges) {
 		merged := merge(append(slices.Clone(released), r))
 		remaining, _ := overlay.Split(h.lease.Grants, merged)
-		if len(merged) <= MaxRuns && (len(remaining) <= MaxRuns || len(remaining) <= len(h.lease.Grants)) {
+		if len(merged) <= MaxRanges && (len(remaining) <= MaxRanges || len(remaining) <= len(h.lease.Grants)) {
 			released = merged
 		}
 	}
@@ -129,7 +129,7 @@ func (h *Held) Release(ranges []overlay.GrantedRange) {
 
 // PendingRelease returns the released addresses that are still in the lease. shrunk reports whether
 // the managers have removed some since they were set.
-func (h *Held) PendingRelease() (remaining []overlay.GrantedRange, shrunk bool) {
+func (h *Allocator) PendingRelease() (remaining []overlay.GrantedRange, shrunk bool) {
 	_, remaining = overlay.Split(h.lease.Grants, h.released)
 	return remaining, len(remaining) < len(h.released)
 }

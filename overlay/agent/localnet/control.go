@@ -38,10 +38,10 @@ func (c Control) Grant(
 	})
 }
 
-// Hear waits for the cluster state. It returns immediately for a node-local network.
-func (c Control) Hear(ctx context.Context, id overlay.NetworkID) {
+// AwaitNetwork waits for the cluster state. It returns immediately for a node-local network.
+func (c Control) AwaitNetwork(ctx context.Context, id overlay.NetworkID) {
 	if c.inCluster(string(id)) {
-		c.Cluster.Hear(ctx, id)
+		c.Cluster.AwaitNetwork(ctx, id)
 	}
 }
 
@@ -116,7 +116,7 @@ func (n *Networks) change(
 	}
 	o := n.state.Networks[i]
 	return agent.NetworkLeases{
-		Network: o.Network, Leases: n.facts.Leases[o.ID], Revision: n.state.Revision,
+		Network: o.Network, Leases: n.clusterState.Leases[o.ID], Revision: n.state.Revision,
 	}, err
 }
 

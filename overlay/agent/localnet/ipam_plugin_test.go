@@ -13,10 +13,10 @@ import (
 
 // fakeIPAM is an IPAM plugin with a few addresses.
 type fakeIPAM struct {
-	free  []string
-	next  []string // IPv4 subnets to offer before the default one
-	calls []string
-	odd   bool // offer a too small IPv6 subnet and ignore requested addresses
+	free      []string
+	next      []string // IPv4 subnets to offer before the default one
+	calls     []string
+	misbehave bool // offer a too small IPv6 subnet and ignore requested addresses
 }
 
 func (s *fakeIPAM) logCall(format string, args ...any) {
@@ -31,7 +31,7 @@ func (s *fakeIPAM) RequestPool(requested overlay.Subnet, v4 bool, _ map[string]s
 		p, s.next = s.next[0], s.next[1:]
 	} else if v4 {
 		p = "10.1.0.0/24"
-	} else if s.odd {
+	} else if s.misbehave {
 		p = "fd01::/127"
 	}
 	requested.Prefix = netip.MustParsePrefix(p)
@@ -47,7 +47,7 @@ func (s *fakeIPAM) ReleasePool(pool string, _ overlay.Subnet) error {
 
 func (s *fakeIPAM) RequestAddress(pool string, requested netip.Addr, _ overlay.MAC) (a netip.Addr, err error) {
 	for i, f := range s.free {
-		if a = netip.MustParseAddr(f); netip.MustParsePrefix(pool[1:]).Contains(a) && (!requested.IsValid() || s.odd || a == requested) {
+		if a = netip.MustParseAddr(f); netip.MustParsePrefix(pool[1:]).Contains(a) && (!requested.IsValid() || s.misbehave || a == requested) {
 			s.free = slices.Delete(s.free, i, i+1)
 			s.logCall("%s", a)
 			return a, nil
@@ -75,7 +75,7 @@ func pluginSpec() overlay.NetworkSpec {
 
 // Allocations are released to the plugin when the operation that needed them fails.
 func TestIPAMPluginAllocationsAreReleased(t *testing.T) {
-	s, d := &fakeIPAM{free: []string{"10.1.0.5", "10.1.0.6", "fd01::5", "10.1.0.9"}}, &disk{}
+	s, d := &fakeIPAM{free: []string{"10.1.0.5", "10.1.0.6", "fd01::5", "10.1.0.9"}}, &memStore{}
 	n := open(t, d)
 	n.IPAM = func(string) (IPAM, error) { return s, nil }
 	expect := func(when, want string) {
@@ -85,12 +85,12 @@ func TestIPAMPluginAllocationsAreReleased(t *testing.T) {
 		}
 		s.calls = nil
 	}
-	s.odd = true
+	s.misbehave = true
 	if _, err := n.Create(pluginSpec()); err == nil {
 		t.Error("created a network with an invalid subnet")
 	}
 	expect("invalid subnet", "pool 10.1.0.0/24 pool fd01::/127 -p10.1.0.0/24 -pfd01::/127")
-	s.odd = false
+	s.misbehave = false
 	if _, err := n.Create(pluginSpec()); err != nil {
 		t.Fatal(err)
 	}
@@ -121,7 +121,7 @@ func TestIPAMPluginAllocationsAreReleased(t *testing.T) {
 		t.Error("granted an address of an exhausted family")
 	}
 	expect("one family is exhausted", "10.1.0.9 -10.1.0.9")
-	s.odd = true
+	s.misbehave = true
 	if err := grant(0, "10.1.0.20"); err == nil || !strings.Contains(err.Error(), "omit --ip") {
 		t.Errorf("the plugin returns the wrong address: got %v", err)
 	}
@@ -161,7 +161,7 @@ func TestIPAMPluginSubnetsDoNotOverlap(t *testing.T) {
 		{"subnet of an existing segment", func(s *overlay.NetworkSpec) { s.Driver, s.Options = "macvlan", map[string]string{"parent": "eth0"} }, []string{"10.8.1.0/24"}, "pool 10.8.1.0/24"},
 	} {
 		s := &fakeIPAM{next: tt.next}
-		n := open(t, &disk{}, "10.8.0.0/16")
+		n := open(t, &memStore{}, "10.8.0.0/16")
 		n.IPAM = func(string) (IPAM, error) { return s, nil }
 		mustCreate(t, n, spec("other", "10.20.0.0/16"))
 		netSpec := pluginSpec()

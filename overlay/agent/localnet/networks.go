@@ -50,8 +50,8 @@ type Network struct {
 
 // Store persists the State.
 type Store interface {
-	SaveOwn(State) error
-	LoadOwn() (State, error)
+	SaveLocalNetworks(State) error
+	LoadLocalNetworks() (State, error)
 }
 
 // Config holds the dependencies of Networks. All fields are required.
@@ -74,17 +74,17 @@ type Self struct {
 type Networks struct {
 	Config
 
-	mu     sync.Mutex
-	self   Self
-	state  State
-	facts  *overlay.ClusterState // nil until SetSelf is called
-	merged mergedState
-	claims map[overlay.NetworkID]map[overlay.EndpointID]*overlay.Claim
+	mu           sync.Mutex
+	self         Self
+	state        State
+	clusterState *overlay.ClusterState // nil until SetSelf is called
+	merged       mergedState
+	claims       map[overlay.NetworkID]map[overlay.EndpointID]*overlay.Claim
 }
 
 // Open loads the node-local networks. Call SetSelf before using them.
 func Open(c Config) (*Networks, error) {
-	s, err := c.Store.LoadOwn()
+	s, err := c.Store.LoadLocalNetworks()
 	return &Networks{
 		Config: c, state: s, claims: map[overlay.NetworkID]map[overlay.EndpointID]*overlay.Claim{},
 	}, err
@@ -97,7 +97,7 @@ func (n *Networks) SetSelf(self Self) (err error) {
 	defer n.mu.Unlock()
 	n.self = self
 	clear(n.claims)
-	n.facts, err = n.clusterStateOf(n.state)
+	n.clusterState, err = n.clusterStateOf(n.state)
 	return err
 }
 
@@ -365,7 +365,7 @@ func (n *Networks) NameConflicts(cluster map[string]overlay.NetworkID) (out []st
 }
 
 func (n *Networks) row(o Network) overlay.NetworkRow {
-	return rows.Network(o.Network, n.facts.Nodes, n.facts.Leases[o.ID],
+	return rows.Network(o.Network, n.clusterState.Nodes, n.clusterState.Leases[o.ID],
 		slices.Collect(maps.Values(n.claims[o.ID])))
 }
 
@@ -405,10 +405,10 @@ func (n *Networks) commit(s State) error {
 	if err != nil {
 		return err
 	}
-	if err := n.Store.SaveOwn(s); err != nil {
+	if err := n.Store.SaveLocalNetworks(s); err != nil {
 		return err
 	}
-	n.state, n.facts = s, f
+	n.state, n.clusterState = s, f
 	n.News.Send()
 	return nil
 }

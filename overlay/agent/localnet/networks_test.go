@@ -16,13 +16,13 @@ const self = overlay.NodeID("aa0102030405000000000000000000ff")
 
 var key = ed25519.NewKeyFromSeed(make([]byte, 32))
 
-// disk is an in-memory Store.
-type disk struct{ State }
+// memStore is an in-memory Store.
+type memStore struct{ State }
 
-func (d *disk) SaveOwn(s State) error   { d.State = s; return nil }
-func (d *disk) LoadOwn() (State, error) { return d.State, nil }
+func (d *memStore) SaveLocalNetworks(s State) error   { d.State = s; return nil }
+func (d *memStore) LoadLocalNetworks() (State, error) { return d.State, nil }
 
-func open(t *testing.T, d *disk, routes ...string) *Networks {
+func open(t *testing.T, d *memStore, routes ...string) *Networks {
 	t.Helper()
 	calls := byte(0)
 	n, err := Open(Config{
@@ -67,7 +67,7 @@ func mustCreate(t *testing.T, n *Networks, s overlay.NetworkSpec) (id overlay.Ne
 }
 
 func TestSubnetsAreChosen(t *testing.T) {
-	n := open(t, &disk{}, "10.96.0.0/24", "10.96.2.0/25")
+	n := open(t, &memStore{}, "10.96.0.0/24", "10.96.2.0/25")
 	for _, tt := range []struct {
 		spec overlay.NetworkSpec
 		want string
@@ -82,8 +82,8 @@ func TestSubnetsAreChosen(t *testing.T) {
 	}
 }
 
-func TestCreateRefuses(t *testing.T) {
-	n := open(t, &disk{})
+func TestCreateRejectsInvalidSpecs(t *testing.T) {
+	n := open(t, &memStore{})
 	mustCreate(t, n, spec("one"))
 	tight := spec("tight", "10.20.0.0/30")
 	tight.Subnets[0].Aux = map[string]netip.Addr{"a": netip.MustParseAddr("10.20.0.1"), "b": netip.MustParseAddr("10.20.0.2")}
@@ -104,7 +104,7 @@ func TestCreateRefuses(t *testing.T) {
 
 // A granted address is not granted again until it is released, even after a restart.
 func TestGrants(t *testing.T) {
-	d := &disk{}
+	d := &memStore{}
 	n := open(t, d)
 	id, _ := mustCreate(t, n, spec("one", "10.20.0.0/29", "fd00:20::/64"))
 	granted := func(n *Networks) (all []string) {
@@ -168,7 +168,7 @@ func TestGrants(t *testing.T) {
 
 // A network can be removed only if it has no endpoints.
 func TestRemove(t *testing.T) {
-	n := open(t, &disk{})
+	n := open(t, &memStore{})
 	id, _ := mustCreate(t, n, spec("one"))
 	publish := func(number uint64, deleted bool) {
 		s, err := overlay.Sign(overlay.DomainRecord, key, overlay.Record{V: 1, Network: id, Endpoint: "e1", Owner: self, Incarnation: 1, Number: number, Workload: "web", Names: []string{"web"}, Deleted: deleted})
@@ -194,7 +194,7 @@ func TestRemove(t *testing.T) {
 
 // In a cluster, the agent sees both the cluster's networks and the node-local ones.
 func TestMergeWithClusterState(t *testing.T) {
-	n := open(t, &disk{})
+	n := open(t, &memStore{})
 	id, _ := mustCreate(t, n, spec("one"))
 	const blue = overlay.NetworkID("b1000000000000000000000000000000")
 	cluster := &overlay.ClusterState{Revision: 7, Networks: immutable.Of(map[overlay.NetworkID]overlay.Network{blue: {ID: blue, NetworkSpec: overlay.NetworkSpec{Name: "blue", Driver: overlay.DriverOverlay}}})}
@@ -219,7 +219,7 @@ func TestMergeWithClusterState(t *testing.T) {
 
 // An allowed address is removed from the lease, unless a workload uses it.
 func TestAllowedAddresses(t *testing.T) {
-	n := open(t, &disk{})
+	n := open(t, &memStore{})
 	id, _ := mustCreate(t, n, spec("one", "10.20.0.0/29"))
 	g, err := Control{Networks: n}.Grant(t.Context(), "one", 4, nil, overlay.MAC{})
 	if err != nil {

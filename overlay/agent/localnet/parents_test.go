@@ -9,7 +9,7 @@ import (
 )
 
 func TestNetworksShareAParent(t *testing.T) {
-	n := open(t, &disk{})
+	n := open(t, &memStore{})
 	specOn := func(driver, parent, mode, part string) overlay.NetworkSpec {
 		s := spec(strings.ReplaceAll(driver+parent+mode+part, "/", "-"))
 		s.Driver, s.IPv6, s.Options = driver, false, map[string]string{"parent": parent, "mode": mode}

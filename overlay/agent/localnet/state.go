@@ -17,7 +17,7 @@ type StateSource struct {
 var _ agent.ClusterStateSource = StateSource{}
 
 // mergedState caches the result of merging the cluster state with the node-local networks.
-type mergedState struct{ cluster, own, both *overlay.ClusterState }
+type mergedState struct{ cluster, local, result *overlay.ClusterState }
 
 // Facts returns the latest state. It returns the same pointer until something changes.
 func (f StateSource) Facts() *overlay.ClusterState { return f.merge(f.Cluster) }
@@ -27,21 +27,21 @@ func (n *Networks) merge(cluster func() *overlay.ClusterState) *overlay.ClusterS
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if cluster == nil {
-		return n.facts
+		return n.clusterState
 	}
-	if c := cluster(); n.merged.cluster != c || n.merged.own != n.facts {
+	if c := cluster(); n.merged.cluster != c || n.merged.local != n.clusterState {
 		merged := *c
-		merged.Own = n.facts.Own
-		merged.Leases = union(c.Leases, n.facts.Leases)
-		if own := n.facts.Networks; own.Len() > 0 {
+		merged.Own = n.clusterState.Own
+		merged.Leases = union(c.Leases, n.clusterState.Leases)
+		if own := n.clusterState.Networks; own.Len() > 0 {
 			merged.Networks = c.Networks.With(nil, own.All())
 			if c.Catalog.Len() > 0 {
 				merged.Catalog = c.Catalog.With(nil, own.All())
 			}
 		}
-		n.merged = mergedState{c, n.facts, &merged}
+		n.merged = mergedState{c, n.clusterState, &merged}
 	}
-	return n.merged.both
+	return n.merged.result
 }
 
 // Changed signals that the state has changed.

@@ -19,7 +19,7 @@ const (
 type Listening map[datapath.Port]*portState
 
 type portState struct {
-	counts bool
+	active bool
 	last   time.Time
 }
 
@@ -42,20 +42,20 @@ func (l Listening) Update(
 		s := l[p]
 		switch {
 		case s == nil:
-			s = &portState{counts: immediate}
+			s = &portState{active: immediate}
 			l[p] = s
-		case !s.counts && s.last != now:
-			s.counts = true
+		case !s.active && s.last != now:
+			s.active = true
 			changed = append(changed, p)
 		}
 		s.last = now
 	}
 	for p, s := range l {
-		if s.last == now || s.counts && now.Sub(s.last) < HoldTime {
+		if s.last == now || s.active && now.Sub(s.last) < HoldTime {
 			continue
 		}
 		delete(l, p)
-		if s.counts {
+		if s.active {
 			changed = append(changed, p)
 		}
 	}
@@ -65,7 +65,7 @@ func (l Listening) Update(
 // Ports returns the active ports, sorted.
 func (l Listening) Ports() (all []datapath.Port) {
 	for p, s := range l {
-		if s.counts {
+		if s.active {
 			all = append(all, p)
 		}
 	}

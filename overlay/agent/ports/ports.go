@@ -13,11 +13,11 @@ import (
 // Holder is a host port in use. Owner describes its user, and is empty for a host process.
 type Holder struct {
 	overlay.Publish
-	By string
+	Owner string
 }
 
-// Programs converts the ports that host processes listen on to Holders.
-func Programs(bound []datapath.Port) (out []Holder) {
+// HostListeners converts the ports that host processes listen on to Holders.
+func HostListeners(bound []datapath.Port) (out []Holder) {
 	for _, b := range bound {
 		out = append(out, Holder{Publish: overlay.Publish{
 			Proto: b.Proto, Port: b.Port,
@@ -29,17 +29,17 @@ func Programs(bound []datapath.Port) (out []Holder) {
 
 // Request is a workload's request to publish ports.
 type Request struct {
-	Network  overlay.Network
-	Workload string
-	Ports    []overlay.Publish
-	Kept     []overlay.Publish          // ports that the workload had before
-	Held     []Holder                   // ports in use by others
-	Program  func(datapath.Port) string // returns the process on a port, or "" if unknown
+	Network     overlay.Network
+	Workload    string
+	Ports       []overlay.Publish
+	Previous    []overlay.Publish          // ports that the workload had before
+	InUse       []Holder                   // ports in use by others
+	ProcessName func(datapath.Port) string // returns the process on a port, or "" if unknown
 }
 
-// Reachable rejects a host address of a family that the network lacks, unless it is the wildcard
+// CheckReachable rejects a host address of a family that the network lacks, unless it is the wildcard
 // address.
-func (r Request) Reachable() error {
+func (r Request) CheckReachable() error {
 	for _, p := range Unreachable(r.Network, r.Ports) {
 		if !p.Addr.IsUnspecified() {
 			return overlay.Errorf(overlay.Invalid,
@@ -64,7 +64,7 @@ func (r Request) Choose() (out []overlay.Publish, err error) {
 			"network %s is internal and cannot be reached from outside; attach %s to another network to publish its ports",
 			n.Name, r.Workload)
 	}
-	held := slices.Clip(r.Held)
+	held := slices.Clip(r.InUse)
 	for _, p := range overlay.Ranges(r.Ports) {
 		holder := func(port uint16) *Holder {
 			at := n.Opened(p)
@@ -75,7 +75,7 @@ func (r Request) Choose() (out []overlay.Publish, err error) {
 			return nil
 		}
 		if p.Port == 0 {
-			if p.Port = freePort(p, r.Kept, holder); p.Port == 0 {
+			if p.Port = freePort(p, r.Previous, holder); p.Port == 0 {
 				return nil, overlay.Errorf(overlay.Exhausted,
 					"not enough free host ports between %d and %d to publish %s/%s of %s; specify a host port",
 					overlay.FirstDynamicPort, overlay.LastDynamicPort, overlay.PortRange(p.Target, p.Size()), p.Proto, r.Workload)
@@ -83,7 +83,7 @@ func (r Request) Choose() (out []overlay.Publish, err error) {
 		} else if h := holder(p.Port); h != nil {
 			return nil, overlay.Errorf(overlay.InUse,
 				"host port %d/%s is in use by %s; choose another port or free this one",
-				max(h.Port, p.Port), p.Proto, r.name(*h)) // the first port of the overlap
+				max(h.Port, p.Port), p.Proto, r.describe(*h)) // the first port of the overlap
 		}
 		out = append(out, p)
 		held = append(held, Holder{Publish: n.Opened(p)})
@@ -91,12 +91,12 @@ func (r Request) Choose() (out []overlay.Publish, err error) {
 	return out, nil
 }
 
-// name describes the user of a port.
-func (r Request) name(h Holder) string {
-	if h.By != "" {
-		return h.By
+// describe describes the user of a port.
+func (r Request) describe(h Holder) string {
+	if h.Owner != "" {
+		return h.Owner
 	}
-	if name := r.Program(datapath.Port{Proto: h.Proto, Port: h.Port}); name != "" {
+	if name := r.ProcessName(datapath.Port{Proto: h.Proto, Port: h.Port}); name != "" {
 		return "process " + name
 	}
 	return "a host process"

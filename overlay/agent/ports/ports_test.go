@@ -30,25 +30,25 @@ func TestChoose(t *testing.T) {
 		{"requested port", Request{Ports: []overlay.Publish{tcp(8080)}}, 8080, ""},
 		{"first dynamic port", Request{Ports: []overlay.Publish{tcp(0)}}, first, ""},
 		{"first free dynamic port", Request{
-			Ports: []overlay.Publish{tcp(0)}, Held: []Holder{{Publish: tcp(first), By: "db"}},
+			Ports: []overlay.Publish{tcp(0)}, InUse: []Holder{{Publish: tcp(first), Owner: "db"}},
 		}, first + 1, ""},
 		{"previous port", Request{
-			Ports: []overlay.Publish{tcp(0)}, Kept: []overlay.Publish{tcp(first + 9)},
+			Ports: []overlay.Publish{tcp(0)}, Previous: []overlay.Publish{tcp(first + 9)},
 		}, first + 9, ""},
 		{"port of another workload", Request{
-			Ports: []overlay.Publish{tcp(80)}, Held: []Holder{{
+			Ports: []overlay.Publish{tcp(80)}, InUse: []Holder{{
 				Publish: tcp(80),
-				By:      "workload db",
+				Owner:   "workload db",
 			}},
 		}, 0, "in use by workload db"},
 		{"port of a host process", Request{
-			Ports: []overlay.Publish{tcp(80)}, Held: Programs([]datapath.Port{{
+			Ports: []overlay.Publish{tcp(80)}, InUse: HostListeners([]datapath.Port{{
 				Proto: "tcp",
 				Port:  80,
 			}}),
 		}, 0, "in use by process nginx"},
 	} {
-		tt.req.Network, tt.req.Program = blue, func(datapath.Port) string { return "nginx" }
+		tt.req.Network, tt.req.ProcessName = blue, func(datapath.Port) string { return "nginx" }
 		got, err := tt.req.Choose()
 		switch {
 		case tt.wantErr != "":

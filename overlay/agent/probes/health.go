@@ -15,8 +15,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
-// maxProbing limits the number of concurrent probes.
-const maxProbing = 128
+// maxConcurrentProbes limits the number of concurrent probes.
+const maxConcurrentProbes = 128
 
 // Health runs the health checks of endpoints.
 type Health struct {
@@ -34,7 +34,7 @@ type Health struct {
 
 // check is one running health check of an endpoint.
 type check struct {
-	what    overlay.Health
+	config  overlay.Health
 	verdict health.Verdict
 	probed  bool // the verdict comes from a probe
 	stop    context.CancelFunc
@@ -45,29 +45,29 @@ type Endpoint struct {
 	ID        overlay.EndpointID
 	Namespace datapath.NS
 	IPs       []netip.Addr
-	Stated    string
+	Published string
 }
 
-// Follow sets the checks of an endpoint, which run until ctx is done. It returns the endpoint's
+// Set sets the checks of an endpoint, which run until ctx is done. It returns the endpoint's
 // current health. known is false if the health must not be published yet, because none was
 // published before and a check has no result.
 //
 // A new check starts from the last published health, so adding a check or restarting the daemon
 // does not deactivate a backend before a probe fails.
-func (p *Health) Follow(
+func (p *Health) Set(
 	ctx context.Context, e Endpoint, wanted []overlay.Health,
 ) (status string, known bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.checks == nil {
-		p.checks, p.slots = map[overlay.EndpointID][]*check{}, make(chan struct{}, maxProbing)
+		p.checks, p.slots = map[overlay.EndpointID][]*check{}, make(chan struct{}, maxConcurrentProbes)
 	}
 	before := p.checks[e.ID]
 	var checks []*check
 	var all []health.Verdict
 	known = true
 	for _, h := range wanted {
-		i := slices.IndexFunc(before, func(c *check) bool { return c.what == h })
+		i := slices.IndexFunc(before, func(c *check) bool { return c.config == h })
 		if i < 0 {
 			checks = append(checks, p.start(ctx, e, h))
 		} else {
@@ -75,7 +75,7 @@ func (p *Health) Follow(
 			before = slices.Delete(before, i, i+1)
 		}
 		c := checks[len(checks)-1]
-		known = known && (c.probed || e.Stated != "")
+		known = known && (c.probed || e.Published != "")
 		all = append(all, c.verdict)
 	}
 	for _, c := range before {
@@ -103,7 +103,7 @@ func (p *Health) Wait() { p.tasks.Wait() }
 // start runs a check until it is stopped. The caller must hold mu.
 func (p *Health) start(ctx context.Context, e Endpoint, h overlay.Health) *check {
 	ctx, stop := context.WithCancel(ctx)
-	c := &check{what: h, verdict: health.ParseVerdict(e.Stated), stop: stop}
+	c := &check{config: h, verdict: health.ParseVerdict(e.Published), stop: stop}
 	state, started := health.NewCheckState(h, c.verdict), time.Now()
 	p.tasks.Go(func() {
 		defer stop()
@@ -123,7 +123,7 @@ func (p *Health) start(ctx context.Context, e Endpoint, h overlay.Health) *check
 				p.mu.Unlock()
 				p.Changed(ctx, e.ID)
 			}
-			pause(ctx, h.Interval-h.Interval/20+rand.N(h.Interval/10))
+			sleep(ctx, h.Interval-h.Interval/20+rand.N(h.Interval/10))
 		}
 	})
 	return c
@@ -145,8 +145,8 @@ func (p *Health) probe(ctx context.Context, e Endpoint, h overlay.Health) string
 	return ""
 }
 
-// pause sleeps for d or until ctx is done.
-func pause(ctx context.Context, d time.Duration) {
+// sleep sleeps for d or until ctx is done.
+func sleep(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {

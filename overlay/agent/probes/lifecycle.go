@@ -28,9 +28,9 @@ type Process struct {
 type Processes struct {
 	// Ended returns nil once the process has exited, or ctx's error.
 	Ended func(ctx context.Context, pid int, started uint64) error
-	// Gone is called for each process that has exited.
-	Gone func(context.Context, Process)
-	Log  *slog.Logger
+	// OnExit is called for each process that has exited.
+	OnExit func(context.Context, Process)
+	Log    *slog.Logger
 
 	mu      sync.Mutex
 	watched map[Process]bool
@@ -59,12 +59,12 @@ func (w *Processes) Watch(ctx context.Context, p Process) {
 			}
 			w.Log.Error("failed to watch workload's process; retrying", "pid", p.PID,
 				"err", err)
-			pause(ctx, watchRetryDelay)
+			sleep(ctx, watchRetryDelay)
 		}
 		w.mu.Lock()
 		delete(w.watched, p)
 		w.mu.Unlock()
-		w.Gone(ctx, p)
+		w.OnExit(ctx, p)
 	})
 }
 

@@ -19,7 +19,7 @@ var tcp = overlay.Health{Kind: overlay.HealthTCP, Port: 80}.DefaultHealth()
 
 // Set runs exactly the given checks. Until the first result, a new endpoint's health is unknown
 // and a published health is kept.
-func TestFollow(t *testing.T) {
+func TestHealthSet(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var probed, changed atomic.Int32
 		var failing atomic.Bool
@@ -38,7 +38,7 @@ func TestFollow(t *testing.T) {
 		check := func(when, published string, checks []overlay.Health, want string, wantKnown bool) {
 			t.Helper()
 			synctest.Wait()
-			got, known := p.Follow(ctx, Endpoint{ID: "e1", Stated: published}, checks)
+			got, known := p.Set(ctx, Endpoint{ID: "e1", Published: published}, checks)
 			if got != want || known != wantKnown {
 				t.Errorf("%s: got %q, known %v; want %q, %v", when, got, known, want, wantKnown)
 			}
@@ -75,8 +75,8 @@ func TestWatch(t *testing.T) {
 				}
 				return nil
 			},
-			Gone: func(context.Context, Process) { gone.Add(1) },
-			Log:  slog.New(slog.NewTextHandler(io.Discard, nil)),
+			OnExit: func(context.Context, Process) { gone.Add(1) },
+			Log:    slog.New(slog.NewTextHandler(io.Discard, nil)),
 		}
 		for range 3 {
 			w.Watch(t.Context(), Process{PID: 7})

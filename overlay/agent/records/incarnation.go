@@ -18,7 +18,7 @@ type Endpoint struct {
 // IsBehind reports whether peers hold a newer record of this node than it had on disk at startup,
 // as after a restore from a snapshot. The node may have reused those numbers since.
 func (l *Log) IsBehind(remote overlay.Version) bool {
-	return remote.Compare(l.known) > 0 && remote.Incarnation >= l.counter.Incarnation
+	return remote.Compare(l.atStartup) > 0 && remote.Incarnation >= l.counter.Incarnation
 }
 
 // Renew starts an incarnation. This invalidates all earlier records, so the records of live
@@ -36,8 +36,8 @@ func (l *Log) Begin(signer Signer, incarnation uint64, all []Endpoint) (s []Stat
 	return s, err
 }
 
-// Settle marks the reissued records of an incarnation as saved and published.
-func (l *Log) Settle(incarnation uint64) {
+// FinishReissue marks the reissued records of an incarnation as saved and published.
+func (l *Log) FinishReissue(incarnation uint64) {
 	if l.counter.Incarnation == incarnation {
 		l.reissued = nil
 	}

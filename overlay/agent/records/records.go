@@ -55,10 +55,10 @@ type Signer struct {
 
 // Log holds this node's records in one network.
 type Log struct {
-	network overlay.NetworkID
-	counter Counter
-	known   overlay.Version // the counter on disk at startup
-	newest  map[overlay.EndpointID]entry
+	network   overlay.NetworkID
+	counter   Counter
+	atStartup overlay.Version // the counter on disk at startup
+	newest    map[overlay.EndpointID]entry
 	// reissued holds the first records of a new incarnation until they are saved and published.
 	reissued []Statement
 }
@@ -72,7 +72,7 @@ type entry struct {
 // Load returns a log with the stored counter and statements.
 func Load(id overlay.NetworkID, c Counter, all []Statement) *Log {
 	l := &Log{
-		network: id, counter: c, known: overlay.Version(c),
+		network: id, counter: c, atStartup: overlay.Version(c),
 		newest: make(map[overlay.EndpointID]entry, len(all)),
 	}
 	if c.Incarnation == 0 {

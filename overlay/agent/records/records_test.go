@@ -119,7 +119,7 @@ func TestPeerSeesLiveEndpoints(t *testing.T) {
 					t.Fatal(err)
 				}
 				other.receive(t, s)
-				l.Settle(l.Counter().Incarnation)
+				l.FinishReissue(l.Counter().Incarnation)
 			}
 			if held, want := other.live(), slices.Sorted(maps.Keys(live)); !slices.Equal(held,
 				want) {

@@ -16,8 +16,8 @@ import (
 
 // Announcements is a batch of address announcements from a network's workloads, in order.
 type Announcements struct {
-	All   []datapath.Announced
-	Quiet func(netip.Addr, overlay.MAC) bool // reports whether a MAC has stopped answering for an address
+	All          []datapath.Announced
+	Unresponsive func(netip.Addr, overlay.MAC) bool // reports whether a MAC has stopped answering for an address
 }
 
 // Taken returns the new shared addresses of each local endpoint that the announcements affect. An
@@ -37,7 +37,7 @@ func (s Announcements) Taken(
 		if e, local := byMAC[h.MAC]; !local || e.ID != h.Endpoint {
 			continue
 		}
-		h.Quiet = h.Quiet || s.Quiet(ip, h.MAC)
+		h.Quiet = h.Quiet || s.Unresponsive(ip, h.MAC)
 		if old := before[ip]; h.Taken != old.Taken || h.Endpoint != old.Endpoint {
 			next[ip], changed[h.Endpoint] = h, true
 		}

@@ -15,11 +15,11 @@ import (
 
 const (
 	pollInterval = time.Second // between checks for networks to listen in
-	// settleTime batches announcements, as when a workload takes over several addresses.
-	settleTime = 20 * time.Millisecond
-	// quietAfter is how long an owner may fail to answer before another workload's reply wins the
+	// batchDelay batches announcements, as when a workload takes over several addresses.
+	batchDelay = 20 * time.Millisecond
+	// unresponsiveAfter is how long an owner may fail to answer before another workload's reply wins the
 	// address. Each address is probed once a second.
-	quietAfter = 3500 * time.Millisecond
+	unresponsiveAfter = 3500 * time.Millisecond
 )
 
 // ListenPoints holds the interface and addresses to listen for in each network.
@@ -28,16 +28,16 @@ type ListenPoints map[overlay.NetworkID]datapath.ListenPoint
 // Listener watches for announcements in each network in which local workloads are allowed
 // additional addresses.
 type Listener struct {
-	// Wanted returns where to listen. An error stops the listener.
-	Wanted func(context.Context) (ListenPoints, error)
+	// Points returns where to listen. An error stops the listener.
+	Points func(context.Context) (ListenPoints, error)
 	// Changed returns a channel that is closed when the result of Wanted may have changed.
 	Changed func() <-chan struct{}
 	// Listen reports address announcements until ctx is done. It first reports a zero value, after
 	// which no announcement is missed.
 	Listen func(ctx context.Context, at datapath.ListenPoint, report func(datapath.Announced)) error
-	// Heard is called with each batch of announcements.
-	Heard func(context.Context, overlay.NetworkID, Announcements)
-	Log   *slog.Logger
+	// Handle is called with each batch of announcements.
+	Handle func(context.Context, overlay.NetworkID, Announcements)
+	Log    *slog.Logger
 
 	updates chan chan struct{} // requests an immediate update; the channel sent is closed when it is done
 	ended   chan struct{}
@@ -94,7 +94,7 @@ func (l *Listener) Run(ctx context.Context) {
 	defer close(l.ended)
 	for request := (chan struct{})(nil); ; {
 		changed := l.Changed()
-		wanted, err := l.Wanted(ctx)
+		wanted, err := l.Points(ctx)
 		if err != nil {
 			return
 		}
@@ -170,7 +170,7 @@ func (l *Listener) listenIn(
 		var all []datapath.Announced
 		select {
 		case s := <-announced:
-			time.Sleep(settleTime)
+			time.Sleep(batchDelay)
 			for all = append(all, s); len(announced) > 0; {
 				all = append(all, <-announced)
 			}
@@ -181,8 +181,8 @@ func (l *Listener) listenIn(
 		for _, s := range all {
 			lastReply[s.IP][overlay.MAC(s.MAC)] = time.Now()
 		}
-		l.Heard(ctx, id, Announcements{all, func(ip netip.Addr, mac overlay.MAC) bool {
-			return time.Since(started) > quietAfter && time.Since(lastReply[ip][mac]) > quietAfter
+		l.Handle(ctx, id, Announcements{all, func(ip netip.Addr, mac overlay.MAC) bool {
+			return time.Since(started) > unresponsiveAfter && time.Since(lastReply[ip][mac]) > unresponsiveAfter
 		}})
 	}
 }

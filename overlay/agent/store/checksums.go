@@ -19,13 +19,13 @@ import (
 // produce another valid value. keyUpTo is the last transaction that the checksums cover; older
 // versions of heddle do not maintain them.
 var (
-	sums    = []byte("sums")
-	keyUpTo = []byte("up to")
+	checksumsBucket = []byte("sums")
+	keyUpTo         = []byte("up to")
 )
 
-func sumKey(bucket, key []byte) []byte { return fmt.Appendf(nil, "%s/%s", bucket, key) }
+func checksumKey(bucket, key []byte) []byte { return fmt.Appendf(nil, "%s/%s", bucket, key) }
 
-func sumOf(v []byte) []byte {
+func checksum(v []byte) []byte {
 	return binary.BigEndian.AppendUint32(nil, crc32.Checksum(v, crc32.MakeTable(crc32.Castagnoli)))
 }
 
@@ -49,7 +49,7 @@ func (s *Store) write(change func(*bbolt.Tx) error) error {
 		if err := change(tx); err != nil {
 			return err
 		}
-		if b := tx.Bucket(sums); b != nil {
+		if b := tx.Bucket(checksumsBucket); b != nil {
 			return b.Put(keyUpTo, binary.BigEndian.AppendUint64(nil, uint64(tx.ID())))
 		}
 		return nil
@@ -81,8 +81,8 @@ func (s *Store) reopen() error {
 }
 
 func set(tx *bbolt.Tx, bucket, key, value []byte) error {
-	if b := tx.Bucket(sums); b != nil {
-		if err := b.Put(sumKey(bucket, key), sumOf(value)); err != nil {
+	if b := tx.Bucket(checksumsBucket); b != nil {
+		if err := b.Put(checksumKey(bucket, key), checksum(value)); err != nil {
 			return err
 		}
 	}
@@ -90,17 +90,17 @@ func set(tx *bbolt.Tx, bucket, key, value []byte) error {
 }
 
 func remove(tx *bbolt.Tx, bucket, key []byte) error {
-	if b := tx.Bucket(sums); b != nil {
-		if err := b.Delete(sumKey(bucket, key)); err != nil {
+	if b := tx.Bucket(checksumsBucket); b != nil {
+		if err := b.Delete(checksumKey(bucket, key)); err != nil {
 			return err
 		}
 	}
 	return tx.Bucket(bucket).Delete(key)
 }
 
-// summed reports whether the checksums cover the latest transaction.
-func summed(tx *bbolt.Tx) bool {
-	b := tx.Bucket(sums)
+// hasChecksums reports whether the checksums cover the latest transaction.
+func hasChecksums(tx *bbolt.Tx) bool {
+	b := tx.Bucket(checksumsBucket)
 	if b == nil {
 		return false
 	}
@@ -108,24 +108,24 @@ func summed(tx *bbolt.Tx) bool {
 	return len(upTo) == 8 && binary.BigEndian.Uint64(upTo) == uint64(tx.ID())
 }
 
-// sumAll rebuilds the checksums if they are stale, as after an older version wrote the file.
-func (s *Store) sumAll() error {
+// rebuildChecksums rebuilds the checksums if they are stale, as after an older version wrote the file.
+func (s *Store) rebuildChecksums() error {
 	var done bool
-	if err := s.view(func(tx *bbolt.Tx) error { done = summed(tx); return nil }); done {
+	if err := s.view(func(tx *bbolt.Tx) error { done = hasChecksums(tx); return nil }); done {
 		return err
 	}
 	return s.update(func(tx *bbolt.Tx) error {
-		if tx.Bucket(sums) != nil {
-			if err := tx.DeleteBucket(sums); err != nil {
+		if tx.Bucket(checksumsBucket) != nil {
+			if err := tx.DeleteBucket(checksumsBucket); err != nil {
 				return err
 			}
 		}
-		b, err := tx.CreateBucket(sums)
+		b, err := tx.CreateBucket(checksumsBucket)
 		if err != nil {
 			return err
 		}
 		return each(tx, func(bucket, k, v []byte) error {
-			return b.Put(sumKey(bucket, k), sumOf(v))
+			return b.Put(checksumKey(bucket, k), checksum(v))
 		})
 	})
 }
@@ -149,9 +149,9 @@ func each(tx *bbolt.Tx, visit func(bucket, k, v []byte) error) error {
 func verify(owner overlay.NodeID) func(*bbolt.DB) error {
 	return func(db *bbolt.DB) error {
 		return db.View(func(tx *bbolt.Tx) error {
-			hasSums := summed(tx)
+			hasSums := hasChecksums(tx)
 			if err := each(tx, func(bucket, k, v []byte) error {
-				if hasSums && string(tx.Bucket(sums).Get(sumKey(bucket, k))) != string(sumOf(v)) ||
+				if hasSums && string(tx.Bucket(checksumsBucket).Get(checksumKey(bucket, k))) != string(checksum(v)) ||
 					!hasSums && !json.Valid(v) {
 					return fmt.Errorf("%w: %s %q failed its integrity check", disk.ErrDamaged,
 						bucket, k)
@@ -172,7 +172,7 @@ func verify(owner overlay.NodeID) func(*bbolt.DB) error {
 // ownerOf returns the node whose identity is in the file, or "".
 func ownerOf(tx *bbolt.Tx) overlay.NodeID {
 	var id struct{ Node overlay.NodeID }
-	if b := tx.Bucket(single); b != nil {
+	if b := tx.Bucket(valuesBucket); b != nil {
 		_ = json.Unmarshal(b.Get(keyIdentity), &id)
 	}
 	return id.Node

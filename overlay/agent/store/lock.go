@@ -22,9 +22,9 @@ func (s *Store) SetLock(lock *autolock.Lock) error {
 	before := s.lock.Swap(lock)
 	err := s.update(func(tx *bbolt.Tx) error {
 		for _, key := range secrets {
-			b, err := before.Unseal(tx.Bucket(single).Get(key))
+			b, err := before.Unseal(tx.Bucket(valuesBucket).Get(key))
 			if err == nil && b != nil {
-				err = set(tx, single, key, lock.Seal(b))
+				err = set(tx, valuesBucket, key, lock.Seal(b))
 			}
 			if err != nil {
 				return err
@@ -52,5 +52,5 @@ func (s *Store) rewrite() error {
 	if err != nil {
 		return err
 	}
-	return s.sumAll()
+	return s.rebuildChecksums()
 }

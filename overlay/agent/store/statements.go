@@ -14,7 +14,7 @@ import (
 // waits for them.
 func loadStatements(tx *bbolt.Tx, to *[]records.Statement) error {
 	var values [][]byte
-	c := tx.Bucket(statements).Cursor()
+	c := tx.Bucket(recordsBucket).Cursor()
 	for k, v := c.First(); k != nil; k, v = c.Next() {
 		values = append(values, v)
 	}

@@ -28,30 +28,30 @@ import (
 
 // Bucket names, and the keys in the bucket for single values.
 var (
-	endpoints  = []byte("endpoints") // endpoint ID → agent.Row
-	statements = []byte("records")   // network ID + endpoint ID → records.Statement
-	counters   = []byte("counters")  // network ID → records.Counter
-	networks   = []byte("networks")  // network ID → agent.NetworkLeases
-	barred     = []byte("barred")    // network ID → released []overlay.GrantedRange
-	single     = []byte("single")
+	endpointsBucket = []byte("endpoints") // endpoint ID → agent.Row
+	recordsBucket   = []byte("records")   // network ID + endpoint ID → records.Statement
+	countersBucket  = []byte("counters")  // network ID → records.Counter
+	networksBucket  = []byte("networks")  // network ID → agent.NetworkLeases
+	releasedBucket  = []byte("barred")    // network ID → released []overlay.GrantedRange
+	valuesBucket    = []byte("single")
 
-	keyVersion   = []byte("v")
-	keyFacts     = []byte("facts")
-	keyNodes     = []byte("nodes")
-	keyNumber    = []byte("number")
-	keyAddresses = []byte("addresses")
-	keyTunnels   = []byte("wireguard")
-	keyOwn       = []byte("own")
-	keyDocker    = []byte("docker")
-	keyIdentity  = []byte("identity")
-	keyLock      = []byte("lock") // name of the key that encrypts the secrets
+	keyVersion       = []byte("v")
+	keyClusterState  = []byte("facts")
+	keyNodes         = []byte("nodes")
+	keyNumber        = []byte("number")
+	keyAddresses     = []byte("addresses")
+	keyTunnels       = []byte("wireguard")
+	keyLocalNetworks = []byte("own")
+	keyDocker        = []byte("docker")
+	keyIdentity      = []byte("identity")
+	keyLock          = []byte("lock") // name of the key that encrypts the secrets
 )
 
 // secrets are the keys whose values are encrypted if autolock is on. The identity is already
 // encrypted.
-var secrets = [][]byte{keyFacts, keyTunnels}
+var secrets = [][]byte{keyClusterState, keyTunnels}
 
-var buckets = [][]byte{endpoints, statements, counters, networks, barred, single}
+var buckets = [][]byte{endpointsBucket, recordsBucket, countersBucket, networksBucket, releasedBucket, valuesBucket}
 
 const idLen = 32 // length of any ID; see overlay.ValidID
 
@@ -64,15 +64,15 @@ type Store struct {
 	// Replaced is the reason why Open restored the file from its backup copy, or nil.
 	Replaced error
 
-	path    string
-	lock    atomic.Pointer[autolock.Lock]
-	facts   atomic.Pointer[overlay.ClusterState] // caches the stored cluster state
-	mu      sync.RWMutex                         // held to replace db
-	db      *bbolt.DB
-	changed wake.Signal
-	end     sync.Once
-	stop    chan struct{}
-	copied  chan struct{} // closed when the final backup copy is written
+	path         string
+	lock         atomic.Pointer[autolock.Lock]
+	clusterState atomic.Pointer[overlay.ClusterState] // caches the stored cluster state
+	mu           sync.RWMutex                         // held to replace db
+	db           *bbolt.DB
+	changed      wake.Signal
+	closeOnce    sync.Once
+	stop         chan struct{}
+	backupDone   chan struct{} // closed when the final backup copy is written
 }
 
 // Open opens or creates the file. It fails if another process has it open. A file whose identity is
@@ -88,32 +88,32 @@ func Open(path string, owner overlay.NodeID) (*Store, error) {
 	}
 	s := &Store{
 		Replaced: reason, path: path, db: db, changed: wake.New(), stop: make(chan struct{}),
-		copied: make(chan struct{}),
+		backupDone: make(chan struct{}),
 	}
 	if err := s.prepare(); err != nil {
 		db.Close()
 		return nil, err
 	}
 	// A full or read-only disk must not prevent the daemon from starting.
-	_ = s.sumAll()
+	_ = s.rebuildChecksums()
 	if backupOwner == "" || reason != nil { // the copy is missing, or may have been discarded as corrupt
 		_ = disk.Copy(db)
 	}
-	go s.copy()
+	go s.runBackups()
 	return s, nil
 }
 
 // The backup copy is written backupDelay after a change, and takes at most 1/backupTimeDivisor of
 // the time.
 const (
-	copyAfter = time.Second
-	copyShare = 20
+	backupDelay       = time.Second
+	backupTimeDivisor = 20
 )
 
-// copy updates the backup copy until Close. A failed update is retried after the next change.
-func (s *Store) copy() {
-	defer close(s.copied)
-	pause := copyAfter
+// runBackups updates the backup copy until Close. A failed update is retried after the next change.
+func (s *Store) runBackups() {
+	defer close(s.backupDone)
+	pause := backupDelay
 	for {
 		select {
 		case <-s.changed:
@@ -132,7 +132,7 @@ func (s *Store) copy() {
 		s.mu.RLock()
 		_ = disk.Copy(s.db)
 		s.mu.RUnlock()
-		pause = max(copyAfter, copyShare*time.Since(start))
+		pause = max(backupDelay, backupTimeDivisor*time.Since(start))
 	}
 }
 
@@ -141,13 +141,13 @@ func (s *Store) prepare() error {
 		return nil // avoid a write, so that the daemon starts on a full disk
 	}
 	return s.update(func(tx *bbolt.Tx) error {
-		for _, b := range append(buckets, sums) {
+		for _, b := range append(buckets, checksumsBucket) {
 			if _, err := tx.CreateBucketIfNotExists(b); err != nil {
 				return err
 			}
 		}
 		v := version
-		if b := tx.Bucket(single).Get(keyVersion); b != nil {
+		if b := tx.Bucket(valuesBucket).Get(keyVersion); b != nil {
 			if err := json.Unmarshal(b, &v); err != nil {
 				return overlay.Errorf(overlay.Internal,
 					"failed to read the version of the node's store: %w", err)
@@ -156,7 +156,7 @@ func (s *Store) prepare() error {
 		if err := overlay.CheckVersion("disk", v); err != nil {
 			return err
 		}
-		return put(tx, single, keyVersion, v)
+		return put(tx, valuesBucket, keyVersion, v)
 	})
 }
 
@@ -168,7 +168,7 @@ func (s *Store) prepared() (ok bool) {
 			ok = ok && tx.Bucket(b) != nil
 		}
 		var v int
-		ok = ok && json.Unmarshal(tx.Bucket(single).Get(keyVersion), &v) == nil && v == version
+		ok = ok && json.Unmarshal(tx.Bucket(valuesBucket).Get(keyVersion), &v) == nil && v == version
 		return nil
 	})
 	return ok
@@ -187,8 +187,8 @@ func (s *Store) writeError(what string, err error) error {
 
 // Close updates the backup copy and closes the file.
 func (s *Store) Close() error {
-	s.end.Do(func() { close(s.stop) })
-	<-s.copied
+	s.closeOnce.Do(func() { close(s.stop) })
+	<-s.backupDone
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.db.Close()
@@ -205,7 +205,7 @@ func (s *Store) LoadIdentity() (id json.RawMessage, err error) {
 
 // Leave deletes the cluster state and everything in cluster networks. It keeps node-local networks.
 func (s *Store) Leave() error {
-	o, err := s.LoadOwn()
+	o, err := s.LoadLocalNetworks()
 	if err != nil {
 		return err
 	}
@@ -215,24 +215,24 @@ func (s *Store) Leave() error {
 	}
 	err = s.update(func(tx *bbolt.Tx) error {
 		return errors.Join(
-			retain(tx, single, func(k, _ []byte) bool {
-				return bytes.Equal(k, keyVersion) || bytes.Equal(k, keyOwn)
+			retain(tx, valuesBucket, func(k, _ []byte) bool {
+				return bytes.Equal(k, keyVersion) || bytes.Equal(k, keyLocalNetworks)
 			}),
-			retain(tx, endpoints, func(_, b []byte) bool {
+			retain(tx, endpointsBucket, func(_, b []byte) bool {
 				var r agent.Row
 				return json.Unmarshal(b, &r) == nil && local[r.Network]
 			}),
-			retain(tx, statements,
+			retain(tx, recordsBucket,
 				func(k, _ []byte) bool { return local[overlay.NetworkID(k[:min(len(k), idLen)])] }),
-			retain(tx, counters, func(k, _ []byte) bool { return local[overlay.NetworkID(k)] }),
-			retain(tx, networks, func(k, _ []byte) bool { return local[overlay.NetworkID(k)] }),
-			retain(tx, barred, func(k, _ []byte) bool { return local[overlay.NetworkID(k)] }))
+			retain(tx, countersBucket, func(k, _ []byte) bool { return local[overlay.NetworkID(k)] }),
+			retain(tx, networksBucket, func(k, _ []byte) bool { return local[overlay.NetworkID(k)] }),
+			retain(tx, releasedBucket, func(k, _ []byte) bool { return local[overlay.NetworkID(k)] }))
 	})
 	if err != nil {
 		return overlay.Errorf(overlay.Internal, "failed to clear the node's store: %w", err)
 	}
 	s.UseLock(nil)
-	s.facts.Store(nil)
+	s.clusterState.Store(nil)
 	return nil
 }
 
@@ -269,7 +269,7 @@ func (s *Store) Load() (agent.Saved, error) {
 	}
 	err := s.view(func(tx *bbolt.Tx) error {
 		return errors.Join(
-			tx.Bucket(endpoints).ForEach(func(_, b []byte) error {
+			tx.Bucket(endpointsBucket).ForEach(func(_, b []byte) error {
 				var r agent.Row
 				if err := json.Unmarshal(b, &r); err != nil {
 					return err
@@ -278,19 +278,19 @@ func (s *Store) Load() (agent.Saved, error) {
 				return overlay.CheckVersion("disk", r.V)
 			}),
 			loadStatements(tx, &out.Records),
-			tx.Bucket(counters).ForEach(func(k, b []byte) error {
+			tx.Bucket(countersBucket).ForEach(func(k, b []byte) error {
 				var c records.Counter
 				err := json.Unmarshal(b, &c)
 				out.Counters[overlay.NetworkID(k)] = c
 				return err
 			}),
-			tx.Bucket(networks).ForEach(func(_, b []byte) error {
+			tx.Bucket(networksBucket).ForEach(func(_, b []byte) error {
 				var g agent.NetworkLeases
 				err := json.Unmarshal(b, &g)
 				out.Networks = append(out.Networks, g)
 				return err
 			}),
-			tx.Bucket(barred).ForEach(func(k, b []byte) error {
+			tx.Bucket(releasedBucket).ForEach(func(k, b []byte) error {
 				var ranges []overlay.GrantedRange
 				err := json.Unmarshal(b, &ranges)
 				out.Released[overlay.NetworkID(k)] = ranges
@@ -306,16 +306,16 @@ func (s *Store) Load() (agent.Saved, error) {
 // Save writes a change to the local endpoints atomically.
 func (s *Store) Save(c agent.Change) error {
 	err := s.update(func(tx *bbolt.Tx) error {
-		if c.Forget {
-			return forget(tx, c.Network)
+		if c.DeleteNetwork {
+			return deleteNetwork(tx, c.Network)
 		}
 		for _, id := range c.Delete {
-			if err := remove(tx, endpoints, []byte(id)); err != nil {
+			if err := remove(tx, endpointsBucket, []byte(id)); err != nil {
 				return err
 			}
 		}
 		if c.Put != nil {
-			if err := put(tx, endpoints, []byte(c.Put.ID), c.Put); err != nil {
+			if err := put(tx, endpointsBucket, []byte(c.Put.ID), c.Put); err != nil {
 				return err
 			}
 		}
@@ -330,12 +330,12 @@ func (s *Store) Save(c agent.Change) error {
 			}
 		}
 		if c.Released != nil {
-			if err := put(tx, barred, []byte(c.Network), *c.Released); err != nil {
+			if err := put(tx, releasedBucket, []byte(c.Network), *c.Released); err != nil {
 				return err
 			}
 		}
 		if c.Grant != nil {
-			if err := put(tx, networks, []byte(c.Network), c.Grant); err != nil {
+			if err := put(tx, networksBucket, []byte(c.Network), c.Grant); err != nil {
 				return err
 			}
 		}
@@ -350,7 +350,7 @@ func (s *Store) Save(c agent.Change) error {
 // putRecord keeps the higher version, because concurrent changes may be saved in any order.
 func putRecord(tx *bbolt.Tx, r records.Statement) error {
 	key := []byte(string(r.Network) + string(r.Endpoint))
-	if b := tx.Bucket(statements).Get(key); b != nil {
+	if b := tx.Bucket(recordsBucket).Get(key); b != nil {
 		var old records.Statement
 		if err := json.Unmarshal(b, &old); err != nil {
 			return err
@@ -359,13 +359,13 @@ func putRecord(tx *bbolt.Tx, r records.Statement) error {
 			return nil
 		}
 	}
-	return put(tx, statements, key, r)
+	return put(tx, recordsBucket, key, r)
 }
 
 // dropRecordsUpTo deletes a network's records up to and including version floor.
 func dropRecordsUpTo(tx *bbolt.Tx, id overlay.NetworkID, floor overlay.Version) error {
 	var drop [][]byte
-	c := tx.Bucket(statements).Cursor()
+	c := tx.Bucket(recordsBucket).Cursor()
 	for k, b := c.Seek([]byte(id)); bytes.HasPrefix(k, []byte(id)); k, b = c.Next() {
 		var r records.Statement
 		if err := json.Unmarshal(b, &r); err != nil {
@@ -376,7 +376,7 @@ func dropRecordsUpTo(tx *bbolt.Tx, id overlay.NetworkID, floor overlay.Version) 
 		}
 	}
 	for _, k := range drop {
-		if err := remove(tx, statements, k); err != nil {
+		if err := remove(tx, recordsBucket, k); err != nil {
 			return err
 		}
 	}
@@ -386,7 +386,7 @@ func dropRecordsUpTo(tx *bbolt.Tx, id overlay.NetworkID, floor overlay.Version) 
 // raiseCounter keeps the higher counter, because concurrent changes may be saved in any order.
 func raiseCounter(tx *bbolt.Tx, id overlay.NetworkID, c records.Counter) error {
 	var old records.Counter
-	if b := tx.Bucket(counters).Get([]byte(id)); b != nil {
+	if b := tx.Bucket(countersBucket).Get([]byte(id)); b != nil {
 		if err := json.Unmarshal(b, &old); err != nil {
 			return err
 		}
@@ -394,19 +394,19 @@ func raiseCounter(tx *bbolt.Tx, id overlay.NetworkID, c records.Counter) error {
 	if overlay.Version(old).Compare(overlay.Version(c)) >= 0 {
 		return nil
 	}
-	return put(tx, counters, []byte(id), c)
+	return put(tx, countersBucket, []byte(id), c)
 }
 
-func forget(tx *bbolt.Tx, id overlay.NetworkID) error {
-	for _, b := range [][]byte{counters, networks, barred} {
+func deleteNetwork(tx *bbolt.Tx, id overlay.NetworkID) error {
+	for _, b := range [][]byte{countersBucket, networksBucket, releasedBucket} {
 		if err := remove(tx, b, []byte(id)); err != nil {
 			return err
 		}
 	}
 	var drop [][2][]byte
-	_ = tx.Bucket(statements).ForEach(func(k, _ []byte) error {
+	_ = tx.Bucket(recordsBucket).ForEach(func(k, _ []byte) error {
 		if overlay.NetworkID(k[:len(id)]) == id {
-			drop = append(drop, [2][]byte{statements, k}, [2][]byte{endpoints, k[len(id):]})
+			drop = append(drop, [2][]byte{recordsBucket, k}, [2][]byte{endpointsBucket, k[len(id):]})
 		}
 		return nil
 	})
@@ -420,26 +420,26 @@ func forget(tx *bbolt.Tx, id overlay.NetworkID) error {
 
 // SaveFacts stores the cluster state.
 func (s *Store) SaveFacts(f *overlay.ClusterState) error {
-	err := s.save(keyFacts, f)
+	err := s.save(keyClusterState, f)
 	if err == nil {
-		s.facts.Store(f)
+		s.clusterState.Store(f)
 	}
 	return err
 }
 
 // LoadFacts returns the stored cluster state, or nil.
 func (s *Store) LoadFacts() (*overlay.ClusterState, error) {
-	if f := s.facts.Load(); f != nil {
+	if f := s.clusterState.Load(); f != nil {
 		return f, nil
 	}
 	var f *overlay.ClusterState
-	if err := s.get(keyFacts, &f); err != nil || f == nil {
+	if err := s.get(keyClusterState, &f); err != nil || f == nil {
 		return nil, err
 	}
 	if err := overlay.CheckVersion("facts", f.V); err != nil {
 		return nil, err
 	}
-	s.facts.Store(f)
+	s.clusterState.Store(f)
 	return f, nil
 }
 
@@ -480,12 +480,12 @@ func (s *Store) LoadTunnelKeys() (k *tunnel.Keys, err error) {
 	return k, err
 }
 
-// SaveOwn stores the node-local networks.
-func (s *Store) SaveOwn(o localnet.State) error { return s.save(keyOwn, o) }
+// SaveLocalNetworks stores the node-local networks.
+func (s *Store) SaveLocalNetworks(o localnet.State) error { return s.save(keyLocalNetworks, o) }
 
-// LoadOwn returns the stored node-local networks.
-func (s *Store) LoadOwn() (o localnet.State, err error) {
-	if err := s.get(keyOwn, &o); err != nil || o.V == 0 {
+// LoadLocalNetworks returns the stored node-local networks.
+func (s *Store) LoadLocalNetworks() (o localnet.State, err error) {
+	if err := s.get(keyLocalNetworks, &o); err != nil || o.V == 0 {
 		return o, err
 	}
 	return o, overlay.CheckVersion("disk", o.V)
@@ -505,7 +505,7 @@ func (s *Store) LoadDocker() (d docker.State, err error) {
 func (s *Store) save(key []byte, v any) error {
 	b, err := json.Marshal(v) // outside the transaction, which blocks other writers
 	if err == nil {
-		err = s.update(func(tx *bbolt.Tx) error { return set(tx, single, key, s.sealed(key, b)) })
+		err = s.update(func(tx *bbolt.Tx) error { return set(tx, valuesBucket, key, s.sealed(key, b)) })
 	}
 	if err != nil {
 		return s.writeError(string(key), err)
@@ -522,7 +522,7 @@ func (s *Store) sealed(key, value []byte) []byte {
 
 func (s *Store) get(key []byte, v any) error {
 	err := s.view(func(tx *bbolt.Tx) error {
-		b, err := s.lock.Load().Unseal(tx.Bucket(single).Get(key))
+		b, err := s.lock.Load().Unseal(tx.Bucket(valuesBucket).Get(key))
 		if b == nil || err != nil {
 			return err
 		}

@@ -53,7 +53,7 @@ func TestSaveAndLoad(t *testing.T) {
 		{Network: blue, Records: []records.Statement{statement(blue, gone, 1, 9), statement(blue, last, 2, 3)}},
 		{Network: blue, Records: []records.Statement{statement(blue, web, 2, 4)}, Floor: overlay.Version{Incarnation: 2, Number: 3}},
 		{Network: red, Put: row(red, web), Records: []records.Statement{statement(red, web, 1, 1)}},
-		{Network: red, Forget: true},
+		{Network: red, DeleteNetwork: true},
 	} {
 		if err := s.Save(c); err != nil {
 			t.Fatalf("change %d: %v", i, err)

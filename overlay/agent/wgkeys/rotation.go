@@ -72,7 +72,7 @@ func Open(c Config) (*Rotator, error) {
 		cfg: c, changed: wake.New(), requested: wake.New(),
 		renewed: make(chan struct{}),
 	}
-	r.tryEncryption()
+	r.detectSupport()
 	keys, err := c.Store.LoadTunnelKeys()
 	switch {
 	case err != nil:
@@ -96,9 +96,9 @@ func (r *Rotator) use(keys tunnel.Keys) {
 	}
 }
 
-// tryEncryption checks for WireGuard support if there was none before. It reports whether support
+// detectSupport checks for WireGuard support if there was none before. It reports whether support
 // has become available.
-func (r *Rotator) tryEncryption() bool {
+func (r *Rotator) detectSupport() bool {
 	if r.kind != "" {
 		return false
 	}
@@ -193,13 +193,13 @@ func (r *Rotator) Run(ctx context.Context) error {
 	interval := pollInterval
 	for nextCheck := time.Now().Add(supportInterval); ; {
 		now := time.Now()
-		if interval == pollInterval || now.After(nextPoll) || r.moving() {
+		if interval == pollInterval || now.After(nextPoll) || r.switching() {
 			nextPoll = now.Add(pollInterval - stepInterval/2) // in time for the tick
 			r.pollSessions()
 		}
 		r.advance(time.Now())
 		if now.After(nextCheck) {
-			if nextCheck = now.Add(supportInterval - stepInterval/2); r.tryEncryption() {
+			if nextCheck = now.Add(supportInterval - stepInterval/2); r.detectSupport() {
 				r.announceKeys()
 			}
 		}
@@ -231,8 +231,8 @@ func (r *Rotator) renewing() bool {
 	return renewing || r.announced != r.public
 }
 
-// moving reports whether a rotation is in progress or a peer must switch devices.
-func (r *Rotator) moving() bool {
+// switching reports whether a rotation is in progress or a peer must switch devices.
+func (r *Rotator) switching() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.renewing() {

@@ -77,9 +77,9 @@ func (r *Resolver) SetTable(t *zone.Table) {
 	r.table.Store(t)
 }
 
-// Follow updates the sockets and files to match the latest table. It reports whether it must be
+// SyncSockets updates sockets and files to match the latest table. It reports whether it must be
 // called again periodically, to check the sockets or to retry a failure.
-func (r *Resolver) Follow() (again bool) {
+func (r *Resolver) SyncSockets() (again bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	in := inputs{table: r.table.Load()}
@@ -184,5 +184,5 @@ func (r *Resolver) Close() {
 // Clear removes all sockets and files, for example when the node leaves its cluster.
 func (r *Resolver) Clear() {
 	r.SetTable(&zone.Table{})
-	r.Follow()
+	r.SyncSockets()
 }
