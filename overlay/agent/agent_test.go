@@ -406,7 +406,7 @@ func (env *world) Save(c Change) error {
 }
 
 func (env *world) SetTable(t *zone.Table) { env.mu.Lock(); defer env.mu.Unlock(); env.table = t }
-func (env *world) SyncSockets() bool             { time.Sleep(env.resolverDelay); return false }
+func (env *world) SyncSockets() bool      { time.Sleep(env.resolverDelay); return false }
 
 func (env *world) Started(pid int) (uint64, error) { return uint64(pid) * 10, nil }
 func (env *world) Ended(ctx context.Context, _ int, _ uint64) error {

@@ -16,13 +16,13 @@ import (
 // drainTest is an environment in which a service backend is being detached.
 type departing struct {
 	*world
-	t       *testing.T
-	a       *Agent
-	stop    func()
-	busy    bool  // a connection is open
-	err     error // error from listing connections
-	done    chan error
-	unacked []string
+	t        *testing.T
+	a        *Agent
+	stop     func()
+	busy     bool  // a connection is open
+	err      error // error from listing connections
+	done     chan error
+	reported []string // unresponsive nodes that Detach reported
 }
 
 // testDrain runs prepare, starts detaching a backend, and runs f shortly afterwards.
@@ -57,7 +57,7 @@ func (d *departing) detach(grace string) chan error {
 	done := make(chan error, 1)
 	go func() {
 		reply, err := d.a.Detach(d.t.Context(), r)
-		d.set(func() { d.unacked = append(d.unacked, reply.Silent...) })
+		d.set(func() { d.reported = append(d.reported, reply.Silent...) })
 		done <- err
 	}()
 	return done
@@ -131,16 +131,16 @@ func TestDetachDrainsConnections(t *testing.T) {
 			time.Sleep(min(acks, drainAckTimeout) - 10*time.Millisecond)
 			d.wantDraining("waiting for acknowledgments")
 			d.wantGone("all acknowledged or the wait timed out", 0, at-min(acks, drainAckTimeout)+50*time.Millisecond)
-			if unacked := len(d.unacked) > 0; unacked != (acks > drainAckTimeout) {
-				t.Errorf("unexpected list of unresponsive nodes %v", d.unacked)
+			if unacked := len(d.reported) > 0; unacked != (acks > drainAckTimeout) {
+				t.Errorf("unexpected list of unresponsive nodes %v", d.reported)
 			}
 		})
 	}
 	testDrain(t, "", func(d *departing) { set(d, func() { d.unacked = []overlay.NodeID{other} }) }, func(d *departing) {
 		set(d, func() { d.busy = false })
 		d.wantGone("one node does not acknowledge", 0, 150*time.Millisecond)
-		if !slices.Equal(d.unacked, []string{"node-b"}) {
-			t.Errorf("unresponsive nodes are %v, want [node-b]", d.unacked)
+		if !slices.Equal(d.reported, []string{"node-b"}) {
+			t.Errorf("unresponsive nodes are %v, want [node-b]", d.reported)
 		}
 	})
 }
