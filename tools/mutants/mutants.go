@@ -98,7 +98,7 @@ var mutants = []mutant{
 	},
 	{
 		"recovery ignores the nodes' state", "cluster/state/recover.go",
-		[]string{"l.resigned(a.Held)", "l.resigned(nil)"},
+		[]string{"m.resigned(a.Held)", "m.resigned(nil)"},
 		"./cluster/state TestRecover",
 	},
 	{
@@ -148,7 +148,7 @@ var mutants = []mutant{
 	},
 	{
 		"a retired signing key stays valid", "cluster/state/signingkey.go",
-		[]string{"next.Signing, next.Resigning = t.Signing[:1], signingRotation{}", "next.Resigning = signingRotation{}"},
+		[]string{"next.Signing, next.SigningRotation = t.Signing[:1], signingRotation{}", "next.SigningRotation = signingRotation{}"},
 		"./cluster/state TestStatementsStayValidDuringKeyRotation",
 	},
 	{
