@@ -11,7 +11,7 @@ import (
 )
 
 // Root often has no Go in its PATH, so an existing binary is installed without a rebuild.
-func TestInstallCopiesWhatIsBuilt(t *testing.T) {
+func TestInstallUsesExistingBinary(t *testing.T) {
 	tree, root := t.TempDir(), t.TempDir()
 	if err := os.CopyFS(filepath.Join(tree, "deploy"), os.DirFS(".")); err != nil {
 		t.Fatal(err)
@@ -20,7 +20,7 @@ func TestInstallCopiesWhatIsBuilt(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	write(t, filepath.Join(tree, "Makefile"), string(makefile), 0o644)
+	writeFile(t, filepath.Join(tree, "Makefile"), string(makefile), 0o644)
 	install := func() (string, error) {
 		cmd := exec.Command("make", "-C", tree, "install", "GO=no-such-go", "DESTDIR="+root, "PREFIX=/opt/heddle")
 		out, err := cmd.CombinedOutput()
@@ -37,7 +37,7 @@ func TestInstallCopiesWhatIsBuilt(t *testing.T) {
 	if err := os.Mkdir(filepath.Join(tree, "bin"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	write(t, filepath.Join(tree, "bin/heddle"), program, 0o755)
+	writeFile(t, filepath.Join(tree, "bin/heddle"), program, 0o755)
 	if out, err := install(); err != nil || !strings.Contains(out, "Installed heddle v1.2.3.") {
 		t.Fatalf("make install: %v\n%s", err, out)
 	}
@@ -61,7 +61,7 @@ func TestInstallCopiesWhatIsBuilt(t *testing.T) {
 	}
 }
 
-func write(t *testing.T, file, text string, mode os.FileMode) {
+func writeFile(t *testing.T, file, text string, mode os.FileMode) {
 	t.Helper()
 	if err := os.WriteFile(file, []byte(text), mode); err != nil {
 		t.Fatal(err)

@@ -22,9 +22,9 @@ func TestInstallBuildsMissingOrStaleBinary(t *testing.T) {
 		}
 	}
 	// The fake compiler copies the source to its output.
-	write(t, tree+"/go", "#!/bin/sh\nwhile [ \"$1\" != -o ]; do shift; done\ninstall -D main.go \"$2\"\n", 0o755)
+	writeFile(t, tree+"/go", "#!/bin/sh\nwhile [ \"$1\" != -o ]; do shift; done\ninstall -D main.go \"$2\"\n", 0o755)
 	for _, source := range []string{"# fresh clone\n", "# after git pull\n"} {
-		write(t, tree+"/main.go", source, 0o644)
+		writeFile(t, tree+"/main.go", source, 0o644)
 		if out, err := exec.Command("make", "-C", tree, "install", "GO=./go", "DESTDIR="+root, "PREFIX=").CombinedOutput(); err != nil {
 			t.Fatalf("make install: %v\n%s", err, out)
 		}

@@ -37,8 +37,8 @@ case "$me $1" in
 esac
 `
 
-// host returns a root directory with busybox and stubs for the given programs.
-func host(t *testing.T, programs ...string) string {
+// newChroot returns a root directory with busybox and stubs for the given programs.
+func newChroot(t *testing.T, programs ...string) string {
 	t.Helper()
 	testenv.NeedRoot(t)
 	testenv.NeedTools(t, "busybox")
@@ -56,15 +56,15 @@ func host(t *testing.T, programs ...string) string {
 			t.Fatal(err)
 		}
 	}
-	write(t, filepath.Join(root, "bin/busybox"), string(b), 0o755)
-	write(t, filepath.Join(root, "dev/null"), "", 0o666)
+	writeFile(t, filepath.Join(root, "bin/busybox"), string(b), 0o755)
+	writeFile(t, filepath.Join(root, "dev/null"), "", 0o666)
 	for _, p := range []string{"sh", "cat", "cp", "echo", "kill", "ln", "readlink", "rm", "sleep", "touch"} {
 		if err := os.Symlink("busybox", filepath.Join(root, "bin", p)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for _, p := range append(programs, "heddle", "../libexec/heddle/heddle") {
-		write(t, filepath.Join(root, "usr/bin", p), hostStub, 0o755)
+		writeFile(t, filepath.Join(root, "usr/bin", p), hostStub, 0o755)
 	}
 	if err := os.CopyFS(filepath.Join(root, "package"), os.DirFS("package")); err != nil {
 		t.Fatal(err)
@@ -73,7 +73,7 @@ func host(t *testing.T, programs ...string) string {
 }
 
 // runScript runs a package script in a chroot, and returns its output and the commands that it ran.
-func runScript(t *testing.T, root, line, kernel string) (output, done string, ok bool) {
+func runScript(t *testing.T, root, line, kernel string) (output, commands string, ok bool) {
 	t.Helper()
 	_ = os.Remove(filepath.Join(root, "done"))
 	script, args, _ := strings.Cut(line, " ")
@@ -93,10 +93,10 @@ func runScript(t *testing.T, root, line, kernel string) (output, done string, ok
 func TestPackageScripts(t *testing.T) {
 	debian := []string{"systemctl", "deb-systemd-helper", "deb-systemd-invoke"}
 	for line, tc := range map[string]struct {
-		programs []string
-		output   string
-		done     string
-		never    string // a command that must not run
+		programs  []string
+		output    string
+		commands  string
+		forbidden string // a command that must not run
 	}{
 		"postinstall configure":       {debian, "heddle init", "deb-systemd-invoke start heddle.service", "disable"},
 		"postinstall configure 0.1.0": {debian, "", "systemctl try-restart heddle.service", "invoke start"},
@@ -109,9 +109,9 @@ func TestPackageScripts(t *testing.T) {
 		"postremove remove":           {debian, "", "daemon-reload", "heddle"},
 	} {
 		t.Run(line, func(t *testing.T) {
-			output, done, ok := runScript(t, host(t, tc.programs...), line, "")
-			if !ok || !strings.Contains(output, tc.output) || !strings.Contains(done, tc.done) || strings.Contains(done, tc.never) {
-				t.Errorf("output:\n%s\ncommands:\n%s", output, done)
+			output, commands, ok := runScript(t, newChroot(t, tc.programs...), line, "")
+			if !ok || !strings.Contains(output, tc.output) || !strings.Contains(commands, tc.commands) || strings.Contains(commands, tc.forbidden) {
+				t.Errorf("output:\n%s\ncommands:\n%s", output, commands)
 			}
 			if tc.output == "" && output != "" {
 				t.Errorf("unexpected output:\n%s", output)
@@ -123,32 +123,32 @@ func TestPackageScripts(t *testing.T) {
 // A conflicting installation or a daemon that fails to start produces a one-line message, and the
 // installation still succeeds.
 func TestPackageWithConflictingInstall(t *testing.T) {
-	const byHand = "usr/local/lib/systemd/system/heddle.service"
+	const sourceUnit = "usr/local/lib/systemd/system/heddle.service"
 	for name, tc := range map[string]struct {
-		files  []string // files to create first
-		line   string
-		output string
-		never  string // a command that must not run
+		files     []string // files to create first
+		line      string
+		output    string
+		forbidden string // a command that must not run
 	}{
-		"a daemon built by hand":          {[]string{byHand, "usr/local/bin/heddle"}, "postinstall configure", "make uninstall", "start"},
-		"the same at an upgrade":          {[]string{byHand, "usr/local/bin/heddle"}, "postinstall configure 0.1.0", "make uninstall", "start"},
-		"a program before it in the path": {[]string{"usr/local/bin/heddle"}, "postinstall configure 0.1.0", "remove it: sudo rm /usr/local/bin/heddle", "make"},
-		"a manually started daemon":       {[]string{"inactive"}, "postinstall configure", "systemd did not start", "invoke"},
-		"a daemon that does not start":    {[]string{"broken"}, "postinstall configure", "journalctl -u heddle", "disable"},
-		"a reinstall after removal":       {[]string{"var/lib/heddle/program"}, "postinstall configure 0.1.0", "heddle is running", "try-restart"},
+		"source installation":            {[]string{sourceUnit, "usr/local/bin/heddle"}, "postinstall configure", "make uninstall", "start"},
+		"source installation on upgrade": {[]string{sourceUnit, "usr/local/bin/heddle"}, "postinstall configure 0.1.0", "make uninstall", "start"},
+		"another binary earlier in PATH": {[]string{"usr/local/bin/heddle"}, "postinstall configure 0.1.0", "remove it: sudo rm /usr/local/bin/heddle", "make"},
+		"a manually started daemon":      {[]string{"inactive"}, "postinstall configure", "systemd did not start", "invoke"},
+		"a daemon that does not start":   {[]string{"broken"}, "postinstall configure", "journalctl -u heddle", "disable"},
+		"a reinstall after removal":      {[]string{"var/lib/heddle/program"}, "postinstall configure 0.1.0", "heddle is running", "try-restart"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			root := host(t, "systemctl", "deb-systemd-helper", "deb-systemd-invoke")
+			root := newChroot(t, "systemctl", "deb-systemd-helper", "deb-systemd-invoke")
 			for _, f := range tc.files {
 				f = filepath.Join(root, f)
 				if err := os.MkdirAll(filepath.Dir(f), 0o755); err != nil {
 					t.Fatal(err)
 				}
-				write(t, f, "#!/bin/sh\n", 0o755)
+				writeFile(t, f, "#!/bin/sh\n", 0o755)
 			}
-			output, done, ok := runScript(t, root, tc.line, "")
-			if !ok || !strings.Contains(output, tc.output) || strings.Count(output, "\n") != 1 || strings.Contains(done, tc.never) {
-				t.Errorf("output:\n%s\ncommands:\n%s", output, done)
+			output, commands, ok := runScript(t, root, tc.line, "")
+			if !ok || !strings.Contains(output, tc.output) || strings.Count(output, "\n") != 1 || strings.Contains(commands, tc.forbidden) {
+				t.Errorf("output:\n%s\ncommands:\n%s", output, commands)
 			}
 		})
 	}
@@ -156,7 +156,7 @@ func TestPackageWithConflictingInstall(t *testing.T) {
 
 // The limits are plain files in the test's root directory.
 func TestPackageRaisesOnlyDefaultNeighborLimits(t *testing.T) {
-	root := host(t, "systemctl")
+	root := newChroot(t, "systemctl")
 	limits := map[string]struct{ before, after string }{
 		"ipv4/neigh/default/gc_thresh2": {"512\n", "49152\n"},
 		"ipv4/neigh/default/gc_thresh3": {"1024\n", "65536\n"},
@@ -168,7 +168,7 @@ func TestPackageRaisesOnlyDefaultNeighborLimits(t *testing.T) {
 		if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
 			t.Fatal(err)
 		}
-		write(t, file, limit.before, 0o644)
+		writeFile(t, file, limit.before, 0o644)
 	}
 	if output, _, ok := runScript(t, root, "postinstall 1", ""); !ok {
 		t.Fatal(output)
@@ -181,7 +181,7 @@ func TestPackageRaisesOnlyDefaultNeighborLimits(t *testing.T) {
 }
 
 func TestPackageRefusesReadOnlySystem(t *testing.T) {
-	root := host(t)
+	root := newChroot(t)
 	usr := filepath.Join(root, "usr")
 	for _, flags := range []uintptr{syscall.MS_BIND, syscall.MS_BIND | syscall.MS_REMOUNT | syscall.MS_RDONLY} {
 		if err := syscall.Mount(usr, usr, "", flags, ""); err != nil {
@@ -203,22 +203,22 @@ func TestPackageRefusesUnsupportedDowngrade(t *testing.T) {
 	if reads := fmt.Sprintf("\nreads=%d ", overlay.Level); !strings.Contains(string(script), reads) {
 		t.Errorf("package/preinstall.sh must contain this build's feature level:%s", reads)
 	}
-	root := host(t)
+	root := newChroot(t)
 	for level, want := range map[string]bool{"": true, "1": true, fmt.Sprint(overlay.Level): true, fmt.Sprint(overlay.Level + 1): false} {
-		write(t, filepath.Join(root, "answers"), level, 0o644)
+		writeFile(t, filepath.Join(root, "answers"), level, 0o644)
 		output, _, ok := runScript(t, root, "preinstall upgrade 9.0.0", "6.1.0")
 		if ok != want || !ok && !strings.Contains(output, "feature level "+level) {
-			t.Errorf("level %q: %v, %s", level, ok, output)
+			t.Errorf("level %q: succeeded = %v, want %v; output: %s", level, ok, want, output)
 		}
 	}
 }
 
 func TestPurgeRemovesEverything(t *testing.T) {
-	root := host(t, "systemctl", "deb-systemd-helper")
+	root := newChroot(t, "systemctl", "deb-systemd-helper")
 	if output, _, ok := runScript(t, root, "preremove remove", ""); !ok {
 		t.Fatal(output)
 	}
-	output, done, ok := runScript(t, root, "postremove purge", "")
+	output, commands, ok := runScript(t, root, "postremove purge", "")
 	if !ok {
 		t.Fatal(output)
 	}
@@ -227,9 +227,9 @@ func TestPurgeRemovesEverything(t *testing.T) {
 		"program daemon", "program detach --grace 0s web", "program detach --grace 0s db",
 		"program leave --force", "program network prune --force",
 	} {
-		i := strings.Index(done[at:], step+"\n")
+		i := strings.Index(commands[at:], step+"\n")
 		if i < 0 {
-			t.Fatalf("%q is missing or out of order:\n%s", step, done)
+			t.Fatalf("%q is missing or out of order:\n%s", step, commands)
 		}
 		at += i
 	}
@@ -241,13 +241,13 @@ func TestPurgeRemovesEverything(t *testing.T) {
 }
 
 func TestPackageRefusesOldKernel(t *testing.T) {
-	root := host(t)
+	root := newChroot(t)
 	for kernel, want := range map[string]bool{
 		"4.19.0-27-amd64": false, "5.9.16": false, "5.10.0-33-amd64": true, "6.1.0-28-amd64": true, "7.0": true, "6.12-rc1": true,
 	} {
 		output, _, ok := runScript(t, root, "preinstall install", kernel)
 		if ok != want || !ok && !strings.Contains(output, kernel) {
-			t.Errorf("%s: %v, %s", kernel, ok, output)
+			t.Errorf("kernel %s: succeeded = %v, want %v; output: %s", kernel, ok, want, output)
 		}
 	}
 }

@@ -36,13 +36,13 @@ func dashboardQueries(t *testing.T) (all []string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var board struct {
+	var dashboard struct {
 		Panels []struct{ Targets []struct{ Expr string } }
 	}
-	if err := json.Unmarshal(text, &board); err != nil {
+	if err := json.Unmarshal(text, &dashboard); err != nil {
 		t.Fatal(err)
 	}
-	for _, p := range board.Panels {
+	for _, p := range dashboard.Panels {
 		for _, q := range p.Targets {
 			all = append(all, strings.NewReplacer("$node", ".*", "$__rate_interval", "1m").Replace(q.Expr))
 		}

@@ -12,8 +12,8 @@ import (
 // `make uninstall` keeps the configuration and any files that a package also owns.
 func TestUninstall(t *testing.T) {
 	root, program := t.TempDir(), filepath.Join(t.TempDir(), "heddle")
-	write(t, program, "#!/bin/sh\n", 0o755)
-	write(t, program+"-client", "#!/bin/sh\n", 0o755)
+	writeFile(t, program, "#!/bin/sh\n", 0o755)
+	writeFile(t, program+"-client", "#!/bin/sh\n", 0o755)
 	run := func(target string) {
 		t.Helper()
 		cmd := exec.Command("make", "-C", "..", target, "PROGRAM="+program, "DESTDIR="+root, "PREFIX=/opt/heddle")
@@ -38,7 +38,7 @@ func TestUninstall(t *testing.T) {
 	if err := os.MkdirAll(filepath.Dir(packaged), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	write(t, packaged, "", 0o755)
+	writeFile(t, packaged, "", 0o755)
 	run("uninstall")
 	want := []string{
 		"etc/heddle", "etc/heddle/heddle.toml", "etc/ufw/applications.d/heddle", "opt/heddle", "usr/bin/heddle",

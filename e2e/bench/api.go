@@ -19,9 +19,9 @@ import (
 type api struct{ *rest.Client }
 
 // client returns a client that opens a connection for each request, as the CLI does.
-func client(h *lab.Host) *api { return clientOf(h, false) }
+func client(h *lab.Host) *api { return newClient(h, false) }
 
-func clientOf(h *lab.Host, keep bool) *api {
+func newClient(h *lab.Host, keep bool) *api {
 	return &api{rest.NewClient(h.Path("/run/heddle/heddle.sock"), keep)}
 }
 
@@ -29,7 +29,7 @@ func clientOf(h *lab.Host, keep bool) *api {
 // them.
 func persistentClients(h *lab.Host, n int) (all []*api, closeAll func()) {
 	for range n {
-		all = append(all, clientOf(h, true))
+		all = append(all, newClient(h, true))
 	}
 	return all, func() {
 		for _, a := range all {
@@ -66,10 +66,10 @@ func (a *api) stream(ctx context.Context, path string, body, result any) error {
 // attach ignores warnings about participants that did not acknowledge. They show up in the measured
 // time, because the daemon waits 100 ms for them.
 func (a *api) attach(ctx context.Context, name, network string) (cluster.Endpoint, error) {
-	return a.attachAs(ctx, map[string]any{"name": name, "network": network})
+	return a.attachWith(ctx, map[string]any{"name": name, "network": network})
 }
 
-func (a *api) attachAs(ctx context.Context, request map[string]any) (cluster.Endpoint, error) {
+func (a *api) attachWith(ctx context.Context, request map[string]any) (cluster.Endpoint, error) {
 	var reply struct {
 		Endpoint cluster.Endpoint `json:"endpoint"`
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 )
 
-// first measures a node's first attach to a network, which has to acquire a lease.
-func (b *bench) first(ctx context.Context) error {
+// attachFirst measures a node's first attach to a network, which has to acquire a lease.
+func (b *bench) attachFirst(ctx context.Context) error {
 	other, h := client(b.c.Host(4)), client(b.c.Host(5))
 	name := func(i int) string { return fmt.Sprintf("first-%d", i) }
 	s, err := repeat(max(5, b.n/5), func(i int) (float64, error) {
@@ -33,21 +33,21 @@ func (b *bench) first(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	b.add(figure{
+	b.add(result{
 		Name: "API attach, a node's first to the network", Unit: "ms",
-		Want: []want{atMost(median, 40)},
+		Targets: []target{atMost(median, 40)},
 	}, s)
 	for i := range s {
-		if err := b.remove(ctx, name(i)); err != nil {
+		if err := b.removeNetwork(ctx, name(i)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// remove deletes an empty network and waits until it is gone from every host's kernel, so that it
-// does not affect later steps.
-func (b *bench) remove(ctx context.Context, net string) error {
+// removeNetwork deletes an empty network and waits until it is gone from every host's kernel, so
+// that it does not affect later steps.
+func (b *bench) removeNetwork(ctx context.Context, net string) error {
 	var rows []cluster.Network
 	if err := client(b.c.Host(1)).Get(ctx, "/v1/networks", &rows); err != nil {
 		return err
@@ -89,34 +89,34 @@ func (b *bench) attachOnAll(
 				return err
 			}
 		}
-		return b.remove(ctx, net)
+		return b.removeNetwork(ctx, net)
 	}, nil
 }
 
-// installed is the binary that packages and `make install` install as heddle.
-const installed = "heddle-client"
+// clientBinary is the binary that packages and `make install` install as heddle.
+const clientBinary = "heddle-client"
 
-// warm measures attaches on a node that already has a lease, with five other participants. It
+// attachWarm measures attaches on a node that already has a lease, with five other participants. It
 // alternates between the API and the CLI.
-func (b *bench) warm(ctx context.Context) error {
-	undo, err := b.attachOnAll(ctx, "warm")
+func (b *bench) attachWarm(ctx context.Context) error {
+	cleanup, err := b.attachOnAll(ctx, "warm")
 	if err != nil {
 		return err
 	}
 	host := b.c.Host(5)
 	api := client(host)
-	var atAPI, atCLI []float64
+	var apiSamples, cliSamples []float64
 	for i := range b.n {
 		name := fmt.Sprintf("warm-%d", i)
 		for _, via := range []struct {
 			attach  func() error
 			samples *[]float64
 		}{
-			{func() error { _, err := api.attach(ctx, name, "warm"); return err }, &atAPI},
+			{func() error { _, err := api.attach(ctx, name, "warm"); return err }, &apiSamples},
 			{
 				func() error {
-					return host.Run(ctx, installed, "attach", name, "--network", "warm")
-				}, &atCLI,
+					return host.Run(ctx, clientBinary, "attach", name, "--network", "warm")
+				}, &cliSamples,
 			},
 		} {
 			ms, err := timed(via.attach)
@@ -129,22 +129,22 @@ func (b *bench) warm(ctx context.Context) error {
 			}
 		}
 	}
-	b.add(figure{
+	b.add(result{
 		Name: "API attach with an existing lease, 6 participants", Unit: "ms",
-		Want: []want{atMost(p99, 15)},
-	}, atAPI)
-	b.add(figure{
+		Targets: []target{atMost(p99, 15)},
+	}, apiSamples)
+	b.add(result{
 		Name: "`heddle attach`, including process startup", Unit: "ms",
-		Note: "interleaved with the API attaches", Want: []want{atMost(median, 12)},
-	}, atCLI)
-	return errors.Join(b.version(ctx), undo())
+		Note: "interleaved with the API attaches", Targets: []target{atMost(median, 12)},
+	}, cliSamples)
+	return errors.Join(b.cliStartup(ctx), cleanup())
 }
 
-// version measures the CLI's startup time, interleaved with that of true(1).
-func (b *bench) version(ctx context.Context) error {
+// cliStartup measures the CLI's startup time, interleaved with that of true(1).
+func (b *bench) cliStartup(ctx context.Context) error {
 	took := map[string][]float64{}
 	for range b.n {
-		for _, program := range []string{"true", installed, "heddle"} {
+		for _, program := range []string{"true", clientBinary, "heddle"} {
 			ms, err := timed(func() error { return b.c.Host(5).Run(ctx, program, "version") })
 			if err != nil {
 				return err
@@ -152,49 +152,49 @@ func (b *bench) version(ctx context.Context) error {
 			took[program] = append(took[program], ms)
 		}
 	}
-	b.add(figure{
+	b.add(result{
 		Name: "`heddle version`, packaged binary", Unit: "ms",
-		Want: []want{atMost(median, 5)},
-		Note: fmt.Sprintf("`true` takes %s ms", number(medianOf(took["true"]))),
-	}, took[installed])
-	b.add(figure{Name: "`heddle version`, `go install` binary", Unit: "ms"}, took["heddle"])
+		Targets: []target{atMost(median, 5)},
+		Note:    fmt.Sprintf("`true` takes %s ms", formatNumber(medianOf(took["true"]))),
+	}, took[clientBinary])
+	b.add(result{Name: "`heddle version`, `go install` binary", Unit: "ms"}, took["heddle"])
 	return nil
 }
 
 // convergence measures the time from an endpoint's last FDB entry on its own node to its last entry
 // on another node.
 func (b *bench) convergence(ctx context.Context) error {
-	undo, err := b.attachOnAll(ctx, "conv")
+	cleanup, err := b.attachOnAll(ctx, "conv")
 	if err != nil {
 		return err
 	}
-	at, on := b.c.Host(6), b.c.Host(5)
-	watchAt, err := watch(ctx, b.c, at, "conv")
+	observer, origin := b.c.Host(6), b.c.Host(5)
+	remoteWatcher, err := watchNetwork(ctx, b.c, observer, "conv")
 	if err != nil {
 		return err
 	}
-	defer watchAt.close()
-	watchOn, err := watch(ctx, b.c, on, "conv")
+	defer remoteWatcher.close()
+	originWatcher, err := watchNetwork(ctx, b.c, origin, "conv")
 	if err != nil {
 		return err
 	}
-	defer watchOn.close()
-	api := client(on)
+	defer originWatcher.close()
+	api := client(origin)
 	s, err := repeat(b.n, func(i int) (float64, error) {
 		name := fmt.Sprintf("conv-%d", i)
 		e, err := api.attach(ctx, name, "conv")
 		if err != nil {
 			return 0, err
 		}
-		ms, err := spread(watchOn, watchAt, e.MAC)
+		ms, err := propagationDelay(originWatcher, remoteWatcher, e.MAC)
 		if err != nil {
 			return 0, fmt.Errorf("convergence of %s: %w", name, err)
 		}
 		return ms, api.detach(ctx, name)
 	})
-	b.add(figure{
+	b.add(result{
 		Name: "endpoint created → programmed on another node, 6 hosts", Unit: "ms",
-		Want: []want{atMost(median, 3), atMost(p99, 20)},
+		Targets: []target{atMost(median, 3), atMost(p99, 20)},
 	}, s)
-	return errors.Join(err, undo())
+	return errors.Join(err, cleanup())
 }

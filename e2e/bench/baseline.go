@@ -17,9 +17,9 @@ import (
 // heddle's topology (a bridge and a VXLAN device in one namespace, and a veth to the workload),
 // static entries and no netfilter rules. It is removed with the hosts.
 func plainVXLAN(ctx context.Context, a, b *lab.Host, mtu int) (netPath, error) {
-	for i, at := range []struct{ here, there *lab.Host }{{a, b}, {b, a}} {
-		if err := at.here.Run(
-			ctx, "sh", "-ec", plainVXLANScript("", at.here.Addr(), at.there.Addr(), 1+i, 2-i, mtu),
+	for i, at := range []struct{ local, remote *lab.Host }{{a, b}, {b, a}} {
+		if err := at.local.Run(
+			ctx, "sh", "-ec", plainVXLANScript("", at.local.Addr(), at.remote.Addr(), 1+i, 2-i, mtu),
 		); err != nil {
 			return netPath{}, fmt.Errorf("failed to create plain VXLAN: %w", err)
 		}
@@ -79,8 +79,8 @@ func plainVXLANPath(a, b *lab.Host) netPath {
 }
 
 // plainVXLANScript returns the setup script for one host. under is the ip(8) option that selects
-// the underlay namespace; here and there number the local and remote workloads.
-func plainVXLANScript(under string, local, remote netip.Addr, here, there, mtu int) string {
+// the underlay namespace; localID and remoteID number the local and remote workloads.
+func plainVXLANScript(under string, local, remote netip.Addr, localID, remoteID, mtu int) string {
 	return fmt.Sprintf(`
 ip netns add hand
 ip netns add hand-w
@@ -98,5 +98,5 @@ ip -n hand-w link set eth0 up
 ip -n hand-w neigh add 10.200.0.%[4]d lladdr 02:42:00:00:00:0%[4]d dev eth0
 ip -n hand-w neigh add fd00:200::%[4]d lladdr 02:42:00:00:00:0%[4]d dev eth0
 bridge -n hand fdb add 02:42:00:00:00:0%[4]d dev vx0 dst %[2]s self master static
-`, local, remote, here, there, mtu, under)
+`, local, remote, localID, remoteID, mtu, under)
 }

@@ -23,10 +23,10 @@ func (b *bench) burst(ctx context.Context) error {
 		}
 		known = append(known, s...)
 	}
-	b.add(figure{
+	b.add(result{
 		Name: "1,000 new endpoints on one node → programmed on each of 10 others", Unit: "ms",
-		Want: []want{atMost(most, 1000)},
-		Note: "attached while the node's gossip is blocked; from unblocking to the last of 4,000 kernel entries; all 11 nodes share the cores",
+		Targets: []target{atMost(statMax, 1000)},
+		Note:    "attached while the node's gossip is blocked; from unblocking to the last of 4,000 kernel entries; all 11 nodes share the cores",
 	}, known)
 	return nil
 }
@@ -42,7 +42,7 @@ func (b *bench) burstRound(ctx context.Context, network, subnet string) (known [
 	}
 	defer closeAll()
 	node := b.c.Host(len(b.c.Hosts()))
-	if err := node.Run(ctx, "nft", gossipCut); err != nil {
+	if err := node.Run(ctx, "nft", blockGossipRules); err != nil {
 		return nil, err
 	}
 	clients, closeClients := persistentClients(node, 8)
@@ -60,7 +60,7 @@ func (b *bench) burstRound(ctx context.Context, network, subnet string) (known [
 	if err := node.Run(ctx, "nft", "delete table inet bench"); err != nil {
 		return nil, err
 	}
-	for _, h := range b.others(node) {
+	for _, h := range b.otherHosts(node) {
 		at, err := watchers[h].wait(ctx, 20*time.Second, macs, nil)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", h.Name(), err)
@@ -70,8 +70,8 @@ func (b *bench) burstRound(ctx context.Context, network, subnet string) (known [
 	return known, nil
 }
 
-// gossipCut drops all traffic to and from the gossip port.
-const gossipCut = `table inet bench {
+// blockGossipRules drops all traffic to and from the gossip port.
+const blockGossipRules = `table inet bench {
 	chain in {
 		type filter hook input priority -300
 		meta l4proto { tcp, udp } th dport 5378 drop

@@ -23,7 +23,7 @@ func (b *bench) changeCost(ctx context.Context) error {
 			return err
 		}
 		size = networks
-		if err := pause(ctx, time.After(2*time.Second)); err != nil { // let the node settle
+		if err := sleepUntil(ctx, time.After(2*time.Second)); err != nil { // let the node settle
 			return err
 		}
 		var err error
@@ -32,7 +32,7 @@ func (b *bench) changeCost(ctx context.Context) error {
 		}); err != nil {
 			return err
 		}
-		b.add(figure{
+		b.add(result{
 			Name: fmt.Sprintf("daemon CPU time per added backend, with %d workloads in %d networks",
 				networks*denseBackends, networks),
 			Unit: "ms", Note: "each network has a published service; includes the attach",
@@ -42,9 +42,9 @@ func (b *bench) changeCost(ctx context.Context) error {
 	for _, dense := range costs[1] {
 		ratios = append(ratios, dense/medianOf(costs[0]))
 	}
-	b.add(figure{
+	b.add(result{
 		Name: "CPU time per change at ten times the size", Unit: "ratio",
-		Want: []want{atMost(median, 1.5)},
+		Targets: []target{atMost(median, 1.5)},
 	}, ratios)
 	return nil
 }
@@ -60,9 +60,9 @@ func backendCost(ctx context.Context, h *lab.Host) (float64, error) {
 	before, err := h.CPU()
 	for i := 0; i < backends && err == nil; i++ {
 		network := denseName(i % (denseNetworks / 10))
-		_, err = client(h).attachAs(ctx,
+		_, err = client(h).attachWith(ctx,
 			map[string]any{"name": name(i), "network": network, "service": network})
-		err = errors.Join(err, pause(ctx, time.After(settle)))
+		err = errors.Join(err, sleepUntil(ctx, time.After(settle)))
 	}
 	after, cpuErr := h.CPU()
 	if err = errors.Join(err, cpuErr); err != nil {
@@ -72,5 +72,5 @@ func backendCost(ctx context.Context, h *lab.Host) (float64, error) {
 	for i := range backends {
 		all.Go(func() error { return client(h).detach(ctx, name(i)) })
 	}
-	return ms(after-before) / backends, errors.Join(all.Wait(), pause(ctx, time.After(settle)))
+	return ms(after-before) / backends, errors.Join(all.Wait(), sleepUntil(ctx, time.After(settle)))
 }

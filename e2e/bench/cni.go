@@ -13,12 +13,12 @@ import (
 
 // cni measures ADD and DEL as a runtime sees them, from the plugin's start to its exit.
 func (b *bench) cni(ctx context.Context) error {
-	undo, err := b.attachOnAll(ctx, "cni")
+	cleanup, err := b.attachOnAll(ctx, "cni")
 	if err != nil {
 		return err
 	}
 	h := b.c.Host(5)
-	if err := h.Run(ctx, "sh", "-ec", installed+
+	if err := h.Run(ctx, "sh", "-ec", clientBinary+
 		` cni install --network cni --bin-dir /run/cni --conf-dir /run/cni
 		echo '{"cniVersion": "1.1.0", "name": "cni", "network": "cni"}' > /run/cni/input`,
 	); err != nil {
@@ -37,12 +37,12 @@ func (b *bench) cni(ctx context.Context) error {
 		}
 		adds, dels = append(adds, add), append(dels, del)
 	}
-	b.add(figure{
-		Name: "CNI ADD, 6 participants", Unit: "ms", Want: []want{atMost(median, 40)},
+	b.add(result{
+		Name: "CNI ADD, 6 participants", Unit: "ms", Targets: []target{atMost(median, 40)},
 		Note: "new process and namespace each time; the node has a lease",
 	}, adds)
-	b.add(figure{Name: "CNI DEL, 6 participants", Unit: "ms"}, dels)
-	return undo()
+	b.add(result{Name: "CNI DEL, 6 participants", Unit: "ms"}, dels)
+	return cleanup()
 }
 
 // callCNI runs a CNI command for the namespace /run/netns/NAME and returns its duration in

@@ -35,14 +35,14 @@ func (b *bench) withDocker(ctx context.Context, step func(context.Context, engin
 func (b *bench) containerStarts(ctx context.Context, e engine) error {
 	n := max(10, b.n/5)
 	for i := range n {
-		if err := makeNetwork(ctx, e, fmt.Sprintf("first-%d", i), "heddle"); err != nil {
+		if err := createDockerNetwork(ctx, e, fmt.Sprintf("first-%d", i), "heddle"); err != nil {
 			return err
 		}
 	}
 	for name, args := range map[string][]string{
 		"app": {"heddle"}, "near": {"heddle", "-o", "driver=bridge"}, "own": {"bridge"},
 	} {
-		if err := makeNetwork(ctx, e, name, args[0], args[1:]...); err != nil {
+		if err := createDockerNetwork(ctx, e, name, args[0], args[1:]...); err != nil {
 			return err
 		}
 		if _, err := e.run(ctx, "keep-"+name, name); err != nil {
@@ -50,32 +50,32 @@ func (b *bench) containerStarts(ctx context.Context, e engine) error {
 		}
 	}
 	in := func(network string) func(int) string { return func(int) string { return network } }
-	err := b.starts(ctx, e, n, 0, []start{
+	err := b.measureStarts(ctx, e, n, 0, []startSeries{
 		{
-			figure{Name: "network share of a container start, heddle overlay", Unit: "ms"},
+			result{Name: "network share of a container start, heddle overlay", Unit: "ms"},
 			in("app"),
 		},
 		{
-			figure{
+			result{
 				Name: "network share of a container start, a node's first on a heddle overlay", Unit: "ms",
 			}, func(i int) string { return fmt.Sprintf("first-%d", i) },
 		},
-		{figure{Name: "network share of a container start, Docker bridge", Unit: "ms"}, in("own")},
-		{figure{Name: "network share of a container start, heddle bridge", Unit: "ms"}, in("near")},
+		{result{Name: "network share of a container start, Docker bridge", Unit: "ms"}, in("own")},
+		{result{Name: "network share of a container start, heddle bridge", Unit: "ms"}, in("near")},
 	})
 	if err != nil {
 		return err
 	}
-	rows := b.figures[len(b.figures)-4:]
-	b.add(figure{
+	rows := b.results[len(b.results)-4:]
+	b.add(result{
 		Name: "network share of a container start, heddle overlay relative to Docker bridge", Unit: "ratio",
-		Note: "computed from the medians above", Want: []want{atMost(median, 1)},
+		Note: "computed from the medians above", Targets: []target{atMost(median, 1)},
 	}, []float64{rows[0].Median / rows[2].Median})
 	return b.concurrentStarts(ctx, e)
 }
 
-// makeNetwork creates a network with the Docker CLI.
-func makeNetwork(ctx context.Context, e engine, name, driver string, options ...string) error {
+// createDockerNetwork creates a network with the Docker CLI.
+func createDockerNetwork(ctx context.Context, e engine, name, driver string, options ...string) error {
 	args := []string{"network", "create", "-d", driver, name}
 	if driver == "heddle" {
 		args = append(args, "--ipam-driver", "heddle")
@@ -84,18 +84,19 @@ func makeNetwork(ctx context.Context, e engine, name, driver string, options ...
 	return err
 }
 
-// start describes a series of container starts. network returns the network for round i.
-type start struct {
-	figure
+// startSeries describes a series of container starts. network returns the network for round i.
+type startSeries struct {
+	result
 	network func(i int) string
 }
 
-// starts measures the kinds of start interleaved, and subtracts the time of a start without a
-// network in the same round. It pauses for rest after each, because Swarm cleans up asynchronously.
-func (b *bench) starts(
-	ctx context.Context, e engine, rounds int, rest time.Duration, kinds []start,
+// measureStarts measures the kinds of start interleaved, and subtracts the time of a start without
+// a network in the same round. It pauses for rest after each, because Swarm cleans up
+// asynchronously.
+func (b *bench) measureStarts(
+	ctx context.Context, e engine, rounds int, rest time.Duration, kinds []startSeries,
 ) error {
-	whole, part := make([][]float64, len(kinds)), make([][]float64, len(kinds))
+	total, part := make([][]float64, len(kinds)), make([][]float64, len(kinds))
 	for i := range rounds {
 		none, err := e.startTime(ctx, "none", 0)
 		if err != nil {
@@ -106,12 +107,12 @@ func (b *bench) starts(
 			if err != nil {
 				return err
 			}
-			whole[k], part[k] = append(whole[k], took), append(part[k], took-none)
+			total[k], part[k] = append(total[k], took), append(part[k], took-none)
 		}
 	}
 	for k, s := range kinds {
-		s.Note = fmt.Sprintf("start time minus that of an interleaved start without a network; the whole start takes %s ms", number(medianOf(whole[k])))
-		b.add(s.figure, part[k])
+		s.Note = fmt.Sprintf("start time minus that of an interleaved start without a network; the whole start takes %s ms", formatNumber(medianOf(total[k])))
+		b.add(s.result, part[k])
 	}
 	return nil
 }
@@ -124,7 +125,7 @@ func (e engine) startTime(
 		return 0, err
 	}
 	took, err := timed(func() error { return e.start(ctx, "probe") })
-	return took, errors.Join(err, e.remove(ctx, "probe"), pause(ctx, time.After(rest)))
+	return took, errors.Join(err, e.remove(ctx, "probe"), sleepUntil(ctx, time.After(rest)))
 }
 
 // concurrentStarts measures starting many containers at once.
@@ -152,7 +153,7 @@ func (b *bench) concurrentStarts(ctx context.Context, e engine) error {
 		if err != nil {
 			return err
 		}
-		b.add(figure{
+		b.add(result{
 			Name: fmt.Sprintf("%d containers started at once, %s", many, at.what), Unit: "ms",
 			Note: "until all are running",
 		}, took)
@@ -163,23 +164,23 @@ func (b *bench) concurrentStarts(ctx context.Context, e engine) error {
 // bridges compares traffic between containers on one host over a heddle bridge and a Docker bridge.
 func (b *bench) bridges(ctx context.Context) error {
 	return b.withDocker(ctx, func(ctx context.Context, e engine) error {
-		ours, err := e.pair(ctx, "flow-heddle", "heddle", "-o", "driver=bridge", "--ipv6")
+		ours, err := e.containerPair(ctx, "flow-heddle", "heddle", "-o", "driver=bridge", "--ipv6")
 		if err != nil {
 			return err
 		}
-		dockers, err := e.pair(ctx, "flow-docker", "bridge", "--ipv6", "--subnet", "fd00:202::/64")
+		dockers, err := e.containerPair(ctx, "flow-docker", "bridge", "--ipv6", "--subnet", "fd00:202::/64")
 		if err != nil {
 			return err
 		}
 		dockers.name = "Docker bridge"
-		return b.against(ctx, ours, dockers, "bridge: ", nil)
+		return b.comparePaths(ctx, ours, dockers, "bridge: ", nil)
 	})
 }
 
-// pair creates a network with two containers and returns the path between them.
-func (e engine) pair(ctx context.Context, network, driver string, options ...string) (netPath, error) {
+// containerPair creates a network with two containers and returns the path between them.
+func (e engine) containerPair(ctx context.Context, network, driver string, options ...string) (netPath, error) {
 	w := netPath{addr: map[family]netip.Addr{}}
-	if err := makeNetwork(ctx, e, network, driver, options...); err != nil {
+	if err := createDockerNetwork(ctx, e, network, driver, options...); err != nil {
 		return w, err
 	}
 	for i, end := range []*string{&w.from, &w.to} {

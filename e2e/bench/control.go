@@ -10,8 +10,8 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 )
 
-// create measures the latency of network creation with one client on a manager.
-func (b *bench) create(ctx context.Context) error {
+// createLatency measures the latency of network creation with one client on a manager.
+func (b *bench) createLatency(ctx context.Context) error {
 	api := client(b.c.Host(1))
 	s, err := repeat(b.n, func(i int) (float64, error) {
 		return timed(func() error { return api.createNetwork(ctx, fmt.Sprintf("create-%d", i)) })
@@ -19,8 +19,8 @@ func (b *bench) create(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	b.add(figure{
-		Name: "network create", Unit: "ms", Want: []want{atMost(median, 5)},
+	b.add(result{
+		Name: "network create", Unit: "ms", Targets: []target{atMost(median, 5)},
 	}, s)
 	for i := range s {
 		if err := api.removeNetwork(ctx, fmt.Sprintf("create-%d", i)); err != nil {
@@ -30,30 +30,31 @@ func (b *bench) create(ctx context.Context) error {
 	return nil
 }
 
-// creates measures the throughput of network creation with concurrent clients on one manager.
-func (b *bench) creates(ctx context.Context) error {
-	few := figure{Want: []want{atLeast(median, 1000)}}
-	if err := b.createsBy(ctx, 8, few); err != nil {
+// createThroughput measures the throughput of network creation with concurrent clients on one
+// manager.
+func (b *bench) createThroughput(ctx context.Context) error {
+	few := result{Targets: []target{atLeast(median, 1000)}}
+	if err := b.createThroughputWith(ctx, 8, few); err != nil {
 		return err
 	}
-	return b.createsBy(ctx, 64, figure{})
+	return b.createThroughputWith(ctx, 64, result{})
 }
 
-// createsBy measures the throughput with n clients and records it as f.
-func (b *bench) createsBy(ctx context.Context, n int, f figure) error {
+// createThroughputWith measures the throughput with n clients and records it as f.
+func (b *bench) createThroughputWith(ctx context.Context, n int, f result) error {
 	clients, closeAll := persistentClients(b.c.Host(1), n)
 	defer closeAll()
 	s, err := repeat(max(5, b.n/20), func(int) (float64, error) {
-		const each = 400
+		const perSample = 400
 		name := func(i int) string { return fmt.Sprintf("many-%d", i) }
 		took, err := timed(func() error {
-			return distribute(clients, each,
+			return distribute(clients, perSample,
 				func(a *api, i int) error { return a.createNetwork(ctx, name(i)) })
 		})
 		if err != nil {
 			return 0, err
 		}
-		return each / took * 1000, distribute(clients, each,
+		return perSample / took * 1000, distribute(clients, perSample,
 			func(a *api, i int) error { return a.removeNetwork(ctx, name(i)) })
 	})
 	f.Name, f.Unit = fmt.Sprintf("network creates with %d clients", n), "1/s"
@@ -70,27 +71,27 @@ func (b *bench) join(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	ask, closeAll := persistentClients(manager, 1)
+	managerAPI, closeAll := persistentClients(manager, 1)
 	defer closeAll()
-	newcomer := client(spare)
+	joiner := client(spare)
 	var joined []float64
 	s, err := repeat(max(10, b.n/2), func(int) (float64, error) {
-		begin := time.Now()
+		start := time.Now()
 		var reply struct {
 			Node string `json:"node"`
 		}
-		err := newcomer.stream(ctx, "/v1/join",
+		err := joiner.stream(ctx, "/v1/join",
 			map[string]any{"managers": []string{manager.Addr().String()}, "token": token}, &reply)
 		if err != nil {
 			return 0, err
 		}
-		joined = append(joined, ms(time.Since(begin)))
+		joined = append(joined, ms(time.Since(start)))
 		for ready := false; !ready; {
-			if time.Since(begin) > 10*time.Second {
+			if time.Since(start) > 10*time.Second {
 				return 0, fmt.Errorf("%s is not ready 10 s after joining", spare.Name())
 			}
 			var rows []cluster.Node
-			if err := ask[0].Get(ctx, "/v1/nodes", &rows); err != nil {
+			if err := managerAPI[0].Get(ctx, "/v1/nodes", &rows); err != nil {
 				return 0, err
 			}
 			for _, r := range rows {
@@ -98,16 +99,16 @@ func (b *bench) join(ctx context.Context) error {
 			}
 			time.Sleep(time.Millisecond)
 		}
-		took := ms(time.Since(begin))
-		return took, newcomer.stream(ctx, "/v1/leave", map[string]bool{}, nil)
+		took := ms(time.Since(start))
+		return took, joiner.stream(ctx, "/v1/leave", map[string]bool{}, nil)
 	})
 	if err != nil {
 		return err
 	}
-	b.add(figure{Name: "worker join → request returns", Unit: "ms"}, joined)
-	b.add(figure{
+	b.add(result{Name: "worker join → request returns", Unit: "ms"}, joined)
+	b.add(result{
 		Name: "worker join → listed as ready", Unit: "ms",
-		Want: []want{atMost(median, 150)},
+		Targets: []target{atMost(median, 150)},
 	}, s)
 	return nil
 }

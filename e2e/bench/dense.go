@@ -30,7 +30,7 @@ func (b *bench) growDense(ctx context.Context, h *lab.Host, from, to int) error 
 			return err
 		}
 		for j := range denseBackends {
-			if _, err := client(h).attachAs(ctx, map[string]any{
+			if _, err := client(h).attachWith(ctx, map[string]any{
 				"name": fmt.Sprint(name, "-", j), "network": name, "service": name,
 			}); err != nil {
 				return err

@@ -119,9 +119,9 @@ func (e engine) createOverlay(ctx context.Context, name string) (string, error) 
 	if err != nil {
 		return "", err
 	}
-	var made struct{ ID string }
-	err = json.Unmarshal(b, &made)
-	return made.ID, err
+	var created struct{ ID string }
+	err = json.Unmarshal(b, &created)
+	return created.ID, err
 }
 
 // removeOverlay removes a network. It retries while the managers still list attachments of removed
@@ -133,8 +133,8 @@ func (e engine) removeOverlay(ctx context.Context, id string) error {
 	})
 }
 
-// memory returns the RSS of dockerd and its containerd in MiB.
-func memory(h *lab.Host) (dockerd, containerd float64, err error) {
+// dockerRSS returns the RSS of dockerd and its containerd in MiB.
+func dockerRSS(h *lab.Host) (dockerd, containerd float64, err error) {
 	comms, err := filepath.Glob(h.Path("/proc/[0-9]*/comm"))
 	if err != nil {
 		return 0, 0, err

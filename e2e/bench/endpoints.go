@@ -13,10 +13,10 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 )
 
-// endpoints measures how long a node takes to program a peer's 10,000 endpoints, and the cost of
-// one more. The endpoints are only records: creating that many namespaces is slow, and their links
-// would not fit on a bridge.
-func (b *bench) endpoints(ctx context.Context) error {
+// manyEndpoints measures how long a node takes to program a peer's 10,000 endpoints, and the cost
+// of one more. The endpoints are only records: creating that many namespaces is slow, and their
+// links would not fit on a bridge.
+func (b *bench) manyEndpoints(ctx context.Context) error {
 	const network = "crowd"
 	if _, err := b.attachOnAll(ctx, network, "10.192.0.0/16"); err != nil {
 		return err
@@ -28,91 +28,91 @@ func (b *bench) endpoints(ctx context.Context) error {
 		return err
 	}
 	defer closeAll()
-	at, on := b.c.Host(1), b.c.Host(2)
-	macs, err := b.crowd(ctx, network, 10_000)
+	observer, origin := b.c.Host(1), b.c.Host(2)
+	macs, err := b.writeEndpointRecords(ctx, network, 10_000)
 	if err != nil {
 		return err
 	}
-	begin := time.Now()
-	if err := on.StartDaemon(); err != nil {
+	start := time.Now()
+	if err := origin.StartDaemon(); err != nil {
 		return err
 	}
-	last, err := watchers[at].wait(ctx, time.Minute, macs, nil)
+	last, err := watchers[observer].wait(ctx, time.Minute, macs, nil)
 	if err != nil {
 		return err
 	}
-	b.add(figure{
+	b.add(result{
 		Name: "node with 10,000 endpoints starts → all programmed on another node", Unit: "ms",
-		Want: []want{atMost(most, 1000)},
-		Note: "until the last of 40,000 kernel entries; includes verifying 10,000 signatures; both nodes share the cores",
-	}, []float64{ms(last.Sub(begin))})
-	b.add(figure{Name: "10,000 endpoints: first kernel entry → last", Unit: "ms"},
-		[]float64{ms(last.Sub(watchers[at].first(begin)))})
-	if err := b.oneMore(ctx, network, watchers[at], watchers[on]); err != nil {
+		Targets: []target{atMost(statMax, 1000)},
+		Note:    "until the last of 40,000 kernel entries; includes verifying 10,000 signatures; both nodes share the cores",
+	}, []float64{ms(last.Sub(start))})
+	b.add(result{Name: "10,000 endpoints: first kernel entry → last", Unit: "ms"},
+		[]float64{ms(last.Sub(watchers[observer].firstEntryAfter(start)))})
+	if err := b.measureExtraEndpoint(ctx, network, watchers[observer], watchers[origin]); err != nil {
 		return err
 	}
-	rss, err := at.RSS()
+	rss, err := observer.RSS()
 	if err != nil {
 		return err
 	}
-	b.add(figure{
+	b.add(result{
 		Name: "daemon RSS with 10,000 remote endpoints", Unit: "MiB",
-		Want: []want{atMost(most, 100)},
+		Targets: []target{atMost(statMax, 100)},
 	}, []float64{float64(rss) / (1 << 20)})
 	return nil
 }
 
-// crowd stops the second host's daemon and writes n endpoint records into its store, which it
-// publishes at its next start. It returns their MACs.
-func (b *bench) crowd(ctx context.Context, network string, n int) ([]string, error) {
-	on := b.c.Host(2)
+// writeEndpointRecords stops the second host's daemon and writes n endpoint records into its store,
+// which it publishes at its next start. It returns their MACs.
+func (b *bench) writeEndpointRecords(ctx context.Context, network string, n int) ([]string, error) {
+	origin := b.c.Host(2)
 	bin, err := cluster.Bin()
 	if err != nil {
 		return nil, err
 	}
-	if err := on.StopDaemon(); err != nil {
+	if err := origin.StopDaemon(); err != nil {
 		return nil, err
 	}
-	out, err := on.Output(ctx, filepath.Join(bin, "heddle-crowd"), "/var/lib/heddle", network,
+	out, err := origin.Output(ctx, filepath.Join(bin, "heddle-crowd"), "/var/lib/heddle", network,
 		fmt.Sprint(n))
 	return strings.Fields(out), err
 }
 
-// oneMore repeatedly attaches and detaches an endpoint on the second host and measures the effect
-// on the first.
-func (b *bench) oneMore(ctx context.Context, network string, watchAt, watchOn *watcher) error {
-	at, on := b.c.Host(1), b.c.Host(2)
-	before, err := at.CPU()
+// measureExtraEndpoint repeatedly attaches and detaches an endpoint on the second host and measures
+// the effect on the first.
+func (b *bench) measureExtraEndpoint(ctx context.Context, network string, remoteWatcher, originWatcher *fdbWatcher) error {
+	observer, origin := b.c.Host(1), b.c.Host(2)
+	before, err := observer.CPU()
 	if err != nil {
 		return err
 	}
-	api := client(on)
+	api := client(origin)
 	s, err := repeat(b.n, func(i int) (float64, error) {
 		name := fmt.Sprintf("more-%d", i)
 		e, err := api.attach(ctx, name, network)
 		if err != nil {
 			return 0, err
 		}
-		ms, err := spread(watchOn, watchAt, e.MAC)
+		ms, err := propagationDelay(originWatcher, remoteWatcher, e.MAC)
 		if err != nil {
 			return 0, fmt.Errorf("%s: %w", name, err)
 		}
 		if err := api.detach(ctx, name); err != nil {
 			return 0, err
 		}
-		_, err = watchAt.wait(ctx, 5*time.Second, nil, []string{e.MAC})
+		_, err = remoteWatcher.wait(ctx, 5*time.Second, nil, []string{e.MAC})
 		return ms, err
 	})
-	after, cpuErr := at.CPU()
+	after, cpuErr := observer.CPU()
 	if err := errors.Join(err, cpuErr); err != nil {
 		return err
 	}
-	b.add(figure{Name: "endpoint created → programmed on another node, with 10,000 endpoints", Unit: "ms"},
+	b.add(result{Name: "endpoint created → programmed on another node, with 10,000 endpoints", Unit: "ms"},
 		s)
-	b.add(figure{
+	b.add(result{
 		Name: "daemon CPU time per remote endpoint change, with 10,000 endpoints", Unit: "ms",
-		Want: []want{atMost(most, 10)},
-		Note: fmt.Sprintf("mean of %d changes", 2*len(s)),
+		Targets: []target{atMost(statMax, 10)},
+		Note:    fmt.Sprintf("mean of %d changes", 2*len(s)),
 	}, []float64{ms(after-before) / float64(2*len(s))})
 	return nil
 }

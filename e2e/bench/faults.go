@@ -16,12 +16,12 @@ import (
 	"github.com/heddle-net/heddle/e2e/probe"
 )
 
-// leader measures the time from killing the Raft leader to the next accepted write.
-func (b *bench) leader(ctx context.Context) error {
-	ask := b.c.Host(5)
-	api := client(ask)
+// leaderFailover measures the time from killing the Raft leader to the next accepted write.
+func (b *bench) leaderFailover(ctx context.Context) error {
+	observer := b.c.Host(5)
+	api := client(observer)
 	s, err := repeat(max(3, b.n/5), func(i int) (float64, error) {
-		leader, err := b.c.Leader(ctx, ask)
+		leader, err := b.c.Leader(ctx, observer)
 		if err != nil {
 			return 0, err
 		}
@@ -40,19 +40,19 @@ func (b *bench) leader(ctx context.Context) error {
 			return 0, err
 		}
 		return ms, cluster.Eventually(ctx, 20*time.Second, func(ctx context.Context) error {
-			return b.allManagersUp(ctx, ask)
+			return b.allManagersUp(ctx, observer)
 		})
 	})
-	b.add(figure{
-		Name: "leader killed → next write accepted", Unit: "ms", Want: []want{atMost(p99, 3000)},
+	b.add(result{
+		Name: "leader killed → next write accepted", Unit: "ms", Targets: []target{atMost(p99, 3000)},
 	}, s)
 	return err
 }
 
 // allManagersUp returns an error unless three managers are reachable.
-func (b *bench) allManagersUp(ctx context.Context, ask *lab.Host) error {
+func (b *bench) allManagersUp(ctx context.Context, observer *lab.Host) error {
 	var rows []cluster.Node
-	if err := b.c.JSON(ctx, ask, &rows, "node", "ls", "--format", "json"); err != nil {
+	if err := b.c.JSON(ctx, observer, &rows, "node", "ls", "--format", "json"); err != nil {
 		return err
 	}
 	reachable := 0
@@ -70,20 +70,20 @@ func (b *bench) allManagersUp(ctx context.Context, ask *lab.Host) error {
 // restart kills and restarts a worker's daemon, as a supervisor would, while one of its workloads
 // is pinged over IPv4 and IPv6 every millisecond.
 func (b *bench) restart(ctx context.Context) error {
-	undo, err := b.attachOnAll(ctx, "restart")
+	cleanup, err := b.attachOnAll(ctx, "restart")
 	if err != nil {
 		return err
 	}
 	from, on := b.c.Host(4), b.c.Host(5)
 	api := client(on)
 	name := "restart-" + on.Name()
-	e, err := endpoint(ctx, api, name)
+	e, err := localEndpoint(ctx, api, name)
 	if err != nil {
 		return err
 	}
-	var streams []*stream
+	var streams []*pingStream
 	for _, to := range []string{e.IPv4.Addr().String(), e.IPv6.Addr().String()} {
-		s, err := startStream(from, "restart-"+from.Name(), to)
+		s, err := startPingStream(from, "restart-"+from.Name(), to)
 		if err != nil {
 			return err
 		}
@@ -97,34 +97,34 @@ func (b *bench) restart(ctx context.Context) error {
 	var lost []float64
 	all := 0
 	for _, s := range streams {
-		sent, answered, err := s.end(ctx)
+		sent, answered, err := s.stop(ctx)
 		if err != nil {
 			return err
 		}
 		lost = append(lost, float64(sent-answered))
 		all += sent
 	}
-	b.add(figure{
-		Name: fmt.Sprintf("packet loss, daemon killed and restarted %d times", b.n),
-		Unit: "packets per stream",
-		Want: []want{atMost(most, 0)},
-		Note: fmt.Sprintf("restarted 100 ms after each kill; one ping per millisecond over each of IPv4 and IPv6, %d requests", all),
+	b.add(result{
+		Name:    fmt.Sprintf("packet loss, daemon killed and restarted %d times", b.n),
+		Unit:    "packets per stream",
+		Targets: []target{atMost(statMax, 0)},
+		Note:    fmt.Sprintf("restarted 100 ms after each kill; one ping per millisecond over each of IPv4 and IPv6, %d requests", all),
 	}, lost)
-	b.add(figure{Name: "daemon start → endpoint listed as ready", Unit: "ms"}, s)
-	return undo()
+	b.add(result{Name: "daemon start → endpoint listed as ready", Unit: "ms"}, s)
+	return cleanup()
 }
 
 // killAndRestart kills and restarts a host's daemon, and returns the milliseconds until the named
 // endpoint is ready.
 func killAndRestart(ctx context.Context, on *lab.Host, name string) (float64, error) {
 	// Let the previous start settle.
-	if err := pause(ctx, time.After(200*time.Millisecond)); err != nil {
+	if err := sleepUntil(ctx, time.After(200*time.Millisecond)); err != nil {
 		return 0, err
 	}
 	if err := on.KillDaemon(); err != nil {
 		return 0, err
 	}
-	if err := pause(ctx, time.After(100*time.Millisecond)); err != nil {
+	if err := sleepUntil(ctx, time.After(100*time.Millisecond)); err != nil {
 		return 0, err
 	}
 	return timed(func() error {
@@ -132,7 +132,7 @@ func killAndRestart(ctx context.Context, on *lab.Host, name string) (float64, er
 			return err
 		}
 		return cluster.Eventually(ctx, 10*time.Second, func(ctx context.Context) error {
-			e, err := endpoint(ctx, client(on), name)
+			e, err := localEndpoint(ctx, client(on), name)
 			if err == nil && e.State != "ready" {
 				err = fmt.Errorf("%s is %s", name, e.State)
 			}
@@ -141,7 +141,7 @@ func killAndRestart(ctx context.Context, on *lab.Host, name string) (float64, er
 	})
 }
 
-func endpoint(ctx context.Context, a *api, name string) (cluster.Endpoint, error) {
+func localEndpoint(ctx context.Context, a *api, name string) (cluster.Endpoint, error) {
 	var rows []cluster.Endpoint
 	if err := a.Get(ctx, "/v1/endpoints?local=1", &rows); err != nil {
 		return cluster.Endpoint{}, err
@@ -154,13 +154,13 @@ func endpoint(ctx context.Context, a *api, name string) (cluster.Endpoint, error
 	return cluster.Endpoint{}, fmt.Errorf("%s is not listed", name)
 }
 
-// stream is a continuous ping from a workload.
-type stream struct {
+// pingStream is a continuous ping from a workload.
+type pingStream struct {
 	p   *lab.Process
 	out *os.File
 }
 
-func startStream(h *lab.Host, workload, to string) (*stream, error) {
+func startPingStream(h *lab.Host, workload, to string) (*pingStream, error) {
 	out, err := os.CreateTemp("", "heddle-bench")
 	if err != nil {
 		return nil, err
@@ -173,11 +173,11 @@ func startStream(h *lab.Host, workload, to string) (*stream, error) {
 		out.Close()
 		return nil, err
 	}
-	return &stream{p, out}, nil
+	return &pingStream{p, out}, nil
 }
 
-// end stops the stream and returns how many requests were sent and answered.
-func (s *stream) end(ctx context.Context) (sent, answered int, err error) {
+// stop stops the stream and returns how many requests were sent and answered.
+func (s *pingStream) stop(ctx context.Context) (sent, answered int, err error) {
 	if err := s.p.Signal(unix.SIGINT); err != nil {
 		return 0, 0, err
 	}
@@ -185,20 +185,20 @@ func (s *stream) end(ctx context.Context) (sent, answered int, err error) {
 	if _, lossy := errors.AsType[*lab.ExitError](err); err != nil && !lossy {
 		return 0, 0, err
 	}
-	said := make([]byte, 1024)
-	n, _ := s.out.ReadAt(said, 0)
+	output := make([]byte, 1024)
+	n, _ := s.out.ReadAt(output, 0)
 	if _, err := fmt.Sscanf(
-		string(said[:n]), "sent %d, answered %d", &sent, &answered,
+		string(output[:n]), "sent %d, answered %d", &sent, &answered,
 	); err != nil {
-		return 0, 0, fmt.Errorf("failed to parse ping output %q: %w", said[:n], err)
+		return 0, 0, fmt.Errorf("failed to parse ping output %q: %w", output[:n], err)
 	}
 	return sent, answered, nil
 }
 
-// cut partitions a worker for a minute, changes endpoints on both sides, and measures convergence
-// after the partition heals.
-func (b *bench) cut(ctx context.Context) error {
-	undo, err := b.attachOnAll(ctx, "cut")
+// partitionHeal partitions a worker for a minute, changes endpoints on both sides, and measures
+// convergence after the partition heals.
+func (b *bench) partitionHeal(ctx context.Context) error {
+	cleanup, err := b.attachOnAll(ctx, "cut")
 	if err != nil {
 		return err
 	}
@@ -207,65 +207,65 @@ func (b *bench) cut(ctx context.Context) error {
 		return err
 	}
 	defer closeAll()
-	other, off := b.c.Host(4), b.c.Host(5)
-	there, here := client(other), client(off)
+	other, isolated := b.c.Host(4), b.c.Host(5)
+	remote, local := client(other), client(isolated)
 	s, err := repeat(max(1, b.n/100), func(i int) (float64, error) {
 		name := func(what string) string { return fmt.Sprintf("cut-%s-%d", what, i) }
-		old, err := there.attach(ctx, name("old"), "cut")
+		old, err := remote.attach(ctx, name("old"), "cut")
 		if err == nil { // an attach does not wait for a node that is still considered down
-			_, err = watchers[off].wait(ctx, time.Minute, []string{old.MAC}, nil)
+			_, err = watchers[isolated].wait(ctx, time.Minute, []string{old.MAC}, nil)
 		}
 		if err != nil {
 			return 0, err
 		}
-		if err := b.c.Partition([]*lab.Host{off}, b.others(off)); err != nil {
+		if err := b.c.Partition([]*lab.Host{isolated}, b.otherHosts(isolated)); err != nil {
 			return 0, err
 		}
 		end := time.After(time.Minute)
-		if err := pause(ctx, time.After(30*time.Second)); err != nil {
+		if err := sleepUntil(ctx, time.After(30*time.Second)); err != nil {
 			return 0, err
 		}
-		newThere, err1 := there.attach(ctx, name("there"), "cut")
-		newHere, err2 := here.attach(ctx, name("here"), "cut")
-		if err := errors.Join(err1, err2, there.detach(ctx, name("old"))); err != nil {
+		newRemote, err1 := remote.attach(ctx, name("there"), "cut")
+		newLocal, err2 := local.attach(ctx, name("here"), "cut")
+		if err := errors.Join(err1, err2, remote.detach(ctx, name("old"))); err != nil {
 			return 0, err
 		}
-		if err := pause(ctx, end); err != nil {
+		if err := sleepUntil(ctx, end); err != nil {
 			return 0, err
 		}
 		healed := time.Now()
 		if err := b.c.Heal(); err != nil {
 			return 0, err
 		}
-		last, err := lastToConverge(ctx, watchers, func(h *lab.Host) (came, went []string) {
-			if h == off {
-				return []string{newThere.MAC}, []string{old.MAC}
+		last, err := lastToConverge(ctx, watchers, func(h *lab.Host) (added, removed []string) {
+			if h == isolated {
+				return []string{newRemote.MAC}, []string{old.MAC}
 			}
-			return []string{newHere.MAC}, nil
+			return []string{newLocal.MAC}, nil
 		})
-		return ms(last.Sub(healed)), errors.Join(err, there.detach(ctx, name("there")),
-			here.detach(ctx, name("here")))
+		return ms(last.Sub(healed)), errors.Join(err, remote.detach(ctx, name("there")),
+			local.detach(ctx, name("here")))
 	})
 	if err != nil {
 		return err
 	}
-	b.add(figure{
+	b.add(result{
 		Name: "60 s partition of a worker heals → all nodes converge", Unit: "ms",
-		Want: []want{atMost(most, 1000)},
-		Note: "one endpoint added on each side and one removed; until the last entry on the last of six hosts",
+		Targets: []target{atMost(statMax, 1000)},
+		Note:    "one endpoint added on each side and one removed; until the last entry on the last of six hosts",
 	}, s)
-	return undo()
+	return cleanup()
 }
 
 // lastToConverge returns the time at which the last host had added and removed all the expected
 // entries.
 func lastToConverge(
-	ctx context.Context, watchers map[*lab.Host]*watcher,
-	of func(*lab.Host) (came, went []string),
+	ctx context.Context, watchers map[*lab.Host]*fdbWatcher,
+	expected func(*lab.Host) (added, removed []string),
 ) (last time.Time, err error) {
 	for h, w := range watchers {
-		came, went := of(h)
-		at, err := w.wait(ctx, 10*time.Second, came, went)
+		added, removed := expected(h)
+		at, err := w.wait(ctx, 10*time.Second, added, removed)
 		if err != nil {
 			return last, fmt.Errorf("%s did not converge after the partition healed: %w", h.Name(), err)
 		}
@@ -276,7 +276,7 @@ func lastToConverge(
 	return last, nil
 }
 
-func pause(ctx context.Context, end <-chan time.Time) error {
+func sleepUntil(ctx context.Context, end <-chan time.Time) error {
 	select {
 	case <-end:
 		return nil
@@ -285,8 +285,8 @@ func pause(ctx context.Context, end <-chan time.Time) error {
 	}
 }
 
-// others returns all hosts except h.
-func (b *bench) others(h *lab.Host) (out []*lab.Host) {
+// otherHosts returns all hosts except h.
+func (b *bench) otherHosts(h *lab.Host) (out []*lab.Host) {
 	for _, o := range b.c.Hosts() {
 		if o != h {
 			out = append(out, o)

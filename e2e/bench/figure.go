@@ -9,49 +9,51 @@ import (
 	"strings"
 )
 
-// figure is one row of results, with its targets.
-type figure struct {
-	Step   string  `json:"step"` // the step that measured it
-	Name   string  `json:"name"`
-	Unit   string  `json:"unit"`
-	N      int     `json:"n"` // number of samples
-	Min    float64 `json:"min"`
-	Median float64 `json:"median"`
-	P99    float64 `json:"p99"`
-	Max    float64 `json:"max"`
-	Want   []want  `json:"want,omitempty"`
-	Note   string  `json:"note,omitempty"` // the method, if the name does not make it clear
+// result is one row of results, with its targets.
+type result struct {
+	Step    string   `json:"step"` // the step that measured it
+	Name    string   `json:"name"`
+	Unit    string   `json:"unit"`
+	N       int      `json:"n"` // number of samples
+	Min     float64  `json:"min"`
+	Median  float64  `json:"median"`
+	P99     float64  `json:"p99"`
+	Max     float64  `json:"max"`
+	Targets []target `json:"want,omitempty"`
+	Note    string   `json:"note,omitempty"` // the method, if the name does not make it clear
 }
 
-// want is a target: a bound on one of a row's statistics.
-type want struct {
-	Of    stat    `json:"of"`
-	Bound float64 `json:"bound"`
-	Least bool    `json:"least,omitempty"` // a lower bound rather than an upper one
+// target is a bound on one of a row's statistics.
+type target struct {
+	Stat         stat    `json:"of"`
+	Bound        float64 `json:"bound"`
+	IsLowerBound bool    `json:"least,omitempty"` // a lower bound rather than an upper one
 }
 
 type stat string
 
 const (
-	least  stat = "min"
-	median stat = "median"
-	p99    stat = "p99"
-	most   stat = "max"
+	statMin stat = "min"
+	median  stat = "median"
+	p99     stat = "p99"
+	statMax stat = "max"
 )
 
-func atMost(of stat, bound float64) want  { return want{Of: of, Bound: bound} }
-func atLeast(of stat, bound float64) want { return want{Of: of, Bound: bound, Least: true} }
-
-func (w want) String() string {
-	sign := "≤"
-	if w.Least {
-		sign = "≥"
-	}
-	return fmt.Sprintf("%s %s %g", w.Of, sign, w.Bound)
+func atMost(s stat, bound float64) target { return target{Stat: s, Bound: bound} }
+func atLeast(s stat, bound float64) target {
+	return target{Stat: s, Bound: bound, IsLowerBound: true}
 }
 
-// measure computes the statistics from the samples.
-func (f *figure) measure(samples []float64) {
+func (w target) String() string {
+	sign := "≤"
+	if w.IsLowerBound {
+		sign = "≥"
+	}
+	return fmt.Sprintf("%s %s %g", w.Stat, sign, w.Bound)
+}
+
+// summarize computes the statistics from the samples.
+func (f *result) summarize(samples []float64) {
 	s := slices.Sorted(slices.Values(samples))
 	f.N = len(s)
 	if f.N == 0 {
@@ -66,9 +68,9 @@ func quantile(sorted []float64, share float64) float64 {
 	return sorted[max(rank, 1)-1]
 }
 
-func (f figure) stat(of stat) float64 {
-	switch of {
-	case least:
+func (f result) stat(s stat) float64 {
+	switch s {
+	case statMin:
 		return f.Min
 	case median:
 		return f.Median
@@ -79,21 +81,21 @@ func (f figure) stat(of stat) float64 {
 }
 
 // verdict returns "met", "MISSED", or "" if the row has no target.
-func (f figure) verdict() string {
-	if len(f.Want) == 0 {
+func (f result) verdict() string {
+	if len(f.Targets) == 0 {
 		return ""
 	}
-	for _, w := range f.Want {
-		if got := f.stat(w.Of); f.N == 0 || w.Least && got < w.Bound || !w.Least && got > w.Bound {
+	for _, w := range f.Targets {
+		if got := f.stat(w.Stat); f.N == 0 || w.IsLowerBound && got < w.Bound || !w.IsLowerBound && got > w.Bound {
 			return "MISSED"
 		}
 	}
 	return "met"
 }
 
-func (f figure) targets() string {
+func (f result) formatTargets() string {
 	var out []string
-	for _, w := range f.Want {
+	for _, w := range f.Targets {
 		out = append(out, w.String())
 	}
 	return strings.Join(out, ", ")

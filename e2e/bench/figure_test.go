@@ -33,68 +33,68 @@ func TestStatistics(t *testing.T) {
 		{"negative", []float64{-2, -1, 4, 1}, -2, 0, 4, 4},
 	} {
 		first := append([]float64(nil), tc.samples...)
-		var f figure
-		f.measure(tc.samples)
+		var f result
+		f.summarize(tc.samples)
 		if f.N != len(tc.samples) || f.Min != tc.low || f.Median != tc.median || f.P99 != tc.p99 || f.Max != tc.high {
-			t.Errorf("%s: %+v", tc.name, f)
+			t.Errorf("%s: unexpected statistics: %+v", tc.name, f)
 		}
 		for i := range first {
 			if first[i] != tc.samples[i] {
-				t.Fatalf("%s: measure reordered the samples", tc.name)
+				t.Fatalf("%s: summarize reordered the samples", tc.name)
 			}
 		}
 	}
 }
 
 func TestVerdict(t *testing.T) {
-	f := figure{N: 3, Min: 1, Median: 5, P99: 20, Max: 21}
+	f := result{N: 3, Min: 1, Median: 5, P99: 20, Max: 21}
 	for _, tc := range []struct {
-		want []want
+		want []target
 		is   string
 	}{
 		{nil, ""},
-		{[]want{atMost(median, 5)}, "met"},
-		{[]want{atMost(median, 4.9)}, "MISSED"},
-		{[]want{atMost(median, 5), atMost(p99, 19)}, "MISSED"},
-		{[]want{atMost(most, 20)}, "MISSED"},
-		{[]want{atMost(p99, 20), atMost(most, 21)}, "met"},
-		{[]want{atLeast(median, 5)}, "met"},
-		{[]want{atLeast(median, 6)}, "MISSED"},
+		{[]target{atMost(median, 5)}, "met"},
+		{[]target{atMost(median, 4.9)}, "MISSED"},
+		{[]target{atMost(median, 5), atMost(p99, 19)}, "MISSED"},
+		{[]target{atMost(statMax, 20)}, "MISSED"},
+		{[]target{atMost(p99, 20), atMost(statMax, 21)}, "met"},
+		{[]target{atLeast(median, 5)}, "met"},
+		{[]target{atLeast(median, 6)}, "MISSED"},
 	} {
-		if f.Want = tc.want; f.verdict() != tc.is {
-			t.Errorf("%s: verdict is %q, want %q", f.targets(), f.verdict(), tc.is)
+		if f.Targets = tc.want; f.verdict() != tc.is {
+			t.Errorf("%s: verdict is %q, want %q", f.formatTargets(), f.verdict(), tc.is)
 		}
 	}
-	none := figure{Want: []want{atMost(median, 5)}}
+	none := result{Targets: []target{atMost(median, 5)}}
 	if none.verdict() != "MISSED" {
 		t.Error("a row without samples met its target")
 	}
 }
 
-func TestNumber(t *testing.T) {
+func TestFormatNumber(t *testing.T) {
 	for v, s := range map[float64]string{0: "0", 0.123: "0.12", 9.876: "9.88", 12.34: "12.3", 1306.185: "1306", -0.5: "-0.50", -12.34: "-12.3"} {
-		if number(v) != s {
-			t.Errorf("number(%v) = %s, want %s", v, number(v), s)
+		if formatNumber(v) != s {
+			t.Errorf("formatNumber(%v) = %s, want %s", v, formatNumber(v), s)
 		}
 	}
 }
 
 func TestMergeReports(t *testing.T) {
 	same := conditions{Version: "v1", Cores: 2}
-	old := report{same, []figure{{Step: "leader", Name: "old"}, {Step: "disk", Name: "a"}, {Step: "disk", Name: "b"}}}
-	young := report{same, []figure{{Step: "leader", Name: "new"}}}
-	if got := names(young.merge(old)); got != "a b new" {
-		t.Errorf("merged rows are %q", got)
+	old := report{same, []result{{Step: "leader", Name: "old"}, {Step: "disk", Name: "a"}, {Step: "disk", Name: "b"}}}
+	current := report{same, []result{{Step: "leader", Name: "new"}}}
+	if got := rowNames(current.merge(old)); got != "a b new" {
+		t.Errorf("merged rows = %q, want a b new", got)
 	}
 	old.Version = "v0"
-	if got := names(young.merge(old)); got != "new" {
+	if got := rowNames(current.merge(old)); got != "new" {
 		t.Errorf("rows of another version were kept: %q", got)
 	}
 }
 
 func TestWritePreservesSurroundingText(t *testing.T) {
 	page := filepath.Join(t.TempDir(), "page.md")
-	r := report{conditions{Version: "v1"}, []figure{{Step: "disk", Name: "a", Unit: "ms", Want: []want{atMost(median, 5)}}}}
+	r := report{conditions{Version: "v1"}, []result{{Step: "disk", Name: "a", Unit: "ms", Targets: []target{atMost(median, 5)}}}}
 	if err := os.WriteFile(page, []byte("before\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -120,28 +120,28 @@ func TestEarlierRowsAreKeptAndMarked(t *testing.T) {
 	old := "Measured at v1 on Linux.\n\n| step | benchmark |\n| `disk` | again |\n| `guest` | once |\n" +
 		"| `retired` | gone |\n| `machine` | (measured at v0) older |\n"
 	want := "| `guest` | (measured at v1) once |\n| `machine` | (measured at v0) older |\n"
-	if got := (report{Figures: []figure{{Step: "disk"}}}).earlierRows(old); got != want {
+	if got := (report{Results: []result{{Step: "disk"}}}).earlierRows(old); got != want {
 		t.Errorf("got\n%swant\n%s", got, want)
 	}
 }
 
-func TestAFailedStepDoesNotStopTheOthers(t *testing.T) {
+func TestFailedStepDoesNotStopOthers(t *testing.T) {
 	measure := func(err error) func(*bench, context.Context) error {
 		return func(b *bench, _ context.Context) error {
-			b.add(figure{Name: b.step}, []float64{1})
+			b.add(result{Name: b.step}, []float64{1})
 			return err
 		}
 	}
 	b, broken := new(bench), errors.New("broken")
-	err := b.stage(t.Context(), cluster.Config{}, []step{{"a", measure(nil)}, {"b", measure(broken)}, {"c", measure(nil)}})
-	if got := names(report{Figures: b.figures}); !errors.Is(err, broken) || got != "a c" {
+	err := b.runStage(t.Context(), cluster.Config{}, []step{{"a", measure(nil)}, {"b", measure(broken)}, {"c", measure(nil)}})
+	if got := rowNames(report{Results: b.results}); !errors.Is(err, broken) || got != "a c" {
 		t.Errorf("got the rows %q and the error %v", got, err)
 	}
 }
 
-func names(r report) string {
+func rowNames(r report) string {
 	var out []string
-	for _, f := range r.Figures {
+	for _, f := range r.Results {
 		out = append(out, f.Name)
 	}
 	return strings.Join(out, " ")
@@ -161,7 +161,7 @@ func TestSummaryMatchesFullTable(t *testing.T) {
 	var r report
 	for line := range strings.Lines(long) {
 		if strings.HasPrefix(line, "| `") {
-			r.Figures = append(r.Figures, parseRow(t, line))
+			r.Results = append(r.Results, parseRow(t, line))
 		}
 	}
 	for _, h := range headlines {
@@ -178,20 +178,20 @@ func TestSummaryMatchesFullTable(t *testing.T) {
 }
 
 // parseRow parses the statistics and targets of a row of the full table.
-func parseRow(t *testing.T, line string) figure {
+func parseRow(t *testing.T, line string) result {
 	cells := strings.Split(line, " | ")
-	f := figure{Step: strings.Trim(cells[0], "| `"), Name: cells[1], N: 1}
+	f := result{Step: strings.Trim(cells[0], "| `"), Name: cells[1], N: 1}
 	for i, to := range []*float64{&f.Min, &f.Median, &f.P99, &f.Max} {
 		if _, err := fmt.Sscan(cells[3+i], to); err != nil {
 			t.Fatalf("%s: %v", line, err)
 		}
 	}
 	for _, s := range strings.Split(cells[7], ", ") {
-		var w want
+		var w target
 		var sign string
-		if _, err := fmt.Sscan(s, &w.Of, &sign, &w.Bound); err == nil {
-			w.Least = sign == "≥"
-			f.Want = append(f.Want, w)
+		if _, err := fmt.Sscan(s, &w.Stat, &sign, &w.Bound); err == nil {
+			w.IsLowerBound = sign == "≥"
+			f.Targets = append(f.Targets, w)
 		}
 	}
 	return f

@@ -59,13 +59,13 @@ const (
 	flowPort       = 7001
 	streamBytes    = 16 << 20
 	streamChunk    = 128 << 10
-	burst          = 500 // packets; takes about 5 ms
-	payload        = 64  // bytes per packet
-	timeoutSeconds = 5   // timeout in seconds
+	burstPackets   = 500 // packets; takes about 5 ms
+	payloadSize    = 64  // bytes per packet
+	timeoutSeconds = 5
 )
 
-// stream opens a TCP connection.
-func (w netPath) stream(f family) (flow, error) {
+// tcpStream opens a TCP connection.
+func (w netPath) tcpStream(f family) (flow, error) {
 	if !w.userspace {
 		return w.open(f, unix.SOCK_STREAM, func(out, in int) (float64, error) {
 			return sendStream(out, in, streamBytes, pinned)
@@ -76,8 +76,8 @@ func (w netPath) stream(f family) (flow, error) {
 	})
 }
 
-// packets opens a pair of UDP sockets.
-func (w netPath) packets(f family) (flow, error) { return w.open(f, unix.SOCK_DGRAM, sendBurst) }
+// udpBurst opens a pair of UDP sockets.
+func (w netPath) udpBurst(f family) (flow, error) { return w.open(f, unix.SOCK_DGRAM, sendBurst) }
 
 func (w netPath) open(f family, kind int, send func(out, in int) (float64, error)) (flow, error) {
 	out, in, err := w.sockets(f, kind)
@@ -152,7 +152,7 @@ func socketIn(ns string, domain, kind int) (fd int, err error) {
 		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1))
 	if kind == unix.SOCK_DGRAM {
 		err = errors.Join(err, unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE,
-			burst*4096))
+			burstPackets*4096))
 	}
 	if err != nil {
 		unix.Close(fd)
@@ -165,7 +165,7 @@ func sendStream(
 	out, in, size int, on func(core int, step func() error) <-chan error,
 ) (float64, error) {
 	cores := cores()
-	begin := time.Now()
+	start := time.Now()
 	sent := on(cores[0], func() error {
 		chunk := make([]byte, streamChunk)
 		for left := size; left > 0; {
@@ -192,7 +192,7 @@ func sendStream(
 		return nil
 	})
 	err := <-read
-	took := time.Since(begin)
+	took := time.Since(start)
 	return 8e-9 * float64(size) / took.Seconds(), errors.Join(err, <-sent)
 }
 
@@ -200,14 +200,14 @@ func sendStream(
 // write. This works because the sender's core carries each packet all the way to that queue.
 func sendBurst(out, in int) (rate float64, err error) {
 	err = <-pinned(cores()[0], func() error {
-		packet := make([]byte, payload)
-		begin := time.Now()
-		for range burst {
+		packet := make([]byte, payloadSize)
+		start := time.Now()
+		for range burstPackets {
 			if _, err := unix.Write(out, packet); err != nil && err != unix.EINTR {
 				return fmt.Errorf("write: %w", err)
 			}
 		}
-		took := time.Since(begin)
+		took := time.Since(start)
 		arrived := 0
 		for {
 			n, _, err := unix.Recvfrom(in, packet, unix.MSG_DONTWAIT)
@@ -217,11 +217,11 @@ func sendBurst(out, in int) (rate float64, err error) {
 			if err != nil && err != unix.EINTR {
 				return fmt.Errorf("read: %w", err)
 			}
-			if n == payload {
+			if n == payloadSize {
 				arrived++
 			}
 		}
-		rate = 1e-3 * float64(min(arrived, burst)) / took.Seconds()
+		rate = 1e-3 * float64(min(arrived, burstPackets)) / took.Seconds()
 		return nil
 	})
 	return rate, err
@@ -266,7 +266,7 @@ func unpinned(_ int, step func() error) <-chan error {
 }
 
 // rates holds the paired samples of a path and its baseline.
-type rates struct{ ours, baseline []float64 }
+type rates struct{ measured, baseline []float64 }
 
 const (
 	rounds = 10 // each uses new connections, because identical connections can perform differently
@@ -274,22 +274,22 @@ const (
 )
 
 // interleave runs two flows in pairs, alternating which goes first.
-func interleave(ctx context.Context, pairs int, ours, hand func() (flow, error)) (r rates, err error) {
+func interleave(ctx context.Context, pairs int, ours, baseline func() (flow, error)) (r rates, err error) {
 	for range rounds {
-		if err := r.round(ctx, pairs, ours, hand); err != nil {
+		if err := r.round(ctx, pairs, ours, baseline); err != nil {
 			return r, err
 		}
 	}
 	return r, nil
 }
 
-func (r *rates) round(ctx context.Context, pairs int, ours, hand func() (flow, error)) error {
+func (r *rates) round(ctx context.Context, pairs int, ours, baseline func() (flow, error)) error {
 	a, err := ours()
 	if err != nil {
 		return err
 	}
 	defer a.close()
-	b, err := hand()
+	b, err := baseline()
 	if err != nil {
 		return err
 	}
@@ -309,7 +309,7 @@ func (r *rates) round(ctx context.Context, pairs int, ours, hand func() (flow, e
 			return errors.New("no packet of the burst arrived")
 		}
 		if i > 0 { // the first pair is a warm-up
-			r.ours, r.baseline = append(r.ours, got[0]), append(r.baseline, got[1])
+			r.measured, r.baseline = append(r.measured, got[0]), append(r.baseline, got[1])
 		}
 	}
 	return nil
@@ -317,8 +317,8 @@ func (r *rates) round(ctx context.Context, pairs int, ours, hand func() (flow, e
 
 // ratios returns the ratio within each pair.
 func (r rates) ratios() (out []float64) {
-	for i := range r.ours {
-		out = append(out, r.ours[i]/r.baseline[i])
+	for i := range r.measured {
+		out = append(out, r.measured[i]/r.baseline[i])
 	}
 	return out
 }
@@ -328,6 +328,6 @@ func (r rates) ratios() (out []float64) {
 func medianInterval(samples []float64) (low, high float64) {
 	s := slices.Sorted(slices.Values(samples))
 	n := float64(len(s))
-	away := 1.96 * math.Sqrt(n) / 2
-	return s[max(0, int(math.Floor(n/2-away)))], s[min(len(s)-1, int(math.Ceil(n/2+away)))]
+	margin := 1.96 * math.Sqrt(n) / 2
+	return s[max(0, int(math.Floor(n/2-margin)))], s[min(len(s)-1, int(math.Ceil(n/2+margin)))]
 }

@@ -42,7 +42,7 @@ func TestFlows(t *testing.T) {
 	}
 	var last flow
 	for _, f := range []family{ipv4, ipv6} {
-		for name, open := range map[string]func(family) (flow, error){tcp: w.stream, udp: w.packets} {
+		for name, open := range map[string]func(family) (flow, error){tcp: w.tcpStream, udp: w.udpBurst} {
 			flow, err := open(f)
 			if err != nil {
 				t.Fatal(err)

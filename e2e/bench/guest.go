@@ -25,18 +25,18 @@ func vmRequest(name, network, tap string) map[string]any {
 	return map[string]any{"name": name, "network": network, "tap": map[string]string{"name": tap}}
 }
 
-// move migrates a virtual machine's endpoint back and forth between two workers.
-func (b *bench) move(ctx context.Context) error {
-	third, request := b.c.Host(1), vmRequest("moves", "move", "tap9")
-	if err := client(third).createNetwork(ctx, "move"); err != nil {
+// vmMigration migrates a virtual machine's endpoint back and forth between two workers.
+func (b *bench) vmMigration(ctx context.Context) error {
+	clientHost, request := b.c.Host(1), vmRequest("moves", "move", "tap9")
+	if err := client(clientHost).createNetwork(ctx, "move"); err != nil {
 		return err
 	}
-	if _, err := client(third).attach(ctx, "caller", "move"); err != nil {
+	if _, err := client(clientHost).attach(ctx, "caller", "move"); err != nil {
 		return err
 	}
 	var e cluster.Endpoint
 	attach := func(h *lab.Host) (err error) {
-		e, err = client(h).attachAs(ctx, request)
+		e, err = client(h).attachWith(ctx, request)
 		return err
 	}
 	if err := errors.Join(attach(b.c.Host(2)), attach(b.c.Host(3))); err != nil { // both join the network
@@ -44,11 +44,11 @@ func (b *bench) move(ctx context.Context) error {
 	}
 	// Fill the client's ARP cache first: a request lost during a move is only retried after a
 	// second.
-	caller := third.Path("/run/netns/caller")
-	if _, err := arrivalAtTap(caller, b.c.Host(3), e); err != nil {
+	clientNS := clientHost.Path("/run/netns/caller")
+	if _, err := arrivalAtTap(clientNS, b.c.Host(3), e); err != nil {
 		return err
 	}
-	machine, whole := e, []float64(nil)
+	vmEndpoint, total := e, []float64(nil)
 	reached, err := repeat(b.n/2, func(i int) (float64, error) {
 		to := b.c.Host(2 + i%2)
 		if err := cluster.Eventually(ctx, timeoutSeconds*time.Second, func(ctx context.Context) error {
@@ -56,24 +56,24 @@ func (b *bench) move(ctx context.Context) error {
 		}); err != nil {
 			return 0, err
 		}
-		begin := time.Now()
+		start := time.Now()
 		attached := unpinned(0, func() error {
 			took, err := timed(func() error { return attach(to) })
-			whole = append(whole, took)
+			total = append(total, took)
 			return err
 		})
-		at, err := arrivalAtTap(caller, to, machine)
-		return ms(at.Sub(begin)), errors.Join(<-attached, err)
+		at, err := arrivalAtTap(clientNS, to, vmEndpoint)
+		return ms(at.Sub(start)), errors.Join(<-attached, err)
 	})
-	b.add(figure{
+	b.add(result{
 		Name: "VM migration → reachable on the new host", Unit: "ms",
-		Want: []want{atMost(p99, 100)},
-		Note: "from the attach request until a packet from a third host reaches the tap",
+		Targets: []target{atMost(p99, 100)},
+		Note:    "from the attach request until a packet from a third host reaches the tap",
 	}, reached)
-	b.add(figure{
+	b.add(result{
 		Name: "VM migration → attach returns", Unit: "ms",
 		Note: "includes waiting for the old host to delete two links",
-	}, whole)
+	}, total)
 	return err
 }
 
@@ -139,9 +139,9 @@ ip addr add 10.200.0.1/24 dev eth1
 /lib/systemd/systemd-networkd-wait-online -4 -i eth0:routable
 `
 
-// guest compares two NICs of one Debian guest, one on a heddle tap and one on a plain bridge. Each
-// sends to a namespace on the guest's host.
-func (b *bench) guest(ctx context.Context) error {
+// guestTraffic compares two NICs of one Debian guest, one on a heddle tap and one on a plain
+// bridge. Each sends to a namespace on the guest's host.
+func (b *bench) guestTraffic(ctx context.Context) error {
 	h := b.c.Host(2)
 	if err := client(h).createNetwork(ctx, "guest"); err != nil {
 		return err
@@ -150,7 +150,7 @@ func (b *bench) guest(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	e, err := client(h).attachAs(ctx, vmRequest("guest", "guest", "tap0"))
+	e, err := client(h).attachWith(ctx, vmRequest("guest", "guest", "tap0"))
 	if err = errors.Join(err, h.Run(ctx, "sh", "-ec", plainBridge)); err != nil {
 		return err
 	}
@@ -160,8 +160,8 @@ func (b *bench) guest(ctx context.Context) error {
 	}
 	defer l.Close()
 	g := l.Hosts()[0]
-	if err := g.BootAt(ctx, h.Path("/proc/1/ns/net"), vm.Card{Tap: "tap0", MAC: e.MAC},
-		vm.Card{Tap: "tap1", MAC: "52:54:00:00:02:01"}); err != nil {
+	if err := g.BootInNetns(ctx, h.Path("/proc/1/ns/net"), vm.NIC{Tap: "tap0", MAC: e.MAC},
+		vm.NIC{Tap: "tap1", MAC: "52:54:00:00:02:01"}); err != nil {
 		return err
 	}
 	if err := g.Run(ctx, "sh", "-ec", plainNIC); err != nil {
@@ -176,19 +176,19 @@ func (b *bench) compareNICs(ctx context.Context, ours, plain guestPath) error {
 		name, unit string
 		rate       func(guestPath, context.Context) (float64, error)
 	}{{tcp, "Gbit/s", guestPath.stream}, {udp, "1,000/s", guestPath.packets}} {
-		by := func(w guestPath) func() (flow, error) {
+		opener := func(w guestPath) func() (flow, error) {
 			send := func(int, int) (float64, error) { return k.rate(w, ctx) }
 			return func() (flow, error) { return flow{out: -1, in: -1, send: send}, nil }
 		}
 		var r rates
-		if err := r.round(ctx, pairs/4, by(ours), by(plain)); err != nil {
+		if err := r.round(ctx, pairs/4, opener(ours), opener(plain)); err != nil {
 			return fmt.Errorf("%s: %w", k.name, err)
 		}
-		b.add(figure{
+		b.add(result{
 			Name: "guest: " + k.name + ", relative to plain bridge", Unit: "ratio",
-			Note: fmt.Sprintf("interleaved pairs; both limited by the emulated CPU; plain bridge: %s %s", number(medianOf(r.baseline)), k.unit),
+			Note: fmt.Sprintf("interleaved pairs; both limited by the emulated CPU; plain bridge: %s %s", formatNumber(medianOf(r.baseline)), k.unit),
 		}, r.ratios())
-		b.add(figure{Name: "guest: " + k.name, Unit: k.unit}, r.ours)
+		b.add(result{Name: "guest: " + k.name, Unit: k.unit}, r.measured)
 	}
 	return nil
 }
@@ -200,11 +200,11 @@ type guestPath struct {
 	addr netip.Addr
 }
 
-const pourTime = 200 * time.Millisecond
+const sendDuration = 200 * time.Millisecond
 
-func (w guestPath) pour(ctx context.Context, to net.Addr, size int) error {
+func (w guestPath) send(ctx context.Context, to net.Addr, size int) error {
 	return w.from.Run(ctx, vm.Program, probe.Command, "pour", "-size", fmt.Sprint(size),
-		"-for", pourTime.String(), to.Network(), to.String())
+		"-for", sendDuration.String(), to.Network(), to.String())
 }
 
 // stream returns the TCP throughput in Gbit/s.
@@ -222,13 +222,13 @@ func (w guestPath) stream(ctx context.Context) (rate float64, err error) {
 			return err
 		}
 		defer c.Close()
-		begin := time.Now()
-		_ = c.SetDeadline(begin.Add(timeoutSeconds * time.Second))
+		start := time.Now()
+		_ = c.SetDeadline(start.Add(timeoutSeconds * time.Second))
 		n, err := io.Copy(io.Discard, c)
-		rate = 8e-9 * float64(n) / time.Since(begin).Seconds()
+		rate = 8e-9 * float64(n) / time.Since(start).Seconds()
 		return err
 	})
-	err = errors.Join(w.pour(ctx, l.Addr(), streamChunk), l.Close(), <-read)
+	err = errors.Join(w.send(ctx, l.Addr(), streamChunk), l.Close(), <-read)
 	return rate, err
 }
 
@@ -242,12 +242,12 @@ func (w guestPath) packets(ctx context.Context) (rate float64, err error) {
 		return 0, err
 	}
 	read := unpinned(0, func() error {
-		for b := make([]byte, payload); ; rate += 1e-3 / pourTime.Seconds() {
+		for b := make([]byte, payloadSize); ; rate += 1e-3 / sendDuration.Seconds() {
 			if _, err := c.Read(b); err != nil {
 				return nil // closed
 			}
 		}
 	})
-	err = errors.Join(w.pour(ctx, c.LocalAddr(), payload), c.Close(), <-read)
+	err = errors.Join(w.send(ctx, c.LocalAddr(), payloadSize), c.Close(), <-read)
 	return rate, err
 }

@@ -91,13 +91,13 @@ var headlines = []headline{
 }
 
 // find returns the first result of step whose name starts with prefix.
-func (r report) find(step, prefix string) (figure, bool) {
-	i := slices.IndexFunc(r.Figures,
-		func(f figure) bool { return f.Step == step && strings.HasPrefix(f.Name, prefix) })
+func (r report) find(step, prefix string) (result, bool) {
+	i := slices.IndexFunc(r.Results,
+		func(f result) bool { return f.Step == step && strings.HasPrefix(f.Name, prefix) })
 	if prefix == "" || i < 0 {
-		return figure{}, false
+		return result{}, false
 	}
-	return r.Figures[i], true
+	return r.Results[i], true
 }
 
 // missingHeadlines returns the steps whose results the summary table needs and r lacks.
@@ -125,16 +125,16 @@ func (r report) summary() string {
 		}
 		swarm := ""
 		if s, ok := r.find("swarm", h.swarm); ok {
-			swarm = number(s.Median)
+			swarm = formatNumber(s.Median)
 		}
-		fmt.Fprintf(&b, "| %s | %s | %s | %s | %s |\n", h.label, number(f.Median), swarm,
-			f.targets(), f.markdownVerdict())
+		fmt.Fprintf(&b, "| %s | %s | %s | %s | %s |\n", h.label, formatNumber(f.Median), swarm,
+			f.formatTargets(), f.markdownVerdict())
 	}
 	return b.String()
 }
 
 // markdownVerdict returns the verdict, with a miss in bold.
-func (f figure) markdownVerdict() string {
+func (f result) markdownVerdict() string {
 	if v := f.verdict(); v != "MISSED" {
 		return v
 	}

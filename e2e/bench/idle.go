@@ -15,7 +15,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-const percent = "% of a core"
+const percentOfCore = "% of a core"
 
 // idlePeriod returns how long idle daemons are measured. By default it is a minute, so that it
 // includes their slow periodic work.
@@ -40,13 +40,13 @@ func (b *bench) whileIdle(ctx context.Context, hosts, engines []*lab.Host) (map[
 }
 
 // addIdle records the CPU time and traffic of hosts, and returns the medians.
-func (b *bench) addIdle(name string, usage map[*lab.Host]fleet.Usage, hosts []*lab.Host, cpu ...want) (u fleet.Usage) {
+func (b *bench) addIdle(name string, usage map[*lab.Host]fleet.Usage, hosts []*lab.Host, cpu ...target) (u fleet.Usage) {
 	var used, bytes []float64
 	for _, h := range hosts {
 		used, bytes = append(used, usage[h].CPU), append(bytes, usage[h].Bytes/1000)
 	}
-	b.add(figure{Name: name + ": CPU", Unit: percent, Want: cpu}, used)
-	b.add(figure{Name: name + ": underlay traffic", Unit: "kB/s"}, bytes)
+	b.add(result{Name: name + ": CPU", Unit: percentOfCore, Targets: cpu}, used)
+	b.add(result{Name: name + ": underlay traffic", Unit: "kB/s"}, bytes)
 	return fleet.Usage{CPU: medianOf(used), Bytes: 1000 * medianOf(bytes)}
 }
 
@@ -65,8 +65,8 @@ func (b *bench) idleClusters(ctx context.Context) (err error) {
 		return err
 	}
 	var swarmWorkers []*lab.Host
-	if why := dockerd.Missing(); why != nil {
-		fmt.Fprintln(os.Stderr, "skipping the comparison with Swarm:", why)
+	if reason := dockerd.Missing(); reason != nil {
+		fmt.Fprintln(os.Stderr, "skipping the comparison with Swarm:", reason)
 	} else {
 		s, startErr := newSwarmLab(ctx, 1, 2)
 		if startErr != nil {
@@ -95,11 +95,11 @@ func (b *bench) idleClusters(ctx context.Context) (err error) {
 		return nil
 	}
 	theirs := b.addIdle("swarm: idle worker's dockerd, 3 nodes", usage, swarmWorkers)
-	b.add(figure{
-		Name: "idle worker: CPU relative to a Swarm worker's dockerd", Unit: "ratio", Want: []want{atMost(median, 1)},
+	b.add(result{
+		Name: "idle worker: CPU relative to a Swarm worker's dockerd", Unit: "ratio", Targets: []target{atMost(median, 1)},
 		Note: fmt.Sprintf("over the same %.0f s; one workload on each node; excludes containerd", b.idlePeriod().Seconds()),
 	}, []float64{ours.CPU / theirs.CPU})
-	b.add(figure{Name: "idle worker: underlay traffic relative to a Swarm worker", Unit: "ratio"},
+	b.add(result{Name: "idle worker: underlay traffic relative to a Swarm worker", Unit: "ratio"},
 		[]float64{ours.Bytes / max(theirs.Bytes, 1)})
 	return nil
 }
@@ -127,7 +127,7 @@ const hostSockets = 50_000
 // many sockets. It reuses a dense node that an earlier step has left on the first worker.
 func (b *bench) idleDense(ctx context.Context) error {
 	dense, busy := b.c.Workers()[0], b.c.Workers()[1]
-	if _, err := endpoint(ctx, client(dense), denseName(0)+"-0"); err != nil {
+	if _, err := localEndpoint(ctx, client(dense), denseName(0)+"-0"); err != nil {
 		if err := b.growDense(ctx, dense, 0, denseNetworks); err != nil {
 			return err
 		}
@@ -141,10 +141,10 @@ func (b *bench) idleDense(ctx context.Context) error {
 	}
 	name := fmt.Sprintf("idle worker with %d workloads, %d networks and %[2]d published services",
 		denseNetworks*denseBackends, denseNetworks)
-	b.add(figure{Name: name + ": CPU", Unit: percent, Want: []want{atMost(median, 1)}}, []float64{usage[dense].CPU})
-	b.add(figure{Name: name + ": RSS", Unit: "MiB"}, []float64{usage[dense].RSS})
-	b.add(figure{
-		Name: "idle worker with 50,000 host sockets: CPU", Unit: percent, Want: []want{atMost(median, 1)},
+	b.add(result{Name: name + ": CPU", Unit: percentOfCore, Targets: []target{atMost(median, 1)}}, []float64{usage[dense].CPU})
+	b.add(result{Name: name + ": RSS", Unit: "MiB"}, []float64{usage[dense].RSS})
+	b.add(result{
+		Name: "idle worker with 50,000 host sockets: CPU", Unit: percentOfCore, Targets: []target{atMost(median, 1)},
 		Note: fmt.Sprintf("established TCP sockets; the node serves %d published ports", denseNetworks),
 	}, []float64{usage[busy].CPU})
 	return nil

@@ -20,8 +20,8 @@ import (
 	"github.com/heddle-net/heddle/e2e/vm"
 )
 
-// packages builds this tree's release packages for this architecture into dir.
-func packages(ctx context.Context, dir string) error {
+// buildPackages builds this tree's release packages for this architecture into dir.
+func buildPackages(ctx context.Context, dir string) error {
 	bin, err := cluster.Bin()
 	if err != nil {
 		return err
@@ -47,9 +47,9 @@ func installLine(manager, token string) []string {
 	}
 }
 
-// services fakes an init system for a host without systemd. It also disables the man-db index,
-// which dpkg would otherwise spend seconds rebuilding on each install.
-const services = `
+// fakeInitScript fakes an init system for a host without systemd. It also disables the man-db
+// index, which dpkg would otherwise spend seconds rebuilding on each install.
+const fakeInitScript = `
 rm -f /var/lib/man-db/auto-update
 mkdir /run/usr /run/usr/upper /run/usr/work
 mount -t overlay overlay -o lowerdir=/usr,upperdir=/run/usr/upper,workdir=/run/usr/work /usr
@@ -71,10 +71,10 @@ func (b *bench) install(ctx context.Context) (err error) {
 		return err
 	}
 	defer os.RemoveAll(release)
-	if err := packages(ctx, release); err != nil {
+	if err := buildPackages(ctx, release); err != nil {
 		return err
 	}
-	stop, err := serve(manager, release)
+	stop, err := serveDir(manager, release)
 	if err != nil {
 		return err
 	}
@@ -82,7 +82,7 @@ func (b *bench) install(ctx context.Context) (err error) {
 	if err := spare.StopDaemon(); err != nil {
 		return err
 	}
-	if err := spare.Run(ctx, "sh", "-ec", services); err != nil {
+	if err := spare.Run(ctx, "sh", "-ec", fakeInitScript); err != nil {
 		return err
 	}
 	token, err := b.c.Do(ctx, manager, "token", "create", "worker", "-q")
@@ -95,20 +95,20 @@ func (b *bench) install(ctx context.Context) (err error) {
 			if err != nil {
 				return err
 			}
-			return ready(ctx, manager.Output, spare.Name())
+			return awaitNodeReady(ctx, manager.Output, spare.Name())
 		})
 		return took / 1000, errors.Join(err, spare.Run(ctx, "dpkg", "-P", "heddle"))
 	})
-	b.add(figure{
+	b.add(result{
 		Name: "install command → new node ready", Unit: "s",
-		Want: []want{atMost(median, 5)},
-		Note: "includes download, package installation and join; excludes the man-db update",
+		Targets: []target{atMost(median, 5)},
+		Note:    "includes download, package installation and join; excludes the man-db update",
 	}, s)
 	return err
 }
 
-// serve serves a directory over HTTP from a host.
-func serve(h *lab.Host, dir string) (stop func(), err error) {
+// serveDir serves a directory over HTTP from a host.
+func serveDir(h *lab.Host, dir string) (stop func(), err error) {
 	var l net.Listener
 	err = lab.InNetNS(h.Path("/proc/1/ns/net"), func() (err error) {
 		l, err = net.Listen("tcp", h.Addr().String()+":8000")
@@ -122,35 +122,35 @@ func serve(h *lab.Host, dir string) (stop func(), err error) {
 	return func() { _ = s.Close() }, nil
 }
 
-// ready waits until a manager lists a node as ready.
-func ready(
-	ctx context.Context, ask func(context.Context, ...string) (string, error), name string,
+// awaitNodeReady waits until a manager lists a node as ready.
+func awaitNodeReady(
+	ctx context.Context, run func(context.Context, ...string) (string, error), name string,
 ) error {
 	return cluster.Eventually(ctx, time.Minute, func(ctx context.Context) error {
-		said, err := ask(ctx, "heddle", "node", "ls", "--format", "{{.Name}} {{.Status}}")
-		if err == nil && !strings.Contains(said, name+" ready\n") {
-			err = fmt.Errorf("%s is not ready:\n%s", name, said)
+		output, err := run(ctx, "heddle", "node", "ls", "--format", "{{.Name}} {{.Status}}")
+		if err == nil && !strings.Contains(output, name+" ready\n") {
+			err = fmt.Errorf("%s is not ready:\n%s", name, output)
 		}
 		return err
 	})
 }
 
-// machine is like install, on a freshly booted Debian VM with an emulated CPU.
-func (b *bench) machine(ctx context.Context) (err error) {
-	if why := vm.Missing(); why != "" {
-		fmt.Fprintln(os.Stderr, "skipped:", why)
+// installOnVM is like install, on a freshly booted Debian VM with an emulated CPU.
+func (b *bench) installOnVM(ctx context.Context) (err error) {
+	if reason := vm.Missing(); reason != "" {
+		fmt.Fprintln(os.Stderr, "skipped:", reason)
 		return nil
 	}
 	const release = "/opt/release"
 	l, err := vm.New(ctx, vm.Config{Hosts: 2, Bare: true, Files: func(root string) error {
 		return errors.Join(os.MkdirAll(root+"/usr/bin", 0o755),
-			os.Symlink("/bin/busybox", root+"/usr/bin/wget"), packages(ctx, root+release))
+			os.Symlink("/bin/busybox", root+"/usr/bin/wget"), buildPackages(ctx, root+release))
 	}})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, l.Close()) }()
-	manager, newcomer := l.Hosts()[0], l.Hosts()[1]
+	manager, joiner := l.Hosts()[0], l.Hosts()[1]
 	if err := manager.Run(ctx, "sh", "-ec", "HEDDLE_RELEASES="+release+" sh "+release+
 		"/install.sh && heddle init && busybox httpd -p 8000 -h "+release); err != nil {
 		return err
@@ -160,16 +160,16 @@ func (b *bench) machine(ctx context.Context) (err error) {
 		return err
 	}
 	took, err := timed(func() error {
-		err := newcomer.Run(ctx, installLine(manager.Addr().String(), strings.TrimSpace(token))...)
+		err := joiner.Run(ctx, installLine(manager.Addr().String(), strings.TrimSpace(token))...)
 		if err != nil {
 			return err
 		}
-		return ready(ctx, manager.Output, newcomer.Name())
+		return awaitNodeReady(ctx, manager.Output, joiner.Name())
 	})
-	b.add(figure{
+	b.add(result{
 		Name: "install command → new Debian VM ready", Unit: "s",
-		Want: []want{atMost(median, 30)},
-		Note: "the VM and the manager run in QEMU with emulated CPUs",
+		Targets: []target{atMost(median, 30)},
+		Note:    "the VM and the manager run in QEMU with emulated CPUs",
 	}, []float64{took / 1000})
 	return err
 }

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// disk measures the cost of a durable write on this machine.
-func (b *bench) disk(context.Context) error {
+// diskSync measures the cost of a durable write on this machine.
+func (b *bench) diskSync(context.Context) error {
 	f, err := os.Create(filepath.Join(b.c.Dir(), "fdatasync"))
 	if err != nil {
 		return err
@@ -25,18 +25,18 @@ func (b *bench) disk(context.Context) error {
 		}
 		return timed(func() error { return unix.Fdatasync(int(f.Fd())) })
 	})
-	b.add(figure{Name: "fdatasync of 4 KiB on the state disk", Unit: "ms"}, s)
+	b.add(result{Name: "fdatasync of 4 KiB on the state disk", Unit: "ms"}, s)
 	return err
 }
 
-// idle measures the daemons' memory in a new cluster.
-func (b *bench) idle(context.Context) error {
-	return b.rss(figure{
-		Name: "daemon RSS per host, idle", Want: []want{atMost(most, 45)},
+// idleMemory measures the daemons' memory in a new cluster.
+func (b *bench) idleMemory(context.Context) error {
+	return b.recordRSS(result{
+		Name: "daemon RSS per host, idle", Targets: []target{atMost(statMax, 45)},
 	})
 }
 
-func (b *bench) rss(f figure) error {
+func (b *bench) recordRSS(f result) error {
 	var s []float64
 	for _, h := range b.c.Hosts() {
 		n, err := h.RSS()
@@ -50,8 +50,9 @@ func (b *bench) rss(f figure) error {
 	return nil
 }
 
-// memory measures the daemons' memory with 50 endpoints of one network spread over all hosts.
-func (b *bench) memory(ctx context.Context) error {
+// memoryWithEndpoints measures the daemons' memory with 50 endpoints of one network spread over all
+// hosts.
+func (b *bench) memoryWithEndpoints(ctx context.Context) error {
 	hosts := b.c.Hosts()
 	if err := client(hosts[0]).createNetwork(ctx, "mem"); err != nil {
 		return err
@@ -63,8 +64,8 @@ func (b *bench) memory(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := b.rss(figure{
-		Name: "daemon RSS per host, 50 endpoints in the cluster", Want: []want{atMost(most, 50)},
+	if err := b.recordRSS(result{
+		Name: "daemon RSS per host, 50 endpoints in the cluster", Targets: []target{atMost(statMax, 50)},
 	}); err != nil {
 		return err
 	}
@@ -73,5 +74,5 @@ func (b *bench) memory(ctx context.Context) error {
 			return err
 		}
 	}
-	return b.remove(ctx, "mem")
+	return b.removeNetwork(ctx, "mem")
 }

@@ -31,14 +31,14 @@ func main() {
 	probe.Main()
 	socketsMain()
 	n := flag.Int("n", 100, "number of samples for cheap benchmarks; expensive ones take fewer")
-	pick := flag.String("run", "", "run only the steps whose name matches this regexp")
+	pattern := flag.String("run", "", "run only the steps whose name matches this regexp")
 	list := flag.Bool("list", false, "list the steps and exit")
 	jsonFile := flag.String("json", "",
 		"save the results to this file, keeping those of other steps from the same version and machine")
 	page := flag.String("write", "", "write the results into this Markdown page, between its markers")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, unix.SIGTERM)
-	err := measure(ctx, *n, *pick, *list, *jsonFile, *page)
+	err := measure(ctx, *n, *pattern, *list, *jsonFile, *page)
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "bench:", err)
@@ -46,8 +46,8 @@ func main() {
 	}
 }
 
-func measure(ctx context.Context, n int, pick string, list bool, jsonFile, page string) error {
-	wanted, err := regexp.Compile(pick)
+func measure(ctx context.Context, n int, pattern string, list bool, jsonFile, page string) error {
+	wanted, err := regexp.Compile(pattern)
 	if err != nil {
 		return fmt.Errorf("invalid -run: %w", err)
 	}
@@ -64,10 +64,10 @@ func measure(ctx context.Context, n int, pick string, list bool, jsonFile, page 
 		return err
 	}
 	b := &bench{n: n}
-	begin := time.Now()
+	start := time.Now()
 	failed := b.run(ctx, wanted)
-	fmt.Fprintf(os.Stderr, "%-14s %s\n", "total", time.Since(begin).Round(time.Second))
-	r.Figures = b.figures // of the steps that succeeded
+	fmt.Fprintf(os.Stderr, "%-14s %s\n", "total", time.Since(start).Round(time.Second))
+	r.Results = b.results // of the steps that succeeded
 	if jsonFile != "" {
 		if r, err = r.save(jsonFile); err != nil {
 			return errors.Join(failed, err)
@@ -90,7 +90,7 @@ type bench struct {
 	c       *cluster.Cluster // nil in a stage without hosts
 	n       int
 	step    string // the current step
-	figures []figure
+	results []result
 }
 
 // stage is a list of steps that share a cluster.
@@ -112,19 +112,19 @@ func stages() []stage { return slices.Concat(controlStages(), trafficStages(), e
 func controlStages() []stage {
 	return []stage{
 		{cluster.Config{Managers: 3, Workers: 3}, []step{
-			{"disk", (*bench).disk},
-			{"rss-idle", (*bench).idle},
-			{"rss-50", (*bench).memory},
-			{"create", (*bench).create},
-			{"creates", (*bench).creates},
-			{"attach-first", (*bench).first},
-			{"attach-warm", (*bench).warm},
+			{"disk", (*bench).diskSync},
+			{"rss-idle", (*bench).idleMemory},
+			{"rss-50", (*bench).memoryWithEndpoints},
+			{"create", (*bench).createLatency},
+			{"creates", (*bench).createThroughput},
+			{"attach-first", (*bench).attachFirst},
+			{"attach-warm", (*bench).attachWarm},
 			{"cni", (*bench).cni},
 			{"convergence", (*bench).convergence},
-			{"leader", (*bench).leader},
+			{"leader", (*bench).leaderFailover},
 			{"restart", (*bench).restart},
 			{"repair", (*bench).repair},
-			{"cut", (*bench).cut},
+			{"cut", (*bench).partitionHeal},
 		}},
 		{cluster.Config{Managers: 3, Workers: 2, Spare: 1}, []step{
 			{"join", (*bench).join},
@@ -139,11 +139,11 @@ func controlStages() []stage {
 			{"burst", (*bench).burst},
 		}},
 		{cluster.Config{Managers: 1}, []step{
-			{"networks", (*bench).networks},
+			{"networks", (*bench).withManyNetworks},
 		}},
 		{cluster.Config{Managers: 1, Workers: 1}, []step{
-			{"names", (*bench).names},
-			{"endpoints", (*bench).endpoints},
+			{"names", (*bench).dnsLoad},
+			{"endpoints", (*bench).manyEndpoints},
 		}},
 	}
 }
@@ -160,8 +160,8 @@ func trafficStages() []stage {
 		}},
 		{cluster.Config{Managers: 1, Workers: 1}, []step{
 			{"vip", (*bench).vip},
-			{"changes", (*bench).changes},
-			{"replace", (*bench).replace},
+			{"changes", (*bench).backendChanges},
+			{"replace", (*bench).backendReplacement},
 		}},
 		{cluster.Config{Managers: 1, Workers: 1, Spare: 2}, []step{
 			{"encrypted", (*bench).encrypted},
@@ -171,9 +171,9 @@ func trafficStages() []stage {
 			{"bridges", (*bench).bridges},
 		}},
 		{cluster.Config{Managers: 1, Workers: 1, Spare: 1}, []step{{"ingress", (*bench).ingress}}},
-		{cluster.Config{Managers: 1, Workers: 19, Spare: 1}, []step{{"ports", (*bench).ports}}},
-		{cluster.Config{Managers: 3, Workers: 1, Spare: 1}, []step{{"address", (*bench).floating}}},
-		{cluster.Config{Managers: 1, Workers: 2}, []step{{"move", (*bench).move}}},
+		{cluster.Config{Managers: 1, Workers: 19, Spare: 1}, []step{{"ports", (*bench).ingressPortLatency}}},
+		{cluster.Config{Managers: 3, Workers: 1, Spare: 1}, []step{{"address", (*bench).floatingFailover}}},
+		{cluster.Config{Managers: 1, Workers: 2}, []step{{"move", (*bench).vmMigration}}},
 		{cluster.Config{}, []step{
 			{"swarm", (*bench).swarm},
 			{"nebula", (*bench).nebula},
@@ -184,10 +184,10 @@ func trafficStages() []stage {
 // emulatedStages returns the benchmarks that run in QEMU.
 func emulatedStages() []stage {
 	return []stage{
-		{cluster.Config{Managers: 1, Workers: 2}, []step{{"guest", (*bench).guest}}},
+		{cluster.Config{Managers: 1, Workers: 2}, []step{{"guest", (*bench).guestTraffic}}},
 		{cluster.Config{}, []step{
 			{"wireguard", (*bench).wireguard},
-			{"machine", (*bench).machine},
+			{"machine", (*bench).installOnVM},
 			{"swarm-ingress", (*bench).swarmIngress},
 		}},
 	}
@@ -197,16 +197,16 @@ func emulatedStages() []stage {
 func (b *bench) run(ctx context.Context, wanted *regexp.Regexp) (failed error) {
 	for _, s := range stages() {
 		steps := slices.DeleteFunc(s.steps, func(s step) bool { return !wanted.MatchString(s.name) })
-		failed = errors.Join(failed, b.stage(ctx, s.hosts, steps))
+		failed = errors.Join(failed, b.runStage(ctx, s.hosts, steps))
 	}
 	return failed
 }
 
-// stage runs steps on one cluster. A step that fails may leave it unusable, so the remaining steps
-// get a new one.
-func (b *bench) stage(ctx context.Context, hosts cluster.Config, steps []step) (failed error) {
+// runStage runs steps on one cluster. A step that fails may leave it unusable, so the remaining
+// steps get a new one.
+func (b *bench) runStage(ctx context.Context, hosts cluster.Config, steps []step) (failed error) {
 	for len(steps) > 0 && ctx.Err() == nil {
-		done, err := b.untilFailure(ctx, hosts, steps)
+		done, err := b.runUntilFailure(ctx, hosts, steps)
 		steps, failed = steps[done:], errors.Join(failed, err)
 	}
 	return failed
@@ -215,8 +215,9 @@ func (b *bench) stage(ctx context.Context, hosts cluster.Config, steps []step) (
 // stepTimeout keeps a step that hangs from blocking the others.
 const stepTimeout = 12 * time.Minute
 
-// untilFailure runs steps on a new cluster until one fails, and returns how many it has dealt with.
-func (b *bench) untilFailure(ctx context.Context, hosts cluster.Config, steps []step) (done int, err error) {
+// runUntilFailure runs steps on a new cluster until one fails, and returns how many it has dealt
+// with.
+func (b *bench) runUntilFailure(ctx context.Context, hosts cluster.Config, steps []step) (done int, err error) {
 	if hosts.Managers > 0 {
 		if b.c, err = cluster.New(ctx, "bench", hosts); err != nil {
 			return len(steps), fmt.Errorf("failed to create the cluster for step %s: %w", steps[0].name, err)
@@ -228,15 +229,15 @@ func (b *bench) untilFailure(ctx context.Context, hosts cluster.Config, steps []
 	}
 	for i, s := range steps {
 		b.step = s.name
-		begin, before := time.Now(), len(b.figures)
+		start, before := time.Now(), len(b.results)
 		limited, cancel := context.WithTimeout(ctx, stepTimeout)
 		err := s.run(b, limited)
 		cancel()
-		took := time.Since(begin).Round(time.Second / 10)
+		took := time.Since(start).Round(time.Second / 10)
 		if err != nil {
-			b.figures = b.figures[:before] // incomplete samples would look better than they are
+			b.results = b.results[:before] // incomplete samples would look better than they are
 			if ctx.Err() == nil {
-				b.logs()
+				b.dumpLogs()
 			}
 			fmt.Fprintf(os.Stderr, "%-14s %s FAILED: %v\n", s.name, took, err)
 			return i + 1, fmt.Errorf("step %s failed: %w", s.name, err)
@@ -246,8 +247,8 @@ func (b *bench) untilFailure(ctx context.Context, hosts cluster.Config, steps []
 	return len(steps), nil
 }
 
-// logs prints the end of each daemon's log before the lab removes it.
-func (b *bench) logs() {
+// dumpLogs prints the end of each daemon's log before the lab removes it.
+func (b *bench) dumpLogs() {
 	if b.c == nil {
 		return
 	}
@@ -259,17 +260,17 @@ func (b *bench) logs() {
 }
 
 // add records a row with its samples.
-func (b *bench) add(f figure, samples []float64) {
+func (b *bench) add(f result, samples []float64) {
 	f.Step = b.step
-	f.measure(samples)
-	b.figures = append(b.figures, f)
+	f.summarize(samples)
+	b.results = append(b.results, f)
 }
 
 // timed returns the duration of step in milliseconds.
 func timed(step func() error) (float64, error) {
-	begin := time.Now()
+	start := time.Now()
 	err := step()
-	return ms(time.Since(begin)), err
+	return ms(time.Since(start)), err
 }
 
 func ms(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }

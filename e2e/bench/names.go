@@ -12,18 +12,18 @@ import (
 )
 
 const (
-	nameRate = 20000 // queries per second
-	nameTime = 2     // seconds per sample
+	dnsQueryRate     = 20000 // queries per second
+	dnsSampleSeconds = 2     // seconds per sample
 )
 
-// names sends DNS queries from a workload at a fixed rate to a daemon that is pinned to one CPU.
-func (b *bench) names(ctx context.Context) error {
-	undo, err := b.attachOnAll(ctx, "names")
+// dnsLoad sends DNS queries from a workload at a fixed rate to a daemon that is pinned to one CPU.
+func (b *bench) dnsLoad(ctx context.Context) error {
+	cleanup, err := b.attachOnAll(ctx, "names")
 	if err != nil {
 		return err
 	}
-	h, far := b.c.Host(1), "names-"+b.c.Host(2).Name()
-	e, err := endpoint(ctx, client(h), "names-"+h.Name())
+	h, remote := b.c.Host(1), "names-"+b.c.Host(2).Name()
+	e, err := localEndpoint(ctx, client(h), "names-"+h.Name())
 	if err != nil {
 		return err
 	}
@@ -35,8 +35,8 @@ func (b *bench) names(ctx context.Context) error {
 	}
 	var answered, took []float64
 	for range max(3, b.n/20) {
-		line := probe.Args("load", "-rate", strconv.Itoa(nameRate), "-for",
-			fmt.Sprintf("%ds", nameTime), e.IPv4.Masked().Addr().Next().String(), far)
+		line := probe.Args("load", "-rate", strconv.Itoa(dnsQueryRate), "-for",
+			fmt.Sprintf("%ds", dnsSampleSeconds), e.IPv4.Masked().Addr().Next().String(), remote)
 		out, err := h.Output(ctx,
 			append([]string{"ip", "netns", "exec", e.Name, "taskset", "-c", "1"}, line...)...)
 		if err != nil {
@@ -53,18 +53,18 @@ func (b *bench) names(ctx context.Context) error {
 				took = append(took, us/1000)
 			}
 		}
-		answered = append(answered, float64(n)/nameTime)
+		answered = append(answered, float64(n)/dnsSampleSeconds)
 	}
-	note := fmt.Sprintf("one workload sends %d queries per second for %d s; daemon and client have one core each", nameRate, nameTime)
-	b.add(figure{
+	note := fmt.Sprintf("one workload sends %d queries per second for %d s; daemon and client have one core each", dnsQueryRate, dnsSampleSeconds)
+	b.add(result{
 		Name: "DNS queries answered", Unit: "1/s",
-		Want: []want{atLeast(median, 0.99*nameRate)}, Note: note,
+		Targets: []target{atLeast(median, 0.99*dnsQueryRate)}, Note: note,
 	}, answered)
-	b.add(figure{
-		Name: "DNS query latency", Unit: "ms", Want: []want{atMost(p99, 2)},
+	b.add(result{
+		Name: "DNS query latency", Unit: "ms", Targets: []target{atMost(p99, 2)},
 	}, took)
 	if err := pin("0-1"); err != nil {
 		return err
 	}
-	return undo()
+	return cleanup()
 }

@@ -33,17 +33,17 @@ func (b *bench) nebula(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, l.Close()) }()
-	over, err := nebulaPath(ctx, l)
+	path, err := nebulaPath(ctx, l)
 	if err != nil {
 		return fmt.Errorf("failed to start Nebula: %w", err)
 	}
-	hand, err := plainEncryptedVXLAN(ctx, l.Host(3), l.Host(4), encryptedMTU)
+	baseline, err := plainEncryptedVXLAN(ctx, l.Host(3), l.Host(4), encryptedMTU)
 	if err != nil {
 		return err
 	}
-	over.userspace, hand.userspace = true, true
+	path.userspace, baseline.userspace = true, true
 	name := "nebula" + strings.TrimPrefix(strings.TrimSpace(string(version)), "Version:")
-	return b.against(ctx, over, hand, name+", encrypted: ", map[string]float64{tcp: 0})
+	return b.comparePaths(ctx, path, baseline, name+", encrypted: ", map[string]float64{tcp: 0})
 }
 
 // nebulaPath starts Nebula on the first two hosts. It exits with them.

@@ -13,8 +13,8 @@ import (
 // manyNetworks is the number of networks that exist during the networks step.
 const manyNetworks = 6000
 
-// networks measures writes, listing and restarts in a cluster with many networks.
-func (b *bench) networks(ctx context.Context) error {
+// withManyNetworks measures writes, listing and restarts in a cluster with many networks.
+func (b *bench) withManyNetworks(ctx context.Context) error {
 	manager := b.c.Host(1)
 	clients, closeAll := persistentClients(manager, 8)
 	defer closeAll()
@@ -24,23 +24,23 @@ func (b *bench) networks(ctx context.Context) error {
 		return err
 	}
 	api := client(manager)
-	add := func(name string, target []want, n int, do func(i int) error) error {
+	add := func(name string, target []target, n int, do func(i int) error) error {
 		s, err := repeat(n, func(i int) (float64, error) {
 			return timed(func() error { return do(i) })
 		})
-		b.add(figure{
+		b.add(result{
 			Name: fmt.Sprintf("with %d networks: %s", manyNetworks, name), Unit: "ms",
-			Want: target,
+			Targets: target,
 		}, s)
 		return err
 	}
 	name := func(i int) string { return fmt.Sprintf("more-%d", i) }
-	if err := add("network create", []want{atMost(median, 3)}, b.n, func(i int) error {
+	if err := add("network create", []target{atMost(median, 3)}, b.n, func(i int) error {
 		return api.createNetwork(ctx, name(i))
 	}); err != nil {
 		return err
 	}
-	if err := add("network rm", []want{atMost(median, 3)}, b.n, func(i int) error {
+	if err := add("network rm", []target{atMost(median, 3)}, b.n, func(i int) error {
 		return api.removeNetwork(ctx, name(i))
 	}); err != nil {
 		return err
@@ -52,7 +52,7 @@ func (b *bench) networks(ctx context.Context) error {
 		return err
 	}
 	return add("only manager killed and restarted → next write accepted",
-		[]want{atMost(median, 300)}, max(3, b.n/10), func(i int) error {
+		[]target{atMost(median, 300)}, max(3, b.n/10), func(i int) error {
 			if err := manager.KillDaemon(); err != nil {
 				return err
 			}

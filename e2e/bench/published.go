@@ -19,26 +19,26 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// outside returns the network namespace of a client outside the cluster.
-func (b *bench) outside() string { return b.c.Spare()[0].Path("/proc/1/ns/net") }
+// externalNetns returns the network namespace of a client outside the cluster.
+func (b *bench) externalNetns() string { return b.c.Spare()[0].Path("/proc/1/ns/net") }
 
-func publishing(port int) []map[string]any {
+func ingressPortSpec(port int) []map[string]any {
 	return []map[string]any{{"proto": "tcp", "port": port, "target": flowPort, "mode": "ingress"}}
 }
 
 // publish creates a service with an ingress port. Its backends are the workloads that name it and
-// those created by backendOn.
+// those created by startBackend.
 func (b *bench) publish(ctx context.Context, network, name string, port int) error {
-	_, err := b.serviceAs(ctx, map[string]any{
-		"network": network, "name": name, "mode": "vip", "publish": publishing(port),
+	_, err := b.createServiceFromSpec(ctx, map[string]any{
+		"network": network, "name": name, "mode": "vip", "publish": ingressPortSpec(port),
 		"selector": map[string]string{"tier": "all"},
 	})
 	return err
 }
 
-// backendOn attaches a workload that accepts connections until the listener is closed.
-func backendOn(ctx context.Context, h *lab.Host, network string) (net.Listener, error) {
-	if _, err := client(h).attachAs(ctx, map[string]any{
+// startBackend attaches a workload that accepts connections until the listener is closed.
+func startBackend(ctx context.Context, h *lab.Host, network string) (net.Listener, error) {
+	if _, err := client(h).attachWith(ctx, map[string]any{
 		"name": "backend", "network": network, "labels": map[string]string{"tier": "all"},
 	}); err != nil {
 		return nil, err
@@ -63,7 +63,7 @@ func acceptIn(ns string) (l net.Listener, err error) {
 
 // awaitPort waits until the external client has connected to port on each address.
 func (b *bench) awaitPort(port int, at ...netip.Addr) error {
-	return lab.InNetNS(b.outside(), func() error {
+	return lab.InNetNS(b.externalNetns(), func() error {
 		for end := time.Now().Add(30 * time.Second); len(at) > 0; {
 			c, err := net.DialTimeout("tcp", fmt.Sprint(at[0], ":", port), 10*time.Millisecond)
 			switch {
@@ -86,7 +86,7 @@ func (b *bench) ingress(ctx context.Context) error {
 	if err := client(b.c.Host(1)).createNetwork(ctx, "ingress"); err != nil {
 		return err
 	}
-	hop, err := b.between(ctx, "ingress", "front", "front")
+	hop, err := b.attachPair(ctx, "ingress", "front", "front")
 	if err = errors.Join(err, b.publish(ctx, "ingress", "front", flowPort)); err != nil {
 		return err
 	}
@@ -98,85 +98,85 @@ func (b *bench) ingress(ctx context.Context) error {
 	if err := errors.Join(b.awaitPort(flowPort, other, own), l.Close()); err != nil {
 		return err
 	}
-	by := func(node netip.Addr) netPath {
+	pathVia := func(node netip.Addr) netPath {
 		return netPath{
-			from: b.outside(), to: hop.to, addr: hop.addr, via: map[family]netip.Addr{ipv4: node},
+			from: b.externalNetns(), to: hop.to, addr: hop.addr, via: map[family]netip.Addr{ipv4: node},
 		}
 	}
-	r, err := interleave(ctx, pairs/4, func() (flow, error) { return by(other).stream(ipv4) },
-		func() (flow, error) { return by(own).stream(ipv4) })
+	r, err := interleave(ctx, pairs/4, func() (flow, error) { return pathVia(other).tcpStream(ipv4) },
+		func() (flow, error) { return pathVia(own).tcpStream(ipv4) })
 	if err != nil {
 		return err
 	}
-	b.addThrough(tcp, "Gbit/s", 0.85, r)
-	if r, err = interleaveConnects(ctx, by(other), by(own)); err != nil {
+	b.recordIngressRates(tcp, "Gbit/s", 0.85, r)
+	if r, err = interleaveConnects(ctx, pathVia(other), pathVia(own)); err != nil {
 		return err
 	}
-	b.addThrough("connections", "1,000/s", 0.75, r)
-	return b.oneMoreHop(ctx, by(other), by(own), hop)
+	b.recordIngressRates("connections", "1,000/s", 0.75, r)
+	return b.compareExtraHop(ctx, pathVia(other), pathVia(own), hop)
 }
 
-func (b *bench) addThrough(what, unit string, least float64, r rates) {
+func (b *bench) recordIngressRates(what, unit string, minRatio float64, r rates) {
 	name := what + " to a published port through another node"
-	b.add(figure{
+	b.add(result{
 		Name: name + ", relative to the backend's node", Unit: "ratio",
-		Want: []want{atLeast(median, least)},
-		Note: "interleaved pairs; the sender's core does the work of every host on the path",
+		Targets: []target{atLeast(median, minRatio)},
+		Note:    "interleaved pairs; the sender's core does the work of every host on the path",
 	}, r.ratios())
-	b.add(figure{Name: name, Unit: unit}, r.ours)
+	b.add(result{Name: name, Unit: unit}, r.measured)
 }
 
 // interleaveConnects compares the connection rates of two paths to one listener.
-func interleaveConnects(ctx context.Context, through, straight netPath) (rates, error) {
+func interleaveConnects(ctx context.Context, through, direct netPath) (rates, error) {
 	listener, _, err := listenIn(through.to, through.addr[ipv4])
 	if err != nil {
 		return rates{}, err
 	}
 	defer unix.Close(listener)
-	by := func(w netPath) func() (flow, error) {
+	pathVia := func(w netPath) func() (flow, error) {
 		return func() (flow, error) {
 			return flow{out: -1, in: -1, send: func(_, _ int) (float64, error) {
 				return connectAll(w.from, listener, sockaddr(w.via[ipv4]))
 			}}, nil
 		}
 	}
-	return interleave(ctx, pairs/4, by(through), by(straight))
+	return interleave(ctx, pairs/4, pathVia(through), pathVia(direct))
 }
 
-// oneMoreHop compares a round trip through another node with the sum of its two parts.
-func (b *bench) oneMoreHop(ctx context.Context, through, straight, hop netPath) error {
+// compareExtraHop compares a round trip through another node with the sum of its two parts.
+func (b *bench) compareExtraHop(ctx context.Context, through, direct, hop netPath) error {
 	var with [2]rates
-	for i, part := range []netPath{straight, hop} {
-		r, err := interleave(ctx, pairs/4, func() (flow, error) { return through.requests(ipv4) },
-			func() (flow, error) { return part.requests(ipv4) })
+	for i, part := range []netPath{direct, hop} {
+		r, err := interleave(ctx, pairs/4, func() (flow, error) { return through.tcpRoundTrips(ipv4) },
+			func() (flow, error) { return part.tcpRoundTrips(ipv4) })
 		if err != nil {
 			return err
 		}
 		with[i] = r
 	}
-	ratios, hops, times := with[0].ratios(), with[1].ratios(), with[0].ours
+	ratios, hops, times := with[0].ratios(), with[1].ratios(), with[0].measured
 	for i := range ratios { // a ratio of rates is that part's fraction of the total time
 		ratios[i], times[i] = 1/(ratios[i]+hops[i]), 1000/times[i]
 	}
 	const name = "round-trip time to a published port through another node"
-	b.add(figure{
+	b.add(result{
 		Name: name + ", relative to the backend's node plus one hop", Unit: "ratio",
-		Want: []want{atMost(median, 1)},
-		Note: "a hop is a round trip between workloads on the two nodes",
+		Targets: []target{atMost(median, 1)},
+		Note:    "a hop is a round trip between workloads on the two nodes",
 	}, ratios)
-	b.add(figure{Name: name, Unit: "us"}, times)
+	b.add(result{Name: name, Unit: "us"}, times)
 	return nil
 }
 
-// ports measures how soon all nodes serve a new ingress port when many exist already.
-func (b *bench) ports(ctx context.Context) error {
+// ingressPortLatency measures how soon all nodes serve a new ingress port when many exist already.
+func (b *bench) ingressPortLatency(ctx context.Context) error {
 	const services, backends, first = 100, 10, 8000
 	manager := client(b.c.Host(1))
 	if err := manager.createNetwork(ctx, "ports", "10.214.0.0/16", "fd00:214::/64"); err != nil {
 		return err
 	}
 	for _, h := range b.c.Workers()[:backends] {
-		l, err := backendOn(ctx, h, "ports")
+		l, err := startBackend(ctx, h, "ports")
 		if err != nil {
 			return err
 		}
@@ -197,32 +197,32 @@ func (b *bench) ports(ctx context.Context) error {
 	took, err := repeat(min(services, max(5, b.n/10)), func(i int) (float64, error) {
 		port := first + services + i
 		// Let the nodes finish processing the previous change.
-		if err := pause(ctx, time.After(time.Second/2)); err != nil {
+		if err := sleepUntil(ctx, time.After(time.Second/2)); err != nil {
 			return 0, err
 		}
 		return timed(func() error {
 			if _, err := manager.Call(ctx, http.MethodPatch, fmt.Sprint("/v1/services/s", i),
-				map[string]any{"publish": publishing(port)}); err != nil {
+				map[string]any{"publish": ingressPortSpec(port)}); err != nil {
 				return err
 			}
 			return b.awaitPort(port, nodes...)
 		})
 	})
-	b.add(figure{
+	b.add(result{
 		Name: fmt.Sprintf("port published → reachable on all %d nodes, with %d existing ports of %d backends", len(nodes), services, backends),
-		Unit: "ms", Want: []want{atMost(median, 100)}, Note: "all nodes share the cores",
+		Unit: "ms", Targets: []target{atMost(median, 100)}, Note: "all nodes share the cores",
 	}, took)
 	return err
 }
 
-// floating disconnects the active node of a floating IP, which may or may not be the Raft leader,
-// and measures the time until a published port is reachable on that IP again.
-func (b *bench) floating(ctx context.Context) error {
+// floatingFailover disconnects the active node of a floating IP, which may or may not be the Raft
+// leader, and measures the time until a published port is reachable on that IP again.
+func (b *bench) floatingFailover(ctx context.Context) error {
 	address, first := netip.MustParseAddr("192.168.77.240"), b.c.Host(1)
 	if err := client(first).createNetwork(ctx, "floating"); err != nil {
 		return err
 	}
-	l, err := backendOn(ctx, b.c.Workers()[0], "floating")
+	l, err := startBackend(ctx, b.c.Workers()[0], "floating")
 	if err != nil {
 		return err
 	}
@@ -233,20 +233,20 @@ func (b *bench) floating(ctx context.Context) error {
 		return err
 	}
 	took, err := repeat(max(5, b.n/6), func(int) (float64, error) {
-		holder, err := b.awaitActiveNode(ctx)
+		activeNode, err := b.awaitActiveNode(ctx)
 		if err = errors.Join(err, b.awaitPort(flowPort, address)); err != nil {
 			return 0, err
 		}
 		took, err := timed(func() error {
-			return errors.Join(b.c.Cut(holder), b.awaitPort(flowPort, address))
+			return errors.Join(b.c.Cut(activeNode), b.awaitPort(flowPort, address))
 		})
 		// Avoid overlapping faults: until TCP has reconnected to this node, losing another would
 		// lose the majority.
-		return took, errors.Join(err, b.c.Lab.Join(holder), pause(ctx, time.After(2*time.Second)))
+		return took, errors.Join(err, b.c.Lab.Join(activeNode), sleepUntil(ctx, time.After(2*time.Second)))
 	})
-	b.add(figure{
+	b.add(result{
 		Name: "floating IP failover: active node disconnected → published port reachable",
-		Unit: "ms", Want: []want{atMost(p99, 1000)},
+		Unit: "ms", Targets: []target{atMost(p99, 1000)},
 		Note: "2 s after the previously disconnected node returned",
 	}, took)
 	return err
@@ -254,7 +254,7 @@ func (b *bench) floating(ctx context.Context) error {
 
 // awaitActiveNode waits until every manager sees one active node and two standbys for the floating
 // IP. It then sleeps for a random part of the voting interval.
-func (b *bench) awaitActiveNode(ctx context.Context) (holder *lab.Host, err error) {
+func (b *bench) awaitActiveNode(ctx context.Context) (activeNode *lab.Host, err error) {
 	err = cluster.Eventually(ctx, 20*time.Second, func(ctx context.Context) error {
 		for _, h := range b.c.Managers() {
 			var rows []struct {
@@ -266,13 +266,13 @@ func (b *bench) awaitActiveNode(ctx context.Context) (holder *lab.Host, err erro
 				return errors.Join(err, fmt.Errorf("%s sees %v", h.Name(), rows))
 			}
 			if rows[0].Node == h.Name() {
-				holder = h
+				activeNode = h
 			}
 		}
-		if holder == nil {
+		if activeNode == nil {
 			return errors.New("the floating IP moved during the check")
 		}
 		return nil
 	})
-	return holder, errors.Join(err, pause(ctx, time.After(rand.N(time.Second/2))))
+	return activeNode, errors.Join(err, sleepUntil(ctx, time.After(rand.N(time.Second/2))))
 }

@@ -12,10 +12,10 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 )
 
-// damages are manual changes to a network's kernel state, each with a command that succeeds once it
-// is repaired. NS is the network's namespace, FAR and ADDR are the MAC and IP of a remote endpoint,
-// and PORT is the bridge port of a local one.
-var damages = []struct{ do, repaired string }{
+// driftCases are manual changes to a network's kernel state, each with a command that succeeds once
+// it is repaired. NS is the network's namespace, FAR and ADDR are the MAC and IP of a remote
+// endpoint, and PORT is the bridge port of a local one.
+var driftCases = []struct{ do, repaired string }{
 	{
 		"bridge -n NS fdb del FAR dev vxlan0 self",
 		"bridge -n NS fdb show dev vxlan0 | grep -q 'FAR dst'",
@@ -42,16 +42,16 @@ var damages = []struct{ do, repaired string }{
 
 // repair measures the time from a manual change until the daemon has reverted it.
 func (b *bench) repair(ctx context.Context) error {
-	undo, err := b.attachOnAll(ctx, "repair")
+	cleanup, err := b.attachOnAll(ctx, "repair")
 	if err != nil {
 		return err
 	}
 	h := b.c.Host(5)
-	near, err := endpoint(ctx, client(h), "repair-"+h.Name())
+	local, err := localEndpoint(ctx, client(h), "repair-"+h.Name())
 	if err != nil {
 		return err
 	}
-	far, err := endpoint(ctx, client(b.c.Host(4)), "repair-"+b.c.Host(4).Name())
+	remote, err := localEndpoint(ctx, client(b.c.Host(4)), "repair-"+b.c.Host(4).Name())
 	if err != nil {
 		return err
 	}
@@ -59,10 +59,10 @@ func (b *bench) repair(ctx context.Context) error {
 	if err := b.c.JSON(ctx, h, &rows, "network", "inspect", "repair"); err != nil {
 		return err
 	}
-	names := strings.NewReplacer("NS", rows[0].Namespace, "FAR", far.MAC, "ADDR",
-		far.IPv4.Addr().String(), "PORT", "ep-"+near.ID[:12])
+	names := strings.NewReplacer("NS", rows[0].Namespace, "FAR", remote.MAC, "ADDR",
+		remote.IPv4.Addr().String(), "PORT", "ep-"+local.ID[:12])
 	s, err := repeat(b.n, func(i int) (float64, error) {
-		d := damages[i%len(damages)]
+		d := driftCases[i%len(driftCases)]
 		ctx, cancel := context.WithTimeout(ctx, 40*time.Second)
 		defer cancel()
 		line := names.Replace(d.do + " && a=$(date +%s%N) && until " + d.repaired +
@@ -77,9 +77,9 @@ func (b *bench) repair(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	b.add(figure{
-		Name: "kernel state changed manually → repaired", Unit: "ms", Want: []want{atMost(p99, 1000)},
+	b.add(result{
+		Name: "kernel state changed manually → repaired", Unit: "ms", Targets: []target{atMost(p99, 1000)},
 		Note: "cycles through FDB and neighbour entries, links, routes, tables and rules; includes the time to poll with ip, bridge and nft",
 	}, s)
-	return undo()
+	return cleanup()
 }

@@ -21,15 +21,15 @@ import (
 )
 
 const (
-	numBackends = 10
-	openConns   = 200    // connections kept open during the replacement
-	spreadConns = 20_000 // connections
-	killedTimes = 10
+	numBackends  = 10
+	openConns    = 200    // connections kept open during the replacement
+	balanceConns = 20_000 // connections
+	backendKills = 10
 )
 
-// replace measures failed requests during a rolling replacement of a service's backends, how evenly
-// new connections are distributed, and how soon a dead backend stops receiving them.
-func (b *bench) replace(ctx context.Context) error {
+// backendReplacement measures failed requests during a rolling replacement of a service's backends,
+// how evenly new connections are distributed, and how soon a dead backend stops receiving them.
+func (b *bench) backendReplacement(ctx context.Context) error {
 	h := b.c.Host(1)
 	if err := client(h).createNetwork(ctx, "shops", "10.212.0.0/16", "fd00:212::/64"); err != nil {
 		return err
@@ -37,12 +37,12 @@ func (b *bench) replace(ctx context.Context) error {
 	if _, err := client(h).attach(ctx, "shopper", "shops"); err != nil {
 		return err
 	}
-	s := &shop{bench: b, ns: h.Path("/run/netns/shopper")}
+	s := &shopService{bench: b, ns: h.Path("/run/netns/shopper")}
 	spec := map[string]any{
 		"network": "shops", "name": "shop", "mode": "vip", "health": map[string]any{"kind": "tcp"},
 		"ports": []map[string]any{{"proto": "tcp", "port": 80, "target": 8080}},
 	}
-	vips, err := b.serviceAs(ctx, spec)
+	vips, err := b.createServiceFromSpec(ctx, spec)
 	if err != nil {
 		return err
 	}
@@ -51,28 +51,28 @@ func (b *bench) replace(ctx context.Context) error {
 		return err
 	}
 	for i := range numBackends {
-		one, err := s.open(ctx, fmt.Sprint("old", i), b.c.Host(1+i%2))
+		be, err := s.addBackend(ctx, fmt.Sprint("old", i), b.c.Host(1+i%2))
 		if err != nil {
 			return err
 		}
-		s.backends = append(s.backends, one)
+		s.backends = append(s.backends, be)
 	}
 	defer func() {
-		for _, one := range s.backends {
-			one.server.Close()
+		for _, be := range s.backends {
+			be.server.Close()
 		}
 	}()
-	if err := s.rolling(ctx); err != nil {
+	if err := s.measureRollingReplacement(ctx); err != nil {
 		return err
 	}
-	if err := s.spread(ctx); err != nil {
+	if err := s.measureBalance(ctx); err != nil {
 		return err
 	}
-	return s.killed(ctx)
+	return s.measureFailureDetection(ctx)
 }
 
-// shop is a service with its backends and a client workload.
-type shop struct {
+// shopService is a service with its backends and a client workload.
+type shopService struct {
 	*bench
 	ns       string // the client's network namespace
 	vip      netip.Addr
@@ -86,9 +86,9 @@ type backend struct {
 	leaving atomic.Bool // close each connection after its next response
 }
 
-// open attaches a backend that responds with its name, and waits until the client reaches it.
-func (s *shop) open(ctx context.Context, name string, h *lab.Host) (*backend, error) {
-	if _, err := client(h).attachAs(ctx, map[string]any{
+// addBackend attaches a backend that responds with its name, and waits until the client reaches it.
+func (s *shopService) addBackend(ctx context.Context, name string, h *lab.Host) (*backend, error) {
+	if _, err := client(h).attachWith(ctx, map[string]any{
 		"name": name, "network": "shops", "service": "shop",
 	}); err != nil {
 		return nil, err
@@ -120,11 +120,11 @@ func (b *backend) serve() error {
 }
 
 // httpClient returns a new client that either keeps its connection or opens one per request.
-func (s *shop) httpClient(keeps bool) *http.Client {
+func (s *shopService) httpClient(keepAlive bool) *http.Client {
 	return &http.Client{
 		Timeout: 2 * time.Second,
 		Transport: &http.Transport{
-			DisableKeepAlives: !keeps,
+			DisableKeepAlives: !keepAlive,
 			DialContext: func(ctx context.Context, network, addr string) (c net.Conn, err error) {
 				err = lab.InNetNS(s.ns, func() (err error) {
 					var d net.Dialer
@@ -138,7 +138,7 @@ func (s *shop) httpClient(keeps bool) *http.Client {
 }
 
 // get sends a request and returns the name of the backend that served it.
-func (s *shop) get(c *http.Client) (by string, err error) {
+func (s *shopService) get(c *http.Client) (by string, err error) {
 	resp, err := c.Get("http://" + s.vip.String())
 	if err != nil {
 		return "", err
@@ -148,11 +148,12 @@ func (s *shop) get(c *http.Client) (by string, err error) {
 	return string(b), err
 }
 
-// rolling replaces all backends while clients send requests over persistent connections.
-func (s *shop) rolling(ctx context.Context) error {
-	var asked, failed atomic.Int64
+// measureRollingReplacement replaces all backends while clients send requests over persistent
+// connections.
+func (s *shopService) measureRollingReplacement(ctx context.Context) error {
+	var sent, failed atomic.Int64
 	var first sync.Once
-	var why error
+	var reason error
 	stop := make(chan struct{})
 	var all sync.WaitGroup
 	for range openConns {
@@ -160,10 +161,10 @@ func (s *shop) rolling(ctx context.Context) error {
 			c := s.httpClient(true)
 			defer c.CloseIdleConnections()
 			for tick := time.NewTicker(100 * time.Millisecond); ; {
-				asked.Add(1)
+				sent.Add(1)
 				if _, err := s.get(c); err != nil {
 					failed.Add(1)
-					first.Do(func() { why = err })
+					first.Do(func() { reason = err })
 				}
 				select {
 				case <-tick.C:
@@ -177,15 +178,15 @@ func (s *shop) rolling(ctx context.Context) error {
 	err := s.replaceAll(ctx)
 	close(stop)
 	all.Wait()
-	f := figure{
+	f := result{
 		Name: fmt.Sprintf(
 			"rolling replacement of %d backends, %d open connections: failures", numBackends,
 			openConns,
-		), Unit: "requests", Want: []want{atMost(most, 0)},
-		Note: fmt.Sprintf("out of %d", asked.Load()),
+		), Unit: "requests", Targets: []target{atMost(statMax, 0)},
+		Note: fmt.Sprintf("out of %d", sent.Load()),
 	}
-	if why != nil {
-		f.Note += fmt.Sprintf("; first error: %v", why)
+	if reason != nil {
+		f.Note += fmt.Sprintf("; first error: %v", reason)
 	}
 	s.add(f, []float64{float64(failed.Load())})
 	return err
@@ -193,13 +194,13 @@ func (s *shop) rolling(ctx context.Context) error {
 
 // replaceAll detaches each backend once its replacement is serving. The old backend closes each
 // connection after the next response, which lets connection draining finish.
-func (s *shop) replaceAll(ctx context.Context) error {
+func (s *shopService) replaceAll(ctx context.Context) error {
 	for i, old := range s.backends {
-		one, err := s.open(ctx, fmt.Sprint("new", i), old.host)
+		be, err := s.addBackend(ctx, fmt.Sprint("new", i), old.host)
 		if err != nil {
 			return err
 		}
-		s.backends[i] = one
+		s.backends[i] = be
 		old.leaving.Store(true)
 		if err := errors.Join(
 			client(old.host).detach(ctx, old.name), old.server.Close(),
@@ -210,15 +211,15 @@ func (s *shop) replaceAll(ctx context.Context) error {
 	return nil
 }
 
-// spread opens many connections and records each backend's share.
-func (s *shop) spread(context.Context) error {
+// measureBalance opens many connections and records each backend's share.
+func (s *shopService) measureBalance(context.Context) error {
 	var mu sync.Mutex
 	by := map[string]float64{}
 	var g errgroup.Group
 	for range 8 {
 		g.Go(func() error {
 			c := s.httpClient(false)
-			for range spreadConns / 8 {
+			for range balanceConns / 8 {
 				name, err := s.get(c)
 				if err != nil {
 					return err
@@ -235,19 +236,19 @@ func (s *shop) spread(context.Context) error {
 	}
 	shares := make([]float64, 0, numBackends)
 	for _, b := range s.backends {
-		shares = append(shares, by[b.name]/(spreadConns/numBackends))
+		shares = append(shares, by[b.name]/(balanceConns/numBackends))
 	}
-	f := figure{
+	f := result{
 		Name: fmt.Sprintf("connections per backend, %d backends, relative to an even split of %d connections",
-			numBackends, spreadConns), Unit: "ratio",
-		Want: []want{atLeast(least, 0.9), atMost(most, 1.1)},
+			numBackends, balanceConns), Unit: "ratio",
+		Targets: []target{atLeast(statMin, 0.9), atMost(statMax, 1.1)},
 	}
 	s.add(f, shares)
 	return nil
 }
 
 // awaitServing waits until b serves a request.
-func (s *shop) awaitServing(ctx context.Context, b *backend) error {
+func (s *shopService) awaitServing(ctx context.Context, b *backend) error {
 	c := s.httpClient(false)
 	return cluster.Eventually(ctx, 10*time.Second, func(context.Context) error {
 		by, err := s.get(c)
@@ -258,9 +259,9 @@ func (s *shop) awaitServing(ctx context.Context, b *backend) error {
 	})
 }
 
-// killed stops the server of the only remaining backend without detaching it, and measures how soon
-// the health check notices.
-func (s *shop) killed(ctx context.Context) error {
+// measureFailureDetection stops the server of the only remaining backend without detaching it, and
+// measures how soon the health check notices.
+func (s *shopService) measureFailureDetection(ctx context.Context) error {
 	for _, b := range s.backends[1:] {
 		b.leaving.Store(true)
 		if err := client(b.host).detach(ctx, b.name); err != nil {
@@ -274,8 +275,8 @@ func (s *shop) killed(ctx context.Context) error {
 	defer a.close()
 	b := s.backends[0]
 	var samples []float64
-	for range killedTimes {
-		begin := time.Now()
+	for range backendKills {
+		start := time.Now()
 		if err := b.server.Close(); err != nil {
 			return err
 		}
@@ -283,7 +284,7 @@ func (s *shop) killed(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		samples = append(samples, ms(at.Sub(begin)))
+		samples = append(samples, ms(at.Sub(start)))
 		if err := b.serve(); err != nil {
 			return err
 		}
@@ -291,9 +292,9 @@ func (s *shop) killed(ctx context.Context) error {
 			return err
 		}
 	}
-	f := figure{
+	f := result{
 		Name: "backend process exits → backend inactive, default health check",
-		Unit: "ms", Want: []want{atMost(most, 2000)},
+		Unit: "ms", Targets: []target{atMost(statMax, 2000)},
 	}
 	s.add(f, samples)
 	return nil

@@ -24,7 +24,7 @@ import (
 // report holds results and the conditions under which they were measured.
 type report struct {
 	conditions
-	Figures []figure `json:"figures"`
+	Results []result `json:"figures"`
 }
 
 type conditions struct {
@@ -35,7 +35,7 @@ type conditions struct {
 }
 
 func newReport(ctx context.Context) (report, error) {
-	r := report{conditions: conditions{Cores: runtime.NumCPU(), CPU: cpu()}}
+	r := report{conditions: conditions{Cores: runtime.NumCPU(), CPU: cpuModel()}}
 	bin, err := cluster.Bin()
 	if err != nil {
 		return r, err
@@ -54,8 +54,8 @@ func newReport(ctx context.Context) (report, error) {
 	return r, nil
 }
 
-// cpu returns the CPU model name, or the architecture if the kernel reports none.
-func cpu() string {
+// cpuModel returns the CPU model name, or the architecture if the kernel reports none.
+func cpuModel() string {
 	b, _ := os.ReadFile("/proc/cpuinfo")
 	for line := range strings.Lines(string(b)) {
 		if name, value, _ := strings.Cut(line, ":"); strings.TrimSpace(name) == "model name" {
@@ -92,17 +92,17 @@ func (r report) merge(old report) report {
 	if old.conditions != r.conditions {
 		return r
 	}
-	kept := slices.DeleteFunc(old.Figures, func(f figure) bool {
-		return slices.ContainsFunc(r.Figures, func(g figure) bool { return f.Step == g.Step })
+	kept := slices.DeleteFunc(old.Results, func(f result) bool {
+		return slices.ContainsFunc(r.Results, func(g result) bool { return f.Step == g.Step })
 	})
-	r.Figures = append(r.Figures, kept...)
-	place := map[string]int{}
+	r.Results = append(r.Results, kept...)
+	order := map[string]int{}
 	for _, s := range stages() {
 		for _, step := range s.steps {
-			place[step.name] = len(place)
+			order[step.name] = len(order)
 		}
 	}
-	slices.SortStableFunc(r.Figures, func(a, b figure) int { return place[a.Step] - place[b.Step] })
+	slices.SortStableFunc(r.Results, func(a, b result) int { return order[a.Step] - order[b.Step] })
 	return r
 }
 
@@ -142,7 +142,7 @@ func (r report) earlierRows(old string) string {
 		exists := slices.ContainsFunc(stages(), func(s stage) bool {
 			return slices.ContainsFunc(s.steps, func(s step) bool { return s.name == name })
 		})
-		if !isRow || !exists || slices.ContainsFunc(r.Figures, func(f figure) bool { return f.Step == name }) {
+		if !isRow || !exists || slices.ContainsFunc(r.Results, func(f result) bool { return f.Step == name }) {
 			continue
 		}
 		if !strings.HasPrefix(rest, mark) {

@@ -27,7 +27,7 @@ func (b *bench) swarm(ctx context.Context) (err error) {
 	}
 	defer func() { err = errors.Join(err, s.close()) }()
 	for _, part := range []func(context.Context, *swarmLab) error{
-		b.swarmJoins, b.swarmMemory, b.swarmCreates, b.swarmAttaches, b.swarmConverges,
+		b.swarmJoins, b.swarmMemory, b.swarmCreates, b.swarmAttaches, b.swarmConvergence,
 		b.swarmTraffic, b.swarmLeader,
 	} {
 		if err := part(ctx, s); err != nil {
@@ -79,7 +79,7 @@ func (b *bench) swarmJoins(ctx context.Context, s *swarmLab) error {
 	if err := first.Get(ctx, "/version", &docker); err != nil {
 		return err
 	}
-	b.add(figure{
+	b.add(result{
 		Name: "swarm: worker join → listed as ready", Unit: "ms",
 		Note: "all Swarm rows: Docker " + docker.Version,
 	}, joins)
@@ -113,14 +113,14 @@ func (s *swarmLab) listNodes(ctx context.Context, h *lab.Host) (nodes []swarmNod
 func (b *bench) swarmMemory(_ context.Context, s *swarmLab) error {
 	var daemons, helpers []float64
 	for _, h := range s.nodes() {
-		d, c, err := memory(h)
+		d, c, err := dockerRSS(h)
 		if err != nil {
 			return err
 		}
 		daemons, helpers = append(daemons, d), append(helpers, c)
 	}
-	b.add(figure{Name: "swarm: dockerd RSS per host, idle", Unit: "MiB"}, daemons)
-	b.add(figure{Name: "swarm: containerd RSS per host, idle", Unit: "MiB"}, helpers)
+	b.add(result{Name: "swarm: dockerd RSS per host, idle", Unit: "MiB"}, daemons)
+	b.add(result{Name: "swarm: containerd RSS per host, idle", Unit: "MiB"}, helpers)
 	return nil
 }
 
@@ -138,7 +138,7 @@ func (b *bench) swarmCreates(ctx context.Context, s *swarmLab) error {
 	if err != nil {
 		return err
 	}
-	b.add(figure{Name: "swarm: network create", Unit: "ms"}, one)
+	b.add(result{Name: "swarm: network create", Unit: "ms"}, one)
 	for _, id := range ids {
 		if err := e.removeOverlay(ctx, id); err != nil {
 			return err
@@ -150,10 +150,10 @@ func (b *bench) swarmCreates(ctx context.Context, s *swarmLab) error {
 		all = append(all, s.engines[s.Host(1)])
 	}
 	many, err := repeat(3, func(round int) (float64, error) {
-		made := make([]string, each)
+		created := make([]string, each)
 		took, err := timed(func() error {
 			return distribute(all, each, func(e engine, i int) (err error) {
-				made[i], err = e.createOverlay(ctx, fmt.Sprintf("many-%d-%d", round, i))
+				created[i], err = e.createOverlay(ctx, fmt.Sprintf("many-%d-%d", round, i))
 				return err
 			})
 		})
@@ -161,12 +161,12 @@ func (b *bench) swarmCreates(ctx context.Context, s *swarmLab) error {
 			return 0, err
 		}
 		return each / took * 1000, distribute(all, each,
-			func(e engine, i int) error { return e.removeOverlay(ctx, made[i]) })
+			func(e engine, i int) error { return e.removeOverlay(ctx, created[i]) })
 	})
 	if err != nil {
 		return err
 	}
-	b.add(figure{
+	b.add(result{
 		Name: "swarm: network creates with 8 clients", Unit: "1/s",
 		Note: fmt.Sprintf("each sample is %d creates", each),
 	}, many)
@@ -180,8 +180,8 @@ func (b *bench) swarmAttaches(ctx context.Context, s *swarmLab) error {
 	if err != nil {
 		return err
 	}
-	keeps := s.engines[s.Host(5)]
-	if _, err := keeps.run(ctx, "keep", "attach"); err != nil {
+	keeper := s.engines[s.Host(5)]
+	if _, err := keeper.run(ctx, "keep", "attach"); err != nil {
 		return err
 	}
 	for _, at := range []struct {
@@ -192,14 +192,14 @@ func (b *bench) swarmAttaches(ctx context.Context, s *swarmLab) error {
 		{"network share of a container start, overlay", s.Host(5), max(5, b.n/10)},
 		{"network share of a container start, a node's first on an overlay", s.Host(4), max(5, b.n/10)},
 	} {
-		f := figure{Name: "swarm: " + at.name, Unit: "ms"}
-		if err := b.starts(ctx, s.engines[at.h], at.n, time.Second, []start{
+		f := result{Name: "swarm: " + at.name, Unit: "ms"}
+		if err := b.measureStarts(ctx, s.engines[at.h], at.n, time.Second, []startSeries{
 			{f, func(int) string { return "attach" }},
 		}); err != nil {
 			return err
 		}
 	}
-	if err := keeps.remove(ctx, "keep"); err != nil {
+	if err := keeper.remove(ctx, "keep"); err != nil {
 		return err
 	}
 	return s.engines[s.Host(1)].removeOverlay(ctx, id)
@@ -212,19 +212,19 @@ func removeProbe(ctx context.Context, e engine) error {
 	if err := e.remove(ctx, "probe"); err != nil {
 		return err
 	}
-	return pause(ctx, time.After(time.Second))
+	return sleepUntil(ctx, time.After(time.Second))
 }
 
-// swarmConverges measures the time from a container's link joining the local bridge until its
+// swarmConvergence measures the time from a container's link joining the local bridge until its
 // entries exist on another node.
-func (b *bench) swarmConverges(ctx context.Context, s *swarmLab) error {
+func (b *bench) swarmConvergence(ctx context.Context, s *swarmLab) error {
 	id, err := s.engines[s.Host(1)].createOverlay(ctx, "conv")
 	if err != nil {
 		return err
 	}
-	watchers := map[*lab.Host]*watcher{}
-	at, on := s.Host(6), s.Host(5)
-	for _, h := range []*lab.Host{at, on} {
+	watchers := map[*lab.Host]*fdbWatcher{}
+	observer, origin := s.Host(6), s.Host(5)
+	for _, h := range []*lab.Host{observer, origin} {
 		if _, err := s.engines[h].run(ctx, "keep", "conv"); err != nil {
 			return err
 		}
@@ -235,34 +235,34 @@ func (b *bench) swarmConverges(ctx context.Context, s *swarmLab) error {
 		defer w.close()
 		watchers[h] = w
 	}
-	e := s.engines[on]
+	e := s.engines[origin]
 	took, err := repeat(max(5, b.n/5), func(int) (float64, error) {
-		begin := time.Now()
+		start := time.Now()
 		c, err := e.run(ctx, "probe", "conv")
 		if err != nil {
 			return 0, err
 		}
-		arrived, err := swarmEntries(ctx, watchers[at],
+		arrived, err := swarmEntries(ctx, watchers[observer],
 			c.NetworkSettings.Networks["conv"].MacAddress)
 		if err != nil {
 			return 0, err
 		}
-		local := watchers[on].first(begin)
+		local := watchers[origin].firstEntryAfter(start)
 		return ms(arrived.Sub(local)), removeProbe(ctx, e)
 	})
 	if err != nil {
 		return err
 	}
-	b.add(figure{Name: "swarm: endpoint created → programmed on another node", Unit: "ms"}, took)
-	return errors.Join(e.remove(ctx, "keep"), s.engines[at].remove(ctx, "keep"),
+	b.add(result{Name: "swarm: endpoint created → programmed on another node", Unit: "ms"}, took)
+	return errors.Join(e.remove(ctx, "keep"), s.engines[observer].remove(ctx, "keep"),
 		s.engines[s.Host(1)].removeOverlay(ctx, id))
 }
 
 // swarmEntries returns the time of a MAC's second entry. Swarm writes one FDB entry and one
 // neighbour entry.
-func swarmEntries(ctx context.Context, w *watcher, mac string) (at time.Time, err error) {
+func swarmEntries(ctx context.Context, w *fdbWatcher, mac string) (at time.Time, err error) {
 	err = cluster.Eventually(ctx, 5*time.Second, func(context.Context) error {
-		times := w.times(mac)
+		times := w.entryTimes(mac)
 		if len(times) < 2 {
 			return fmt.Errorf("saw %d of 2 entries for %s", len(times), mac)
 		}
@@ -272,11 +272,11 @@ func swarmEntries(ctx context.Context, w *watcher, mac string) (at time.Time, er
 	return at, err
 }
 
-// first returns the time of the first entry, for any MAC, after the given time.
-func (w *watcher) first(after time.Time) (first time.Time) {
+// firstEntryAfter returns the time of the first entry, for any MAC, after the given time.
+func (w *fdbWatcher) firstEntryAfter(after time.Time) (first time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, times := range w.seen {
+	for _, times := range w.added {
 		for _, t := range times {
 			if t.After(after) && (first.IsZero() || t.Before(first)) {
 				first = t
@@ -292,21 +292,21 @@ func (b *bench) swarmTraffic(ctx context.Context, s *swarmLab) error {
 	if err != nil {
 		return err
 	}
-	over := netPath{addr: map[family]netip.Addr{}}
-	for i, end := range []*string{&over.from, &over.to} {
+	overlay := netPath{addr: map[family]netip.Addr{}}
+	for i, end := range []*string{&overlay.from, &overlay.to} {
 		h := s.Host(4 + i)
 		c, err := s.engines[h].run(ctx, "flow", "flow")
 		if err != nil {
 			return err
 		}
-		*end, over.addr[ipv4] = s.engines[h].NetNS(c), c.NetworkSettings.Networks["flow"].IPAddress
+		*end, overlay.addr[ipv4] = s.engines[h].NetNS(c), c.NetworkSettings.Networks["flow"].IPAddress
 	}
 	const mtu = 1450 // Docker's MTU on a 1500-byte underlay
-	hand, err := plainVXLAN(ctx, s.Host(7), s.Host(8), mtu)
+	baseline, err := plainVXLAN(ctx, s.Host(7), s.Host(8), mtu)
 	if err != nil {
 		return err
 	}
-	if err := b.against(ctx, over, hand, "swarm: ", nil); err != nil {
+	if err := b.comparePaths(ctx, overlay, baseline, "swarm: ", nil); err != nil {
 		return err
 	}
 	return errors.Join(s.engines[s.Host(4)].remove(ctx, "flow"),
@@ -349,7 +349,7 @@ func (b *bench) swarmLeader(ctx context.Context, s *swarmLab) error {
 	if err != nil {
 		return err
 	}
-	b.add(figure{
+	b.add(result{
 		Name: "swarm: leader killed → next write accepted", Unit: "ms",
 		Note: "each attempt times out after 0.5 s",
 	}, took)
@@ -363,12 +363,12 @@ func (s *swarmLab) leader(ctx context.Context) (leader *lab.Host, others []*lab.
 		return nil, nil, err
 	}
 	for _, h := range s.Hosts()[:s.managers] {
-		leads := false
+		isLeader := false
 		for _, n := range nodes {
-			leads = leads || n.Description.Hostname == h.Name() && n.ManagerStatus != nil &&
+			isLeader = isLeader || n.Description.Hostname == h.Name() && n.ManagerStatus != nil &&
 				n.ManagerStatus.Leader
 		}
-		if leads {
+		if isLeader {
 			leader = h
 		} else {
 			others = append(others, h)
@@ -380,8 +380,8 @@ func (s *swarmLab) leader(ctx context.Context) (leader *lab.Host, others []*lab.
 	return leader, others, nil
 }
 
-func (s *swarmLab) allReachable(ctx context.Context, ask *lab.Host) error {
-	nodes, err := s.listNodes(ctx, ask)
+func (s *swarmLab) allReachable(ctx context.Context, manager *lab.Host) error {
+	nodes, err := s.listNodes(ctx, manager)
 	reachable := 0
 	for _, n := range nodes {
 		if n.ManagerStatus != nil && n.ManagerStatus.Reachability == "reachable" {

@@ -25,8 +25,8 @@ const swarmStartTime = 8 * time.Minute
 // swarmIngress compares heddle's ingress ports with Swarm's routing mesh on the same two VMs, with
 // a third as the client. It uses VMs because Swarm needs IPVS, which their kernel has.
 func (b *bench) swarmIngress(ctx context.Context) (err error) {
-	if why := vm.Missing(); why != "" {
-		fmt.Fprintln(os.Stderr, "skipped:", why)
+	if reason := vm.Missing(); reason != "" {
+		fmt.Fprintln(os.Stderr, "skipped:", reason)
 		return nil
 	}
 	l, err := vm.New(ctx, vm.Config{Hosts: 3, Memory: 768})
@@ -35,7 +35,7 @@ func (b *bench) swarmIngress(ctx context.Context) (err error) {
 	}
 	defer func() { err = errors.Join(err, l.Close()) }()
 	hosts := l.Hosts()
-	if err := publishByBoth(ctx, hosts[0], hosts[1]); err != nil {
+	if err := publishWithHeddleAndSwarm(ctx, hosts[0], hosts[1]); err != nil {
 		return err
 	}
 	c := vmClient{hosts[2], hosts[1]}
@@ -48,8 +48,8 @@ func (b *bench) swarmIngress(ctx context.Context) (err error) {
 		if err := cluster.Eventually(ctx, swarmStartTime, func(ctx context.Context) error {
 			return errors.Join(k.run(ctx, k.ours, 1), k.run(ctx, k.swarms, 1))
 		}); err != nil {
-			said, _ := hosts[0].Output(ctx, "sh", "-c", "docker service ps --no-trunc web; journalctl -u docker -n 12 -o cat")
-			return fmt.Errorf("%w\n%s", err, said)
+			output, _ := hosts[0].Output(ctx, "sh", "-c", "docker service ps --no-trunc web; journalctl -u docker -n 12 -o cat")
+			return fmt.Errorf("%w\n%s", err, output)
 		}
 		ratios, err := repeat(max(3, b.n/15), func(int) (float64, error) {
 			ours, err1 := timed(func() error { return k.run(ctx, k.ours, k.times) })
@@ -59,7 +59,7 @@ func (b *bench) swarmIngress(ctx context.Context) (err error) {
 		if err != nil {
 			return err
 		}
-		b.add(figure{
+		b.add(result{
 			Name: k.name + " to a published port through another node, relative to Swarm's routing mesh",
 			Unit: "ratio",
 			Note: "interleaved, in QEMU with emulated CPUs; includes client startup",
@@ -68,8 +68,9 @@ func (b *bench) swarmIngress(ctx context.Context) (err error) {
 	return nil
 }
 
-// publishByBoth forms a heddle cluster and a swarm on two VMs, each with a backend on the manager.
-func publishByBoth(ctx context.Context, manager, worker *vm.Host) error {
+// publishWithHeddleAndSwarm forms a heddle cluster and a swarm on two VMs, each with a backend on
+// the manager.
+func publishWithHeddleAndSwarm(ctx context.Context, manager, worker *vm.Host) error {
 	var starts errgroup.Group
 	for _, h := range []*vm.Host{manager, worker} {
 		starts.Go(func() error {

@@ -17,9 +17,9 @@ func (r report) table() string {
 			high, wanted, verdict)
 	}
 	line("", "n", "min", "median", "p99", "max", "target", "")
-	for _, f := range r.Figures {
-		line(f.Name+", "+f.Unit, strconv.Itoa(f.N), number(f.Min), number(f.Median), number(f.P99),
-			number(f.Max), f.targets(), f.verdict())
+	for _, f := range r.Results {
+		line(f.Name+", "+f.Unit, strconv.Itoa(f.N), formatNumber(f.Min), formatNumber(f.Median), formatNumber(f.P99),
+			formatNumber(f.Max), f.formatTargets(), f.verdict())
 		if f.Note != "" {
 			fmt.Fprintf(&b, "    %s\n", f.Note)
 		}
@@ -35,19 +35,19 @@ func (r report) markdown() string {
 	b.WriteString(r.summary())
 	b.WriteString("\n## All results\n\n")
 	b.WriteString("| step | benchmark | n | min | median | p99 | max | target | |\n|---|---|--:|--:|--:|--:|--:|---|---|\n")
-	for _, f := range r.Figures {
+	for _, f := range r.Results {
 		name := f.Name + ", " + f.Unit
 		if f.Note != "" {
 			name += " (" + f.Note + ")"
 		}
 		fmt.Fprintf(&b, "| `%s` | %s | %d | %s | %s | %s | %s | %s | %s |\n", f.Step, name, f.N,
-			number(f.Min), number(f.Median), number(f.P99), number(f.Max), f.targets(), f.markdownVerdict())
+			formatNumber(f.Min), formatNumber(f.Median), formatNumber(f.P99), formatNumber(f.Max), f.formatTargets(), f.markdownVerdict())
 	}
 	return b.String()
 }
 
-// number formats v with two decimals below 10, one below 100, and none otherwise.
-func number(v float64) string {
+// formatNumber formats v with two decimals below 10, one below 100, and none otherwise.
+func formatNumber(v float64) string {
 	switch a := max(v, -v); {
 	case a >= 100 || v == 0:
 		return fmt.Sprintf("%.0f", v)

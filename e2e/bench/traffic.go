@@ -16,11 +16,11 @@ import (
 // traffic compares an overlay with plain VXLAN. The baseline runs on separate hosts outside the
 // cluster, because on a node it would pass through heddle's netfilter rules too.
 func (b *bench) traffic(ctx context.Context) error {
-	ours, hand, err := b.overlayAndPlainVXLAN(ctx)
+	ours, baseline, err := b.overlayAndPlainVXLAN(ctx)
 	if err != nil {
 		return err
 	}
-	return b.against(ctx, ours, hand, "", map[string]float64{tcp: 1, udp: 1.35, roundTrips: 1.2})
+	return b.comparePaths(ctx, ours, baseline, "", map[string]float64{tcp: 1, udp: 1.35, roundTrips: 1.2})
 }
 
 // ufw is like traffic, with ufw enabled on the nodes. The baseline's hosts still have no rules.
@@ -31,27 +31,27 @@ func (b *bench) ufw(ctx context.Context) error {
 			return err
 		}
 	}
-	ours, hand, err := b.overlayAndPlainVXLAN(ctx)
+	ours, baseline, err := b.overlayAndPlainVXLAN(ctx)
 	if err != nil {
 		return err
 	}
 	delete(ours.addr, ipv6)
-	return b.against(ctx, ours, hand, "behind ufw: ", map[string]float64{tcp: 1, udp: 1.3, roundTrips: 0})
+	return b.comparePaths(ctx, ours, baseline, "behind ufw: ", map[string]float64{tcp: 1, udp: 1.3, roundTrips: 0})
 }
 
-// overlayAndPlainVXLAN returns a path over the fast path's second stage, and its baseline.
-func (b *bench) overlayAndPlainVXLAN(ctx context.Context) (ours, hand netPath, err error) {
+// overlayAndPlainVXLAN returns a path over the fast path with host-stack bypass, and its baseline.
+func (b *bench) overlayAndPlainVXLAN(ctx context.Context) (ours, baseline netPath, err error) {
 	if err := client(b.c.Host(1)).createNetwork(ctx, "traffic"); err != nil {
-		return ours, hand, err
+		return ours, baseline, err
 	}
-	ours, mtu, err := b.flowOver(ctx, "traffic")
+	ours, mtu, err := b.overlayPath(ctx, "traffic")
 	if err != nil {
-		return ours, hand, err
+		return ours, baseline, err
 	}
-	if hand, err = plainVXLAN(ctx, b.c.Host(3), b.c.Host(4), mtu); err != nil {
-		return ours, hand, err
+	if baseline, err = plainVXLAN(ctx, b.c.Host(3), b.c.Host(4), mtu); err != nil {
+		return ours, baseline, err
 	}
-	return ours, hand, b.awaitFastPath(ctx, "second stage")
+	return ours, baseline, b.awaitFastPath(ctx, "second stage")
 }
 
 // awaitFastPath waits until the fast path of every node is at the given stage, unless the kernel is
@@ -77,20 +77,20 @@ func (b *bench) encrypted(ctx context.Context) error {
 	); err != nil {
 		return err
 	}
-	ours, mtu, err := b.flowOver(ctx, "sealed")
+	ours, mtu, err := b.overlayPath(ctx, "sealed")
 	if err != nil {
 		return err
 	}
-	hand, err := plainEncryptedVXLAN(ctx, b.c.Host(3), b.c.Host(4), mtu)
+	baseline, err := plainEncryptedVXLAN(ctx, b.c.Host(3), b.c.Host(4), mtu)
 	if err != nil {
 		return err
 	}
-	ours.userspace, hand.userspace = true, true
-	return b.against(ctx, ours, hand, "encrypted: ", map[string]float64{tcp: 0.95})
+	ours.userspace, baseline.userspace = true, true
+	return b.comparePaths(ctx, ours, baseline, "encrypted: ", map[string]float64{tcp: 0.95})
 }
 
-// flowOver attaches a workload on each of the first two hosts.
-func (b *bench) flowOver(ctx context.Context, network string) (ours netPath, mtu int, err error) {
+// overlayPath attaches a workload on each of the first two hosts.
+func (b *bench) overlayPath(ctx context.Context, network string) (ours netPath, mtu int, err error) {
 	ours.addr = map[family]netip.Addr{}
 	for i, end := range []*string{&ours.from, &ours.to} {
 		h := b.c.Host(1 + i)
@@ -114,22 +114,22 @@ const (
 	roundTrips = "TCP round trips"
 )
 
-// against measures path w and records its rates and their ratios to those of other. Row names start
-// with prefix. least maps each kind of traffic to measure to its target ratio; nil measures all
-// kinds without targets.
-func (b *bench) against(
-	ctx context.Context, w, other netPath, prefix string, least map[string]float64,
+// comparePaths measures path w and records its rates and their ratios to those of other. Row names
+// start with prefix. minRatios maps each kind of traffic to measure to its target ratio; nil
+// measures all kinds without targets.
+func (b *bench) comparePaths(
+	ctx context.Context, w, other netPath, prefix string, minRatios map[string]float64,
 ) error {
 	for _, k := range []struct {
 		name, unit string
 		open       func(netPath, family) (flow, error)
 	}{
-		{tcp, "Gbit/s", netPath.stream},
-		{udp, "1,000/s", netPath.packets},
-		{roundTrips, "1,000/s", netPath.requests},
+		{tcp, "Gbit/s", netPath.tcpStream},
+		{udp, "1,000/s", netPath.udpBurst},
+		{roundTrips, "1,000/s", netPath.tcpRoundTrips},
 	} {
 		for _, f := range []family{ipv4, ipv6} {
-			if _, wanted := least[k.name]; !w.addr[f].IsValid() || least != nil && !wanted {
+			if _, wanted := minRatios[k.name]; !w.addr[f].IsValid() || minRatios != nil && !wanted {
 				continue
 			}
 			n := pairs
@@ -144,24 +144,24 @@ func (b *bench) against(
 			ratios := slices.Sorted(slices.Values(r.ratios()))
 			low, high := medianInterval(ratios)
 			name := fmt.Sprintf("%s%s over %s", prefix, k.name, f)
-			ratio := figure{
+			ratio := result{
 				Name: name + ", relative to " + other.name, Unit: "ratio",
 				Note: fmt.Sprintf("interleaved pairs; quartiles %.2f and %.2f; 95%% CI of the median %.3f to %.3f; %s: %s %s",
 					ratios[len(ratios)/4], ratios[3*len(ratios)/4], low, high,
-					other.name, number(medianOf(r.baseline)), k.unit),
+					other.name, formatNumber(medianOf(r.baseline)), k.unit),
 			}
-			if least[k.name] > 0 {
-				ratio.Want = []want{atLeast(median, least[k.name])}
+			if minRatios[k.name] > 0 {
+				ratio.Targets = []target{atLeast(median, minRatios[k.name])}
 			}
 			b.add(ratio, ratios)
-			b.add(figure{Name: name, Unit: k.unit}, r.ours)
+			b.add(result{Name: name, Unit: k.unit}, r.measured)
 		}
 	}
 	return nil
 }
 
 func medianOf(samples []float64) float64 {
-	var f figure
-	f.measure(samples)
+	var f result
+	f.summarize(samples)
 	return f.Median
 }

@@ -19,7 +19,7 @@ func (b *bench) vip(ctx context.Context) error {
 	if err := client(b.c.Host(1)).createNetwork(ctx, "direct"); err != nil {
 		return err
 	}
-	direct, err := b.between(ctx, "direct", "plain", "")
+	direct, err := b.attachPair(ctx, "direct", "plain", "")
 	if err != nil {
 		return err
 	}
@@ -28,33 +28,33 @@ func (b *bench) vip(ctx context.Context) error {
 	); err != nil {
 		return err
 	}
-	by, err := b.between(ctx, "vips", "flow", "flow")
+	viaVIP, err := b.attachPair(ctx, "vips", "flow", "flow")
 	if err != nil {
 		return err
 	}
-	if by.via, err = b.service(ctx, "vips", "flow", nil); err != nil {
+	if viaVIP.via, err = b.createService(ctx, "vips", "flow", nil); err != nil {
 		return err
 	}
-	if err := awaitVIPs(ctx, b.c.Host(1), "flow", by.via[ipv4]); err != nil {
+	if err := awaitVIPs(ctx, b.c.Host(1), "flow", viaVIP.via[ipv4]); err != nil {
 		return err
 	}
 	for _, k := range []struct {
 		name, unit string
 		open       func(netPath, family) (flow, error)
-		want       want
+		want       target
 		time       bool // compare durations instead of rates
 	}{
-		{tcp, "Gbit/s", netPath.stream, atLeast(median, 0.95), false},
-		{"one-byte TCP connections", "1,000/s", netPath.connections, atLeast(median, 0.85), false},
-		{"TCP round-trip time", "us", netPath.requests, atMost(median, 1.12), true},
+		{tcp, "Gbit/s", netPath.tcpStream, atLeast(median, 0.95), false},
+		{"one-byte TCP connections", "1,000/s", netPath.tcpConnections, atLeast(median, 0.85), false},
+		{"TCP round-trip time", "us", netPath.tcpRoundTrips, atMost(median, 1.12), true},
 	} {
 		for _, f := range []family{ipv4, ipv6} {
-			r, err := interleave(ctx, pairs, func() (flow, error) { return k.open(by, f) },
+			r, err := interleave(ctx, pairs, func() (flow, error) { return k.open(viaVIP, f) },
 				func() (flow, error) { return k.open(direct, f) })
 			if err != nil {
 				return fmt.Errorf("%s over %s: %w", k.name, f, err)
 			}
-			ours, ratios := r.ours, r.ratios()
+			ours, ratios := r.measured, r.ratios()
 			if k.time {
 				for i := range ratios {
 					ratios[i], ours[i] = 1/ratios[i], 1000/ours[i]
@@ -62,12 +62,12 @@ func (b *bench) vip(ctx context.Context) error {
 			}
 			low, high := medianInterval(ratios)
 			name := fmt.Sprintf("%s over %s to a VIP", k.name, f)
-			b.add(figure{
-				Name: name + ", relative to direct traffic", Unit: "ratio", Want: []want{k.want},
+			b.add(result{
+				Name: name + ", relative to direct traffic", Unit: "ratio", Targets: []target{k.want},
 				Note: fmt.Sprintf("interleaved pairs; 95%% CI of the median %.3f to %.3f",
 					low, high),
 			}, ratios)
-			b.add(figure{Name: name, Unit: k.unit}, ours)
+			b.add(result{Name: name, Unit: k.unit}, ours)
 		}
 	}
 	return b.vipPackets(ctx, direct)
@@ -79,11 +79,11 @@ func (b *bench) vipPackets(ctx context.Context, direct netPath) error {
 	if err := client(b.c.Host(1)).createNetwork(ctx, "packets"); err != nil {
 		return err
 	}
-	by, err := b.between(ctx, "packets", "datagrams", "packets")
+	viaVIP, err := b.attachPair(ctx, "packets", "datagrams", "packets")
 	if err != nil {
 		return err
 	}
-	by.via, err = b.serviceAs(ctx, map[string]any{
+	viaVIP.via, err = b.createServiceFromSpec(ctx, map[string]any{
 		"network": "packets", "name": "packets", "mode": "vip",
 		"ports": []map[string]any{
 			{"proto": "udp", "port": flowPort, "target": flowPort},
@@ -93,22 +93,22 @@ func (b *bench) vipPackets(ctx context.Context, direct netPath) error {
 	if err != nil {
 		return err
 	}
-	if err := awaitVIPs(ctx, b.c.Host(1), "datagrams", by.via[ipv4]); err != nil {
+	if err := awaitVIPs(ctx, b.c.Host(1), "datagrams", viaVIP.via[ipv4]); err != nil {
 		return err
 	}
-	r, err := interleave(ctx, pairs, func() (flow, error) { return by.packets(ipv4) },
-		func() (flow, error) { return direct.packets(ipv4) })
+	r, err := interleave(ctx, pairs, func() (flow, error) { return viaVIP.udpBurst(ipv4) },
+		func() (flow, error) { return direct.udpBurst(ipv4) })
 	if err != nil {
 		return err
 	}
 	name := udp + " over IPv4 to a VIP, relative to direct traffic"
-	b.add(figure{Name: name, Unit: "ratio", Note: "interleaved pairs"}, r.ratios())
+	b.add(result{Name: name, Unit: "ratio", Note: "interleaved pairs"}, r.ratios())
 	return nil
 }
 
-// between attaches a workload on each of the first two hosts. The second is a backend of service,
-// if that is not empty.
-func (b *bench) between(ctx context.Context, network, name, service string) (w netPath, err error) {
+// attachPair attaches a workload on each of the first two hosts. The second is a backend of
+// service, if that is not empty.
+func (b *bench) attachPair(ctx context.Context, network, name, service string) (w netPath, err error) {
 	w.addr = map[family]netip.Addr{}
 	for i, end := range []*string{&w.from, &w.to} {
 		h := b.c.Host(1 + i)
@@ -116,7 +116,7 @@ func (b *bench) between(ctx context.Context, network, name, service string) (w n
 		if i == 1 && service != "" {
 			request["service"] = service
 		}
-		e, err := client(h).attachAs(ctx, request)
+		e, err := client(h).attachWith(ctx, request)
 		if err != nil {
 			return w, err
 		}
@@ -126,18 +126,18 @@ func (b *bench) between(ctx context.Context, network, name, service string) (w n
 	return w, nil
 }
 
-// service creates a service and returns its VIPs.
-func (b *bench) service(
+// createService creates a service and returns its VIPs.
+func (b *bench) createService(
 	ctx context.Context, network, name string, selector map[string]string,
 ) (map[family]netip.Addr, error) {
 	spec := map[string]any{
 		"network": network, "name": name, "mode": "vip", "selector": selector,
 		"ports": []map[string]any{{"proto": "tcp", "port": flowPort, "target": flowPort}},
 	}
-	return b.serviceAs(ctx, spec)
+	return b.createServiceFromSpec(ctx, spec)
 }
 
-func (b *bench) serviceAs(ctx context.Context, spec map[string]any) (map[family]netip.Addr, error) {
+func (b *bench) createServiceFromSpec(ctx context.Context, spec map[string]any) (map[family]netip.Addr, error) {
 	raw, err := client(b.c.Host(1)).Call(ctx, http.MethodPost, "/v1/services", spec)
 	if err != nil {
 		return nil, err
@@ -154,11 +154,11 @@ const (
 	connsPerRun    = 100 // connections in a run
 )
 
-// requests opens a TCP connection for one-byte requests and responses.
-func (w netPath) requests(f family) (flow, error) {
+// tcpRoundTrips opens a TCP connection for one-byte requests and responses.
+func (w netPath) tcpRoundTrips(f family) (flow, error) {
 	return w.open(f, unix.SOCK_STREAM, func(out, in int) (rate float64, err error) {
 		err = <-pinned(cores()[0], func() error {
-			b, begin := make([]byte, 1), time.Now()
+			b, start := make([]byte, 1), time.Now()
 			for range requestsPerRun {
 				for _, ends := range [][2]int{{out, in}, {in, out}} {
 					if err := ignoringEINTR(func() error {
@@ -175,15 +175,15 @@ func (w netPath) requests(f family) (flow, error) {
 					}
 				}
 			}
-			rate = requestsPerRun / time.Since(begin).Seconds() / 1000
+			rate = requestsPerRun / time.Since(start).Seconds() / 1000
 			return nil
 		})
 		return rate, err
 	})
 }
 
-// connections opens a listener. Each run opens connections to it and sends one byte on each.
-func (w netPath) connections(f family) (flow, error) {
+// tcpConnections opens a listener. Each run opens connections to it and sends one byte on each.
+func (w netPath) tcpConnections(f family) (flow, error) {
 	to := w.to
 	listener, at, err := listenIn(to, w.addr[f])
 	if err != nil {
@@ -225,7 +225,7 @@ func connectAll(from string, listener int, at unix.Sockaddr) (rate float64, err 
 		fds = append(fds, fd)
 	}
 	err = <-pinned(cores()[0], func() error {
-		b, begin := make([]byte, 1), time.Now()
+		b, start := make([]byte, 1), time.Now()
 		for _, out := range fds {
 			in := 0
 			err := ignoringEINTR(func() error { return unix.Connect(out, at) })
@@ -248,7 +248,7 @@ func connectAll(from string, listener int, at unix.Sockaddr) (rate float64, err 
 				return err
 			}
 		}
-		rate = connsPerRun / time.Since(begin).Seconds() / 1000
+		rate = connsPerRun / time.Since(start).Seconds() / 1000
 		return nil
 	})
 	return rate, err
@@ -263,17 +263,17 @@ func ignoringEINTR(call func() error) error {
 	}
 }
 
-// clients is the number of workloads on the first host that watch for backend changes.
-const clients = 10
+// vipClients is the number of workloads on the first host that watch for backend changes.
+const vipClients = 10
 
-// changes measures how soon adding or removing a backend takes effect in all workloads of another
-// node, with 10 and with 1,000 services of 10 backends each.
-func (b *bench) changes(ctx context.Context) error {
-	here, there := client(b.c.Host(1)), client(b.c.Host(2))
-	if err := here.createNetwork(ctx, "changes", "10.213.0.0/16", "fd00:213::/64"); err != nil {
+// backendChanges measures how soon adding or removing a backend takes effect in all workloads of
+// another node, with 10 and with 1,000 services of 10 backends each.
+func (b *bench) backendChanges(ctx context.Context) error {
+	local, remote := client(b.c.Host(1)), client(b.c.Host(2))
+	if err := local.createNetwork(ctx, "changes", "10.213.0.0/16", "fd00:213::/64"); err != nil {
 		return err
 	}
-	changing, err := b.service(ctx, "changes", "changing", nil)
+	changing, err := b.createService(ctx, "changes", "changing", nil)
 	if err != nil {
 		return err
 	}
@@ -283,7 +283,7 @@ func (b *bench) changes(ctx context.Context) error {
 		return err
 	}
 	for i := range 10 {
-		if _, err := there.attachAs(ctx, map[string]any{
+		if _, err := remote.attachWith(ctx, map[string]any{
 			"name": fmt.Sprint("behind", i), "network": "changes",
 			"labels": map[string]string{"tier": "all"},
 		}); err != nil {
@@ -291,37 +291,37 @@ func (b *bench) changes(ctx context.Context) error {
 		}
 	}
 	medians := map[string][]float64{}
-	var made []netip.Addr
+	var created []netip.Addr
 	for _, services := range []int{10, 1000} {
-		for len(made) < services {
-			vips, err := b.service(ctx, "changes", fmt.Sprint("many", len(made)),
+		for len(created) < services {
+			vips, err := b.createService(ctx, "changes", fmt.Sprint("many", len(created)),
 				map[string]string{"tier": "all"})
 			if err != nil {
 				return err
 			}
-			made = append(made, vips[ipv4])
+			created = append(created, vips[ipv4])
 		}
-		came, went, err := b.toggleBackend(ctx, checkers, made)
+		added, removed, err := b.toggleBackend(ctx, checkers, created)
 		if err != nil {
 			return err
 		}
-		for name, s := range map[string][]float64{"attached": came, "detached": went} {
-			f := figure{
-				Name: fmt.Sprintf("backend %s → effective in %d workloads on another node, %d services", name, clients, services), Unit: "ms",
+		for name, s := range map[string][]float64{"attached": added, "detached": removed} {
+			f := result{
+				Name: fmt.Sprintf("backend %s → effective in %d workloads on another node, %d services", name, vipClients, services), Unit: "ms",
 			}
-			f.measure(s)
+			f.summarize(s)
 			medians[name] = append(medians[name], f.Median)
-			f.Want = []want{atMost(median, 50)}
+			f.Targets = []target{atMost(median, 50)}
 			if name == "detached" {
-				f.Want = append(f.Want, atMost(most, 100))
+				f.Targets = append(f.Targets, atMost(statMax, 100))
 			}
 			b.add(f, s)
 		}
 	}
 	for name, m := range medians {
-		b.add(figure{
+		b.add(result{
 			Name: "backend " + name + ": time with 1,000 services relative to 10",
-			Unit: "ratio", Want: []want{atMost(median, 1.3)},
+			Unit: "ratio", Targets: []target{atMost(median, 1.3)},
 		}, []float64{m[1] / m[0]})
 	}
 	return nil
@@ -334,7 +334,7 @@ func (b *bench) vipCheckers(ctx context.Context, vip netip.Addr) (all []vipCheck
 			a.close()
 		}
 	}
-	for i := range clients {
+	for i := range vipClients {
 		name := fmt.Sprint("client", i)
 		if _, err := client(b.c.Host(1)).attach(ctx, name, "changes"); err != nil {
 			return all, end, err
@@ -349,25 +349,25 @@ func (b *bench) vipCheckers(ctx context.Context, vip netip.Addr) (all []vipCheck
 }
 
 // toggleBackend repeatedly attaches and detaches a backend, and returns the times until all clients
-// saw each change. It first waits until the VIPs in made are programmed.
+// saw each change. It first waits until the VIPs in created are programmed.
 func (b *bench) toggleBackend(
-	ctx context.Context, checkers []vipChecker, made []netip.Addr,
-) (came, went []float64, err error) {
-	for i := range clients {
-		if err := awaitVIPs(ctx, b.c.Host(1), fmt.Sprint("client", i), made...); err != nil {
+	ctx context.Context, checkers []vipChecker, created []netip.Addr,
+) (added, removed []float64, err error) {
+	for i := range vipClients {
+		if err := awaitVIPs(ctx, b.c.Host(1), fmt.Sprint("client", i), created...); err != nil {
 			return nil, nil, err
 		}
 	}
-	there := client(b.c.Host(2))
-	one := func(led bool, step func() error) (float64, error) {
-		begin, done := time.Now(), make(chan error, 1)
+	remote := client(b.c.Host(2))
+	measure := func(hasBackend bool, step func() error) (float64, error) {
+		start, done := time.Now(), make(chan error, 1)
 		go func() { done <- step() }()
-		last, err := awaitBackend(checkers, led)
-		return ms(last.Sub(begin)), errors.Join(err, <-done)
+		last, err := awaitBackend(checkers, hasBackend)
+		return ms(last.Sub(start)), errors.Join(err, <-done)
 	}
 	for range max(10, b.n/2) {
-		in, err := one(true, func() error {
-			_, err := there.attachAs(ctx,
+		in, err := measure(true, func() error {
+			_, err := remote.attachWith(ctx,
 				map[string]any{"name": "one", "network": "changes", "service": "changing"})
 			return err
 		})
@@ -375,14 +375,14 @@ func (b *bench) toggleBackend(
 			return nil, nil, err
 		}
 		// Wait until the new workload's own VIPs are loaded.
-		if err := awaitVIPs(ctx, b.c.Host(2), "one", made...); err != nil {
+		if err := awaitVIPs(ctx, b.c.Host(2), "one", created...); err != nil {
 			return nil, nil, err
 		}
-		out, err := one(false, func() error { return there.detach(ctx, "one") })
+		out, err := measure(false, func() error { return remote.detach(ctx, "one") })
 		if err != nil {
 			return nil, nil, err
 		}
-		came, went = append(came, in), append(went, out)
+		added, removed = append(added, in), append(removed, out)
 	}
-	return came, went, nil
+	return added, removed, nil
 }

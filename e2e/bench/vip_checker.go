@@ -24,19 +24,19 @@ type vipChecker struct {
 }
 
 func newVIPChecker(h *lab.Host, workload string, vip netip.Addr, port int) (vipChecker, error) {
-	a := vipChecker{at: &unix.SockaddrInet4{Port: port, Addr: vip.As4()}}
+	c := vipChecker{at: &unix.SockaddrInet4{Port: port, Addr: vip.As4()}}
 	var err error
-	a.fd, err = socketIn(h.Path("/run/netns/"+workload), unix.AF_INET,
+	c.fd, err = socketIn(h.Path("/run/netns/"+workload), unix.AF_INET,
 		unix.SOCK_STREAM|unix.SOCK_NONBLOCK)
-	return a, err
+	return c, err
 }
 
-func (a vipChecker) close() { unix.Close(a.fd) }
+func (c vipChecker) close() { unix.Close(c.fd) }
 
 // hasBackend makes one connection attempt, which takes a few microseconds.
-func (a vipChecker) hasBackend() (bool, error) {
-	err := ignoringEINTR(func() error { return unix.Connect(a.fd, a.at) })
-	sent, ierr := unix.GetsockoptTCPInfo(a.fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+func (c vipChecker) hasBackend() (bool, error) {
+	err := ignoringEINTR(func() error { return unix.Connect(c.fd, c.at) })
+	sent, ierr := unix.GetsockoptTCPInfo(c.fd, unix.IPPROTO_TCP, unix.TCP_INFO)
 	if ierr != nil {
 		return false, ierr
 	}
@@ -46,9 +46,9 @@ func (a vipChecker) hasBackend() (bool, error) {
 		}
 		return false, nil
 	}
-	var nobody [unix.SizeofSockaddrInet4]byte // connecting to AF_UNSPEC aborts the attempt
+	var unspec [unix.SizeofSockaddrInet4]byte // connecting to AF_UNSPEC aborts the attempt
 	if _, _, errno := unix.Syscall(
-		unix.SYS_CONNECT, uintptr(a.fd), uintptr(unsafe.Pointer(&nobody)), uintptr(len(nobody)),
+		unix.SYS_CONNECT, uintptr(c.fd), uintptr(unsafe.Pointer(&unspec)), uintptr(len(unspec)),
 	); errno != 0 {
 		return false, fmt.Errorf("failed to disconnect: %w", errno)
 	}
@@ -58,19 +58,19 @@ func (a vipChecker) hasBackend() (bool, error) {
 // awaitBackend waits until hasBackend returns want for every checker, and returns the time at which
 // it did.
 func awaitBackend(all []vipChecker, want bool) (time.Time, error) {
-	begin := time.Now()
-	for _, a := range all {
+	start := time.Now()
+	for _, c := range all {
 		for {
-			is, err := a.hasBackend()
+			got, err := c.hasBackend()
 			if err != nil {
 				return time.Time{}, err
 			}
-			if is == want {
+			if got == want {
 				break
 			}
-			if time.Since(begin) > timeoutSeconds*time.Second {
+			if time.Since(start) > timeoutSeconds*time.Second {
 				return time.Time{}, fmt.Errorf("timed out after %s waiting for a backend change (has backend: %v)",
-					time.Since(begin), is)
+					time.Since(start), got)
 			}
 			time.Sleep(100 * time.Microsecond)
 		}
@@ -83,16 +83,16 @@ func awaitBackend(all []vipChecker, want bool) (time.Time, error) {
 func awaitVIPs(ctx context.Context, h *lab.Host, workload string, vips ...netip.Addr) error {
 	return cluster.Eventually(ctx, 30*time.Second, func(context.Context) error {
 		for len(vips) > 0 {
-			a, err := newVIPChecker(h, workload, vips[0], 1)
+			c, err := newVIPChecker(h, workload, vips[0], 1)
 			if err != nil {
 				return err
 			}
-			led, err := a.hasBackend()
-			a.close()
+			hasBackend, err := c.hasBackend()
+			c.close()
 			if err != nil {
 				return err
 			}
-			if led {
+			if hasBackend {
 				return fmt.Errorf("VIP %s is not yet programmed for %s", vips[0], workload)
 			}
 			vips = vips[1:]

@@ -16,20 +16,20 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// watcher records the times of the kernel's FDB and neighbour notifications in one network
+// fdbWatcher records the times of the kernel's FDB and neighbour notifications in one network
 // namespace.
-type watcher struct {
+type fdbWatcher struct {
 	fd   int
 	quit chan struct{}
 	done chan struct{}
 
-	mu   sync.Mutex
-	seen map[string][]time.Time // new entries, by MAC
-	gone map[string][]time.Time // removed FDB entries, by MAC
+	mu      sync.Mutex
+	added   map[string][]time.Time // new entries, by MAC
+	removed map[string][]time.Time // removed FDB entries, by MAC
 }
 
-// watch starts watching a network on a host. The caller must close the watcher.
-func watch(ctx context.Context, c *cluster.Cluster, h *lab.Host, network string) (*watcher, error) {
+// watchNetwork starts watching a network on a host. The caller must close the watcher.
+func watchNetwork(ctx context.Context, c *cluster.Cluster, h *lab.Host, network string) (*fdbWatcher, error) {
 	var rows []cluster.Network
 	if err := c.JSON(ctx, h, &rows, "network", "inspect", network); err != nil {
 		return nil, err
@@ -45,10 +45,10 @@ func watch(ctx context.Context, c *cluster.Cluster, h *lab.Host, network string)
 }
 
 // watchNS watches the network namespace at a path.
-func watchNS(path string) (*watcher, error) {
-	w := &watcher{
-		quit: make(chan struct{}), done: make(chan struct{}), seen: map[string][]time.Time{},
-		gone: map[string][]time.Time{},
+func watchNS(path string) (*fdbWatcher, error) {
+	w := &fdbWatcher{
+		quit: make(chan struct{}), done: make(chan struct{}), added: map[string][]time.Time{},
+		removed: map[string][]time.Time{},
 	}
 	err := lab.InNetNS(path, func() (err error) {
 		w.fd, err = unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC,
@@ -70,13 +70,13 @@ func watchNS(path string) (*watcher, error) {
 	return w, nil
 }
 
-func (w *watcher) close() {
+func (w *fdbWatcher) close() {
 	close(w.quit)
 	<-w.done
 	unix.Close(w.fd)
 }
 
-func (w *watcher) read() {
+func (w *fdbWatcher) read() {
 	defer close(w.done)
 	buf := make([]byte, 64<<10)
 	for {
@@ -91,21 +91,21 @@ func (w *watcher) read() {
 		}
 		at := time.Now()
 		w.mu.Lock()
-		each(buf[:n], func(kind uint16, mac string) {
+		forEachNeighborMessage(buf[:n], func(kind uint16, mac string) {
 			switch kind {
 			case unix.RTM_NEWNEIGH:
-				w.seen[mac] = append(w.seen[mac], at)
+				w.added[mac] = append(w.added[mac], at)
 			case unix.RTM_DELNEIGH:
-				w.gone[mac] = append(w.gone[mac], at)
+				w.removed[mac] = append(w.removed[mac], at)
 			}
 		})
 		w.mu.Unlock()
 	}
 }
 
-// each calls f for every message in a netlink datagram that has a MAC. A message is a struct
-// nlmsghdr, a struct ndmsg and attributes; see rtnetlink(7).
-func each(b []byte, f func(kind uint16, mac string)) {
+// forEachNeighborMessage calls f for every message in a netlink datagram that has a MAC. A message
+// is a struct nlmsghdr, a struct ndmsg and attributes; see rtnetlink(7).
+func forEachNeighborMessage(b []byte, f func(kind uint16, mac string)) {
 	for len(b) >= 16 {
 		size := int(binary.NativeEndian.Uint32(b))
 		if size < 16 || size > len(b) {
@@ -127,30 +127,30 @@ func each(b []byte, f func(kind uint16, mac string)) {
 	}
 }
 
-func (w *watcher) times(mac string) []time.Time {
+func (w *fdbWatcher) entryTimes(mac string) []time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return append([]time.Time(nil), w.seen[mac]...)
+	return append([]time.Time(nil), w.added[mac]...)
 }
 
 // A remote endpoint causes four notifications: an FDB entry each for the VXLAN device and the
 // bridge, and a neighbour entry for each of its two addresses. On removal, only the first two
 // include the MAC.
 const (
-	entries  = 4
-	removals = 2
+	entriesPerEndpoint  = 4
+	removalsPerEndpoint = 2
 )
 
-// converged reports whether all entries of came were added and all entries of went removed, and
-// when the last of them was.
-func (w *watcher) converged(came, went []string) (last time.Time, ok bool) {
+// converged reports whether all entries of the added MACs have appeared and all those of the
+// removed MACs have gone, and returns the time of the last change.
+func (w *fdbWatcher) converged(added, removed []string) (last time.Time, ok bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, c := range []struct {
 		macs []string
 		at   map[string][]time.Time
 		n    int
-	}{{came, w.seen, entries}, {went, w.gone, removals}} {
+	}{{added, w.added, entriesPerEndpoint}, {removed, w.removed, removalsPerEndpoint}} {
 		for _, mac := range c.macs {
 			t := c.at[mac]
 			if len(t) < c.n {
@@ -164,40 +164,40 @@ func (w *watcher) converged(came, went []string) (last time.Time, ok bool) {
 	return last, true
 }
 
-// spread returns the milliseconds between two events: the MAC's last entry on its own node that
-// precedes any remote entry, and its last entry on the other node. A node publishes an endpoint
-// while it programs its own kernel, so the other node may be first. The time then counts from the
-// first local entry, and can be negative.
-func spread(on, at *watcher, mac string) (float64, error) {
-	var near, far []time.Time
-	for end := time.Now().Add(2 * time.Second); len(far) < entries ||
-		len(near) == 0; time.Sleep(time.Millisecond) {
-		if near, far = on.times(mac), at.times(mac); time.Now().After(end) {
-			return 0, fmt.Errorf("saw %d of %d remote entries within 2 s, and %d local ones", len(far),
-				entries, len(near))
+// propagationDelay returns the milliseconds between two events: the MAC's last entry on its own
+// node that precedes any remote entry, and its last entry on the other node. A node publishes an
+// endpoint while it programs its own kernel, so the other node may be first. The time then counts
+// from the first local entry, and can be negative.
+func propagationDelay(origin, observer *fdbWatcher, mac string) (float64, error) {
+	var localTimes, remote []time.Time
+	for end := time.Now().Add(2 * time.Second); len(remote) < entriesPerEndpoint ||
+		len(localTimes) == 0; time.Sleep(time.Millisecond) {
+		if localTimes, remote = origin.entryTimes(mac), observer.entryTimes(mac); time.Now().After(end) {
+			return 0, fmt.Errorf("saw %d of %d remote entries within 2 s, and %d local ones", len(remote),
+				entriesPerEndpoint, len(localTimes))
 		}
 	}
-	local := near[0]
-	for _, t := range near {
-		if t.Before(far[0]) {
+	local := localTimes[0]
+	for _, t := range localTimes {
+		if t.Before(remote[0]) {
 			local = t
 		}
 	}
-	return float64(far[entries-1].Sub(local).Microseconds()) / 1000, nil
+	return float64(remote[entriesPerEndpoint-1].Sub(local).Microseconds()) / 1000, nil
 }
 
 // wait polls converged for at most d.
-func (w *watcher) wait(
-	ctx context.Context, d time.Duration, came, went []string,
+func (w *fdbWatcher) wait(
+	ctx context.Context, d time.Duration, added, removed []string,
 ) (time.Time, error) {
 	for end := time.Now().Add(d); ; {
-		if last, ok := w.converged(came, went); ok {
+		if last, ok := w.converged(added, removed); ok {
 			return last, nil
 		}
 		if time.Now().After(end) {
-			return time.Time{}, fmt.Errorf("entries of %d added and %d removed endpoints did not converge within %s", len(came), len(went), d)
+			return time.Time{}, fmt.Errorf("entries of %d added and %d removed endpoints did not converge within %s", len(added), len(removed), d)
 		}
-		if err := pause(ctx, time.After(5*time.Millisecond)); err != nil {
+		if err := sleepUntil(ctx, time.After(5*time.Millisecond)); err != nil {
 			return time.Time{}, err
 		}
 	}
@@ -207,15 +207,15 @@ func (w *watcher) wait(
 // the watchers.
 func (b *bench) watchAll(
 	ctx context.Context, network string,
-) (map[*lab.Host]*watcher, func(), error) {
-	all := map[*lab.Host]*watcher{}
+) (map[*lab.Host]*fdbWatcher, func(), error) {
+	all := map[*lab.Host]*fdbWatcher{}
 	closeAll := func() {
 		for _, w := range all {
 			w.close()
 		}
 	}
 	for _, h := range b.c.Hosts() {
-		w, err := watch(ctx, b.c, h, network)
+		w, err := watchNetwork(ctx, b.c, h, network)
 		if err != nil {
 			closeAll()
 			return nil, nil, err

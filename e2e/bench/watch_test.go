@@ -18,7 +18,7 @@ func TestMain(m *testing.M) {
 }
 
 // Adding and removing a remote endpoint must cause the notifications that wait expects.
-func TestWatcherSeesTheEntriesOfAnEndpoint(t *testing.T) {
+func TestWatcherSeesEndpointEntries(t *testing.T) {
 	testenv.NeedRoot(t)
 	l, err := lab.New(t.Context(), t.Name(), lab.Config{})
 	if err != nil {

@@ -20,11 +20,11 @@ import (
 // Debian VM, with the hosts in namespaces there.
 func (b *bench) wireguard(ctx context.Context) (err error) {
 	if os.Args[0] == vm.Program {
-		return b.stage(ctx, cluster.Config{Managers: 1, Workers: 1, Spare: 2},
+		return b.runStage(ctx, cluster.Config{Managers: 1, Workers: 1, Spare: 2},
 			[]step{{b.step, (*bench).emulatedWireGuard}})
 	}
-	if why := vm.Missing(); why != "" {
-		fmt.Fprintln(os.Stderr, "skipped:", why)
+	if reason := vm.Missing(); reason != "" {
+		fmt.Fprintln(os.Stderr, "skipped:", reason)
 		return nil
 	}
 	l, err := vm.New(ctx, vm.Config{Hosts: 1, Memory: 1024, Files: func(root string) error {
@@ -43,9 +43,9 @@ func (b *bench) wireguard(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	var there report
-	err = json.Unmarshal([]byte(out), &there)
-	b.figures = append(b.figures, there.Figures...)
+	var remote report
+	err = json.Unmarshal([]byte(out), &remote)
+	b.results = append(b.results, remote.Results...)
 	return err
 }
 
@@ -55,11 +55,11 @@ func (b *bench) emulatedWireGuard(ctx context.Context) error {
 	if _, err := b.c.Do(ctx, b.c.Host(1), "network", "create", "wg", "--encrypted"); err != nil {
 		return err
 	}
-	ours, mtu, err := b.flowOver(ctx, "wg")
+	ours, mtu, err := b.overlayPath(ctx, "wg")
 	if err != nil {
 		return err
 	}
-	hand, err := plainEncryptedVXLAN(ctx, b.c.Host(3), b.c.Host(4), mtu)
+	baseline, err := plainEncryptedVXLAN(ctx, b.c.Host(3), b.c.Host(4), mtu)
 	if err != nil {
 		return err
 	}
@@ -67,16 +67,16 @@ func (b *bench) emulatedWireGuard(ctx context.Context) error {
 	var r rates
 	err = r.round(ctx, pairs,
 		func() (flow, error) { return ours.open(ipv4, unix.SOCK_STREAM, send) },
-		func() (flow, error) { return hand.open(ipv4, unix.SOCK_STREAM, send) })
+		func() (flow, error) { return baseline.open(ipv4, unix.SOCK_STREAM, send) })
 	if err != nil {
 		return err
 	}
 	low, high := medianInterval(r.ratios())
-	b.add(figure{
-		Name: "kernel WireGuard: TCP throughput over IPv4, relative to " + hand.name,
-		Unit: "ratio", Want: []want{atLeast(median, 0.95)},
+	b.add(result{
+		Name: "kernel WireGuard: TCP throughput over IPv4, relative to " + baseline.name,
+		Unit: "ratio", Targets: []target{atLeast(median, 0.95)},
 		Note: fmt.Sprintf("in QEMU with an emulated CPU; interleaved pairs; 95%% CI of the median %.3f to %.3f; %s: %s Mbit/s",
-			low, high, hand.name, number(1000*medianOf(r.baseline))),
+			low, high, baseline.name, formatNumber(1000*medianOf(r.baseline))),
 	}, r.ratios())
 	return nil
 }

@@ -72,7 +72,7 @@ func NewHosts(ctx context.Context, name string, cfg Config) (*Cluster, error) {
 		return nil, err
 	}
 	c := &Cluster{Lab: l, cfg: cfg}
-	if err := each(l.Hosts(), func(h *lab.Host) error { return h.StartDaemon() }); err != nil {
+	if err := forEachHost(l.Hosts(), func(h *lab.Host) error { return h.StartDaemon() }); err != nil {
 		return nil, errors.Join(err, l.Close())
 	}
 	return c, nil
@@ -114,7 +114,7 @@ func (c *Cluster) Form(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return each(c.Workers(), func(h *lab.Host) error { return c.Join(ctx, h, token) })
+	return forEachHost(c.Workers(), func(h *lab.Host) error { return c.Join(ctx, h, token) })
 }
 
 // Join joins h to the cluster through the first host.
@@ -199,8 +199,8 @@ func Eventually(ctx context.Context, d time.Duration, step func(context.Context)
 	}
 }
 
-// each runs step for all hosts concurrently.
-func each(hosts []*lab.Host, step func(*lab.Host) error) error {
+// forEachHost runs step for all hosts concurrently.
+func forEachHost(hosts []*lab.Host, step func(*lab.Host) error) error {
 	errs := make([]error, len(hosts))
 	var wg sync.WaitGroup
 	for i, h := range hosts {

@@ -43,7 +43,7 @@ func run(ctx context.Context, shell bool) (err error) {
 	}
 	begin := time.Now()
 	d := &demo{}
-	d.say("Starting five simulated hosts on one switch. Each has its own network, processes, /run and /var/lib/heddle.\n" +
+	d.explain("Starting five simulated hosts on one switch. Each has its own network, processes, /run and /var/lib/heddle.\n" +
 		"Three become managers, which replicate the cluster state with Raft. The other two become workers.")
 	d.c, err = cluster.NewHosts(ctx, "demo", cluster.Config{Managers: 3, Workers: 2, Show: d.show})
 	if err != nil {
@@ -53,13 +53,13 @@ func run(ctx context.Context, shell bool) (err error) {
 	if err := d.c.Form(ctx); err != nil {
 		return err
 	}
-	d.say(fmt.Sprintf("The cluster was ready in %s.", time.Since(begin).Round(10*time.Millisecond)))
+	d.explain(fmt.Sprintf("The cluster was ready in %s.", time.Since(begin).Round(10*time.Millisecond)))
 	for _, step := range []func(context.Context) error{d.network, d.fetch, d.inspect, d.killLeader} {
 		if err := step(ctx); err != nil {
 			return err
 		}
 	}
-	d.say(fmt.Sprintf("Done in %s. The demo formed a five-node cluster, connected workloads on two hosts over IPv4 and IPv6,\n"+
+	d.explain(fmt.Sprintf("Done in %s. The demo formed a five-node cluster, connected workloads on two hosts over IPv4 and IPv6,\n"+
 		"and kept them connected while the leader failed.",
 		time.Since(begin).Round(100*time.Millisecond)))
 	if shell {
@@ -77,8 +77,8 @@ type demo struct {
 func (d *demo) server() *lab.Host { return d.c.Host(4) }
 func (d *demo) client() *lab.Host { return d.c.Host(5) }
 
-// say prints an explanation.
-func (d *demo) say(s string) { fmt.Printf("\n== %s\n", strings.ReplaceAll(s, "\n", "\n   ")) }
+// explain prints an explanation.
+func (d *demo) explain(s string) { fmt.Printf("\n== %s\n", strings.ReplaceAll(s, "\n", "\n   ")) }
 
 // show prints a command with its host's prompt, followed by its output.
 func (d *demo) show(h *lab.Host, command, output string) {
@@ -111,7 +111,7 @@ func (d *demo) heddle(ctx context.Context, h *lab.Host, args ...string) error {
 
 // network creates the network and starts a web server in it.
 func (d *demo) network(ctx context.Context) error {
-	d.say("Creating an overlay network with IPv4 and IPv6. `heddle attach` connects a workload to it.\n" +
+	d.explain("Creating an overlay network with IPv4 and IPv6. `heddle attach` connects a workload to it.\n" +
 		"Here the workload is a new network namespace on " + d.server().Name() + ", which will run a web server.")
 	if err := d.heddle(ctx, d.c.Host(1), "network", "create", "demo", "--ipv6"); err != nil {
 		return err
@@ -158,7 +158,7 @@ func (d *demo) serve(ctx context.Context, args []string) error {
 
 // fetch requests the page from the other worker over IPv4 and IPv6.
 func (d *demo) fetch(ctx context.Context) error {
-	d.say(fmt.Sprintf("`heddle run` runs a command in a temporary network namespace that is attached to the network. Here %s\n"+
+	d.explain(fmt.Sprintf("`heddle run` runs a command in a temporary network namespace that is attached to the network. Here %s\n"+
 		"fetches a page from %s. The first packet gets through, because both hosts know the new address when attach returns.",
 		d.client().Name(), d.server().Name()))
 	for _, url := range d.urls() {
@@ -180,7 +180,7 @@ func (d *demo) urls() []string {
 
 // inspect shows the network as the CLI and the kernel see it.
 func (d *demo) inspect(ctx context.Context) error {
-	d.say("Attaching a long-lived workload on " + d.client().Name() +
+	d.explain("Attaching a long-lived workload on " + d.client().Name() +
 		", then showing the node's status and the network:")
 	for _, args := range [][]string{
 		{"attach", "client", "--network", "demo"}, {"status"}, {"network", "inspect", "demo"},
@@ -197,7 +197,7 @@ func (d *demo) inspect(ctx context.Context) error {
 		return fmt.Errorf("network inspect lists %d networks, expected 1", len(nets))
 	}
 	n := nets[0]
-	d.say(fmt.Sprintf("This is the kernel state on %s. Each network has its own namespace with a bridge and a VXLAN device.\n"+
+	d.explain(fmt.Sprintf("This is the kernel state on %s. Each network has its own namespace with a bridge and a VXLAN device.\n"+
 		"An FDB entry maps the server's MAC %s to %s (%s), and neighbour entries map its IPs to that MAC.\n"+
 		"heddle installs these as permanent entries, so no learning or flooding is needed.", d.client().Name(),
 		d.web.MAC, d.server().Name(), d.server().Addr()))
@@ -214,7 +214,7 @@ func (d *demo) killLeader(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	d.say(fmt.Sprintf("Killing the daemon on %s, the Raft leader, with SIGKILL. Traffic keeps flowing, and the other managers\n"+
+	d.explain(fmt.Sprintf("Killing the daemon on %s, the Raft leader, with SIGKILL. Traffic keeps flowing, and the other managers\n"+
 		"elect a new leader.", leader.Name()))
 	if err := leader.KillDaemon(); err != nil {
 		return err
@@ -234,7 +234,7 @@ func (d *demo) killLeader(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("failed to create a network after killing the leader: %w", err)
 	}
-	d.say(
+	d.explain(
 		fmt.Sprintf("The next write succeeded %s after the kill. Restarting the killed daemon, which rejoins as a follower:",
 			time.Since(killed).Round(10*time.Millisecond)),
 	)
@@ -255,7 +255,7 @@ func (d *demo) shell(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	d.say("You are on n1. Hosts n2 to n5 are 192.168.77.2 to 192.168.77.5. Try `heddle status` or `heddle run --network demo -- sh`.\n" +
+	d.explain("You are on n1. Hosts n2 to n5 are 192.168.77.2 to 192.168.77.5. Try `heddle status` or `heddle run --network demo -- sh`.\n" +
 		"Run `exit` to remove all hosts. For a shell on another host, run one of these in a second terminal:")
 	for _, h := range d.c.Hosts()[1:] {
 		fmt.Printf("   PATH=%s:$PATH nsenter -a -t %s sh    # %s\n", bin,

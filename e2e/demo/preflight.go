@@ -38,13 +38,13 @@ func preflight(ctx context.Context) error {
 				minFreeSpace>>20))
 	}
 	if len(missing) == 0 {
-		missing = append(missing, tryKernel(ctx))
+		missing = append(missing, checkKernel(ctx))
 	}
 	return errors.Join(missing...)
 }
 
-// tryKernel tests the kernel features that heddle needs on a temporary host.
-func tryKernel(ctx context.Context) error {
+// checkKernel tests the kernel features that heddle needs on a temporary host.
+func checkKernel(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	l, err := lab.New(ctx, "preflight", lab.Config{})
@@ -73,15 +73,15 @@ func tryKernel(ctx context.Context) error {
 			missing = append(missing, err)
 		}
 	}
-	if err := lab.InNetNS(l.Host(1).Path("/proc/1/ns/net"), tryNFTables); err != nil {
+	if err := lab.InNetNS(l.Host(1).Path("/proc/1/ns/net"), checkNFTables); err != nil {
 		missing = append(missing,
 			fmt.Errorf("nftables is not available; load or build the kernel module nf_tables (%w)", err))
 	}
 	return errors.Join(missing...)
 }
 
-// tryNFTables requests the nf_tables generation ID, which also loads the module.
-func tryNFTables() error {
+// checkNFTables requests the nf_tables generation ID, which also loads the module.
+func checkNFTables() error {
 	s, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_NETFILTER)
 	if err != nil {
 		return err

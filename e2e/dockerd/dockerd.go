@@ -49,7 +49,7 @@ type Engine struct {
 	host       *lab.Host
 	options    []string
 	ownMountNS bool   // runs in its own mount namespace
-	group      string // the containers' parent cgroup, relative to the root
+	cgroup     string // the containers' parent cgroup, relative to the root
 	process    *lab.Process
 }
 
@@ -62,7 +62,7 @@ func New(h *lab.Host, options ...string) *Engine {
 		Client: rest.NewClient(h.Path("/run/docker.sock"), false), host: h, options: options,
 		ownMountNS: slices.ContainsFunc(options,
 			func(o string) bool { return strings.HasPrefix(o, "--exec-root=") }),
-		group: "/heddle-" + filepath.Base(lab) + "-" + name,
+		cgroup: "/heddle-" + filepath.Base(lab) + "-" + name,
 	}
 }
 
@@ -86,7 +86,7 @@ func (e *Engine) Start(ctx context.Context) error {
 	args := append([]string{
 		"env", "DOCKER_SERVICE_PREFER_OFFLINE_IMAGE=1", // otherwise Swarm contacts registries
 		"dockerd", "--data-root=" + dataRoot, "--storage-driver=overlay2", "--bridge=none",
-		"--userland-proxy=false", "--cgroup-parent=" + e.group,
+		"--userland-proxy=false", "--cgroup-parent=" + e.cgroup,
 	}, e.options...)
 	args = e.command(args)
 	if e.ownMountNS {
@@ -127,12 +127,12 @@ func (e *Engine) LogTail(n int) string {
 }
 
 // Kill simulates a crash of dockerd. containerd and the containers keep running.
-func (e *Engine) Kill() error { return e.end(unix.SIGKILL) }
+func (e *Engine) Kill() error { return e.signalAndWait(unix.SIGKILL) }
 
 // Stop shuts dockerd down, which stops the containers unless it was started with --live-restore.
-func (e *Engine) Stop() error { return e.end(unix.SIGTERM) }
+func (e *Engine) Stop() error { return e.signalAndWait(unix.SIGTERM) }
 
-func (e *Engine) end(s unix.Signal) error {
+func (e *Engine) signalAndWait(s unix.Signal) error {
 	if e.process == nil {
 		return nil
 	}
@@ -156,7 +156,7 @@ func (e *Engine) Halt(ctx context.Context) error {
 // killContainers kills all processes in the containers' cgroups and removes the cgroups.
 func (e *Engine) killContainers() error {
 	return cluster.Eventually(context.Background(), 10*time.Second,
-		func(context.Context) error { return removeGroup(e.group) })
+		func(context.Context) error { return removeCgroup(e.cgroup) })
 }
 
 // Close kills dockerd and all containers, and removes their files and cgroups. Everything else is
@@ -168,9 +168,9 @@ func (e *Engine) Close() error {
 	return errors.Join(err, e.host.Run(context.Background(), "sh", "-c", clean))
 }
 
-// removeGroup kills the processes of a cgroup and removes it from all hierarchies. It fails while
+// removeCgroup kills the processes of a cgroup and removes it from all hierarchies. It fails while
 // they are still exiting.
-func removeGroup(group string) error {
+func removeCgroup(group string) error {
 	tops, err := filepath.Glob("/sys/fs/cgroup/*" + group)
 	if err != nil {
 		return err

@@ -27,23 +27,23 @@ func frame(name, kind string, b []byte) Frame { return Frame{name, kind, b} }
 // From returns the test frames that me sends to another workload in its network. Their checksums
 // are invalid, because the source guard runs before anything verifies them.
 func From(me, other, gateway Station) []Frame {
-	all := append(me.plain(other, gateway), me.tagged(other)...)
+	all := append(me.commonFrames(other, gateway), me.vlanFrames(other)...)
 	if me.IP4.IsValid() {
-		all = append(all, me.four(other, gateway)...)
+		all = append(all, me.ipv4Frames(other, gateway)...)
 	}
 	if me.IP6.IsValid() {
-		all = append(all, me.six(other, gateway)...)
+		all = append(all, me.ipv6Frames(other, gateway)...)
 	}
 	return all
 }
 
-// Taken returns the frame with which a workload announces that it has taken over an address: a
-// gratuitous ARP (RFC 5227) or an unsolicited neighbour advertisement (RFC 4861, section 7.2.6).
+// Announcement returns the frame with which a workload announces that it has taken over an address:
+// a gratuitous ARP (RFC 5227) or an unsolicited neighbour advertisement (RFC 4861, section 7.2.6).
 // Its checksum is valid, because other kernels process it.
-func Taken(mac net.HardwareAddr, ip netip.Addr) []byte {
+func Announcement(mac net.HardwareAddr, ip netip.Addr) []byte {
 	me := Station{MAC: mac}
 	if ip.Is4() {
-		return me.to(Station{MAC: net.HardwareAddr{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}}, typeARP,
+		return me.frameTo(Station{MAC: net.HardwareAddr{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}}, typeARP,
 			arp(1, mac, ip, ip))
 	}
 	packet := ip6(ip, allNodes, 58, icmp(136, []byte{0x20, 0, 0, 0}, ip.AsSlice(), option(2, mac)))
@@ -56,151 +56,151 @@ func Taken(mac net.HardwareAddr, ip netip.Addr) []byte {
 		sum = sum>>16 + sum&0xffff
 	}
 	binary.BigEndian.PutUint16(packet[42:], ^uint16(sum))
-	return me.to(Station{MAC: net.HardwareAddr{0x33, 0x33, 0, 0, 0, 1}}, typeIPv6, packet)
+	return me.frameTo(Station{MAC: net.HardwareAddr{0x33, 0x33, 0, 0, 0, 1}}, typeIPv6, packet)
 }
 
-func (me Station) plain(other, gateway Station) []Frame {
+func (me Station) commonFrames(other, gateway Station) []Frame {
 	return []Frame{
 		frame("the gateway's MAC", "mac",
-			me.as(gateway.MAC).to(other, typeIPv6, ip6(me.local(), other.local(), 17, udp(9, 9)))),
+			me.withMAC(gateway.MAC).frameTo(other, typeIPv6, ip6(me.linkLocal(), other.linkLocal(), 17, udp(9, 9)))),
 		frame("another link-local address", "ip",
-			me.to(other, typeIPv6, ip6(other.local(), other.local(), 17, udp(9, 9)))),
-		frame("a frame of another protocol", "other", me.to(other, 0x88cc, make([]byte, 46))),
+			me.frameTo(other, typeIPv6, ip6(other.linkLocal(), other.linkLocal(), 17, udp(9, 9)))),
+		frame("a frame of another protocol", "other", me.frameTo(other, 0x88cc, make([]byte, 46))),
 		frame("an IP packet behind an LLC header", "other",
-			me.to(other, 28, append([]byte{0xaa, 0xaa, 3, 0, 0, 0, 8, 0}, make([]byte, 20)...))),
+			me.frameTo(other, 28, append([]byte{0xaa, 0xaa, 3, 0, 0, 0, 8, 0}, make([]byte, 20)...))),
 		frame("its link-local address", "",
-			me.to(other, typeIPv6, ip6(me.local(), other.local(), 17, udp(9, 9)))),
-		frame("DAD for its link-local address", "", me.to(other, typeIPv6,
-			solicit(netip.IPv6Unspecified(), me.local(), option(14, make([]byte, 6))))),
+			me.frameTo(other, typeIPv6, ip6(me.linkLocal(), other.linkLocal(), 17, udp(9, 9)))),
+		frame("DAD for its link-local address", "", me.frameTo(other, typeIPv6,
+			neighborSolicit(netip.IPv6Unspecified(), me.linkLocal(), option(14, make([]byte, 6))))),
 		frame("DAD for another's link-local address", "nd",
-			me.to(other, typeIPv6, solicit(netip.IPv6Unspecified(), other.local(), nil))),
+			me.frameTo(other, typeIPv6, neighborSolicit(netip.IPv6Unspecified(), other.linkLocal(), nil))),
 		frame("an MLD report from the unspecified address", "",
-			me.to(other, typeIPv6, ip6(netip.IPv6Unspecified(), allNodes, hopByHop,
+			me.frameTo(other, typeIPv6, ip6(netip.IPv6Unspecified(), allNodes, hopByHop,
 				append([]byte{58, 0, 5, 2, 0, 0, 1, 0}, icmp(143, make([]byte, 24))...)))),
-		frame("an MLD report", "", me.to(other, typeIPv6, ip6(me.local(), allNodes, hopByHop,
+		frame("an MLD report", "", me.frameTo(other, typeIPv6, ip6(me.linkLocal(), allNodes, hopByHop,
 			append([]byte{58, 0, 5, 2, 0, 0, 1, 0}, icmp(143, make([]byte, 24))...)))),
-		frame("a router solicitation", "", me.to(other, typeIPv6,
-			ip6(me.local(), allNodes, 58, icmp(133, make([]byte, 4), option(1, me.MAC))))),
+		frame("a router solicitation", "", me.frameTo(other, typeIPv6,
+			ip6(me.linkLocal(), allNodes, 58, icmp(133, make([]byte, 4), option(1, me.MAC))))),
 		frame("a router solicitation without options", "",
-			me.to(other, typeIPv6, ip6(me.local(), allNodes, 58, icmp(133, make([]byte, 4))))),
-		frame("a router solicitation with another's MAC", "nd", me.to(other, typeIPv6,
-			ip6(me.local(), allNodes, 58, icmp(133, make([]byte, 4), option(1, other.MAC))))),
-		frame("a router advertisement", "ra", me.to(other, typeIPv6, advert(me.local()))),
+			me.frameTo(other, typeIPv6, ip6(me.linkLocal(), allNodes, 58, icmp(133, make([]byte, 4))))),
+		frame("a router solicitation with another's MAC", "nd", me.frameTo(other, typeIPv6,
+			ip6(me.linkLocal(), allNodes, 58, icmp(133, make([]byte, 4), option(1, other.MAC))))),
+		frame("a router advertisement", "ra", me.frameTo(other, typeIPv6, routerAdvert(me.linkLocal()))),
 		frame("a router advertisement behind another header", "ra",
-			me.to(other, typeIPv6, ip6(me.local(), allNodes, hopByHop,
-				append([]byte{58, 0, 1, 4, 0, 0, 0, 0}, advert(me.local())[40:]...)))),
-		frame("a redirect", "ra", me.to(other, typeIPv6,
-			ip6(me.local(), other.local(), 58, icmp(137, make([]byte, 36))))),
+			me.frameTo(other, typeIPv6, ip6(me.linkLocal(), allNodes, hopByHop,
+				append([]byte{58, 0, 1, 4, 0, 0, 0, 0}, routerAdvert(me.linkLocal())[40:]...)))),
+		frame("a redirect", "ra", me.frameTo(other, typeIPv6,
+			ip6(me.linkLocal(), other.linkLocal(), 58, icmp(137, make([]byte, 36))))),
 	}
 }
 
-// tagged returns frames with one VLAN tag, two tags, and a priority tag.
-func (me Station) tagged(other Station) []Frame {
+// vlanFrames returns frames with one VLAN tag, two tags, and a priority tag.
+func (me Station) vlanFrames(other Station) []Frame {
 	inner := binary.BigEndian.AppendUint16([]byte{0, 7}, typeIPv6)
-	inner = append(inner, ip6(me.local(), other.local(), 17, udp(9, 9))...)
+	inner = append(inner, ip6(me.linkLocal(), other.linkLocal(), 17, udp(9, 9))...)
 	return []Frame{
-		frame("an 802.1Q tag", "vlan", me.to(other, 0x8100, inner)),
-		frame("an 802.1ad tag", "vlan", me.to(other, 0x88a8, inner)),
-		frame("both", "vlan", me.to(other, 0x88a8, append([]byte{0, 9, 0x81, 0}, inner...))),
-		frame("a tag of VLAN 0", "vlan", me.to(other, 0x8100, append([]byte{0, 0}, inner[2:]...))),
+		frame("an 802.1Q tag", "vlan", me.frameTo(other, 0x8100, inner)),
+		frame("an 802.1ad tag", "vlan", me.frameTo(other, 0x88a8, inner)),
+		frame("802.1ad and 802.1Q tags", "vlan", me.frameTo(other, 0x88a8, append([]byte{0, 9, 0x81, 0}, inner...))),
+		frame("a tag of VLAN 0", "vlan", me.frameTo(other, 0x8100, append([]byte{0, 0}, inner[2:]...))),
 	}
 }
 
-func (me Station) four(other, gateway Station) []Frame {
-	nobody := netip.AddrFrom4([4]byte{})
+func (me Station) ipv4Frames(other, gateway Station) []Frame {
+	unspecified := netip.AddrFrom4([4]byte{})
 	return []Frame{
-		frame("IPv4", "", me.to(other, typeIPv4, ip4(me.IP4, other.IP4, 17, udp(9, 9)))),
-		frame("TCP to port 68", "", me.to(other, typeIPv4,
+		frame("IPv4", "", me.frameTo(other, typeIPv4, ip4(me.IP4, other.IP4, 17, udp(9, 9)))),
+		frame("TCP to port 68", "", me.frameTo(other, typeIPv4,
 			ip4(me.IP4, other.IP4, 6, append([]byte{0, 9, 0, 68}, make([]byte, 16)...)))),
 		frame("a later fragment", "",
-			me.to(other, typeIPv4, fragment4(ip4(me.IP4, other.IP4, 17, udp(9, 68))))),
+			me.frameTo(other, typeIPv4, fragment4(ip4(me.IP4, other.IP4, 17, udp(9, 68))))),
 		frame("a DHCP request", "",
-			me.to(other, typeIPv4, ip4(me.IP4, other.IP4, 17, udp(68, 67)))),
+			me.frameTo(other, typeIPv4, ip4(me.IP4, other.IP4, 17, udp(68, 67)))),
 		frame("a DHCP reply", "dhcp",
-			me.to(other, typeIPv4, ip4(me.IP4, other.IP4, 17, udp(67, 68)))),
+			me.frameTo(other, typeIPv4, ip4(me.IP4, other.IP4, 17, udp(67, 68)))),
 		frame("another's MAC", "mac",
-			me.as(other.MAC).to(gateway, typeIPv4, ip4(other.IP4, gateway.IP4, 17, udp(9, 9)))),
+			me.withMAC(other.MAC).frameTo(gateway, typeIPv4, ip4(other.IP4, gateway.IP4, 17, udp(9, 9)))),
 		frame("another's MAC with its own IPv4", "mac",
-			me.as(gateway.MAC).to(other, typeIPv4, ip4(me.IP4, other.IP4, 17, udp(9, 9)))),
-		frame("its own IPv4 behind a tag", "vlan", me.to(other, 0x8100,
+			me.withMAC(gateway.MAC).frameTo(other, typeIPv4, ip4(me.IP4, other.IP4, 17, udp(9, 9)))),
+		frame("its own IPv4 behind a tag", "vlan", me.frameTo(other, 0x8100,
 			append([]byte{0, 7, 8, 0}, ip4(me.IP4, other.IP4, 17, udp(9, 9))...))),
-		frame("its own IPv4, mapped into IPv6", "ip", me.to(other, typeIPv6,
-			ip6(netip.AddrFrom16(me.IP4.As16()), other.local(), 17, udp(9, 9)))),
+		frame("its own IPv4, mapped into IPv6", "ip", me.frameTo(other, typeIPv6,
+			ip6(netip.AddrFrom16(me.IP4.As16()), other.linkLocal(), 17, udp(9, 9)))),
 		frame("another's IPv4", "ip",
-			me.to(gateway, typeIPv4, ip4(other.IP4, gateway.IP4, 17, udp(9, 9)))),
+			me.frameTo(gateway, typeIPv4, ip4(other.IP4, gateway.IP4, 17, udp(9, 9)))),
 		frame("the gateway's IPv4", "ip",
-			me.to(other, typeIPv4, ip4(gateway.IP4, other.IP4, 17, udp(9, 9)))),
-		frame("no IPv4", "ip", me.to(other, typeIPv4, ip4(nobody, other.IP4, 17, udp(68, 67)))),
-		frame("a question by ARP", "", me.to(other, typeARP, arp(1, me.MAC, me.IP4, other.IP4))),
-		frame("an answer by ARP", "", me.to(other, typeARP, arp(2, me.MAC, me.IP4, other.IP4))),
-		frame("an ARP probe", "", me.to(other, typeARP, arp(1, me.MAC, nobody, me.IP4))),
+			me.frameTo(other, typeIPv4, ip4(gateway.IP4, other.IP4, 17, udp(9, 9)))),
+		frame("an unspecified IPv4 source", "ip", me.frameTo(other, typeIPv4, ip4(unspecified, other.IP4, 17, udp(68, 67)))),
+		frame("a question by ARP", "", me.frameTo(other, typeARP, arp(1, me.MAC, me.IP4, other.IP4))),
+		frame("an answer by ARP", "", me.frameTo(other, typeARP, arp(2, me.MAC, me.IP4, other.IP4))),
+		frame("an ARP probe", "", me.frameTo(other, typeARP, arp(1, me.MAC, unspecified, me.IP4))),
 		frame("ARP with a spoofed IP", "arp",
-			me.to(other, typeARP, arp(1, me.MAC, gateway.IP4, other.IP4))),
+			me.frameTo(other, typeARP, arp(1, me.MAC, gateway.IP4, other.IP4))),
 		frame("ARP with a spoofed MAC", "arp",
-			me.to(other, typeARP, arp(2, gateway.MAC, me.IP4, other.IP4))),
+			me.frameTo(other, typeARP, arp(2, gateway.MAC, me.IP4, other.IP4))),
 		frame("ARP with a spoofed IP and MAC", "arp",
-			me.to(other, typeARP, arp(2, gateway.MAC, gateway.IP4, other.IP4))),
+			me.frameTo(other, typeARP, arp(2, gateway.MAC, gateway.IP4, other.IP4))),
 		frame("another's ARP", "mac",
-			me.as(gateway.MAC).to(other, typeARP, arp(2, gateway.MAC, gateway.IP4, other.IP4))),
+			me.withMAC(gateway.MAC).frameTo(other, typeARP, arp(2, gateway.MAC, gateway.IP4, other.IP4))),
 	}
 }
 
-func (me Station) six(other, gateway Station) []Frame {
+func (me Station) ipv6Frames(other, gateway Station) []Frame {
 	mine, theirs := option(1, me.MAC), option(1, other.MAC)
 	return []Frame{
-		frame("IPv6", "", me.to(other, typeIPv6, ip6(me.IP6, other.IP6, 17, udp(9, 9)))),
-		frame("TCP to port 546", "", me.to(other, typeIPv6,
+		frame("IPv6", "", me.frameTo(other, typeIPv6, ip6(me.IP6, other.IP6, 17, udp(9, 9)))),
+		frame("TCP to port 546", "", me.frameTo(other, typeIPv6,
 			ip6(me.IP6, other.IP6, 6, append([]byte{0, 9, 2, 34}, make([]byte, 16)...)))),
 		frame("an echo request", "",
-			me.to(other, typeIPv6, ip6(me.IP6, other.IP6, 58, icmp(128, make([]byte, 4))))),
-		frame("a later fragment of an echo request", "", me.to(other, typeIPv6, ip6(me.IP6,
+			me.frameTo(other, typeIPv6, ip6(me.IP6, other.IP6, 58, icmp(128, make([]byte, 4))))),
+		frame("a later fragment of an echo request", "", me.frameTo(other, typeIPv6, ip6(me.IP6,
 			other.IP6, 44, append([]byte{58, 0, 0, 8, 0, 0, 0, 1}, make([]byte, 16)...)))),
-		frame("a later fragment of UDP", "", me.to(other, typeIPv6, label(546,
+		frame("a later fragment of UDP", "", me.frameTo(other, typeIPv6, withFlowLabel(546,
 			ip6(me.IP6, other.IP6, 44, append([]byte{17, 0, 0, 8, 0, 0, 0, 1}, udp(9, 546)...))))),
-		frame("a fragmented DHCPv6 reply", "dhcp", me.to(other, typeIPv6,
+		frame("a fragmented DHCPv6 reply", "dhcp", me.frameTo(other, typeIPv6,
 			ip6(me.IP6, other.IP6, 44, append([]byte{17, 0, 0, 1, 0, 0, 0, 1}, udp(547, 546)...)))),
-		frame("a DHCPv6 reply behind an extension header", "dhcp", me.to(other, typeIPv6,
+		frame("a DHCPv6 reply behind an extension header", "dhcp", me.frameTo(other, typeIPv6,
 			ip6(me.IP6, other.IP6, 60, append([]byte{17, 0, 1, 4, 0, 0, 0, 0}, udp(547, 546)...)))),
 		frame("a DHCPv6 request", "",
-			me.to(other, typeIPv6, ip6(me.local(), other.local(), 17, udp(546, 547)))),
+			me.frameTo(other, typeIPv6, ip6(me.linkLocal(), other.linkLocal(), 17, udp(546, 547)))),
 		frame("a DHCPv6 reply", "dhcp",
-			me.to(other, typeIPv6, ip6(me.local(), other.local(), 17, udp(547, 546)))),
+			me.frameTo(other, typeIPv6, ip6(me.linkLocal(), other.linkLocal(), 17, udp(547, 546)))),
 		frame("a DHCPv6 reply from its global address", "dhcp",
-			me.to(other, typeIPv6, ip6(me.IP6, other.IP6, 17, udp(547, 546)))),
-		frame("a router advertisement from its global address", "ra", me.to(other, typeIPv6, advert(me.IP6))),
+			me.frameTo(other, typeIPv6, ip6(me.IP6, other.IP6, 17, udp(547, 546)))),
+		frame("a router advertisement from its global address", "ra", me.frameTo(other, typeIPv6, routerAdvert(me.IP6))),
 		frame("another's IPv6", "ip",
-			me.to(gateway, typeIPv6, ip6(other.IP6, gateway.IP6, 17, udp(9, 9)))),
+			me.frameTo(gateway, typeIPv6, ip6(other.IP6, gateway.IP6, 17, udp(9, 9)))),
 		frame("the gateway's IPv6", "ip",
-			me.to(other, typeIPv6, ip6(gateway.IP6, other.IP6, 17, udp(9, 9)))),
+			me.frameTo(other, typeIPv6, ip6(gateway.IP6, other.IP6, 17, udp(9, 9)))),
 		frame("another's echo request", "ip",
-			me.to(gateway, typeIPv6, ip6(other.IP6, gateway.IP6, 58, icmp(128, make([]byte, 4))))),
-		frame("a solicitation", "", me.to(other, typeIPv6, solicit(me.IP6, other.IP6, mine))),
+			me.frameTo(gateway, typeIPv6, ip6(other.IP6, gateway.IP6, 58, icmp(128, make([]byte, 4))))),
+		frame("a solicitation", "", me.frameTo(other, typeIPv6, neighborSolicit(me.IP6, other.IP6, mine))),
 		frame("a solicitation without options", "",
-			me.to(other, typeIPv6, solicit(me.IP6, other.IP6, nil))),
+			me.frameTo(other, typeIPv6, neighborSolicit(me.IP6, other.IP6, nil))),
 		frame("DAD for its address", "",
-			me.to(other, typeIPv6, solicit(netip.IPv6Unspecified(), me.IP6, nil))),
+			me.frameTo(other, typeIPv6, neighborSolicit(netip.IPv6Unspecified(), me.IP6, nil))),
 		frame("DAD for the gateway's address", "nd",
-			me.to(other, typeIPv6, solicit(netip.IPv6Unspecified(), gateway.IP6, nil))),
+			me.frameTo(other, typeIPv6, neighborSolicit(netip.IPv6Unspecified(), gateway.IP6, nil))),
 		frame("another's MAC in a solicitation", "nd",
-			me.to(other, typeIPv6, solicit(me.IP6, other.IP6, theirs))),
-		frame("another's MAC behind an option", "nd", me.to(other, typeIPv6,
-			solicit(me.IP6, other.IP6, append(option(14, make([]byte, 6)), theirs...)))),
+			me.frameTo(other, typeIPv6, neighborSolicit(me.IP6, other.IP6, theirs))),
+		frame("another's MAC behind an option", "nd", me.frameTo(other, typeIPv6,
+			neighborSolicit(me.IP6, other.IP6, append(option(14, make([]byte, 6)), theirs...)))),
 		frame("another's solicitation", "nd",
-			me.to(other, typeIPv6, solicit(gateway.IP6, other.IP6, mine))),
+			me.frameTo(other, typeIPv6, neighborSolicit(gateway.IP6, other.IP6, mine))),
 		frame("an answer", "",
-			me.to(other, typeIPv6, advertise(me.IP6, me.IP6, option(2, me.MAC)))),
+			me.frameTo(other, typeIPv6, neighborAdvert(me.IP6, me.IP6, option(2, me.MAC)))),
 		frame("a neighbour advertisement without options", "",
-			me.to(other, typeIPv6, advertise(me.IP6, me.IP6, nil))),
+			me.frameTo(other, typeIPv6, neighborAdvert(me.IP6, me.IP6, nil))),
 		frame("a neighbour advertisement for its link-local address", "",
-			me.to(other, typeIPv6, advertise(me.local(), me.local(), option(2, me.MAC)))),
+			me.frameTo(other, typeIPv6, neighborAdvert(me.linkLocal(), me.linkLocal(), option(2, me.MAC)))),
 		frame("a neighbour advertisement for the gateway", "nd",
-			me.to(other, typeIPv6, advertise(me.IP6, gateway.IP6, option(2, me.MAC)))),
+			me.frameTo(other, typeIPv6, neighborAdvert(me.IP6, gateway.IP6, option(2, me.MAC)))),
 		frame("a neighbour advertisement from the gateway's address", "nd",
-			me.to(other, typeIPv6, advertise(gateway.IP6, gateway.IP6, option(2, me.MAC)))),
+			me.frameTo(other, typeIPv6, neighborAdvert(gateway.IP6, gateway.IP6, option(2, me.MAC)))),
 		frame("a neighbour advertisement with a spoofed MAC", "nd",
-			me.to(other, typeIPv6, advertise(me.IP6, me.IP6, option(2, gateway.MAC)))),
-		frame("a fragmented neighbour advertisement", "nd", me.to(other, typeIPv6, ip6(me.IP6, other.IP6, 44,
-			append([]byte{58, 0, 0, 1, 0, 0, 0, 1}, advertise(me.IP6, me.IP6, nil)[40:]...)))),
+			me.frameTo(other, typeIPv6, neighborAdvert(me.IP6, me.IP6, option(2, gateway.MAC)))),
+		frame("a fragmented neighbour advertisement", "nd", me.frameTo(other, typeIPv6, ip6(me.IP6, other.IP6, 44,
+			append([]byte{58, 0, 0, 1, 0, 0, 0, 1}, neighborAdvert(me.IP6, me.IP6, nil)[40:]...)))),
 	}
 }
 
@@ -214,18 +214,18 @@ const (
 
 var allNodes = netip.MustParseAddr("ff02::1")
 
-// local returns the link-local address derived from the MAC.
-func (s Station) local() netip.Addr {
+// linkLocal returns the link-local address derived from the MAC.
+func (s Station) linkLocal() netip.Addr {
 	m := s.MAC
 	return netip.AddrFrom16([16]byte{
 		0xfe, 0x80, 8: m[0] ^ 2, m[1], m[2], 0xff, 0xfe, m[3], m[4], m[5],
 	})
 }
 
-// as returns a copy of the station with another MAC.
-func (s Station) as(mac net.HardwareAddr) Station { s.MAC = mac; return s }
+// withMAC returns a copy of the station with another MAC.
+func (s Station) withMAC(mac net.HardwareAddr) Station { s.MAC = mac; return s }
 
-func (s Station) to(other Station, etherType uint16, payload []byte) []byte {
+func (s Station) frameTo(other Station, etherType uint16, payload []byte) []byte {
 	return append(binary.BigEndian.AppendUint16(slices.Concat(other.MAC, s.MAC), etherType),
 		payload...)
 }
@@ -250,8 +250,8 @@ func fragment4(packet []byte) []byte {
 	return packet
 }
 
-// label sets part of the flow label, which nf_tables may mistake for a port.
-func label(v uint16, packet []byte) []byte {
+// withFlowLabel sets part of the flow label, which nf_tables may mistake for a port.
+func withFlowLabel(v uint16, packet []byte) []byte {
 	binary.BigEndian.PutUint16(packet[2:], v)
 	return packet
 }
@@ -267,14 +267,14 @@ func icmp(kind byte, parts ...[]byte) []byte {
 
 func option(kind byte, value []byte) []byte { return append([]byte{kind, 1}, value...) }
 
-func solicit(src, target netip.Addr, options []byte) []byte {
+func neighborSolicit(src, target netip.Addr, options []byte) []byte {
 	return ip6(src, allNodes, 58, icmp(135, make([]byte, 4), target.AsSlice(), options))
 }
 
-func advertise(src, target netip.Addr, options []byte) []byte {
+func neighborAdvert(src, target netip.Addr, options []byte) []byte {
 	return ip6(src, allNodes, 58, icmp(136, []byte{0x60, 0, 0, 0}, target.AsSlice(), options))
 }
 
-func advert(src netip.Addr) []byte {
+func routerAdvert(src netip.Addr) []byte {
 	return ip6(src, allNodes, 58, icmp(134, []byte{64, 0, 7, 8, 0, 0, 0, 0, 0, 0, 0, 0}))
 }

@@ -12,35 +12,35 @@ import (
 
 // faults are the switch's drop rules. Each change rewrites the whole nftables table.
 type faults struct {
-	cuts []cut
-	loss map[string]int // percentage by port, in each direction
+	drops []dropRule
+	loss  map[string]int // percentage by port, in each direction
 }
 
-type cut struct {
+type dropRule struct {
 	from, to []string // ports
-	what     string   // an nft match; "" matches everything
+	match    string   // an nft match; "" matches everything
 }
 
 // Partition drops all traffic between two groups of hosts, in addition to existing faults. Their
 // links stay up.
 func (l *Lab) Partition(a, b []*Host) error {
 	return l.fault(func(f *faults) {
-		f.cuts = append(f.cuts, cut{from: ports(a), to: ports(b)},
-			cut{from: ports(b), to: ports(a)})
+		f.drops = append(f.drops, dropRule{from: ports(a), to: ports(b)},
+			dropRule{from: ports(b), to: ports(a)})
 	})
 }
 
 // PartitionOneWay drops traffic in one direction only.
 func (l *Lab) PartitionOneWay(from, to []*Host) error {
 	return l.fault(func(f *faults) {
-		f.cuts = append(f.cuts, cut{from: ports(from), to: ports(to)})
+		f.drops = append(f.drops, dropRule{from: ports(from), to: ports(to)})
 	})
 }
 
 // ClosePort drops traffic from some hosts to a UDP port of others, like a firewall between them.
 func (l *Lab) ClosePort(port int, from, to []*Host) error {
 	return l.fault(func(f *faults) {
-		f.cuts = append(f.cuts, cut{ports(from), ports(to), fmt.Sprintf("udp dport %d ", port)})
+		f.drops = append(f.drops, dropRule{ports(from), ports(to), fmt.Sprintf("udp dport %d ", port)})
 	})
 }
 
@@ -58,7 +58,7 @@ func (l *Lab) Loss(h *Host, percent int) error {
 }
 
 // EndPartitions removes all partitions. Unlike Heal, it does not start a process for each host.
-func (l *Lab) EndPartitions() error { return l.fault(func(f *faults) { f.cuts = nil }) }
+func (l *Lab) EndPartitions() error { return l.fault(func(f *faults) { f.drops = nil }) }
 
 // Heal removes all partitions and packet loss, and reconnects all hosts.
 func (l *Lab) Heal() error {
@@ -107,7 +107,7 @@ func (l *Lab) fault(change func(*faults)) error {
 	defer l.mu.Unlock()
 	change(&l.faults)
 	rules := l.faults.rules()
-	return inNetNS(l.sw, func() error { return feed(rules, "nft", "-f", "-") })
+	return inNetNS(l.sw, func() error { return runWithStdin(rules, "nft", "-f", "-") })
 }
 
 // rules returns the nft script that replaces the switch's table.
@@ -115,8 +115,8 @@ func (f faults) rules() string {
 	var b strings.Builder
 	b.WriteString("table bridge faults\ndelete table bridge faults\ntable bridge faults {\nchain forward {\n")
 	b.WriteString("type filter hook forward priority 0; policy accept;\n")
-	for _, c := range f.cuts {
-		fmt.Fprintf(&b, "iifname %s oifname %s %scounter drop\n", set(c.from), set(c.to), c.what)
+	for _, c := range f.drops {
+		fmt.Fprintf(&b, "iifname %s oifname %s %scounter drop\n", set(c.from), set(c.to), c.match)
 	}
 	for port, p := range f.loss {
 		chance := fmt.Sprintf("numgen random mod 100 < %d", p)

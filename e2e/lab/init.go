@@ -112,7 +112,7 @@ func (s *supervisor) handle(r request, fds []int) {
 		if c.pid != 0 {
 			_ = unix.Kill(pid, r.Signal)
 		} else if c.final {
-			s.forget(c, event{ID: c.ID, What: exited}) // between two restarts
+			s.remove(c, event{ID: c.ID, What: exited}) // between two restarts
 		}
 		return
 	}
@@ -123,7 +123,7 @@ func (s *supervisor) handle(r request, fds []int) {
 	}
 	s.procs[r.ID] = c
 	if err := s.startChild(c); err != nil {
-		s.forget(c, event{ID: r.ID, What: failed, Err: err.Error()})
+		s.remove(c, event{ID: r.ID, What: failed, Err: err.Error()})
 	}
 }
 
@@ -208,14 +208,14 @@ func (s *supervisor) reap() {
 		}
 		for _, c := range s.procs {
 			if c.pid == pid {
-				s.ended(c, st)
+				s.handleExit(c, st)
 				break
 			}
 		}
 	}
 }
 
-func (s *supervisor) ended(c *child, st unix.WaitStatus) {
+func (s *supervisor) handleExit(c *child, st unix.WaitStatus) {
 	c.pid = 0
 	if c.Restart > 0 && !c.final {
 		time.AfterFunc(c.Restart, func() {
@@ -225,7 +225,7 @@ func (s *supervisor) ended(c *child, st unix.WaitStatus) {
 				return
 			}
 			if err := s.startChild(c); err != nil {
-				s.forget(c, event{ID: c.ID, What: failed, Err: err.Error()})
+				s.remove(c, event{ID: c.ID, What: failed, Err: err.Error()})
 			}
 		})
 		return
@@ -234,10 +234,10 @@ func (s *supervisor) ended(c *child, st unix.WaitStatus) {
 	if st.Signaled() {
 		e.Code, e.Signal = 128+int(st.Signal()), st.Signal()
 	}
-	s.forget(c, e)
+	s.remove(c, e)
 }
 
-func (s *supervisor) forget(c *child, e event) {
+func (s *supervisor) remove(c *child, e event) {
 	delete(s.procs, c.ID)
 	for _, f := range c.closers {
 		f()

@@ -201,7 +201,7 @@ func (l *Lab) wire(cfg Config) error {
 	if err := ipBatch(l.sw, b.String()); err != nil {
 		return fmt.Errorf("failed to create the switch: %w", err)
 	}
-	if err := inNetNS(l.sw, noFilter); err != nil {
+	if err := inNetNS(l.sw, disableBridgeNetfilter); err != nil {
 		return fmt.Errorf("failed to configure the switch: %w", err)
 	}
 	for _, h := range l.hosts {
@@ -216,9 +216,9 @@ func (l *Lab) wire(cfg Config) error {
 	return nil
 }
 
-// noFilter stops the kernel from passing bridged frames to iptables, which a real switch does not
-// do and which would slow all traffic. The files do not exist without br_netfilter.
-func noFilter() error {
+// disableBridgeNetfilter stops the kernel from passing bridged frames to iptables, which a real
+// switch does not do and which would slow all traffic. The files do not exist without br_netfilter.
+func disableBridgeNetfilter() error {
 	files, err := filepath.Glob("/proc/sys/net/bridge/bridge-nf-call-*")
 	if err != nil {
 		return err
@@ -284,11 +284,11 @@ func onOwnThread(fn func() error) error {
 
 // ipBatch runs a batch of ip(8) commands in a network namespace.
 func ipBatch(ns *os.File, lines string) error {
-	return inNetNS(ns, func() error { return feed(lines, "ip", "-batch", "-") })
+	return inNetNS(ns, func() error { return runWithStdin(lines, "ip", "-batch", "-") })
 }
 
-// feed runs a program outside the hosts with input as its standard input.
-func feed(input, prog string, args ...string) error {
+// runWithStdin runs a program outside the hosts with input as its standard input.
+func runWithStdin(input, prog string, args ...string) error {
 	cmd := exec.Command(prog, args...)
 	cmd.Stdin = strings.NewReader(input)
 	if out, err := cmd.CombinedOutput(); err != nil {

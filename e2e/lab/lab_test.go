@@ -111,7 +111,7 @@ func TestHostEnvironment(t *testing.T) {
 	}
 }
 
-func TestNamespacesOfWorkloadsStayInTheirHost(t *testing.T) {
+func TestWorkloadNamespacesArePrivateToHost(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, lab.Config{Hosts: 2})
 	for _, h := range l.Hosts() {
@@ -155,7 +155,7 @@ func TestCommandExitStatus(t *testing.T) {
 	}
 }
 
-func TestFaultsAtTheSwitch(t *testing.T) {
+func TestSwitchFaults(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, lab.Config{Hosts: 3})
 	h := func(i int) *lab.Host { return l.Host(i) }
@@ -210,7 +210,7 @@ func TestFaultsAtTheSwitch(t *testing.T) {
 
 	must(l.SetMTU(h(2), 1400))
 	if s, _ := h(2).Output(t.Context(), "cat", "/sys/class/net/eth0/mtu"); s != "1400\n" {
-		t.Errorf("MTU is %q", s)
+		t.Errorf("MTU = %q, want 1400", s)
 	}
 	old := h(3).Addr()
 	must(l.SetAddr(h(3), netip.MustParseAddr("192.168.77.103")))
@@ -288,7 +288,7 @@ func TestDaemonLifecycle(t *testing.T) {
 	}
 	must(h.StartDaemon("serve"))
 	if rss, err := h.RSS(); err != nil || rss < 1<<20 {
-		t.Errorf("RSS is %d, %v", rss, err)
+		t.Errorf("RSS = %d, %v; want at least 1 MiB", rss, err)
 	}
 	must(h.PauseDaemon())
 	must(h.ContinueDaemon())

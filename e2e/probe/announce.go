@@ -28,7 +28,7 @@ func announce(args []string) error {
 		if err != nil {
 			return err
 		}
-		if err := unix.Sendto(fd, frames.Taken(link.HardwareAddr, ip), 0, &unix.SockaddrLinklayer{
+		if err := unix.Sendto(fd, frames.Announcement(link.HardwareAddr, ip), 0, &unix.SockaddrLinklayer{
 			Ifindex: link.Index, Halen: 6,
 		}); err != nil {
 			return fmt.Errorf("failed to announce %s: %w", ip, err)

@@ -27,7 +27,7 @@ type CanaryWorkload struct {
 	To               []netip.Addr
 }
 
-// CanaryResult is the result for one Cage. Own counts received frames marked with the cage's own
+// CanaryResult is the result for one workload. Own counts received frames marked with its own
 // network, and Foreign those marked with other networks, by network.
 type CanaryResult struct {
 	CanaryWorkload
@@ -36,29 +36,29 @@ type CanaryResult struct {
 }
 
 const (
-	canaryPort  = 7979
-	canaryEvery = 20 * time.Millisecond
+	canaryPort     = 7979
+	canaryInterval = 20 * time.Millisecond
 )
 
 var canaryText = regexp.MustCompile(`heddle-canary<([^>]*)>`)
 
-// canary CAGES: tests isolation between networks. In each Cage of the JSON list, it sends packets
-// marked with the network's name and counts the marks on received frames, until SIGINT. It prints a
-// line once all sockets are listening, and finally a JSON list of Sung.
+// canary WORKLOADS: tests isolation between networks. From each CanaryWorkload of the JSON list, it
+// sends packets marked with the network's name and counts the marks on received frames, until
+// SIGINT. It prints a line once all sockets are listening, and finally a JSON list of CanaryResult.
 func canary(args []string) error {
 	if len(args) != 1 {
-		return errors.New("usage: canary CAGES")
+		return errors.New("usage: canary WORKLOADS")
 	}
-	var cages []CanaryWorkload
-	if err := json.Unmarshal([]byte(args[0]), &cages); err != nil {
+	var workloads []CanaryWorkload
+	if err := json.Unmarshal([]byte(args[0]), &workloads); err != nil {
 		return err
 	}
 	stop, cancel := signal.NotifyContext(context.Background(), unix.SIGINT, unix.SIGTERM)
 	defer cancel()
-	results := make([]CanaryResult, len(cages))
-	errs := make([]error, len(cages))
+	results := make([]CanaryResult, len(workloads))
+	errs := make([]error, len(workloads))
 	var all sync.WaitGroup
-	for i, c := range cages {
+	for i, c := range workloads {
 		results[i] = CanaryResult{CanaryWorkload: c, Foreign: map[string]int{}}
 		sock, senders, err := c.open()
 		if err != nil {
@@ -66,8 +66,8 @@ func canary(args []string) error {
 		}
 		all.Go(func() { sendCanaries(stop, c, senders) })
 		all.Go(func() {
-			errs[i] = sock.each(stop, func(frame []byte, leaves bool) {
-				if !leaves {
+			errs[i] = sock.each(stop, func(frame []byte, outgoing bool) {
+				if !outgoing {
 					results[i].count(frame)
 				}
 			})
@@ -89,9 +89,9 @@ func (s *CanaryResult) count(frame []byte) {
 	}
 }
 
-// open opens a packet socket and one UDP socket per address family in the cage's namespace. The key
-// of senders is true for IPv4.
-func (c CanaryWorkload) open() (sock packets, senders map[bool]net.PacketConn, err error) {
+// open opens a packet socket and one UDP socket per address family in the workload's namespace. The
+// key of senders is true for IPv4.
+func (c CanaryWorkload) open() (sock packetSocket, senders map[bool]net.PacketConn, err error) {
 	senders = map[bool]net.PacketConn{}
 	done := make(chan struct{})
 	go func() {
@@ -105,7 +105,7 @@ func (c CanaryWorkload) open() (sock packets, senders map[bool]net.PacketConn, e
 		if err = unix.Setns(int(f.Fd()), unix.CLONE_NEWNET); err != nil {
 			return
 		}
-		if sock, err = openPackets(c.Dev); err != nil {
+		if sock, err = openPacketSocket(c.Dev); err != nil {
 			return
 		}
 		bound := net.ListenConfig{Control: func(_, _ string, raw syscall.RawConn) (err error) {
@@ -126,7 +126,7 @@ func (c CanaryWorkload) open() (sock packets, senders map[bool]net.PacketConn, e
 
 func sendCanaries(stop context.Context, c CanaryWorkload, senders map[bool]net.PacketConn) {
 	text := []byte("heddle-canary<" + c.Network + ">")
-	tick := time.NewTicker(canaryEvery)
+	tick := time.NewTicker(canaryInterval)
 	defer tick.Stop()
 	for {
 		for _, to := range c.To {

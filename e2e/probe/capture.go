@@ -25,7 +25,7 @@ type CaptureResult struct {
 }
 
 // capture [-dev eth0] -find TEXT: inspects all frames on a link until SIGINT. It prints a line once
-// it has started, and finally a Captured as JSON.
+// it has started, and finally a CaptureResult as JSON.
 func capture(args []string) error {
 	f := flag.NewFlagSet("capture", flag.ExitOnError)
 	dev := f.String("dev", "eth0", "link")
@@ -33,7 +33,7 @@ func capture(args []string) error {
 	_ = f.Parse(args)
 	stop, cancel := signal.NotifyContext(context.Background(), unix.SIGINT, unix.SIGTERM)
 	defer cancel()
-	s, err := openPackets(*dev)
+	s, err := openPacketSocket(*dev)
 	if err != nil {
 		return err
 	}
@@ -58,17 +58,17 @@ func capture(args []string) error {
 	return json.NewEncoder(os.Stdout).Encode(c)
 }
 
-// packets is a packet socket bound to a link.
-type packets struct{ fd int }
+// packetSocket is a packet socket bound to a link.
+type packetSocket struct{ fd int }
 
-func openPackets(dev string) (packets, error) {
+func openPacketSocket(dev string) (packetSocket, error) {
 	link, err := net.InterfaceByName(dev)
 	if err != nil {
-		return packets{}, err
+		return packetSocket{}, err
 	}
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0) // receives nothing until bound
 	if err != nil {
-		return packets{}, err
+		return packetSocket{}, err
 	}
 	err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 64<<20)
 	if err == nil {
@@ -79,12 +79,12 @@ func openPackets(dev string) (packets, error) {
 		all := binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, unix.ETH_P_ALL))
 		err = unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: all, Ifindex: link.Index})
 	}
-	return packets{fd}, err
+	return packetSocket{fd}, err
 }
 
-// each calls fn for every frame, with leaves set for outgoing ones. After stop it drains the queue
-// for a limited time, because frames may keep arriving.
-func (p packets) each(stop context.Context, fn func(frame []byte, leaves bool)) error {
+// each calls fn for every frame, and tells it the direction. After stop it drains the queue for
+// a limited time, because frames may keep arriving.
+func (p packetSocket) each(stop context.Context, fn func(frame []byte, outgoing bool)) error {
 	buf := make([]byte, 1<<17)
 	var end time.Time
 	for {

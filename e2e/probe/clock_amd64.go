@@ -25,8 +25,8 @@ import (
 // first system call.
 
 func init() {
-	programs["clock"] = clock
-	programs["clockwork"] = clockwork
+	probes["clock"] = clock
+	probes["clockwork"] = clockwork
 }
 
 // clock FILE PROGRAM ARGUMENT...: executes a program with its clock offset by the number of seconds
@@ -36,20 +36,20 @@ func clock(args []string) error {
 	if err != nil {
 		return err
 	}
-	far := os.NewFile(uintptr(pair[1]), "clockwork")
+	childEnd := os.NewFile(uintptr(pair[1]), "clockwork")
 	line := Args("clockwork", args[0])
-	beside := exec.Command(line[0], line[1:]...)
-	beside.ExtraFiles, beside.SysProcAttr = []*os.File{far}, &syscall.SysProcAttr{Setsid: true}
-	if err := beside.Start(); err != nil {
+	helper := exec.Command(line[0], line[1:]...)
+	helper.ExtraFiles, helper.SysProcAttr = []*os.File{childEnd}, &syscall.SysProcAttr{Setsid: true}
+	if err := helper.Start(); err != nil {
 		return err
 	}
-	far.Close()
+	childEnd.Close()
 	path, err := exec.LookPath(args[1])
 	if err != nil {
 		return err
 	}
 	runtime.LockOSThread()
-	listener, err := listen()
+	listener, err := installSeccompFilter()
 	if err == nil {
 		err = unix.Sendmsg(pair[0], []byte{0}, unix.UnixRights(listener), nil, 0)
 	}
@@ -62,9 +62,9 @@ func clock(args []string) error {
 	return syscall.Exec(path, args[1:], os.Environ())
 }
 
-// listen installs a seccomp filter for clock_gettime(CLOCK_REALTIME) and for arch_prctl, a Go
-// program's first system call. It returns the notification descriptor.
-func listen() (fd int, err error) {
+// installSeccompFilter installs a seccomp filter for clock_gettime(CLOCK_REALTIME) and for
+// arch_prctl, a Go program's first system call. It returns the notification descriptor.
+func installSeccompFilter() (fd int, err error) {
 	const notify, setFilter, newListener = 0x7fc00000, 1, 1 << 3 // linux/seccomp.h
 	const allow = 0x7fff0000
 	program := []unix.SockFilter{
@@ -85,8 +85,8 @@ func listen() (fd int, err error) {
 	return int(n), nil
 }
 
-// notice and reply are struct seccomp_notif and struct seccomp_notif_resp.
-type notice struct {
+// seccompNotif and seccompResponse are struct seccomp_notif and struct seccomp_notif_resp.
+type seccompNotif struct {
 	id         uint64
 	pid, flags uint32
 	nr         int32
@@ -95,7 +95,7 @@ type notice struct {
 	args       [6]uint64
 }
 
-type reply struct {
+type seccompResponse struct {
 	id         uint64
 	value      int64
 	err, flags int32
@@ -104,7 +104,7 @@ type reply struct {
 // clockwork FILE: is the helper of clock. It handles intercepted calls until the program and all
 // its children have exited.
 func clockwork(args []string) error {
-	const goOn = 1
+	const flagContinue = 1
 	const receive, send = 0xc0502100, 0xc0182101 // SECCOMP_IOCTL_NOTIF_*
 	const from = 3
 	oob := make([]byte, unix.CmsgSpace(4))
@@ -127,7 +127,7 @@ func clockwork(args []string) error {
 		if _, err := unix.Poll(poll, -1); err == nil && poll[0].Revents&unix.POLLHUP != 0 {
 			return nil
 		}
-		var n notice
+		var n seccompNotif
 		_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fds[0]), receive,
 			uintptr(unsafe.Pointer(&n)))
 		if errno == unix.EINTR || errno == unix.ENOENT { // the caller was interrupted
@@ -136,23 +136,23 @@ func clockwork(args []string) error {
 		if errno != 0 {
 			return errno
 		}
-		r := reply{id: n.id}
+		r := seccompResponse{id: n.id}
 		if n.nr == unix.SYS_CLOCK_GETTIME {
 			err = writeTime(n, args[0])
 		} else {
 			err = hideVDSO(n.pid)
-			r.flags = goOn
+			r.flags = flagContinue
 		}
 		if err != nil {
 			fmt.Fprintln(os.Stderr, err)
-			r.flags = goOn
+			r.flags = flagContinue
 		}
 		_, _, _ = unix.Syscall(unix.SYS_IOCTL, uintptr(fds[0]), send, uintptr(unsafe.Pointer(&r)))
 	}
 }
 
 // writeTime writes the current time, plus the offset in file, to the caller's timespec.
-func writeTime(n notice, file string) error {
+func writeTime(n seccompNotif, file string) error {
 	b, err := os.ReadFile(file)
 	if err != nil {
 		return err
@@ -163,10 +163,10 @@ func writeTime(n notice, file string) error {
 	}
 	now := time.Now().Add(time.Duration(off) * time.Second)
 	out := binary.NativeEndian.AppendUint64(nil, uint64(now.Unix()))
-	return write(n.pid, n.args[1], binary.NativeEndian.AppendUint64(out, uint64(now.Nanosecond())))
+	return writeProcessMemory(n.pid, n.args[1], binary.NativeEndian.AppendUint64(out, uint64(now.Nanosecond())))
 }
 
-func write(pid uint32, at uint64, b []byte) error {
+func writeProcessMemory(pid uint32, at uint64, b []byte) error {
 	mem, err := os.OpenFile(fmt.Sprintf("/proc/%d/mem", pid), os.O_RDWR, 0)
 	if err != nil {
 		return err
@@ -179,7 +179,7 @@ func write(pid uint32, at uint64, b []byte) error {
 // hideVDSO clears the vDSO's address in a process's auxiliary vector (getauxval(3)).
 func hideVDSO(pid uint32) error {
 	dir := fmt.Sprintf("/proc/%d/", pid)
-	given, err := os.ReadFile(dir + "auxv")
+	auxv, err := os.ReadFile(dir + "auxv")
 	if err != nil {
 		return err
 	}
@@ -204,11 +204,11 @@ func hideVDSO(pid uint32) error {
 		if _, err := mem.ReadAt(stack, int64(begin)); err != nil {
 			return err
 		}
-		at := bytes.Index(stack, given[:64])
-		for i := 0; at >= 0 && i+16 <= len(given); i += 16 {
+		at := bytes.Index(stack, auxv[:64])
+		for i := 0; at >= 0 && i+16 <= len(auxv); i += 16 {
 			const sysinfoEHDR = 33
-			if binary.NativeEndian.Uint64(given[i:]) == sysinfoEHDR {
-				return write(pid, begin+uint64(at+i+8), make([]byte, 8))
+			if binary.NativeEndian.Uint64(auxv[i:]) == sysinfoEHDR {
+				return writeProcessMemory(pid, begin+uint64(at+i+8), make([]byte, 8))
 			}
 		}
 	}

@@ -25,14 +25,14 @@ func driver(args []string) error {
 		return err
 	}
 	fmt.Println("listening")
-	d, addrs := bridges{networks: map[string]driverRequest{}, endpoints: map[string]bool{}}, ipamDriver{
-		taken: map[string]bool{},
+	d, addrs := bridgeDriver{networks: map[string]driverRequest{}, endpoints: map[string]bool{}}, ipamDriver{
+		allocated: map[string]bool{},
 	}
 	return http.Serve(l,
 		http.HandlerFunc(func(
 			w http.ResponseWriter, r *http.Request,
 		) { //nolint:gosec // it lasts as long as a test
-			if method, is := strings.CutPrefix(r.URL.Path, "/IpamDriver."); is {
+			if method, ok := strings.CutPrefix(r.URL.Path, "/IpamDriver."); ok {
 				addrs.serve(w, r, method)
 				return
 			}
@@ -40,7 +40,7 @@ func driver(args []string) error {
 		}))
 }
 
-type bridges struct {
+type bridgeDriver struct {
 	mu        sync.Mutex
 	networks  map[string]driverRequest
 	endpoints map[string]bool
@@ -54,32 +54,32 @@ type driverRequest struct {
 	Interface                         struct{ Address, MacAddress string }
 }
 
-func (d *bridges) serve(w http.ResponseWriter, r *http.Request) {
+func (d *bridgeDriver) serve(w http.ResponseWriter, r *http.Request) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	var q driverRequest
 	_ = json.NewDecoder(r.Body).Decode(&q) // some requests have no body
 	method := strings.TrimPrefix(r.URL.Path, "/NetworkDriver.")
 	fmt.Println(method, q.EndpointID)
-	of := d.networks[q.NetworkID]
+	network := d.networks[q.NetworkID]
 	if method == "CreateNetwork" {
-		of = q
+		network = q
 	}
-	var answer any
+	var resp any
 	err := fmt.Errorf("%s is refused,\nas was asked", method)
-	if options, _ := of.Options["com.docker.network.generic"].(map[string]any); options["refuse"] !=
+	if options, _ := network.Options["com.docker.network.generic"].(map[string]any); options["refuse"] !=
 		method {
-		answer, err = d.do(method, q)
+		resp, err = d.do(method, q)
 	}
 	if err != nil {
-		answer = map[string]string{"Err": err.Error()}
+		resp = map[string]string{"Err": err.Error()}
 	}
-	_ = json.NewEncoder(w).Encode(answer)
+	_ = json.NewEncoder(w).Encode(resp)
 }
 
-func (d *bridges) do(method string, q driverRequest) (any, error) {
+func (d *bridgeDriver) do(method string, q driverRequest) (any, error) {
 	short := func(prefix, id string) string { return prefix + id[:min(len(id), 8)] }
-	bridge, near, far := short("tb", q.NetworkID), short("tn", q.EndpointID), short("tf",
+	bridge, bridgeSide, workloadSide := short("tb", q.NetworkID), short("tn", q.EndpointID), short("tf",
 		q.EndpointID)
 	_, known := d.networks[q.NetworkID]
 	none := struct{}{}
@@ -88,23 +88,23 @@ func (d *bridges) do(method string, q driverRequest) (any, error) {
 		return map[string][]string{"Implements": {"NetworkDriver", "IpamDriver"}}, nil
 	case "CreateNetwork":
 		d.networks[q.NetworkID] = q
-		return none, run("link add "+bridge+" type bridge",
+		return none, runIP("link add "+bridge+" type bridge",
 			"addr add "+q.IPv4Data[0].Gateway+" dev "+bridge, "link set "+bridge+" up")
 	case "DeleteNetwork":
 		delete(d.networks, q.NetworkID)
-		return none, run("link del " + bridge)
+		return none, runIP("link del " + bridge)
 	case "CreateEndpoint":
 		if !known || d.endpoints[q.EndpointID] {
 			return nil, fmt.Errorf("network known: %v, endpoint known: %v", known,
 				d.endpoints[q.EndpointID])
 		}
 		d.endpoints[q.EndpointID] = true
-		return none, run("link add "+near+" type veth peer name "+far,
-			"link set "+near+" master "+bridge+" up")
+		return none, runIP("link add "+bridgeSide+" type veth peer name "+workloadSide,
+			"link set "+bridgeSide+" master "+bridge+" up")
 	case "Join":
 		gateway, _, _ := strings.Cut(d.networks[q.NetworkID].IPv4Data[0].Gateway, "/")
 		return map[string]any{
-			"InterfaceName": map[string]string{"SrcName": far, "DstPrefix": "tst"},
+			"InterfaceName": map[string]string{"SrcName": workloadSide, "DstPrefix": "tst"},
 			"Gateway":       gateway,
 			"StaticRoutes":  []map[string]any{{"Destination": "198.51.100.0/24", "RouteType": 1}},
 		}, nil
@@ -115,14 +115,14 @@ func (d *bridges) do(method string, q driverRequest) (any, error) {
 			return nil, errors.New("there is no such endpoint")
 		}
 		delete(d.endpoints, q.EndpointID)
-		_ = run("link del " + near) // it may have been removed with its namespace
+		_ = runIP("link del " + bridgeSide) // it may have been removed with its namespace
 		return none, nil
 	}
 	return nil, fmt.Errorf("%s is unknown", method)
 }
 
-// run runs ip(8) once for each line.
-func run(lines ...string) error {
+// runIP runs ip(8) once for each line.
+func runIP(lines ...string) error {
 	for _, l := range lines {
 		if out, err := exec.Command("ip", strings.Fields(l)...).CombinedOutput(); err != nil {
 			return fmt.Errorf("ip %s: %w: %s", l, err, out)

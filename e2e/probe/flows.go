@@ -22,9 +22,9 @@ func flows(args []string) error {
 		return err
 	}
 	if want == 0 {
-		const forget = 2 // IPCTNL_MSG_CT_DELETE
-		return sendBatches(unix.NETLINK_NETFILTER, 1, func(uint32) object {
-			return object{unix.NFNL_SUBSYS_CTNETLINK<<8 | forget, []byte{unix.AF_INET, 0, 0, 0}}
+		const ctDelete = 2 // IPCTNL_MSG_CT_DELETE
+		return sendBatches(unix.NETLINK_NETFILTER, 1, func(uint32) netlinkRequest {
+			return netlinkRequest{unix.NFNL_SUBSYS_CTNETLINK<<8 | ctDelete, []byte{unix.AF_INET, 0, 0, 0}}
 		})
 	}
 	return sendBatches(unix.NETLINK_NETFILTER, want, newFlow)
@@ -40,24 +40,24 @@ func neighbors(args []string) error {
 	if err != nil {
 		return err
 	}
-	return sendBatches(unix.NETLINK_ROUTE, want, func(n uint32) object {
+	return sendBatches(unix.NETLINK_ROUTE, want, func(n uint32) netlinkRequest {
 		const address, mac = 1, 2 // NDA_DST, NDA_LLADDR
 		b := binary.NativeEndian.AppendUint32([]byte{unix.AF_INET, 0, 0, 0}, uint32(link.Index))
 		b = append(binary.NativeEndian.AppendUint16(b, unix.NUD_STALE), 0, 0)
 		b = append(b, attribute(address, binary.BigEndian.AppendUint32(nil, 198<<24|18<<16+n))...)
-		return object{unix.RTM_NEWNEIGH, append(b, attribute(mac, []byte{2, 0, 0, 0, 0, 1})...)}
+		return netlinkRequest{unix.RTM_NEWNEIGH, append(b, attribute(mac, []byte{2, 0, 0, 0, 0, 1})...)}
 	})
 }
 
-// object is a netlink(7) request without its header.
-type object struct {
+// netlinkRequest is a netlink(7) request without its header.
+type netlinkRequest struct {
 	typ  uint16
 	body []byte
 }
 
 // sendBatches sends want requests in batches. It stops early without an error if the kernel's table
 // is full.
-func sendBatches(protocol, want int, request func(n uint32) object) error {
+func sendBatches(protocol, want int, request func(n uint32) netlinkRequest) error {
 	const batch = 500
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, protocol)
 	if err != nil {
@@ -126,7 +126,7 @@ func attribute(typ uint16, values ...[]byte) []byte {
 
 // newFlow returns the request that creates the nth conntrack entry
 // (linux/netfilter/nfnetlink_conntrack.h).
-func newFlow(n uint32) object {
+func newFlow(n uint32) netlinkRequest {
 	const ( // attributes
 		orig, reply, status, timeout  = 1, 2, 3, 7
 		addrs, proto, src, dst        = 1, 2, 1, 2
@@ -134,16 +134,16 @@ func newFlow(n uint32) object {
 		seenReply, assured, confirmed = 1 << 1, 1 << 2, 1 << 3
 	)
 	from, to := []byte{198, 18, 0, 1}, binary.BigEndian.AppendUint32(nil, 198<<24|19<<16|n>>12)
-	near, far := binary.BigEndian.AppendUint16(nil, uint16(20000+n&0xfff)), []byte{0, 9}
-	tuple := func(typ uint16, from, to, near, far []byte) []byte {
+	sport, dport := binary.BigEndian.AppendUint16(nil, uint16(20000+n&0xfff)), []byte{0, 9}
+	tuple := func(typ uint16, from, to, sport, dport []byte) []byte {
 		return attribute(typ|unix.NLA_F_NESTED,
 			attribute(addrs|unix.NLA_F_NESTED, attribute(src, from), attribute(dst, to)),
 			attribute(proto|unix.NLA_F_NESTED, attribute(number, []byte{unix.IPPROTO_UDP}),
-				attribute(srcPort, near), attribute(dstPort, far)))
+				attribute(srcPort, sport), attribute(dstPort, dport)))
 	}
-	return object{unix.NFNL_SUBSYS_CTNETLINK << 8, slices.Concat(
+	return netlinkRequest{unix.NFNL_SUBSYS_CTNETLINK << 8, slices.Concat(
 		[]byte{unix.AF_INET, 0, 0, 0},
-		tuple(orig, from, to, near, far), tuple(reply, to, from, far, near),
+		tuple(orig, from, to, sport, dport), tuple(reply, to, from, dport, sport),
 		attribute(status, []byte{0, 0, 0, seenReply | assured | confirmed}),
 		attribute(timeout, []byte{0, 0, 2, 88}), // ten minutes
 	)}

@@ -71,8 +71,8 @@ type GreetResult struct {
 }
 
 // greet [-proto tcp] [-n 100] [-every 0] [-timeout 2s] [-keep] [-until NAME] ADDR:PORT: sends
-// requests to an answer probe and prints a Greeted as JSON. Each request uses a new connection or
-// UDP flow unless -keep is set.
+// requests to an answer probe and prints a GreetResult as JSON. Each request uses a new connection
+// or UDP flow unless -keep is set.
 func greet(args []string) error {
 	f := flag.NewFlagSet("greet", flag.ExitOnError)
 	proto := f.String("proto", "tcp", "tcp or udp")
@@ -97,7 +97,7 @@ func greet(args []string) error {
 			if !*keep {
 				defer func() { c.Close(); c = nil }()
 			}
-			by, from, err := once(c, *timeout)
+			by, from, err := greetOnce(c, *timeout)
 			if err == nil {
 				out.By[by]++
 				out.From[from]++
@@ -116,8 +116,8 @@ func greet(args []string) error {
 	return json.NewEncoder(os.Stdout).Encode(out)
 }
 
-// once sends one request and returns the server's name and the client address that it saw.
-func once(c net.Conn, timeout time.Duration) (by, from string, err error) {
+// greetOnce sends one request and returns the server's name and the client address that it saw.
+func greetOnce(c net.Conn, timeout time.Duration) (by, from string, err error) {
 	_ = c.SetDeadline(time.Now().Add(timeout))
 	if _, err := c.Write([]byte("?")); err != nil {
 		return "", "", err

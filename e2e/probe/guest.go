@@ -24,9 +24,9 @@ func guest(args []string) error {
 	f := flag.NewFlagSet("guest", flag.ExitOnError)
 	single, user := f.Bool("single", false, "open one queue"), f.Int("user", 0, "user ID to attach to the tap as")
 	_ = f.Parse(args)
-	var card int
+	var nic int
 	if err := lab.InNetNS(f.Arg(1), func() (err error) {
-		card, err = OpenTap(f.Arg(2), 0)
+		nic, err = OpenTap(f.Arg(2), 0)
 		return err
 	}); err != nil {
 		return err
@@ -44,8 +44,8 @@ func guest(args []string) error {
 	}
 	fmt.Println("running")
 	ended := make(chan error, 2)
-	go func() { ended <- relayFrames(tap, card) }()
-	go func() { ended <- relayFrames(card, tap) }()
+	go func() { ended <- relayFrames(tap, nic) }()
+	go func() { ended <- relayFrames(nic, tap) }()
 	return <-ended
 }
 
@@ -93,7 +93,7 @@ func flood(args []string) error {
 		return err
 	}
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW, 0)
-	frame := frames.Taken(link.HardwareAddr, netip.MustParseAddr(args[1]))
+	frame := frames.Announcement(link.HardwareAddr, netip.MustParseAddr(args[1]))
 	for i := 0; i < FloodFrames && err == nil; i++ {
 		err = unix.Sendto(fd, frame, 0, &unix.SockaddrLinklayer{Ifindex: link.Index})
 	}

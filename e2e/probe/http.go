@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// bulk is the size of the response to /bulk.
-const bulk = 4 << 20
+// bulkSize is the size of the response to /bulk.
+const bulkSize = 4 << 20
 
 // serve [-port 80] [-text T]: responds to HTTP requests with the text and the client's address, and
 // to /bulk with 4 MiB, until it is killed. It prints a line once it is listening.
@@ -29,7 +29,7 @@ func serve(args []string) error {
 	fmt.Println("listening on port", *port)
 	return http.Serve(l, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/bulk" {
-			_, _ = w.Write(make([]byte, bulk))
+			_, _ = w.Write(make([]byte, bulkSize))
 			return
 		}
 		host, _, _ := net.SplitHostPort(r.RemoteAddr)

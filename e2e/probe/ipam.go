@@ -15,8 +15,8 @@ import (
 // ipamDriver allocates the lowest free address from .10 upwards, and .254 for a gateway. A pool's
 // ID is its subnet, so pools stay usable after a restart, which loses the allocations.
 type ipamDriver struct {
-	mu    sync.Mutex
-	taken map[string]bool // pools and addresses
+	mu        sync.Mutex
+	allocated map[string]bool // pools and addresses
 }
 
 type ipamRequest struct {
@@ -24,20 +24,20 @@ type ipamRequest struct {
 	Options                             map[string]string
 }
 
-func (l *ipamDriver) serve(w http.ResponseWriter, r *http.Request, method string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (d *ipamDriver) serve(w http.ResponseWriter, r *http.Request, method string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	var q ipamRequest
 	_ = json.NewDecoder(r.Body).Decode(&q) // some requests have no body
-	answer, err := l.do(method, q)
+	resp, err := d.do(method, q)
 	if err != nil {
-		answer = map[string]string{"Err": err.Error()}
+		resp = map[string]string{"Err": err.Error()}
 	}
-	fmt.Println(method+":"+cmp.Or(answer["Address"], q.Address), q.PoolID)
-	_ = json.NewEncoder(w).Encode(answer)
+	fmt.Println(method+":"+cmp.Or(resp["Address"], q.Address), q.PoolID)
+	_ = json.NewEncoder(w).Encode(resp)
 }
 
-func (l *ipamDriver) do(method string, q ipamRequest) (map[string]string, error) {
+func (d *ipamDriver) do(method string, q ipamRequest) (map[string]string, error) {
 	if q.Options["refuse"] == method {
 		return nil, fmt.Errorf("%s is refused,\nas was asked", method)
 	}
@@ -48,28 +48,28 @@ func (l *ipamDriver) do(method string, q ipamRequest) (map[string]string, error)
 		if q.Pool == "" {
 			q.Pool = "10.76.0.0/24"
 		}
-		if q.AddressSpace != "here" || l.taken[q.Pool] {
+		if q.AddressSpace != "here" || d.allocated[q.Pool] {
 			return nil, fmt.Errorf("%s is taken, or not in %q", q.Pool, q.AddressSpace)
 		}
-		l.taken[q.Pool] = true
+		d.allocated[q.Pool] = true
 		return map[string]string{"PoolID": q.Pool, "Pool": q.Pool}, nil
 	case "RequestAddress":
-		return l.address(q)
+		return d.address(q)
 	case "ReleaseAddress", "ReleasePool":
-		thing := q.Address
+		key := q.Address
 		if method == "ReleasePool" {
-			thing = q.PoolID
+			key = q.PoolID
 		}
-		if !l.taken[thing] {
-			return nil, fmt.Errorf("%q was not given", thing)
+		if !d.allocated[key] {
+			return nil, fmt.Errorf("%q was not given", key)
 		}
-		delete(l.taken, thing)
+		delete(d.allocated, key)
 		return nil, nil
 	}
 	return nil, fmt.Errorf("%s is unknown", method)
 }
 
-func (l *ipamDriver) address(q ipamRequest) (map[string]string, error) {
+func (d *ipamDriver) address(q ipamRequest) (map[string]string, error) {
 	pool, err := netip.ParsePrefix(q.PoolID)
 	if err != nil {
 		return nil, err
@@ -80,13 +80,13 @@ func (l *ipamDriver) address(q ipamRequest) (map[string]string, error) {
 			last = 254
 		}
 		first[3] = byte(last)
-		if a := netip.AddrFrom4(first).String(); !l.taken[a] {
+		if a := netip.AddrFrom4(first).String(); !d.allocated[a] {
 			q.Address = a
 		}
 	}
-	if q.Address == "" || l.taken[q.Address] {
+	if q.Address == "" || d.allocated[q.Address] {
 		return nil, errors.New("no such address is left")
 	}
-	l.taken[q.Address] = true
+	d.allocated[q.Address] = true
 	return map[string]string{"Address": fmt.Sprintf("%s/%d", q.Address, pool.Bits())}, nil
 }

@@ -46,7 +46,7 @@ func ask(args []string) error {
 	at, q := net.JoinHostPort(*server, "53"), new(dns.Msg).SetQuestion(dns.Fqdn(f.Arg(0)),
 		dns.StringToType[*kind])
 	if *every > 0 {
-		return askRepeatedly(at, q, *every, *wait)
+		return queryRepeatedly(at, q, *every, *wait)
 	}
 	c := dns.Client{Timeout: *wait}
 	if *tcp {
@@ -69,7 +69,7 @@ func formatReply(r *dns.Msg) string {
 	return strings.Join(append([]string{dns.RcodeToString[r.Rcode]}, all...), " ")
 }
 
-func askRepeatedly(at string, q *dns.Msg, every, wait time.Duration) error {
+func queryRepeatedly(at string, q *dns.Msg, every, wait time.Duration) error {
 	stop, cancel := signal.NotifyContext(context.Background(), unix.SIGINT, unix.SIGTERM)
 	defer cancel()
 	c, err := net.Dial("udp", at)
@@ -100,32 +100,32 @@ func askRepeatedly(at string, q *dns.Msg, every, wait time.Duration) error {
 			mu.Unlock()
 		}
 	}()
-	asked, tick := 0, time.NewTicker(every)
+	queries, tick := 0, time.NewTicker(every)
 	defer tick.Stop()
 	for ; stop.Err() == nil; <-tick.C {
-		q.Id = uint16(asked)
+		q.Id = uint16(queries)
 		raw, err := q.Pack()
 		if err != nil {
 			return err
 		}
-		asked++
+		queries++
 		mu.Lock()
 		sent[q.Id] = time.Now()
 		mu.Unlock()
 		_, _ = c.Write(raw)
 	}
-	open := func() int { mu.Lock(); defer mu.Unlock(); return len(sent) }
-	for end := time.Now().Add(wait); open() > 0 && time.Now().Before(end); {
+	pending := func() int { mu.Lock(); defer mu.Unlock(); return len(sent) }
+	for end := time.Now().Add(wait); pending() > 0 && time.Now().Before(end); {
 		time.Sleep(time.Millisecond)
 	}
 	mu.Lock()
 	defer mu.Unlock()
-	said := fmt.Sprintf("%d questions, %d without an answer, longest %s: %v", asked, len(sent),
+	summary := fmt.Sprintf("%d queries, %d unanswered, longest %s: %v", queries, len(sent),
 		longest.Round(time.Millisecond), answers)
 	if len(sent) > 0 || len(answers) != 1 || longest > wait {
-		return errors.New(said)
+		return errors.New(summary)
 	}
-	fmt.Println(said)
+	fmt.Println(summary)
 	return nil
 }
 
@@ -195,11 +195,11 @@ func load(args []string) error {
 			}
 		}
 	}()
-	asked := 0
+	queries := 0
 	for time.Since(start) < *length {
-		for due := int(time.Since(start).Seconds() * float64(*rate)); asked < due; asked++ {
-			binary.BigEndian.PutUint16(raw, uint16(asked))
-			sent[asked%ids].Store(int64(time.Since(start)))
+		for due := int(time.Since(start).Seconds() * float64(*rate)); queries < due; queries++ {
+			binary.BigEndian.PutUint16(raw, uint16(queries))
+			sent[queries%ids].Store(int64(time.Since(start)))
 			if _, err := c.Write(raw); err != nil {
 				return err
 			}
@@ -208,7 +208,7 @@ func load(args []string) error {
 	}
 	_ = c.SetReadDeadline(time.Now().Add(time.Second))
 	all := <-took
-	for range asked - len(all) {
+	for range queries - len(all) {
 		all = append(all, -1)
 	}
 	w := bufio.NewWriter(os.Stdout)

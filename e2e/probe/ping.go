@@ -32,7 +32,7 @@ func ping(args []string) error {
 	stop, cancel := signal.NotifyContext(context.Background(), unix.SIGINT, unix.SIGTERM)
 	defer cancel()
 	errs := make([]error, f.NArg())
-	said := make([]string, f.NArg())
+	summary := make([]string, f.NArg())
 	var all sync.WaitGroup
 	for i, arg := range f.Args() {
 		addr, err := netip.ParseAddr(arg)
@@ -46,14 +46,14 @@ func ping(args []string) error {
 		defer p.conn.Close()
 		all.Go(func() {
 			p.run(stop, *count, *interval, *wait)
-			said[i], errs[i] = p.report()
+			summary[i], errs[i] = p.report()
 			if f.NArg() > 1 {
-				said[i] = arg + ": " + said[i]
+				summary[i] = arg + ": " + summary[i]
 			}
 		})
 	}
 	all.Wait()
-	fmt.Print(strings.Join(said, ""))
+	fmt.Print(strings.Join(summary, ""))
 	return errors.Join(errs...)
 }
 
@@ -176,13 +176,13 @@ func (p *pinger) report() (string, error) {
 			p.sent[first].Format("15:04:05.000"), until.Sub(p.sent[first]).Round(time.Millisecond),
 			i-first+1)
 	}
-	said := fmt.Sprintf("sent %d, answered %d, longest gap %s\n%s", len(p.sent), got,
+	summary := fmt.Sprintf("sent %d, answered %d, longest gap %s\n%s", len(p.sent), got,
 		longest.Round(time.Millisecond), lines.String())
 	if got < len(p.sent) {
-		return said, fmt.Errorf("%s: %d of %d echo requests have no answer", p.addr,
+		return summary, fmt.Errorf("%s: %d of %d echo requests have no answer", p.addr,
 			len(p.sent)-got, len(p.sent))
 	}
-	return said, nil
+	return summary, nil
 }
 
 // checksum returns the Internet checksum (RFC 1071).

@@ -13,7 +13,7 @@ import (
 // and its arguments follow.
 const Command = "probe"
 
-var programs = map[string]func(args []string) error{
+var probes = map[string]func(args []string) error{
 	"serve":      serve,
 	"fetch":      fetch,
 	"ping":       ping,
@@ -57,7 +57,7 @@ func Main() {
 	if len(os.Args) < 3 || os.Args[1] != Command {
 		return
 	}
-	run := programs[os.Args[2]]
+	run := probes[os.Args[2]]
 	if run == nil {
 		fmt.Fprintf(os.Stderr, "unknown probe %q\n", os.Args[2])
 		os.Exit(2)

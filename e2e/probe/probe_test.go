@@ -24,7 +24,7 @@ func TestPingLoopback(t *testing.T) {
 		args := probe.Args("ping", "-c", "5", "-i", "1ms", addr)
 		out, err := exec.Command(args[0], args[1:]...).CombinedOutput()
 		if err != nil || !strings.HasPrefix(string(out), "sent 5, answered 5") {
-			t.Errorf("%s: %q, %v", addr, out, err)
+			t.Errorf("ping %s printed %q, %v; want 5 replies", addr, out, err)
 		}
 	}
 }
@@ -34,6 +34,6 @@ func TestAsAnotherUser(t *testing.T) {
 	args := probe.Args("as", "65534", "sh", "-c", "id -u; id -G; cat /etc/shadow")
 	out, err := exec.Command(args[0], args[1:]...).Output()
 	if e, ok := errors.AsType[*exec.ExitError](err); !ok || string(out) != "65534\n65534\n" {
-		t.Errorf("%q, %v", out, e)
+		t.Errorf("got output %q and error %v; want UID and GID 65534, and a failure to read /etc/shadow", out, e)
 	}
 }

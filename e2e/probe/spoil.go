@@ -9,20 +9,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// spoil NEAR FAR: emulates a NIC with broken checksum offload. It relays frames between two links,
-// but does not fill in the inner checksums of outgoing VXLAN packets.
+// spoil HOST_LINK WIRE_LINK: emulates a NIC with broken checksum offload. It relays frames between
+// two links, but does not fill in the inner checksums of outgoing VXLAN packets.
 func spoil(args []string) error {
-	near, err := openNIC(args[0])
+	hostSide, err := openNIC(args[0])
 	if err != nil {
 		return err
 	}
-	far, err := openNIC(args[1])
+	wireSide, err := openNIC(args[1])
 	if err != nil {
 		return err
 	}
 	ended := make(chan error, 2)
-	go func() { ended <- relayFiltered(near, far, breakOffload) }()
-	go func() { ended <- relayFiltered(far, near, func([]byte) bool { return true }) }()
+	go func() { ended <- relayFiltered(hostSide, wireSide, breakOffload) }()
+	go func() { ended <- relayFiltered(wireSide, hostSide, func([]byte) bool { return true }) }()
 	return <-ended
 }
 

@@ -19,8 +19,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// statesLimit bounds each step. It is only reached if packets are lost.
-const statesLimit = 15 * time.Second
+// statesTimeout bounds each step. It is only reached if packets are lost.
+const statesTimeout = 15 * time.Second
 
 // states -listen PORT: serves TCP and UDP until it is killed.
 //
@@ -61,14 +61,14 @@ func outcome(result string, err error) string {
 
 // A request is one of these bytes, followed by a token from rand.Text.
 const (
-	askEcho      = 'e'
-	askCount     = 'c' // read to the end, then send the number of bytes
-	askHalfClose = 'h' // close the sending side, then read to the end
-	askWait      = 'w' // acknowledge, then read to the end
-	askReport    = '?' // send the outcome of the h or w with the same token
-	askReset     = 'r'
-	askSource    = 's' // send the client's address, and close first
-	tokenLength  = 26
+	opEcho      = 'e'
+	opCount     = 'c' // read to the end, then send the number of bytes
+	opHalfClose = 'h' // close the sending side, then read to the end
+	opWait      = 'w' // acknowledge, then read to the end
+	opReport    = '?' // send the outcome of the h or w with the same token
+	opReset     = 'r'
+	opSource    = 's' // send the client's address, and close first
+	tokenLength = 26
 )
 
 func serveStates(port int) error {
@@ -118,21 +118,21 @@ func serveState(c *net.TCPConn, reports *sync.Map) {
 	entry, _ := reports.LoadOrStore(string(request[1:]), make(chan string, 1))
 	report := entry.(chan string)
 	switch request[0] {
-	case askEcho:
+	case opEcho:
 		_, _ = io.Copy(c, c)
-	case askCount:
+	case opCount:
 		fmt.Fprint(c, discard(c))
-	case askHalfClose:
+	case opHalfClose:
 		_ = c.CloseWrite()
 		report <- discard(c)
-	case askWait:
+	case opWait:
 		fmt.Fprint(c, ".")
 		report <- discard(c)
-	case askReport:
+	case opReport:
 		fmt.Fprint(c, <-report)
-	case askReset:
+	case opReset:
 		_ = c.SetLinger(0)
-	case askSource:
+	case opSource:
 		fmt.Fprint(c, c.RemoteAddr().(*net.TCPAddr).IP)
 	}
 }
@@ -149,16 +149,16 @@ func readText(c *net.TCPConn) (string, error) {
 
 // request connects, sends a request and runs fn.
 func request(
-	d net.Dialer, at netip.AddrPort, ask byte, token string, fn func(*net.TCPConn) (string, error),
+	d net.Dialer, at netip.AddrPort, op byte, token string, fn func(*net.TCPConn) (string, error),
 ) (string, error) {
-	d.Timeout = statesLimit
+	d.Timeout = statesTimeout
 	c, err := d.Dial("tcp", at.String())
 	if err != nil {
 		return "", err
 	}
 	defer c.Close()
-	_ = c.SetDeadline(time.Now().Add(statesLimit))
-	if _, err := fmt.Fprintf(c, "%c%s", ask, token); err != nil {
+	_ = c.SetDeadline(time.Now().Add(statesTimeout))
+	if _, err := fmt.Fprintf(c, "%c%s", op, token); err != nil {
 		return "", err
 	}
 	return fn(c.(*net.TCPConn))
@@ -166,21 +166,21 @@ func request(
 
 type stateScenario func(netip.AddrPort) (string, error)
 
-func seenByClient(ask byte, fn func(*net.TCPConn) (string, error)) stateScenario {
-	return func(at netip.AddrPort) (string, error) { return request(net.Dialer{}, at, ask, rand.Text(), fn) }
+func seenByClient(op byte, fn func(*net.TCPConn) (string, error)) stateScenario {
+	return func(at netip.AddrPort) (string, error) { return request(net.Dialer{}, at, op, rand.Text(), fn) }
 }
 
-func seenByServer(ask byte, fn func(*net.TCPConn) (string, error)) stateScenario {
+func seenByServer(op byte, fn func(*net.TCPConn) (string, error)) stateScenario {
 	return func(at netip.AddrPort) (string, error) {
 		token := rand.Text()
-		if _, err := request(net.Dialer{}, at, ask, token, fn); err != nil {
+		if _, err := request(net.Dialer{}, at, op, token, fn); err != nil {
 			return "", err
 		}
-		return request(net.Dialer{}, at, askReport, token, readText)
+		return request(net.Dialer{}, at, opReport, token, readText)
 	}
 }
 
-func echoes(c net.Conn, size int) (string, error) {
+func checkEcho(c net.Conn, size int) (string, error) {
 	sent, got := make([]byte, size), make([]byte, size)
 	_, _ = rand.Read(sent)
 	go func() { _, _ = c.Write(sent) }() // a failure shows in the read
@@ -198,9 +198,9 @@ func datagram(size int, portOffset uint16) stateScenario {
 		}
 		defer c.Close()
 		// The first large datagram may only teach either side the path MTU.
-		for end := time.Now().Add(statesLimit); ; {
+		for end := time.Now().Add(statesTimeout); ; {
 			_ = c.SetDeadline(time.Now().Add(time.Second))
-			result, err := echoes(c, size)
+			result, err := checkEcho(c, size)
 			if !os.IsTimeout(err) && !errors.Is(err, unix.EMSGSIZE) || time.Now().After(end) {
 				return result, err
 			}
@@ -214,8 +214,8 @@ func reuseTimeWait(at netip.AddrPort) (string, error) {
 	d := net.Dialer{LocalAddr: local, Control: func(_, _ string, c syscall.RawConn) error {
 		return c.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEADDR, 1) })
 	}}
-	for done, end := 0, time.Now().Add(statesLimit); done < 5; {
-		_, err := request(d, at, askSource, rand.Text(), func(c *net.TCPConn) (string, error) {
+	for done, end := 0, time.Now().Add(statesTimeout); done < 5; {
+		_, err := request(d, at, opSource, rand.Text(), func(c *net.TCPConn) (string, error) {
 			local.Port = c.LocalAddr().(*net.TCPAddr).Port
 			return readText(c)
 		})
@@ -232,14 +232,14 @@ func reuseTimeWait(at netip.AddrPort) (string, error) {
 }
 
 var stateScenarios = map[string]stateScenario{
-	"transfer": seenByClient(askEcho, func(c *net.TCPConn) (string, error) { return echoes(c, 1<<20) }),
-	"source":   seenByClient(askSource, readText),
-	"idle": seenByClient(askEcho, func(c *net.TCPConn) (string, error) {
+	"transfer": seenByClient(opEcho, func(c *net.TCPConn) (string, error) { return checkEcho(c, 1<<20) }),
+	"source":   seenByClient(opSource, readText),
+	"idle": seenByClient(opEcho, func(c *net.TCPConn) (string, error) {
 		_ = c.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second})
 		time.Sleep(1500 * time.Millisecond) // long enough for a keepalive probe
-		return echoes(c, 1)
+		return checkEcho(c, 1)
 	}),
-	"client half-close": seenByClient(askCount, func(c *net.TCPConn) (string, error) {
+	"client half-close": seenByClient(opCount, func(c *net.TCPConn) (string, error) {
 		if _, err := c.Write(make([]byte, 100_000)); err != nil {
 			return "", err
 		}
@@ -248,21 +248,21 @@ var stateScenarios = map[string]stateScenario{
 		}
 		return readText(c)
 	}),
-	"server half-close": seenByServer(askHalfClose, func(c *net.TCPConn) (string, error) {
+	"server half-close": seenByServer(opHalfClose, func(c *net.TCPConn) (string, error) {
 		if _, err := readText(c); err != nil {
 			return "", err
 		}
 		_, err := c.Write(make([]byte, 100_000))
 		return "", err
 	}),
-	"server reset": seenByClient(askReset, readText),
-	"client reset": seenByServer(askWait, func(c *net.TCPConn) (string, error) {
+	"server reset": seenByClient(opReset, readText),
+	"client reset": seenByServer(opWait, func(c *net.TCPConn) (string, error) {
 		if _, err := c.Read(make([]byte, 1)); err != nil {
 			return "", err
 		}
 		return "", c.SetLinger(0)
 	}),
-	"write after close": seenByClient(askSource, func(c *net.TCPConn) (string, error) {
+	"write after close": seenByClient(opSource, func(c *net.TCPConn) (string, error) {
 		_, err := readText(c)
 		for err == nil {
 			_, err = c.Write(make([]byte, 1000))
@@ -274,7 +274,7 @@ var stateScenarios = map[string]stateScenario{
 	}),
 	"TIME_WAIT reuse": reuseTimeWait,
 	"refused": func(at netip.AddrPort) (string, error) {
-		return request(net.Dialer{}, netip.AddrPortFrom(at.Addr(), at.Port()+1), askSource, rand.Text(), readText)
+		return request(net.Dialer{}, netip.AddrPortFrom(at.Addr(), at.Port()+1), opSource, rand.Text(), readText)
 	},
 	"UDP":           datagram(100, 0),
 	"UDP fragments": datagram(8000, 0),

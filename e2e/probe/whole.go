@@ -37,26 +37,26 @@ func whole(args []string) error {
 	if err != nil {
 		return err
 	}
-	var set error
+	var setErr error
 	if err := raw.Control(func(fd uintptr) {
-		set = unix.SetsockoptInt(int(fd), level, option, value)
-	}); err != nil || set != nil {
-		return errors.Join(err, set)
+		setErr = unix.SetsockoptInt(int(fd), level, option, value)
+	}); err != nil || setErr != nil {
+		return errors.Join(err, setErr)
 	}
 	if err := p.sendSized(*size-header, 0); err != nil {
 		return err
 	}
 	_ = p.conn.SetReadDeadline(time.Now().Add(time.Second))
-	answer := make([]byte, 1<<16)
+	reply := make([]byte, 1<<16)
 	for {
-		n, _, err := p.conn.ReadFromIP(answer)
-		if late, is := errors.AsType[net.Error](err); is && late.Timeout() {
+		n, _, err := p.conn.ReadFromIP(reply)
+		if netErr, ok := errors.AsType[net.Error](err); ok && netErr.Timeout() {
 			return fmt.Errorf("%s: no answer to a packet of %d bytes", addr, *size)
 		}
 		if err != nil {
 			return err
 		}
-		if n == *size-header && answer[0] == p.reply {
+		if n == *size-header && reply[0] == p.reply {
 			return nil
 		}
 	}

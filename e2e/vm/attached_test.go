@@ -12,35 +12,36 @@ import (
 	"github.com/heddle-net/heddle/e2e/vm"
 )
 
-// unit creates and starts page.service as described in docs/guide/containers-and-units.md. The unit
-// serves "a-unit" on the common network under the alias shop, and is removed when the test ends.
-func (w world) unit(h *vm.Host) {
-	w.t.Helper()
-	w.ok(h, "sh", "-ec", `mkdir -p /etc/heddle/attach /etc/systemd/system/page.service.d
+// startAttachedUnit creates and starts page.service as described in
+// docs/guide/containers-and-units.md. The unit serves "a-unit" on the shared network under the
+// alias shop, and is removed when the test ends.
+func (env testEnv) startAttachedUnit(h *vm.Host) {
+	env.t.Helper()
+	env.run(h, "sh", "-ec", `mkdir -p /etc/heddle/attach /etc/systemd/system/page.service.d
 		echo 'FLAGS=--network `+network+` --alias shop' > /etc/heddle/attach/page
 		ln -s /usr/local/share/heddle/attached.conf /etc/systemd/system/page.service.d/heddle.conf
-		printf '%s\n' '[Service]' 'ExecStart=`+strings.Join(program("serve", "-text", "a-unit"), " ")+`' '[Install]' 'WantedBy=multi-user.target' > /etc/systemd/system/page.service
+		printf '%s\n' '[Service]' 'ExecStart=`+strings.Join(probeArgs("serve", "-text", "a-unit"), " ")+`' '[Install]' 'WantedBy=multi-user.target' > /etc/systemd/system/page.service
 		systemctl daemon-reload
 		systemctl enable --now page`)
-	w.t.Cleanup(func() {
+	env.t.Cleanup(func() {
 		ctx := context.Background()
-		if w.t.Failed() {
-			said, _ := h.Output(ctx, "journalctl", "-u", "heddle-attach@page", "-u", "page", "-n", "30", "--no-pager")
-			w.t.Log(said)
+		if env.t.Failed() {
+			output, _ := h.Output(ctx, "journalctl", "-u", "heddle-attach@page", "-u", "page", "-n", "30", "--no-pager")
+			env.t.Log(output)
 		}
 		if err := h.Run(ctx, "sh", "-ec", "systemctl disable --now page; rm -r /etc/heddle/attach /etc/systemd/system/page.service*; systemctl daemon-reload"); err != nil {
-			w.t.Error(err)
+			env.t.Error(err)
 		}
 	})
 }
 
-// serves waits until a workload reaches the unit by its alias.
-func (w world) serves(h *vm.Host, to string) {
-	w.t.Helper()
-	w.soon(time.Minute, "the unit answers by its alias", func(ctx context.Context) error {
-		said, err := h.Output(ctx, in(to, "fetch", "http://shop/")...)
-		if err == nil && !strings.HasPrefix(said, "a-unit") {
-			err = fmt.Errorf("got %q", said)
+// awaitUnitReachable waits until a workload reaches the unit by its alias.
+func (env testEnv) awaitUnitReachable(h *vm.Host, to string) {
+	env.t.Helper()
+	env.waitFor(time.Minute, "the unit is reachable by its alias", func(ctx context.Context) error {
+		output, err := h.Output(ctx, probeInWorkload(to, "fetch", "http://shop/")...)
+		if err == nil && !strings.HasPrefix(output, "a-unit") {
+			err = fmt.Errorf("got %q", output)
 		}
 		return err
 	})
@@ -49,25 +50,25 @@ func (w world) serves(h *vm.Host, to string) {
 // A user's unit runs in a namespace that heddle attached before the unit started. It is reachable
 // by name and resolves other names. A restart keeps its endpoint, and stopping it detaches it.
 func TestAttachedSystemdUnit(t *testing.T) {
-	w := common(t)
-	b := w.attach(w.two, "b")
-	w.unit(w.one)
-	w.serves(w.two, "b")
-	first := w.endpoint(w.one, "page")
-	inside := append([]string{"nsenter", "-m", "-n", "-t", w.ok(w.one, "systemctl", "show", "-P", "MainPID", "page")}, program("ask", "b")...)
-	if said := w.ok(w.one, inside...); !strings.Contains(said, b.IPv4.Addr().String()) {
-		t.Errorf("the unit resolved b to %q", said)
+	env := sharedCluster(t)
+	b := env.attach(env.hostB, "b")
+	env.startAttachedUnit(env.hostA)
+	env.awaitUnitReachable(env.hostB, "b")
+	first := env.endpoint(env.hostA, "page")
+	inside := append([]string{"nsenter", "-m", "-n", "-t", env.run(env.hostA, "systemctl", "show", "-P", "MainPID", "page")}, probeArgs("ask", "b")...)
+	if output := env.run(env.hostA, inside...); !strings.Contains(output, b.IPv4.Addr().String()) {
+		t.Errorf("the unit resolved b to %q", output)
 	}
-	w.ok(w.one, "systemctl", "restart", "page")
-	w.serves(w.two, "b")
-	if again := w.endpoint(w.one, "page"); again != first {
+	env.run(env.hostA, "systemctl", "restart", "page")
+	env.awaitUnitReachable(env.hostB, "b")
+	if again := env.endpoint(env.hostA, "page"); again != first {
 		t.Errorf("the unit's endpoint changed from %+v to %+v", first, again)
 	}
-	w.ok(w.one, "systemctl", "stop", "page")
-	w.soon(time.Minute, "the unit is detached", func(ctx context.Context) error {
-		said, err := w.one.Output(ctx, "heddle", "endpoint", "ls", "--local", "-q")
-		if err == nil && strings.TrimSpace(said) != "" {
-			err = fmt.Errorf("leftover endpoint %s", said)
+	env.run(env.hostA, "systemctl", "stop", "page")
+	env.waitFor(time.Minute, "the unit is detached", func(ctx context.Context) error {
+		output, err := env.hostA.Output(ctx, "heddle", "endpoint", "ls", "--local", "-q")
+		if err == nil && strings.TrimSpace(output) != "" {
+			err = fmt.Errorf("leftover endpoint %s", output)
 		}
 		return err
 	})

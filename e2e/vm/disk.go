@@ -32,10 +32,10 @@ Environment=HOME=/root LANG=C.UTF-8
 WantedBy=sysinit.target
 `
 
-// underlay configures the NIC. Without KeepConfiguration=, networkd removes the addresses for about
-// 50 ms each time it starts. There are no router advertisements here, and networkd would solicit
-// them for 12 seconds before reporting the host online.
-const underlay = `[Match]
+// underlayConfig configures the NIC. Without KeepConfiguration=, networkd removes the addresses for
+// about 50 ms each time it starts. There are no router advertisements here, and networkd would
+// solicit them for 12 seconds before reporting the host online.
+const underlayConfig = `[Match]
 MACAddress=%s
 
 [Network]
@@ -46,9 +46,9 @@ KeepConfiguration=static
 IPv6AcceptRA=no
 `
 
-// stage lays out a disk under dir. "upper" is the overlay on the shared root file system, and
+// stageDisk lays out a disk under dir. "upper" is the overlay on the shared root file system, and
 // "state" becomes /var/lib/heddle, on plain ext4.
-func stage(dir string) error {
+func stageDisk(dir string) error {
 	for _, d := range []string{
 		"work", "state", "upper/etc/systemd/network",
 		"upper/etc/systemd/system/sysinit.target.wants",
@@ -91,7 +91,7 @@ func newDisk(ctx context.Context, dir string, h *Host, hosts int) (*os.File, err
 		"hosts":       names,
 		"resolv.conf": "",
 		"machine-id":  fmt.Sprintf("%032x\n", h.n),
-		"systemd/network/20-underlay.network": fmt.Sprintf(underlay, h.mac(), addr4(h.n),
+		"systemd/network/20-underlay.network": fmt.Sprintf(underlayConfig, h.mac(), addr4(h.n),
 			addr6(h.n), addr4(254).Addr()),
 	} {
 		if err := os.WriteFile(

@@ -18,57 +18,57 @@ import (
 // address family. Packets pass only where they should, through kernel drift, a daemon crash and a
 // reboot, and workloads keep their identities across the reboot.
 func TestNodeLocalDrivers(t *testing.T) {
-	w := alone(t)
+	env := standaloneHosts(t)
 	families := matrix.Families
 	if testing.Short() {
 		families = families[2:] // dual stack only
 	}
-	m := matrix.New(w.one, vm.Program, slices.Concat(matrix.Drivers, matrix.ModuleDrivers), families)
+	m := matrix.New(env.hostA, vm.Program, slices.Concat(matrix.Drivers, matrix.ModuleDrivers), families)
 	do := func(what string, steps ...func(context.Context) error) {
 		t.Helper()
-		begin := time.Now()
+		start := time.Now()
 		for _, step := range steps {
 			if err := step(t.Context()); err != nil {
 				t.Fatalf("%s: %v", what, err)
 			}
 		}
-		t.Log(what, time.Since(begin).Round(time.Second))
+		t.Log(what, time.Since(start).Round(time.Second))
 	}
-	works := func(ctx context.Context) error {
-		w.soon(3*time.Minute, "packets pass as they should", m.Check)
+	checkConnectivity := func(ctx context.Context) error {
+		env.waitFor(3*time.Minute, "connectivity is as expected", m.Check)
 		return nil
 	}
-	do("attach", m.CreateParents, m.Attach, works)
-	w.ok(w.one, "heddle", "attach", "shares", "--network", "host")
-	w.ok(w.one, "heddle", "attach", "lonely", "--network", "none")
-	before := w.workloads(w.one)
-	do("drift", m.Drift, works)
+	do("attach", m.CreateParents, m.Attach, checkConnectivity)
+	env.run(env.hostA, "heddle", "attach", "shares", "--network", "host")
+	env.run(env.hostA, "heddle", "attach", "lonely", "--network", "none")
+	before := env.workloads(env.hostA)
+	do("drift", m.Drift, checkConnectivity)
 	do("drift while the daemon is killed", func(ctx context.Context) error {
-		return w.one.Run(ctx, "systemctl", "kill", "--signal=KILL", "heddle")
-	}, m.Drift, works)
-	do("reboot", w.one.Reboot, m.CreateParents, works)
-	if after := w.workloads(w.one); after != before {
-		t.Errorf("the workloads were\n%s\nand are\n%s", before, after)
+		return env.hostA.Run(ctx, "systemctl", "kill", "--signal=KILL", "heddle")
+	}, m.Drift, checkConnectivity)
+	do("reboot", env.hostA.Reboot, m.CreateParents, checkConnectivity)
+	if after := env.workloads(env.hostA); after != before {
+		t.Errorf("the workloads changed from\n%s\nto\n%s", before, after)
 	}
-	if links := w.ok(w.one, "ip", "-n", "lonely", "-br", "link"); !strings.HasPrefix(links, "lo") || strings.Contains(links, "\n") {
+	if links := env.run(env.hostA, "ip", "-n", "lonely", "-br", "link"); !strings.HasPrefix(links, "lo") || strings.Contains(links, "\n") {
 		t.Errorf("a workload on network none has links\n%s", links)
 	}
-	w.ok(w.one, "heddle", "detach", "shares")
-	w.ok(w.one, "heddle", "detach", "lonely")
-	w.ok(w.one, "heddle", "network", "rm", "host", "none")
+	env.run(env.hostA, "heddle", "detach", "shares")
+	env.run(env.hostA, "heddle", "detach", "lonely")
+	env.run(env.hostA, "heddle", "network", "rm", "host", "none")
 	do("detach", m.Detach)
-	w.soon(3*time.Minute, "VLAN links are removed with the last workload", func(ctx context.Context) error {
-		left, err := w.one.Output(ctx, "ip", "-br", "link", "show", "type", "vlan")
+	env.waitFor(3*time.Minute, "VLAN links are removed with the last workload", func(ctx context.Context) error {
+		left, err := env.hostA.Output(ctx, "ip", "-br", "link", "show", "type", "vlan")
 		if err == nil && left != "" {
 			err = fmt.Errorf("leftover links: %s", left)
 		}
 		return err
 	})
-	do("unwire", m.RemoveParents)
+	do("remove the parent interfaces", m.RemoveParents)
 }
 
 // workloads lists a host's workloads with their networks and addresses.
-func (w world) workloads(h *vm.Host) string {
-	w.t.Helper()
-	return w.ok(h, "heddle", "endpoint", "ls", "--local", "--format", "{{.ID}} {{.Name}} {{.Network}} {{.IPv4}} {{.IPv6}} {{.MAC}} {{.State}}")
+func (env testEnv) workloads(h *vm.Host) string {
+	env.t.Helper()
+	return env.run(h, "heddle", "endpoint", "ls", "--local", "--format", "{{.ID}} {{.Name}} {{.Network}} {{.IPv4}} {{.IPv6}} {{.MAC}} {{.State}}")
 }

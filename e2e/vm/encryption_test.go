@@ -18,30 +18,30 @@ import (
 // Debian's kernel has WireGuard, so heddle uses it. Workload packets must not be readable on the
 // underlay. A plain network serves as the control.
 func TestKernelWireGuard(t *testing.T) {
-	w := common(t)
-	w.ok(w.one, "heddle", "network", "create", "sealed", "--encrypted", "--ipv6")
+	env := sharedCluster(t)
+	env.run(env.hostA, "heddle", "network", "create", "sealed", "--encrypted", "--ipv6")
 	t.Cleanup(func() {
 		err := cluster.Eventually(context.Background(), 30*time.Second, func(ctx context.Context) error {
-			return w.one.Run(ctx, "heddle", "network", "rm", "sealed")
+			return env.hostA.Run(ctx, "heddle", "network", "rm", "sealed")
 		})
 		if err != nil {
 			t.Error(err)
 		}
 	})
-	a, b := w.attachTo("sealed", w.one, "sa"), w.attachTo("sealed", w.two, "sb")
-	for _, h := range []*vm.Host{w.one, w.two} {
-		w.soon(time.Minute, h.Name()+" reports its encryption implementation", func(context.Context) error {
+	a, b := env.attachTo("sealed", env.hostA, "sa"), env.attachTo("sealed", env.hostB, "sb")
+	for _, h := range []*vm.Host{env.hostA, env.hostB} {
+		env.waitFor(time.Minute, h.Name()+" reports its encryption implementation", func(context.Context) error {
 			var rows []struct{ Encryption string }
-			err := json.Unmarshal([]byte(w.ok(h, "heddle", "node", "inspect", h.Name())), &rows)
+			err := json.Unmarshal([]byte(env.run(h, "heddle", "node", "inspect", h.Name())), &rows)
 			if err == nil && (len(rows) != 1 || rows[0].Encryption != "kernel") {
 				err = fmt.Errorf("got %+v, want kernel encryption", rows)
 			}
 			return err
 		})
 	}
-	stopCapture := w.Capture()
-	w.reaches(w.one, "sa", b)
-	w.reaches(w.two, "sb", a)
+	stopCapture := env.Capture()
+	env.checkReachable(env.hostA, "sa", b)
+	env.checkReachable(env.hostB, "sb", a)
 	frames := stopCapture()
 	if n := countCleartext(frames, a, b); n > 0 {
 		t.Errorf("%d of %d frames show addresses of an encrypted network", n, len(frames))
@@ -49,9 +49,9 @@ func TestKernelWireGuard(t *testing.T) {
 	if n := countWireGuard(frames); n < 8 {
 		t.Errorf("got %d frames to WireGuard ports, want at least 4 requests and 4 replies", n)
 	}
-	p, q := w.attach(w.one, "a"), w.attach(w.two, "b")
-	stopCapture = w.Capture()
-	w.reaches(w.one, "a", q)
+	p, q := env.attach(env.hostA, "a"), env.attach(env.hostB, "b")
+	stopCapture = env.Capture()
+	env.checkReachable(env.hostA, "a", q)
 	if n := countCleartext(stopCapture(), p, q); n < 2 {
 		t.Errorf("%d frames show addresses of a plain network, want at least 2", n)
 	}
@@ -60,8 +60,8 @@ func TestKernelWireGuard(t *testing.T) {
 // countCleartext counts the frames that contain a cleartext IP header from one workload to the other.
 func countCleartext(frames [][]byte, from, to cluster.Endpoint) (n int) {
 	for _, f := range frames {
-		for i, src := range addrs(from) {
-			if bytes.Contains(f, append(src.AsSlice(), addrs(to)[i].AsSlice()...)) {
+		for i, src := range endpointAddrs(from) {
+			if bytes.Contains(f, append(src.AsSlice(), endpointAddrs(to)[i].AsSlice()...)) {
 				n++
 			}
 		}

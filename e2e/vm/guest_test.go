@@ -18,8 +18,8 @@ import (
 // A Debian guest configures itself by DHCP and router advertisements. A container on another host
 // reaches it by name after the first boot, after a move to another host, and after a reboot.
 func TestDebianGuest(t *testing.T) {
-	if why := vm.Missing(); why != "" {
-		t.Skip(why)
+	if reason := vm.Missing(); reason != "" {
+		t.Skip(reason)
 	}
 	ctx := t.Context()
 	must := func(err error) {
@@ -34,7 +34,7 @@ func TestDebianGuest(t *testing.T) {
 	c, err := cluster.New(ctx, t.Name(), cluster.Config{Managers: 1, Workers: 2})
 	must(err)
 	defer c.Close()
-	w, guest, engine := world{Lab: l, t: t}, l.Hosts()[0], dockerd.New(c.Host(1))
+	env, guest, engine := testEnv{Lab: l, t: t}, l.Hosts()[0], dockerd.New(c.Host(1))
 	defer engine.Close()
 	must(engine.Start(ctx))
 	must(engine.ImportBusybox(ctx))
@@ -42,25 +42,25 @@ func TestDebianGuest(t *testing.T) {
 	docker := func(args ...string) func(context.Context) error {
 		return func(ctx context.Context) error { _, err := engine.Do(ctx, args...); return err }
 	}
-	w.soon(time.Minute, "Docker has the network", docker("network", "inspect", "app"))
+	env.waitFor(time.Minute, "Docker has the network", docker("network", "inspect", "app"))
 	must(docker("run", "-d", "--name", "web", "--network", "app", dockerd.Busybox, "sleep", "3600")(ctx))
 
 	const mac = "52:54:00:71:00:09"
 	bootOn := func(h *lab.Host, flags ...string) {
 		t.Helper()
 		must(h.Run(ctx, append([]string{"heddle", "attach", "vm1", "--network", "app", "--tap", "tap0"}, flags...)...))
-		must(guest.BootAt(ctx, h.Path("/proc/1/ns/net"), vm.Card{Tap: "tap0", MAC: mac}))
+		must(guest.BootInNetns(ctx, h.Path("/proc/1/ns/net"), vm.NIC{Tap: "tap0", MAC: mac}))
 	}
-	isInPlace := func(when string) {
+	checkGuest := func(when string) {
 		t.Helper()
-		w.soon(time.Minute, when, func(ctx context.Context) error {
-			has, err := guest.Output(ctx, "sh", "-c", "ip addr show eth0 -tentative; ip route; ip -6 route; cat /run/systemd/netif/links/*")
+		env.waitFor(time.Minute, when, func(ctx context.Context) error {
+			config, err := guest.Output(ctx, "sh", "-c", "ip addr show eth0 -tentative; ip route; ip -6 route; cat /run/systemd/netif/links/*")
 			for _, want := range []string{
 				"10.71.0.200/24", "fd00:71::200/128", "mtu 1450", "default via 10.71.0.1", "fd00:71::/64 dev eth0",
 				"default via fe80::68:65ff:fe64:1", "DNS=10.71.0.1 fd00:71::1", "DOMAINS=heddle.internal",
 			} {
-				if err == nil && !strings.Contains(has, want) {
-					err = fmt.Errorf("the guest lacks %q:\n%s", want, has)
+				if err == nil && !strings.Contains(config, want) {
+					err = fmt.Errorf("the guest lacks %q:\n%s", want, config)
 				}
 			}
 			return err
@@ -69,15 +69,15 @@ func TestDebianGuest(t *testing.T) {
 			must(docker("exec", "web", "busybox", "ping", family, "-c1", "-W10", "-s1400", "vm1")(ctx))
 		}
 		// Nothing in the image writes resolv.conf.
-		w.ok(guest, "sh", "-ec", "echo nameserver fd00:71::1 >/etc/resolv.conf; ping -c1 web; ping -c1 fe80::68:65ff:fe64:1%eth0")
+		env.run(guest, "sh", "-ec", "echo nameserver fd00:71::1 >/etc/resolv.conf; ping -c1 web; ping -c1 fe80::68:65ff:fe64:1%eth0")
 	}
 	bootOn(c.Host(2), "--mac", mac, "--ip", "10.71.0.200", "--ip6", "fd00:71::200")
-	isInPlace("after the first boot")
-	must(guest.PullPlug())
+	checkGuest("after the first boot")
+	must(guest.PowerOff())
 	bootOn(c.Host(3))
-	isInPlace("after the move")
+	checkGuest("after the move")
 	must(guest.Reboot(ctx))
-	isInPlace("after the reboot")
+	checkGuest("after the reboot")
 	var s cluster.Status
 	must(c.JSON(ctx, c.Host(3), &s, "status", "--format", "json"))
 	for name, n := range s.Counters {

@@ -30,9 +30,9 @@ func TestGuide(t *testing.T) {
 			continue
 		}
 		tried++
-		w := alone(t)
+		env := standaloneHosts(t)
 		hosts := map[string]*vm.Host{}
-		for _, h := range w.Hosts() {
+		for _, h := range env.Hosts() {
 			hosts[h.Name()] = h
 		}
 		got := guide.Replay(string(page), func(host, line string) string {

@@ -28,7 +28,7 @@ const bootTimeout = 5 * time.Minute
 // the NIC eth0.
 const kernelArgs = "console=ttyS0 quiet mitigations=off apparmor=0 net.ifnames=0 panic=-1"
 
-// Host is a virtual machine. Its methods are safe for concurrent use, except for Boot and PullPlug.
+// Host is a virtual machine. Its methods are safe for concurrent use, except for Boot and PowerOff.
 type Host struct {
 	lab    *Lab
 	n      int
@@ -36,12 +36,12 @@ type Host struct {
 	disk   *os.File
 
 	namespace string // network namespace of qemu; guests only
-	cards     []Card // guests only
+	nics      []NIC  // guests only
 
 	console tailBuffer
-	link    *link
-	ended   chan struct{} // closed when qemu has exited
-	off     func()        // kills qemu
+	agent   *agentConn
+	exited  chan struct{} // closed when qemu has exited
+	kill    func()        // kills qemu
 }
 
 // Name returns the host's name, which the other hosts can resolve.
@@ -58,9 +58,9 @@ func addr4(i int) netip.Prefix {
 }
 
 func addr6(i int) netip.Prefix {
-	a := netip.MustParseAddr("fd77::").As16()
-	a[15] = byte(i)
-	return netip.PrefixFrom(netip.AddrFrom16(a), 64)
+	res := netip.MustParseAddr("fd77::").As16()
+	res[15] = byte(i)
+	return netip.PrefixFrom(netip.AddrFrom16(res), 64)
 }
 
 // Boot powers the host on and waits until systemd has finished starting. A failed unit is an error.
@@ -74,8 +74,8 @@ func (h *Host) Boot(ctx context.Context) error {
 
 // Reboot reboots the host through systemd and waits as Boot does.
 func (h *Host) Reboot(ctx context.Context) error {
-	before, _, _ := h.link.state()
-	if err := h.Run(ctx, "systemctl", "reboot"); err != nil && !errors.Is(err, errNewBoot) {
+	before, _, _ := h.agent.state()
+	if err := h.Run(ctx, "systemctl", "reboot"); err != nil && !errors.Is(err, errRebooted) {
 		return err
 	}
 	return h.waitBooted(ctx, before)
@@ -86,7 +86,7 @@ func (h *Host) waitBooted(ctx context.Context, before string) error {
 	ctx, cancel := context.WithTimeout(ctx, bootTimeout)
 	defer cancel()
 	for {
-		boot, changed, down := h.link.state()
+		boot, changed, down := h.agent.state()
 		if down != nil {
 			return fmt.Errorf("%s did not boot: %w; console output:\n%s", h.Name(), down,
 				h.Console())
@@ -112,21 +112,21 @@ func (h *Host) waitBooted(ctx context.Context, before string) error {
 // powerOn starts qemu from a thread that lives as long as qemu does, because the kernel sends the
 // parent-death signal when the thread that created the child exits.
 func (h *Host) powerOn() error {
-	agent, agentFar, err := socketPair(unix.SOCK_STREAM)
+	agent, agentChild, err := socketPair(unix.SOCK_STREAM)
 	if err != nil {
 		return err
 	}
-	defer agentFar.Close()
-	cable, unplug, err := h.lab.sw.plug()
+	defer agentChild.Close()
+	nic, removePort, err := h.lab.sw.addPort()
 	if err != nil {
 		agent.Close()
 		return err
 	}
-	defer cable.Close()
-	cmd := h.qemu(h.disk, agentFar, cable)
-	started, ended := make(chan error), make(chan struct{})
+	defer nic.Close()
+	cmd := h.qemu(h.disk, agentChild, nic)
+	started, exited := make(chan error), make(chan struct{})
 	go func() {
-		defer close(ended)
+		defer close(exited)
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()
@@ -134,20 +134,20 @@ func (h *Host) powerOn() error {
 		if err == nil {
 			_ = cmd.Wait()
 		}
-		unplug()
+		removePort()
 		agent.Close()
 	}()
 	if err := <-started; err != nil {
 		return err
 	}
-	h.link, h.ended = newLink(agent), ended
-	h.off = func() { _ = cmd.Process.Kill() }
+	h.agent, h.exited = newAgentConn(agent), exited
+	h.kill = func() { _ = cmd.Process.Kill() }
 	return nil
 }
 
 // qemu returns the command for a VM with a disk, a serial port to its agent and a link to the
 // switch.
-func (h *Host) qemu(disk, agent, cable *os.File) *exec.Cmd {
+func (h *Host) qemu(disk, agent, nic *os.File) *exec.Cmd {
 	image := func(name string) string { return filepath.Join(h.lab.image, name) }
 	cmd := exec.Command("qemu-system-x86_64",
 		"-name", h.Name(), "-machine", "q35", "-accel", "tcg", "-cpu", "Nehalem", "-smp", "1", "-m",
@@ -159,11 +159,11 @@ func (h *Host) qemu(disk, agent, cable *os.File) *exec.Cmd {
 		"-device", "virtio-serial-pci", "-chardev", "socket,id=agent,fd=4", "-device",
 		"virtserialport,chardev=agent,name="+portName,
 		"-device", "virtio-rng-pci")
-	cmd.Args = append(cmd.Args, h.cardArgs()...)
+	cmd.Args = append(cmd.Args, h.nicArgs()...)
 	if h.namespace != "" {
 		cmd = exec.Command("nsenter", append([]string{"--net=" + h.namespace}, cmd.Args...)...)
 	}
-	cmd.ExtraFiles = []*os.File{disk, agent, cable}
+	cmd.ExtraFiles = []*os.File{disk, agent, nic}
 	cmd.Stdout, cmd.Stderr = &h.console, &h.console
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Pdeathsig: unix.SIGKILL,
@@ -172,60 +172,60 @@ func (h *Host) qemu(disk, agent, cable *os.File) *exec.Cmd {
 	return cmd
 }
 
-// PullPlug powers the host off abruptly. Data that it has not written to disk is lost.
-func (h *Host) PullPlug() error {
-	if h.off != nil {
-		h.off()
-		<-h.ended
-		h.off = nil
+// PowerOff powers the host off abruptly. Data that it has not written to disk is lost.
+func (h *Host) PowerOff() error {
+	if h.kill != nil {
+		h.kill()
+		<-h.exited
+		h.kill = nil
 	}
 	return nil
 }
 
 // Process is a command that runs in a host.
 type Process struct {
-	host *Host
-	link *link
-	id   int
-	args []string
-	end  <-chan result
+	host   *Host
+	agent  *agentConn
+	id     int
+	args   []string
+	result <-chan result
 }
 
 // Start starts a command without waiting for it to exit.
 func (h *Host) Start(args ...string) (*Process, error) {
-	id, end, err := h.link.start(args)
+	id, end, err := h.agent.start(args)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %s: %w", h.Name(), strings.Join(args, " "), err)
 	}
-	return &Process{host: h, link: h.link, id: id, args: args, end: end}, nil
+	return &Process{host: h, agent: h.agent, id: id, args: args, result: end}, nil
 }
 
 // Signal sends a signal to the process group.
-func (p *Process) Signal(s unix.Signal) error { return p.link.signal(p.id, s) }
+func (p *Process) Signal(s unix.Signal) error { return p.agent.signal(p.id, s) }
 
 // Wait waits for the command to exit and returns its standard output. A nonzero exit code is
 // returned as a *lab.ExitError, with the standard error. The command is killed when ctx is done.
 // Wait may be called only once.
 func (p *Process) Wait(ctx context.Context) (string, error) {
-	var a result
+	var res result
 	select {
-	case a = <-p.end:
+	case res = <-p.result:
 	case <-ctx.Done():
 		_ = p.Signal(unix.SIGKILL)
 		return "", fmt.Errorf("%s: %s: %w", p.host.Name(), strings.Join(p.args, " "), ctx.Err())
 	}
-	if a.Failed != "" {
-		a.err = errors.New(a.Failed)
+	if res.Failed != "" {
+		res.err = errors.New(res.Failed)
 	}
-	if a.err != nil {
-		return "", fmt.Errorf("%s: %s: %w", p.host.Name(), strings.Join(p.args, " "), a.err)
+	if res.err != nil {
+		return "", fmt.Errorf("%s: %s: %w", p.host.Name(), strings.Join(p.args, " "), res.err)
 	}
-	if a.Code != 0 {
-		return string(a.Out), &lab.ExitError{
-			Host: p.host.Name(), Args: p.args, Code: a.Code, Stderr: string(a.Err),
+	if res.Code != 0 {
+		return string(res.Out), &lab.ExitError{
+			Host: p.host.Name(), Args: p.args, Code: res.Code, Stderr: string(res.Err),
 		}
 	}
-	return string(a.Out), nil
+	return string(res.Out), nil
 }
 
 // Output runs a command in the host and returns the result of Process.Wait.

@@ -13,16 +13,16 @@ import (
 
 // The daemon runs in a container, using the commands in docs/installing.md. It attaches workloads
 // on the host, and they stay connected across a restart of the container.
-func TestTheDaemonInAContainer(t *testing.T) {
-	w := bare.world(t)
-	h := w.Hosts()[1]
+func TestDaemonInContainer(t *testing.T) {
+	env := bare.env(t)
+	h := env.Hosts()[1]
 	t.Cleanup(func() { // after the container is gone; TestPackageLifecycle needs this host without heddle
 		if err := h.Run(context.Background(), "sh", "-ec", `umount /run/netns || true
 			rm -rf /run/netns /run/heddle /run/docker/plugins /var/lib/heddle/node.db* /var/lib/heddle/identity.json`); err != nil {
 			t.Error(err)
 		}
 	})
-	w.containers(h)
+	env.startDocker(h)
 	page, err := os.ReadFile("../../docs/installing.md")
 	if err != nil {
 		t.Fatal(err)
@@ -31,18 +31,18 @@ func TestTheDaemonInAContainer(t *testing.T) {
 	if len(lines) != 2 {
 		t.Fatalf("the page has %d lines for Docker, want 2", len(lines))
 	}
-	file := w.ok(h, "sh", "-c", "basename "+newRelease+"/*_image_amd64.tar")
+	file := env.run(h, "sh", "-c", "basename "+newRelease+"/*_image_amd64.tar")
 	version := strings.TrimSuffix(strings.TrimPrefix(file, "heddle_"), "_image_amd64.tar")
 	for _, line := range lines {
 		command := strings.ReplaceAll(line[1], "heddle:0.1.0", "heddle:"+strings.ReplaceAll(version, "+", "-"))
-		w.ok(h, "sh", "-ec", "cd "+newRelease+"\n"+strings.ReplaceAll(command, "0.1.0", version))
+		env.run(h, "sh", "-ec", "cd "+newRelease+"\n"+strings.ReplaceAll(command, "0.1.0", version))
 	}
 	heddle := func(args ...string) string {
 		t.Helper()
-		return w.ok(h, append([]string{"docker", "exec", "heddle", "heddle"}, args...)...)
+		return env.run(h, append([]string{"docker", "exec", "heddle", "heddle"}, args...)...)
 	}
 	responds := func(ctx context.Context) error { return h.Run(ctx, "docker", "exec", "heddle", "heddle", "status") }
-	w.soon(time.Minute, "the daemon responds", responds)
+	env.waitFor(time.Minute, "the daemon responds", responds)
 	heddle("network", "create", "-d", "bridge", "own")
 	for _, name := range []string{"a", "b"} {
 		heddle("attach", name, "--network", "own")
@@ -51,11 +51,11 @@ func TestTheDaemonInAContainer(t *testing.T) {
 		t.Helper()
 		addr := heddle("endpoint", "ls", "--local", "--filter", "name=b", "--format", "{{.IPv4}}")
 		addr, _, _ = strings.Cut(addr, "/")
-		w.ok(h, in("a", "ping", "-w", "5s", addr)...)
+		env.run(h, probeInWorkload("a", "ping", "-w", "5s", addr)...)
 	}
 	reach()
-	w.ok(h, "docker", "restart", "heddle")
-	w.soon(time.Minute, "the daemon responds again", responds)
+	env.run(h, "docker", "restart", "heddle")
+	env.waitFor(time.Minute, "the daemon responds again", responds)
 	reach()
 	heddle("detach", "a")
 	heddle("detach", "b")

@@ -35,8 +35,8 @@ var progressLines = regexp.MustCompile(`(?m)^\s*(=== |--- PASS).*\n`)
 // This test runs the datapath/kernel tests on Debian's kernel, which has features that the local
 // one may lack: WireGuard, bridge VLAN filtering and all nftables hooks. Each VM has one CPU, so
 // two share the work.
-func TestTheDataPathOnDebiansKernel(t *testing.T) {
-	w := common(t)
+func TestDatapathOnDebianKernel(t *testing.T) {
+	env := sharedCluster(t)
 	run := func(h *vm.Host, required []string, flags ...string) {
 		out, err := h.Output(t.Context(), append([]string{kernelTests, "-test.v"}, flags...)...)
 		if err != nil {
@@ -55,7 +55,7 @@ func TestTheDataPathOnDebiansKernel(t *testing.T) {
 		rest = []string{"-test.skip", exactly(conformanceTests) + "|" + strings.Join(unsupportedTests, "|")}
 	}
 	var both sync.WaitGroup
-	both.Go(func() { run(w.one, conformanceTests, "-test.run", exactly(conformanceTests)) })
-	both.Go(func() { run(w.two, kernelSpecificTests, rest...) })
+	both.Go(func() { run(env.hostA, conformanceTests, "-test.run", exactly(conformanceTests)) })
+	both.Go(func() { run(env.hostB, kernelSpecificTests, rest...) })
 	both.Wait()
 }

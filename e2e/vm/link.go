@@ -12,15 +12,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// link is the lab's end of the serial port to a host's agent.
-type link struct {
+// agentConn is the lab's end of the serial port to a host's agent.
+type agentConn struct {
 	conn net.Conn
 
 	mu      sync.Mutex // guards the fields below
 	lastID  int
-	waiting map[int]chan result // each channel receives one value
-	boot    string              // the latest agent's boot_id, or "" before the first
-	changed chan struct{}       // closed and replaced when boot or down changes
+	pending map[int]chan result // each channel receives one value
+	bootID  string              // the latest agent's boot_id, or "" before the first
+	changed chan struct{}       // closed and replaced when bootID or down changes
 	down    error               // why the connection ended
 }
 
@@ -30,16 +30,16 @@ type result struct {
 	err error
 }
 
-func newLink(conn net.Conn) *link {
-	l := &link{conn: conn, waiting: map[int]chan result{}, changed: make(chan struct{})}
-	go l.listen()
+func newAgentConn(conn net.Conn) *agentConn {
+	l := &agentConn{conn: conn, pending: map[int]chan result{}, changed: make(chan struct{})}
+	go l.readLoop()
 	return l
 }
 
-var errNewBoot = errors.New("the host has rebooted")
+var errRebooted = errors.New("the host has rebooted")
 
-// listen reads responses until the connection ends.
-func (l *link) listen() {
+// readLoop reads responses until the connection ends.
+func (l *agentConn) readLoop() {
 	lines := bufio.NewReader(l.conn)
 	for {
 		line, err := lines.ReadBytes('\n')
@@ -50,42 +50,42 @@ func (l *link) listen() {
 			l.failPending(l.down)
 			return
 		}
-		var a response
-		if json.Unmarshal(line, &a) != nil {
+		var resp response
+		if json.Unmarshal(line, &resp) != nil {
 			continue // a partial line from a previous agent
 		}
 		l.mu.Lock()
-		if a.ID == 0 && a.Boot != "" {
-			l.boot = a.Boot
-			l.failPending(errNewBoot)
-		} else if c := l.waiting[a.ID]; c != nil {
-			delete(l.waiting, a.ID)
-			c <- result{response: a}
+		if resp.ID == 0 && resp.Boot != "" {
+			l.bootID = resp.Boot
+			l.failPending(errRebooted)
+		} else if c := l.pending[resp.ID]; c != nil {
+			delete(l.pending, resp.ID)
+			c <- result{response: resp}
 		}
 		l.mu.Unlock()
 	}
 }
 
 // failPending fails all pending requests. The caller must hold mu.
-func (l *link) failPending(why error) {
-	for _, c := range l.waiting {
+func (l *agentConn) failPending(why error) {
+	for _, c := range l.pending {
 		c <- result{err: why}
 	}
-	clear(l.waiting)
+	clear(l.pending)
 	close(l.changed)
 	l.changed = make(chan struct{})
 }
 
 // state returns the current boot_id, a channel that is closed on the next change, and an error if
 // the host is down.
-func (l *link) state() (boot string, changed <-chan struct{}, down error) {
+func (l *agentConn) state() (boot string, changed <-chan struct{}, down error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.boot, l.changed, l.down
+	return l.bootID, l.changed, l.down
 }
 
 // start sends a command and returns its ID and a channel for its result.
-func (l *link) start(args []string) (int, <-chan result, error) {
+func (l *agentConn) start(args []string) (int, <-chan result, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.down != nil {
@@ -96,18 +96,18 @@ func (l *link) start(args []string) (int, <-chan result, error) {
 	if err := l.send(request{ID: l.lastID, Args: args}); err != nil {
 		return 0, nil, err
 	}
-	l.waiting[l.lastID] = c
+	l.pending[l.lastID] = c
 	return l.lastID, c, nil
 }
 
-func (l *link) signal(id int, s unix.Signal) error {
+func (l *agentConn) signal(id int, s unix.Signal) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.send(request{ID: id, Signal: s})
 }
 
 // send writes one line. The caller must hold mu.
-func (l *link) send(r request) error {
+func (l *agentConn) send(r request) error {
 	b, err := json.Marshal(r)
 	if err != nil {
 		return err

@@ -39,7 +39,7 @@ func TestMain(m *testing.M) {
 // outside any cluster. Each test must leave them as it found them.
 var (
 	shared     = lazyLab{cfg: vm.Config{Hosts: 3, Files: addKernelTests}, prepare: formCluster}
-	standalone = lazyLab{cfg: vm.Config{Hosts: 2}, prepare: enable}
+	standalone = lazyLab{cfg: vm.Config{Hosts: 2}, prepare: enableDaemons}
 )
 
 // lazyLab boots its hosts for the first test that needs them.
@@ -52,33 +52,33 @@ type lazyLab struct {
 	err error
 }
 
-func (o *lazyLab) world(t *testing.T) world {
+func (l *lazyLab) env(t *testing.T) testEnv {
 	t.Helper()
-	if why := vm.Missing(); why != "" {
-		t.Skip(why)
+	if reason := vm.Missing(); reason != "" {
+		t.Skip(reason)
 	}
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.lab == nil && o.err == nil {
-		if o.lab, o.err = vm.New(context.Background(), o.cfg); o.err == nil {
-			o.err = o.prepare(context.Background(), o.lab.Hosts())
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.lab == nil && l.err == nil {
+		if l.lab, l.err = vm.New(context.Background(), l.cfg); l.err == nil {
+			l.err = l.prepare(context.Background(), l.lab.Hosts())
 		}
 	}
-	if o.err != nil {
-		t.Fatal("failed to set up the shared hosts:", o.err)
+	if l.err != nil {
+		t.Fatal("failed to set up the shared hosts:", l.err)
 	}
-	w := world{Lab: o.lab, t: t}
-	t.Cleanup(w.logs)
-	return w
+	e := testEnv{Lab: l.lab, t: t}
+	t.Cleanup(e.dumpLogsOnFailure)
+	return e
 }
 
-func (o *lazyLab) close() error {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.lab == nil {
+func (l *lazyLab) close() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.lab == nil {
 		return nil
 	}
-	return o.lab.Close()
+	return l.lab.Close()
 }
 
 // network is the network that formCluster creates.
@@ -96,31 +96,31 @@ func addKernelTests(root string) error {
 	return nil
 }
 
-// world is the hosts under test.
-type world struct {
+// testEnv holds the hosts under test. Its helpers report failures to t.
+type testEnv struct {
 	*vm.Lab
-	t                 *testing.T
-	manager, one, two *vm.Host // manager is nil without a cluster
+	t                     *testing.T
+	manager, hostA, hostB *vm.Host // manager is nil without a cluster
 }
 
-// common returns the shared cluster.
-func common(t *testing.T) world {
+// sharedCluster returns the cluster of one manager and the workers hostA and hostB.
+func sharedCluster(t *testing.T) testEnv {
 	t.Helper()
-	w := shared.world(t)
-	w.manager, w.one, w.two = w.Hosts()[0], w.Hosts()[1], w.Hosts()[2]
-	return w
+	env := shared.env(t)
+	env.manager, env.hostA, env.hostB = env.Hosts()[0], env.Hosts()[1], env.Hosts()[2]
+	return env
 }
 
-// alone returns the standalone hosts.
-func alone(t *testing.T) world {
+// standaloneHosts returns two hosts that are not in a cluster.
+func standaloneHosts(t *testing.T) testEnv {
 	t.Helper()
-	w := standalone.world(t)
-	w.one, w.two = w.Hosts()[0], w.Hosts()[1]
-	return w
+	env := standalone.env(t)
+	env.hostA, env.hostB = env.Hosts()[0], env.Hosts()[1]
+	return env
 }
 
-// enable enables and starts the heddle unit on all hosts.
-func enable(ctx context.Context, hosts []*vm.Host) error {
+// enableDaemons enables and starts the heddle unit on all hosts.
+func enableDaemons(ctx context.Context, hosts []*vm.Host) error {
 	errs := make([]error, len(hosts))
 	var wg sync.WaitGroup
 	for i, h := range hosts {
@@ -132,7 +132,7 @@ func enable(ctx context.Context, hosts []*vm.Host) error {
 
 // formCluster creates a cluster with one network.
 func formCluster(ctx context.Context, hosts []*vm.Host) error {
-	if err := enable(ctx, hosts); err != nil {
+	if err := enableDaemons(ctx, hosts); err != nil {
 		return err
 	}
 	if err := hosts[0].Run(ctx, "heddle", "init"); err != nil {
@@ -150,124 +150,126 @@ func formCluster(ctx context.Context, hosts []*vm.Host) error {
 	return hosts[0].Run(ctx, "heddle", "network", "create", network, "--ipv6")
 }
 
-// logs prints the hosts' logs if the test has failed.
-func (w world) logs() {
-	if !w.t.Failed() {
+// dumpLogsOnFailure prints the hosts' logs if the test has failed.
+func (env testEnv) dumpLogsOnFailure() {
+	if !env.t.Failed() {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
-	for _, h := range w.Hosts() {
+	for _, h := range env.Hosts() {
 		for _, args := range [][]string{{"journalctl", "-u", "heddle", "-n", "25", "-o", "cat", "--no-pager"}, {"systemctl", "--failed", "--no-pager"}} {
 			out, err := h.Output(ctx, args...)
-			w.t.Logf("%s: %s: %v\n%s", h.Name(), strings.Join(args, " "), err, out)
+			env.t.Logf("%s: %s: %v\n%s", h.Name(), strings.Join(args, " "), err, out)
 		}
-		w.t.Logf("%s: recent console output:\n%s", h.Name(), h.Console())
+		env.t.Logf("%s: recent console output:\n%s", h.Name(), h.Console())
 	}
 }
 
-// ok runs a command on a host, which must succeed, and returns what it printed.
-func (w world) ok(h *vm.Host, args ...string) string {
-	w.t.Helper()
-	out, err := h.Output(w.t.Context(), args...)
+// run runs a command on a host, which must succeed, and returns what it printed.
+func (env testEnv) run(h *vm.Host, args ...string) string {
+	env.t.Helper()
+	out, err := h.Output(env.t.Context(), args...)
 	if err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
 	return strings.TrimSpace(out)
 }
 
 // attach attaches a workload that is detached when the test ends.
-func (w world) attach(h *vm.Host, name string, flags ...string) cluster.Endpoint {
-	w.t.Helper()
-	return w.attachTo(network, h, name, flags...)
+func (env testEnv) attach(h *vm.Host, name string, flags ...string) cluster.Endpoint {
+	env.t.Helper()
+	return env.attachTo(network, h, name, flags...)
 }
 
-func (w world) attachTo(network string, h *vm.Host, name string, flags ...string) cluster.Endpoint {
-	w.t.Helper()
-	w.ok(h, append([]string{"heddle", "attach", name, "--network", network}, flags...)...)
-	w.t.Cleanup(func() {
+func (env testEnv) attachTo(network string, h *vm.Host, name string, flags ...string) cluster.Endpoint {
+	env.t.Helper()
+	env.run(h, append([]string{"heddle", "attach", name, "--network", network}, flags...)...)
+	env.t.Cleanup(func() {
 		if err := h.Run(context.Background(), "heddle", "detach", name); err != nil {
-			w.t.Error(err)
+			env.t.Error(err)
 		}
 	})
-	return w.endpoint(h, name)
+	return env.endpoint(h, name)
 }
 
 // endpoint returns the endpoint of a workload on h.
-func (w world) endpoint(h *vm.Host, name string) cluster.Endpoint {
-	w.t.Helper()
+func (env testEnv) endpoint(h *vm.Host, name string) cluster.Endpoint {
+	env.t.Helper()
 	var rows []cluster.Endpoint
-	if err := json.Unmarshal([]byte(w.ok(h, "heddle", "endpoint", "ls", "--local", "--format", "json")), &rows); err != nil {
-		w.t.Fatal(err)
+	if err := json.Unmarshal([]byte(env.run(h, "heddle", "endpoint", "ls", "--local", "--format", "json")), &rows); err != nil {
+		env.t.Fatal(err)
 	}
 	for _, r := range rows {
 		if r.Name == name {
 			return r
 		}
 	}
-	w.t.Fatalf("%s does not list its workload %s", h.Name(), name)
+	env.t.Fatalf("%s does not list its workload %s", h.Name(), name)
 	return cluster.Endpoint{}
 }
 
-// program returns the command line that runs a probe on a host.
-func program(args ...string) []string {
+// probeArgs returns the command line that runs a probe on a host.
+func probeArgs(args ...string) []string {
 	p := probe.Args(args[0], args[1:]...)
 	p[0] = vm.Program
 	return p
 }
 
-// in returns the command line that runs a probe in a workload's namespace.
-func in(workload string, args ...string) []string {
-	return append([]string{"ip", "netns", "exec", workload}, program(args...)...)
+// probeInWorkload returns the command line that runs a probe in a workload's namespace.
+func probeInWorkload(workload string, args ...string) []string {
+	return append([]string{"ip", "netns", "exec", workload}, probeArgs(args...)...)
 }
 
-func addrs(e cluster.Endpoint) []netip.Addr { return []netip.Addr{e.IPv4.Addr(), e.IPv6.Addr()} }
+func endpointAddrs(e cluster.Endpoint) []netip.Addr {
+	return []netip.Addr{e.IPv4.Addr(), e.IPv6.Addr()}
+}
 
-// reaches fails the test unless the first ping to each address gets a reply, which may take more
-// than a second under emulation.
-func (w world) reaches(h *vm.Host, workload string, to cluster.Endpoint) {
-	w.t.Helper()
-	for _, a := range addrs(to) {
-		if err := h.Run(w.t.Context(), in(workload, "ping", "-w", "5s", a.String())...); err != nil {
-			w.t.Errorf("%s does not reach %s: %v", workload, to.Name, err)
+// checkReachable fails the test unless the first ping to each address gets a reply, which may take
+// more than a second under emulation.
+func (env testEnv) checkReachable(h *vm.Host, workload string, to cluster.Endpoint) {
+	env.t.Helper()
+	for _, a := range endpointAddrs(to) {
+		if err := h.Run(env.t.Context(), probeInWorkload(workload, "ping", "-w", "5s", a.String())...); err != nil {
+			env.t.Errorf("%s does not reach %s: %v", workload, to.Name, err)
 		}
 	}
 }
 
-// stream pings both addresses of a workload every 10 ms. The returned function stops it and fails
-// the test if any ping was lost.
-func (w world) stream(h *vm.Host, workload string, to cluster.Endpoint) func() {
-	w.t.Helper()
-	return w.streamEvery("10ms", h, workload, to)
+// startPing pings both addresses of a workload every 10 ms. The returned function stops it and
+// fails the test if any ping was lost.
+func (env testEnv) startPing(h *vm.Host, workload string, to cluster.Endpoint) func() {
+	env.t.Helper()
+	return env.startPingEvery("10ms", h, workload, to)
 }
 
-func (w world) streamEvery(interval string, h *vm.Host, workload string, to cluster.Endpoint) func() {
-	w.t.Helper()
+func (env testEnv) startPingEvery(interval string, h *vm.Host, workload string, to cluster.Endpoint) func() {
+	env.t.Helper()
 	var streams []*vm.Process
-	for _, a := range addrs(to) {
-		p, err := h.Start(in(workload, "ping", "-c", "0", "-i", interval, "-w", "3s", a.String())...)
+	for _, a := range endpointAddrs(to) {
+		p, err := h.Start(probeInWorkload(workload, "ping", "-c", "0", "-i", interval, "-w", "3s", a.String())...)
 		if err != nil {
-			w.t.Fatal(err)
+			env.t.Fatal(err)
 		}
 		streams = append(streams, p)
 	}
 	return func() {
-		w.t.Helper()
+		env.t.Helper()
 		for _, p := range streams {
 			_ = p.Signal(unix.SIGINT)
-			out, err := p.Wait(w.t.Context())
-			w.t.Log(strings.TrimSpace(out))
+			out, err := p.Wait(env.t.Context())
+			env.t.Log(strings.TrimSpace(out))
 			if err != nil {
-				w.t.Errorf("traffic to %s was lost: %v", to.Name, err)
+				env.t.Errorf("traffic to %s was lost: %v", to.Name, err)
 			}
 		}
 	}
 }
 
-// soon fails the test unless the step succeeds within d.
-func (w world) soon(d time.Duration, what string, step func(context.Context) error) {
-	w.t.Helper()
-	if err := cluster.Eventually(w.t.Context(), d, step); err != nil {
-		w.t.Errorf("%s: %v", what, err)
+// waitFor fails the test unless the step succeeds within d.
+func (env testEnv) waitFor(d time.Duration, what string, step func(context.Context) error) {
+	env.t.Helper()
+	if err := cluster.Eventually(env.t.Context(), d, step); err != nil {
+		env.t.Errorf("%s: %v", what, err)
 	}
 }

@@ -62,51 +62,51 @@ func addReleases(root string) error {
 // This test follows a package on systemd hosts: it is installed, upgraded and downgraded under
 // traffic, replaces an installation from source, and is removed and purged.
 func TestPackageLifecycle(t *testing.T) {
-	w := bare.world(t)
-	w.one, w.two = w.Hosts()[0], w.Hosts()[1]
+	env := bare.env(t)
+	env.hostA, env.hostB = env.Hosts()[0], env.Hosts()[1]
 	step := func(what string, do func()) {
-		begin := time.Now()
+		start := time.Now()
 		do()
-		t.Log(what, time.Since(begin).Round(time.Second))
+		t.Log(what, time.Since(start).Round(time.Second))
 	}
-	w.ok(w.one, "sh", "-ec", "umount /var/lib/heddle && rmdir /var/lib/heddle") // the other host keeps it as a mount point
-	for _, h := range w.Hosts() {
-		w.ok(h, "sh", "-ec", "mkdir -p /usr/local/bin /usr/local/libexec /usr/local/lib/sysctl.d /usr/local/lib/systemd/network /usr/local/lib/systemd/system /usr/local/share; touch /usr/share/doc/other")
+	env.run(env.hostA, "sh", "-ec", "umount /var/lib/heddle && rmdir /var/lib/heddle") // the other host keeps it as a mount point
+	for _, h := range env.Hosts() {
+		env.run(h, "sh", "-ec", "mkdir -p /usr/local/bin /usr/local/libexec /usr/local/lib/sysctl.d /usr/local/lib/systemd/network /usr/local/lib/systemd/system /usr/local/share; touch /usr/share/doc/other")
 	}
-	before := map[*vm.Host]string{w.one: w.inventory(w.one), w.two: w.inventory(w.two)}
+	before := map[*vm.Host]string{env.hostA: env.inventory(env.hostA), env.hostB: env.inventory(env.hostB)}
 
 	var a, b cluster.Endpoint
 	step("install", func() {
-		w.prints(w.one, "dpkg -i "+oldRelease+"/heddle.deb", "heddle init")
-		w.ok(w.one, "heddle", "init")
-		w.ok(w.one, "heddle", "network", "create", network, "--ipv6")
-		w.ok(w.one, "heddle", "attach", "a", "--network", network)
-		a = w.endpoint(w.one, "a")
+		env.checkOutput(env.hostA, "dpkg -i "+oldRelease+"/heddle.deb", "heddle init")
+		env.run(env.hostA, "heddle", "init")
+		env.run(env.hostA, "heddle", "network", "create", network, "--ipv6")
+		env.run(env.hostA, "heddle", "attach", "a", "--network", network)
+		a = env.endpoint(env.hostA, "a")
 	})
 	step("make install", func() {
-		w.ok(w.two, "sh", "-ec", "cp -a "+sourceInstall+"/. / && systemctl daemon-reload && systemctl enable --now heddle")
-		token := w.ok(w.one, "heddle", "token", "create", "worker", "-q")
-		w.ok(w.two, "heddle", "join", w.one.Addr().String(), "--token", token)
-		w.ok(w.two, "heddle", "attach", "b", "--network", network)
-		b = w.endpoint(w.two, "b")
-		w.awaitReachable(w.one, "a", b)
+		env.run(env.hostB, "sh", "-ec", "cp -a "+sourceInstall+"/. / && systemctl daemon-reload && systemctl enable --now heddle")
+		token := env.run(env.hostA, "heddle", "token", "create", "worker", "-q")
+		env.run(env.hostB, "heddle", "join", env.hostA.Addr().String(), "--token", token)
+		env.run(env.hostB, "heddle", "attach", "b", "--network", network)
+		b = env.endpoint(env.hostB, "b")
+		env.awaitReachable(env.hostA, "a", b)
 	})
-	end := w.streamEvery("50ms", w.two, "b", a) // runs for minutes, so a higher rate would overload an emulated CPU
-	step("upgrade", func() { w.checkUpgrade(w.one) })
-	step("downgrade", func() { w.checkDowngrade(w.one) })
-	step("from make install to a package", func() { w.checkReplacesSourceInstall(w.two) })
+	stopPing := env.startPingEvery("50ms", env.hostB, "b", a) // runs for minutes, so a higher rate would overload an emulated CPU
+	step("upgrade", func() { env.checkUpgrade(env.hostA) })
+	step("downgrade", func() { env.checkDowngrade(env.hostA) })
+	step("from make install to a package", func() { env.checkReplacesSourceInstall(env.hostB) })
 	step("remove", func() {
-		w.prints(w.two, "dpkg -r heddle", "apt-get purge heddle")
-		if w.daemons(w.two) != "" {
-			t.Errorf("the daemon still runs after the package was removed: %s", w.daemons(w.two))
+		env.checkOutput(env.hostB, "dpkg -r heddle", "apt-get purge heddle")
+		if env.runningDaemons(env.hostB) != "" {
+			t.Errorf("the daemon still runs after the package was removed: %s", env.runningDaemons(env.hostB))
 		}
 	})
-	end()
+	stopPing()
 	step("purge", func() {
-		for _, h := range []*vm.Host{w.two, w.one} {
-			w.ok(h, "dpkg", "-P", "heddle")
-			if after := w.inventory(h); after != before[h] {
-				t.Errorf("%s differs from its state before installation:\n%s", h.Name(), difference(before[h], after))
+		for _, h := range []*vm.Host{env.hostB, env.hostA} {
+			env.run(h, "dpkg", "-P", "heddle")
+			if after := env.inventory(h); after != before[h] {
+				t.Errorf("%s differs from its state before installation:\n%s", h.Name(), diffLines(before[h], after))
 			}
 		}
 	})
@@ -114,99 +114,99 @@ func TestPackageLifecycle(t *testing.T) {
 
 // checkUpgrade installs this tree's release over the old one. A modified configuration must
 // survive.
-func (w world) checkUpgrade(h *vm.Host) {
-	w.t.Helper()
+func (env testEnv) checkUpgrade(h *vm.Host) {
+	env.t.Helper()
 	const changed = "log-level = \"debug\""
-	w.ok(h, "sh", "-ec", "echo '"+changed+"' >> /etc/heddle/heddle.toml")
-	was := w.pid(h)
-	w.prints(h, "HEDDLE_RELEASES="+newRelease+" sh "+newRelease+"/install.sh", "in its cluster as before")
-	if is := w.pid(h); is == was || is == "0" {
-		w.t.Errorf("the daemon's PID after the upgrade is %s, and was %s; want a new process", is, was)
+	env.run(h, "sh", "-ec", "echo '"+changed+"' >> /etc/heddle/heddle.toml")
+	old := env.daemonPID(h)
+	env.checkOutput(h, "HEDDLE_RELEASES="+newRelease+" sh "+newRelease+"/install.sh", "in its cluster as before")
+	if now := env.daemonPID(h); now == old || now == "0" {
+		env.t.Errorf("the daemon's PID after the upgrade is %s, and was %s; want a new process", now, old)
 	}
-	if conf := w.ok(h, "cat", "/etc/heddle/heddle.toml"); !strings.Contains(conf, changed) {
-		w.t.Errorf("the upgrade replaced the modified configuration:\n%s", conf)
+	if conf := env.run(h, "cat", "/etc/heddle/heddle.toml"); !strings.Contains(conf, changed) {
+		env.t.Errorf("the upgrade replaced the modified configuration:\n%s", conf)
 	}
 }
 
 // checkDowngrade installs the old release over the new one. If the old release cannot read the
 // managers' state, the installation must fail with an explanation and change nothing.
-func (w world) checkDowngrade(h *vm.Host) {
-	w.t.Helper()
-	version := w.ok(h, "heddle", "version")
+func (env testEnv) checkDowngrade(h *vm.Host) {
+	env.t.Helper()
+	version := env.run(h, "heddle", "version")
 	if overlay.Level == released.Level {
-		w.prints(h, "dpkg -i "+oldRelease+"/heddle.deb", "downgrading")
-		if w.ok(h, "heddle", "version") == version {
-			w.t.Errorf("the version after the downgrade is still %s", version)
+		env.checkOutput(h, "dpkg -i "+oldRelease+"/heddle.deb", "downgrading")
+		if env.run(h, "heddle", "version") == version {
+			env.t.Errorf("the version after the downgrade is still %s", version)
 		}
-		w.prints(h, "dpkg -i "+newRelease+"/*.deb", "")
+		env.checkOutput(h, "dpkg -i "+newRelease+"/*.deb", "")
 		return
 	}
-	w.soon(time.Minute, "the cluster has this build's feature level", func(ctx context.Context) error {
-		said, err := h.Output(ctx, "heddle", "status", "--format", "{{.Level}}")
-		if err == nil && strings.TrimSpace(said) != fmt.Sprint(overlay.Level) {
-			err = errors.New("the level is " + said)
+	env.waitFor(time.Minute, "the cluster has this build's feature level", func(ctx context.Context) error {
+		output, err := h.Output(ctx, "heddle", "status", "--format", "{{.Level}}")
+		if err == nil && strings.TrimSpace(output) != fmt.Sprint(overlay.Level) {
+			err = errors.New("the level is " + output)
 		}
 		return err
 	})
-	was := w.pid(h)
-	said, err := h.Output(w.t.Context(), "sh", "-c", "exec 2>&1; dpkg -i "+oldRelease+"/heddle.deb")
-	if err == nil || !strings.Contains(said, "feature level") {
-		w.t.Errorf("want the downgrade refused because of the feature level, got:\n%s", said)
+	old := env.daemonPID(h)
+	output, err := h.Output(env.t.Context(), "sh", "-c", "exec 2>&1; dpkg -i "+oldRelease+"/heddle.deb")
+	if err == nil || !strings.Contains(output, "feature level") {
+		env.t.Errorf("want the downgrade refused because of the feature level, got:\n%s", output)
 	}
-	if is := w.pid(h); is != was || w.ok(h, "heddle", "version") != version {
-		w.t.Errorf("after a refused downgrade, the daemon's PID is %s, and was %s", is, was)
+	if now := env.daemonPID(h); now != old || env.run(h, "heddle", "version") != version {
+		env.t.Errorf("after a refused downgrade, the daemon's PID is %s, and was %s", now, old)
 	}
-	if state := w.ok(h, "dpkg-query", "-W", "-f", "${db:Status-Status}", "heddle"); state != "installed" {
-		w.t.Errorf("after a refused downgrade the package is %s", state)
+	if state := env.run(h, "dpkg-query", "-W", "-f", "${db:Status-Status}", "heddle"); state != "installed" {
+		env.t.Errorf("after a refused downgrade the package is %s", state)
 	}
 }
 
 // checkReplacesSourceInstall replaces an installation from source with the package. Exactly one
 // daemon must run throughout.
-func (w world) checkReplacesSourceInstall(h *vm.Host) {
-	w.t.Helper()
-	w.prints(h, "dpkg -i "+newRelease+"/*.deb", "built by hand")
-	if runs := w.daemons(h); runs != "/usr/local/libexec/heddle/heddle" {
-		w.t.Errorf("with both installed, the running daemons are %q", runs)
+func (env testEnv) checkReplacesSourceInstall(h *vm.Host) {
+	env.t.Helper()
+	env.checkOutput(h, "dpkg -i "+newRelease+"/*.deb", "built by hand")
+	if running := env.runningDaemons(h); running != "/usr/local/libexec/heddle/heddle" {
+		env.t.Errorf("with both installed, the running daemons are %q", running)
 	}
 	removal, err := exec.Command("make", "--no-print-directory", "-n", "-C", "../..", "uninstall").Output()
 	if err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
-	w.ok(h, "sh", "-ec", string(removal))
-	w.ok(h, "sh", "-ec", "systemctl daemon-reload && systemctl restart heddle")
-	if runs := w.daemons(h); runs != "/usr/libexec/heddle/heddle" {
-		w.t.Errorf("with only the package installed, the running daemons are %q", runs)
+	env.run(h, "sh", "-ec", string(removal))
+	env.run(h, "sh", "-ec", "systemctl daemon-reload && systemctl restart heddle")
+	if running := env.runningDaemons(h); running != "/usr/libexec/heddle/heddle" {
+		env.t.Errorf("with only the package installed, the running daemons are %q", running)
 	}
-	if state := w.ok(h, "systemctl", "is-enabled", "heddle"); state != "enabled" {
-		w.t.Errorf("the package's unit is %s", state)
+	if state := env.run(h, "systemctl", "is-enabled", "heddle"); state != "enabled" {
+		env.t.Errorf("the package's unit is %s", state)
 	}
-	if said := w.ok(h, "dpkg", "-V", "heddle"); said != "" {
-		w.t.Errorf("make uninstall removed files of the package:\n%s", said)
+	if output := env.run(h, "dpkg", "-V", "heddle"); output != "" {
+		env.t.Errorf("make uninstall removed files of the package:\n%s", output)
 	}
-	w.ok(h, "systemd-analyze", "verify", "heddle.service", "heddle-attach@web.service", "heddle-backup.timer")
+	env.run(h, "systemd-analyze", "verify", "heddle.service", "heddle-attach@web.service", "heddle-backup.timer")
 }
 
-// prints fails the test unless a shell command succeeds and prints want.
-func (w world) prints(h *vm.Host, line, want string) {
-	w.t.Helper()
-	said := w.ok(h, "sh", "-ec", "exec 2>&1 </dev/null; "+line)
-	w.t.Logf("%s: %s\n%s", h.Name(), line, said)
-	if !strings.Contains(said, want) {
-		w.t.Errorf("%s did not print %q", line, want)
+// checkOutput fails the test unless a shell command succeeds and prints want.
+func (env testEnv) checkOutput(h *vm.Host, line, want string) {
+	env.t.Helper()
+	output := env.run(h, "sh", "-ec", "exec 2>&1 </dev/null; "+line)
+	env.t.Logf("%s: %s\n%s", h.Name(), line, output)
+	if !strings.Contains(output, want) {
+		env.t.Errorf("%s did not print %q", line, want)
 	}
 }
 
-// daemons lists the executables of the heddle processes on a host.
-func (w world) daemons(h *vm.Host) string {
-	w.t.Helper()
-	return w.ok(h, "sh", "-c", "for p in $(busybox pidof heddle); do readlink /proc/$p/exe; done")
+// runningDaemons lists the executables of the heddle processes on a host.
+func (env testEnv) runningDaemons(h *vm.Host) string {
+	env.t.Helper()
+	return env.run(h, "sh", "-c", "for p in $(busybox pidof heddle); do readlink /proc/$p/exe; done")
 }
 
 // inventory lists everything that a package could leave on a host, one item per line.
-func (w world) inventory(h *vm.Host) string {
-	w.t.Helper()
-	return w.ok(h, "sh", "-c", `
+func (env testEnv) inventory(h *vm.Host) string {
+	env.t.Helper()
+	return env.run(h, "sh", "-c", `
 		find /etc /usr/bin /usr/local /usr/share/heddle /usr/share/doc /run /tmp -xdev \
 			-path '/run/systemd/*' -prune -o -path '/run/udev/*' -prune -o -path /run/mount -prune -o -print
 		find /usr /var -xdev -name '*heddle*'
@@ -219,16 +219,16 @@ func (w world) inventory(h *vm.Host) string {
 		cd /proc/sys/net && grep -r . ipv4/ip_forward ipv4/conf/all ipv4/conf/default ipv6/conf/all ipv6/conf/default; true`)
 }
 
-// difference lists the lines that only one of two texts has.
-func difference(before, after string) string {
+// diffLines lists the lines that only one of two texts has.
+func diffLines(before, after string) string {
 	var out strings.Builder
 	for _, side := range []struct{ sign, has, lacks string }{{"-", before, after}, {"+", after, before}} {
-		there := map[string]bool{}
+		inOther := map[string]bool{}
 		for line := range strings.Lines(side.lacks + "\n") {
-			there[line] = true
+			inOther[line] = true
 		}
 		for line := range strings.Lines(side.has + "\n") {
-			if !there[line] {
+			if !inOther[line] {
 				out.WriteString(side.sign + line)
 			}
 		}

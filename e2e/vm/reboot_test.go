@@ -17,63 +17,63 @@ import (
 // With the manager off, a rebooted node restores its workloads from its own disk, with their
 // namespaces and addresses: on an overlay, on a VLAN and in a unit. Nodes also keep working when
 // their certificates and leases suddenly age by a year and cannot be renewed.
-func TestWhileTheManagerIsOff(t *testing.T) {
-	w := common(t)
-	a, b := w.attach(w.one, "a"), w.attach(w.two, "b")
-	trunk := w.trunk()
-	va, vb := w.attachTo(trunk, w.one, "va"), w.attachTo(trunk, w.two, "vb")
-	w.unit(w.one)
-	w.serves(w.two, "b")
-	w.withoutManager(func() {
-		before := w.workloads(w.one)
-		if err := w.one.Reboot(t.Context()); err != nil {
+func TestRebootAndClockJumpWithoutManager(t *testing.T) {
+	env := sharedCluster(t)
+	a, b := env.attach(env.hostA, "a"), env.attach(env.hostB, "b")
+	trunk := env.createVLANNetwork()
+	va, vb := env.attachTo(trunk, env.hostA, "va"), env.attachTo(trunk, env.hostB, "vb")
+	env.startAttachedUnit(env.hostA)
+	env.awaitUnitReachable(env.hostB, "b")
+	env.withoutManager(func() {
+		before := env.workloads(env.hostA)
+		if err := env.hostA.Reboot(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		w.awaitReachable(w.one, "a", b)
-		w.awaitReachable(w.one, "va", vb)
-		w.serves(w.two, "b")
-		if after := w.workloads(w.one); after != before {
-			t.Errorf("the workloads were\n%s\nand are\n%s", before, after)
+		env.awaitReachable(env.hostA, "a", b)
+		env.awaitReachable(env.hostA, "va", vb)
+		env.awaitUnitReachable(env.hostB, "b")
+		if after := env.workloads(env.hostA); after != before {
+			t.Errorf("the workloads changed from\n%s\nto\n%s", before, after)
 		}
-		w.reaches(w.two, "b", a)
-		w.reaches(w.two, "vb", va)
-		w.checkClockJump(a, b)
+		env.checkReachable(env.hostB, "b", a)
+		env.checkReachable(env.hostB, "vb", va)
+		env.checkClockJump(a, b)
 	})
 }
 
-func (w world) checkClockJump(a, b cluster.Endpoint) {
-	w.t.Helper()
-	end := w.stream(w.one, "a", b)
-	w.setClocks(365 * 24 * time.Hour)
-	defer w.setClocks(0)
-	w.ok(w.one, "systemctl", "restart", "heddle")
-	w.ok(w.two, "systemctl", "restart", "heddle")
-	c := w.attach(w.one, "c")
-	w.awaitReachable(w.two, "b", c)
-	end()
-	w.reaches(w.two, "b", a)
+func (env testEnv) checkClockJump(a, b cluster.Endpoint) {
+	env.t.Helper()
+	stopPing := env.startPing(env.hostA, "a", b)
+	env.setClocks(365 * 24 * time.Hour)
+	defer env.setClocks(0)
+	env.run(env.hostA, "systemctl", "restart", "heddle")
+	env.run(env.hostB, "systemctl", "restart", "heddle")
+	c := env.attach(env.hostA, "c")
+	env.awaitReachable(env.hostB, "b", c)
+	stopPing()
+	env.checkReachable(env.hostB, "b", a)
 }
 
 // setClocks sets the workers' clocks ahead of this machine's by the given duration.
-func (w world) setClocks(ahead time.Duration) {
-	w.t.Helper()
-	for _, h := range []*vm.Host{w.one, w.two} {
-		w.ok(h, "date", "-s", "@"+strconv.FormatInt(time.Now().Add(ahead).Unix(), 10))
+func (env testEnv) setClocks(ahead time.Duration) {
+	env.t.Helper()
+	for _, h := range []*vm.Host{env.hostA, env.hostB} {
+		env.run(h, "date", "-s", "@"+strconv.FormatInt(time.Now().Add(ahead).Unix(), 10))
 	}
 }
 
 // withoutManager powers the manager off while step runs, then waits until it is the leader again.
-func (w world) withoutManager(step func()) {
-	w.t.Helper()
-	if err := w.manager.PullPlug(); err != nil {
-		w.t.Fatal(err)
+func (env testEnv) withoutManager(step func()) {
+	env.t.Helper()
+	if err := env.manager.PowerOff(); err != nil {
+		env.t.Fatal(err)
 	}
 	defer func() {
-		if err := w.manager.Boot(context.Background()); err != nil {
-			w.t.Fatal(err)
+		if err := env.manager.Boot(context.Background()); err != nil {
+			env.t.Fatal(err)
 		}
-		w.soon(time.Minute, "the manager is the leader again", func(ctx context.Context) error {
-			out, err := w.manager.Output(ctx, "heddle", "node", "ls", "--format", "{{.Name}} {{.Status}}")
+		env.waitFor(time.Minute, "the manager is the leader again", func(ctx context.Context) error {
+			out, err := env.manager.Output(ctx, "heddle", "node", "ls", "--format", "{{.Name}} {{.Status}}")
 			if err == nil && strings.Count(out, "ready") < 3 {
 				err = fmt.Errorf("the nodes are %q", out)
 			}
@@ -84,11 +84,11 @@ func (w world) withoutManager(step func()) {
 }
 
 // awaitReachable waits until a workload reaches each address of another.
-func (w world) awaitReachable(h *vm.Host, workload string, to cluster.Endpoint) {
-	w.t.Helper()
-	for _, a := range addrs(to) {
-		w.soon(time.Minute, workload+" reaches "+to.Name, func(ctx context.Context) error {
-			return h.Run(ctx, in(workload, "ping", a.String())...)
+func (env testEnv) awaitReachable(h *vm.Host, workload string, to cluster.Endpoint) {
+	env.t.Helper()
+	for _, a := range endpointAddrs(to) {
+		env.waitFor(time.Minute, workload+" reaches "+to.Name, func(ctx context.Context) error {
+			return h.Run(ctx, probeInWorkload(workload, "ping", a.String())...)
 		})
 	}
 }

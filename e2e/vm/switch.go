@@ -32,10 +32,10 @@ type port struct {
 
 func newSwitch() *netSwitch { return &netSwitch{ports: map[*port]bool{}} }
 
-// plug adds a port. It returns the far end, which carries one frame per datagram, and a function
+// addPort adds a port. It returns qemu's end, which carries one frame per datagram, and a function
 // that removes the port.
-func (s *netSwitch) plug() (far *os.File, unplug func(), err error) {
-	conn, far, err := socketPair(unix.SOCK_DGRAM)
+func (s *netSwitch) addPort() (child *os.File, remove func(), err error) {
+	conn, child, err := socketPair(unix.SOCK_DGRAM)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -45,7 +45,7 @@ func (s *netSwitch) plug() (far *os.File, unplug func(), err error) {
 	s.mu.Unlock()
 	go s.receive(p)
 	go p.send()
-	return far, func() { conn.Close() }, nil
+	return child, func() { conn.Close() }, nil
 }
 
 // receive reads a port's frames until its connection is closed.
@@ -90,7 +90,7 @@ func (p *port) send() {
 }
 
 // Capture records all underlay frames until the returned function is called.
-func (l *Lab) Capture() (end func() [][]byte) {
+func (l *Lab) Capture() (stop func() [][]byte) {
 	l.sw.capture(true)
 	return func() [][]byte { return l.sw.capture(false) }
 }
@@ -99,23 +99,23 @@ func (l *Lab) Capture() (end func() [][]byte) {
 func (s *netSwitch) capture(on bool) [][]byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	was := s.captured
+	frames := s.captured
 	s.capturing, s.captured = on, nil
-	return was
+	return frames
 }
 
-// socketPair returns a connection and its far end, to be passed to a child process.
+// socketPair returns a connection and its other end, to be passed to a child process.
 func socketPair(kind int) (net.Conn, *os.File, error) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, kind|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, nil, os.NewSyscallError("socketpair", err)
 	}
-	near, far := os.NewFile(uintptr(fds[0]), "near"), os.NewFile(uintptr(fds[1]), "far")
-	defer near.Close()
-	conn, err := net.FileConn(near)
+	parent, child := os.NewFile(uintptr(fds[0]), "near"), os.NewFile(uintptr(fds[1]), "far")
+	defer parent.Close()
+	conn, err := net.FileConn(parent)
 	if err != nil {
-		far.Close()
+		child.Close()
 		return nil, nil, err
 	}
-	return conn, far, nil
+	return conn, child, nil
 }

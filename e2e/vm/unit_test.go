@@ -14,67 +14,67 @@ import (
 )
 
 func TestConnectivityUnderSystemd(t *testing.T) {
-	w := common(t)
-	a, b := w.attach(w.one, "a"), w.attach(w.two, "b")
-	w.reaches(w.one, "a", b)
-	w.reaches(w.two, "b", a)
+	env := sharedCluster(t)
+	a, b := env.attach(env.hostA, "a"), env.attach(env.hostB, "b")
+	env.checkReachable(env.hostA, "a", b)
+	env.checkReachable(env.hostB, "b", a)
 }
 
 // The unit grants the daemon little more than it needs. The daemon shares the host's mounts and can
 // open the TUN device for userspace WireGuard. Health commands can switch users but cannot set the
 // clock.
 func TestUnitPrivileges(t *testing.T) {
-	w := common(t)
-	w.ok(w.one, "systemd-analyze", "security", "--no-pager", "--threshold=70", "heddle") // in tenths of the exposure score
-	if its, all := w.ok(w.one, "readlink", "/proc/"+w.pid(w.one)+"/ns/mnt"), w.ok(w.one, "readlink", "/proc/1/ns/mnt"); its != all {
-		t.Errorf("the daemon's mount namespace is %s, want the host's %s", its, all)
+	env := sharedCluster(t)
+	env.run(env.hostA, "systemd-analyze", "security", "--no-pager", "--threshold=70", "heddle") // in tenths of the exposure score
+	if daemonNS, hostNS := env.run(env.hostA, "readlink", "/proc/"+env.daemonPID(env.hostA)+"/ns/mnt"), env.run(env.hostA, "readlink", "/proc/1/ns/mnt"); daemonNS != hostNS {
+		t.Errorf("the daemon's mount namespace is %s, want the host's %s", daemonNS, hostNS)
 	}
-	w.attach(w.one, "a", "--health-timeout", "30s", "--health-cmd", "setpriv --reuid=65534 --clear-groups true && : <> /dev/net/tun && ! date -s now")
-	w.soon(time.Minute, "the probe succeeds", func(ctx context.Context) error {
-		said, err := w.one.Output(ctx, "heddle", "endpoint", "ls", "--local", "--format", "{{.Health}}")
-		if err == nil && strings.TrimSpace(said) != overlay.HealthHealthy {
-			err = fmt.Errorf("the health is %s", said)
+	env.attach(env.hostA, "a", "--health-timeout", "30s", "--health-cmd", "setpriv --reuid=65534 --clear-groups true && : <> /dev/net/tun && ! date -s now")
+	env.waitFor(time.Minute, "the health check succeeds", func(ctx context.Context) error {
+		output, err := env.hostA.Output(ctx, "heddle", "endpoint", "ls", "--local", "--format", "{{.Health}}")
+		if err == nil && strings.TrimSpace(output) != overlay.HealthHealthy {
+			err = fmt.Errorf("the health is %s", output)
 		}
 		return err
 	})
 }
 
 // Restarting, stopping or killing the unit loses no packets and recreates no links.
-func TestTheUnitIsRestartedUnderTraffic(t *testing.T) {
-	w := common(t)
-	w.attach(w.one, "a")
-	b := w.attach(w.two, "b")
-	end := w.stream(w.one, "a", b)
-	for _, how := range []string{
+func TestUnitRestartUnderTraffic(t *testing.T) {
+	env := sharedCluster(t)
+	env.attach(env.hostA, "a")
+	b := env.attach(env.hostB, "b")
+	stopPing := env.startPing(env.hostA, "a", b)
+	for _, command := range []string{
 		"systemctl restart heddle",
 		"systemctl stop heddle && systemctl start heddle",
 		"systemctl kill --signal=KILL heddle", // Restart= brings it back
 	} {
-		before, was := w.links(w.one), w.pid(w.one)
-		w.ok(w.one, "sh", "-c", how)
-		w.soon(time.Minute, how+": the daemon answers", func(ctx context.Context) error {
-			if is := w.pid(w.one); is == was || is == "0" {
-				return fmt.Errorf("the daemon's PID is %s, want a new process", is)
+		before, old := env.links(env.hostA), env.daemonPID(env.hostA)
+		env.run(env.hostA, "sh", "-c", command)
+		env.waitFor(time.Minute, command+": the daemon responds", func(ctx context.Context) error {
+			if now := env.daemonPID(env.hostA); now == old || now == "0" {
+				return fmt.Errorf("the daemon's PID is %s, want a new process", now)
 			}
-			return w.one.Run(ctx, "heddle", "endpoint", "ls", "--local")
+			return env.hostA.Run(ctx, "heddle", "endpoint", "ls", "--local")
 		})
-		if after := w.links(w.one); after != before {
-			t.Errorf("%s: the links were\n%s\nand are\n%s", how, before, after)
+		if after := env.links(env.hostA); after != before {
+			t.Errorf("%s: the links changed from\n%s\nto\n%s", command, before, after)
 		}
 	}
-	end()
+	stopPing()
 }
 
-// pid returns the daemon's PID, or "0" if it is not running.
-func (w world) pid(h *vm.Host) string {
-	w.t.Helper()
-	return w.ok(h, "systemctl", "show", "-P", "MainPID", "heddle")
+// daemonPID returns the daemon's PID, or "0" if it is not running.
+func (env testEnv) daemonPID(h *vm.Host) string {
+	env.t.Helper()
+	return env.run(h, "systemctl", "show", "-P", "MainPID", "heddle")
 }
 
 // links returns the indexes and names of all links in a host and its namespaces.
-func (w world) links(h *vm.Host) string {
-	w.t.Helper()
-	out := w.ok(h, "sh", "-c", "ip -o link; for n in $(ls /run/netns); do echo $n; ip -n $n -o link; done")
+func (env testEnv) links(h *vm.Host) string {
+	env.t.Helper()
+	out := env.run(h, "sh", "-c", "ip -o link; for n in $(ls /run/netns); do echo $n; ip -n $n -o link; done")
 	var b strings.Builder
 	for line := range strings.Lines(out) {
 		f := append(strings.Fields(line), "")

@@ -75,7 +75,7 @@ func New(ctx context.Context, cfg Config) (*Lab, error) {
 
 // prepare builds the image and the hosts' disks.
 func (l *Lab) prepare(ctx context.Context, cfg Config) error {
-	repo, err := repository()
+	repo, err := repoRoot()
 	if err != nil {
 		return err
 	}
@@ -89,7 +89,7 @@ func (l *Lab) prepare(ctx context.Context, cfg Config) error {
 		return err
 	}
 	defer os.RemoveAll(root)
-	if err := stage(root); err != nil {
+	if err := stageDisk(root); err != nil {
 		return err
 	}
 	if !cfg.Bare { // install the existing build, as the other end-to-end tests use it too
@@ -119,15 +119,15 @@ func (l *Lab) Hosts() []*Host { return l.hosts }
 
 // Close powers off all hosts and releases their disks. It may be called more than once.
 func (l *Lab) Close() error {
-	err := each(l.hosts, (*Host).PullPlug)
+	err := each(l.hosts, (*Host).PowerOff)
 	for _, h := range l.hosts {
 		h.disk.Close()
 	}
 	return err
 }
 
-// repository returns the directory that contains go.mod, at or above the working directory.
-func repository() (string, error) {
+// repoRoot returns the directory that contains go.mod, at or above the working directory.
+func repoRoot() (string, error) {
 	dir, err := os.Getwd()
 	if err != nil {
 		return "", err

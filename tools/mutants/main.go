@@ -30,29 +30,29 @@ type mutant struct {
 const parallelism = 4
 
 func main() {
-	pick := regexp.MustCompile(strings.Join(os.Args[1:], "|"))
+	filter := regexp.MustCompile(strings.Join(os.Args[1:], "|"))
 	var all sync.WaitGroup
-	var run, passed atomic.Int32
-	free := make(chan struct{}, parallelism)
+	var run, survived atomic.Int32
+	slots := make(chan struct{}, parallelism)
 	for _, m := range mutants {
-		if !pick.MatchString(m.what) {
+		if !filter.MatchString(m.what) {
 			continue
 		}
 		run.Add(1)
-		free <- struct{}{}
+		slots <- struct{}{}
 		all.Go(func() {
-			defer func() { <-free }()
-			if by, err := m.run(); err != nil {
-				passed.Add(1)
-				fmt.Printf("NOT REJECTED  %s: %v\n", m.what, err)
+			defer func() { <-slots }()
+			if killedBy, err := m.run(); err != nil {
+				survived.Add(1)
+				fmt.Printf("SURVIVED  %s: %v\n", m.what, err)
 			} else {
-				fmt.Printf("rejected      %s: %s\n", m.what, by)
+				fmt.Printf("killed    %s: %s\n", m.what, killedBy)
 			}
 		})
 	}
 	all.Wait()
-	fmt.Printf("%d mutants, %d not rejected\n", run.Load(), passed.Load())
-	if run.Load() == 0 || passed.Load() > 0 {
+	fmt.Printf("%d mutants, %d survived\n", run.Load(), survived.Load())
+	if run.Load() == 0 || survived.Load() > 0 {
 		os.Exit(1)
 	}
 }
@@ -64,7 +64,7 @@ var (
 )
 
 // run runs the tests against the mutant and returns the name of the test that failed.
-func (m mutant) run() (by string, err error) {
+func (m mutant) run() (killedBy string, err error) {
 	dir, err := os.MkdirTemp("", "mutant")
 	if err != nil {
 		return "", err
@@ -74,9 +74,9 @@ func (m mutant) run() (by string, err error) {
 	if err != nil {
 		return "", err
 	}
-	where, tests, _ := strings.Cut(m.tests, " ")
+	pkg, tests, _ := strings.Cut(m.tests, " ")
 	out, err := exec.Command("go", "test", "-overlay", overlay, "-vet=off", "-count=1",
-		"-failfast", "-timeout", "40s", "-run", tests, where).CombinedOutput()
+		"-failfast", "-timeout", "40s", "-run", tests, pkg).CombinedOutput()
 	switch text := string(out); {
 	case broken.MatchString(text):
 		return "", fmt.Errorf("failed to build:\n%s", text)

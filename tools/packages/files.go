@@ -35,8 +35,8 @@ func (f file) read() ([]byte, error) {
 
 // stage fills root with a package's contents: the files of `make install`, the manual and the
 // licences.
-func (r release) stage(root, program string, licences []byte) error {
-	if err := call(nil, "make", "-s", "install", "PROGRAM="+program, "PREFIX=/usr", "DESTDIR="+root); err != nil {
+func (r release) stage(root, binaryPath string, licences []byte) error {
+	if err := runCommand(nil, "make", "-s", "install", "PROGRAM="+binaryPath, "PREFIX=/usr", "DESTDIR="+root); err != nil {
 		return err
 	}
 	share := filepath.Join(root, "usr/share")
@@ -82,8 +82,8 @@ func listFiles(root string) (out []file, err error) {
 }
 
 // licences returns the licence texts of heddle, Go and the modules linked into program.
-func licences(program string) ([]byte, error) {
-	info, err := buildinfo.ReadFile(program)
+func licences(binaryPath string) ([]byte, error) {
+	info, err := buildinfo.ReadFile(binaryPath)
 	if err != nil {
 		return nil, err
 	}
@@ -127,13 +127,13 @@ func licences(program string) ([]byte, error) {
 }
 
 // archive writes the files as a tar.gz, or as a zip for Windows.
-func (r release) archive(system, arch string, files []file) error {
-	if system != "windows" {
+func (r release) archive(goos, arch string, files []file) error {
+	if goos != "windows" {
 		text, err := tarOf(files, r.time)
 		if err != nil {
 			return err
 		}
-		return os.WriteFile(r.path(system, arch, "tar.gz"), compress(text), 0o644)
+		return os.WriteFile(r.path(goos, arch, "tar.gz"), compress(text), 0o644)
 	}
 	var b bytes.Buffer
 	z := zip.NewWriter(&b)
@@ -155,13 +155,13 @@ func (r release) archive(system, arch string, files []file) error {
 	if err := z.Close(); err != nil {
 		return err
 	}
-	return os.WriteFile(r.path(system, arch, "zip"), b.Bytes(), 0o644)
+	return os.WriteFile(r.path(goos, arch, "zip"), b.Bytes(), 0o644)
 }
 
 // path returns the output path of a release file.
-func (r release) path(system, arch, end string) string {
+func (r release) path(goos, arch, ext string) string {
 	return filepath.Join(r.out, fmt.Sprintf("heddle_%s_%s_%s.%s",
-		strings.TrimPrefix(r.version, "v"), system, arch, end))
+		strings.TrimPrefix(r.version, "v"), goos, arch, ext))
 }
 
 func tarOf(files []file, at time.Time) ([]byte, error) {

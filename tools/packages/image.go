@@ -46,7 +46,7 @@ func (r release) image(arch string, list []file) error {
 	config = config.DeepCopy()
 	config.OS, config.Architecture, config.Created = "linux", arch, v1.Time{Time: r.time}
 	config.Config = v1.Config{Entrypoint: []string{"/usr/bin/heddle"}, Labels: map[string]string{
-		"org.opencontainers.image.source":   home,
+		"org.opencontainers.image.source":   homepage,
 		"org.opencontainers.image.version":  r.version,
 		"org.opencontainers.image.revision": r.commit,
 	}}

@@ -16,19 +16,19 @@ import (
 )
 
 const (
-	home    = "https://github.com/heddle-net/heddle"
-	summary = "Multi-host overlay networking for Linux workloads"
-	about   = `heddle connects containers, systemd units and network namespaces on multiple
+	homepage    = "https://github.com/heddle-net/heddle"
+	summary     = "Multi-host overlay networking for Linux workloads"
+	description = `heddle connects containers, systemd units and network namespaces on multiple
 hosts to shared layer 2 networks, with address management, DNS, load balancing,
 published ports and encryption. It requires Linux 5.10 or later.`
 )
 
-// scripts is the directory with the packages' scripts.
-const scripts = "deploy/package"
+// scriptDir is the directory with the packages' scripts.
+const scriptDir = "deploy/package"
 
 // packages writes the deb, the rpm and the apk.
 func (r release) packages(arch string, list []file) error {
-	if err := r.dateScripts(); err != nil {
+	if err := r.setScriptTimes(); err != nil {
 		return err
 	}
 	for _, format := range []string{"deb", "rpm", "apk"} {
@@ -55,7 +55,7 @@ func (r release) info(format, arch string, list []file) *nfpm.Info {
 		Name: "heddle", Arch: arch, Platform: "linux", Section: "net", Priority: "optional",
 		Version:       strings.TrimPrefix(strings.SplitN(semver.Canonical(r.version), "-", 2)[0], "v"),
 		VersionSchema: "none", Prerelease: strings.ReplaceAll(pre, "-", "."),
-		Maintainer: "heddle <" + home + ">", Homepage: home, License: "Apache-2.0", Description: summary + "\n" + about,
+		Maintainer: "heddle <" + homepage + ">", Homepage: homepage, License: "Apache-2.0", Description: summary + "\n" + description,
 		MTime: r.time, DisableGlobbing: true,
 	}
 	info.Scripts = nfpm.Scripts{
@@ -69,7 +69,7 @@ func (r release) info(format, arch string, list []file) *nfpm.Info {
 			name: "usr/share/lintian/overrides/heddle", source: "deploy/package/lintian-overrides", mode: 0o644,
 		})
 	case "rpm":
-		info.Description = about
+		info.Description = description
 	case "apk":
 		info.Prerelease, info.Description = apkPrerelease(info.Prerelease), summary
 		info.APK.Scripts.PreUpgrade, info.APK.Scripts.PostUpgrade = script("preinstall"), script("postinstall")
@@ -94,10 +94,10 @@ func (r release) info(format, arch string, list []file) *nfpm.Info {
 	return nfpm.WithDefaults(&info)
 }
 
-func script(name string) string { return filepath.Join(scripts, name+".sh") }
+func script(name string) string { return filepath.Join(scriptDir, name+".sh") }
 
-// dateScripts sets the scripts' modification time to the commit time, because an apk records it.
-func (r release) dateScripts() error {
+// setScriptTimes sets the scripts' modification time to the commit time, because an apk records it.
+func (r release) setScriptTimes() error {
 	files, err := filepath.Glob(script("*"))
 	for _, f := range files {
 		err = errors.Join(err, os.Chtimes(f, r.time, r.time))
@@ -106,17 +106,17 @@ func (r release) dateScripts() error {
 }
 
 var (
-	named = regexp.MustCompile(`^(alpha|beta|pre|rc)\.?(\d*)$`)
-	dated = regexp.MustCompile(`\d{14}`)
+	namedPrerelease = regexp.MustCompile(`^(alpha|beta|pre|rc)\.?(\d*)$`)
+	timestamp       = regexp.MustCompile(`\d{14}`)
 )
 
 // apkPrerelease converts a semver prerelease to a suffix that apk accepts.
 func apkPrerelease(pre string) string {
-	if m := named.FindStringSubmatch(pre); m != nil {
+	if m := namedPrerelease.FindStringSubmatch(pre); m != nil {
 		return m[1] + m[2]
 	}
 	if pre == "" {
 		return ""
 	}
-	return "pre" + dated.FindString(pre)
+	return "pre" + timestamp.FindString(pre)
 }

@@ -18,11 +18,11 @@ import (
 	"golang.org/x/mod/semver"
 )
 
-const all = "linux/amd64,linux/arm64,darwin/amd64,darwin/arm64,windows/amd64,windows/arm64"
+const allPlatforms = "linux/amd64,linux/arm64,darwin/amd64,darwin/arm64,windows/amd64,windows/arm64"
 
 func main() {
 	out := flag.String("out", "dist", "output `directory`")
-	platforms := flag.String("platforms", all, "comma-separated `platforms` to build for")
+	platforms := flag.String("platforms", allPlatforms, "comma-separated `platforms` to build for")
 	flag.Parse()
 	if err := run(*out, strings.Split(*platforms, ",")); err != nil {
 		fmt.Fprintf(os.Stderr, "packages: %v\n", err)
@@ -51,7 +51,7 @@ func run(out string, platforms []string) error {
 		return err
 	}
 	r.manual = filepath.Join(tmp, "manual")
-	if err := call(nil, "go", "test", "-vet=off", "-count=1", "-run=^TestManual$", "./cmd/heddle",
+	if err := runCommand(nil, "go", "test", "-vet=off", "-count=1", "-run=^TestManual$", "./cmd/heddle",
 		"-manual", r.manual); err != nil {
 		return err
 	}
@@ -59,61 +59,61 @@ func run(out string, platforms []string) error {
 		return err
 	}
 	for _, p := range platforms {
-		system, arch, _ := strings.Cut(p, "/")
-		program := filepath.Join(tmp, system, arch, "heddle")
-		if system == "windows" {
-			program += ".exe"
+		goos, arch, _ := strings.Cut(p, "/")
+		binaryPath := filepath.Join(tmp, goos, arch, "heddle")
+		if goos == "windows" {
+			binaryPath += ".exe"
 		}
-		err := r.build(system, arch, "", program)
-		if err == nil && system == "linux" {
-			err = r.build(system, arch, "client", program+"-client") // where `make install` looks
+		err := r.build(goos, arch, "", binaryPath)
+		if err == nil && goos == "linux" {
+			err = r.build(goos, arch, "client", binaryPath+"-client") // where `make install` looks
 		}
 		if err != nil {
 			return err
 		}
-		if err := r.pack(system, arch, program, tmp); err != nil {
+		if err := r.pack(goos, arch, binaryPath, tmp); err != nil {
 			return fmt.Errorf("%s: %w", p, err)
 		}
 	}
 	return r.finish()
 }
 
-func (r release) build(system, arch, tags, program string) error {
+func (r release) build(goos, arch, tags, binaryPath string) error {
 	ld := fmt.Sprintf("-s -w -buildid= -X main.version=%s -X main.commit=%s", r.version, r.commit)
-	return call([]string{"CGO_ENABLED=0", "GOOS=" + system, "GOARCH=" + arch}, "go", "build",
-		"-trimpath", "-buildvcs=false", "-tags="+tags, "-ldflags", ld, "-o", program, "./cmd/heddle")
+	return runCommand([]string{"CGO_ENABLED=0", "GOOS=" + goos, "GOARCH=" + arch}, "go", "build",
+		"-trimpath", "-buildvcs=false", "-tags="+tags, "-ldflags", ld, "-o", binaryPath, "./cmd/heddle")
 }
 
 // pack writes all files of one platform.
-func (r release) pack(system, arch, program, tmp string) error {
-	licences, err := licences(program)
+func (r release) pack(goos, arch, binaryPath, tmp string) error {
+	licences, err := licences(binaryPath)
 	if err != nil {
 		return err
 	}
-	if system != "linux" {
-		return r.archive(system, arch, []file{
-			{name: filepath.Base(program), source: program, mode: 0o755},
+	if goos != "linux" {
+		return r.archive(goos, arch, []file{
+			{name: filepath.Base(binaryPath), source: binaryPath, mode: 0o755},
 			{name: "LICENSES", text: licences, mode: 0o644},
 		})
 	}
 	root := filepath.Join(tmp, "root-"+arch)
-	if err := r.stage(root, program, licences); err != nil {
+	if err := r.stage(root, binaryPath, licences); err != nil {
 		return err
 	}
 	files, err := listFiles(root)
 	if err != nil {
 		return err
 	}
-	one := withoutClient(files, program)
-	return errors.Join(r.packages(arch, files), r.archive(system, arch, one), r.image(arch, one))
+	standalone := withoutClient(files, binaryPath)
+	return errors.Join(r.packages(arch, files), r.archive(goos, arch, standalone), r.image(arch, standalone))
 }
 
 // withoutClient replaces the client with the full binary, because people copy that single file out
 // of archives and images.
-func withoutClient(files []file, program string) (out []file) {
+func withoutClient(files []file, binaryPath string) (out []file) {
 	for _, f := range files {
 		if f.name == "usr/bin/heddle" {
-			f.source = program
+			f.source = binaryPath
 		}
 		if f.name != "usr/libexec/heddle/heddle" {
 			out = append(out, f)
@@ -152,8 +152,8 @@ func describe(out string) (r release, err error) {
 	return r, err
 }
 
-// call runs a command and includes its output in the error if it fails.
-func call(env []string, name string, args ...string) error {
+// runCommand runs a command and includes its output in the error if it fails.
+func runCommand(env []string, name string, args ...string) error {
 	cmd := exec.Command(name, args...)
 	cmd.Env = append(os.Environ(), env...)
 	if out, err := cmd.CombinedOutput(); err != nil {

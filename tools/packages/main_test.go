@@ -25,7 +25,7 @@ func TestVersions(t *testing.T) {
 		}
 		r, err := describe("dist")
 		if err != nil || r.version != step.want && (!strings.HasSuffix(step.want, "-") || !strings.HasPrefix(r.version, step.want)) {
-			t.Errorf("after %s: version %s, error %v", step.line, r.version, err)
+			t.Errorf("after %s: got version %s, %v; want %s", step.line, r.version, err, step.want)
 		}
 	}
 }

@@ -9,27 +9,27 @@ import (
 	"time"
 )
 
-// small builds a tiny stand-in for the heddle binary.
-func small(t *testing.T) string {
+// buildStub builds a tiny stand-in for the heddle binary.
+func buildStub(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
 	source := filepath.Join(dir, "main.go")
 	if err := os.WriteFile(source, []byte("package main\n\nfunc main() { println(\"heddle v1.2.3\") }\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	program := filepath.Join(dir, "heddle")
-	if err := call(nil, "go", "build", "-trimpath", "-o", program, source); err != nil {
+	binaryPath := filepath.Join(dir, "heddle")
+	if err := runCommand(nil, "go", "build", "-trimpath", "-o", binaryPath, source); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(program+"-client", []byte("the client"), 0o755); err != nil {
+	if err := os.WriteFile(binaryPath+"-client", []byte("the client"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	return program
+	return binaryPath
 }
 
-// write builds a release for Linux and Windows in a fresh copy of the tree, so that file times
-// differ between calls.
-func write(t *testing.T, tree, program string) release {
+// buildRelease builds a release for Linux and Windows in a fresh copy of the tree, so that file
+// times differ between calls.
+func buildRelease(t *testing.T, tree, binaryPath string) release {
 	t.Helper()
 	work := t.TempDir()
 	if err := os.CopyFS(filepath.Join(work, "deploy"), os.DirFS(filepath.Join(tree, "deploy"))); err != nil {
@@ -56,8 +56,8 @@ func write(t *testing.T, tree, program string) release {
 	if err := os.WriteFile(page, []byte(".TH heddle 1\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	for _, system := range []string{"linux", "windows"} {
-		if err := r.pack(system, "amd64", program, t.TempDir()); err != nil {
+	for _, goos := range []string{"linux", "windows"} {
+		if err := r.pack(goos, "amd64", binaryPath, t.TempDir()); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -67,7 +67,7 @@ func write(t *testing.T, tree, program string) release {
 	return r
 }
 
-func sums(t *testing.T, r release) string {
+func readSums(t *testing.T, r release) string {
 	t.Helper()
 	b, err := os.ReadFile(filepath.Join(r.out, "SHA256SUMS"))
 	if err != nil {
@@ -81,9 +81,9 @@ func TestReleaseFiles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	program := small(t)
-	first := write(t, tree, program)
-	got := sums(t, first)
+	binaryPath := buildStub(t)
+	first := buildRelease(t, tree, binaryPath)
+	got := readSums(t, first)
 	for _, name := range []string{
 		"heddle_1.2.3-rc.1_image_amd64.tar", "heddle_1.2.3-rc.1_linux_amd64.apk", "heddle_1.2.3-rc.1_linux_amd64.deb",
 		"heddle_1.2.3-rc.1_linux_amd64.rpm", "heddle_1.2.3-rc.1_linux_amd64.tar.gz", "heddle_1.2.3-rc.1_windows_amd64.zip",
@@ -93,12 +93,12 @@ func TestReleaseFiles(t *testing.T) {
 			t.Errorf("SHA256SUMS lacks %s", name)
 		}
 	}
-	if again := sums(t, write(t, tree, program)); again != got {
+	if again := readSums(t, buildRelease(t, tree, binaryPath)); again != got {
 		t.Errorf("the build is not reproducible; first:\n%ssecond:\n%s", got, again)
 	}
-	whole, _ := os.ReadFile(program)
+	binary, _ := os.ReadFile(binaryPath)
 	archived, err := exec.Command("tar", "-xzOf", first.path("linux", "amd64", "tar.gz"), "usr/bin/heddle").Output()
-	if err != nil || string(archived) != string(whole) {
+	if err != nil || string(archived) != string(binary) {
 		t.Errorf("the archive does not contain the full binary: %.20q, %v", archived, err)
 	}
 	if _, err := exec.LookPath("dpkg-deb"); err != nil {
@@ -131,7 +131,7 @@ func TestApkPrerelease(t *testing.T) {
 		"20261220223800.8607ee4aa0b1": "pre20261220223800", "0.20261220223800.8607ee4aa0b1": "pre20261220223800",
 	} {
 		if got := apkPrerelease(pre); got != want {
-			t.Errorf("%q becomes %q, want %q", pre, got, want)
+			t.Errorf("apkPrerelease(%q) = %q, want %q", pre, got, want)
 		}
 	}
 }

@@ -39,7 +39,7 @@ func release(version string) error {
 	if err != nil {
 		return fmt.Errorf("%w; nothing was tagged", err)
 	}
-	if err := show(suite); err != nil {
+	if err := runVerbose(suite); err != nil {
 		return fmt.Errorf("the test suite failed, so nothing was tagged: %w", err)
 	}
 	if _, err := git("tag", "-a", version, "-m", "heddle "+version+"\n\n"+notes); err != nil {
@@ -77,7 +77,7 @@ func check(version string) (notes string, err error) {
 	if changed, err := git("status", "--porcelain"); err != nil || changed != "" {
 		return "", errors.Join(fmt.Errorf("there are uncommitted changes:\n%s", changed), err)
 	}
-	if err := upgradesFrom(last); err != nil {
+	if err := checkUpgradeBase(last); err != nil {
 		return "", err
 	}
 	page, err := os.ReadFile(pageFile)
@@ -104,8 +104,8 @@ func lastTag() (last string, err error) {
 
 var commit = regexp.MustCompile(`Commit *= "([0-9a-f]{40})"`)
 
-// upgradesFrom checks that the upgrade tests start from the last release.
-func upgradesFrom(last string) error {
+// checkUpgradeBase checks that the upgrade tests start from the last release.
+func checkUpgradeBase(last string) error {
 	if last == "" {
 		return nil
 	}
@@ -132,7 +132,7 @@ func section(page, heading string) string {
 
 // build writes the files of the release.
 func build(version, notes string) error {
-	if err := show("make", "packages"); err != nil {
+	if err := runVerbose("make", "packages"); err != nil {
 		return fmt.Errorf("failed to build the packages: %w", err)
 	}
 	sums, err := os.ReadFile(sumsFile)
@@ -146,9 +146,9 @@ func build(version, notes string) error {
 	return os.WriteFile(filepath.FromSlash(notesFile), []byte(notes+"\n"), 0o644)
 }
 
-// show runs a program with its output on the terminal. It removes make's variables from the
+// runVerbose runs a program with its output on the terminal. It removes make's variables from the
 // environment, so that VERSION does not reach a nested make.
-func show(name string, args ...string) error {
+func runVerbose(name string, args ...string) error {
 	cmd := exec.Command(name, args...)
 	for _, v := range os.Environ() {
 		switch name, _, _ := strings.Cut(v, "="); name {

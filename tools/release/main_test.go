@@ -7,9 +7,9 @@ import (
 	"testing"
 )
 
-// tree creates a repository with a remote, a passing test suite, and a Makefile that names packages
-// after the tag.
-func tree(t *testing.T) {
+// setUpRepo creates a repository with a remote, a passing test suite, and a Makefile that names
+// packages after the tag.
+func setUpRepo(t *testing.T) {
 	t.Helper()
 	t.Chdir(t.TempDir())
 	for _, v := range []string{"GIT_CONFIG_GLOBAL", "GIT_CONFIG_SYSTEM"} {
@@ -42,14 +42,14 @@ func sh(t *testing.T, line string) string {
 }
 
 func TestReleases(t *testing.T) {
-	tree(t)
+	setUpRepo(t)
 	t.Setenv("MAKEFLAGS", " -- VERSION=v0.1.0") // as make sets it
 	t.Setenv("VERSION", "v0.1.0")
 	if err := release("v0.1.0"); err != nil {
 		t.Fatal(err)
 	}
-	if said := sh(t, "git cat-file -p v0.1.0"); !strings.Contains(said, "The first one.") {
-		t.Errorf("unexpected tag message:\n%s", said)
+	if message := sh(t, "git cat-file -p v0.1.0"); !strings.Contains(message, "The first one.") {
+		t.Errorf("unexpected tag message:\n%s", message)
 	}
 	if notes := sh(t, "cat dist/NOTES.md"); notes != "The first one." {
 		t.Errorf("unexpected notes:\n%s", notes)
@@ -59,7 +59,7 @@ func TestReleases(t *testing.T) {
 	}
 
 	if err := release("v0.2.0"); err == nil || !strings.Contains(err.Error(), "do not upgrade from v0.1.0") {
-		t.Errorf("with tests that upgrade from no release: %v", err)
+		t.Errorf("released.go does not name v0.1.0: got %v, want an error that says so", err)
 	}
 	sh(t, `echo "Commit = \"$(git rev-parse HEAD)\"" > e2e/released/released.go && git commit -qam next`)
 	if err := release("v0.2.0"); err != nil {
@@ -67,29 +67,29 @@ func TestReleases(t *testing.T) {
 	}
 }
 
-func TestNoRelease(t *testing.T) {
+func TestReleaseIsRefused(t *testing.T) {
 	for name, tc := range map[string]struct {
 		setup   string
 		version string
 		want    string
 	}{
-		"no version":         {"", "0.1.0", "invalid version"},
-		"half a version":     {"", "v0.1", "invalid version"},
-		"an older one":       {"git tag v0.2.0", "v0.1.0", "is not newer than v0.2.0"},
-		"the same":           {"git tag v0.1.0", "v0.1.0", "is not newer than v0.1.0"},
-		"a changed file":     {"echo >> Makefile", "v0.1.0", "uncommitted"},
-		"a new file":         {"touch new", "v0.1.0", "uncommitted"},
-		"another branch":     {"git switch -qc other", "v0.1.0", `not on "other"`},
-		"no release notes":   {"", "v0.3.0", "add the release notes"},
-		"a red suite":        {"echo false >> .ci/run && git commit -qam red", "v0.1.0", "suite failed"},
-		"packages that fail": {"printf 'packages:\n\tfalse\n' > Makefile && git commit -qam broken", "v0.1.0", "tag was deleted"},
-		"wrong packages":     {"printf 'packages:\n\tmkdir dist; touch dist/SHA256SUMS\n' > Makefile && git commit -qam other", "v0.1.0", "not v0.1.0"},
+		"version without v":     {"", "0.1.0", "invalid version"},
+		"incomplete version":    {"", "v0.1", "invalid version"},
+		"older version":         {"git tag v0.2.0", "v0.1.0", "is not newer than v0.2.0"},
+		"same version":          {"git tag v0.1.0", "v0.1.0", "is not newer than v0.1.0"},
+		"a changed file":        {"echo >> Makefile", "v0.1.0", "uncommitted"},
+		"a new file":            {"touch new", "v0.1.0", "uncommitted"},
+		"another branch":        {"git switch -qc other", "v0.1.0", `not on "other"`},
+		"no release notes":      {"", "v0.3.0", "add the release notes"},
+		"failing tests":         {"echo false >> .ci/run && git commit -qam red", "v0.1.0", "suite failed"},
+		"package build fails":   {"printf 'packages:\n\tfalse\n' > Makefile && git commit -qam broken", "v0.1.0", "tag was deleted"},
+		"wrong package version": {"printf 'packages:\n\tmkdir dist; touch dist/SHA256SUMS\n' > Makefile && git commit -qam other", "v0.1.0", "not v0.1.0"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			tree(t)
+			setUpRepo(t)
 			before := sh(t, tc.setup+"\ngit tag")
 			if err := release(tc.version); err == nil || !strings.Contains(err.Error(), tc.want) {
-				t.Errorf("unexpected error: %v", err)
+				t.Errorf("got error %v, want one containing %q", err, tc.want)
 			}
 			if after := sh(t, "git tag"); after != before {
 				t.Errorf("tags changed from %q to %q", before, after)
