@@ -53,7 +53,7 @@ func TestLinearizableUnderFaults(t *testing.T) {
 		if answered < all*3/4 {
 			t.Errorf("only %d of %d requests got a response", answered, all)
 		}
-		if err := h.Judge(); err != nil {
+		if err := h.Verify(); err != nil {
 			t.Error(err)
 		}
 		for name, host := range h.attached {
@@ -140,20 +140,20 @@ func (h *clientHistory) call(c linear.Call, method, path string, body any) (row 
 	defer cancel()
 	c.Begin = time.Since(h.start)
 	b, err := cluster.Daemon(h.Host(c.Client+1)).Call(ctx, method, path, body)
-	c.End, c.Answer = time.Since(h.start), linear.Unknown
+	c.End, c.Outcome = time.Since(h.start), linear.Unknown
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ENOENT):
 		return row
 	case err == nil:
-		c.Answer = linear.Done
+		c.Outcome = linear.Done
 	case strings.Contains(err.Error(), ": 404 "), strings.Contains(err.Error(), ": 409 "):
-		if c.Answer = linear.Refused; c.Do == linear.Inspect {
-			c.Answer = linear.Done
+		if c.Outcome = linear.Refused; c.Op == linear.Inspect {
+			c.Outcome = linear.Done
 		}
 	case !strings.Contains(err.Error(), ": 503 ") && ctx.Err() == nil && !errors.Is(err, syscall.ECONNRESET) && !strings.Contains(err.Error(), "EOF"):
 		h.t.Errorf("%v: %v", c, err)
 	}
-	if err == nil && c.Do != linear.Remove {
+	if err == nil && c.Op != linear.Remove {
 		var v struct {
 			cluster.Network
 			VIPs []string
@@ -161,10 +161,10 @@ func (h *clientHistory) call(c linear.Call, method, path string, body any) (row 
 		if err := json.Unmarshal(b, &v); err != nil {
 			h.t.Errorf("%v: %v in %s", c, err, b)
 		}
-		row, c.Got = v.Network, v.ID
-		c.Has = v.VIPs
+		row, c.ResultID = v.Network, v.ID
+		c.Resources = v.VIPs
 		if v.VNI != 0 {
-			c.Has = append(c.Has, fmt.Sprint("VNI ", v.VNI), v.IPAM.Config[0].Subnet.String())
+			c.Resources = append(c.Resources, fmt.Sprint("VNI ", v.VNI), v.IPAM.Config[0].Subnet.String())
 		}
 	}
 	h.Add(c)
@@ -172,7 +172,7 @@ func (h *clientHistory) call(c linear.Call, method, path string, body any) (row 
 }
 
 func (h *clientHistory) inspect(host int, path string) string {
-	return h.call(linear.Call{Client: host, Do: linear.Inspect, Name: path}, "GET", path, nil).ID
+	return h.call(linear.Call{Client: host, Op: linear.Inspect, Name: path}, "GET", path, nil).ID
 }
 
 func (h *clientHistory) create(host int, path string) {
@@ -181,19 +181,19 @@ func (h *clientHistory) create(host int, path string) {
 	if at == "services" {
 		body = map[string]any{"name": name, "network": "base", "mode": "vip", "selector": map[string]string{"tier": "none"}}
 	}
-	h.call(linear.Call{Client: host, Do: linear.Create, Name: path}, "POST", "/v1/"+at, body)
+	h.call(linear.Call{Client: host, Op: linear.Create, Name: path}, "POST", "/v1/"+at, body)
 }
 
 func (h *clientHistory) remove(host int, path, id string) {
 	at, _, _ := strings.Cut(path[len("/v1/"):], "/")
-	h.call(linear.Call{Client: host, Do: linear.Remove, Name: path, ID: id}, "DELETE", "/v1/"+at+"/"+id, nil)
+	h.call(linear.Call{Client: host, Op: linear.Remove, Name: path, ID: id}, "DELETE", "/v1/"+at+"/"+id, nil)
 }
 
 // attach attaches a workload, which gets an address from its node's existing lease or from a new
 // one.
 func (h *clientHistory) attach(host int, name string) {
 	at := h.Host(host + 1)
-	c := linear.Call{Client: host, Do: linear.Lease, Name: name, Answer: linear.Done, Got: name, Begin: time.Since(h.start)}
+	c := linear.Call{Client: host, Op: linear.Lease, Name: name, Outcome: linear.Done, ResultID: name, Begin: time.Since(h.start)}
 	ctx, cancel := context.WithTimeout(h.t.Context(), 10*time.Second)
 	defer cancel()
 	b, err := cluster.Daemon(at).Call(ctx, "POST", "/v1/attach", map[string]any{"name": name, "network": "base"})
@@ -203,7 +203,7 @@ func (h *clientHistory) attach(host int, name string) {
 	if err != nil || json.Unmarshal(b, &resp) != nil || resp.Result.Endpoint.Name == "" {
 		return
 	}
-	c.End, c.Has = time.Since(h.start), []string{resp.Result.Endpoint.IPv4.Addr().String()}
+	c.End, c.Resources = time.Since(h.start), []string{resp.Result.Endpoint.IPv4.Addr().String()}
 	h.Add(c)
 	h.mu.Lock()
 	defer h.mu.Unlock()

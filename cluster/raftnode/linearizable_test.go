@@ -62,7 +62,7 @@ func TestLinearizableUnderFaults(t *testing.T) {
 				if answered < all/2 {
 					t.Errorf("only %d of %d calls were answered", answered, all)
 				}
-				if err := w.Judge(); err != nil {
+				if err := w.Verify(); err != nil {
 					t.Errorf("%v\nrepeat it with: go test ./cluster/raftnode -run TestLinearizableUnderFaults -seed %d -count 20", err, first+i)
 				}
 			})
@@ -146,7 +146,7 @@ func (c *client) id() string {
 }
 
 func (c *client) create(service bool, name string) {
-	call := linear.Call{Do: linear.Create, Name: objectName(service, name), ID: c.id()}
+	call := linear.Call{Op: linear.Create, Name: objectName(service, name), ID: c.id()}
 	var command state.Command = state.CreateNetwork{
 		ID: overlay.NetworkID(call.ID), Spec: overlay.NetworkSpec{Name: name, Driver: overlay.DriverOverlay, IPv4: true},
 	}
@@ -160,7 +160,7 @@ func (c *client) create(service bool, name string) {
 }
 
 func (c *client) remove(service bool, name, id string) {
-	call := linear.Call{Do: linear.Remove, Name: objectName(service, name), ID: id}
+	call := linear.Call{Op: linear.Remove, Name: objectName(service, name), ID: id}
 	if service {
 		c.write(call, state.RemoveService{ID: overlay.ServiceID(id)})
 	} else {
@@ -169,7 +169,7 @@ func (c *client) remove(service bool, name, id string) {
 }
 
 func (c *client) lease(node overlay.NodeID) {
-	c.write(linear.Call{Do: linear.Lease, Name: "leases", ID: string(node)}, state.GrantLease{Network: c.base, Node: node, Want: 2, Now: time.Now().Unix()})
+	c.write(linear.Call{Op: linear.Lease, Name: "leases", ID: string(node)}, state.GrantLease{Network: c.base, Node: node, Want: 2, Now: time.Now().Unix()})
 }
 
 // write submits a command, to be applied at most once, and records the result.
@@ -189,7 +189,7 @@ func (c *client) write(call linear.Call, command state.Command) {
 	})
 	call.End = c.now()
 	if err != nil {
-		if call.Answer = linear.Unknown; uncertain {
+		if call.Outcome = linear.Unknown; uncertain {
 			c.Add(call)
 		}
 		return
@@ -197,12 +197,12 @@ func (c *client) write(call linear.Call, command state.Command) {
 	o := response.(outcome)
 	switch kind := overlay.KindOf(o.err); {
 	case o.err == nil:
-		call.Answer = linear.Done
-		call.Got, call.Has = resourcesOf(call, o.result)
-	case kind == overlay.NotFound && call.Do == linear.Create: // created, then removed before the response
-		call.Answer, call.Got = linear.Done, call.ID
+		call.Outcome = linear.Done
+		call.ResultID, call.Resources = resourcesOf(call, o.result)
+	case kind == overlay.NotFound && call.Op == linear.Create: // created, then removed before the response
+		call.Outcome, call.ResultID = linear.Done, call.ID
 	case kind == overlay.Exists || kind == overlay.NotFound:
-		call.Answer = linear.Refused
+		call.Outcome = linear.Refused
 	default:
 		c.t.Errorf("%v: %v", call, o.err)
 	}
@@ -211,7 +211,7 @@ func (c *client) write(call linear.Call, command state.Command) {
 
 // resourcesOf returns the ID in a result and the resources allocated to that object.
 func resourcesOf(call linear.Call, result any) (id string, resources []string) {
-	if call.Do == linear.Remove {
+	if call.Op == linear.Remove {
 		return "", nil
 	}
 	switch r := result.(type) {
@@ -240,27 +240,27 @@ func resourcesOf(call linear.Call, result any) (id string, resources []string) {
 
 // inspect looks up a name with a linearizable read.
 func (c *client) inspect(service bool, name string) string {
-	call := linear.Call{Client: c.number, Do: linear.Inspect, Name: objectName(service, name), Answer: linear.Done, Begin: c.now()}
+	call := linear.Call{Client: c.number, Op: linear.Inspect, Name: objectName(service, name), Outcome: linear.Done, Begin: c.now()}
 	_, err := c.try(func(ctx context.Context, m *Node, s *state.State) (any, error) {
 		if err := m.VerifyLeader(ctx); err != nil {
 			return nil, err
 		}
-		call.Got = ""
+		call.ResultID = ""
 		if service {
 			for id, row := range s.View().Services() {
 				if row.Name == name {
-					call.Got = string(id)
+					call.ResultID = string(id)
 				}
 			}
 		} else if n, ok := s.NetworkNamed(name); ok {
-			call.Got = string(n.ID)
+			call.ResultID = string(n.ID)
 		}
 		return nil, nil
 	})
 	if call.End = c.now(); err == nil {
 		c.Add(call)
 	}
-	return call.Got
+	return call.ResultID
 }
 
 // try tries the managers in turn until the client's timeout.

@@ -142,12 +142,12 @@ func TestSourceGuardFollowsAddresses(t *testing.T) {
 	}{{one.IPv4(), one.IPv6(), false}, {c.SourceGuards[0].IPs[0], second, true}} {
 		s := frames.Station{MAC: station(one).MAC, IP4: at.ip4, IP6: at.ip6}
 		for _, f := range frames.From(s, station(two), station(two)) {
-			if f.Name != "IPv4" && f.Name != "IPv6" && f.Name != "an answer" && f.Name != "an answer by ARP" {
+			if f.Name != "IPv4" && f.Name != "IPv6" && f.Name != "a neighbour advertisement" && f.Name != "an ARP reply" {
 				continue
 			}
 			_, err := unix.Write(from, f.Bytes)
 			must(t, err)
-			want := at.passes4 || f.Name == "IPv6" || f.Name == "an answer"
+			want := at.passes4 || f.Name == "IPv6" || f.Name == "a neighbour advertisement"
 			if sees(to, f.Bytes, map[bool]time.Duration{true: time.Second}[want]) != want {
 				t.Errorf("%s from %s, %s: passed is %v", f.Name, at.ip4, at.ip6, !want)
 			}
@@ -179,8 +179,8 @@ func TestSourceGuardOfRouter(t *testing.T) {
 		}
 		must(t, n.loop.Wait(t.Context(), n.loop.Set(c), one.Owner()))
 		for _, f := range frames.From(frames.Station{MAC: s.MAC, IP4: netip.MustParseAddr(tt.ip4), IP6: netip.MustParseAddr(tt.ip6)}, station(two), station(two)) {
-			data := slices.Contains([]string{"IPv4", "IPv6", "an echo request", "a question by ARP", "a solicitation"}, f.Name)
-			if !data && f.Name != "an answer" && f.Name != "an answer by ARP" && f.Name != "another's IPv6" {
+			data := slices.Contains([]string{"IPv4", "IPv6", "an echo request", "an ARP request", "a neighbour solicitation"}, f.Name)
+			if !data && f.Name != "a neighbour advertisement" && f.Name != "an ARP reply" && f.Name != "another station's IPv6" {
 				continue
 			}
 			_, err := unix.Write(from, f.Bytes)

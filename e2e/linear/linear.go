@@ -17,41 +17,41 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// Verb is a client operation.
-type Verb string
+// Op is a client operation.
+type Op string
 
 const (
-	Create  Verb = "create"
-	Remove  Verb = "remove"
-	Inspect Verb = "inspect"
-	Lease   Verb = "lease" // acquires addresses, which are never released
+	Create  Op = "create"
+	Remove  Op = "remove"
+	Inspect Op = "inspect"
+	Lease   Op = "lease" // acquires addresses, which are never released
 )
 
-// Answer is the outcome of a call.
-type Answer string
+// Outcome is how a call ended.
+type Outcome string
 
 const (
-	Done    Answer = "done"
-	Refused Answer = "refused" // Create: the name is taken. Remove: there is no such object
-	Unknown Answer = "unknown" // may take effect now, later or never
+	Done    Outcome = "done"
+	Refused Outcome = "refused" // Create: the name is taken. Remove: there is no such object
+	Unknown Outcome = "unknown" // may take effect now, later or never
 )
 
 // Call is one request and its response.
 type Call struct {
 	Client     int
-	Do         Verb
+	Op         Op
 	Name       string // the object's kind and name
 	ID         string // Create: the new ID, if the client knows it. Remove: the ID to remove
-	Answer     Answer
-	Got        string   // the ID created or found, or "". Lease: the node
-	Has        []string // exclusive resources: a VNI, subnets, addresses
+	Outcome    Outcome
+	ResultID   string   // the ID created or found, or "". Lease: the node
+	Resources  []string // exclusive resources: a VNI, subnets, addresses
 	Begin, End time.Duration
 }
 
 func (c Call) String() string {
 	return fmt.Sprintf("%8s to %8s: client %d: %s %s %s: %s %s %s", c.Begin.Round(time.Microsecond),
-		c.End.Round(time.Microsecond), c.Client, c.Do, c.Name, c.ID, c.Answer, c.Got,
-		strings.Join(c.Has, " "))
+		c.End.Round(time.Microsecond), c.Client, c.Op, c.Name, c.ID, c.Outcome, c.ResultID,
+		strings.Join(c.Resources, " "))
 }
 
 // History records the calls of all clients. The zero value is ready to use, and it is safe for
@@ -73,7 +73,7 @@ func (h *History) Len() (all, answered int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, c := range h.calls {
-		if c.Answer != Unknown {
+		if c.Outcome != Unknown {
 			answered++
 		}
 	}
@@ -83,13 +83,13 @@ func (h *History) Len() (all, answered int) {
 // checkTimeout limits the search for a linearization of one name's calls.
 const checkTimeout = 20 * time.Second
 
-// Judge returns an error that describes every inconsistency in the history.
-func (h *History) Judge() error {
+// Verify returns an error that describes every inconsistency in the history.
+func (h *History) Verify() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	byName := map[string][]Call{}
 	for _, c := range h.calls {
-		if c.Do != Lease && !(c.Do == Inspect && c.Answer == Unknown) {
+		if c.Op != Lease && !(c.Op == Inspect && c.Outcome == Unknown) {
 			byName[c.Name] = append(byName[c.Name], c)
 		}
 	}
@@ -105,7 +105,7 @@ func linearizable(name string, calls []Call) error {
 	var ops []porcupine.Operation
 	for _, c := range calls {
 		end := int64(c.End)
-		if c.Answer == Unknown {
+		if c.Outcome == Unknown {
 			end = math.MaxInt64
 		}
 		ops = append(ops,
@@ -141,21 +141,21 @@ var model = porcupine.Model{
 	Step: func(state, input, _ any) (bool, any) {
 		is, c := state.(string), input.(Call)
 		switch {
-		case c.Do == Inspect && is == someID && c.Got != "":
-			return true, c.Got
-		case c.Do == Inspect:
-			return is == c.Got, is
-		case c.Do == Create && c.Answer == Refused:
+		case c.Op == Inspect && is == someID && c.ResultID != "":
+			return true, c.ResultID
+		case c.Op == Inspect:
+			return is == c.ResultID, is
+		case c.Op == Create && c.Outcome == Refused:
 			return is != "", is
-		case c.Do == Create && c.Answer == Done:
-			return is == "", c.Got
-		case c.Do == Create && is == "":
+		case c.Op == Create && c.Outcome == Done:
+			return is == "", c.ResultID
+		case c.Op == Create && is == "":
 			return true, cmp.Or(c.ID, someID)
-		case c.Do == Remove && c.Answer == Refused:
+		case c.Op == Remove && c.Outcome == Refused:
 			return is != c.ID, is
-		case c.Do == Remove && c.Answer == Done:
+		case c.Op == Remove && c.Outcome == Done:
 			return is == c.ID, ""
-		case c.Do == Remove && is == c.ID:
+		case c.Op == Remove && is == c.ID:
 			return true, ""
 		}
 		return true, is // a call with an unknown outcome that had no effect
@@ -169,16 +169,16 @@ type span struct{ from, to time.Duration }
 func (h *History) spans() map[string]span {
 	out := map[string]span{}
 	for _, c := range h.calls {
-		if c.Answer == Done && c.Got != "" {
-			s, known := out[c.Got]
+		if c.Outcome == Done && c.ResultID != "" {
+			s, known := out[c.ResultID]
 			if !known {
 				s = span{c.End, math.MaxInt64}
 			}
-			out[c.Got] = span{min(s.from, c.End), s.to}
+			out[c.ResultID] = span{min(s.from, c.End), s.to}
 		}
 	}
 	for _, c := range h.calls {
-		if s, known := out[c.ID]; known && c.Do == Remove {
+		if s, known := out[c.ID]; known && c.Op == Remove {
 			out[c.ID] = span{s.from, min(s.to, c.Begin)}
 		}
 	}
@@ -190,21 +190,21 @@ func (h *History) doubleAllocations() error {
 	spans, holders := h.spans(), map[string]map[string]bool{}
 	var errs []error
 	for _, c := range h.calls {
-		for _, thing := range c.Has {
-			if holders[thing] == nil {
-				holders[thing] = map[string]bool{}
+		for _, resource := range c.Resources {
+			if holders[resource] == nil {
+				holders[resource] = map[string]bool{}
 			}
-			if holders[thing][c.Got] {
+			if holders[resource][c.ResultID] {
 				continue
 			}
-			for other := range holders[thing] {
-				a, b := spans[c.Got], spans[other]
+			for other := range holders[resource] {
+				a, b := spans[c.ResultID], spans[other]
 				if a.from < b.to && b.from < a.to {
 					errs = append(errs,
-						fmt.Errorf("%s was given to %s and to %s", thing, other, c.Got))
+						fmt.Errorf("%s was given to %s and to %s", resource, other, c.ResultID))
 				}
 			}
-			holders[thing][c.Got] = true
+			holders[resource][c.ResultID] = true
 		}
 	}
 	return errors.Join(errs...)
@@ -214,15 +214,15 @@ func (h *History) doubleAllocations() error {
 func (h *History) resurrections() error {
 	gone := map[string]time.Duration{}
 	for _, c := range h.calls {
-		if c.Do == Remove && c.Answer == Done {
+		if c.Op == Remove && c.Outcome == Done {
 			gone[c.ID] = c.End
 		}
 	}
 	var errs []error
 	for _, c := range h.calls {
-		if end, was := gone[c.Got]; was && c.Begin > end {
+		if end, was := gone[c.ResultID]; was && c.Begin > end {
 			errs = append(errs,
-				fmt.Errorf("%s came back after its removal at %s: %s", c.Got, end, c))
+				fmt.Errorf("%s came back after its removal at %s: %s", c.ResultID, end, c))
 		}
 	}
 	return errors.Join(errs...)

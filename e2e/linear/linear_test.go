@@ -7,12 +7,12 @@ import (
 )
 
 // at returns a call that starts at second begin and lasts one second.
-func at(begin int, do Verb, id string, a Answer, got string, has ...string) Call {
+func at(begin int, do Op, id string, a Outcome, got string, has ...string) Call {
 	from := time.Duration(begin) * time.Second
-	return Call{Do: do, Name: "network blue", ID: id, Answer: a, Got: got, Has: has, Begin: from, End: from + time.Second}
+	return Call{Op: do, Name: "network blue", ID: id, Outcome: a, ResultID: got, Resources: has, Begin: from, End: from + time.Second}
 }
 
-func TestJudge(t *testing.T) {
+func TestVerify(t *testing.T) {
 	for _, c := range []struct {
 		what  string
 		calls []Call
@@ -34,7 +34,7 @@ func TestJudge(t *testing.T) {
 			at(0, Create, "", Done, "a"), at(2, Remove, "a", Done, ""), at(4, Create, "", Refused, ""),
 		}, "not linearizable"},
 		{"a VNI is given twice", []Call{
-			at(0, Create, "", Done, "a", "vni 1"), {Do: Create, Name: "network red", Answer: Done, Got: "b", Has: []string{"vni 1"}, End: time.Second},
+			at(0, Create, "", Done, "a", "vni 1"), {Op: Create, Name: "network red", Outcome: Done, ResultID: "b", Resources: []string{"vni 1"}, End: time.Second},
 		}, "vni 1 was given to a and to b"},
 		{"an address is given twice", []Call{at(0, Lease, "", Done, "n1", "10.0.0.1"), at(2, Lease, "", Done, "n2", "10.0.0.1")}, "10.0.0.1 was given"},
 		{"an unanswered call takes effect", []Call{at(0, Create, "", Unknown, ""), at(2, Inspect, "", Done, "a")}, ""},
@@ -50,7 +50,7 @@ func TestJudge(t *testing.T) {
 		for _, call := range c.calls {
 			h.Add(call)
 		}
-		if err := h.Judge(); (err == nil) != (c.want == "") || (err != nil && !strings.Contains(err.Error(), c.want)) {
+		if err := h.Verify(); (err == nil) != (c.want == "") || (err != nil && !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%s: %v, want %q", c.what, err, c.want)
 		}
 	}
