@@ -35,133 +35,143 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 var place = overlay.Place{Cluster: "c1", Epoch: 1}
 
-// stub is a fake Backend and Source whose cluster state the test sets.
-type stub struct {
-	mu      sync.Mutex
-	facts   overlay.ClusterState
-	changed chan struct{}
-	beat    Heartbeat
-	asked   []Caller
-	grants  []overlay.NodeID
-	whole   bool // Since reports false
-	sinces  []uint64
-	leader  overlay.NodeID // another manager that leads; "" is this one
-	elected chan struct{}  // closed when leader changes
-	met     map[string]int // calls to Meet, by digest
+// fakeBackend is a fake Backend and Source whose cluster state the test sets.
+type fakeBackend struct {
+	mu            sync.Mutex
+	facts         overlay.ClusterState
+	changed       chan struct{}
+	beat          Heartbeat
+	asked         []Caller
+	grants        []overlay.NodeID
+	whole         bool // Since reports false
+	sinces        []uint64
+	leader        overlay.NodeID // another manager that leads; "" is this one
+	elected       chan struct{}  // closed when leader changes
+	historyChecks map[string]int // calls to Meet, by digest
 }
 
-func newStub() *stub {
-	return &stub{met: map[string]int{}, changed: make(chan struct{}), beat: Heartbeat{Leader: "x", Commit: 1 << 40}, facts: overlay.ClusterState{V: 1, Level: 1, Place: place, Nodes: map[overlay.NodeID]overlay.Node{}}}
+func newStub() *fakeBackend {
+	return &fakeBackend{historyChecks: map[string]int{}, changed: make(chan struct{}), beat: Heartbeat{Leader: "x", Commit: 1 << 40}, facts: overlay.ClusterState{V: 1, Level: 1, Place: place, Nodes: map[overlay.NodeID]overlay.Node{}}}
 }
 
-func (s *stub) Leader() (overlay.NodeID, bool) {
+func (s *fakeBackend) Leader() (overlay.NodeID, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return cmp.Or(s.leader, "x"), s.leader == ""
 }
 
-func (s *stub) LeaderChanged() <-chan struct{}                           { return s.elected }
-func (s *stub) Verify(context.Context) error                             { return nil }
-func (s *stub) Networks(context.Context) ([]overlay.NetworkRow, error)   { return nil, nil }
-func (s *stub) Endpoints(context.Context) ([]overlay.Endpoint, error)    { return nil, nil }
-func (s *stub) Nodes(context.Context) ([]overlay.NodeRow, error)         { return nil, nil }
-func (s *stub) Tokens(context.Context) ([]overlay.TokenRow, error)       { return nil, nil }
-func (s *stub) RevokeToken(context.Context, string) error                { return nil }
-func (s *stub) RemoveNetwork(context.Context, string) error              { return nil }
-func (s *stub) Join(context.Context, JoinRequest) (r JoinReply, _ error) { return r, nil }
-func (s *stub) UpdateNetwork(context.Context, string, overlay.NetworkUpdate) (r overlay.NetworkRow, _ error) {
+func (s *fakeBackend) LeaderChanged() <-chan struct{}                           { return s.elected }
+func (s *fakeBackend) Verify(context.Context) error                             { return nil }
+func (s *fakeBackend) Networks(context.Context) ([]overlay.NetworkRow, error)   { return nil, nil }
+func (s *fakeBackend) Endpoints(context.Context) ([]overlay.Endpoint, error)    { return nil, nil }
+func (s *fakeBackend) Nodes(context.Context) ([]overlay.NodeRow, error)         { return nil, nil }
+func (s *fakeBackend) Tokens(context.Context) ([]overlay.TokenRow, error)       { return nil, nil }
+func (s *fakeBackend) RevokeToken(context.Context, string) error                { return nil }
+func (s *fakeBackend) RemoveNetwork(context.Context, string) error              { return nil }
+func (s *fakeBackend) Join(context.Context, JoinRequest) (r JoinReply, _ error) { return r, nil }
+func (s *fakeBackend) UpdateNetwork(context.Context, string, overlay.NetworkUpdate) (r overlay.NetworkRow, _ error) {
 	return r, nil
 }
 
-func (s *stub) Services(context.Context) ([]overlay.ServiceRow, error)          { return nil, nil }
-func (s *stub) Service(context.Context, string) (r overlay.ServiceRow, _ error) { return r, nil }
-func (s *stub) RemoveService(context.Context, string) error                     { return nil }
-func (s *stub) CreateService(context.Context, overlay.ServiceRequest) (r overlay.ServiceRow, _ error) {
+func (s *fakeBackend) Services(context.Context) ([]overlay.ServiceRow, error) { return nil, nil }
+
+func (s *fakeBackend) Service(context.Context, string) (r overlay.ServiceRow, _ error) { return r, nil }
+
+func (s *fakeBackend) RemoveService(context.Context, string) error { return nil }
+
+func (s *fakeBackend) CreateService(context.Context, overlay.ServiceRequest) (r overlay.ServiceRow, _ error) {
 	return r, nil
 }
 
-func (s *stub) UpdateService(context.Context, string, overlay.ServiceUpdate) (r overlay.ServiceRow, _ error) {
+func (s *fakeBackend) UpdateService(context.Context, string, overlay.ServiceUpdate) (r overlay.ServiceRow, _ error) {
 	return r, nil
 }
 
-func (s *stub) UpdateCluster(context.Context, overlay.ClusterUpdate) (p overlay.Params, _ error) {
+func (s *fakeBackend) UpdateCluster(context.Context, overlay.ClusterUpdate) (p overlay.Params, _ error) {
 	return p, nil
 }
-func (s *stub) Terms(context.Context, TermsRequest, netip.Addr) (t Terms, _ error) { return t, nil }
-func (s *stub) DialBack(context.Context, JoinRequest, netip.Addr) (r JoinReply, _ error) {
+
+func (s *fakeBackend) Terms(context.Context, TermsRequest, netip.Addr) (t Terms, _ error) {
+	return t, nil
+}
+
+func (s *fakeBackend) DialBack(context.Context, JoinRequest, netip.Addr) (r JoinReply, _ error) {
 	return r, nil
 }
 
-func (s *stub) Network(context.Context, string) (r overlay.NetworkRow, _ error) {
+func (s *fakeBackend) Network(context.Context, string) (r overlay.NetworkRow, _ error) {
 	return r, nil
 }
 
-func (s *stub) CreateNetwork(context.Context, overlay.NetworkSpec) (r overlay.NetworkRow, _ error) {
+func (s *fakeBackend) CreateNetwork(context.Context, overlay.NetworkSpec) (r overlay.NetworkRow, _ error) {
 	return r, nil
 }
 
-func (s *stub) UpdateNode(context.Context, string, overlay.NodeUpdate) (r overlay.NodeRow, _ error) {
+func (s *fakeBackend) UpdateNode(context.Context, string, overlay.NodeUpdate) (r overlay.NodeRow, _ error) {
 	return r, nil
 }
 
-func (s *stub) RemoveNode(ctx context.Context, _ string, _ bool) error {
+func (s *fakeBackend) RemoveNode(ctx context.Context, _ string, _ bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.asked = append(s.asked, CallerOf(ctx))
 	return nil
 }
 
-func (s *stub) CreateToken(context.Context, overlay.TokenRequest) (r overlay.TokenReply, _ error) {
+func (s *fakeBackend) CreateToken(context.Context, overlay.TokenRequest) (r overlay.TokenReply, _ error) {
 	return r, nil
 }
 
-func (s *stub) UnlockKey(context.Context) (k calls.UnlockKey, _ error) { return k, nil }
-func (s *stub) ChangeUnlockKey(context.Context, calls.LockRequest) (k calls.UnlockKey, _ error) {
+func (s *fakeBackend) UnlockKey(context.Context) (k calls.UnlockKey, _ error) { return k, nil }
+func (s *fakeBackend) ChangeUnlockKey(context.Context, calls.LockRequest) (k calls.UnlockKey, _ error) {
 	return k, nil
 }
 
-func (s *stub) Addresses(context.Context) ([]overlay.FloatingRow, error)           { return nil, nil }
-func (s *stub) RemoveAddress(context.Context, string) error                        { return nil }
-func (s *stub) Vote(context.Context, election.Request) (v election.Votes, _ error) { return v, nil }
-func (s *stub) CreateAddress(context.Context, overlay.FloatingAddress) (r overlay.FloatingRow, _ error) {
+func (s *fakeBackend) Addresses(context.Context) ([]overlay.FloatingRow, error) { return nil, nil }
+func (s *fakeBackend) RemoveAddress(context.Context, string) error              { return nil }
+func (s *fakeBackend) Vote(context.Context, election.Request) (v election.Votes, _ error) {
+	return v, nil
+}
+
+func (s *fakeBackend) CreateAddress(context.Context, overlay.FloatingAddress) (r overlay.FloatingRow, _ error) {
 	return r, nil
 }
-func (s *stub) Backup(context.Context) (b overlay.Backup, _ error) { return b, nil }
-func (s *stub) Keys(context.Context) ([]overlay.KeyRow, error)     { return nil, nil }
-func (s *stub) ReplaceKeys(context.Context, overlay.KeyChange) ([]overlay.KeyRow, error) {
+func (s *fakeBackend) Backup(context.Context) (b overlay.Backup, _ error) { return b, nil }
+func (s *fakeBackend) Keys(context.Context) ([]overlay.KeyRow, error)     { return nil, nil }
+func (s *fakeBackend) ReplaceKeys(context.Context, overlay.KeyChange) ([]overlay.KeyRow, error) {
 	return nil, nil
 }
 
-func (s *stub) RotateTokens(context.Context, overlay.TokenRequest) (r overlay.TokenReply, _ error) {
+func (s *fakeBackend) RotateTokens(context.Context, overlay.TokenRequest) (r overlay.TokenReply, _ error) {
 	return r, nil
 }
 
-func (s *stub) Grant(ctx context.Context, _ GrantRequest) (r GrantReply, _ error) {
+func (s *fakeBackend) Grant(ctx context.Context, _ GrantRequest) (r GrantReply, _ error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.grants = append(s.grants, CallerOf(ctx).Node)
 	return r, nil
 }
-func (s *stub) Renew(context.Context) (c Certificate, _ error) { return c, nil }
-func (s *stub) Leave(context.Context) error                    { return nil }
-func (s *stub) UpdateSelf(context.Context, Addresses) (n overlay.Node, _ error) {
+func (s *fakeBackend) Renew(context.Context) (c Certificate, _ error) { return c, nil }
+func (s *fakeBackend) Leave(context.Context) error                    { return nil }
+func (s *fakeBackend) UpdateSelf(context.Context, Addresses) (n overlay.Node, _ error) {
 	return n, nil
 }
 
-func (s *stub) Release(context.Context, overlay.Signed) (g GrantReply, _ error) {
+func (s *fakeBackend) Release(context.Context, overlay.Signed) (g GrantReply, _ error) {
 	return g, nil
 }
-func (s *stub) ManagerReady(context.Context, Ready) error      { return nil }
-func (s *stub) ManagerForgot(context.Context) (Learner, error) { return Learner{}, nil }
+func (s *fakeBackend) ManagerReady(context.Context, Ready) error      { return nil }
+func (s *fakeBackend) ManagerForgot(context.Context) (Learner, error) { return Learner{}, nil }
 
-func (s *stub) FactsFor(overlay.NodeID) *overlay.ClusterState {
+func (s *fakeBackend) FactsFor(overlay.NodeID) *overlay.ClusterState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f := s.facts
 	return &f
 }
 
-func (s *stub) Since(rev uint64, _ overlay.NodeID) (overlay.Delta, bool) {
+func (s *fakeBackend) Since(rev uint64, _ overlay.NodeID) (overlay.Delta, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.sinces = append(s.sinces, rev)
@@ -177,7 +187,7 @@ func (s *stub) Since(rev uint64, _ overlay.NodeID) (overlay.Delta, bool) {
 	return d, true
 }
 
-func (s *stub) Changed(rev uint64) <-chan struct{} {
+func (s *fakeBackend) Changed(rev uint64) <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.facts.Revision > rev {
@@ -188,30 +198,30 @@ func (s *stub) Changed(rev uint64) <-chan struct{} {
 	return s.changed
 }
 
-func (s *stub) Beat() Heartbeat {
+func (s *fakeBackend) Beat() Heartbeat {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.beat
 }
 
-func (s *stub) History(entry uint64) History {
+func (s *fakeBackend) History(entry uint64) History {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return History{min(entry, s.facts.Revision), s.facts.Digest}
 }
 
-func (s *stub) Meet(_ context.Context, _ overlay.NodeID, has History) error {
+func (s *fakeBackend) Meet(_ context.Context, _ overlay.NodeID, has History) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.met[has.Digest]++
-	if has.Digest == "unwelcome" {
+	s.historyChecks[has.Digest]++
+	if has.Digest == "rejected" {
 		return overlay.Errorf(overlay.Unavailable, "later")
 	}
 	return nil
 }
 
 // put changes a row at a revision.
-func (s *stub) put(rev uint64, n overlay.Node) {
+func (s *fakeBackend) put(rev uint64, n overlay.Node) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n.Index = rev
@@ -228,7 +238,7 @@ func (s *stub) put(rev uint64, n overlay.Node) {
 
 // site is a node with a control port.
 type site struct {
-	*stub
+	*fakeBackend
 	cred *pki.Credentials
 	port *control.Port
 	stop func()
@@ -281,15 +291,15 @@ func (c *cluster) node(role overlay.Role) *pki.Credentials {
 var quiet = slog.New(slog.DiscardHandler)
 
 // serve starts a node backed by s, or a worker if s is nil.
-func (c *cluster) serve(role overlay.Role, s *stub) *site {
-	m := &site{stub: s, cred: c.node(role)}
+func (c *cluster) serve(role overlay.Role, s *fakeBackend) *site {
+	m := &site{fakeBackend: s, cred: c.node(role)}
 	var err error
 	if m.port, err = control.Listen(netip.MustParseAddrPort("127.0.0.1:0"), m.cred, quiet); err != nil {
 		c.t.Fatal(err)
 	}
 	conf := HandlerConfig{
 		Credentials: m.cred, Hello: overlay.Hello{Version: "test", Reads: overlay.Reads()},
-		Address: c.address, Holder: holder{},
+		Address: c.address, Holder: fakeNode{},
 	}
 	if s != nil {
 		conf.Backend = s
@@ -313,8 +323,8 @@ func (m *site) client(cred *pki.Credentials) (*Client, func()) {
 	return c, c.Close
 }
 
-// released returns the calls that released versions make, each with a body.
-func released(t *testing.T) (all []calls.About, bodies []string) {
+// releasedRoutes returns the calls that released versions make, each with a body.
+func releasedRoutes(t *testing.T) (all []calls.About, bodies []string) {
 	text, err := os.ReadFile("testdata/released.txt")
 	if err != nil {
 		t.Fatal(err)
@@ -327,25 +337,25 @@ func released(t *testing.T) (all []calls.About, bodies []string) {
 	return all, bodies
 }
 
-// holder is a node backend that does nothing.
-type holder struct{}
+// fakeNode is a node backend that does nothing.
+type fakeNode struct{}
 
-func (holder) Release(context.Context, overlay.ReleaseRequest) (r overlay.ReleaseReply, _ error) {
+func (fakeNode) Release(context.Context, overlay.ReleaseRequest) (r overlay.ReleaseReply, _ error) {
 	return r, nil
 }
-func (holder) Forgot(context.Context, overlay.NodeID) error { return nil }
-func (holder) TakeKeys(context.Context, uint64) error       { return nil }
-func (holder) Keeps(context.Context, []overlay.Publish) ([]overlay.KeptPort, error) {
+func (fakeNode) Forgot(context.Context, overlay.NodeID) error { return nil }
+func (fakeNode) TakeKeys(context.Context, uint64) error       { return nil }
+func (fakeNode) Keeps(context.Context, []overlay.Publish) ([]overlay.KeptPort, error) {
 	return nil, nil
 }
-func (holder) Doctor(context.Context) (d overlay.Diagnosis, _ error) { return d, nil }
-func (holder) TraceEnd(context.Context, tracing.EndRequest) (r tracing.EndReply, _ error) {
+func (fakeNode) Doctor(context.Context) (d overlay.Diagnosis, _ error) { return d, nil }
+func (fakeNode) TraceEnd(context.Context, tracing.EndRequest) (r tracing.EndReply, _ error) {
 	return r, nil
 }
-func (holder) Traffic(context.Context) (t traffic.Reading, _ error)          { return t, nil }
-func (holder) Events(context.Context, event.Request) (p event.Page, _ error) { return p, nil }
+func (fakeNode) Traffic(context.Context) (t traffic.Reading, _ error)          { return t, nil }
+func (fakeNode) Events(context.Context, event.Request) (p event.Page, _ error) { return p, nil }
 
-func (holder) ClusterEvents(context.Context, event.Request) (p event.Page, _ error) { return p, nil }
+func (fakeNode) ClusterEvents(context.Context, event.Request) (p event.Page, _ error) { return p, nil }
 
 // Every released route is served to exactly the callers that may use it, and no other route exists.
 func TestRoutesByRole(t *testing.T) {
@@ -354,16 +364,16 @@ func TestRoutesByRole(t *testing.T) {
 	gone := c.node(overlay.Manager)
 	c.removed[gone.Identity().Node] = true
 	m.facts.Removals = map[overlay.NodeID]overlay.Signed{gone.Identity().Node: {}}
-	callers := map[string]*pki.Credentials{"worker": c.node(overlay.Worker), "manager": c.node(overlay.Manager), "removed": gone, "stranger": nil}
+	callers := map[string]*pki.Credentials{"worker": c.node(overlay.Worker), "manager": c.node(overlay.Manager), "removed": gone, "anonymous": nil}
 	want := map[calls.Who]map[string]bool{
 		calls.Member:   {"worker": true, "manager": true},
 		calls.Operator: {"manager": true},
 		calls.Leaver:   {"worker": true, "manager": true, "removed": true},
-		calls.Joiner:   {"stranger": true},
+		calls.Joiner:   {"anonymous": true},
 	}
 	secrets := calls.About{Who: "nobody", Method: "GET", Path: "/v1/secrets"}
-	table, bodies := released(t)
-	for _, s := range slices.Concat(managerRoutes(nil), nodeRoutes(nil), inspectorRoutes(nil), journalRoutes(nil), []calls.Served{hello.By(nil), vote.By(nil)}) {
+	table, bodies := releasedRoutes(t)
+	for _, s := range slices.Concat(managerRoutes(nil), nodeRoutes(nil), inspectionRoutes(nil), journalRoutes(nil), []calls.Served{hello.By(nil), vote.By(nil)}) {
 		i := slices.IndexFunc(table, func(a calls.About) bool { return a.Pattern() == s.Pattern() })
 		if i < 0 || table[i].Who != s.Who || table[i].Where != s.Where {
 			t.Errorf("testdata/released.txt lacks %s %s %s", s.Pattern(), s.Who, s.Where)
@@ -393,7 +403,7 @@ func TestRoutesByRole(t *testing.T) {
 			}
 			resp.Body.Close()
 			if got := resp.StatusCode == http.StatusOK; got != want[r.Who][name] {
-				t.Errorf("%s: %s %s: %s", name, r.Method, r.Path, resp.Status)
+				t.Errorf("%s %s as %s: got %s, want allowed = %v", r.Method, r.Path, name, resp.Status, !got)
 			}
 		}
 		tr.CloseIdleConnections()
@@ -419,16 +429,16 @@ func TestOnlyManagersForwardRequests(t *testing.T) {
 		}
 		resp.Body.Close()
 		if resp.StatusCode != want {
-			t.Errorf("%s: %s", role, resp.Status)
+			t.Errorf("request forwarded by a %s: got %s, want %d", role, resp.Status, want)
 		}
 		if _, err := cl.Grant(t.Context(), GrantRequest{Network: "blue", Want: 1}); err != nil || m.grants[len(m.grants)-1] != cred.Identity().Node {
-			t.Errorf("%v %v", m.grants, err)
+			t.Errorf("grants went to %v (%v), want the last to the caller", m.grants, err)
 		}
 		done()
 	}
 }
 
-func TestWorkerAnswersHello(t *testing.T) {
+func TestWorkerServesOnlyHello(t *testing.T) {
 	c := newCluster(t)
 	w := c.serve(overlay.Worker, nil)
 	tr := newTransport(c.node(overlay.Worker).ForManager, nil)
@@ -459,7 +469,7 @@ func TestGreet(t *testing.T) {
 	w := c.serve(overlay.Worker, nil)
 	g, err := Greet(t.Context(), c.node(overlay.Worker), w.cred.Identity().Node, w.at().Control)
 	if err != nil || len(g.Hello.Reads) == 0 || g.Ahead.Abs() > time.Second {
-		t.Errorf("%+v, %v", g, err)
+		t.Errorf("Greet = %+v, %v; want a hello and no clock offset", g, err)
 	}
 	if _, err := Greet(t.Context(), c.node(overlay.Worker), "another", w.at().Control); err == nil {
 		t.Error("Greet accepted the wrong node")

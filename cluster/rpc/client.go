@@ -23,9 +23,9 @@ const (
 	// RequestTimeout is the total time for a request, across all managers.
 	RequestTimeout = 4500 * time.Millisecond
 
-	dialTimeout = 2 * time.Second
-	pauseMin    = 50 * time.Millisecond // between rounds over the managers
-	pauseMax    = 400 * time.Millisecond
+	dialTimeout   = 2 * time.Second
+	minRetryDelay = 50 * time.Millisecond // between rounds over the managers
+	maxRetryDelay = 400 * time.Millisecond
 
 	// maxIdleConns is the number of connections kept open per node. Each concurrent request beyond
 	// that needs a TLS handshake, which costs several times as much as a write.
@@ -66,8 +66,8 @@ type Client struct {
 	// waited is the total time spent waiting for each manager since it last responded. It
 	// accumulates across requests, so that callers with short deadlines still get past a hung
 	// manager.
-	waited map[overlay.NodeID]time.Duration
-	met    []Manager // possible managers; see Met
+	waited     map[overlay.NodeID]time.Duration
+	candidates []Manager // possible managers; see Met
 }
 
 // NewClient returns a client with the credentials of node self. It does not connect.
@@ -141,7 +141,7 @@ func (c *Client) Managers() []Manager {
 	return slices.Clone(c.managers)
 }
 
-const maxMet = 8
+const maxCandidates = 8
 
 // Met returns the nodes that most recently introduced themselves as managers, whether or not the
 // cluster state lists them. They are the fallback if all known managers were replaced or the
@@ -149,15 +149,15 @@ const maxMet = 8
 func (c *Client) Met() []Manager {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return slices.Clone(c.met)
+	return slices.Clone(c.candidates)
 }
 
 // Meet remembers a node that may be a manager.
 func (c *Client) Meet(m Manager) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	others := slices.DeleteFunc(c.met, func(o Manager) bool { return o.ID == m.ID })
-	c.met = append(others[max(0, len(others)-maxMet+1):], m)
+	others := slices.DeleteFunc(c.candidates, func(o Manager) bool { return o.ID == m.ID })
+	c.candidates = append(others[max(0, len(others)-maxCandidates+1):], m)
 }
 
 // prefer moves a manager to the front of the list.
@@ -264,6 +264,6 @@ func (c *Client) ManagerReady(ctx context.Context, r Ready) error {
 // ManagerForgot tells the leader that this manager has no log. It returns the log index after which
 // the manager may become a voter again.
 func (c *Client) ManagerForgot(ctx context.Context) (after uint64, err error) {
-	l, err := forgotLog.Ask(ctx, c.callClient(), calls.To{}, calls.None{})
+	l, err := lostLog.Ask(ctx, c.callClient(), calls.To{}, calls.None{})
 	return l.After, err
 }

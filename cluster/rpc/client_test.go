@@ -29,8 +29,8 @@ func TestManagerOrder(t *testing.T) {
 	}{
 		{"this node goes last", "", all("a", "self", "b"), []overlay.NodeID{"a", "b", "self"}},
 		{"the one in use stays first", "b", all("a", "self", "b"), []overlay.NodeID{"b", "a", "self"}},
-		{"even this one", "self", all("a", "self", "b"), []overlay.NodeID{"self", "b", "a"}},
-		{"one that is gone is not asked", "b", all("a", "self"), []overlay.NodeID{"a", "self"}},
+		{"this node stays first if in use", "self", all("a", "self", "b"), []overlay.NodeID{"self", "b", "a"}},
+		{"a removed manager is dropped", "b", all("a", "self"), []overlay.NodeID{"a", "self"}},
 		{"an empty list keeps the previous managers", "", nil, []overlay.NodeID{"a", "b", "self"}},
 	} {
 		c := NewClient("self", nil, all("self", "a", "b"))

@@ -24,12 +24,12 @@ const hedgeDelay = 200 * time.Millisecond
 func (c *Client) Do(ctx context.Context, method, path string, body []byte) (*http.Response, error) {
 	ctx, cancel := context.WithTimeout(ctx, RequestTimeout)
 	id := rand.Text()
-	ask := func(ctx context.Context, manager overlay.NodeID) (*http.Response, error) {
+	send := func(ctx context.Context, manager overlay.NodeID) (*http.Response, error) {
 		return c.sendTo(ctx, manager, method, path, body, id)
 	}
 	var last error
-	for pause := pauseMin; ; pause = min(2*pause, pauseMax) {
-		resp, err := c.round(ctx, ask)
+	for pause := minRetryDelay; ; pause = min(2*pause, maxRetryDelay) {
+		resp, err := c.round(ctx, send)
 		if resp != nil {
 			resp.Body = &cancelOnClose{resp.Body, cancel}
 			return resp, nil
@@ -67,34 +67,34 @@ type attempt struct {
 // round tries the managers in order, starting the next attempt as soon as one fails or is slow. The
 // first response wins and cancels the others.
 func (c *Client) round(
-	ctx context.Context, ask func(context.Context, overlay.NodeID) (*http.Response, error),
+	ctx context.Context, send func(context.Context, overlay.NodeID) (*http.Response, error),
 ) (*http.Response, error) {
 	var last error
-	var open []*attempt // oldest first
+	var pending []*attempt // oldest first
 	done := make(chan *attempt)
 	next := time.NewTimer(0)
 	defer next.Stop()
-	for rest := c.order(); len(rest)+len(open) > 0; {
+	for rest := c.order(); len(rest)+len(pending) > 0; {
 		select {
 		case <-next.C:
 			if len(rest) == 0 {
 				continue
 			}
 			t := &attempt{manager: rest[0], begun: time.Now()}
-			rest, open = rest[1:], append(open, t)
+			rest, pending = rest[1:], append(pending, t)
 			next.Reset(c.delayFor(t.manager))
 			var own context.Context
 			own, t.cancel = context.WithCancel(ctx)
 			go func() {
-				t.resp, t.err = ask(own, t.manager)
+				t.resp, t.err = send(own, t.manager)
 				done <- t
 			}()
 		case t := <-done:
-			open = slices.DeleteFunc(open, func(o *attempt) bool { return o == t })
+			pending = slices.DeleteFunc(pending, func(o *attempt) bool { return o == t })
 			c.recordAttempt(t)
 			if t.err == nil {
 				c.prefer(t.manager)
-				c.cancelAttempts(open, t.begun, done)
+				c.cancelAttempts(pending, t.begun, done)
 				return t.resp, nil
 			}
 			t.cancel()
@@ -107,11 +107,11 @@ func (c *Client) round(
 
 // cancelAttempts cancels the attempts that lost. Those that started after the winner had less time,
 // so they are not counted as slow.
-func (c *Client) cancelAttempts(open []*attempt, begun time.Time, done <-chan *attempt) {
-	for _, t := range open {
+func (c *Client) cancelAttempts(pending []*attempt, begun time.Time, done <-chan *attempt) {
+	for _, t := range pending {
 		t.cancel()
 	}
-	for range open {
+	for range pending {
 		t := <-done
 		if t.resp != nil {
 			t.resp.Body.Close()

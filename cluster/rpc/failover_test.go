@@ -24,7 +24,7 @@ func (c *cluster) hung() Manager {
 // If a manager hangs, the next one is tried. Callers with short deadlines are soon served too,
 // because the client accumulates their waiting time.
 func TestClientSkipsHungManager(t *testing.T) {
-	for _, patience := range []time.Duration{RequestTimeout, 60 * time.Millisecond} {
+	for _, timeout := range []time.Duration{RequestTimeout, 60 * time.Millisecond} {
 		c := newCluster(t)
 		good := c.serve(overlay.Manager, newStub())
 		hung := c.hung()
@@ -32,15 +32,15 @@ func TestClientSkipsHungManager(t *testing.T) {
 		cl := NewClient(cred.Identity().Node, cred, []Manager{hung, good.at()})
 		tries, err := 0, context.DeadlineExceeded
 		for ; err != nil && tries < 20; tries++ {
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
 			_, err = cl.Grant(ctx, GrantRequest{Network: "blue"})
 			cancel()
 		}
 		if err != nil {
-			t.Errorf("with a timeout of %v: no response after %d requests: %v", patience, tries, err)
+			t.Errorf("with a timeout of %v: no response after %d requests: %v", timeout, tries, err)
 		}
 		if first := cl.order()[0]; first != good.at().ID {
-			t.Errorf("with a timeout of %v: the hung manager is still tried first", patience)
+			t.Errorf("with a timeout of %v: the hung manager is still tried first", timeout)
 		}
 		cl.Close()
 	}

@@ -24,7 +24,7 @@ import (
 // RequestTimeout, so that the client can try another manager.
 const leaderWait = 2500 * time.Millisecond
 
-const bodyLimit = 10 * time.Second // for a request's body to arrive
+const bodyReadTimeout = 10 * time.Second // for a request's body to arrive
 
 // call is a request with its body and caller.
 type call struct {
@@ -61,26 +61,26 @@ var errNoManager = overlay.Errorf(overlay.Unavailable, "this node is no manager"
 // NewHandler returns the handler for a manager or a worker. Close it after its server has stopped.
 func NewHandler(c HandlerConfig) *Handler {
 	h := &Handler{HandlerConfig: c, done: make(chan struct{})}
-	ofNode := []calls.Served{hello.By(h)}
+	nodeLocal := []calls.Served{hello.By(h)}
 	if c.Holder != nil {
-		ofNode = append(ofNode, nodeRoutes(c.Holder)...)
+		nodeLocal = append(nodeLocal, nodeRoutes(c.Holder)...)
 	}
-	if w, is := c.Holder.(StateCache); is {
-		ofNode = append(ofNode, holds.By(w))
+	if w, ok := c.Holder.(StateCache); ok {
+		nodeLocal = append(nodeLocal, cachedState.By(w))
 	}
-	if v, is := c.Backend.(Voter); is {
-		ofNode = append(ofNode, vote.By(v))
+	if v, ok := c.Backend.(Voter); ok {
+		nodeLocal = append(nodeLocal, vote.By(v))
 	}
 	h.mux.HandleFunc("GET "+pathRemoval, h.serveRemoval)
 	h.mux.HandleFunc("GET "+pathLed, h.serveLed)
-	for _, s := range ofNode {
+	for _, s := range nodeLocal {
 		h.handle(s, func(w http.ResponseWriter, r *http.Request, by Caller) { h.serveLocal(w, r, s, by) })
 	}
 	var readable []calls.Served
-	if node, is := c.Holder.(Readable); is {
-		readable = inspectorRoutes(node)
+	if node, ok := c.Holder.(Readable); ok {
+		readable = inspectionRoutes(node)
 	}
-	if node, is := c.Holder.(Journals); is {
+	if node, ok := c.Holder.(Journals); ok {
 		readable = append(readable, journalRoutes(node)...)
 	}
 	for _, s := range readable {
@@ -224,8 +224,8 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 	if p.known { // a removed node is sent only its own removal
 		if f := h.Backend.FactsFor(p.Node); f != nil && f.Removed(p.Node) {
 			w.Header().Set("Content-Type", "application/x-ndjson")
-			gone := map[overlay.NodeID]overlay.Signed{p.Node: f.Removals[p.Node]}
-			d := overlay.Delta{V: 1, Revision: f.Revision, Removals: gone}
+			removals := map[overlay.NodeID]overlay.Signed{p.Node: f.Removals[p.Node]}
+			d := overlay.Delta{V: 1, Revision: f.Revision, Removals: removals}
 			_ = json.NewEncoder(w).Encode(watchLine{Delta: &d})
 			return
 		}
@@ -254,7 +254,7 @@ func (h *Handler) serveManager(w http.ResponseWriter, r *http.Request, s calls.S
 		return
 	}
 	if s.Path == join.Path && !isForwarded(r) {
-		if body = h.refuseUnreachable(w, r, body); body == nil {
+		if body = h.dialBackJoiner(w, r, body); body == nil {
 			return
 		}
 	}
@@ -287,17 +287,17 @@ func (h *Handler) serveManager(w http.ResponseWriter, r *http.Request, s calls.S
 		}
 		select {
 		case <-changed:
-		case <-time.After(pauseMin):
+		case <-time.After(minRetryDelay):
 		case <-ctx.Done():
-			httpjson.Write(w, nil, noLeader(s, last))
+			httpjson.Write(w, nil, errNoLeader(s, last))
 			return
 		}
 	}
 }
 
-// refuseUnreachable dials a joining node back. It returns the request without the dial-back fields,
+// dialBackJoiner dials a joining node back. It returns the request without the dial-back fields,
 // which older leaders would reject, or nil if it has already responded.
-func (h *Handler) refuseUnreachable(
+func (h *Handler) dialBackJoiner(
 	w http.ResponseWriter, r *http.Request, body []byte,
 ) (rest []byte) {
 	var in JoinRequest
@@ -319,7 +319,7 @@ func (h *Handler) refuseUnreachable(
 // read returns a request's whole body.
 func (h *Handler) read(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	limit := http.NewResponseController(w)
-	_ = limit.SetReadDeadline(time.Now().Add(bodyLimit))
+	_ = limit.SetReadDeadline(time.Now().Add(bodyReadTimeout))
 	defer func() { _ = limit.SetReadDeadline(time.Time{}) }()
 	return httpjson.Body(w, r)
 }
@@ -332,8 +332,8 @@ func requestID(by Caller, r *http.Request) string {
 	return by.Node.Short() + " " + id // prefixed so that callers' IDs cannot collide
 }
 
-// noLeader returns the error for a request that no leader served in time.
-func noLeader(s calls.Served, last error) error {
+// errNoLeader returns the error for a request that no leader served in time.
+func errNoLeader(s calls.Served, last error) error {
 	hint := "try again"
 	if s.Where == calls.Fresh {
 		hint = "use --stale to show this node's cached copy"
@@ -348,11 +348,11 @@ func noLeader(s calls.Served, last error) error {
 // run serves a request on this manager. Attempts of the same request are serialized, so that each
 // sees the effects of the previous one.
 func (h *Handler) run(ctx context.Context, s calls.Served, c call) (any, error) {
-	leave, err := h.inFlight.lock(ctx, RequestOf(ctx))
+	unlock, err := h.inFlight.lock(ctx, RequestOf(ctx))
 	if err != nil {
 		return nil, err
 	}
-	defer leave()
+	defer unlock()
 	if s.Where == calls.Fresh && !s.Stale(c.Request) {
 		if err := h.Backend.Verify(ctx); err != nil {
 			return nil, err
@@ -383,7 +383,7 @@ func (h *Handler) forward(
 	ctx context.Context, leader overlay.NodeID, c call,
 ) (*http.Response, error) {
 	ctx, cancel := context.WithCancel(ctx)
-	stop := h.whenDeposed(leader, cancel)
+	stop := h.onLeaderChange(leader, cancel)
 	resp, err := h.sendToLeader(ctx, leader, c)
 	stop()
 	// If the leader changed just now, the response body would never arrive.
@@ -400,8 +400,8 @@ func (h *Handler) forward(
 	return resp, nil
 }
 
-// whenDeposed calls f if leader stops being the leader before stop is called. stop waits for f.
-func (h *Handler) whenDeposed(leader overlay.NodeID, f func()) (stop func()) {
+// onLeaderChange calls f if leader stops being the leader before stop is called. stop waits for f.
+func (h *Handler) onLeaderChange(leader overlay.NodeID, f func()) (stop func()) {
 	done := make(chan struct{})
 	var watch sync.WaitGroup
 	watch.Go(func() {

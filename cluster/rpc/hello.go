@@ -61,7 +61,7 @@ const cloneTimeout = 500 * time.Millisecond
 
 // FindClone returns an address at which a different host responds with this node's identity, which
 // means that one was cloned from the other. It waits for at most half a second.
-func FindClone(ctx context.Context, cred *pki.Credentials, at ...netip.AddrPort) (twin netip.AddrPort) {
+func FindClone(ctx context.Context, cred *pki.Credentials, at ...netip.AddrPort) (clone netip.AddrPort) {
 	ctx, cancel := context.WithTimeout(ctx, cloneTimeout)
 	defer cancel()
 	found := make([]netip.AddrPort, len(at))

@@ -26,10 +26,10 @@ func TestFindClone(t *testing.T) {
 		at   []netip.AddrPort
 		want netip.AddrPort
 	}{
-		{"the copy finds the original", copied, []netip.AddrPort{nobody, here}, here},
+		{"the clone finds the original", copied, []netip.AddrPort{nobody, here}, here},
 		{"the original finds itself", one.cred, []netip.AddrPort{here}, netip.AddrPort{}},
 		{"another node has the address", copied, []netip.AddrPort{there}, netip.AddrPort{}},
-		{"nobody answers", copied, []netip.AddrPort{nobody}, netip.AddrPort{}},
+		{"nothing listens", copied, []netip.AddrPort{nobody}, netip.AddrPort{}},
 		{"no address is known", copied, nil, netip.AddrPort{}},
 	} {
 		if got := FindClone(t.Context(), tc.who, tc.at...); got != tc.want {

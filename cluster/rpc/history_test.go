@@ -28,15 +28,15 @@ func TestWatchFromAnotherHistory(t *testing.T) {
 	m.put(6, overlay.Node{ID: nodeID(3), Name: "c"})
 	eventually(t, "later deltas", func() bool { return len(w.Facts().Nodes) == 2 })
 
-	same, _ := watching(t, c.node(overlay.Worker), had("unwelcome"), nil, m)
+	same, _ := watching(t, c.node(overlay.Worker), had("rejected"), nil, m)
 	eventually(t, "the manager to refuse the watch", func() bool {
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		return m.met["unwelcome"] > 1
+		return m.historyChecks["rejected"] > 1
 	})
 	if f := same.Facts(); f.Revision != 5 || f.Nodes[nodeID(2)].Name != "lost" {
 		t.Errorf("the refused node received revision %d", f.Revision)
 	}
 }
 
-func (s *stub) Learn(context.Context, LateState) (uint64, error) { return 0, nil }
+func (s *fakeBackend) Learn(context.Context, LateState) (uint64, error) { return 0, nil }

@@ -8,24 +8,24 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// granter is a leader whose Grant behaves according to the network's name.
-type granter struct {
-	*stub
+// grantBackend is a leader whose Grant behaves according to the network's name.
+type grantBackend struct {
+	*fakeBackend
 	free chan struct{}
 }
 
-func (granter) Leader() (overlay.NodeID, bool) { return "x", true }
+func (grantBackend) Leader() (overlay.NodeID, bool) { return "x", true }
 
-func (g granter) Grant(ctx context.Context, r GrantRequest) (GrantReply, error) {
+func (g grantBackend) Grant(ctx context.Context, r GrantRequest) (GrantReply, error) {
 	switch r.Network {
 	case "hangs":
 		<-g.free
 	case "panics":
-		panic("no luck")
+		panic("test panic")
 	case "missing":
 		return GrantReply{}, overlay.Errorf(overlay.NotFound, "no such network")
 	}
-	return g.stub.Grant(ctx, r)
+	return g.fakeBackend.Grant(ctx, r)
 }
 
 // No port is open, so requests can only be served in-process.
@@ -33,7 +33,7 @@ func TestLeaderServesItselfInProcess(t *testing.T) {
 	cred := newCluster(t).node(overlay.Manager)
 	self := cred.Identity().Node
 	synctest.Test(t, func(t *testing.T) {
-		g := granter{newStub(), make(chan struct{})}
+		g := grantBackend{newStub(), make(chan struct{})}
 		defer close(g.free)
 		c := NewClient(self, cred, []Manager{{ID: self}})
 		c.SetOwn(NewHandler(HandlerConfig{Credentials: cred, Backend: g}))

@@ -14,14 +14,14 @@ type keyedMutex struct {
 }
 
 // lock waits until the ID is free and takes it. An empty ID never blocks.
-func (t *keyedMutex) lock(ctx context.Context, id string) (leave func(), err error) {
+func (m *keyedMutex) lock(ctx context.Context, id string) (unlock func(), err error) {
 	for id != "" {
-		before := t.tryLock(id)
-		if before == nil {
-			return func() { t.unlock(id) }, nil
+		released := m.tryLock(id)
+		if released == nil {
+			return func() { m.unlock(id) }, nil
 		}
 		select {
-		case <-before:
+		case <-released:
 		case <-ctx.Done():
 			return nil, overlay.Errorf(overlay.Unavailable,
 				"an earlier attempt of this request is still running: %w", context.Cause(ctx))
@@ -32,22 +32,22 @@ func (t *keyedMutex) lock(ctx context.Context, id string) (leave func(), err err
 
 // tryLock takes the ID and returns nil, or returns a channel that is closed when the ID is
 // released.
-func (t *keyedMutex) tryLock(id string) (before <-chan struct{}) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if other, running := t.running[id]; running {
+func (m *keyedMutex) tryLock(id string) (released <-chan struct{}) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if other, running := m.running[id]; running {
 		return other
 	}
-	if t.running == nil {
-		t.running = map[string]chan struct{}{}
+	if m.running == nil {
+		m.running = map[string]chan struct{}{}
 	}
-	t.running[id] = make(chan struct{})
+	m.running[id] = make(chan struct{})
 	return nil
 }
 
-func (t *keyedMutex) unlock(id string) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	close(t.running[id])
-	delete(t.running, id)
+func (m *keyedMutex) unlock(id string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	close(m.running[id])
+	delete(m.running, id)
 }

@@ -32,21 +32,21 @@ func (h *NodeClient) withOwnAddr(path string) string {
 	return path + "?" + url.Values{managerAddrParam: {h.At.String()}}.Encode()
 }
 
-// meet records a caller that claims to be a manager and has sent its address. The claim is verified
-// when the node connects to it.
-func (h *Handler) meet(r *http.Request) peer {
+// noteManager records a caller that claims to be a manager and has sent its address. The claim is
+// verified when the node connects to it.
+func (h *Handler) noteManager(r *http.Request) peer {
 	p, _ := r.Context().Value(peerKey{}).(peer)
 	at, err := netip.ParseAddrPort(r.URL.Query().Get(managerAddrParam))
-	if f, is := h.Holder.(follower); is && err == nil && p.known && p.Role == overlay.Manager {
+	if f, ok := h.Holder.(follower); ok && err == nil && p.known && p.Role == overlay.Manager {
 		f.Meet(Manager{p.Node, at})
 	}
 	return p
 }
 
 func (h *Handler) serveLed(w http.ResponseWriter, r *http.Request) {
-	p := h.meet(r)
-	f, is := h.Holder.(follower)
-	httpjson.Write(w, is && p.known && f.Led(), nil)
+	p := h.noteManager(r)
+	f, ok := h.Holder.(follower)
+	httpjson.Write(w, ok && p.known && f.Led(), nil)
 }
 
 // Led reports whether the source of the cluster state has a leader.
@@ -55,9 +55,9 @@ func (w *Watcher) Led() bool {
 	return b.Led()
 }
 
-// Led asks a node whether it is connected to managers that have a leader. runs reports whether the
-// node responded; an older manager that lacks this request counts as running.
-func (h *NodeClient) Led(ctx context.Context, node overlay.NodeID) (led, runs bool) {
+// Led asks a node whether it is connected to managers that have a leader. running reports whether
+// the node responded; an older manager that lacks this request counts as running.
+func (h *NodeClient) Led(ctx context.Context, node overlay.NodeID) (led, running bool) {
 	resp, err := h.to(node)(ctx, http.MethodGet, h.withOwnAddr(pathLed), nil)
 	if err != nil {
 		return false, false

@@ -48,10 +48,10 @@ type sendFunc = func(
 ) (*http.Response, error)
 
 // to returns a function that sends requests to a node.
-func (h *NodeClient) to(node overlay.NodeID) sendFunc { return h.upTo(httpjson.MaxBody, node) }
+func (h *NodeClient) to(node overlay.NodeID) sendFunc { return h.limitedSender(httpjson.MaxBody, node) }
 
-// upTo is like to, but limits responses to most bytes.
-func (h *NodeClient) upTo(most int64, node overlay.NodeID) sendFunc {
+// limitedSender is like to, but limits responses to limit bytes.
+func (h *NodeClient) limitedSender(limit int64, node overlay.NodeID) sendFunc {
 	return func(
 		ctx context.Context, method, target string, body []byte,
 	) (*http.Response, error) {
@@ -63,7 +63,7 @@ func (h *NodeClient) upTo(most int64, node overlay.NodeID) sendFunc {
 		if err != nil {
 			return nil, overlay.Errorf(overlay.Unavailable, "failed to contact node %s: %w", node.Short(), err)
 		}
-		resp.Body = http.MaxBytesReader(nil, resp.Body, most)
+		resp.Body = http.MaxBytesReader(nil, resp.Body, limit)
 		return resp, nil
 	}
 }
@@ -74,7 +74,7 @@ type remote struct{ calls.Client }
 func (n remote) Release(
 	ctx context.Context, r overlay.ReleaseRequest,
 ) (overlay.ReleaseReply, error) {
-	return giveUp.Ask(ctx, n.Client, calls.To{}, r)
+	return releaseIdle.Ask(ctx, n.Client, calls.To{}, r)
 }
 
 func (n remote) Forgot(ctx context.Context, removed overlay.NodeID) error {

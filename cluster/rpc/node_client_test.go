@@ -12,15 +12,15 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// talker is a node that sends an oversized response.
-type talker struct{ NodeBackend }
+// oversizedNode is a node that sends an oversized response.
+type oversizedNode struct{ NodeBackend }
 
-func (talker) Release(context.Context, overlay.ReleaseRequest) (overlay.ReleaseReply, error) {
+func (oversizedNode) Release(context.Context, overlay.ReleaseRequest) (overlay.ReleaseReply, error) {
 	return overlay.ReleaseReply{InUse: map[netip.Addr]string{netip.MustParseAddr("10.0.0.1"): strings.Repeat("x", 2<<20)}}, nil
 }
 
-// answering serves a handler until the test ends, and returns its address lookup.
-func answering(t *testing.T, c HandlerConfig) func(overlay.NodeID) (netip.AddrPort, bool) {
+// serveHandler serves a handler until the test ends, and returns its address lookup.
+func serveHandler(t *testing.T, c HandlerConfig) func(overlay.NodeID) (netip.AddrPort, bool) {
 	t.Helper()
 	port, err := control.Listen(netip.MustParseAddrPort("127.0.0.1:0"), c.Credentials, quiet)
 	if err != nil {
@@ -40,9 +40,9 @@ func answering(t *testing.T, c HandlerConfig) func(overlay.NodeID) (netip.AddrPo
 func TestOversizedResponseIsRejected(t *testing.T) {
 	c := newCluster(t)
 	cred := c.node(overlay.Worker)
-	asks := NewNodeClient(c.node(overlay.Manager), nil, answering(t, HandlerConfig{Credentials: cred, Holder: talker{}, Address: c.address}))
+	asks := NewNodeClient(c.node(overlay.Manager), nil, serveHandler(t, HandlerConfig{Credentials: cred, Holder: oversizedNode{}, Address: c.address}))
 	defer asks.Close()
 	if _, err := asks.Of(cred.Identity().Node).Release(t.Context(), overlay.ReleaseRequest{}); overlay.KindOf(err) != overlay.Exhausted {
-		t.Errorf("%v", err)
+		t.Errorf("Release = %v, want kind exhausted", err)
 	}
 }

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	beatEvery  = time.Second
-	writeLimit = 10 * time.Second // for one line of a stream
+	beatEvery        = time.Second
+	lineWriteTimeout = 10 * time.Second // for one line of a stream
 )
 
 // Every join changes every node's state. While a manager serves more than spreadAbove streams, each
@@ -107,7 +107,7 @@ func watch(
 	out := http.NewResponseController(w)
 	send := func(line []byte, err error) bool {
 		if err == nil {
-			_ = out.SetWriteDeadline(time.Now().Add(writeLimit))
+			_ = out.SetWriteDeadline(time.Now().Add(lineWriteTimeout))
 			_, err = w.Write(line)
 		}
 		return err == nil && out.Flush() == nil

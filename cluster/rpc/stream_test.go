@@ -24,9 +24,9 @@ func TestWatchBatchesChanges(t *testing.T) {
 			}
 		}()
 		watch(out, httptest.NewRequestWithContext(ctx, "GET", pathWatch, nil), s, nodeID(1), overlay.Hello{}, &streams{}, nil)
-		told := out.Body.String()
-		deltas, beats := strings.Count(told, `{"delta"`), strings.Count(told, `{"beat"`)
-		if last := strings.Contains(told, ":5000"); deltas > 300 || beats < 5 || !last {
+		body := out.Body.String()
+		deltas, beats := strings.Count(body, `{"delta"`), strings.Count(body, `{"beat"`)
+		if last := strings.Contains(body, ":5000"); deltas > 300 || beats < 5 || !last {
 			t.Errorf("5,000 changes in 5 s: %d deltas, %d heartbeats, last change sent: %v", deltas, beats, last)
 		}
 	})

@@ -22,20 +22,20 @@ var errLocked = overlay.Errorf(overlay.NotMember, "this manager is locked (autol
 // diskLock tracks the keys with which this node's secrets are encrypted on disk.
 type diskLock struct {
 	mu      sync.Mutex
-	now     pki.DiskLock
-	manager *cluster.Manager // whose Raft log is also encrypted with now; nil until it is
+	current pki.DiskLock
+	manager *cluster.Manager // whose Raft log is also encrypted with current; nil until it is
 }
 
-func (l *diskLock) set(now pki.DiskLock, of *cluster.Manager) {
+func (l *diskLock) set(current pki.DiskLock, encrypted *cluster.Manager) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.now, l.manager = now, of
+	l.current, l.manager = current, encrypted
 }
 
 func (l *diskLock) get() (pki.DiskLock, *cluster.Manager) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.now, l.manager
+	return l.current, l.manager
 }
 
 // Unlock decrypts a locked manager's secrets and resumes its membership.
@@ -49,18 +49,18 @@ func (d *Daemon) Unlock(_ context.Context, r local.UnlockRequest) error {
 		return err
 	}
 	defer end()
-	kept, why := d.membership.exclusion()
-	if why != errLocked {
+	id, reason := d.membership.exclusion()
+	if reason != errLocked {
 		return overlay.Errorf(overlay.Exists, "this node is not locked")
 	}
-	_, lock, err := kept.Unlock(key)
+	_, lock, err := id.Unlock(key)
 	if err != nil {
 		return err
 	}
 	d.core.disk.set(lock, nil)
 	if err := d.membership.resume(); err != nil {
 		d.core.disk.set(pki.DiskLock{}, nil)
-		d.membership.exclude(*kept, errLocked)
+		d.membership.exclude(*id, errLocked)
 		return err
 	}
 	return nil
@@ -89,10 +89,10 @@ func (r *role) syncAutolock() bool {
 
 // lockDisk re-encrypts the identity, the store and, on a manager, the Raft log for the key in next.
 func (c *core) lockDisk(id pki.Identity, next pki.DiskLock, manager *cluster.Manager) error {
-	old, of := c.disk.get()
+	old, encrypted := c.disk.get()
 	next.Lock = old.Lock
 	switch same := bytes.Equal(next.Key, old.Key); {
-	case same && (old.Lock == nil || manager == of):
+	case same && (old.Lock == nil || manager == encrypted):
 		return nil
 	case manager != nil && next.Revision < old.Revision: // the Raft log is still catching up
 		return nil
@@ -100,7 +100,7 @@ func (c *core) lockDisk(id pki.Identity, next pki.DiskLock, manager *cluster.Man
 		next.Lock = autolock.New()
 	}
 	// Save the identity first, because it holds the data key for everything else.
-	c.disk.set(next, of)
+	c.disk.set(next, encrypted)
 	if err := c.saveIdentity(id); err != nil {
 		return err
 	}

@@ -61,7 +61,7 @@ func openCore(cfg Config, version string, log *slog.Logger, t *tasks) (*core, er
 		failed: make(chan error, 1),
 	}
 	t.failed = c.fail
-	left := resolver.OpenFDStore() // before other components open many descriptors
+	inherited := resolver.OpenFDStore() // before other components open many descriptors
 	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
 		return nil, overlay.Errorf(overlay.Internal, "failed to create the data directory: %w", err)
 	}
@@ -80,7 +80,7 @@ func openCore(cfg Config, version string, log *slog.Logger, t *tasks) (*core, er
 	c.sockets = socketlb.New(c.kernel, programsDir)
 	c.balancer = lb.New(host.BalancerKernel{Kernel: c.kernel}, c.sockets, lb.Config{}, log)
 	c.resolver = resolver.New(resolver.Config{
-		Kernel: c.kernel, Servers: c.servers, Search: cfg.SearchDomains, Store: left, Log: log,
+		Kernel: c.kernel, Servers: c.servers, Search: cfg.SearchDomains, Store: inherited, Log: log,
 	})
 	t.atStop(c.resolver.Close)
 	return c, nil
@@ -143,13 +143,13 @@ func (c *core) loadIdentity() (pki.Identity, error) {
 		return id, err
 	}
 	b, e := c.store.LoadIdentity()
-	kept, known := pki.Identity{}, false
+	backup, haveBackup := pki.Identity{}, false
 	if e == nil && b != nil {
-		kept, e = pki.ParseIdentity(b)
-		known = e == nil
+		backup, e = pki.ParseIdentity(b)
+		haveBackup = e == nil
 	}
-	if err == nil && (!known || (id.Node == kept.Node && !kept.Issued().After(id.Issued()))) {
-		if !known || !kept.Equal(id) {
+	if err == nil && (!haveBackup || (id.Node == backup.Node && !backup.Issued().After(id.Issued()))) {
+		if !haveBackup || !backup.Equal(id) {
 			c.copyIdentity(id)
 		}
 		return id, nil
@@ -159,23 +159,23 @@ func (c *core) loadIdentity() (pki.Identity, error) {
 			disk.ErrDamaged, id.Node.Short())
 	}
 	if errors.Is(err, disk.ErrDamaged) {
-		aside, e := disk.Quarantine(path, time.Now())
-		c.log.Error("identity file is corrupt and was quarantined", "err", err, "aside", aside, "known", known)
+		quarantined, e := disk.Quarantine(path, time.Now())
+		c.log.Error("identity file is corrupt and was quarantined", "err", err, "aside", quarantined, "known", haveBackup)
 		if e != nil && !disk.ReadOnly(e) {
 			return id, errors.Join(err, e)
 		}
 	}
-	if !known {
+	if !haveBackup {
 		return id, fs.ErrNotExist
 	}
 	if errors.Is(err, fs.ErrNotExist) {
 		c.log.Error("the identity file is missing; restoring it from node.db", "file", path)
 		_ = disk.NoteMissing(path, time.Now()) // if the disk is not writable, the next error reports it
 	}
-	if err := kept.Save(path); err != nil {
+	if err := backup.Save(path); err != nil {
 		c.log.Error("failed to restore the identity file; using the copy in node.db", "err", err)
 	}
-	return kept, nil
+	return backup, nil
 }
 
 // hello returns the version and formats that this build announces to other nodes.

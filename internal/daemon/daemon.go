@@ -169,9 +169,9 @@ func (d *Daemon) listenDocker() net.Listener {
 
 // serveDocker serves the Docker plugin API until ctx is canceled.
 func (d *Daemon) serveDocker(ctx context.Context, l net.Listener) error {
-	var tidy sync.WaitGroup
-	defer tidy.Wait()
-	tidy.Go(func() { d.docker.RunCleanup(ctx) })
+	var cleanup sync.WaitGroup
+	defer cleanup.Wait()
+	cleanup.Go(func() { d.docker.RunCleanup(ctx) })
 	if err := unixhttp.ServeGracefully(ctx, l, d.docker.Handler(), dockerGracePeriod, d.core.log); err != nil {
 		d.core.log.Error("Docker plugin server failed; Docker containers can no longer attach to heddle networks", "err", err)
 	}

@@ -90,15 +90,15 @@ const goroutinesFile = "goroutines.txt"
 
 // dumpGoroutines writes all goroutine stacks to a file on SIGUSR1.
 func (d *Daemon) dumpGoroutines(ctx context.Context) error {
-	asked := make(chan os.Signal, 1)
-	signal.Notify(asked, syscall.SIGUSR1)
-	defer signal.Stop(asked)
+	signals := make(chan os.Signal, 1)
+	signal.Notify(signals, syscall.SIGUSR1)
+	defer signal.Stop(signals)
 	path := filepath.Join(filepath.Dir(d.core.cfg.Socket), goroutinesFile)
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-asked:
+		case <-signals:
 		}
 		var all bytes.Buffer
 		_ = runtime.Lookup("goroutine").WriteTo(&all, 2) // writing to a buffer cannot fail

@@ -30,8 +30,8 @@ func checkDuplicate(id pki.Identity, at ...netip.AddrPort) error {
 		return nil // reported when the identity is used
 	}
 	at = slices.DeleteFunc(at, func(a netip.AddrPort) bool { return !a.IsValid() })
-	if twin := rpc.FindClone(context.Background(), cred, slices.Compact(at)...); twin.IsValid() {
-		return errDuplicateIdentity(twin)
+	if clone := rpc.FindClone(context.Background(), cred, slices.Compact(at)...); clone.IsValid() {
+		return errDuplicateIdentity(clone)
 	}
 	return nil
 }
@@ -39,8 +39,8 @@ func checkDuplicate(id pki.Identity, at ...netip.AddrPort) error {
 // detectDuplicate reports whether another host responds with this node's identity at the address in
 // row, which is not this node's. If so, it has this node fenced.
 func (m *member) detectDuplicate(ctx context.Context, row overlay.Node) bool {
-	twin := rpc.FindClone(ctx, m.cred, row.Control)
-	if !twin.IsValid() {
+	clone := rpc.FindClone(ctx, m.cred, row.Control)
+	if !clone.IsValid() {
 		return false
 	}
 	// Two clones that register concurrently each see the other's address, so check the managers'
@@ -50,7 +50,7 @@ func (m *member) detectDuplicate(ctx context.Context, row overlay.Node) bool {
 		return true
 	}
 	select {
-	case m.membership.duplicate <- errDuplicateIdentity(twin):
+	case m.membership.duplicate <- errDuplicateIdentity(clone):
 	default: // already being fenced
 	}
 	return true
@@ -62,9 +62,9 @@ func (ms *membership) fenceDuplicates(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case why := <-ms.duplicate:
+		case reason := <-ms.duplicate:
 			ms.change.Lock()
-			err := ms.fence(why)
+			err := ms.fence(reason)
 			ms.change.Unlock()
 			if err != nil {
 				return err
@@ -74,20 +74,20 @@ func (ms *membership) fenceDuplicates(ctx context.Context) error {
 }
 
 // fence stops the member and removes its overlays. The caller must hold ms.change.
-func (ms *membership) fence(why error) error {
+func (ms *membership) fence(reason error) error {
 	m := ms.current()
 	if m == nil {
 		return nil
 	}
 	m.stop()
-	ms.exclude(m.cred.Identity(), why)
+	ms.exclude(m.cred.Identity(), reason)
 	return ms.runStandalone()
 }
 
 // exclude records that this node cannot act as a member of its cluster, and why.
-func (ms *membership) exclude(id pki.Identity, why error) {
-	ms.core.log.Warn(why.Error(), "node", id.Node)
+func (ms *membership) exclude(id pki.Identity, reason error) {
+	ms.core.log.Warn(reason.Error(), "node", id.Node)
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
-	ms.member, ms.excludedID, ms.excludedErr = nil, &id, why
+	ms.member, ms.excludedID, ms.excludedErr = nil, &id, reason
 }

@@ -18,8 +18,8 @@ func (d *Daemon) undoIPv6Default(ctx context.Context, c overlay.ContainerRef, pi
 		if f.Socket != c.Engine {
 			continue
 		}
-		unasked, err := f.DisablesIPv6ByDefault(ctx, c.ID)
-		if unasked {
+		disabled, err := f.DisablesIPv6ByDefault(ctx, c.ID)
+		if disabled {
 			err = d.core.kernel.EnableIPv6ByDefault(datapath.NS{Path: fmt.Sprintf("/proc/%d/ns/net", pid)})
 		}
 		if err != nil && ctx.Err() == nil {

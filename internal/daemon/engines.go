@@ -17,16 +17,16 @@ import (
 
 // newEngines creates a follower for each configured container engine.
 func (d *Daemon) newEngines() (all []*containerengine.Follower) {
-	side := dockerNode{d}
+	node := dockerNode{d}
 	if d.core.cfg.DockerSocket != "" {
 		var networks containerengine.Networks // nil if the Docker plugin is disabled
 		if d.core.cfg.DockerPlugin != "" {
-			networks = side
+			networks = node
 		}
-		all = append(all, containerengine.NewFollower(d.core.cfg.DockerSocket, networks, side, d.core.log))
+		all = append(all, containerengine.NewFollower(d.core.cfg.DockerSocket, networks, node, d.core.log))
 	}
 	if d.core.cfg.PodmanSocket != "" {
-		all = append(all, containerengine.NewFollower(d.core.cfg.PodmanSocket, nil, side, d.core.log))
+		all = append(all, containerengine.NewFollower(d.core.cfg.PodmanSocket, nil, node, d.core.log))
 	}
 	return all
 }

@@ -21,12 +21,12 @@ const epochCheckInterval = time.Second
 // known node at a time. watchEpoch also triggers a new epoch if this node is the only manager and
 // its disk was rolled back.
 func (m *member) watchEpoch(ctx context.Context) error {
-	all := rpc.NewNodeClient(m.cred, nil, m.controlAddr)
-	all.At = netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.ControlPort)
-	defer all.Close()
+	client := rpc.NewNodeClient(m.cred, nil, m.controlAddr)
+	client.At = netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.ControlPort)
+	defer client.Close()
 	for {
 		out := m.gossip.Load().Removals()
-		if s, is := m.pollRemoval(ctx, all); is {
+		if s, removed := m.pollRemoval(ctx, client); removed {
 			out[m.cred.Identity().Node] = s
 		}
 		m.watcher.Load().Leave(out)
@@ -42,7 +42,7 @@ func (m *member) watchEpoch(ctx context.Context) error {
 }
 
 // pollRemoval asks one other node whether this node was removed. It does so only on a manager.
-func (m *member) pollRemoval(ctx context.Context, all *rpc.NodeClient) (s overlay.Signed, out bool) {
+func (m *member) pollRemoval(ctx context.Context, client *rpc.NodeClient) (s overlay.Signed, out bool) {
 	self := m.cred.Identity().Node
 	if m.role.running() == nil {
 		return s, false
@@ -53,7 +53,7 @@ func (m *member) pollRemoval(ctx context.Context, all *rpc.NodeClient) (s overla
 		if id == self {
 			continue
 		}
-		if s, out, _ = all.Removal(ctx, id); !out {
+		if s, out, _ = client.Removal(ctx, id); !out {
 			return s, false
 		}
 		r, err := m.trust().CheckRemoval(s)

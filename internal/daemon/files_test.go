@@ -93,7 +93,7 @@ func TestNodeSurvivesOneCorruptFile(t *testing.T) {
 	}
 }
 
-func TestStatusReportsARestoredFile(t *testing.T) {
+func TestStatusReportsRestoredFile(t *testing.T) {
 	for _, file := range []string{"identity.json", "node.db"} {
 		k := newNodeFiles(t)
 		if err := os.Remove(filepath.Join(k.dir, file)); err != nil {
@@ -117,7 +117,7 @@ func TestNodeStartsWithAllFilesCorrupt(t *testing.T) {
 	}
 	p, _, err := k.open(t)
 	if !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("%v", err)
+		t.Errorf("loadIdentity = %v, want fs.ErrNotExist", err)
 	}
 	p.store.Close()
 }

@@ -135,12 +135,12 @@ func (ms *membership) requestJoin(
 // probes addresses from which it has seen the node. It returns a warning for each address that
 // fails. A node behind NAT is rejected unless its advertise address was given explicitly.
 func proveAddresses(
-	ctx context.Context, c *rpc.JoinConn, at store.Addresses, t joinTerms, given bool,
+	ctx context.Context, c *rpc.JoinConn, at store.Addresses, t joinTerms, explicit bool,
 ) (warnings []string, err error) {
 	if !t.Source.IsValid() { // older managers probe any address
 		return nil, nil
 	}
-	if !given && t.Source != at.Advertise {
+	if !explicit && t.Source != at.Advertise {
 		return nil, errBehindNAT(c.Manager(), t.Source, at.Advertise)
 	}
 	for _, a := range slices.Compact([]netip.Addr{at.Advertise, at.DataPath}) {
@@ -153,18 +153,18 @@ func proveAddresses(
 	return warnings, nil
 }
 
-func errBehindNAT(manager string, seen, me netip.Addr) error {
+func errBehindNAT(manager string, seen, advertised netip.Addr) error {
 	return overlay.Errorf(overlay.Denied,
-		"cannot join through NAT: this node advertises %s, but manager %s sees it at %s; for 1:1 NAT, set the external address with --advertise-addr, or put the nodes on the same network", me, manager, seen)
+		"cannot join through NAT: this node advertises %s, but manager %s sees it at %s; for 1:1 NAT, set the external address with --advertise-addr, or put the nodes on the same network", advertised, manager, seen)
 }
 
 // errUnreachable returns the error for a join that was rejected because the manager's probes
 // failed. It has a line for each blocked port, which names the firewall rule if it is on this host.
 // seen reports whether the manager saw the node at the addresses that it probed.
 func (ms *membership) errUnreachable(r rpc.JoinReply, req rpc.JoinRequest, seen bool) error {
-	me := req.Gossip.Addr()
-	if r.Source.IsValid() && !seen && r.Source != me && r.Source != req.DataPath.Addr() {
-		return errBehindNAT(r.Manager, r.Source, me)
+	advertised := req.Gossip.Addr()
+	if r.Source.IsValid() && !seen && r.Source != advertised && r.Source != req.DataPath.Addr() {
+		return errBehindNAT(r.Manager, r.Source, advertised)
 	}
 	var lines []string
 	for _, b := range r.Blocked {

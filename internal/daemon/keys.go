@@ -51,12 +51,12 @@ func (m *member) overdueKeys(keys []overlay.KeyRow) (out []string) {
 		if k.Due.IsZero() || late < overdueAfter {
 			continue
 		}
-		why := "run `heddle key rotate` on a manager to see what is blocking it"
+		hint := "run `heddle key rotate` on a manager to see what is blocking it"
 		if k.Key == overlay.KeyCA {
-			why = "run `heddle ca rotate` on a manager to see what is blocking it"
+			hint = "run `heddle ca rotate` on a manager to see what is blocking it"
 		}
 		out = append(out, fmt.Sprintf("rotation of the cluster's %s was due on %s; %s", k.Key,
-			k.Due.Format(time.DateOnly), why))
+			k.Due.Format(time.DateOnly), hint))
 	}
 	return out
 }

@@ -87,11 +87,11 @@ func (ms *membership) openMember(
 // cluster state it checks gossiped removals, because a removed manager does not relay its own
 // removal.
 func (m *member) revocationCheck() func(pki.Subject) bool {
-	byFacts := pki.RevokedBy(m.state,
+	byState := pki.RevokedBy(m.state,
 		func(revision uint64) bool { return m.watcher.Load().Lacks(revision) })
 	return func(s pki.Subject) bool {
 		g := m.gossip.Load()
-		return g != nil && g.Removed(s.Node) || byFacts(s)
+		return g != nil && g.Removed(s.Node) || byState(s)
 	}
 }
 
@@ -231,9 +231,9 @@ func (m *member) watchState(ctx context.Context) error {
 		for _, s := range f.Removals {
 			_ = g.AddRemoval(s) // gossip counts failures
 		}
-		var again <-chan time.Time
+		var retry <-chan time.Time
 		if !m.role.sync(ctx) || !m.role.syncAutolock() {
-			again = time.After(roleRetryInterval)
+			retry = time.After(roleRetryInterval)
 		}
 		m.core.localNets.News.Send()
 		m.membership.onChange()
@@ -241,7 +241,7 @@ func (m *member) watchState(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-m.watcher.Load().Changed():
-		case <-again:
+		case <-retry:
 		}
 	}
 }

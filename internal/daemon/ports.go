@@ -20,8 +20,8 @@ func (ms *membership) checkPorts(at store.Addresses, dataPath uint16) error {
 	inFile := func(option string) string { return "set " + option + " in " + config.DefaultFile }
 	for _, p := range []struct {
 		datapath.Port
-		where   netip.Addr
-		instead string
+		addr   netip.Addr
+		remedy string
 	}{
 		{datapath.Port{Proto: "tcp", Port: ms.core.cfg.ControlPort}, at.Listen, inFile("control-port")},
 		{datapath.Port{Proto: "tcp", Port: ms.core.cfg.GossipPort}, at.Listen, inFile("gossip-port")},
@@ -42,28 +42,28 @@ func (ms *membership) checkPorts(at store.Addresses, dataPath uint16) error {
 			"create the cluster with another --data-path-port",
 		},
 	} {
-		err := tryListen(p.Proto, netip.AddrPortFrom(p.where, p.Port.Port).String())
-		by := ""
+		err := tryListen(p.Proto, netip.AddrPortFrom(p.addr, p.Port.Port).String())
+		process := ""
 		if err != nil {
-			by = ms.core.kernel.ProcessOnPort(p.Port)
+			process = ms.core.kernel.ProcessOnPort(p.Port)
 		}
-		if err == nil || by == "" && p.Port == (datapath.Port{Proto: "udp", Port: dataPath}) {
+		if err == nil || process == "" && p.Port == (datapath.Port{Proto: "udp", Port: dataPath}) {
 			continue
 		}
 		return overlay.Errorf(overlay.InUse, "port %d/%s is in use by %s (%w); stop that process, or %s",
-			p.Port.Port, p.Proto, cmp.Or(by, "another process"), err, p.instead)
+			p.Port.Port, p.Proto, cmp.Or(process, "another process"), err, p.remedy)
 	}
 	return nil
 }
 
 // tryListen opens and closes a port.
-func tryListen(proto, where string) error {
+func tryListen(proto, addr string) error {
 	var c io.Closer
 	var err error
 	if proto == "tcp" {
-		c, err = net.Listen("tcp", where)
+		c, err = net.Listen("tcp", addr)
 	} else {
-		c, err = net.ListenPacket("udp", where)
+		c, err = net.ListenPacket("udp", addr)
 	}
 	if err != nil {
 		return err

@@ -146,25 +146,25 @@ func (r *role) reopen(ctx context.Context) (*cluster.Manager, error) {
 // resetLog quarantines a lost Raft log and opens the manager with an empty one. It does so only if
 // the other managers have a leader, because until then this log may be the best remaining copy. The
 // check is skipped with two managers, since the other cannot lead without this one.
-func (r *role) resetLog(ctx context.Context, lost error) (*cluster.Manager, error) {
+func (r *role) resetLog(ctx context.Context, cause error) (*cluster.Manager, error) {
 	m := r.m
 	if len(m.client.Managers()) > 2 {
 		_, err := m.client.ManagerForgot(ctx)
 		if err != nil && overlay.KindOf(err) != overlay.NotFound {
-			return nil, fmt.Errorf("%w; waiting for the other managers, which may have a copy: %w", lost, err)
+			return nil, fmt.Errorf("%w; waiting for the other managers, which may have a copy: %w", cause, err)
 		}
 	}
 	if err := failpoint.At("return/demoted"); err != nil {
 		return nil, err
 	}
-	aside, err := disk.Quarantine(m.core.raftDir(), time.Now())
+	quarantined, err := disk.Quarantine(m.core.raftDir(), time.Now())
 	if err == nil {
 		err = failpoint.At("return/aside")
 	}
 	if err != nil {
-		return nil, errors.Join(lost, err)
+		return nil, errors.Join(cause, err)
 	}
 	m.log.Error("Raft log was lost and has been quarantined; replicating it from the other managers",
-		"err", lost, "aside", aside)
+		"err", cause, "aside", quarantined)
 	return r.open()
 }

@@ -34,11 +34,11 @@ func (m *member) recoverFromRollback() *cluster.Manager {
 	ctx, cancel := context.WithTimeout(context.Background(), rollbackCheckTimeout)
 	defer cancel()
 	held := cluster.CollectState(ctx, all, f, f.Revision)
-	later := false
+	ahead := false
 	for _, h := range held {
-		later = later || h.Revision > f.Revision
+		ahead = ahead || h.Revision > f.Revision
 	}
-	if !later {
+	if !ahead {
 		return nil
 	}
 	held[self] = overlay.Held{Revision: f.Revision}

@@ -182,11 +182,11 @@ func (r router) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
 	if err != nil || view.Stale {
 		return all, err
 	}
-	here, err := r.d.endpoints(ctx)
+	own, err := r.d.endpoints(ctx)
 	if err != nil {
 		return nil, err
 	}
-	for _, e := range here {
+	for _, e := range own {
 		at := slices.IndexFunc(all, func(known overlay.Endpoint) bool { return known.ID == e.ID })
 		switch {
 		case at >= 0:

@@ -32,7 +32,7 @@ const (
 	maxDepth = 64 // enough for a tree of 2^64 keys
 )
 
-var order = binary.NativeEndian
+var byteOrder = binary.NativeEndian
 
 // meta holds the fields of a meta page that the check needs.
 type meta struct {
@@ -40,9 +40,9 @@ type meta struct {
 	root, high, tx uint64 // root page, high-water mark in pages, transaction ID
 }
 
-// newest returns the valid meta page with the latest transaction, or the zero value for an empty
-// file.
-func newest(f io.ReaderAt) (m meta, err error) {
+// newestMeta returns the valid meta page with the latest transaction, or the zero value for an
+// empty file.
+func newestMeta(f io.ReaderAt) (m meta, err error) {
 	if _, err := f.ReadAt(make([]byte, 1), 0); errors.Is(err, io.EOF) {
 		return m, nil
 	}
@@ -52,9 +52,9 @@ func newest(f io.ReaderAt) (m meta, err error) {
 	}
 	found := false
 	for _, off := range at {
-		one, ok := metaAt(f, off)
-		if ok && (off == 0 || off == one.pageSize) && (!found || one.tx > m.tx) {
-			m, found = one, true
+		candidate, ok := metaAt(f, off)
+		if ok && (off == 0 || off == candidate.pageSize) && (!found || candidate.tx > m.tx) {
+			m, found = candidate, true
 		}
 	}
 	if !found {
@@ -71,13 +71,13 @@ func metaAt(f io.ReaderAt, off int64) (m meta, ok bool) {
 	b = b[headerSize:]
 	sum := fnv.New64a()
 	_, _ = sum.Write(b[:metaSize-8])
-	if order.Uint32(b) != magic || order.Uint32(b[4:]) != version ||
-		order.Uint64(b[metaSize-8:]) != sum.Sum64() {
+	if byteOrder.Uint32(b) != magic || byteOrder.Uint32(b[4:]) != version ||
+		byteOrder.Uint64(b[metaSize-8:]) != sum.Sum64() {
 		return m, false
 	}
 	m = meta{
-		pageSize: int64(order.Uint32(b[8:])), root: order.Uint64(b[16:]),
-		high: order.Uint64(b[40:]), tx: order.Uint64(b[48:]),
+		pageSize: int64(byteOrder.Uint32(b[8:])), root: byteOrder.Uint64(b[16:]),
+		high: byteOrder.Uint64(b[40:]), tx: byteOrder.Uint64(b[48:]),
 	}
 	return m, m.pageSize >= minPage && m.pageSize <= maxPage
 }
@@ -85,7 +85,7 @@ func metaAt(f io.ReaderAt, off int64) (m meta, ok bool) {
 // examine walks a file of the given size and returns an error for corruption that would crash
 // bbolt.
 func examine(f io.ReaderAt, size int64) error {
-	m, err := newest(f)
+	m, err := newestMeta(f)
 	if err != nil {
 		return err
 	}
@@ -142,7 +142,7 @@ func (c *checker) bucket(value []byte, depth int) error {
 	if len(value) < bucketSize {
 		return errors.New("truncated bucket")
 	}
-	if root := order.Uint64(value); root != 0 {
+	if root := byteOrder.Uint64(value); root != 0 {
 		return c.tree(root, nil, nil, depth)
 	}
 	elements, branch, err := parse(value[bucketSize:])
@@ -166,17 +166,17 @@ func (c *checker) page(id uint64) ([]byte, error) {
 	if _, err := c.f.ReadAt(head, int64(id)*c.pageSize); err != nil {
 		return nil, err
 	}
-	more := uint64(order.Uint32(head[12:]))
-	if order.Uint64(head) != id || id+more >= c.high {
+	overflow := uint64(byteOrder.Uint32(head[12:]))
+	if byteOrder.Uint64(head) != id || id+overflow >= c.high {
 		return nil, fmt.Errorf("page %d has an invalid header", id)
 	}
-	for i := id; i <= id+more; i++ {
+	for i := id; i <= id+overflow; i++ {
 		if c.used[i] {
 			return nil, fmt.Errorf("page %d is used twice", i)
 		}
 		c.used[i] = true
 	}
-	b := make([]byte, int64(1+more)*c.pageSize)
+	b := make([]byte, int64(1+overflow)*c.pageSize)
 	_, err := c.f.ReadAt(b, int64(id)*c.pageSize)
 	return b, err
 }
@@ -193,7 +193,7 @@ func parse(page []byte) (out []element, branch bool, err error) {
 	if len(page) < headerSize {
 		return nil, false, errors.New("truncated page")
 	}
-	flags, count := order.Uint16(page[8:]), int(order.Uint16(page[10:]))
+	flags, count := byteOrder.Uint16(page[8:]), int(byteOrder.Uint16(page[10:]))
 	branch = flags == branchPage
 	if !branch && flags != leafPage {
 		return nil, false, fmt.Errorf("unknown page type %#x", flags)
@@ -207,12 +207,12 @@ func parse(page []byte) (out []element, branch bool, err error) {
 		var e element
 		var pos, key, value uint64
 		if branch {
-			pos, key = uint64(order.Uint32(h)), uint64(order.Uint32(h[4:]))
-			e.child = order.Uint64(h[8:])
+			pos, key = uint64(byteOrder.Uint32(h)), uint64(byteOrder.Uint32(h[4:]))
+			e.child = byteOrder.Uint64(h[8:])
 		} else {
-			e.bucket = order.Uint32(h)&bucketLeaf != 0
-			pos, key = uint64(order.Uint32(h[4:])), uint64(order.Uint32(h[8:]))
-			value = uint64(order.Uint32(h[12:]))
+			e.bucket = byteOrder.Uint32(h)&bucketLeaf != 0
+			pos, key = uint64(byteOrder.Uint32(h[4:])), uint64(byteOrder.Uint32(h[8:]))
+			value = uint64(byteOrder.Uint32(h[12:]))
 		}
 		begin := uint64(at) + pos
 		if begin+key+value > uint64(len(page)) {

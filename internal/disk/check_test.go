@@ -53,8 +53,8 @@ func sample(t *testing.T) []byte {
 	return b
 }
 
-// use opens a database, reads all of it, and writes to it.
-func use(path string) error {
+// readAndWrite opens a database, reads all of it, and writes to it.
+func readAndWrite(path string) error {
 	db, err := Open(path)
 	if err != nil {
 		return err
@@ -78,17 +78,17 @@ func use(path string) error {
 
 // Without the check, most of these files crash the process in bbolt.
 func TestCorruptFileReturnsError(t *testing.T) {
-	whole := sample(t)
+	intact := sample(t)
 	random := rand.New(rand.NewPCG(1, 2))
-	changed := func(f func(b []byte) []byte) []byte { return f(bytes.Clone(whole)) }
+	changed := func(f func(b []byte) []byte) []byte { return f(bytes.Clone(intact)) }
 	cases := map[string]struct {
 		b    []byte
 		want error
 	}{
-		"whole":       {whole, nil},
+		"intact":      {intact, nil},
 		"empty":       {nil, nil},
-		"first half":  {whole[:len(whole)/2], ErrDamaged},
-		"one byte":    {whole[:1], ErrDamaged},
+		"first half":  {intact[:len(intact)/2], ErrDamaged},
+		"one byte":    {intact[:1], ErrDamaged},
 		"second half": {changed(func(b []byte) []byte { clear(b[len(b)/2:]); return b }), ErrDamaged},
 		"first pages": {changed(func(b []byte) []byte { clear(b[:2*os.Getpagesize()]); return b }), ErrDamaged},
 		"text":        {bytes.Repeat([]byte("text"), 10000), ErrDamaged},
@@ -98,7 +98,7 @@ func TestCorruptFileReturnsError(t *testing.T) {
 		if err := os.WriteFile(path, b, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		err := use(path)
+		err := readAndWrite(path)
 		if err != nil && !errors.Is(err, ErrDamaged) {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -114,7 +114,7 @@ func TestCorruptFileReturnsError(t *testing.T) {
 		return try(fmt.Sprintf("bit %#x of byte %d", bit, at), b)
 	}
 	for range 150 { // a flip anywhere may go undetected, but must not crash
-		at := random.IntN(len(whole)) &^ (os.Getpagesize() - 1)
+		at := random.IntN(len(intact)) &^ (os.Getpagesize() - 1)
 		if random.IntN(2) == 0 {
 			at += random.IntN(400) // headers and elements
 		} else {
@@ -122,7 +122,7 @@ func TestCorruptFileReturnsError(t *testing.T) {
 		}
 		_ = flipped(at, 1<<random.IntN(8))
 	}
-	pages := inUse(t, whole)
+	pages := pagesInUse(t, intact)
 	for range 40 { // a flip in a page's ID or flags must be detected
 		page := pages[random.IntN(len(pages))]
 		at, bit := page*os.Getpagesize()+random.IntN(10), byte(1)<<random.IntN(8)
@@ -132,19 +132,19 @@ func TestCorruptFileReturnsError(t *testing.T) {
 	}
 }
 
-// inUse returns the pages that hold data, excluding overflow pages.
-func inUse(t *testing.T, whole []byte) (pages []int) {
+// pagesInUse returns the pages that hold data, excluding overflow pages.
+func pagesInUse(t *testing.T, intact []byte) (pages []int) {
 	t.Helper()
-	m, err := newest(bytes.NewReader(whole))
+	m, err := newestMeta(bytes.NewReader(intact))
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := checker{f: bytes.NewReader(whole), meta: m, used: make([]bool, m.high)}
+	c := checker{f: bytes.NewReader(intact), meta: m, used: make([]bool, m.high)}
 	if err := c.tree(m.root, nil, nil, 0); err != nil {
 		t.Fatal(err)
 	}
 	for page, used := range c.used {
-		if used && order.Uint64(whole[page*os.Getpagesize():]) == uint64(page) {
+		if used && byteOrder.Uint64(intact[page*os.Getpagesize():]) == uint64(page) {
 			pages = append(pages, page)
 		}
 	}

@@ -10,42 +10,42 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-const copyMark = ".copy"
+const copySuffix = ".copy"
 
 // Restore opens a database that Copy backs up. If the file is corrupt, missing or older than its
-// copy, it is quarantined and replaced by the copy, and why gives the reason. validate checks the
+// copy, it is quarantined and replaced by the copy, and cause gives the reason. validate checks the
 // contents; if it returns ErrDamaged, the file is treated as corrupt.
-func Restore(path string, validate func(*bbolt.DB) error) (db *bbolt.DB, why, err error) {
-	copied, _ := Tx(path + copyMark) // 0 if there is no readable copy
-	if db, why = openValid(path, copied, validate); !errors.Is(why, ErrDamaged) {
-		return db, nil, why
+func Restore(path string, validate func(*bbolt.DB) error) (db *bbolt.DB, cause, err error) {
+	copied, _ := Tx(path + copySuffix) // 0 if there is no readable copy
+	if db, cause = openValid(path, copied, validate); !errors.Is(cause, ErrDamaged) {
+		return db, nil, cause
 	}
-	aside, err := Quarantine(path, time.Now())
+	quarantined, err := Quarantine(path, time.Now())
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		_ = NoteMissing(path, time.Now()) // the caller reports why in any case
+		_ = NoteMissing(path, time.Now()) // the caller reports the cause in any case
 	case ReadOnly(err) && copied > 0:
-		db, err = openValid(path+copyMark, copied, validate)
-		return db, why, err
+		db, err = openValid(path+copySuffix, copied, validate)
+		return db, cause, err
 	case err != nil:
-		return nil, why, errors.Join(why, err)
+		return nil, cause, errors.Join(cause, err)
 	default:
-		why = fmt.Errorf("%w; quarantined as %s", why, aside)
+		cause = fmt.Errorf("%w; quarantined as %s", cause, quarantined)
 	}
 	if copied > 0 {
 		if err := restoreCopy(path); err != nil {
-			return nil, why, fmt.Errorf("failed to restore %s from its copy: %w", path, err)
+			return nil, cause, fmt.Errorf("failed to restore %s from its copy: %w", path, err)
 		}
 		if db, err = openValid(path, copied, validate); !errors.Is(err, ErrDamaged) {
-			return db, why, err
+			return db, cause, err
 		}
-		why = errors.Join(why, fmt.Errorf("its copy is also unusable: %w", err))
-		if err := errors.Join(os.Remove(path), os.Remove(path+copyMark)); err != nil {
-			return nil, why, err
+		cause = errors.Join(cause, fmt.Errorf("its copy is also unusable: %w", err))
+		if err := errors.Join(os.Remove(path), os.Remove(path+copySuffix)); err != nil {
+			return nil, cause, err
 		}
 	}
 	db, err = Open(path)
-	return db, why, err
+	return db, cause, err
 }
 
 // openValid opens and validates a database, which must be at least as new as transaction copied.
@@ -68,7 +68,7 @@ func openValid(path string, copied uint64, validate func(*bbolt.DB) error) (*bbo
 }
 
 func restoreCopy(path string) error {
-	from, err := os.Open(path + copyMark)
+	from, err := os.Open(path + copySuffix)
 	if err != nil {
 		return err
 	}
@@ -79,7 +79,7 @@ func restoreCopy(path string) error {
 // Copy writes a backup next to an open database. The copy is not synced, because the original
 // survives a power failure.
 func Copy(db *bbolt.DB) error {
-	return replace(db.Path()+copyMark, func(to *os.File) error {
+	return replace(db.Path()+copySuffix, func(to *os.File) error {
 		return db.View(func(tx *bbolt.Tx) error {
 			_, err := tx.WriteTo(to)
 			return err
@@ -104,7 +104,7 @@ func Compact(db *bbolt.DB) (*bbolt.DB, error) {
 		return nil, err
 	}
 	// Compaction resets the transaction ID, so the old copy would appear newer.
-	if err = os.Remove(path + copyMark); err == nil || errors.Is(err, fs.ErrNotExist) {
+	if err = os.Remove(path + copySuffix); err == nil || errors.Is(err, fs.ErrNotExist) {
 		err = os.Rename(next, path)
 	}
 	db, e := Open(path)
@@ -115,7 +115,7 @@ func Compact(db *bbolt.DB) (*bbolt.DB, error) {
 func ReadCopy(path string, read func(*bbolt.Tx) error) error {
 	o := Options()
 	o.ReadOnly = true
-	db, err := bbolt.Open(path+copyMark, 0o600, o)
+	db, err := bbolt.Open(path+copySuffix, 0o600, o)
 	if err != nil {
 		return err
 	}

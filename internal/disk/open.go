@@ -100,7 +100,7 @@ func Tx(path string) (uint64, error) {
 		return 0, err
 	}
 	defer f.Close()
-	m, err := newest(f)
+	m, err := newestMeta(f)
 	return m.tx, damaged(err)
 }
 

@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	corruptMark    = ".damaged-"
-	missingMark    = ".missing-"
+	corruptInfix   = ".damaged-"
+	missingInfix   = ".missing-"
 	markTimeLayout = "2006-01-02T150405Z"
 	maxQuarantined = 3 // per file, so that repeated corruption cannot fill the disk
 )
@@ -30,7 +30,7 @@ type Quarantined struct {
 // Quarantine renames a corrupt file or directory, which frees its path without losing its contents.
 // It returns the new path.
 func Quarantine(path string, now time.Time) (string, error) {
-	to := path + corruptMark + now.UTC().Format(markTimeLayout)
+	to := path + corruptInfix + now.UTC().Format(markTimeLayout)
 	if err := os.RemoveAll(to); err != nil { // from the same second
 		return "", fmt.Errorf("failed to quarantine %s: %w", path, err)
 	}
@@ -43,7 +43,7 @@ func Quarantine(path string, now time.Time) (string, error) {
 // NoteMissing records that a file was missing and had to be restored, so that ListQuarantined
 // reports it.
 func NoteMissing(path string, now time.Time) error {
-	if err := os.WriteFile(path+missingMark+now.UTC().Format(markTimeLayout), nil, 0o600); err != nil {
+	if err := os.WriteFile(path+missingInfix+now.UTC().Format(markTimeLayout), nil, 0o600); err != nil {
 		return err
 	}
 	return pruneQuarantined(path)
@@ -68,10 +68,10 @@ func pruneQuarantined(path string) error {
 func ListQuarantined(dir string) (out []Quarantined) {
 	entries, _ := os.ReadDir(dir) // treat an unreadable directory as empty
 	for _, e := range entries {
-		for _, mark := range []string{corruptMark, missingMark} {
+		for _, mark := range []string{corruptInfix, missingInfix} {
 			file, when, ok := strings.Cut(e.Name(), mark)
 			if at, err := time.Parse(markTimeLayout, when); ok && err == nil {
-				out = append(out, Quarantined{file, filepath.Join(dir, e.Name()), at, mark == missingMark})
+				out = append(out, Quarantined{file, filepath.Join(dir, e.Name()), at, mark == missingInfix})
 			}
 		}
 	}

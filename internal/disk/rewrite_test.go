@@ -12,7 +12,7 @@ func TestRewrite(t *testing.T) {
 	if err := Rewrite(path); err != nil {
 		t.Errorf("Rewrite of a missing file: %v", err)
 	}
-	if err := use(path); err != nil {
+	if err := readAndWrite(path); err != nil {
 		t.Fatal(err)
 	}
 	before, _ := os.Stat(path)
@@ -33,7 +33,7 @@ func TestRewrite(t *testing.T) {
 	if err != nil || os.SameFile(before, after) || after.Size() < before.Size() {
 		t.Errorf("the file was not replaced: %v", err)
 	}
-	if err := use(path); err != nil {
+	if err := readAndWrite(path); err != nil {
 		t.Error(err)
 	}
 }

@@ -19,8 +19,8 @@ var bounds = [...]time.Duration{
 
 // Durations is a histogram of durations. The zero value is empty. It is safe for concurrent use.
 type Durations struct {
-	in  [len(bounds) + 1]atomic.Uint64 // the last bucket is +Inf
-	sum atomic.Int64
+	buckets [len(bounds) + 1]atomic.Uint64 // the last bucket is +Inf
+	sum     atomic.Int64
 }
 
 // Add records a duration.
@@ -34,7 +34,7 @@ func (d *Durations) Add(took time.Duration) {
 func (d *Durations) AddUnfinished(after time.Duration) { d.add(len(bounds), after) }
 
 func (d *Durations) add(bucket int, took time.Duration) {
-	d.in[bucket].Add(1)
+	d.buckets[bucket].Add(1)
 	d.sum.Add(int64(took))
 }
 
@@ -48,8 +48,8 @@ type Counts struct {
 // Counts returns a snapshot of the histogram.
 func (d *Durations) Counts() Counts {
 	c := Counts{Sum: time.Duration(d.sum.Load()), Within: map[time.Duration]uint64{}}
-	for i := range d.in {
-		c.Count += d.in[i].Load()
+	for i := range d.buckets {
+		c.Count += d.buckets[i].Load()
 		if i < len(bounds) {
 			c.Within[bounds[i]] = c.Count
 		}

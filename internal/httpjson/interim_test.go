@@ -9,12 +9,12 @@ import (
 
 // Clients that opt in receive progress messages before the response.
 func TestInterim(t *testing.T) {
-	told := make(chan string, 1)
+	progress := make(chan string, 1)
 	s := httptest.NewServer(Interim(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		Waiting(r.Context(), "a manager")
-		if r.URL.Path == "/told" {
+		if r.URL.Path == "/progress" {
 			select {
-			case what := <-told:
+			case what := <-progress:
 				if what != "a manager" {
 					t.Errorf("progress message = %q", what)
 				}
@@ -25,13 +25,13 @@ func TestInterim(t *testing.T) {
 		Write(w, 7, nil)
 	})))
 	defer s.Close()
-	for _, path := range []string{"/told", "/plain"} {
+	for _, path := range []string{"/progress", "/plain"} {
 		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, s.URL+path, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if path == "/told" {
-			r = AskInterim(r, func(what string) { told <- what })
+		if path == "/progress" {
+			r = AskInterim(r, func(what string) { progress <- what })
 		}
 		resp, err := s.Client().Do(r)
 		if err != nil {

@@ -42,7 +42,7 @@ func Body(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 // BodyWithin reads a request body of at most limit bytes.
 func BodyWithin(limit int64, w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, limit))
-	if _, long := errors.AsType[*http.MaxBytesError](err); long {
+	if _, tooLarge := errors.AsType[*http.MaxBytesError](err); tooLarge {
 		err = overlay.Errorf(overlay.Invalid, "request body exceeds %d bytes", limit)
 	}
 	return body, err
@@ -99,8 +99,8 @@ func Decode(resp *http.Response, v any) error {
 	if v == nil {
 		return nil
 	}
-	if long, ok := errors.AsType[*http.MaxBytesError](err); ok {
-		return overlay.Errorf(overlay.Exhausted, "response body exceeds %d bytes", long.Limit)
+	if tooLarge, ok := errors.AsType[*http.MaxBytesError](err); ok {
+		return overlay.Errorf(overlay.Exhausted, "response body exceeds %d bytes", tooLarge.Limit)
 	}
 	if err != nil {
 		return overlay.Errorf(overlay.Unavailable, "failed to read the response: %w", err)

@@ -26,7 +26,7 @@ func TestBound(t *testing.T) {
 	Bound(resp)
 	var all []string
 	if err := Decode(resp, &all); overlay.KindOf(err) != overlay.Exhausted || !strings.Contains(err.Error(), "1048576 bytes") {
-		t.Errorf("%v", err)
+		t.Errorf("Decode = %v, want an error that names the size limit", err)
 	}
 	resp.Body.Close()
 	s.Close()

@@ -20,25 +20,25 @@ type Host struct {
 // Parse parses ssh://[USER@]HOST[:PORT][/SOCKET] or unix://SOCKET. option names the source of text
 // in errors.
 func Parse(option, text string) (h Host, err error) {
-	refused := func(why string) (Host, error) {
+	invalid := func(why string) (Host, error) {
 		return Host{}, overlay.Errorf(overlay.Invalid,
 			"invalid %s %q: %s; expected ssh://user@host or unix:///run/heddle/heddle.sock",
 			option, text, why)
 	}
 	if path, ok := strings.CutPrefix(text, "unix://"); ok {
 		if !strings.HasPrefix(path, "/") {
-			return refused("the socket path must be absolute")
+			return invalid("the socket path must be absolute")
 		}
 		return Host{Socket: path}, nil
 	}
 	u, err := url.Parse(text)
 	switch {
 	case err != nil || u.Scheme != "ssh":
-		return refused("not a daemon URL")
+		return invalid("not a daemon URL")
 	case u.Hostname() == "":
-		return refused("missing or malformed host")
+		return invalid("missing or malformed host")
 	case u.RawQuery != "" || u.Fragment != "":
-		return refused("a query or fragment is not allowed")
+		return invalid("a query or fragment is not allowed")
 	}
 	h = Host{
 		SSH: u.Hostname(), Port: u.Port(), Socket: strings.TrimSuffix(u.Path, "/"), text: text,
@@ -50,7 +50,7 @@ func Parse(option, text string) (h Host, err error) {
 		h.SSH = u.User.Username() + "@" + h.SSH
 	}
 	if strings.HasPrefix(h.SSH, "-") || strings.ContainsFunc(h.SSH+h.Socket, isControl) {
-		return refused("missing or malformed host")
+		return invalid("missing or malformed host")
 	}
 	return h, nil
 }

@@ -148,34 +148,34 @@ const (
 
 // explain turns ssh's exit code and stderr into a one-line error that includes ssh's own message.
 func explain(h Host, code int, stderr string) error {
-	words := oneLine(stderr)
-	_, own, ours := strings.Cut("\n"+stderr, "\nheddle: ")
+	output := oneLine(stderr)
+	_, heddleErr, fromHeddle := strings.Cut("\n"+stderr, "\nheddle: ")
 	switch {
 	case code == sshFailed && strings.Contains(stderr, "Host key verification failed"):
-		return overlay.Errorf(overlay.Denied, "cannot verify the host key of %s; if the key is genuine, accept it by running `ssh %s`; ssh reported: %s", h, h.SSH, words)
+		return overlay.Errorf(overlay.Denied, "cannot verify the host key of %s; if the key is genuine, accept it by running `ssh %s`; ssh reported: %s", h, h.SSH, output)
 	case code == sshFailed:
-		return overlay.Errorf(overlay.Unavailable, "failed to connect to %s: %s", h, words)
+		return overlay.Errorf(overlay.Unavailable, "failed to connect to %s: %s", h, output)
 	case code == notFound:
-		return overlay.Errorf(overlay.Unavailable, "heddle was not found in the PATH on %s; install it there; ssh reported: %s", h, words)
-	case strings.Contains(own, `no verb "dial-stdio"`):
+		return overlay.Errorf(overlay.Unavailable, "heddle was not found in the PATH on %s; install it there; ssh reported: %s", h, output)
+	case strings.Contains(heddleErr, `no verb "dial-stdio"`):
 		return overlay.Errorf(overlay.Unsupported,
 			"the heddle version on %s does not support remote access; upgrade it", h)
-	case ours:
-		return overlay.Errorf(overlay.Unavailable, "%s: %s", h, oneLine(own))
+	case fromHeddle:
+		return overlay.Errorf(overlay.Unavailable, "%s: %s", h, oneLine(heddleErr))
 	}
-	return overlay.Errorf(overlay.Unavailable, "the connection to %s was closed: %s", h, words)
+	return overlay.Errorf(overlay.Unavailable, "the connection to %s was closed: %s", h, output)
 }
 
 // oneLine joins the lines of ssh's output and removes the @ frames around its warnings.
 func oneLine(stderr string) string {
-	var words []string
+	var output []string
 	for line := range strings.Lines(stderr) {
 		if line = strings.Trim(line, "@ \t\r\n"); line != "" {
-			words = append(words, line)
+			output = append(output, line)
 		}
 	}
-	if len(words) == 0 {
+	if len(output) == 0 {
 		return "no error message"
 	}
-	return strings.Join(words, "; ")
+	return strings.Join(output, "; ")
 }

@@ -50,8 +50,8 @@ func TestParse(t *testing.T) {
 // Each kind of ssh failure becomes a one-line error that includes ssh's own message.
 func TestExplain(t *testing.T) {
 	cases := []struct {
-		code       int
-		said, want string
+		code         int
+		stderr, want string
 	}{
 		{255, "@@@@@\n@  CHANGED!  @\n@@@@@\r\nOffending key in /h:1\nHost key verification failed.\n", "cannot verify the host key of ssh://ada@n1; if the key is genuine, accept it by running `ssh ada@n1`; ssh reported: CHANGED!; Offending key in /h:1; Host key verification failed."},
 		{255, "ada@n1: Permission denied (publickey).\r\n", "failed to connect to ssh://ada@n1: ada@n1: Permission denied (publickey)."},
@@ -65,8 +65,8 @@ func TestExplain(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, tc := range cases {
-		if got := explain(h, tc.code, tc.said).Error(); got != tc.want {
-			t.Errorf("exit %d, %q:\n got %s\nwant %s", tc.code, tc.said, got, tc.want)
+		if got := explain(h, tc.code, tc.stderr).Error(); got != tc.want {
+			t.Errorf("exit %d, %q:\n got %s\nwant %s", tc.code, tc.stderr, got, tc.want)
 		}
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"unicode/utf16"
 )
 
-func TestEveryFormGivesTheSameLine(t *testing.T) {
+func TestAllEncodingsGiveSameLine(t *testing.T) {
 	in16 := func(order binary.AppendByteOrder) func(string) []byte {
 		return func(s string) (out []byte) {
 			for _, u := range utf16.Encode([]rune(s)) {
@@ -41,7 +41,7 @@ func TestEveryFormGivesTheSameLine(t *testing.T) {
 func TestBinaryKeysAreNotShortened(t *testing.T) {
 	const key = "a\r\x00\xf3\x81\xff\x07\x92"
 	if got := FirstLine([]byte(key)); got != key {
-		t.Errorf("got %q", got)
+		t.Errorf("FirstLine = %q, want %q", got, key)
 	}
 }
 

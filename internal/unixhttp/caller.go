@@ -31,21 +31,21 @@ func callerOf(ctx context.Context) caller {
 // ByRoot reports whether a request came from root.
 func ByRoot(ctx context.Context) bool { return callerOf(ctx).root }
 
-func credentials(c net.Conn) (who caller) {
+func credentials(c net.Conn) (peer caller) {
 	u, ok := c.(*net.UnixConn)
 	if !ok {
-		return who
+		return peer
 	}
 	raw, err := u.SyscallConn()
 	if err != nil {
-		return who
+		return peer
 	}
 	_ = raw.Control(func(fd uintptr) {
 		if cred, err := unix.GetsockoptUcred(
 			int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED,
 		); err == nil {
-			who = caller{cred.Uid == 0, cred.Pid}
+			peer = caller{cred.Uid == 0, cred.Pid}
 		}
 	})
-	return who
+	return peer
 }

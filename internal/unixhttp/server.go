@@ -17,10 +17,10 @@ import (
 func ServeGracefully(
 	ctx context.Context, l net.Listener, h http.Handler, grace time.Duration, log *slog.Logger,
 ) error {
-	life, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	requestCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	srv := newServer(h, log)
-	srv.BaseContext = func(net.Listener) context.Context { return life }
+	srv.BaseContext = func(net.Listener) context.Context { return requestCtx }
 	srv.SetKeepAlivesEnabled(false) // so that no request arrives on a closing connection
 	return serve(ctx, srv, l, func() {
 		defer time.AfterFunc(grace, cancel).Stop()

@@ -24,12 +24,12 @@ func TestShutdownCompletesResponses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	begun, goOn := make(chan struct{}), make(chan struct{})
+	begun, resume := make(chan struct{}), make(chan struct{})
 	ctx, stop := context.WithCancel(t.Context())
 	h := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		begun <- struct{}{}
 		if r.URL.Path == "/slow" {
-			<-goOn
+			<-resume
 		} else {
 			<-r.Context().Done()
 		}
@@ -59,7 +59,7 @@ func TestShutdownCompletesResponses(t *testing.T) {
 			c.Close()
 		}
 	}
-	close(goOn)
+	close(resume)
 	for what, c := range conns {
 		if r, err := http.ReadResponse(bufio.NewReader(c), nil); err != nil || r.StatusCode != http.StatusOK || !r.Close {
 			t.Errorf("response to %s = %+v, %v", what, r, err)

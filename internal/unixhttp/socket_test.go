@@ -16,17 +16,17 @@ import (
 // On an overloaded host, a minute can pass between a client's connection and its request.
 func TestSlowClientIsNotTimedOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		near, far := net.Pipe()
+		client, server := net.Pipe()
 		l := oneConn{make(chan net.Conn, 1), make(chan struct{})}
-		l.conns <- far
+		l.conns <- server
 		srv := newServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) }), slog.New(slog.DiscardHandler))
 		go func() { _ = srv.Serve(l) }()
 		defer srv.Close()
 		time.Sleep(time.Minute)
-		if _, err := fmt.Fprint(near, "GET / HTTP/1.1\r\nHost: heddle\r\n\r\n"); err != nil {
+		if _, err := fmt.Fprint(client, "GET / HTTP/1.1\r\nHost: heddle\r\n\r\n"); err != nil {
 			t.Fatal(err)
 		}
-		if r, err := http.ReadResponse(bufio.NewReader(near), nil); err != nil || r.StatusCode != http.StatusNoContent {
+		if r, err := http.ReadResponse(bufio.NewReader(client), nil); err != nil || r.StatusCode != http.StatusNoContent {
 			t.Errorf("response = %v, %v", r, err)
 		}
 	})

@@ -124,9 +124,9 @@ func (c Config) validateMetrics() error {
 		return nil
 	}
 	host, text, err := net.SplitHostPort(c.MetricsAddress)
-	port, bad := strconv.ParseUint(text, 10, 16)
-	if _, no := netip.ParseAddr(host); err != nil || bad != nil || port == 0 ||
-		host != "" && no != nil {
+	port, portErr := strconv.ParseUint(text, 10, 16)
+	if _, hostErr := netip.ParseAddr(host); err != nil || portErr != nil || port == 0 ||
+		host != "" && hostErr != nil {
 		return overlay.Errorf(overlay.Invalid, "invalid metrics-address %q: must be an IP address and port, such as 127.0.0.1:5380, or :5380 for all addresses", c.MetricsAddress)
 	}
 	if uint16(port) == c.ControlPort || uint16(port) == c.GossipPort {

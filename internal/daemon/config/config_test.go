@@ -7,9 +7,9 @@ import (
 
 func TestConfigValidate(t *testing.T) {
 	cases := []struct {
-		name   string
-		change func(*Config)
-		says   []string // substrings of the error; nil if valid
+		name    string
+		change  func(*Config)
+		wantErr []string // substrings of the error; nil if valid
 	}{
 		{"default", func(*Config) {}, nil},
 		{"relative data directory", func(c *Config) { c.DataDir = "state" }, []string{"data-dir", `"state"`, "/var/lib/heddle"}},
@@ -31,7 +31,7 @@ func TestConfigValidate(t *testing.T) {
 			c := Default()
 			tc.change(&c)
 			err := c.Validate()
-			if tc.says == nil {
+			if tc.wantErr == nil {
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -40,7 +40,7 @@ func TestConfigValidate(t *testing.T) {
 			if err == nil {
 				t.Fatal("no error")
 			}
-			for _, s := range tc.says {
+			for _, s := range tc.wantErr {
 				if !strings.Contains(err.Error(), s) {
 					t.Errorf("error %q lacks %q", err, s)
 				}

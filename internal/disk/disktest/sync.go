@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const child = "HEDDLE_TEST_NO_SYNC"
+const childDirEnv = "HEDDLE_TEST_NO_SYNC"
 
 // Unsynced checks that a write is synced to disk. Killing a process cannot show that, because only
 // a power failure loses unsynced data.
@@ -23,22 +23,22 @@ const child = "HEDDLE_TEST_NO_SYNC"
 // error. The test fails if the error is nil.
 func Unsynced(t *testing.T, use func(dir string, fail func()) error) {
 	t.Helper()
-	if dir := os.Getenv(child); dir != "" {
-		if err := use(dir, func() { refuseSyncs(t) }); err == nil {
+	if dir := os.Getenv(childDirEnv); dir != "" {
+		if err := use(dir, func() { failSyncs(t) }); err == nil {
 			t.Error("the write succeeded although nothing could be synced")
 		}
 		return
 	}
 	cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.count=1")
-	cmd.Env = append(os.Environ(), child+"="+t.TempDir())
+	cmd.Env = append(os.Environ(), childDirEnv+"="+t.TempDir())
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}
 }
 
-// refuseSyncs installs a seccomp(2) filter that permanently makes fsync(2) and fdatasync(2) fail
+// failSyncs installs a seccomp(2) filter that permanently makes fsync(2) and fdatasync(2) fail
 // with EIO in this process.
-func refuseSyncs(t *testing.T) {
+func failSyncs(t *testing.T) {
 	t.Helper()
 	const number = 0 // offset of the system call's number in struct seccomp_data
 	filter := []unix.SockFilter{

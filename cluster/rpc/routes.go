@@ -35,7 +35,7 @@ var (
 	ready = calls.On(calls.Operator, calls.Leader, "POST /v1/manager-ready",
 		"Announces that a manager is running Raft.",
 		calls.Do(Backend.ManagerReady))
-	forgotLog = calls.On(calls.Operator, calls.Leader, "POST /v1/manager-forgot", // level 6
+	lostLog = calls.On(calls.Operator, calls.Leader, "POST /v1/manager-forgot", // level 6
 		"Makes a manager that lost its log a non-voter until it catches up.",
 		calls.List(Backend.ManagerForgot))
 )
@@ -46,7 +46,7 @@ var (
 		func(_ context.Context, h *Handler, _ calls.To, _ calls.None) (helloResponse, error) {
 			return helloResponse{h.Hello, h.Credentials.Run()}, nil
 		})
-	giveUp = calls.On(calls.Operator, calls.Here, "POST /v1/holder/release",
+	releaseIdle = calls.On(calls.Operator, calls.Here, "POST /v1/holder/release",
 		"Asks the node to release idle addresses.", calls.With(NodeBackend.Release))
 	forgot = calls.On(calls.Operator, calls.Here, "POST /v1/holder/forgot",
 		"Checks that the node has applied a removal.", calls.Do(NodeBackend.Forgot))
@@ -59,11 +59,11 @@ var (
 // managerRoutes returns the routes that managers serve. All others are rejected.
 func managerRoutes(b Backend) []calls.Served {
 	return append(calls.Of(b), join.By(b), terms.By(b), grant.By(b), renew.By(b), leave.By(b),
-		updateSelf.By(b), release.By(b), ready.By(b), forgotLog.By(b), history.By(b),
+		updateSelf.By(b), release.By(b), ready.By(b), lostLog.By(b), history.By(b),
 		learn.By(b))
 }
 
 // nodeRoutes returns the routes that every node serves to managers.
 func nodeRoutes(h NodeBackend) []calls.Served {
-	return []calls.Served{giveUp.By(h), forgot.By(h), takeKeys.By(h), keeps.By(h)}
+	return []calls.Served{releaseIdle.By(h), forgot.By(h), takeKeys.By(h), keeps.By(h)}
 }

@@ -9,17 +9,17 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// witness is a worker that knows of removals.
-type witness struct {
-	holder
+// cacheNode is a worker that knows of removals.
+type cacheNode struct {
+	fakeNode
 	removals map[overlay.NodeID]overlay.Signed
 }
 
-func (w witness) Held(_ context.Context, since uint64) (overlay.Held, error) {
+func (w cacheNode) Held(_ context.Context, since uint64) (overlay.Held, error) {
 	return overlay.Held{Revision: since + 1}, nil
 }
 
-func (w witness) Removal(n overlay.NodeID) (s overlay.Signed, out bool) {
+func (w cacheNode) Removal(n overlay.NodeID) (s overlay.Signed, out bool) {
 	s, out = w.removals[n]
 	return s, out
 }
@@ -40,8 +40,8 @@ func TestWorkerServesRemovalToRemovedManager(t *testing.T) {
 	c := newCluster(t)
 	old, good, cred := c.node(overlay.Manager), c.node(overlay.Manager), c.node(overlay.Worker)
 	gone := old.Identity().Node
-	at := answering(t, HandlerConfig{
-		Credentials: cred, Holder: witness{removals: map[overlay.NodeID]overlay.Signed{gone: removal(t, gone, 7)}},
+	at := serveHandler(t, HandlerConfig{
+		Credentials: cred, Holder: cacheNode{removals: map[overlay.NodeID]overlay.Signed{gone: removal(t, gone, 7)}},
 	})
 	c.mu.Lock()
 	c.removed[gone] = true
@@ -85,7 +85,7 @@ func TestHeldFromOlderManager(t *testing.T) {
 
 // A node stops watching managers that were removed in a later epoch. Removals in its own epoch come
 // from the managers, except that of the manager being watched.
-func TestLeavesManagersOfAnEarlierEpoch(t *testing.T) {
+func TestWatcherLeavesManagersOfEarlierEpoch(t *testing.T) {
 	c := newCluster(t)
 	old, next := c.serve(overlay.Manager, newStub()), c.serve(overlay.Manager, newStub())
 	gone, later := old.cred.Identity().Node, overlay.NextEpoch(5)

@@ -33,15 +33,15 @@ func (d *Daemon) Copy(context.Context) (c overlay.Copy, err error) {
 		c.Networks = append(c.Networks, row)
 		c.Endpoints = append(c.Endpoints, row.Endpoints...)
 	}
-	of := map[overlay.NetworkID][]overlay.Service{}
+	servicesByNetwork := map[overlay.NetworkID][]overlay.Service{}
 	for _, s := range f.Services.All() {
-		of[s.Network] = append(of[s.Network], s)
+		servicesByNetwork[s.Network] = append(servicesByNetwork[s.Network], s)
 	}
 	for id, k := range d.knownNetworks(m) {
 		claims := g.Claims(id)
 		add(rows.Network(k.Network, f.Nodes, k.Leases, claims))
 		c.Services = append(c.Services,
-			rows.Services(k.Network, of[id], f.Nodes, claims, g.Suspended())...)
+			rows.Services(k.Network, servicesByNetwork[id], f.Nodes, claims, g.Suspended())...)
 	}
 	for _, row := range d.core.localNets.Rows() {
 		add(row)
@@ -62,10 +62,10 @@ func (d *Daemon) knownNetworks(m *member) map[overlay.NetworkID]agent.NetworkLea
 	for id, def := range f.Networks.All() {
 		known[id] = agent.NetworkLeases{Network: def, Leases: f.Leases[id], Revision: f.Revision}
 	}
-	for _, here := range m.agent.Leases() {
-		id := here.Network.ID
-		if known[id].Revision < here.Revision && !d.core.localNets.Has(string(id)) {
-			known[id] = here
+	for _, granted := range m.agent.Leases() {
+		id := granted.Network.ID
+		if known[id].Revision < granted.Revision && !d.core.localNets.Has(string(id)) {
+			known[id] = granted
 		}
 	}
 	return known
@@ -74,14 +74,14 @@ func (d *Daemon) knownNetworks(m *member) map[overlay.NetworkID]agent.NetworkLea
 // nodeRows returns the cluster's nodes as seen from this node, sorted by name.
 func (m *member) nodeRows() []overlay.NodeRow {
 	_, beat := m.watcher.Load().Source()
-	seen, all := observer{m}, []overlay.NodeRow{}
+	obs, all := observer{m}, []overlay.NodeRow{}
 	for id, row := range m.state().Nodes {
 		r := overlay.NodeRow{
 			ID: id, Name: row.Name, Addr: row.Control.String(), Role: row.Role,
 			Availability: row.Availability, Number: row.Number, Labels: row.Labels,
 			Self: id == m.cred.Identity().Node,
 		}
-		r.Status, r.Version = seen.Peer(id)
+		r.Status, r.Version = obs.Peer(id)
 		if record, ok := m.gossip.Load().Record(id); ok {
 			r.Complete(record)
 		}

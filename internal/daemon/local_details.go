@@ -50,8 +50,8 @@ func (d *Daemon) countConnections(all []overlay.ServiceRow) {
 			r.AllowCounts = overlay.AllowCounts(n)
 		}
 	}
-	asked := func(service string) bool { return rows[service] != nil }
-	d.countFlows(asked, func(_ string, t datapath.Traffic) {
+	selected := func(service string) bool { return rows[service] != nil }
+	d.countFlows(selected, func(_ string, t datapath.Traffic) {
 		backends := rows[t.Service].Backends
 		i := slices.IndexFunc(backends, func(r overlay.BackendRow) bool {
 			return slices.Contains(r.IPs, t.Backend)
@@ -63,30 +63,30 @@ func (d *Daemon) countConnections(all []overlay.ServiceRow) {
 }
 
 // forEachFlowCount is countFlows for all services.
-func (d *Daemon) forEachFlowCount(each func(place string, t datapath.Traffic)) {
+func (d *Daemon) forEachFlowCount(each func(source string, t datapath.Traffic)) {
 	d.countFlows(func(string) bool { return true }, each)
 }
 
 // countFlows calls each with the connection counts from local workloads to the VIPs of the selected
 // services, and with the namespace or network in which they were counted.
 func (d *Daemon) countFlows(
-	asked func(service string) bool, each func(place string, t datapath.Traffic),
+	selected func(service string) bool, each func(source string, t datapath.Traffic),
 ) {
 	want := d.core.loop.Wanted()
 	if want == nil {
 		return
 	}
-	ofAsked := func(all []*datapath.VIP) []*datapath.VIP {
+	selectedVIPs := func(all []*datapath.VIP) []*datapath.VIP {
 		return slices.DeleteFunc(slices.Clone(all), func(v *datapath.VIP) bool {
-			return !asked(v.Service)
+			return !selected(v.Service)
 		})
 	}
 	served := map[string][]*datapath.VIP{}
 	for _, b := range want.Balancers {
 		for _, s := range b.Networks {
-			served[s.Network] = ofAsked(s.VIPs)
+			served[s.Network] = selectedVIPs(s.VIPs)
 		}
-		vips := ofAsked(b.VIPs())
+		vips := selectedVIPs(b.VIPs())
 		if len(vips) == 0 {
 			continue
 		}

@@ -15,10 +15,10 @@ type StateCache interface {
 	// Held returns the node's cached state that is newer than a revision.
 	Held(ctx context.Context, since uint64) (overlay.Held, error)
 	// Removal returns the signed removal of a node, if this node has it.
-	Removal(overlay.NodeID) (s overlay.Signed, out bool)
+	Removal(overlay.NodeID) (s overlay.Signed, removed bool)
 }
 
-var holds = calls.On(calls.Operator, calls.Here, "POST /v1/holder/held",
+var cachedState = calls.On(calls.Operator, calls.Here, "POST /v1/holder/held",
 	"Returns the node's cached cluster state that is newer than a revision.",
 	calls.With(StateCache.Held))
 
@@ -36,7 +36,7 @@ func (h *NodeClient) Self() overlay.NodeID { return h.self }
 func (h *NodeClient) Held(
 	ctx context.Context, node overlay.NodeID, since uint64,
 ) (overlay.Held, error) {
-	held, err := holds.Ask(ctx, calls.Client{Send: h.upTo(maxHeld, node)}, calls.To{}, since)
+	held, err := cachedState.Ask(ctx, calls.Client{Send: h.limitedSender(maxHeld, node)}, calls.To{}, since)
 	if overlay.KindOf(err) == overlay.NotFound {
 		return overlay.Held{}, nil
 	}
@@ -46,7 +46,7 @@ func (h *NodeClient) Held(
 // Removal asks a node whether this one was removed. It does not verify the signature.
 func (h *NodeClient) Removal(
 	ctx context.Context, node overlay.NodeID,
-) (s overlay.Signed, out bool, err error) {
+) (s overlay.Signed, removed bool, err error) {
 	resp, err := h.to(node)(ctx, http.MethodGet, h.withOwnAddr(pathRemoval), nil)
 	if err != nil {
 		return s, false, err
@@ -60,9 +60,9 @@ func (h *NodeClient) Removal(
 // way to find out.
 func (h *Handler) serveRemoval(w http.ResponseWriter, r *http.Request) {
 	var s overlay.Signed
-	p := h.meet(r)
-	if witness, is := h.Holder.(StateCache); is && p.known {
-		s, _ = witness.Removal(p.Node)
+	p := h.noteManager(r)
+	if cache, ok := h.Holder.(StateCache); ok && p.known {
+		s, _ = cache.Removal(p.Node)
 	}
 	httpjson.Write(w, s, nil)
 }
@@ -73,7 +73,7 @@ func (h *Handler) serveRemoval(w http.ResponseWriter, r *http.Request) {
 func (w *Watcher) Leave(removals map[overlay.NodeID]overlay.Signed) {
 	w.mu.Lock()
 	f := w.facts
-	fresh := map[overlay.NodeID]overlay.Signed{}
+	newRemovals := map[overlay.NodeID]overlay.Signed{}
 	for id, s := range removals {
 		var r overlay.Removal
 		if f.Removed(id) || s.Decode(overlay.DomainRemoval, &r) != nil {
@@ -81,21 +81,21 @@ func (w *Watcher) Leave(removals map[overlay.NodeID]overlay.Signed) {
 		}
 		if overlay.EpochOf(r.Index) > overlay.EpochOf(f.Revision) ||
 			(id == w.source && id != w.Self) {
-			fresh[id] = s
+			newRemovals[id] = s
 		}
 	}
-	if len(fresh) == 0 {
+	if len(newRemovals) == 0 {
 		w.mu.Unlock()
 		return
 	}
-	w.facts = overlay.Delta{Revision: f.Revision, Removals: fresh}.Apply(f)
+	w.facts = overlay.Delta{Revision: f.Revision, Removals: newRemovals}.Apply(f)
 	w.dirty = true
 	w.unsaved.Send()
 	close(w.newer)
 	close(w.swap)
 	w.newer, w.swap = make(chan struct{}), make(chan struct{})
 	w.mu.Unlock()
-	w.Log.Warn("managers known to this node were removed from the cluster", "managers", len(fresh))
+	w.Log.Warn("managers known to this node were removed from the cluster", "managers", len(newRemovals))
 	w.Client.Close()
 	select {
 	case w.changed <- struct{}{}:

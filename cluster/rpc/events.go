@@ -29,7 +29,7 @@ func journalRoutes(j Journals) []calls.Served {
 
 // Journal returns another node's event log. Each call takes at most ReadTimeout.
 func (h *NodeClient) Journal(node overlay.NodeID) Journals {
-	return journal{calls.Client{Send: h.upTo(maxRead, node)}}
+	return journal{calls.Client{Send: h.limitedSender(maxInspectResponse, node)}}
 }
 
 type journal struct{ calls.Client }

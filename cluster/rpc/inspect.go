@@ -34,8 +34,8 @@ var (
 		calls.With(Readable.TraceEnd))
 )
 
-// inspectorRoutes returns the routes with which nodes inspect each other.
-func inspectorRoutes(r Readable) []calls.Served {
+// inspectionRoutes returns the routes with which nodes inspect each other.
+func inspectionRoutes(r Readable) []calls.Served {
 	return []calls.Served{doctor.By(r), traceEnd.By(r), nodeTraffic.By(r)}
 }
 
@@ -47,12 +47,12 @@ const (
 	// ReadTimeout.
 	gatherTimeout = 4 * time.Second
 
-	maxRead = 16 << 20 // response size limit; fits a report of 10,000 kernel differences
+	maxInspectResponse = 16 << 20 // response size limit; fits a report of 10,000 kernel differences
 )
 
 // Read returns an inspector for another node. Each call takes at most ReadTimeout.
 func (h *NodeClient) Read(node overlay.NodeID) Readable {
-	return reader{node, calls.Client{Send: h.upTo(maxRead, node)}}
+	return reader{node, calls.Client{Send: h.limitedSender(maxInspectResponse, node)}}
 }
 
 // reader inspects another node.

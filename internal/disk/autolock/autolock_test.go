@@ -43,8 +43,8 @@ func TestSeal(t *testing.T) {
 func TestUnlockKey(t *testing.T) {
 	l, k := New(), NewKey()
 	s := l.Seal([]byte("secret"))
-	for name, of := range map[string]struct{ made, used Key }{"locked": {k, k}, "open": {nil, nil}, "open, with a key": {nil, k}} {
-		same, err := Open(l.WrappedKey(of.made), of.used)
+	for name, tc := range map[string]struct{ wrappedWith, openedWith Key }{"locked": {k, k}, "open": {nil, nil}, "open, with a key": {nil, k}} {
+		same, err := Open(l.WrappedKey(tc.wrappedWith), tc.openedWith)
 		if err != nil {
 			t.Errorf("%s: %v", name, err)
 		} else if got, err := same.Unseal(s); string(got) != "secret" {
@@ -57,7 +57,7 @@ func TestUnlockKey(t *testing.T) {
 		}
 	}
 	if got, err := ParseKey(" " + strings.ToLower(k.Text()) + "\n"); err != nil || !bytes.Equal(got, k) {
-		t.Errorf("%v %v", got, err)
+		t.Errorf("ParseKey of a lowercase key with whitespace = %v, %v; want the key", got, err)
 	}
 	for _, bad := range []string{"", "SWMKEY-1-abc", k.Text()[1:], k.Text() + "A", k.Text()[:len(k.Text())-1]} {
 		if _, err := ParseKey(bad); overlay.KindOf(err) != overlay.Invalid {

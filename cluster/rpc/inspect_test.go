@@ -16,7 +16,7 @@ import (
 )
 
 // slowDoctor is a node whose diagnostics return a partial result at their deadline.
-type slowDoctor struct{ holder }
+type slowDoctor struct{ fakeNode }
 
 func (s slowDoctor) Doctor(ctx context.Context) (d overlay.Diagnosis, _ error) {
 	select {
@@ -28,12 +28,12 @@ func (s slowDoctor) Doctor(ctx context.Context) (d overlay.Diagnosis, _ error) {
 }
 
 // A manager may inspect a worker, but a worker may not. Older nodes return Unsupported.
-func TestNodesReadEachOther(t *testing.T) {
+func TestInspectionAuthorization(t *testing.T) {
 	c := newCluster(t)
 	w, old := c.node(overlay.Worker), c.node(overlay.Worker)
 	at := map[*pki.Credentials]func(overlay.NodeID) (netip.AddrPort, bool){
-		w:   answering(t, HandlerConfig{Credentials: w, Holder: holder{}}),
-		old: answering(t, HandlerConfig{Credentials: old, Holder: struct{ NodeBackend }{holder{}}}),
+		w:   serveHandler(t, HandlerConfig{Credentials: w, Holder: fakeNode{}}),
+		old: serveHandler(t, HandlerConfig{Credentials: old, Holder: struct{ NodeBackend }{fakeNode{}}}),
 	}
 	for _, tt := range []struct {
 		by   overlay.Role

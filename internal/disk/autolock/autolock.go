@@ -32,10 +32,10 @@ func NewKey() Key {
 
 const keyPrefix = "HDLKEY-1-"
 
-var base = base32.StdEncoding.WithPadding(base32.NoPadding)
+var keyEncoding = base32.StdEncoding.WithPadding(base32.NoPadding)
 
 // Text returns the key in the form shown to users. The result is secret.
-func (k Key) Text() string { return keyPrefix + base.EncodeToString(k) }
+func (k Key) Text() string { return keyPrefix + keyEncoding.EncodeToString(k) }
 
 // String returns a placeholder, so that the key does not appear in logs.
 func (k Key) String() string { return "an unlock key" }
@@ -43,7 +43,7 @@ func (k Key) String() string { return "an unlock key" }
 // ParseKey parses the output of Text, ignoring case and surrounding whitespace.
 func ParseKey(s string) (Key, error) {
 	body, ok := strings.CutPrefix(strings.ToUpper(strings.TrimSpace(s)), keyPrefix)
-	k, err := base.DecodeString(body)
+	k, err := keyEncoding.DecodeString(body)
 	if !ok || err != nil || len(k) != keySize {
 		return nil, overlay.Errorf(overlay.Invalid, "invalid unlock key: expected a key that starts with %s; run `heddle unlock-key` on a running manager to show it", keyPrefix)
 	}
@@ -110,7 +110,7 @@ type sealed struct {
 	Sealed []byte `json:"sealed"`
 }
 
-var mark = []byte(`{"sealed":`)
+var sealedPrefix = []byte(`{"sealed":`)
 
 // Seal encrypts b. Empty input is returned unchanged.
 func (l *Lock) Seal(b []byte) []byte {
@@ -123,7 +123,7 @@ func (l *Lock) Seal(b []byte) []byte {
 
 // Unseal decrypts the output of Seal. Unencrypted input is returned unchanged.
 func (l *Lock) Unseal(b []byte) ([]byte, error) {
-	if !bytes.HasPrefix(b, mark) {
+	if !bytes.HasPrefix(b, sealedPrefix) {
 		return b, nil
 	}
 	if l == nil {
