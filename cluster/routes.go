@@ -53,7 +53,7 @@ func (ns *networks) shadowedRoutes(v *state.View, subnets []overlay.Subnet) (not
 		if len(nodes) > 1 {
 			who += fmt.Sprintf(" and %d others", len(nodes)-1)
 		}
-		notes = append(notes, rows.Hides(k[0], k[1], who))
+		notes = append(notes, rows.ShadowedRouteNote(k[0], k[1], who))
 	}
 	slices.Sort(notes)
 	return notes

@@ -18,7 +18,7 @@ import (
 func checkCanRunDaemon() error { return daemon.Privileged() }
 
 func runDaemon(ctx context.Context, cfg config.Config, log *slog.Logger) error {
-	log = slog.New(journal.New(journal.Kept).Handler(log.Handler()))
+	log = slog.New(journal.New(journal.DefaultCapacity).Handler(log.Handler()))
 	return daemon.Run(ctx, cfg, thisVersion().Version, log)
 }
 

@@ -26,7 +26,7 @@ type dockerNode struct{ d *Daemon }
 func (n dockerNode) Attach(
 	ctx context.Context, r overlay.AttachRequest,
 ) (overlay.AttachReply, error) {
-	if !docker.BySwarm(ctx) {
+	if !docker.IsSwarmRequest(ctx) {
 		r.Sandbox = unixhttp.SeenByCaller(ctx, r.Sandbox)
 		for _, f := range n.d.engines {
 			if err := f.Admit(ctx, overlay.NetworkID(r.Network)); err != nil {
@@ -40,13 +40,13 @@ func (n dockerNode) Attach(
 // state returns the cluster state, if any, merged with the node-local networks.
 func (n dockerNode) state() (*overlay.ClusterState, error) {
 	if n.d.membership.currentStandalone() != nil {
-		return localnet.StateSource{Networks: n.d.core.localNets}.Facts(), nil
+		return localnet.StateSource{Networks: n.d.core.localNets}.State(), nil
 	}
 	m, err := n.d.membership.joined()
 	if err != nil {
 		return nil, err
 	}
-	return localnet.StateSource{Networks: n.d.core.localNets, Cluster: m.state}.Facts(), nil
+	return localnet.StateSource{Networks: n.d.core.localNets, Cluster: m.state}.State(), nil
 }
 
 // Network returns a network that this node knows. It also checks the agent's grants, which may be
@@ -81,9 +81,9 @@ func (n dockerNode) Networks() iter.Seq2[overlay.NetworkID, overlay.Network] {
 	return f.All()
 }
 
-// AskNetworks returns the current list of networks from the managers. Outside a cluster, it first
+// FetchNetworks returns the current list of networks from the managers. Outside a cluster, it first
 // waits for any membership change in progress.
-func (n dockerNode) AskNetworks(
+func (n dockerNode) FetchNetworks(
 	ctx context.Context,
 ) (map[overlay.NetworkID]overlay.Network, error) {
 	if n.d.membership.current() == nil {
@@ -196,8 +196,8 @@ func (n dockerNode) Reserve(
 	return a.Reserve(ctx, id, v4, asked)
 }
 
-// Return releases an address that Reserve returned.
-func (n dockerNode) Return(ctx context.Context, id overlay.NetworkID, ip netip.Addr) error {
+// Unreserve releases an address that Reserve returned.
+func (n dockerNode) Unreserve(ctx context.Context, id overlay.NetworkID, ip netip.Addr) error {
 	a, err := n.d.membership.agent()
 	if err != nil {
 		return err

@@ -40,7 +40,7 @@ const eventsTimeout = 4500 * time.Millisecond
 
 // localEvents returns the events that this node has recorded.
 func (ms *membership) localEvents(ctx context.Context, r event.Request) (event.Page, error) {
-	page, err := journal.Of(ms.core.log).Answer(ctx, r)
+	page, err := journal.FromLogger(ms.core.log).Answer(ctx, r)
 	name, _ := nodeName()
 	if m := ms.current(); m != nil {
 		name = m.state().NodeName(m.cred.Identity().Node)
@@ -208,11 +208,11 @@ func (r *reporter) listServices(ctx context.Context, manager *cluster.Manager, r
 // report logs a change as an event.
 func report(log *slog.Logger, c changes.Change) {
 	level, what := slog.LevelInfo, journal.Event(c.Event)
-	if c.Bad {
+	if c.Warning {
 		level = slog.LevelWarn
 	}
-	if c.Common {
-		what = journal.Common(c.Event)
+	if c.Routine {
+		what = journal.Routine(c.Event)
 	}
 	log.LogAttrs(context.Background(), level, c.Sentence, what)
 }

@@ -97,7 +97,7 @@ func (d *Daemon) localSubnet(v4 bool, bits int, beside []netip.Prefix) (netip.Pr
 
 // localNetwork returns the definition of a node-local network.
 func (d *Daemon) localNetwork(id overlay.NetworkID) overlay.Network {
-	return localnet.StateSource{Networks: d.core.localNets}.Facts().Networks.At(id)
+	return localnet.StateSource{Networks: d.core.localNets}.State().Networks.At(id)
 }
 
 // UpdateNetwork updates a network. Added subnets are adapted to its parent interface.

@@ -40,7 +40,7 @@ func (d *Daemon) addHostNotes(row *overlay.NetworkRow) {
 // addSubnetNotes adds notes about a node-local network's subnets: which other networks they
 // overlap, and which host routes they hide from workloads.
 func (d *Daemon) addSubnetNotes(row *overlay.NetworkRow) {
-	facts := []*overlay.ClusterState{localnet.StateSource{Networks: d.core.localNets}.Facts()}
+	facts := []*overlay.ClusterState{localnet.StateSource{Networks: d.core.localNets}.State()}
 	if m := d.membership.current(); m != nil {
 		facts = append(facts, m.state())
 	}
@@ -61,7 +61,7 @@ func (d *Daemon) addSubnetNotes(row *overlay.NetworkRow) {
 	for _, c := range row.IPAM.Config {
 		for _, r := range routes {
 			if r.Overlaps(c.Subnet) {
-				row.Notes = append(row.Notes, rows.Hides(c.Subnet, r, "this host"))
+				row.Notes = append(row.Notes, rows.ShadowedRouteNote(c.Subnet, r, "this host"))
 			}
 		}
 	}

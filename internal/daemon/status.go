@@ -185,7 +185,7 @@ func (d *Daemon) problems(
 		}
 	}
 	if s.Networks > 0 {
-		out = append(out, d.core.datapath().Obstacles(true, m.dataPorts()...)...)
+		out = append(out, d.core.datapath().FirewallProblems(true, m.dataPorts()...)...)
 	}
 	out = append(out, m.agent.ServiceProblems(ctx)...)
 	out = append(out, d.engineProblems()...)

@@ -104,7 +104,7 @@ func newState(a *Agent, saved Saved) *state {
 		endpoints: endpoints{}, networks: map[overlay.NetworkID]*network{},
 		planner: planner{
 			listening: ports.Listening{},
-			disputes:  conflicts.NewReport(a.Self, &overlay.ClusterState{}),
+			conflicts: conflicts.NewReport(a.Self, &overlay.ClusterState{}),
 		},
 	}
 	for _, row := range saved.Endpoints {

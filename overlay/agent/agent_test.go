@@ -40,14 +40,14 @@ var (
 )
 
 // fakeEnv is an in-memory fake of all the agent's dependencies. It is safe for concurrent use.
-type world struct {
+type fakeEnv struct {
 	mu               sync.Mutex
-	facts            *overlay.ClusterState
+	cluster          *overlay.ClusterState
 	clusterCh        chan struct{}
 	peersCh          chan struct{}
 	grants           int         // number of requests to the managers
 	grantMAC         overlay.MAC // from the last Grant
-	size             int         // addresses of each family per grant
+	grantSize        int         // addresses of each family per grant
 	addrLimit        int         // addresses of the network
 	lease            overlay.Lease
 	released         []overlay.Release
@@ -97,9 +97,9 @@ type world struct {
 // noInode is the inode of a namespace that does not exist.
 const noInode = ^uint64(0)
 
-func newWorld() *world {
-	return &world{
-		def: blueNet, size: 4, addrLimit: 8, boot: "b1",
+func newFakeEnv() *fakeEnv {
+	return &fakeEnv{
+		def: blueNet, grantSize: 4, addrLimit: 8, boot: "b1",
 		clusterCh:   make(chan struct{}, 1),
 		peersCh:     make(chan struct{}, 1),
 		ended:       make(chan struct{}),
@@ -113,18 +113,18 @@ func newWorld() *world {
 			Counters: map[overlay.NetworkID]records.Counter{},
 			Released: map[overlay.NetworkID][]overlay.GrantedRange{},
 		},
-		facts: &overlay.ClusterState{V: 1, Place: place, Level: overlay.Level, Params: overlay.Params{DataPathPort: 4789}, Nodes: map[overlay.NodeID]overlay.Node{
+		cluster: &overlay.ClusterState{V: 1, Place: place, Level: overlay.Level, Params: overlay.Params{DataPathPort: 4789}, Nodes: map[overlay.NodeID]overlay.Node{
 			other: {ID: other, Name: "node-b", Role: overlay.Manager},
 		}},
 	}
 }
 
-type fakeClusterState struct{ *world }
+type fakeClusterState struct{ *fakeEnv }
 
-func (env fakeClusterState) Facts() *overlay.ClusterState {
+func (env fakeClusterState) State() *overlay.ClusterState {
 	env.mu.Lock()
 	defer env.mu.Unlock()
-	return env.facts
+	return env.cluster
 }
 func (env fakeClusterState) Changed() <-chan struct{} { return env.clusterCh }
 
@@ -136,7 +136,7 @@ var blueNet = overlay.Network{ID: blue, VNI: overlay.MinVNI, NetworkSpec: overla
 	},
 }}
 
-func (env *world) Grant(_ context.Context, ref string, want int, addrs []netip.Addr, mac overlay.MAC) (NetworkLeases, error) {
+func (env *fakeEnv) Grant(_ context.Context, ref string, want int, addrs []netip.Addr, mac overlay.MAC) (NetworkLeases, error) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	if env.managersDown {
@@ -147,8 +147,8 @@ func (env *world) Grant(_ context.Context, ref string, want int, addrs []netip.A
 	}
 	env.grants++
 	env.grantMAC = mac
-	n := min(env.grants*env.size, env.addrLimit)
-	if n == (env.grants-1)*env.size && want > 0 {
+	n := min(env.grants*env.grantSize, env.addrLimit)
+	if n == (env.grants-1)*env.grantSize && want > 0 {
 		return NetworkLeases{}, overlay.Errorf(overlay.Exhausted, "network blue is full")
 	}
 	l := overlay.Lease{V: 1, Place: place, Network: blue, Node: self, Key: nodeKey.Public().(ed25519.PublicKey), Index: uint64(env.grants)}
@@ -168,7 +168,7 @@ func (env *world) Grant(_ context.Context, ref string, want int, addrs []netip.A
 	return env.grant(l)
 }
 
-func (env *world) Enter(ctx context.Context, id overlay.NetworkID) (NetworkLeases, error) {
+func (env *fakeEnv) Enter(ctx context.Context, id overlay.NetworkID) (NetworkLeases, error) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	if env.managersDown {
@@ -178,18 +178,18 @@ func (env *world) Enter(ctx context.Context, id overlay.NetworkID) (NetworkLease
 	return env.grant(overlay.Lease{V: 1, Place: place, Network: id, Node: self, Key: nodeKey.Public().(ed25519.PublicKey), Index: uint64(env.grants)})
 }
 
-func (env *world) AwaitNetwork(context.Context, overlay.NetworkID) {}
+func (env *fakeEnv) AwaitNetwork(context.Context, overlay.NetworkID) {}
 
-func (env *world) Refill(ctx context.Context, id overlay.NetworkID) (NetworkLeases, error) {
+func (env *fakeEnv) Refill(ctx context.Context, id overlay.NetworkID) (NetworkLeases, error) {
 	return env.Grant(ctx, string(id), 0, nil, overlay.MAC{})
 }
 
-func (env *world) Move(ctx context.Context, id overlay.NetworkID, _ string, addrs []netip.Addr) (NetworkLeases, error) {
+func (env *fakeEnv) Move(ctx context.Context, id overlay.NetworkID, _ string, addrs []netip.Addr) (NetworkLeases, error) {
 	return env.Grant(ctx, string(id), 0, addrs, overlay.MAC{})
 }
 
 // Release verifies a release and removes its addresses from the lease.
-func (env *world) Release(_ context.Context, s overlay.Signed) (NetworkLeases, error) {
+func (env *fakeEnv) Release(_ context.Context, s overlay.Signed) (NetworkLeases, error) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	if env.managersDown {
@@ -207,13 +207,13 @@ func (env *world) Release(_ context.Context, s overlay.Signed) (NetworkLeases, e
 }
 
 // grant signs l and returns it as the managers would. The caller must hold mu.
-func (env *world) grant(l overlay.Lease) (NetworkLeases, error) {
+func (env *fakeEnv) grant(l overlay.Lease) (NetworkLeases, error) {
 	env.lease = l
 	s, err := overlay.Sign(overlay.DomainLease, managerKey, l)
-	return NetworkLeases{Network: env.def, Leases: map[overlay.NodeID]overlay.Signed{self: s}, Revision: env.facts.Revision + l.Index}, err
+	return NetworkLeases{Network: env.def, Leases: map[overlay.NodeID]overlay.Signed{self: s}, Revision: env.cluster.Revision + l.Index}, err
 }
 
-func (env *world) Publish(ctx context.Context, _ overlay.NetworkID, r []overlay.Signed, _ overlay.Signed) ([]overlay.NodeID, error) {
+func (env *fakeEnv) Publish(ctx context.Context, _ overlay.NetworkID, r []overlay.Signed, _ overlay.Signed) ([]overlay.NodeID, error) {
 	env.mu.Lock()
 	env.published = append(env.published, r...)
 	for _, s := range r {
@@ -231,7 +231,7 @@ func (env *world) Publish(ctx context.Context, _ overlay.NetworkID, r []overlay.
 	return unacked, nil
 }
 
-func (env *world) Skip(_ overlay.NetworkID, from, to overlay.Version) {
+func (env *fakeEnv) Skip(_ overlay.NetworkID, from, to overlay.Version) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	for v := from; v.Compare(to) <= 0; v.Number++ {
@@ -239,14 +239,14 @@ func (env *world) Skip(_ overlay.NetworkID, from, to overlay.Version) {
 	}
 }
 
-func (env *world) Sync(_ context.Context, id overlay.NetworkID, _ overlay.Signed) error {
+func (env *fakeEnv) Sync(_ context.Context, id overlay.NetworkID, _ overlay.Signed) error {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	env.syncedTooEarly = env.syncedTooEarly || !env.tracked[id]
 	return env.syncErr
 }
 
-func (env *world) SetParticipants(networks map[overlay.NetworkID][]overlay.NodeID, _ []overlay.NodeID) {
+func (env *fakeEnv) SetParticipants(networks map[overlay.NetworkID][]overlay.NodeID, _ []overlay.NodeID) {
 	time.Sleep(env.setDelay)
 	env.mu.Lock()
 	defer env.mu.Unlock()
@@ -256,21 +256,21 @@ func (env *world) SetParticipants(networks map[overlay.NetworkID][]overlay.NodeI
 	}
 }
 
-func (env *world) Suspended() map[overlay.NodeID]time.Time { return nil }
+func (env *fakeEnv) Suspended() map[overlay.NodeID]time.Time { return nil }
 
-func (env *world) Claims(overlay.NetworkID) []*overlay.Claim {
+func (env *fakeEnv) Claims(overlay.NetworkID) []*overlay.Claim {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	return slices.Clone(env.claims)
 }
 
-func (env *world) Stated(overlay.NetworkID) overlay.Version {
+func (env *fakeEnv) Stated(overlay.NetworkID) overlay.Version {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	return env.stated
 }
 
-func (env *world) Nodes() map[overlay.NodeID]overlay.NodeRecord {
+func (env *fakeEnv) Nodes() map[overlay.NodeID]overlay.NodeRecord {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	peer := overlay.NodeRecord{Name: "node-b", DataPath4: netip.MustParseAddr("192.0.2.2"), MTU: 1500}
@@ -281,11 +281,11 @@ func (env *world) Nodes() map[overlay.NodeID]overlay.NodeRecord {
 	maps.Copy(all, env.nodes)
 	return all
 }
-func (env *world) Revision() uint64         { return 0 }
-func (env *world) Applied(uint64)           {}
-func (env *world) Changed() <-chan struct{} { return env.peersCh }
+func (env *fakeEnv) Revision() uint64         { return 0 }
+func (env *fakeEnv) Applied(uint64)           {}
+func (env *fakeEnv) Changed() <-chan struct{} { return env.peersCh }
 
-func (env *world) Set(c datapath.Config) uint64 {
+func (env *fakeEnv) Set(c datapath.Config) uint64 {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	env.gen++
@@ -293,7 +293,7 @@ func (env *world) Set(c datapath.Config) uint64 {
 	return env.gen
 }
 
-func (env *world) Wait(_ context.Context, _ uint64, owners ...datapath.Owner) error {
+func (env *fakeEnv) Wait(_ context.Context, _ uint64, owners ...datapath.Owner) error {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	for _, o := range owners {
@@ -311,7 +311,7 @@ func (env *world) Wait(_ context.Context, _ uint64, owners ...datapath.Owner) er
 	return nil
 }
 
-func (env *world) Inode(path string) (uint64, error) {
+func (env *fakeEnv) Inode(path string) (uint64, error) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	switch inode := env.inodes[path]; {
@@ -326,17 +326,17 @@ func (env *world) Inode(path string) (uint64, error) {
 }
 
 // fakeTunnels implements Tunnels.
-type fakeTunnels struct{ w *world }
+type fakeTunnels struct{ w *fakeEnv }
 
 func (t fakeTunnels) Tunnels() plan.Tunnels    { return plan.Tunnels{} }
 func (t fakeTunnels) Changed() <-chan struct{} { return nil }
 
-func (env *world) LinkOf(path string, _ datapath.Owner) (datapath.NS, string, error) {
+func (env *fakeEnv) LinkOf(path string, _ datapath.Owner) (datapath.NS, string, error) {
 	inode, err := env.Inode(path)
 	return datapath.NS{Path: path, Inode: inode}, "eth0", err
 }
 
-func (env *world) Listen(ctx context.Context, at datapath.ListenPoint, report func(datapath.Announced)) error {
+func (env *fakeEnv) Listen(ctx context.Context, at datapath.ListenPoint, report func(datapath.Announced)) error {
 	env.set(func() { env.listenedFor = at.Addrs })
 	report(datapath.Announced{})
 	for {
@@ -349,27 +349,31 @@ func (env *world) Listen(ctx context.Context, at datapath.ListenPoint, report fu
 	}
 }
 
-func (env *world) Routes() ([]netip.Prefix, error) { return env.routes, nil }
-func (env *world) CheckAddressConflict(_ string, ip netip.Addr) error {
+func (env *fakeEnv) Routes() ([]netip.Prefix, error) { return env.routes, nil }
+func (env *fakeEnv) CheckAddressConflict(_ string, ip netip.Addr) error {
 	if slices.Contains(env.usedOnSegment, ip) {
 		return datapath.Errorf(datapath.Claimed, "address %s is in use", ip)
 	}
 	return nil
 }
-func (env *world) LinkNames(datapath.NS) ([]string, error) { return env.links, nil }
-func (env *world) Err(datapath.Owner) error                { return nil }
-func (env *world) ProcessOnPort(datapath.Port) string      { return "nginx (PID 7)" }
-func (env *world) Obstacles(bool, ...uint16) []string      { return env.firewallProblems }
+func (env *fakeEnv) LinkNames(datapath.NS) ([]string, error)   { return env.links, nil }
+func (env *fakeEnv) Err(datapath.Owner) error                  { return nil }
+func (env *fakeEnv) ProcessOnPort(datapath.Port) string        { return "nginx (PID 7)" }
+func (env *fakeEnv) FirewallProblems(bool, ...uint16) []string { return env.firewallProblems }
 
-func (env *world) ListeningPorts(among ...datapath.PortForward) ([]datapath.Port, error) {
+func (env *fakeEnv) ListeningPorts(among ...datapath.PortForward) ([]datapath.Port, error) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	env.portScans, env.scanned = env.portScans+1, among
 	return env.listening, nil
 }
 
-func (env *world) Load() (Saved, error) { env.mu.Lock(); defer env.mu.Unlock(); return env.saved, nil }
-func (env *world) Save(c Change) error {
+func (env *fakeEnv) Load() (Saved, error) {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	return env.saved, nil
+}
+func (env *fakeEnv) Save(c Change) error {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	if at := env.slow; at != nil && at.hold(c) {
@@ -405,11 +409,11 @@ func (env *world) Save(c Change) error {
 	return nil
 }
 
-func (env *world) SetTable(t *zone.Table) { env.mu.Lock(); defer env.mu.Unlock(); env.table = t }
-func (env *world) SyncSockets() bool      { time.Sleep(env.resolverDelay); return false }
+func (env *fakeEnv) SetTable(t *zone.Table) { env.mu.Lock(); defer env.mu.Unlock(); env.table = t }
+func (env *fakeEnv) SyncSockets() bool      { time.Sleep(env.resolverDelay); return false }
 
-func (env *world) Started(pid int) (uint64, error) { return uint64(pid) * 10, nil }
-func (env *world) Ended(ctx context.Context, _ int, _ uint64) error {
+func (env *fakeEnv) Started(pid int) (uint64, error) { return uint64(pid) * 10, nil }
+func (env *fakeEnv) Ended(ctx context.Context, _ int, _ uint64) error {
 	env.mu.Lock()
 	err := env.endedErr
 	env.endedErr = nil
@@ -425,7 +429,7 @@ func (env *world) Ended(ctx context.Context, _ int, _ uint64) error {
 	}
 }
 
-func (env *world) Probe(_ context.Context, ns datapath.NS, _ overlay.Health, _ netip.AddrPort) error {
+func (env *fakeEnv) Probe(_ context.Context, ns datapath.NS, _ overlay.Health, _ netip.AddrPort) error {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	env.probed[ns.Path]++
@@ -435,7 +439,7 @@ func (env *world) Probe(_ context.Context, ns datapath.NS, _ overlay.Health, _ n
 	return nil
 }
 
-func (env *world) Connected(ns datapath.NS, _ []netip.Addr) (bool, error) {
+func (env *fakeEnv) Connected(ns datapath.NS, _ []netip.Addr) (bool, error) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	if env.connected == nil {
@@ -445,12 +449,12 @@ func (env *world) Connected(ns datapath.NS, _ []netip.Addr) (bool, error) {
 }
 
 // start runs an agent in env until the test ends or stop is called.
-func start(t testing.TB, env *world) (a *Agent, stop func()) {
+func start(t testing.TB, env *fakeEnv) (a *Agent, stop func()) {
 	t.Helper()
 	return startWithStore(t, env, env)
 }
 
-func startWithStore(t testing.TB, env *world, store Store) (a *Agent, stop func()) {
+func startWithStore(t testing.TB, env *fakeEnv, store Store) (a *Agent, stop func()) {
 	t.Helper()
 	a, err := New(Config{
 		Self: self, Name: "node-a", Key: nodeKey, Boot: env.boot, Facts: fakeClusterState{env}, Control: env, Peers: env, Tunnels: fakeTunnels{env}, Datapath: env, Processes: env, Workloads: env, Resolver: env, Store: store,
@@ -485,8 +489,8 @@ func detach(ctx context.Context, a *Agent, name, network string) error {
 }
 
 func TestAttachIsLocalAfterTheFirst(t *testing.T) {
-	env := newWorld()
-	env.size = 8
+	env := newFakeEnv()
+	env.grantSize = 8
 	a, _ := start(t, env)
 	first := attach(t, a, "web")
 	if first.IPv4.String() != "10.20.0.2/24" || first.IPv6.String() != "fd00:20::2/64" || first.State != overlay.EndpointReady || first.Interface != "eth0" {
@@ -512,7 +516,7 @@ func TestAttachIsLocalAfterTheFirst(t *testing.T) {
 
 // Only a network's first attach on a node warns about the host's firewall.
 func TestFirstAttachWarnsAboutFirewall(t *testing.T) {
-	env := newWorld()
+	env := newFakeEnv()
 	env.firewallProblems = []string{"chain `inet other forward` drops egress traffic"}
 	a, _ := start(t, env)
 	for i, name := range []string{"a", "b"} {
@@ -524,7 +528,7 @@ func TestFirstAttachWarnsAboutFirewall(t *testing.T) {
 }
 
 func TestLeaseIsRefilledThenFull(t *testing.T) {
-	env := newWorld() // 4 addresses per grant, 8 in all
+	env := newFakeEnv() // 4 addresses per grant, 8 in all
 	a, _ := start(t, env)
 	seen := map[string]bool{}
 	for _, name := range []string{"a", "b", "c", "d", "e", "f", "g", "h"} {
@@ -546,8 +550,8 @@ func TestLeaseIsRefilledThenFull(t *testing.T) {
 }
 
 func TestAddressesAreReusedLast(t *testing.T) {
-	env := newWorld()
-	env.size = 8
+	env := newFakeEnv()
+	env.grantSize = 8
 	a, _ := start(t, env)
 	freed := attach(t, a, "web").IPv4
 	if err := detach(t.Context(), a, "web", "blue"); err != nil {
@@ -562,7 +566,7 @@ func TestAttachErrors(t *testing.T) {
 	cases := []struct {
 		name    string
 		req     overlay.AttachRequest
-		prep    func(*world)
+		prep    func(*fakeEnv)
 		kind    overlay.Kind
 		wantErr string
 	}{
@@ -570,27 +574,27 @@ func TestAttachErrors(t *testing.T) {
 		{"bad name", overlay.AttachRequest{Name: "a b", Network: "blue"}, nil, overlay.Invalid, "a b"},
 		{"reserved name", overlay.AttachRequest{Name: "heddle-wg", Network: "blue"}, nil, overlay.Invalid, "choose another"},
 		{"reserved namespace", overlay.AttachRequest{Name: "x", Network: "blue", Netns: "/run/netns/heddle-b10000000000"}, nil, overlay.Invalid, "heddle reserves"},
-		{"no manager", overlay.AttachRequest{Name: "x", Network: "blue"}, func(env *world) { env.managersDown = true }, overlay.Unavailable, "no manager"},
+		{"no manager", overlay.AttachRequest{Name: "x", Network: "blue"}, func(env *fakeEnv) { env.managersDown = true }, overlay.Unavailable, "no manager"},
 		{"no namespace", overlay.AttachRequest{Name: "x", Network: "blue", Netns: "/missing"}, nil, overlay.NotFound, "/missing"},
-		{"process in the host's namespace", overlay.AttachRequest{Name: "x", Network: "blue", PID: 1}, func(env *world) { env.inodes["/proc/1/ns/net"] = 1 }, overlay.Invalid, "heddle attach x --network blue --host"},
-		{"the host's own namespace", overlay.AttachRequest{Name: "x", Network: "blue", Netns: "/host"}, func(env *world) { env.inodes["/host"] = 1 }, overlay.Invalid, "--host"},
+		{"process in the host's namespace", overlay.AttachRequest{Name: "x", Network: "blue", PID: 1}, func(env *fakeEnv) { env.inodes["/proc/1/ns/net"] = 1 }, overlay.Invalid, "heddle attach x --network blue --host"},
+		{"the host's own namespace", overlay.AttachRequest{Name: "x", Network: "blue", Netns: "/host"}, func(env *fakeEnv) { env.inodes["/host"] = 1 }, overlay.Invalid, "--host"},
 		{"address outside the subnets", overlay.AttachRequest{Name: "x", Network: "blue", IP: netip.MustParseAddr("10.99.0.1")}, nil, overlay.Invalid, "10.99.0.1"},
-		{"interface name in use", overlay.AttachRequest{Name: "x", Network: "blue", Netns: "/ns", IfName: "lan0"}, func(env *world) { env.links = []string{"lo", "lan0"} }, overlay.Exists, "lan0"},
-		{"full disk", overlay.AttachRequest{Name: "x", Network: "blue"}, func(env *world) { env.saveErr = errors.New("no space left on device") }, overlay.Internal, "no space"},
-		{"port of a host process", overlay.AttachRequest{Name: "x", Network: "blue", Publish: []overlay.Publish{{Port: 80, Target: 80, Proto: "tcp"}}}, func(env *world) {
+		{"interface name in use", overlay.AttachRequest{Name: "x", Network: "blue", Netns: "/ns", IfName: "lan0"}, func(env *fakeEnv) { env.links = []string{"lo", "lan0"} }, overlay.Exists, "lan0"},
+		{"full disk", overlay.AttachRequest{Name: "x", Network: "blue"}, func(env *fakeEnv) { env.saveErr = errors.New("no space left on device") }, overlay.Internal, "no space"},
+		{"port of a host process", overlay.AttachRequest{Name: "x", Network: "blue", Publish: []overlay.Publish{{Port: 80, Target: 80, Proto: "tcp"}}}, func(env *fakeEnv) {
 			env.listening = []datapath.Port{{Proto: "tcp", Port: 80, At: netip.MustParseAddr("192.0.2.1")}}
 		}, overlay.InUse, "in use by process nginx (PID 7)"},
-		{"port of a service", overlay.AttachRequest{Name: "x", Network: "blue", Publish: []overlay.Publish{{Port: 80, Target: 80, Proto: "tcp"}}}, func(env *world) {
+		{"port of a service", overlay.AttachRequest{Name: "x", Network: "blue", Publish: []overlay.Publish{{Port: 80, Target: 80, Proto: "tcp"}}}, func(env *fakeEnv) {
 			// Use another network, because this node enters the network of an ingress service.
-			env.facts.Services = immutable.Of(map[overlay.ServiceID]overlay.Service{"s": {ID: "s", Network: "red", ServiceSpec: overlay.ServiceSpec{
+			env.cluster.Services = immutable.Of(map[overlay.ServiceID]overlay.Service{"s": {ID: "s", Network: "red", ServiceSpec: overlay.ServiceSpec{
 				Name: "web", Publish: []overlay.Publish{{Port: 80, Target: 8080, Proto: "tcp", Mode: overlay.PublishIngress}},
 			}}})
 		}, overlay.InUse, "in use by service web"},
-		{"kernel error", overlay.AttachRequest{Name: "x", Network: "blue"}, func(env *world) { env.linkErrs["eth0"] = overlay.Errorf(overlay.Exists, "foreign eth0") }, overlay.Exists, "foreign"},
+		{"kernel error", overlay.AttachRequest{Name: "x", Network: "blue"}, func(env *fakeEnv) { env.linkErrs["eth0"] = overlay.Errorf(overlay.Exists, "foreign eth0") }, overlay.Exists, "foreign"},
 	}
 	for _, tc := range cases {
 		t.Run(tc.name, func(t *testing.T) {
-			env := newWorld()
+			env := newFakeEnv()
 			if tc.prep != nil {
 				tc.prep(env)
 			}
@@ -612,7 +616,7 @@ func TestAttachErrors(t *testing.T) {
 // An endpoint that cannot be deleted from disk stays attached, because it would reappear at the
 // next start.
 func TestDetachOnAFullDisk(t *testing.T) {
-	env := newWorld()
+	env := newFakeEnv()
 	a, stop := start(t, env)
 	e := attach(t, a, "web")
 	<-env.publishedCh
@@ -644,7 +648,7 @@ func TestDetachOnAFullDisk(t *testing.T) {
 }
 
 func TestAttachPicksFreeInterfaceName(t *testing.T) {
-	env := newWorld()
+	env := newFakeEnv()
 	env.links = []string{"lo", "eth0"}
 	a, _ := start(t, env)
 	r, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue", Netns: "/ns"})
@@ -658,7 +662,7 @@ func TestAttachPicksFreeInterfaceName(t *testing.T) {
 }
 
 func TestRequestedAddressOutsideLease(t *testing.T) {
-	env := newWorld()
+	env := newFakeEnv()
 	a, _ := start(t, env)
 	r, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue", IP: netip.MustParseAddr("10.20.0.77")})
 	if err != nil || r.Endpoint.IPv4.String() != "10.20.0.77/24" {
@@ -671,7 +675,7 @@ func TestRequestedAddressOutsideLease(t *testing.T) {
 }
 
 func TestAttachReportsUnresponsiveNodes(t *testing.T) {
-	env := newWorld()
+	env := newFakeEnv()
 	env.unacked = []overlay.NodeID{other}
 	a, _ := start(t, env)
 	r, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue"})
@@ -682,8 +686,8 @@ func TestAttachReportsUnresponsiveNodes(t *testing.T) {
 
 // After a restart, the endpoints are unchanged and record numbers continue.
 func TestRestart(t *testing.T) {
-	env := newWorld()
-	env.size = 8
+	env := newFakeEnv()
+	env.grantSize = 8
 	a, stop := start(t, env)
 	before := attach(t, a, "web")
 	attach(t, a, "db")
@@ -713,7 +717,7 @@ func TestRestart(t *testing.T) {
 // remote endpoints would be removed.
 func TestParticipantsAreSetBeforeSync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
+		env := newFakeEnv()
 		a, stop := start(t, env)
 		attach(t, a, "web")
 		stop()
@@ -730,11 +734,11 @@ func TestParticipantsAreSetBeforeSync(t *testing.T) {
 }
 
 func TestRemovedNetworkAndNode(t *testing.T) {
-	env := newWorld()
+	env := newFakeEnv()
 	a, _ := start(t, env)
 	attach(t, a, "web")
 	env.set(func() {
-		env.facts = &overlay.ClusterState{V: 1, Revision: 99, Place: place, Nodes: map[overlay.NodeID]overlay.Node{}}
+		env.cluster = &overlay.ClusterState{V: 1, Revision: 99, Place: place, Nodes: map[overlay.NodeID]overlay.Node{}}
 	})
 	for range 2 { // the second send returns only after the loop has received the first
 		env.clusterCh <- struct{}{}
@@ -756,7 +760,7 @@ func TestSessionEnds(t *testing.T) {
 }
 
 func testSessionEnds(t *testing.T, watchErr error) {
-	env := newWorld()
+	env := newFakeEnv()
 	env.endedErr = watchErr
 	a, stop := start(t, env)
 	defer stop()

@@ -19,7 +19,7 @@ func (e *endpoint) allow(to overlay.Allowance) bool {
 		return false
 	}
 	e.Allow = to
-	e.Taken = slices.DeleteFunc(slices.Clone(e.Taken), func(t overlay.Taken) bool {
+	e.SharedIPs = slices.DeleteFunc(slices.Clone(e.SharedIPs), func(t overlay.Taken) bool {
 		return !slices.Contains(to.Addresses, t.IP)
 	})
 	return true
@@ -88,7 +88,7 @@ func (st *state) takeOver(id overlay.NetworkID, announcements sharedip.Announcem
 	}
 	for id, addrs := range taken {
 		e := st.endpoints[id]
-		e.Taken = addrs
+		e.SharedIPs = addrs
 		st.republishEndpoint(e)
 	}
 	return nil

@@ -17,8 +17,8 @@ var (
 	routedSubnet = netip.MustParsePrefix("192.168.50.0/24")
 )
 
-func newEnvWithAllowance() *world {
-	env := newWorld()
+func newEnvWithAllowance() *fakeEnv {
+	env := newFakeEnv()
 	env.def.Allow = overlay.Allowance{Addresses: []netip.Addr{shared}, Sources: []netip.Prefix{netip.MustParsePrefix("192.168.0.0/16")}}
 	return env
 }

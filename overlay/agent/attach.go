@@ -148,7 +148,7 @@ func (st *state) planEndpoint(
 			"network %s was removed during the attach",
 			r.Network)
 	}
-	r.Publish, t.Place = n.def.Bound(r.Publish), t.In(n.def)
+	r.Publish, t.Location = n.def.Bound(r.Publish), t.In(n.def)
 	old, err := st.checkAttach(n, r, t)
 	switch {
 	case err != nil:
@@ -176,8 +176,8 @@ func (st *state) planEndpoint(
 // also returns the existing endpoint if the request is a repeat or the endpoint was lost.
 func (st *state) checkAttach(n *network, r overlay.AttachRequest, t target) (old *endpoint, err error) {
 	check := admission.Attach{
-		AttachRequest: r, Network: &n.def, Place: t.Place, NodeName: st.Name,
-		Node: st.Facts.Facts().Nodes[st.Self], Routes: t.routes, Links: t.links,
+		AttachRequest: r, Network: &n.def, Location: t.Location, NodeName: st.Name,
+		Node: st.Facts.State().Nodes[st.Self], Routes: t.routes, Links: t.links,
 		MACHolder: func(mac overlay.MAC) string {
 			return st.macHolder(n, r, mac)
 		},
@@ -220,7 +220,7 @@ func (st *state) macHolder(n *network, r overlay.AttachRequest, mac overlay.MAC)
 	}
 	for _, claim := range st.remoteClaims(n) {
 		if claim.Record.MAC == mac && claim.Record.Owner != st.Self {
-			return claim.Record.Workload + " on " + st.Facts.Facts().NodeName(claim.Record.Owner)
+			return claim.Record.Workload + " on " + st.Facts.State().NodeName(claim.Record.Owner)
 		}
 	}
 	return plan.Routers(st.Peers.Nodes())[mac]
@@ -230,7 +230,7 @@ func (st *state) macHolder(n *network, r overlay.AttachRequest, mac overlay.MAC)
 // or "" if it matches. Most options are compared only if the request specifies them.
 func (e *endpoint) differingOption(r overlay.AttachRequest, t target) string {
 	switch {
-	case e.Namespace != t.NS || e.Make != t.Make:
+	case e.Namespace != t.NS || e.ManagedNS != t.ManagedNS:
 		return "namespace"
 	case e.PID != t.session:
 		return "process"
@@ -271,7 +271,7 @@ func (st *state) allocate(
 	}
 	e = &endpoint{state: overlay.EndpointPending, Row: Row{
 		V: 1, ID: previous.ID, Network: n.def.ID, Workload: r.Name, MAC: r.MAC,
-		Namespace: t.NS, Make: t.Make, Host: t.Host, BootID: st.Boot, PID: t.session,
+		Namespace: t.NS, ManagedNS: t.ManagedNS, Host: t.Host, BootID: st.Boot, PID: t.session,
 		PIDStartTime: t.sessionStart,
 		Aliases:      r.Aliases, Service: r.Service, Labels: r.Labels, Priority: r.GwPriority,
 		Check: r.Health, Container: r.Container, Allow: r.Allow,
@@ -322,7 +322,7 @@ func (st *state) allocate(
 func (st *state) register(op *attachOp) (err error) {
 	e, n := op.e, op.n
 	if len(st.healthChecks(e)) > 0 {
-		e.Health, e.Since = overlay.HealthStarting, time.Now().Unix()
+		e.Health, e.HealthSince = overlay.HealthStarting, time.Now().Unix()
 	}
 	if op.statement, err = st.sign(e, e.record()); err != nil {
 		return err
@@ -379,7 +379,7 @@ func (a *Agent) activate(ctx context.Context, op attachOp) (unacked []string, er
 		op.e.endChange()
 		st.watch(op.e)
 		st.updateHealthChecks(op.e)
-		if op.e.isExposed(st.Facts.Facts()) {
+		if op.e.isExposed(st.Facts.State()) {
 			st.replan() // make it reachable for local workloads too
 			return
 		}
@@ -408,7 +408,7 @@ func (c *common) warnings(op attachOp) (all []string) {
 	n := op.def
 	// Only the first attach reports firewall problems; later ones would repeat them.
 	if op.first && !n.HasNoLinks() && !n.IsOnHostSegment() && !n.HasPluginDriver() {
-		all = c.Datapath.Obstacles(!n.Internal, dataPathPorts(n, c.Facts.Facts(),
+		all = c.Datapath.FirewallProblems(!n.Internal, dataPathPorts(n, c.Facts.State(),
 			c.Tunnels.Tunnels())...)
 	}
 	for _, p := range ports.Unreachable(n, op.publish) {

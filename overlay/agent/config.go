@@ -14,7 +14,7 @@ import (
 
 // ClusterStateSource provides the latest cluster state and signals when it changes.
 type ClusterStateSource interface {
-	Facts() *overlay.ClusterState
+	State() *overlay.ClusterState
 	Changed() <-chan struct{}
 }
 
@@ -107,9 +107,9 @@ type Datapath interface {
 	ProcessOnPort(p datapath.Port) string
 	// Err returns the reason why an owner's objects could not be reconciled, or nil.
 	Err(datapath.Owner) error
-	// Obstacles describes host firewall rules that drop traffic to the data-path ports or, if
+	// FirewallProblems describes host firewall rules that drop traffic to the data-path ports or, if
 	// egress is set, from workloads. Each line includes a suggested fix.
-	Obstacles(egress bool, ports ...uint16) []string
+	FirewallProblems(egress bool, ports ...uint16) []string
 }
 
 // Processes watches the processes whose exit detaches a workload.

@@ -23,7 +23,7 @@ func (a *Agent) Reattach(ctx context.Context, container overlay.ContainerRef, pi
 		if err := a.do(ctx, func(st *state) {
 			requests = nil
 			for _, e := range st.endpoints {
-				if e.Container != container || e.leaving != nil ||
+				if e.Container != container || e.drain != nil ||
 					e.state != overlay.EndpointLost && e.Namespace.Path == path ||
 					slices.ContainsFunc(existing, func(r Row) bool { return r.ID == e.ID }) {
 					continue
@@ -67,7 +67,7 @@ func (l *loop) inNamespace(ctx context.Context, path string) (all []Row, err err
 	}
 	err = l.do(ctx, func(st *state) {
 		for _, e := range st.endpoints {
-			if e.Namespace.Inode == inode && e.state != overlay.EndpointLost && e.leaving == nil {
+			if e.Namespace.Inode == inode && e.state != overlay.EndpointLost && e.drain == nil {
 				all = append(all, e.Row)
 			}
 		}

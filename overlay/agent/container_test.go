@@ -12,8 +12,8 @@ import (
 // Describe updates and republishes a workload's name and metadata, and keeps everything else.
 func TestDescribe(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
-		env.size = 8
+		env := newFakeEnv()
+		env.grantSize = 8
 		a, stop := start(t, env)
 		defer stop()
 		anon := attachIn(t, a, "docker-0123456789ab", "/c1")
@@ -60,7 +60,7 @@ func TestDescribe(t *testing.T) {
 
 // A restarted container gets its name immediately, even while its previous endpoint is draining.
 func TestDescribeReusesNameOfDrainingEndpoint(t *testing.T) {
-	testDrain(t, "5s", noSetup, func(d *departing) {
+	testDrain(t, "5s", noSetup, func(d *drainTest) {
 		retry, begin := attachIn(d.t, d.a, "docker-0123456789ab", "/again"), time.Now()
 		err := d.a.Describe(d.t.Context(), overlay.Description{Name: "w1", Endpoints: map[overlay.EndpointID]overlay.Described{retry.ID: {}}})
 		if took := time.Since(begin); err != nil || took > 300*time.Millisecond {
@@ -78,8 +78,8 @@ func TestDescribeReusesNameOfDrainingEndpoint(t *testing.T) {
 // A container's endpoint is kept for as long as it is stopped, and is unchanged when it restarts.
 func TestReattach(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
-		env.size = 8
+		env := newFakeEnv()
+		env.grantSize = 8
 		a, stop := start(t, env)
 		defer stop()
 		ref := overlay.ContainerRef{Engine: "/run/docker.sock", ID: "c1"}
@@ -113,7 +113,7 @@ func TestReattach(t *testing.T) {
 // A runtime may restart a container before the agent notices that its old namespace is gone.
 func TestAttachRightAfterNamespaceDeletion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
+		env := newFakeEnv()
 		a, stop := start(t, env)
 		defer stop()
 		first := attachIn(t, a, "web", "/c1")

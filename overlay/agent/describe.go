@@ -24,7 +24,7 @@ func (a *Agent) Describe(ctx context.Context, d overlay.Description) error {
 			}
 			for id, desc := range d.Endpoints {
 				if e := st.endpoints[id]; e != nil && e.state == overlay.EndpointReady &&
-					e.leaving == nil {
+					e.drain == nil {
 					st.rename(e, d.Name, desc)
 				}
 			}
@@ -43,7 +43,7 @@ func (st *state) claimName(d overlay.Description) (busy chan struct{}, err error
 	for id, e := range st.endpoints {
 		_, described := d.Endpoints[id]
 		switch {
-		case !described && e.Workload != d.Name, e.leaving != nil:
+		case !described && e.Workload != d.Name, e.drain != nil:
 		case e.changing != nil:
 			return e.changing, nil
 		case described, d.Container != "" && e.Container.ID == d.Container:
@@ -66,7 +66,7 @@ func (st *state) rename(e *endpoint, name string, desc overlay.Described) {
 	}
 	e.Workload, e.Aliases, e.Labels, e.Service = name, desc.Aliases, desc.Labels, desc.Service
 	if e.Health == "" && len(st.healthChecks(e)) > 0 {
-		e.Health, e.Since = overlay.HealthStarting, time.Now().Unix()
+		e.Health, e.HealthSince = overlay.HealthStarting, time.Now().Unix()
 	}
 	st.republishEndpoint(e)
 }

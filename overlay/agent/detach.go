@@ -57,7 +57,7 @@ func (a *Agent) endpointsOf(ctx context.Context, name, ref string) (matches []*e
 			}
 		}
 		if ref != "" {
-			n, err := findAmong(st.Facts.Facts(), ref, networks)
+			n, err := findAmong(st.Facts.State(), ref, networks)
 			matches = slices.DeleteFunc(matches, func(e *endpoint) bool {
 				return err != nil || e.Network != n.def.ID
 			})
@@ -90,18 +90,18 @@ func (a *Agent) removeEndpoint(
 ) ([]string, error) {
 	for {
 		var busy chan struct{}
-		var l *leaving
+		var l *drain
 		exists := false
 		if err := a.do(ctx, func(st *state) {
 			if exists = st.endpoints[e.ID] == e; !exists {
 				return
 			}
-			if l, busy = e.leaving, e.changing; l != nil {
+			if l, busy = e.drain, e.changing; l != nil {
 				l.shorten(time.Now().Add(grace))
 			} else if busy == nil {
 				e.beginChange()
 				if grace != noDrain && e.state == overlay.EndpointReady &&
-					st.endpoints.hasClients(e, st.network(e.Network), st.Facts.Facts()) {
+					st.endpoints.hasClients(e, st.network(e.Network), st.Facts.State()) {
 					l = st.startDrain(e, grace)
 				}
 			}
@@ -167,7 +167,7 @@ func (a *Agent) deleteEndpoint(ctx context.Context, e *endpoint) error {
 			st.logRoutineEvent(e, "detached")
 		}
 		if e.state == overlay.EndpointReady {
-			n.linger = time.Now().Add(lingerTime)
+			n.lingerUntil = time.Now().Add(lingerTime)
 		}
 		gen = st.replan()
 	}); e != nil || err != nil {

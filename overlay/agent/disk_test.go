@@ -24,7 +24,7 @@ type slowDisk struct {
 var errKilled = errors.New("killed")
 
 // blockWrites blocks the writes that hold selects until unblock is called with their result.
-func (env *world) blockWrites(hold func(Change) bool) (held <-chan struct{}, unblock func(error)) {
+func (env *fakeEnv) blockWrites(hold func(Change) bool) (held <-chan struct{}, unblock func(error)) {
 	d := &slowDisk{hold: hold, held: make(chan struct{}, 64), release: make(chan struct{})}
 	env.set(func() { env.slow = d })
 	return d.held, func(err error) {
@@ -39,7 +39,7 @@ func deletes(c Change) bool { return len(c.Delete) > 0 }
 func TestRepeatedAttachWaitsForFirst(t *testing.T) {
 	for _, outcome := range []error{nil, errKilled} {
 		synctest.Test(t, func(t *testing.T) {
-			env := newWorld()
+			env := newFakeEnv()
 			a, stop := start(t, env)
 			defer stop()
 			held, unblock := env.blockWrites(func(c Change) bool { return c.Put != nil })
@@ -78,8 +78,8 @@ func TestRepeatedAttachWaitsForFirst(t *testing.T) {
 // An attach succeeds while the workload's lost endpoint is being detached.
 func TestAttachDuringDetachOfLostEndpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
-		env.size = 8
+		env := newFakeEnv()
+		env.grantSize = 8
 		a, stop := start(t, env)
 		defer stop()
 		attachIn(t, a, "web", "/web")
@@ -117,8 +117,8 @@ func TestReclaimedAddressStaysReclaimedAfterCrash(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				env := newWorld()
-				env.size, env.addrLimit = 1, 1
+				env := newFakeEnv()
+				env.grantSize, env.addrLimit = 1, 1
 				a, stop := start(t, env)
 				web := attachIn(t, a, "web", "/web")
 				env.set(func() { env.inodes["/web"], env.inodes["/web2"] = noInode, 9 })
@@ -142,8 +142,8 @@ func TestReclaimedAddressStaysReclaimedAfterCrash(t *testing.T) {
 // of its address.
 func TestFailedRollbackLeavesNoRow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
-		env.size, env.addrLimit = 1, 1
+		env := newFakeEnv()
+		env.grantSize, env.addrLimit = 1, 1
 		a, stop := start(t, env)
 		env.set(func() { env.linkErrs["eth0"] = overlay.Errorf(overlay.Exists, "foreign eth0") })
 		_, unblock := env.blockWrites(deletes)
@@ -171,8 +171,8 @@ func TestFailedRollbackLeavesNoRow(t *testing.T) {
 // A node that is killed while starting a new incarnation completes it at the next start.
 func TestCrashDuringNewIncarnation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
-		env.size = 8
+		env := newFakeEnv()
+		env.grantSize = 8
 		a, stop := start(t, env)
 		attach(t, a, "web")
 		attach(t, a, "db")
@@ -207,8 +207,8 @@ func TestCrashDuringNewIncarnation(t *testing.T) {
 
 // A release does not fragment a lease into more ranges than fit in a signed message.
 func TestReleaseLimitsFragmentation(t *testing.T) {
-	env := newWorld()
-	env.size, env.addrLimit = 240, 240
+	env := newFakeEnv()
+	env.grantSize, env.addrLimit = 240, 240
 	a, _ := start(t, env)
 	attach(t, a, "web")
 	var requested []netip.Addr
@@ -235,7 +235,7 @@ func TestReleaseLimitsFragmentation(t *testing.T) {
 func TestCanceledDetachPublishesTombstone(t *testing.T) {
 	for range 20 { // with a canceled context, do picks a select case at random
 		synctest.Test(t, func(t *testing.T) {
-			env := newWorld()
+			env := newFakeEnv()
 			a, stop := start(t, env)
 			defer stop()
 			attach(t, a, "web")

@@ -27,7 +27,7 @@ const (
 
 // drain tracks a draining endpoint. The endpoint is announced as leaving so that it receives no new
 // connections, and is removed after a grace period.
-type leaving struct {
+type drain struct {
 	shortened chan time.Time // carries an earlier deadline; capacity 1
 	done      chan struct{}  // closed when the removal has succeeded or failed
 	unacked   []string       // nodes that did not acknowledge; like err, valid after done
@@ -35,7 +35,7 @@ type leaving struct {
 }
 
 // shorten moves the deadline forward to end, unless it is already earlier.
-func (l *leaving) shorten(end time.Time) {
+func (l *drain) shorten(end time.Time) {
 	select {
 	case other := <-l.shortened:
 		if other.Before(end) {
@@ -47,12 +47,12 @@ func (l *leaving) shorten(end time.Time) {
 }
 
 // startDrain starts draining an endpoint. The caller must have called beginChange.
-func (st *state) startDrain(e *endpoint, grace time.Duration) *leaving {
-	l := &leaving{shortened: make(chan time.Time, 1), done: make(chan struct{})}
-	e.leaving = l
+func (st *state) startDrain(e *endpoint, grace time.Duration) *drain {
+	l := &drain{shortened: make(chan time.Time, 1), done: make(chan struct{})}
+	e.drain = l
 	before, end := e.Row, time.Now().Add(grace)
 	st.health.Stop(e.ID)
-	e.Health, e.Since, e.Leaving = overlay.HealthLeaving, time.Now().Unix(), end.UnixMilli()
+	e.Health, e.HealthSince, e.DrainDeadline = overlay.HealthLeaving, time.Now().Unix(), end.UnixMilli()
 	n := st.network(e.Network)
 	previous := n.records.Newest(e.ID)
 	s, err := st.sign(e, e.record())
@@ -66,8 +66,8 @@ func (st *state) startDrain(e *endpoint, grace time.Duration) *leaving {
 			a.skipRecord(s.Statement)
 			_ = a.do(context.Background(), func(st *state) {
 				n.records.Restore(previous)
-				e.leaving = nil
-				e.Health, e.Since, e.Leaving = before.Health, before.Since, before.Leaving
+				e.drain = nil
+				e.Health, e.HealthSince, e.DrainDeadline = before.Health, before.HealthSince, before.DrainDeadline
 				e.endChange()
 				st.updateHealthChecks(e)
 				st.replan()
@@ -109,10 +109,10 @@ func (e *endpoint) servesUDP(f *overlay.ClusterState) bool {
 
 // finishDrain waits until the endpoint has no connections or the grace period ends, then deletes
 // it. If the agent stops first, draining resumes at the next start.
-func (a *Agent) finishDrain(runCtx context.Context, e *endpoint, l *leaving, end time.Time) error {
+func (a *Agent) finishDrain(runCtx context.Context, e *endpoint, l *drain, end time.Time) error {
 	var notBefore time.Time
 	_ = a.do(runCtx, func(st *state) {
-		if e.servesUDP(st.Facts.Facts()) {
+		if e.servesUDP(st.Facts.State()) {
 			notBefore = time.Now().Add(udpReplyTime)
 		}
 		if st.planner.table.Zones()[e.Network].HasProxy() {
@@ -142,25 +142,25 @@ func (a *Agent) finishDrain(runCtx context.Context, e *endpoint, l *leaving, end
 		return nil
 	}
 	err := a.deleteEndpoint(runCtx, e)
-	_ = a.do(context.Background(), func(st *state) { e.leaving = nil })
+	_ = a.do(context.Background(), func(st *state) { e.drain = nil })
 	return err
 }
 
 // resumeDrains resumes the drains that were in progress when the daemon stopped.
 func (st *state) resumeDrains() {
 	for _, e := range st.endpoints {
-		if e.Leaving == 0 || e.state == overlay.EndpointLost {
+		if e.DrainDeadline == 0 || e.state == overlay.EndpointLost {
 			continue
 		}
-		end := time.UnixMilli(e.Leaving)
+		end := time.UnixMilli(e.DrainDeadline)
 		if latest := time.Now().Add(overlay.MaxGrace); end.After(latest) { // the clock went backwards
 			end = latest
 		}
 		if e.hasExternalNamespace() && e.BootID != st.Boot { // the namespace did not survive the reboot
 			end = time.Now()
 		}
-		l := &leaving{shortened: make(chan time.Time, 1), done: make(chan struct{})}
-		e.leaving = l
+		l := &drain{shortened: make(chan time.Time, 1), done: make(chan struct{})}
+		e.drain = l
 		e.beginChange()
 		st.spawn(func(a *Agent) {
 			defer close(l.done)
@@ -175,7 +175,7 @@ func (st *state) resumeDrains() {
 
 // await waits until the endpoint is removed. It returns the nodes that did not acknowledge the
 // drain.
-func (l *leaving) await(ctx context.Context, workload string) ([]string, error) {
+func (l *drain) await(ctx context.Context, workload string) ([]string, error) {
 	select {
 	case <-l.done:
 		return l.unacked, l.err

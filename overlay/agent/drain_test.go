@@ -14,8 +14,8 @@ import (
 )
 
 // drainTest is an environment in which a service backend is being detached.
-type departing struct {
-	*world
+type drainTest struct {
+	*fakeEnv
 	t        *testing.T
 	a        *Agent
 	stop     func()
@@ -26,14 +26,14 @@ type departing struct {
 }
 
 // testDrain runs prepare, starts detaching a backend, and runs f shortly afterwards.
-func testDrain(t *testing.T, grace string, prepare func(*departing), f func(*departing)) {
+func testDrain(t *testing.T, grace string, prepare func(*drainTest), f func(*drainTest)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		d := &departing{world: newWorld(), t: t, busy: true}
-		d.size = 8
+		d := &drainTest{fakeEnv: newFakeEnv(), t: t, busy: true}
+		d.grantSize = 8
 		d.connected = func(string) (bool, error) { return d.busy, d.err }
-		d.serve(tcp)
-		d.a, d.stop = start(t, d.world)
+		d.addService(tcp)
+		d.a, d.stop = start(t, d.fakeEnv)
 		defer func() { d.stop() }()
 		attachTo(d.t, d.a, "web", "w1", "/w1")
 		attach(d.t, d.a, "client")
@@ -46,10 +46,10 @@ func testDrain(t *testing.T, grace string, prepare func(*departing), f func(*dep
 	})
 }
 
-func noSetup(*departing) {}
+func noSetup(*drainTest) {}
 
 // detach starts detaching w1 with the given grace period, or the default if it is empty.
-func (d *departing) detach(grace string) chan error {
+func (d *drainTest) detach(grace string) chan error {
 	r := overlay.DetachRequest{Name: "w1"}
 	if g, err := time.ParseDuration(grace); err == nil {
 		r.Grace = &g
@@ -64,7 +64,7 @@ func (d *departing) detach(grace string) chan error {
 }
 
 // wantDraining checks that the workload is draining and still attached.
-func (d *departing) wantDraining(when string) {
+func (d *drainTest) wantDraining(when string) {
 	d.t.Helper()
 	e := d.endpoint(d.t, d.a, "w1")
 	if states := backendStates(d.t, d.a); e.Health != overlay.HealthLeaving || e.State != overlay.EndpointReady || len(d.plannedLinks(e)) == 0 || states != "w1 leaving" {
@@ -78,7 +78,7 @@ func (d *departing) wantDraining(when string) {
 }
 
 // wantGone checks that the detach finishes between from and to from now.
-func (d *departing) wantGone(when string, from, to time.Duration) {
+func (d *drainTest) wantGone(when string, from, to time.Duration) {
 	d.t.Helper()
 	begin := time.Now()
 	err := <-d.done
@@ -94,40 +94,40 @@ func (d *departing) wantGone(when string, from, to time.Duration) {
 
 // A backend is removed when its last connection closes or its grace period ends.
 func TestDetachDrainsConnections(t *testing.T) {
-	set := func(d *departing, f func()) { d.set(f) }
-	testDrain(t, "", noSetup, func(d *departing) {
+	set := func(d *drainTest, f func()) { d.set(f) }
+	testDrain(t, "", noSetup, func(d *drainTest) {
 		d.wantDraining("a connection is open")
 		time.Sleep(5 * time.Second)
 		d.wantDraining("the connection is still open")
 		set(d, func() { d.busy = false })
 		d.wantGone("the last connection closed", 0, 150*time.Millisecond)
 	})
-	testDrain(t, "", noSetup, func(d *departing) { d.wantGone("default grace period expires", defaultGrace-time.Second, defaultGrace) })
-	testDrain(t, "3s", noSetup, func(d *departing) {
+	testDrain(t, "", noSetup, func(d *drainTest) { d.wantGone("default grace period expires", defaultGrace-time.Second, defaultGrace) })
+	testDrain(t, "3s", noSetup, func(d *drainTest) {
 		d.wantGone("custom grace period expires", 2900*time.Millisecond, 3*time.Second)
 	})
-	testDrain(t, "0s", noSetup, func(d *departing) { d.wantGone("no grace period", 0, time.Millisecond) })
-	idle := func(d *departing) { d.busy = false }
-	testDrain(t, "", idle, func(d *departing) { d.wantGone("without connections", 0, 50*time.Millisecond) })
-	udp := func(d *departing) {
+	testDrain(t, "0s", noSetup, func(d *drainTest) { d.wantGone("no grace period", 0, time.Millisecond) })
+	idle := func(d *drainTest) { d.busy = false }
+	testDrain(t, "", idle, func(d *drainTest) { d.wantGone("without connections", 0, 50*time.Millisecond) })
+	udp := func(d *drainTest) {
 		d.set(func() {
-			f := *d.facts
+			f := *d.cluster
 			for id, s := range f.Services.All() {
 				s.Ports = []overlay.ServicePort{{Proto: "udp", Port: 53, Target: 53}}
 				f.Services = immutable.Of(map[overlay.ServiceID]overlay.Service{id: s})
 			}
-			d.facts, d.busy = &f, false
+			d.cluster, d.busy = &f, false
 		})
 	}
-	testDrain(t, "", udp, func(d *departing) {
+	testDrain(t, "", udp, func(d *drainTest) {
 		d.wantGone("with UDP replies outstanding", udpReplyTime-time.Millisecond, udpReplyTime+150*time.Millisecond)
 	})
-	listingFails := func(d *departing) { d.err = errors.New("no sock_diag") }
-	testDrain(t, "4s", listingFails, func(d *departing) { d.wantGone("connections cannot be listed", 3900*time.Millisecond, 4*time.Second) })
-	noNamespace := func(d *departing) { d.err = overlay.Errorf(overlay.NotFound, "no namespace") }
-	testDrain(t, "", noNamespace, func(d *departing) { d.wantGone("without a namespace", 0, time.Millisecond) })
+	listingFails := func(d *drainTest) { d.err = errors.New("no sock_diag") }
+	testDrain(t, "4s", listingFails, func(d *drainTest) { d.wantGone("connections cannot be listed", 3900*time.Millisecond, 4*time.Second) })
+	noNamespace := func(d *drainTest) { d.err = overlay.Errorf(overlay.NotFound, "no namespace") }
+	testDrain(t, "", noNamespace, func(d *drainTest) { d.wantGone("without a namespace", 0, time.Millisecond) })
 	for acks, at := range map[time.Duration]time.Duration{300 * time.Millisecond: 400 * time.Millisecond, time.Hour: drainAckTimeout + 100*time.Millisecond} {
-		testDrain(t, "", func(d *departing) { set(d, func() { d.busy, d.ackDelay = false, acks }) }, func(d *departing) {
+		testDrain(t, "", func(d *drainTest) { set(d, func() { d.busy, d.ackDelay = false, acks }) }, func(d *drainTest) {
 			time.Sleep(min(acks, drainAckTimeout) - 10*time.Millisecond)
 			d.wantDraining("waiting for acknowledgments")
 			d.wantGone("all acknowledged or the wait timed out", 0, at-min(acks, drainAckTimeout)+50*time.Millisecond)
@@ -136,7 +136,7 @@ func TestDetachDrainsConnections(t *testing.T) {
 			}
 		})
 	}
-	testDrain(t, "", func(d *departing) { set(d, func() { d.unacked = []overlay.NodeID{other} }) }, func(d *departing) {
+	testDrain(t, "", func(d *drainTest) { set(d, func() { d.unacked = []overlay.NodeID{other} }) }, func(d *drainTest) {
 		set(d, func() { d.busy = false })
 		d.wantGone("one node does not acknowledge", 0, 150*time.Millisecond)
 		if !slices.Equal(d.reported, []string{"node-b"}) {
@@ -148,9 +148,9 @@ func TestDetachDrainsConnections(t *testing.T) {
 // A workload without a service or published ports is removed immediately, with a single record.
 func TestNoDrainWithoutClients(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
+		env := newFakeEnv()
 		env.connected = func(string) (bool, error) { t.Error("Connected was called"); return true, nil }
-		env.serve(tcp)
+		env.addService(tcp)
 		a, stop := start(t, env)
 		defer stop()
 		r := overlay.AttachRequest{Name: "db", Network: "blue", Netns: "/db", Labels: map[string]string{"tier": "back"}, Aliases: []string{"store"}}
@@ -176,7 +176,7 @@ func TestNoDrainWithoutClients(t *testing.T) {
 // A second detach can shorten the grace period but not extend it. A caller that gives up does not
 // affect it.
 func TestSecondDetachShortensGrace(t *testing.T) {
-	testDrain(t, "", noSetup, func(d *departing) {
+	testDrain(t, "", noSetup, func(d *drainTest) {
 		time.Sleep(time.Second)
 		longer, shorter := d.detach("1m"), d.detach("2s")
 		time.Sleep(time.Second)
@@ -189,7 +189,7 @@ func TestSecondDetachShortensGrace(t *testing.T) {
 			}
 		}
 	})
-	testDrain(t, "", noSetup, func(d *departing) {
+	testDrain(t, "", noSetup, func(d *drainTest) {
 		ctx, cancel := context.WithTimeout(d.t.Context(), time.Second)
 		defer cancel()
 		if err := detach(ctx, d.a, "w1", ""); overlay.KindOf(err) != overlay.Unavailable || !strings.Contains(err.Error(), "--grace 0") {
@@ -202,7 +202,7 @@ func TestSecondDetachShortensGrace(t *testing.T) {
 
 // An attach of the same name waits for the drain, and may use another namespace.
 func TestAttachWhileDraining(t *testing.T) {
-	testDrain(t, "", noSetup, func(d *departing) {
+	testDrain(t, "", noSetup, func(d *drainTest) {
 		before := d.endpoint(d.t, d.a, "w1")
 		attached := make(chan overlay.Endpoint)
 		go func() { attached <- attachTo(d.t, d.a, "web", "w1", "/elsewhere") }()
@@ -221,7 +221,7 @@ func TestAttachWhileDraining(t *testing.T) {
 // Draining resumes after a restart, with the original deadline.
 func TestRestartWhileDraining(t *testing.T) {
 	for name, downtime := range map[string]time.Duration{"short downtime": time.Second, "long downtime": time.Minute} {
-		testDrain(t, "", noSetup, func(d *departing) {
+		testDrain(t, "", noSetup, func(d *drainTest) {
 			time.Sleep(time.Second)
 			d.stop()
 			if err := <-d.done; overlay.KindOf(err) != overlay.Unavailable {
@@ -229,7 +229,7 @@ func TestRestartWhileDraining(t *testing.T) {
 			}
 			d.takePublished(d.t)
 			time.Sleep(downtime)
-			d.a, d.stop = start(d.t, d.world)
+			d.a, d.stop = start(d.t, d.fakeEnv)
 			begin := time.Now()
 			for len(d.endpoint(d.t, d.a, "w1").ID) > 0 {
 				if downtime < defaultGrace && time.Since(begin) < 7*time.Second {
@@ -245,21 +245,21 @@ func TestRestartWhileDraining(t *testing.T) {
 			}
 		})
 	}
-	testDrain(t, "", noSetup, func(d *departing) {
+	testDrain(t, "", noSetup, func(d *drainTest) {
 		d.stop()
 		<-d.done
 		d.set(func() { d.busy = false })
-		d.a, d.stop = start(d.t, d.world)
+		d.a, d.stop = start(d.t, d.fakeEnv)
 		time.Sleep(50 * time.Millisecond)
 		if e := d.endpoint(d.t, d.a, "w1"); e.ID != "" {
 			t.Errorf("endpoint remains after its connections closed: %+v", e)
 		}
 	})
-	testDrain(t, "10m", noSetup, func(d *departing) {
+	testDrain(t, "10m", noSetup, func(d *drainTest) {
 		d.stop()
 		<-d.done
 		d.boot = "b2"
-		d.a, d.stop = start(d.t, d.world)
+		d.a, d.stop = start(d.t, d.fakeEnv)
 		time.Sleep(50 * time.Millisecond)
 		if e := d.endpoint(d.t, d.a, "w1"); e.ID != "" {
 			t.Errorf("endpoint remains after a reboot: %+v", e)
@@ -270,7 +270,7 @@ func TestRestartWhileDraining(t *testing.T) {
 // If the drain cannot be saved, the endpoint is unchanged.
 func TestDrainOnAFullDisk(t *testing.T) {
 	full := errors.New("no space left on device")
-	testDrain(t, "", func(d *departing) { d.set(func() { d.saveErr = full }) }, func(d *departing) {
+	testDrain(t, "", func(d *drainTest) { d.set(func() { d.saveErr = full }) }, func(d *drainTest) {
 		if err := <-d.done; !errors.Is(err, full) {
 			t.Errorf("Detach returned %v, want the disk error", err)
 		}
@@ -291,7 +291,7 @@ func TestDrainOnAFullDisk(t *testing.T) {
 
 // Leaving the cluster does not wait for connections.
 func TestDetachAllDoesNotDrain(t *testing.T) {
-	testDrain(t, "", noSetup, func(d *departing) {
+	testDrain(t, "", noSetup, func(d *drainTest) {
 		attachTo(d.t, d.a, "web", "w2", "/w2")
 		synctest.Wait()
 		d.takePublished(d.t)

@@ -11,7 +11,7 @@ import (
 type endpoint struct {
 	Row
 	state     overlay.EndpointState
-	leaving   *leaving        // non-nil while the endpoint is draining
+	drain     *drain          // non-nil while the endpoint is draining
 	asBackend *overlay.Record // see backendRecord
 
 	// changing is closed when the pending operation finishes: an attach, a detach, the endpoint's
@@ -29,22 +29,22 @@ func (e *endpoint) endChange() {
 }
 
 // location returns where the endpoint's workload runs.
-func (e *endpoint) location() admission.Place {
-	return admission.Place{NS: e.Namespace, Make: e.Make, Host: e.Host}
+func (e *endpoint) location() admission.Location {
+	return admission.Location{NS: e.Namespace, ManagedNS: e.ManagedNS, Host: e.Host}
 }
 
 // hasExternalNamespace reports whether the namespace was created outside heddle, and so may
 // disappear at any time.
 func (e *endpoint) hasExternalNamespace() bool {
-	return e.Make == "" && !e.Host && !e.Namespace.IsVM()
+	return e.ManagedNS == "" && !e.Host && !e.Namespace.IsVM()
 }
 
 // planned converts the endpoint to the planner's input type.
 func (e *endpoint) planned() plan.Endpoint {
 	return plan.Endpoint{
-		ID: e.ID, Network: e.Network, MAC: e.MAC, IPs: e.IPs, Allow: e.Allow, Taken: e.Taken,
-		Namespace: e.Namespace, NetnsName: e.Make, Host: e.Host, IfName: e.IfName, HandoverName: e.HostIfName,
-		Priority: e.Priority, Publish: e.Publish, Detaching: e.Leaving != 0, Tap: e.Tap,
+		ID: e.ID, Network: e.Network, MAC: e.MAC, IPs: e.IPs, Allow: e.Allow, Taken: e.SharedIPs,
+		Namespace: e.Namespace, NetnsName: e.ManagedNS, Host: e.Host, IfName: e.IfName, HandoverName: e.HostIfName,
+		Priority: e.Priority, Publish: e.Publish, Detaching: e.DrainDeadline != 0, Tap: e.Tap,
 		Labels: e.Labels, EngineRoutes: e.AddressesNotKept,
 	}
 }
@@ -54,7 +54,7 @@ func (e *endpoint) record() overlay.Record {
 	return overlay.Record{
 		Endpoint: e.ID, Workload: e.Workload, MAC: e.MAC, IPs: e.IPs,
 		Names:   append([]string{e.Workload}, e.Aliases...),
-		Service: e.Service, Labels: e.Labels, Health: e.Health, Since: e.Since, Taken: e.Taken,
+		Service: e.Service, Labels: e.Labels, Health: e.Health, Since: e.HealthSince, Taken: e.SharedIPs,
 		VM: e.Namespace.IsVM(),
 	}
 }
@@ -62,8 +62,8 @@ func (e *endpoint) record() overlay.Record {
 // owners returns the owners of the kernel objects that the endpoint depends on.
 func (e *endpoint) owners() []datapath.Owner {
 	o := []datapath.Owner{datapath.Owner(e.Network), datapath.Owner(e.ID)}
-	if e.Make != "" {
-		o = append(o, plan.NamespaceOwner(e.Make))
+	if e.ManagedNS != "" {
+		o = append(o, plan.NamespaceOwner(e.ManagedNS))
 	}
 	if len(e.Publish) > 0 {
 		o = append(o, plan.PublishOwner)

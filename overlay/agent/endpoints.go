@@ -17,8 +17,8 @@ type endpoints map[overlay.EndpointID]*endpoint
 // target returns the location of an attached workload, or nil if it is not attached.
 func (all endpoints) target(workload string) *target {
 	for _, e := range all {
-		if e.Workload == workload && e.state != overlay.EndpointLost && e.leaving == nil {
-			return &target{Place: e.location(), session: e.PID, sessionStart: e.PIDStartTime}
+		if e.Workload == workload && e.state != overlay.EndpointLost && e.drain == nil {
+			return &target{Location: e.location(), session: e.PID, sessionStart: e.PIDStartTime}
 		}
 	}
 	return nil
@@ -68,7 +68,7 @@ func (all endpoints) chooseIfName(r overlay.AttachRequest, t target) (string, er
 		if taken[r.IfName] {
 			return "", overlay.Errorf(overlay.Exists,
 				"%s already has an interface %s; choose another name with --ifname",
-				t.Place, r.IfName)
+				t.Location, r.IfName)
 		}
 		return r.IfName, nil
 	}

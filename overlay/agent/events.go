@@ -23,5 +23,5 @@ func (st *state) endpointEvent(e *endpoint, action string) event.Event {
 // logRoutineEvent logs a frequent event, such as an attach or a detach.
 func (st *state) logRoutineEvent(e *endpoint, action string) {
 	st.Log.LogAttrs(st.runCtx, slog.LevelInfo, "workload "+action,
-		journal.Common(st.endpointEvent(e, action)))
+		journal.Routine(st.endpointEvent(e, action)))
 }

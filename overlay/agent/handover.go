@@ -74,7 +74,7 @@ func (a *Agent) finishHandover(
 	var c Change
 	if a.do(ctx, func(st *state) {
 		if done = st.endpoints[e.ID] != e || e.state == overlay.EndpointLost ||
-			e.leaving != nil; done || e.changing != nil {
+			e.drain != nil; done || e.changing != nil {
 			return
 		}
 		e.beginChange()

@@ -20,7 +20,7 @@ func attachHandover(t *testing.T, a *Agent, name, sandbox string, ip netip.Addr)
 }
 
 // workloadEnd returns the planned workload side of an endpoint's veth.
-func (env *world) workloadEnd(e overlay.Endpoint) (p datapath.Peer) {
+func (env *fakeEnv) workloadEnd(e overlay.Endpoint) (p datapath.Peer) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	for _, l := range env.config.Links {
@@ -35,7 +35,7 @@ func (env *world) workloadEnd(e overlay.Endpoint) (p datapath.Peer) {
 // except that its addresses are not kept when it is lost.
 func TestHandover(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
+		env := newFakeEnv()
 		env.inodes["/sandbox"], env.inodes["/never"] = noInode, noInode
 		a, stop := start(t, env)
 		e, err := attachHandover(t, a, "job", "/sandbox", netip.Addr{})
@@ -71,7 +71,7 @@ func TestHandover(t *testing.T) {
 
 // A network without interfaces rejects a handover.
 func TestHandoverNeedsAnInterface(t *testing.T) {
-	env := newWorld()
+	env := newFakeEnv()
 	env.def.Driver = overlay.DriverNone
 	a, _ := start(t, env)
 	if _, err := attachHandover(t, a, "job", "/sandbox", netip.Addr{}); overlay.KindOf(err) != overlay.Unsupported || len(env.saved.Endpoints) > 0 {
@@ -81,8 +81,8 @@ func TestHandoverNeedsAnInterface(t *testing.T) {
 
 // A reserved address goes only to the workload that it was reserved for.
 func TestReserve(t *testing.T) {
-	env := newWorld()
-	env.size = 8
+	env := newFakeEnv()
+	env.grantSize = 8
 	a, _ := start(t, env)
 	reserve := func(requested string) (netip.Addr, error) {
 		t.Helper()
@@ -128,7 +128,7 @@ func TestReserve(t *testing.T) {
 
 // Publish changes an attached workload's ports atomically.
 func TestPublishLater(t *testing.T) {
-	env := newWorld()
+	env := newFakeEnv()
 	env.listening = []datapath.Port{{Proto: "tcp", Port: 22}}
 	a, _ := start(t, env)
 	e := attach(t, a, "web")

@@ -17,8 +17,8 @@ func TestPartitionedNodeCanAttach(t *testing.T) {
 		label     string
 	}{{1, 7, ""}, {3, 5, ""}, {4, 4, ""}, {9, 9, ""}, {50, 50, ""}, {1, 60, "60"}} {
 		synctest.Test(t, func(t *testing.T) {
-			env := newWorld()
-			env.size, env.addrLimit = 8, 240
+			env := newFakeEnv()
+			env.grantSize, env.addrLimit = 8, 240
 			if tt.label != "" {
 				env.def.Labels = map[string]string{overlay.LabelReserve: tt.label}
 			}

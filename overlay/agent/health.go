@@ -15,7 +15,7 @@ func (st *state) healthChecks(e *endpoint) []overlay.Health {
 	r := e.record()
 	r.Network = e.Network
 	all := &st.network(e.Network).services
-	all.update(st.Facts.Facts(), e.Network)
+	all.update(st.Facts.State(), e.Network)
 	return health.Checks(&r, e.Check, all.selecting(&r))
 }
 
@@ -39,7 +39,7 @@ func (st *state) updateAllHealthChecks() {
 // record if its health changed. It skips a busy endpoint; the pending operation calls it again when
 // it finishes.
 func (st *state) updateHealthChecks(e *endpoint) {
-	if st.endpoints[e.ID] != e || e.state != overlay.EndpointReady || e.Leaving != 0 ||
+	if st.endpoints[e.ID] != e || e.state != overlay.EndpointReady || e.DrainDeadline != 0 ||
 		e.changing != nil {
 		return
 	}
@@ -50,8 +50,8 @@ func (st *state) updateHealthChecks(e *endpoint) {
 	if status, known := st.health.Set(st.runCtx, target, st.healthChecks(e)); known &&
 		status != e.Health {
 		// Keep the timestamp if only the reason changed.
-		if health.ParseVerdict(status).State != health.ParseVerdict(e.Health).State || e.Since == 0 {
-			e.Since = time.Now().Unix()
+		if health.ParseVerdict(status).State != health.ParseVerdict(e.Health).State || e.HealthSince == 0 {
+			e.HealthSince = time.Now().Unix()
 		}
 		e.Health = status
 		st.Log.Info("workload health changed", "workload", e.Workload, "network",

@@ -11,11 +11,11 @@ import (
 	"github.com/heddle-net/heddle/overlay/immutable"
 )
 
-// serve adds the service web to network blue, with health check h.
-func (env *world) serve(h overlay.Health) {
+// addService adds the service web to network blue, with health check h.
+func (env *fakeEnv) addService(h overlay.Health) {
 	id := overlay.ServiceID("5e000000000000000000000000000000")
 	env.set(func() {
-		f := *env.facts
+		f := *env.cluster
 		f.Revision++
 		f.Services = immutable.Of(map[overlay.ServiceID]overlay.Service{id: {ID: id, Network: blue, Updated: f.Revision, ServiceSpec: overlay.ServiceSpec{
 			Name: "web", Mode: overlay.ModeVIP, Ports: []overlay.ServicePort{{Proto: "tcp", Port: 80, Target: 8080}}, Health: h, Selector: map[string]string{"tier": "front"},
@@ -23,7 +23,7 @@ func (env *world) serve(h overlay.Health) {
 		if n, ok := env.saved.Counters[blue]; ok && n.Number > 0 {
 			f.Networks = immutable.Of(map[overlay.NetworkID]overlay.Network{blue: blueNet})
 		}
-		env.facts = &f
+		env.cluster = &f
 	})
 	select {
 	case env.clusterCh <- struct{}{}:
@@ -41,7 +41,7 @@ func attachTo(t *testing.T, a *Agent, service, name, netns string) overlay.Endpo
 }
 
 // takePublished returns the health, or "gone", of each record published since the last call.
-func (env *world) takePublished(t *testing.T) string {
+func (env *fakeEnv) takePublished(t *testing.T) string {
 	t.Helper()
 	var all []string
 	for {
@@ -60,7 +60,7 @@ func (env *world) takePublished(t *testing.T) string {
 }
 
 // probes returns how often a namespace has been probed.
-func (env *world) probes(netns string) (n int) {
+func (env *fakeEnv) probes(netns string) (n int) {
 	env.set(func() { n = env.probed[netns] })
 	return n
 }
@@ -72,10 +72,10 @@ func backendStates(t *testing.T, a *Agent) string {
 	if err := a.do(t.Context(), func(st *state) {
 		for _, s := range st.findBackends(st.network(blue), st.endpoints.in(blue), st.Peers.Claims(blue)) {
 			for _, b := range s.Backends {
-				if b.Used != (b.Out == "") || b.Since.After(time.Now()) {
+				if b.Active != (b.Reason == "") || b.Since.After(time.Now()) {
 					t.Errorf("inconsistent backend %+v", b)
 				}
-				all = append(all, strings.TrimSpace(b.Workload+" "+string(b.Out)))
+				all = append(all, strings.TrimSpace(b.Workload+" "+string(b.Reason)))
 			}
 		}
 	}); err != nil {
@@ -90,8 +90,8 @@ var tcp = overlay.Health{Kind: overlay.HealthTCP}
 // healthy when it recovers. Only changes are published.
 func TestHealth(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
-		env.serve(tcp)
+		env := newFakeEnv()
+		env.addService(tcp)
 		a, stop := start(t, env)
 		check := func(when, wantPublished, wantHealth, wantBackends string) {
 			t.Helper()
@@ -144,7 +144,7 @@ func TestHealth(t *testing.T) {
 		check("first probe after a restart failed", `"healthy"`, "healthy", "w1")
 		time.Sleep(600 * time.Millisecond)
 		check("second probe failed", `"unhealthy: refused"`, "unhealthy: refused", "w1 unhealthy")
-		env.serve(overlay.Health{})
+		env.addService(overlay.Health{})
 		check("check removed", `""`, "", "w1")
 		before := env.probes("/w1")
 		time.Sleep(time.Minute)
@@ -158,9 +158,9 @@ func TestHealth(t *testing.T) {
 // there is a result.
 func TestHealthCheckAddedLater(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
-		env.size = 8
-		env.serve(overlay.Health{})
+		env := newFakeEnv()
+		env.grantSize = 8
+		env.addService(overlay.Health{})
 		a, stop := start(t, env)
 		defer stop()
 		attachTo(t, a, "web", "w1", "/w1")
@@ -171,7 +171,7 @@ func TestHealthCheckAddedLater(t *testing.T) {
 			t.Errorf("published %s, want three records without health", got)
 		}
 		env.set(func() { env.probeErrs["/w2"], env.probeErrs["/w3"] = "refused", "refused" })
-		env.serve(tcp)
+		env.addService(tcp)
 		synctest.Wait()
 		if got, in := env.takePublished(t), backendStates(t, a); got != `"healthy"` || !strings.Contains(in, "w1") || !strings.Contains(in, "w2") || strings.Contains(in, "unhealthy") {
 			t.Errorf("published %s; backends are %s", got, in)
@@ -189,8 +189,8 @@ func TestHealthCheckAddedLater(t *testing.T) {
 // A workload is healthy when it passes both its own check and its service's.
 func TestAllHealthChecksMustPass(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
-		env.serve(tcp)
+		env := newFakeEnv()
+		env.addService(tcp)
 		a, stop := start(t, env)
 		defer stop()
 		_, err := a.Attach(t.Context(), overlay.AttachRequest{
@@ -213,24 +213,24 @@ func TestAllHealthChecksMustPass(t *testing.T) {
 
 // Probes stop however the endpoint is removed.
 func TestProbesEndWithTheWorkload(t *testing.T) {
-	for name, end := range map[string]func(*testing.T, *world, *Agent){
-		"detached": func(t *testing.T, _ *world, a *Agent) {
+	for name, end := range map[string]func(*testing.T, *fakeEnv, *Agent){
+		"detached": func(t *testing.T, _ *fakeEnv, a *Agent) {
 			if err := detach(t.Context(), a, "w1", ""); err != nil {
 				t.Fatal(err)
 			}
 		},
-		"lost": func(t *testing.T, env *world, a *Agent) { env.set(func() { env.inodes["/w1"] = noInode }) },
-		"its network is removed": func(t *testing.T, env *world, a *Agent) {
+		"lost": func(t *testing.T, env *fakeEnv, a *Agent) { env.set(func() { env.inodes["/w1"] = noInode }) },
+		"its network is removed": func(t *testing.T, env *fakeEnv, a *Agent) {
 			env.set(func() {
-				env.facts = &overlay.ClusterState{V: 1, Revision: 99, Place: place, Nodes: map[overlay.NodeID]overlay.Node{}}
+				env.cluster = &overlay.ClusterState{V: 1, Revision: 99, Place: place, Nodes: map[overlay.NodeID]overlay.Node{}}
 			})
 			env.clusterCh <- struct{}{}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				env := newWorld()
-				env.serve(tcp)
+				env := newFakeEnv()
+				env.addService(tcp)
 				a, stop := start(t, env)
 				defer stop()
 				attachTo(t, a, "web", "w1", "/w1")
@@ -250,8 +250,8 @@ func TestProbesEndWithTheWorkload(t *testing.T) {
 // Health changes are published even if the disk is full.
 func TestHealthOnAFullDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
-		env.serve(tcp)
+		env := newFakeEnv()
+		env.addService(tcp)
 		a, stop := start(t, env)
 		defer stop()
 		attachTo(t, a, "web", "w1", "/w1")
@@ -269,20 +269,20 @@ func TestHealthOnAFullDisk(t *testing.T) {
 func TestPausedOrDrainedNodeRejectsAttach(t *testing.T) {
 	for _, av := range []overlay.Availability{overlay.Pause, overlay.Drain} {
 		synctest.Test(t, func(t *testing.T) {
-			env := newWorld()
-			env.size = 8
-			env.serve(tcp)
+			env := newFakeEnv()
+			env.grantSize = 8
+			env.addService(tcp)
 			a, stop := start(t, env)
 			defer stop()
 			attachTo(t, a, "web", "w1", "/w1")
 			time.Sleep(time.Second)
 			set := func(av overlay.Availability) {
 				env.set(func() {
-					f := *env.facts
+					f := *env.cluster
 					f.Revision++
 					f.Networks = immutable.Of(map[overlay.NetworkID]overlay.Network{blue: blueNet})
 					f.Nodes = map[overlay.NodeID]overlay.Node{self: {ID: self, Name: "node-a", Availability: av}}
-					env.facts = &f
+					env.cluster = &f
 				})
 				env.clusterCh <- struct{}{}
 				synctest.Wait()

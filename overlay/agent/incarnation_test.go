@@ -15,7 +15,7 @@ func TestForgottenIncarnation(t *testing.T) {
 }
 
 func testForgottenIncarnation(t *testing.T, peerNumber uint64) {
-	env := newWorld()
+	env := newFakeEnv()
 	a, stop := start(t, env)
 	e := attach(t, a, "web")
 	<-env.publishedCh

@@ -10,7 +10,7 @@ import (
 
 // A network's short name may also be a prefix of another network's ID.
 func TestNetworkNameIsNotAnIDPrefix(t *testing.T) {
-	env := newWorld()
+	env := newFakeEnv()
 	a, stop := start(t, env)
 	defer stop()
 	attach(t, a, "web")
@@ -19,9 +19,9 @@ func TestNetworkNameIsNotAnIDPrefix(t *testing.T) {
 	}
 	attach(t, a, "web")
 	env.mu.Lock()
-	f := *env.facts
+	f := *env.cluster
 	f.Catalog = immutable.Of(map[overlay.NetworkID]overlay.Network{"c1": {ID: "c1", NetworkSpec: overlay.NetworkSpec{Name: "b1", Driver: overlay.DriverOverlay}}})
-	env.facts = &f
+	env.cluster = &f
 	env.mu.Unlock()
 	if err := detach(t.Context(), a, "web", "b1"); overlay.KindOf(err) != overlay.NotFound {
 		t.Errorf("Detach treated a network name as an ID prefix: %v", err)
@@ -33,18 +33,18 @@ func TestNetworkNameIsNotAnIDPrefix(t *testing.T) {
 
 // After leaving a cluster, a node reissues its node-local records under its new identity.
 func TestNewIdentityReissuesLocalRecords(t *testing.T) {
-	env := newWorld()
+	env := newFakeEnv()
 	env.def.Driver = overlay.DriverBridge
 	addLocalNetwork := func() {
 		g, err := env.Grant(t.Context(), "blue", 0, nil, overlay.MAC{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		f := *env.facts
-		f.Own = env.facts.Own + 10
+		f := *env.cluster
+		f.Own = env.cluster.Own + 10
 		f.Networks = immutable.Of(map[overlay.NetworkID]overlay.Network{blue: env.def})
 		f.Leases = map[overlay.NetworkID]map[overlay.NodeID]overlay.Signed{blue: g.Leases}
-		env.facts = &f
+		env.cluster = &f
 	}
 	addLocalNetwork()
 	a, stop := start(t, env)
@@ -88,7 +88,7 @@ func TestNewIdentityReissuesLocalRecords(t *testing.T) {
 
 // A repeated attach with different options fails and names the option.
 func TestRepeatedAttachWithDifferentOptions(t *testing.T) {
-	env := newWorld()
+	env := newFakeEnv()
 	a, _ := start(t, env)
 	first := overlay.AttachRequest{Name: "web", Network: "blue", MAC: overlay.MAC{2, 0, 0, 0, 0, 1}, Aliases: []string{"www"}, GwPriority: 1}
 	if _, err := a.Attach(t.Context(), first); err != nil {
@@ -116,7 +116,7 @@ func TestRepeatedAttachWithDifferentOptions(t *testing.T) {
 }
 
 func TestNoServicesInLocalNetworks(t *testing.T) {
-	env := newWorld()
+	env := newFakeEnv()
 	env.def.Driver = overlay.DriverBridge
 	a, _ := start(t, env)
 	if _, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue", Service: "shop"}); overlay.KindOf(err) != overlay.Invalid {

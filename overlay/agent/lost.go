@@ -18,7 +18,7 @@ const lostEndpointTTL = 10 * time.Minute // how long a lost endpoint's addresses
 // cannot be checked by inode, because the new kernel may have reused the numbers.
 func (st *state) markLostAfterReboot() {
 	for _, e := range st.endpoints {
-		if e.state != overlay.EndpointLost && e.diedInReboot(st.Boot) && e.Leaving == 0 {
+		if e.state != overlay.EndpointLost && e.diedInReboot(st.Boot) && e.DrainDeadline == 0 {
 			st.markLost(e)
 		}
 	}
@@ -77,9 +77,9 @@ func (st *state) markLost(e *endpoint) {
 		e.beginChange()
 	}
 	e.state, e.LostAt = overlay.EndpointLost, time.Now().Unix()
-	e.Health, e.Since = "", 0
+	e.Health, e.HealthSince = "", 0
 	st.health.Stop(e.ID)
-	st.network(e.Network).linger = time.Now().Add(lingerTime)
+	st.network(e.Network).lingerUntil = time.Now().Add(lingerTime)
 	st.replan()
 	s, err := st.sign(e, overlay.Record{Endpoint: e.ID, Workload: e.Workload, Deleted: true})
 	if err != nil {

@@ -19,7 +19,7 @@ func attachIn(t *testing.T, a *Agent, name, netns string) overlay.Endpoint {
 	return r.Endpoint
 }
 
-func (env *world) endpoint(t *testing.T, a *Agent, name string) overlay.Endpoint {
+func (env *fakeEnv) endpoint(t *testing.T, a *Agent, name string) overlay.Endpoint {
 	t.Helper()
 	rows, err := a.Endpoints(t.Context())
 	if err != nil {
@@ -37,8 +37,8 @@ func (env *world) endpoint(t *testing.T, a *Agent, name string) overlay.Endpoint
 // addresses and MAC are kept for the same name; then they are freed.
 func TestLostNamespaces(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
-		env.size = 8
+		env := newFakeEnv()
+		env.grantSize = 8
 		a, stop := start(t, env)
 		defer stop()
 		web, db := attachIn(t, a, "web", "/web"), attachIn(t, a, "db", "/db")
@@ -92,7 +92,7 @@ func record(t *testing.T, s overlay.Signed) (r overlay.Record) {
 }
 
 // plannedLinks returns the names of the links planned for an endpoint.
-func (env *world) plannedLinks(e overlay.Endpoint) (names []string) {
+func (env *fakeEnv) plannedLinks(e overlay.Endpoint) (names []string) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	for _, l := range env.config.Links {
@@ -106,8 +106,8 @@ func (env *world) plannedLinks(e overlay.Endpoint) (names []string) {
 // When the lease is full, the addresses of lost endpoints are reclaimed, oldest first.
 func TestFullLeaseReclaimsLostAddresses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
-		env.size, env.addrLimit = 4, 4
+		env := newFakeEnv()
+		env.grantSize, env.addrLimit = 4, 4
 		a, stop := start(t, env)
 		defer stop()
 		var first []overlay.Endpoint
@@ -134,8 +134,8 @@ func TestFullLeaseReclaimsLostAddresses(t *testing.T) {
 
 // After a reboot, external namespaces are lost even if their paths and inodes are reused.
 func TestReboot(t *testing.T) {
-	env := newWorld()
-	env.size = 8
+	env := newFakeEnv()
+	env.grantSize = 8
 	a, stop := start(t, env)
 	web, managed := attachIn(t, a, "web", "/web"), attach(t, a, "managed")
 	host, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "me", Network: "blue", Host: true})
@@ -165,8 +165,8 @@ func TestReboot(t *testing.T) {
 
 // An attach to an additional network reuses the workload's location, and cannot specify another.
 func TestWorkloadHasOneNamespace(t *testing.T) {
-	env := newWorld()
-	env.size = 8
+	env := newFakeEnv()
+	env.grantSize = 8
 	a, _ := start(t, env)
 	attachIn(t, a, "web", "/web")
 	env.set(func() { env.inodes["/other"] = 9 })
@@ -190,8 +190,8 @@ func TestWorkloadHasOneNamespace(t *testing.T) {
 
 // A name is rejected only if its namespace would be one of heddle's own.
 func TestNamesWithHeddlePrefix(t *testing.T) {
-	env := newWorld()
-	env.size = 8
+	env := newFakeEnv()
+	env.grantSize = 8
 	a, _ := start(t, env)
 	for _, r := range []overlay.AttachRequest{
 		{Name: "heddle-web", Network: "blue"},
@@ -213,8 +213,8 @@ func TestNamesWithHeddlePrefix(t *testing.T) {
 }
 
 func TestAttachHost(t *testing.T) {
-	env := newWorld()
-	env.size = 8
+	env := newFakeEnv()
+	env.grantSize = 8
 	env.links = []string{"lo", "eth0", "heddle0"}
 	a, _ := start(t, env)
 	env.routes = []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}

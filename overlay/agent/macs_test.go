@@ -20,7 +20,7 @@ func claim(node overlay.NodeID, endpoint, ip string, mac overlay.MAC) *overlay.C
 }
 
 // vtepsFor returns the VTEPs of the planned FDB entries for a MAC address.
-func (env *world) vtepsFor(mac overlay.MAC) (to []string) {
+func (env *fakeEnv) vtepsFor(mac overlay.MAC) (to []string) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	for _, f := range env.config.FDB {
@@ -34,8 +34,8 @@ func (env *world) vtepsFor(mac overlay.MAC) (to []string) {
 // A node that claims a MAC address already in use receives none of its frames, and the conflict is
 // reported.
 func TestFirstClaimantKeepsMAC(t *testing.T) {
-	env := newWorld()
-	env.facts.Nodes[other], env.facts.Nodes[third] = overlay.Node{ID: other, Name: "node-b", Number: 2}, overlay.Node{ID: third, Name: "node-c", Number: 1}
+	env := newFakeEnv()
+	env.cluster.Nodes[other], env.cluster.Nodes[third] = overlay.Node{ID: other, Name: "node-b", Number: 2}, overlay.Node{ID: third, Name: "node-c", Number: 1}
 	env.nodes = map[overlay.NodeID]overlay.NodeRecord{third: {Name: "node-c", DataPath4: netip.MustParseAddr("192.0.2.3"), MTU: 1500}}
 	a, _ := start(t, env)
 	local := attach(t, a, "web")
@@ -79,7 +79,7 @@ func TestFirstClaimantKeepsMAC(t *testing.T) {
 }
 
 // routerOf returns the MAC address of a node's router.
-func routerOf(t *testing.T, env *world, id overlay.NodeID) overlay.MAC {
+func routerOf(t *testing.T, env *fakeEnv, id overlay.NodeID) overlay.MAC {
 	t.Helper()
 	for mac, owner := range plan.Routers(env.Nodes()) {
 		if owner == "node "+env.Nodes()[id].Name+" itself" {

@@ -9,7 +9,7 @@ import (
 
 // Another node can take an address in use only from a virtual machine that it names.
 func TestOnlyVMsMigrate(t *testing.T) {
-	a, _ := start(t, newWorld())
+	a, _ := start(t, newFakeEnv())
 	addrs := map[string][]netip.Addr{}
 	for name, tap := range map[string]string{"web": "", "vm1": "tap0"} {
 		r, err := a.Attach(t.Context(), overlay.AttachRequest{Name: name, Network: "blue", Tap: overlay.Tap{Name: tap}})

@@ -28,7 +28,7 @@ func (st *state) updateNames(v plan.View) {
 	in := st.nameInput()
 	for i := range in.Own {
 		e := &in.Own[i]
-		e.Card.MTU = v.Networks[e.Network].MTU
+		e.NIC.MTU = v.Networks[e.Network].MTU
 	}
 	in.Networks = make([]zone.Network, 0, len(v.Networks))
 	for _, n := range v.Networks {
@@ -47,13 +47,13 @@ func (st *state) updateNames(v plan.View) {
 
 // nameInput returns the local endpoints, and the nodes whose endpoints are omitted from DNS.
 func (st *state) nameInput() zone.Input {
-	in := zone.Input{Self: st.Self, Out: map[overlay.NodeID]bool{}}
+	in := zone.Input{Self: st.Self, Excluded: map[overlay.NodeID]bool{}}
 	for id := range st.Peers.Suspended() {
-		in.Out[id] = true
+		in.Excluded[id] = true
 	}
-	for id, n := range st.Facts.Facts().Nodes {
+	for id, n := range st.Facts.State().Nodes {
 		if n.Availability == overlay.Drain {
-			in.Out[id] = true
+			in.Excluded[id] = true
 		}
 	}
 	in.Own = make([]zone.Endpoint, 0, len(st.endpoints))
@@ -70,11 +70,11 @@ func (st *state) nameInput() zone.Input {
 func (e *endpoint) nameEntry() zone.Endpoint {
 	return zone.Endpoint{
 		ID: e.ID, Network: e.Network, Workload: e.Workload, IPs: e.IPs, Aliases: e.Aliases,
-		Namespace: e.Namespace, Make: e.Make, Guest: e.AddressesNotKept, Host: e.Host,
+		Namespace: e.Namespace, ManagedNS: e.ManagedNS, EngineOwned: e.AddressesNotKept, Host: e.Host,
 		Labels: e.Labels, Health: e.Health,
-		Priority: e.Priority, Named: e.state == overlay.EndpointReady &&
+		Priority: e.Priority, Published: e.state == overlay.EndpointReady &&
 			e.Health != overlay.HealthLeaving,
-		Card: zone.NIC{Tap: e.Tap.Name, MAC: e.MAC},
+		NIC: zone.NIC{Tap: e.Tap.Name, MAC: e.MAC},
 	}
 }
 

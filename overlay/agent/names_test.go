@@ -13,7 +13,7 @@ import (
 )
 
 // lookup returns the DNS answer that a workload gets for a name.
-func (env *world) lookup(name string) string {
+func (env *fakeEnv) lookup(name string) string {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	a := env.table.Client(blue, netip.MustParseAddr("10.20.0.2"))
@@ -27,8 +27,8 @@ func (env *world) lookup(name string) string {
 
 // A name resolves when Attach returns, and no longer when Detach returns.
 func TestNamesFollowEndpoints(t *testing.T) {
-	env := newWorld()
-	env.size = 8
+	env := newFakeEnv()
+	env.grantSize = 8
 	a, _ := start(t, env)
 	attach(t, a, "first")
 	if _, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue", Aliases: []string{"www"}}); err != nil {
@@ -50,7 +50,7 @@ func TestNamesFollowEndpoints(t *testing.T) {
 // The DNS sockets are open when Attach returns.
 func TestAttachWaitsForResolver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
+		env := newFakeEnv()
 		env.resolverDelay = 20 * time.Millisecond
 		a, stop := start(t, env)
 		defer stop()
@@ -64,14 +64,14 @@ func TestAttachWaitsForResolver(t *testing.T) {
 
 // A drained node's workloads are omitted from DNS but can still send queries.
 func TestDrainedNodeIsOmittedFromDNS(t *testing.T) {
-	env := newWorld()
+	env := newFakeEnv()
 	a, _ := start(t, env)
 	attach(t, a, "first")
 	env.mu.Lock()
-	f := *env.facts
+	f := *env.cluster
 	f.Revision++
 	f.Nodes = map[overlay.NodeID]overlay.Node{self: {ID: self, Name: "node-a", Availability: overlay.Drain}, other: f.Nodes[other]}
-	env.facts = &f
+	env.cluster = &f
 	env.mu.Unlock()
 	env.clusterCh <- struct{}{}
 	_, err := a.Resolve(t.Context(), overlay.ResolveRequest{Name: "first", Network: "blue"})
@@ -84,7 +84,7 @@ func TestDrainedNodeIsOmittedFromDNS(t *testing.T) {
 }
 
 func TestResolve(t *testing.T) {
-	env := newWorld()
+	env := newFakeEnv()
 	a, _ := start(t, env)
 	attach(t, a, "web")
 	for _, tc := range []struct {
@@ -113,7 +113,10 @@ func TestResolve(t *testing.T) {
 	if err := detach(t.Context(), a, "web", ""); err != nil { // only the lease remains once the linger time is over
 		t.Fatal(err)
 	}
-	if err := a.do(t.Context(), func(st *state) { st.networks[blue].linger = st.networks[blue].linger.Add(-lingerTime); st.replan() }); err != nil {
+	if err := a.do(t.Context(), func(st *state) {
+		st.networks[blue].lingerUntil = st.networks[blue].lingerUntil.Add(-lingerTime)
+		st.replan()
+	}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := a.Resolve(t.Context(), overlay.ResolveRequest{Name: "web", Network: "blue"}); overlay.KindOf(err) != overlay.NotFound {

@@ -48,7 +48,7 @@ type network struct {
 	refillFailed   bool                 // the last refill reached no manager
 	pendingDeletes []overlay.EndpointID // deleted endpoints whose rows may still be on disk
 	services       serviceState
-	linger         time.Time // when its kernel objects may be removed, if it has no endpoints
+	lingerUntil    time.Time // when its kernel objects may be removed, if it has no endpoints
 	created        time.Time // when this entry was created
 	// remoteIPAM is held while addresses are requested from or released to an IPAM plugin.
 	remoteIPAM   sync.Mutex
@@ -109,7 +109,7 @@ func (st *state) updateNetwork(g NetworkLeases) *network {
 // applyClusterState applies the latest cluster state and passes each network's participants to
 // gossip.
 func (st *state) applyClusterState() {
-	f := st.Facts.Facts()
+	f := st.Facts.State()
 	if _, removed := f.Removals[st.Self]; removed && !st.removed {
 		st.removed = true
 		st.Log.Warn("this node was removed from the cluster; tearing down its overlay networks",
@@ -240,7 +240,7 @@ func (st *state) findNetwork(ref string) *network {
 			known = append(known, n)
 		}
 	}
-	n, err := findAmong(st.Facts.Facts(), ref, known)
+	n, err := findAmong(st.Facts.State(), ref, known)
 	if err != nil {
 		return nil
 	}
@@ -277,7 +277,7 @@ func (st *state) refillLease(n *network) {
 // adoptLocalNetworks loads the node-local networks. A node gets a new identity when it leaves a
 // cluster, so records signed under the old one are reissued in a new incarnation.
 func (st *state) adoptLocalNetworks() {
-	f := st.Facts.Facts()
+	f := st.Facts.State()
 	for id, def := range f.Networks.All() {
 		if def.Scope() != overlay.ScopeNode {
 			continue

@@ -15,18 +15,18 @@ import (
 
 // planner holds what the loop carries from one plan to the next.
 type planner struct {
-	planned   planned
+	latest    planVersion
 	builder   plan.Planner
 	table     *zone.Table
 	keys      conflicts.Keys
-	disputes  *conflicts.Report // found in the latest view
+	conflicts *conflicts.Report // found in the latest view
 	listening ports.Listening
 	published servicePorts // the ports that listening covers
 }
 
-// planned is the latest revision of the peers' records that was planned, and its datapath
+// planVersion is the latest revision of the peers' records that was planned, and its datapath
 // generation.
-type planned struct{ gen, revision uint64 }
+type planVersion struct{ gen, revision uint64 }
 
 // replan recomputes the desired kernel state and the DNS table. It returns the datapath generation.
 func (st *state) replan() uint64 {
@@ -36,8 +36,8 @@ func (st *state) replan() uint64 {
 	gen := st.Datapath.Set(st.planner.builder.Build(v))
 	st.replanned.send()
 	st.updateNames(v)
-	if revision > st.planner.planned.revision {
-		st.planner.planned = planned{gen, revision}
+	if revision > st.planner.latest.revision {
+		st.planner.latest = planVersion{gen, revision}
 		st.planChanged.Send()
 	}
 	return gen
@@ -51,8 +51,8 @@ func (a *Agent) confirmApplied(ctx context.Context) {
 			return
 		case <-a.planChanged:
 		}
-		var p planned
-		if a.do(ctx, func(st *state) { p = st.planner.planned }) != nil {
+		var p planVersion
+		if a.do(ctx, func(st *state) { p = st.planner.latest }) != nil {
 			return
 		}
 		// Errors in individual objects are reported to their owners; all other objects exist.
@@ -65,12 +65,12 @@ func (a *Agent) confirmApplied(ctx context.Context) {
 
 // view returns the input for plan.Build.
 func (st *state) view() plan.View {
-	f, before := st.Facts.Facts(), st.planner.disputes
-	st.planner.disputes = conflicts.NewReport(st.Self, f)
+	f, before := st.Facts.State(), st.planner.conflicts
+	st.planner.conflicts = conflicts.NewReport(st.Self, f)
 	v := plan.View{
 		Self: st.Self, DataPathPort: f.Params.DataPathPort, Underlay: st.Underlay,
 		Tunnels:  st.Tunnels.Tunnels(),
-		Nodes:    st.planner.keys.Undisputed(st.planner.disputes, st.Peers.Nodes()),
+		Nodes:    st.planner.keys.Resolve(st.planner.conflicts, st.Peers.Nodes()),
 		Numbers:  make(map[overlay.NodeID]uint32, len(f.Nodes)),
 		Networks: map[overlay.NetworkID]plan.Network{},
 	}
@@ -88,7 +88,7 @@ func (st *state) view() plan.View {
 	}
 	routers, ingress := plan.Routers(v.Nodes), ingressNetworks(f)
 	for id, n := range st.networks {
-		linger := (time.Now().Before(n.linger) || ingress[id] && n.carriesIngress(st.Self)) &&
+		linger := (time.Now().Before(n.lingerUntil) || ingress[id] && n.carriesIngress(st.Self)) &&
 			!st.isTornDown(n)
 		if n.def.ID != "" && (len(local[id]) > 0 || linger) {
 			next := st.planNetwork(n, local[id], v, routers)
@@ -96,7 +96,7 @@ func (st *state) view() plan.View {
 			v.Networks[id] = next
 		}
 	}
-	for node, line := range st.planner.disputes.New(before) {
+	for node, line := range st.planner.conflicts.NewSince(before) {
 		st.Log.Warn("node claims a MAC address or WireGuard key that is already in use",
 			"node", node, "dispute", line)
 	}
@@ -113,7 +113,7 @@ func (st *state) planNetwork(
 		Partial: !n.synced, Unsettled: n.isUnsettled(),
 	}
 	if n.def.Driver == overlay.DriverOverlay {
-		next.Remote = n.macs.Undisputed(st.planner.disputes, n.def, claims, routers)
+		next.Remote = n.macs.Resolve(st.planner.conflicts, n.def, claims, routers)
 	}
 	next.MTU = n.mtu.Update(plan.MTU(next, v), time.Now())
 	next.Services = st.findBackends(n, local, next.Remote)
@@ -152,7 +152,7 @@ func withOwners(participants []overlay.NodeID, claims []*overlay.Claim) []overla
 // already in use, and for each local address that is no longer in this node's lease.
 func (a *Agent) Disputes(ctx context.Context) (lines []string) {
 	_ = a.do(ctx, func(st *state) {
-		lines = append(st.planner.disputes.Lines(), st.unleasedLines()...)
+		lines = append(st.planner.conflicts.Lines(), st.unleasedWarnings()...)
 	})
 	return lines
 }

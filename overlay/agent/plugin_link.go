@@ -155,8 +155,8 @@ func (p *pluginLinks) recreate(ctx context.Context, e *endpoint) error {
 	}
 	defer func() { _ = p.do(context.Background(), func(st *state) { e.endChange() }) }()
 	_ = p.Drivers.Leave(ctx, def, link) // the plugin may not know the endpoint
-	if e.Make != "" {
-		if err := p.Datapath.Wait(ctx, gen, plan.NamespaceOwner(e.Make)); err != nil {
+	if e.ManagedNS != "" {
+		if err := p.Datapath.Wait(ctx, gen, plan.NamespaceOwner(e.ManagedNS)); err != nil {
 			return err
 		}
 	}

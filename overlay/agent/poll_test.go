@@ -13,7 +13,7 @@ import (
 // The host's sockets are inspected only while a service publishes a port, and only for that port.
 func TestHostListenersArePolledOnlyForServices(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
+		env := newFakeEnv()
 		a, stop := start(t, env)
 		defer stop()
 		scansIn := func(d time.Duration) (n int) {

@@ -32,7 +32,7 @@ func tcpPort(addr string, port, target uint16) overlay.Publish {
 }
 
 // hostPorts returns the planned host ports, and whether each accepts new connections.
-func (env *world) hostPorts() (all map[uint16]bool) {
+func (env *fakeEnv) hostPorts() (all map[uint16]bool) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	all = map[uint16]bool{}
@@ -47,8 +47,8 @@ func (env *world) hostPorts() (all map[uint16]bool) {
 }
 
 func TestPublishedPortConflicts(t *testing.T) {
-	env := newWorld()
-	env.size = 8
+	env := newFakeEnv()
+	env.grantSize = 8
 	a, _ := start(t, env)
 	if _, err := attachWith(t, a, "web", tcpPort("", 8080, 80), tcpPort("192.0.2.1", 8443, 443)); err != nil {
 		t.Fatal(err)
@@ -94,7 +94,7 @@ func TestPublishedPortConflicts(t *testing.T) {
 
 // Docker publishes a container's ports in both its IPv4-only and its IPv6-only network.
 func TestPortsInSingleStackNetworks(t *testing.T) {
-	env := newWorld()
+	env := newFakeEnv()
 	env.def.IPv6, env.def.Subnets = false, blueNet.Subnets[:1]
 	a, _ := start(t, env)
 	if _, err := attachWith(t, a, "web", tcpPort("", 8080, 80)); err != nil {
@@ -123,7 +123,7 @@ func TestPortsInSingleStackNetworks(t *testing.T) {
 }
 
 func TestDynamicPorts(t *testing.T) {
-	env := newWorld()
+	env := newFakeEnv()
 	env.listening = []datapath.Port{{Proto: "tcp", Port: 30000}, {Proto: "udp", Port: 30001}}
 	a, stop := start(t, env)
 	got, err := attachWith(t, a, "web", tcpPort("", 0, 80), tcpPort("", 30002, 81), tcpPort("", 0, 82))
@@ -147,7 +147,7 @@ func TestDynamicPorts(t *testing.T) {
 // A wildcard address of a family that the network lacks causes only a warning, because it is often
 // copied from examples.
 func TestPublishOnMissingAddressFamily(t *testing.T) {
-	env := newWorld()
+	env := newFakeEnv()
 	env.def.IPv6, env.def.Subnets = false, blueNet.Subnets[:1]
 	a, _ := start(t, env)
 	ports := []overlay.Publish{tcpPort("0.0.0.0", 8081, 80), tcpPort("::", 8081, 80)}
@@ -166,7 +166,7 @@ func TestPublishOnMissingAddressFamily(t *testing.T) {
 // A port range of any width is one entry. It also matches the individual ports that older versions
 // stored.
 func TestPortRanges(t *testing.T) {
-	env := newWorld()
+	env := newFakeEnv()
 	env.listening = []datapath.Port{{Proto: "udp", Port: 20500}}
 	a, _ := start(t, env)
 	media := overlay.Publish{Port: 30000, Target: 30000, Count: 10000, Proto: "udp"}
@@ -201,7 +201,7 @@ func TestPortRanges(t *testing.T) {
 // client that binds the port briefly does not.
 func TestHostProcessKeepsListeningPort(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
+		env := newFakeEnv()
 		sshd := datapath.Port{Proto: "tcp", Port: 80}
 		env.listening = []datapath.Port{sshd}
 		a, stop := start(t, env)
@@ -248,7 +248,7 @@ func TestHostProcessKeepsListeningPort(t *testing.T) {
 }
 
 func TestInternalNetworkRejectsPublishedPorts(t *testing.T) {
-	env := newWorld()
+	env := newFakeEnv()
 	env.def.Internal = true
 	a, _ := start(t, env)
 	_, err := attachWith(t, a, "web", tcpPort("", 8080, 80))
@@ -260,7 +260,7 @@ func TestInternalNetworkRejectsPublishedPorts(t *testing.T) {
 // A workload with published ports is drained even if it is alone in its network.
 func TestPublishedPortsAreDrained(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
+		env := newFakeEnv()
 		busy := true
 		env.connected = func(string) (bool, error) { return busy, nil }
 		a, stop := start(t, env)
@@ -288,10 +288,10 @@ func TestPublishedPortsAreDrained(t *testing.T) {
 }
 
 // setIngress adds an ingress service to the cluster state, or removes it.
-func (env *world) setIngress(exists bool) {
+func (env *fakeEnv) setIngress(exists bool) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
-	f := *env.facts
+	f := *env.cluster
 	f.Revision += 10
 	f.Networks = immutable.Of(map[overlay.NetworkID]overlay.Network{blue: env.def})
 	f.Services = immutable.Map[overlay.ServiceID, overlay.Service]{}
@@ -304,7 +304,7 @@ func (env *world) setIngress(exists bool) {
 		s, _ := overlay.Sign(overlay.DomainLease, managerKey, env.lease)
 		f.Leases = map[overlay.NetworkID]map[overlay.NodeID]overlay.Signed{blue: {self: s}}
 	}
-	env.facts = &f
+	env.cluster = &f
 	env.clusterCh <- struct{}{}
 }
 
@@ -312,7 +312,7 @@ func (env *world) setIngress(exists bool) {
 // kernel while the service exists.
 func TestNodeEntersIngressNetwork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
+		env := newFakeEnv()
 		env.managersDown = true
 		_, stop := start(t, env)
 		defer stop()
@@ -351,7 +351,7 @@ func TestNodeEntersIngressNetwork(t *testing.T) {
 // Unresponsive participants delay published ports only for settleTime.
 func TestPublishedPortsSettle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
+		env := newFakeEnv()
 		env.syncErr = errors.New("peers are unreachable")
 		_, stop := start(t, env)
 		defer stop()

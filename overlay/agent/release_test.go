@@ -24,13 +24,13 @@ func countAddrs(l overlay.Lease, v4 bool) (n int) {
 	return n
 }
 
-func (env *world) leased() overlay.Lease {
+func (env *fakeEnv) leased() overlay.Lease {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	return env.lease
 }
 
-func (env *world) set(f func()) {
+func (env *fakeEnv) set(f func()) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	f()
@@ -40,8 +40,8 @@ func (env *world) set(f func()) {
 // in use are not.
 func TestLeaseShrinks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
-		env.size, env.addrLimit = 72, 72
+		env := newFakeEnv()
+		env.grantSize, env.addrLimit = 72, 72
 		a, stop := start(t, env)
 		inUse := map[string]netip.Addr{}
 		for i := range 60 {
@@ -94,8 +94,8 @@ func TestLeaseShrinks(t *testing.T) {
 // the release.
 func TestReleasedAddressesAreNotUsed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
-		env.size, env.addrLimit = 6, 6 // .2 to .7
+		env := newFakeEnv()
+		env.grantSize, env.addrLimit = 6, 6 // .2 to .7
 		a, stop := start(t, env)
 		attach(t, a, "a")
 		<-env.publishedCh
@@ -129,8 +129,8 @@ func TestReleasedAddressesAreNotUsed(t *testing.T) {
 }
 
 func TestReleaseSpecificAddresses(t *testing.T) {
-	env := newWorld()
-	env.size, env.addrLimit = 6, 6
+	env := newFakeEnv()
+	env.grantSize, env.addrLimit = 6, 6
 	a, _ := start(t, env)
 	e := attach(t, a, "a")
 	idle := netip.MustParseAddr("10.20.0.5")
@@ -149,8 +149,8 @@ func TestReleaseSpecificAddresses(t *testing.T) {
 
 // If a release cannot be saved, the node keeps the address.
 func TestReleaseOnAFullDisk(t *testing.T) {
-	env := newWorld()
-	env.size, env.addrLimit = 2, 2
+	env := newFakeEnv()
+	env.grantSize, env.addrLimit = 2, 2
 	a, _ := start(t, env)
 	attach(t, a, "a")
 	env.set(func() { env.saveErr = errors.New("no space left on device") })
@@ -166,16 +166,16 @@ func TestReleaseOnAFullDisk(t *testing.T) {
 func TestRemovalIsConfirmedOnlyAfterSync(t *testing.T) {
 	for _, partial := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			env := newWorld()
+			env := newFakeEnv()
 			a, stop := start(t, env)
 			attach(t, a, "web")
 			stop()
 			if partial {
 				env.syncErr = overlay.Errorf(overlay.Unavailable, "no answer")
 			}
-			f := *env.facts
+			f := *env.cluster
 			f.Removals = map[overlay.NodeID]overlay.Signed{other: {}}
-			env.facts = &f
+			env.cluster = &f
 			a, stop = start(t, env)
 			defer stop()
 			time.Sleep(time.Second)
@@ -190,7 +190,7 @@ func TestRemovalIsConfirmedOnlyAfterSync(t *testing.T) {
 func TestFailedFetchIsRetried(t *testing.T) {
 	for _, outage := range []time.Duration{0, 3 * time.Second, time.Minute} {
 		synctest.Test(t, func(t *testing.T) {
-			env := newWorld()
+			env := newFakeEnv()
 			env.syncErr = overlay.Errorf(overlay.Unavailable, "no answer")
 			a, stop := start(t, env)
 			defer stop()

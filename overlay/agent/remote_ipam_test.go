@@ -12,8 +12,8 @@ import (
 // endpoint. A new workload requests an address instead of taking a lost one.
 func TestIPAMPluginLeaseHasNoSpares(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
-		env.size, env.def.IPAM.Driver = 1, "fake-ipam"
+		env := newFakeEnv()
+		env.grantSize, env.def.IPAM.Driver = 1, "fake-ipam"
 		a, _ := start(t, env)
 		expect := func(when string, grants, leased int) {
 			t.Helper()

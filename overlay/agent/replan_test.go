@@ -11,7 +11,7 @@ import (
 
 // BenchmarkReplanAmong10000 measures replanning after one of 10,000 remote endpoints changes.
 func BenchmarkReplanAmong10000(b *testing.B) {
-	env := newWorld()
+	env := newFakeEnv()
 	first := netip.MustParseAddr("10.20.0.9")
 	for i := range 10_000 {
 		env.claims = append(env.claims, claim(other, fmt.Sprintf("%032x", i), first.String(), overlay.MAC{2, 1, byte(i >> 16), byte(i >> 8), byte(i)}))

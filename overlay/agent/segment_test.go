@@ -10,8 +10,8 @@ import (
 )
 
 // newMacvlanEnv returns a world whose network blue is a macvlan on eth0.
-func newMacvlanEnv() *world {
-	env := newWorld()
+func newMacvlanEnv() *fakeEnv {
+	env := newFakeEnv()
 	env.def.Driver, env.def.Options = overlay.DriverMacvlan, map[string]string{"parent": "eth0"}
 	return env
 }
@@ -61,7 +61,7 @@ func TestAddressesAreUniquePerParent(t *testing.T) {
 
 // A workload cannot be attached to two networks with overlapping subnets.
 func TestAttachRejectsOverlappingNetworks(t *testing.T) {
-	env := newWorld()
+	env := newFakeEnv()
 	a, _ := start(t, env)
 	exists := func(subnet string) {
 		t.Helper()

@@ -51,7 +51,7 @@ func (all endpoints) anyReadyIn(id overlay.NetworkID) bool {
 // withoutBackends returns a line for each service that has no active backend.
 func withoutBackends(network string, all []*services.Service) (lines []string) {
 	for _, s := range all {
-		if !slices.ContainsFunc(s.Backends, func(b services.Backend) bool { return b.Used }) {
+		if !slices.ContainsFunc(s.Backends, func(b services.Backend) bool { return b.Active }) {
 			lines = append(lines, fmt.Sprintf(
 				"service %s in network %s has no working backend; run `heddle service ps %[2]s/%[1]s`",
 				s.Name, network))

@@ -71,7 +71,7 @@ func (s *serviceState) vips(found []*services.Service) []*datapath.VIP {
 func (st *state) findBackends(
 	n *network, local []*endpoint, claims []*overlay.Claim,
 ) []*services.Service {
-	if n.services.update(st.Facts.Facts(), n.def.ID); len(n.services.input.Services) == 0 {
+	if n.services.update(st.Facts.State(), n.def.ID); len(n.services.input.Services) == 0 {
 		n.services.current = nil
 		return nil
 	}
@@ -99,11 +99,11 @@ func (st *state) findBackends(
 // The result is immutable, and is reused while it is up to date.
 func (e *endpoint) backendRecord(self overlay.NodeID) *overlay.Record {
 	if r := e.asBackend; r == nil || r.Workload != e.Workload || r.Service != e.Service ||
-		r.Health != e.Health || r.Since != e.Since || !slices.Equal(r.IPs, e.IPs) ||
+		r.Health != e.Health || r.Since != e.HealthSince || !slices.Equal(r.IPs, e.IPs) ||
 		!maps.Equal(r.Labels, e.Labels) {
 		e.asBackend = &overlay.Record{
 			Network: e.Network, Owner: self, Endpoint: e.ID, Workload: e.Workload, Service: e.Service,
-			Health: e.Health, Since: e.Since, IPs: e.IPs, Labels: e.Labels,
+			Health: e.Health, Since: e.HealthSince, IPs: e.IPs, Labels: e.Labels,
 		}
 	}
 	return e.asBackend

@@ -49,9 +49,9 @@ type Row struct {
 	MAC       overlay.MAC        `json:"mac"`
 	IPs       []netip.Addr       `json:"ips"`
 	Namespace datapath.NS        `json:"namespace"`
-	// Make is the name under /run/netns of a namespace that heddle creates and removes.
-	Make   string `json:"make,omitempty"`
-	IfName string `json:"ifname"`
+	// ManagedNS is the name under /run/netns of a namespace that heddle creates and removes.
+	ManagedNS string `json:"make,omitempty"`
+	IfName    string `json:"ifname"`
 	// Link is the host-side name of an interface that a network plugin created.
 	Link string `json:"link,omitempty"`
 	// HostIfName is the interface's name on the host until the runtime moves it into Namespace.
@@ -64,7 +64,7 @@ type Row struct {
 	Labels           map[string]string `json:"labels,omitempty"`
 	Publish          []overlay.Publish `json:"publish,omitempty"` // with the allocated host ports
 	Allow            overlay.Allowance `json:"allow,omitzero"`
-	Taken            []overlay.Taken   `json:"taken,omitempty"`
+	SharedIPs        []overlay.Taken   `json:"taken,omitempty"`
 	PID              int               `json:"pid,omitempty"` // the process whose exit detaches it
 	PIDStartTime     uint64            `json:"started,omitempty"`
 	Host             bool              `json:"host,omitempty"` // Namespace is the host's
@@ -72,12 +72,12 @@ type Row struct {
 	Priority int    `json:"gwPriority,omitempty"`
 	BootID   string `json:"boot,omitempty"` // boot ID at the time of the attach
 	// LostAt is when Namespace was found to be gone, in Unix seconds, or 0.
-	LostAt int64          `json:"lost,omitempty"`
-	Check  overlay.Health `json:"check,omitzero"`   // in addition to the checks of its services
-	Health string         `json:"health,omitempty"` // as last published
-	Since  int64          `json:"since,omitempty"`  // when Health changed, in Unix seconds
-	// Leaving is the end of the grace period in Unix milliseconds, or 0 if it is not draining.
-	Leaving int64 `json:"leaving,omitempty"`
+	LostAt      int64          `json:"lost,omitempty"`
+	Check       overlay.Health `json:"check,omitzero"`   // in addition to the checks of its services
+	Health      string         `json:"health,omitempty"` // as last published
+	HealthSince int64          `json:"since,omitempty"`  // when Health changed, in Unix seconds
+	// DrainDeadline is the end of the grace period in Unix milliseconds, or 0 if it is not draining.
+	DrainDeadline int64 `json:"leaving,omitempty"`
 
 	// Tap is the tap of a virtual machine, whose Namespace is a datapath.VM.
 	Tap overlay.Tap `json:"tap,omitzero"`

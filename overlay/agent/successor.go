@@ -35,7 +35,7 @@ func (l *loop) awaitDeadEndpoints(ctx context.Context, id overlay.NetworkID) err
 			for _, e := range st.endpoints {
 				// An endpoint that was draining holds its name and ports in every network.
 				if e.changing != nil && (e.Network == id && e.state == overlay.EndpointLost ||
-					e.leaving != nil && e.diedInReboot(st.Boot)) {
+					e.drain != nil && e.diedInReboot(st.Boot)) {
 					busy = e.changing
 				}
 			}

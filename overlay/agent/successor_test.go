@@ -36,9 +36,9 @@ func (s delayedStore) Save(c Change) error {
 }
 
 func TestSuccessorAfterReboot(t *testing.T) {
-	predecessors := map[string]func(*testing.T, *world, *Agent){
-		"container": func(t *testing.T, _ *world, a *Agent) { mustAttach(t, a, exclusiveRequest("old")) },
-		"heddle run": func(t *testing.T, _ *world, a *Agent) {
+	predecessors := map[string]func(*testing.T, *fakeEnv, *Agent){
+		"container": func(t *testing.T, _ *fakeEnv, a *Agent) { mustAttach(t, a, exclusiveRequest("old")) },
+		"heddle run": func(t *testing.T, _ *fakeEnv, a *Agent) {
 			r := exclusiveRequest("old")
 			r.Netns, r.Session = "", 4711
 			mustAttach(t, a, r)
@@ -48,7 +48,7 @@ func TestSuccessorAfterReboot(t *testing.T) {
 		for _, name := range []string{"old", "new"} {
 			t.Run(kind+"/"+name, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					env := newWorld()
+					env := newFakeEnv()
 					a, stop := start(t, env)
 					attachPredecessor(t, env, a)
 					stop()
@@ -72,7 +72,7 @@ func TestSuccessorAfterReboot(t *testing.T) {
 // Docker reserves an address before it creates the endpoint.
 func TestReserveAfterReboot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
+		env := newFakeEnv()
 		a, stop := start(t, env)
 		old := mustAttach(t, a, exclusiveRequest("old"))
 		stop()
@@ -87,7 +87,7 @@ func TestReserveAfterReboot(t *testing.T) {
 
 func TestSuccessorBeforeTheLossIsNoticed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
+		env := newFakeEnv()
 		a, stop := start(t, env)
 		defer stop()
 		mustAttach(t, a, exclusiveRequest("old"))
@@ -97,7 +97,7 @@ func TestSuccessorBeforeTheLossIsNoticed(t *testing.T) {
 }
 
 func TestLostEndpointReturnsAfterItsMACWasTaken(t *testing.T) {
-	env := newWorld()
+	env := newFakeEnv()
 	a, stop := start(t, env)
 	old := mustAttach(t, a, overlay.AttachRequest{Name: "old", Network: "blue", Netns: "/old", MAC: overlay.MAC{2, 5: 7}})
 	stop()

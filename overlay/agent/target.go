@@ -15,7 +15,7 @@ import (
 
 // target is the location of a workload and what was found there.
 type target struct {
-	admission.Place
+	admission.Location
 	links        []string        // interfaces in its namespace
 	session      int             // the process whose exit detaches it, or 0
 	sessionStart uint64          // start time of that process
@@ -54,7 +54,7 @@ func (a *Agent) findTarget(ctx context.Context, r overlay.AttachRequest) (t targ
 	case r.Netns != "":
 		t.NS.Path = r.Netns
 	default:
-		t.Make = r.Name
+		t.ManagedNS = r.Name
 		t.NS.Path = datapath.Namespace{Name: r.Name}.NS().Path
 		if isReservedNS(t.NS.Path) {
 			return t, overlay.Errorf(overlay.Invalid,
@@ -71,7 +71,7 @@ func (a *Agent) findTarget(ctx context.Context, r overlay.AttachRequest) (t targ
 	if current != nil && (current.NS != t.NS || current.Host != t.Host) {
 		return t, overlay.Errorf(overlay.Exists,
 			"%s is already attached in %s; detach it first or use another name",
-			r.Name, current.Place)
+			r.Name, current.Location)
 	}
 	return t, err
 }
@@ -82,7 +82,7 @@ func (c *common) inspectTarget(t *target, r overlay.AttachRequest) (err error) {
 		if t.links, err = c.Datapath.LinkNames(datapath.NS{}); err != nil {
 			return err
 		}
-	} else if t.Make == "" && !t.Handover {
+	} else if t.ManagedNS == "" && !t.Handover {
 		if !t.Host {
 			if t.NS.Inode, err = c.Datapath.Inode(t.NS.Path); err != nil {
 				return err

@@ -25,7 +25,7 @@ type peerView struct {
 }
 
 // receive applies all published records.
-func (peer *peerView) receive(env *world) {
+func (peer *peerView) receive(env *fakeEnv) {
 	env.set(func() {
 		for _, s := range env.published {
 			var r overlay.Record
@@ -77,7 +77,7 @@ func logSize(t *testing.T, a *Agent) (n int) {
 }
 
 // discardPublished drains the channel of published records until the test ends.
-func (env *world) discardPublished(t *testing.T) {
+func (env *fakeEnv) discardPublished(t *testing.T) {
 	end := make(chan struct{})
 	var g sync.WaitGroup
 	g.Go(func() {
@@ -96,7 +96,7 @@ func (env *world) discardPublished(t *testing.T) {
 // lose a live endpoint.
 func TestTombstonesAreCompacted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
+		env := newFakeEnv()
 		env.peerCompacts = true
 		env.discardPublished(t)
 		a, stop := start(t, env)
@@ -135,7 +135,7 @@ func TestTombstonesAreCompacted(t *testing.T) {
 // Nothing is compacted while a peer does not support compaction watermarks.
 func TestNoCompactionWithOldPeers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
+		env := newFakeEnv()
 		env.discardPublished(t)
 		a, stop := start(t, env)
 		defer stop()
@@ -156,7 +156,7 @@ func TestNoCompactionWithOldPeers(t *testing.T) {
 func TestCompactionDuringAttach(t *testing.T) {
 	for _, outcome := range []error{nil, errKilled} {
 		synctest.Test(t, func(t *testing.T) {
-			env := newWorld()
+			env := newFakeEnv()
 			env.peerCompacts = true
 			env.discardPublished(t)
 			a, stop := start(t, env)
@@ -196,7 +196,7 @@ func TestCompactionDuringAttach(t *testing.T) {
 // A compaction that cannot be saved is not published, and its versions are skipped.
 func TestTombstonesOnAFullDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := newWorld()
+		env := newFakeEnv()
 		env.peerCompacts = true
 		env.discardPublished(t)
 		a, stop := start(t, env)

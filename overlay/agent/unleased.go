@@ -69,8 +69,8 @@ func (st *state) unleased(n *network) (missing []netip.Addr) {
 	return missing
 }
 
-// unleasedLines returns a line for each workload address that is not in the node's lease.
-func (st *state) unleasedLines() (lines []string) {
+// unleasedWarnings returns a line for each workload address that is not in the node's lease.
+func (st *state) unleasedWarnings() (lines []string) {
 	for _, e := range st.endpoints {
 		n := st.networks[e.Network]
 		for _, ip := range e.IPs {

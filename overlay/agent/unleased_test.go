@@ -13,7 +13,7 @@ import (
 // If the managers lose this node's lease, it requests its workloads' addresses again. Until it has
 // them, it reports the problem and allocates nothing from the old lease.
 func TestLostLeaseIsRequestedAgain(t *testing.T) {
-	env := newWorld()
+	env := newFakeEnv()
 	a, _ := start(t, env)
 	web := attach(t, a, "web")
 	if lines := a.Disputes(t.Context()); len(lines) > 0 {
@@ -21,10 +21,10 @@ func TestLostLeaseIsRequestedAgain(t *testing.T) {
 	}
 	loseLease := func(down bool) {
 		env.set(func() {
-			f := *env.facts
+			f := *env.cluster
 			f.Revision += 1 << 32
 			f.Catalog = immutable.Of(map[overlay.NetworkID]overlay.Network{blue: env.def})
-			env.facts, env.managersDown = &f, down
+			env.cluster, env.managersDown = &f, down
 			env.lease = overlay.Lease{V: 1, Place: place, Network: blue, Node: self, Key: nodeKey.Public().(ed25519.PublicKey)}
 		})
 		_ = a.do(t.Context(), func(st *state) { st.applyClusterState() })

@@ -23,26 +23,26 @@ import (
 
 var update = flag.Bool("update", false, "write testdata/answers.txt")
 
-var card = NICConfig{
+var testNIC = NICConfig{
 	Tap: "tap0", Hostname: "vm1", MAC: datapath.MAC{2, 5: 9}, GatewayMAC: datapath.MAC{2, 5: 1}, MTU: 1450,
 	Search: []string{"heddle.internal", "example.org"},
 	V4:     Family{netip.MustParsePrefix("10.0.0.9/24"), netip.MustParseAddr("10.0.0.1"), true},
 	V6:     Family{netip.MustParsePrefix("fd00::9/64"), netip.MustParseAddr("fd00::1"), true},
 }
 
-// machine builds frames from the guest to the gateway.
-var machine = NICConfig{MAC: card.GatewayMAC, GatewayMAC: card.MAC}
+// guest builds frames from the guest to the gateway.
+var guest = NICConfig{MAC: testNIC.GatewayMAC, GatewayMAC: testNIC.MAC}
 
-func ask4(kind dhcpv4.MessageType, with ...dhcpv4.Modifier) []byte {
-	q, _ := dhcpv4.New(append(with, dhcpv4.WithMessageType(kind), dhcpv4.WithHwAddr(card.MAC[:]), dhcpv4.WithTransactionID([4]byte{7}))...)
-	return machine.datagram(netip.MustParseAddrPort("0.0.0.0:68"), netip.MustParseAddrPort("255.255.255.255:67"), q.ToBytes())
+func request4(kind dhcpv4.MessageType, mods ...dhcpv4.Modifier) []byte {
+	q, _ := dhcpv4.New(append(mods, dhcpv4.WithMessageType(kind), dhcpv4.WithHwAddr(testNIC.MAC[:]), dhcpv4.WithTransactionID([4]byte{7}))...)
+	return guest.datagram(netip.MustParseAddrPort("0.0.0.0:68"), netip.MustParseAddrPort("255.255.255.255:67"), q.ToBytes())
 }
 
-func ask6(kind dhcpv6.MessageType, addr string, with ...dhcpv6.Modifier) []byte {
-	q, _ := dhcpv6.NewMessage(append(with, dhcpv6.WithIANA(dhcpv6.OptIAAddress{IPv6Addr: net.ParseIP(addr)}),
-		dhcpv6.WithClientID(&dhcpv6.DUIDLL{HWType: 1, LinkLayerAddr: card.MAC[:]}))...)
+func request6(kind dhcpv6.MessageType, addr string, mods ...dhcpv6.Modifier) []byte {
+	q, _ := dhcpv6.NewMessage(append(mods, dhcpv6.WithIANA(dhcpv6.OptIAAddress{IPv6Addr: net.ParseIP(addr)}),
+		dhcpv6.WithClientID(&dhcpv6.DUIDLL{HWType: 1, LinkLayerAddr: testNIC.MAC[:]}))...)
 	q.MessageType, q.TransactionID = kind, [3]byte{7}
-	return machine.datagram(netip.MustParseAddrPort("[fe80::9]:546"), netip.MustParseAddrPort("[ff02::1:2]:547"), q.ToBytes())
+	return guest.datagram(netip.MustParseAddrPort("[fe80::9]:546"), netip.MustParseAddrPort("[ff02::1:2]:547"), q.ToBytes())
 }
 
 func toServer(mac datapath.MAC) dhcpv6.Modifier {
@@ -53,29 +53,29 @@ var requests = []struct {
 	name  string
 	frame []byte
 }{
-	{"discover", ask4(dhcpv4.MessageTypeDiscover)},
-	{"renew", ask4(dhcpv4.MessageTypeRequest, dhcpv4.WithClientIP(net.IP{10, 0, 0, 9}))},
-	{"request of another's address", ask4(dhcpv4.MessageTypeRequest, dhcpv4.WithOption(dhcpv4.OptRequestedIPAddress(net.IP{10, 0, 0, 8})))},
-	{"inform", ask4(dhcpv4.MessageTypeInform)},
-	{"release", ask4(dhcpv4.MessageTypeRelease)},
-	{"solicit", ask6(dhcpv6.MessageTypeSolicit, "::")},
-	{"rapid solicit", ask6(dhcpv6.MessageTypeSolicit, "::", dhcpv6.WithRapidCommit)},
-	{"renew of another's address", ask6(dhcpv6.MessageTypeRenew, "fd00::8", toServer(card.GatewayMAC))},
-	{"confirm", ask6(dhcpv6.MessageTypeConfirm, "fd00::9")},
-	{"confirm of another's address", ask6(dhcpv6.MessageTypeConfirm, "fd00::8")},
-	{"solicit with a prefix", ask6(dhcpv6.MessageTypeSolicit, "::", dhcpv6.WithIAPD([4]byte{3: 1}))},
-	{"solicit with a server identifier", ask6(dhcpv6.MessageTypeSolicit, "::", toServer(card.GatewayMAC))},
-	{"request without a server identifier", ask6(dhcpv6.MessageTypeRequest, "fd00::9")},
-	{"request to another server", ask6(dhcpv6.MessageTypeRequest, "fd00::9", toServer(datapath.MAC{2, 5: 2}))},
-	{"information request with an address", ask6(dhcpv6.MessageTypeInformationRequest, "fd00::9")},
-	{"a server's advertise", ask6(dhcpv6.MessageTypeAdvertise, "::")},
-	{"router solicitation", machine.frame(card.MAC.LinkLocal(), netip.IPv6LinkLocalAllRouters(), unix.IPPROTO_ICMPV6, 2, []byte{routerSolicitation, 7: 0})},
+	{"discover", request4(dhcpv4.MessageTypeDiscover)},
+	{"renew", request4(dhcpv4.MessageTypeRequest, dhcpv4.WithClientIP(net.IP{10, 0, 0, 9}))},
+	{"request of another's address", request4(dhcpv4.MessageTypeRequest, dhcpv4.WithOption(dhcpv4.OptRequestedIPAddress(net.IP{10, 0, 0, 8})))},
+	{"inform", request4(dhcpv4.MessageTypeInform)},
+	{"release", request4(dhcpv4.MessageTypeRelease)},
+	{"solicit", request6(dhcpv6.MessageTypeSolicit, "::")},
+	{"rapid solicit", request6(dhcpv6.MessageTypeSolicit, "::", dhcpv6.WithRapidCommit)},
+	{"renew of another's address", request6(dhcpv6.MessageTypeRenew, "fd00::8", toServer(testNIC.GatewayMAC))},
+	{"confirm", request6(dhcpv6.MessageTypeConfirm, "fd00::9")},
+	{"confirm of another's address", request6(dhcpv6.MessageTypeConfirm, "fd00::8")},
+	{"solicit with a prefix", request6(dhcpv6.MessageTypeSolicit, "::", dhcpv6.WithIAPD([4]byte{3: 1}))},
+	{"solicit with a server identifier", request6(dhcpv6.MessageTypeSolicit, "::", toServer(testNIC.GatewayMAC))},
+	{"request without a server identifier", request6(dhcpv6.MessageTypeRequest, "fd00::9")},
+	{"request to another server", request6(dhcpv6.MessageTypeRequest, "fd00::9", toServer(datapath.MAC{2, 5: 2}))},
+	{"information request with an address", request6(dhcpv6.MessageTypeInformationRequest, "fd00::9")},
+	{"a server's advertise", request6(dhcpv6.MessageTypeAdvertise, "::")},
+	{"router solicitation", guest.frame(testNIC.MAC.LinkLocal(), netip.IPv6LinkLocalAllRouters(), unix.IPPROTO_ICMPV6, 2, []byte{routerSolicitation, 7: 0})},
 }
 
 func TestAnswers(t *testing.T) {
 	var got strings.Builder
 	for _, q := range requests {
-		frame := card.answer(q.frame)
+		frame := testNIC.answer(q.frame)
 		text := hex.Dump(frame)
 		p, _ := parse(frame)
 		if r, err := dhcpv4.FromBytes(p.body); err == nil && p.port == clientPort4 {
@@ -85,10 +85,10 @@ func TestAnswers(t *testing.T) {
 		}
 		fmt.Fprintf(&got, "# %s\n%s\n", q.name, text)
 
-		other, bare := card, card
+		other, noAddress := testNIC, testNIC
 		other.MAC[5]++
-		bare.V4, bare.V6 = Family{}, Family{}
-		if other.answer(q.frame) != nil || bare.answer(q.frame) != nil {
+		noAddress.V4, noAddress.V6 = Family{}, Family{}
+		if other.answer(q.frame) != nil || noAddress.answer(q.frame) != nil {
 			t.Errorf("%s was answered for another MAC, or for a NIC without an address", q.name)
 		}
 	}
@@ -110,7 +110,7 @@ func FuzzAnswer(f *testing.F) {
 		f.Add(q.frame)
 	}
 	f.Fuzz(func(t *testing.T, frame []byte) {
-		switch p, _ := parse(card.answer(frame[:min(len(frame), maxFrame)])); p.port {
+		switch p, _ := parse(testNIC.answer(frame[:min(len(frame), maxFrame)])); p.port {
 		case clientPort4:
 			r, err := dhcpv4.FromBytes(p.body)
 			if err != nil || !r.YourIPAddr.IsUnspecified() && r.YourIPAddr.String() != "10.0.0.9" {
@@ -132,10 +132,10 @@ func FuzzAnswer(f *testing.F) {
 	})
 }
 
-// oneTap implements Taps with a fixed socket.
-type oneTap struct{ *os.File }
+// fakeTaps implements Taps with a fixed socket.
+type fakeTaps struct{ *os.File }
 
-func (o oneTap) ListenAtTap(string, datapath.Owner, []unix.SockFilter) (*os.File, error) {
+func (o fakeTaps) ListenAtTap(string, datapath.Owner, []unix.SockFilter) (*os.File, error) {
 	return o.File, nil
 }
 
@@ -144,23 +144,23 @@ func TestRepliesAreRateLimited(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, vm := NewServer(oneTap{os.NewFile(uintptr(fds[0]), "tap")}), os.NewFile(uintptr(fds[1]), "machine")
+	s, vm := NewServer(fakeTaps{os.NewFile(uintptr(fds[0]), "tap")}), os.NewFile(uintptr(fds[1]), "machine")
 	defer vm.Close()
 	defer s.Close()
-	c := card
+	c := testNIC
 	c.V6 = Family{} // disables unsolicited router advertisements
 	if err := s.Reconcile(map[datapath.Owner]*NICConfig{"e": &c}); err != nil {
 		t.Fatal(err)
 	}
-	begun := time.Now()
-	_ = vm.SetDeadline(begun.Add(time.Minute))
+	start := time.Now()
+	_ = vm.SetDeadline(start.Add(time.Minute))
 	for range 21 {
 		_, _ = vm.Write(requests[0].frame)
 		if _, err := vm.Read(make([]byte, maxFrame)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if took := time.Since(begun); took < 100*time.Millisecond {
+	if took := time.Since(start); took < 100*time.Millisecond {
 		t.Errorf("21 requests were answered in %s, want at most 200 per second", took)
 	}
 }

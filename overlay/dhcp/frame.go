@@ -76,8 +76,8 @@ func parse(frame []byte) (p packet, ok bool) {
 	return p, true
 }
 
-// be concatenates integers and bytes in network byte order.
-func be(parts ...any) (b []byte) {
+// bigEndian concatenates integers and bytes in network byte order.
+func bigEndian(parts ...any) (b []byte) {
 	for _, p := range parts {
 		b, _ = binary.Append(b, binary.BigEndian, p)
 	}
@@ -87,20 +87,20 @@ func be(parts ...any) (b []byte) {
 // datagram returns a UDP frame from the gateway to the NIC.
 func (c *NICConfig) datagram(from, to netip.AddrPort, body []byte) []byte {
 	return c.frame(from.Addr(), to.Addr(), unix.IPPROTO_UDP, 6,
-		be(from.Port(), to.Port(), uint16(udpSize+len(body)), uint16(0), body))
+		bigEndian(from.Port(), to.Port(), uint16(udpSize+len(body)), uint16(0), body))
 }
 
 // frame returns an IP frame from the gateway to the NIC. It writes the transport checksum into body
 // at offset checksumAt.
 func (c *NICConfig) frame(from, to netip.Addr, proto byte, checksumAt int, body []byte) []byte {
 	addrs, size := slices.Concat(from.AsSlice(), to.AsSlice()), uint16(len(body))
-	sum := arp.Checksum(be(addrs, uint16(proto), size, body, make([]byte, size%2)))
+	sum := arp.Checksum(bigEndian(addrs, uint16(proto), size, body, make([]byte, size%2)))
 	binary.BigEndian.PutUint16(body[checksumAt:], cmp.Or(sum, 0xffff))
 	if from.Is6() {
-		return be(c.MAC, c.GatewayMAC, uint16(unix.ETH_P_IPV6), uint32(6<<28), size,
+		return bigEndian(c.MAC, c.GatewayMAC, uint16(unix.ETH_P_IPV6), uint32(6<<28), size,
 			[]byte{proto, hopLimit}, addrs, body)
 	}
-	header := be(uint16(0x4500), ipv4Size+size, uint32(0), []byte{hopLimit, proto, 0, 0}, addrs)
+	header := bigEndian(uint16(0x4500), ipv4Size+size, uint32(0), []byte{hopLimit, proto, 0, 0}, addrs)
 	binary.BigEndian.PutUint16(header[10:], arp.Checksum(header))
-	return be(c.MAC, c.GatewayMAC, uint16(unix.ETH_P_IP), header, body)
+	return bigEndian(c.MAC, c.GatewayMAC, uint16(unix.ETH_P_IP), header, body)
 }

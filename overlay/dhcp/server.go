@@ -37,7 +37,7 @@ type Server struct {
 // port is the socket on one tap.
 type port struct {
 	socket     *os.File
-	card       atomic.Pointer[NICConfig]
+	nic        atomic.Pointer[NICConfig]
 	ended      atomic.Bool
 	advertised time.Time
 }
@@ -47,14 +47,14 @@ func NewServer(t Taps) *Server { return &Server{taps: t, ports: map[datapath.Own
 
 // Reconcile sets the NICs to serve, by endpoint. Call it periodically: it also reopens the sockets
 // of recreated taps and repeats router advertisements.
-func (s *Server) Reconcile(cards map[datapath.Owner]*NICConfig) (errs error) {
+func (s *Server) Reconcile(nics map[datapath.Owner]*NICConfig) (errs error) {
 	for owner, p := range s.ports {
-		if cards[owner] == nil || p.ended.Load() {
+		if nics[owner] == nil || p.ended.Load() {
 			_ = p.socket.SetReadDeadline(time.Unix(1, 0)) // serve closes the socket, which is slow
 			delete(s.ports, owner)
 		}
 	}
-	for owner, c := range cards {
+	for owner, c := range nics {
 		if p := s.ports[owner]; p != nil {
 			p.set(c)
 		} else if err := s.listen(owner, c); !errors.Is(err, os.ErrNotExist) {
@@ -85,7 +85,7 @@ func (s *Server) listen(owner datapath.Owner, c *NICConfig) error {
 // set updates the port's configuration, and sends a router advertisement if it has changed or one
 // is due.
 func (p *port) set(c *NICConfig) {
-	changed := !reflect.DeepEqual(p.card.Swap(c), c)
+	changed := !reflect.DeepEqual(p.nic.Swap(c), c)
 	if c.V6.Address.IsValid() && (changed || time.Since(p.advertised) >= renewTime) {
 		p.advertised = time.Now()
 		p.send(c.advertisement())
@@ -100,11 +100,11 @@ func (p *port) serve() {
 		if err != nil {
 			return
 		}
-		begun := time.Now()
-		if reply := p.card.Load().answer(b[:n]); reply != nil {
+		start := time.Now()
+		if reply := p.nic.Load().answer(b[:n]); reply != nil {
 			p.send(reply)
 		}
-		time.Sleep(min(max(minPause, pauseFactor*time.Since(begun)), time.Second))
+		time.Sleep(min(max(minPause, pauseFactor*time.Since(start)), time.Second))
 	}
 }
 

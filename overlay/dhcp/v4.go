@@ -39,11 +39,11 @@ func (c *NICConfig) replyType4(q *dhcpv4.DHCPv4) dhcpv4.MessageType {
 	case dhcpv4.MessageTypeInform:
 		return dhcpv4.MessageTypeAck
 	case dhcpv4.MessageTypeRequest:
-		asked := q.RequestedIPAddress()
-		if asked == nil {
-			asked = q.ClientIPAddr
+		requested := q.RequestedIPAddress()
+		if requested == nil {
+			requested = q.ClientIPAddr
 		}
-		if asked.Equal(c.V4.Address.Addr().AsSlice()) {
+		if requested.Equal(c.V4.Address.Addr().AsSlice()) {
 			return dhcpv4.MessageTypeAck
 		}
 		return dhcpv4.MessageTypeNak
@@ -55,7 +55,7 @@ func (c *NICConfig) replyType4(q *dhcpv4.DHCPv4) dhcpv4.MessageType {
 func (c *NICConfig) fill4(r, q *dhcpv4.DHCPv4) {
 	r.ClientIPAddr = q.ClientIPAddr
 	r.UpdateOption(dhcpv4.OptSubnetMask(net.CIDRMask(c.V4.Address.Bits(), 32)))
-	r.UpdateOption(dhcpv4.OptGeneric(dhcpv4.OptionInterfaceMTU, be(uint16(c.MTU))))
+	r.UpdateOption(dhcpv4.OptGeneric(dhcpv4.OptionInterfaceMTU, bigEndian(uint16(c.MTU))))
 	r.UpdateOption(dhcpv4.OptHostName(c.Hostname))
 	r.UpdateOption(dhcpv4.OptDNS(c.V4.Gateway.AsSlice()))
 	r.UpdateOption(dhcpv4.OptDomainName(c.Search[0]))

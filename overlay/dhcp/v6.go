@@ -25,7 +25,7 @@ func (c *NICConfig) answer6(from netip.Addr, message []byte) []byte {
 		r.AddOption(id)
 	}
 	r.AddOption(dhcpv6.OptServerID(server))
-	switch asked := q.Options.OneIANA(); q.MessageType {
+	switch requested := q.Options.OneIANA(); q.MessageType {
 	case dhcpv6.MessageTypeSolicit:
 		if q.GetOneOption(dhcpv6.OptionRapidCommit) != nil {
 			dhcpv6.WithRapidCommit(r)
@@ -33,16 +33,16 @@ func (c *NICConfig) answer6(from netip.Addr, message []byte) []byte {
 			r.MessageType = dhcpv6.MessageTypeAdvertise
 			dhcpv6.WithPreference(math.MaxUint8)(r) // the client need not wait for other servers
 		}
-		c.fill6(r, asked)
+		c.fill6(r, requested)
 		refusePrefixes(r, q)
 	case dhcpv6.MessageTypeRequest, dhcpv6.MessageTypeRenew, dhcpv6.MessageTypeRebind:
-		c.fill6(r, asked)
+		c.fill6(r, requested)
 		refusePrefixes(r, q)
 	case dhcpv6.MessageTypeInformationRequest:
 		c.fill6(r, nil)
 	case dhcpv6.MessageTypeConfirm:
 		status := &dhcpv6.OptStatusCode{StatusCode: iana.StatusSuccess}
-		if asked != nil && len(c.withdrawn(asked)) > 0 {
+		if requested != nil && len(c.withdrawn(requested)) > 0 {
 			status.StatusCode = iana.StatusNotOnLink
 		}
 		r.AddOption(status)
@@ -57,47 +57,47 @@ func (c *NICConfig) answer6(from netip.Addr, message []byte) []byte {
 
 // hasValidIdentifiers reports whether a server may answer the message (RFC 8415, section 16).
 func hasValidIdentifiers(q *dhcpv6.Message, server dhcpv6.DUID) bool {
-	hasClient, addressee := q.Options.ClientID() != nil, q.Options.ServerID()
+	hasClient, serverID := q.Options.ClientID() != nil, q.Options.ServerID()
 	switch q.MessageType {
 	case dhcpv6.MessageTypeSolicit, dhcpv6.MessageTypeConfirm, dhcpv6.MessageTypeRebind:
-		return hasClient && addressee == nil
+		return hasClient && serverID == nil
 	case dhcpv6.MessageTypeInformationRequest:
-		return (addressee == nil || server.Equal(addressee)) && q.Options.OneIANA() == nil &&
+		return (serverID == nil || server.Equal(serverID)) && q.Options.OneIANA() == nil &&
 			q.Options.OneIATA() == nil && q.Options.OneIAPD() == nil
 	}
-	return hasClient && server.Equal(addressee)
+	return hasClient && server.Equal(serverID)
 }
 
 // refusePrefixes answers requests for prefix delegation with NoPrefixAvail (RFC 8415, section
 // 18.3.9), so that a client does not keep waiting for one.
 func refusePrefixes(r, q *dhcpv6.Message) {
-	const most = 8 // keeps the reply within the minimum MTU
+	const maxPrefixes = 8 // keeps the reply within the minimum MTU
 	requests := q.Options.IAPD()
-	for _, asked := range requests[:min(len(requests), most)] {
-		refusal := &dhcpv6.OptIAPD{IaId: asked.IaId}
+	for _, requested := range requests[:min(len(requests), maxPrefixes)] {
+		refusal := &dhcpv6.OptIAPD{IaId: requested.IaId}
 		refusal.Options.Add(&dhcpv6.OptStatusCode{StatusCode: iana.StatusNoPrefixAvail})
 		r.AddOption(refusal)
 	}
 }
 
 // fill6 adds the NIC's settings to a reply, and its address if the client requested one.
-func (c *NICConfig) fill6(r *dhcpv6.Message, asked *dhcpv6.OptIANA) {
+func (c *NICConfig) fill6(r *dhcpv6.Message, requested *dhcpv6.OptIANA) {
 	dhcpv6.WithDNS(c.V6.Gateway.AsSlice())(r)
 	dhcpv6.WithDomainSearchList(c.Search...)(r)
-	if asked == nil {
+	if requested == nil {
 		return
 	}
-	given := &dhcpv6.OptIANA{IaId: asked.IaId, T1: renewTime, T2: rebindTime}
-	given.Options.Options = append(dhcpv6.Options{&dhcpv6.OptIAAddress{
+	lease := &dhcpv6.OptIANA{IaId: requested.IaId, T1: renewTime, T2: rebindTime}
+	lease.Options.Options = append(dhcpv6.Options{&dhcpv6.OptIAAddress{
 		IPv6Addr: c.V6.Address.Addr().AsSlice(), PreferredLifetime: leaseTime,
 		ValidLifetime: leaseTime,
-	}}, c.withdrawn(asked)...)
-	r.AddOption(given)
+	}}, c.withdrawn(requested)...)
+	r.AddOption(lease)
 }
 
 // withdrawn returns the requested addresses that are not the NIC's own, with zero lifetimes.
-func (c *NICConfig) withdrawn(asked *dhcpv6.OptIANA) (all dhcpv6.Options) {
-	for _, a := range asked.Options.Addresses() {
+func (c *NICConfig) withdrawn(requested *dhcpv6.OptIANA) (all dhcpv6.Options) {
+	for _, a := range requested.Options.Addresses() {
 		if !a.IPv6Addr.Equal(c.V6.Address.Addr().AsSlice()) && !a.IPv6Addr.IsUnspecified() {
 			all.Add(&dhcpv6.OptIAAddress{IPv6Addr: a.IPv6Addr})
 		}
@@ -117,7 +117,7 @@ func (c *NICConfig) advertisement() []byte {
 		routerSeconds = math.MaxUint16 // RFC 8319
 	}
 	seconds, subnet := uint32(leaseTime.Seconds()), c.V6.Address.Masked()
-	body := be([]byte{routerAdvertisement, 0, 0, 0, 0, managed | other}, routerSeconds, uint64(0),
+	body := bigEndian([]byte{routerAdvertisement, 0, 0, 0, 0, managed | other}, routerSeconds, uint64(0),
 		option(linkAddress, c.GatewayMAC),
 		option(mtu, uint16(0), uint32(c.MTU)),
 		option(prefix, []byte{byte(subnet.Bits()), onLink}, seconds, seconds, uint32(0),
@@ -130,7 +130,7 @@ func (c *NICConfig) advertisement() []byte {
 
 // option encodes a neighbor discovery option, padded to a multiple of 8 bytes.
 func option(kind byte, parts ...any) []byte {
-	value := be(parts...)
+	value := bigEndian(parts...)
 	b := make([]byte, (2+len(value)+7)&^7)
 	b[0], b[1] = kind, byte(len(b)/8)
 	copy(b[2:], value)

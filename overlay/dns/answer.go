@@ -24,13 +24,13 @@ const (
 	maxTCP     = 1<<16 - 1
 )
 
-// outcome says what to do with a query.
+// outcome is the action to take for a query.
 type outcome int
 
 const (
 	drop    outcome = iota // not a query; ignore it
 	replied                // send the local reply
-	forward                // ask the upstream
+	forward                // forward it to the upstream
 )
 
 // query is a parsed DNS query.
@@ -42,7 +42,7 @@ type query struct {
 
 // answer returns the reply to a client's query, or the outcome if there is no local reply. Without
 // EDNS, a UDP reply is limited to 512 bytes (RFC 1035).
-func answer(a *zone.Client, raw []byte, udp bool) (reply []byte, q *query, what outcome) {
+func answer(client *zone.Client, raw []byte, udp bool) (reply []byte, q *query, action outcome) {
 	if len(raw) < headerSize || raw[2]&0x80 != 0 {
 		return nil, nil, drop
 	}
@@ -58,9 +58,9 @@ func answer(a *zone.Client, raw []byte, udp bool) (reply []byte, q *query, what 
 	if opt := q.IsEdns0(); opt != nil && udp {
 		q.size = min(max(int(opt.UDPSize()), msg.MinMsgSize), udpSize)
 	}
-	r, what := q.resolve(a)
-	if what != replied {
-		return nil, q, what
+	r, action := q.resolve(client)
+	if action != replied {
+		return nil, q, action
 	}
 	return q.pack(r), q, replied
 }
@@ -113,7 +113,7 @@ func (q *query) pack(r *msg.Msg) []byte {
 }
 
 // resolve builds the reply to a well-formed query.
-func (q *query) resolve(a *zone.Client) (*msg.Msg, outcome) {
+func (q *query) resolve(client *zone.Client) (*msg.Msg, outcome) {
 	r := q.reply()
 	r.Rcode = msg.RcodeRefused
 	if q.Opcode != msg.OpcodeQuery {
@@ -124,49 +124,49 @@ func (q *query) resolve(a *zone.Client) (*msg.Msg, outcome) {
 		r.Rcode = msg.RcodeBadVers
 		return r, replied
 	}
-	asked := q.Question[0]
-	if asked.Qclass != msg.ClassINET && asked.Qclass != msg.ClassANY ||
-		asked.Qtype == msg.TypeAXFR || asked.Qtype == msg.TypeIXFR {
+	question := q.Question[0]
+	if question.Qclass != msg.ClassINET && question.Qclass != msg.ClassANY ||
+		question.Qtype == msg.TypeAXFR || question.Qtype == msg.TypeIXFR {
 		return r, replied
 	}
-	name := strings.TrimSuffix(strings.ToLower(asked.Name), ".")
-	short, below := zone.TrimDomain(name)
+	name := strings.TrimSuffix(strings.ToLower(question.Name), ".")
+	short, inDomain := zone.TrimDomain(name)
 	r.Rcode, r.Authoritative = msg.RcodeSuccess, true
-	ours := q.fill(r, a, short)
+	local := q.fill(r, client, short)
 	switch {
-	case ours, short == "" && below:
-	case a.Partial() && (below || mayBeOurs(a, name)):
+	case local, short == "" && inDomain:
+	case client.Partial() && (inDomain || mayBeOurs(client, name)):
 		// The name may exist in a record that has not arrived yet.
 		r.Rcode, r.Authoritative = msg.RcodeServerFailure, false
 		return r, replied
-	case !below && a.Host: // the host has its own resolvers, and may be one itself
+	case !inDomain && client.Host: // the host has its own resolvers, and may be one itself
 		r.Rcode, r.Authoritative = msg.RcodeRefused, false
 		return r, replied
-	case !below && (a.Backed || !a.Internal()):
-		q.parent = hasDescendants(a, short)
+	case !inDomain && (client.HasFallback || !client.Internal()):
+		q.parent = hasDescendants(client, short)
 		return nil, forward
-	case hasDescendants(a, short): // an empty non-terminal
+	case hasDescendants(client, short): // an empty non-terminal
 	default: // also for workloads without egress: REFUSED makes some resolvers wait and retry
 		r.Rcode = msg.RcodeNameError
 	}
-	if len(r.Answer) == 0 && below {
+	if len(r.Answer) == 0 && inDomain {
 		r.Ns = append(r.Ns, authority())
 	}
 	return r, replied
 }
 
 // hasDescendants reports whether any forward or reverse name of heddle's is below name.
-func hasDescendants(a *zone.Client, name string) bool {
-	p, is := parseReversePrefix(name)
-	return is && a.Overlaps(p) || a.HasDescendants(name)
+func hasDescendants(client *zone.Client, name string) bool {
+	p, ok := parseReversePrefix(name)
+	return ok && client.Overlaps(p) || client.HasDescendants(name)
 }
 
 // mayBeOurs reports whether a name outside heddle's domain could be a workload or service name.
-func mayBeOurs(a *zone.Client, name string) bool {
+func mayBeOurs(client *zone.Client, name string) bool {
 	if !strings.Contains(name, ".") {
 		return true
 	}
-	for _, z := range a.Zones() {
+	for _, z := range client.Zones() {
 		if strings.HasSuffix(name, "."+strings.ToLower(z.Name)) {
 			return true
 		}
@@ -188,29 +188,29 @@ func rrHeader(name string, kind uint16, ttl uint32) msg.RR_Header {
 
 // fill adds the records for name to r, and reports whether the name is known. The name is in lower
 // case, without heddle's domain.
-func (q *query) fill(r *msg.Msg, a *zone.Client, name string) (known bool) {
-	asked := q.Question[0]
+func (q *query) fill(r *msg.Msg, client *zone.Client, name string) (known bool) {
+	question := q.Question[0]
 	if ip, ok := parseReverse(name); ok {
-		all, ours := a.Names(ip)
+		all, local := client.Names(ip)
 		for _, n := range all {
-			if asked.Qtype == msg.TypePTR || asked.Qtype == msg.TypeANY {
+			if question.Qtype == msg.TypePTR || question.Qtype == msg.TypeANY {
 				r.Answer = append(r.Answer,
-					&msg.PTR{Hdr: rrHeader(asked.Name, msg.TypePTR, ttl), Ptr: n + "."})
+					&msg.PTR{Hdr: rrHeader(question.Name, msg.TypePTR, ttl), Ptr: n + "."})
 			}
 		}
-		if ours && len(all) == 0 {
+		if local && len(all) == 0 {
 			r.Rcode = msg.RcodeNameError
-			if a.Partial() {
+			if client.Partial() {
 				r.Rcode = msg.RcodeServerFailure
 			}
 		}
-		return ours
+		return local
 	}
 	if port, proto, service, ok := parseSRVName(name); ok {
-		return q.fillPorts(r, a, port, proto, service)
+		return q.fillPorts(r, client, port, proto, service)
 	}
-	ips, known := a.Addrs(name)
-	r.Answer = appendAddrs(r.Answer, asked.Name, asked.Qtype, ips)
+	ips, known := client.Addrs(name)
+	r.Answer = appendAddrs(r.Answer, question.Name, question.Qtype, ips)
 	return known
 }
 
@@ -234,9 +234,9 @@ func shuffle(all []msg.RR) {
 }
 
 // fillPorts adds the SRV records for a service's named port to r, with the targets' addresses.
-func (q *query) fillPorts(r *msg.Msg, a *zone.Client, port, proto, service string) (known bool) {
-	ports, is := a.Ports(port, proto, service)
-	if !is || len(ports) == 0 {
+func (q *query) fillPorts(r *msg.Msg, client *zone.Client, port, proto, service string) (known bool) {
+	ports, ok := client.Ports(port, proto, service)
+	if !ok || len(ports) == 0 {
 		return false
 	}
 	if kind := q.Question[0].Qtype; kind != msg.TypeSRV && kind != msg.TypeANY {
@@ -262,6 +262,6 @@ func parseSRVName(name string) (port, proto, service string, ok bool) {
 	}
 	port, rest, _ := strings.Cut(name[1:], ".")
 	proto, service, ok = strings.Cut(rest, ".")
-	proto, under := strings.CutPrefix(proto, "_")
-	return port, proto, service, ok && under
+	proto, hasUnderscore := strings.CutPrefix(proto, "_")
+	return port, proto, service, ok && hasUnderscore
 }

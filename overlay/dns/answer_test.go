@@ -15,7 +15,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
-const blue, walled = overlay.NetworkID("b0"), overlay.NetworkID("c0")
+const blue, private = overlay.NetworkID("b0"), overlay.NetworkID("c0")
 
 func ips(all ...string) (out []netip.Addr) {
 	for _, s := range all {
@@ -31,27 +31,27 @@ func networkOf(id overlay.NetworkID, name, prefix string, internal bool) zone.Ne
 	}}}}
 }
 
-func own(id string, n overlay.NetworkID, workload string, at ...string) zone.Endpoint {
-	return zone.Endpoint{ID: overlay.EndpointID(id), Network: n, Workload: workload, IPs: ips(at...), Named: true, Namespace: datapath.NS{Path: workload}}
+func localEndpoint(id string, n overlay.NetworkID, workload string, at ...string) zone.Endpoint {
+	return zone.Endpoint{ID: overlay.EndpointID(id), Network: n, Workload: workload, IPs: ips(at...), Published: true, Namespace: datapath.NS{Path: workload}}
 }
 
 // input returns a network with egress that has workload "here", and an internal one that has
-// "shut".
+// "isolated".
 func input() zone.Input {
-	b, w := networkOf(blue, "blue", "10.1.0.0/24", false), networkOf(walled, "walled", "10.3.0.0/24", true)
+	b, w := networkOf(blue, "blue", "10.1.0.0/24", false), networkOf(private, "private", "10.3.0.0/24", true)
 	var many []services.Backend
 	for i := range 200 {
-		many = append(many, services.Backend{Workload: fmt.Sprintf("m%d", i), IPs: ips(fmt.Sprintf("10.1.0.%d", i)), Used: true})
+		many = append(many, services.Backend{Workload: fmt.Sprintf("m%d", i), IPs: ips(fmt.Sprintf("10.1.0.%d", i)), Active: true})
 	}
 	b.Services = []*services.Service{
 		{Service: overlay.Service{ServiceSpec: overlay.ServiceSpec{
 			Name: "web", Mode: overlay.ModeVIP, VIPs: ips("10.1.0.200"), Ports: []overlay.ServicePort{{Name: "http", Proto: "tcp", Port: 80, Target: 8080}},
-		}}, Backends: []services.Backend{{Workload: "w1", IPs: ips("10.1.0.21"), Used: true}, {Workload: "w2", IPs: ips("10.1.0.22")}}},
+		}}, Backends: []services.Backend{{Workload: "w1", IPs: ips("10.1.0.21"), Active: true}, {Workload: "w2", IPs: ips("10.1.0.22")}}},
 		{Service: overlay.Service{ServiceSpec: overlay.ServiceSpec{Name: "many", Mode: overlay.ModeDNSRR}}, Backends: many},
 	}
 	return zone.Input{Self: "a1", Networks: []zone.Network{b, w}, Own: []zone.Endpoint{
-		own("1", blue, "here", "10.1.0.5", "fd00::5"), own("2", blue, "four", "10.1.0.6"), own("5", blue, "api.v2", "10.1.0.8"), own("3", walled, "shut", "10.3.0.5"),
-		{ID: "4", Network: blue, Workload: "host", IPs: ips("10.1.0.7"), Host: true, Named: true},
+		localEndpoint("1", blue, "here", "10.1.0.5", "fd00::5"), localEndpoint("2", blue, "four", "10.1.0.6"), localEndpoint("5", blue, "api.v2", "10.1.0.8"), localEndpoint("3", private, "isolated", "10.3.0.5"),
+		{ID: "4", Network: blue, Workload: "host", IPs: ips("10.1.0.7"), Host: true, Published: true},
 	}}
 }
 
@@ -60,10 +60,10 @@ func clientOf(in zone.Input, n overlay.NetworkID, ip string) *zone.Client {
 }
 
 // summarize returns a reply's code, its sorted answers and the types of its other records.
-func summarize(t *testing.T, reply []byte, what outcome) string {
+func summarize(t *testing.T, reply []byte, action outcome) string {
 	t.Helper()
-	if what != replied {
-		return map[outcome]string{drop: "dropped", forward: "forwarded"}[what]
+	if action != replied {
+		return map[outcome]string{drop: "dropped", forward: "forwarded"}[action]
 	}
 	var m msg.Msg
 	if err := m.Unpack(reply); err != nil {
@@ -93,69 +93,69 @@ func summarize(t *testing.T, reply []byte, what outcome) string {
 
 func TestAnswers(t *testing.T) {
 	table := (*zone.Table)(nil).Next(input())
-	here, shut := table.Client(blue, netip.MustParseAddr("10.1.0.5")), table.Client(walled, netip.MustParseAddr("10.3.0.5"))
+	web, isolated := table.Client(blue, netip.MustParseAddr("10.1.0.5")), table.Client(private, netip.MustParseAddr("10.3.0.5"))
 	host := table.Client(blue, netip.MustParseAddr("10.1.0.7"))
-	late := input()
-	late.Networks[0].Partial = true
+	partial := input()
+	partial.Networks[0].Partial = true
 	for _, tc := range []struct {
-		name string
-		kind uint16
-		by   *zone.Client
-		want string
+		name   string
+		kind   uint16
+		client *zone.Client
+		want   string
 	}{
-		{"here.", msg.TypeA, here, "NOERROR A 10.1.0.5"},
-		{"HERE.Blue.Heddle.Internal.", msg.TypeAAAA, here, "NOERROR AAAA fd00::5"},
-		{"here.heddle.internal.", msg.TypeANY, here, "NOERROR A 10.1.0.5 AAAA fd00::5"},
-		{"four.", msg.TypeAAAA, here, "NOERROR"},
-		{"four.heddle.internal.", msg.TypeAAAA, here, "NOERROR +SOA"},
-		{"four.", msg.TypeMX, here, "NOERROR"},
-		{"nobody.heddle.internal.", msg.TypeA, here, "NXDOMAIN +SOA"},
-		{"heddle.internal.", msg.TypeSOA, here, "NOERROR +SOA"},
-		{"blue.heddle.internal.", msg.TypeA, here, "NOERROR +SOA"},
-		{"_tcp.web.heddle.internal.", msg.TypeSRV, here, "NOERROR +SOA"},
-		{"v2.heddle.internal.", msg.TypeA, here, "NOERROR +SOA"},
-		{"blue.heddle.internal.", msg.TypeA, shut, "NXDOMAIN +SOA"},
-		{"walled.", msg.TypeA, shut, "NOERROR"},
-		{"3.10.in-addr.arpa.", msg.TypePTR, shut, "NOERROR"},
-		{"0.0.0.0.0.D.f.ip6.arpa.", msg.TypePTR, shut, "NOERROR"},
-		{"1.10.in-addr.arpa.", msg.TypePTR, shut, "NXDOMAIN"},
-		{"in-addr.arpa.", msg.TypePTR, shut, "NXDOMAIN"},
-		{"0.1.10.in-addr.arpa.", msg.TypePTR, here, "forwarded"},
-		{"nobody.", msg.TypeA, here, "forwarded"},
-		{"example.com.", msg.TypeA, here, "forwarded"},
-		{"notheddle.internal.", msg.TypeA, here, "forwarded"},
-		{"example.com.", msg.TypeA, shut, "NXDOMAIN"},
+		{"here.", msg.TypeA, web, "NOERROR A 10.1.0.5"},
+		{"HERE.Blue.Heddle.Internal.", msg.TypeAAAA, web, "NOERROR AAAA fd00::5"},
+		{"here.heddle.internal.", msg.TypeANY, web, "NOERROR A 10.1.0.5 AAAA fd00::5"},
+		{"four.", msg.TypeAAAA, web, "NOERROR"},
+		{"four.heddle.internal.", msg.TypeAAAA, web, "NOERROR +SOA"},
+		{"four.", msg.TypeMX, web, "NOERROR"},
+		{"nobody.heddle.internal.", msg.TypeA, web, "NXDOMAIN +SOA"},
+		{"heddle.internal.", msg.TypeSOA, web, "NOERROR +SOA"},
+		{"blue.heddle.internal.", msg.TypeA, web, "NOERROR +SOA"},
+		{"_tcp.web.heddle.internal.", msg.TypeSRV, web, "NOERROR +SOA"},
+		{"v2.heddle.internal.", msg.TypeA, web, "NOERROR +SOA"},
+		{"blue.heddle.internal.", msg.TypeA, isolated, "NXDOMAIN +SOA"},
+		{"private.", msg.TypeA, isolated, "NOERROR"},
+		{"3.10.in-addr.arpa.", msg.TypePTR, isolated, "NOERROR"},
+		{"0.0.0.0.0.D.f.ip6.arpa.", msg.TypePTR, isolated, "NOERROR"},
+		{"1.10.in-addr.arpa.", msg.TypePTR, isolated, "NXDOMAIN"},
+		{"in-addr.arpa.", msg.TypePTR, isolated, "NXDOMAIN"},
+		{"0.1.10.in-addr.arpa.", msg.TypePTR, web, "forwarded"},
+		{"nobody.", msg.TypeA, web, "forwarded"},
+		{"example.com.", msg.TypeA, web, "forwarded"},
+		{"notheddle.internal.", msg.TypeA, web, "forwarded"},
+		{"example.com.", msg.TypeA, isolated, "NXDOMAIN"},
 		{"example.com.", msg.TypeA, host, "REFUSED"},
 		{"here.", msg.TypeA, host, "NOERROR A 10.1.0.5"},
-		{"here.heddle.internal.", msg.TypeA, shut, "NXDOMAIN +SOA"},
-		{".", msg.TypeNS, here, "forwarded"},
-		{"5.0.1.10.in-addr.arpa.", msg.TypePTR, here, "NOERROR PTR here.blue.heddle.internal."},
-		{"5.0.1.10.in-addr.arpa.", msg.TypePTR, shut, "NXDOMAIN"},
-		{"5.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.D.f.ip6.arpa.", msg.TypePTR, here, "NOERROR PTR here.blue.heddle.internal."},
-		{"99.0.1.10.in-addr.arpa.", msg.TypePTR, here, "NXDOMAIN"},
-		{"5.0.1.10.in-addr.arpa.", msg.TypeA, here, "NOERROR"},
-		{"9.9.9.9.in-addr.arpa.", msg.TypePTR, here, "forwarded"},
-		{"web.", msg.TypeA, here, "NOERROR A 10.1.0.200"},
-		{"tasks.web.", msg.TypeA, here, "NOERROR A 10.1.0.21"},
-		{"_http._tcp.web.", msg.TypeSRV, here, "NOERROR SRV 0 1 80 web.blue.heddle.internal. +A"},
-		{"_HTTP._TCP.tasks.web.blue.heddle.internal.", msg.TypeSRV, here, "NOERROR SRV 0 1 8080 w1.blue.heddle.internal. +A"},
-		{"_http._tcp.web.", msg.TypeA, here, "NOERROR"},
-		{"_https._tcp.web.heddle.internal.", msg.TypeSRV, here, "NXDOMAIN +SOA"},
-		{"_sip._udp.example.com.", msg.TypeSRV, here, "forwarded"},
-		{"here.", msg.TypeAXFR, here, "REFUSED"},
-		{"nobody.heddle.internal.", msg.TypeA, clientOf(late, blue, "10.1.0.5"), "SERVFAIL"},
-		{"nobody.blue.", msg.TypeA, clientOf(late, blue, "10.1.0.5"), "SERVFAIL"},
-		{"nobody.", msg.TypeA, clientOf(late, blue, "10.1.0.5"), "SERVFAIL"},
-		{"99.0.1.10.in-addr.arpa.", msg.TypePTR, clientOf(late, blue, "10.1.0.5"), "SERVFAIL"},
-		{"four.", msg.TypeA, clientOf(late, blue, "10.1.0.5"), "NOERROR A 10.1.0.6"},
-		{"example.com.", msg.TypeA, clientOf(late, blue, "10.1.0.5"), "forwarded"},
+		{"here.heddle.internal.", msg.TypeA, isolated, "NXDOMAIN +SOA"},
+		{".", msg.TypeNS, web, "forwarded"},
+		{"5.0.1.10.in-addr.arpa.", msg.TypePTR, web, "NOERROR PTR here.blue.heddle.internal."},
+		{"5.0.1.10.in-addr.arpa.", msg.TypePTR, isolated, "NXDOMAIN"},
+		{"5.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.D.f.ip6.arpa.", msg.TypePTR, web, "NOERROR PTR here.blue.heddle.internal."},
+		{"99.0.1.10.in-addr.arpa.", msg.TypePTR, web, "NXDOMAIN"},
+		{"5.0.1.10.in-addr.arpa.", msg.TypeA, web, "NOERROR"},
+		{"9.9.9.9.in-addr.arpa.", msg.TypePTR, web, "forwarded"},
+		{"web.", msg.TypeA, web, "NOERROR A 10.1.0.200"},
+		{"tasks.web.", msg.TypeA, web, "NOERROR A 10.1.0.21"},
+		{"_http._tcp.web.", msg.TypeSRV, web, "NOERROR SRV 0 1 80 web.blue.heddle.internal. +A"},
+		{"_HTTP._TCP.tasks.web.blue.heddle.internal.", msg.TypeSRV, web, "NOERROR SRV 0 1 8080 w1.blue.heddle.internal. +A"},
+		{"_http._tcp.web.", msg.TypeA, web, "NOERROR"},
+		{"_https._tcp.web.heddle.internal.", msg.TypeSRV, web, "NXDOMAIN +SOA"},
+		{"_sip._udp.example.com.", msg.TypeSRV, web, "forwarded"},
+		{"here.", msg.TypeAXFR, web, "REFUSED"},
+		{"nobody.heddle.internal.", msg.TypeA, clientOf(partial, blue, "10.1.0.5"), "SERVFAIL"},
+		{"nobody.blue.", msg.TypeA, clientOf(partial, blue, "10.1.0.5"), "SERVFAIL"},
+		{"nobody.", msg.TypeA, clientOf(partial, blue, "10.1.0.5"), "SERVFAIL"},
+		{"99.0.1.10.in-addr.arpa.", msg.TypePTR, clientOf(partial, blue, "10.1.0.5"), "SERVFAIL"},
+		{"four.", msg.TypeA, clientOf(partial, blue, "10.1.0.5"), "NOERROR A 10.1.0.6"},
+		{"example.com.", msg.TypeA, clientOf(partial, blue, "10.1.0.5"), "forwarded"},
 	} {
 		raw, err := new(msg.Msg).SetQuestion(tc.name, tc.kind).Pack()
 		if err != nil {
 			t.Fatal(err)
 		}
-		reply, _, what := answer(tc.by, raw, true)
-		if got := summarize(t, reply, what); got != tc.want {
+		reply, _, action := answer(tc.client, raw, true)
+		if got := summarize(t, reply, action); got != tc.want {
 			t.Errorf("%s %s: %s, want %s", tc.name, msg.TypeToString[tc.kind], got, tc.want)
 		}
 	}
@@ -163,24 +163,24 @@ func TestAnswers(t *testing.T) {
 
 // A reply fits the client's size limit, and has TC set if it was truncated.
 func TestRepliesFit(t *testing.T) {
-	here := clientOf(input(), blue, "10.1.0.5")
+	web := clientOf(input(), blue, "10.1.0.5")
 	for _, tc := range []struct {
-		udp  bool
-		edns uint16
-		most int
-		all  bool
+		udp     bool
+		edns    uint16
+		maxSize int
+		all     bool
 	}{{true, 0, 512, false}, {true, 300, 512, false}, {true, 1000, 1000, false}, {true, 65535, udpSize, false}, {false, 0, maxTCP, true}} {
 		q := new(msg.Msg).SetQuestion("many.", msg.TypeA)
 		if tc.edns > 0 {
 			q.SetEdns0(tc.edns, true)
 		}
 		raw, _ := q.Pack()
-		reply, _, what := answer(here, raw, tc.udp)
+		reply, _, action := answer(web, raw, tc.udp)
 		var m msg.Msg
-		if err := m.Unpack(reply); err != nil || what != replied {
-			t.Fatal(err, what)
+		if err := m.Unpack(reply); err != nil || action != replied {
+			t.Fatal(err, action)
 		}
-		if len(reply) > tc.most || len(reply) < tc.most-60 && !tc.all || m.Truncated == tc.all || tc.all && len(m.Answer) != 200 {
+		if len(reply) > tc.maxSize || len(reply) < tc.maxSize-60 && !tc.all || m.Truncated == tc.all || tc.all && len(m.Answer) != 200 {
 			t.Errorf("%+v: %d bytes, %d answers, truncated=%v", tc, len(reply), len(m.Answer), m.Truncated)
 		}
 		if opt := m.IsEdns0(); (opt != nil) != (tc.edns > 0) || opt != nil && !opt.Do() {
@@ -190,11 +190,11 @@ func TestRepliesFit(t *testing.T) {
 }
 
 func TestAddressesAreShuffled(t *testing.T) {
-	here := clientOf(input(), blue, "10.1.0.5")
+	web := clientOf(input(), blue, "10.1.0.5")
 	raw, _ := new(msg.Msg).SetQuestion("many.", msg.TypeA).Pack()
 	first := map[string]bool{}
 	for range 50 {
-		reply, _, _ := answer(here, raw, false)
+		reply, _, _ := answer(web, raw, false)
 		var m msg.Msg
 		if err := m.Unpack(reply); err != nil {
 			t.Fatal(err)
@@ -207,40 +207,40 @@ func TestAddressesAreShuffled(t *testing.T) {
 }
 
 func TestMalformedQueries(t *testing.T) {
-	here := clientOf(input(), blue, "10.1.0.5")
+	web := clientOf(input(), blue, "10.1.0.5")
 	good, _ := new(msg.Msg).SetQuestion("here.", msg.TypeA).Pack()
 	change := func(f func(b []byte) []byte) []byte { return f(slices.Clone(good)) }
 	edns := new(msg.Msg).SetQuestion("here.", msg.TypeA).SetEdns0(1232, false)
 	edns.IsEdns0().SetVersion(1)
-	later, _ := edns.Pack()
+	newerEDNS, _ := edns.Pack()
 	chaos := new(msg.Msg).SetQuestion("version.bind.", msg.TypeTXT)
 	chaos.Question[0].Qclass = msg.ClassCHAOS
-	other, _ := chaos.Pack()
-	for what, tc := range map[string]struct {
+	chaosQuery, _ := chaos.Pack()
+	for action, tc := range map[string]struct {
 		raw  []byte
 		want string
 	}{
-		"nothing":              {nil, "dropped"},
-		"half a header":        {good[:11], "dropped"},
-		"a reply":              {change(func(b []byte) []byte { b[2] |= 0x80; return b }), "dropped"},
-		"a header":             {good[:12], "FORMERR"},
-		"half a name":          {good[:14], "FORMERR"},
-		"an unterminated name": {change(func(b []byte) []byte { b[12] = 63; return b }), "FORMERR"},
-		"a compression loop":   {change(func(b []byte) []byte { b[12], b[13] = 0xc0, 12; return b }), "FORMERR"},
-		"two questions":        {change(func(b []byte) []byte { b[5] = 2; return append(b, b[12:]...) }), "FORMERR"},
-		"no question":          {change(func(b []byte) []byte { b[5] = 0; return b }), "FORMERR"},
-		"an answer":            {change(func(b []byte) []byte { b[7] = 1; return b }), "FORMERR"},
-		"a huge record count":  {change(func(b []byte) []byte { b[10], b[11] = 0xff, 0xff; return b }), "FORMERR"},
-		"an update":            {change(func(b []byte) []byte { b[2] = msg.OpcodeUpdate << 3; return b }), "NOTIMP"},
-		"a newer EDNS version": {later, "BADVERS +OPT"},
-		"another class":        {other, "REFUSED"},
+		"empty message":                {nil, "dropped"},
+		"truncated header":             {good[:11], "dropped"},
+		"a reply":                      {change(func(b []byte) []byte { b[2] |= 0x80; return b }), "dropped"},
+		"header only":                  {good[:12], "FORMERR"},
+		"truncated name":               {good[:14], "FORMERR"},
+		"an unterminated name":         {change(func(b []byte) []byte { b[12] = 63; return b }), "FORMERR"},
+		"a compression loop":           {change(func(b []byte) []byte { b[12], b[13] = 0xc0, 12; return b }), "FORMERR"},
+		"two questions":                {change(func(b []byte) []byte { b[5] = 2; return append(b, b[12:]...) }), "FORMERR"},
+		"no question":                  {change(func(b []byte) []byte { b[5] = 0; return b }), "FORMERR"},
+		"query with an answer section": {change(func(b []byte) []byte { b[7] = 1; return b }), "FORMERR"},
+		"a huge record count":          {change(func(b []byte) []byte { b[10], b[11] = 0xff, 0xff; return b }), "FORMERR"},
+		"an update":                    {change(func(b []byte) []byte { b[2] = msg.OpcodeUpdate << 3; return b }), "NOTIMP"},
+		"a newer EDNS version":         {newerEDNS, "BADVERS +OPT"},
+		"another class":                {chaosQuery, "REFUSED"},
 	} {
-		reply, _, out := answer(here, tc.raw, true)
+		reply, _, out := answer(web, tc.raw, true)
 		if got := summarize(t, reply, out); got != tc.want && !(tc.want == "BADVERS +OPT" && got == "BADSIG +OPT") { // both names have code 16
-			t.Errorf("%s: %s, want %s", what, got, tc.want)
+			t.Errorf("%s: %s, want %s", action, got, tc.want)
 		}
 		if out == replied && (reply[0] != tc.raw[0] || reply[1] != tc.raw[1]) {
-			t.Errorf("%s: the reply has a different ID", what)
+			t.Errorf("%s: the reply has a different ID", action)
 		}
 	}
 }
@@ -249,7 +249,7 @@ func TestMalformedQueries(t *testing.T) {
 // the query.
 func FuzzAnswer(f *testing.F) {
 	table := (*zone.Table)(nil).Next(input())
-	here := table.Client(blue, netip.MustParseAddr("10.1.0.5"))
+	web := table.Client(blue, netip.MustParseAddr("10.1.0.5"))
 	for _, name := range []string{"here.", "many.", "_http._tcp.web.", "5.0.1.10.in-addr.arpa.", "nobody.heddle.internal.", `a\.b\000c.heddle.internal.`} {
 		for _, kind := range []uint16{msg.TypeA, msg.TypeANY, msg.TypeSRV, msg.TypePTR} {
 			raw, err := new(msg.Msg).SetQuestion(name, kind).SetEdns0(1232, true).Pack()
@@ -261,18 +261,18 @@ func FuzzAnswer(f *testing.F) {
 		}
 	}
 	f.Fuzz(func(t *testing.T, raw []byte, udp bool) {
-		reply, q, what := answer(here, raw, udp)
-		var asked msg.Msg
-		wellFormed := asked.Unpack(raw) == nil
-		switch what {
+		reply, q, action := answer(web, raw, udp)
+		var query msg.Msg
+		wellFormed := query.Unpack(raw) == nil
+		switch action {
 		case forward:
-			if !wellFormed || len(asked.Question) != 1 {
+			if !wellFormed || len(query.Question) != 1 {
 				t.Fatalf("a malformed query was forwarded: %x", raw)
 			}
 			return
 		case drop:
-			if wellFormed && !asked.Response {
-				t.Fatalf("a valid query was dropped: %s", &asked)
+			if wellFormed && !query.Response {
+				t.Fatalf("a valid query was dropped: %s", &query)
 			}
 			return
 		}
@@ -283,8 +283,8 @@ func FuzzAnswer(f *testing.F) {
 		if len(reply) > q.size || !m.Response || m.Id != uint16(raw[0])<<8|uint16(raw[1]) {
 			t.Fatalf("%d bytes of %d: %s", len(reply), q.size, &m)
 		}
-		if m.Rcode != msg.RcodeFormatError && m.Rcode != msg.RcodeNotImplemented && (!wellFormed || len(m.Question) != 1 || m.Question[0] != asked.Question[0]) {
-			t.Fatalf("the reply does not match the query: %s\n%s", &asked, &m)
+		if m.Rcode != msg.RcodeFormatError && m.Rcode != msg.RcodeNotImplemented && (!wellFormed || len(m.Question) != 1 || m.Question[0] != query.Question[0]) {
+			t.Fatalf("the reply does not match the query: %s\n%s", &query, &m)
 		}
 		m.Compress = true
 		again, err := m.Pack()
@@ -296,7 +296,7 @@ func FuzzAnswer(f *testing.F) {
 }
 
 // parseReverse is the inverse of the library's ReverseAddr.
-func FuzzReversed(f *testing.F) {
+func FuzzParseReverse(f *testing.F) {
 	f.Add([]byte{10, 1, 0, 5}, "5.0.1.10.in-addr.arpa")
 	f.Add(netip.MustParseAddr("fd00::5").AsSlice(), "x.ip6.arpa")
 	f.Fuzz(func(t *testing.T, b []byte, name string) {
@@ -318,10 +318,10 @@ func FuzzReversed(f *testing.F) {
 }
 
 func BenchmarkAnswer(b *testing.B) {
-	here := clientOf(input(), blue, "10.1.0.5")
+	web := clientOf(input(), blue, "10.1.0.5")
 	raw, _ := new(msg.Msg).SetQuestion("here.heddle.internal.", msg.TypeA).SetEdns0(1232, false).Pack()
 	b.ReportAllocs()
 	for b.Loop() {
-		answer(here, raw, true)
+		answer(web, raw, true)
 	}
 }

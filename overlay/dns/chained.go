@@ -12,18 +12,18 @@ import (
 // Chained is an Upstream for a resolver that the workload already had, such as Docker's embedded
 // DNS server. It receives all queries that heddle cannot answer.
 type Chained struct {
-	At   netip.AddrPort
+	Addr netip.AddrPort
 	Dial Dial
 }
 
 // The chained resolver gets several attempts, because it may be waiting for its own upstream.
 const chainedAttempts = 3 // in total, about as long as a stub resolver waits
 
-// Ask implements Upstream.
-func (b Chained) Ask(ctx context.Context, raw []byte, q *msg.Msg) ([]byte, error) {
+// Forward implements Upstream.
+func (c Chained) Forward(ctx context.Context, raw []byte, q *msg.Msg) ([]byte, error) {
 	var errs error
 	for range chainedAttempts {
-		reply, err := exchange(ctx, b.Dial, b.At, raw)
+		reply, err := exchange(ctx, c.Dial, c.Addr, raw)
 		if err == nil {
 			binary.BigEndian.PutUint16(reply, q.Id)
 			return reply, nil

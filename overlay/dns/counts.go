@@ -11,39 +11,39 @@ import (
 
 // Counts collects query statistics. The zero value is ready to use.
 type Counts struct {
-	own, others histogram.Durations
-	partial     atomic.Uint64
-	unanswered  atomic.Uint64
-	dropped     atomic.Uint64
+	local, upstream histogram.Durations
+	partial         atomic.Uint64
+	unanswered      atomic.Uint64
+	dropped         atomic.Uint64
 }
 
 // Stats holds query latencies and failure counts.
 type Stats struct {
-	Own, Others histogram.Counts // latencies of local and forwarded queries
-	Partial     uint64           // local queries that failed because records were still missing
-	Unanswered  uint64           // forwarded queries that no server answered
-	Dropped     uint64           // queries above a workload's limit
+	Own, Forwarded histogram.Counts // latencies of local and forwarded queries
+	Partial        uint64           // local queries that failed because records were still missing
+	Unanswered     uint64           // forwarded queries that no server answered
+	Dropped        uint64           // queries above a workload's limit
 }
 
-// Questions returns the statistics so far.
-func (c *Counts) Questions() Stats {
+// Stats returns the statistics so far.
+func (c *Counts) Stats() Stats {
 	return Stats{
-		Own: c.own.Counts(), Others: c.others.Counts(), Partial: c.partial.Load(),
+		Own: c.local.Counts(), Forwarded: c.upstream.Counts(), Partial: c.partial.Load(),
 		Unanswered: c.unanswered.Load(), Dropped: c.dropped.Load(),
 	}
 }
 
 // answered records a local reply.
-func (c *Counts) answered(begun time.Time, reply []byte) {
-	c.own.Add(time.Since(begun))
+func (c *Counts) answered(start time.Time, reply []byte) {
+	c.local.Add(time.Since(start))
 	if reply[3]&0xf == msg.RcodeServerFailure {
 		c.partial.Add(1)
 	}
 }
 
 // forwarded records a forwarded query.
-func (c *Counts) forwarded(begun time.Time, err error) {
-	c.others.Add(time.Since(begun))
+func (c *Counts) forwarded(start time.Time, err error) {
+	c.upstream.Add(time.Since(start))
 	if err != nil {
 		c.unanswered.Add(1)
 	}

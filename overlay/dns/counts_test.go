@@ -23,9 +23,9 @@ func TestQueriesAreCounted(t *testing.T) {
 	c.forwarded(time.Now().Add(-time.Second), nil)
 	c.forwarded(time.Now(), errNoServer)
 	c.dropped.Add(1)
-	q := c.Questions()
-	if q.Own.Count != 3 || q.Partial != 1 || q.Others.Count != 2 || q.Others.Within[500*time.Millisecond] != 1 ||
+	q := c.Stats()
+	if q.Own.Count != 3 || q.Partial != 1 || q.Forwarded.Count != 2 || q.Forwarded.Within[500*time.Millisecond] != 1 ||
 		q.Unanswered != 1 || q.Dropped != 1 {
-		t.Errorf("%+v", q)
+		t.Errorf("got %+v, want 3 local and 2 forwarded queries, and one of each failure", q)
 	}
 }

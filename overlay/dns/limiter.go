@@ -35,53 +35,53 @@ type usage struct {
 }
 
 // get returns a workload's usage, creating it if necessary. The caller holds mu.
-func (b *limiter) get(ns datapath.NS, now time.Time) *usage {
-	u := b.byNS[ns]
+func (l *limiter) get(ns datapath.NS, now time.Time) *usage {
+	u := l.byNS[ns]
 	if u == nil {
-		if b.byNS == nil {
-			b.byNS = map[datapath.NS]*usage{}
+		if l.byNS == nil {
+			l.byNS = map[datapath.NS]*usage{}
 		}
-		b.prune(now)
+		l.prune(now)
 		u = &usage{tokens: burst, at: now}
-		b.byNS[ns] = u
+		l.byNS[ns] = u
 	}
 	return u
 }
 
 // prune deletes idle workloads, whose usage is the same as that of a new one.
-func (b *limiter) prune(now time.Time) {
-	for ns, u := range b.byNS {
+func (l *limiter) prune(now time.Time) {
+	for ns, u := range l.byNS {
 		if u.forwards == 0 && u.streams == 0 && now.Sub(u.at) > time.Second {
-			delete(b.byNS, ns)
+			delete(l.byNS, ns)
 		}
 	}
 }
 
-// allowQuery reports whether a workload may send another query. During a backlog (wait), a query
+// allowQuery reports whether a workload may send another query. During a backlog, a query
 // costs more unless no other workload is active, because even the allowed rate can use all the CPU
 // time that the host has for DNS.
-func (b *limiter) allowQuery(ns datapath.NS, now time.Time, wait bool) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	u := b.get(ns, now)
+func (l *limiter) allowQuery(ns datapath.NS, now time.Time, backlogged bool) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	u := l.get(ns, now)
 	u.tokens = min(burst, u.tokens+now.Sub(u.at).Seconds()*queriesPerSecond)
 	u.at = now
-	price := 1.0
-	if wait && b.othersActive(u, now) {
-		price = backlogCost
+	cost := 1.0
+	if backlogged && l.othersActive(u, now) {
+		cost = backlogCost
 	}
-	if u.tokens < price {
+	if u.tokens < cost {
 		return false
 	}
-	u.tokens -= price
+	u.tokens -= cost
 	return true
 }
 
 // othersActive reports whether another workload sent a query in the last second. The caller holds
 // mu.
-func (b *limiter) othersActive(than *usage, now time.Time) bool {
-	for _, u := range b.byNS {
-		if u != than && now.Sub(u.at) < time.Second {
+func (l *limiter) othersActive(self *usage, now time.Time) bool {
+	for _, u := range l.byNS {
+		if u != self && now.Sub(u.at) < time.Second {
 			return true
 		}
 	}
@@ -89,32 +89,32 @@ func (b *limiter) othersActive(than *usage, now time.Time) bool {
 }
 
 // acquireForward reserves a slot for a forwarded query; done releases it.
-func (b *limiter) acquireForward(ns datapath.NS, now time.Time) (done func(), ok bool) {
-	return b.acquire(ns, now, func(u *usage) (*int, *int) { return &u.forwards, &b.forwards },
+func (l *limiter) acquireForward(ns datapath.NS, now time.Time) (done func(), ok bool) {
+	return l.acquire(ns, now, func(u *usage) (*int, *int) { return &u.forwards, &l.forwards },
 		maxWorkloadForwards, maxForwards)
 }
 
 // acquireStream reserves a slot for a TCP connection; done releases it.
-func (b *limiter) acquireStream(ns datapath.NS, now time.Time) (done func(), ok bool) {
-	return b.acquire(ns, now, func(u *usage) (*int, *int) { return &u.streams, &b.streams },
+func (l *limiter) acquireStream(ns datapath.NS, now time.Time) (done func(), ok bool) {
+	return l.acquire(ns, now, func(u *usage) (*int, *int) { return &u.streams, &l.streams },
 		maxWorkloadStreams, maxStreams)
 }
 
-func (b *limiter) acquire(
-	ns datapath.NS, now time.Time, which func(*usage) (own, all *int), most, mostAll int,
+func (l *limiter) acquire(
+	ns datapath.NS, now time.Time, counters func(*usage) (own, total *int), limit, totalLimit int,
 ) (done func(), ok bool) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	own, all := which(b.get(ns, now))
-	if *own >= most || *all >= mostAll {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	own, total := counters(l.get(ns, now))
+	if *own >= limit || *total >= totalLimit {
 		return nil, false
 	}
 	*own++
-	*all++
+	*total++
 	return func() {
-		b.mu.Lock()
-		defer b.mu.Unlock()
+		l.mu.Lock()
+		defer l.mu.Unlock()
 		*own--
-		*all--
+		*total--
 	}, true
 }

@@ -70,8 +70,8 @@ func (s *Servers) Probe() func(context.Context) {
 func (s *Servers) MarkLoop(name string) (netip.AddrPort, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	at, asked := s.tokens[name]
-	if !asked || s.loops[at] {
+	at, probed := s.tokens[name]
+	if !probed || s.loops[at] {
 		return at, false
 	}
 	s.loops[at] = true

@@ -24,7 +24,7 @@ import (
 const (
 	maxQuerySize = 4096             // largest query, in bytes
 	idleTimeout  = 10 * time.Second // of a TCP connection
-	pause        = 10 * time.Millisecond
+	errorBackoff = 10 * time.Millisecond
 	closeGrace   = 500 * time.Millisecond // for queries in flight during Close
 )
 
@@ -36,8 +36,8 @@ type PacketConn interface {
 
 // Upstream resolves the queries that heddle cannot answer. It must be safe for concurrent use.
 type Upstream interface {
-	// Ask returns the upstream's reply unchanged, except that it has the query's ID.
-	Ask(ctx context.Context, raw []byte, q *msg.Msg) ([]byte, error)
+	// Forward returns the upstream's reply unchanged, except that it has the query's ID.
+	Forward(ctx context.Context, raw []byte, q *msg.Msg) ([]byte, error)
 	// Probe returns a function that probes for forwarding loops, or nil if no probe is due.
 	Probe() func(context.Context)
 	// MarkLoop records that a query for a lower-case name in LoopDomain has arrived. If that
@@ -86,10 +86,10 @@ func (s *Server) client(network overlay.NetworkID, from netip.Addr) *zone.Client
 		return s.table.Load().Client(network, from)
 	}
 	a := s.table.Load().ClientIn(s.inside)
-	if _, behind := s.upstream.(Chained); behind && a != nil {
-		backed := *a
-		backed.Backed = true
-		return &backed
+	if _, chained := s.upstream.(Chained); chained && a != nil {
+		withFallback := *a
+		withFallback.HasFallback = true
+		return &withFallback
 	}
 	return a
 }
@@ -100,9 +100,9 @@ func (s *Server) SetTable(t *zone.Table) { s.table.Store(t) }
 // Close waits briefly for queries in flight, then cancels them. ServePackets and ServeStreams must
 // have returned.
 func (s *Server) Close() {
-	last := time.AfterFunc(closeGrace, s.cancel)
+	timer := time.AfterFunc(closeGrace, s.cancel)
 	s.inFlight.Wait()
-	last.Stop()
+	timer.Stop()
 	s.cancel()
 }
 
@@ -115,30 +115,30 @@ func (s *Server) ServePackets(network overlay.NetworkID, c PacketConn) {
 		switch {
 		case err == nil:
 			now := time.Now()
-			s.packet(network, c, buf[:n], from, now, q.backlogged(now))
+			s.handlePacket(network, c, buf[:n], from, now, q.backlogged(now))
 		case errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrDeadlineExceeded):
 			return
 		default:
 			s.log.Debug("failed to read DNS query", "network", network, "err", err)
-			time.Sleep(pause) // avoid a busy loop
+			time.Sleep(errorBackoff) // avoid a busy loop
 		}
 	}
 }
 
-func (s *Server) packet(
+func (s *Server) handlePacket(
 	network overlay.NetworkID, c PacketConn, raw []byte, from netip.AddrPort, now time.Time,
-	wait bool,
+	backlogged bool,
 ) {
 	a := s.client(network, from.Addr().Unmap())
 	if a == nil {
 		return
 	}
-	if !s.limiter.allowQuery(a.Namespace, now, wait) {
+	if !s.limiter.allowQuery(a.Namespace, now, backlogged) {
 		s.counts.dropped.Add(1)
 		return
 	}
-	reply, q, what := answer(a, raw, true)
-	switch what {
+	reply, q, action := answer(a, raw, true)
+	switch action {
 	case replied:
 		s.checkLoop(q)
 		_, _ = c.WriteToUDPAddrPort(reply, from) // the client may be gone
@@ -164,7 +164,7 @@ func (s *Server) checkLoop(q *query) {
 	if len(q.Question) == 0 || len(q.Question[0].Name) != loopNameLen {
 		return
 	}
-	if at, news := s.upstream.MarkLoop(strings.ToLower(q.Question[0].Name)); news {
+	if at, isNew := s.upstream.MarkLoop(strings.ToLower(q.Question[0].Name)); isNew {
 		s.log.Warn("DNS forwarding loop: skipping an upstream resolver that forwards queries back to heddle", "server", at)
 	}
 }
@@ -174,9 +174,9 @@ func (s *Server) forwardQuery(raw []byte, q *query) []byte {
 	if probe := s.upstream.Probe(); probe != nil {
 		s.inFlight.Go(func() { probe(s.ctx) })
 	}
-	begun := time.Now()
-	b, err := s.upstream.Ask(s.ctx, raw, &q.Msg)
-	s.counts.forwarded(begun, err)
+	start := time.Now()
+	b, err := s.upstream.Forward(s.ctx, raw, &q.Msg)
+	s.counts.forwarded(start, err)
 	if err != nil {
 		return q.empty(msg.RcodeServerFailure)
 	}
@@ -207,7 +207,7 @@ func (s *Server) ServeStreams(network overlay.NetworkID, l net.Listener) {
 			return
 		default:
 			s.log.Debug("failed to accept DNS connection", "network", network, "err", err)
-			time.Sleep(pause)
+			time.Sleep(errorBackoff)
 			continue
 		}
 		from, _ := netip.ParseAddrPort(c.RemoteAddr().String())
@@ -225,13 +225,13 @@ func (s *Server) ServeStreams(network overlay.NetworkID, l net.Listener) {
 			defer done()
 			defer c.Close()
 			defer context.AfterFunc(s.ctx, func() { c.Close() })()
-			s.stream(network, c, from.Addr().Unmap())
+			s.handleStream(network, c, from.Addr().Unmap())
 		})
 	}
 }
 
-// stream answers the length-prefixed queries on a TCP connection in order (RFC 7766).
-func (s *Server) stream(network overlay.NetworkID, c net.Conn, from netip.Addr) {
+// handleStream answers the length-prefixed queries on a TCP connection in order (RFC 7766).
+func (s *Server) handleStream(network overlay.NetworkID, c net.Conn, from netip.Addr) {
 	var length [2]byte
 	for {
 		_ = c.SetDeadline(time.Now().Add(idleTimeout))
@@ -254,8 +254,8 @@ func (s *Server) stream(network overlay.NetworkID, c net.Conn, from netip.Addr) 
 			s.counts.dropped.Add(1)
 			return
 		}
-		reply, q, what := answer(a, raw, false)
-		if what == forward {
+		reply, q, action := answer(a, raw, false)
+		if action == forward {
 			done, ok := s.limiter.acquireForward(a.Namespace, now)
 			if !ok {
 				s.counts.dropped.Add(1)
@@ -263,7 +263,7 @@ func (s *Server) stream(network overlay.NetworkID, c net.Conn, from netip.Addr) 
 			}
 			reply = s.forwardQuery(raw, q)
 			done()
-		} else if what == drop {
+		} else if action == drop {
 			return
 		} else {
 			s.counts.answered(now, reply)

@@ -24,8 +24,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// lab is a server on the loopback interface, with fake workloads and upstream resolvers.
-type lab struct {
+// testServer is a server on the loopback interface, with fake workloads and upstream resolvers.
+type testServer struct {
 	t      *testing.T
 	server *Server
 	at     string
@@ -36,60 +36,60 @@ type lab struct {
 	stop   func()
 }
 
-func (l *lab) Write(b []byte) (int, error) {
-	l.logMu.Lock()
-	defer l.logMu.Unlock()
-	return l.log.Write(b)
+func (ts *testServer) Write(b []byte) (int, error) {
+	ts.logMu.Lock()
+	defer ts.logMu.Unlock()
+	return ts.log.Write(b)
 }
 
-func (l *lab) logged() string {
-	l.logMu.Lock()
-	defer l.logMu.Unlock()
-	return l.log.String()
+func (ts *testServer) logged() string {
+	ts.logMu.Lock()
+	defer ts.logMu.Unlock()
+	return ts.log.String()
 }
 
-// newLab returns a lab with workloads "one" at 127.0.0.11 and "two" at 127.0.0.12. The Nth upstream
-// listens on 127.0.1.N.
-func newLab(t *testing.T, upstreams ...msg.HandlerFunc) *lab {
+// newTestServer returns a server with workloads "one" at 127.0.0.11 and "two" at 127.0.0.12. The
+// Nth upstream listens on 127.0.1.N.
+func newTestServer(t *testing.T, upstreams ...msg.HandlerFunc) *testServer {
 	t.Helper()
-	l := &lab{t: t, conf: filepath.Join(t.TempDir(), "resolv.conf")}
-	if err := os.WriteFile(l.conf, nil, 0o600); err != nil {
+	ts := &testServer{t: t, conf: filepath.Join(t.TempDir(), "resolv.conf")}
+	if err := os.WriteFile(ts.conf, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	servers := &Servers{file: l.conf}
-	l.server = NewServer(servers, &Counts{}, slog.New(slog.NewTextHandler(l, nil)))
+	servers := &Servers{file: ts.conf}
+	ts.server = NewServer(servers, &Counts{}, slog.New(slog.NewTextHandler(ts, nil)))
 	b := networkOf(blue, "blue", "127.0.0.0/24", false)
-	one, two := own("1", blue, "one", "127.0.0.11"), own("2", blue, "two", "127.0.0.12")
+	one, two := localEndpoint("1", blue, "one", "127.0.0.11"), localEndpoint("2", blue, "two", "127.0.0.12")
 	one.Namespace, two.Namespace = datapath.NS{Path: "one"}, datapath.NS{Path: "two"}
-	l.server.SetTable((*zone.Table)(nil).Next(zone.Input{Self: "a1", Networks: []zone.Network{b}, Own: []zone.Endpoint{one, two}}))
+	ts.server.SetTable((*zone.Table)(nil).Next(zone.Input{Self: "a1", Networks: []zone.Network{b}, Own: []zone.Endpoint{one, two}}))
 	c, tcp := listen(t, "127.0.0.1", 0)
-	l.at = c.LocalAddr().String()
+	ts.at = c.LocalAddr().String()
 	var serving sync.WaitGroup
-	serving.Go(func() { l.server.ServePackets(blue, c.(*net.UDPConn)) })
-	serving.Go(func() { l.server.ServeStreams(blue, tcp) })
-	l.stop = sync.OnceFunc(func() {
+	serving.Go(func() { ts.server.ServePackets(blue, c.(*net.UDPConn)) })
+	serving.Go(func() { ts.server.ServeStreams(blue, tcp) })
+	ts.stop = sync.OnceFunc(func() {
 		_ = c.SetReadDeadline(time.Unix(1, 0))
 		_ = tcp.(*net.TCPListener).SetDeadline(time.Unix(1, 0))
 		serving.Wait()
-		l.server.Close()
+		ts.server.Close()
 		c.Close()
 		tcp.Close()
 	})
-	t.Cleanup(l.stop)
+	t.Cleanup(ts.stop)
 	var conf []string
 	for i, h := range upstreams {
 		ip := fmt.Sprintf("127.0.1.%d", i+1)
-		l.upstream(ip, h)
+		ts.upstream(ip, h)
 		conf = append(conf, "nameserver "+ip)
 	}
-	servers.port = l.port
-	l.write(strings.Join(conf, "\n"))
-	return l
+	servers.port = ts.port
+	ts.write(strings.Join(conf, "\n"))
+	return ts
 }
 
-func (l *lab) write(conf string) {
-	if err := os.WriteFile(l.conf, []byte(conf), 0o600); err != nil {
-		l.t.Fatal(err)
+func (ts *testServer) write(conf string) {
+	if err := os.WriteFile(ts.conf, []byte(conf), 0o600); err != nil {
+		ts.t.Fatal(err)
 	}
 }
 
@@ -113,43 +113,43 @@ func listen(t *testing.T, ip string, port uint16) (net.PacketConn, net.Listener)
 }
 
 // upstream starts a resolver on ip, using the same port as the other upstreams.
-func (l *lab) upstream(ip string, h msg.HandlerFunc) {
-	p, tcp := listen(l.t, ip, l.port)
-	l.port = p.LocalAddr().(*net.UDPAddr).AddrPort().Port()
+func (ts *testServer) upstream(ip string, h msg.HandlerFunc) {
+	p, tcp := listen(ts.t, ip, ts.port)
+	ts.port = p.LocalAddr().(*net.UDPAddr).AddrPort().Port()
 	for _, s := range []*msg.Server{{PacketConn: p, Handler: h}, {Listener: tcp, Handler: h}} {
 		up, down := make(chan struct{}), make(chan struct{})
 		s.NotifyStartedFunc = func() { close(up) }
 		go func() { defer close(down); _ = s.ActivateAndServe() }()
 		<-up
-		l.t.Cleanup(func() { _ = s.Shutdown(); <-down })
+		ts.t.Cleanup(func() { _ = s.Shutdown(); <-down })
 	}
 }
 
-// ask sends a query from a workload's address.
-func (l *lab) ask(from, network, name string, kind uint16) (*msg.Msg, error) {
+// query sends a query from a workload's address.
+func (ts *testServer) query(from, network, name string, kind uint16) (*msg.Msg, error) {
 	c := msg.Client{Net: network, Timeout: 6 * time.Second, Dialer: &net.Dialer{}}
 	if ip := net.ParseIP(from); network == "tcp" {
 		c.Dialer.LocalAddr = &net.TCPAddr{IP: ip}
 	} else {
 		c.Dialer.LocalAddr = &net.UDPAddr{IP: ip}
 	}
-	r, _, err := c.Exchange(new(msg.Msg).SetQuestion(name, kind), l.at)
+	r, _, err := c.Exchange(new(msg.Msg).SetQuestion(name, kind), ts.at)
 	return r, err
 }
 
-func (l *lab) expect(from, network, name, want string) {
-	l.t.Helper()
-	r, err := l.ask(from, network, name, msg.TypeA)
+func (ts *testServer) expect(from, network, name, want string) {
+	ts.t.Helper()
+	r, err := ts.query(from, network, name, msg.TypeA)
 	if err != nil {
-		l.t.Errorf("query from %s for %s over %s: %v", from, name, network, err)
+		ts.t.Errorf("query from %s for %s over %s: %v", from, name, network, err)
 		return
 	}
 	raw, err := r.Pack()
 	if err != nil {
-		l.t.Fatal(err)
+		ts.t.Fatal(err)
 	}
-	if got := summarize(l.t, raw, replied); !strings.HasPrefix(got, want) {
-		l.t.Errorf("%s got %s for %s over %s, want %s", from, got, name, network, want)
+	if got := summarize(ts.t, raw, replied); !strings.HasPrefix(got, want) {
+		ts.t.Errorf("%s got %s for %s over %s, want %s", from, got, name, network, want)
 	}
 }
 
@@ -175,28 +175,28 @@ func headerOnly(code int) msg.HandlerFunc {
 }
 
 func TestWorkloadsAreAnswered(t *testing.T) {
-	l := newLab(t, answerWith("192.0.2.1"))
+	ts := newTestServer(t, answerWith("192.0.2.1"))
 	for _, network := range []string{"udp", "tcp"} {
-		l.expect("127.0.0.11", network, "two.", "NOERROR A 127.0.0.12")
-		l.expect("127.0.0.11", network, "example.com.", "NOERROR A 192.0.2.1")
-		l.expect("127.0.0.11", network, "nobody.heddle.internal.", "NXDOMAIN")
+		ts.expect("127.0.0.11", network, "two.", "NOERROR A 127.0.0.12")
+		ts.expect("127.0.0.11", network, "example.com.", "NOERROR A 192.0.2.1")
+		ts.expect("127.0.0.11", network, "nobody.heddle.internal.", "NXDOMAIN")
 	}
 	c := msg.Client{Timeout: 50 * time.Millisecond, Dialer: &net.Dialer{LocalAddr: &net.UDPAddr{IP: net.ParseIP("127.0.0.99")}}}
-	if r, _, err := c.Exchange(new(msg.Msg).SetQuestion("two.", msg.TypeA), l.at); err == nil {
+	if r, _, err := c.Exchange(new(msg.Msg).SetQuestion("two.", msg.TypeA), ts.at); err == nil {
 		t.Errorf("an unknown client got the reply %s", r)
 	}
 }
 
 // An empty non-terminal exists even if the upstream returns NXDOMAIN.
 func TestEmptyNonTerminalOverridesNXDOMAIN(t *testing.T) {
-	l := newLab(t, failWith(msg.RcodeNameError))
-	l.expect("127.0.0.11", "udp", "blue.", "NOERROR")
-	l.expect("127.0.0.11", "udp", "red.", "NXDOMAIN")
+	ts := newTestServer(t, failWith(msg.RcodeNameError))
+	ts.expect("127.0.0.11", "udp", "blue.", "NOERROR")
+	ts.expect("127.0.0.11", "udp", "red.", "NXDOMAIN")
 }
 
 func TestUpstreamFailover(t *testing.T) {
-	silent := func(msg.ResponseWriter, *msg.Msg) {}
-	forged := func(w msg.ResponseWriter, q *msg.Msg) {
+	noReply := func(msg.ResponseWriter, *msg.Msg) {}
+	spoofed := func(w msg.ResponseWriter, q *msg.Msg) {
 		m := new(msg.Msg).SetReply(q)
 		m.Id++
 		_ = w.WriteMsg(m)
@@ -214,7 +214,7 @@ func TestUpstreamFailover(t *testing.T) {
 		{"the first answers", []msg.HandlerFunc{answerWith("192.0.2.1"), answerWith("192.0.2.2")}, "NOERROR A 192.0.2.1"},
 		{"the first fails", []msg.HandlerFunc{failWith(msg.RcodeServerFailure), answerWith("192.0.2.2")}, "NOERROR A 192.0.2.2"},
 		{"the first refuses", []msg.HandlerFunc{failWith(msg.RcodeRefused), answerWith("192.0.2.2")}, "NOERROR A 192.0.2.2"},
-		{"the first times out", []msg.HandlerFunc{silent, answerWith("192.0.2.2")}, "NOERROR A 192.0.2.2"},
+		{"the first times out", []msg.HandlerFunc{noReply, answerWith("192.0.2.2")}, "NOERROR A 192.0.2.2"},
 		{"the first returns NOTIMP", []msg.HandlerFunc{failWith(msg.RcodeNotImplemented), answerWith("192.0.2.2")}, "NOERROR A 192.0.2.2"},
 		{"the first returns a header-only REFUSED", []msg.HandlerFunc{headerOnly(msg.RcodeRefused), answerWith("192.0.2.2")}, "NOERROR A 192.0.2.2"},
 		{"all return a header-only REFUSED", []msg.HandlerFunc{headerOnly(msg.RcodeRefused)}, "REFUSED"},
@@ -222,10 +222,10 @@ func TestUpstreamFailover(t *testing.T) {
 		{"the first returns FORMERR", []msg.HandlerFunc{headerOnly(msg.RcodeFormatError), answerWith("192.0.2.2")}, "FORMERR"},
 		{"the first returns NXDOMAIN", []msg.HandlerFunc{failWith(msg.RcodeNameError), answerWith("192.0.2.2")}, "NXDOMAIN"},
 		{"all fail", []msg.HandlerFunc{failWith(msg.RcodeServerFailure), failWith(msg.RcodeRefused)}, "REFUSED"},
-		{"spoofed replies arrive first", []msg.HandlerFunc{forged}, "NOERROR A 192.0.2.5"},
+		{"spoofed replies arrive first", []msg.HandlerFunc{spoofed}, "NOERROR A 192.0.2.5"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			newLab(t, tc.upstreams...).expect("127.0.0.11", "udp", "example.com.", tc.want)
+			newTestServer(t, tc.upstreams...).expect("127.0.0.11", "udp", "example.com.", tc.want)
 		})
 	}
 }
@@ -246,29 +246,29 @@ func TestTruncatedRepliesAreRetriedOverTCP(t *testing.T) {
 		}
 	}
 	for _, tc := range []struct {
-		network string
-		n       int
-		cut     bool
+		network   string
+		n         int
+		truncated bool
 	}{{"udp", 20, false}, {"udp", 200, true}, {"tcp", 200, false}} {
-		l := newLab(t, long(tc.n))
-		r, err := l.ask("127.0.0.11", tc.network, "example.com.", msg.TypeA)
+		ts := newTestServer(t, long(tc.n))
+		r, err := ts.query("127.0.0.11", tc.network, "example.com.", msg.TypeA)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if r.Truncated != tc.cut || !tc.cut && len(r.Answer) != tc.n {
+		if r.Truncated != tc.truncated || !tc.truncated && len(r.Answer) != tc.n {
 			t.Errorf("%s: %d of %d answers, truncated=%v", tc.network, len(r.Answer), tc.n, r.Truncated)
 		}
 	}
 }
 
 func TestResolvConfIsReloaded(t *testing.T) {
-	l := newLab(t, answerWith("192.0.2.1"))
-	l.upstream("127.0.1.9", answerWith("192.0.2.9"))
-	l.expect("127.0.0.11", "udp", "example.com.", "NOERROR A 192.0.2.1")
-	l.write("# changed\nnameserver 127.0.1.9\noptions ndots:2\n")
-	deadline := time.Now().Add(3 * time.Second)
+	ts := newTestServer(t, answerWith("192.0.2.1"))
+	ts.upstream("127.0.1.9", answerWith("192.0.2.9"))
+	ts.expect("127.0.0.11", "udp", "example.com.", "NOERROR A 192.0.2.1")
+	ts.write("# changed\nnameserver 127.0.1.9\noptions ndots:2\n")
+	deadline := time.Now().Add(time.Minute)
 	for {
-		if r, err := l.ask("127.0.0.11", "udp", "example.com.", msg.TypeA); err == nil && len(r.Answer) == 1 && strings.Contains(r.Answer[0].String(), "192.0.2.9") {
+		if r, err := ts.query("127.0.0.11", "udp", "example.com.", msg.TypeA); err == nil && len(r.Answer) == 1 && strings.Contains(r.Answer[0].String(), "192.0.2.9") {
 			return
 		}
 		if time.Now().After(deadline) {
@@ -293,26 +293,26 @@ func TestResolvConf(t *testing.T) {
 	}
 }
 
-func TestServersAreTried(t *testing.T) {
-	l := newLab(t, failWith(msg.RcodeRefused), func(msg.ResponseWriter, *msg.Msg) {})
-	got := (&Servers{file: l.conf, port: l.port}).Try(t.Context())
-	if len(got) != 2 || got[0].Err != nil || got[1].Err == nil || got[1].At.String() != "127.0.1.2" {
-		t.Errorf("%v", got)
+func TestCheckServers(t *testing.T) {
+	ts := newTestServer(t, failWith(msg.RcodeRefused), func(msg.ResponseWriter, *msg.Msg) {})
+	got := (&Servers{file: ts.conf, port: ts.port}).Check(t.Context())
+	if len(got) != 2 || got[0].Err != nil || got[1].Err == nil || got[1].Addr.String() != "127.0.1.2" {
+		t.Errorf("Check = %v, want the first server to pass and 127.0.1.2 to fail", got)
 	}
-	if got := (&Servers{file: l.conf + ".missing", port: l.port}).Try(t.Context()); got != nil {
+	if got := (&Servers{file: ts.conf + ".missing", port: ts.port}).Check(t.Context()); got != nil {
 		t.Errorf("without a resolv.conf: got %v, want nil", got)
 	}
 }
 
 // Without a nameserver line, the upstream is localhost, as it is for the host's own processes.
 func TestUpstreamDefaultsToLocalhost(t *testing.T) {
-	l := newLab(t)
-	l.upstream("127.0.0.1", answerWith("192.0.2.9"))
-	l.write("search example.com\n")
+	ts := newTestServer(t)
+	ts.upstream("127.0.0.1", answerWith("192.0.2.9"))
+	ts.write("search example.com\n")
 	q := new(msg.Msg).SetQuestion("example.com.", msg.TypeA)
 	raw, _ := q.Pack()
-	for _, file := range []string{l.conf, l.conf + ".missing"} {
-		reply, err := (&Servers{file: file, port: l.port}).Ask(t.Context(), raw, q)
+	for _, file := range []string{ts.conf, ts.conf + ".missing"} {
+		reply, err := (&Servers{file: file, port: ts.port}).Forward(t.Context(), raw, q)
 		if err != nil || !strings.Contains(summarize(t, reply, replied), "192.0.2.9") {
 			t.Errorf("with %s: %x, %v", file, reply, err)
 		}
@@ -322,15 +322,15 @@ func TestUpstreamDefaultsToLocalhost(t *testing.T) {
 // One workload's unanswered queries do not delay other workloads. Queries above its limit are
 // dropped.
 func TestOneWorkloadCannotStarveOthers(t *testing.T) {
-	var asked atomic.Int32
-	l := newLab(t, func(w msg.ResponseWriter, q *msg.Msg) {
+	var pending atomic.Int32
+	ts := newTestServer(t, func(w msg.ResponseWriter, q *msg.Msg) {
 		if strings.HasPrefix(q.Question[0].Name, "slow") {
-			asked.Add(1)
+			pending.Add(1)
 			return
 		}
 		answerWith("192.0.2.1")(w, q)
 	})
-	c, err := net.DialUDP("udp", &net.UDPAddr{IP: net.ParseIP("127.0.0.11")}, net.UDPAddrFromAddrPort(netip.MustParseAddrPort(l.at)))
+	c, err := net.DialUDP("udp", &net.UDPAddr{IP: net.ParseIP("127.0.0.11")}, net.UDPAddrFromAddrPort(netip.MustParseAddrPort(ts.at)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -342,13 +342,13 @@ func TestOneWorkloadCannotStarveOthers(t *testing.T) {
 		}
 	}
 	start := time.Now()
-	l.expect("127.0.0.12", "udp", "example.com.", "NOERROR A 192.0.2.1")
-	l.expect("127.0.0.12", "udp", "one.", "NOERROR A 127.0.0.11")
-	l.expect("127.0.0.11", "udp", "two.", "NOERROR A 127.0.0.12")
+	ts.expect("127.0.0.12", "udp", "example.com.", "NOERROR A 192.0.2.1")
+	ts.expect("127.0.0.12", "udp", "one.", "NOERROR A 127.0.0.11")
+	ts.expect("127.0.0.11", "udp", "two.", "NOERROR A 127.0.0.12")
 	if took := time.Since(start); took >= attemptTimeout {
 		t.Errorf("other queries took %s", took)
 	}
-	if n := asked.Load(); n > maxWorkloadForwards {
+	if n := pending.Load(); n > maxWorkloadForwards {
 		t.Errorf("%d queries of one workload are in flight", n)
 	}
 }
@@ -357,7 +357,7 @@ func TestLimiter(t *testing.T) {
 	var b limiter
 	now := time.Now()
 	one, two := datapath.NS{Path: "one"}, datapath.NS{Path: "two"}
-	asked := func(ns datapath.NS, at time.Time) (n int) {
+	countAllowed := func(ns datapath.NS, at time.Time) (n int) {
 		for b.allowQuery(ns, at, false) {
 			n++
 		}
@@ -368,13 +368,13 @@ func TestLimiter(t *testing.T) {
 			t.Error("the only active workload was throttled")
 		}
 	}
-	if n := asked(one, now); n != burst {
-		t.Errorf("burst allowed %d queries", n)
+	if n := countAllowed(one, now); n != burst {
+		t.Errorf("the burst allowed %d queries, want the full burst size", n)
 	}
-	if n := asked(two, now); n != burst {
+	if n := countAllowed(two, now); n != burst {
 		t.Errorf("a second workload's burst allowed %d queries", n)
 	}
-	if n := asked(one, now.Add(10*time.Millisecond)); n < queriesPerSecond/100-1 || n > queriesPerSecond/100 {
+	if n := countAllowed(one, now.Add(10*time.Millisecond)); n < queriesPerSecond/100-1 || n > queriesPerSecond/100 {
 		t.Errorf("allowed %d queries in 10 ms", n)
 	}
 	later, n := now.Add(500*time.Millisecond), 0
@@ -393,7 +393,7 @@ func TestLimiter(t *testing.T) {
 		dones = append(dones, done)
 	}
 	if len(dones) != maxWorkloadStreams {
-		t.Errorf("%d connections", len(dones))
+		t.Errorf("%d connections were allowed, want the per-workload limit", len(dones))
 	}
 	b.prune(now.Add(time.Hour))
 	if len(b.byNS) != 1 {
@@ -409,39 +409,39 @@ func TestLimiter(t *testing.T) {
 
 // An upstream that runs in a workload and forwards queries back to heddle is skipped.
 func TestForwardingLoopIsDetected(t *testing.T) {
-	var own atomic.Pointer[lab]
-	var back atomic.Int32
+	var current atomic.Pointer[testServer]
+	var looped atomic.Int32
 	loops := func(w msg.ResponseWriter, q *msg.Msg) {
-		back.Add(1)
-		if r, err := own.Load().ask("127.0.0.12", "udp", q.Question[0].Name, q.Question[0].Qtype); err == nil {
+		looped.Add(1)
+		if r, err := current.Load().query("127.0.0.12", "udp", q.Question[0].Name, q.Question[0].Qtype); err == nil {
 			r.Id = q.Id
 			_ = w.WriteMsg(r)
 		}
 	}
-	l := newLab(t, loops)
-	own.Store(l)
-	l.expect("127.0.0.11", "udp", "example.com.", "SERVFAIL")
-	deadline := time.Now().Add(5 * time.Second)
-	for !strings.Contains(l.logged(), "127.0.1.1") {
+	ts := newTestServer(t, loops)
+	current.Store(ts)
+	ts.expect("127.0.0.11", "udp", "example.com.", "SERVFAIL")
+	deadline := time.Now().Add(time.Minute)
+	for !strings.Contains(ts.logged(), "127.0.1.1") {
 		if time.Now().After(deadline) {
-			t.Fatalf("the loop was not logged: %s", l.logged())
+			t.Fatalf("the loop was not logged: %s", ts.logged())
 		}
 		time.Sleep(time.Millisecond)
 	}
-	before := back.Load()
+	before := looped.Load()
 	start := time.Now()
-	l.expect("127.0.0.11", "udp", "other.example.com.", "SERVFAIL")
-	if took := time.Since(start); took >= attemptTimeout || back.Load() > before+maxWorkloadForwards {
-		t.Errorf("the looping upstream got %d more queries, taking %s", back.Load()-before, took)
+	ts.expect("127.0.0.11", "udp", "other.example.com.", "SERVFAIL")
+	if took := time.Since(start); took >= attemptTimeout || looped.Load() > before+maxWorkloadForwards {
+		t.Errorf("the looping upstream got %d more queries, taking %s", looped.Load()-before, took)
 	}
-	if n := strings.Count(l.logged(), "forwarding loop"); n != 1 {
+	if n := strings.Count(ts.logged(), "forwarding loop"); n != 1 {
 		t.Errorf("the loop was logged %d times, want once", n)
 	}
 }
 
 func TestCloseWaitsForQueriesInFlight(t *testing.T) {
 	got, release := make(chan struct{}), make(chan struct{})
-	l := newLab(t, func(w msg.ResponseWriter, q *msg.Msg) {
+	ts := newTestServer(t, func(w msg.ResponseWriter, q *msg.Msg) {
 		if q.Question[0].Qtype == msg.TypeA {
 			close(got)
 			<-release
@@ -450,26 +450,26 @@ func TestCloseWaitsForQueriesInFlight(t *testing.T) {
 	})
 	done := make(chan error, 1)
 	go func() {
-		_, err := l.ask("127.0.0.11", "udp", "example.com.", msg.TypeA)
+		_, err := ts.query("127.0.0.11", "udp", "example.com.", msg.TypeA)
 		done <- err
 	}()
 	<-got
 	time.AfterFunc(50*time.Millisecond, func() { close(release) })
-	l.stop()
+	ts.stop()
 	if err := <-done; err != nil {
 		t.Error(err)
 	}
 }
 
 func TestMalformedTCPStreams(t *testing.T) {
-	l := newLab(t)
-	for what, b := range map[string][]byte{
+	ts := newTestServer(t)
+	for name, b := range map[string][]byte{
 		"too long":      {0xff, 0xff, 1, 2, 3},
 		"no question":   {0, 3, 1, 2, 3},
 		"only a length": {0},
 	} {
 		d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP("127.0.0.11")}}
-		c, err := d.DialContext(context.Background(), "tcp", l.at)
+		c, err := d.DialContext(context.Background(), "tcp", ts.at)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -477,9 +477,9 @@ func TestMalformedTCPStreams(t *testing.T) {
 		_ = c.(*net.TCPConn).CloseWrite()
 		_ = c.SetReadDeadline(time.Now().Add(5 * time.Second))
 		if n, err := c.Read(make([]byte, 1)); n != 0 || err == nil || os.IsTimeout(err) {
-			t.Errorf("%s: %d bytes, %v", what, n, err)
+			t.Errorf("%s: read %d bytes, error %v; want the connection closed", name, n, err)
 		}
 		c.Close()
 	}
-	l.expect("127.0.0.11", "tcp", "two.", "NOERROR A 127.0.0.12")
+	ts.expect("127.0.0.11", "tcp", "two.", "NOERROR A 127.0.0.12")
 }

@@ -75,28 +75,28 @@ func (s *Servers) Search() []string { return s.load().search }
 
 // CheckResult is the result of checking one server. Err is nil if workloads can use it.
 type CheckResult struct {
-	At  netip.Addr
-	Err error
+	Addr netip.Addr
+	Err  error
 }
 
-// Try checks that each server responds; any reply counts. It returns nil if the host has no
+// Check checks that each server responds; any reply counts. It returns nil if the host has no
 // configured server and runs none on localhost.
-func (s *Servers) Try(ctx context.Context) []CheckResult {
+func (s *Servers) Check(ctx context.Context) []CheckResult {
 	raw, _ := new(msg.Msg).SetQuestion(".", msg.TypeNS).Pack()
-	now := s.load()
-	servers := now.servers
+	current := s.load()
+	servers := current.servers
 	all := make([]CheckResult, len(servers))
-	var under sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, at := range servers {
-		under.Go(func() {
+		wg.Go(func() {
 			_, err := exchange(ctx, dialTo, at, raw)
 			if all[i] = (CheckResult{at.Addr(), err}); err == nil && !slices.Contains(s.usable(), at) {
 				all[i].Err = errLoop
 			}
 		})
 	}
-	under.Wait()
-	if now.unnamed && all[0].Err != nil {
+	wg.Wait()
+	if current.implicit && all[0].Err != nil {
 		return nil
 	}
 	return all
@@ -106,29 +106,29 @@ var errLoop = errors.New("forwarding loop: the server forwards queries back to h
 
 // conf is a parsed resolv.conf(5).
 type conf struct {
-	servers []netip.AddrPort
-	unnamed bool // no server is configured, so localhost is used
-	search  []string
+	servers  []netip.AddrPort
+	implicit bool // no server is configured, so localhost is used
+	search   []string
 }
 
 // parse parses a resolv.conf(5) whose servers listen on port. The defaults are those of the C
 // library: the server is localhost, and the search domain comes from the host name.
 func parse(text string, port uint16, host string) (c conf) {
-	said, _ := msg.ClientConfigFromReader(strings.NewReader(text))
-	for _, server := range said.Servers {
+	parsed, _ := msg.ClientConfigFromReader(strings.NewReader(text))
+	for _, server := range parsed.Servers {
 		if ip, err := netip.ParseAddr(server); err == nil && len(c.servers) < maxServers {
 			c.servers = append(c.servers, netip.AddrPortFrom(ip, port))
 		}
 	}
-	if c.unnamed = len(c.servers) == 0; c.unnamed {
+	if c.implicit = len(c.servers) == 0; c.implicit {
 		c.servers = []netip.AddrPort{
 			netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), port),
 		}
 	}
-	if _, domain, ok := strings.Cut(host, "."); ok && len(said.Search) == 0 {
-		said.Search = []string{domain}
+	if _, domain, ok := strings.Cut(host, "."); ok && len(parsed.Search) == 0 {
+		parsed.Search = []string{domain}
 	}
-	for _, domain := range said.Search {
+	for _, domain := range parsed.Search {
 		if domain = strings.TrimSuffix(domain, "."); domain != "" { // skip the root domain
 			c.search = append(c.search, domain)
 		}
@@ -138,8 +138,8 @@ func parse(text string, port uint16, host string) (c conf) {
 
 var errNoServer = errors.New("every name server in " + resolvConf + " forwards queries back to heddle")
 
-// Ask implements Upstream. It tries the servers in order until one gives a usable reply.
-func (s *Servers) Ask(ctx context.Context, raw []byte, q *msg.Msg) ([]byte, error) {
+// Forward implements Upstream. It tries the servers in order until one gives a usable reply.
+func (s *Servers) Forward(ctx context.Context, raw []byte, q *msg.Msg) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, forwardTimeout)
 	defer cancel()
 	list := s.usable()
@@ -207,7 +207,7 @@ func exchange(ctx context.Context, dial Dial, at netip.AddrPort, raw []byte) ([]
 	if err != nil || b[2]&0x02 == 0 {
 		return b, err
 	}
-	whole, err := withConn(ctx, dial, "tcp", at, func(c net.Conn) ([]byte, error) {
+	full, err := withConn(ctx, dial, "tcp", at, func(c net.Conn) ([]byte, error) {
 		if _, err := c.Write(
 			append(binary.BigEndian.AppendUint16(nil, uint16(len(raw))), raw...),
 		); err != nil {
@@ -229,7 +229,7 @@ func exchange(ctx context.Context, dial Dial, at netip.AddrPort, raw []byte) ([]
 	if err != nil {
 		return b, nil // a truncated reply is better than none
 	}
-	return whole, nil
+	return full, nil
 }
 
 func withConn(

@@ -20,21 +20,21 @@ const (
 	probeTime = 45 * time.Millisecond
 	// announceEvery is the longest interval between announcements. The interval starts at one
 	// election.Tick and doubles.
-	announceEvery = 10 * time.Second
-	retryAfter    = 3 * time.Second // after a conflict or an error
-	finishEvery   = 10 * time.Second
-	finishTime    = time.Hour       // limit for draining connections after the address has moved
-	unservedTime  = 5 * time.Second // without an active node, before that is reported
+	announceEvery      = 10 * time.Second
+	retryAfter         = 3 * time.Second // after a conflict or an error
+	drainCheckInterval = 10 * time.Second
+	maxDrainTime       = time.Hour       // limit for draining connections after the address has moved
+	unservedTimeout    = 5 * time.Second // without an active node, before that is reported
 )
 
 // phase is a node's progress in acquiring an address.
 type phase int
 
 const (
-	idle    phase = iota
-	probing       // elected, and checking for conflicts
-	taking        // no conflict; programming the kernel
-	holding
+	idle      phase = iota
+	probing         // elected, and checking for conflicts
+	acquiring       // no conflict; programming the kernel
+	active
 )
 
 // address is the local state of a floating IP.
@@ -42,21 +42,21 @@ type address struct {
 	overlay.FloatingAddress
 	k *Keeper
 
-	segment datapath.Segment // where it was last located
-	absent  error            // why it cannot be located now
-	located time.Time
+	segment   datapath.Segment // where it was last located
+	locateErr error            // why it cannot be located now
+	located   time.Time
 
 	phase     phase
 	since     time.Time          // when the phase began
 	responder datapath.Responder // nil while idle
-	answers   atomic.Bool        // the phase is holding; read by the responder
+	answering atomic.Bool        // the phase is holding; read by the responder
 	announced time.Time
 	vote      election.Vote
 
-	held     time.Time // when last active here; zero if the kernel must not accept the address
-	last     bool      // no other node is known to have been active since
-	finished time.Time // when remaining connections were last checked
-	served   time.Time // when any node was last known to be active
+	lastActive    time.Time // when last active here; zero if the kernel must not accept the address
+	wasLastActive bool      // no other node is known to have been active since
+	flowsChecked  time.Time // when remaining connections were last checked
+	lastServed    time.Time // when any node was last known to be active
 
 	lastErr   error // the last conflict or failure
 	lastErrAt time.Time
@@ -74,21 +74,21 @@ func (a *address) advance(self overlay.Node) {
 	a.locate()
 	var elected bool
 	elected, a.vote = a.k.Candidate.Elected(a.Address)
-	switch why := a.ineligible(self); {
-	case why != "":
-		a.release(why)
+	switch reason := a.ineligible(self); {
+	case reason != "":
+		a.release(reason)
 	case !elected:
 		a.release("too few managers responded in time")
-	case a.phase < taking:
+	case a.phase < acquiring:
 		a.probe()
 	}
-	if a.phase == idle && a.vote.Held {
-		a.last, a.served = false, time.Now()
+	if a.phase == idle && a.vote.OtherActive {
+		a.wasLastActive, a.lastServed = false, time.Now()
 	}
 	if time.Since(a.lastErrAt) > 2*announceEvery {
 		a.lastErr = nil
 	}
-	a.finish()
+	a.finishDrain()
 }
 
 func (a *address) locate() {
@@ -96,7 +96,7 @@ func (a *address) locate() {
 		return
 	}
 	s, err := a.k.Host.Locate(a.Address, a.Interface)
-	a.located, a.absent = time.Now(), err
+	a.located, a.locateErr = time.Now(), err
 	if err == nil && s != a.segment {
 		a.release("the interface changed")
 		a.segment = s
@@ -109,13 +109,13 @@ func (a *address) ineligible(self overlay.Node) string {
 	switch {
 	case !a.Selects(self):
 		return "the node lacks the required labels"
-	case a.absent != nil:
-		return a.absent.Error()
+	case a.locateErr != nil:
+		return a.locateErr.Error()
 	case a.phase == idle && a.lastErr != nil && time.Since(a.lastErrAt) < retryAfter:
 		return a.lastErr.Error()
 	case self.Availability == overlay.Drain && (a.vote.Standby ||
-		a.phase == idle && time.Since(a.held) < retryAfter),
-		self.Availability != overlay.Active && !a.last:
+		a.phase == idle && time.Since(a.lastActive) < retryAfter),
+		self.Availability != overlay.Active && !a.wasLastActive:
 		return "the node's availability is " + string(self.Availability)
 	}
 	return ""
@@ -128,7 +128,7 @@ func (a *address) probe() {
 		ip := a.Address
 		r, err := a.k.Host.Respond(ip, a.segment, func() bool {
 			elected, _ := a.k.Candidate.Elected(ip)
-			return elected && a.answers.Load()
+			return elected && a.answering.Load()
 		})
 		if err != nil {
 			a.fail(err)
@@ -136,11 +136,11 @@ func (a *address) probe() {
 		}
 		a.phase, a.since, a.responder = probing, time.Now(), r
 	}
-	if mac, is := a.responder.Conflict(); is {
-		a.last = false
+	if mac, ok := a.responder.Conflict(); ok {
+		a.wasLastActive = false
 		a.fail(conflict(mac))
 	} else if time.Since(a.since) >= probeTime {
-		a.phase, a.held = taking, time.Now()
+		a.phase, a.lastActive = acquiring, time.Now()
 	} else if err := a.responder.Probe(); err != nil {
 		a.fail(err)
 	}
@@ -152,11 +152,11 @@ func (a *address) announce() {
 	if elected, _ := a.k.Candidate.Elected(a.Address); !elected { // the votes expired meanwhile
 		return
 	}
-	now, first := time.Now(), a.phase == taking
-	a.held, a.served, a.last = now, now, true
+	now, first := time.Now(), a.phase == acquiring
+	a.lastActive, a.lastServed, a.wasLastActive = now, now, true
 	if first {
-		a.phase, a.since, a.lastErr = holding, now, nil
-		a.answers.Store(true)
+		a.phase, a.since, a.lastErr = active, now, nil
+		a.answering.Store(true)
 	}
 	if first || now.Sub(a.announced) >= min(a.announced.Sub(a.since), announceEvery) {
 		a.announced = now
@@ -168,31 +168,31 @@ func (a *address) announce() {
 	if first {
 		a.logEvent("acquired floating IP", "taken", "interface", a.segment.Link)
 	}
-	if mac, is := a.responder.Conflict(); is {
+	if mac, ok := a.responder.Conflict(); ok {
 		a.recordError(conflict(mac))
 	}
 }
 
-// finish stops accepting packets for an address that has moved, once its connections have ended.
-func (a *address) finish() {
-	if a.held.IsZero() || a.last || a.phase != idle ||
-		min(time.Since(a.held), time.Since(a.finished)) < finishEvery {
+// finishDrain stops accepting packets for an address that has moved, once its connections have ended.
+func (a *address) finishDrain() {
+	if a.lastActive.IsZero() || a.wasLastActive || a.phase != idle ||
+		min(time.Since(a.lastActive), time.Since(a.flowsChecked)) < drainCheckInterval {
 		return
 	}
-	a.finished = time.Now()
-	has, err := a.k.Host.HasFlows(a.Address)
-	if err == nil && !has || time.Since(a.held) > finishTime {
-		a.held = time.Time{}
+	a.flowsChecked = time.Now()
+	hasFlows, err := a.k.Host.HasFlows(a.Address)
+	if err == nil && !hasFlows || time.Since(a.lastActive) > maxDrainTime {
+		a.lastActive = time.Time{}
 	}
 }
 
 // release stops answering for the address.
-func (a *address) release(why string) {
+func (a *address) release(reason string) {
 	if a.phase == idle {
 		return
 	}
-	if a.answers.Swap(false) {
-		a.logEvent("released floating IP", "released", "reason", why)
+	if a.answering.Swap(false) {
+		a.logEvent("released floating IP", "released", "reason", reason)
 	}
 	a.responder.Close()
 	a.phase, a.responder = idle, nil
@@ -211,33 +211,33 @@ func (a *address) recordError(err error) {
 	a.lastErr, a.lastErrAt = err, time.Now()
 }
 
-func (a *address) logEvent(sentence, action, key, value string) {
-	a.k.Log.Info(sentence, journal.Event(event.Event{
+func (a *address) logEvent(message, action, key, value string) {
+	a.k.Log.Info(message, journal.Event(event.Event{
 		Kind: event.Address, Action: action, Name: a.Address.String(),
 		Attributes: map[string]string{key: value},
 	}))
 }
 
-func (a *address) accepts() bool { return !a.held.IsZero() && a.segment.LinkAddr.IsValid() }
+func (a *address) accepts() bool { return !a.lastActive.IsZero() && a.segment.LinkAddr.IsValid() }
 
 func (a *address) inKernel() datapath.Floating {
 	f := datapath.Floating{Address: a.Address, Segment: a.segment}
-	if a.phase >= taking {
-		f.Previous = a.vote.Former
+	if a.phase >= acquiring {
+		f.Previous = a.vote.Previous
 	}
 	return f
 }
 
 func (a *address) bid(self overlay.Node) election.Bid {
-	why := a.ineligible(self)
-	b := election.Bid{Stands: why == "", Holds: a.phase == holding, Last: a.last, Problem: why}
+	reason := a.ineligible(self)
+	b := election.Bid{Candidate: reason == "", Active: a.phase == active, WasLastActive: a.wasLastActive, Problem: reason}
 	if a.accepts() {
-		b.Own, b.Ago = a.segment.LinkAddr, time.Since(a.held)
+		b.LinkAddr, b.SinceActive = a.segment.LinkAddr, time.Since(a.lastActive)
 	}
 	if a.lastErr != nil {
 		b.Problem = a.lastErr.Error()
 	}
-	if c, is := a.lastErr.(conflict); is {
+	if c, ok := a.lastErr.(conflict); ok {
 		b.InUseBy = datapath.MAC(c).String()
 	}
 	return b
@@ -248,7 +248,7 @@ func (a *address) problem() string {
 	switch {
 	case a.lastErr != nil:
 		return a.lastErr.Error()
-	case time.Since(a.served) > unservedTime:
+	case time.Since(a.lastServed) > unservedTimeout:
 		return "no known active node; it needs a majority of the managers and a node on its network; see `heddle address ls`"
 	}
 	return ""

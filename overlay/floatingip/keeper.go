@@ -20,7 +20,7 @@ import (
 // Host is the node's kernel, as implemented by datapath/announce.
 type Host interface {
 	Locate(a netip.Addr, link string) (datapath.Segment, error)
-	Respond(a netip.Addr, on datapath.Segment, may func() bool) (datapath.Responder, error)
+	Respond(a netip.Addr, on datapath.Segment, allowed func() bool) (datapath.Responder, error)
 	Accept([]datapath.Floating) error
 	Accepted() ([]netip.Addr, error)
 	ForwardToPrevious([]datapath.Floating) error
@@ -57,7 +57,7 @@ func (k *Keeper) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		wait := k.step(k.Facts.Facts())
 		if len(k.addresses)+len(k.written) == 0 {
-			_ = k.Facts.Await(ctx, func(f *overlay.ClusterState) bool { return len(k.wanted(f)) > 0 })
+			_ = k.Facts.Await(ctx, func(f *overlay.ClusterState) bool { return len(k.desired(f)) > 0 })
 			continue
 		}
 		select {
@@ -85,19 +85,19 @@ func (k *Keeper) Problems() []string {
 
 // resume adopts the addresses that the previous daemon left in the kernel.
 func (k *Keeper) resume() {
-	left, err := k.Host.Accepted()
+	accepted, err := k.Host.Accepted()
 	if err != nil {
 		k.Log.Warn("failed to read floating IPs from the kernel; established connections may break", "err", err)
 	}
 	k.syncAddresses(k.Facts.Facts())
 	for _, a := range k.addresses {
-		if slices.Contains(left, a.Address) {
-			a.held, a.last = time.Now(), true
+		if slices.Contains(accepted, a.Address) {
+			a.lastActive, a.wasLastActive = time.Now(), true
 		}
 	}
 }
 
-func (k *Keeper) wanted(f *overlay.ClusterState) []overlay.FloatingAddress {
+func (k *Keeper) desired(f *overlay.ClusterState) []overlay.FloatingAddress {
 	if f.Removed(k.Self) {
 		return nil
 	}
@@ -111,10 +111,10 @@ func (k *Keeper) syncAddresses(f *overlay.ClusterState) {
 		old[a.Address] = a
 	}
 	k.addresses = nil
-	for _, def := range k.wanted(f) {
+	for _, def := range k.desired(f) {
 		a := old[def.Address]
 		if a == nil {
-			a = &address{k: k, served: time.Now()}
+			a = &address{k: k, lastServed: time.Now()}
 		}
 		delete(old, def.Address)
 		a.FloatingAddress = def

@@ -17,59 +17,59 @@ import (
 	"github.com/heddle-net/heddle/overlay/floatingip/election"
 )
 
-// site simulates nodes a and b and their manager in virtual time. Its mutex also guards the hosts.
-type site struct {
+// simulation runs nodes a and b and their manager in virtual time. Its mutex also guards the hosts.
+type simulation struct {
 	sync.Mutex
-	t     *testing.T
-	facts *overlay.ClusterState
-	down  bool // the manager is unreachable
-	a, b  *host
+	t       *testing.T
+	cluster *overlay.ClusterState
+	down    bool // the manager is unreachable
+	a, b    *host
 }
 
-func locked[T any](s *site, get func() T) T {
+func locked[T any](s *simulation, get func() T) T {
 	s.Lock()
 	defer s.Unlock()
 	return get()
 }
 
-func (s *site) Facts() *overlay.ClusterState {
-	return locked(s, func() *overlay.ClusterState { return s.facts })
+func (s *simulation) Facts() *overlay.ClusterState {
+	return locked(s, func() *overlay.ClusterState { return s.cluster })
 }
 
-func (s *site) Await(ctx context.Context, _ func(*overlay.ClusterState) bool) error {
+func (s *simulation) Await(ctx context.Context, _ func(*overlay.ClusterState) bool) error {
 	<-ctx.Done()
 	return ctx.Err()
 }
 
 // host is a fake Host that is also its own Responder.
 type host struct {
-	*site
-	keeper         *Keeper
-	own            netip.Addr
-	absent, broken error
-	rival, flows   bool
-	may            func() bool
-	accepted       []datapath.Floating
+	*simulation
+	keeper               *Keeper
+	own                  netip.Addr
+	locateErr, acceptErr error
+	conflict, flows      bool
+	allowed              func() bool
+	accepted             []datapath.Floating
 }
 
 func (h *host) Locate(netip.Addr, string) (datapath.Segment, error) {
-	return datapath.Segment{LinkAddr: h.own}, locked(h.site, func() error { return h.absent })
+	return datapath.Segment{LinkAddr: h.own}, locked(h.simulation, func() error { return h.locateErr })
 }
 
 func (h *host) Respond(_ netip.Addr, _ datapath.Segment, may func() bool) (datapath.Responder, error) {
-	return locked(h.site, func() *host { h.may = may; return h }), nil
+	return locked(h.simulation, func() *host { h.allowed = may; return h }), nil
 }
 
 func (h *host) Accept(all []datapath.Floating) error {
-	return locked(h.site, func() error { h.accepted = all; return h.broken })
+	return locked(h.simulation, func() error { h.accepted = all; return h.acceptErr })
 }
 
 func (h *host) HasFlows(netip.Addr) (bool, error) {
-	return locked(h.site, func() bool { return h.flows }), nil
+	return locked(h.simulation, func() bool { return h.flows }), nil
 }
 
 func (h *host) Conflict() (datapath.MAC, bool) {
-	return datapath.MAC{2, 5: 7}, locked(h.site, func() bool { return h.rival })
+	return datapath.MAC{2, 5: 7}, locked(h.simulation, func() bool { return h.conflict })
 }
 func (*host) Accepted() ([]netip.Addr, error)             { return nil, nil }
 func (*host) ForwardToPrevious([]datapath.Floating) error { return nil }
@@ -77,10 +77,10 @@ func (*host) Probe() error                                { return nil }
 func (*host) Announce() error                             { return nil }
 func (*host) Close()                                      {}
 
-// onSite runs test once a is the active node. The test holds the mutex, except while time passes.
-func onSite(t *testing.T, test func(s *site)) {
+// simulate runs test once a is the active node. The test holds the mutex, except while time passes.
+func simulate(t *testing.T, test func(s *simulation)) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &site{t: t, facts: &overlay.ClusterState{
+		s := &simulation{t: t, cluster: &overlay.ClusterState{
 			Floating: []overlay.FloatingAddress{{Address: netip.MustParseAddr("192.0.2.50")}},
 			Nodes:    map[overlay.NodeID]overlay.Node{"m": {Role: overlay.Manager}},
 		}}
@@ -97,7 +97,7 @@ func onSite(t *testing.T, test func(s *site)) {
 				}
 				return voter.Vote(s.Facts(), id, r), nil
 			})
-			h := &host{site: s, own: netip.AddrFrom4([4]byte{192, 0, 2, id[0]})}
+			h := &host{simulation: s, own: netip.AddrFrom4([4]byte{192, 0, 2, id[0]})}
 			h.keeper = &Keeper{Self: id, Facts: s, Candidate: c, Host: h, Log: slog.New(slog.DiscardHandler)}
 			running.Go(func() { _ = c.Run(t.Context()) })
 			running.Go(func() { _ = h.keeper.Run(t.Context()) })
@@ -111,14 +111,14 @@ func onSite(t *testing.T, test func(s *site)) {
 	})
 }
 
-func (s *site) set(id overlay.NodeID, to overlay.Availability) {
-	f := *s.facts
+func (s *simulation) set(id overlay.NodeID, to overlay.Availability) {
+	f := *s.cluster
 	f.Nodes = maps.Clone(f.Nodes)
-	f.Nodes[id], s.facts = overlay.Node{Availability: to}, &f
+	f.Nodes[id], s.cluster = overlay.Node{Availability: to}, &f
 }
 
 // after advances time by d, and checks which node is then active.
-func (s *site) after(d time.Duration, want overlay.NodeID) {
+func (s *simulation) after(d time.Duration, want overlay.NodeID) {
 	s.t.Helper()
 	s.Unlock()
 	time.Sleep(d)
@@ -126,7 +126,7 @@ func (s *site) after(d time.Duration, want overlay.NodeID) {
 	s.Lock()
 	var got overlay.NodeID
 	for _, h := range []*host{s.a, s.b} {
-		if h != nil && h.may != nil && h.may() {
+		if h != nil && h.allowed != nil && h.allowed() {
 			got += h.keeper.Self
 		}
 	}
@@ -135,15 +135,15 @@ func (s *site) after(d time.Duration, want overlay.NodeID) {
 	}
 }
 
-func (h *host) wantProblem(of string) {
+func (h *host) wantProblem(want string) {
 	h.t.Helper()
-	if got := strings.Join(h.keeper.Problems(), "\n"); !strings.Contains(got, of) || of == "" && got != "" {
-		h.t.Errorf("the problems of %s are %q, want %q", h.keeper.Self, got, of)
+	if got := strings.Join(h.keeper.Problems(), "\n"); !strings.Contains(got, want) || want == "" && got != "" {
+		h.t.Errorf("the problems of %s are %q, want %q", h.keeper.Self, got, want)
 	}
 }
 
 func TestDrainWaitsForStandbyAndConnections(t *testing.T) {
-	onSite(t, func(s *site) {
+	simulate(t, func(s *simulation) {
 		s.set("b", overlay.Pause)
 		s.after(time.Second, "a")
 		s.set("a", overlay.Drain)
@@ -155,14 +155,14 @@ func TestDrainWaitsForStandbyAndConnections(t *testing.T) {
 			s.t.Errorf("accepted addresses with connections: %v, %v", s.a.accepted, s.b.accepted)
 		}
 		s.a.flows = false
-		if s.after(2*finishEvery, "b"); len(s.a.accepted) != 0 || s.b.accepted[0].Previous.IsValid() {
+		if s.after(2*drainCheckInterval, "b"); len(s.a.accepted) != 0 || s.b.accepted[0].Previous.IsValid() {
 			s.t.Errorf("accepted addresses without connections: %v, %v", s.a.accepted, s.b.accepted)
 		}
 	})
 }
 
 func TestLastActiveNodeAcceptsPacketsWithoutManagers(t *testing.T) {
-	onSite(t, func(s *site) {
+	simulate(t, func(s *simulation) {
 		s.down = true
 		s.after(election.Term, "")
 		if s.after(time.Minute, ""); len(s.a.accepted) != 1 {
@@ -174,23 +174,23 @@ func TestLastActiveNodeAcceptsPacketsWithoutManagers(t *testing.T) {
 }
 
 func TestFailingNodeReleasesAddress(t *testing.T) {
-	onSite(t, func(s *site) {
-		s.a.absent = errors.New("eth1: no carrier")
+	simulate(t, func(s *simulation) {
+		s.a.locateErr = errors.New("eth1: no carrier")
 		s.after(time.Second, "b")
-		s.a.absent, s.b.broken = nil, errors.New("no table")
+		s.a.locateErr, s.b.acceptErr = nil, errors.New("no table")
 		s.after(2*time.Second, "a")
 		s.b.wantProblem("no table")
 	})
 }
 
 func TestLaterAddressConflictIsReported(t *testing.T) {
-	onSite(t, func(s *site) {
-		s.a.rival, s.b.rival = true, true
+	simulate(t, func(s *simulation) {
+		s.a.conflict, s.b.conflict = true, true
 		s.after(time.Second, "a")
 		s.a.wantProblem("02:00:00:00:00:07")
-		s.a.absent = errors.New("eth1: down")
+		s.a.locateErr = errors.New("eth1: down")
 		s.after(10*time.Second, "")
-		s.b.rival = false
+		s.b.conflict = false
 		s.after(2*retryAfter, "b")
 		s.b.wantProblem("")
 	})

@@ -9,16 +9,16 @@ import (
 )
 
 // Complete returns the validated spec with missing subnets and gateways filled in. An IPv6 subnet
-// enables IPv6. next allocates a subnet of one family that does not overlap beside; its error is
+// enables IPv6. next allocates a subnet of one family that does not overlap avoid; its error is
 // returned unchanged.
 func Complete(
-	spec overlay.NetworkSpec, next func(v4 bool, beside []netip.Prefix) (netip.Prefix, error),
+	spec overlay.NetworkSpec, next func(v4 bool, avoid []netip.Prefix) (netip.Prefix, error),
 ) (overlay.NetworkSpec, error) {
 	spec.Subnets = slices.Clone(spec.Subnets)
-	var named []netip.Prefix
+	var specified []netip.Prefix
 	has := map[bool]bool{} // keyed by whether the family is IPv4
 	for _, s := range spec.Subnets {
-		named = append(named, s.Prefix)
+		specified = append(specified, s.Prefix)
 		has[s.Prefix.Addr().Is4()] = true
 	}
 	spec.IPv6 = spec.IPv6 || has[false]
@@ -26,11 +26,11 @@ func Complete(
 		return spec, err
 	}
 	for _, v4 := range []bool{true, false} {
-		wanted := v4 && spec.IPv4 || !v4 && spec.IPv6
-		if !wanted || has[v4] {
+		enabled := v4 && spec.IPv4 || !v4 && spec.IPv6
+		if !enabled || has[v4] {
 			continue
 		}
-		p, err := next(v4, named)
+		p, err := next(v4, specified)
 		if err != nil {
 			return spec, err
 		}

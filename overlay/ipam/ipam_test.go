@@ -13,9 +13,9 @@ import (
 
 func addr(s string) netip.Addr     { return netip.MustParseAddr(s) }
 func prefix(s string) netip.Prefix { return netip.MustParsePrefix(s) }
-func run(a, b string) Range        { return Range{addr(a), addr(b)} }
+func addrRange(a, b string) Range  { return Range{addr(a), addr(b)} }
 
-func text(rs []Range) string {
+func format(rs []Range) string {
 	var out []string
 	for _, r := range rs {
 		out = append(out, r.First.String()+"-"+r.Last.String())
@@ -29,23 +29,23 @@ func TestRangeLen(t *testing.T) {
 		r    Range
 		want uint64
 	}{
-		{"one", run("10.0.0.1", "10.0.0.1"), 1},
+		{"one", addrRange("10.0.0.1", "10.0.0.1"), 1},
 		{"all IPv4", PrefixRange(prefix("0.0.0.0/0")), 1 << 32},
-		{"across 64 bits", run("fd00::ffff:ffff:ffff:ffff", "fd00:0:0:1::"), 2},
+		{"across 64 bits", addrRange("fd00::ffff:ffff:ffff:ffff", "fd00:0:0:1::"), 2},
 		{"/65", PrefixRange(prefix("fd00::/65")), 1 << 63},
 		{"/64", PrefixRange(prefix("fd00::/64")), math.MaxUint64},
 		{"/48", PrefixRange(prefix("fd00::/48")), math.MaxUint64},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			if got := tc.r.Len(); got != tc.want {
-				t.Errorf("%d, want %d", got, tc.want)
+				t.Errorf("Len() = %d, want %d", got, tc.want)
 			}
 		})
 	}
 	if got := PrefixRange(prefix("fd00::/48")).head(1 << 63); got.Len() != 1<<63 {
 		t.Errorf("head: %v", got)
 	}
-	if got := run("fd00::ffff:ffff:ffff:fffe", "fd00:0:0:2::").head(4); got.Last != addr("fd00:0:0:1::1") {
+	if got := addrRange("fd00::ffff:ffff:ffff:fffe", "fd00:0:0:2::").head(4); got.Last != addr("fd00:0:0:1::1") {
 		t.Errorf("head across 64 bits: %v", got)
 	}
 }
@@ -54,7 +54,7 @@ func TestRangeLen(t *testing.T) {
 func TestSetIsExact(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var s Set
-		plain := map[netip.Addr]bool{}
+		model := map[netip.Addr]bool{}
 		base := rapid.SampledFrom([]string{"10.0.0.0", "255.255.255.224", "fd00::", "ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffe0", "::"}).Draw(t, "base")
 		var all []netip.Addr
 		for a := addr(base); a.IsValid() && len(all) < 32; a = a.Next() {
@@ -72,17 +72,17 @@ func TestSetIsExact(t *testing.T) {
 				s.Remove(Range{all[i], all[j]})
 			}
 			for _, a := range all[i : j+1] {
-				plain[a] = add
+				model[a] = add
 			}
 			i = rapid.IntRange(0, len(all)-1).Draw(t, "from")
 			in := Range{all[i], all[len(all)-1]}
 			var free []netip.Addr
 			for _, a := range all[i:] {
-				if !plain[a] {
+				if !model[a] {
 					free = append(free, a)
 				}
-				if s.Has(a) != plain[a] {
-					t.Fatalf("%s: set %v, want %v", a, s.Has(a), plain[a])
+				if s.Has(a) != model[a] {
+					t.Fatalf("%s: set %v, want %v", a, s.Has(a), model[a])
 				}
 			}
 			if s.Free(in) != uint64(len(free)) {
@@ -103,7 +103,7 @@ func TestSetIsExact(t *testing.T) {
 			}
 			for k := 1; k < len(s.ranges); k++ {
 				if a, b := s.ranges[k-1], s.ranges[k]; !a.Last.Less(b.First) || a.Last.Next() == b.First {
-					t.Fatalf("ranges touch: %v", text(s.ranges))
+					t.Fatalf("ranges touch: %v", format(s.ranges))
 				}
 			}
 		}
@@ -147,7 +147,7 @@ func TestNextSubnet(t *testing.T) {
 			}
 			got, ok := NextSubnet(pools, tc.v4, tc.length, &used, avoid)
 			if ok != (tc.want != "") || (ok && got != prefix(tc.want)) {
-				t.Errorf("%v %v, want %q", got, ok, tc.want)
+				t.Errorf("NextSubnet = %v, %v; want %q", got, ok, tc.want)
 			}
 		})
 	}
@@ -170,14 +170,14 @@ func TestExhaustPool(t *testing.T) {
 		n++
 	}
 	if n != 12 || len(used.ranges) != 1 {
-		t.Errorf("%d subnets, %s", n, text(used.ranges))
+		t.Errorf("allocated %d subnets covering %s, want 12 in one range", n, format(used.ranges))
 	}
 }
 
 func TestPick(t *testing.T) {
 	net29 := overlay.Subnet{Prefix: prefix("10.1.0.0/29"), Gateway: addr("10.1.0.1"), Aux: map[string]netip.Addr{"printer": addr("10.1.0.4")}}
 	ranged := overlay.Subnet{Prefix: prefix("10.2.0.0/24"), Gateway: addr("10.2.0.1"), Range: prefix("10.2.0.128/30")}
-	six := overlay.Subnet{Prefix: prefix("fd00::/64"), Gateway: addr("fd00::1")}
+	v6 := overlay.Subnet{Prefix: prefix("fd00::/64"), Gateway: addr("fd00::1")}
 	for _, tc := range []struct {
 		name    string
 		subnets []overlay.Subnet
@@ -189,7 +189,7 @@ func TestPick(t *testing.T) {
 		{"to the end", []overlay.Subnet{net29}, 100, "10.1.0.2-10.1.0.3 10.1.0.5-10.1.0.6", 4},
 		{"inside the range", []overlay.Subnet{ranged}, 100, "10.2.0.128-10.2.0.131", 4},
 		{"the next subnet", []overlay.Subnet{net29, ranged}, 5, "10.1.0.2-10.1.0.3 10.1.0.5-10.1.0.6 10.2.0.128-10.2.0.128", 8},
-		{"IPv6", []overlay.Subnet{six}, 8, "fd00::2-fd00::9", math.MaxUint64},
+		{"IPv6", []overlay.Subnet{v6}, 8, "fd00::2-fd00::9", math.MaxUint64},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			used := &Set{}
@@ -198,8 +198,8 @@ func TestPick(t *testing.T) {
 					used.Add(r)
 				}
 			}
-			if got := text(Pick(tc.subnets, used, tc.n)); got != tc.want {
-				t.Errorf("%s, want %s", got, tc.want)
+			if got := format(Pick(tc.subnets, used, tc.n)); got != tc.want {
+				t.Errorf("Pick = %s, want %s", got, tc.want)
 			}
 			if got := Free(tc.subnets, used); got != tc.free && !(tc.free == math.MaxUint64 && got > 1<<63) {
 				t.Errorf("%d free, want %d", got, tc.free)

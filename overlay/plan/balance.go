@@ -111,7 +111,7 @@ func serviceVIP(s *services.Service, client netip.Addr) *datapath.VIP {
 				switch at := netip.AddrPortFrom(ip, port.Target); {
 				case weights[i] > 0:
 					active = append(active, datapath.Backend{At: at, Weight: weights[i]})
-				case port.Proto != "udp" || b.Keeps():
+				case port.Proto != "udp" || b.KeepsConnections():
 					p.Draining = append(p.Draining, at)
 				}
 			}

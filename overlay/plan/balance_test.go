@@ -19,7 +19,7 @@ func testService(id string, ports []overlay.ServicePort, backends ...services.Ba
 }
 
 func backend(n int, out services.Reason) services.Backend {
-	return services.Backend{Used: out == "", Out: out, IPs: []netip.Addr{netip.AddrFrom4([4]byte{10, 20, 0, byte(n)}), netip.AddrFrom16([16]byte{0xfd, 0x20, 15: byte(n)})}}
+	return services.Backend{Active: out == "", Reason: out, IPs: []netip.Addr{netip.AddrFrom4([4]byte{10, 20, 0, byte(n)}), netip.AddrFrom16([16]byte{0xfd, 0x20, 15: byte(n)})}}
 }
 
 var testPorts = []overlay.ServicePort{{Proto: "tcp", Port: 80, Target: 8080}, {Proto: "udp", Port: 53, Target: 5353}}
@@ -28,7 +28,7 @@ var testPorts = []overlay.ServicePort{{Proto: "tcp", Port: 80, Target: 8080}, {P
 // exists, and UDP flows while it is healthy.
 func TestVIPBackends(t *testing.T) {
 	last := backend(7, services.Suspended)
-	last.Used = true
+	last.Active = true
 	for name, tc := range map[string]struct {
 		backends []services.Backend
 		tcp, udp string // backends by number; kept ones in parentheses

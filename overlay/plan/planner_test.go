@@ -27,7 +27,7 @@ func denseView(networks int) View {
 		n.Services = []*services.Service{{
 			Service: overlay.Service{ID: overlay.ServiceID(n.ID)},
 			Backends: []services.Backend{
-				{Endpoint: db, Node: nodeB, IPs: n.Remote[0].Record.IPs, Used: true},
+				{Endpoint: db, Node: nodeB, IPs: n.Remote[0].Record.IPs, Active: true},
 			},
 		}}
 		n.Services[0].Publish = []overlay.Publish{

@@ -115,7 +115,7 @@ func ingressView(mode overlay.PublishMode) View {
 	v := view()
 	v.Numbers = map[overlay.NodeID]uint32{nodeA: 1, nodeB: 300}
 	backend := func(id overlay.EndpointID, node overlay.NodeID, ips []netip.Addr) services.Backend {
-		return services.Backend{Endpoint: id, Node: node, IPs: ips, Used: true}
+		return services.Backend{Endpoint: id, Node: node, IPs: ips, Active: true}
 	}
 	blues := v.Networks[blue]
 	blues.Services = []*services.Service{{
@@ -159,8 +159,8 @@ func TestPublishedPortsOfServices(t *testing.T) {
 		tcp 169.254.128.15 80 [{10.20.0.2:8080 false}]
 		tcp fd68:6564:646c:65::f 80 [{[fd00:20::2]:8080 false}]`)
 
-	v.Networks[blue].Services[0].Backends[0].Used, v.Networks[blue].Services[0].Backends[0].Out = false, services.Leaving
-	v.Networks[blue].Services[0].Backends[1].Used, v.Networks[blue].Services[0].Backends[1].Out = false, services.Unhealthy
+	v.Networks[blue].Services[0].Backends[0].Active, v.Networks[blue].Services[0].Backends[0].Reason = false, services.Leaving
+	v.Networks[blue].Services[0].Backends[1].Active, v.Networks[blue].Services[0].Backends[1].Reason = false, services.Unhealthy
 	inner, host = publishedPortsOf(t, v)
 	checkLines(t, "one backend is leaving, the other unhealthy", formatForwards(inner.Services), `
 		tcp 169.254.128.15 80 [{10.20.0.2:8080 true}]

@@ -69,7 +69,7 @@ func (v View) servicePorts(s *services.Service) (ports []portMapping) {
 	for _, p := range s.Follow() {
 		m := portMapping{Publish: p, service: true, serviceID: s.ID, policy: s.Policy}
 		for i, b := range s.Backends {
-			if !b.Keeps() || p.Mode == overlay.PublishLocal && b.Node != v.Self {
+			if !b.KeepsConnections() || p.Mode == overlay.PublishLocal && b.Node != v.Self {
 				continue
 			}
 			for _, ip := range b.IPs {
@@ -103,7 +103,7 @@ func (v View) routeRemoteBackends(
 		}
 		for _, b := range s.Backends {
 			via := v.transitAddrs(b.Node)
-			if b.Node == v.Self || !b.Keeps() || len(via) == 0 || len(self) == 0 {
+			if b.Node == v.Self || !b.KeepsConnections() || len(via) == 0 || len(self) == 0 {
 				continue
 			}
 			for _, ip := range b.IPs {

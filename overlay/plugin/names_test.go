@@ -10,10 +10,10 @@ import (
 )
 
 // strictNode refuses a name that is in use in another namespace, as the daemon does.
-type strictNode struct{ node }
+type strictNode struct{ fakeNode }
 
 func (n *strictNode) Attach(ctx context.Context, r overlay.AttachRequest) (overlay.AttachReply, error) {
-	for _, e := range n.own {
+	for _, e := range n.endpoints {
 		if e.Name != r.Name {
 			continue
 		}
@@ -22,9 +22,9 @@ func (n *strictNode) Attach(ctx context.Context, r overlay.AttachRequest) (overl
 		}
 		return overlay.AttachReply{Endpoint: e}, nil
 	}
-	reply, err := n.node.Attach(ctx, r)
+	reply, err := n.fakeNode.Attach(ctx, r)
 	reply.Endpoint.Namespace, reply.Endpoint.Aliases = r.Netns, r.Aliases
-	n.own[len(n.own)-1] = reply.Endpoint
+	n.endpoints[len(n.endpoints)-1] = reply.Endpoint
 	return reply, err
 }
 
@@ -43,12 +43,12 @@ func TestTwoContainersWithOneName(t *testing.T) {
 	}
 	first, second := add("c1"), add("c2")
 	if first.Name != "web" || second.Name == "web" || !slices.Contains(second.Aliases, "web") {
-		t.Errorf("got %s and %s with aliases %q", first.Name, second.Name, second.Aliases)
+		t.Errorf("got names %s and %s with aliases %q; want web, and a unique name with the alias web", first.Name, second.Name, second.Aliases)
 	}
-	if again := add("c2"); again.Name != second.Name || len(n.own) != 2 {
-		t.Errorf("a repeated ADD returned %s and left %d endpoints", again.Name, len(n.own))
+	if again := add("c2"); again.Name != second.Name || len(n.endpoints) != 2 {
+		t.Errorf("a repeated ADD returned %s and left %d endpoints", again.Name, len(n.endpoints))
 	}
-	if err := attachment("c2").Detach(t.Context(), n); err != nil || len(n.own) != 1 || n.own[0].Name != "web" {
-		t.Errorf("DEL returned %v and left %+v", err, n.own)
+	if err := attachment("c2").Detach(t.Context(), n); err != nil || len(n.endpoints) != 1 || n.endpoints[0].Name != "web" {
+		t.Errorf("DEL returned %v and left %+v", err, n.endpoints)
 	}
 }

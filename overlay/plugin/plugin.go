@@ -86,11 +86,11 @@ func (a Attachment) Attach(
 	if err := r.Validate(); err != nil {
 		return reply, err
 	}
-	own, err := n.Endpoints(ctx, true)
+	local, err := n.Endpoints(ctx, true)
 	if err != nil {
 		return reply, err
 	}
-	for _, e := range own {
+	for _, e := range local {
 		other := AttachmentOf(e)
 		if other.Container != a.Container || e.State == overlay.EndpointLost {
 			continue
@@ -114,8 +114,8 @@ func (a Attachment) Attach(
 
 // isNameTaken reports whether another live workload of the node has the name.
 func (a Attachment) isNameTaken(ctx context.Context, n Node, name string) bool {
-	own, _ := n.Endpoints(ctx, true) // on failure the caller reports the original conflict
-	return slices.ContainsFunc(own, func(e overlay.Endpoint) bool {
+	local, _ := n.Endpoints(ctx, true) // on failure the caller reports the original conflict
+	return slices.ContainsFunc(local, func(e overlay.Endpoint) bool {
 		return e.Name == name && e.State != overlay.EndpointLost &&
 			AttachmentOf(e).Container != a.Container
 	})
@@ -135,22 +135,22 @@ func (a Attachment) Detach(ctx context.Context, n Node) error {
 	return DetachFunc(ctx, n, func(other Attachment) bool { return other == a })
 }
 
-// DetachFunc removes every attachment for which gone returns true, and continues after errors.
+// DetachFunc removes every attachment for which match returns true, and continues after errors.
 // There is no grace period, because the containers have already exited.
-func DetachFunc(ctx context.Context, n Node, gone func(Attachment) bool) error {
-	own, err := n.Endpoints(ctx, true)
+func DetachFunc(ctx context.Context, n Node, match func(Attachment) bool) error {
+	local, err := n.Endpoints(ctx, true)
 	if overlay.KindOf(err) == overlay.NotMember {
 		return nil
 	}
-	for _, e := range own {
-		if a := AttachmentOf(e); a.Network == "" || !gone(a) {
+	for _, e := range local {
+		if a := AttachmentOf(e); a.Network == "" || !match(a) {
 			continue
 		}
-		_, failed := n.Detach(ctx, overlay.DetachRequest{
+		_, detachErr := n.Detach(ctx, overlay.DetachRequest{
 			Name: e.Name, Network: string(e.NetworkID), Grace: new(time.Duration),
 		})
-		if overlay.KindOf(failed) != overlay.NotFound {
-			err = errors.Join(err, failed)
+		if overlay.KindOf(detachErr) != overlay.NotFound {
+			err = errors.Join(err, detachErr)
 		}
 	}
 	return err
@@ -167,14 +167,14 @@ func SetAddresses(r *overlay.AttachRequest, mac string, ips []string) error {
 		if err != nil {
 			return err
 		}
-		to := &r.IP6
+		dst := &r.IP6
 		if ip.Is4() {
-			to = &r.IP
+			dst = &r.IP
 		}
-		if to.IsValid() && *to != ip {
-			return overlay.Errorf(overlay.Invalid, "a container can have only one address per family in a network; use either %s or %s", *to, ip)
+		if dst.IsValid() && *dst != ip {
+			return overlay.Errorf(overlay.Invalid, "a container can have only one address per family in a network; use either %s or %s", *dst, ip)
 		}
-		*to = ip
+		*dst = ip
 	}
 	if mac == "" {
 		return nil

@@ -40,8 +40,8 @@ type Backend struct {
 	Node     overlay.NodeID
 	IPs      []netip.Addr
 
-	Used   bool      // it is active: it is in DNS and receives new connections
-	Out    Reason    // why it is out of rotation, or ""
+	Active bool      // it is active: it is in DNS and receives new connections
+	Reason Reason    // why it is out of rotation, or ""
 	Detail string    // the cause that its node reported
 	Since  time.Time // when Out, or else its health, last changed; zero if unknown
 
@@ -60,8 +60,10 @@ const (
 	Suspended Reason = "suspended" // its node is unreachable
 )
 
-// Keeps reports whether established connections to the backend are kept.
-func (b Backend) Keeps() bool { return b.Used || b.Out == Leaving || b.Out == Draining }
+// KeepsConnections reports whether established connections to the backend are kept.
+func (b Backend) KeepsConnections() bool {
+	return b.Active || b.Reason == Leaving || b.Reason == Draining
+}
 
 // Finder incrementally computes the backends of a network's services, at a cost that grows with the
 // changes. The zero value is ready to use. It is not safe for concurrent use.
@@ -78,10 +80,10 @@ type Finder struct {
 // member is the last seen state of an endpoint.
 type member struct {
 	Backend
-	record *overlay.Record
-	of     []int  // indexes of its services
-	seen   uint64 // the last round in which it was present
-	new    uint64
+	record    *overlay.Record
+	services  []int  // indexes of its services
+	seen      uint64 // the last round in which it was present
+	changedIn uint64
 }
 
 // Next returns the services in input order, with their backends. An unchanged service keeps its
@@ -101,23 +103,23 @@ func (f *Finder) Next(in Input) []*Service {
 	f.updateMembers(in, touched)
 	f.settled = !in.Now.IsZero()
 	for i, due := range f.due {
-		if _, is := touched[i]; !is && (in.Now.IsZero() || !in.Now.Before(due)) {
+		if _, ok := touched[i]; !ok && (in.Now.IsZero() || !in.Now.Before(due)) {
 			touched[i] = nil
 		}
 	}
-	now := f.found
+	next := f.found
 	for i, added := range touched {
 		s := f.find(i, added, in.Now)
 		if s == f.found[i] {
 			continue
 		}
-		if &now[0] == &f.found[0] {
-			now = slices.Clone(now)
+		if &next[0] == &f.found[0] {
+			next = slices.Clone(next)
 		}
-		now[i] = s
+		next[i] = s
 	}
-	f.found = now
-	return now
+	f.found = next
+	return next
 }
 
 // reset switches to a new list of services, reusing the results for unchanged ones.
@@ -128,7 +130,7 @@ func (f *Finder) reset(in Input) {
 	}
 	ready := map[overlay.EndpointID]time.Time{}
 	for _, r := range in.Records {
-		if since, is := f.ready[r.Endpoint]; is {
+		if since, ok := f.ready[r.Endpoint]; ok {
 			ready[r.Endpoint] = since
 		}
 	}
@@ -147,8 +149,8 @@ func (f *Finder) reset(in Input) {
 func (f *Finder) updateMembers(in Input, touched map[int][]*member) {
 	f.round++
 	touch := func(m *member) {
-		for _, i := range m.of {
-			if _, is := touched[i]; !is {
+		for _, i := range m.services {
+			if _, ok := touched[i]; !ok {
 				touched[i] = nil
 			}
 		}
@@ -162,10 +164,10 @@ func (f *Finder) updateMembers(in Input, touched map[int][]*member) {
 			if m != nil {
 				touch(m)
 			}
-			m = &member{Backend: b, record: r, of: in.servicesOf(r), new: f.round}
+			m = &member{Backend: b, record: r, services: in.servicesOf(r), changedIn: f.round}
 			f.members[r.Endpoint] = m
 			f.noteReady(b, in.Now)
-			for _, i := range m.of {
+			for _, i := range m.services {
 				touched[i] = append(touched[i], m)
 			}
 		}
@@ -194,29 +196,29 @@ func (m *member) sameSelection(r *overlay.Record) bool {
 
 // find returns the service with the given index and its current backends.
 func (f *Finder) find(index int, added []*member, now time.Time) *Service {
-	was := f.found[index]
-	of := make([]Backend, 0, len(was.Backends)+len(added))
-	for _, b := range was.Backends {
-		if m := f.members[b.Endpoint]; m != nil && m.new != f.round {
-			of = append(of, b)
+	old := f.found[index]
+	backends := make([]Backend, 0, len(old.Backends)+len(added))
+	for _, b := range old.Backends {
+		if m := f.members[b.Endpoint]; m != nil && m.changedIn != f.round {
+			backends = append(backends, b)
 		}
 	}
 	for _, m := range added {
-		of = append(of, m.Backend)
+		backends = append(backends, m.Backend)
 	}
-	slices.SortFunc(of,
+	slices.SortFunc(backends,
 		func(a, b Backend) int { return strings.Compare(string(a.Endpoint), string(b.Endpoint)) })
 	// Backends on suspended nodes are the last resort: they may be healthy, and this node may be
 	// the one that is partitioned.
-	resort := !slices.ContainsFunc(of, func(b Backend) bool { return b.Out == "" })
-	for i := range of {
-		of[i].Used = of[i].Out == "" || resort && of[i].Out == Suspended
+	lastResort := !slices.ContainsFunc(backends, func(b Backend) bool { return b.Reason == "" })
+	for i := range backends {
+		backends[i].Active = backends[i].Reason == "" || lastResort && backends[i].Reason == Suspended
 	}
-	f.stepSlowStarts(index, of, now)
-	if slices.EqualFunc(was.Backends, of, Backend.equal) {
-		return was
+	f.stepSlowStarts(index, backends, now)
+	if slices.EqualFunc(old.Backends, backends, Backend.equal) {
+		return old
 	}
-	return &Service{was.Service, of}
+	return &Service{old.Service, backends}
 }
 
 // Index finds services by an endpoint's service name and labels. It is valid while the list of
@@ -241,22 +243,22 @@ func NewIndex(all []overlay.Service) *Index {
 }
 
 // servicesOf returns the indexes of the services that r belongs to.
-func (in Input) servicesOf(r *overlay.Record) (of []int) {
+func (in Input) servicesOf(r *overlay.Record) (indexes []int) {
 	if r.Deleted || len(r.IPs) == 0 {
 		return nil
 	}
-	of = slices.Clone(in.Index.byName[r.Service])
+	indexes = slices.Clone(in.Index.byName[r.Service])
 	if len(in.Index.byLabel) == 0 {
-		return of
+		return indexes
 	}
 	for k, v := range r.Labels {
 		for _, i := range in.Index.byLabel[[2]string{k, v}] {
 			if s := &in.Services[i]; r.Service != s.Name && (len(s.Selector) == 1 || s.Selects(r)) {
-				of = append(of, i)
+				indexes = append(indexes, i)
 			}
 		}
 	}
-	return of
+	return indexes
 }
 
 // backend returns the Backend for a record.
@@ -275,23 +277,23 @@ func (in Input) backend(r *overlay.Record) Backend {
 	b.inZone = zone != "" && zone == in.Nodes[in.Self].Labels[overlay.ZoneLabel]
 	switch {
 	case state == overlay.HealthLeaving:
-		b.Out = Leaving
+		b.Reason = Leaving
 	case known && node.Availability == overlay.Drain:
-		b.Out = Draining
+		b.Reason = Draining
 	case state == overlay.HealthUnhealthy:
-		b.Out = Unhealthy
+		b.Reason = Unhealthy
 	case state == overlay.HealthStarting:
-		b.Out = Starting
+		b.Reason = Starting
 	case suspended:
-		b.Out, b.Since = Suspended, since
+		b.Reason, b.Since = Suspended, since
 	}
-	b.Used = b.Out == ""
+	b.Active = b.Reason == ""
 	return b
 }
 
 func (b Backend) equal(o Backend) bool {
 	return b.Endpoint == o.Endpoint && b.Workload == o.Workload && b.Node == o.Node &&
-		b.Used == o.Used && b.Out == o.Out &&
+		b.Active == o.Active && b.Reason == o.Reason &&
 		b.inZone == o.inZone && b.stepsLeft == o.stepsLeft &&
 		b.Detail == o.Detail && b.Since.Equal(o.Since) && slices.Equal(b.IPs, o.IPs)
 }

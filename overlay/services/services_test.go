@@ -32,8 +32,8 @@ func record(n int, change func(*overlay.Record)) *overlay.Record {
 func text(s *Service) string {
 	var out []string
 	for _, b := range s.Backends {
-		t := b.Workload + string(b.Out)
-		if b.Used {
+		t := b.Workload + string(b.Reason)
+		if b.Active {
 			t += "!"
 		}
 		out = append(out, t)
@@ -80,13 +80,13 @@ func TestBackendSelection(t *testing.T) {
 			in := Input{Services: []overlay.Service{c.service}, Records: c.records, Nodes: c.nodes, Suspended: map[overlay.NodeID]time.Time{b: time.Unix(9, 0)}}
 			s := new(Finder).Next(in)[0]
 			if got := text(s); got != c.want {
-				t.Errorf("%q, want %q", got, c.want)
+				t.Errorf("backends are %q, want %q", got, c.want)
 			}
 			for _, b := range s.Backends {
-				if b.Out == Suspended && b.Since != time.Unix(9, 0) {
+				if b.Reason == Suspended && b.Since != time.Unix(9, 0) {
 					t.Errorf("%s is suspended since %s", b.Workload, b.Since)
 				}
-				if b.Out == Unhealthy && strings.Contains(in.Records[0].Health, ": ") && b.Detail == "" {
+				if b.Reason == Unhealthy && strings.Contains(in.Records[0].Health, ": ") && b.Detail == "" {
 					t.Errorf("%s lost the cause", b.Workload)
 				}
 			}
@@ -98,7 +98,7 @@ func TestBackendSelection(t *testing.T) {
 func TestIncrementalResultMatchesRebuild(t *testing.T) {
 	nodes := []overlay.NodeID{overlay.NodeID(id("a")), overlay.NodeID(id("b"))}
 	rapid.Check(t, func(t *rapid.T) {
-		var j Finder
+		var finder Finder
 		in := Input{Nodes: map[overlay.NodeID]overlay.Node{}, Suspended: map[overlay.NodeID]time.Time{}}
 		t.Repeat(map[string]func(*rapid.T){
 			"endpoint": func(t *rapid.T) {
@@ -136,7 +136,7 @@ func TestIncrementalResultMatchesRebuild(t *testing.T) {
 			},
 			"": func(t *rapid.T) {
 				want := new(Finder).Next(in)
-				got := j.Next(in)
+				got := finder.Next(in)
 				if len(got) != len(want) {
 					t.Fatalf("%d services, want %d", len(got), len(want))
 				}
@@ -163,8 +163,8 @@ func TestUnchangedServicesKeepTheirPointers(t *testing.T) {
 		for i := range rapid.IntRange(0, 12).Draw(t, "records") {
 			in.Records = append(in.Records, record(i, func(r *overlay.Record) { r.Service = fmt.Sprint("s", rapid.IntRange(0, n-1).Draw(t, "of")) }))
 		}
-		var j Finder
-		before := j.Next(in)
+		var finder Finder
+		before := finder.Next(in)
 		slices.Reverse(in.Records) // the order must not matter
 		changed := -1
 		if len(in.Records) > 0 && rapid.Bool().Draw(t, "change") {
@@ -172,7 +172,7 @@ func TestUnchangedServicesKeepTheirPointers(t *testing.T) {
 			r.Health, in.Records[0] = "unhealthy", &r
 			_, _ = fmt.Sscanf(r.Service, "s%d", &changed)
 		}
-		for i, s := range j.Next(in) {
+		for i, s := range finder.Next(in) {
 			if same := s == before[i]; same == (i == changed) {
 				t.Fatalf("service %d: same pointer is %v, but service %d changed", i, same, changed)
 			}

@@ -16,15 +16,15 @@ const startSteps = 10
 // Backends. The default is 1,000; a backend with 0 gets none.
 func (s *Service) Weights() []int {
 	preferred := func(b Backend) bool {
-		return b.Used && (s.Policy.Prefer == overlay.PreferLocal && b.local ||
+		return b.Active && (s.Policy.Prefer == overlay.PreferLocal && b.local ||
 			s.Policy.Prefer == overlay.PreferZone && b.inZone)
 	}
 	prefers := slices.ContainsFunc(s.Backends, preferred)
 	weights := make([]int, len(s.Backends))
 	for i, b := range s.Backends {
-		if b.Used && (!prefers || preferred(b)) {
-			whole := cmp.Or(s.Policy.Weights[b.Workload], 1)
-			weights[i] = int(math.Round(100*whole)) * (startSteps - b.stepsLeft)
+		if b.Active && (!prefers || preferred(b)) {
+			weight := cmp.Or(s.Policy.Weights[b.Workload], 1)
+			weights[i] = int(math.Round(100*weight)) * (startSteps - b.stepsLeft)
 		}
 	}
 	return weights
@@ -52,12 +52,12 @@ func (f *Finder) Due() (first time.Time) {
 }
 
 // stepSlowStarts updates the slow start progress of a service's backends.
-func (f *Finder) stepSlowStarts(index int, of []Backend, now time.Time) {
+func (f *Finder) stepSlowStarts(index int, backends []Backend, now time.Time) {
 	delete(f.due, index)
-	for i := range of {
-		left, next := slowStart(f.found[index].Policy.SlowStart, f.ready[of[i].Endpoint], now)
-		of[i].stepsLeft = left
-		if due, is := f.due[index]; left > 0 && (!is || next.Before(due)) {
+	for i := range backends {
+		left, next := slowStart(f.found[index].Policy.SlowStart, f.ready[backends[i].Endpoint], now)
+		backends[i].stepsLeft = left
+		if due, ok := f.due[index]; left > 0 && (!ok || next.Before(due)) {
 			f.due[index] = next
 		}
 	}
@@ -67,7 +67,7 @@ func (f *Finder) stepSlowStarts(index int, of []Backend, now time.Time) {
 // used. Backends in the first complete input are treated as long established.
 func (f *Finder) noteReady(b Backend, now time.Time) {
 	switch _, was := f.ready[b.Endpoint]; {
-	case b.Out != "":
+	case b.Reason != "":
 		delete(f.ready, b.Endpoint)
 	case !f.settled:
 		f.ready[b.Endpoint] = time.Time{}

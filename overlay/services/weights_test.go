@@ -12,9 +12,9 @@ func TestWeights(t *testing.T) {
 	east := overlay.Node{Labels: map[string]string{"zone": "east"}}
 	local, zone := overlay.Policy{Prefer: overlay.PreferLocal}, overlay.Policy{Prefer: overlay.PreferZone}
 	for _, c := range []struct {
-		policy     overlay.Policy
-		self, sick overlay.NodeID
-		want       string
+		policy          overlay.Policy
+		self, unhealthy overlay.NodeID
+		want            string
 	}{
 		{overlay.Policy{Weights: map[string]float64{"w0": 0.01, "w1": 3}}, "a", "c", "[10 3000 0]"},
 		{local, "a", "", "[1000 0 0]"},
@@ -27,13 +27,13 @@ func TestWeights(t *testing.T) {
 		in.Services[0].Policy = c.policy
 		for i, node := range []overlay.NodeID{"a", "b", "c"} {
 			in.Records = append(in.Records, record(i, func(r *overlay.Record) {
-				if r.Owner = node; node == c.sick {
+				if r.Owner = node; node == c.unhealthy {
 					r.Health = overlay.HealthUnhealthy
 				}
 			}))
 		}
 		if got := fmt.Sprint(new(Finder).Next(in)[0].Weights()); got != c.want {
-			t.Errorf("%+v: %s", c, got)
+			t.Errorf("%+v: got weights %s", c, got)
 		}
 	}
 }
@@ -62,7 +62,7 @@ func TestSlowStart(t *testing.T) {
 		}
 		in.Records = []*overlay.Record{record(1, func(*overlay.Record) {}), record(2, func(r *overlay.Record) { r.Health = c.health })}
 		if got := fmt.Sprint(f.Next(in)[0].Weights()); got != c.want || max(0, f.Due().Unix()) != c.due {
-			t.Errorf("%+v: %s, next at %d", c, got, f.Due().Unix())
+			t.Errorf("%+v: got weights %s, next step at %d", c, got, f.Due().Unix())
 		}
 	}
 }

@@ -179,8 +179,8 @@ func readHost(ctx context.Context, k *kernel.Kernel, dataDir string, servers *dn
 			h.Inotify = l.Inotify.Error()
 		}
 	}
-	for _, s := range servers.Try(ctx) {
-		h.Servers = append(h.Servers, Server{At: s.At, Err: reason(s.Err)})
+	for _, s := range servers.Check(ctx) {
+		h.Servers = append(h.Servers, Server{At: s.Addr, Err: reason(s.Err)})
 	}
 	h.Legacy, _ = k.LegacyTables() // the files are missing if there are no tables
 	running := programs()

@@ -87,10 +87,10 @@ func (l workloadReader) backends(ctx context.Context, s *services.Service, from 
 	for i, b := range s.Backends {
 		out[i] = Backend{
 			Workload: b.Workload, Node: l.name(b.Node), Enter: l.enter(b.Endpoint), Port: port,
-			Reason: string(b.Out),
+			Reason: string(b.Reason),
 		}
 		switch {
-		case !b.Used:
+		case !b.Active:
 			out[i].Detail = b.Detail
 		case from != "" && port.Port != 0 && len(b.IPs) > 0 && i < maxProbedBackends:
 			wg.Go(func() {

@@ -7,9 +7,9 @@ var (
 
 // readDNS collects the DNS server's metrics.
 func (r *scrape) readDNS(n Node) {
-	q := n.Resolver.Questions()
+	q := n.Resolver.Stats()
 	r.addHistogram(answers, q.Own, "heddle")
-	r.addHistogram(answers, q.Others, "others")
+	r.addHistogram(answers, q.Forwarded, "others")
 	r.add(failures, float64(q.Partial), "partial")
 	r.add(failures, float64(q.Unanswered), "unanswered")
 	r.add(failures, float64(q.Dropped), "limit")

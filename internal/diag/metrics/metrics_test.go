@@ -59,7 +59,7 @@ func (f *fake) Status() reconcile.Status {
 	return reconcile.Status{Drift: map[string]uint64{"route": 3}}
 }
 func (f *fake) Rounds() (c histogram.Counts, all []reconcile.Round) { return c, all }
-func (f *fake) Questions() (q dns.Stats)                            { return q }
+func (f *fake) Stats() (q dns.Stats)                                { return q }
 func (f *fake) Peers() []overlay.PeerStatus                         { return f.peers }
 func (f *fake) Acknowledged() histogram.Counts                      { return new(histogram.Durations).Counts() }
 
@@ -154,7 +154,7 @@ func TestValuesMatchComponents(t *testing.T) {
 	f.networks[0].Services = []*services.Service{{
 		Service: overlay.Service{ID: "s", ServiceSpec: overlay.ServiceSpec{Name: "web"}},
 		Backends: []services.Backend{
-			{Node: "me", Used: true}, {Node: "me", Out: services.Unhealthy}, {Node: "other", Used: true},
+			{Node: "me", Active: true}, {Node: "me", Reason: services.Unhealthy}, {Node: "other", Active: true},
 		},
 	}}
 	f.flows = []datapath.Traffic{
@@ -220,7 +220,7 @@ func large() *fake {
 				ID: overlay.ServiceID(fmt.Sprint(i, s)), ServiceSpec: overlay.ServiceSpec{Name: fmt.Sprint("web-", s)},
 			}}
 			for b := range 20 {
-				web.Backends = append(web.Backends, services.Backend{Node: []overlay.NodeID{"me", "other"}[b%2], Used: true})
+				web.Backends = append(web.Backends, services.Backend{Node: []overlay.NodeID{"me", "other"}[b%2], Active: true})
 			}
 			f.networks[i].Services = append(f.networks[i].Services, web)
 			f.flows = append(f.flows, datapath.Traffic{Service: string(web.ID), Flows: 1})

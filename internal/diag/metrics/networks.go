@@ -76,7 +76,7 @@ func (r *scrape) readBackends(c agent.Counts, self overlay.NodeID) {
 				continue
 			}
 			r.add(backends, 0, c.Network.Name, s.Name, "used")
-			if state := string(b.Out); b.Used {
+			if state := string(b.Reason); b.Active {
 				r.add(backends, 1, c.Network.Name, s.Name, "used")
 			} else {
 				r.add(backends, 1, c.Network.Name, s.Name, state)

@@ -19,7 +19,7 @@ type Node struct {
 	Self       overlay.NodeID // "" until the node has an identity
 	Kernel     Kernel
 	Reconciler Reconciler
-	Resolver   interface{ Questions() dns.Stats }
+	Resolver   interface{ Stats() dns.Stats }
 	// Connections calls each with the connections that local workloads opened to virtual IPs, and
 	// the location of the counter.
 	Connections func(each func(place string, t datapath.Traffic))

@@ -9,16 +9,16 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Place is the location of a workload.
-type Place struct {
-	NS       datapath.NS
-	Make     string // name of the namespace, if heddle creates it
-	Host     bool   // the workload is the host
-	Handover bool   // the runtime creates the namespace later and moves the interface into it
+// Location is the location of a workload.
+type Location struct {
+	NS        datapath.NS
+	ManagedNS string // name of the namespace, if heddle creates it
+	Host      bool   // the workload is the host
+	Handover  bool   // the runtime creates the namespace later and moves the interface into it
 }
 
 // String describes the location for error messages.
-func (p Place) String() string {
+func (p Location) String() string {
 	if p.Host {
 		return "the host itself"
 	}
@@ -29,9 +29,9 @@ func (p Place) String() string {
 }
 
 // In returns the effective location in network n. The host driver always uses the host's namespace.
-func (p Place) In(n overlay.Network) Place {
+func (p Location) In(n overlay.Network) Location {
 	if n.Driver == overlay.DriverHost {
-		return Place{Host: true}
+		return Location{Host: true}
 	}
 	return p
 }
@@ -50,7 +50,7 @@ type Neighbor struct {
 type Attach struct {
 	overlay.AttachRequest
 	Network   *overlay.Network
-	Place     Place
+	Location  Location
 	NodeName  string
 	Node      overlay.Node
 	Neighbors []Neighbor     // includes the workload's endpoints in other networks

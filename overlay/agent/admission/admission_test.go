@@ -58,7 +58,7 @@ func TestRules(t *testing.T) {
 		},
 		{
 			"host with driver none", none,
-			func(a *Attach) { a.Place.Host = true }, "omit --host",
+			func(a *Attach) { a.Location.Host = true }, "omit --host",
 		},
 		{
 			"driver none as a second network", none,

@@ -38,7 +38,7 @@ func checkLinklessNetwork(a Attach) error {
 		return overlay.Errorf(overlay.Invalid,
 			"workloads in network %s use the host's namespace; omit --netns and --pid",
 			n.Name)
-	case n.Driver == overlay.DriverNone && a.Place.Host:
+	case n.Driver == overlay.DriverNone && a.Location.Host:
 		return overlay.Errorf(overlay.Invalid, "cannot attach the host to a network with driver none; omit --host")
 	}
 	return nil
@@ -85,7 +85,7 @@ func checkDriverOptions(a Attach) error {
 	n := a.Network
 	switch {
 	// Containers are exempt, because one description applies to all of their networks.
-	case a.Service != "" && !n.SpansNodes() && a.Container.ID == "" && !a.Place.Handover:
+	case a.Service != "" && !n.SpansNodes() && a.Container.ID == "" && !a.Location.Handover:
 		return overlay.Errorf(overlay.Invalid,
 			"network %s does not support services because it does not span nodes; omit --service or use an overlay network",
 			n.Name)
@@ -94,7 +94,7 @@ func checkDriverOptions(a Attach) error {
 		return overlay.Errorf(overlay.Invalid,
 			"cannot publish ports in network %s: external access is handled by its driver %s; omit --publish",
 			n.Name, n.Driver)
-	case a.Place.Host || a.Place.Handover:
+	case a.Location.Host || a.Location.Handover:
 		return overlay.Errorf(overlay.Unsupported,
 			"driver %s of network %s requires an existing workload namespace; attach the workload with --netns, --pid or by name",
 			n.Driver, n.Name)
@@ -162,7 +162,7 @@ func checkBridgePorts(a Attach) error {
 // because destination addresses would be ambiguous.
 func checkOverlap(a Attach) error {
 	for _, e := range a.Neighbors {
-		if e.Workload != a.Name && e.Namespace.Path != a.Place.NS.Path ||
+		if e.Workload != a.Name && e.Namespace.Path != a.Location.NS.Path ||
 			e.Network.ID == a.Network.ID {
 			continue
 		}
@@ -178,7 +178,7 @@ func checkOverlap(a Attach) error {
 // checkHandover rejects the host and none drivers for a container, because its engine provides
 // them.
 func checkHandover(a Attach) error {
-	if n := a.Network; a.Place.Handover && n.HasNoLinks() {
+	if n := a.Network; a.Location.Handover && n.HasNoLinks() {
 		return overlay.Errorf(overlay.Unsupported,
 			"network %s (driver %s) has no interface for a container; use --network %s", n.Name,
 			n.Driver, n.Driver)
@@ -203,7 +203,7 @@ func checkMAC(a Attach) error {
 			n.Name, n.Parent())
 	}
 	for _, e := range a.Neighbors {
-		if e.MAC == a.MAC && e.Network.ID == n.ID && e.Workload != a.Name && !a.Place.Handover {
+		if e.MAC == a.MAC && e.Network.ID == n.ID && e.Workload != a.Name && !a.Location.Handover {
 			return overlay.Errorf(overlay.Exists,
 				"%s already uses --mac %s in network %s; choose another",
 				e.Workload, a.MAC, n.Name)

@@ -12,7 +12,7 @@ import (
 func checkTap(a Attach) error {
 	n, name := a.Network, a.Tap.Name
 	switch {
-	case !a.Place.NS.IsVM() && name == "":
+	case !a.Location.NS.IsVM() && name == "":
 		return nil
 	case name == "":
 		return overlay.Errorf(overlay.Invalid,

@@ -26,6 +26,6 @@ func BenchmarkChangeAmong10000(b *testing.B) {
 		c.Record.MAC[1] ^= 1
 		claims = slices.Clone(claims) // as the record table does
 		claims[at] = &c
-		m.Undisputed(r, overlay.Network{}, claims, nil)
+		m.Resolve(r, overlay.Network{}, claims, nil)
 	}
 }

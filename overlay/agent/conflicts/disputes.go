@@ -15,9 +15,9 @@ import (
 
 // Report has a line for each node that claims something already in use.
 type Report struct {
-	self  overlay.NodeID
-	facts *overlay.ClusterState
-	lines map[claimant]string
+	self    overlay.NodeID
+	cluster *overlay.ClusterState
+	lines   map[claimant]string
 }
 
 // claimant identifies a report line. The network is empty for WireGuard keys.
@@ -34,14 +34,14 @@ func NewReport(self overlay.NodeID, f *overlay.ClusterState) *Report {
 // Lines returns the lines in sorted order.
 func (r *Report) Lines() []string { return slices.Sorted(maps.Values(r.lines)) }
 
-// New yields the node name and line of each conflict that is not in before, which may be nil.
-func (r *Report) New(before *Report) iter.Seq2[string, string] {
+// NewSince yields the node name and line of each conflict that is not in before, which may be nil.
+func (r *Report) NewSince(before *Report) iter.Seq2[string, string] {
 	return func(yield func(node, line string) bool) {
 		for key, line := range r.lines {
 			if before != nil && before.lines[key] != "" {
 				continue
 			}
-			if !yield(r.facts.NodeName(key.node), line) {
+			if !yield(r.cluster.NodeName(key.node), line) {
 				return
 			}
 		}
@@ -50,7 +50,7 @@ func (r *Report) New(before *Report) iter.Seq2[string, string] {
 
 // number returns a node's number in the cluster, or the maximum if the node is unknown.
 func (r *Report) number(id overlay.NodeID) uint32 {
-	if n, known := r.facts.Nodes[id]; known {
+	if n, known := r.cluster.Nodes[id]; known {
 		return n.Number
 	}
 	return ^uint32(0)
@@ -69,10 +69,10 @@ type macClaim struct {
 	node overlay.NodeID
 }
 
-// Undisputed returns claims without the remote ones whose MAC address was first claimed by another
+// Resolve returns claims without the remote ones whose MAC address was first claimed by another
 // node or is in reserved, which maps heddle's own MAC addresses to their descriptions. It adds the
 // conflicts to r.
-func (m *MACs) Undisputed(
+func (m *MACs) Resolve(
 	r *Report, n overlay.Network, claims []*overlay.Claim, reserved map[overlay.MAC]string,
 ) []*overlay.Claim {
 	overlay.ClaimChanges(m.claims, claims, func(old, now *overlay.Claim) {
@@ -105,7 +105,7 @@ func (m *MACs) Undisputed(
 			return false
 		}
 		if owner == "" {
-			owner = workloadWith(claims, macClaim{c.Record.MAC, firstNode}) + " on " + r.facts.NodeName(firstNode)
+			owner = workloadWith(claims, macClaim{c.Record.MAC, firstNode}) + " on " + r.cluster.NodeName(firstNode)
 		}
 		r.addMAC(n, &c.Record, owner)
 		return c.Record.Owner != r.self
@@ -118,7 +118,7 @@ func (r *Report) addMAC(n overlay.Network, c *overlay.Record, owner string) {
 	if r.lines[key] != "" {
 		return
 	}
-	node := r.facts.NodeName(c.Owner)
+	node := r.cluster.NodeName(c.Owner)
 	r.lines[key] = fmt.Sprintf(
 		"%s on %s claims MAC address %s in network %s, which %s had first, so %s is unreachable; attach it again without --mac or, if the node is compromised, remove it with `heddle node rm %s`",
 		c.Workload, node, c.MAC, n.Name, owner, c.Workload, node)
@@ -139,14 +139,14 @@ type Keys struct {
 	claimed map[overlay.NodeID][2]overlay.WireGuardKey // from the previous call
 }
 
-// Undisputed removes the WireGuard settings of nodes that claim a key that another node had first,
+// Resolve removes the WireGuard settings of nodes that claim a key that another node had first,
 // which would otherwise become unreachable. This node's own settings are always kept.
-func (k *Keys) Undisputed(
+func (k *Keys) Resolve(
 	r *Report, nodes map[overlay.NodeID]overlay.NodeRecord,
 ) map[overlay.NodeID]overlay.NodeRecord {
 	k.update(nodes)
 	for _, d := range k.holders.resolve(r.number) {
-		first, second := r.facts.NodeName(d.first), r.facts.NodeName(d.later)
+		first, second := r.cluster.NodeName(d.first), r.cluster.NodeName(d.later)
 		r.lines[claimant{node: d.later}] = fmt.Sprintf(
 			"nodes %s and %s both claim WireGuard key %s; %s had it first, so %s is unreachable in encrypted networks; run `heddle key rotate` on that node or, if it is compromised, remove it with `heddle node rm %s`",
 			first, second, d.value, first, second, second)

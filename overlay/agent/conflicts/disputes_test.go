@@ -45,7 +45,7 @@ func TestFirstClaimantKeepsWireGuardKey(t *testing.T) {
 			self:  withKeys(7, 8),
 		}, ""},
 	} {
-		for id, r := range k.Undisputed(NewReport(self, &overlay.ClusterState{}), maps.Clone(tt.nodes)) {
+		for id, r := range k.Resolve(NewReport(self, &overlay.ClusterState{}), maps.Clone(tt.nodes)) {
 			if (r.WireGuard == nil) != (id == tt.excluded) {
 				t.Errorf("%s: node %s has WireGuard settings %v; only the node in conflict should have none", tt.name, id.Short(), r.WireGuard)
 			}

@@ -110,7 +110,7 @@ func (k Datapath) ProcessOnPort(p datapath.Port) string { return k.Kernel.Proces
 
 func (k Datapath) Err(o datapath.Owner) error { return WithKind(k.Reconciler.Status().Errors[o]) }
 
-func (k Datapath) Obstacles(egress bool, ports ...uint16) []string {
+func (k Datapath) FirewallProblems(egress bool, ports ...uint16) []string {
 	var e datapath.Egress
 	if egress {
 		e = plan.Egress()

@@ -108,7 +108,7 @@ func TestGrants(t *testing.T) {
 	n := open(t, d)
 	id, _ := mustCreate(t, n, spec("one", "10.20.0.0/29", "fd00:20::/64"))
 	granted := func(n *Networks) (all []string) {
-		f := StateSource{Networks: n}.Facts()
+		f := StateSource{Networks: n}.State()
 		var l overlay.Lease
 		if err := f.Leases[id][self].Decode(overlay.DomainLease, &l); err != nil {
 			t.Fatal(err)
@@ -199,17 +199,17 @@ func TestMergeWithClusterState(t *testing.T) {
 	const blue = overlay.NetworkID("b1000000000000000000000000000000")
 	cluster := &overlay.ClusterState{Revision: 7, Networks: immutable.Of(map[overlay.NetworkID]overlay.Network{blue: {ID: blue, NetworkSpec: overlay.NetworkSpec{Name: "blue", Driver: overlay.DriverOverlay}}})}
 	source := StateSource{n, func() *overlay.ClusterState { return cluster }}
-	f := source.Facts()
+	f := source.State()
 	if f.Networks.Len() != 2 || f.Since(f.Networks.At(blue)) != 7 || f.Since(f.Networks.At(id)) != n.state.Revision || f.Leases[id][self].Body == nil {
 		t.Errorf("merged state is %+v", f)
 	}
-	if source.Facts() != f {
+	if source.State() != f {
 		t.Error("unchanged state has a different pointer")
 	}
 	if err := n.Remove("one"); err != nil {
 		t.Fatal(err)
 	}
-	if later := source.Facts(); later.Networks.Len() != 1 || later.Own <= f.Own {
+	if later := source.State(); later.Networks.Len() != 1 || later.Own <= f.Own {
 		t.Errorf("merged state after a removal is %+v", later)
 	}
 	if cluster.Networks.Len() != 1 {

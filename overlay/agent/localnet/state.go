@@ -19,8 +19,8 @@ var _ agent.ClusterStateSource = StateSource{}
 // mergedState caches the result of merging the cluster state with the node-local networks.
 type mergedState struct{ cluster, local, result *overlay.ClusterState }
 
-// Facts returns the latest state. It returns the same pointer until something changes.
-func (f StateSource) Facts() *overlay.ClusterState { return f.merge(f.Cluster) }
+// State returns the latest state. It returns the same pointer until something changes.
+func (f StateSource) State() *overlay.ClusterState { return f.merge(f.Cluster) }
 
 // merge merges the cluster state, if any, with the node-local networks.
 func (n *Networks) merge(cluster func() *overlay.ClusterState) *overlay.ClusterState {

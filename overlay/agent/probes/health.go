@@ -84,7 +84,7 @@ func (p *Health) Set(
 	if p.checks[e.ID] = checks; len(checks) == 0 {
 		delete(p.checks, e.ID)
 	}
-	return health.Sum(all), known
+	return health.Combine(all), known
 }
 
 // Stop stops the checks of an endpoint.
@@ -113,7 +113,7 @@ func (p *Health) start(ctx context.Context, e Endpoint, h overlay.Health) *check
 				return
 			}
 			changed := state.Observe(failure)
-			if time.Since(started) >= health.StartPeriod && state.EndStart() {
+			if time.Since(started) >= health.StartPeriod && state.EndStartPeriod() {
 				changed = true
 			}
 			if changed || !reported && failure == "" {
@@ -140,7 +140,7 @@ func (p *Health) probe(ctx context.Context, e Endpoint, h overlay.Health) string
 	ctx, cancel := context.WithTimeout(ctx, h.Timeout)
 	defer cancel()
 	if err := p.Probe(ctx, e.Namespace, h, health.Target(e.IPs, h)); err != nil {
-		return health.Line(err.Error())
+		return health.SanitizeCause(err.Error())
 	}
 	return ""
 }

@@ -7,15 +7,15 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Hides returns a note that a network's subnet shadows a host route. who names the hosts that have
-// the route.
-func Hides(subnet, route netip.Prefix, who string) string {
+// ShadowedRouteNote returns a note that a network's subnet shadows a host route. hosts describes the
+// hosts that have the route.
+func ShadowedRouteNote(subnet, route netip.Prefix, hosts string) string {
 	part := ""
 	if route.Bits() < subnet.Bits() {
 		part = "part of "
 	}
 	return fmt.Sprintf("subnet %s shadows %s%s, which is routed by %s, so workloads in this network cannot reach it; choose another subnet if they need to", subnet,
-		part, route, who)
+		part, route, hosts)
 }
 
 // Overlaps returns a note that lists the other networks whose subnets overlap n's, if there are
@@ -50,11 +50,11 @@ func notes(n overlay.Network) (out []string) {
 	case parent == "":
 		return out
 	}
-	how := n.Mode()
+	mode := n.Mode()
 	if n.Driver == overlay.DriverIPvlan {
-		how = n.Flag()
+		mode = n.Flag()
 	}
-	switch how {
+	switch mode {
 	case "bridge":
 		out = append(out,
 			fmt.Sprintf("this host and its own workloads cannot reach each other in this network until the host is attached: heddle attach this-host --network %s --host",

@@ -33,7 +33,7 @@ func Services(
 			r.Backends = append(r.Backends, overlay.BackendRow{
 				Endpoint: b.Endpoint, Workload: b.Workload, Node: nodes[b.Node].Name,
 				NodeID: b.Node, IPs: b.IPs,
-				Used: b.Used, Out: string(b.Out), Detail: b.Detail, Since: b.Since,
+				Used: b.Active, Out: string(b.Reason), Detail: b.Detail, Since: b.Since,
 			})
 		}
 		slices.SortFunc(r.Backends, func(a, b overlay.BackendRow) int {

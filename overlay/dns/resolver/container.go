@@ -29,10 +29,10 @@ var dockerResolver = netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 11}),
 // containers returns the clients that are Docker containers, by listener ID.
 func containers(t *zone.Table) map[overlay.NetworkID]*zone.Client {
 	all := map[overlay.NetworkID]*zone.Client{}
-	for _, a := range t.Clients() {
-		if a.Namespace.Inode != 0 && (t.Guest(a.Namespace) ||
-			strings.HasSuffix(path.Dir(a.Namespace.Path), "/docker/netns")) { // attached manually
-			all[containerID(a)] = a
+	for _, client := range t.Clients() {
+		if client.Namespace.Inode != 0 && (t.IsEngineOwned(client.Namespace) ||
+			strings.HasSuffix(path.Dir(client.Namespace.Path), "/docker/netns")) { // attached manually
+			all[containerID(client)] = client
 		}
 	}
 	return all
@@ -40,21 +40,21 @@ func containers(t *zone.Table) map[overlay.NetworkID]*zone.Client {
 
 // containerID returns the ID of a container's listener. Paths in /proc all have the same last
 // element, so the inode is used for those.
-func containerID(a *zone.Client) overlay.NetworkID {
-	if strings.HasPrefix(a.Namespace.Path, "/proc/") {
-		return overlay.NetworkID(fmt.Sprint("inode-", a.Namespace.Inode))
+func containerID(client *zone.Client) overlay.NetworkID {
+	if strings.HasPrefix(client.Namespace.Path, "/proc/") {
+		return overlay.NetworkID(fmt.Sprint("inode-", client.Namespace.Inode))
 	}
-	return overlay.NetworkID(path.Base(a.Namespace.Path))
+	return overlay.NetworkID(path.Base(client.Namespace.Path))
 }
 
 // standalone returns the clients that have neither a heddle gateway nor Docker's resolver, by
 // listener ID.
 func standalone(t *zone.Table) map[overlay.NetworkID]*zone.Client {
 	all, inContainers := map[overlay.NetworkID]*zone.Client{}, containers(t)
-	for _, a := range t.Clients() {
-		if a.UsesLoopback() && inContainers[containerID(a)] != a {
-			all[overlay.NetworkID(fmt.Sprintf("in-%s-%d", path.Base(a.Namespace.Path),
-				a.Namespace.Inode))] = a
+	for _, client := range t.Clients() {
+		if client.UsesLoopback() && inContainers[containerID(client)] != client {
+			all[overlay.NetworkID(fmt.Sprintf("in-%s-%d", path.Base(client.Namespace.Path),
+				client.Namespace.Inode))] = client
 		}
 	}
 	return all
@@ -91,7 +91,7 @@ func (r *Resolver) serverInside(ns datapath.NS) *dns.Server {
 		return errors.Join(err, cerr)
 	}
 	return dns.NewServerInside(ns, dns.Chained{
-		At: dockerResolver,
+		Addr: dockerResolver,
 		Dial: func(ctx context.Context, network string, at netip.AddrPort) (c net.Conn, err error) {
 			f, err := netns.Open(ns.Path, ns.Inode)
 			if err != nil {

@@ -17,20 +17,20 @@ import (
 // domains.
 func nicConfigs(t *zone.Table, search []string) map[datapath.Owner]*dhcp.NICConfig {
 	all := map[datapath.Owner]*dhcp.NICConfig{}
-	for _, a := range t.Clients() {
-		if !a.Namespace.IsVM() {
+	for _, client := range t.Clients() {
+		if !client.Namespace.IsVM() {
 			continue
 		}
 		domains := []string{zone.Domain}
-		if !a.Internal() {
+		if !client.Internal() {
 			domains = strings.Fields(searchLine(search))[1:]
 		}
 		routed := map[bool]bool{} // keyed by Is4
-		for _, e := range a.Endpoints {
+		for _, e := range client.Endpoints {
 			z := t.Zones()[e.Network]
 			c := &dhcp.NICConfig{
-				Tap: e.Card.Tap, Hostname: e.Workload, MAC: datapath.MAC(e.Card.MAC),
-				GatewayMAC: plan.GatewayMAC, MTU: e.Card.MTU, Search: domains,
+				Tap: e.NIC.Tap, Hostname: e.Workload, MAC: datapath.MAC(e.NIC.MAC),
+				GatewayMAC: plan.GatewayMAC, MTU: e.NIC.MTU, Search: domains,
 			}
 			for _, ip := range e.IPs {
 				s, _ := z.SubnetOf(ip)

@@ -75,9 +75,9 @@ func withFD(f *os.File, fn func(fd int) error) error {
 	if err != nil {
 		return err
 	}
-	var failed error
-	err = raw.Control(func(fd uintptr) { failed = fn(int(fd)) })
-	return errors.Join(err, failed)
+	var fnErr error
+	err = raw.Control(func(fd uintptr) { fnErr = fn(int(fd)) })
+	return errors.Join(err, fnErr)
 }
 
 // take returns the inherited descriptor with the given name, or nil. The caller then owns it.

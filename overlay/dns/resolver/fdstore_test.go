@@ -21,7 +21,7 @@ import (
 )
 
 // supervisor returns a fake NOTIFY_SOCKET, and a function that returns the messages sent to it.
-func supervisor(t *testing.T) (path string, asked func() []string) {
+func supervisor(t *testing.T) (path string, messages func() []string) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "notify")
 	c, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
@@ -40,12 +40,12 @@ func supervisor(t *testing.T) (path string, asked func() []string) {
 			all <- string(b[:n])
 		}
 	}()
-	return path, func() (said []string) {
+	return path, func() (received []string) {
 		c.Close()
 		for s := range all {
-			said = append(said, s)
+			received = append(received, s)
 		}
-		return said
+		return received
 	}
 }
 
@@ -61,7 +61,7 @@ func TestManyStoredDescriptors(t *testing.T) {
 		takeStored(t)
 		return
 	}
-	path, asked := supervisor(t)
+	path, messages := supervisor(t)
 	cmd := exec.Command("sh", "-c", `export LISTEN_PID=$$; exec "$0" "$@"`, os.Args[0], "-test.run",
 		"^TestManyStoredDescriptors$", "-test.v")
 	var names []string
@@ -84,10 +84,10 @@ func TestManyStoredDescriptors(t *testing.T) {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	removed, stored := map[string]bool{}, map[string]bool{}
-	for _, s := range asked() {
-		if name, is := strings.CutPrefix(s, "FDSTOREREMOVE=1\nFDNAME="); is {
+	for _, s := range messages() {
+		if name, ok := strings.CutPrefix(s, "FDSTOREREMOVE=1\nFDNAME="); ok {
 			removed[name] = true
-		} else if name, is := strings.CutPrefix(s, "FDSTORE=1\nFDNAME="); is {
+		} else if name, ok := strings.CutPrefix(s, "FDSTORE=1\nFDNAME="); ok {
 			stored[name] = true
 		}
 	}
@@ -135,7 +135,7 @@ func takeStored(t *testing.T) {
 
 // The names of as many descriptors as the unit allows fit into one environment variable.
 func TestStoredNamesFit(t *testing.T) {
-	const most = 128 << 10 // MAX_ARG_STRLEN
+	const maxArgLen = 128 << 10 // MAX_ARG_STRLEN
 	unit, err := os.ReadFile("../../../deploy/systemd/heddle.service")
 	if err != nil {
 		t.Fatal(err)
@@ -145,8 +145,8 @@ func TestStoredNamesFit(t *testing.T) {
 		t.Fatal("the unit has no FileDescriptorStoreMax")
 	}
 	n, _ := strconv.Atoi(string(m[1]))
-	if size := len("LISTEN_FDNAMES=") + n*(len(shortName("x"))+1); size > most {
-		t.Errorf("the names of %d descriptors take %d bytes, want at most %d", n, size, most)
+	if size := len("LISTEN_FDNAMES=") + n*(len(shortName("x"))+1); size > maxArgLen {
+		t.Errorf("the names of %d descriptors take %d bytes, want at most %d", n, size, maxArgLen)
 	}
 	if n < 4*1700 { // a network has a TCP and a UDP socket per address family
 		t.Errorf("%d descriptors are too few for 1,700 networks", n)

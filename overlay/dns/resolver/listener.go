@@ -162,16 +162,16 @@ func newSocket(f *os.File, proto string) (*socket, error) {
 }
 
 // serve starts serving a socket, unless it is being served already. The caller holds mu.
-func (r *Resolver) serve(by *dns.Server, id overlay.NetworkID, s *socket) {
+func (r *Resolver) serve(server *dns.Server, id overlay.NetworkID, s *socket) {
 	if s.serving {
 		return
 	}
 	s.serving = true
 	r.served.Go(func() {
 		if s.packets != nil {
-			by.ServePackets(id, s.packets)
+			server.ServePackets(id, s.packets)
 		} else {
-			by.ServeStreams(id, s.streams)
+			server.ServeStreams(id, s.streams)
 		}
 	})
 }

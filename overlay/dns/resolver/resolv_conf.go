@@ -34,9 +34,9 @@ func (r *resolvFiles) write(t *zone.Table, search []string) (err error) {
 		r.written = r.find()
 	}
 	want := make(map[string]string, len(r.written))
-	for _, a := range t.Clients() {
-		if a.Make != "" {
-			want[a.Make] = resolvText(a, search)
+	for _, client := range t.Clients() {
+		if client.ManagedNS != "" {
+			want[client.ManagedNS] = resolvText(client, search)
 		}
 	}
 	for name := range r.written {
@@ -54,16 +54,16 @@ func (r *resolvFiles) write(t *zone.Table, search []string) (err error) {
 
 // resolvText returns a client's resolv.conf. The host's search domains follow heddle's, unless the
 // client has no egress and so could not resolve them.
-func resolvText(a *zone.Client, search []string) string {
-	if a.Internal() {
+func resolvText(client *zone.Client, search []string) string {
+	if client.Internal() {
 		search = nil
 	}
-	text := append(make([]byte, 0, 256), resolvMark+a.Make+"; it changes with its networks\n"...)
+	text := append(make([]byte, 0, 256), resolvMark+client.ManagedNS+"; it changes with its networks\n"...)
 	text = append(append(text, searchLine(search)...), '\n')
-	servers := a.Servers()
-	for _, four := range []bool{true, false} {
+	servers := client.Servers()
+	for _, v4 := range []bool{true, false} {
 		for _, at := range servers {
-			if at.Is4() == four {
+			if at.Is4() == v4 {
 				text = append(at.AppendTo(append(text, "nameserver "...)), '\n')
 				break
 			}

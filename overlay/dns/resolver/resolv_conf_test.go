@@ -33,13 +33,13 @@ func tableOf(workloads ...string) *zone.Table {
 	for i, w := range workloads {
 		in.Own = append(in.Own, zone.Endpoint{
 			ID: overlay.EndpointID(w), Network: "b0", Workload: w,
-			IPs: []netip.Addr{netip.AddrFrom4([4]byte{10, 1, 0, byte(i + 2)})}, Make: w,
+			IPs: []netip.Addr{netip.AddrFrom4([4]byte{10, 1, 0, byte(i + 2)})}, ManagedNS: w,
 			Namespace: datapath.NS{Path: w},
 		})
 	}
 	in.Own = append(in.Own, zone.Endpoint{
-		ID: "given", Network: "b0", Workload: "given",
-		IPs: []netip.Addr{netip.MustParseAddr("10.1.0.99")}, Namespace: datapath.NS{Path: "given"},
+		ID: "external", Network: "b0", Workload: "external",
+		IPs: []netip.Addr{netip.MustParseAddr("10.1.0.99")}, Namespace: datapath.NS{Path: "external"},
 	})
 	return (*zone.Table)(nil).Next(in)
 }
@@ -53,8 +53,8 @@ func TestResolvFiles(t *testing.T) {
 	if err := os.MkdirAll(filepath.Join(dir, "other"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	theirs := filepath.Join(dir, "other", "resolv.conf")
-	if err := os.WriteFile(theirs, []byte("nameserver 192.0.2.1\n"), 0o600); err != nil {
+	foreign := filepath.Join(dir, "other", "resolv.conf")
+	if err := os.WriteFile(foreign, []byte("nameserver 192.0.2.1\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	write := func(r *resolvFiles, workloads ...string) {
@@ -72,22 +72,22 @@ func TestResolvFiles(t *testing.T) {
 	if got := file("other"); got != "nameserver 192.0.2.1\n" {
 		t.Errorf("a foreign file was changed to %q", got)
 	}
-	if file("given") != "" {
+	if file("external") != "" {
 		t.Error("a file was written for a namespace that heddle did not create")
 	}
-	held, err := os.Open(filepath.Join(dir, "web", "resolv.conf"))
+	open, err := os.Open(filepath.Join(dir, "web", "resolv.conf"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer held.Close()
-	if err := os.WriteFile(held.Name(), []byte(resolvMark+"web, of another network\n"),
+	defer open.Close()
+	if err := os.WriteFile(open.Name(), []byte(resolvMark+"web, of another network\n"),
 		0o600); err != nil {
 		t.Fatal(err)
 	}
 	next := &resolvFiles{dir: dir} // after a restart
 	write(next, "web")
 	b := make([]byte, 1000)
-	if n, _ := held.ReadAt(b, 0); string(b[:n]) != want {
+	if n, _ := open.ReadAt(b, 0); string(b[:n]) != want {
 		t.Errorf("an open descriptor reads %q", b[:n])
 	}
 	if _, err := os.Stat(filepath.Join(dir, "old")); !os.IsNotExist(err) {
@@ -100,10 +100,10 @@ func TestResolvFiles(t *testing.T) {
 	if got := file("other"); got == "" {
 		t.Error("a foreign file was removed")
 	}
-	alone := &resolvFiles{dir: filepath.Join(dir, "netns")}
-	write(alone, "web")
-	write(alone)
-	if _, err := os.Stat(alone.dir); !os.IsNotExist(err) {
+	separate := &resolvFiles{dir: filepath.Join(dir, "netns")}
+	write(separate, "web")
+	write(separate)
+	if _, err := os.Stat(separate.dir); !os.IsNotExist(err) {
 		t.Errorf("the directory was not removed: %v", err)
 	}
 }
@@ -141,14 +141,14 @@ func TestInternalWorkloadOmitsHostSearchDomains(t *testing.T) {
 		Networks: []zone.Network{
 			{
 				Network: overlay.Network{
-					ID: "c0", NetworkSpec: overlay.NetworkSpec{Name: "walled", Internal: true},
+					ID: "c0", NetworkSpec: overlay.NetworkSpec{Name: "private", Internal: true},
 				},
 			},
 		},
 		Own: []zone.Endpoint{
 			{
-				ID: "1", Network: "c0", Workload: "shut",
-				IPs: []netip.Addr{netip.MustParseAddr("10.3.0.2")}, Make: "shut",
+				ID: "1", Network: "c0", Workload: "isolated",
+				IPs: []netip.Addr{netip.MustParseAddr("10.3.0.2")}, ManagedNS: "isolated",
 			},
 		},
 	}

@@ -68,10 +68,10 @@ func New(c Config) *Resolver {
 // Zones returns the zones of this node's networks.
 func (r *Resolver) Zones() map[overlay.NetworkID]*zone.Zone { return r.table.Load().Zones() }
 
-// Questions returns the query statistics.
-func (r *Resolver) Questions() dns.Stats { return r.counts.Questions() }
+// Stats returns the query statistics.
+func (r *Resolver) Stats() dns.Stats { return r.counts.Stats() }
 
-// Answer replaces the table that queries are answered from.
+// SetTable replaces the table that queries are answered from.
 func (r *Resolver) SetTable(t *zone.Table) {
 	r.server.SetTable(t)
 	r.table.Store(t)
@@ -111,9 +111,9 @@ func (r *Resolver) update(t *zone.Table, search []string) (complete bool) {
 		l := r.listeners[id]
 		complete = complete && l != nil && l.serving
 	}
-	inContainers, alone := containers(t), standalone(t)
+	inContainers, standalones := containers(t), standalone(t)
 	for id, l := range r.listeners {
-		if inContainers[id] == nil && alone[id] == nil && zones[id] == nil {
+		if inContainers[id] == nil && standalones[id] == nil && zones[id] == nil {
 			errs = errors.Join(errs, r.remove(l))
 			delete(r.listeners, id)
 		}
@@ -128,11 +128,11 @@ func (r *Resolver) update(t *zone.Table, search []string) (complete bool) {
 		}
 		listen(id, datapath.Namespace{Name: z.NamespaceName()}.NS(), at, z.Partial, r.forNetwork)
 	}
-	for id, a := range alone {
-		listen(id, a.Namespace, a.Servers(), a.Partial(), r.forStandalone)
+	for id, client := range standalones {
+		listen(id, client.Namespace, client.Servers(), client.Partial(), r.forStandalone)
 	}
-	for id, a := range inContainers {
-		listen(id, a.Namespace, []netip.Addr{dockerResolver.Addr()}, a.Partial(), r.forContainer)
+	for id, client := range inContainers {
+		listen(id, client.Namespace, []netip.Addr{dockerResolver.Addr()}, client.Partial(), r.forContainer)
 	}
 	proxies, nics := t.Proxies("traefik"), nicConfigs(t, search)
 	errs = errors.Join(errs, r.reconcileProxies(proxies), r.dhcp.Reconcile(nics),

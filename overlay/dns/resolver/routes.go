@@ -36,11 +36,11 @@ const (
 type routeServer struct {
 	http.Server
 	resolver *Resolver
-	in       datapath.NS
+	ns       datapath.NS
 
 	mu       sync.Mutex
-	from     *zone.Client
-	made     time.Time
+	client   *zone.Client
+	builtAt  time.Time
 	config   []byte
 	problems []string
 }
@@ -50,8 +50,8 @@ type routeServer struct {
 func (r *Resolver) reconcileProxies(proxies []*zone.Client) (errs error) {
 	old := r.proxies
 	r.proxies = map[datapath.NS]*routeServer{}
-	for _, a := range proxies {
-		ns := a.Namespace
+	for _, client := range proxies {
+		ns := client.Namespace
 		if s := old[ns]; s != nil {
 			r.proxies[ns] = s
 			delete(old, ns)
@@ -84,7 +84,7 @@ func (r *Resolver) serveRoutes(in datapath.NS) error {
 	if err != nil {
 		return err
 	}
-	s := &routeServer{resolver: r, in: in}
+	s := &routeServer{resolver: r, ns: in}
 	s.Handler, s.ReadTimeout, s.WriteTimeout, s.MaxHeaderBytes = s, routesTimeout, routesTimeout, 1<<14
 	r.proxies[in] = s
 	r.served.Go(func() { _ = s.Serve(netutil.LimitListener(l, routesConnections)) })
@@ -92,12 +92,12 @@ func (r *Resolver) serveRoutes(in datapath.NS) error {
 }
 
 func (s *routeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	a := s.resolver.table.Load().ClientIn(s.in)
-	if a == nil || a.Partial() { // Traefik keeps its current configuration
+	client := s.resolver.table.Load().ClientIn(s.ns)
+	if client == nil || client.Partial() { // Traefik keeps its current configuration
 		http.Error(w, "not all workloads are known yet", http.StatusServiceUnavailable)
 		return
 	}
-	switch config, problems := s.routes(a); r.URL.Path {
+	switch config, problems := s.routes(client); r.URL.Path {
 	case "/traefik":
 		w.Header().Set("Content-Type", "application/json")
 		_, _ = w.Write(config)
@@ -111,19 +111,19 @@ func (s *routeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // routes returns the current configuration. It logs each problem when it first appears.
-func (s *routeServer) routes(a *zone.Client) (config []byte, problems []string) {
+func (s *routeServer) routes(client *zone.Client) (config []byte, problems []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if a == s.from || time.Since(s.made) < routesCacheTime {
+	if client == s.client || time.Since(s.builtAt) < routesCacheTime {
 		return s.config, s.problems
 	}
-	routes, problems := traefik.Routes(a)
+	routes, problems := traefik.Routes(client)
 	for _, p := range problems {
-		if _, told := slices.BinarySearch(s.problems, p); !told {
+		if _, logged := slices.BinarySearch(s.problems, p); !logged {
 			s.resolver.cfg.Log.Warn("invalid Traefik labels", "why", p)
 		}
 	}
 	config, _ = json.Marshal(routes) // cannot fail: only maps, lists and strings
-	s.from, s.made, s.config, s.problems = a, time.Now(), config, problems
+	s.client, s.builtAt, s.config, s.problems = client, time.Now(), config, problems
 	return config, problems
 }

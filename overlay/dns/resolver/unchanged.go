@@ -18,9 +18,9 @@ type inputs struct {
 // isUnchanged reports whether the last pass completed with the same networks, workloads and search
 // domains, and every listener's namespace is still in place. It also passes the table on to the
 // workloads' own servers, and verifies the redirects that are due. The caller holds mu.
-func (r *Resolver) isUnchanged(now inputs) bool {
-	if !now.table.HasSameClients(r.completed.table) ||
-		!slices.Equal(r.completed.search, now.search) {
+func (r *Resolver) isUnchanged(current inputs) bool {
+	if !current.table.HasSameClients(r.completed.table) ||
+		!slices.Equal(r.completed.search, current.search) {
 		return false
 	}
 	for id, l := range r.listeners {
@@ -30,13 +30,13 @@ func (r *Resolver) isUnchanged(now inputs) bool {
 		if l.redirect == nil {
 			continue
 		}
-		if now.table != r.completed.table {
-			l.server.SetTable(now.table)
+		if current.table != r.completed.table {
+			l.server.SetTable(current.table)
 		}
 		if r.maintainRedirect(id, l) != nil {
 			return false
 		}
 	}
-	r.completed = now
+	r.completed = current
 	return true
 }

@@ -9,12 +9,12 @@ import (
 
 // index is an immutable multimap from keys to records. An edit copies only the parts that it
 // touches, so its cost barely depends on the number of records.
-type index[K comparable] struct{ branches [fan]*branch[K] }
+type index[K comparable] struct{ branches [fanout]*branch[K] }
 
 // branch holds the entries whose hashes have the same low bits.
 type branch[K comparable] struct {
-	by     *byte // mark of the edit that may modify the branch
-	leaves [fan / 2][]entry[K]
+	owner  *byte // mark of the edit that may modify the branch
+	leaves [fanout / 2][]entry[K]
 }
 
 type entry[K comparable] struct {
@@ -22,16 +22,16 @@ type entry[K comparable] struct {
 	record *overlay.Record
 }
 
-const fan = 64
+const fanout = 64
 
 // find returns the records with the given key.
 func (x *index[K]) find(key K, hash uint32) iter.Seq[*overlay.Record] {
 	return func(yield func(*overlay.Record) bool) {
-		b := x.branches[hash%fan]
+		b := x.branches[hash%fanout]
 		if b == nil {
 			return
 		}
-		for _, e := range b.leaves[hash/fan%(fan/2)] {
+		for _, e := range b.leaves[hash/fanout%(fanout/2)] {
 			if e.key == key && !yield(e.record) {
 				return
 			}
@@ -41,8 +41,8 @@ func (x *index[K]) find(key K, hash uint32) iter.Seq[*overlay.Record] {
 
 // edit is a single-use, copy-on-write modification of an index.
 type edit[K comparable] struct {
-	now  *index[K]
-	mark *byte // identifies the edit; a pointer to the edit itself would keep all older indexes alive
+	result *index[K]
+	mark   *byte // identifies the edit; a pointer to the edit itself would keep all older indexes alive
 }
 
 func (x *index[K]) edit() *edit[K] {
@@ -52,16 +52,16 @@ func (x *index[K]) edit() *edit[K] {
 
 // leaf returns the bucket for a hash, first copying its branch if the edit does not own it.
 func (e *edit[K]) leaf(hash uint32) *[]entry[K] {
-	b := &e.now.branches[hash%fan]
+	b := &e.result.branches[hash%fanout]
 	switch {
 	case *b == nil:
-		*b = &branch[K]{by: e.mark}
-	case (*b).by != e.mark:
+		*b = &branch[K]{owner: e.mark}
+	case (*b).owner != e.mark:
 		copied := **b
-		copied.by = e.mark
+		copied.owner = e.mark
 		*b = &copied
 	}
-	return &(*b).leaves[hash/fan%(fan/2)]
+	return &(*b).leaves[hash/fanout%(fanout/2)]
 }
 
 func (e *edit[K]) add(key K, hash uint32, r *overlay.Record) {

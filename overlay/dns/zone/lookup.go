@@ -13,32 +13,32 @@ import (
 // Client is the view of one workload namespace. It resolves only names in the networks that the
 // namespace is attached to.
 type Client struct {
-	Namespace datapath.NS
-	Host      bool       // the client is the host itself
-	Backed    bool       // it has its own resolver for names that heddle does not know
-	Make      string     // as in Endpoint
-	Endpoints []Endpoint // in default route order
-	table     *Table
-	zones     []*Zone // in default route order
+	Namespace   datapath.NS
+	Host        bool       // the client is the host itself
+	HasFallback bool       // it has its own resolver for names that heddle does not know
+	ManagedNS   string     // as in Endpoint
+	Endpoints   []Endpoint // in default route order
+	table       *Table
+	zones       []*Zone // in default route order
 }
 
 // Zones returns the client's networks, starting with that of its default route.
-func (a *Client) Zones() []*Zone { return a.zones }
+func (c *Client) Zones() []*Zone { return c.zones }
 
 // Loopback is the resolver address of a workload that has no network with a heddle gateway. It is
 // in the workload's own namespace, next to Docker's 127.0.0.11.
 var Loopback = netip.MustParseAddr("127.0.0.12")
 
 // UsesLoopback reports whether the client's resolver is at Loopback. It is false for the host.
-func (a *Client) UsesLoopback() bool {
-	return !a.Host &&
-		!slices.ContainsFunc(a.zones, func(z *Zone) bool { return !z.IsOnHostSegment() })
+func (c *Client) UsesLoopback() bool {
+	return !c.Host &&
+		!slices.ContainsFunc(c.zones, func(z *Zone) bool { return !z.IsOnHostSegment() })
 }
 
 // Servers returns the client's resolver addresses: the gateways of its first network that has
 // heddle gateways, or else Loopback.
-func (a *Client) Servers() (all []netip.Addr) {
-	for _, z := range a.zones {
+func (c *Client) Servers() (all []netip.Addr) {
+	for _, z := range c.zones {
 		for _, s := range z.Subnets {
 			if !z.IsOnHostSegment() {
 				all = append(all, s.Gateway)
@@ -52,13 +52,13 @@ func (a *Client) Servers() (all []netip.Addr) {
 }
 
 // Internal reports whether all of the client's networks are internal.
-func (a *Client) Internal() bool {
-	return !slices.ContainsFunc(a.zones, func(z *Zone) bool { return !z.Internal })
+func (c *Client) Internal() bool {
+	return !slices.ContainsFunc(c.zones, func(z *Zone) bool { return !z.Internal })
 }
 
 // Partial reports whether records may still be missing in any of the client's networks.
-func (a *Client) Partial() bool {
-	return slices.ContainsFunc(a.zones, func(z *Zone) bool { return z.Partial })
+func (c *Client) Partial() bool {
+	return slices.ContainsFunc(c.zones, func(z *Zone) bool { return z.Partial })
 }
 
 // TrimDomain removes Domain from a lower-case name, and reports whether the name was in it. It
@@ -72,13 +72,13 @@ func TrimDomain(name string) (string, bool) {
 
 // each calls try for each interpretation of name until one is found: first as a name in each of the
 // client's networks, then as NAME.NETWORK. The name is in lower case, without Domain.
-func (a *Client) each(name string, try func(z *Zone, name string) (found bool)) {
-	for _, z := range a.zones {
+func (c *Client) each(name string, try func(z *Zone, name string) (found bool)) {
+	for _, z := range c.zones {
 		if try(z, name) {
 			return
 		}
 	}
-	for _, z := range a.zones {
+	for _, z := range c.zones {
 		if short, ok := strings.CutSuffix(name, "."+strings.ToLower(z.Name)); ok && try(z, short) {
 			return
 		}
@@ -90,10 +90,10 @@ func (a *Client) each(name string, try func(z *Zone, name string) (found bool)) 
 //
 // A service resolves to its VIPs, or else to its active backends; "tasks.SERVICE" always resolves
 // to the backends. Other names match workload names and aliases.
-func (a *Client) Addrs(name string) (ips []netip.Addr, known bool) {
-	a.each(name, func(z *Zone, name string) bool {
-		now, is := a.addrs(z, name)
-		ips, known = now, known || is
+func (c *Client) Addrs(name string) (ips []netip.Addr, known bool) {
+	c.each(name, func(z *Zone, name string) bool {
+		found, exists := c.addrs(z, name)
+		ips, known = found, known || exists
 		return len(ips) > 0
 	})
 	return ips, known
@@ -101,24 +101,24 @@ func (a *Client) Addrs(name string) (ips []netip.Addr, known bool) {
 
 // HasDescendants reports whether any name ends in the given one, which is in lower case, without
 // Domain. Such a name exists even if it has no records (RFC 8020).
-func (a *Client) HasDescendants(name string) (is bool) {
-	above := "." + name
-	if slices.ContainsFunc(a.zones, func(z *Zone) bool {
-		return strings.HasSuffix("."+strings.ToLower(z.Name), above)
+func (c *Client) HasDescendants(name string) (found bool) {
+	suffix := "." + name
+	if slices.ContainsFunc(c.zones, func(z *Zone) bool {
+		return strings.HasSuffix("."+strings.ToLower(z.Name), suffix)
 	}) {
 		return true
 	}
-	a.each(name, func(z *Zone, name string) bool {
-		is = z.hasDescendants(name)
-		return is
+	c.each(name, func(z *Zone, name string) bool {
+		found = z.hasDescendants(name)
+		return found
 	})
-	return is
+	return found
 }
 
 // usesVIP reports whether a service's name resolves to its virtual IPs.
 func usesVIP(s *services.Service) bool { return len(s.VIPs) > 0 && s.Mode == overlay.ModeVIP }
 
-func (a *Client) addrs(z *Zone, name string) (ips []netip.Addr, known bool) {
+func (c *Client) addrs(z *Zone, name string) (ips []netip.Addr, known bool) {
 	if s := z.service(name); s != nil {
 		if usesVIP(s) {
 			return slices.Clone(s.VIPs), true
@@ -127,15 +127,15 @@ func (a *Client) addrs(z *Zone, name string) (ips []netip.Addr, known bool) {
 	}
 	for r := range z.named(name) {
 		known = true
-		if !a.table.out[r.Owner] {
+		if !c.table.excluded[r.Owner] {
 			ips = append(ips, r.IPs...)
 		}
 	}
 	if known {
 		return ips, true
 	}
-	if of, ok := strings.CutPrefix(name, "tasks."); ok {
-		if s := z.service(of); s != nil {
+	if base, ok := strings.CutPrefix(name, "tasks."); ok {
+		if s := z.service(base); s != nil {
 			return activeAddrs(s), true
 		}
 	}
@@ -145,7 +145,7 @@ func (a *Client) addrs(z *Zone, name string) (ips []netip.Addr, known bool) {
 // activeAddrs returns the addresses of a service's active backends.
 func activeAddrs(s *services.Service) (ips []netip.Addr) {
 	for _, b := range s.Backends {
-		if b.Used {
+		if b.Active {
 			ips = append(ips, b.IPs...)
 		}
 	}
@@ -154,8 +154,8 @@ func activeAddrs(s *services.Service) (ips []netip.Addr) {
 
 // Names returns the fully qualified names of ip, without the trailing dot. ours reports whether ip
 // is in one of the client's networks, in which case the query must not be forwarded.
-func (a *Client) Names(ip netip.Addr) (names []string, ours bool) {
-	for _, z := range a.zones {
+func (c *Client) Names(ip netip.Addr) (names []string, ours bool) {
+	for _, z := range c.zones {
 		if _, in := z.SubnetOf(ip); !in {
 			continue
 		}
@@ -164,7 +164,7 @@ func (a *Client) Names(ip netip.Addr) (names []string, ours bool) {
 			names = append(names, z.fqdn(z.services[i].Name))
 		}
 		for r := range z.at(ip) {
-			if !a.table.out[r.Owner] {
+			if !c.table.excluded[r.Owner] {
 				names = append(names, z.fqdn(r.Workload))
 			}
 		}
@@ -191,7 +191,7 @@ func (z *Zone) Taken() (all []netip.Addr) {
 	for _, c := range z.claims {
 		all = append(all, c.Record.IPs...)
 	}
-	for _, e := range z.own {
+	for _, e := range z.local {
 		all = append(all, e.IPs...)
 	}
 	for _, s := range z.services {
@@ -201,8 +201,8 @@ func (z *Zone) Taken() (all []netip.Addr) {
 }
 
 // Overlaps reports whether p overlaps a subnet of the client's networks.
-func (a *Client) Overlaps(p netip.Prefix) bool {
-	return slices.ContainsFunc(a.zones, func(z *Zone) bool {
+func (c *Client) Overlaps(p netip.Prefix) bool {
+	return slices.ContainsFunc(c.zones, func(z *Zone) bool {
 		return slices.ContainsFunc(z.Subnets,
 			func(s overlay.Subnet) bool { return s.Prefix.Overlaps(p) })
 	})
@@ -220,11 +220,11 @@ type Port struct {
 
 // Ports returns the SRV targets for a service's named port, and whether the service exists. The
 // arguments are in lower case, without Domain.
-func (a *Client) Ports(port, proto, service string) (ports []Port, known bool) {
-	a.each(service, func(z *Zone, name string) bool {
+func (c *Client) Ports(port, proto, service string) (ports []Port, known bool) {
+	c.each(service, func(z *Zone, name string) bool {
 		s, tasks := z.service(name), false
-		if of, ok := strings.CutPrefix(name, "tasks."); s == nil && ok {
-			s, tasks = z.service(of), true
+		if base, ok := strings.CutPrefix(name, "tasks."); s == nil && ok {
+			s, tasks = z.service(base), true
 		}
 		if s == nil {
 			return false
@@ -248,7 +248,7 @@ func (a *Client) Ports(port, proto, service string) (ports []Port, known bool) {
 // backends returns SRV targets for a service's active backends, merging those with the same name.
 func (z *Zone) backends(s *services.Service, port uint16) (ports []Port) {
 	for _, b := range s.Backends {
-		if !b.Used {
+		if !b.Active {
 			continue
 		}
 		name := z.fqdn(b.Workload)

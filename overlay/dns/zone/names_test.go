@@ -41,22 +41,22 @@ func claim(id, owner, workload string, at []netip.Addr, aliases ...string) *over
 	}}
 }
 
-func own(id string, n overlay.NetworkID, workload string, at ...string) Endpoint {
-	return Endpoint{ID: overlay.EndpointID(id), Network: n, Workload: workload, IPs: ips(at...), Named: true, Namespace: datapath.NS{Path: "/run/netns/" + workload}, Make: workload}
+func localEndpoint(id string, n overlay.NetworkID, workload string, at ...string) Endpoint {
+	return Endpoint{ID: overlay.EndpointID(id), Network: n, Workload: workload, IPs: ips(at...), Published: true, Namespace: datapath.NS{Path: "/run/netns/" + workload}, ManagedNS: workload}
 }
 
 func backend(workload, ip string, used bool) services.Backend {
-	return services.Backend{Workload: workload, IPs: ips(ip), Used: used}
+	return services.Backend{Workload: workload, IPs: ips(ip), Active: used}
 }
 
-// world returns two networks. Workload "here" is in both, with its default route through blue.
-func world() Input {
+// testInput returns two networks. Workload "here" is in both, with its default route through blue.
+func testInput() Input {
 	b, r := network(blue, "blue", "10.1.0.0/24"), network(red, "red", "10.2.0.0/24")
 	b.Claims = []*overlay.Claim{
-		claim("01", "b2", "far", ips("10.1.0.9", "fd00::9"), "db", "a.b"),
-		claim("02", "a1", "mine", ips("10.1.0.99")), // ignored: this node's endpoints come from Own
-		claim("03", "b2", "twin", ips("10.1.0.11")),
-		claim("04", "c3", "Twin", ips("10.1.0.12")),
+		claim("01", "b2", "remote", ips("10.1.0.9", "fd00::9"), "db", "a.b"),
+		claim("02", "a1", "stale", ips("10.1.0.99")), // ignored: this node's endpoints come from Own
+		claim("03", "b2", "dup", ips("10.1.0.11")),
+		claim("04", "c3", "Dup", ips("10.1.0.12")),
 		claim("05", "d4", "dead", ips("10.1.0.13")),
 		claim("06", "b2", "left", ips("10.1.0.14")),
 		claim("07", "b2", "both", ips("10.1.0.15")),
@@ -73,8 +73,8 @@ func world() Input {
 	}
 	r.Claims = []*overlay.Claim{claim("17", "b2", "both", ips("10.2.0.15")), claim("18", "b2", "redhost", ips("10.2.0.16")), claim("19", "b2", "dead", ips("10.2.0.17"))}
 	return Input{
-		Self: self, Networks: []Network{r, b}, Out: map[overlay.NodeID]bool{"d4": true},
-		Own: []Endpoint{own("91", red, "here", "10.2.0.5"), own("92", blue, "here", "10.1.0.5", "fd00::5"), own("93", red, "redder", "10.2.0.6")},
+		Self: self, Networks: []Network{r, b}, Excluded: map[overlay.NodeID]bool{"d4": true},
+		Own: []Endpoint{localEndpoint("91", red, "here", "10.2.0.5"), localEndpoint("92", blue, "here", "10.1.0.5", "fd00::5"), localEndpoint("93", red, "redOnly", "10.2.0.6")},
 	}
 }
 
@@ -88,41 +88,41 @@ func strs[T fmt.Stringer](all []T) string {
 }
 
 func TestForwardLookup(t *testing.T) {
-	table := (*Table)(nil).Next(world())
-	here, redder := table.Client(blue, netip.MustParseAddr("fd00::5")), table.Client(red, netip.MustParseAddr("10.2.0.6"))
+	table := (*Table)(nil).Next(testInput())
+	here, redOnly := table.Client(blue, netip.MustParseAddr("fd00::5")), table.Client(red, netip.MustParseAddr("10.2.0.6"))
 	for _, tc := range []struct {
-		what, name, want string
+		desc, name, want string
 		known            bool
-		by               *Client
+		client           *Client
 	}{
-		{"a remote workload", "far", "10.1.0.9 fd00::9", true, here},
+		{"a remote workload", "remote", "10.1.0.9 fd00::9", true, here},
 		{"its alias", "db", "10.1.0.9 fd00::9", true, here},
 		{"an alias with a dot", "a.b", "10.1.0.9 fd00::9", true, here},
-		{"with its network", "far.blue", "10.1.0.9 fd00::9", true, here},
+		{"with its network", "remote.blue", "10.1.0.9 fd00::9", true, here},
 		{"an alias with a dot, with its network", "a.b.blue", "10.1.0.9 fd00::9", true, here},
-		{"with another of the client's networks", "far.red", "", false, here},
-		{"in a network that the client is not in", "far", "", false, redder},
-		{"the same, qualified", "far.blue", "", false, redder},
+		{"with another of the client's networks", "remote.red", "", false, here},
+		{"in a network that the client is not in", "remote", "", false, redOnly},
+		{"the same, qualified", "remote.blue", "", false, redOnly},
 		{"itself", "here", "10.1.0.5 fd00::5", true, here},
 		{"itself in the other network", "here.red", "10.2.0.5", true, here},
-		{"a stale claim of this node", "mine", "", false, here},
-		{"two workloads with one name", "twin", "10.1.0.11 10.1.0.12", true, here},
+		{"a stale claim of this node", "stale", "", false, here},
+		{"two workloads with one name", "dup", "10.1.0.11 10.1.0.12", true, here},
 		{"on an excluded node", "dead", "10.2.0.17", true, here},
 		{"the same in its network", "dead.blue", "", true, here},
 		{"a workload that is detaching", "left", "", false, here},
 		{"in both networks", "both", "10.1.0.15", true, here},
-		{"in both networks, for a client in one", "both", "10.2.0.15", true, redder},
+		{"in both networks, for a client in one", "both", "10.2.0.15", true, redOnly},
 		{"in the second network", "redhost", "10.2.0.16", true, here},
 		{"a service", "web", "10.1.0.200 fd00::200", true, here},
 		{"its backends", "tasks.web", "10.1.0.21 10.1.0.22", true, here},
 		{"its backends, qualified", "tasks.web.blue", "10.1.0.21 10.1.0.22", true, here},
 		{"a service without a VIP", "rr", "10.1.0.21 10.1.0.22 10.1.0.24", true, here},
 		{"a service without an active backend", "down", "", true, here},
-		{"nobody", "nobody", "", false, here},
-		{"nothing", "", "", false, here},
+		{"unknown name", "nobody", "", false, here},
+		{"empty name", "", "", false, here},
 	} {
-		t.Run(tc.what, func(t *testing.T) {
-			got, known := tc.by.Addrs(tc.name)
+		t.Run(tc.desc, func(t *testing.T) {
+			got, known := tc.client.Addrs(tc.name)
 			if strs(got) != tc.want || known != tc.known {
 				t.Errorf("%q has %q, known %v; want %q, %v", tc.name, strs(got), known, tc.want, tc.known)
 			}
@@ -131,11 +131,11 @@ func TestForwardLookup(t *testing.T) {
 }
 
 func TestEmptyNonTerminals(t *testing.T) {
-	in := world()
+	in := testInput()
 	in.Networks[0].Name = "Red.Eu"
 	in.Networks[1].Services[0].Name = "web.v2"
 	table := (*Table)(nil).Next(in)
-	here, redder := table.Client(blue, netip.MustParseAddr("10.1.0.5")), table.Client(red, netip.MustParseAddr("10.2.0.6"))
+	here, redOnly := table.Client(blue, netip.MustParseAddr("10.1.0.5")), table.Client(red, netip.MustParseAddr("10.2.0.6"))
 	for name, want := range map[string]bool{
 		"b": true, "b.blue": true, "a.b": false, "c": false, "blue": true, "red.eu": true, "eu": true, "d.eu": false, "lue": false, "": false,
 		"tasks": false, "v2": true, "_tcp.rr": true, "_tcp.tasks.rr.blue": true, "_udp.web.v2": false, "_udp": false, "_tcp.down": false,
@@ -145,14 +145,14 @@ func TestEmptyNonTerminals(t *testing.T) {
 		}
 	}
 	for _, name := range []string{"b", "blue", "_tcp.rr"} {
-		if redder.HasDescendants(name) {
+		if redOnly.HasDescendants(name) {
 			t.Errorf("%q has descendants for a client in another network", name)
 		}
 	}
 }
 
 func TestUnknownSourcesHaveNoClient(t *testing.T) {
-	table := (*Table)(nil).Next(world())
+	table := (*Table)(nil).Next(testInput())
 	for _, s := range []source{{blue, netip.MustParseAddr("10.1.0.9")}, {blue, netip.MustParseAddr("10.2.0.5")}, {"x", netip.MustParseAddr("10.1.0.5")}} {
 		if a := table.Client(s.network, s.ip); a != nil {
 			t.Errorf("%v is the client %v, want nil", s, a)
@@ -164,7 +164,7 @@ func TestUnknownSourcesHaveNoClient(t *testing.T) {
 }
 
 func TestZonesFollowDefaultRouteOrder(t *testing.T) {
-	in := world()
+	in := testInput()
 	in.Own[0].Priority = 1 // red
 	in.Networks[0].Internal = true
 	if got := (*Table)(nil).Next(in).Client(blue, netip.MustParseAddr("10.1.0.5")).Zones()[0].Name; got != "blue" {
@@ -173,15 +173,15 @@ func TestZonesFollowDefaultRouteOrder(t *testing.T) {
 	in.Networks[0].Internal = false
 	table := (*Table)(nil).Next(in)
 	if got, _ := table.Client(blue, netip.MustParseAddr("10.1.0.5")).Addrs("both"); strs(got) != "10.2.0.15" {
-		t.Errorf("both has %s", got)
+		t.Errorf("\"both\" resolves to %s, want its address in red", got)
 	}
 }
 
 func TestReverseLookup(t *testing.T) {
-	table := (*Table)(nil).Next(world())
+	table := (*Table)(nil).Next(testInput())
 	here := table.Client(blue, netip.MustParseAddr("10.1.0.5"))
 	for ip, want := range map[string]string{
-		"10.1.0.9": "far.blue.heddle.internal true", "10.1.0.200": "web.blue.heddle.internal true", "10.1.0.77": " true", "10.1.0.13": " true",
+		"10.1.0.9": "remote.blue.heddle.internal true", "10.1.0.200": "web.blue.heddle.internal true", "10.1.0.77": " true", "10.1.0.13": " true",
 		"10.2.0.15": "both.red.heddle.internal true", "192.0.2.1": " false",
 	} {
 		got, ours := here.Names(netip.MustParseAddr(ip))
@@ -191,9 +191,9 @@ func TestReverseLookup(t *testing.T) {
 	}
 }
 
-func TestHolderAndTaken(t *testing.T) {
-	z := (*Table)(nil).Next(world()).Zones()[blue]
-	for ip, want := range map[string]string{"10.1.0.9": "far", "10.1.0.5": "here", "10.1.0.77": ""} {
+func TestRecordOfAndUsedAddrs(t *testing.T) {
+	z := (*Table)(nil).Next(testInput()).Zones()[blue]
+	for ip, want := range map[string]string{"10.1.0.9": "remote", "10.1.0.5": "here", "10.1.0.77": ""} {
 		got := ""
 		if r := z.Holder(netip.MustParseAddr(ip)); r != nil {
 			got = r.Workload
@@ -208,7 +208,7 @@ func TestHolderAndTaken(t *testing.T) {
 }
 
 func TestSRVLookup(t *testing.T) {
-	table := (*Table)(nil).Next(world())
+	table := (*Table)(nil).Next(testInput())
 	here := table.Client(blue, netip.MustParseAddr("10.1.0.5"))
 	for name, want := range map[string]string{
 		"http.tcp.web":       "[{web.blue.heddle.internal 80 [10.1.0.200 fd00::200]}] true",
@@ -248,9 +248,9 @@ func TestIncrementalUpdateMatchesRebuild(t *testing.T) {
 				}
 				claims[id+owner] = c
 			}
-			in := Input{Self: self, Own: []Endpoint{own("92", blue, "here", "10.1.0.5")}, Networks: []Network{network(blue, "blue", "10.1.0.0/24")}}
+			in := Input{Self: self, Own: []Endpoint{localEndpoint("92", blue, "here", "10.1.0.5")}, Networks: []Network{network(blue, "blue", "10.1.0.0/24")}}
 			if rapid.Bool().Draw(t, "another") {
-				in.Own = append(in.Own, own("93", blue, rapid.SampledFrom(workloads).Draw(t, "mine"), "10.1.0.6"))
+				in.Own = append(in.Own, localEndpoint("93", blue, rapid.SampledFrom(workloads).Draw(t, "stale"), "10.1.0.6"))
 			}
 			for _, c := range claims {
 				in.Networks[0].Claims = append(in.Networks[0].Claims, c)
@@ -258,21 +258,21 @@ func TestIncrementalUpdateMatchesRebuild(t *testing.T) {
 			slices.SortFunc(in.Networks[0].Claims, overlay.CompareClaims)
 			before, was := table, ""
 			if before != nil {
-				was = everything(before)
+				was = dumpLookups(before)
 			}
 			table = table.Next(in)
-			if got, want := everything(table), everything((*Table)(nil).Next(in)); got != want {
+			if got, want := dumpLookups(table), dumpLookups((*Table)(nil).Next(in)); got != want {
 				t.Fatalf("step %d: got\n%s, want\n%s", step, got, want)
 			}
-			if before != nil && everything(before) != was {
+			if before != nil && dumpLookups(before) != was {
 				t.Fatalf("step %d modified the previous table", step)
 			}
 		}})
 	})
 }
 
-// everything returns the results of all relevant lookups in a table.
-func everything(t *Table) string {
+// dumpLookups returns the results of all relevant lookups in a table.
+func dumpLookups(t *Table) string {
 	a := t.Client(blue, netip.MustParseAddr("10.1.0.5"))
 	s := ""
 	for _, name := range []string{"a", "b", "c.d", "alias", "here"} {
@@ -290,7 +290,7 @@ func everything(t *Table) string {
 
 // BenchmarkNext measures an update of one record among 10,000.
 func BenchmarkNext(b *testing.B) {
-	in := Input{Self: self, Own: []Endpoint{own("92", blue, "here", "10.1.0.5")}, Networks: []Network{network(blue, "blue", "10.0.0.0/8")}}
+	in := Input{Self: self, Own: []Endpoint{localEndpoint("92", blue, "here", "10.1.0.5")}, Networks: []Network{network(blue, "blue", "10.0.0.0/8")}}
 	for i := range 10000 {
 		ip := netip.AddrFrom4([4]byte{10, 2, byte(i >> 8), byte(i)})
 		in.Networks[0].Claims = append(in.Networks[0].Claims, claim(fmt.Sprintf("%05d", i), "b2", fmt.Sprintf("w%d", i), []netip.Addr{ip}))
@@ -309,20 +309,20 @@ func BenchmarkNext(b *testing.B) {
 // A workload uses the first heddle gateway among its networks, or a loopback address if there is
 // none.
 func TestResolverAddresses(t *testing.T) {
-	in := world()
+	in := testInput()
 	in.Networks[1].Driver, in.Networks[1].Options = overlay.DriverMacvlan, map[string]string{"parent": "eth0"} // blue
-	lone, host := own("94", blue, "lone", "10.1.0.7"), own("95", blue, "host", "10.1.0.8")
+	lone, host := localEndpoint("94", blue, "lone", "10.1.0.7"), localEndpoint("95", blue, "host", "10.1.0.8")
 	host.Host = true
 	in.Own = append(in.Own, lone, host)
 	table := (*Table)(nil).Next(in)
 	for _, tt := range []struct {
-		at    string
-		want  string
-		alone bool
+		at       string
+		want     string
+		loopback bool
 	}{{"10.1.0.5", "10.2.0.1 fd00::1", false}, {"10.1.0.7", "127.0.0.12", true}, {"10.1.0.8", "127.0.0.12", false}} {
 		a := table.Client(blue, netip.MustParseAddr(tt.at))
-		if got := strs(a.Servers()); got != tt.want || a.UsesLoopback() != tt.alone {
-			t.Errorf("%s uses servers %s, loopback %v; want %s, %v", tt.at, got, a.UsesLoopback(), tt.want, tt.alone)
+		if got := strs(a.Servers()); got != tt.want || a.UsesLoopback() != tt.loopback {
+			t.Errorf("%s uses servers %s, loopback %v; want %s, %v", tt.at, got, a.UsesLoopback(), tt.want, tt.loopback)
 		}
 	}
 }

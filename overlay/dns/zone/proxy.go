@@ -10,10 +10,10 @@ import (
 // software, such as "traefik".
 const LabelProxy = "heddle.proxy"
 
-// Proxies returns the local clients whose LabelProxy is program.
-func (t *Table) Proxies(program string) (all []*Client) {
-	for _, e := range t.own {
-		if e.Labels[LabelProxy] == program && t.zones[e.Network] != nil {
+// Proxies returns the local clients whose LabelProxy is software.
+func (t *Table) Proxies(software string) (all []*Client) {
+	for _, e := range t.local {
+		if e.Labels[LabelProxy] == software && t.zones[e.Network] != nil {
 			all = append(all, t.ClientIn(e.Namespace))
 		}
 	}
@@ -22,7 +22,7 @@ func (t *Table) Proxies(program string) (all []*Client) {
 
 // HasProxy reports whether the network has a proxy on any node. The zone may be nil.
 func (z *Zone) HasProxy() bool {
-	return z != nil && (slices.ContainsFunc(z.own, func(e *Endpoint) bool {
+	return z != nil && (slices.ContainsFunc(z.local, func(e *Endpoint) bool {
 		return e.Labels[LabelProxy] != ""
 	}) || slices.ContainsFunc(z.claims, func(c *overlay.Claim) bool {
 		return c.Record.Labels[LabelProxy] != ""
@@ -31,7 +31,7 @@ func (z *Zone) HasProxy() bool {
 
 // HealthyRecords returns the workloads in z that may receive new connections.
 func (a *Client) HealthyRecords(z *Zone) (all []*overlay.Record) {
-	for _, e := range z.own {
+	for _, e := range z.local {
 		r := e.record(a.table.self)
 		r.Labels, r.Health = e.Labels, e.Health
 		all = append(all, r)
@@ -43,7 +43,7 @@ func (a *Client) HealthyRecords(z *Zone) (all []*overlay.Record) {
 	}
 	return slices.DeleteFunc(all, func(r *overlay.Record) bool {
 		state, _ := overlay.SplitHealth(r.Health)
-		return len(r.IPs) == 0 || a.table.out[r.Owner] ||
+		return len(r.IPs) == 0 || a.table.excluded[r.Owner] ||
 			state != "" && state != overlay.HealthHealthy
 	})
 }

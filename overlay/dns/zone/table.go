@@ -26,8 +26,8 @@ type Input struct {
 	Self     overlay.NodeID
 	Networks []Network
 	Own      []Endpoint
-	// Out holds the nodes whose endpoints are omitted from DNS because they are down or draining.
-	Out map[overlay.NodeID]bool
+	// Excluded holds the nodes whose endpoints are omitted from DNS because they are down or draining.
+	Excluded map[overlay.NodeID]bool
 }
 
 // Network is a node's view of one network.
@@ -48,14 +48,14 @@ type Endpoint struct {
 	Aliases   []string
 	Labels    map[string]string
 	Health    string // as in overlay.Record
-	Named     bool   // its names are published; otherwise it can only send queries
+	Published bool   // its names are published; otherwise it can only send queries
 	Namespace datapath.NS
-	// Make is the name under /run/netns if heddle created the namespace, and otherwise "".
-	Make     string
-	Guest    bool // a container engine created the namespace and runs its own resolver there
-	Host     bool // the host itself is the workload
-	Priority int  // as in plan.Endpoint
-	Card     NIC
+	// ManagedNS is the name under /run/netns if heddle created the namespace, and otherwise "".
+	ManagedNS   string
+	EngineOwned bool // a container engine created the namespace and runs its own resolver there
+	Host        bool // the host itself is the workload
+	Priority    int  // as in plan.Endpoint
+	NIC         NIC
 }
 
 // NIC holds the additional settings that DHCP needs for a virtual machine.
@@ -67,16 +67,16 @@ type NIC struct {
 
 // Table is a snapshot of a node's DNS data.
 type Table struct {
-	self  overlay.NodeID
-	zones map[overlay.NetworkID]*Zone
-	own   []Endpoint
-	out   map[overlay.NodeID]bool
+	self     overlay.NodeID
+	zones    map[overlay.NetworkID]*Zone
+	local    []Endpoint
+	excluded map[overlay.NodeID]bool
 
 	// The clients are indexed on first use, because most tables are replaced before that.
-	indexed sync.Once
-	clients map[source]*Client
-	byNS    map[datapath.NS]*Client
-	guests  map[datapath.NS]bool
+	indexed     sync.Once
+	clients     map[source]*Client
+	byNS        map[datapath.NS]*Client
+	engineOwned map[datapath.NS]bool
 }
 
 // source identifies the sender of a query.
@@ -91,12 +91,12 @@ func (t *Table) Next(in Input) *Table {
 		t = &Table{}
 	}
 	next := &Table{
-		self: in.Self, zones: make(map[overlay.NetworkID]*Zone, len(in.Networks)), own: in.Own,
-		out: in.Out,
+		self: in.Self, zones: make(map[overlay.NetworkID]*Zone, len(in.Networks)), local: in.Own,
+		excluded: in.Excluded,
 	}
 	byNetwork := make(map[overlay.NetworkID][]*Endpoint, len(in.Networks))
 	for i := range in.Own {
-		if e := &in.Own[i]; e.Named {
+		if e := &in.Own[i]; e.Published {
 			byNetwork[e.Network] = append(byNetwork[e.Network], e)
 		}
 	}
@@ -111,34 +111,34 @@ func (t *Table) Next(in Input) *Table {
 // HasSameClients reports whether two tables have the same networks and the same local endpoints, in
 // the same order. They may differ in names, and so in answers. o may be nil.
 func (t *Table) HasSameClients(o *Table) bool {
-	return t == o || o != nil && slices.EqualFunc(t.own, o.own, isSameClient) &&
+	return t == o || o != nil && slices.EqualFunc(t.local, o.local, isSameClient) &&
 		maps.EqualFunc(t.zones, o.zones, func(a, b *Zone) bool {
 			return a.Partial == b.Partial && reflect.DeepEqual(&a.Network, &b.Network)
 		})
 }
 
 func isSameClient(e, o Endpoint) bool {
-	return e.equal(&o) && e.Network == o.Network && e.Namespace == o.Namespace && e.Make == o.Make &&
-		e.Guest == o.Guest && e.Host == o.Host && e.Priority == o.Priority && e.Card == o.Card &&
+	return e.equal(&o) && e.Network == o.Network && e.Namespace == o.Namespace && e.ManagedNS == o.ManagedNS &&
+		e.EngineOwned == o.EngineOwned && e.Host == o.Host && e.Priority == o.Priority && e.NIC == o.NIC &&
 		maps.Equal(e.Labels, o.Labels)
 }
 
 // indexClients creates a Client for each workload namespace, and indexes it by its addresses.
 func (t *Table) indexClients() {
-	byPlace := make(map[datapath.NS][]Endpoint, len(t.own))
-	for i, e := range t.own {
+	byNS := make(map[datapath.NS][]Endpoint, len(t.local))
+	for i, e := range t.local {
 		if t.zones[e.Network] == nil {
 			continue
 		}
-		if all := byPlace[e.Namespace]; all != nil {
-			byPlace[e.Namespace] = append(all, e)
+		if all := byNS[e.Namespace]; all != nil {
+			byNS[e.Namespace] = append(all, e)
 		} else { // most workloads have one endpoint, which needs no copy
-			byPlace[e.Namespace] = t.own[i : i+1 : i+1]
+			byNS[e.Namespace] = t.local[i : i+1 : i+1]
 		}
 	}
-	t.clients, t.byNS, t.guests = make(map[source]*Client, 2*len(t.own)),
-		make(map[datapath.NS]*Client, len(byPlace)), map[datapath.NS]bool{}
-	for ns, all := range byPlace {
+	t.clients, t.byNS, t.engineOwned = make(map[source]*Client, 2*len(t.local)),
+		make(map[datapath.NS]*Client, len(byNS)), map[datapath.NS]bool{}
+	for ns, all := range byNS {
 		rank := func(e Endpoint) overlay.RouteRank {
 			return overlay.RouteRank{
 				Priority: e.Priority, Network: t.zones[e.Network].Name, Endpoint: e.ID,
@@ -151,11 +151,11 @@ func (t *Table) indexClients() {
 			}
 			return rank(a).Compare(rank(b))
 		})
-		a := &Client{Namespace: ns, Host: all[0].Host, Make: all[0].Make, Endpoints: all, table: t}
+		a := &Client{Namespace: ns, Host: all[0].Host, ManagedNS: all[0].ManagedNS, Endpoints: all, table: t}
 		t.byNS[ns] = a
 		for _, e := range all {
-			if e.Guest {
-				t.guests[ns] = true
+			if e.EngineOwned {
+				t.engineOwned[ns] = true
 			}
 			if z := t.zones[e.Network]; !slices.Contains(a.zones, z) {
 				a.zones = append(a.zones, z)
@@ -185,10 +185,10 @@ func (t *Table) ClientIn(ns datapath.NS) *Client {
 	return t.byNS[ns]
 }
 
-// Guest reports whether a container engine created ns and runs its own resolver there.
-func (t *Table) Guest(ns datapath.NS) bool {
+// IsEngineOwned reports whether a container engine created ns and runs its own resolver there.
+func (t *Table) IsEngineOwned(ns datapath.NS) bool {
 	t.indexed.Do(t.indexClients)
-	return t.guests[ns]
+	return t.engineOwned[ns]
 }
 
 // Clients returns all local clients.

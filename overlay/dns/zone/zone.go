@@ -15,7 +15,7 @@ type Zone struct {
 	overlay.Network
 	Partial  bool
 	claims   []*overlay.Claim
-	own      []*Endpoint
+	local    []*Endpoint
 	services []*services.Service
 	byName   map[string]int // indexes into services, by lower-case name
 	byVIP    map[netip.Addr]int
@@ -30,7 +30,7 @@ func (z *Zone) next(self overlay.NodeID, n Network, own []*Endpoint) *Zone {
 		z = &Zone{names: &index[string]{}, addrs: &index[[16]byte]{}}
 	}
 	next := &Zone{
-		Network: n.Network, Partial: n.Partial, claims: n.Claims, own: own, services: n.Services,
+		Network: n.Network, Partial: n.Partial, claims: n.Claims, local: own, services: n.Services,
 		byName: z.byName, byVIP: z.byVIP, parents: z.parents,
 	}
 	if !slices.EqualFunc(z.services, n.Services, func(a, b *services.Service) bool {
@@ -54,8 +54,8 @@ func (z *Zone) next(self overlay.NodeID, n Network, own []*Endpoint) *Zone {
 			c.add(&now.Record)
 		}
 	})
-	if !slices.EqualFunc(z.own, own, (*Endpoint).equal) {
-		for _, o := range z.own {
+	if !slices.EqualFunc(z.local, own, (*Endpoint).equal) {
+		for _, o := range z.local {
 			c.remove(o.record(self))
 		}
 		for _, o := range own {
@@ -85,7 +85,7 @@ func (c *change) do(
 	if c.names == nil {
 		c.names, c.addrs = c.from.names.edit(), c.from.addrs.edit()
 	}
-	called := func(as string) {
+	addName := func(as string) {
 		name(c.names, as, hashOf(as), r)
 		for parent := range ancestors(as) {
 			name(c.names, parent, hashOf(parent), r)
@@ -93,13 +93,13 @@ func (c *change) do(
 	}
 	workload := strings.ToLower(r.Workload)
 	if workload != "" {
-		called(workload)
+		addName(workload)
 	}
 	for i, alias := range r.Names {
 		if alias = strings.ToLower(alias); alias != workload && alias != "" && !slices.ContainsFunc(
 			r.Names[:i], func(s string) bool { return strings.EqualFold(s, alias) },
 		) {
-			called(alias)
+			addName(alias)
 		}
 	}
 	for _, ip := range r.IPs {
@@ -112,7 +112,7 @@ func (c *change) done() (*index[string], *index[[16]byte]) {
 	if c.names == nil {
 		return c.from.names, c.from.addrs
 	}
-	return c.names.now, c.addrs.now
+	return c.names.result, c.addrs.result
 }
 
 // service returns the service with the given lower-case name, or nil.

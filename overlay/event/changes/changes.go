@@ -23,54 +23,54 @@ type Snapshot struct {
 // Change is an event with its log message.
 type Change struct {
 	Sentence string
-	Bad      bool // it needs an operator's attention
-	Common   bool // it is frequent and routine
+	Warning  bool // it needs an operator's attention
+	Routine  bool // it is frequent and routine
 	event.Event
 }
 
 // Tracker remembers what has been reported about a cluster. The zero value is ready to use, and
 // does not report the initial state.
 type Tracker struct {
-	last   Snapshot
-	nodes  map[overlay.NodeID]health
-	leader overlay.NodeID
-	led    time.Time // when there last was a leader
-	lost   bool      // the loss of quorum was reported
+	last         Snapshot
+	nodes        map[overlay.NodeID]health
+	leader       overlay.NodeID
+	lastLeaderAt time.Time // when there last was a leader
+	quorumLost   bool      // the loss of quorum was reported
 }
 
 // Next returns the changes since the previous snapshot.
-func (s *Tracker) Next(now Snapshot) (out []Change) {
+func (t *Tracker) Next(now Snapshot) (out []Change) {
 	emit := func(c Change) {
 		c.Scope = overlay.ScopeCluster
 		out = append(out, c)
 	}
-	if s.last.Facts == nil {
-		s.last, s.led, s.nodes = now, now.At, map[overlay.NodeID]health{}
+	if t.last.Facts == nil {
+		t.last, t.lastLeaderAt, t.nodes = now, now.At, map[overlay.NodeID]health{}
 	}
-	s.members(now, emit)
-	s.managers(now, emit)
-	s.liveness(now, emit)
+	t.members(now, emit)
+	t.managers(now, emit)
+	t.liveness(now, emit)
 	if now.Services != nil {
-		s.networks(now, emit)
-		s.services(now, emit)
+		t.networks(now, emit)
+		t.services(now, emit)
 	}
-	s.last = now
+	t.last = now
 	return out
 }
 
-// diffMaps calls came for the keys only in now, went for those only in before, and both for the
+// diffMaps calls added for the keys only in now, removed for those only in before, and kept for the
 // rest.
-func diffMaps[K comparable, R any](before, now map[K]R, came, went func(R), both func(a, b R)) {
+func diffMaps[K comparable, R any](before, now map[K]R, added, removed func(R), kept func(a, b R)) {
 	for k, r := range now {
 		if old, had := before[k]; had {
-			both(old, r)
+			kept(old, r)
 		} else {
-			came(r)
+			added(r)
 		}
 	}
 	for k, r := range before {
 		if _, has := now[k]; !has {
-			went(r)
+			removed(r)
 		}
 	}
 }

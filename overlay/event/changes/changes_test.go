@@ -44,7 +44,7 @@ func (c *cluster) join(name string, role overlay.Role) {
 	}
 }
 
-func (c *cluster) is(state string, names ...string) {
+func (c *cluster) setPeerState(state string, names ...string) {
 	c.Peers = slices.Clone(c.Peers)
 	for i := range c.Peers {
 		if slices.Contains(names, c.Peers[i].Name) {
@@ -53,14 +53,14 @@ func (c *cluster) is(state string, names ...string) {
 	}
 }
 
-// look advances the clock and returns a snapshot.
-func (c *cluster) look(later time.Duration) changes.Snapshot {
+// advance advances the clock and returns a snapshot.
+func (c *cluster) advance(later time.Duration) changes.Snapshot {
 	c.At = c.At.Add(later)
 	c.Facts = &overlay.ClusterState{Nodes: maps.Clone(c.nodes), Networks: immutable.Of(c.networks)}
 	return c.snapshot
 }
 
-func (c *cluster) serve(backends ...overlay.BackendRow) {
+func (c *cluster) setBackends(backends ...overlay.BackendRow) {
 	c.Services = []overlay.ServiceRow{{ID: "s", Name: "shop", Network: "blue", Backends: backends}}
 }
 
@@ -79,10 +79,10 @@ func TestChangesAreReportedOnce(t *testing.T) {
 	c, tracker := newCluster(), changes.Tracker{}
 	web := overlay.BackendRow{Endpoint: "e", Workload: "web", Node: "n2", Used: true}
 	for _, step := range []struct {
-		what string
-		do   func()
-		want string
-		says string // substring of one of the messages
+		name        string
+		do          func()
+		want        string
+		wantMessage string // substring of one of the messages
 	}{
 		{"the first snapshot", func() {}, "leader changed n1", "n1 is the Raft leader"},
 		{"a node joins", func() { c.join("n5", overlay.Worker) }, "node joined n5", "node n5 joined as a worker"},
@@ -93,33 +93,33 @@ func TestChangesAreReportedOnce(t *testing.T) {
 		{"a network is created", func() { c.networks["b"] = overlay.Network{ID: "b", NetworkSpec: overlay.NetworkSpec{Name: "blue"}} }, "network created blue", ""},
 		{"it is renamed", func() { c.networks["b"] = overlay.Network{ID: "b", NetworkSpec: overlay.NetworkSpec{Name: "red"}} }, "network updated red", ""},
 		{"it is removed", func() { delete(c.networks, "b") }, "network removed red", ""},
-		{"a service is created", func() { c.serve(web) }, "backend in web, service created shop", ""},
+		{"a service is created", func() { c.setBackends(web) }, "backend in web, service created shop", ""},
 		{"its backend fails", func() {
-			c.serve(overlay.BackendRow{Endpoint: "e", Workload: "web", Out: "unhealthy", Detail: "tcp 80: refused"})
+			c.setBackends(overlay.BackendRow{Endpoint: "e", Workload: "web", Out: "unhealthy", Detail: "tcp 80: refused"})
 		}, "backend out web", "backend web of service shop is out of rotation: unhealthy: tcp 80: refused"},
-		{"it works again", func() { c.serve(web) }, "backend in web", ""},
-		{"it is detached", func() { c.serve() }, "backend out web", "detached"},
+		{"it works again", func() { c.setBackends(web) }, "backend in web", ""},
+		{"it is detached", func() { c.setBackends() }, "backend out web", "detached"},
 		{"the service is removed", func() { c.Services = []overlay.ServiceRow{} }, "service removed shop", ""},
-		{"a node stops responding", func() { c.is("suspect", "n3") }, "", ""},
-		{"for a while", func() {}, "node suspected n3", ""},
-		{"it is dead", func() { c.is("dead", "n3") }, "", ""},
-		{"for a while", func() {}, "node dead n3", "heddle node rm n3"},
-		{"it is on its way back", func() { c.is("suspect", "n3") }, "", ""},
-		{"for a while", func() {}, "", ""},
-		{"it is back", func() { c.is("alive", "n3") }, "", ""},
-		{"for a while", func() {}, "node returned n3", "is reachable again"},
-		{"a packet is lost", func() { c.is("suspect", "n3") }, "", ""},
-		{"the next is not", func() { c.is("alive", "n3") }, "", ""},
-		{"nothing", func() {}, "", ""},
+		{"a node stops responding", func() { c.setPeerState("suspect", "n3") }, "", ""},
+		{"after the debounce time", func() {}, "node suspected n3", ""},
+		{"the node is declared dead", func() { c.setPeerState("dead", "n3") }, "", ""},
+		{"after the debounce time", func() {}, "node dead n3", "heddle node rm n3"},
+		{"the node starts to recover", func() { c.setPeerState("suspect", "n3") }, "", ""},
+		{"after the debounce time", func() {}, "", ""},
+		{"the node is alive again", func() { c.setPeerState("alive", "n3") }, "", ""},
+		{"after the debounce time", func() {}, "node returned n3", "is reachable again"},
+		{"a packet is lost", func() { c.setPeerState("suspect", "n3") }, "", ""},
+		{"the next packet arrives", func() { c.setPeerState("alive", "n3") }, "", ""},
+		{"no change", func() {}, "", ""},
 		{"the leader changes", func() { c.Leader = "n2" }, "leader changed n2", ""},
 	} {
 		step.do()
-		all := tracker.Next(c.look(time.Second))
+		all := tracker.Next(c.advance(time.Second))
 		if got := summarize(all); got != step.want {
-			t.Errorf("%s: got %q, want %q", step.what, got, step.want)
+			t.Errorf("%s: got %q, want %q", step.name, got, step.want)
 		}
-		if !slices.ContainsFunc(all, func(c changes.Change) bool { return strings.Contains(c.Sentence, step.says) }) && step.says != "" {
-			t.Errorf("%s: %+v lacks %q", step.what, all, step.says)
+		if !slices.ContainsFunc(all, func(c changes.Change) bool { return strings.Contains(c.Sentence, step.wantMessage) }) && step.wantMessage != "" {
+			t.Errorf("%s: %+v lacks %q", step.name, all, step.wantMessage)
 		}
 	}
 }
@@ -127,37 +127,37 @@ func TestChangesAreReportedOnce(t *testing.T) {
 // A normal election is not reported. A lasting loss of quorum is, with a remedy.
 func TestQuorum(t *testing.T) {
 	for _, tt := range []struct {
-		name  string
-		after time.Duration // when the loss is reported
-		do    func(*cluster)
-		says  []string
+		name        string
+		after       time.Duration // when the loss is reported
+		do          func(*cluster)
+		wantMessage []string
 	}{
-		{"managers are gone", 5 * time.Second, func(c *cluster) { c.is("dead", "n2", "n3") }, []string{"of 3, these are unreachable: n2, n3", "heddle recover", "attach and detach"}},
-		{"this node is cut off", 5 * time.Second, func(c *cluster) { c.is("dead", "n1", "n2", "n3") }, []string{"cannot reach any other node", "heddle doctor"}},
+		{"managers are unreachable", 5 * time.Second, func(c *cluster) { c.setPeerState("dead", "n2", "n3") }, []string{"of 3, these are unreachable: n2, n3", "heddle recover", "attach and detach"}},
+		{"this node is partitioned", 5 * time.Second, func(c *cluster) { c.setPeerState("dead", "n1", "n2", "n3") }, []string{"cannot reach any other node", "heddle doctor"}},
 		{"the cause is unknown", 10 * time.Second, func(*cluster) {}, []string{"no Raft leader", "heddle doctor"}},
 	} {
 		c, tracker := newCluster(), changes.Tracker{}
 		tt.do(c)
-		tracker.Next(c.look(0))
-		tracker.Next(c.look(2 * time.Second))
+		tracker.Next(c.advance(0))
+		tracker.Next(c.advance(2 * time.Second))
 		c.Leader = ""
-		if all := tracker.Next(c.look(tt.after - time.Second)); summarize(all) != "" {
+		if all := tracker.Next(c.advance(tt.after - time.Second)); summarize(all) != "" {
 			t.Errorf("%s: reported a second before %v: %s", tt.name, tt.after, summarize(all))
 		}
-		all := tracker.Next(c.look(time.Second))
-		if summarize(all) != "quorum lost" || !all[0].Bad {
+		all := tracker.Next(c.advance(time.Second))
+		if summarize(all) != "quorum lost" || !all[0].Warning {
 			t.Fatalf("%s: reported after %v: %s", tt.name, tt.after, summarize(all))
 		}
-		for _, w := range tt.says {
+		for _, w := range tt.wantMessage {
 			if !strings.Contains(all[0].Sentence, w) {
 				t.Errorf("%s: %q lacks %q", tt.name, all[0].Sentence, w)
 			}
 		}
-		if all := tracker.Next(c.look(time.Minute)); summarize(all) != "" {
+		if all := tracker.Next(c.advance(time.Minute)); summarize(all) != "" {
 			t.Errorf("%s: reported again: %s", tt.name, summarize(all))
 		}
 		c.Leader = "n1"
-		if all := tracker.Next(c.look(time.Second)); summarize(all) != "leader changed n1, quorum back" {
+		if all := tracker.Next(c.advance(time.Second)); summarize(all) != "leader changed n1, quorum back" {
 			t.Errorf("%s: reported after recovery: %s", tt.name, summarize(all))
 		}
 	}

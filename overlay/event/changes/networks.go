@@ -10,9 +10,9 @@ import (
 )
 
 // networks reports networks that were created, updated or removed.
-func (s *Tracker) networks(now Snapshot, emit func(Change)) {
-	was, is := s.last.Facts, now.Facts
-	if was == is {
+func (t *Tracker) networks(now Snapshot, emit func(Change)) {
+	was, current := t.last.Facts, now.Facts
+	if was == current {
 		return
 	}
 	changed := func(n overlay.Network, action string) {
@@ -21,7 +21,7 @@ func (s *Tracker) networks(now Snapshot, emit func(Change)) {
 			Attributes: map[string]string{"driver": n.Driver},
 		}})
 	}
-	for id, n := range is.All() {
+	for id, n := range current.All() {
 		if old, had := was.Network(id); !had {
 			changed(n, "created")
 		} else if !reflect.DeepEqual(old, n) {
@@ -29,15 +29,15 @@ func (s *Tracker) networks(now Snapshot, emit func(Change)) {
 		}
 	}
 	for id, n := range was.All() {
-		if _, has := is.Network(id); !has {
+		if _, has := current.Network(id); !has {
 			changed(n, "removed")
 		}
 	}
 }
 
 // services reports services that were created, updated or removed, and changes of their backends.
-func (s *Tracker) services(now Snapshot, emit func(Change)) {
-	if s.last.Services == nil {
+func (t *Tracker) services(now Snapshot, emit func(Change)) {
+	if t.last.Services == nil {
 		return
 	}
 	changed := func(r overlay.ServiceRow, action string) {
@@ -46,7 +46,7 @@ func (s *Tracker) services(now Snapshot, emit func(Change)) {
 			Attributes: map[string]string{"network": r.Network},
 		}})
 	}
-	diffMaps(byID(s.last.Services), byID(now.Services),
+	diffMaps(byID(t.last.Services), byID(now.Services),
 		func(r overlay.ServiceRow) {
 			changed(r, "created")
 			backends(overlay.ServiceRow{}, r, emit)
@@ -69,7 +69,7 @@ func byID(all []overlay.ServiceRow) map[overlay.ServiceID]overlay.ServiceRow {
 }
 
 // backends reports backends that entered or left a service's rotation.
-func backends(was, is overlay.ServiceRow, emit func(Change)) {
+func backends(was, current overlay.ServiceRow, emit func(Change)) {
 	rows := func(r overlay.ServiceRow) map[overlay.EndpointID]overlay.BackendRow {
 		out := make(map[overlay.EndpointID]overlay.BackendRow, len(r.Backends))
 		for _, b := range r.Backends {
@@ -77,15 +77,15 @@ func backends(was, is overlay.ServiceRow, emit func(Change)) {
 		}
 		return out
 	}
-	changed := func(b overlay.BackendRow, action, sentence, reason string) {
-		attributes := map[string]string{"service": is.Name, "network": is.Network, "node": b.Node}
+	changed := func(b overlay.BackendRow, action, message, reason string) {
+		attributes := map[string]string{"service": current.Name, "network": current.Network, "node": b.Node}
 		if reason != "" {
 			attributes["reason"] = reason
-			sentence += ": " + reason
+			message += ": " + reason
 		}
 		emit(Change{
-			Sentence: "backend " + b.Workload + " of service " + is.Name + " is " + sentence,
-			Common: !strings.HasPrefix(reason, string(services.Unhealthy)) &&
+			Sentence: "backend " + b.Workload + " of service " + current.Name + " is " + message,
+			Routine: !strings.HasPrefix(reason, string(services.Unhealthy)) &&
 				!strings.HasPrefix(reason, string(services.Suspended)),
 			Event: event.Event{
 				Kind: event.Backend, Action: action, ID: string(b.Endpoint), Name: b.Workload,
@@ -101,7 +101,7 @@ func backends(was, is overlay.ServiceRow, emit func(Change)) {
 	out := func(b overlay.BackendRow, reason string) {
 		changed(b, "out", "out of rotation", reason)
 	}
-	diffMaps(rows(was), rows(is), in,
+	diffMaps(rows(was), rows(current), in,
 		func(b overlay.BackendRow) {
 			if b.Used {
 				out(b, "detached")

@@ -11,18 +11,18 @@ import (
 )
 
 // members reports nodes that joined, left, or changed their role or availability.
-func (s *Tracker) members(now Snapshot, emit func(Change)) {
-	if now.Facts == s.last.Facts {
+func (t *Tracker) members(now Snapshot, emit func(Change)) {
+	if now.Facts == t.last.Facts {
 		return
 	}
 	changed := func(n overlay.Node, action, format string, args ...any) {
 		if n.ID == now.Self && action != "updated" { // a node logs its own joining and leaving
 			return
 		}
-		what := fmt.Sprintf(format, args...)
-		emit(Change{Sentence: "node " + n.Name + what, Event: Member(n, action)})
+		detail := fmt.Sprintf(format, args...)
+		emit(Change{Sentence: "node " + n.Name + detail, Event: Member(n, action)})
 	}
-	diffMaps(s.last.Facts.Nodes, now.Facts.Nodes,
+	diffMaps(t.last.Facts.Nodes, now.Facts.Nodes,
 		func(n overlay.Node) { changed(n, "joined", " joined as a %s", n.Role) },
 		func(n overlay.Node) { changed(n, "left", " left the cluster") },
 		func(old, n overlay.Node) {
@@ -51,21 +51,21 @@ func Member(n overlay.Node, action string) event.Event {
 	return e
 }
 
-// leaderless is how long there must be no leader before that is reported. An election takes less.
-const leaderless = 5 * time.Second
+// noLeaderDelay is how long there must be no leader before that is reported. An election takes less.
+const noLeaderDelay = 5 * time.Second
 
-// unexplained replaces leaderless while the cause is unknown, to allow time for detecting
+// unknownCauseDelay replaces leaderless while the cause is unknown, to allow time for detecting
 // unreachable managers.
-const unexplained = 2 * leaderless
+const unknownCauseDelay = 2 * noLeaderDelay
 
 // managers reports leader changes, and the loss and return of quorum.
-func (s *Tracker) managers(now Snapshot, emit func(Change)) {
+func (t *Tracker) managers(now Snapshot, emit func(Change)) {
 	if now.Leader == "" {
-		why, known := noQuorum(now)
-		since := now.At.Sub(s.led)
-		if !s.lost && (since >= leaderless && known || since >= unexplained) {
-			s.lost, s.leader = true, ""
-			emit(Change{Sentence: why, Bad: true, Event: event.Event{
+		cause, known := noQuorum(now)
+		since := now.At.Sub(t.lastLeaderAt)
+		if !t.quorumLost && (since >= noLeaderDelay && known || since >= unknownCauseDelay) {
+			t.quorumLost, t.leader = true, ""
+			emit(Change{Sentence: cause, Warning: true, Event: event.Event{
 				Kind: event.Quorum, Action: "lost",
 				Attributes: map[string]string{"silent": overlay.Several(unreachableManagers(now))},
 			}})
@@ -73,15 +73,15 @@ func (s *Tracker) managers(now Snapshot, emit func(Change)) {
 		return
 	}
 	name := now.Facts.NodeName(now.Leader)
-	if s.led = now.At; s.lost {
-		s.lost = false
+	if t.lastLeaderAt = now.At; t.quorumLost {
+		t.quorumLost = false
 		emit(Change{
 			Sentence: "the managers have a quorum again: networks, services and nodes can be changed",
 			Event:    event.Event{Kind: event.Quorum, Action: "back"},
 		})
 	}
-	if s.leader != now.Leader {
-		s.leader = now.Leader
+	if t.leader != now.Leader {
+		t.leader = now.Leader
 		emit(Change{Sentence: name + " is the Raft leader", Event: event.Event{
 			Kind: event.Leader, Action: "changed", ID: string(now.Leader), Name: name,
 		}})
@@ -101,26 +101,26 @@ func unreachableManagers(now Snapshot) (names []string) {
 
 // noQuorum returns a message with the likely cause of a loss of quorum, its impact and the remedy.
 // known is false if the cause is unknown.
-func noQuorum(now Snapshot) (sentence string, known bool) {
-	all, silent := now.Facts.Managers(), unreachableManagers(now)
-	var why, do string
-	met := slices.ContainsFunc(now.Peers,
+func noQuorum(now Snapshot) (message string, known bool) {
+	all, unreachable := now.Facts.Managers(), unreachableManagers(now)
+	var cause, remedy string
+	anyAlive := slices.ContainsFunc(now.Peers,
 		func(p overlay.PeerStatus) bool { return p.State == "alive" })
 	known = true
 	switch {
-	case len(now.Peers) > 0 && !met:
-		why = "this node cannot reach any other node, so it has no quorum of managers"
-		do = "check its network with `heddle doctor`"
-	case 2*len(silent) >= len(all):
-		why = fmt.Sprintf("the managers have no quorum: of %d, these are unreachable: %s", len(all),
-			overlay.Several(silent))
-		do = "start heddle on them; if they are permanently lost, run `heddle recover` on a remaining manager"
+	case len(now.Peers) > 0 && !anyAlive:
+		cause = "this node cannot reach any other node, so it has no quorum of managers"
+		remedy = "check its network with `heddle doctor`"
+	case 2*len(unreachable) >= len(all):
+		cause = fmt.Sprintf("the managers have no quorum: of %d, these are unreachable: %s", len(all),
+			overlay.Several(unreachable))
+		remedy = "start heddle on them; if they are permanently lost, run `heddle recover` on a remaining manager"
 	default:
 		known = false
-		why = "there is no Raft leader"
-		do = "if this persists, run `heddle doctor` on the managers"
+		cause = "there is no Raft leader"
+		remedy = "if this persists, run `heddle doctor` on the managers"
 	}
-	return why + ". Workloads, DNS and services keep working, as do attach and detach within existing leases, but networks, services and nodes cannot be changed. To fix: " + do, known
+	return cause + ". Workloads, DNS and services keep working, as do attach and detach within existing leases, but networks, services and nodes cannot be changed. To fix: " + remedy, known
 }
 
 // health holds a node's last reported state, and its observed state with the time when that began.
@@ -133,28 +133,28 @@ type health struct {
 const debounce = time.Second
 
 // liveness reports nodes that became unreachable or reachable again.
-func (s *Tracker) liveness(now Snapshot, emit func(Change)) {
+func (t *Tracker) liveness(now Snapshot, emit func(Change)) {
 	next := make(map[overlay.NodeID]health, len(now.Peers))
 	for _, p := range now.Peers {
 		n, member := now.Facts.Nodes[p.Node]
 		if !member {
 			continue
 		}
-		h := s.nodes[p.Node]
+		h := t.nodes[p.Node]
 		if h.seen != p.State {
 			h.seen, h.since = p.State, now.At
 		}
-		news := p.State != "unknown" && p.State != cmp.Or(h.reported, "alive")
+		changed := p.State != "unknown" && p.State != cmp.Or(h.reported, "alive")
 		if h.reported == "dead" && p.State == "suspect" { // it is recovering
-			news = false
+			changed = false
 		}
-		if news && now.At.Sub(h.since) >= debounce {
+		if changed && now.At.Sub(h.since) >= debounce {
 			h.reported = p.State
 			emit(livenessChange(n, p))
 		}
 		next[p.Node] = h
 	}
-	s.nodes = next
+	t.nodes = next
 }
 
 func livenessChange(n overlay.Node, p overlay.PeerStatus) Change {
@@ -164,7 +164,7 @@ func livenessChange(n overlay.Node, p overlay.PeerStatus) Change {
 		c.Action = "suspected"
 		c.Sentence = "node " + n.Name + " is not responding; probing it through other nodes"
 	case "dead":
-		c.Action, c.Bad = "dead", true
+		c.Action, c.Warning = "dead", true
 		c.Sentence = "node " + n.Name + " is down: its workloads are omitted from DNS, and its backends are used only if there are no others. Check heddle on that host; if it is permanently gone, run `heddle node rm " + n.Name + "`"
 	default:
 		c.Action, c.Sentence = "returned", "node "+n.Name+" is reachable again"

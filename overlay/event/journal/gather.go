@@ -14,12 +14,12 @@ import (
 )
 
 const (
-	gatherTimeout = 3 * time.Second // for the nodes' first responses
-	gatherIdle    = time.Minute     // polling stops this long after the last request
-	retryDelay    = 2 * time.Second // for an unreachable node
-	maxGathered   = 4 * Kept        // events kept for the whole cluster
-	maxConcurrent = 64              // concurrent initial requests
-	minPerNode    = 100             // past events fetched per node, however large the cluster
+	gatherTimeout = 3 * time.Second     // for the nodes' first responses
+	gatherIdle    = time.Minute         // polling stops this long after the last request
+	retryDelay    = 2 * time.Second     // for an unreachable node
+	maxGathered   = 4 * DefaultCapacity // events kept for the whole cluster
+	maxConcurrent = 64                  // concurrent initial requests
+	minPerNode    = 100                 // past events fetched per node, however large the cluster
 )
 
 // Source is a node whose journal is read.
@@ -34,29 +34,29 @@ type Source struct {
 // Cluster-scoped events from before its own daemon started come from the manager with the longest
 // history.
 type Gatherer struct {
-	own    Source
+	local  Source
 	others func() map[overlay.NodeID]Source
-	life   context.Context
-	end    context.CancelFunc
-	wait   sync.WaitGroup
+	ctx    context.Context
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
 
-	mu  sync.Mutex
-	now *gathering // nil while idle
+	mu      sync.Mutex
+	current *gathering // nil while idle
 }
 
 // NewGatherer returns a Gatherer for a manager. The caller must close it.
 func NewGatherer(own Source, others func() map[overlay.NodeID]Source) *Gatherer {
-	g := &Gatherer{own: own, others: others}
-	g.life, g.end = context.WithCancel(context.Background())
+	g := &Gatherer{local: own, others: others}
+	g.ctx, g.cancel = context.WithCancel(context.Background())
 	return g
 }
 
 // Close stops polling and waits for it to finish.
 func (g *Gatherer) Close() {
 	g.mu.Lock()
-	g.end()
+	g.cancel()
 	g.mu.Unlock()
-	g.wait.Wait()
+	g.wg.Wait()
 }
 
 // gathering is one period of polling the nodes.
@@ -65,10 +65,10 @@ type gathering struct {
 	since time.Time // earlier events are not included
 	all   *Journal
 	ready chan struct{} // closed once the nodes have responded or timed out
-	end   context.CancelFunc
+	stop  context.CancelFunc
 
 	mu          sync.Mutex
-	asked       time.Time
+	lastRequest time.Time
 	unreachable map[overlay.NodeID]string // names of the unreachable nodes
 }
 
@@ -82,7 +82,7 @@ func (g *Gatherer) Answer(ctx context.Context, r event.Request) (event.Page, err
 		}
 		since = at.until
 	}
-	n, err := g.since(since, r.After == "")
+	n, err := g.gatheringSince(since, r.After == "")
 	if err != nil {
 		return event.Page{}, err
 	}
@@ -96,27 +96,27 @@ func (g *Gatherer) Answer(ctx context.Context, r event.Request) (event.Page, err
 	return page, err
 }
 
-// since returns a gathering with the events since t: the running one, or a new one. A client's first
+// gatheringSince returns a gathering with the events since t: the running one, or a new one. A client's first
 // request does not reuse one that has unreachable nodes, because they may be back.
-func (g *Gatherer) since(t time.Time, first bool) (*gathering, error) {
+func (g *Gatherer) gatheringSince(t time.Time, first bool) (*gathering, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.life.Err() != nil {
+	if g.ctx.Err() != nil {
 		return nil, overlay.Errorf(overlay.Unavailable, "this node is leaving its cluster")
 	}
-	if n := g.now; n != nil && !t.Before(n.since) && (!first || len(n.unreachableNames()) == 0) {
+	if n := g.current; n != nil && !t.Before(n.since) && (!first || len(n.unreachableNames()) == 0) {
 		n.touch()
 		return n, nil
 	} else if n != nil {
-		n.end()
+		n.stop()
 	}
 	n := &gathering{
-		Gatherer: g, since: t, all: New(maxGathered), ready: make(chan struct{}), asked: time.Now(),
+		Gatherer: g, since: t, all: New(maxGathered), ready: make(chan struct{}), lastRequest: time.Now(),
 		unreachable: map[overlay.NodeID]string{},
 	}
-	ctx, cancel := context.WithCancel(g.life)
-	g.now, n.end = n, cancel
-	g.wait.Go(func() {
+	ctx, cancel := context.WithCancel(g.ctx)
+	g.current, n.stop = n, cancel
+	g.wg.Go(func() {
 		defer cancel()
 		n.run(ctx)
 	})
@@ -129,9 +129,9 @@ func (n *gathering) run(ctx context.Context) {
 	defer readers.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	known := n.history(ctx)
+	positions := n.history(ctx)
 	close(n.ready)
-	readers.Go(func() { n.follow(ctx, "", n.own, known[""]) })
+	readers.Go(func() { n.follow(ctx, "", n.local, positions[""]) })
 	reading := map[overlay.NodeID]context.CancelFunc{}
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
@@ -141,11 +141,11 @@ func (n *gathering) run(ctx context.Context) {
 			if reading[id] == nil {
 				own, end := context.WithCancel(ctx)
 				reading[id] = end
-				readers.Go(func() { n.follow(own, id, s, known[id]) })
+				readers.Go(func() { n.follow(own, id, s, positions[id]) })
 			}
 		}
 		for id, end := range reading {
-			if _, there := others[id]; !there {
+			if _, ok := others[id]; !ok {
 				end()
 				delete(reading, id)
 			}
@@ -185,13 +185,13 @@ func (n *gathering) history(ctx context.Context) map[overlay.NodeID]string {
 			}
 		}
 	}
-	var each errgroup.Group
-	each.SetLimit(maxConcurrent)
-	each.Go(func() error { read("", n.own); return nil })
+	var group errgroup.Group
+	group.SetLimit(maxConcurrent)
+	group.Go(func() error { read("", n.local); return nil })
 	for id, s := range sources {
-		each.Go(func() error { read(id, s); return nil })
+		group.Go(func() error { read(id, s); return nil })
 	}
-	_ = each.Wait()
+	_ = group.Wait()
 	oldest := overlay.NodeID("") // the manager with the longest history
 	for id, s := range sources {
 		if t, answered := began[id]; s.Manager && answered && t.Before(began[oldest]) {
@@ -257,23 +257,23 @@ func (n *gathering) noteResult(id overlay.NodeID, s Source, err error) {
 func (g *Gatherer) expire(n *gathering) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	over := n.idle() > gatherIdle
-	if over && g.now == n {
-		g.now = nil
+	expired := n.idle() > gatherIdle
+	if expired && g.current == n {
+		g.current = nil
 	}
-	return over
+	return expired
 }
 
 func (n *gathering) touch() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.asked = time.Now()
+	n.lastRequest = time.Now()
 }
 
 func (n *gathering) idle() time.Duration {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return time.Since(n.asked)
+	return time.Since(n.lastRequest)
 }
 
 func (n *gathering) unreachableNames() []string {

@@ -18,10 +18,10 @@ import (
 // node is a fake node with a journal.
 type node struct {
 	*journal.Journal
-	name    string
-	manager bool
-	hangs   bool
-	asked   atomic.Int64
+	name     string
+	manager  bool
+	hangs    bool
+	requests atomic.Int64
 }
 
 func (n *node) emit(name, scope string) {
@@ -30,7 +30,7 @@ func (n *node) emit(name, scope string) {
 
 func (n *node) source() journal.Source {
 	return journal.Source{Name: n.name, Manager: n.manager, Read: func(ctx context.Context, r event.Request) (event.Page, error) {
-		n.asked.Add(1)
+		n.requests.Add(1)
 		if n.hangs {
 			<-ctx.Done()
 			return event.Page{}, ctx.Err()
@@ -46,31 +46,31 @@ func TestGathering(t *testing.T) {
 		start := time.Now()
 		others := map[overlay.NodeID]journal.Source{}
 		begin := func(name string, manager bool) *node {
-			n := &node{Journal: journal.New(journal.Kept), name: name, manager: manager}
+			n := &node{Journal: journal.New(journal.DefaultCapacity), name: name, manager: manager}
 			if name != "m1" {
 				others[overlay.NodeID(name)] = n.source()
 			}
 			return n
 		}
-		all := func(name string, nodes ...*node) { // a cluster-scoped event
+		emitOnAll := func(name string, nodes ...*node) { // a cluster-scoped event
 			for _, n := range nodes {
 				n.emit(name, overlay.ScopeCluster)
 			}
 			time.Sleep(time.Second)
 		}
 		m2, w := begin("m2", true), begin("w", false)
-		all("before", m2, w)
+		emitOnAll("before", m2, w)
 		w.emit("web", overlay.ScopeNode)
 		time.Sleep(time.Second)
 		m1, hung := begin("m1", true), begin("hung", false)
 		hung.hangs = true
-		all("first", m1, m2, w)
+		emitOnAll("first", m1, m2, w)
 		g := journal.NewGatherer(m1.source(), func() map[overlay.NodeID]journal.Source { return others })
 		defer g.Close()
 
-		begun := time.Now()
+		requested := time.Now()
 		r := event.Request{Since: start, Wait: time.Second}
-		ask := func(want string) {
+		expect := func(want string) {
 			t.Helper()
 			page, err := g.Answer(t.Context(), r)
 			var got []string
@@ -85,31 +85,31 @@ func TestGathering(t *testing.T) {
 			}
 			r.After = page.Next
 		}
-		ask("m2:before w:web m1:first")
-		if took := time.Since(begun); took > 4*time.Second {
+		expect("m2:before w:web m1:first")
+		if took := time.Since(requested); took > 4*time.Second {
 			t.Errorf("with a node that hangs the answer took %v", took)
 		}
-		ask("")
+		expect("")
 		w.emit("db", overlay.ScopeNode)
 		time.Sleep(time.Millisecond)
-		ask("w:db")
-		all("second", m1, m2, w)
-		ask("m1:second")
+		expect("w:db")
+		emitOnAll("second", m1, m2, w)
+		expect("m1:second")
 
 		r = event.Request{Since: time.Now()}
-		ask("") // a later start time reuses the gathering
+		expect("") // a later start time reuses the gathering
 		r = event.Request{Since: start.Add(-time.Hour)}
-		ask("m2:before w:web m1:first w:db m1:second") // an earlier one starts a new gathering
+		expect("m2:before w:web m1:first w:db m1:second") // an earlier one starts a new gathering
 
 		time.Sleep(5 * time.Minute)
 		synctest.Wait()
-		asked := w.asked.Load()
+		before := w.requests.Load()
 		time.Sleep(5 * time.Minute)
-		if w.asked.Load() != asked {
+		if w.requests.Load() != before {
 			t.Error("nodes are still polled without a client")
 		}
 		w.emit("late", overlay.ScopeNode)
-		ask("w:late") // a returning client resumes at its position
+		expect("w:late") // a returning client resumes at its position
 	})
 }
 
@@ -118,7 +118,7 @@ func TestGathering(t *testing.T) {
 func TestGatheringNoticesAReturningNode(t *testing.T) {
 	for _, following := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			own, worker := &node{Journal: journal.New(journal.Kept), name: "m"}, journal.New(journal.Kept)
+			own, worker := &node{Journal: journal.New(journal.DefaultCapacity), name: "m"}, journal.New(journal.DefaultCapacity)
 			var up atomic.Bool
 			others := map[overlay.NodeID]journal.Source{"w": {Name: "w", Read: func(ctx context.Context, r event.Request) (event.Page, error) {
 				if !up.Load() {

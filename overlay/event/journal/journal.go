@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// Kept is how many events a node keeps.
-	Kept = 4096
+	// DefaultCapacity is how many events a node keeps.
+	DefaultCapacity = 4096
 	// maxPage is the most events that one read returns.
 	maxPage = 500
 	// maxText limits each string in an event, in bytes, because some come from other hosts.
@@ -30,10 +30,10 @@ type Journal struct {
 	id    string // distinguishes its positions from those of other journals
 	began time.Time
 
-	mu   sync.Mutex
-	kept []entry // event n is at index n % len(kept)
-	next uint64  // number of the next event
-	more chan struct{}
+	mu      sync.Mutex
+	entries []entry // event n is at index n % len(kept)
+	next    uint64  // number of the next event
+	added   chan struct{}
 }
 
 type entry struct {
@@ -41,11 +41,11 @@ type entry struct {
 	missed uint64 // if not zero, the entry marks a gap of this many events
 }
 
-// New returns a journal with room for kept events.
-func New(kept int) *Journal {
+// New returns a journal with the given capacity.
+func New(capacity int) *Journal {
 	return &Journal{
-		id: rand.Text()[:8], began: time.Now(), kept: make([]entry, kept),
-		more: make(chan struct{}),
+		id: rand.Text()[:8], began: time.Now(), entries: make([]entry, capacity),
+		added: make(chan struct{}),
 	}
 }
 
@@ -72,10 +72,10 @@ func (j *Journal) addGap(n uint64) {
 func (j *Journal) add(e entry) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.kept[j.next%uint64(len(j.kept))] = e
+	j.entries[j.next%uint64(len(j.entries))] = e
 	j.next++
-	close(j.more)
-	j.more = make(chan struct{})
+	close(j.added)
+	j.added = make(chan struct{})
 }
 
 func truncate(s string) string {
@@ -124,7 +124,7 @@ func (j *Journal) Read(
 	for {
 		j.mu.Lock()
 		events, next, lost = j.read(after)
-		more := j.more
+		more := j.added
 		j.mu.Unlock()
 		if len(events) > 0 || lost > 0 {
 			return events, next, lost
@@ -139,7 +139,7 @@ func (j *Journal) Read(
 
 // read is like Read, but does not block. The caller holds j.mu.
 func (j *Journal) read(after Position) (events []event.Event, next Position, lost uint64) {
-	oldest := j.next - min(j.next, uint64(len(j.kept)))
+	oldest := j.next - min(j.next, uint64(len(j.entries)))
 	from := oldest
 	switch {
 	case after.journal == j.id && after.number <= j.next:
@@ -170,4 +170,4 @@ func (j *Journal) newest(last int) Position {
 	return Position{journal: j.id, number: j.next - min(j.next, uint64(last))}
 }
 
-func (j *Journal) at(number uint64) *entry { return &j.kept[number%uint64(len(j.kept))] }
+func (j *Journal) at(number uint64) *entry { return &j.entries[number%uint64(len(j.entries))] }

@@ -48,7 +48,7 @@ func TestSlowReaderLearnsOfLostEvents(t *testing.T) {
 	add(j, 0, 10)
 	got, at, lost := names(j, journal.Position{})
 	if fmt.Sprint(got) != "[0 1 2 3 4 5 6 7 8 9]" || lost != 0 {
-		t.Fatalf("%s, %d lost", got, lost)
+		t.Fatalf("got events %s with %d lost, want 0 to 9 and none lost", got, lost)
 	}
 	add(j, 10, 1210)
 	if got, at, lost = names(j, at); len(got) != 1000 || got[0] != "210" || lost != 200 {
@@ -64,13 +64,13 @@ func TestSlowReaderLearnsOfLostEvents(t *testing.T) {
 
 func TestReadBlocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		j, begun := journal.New(10), time.Now()
+		j, start := journal.New(10), time.Now()
 		go func() {
 			time.Sleep(time.Second)
 			add(j, 0, 1)
 		}()
-		if events, _, _ := j.Read(t.Context(), journal.Position{}); len(events) != 1 || time.Since(begun) != time.Second {
-			t.Errorf("%d events after %v", len(events), time.Since(begun))
+		if events, _, _ := j.Read(t.Context(), journal.Position{}); len(events) != 1 || time.Since(start) != time.Second {
+			t.Errorf("Read returned %d events after %v, want 1 after a second", len(events), time.Since(start))
 		}
 	})
 }
@@ -91,12 +91,12 @@ func TestPositionOfAnotherJournal(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, _, lost := names(after, at); fmt.Sprint(got) != "[4 5]" || lost != 0 {
-			t.Errorf("%s, %d lost", got, lost)
+			t.Errorf("got events %s with %d lost, want [4 5] and none lost", got, lost)
 		}
 	})
 	for _, bad := range []string{"x", "a.b.c", "a.1", "a.1.2.3", "a.-1.2"} {
 		if _, err := journal.ParsePosition(bad); overlay.KindOf(err) != overlay.Invalid {
-			t.Errorf("%q: %v", bad, err)
+			t.Errorf("ParsePosition(%q) = %v, want kind Invalid", bad, err)
 		}
 	}
 }
@@ -128,7 +128,7 @@ func TestEventReachesLogAndJournal(t *testing.T) {
 		Kind: event.Node, Action: "dead", ID: "ab12", Name: "n3", Scope: overlay.ScopeCluster,
 		Attributes: map[string]string{"addr": "10.0.0.3"},
 	}
-	came := event.Event{Kind: event.Endpoint, Action: "attached", Name: "web"}
+	attached := event.Event{Kind: event.Endpoint, Action: "attached", Name: "web"}
 	for _, tt := range []struct {
 		level slog.Level
 		want  string
@@ -144,7 +144,7 @@ level=DEBUG msg=attached workload=web event="endpoint attached" name=web
 		j := journal.New(10)
 		log := logger(j, &out, tt.level)
 		log.Warn("node n3 is dead", journal.Event(dead))
-		log.With("workload", "web").Info("attached", journal.Common(came))
+		log.With("workload", "web").Info("attached", journal.Routine(attached))
 		if out.String() != tt.want {
 			t.Errorf("level %s: the log has\n%swant\n%s", tt.level, out.String(), tt.want)
 		}
@@ -163,28 +163,28 @@ func TestRepeatsAreCounted(t *testing.T) {
 		j := journal.New(10)
 		log := logger(j, &out, slog.LevelInfo)
 		for i := range 100 {
-			log.Warn("no answer; trying again", "node", "n1")
+			log.Warn("no response; retrying", "node", "n1")
 			if i%50 == 0 {
-				log.Warn("no answer; trying again", "node", fmt.Sprint("m", i))
-				log.Info("it flaps", journal.Event(event.Event{Kind: event.Node}))
+				log.Warn("no response; retrying", "node", fmt.Sprint("m", i))
+				log.Info("node is flapping", journal.Event(event.Event{Kind: event.Node}))
 			}
 			time.Sleep(990 * time.Millisecond)
 		}
 		time.Sleep(time.Hour)
 		synctest.Wait()
-		const want = `level=WARN msg="no answer; trying again" node=n1
-level=WARN msg="no answer; trying again" node=m0
-level=INFO msg="it flaps" event="node "
-level=WARN msg="no answer; trying again" node=m50
-level=INFO msg="it flaps" event="node "
-level=WARN msg="no answer; trying again" node=n1 repeated=60
-level=WARN msg="no answer; trying again" node=n1 repeated=39
+		const want = `level=WARN msg="no response; retrying" node=n1
+level=WARN msg="no response; retrying" node=m0
+level=INFO msg="node is flapping" event="node "
+level=WARN msg="no response; retrying" node=m50
+level=INFO msg="node is flapping" event="node "
+level=WARN msg="no response; retrying" node=n1 repeated=60
+level=WARN msg="no response; retrying" node=n1 repeated=39
 `
 		if out.String() != want {
 			t.Errorf("the log has\n%swant\n%s", out.String(), want)
 		}
 		out.Reset()
-		log.Warn("no answer; trying again", "node", "n1")
+		log.Warn("no response; retrying", "node", "n1")
 		if !strings.Contains(out.String(), "node=n1") {
 			t.Error("an entry is still suppressed after its count expired")
 		}
@@ -203,12 +203,12 @@ func (c *lineCounter) Write(b []byte) (int, error) {
 func TestRefusalsAreCounted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out lineCounter
-		j := journal.New(journal.Kept)
+		j := journal.New(journal.DefaultCapacity)
 		log := logger(j, &out, slog.LevelInfo)
 		for i := range 3000 {
 			from := netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)})
 			for range 3 {
-				journal.Refused(log, from, overlay.Errorf(overlay.Denied, "it is of another cluster"))
+				journal.Refused(log, from, overlay.Errorf(overlay.Denied, "certificate belongs to another cluster"))
 			}
 			journal.Refused(log, from, errors.New("EOF"))
 		}

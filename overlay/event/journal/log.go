@@ -37,8 +37,8 @@ func (t eventValue) LogValue() slog.Value {
 // time, and node scope unless Scope is set.
 func Event(e event.Event) slog.Attr { return slog.Any("", eventValue{Event: e}) }
 
-// Common is like Event for frequent events. It lowers the log entry to debug level.
-func Common(e event.Event) slog.Attr { return slog.Any("", eventValue{e, true}) }
+// Routine is like Event for frequent events. It lowers the log entry to debug level.
+func Routine(e event.Event) slog.Attr { return slog.Any("", eventValue{e, true}) }
 
 // Handler returns a handler that records events in j regardless of the log level, coalesces
 // repeated entries, and passes the rest to next.
@@ -46,8 +46,8 @@ func (j *Journal) Handler(next slog.Handler) slog.Handler {
 	return handler{next, j, &repeats{lines: map[string]*repeated{}}, ""}
 }
 
-// Of returns the journal that records a logger's events, or nil.
-func Of(log *slog.Logger) *Journal {
+// FromLogger returns the journal that records a logger's events, or nil.
+func FromLogger(log *slog.Logger) *Journal {
 	h, _ := log.Handler().(handler)
 	return h.journal
 }
@@ -77,7 +77,7 @@ func (h handler) WithGroup(name string) slog.Handler {
 }
 
 func (h handler) Handle(ctx context.Context, r slog.Record) error {
-	if e, is := eventOf(r); (!is || mayFlood(e)) && h.repeats.suppress(h, r) {
+	if e, ok := eventOf(r); (!ok || mayFlood(e)) && h.repeats.suppress(h, r) {
 		return nil
 	}
 	return h.pass(ctx, r)
@@ -88,7 +88,7 @@ func mayFlood(e eventValue) bool { return e.Action == "refused" || e.Action == "
 
 // pass records the entry's event, if any, and passes the entry to the next handler.
 func (h handler) pass(ctx context.Context, r slog.Record) error {
-	if e, is := eventOf(r); is {
+	if e, ok := eventOf(r); ok {
 		e.Time = r.Time
 		if e.Scope == "" {
 			e.Scope = overlay.ScopeNode
@@ -104,18 +104,18 @@ func (h handler) pass(ctx context.Context, r slog.Record) error {
 	return h.Handler.Handle(ctx, r)
 }
 
-func eventOf(r slog.Record) (e eventValue, is bool) {
+func eventOf(r slog.Record) (e eventValue, ok bool) {
 	r.Attrs(func(a slog.Attr) bool {
-		e, is = a.Value.Any().(eventValue)
-		return !is
+		e, ok = a.Value.Any().(eventValue)
+		return !ok
 	})
-	return e, is
+	return e, ok
 }
 
 // Refused logs that another host's credentials were rejected. A connection that presented none is
 // logged only at debug level, because port scans are common.
 func Refused(log *slog.Logger, from netip.Addr, err error) {
-	if _, shown := errors.AsType[*overlay.Error](err); !shown {
+	if _, hasCredentials := errors.AsType[*overlay.Error](err); !hasCredentials {
 		log.Debug("rejected a connection", "from", from, "err", err)
 		return
 	}

@@ -9,9 +9,9 @@ import (
 )
 
 const (
-	countFirst = time.Minute // delay before the first count is logged; it then doubles
-	countLast  = time.Hour   // limit of that delay
-	maxCounted = 1024        // distinct entries; beyond that, only the message is compared
+	firstSummaryDelay = time.Minute // delay before the first count is logged; it then doubles
+	maxSummaryDelay   = time.Hour   // limit of that delay
+	maxCounted        = 1024        // distinct entries; beyond that, only the message is compared
 )
 
 // repeats coalesces identical log entries.
@@ -22,7 +22,7 @@ type repeats struct {
 
 // repeated tracks the repetitions of an entry that was logged.
 type repeated struct {
-	again int           // repetitions since it was last logged
+	count int           // repetitions since it was last logged
 	last  slog.Record   // the latest repetition
 	wait  time.Duration // delay before the count is logged
 }
@@ -33,13 +33,13 @@ func (rs *repeats) suppress(h handler, r slog.Record) bool {
 	if r.Level < slog.LevelInfo {
 		return false
 	}
-	whole := strings.Builder{}
-	whole.WriteString(r.Message + "\x00" + h.with)
+	buf := strings.Builder{}
+	buf.WriteString(r.Message + "\x00" + h.with)
 	r.Attrs(func(a slog.Attr) bool {
-		whole.WriteString("\x00" + a.String())
+		buf.WriteString("\x00" + a.String())
 		return true
 	})
-	key := whole.String()
+	key := buf.String()
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	if rs.lines[key] == nil && len(rs.lines) >= maxCounted {
@@ -47,10 +47,10 @@ func (rs *repeats) suppress(h handler, r slog.Record) bool {
 	}
 	l := rs.lines[key]
 	if l != nil {
-		l.again, l.last = l.again+1, r.Clone()
+		l.count, l.last = l.count+1, r.Clone()
 		return true
 	}
-	l = &repeated{wait: countFirst}
+	l = &repeated{wait: firstSummaryDelay}
 	rs.lines[key] = l
 	time.AfterFunc(l.wait, func() { rs.flush(h, key, l) })
 	return false
@@ -59,16 +59,16 @@ func (rs *repeats) suppress(h handler, r slog.Record) bool {
 // flush logs how often an entry was repeated, or forgets it if it was not.
 func (rs *repeats) flush(h handler, key string, l *repeated) {
 	rs.mu.Lock()
-	r, again := l.last, l.again
-	if again == 0 {
+	r, count := l.last, l.count
+	if count == 0 {
 		delete(rs.lines, key)
 	} else {
-		l.again, l.wait = 0, min(2*l.wait, countLast)
+		l.count, l.wait = 0, min(2*l.wait, maxSummaryDelay)
 		time.AfterFunc(l.wait, func() { rs.flush(h, key, l) })
 	}
 	rs.mu.Unlock()
-	if again > 0 {
-		r.AddAttrs(slog.Int("repeated", again))
+	if count > 0 {
+		r.AddAttrs(slog.Int("repeated", count))
 		_ = h.pass(context.Background(), r)
 	}
 }

@@ -12,15 +12,15 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Ask sends a request to a manager.
-type Ask func(context.Context, overlay.NodeID, Request) (Votes, error)
+// SendFunc sends a request to a manager.
+type SendFunc func(context.Context, overlay.NodeID, Request) (Votes, error)
 
 // Candidate is a node's side of the election. It is safe for concurrent use.
 type Candidate struct {
 	// Won is signaled when the node is elected for an address.
 	Won wake.Signal
 
-	ask     Ask
+	send    SendFunc
 	changed wake.Signal
 
 	mu        sync.Mutex
@@ -36,14 +36,14 @@ type campaign struct {
 	votes         map[overlay.NodeID]time.Time // expiry of each manager's vote
 	after         int64                        // only votes for later request numbers count
 	minoritySince time.Time                    // since when it has had votes but no majority
-	yields        time.Time                    // until when it declines votes
+	yieldUntil    time.Time                    // until when it declines votes
 	response      received[Vote]
 }
 
 // NewCandidate returns a Candidate with no bids.
-func NewCandidate(ask Ask) *Candidate {
+func NewCandidate(ask SendFunc) *Candidate {
 	return &Candidate{
-		Won: wake.New(), ask: ask, changed: wake.New(), number: time.Now().UnixNano(),
+		Won: wake.New(), send: ask, changed: wake.New(), number: time.Now().UnixNano(),
 		inFlight: map[overlay.NodeID]int{}, campaigns: map[netip.Addr]*campaign{},
 	}
 }
@@ -60,8 +60,8 @@ func (c *Candidate) Bid(f *overlay.ClusterState, bids map[netip.Addr]Bid) {
 		}
 	}
 	maps.DeleteFunc(c.campaigns, func(a netip.Addr, _ *campaign) bool {
-		_, is := bids[a]
-		return !is
+		_, ok := bids[a]
+		return !ok
 	})
 	for a, b := range bids {
 		p, known := c.campaigns[a]
@@ -69,10 +69,10 @@ func (c *Candidate) Bid(f *overlay.ClusterState, bids map[netip.Addr]Bid) {
 			p = &campaign{votes: map[overlay.NodeID]time.Time{}, after: c.number}
 			c.campaigns[a] = p
 		}
-		if p.bid.Stands && !b.Stands {
+		if p.bid.Candidate && !b.Candidate {
 			p.dropVotes(c.number)
 		}
-		if p.bid.Ago = b.Ago; !known || p.bid != b {
+		if p.bid.SinceActive = b.SinceActive; !known || p.bid != b {
 			p.bid = b
 			c.changed.Send()
 		}
@@ -109,26 +109,26 @@ func (c *Candidate) elected(p *campaign) bool {
 // wait for them to expire.
 func (c *Candidate) Run(ctx context.Context) error {
 	var requests sync.WaitGroup
-	asking, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	reqCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	for ctx.Err() == nil {
-		var again <-chan time.Time
-		if wait := c.canvass(asking, &requests); wait > 0 {
-			again = time.After(wait)
+		var timer <-chan time.Time
+		if wait := c.requestVotes(reqCtx, &requests); wait > 0 {
+			timer = time.After(wait)
 		}
 		select {
 		case <-ctx.Done():
-		case <-again:
+		case <-timer:
 		case <-c.changed:
 		}
 	}
 	c.mu.Lock()
 	for _, p := range c.campaigns {
-		p.bid.Stands, p.bid.Holds = false, false
+		p.bid.Candidate, p.bid.Active = false, false
 		p.dropVotes(c.number)
 	}
 	c.mu.Unlock()
-	c.canvass(asking, &requests)
+	c.requestVotes(reqCtx, &requests)
 	defer time.AfterFunc(Tick, cancel).Stop()
 	requests.Wait()
 	return nil
@@ -142,15 +142,15 @@ const maxInFlight = 4
 // and reconnecting would add load to a manager that is already slow.
 const requestTimeout = 2 * time.Second
 
-// canvass sends one request to each manager, and returns the delay until the next round. It returns
+// requestVotes sends one request to each manager, and returns the delay until the next round. It returns
 // 0 if there are no bids.
-func (c *Candidate) canvass(ctx context.Context, requests *sync.WaitGroup) time.Duration {
+func (c *Candidate) requestVotes(ctx context.Context, requests *sync.WaitGroup) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.campaigns) == 0 {
 		return 0
 	}
-	now, wait := time.Now(), pause(lastRank)
+	now, wait := time.Now(), pollInterval(lastRank)
 	r := Request{Managers: c.managers, Bids: map[netip.Addr]Bid{}}
 	for a, p := range c.campaigns {
 		r.Bids[a] = c.bidOf(p, now)
@@ -159,8 +159,8 @@ func (c *Candidate) canvass(ctx context.Context, requests *sync.WaitGroup) time.
 			wait = Tick / 4
 		case len(p.votes) > 0:
 			wait = min(wait, Tick)
-		case p.bid.Stands:
-			wait = min(wait, pause(p.response.value.Rank))
+		case p.bid.Candidate:
+			wait = min(wait, pollInterval(p.response.value.Rank))
 		}
 	}
 	c.number++
@@ -173,15 +173,15 @@ func (c *Candidate) canvass(ctx context.Context, requests *sync.WaitGroup) time.
 		requests.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 			defer cancel()
-			votes, _ := c.ask(ctx, m, r) // an error counts as no votes
+			votes, _ := c.send(ctx, m, r) // an error counts as no votes
 			c.count(m, r.Number, now, votes)
 		})
 	}
 	return wait
 }
 
-// pause returns the interval between the requests of a standby node with the given rank.
-func pause(rank int) time.Duration { return Tick * time.Duration(max(1, 2*rank)) }
+// pollInterval returns the interval between the requests of a standby node with the given rank.
+func pollInterval(rank int) time.Duration { return Tick * time.Duration(max(1, 2*rank)) }
 
 // bidOf returns the bid to send. If the vote is split, all nodes but the first in rank return their
 // votes quickly. The first does so after a Term, because it may be unable to reach a majority.
@@ -198,15 +198,15 @@ func (c *Candidate) bidOf(p *campaign, now time.Time) Bid {
 		p.minoritySince = now
 	case now.Sub(p.minoritySince) >= patience:
 		p.dropVotes(c.number)
-		p.yields = now.Add(Term)
+		p.yieldUntil = now.Add(Term)
 	}
 	b := p.bid
-	b.Yields, b.Holds = now.Before(p.yields), b.Holds && elected
+	b.Yields, b.Active = now.Before(p.yieldUntil), b.Active && elected
 	return b
 }
 
-// count records a manager's response to the request that was sent at the time asked.
-func (c *Candidate) count(manager overlay.NodeID, number int64, asked time.Time, votes Votes) {
+// count records a manager's response to the request that was sent at sentAt.
+func (c *Candidate) count(manager overlay.NodeID, number int64, sentAt time.Time, votes Votes) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.inFlight[manager]--
@@ -215,18 +215,18 @@ func (c *Candidate) count(manager overlay.NodeID, number int64, asked time.Time,
 		if p == nil || number <= p.after {
 			continue
 		}
-		was := c.elected(p)
-		if v.Given || !was {
-			p.response = received[Vote]{v, asked}
+		wasElected := c.elected(p)
+		if v.Granted || !wasElected {
+			p.response = received[Vote]{v, sentAt}
 		}
-		if until := asked.Add(voteValidity); v.Given && until.After(p.votes[manager]) {
+		if until := sentAt.Add(voteValidity); v.Granted && until.After(p.votes[manager]) {
 			if len(p.votes) == 0 { // the next request may be scheduled for much later
 				p.minoritySince = time.Now()
 				c.changed.Send()
 			}
 			p.votes[manager] = until
 		}
-		if !was && c.elected(p) {
+		if !wasElected && c.elected(p) {
 			c.Won.Send()
 		}
 	}

@@ -37,15 +37,15 @@ type Request struct {
 
 // Bid is a node's status for one address.
 type Bid struct {
-	Stands bool `json:"stands,omitempty"` // it is a candidate
-	Yields bool `json:"yields,omitempty"` // it has no majority and returns its votes
-	Holds  bool `json:"holds,omitempty"`  // it is the active node
-	Last   bool `json:"last,omitempty"`   // it knows of no node that was active after it
+	Candidate     bool `json:"stands,omitempty"` // it is a candidate
+	Yields        bool `json:"yields,omitempty"` // it has no majority and returns its votes
+	Active        bool `json:"holds,omitempty"`  // it is the active node
+	WasLastActive bool `json:"last,omitempty"`   // it knows of no node that was active after it
 
-	// Own and Ago are set if the node may still have connections to the floating IP. They are its
+	// LinkAddr and Ago are set if the node may still have connections to the floating IP. They are its
 	// own address on the segment, and the time since it was active.
-	Own netip.Addr    `json:"own,omitzero"`
-	Ago time.Duration `json:"ago,omitempty"`
+	LinkAddr    netip.Addr    `json:"own,omitzero"`
+	SinceActive time.Duration `json:"ago,omitempty"`
 
 	Problem string `json:"problem,omitempty"` // human-readable
 	InUseBy string `json:"inUseBy,omitempty"` // MAC of a machine with a conflicting address
@@ -56,14 +56,14 @@ type Votes map[netip.Addr]Vote
 
 // Vote is a manager's response to one bid.
 type Vote struct {
-	Given bool `json:"given,omitempty"`
-	Held  bool `json:"held,omitempty"` // another node is active
-	Rank  int  `json:"rank,omitempty"` // standby nodes ahead of this one, up to lastRank
+	Granted     bool `json:"given,omitempty"`
+	OtherActive bool `json:"held,omitempty"` // another node is active
+	Rank        int  `json:"rank,omitempty"` // standby nodes ahead of this one, up to lastRank
 
 	// The remaining fields are set only if Given is true.
 
-	Standby bool       `json:"standby,omitempty"` // another node could take over
-	Former  netip.Addr `json:"former,omitzero"`   // Bid.Own of the previously active node
+	Standby  bool       `json:"standby,omitempty"` // another node could take over
+	Previous netip.Addr `json:"former,omitzero"`   // Bid.Own of the previously active node
 }
 
 // managersOf returns the sorted IDs of the managers.

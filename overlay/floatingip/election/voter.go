@@ -32,7 +32,7 @@ type received[T any] struct {
 type seat struct {
 	voted  overlay.NodeID
 	until  time.Time
-	holder overlay.NodeID // the last node that reported being active
+	active overlay.NodeID // the last node that reported being active
 	bids   map[overlay.NodeID]received[Bid]
 }
 
@@ -42,7 +42,7 @@ const headStart = 3 * Tick
 
 // Vote responds to a node's request, using the manager's cluster state. It grants no votes for a
 // Term after it starts or the managers change, because an earlier vote may still be valid.
-func (v *Voter) Vote(f *overlay.ClusterState, by overlay.NodeID, r Request) Votes {
+func (v *Voter) Vote(f *overlay.ClusterState, from overlay.NodeID, r Request) Votes {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	now := time.Now()
@@ -51,26 +51,26 @@ func (v *Voter) Vote(f *overlay.ClusterState, by overlay.NodeID, r Request) Vote
 	}
 	v.sweep(now)
 	votes := Votes{}
-	node, member := f.Nodes[by]
+	node, member := f.Nodes[from]
 	// Ignore a reordered request: it might return a vote that a later request obtained.
-	if !member || r.Number <= v.numbers[by].value {
+	if !member || r.Number <= v.numbers[from].value {
 		return votes
 	}
-	v.numbers[by] = received[int64]{r.Number, now}
+	v.numbers[from] = received[int64]{r.Number, now}
 	for _, a := range f.Floating {
-		b, bids := r.Bids[a.Address]
-		if !bids {
+		b, ok := r.Bids[a.Address]
+		if !ok {
 			continue
 		}
 		if v.seats[a.Address] == nil {
 			v.seats[a.Address] = &seat{bids: map[overlay.NodeID]received[Bid]{}}
 		}
 		quiet := Term + headStart
-		if b.Last {
+		if b.WasLastActive {
 			quiet = Term
 		}
-		may := now.Sub(v.since) >= quiet && slices.Equal(r.Managers, v.managers) && a.Selects(node)
-		votes[a.Address] = v.seats[a.Address].vote(by, b, may, now)
+		eligible := now.Sub(v.since) >= quiet && slices.Equal(r.Managers, v.managers) && a.Selects(node)
+		votes[a.Address] = v.seats[a.Address].vote(from, b, eligible, now)
 	}
 	return votes
 }
@@ -98,46 +98,46 @@ func forgetOld[T any](all map[overlay.NodeID]received[T], now time.Time) {
 	})
 }
 
-func (s *seat) vote(by overlay.NodeID, b Bid, may bool, now time.Time) (v Vote) {
-	s.bids[by] = received[Bid]{b, now}
-	if b.Holds {
-		s.holder = by
+func (s *seat) vote(from overlay.NodeID, b Bid, eligible bool, now time.Time) (v Vote) {
+	s.bids[from] = received[Bid]{b, now}
+	if b.Active {
+		s.active = from
 	}
-	switch wants := b.Stands && !b.Yields; {
-	case wants && may && (s.voted == by || now.After(s.until)):
-		s.voted, s.until, v.Given = by, now.Add(Term), true
-		v.Standby, v.Former = s.others(by, now)
-	case !wants && s.voted == by:
+	switch wants := b.Candidate && !b.Yields; {
+	case wants && eligible && (s.voted == from || now.After(s.until)):
+		s.voted, s.until, v.Granted = from, now.Add(Term), true
+		v.Standby, v.Previous = s.others(from, now)
+	case !wants && s.voted == from:
 		s.voted, s.until = "", time.Time{}
 	}
-	v.Held = s.holder != by && s.isHeld(now)
+	v.OtherActive = s.active != from && s.hasActive(now)
 	for id, h := range s.bids {
-		if b.Last || v.Rank == lastRank {
+		if b.WasLastActive || v.Rank == lastRank {
 			break
 		}
-		if h.value.Stands && !h.value.Holds && id < by {
+		if h.value.Candidate && !h.value.Active && id < from {
 			v.Rank++
 		}
 	}
 	return v
 }
 
-func (s *seat) isHeld(now time.Time) bool {
-	h := s.bids[s.holder]
-	return h.value.Holds && now.Sub(h.at) < Term
+func (s *seat) hasActive(now time.Time) bool {
+	h := s.bids[s.active]
+	return h.value.Active && now.Sub(h.at) < Term
 }
 
-// others reports whether a node other than beside is on standby, and returns the address of the
+// others reports whether a node other than except is on standby, and returns the address of the
 // previously active node.
-func (s *seat) others(beside overlay.NodeID, now time.Time) (standby bool, former netip.Addr) {
+func (s *seat) others(except overlay.NodeID, now time.Time) (standby bool, former netip.Addr) {
 	var latest time.Time
 	for id, h := range s.bids {
-		if id == beside {
+		if id == except {
 			continue
 		}
-		standby = standby || h.value.Stands && now.Sub(h.at) < Term
-		if held := h.at.Add(-h.value.Ago); h.value.Own.IsValid() && held.After(latest) {
-			former, latest = h.value.Own, held
+		standby = standby || h.value.Candidate && now.Sub(h.at) < Term
+		if held := h.at.Add(-h.value.SinceActive); h.value.LinkAddr.IsValid() && held.After(latest) {
+			former, latest = h.value.LinkAddr, held
 		}
 	}
 	return standby, former
@@ -163,11 +163,11 @@ func (v *Voter) Row(f *overlay.ClusterState, a overlay.FloatingAddress) overlay.
 		Standby: []string{}, Problems: map[string]string{},
 	}
 	s := cmp.Or(v.seats[a.Address], &seat{})
-	if s.isHeld(now) {
-		row.Node = f.NodeName(s.holder)
+	if s.hasActive(now) {
+		row.Node = f.NodeName(s.active)
 	}
 	for id, h := range s.bids {
-		if h.value.Stands && !h.value.Holds {
+		if h.value.Candidate && !h.value.Active {
 			row.Standby = append(row.Standby, f.NodeName(id))
 		}
 		if h.value.Problem != "" {

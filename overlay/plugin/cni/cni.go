@@ -175,18 +175,18 @@ func (c *call) check(ctx context.Context, args *skel.CmdArgs) error {
 	if err != nil {
 		return err
 	}
-	own, err := c.node.Endpoints(ctx, true)
+	local, err := c.node.Endpoints(ctx, true)
 	if err != nil {
 		return err
 	}
 	a := c.attachment(args)
-	i := slices.IndexFunc(own, func(e overlay.Endpoint) bool {
+	i := slices.IndexFunc(local, func(e overlay.Endpoint) bool {
 		return plugin.AttachmentOf(e) == a
 	})
 	if i < 0 {
 		return errorf(types.ErrUnknownContainer, "container %s has no interface %s in network %s; restart the container", a.Container, a.IfName, conf.Network)
 	}
-	e := own[i]
+	e := local[i]
 	if e.State != overlay.EndpointReady {
 		return errorf(errOther, "the endpoint of %s is %s; run `heddle doctor` to find the cause", e.Name, e.State)
 	}

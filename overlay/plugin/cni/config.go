@@ -46,8 +46,8 @@ type config struct {
 	}
 }
 
-// keys lists the valid configuration keys, apart from those with the reserved prefix cni.dev/.
-var keys = []string{
+// validKeys lists the valid configuration keys, apart from those with the reserved prefix cni.dev/.
+var validKeys = []string{
 	"cniVersion", "cniVersions", "name", "type", "capabilities", "args", "runtimeConfig",
 	"prevResult", "dns", "ipam", "network", "service", "socket",
 }
@@ -65,7 +65,7 @@ func parseConfig(input []byte) (c config, err error) {
 		return c, err
 	}
 	for _, k := range slices.Sorted(maps.Keys(all)) {
-		if !slices.Contains(keys, k) && !strings.HasPrefix(k, "cni.dev/") {
+		if !slices.Contains(validKeys, k) && !strings.HasPrefix(k, "cni.dev/") {
 			return c, errorf(types.ErrUnsupportedField, "unknown configuration key %.60q: %.60s; %s supports network, service, socket and dns", k, all[k], Type)
 		}
 	}

@@ -33,12 +33,12 @@ func (c config) result(reply overlay.AttachReply, netns string) *types100.Result
 	for _, a := range s.Nameservers {
 		servers = append(servers, a.String())
 	}
-	asked := c.RuntimeConfig.DNS
+	runtime := c.RuntimeConfig.DNS
 	r.DNS = types.DNS{
-		Nameservers: first(asked.Servers, c.DNS.Nameservers, r.DNS.Nameservers, servers),
+		Nameservers: firstNonEmpty(runtime.Servers, c.DNS.Nameservers, r.DNS.Nameservers, servers),
 		Domain:      cmp.Or(c.DNS.Domain, r.DNS.Domain),
-		Search:      first(asked.Searches, c.DNS.Search, r.DNS.Search, s.Search),
-		Options:     first(asked.Options, c.DNS.Options, r.DNS.Options),
+		Search:      firstNonEmpty(runtime.Searches, c.DNS.Search, r.DNS.Search, s.Search),
+		Options:     firstNonEmpty(runtime.Options, c.DNS.Options, r.DNS.Options),
 	}
 	return &r
 }
@@ -47,8 +47,8 @@ func ipNet(p netip.Prefix) net.IPNet {
 	return net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}
 }
 
-// first returns the first list that is not empty.
-func first(lists ...[]string) []string {
+// firstNonEmpty returns the first list that is not empty.
+func firstNonEmpty(lists ...[]string) []string {
 	for _, l := range lists {
 		if len(l) > 0 {
 			return l

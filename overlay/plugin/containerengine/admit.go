@@ -42,9 +42,9 @@ func (f *Follower) Admit(ctx context.Context, id overlay.NetworkID) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	ask, stop := context.WithTimeout(ctx, shortTimeout)
+	listCtx, stop := context.WithTimeout(ctx, shortTimeout)
 	defer stop()
-	engine, err := f.Client.Networks(ask)
+	engine, err := f.Client.Networks(listCtx)
 	if err != nil {
 		return nil
 	}
@@ -60,7 +60,7 @@ func (f *Follower) Admit(ctx context.Context, id overlay.NetworkID) error {
 		}
 		e, free = c.Engine, true
 	}
-	if free && overlay.KindOf(f.name(ctx, cluster[id], e)) == overlay.Exists {
+	if free && overlay.KindOf(f.applyName(ctx, cluster[id], e)) == overlay.Exists {
 		return overlay.Errorf(overlay.Exists, "another host created a network named %s at the same time; run the command again", e.Name)
 	}
 	return nil
@@ -84,8 +84,8 @@ func (f *Follower) awaitNetwork(ctx context.Context, id overlay.NetworkID) (map[
 	}
 }
 
-// name gives a network the name and labels that it has in the engine that created it.
-func (f *Follower) name(ctx context.Context, n overlay.Network, e Network) error {
+// applyName gives a network the name and labels that it has in the engine that created it.
+func (f *Follower) applyName(ctx context.Context, n overlay.Network, e Network) error {
 	u := overlay.NetworkUpdate{Name: e.Name, Labels: networkLabels(e), DropLabels: []string{docker.LabelAutoSubnets}}
 	if self, name := f.networks.Self(); n.Scope() == overlay.ScopeCluster {
 		u.Labels[docker.UsageLabel(self)] = name

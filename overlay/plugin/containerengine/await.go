@@ -6,14 +6,14 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// pass is a finished reconcile pass over the engine's networks.
-type pass struct {
+// syncPass is a finished reconcile pass over the engine's networks.
+type syncPass struct {
 	networks map[overlay.NetworkID]overlay.Network
 	replaced chan struct{} // closed when a later pass has finished or the engine has stopped
 }
 
 // setPass records the latest pass, or nil if no engine is being followed.
-func (f *Follower) setPass(p *pass) {
+func (f *Follower) setPass(p *syncPass) {
 	if old := f.pass.Swap(p); old != nil {
 		close(old.replaced)
 	}

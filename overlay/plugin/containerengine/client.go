@@ -72,9 +72,9 @@ type Container struct {
 	PID       int    // if running; set only by Client.Container
 	Mode      string // network mode, such as "host" or "none"; set only by Client.Container
 	// Failure is the error from the last start of an exited container that has a restart policy.
-	Failure string
-	Labels  map[string]string
-	Places  []NetworkAttachment
+	Failure  string
+	Labels   map[string]string
+	Networks []NetworkAttachment
 }
 
 // NetworkAttachment is a container's connection to one of the engine's networks.
@@ -231,7 +231,7 @@ func (c *Client) Containers(ctx context.Context) ([]Container, error) {
 	for _, r := range rows {
 		k := Container{
 			ID: r.ID, Running: r.State == "running" || r.State == "paused", Labels: r.Labels,
-			Places: r.NetworkSettings.attachments(),
+			Networks: r.NetworkSettings.attachments(),
 			Unhealthy: strings.HasSuffix(r.Status, "(health: starting)") ||
 				strings.HasSuffix(r.Status, "(unhealthy)"),
 		}
@@ -270,7 +270,7 @@ func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
 	return Container{
 		ID: r.ID, Name: strings.TrimPrefix(r.Name, "/"), Running: r.State.Running, PID: r.State.Pid,
 		Mode: r.HostConfig.NetworkMode, Failure: r.State.Error,
-		Labels: r.Config.Labels, Places: r.NetworkSettings.attachments(),
+		Labels: r.Config.Labels, Networks: r.NetworkSettings.attachments(),
 	}, err
 }
 
@@ -325,7 +325,7 @@ const maxErrorBody = 64 << 10
 func (c *Client) do(ctx context.Context, method, path string, body any) (*http.Response, error) {
 	var b bytes.Buffer
 	mediaType := "application/json"
-	if tar, is := body.(archive); is {
+	if tar, ok := body.(archive); ok {
 		b, mediaType = *bytes.NewBuffer(tar), "application/x-tar"
 	} else if body != nil {
 		if err := json.NewEncoder(&b).Encode(body); err != nil {

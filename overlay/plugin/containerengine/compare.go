@@ -15,30 +15,30 @@ const composeHash = "com.docker.compose.config-hash"
 
 // differences lists the settings in which a network that was just created through Docker differs
 // from the existing network of the same name. Labels are not compared, since they can be updated.
-func differences(wanted overlay.Network, inEngine Network, existing overlay.Network) (out []string) {
+func differences(requested overlay.Network, inEngine Network, existing overlay.Network) (out []string) {
 	compare := func(setting string, want, have any) {
 		if want != have {
 			out = append(out, fmt.Sprintf("%s: %#v instead of %#v", setting, want, have))
 		}
 	}
-	compare("driver", wanted.Driver, existing.Driver)
-	compare("internal", wanted.Internal, existing.Internal)
-	compare("encrypted", wanted.Encrypted, existing.Encrypted)
-	compare("IPv4", wanted.IPv4, existing.IPv4)
-	compare("IPv6", wanted.IPv6, existing.IPv6)
-	compare("interface prefix", wanted.Labels[docker.LabelInterfacePrefix], existing.Labels[docker.LabelInterfacePrefix])
-	options := slices.Concat(slices.Collect(maps.Keys(wanted.Options)), slices.Collect(maps.Keys(existing.Options)))
+	compare("driver", requested.Driver, existing.Driver)
+	compare("internal", requested.Internal, existing.Internal)
+	compare("encrypted", requested.Encrypted, existing.Encrypted)
+	compare("IPv4", requested.IPv4, existing.IPv4)
+	compare("IPv6", requested.IPv6, existing.IPv6)
+	compare("interface prefix", requested.Labels[docker.LabelInterfacePrefix], existing.Labels[docker.LabelInterfacePrefix])
+	options := slices.Concat(slices.Collect(maps.Keys(requested.Options)), slices.Collect(maps.Keys(existing.Options)))
 	slices.Sort(options)
 	for _, name := range slices.Compact(options) {
-		compare(name, wanted.Options[name], existing.Options[name])
+		compare(name, requested.Options[name], existing.Options[name])
 	}
 	// Docker's own IPAM driver does not say whether it chose a subnet. With the same Compose
 	// definition, subnets can differ only if it did.
 	if hash := inEngine.Labels[composeHash]; hash != "" && hash == existing.Labels[composeHash] {
 		return out
 	}
-	automatic := strings.Fields(wanted.Labels[docker.LabelAutoSubnets])
-	for _, s := range wanted.Subnets {
+	automatic := strings.Fields(requested.Labels[docker.LabelAutoSubnets])
+	for _, s := range requested.Subnets {
 		if slices.Contains(automatic, s.Prefix.String()) {
 			continue
 		}

@@ -49,7 +49,7 @@ func TestDifferences(t *testing.T) {
 
 func TestUsageUpdates(t *testing.T) {
 	const add, drop = "map[docker.used-by.self:n1] []", "map[] [docker.used-by.self]"
-	stopped := []Container{{Places: []NetworkAttachment{{NetworkID: "1"}}}}
+	stopped := []Container{{Networks: []NetworkAttachment{{NetworkID: "1"}}}}
 	for _, tc := range []struct {
 		name       string
 		users      string
@@ -57,12 +57,12 @@ func TestUsageUpdates(t *testing.T) {
 		containers []Container
 		want       string
 	}{
-		{"idle", "", view("1", "app", blue), nil, "map[] []"},
+		{"idle", "", mirrorOf("1", "app", blue), nil, "map[] []"},
 		{"created here", "", Network{ID: dockerID, Name: "app", Driver: Driver}, nil, add},
-		{"a stopped container", "a", view("1", "app", blue), stopped, add},
-		{"already recorded", "self", view("1", "app", blue), stopped, "map[] []"},
-		{"no longer needed", "self a", view("1", "app", blue), nil, drop},
-		{"enough other users", "a b c d e f g h", view("1", "app", blue), stopped, "map[] []"},
+		{"a stopped container", "a", mirrorOf("1", "app", blue), stopped, add},
+		{"already recorded", "self", mirrorOf("1", "app", blue), stopped, "map[] []"},
+		{"no longer needed", "self a", mirrorOf("1", "app", blue), nil, drop},
+		{"enough other users", "a b c d e f g h", mirrorOf("1", "app", blue), stopped, "map[] []"},
 	} {
 		n := viaDocker(ipv4Network(blue, "app", "10.1.0.0/24"))
 		for user := range strings.FieldsSeq(tc.users) {
@@ -77,10 +77,10 @@ func TestUsageUpdates(t *testing.T) {
 
 // A changed network admits no container until the old one is unused, and then takes over its name.
 func TestAdmit(t *testing.T) {
-	changed, old := viaDocker(ipv4Network(blue, Provisional(dockerID), "10.1.0.0/24")), ipv4Network(green, "app", "10.1.0.0/24")
+	changed, old := viaDocker(ipv4Network(blue, ProvisionalName(dockerID), "10.1.0.0/24")), ipv4Network(green, "app", "10.1.0.0/24")
 	changed.Internal, old.Labels = true, map[string]string{docker.UsageLabel("other"): "n2"}
-	h := &heddle{cluster: map[overlay.NetworkID]overlay.Network{blue: changed, green: old}}
-	d := &daemon{networks: map[string]map[string]any{dockerID: {"Id": dockerID, "Name": "app", "Driver": Driver}}}
+	h := &fakeNode{cluster: map[overlay.NetworkID]overlay.Network{blue: changed, green: old}}
+	d := &fakeEngine{networks: map[string]map[string]any{dockerID: {"Id": dockerID, "Name": "app", "Driver": Driver}}}
 	socket := filepath.Join(t.TempDir(), "docker.sock")
 	defer d.serve(t, socket)()
 	f := NewFollower(socket, h, h, slog.New(slog.DiscardHandler))

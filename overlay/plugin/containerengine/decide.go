@@ -13,56 +13,56 @@ import (
 // Steps are the changes that reconcile an engine's networks with the cluster's.
 type Steps struct {
 	// Name holds the heddle networks that take their name and labels from an engine network.
-	Name   map[overlay.NetworkID]Network
-	Create []overlay.Network // networks to create in the engine
-	Gone   []Network         // engine networks whose heddle network no longer exists
-	Old    []Network         // engine networks that have a heddle network's former name
+	Name    map[overlay.NetworkID]Network
+	Create  []overlay.Network // networks to create in the engine
+	Deleted []Network         // engine networks whose heddle network no longer exists
+	Renamed []Network         // engine networks that have a heddle network's former name
 	// Duplicates are to be replaced by the existing network of their name. Conflicts cannot be.
 	Duplicates, Conflicts []Conflict
 	Problems              []string                       // why other networks cannot be synced, one line each
-	Has                   map[overlay.NetworkID][]string // the engine's IDs of the cluster's networks
+	EngineIDs             map[overlay.NetworkID][]string // the engine's IDs of the cluster's networks
 }
 
 // Decide compares heddle's networks, including node-local ones, with the engine's. A network that
 // was created through this engine gives its name to the heddle network. All others are created in
 // the engine under their heddle names, except host and none networks, which the engine already has.
-// IPv6-only networks are included only if six is set.
+// IPv6-only networks are included only if ipv6Only is set.
 //
 // An engine network with an outdated or conflicting name is kept while containers use it, because
 // they could not start without it.
 func Decide(
 	cluster map[overlay.NetworkID]overlay.Network, engine []Network, containers []Container,
-	six bool,
+	ipv6Only bool,
 ) Steps {
-	s := Steps{Name: map[overlay.NetworkID]Network{}, Has: map[overlay.NetworkID][]string{}}
+	s := Steps{Name: map[overlay.NetworkID]Network{}, EngineIDs: map[overlay.NetworkID][]string{}}
 	names := map[string]overlay.Network{}
 	for _, n := range cluster {
 		names[n.Name] = n
 	}
-	byName, views := map[string]Network{}, map[overlay.NetworkID][]Network{}
+	byName, mirrors := map[string]Network{}, map[overlay.NetworkID][]Network{}
 	for _, e := range engine {
 		byName[e.Name] = e
-		id, there := heddleNetwork(e, cluster)
+		id, exists := heddleNetwork(e, cluster)
 		switch {
-		case there:
-			views[id], s.Has[id] = append(views[id], e), append(s.Has[id], e.ID)
+		case exists:
+			mirrors[id], s.EngineIDs[id] = append(mirrors[id], e), append(s.EngineIDs[id], e.ID)
 		case e.Driver == Driver:
-			s.Gone = append(s.Gone, e)
+			s.Deleted = append(s.Deleted, e)
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(cluster)) {
 		n := cluster[id]
-		if n.HasNoLinks() || !n.IPv4 && !six {
+		if n.HasNoLinks() || !n.IPv4 && !ipv6Only {
 			continue
 		}
 		if isUnnamed(n) {
-			s.name(n, views[id], names, containers)
+			s.planName(n, mirrors[id], names, containers)
 			continue
 		}
-		if slices.ContainsFunc(views[id], func(e Network) bool { return e.Name == n.Name }) {
-			for _, e := range views[id] {
+		if slices.ContainsFunc(mirrors[id], func(e Network) bool { return e.Name == n.Name }) {
+			for _, e := range mirrors[id] {
 				if e.Name != n.Name && !isUsedBy(containers, e) {
-					s.Old = append(s.Old, e)
+					s.Renamed = append(s.Renamed, e)
 				}
 			}
 			continue
@@ -90,8 +90,8 @@ func heddleNetwork(e Network, cluster map[overlay.NetworkID]overlay.Network) (ov
 		return "", false
 	}
 	if id := overlay.NetworkID(e.Options[docker.OptionID]); id != "" {
-		_, there := cluster[id]
-		return id, there
+		_, exists := cluster[id]
+		return id, exists
 	}
 	for id, n := range cluster {
 		if n.Labels[docker.LabelNetwork] == e.ID {
@@ -104,15 +104,15 @@ func heddleNetwork(e Network, cluster map[overlay.NetworkID]overlay.Network) (ov
 // isUnnamed reports whether a network that was created through Docker still has its provisional name.
 func isUnnamed(n overlay.Network) bool {
 	from := n.Labels[docker.LabelNetwork]
-	return from != "" && n.Name == Provisional(from)
+	return from != "" && n.Name == ProvisionalName(from)
 }
 
-// name gives a network the name that it has in the engine that created it, unless the name is
+// planName gives a network the name that it has in the engine that created it, unless the name is
 // taken: two hosts created it at once, or it was removed and created again while others used it.
-func (s *Steps) name(
-	n overlay.Network, views []Network, names map[string]overlay.Network, containers []Container,
+func (s *Steps) planName(
+	n overlay.Network, mirrors []Network, names map[string]overlay.Network, containers []Container,
 ) {
-	for _, e := range views {
+	for _, e := range mirrors {
 		if other, taken := names[e.Name]; taken {
 			c := Conflict{Engine: e, New: n, Existing: other, Differences: differences(n, e, other)}
 			running := slices.DeleteFunc(slices.Clone(containers), func(c Container) bool { return !c.Running })
@@ -137,7 +137,7 @@ func (s *Steps) name(
 // network.
 func isUsedBy(containers []Container, n Network) bool {
 	return slices.ContainsFunc(containers, func(c Container) bool {
-		return slices.ContainsFunc(c.Places, func(p NetworkAttachment) bool {
+		return slices.ContainsFunc(c.Networks, func(p NetworkAttachment) bool {
 			return p.NetworkID == n.ID || p.NetworkID == "" &&
 				(p.Network == n.Name || p.Network != "" && strings.HasPrefix(n.ID, p.Network))
 		})

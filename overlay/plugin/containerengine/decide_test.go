@@ -29,80 +29,80 @@ func viaDocker(n overlay.Network) overlay.Network {
 	return n
 }
 
-// view returns an engine network that maps to a heddle network.
-func view(id string, name string, of overlay.NetworkID) Network {
-	return Network{ID: id, Name: name, Driver: Driver, Options: map[string]string{docker.OptionID: string(of)}}
+// mirrorOf returns an engine network that maps to a heddle network.
+func mirrorOf(id string, name string, target overlay.NetworkID) Network {
+	return Network{ID: id, Name: name, Driver: Driver, Options: map[string]string{docker.OptionID: string(target)}}
 }
 
 func bridge(id, name string) Network { return Network{ID: id, Name: name, Driver: "bridge"} }
 
 func TestDecide(t *testing.T) {
-	six := ipv4Network(blue, "six", "10.1.0.0/24")
-	six.IPv4 = false
-	anon := viaDocker(ipv4Network(blue, Provisional(dockerID), "10.1.0.0/24"))
-	anon.Labels[docker.LabelAutoSubnets] = "10.1.0.0/24"
-	encrypted := anon
+	ipv6Only := ipv4Network(blue, "six", "10.1.0.0/24")
+	ipv6Only.IPv4 = false
+	unnamed := viaDocker(ipv4Network(blue, ProvisionalName(dockerID), "10.1.0.0/24"))
+	unnamed.Labels[docker.LabelAutoSubnets] = "10.1.0.0/24"
+	encrypted := unnamed
 	encrypted.Encrypted = true
-	here := Network{ID: dockerID, Name: "app", Driver: Driver}
+	created := Network{ID: dockerID, Name: "app", Driver: Driver}
 	for _, tt := range []struct {
 		name       string
 		cluster    []overlay.Network
 		engine     []Network
 		containers []Container
-		six        bool
+		ipv6Only   bool
 		want       string // the steps, in the order of the fields of Steps
 		problem    string
 	}{
-		{name: "nothing"},
+		{name: "no networks"},
 		{name: "a new network", cluster: []overlay.Network{ipv4Network(blue, "blue", "10.1.0.0/24")}, engine: []Network{bridge("1", "bridge")}, want: "create blue"},
-		{name: "already in the engine", cluster: []overlay.Network{ipv4Network(blue, "blue", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue)}},
-		{name: "removed from the cluster", engine: []Network{view("1", "blue", blue), bridge("2", "bridge")}, want: "gone blue"},
-		{name: "recreated with the same name", cluster: []overlay.Network{ipv4Network(green, "blue", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue)}, want: "gone blue"},
-		{name: "created here, unnamed", cluster: []overlay.Network{anon}, engine: []Network{here}, want: "name app"},
-		{name: "created elsewhere, unnamed", cluster: []overlay.Network{anon}},
-		{name: "created here, named", cluster: []overlay.Network{viaDocker(ipv4Network(blue, "app", "10.1.0.0/24"))}, engine: []Network{here}},
+		{name: "already in the engine", cluster: []overlay.Network{ipv4Network(blue, "blue", "10.1.0.0/24")}, engine: []Network{mirrorOf("1", "blue", blue)}},
+		{name: "removed from the cluster", engine: []Network{mirrorOf("1", "blue", blue), bridge("2", "bridge")}, want: "gone blue"},
+		{name: "recreated with the same name", cluster: []overlay.Network{ipv4Network(green, "blue", "10.1.0.0/24")}, engine: []Network{mirrorOf("1", "blue", blue)}, want: "gone blue"},
+		{name: "created here, unnamed", cluster: []overlay.Network{unnamed}, engine: []Network{created}, want: "name app"},
+		{name: "created elsewhere, unnamed", cluster: []overlay.Network{unnamed}},
+		{name: "created here, named", cluster: []overlay.Network{viaDocker(ipv4Network(blue, "app", "10.1.0.0/24"))}, engine: []Network{created}},
 		{name: "created elsewhere, named", cluster: []overlay.Network{viaDocker(ipv4Network(blue, "app", "10.1.0.0/24"))}, want: "create app"},
-		{name: "created here, then removed", engine: []Network{here}, want: "gone app"},
+		{name: "created here, then removed", engine: []Network{created}, want: "gone app"},
 		{
-			name: "created on two hosts with the same name", cluster: []overlay.Network{anon, ipv4Network(green, "app", "10.2.0.0/24")}, engine: []Network{here},
-			containers: []Container{{Places: []NetworkAttachment{{NetworkID: dockerID}}}}, want: "replace app",
+			name: "created on two hosts with the same name", cluster: []overlay.Network{unnamed, ipv4Network(green, "app", "10.2.0.0/24")}, engine: []Network{created},
+			containers: []Container{{Networks: []NetworkAttachment{{NetworkID: dockerID}}}}, want: "replace app",
 		},
 		{
-			name: "created on two hosts with the same name, with a running container", cluster: []overlay.Network{anon, ipv4Network(green, "app", "10.2.0.0/24")}, engine: []Network{here},
-			containers: []Container{{Running: true, Places: []NetworkAttachment{{NetworkID: dockerID}}}}, problem: "app already exists in the cluster",
+			name: "created on two hosts with the same name, with a running container", cluster: []overlay.Network{unnamed, ipv4Network(green, "app", "10.2.0.0/24")}, engine: []Network{created},
+			containers: []Container{{Running: true, Networks: []NetworkAttachment{{NetworkID: dockerID}}}}, problem: "app already exists in the cluster",
 		},
-		{name: "created again with other settings", cluster: []overlay.Network{encrypted, ipv4Network(green, "app", "10.2.0.0/24")}, engine: []Network{here}, problem: "(encrypted: true instead of false)"},
-		{name: "invalid name", cluster: []overlay.Network{anon}, engine: []Network{{ID: dockerID, Name: strings.Repeat("x", 64), Driver: Driver}}, problem: "at most 63"},
-		{name: "renamed", cluster: []overlay.Network{ipv4Network(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue)}, want: "create azure"},
-		{name: "renamed, with both names in the engine", cluster: []overlay.Network{ipv4Network(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue), view("2", "azure", blue)}, want: "old blue"},
+		{name: "created again with other settings", cluster: []overlay.Network{encrypted, ipv4Network(green, "app", "10.2.0.0/24")}, engine: []Network{created}, problem: "(encrypted: true instead of false)"},
+		{name: "invalid name", cluster: []overlay.Network{unnamed}, engine: []Network{{ID: dockerID, Name: strings.Repeat("x", 64), Driver: Driver}}, problem: "at most 63"},
+		{name: "renamed", cluster: []overlay.Network{ipv4Network(blue, "azure", "10.1.0.0/24")}, engine: []Network{mirrorOf("1", "blue", blue)}, want: "create azure"},
+		{name: "renamed, with both names in the engine", cluster: []overlay.Network{ipv4Network(blue, "azure", "10.1.0.0/24")}, engine: []Network{mirrorOf("1", "blue", blue), mirrorOf("2", "azure", blue)}, want: "old blue"},
 		{
-			name: "renamed, and used by a container", cluster: []overlay.Network{ipv4Network(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue), view("2", "azure", blue)},
-			containers: []Container{{Places: []NetworkAttachment{{NetworkID: "1"}}}},
-		},
-		{
-			name: "renamed, and used by a container that was never started", cluster: []overlay.Network{ipv4Network(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue), view("2", "azure", blue)},
-			containers: []Container{{Places: []NetworkAttachment{{Network: "blue"}}}},
+			name: "renamed, and used by a container", cluster: []overlay.Network{ipv4Network(blue, "azure", "10.1.0.0/24")}, engine: []Network{mirrorOf("1", "blue", blue), mirrorOf("2", "azure", blue)},
+			containers: []Container{{Networks: []NetworkAttachment{{NetworkID: "1"}}}},
 		},
 		{
-			name: "renamed, and used by a container that refers to it by ID", cluster: []overlay.Network{ipv4Network(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1a2b", "blue", blue), view("2", "azure", blue)},
-			containers: []Container{{Places: []NetworkAttachment{{Network: "1a"}}}},
+			name: "renamed, and used by a container that was never started", cluster: []overlay.Network{ipv4Network(blue, "azure", "10.1.0.0/24")}, engine: []Network{mirrorOf("1", "blue", blue), mirrorOf("2", "azure", blue)},
+			containers: []Container{{Networks: []NetworkAttachment{{Network: "blue"}}}},
 		},
 		{
-			name: "renamed, and a container uses another network with the old name", cluster: []overlay.Network{ipv4Network(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue), view("2", "azure", blue)},
-			containers: []Container{{Places: []NetworkAttachment{{Network: "blue", NetworkID: "7"}}}}, want: "old blue",
+			name: "renamed, and used by a container that refers to it by ID", cluster: []overlay.Network{ipv4Network(blue, "azure", "10.1.0.0/24")}, engine: []Network{mirrorOf("1a2b", "blue", blue), mirrorOf("2", "azure", blue)},
+			containers: []Container{{Networks: []NetworkAttachment{{Network: "1a"}}}},
+		},
+		{
+			name: "renamed, and a container uses another network with the old name", cluster: []overlay.Network{ipv4Network(blue, "azure", "10.1.0.0/24")}, engine: []Network{mirrorOf("1", "blue", blue), mirrorOf("2", "azure", blue)},
+			containers: []Container{{Networks: []NetworkAttachment{{Network: "blue", NetworkID: "7"}}}}, want: "old blue",
 		},
 		{name: "a name that is taken", cluster: []overlay.Network{ipv4Network(blue, "app", "10.1.0.0/24")}, engine: []Network{bridge("1234567890abcdef", "app")}, problem: "(driver bridge); rename the heddle network with `heddle network update app --name NAME`, or remove the other with `docker network rm 1234567890ab`"},
 		{name: "subnet overlaps an engine network", cluster: []overlay.Network{ipv4Network(blue, "app", "172.17.5.0/24")}, engine: []Network{bridge("1", "bridge")}, want: "create app"},
-		{name: "IPv6-only", cluster: []overlay.Network{six}, six: true, want: "create six"},
-		{name: "IPv6-only, unsupported by the engine", cluster: []overlay.Network{six}},
-		{name: "two networks with the same subnet", cluster: []overlay.Network{ipv4Network(blue, "blue", "10.1.0.0/24"), ipv4Network(green, "green", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue)}, want: "create green"},
+		{name: "IPv6-only", cluster: []overlay.Network{ipv6Only}, ipv6Only: true, want: "create six"},
+		{name: "IPv6-only, unsupported by the engine", cluster: []overlay.Network{ipv6Only}},
+		{name: "two networks with the same subnet", cluster: []overlay.Network{ipv4Network(blue, "blue", "10.1.0.0/24"), ipv4Network(green, "green", "10.1.0.0/24")}, engine: []Network{mirrorOf("1", "blue", blue)}, want: "create green"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			cluster := map[overlay.NetworkID]overlay.Network{}
 			for _, n := range tt.cluster {
 				cluster[n.ID] = n
 			}
-			s := Decide(cluster, tt.engine, tt.containers, tt.six)
+			s := Decide(cluster, tt.engine, tt.containers, tt.ipv6Only)
 			var got []string
 			for _, id := range slices.Sorted(maps.Keys(s.Name)) {
 				got = append(got, "name "+s.Name[id].Name)
@@ -110,10 +110,10 @@ func TestDecide(t *testing.T) {
 			for _, n := range s.Create {
 				got = append(got, "create "+n.Name)
 			}
-			for _, n := range s.Gone {
+			for _, n := range s.Deleted {
 				got = append(got, "gone "+n.Name)
 			}
-			for _, n := range s.Old {
+			for _, n := range s.Renamed {
 				got = append(got, "old "+n.Name)
 			}
 			for _, c := range s.Duplicates {
@@ -125,22 +125,22 @@ func TestDecide(t *testing.T) {
 			if strings.Join(got, ", ") != tt.want {
 				t.Errorf("steps are %q, want %q", got, tt.want)
 			}
-			if said := strings.Join(s.Problems, "\n"); (tt.problem == "") != (said == "") || !strings.Contains(said, tt.problem) || len(s.Problems) > 1 {
-				t.Errorf("problems are %q, want %q", said, tt.problem)
+			if problemText := strings.Join(s.Problems, "\n"); (tt.problem == "") != (problemText == "") || !strings.Contains(problemText, tt.problem) || len(s.Problems) > 1 {
+				t.Errorf("problems are %q, want %q", problemText, tt.problem)
 			}
 		})
 	}
 }
 
 func TestDescribe(t *testing.T) {
-	endpoint := func(id, name, at string) overlay.Endpoint {
-		return overlay.Endpoint{ID: overlay.EndpointID(id), Name: name, Labels: map[string]string{docker.LabelEndpoint: at}}
+	endpoint := func(id, name, info string) overlay.Endpoint {
+		return overlay.Endpoint{ID: overlay.EndpointID(id), Name: name, Labels: map[string]string{docker.LabelEndpoint: info}}
 	}
-	own := []overlay.Endpoint{endpoint("e1", "docker-d1", "d1"), endpoint("e2", "web", "d2"), endpoint("e3", "docker-d3", "d3"), {ID: "e4", Name: "web"}}
+	local := []overlay.Endpoint{endpoint("e1", "docker-d1", "d1"), endpoint("e2", "web", "d2"), endpoint("e3", "docker-d3", "d3"), {ID: "e4", Name: "web"}}
 	infos := map[string]endpointInfo{"d1": {container: "c1", aliases: []string{"shop", "web", "c1", "not a name"}}, "d2": {container: "c1"}}
 	long := strings.Repeat("x", 300)
 	containers := []Container{{ID: "c1", Name: "web", Labels: map[string]string{composeService: "front", LabelService: "store", "long": long}}, {ID: "c2", Name: "other"}}
-	all, problems := describe(containers, infos, own)
+	all, problems := describe(containers, infos, local)
 	if len(problems) > 0 {
 		t.Errorf("problems are %q", problems)
 	}
@@ -161,12 +161,12 @@ func TestDescribe(t *testing.T) {
 	if got := labels(many, "d1"); got["tier"] != "front" || len(got) < 10 || len(got) > 25 {
 		t.Errorf("got %d labels, want 10 to 25 including tier: %v", len(got), got)
 	}
-	for i := range own {
-		if is, ours := all[0].Endpoints[own[i].ID]; ours {
-			own[i].Name, own[i].Aliases, own[i].Labels, own[i].Service = all[0].Name, is.Aliases, is.Labels, is.Service
+	for i := range local {
+		if desc, ours := all[0].Endpoints[local[i].ID]; ours {
+			local[i].Name, local[i].Aliases, local[i].Labels, local[i].Service = all[0].Name, desc.Aliases, desc.Labels, desc.Service
 		}
 	}
-	if again, _ := describe(containers, infos, own); len(again) != 0 {
+	if again, _ := describe(containers, infos, local); len(again) != 0 {
 		t.Errorf("got updates for unchanged containers: %+v", again)
 	}
 }
@@ -187,9 +187,9 @@ func TestDescribeLongNames(t *testing.T) {
 		{"web", []string{x, x + ".example"}, "web [" + x[:54] + short + " " + x[:54] + short + ".example]", "as " + x[:54] + short + ".example, not as " + x + ".example"},
 		{dotted, nil, overlay.ShortName(dotted) + " [" + dotted + "]", ""},
 	} {
-		own := []overlay.Endpoint{{ID: "e1", Name: "docker-d1", Labels: map[string]string{docker.LabelEndpoint: "d1"}}, {ID: "e2", Name: "docker-d2", Labels: map[string]string{docker.LabelEndpoint: "d2"}}}
-		at := endpointInfo{container: "c1", aliases: tt.aliases}
-		all, problems := describe([]Container{{ID: "c1", Name: tt.name}}, map[string]endpointInfo{"d1": at, "d2": at}, own)
+		local := []overlay.Endpoint{{ID: "e1", Name: "docker-d1", Labels: map[string]string{docker.LabelEndpoint: "d1"}}, {ID: "e2", Name: "docker-d2", Labels: map[string]string{docker.LabelEndpoint: "d2"}}}
+		info := endpointInfo{container: "c1", aliases: tt.aliases}
+		all, problems := describe([]Container{{ID: "c1", Name: tt.name}}, map[string]endpointInfo{"d1": info, "d2": info}, local)
 		if len(all) != 1 || all[0].Validate() != nil {
 			t.Errorf("%s: got descriptions %v", tt.name, all)
 			continue
@@ -197,8 +197,8 @@ func TestDescribeLongNames(t *testing.T) {
 		if got := fmt.Sprint(all[0].Name, " ", all[0].Endpoints["e2"].Aliases); got != tt.want {
 			t.Errorf("%s: got %s, want %s", tt.name, got, tt.want)
 		}
-		if said := strings.Join(problems, "\n"); (said == "") != (tt.problem == "") || !strings.Contains(said, tt.problem) {
-			t.Errorf("%s: got problems %s, want %q", tt.name, said, tt.problem)
+		if problemText := strings.Join(problems, "\n"); (problemText == "") != (tt.problem == "") || !strings.Contains(problemText, tt.problem) {
+			t.Errorf("%s: got problems %s, want %q", tt.name, problemText, tt.problem)
 		}
 	}
 }

@@ -24,15 +24,15 @@ type endpointInfo struct {
 }
 
 // describe returns the name, aliases, labels and service for each container whose workload is out
-// of date. own lists this node's endpoints, and infos is keyed by Docker endpoint ID. Each name
-// that had to be shortened is reported as a one-line problem.
+// of date. local lists this node's endpoints, and infos is keyed by Docker endpoint ID. Each
+// name that had to be shortened is reported as a one-line problem.
 func describe(
-	containers []Container, infos map[string]endpointInfo, own []overlay.Endpoint,
+	containers []Container, infos map[string]endpointInfo, local []overlay.Endpoint,
 ) (all []overlay.Description, problems []string) {
-	in := map[string][]overlay.Endpoint{}
-	for _, e := range own {
+	byContainer := map[string][]overlay.Endpoint{}
+	for _, e := range local {
 		if p, known := infos[e.Labels[docker.LabelEndpoint]]; known {
-			in[p.container] = append(in[p.container], e)
+			byContainer[p.container] = append(byContainer[p.container], e)
 		}
 	}
 	for _, c := range containers {
@@ -40,16 +40,16 @@ func describe(
 			Name: workloadName(c), Container: c.ID,
 			Endpoints: map[overlay.EndpointID]overlay.Described{},
 		}, false
-		for _, e := range in[c.ID] {
+		for _, e := range byContainer[c.ID] {
 			id := e.Labels[docker.LabelEndpoint]
-			names, short := aliases(c, infos[id].aliases)
-			problems = append(problems, short...)
-			is := overlay.Described{
+			names, warnings := aliases(c, infos[id].aliases)
+			problems = append(problems, warnings...)
+			desc := overlay.Described{
 				Aliases: names, Labels: labels(c.Labels, id), Service: c.Labels[LabelService],
 			}
-			d.Endpoints[e.ID] = is
-			changed = changed || e.Name != d.Name || !slices.Equal(e.Aliases, is.Aliases) ||
-				!maps.Equal(e.Labels, is.Labels) || e.Service != is.Service
+			d.Endpoints[e.ID] = desc
+			changed = changed || e.Name != d.Name || !slices.Equal(e.Aliases, desc.Aliases) ||
+				!maps.Equal(e.Labels, desc.Labels) || e.Service != desc.Service
 		}
 		if changed {
 			all = append(all, d)
@@ -63,18 +63,18 @@ func describe(
 func workloadName(c Container) string { return overlay.ShortName(c.Name) }
 
 // aliases returns a container's additional DNS names in a network, omitting invalid ones. Names
-// that are too long for DNS are shortened, with a warning in short.
-func aliases(c Container, more []string) (out, short []string) {
+// that are too long for DNS are shortened, with a warning for each.
+func aliases(c Container, extra []string) (out, warnings []string) {
 	if c.Running && !c.Unhealthy { // Swarm also publishes a task only in this state
-		more = append(slices.Clip(more), c.Labels[swarmService])
+		extra = append(slices.Clip(extra), c.Labels[swarmService])
 	}
-	for _, a := range append([]string{c.Name, c.Labels[composeService]}, more...) {
+	for _, a := range append([]string{c.Name, c.Labels[composeService]}, extra...) {
 		name := overlay.ShortAlias(a)
 		if overlay.ValidateAlias(name) != nil {
 			continue
 		}
 		if name != a {
-			short = append(short,
+			warnings = append(warnings,
 				fmt.Sprintf("container %s resolves as %s, not as %s, because a DNS label has at most 63 characters; use a shorter name",
 					c.Name, name, a))
 		}
@@ -83,16 +83,16 @@ func aliases(c Container, more []string) (out, short []string) {
 		}
 	}
 	slices.Sort(out)
-	return out, short
+	return out, warnings
 }
 
 // maxLabels limits the bytes of engine labels that are copied into a record.
 const maxLabels = 2 << 10
 
 // labels returns the workload labels for a container's labels and its Docker endpoint ID.
-func labels(of map[string]string, endpoint string) map[string]string {
-	out := fitLabels(of)
-	for k := range of { // a dropped Traefik label may be the one that requires authentication
+func labels(all map[string]string, endpoint string) map[string]string {
+	out := fitLabels(all)
+	for k := range all { // a dropped Traefik label may be the one that requires authentication
 		if _, fits := out[k]; !fits && labelRank(k) == 0 && out[traefik.LabelEnable] != "" {
 			out[traefik.LabelEnable] = traefik.Incomplete
 		}
@@ -111,16 +111,16 @@ func labelRank(key string) int {
 
 // fitLabels returns as many engine labels as fit, shortest first, leaving room for one label of
 // heddle's own. Images and tools add long labels that are of no use to other nodes.
-func fitLabels(of map[string]string) map[string]string {
+func fitLabels(all map[string]string) map[string]string {
 	out, size := map[string]string{}, 0
-	length := func(k string) int { return len(k) + len(of[k]) }
-	short := slices.SortedFunc(maps.Keys(of), func(a, b string) int {
+	length := func(k string) int { return len(k) + len(all[k]) }
+	short := slices.SortedFunc(maps.Keys(all), func(a, b string) int {
 		return cmp.Or(labelRank(a)-labelRank(b), length(a)-length(b), cmp.Compare(a, b))
 	})
 	for _, k := range short {
 		if size += length(k); size <= maxLabels && len(out) < overlay.MaxLabels-1 &&
-			overlay.ValidateLabel(k, of[k]) == nil {
-			out[k] = of[k]
+			overlay.ValidateLabel(k, all[k]) == nil {
+			out[k] = all[k]
 		}
 	}
 	return out

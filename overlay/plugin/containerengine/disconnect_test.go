@@ -19,7 +19,7 @@ func TestEngineDisconnects(t *testing.T) {
 	if err := l.SetDeadline(time.Now().Add(callTimeout)); err != nil {
 		t.Fatal(err)
 	}
-	f := follow(t, socket, &heddle{})
+	f := follow(t, socket, &fakeNode{})
 	for times, want := range []int{0, 0, 1} {
 		c, err := l.Accept()
 		if err != nil {

@@ -13,6 +13,6 @@ const (
 	shortID = 12 // length of an ID as Docker displays it
 )
 
-// Provisional returns the temporary name of a network or workload created through Docker's driver
+// ProvisionalName returns the temporary name of a network or workload created through Docker's driver
 // protocols, which carry no names. It is used until the real name has been read from the engine.
-func Provisional(id string) string { return "docker-" + id[:min(len(id), shortID)] }
+func ProvisionalName(id string) string { return "docker-" + id[:min(len(id), shortID)] }

@@ -39,8 +39,8 @@ const (
 type Networks interface {
 	// Networks returns the networks in the node's local state.
 	Networks() iter.Seq2[overlay.NetworkID, overlay.Network]
-	// AskNetworks fetches all networks from the managers. Only their names and labels are set.
-	AskNetworks(context.Context) (map[overlay.NetworkID]overlay.Network, error)
+	// FetchNetworks fetches all networks from the managers. Only their names and labels are set.
+	FetchNetworks(context.Context) (map[overlay.NetworkID]overlay.Network, error)
 	// UpdateNetwork returns the network's labels after the update.
 	UpdateNetwork(context.Context, overlay.NetworkID, overlay.NetworkUpdate) (map[string]string, error)
 	// RemoveIfUnused removes a network that was created through Docker, unless another host needs it.
@@ -71,7 +71,7 @@ type Follower struct {
 	usageLoop    *syncLoop
 	mirrors      map[overlay.NetworkID]mirror // owned by networkLoop
 	destroyed    atomic.Pointer[time.Time]    // when the engine last reported a removal
-	pass         atomic.Pointer[pass]
+	pass         atomic.Pointer[syncPass]
 	endpoints    map[string]endpointInfo // by Docker endpoint ID; owned by workloadLoop
 	stateChanged wake.Signal             // the cluster state has changed
 }
@@ -95,16 +95,16 @@ func (s *syncLoop) currentProblems() []string {
 }
 
 // replace replaces the problems and returns those that are new.
-func (s *syncLoop) replace(problems []string) (fresh []string) {
+func (s *syncLoop) replace(problems []string) (added []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, p := range problems {
 		if !slices.Contains(s.problems, p) {
-			fresh = append(fresh, p)
+			added = append(added, p)
 		}
 	}
 	s.problems = problems
-	return fresh
+	return added
 }
 
 // NewFollower returns a follower of the engine at a Unix socket. It does not connect. If n is nil,
@@ -255,21 +255,21 @@ func (f *Follower) version(ctx context.Context) (Version, error) {
 	return f.Version(ctx)
 }
 
-// runLoop calls do after every change, and periodically, until ctx is done.
+// runLoop calls reconcile after every change, and periodically, until ctx is done.
 func (f *Follower) runLoop(
-	ctx context.Context, s *syncLoop, do func(ctx context.Context, problem func(error)),
+	ctx context.Context, s *syncLoop, reconcile func(ctx context.Context, problem func(error)),
 ) {
-	for again := resyncInterval; ; {
+	for delay := resyncInterval; ; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-s.changed:
-			again = settleTime
-		case <-time.After(again):
-			again = min(3*again, resyncInterval) // back off gradually, since a failed step may succeed soon
+			delay = settleTime
+		case <-time.After(delay):
+			delay = min(3*delay, resyncInterval) // back off gradually, since a failed step may succeed soon
 		}
 		var problems []string
-		do(ctx, func(err error) {
+		reconcile(ctx, func(err error) {
 			if err != nil {
 				problems = append(problems, strings.ReplaceAll(err.Error(), "\n", "; "))
 			}
@@ -280,47 +280,47 @@ func (f *Follower) runLoop(
 	}
 }
 
-// endpointsAndContainers returns the local endpoints that match is and, if there are any, the
-// engine's containers. It ignores a failure to list endpoints, which is expected outside a cluster.
+// endpointsAndContainers returns the local endpoints that match and, if there are any, the engine's
+// containers. It ignores a failure to list endpoints, which is expected outside a cluster.
 func (f *Follower) endpointsAndContainers(
-	ctx context.Context, is func(overlay.Endpoint) bool,
-) (own []overlay.Endpoint, containers []Container, err error) {
+	ctx context.Context, match func(overlay.Endpoint) bool,
+) (local []overlay.Endpoint, containers []Container, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	own, err = f.workloads.Endpoints(ctx)
-	own = slices.DeleteFunc(own, func(e overlay.Endpoint) bool { return !is(e) })
-	if err != nil || len(own) == 0 {
+	local, err = f.workloads.Endpoints(ctx)
+	local = slices.DeleteFunc(local, func(e overlay.Endpoint) bool { return !match(e) })
+	if err != nil || len(local) == 0 {
 		return nil, nil, nil
 	}
 	containers, err = f.Containers(ctx)
-	return own, containers, err
+	return local, containers, err
 }
 
 // syncNames gives workloads created through Docker's driver protocol the names of their containers.
 func (f *Follower) syncNames(ctx context.Context, problem func(error)) {
-	own, containers, err := f.endpointsAndContainers(ctx, func(e overlay.Endpoint) bool {
+	local, containers, err := f.endpointsAndContainers(ctx, func(e overlay.Endpoint) bool {
 		return e.Labels[docker.LabelEndpoint] != ""
 	})
 	problem(err)
-	if len(own) == 0 || err != nil {
+	if len(local) == 0 || err != nil {
 		return
 	}
-	if err := f.locate(ctx, containers, own); err != nil {
+	if err := f.locate(ctx, containers, local); err != nil {
 		problem(err)
 		return
 	}
-	for _, e := range own {
+	for _, e := range local {
 		if e.State == overlay.EndpointLost &&
 			f.endpoints[e.Labels[docker.LabelEndpoint]].container == "" {
 			// The container exited while heddle was down.
 			problem(f.detach(ctx, e))
 		}
 	}
-	if err := f.detachReplaced(ctx, own); err != nil {
+	if err := f.detachReplaced(ctx, local); err != nil {
 		problem(err)
 		return
 	}
-	updates, problems := describe(containers, f.endpoints, own)
+	updates, problems := describe(containers, f.endpoints, local)
 	for _, p := range problems {
 		problem(errors.New(p))
 	}
@@ -336,15 +336,15 @@ func (f *Follower) syncNames(ctx context.Context, problem func(error)) {
 
 // detachReplaced detaches manually attached endpoints from networks that Docker has since connected
 // the same container to, while it was stopped.
-func (f *Follower) detachReplaced(ctx context.Context, dockers []overlay.Endpoint) error {
+func (f *Follower) detachReplaced(ctx context.Context, endpoints []overlay.Endpoint) error {
 	has := map[string][]overlay.NetworkID{}
-	for _, e := range dockers {
+	for _, e := range endpoints {
 		if id := f.endpoints[e.Labels[docker.LabelEndpoint]].container; id != "" {
 			has[id] = append(has[id], e.NetworkID)
 		}
 	}
-	own, err := f.workloads.Endpoints(ctx)
-	for _, e := range own {
+	local, err := f.workloads.Endpoints(ctx)
+	for _, e := range local {
 		if slices.Contains(has[e.Container.ID], e.NetworkID) {
 			f.log.Info("detaching a manually attached endpoint because Docker has connected the container to the same network", "workload", e.Name, "network", e.NetworkName)
 			err = errors.Join(err, f.detach(ctx, e))
@@ -357,22 +357,22 @@ func (f *Follower) detachReplaced(ctx context.Context, dockers []overlay.Endpoin
 // connected, the endpoint appears only when the network is inspected. Aliases are available once
 // the container runs.
 func (f *Follower) locate(
-	ctx context.Context, containers []Container, own []overlay.Endpoint,
+	ctx context.Context, containers []Container, local []overlay.Endpoint,
 ) error {
-	there, new := map[string]bool{}, map[overlay.NetworkID]bool{}
-	for _, e := range own {
+	exists, unlocated := map[string]bool{}, map[overlay.NetworkID]bool{}
+	for _, e := range local {
 		id := e.Labels[docker.LabelEndpoint]
-		there[id] = true
+		exists[id] = true
 		if e.State == overlay.EndpointLost {
 			delete(f.endpoints, id) // the engine may no longer have it
 		}
 		if f.endpoints[id].container == "" {
-			new[e.NetworkID] = true
+			unlocated[e.NetworkID] = true
 		}
 	}
-	maps.DeleteFunc(f.endpoints, func(id string, _ endpointInfo) bool { return !there[id] })
-	if len(new) > 0 {
-		if err := f.search(ctx, new); err != nil {
+	maps.DeleteFunc(f.endpoints, func(id string, _ endpointInfo) bool { return !exists[id] })
+	if len(unlocated) > 0 {
+		if err := f.findContainers(ctx, unlocated); err != nil {
 			return err
 		}
 	}
@@ -387,7 +387,7 @@ func (f *Follower) locate(
 			f.log.Debug("failed to get container aliases", "err", err)
 			continue
 		}
-		for _, at := range c.Places {
+		for _, at := range c.Networks {
 			if at.EndpointID == id {
 				f.endpoints[id] = endpointInfo{p.container, slices.Concat(at.Aliases, at.DNSNames), true}
 			}
@@ -396,14 +396,14 @@ func (f *Follower) locate(
 	return nil
 }
 
-// search looks for containers in the engine networks that may map to the given heddle networks.
-func (f *Follower) search(ctx context.Context, in map[overlay.NetworkID]bool) error {
+// findContainers looks for containers in the engine networks that may map to the given heddle networks.
+func (f *Follower) findContainers(ctx context.Context, in map[overlay.NetworkID]bool) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	engine, err := f.Client.Networks(ctx)
-	ours := maps.Collect(f.networks.Networks())
+	cluster := maps.Collect(f.networks.Networks())
 	for _, n := range engine {
-		if id, known := heddleNetwork(n, ours); known && !in[id] {
+		if id, known := heddleNetwork(n, cluster); known && !in[id] {
 			continue
 		}
 		if n.Driver != Driver && n.Driver != swarmDriver {
@@ -426,18 +426,18 @@ func (f *Follower) search(ctx context.Context, in map[overlay.NetworkID]bool) er
 
 // syncManual reattaches manually attached containers after a restart, and detaches removed ones.
 func (f *Follower) syncManual(ctx context.Context, problem func(error)) {
-	own, containers, err := f.endpointsAndContainers(ctx, func(e overlay.Endpoint) bool {
+	local, containers, err := f.endpointsAndContainers(ctx, func(e overlay.Endpoint) bool {
 		return e.Container.Engine == f.Socket
 	})
 	problem(err)
 	if err != nil {
 		return
 	}
-	follow := map[string][]overlay.Endpoint{}
-	for _, e := range own {
-		follow[e.Container.ID] = append(follow[e.Container.ID], e)
+	byContainer := map[string][]overlay.Endpoint{}
+	for _, e := range local {
+		byContainer[e.Container.ID] = append(byContainer[e.Container.ID], e)
 	}
-	for id, all := range follow {
+	for id, all := range byContainer {
 		i := slices.IndexFunc(containers, func(c Container) bool { return c.ID == id })
 		call, cancel := context.WithTimeout(ctx, callTimeout)
 		switch {

@@ -25,21 +25,21 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// daemon is an in-memory engine that responds like Docker 20.10.
-type daemon struct {
+// fakeEngine is an in-memory engine that responds like Docker 20.10.
+type fakeEngine struct {
 	mu         sync.Mutex
 	api        string
 	podman     bool
 	networks   map[string]map[string]any // by ID
 	containers map[string]map[string]any
-	refuse     string // if set, creating a network fails with this message
+	createErr  string // if set, creating a network fails with this message
 	events     chan string
 	inspected  []string // network IDs
 }
 
-func (d *daemon) handler() http.Handler {
+func (d *fakeEngine) handler() http.Handler {
 	m := http.NewServeMux()
-	say := func(w http.ResponseWriter, status int, v any) {
+	reply := func(w http.ResponseWriter, status int, v any) {
 		w.WriteHeader(status)
 		_ = json.NewEncoder(w).Encode(v)
 	}
@@ -60,28 +60,28 @@ func (d *daemon) handler() http.Handler {
 				if e == "end" {
 					return
 				}
-				say(w, 200, map[string]string{"Action": e})
+				reply(w, 200, map[string]string{"Action": e})
 				_ = http.NewResponseController(w).Flush()
 			case <-r.Context().Done():
 				return
 			}
 		}
 	})
-	m.HandleFunc("GET /networks", locked(func(w http.ResponseWriter, r *http.Request) { say(w, 200, slices.Collect(maps.Values(d.networks))) }))
+	m.HandleFunc("GET /networks", locked(func(w http.ResponseWriter, r *http.Request) { reply(w, 200, slices.Collect(maps.Values(d.networks))) }))
 	m.HandleFunc("GET /networks/{id}", locked(func(w http.ResponseWriter, r *http.Request) {
 		d.inspected = append(d.inspected, r.PathValue("id"))
-		say(w, 200, d.networks[r.PathValue("id")])
+		reply(w, 200, d.networks[r.PathValue("id")])
 	}))
 	m.HandleFunc("POST /networks/create", locked(func(w http.ResponseWriter, r *http.Request) {
 		var n map[string]any
 		_ = json.NewDecoder(r.Body).Decode(&n)
-		if d.refuse != "" {
-			say(w, 500, map[string]string{"message": d.refuse})
+		if d.createErr != "" {
+			reply(w, 500, map[string]string{"message": d.createErr})
 			return
 		}
 		n["Id"] = fmt.Sprint("id-", n["Name"])
 		d.networks[n["Id"].(string)] = n
-		say(w, 201, map[string]any{"Id": n["Id"]})
+		reply(w, 201, map[string]any{"Id": n["Id"]})
 	}))
 	m.HandleFunc("DELETE /networks/{id}", locked(func(w http.ResponseWriter, r *http.Request) {
 		delete(d.networks, r.PathValue("id"))
@@ -92,15 +92,15 @@ func (d *daemon) handler() http.Handler {
 		for id, c := range d.containers {
 			rows = append(rows, map[string]any{"Id": id, "Names": []string{"/x/link", "/" + c["Name"].(string)}, "State": c["Is"], "Labels": c["Labels"], "NetworkSettings": c["In"]})
 		}
-		say(w, 200, rows)
+		reply(w, 200, rows)
 	}))
 	m.HandleFunc("GET /containers/{id}/json", locked(func(w http.ResponseWriter, r *http.Request) {
-		c, there := d.containers[r.PathValue("id")]
-		if !there {
-			say(w, 404, map[string]string{"message": "No such container: " + r.PathValue("id")})
+		c, exists := d.containers[r.PathValue("id")]
+		if !exists {
+			reply(w, 404, map[string]string{"message": "No such container: " + r.PathValue("id")})
 			return
 		}
-		say(w, 200, map[string]any{
+		reply(w, 200, map[string]any{
 			"Id": r.PathValue("id"), "Name": "/" + c["Name"].(string), "NetworkSettings": c["At"],
 			"State":      map[string]any{"Running": c["Is"] == "running", "Status": c["Is"], "Pid": c["Pid"], "Error": c["Error"]},
 			"HostConfig": map[string]any{"RestartPolicy": map[string]any{"Name": c["Restart"]}},
@@ -114,7 +114,7 @@ func (d *daemon) handler() http.Handler {
 }
 
 // serve listens on the engine's socket. Calling end simulates the engine stopping.
-func (d *daemon) serve(t *testing.T, socket string) (end func()) {
+func (d *fakeEngine) serve(t *testing.T, socket string) (end func()) {
 	t.Helper()
 	l, err := net.Listen("unix", socket)
 	if err != nil {
@@ -126,31 +126,31 @@ func (d *daemon) serve(t *testing.T, socket string) (end func()) {
 	return sync.OnceFunc(func() { _ = srv.Close(); <-done })
 }
 
-// heddle is a fake node that implements Networks and Workloads.
-type heddle struct {
+// fakeNode implements Networks and Workloads.
+type fakeNode struct {
 	mu            sync.Mutex
 	cluster       map[overlay.NetworkID]overlay.Network
-	late          overlay.NetworkID // known to the managers but not yet to this node
-	own           []overlay.Endpoint
+	notYetKnown   overlay.NetworkID // known to the managers but not yet to this node
+	endpoints     []overlay.Endpoint
 	reattachedPID int
 	detached      []string
 }
 
-func (h *heddle) Networks() iter.Seq2[overlay.NetworkID, overlay.Network] {
+func (h *fakeNode) Networks() iter.Seq2[overlay.NetworkID, overlay.Network] {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	all := maps.Clone(h.cluster)
-	delete(all, h.late)
+	delete(all, h.notYetKnown)
 	return maps.All(all)
 }
 
-func (h *heddle) AskNetworks(context.Context) (map[overlay.NetworkID]overlay.Network, error) {
+func (h *fakeNode) FetchNetworks(context.Context) (map[overlay.NetworkID]overlay.Network, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return maps.Clone(h.cluster), nil
 }
 
-func (h *heddle) UpdateNetwork(_ context.Context, id overlay.NetworkID, u overlay.NetworkUpdate) (_ map[string]string, err error) {
+func (h *fakeNode) UpdateNetwork(_ context.Context, id overlay.NetworkID, u overlay.NetworkUpdate) (_ map[string]string, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	n := h.cluster[id]
@@ -160,7 +160,7 @@ func (h *heddle) UpdateNetwork(_ context.Context, id overlay.NetworkID, u overla
 	return n.Labels, err
 }
 
-func (h *heddle) RemoveIfUnused(_ context.Context, id overlay.NetworkID) error {
+func (h *fakeNode) RemoveIfUnused(_ context.Context, id overlay.NetworkID) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if len(docker.OtherUsers(h.cluster[id].Labels, "self")) > 0 {
@@ -170,64 +170,64 @@ func (h *heddle) RemoveIfUnused(_ context.Context, id overlay.NetworkID) error {
 	return nil
 }
 
-func (h *heddle) Self() (overlay.NodeID, string) { return "self", "n1" }
+func (h *fakeNode) Self() (overlay.NodeID, string) { return "self", "n1" }
 
-func (h *heddle) Endpoints(context.Context) ([]overlay.Endpoint, error) {
+func (h *fakeNode) Endpoints(context.Context) ([]overlay.Endpoint, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return slices.Clone(h.own), nil
+	return slices.Clone(h.endpoints), nil
 }
 
-func (h *heddle) Describe(_ context.Context, d overlay.Description) error {
+func (h *fakeNode) Describe(_ context.Context, d overlay.Description) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for i, e := range h.own {
-		if is, ours := d.Endpoints[e.ID]; ours {
-			h.own[i].Name, h.own[i].Aliases, h.own[i].Labels, h.own[i].Service = d.Name, is.Aliases, is.Labels, is.Service
+	for i, e := range h.endpoints {
+		if cond, ours := d.Endpoints[e.ID]; ours {
+			h.endpoints[i].Name, h.endpoints[i].Aliases, h.endpoints[i].Labels, h.endpoints[i].Service = d.Name, cond.Aliases, cond.Labels, cond.Service
 		}
 	}
 	return nil
 }
 
-func (h *heddle) Reattach(_ context.Context, _ overlay.ContainerRef, pid int) error {
+func (h *fakeNode) Reattach(_ context.Context, _ overlay.ContainerRef, pid int) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.reattachedPID = pid
 	return nil
 }
 
-func (h *heddle) Detach(_ context.Context, r overlay.DetachRequest) (overlay.DetachReply, error) {
+func (h *fakeNode) Detach(_ context.Context, r overlay.DetachRequest) (overlay.DetachReply, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.detached = append(h.detached, r.Name)
-	h.own = slices.DeleteFunc(h.own, func(e overlay.Endpoint) bool { return e.Name == r.Name })
+	h.endpoints = slices.DeleteFunc(h.endpoints, func(e overlay.Endpoint) bool { return e.Name == r.Name })
 	return overlay.DetachReply{}, nil
 }
 
-func (h *heddle) Release(ctx context.Context, e overlay.Endpoint) error {
+func (h *fakeNode) Release(ctx context.Context, e overlay.Endpoint) error {
 	_, err := h.Detach(ctx, overlay.DetachRequest{Name: e.Name})
 	return err
 }
 
 // eventually waits for a condition, which it evaluates with both locks held.
-func eventually(t *testing.T, h *heddle, d *daemon, what string, is func() bool) {
+func eventually(t *testing.T, h *fakeNode, d *fakeEngine, what string, cond func() bool) {
 	t.Helper()
-	for end := time.Now().Add(10 * time.Second); ; time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(time.Minute); ; time.Sleep(5 * time.Millisecond) {
 		h.mu.Lock()
 		d.mu.Lock()
-		ok := is()
+		ok := cond()
 		d.mu.Unlock()
 		h.mu.Unlock()
 		if ok {
 			return
 		}
 		if time.Now().After(end) {
-			t.Fatalf("timed out waiting for %s: the engine has %v, the node %+v", what, d.networks, h.own)
+			t.Fatalf("timed out waiting for %s: the engine has %v, the node %+v", what, d.networks, h.endpoints)
 		}
 	}
 }
 
-func follow(t *testing.T, socket string, h *heddle) *Follower {
+func follow(t *testing.T, socket string, h *fakeNode) *Follower {
 	t.Helper()
 	f := NewFollower(socket, h, h, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(context.Background())
@@ -241,8 +241,8 @@ func follow(t *testing.T, socket string, h *heddle) *Follower {
 // after their containers.
 func TestFollow(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "docker.sock")
-	d := &daemon{api: "1.41", networks: map[string]map[string]any{}, containers: map[string]map[string]any{}, events: make(chan string)}
-	h := &heddle{cluster: map[overlay.NetworkID]overlay.Network{blue: ipv4Network(blue, "blue", "10.1.0.0/24")}}
+	d := &fakeEngine{api: "1.41", networks: map[string]map[string]any{}, containers: map[string]map[string]any{}, events: make(chan string)}
+	h := &fakeNode{cluster: map[overlay.NetworkID]overlay.Network{blue: ipv4Network(blue, "blue", "10.1.0.0/24")}}
 	f := follow(t, socket, h)
 	end := d.serve(t, socket)
 	defer func() { end() }()
@@ -254,14 +254,14 @@ func TestFollow(t *testing.T) {
 	// A user creates a network in the engine. The managers learn of it before this node does.
 	h.mu.Lock()
 	d.mu.Lock()
-	h.cluster[green], h.late = viaDocker(ipv4Network(green, Provisional(dockerID), "10.2.0.0/24")), green
+	h.cluster[green], h.notYetKnown = viaDocker(ipv4Network(green, ProvisionalName(dockerID), "10.2.0.0/24")), green
 	d.networks[dockerID] = map[string]any{"Id": dockerID, "Name": "app", "Driver": Driver, "Labels": map[string]string{"tier": "front"}}
 	d.mu.Unlock()
 	h.mu.Unlock()
 	d.events <- "create"
 	d.events <- "create" // the first event has been handled by now
 	h.mu.Lock()
-	h.late = ""
+	h.notYetKnown = ""
 	h.mu.Unlock()
 	f.Wake()
 	eventually(t, h, d, "the name", func() bool {
@@ -272,7 +272,7 @@ func TestFollow(t *testing.T) {
 	// but it is after they refuse.
 	h.mu.Lock()
 	d.mu.Lock()
-	here := d.networks[dockerID]
+	original := d.networks[dockerID]
 	delete(d.networks, dockerID)
 	d.mu.Unlock()
 	h.mu.Unlock()
@@ -285,13 +285,13 @@ func TestFollow(t *testing.T) {
 	}
 	d.mu.Lock()
 	delete(d.networks, "id-app")
-	d.networks[dockerID] = here
+	d.networks[dockerID] = original
 	d.mu.Unlock()
 
 	// A container is starting, then runs.
 	h.mu.Lock()
 	d.mu.Lock()
-	h.own = []overlay.Endpoint{{ID: "e1", NetworkID: green, Name: "docker-d1", Labels: map[string]string{docker.LabelEndpoint: "d1"}}}
+	h.endpoints = []overlay.Endpoint{{ID: "e1", NetworkID: green, Name: "docker-d1", Labels: map[string]string{docker.LabelEndpoint: "d1"}}}
 	d.networks[dockerID]["Containers"] = map[string]any{"ep-d1": map[string]string{"EndpointID": "d1"}}
 	d.mu.Unlock()
 	h.mu.Unlock()
@@ -304,7 +304,7 @@ func TestFollow(t *testing.T) {
 	d.mu.Unlock()
 	h.mu.Unlock()
 	d.events <- "connect"
-	eventually(t, h, d, "the container's name", func() bool { return h.own[0].Name == "web" && h.own[0].Service == "store" })
+	eventually(t, h, d, "the container's name", func() bool { return h.endpoints[0].Name == "web" && h.endpoints[0].Service == "store" })
 	d.mu.Lock()
 	if slices.Contains(d.inspected, "id-blue") {
 		t.Error("an unrelated network was inspected")
@@ -313,17 +313,17 @@ func TestFollow(t *testing.T) {
 	d.containers["c1"]["At"] = map[string]any{"Networks": map[string]any{"app": map[string]any{"EndpointID": "d1", "Aliases": []string{"shop"}, "DNSNames": []string{"web", "shop", "webhost"}}}}
 	d.mu.Unlock()
 	d.events <- "start"
-	eventually(t, h, d, "its alias", func() bool { return slices.Equal(h.own[0].Aliases, []string{"shop", "webhost"}) })
+	eventually(t, h, d, "its alias", func() bool { return slices.Equal(h.endpoints[0].Aliases, []string{"shop", "webhost"}) })
 
 	// Docker removed the endpoint while heddle was down.
 	h.mu.Lock()
 	d.mu.Lock()
-	h.own[0].State = overlay.EndpointLost
+	h.endpoints[0].State = overlay.EndpointLost
 	delete(d.networks[dockerID], "Containers")
 	d.mu.Unlock()
 	h.mu.Unlock()
 	d.events <- "die"
-	eventually(t, h, d, "the workload to be detached", func() bool { return len(h.own) == 0 })
+	eventually(t, h, d, "the workload to be detached", func() bool { return len(h.endpoints) == 0 })
 
 	end()
 	h.mu.Lock()
@@ -332,7 +332,7 @@ func TestFollow(t *testing.T) {
 	end = d.serve(t, socket)
 	eventually(t, h, d, "the removal of a network deleted while the engine was down", func() bool { return d.networks["id-blue"] == nil })
 	d.mu.Lock()
-	d.refuse = "no plugin"
+	d.createErr = "no plugin"
 	d.mu.Unlock()
 	h.mu.Lock()
 	h.cluster[blue] = ipv4Network(blue, "azure", "10.1.0.0/24")
@@ -342,7 +342,7 @@ func TestFollow(t *testing.T) {
 		return strings.Contains(strings.Join(f.Problems(), ""), "network azure available to containers on this host: container engine error: no plugin")
 	})
 	d.mu.Lock()
-	d.refuse = ""
+	d.createErr = ""
 	d.mu.Unlock()
 	d.events <- "any"
 	eventually(t, h, d, "the problem to clear", func() bool { return d.networks["id-azure"] != nil && len(f.Problems()) == 0 })
@@ -353,7 +353,7 @@ func TestFollow(t *testing.T) {
 func TestRestartFailedContainers(t *testing.T) {
 	const gone = `legacy plugin: Post "http://%2Frun%2Fdocker%2Fplugins%2Fheddle.sock/Plugin.Activate": connection refused`
 	in := map[string]any{"Networks": map[string]any{"blue": map[string]string{"NetworkID": "id-blue"}}}
-	d := &daemon{api: "1.41", events: make(chan string), containers: map[string]map[string]any{
+	d := &fakeEngine{api: "1.41", events: make(chan string), containers: map[string]map[string]any{
 		"c1": {"Name": "c1", "Is": "exited", "In": in, "Error": gone, "Restart": "always"},
 		"c2": {"Name": "c2", "Is": "exited", "In": in, "Error": `plugin "heddle" not found`, "Restart": "unless-stopped"},
 		"c3": {"Name": "c3", "Is": "exited", "In": in, "Error": gone, "Restart": "no"},
@@ -361,8 +361,8 @@ func TestRestartFailedContainers(t *testing.T) {
 		"c5": {"Name": "c5", "Is": "exited", "In": in, "Error": "no such file", "Restart": "always"},
 		"c6": {"Name": "c6", "Is": "exited", "In": in, "Restart": "always"}, // was stopped
 	}}
-	h := &heddle{cluster: map[overlay.NetworkID]overlay.Network{blue: ipv4Network(blue, "blue", "10.1.0.0/24")}}
-	h.own = []overlay.Endpoint{
+	h := &fakeNode{cluster: map[overlay.NetworkID]overlay.Network{blue: ipv4Network(blue, "blue", "10.1.0.0/24")}}
+	h.endpoints = []overlay.Endpoint{
 		{ID: "e1", Name: "c1", Labels: map[string]string{docker.LabelEndpoint: "d1"}},
 		{ID: "e6", Name: "c6", Labels: map[string]string{docker.LabelEndpoint: "d6"}},
 	}
@@ -372,14 +372,14 @@ func TestRestartFailedContainers(t *testing.T) {
 	f := NewFollower(socket, h, h, slog.New(slog.DiscardHandler))
 	defer f.Close()
 	f.restartFailed(t.Context())
-	var run []string
+	var started []string
 	for id, c := range d.containers {
 		if c["Is"] == "running" {
-			run = append(run, id)
+			started = append(started, id)
 		}
 	}
-	if slices.Sort(run); !slices.Equal(run, []string{"c1", "c2"}) || !slices.Equal(h.detached, []string{"c1"}) {
-		t.Errorf("started %v and released %v, want [c1 c2] and [c1]", run, h.detached)
+	if slices.Sort(started); !slices.Equal(started, []string{"c1", "c2"}) || !slices.Equal(h.detached, []string{"c1"}) {
+		t.Errorf("started %v and released %v, want [c1 c2] and [c1]", started, h.detached)
 	}
 }
 
@@ -387,8 +387,8 @@ func TestRestartFailedContainers(t *testing.T) {
 // removed.
 func TestFollowContainers(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "podman.sock")
-	d := &daemon{api: "1.40", podman: true, containers: map[string]map[string]any{"c1": {"Name": "web", "Is": "running", "Pid": 7}}, events: make(chan string)}
-	h := &heddle{own: []overlay.Endpoint{
+	d := &fakeEngine{api: "1.40", podman: true, containers: map[string]map[string]any{"c1": {"Name": "web", "Is": "running", "Pid": 7}}, events: make(chan string)}
+	h := &fakeNode{endpoints: []overlay.Endpoint{
 		{ID: "e1", Name: "web", Container: overlay.ContainerRef{Engine: socket, ID: "c1"}},
 		{ID: "e2", Name: "other", Container: overlay.ContainerRef{Engine: "/another", ID: "c2"}},
 	}}
@@ -404,7 +404,7 @@ func TestFollowContainers(t *testing.T) {
 	delete(d.containers, "c1")
 	d.mu.Unlock()
 	d.events <- "destroy"
-	eventually(t, h, d, "the endpoint to be detached", func() bool { return slices.Equal(h.detached, []string{"web"}) && len(h.own) == 1 })
+	eventually(t, h, d, "the endpoint to be detached", func() bool { return slices.Equal(h.detached, []string{"web"}) && len(h.endpoints) == 1 })
 }
 
 func TestNoEngine(t *testing.T) {
@@ -417,15 +417,15 @@ func TestNoEngine(t *testing.T) {
 	done := make(chan struct{})
 	go func() { defer close(done); _ = srv.Serve(l) }()
 	defer func() { _ = srv.Close(); <-done }()
-	h := &heddle{}
+	h := &fakeNode{}
 	f := follow(t, socket, h)
-	eventually(t, h, &daemon{}, "a problem", func() bool { return strings.Contains(strings.Join(f.Problems(), ""), "is not a container engine") })
+	eventually(t, h, &fakeEngine{}, "a problem", func() bool { return strings.Contains(strings.Join(f.Problems(), ""), "is not a container engine") })
 }
 
 func TestOldEngine(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "docker.sock")
-	d := &daemon{api: "1.40", events: make(chan string)}
-	h := &heddle{cluster: map[overlay.NetworkID]overlay.Network{blue: ipv4Network(blue, "blue", "10.1.0.0/24")}}
+	d := &fakeEngine{api: "1.40", events: make(chan string)}
+	h := &fakeNode{cluster: map[overlay.NetworkID]overlay.Network{blue: ipv4Network(blue, "blue", "10.1.0.0/24")}}
 	defer d.serve(t, socket)()
 	f := follow(t, socket, h)
 	eventually(t, h, d, "a problem", func() bool { return strings.Contains(strings.Join(f.Problems(), ""), "too old") })

@@ -32,9 +32,9 @@ func (f *Follower) list(ctx context.Context) ([]Network, []Container, error) {
 	return engine, containers, err
 }
 
-// syncNetworks reconciles the engine's networks with the cluster's, including IPv6-only ones if six
-// is set.
-func (f *Follower) syncNetworks(ctx context.Context, six bool, problem func(error)) {
+// syncNetworks reconciles the engine's networks with the cluster's, including IPv6-only ones if
+// ipv6Only is set.
+func (f *Follower) syncNetworks(ctx context.Context, ipv6Only bool, problem func(error)) {
 	call, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	engine, containers, err := f.list(call)
@@ -43,16 +43,16 @@ func (f *Follower) syncNetworks(ctx context.Context, six bool, problem func(erro
 		return
 	}
 	cluster := maps.Collect(f.networks.Networks())
-	defer f.setPass(&pass{cluster, make(chan struct{})})
-	steps := Decide(cluster, engine, containers, six)
-	if len(steps.Gone) > 0 { // the local state may not include a network that the engine has just created
-		known, err := f.networks.AskNetworks(call)
+	defer f.setPass(&syncPass{cluster, make(chan struct{})})
+	steps := Decide(cluster, engine, containers, ipv6Only)
+	if len(steps.Deleted) > 0 { // the local state may not include a network that the engine has just created
+		known, err := f.networks.FetchNetworks(call)
 		if err != nil {
 			f.log.Debug("failed to confirm with the managers that networks were removed", "err", err)
 		}
-		steps.Gone = slices.DeleteFunc(steps.Gone, func(e Network) bool {
-			_, there := heddleNetwork(e, known)
-			return there || err != nil
+		steps.Deleted = slices.DeleteFunc(steps.Deleted, func(e Network) bool {
+			_, exists := heddleNetwork(e, known)
+			return exists || err != nil
 		})
 	}
 	for _, p := range steps.Problems {
@@ -62,18 +62,18 @@ func (f *Follower) syncNetworks(ctx context.Context, six bool, problem func(erro
 		problem(c)
 	}
 	for _, id := range slices.Sorted(maps.Keys(steps.Name)) {
-		problem(f.name(call, cluster[id], steps.Name[id]))
+		problem(f.applyName(call, cluster[id], steps.Name[id]))
 	}
-	f.remember(cluster, steps.Has)
+	f.remember(cluster, steps.EngineIDs)
 	for _, c := range steps.Duplicates {
 		problem(f.replace(ctx, c))
 	}
 	for _, n := range steps.Create {
-		if renamed := len(steps.Has[n.ID]) > 0; renamed || f.isDue(n) {
+		if renamed := len(steps.EngineIDs[n.ID]) > 0; renamed || f.isDue(n) {
 			problem(f.create(ctx, n))
 		}
 	}
-	for _, n := range slices.Concat(steps.Gone, steps.Old) {
+	for _, n := range slices.Concat(steps.Deleted, steps.Renamed) {
 		if err := f.remove(ctx, n); err != nil {
 			problem(fmt.Errorf(
 				"failed to remove deleted network %s from this host's container engine: %w", n.Name, err,
@@ -104,17 +104,17 @@ func (f *Follower) isDue(n overlay.Network) bool {
 		m.missing = time.Now()
 		f.mirrors[n.ID] = m
 	}
-	left := settleTime - time.Since(m.missing)
+	wait := settleTime - time.Since(m.missing)
 	self, _ := f.networks.Self()
-	stays := n.Labels[docker.LabelNetwork] == "" || len(docker.OtherUsers(n.Labels, self)) > 0
+	staysInCluster := n.Labels[docker.LabelNetwork] == "" || len(docker.OtherUsers(n.Labels, self)) > 0
 	// The engine stops listing a network before its removal has finished.
-	if at := f.destroyed.Load(); stays && at != nil && at.After(m.seen) {
-		left = min(left, restoreDelay-time.Since(*at))
+	if at := f.destroyed.Load(); staysInCluster && at != nil && at.After(m.seen) {
+		wait = min(wait, restoreDelay-time.Since(*at))
 	}
-	if left > 0 {
-		time.AfterFunc(left, f.networkLoop.changed.Send)
+	if wait > 0 {
+		time.AfterFunc(wait, f.networkLoop.changed.Send)
 	}
-	return left <= 0
+	return wait <= 0
 }
 
 // create creates a network in the engine. If the engine had it before, the stopped containers that
@@ -134,7 +134,7 @@ func (f *Follower) create(ctx context.Context, n overlay.Network) error {
 	}
 	containers, err := f.Containers(ctx)
 	for _, c := range containers {
-		if !c.Running && slices.ContainsFunc(c.Places, func(p NetworkAttachment) bool {
+		if !c.Running && slices.ContainsFunc(c.Networks, func(p NetworkAttachment) bool {
 			return p.Network == n.Name && slices.Contains(old, p.NetworkID)
 		}) {
 			err = errors.Join(err, f.Reconnect(ctx, c.ID, n.Name))

@@ -10,15 +10,15 @@ import (
 
 func TestTraefikLabelsAreKeptOrMarkedIncomplete(t *testing.T) {
 	const guard = "traefik.http.routers.shop.middlewares"
-	of := map[string]string{traefik.LabelEnable: "true", guard: "password"}
+	given := map[string]string{traefik.LabelEnable: "true", guard: "password"}
 	for i := range 100 {
-		of[fmt.Sprint("short", i)] = ""
+		given[fmt.Sprint("short", i)] = ""
 	}
-	if got := labels(of, "d1"); got[guard] != "password" || got[traefik.LabelEnable] != "true" {
+	if got := labels(given, "d1"); got[guard] != "password" || got[traefik.LabelEnable] != "true" {
 		t.Errorf("with many labels, got %v", got)
 	}
-	of[guard] = strings.Repeat("password,", 30)
-	if got := labels(of, "d1"); got[traefik.LabelEnable] != traefik.Incomplete {
+	given[guard] = strings.Repeat("password,", 30)
+	if got := labels(given, "d1"); got[traefik.LabelEnable] != traefik.Incomplete {
 		t.Errorf("with an oversized label, got %v", got)
 	}
 }

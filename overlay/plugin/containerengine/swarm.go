@@ -38,12 +38,12 @@ const pluginConfig = `{
 
 // InstallSwarmPlugin creates the plugin from a static binary, unless it already exists, and enables
 // it.
-func (c *Client) InstallSwarmPlugin(ctx context.Context, program []byte) error {
+func (c *Client) InstallSwarmPlugin(ctx context.Context, binary []byte) error {
 	var plugin struct{ Enabled bool }
 	err := c.call(ctx, http.MethodGet, "/plugins/"+swarmDriver+"/json", nil, &plugin)
 	if overlay.KindOf(err) == overlay.NotFound {
 		err = c.call(ctx, http.MethodPost, "/plugins/create?name="+swarmDriver,
-			pluginArchive(program), nil)
+			pluginArchive(binary), nil)
 	}
 	if err != nil || plugin.Enabled {
 		return err
@@ -54,7 +54,7 @@ func (c *Client) InstallSwarmPlugin(ctx context.Context, program []byte) error {
 // archive is a request body that is sent as a tar archive instead of JSON.
 type archive []byte
 
-func pluginArchive(program []byte) archive {
+func pluginArchive(binary []byte) archive {
 	var b bytes.Buffer
 	w := tar.NewWriter(&b)
 	add := func(name string, data []byte) { // writing to memory cannot fail
@@ -63,7 +63,7 @@ func pluginArchive(program []byte) archive {
 	}
 	dir, socket := path.Split(docker.DefaultSocket)
 	add("config.json", fmt.Appendf(nil, pluginConfig, socket, dir, path.Dir(SwarmTarget)))
-	add("rootfs/"+SwarmPlugin, program)
+	add("rootfs/"+SwarmPlugin, binary)
 	_ = w.Close()
 	return b.Bytes()
 }
@@ -77,8 +77,8 @@ func (c *Client) CreateSwarmNetwork(ctx context.Context, n overlay.Network) ([]s
 	config := requestFor(n)
 	config.Name, config.ConfigOnly, config.IPAM.Driver = name+"-config", true, swarmDriver
 	config.Driver, config.Internal = "", false // these are set on the Swarm network
-	if err := c.createOnce(ctx, config.Name, config, func(is Network) bool {
-		return is.Options[docker.OptionID] == string(n.ID)
+	if err := c.createOnce(ctx, config.Name, config, func(existing Network) bool {
+		return existing.Options[docker.OptionID] == string(n.ID)
 	}); err != nil {
 		return nil, err
 	}
@@ -92,13 +92,12 @@ func (c *Client) CreateSwarmNetwork(ctx context.Context, n overlay.Network) ([]s
 	return []string{config.Name, name}, c.createOnce(ctx, name, map[string]any{
 		"Name": name, "Driver": swarmDriver, "Scope": "swarm", "Attachable": true,
 		"Internal": n.Internal, "ConfigFrom": map[string]string{"Network": config.Name},
-	}, func(is Network) bool { return is.Driver == swarmDriver })
+	}, func(existing Network) bool { return existing.Driver == swarmDriver })
 }
 
-// createOnce creates a network unless one with that name exists. An existing one must satisfy
-// right.
+// createOnce creates a network unless one with that name exists. An existing one must satisfy matches.
 func (c *Client) createOnce(
-	ctx context.Context, name string, request any, right func(Network) bool,
+	ctx context.Context, name string, request any, matches func(Network) bool,
 ) error {
 	all, err := c.Networks(ctx)
 	switch i := slices.IndexFunc(all, func(n Network) bool { return n.Name == name }); {
@@ -106,7 +105,7 @@ func (c *Client) createOnce(
 		return err
 	case i < 0:
 		return c.call(ctx, http.MethodPost, "/networks/create", request, nil)
-	case !right(all[i]):
+	case !matches(all[i]):
 		return overlay.Errorf(overlay.Exists, "Docker network %s already exists and maps to a different network; remove it with `docker network rm %s`", name, name)
 	}
 	return nil

@@ -30,10 +30,10 @@ type circuitBreaker struct {
 }
 
 // check returns an error if the plugin timed out within the last backoffTime.
-func (h *circuitBreaker) check(name string) error {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	left := backoffTime - time.Since(h.since[name])
+func (b *circuitBreaker) check(name string) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	left := backoffTime - time.Since(b.since[name])
 	if left <= 0 {
 		return nil
 	}
@@ -42,11 +42,11 @@ func (h *circuitBreaker) check(name string) error {
 }
 
 // record records whether the latest call to a plugin timed out.
-func (h *circuitBreaker) record(name string, timedOut bool) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if delete(h.since, name); timedOut {
-		h.since[name] = time.Now()
+func (b *circuitBreaker) record(name string, timedOut bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if delete(b.since, name); timedOut {
+		b.since[name] = time.Now()
 	}
 }
 
@@ -61,25 +61,25 @@ func (p *Plugin) call(ctx context.Context, method string, request, response any)
 // stopped waiting, create passes the result to undo.
 func create[A any](
 	ctx context.Context, p *Plugin, method string, request any, undo func(A),
-) (made A, err error) {
+) (result A, err error) {
 	type outcome struct {
 		made A
 		err  error
 	}
-	answered, gone := make(chan outcome), make(chan struct{})
-	defer close(gone)
+	done, abandoned := make(chan outcome), make(chan struct{})
+	defer close(abandoned)
 	go func() {
-		late, cancel := context.WithTimeout(context.WithoutCancel(ctx), p.timeout+backoffTime)
+		lateCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), p.timeout+backoffTime)
 		defer cancel()
 		var o outcome
 		var response any = &o.made
-		if _, nothing := response.(*struct{}); nothing {
+		if _, empty := response.(*struct{}); empty {
 			response = nil
 		}
-		o.err = p.exchange(late, method, request, response)
+		o.err = p.exchange(lateCtx, method, request, response)
 		select {
-		case answered <- o:
-		case <-gone:
+		case done <- o:
+		case <-abandoned:
 			if o.err == nil {
 				undo(o.made)
 			}
@@ -88,13 +88,13 @@ func create[A any](
 	timer := time.NewTimer(p.timeout)
 	defer timer.Stop()
 	select {
-	case o := <-answered:
+	case o := <-done:
 		return o.made, o.err
 	case <-ctx.Done():
-		return made, p.errNoResponse(method, ctx.Err())
+		return result, p.errNoResponse(method, ctx.Err())
 	case <-timer.C:
 		p.breaker.record(p.Name, true)
-		return made, p.errNoResponse(method, context.DeadlineExceeded)
+		return result, p.errNoResponse(method, context.DeadlineExceeded)
 	}
 }
 
@@ -148,23 +148,23 @@ func (p *Plugin) exchange(ctx context.Context, method string, request, response 
 // decodeResponse decodes a plugin's response. Network drivers report errors in Err, and IPAM
 // drivers in Error.
 func (p *Plugin) decodeResponse(method string, resp *http.Response, b []byte, response any) error {
-	var refused struct{ Err, Error string }
-	malformed := json.Unmarshal(b, &refused)
-	why := cmp.Or(refused.Err, refused.Error)
+	var failure struct{ Err, Error string }
+	decodeErr := json.Unmarshal(b, &failure)
+	reason := cmp.Or(failure.Err, failure.Error)
 	switch {
-	case why != "":
+	case reason != "":
 	case resp.StatusCode != http.StatusOK:
-		why = resp.Status + " " + string(b)
-	case malformed == nil && response != nil:
-		malformed = json.Unmarshal(b, response)
+		reason = resp.Status + " " + string(b)
+	case decodeErr == nil && response != nil:
+		decodeErr = json.Unmarshal(b, response)
 	}
-	if why != "" {
+	if reason != "" {
 		return overlay.Errorf(overlay.Unsupported, "plugin %s rejected %s: %.300s", p.Name,
-			method, strings.Join(strings.Fields(why), " "))
+			method, strings.Join(strings.Fields(reason), " "))
 	}
-	if malformed != nil && response != nil {
+	if decodeErr != nil && response != nil {
 		return overlay.Errorf(overlay.Internal,
-			"invalid response from plugin %s to %s: %w", p.Name, method, malformed)
+			"invalid response from plugin %s to %s: %w", p.Name, method, decodeErr)
 	}
 	return nil
 }

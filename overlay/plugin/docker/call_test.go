@@ -50,41 +50,41 @@ func TestLateResponsesAreUndone(t *testing.T) {
 			[]string{`IpamDriver.ReleaseAddress {"PoolID":"p1","Address":"10.1.0.7","Options":null}`},
 		},
 	} {
-		for _, leaves := range []bool{false, true} {
-			if leaves && strings.HasPrefix(tt.slow, "Ipam") {
+		for _, canceled := range []bool{false, true} {
+			if canceled && strings.HasPrefix(tt.slow, "Ipam") {
 				continue // IPAM calls cannot be canceled
 			}
-			t.Run(fmt.Sprintf("%s, canceled: %v", tt.slow, leaves), func(t *testing.T) {
+			t.Run(fmt.Sprintf("%s, canceled: %v", tt.slow, canceled), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					ctx, leave := context.WithCancel(t.Context())
-					defer leave()
-					goOn, after := make(chan struct{}), make(chan string, 10)
-					p := piped(t, func(w http.ResponseWriter, r *http.Request) {
+					ctx, cancel := context.WithCancel(t.Context())
+					defer cancel()
+					proceed, cleanupCalls := make(chan struct{}), make(chan string, 10)
+					p := newPipePlugin(t, func(w http.ResponseWriter, r *http.Request) {
 						method := strings.TrimPrefix(r.URL.Path, "/")
 						if method == tt.slow {
-							if leaves {
-								leave()
+							if canceled {
+								cancel()
 							}
-							<-goOn
+							<-proceed
 							fmt.Fprint(w, tt.answer)
 							return
 						}
 						body, _ := io.ReadAll(r.Body)
 						fmt.Fprint(w, "{}")
 						select {
-						case <-goOn:
-							after <- strings.TrimSpace(method + " " + string(body))
+						case <-proceed:
+							cleanupCalls <- strings.TrimSpace(method + " " + string(body))
 						default:
 						}
 					})
 					begin := time.Now()
 					err := tt.do(ctx, p)
-					if took := time.Since(begin); overlay.KindOf(err) != overlay.Unavailable || !leaves && took != callTimeout || leaves && took > 0 {
+					if took := time.Since(begin); overlay.KindOf(err) != overlay.Unavailable || !canceled && took != callTimeout || canceled && took > 0 {
 						t.Errorf("after %s: %v", took, err)
 					}
-					close(goOn)
+					close(proceed)
 					for _, want := range tt.undone {
-						if got := <-after; !strings.HasPrefix(got, want) {
+						if got := <-cleanupCalls; !strings.HasPrefix(got, want) {
 							t.Errorf("got cleanup call %s, want %s", got, want)
 						}
 					}
@@ -94,19 +94,19 @@ func TestLateResponsesAreUndone(t *testing.T) {
 	}
 }
 
-// piped returns a plugin served over in-memory pipes, for use in a synctest bubble.
-func piped(t *testing.T, answer http.HandlerFunc) *Plugin {
+// newPipePlugin returns a plugin served over in-memory pipes, for use in a synctest bubble.
+func newPipePlugin(t *testing.T, answer http.HandlerFunc) *Plugin {
 	t.Helper()
 	p, err := newPlugin("slow", "http://slow", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	p.breaker = &circuitBreaker{since: map[string]time.Time{}}
-	l := pipes{make(chan net.Conn), make(chan struct{})}
+	l := pipeListener{make(chan net.Conn), make(chan struct{})}
 	p.http.Transport = &http.Transport{DisableKeepAlives: true, DialContext: func(context.Context, string, string) (net.Conn, error) {
-		near, far := net.Pipe()
-		l.conns <- far
-		return near, nil
+		client, server := net.Pipe()
+		l.conns <- server
+		return client, nil
 	}}
 	s := &http.Server{Handler: answer}
 	go func() { _ = s.Serve(l) }()
@@ -114,13 +114,13 @@ func piped(t *testing.T, answer http.HandlerFunc) *Plugin {
 	return p
 }
 
-// pipes is a listener that accepts the connections sent on conns.
-type pipes struct {
+// pipeListener is a listener that accepts the connections sent on conns.
+type pipeListener struct {
 	conns  chan net.Conn
 	closed chan struct{}
 }
 
-func (l pipes) Accept() (net.Conn, error) {
+func (l pipeListener) Accept() (net.Conn, error) {
 	select {
 	case c := <-l.conns:
 		return c, nil
@@ -129,5 +129,5 @@ func (l pipes) Accept() (net.Conn, error) {
 	}
 }
 
-func (l pipes) Close() error   { close(l.closed); return nil }
-func (l pipes) Addr() net.Addr { return &net.UnixAddr{Name: "slow.sock", Net: "unix"} }
+func (l pipeListener) Close() error   { close(l.closed); return nil }
+func (l pipeListener) Addr() net.Addr { return &net.UnixAddr{Name: "slow.sock", Net: "unix"} }

@@ -53,8 +53,8 @@ const (
 type Node interface {
 	// Network returns a network from the node's local state.
 	Network(overlay.NetworkID) (overlay.Network, bool)
-	// AskNetworks fetches all networks from the managers. Only their names and labels are set.
-	AskNetworks(context.Context) (map[overlay.NetworkID]overlay.Network, error)
+	// FetchNetworks fetches all networks from the managers. Only their names and labels are set.
+	FetchNetworks(context.Context) (map[overlay.NetworkID]overlay.Network, error)
 	// CreateNetwork and RemoveNetwork need a manager.
 	CreateNetwork(context.Context, overlay.NetworkSpec) (overlay.NetworkID, error)
 	RemoveNetwork(context.Context, overlay.NetworkID) error
@@ -65,12 +65,12 @@ type Node interface {
 	// Removed reports whether a node has been removed from the cluster.
 	Removed(overlay.NodeID) bool
 	// Subnet returns a free subnet of the given prefix length, or of the default one if bits is 0.
-	Subnet(v4 bool, bits int, beside []netip.Prefix) (netip.Prefix, error)
+	Subnet(v4 bool, bits int, avoid []netip.Prefix) (netip.Prefix, error)
 
-	// Reserve reserves the requested address, or any if asked is zero, until it is returned or a
-	// container is attached with it.
-	Reserve(ctx context.Context, n overlay.NetworkID, v4 bool, asked netip.Addr) (netip.Addr, error)
-	Return(ctx context.Context, n overlay.NetworkID, a netip.Addr) error
+	// Reserve reserves the requested address, or any if requested is zero, until Unreserve is called
+	// or a container is attached with it.
+	Reserve(ctx context.Context, n overlay.NetworkID, v4 bool, requested netip.Addr) (netip.Addr, error)
+	Unreserve(ctx context.Context, n overlay.NetworkID, a netip.Addr) error
 	Attach(context.Context, overlay.AttachRequest) (overlay.AttachReply, error)
 	Detach(context.Context, overlay.DetachRequest) (overlay.DetachReply, error)
 	// Publish replaces the host ports that forward to an endpoint.
@@ -85,14 +85,14 @@ type State struct {
 	V        int                          `json:"v"`
 	Networks map[string]overlay.NetworkID `json:"networks"` // by Docker network ID
 	// Pools is keyed by the first part of the engine's pool ID.
-	Pools  map[string]overlay.NetworkID `json:"pools"`
-	Making map[string]PendingNetwork    `json:"making,omitempty"`
-	// Named lists the static addresses that containers have requested, oldest first. The engine
+	Pools   map[string]overlay.NetworkID `json:"pools"`
+	Pending map[string]PendingNetwork    `json:"making,omitempty"`
+	// Static lists the static addresses that containers have requested, oldest first. The engine
 	// requests them again each time a container starts.
-	Named map[overlay.NetworkID][]netip.Addr `json:"named,omitempty"`
-	// Returned lists the addresses that were released shortly before the daemon stopped, oldest
+	Static map[overlay.NetworkID][]netip.Addr `json:"named,omitempty"`
+	// Released lists the addresses that were released shortly before the daemon stopped, oldest
 	// first.
-	Returned []ReleasedAddress `json:"returned,omitempty"`
+	Released []ReleasedAddress `json:"returned,omitempty"`
 }
 
 // Store persists the state on the node's disk.
@@ -107,7 +107,7 @@ type Driver struct {
 	store Store
 	log   *slog.Logger
 
-	holding sync.Mutex // serializes holdPorts
+	holdMu sync.Mutex // serializes holdPorts
 
 	mu        sync.Mutex // guards the fields below; not held during calls to node
 	state     State
@@ -122,12 +122,12 @@ func New(n Node, s Store, log *slog.Logger) (*Driver, error) {
 	if err != nil {
 		return nil, err
 	}
-	for i := range state.Returned {
-		state.Returned[i].At = time.Now() // the host's downtime does not count
+	for i := range state.Released {
+		state.Released[i].At = time.Now() // the host's downtime does not count
 	}
 	return &Driver{
 		node: n, store: s, log: log, state: state, pools: map[string]pool{},
-		endpoints: map[string]endpoint{}, released: state.Returned,
+		endpoints: map[string]endpoint{}, released: state.Released,
 	}, nil
 }
 
@@ -136,12 +136,12 @@ func New(n Node, s Store, log *slog.Logger) (*Driver, error) {
 func (d *Driver) Close() {
 	d.mu.Lock()
 	d.expireReleased()
-	idle := len(d.released)+len(d.state.Returned) == 0
+	idle := len(d.released)+len(d.state.Released) == 0
 	d.mu.Unlock()
 	if idle {
 		return
 	}
-	err := d.change(func(s *State) { s.Returned = slices.Clone(d.released) })
+	err := d.change(func(s *State) { s.Released = slices.Clone(d.released) })
 	if err != nil {
 		d.log.Warn("failed to save released addresses; restarted containers may swap addresses", "err", err)
 	}
@@ -246,12 +246,12 @@ func (d *Driver) change(f func(*State)) error {
 	defer d.mu.Unlock()
 	next := State{
 		V: 1, Networks: map[string]overlay.NetworkID{}, Pools: map[string]overlay.NetworkID{},
-		Making: map[string]PendingNetwork{}, Named: map[overlay.NetworkID][]netip.Addr{},
+		Pending: map[string]PendingNetwork{}, Static: map[overlay.NetworkID][]netip.Addr{},
 	}
 	maps.Copy(next.Networks, d.state.Networks)
 	maps.Copy(next.Pools, d.state.Pools)
-	maps.Copy(next.Making, d.state.Making)
-	maps.Copy(next.Named, d.state.Named)
+	maps.Copy(next.Pending, d.state.Pending)
+	maps.Copy(next.Static, d.state.Static)
 	f(&next)
 	if err := d.store.SaveDocker(next); err != nil {
 		return fmt.Errorf("failed to save Docker network state: %w", err)

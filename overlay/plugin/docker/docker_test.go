@@ -22,8 +22,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/ipam"
 )
 
-// node is an in-memory Node and Store.
-type node struct {
+// fakeNode is an in-memory Node and Store.
+type fakeNode struct {
 	networks  map[overlay.NetworkID]overlay.Network
 	used      map[netip.Addr]bool
 	attached  map[overlay.EndpointID]overlay.Endpoint
@@ -35,20 +35,20 @@ type node struct {
 	calls     []string
 }
 
-func newNode() *node {
-	return &node{networks: map[overlay.NetworkID]overlay.Network{}, used: map[netip.Addr]bool{}, attached: map[overlay.EndpointID]overlay.Endpoint{}}
+func newNode() *fakeNode {
+	return &fakeNode{networks: map[overlay.NetworkID]overlay.Network{}, used: map[netip.Addr]bool{}, attached: map[overlay.EndpointID]overlay.Endpoint{}}
 }
 
-func (n *node) Network(id overlay.NetworkID) (overlay.Network, bool) {
+func (n *fakeNode) Network(id overlay.NetworkID) (overlay.Network, bool) {
 	def, known := n.networks[id]
 	return def, known
 }
 
-func (n *node) AskNetworks(context.Context) (map[overlay.NetworkID]overlay.Network, error) {
+func (n *fakeNode) FetchNetworks(context.Context) (map[overlay.NetworkID]overlay.Network, error) {
 	return n.networks, n.down
 }
 
-func (n *node) CreateNetwork(_ context.Context, s overlay.NetworkSpec) (overlay.NetworkID, error) {
+func (n *fakeNode) CreateNetwork(_ context.Context, s overlay.NetworkSpec) (overlay.NetworkID, error) {
 	if n.down != nil {
 		return "", n.down
 	}
@@ -59,7 +59,7 @@ func (n *node) CreateNetwork(_ context.Context, s overlay.NetworkSpec) (overlay.
 	return id, n.createErr
 }
 
-func (n *node) RemoveNetwork(_ context.Context, id overlay.NetworkID) error {
+func (n *fakeNode) RemoveNetwork(_ context.Context, id overlay.NetworkID) error {
 	if n.down != nil {
 		return n.down
 	}
@@ -68,7 +68,7 @@ func (n *node) RemoveNetwork(_ context.Context, id overlay.NetworkID) error {
 	return nil
 }
 
-func (n *node) UpdateNetwork(_ context.Context, id overlay.NetworkID, u overlay.NetworkUpdate) (_ map[string]string, err error) {
+func (n *fakeNode) UpdateNetwork(_ context.Context, id overlay.NetworkID, u overlay.NetworkUpdate) (_ map[string]string, err error) {
 	if n.down != nil {
 		return nil, n.down
 	}
@@ -78,31 +78,31 @@ func (n *node) UpdateNetwork(_ context.Context, id overlay.NetworkID, u overlay.
 	return def.Labels, err
 }
 
-func (n *node) HoldPorts(ports map[netip.AddrPort]bool) { n.held = ports }
+func (n *fakeNode) HoldPorts(ports map[netip.AddrPort]bool) { n.held = ports }
 
-func (n *node) Self() (overlay.NodeID, string) { return "self", "n1" }
-func (n *node) Removed(id overlay.NodeID) bool { return id == "removed" }
+func (n *fakeNode) Self() (overlay.NodeID, string) { return "self", "n1" }
+func (n *fakeNode) Removed(id overlay.NodeID) bool { return id == "removed" }
 
-func (n *node) Subnet(v4 bool, bits int, beside []netip.Prefix) (netip.Prefix, error) {
+func (n *fakeNode) Subnet(v4 bool, bits int, avoid []netip.Prefix) (netip.Prefix, error) {
 	pool := []netip.Prefix{netip.MustParsePrefix("10.64.0.0/11"), netip.MustParsePrefix("fd00:64::/48")}
 	if bits == 0 {
 		bits = map[bool]int{true: 24, false: 64}[v4]
 	}
-	p, _ := ipam.NextSubnet(pool, v4, bits, &ipam.Set{}, beside)
+	p, _ := ipam.NextSubnet(pool, v4, bits, &ipam.Set{}, avoid)
 	return p, nil
 }
 
-func (n *node) Reserve(_ context.Context, id overlay.NetworkID, v4 bool, asked netip.Addr) (netip.Addr, error) {
+func (n *fakeNode) Reserve(_ context.Context, id overlay.NetworkID, v4 bool, requested netip.Addr) (netip.Addr, error) {
 	for _, s := range n.networks[id].Subnets {
 		if s.Prefix.Addr().Is4() != v4 {
 			continue
 		}
-		if asked.IsValid() {
-			if n.used[asked] {
-				return asked, overlay.Errorf(overlay.Exists, "%s is in use", asked)
+		if requested.IsValid() {
+			if n.used[requested] {
+				return requested, overlay.Errorf(overlay.Exists, "%s is in use", requested)
 			}
-			n.used[asked] = true
-			return asked, nil
+			n.used[requested] = true
+			return requested, nil
 		}
 		for a := s.Prefix.Addr().Next(); ; a = a.Next() {
 			if !n.used[a] && a != s.Gateway {
@@ -111,15 +111,15 @@ func (n *node) Reserve(_ context.Context, id overlay.NetworkID, v4 bool, asked n
 			}
 		}
 	}
-	return asked, overlay.Errorf(overlay.NotFound, "no such subnet")
+	return requested, overlay.Errorf(overlay.NotFound, "no such subnet")
 }
 
-func (n *node) Return(_ context.Context, _ overlay.NetworkID, a netip.Addr) error {
+func (n *fakeNode) Unreserve(_ context.Context, _ overlay.NetworkID, a netip.Addr) error {
 	delete(n.used, a)
 	return nil
 }
 
-func (n *node) Attach(_ context.Context, r overlay.AttachRequest) (overlay.AttachReply, error) {
+func (n *fakeNode) Attach(_ context.Context, r overlay.AttachRequest) (overlay.AttachReply, error) {
 	n.last++
 	id := overlay.EndpointID(fmt.Sprintf("%032x", n.last))
 	n.calls = append(n.calls, fmt.Sprintf("attach %s to %s at %s %s, %s in %s", r.Name, r.Network, r.IP, r.IP6, r.Labels, r.Sandbox))
@@ -133,13 +133,13 @@ func (n *node) Attach(_ context.Context, r overlay.AttachRequest) (overlay.Attac
 	return overlay.AttachReply{Endpoint: e}, nil
 }
 
-func (n *node) Detach(_ context.Context, r overlay.DetachRequest) (overlay.DetachReply, error) {
+func (n *fakeNode) Detach(_ context.Context, r overlay.DetachRequest) (overlay.DetachReply, error) {
 	n.calls = append(n.calls, "detach "+r.Name)
 	maps.DeleteFunc(n.attached, func(_ overlay.EndpointID, e overlay.Endpoint) bool { return e.Name == r.Name })
 	return overlay.DetachReply{}, nil
 }
 
-func (n *node) Publish(_ context.Context, id overlay.EndpointID, ports []overlay.Publish) error {
+func (n *fakeNode) Publish(_ context.Context, id overlay.EndpointID, ports []overlay.Publish) error {
 	e := n.attached[id]
 	e.Publish = ports
 	n.attached[id] = e
@@ -147,22 +147,22 @@ func (n *node) Publish(_ context.Context, id overlay.EndpointID, ports []overlay
 	return nil
 }
 
-func (n *node) Endpoints(context.Context) ([]overlay.Endpoint, error) {
+func (n *fakeNode) Endpoints(context.Context) ([]overlay.Endpoint, error) {
 	return slices.Collect(maps.Values(n.attached)), nil
 }
 
-func (n *node) SaveDocker(s State) error   { n.state = s; return nil }
-func (n *node) LoadDocker() (State, error) { return n.state, nil }
+func (n *fakeNode) SaveDocker(s State) error   { n.state = s; return nil }
+func (n *fakeNode) LoadDocker() (State, error) { return n.state, nil }
 
-// ask sends a request as the engine does, and returns the response's status and body.
-func ask(t testing.TB, d *Driver, method, body string) (int, string) {
+// post sends a request as the engine does, and returns the response's status and body.
+func post(t testing.TB, d *Driver, method, body string) (int, string) {
 	t.Helper()
 	w := httptest.NewRecorder()
 	d.Handler().ServeHTTP(w, httptest.NewRequest("POST", "/"+method, strings.NewReader(body)))
 	return w.Code, strings.TrimSpace(w.Body.String())
 }
 
-func driver(t testing.TB, n *node) *Driver {
+func newDriver(t testing.TB, n *fakeNode) *Driver {
 	t.Helper()
 	d, err := New(n, n, slog.New(slog.DiscardHandler))
 	if err != nil {
@@ -171,7 +171,7 @@ func driver(t testing.TB, n *node) *Driver {
 	return d
 }
 
-var random = regexp.MustCompile(`[0-9a-f]{16}/|[0-9a-f:]{17}"`) // pools and MACs
+var randomValues = regexp.MustCompile(`[0-9a-f]{16}/|[0-9a-f:]{17}"`) // pools and MACs
 
 // The requests were recorded from Docker 20.10.24 while it created and removed networks and
 // containers. Pool IDs appear as "p/SUBNET" in the recording.
@@ -181,7 +181,7 @@ func TestRecordedRequests(t *testing.T) {
 		t.Fatal(err)
 	}
 	n := newNode()
-	d := driver(t, n)
+	d := newDriver(t, n)
 	pools := map[string]string{}
 	var out bytes.Buffer
 	for line := range strings.Lines(string(requests)) {
@@ -189,7 +189,7 @@ func TestRecordedRequests(t *testing.T) {
 		for recorded, pool := range pools {
 			body = strings.ReplaceAll(body, recorded, pool)
 		}
-		code, answer := ask(t, d, method, body)
+		code, answer := post(t, d, method, body)
 		if method == "IpamDriver.RequestPool" {
 			var p poolReply
 			if err := json.Unmarshal([]byte(answer), &p); err != nil {
@@ -201,7 +201,7 @@ func TestRecordedRequests(t *testing.T) {
 			fmt.Fprintf(&out, "\t%s\n", s)
 		}
 		n.calls = n.calls[:0]
-		fmt.Fprintf(&out, "%s: %d %s\n", method, code, random.ReplaceAllString(answer, "RANDOM"))
+		fmt.Fprintf(&out, "%s: %d %s\n", method, code, randomValues.ReplaceAllString(answer, "RANDOM"))
 	}
 	const file = "testdata/answers.txt"
 	if os.Getenv("UPDATE") != "" {
@@ -224,12 +224,12 @@ const (
 )
 
 // driverWithNetwork returns a driver with one network, whose Docker ID is net1.
-func driverWithNetwork(t testing.TB) (*node, *Driver) {
+func driverWithNetwork(t testing.TB) (*fakeNode, *Driver) {
 	n := newNode()
 	s := overlay.Subnet{Prefix: netip.MustParsePrefix("10.9.0.0/24"), Gateway: netip.MustParseAddr("10.9.0.1"), Aux: map[string]netip.Addr{"x": netip.MustParseAddr("10.9.0.5")}}
 	n.networks["a1"] = overlay.Network{ID: "a1", NetworkSpec: overlay.NetworkSpec{Name: "app", Driver: overlay.DriverOverlay, Labels: map[string]string{LabelNetwork: net1}, Subnets: []overlay.Subnet{s}}}
-	d := driver(t, n)
-	if code, reply := ask(t, d, "NetworkDriver.CreateNetwork", `{"NetworkID":"`+net1+`","Options":{"com.docker.network.generic":{"heddle.id":"a1"}},"IPv4Data":[{"AddressSpace":"heddle","Pool":"10.9.0.0/24"}]}`); code != 200 {
+	d := newDriver(t, n)
+	if code, reply := post(t, d, "NetworkDriver.CreateNetwork", `{"NetworkID":"`+net1+`","Options":{"com.docker.network.generic":{"heddle.id":"a1"}},"IPv4Data":[{"AddressSpace":"heddle","Pool":"10.9.0.0/24"}]}`); code != 200 {
 		t.Fatal(reply)
 	}
 	return n, d
@@ -265,7 +265,7 @@ func TestInvalidRequests(t *testing.T) {
 		{"IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"10.9.0.9","Options":{"RequestAddressType":"com.docker.network.gateway"}}`, "is 10.9.0.1, not"},
 	} {
 		n, d := driverWithNetwork(t)
-		code, reply := ask(t, d, tc.method, tc.body)
+		code, reply := post(t, d, tc.method, tc.body)
 		var e struct{ Err string }
 		if err := json.Unmarshal([]byte(reply), &e); code == 200 || err != nil || !strings.Contains(e.Err, tc.want) || strings.Contains(e.Err, "\n") {
 			t.Errorf("%s %s: got %d %s, want an error containing %q", tc.method, tc.body, code, reply, tc.want)
@@ -286,10 +286,10 @@ func TestRequestsAreIdempotent(t *testing.T) {
 		{"NetworkDriver.RevokeExternalConnectivity", `{"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `"}`},
 		{"NetworkDriver.DeleteNetwork", `{"NetworkID":"3897befe2464"}`},
 		{"IpamDriver.ReleaseAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"10.9.0.8"}`},
-		{"IpamDriver.ReleasePool", `{"PoolID":"nobody's"}`},
+		{"IpamDriver.ReleasePool", `{"PoolID":"unknown"}`},
 	} {
 		for range 2 {
-			if code, reply := ask(t, d, r.method, r.body); code != 200 {
+			if code, reply := post(t, d, r.method, r.body); code != 200 {
 				t.Errorf("%s %s: %s", r.method, r.body, reply)
 			}
 		}
@@ -309,7 +309,7 @@ func TestEmptyRetryIsRejected(t *testing.T) {
 	} {
 		_, d := driverWithNetwork(t)
 		for _, body := range []string{"", "\n"} {
-			if code, reply := ask(t, d, method, body); code == 200 || !strings.Contains(reply, "run the command again") {
+			if code, reply := post(t, d, method, body); code == 200 || !strings.Contains(reply, "run the command again") {
 				t.Errorf("%s %q: %d %s", method, body, code, reply)
 			}
 		}
@@ -323,8 +323,8 @@ func TestEmptyRetryIsRejected(t *testing.T) {
 // can be started and removed.
 func TestWithoutManagers(t *testing.T) {
 	n, _ := driverWithNetwork(t)
-	n.down = overlay.Errorf(overlay.Unavailable, "no manager answers")
-	d := driver(t, n)
+	n.down = overlay.Errorf(overlay.Unavailable, "no manager is reachable")
+	d := newDriver(t, n)
 	for _, r := range []struct{ method, body string }{
 		{"Plugin.Activate", ""},
 		{"NetworkDriver.CreateNetwork", `{"NetworkID":"` + net1 + `"}`},
@@ -336,14 +336,14 @@ func TestWithoutManagers(t *testing.T) {
 		{"NetworkDriver.Join", `{"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `","SandboxKey":"/run/docker/netns/x"}`},
 		{"NetworkDriver.DeleteEndpoint", `{"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `"}`},
 	} {
-		if code, reply := ask(t, d, r.method, r.body); code != 200 {
+		if code, reply := post(t, d, r.method, r.body); code != 200 {
 			t.Errorf("%s %s: %s", r.method, r.body, reply)
 		}
 	}
 	if len(n.attached) > 0 {
 		t.Error("the endpoint was not detached")
 	}
-	if code, reply := ask(t, d, "NetworkDriver.DeleteNetwork", `{"NetworkID":"`+net1+`"}`); code == 200 || !strings.Contains(reply, "no manager") {
+	if code, reply := post(t, d, "NetworkDriver.DeleteNetwork", `{"NetworkID":"`+net1+`"}`); code == 200 || !strings.Contains(reply, "no manager") {
 		t.Errorf("the network was removed without a manager: %s", reply)
 	}
 }
@@ -352,25 +352,25 @@ func TestWithoutManagers(t *testing.T) {
 // Without a retry, the network is removed.
 func TestCrashDuringCreateNetwork(t *testing.T) {
 	const request = `{"NetworkID":"` + net1 + `","IPv4Data":[{"AddressSpace":"heddle","Pool":"10.9.0.0/24"}]}`
-	for _, again := range []bool{true, false} {
+	for _, retried := range []bool{true, false} {
 		n := newNode()
-		d := driver(t, n)
+		d := newDriver(t, n)
 		var p poolReply
-		_, reply := ask(t, d, "IpamDriver.RequestPool", `{"Pool":"10.9.0.0/24"}`)
+		_, reply := post(t, d, "IpamDriver.RequestPool", `{"Pool":"10.9.0.0/24"}`)
 		if err := json.Unmarshal([]byte(reply), &p); err != nil {
 			t.Fatal(err)
 		}
-		_, _ = ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"`+p.PoolID+`","Options":{"RequestAddressType":"com.docker.network.gateway"}}`)
+		_, _ = post(t, d, "IpamDriver.RequestAddress", `{"PoolID":"`+p.PoolID+`","Options":{"RequestAddressType":"com.docker.network.gateway"}}`)
 		n.createErr = overlay.Errorf(overlay.Unavailable, "killed")
-		if code, reply := ask(t, d, "NetworkDriver.CreateNetwork", request); code == 200 || len(n.networks) != 1 {
+		if code, reply := post(t, d, "NetworkDriver.CreateNetwork", request); code == 200 || len(n.networks) != 1 {
 			t.Fatal(reply, n.networks)
 		}
-		d = driver(t, n)
-		if again {
-			if code, reply := ask(t, d, "NetworkDriver.CreateNetwork", request); code != 200 {
+		d = newDriver(t, n)
+		if retried {
+			if code, reply := post(t, d, "NetworkDriver.CreateNetwork", request); code != 200 {
 				t.Error(reply)
 			}
-			if code, reply := ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"`+p.PoolID+`"}`); code != 200 {
+			if code, reply := post(t, d, "IpamDriver.RequestAddress", `{"PoolID":"`+p.PoolID+`"}`); code != 200 {
 				t.Error(reply)
 			}
 		}
@@ -378,12 +378,12 @@ func TestCrashDuringCreateNetwork(t *testing.T) {
 		if len(n.networks) != 1 {
 			t.Error("the network was removed before pendingTimeout")
 		}
-		for docker, m := range d.state.Making {
-			d.state.Making[docker] = PendingNetwork{m.Since.Add(-pendingTimeout), m.Pools}
+		for dockerID, m := range d.state.Pending {
+			d.state.Pending[dockerID] = PendingNetwork{m.Since.Add(-pendingTimeout), m.Pools}
 		}
 		d.removeAbandoned(t.Context())
-		if want := map[bool]int{true: 1}[again]; len(n.networks) != want || len(d.state.Making) > 0 {
-			t.Errorf("retried=%t: got networks %v, pending %v", again, n.networks, d.state.Making)
+		if want := map[bool]int{true: 1}[retried]; len(n.networks) != want || len(d.state.Pending) > 0 {
+			t.Errorf("retried=%t: got networks %v, pending %v", retried, n.networks, d.state.Pending)
 		}
 	}
 }
@@ -397,10 +397,10 @@ func TestMacvlanAndIPvlan(t *testing.T) {
 		{"ipvlan", "", "10.9.0.0/24", "", `{}`, `"Gateway":"10.9.0.1"`},
 		{"ipvlan", "l3", "", "", `{}`, `"StaticRoutes":[{"Destination":"0.0.0.0/0","RouteType":1,`},
 	} {
-		d := driver(t, newNode())
+		d := newDriver(t, newNode())
 		must := func(method, body, want string) (answer string) {
 			t.Helper()
-			if _, answer = ask(t, d, method, body); !strings.Contains(answer, want) {
+			if _, answer = post(t, d, method, body); !strings.Contains(answer, want) {
 				t.Errorf("%+v: %s: %s; want %s", tc, method, answer, want)
 			}
 			return answer
@@ -427,22 +427,22 @@ func TestMacvlanAndIPvlan(t *testing.T) {
 // The allow-address and allow-source driver options are passed on in the attach request.
 func TestAllowAddressOptions(t *testing.T) {
 	n := newNode()
-	d := driver(t, n)
+	d := newDriver(t, n)
 	var p poolReply
-	_, answer := ask(t, d, "IpamDriver.RequestPool", `{"Pool":"10.9.0.0/24"}`)
+	_, answer := post(t, d, "IpamDriver.RequestPool", `{"Pool":"10.9.0.0/24"}`)
 	if err := json.Unmarshal([]byte(answer), &p); err != nil {
 		t.Fatal(err)
 	}
-	ask(t, d, "NetworkDriver.CreateNetwork", `{"NetworkID":"`+net1+`","IPv4Data":[{"AddressSpace":"heddle","Pool":"`+p.Pool+`"}]}`)
+	post(t, d, "NetworkDriver.CreateNetwork", `{"NetworkID":"`+net1+`","IPv4Data":[{"AddressSpace":"heddle","Pool":"`+p.Pool+`"}]}`)
 	create := func(options string) string {
-		_, answer := ask(t, d, "NetworkDriver.CreateEndpoint", `{"NetworkID":"`+net1+`","EndpointID":"`+ep1+`","Interface":{"Address":"10.9.0.2/24"},"Options":`+options+`}`)
+		_, answer := post(t, d, "NetworkDriver.CreateEndpoint", `{"NetworkID":"`+net1+`","EndpointID":"`+ep1+`","Interface":{"Address":"10.9.0.2/24"},"Options":`+options+`}`)
 		return answer
 	}
 	if got := create(`{"allow-source":"192.168.50"}`); !strings.Contains(got, `invalid allow-source \"192.168.50\"`) {
 		t.Errorf("invalid subnet: got %s, want an error", got)
 	}
 	create(`{"allow-address":"10.9.0.50 10.9.0.51","allow-source":"192.168.50.0/24"}`)
-	ask(t, d, "NetworkDriver.Join", `{"NetworkID":"`+net1+`","EndpointID":"`+ep1+`","SandboxKey":"/x"}`)
+	post(t, d, "NetworkDriver.Join", `{"NetworkID":"`+net1+`","EndpointID":"`+ep1+`","SandboxKey":"/x"}`)
 	for _, e := range n.attached {
 		if fmt.Sprint(e.Allow) == "{[10.9.0.50 10.9.0.51] [192.168.50.0/24]}" {
 			return
@@ -456,14 +456,14 @@ func TestAllowAddressOptions(t *testing.T) {
 func TestReleasedAddressIsReused(t *testing.T) {
 	after := func(pause time.Duration) string {
 		_, d := driverWithNetwork(t)
-		_, _ = ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`)
-		_, _ = ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`)
-		_, _ = ask(t, d, "IpamDriver.ReleaseAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"10.9.0.2"}`)
-		_, _ = ask(t, d, "IpamDriver.ReleaseAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"10.9.0.3"}`)
+		_, _ = post(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`)
+		_, _ = post(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`)
+		_, _ = post(t, d, "IpamDriver.ReleaseAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"10.9.0.2"}`)
+		_, _ = post(t, d, "IpamDriver.ReleaseAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"10.9.0.3"}`)
 		for i := range d.released {
 			d.released[i].At = d.released[i].At.Add(-pause)
 		}
-		_, reply := ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`)
+		_, reply := post(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`)
 		return reply
 	}
 	for _, pause := range []time.Duration{0, 30 * time.Second} { // a container restart and a host reboot
@@ -486,7 +486,7 @@ func TestReleaseKeepsAddressForReuse(t *testing.T) {
 	if err := d.Release(t.Context(), e); err != nil || len(n.attached) > 0 {
 		t.Fatalf("Release returned %v and left %v attached", err, n.attached)
 	}
-	if _, reply := ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`); !strings.Contains(reply, at.String()) {
+	if _, reply := post(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`); !strings.Contains(reply, at.String()) {
 		t.Errorf("the next container got %s, want the released address", reply)
 	}
 }
@@ -495,7 +495,7 @@ func TestReleaseKeepsAddressForReuse(t *testing.T) {
 func TestReleasedAddressSurvivesRestart(t *testing.T) {
 	n, d := driverWithNetwork(t)
 	for _, step := range [][2]string{{"RequestAddress", ""}, {"RequestAddress", ""}, {"ReleaseAddress", "10.9.0.3"}} {
-		if code, reply := ask(t, d, "IpamDriver."+step[0], `{"PoolID":"a1/10.9.0.0/24","Address":"`+step[1]+`"}`); code != 200 {
+		if code, reply := post(t, d, "IpamDriver."+step[0], `{"PoolID":"a1/10.9.0.0/24","Address":"`+step[1]+`"}`); code != 200 {
 			t.Fatal(reply)
 		}
 	}
@@ -505,7 +505,7 @@ func TestReleasedAddressSurvivesRestart(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, reply := ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`); !strings.Contains(reply, "10.9.0.3/24") {
+	if _, reply := post(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`); !strings.Contains(reply, "10.9.0.3/24") {
 		t.Errorf("got %s, want the previous address 10.9.0.3", reply)
 	}
 }
@@ -514,9 +514,9 @@ func TestReleasedAddressSurvivesRestart(t *testing.T) {
 // reboot.
 func TestStaticAddressIsSetAside(t *testing.T) {
 	n, d := driverWithNetwork(t)
-	request := func(named string) string {
+	request := func(static string) string {
 		t.Helper()
-		code, reply := ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"`+named+`"}`)
+		code, reply := post(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"`+static+`"}`)
 		if code != 200 {
 			t.Fatal(reply)
 		}
@@ -526,19 +526,19 @@ func TestStaticAddressIsSetAside(t *testing.T) {
 		}
 		return parsed.Address.Addr().String()
 	}
-	any, named := request(""), request("10.9.0.3")
+	dynamic, static := request(""), request("10.9.0.3")
 	for range 2 { // first the engine restarts, then the daemon too
-		for _, a := range []string{any, named} {
-			if code, reply := ask(t, d, "IpamDriver.ReleaseAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"`+a+`"}`); code != 200 {
+		for _, a := range []string{dynamic, static} {
+			if code, reply := post(t, d, "IpamDriver.ReleaseAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"`+a+`"}`); code != 200 {
 				t.Fatal(reply)
 			}
 		}
 		first, second := request(""), request("")
-		if first != any || second == named {
-			t.Errorf("got %s and %s; want %s first, and never the static address %s", first, second, any, named)
+		if first != dynamic || second == static {
+			t.Errorf("got %s and %s; want %s first, and never the static address %s", first, second, dynamic, static)
 		}
-		request(named)
-		if code, reply := ask(t, d, "IpamDriver.ReleaseAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"`+second+`"}`); code != 200 {
+		request(static)
+		if code, reply := post(t, d, "IpamDriver.ReleaseAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"`+second+`"}`); code != 200 {
 			t.Fatal(reply)
 		}
 		d.released = nil
@@ -563,7 +563,7 @@ func FuzzRequests(f *testing.F) {
 			t.Skip()
 		}
 		_, d := driverWithNetwork(t)
-		code, reply := ask(t, d, method, body)
+		code, reply := post(t, d, method, body)
 		if code != 404 && !json.Valid([]byte(reply)) {
 			t.Errorf("%s %q: %s", method, body, reply)
 		}

@@ -102,7 +102,7 @@ func (d *Driver) createEndpoint(_ context.Context, r endpointRequest) (any, erro
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if _, there := d.endpoints[r.EndpointID]; there {
+	if _, exists := d.endpoints[r.EndpointID]; exists {
 		return nil, overlay.Errorf(overlay.Exists,
 			"endpoint %.12s already exists; start the container again", r.EndpointID)
 	}
@@ -128,10 +128,10 @@ func parseList[T any](
 // interface into it.
 func (d *Driver) join(ctx context.Context, r endpointRequest) (any, error) {
 	d.mu.Lock()
-	e, made := d.endpoints[r.EndpointID]
+	e, created := d.endpoints[r.EndpointID]
 	d.mu.Unlock()
 	switch {
-	case !made:
+	case !created:
 		return nil, overlay.Errorf(overlay.NotFound,
 			"endpoint %.12s is not known to heddle, which may have restarted; start the container again", r.EndpointID)
 	case !path.IsAbs(r.SandboxKey) || strings.ContainsRune(r.SandboxKey, 0):
@@ -148,36 +148,36 @@ func (d *Driver) join(ctx context.Context, r endpointRequest) (any, error) {
 		return nil, err
 	}
 	def, _ := d.node.Network(e.network)
-	answer := joinReply{DisableGatewayService: true}
-	answer.InterfaceName.SrcName = reply.Endpoint.Interface
-	answer.InterfaceName.DstPrefix = cmp.Or(e.prefix, def.Labels[LabelInterfacePrefix], "eth")
+	resp := joinReply{DisableGatewayService: true}
+	resp.InterfaceName.SrcName = reply.Endpoint.Interface
+	resp.InterfaceName.DstPrefix = cmp.Or(e.prefix, def.Labels[LabelInterfacePrefix], "eth")
 	if def.Internal {
-		return answer, nil
+		return resp, nil
 	}
 	for _, family := range []struct {
 		ip    netip.Addr
 		all   string
 		reply *string
-	}{{e.ip, "0.0.0.0/0", &answer.Gateway}, {e.ip6, "::/0", &answer.GatewayIPv6}} {
+	}{{e.ip, "0.0.0.0/0", &resp.Gateway}, {e.ip6, "::/0", &resp.GatewayIPv6}} {
 		s, ok := def.SubnetOf(family.ip)
 		switch {
 		case ok && def.IsReachedByRoutes():
-			answer.StaticRoutes = append(answer.StaticRoutes,
+			resp.StaticRoutes = append(resp.StaticRoutes,
 				staticRoute{Destination: family.all, RouteType: onLink})
 		case ok:
 			*family.reply = s.Gateway.String()
 		}
 	}
-	return answer, nil
+	return resp, nil
 }
 
 // findEndpoint looks up an endpoint by its Docker ID, since its name may have changed.
 func (d *Driver) findEndpoint(
-	ctx context.Context, docker string,
-) (e overlay.Endpoint, there bool, err error) {
+	ctx context.Context, dockerID string,
+) (e overlay.Endpoint, exists bool, err error) {
 	all, err := d.node.Endpoints(ctx)
 	for _, e := range all {
-		if e.Labels[LabelEndpoint] == docker {
+		if e.Labels[LabelEndpoint] == dockerID {
 			return e, true, nil
 		}
 	}
@@ -190,8 +190,8 @@ func (d *Driver) leave(ctx context.Context, r endpointRequest) (any, error) {
 			"invalid request from Docker: missing endpoint ID")
 	}
 	for {
-		e, there, err := d.findEndpoint(ctx, r.EndpointID)
-		if err != nil || !there {
+		e, exists, err := d.findEndpoint(ctx, r.EndpointID)
+		if err != nil || !exists {
 			return struct{}{}, err
 		}
 		var noGrace time.Duration // the container has exited or is being disconnected

@@ -31,8 +31,8 @@ func portsToHold(endpoints []overlay.Endpoint) map[netip.AddrPort]bool {
 // holdPorts makes the node hold the ports of the current endpoints, and no others. It reports
 // whether the endpoints could be listed.
 func (d *Driver) holdPorts(ctx context.Context) bool {
-	d.holding.Lock()
-	defer d.holding.Unlock()
+	d.holdMu.Lock()
+	defer d.holdMu.Unlock()
 	endpoints, err := d.node.Endpoints(ctx)
 	if ctx.Err() == nil { // any other error means that the node has no endpoints
 		d.node.HoldPorts(portsToHold(endpoints))

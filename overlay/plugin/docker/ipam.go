@@ -64,19 +64,19 @@ type poolReply struct {
 // requestPool returns a subnet of the network named in the options, or allocates one for a new
 // network.
 func (d *Driver) requestPool(_ context.Context, r poolRequest) (any, error) {
-	var asked overlay.Subnet
+	var requested overlay.Subnet
 	var err error
 	if r.Pool != "" {
-		if asked.Prefix, err = overlay.ParsePrefix("--subnet", r.Pool); err != nil {
+		if requested.Prefix, err = overlay.ParsePrefix("--subnet", r.Pool); err != nil {
 			return nil, err
 		}
-		if asked.Prefix.Addr().Is4() == r.V6 {
+		if requested.Prefix.Addr().Is4() == r.V6 {
 			return nil, overlay.Errorf(overlay.Invalid,
 				"subnet %s is not of the requested address family; omit --subnet, or try again", r.Pool)
 		}
 	}
 	if r.SubPool != "" {
-		if asked.Range, err = overlay.ParsePrefix("--ip-range", r.SubPool); err != nil {
+		if requested.Range, err = overlay.ParsePrefix("--ip-range", r.SubPool); err != nil {
 			return nil, err
 		}
 	}
@@ -86,7 +86,7 @@ func (d *Driver) requestPool(_ context.Context, r poolRequest) (any, error) {
 			return nil, errUnknownNetwork(ref)
 		}
 		for _, s := range n.Subnets {
-			if s.Prefix.Addr().Is4() != r.V6 && (r.Pool == "" || s.Prefix == asked.Prefix) {
+			if s.Prefix.Addr().Is4() != r.V6 && (r.Pool == "" || s.Prefix == requested.Prefix) {
 				return poolReply{PoolID: ref + "/" + s.Prefix.String(), Pool: s.Prefix.String()},
 					nil
 			}
@@ -94,18 +94,18 @@ func (d *Driver) requestPool(_ context.Context, r poolRequest) (any, error) {
 		return nil, overlay.Errorf(overlay.Invalid, "network %s has no subnet %s of the requested family; list its subnets with `heddle network inspect %s`", n.Name, r.Pool, n.Name)
 	}
 	bits := 0
-	if asked.Prefix.Addr().IsUnspecified() { // 0.0.0.0/26 asks for any subnet of that size
-		bits, asked.Prefix = asked.Prefix.Bits(), netip.Prefix{}
-		if bits == 0 || asked.Range.IsValid() {
+	if requested.Prefix.Addr().IsUnspecified() { // 0.0.0.0/26 asks for any subnet of that size
+		bits, requested.Prefix = requested.Prefix.Bits(), netip.Prefix{}
+		if bits == 0 || requested.Range.IsValid() {
 			return nil, overlay.Errorf(overlay.Invalid, "invalid subnet %s: a request for any subnet of a given size needs a prefix length and no --ip-range; use 0.0.0.0/26, for example", r.Pool)
 		}
 	}
-	if asked.Prefix.IsValid() { // the engine requests a gateway next, and not every subnet has room for one
-		if err := asked.Validate(); err != nil {
+	if requested.Prefix.IsValid() { // the engine requests a gateway next, and not every subnet has room for one
+		if err := requested.Validate(); err != nil {
 			return nil, err
 		}
 	}
-	return d.newPool(asked, !r.V6, bits)
+	return d.newPool(requested, !r.V6, bits)
 }
 
 func errUnknownNetwork(ref string) error {
@@ -116,16 +116,16 @@ func errUnknownNetwork(ref string) error {
 // newPool reserves a subnet for a network that the engine is about to create.
 func (d *Driver) newPool(s overlay.Subnet, v4 bool, bits int) (any, error) {
 	d.mu.Lock()
-	var beside []netip.Prefix
+	var avoid []netip.Prefix
 	for ref, p := range d.pools {
 		if time.Since(p.since) > poolTTL {
 			delete(d.pools, ref)
 			continue
 		}
-		beside = append(beside, p.Prefix)
+		avoid = append(avoid, p.Prefix)
 	}
 	d.mu.Unlock()
-	if slices.Contains(beside, s.Prefix) {
+	if slices.Contains(avoid, s.Prefix) {
 		return nil, overlay.Errorf(overlay.InUse,
 			"another network with subnet %s is being created on this host; try again in a moment",
 			s.Prefix)
@@ -133,7 +133,7 @@ func (d *Driver) newPool(s overlay.Subnet, v4 bool, bits int) (any, error) {
 	chosen := !s.Prefix.IsValid()
 	if chosen {
 		var err error
-		if s.Prefix, err = d.node.Subnet(v4, bits, beside); err != nil {
+		if s.Prefix, err = d.node.Subnet(v4, bits, avoid); err != nil {
 			return nil, err
 		}
 		if err := s.Validate(); err != nil {
@@ -173,7 +173,7 @@ func (d *Driver) findPool(id string) (ref string, n overlay.NetworkID, s overlay
 	prefix, err := netip.ParsePrefix(text)
 	d.mu.Lock()
 	p, pending := d.pools[ref]
-	n, made := d.state.Pools[ref]
+	n, created := d.state.Pools[ref]
 	d.mu.Unlock()
 	if err != nil || pending && p.Prefix != prefix {
 		return ref, n, s, overlay.Errorf(overlay.NotFound,
@@ -182,7 +182,7 @@ func (d *Driver) findPool(id string) (ref string, n overlay.NetworkID, s overlay
 	if pending {
 		return ref, "", p.Subnet, nil
 	}
-	if !made {
+	if !created {
 		n = overlay.NetworkID(ref)
 	}
 	def, _ := d.node.Network(n)
@@ -201,14 +201,14 @@ func (d *Driver) requestAddress(ctx context.Context, r addressRequest) (any, err
 	if err != nil {
 		return nil, err
 	}
-	var asked netip.Addr
+	var requested netip.Addr
 	if r.Address != "" {
-		if asked, err = overlay.ParseAddr("--ip", r.Address); err != nil {
+		if requested, err = overlay.ParseAddr("--ip", r.Address); err != nil {
 			return nil, err
 		}
-		if !s.Prefix.Contains(asked) {
+		if !s.Prefix.Contains(requested) {
 			return nil, overlay.Errorf(overlay.Invalid,
-				"address %s is not in subnet %s; choose an address in the subnet", asked, s.Prefix)
+				"address %s is not in subnet %s; choose an address in the subnet", requested, s.Prefix)
 		}
 	}
 	gateway := r.Options[addressType] == gatewayType
@@ -217,38 +217,38 @@ func (d *Driver) requestAddress(ctx context.Context, r addressRequest) (any, err
 	}
 	switch {
 	case n == "" && gateway:
-		if !asked.IsValid() {
-			asked = ipam.Gateway(s)
+		if !requested.IsValid() {
+			requested = ipam.Gateway(s)
 		}
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		p := d.pools[ref]
-		p.Gateway = asked
+		p.Gateway = requested
 		d.pools[ref] = p
-		return reply(asked)
-	case n == "" && asked.IsValid() && asked != s.Gateway:
+		return reply(requested)
+	case n == "" && requested.IsValid() && requested != s.Gateway:
 		// This is an --aux-address. Its name arrives with CreateNetwork.
-		return reply(asked)
-	case n == "" && asked.IsValid():
+		return reply(requested)
+	case n == "" && requested.IsValid():
 		return nil, overlay.Errorf(overlay.Invalid,
 			"address %s is the gateway address; choose another --aux-address or --gateway",
-			asked)
+			requested)
 	case n == "":
 		return nil, overlay.Errorf(overlay.Invalid,
 			"subnet %s belongs to heddle, but the Docker network uses another driver; recreate it with -d heddle", s.Prefix)
-	case gateway && asked.IsValid() && asked != s.Gateway:
+	case gateway && requested.IsValid() && requested != s.Gateway:
 		return nil, overlay.Errorf(overlay.Invalid,
 			"the gateway of subnet %s is %s, not %s; omit --gateway", s.Prefix, s.Gateway,
-			asked)
+			requested)
 	case gateway:
 		return reply(s.Gateway)
 	}
 	for _, aux := range s.Aux {
-		if asked == aux {
-			return reply(asked)
+		if requested == aux {
+			return reply(requested)
 		}
 	}
-	a, err := d.reserve(ctx, n, s, asked)
+	a, err := d.reserve(ctx, n, s, requested)
 	if err != nil {
 		return nil, err
 	}
@@ -259,10 +259,10 @@ func (d *Driver) requestAddress(ctx context.Context, r addressRequest) (any, err
 // Another container's static address is used only if no other is free, because that container may
 // be about to start.
 func (d *Driver) reserve(
-	ctx context.Context, n overlay.NetworkID, s overlay.Subnet, asked netip.Addr,
+	ctx context.Context, n overlay.NetworkID, s overlay.Subnet, requested netip.Addr,
 ) (netip.Addr, error) {
-	if asked.IsValid() {
-		a, err := d.node.Reserve(ctx, n, isIPv4(s), asked)
+	if requested.IsValid() {
+		a, err := d.node.Reserve(ctx, n, isIPv4(s), requested)
 		if err == nil {
 			d.saveStatic(n, a)
 		}
@@ -273,21 +273,21 @@ func (d *Driver) reserve(
 			return a, nil
 		}
 	}
-	var aside []netip.Addr
+	var skipped []netip.Addr
 	defer func() {
-		for _, a := range aside {
+		for _, a := range skipped {
 			// This fails only at shutdown, which drops all reservations anyway.
-			_ = d.node.Return(context.WithoutCancel(ctx), n, a)
+			_ = d.node.Unreserve(context.WithoutCancel(ctx), n, a)
 		}
 	}()
 	for {
 		a, err := d.node.Reserve(ctx, n, isIPv4(s), netip.Addr{})
 		if err == nil && d.isStatic(n, a) {
-			aside = append(aside, a)
+			skipped = append(skipped, a)
 			continue
 		}
-		if err != nil && len(aside) > 0 {
-			a, aside, err = aside[0], aside[1:], nil
+		if err != nil && len(skipped) > 0 {
+			a, skipped, err = skipped[0], skipped[1:], nil
 		}
 		return a, err
 	}
@@ -300,8 +300,8 @@ func (d *Driver) saveStatic(n overlay.NetworkID, a netip.Addr) {
 		return
 	}
 	err := d.change(func(s *State) {
-		named := append(slices.Clone(s.Named[n]), a)
-		s.Named[n] = named[max(0, len(named)-maxStatic):]
+		static := append(slices.Clone(s.Static[n]), a)
+		s.Static[n] = static[max(0, len(static)-maxStatic):]
 	})
 	if err != nil {
 		d.log.Warn("failed to save static address; another container may get it after a reboot", "address", a,
@@ -312,7 +312,7 @@ func (d *Driver) saveStatic(n overlay.NetworkID, a netip.Addr) {
 func (d *Driver) isStatic(n overlay.NetworkID, a netip.Addr) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return slices.Contains(d.state.Named[n], a)
+	return slices.Contains(d.state.Static[n], a)
 }
 
 func isIPv4(s overlay.Subnet) bool { return s.Prefix.Addr().Is4() }
@@ -349,7 +349,7 @@ func (d *Driver) releaseAddress(ctx context.Context, r addressRequest) (any, err
 	if a == s.Gateway {
 		return struct{}{}, nil
 	}
-	if err := d.node.Return(ctx, n, a); err != nil {
+	if err := d.node.Unreserve(ctx, n, a); err != nil {
 		return nil, err
 	}
 	d.queueForReuse(n, a)

@@ -41,16 +41,16 @@ func (d *Driver) createNetwork(ctx context.Context, r networkRequest) (any, erro
 		return struct{}{}, nil
 	}
 	d.mu.Lock()
-	before, again := d.state.Making[r.NetworkID]
+	pending, retried := d.state.Pending[r.NetworkID]
 	d.mu.Unlock()
-	if again {
-		if id, err := d.resumeCreate(ctx, r.NetworkID, before); err != nil || id != "" {
+	if retried {
+		if id, err := d.resumeCreate(ctx, r.NetworkID, pending); err != nil || id != "" {
 			return struct{}{}, err
 		}
 	}
 	options := stringOptions(r.Options["com.docker.network.generic"])
 	id := overlay.NetworkID(options[OptionID])
-	if id == "" && BySwarm(ctx) {
+	if id == "" && IsSwarmRequest(ctx) {
 		return nil, errCreatedBySwarm
 	}
 	data := append(r.IPv4Data, r.IPv6Data...)
@@ -72,13 +72,13 @@ func (d *Driver) createNetwork(ctx context.Context, r networkRequest) (any, erro
 		return nil, err
 	}
 	if err := d.change(func(s *State) {
-		s.Making[r.NetworkID] = PendingNetwork{time.Now(), pools}
+		s.Pending[r.NetworkID] = PendingNetwork{time.Now(), pools}
 	}); err != nil {
 		return nil, err
 	}
 	if id, err = d.node.CreateNetwork(ctx, spec); err != nil {
 		if overlay.KindOf(err) != overlay.Unavailable { // otherwise it may have been created anyway
-			_ = d.change(func(s *State) { delete(s.Making, r.NetworkID) })
+			_ = d.change(func(s *State) { delete(s.Pending, r.NetworkID) })
 		}
 		return nil, err
 	}
@@ -207,10 +207,10 @@ func upperHalf(p netip.Prefix, gateway string) overlay.Subnet {
 }
 
 // networkOf returns the heddle network that a Docker network maps to.
-func (d *Driver) networkOf(docker string) (overlay.NetworkID, bool) {
+func (d *Driver) networkOf(dockerID string) (overlay.NetworkID, bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	id, known := d.state.Networks[docker]
+	id, known := d.state.Networks[dockerID]
 	return id, known
 }
 
@@ -225,7 +225,7 @@ func (d *Driver) deleteNetwork(ctx context.Context, r networkID) (any, error) {
 		return struct{}{}, nil
 	}
 	d.mu.Lock()
-	others, named := 0, slices.Collect(maps.Keys(d.state.Named))
+	others, withStatic := 0, slices.Collect(maps.Keys(d.state.Static))
 	for k, n := range d.state.Networks {
 		if n == id && k != r.NetworkID {
 			others++
@@ -233,7 +233,7 @@ func (d *Driver) deleteNetwork(ctx context.Context, r networkID) (any, error) {
 	}
 	d.mu.Unlock()
 	var err error
-	if others == 0 && !BySwarm(ctx) {
+	if others == 0 && !IsSwarmRequest(ctx) {
 		err = d.RemoveIfUnused(ctx, id)
 	}
 	if overlay.KindOf(err) == overlay.InUse {
@@ -241,7 +241,7 @@ func (d *Driver) deleteNetwork(ctx context.Context, r networkID) (any, error) {
 		err = nil
 	}
 	// Stopped containers keep their static addresses for as long as the network exists.
-	stale := slices.DeleteFunc(named, func(n overlay.NetworkID) bool {
+	stale := slices.DeleteFunc(withStatic, func(n overlay.NetworkID) bool {
 		_, exists := d.node.Network(n)
 		return exists
 	})
@@ -256,7 +256,7 @@ func (d *Driver) deleteNetwork(ctx context.Context, r networkID) (any, error) {
 			}
 		}
 		for _, n := range stale {
-			delete(s.Named, n)
+			delete(s.Static, n)
 		}
 	}))
 }

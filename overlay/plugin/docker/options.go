@@ -81,55 +81,55 @@ const (
 // classifyOption decides on the option com.docker.network.NAME, and returns a remedy if it is refused.
 func classifyOption(spec overlay.NetworkSpec, name, value string) (_ optionAction, remedy string) {
 	bridge := spec.Driver == overlay.DriverBridge
-	either := func(cond bool, yes, no optionAction) optionAction {
+	choose := func(cond bool, yes, no optionAction) optionAction {
 		if cond {
 			return yes
 		}
 		return no
 	}
 	// These settings concern traffic that leaves the network, and an internal network has none.
-	refusedUnlessInternal := either(spec.Internal, optionIgnored, optionRefused)
+	refusedUnlessInternal := choose(spec.Internal, optionIgnored, optionRefused)
 	const useBridge = "remove it, or add the option driver=bridge for a single-host network"
 
 	switch name {
 	case "enable_ipv4": // Docker has already decided which subnets the network gets
-		return either(spec.IPv4 == (value == "true"), optionSatisfied, optionIgnored), ""
+		return choose(spec.IPv4 == (value == "true"), optionSatisfied, optionIgnored), ""
 	case "enable_ipv6":
-		return either(spec.IPv6 == (value == "true"), optionSatisfied, optionIgnored), ""
+		return choose(spec.IPv6 == (value == "true"), optionSatisfied, optionIgnored), ""
 	case "advertise_addr_nmsgs", "advertise_addr_ms": // Docker sends the announcements itself
 		return optionSatisfied, ""
 	case "driver.mtu":
-		return either(value == "0", optionSatisfied, optionPassed), ""
+		return choose(value == "0", optionSatisfied, optionPassed), ""
 	case "container_iface_prefix":
 		if value == "" {
 			return optionSatisfied, ""
 		}
-		return either(interfacePrefix.MatchString(value), optionPrefixesInterfaces, optionRefused), "use at most 14 letters, digits, dots, dashes and underscores"
+		return choose(interfacePrefix.MatchString(value), optionPrefixesInterfaces, optionRefused), "use at most 14 letters, digits, dots, dashes and underscores"
 	case "driver.overlay.vxlanid_list", "bridge.default_bridge":
 		return optionIgnored, ""
 	case "bridge.name":
-		return either(bridge, optionPassed, optionIgnored), ""
+		return choose(bridge, optionPassed, optionIgnored), ""
 	case "bridge.enable_icc":
-		return either(bridge, optionPassed, either(value == "true", optionSatisfied, optionRefused)), useBridge
+		return choose(bridge, optionPassed, choose(value == "true", optionSatisfied, optionRefused)), useBridge
 	case "bridge.enable_ip_masquerade":
 		if spec.IsOnHostSegment() { // which never masquerades
-			return either(value == "false", optionSatisfied, optionIgnored), ""
+			return choose(value == "false", optionSatisfied, optionIgnored), ""
 		}
-		return either(value == "true", optionSatisfied, refusedUnlessInternal), "outgoing traffic is always masqueraded; make the network internal, or use the options driver=ipvlan and ipvlan_mode=l3 for routed addresses"
+		return choose(value == "true", optionSatisfied, refusedUnlessInternal), "outgoing traffic is always masqueraded; make the network internal, or use the options driver=ipvlan and ipvlan_mode=l3 for routed addresses"
 	case "bridge.host_binding_ipv4":
 		addr, err := netip.ParseAddr(value)
-		return either(bridge, optionPassed, either(err == nil && addr.IsUnspecified(), optionSatisfied, refusedUnlessInternal)), "give the address with each port instead, as in -p 127.0.0.1:8080:80"
+		return choose(bridge, optionPassed, choose(err == nil && addr.IsUnspecified(), optionSatisfied, refusedUnlessInternal)), "give the address with each port instead, as in -p 127.0.0.1:8080:80"
 	case "host_ipv4", "host_ipv6":
-		return either(bridge, optionPassed, refusedUnlessInternal), useBridge
+		return choose(bridge, optionPassed, refusedUnlessInternal), useBridge
 	case "bridge.gateway_mode_ipv4", "bridge.gateway_mode_ipv6":
 		absent := strings.HasSuffix(name, "4") && !spec.IPv4 || strings.HasSuffix(name, "6") && !spec.IPv6
-		return either(value == "nat", optionSatisfied, either(absent, optionIgnored, refusedUnlessInternal)), "use nat, make the network internal, or use the options driver=ipvlan and ipvlan_mode=l3 for routed addresses"
+		return choose(value == "nat", optionSatisfied, choose(absent, optionIgnored, refusedUnlessInternal)), "use nat, make the network internal, or use the options driver=ipvlan and ipvlan_mode=l3 for routed addresses"
 	case "bridge.inhibit_ipv4":
-		return either(value == "false", optionSatisfied, refusedUnlessInternal), "make the network internal, or use the option driver=macvlan for an external gateway"
+		return choose(value == "false", optionSatisfied, refusedUnlessInternal), "make the network internal, or use the option driver=macvlan for an external gateway"
 	case "bridge.trusted_host_interfaces":
-		return either(value == "", optionSatisfied, refusedUnlessInternal), "containers cannot be reached by direct routing; use their published ports"
+		return choose(value == "", optionSatisfied, refusedUnlessInternal), "containers cannot be reached by direct routing; use their published ports"
 	}
-	return either(strings.HasPrefix(name, "windowsshim."), optionIgnored, optionPassed), ""
+	return choose(strings.HasPrefix(name, "windowsshim."), optionIgnored, optionPassed), ""
 }
 
 // prefixForName returns the prefix from which Docker derives the interface name that an endpoint

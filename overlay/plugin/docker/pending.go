@@ -18,10 +18,10 @@ type PendingNetwork struct {
 }
 
 // findCreated returns the heddle network that was created for a Docker network, or "".
-func (d *Driver) findCreated(ctx context.Context, docker string) (overlay.NetworkID, error) {
-	all, err := d.node.AskNetworks(ctx)
+func (d *Driver) findCreated(ctx context.Context, dockerID string) (overlay.NetworkID, error) {
+	all, err := d.node.FetchNetworks(ctx)
 	for id, n := range all {
-		if n.Labels[LabelNetwork] == docker {
+		if n.Labels[LabelNetwork] == dockerID {
 			return id, nil
 		}
 	}
@@ -30,19 +30,19 @@ func (d *Driver) findCreated(ctx context.Context, docker string) (overlay.Networ
 
 // resumeCreate completes an interrupted network creation when the engine retries it.
 func (d *Driver) resumeCreate(
-	ctx context.Context, docker string, m PendingNetwork,
+	ctx context.Context, dockerID string, m PendingNetwork,
 ) (id overlay.NetworkID, err error) {
-	if id, err = d.findCreated(ctx, docker); err != nil || id == "" {
+	if id, err = d.findCreated(ctx, dockerID); err != nil || id == "" {
 		return "", err
 	}
-	return id, d.saveMapping(docker, id, m.Pools)
+	return id, d.saveMapping(dockerID, id, m.Pools)
 }
 
 // saveMapping records the heddle network that a Docker network and its pools map to.
-func (d *Driver) saveMapping(docker string, id overlay.NetworkID, pools []string) error {
+func (d *Driver) saveMapping(dockerID string, id overlay.NetworkID, pools []string) error {
 	return d.change(func(s *State) {
-		delete(s.Making, docker)
-		s.Networks[docker] = id
+		delete(s.Pending, dockerID)
+		s.Networks[dockerID] = id
 		for _, ref := range pools {
 			s.Pools[ref] = id
 			delete(d.pools, ref)
@@ -70,23 +70,23 @@ func (d *Driver) RunCleanup(ctx context.Context) {
 
 func (d *Driver) removeAbandoned(ctx context.Context) {
 	d.mu.Lock()
-	making := d.state.Making // safe to read unlocked, because change copies the map
+	pending := d.state.Pending // safe to read unlocked, because change copies the map
 	d.mu.Unlock()
-	for docker, m := range making {
+	for dockerID, m := range pending {
 		if time.Since(m.Since) < pendingTimeout {
 			continue
 		}
-		id, err := d.findCreated(ctx, docker)
+		id, err := d.findCreated(ctx, dockerID)
 		if err == nil && id != "" {
 			d.log.Info("removing a network whose creation was never confirmed to Docker",
 				"network", id)
 			err = d.node.RemoveNetwork(ctx, id)
 		}
 		if err == nil || overlay.KindOf(err) == overlay.NotFound {
-			err = d.change(func(s *State) { delete(s.Making, docker) })
+			err = d.change(func(s *State) { delete(s.Pending, dockerID) })
 		}
 		if err != nil {
-			d.log.Warn("failed to remove an abandoned network; will retry", "docker", docker,
+			d.log.Warn("failed to remove an abandoned network; will retry", "docker", dockerID,
 				"err", err)
 		}
 	}

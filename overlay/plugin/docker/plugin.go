@@ -60,14 +60,14 @@ func (p Registry) Find(ctx context.Context, name, protocol string) (*Plugin, err
 	plugin.breaker = p.breaker
 	ctx, cancel := context.WithTimeout(ctx, activateTimeout)
 	defer cancel()
-	var has struct{ Implements []string }
-	if err := plugin.call(ctx, "Plugin.Activate", nil, &has); err != nil {
+	var manifest struct{ Implements []string }
+	if err := plugin.call(ctx, "Plugin.Activate", nil, &manifest); err != nil {
 		return nil, err
 	}
-	if !slices.Contains(has.Implements, protocol) {
+	if !slices.Contains(manifest.Implements, protocol) {
 		return nil, overlay.Errorf(overlay.Unsupported,
 			"plugin %s does not implement %s, only %s; use another plugin", name, protocol,
-			strings.Join(has.Implements, " and "))
+			strings.Join(manifest.Implements, " and "))
 	}
 	if protocol == "IpamDriver" { // older drivers do not implement GetCapabilities
 		if err := plugin.call(ctx, "IpamDriver.GetCapabilities", nil, &plugin.capabilities); overlay.KindOf(
@@ -130,7 +130,7 @@ func pluginFromJSON(name, file string, b []byte) (*Plugin, error) {
 	}
 	c := &tls.Config{
 		InsecureSkipVerify: d.TLSConfig.InsecureSkipVerify,
-	} //nolint:gosec // as its operator wrote
+	} //nolint:gosec // the operator configured it
 	if f := d.TLSConfig.CAFile; f != "" {
 		pem, err := os.ReadFile(f)
 		if c.RootCAs = x509.NewCertPool(); err != nil || !c.RootCAs.AppendCertsFromPEM(pem) {

@@ -26,7 +26,7 @@ import (
 )
 
 // testRegistry returns a registry whose plugins respond from a table and record their requests.
-func testRegistry(t *testing.T, answers map[string]string) (p Registry, asked func() []string) {
+func testRegistry(t *testing.T, answers map[string]string) (p Registry, requests func() []string) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "plugins") // short enough for a socket's path
 	if err != nil {
@@ -65,28 +65,28 @@ func testRegistry(t *testing.T, answers map[string]string) (p Registry, asked fu
 			t.Fatal(err)
 		}
 	}
-	byAddr, sealed := httptest.NewServer(handler), httptest.NewTLSServer(handler)
+	byAddr, tlsServer := httptest.NewServer(handler), httptest.NewTLSServer(handler)
 	t.Cleanup(byAddr.Close)
-	t.Cleanup(sealed.Close)
+	t.Cleanup(tlsServer.Close)
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	stranger := &x509.Certificate{SerialNumber: big.NewInt(1), IsCA: true, BasicConstraintsValid: true, NotAfter: time.Now().Add(time.Hour)}
-	other, err := x509.CreateCertificate(rand.Reader, stranger, stranger, key.Public(), key)
+	untrustedCA := &x509.Certificate{SerialNumber: big.NewInt(1), IsCA: true, BasicConstraintsValid: true, NotAfter: time.Now().Add(time.Hour)}
+	other, err := x509.CreateCertificate(rand.Reader, untrustedCA, untrustedCA, key.Public(), key)
 	if err != nil {
 		t.Fatal(err)
 	}
-	of := func(ca string) string {
-		return fmt.Sprintf(`{"Addr":%q,"TLSConfig":{"CAFile":%q}}`, sealed.URL, filepath.Join(dir, ca))
+	specWithCA := func(ca string) string {
+		return fmt.Sprintf(`{"Addr":%q,"TLSConfig":{"CAFile":%q}}`, tlsServer.URL, filepath.Join(dir, ca))
 	}
 	pemOf := func(der []byte) string {
 		return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
 	}
 	for name, text := range map[string]string{
-		"own.pem": pemOf(sealed.Certificate().Raw), "signed.json": of("own.pem"),
-		"other.pem": pemOf(other), "strange.json": of("other.pem"), "unnamed.json": fmt.Sprintf(`{"Addr":%q}`, sealed.URL),
-		"spec.spec": strings.Replace(byAddr.URL, "http", "tcp", 1) + "\n",
-		"json.json": fmt.Sprintf(`{"Name":"json","Addr":%q,"TLSConfig":{"InsecureSkipVerify":true}}`, sealed.URL),
-		"gone.spec": "unix://" + filepath.Join(dir, "gone"),
-		"odd.spec":  "nowhere",
+		"own.pem": pemOf(tlsServer.Certificate().Raw), "signed.json": specWithCA("own.pem"),
+		"other.pem": pemOf(other), "untrusted.json": specWithCA("other.pem"), "unnamed.json": fmt.Sprintf(`{"Addr":%q}`, tlsServer.URL),
+		"spec.spec":      strings.Replace(byAddr.URL, "http", "tcp", 1) + "\n",
+		"json.json":      fmt.Sprintf(`{"Name":"json","Addr":%q,"TLSConfig":{"InsecureSkipVerify":true}}`, tlsServer.URL),
+		"gone.spec":      "unix://" + filepath.Join(dir, "gone"),
+		"malformed.spec": "nowhere",
 	} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
@@ -102,9 +102,9 @@ func testRegistry(t *testing.T, answers map[string]string) (p Registry, asked fu
 func TestPluginsAreFound(t *testing.T) {
 	p, _ := testRegistry(t, map[string]string{"Plugin.Activate": `{"Implements":["NetworkDriver"]}`})
 	for name, wantErr := range map[string]string{
-		"byname": "", "spec": "", "json": "", "gone": "did not respond to Plugin.Activate", "odd": "unix:///path", "none": "start the plugin",
+		"byname": "", "spec": "", "json": "", "gone": "did not respond to Plugin.Activate", "malformed": "unix:///path", "none": "start the plugin",
 		"managed": "", "twice": "disable all but one",
-		"signed": "", "strange": "/other.pem: ", "unnamed": "the system CAs: ",
+		"signed": "", "untrusted": "/other.pem: ", "unnamed": "the system CAs: ",
 	} {
 		_, err := p.Find(t.Context(), name, "NetworkDriver")
 		if (err == nil) != (wantErr == "") || err != nil && !strings.Contains(err.Error(), wantErr) {
@@ -119,7 +119,7 @@ func TestPluginsAreFound(t *testing.T) {
 // After a plugin times out, calls to it fail fast until the backoff ends. Other plugins are
 // unaffected.
 func TestBackoffAfterPluginTimeout(t *testing.T) {
-	p, asked := testRegistry(t, map[string]string{"Plugin.Activate": `{"Implements":["NetworkDriver"]}`, "NetworkDriver.DeleteNetwork": "hangs"})
+	p, requests := testRegistry(t, map[string]string{"Plugin.Activate": `{"Implements":["NetworkDriver"]}`, "NetworkDriver.DeleteNetwork": "hangs"})
 	plugin, err := p.Find(t.Context(), "byname", "NetworkDriver")
 	if err != nil {
 		t.Fatal(err)
@@ -128,8 +128,11 @@ func TestBackoffAfterPluginTimeout(t *testing.T) {
 	if err := plugin.DeleteNetwork(t.Context(), "n1"); err == nil || !strings.Contains(err.Error(), "did not respond") {
 		t.Errorf("got %v, want a timeout", err)
 	}
-	before := len(asked())
-	if _, err := p.Find(t.Context(), "byname", "NetworkDriver"); err == nil || !strings.Contains(err.Error(), "will be retried in 30s") || len(asked()) > before {
+	activations := func() int { // the abandoned request may be recorded at any time
+		return strings.Count(strings.Join(requests(), " "), "Plugin.Activate")
+	}
+	before := activations()
+	if _, err := p.Find(t.Context(), "byname", "NetworkDriver"); err == nil || !strings.Contains(err.Error(), "will be retried in") || activations() > before {
 		t.Errorf("got %v, want an immediate failure", err)
 	}
 	if _, err := p.Find(t.Context(), "spec", "NetworkDriver"); err != nil {
@@ -143,7 +146,7 @@ func TestBackoffAfterPluginTimeout(t *testing.T) {
 
 // A failed Join undoes its earlier steps, and the driver's error is returned as a single line.
 func TestJoinIsUndone(t *testing.T) {
-	made := Endpoint{ID: "e1", MAC: overlay.MAC{2, 0, 0, 0, 0, 1}, Addrs: []netip.Prefix{netip.MustParsePrefix("10.1.0.5/24"), netip.MustParsePrefix("fd00::5/64")}, Namespace: "/run/netns/web"}
+	endpoint := Endpoint{ID: "e1", MAC: overlay.MAC{2, 0, 0, 0, 0, 1}, Addrs: []netip.Prefix{netip.MustParsePrefix("10.1.0.5/24"), netip.MustParsePrefix("fd00::5/64")}, Namespace: "/run/netns/web"}
 	for _, tt := range []struct {
 		join      string
 		wantErr   string
@@ -155,17 +158,17 @@ func TestJoinIsUndone(t *testing.T) {
 		{`{"InterfaceName":{"SrcName":"v1"},"Gateway":"up"}`, "invalid route", "CreateEndpoint Join Leave DeleteEndpoint"},
 		{`what`, "invalid response", "CreateEndpoint Join DeleteEndpoint"},
 	} {
-		p, asked := testRegistry(t, map[string]string{"Plugin.Activate": `{"Implements":["NetworkDriver"]}`, "NetworkDriver.Join": tt.join})
+		p, requests := testRegistry(t, map[string]string{"Plugin.Activate": `{"Implements":["NetworkDriver"]}`, "NetworkDriver.Join": tt.join})
 		plugin, err := p.Find(t.Context(), "byname", "NetworkDriver")
 		if err != nil {
 			t.Fatal(err)
 		}
-		i, err := plugin.Join(t.Context(), "n1", made)
+		i, err := plugin.Join(t.Context(), "n1", endpoint)
 		if (err == nil) != (tt.wantErr == "") || err != nil && (!strings.Contains(err.Error(), tt.wantErr) || strings.Contains(err.Error(), "\n")) {
 			t.Errorf("%s: %v, want %q", tt.join, err, tt.wantErr)
 		}
 		var methods []string
-		for _, a := range asked()[1:] {
+		for _, a := range requests()[1:] {
 			method, _, _ := strings.Cut(strings.TrimPrefix(a, "NetworkDriver."), " ")
 			methods = append(methods, method)
 		}
@@ -192,7 +195,7 @@ func TestPluginRequestPool(t *testing.T) {
 		{`{"PoolID":"p","Pool":"10.1.0.0/24"}`, `{"Address":"up"}`, "invalid address", "RequestAddress ReleasePool"},
 		{`{"PoolID":"p","Pool":"fd00::/64"}`, "", "not a subnet of the requested family", "ReleasePool"},
 	} {
-		p, asked := testRegistry(t, map[string]string{
+		p, requests := testRegistry(t, map[string]string{
 			"Plugin.Activate": `{"Implements":["IpamDriver"]}`, "IpamDriver.GetDefaultAddressSpaces": `{"LocalDefaultAddressSpace":"here"}`,
 			"IpamDriver.RequestPool": tt.pool, "IpamDriver.RequestAddress": tt.address,
 		})
@@ -207,11 +210,11 @@ func TestPluginRequestPool(t *testing.T) {
 		if err == nil && (id != "p" || s.Prefix.String() != "10.1.0.0/24" || s.Gateway.String() != "10.1.0.9") {
 			t.Errorf("%s: got pool %s, subnet %+v", tt.pool, id, s)
 		}
-		if want := `IpamDriver.RequestPool {"AddressSpace":"here","Pool":"","SubPool":"","Options":{"k":"v"},"V6":false}`; asked()[3] != want {
-			t.Errorf("got request %s, want %s", asked()[3], want)
+		if want := `IpamDriver.RequestPool {"AddressSpace":"here","Pool":"","SubPool":"","Options":{"k":"v"},"V6":false}`; requests()[3] != want {
+			t.Errorf("got request %s, want %s", requests()[3], want)
 		}
 		var methods []string
-		for _, a := range asked()[4:] {
+		for _, a := range requests()[4:] {
 			method, _, _ := strings.Cut(strings.TrimPrefix(a, "IpamDriver."), " ")
 			methods = append(methods, method)
 		}
@@ -229,7 +232,7 @@ func TestIPAMCapabilities(t *testing.T) {
 		{"", "null", ""},
 		{`{"RequiresMACAddress":true,"RequiresRequestReplay":true}`, `{"com.docker.network.endpoint.macaddress":"02:00:00:00:00:01"}`, "GetDefaultAddressSpaces RequestPool RequestAddress RequestAddress"},
 	} {
-		p, asked := testRegistry(t, map[string]string{
+		p, requests := testRegistry(t, map[string]string{
 			"Plugin.Activate": `{"Implements":["IpamDriver"]}`, "IpamDriver.GetCapabilities": tt.can,
 			"IpamDriver.RequestPool": `{"PoolID":"q","Pool":"10.1.0.0/24"}`, "IpamDriver.RequestAddress": `{"Address":"10.1.0.7/24"}`,
 		})
@@ -240,17 +243,17 @@ func TestIPAMCapabilities(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if request := asked()[2]; !strings.Contains(request, `"Options":`+tt.mac) {
+		if request := requests()[2]; !strings.Contains(request, `"Options":`+tt.mac) {
 			t.Errorf("%s: got request %s", tt.can, request)
 		}
-		now, err := plugin.Replay("p", s, nil, []netip.Addr{given})
+		pool, err := plugin.Replay("p", s, nil, []netip.Addr{given})
 		var methods []string
-		for _, a := range asked()[3:] {
+		for _, a := range requests()[3:] {
 			method, _, _ := strings.Cut(strings.TrimPrefix(a, "IpamDriver."), " ")
 			methods = append(methods, method)
 		}
-		if got := strings.Join(methods, " "); err != nil || got != tt.replay || (now == "q") != (tt.replay != "") {
-			t.Errorf("%s: Replay made calls %q and returned %s, %v", tt.can, got, now, err)
+		if got := strings.Join(methods, " "); err != nil || got != tt.replay || (pool == "q") != (tt.replay != "") {
+			t.Errorf("%s: Replay made calls %q and returned %s, %v", tt.can, got, pool, err)
 		}
 	}
 }

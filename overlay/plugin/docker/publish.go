@@ -21,7 +21,7 @@ type portMap struct {
 // default route. Since Docker 28 there may be one for IPv4 and one for IPv6, and each call lists
 // all ports.
 func (d *Driver) publish(ctx context.Context, r endpointRequest) (any, error) {
-	ports, err := published(r.Options.Ports)
+	ports, err := parsePortMap(r.Options.Ports)
 	if err != nil {
 		return nil, err
 	}
@@ -86,16 +86,16 @@ func ofFamily(ports []overlay.Publish, v4 bool) (out []overlay.Publish) {
 }
 
 func (d *Driver) unpublish(ctx context.Context, r endpointRequest) (any, error) {
-	e, there, err := d.findEndpoint(ctx, r.EndpointID)
-	if err != nil || !there || len(e.Publish) == 0 {
+	e, exists, err := d.findEndpoint(ctx, r.EndpointID)
+	if err != nil || !exists || len(e.Publish) == 0 {
 		return struct{}{}, err
 	}
 	defer d.holdPorts(ctx)
 	return struct{}{}, d.node.Publish(ctx, e.ID, nil)
 }
 
-// published converts the engine's port map, which lists each port of a range separately.
-func published(all []portMap) (out []overlay.Publish, err error) {
+// parsePortMap converts the engine's port map, which lists each port of a range separately.
+func parsePortMap(all []portMap) (out []overlay.Publish, err error) {
 	for _, m := range all {
 		p := overlay.Publish{
 			Port: m.HostPort, Target: m.Port,

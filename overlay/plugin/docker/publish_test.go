@@ -10,11 +10,11 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// container sets up a container with one IPv4-only and one dual-stack endpoint.
-func container(t *testing.T) (n *node, publish func(endpoint int, options string)) {
+// newContainer sets up a container with one IPv4-only and one dual-stack endpoint.
+func newContainer(t *testing.T) (n *fakeNode, publish func(endpoint int, options string)) {
 	t.Helper()
 	n = newNode()
-	d := driver(t, n)
+	d := newDriver(t, n)
 	for i, r := range []overlay.AttachRequest{{IP: netip.MustParseAddr("10.1.0.2")}, {IP: netip.MustParseAddr("10.2.0.2"), IP6: netip.MustParseAddr("fd00::2")}} {
 		r.Name, r.Sandbox, r.Labels = fmt.Sprint("docker-", i), "/run/docker/netns/c1", map[string]string{LabelEndpoint: fmt.Sprint("ep", i)}
 		if _, err := n.Attach(t.Context(), r); err != nil {
@@ -24,7 +24,7 @@ func container(t *testing.T) (n *node, publish func(endpoint int, options string
 	return n, func(endpoint int, options string) {
 		t.Helper()
 		body := fmt.Sprintf(`{"EndpointID":"ep%d","Options":{%s"com.docker.network.portmap":[{"Proto":6,"Port":80,"HostPort":8080,"HostPortEnd":8080}]}}`, endpoint, options)
-		if code, reply := ask(t, d, "NetworkDriver.ProgramExternalConnectivity", body); code != 200 {
+		if code, reply := post(t, d, "NetworkDriver.ProgramExternalConnectivity", body); code != 200 {
 			t.Fatal(reply)
 		}
 	}
@@ -33,16 +33,16 @@ func container(t *testing.T) (n *node, publish func(endpoint int, options string
 // Since Docker 28, a container's IPv4 and IPv6 default routes may use different networks. The
 // engine sends all ports for both, in any order.
 func TestPortsWithSplitGateways(t *testing.T) {
-	const ipv4Alone = `"com.docker.network.driver.private.no_proxy_6to4":true,`
+	const split = `"com.docker.network.driver.private.no_proxy_6to4":true,`
 	type call struct {
 		endpoint int
 		options  string
 	}
 	for want, calls := range map[string][]call{
 		"8080:80/tcp [::]:8080:80/tcp":         {{0, ""}, {1, ""}},
-		"0.0.0.0:8080:80/tcp [::]:8080:80/tcp": {{1, ""}, {1, ""}, {0, ipv4Alone}},
+		"0.0.0.0:8080:80/tcp [::]:8080:80/tcp": {{1, ""}, {1, ""}, {0, split}},
 	} {
-		n, publish := container(t)
+		n, publish := newContainer(t)
 		for _, c := range calls {
 			publish(c.endpoint, c.options)
 		}
@@ -66,9 +66,9 @@ func TestPortRangesAreMerged(t *testing.T) {
 		all = append(all, portMap{Proto: 17, Port: 39999 - i, HostPort: 39999 - i, HostPortEnd: 39999 - i})
 	}
 	all = append(all, portMap{Proto: 132, Port: 3868, HostPort: 3868})
-	got, err := published(all)
+	got, err := parsePortMap(all)
 	if err != nil || fmt.Sprint(got) != "[3868:3868/sctp 30000-39999:30000-39999/udp]" {
-		t.Errorf("%v, %v", got, err)
+		t.Errorf("published = %v, %v; want one SCTP port and one UDP range", got, err)
 	}
 }
 
@@ -81,7 +81,7 @@ func TestPortsWithSingleFamilyNetworks(t *testing.T) {
 		"Docker 29":             {{"four", ""}, {"four", split}, {"six", ""}},
 	} {
 		n := newNode()
-		d := driver(t, n)
+		d := newDriver(t, n)
 		for id, r := range map[string]overlay.AttachRequest{"four": {IP: netip.MustParseAddr("10.1.0.2")}, "six": {IP6: netip.MustParseAddr("fd00::2")}} {
 			r.Name, r.Sandbox, r.Labels = "docker-"+id, "/run/docker/netns/c1", map[string]string{LabelEndpoint: id}
 			if _, err := n.Attach(t.Context(), r); err != nil {
@@ -90,7 +90,7 @@ func TestPortsWithSingleFamilyNetworks(t *testing.T) {
 		}
 		for _, c := range calls {
 			body := fmt.Sprintf(`{"EndpointID":%q,"Options":{%s"com.docker.network.portmap":[{"Proto":6,"Port":80,"HostPort":8080}]}}`, c[0], c[1])
-			if code, reply := ask(t, d, "NetworkDriver.ProgramExternalConnectivity", body); code != 200 {
+			if code, reply := post(t, d, "NetworkDriver.ProgramExternalConnectivity", body); code != 200 {
 				t.Fatal(reply)
 			}
 		}

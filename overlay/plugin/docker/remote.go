@@ -99,17 +99,17 @@ func (p *Plugin) Join(
 			r.Interface.AddressIPv6 = a.String()
 		}
 	}
-	after := context.WithoutCancel(ctx)
-	forget := func() { _ = p.DeleteEndpoint(after, id, e.ID) } // the first error is more useful
-	leave := func() { _ = p.Leave(after, id, e.ID); forget() }
+	cleanupCtx := context.WithoutCancel(ctx)
+	deleteEndpoint := func() { _ = p.DeleteEndpoint(cleanupCtx, id, e.ID) } // the first error is more useful
+	leave := func() { _ = p.Leave(cleanupCtx, id, e.ID); deleteEndpoint() }
 	if _, err := create(ctx, p, "NetworkDriver.CreateEndpoint", r, func(struct{}) {
-		forget()
+		deleteEndpoint()
 	}); err != nil {
 		return i, err
 	}
 	j, err := create(ctx, p, "NetworkDriver.Join", r, func(joinReply) { leave() })
 	if err != nil {
-		forget()
+		deleteEndpoint()
 		return i, err
 	}
 	if i, err = p.parseJoinReply(j); err != nil {

@@ -14,40 +14,40 @@ import (
 // the subnet. On failure, it releases everything that it reserved.
 func (p *Plugin) RequestPool(
 	s overlay.Subnet, v4 bool, options map[string]string,
-) (pool string, given overlay.Subnet, err error) {
+) (pool string, subnet overlay.Subnet, err error) {
 	reply, err := p.pool(s, v4, options)
 	if err != nil {
-		return "", given, err
+		return "", subnet, err
 	}
 	defer func() {
 		if err != nil {
-			_ = p.ReleasePool(reply.PoolID, given) // the first error is more useful
+			_ = p.ReleasePool(reply.PoolID, subnet) // the first error is more useful
 		}
 	}()
-	given.Range = s.Range
-	if given.Prefix, err = netip.ParsePrefix(reply.Pool); err != nil ||
-		given.Prefix.Addr().Is4() != v4 {
-		return "", given, overlay.Errorf(overlay.Internal,
+	subnet.Range = s.Range
+	if subnet.Prefix, err = netip.ParsePrefix(reply.Pool); err != nil ||
+		subnet.Prefix.Addr().Is4() != v4 {
+		return "", subnet, overlay.Errorf(overlay.Internal,
 			"plugin %s returned %.60q, which is not a subnet of the requested family; check its log", p.Name, reply.Pool)
 	}
-	if own := reply.Data[gatewayType]; own != "" && !s.Gateway.IsValid() {
-		given.Gateway, err = p.addr(own)
+	if gateway := reply.Data[gatewayType]; gateway != "" && !s.Gateway.IsValid() {
+		subnet.Gateway, err = p.addr(gateway)
 	} else {
-		given.Gateway, err = p.request(reply.PoolID, s.Gateway,
+		subnet.Gateway, err = p.request(reply.PoolID, s.Gateway,
 			map[string]string{addressType: gatewayType})
 	}
 	for name, aux := range s.Aux {
 		if err != nil {
 			break
 		}
-		if given.Aux == nil {
-			given.Aux = map[string]netip.Addr{}
+		if subnet.Aux == nil {
+			subnet.Aux = map[string]netip.Addr{}
 		}
 		if aux, err = p.request(reply.PoolID, aux, nil); err == nil {
-			given.Aux[name] = aux
+			subnet.Aux[name] = aux
 		}
 	}
-	return reply.PoolID, given, err
+	return reply.PoolID, subnet, err
 }
 
 // pool calls RequestPool in the driver's default local address space.
@@ -93,41 +93,41 @@ type Capabilities struct {
 // macOption passes the endpoint's MAC address in an address request.
 const macOption = "com.docker.network.endpoint.macaddress"
 
-// RequestAddress requests an address from an IPAM driver, or any address if asked is zero. It
-// passes the MAC address if the driver requires it.
+// RequestAddress requests an address from an IPAM driver, or any address if requested is zero.
+// It passes the MAC address if the driver requires it.
 func (p *Plugin) RequestAddress(
-	pool string, asked netip.Addr, mac overlay.MAC,
+	pool string, requested netip.Addr, mac overlay.MAC,
 ) (netip.Addr, error) {
 	var options map[string]string
 	if p.capabilities.RequiresMACAddress && !mac.IsZero() {
 		options = map[string]string{macOption: mac.String()}
 	}
-	return p.request(pool, asked, options)
+	return p.request(pool, requested, options)
 }
 
 // Replay repeats the allocations from before a daemon restart, if the IPAM driver requires that: a
-// subnet with its gateway and auxiliary addresses, and the addresses in given. It returns the
+// subnet with its gateway and auxiliary addresses, and the allocated addresses. It returns the
 // current pool ID. A rejected request is taken to mean that the driver still has the allocation.
 func (p *Plugin) Replay(
-	pool string, s overlay.Subnet, options map[string]string, given []netip.Addr,
+	pool string, s overlay.Subnet, options map[string]string, allocated []netip.Addr,
 ) (string, error) {
 	if !p.capabilities.RequiresRequestReplay {
 		return pool, nil
 	}
 	refused := func(err error) bool { return overlay.KindOf(err) == overlay.Unsupported }
-	now, err := p.pool(s, s.Prefix.Addr().Is4(), options)
+	reply, err := p.pool(s, s.Prefix.Addr().Is4(), options)
 	if err != nil && !refused(err) {
 		return pool, err
 	}
 	if err == nil {
-		pool = now.PoolID
+		pool = reply.PoolID
 	}
 	if _, err = p.request(pool, s.Gateway, map[string]string{
 		addressType: gatewayType,
 	}); err != nil && !refused(err) {
 		return pool, err
 	}
-	for _, a := range slices.Concat(slices.Collect(maps.Values(s.Aux)), given) {
+	for _, a := range slices.Concat(slices.Collect(maps.Values(s.Aux)), allocated) {
 		if _, err := p.request(pool, a, nil); err != nil && !refused(err) {
 			return pool, err
 		}
@@ -156,11 +156,11 @@ func (p *Plugin) callIPAM(method string, request, response any) error {
 }
 
 func (p *Plugin) request(
-	pool string, asked netip.Addr, options map[string]string,
+	pool string, requested netip.Addr, options map[string]string,
 ) (netip.Addr, error) {
 	r := addressRequest{PoolID: pool, Options: options}
-	if asked.IsValid() {
-		r.Address = asked.String()
+	if requested.IsValid() {
+		r.Address = requested.String()
 	}
 	type given struct{ Address string }
 	reply, err := create(context.Background(), p, "IpamDriver.RequestAddress", r, func(late given) {

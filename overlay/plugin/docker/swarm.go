@@ -15,9 +15,9 @@ const swarmHeader = "Heddle-Swarm"
 
 type swarmKey struct{}
 
-// BySwarm reports whether a request concerns a Docker Swarm network. Such requests come from
+// IsSwarmRequest reports whether a request concerns a Docker Swarm network. Such requests come from
 // Forwarder instead of directly from the engine.
-func BySwarm(ctx context.Context) bool { return ctx.Value(swarmKey{}) == true }
+func IsSwarmRequest(ctx context.Context) bool { return ctx.Value(swarmKey{}) == true }
 
 // Forwarder returns a handler that proxies the engine's requests to the Driver at socket, because
 // Swarm accepts only managed plugins. It answers the requests that the engine makes only once, at

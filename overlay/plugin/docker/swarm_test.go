@@ -11,7 +11,7 @@ import (
 
 func TestForwarder(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "heddle.sock")
-	answers := func(method, body string, code int, want string) {
+	expect := func(method, body string, code int, want string) {
 		t.Helper()
 		w := httptest.NewRecorder()
 		Forwarder(socket).ServeHTTP(w, httptest.NewRequest("POST", "/NetworkDriver."+method, strings.NewReader(body)))
@@ -20,8 +20,8 @@ func TestForwarder(t *testing.T) {
 		}
 	}
 	network := `{"NetworkID":"` + net1 + `"}`
-	answers("GetCapabilities", "", 200, "local")
-	answers("DeleteNetwork", network, 500, "cannot connect to the heddle daemon")
+	expect("GetCapabilities", "", 200, "local")
+	expect("DeleteNetwork", network, 500, "cannot connect to the heddle daemon")
 
 	n, d := driverWithNetwork(t)
 	l, err := net.Listen("unix", socket)
@@ -31,8 +31,8 @@ func TestForwarder(t *testing.T) {
 	s := &httptest.Server{Listener: l, Config: &http.Server{Handler: d.Handler()}}
 	s.Start()
 	defer s.Close()
-	answers("DeleteNetwork", network, 200, "{}")
-	answers("CreateNetwork", network, 500, "heddle swarm install")
+	expect("DeleteNetwork", network, 200, "{}")
+	expect("CreateNetwork", network, 500, "heddle swarm install")
 	if len(n.networks) != 1 {
 		t.Errorf("after Swarm deleted its network, got networks %v, want one", n.networks)
 	}

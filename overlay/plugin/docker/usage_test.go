@@ -16,7 +16,7 @@ func TestDeleteNetworkKeepsWhatOthersNeed(t *testing.T) {
 		def := n.networks["a1"]
 		def.Labels = tc.labels
 		n.networks["a1"] = def
-		if code, reply := ask(t, d, "NetworkDriver.DeleteNetwork", `{"NetworkID":"`+net1+`"}`); code != 200 {
+		if code, reply := post(t, d, "NetworkDriver.DeleteNetwork", `{"NetworkID":"`+net1+`"}`); code != 200 {
 			t.Errorf("%s: %s", name, reply)
 		}
 		def, kept := n.networks["a1"]

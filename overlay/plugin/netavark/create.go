@@ -68,8 +68,8 @@ func create(ctx context.Context, p plugin.Process) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if what := n.difference(spec, row); what != "" {
-		return nil, overlay.Errorf(overlay.Exists, "heddle network %s already exists without %s; omit that flag to use the existing network, or choose another name", row.Name, what)
+	if flag := n.difference(spec, row); flag != "" {
+		return nil, overlay.Errorf(overlay.Exists, "heddle network %s already exists without %s; omit that flag to use the existing network, or choose another name", row.Name, flag)
 	}
 	var subnets []subnet
 	for _, s := range row.IPAM.Config {
@@ -93,8 +93,8 @@ func findOrCreate(
 	}
 	row, err = node.CreateNetwork(ctx, spec)
 	if overlay.KindOf(err) == overlay.Exists { // another host may have just created it
-		if theirs, err := node.Network(ctx, spec.Name); err == nil && theirs.Name == spec.Name {
-			return theirs, nil
+		if existing, err := node.Network(ctx, spec.Name); err == nil && existing.Name == spec.Name {
+			return existing, nil
 		}
 	}
 	return row, err
@@ -112,40 +112,40 @@ func (n network) spec() (s overlay.NetworkSpec, err error) {
 		Encrypted: given && encrypted != "false",
 	}
 	s.Options = overlay.Plain(s.Driver, n.Options)
-	for _, own := range []string{"driver", "encrypted", optionSocket} {
-		delete(s.Options, own)
+	for _, key := range []string{"driver", "encrypted", optionSocket} {
+		delete(s.Options, key)
 	}
 	for _, sub := range n.Subnets {
-		part, err := sub.Range.prefix()
+		ipRange, err := sub.Range.prefix()
 		if err != nil {
 			return s, err
 		}
 		s.IPv6 = s.IPv6 || sub.Subnet.Addr().Is6()
 		s.Subnets = append(s.Subnets,
-			overlay.Subnet{Prefix: sub.Subnet, Gateway: sub.Gateway, Range: part})
+			overlay.Subnet{Prefix: sub.Subnet, Gateway: sub.Gateway, Range: ipRange})
 	}
 	return s, overlay.ValidateName("network", s.Name)
 }
 
 // difference returns a flag given by the user that the existing network does not match, or "".
-func (n network) difference(asked overlay.NetworkSpec, is overlay.NetworkRow) string {
+func (n network) difference(spec overlay.NetworkSpec, existing overlay.NetworkRow) string {
 	switch {
-	case n.Options["driver"] != "" && asked.Driver != is.Driver:
-		return "-o driver=" + asked.Driver
-	case asked.Encrypted && !is.Encrypted:
+	case n.Options["driver"] != "" && spec.Driver != existing.Driver:
+		return "-o driver=" + spec.Driver
+	case spec.Encrypted && !existing.Encrypted:
 		return "-o encrypted"
-	case asked.Internal && !is.Internal:
+	case spec.Internal && !existing.Internal:
 		return "--internal"
-	case asked.IPv6 && !is.EnableIPv6:
+	case spec.IPv6 && !existing.EnableIPv6:
 		return "--ipv6"
 	}
-	for _, k := range slices.Sorted(maps.Keys(asked.Options)) {
-		if asked.Options[k] != is.Options[k] {
-			return "-o " + k + "=" + asked.Options[k]
+	for _, k := range slices.Sorted(maps.Keys(spec.Options)) {
+		if spec.Options[k] != existing.Options[k] {
+			return "-o " + k + "=" + spec.Options[k]
 		}
 	}
-	for _, s := range asked.Subnets {
-		if !slices.ContainsFunc(is.IPAM.Config, func(c overlay.IPAMConfigRow) bool {
+	for _, s := range spec.Subnets {
+		if !slices.ContainsFunc(existing.IPAM.Config, func(c overlay.IPAMConfigRow) bool {
 			return c.Subnet == s.Prefix && cmp.Or(s.Gateway, c.Gateway) == c.Gateway &&
 				cmp.Or(s.Range, c.IPRange) == c.IPRange
 		}) {

@@ -27,17 +27,17 @@ func Run(ctx context.Context, p plugin.Process) (code int) {
 }
 
 func dispatch(ctx context.Context, p plugin.Process) (any, error) {
-	is := func(verb string, args int) bool { return len(p.Args) == 1+args && p.Args[0] == verb }
+	isCommand := func(command string, args int) bool { return len(p.Args) == 1+args && p.Args[0] == command }
 	switch uid := p.Env("_CONTAINERS_ROOTLESS_UID"); {
-	case is("info", 0):
+	case isCommand("info", 0):
 		return map[string]string{"version": p.Version, "api_version": "1.0.0"}, nil
 	case uid != "" && uid != "0":
 		return nil, overlay.Errorf(overlay.Unsupported, "rootless Podman is not supported, because heddle cannot access its namespaces; run podman as root, or attach the running container as root with `heddle attach NAME --network NETWORK --pid PID`")
-	case is("create", 0):
+	case isCommand("create", 0):
 		return create(ctx, p)
-	case is("setup", 1):
+	case isCommand("setup", 1):
 		return setup(ctx, p)
-	case is("teardown", 1):
+	case isCommand("teardown", 1):
 		c, err := readContainer(p)
 		if err != nil {
 			return nil, err

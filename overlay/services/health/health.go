@@ -68,11 +68,11 @@ func Target(ips []netip.Addr, h overlay.Health) netip.AddrPort {
 
 // CheckState tracks the results of one check. It is not safe for concurrent use.
 type CheckState struct {
-	rise, fall int
-	verdict    Verdict
-	against    int    // consecutive results that contradict the state; failures while starting
-	last       string // the last result
-	same       int    // consecutive results equal to last
+	rise, fall    int
+	verdict       Verdict
+	contradicting int    // consecutive results that contradict the state; failures while starting
+	last          string // the last result
+	repeats       int    // consecutive results equal to last
 }
 
 // Verdict is an endpoint's state according to one check.
@@ -94,41 +94,41 @@ func (c *CheckState) Verdict() Verdict { return c.verdict }
 // Observe records a result, which is "" for a success and otherwise the cause of the failure. It
 // reports whether the verdict changed.
 //
-// The first success makes a starting endpoint healthy. Until then, or until [CheckState.EndStart],
+// The first success makes a starting endpoint healthy. Until then, or until [CheckState.EndStartPeriod],
 // it stays starting, and gets a cause after as many failures as make a healthy endpoint unhealthy.
 // Another cause replaces it after as many consecutive occurrences.
-func (c *CheckState) Observe(failed string) (changed bool) {
+func (c *CheckState) Observe(failure string) (changed bool) {
 	before := c.verdict
-	if c.same++; failed != c.last {
-		c.last, c.same = failed, 1
+	if c.repeats++; failure != c.last {
+		c.last, c.repeats = failure, 1
 	}
-	if failed != "" && c.verdict.Cause != "" && c.same == c.fall {
-		c.verdict.Cause = failed
+	if failure != "" && c.verdict.Cause != "" && c.repeats == c.fall {
+		c.verdict.Cause = failure
 	}
-	if agrees := (failed == "") == (c.verdict.State == overlay.HealthHealthy); agrees &&
+	if agrees := (failure == "") == (c.verdict.State == overlay.HealthHealthy); agrees &&
 		c.verdict.State != overlay.HealthStarting {
-		c.against = 0
+		c.contradicting = 0
 		return c.verdict != before
 	}
-	c.against++
+	c.contradicting++
 	switch c.verdict.State {
 	case overlay.HealthStarting:
-		if failed == "" {
+		if failure == "" {
 			c.verdict = Verdict{State: overlay.HealthHealthy}
-		} else if c.against >= c.fall && c.verdict.Cause == "" {
-			c.verdict.Cause = failed
+		} else if c.contradicting >= c.fall && c.verdict.Cause == "" {
+			c.verdict.Cause = failure
 		}
 	case overlay.HealthUnhealthy:
-		if c.against >= c.rise {
+		if c.contradicting >= c.rise {
 			c.verdict = Verdict{State: overlay.HealthHealthy}
 		}
 	default:
-		if c.against >= c.fall {
-			c.verdict = Verdict{overlay.HealthUnhealthy, failed}
+		if c.contradicting >= c.fall {
+			c.verdict = Verdict{overlay.HealthUnhealthy, failure}
 		}
 	}
 	if c.verdict.State != before.State {
-		c.against = 0
+		c.contradicting = 0
 	}
 	return c.verdict != before
 }
@@ -137,28 +137,28 @@ func (c *CheckState) Observe(failed string) (changed bool) {
 // starting.
 const StartPeriod = 30 * time.Second
 
-// EndStart makes a starting endpoint that has a cause unhealthy, and reports whether it did. Call
+// EndStartPeriod makes a starting endpoint that has a cause unhealthy, and reports whether it did. Call
 // it after each result once StartPeriod has passed.
-func (c *CheckState) EndStart() (changed bool) {
+func (c *CheckState) EndStartPeriod() (changed bool) {
 	if c.verdict.State != overlay.HealthStarting || c.verdict.Cause == "" {
 		return false
 	}
-	c.verdict.State, c.against = overlay.HealthUnhealthy, 0
+	c.verdict.State, c.contradicting = overlay.HealthUnhealthy, 0
 	return true
 }
 
-// Sum returns the health to publish for an endpoint: the worst verdict, with the first cause for
+// Combine returns the health to publish for an endpoint: the worst verdict, with the first cause for
 // it. It returns "" if there are no checks.
-func Sum(all []Verdict) string {
+func Combine(all []Verdict) string {
 	for _, worst := range []string{
 		overlay.HealthUnhealthy, overlay.HealthStarting, overlay.HealthHealthy,
 	} {
-		of := slices.DeleteFunc(slices.Clone(all), func(v Verdict) bool { return v.State != worst })
-		if len(of) == 0 {
+		matches := slices.DeleteFunc(slices.Clone(all), func(v Verdict) bool { return v.State != worst })
+		if len(matches) == 0 {
 			continue
 		}
-		if i := slices.IndexFunc(of, func(v Verdict) bool { return v.Cause != "" }); i >= 0 {
-			return worst + ": " + Line(of[i].Cause)
+		if i := slices.IndexFunc(matches, func(v Verdict) bool { return v.Cause != "" }); i >= 0 {
+			return worst + ": " + SanitizeCause(matches[i].Cause)
 		}
 		return worst
 	}
@@ -177,9 +177,9 @@ func ParseVerdict(health string) Verdict {
 // maxLine is the maximum length of a cause, in bytes.
 const maxLine = 200
 
-// Line sanitizes a cause to a single line. It replaces unprintable characters with spaces, and
+// SanitizeCause sanitizes a cause to a single line. It replaces unprintable characters with spaces, and
 // keeps only the end of a long text.
-func Line(s string) string {
+func SanitizeCause(s string) string {
 	s = strings.ToValidUTF8(s, " ")
 	s = strings.Join(strings.FieldsFunc(s,
 		func(r rune) bool { return unicode.IsSpace(r) || !unicode.IsPrint(r) }), " ")

@@ -43,15 +43,15 @@ func TestCheckState(t *testing.T) {
 		{"failures before a state changed don't count after", 1, 2, unhealthy, "-+-+", "2 healthy"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			course := NewCheckState(overlay.Health{Kind: overlay.HealthTCP, Rise: c.rise, Fall: c.fall}, Verdict{State: c.from})
-			var told []string
+			state := NewCheckState(overlay.Health{Kind: overlay.HealthTCP, Rise: c.rise, Fall: c.fall}, Verdict{State: c.from})
+			var changes []string
 			for i, r := range c.results {
-				if course.Observe(map[rune]string{'-': "refused", 'x': "late"}[r]) {
-					told = append(told, fmt.Sprint(i+1, " ", Sum([]Verdict{course.Verdict()})))
+				if state.Observe(map[rune]string{'-': "refused", 'x': "late"}[r]) {
+					changes = append(changes, fmt.Sprint(i+1, " ", Combine([]Verdict{state.Verdict()})))
 				}
 			}
-			if got := strings.Join(told, ", "); got != c.want {
-				t.Errorf("%q, want %q", got, c.want)
+			if got := strings.Join(changes, ", "); got != c.want {
+				t.Errorf("verdict changes are %q, want %q", got, c.want)
 			}
 		})
 	}
@@ -62,36 +62,36 @@ func TestStateFollowsConsecutiveResults(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		rise, fall := rapid.IntRange(1, 4).Draw(t, "rise"), rapid.IntRange(1, 4).Draw(t, "fall")
 		c := NewCheckState(overlay.Health{Kind: overlay.HealthTCP, Rise: rise, Fall: fall}, Verdict{State: healthy})
-		state, row, last := healthy, 0, true
+		state, streak, last := healthy, 0, true
 		for _, ok := range rapid.SliceOf(rapid.Bool()).Draw(t, "results") {
-			if row++; ok != last {
-				row = 1
+			if streak++; ok != last {
+				streak = 1
 			}
 			last = ok
-			if ok && state == unhealthy && row >= rise {
+			if ok && state == unhealthy && streak >= rise {
 				state = healthy
-			} else if !ok && state == healthy && row >= fall {
+			} else if !ok && state == healthy && streak >= fall {
 				state = unhealthy
 			}
 			before := c.Verdict()
-			if c.Observe(map[bool]string{false: "why"}[ok]) != (before != c.Verdict()) || c.Verdict().State != state {
-				t.Fatalf("got %v after %d results of %v, want %s", c.Verdict(), row, ok, state)
+			if c.Observe(map[bool]string{false: "cause"}[ok]) != (before != c.Verdict()) || c.Verdict().State != state {
+				t.Fatalf("got %v after %d results of %v, want %s", c.Verdict(), streak, ok, state)
 			}
 		}
 	})
 }
 
-func TestSum(t *testing.T) {
+func TestCombine(t *testing.T) {
 	v := func(state, cause string) Verdict { return Verdict{state, cause} }
 	for want, all := range map[string][]Verdict{
 		"":                     nil,
 		"healthy":              {v(healthy, ""), v(healthy, "")},
 		"starting":             {v(healthy, ""), v(starting, "")},
-		"starting: why":        {v(starting, ""), v(starting, "why"), v(healthy, "")},
+		"starting: cause":      {v(starting, ""), v(starting, "cause"), v(healthy, "")},
 		"unhealthy: this":      {v(starting, "not this"), v(unhealthy, "this"), v(unhealthy, "nor this"), v(healthy, "")},
 		"unhealthy: two lines": {v(unhealthy, "two\n\tlines\x1b")},
 	} {
-		if got := Sum(all); got != want {
+		if got := Combine(all); got != want {
 			t.Errorf("%v is %q, want %q", all, got, want)
 		}
 		if len(all) == 1 && ParseVerdict(want) != v(unhealthy, "two lines") {
@@ -105,12 +105,12 @@ func TestSum(t *testing.T) {
 	}
 }
 
-func TestLine(t *testing.T) {
+func TestSanitizeCause(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := rapid.OneOf(rapid.String(), rapid.StringN(100, 400, -1), rapid.Map(rapid.SliceOf(rapid.Byte()), func(b []byte) string { return string(b) })).Draw(t, "cause")
-		l := Line(s)
-		if len(l) > maxLine || !utf8.ValidString(l) || strings.ContainsAny(l, "\n\r\t\x1b\x00") || Line(l) != l {
-			t.Fatalf("%q of %d bytes", l, len(l))
+		l := SanitizeCause(s)
+		if len(l) > maxLine || !utf8.ValidString(l) || strings.ContainsAny(l, "\n\r\t\x1b\x00") || SanitizeCause(l) != l {
+			t.Fatalf("Line returned %q (%d bytes), want one short printable line", l, len(l))
 		}
 	})
 }
@@ -138,12 +138,12 @@ func TestChecks(t *testing.T) {
 		want     string
 	}{
 		{"none", overlay.Health{}, []overlay.Service{service("web", 8080, overlay.Health{}), service("db", 5432, tcp)}, ""},
-		{"a service's", overlay.Health{}, []overlay.Service{service("web", 8080, tcp), elsewhere}, "tcp 8080"},
-		{"its own, at the service's port", http, []overlay.Service{service("web", 8080, overlay.Health{})}, "http 8080 /up"},
-		{"its own, at a port of its own", overlay.Health{Kind: overlay.HealthTCP, Port: 9}, []overlay.Service{service("web", 8080, overlay.Health{})}, "tcp 9"},
-		{"its own, at no port", tcp, nil, ""},
-		{"of two services", overlay.Health{}, []overlay.Service{service("web", 8080, tcp), selects}, "http 8443 /up, tcp 8080"},
-		{"the same twice", tcp, []overlay.Service{service("web", 8080, tcp), service("web", 8080, tcp)}, "tcp 8080"},
+		{"service check", overlay.Health{}, []overlay.Service{service("web", 8080, tcp), elsewhere}, "tcp 8080"},
+		{"own check on the service's port", http, []overlay.Service{service("web", 8080, overlay.Health{})}, "http 8080 /up"},
+		{"own check with an explicit port", overlay.Health{Kind: overlay.HealthTCP, Port: 9}, []overlay.Service{service("web", 8080, overlay.Health{})}, "tcp 9"},
+		{"own check without a port", tcp, nil, ""},
+		{"two services", overlay.Health{}, []overlay.Service{service("web", 8080, tcp), selects}, "http 8443 /up, tcp 8080"},
+		{"duplicate checks", tcp, []overlay.Service{service("web", 8080, tcp), service("web", 8080, tcp)}, "tcp 8080"},
 		{"a command", command, []overlay.Service{service("web", 8080, tcp)}, "cmd 0 true, tcp 8080"},
 		{"a service's command is ignored", overlay.Health{}, []overlay.Service{hostile}, ""},
 		{"an unknown kind", overlay.Health{Kind: "grpc", Port: 7}, []overlay.Service{portless}, ""},
@@ -158,16 +158,16 @@ func TestChecks(t *testing.T) {
 				got = append(got, strings.TrimSpace(fmt.Sprint(h.Kind, " ", h.Port, " ", h.Path, h.Command)))
 			}
 			if got := strings.Join(got, ", "); got != c.want {
-				t.Errorf("%q, want %q", got, c.want)
+				t.Errorf("checks are %q, want %q", got, c.want)
 			}
 		})
 	}
 }
 
 func TestTarget(t *testing.T) {
-	four, six := netip.MustParseAddr("10.0.0.2"), netip.MustParseAddr("fd00::2")
+	v4, v6 := netip.MustParseAddr("10.0.0.2"), netip.MustParseAddr("fd00::2")
 	h := overlay.Health{Port: 80}
-	for want, ips := range map[string][]netip.Addr{"10.0.0.2:80": {six, four}, "[fd00::2]:80": {six}, "invalid AddrPort": nil} {
+	for want, ips := range map[string][]netip.Addr{"10.0.0.2:80": {v6, v4}, "[fd00::2]:80": {v6}, "invalid AddrPort": nil} {
 		if got := Target(ips, h).String(); got != want {
 			t.Errorf("%v: %s, want %s", ips, got, want)
 		}

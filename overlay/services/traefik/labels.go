@@ -38,9 +38,9 @@ type element struct{ proto, kind, name string }
 type section = map[string]any
 
 var (
-	labelForm = regexp.MustCompile(`^(?i:traefik)\.(\w+)\.(\w+)\.([\w-]+)\.(.+)$`)
-	usersName = regexp.MustCompile(`^[\w-]+$`)
-	index     = regexp.MustCompile(`\[\d+\]`)
+	labelForm       = regexp.MustCompile(`^(?i:traefik)\.(\w+)\.(\w+)\.([\w-]+)\.(.+)$`)
+	userDefinedName = regexp.MustCompile(`^[\w-]+$`)
+	index           = regexp.MustCompile(`\[\d+\]`)
 )
 
 // isRoute reports whether a label configures a router, service or middleware.
@@ -102,7 +102,7 @@ func option(e element, parts []string) (path []string, typ string) {
 		if typ != "" {
 			return append(strings.Split(begin, "."), parts[known:]...), typ
 		}
-		if !usersName.MatchString(parts[known-1]) {
+		if !userDefinedName.MatchString(parts[known-1]) {
 			break
 		}
 	}
@@ -117,9 +117,9 @@ func value(typ, text string) (any, error) {
 	}) {
 		return nil, fmt.Errorf("%q contains a character that Traefik cannot parse", text)
 	}
-	on, notBool := strconv.ParseBool(text)
-	number, notNumber := strconv.ParseInt(text, 10, 64)
-	_, notTime := time.ParseDuration(text)
+	on, boolErr := strconv.ParseBool(text)
+	number, numberErr := strconv.ParseInt(text, 10, 64)
+	_, durationErr := time.ParseDuration(text)
 	switch {
 	case typ == "":
 		return nil, errUnknown
@@ -131,13 +131,13 @@ func value(typ, text string) (any, error) {
 		return items, nil
 	case typ == "section" && (on || text == ""):
 		return section{}, nil
-	case (typ == "bool" || typ == "section") && notBool != nil:
+	case (typ == "bool" || typ == "section") && boolErr != nil:
 		return nil, fmt.Errorf("%q is neither true nor false", text)
 	case typ == "section":
 		return nil, nil
-	case (typ == "number" || typ == "time") && notNumber == nil:
+	case (typ == "number" || typ == "time") && numberErr == nil:
 		return strconv.FormatInt(number, 10), nil
-	case typ == "number", typ == "time" && notTime != nil:
+	case typ == "number", typ == "time" && durationErr != nil:
 		return nil, fmt.Errorf("%q is not a valid %s", text, typ)
 	}
 	return text, nil
@@ -162,7 +162,7 @@ func makeLists(s section) {
 	for _, key := range slices.Sorted(maps.Keys(s)) {
 		inner, _ := s[key].(section)
 		makeLists(inner)
-		if name, _, is := strings.Cut(key, "["); is {
+		if name, _, ok := strings.Cut(key, "["); ok {
 			list, _ := s[name].([]section)
 			s[name] = append(list, inner)
 			delete(s, key)

@@ -52,7 +52,7 @@ func Routes(proxy *zone.Client) (config map[string]any, problems []string) {
 func sources(proxy *zone.Client) (all []source, problems []string) {
 	seen, skipped := map[string]bool{}, map[string]string{}
 	for _, z := range proxy.Zones() {
-		counts := func(id, name string, labels map[string]string) bool {
+		accept := func(id, name string, labels map[string]string) bool {
 			if seen[id] || !slices.ContainsFunc(slices.Collect(maps.Keys(labels)), isRoute) {
 				return false
 			}
@@ -73,19 +73,19 @@ func sources(proxy *zone.Client) (all []source, problems []string) {
 			return true
 		}
 		for _, s := range z.Services() {
-			if !counts(string(cmp.Or(s.Origin, s.ID)), "service "+s.Name, s.Labels) {
+			if !accept(string(cmp.Or(s.Origin, s.ID)), "service "+s.Name, s.Labels) {
 				continue
 			}
-			from := source{"service", s.Name, s.Labels, s.KnownPorts(), nil}
+			src := source{"service", s.Name, s.Labels, s.KnownPorts(), nil}
 			for _, b := range s.Backends {
-				if b.Used {
-					from.servers = append(from.servers, b.IPs[0])
+				if b.Active {
+					src.servers = append(src.servers, b.IPs[0])
 				}
 			}
-			all = append(all, from)
+			all = append(all, src)
 		}
 		for _, r := range proxy.HealthyRecords(z) {
-			if counts(string(r.Owner)+"/"+r.Workload, "workload "+r.Workload, r.Labels) {
+			if accept(string(r.Owner)+"/"+r.Workload, "workload "+r.Workload, r.Labels) {
 				all = append(all, source{"workload", r.Workload, r.Labels, nil, r.IPs[:1]})
 			}
 		}
@@ -97,21 +97,21 @@ func sources(proxy *zone.Client) (all []source, problems []string) {
 // equal, except that the servers of services are concatenated.
 func merge(all []source) (config section, problems []string) {
 	elements, servers := map[element]section{}, map[element][]section{}
-	first, disputed := map[element]source{}, map[element]bool{}
-	for _, from := range all {
-		own, at, err := from.elements()
+	first, conflicting := map[element]source{}, map[element]bool{}
+	for _, src := range all {
+		own, at, err := src.elements()
 		if err != nil {
 			problems = append(problems,
-				fmt.Sprintf("%s %s has no routes: %v", from.kind, from.name, err))
+				fmt.Sprintf("%s %s has no routes: %v", src.kind, src.name, err))
 		}
 		for e, s := range own {
 			servers[e] = append(servers[e], at[e]...)
 			if other, known := first[e]; !known {
-				elements[e], first[e] = s, from
-			} else if !disputed[e] && !reflect.DeepEqual(s, elements[e]) {
-				disputed[e] = true
+				elements[e], first[e] = s, src
+			} else if !conflicting[e] && !reflect.DeepEqual(s, elements[e]) {
+				conflicting[e] = true
 				problems = append(problems, fmt.Sprintf("traefik.%s.%s.%s is omitted: %s %s and %s %s define it differently; rename one", e.proto, e.kind, e.name,
-					other.kind, other.name, from.kind, from.name))
+					other.kind, other.name, src.kind, src.name))
 			}
 		}
 	}
@@ -120,7 +120,7 @@ func merge(all []source) (config section, problems []string) {
 		if e.kind == "services" {
 			subsection(s, "loadbalancer")["servers"] = servers[e]
 		}
-		if !disputed[e] && (e.kind != "services" || len(servers[e]) > 0) {
+		if !conflicting[e] && (e.kind != "services" || len(servers[e]) > 0) {
 			subsection(config, e.proto, e.kind)[e.name] = s
 		} else if e.proto == "http" && e.kind == "services" { // so that Traefik responds with 503
 			subsection(config, e.proto, e.kind, e.name, "loadbalancer")["passhostheader"] = "true"
@@ -132,16 +132,16 @@ func merge(all []source) (config section, problems []string) {
 
 // elements returns a source's elements and the servers of its services. One invalid label disables
 // them all, because it may be the one that requires authentication.
-func (from source) elements() (map[element]section, map[element][]section, error) {
-	if from.labels[LabelEnable] == Incomplete {
+func (src source) elements() (map[element]section, map[element][]section, error) {
+	if src.labels[LabelEnable] == Incomplete {
 		return nil, nil, errors.New("its labels are too long for heddle; move some options to a service, or to Traefik's file provider")
 	}
-	if on, err := strconv.ParseBool(from.labels[LabelEnable]); err != nil {
+	if on, err := strconv.ParseBool(src.labels[LabelEnable]); err != nil {
 		return nil, nil, errors.New("the label traefik.enable=true is missing")
 	} else if !on {
 		return nil, nil, nil
 	}
-	all, err := parse(from.labels)
+	all, err := parse(src.labels)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -155,7 +155,7 @@ func (from source) elements() (map[element]section, map[element][]section, error
 	servers := map[element][]section{}
 	for _, e := range sorted(all) {
 		if e.kind == "services" {
-			if servers[e], err = from.serversOf(e, subsection(all[e], "loadbalancer")); err != nil {
+			if servers[e], err = src.serversOf(e, subsection(all[e], "loadbalancer")); err != nil {
 				return nil, nil, err
 			}
 		}
@@ -191,11 +191,11 @@ func serviceFor(router element, all map[element]section) (name string, _ error) 
 
 // serversOf removes the label-only option "server" from a load balancer, and returns the servers
 // that it describes. The port defaults to the target of the source's first port with that protocol.
-func (from source) serversOf(e element, balancer section) (servers []section, _ error) {
+func (src source) serversOf(e element, balancer section) (servers []section, _ error) {
 	server := subsection(balancer, "server")
 	delete(balancer, "server")
 	text, _ := server["port"].(string)
-	for _, p := range from.ports {
+	for _, p := range src.ports {
 		if p.Proto == strings.Replace(e.proto, "http", "tcp", 1) {
 			text = cmp.Or(text, strconv.Itoa(int(p.Target)))
 		}
@@ -208,7 +208,7 @@ func (from source) serversOf(e element, balancer section) (servers []section, _ 
 	if !slices.Contains([]string{"", "http", "https", "h2c"}, scheme) {
 		return nil, fmt.Errorf("unknown scheme %q; use http, https or h2c", scheme)
 	}
-	for _, ip := range from.servers {
+	for _, ip := range src.servers {
 		if at := netip.AddrPortFrom(ip, uint16(port)).String(); e.proto == "http" {
 			servers = append(servers, section{"url": cmp.Or(scheme, "http") + "://" + at})
 		} else {

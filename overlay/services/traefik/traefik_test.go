@@ -24,8 +24,8 @@ func web(n byte, labels ...string) source {
 
 const rule = "http.routers.r.rule=R"
 
-// written returns the merged configuration as JSON without quotes, and the problems.
-func written(t *testing.T, all ...source) (config, problems string) {
+// mergedJSON returns the merged configuration as JSON without quotes, and the problems.
+func mergedJSON(t *testing.T, all ...source) (config, problems string) {
 	c, p := merge(all)
 	b, err := json.Marshal(c)
 	if err != nil {
@@ -49,14 +49,14 @@ func TestLabelsBecomeRoutes(t *testing.T) {
 
 		"service:s}},services:{s:{loadbalancer:{servers:[{url:h2c://10.0.0.1:81}]}}": {web(1, rule, "http.services.s.loadbalancer.server.port=81", "http.services.s.loadbalancer.server.scheme=h2c")},
 	} {
-		if got, problems := written(t, from...); !strings.Contains(got, want) || problems != "" {
+		if got, problems := mergedJSON(t, from...); !strings.Contains(got, want) || problems != "" {
 			t.Errorf("got %s %s, want %s", got, problems, want)
 		}
 	}
 }
 
 func TestInvalidLabelDisablesOnlyItsOwnRoutes(t *testing.T) {
-	want, _ := written(t, web(1, rule))
+	want, _ := mergedJSON(t, web(1, rule))
 	for labels, problem := range map[string]string{
 		"enable=false":                                  "",
 		"enable=incomplete":                             "too long",
@@ -74,17 +74,17 @@ func TestInvalidLabelDisablesOnlyItsOwnRoutes(t *testing.T) {
 		"http.services.x.loadbalancer.server.scheme=http://other/":                              "scheme",
 		"http.services.a.loadbalancer.server.port=1 http.services.b.loadbalancer.server.port=2": "several services",
 	} {
-		got, problems := written(t, web(1, rule), web(2, append(strings.Fields(labels), "http.routers.x.rule=X")...))
+		got, problems := mergedJSON(t, web(1, rule), web(2, append(strings.Fields(labels), "http.routers.x.rule=X")...))
 		if got != want || !strings.Contains(problems, problem) || (problem == "") != (problems == "") {
-			t.Errorf("%q: %s, %s", labels, got, problems)
+			t.Errorf("labels %q: unexpected configuration %s or problems %s", labels, got, problems)
 		}
 	}
 }
 
 func TestConflictingElementsAreOmitted(t *testing.T) {
-	got, problems := written(t, web(1, rule), web(2, rule+"2"))
+	got, problems := mergedJSON(t, web(1, rule), web(2, rule+"2"))
 	if strings.Contains(got, "routers") || !strings.Contains(problems, "traefik.http.routers.r is omitted") {
-		t.Errorf("%s, %s", got, problems)
+		t.Errorf("got configuration %s and problems %s, want the router omitted", got, problems)
 	}
 }
 
@@ -92,7 +92,7 @@ func FuzzLabels(f *testing.F) {
 	f.Add("http.middlewares.m.plugin.a.b=1", "http.middlewares.m.plugin.a.b.c=2")
 	f.Add("tcp.routers.r.tls.domains[].main=a", "tcp.routers.r.tls=false")
 	f.Fuzz(func(t *testing.T, a, b string) {
-		if got, problems := written(t, web(1, a, b)); problems != "" && got != "{}" {
+		if got, problems := mergedJSON(t, web(1, a, b)); problems != "" && got != "{}" {
 			t.Errorf("got the configuration %s despite the problems %s", got, problems)
 		}
 	})
