@@ -43,8 +43,8 @@ func newAuthenticator(key string, once, tls bool) *Authenticator {
 	}
 }
 
-// guard wraps h with authentication and security headers.
-func (a *Authenticator) guard(h http.Handler) http.Handler {
+// protect wraps h with authentication and security headers.
+func (a *Authenticator) protect(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		for name, value := range map[string]string{
 			"Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'",
@@ -56,11 +56,11 @@ func (a *Authenticator) guard(h http.Handler) http.Handler {
 		}
 		switch {
 		case r.URL.Path == "/enter":
-			a.enter(w, r)
+			a.login(w, r)
 		case a.hasSession(r):
 			h.ServeHTTP(w, r)
 		default:
-			a.refuse(w)
+			a.deny(w)
 		}
 	})
 }
@@ -68,8 +68,8 @@ func (a *Authenticator) guard(h http.Handler) http.Handler {
 //go:embed enter.html
 var keyForm []byte
 
-// refuse responds with status 403 and explains how to sign in.
-func (a *Authenticator) refuse(w http.ResponseWriter) {
+// deny responds with status 403 and explains how to sign in.
+func (a *Authenticator) deny(w http.ResponseWriter) {
 	if a.once {
 		http.Error(w, "This link has already been used. Run `heddle dashboard` to get a new one.",
 			http.StatusForbidden)
@@ -80,15 +80,15 @@ func (a *Authenticator) refuse(w http.ResponseWriter) {
 	_, _ = w.Write(keyForm)
 }
 
-// enter exchanges a key for a session cookie.
-func (a *Authenticator) enter(w http.ResponseWriter, r *http.Request) {
+// login exchanges a key for a session cookie.
+func (a *Authenticator) login(w http.ResponseWriter, r *http.Request) {
 	key := r.URL.Query().Get("key")
 	if !a.once { // a URL would leave the token in the browser's history
 		key = r.PostFormValue("key")
 	}
-	name, ok := a.admit(key, time.Now())
+	name, ok := a.startSession(key, time.Now())
 	if !ok {
-		a.refuse(w)
+		a.deny(w)
 		return
 	}
 	http.SetCookie(w, &http.Cookie{
@@ -102,8 +102,8 @@ func (a *Authenticator) enter(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write([]byte("Welcome.\n"))
 }
 
-// admit starts a session and returns its ID, if the key is correct.
-func (a *Authenticator) admit(key string, now time.Time) (name string, ok bool) {
+// startSession starts a session and returns its ID, if the key is correct.
+func (a *Authenticator) startSession(key string, now time.Time) (name string, ok bool) {
 	sum := sha256.Sum256([]byte(key))
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -113,8 +113,8 @@ func (a *Authenticator) admit(key string, now time.Time) (name string, ok bool) 
 	if a.once {
 		a.key = [sha256.Size]byte{}
 	}
-	for name, until := range a.sessions {
-		if now.After(until) || len(a.sessions) >= maxSessions {
+	for name, expiry := range a.sessions {
+		if now.After(expiry) || len(a.sessions) >= maxSessions {
 			delete(a.sessions, name)
 		}
 	}
@@ -130,6 +130,6 @@ func (a *Authenticator) hasSession(r *http.Request) bool {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	until, ok := a.sessions[c.Value]
-	return ok && time.Now().Before(until)
+	expiry, ok := a.sessions[c.Value]
+	return ok && time.Now().Before(expiry)
 }

@@ -29,7 +29,7 @@ const markup = `<img src=x onerror="document.title='run'">`
 type fakeCluster struct {
 	began           time.Time
 	nodes, networks int
-	each            int // workloads per node
+	perNode         int // workloads per node
 }
 
 func (t fakeCluster) Snapshot(context.Context) (p Snapshot, _ error) {
@@ -47,7 +47,7 @@ func (t fakeCluster) Snapshot(context.Context) (p Snapshot, _ error) {
 			Role: overlay.Worker, Version: markup,
 		})
 		p.Traffic = append(p.Traffic, t.traffic(n))
-		for w := range t.each {
+		for w := range t.perNode {
 			p.Endpoints = append(p.Endpoints, t.endpoint(n, w))
 		}
 	}
@@ -117,16 +117,16 @@ func open(t *testing.T, s Source) (browser context.Context) {
 	return ctx
 }
 
-// until waits for a JavaScript expression to be true. It ignores errors while the page reloads.
-func until(t *testing.T, browser context.Context, what string) {
+// waitForJS waits for a JavaScript expression to be true. It ignores errors while the page reloads.
+func waitForJS(t *testing.T, browser context.Context, expr string) {
 	t.Helper()
 	for {
-		is, err := chromedp.Run(browser, chromedp.Evaluate[bool]("Boolean("+what+")"))
+		is, err := chromedp.Run(browser, chromedp.Evaluate[bool]("Boolean("+expr+")"))
 		if is {
 			return
 		}
 		if browser.Err() != nil {
-			t.Fatalf("timed out waiting for %s: %v", what, err)
+			t.Fatalf("timed out waiting for %s: %v", expr, err)
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
@@ -173,7 +173,7 @@ const linesAvoidLabels = `(() => {
 
 func TestDashboardInBrowser(t *testing.T) {
 	browser := open(t, fakeCluster{time.Now(), 5, 3, 6})
-	for _, what := range []string{
+	for _, expr := range []string{
 		shows("#summary", "5 nodes, 3 networks, 1 service, 30 endpoints: 3 problems"),
 		shows("#broken", "host-1 is unreachable"),
 		shows("#broken", "shop has no active backend: "+markup),
@@ -181,34 +181,34 @@ func TestDashboardInBrowser(t *testing.T) {
 		"document.querySelectorAll('.workload').length === 30",
 		"document.querySelectorAll('#lines path').length === 5", // one per conversation
 	} {
-		until(t, browser, what)
+		waitForJS(t, browser, expr)
 	}
-	until(t, browser, "document.querySelectorAll('#networks .encrypted').length === 1")
-	until(t, browser, shows(`#networks a[href="#networks/net1"]`, "encrypted"))
-	until(t, browser, linesAvoidLabels)
+	waitForJS(t, browser, "document.querySelectorAll('#networks .encrypted').length === 1")
+	waitForJS(t, browser, shows(`#networks a[href="#networks/net1"]`, "encrypted"))
+	waitForJS(t, browser, linesAvoidLabels)
 	screenshot(t, browser, "all")
 
 	// Search for a workload, open it, follow the link to its node, and close the details.
 	press(t, browser, "/\bwork-2-4") // the simulated "/" is also typed, so delete it
-	until(t, browser, "document.querySelectorAll('.lit').length === 1")
+	waitForJS(t, browser, "document.querySelectorAll('.lit').length === 1")
 	press(t, browser, "\r")
-	until(t, browser, shows("#details h2", "work-2-4"))
-	until(t, browser, shows("#details", "app"+markup))
+	waitForJS(t, browser, shows("#details h2", "work-2-4"))
+	waitForJS(t, browser, shows("#details", "app"+markup))
 	if err := chromedp.Do(browser, chromedp.Click(chromedp.CSS(`#details a[href="#nodes/node2"]`))); err != nil {
 		t.Fatal(err)
 	}
-	until(t, browser, shows(".doctor", markup+"timedatectl set-ntp true"))
+	waitForJS(t, browser, shows(".doctor", markup+"timedatectl set-ntp true"))
 	screenshot(t, browser, "node")
 	press(t, browser, "\x1b")
-	until(t, browser, "document.getElementById('details').hidden")
+	waitForJS(t, browser, "document.getElementById('details').hidden")
 
 	// On a phone, the page does not scroll horizontally.
 	if err := chromedp.Do(browser, chromedp.EmulateViewport(390, 800)); err != nil {
 		t.Fatal(err)
 	}
-	until(t, browser, "document.documentElement.scrollWidth <= 390")
+	waitForJS(t, browser, "document.documentElement.scrollWidth <= 390")
 	screenshot(t, browser, "phone")
-	until(t, browser, "document.title !== 'run' && document.images.length === 0")
+	waitForJS(t, browser, "document.title !== 'run' && document.images.length === 0")
 
 	if *pictures != "" {
 		screenshotForGuide(t)
@@ -218,7 +218,7 @@ func TestDashboardInBrowser(t *testing.T) {
 func TestDashboardWithLargeCluster(t *testing.T) {
 	browser := open(t, fakeCluster{time.Now(), 200, 12, 25})
 	began := time.Now()
-	until(t, browser, "document.querySelectorAll('.workload').length === 5000")
+	waitForJS(t, browser, "document.querySelectorAll('.workload').length === 5000")
 	took, err := chromedp.Run(browser, chromedp.Evaluate[float64](`(() => {
 		const began = performance.now();
 		location.hash = '#networks/net3';

@@ -47,7 +47,7 @@ func NewHandler(s Source, auth *Authenticator) http.Handler {
 	}
 	m := http.NewServeMux()
 	m.Handle("GET /", http.FileServerFS(page))
-	m.Handle("GET /live", &live{now: latest{source: s}})
+	m.Handle("GET /live", &live{cache: snapshotCache{source: s}})
 	m.HandleFunc("GET /doctor/{node}", func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), 15*time.Second)
 		defer cancel()
@@ -59,5 +59,5 @@ func NewHandler(s Source, auth *Authenticator) http.Handler {
 		w.Header().Set("Content-Type", "application/json")
 		_ = json.NewEncoder(w).Encode(d)
 	})
-	return auth.guard(m)
+	return auth.protect(m)
 }

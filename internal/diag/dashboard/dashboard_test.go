@@ -44,8 +44,8 @@ func (fakeSource) Doctor(_ context.Context, id overlay.NodeID) (overlay.Diagnosi
 	return overlay.Diagnosis{Name: string(id)}, nil
 }
 
-// visitor returns an HTTP client that keeps cookies.
-func visitor(t *testing.T) *http.Client {
+// newBrowser returns an HTTP client that keeps cookies.
+func newBrowser(t *testing.T) *http.Client {
 	jar, err := cookiejar.New(nil)
 	if err != nil {
 		t.Fatal(err)
@@ -67,7 +67,7 @@ func TestLoginLinkIsSingleUse(t *testing.T) {
 	auth, key := OneTime()
 	s := httptest.NewServer(NewHandler(fakeSource{time.Now()}, auth))
 	defer s.Close()
-	first, second := visitor(t), visitor(t)
+	first, second := newBrowser(t), newBrowser(t)
 	for _, step := range []struct {
 		who  *http.Client
 		path string
@@ -97,7 +97,7 @@ func TestTokenAllowsManySessions(t *testing.T) {
 		token string
 		want  int
 	}{{"wrong", 403}, {token, 200}, {token, 200}} {
-		browser := visitor(t)
+		browser := newBrowser(t)
 		browser.Transport = s.Client().Transport
 		resp, err := browser.PostForm(s.URL+"/enter", url.Values{"key": {c.token}})
 		if err != nil {
@@ -108,23 +108,23 @@ func TestTokenAllowsManySessions(t *testing.T) {
 			t.Errorf("with %q: %d, want %d", c.token, got, c.want)
 		}
 	}
-	if got := status(t, visitorOf(t, s), s.URL+"/enter?key="+url.QueryEscape(token)); got != 403 {
+	if got := status(t, newTLSBrowser(t, s), s.URL+"/enter?key="+url.QueryEscape(token)); got != 403 {
 		t.Errorf("token in the URL: %d, want 403", got)
 	}
 }
 
-func visitorOf(t *testing.T, s *httptest.Server) *http.Client {
-	v := visitor(t)
+func newTLSBrowser(t *testing.T, s *httptest.Server) *http.Client {
+	v := newBrowser(t)
 	v.Transport = s.Client().Transport
 	return v
 }
 
 // A browser receives the full state first, and then only changes.
-func TestChangesAreSent(t *testing.T) {
+func TestLiveStreamSendsOnlyChanges(t *testing.T) {
 	auth, key := OneTime()
 	s := httptest.NewServer(NewHandler(fakeSource{time.Now()}, auth))
 	defer s.Close()
-	browser := visitor(t)
+	browser := newBrowser(t)
 	status(t, browser, s.URL+"/enter?key="+key)
 	resp, err := browser.Get(s.URL + "/live")
 	if err != nil {
@@ -149,9 +149,9 @@ func TestChangesAreSent(t *testing.T) {
 		t.Errorf("first: %v", first)
 	}
 	second := next()
-	var talk conversation
-	_ = json.Unmarshal(second["conversations"].Set["a b"], &talk)
-	if len(second) != 1 || talk.Sent < 900 || talk.Sent > 1100 || talk.From != "a" {
-		t.Errorf("then: %v, %+v", second, talk)
+	var conv conversation
+	_ = json.Unmarshal(second["conversations"].Set["a b"], &conv)
+	if len(second) != 1 || conv.Sent < 900 || conv.Sent > 1100 || conv.From != "a" {
+		t.Errorf("second update = %v with %+v, want only a conversation from a at about 1000 bytes/s", second, conv)
 	}
 }

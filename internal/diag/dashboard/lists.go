@@ -40,17 +40,17 @@ func listsOf(p, before Snapshot) lists {
 		"Node": p.Node, "Role": string(p.Role), "Missing": p.Missing,
 	})
 	for _, n := range p.Nodes {
-		l.add("nodes", string(n.ID), node{n, brokenNode(n)})
+		l.add("nodes", string(n.ID), node{n, nodeProblem(n)})
 	}
 	for _, n := range p.Networks {
 		n.Endpoints = nil // endpoints have their own list
-		l.add("networks", string(n.ID), network{n, brokenNetwork(n)})
+		l.add("networks", string(n.ID), network{n, networkProblem(n)})
 	}
 	for _, s := range p.Services {
-		l.add("services", string(s.ID), service{s, brokenService(s)})
+		l.add("services", string(s.ID), service{s, serviceProblem(s)})
 	}
 	for _, e := range p.Endpoints {
-		l.add("endpoints", string(e.ID), endpoint{e, brokenEndpoint(e)})
+		l.add("endpoints", string(e.ID), endpoint{e, endpointProblem(e)})
 	}
 	for id, r := range rates(p.Traffic, before.Traffic) {
 		l.add("rates", string(id), r)
@@ -80,16 +80,16 @@ type change struct {
 }
 
 // changes returns the updates that turn had into now. Unchanged lists are omitted.
-func changes(had, now lists) map[string]change {
+func changes(previous, now lists) map[string]change {
 	out := map[string]change{}
 	for name, rows := range now {
 		c := change{Set: map[string]json.RawMessage{}}
 		for id, row := range rows {
-			if string(had[name][id]) != string(row) {
+			if string(previous[name][id]) != string(row) {
 				c.Set[id] = row
 			}
 		}
-		for id := range had[name] {
+		for id := range previous[name] {
 			if _, stays := rows[id]; !stays {
 				c.Gone = append(c.Gone, id)
 			}

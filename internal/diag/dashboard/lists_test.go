@@ -12,40 +12,40 @@ import (
 
 func TestChanges(t *testing.T) {
 	row := func(s string) json.RawMessage { return json.RawMessage(s) }
-	had := lists{"nodes": {"a": row("1"), "b": row("2")}, "networks": {"x": row("1")}}
+	previous := lists{"nodes": {"a": row("1"), "b": row("2")}, "networks": {"x": row("1")}}
 	now := lists{"nodes": {"a": row("1"), "c": row("3")}, "networks": {"x": row("1")}}
 	want := map[string]change{
 		"nodes": {Set: map[string]json.RawMessage{"c": row("3")}, Gone: []string{"b"}},
 	}
-	if got := changes(had, now); !reflect.DeepEqual(got, want) {
+	if got := changes(previous, now); !reflect.DeepEqual(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
 
 func TestProblemDescriptions(t *testing.T) {
 	for _, c := range []struct{ got, want string }{
-		{brokenNode(overlay.NodeRow{Status: "ready"}), ""},
-		{brokenNode(overlay.NodeRow{Status: "down"}), "is unreachable"},
-		{brokenEndpoint(overlay.Endpoint{State: overlay.EndpointReady, Health: "healthy"}), ""},
+		{nodeProblem(overlay.NodeRow{Status: "ready"}), ""},
+		{nodeProblem(overlay.NodeRow{Status: "down"}), "is unreachable"},
+		{endpointProblem(overlay.Endpoint{State: overlay.EndpointReady, Health: "healthy"}), ""},
 		{
-			brokenEndpoint(overlay.Endpoint{Health: "unhealthy: connection refused"}),
+			endpointProblem(overlay.Endpoint{Health: "unhealthy: connection refused"}),
 			"unhealthy: connection refused",
 		},
-		{brokenEndpoint(overlay.Endpoint{State: overlay.EndpointLost}), "has lost its network namespace"},
-		{brokenService(overlay.ServiceRow{}), "has no backends"},
+		{endpointProblem(overlay.Endpoint{State: overlay.EndpointLost}), "has lost its network namespace"},
+		{serviceProblem(overlay.ServiceRow{}), "has no backends"},
 		{
-			brokenService(overlay.ServiceRow{Backends: []overlay.BackendRow{
+			serviceProblem(overlay.ServiceRow{Backends: []overlay.BackendRow{
 				{Workload: "a", Out: "unhealthy"}, {Workload: "b", Used: true},
 			}}), "",
 		},
 		{
-			brokenService(overlay.ServiceRow{Backends: []overlay.BackendRow{
+			serviceProblem(overlay.ServiceRow{Backends: []overlay.BackendRow{
 				{Workload: "a", Out: "unhealthy"}, {Workload: "b", Out: "draining"},
 			}}),
 			"has no active backend: a is unhealthy, b is draining",
 		},
 		{
-			brokenNetwork(overlay.NetworkRow{IPAM: overlay.IPAMRow{Config: []overlay.IPAMConfigRow{
+			networkProblem(overlay.NetworkRow{IPAM: overlay.IPAMRow{Config: []overlay.IPAMConfigRow{
 				{Addresses: 2, InUse: 1},
 			}}}), "",
 		},

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// latest caches the most recent snapshot for all browsers.
-type latest struct {
+// snapshotCache caches the most recent snapshot for all browsers.
+type snapshotCache struct {
 	source Source
 
 	mu    sync.Mutex
@@ -23,19 +23,21 @@ type latest struct {
 
 // The refresh interval grows with the time that a snapshot takes.
 const (
-	minRefresh = 2 * time.Second
-	maxRefresh = 10 * time.Second
-	share      = 20 // spend at most a twentieth of the time on snapshots
+	minRefresh    = 2 * time.Second
+	maxRefresh    = 10 * time.Second
+	refreshFactor = 20 // spend at most a twentieth of the time on snapshots
 )
 
-// pause returns how long to cache a snapshot, given how long it took.
-func pause(took time.Duration) time.Duration { return min(max(minRefresh, share*took), maxRefresh) }
+// refreshInterval returns how long to cache a snapshot, given how long it took.
+func refreshInterval(took time.Duration) time.Duration {
+	return min(max(minRefresh, refreshFactor*took), maxRefresh)
+}
 
 // get returns the current lists and the time until they should be refreshed.
-func (l *latest) get(ctx context.Context) (lists, time.Duration, error) {
+func (l *snapshotCache) get(ctx context.Context) (lists, time.Duration, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if left := pause(l.took) - time.Since(l.at); left > 0 && l.lists != nil {
+	if left := refreshInterval(l.took) - time.Since(l.at); left > 0 && l.lists != nil {
 		return l.lists, left, nil
 	}
 	began := time.Now()
@@ -45,11 +47,11 @@ func (l *latest) get(ctx context.Context) (lists, time.Duration, error) {
 	}
 	l.lists = listsOf(p, l.seen)
 	l.seen, l.at, l.took = p, time.Now(), time.Since(began)
-	return l.lists, pause(l.took), nil
+	return l.lists, refreshInterval(l.took), nil
 }
 
 // live streams the lists, and then their changes, as server-sent events (HTML, section 9.2).
-type live struct{ now latest }
+type live struct{ cache snapshotCache }
 
 func (l *live) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "text/event-stream")
@@ -62,15 +64,15 @@ func (l *live) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		return err
 	}
-	had := lists{}
+	previous := lists{}
 	err := send("begin", nil)
 	for err == nil {
-		now, wait, failed := l.now.get(r.Context())
+		now, wait, failed := l.cache.get(r.Context())
 		if failed != nil {
 			err = send("trouble", failed.Error())
 		} else {
-			err = send("changes", changes(had, now)) // sent even if empty, as a heartbeat
-			had = now
+			err = send("changes", changes(previous, now)) // sent even if empty, as a heartbeat
+			previous = now
 		}
 		if e := stream.Flush(); err == nil {
 			err = e

@@ -9,14 +9,14 @@ import (
 
 // Each function in this file returns a short description of an object's problem, or "".
 
-func brokenNode(n overlay.NodeRow) string {
+func nodeProblem(n overlay.NodeRow) string {
 	if n.Status == "down" {
 		return "is unreachable"
 	}
 	return ""
 }
 
-func brokenNetwork(n overlay.NetworkRow) string {
+func networkProblem(n overlay.NetworkRow) string {
 	for _, c := range n.IPAM.Config {
 		if c.Addresses > 0 && c.InUse >= c.Addresses {
 			return fmt.Sprintf("has no free address in %s", c.Subnet)
@@ -25,7 +25,7 @@ func brokenNetwork(n overlay.NetworkRow) string {
 	return ""
 }
 
-func brokenService(s overlay.ServiceRow) string {
+func serviceProblem(s overlay.ServiceRow) string {
 	var why []string
 	for _, b := range s.Backends {
 		if b.Used {
@@ -42,7 +42,7 @@ func brokenService(s overlay.ServiceRow) string {
 	return "has no active backend: " + strings.Join(why, ", ")
 }
 
-func brokenEndpoint(e overlay.Endpoint) string {
+func endpointProblem(e overlay.Endpoint) string {
 	switch {
 	case e.State == overlay.EndpointLost:
 		return "has lost its network namespace"

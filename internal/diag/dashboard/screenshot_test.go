@@ -20,7 +20,7 @@ func screenshotForGuide(t *testing.T) {
 	if err := chromedp.Do(browser, chromedp.EmulateViewport(960, 475)); err != nil {
 		t.Fatal(err)
 	}
-	until(t, browser, "document.querySelectorAll('#lines path').length === 4")
+	waitForJS(t, browser, "document.querySelectorAll('#lines path').length === 4")
 	screenshot(t, browser, "guide")
 }
 

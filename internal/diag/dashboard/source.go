@@ -38,7 +38,7 @@ func (d *daemon) Snapshot(ctx context.Context) (p Snapshot, err error) {
 	defer cancel()
 	var wg sync.WaitGroup
 	wg.Go(func() { p.Traffic, _ = d.Traffic(ctx) })
-	wg.Go(func() { p.Events = d.follow(ctx) })
+	wg.Go(func() { p.Events = d.pollEvents(ctx) })
 	state, err := d.Copy(ctx)
 	if overlay.KindOf(err) == overlay.NotMember {
 		state, err = d.standalone(ctx)
@@ -78,8 +78,8 @@ func (d *daemon) standalone(ctx context.Context) (state overlay.Copy, err error)
 	return state, nil
 }
 
-// follow fetches new events and returns the most recent ones.
-func (d *daemon) follow(ctx context.Context) []event.Event {
+// pollEvents fetches new events and returns the most recent ones.
+func (d *daemon) pollEvents(ctx context.Context) []event.Event {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for {

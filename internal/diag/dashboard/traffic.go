@@ -16,9 +16,9 @@ type rate struct{ Received, Sent uint64 }
 
 // rates returns the rate of each active endpoint between two readings.
 func rates(now, before []traffic.Reading) map[overlay.EndpointID]rate {
-	had, out := byNode(before), map[overlay.EndpointID]rate{}
+	previous, out := byNode(before), map[overlay.EndpointID]rate{}
 	for _, t := range now {
-		was, took := had[t.Node], t.At.Sub(had[t.Node].At)
+		was, took := previous[t.Node], t.At.Sub(previous[t.Node].At)
 		counted := map[overlay.EndpointID]traffic.Counters{}
 		for _, e := range was.Endpoints {
 			counted[e.Endpoint] = e
@@ -66,9 +66,9 @@ const maxConversations = 300
 // the larger values are used.
 func conversations(p, before Snapshot) []conversation {
 	index := indexAddresses(p)
-	had, found := byNode(before.Traffic), map[[2]string]conversation{}
+	previous, found := byNode(before.Traffic), map[[2]string]conversation{}
 	for _, t := range p.Traffic {
-		was, counted := had[t.Node], map[traffic.Conversation]traffic.Conversation{}
+		was, counted := previous[t.Node], map[traffic.Conversation]traffic.Conversation{}
 		for _, c := range was.Conversations {
 			counted[pairOf(c)] = c
 		}
@@ -76,7 +76,7 @@ func conversations(p, before Snapshot) []conversation {
 		for _, c := range t.Conversations {
 			b := counted[pairOf(c)]
 			line := conversation{
-				string(c.Endpoint), index.at(c), c.Connections,
+				string(c.Endpoint), index.peerOf(c), c.Connections,
 				perSecond(c.Sent, b.Sent, took), perSecond(c.Received, b.Received, took),
 			}
 			if line.To < line.From && index.endpoints[line.To] {
@@ -113,7 +113,7 @@ type scopedAddr struct {
 
 // addressIndex maps addresses to the IDs of endpoints and services.
 type addressIndex struct {
-	what      map[scopedAddr]string
+	owner     map[scopedAddr]string
 	network   map[overlay.EndpointID]overlay.NetworkID
 	endpoints map[string]bool
 }
@@ -122,23 +122,23 @@ func indexAddresses(p Snapshot) addressIndex {
 	out := addressIndex{map[scopedAddr]string{}, map[overlay.EndpointID]overlay.NetworkID{}, map[string]bool{}}
 	for _, s := range p.Services {
 		for _, ip := range s.VIPs {
-			out.what[scopedAddr{s.NetworkID, ip}] = string(s.ID)
+			out.owner[scopedAddr{s.NetworkID, ip}] = string(s.ID)
 		}
 	}
 	for _, e := range p.Endpoints {
 		out.network[e.ID], out.endpoints[string(e.ID)] = e.NetworkID, true
 		for _, ip := range []netip.Prefix{e.IPv4, e.IPv6} {
 			if ip.IsValid() {
-				out.what[scopedAddr{e.NetworkID, ip.Addr()}] = string(e.ID)
+				out.owner[scopedAddr{e.NetworkID, ip.Addr()}] = string(e.ID)
 			}
 		}
 	}
 	return out
 }
 
-// at returns the ID of a conversation's remote end, or its address if it is external.
-func (p addressIndex) at(c traffic.Conversation) string {
-	return cmp.Or(p.what[scopedAddr{p.network[c.Endpoint], c.Peer}], c.Peer.String())
+// peerOf returns the ID of a conversation's remote end, or its address if it is external.
+func (p addressIndex) peerOf(c traffic.Conversation) string {
+	return cmp.Or(p.owner[scopedAddr{p.network[c.Endpoint], c.Peer}], c.Peer.String())
 }
 
 // history is the bytes transferred in each recent minute, oldest first.
@@ -150,8 +150,8 @@ func histories(all []traffic.Reading) map[string]history {
 	for _, t := range all {
 		for _, h := range t.History {
 			for _, id := range []string{string(h.Network), string(t.Node)} {
-				had := out[id]
-				out[id] = history{sum(had.Received, h.Received), sum(had.Sent, h.Sent)}
+				previous := out[id]
+				out[id] = history{sum(previous.Received, h.Received), sum(previous.Sent, h.Sent)}
 			}
 		}
 	}

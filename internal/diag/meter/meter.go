@@ -30,7 +30,7 @@ type Meter struct {
 	endpoints func(context.Context) ([]overlay.Endpoint, error) // returns the local endpoints
 
 	mu      sync.Mutex
-	counted map[overlay.EndpointID]traffic.Counters // the values at the last sample
+	last    map[overlay.EndpointID]traffic.Counters // the values at the last sample
 	minutes map[overlay.NetworkID]traffic.History
 }
 
@@ -61,34 +61,34 @@ func (m *Meter) Run(ctx context.Context) error {
 func (m *Meter) record(all []overlay.Endpoint, now []traffic.Counters) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	before := m.counted
-	m.counted = map[overlay.EndpointID]traffic.Counters{}
+	before := m.last
+	m.last = map[overlay.EndpointID]traffic.Counters{}
 	for _, t := range now {
-		m.counted[t.Endpoint] = t
+		m.last[t.Endpoint] = t
 	}
 	if before == nil {
 		return
 	}
-	passed := map[overlay.NetworkID]traffic.Counters{}
+	byNetwork := map[overlay.NetworkID]traffic.Counters{}
 	for _, e := range all {
-		t, had := m.counted[e.ID], before[e.ID]
-		if t.Received < had.Received || t.Sent < had.Sent { // the interface was recreated
-			had = traffic.Counters{}
+		t, previous := m.last[e.ID], before[e.ID]
+		if t.Received < previous.Received || t.Sent < previous.Sent { // the interface was recreated
+			previous = traffic.Counters{}
 		}
-		sum := passed[e.NetworkID]
-		sum.Received += t.Received - had.Received
-		sum.Sent += t.Sent - had.Sent
-		passed[e.NetworkID] = sum
+		sum := byNetwork[e.NetworkID]
+		sum.Received += t.Received - previous.Received
+		sum.Sent += t.Sent - previous.Sent
+		byNetwork[e.NetworkID] = sum
 	}
 	for id := range m.minutes { // a network without workloads records zeros
-		if _, is := passed[id]; !is {
-			passed[id] = traffic.Counters{}
+		if _, ok := byNetwork[id]; !ok {
+			byNetwork[id] = traffic.Counters{}
 		}
 	}
-	for id, p := range passed {
+	for id, p := range byNetwork {
 		h := m.minutes[id]
 		h.Network = id
-		h.Received, h.Sent = withMinute(h.Received, p.Received), withMinute(h.Sent, p.Sent)
+		h.Received, h.Sent = appendMinute(h.Received, p.Received), appendMinute(h.Sent, p.Sent)
 		m.minutes[id] = h
 		if slices.Max(h.Received)+slices.Max(h.Sent) == 0 {
 			delete(m.minutes, id)
@@ -96,9 +96,9 @@ func (m *Meter) record(all []overlay.Endpoint, now []traffic.Counters) {
 	}
 }
 
-func withMinute(had []uint64, bytes uint64) []uint64 {
-	had = append(had, bytes)
-	return slices.Clone(had[max(0, len(had)-traffic.HistoryMinutes):])
+func appendMinute(previous []uint64, bytes uint64) []uint64 {
+	previous = append(previous, bytes)
+	return slices.Clone(previous[max(0, len(previous)-traffic.HistoryMinutes):])
 }
 
 // count reads the counters of the endpoints' interfaces, skipping those that no longer exist.

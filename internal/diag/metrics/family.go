@@ -45,8 +45,8 @@ var (
 
 // scrape holds the values collected for one request.
 type scrape struct {
-	series map[*family]map[string]*series
-	took   []prometheus.Metric
+	series     map[*family]map[string]*series
+	histograms []prometheus.Metric
 }
 
 type series struct {
@@ -83,7 +83,7 @@ func (r *scrape) addHistogram(f *family, c histogram.Counts, labels ...string) {
 	if err != nil {
 		m = prometheus.NewInvalidMetric(f.desc, err)
 	}
-	r.took = append(r.took, m)
+	r.histograms = append(r.histograms, m)
 }
 
 // addTime adds a timestamp, unless it is zero.
@@ -103,21 +103,21 @@ func (r *scrape) send(to chan<- prometheus.Metric) {
 		}
 		if len(shown) > maxSeries {
 			left += len(shown) - maxSeries
-			shown = f.worst(shown)
+			shown = f.mostRelevant(shown)
 		}
 		for _, s := range shown {
 			f.send(to, s)
 		}
 	}
 	omitted.send(to, &series{value: float64(left)})
-	for _, m := range r.took {
+	for _, m := range r.histograms {
 		to <- m
 	}
 }
 
-// worst returns the maxSeries most relevant series: the lowest gauges, which show what is running
-// out, or the highest counters.
-func (f *family) worst(all []*series) []*series {
+// mostRelevant returns the maxSeries most relevant series: the lowest gauges, which show what is
+// running out, or the highest counters.
+func (f *family) mostRelevant(all []*series) []*series {
 	sign := 1.0
 	if f.kind == prometheus.CounterValue {
 		sign = -1

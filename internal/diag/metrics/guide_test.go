@@ -20,7 +20,7 @@ const (
 )
 
 // The guide lists every metric with its labels and help text.
-func TestTheGuideListsAllMetrics(t *testing.T) {
+func TestGuideListsAllMetrics(t *testing.T) {
 	page, err := os.ReadFile(guide)
 	if err != nil {
 		t.Fatal(err)

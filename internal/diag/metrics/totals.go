@@ -39,14 +39,14 @@ func (t *totals) add(s source, n uint64, labels ...string) {
 	if t.sums == nil {
 		t.sums = map[sum]uint64{}
 	}
-	grown, before := n, t.last[s].n
+	delta, before := n, t.last[s].n
 	switch {
 	case t.last == nil:
-		grown = 0
+		delta = 0
 	case before <= n: // otherwise the counter was reset
-		grown = n - before
+		delta = n - before
 	}
-	t.sums[to] += grown
+	t.sums[to] += delta
 	t.now[s] = counted{n, to}
 }
 
@@ -63,12 +63,12 @@ func (t *totals) keep(place string) {
 // end finishes a scrape. It adds the sums that still have a source to r, and forgets the others.
 func (t *totals) end(r *scrape) {
 	t.last = t.now
-	there := map[sum]uint64{}
+	live := map[sum]uint64{}
 	for _, c := range t.now {
-		there[c.to] = t.sums[c.to]
+		live[c.to] = t.sums[c.to]
 	}
-	t.sums = there
-	for to, n := range there {
+	t.sums = live
+	for to, n := range live {
 		r.add(to.of, float64(n), strings.Split(to.labels, "\x00")...)
 	}
 }

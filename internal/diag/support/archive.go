@@ -25,9 +25,9 @@ const (
 
 // Part is one file in the archive.
 type Part struct {
-	Name string
-	Read func(context.Context) ([]byte, error)
-	End  bool // keep the end rather than the start when truncating, as for a log
+	Name     string
+	Read     func(context.Context) ([]byte, error)
+	KeepTail bool // keep the end rather than the start when truncating, as for a log
 }
 
 // Write reads the parts concurrently and writes them to w in order. If a part fails or times out,
@@ -42,7 +42,7 @@ func Write(ctx context.Context, w io.Writer, now time.Time, parts []Part) error 
 	for i, p := range parts {
 		text := read[i]
 		if room := MaxSize*9/10 - counted.n; len(text) > room { // assumes no compression
-			text = cut(text, max(room, 0), p.End)
+			text = truncate(text, max(room, 0), p.KeepTail)
 		}
 		h := &tar.Header{
 			Name: "heddle-support/" + p.Name, Mode: 0o600, Size: int64(len(text)), ModTime: now,
@@ -72,15 +72,16 @@ func readAll(ctx context.Context, parts []Part) [][]byte {
 		all.Go(func() {
 			slots <- struct{}{}
 			defer func() { <-slots }()
-			out[i] = withoutSecrets(cut(readInTime(ctx, p), maxPart, p.End))
+			out[i] = redact(truncate(readWithTimeout(ctx, p), maxPart, p.KeepTail))
 		})
 	}
 	all.Wait()
 	return out
 }
 
-// readInTime reads a part, and gives up on one that ignores ctx, such as a file on a failed disk.
-func readInTime(ctx context.Context, p Part) []byte {
+// readWithTimeout reads a part, and gives up on one that ignores ctx, such as a file on a failed
+// disk.
+func readWithTimeout(ctx context.Context, p Part) []byte {
 	done := make(chan []byte, 1)
 	go func() {
 		text, err := p.Read(ctx)
@@ -102,16 +103,16 @@ func readInTime(ctx context.Context, p Part) []byte {
 	}
 }
 
-// cut truncates text to most bytes, and adds a note if it did.
-func cut(text []byte, most int, end bool) []byte {
-	if len(text) <= most {
+// truncate truncates text to limit bytes, and adds a note if it did.
+func truncate(text []byte, limit int, keepTail bool) []byte {
+	if len(text) <= limit {
 		return text
 	}
-	note := fmt.Appendf(nil, "\nheddle: %d bytes omitted\n", len(text)-most)
-	if end {
-		return append(note, text[len(text)-most:]...)
+	note := fmt.Appendf(nil, "\nheddle: %d bytes omitted\n", len(text)-limit)
+	if keepTail {
+		return append(note, text[len(text)-limit:]...)
 	}
-	return append(text[:most:most], note...)
+	return append(text[:limit:limit], note...)
 }
 
 // counter counts the bytes written through it.

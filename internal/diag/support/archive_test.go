@@ -60,19 +60,19 @@ func TestHungPartsTimeOut(t *testing.T) {
 			}},
 		})
 		if took := time.Since(began); err != nil || took > 10*time.Second {
-			t.Errorf("%v after %v", err, took)
+			t.Errorf("Write = %v after %v, want nil within 10s", err, took)
 		}
 		got := unpack(t, file.Bytes())
 		if got["good"] != "all is well" || !strings.HasPrefix(got["slow"], "half") ||
 			!strings.Contains(got["slow"], "incomplete") ||
 			!strings.Contains(got["dead"], "not read within") {
-			t.Errorf("got %q", got)
+			t.Errorf("got %q, want one complete, one partial and one unread part", got)
 		}
 	})
 }
 
 // The size limit also holds for incompressible data.
-func TestTheSizeIsBounded(t *testing.T) {
+func TestSizeIsBounded(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	noise := make([]byte, 5<<20)
 	for i := range noise {
@@ -80,7 +80,7 @@ func TestTheSizeIsBounded(t *testing.T) {
 	}
 	var parts []Part
 	for _, name := range []string{"a", "b", "c", "d"} {
-		parts = append(parts, Part{Name: name, Read: text(string(noise)), End: true})
+		parts = append(parts, Part{Name: name, Read: text(string(noise)), KeepTail: true})
 	}
 	parts = append(parts, Part{Name: "last", Read: text("short")})
 	var file bytes.Buffer
@@ -89,7 +89,7 @@ func TestTheSizeIsBounded(t *testing.T) {
 	}
 	got := unpack(t, file.Bytes())
 	if file.Len() > MaxSize || len(got) != len(parts) || !strings.Contains(got["a"], "omitted") {
-		t.Errorf("%d bytes with %d files", file.Len(), len(got))
+		t.Errorf("got %d bytes in %d files, want every part, truncated to fit", file.Len(), len(got))
 	}
 	if !strings.HasSuffix(got["a"], string(noise[len(noise)-100:])) {
 		t.Error("the end of the log is missing")
@@ -109,12 +109,12 @@ func TestSecretsAreRemoved(t *testing.T) {
 		{"a JSON field", `{"PrivateKey":"c2VjcmV0","Name":"web"}`, "c2VjcmV0"},
 		{"an option", "--password=hunter2 --name web", "hunter2"},
 	} {
-		if got := string(withoutSecrets([]byte(c.text))); strings.Contains(got, c.secret) {
-			t.Errorf("%s: %q", c.name, got)
+		if got := string(redact([]byte(c.text))); strings.Contains(got, c.secret) {
+			t.Errorf("%s: redacted text %q still contains %q", c.name, got, c.secret)
 		}
 	}
 	const harmless = `token create worker; 3 tokens, "Tokens": 4 keys`
-	if got := string(withoutSecrets([]byte(harmless))); got != harmless {
+	if got := string(redact([]byte(harmless))); got != harmless {
 		t.Errorf("%q became %q", harmless, got)
 	}
 }

@@ -28,9 +28,9 @@ func Host(dataDir string) []Part {
 			"/proc/sys/net/netfilter/nf_conntrack_max")},
 		{Name: "heddle.toml", Read: files("/etc/heddle/heddle.toml")},
 		{Name: "files.txt", Read: commands("ls -lR "+dataDir, "df -h "+dataDir)},
-		{Name: "log.txt", End: true, Read: commands(
+		{Name: "log.txt", KeepTail: true, Read: commands(
 			"journalctl --no-pager -o short-iso-precise -n 20000 --since -2days -u heddle")},
-		{Name: "kernel-log.txt", End: true, Read: commands("dmesg --ctime")},
+		{Name: "kernel-log.txt", KeepTail: true, Read: commands("dmesg --ctime")},
 		{Name: "processes.txt", Read: commands("ps -eo pid,ppid,stat,rss,etime,wchan:20,args")},
 		{Name: "sysctl.txt", Read: commands("sysctl -a -r " +
 			`^net\.(ipv[46]\.(ip_forward|conf|neigh)|bridge|core|netfilter)`)},

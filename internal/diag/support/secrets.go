@@ -30,7 +30,7 @@ var secrets = sync.OnceValue(func() []secret {
 	}
 })
 
-func withoutSecrets(text []byte) []byte {
+func redact(text []byte) []byte {
 	for _, s := range secrets() {
 		text = s.pattern.ReplaceAll(text, []byte(s.replacement))
 	}
