@@ -68,6 +68,11 @@ type NodeRecord struct {
 	Gossip    netip.AddrPort `json:"gossip"`
 	DataPath4 netip.Addr     `json:"data4,omitzero"` // VTEP for unencrypted networks
 	DataPath6 netip.Addr     `json:"data6,omitzero"`
+	// Private is the local address of a node behind 1:1 NAT. Several nodes may have the same one.
+	Private netip.Addr `json:"private,omitzero"`
+	// AltSource is a second address from which this node accepts the peer's VXLAN packets. It is not
+	// part of the signed record, and is set only for a peer with a PrivatePath.
+	AltSource netip.Addr `json:"-"`
 	// MTU is the MTU of the interface that has the data-path address.
 	MTU int `json:"mtu"`
 	// Routes lists the host's widest routes, at most MaxRoutes of them.
