@@ -23,6 +23,8 @@ type Recovery struct {
 	Updated []string `json:",omitempty"`
 	// Reverted are later changes that could not be verified or applied, each with a remedy.
 	Reverted []string `json:",omitempty"`
+	// Warnings are possible problems with this node's addresses, each with a remedy.
+	Warnings []string `json:",omitempty"`
 }
 
 // Learned counts the objects that were adopted from other nodes.

@@ -36,6 +36,9 @@ the cluster.`,
 		if err != nil {
 			return err
 		}
+		for _, w := range reply.Warnings {
+			c.note("warning: %s", w)
+		}
 		if !quiet && reply.UnlockKey != "" {
 			c.noteUnlockKey(reply.UnlockKey)
 		}

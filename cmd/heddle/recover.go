@@ -153,5 +153,8 @@ func (c *cli) printRecovery(r overlay.Recovery) {
 	for _, s := range r.Reverted {
 		c.printf("Reverted: %s\n", s)
 	}
+	for _, w := range r.Warnings {
+		c.note("warning: %s", w)
+	}
 	c.printf("Changes that no reachable node knows about are lost.\n")
 }

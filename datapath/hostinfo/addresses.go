@@ -18,18 +18,26 @@ type HostAddr struct {
 	Addr netip.Addr
 	Link string
 	MTU  int
+	// Bits is the prefix length of the address.
+	Bits int
+	// Virtual is set if Link is not backed by a NIC: a tunnel, a loopback device or a virtual bridge.
+	Virtual bool
 }
 
 // GlobalAddrs returns the host's global addresses, sorted by link and address. It omits those on
-// loopback devices, tunnels, virtual bridges and heddle's own links.
+// heddle's own links.
 func (h *Host) GlobalAddrs() ([]HostAddr, error) {
 	links, addrs, err := h.hostAddrs()
 	if err != nil {
 		return nil, err
 	}
 	out := slices.DeleteFunc(addrs, func(a HostAddr) bool {
-		return !a.Addr.IsGlobalUnicast() || a.Addr.IsLinkLocalUnicast() || !isExternal(links, a.Link)
+		l := linkNamed(links, a.Link)
+		return !a.Addr.IsGlobalUnicast() || l.Index == 0 || l.Ours()
 	})
+	for i, a := range out {
+		out[i].Virtual = !isExternal(links, a.Link)
+	}
 	slices.SortFunc(out, func(a, b HostAddr) int {
 		if c := strings.Compare(a.Link, b.Link); c != 0 {
 			return c
@@ -39,31 +47,72 @@ func (h *Host) GlobalAddrs() ([]HostAddr, error) {
 	return out, nil
 }
 
-// LinkMTU returns the name and MTU of the link that has an address.
+// LinkMTU returns the name and MTU of the link that carries the traffic of a local address. That is
+// the link that has the address, unless it is a loopback or dummy device. Packets from those may
+// leave through any NIC, so the one with the smallest MTU is returned.
 func (h *Host) LinkMTU(addr netip.Addr) (name string, mtu int, err error) {
-	_, addrs, err := h.hostAddrs()
+	links, addrs, err := h.hostAddrs()
 	if err != nil {
 		return "", 0, err
 	}
+	at, err := findAddr(addrs, addr)
+	if err != nil || at.Link != "lo" && linkNamed(links, at.Link).Kind != "dummy" {
+		return at.Link, at.MTU, err
+	}
+	nics := slices.DeleteFunc(addrs, func(a HostAddr) bool {
+		l := linkNamed(links, a.Link)
+		return l.Master != 0 || l.State() != "up" || !isExternal(links, a.Link)
+	})
+	if len(nics) > 0 {
+		at = slices.MinFunc(nics, func(a, b HostAddr) int { return a.MTU - b.MTU })
+	}
+	return at.Link, at.MTU, nil
+}
+
+// LinkWith returns the name of the link that has an address.
+func (h *Host) LinkWith(addr netip.Addr) (string, error) {
+	_, addrs, err := h.hostAddrs()
+	if err != nil {
+		return "", err
+	}
+	at, err := findAddr(addrs, addr)
+	return at.Link, err
+}
+
+// IsTun reports whether a link is a tun or tap device, whose packets a process handles.
+func (h *Host) IsTun(name string) bool {
+	links, _, _ := h.hostAddrs()
+	return linkNamed(links, name).Kind == "tun"
+}
+
+func findAddr(addrs []HostAddr, addr netip.Addr) (HostAddr, error) {
 	for _, a := range addrs {
 		if a.Addr == addr.Unmap().WithZone("") {
-			return a.Link, a.MTU, nil
+			return a, nil
 		}
 	}
-	return "", 0, fmt.Errorf("no interface on this host has the address %s", addr)
+	return HostAddr{}, fmt.Errorf("no interface on this host has the address %s", addr)
+}
+
+// linkNamed returns the link with a name, or the zero value.
+func linkNamed(links []rtnl.Link, name string) (l rtnl.Link) {
+	if i := slices.IndexFunc(links, func(l rtnl.Link) bool { return l.Name == name }); i >= 0 {
+		l = links[i]
+	}
+	return l
 }
 
 // isExternal reports whether a link may reach other hosts: a physical device, a device stacked on
 // one, or a bridge that has one as a port.
 func isExternal(links []rtnl.Link, name string) bool {
-	i := slices.IndexFunc(links, func(l rtnl.Link) bool { return l.Name == name })
-	if i < 0 || links[i].Ours() || name == "lo" || strings.HasPrefix(name, "docker") {
+	l := linkNamed(links, name)
+	if l.Index == 0 || l.Ours() || name == "lo" || strings.HasPrefix(name, "docker") {
 		return false
 	}
 	physical := func(kind string) bool {
 		return slices.Contains([]string{"", "vlan", "bond", "team", "macvlan", "ipvlan"}, kind)
 	}
-	switch l := links[i]; {
+	switch {
 	case l.Kind == "bridge":
 		return slices.ContainsFunc(links, func(p rtnl.Link) bool {
 			return p.Master == l.Index && physical(p.Kind)
@@ -93,7 +142,7 @@ func (h *Host) hostAddrs() (links []rtnl.Link, addrs []HostAddr, err error) {
 		ip, l := a.Prefix.Addr(), byIndex[a.Index]
 		if temporary := ip.Is6() && a.Flags&unix.IFA_F_TEMPORARY != 0; a.Flags&unusable == 0 &&
 			!temporary {
-			addrs = append(addrs, HostAddr{Addr: ip, Link: l.Name, MTU: l.MTU})
+			addrs = append(addrs, HostAddr{Addr: ip, Link: l.Name, MTU: l.MTU, Bits: a.Prefix.Bits()})
 		}
 	}
 	return links, addrs, err
@@ -128,6 +177,9 @@ func (h *Host) Claimant(name string, ip netip.Addr) (by datapath.MAC, err error)
 	defer c.Close()
 	at, err := c.LinkByName(name)
 	if err != nil {
+		return by, err
+	}
+	if ethernet, err := c.IsEthernet(at.Index); !ethernet { // a tunnel has no ARP or NDP
 		return by, err
 	}
 	_, by, err = c.Claimant(at, []netip.Addr{ip})

@@ -187,8 +187,9 @@ func TestHostAddresses(t *testing.T) {
 	got, err := n.Host.GlobalAddrs()
 	must(t, err)
 	want := []hostinfo.HostAddr{
-		{Addr: vtep(0), Link: "eth0", MTU: 1480},
-		{Addr: netip.MustParseAddr("2001:db8::1"), Link: "eth0", MTU: 1480},
+		{Addr: netip.MustParseAddr("172.18.0.1"), Link: "br-x", MTU: 1500, Bits: 16, Virtual: true},
+		{Addr: vtep(0), Link: "eth0", MTU: 1480, Bits: 24},
+		{Addr: netip.MustParseAddr("2001:db8::1"), Link: "eth0", MTU: 1480, Bits: 64},
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("addresses %v, want %v", got, want)

@@ -30,6 +30,7 @@ type Host struct {
 
 	mu     sync.Mutex // guards the fields below
 	addr   netip.Prefix
+	router *Host // set if the host is in a cloud
 	fail   error // why the host is not up
 	lastID int
 	procs  map[int]*Process

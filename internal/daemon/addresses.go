@@ -126,7 +126,7 @@ func (m *member) gossipedControlAddr(id overlay.NodeID) (netip.AddrPort, bool) {
 func (c *core) candidates() (all []advertise.Candidate, err error) {
 	found, err := c.kernel.GlobalAddrs()
 	for _, a := range found {
-		all = append(all, advertise.Candidate{Link: a.Link, Addr: a.Addr})
+		all = append(all, advertise.Candidate{Link: a.Link, Addr: a.Addr, Bits: a.Bits, Virtual: a.Virtual})
 	}
 	return all, host.WithKind(err)
 }

@@ -7,6 +7,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"net/netip"
 	"time"
 
@@ -44,8 +45,10 @@ func (ms *membership) Init(
 		return reply, err
 	}
 	params.DataPath6 = at.DataPath.Is6()
-	if params.TransitSubnet.Contains(at.Advertise) {
-		return reply, overlay.Errorf(overlay.Invalid, "transit subnet %s contains this host's address %s; set an unused range with --transit-subnet", params.TransitSubnet, at.Advertise)
+	for _, a := range []netip.Addr{at.Advertise, at.Local()} {
+		if params.TransitSubnet.Contains(a) {
+			return reply, overlay.Errorf(overlay.Invalid, "transit subnet %s contains this host's address %s; set an unused range with --transit-subnet", params.TransitSubnet, a)
+		}
 	}
 	id, self, err := ms.prepareNode(at, params.DataPathPort)
 	if err != nil {
@@ -67,11 +70,20 @@ func (ms *membership) Init(
 	if err != nil {
 		return reply, err
 	}
-	reply = overlay.MemberReply{Node: id.Node, Role: overlay.Manager, Join: token.Join}
+	reply = overlay.MemberReply{Node: id.Node, Role: overlay.Manager, Join: token.Join, Warnings: natWarnings(at, self.Name)}
 	if r.Autolock {
 		reply.UnlockKey, err = enableAutolock(ctx, ms.current().role.running())
 	}
 	return reply, err
+}
+
+// natWarnings returns a warning if a first manager advertises an address that is not its own. No
+// other node exists yet that could tell 1:1 NAT from a typing error.
+func natWarnings(at store.Addresses, node string) []string {
+	if !at.Underlay.IsValid() {
+		return nil
+	}
+	return []string{fmt.Sprintf("%s is not an address of this host, so it is assumed to be translated to %s by 1:1 NAT; if it is mistyped, run `heddle node update %s --advertise-addr ADDRESS`", at.Advertise, at.Underlay, node)}
 }
 
 // bootstrap starts this node as a cluster's only manager. open initializes the manager's Raft log,

@@ -29,7 +29,20 @@ func (ms *membership) chooseAddresses(r advertise.Request) (at store.Addresses, 
 	if err != nil {
 		return at, err
 	}
+	r.Source = routeSource
 	return advertise.Choose(r, host)
+}
+
+// routeSource returns the source address of the host's route to an address, or the zero value.
+// Connecting a UDP socket sends no packet.
+func routeSource(to netip.Addr) netip.Addr {
+	const discardPort = 9
+	c, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(to, discardPort)))
+	if err != nil {
+		return netip.Addr{}
+	}
+	defer c.Close()
+	return c.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
 }
 
 // nodeName returns the hostname, and an error if it is not a valid node name.
@@ -43,7 +56,7 @@ func nodeName() (string, error) {
 
 // hostPort adds port to a user-supplied address that has none.
 func hostPort(s string, port uint16) string {
-	if a, err := netip.ParseAddr(s); err == nil {
+	if a, err := netip.ParseAddr(advertise.Unbracket(s)); err == nil {
 		return netip.AddrPortFrom(a, port).String()
 	}
 	if _, _, err := net.SplitHostPort(s); err == nil {
@@ -119,8 +132,8 @@ func (ms *membership) join(
 	ctx context.Context, c *rpc.JoinConn, r overlay.JoinRequest, t joinTerms,
 ) (reply overlay.MemberReply, err error) {
 	at, err := ms.chooseAddresses(advertise.Request{
-		Command: "join", Found: c.Local(), Advertise: r.AdvertiseAddr, Listen: r.ListenAddr,
-		DataPath: r.DataPathAddr, Six: t.dataPathIPv6(),
+		Command: "join", Found: c.Local(), Seen: t.Source, Advertise: r.AdvertiseAddr,
+		Listen: r.ListenAddr, DataPath: r.DataPathAddr, Six: t.dataPathIPv6(),
 	})
 	if err != nil {
 		return reply, err

@@ -66,6 +66,7 @@ func (ms *membership) Restore(
 	if b.alone.Held, err = collectForRestore(ctx, saved, id, b.self.Control, r.Force); err != nil {
 		return reply, err
 	}
+	defer func() { reply.Warnings = natWarnings(at, self.Name) }()
 	if reply, id, err = b.plan(id); err != nil || r.Try {
 		return reply, err
 	}

@@ -6,10 +6,18 @@ import (
 	"testing"
 )
 
+func nic(link string, a netip.Addr) Candidate {
+	return Candidate{Link: link, Addr: a, Bits: min(a.BitLen()-8, 64)}
+}
+
+func tunnel(link string, a netip.Addr) Candidate {
+	return Candidate{Link: link, Addr: a, Bits: a.BitLen(), Virtual: true}
+}
+
 func TestChoose(t *testing.T) {
 	at := func(pairs ...string) (all []Candidate) {
 		for i := 0; i < len(pairs); i += 2 {
-			all = append(all, Candidate{pairs[i], netip.MustParseAddr(pairs[i+1])})
+			all = append(all, nic(pairs[i], netip.MustParseAddr(pairs[i+1])))
 		}
 		return all
 	}
@@ -26,6 +34,7 @@ func TestChoose(t *testing.T) {
 		{"only IPv6", "", at("eth0", "2001:db8::1"), "2001:db8::1", nil},
 		{"none", "", nil, "", []string{"no global address", "--advertise-addr"}},
 		{"two", "", two, "", []string{"`heddle init --advertise-addr 192.0.2.1` (eth0)", "`heddle init --advertise-addr 198.51.100.1` (eth1)"}},
+		{"a tunnel is not guessed", "", append(at("eth0", "192.0.2.1"), tunnel("vpn0", netip.MustParseAddr("100.64.0.1"))), "192.0.2.1", nil},
 		{"by address", "198.51.100.1", two, "198.51.100.1", nil},
 		{"by IPv6 address", "2001:db8::1", two, "2001:db8::1", nil},
 		{"by interface", "eth1", two, "198.51.100.1", nil},
@@ -55,7 +64,8 @@ func TestChoose(t *testing.T) {
 
 func TestChooseAllAddresses(t *testing.T) {
 	ip := netip.MustParseAddr
-	host := []Candidate{{"eth0", ip("192.0.2.1")}, {"eth1", ip("198.51.100.1")}, {"eth1", ip("2001:db8::1")}}
+	host := []Candidate{nic("eth0", ip("192.0.2.1")), nic("eth1", ip("198.51.100.1")), nic("eth1", ip("2001:db8::1"))}
+	host = append(host, tunnel("vpn0", ip("100.64.0.1")), tunnel("vpn0", ip("fd7a::1")), tunnel("lo", ip("203.0.113.9")))
 	six := true
 	for _, tc := range []struct {
 		name                          string
@@ -67,8 +77,22 @@ func TestChooseAllAddresses(t *testing.T) {
 		{"behind 1:1 NAT", Request{Found: ip("192.0.2.1"), Advertise: "203.0.113.1"}, "203.0.113.1", "203.0.113.1", "192.0.2.1", ""},
 		{"separate data path", Request{Found: ip("192.0.2.1"), DataPath: "eth1"}, "192.0.2.1", "198.51.100.1", "", ""},
 		{"the cluster's family", Request{Found: ip("192.0.2.1"), Six: &six}, "192.0.2.1", "2001:db8::1", "", ""},
+		{"init on a VPN", Request{Advertise: "100.64.0.1"}, "100.64.0.1", "100.64.0.1", "", ""},
+		{"join through a VPN", Request{Found: ip("100.64.0.1")}, "100.64.0.1", "100.64.0.1", "", ""},
+		{"the data path stays in the VPN", Request{Found: ip("100.64.0.1"), Six: &six}, "100.64.0.1", "fd7a::1", "", ""},
+		{"loopback", Request{Found: ip("192.0.2.1"), Seen: ip("192.0.2.1"), Advertise: "lo"}, "203.0.113.9", "203.0.113.9", "", ""},
+		{"NAT address on loopback", Request{Found: ip("192.0.2.1"), Seen: ip("203.0.113.9"), Advertise: "203.0.113.9"}, "203.0.113.9", "203.0.113.9", "192.0.2.1", ""},
+		{"brackets", Request{Advertise: "[2001:db8::1]", Listen: "[::]", DataPath: "[fd7a::1]"}, "2001:db8::1", "fd7a::1", "", ""},
+		{"init behind 1:1 NAT", Request{Advertise: "203.0.113.1"}, "203.0.113.1", "203.0.113.1", "198.51.100.1", ""},
+		{"NAT address in both flags", Request{Advertise: "203.0.113.1", DataPath: "203.0.113.1"}, "203.0.113.1", "203.0.113.1", "198.51.100.1", ""},
+		{"NAT with a separate data path", Request{Advertise: "203.0.113.1", DataPath: "vpn0"}, "203.0.113.1", "100.64.0.1", "100.64.0.1", ""},
+		{"IPv4 NAT, joining over IPv6", Request{Found: ip("2001:db8::1"), Advertise: "203.0.113.1"}, "203.0.113.1", "203.0.113.1", "198.51.100.1", ""},
+		{"a neighbor's address", Request{Advertise: "192.0.2.11"}, "", "", "", "not an address of this host"},
+		{"no route", Request{Advertise: "2001:db8:9::1"}, "", "", "", "not an address of this host"},
+		{"unspecified", Request{Advertise: "0.0.0.0"}, "", "", "", "not an address of this host"},
 		{"init with several", Request{Command: "init"}, "", "", "", "2 addresses to choose from"},
 	} {
+		tc.r.Source = func(to netip.Addr) netip.Addr { return map[bool]netip.Addr{true: ip("198.51.100.1")}[to.Is4()] }
 		a, err := Choose(tc.r, host)
 		if tc.fails != "" {
 			if err == nil || !strings.Contains(err.Error(), tc.fails) {

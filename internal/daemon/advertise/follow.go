@@ -9,37 +9,45 @@ import (
 
 // Follow returns at, updated for the host's current addresses. An address that is gone is replaced
 // by the first one of its family on the same interface, or else by the host's only address of that
-// family.
+// family. The latter never moves a node to or from a virtual interface: while a VPN is down, its
+// traffic must not leave through the NIC instead.
 func Follow(at store.Addresses, host []Candidate) store.Addresses {
-	now := func(a netip.Addr, link *string) netip.Addr {
-		if i := slices.IndexFunc(host, func(c Candidate) bool { return c.Addr == a }); i >= 0 {
-			*link = host[i].Link
-			return a
-		}
-		var same []Candidate
-		for _, c := range host {
-			if c.Addr.Is4() == a.Is4() {
-				same = append(same, c)
+	now := func(a netip.Addr, link *string, virtual *bool) netip.Addr {
+		c, ok := find(host, a)
+		if !ok {
+			if c, ok = successor(family(host, a.Is6()), *link, *virtual); !ok {
+				return a
 			}
 		}
-		if i := slices.IndexFunc(same, func(c Candidate) bool { return c.Link == *link }); i >= 0 {
-			return same[i].Addr
-		}
-		if len(same) == 1 {
-			*link = same[0].Link
-			return same[0].Addr
-		}
-		return a
+		*link, *virtual = c.Link, c.Virtual
+		return c.Addr
 	}
-	if at.Underlay.IsValid() { // behind NAT, the advertised addresses belong to the NAT device
-		at.Underlay = now(at.Underlay, &at.DataLink)
+	if was := at.Underlay; was.IsValid() { // behind NAT, the advertised address belongs to the NAT device
+		at.Underlay = now(was, &at.DataLink, &at.DataLinkVirtual)
+		if at.DataPath == was {
+			at.DataPath = at.Underlay
+		}
+		if at.Listen == was {
+			at.Listen = at.Underlay
+		}
 		return at
 	}
 	was := at.Advertise
-	at.Advertise = now(at.Advertise, &at.Link)
-	at.DataPath = now(at.DataPath, &at.DataLink)
+	at.Advertise = now(at.Advertise, &at.Link, &at.LinkVirtual)
+	at.DataPath = now(at.DataPath, &at.DataLink, &at.DataLinkVirtual)
 	if at.Listen == was {
 		at.Listen = at.Advertise
 	}
 	return at
+}
+
+// successor returns the candidate that replaces an address that link has lost. It modifies all.
+func successor(all []Candidate, link string, virtual bool) (c Candidate, ok bool) {
+	if i := slices.IndexFunc(all, func(c Candidate) bool { return c.Link == link }); i >= 0 {
+		return all[i], true
+	}
+	if all = slices.DeleteFunc(all, func(c Candidate) bool { return c.Virtual }); len(all) == 1 && !virtual {
+		return all[0], true
+	}
+	return c, false
 }

@@ -57,7 +57,7 @@ func (l workloadReader) overlaps() (out []Overlap) {
 			}
 			o := Overlap{Addr: p, Link: link.Name}
 			o.LeadsOut = slices.ContainsFunc(outside, func(h hostinfo.HostAddr) bool {
-				return h.Addr == p.Addr()
+				return h.Addr == p.Addr() && !h.Virtual
 			})
 			out = append(out, l.overlapping(o)...)
 		}

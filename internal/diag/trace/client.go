@@ -89,7 +89,7 @@ func (n Node) onIngressNode(
 // reversePath checks that rp_filter accepts the client's packets to the host address at.
 func (n Node) reversePath(r Reading, at netip.Addr) tracing.Stage {
 	s := r.stage("rp_filter", fmt.Sprintf("packets from %s are accepted", r.Other.Addr))
-	link, _, err := n.Kernel.LinkMTU(at)
+	link, err := n.Kernel.LinkWith(at)
 	if err != nil || !at.Is4() || slices.Contains([]string{"", "lo", link}, r.Out.Link) {
 		return s
 	}

@@ -546,6 +546,9 @@ type Addresses struct {
 	// Link and DataLink are the interfaces that last had the Advertise and Local addresses.
 	Link     string `json:"link,omitempty"`
 	DataLink string `json:"dataLink,omitempty"`
+	// LinkVirtual and DataLinkVirtual are set if those are tunnels, loopback devices or virtual bridges.
+	LinkVirtual     bool `json:"linkVirtual,omitempty"`
+	DataLinkVirtual bool `json:"dataLinkVirtual,omitempty"`
 }
 
 // Local returns the host's local data-path address.
