@@ -90,12 +90,12 @@ func (h *histories) checkDivergence(ctx context.Context) error {
 // checkRollback compares the only manager with its own node's cached state, to detect a Raft log
 // that was rolled back.
 func (h *histories) checkRollback(ctx context.Context) {
-	w, ok := h.Holder.(rpc.StateCache)
-	if !ok || h.WasSetBack() {
+	w, ok := h.LocalNode.(rpc.StateCache)
+	if !ok || h.WasRolledBack() {
 		return
 	}
 	if held, err := w.Held(ctx, math.MaxUint64); err == nil { // fails while the node is starting
-		_ = h.Meet(ctx, h.Self, rpc.History{Entry: held.Revision})
+		_ = h.CheckHistory(ctx, h.Self, rpc.History{Entry: held.Revision})
 	}
 }
 
@@ -142,9 +142,9 @@ func outvoted(
 	return false
 }
 
-// Meet implements rpc.Source. If this is the only manager, a node with a newer or different history
-// means that the manager's disk was rolled back.
-func (h *histories) Meet(ctx context.Context, node overlay.NodeID, theirs rpc.History) error {
+// CheckHistory implements rpc.Source. If this is the only manager, a node with a newer or different
+// history means that the manager's disk was rolled back.
+func (h *histories) CheckHistory(ctx context.Context, node overlay.NodeID, theirs rpc.History) error {
 	v := h.state.View()
 	if theirs.Entry == 0 || overlay.EpochOf(theirs.Entry) != overlay.EpochOf(v.Revision) {
 		h.mergeLateNode(ctx, node, theirs.Entry)
@@ -178,9 +178,9 @@ func (h *histories) Meet(ctx context.Context, node overlay.NodeID, theirs rpc.Hi
 	return nil
 }
 
-// WasSetBack reports whether this is the only manager and a node has shown that its disk was rolled
-// back. Recover repairs that.
-func (h *histories) WasSetBack() bool { return h.rolledBack.Load() }
+// WasRolledBack reports whether this is the only manager and a node has shown that its disk was
+// rolled back. Recover repairs that.
+func (h *histories) WasRolledBack() bool { return h.rolledBack.Load() }
 
 // mergeLateNode merges state from an earlier epoch that a node holds and this history lacks,
 // because the node was unreachable during a recovery.

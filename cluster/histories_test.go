@@ -77,15 +77,15 @@ func TestDivergedManagerHalts(t *testing.T) {
 func TestNodeAheadOfManagers(t *testing.T) {
 	a, _ := newCluster(t)
 	at := a.manager.History(math.MaxUint64)
-	if err := a.manager.Meet(ctx(t), "w", at); err != nil || a.manager.WasSetBack() {
+	if err := a.manager.CheckHistory(ctx(t), "w", at); err != nil || a.manager.WasRolledBack() {
 		t.Errorf("a node at the same revision: %v", err)
 	}
-	if err := a.manager.Meet(ctx(t), "w", rpc.History{Entry: at.Entry, Digest: "other"}); err == nil || !a.manager.WasSetBack() {
+	if err := a.manager.CheckHistory(ctx(t), "w", rpc.History{Entry: at.Entry, Digest: "other"}); err == nil || !a.manager.WasRolledBack() {
 		t.Error("a node with a different history was accepted")
 	}
 	a.manager.rolledBack.Store(false)
 	later := a.manager.raft.Stats().Last + 9
-	if err := a.manager.Meet(ctx(t), "w", rpc.History{Entry: later}); err == nil || !a.manager.WasSetBack() {
+	if err := a.manager.CheckHistory(ctx(t), "w", rpc.History{Entry: later}); err == nil || !a.manager.WasRolledBack() {
 		t.Error("a node that is ahead was accepted")
 	}
 	a.manager.rolledBack.Store(false)
@@ -95,7 +95,7 @@ func TestNodeAheadOfManagers(t *testing.T) {
 	}
 	join(t, a, "n2", tok.Token)
 	later = a.manager.raft.Stats().Last + 3
-	if err := a.manager.Meet(ctx(t), "w", rpc.History{Entry: later}); err != nil || a.manager.WasSetBack() {
+	if err := a.manager.CheckHistory(ctx(t), "w", rpc.History{Entry: later}); err != nil || a.manager.WasRolledBack() {
 		t.Errorf("one of two managers: %v", err)
 	}
 	if ahead := a.manager.Ahead(); len(ahead) != 1 || ahead[0] != "w" {

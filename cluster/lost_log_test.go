@@ -22,8 +22,8 @@ func TestManagerWithLostLogIsNonVoter(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.openManager()
-	if !f.manager.Forgot() {
-		t.Fatal("Forgot() = false after the log was deleted")
+	if !f.manager.HasNoLog() {
+		t.Fatal("HasNoLog() = false after the log was deleted")
 	}
 	if err := f.manager.Admit(ctx(t)); err != nil {
 		t.Fatal(err)

@@ -49,7 +49,7 @@ type Config struct {
 	Port        *control.Port
 	Client      *rpc.Client // this node's client, for requests to the leader
 	Observer    Observer
-	Holder      rpc.NodeBackend // this node
+	LocalNode   rpc.NodeBackend // this node
 	Hello       overlay.Hello
 	Now         func() time.Time
 	Log         *slog.Logger
@@ -99,7 +99,7 @@ func open(c Config, applied func(*state.State) raftnode.State) (*Manager, error)
 		voters:     &voters{consensus: all, raft: raft},
 		tokens:     &tokens{consensus: all},
 		levels:     &levels{consensus: all},
-		nodeClient: rpc.NewNodeClient(c.Credentials, c.Holder, all.address),
+		nodeClient: rpc.NewNodeClient(c.Credentials, c.LocalNode, all.address),
 	}
 	m.nodes = &nodes{all, m.voters, m.tokens, m.levels}
 	m.leases = &leases{all, m.nodeClient}
@@ -201,7 +201,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		stopServing()
 	}()
 	h := rpc.NewHandler(rpc.HandlerConfig{
-		Credentials: m.Credentials, Hello: m.Hello, Holder: m.Holder, Backend: m,
+		Credentials: m.Credentials, Hello: m.Hello, LocalNode: m.LocalNode, Backend: m,
 		Address: m.address,
 	})
 	defer h.Close()
@@ -224,7 +224,7 @@ func ServeWorker(
 	ctx context.Context, l net.Listener, cred *pki.Credentials, hello overlay.Hello,
 	holder rpc.NodeBackend, log *slog.Logger,
 ) error {
-	h := rpc.NewHandler(rpc.HandlerConfig{Credentials: cred, Hello: hello, Holder: holder})
+	h := rpc.NewHandler(rpc.HandlerConfig{Credentials: cred, Hello: hello, LocalNode: holder})
 	defer h.Close()
 	return rpc.Serve(ctx, l, h, log)
 }

@@ -233,7 +233,7 @@ func (h *host) runRole(run func(context.Context)) {
 func (h *host) config() Config {
 	return Config{
 		Self: h.id.Node, Dir: h.dir, Credentials: h.cred, Port: h.port, Client: h.client,
-		Observer: h.fakeObserver, Holder: h.node, Hello: hello, Now: h.now, Log: logger(),
+		Observer: h.fakeObserver, LocalNode: h.node, Hello: hello, Now: h.now, Log: logger(),
 	}
 }
 

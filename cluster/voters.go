@@ -40,10 +40,10 @@ func (vs *voters) Beat() rpc.Heartbeat {
 }
 
 // Voter reports whether this manager is a Raft voter.
-func (vs *voters) Voter() bool { return vs.raft.Votes() }
+func (vs *voters) Voter() bool { return vs.raft.IsVoter() }
 
-// Forgot reports whether this manager has no log. If so, call Admit before Run.
-func (vs *voters) Forgot() bool { return vs.raft.Forgot() }
+// HasNoLog reports whether this manager has no log. If so, call Admit before Run.
+func (vs *voters) HasNoLog() bool { return vs.raft.HasNoLog() }
 
 // Admit waits, if this manager has no log, until the leader has made it a non-voter. It has lost
 // its earlier votes and acknowledgements, so it must not give new ones until it has caught up.
@@ -52,8 +52,8 @@ func (vs *voters) Forgot() bool { return vs.raft.Forgot() }
 // without this one.
 func (vs *voters) Admit(ctx context.Context) error {
 	warned := false
-	for vs.raft.Forgot() && len(vs.Client.Managers()) > 2 {
-		after, err := vs.Client.ManagerForgot(ctx)
+	for vs.raft.HasNoLog() && len(vs.Client.Managers()) > 2 {
+		after, err := vs.Client.ManagerLostLog(ctx)
 		if overlay.KindOf(err) == overlay.NotFound {
 			return nil // the leader's version lacks this request
 		}
@@ -76,9 +76,9 @@ func (vs *voters) Admit(ctx context.Context) error {
 	return nil
 }
 
-// ManagerForgot makes the calling manager, which has lost its log, a non-voter. It returns the
+// ManagerLostLog makes the calling manager, which has lost its log, a non-voter. It returns the
 // index of that change or a later one. The manager regains its vote as a new one would.
-func (vs *voters) ManagerForgot(ctx context.Context) (rpc.Learner, error) {
+func (vs *voters) ManagerLostLog(ctx context.Context) (rpc.Learner, error) {
 	node := rpc.CallerOf(ctx).Node
 	servers, err := vs.raft.Servers()
 	if err != nil {
@@ -104,7 +104,7 @@ func (vs *voters) ManagerForgot(ctx context.Context) (rpc.Learner, error) {
 func (vs *voters) announce(ctx context.Context) error {
 	warned := false
 	for {
-		isVoter := vs.raft.Votes()
+		isVoter := vs.raft.IsVoter()
 		_, err := vs.raft.Servers()
 		if err == nil && (!isVoter || vs.raft.Leader() == "") {
 			if err = failpoint.At("promote/ready"); err == nil {

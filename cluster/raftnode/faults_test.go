@@ -90,7 +90,7 @@ func (m *manager) loseLog(time.Duration) {
 	m.kill()
 	m.disk, m.dir, m.lost = newMemoryDisk(), m.t.TempDir(), true
 	m.start(false)
-	m.eventually("vote for the manager that lost its log", func() bool { n, _ := m.running(); return n != nil && n.Votes() })
+	m.eventually("vote for the manager that lost its log", func() bool { n, _ := m.running(); return n != nil && n.IsVoter() })
 }
 
 func (m *manager) partition(d time.Duration, outbound, inbound bool) {

@@ -25,13 +25,13 @@ const never = 365 * 24 * time.Hour
 
 var errNonVoter = errors.New("this manager has lost its Raft log and is a non-voter until it catches up")
 
-// Forgot reports whether this manager has no log. If so, call LearnAfter before Run, unless it is
+// HasNoLog reports whether this manager has no log. If so, call LearnAfter before Run, unless it is
 // bootstrapping a cluster or the other managers are too old to support that.
-func (n *Node) Forgot() bool {
+func (n *Node) HasNoLog() bool {
 	if n.voteAfter.Load() > 0 {
 		return false
 	}
-	used, err := n.Used()
+	used, err := n.HasState()
 	return err == nil && !used
 }
 

@@ -329,7 +329,7 @@ func (w *sim) bootstrap() {
 	}})
 	w.eventually("three managers with a vote", func() bool {
 		for _, m := range w.managers {
-			if n, _ := m.running(); n == nil || !n.Votes() {
+			if n, _ := m.running(); n == nil || !n.IsVoter() {
 				return false
 			}
 		}

@@ -131,8 +131,8 @@ func TestManagerWithLostLogCannotVote(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if wiped.Node = n; !n.Forgot() {
-		t.Fatal("Forgot() = false for a manager without a log")
+	if wiped.Node = n; !n.HasNoLog() {
+		t.Fatal("HasNoLog() = false for a manager without a log")
 	}
 	late.open()
 	late.run()
@@ -150,13 +150,13 @@ func TestManagerWithLostLogCannotVote(t *testing.T) {
 	}
 	wiped.run()
 	g.expectCommands([]string{"a", "b"})
-	if n.Votes() {
+	if n.IsVoter() {
 		t.Error("the manager votes before it was made a voter again")
 	}
 	if err := l.AddVoter(g.ctx(), n.Self, wiped.port.Addr()); err != nil {
 		t.Fatal(err)
 	}
-	wiped.wait("vote", n.Votes)
+	wiped.wait("vote", n.IsVoter)
 	l.shutdown() // the other two keep a quorum
 	g.propose("c")
 	g.expectCommands([]string{"a", "b", "c"})

@@ -183,8 +183,8 @@ func (n *Node) Bootstrap(control netip.AddrPort) error {
 	return nil
 }
 
-// Used reports whether the directory already holds a log.
-func (n *Node) Used() (bool, error) {
+// HasState reports whether the directory already holds a log.
+func (n *Node) HasState() (bool, error) {
 	used, err := raft.HasExistingState(n.store, n.store, n.snaps)
 	if err != nil {
 		err = fmt.Errorf("failed to inspect Raft log: %w", err)

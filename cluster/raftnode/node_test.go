@@ -347,7 +347,7 @@ func TestSnapshot(t *testing.T) {
 	m.shutdown()
 	begin := time.Now()
 	m.open()
-	if used, err := m.Used(); err != nil || !used {
+	if used, err := m.HasState(); err != nil || !used {
 		t.Errorf("state exists after a restart = %v, %v; want true", used, err)
 	}
 	m.run()

@@ -146,7 +146,7 @@ func (n *Node) Leads() bool {
 	return err == nil && r.State() == raft.Leader && n.ready.Load() == r.CurrentTerm()
 }
 
-// LeaderChanged returns a channel that is closed when Leader or Leads may have changed.
+// LeaderChanged returns a channel that is closed when Leader or IsLeader may have changed.
 func (n *Node) LeaderChanged() <-chan struct{} { return n.changed.wait() }
 
 // Applied returns a channel that is closed when the state has changed.
@@ -221,8 +221,8 @@ func (n *Node) Configured(ctx context.Context) (out []Server, entry uint64, err 
 	return out, entry, err
 }
 
-// Votes reports whether this manager is a voter.
-func (n *Node) Votes() bool {
+// IsVoter reports whether this manager is a voter.
+func (n *Node) IsVoter() bool {
 	servers, err := n.Servers()
 	return err == nil && n.voteAfter.Load() == 0 && slices.Contains(servers, Server{n.Self, true})
 }

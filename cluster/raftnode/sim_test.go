@@ -168,7 +168,7 @@ func (m *manager) run(ctx context.Context, first bool) {
 	if err == nil && first {
 		err = n.Bootstrap(netip.MustParseAddrPort("192.0.2.1:1"))
 	}
-	if err == nil && m.lost && n.Forgot() {
+	if err == nil && m.lost && n.HasNoLog() {
 		err = m.admit(ctx, n)
 	}
 	if err != nil {
@@ -207,7 +207,7 @@ func (m *manager) leader() *Node {
 	return nil
 }
 
-// admit mirrors voters.Admit and voters.ManagerForgot in package cluster.
+// admit mirrors voters.Admit and voters.ManagerLostLog in package cluster.
 func (m *manager) admit(ctx context.Context, n *Node) error {
 	for ; ctx.Err() == nil; time.Sleep(100 * time.Millisecond) {
 		l := m.leader()
@@ -234,7 +234,7 @@ func (m *manager) admit(ctx context.Context, n *Node) error {
 // announce mirrors voters.announce and voters.ManagerReady in package cluster.
 func (m *manager) announce(ctx context.Context, n *Node) {
 	for ctx.Err() == nil {
-		if l := m.leader(); l != nil && !n.Votes() {
+		if l := m.leader(); l != nil && !n.IsVoter() {
 			ctx, cancel := context.WithTimeout(ctx, callTimeout)
 			servers, err := l.Servers()
 			i := slices.IndexFunc(servers, func(s Server) bool { return s.ID == m.id })

@@ -49,7 +49,7 @@ type Backend interface {
 	// Release takes back the addresses listed in a signed release.
 	Release(context.Context, overlay.Signed) (GrantReply, error)
 	ManagerReady(context.Context, Ready) error
-	ManagerForgot(context.Context) (Learner, error)
+	ManagerLostLog(context.Context) (Learner, error)
 	// Learn merges a node's state from an earlier epoch and returns the resulting revision.
 	Learn(context.Context, LateState) (revision uint64, err error)
 
@@ -82,9 +82,9 @@ type Source interface {
 	Beat() Heartbeat
 	// History returns the digest at a log index, or at the last applied index if that is lower.
 	History(entry uint64) History
-	// Meet checks the history of a node that starts watching. If it returns an error, the node is
-	// sent nothing.
-	Meet(context.Context, overlay.NodeID, History) error
+	// CheckHistory checks the history of a node that starts watching. If it returns an error, the
+	// node is sent nothing.
+	CheckHistory(context.Context, overlay.NodeID, History) error
 }
 
 // Heartbeat reports how fresh a manager's state is.

@@ -47,7 +47,7 @@ type fakeBackend struct {
 	sinces        []uint64
 	leader        overlay.NodeID // another manager that leads; "" is this one
 	elected       chan struct{}  // closed when leader changes
-	historyChecks map[string]int // calls to Meet, by digest
+	historyChecks map[string]int // calls to CheckHistory, by digest
 }
 
 func newStub() *fakeBackend {
@@ -161,8 +161,8 @@ func (s *fakeBackend) UpdateSelf(context.Context, Addresses) (n overlay.Node, _ 
 func (s *fakeBackend) Release(context.Context, overlay.Signed) (g GrantReply, _ error) {
 	return g, nil
 }
-func (s *fakeBackend) ManagerReady(context.Context, Ready) error      { return nil }
-func (s *fakeBackend) ManagerForgot(context.Context) (Learner, error) { return Learner{}, nil }
+func (s *fakeBackend) ManagerReady(context.Context, Ready) error       { return nil }
+func (s *fakeBackend) ManagerLostLog(context.Context) (Learner, error) { return Learner{}, nil }
 
 func (s *fakeBackend) FactsFor(overlay.NodeID) *overlay.ClusterState {
 	s.mu.Lock()
@@ -210,7 +210,7 @@ func (s *fakeBackend) History(entry uint64) History {
 	return History{min(entry, s.facts.Revision), s.facts.Digest}
 }
 
-func (s *fakeBackend) Meet(_ context.Context, _ overlay.NodeID, has History) error {
+func (s *fakeBackend) CheckHistory(_ context.Context, _ overlay.NodeID, has History) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.historyChecks[has.Digest]++
@@ -299,7 +299,7 @@ func (c *cluster) serve(role overlay.Role, s *fakeBackend) *site {
 	}
 	conf := HandlerConfig{
 		Credentials: m.cred, Hello: overlay.Hello{Version: "test", Reads: overlay.Reads()},
-		Address: c.address, Holder: fakeNode{},
+		Address: c.address, LocalNode: fakeNode{},
 	}
 	if s != nil {
 		conf.Backend = s

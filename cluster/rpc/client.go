@@ -261,9 +261,9 @@ func (c *Client) ManagerReady(ctx context.Context, r Ready) error {
 	return err
 }
 
-// ManagerForgot tells the leader that this manager has no log. It returns the log index after which
-// the manager may become a voter again.
-func (c *Client) ManagerForgot(ctx context.Context) (after uint64, err error) {
+// ManagerLostLog tells the leader that this manager has no log. It returns the log index after
+// which the manager may become a voter again.
+func (c *Client) ManagerLostLog(ctx context.Context) (after uint64, err error) {
 	l, err := lostLog.Ask(ctx, c.callClient(), calls.To{}, calls.None{})
 	return l.After, err
 }

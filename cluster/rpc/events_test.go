@@ -24,7 +24,7 @@ func (eventSource) ClusterEvents(_ context.Context, r event.Request) (event.Page
 func TestEventAuthorization(t *testing.T) {
 	c := newCluster(t)
 	w := c.node(overlay.Worker)
-	at := serveHandler(t, HandlerConfig{Credentials: w, Holder: eventSource{}})
+	at := serveHandler(t, HandlerConfig{Credentials: w, LocalNode: eventSource{}})
 	since := time.Unix(1, 0).UTC()
 	for role, want := range map[overlay.Role]overlay.Kind{overlay.Manager: "", overlay.Worker: overlay.Denied} {
 		asks := NewNodeClient(c.node(role), nil, at)

@@ -37,7 +37,7 @@ type call struct {
 type HandlerConfig struct {
 	Credentials *pki.Credentials
 	Hello       overlay.Hello
-	Holder      NodeBackend
+	LocalNode   NodeBackend
 	Backend     Backend // nil on a worker
 	// Address returns a manager's address, for forwarding. It is unused without Backend.
 	Address func(overlay.NodeID) (netip.AddrPort, bool)
@@ -62,10 +62,10 @@ var errNoManager = overlay.Errorf(overlay.Unavailable, "this node is no manager"
 func NewHandler(c HandlerConfig) *Handler {
 	h := &Handler{HandlerConfig: c, done: make(chan struct{})}
 	nodeLocal := []calls.Served{hello.By(h)}
-	if c.Holder != nil {
-		nodeLocal = append(nodeLocal, nodeRoutes(c.Holder)...)
+	if c.LocalNode != nil {
+		nodeLocal = append(nodeLocal, nodeRoutes(c.LocalNode)...)
 	}
-	if w, ok := c.Holder.(StateCache); ok {
+	if w, ok := c.LocalNode.(StateCache); ok {
 		nodeLocal = append(nodeLocal, cachedState.By(w))
 	}
 	if v, ok := c.Backend.(Voter); ok {
@@ -77,10 +77,10 @@ func NewHandler(c HandlerConfig) *Handler {
 		h.handle(s, func(w http.ResponseWriter, r *http.Request, by Caller) { h.serveLocal(w, r, s, by) })
 	}
 	var readable []calls.Served
-	if node, ok := c.Holder.(Readable); ok {
+	if node, ok := c.LocalNode.(Readable); ok {
 		readable = inspectionRoutes(node)
 	}
-	if node, ok := c.Holder.(Journals); ok {
+	if node, ok := c.LocalNode.(Journals); ok {
 		readable = append(readable, journalRoutes(node)...)
 	}
 	for _, s := range readable {

@@ -32,8 +32,8 @@ func TestInspectionAuthorization(t *testing.T) {
 	c := newCluster(t)
 	w, old := c.node(overlay.Worker), c.node(overlay.Worker)
 	at := map[*pki.Credentials]func(overlay.NodeID) (netip.AddrPort, bool){
-		w:   serveHandler(t, HandlerConfig{Credentials: w, Holder: fakeNode{}}),
-		old: serveHandler(t, HandlerConfig{Credentials: old, Holder: struct{ NodeBackend }{fakeNode{}}}),
+		w:   serveHandler(t, HandlerConfig{Credentials: w, LocalNode: fakeNode{}}),
+		old: serveHandler(t, HandlerConfig{Credentials: old, LocalNode: struct{ NodeBackend }{fakeNode{}}}),
 	}
 	for _, tt := range []struct {
 		by   overlay.Role
@@ -62,7 +62,7 @@ func TestInspectTimesOut(t *testing.T) {
 			t.Errorf("after %v: %v", time.Since(begun), err)
 		}
 		c := newCluster(t)
-		h := NewHandler(HandlerConfig{Credentials: c.node(overlay.Worker), Holder: slowDoctor{}})
+		h := NewHandler(HandlerConfig{Credentials: c.node(overlay.Worker), LocalNode: slowDoctor{}})
 		defer h.Close()
 		r, w := httptest.NewRequest(doctor.Method, doctor.Path, nil), httptest.NewRecorder()
 		begun = time.Now()

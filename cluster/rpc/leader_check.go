@@ -37,7 +37,7 @@ func (h *NodeClient) withOwnAddr(path string) string {
 func (h *Handler) noteManager(r *http.Request) peer {
 	p, _ := r.Context().Value(peerKey{}).(peer)
 	at, err := netip.ParseAddrPort(r.URL.Query().Get(managerAddrParam))
-	if f, ok := h.Holder.(follower); ok && err == nil && p.known && p.Role == overlay.Manager {
+	if f, ok := h.LocalNode.(follower); ok && err == nil && p.known && p.Role == overlay.Manager {
 		f.Meet(Manager{p.Node, at})
 	}
 	return p
@@ -45,7 +45,7 @@ func (h *Handler) noteManager(r *http.Request) peer {
 
 func (h *Handler) serveLed(w http.ResponseWriter, r *http.Request) {
 	p := h.noteManager(r)
-	f, ok := h.Holder.(follower)
+	f, ok := h.LocalNode.(follower)
 	httpjson.Write(w, ok && p.known && f.Led(), nil)
 }
 

@@ -40,7 +40,7 @@ func serveHandler(t *testing.T, c HandlerConfig) func(overlay.NodeID) (netip.Add
 func TestOversizedResponseIsRejected(t *testing.T) {
 	c := newCluster(t)
 	cred := c.node(overlay.Worker)
-	asks := NewNodeClient(c.node(overlay.Manager), nil, serveHandler(t, HandlerConfig{Credentials: cred, Holder: oversizedNode{}, Address: c.address}))
+	asks := NewNodeClient(c.node(overlay.Manager), nil, serveHandler(t, HandlerConfig{Credentials: cred, LocalNode: oversizedNode{}, Address: c.address}))
 	defer asks.Close()
 	if _, err := asks.Of(cred.Identity().Node).Release(t.Context(), overlay.ReleaseRequest{}); overlay.KindOf(err) != overlay.Exhausted {
 		t.Errorf("Release = %v, want kind exhausted", err)

@@ -37,7 +37,7 @@ var (
 		calls.Do(Backend.ManagerReady))
 	lostLog = calls.On(calls.Operator, calls.Leader, "POST /v1/manager-forgot", // level 6
 		"Makes a manager that lost its log a non-voter until it catches up.",
-		calls.List(Backend.ManagerForgot))
+		calls.List(Backend.ManagerLostLog))
 )
 
 // Routes that every node serves. Any member may call hello; the rest are for managers.

@@ -61,7 +61,7 @@ func (h *NodeClient) Removal(
 func (h *Handler) serveRemoval(w http.ResponseWriter, r *http.Request) {
 	var s overlay.Signed
 	p := h.noteManager(r)
-	if cache, ok := h.Holder.(StateCache); ok && p.known {
+	if cache, ok := h.LocalNode.(StateCache); ok && p.known {
 		s, _ = cache.Removal(p.Node)
 	}
 	httpjson.Write(w, s, nil)

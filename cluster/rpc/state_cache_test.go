@@ -41,7 +41,7 @@ func TestWorkerServesRemovalToRemovedManager(t *testing.T) {
 	old, good, cred := c.node(overlay.Manager), c.node(overlay.Manager), c.node(overlay.Worker)
 	gone := old.Identity().Node
 	at := serveHandler(t, HandlerConfig{
-		Credentials: cred, Holder: cacheNode{removals: map[overlay.NodeID]overlay.Signed{gone: removal(t, gone, 7)}},
+		Credentials: cred, LocalNode: cacheNode{removals: map[overlay.NodeID]overlay.Signed{gone: removal(t, gone, 7)}},
 	})
 	c.mu.Lock()
 	c.removed[gone] = true

@@ -99,7 +99,7 @@ func watch(
 	rev, _ := strconv.ParseUint(r.URL.Query().Get("since"), 10, 64)
 	epoch, _ := strconv.ParseUint(r.URL.Query().Get("epoch"), 10, 64)
 	has := History{rev, r.URL.Query().Get("digest")}
-	if err := s.Meet(r.Context(), node, has); err != nil {
+	if err := s.CheckHistory(r.Context(), node, has); err != nil {
 		httpjson.Write(w, nil, err)
 		return
 	}

@@ -95,7 +95,7 @@ func wantReverted(t *testing.T, r overlay.Recovery, parts ...string) {
 }
 
 func TestRecoverAdoptsEveryKindOfChange(t *testing.T) {
-	for name, a := range map[string]RecoveryInput{"restore": {}, "old disk": {SetBack: true}, "fork": {Forked: true}} {
+	for name, a := range map[string]RecoveryInput{"restore": {}, "old disk": {RolledBack: true}, "fork": {Forked: true}} {
 		t.Run(name, func(t *testing.T) {
 			live, backup := clusterAndBackup(t)
 			live.do(RotateSigningKey{Seed: seed("next"), Now: now})

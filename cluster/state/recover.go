@@ -16,9 +16,9 @@ type RecoveryInput struct {
 	// Held is the cached state of each reachable node, including this one.
 	Held map[overlay.NodeID]overlay.Held
 	Now  int64 // Unix seconds
-	// SetBack means that this manager's disk may have been restored from an old snapshot. If no
+	// RolledBack means that this manager's disk may have been restored from an old snapshot. If no
 	// node is ahead of it, Recover changes nothing and returns ErrCurrent.
-	SetBack bool
+	RolledBack bool
 	// Forked means that this manager was rolled back and has written since. Its new leases are kept
 	// alongside those of the other nodes, and objects that it has removed are not restored.
 	Forked bool
@@ -42,7 +42,7 @@ func (s *State) Recover(a RecoveryInput) (overlay.Recovery, error) {
 	for _, h := range a.Held {
 		newest = max(newest, h.Revision)
 	}
-	if a.SetBack && newest == f.Applied {
+	if a.RolledBack && newest == f.Applied {
 		return overlay.Recovery{}, ErrCurrent
 	}
 	base, edited, witnesses := s.divergence(a)
@@ -56,7 +56,7 @@ func (s *State) Recover(a RecoveryInput) (overlay.Recovery, error) {
 		forked: a.Forked, changed: s.changed(),
 		merging: merging{
 			enabled: true, base: base, edited: edited, now: a.Now,
-			unattended: a.SetBack || a.Forked,
+			unattended: a.RolledBack || a.Forked,
 		},
 	}
 	held := m.resigned(a.Held)

@@ -191,7 +191,7 @@ func TestRecoverRolledBackManager(t *testing.T) {
 		t.Fatal(err)
 	}
 	input := func() RecoveryInput {
-		return RecoveryInput{Self: nid("m1"), SetBack: true, Held: map[overlay.NodeID]overlay.Held{
+		return RecoveryInput{Self: nid("m1"), RolledBack: true, Held: map[overlay.NodeID]overlay.Held{
 			nid("w1"): w.s.FactsFor(nid("w1")).HeldSince(since), nid("w2"): w.s.FactsFor(nid("w2")).HeldSince(since),
 		}}
 	}

@@ -30,7 +30,7 @@ func (m *member) watchEpoch(ctx context.Context) error {
 			out[m.cred.Identity().Node] = s
 		}
 		m.watcher.Load().Leave(out)
-		if manager := m.role.running(); manager != nil && manager.WasSetBack() {
+		if manager := m.role.running(); manager != nil && manager.WasRolledBack() {
 			m.membership.rolledBack.Send()
 		}
 		select {

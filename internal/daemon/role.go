@@ -36,7 +36,7 @@ func (r *role) config() cluster.Config {
 	return cluster.Config{
 		Lock: lock.Lock,
 		Self: m.cred.Identity().Node, Dir: m.core.raftDir(), Credentials: m.cred, Port: m.port,
-		Client: m.client, Observer: observer{m}, Holder: nodeService{m.membership.readable, m}, Hello: m.core.hello(),
+		Client: m.client, Observer: observer{m}, LocalNode: nodeService{m.membership.readable, m}, Hello: m.core.hello(),
 		Now: time.Now, Log: m.log,
 	}
 }
@@ -56,7 +56,7 @@ func (r *role) open() (*cluster.Manager, error) {
 			manager, err = cluster.Open(c)
 		}
 	}
-	if err == nil && manager.Forgot() {
+	if err == nil && manager.HasNoLog() {
 		err = errors.Join(raftnode.ErrLost, manager.Close())
 	}
 	if errors.Is(err, raftnode.ErrLost) {
@@ -131,7 +131,7 @@ func (r *role) become(to overlay.Role, manager *cluster.Manager) {
 	r.mu.Unlock()
 	r.setManager(manager, failed)
 	var l net.Listener
-	if manager == nil || manager.Forgot() {
+	if manager == nil || manager.HasNoLog() {
 		// Listen before returning, so that no request is refused from now on.
 		l = r.m.port.Listener(pki.ALPNAPI)
 	}

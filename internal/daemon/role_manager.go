@@ -149,7 +149,7 @@ func (r *role) reopen(ctx context.Context) (*cluster.Manager, error) {
 func (r *role) resetLog(ctx context.Context, cause error) (*cluster.Manager, error) {
 	m := r.m
 	if len(m.client.Managers()) > 2 {
-		_, err := m.client.ManagerForgot(ctx)
+		_, err := m.client.ManagerLostLog(ctx)
 		if err != nil && overlay.KindOf(err) != overlay.NotFound {
 			return nil, fmt.Errorf("%w; waiting for the other managers, which may have a copy: %w", cause, err)
 		}

@@ -47,7 +47,7 @@ func (m *member) recoverFromRollback() *cluster.Manager {
 		return nil // the role retries and logs the error
 	}
 	r, err := manager.Recover(cluster.RecoveryInput{
-		Self: self, Now: time.Now().Unix(), Held: held, SetBack: true,
+		Self: self, Now: time.Now().Unix(), Held: held, RolledBack: true,
 	}, netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.ControlPort))
 	if err != nil {
 		if !errors.Is(err, cluster.ErrCurrent) {
@@ -83,7 +83,7 @@ func (d *Daemon) watchRollback(ctx context.Context) error {
 // recoverFromFork recovers from the other nodes' complete state, because the revision at which the
 // histories diverged is unknown.
 func (m *member) recoverFromFork(ctx context.Context) {
-	if manager := m.role.running(); manager == nil || !manager.WasSetBack() {
+	if manager := m.role.running(); manager == nil || !manager.WasRolledBack() {
 		return
 	}
 	m.log.Warn("this manager's disk was rolled back and its history has diverged; recovering state from other nodes")
