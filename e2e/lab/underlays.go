@@ -107,13 +107,13 @@ func (l *Lab) Cloud(router *Host, instances ...Instance) error {
 		return err
 	}
 	err := InNetNS(router.nsPath(), func() error {
-		if err := noFilter(); err != nil {
+		if err := disableBridgeNetfilter(); err != nil {
 			return err
 		}
 		if err := os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte("1"), 0); err != nil {
 			return err
 		}
-		return feed(rules.String(), "nft", "-f", "-")
+		return runWithStdin(rules.String(), "nft", "-f", "-")
 	})
 	if err != nil {
 		return fmt.Errorf("lab: failed to configure NAT on %s: %w", router.Name(), err)
