@@ -21,7 +21,7 @@ func ValidateAlias(name string) error {
 				name[:20]+"…", len(label), maxName)
 		}
 	}
-	return validateForm("alias", name)
+	return validateNameSyntax("alias", name)
 }
 
 // ShortName shortens a name to at most 63 characters. A longer name becomes its first 54

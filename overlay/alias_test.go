@@ -9,15 +9,15 @@ import (
 
 func TestAliases(t *testing.T) {
 	x := strings.Repeat("x", 63)
-	whole := strings.Join([]string{x, x, x, x[:61]}, ".")
+	longest := strings.Join([]string{x, x, x, x[:61]}, ".")
 	for _, tt := range []struct{ alias, wantErr string }{
 		{"kafka-0.kafka-headless.production-eu-west-1.svc.cluster.example.com", ""},
-		{whole, ""},
-		{whole + "x", "at most 253"},
+		{longest, ""},
+		{longest + "x", "at most 253"},
 		{x + "x.example", "at most 63"},
 		{"", "needs a name"},
 		{"a b", "is not valid"},
-		{whole[:200] + "/", "is not valid"},
+		{longest[:200] + "/", "is not valid"},
 	} {
 		err := ValidateAlias(tt.alias)
 		if (err == nil) != (tt.wantErr == "") || err != nil && !strings.Contains(err.Error(), tt.wantErr) {
@@ -41,12 +41,12 @@ func TestLongNamesUseSeparateField(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var before struct{ Names []string }
-	var now Record
-	if err := json.Unmarshal(b, &before); err != nil || !slices.Equal(before.Names, []string{"web", "shop"}) {
-		t.Errorf("an older version decodes the names %q, %v", before.Names, err)
+	var older struct{ Names []string }
+	var current Record
+	if err := json.Unmarshal(b, &older); err != nil || !slices.Equal(older.Names, []string{"web", "shop"}) {
+		t.Errorf("an older version decodes the names %q, %v", older.Names, err)
 	}
-	if err := json.Unmarshal(b, &now); err != nil || !slices.Equal(now.JoinNames().Names, []string{"web", "shop", long}) || len(r.Names) != 3 {
-		t.Errorf("this version decodes the names %q, %v", now.JoinNames().Names, err)
+	if err := json.Unmarshal(b, &current); err != nil || !slices.Equal(current.JoinNames().Names, []string{"web", "shop", long}) || len(r.Names) != 3 {
+		t.Errorf("this version decodes the names %q, %v", current.JoinNames().Names, err)
 	}
 }

@@ -106,7 +106,7 @@ type TokenUse struct {
 // CheckCheckpoint returns the checkpoint if the cluster's signing key has signed it.
 func (t Trust) CheckCheckpoint(s Signed) (Checkpoint, error) {
 	var c Checkpoint
-	if err := t.bySigningKey(DomainCheckpoint, s, &c); err != nil {
+	if err := t.verifyManagerSigned(DomainCheckpoint, s, &c); err != nil {
 		return Checkpoint{}, err
 	}
 	return c, t.checkCluster(DomainCheckpoint, c.Place)

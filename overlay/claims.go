@@ -9,31 +9,31 @@ func CompareClaims(a, b *Claim) int {
 }
 
 // ClaimChanges compares two sorted lists of a network's claims and calls fn for each difference.
-// old is nil for an added claim, and now is nil for a removed one. Claims are immutable, so
+// old is nil for an added claim, and cur is nil for a removed one. Claims are immutable, so
 // unchanged ones are recognized by pointer.
-func ClaimChanges(old, now []*Claim, fn func(old, now *Claim)) {
-	for len(old) > 0 || len(now) > 0 {
+func ClaimChanges(old, cur []*Claim, fn func(old, cur *Claim)) {
+	for len(old) > 0 || len(cur) > 0 {
 		order := 0
 		switch {
-		case len(now) == 0:
+		case len(cur) == 0:
 			order = -1
 		case len(old) == 0:
 			order = 1
-		case old[0] != now[0]:
-			order = CompareClaims(old[0], now[0])
+		case old[0] != cur[0]:
+			order = CompareClaims(old[0], cur[0])
 		}
 		switch {
 		case order < 0:
 			fn(old[0], nil)
 			old = old[1:]
 		case order > 0:
-			fn(nil, now[0])
-			now = now[1:]
+			fn(nil, cur[0])
+			cur = cur[1:]
 		default:
-			if old[0] != now[0] {
-				fn(old[0], now[0])
+			if old[0] != cur[0] {
+				fn(old[0], cur[0])
 			}
-			old, now = old[1:], now[1:]
+			old, cur = old[1:], cur[1:]
 		}
 	}
 }

@@ -135,13 +135,13 @@ func (d Delta) Apply(f *ClusterState) *ClusterState {
 	}
 	n.Nodes = withRows(f.Nodes, d.Nodes, func(r Node) NodeID { return r.ID }, d.GoneNodes)
 	if len(d.Removals) > 0 {
-		n.Removals = cloned(f.Removals)
+		n.Removals = cloneMap(f.Removals)
 		maps.Copy(n.Removals, d.Removals)
 	}
 	network := func(r Network) NetworkID { return r.ID }
 	n.Networks = f.Networks.With(d.GoneNets, immutable.ByKey(d.Networks, network))
 	if len(d.Leases)+len(d.GoneLeases)+len(d.GoneNets) > 0 {
-		n.Leases = d.leases(f.Leases)
+		n.Leases = d.applyLeases(f.Leases)
 	}
 	n.Catalog = f.Catalog.With(d.GoneCat, immutable.ByKey(d.Catalog, network))
 	n.Services = f.Services.With(d.GoneServs,
@@ -149,26 +149,26 @@ func (d Delta) Apply(f *ClusterState) *ClusterState {
 	return &n
 }
 
-// leases returns old with the delta applied. A network without leases has no entry.
-func (d Delta) leases(old map[NetworkID]map[NodeID]Signed) map[NetworkID]map[NodeID]Signed {
-	all := cloned(old)
+// applyLeases returns old with the delta applied. A network without leases has no entry.
+func (d Delta) applyLeases(old map[NetworkID]map[NodeID]Signed) map[NetworkID]map[NodeID]Signed {
+	all := cloneMap(old)
 	for _, id := range d.GoneNets {
 		delete(all, id)
 	}
-	mine := map[NetworkID]bool{} // inner maps that are already cloned
-	of := func(id NetworkID) map[NodeID]Signed {
-		if !mine[id] {
-			all[id], mine[id] = cloned(all[id]), true
+	copied := map[NetworkID]bool{} // inner maps that are already cloned
+	writable := func(id NetworkID) map[NodeID]Signed {
+		if !copied[id] {
+			all[id], copied[id] = cloneMap(all[id]), true
 		}
 		return all[id]
 	}
 	for _, row := range d.Leases {
-		of(row.Network)[row.Node] = row.Lease
+		writable(row.Network)[row.Node] = row.Lease
 	}
 	for _, row := range d.GoneLeases {
-		delete(of(row.Network), row.Node)
+		delete(writable(row.Network), row.Node)
 	}
-	for id := range mine {
+	for id := range copied {
 		if len(all[id]) == 0 {
 			delete(all, id)
 		}
@@ -182,7 +182,7 @@ func withRows[K comparable, R any](old map[K]R, rows []R, key func(R) K, gone []
 	if len(rows)+len(gone) == 0 {
 		return old
 	}
-	all := cloned(old)
+	all := cloneMap(old)
 	for _, id := range gone {
 		delete(all, id)
 	}
@@ -192,7 +192,7 @@ func withRows[K comparable, R any](old map[K]R, rows []R, key func(R) K, gone []
 	return all
 }
 
-func cloned[K comparable, V any](m map[K]V) map[K]V {
+func cloneMap[K comparable, V any](m map[K]V) map[K]V {
 	if m == nil {
 		return map[K]V{}
 	}
@@ -222,8 +222,8 @@ func (f *ClusterState) Trust() Trust {
 
 // Removed reports whether the node was removed from the cluster.
 func (f *ClusterState) Removed(id NodeID) bool {
-	_, out := f.Removals[id]
-	return out
+	_, removed := f.Removals[id]
+	return removed
 }
 
 // NodeName returns the node's name, or its short ID if the node is unknown.

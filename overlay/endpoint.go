@@ -229,10 +229,10 @@ type Settings struct {
 	Search       []string     `json:"search,omitempty"`
 }
 
-// Gateway returns the gateway in the same address family as of, or the zero Addr.
-func (s Settings) Gateway(of netip.Addr) netip.Addr {
+// Gateway returns the gateway in the same address family as addr, or the zero Addr.
+func (s Settings) Gateway(addr netip.Addr) netip.Addr {
 	for _, g := range s.Gateways {
-		if g.Is4() == of.Is4() {
+		if g.Is4() == addr.Is4() {
 			return g
 		}
 	}
@@ -273,7 +273,7 @@ func (r AttachRequest) Validate() error {
 	case !r.MAC.IsZero() && !r.MAC.IsUnicast():
 		return Errorf(Invalid,
 			"invalid --mac %s: it is a multicast address; clear the lowest bit of the first byte", r.MAC)
-	case len(r.IfName) > 15 || !ifNameOK(r.IfName):
+	case len(r.IfName) > 15 || !validIfName(r.IfName):
 		return Errorf(Invalid, "invalid --ifname %q: use at most 15 letters, digits, '_', '.' and '-'", r.IfName)
 	}
 	if r.Health.Kind != "" {
@@ -290,6 +290,6 @@ func (r AttachRequest) Validate() error {
 	return ValidatePublish(r.Publish, "")
 }
 
-func ifNameOK(s string) bool {
-	return s == "" || (nameForm.MatchString(s) && s != "lo" && s != "all" && s != "default")
+func validIfName(s string) bool {
+	return s == "" || (namePattern.MatchString(s) && s != "lo" && s != "all" && s != "default")
 }

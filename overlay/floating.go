@@ -22,12 +22,11 @@ const MaxFloating = 32
 
 // Validate runs the checks that do not depend on a host.
 func (f FloatingAddress) Validate() error {
-	const longestLink = 15 // IFNAMSIZ minus the NUL
-	odd := func(r rune) bool { return r <= ' ' || r > '~' || r == '/' || r == ':' }
+	invalid := func(r rune) bool { return r <= ' ' || r > '~' || r == '/' || r == ':' }
 	switch a := f.Address; {
 	case !a.IsGlobalUnicast() || a.Is4In6() || a.Zone() != "":
 		return Errorf(Invalid, "invalid floating IP %s: use a free unicast address on the hosts' network, such as 192.168.1.50", a)
-	case len(f.Interface) > longestLink || strings.ContainsFunc(f.Interface, odd):
+	case len(f.Interface) > maxLinkName || strings.ContainsFunc(f.Interface, invalid):
 		return Errorf(Invalid, "invalid interface name %.40q; run `ip link` to list interfaces", f.Interface)
 	}
 	return validateLabels(f.NodeLabels)

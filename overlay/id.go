@@ -69,7 +69,7 @@ func (m *MAC) UnmarshalText(b []byte) error {
 	return nil
 }
 
-var nameForm = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9_.-]*$`)
+var namePattern = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9_.-]*$`)
 
 const maxName = 63 // maximum length of a DNS label (RFC 1035)
 
@@ -81,15 +81,15 @@ func ValidateName(what, name string) error {
 		return Errorf(Invalid, "%s name %q has %d characters; use at most %d", what, name[:20]+"…",
 			len(name), maxName)
 	}
-	return validateForm(what, name)
+	return validateNameSyntax(what, name)
 }
 
-func validateForm(what, name string) error {
+func validateNameSyntax(what, name string) error {
 	switch {
 	case name == "":
 		// Do not reword: this text is replicated state (see package cluster/state).
 		return Errorf(Invalid, "a %s needs a name", what)
-	case !nameForm.MatchString(name):
+	case !namePattern.MatchString(name):
 		// Do not reword: this text is replicated state (see package cluster/state).
 		return Errorf(Invalid, "%s name %q is not valid; use letters, digits, '_', '.' and '-', and begin with a letter or digit", what, name)
 	}
@@ -102,27 +102,27 @@ const OwnPrefix = "heddle-"
 
 // Find returns the object whose name or ID is ref, or else the only one whose ID starts with ref.
 // what names the kind of object in error messages.
-func Find[T any](what, ref string, things []T, key func(T) (id, name string)) (T, error) {
+func Find[T any](what, ref string, objects []T, key func(T) (id, name string)) (T, error) {
 	var zero T
-	var hits []T
-	for _, t := range things {
+	var matches []T
+	for _, t := range objects {
 		id, name := key(t)
 		if name == ref || id == ref {
 			return t, nil
 		}
 		if ref != "" && strings.HasPrefix(id, ref) {
-			hits = append(hits, t)
+			matches = append(matches, t)
 		}
 	}
-	switch len(hits) {
+	switch len(matches) {
 	case 1:
-		return hits[0], nil
+		return matches[0], nil
 	case 0:
 		return zero, Errorf(NotFound, "%s %q not found; run `heddle %s ls` to list them", what,
 			ref, what)
 	}
 	return zero, Errorf(Invalid, "ambiguous ID prefix %q: it matches %d %ss; use a longer prefix", ref,
-		len(hits), what)
+		len(matches), what)
 }
 
 func fmtRange(lo, hi any) string { return fmt.Sprintf("%v-%v", lo, hi) }

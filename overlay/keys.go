@@ -23,9 +23,9 @@ const (
 // KeysLevel is the feature level that added rotation of the CA and the signing key.
 const KeysLevel = 7
 
-// defaultKeyLife is the default rotation interval of the signing and gossip keys. The CA is not
+// defaultKeyRotation is the default rotation interval of the signing and gossip keys. The CA is not
 // rotated by default, because that makes earlier backups less useful and join tokens refer to it.
-const defaultKeyLife = 90 * 24 * time.Hour
+const defaultKeyRotation = 90 * 24 * time.Hour
 
 // Cycle is the interval of automatic key rotation. Zero selects the default.
 type Cycle time.Duration
@@ -43,7 +43,7 @@ func ParseCycle(option, s string) (Cycle, error) {
 		return Never, nil
 	}
 	d, err := time.ParseDuration(s)
-	if days, is := strings.CutSuffix(s, "d"); is {
+	if days, ok := strings.CutSuffix(s, "d"); ok {
 		var n uint64
 		n, err = strconv.ParseUint(days, 10, 16)
 		d = time.Duration(n) * 24 * time.Hour
@@ -87,21 +87,21 @@ type KeyRow struct {
 }
 
 // Keys returns the cluster's keys with their creation and next rotation times.
-func (p Params) Keys(made KeyTimes) []KeyRow {
+func (p Params) Keys(created KeyTimes) []KeyRow {
 	cycle := p.RotateKeys
 	if cycle == 0 {
-		cycle = Cycle(defaultKeyLife)
+		cycle = Cycle(defaultKeyRotation)
 	}
-	row := func(key string, made int64, every Cycle) KeyRow {
-		r := KeyRow{Key: key, Made: time.Unix(made, 0).UTC()}
-		if every > 0 {
-			r.Due = r.Made.Add(time.Duration(every))
+	row := func(key string, created int64, interval Cycle) KeyRow {
+		r := KeyRow{Key: key, Made: time.Unix(created, 0).UTC()}
+		if interval > 0 {
+			r.Due = r.Made.Add(time.Duration(interval))
 		}
 		return r
 	}
 	return []KeyRow{
-		row(KeyCA, made.CA, p.RotateCA), row(KeySigning, made.Signing, cycle),
-		row(KeyGossip, made.Gossip, cycle),
+		row(KeyCA, created.CA, p.RotateCA), row(KeySigning, created.Signing, cycle),
+		row(KeyGossip, created.Gossip, cycle),
 	}
 }
 

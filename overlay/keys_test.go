@@ -46,7 +46,7 @@ func TestKeyRotationDueTimes(t *testing.T) {
 	} {
 		for i, want := range tc.want {
 			if got := due(tc.Params, i); got != want {
-				t.Errorf("%s, %s: %d, want %d", name, tc.Keys(made)[i].Key, got, want)
+				t.Errorf("%s: %s is due at %d, want %d", name, tc.Keys(made)[i].Key, got, want)
 			}
 		}
 	}

@@ -31,7 +31,7 @@ func ValidateLabel(key, value string) error {
 func Relabelled(labels map[string]string, drop []string, set map[string]string) (
 	map[string]string, error,
 ) {
-	labels = cloned(labels)
+	labels = cloneMap(labels)
 	for _, k := range drop {
 		delete(labels, k)
 	}

@@ -52,13 +52,12 @@ type Release struct {
 	Grants []GrantedRange `json:"grants"`
 }
 
-// Split divides grants into the parts that runs do not cover and the parts that they do. A run
-// matches only grants with the same index, so it does not affect an address that was granted again
-// later.
-func Split(grants, runs []GrantedRange) (left, taken []GrantedRange) {
+// Split divides grants into the parts outside and inside the released ranges. A range matches only
+// grants with the same index, so it does not affect an address that was granted again later.
+func Split(grants, released []GrantedRange) (left, taken []GrantedRange) {
 	for _, g := range grants {
 		rest := []GrantedRange{g}
-		for _, r := range runs {
+		for _, r := range released {
 			var next []GrantedRange
 			for _, g := range rest {
 				keep, cut := g.cut(r)

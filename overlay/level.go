@@ -30,11 +30,11 @@ func (h Hello) Level() int { return max(1, h.Reads["level"].Max) }
 func Behind(level int, managers []Node, record func(NodeID) (NodeRecord, bool)) []string {
 	var out []string
 	for _, n := range managers {
-		r, said := record(n.ID)
+		r, known := record(n.ID)
 		switch {
-		case !said && level > 1:
+		case !known && level > 1:
 			out = append(out, n.Name+" (version unknown)")
-		case said && r.Hello.Level() < level:
+		case known && r.Hello.Level() < level:
 			out = append(out, fmt.Sprintf("%s (heddle %s, supports level %d)", n.Name, r.Hello.Version,
 				r.Hello.Level()))
 		}

@@ -7,7 +7,7 @@ import (
 
 func TestBehind(t *testing.T) {
 	nodes := []Node{{ID: "1", Name: "n1"}, {ID: "2", Name: "n2"}, {ID: "3", Name: "n3"}}
-	said := func(id NodeID) (NodeRecord, bool) {
+	recordOf := func(id NodeID) (NodeRecord, bool) {
 		switch id {
 		case "1":
 			return NodeRecord{Hello: Hello{Version: "new", Reads: Reads()}}, true
@@ -24,11 +24,11 @@ func TestBehind(t *testing.T) {
 		{2, "[n2 (heddle old, supports level 1) n3 (version unknown)]"},
 		{Level + 1, fmt.Sprintf("[n1 (heddle new, supports level %d) n2 (heddle old, supports level 1) n3 (version unknown)]", Level)},
 	} {
-		if got := fmt.Sprint(Behind(tc.level, nodes, said)); got != tc.want {
+		if got := fmt.Sprint(Behind(tc.level, nodes, recordOf)); got != tc.want {
 			t.Errorf("level %d: %s, want %s", tc.level, got, tc.want)
 		}
 	}
-	if err := Waits("updating a network", 2, Behind(2, nodes[:2], said)); KindOf(err) != Unsupported ||
+	if err := Waits("updating a network", 2, Behind(2, nodes[:2], recordOf)); KindOf(err) != Unsupported ||
 		err.Error() != "updating a network requires feature level 2; upgrade heddle on n2 (heddle old, supports level 1)" {
 		t.Error(err)
 	}

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestPlain(t *testing.T) {
+func TestDockerOptionNames(t *testing.T) {
 	for _, tt := range []struct {
 		driver    string
 		has, want map[string]string

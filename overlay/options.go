@@ -106,22 +106,22 @@ func shortVLANHint(link string) string {
 	return fmt.Sprintf("; create the VLAN with a shorter name and use that: ip link add link %s name vlan%d up type vlan id %d", base, tag, tag)
 }
 
-func oneOf(why string, values ...string) func(name, value string) error {
+func oneOf(hint string, values ...string) func(name, value string) error {
 	return func(name, v string) error {
 		if !slices.Contains(values, v) {
 			return Errorf(Invalid, "invalid option %s=%q; use %s (%s)", name, v,
-				joinWords(values, "or"), why)
+				joinWords(values, "or"), hint)
 		}
 		return nil
 	}
 }
 
-// joinWords joins words with commas, and with the conjunction last before the final one.
-func joinWords(all []string, last string) string {
-	if len(all) < 2 {
-		return strings.Join(all, "")
+// joinWords joins words with commas, and with the conjunction before the final one.
+func joinWords(words []string, conjunction string) string {
+	if len(words) < 2 {
+		return strings.Join(words, "")
 	}
-	return strings.Join(all[:len(all)-1], ", ") + " " + last + " " + all[len(all)-1]
+	return strings.Join(words[:len(words)-1], ", ") + " " + conjunction + " " + words[len(words)-1]
 }
 
 func (s NetworkSpec) validateOptions() error {
@@ -152,15 +152,15 @@ func Plain(driver string, given map[string]string) map[string]string {
 	if given == nil {
 		return nil
 	}
-	own := map[string]string{}
+	fromDocker := map[string]string{}
 	for name, o := range options[driver] {
 		if o.docker != "" {
-			own[o.docker] = name
+			fromDocker[o.docker] = name
 		}
 	}
 	out := map[string]string{}
 	for k, v := range given {
-		name, docker := own[k]
+		name, docker := fromDocker[k]
 		if _, both := given[name]; docker && both {
 			continue
 		}
@@ -199,14 +199,14 @@ func (s NetworkSpec) Opened(p Publish) Publish {
 // Bound returns ports with the network's default binding address applied to those that have no host
 // address.
 func (s NetworkSpec) Bound(ports []Publish) []Publish {
-	at, err := netip.ParseAddr(s.Options["binding"])
-	if err != nil || at.IsUnspecified() {
+	binding, err := netip.ParseAddr(s.Options["binding"])
+	if err != nil || binding.IsUnspecified() {
 		return ports
 	}
 	ports = slices.Clone(ports)
 	for i := range ports {
 		if !ports[i].Addr.IsValid() {
-			ports[i].Addr = at
+			ports[i].Addr = binding
 		}
 	}
 	return ports

@@ -16,9 +16,9 @@ type Parents map[string]string
 const OtherNodes = "*"
 
 // On returns the node's parent interface, or "" if it has none. links lists the node's interfaces.
-// before is the current parent, which is kept for as long as it matches the pattern.
-func (p Parents) On(node NodeID, links []string, before string) string {
-	link := p.of(string(node))
+// The current parent is kept for as long as it matches the pattern.
+func (p Parents) On(node NodeID, links []string, current string) string {
+	link := p.forNode(string(node))
 	if !strings.ContainsAny(link, `*?[`) {
 		return link
 	}
@@ -26,22 +26,22 @@ func (p Parents) On(node NodeID, links []string, before string) string {
 	if i := strings.LastIndexByte(link, '.'); i >= 0 && !strings.ContainsAny(link[i:], `*?[`) {
 		pattern, tag = link[:i], link[i:]
 	}
-	fits := slices.DeleteFunc(slices.Clone(links), func(l string) bool {
+	matches := slices.DeleteFunc(slices.Clone(links), func(l string) bool {
 		ok, _ := path.Match(pattern, l) // already validated
 		return !ok
 	})
 	switch {
-	case len(fits) == 0:
+	case len(matches) == 0:
 		return ""
-	case before != "" && slices.Contains(fits, strings.TrimSuffix(before, tag)):
-		return before
+	case current != "" && slices.Contains(matches, strings.TrimSuffix(current, tag)):
+		return current
 	}
-	return slices.Min(fits) + tag
+	return slices.Min(matches) + tag
 }
 
-// of returns the interface name or pattern that applies to the node.
-func (p Parents) of(node string) string {
-	if link, named := p[node]; named {
+// forNode returns the interface name or pattern that applies to the node.
+func (p Parents) forNode(node string) string {
+	if link, ok := p[node]; ok {
 		return link
 	}
 	return p[OtherNodes]
@@ -58,7 +58,7 @@ func (s NetworkSpec) SharedLink(o NetworkSpec) string {
 	}
 	for _, node := range slices.Concat(slices.Sorted(maps.Keys(s.Parents)),
 		slices.Sorted(maps.Keys(o.Parents))) {
-		if link := s.Parents.of(node); link != "" && link == o.Parents.of(node) {
+		if link := s.Parents.forNode(node); link != "" && link == o.Parents.forNode(node) {
 			return link
 		}
 	}
@@ -67,8 +67,8 @@ func (s NetworkSpec) SharedLink(o NetworkSpec) string {
 
 func (p Parents) validate() error {
 	for node, link := range p {
-		_, bad := path.Match(link, "")
-		if link == "" || len(link) > 64 || bad != nil || strings.ContainsAny(link, "/ ") {
+		_, err := path.Match(link, "")
+		if link == "" || len(link) > 64 || err != nil || strings.ContainsAny(link, "/ ") {
 			return Errorf(Invalid, "invalid parent %q: use an interface such as eth0, a VLAN such as eth0.10, or a pattern such as en*", link)
 		}
 		if node != OtherNodes && strings.ContainsAny(link, `*?[`) {

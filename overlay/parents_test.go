@@ -9,10 +9,10 @@ func TestParentsOn(t *testing.T) {
 	p := Parents{"n1": "eth7", OtherNodes: "en*.10"}
 	links := []string{"lo", "enp3s0", "ens1", "eth0"}
 	for _, tt := range []struct {
-		node   NodeID
-		links  []string
-		before string
-		want   string
+		node    NodeID
+		links   []string
+		current string
+		want    string
 	}{
 		{"n1", links, "", "eth7"},
 		{"n2", links, "", "enp3s0.10"},
@@ -22,8 +22,8 @@ func TestParentsOn(t *testing.T) {
 		{"n2", []string{"lo", "eth0"}, "", ""},  // no match
 		{"n2", []string{"ens1"}, "", "ens1.10"}, // a single match
 	} {
-		if got := p.On(tt.node, tt.links, tt.before); got != tt.want {
-			t.Errorf("On(%s, %v, %q) = %q, want %q", tt.node, tt.links, tt.before, got, tt.want)
+		if got := p.On(tt.node, tt.links, tt.current); got != tt.want {
+			t.Errorf("On(%s, %v, %q) = %q, want %q", tt.node, tt.links, tt.current, got, tt.want)
 		}
 	}
 	if got := (Parents{"n1": "eth0"}).On("n2", links, ""); got != "" {

@@ -131,9 +131,9 @@ func (u PolicyUpdate) Apply(p Policy) Policy {
 	return p
 }
 
-func setIf[T any](to, from *T) {
-	if from != nil {
-		*to = *from
+func setIf[T any](dst, src *T) {
+	if src != nil {
+		*dst = *src
 	}
 }
 

@@ -29,8 +29,8 @@ func ParsePortList(option, text string) (PortList, error) {
 	}
 	var all PortList
 	for part := range strings.SplitSeq(text, ",") {
-		from, to, several := strings.Cut(part, "-")
-		if !several {
+		from, to, isRange := strings.Cut(part, "-")
+		if !isRange {
 			to = from
 		}
 		first, err := strconv.ParseUint(strings.TrimSpace(from), 10, 16)

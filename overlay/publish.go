@@ -74,9 +74,9 @@ func Ranges(ports []Publish) (out []Publish) {
 	for _, p := range ports {
 		p = p.Part(0, p.Size())
 		if n := len(out) - 1; n >= 0 && p.Port != 0 {
-			if whole := out[n].Part(0, out[n].Size()+p.Size()); whole.Part(out[n].Size(),
+			if merged := out[n].Part(0, out[n].Size()+p.Size()); merged.Part(out[n].Size(),
 				p.Size()) == p {
-				out[n] = whole
+				out[n] = merged
 				continue
 			}
 		}
@@ -109,12 +109,12 @@ const PortsLevel = 6
 
 // NewPorts reports whether a service's ports require PortsLevel, and names the operation for use in
 // errors.
-func NewPorts(own []ServicePort, published []Publish) (doing string, is bool) {
-	is = slices.ContainsFunc(own, func(p ServicePort) bool { return p.Proto == "sctp" }) ||
+func NewPorts(declared []ServicePort, published []Publish) (operation string, required bool) {
+	required = slices.ContainsFunc(declared, func(p ServicePort) bool { return p.Proto == "sctp" }) ||
 		slices.ContainsFunc(published, func(p Publish) bool {
 			return p.Size() > 1 || p.Proto == "sctp" || p.Mode == PublishIngress && p.Addr.IsValid()
 		})
-	return "publishing more than 256 consecutive ports, SCTP ports, or ingress ports for one address family", is
+	return "publishing more than 256 consecutive ports, SCTP ports, or ingress ports for one address family", required
 }
 
 // ValidatePublish checks published ports. modes lists the permitted modes.
@@ -183,24 +183,24 @@ func PortRange(first uint16, size int) string {
 // port's own target.
 func (s ServiceSpec) Follow() (out []Publish) {
 	for _, p := range s.Publish {
-		var at []int // offsets in the range whose targets are replaced
-		for _, own := range s.Ports {
-			if i := int(own.Port) - int(p.Target); own.Proto == p.Proto && 0 <= i && i < p.Size() &&
-				!s.listens(p.Proto, own.Port) {
-				at = append(at, i)
+		var offsets []int // offsets in the range whose targets are replaced
+		for _, declared := range s.Ports {
+			if i := int(declared.Port) - int(p.Target); declared.Proto == p.Proto && 0 <= i && i < p.Size() &&
+				!s.listens(p.Proto, declared.Port) {
+				offsets = append(offsets, i)
 			}
 		}
-		slices.Sort(at)
+		slices.Sort(offsets)
 		done := 0
-		for _, i := range at {
+		for _, i := range offsets {
 			if i > done {
 				out = append(out, p.Part(done, i-done))
 			}
-			one := p.Part(i, 1)
-			one.Target = s.Ports[slices.IndexFunc(s.Ports, func(own ServicePort) bool {
-				return own.Proto == p.Proto && own.Port == one.Target
+			single := p.Part(i, 1)
+			single.Target = s.Ports[slices.IndexFunc(s.Ports, func(declared ServicePort) bool {
+				return declared.Proto == p.Proto && declared.Port == single.Target
 			})].Target
-			out = append(out, one)
+			out = append(out, single)
 			done = i + 1
 		}
 		if done < p.Size() {

@@ -13,15 +13,15 @@ func targetsOf(ports []Publish) map[string]uint16 {
 	out := map[string]uint16{}
 	for _, p := range ports {
 		for i := range p.Size() {
-			one := p.Part(i, 1)
-			out[fmt.Sprint(one.Proto, one.Port)] = one.Target
+			single := p.Part(i, 1)
+			out[fmt.Sprint(single.Proto, single.Port)] = single.Target
 		}
 	}
 	return out
 }
 
 // Merging and expanding ranges preserves every port's target, and cut removes only the given ports.
-func TestRangesOfPorts(t *testing.T) {
+func TestPortRanges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var ports []Publish
 		for range rapid.IntRange(1, 8).Draw(t, "ports") {
@@ -48,7 +48,7 @@ func TestRangesOfPorts(t *testing.T) {
 		left, missing := drop.cut(ports)
 		for i := range max(1, int(drop.Count)) {
 			key := fmt.Sprint("tcp", int(drop.Port)+i)
-			if _, there := want[key]; !there && !missing {
+			if _, ok := want[key]; !ok && !missing {
 				t.Fatalf("cut did not report that %s is missing from %v", key, ports)
 			}
 			delete(want, key)

@@ -29,9 +29,9 @@ type NodeRow struct {
 }
 
 // Complete fills in the fields that come from the node record.
-func (r *NodeRow) Complete(said NodeRecord) {
-	if r.FastPath = said.FastPath; said.WireGuard != nil {
-		r.Encryption = said.WireGuard.Kind
+func (r *NodeRow) Complete(record NodeRecord) {
+	if r.FastPath = record.FastPath; record.WireGuard != nil {
+		r.Encryption = record.WireGuard.Kind
 	}
 }
 

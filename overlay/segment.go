@@ -29,11 +29,11 @@ func (s NetworkSpec) On(links HostLinks) (NetworkSpec, error) {
 	if parent == "" {
 		return s, nil
 	}
-	addrs, there := links[parent]
-	if base, _, vlan := s.VLAN(); !there && vlan {
-		_, there = links[base]
+	addrs, exists := links[parent]
+	if base, _, vlan := s.VLAN(); !exists && vlan {
+		_, exists = links[base]
 	}
-	if !there || parent == "lo" {
+	if !exists || parent == "lo" {
 		names := slices.DeleteFunc(slices.Sorted(maps.Keys(links)),
 			func(n string) bool { return n == "lo" })
 		if i := strings.LastIndexByte(parent, '.'); i > 0 && slices.Contains(names, parent[:i]) {

@@ -29,17 +29,17 @@ func TestNetworkSpecOn(t *testing.T) {
 			s.Subnets = append(s.Subnets, Subnet{Prefix: netip.MustParsePrefix(p)})
 		}
 		got, err := s.On(links)
-		said := ""
+		result := ""
 		if err != nil {
-			said = err.Error()
+			result = err.Error()
 		}
 		for _, n := range got.Subnets {
 			for _, a := range n.Aux {
-				said += a.String() + " "
+				result += a.String() + " "
 			}
 		}
-		if !strings.Contains(said, tt.want) || tt.want == "" && said != "" {
-			t.Errorf("%s: %q, want %q", tt.name, said, tt.want)
+		if !strings.Contains(result, tt.want) || tt.want == "" && result != "" {
+			t.Errorf("%s: %q, want %q", tt.name, result, tt.want)
 		}
 	}
 }

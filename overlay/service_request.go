@@ -148,8 +148,8 @@ func (p ProtoPort) cut(from []Publish) (left []Publish, missing bool) {
 		if before := begin - int(have.Port); before > 0 {
 			left = append(left, have.Part(0, before))
 		}
-		if behind := int(have.Last()) - end; behind > 0 {
-			left = append(left, have.Part(have.Size()-behind, behind))
+		if after := int(have.Last()) - end; after > 0 {
+			left = append(left, have.Part(have.Size()-after, after))
 		}
 	}
 	return left, len(found) <= last-first
@@ -167,28 +167,28 @@ type ServiceName struct {
 // has, an ID, or a unique ID prefix.
 func FindService[T any](ref string, all []T, name func(T) ServiceName) (T, error) {
 	var zero T
-	if network, own, qualified := strings.Cut(ref, "/"); qualified {
+	if network, serviceName, qualified := strings.Cut(ref, "/"); qualified {
 		for _, s := range all {
-			if n := name(s); n.Name == own &&
+			if n := name(s); n.Name == serviceName &&
 				(n.Network == network || string(n.NetworkID) == network) {
 				return s, nil
 			}
 		}
 		return zero, Errorf(NotFound,
-			"service %q not found in network %q; run `heddle service ls` to list services", own,
+			"service %q not found in network %q; run `heddle service ls` to list services", serviceName,
 			network)
 	}
-	var in []string
+	var matches []string
 	for _, s := range all {
 		if n := name(s); n.Name == ref {
-			in = append(in, n.Network+"/"+n.Name)
+			matches = append(matches, n.Network+"/"+n.Name)
 		}
 	}
-	if len(in) > 1 {
-		slices.Sort(in)
+	if len(matches) > 1 {
+		slices.Sort(matches)
 		return zero, Errorf(Invalid,
-			"ambiguous service name: %d networks have a service %q; use one of %s", len(in), ref,
-			strings.Join(in, ", "))
+			"ambiguous service name: %d networks have a service %q; use one of %s", len(matches), ref,
+			strings.Join(matches, ", "))
 	}
 	return Find("service", ref, all,
 		func(s T) (string, string) { n := name(s); return string(n.ID), n.Name })

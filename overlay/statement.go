@@ -89,7 +89,7 @@ func (s Signed) Digest() string {
 	return hex.EncodeToString(sum[:])
 }
 
-func toSign(d Domain, body []byte) []byte {
+func signedBytes(d Domain, body []byte) []byte {
 	return append([]byte("heddle "+string(d)+"\n"), body...)
 }
 
@@ -107,7 +107,7 @@ func Sign(d Domain, key ed25519.PrivateKey, body any) (Signed, error) {
 			MaxStatement)
 	}
 	pub := key.Public().(ed25519.PublicKey)
-	return Signed{Key: KeyIDOf(pub), Body: b, Sig: ed25519.Sign(key, toSign(d, b))}, nil
+	return Signed{Key: KeyIDOf(pub), Body: b, Sig: ed25519.Sign(key, signedBytes(d, b))}, nil
 }
 
 // verify checks the signature and the version, then decodes the body into v.
@@ -123,7 +123,7 @@ func (s Signed) checkSignature(d Domain, pub ed25519.PublicKey) error {
 		// Do not reword: this text is replicated state (see package cluster/state).
 		return Errorf(Invalid, "%s of %d bytes is too long", d, len(s.Body))
 	}
-	if len(pub) != ed25519.PublicKeySize || !ed25519.Verify(pub, toSign(d, s.Body), s.Sig) {
+	if len(pub) != ed25519.PublicKeySize || !ed25519.Verify(pub, signedBytes(d, s.Body), s.Sig) {
 		// Do not reword: this text is replicated state (see package cluster/state).
 		return Errorf(Denied, "%s: wrong signature", d)
 	}

@@ -17,7 +17,7 @@ func (r AttachRequest) validateTap() error {
 	case t == Tap{}:
 	case t.Name == "":
 		return Errorf(Invalid, "--tap-user and --tap-single-queue require a tap device; add --tap NAME")
-	case len(t.Name) > 15 || !ifNameOK(t.Name):
+	case len(t.Name) > 15 || !validIfName(t.Name):
 		return Errorf(Invalid, "invalid --tap %q: use at most 15 letters, digits, '_', '.' and '-'", t.Name)
 	case t.User == math.MaxUint32:
 		return Errorf(Invalid, "invalid --tap-user %d: not a user ID", t.User)

@@ -54,8 +54,8 @@ func (t Trust) CheckRing() error {
 	return nil
 }
 
-// bySigningKey verifies a statement signed by the managers, and decodes it into v.
-func (t Trust) bySigningKey(d Domain, s Signed, v any) error {
+// verifyManagerSigned verifies a statement signed by the managers, and decodes it into v.
+func (t Trust) verifyManagerSigned(d Domain, s Signed, v any) error {
 	if i := t.signer(s); i >= 0 {
 		return s.verify(d, t.Ring[i].Public, v)
 	}
@@ -75,19 +75,19 @@ func (t Trust) signer(s Signed) int {
 // cluster state has the lease re-signed with another key, because the key that signed s may be
 // retired before the receiver verifies it.
 func (t Trust) CurrentLease(s Signed, network NetworkID, node NodeID) Signed {
-	now, ok := t.Leases[network][node]
+	current, ok := t.Leases[network][node]
 	switch {
-	case !ok || now.Key == s.Key:
+	case !ok || current.Key == s.Key:
 		return s
 	case t.signer(s) < 0:
-		return now
+		return current
 	}
-	var here, there Lease
-	if s.Decode(DomainLease, &here) == nil && now.Decode(DomainLease, &there) == nil &&
-		here.Index > there.Index { // the cluster state is behind s
+	var given, stored Lease
+	if s.Decode(DomainLease, &given) == nil && current.Decode(DomainLease, &stored) == nil &&
+		given.Index > stored.Index { // the cluster state is behind s
 		return s
 	}
-	return now
+	return current
 }
 
 // CurrentNode returns s with the identity from the cluster state, which may have been re-signed
@@ -102,7 +102,7 @@ func (t Trust) CurrentNode(s SignedNode, node NodeID) SignedNode {
 // Resigned returns the same statement signed with another key.
 func (s Signed) Resigned(d Domain, key ed25519.PrivateKey) Signed {
 	pub := key.Public().(ed25519.PublicKey)
-	return Signed{Key: KeyIDOf(pub), Body: s.Body, Sig: ed25519.Sign(key, toSign(d, s.Body))}
+	return Signed{Key: KeyIDOf(pub), Body: s.Body, Sig: ed25519.Sign(key, signedBytes(d, s.Body))}
 }
 
 func (t Trust) checkCluster(d Domain, p Place) error {
@@ -124,7 +124,7 @@ func (t Trust) checkNotRemoved(d Domain, n NodeID) error {
 // CheckLease verifies the managers' signature on a lease, and that its node has not been removed.
 func (t Trust) CheckLease(s Signed) (Lease, error) {
 	var l Lease
-	if err := t.bySigningKey(DomainLease, s, &l); err != nil {
+	if err := t.verifyManagerSigned(DomainLease, s, &l); err != nil {
 		return Lease{}, err
 	}
 	if err := t.checkCluster(DomainLease, l.Place); err != nil {
@@ -279,7 +279,7 @@ func (r Record) validate() error {
 // CheckIdentity verifies the managers' statement of a node's key.
 func (t Trust) CheckIdentity(s Signed) (Identity, error) {
 	var id Identity
-	if err := t.bySigningKey(DomainIdentity, s, &id); err != nil {
+	if err := t.verifyManagerSigned(DomainIdentity, s, &id); err != nil {
 		return Identity{}, err
 	}
 	if err := t.checkCluster(DomainIdentity, id.Place); err != nil {
@@ -338,7 +338,7 @@ func (r NodeRecord) validate() error {
 // CheckRemoval verifies the managers' statement that a node was removed.
 func (t Trust) CheckRemoval(s Signed) (Removal, error) {
 	var r Removal
-	if err := t.bySigningKey(DomainRemoval, s, &r); err != nil {
+	if err := t.verifyManagerSigned(DomainRemoval, s, &r); err != nil {
 		return Removal{}, err
 	}
 	return r, t.checkCluster(DomainRemoval, r.Place)

@@ -11,16 +11,16 @@ import (
 	"pgregory.net/rapid"
 )
 
-func wantErr(t *testing.T, err error, kind Kind, part string) {
+func wantErr(t *testing.T, err error, kind Kind, substr string) {
 	t.Helper()
-	if part == "" {
+	if substr == "" {
 		if err != nil {
 			t.Errorf("unexpected error: %v", err)
 		}
 		return
 	}
-	if err == nil || KindOf(err) != kind || !strings.Contains(err.Error(), part) {
-		t.Errorf("error %v (%s), want %q (%s)", err, KindOf(err), part, kind)
+	if err == nil || KindOf(err) != kind || !strings.Contains(err.Error(), substr) {
+		t.Errorf("error %v (%s), want %q (%s)", err, KindOf(err), substr, kind)
 	}
 }
 
@@ -32,44 +32,44 @@ func TestCheckRecord(t *testing.T) {
 		signer [2]string // keys that sign the record and the lease
 		trust  func(*Trust)
 		kind   Kind
-		part   string
+		substr string
 	}{
 		{name: "valid"},
 		{name: "tombstone", record: func(r *Record) { *r = tombstone() }},
-		{name: "signed by another node", signer: [2]string{"b", "signing"}, kind: Denied, part: "wrong signature"},
-		{name: "lease by a node", signer: [2]string{"a", "a"}, kind: Denied, part: "unknown signing key"},
-		{name: "lease by a key that is not certified", signer: [2]string{"a", "other"}, kind: Denied, part: "unknown signing key"},
-		{name: "outside the lease", record: func(r *Record) { r.IPs[0] = addr("10.1.0.10") }, kind: Denied, part: "10.1.0.10 is outside the lease"},
-		{name: "IPv4 inside IPv6", record: func(r *Record) { r.IPs[0] = addr("::ffff:10.1.0.2") }, kind: Denied, part: "outside the lease"},
-		{name: "other owner", record: func(r *Record) { r.Owner = nodeB }, kind: Denied, part: "does not match the lease"},
-		{name: "other network", record: func(r *Record) { r.Network = NetworkID(strings.Repeat("2", 32)) }, kind: Denied, part: "does not match the lease"},
-		{name: "other cluster", record: func(r *Record) { r.Cluster = "beef" }, kind: Denied, part: "cluster beef"},
-		{name: "other epoch of the lease", lease: func(l *Lease) { l.Epoch = 2 }, kind: Denied, part: "epoch 2"},
-		{name: "later version", record: func(r *Record) { r.V = 2 }, kind: Unread, part: "record version 2"},
-		{name: "later version of the lease", lease: func(l *Lease) { l.V = 2 }, kind: Unread, part: "lease version 2"},
-		{name: "lease without a key", lease: func(l *Lease) { l.Key = nil }, kind: Invalid, part: "missing node key"},
-		{name: "removed owner", trust: func(t *Trust) { t.Removed[nodeA] = true }, kind: Denied, part: "was removed"},
-		{name: "no number", record: func(r *Record) { r.Number = 0 }, kind: Invalid, part: "missing number"},
-		{name: "no incarnation", record: func(r *Record) { r.Incarnation = 0 }, kind: Invalid, part: "missing number"},
+		{name: "signed by another node", signer: [2]string{"b", "signing"}, kind: Denied, substr: "wrong signature"},
+		{name: "lease signed by a node", signer: [2]string{"a", "a"}, kind: Denied, substr: "unknown signing key"},
+		{name: "lease signed by an uncertified key", signer: [2]string{"a", "other"}, kind: Denied, substr: "unknown signing key"},
+		{name: "outside the lease", record: func(r *Record) { r.IPs[0] = addr("10.1.0.10") }, kind: Denied, substr: "10.1.0.10 is outside the lease"},
+		{name: "IPv4 inside IPv6", record: func(r *Record) { r.IPs[0] = addr("::ffff:10.1.0.2") }, kind: Denied, substr: "outside the lease"},
+		{name: "other owner", record: func(r *Record) { r.Owner = nodeB }, kind: Denied, substr: "does not match the lease"},
+		{name: "other network", record: func(r *Record) { r.Network = NetworkID(strings.Repeat("2", 32)) }, kind: Denied, substr: "does not match the lease"},
+		{name: "other cluster", record: func(r *Record) { r.Cluster = "beef" }, kind: Denied, substr: "cluster beef"},
+		{name: "other epoch of the lease", lease: func(l *Lease) { l.Epoch = 2 }, kind: Denied, substr: "epoch 2"},
+		{name: "later version", record: func(r *Record) { r.V = 2 }, kind: Unread, substr: "record version 2"},
+		{name: "later version of the lease", lease: func(l *Lease) { l.V = 2 }, kind: Unread, substr: "lease version 2"},
+		{name: "lease without a key", lease: func(l *Lease) { l.Key = nil }, kind: Invalid, substr: "missing node key"},
+		{name: "removed owner", trust: func(t *Trust) { t.Removed[nodeA] = true }, kind: Denied, substr: "was removed"},
+		{name: "no number", record: func(r *Record) { r.Number = 0 }, kind: Invalid, substr: "missing number"},
+		{name: "no incarnation", record: func(r *Record) { r.Incarnation = 0 }, kind: Invalid, substr: "missing number"},
 		{name: "floor", record: func(r *Record) { *r = floor() }},
-		{name: "floor above itself", record: func(r *Record) { r.Floor = r.Number }, kind: Invalid, part: "floor"},
-		{name: "malformed endpoint", record: func(r *Record) { r.Endpoint = "../../etc" }, kind: Invalid, part: "malformed ID"},
-		{name: "multicast MAC", record: func(r *Record) { r.MAC[0] = 1 }, kind: Invalid, part: "unicast"},
+		{name: "floor not below number", record: func(r *Record) { r.Floor = r.Number }, kind: Invalid, substr: "floor"},
+		{name: "malformed endpoint", record: func(r *Record) { r.Endpoint = "../../etc" }, kind: Invalid, substr: "malformed ID"},
+		{name: "multicast MAC", record: func(r *Record) { r.MAC[0] = 1 }, kind: Invalid, substr: "unicast"},
 		{name: "no MAC", record: func(r *Record) { r.MAC = MAC{} }},
-		{name: "no address", record: func(r *Record) { r.IPs = nil }, kind: Invalid, part: "no address"},
-		{name: "address twice", record: func(r *Record) { r.IPs = append(r.IPs, r.IPs[0]) }, kind: Invalid, part: "duplicate address"},
-		{name: "malformed long name", record: func(r *Record) { r.LongNames = []string{strings.Repeat("x", 64)} }, kind: Invalid, part: "malformed name"},
-		{name: "malformed name", record: func(r *Record) { r.Workload = "a b" }, kind: Invalid, part: "workload"},
-		{name: "malformed alias", record: func(r *Record) { r.Names = append(r.Names, "a\nb") }, kind: Invalid, part: "name"},
-		{name: "health of several lines", record: func(r *Record) { r.Health = "unhealthy: \x1b[2J\n" }, kind: Invalid, part: "health"},
-		{name: "health too long", record: func(r *Record) { r.Health = strings.Repeat("x", 600) }, kind: Invalid, part: "health"},
-		{name: "sick", record: func(r *Record) { r.Health = "unhealthy: …10.0.0.2:80: connection refused" }},
+		{name: "no address", record: func(r *Record) { r.IPs = nil }, kind: Invalid, substr: "no address"},
+		{name: "address twice", record: func(r *Record) { r.IPs = append(r.IPs, r.IPs[0]) }, kind: Invalid, substr: "duplicate address"},
+		{name: "malformed long name", record: func(r *Record) { r.LongNames = []string{strings.Repeat("x", 64)} }, kind: Invalid, substr: "malformed name"},
+		{name: "malformed name", record: func(r *Record) { r.Workload = "a b" }, kind: Invalid, substr: "workload"},
+		{name: "malformed alias", record: func(r *Record) { r.Names = append(r.Names, "a\nb") }, kind: Invalid, substr: "name"},
+		{name: "control characters in health", record: func(r *Record) { r.Health = "unhealthy: \x1b[2J\n" }, kind: Invalid, substr: "health"},
+		{name: "health too long", record: func(r *Record) { r.Health = strings.Repeat("x", 600) }, kind: Invalid, substr: "health"},
+		{name: "unhealthy", record: func(r *Record) { r.Health = "unhealthy: …10.0.0.2:80: connection refused" }},
 		{name: "maximum number of names", record: func(r *Record) { r.Names = slices.Repeat([]string{"a"}, maxNames) }},
-		{name: "too many names", record: func(r *Record) { r.Names = slices.Repeat([]string{"a"}, maxNames+1) }, kind: Invalid, part: "node " + nodeA.Short() + " has 65 names; at most 64"},
-		{name: "tombstone with addresses", record: func(r *Record) { r.Deleted = true }, kind: Invalid, part: "tombstone"},
+		{name: "too many names", record: func(r *Record) { r.Names = slices.Repeat([]string{"a"}, maxNames+1) }, kind: Invalid, substr: "node " + nodeA.Short() + " has 65 names; at most 64"},
+		{name: "tombstone with addresses", record: func(r *Record) { r.Deleted = true }, kind: Invalid, substr: "tombstone"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			r, l, tr := record(), lease(), trusting(t)
+			r, l, tr := record(), lease(), testTrust(t)
 			if tc.record != nil {
 				tc.record(&r)
 			}
@@ -83,9 +83,9 @@ func TestCheckRecord(t *testing.T) {
 				tc.signer = [2]string{"a", "signing"}
 			}
 			c, err := tr.CheckRecord(signed(t, DomainRecord, tc.signer[0], r), signed(t, DomainLease, tc.signer[1], l))
-			wantErr(t, err, tc.kind, tc.part)
-			if tc.part == "" && len(c.Granted) != len(r.IPs) {
-				t.Errorf("granted at %v", c.Granted)
+			wantErr(t, err, tc.kind, tc.substr)
+			if tc.substr == "" && len(c.Granted) != len(r.IPs) {
+				t.Errorf("claim has grant indexes %v, want one per address", c.Granted)
 			}
 		})
 	}
@@ -93,7 +93,7 @@ func TestCheckRecord(t *testing.T) {
 
 // TestDomainSeparation checks that a statement verifies only as its own kind.
 func TestDomainSeparation(t *testing.T) {
-	tr := trusting(t)
+	tr := testTrust(t)
 	for name, s := range statements(t) {
 		for kind, check := range map[string]func(Signed) error{
 			"lease":    func(s Signed) error { _, err := tr.CheckLease(s); return err },
@@ -114,25 +114,25 @@ func TestCheckNode(t *testing.T) {
 		identity func(*Identity)
 		signer   string
 		kind     Kind
-		part     string
+		substr   string
 	}{
 		{name: "valid", signer: "a"},
-		{name: "signed by another node", signer: "b", kind: Denied, part: "wrong signature"},
-		{name: "identity of another node", signer: "b", identity: func(i *Identity) { i.Node, i.Key = nodeB, pub32("b") }, kind: Invalid, part: "does not match the identity"},
-		{name: "without data path", signer: "a", record: func(r *NodeRecord) { r.DataPath4, r.DataPath6 = netip.Addr{}, netip.Addr{} }, kind: Invalid, part: "data-path"},
-		{name: "without number", signer: "a", record: func(r *NodeRecord) { r.Number = 0 }, kind: Invalid, part: "number"},
-		{name: "of another epoch", signer: "a", record: func(r *NodeRecord) { r.Epoch = 7 }, kind: Denied, part: "epoch 7"},
-		{name: "with a name of two lines", signer: "a", record: func(r *NodeRecord) { r.Name = "a\nb" }, kind: Invalid, part: "malformed name"},
-		{name: "too many routes", signer: "a", record: func(r *NodeRecord) { r.Routes = make([]netip.Prefix, MaxRoutes+1) }, kind: Invalid, part: "65 routes; at most 64"},
+		{name: "signed by another node", signer: "b", kind: Denied, substr: "wrong signature"},
+		{name: "identity of another node", signer: "b", identity: func(i *Identity) { i.Node, i.Key = nodeB, publicKey("b") }, kind: Invalid, substr: "does not match the identity"},
+		{name: "without data path", signer: "a", record: func(r *NodeRecord) { r.DataPath4, r.DataPath6 = netip.Addr{}, netip.Addr{} }, kind: Invalid, substr: "data-path"},
+		{name: "without number", signer: "a", record: func(r *NodeRecord) { r.Number = 0 }, kind: Invalid, substr: "number"},
+		{name: "wrong epoch", signer: "a", record: func(r *NodeRecord) { r.Epoch = 7 }, kind: Denied, substr: "epoch 7"},
+		{name: "newline in name", signer: "a", record: func(r *NodeRecord) { r.Name = "a\nb" }, kind: Invalid, substr: "malformed name"},
+		{name: "too many routes", signer: "a", record: func(r *NodeRecord) { r.Routes = make([]netip.Prefix, MaxRoutes+1) }, kind: Invalid, substr: "65 routes; at most 64"},
 		{name: "too many formats", signer: "a", record: func(r *NodeRecord) {
 			r.Hello.Reads = map[string]Range{}
 			for i := range maxFormats + 1 {
 				r.Hello.Reads[strings.Repeat("f", i+1)] = Range{}
 			}
-		}, kind: Invalid, part: "65 formats"},
-		{name: "broadcast gossip address", signer: "a", record: func(r *NodeRecord) { r.Gossip = netip.MustParseAddrPort("255.255.255.255:5378") }, kind: Invalid, part: "not a unicast address"},
-		{name: "multicast data-path address", signer: "a", record: func(r *NodeRecord) { r.DataPath6 = addr("ff02::1") }, kind: Invalid, part: "not a unicast address"},
-		{name: "identity without key", signer: "a", identity: func(i *Identity) { i.Key = nil }, kind: Invalid, part: "malformed"},
+		}, kind: Invalid, substr: "65 formats"},
+		{name: "broadcast gossip address", signer: "a", record: func(r *NodeRecord) { r.Gossip = netip.MustParseAddrPort("255.255.255.255:5378") }, kind: Invalid, substr: "not a unicast address"},
+		{name: "multicast data-path address", signer: "a", record: func(r *NodeRecord) { r.DataPath6 = addr("ff02::1") }, kind: Invalid, substr: "not a unicast address"},
+		{name: "identity without key", signer: "a", identity: func(i *Identity) { i.Key = nil }, kind: Invalid, substr: "malformed"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			r, i := nodeRecord(), identity()
@@ -142,36 +142,36 @@ func TestCheckNode(t *testing.T) {
 			if tc.identity != nil {
 				tc.identity(&i)
 			}
-			_, _, err := trusting(t).CheckNode(SignedNode{signed(t, DomainIdentity, "signing", i), signed(t, DomainNodeRecord, tc.signer, r)})
-			wantErr(t, err, tc.kind, tc.part)
+			_, _, err := testTrust(t).CheckNode(SignedNode{signed(t, DomainIdentity, "signing", i), signed(t, DomainNodeRecord, tc.signer, r)})
+			wantErr(t, err, tc.kind, tc.substr)
 		})
 	}
 }
 
 func TestCheckRing(t *testing.T) {
 	for _, tc := range []struct {
-		name string
-		f    func(*Trust)
-		part string
+		name   string
+		f      func(*Trust)
+		substr string
 	}{
 		{"valid", func(*Trust) {}, ""},
-		{"by another CA", func(t *Trust) { t.CA = pub32("x") }, "wrong signature"},
+		{"wrong CA", func(t *Trust) { t.CA = publicKey("x") }, "wrong signature"},
 		{"no CA", func(t *Trust) { t.CA = nil }, "wrong signature"},
-		{"of another cluster", func(t *Trust) { t.Cluster = "beef" }, "not certified"},
-		{"another key", func(t *Trust) { t.Ring[0].Public = pub32("x") }, "not certified"},
+		{"wrong cluster", func(t *Trust) { t.Cluster = "beef" }, "not certified"},
+		{"another key", func(t *Trust) { t.Ring[0].Public = publicKey("x") }, "not certified"},
 		{"another ID", func(t *Trust) { t.Ring[0].ID = "x" }, "not certified"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			tr := trusting(t)
+			tr := testTrust(t)
 			tc.f(&tr)
-			wantErr(t, tr.CheckRing(), Denied, tc.part)
+			wantErr(t, tr.CheckRing(), Denied, tc.substr)
 		})
 	}
 }
 
 // TestBitFlipIsRejected flips one bit anywhere in a record or its lease.
 func TestBitFlipIsRejected(t *testing.T) {
-	tr := trusting(t)
+	tr := testTrust(t)
 	valid := statements(t)
 	rapid.Check(t, func(t *rapid.T) {
 		rec, l := valid["record-v1"], valid["lease-v1"]
@@ -192,7 +192,7 @@ func TestUnknownFieldsSurvive(t *testing.T) {
 		Colour string `json:"colour"`
 	}
 	s := signed(t, DomainRecord, "a", later{record(), "red"})
-	c, err := trusting(t).CheckRecord(s, signed(t, DomainLease, "signing", lease()))
+	c, err := testTrust(t).CheckRecord(s, signed(t, DomainLease, "signing", lease()))
 	if err != nil || !bytes.Contains(c.Signed.Body, []byte(`"colour":"red"`)) {
 		t.Errorf("%v: %s", err, c.Signed.Body)
 	}
@@ -201,11 +201,11 @@ func TestUnknownFieldsSurvive(t *testing.T) {
 func TestSignBounds(t *testing.T) {
 	big := record()
 	big.Labels = map[string]string{"x": strings.Repeat("y", MaxStatement)}
-	_, err := Sign(DomainRecord, key32("a"), big)
+	_, err := Sign(DomainRecord, privateKey("a"), big)
 	wantErr(t, err, Invalid, "at most 16384")
 	s := signed(t, DomainRecord, "a", record())
 	s.Body = append(s.Body, bytes.Repeat([]byte(" "), MaxStatement)...)
-	_, err = trusting(t).CheckRecord(s, signed(t, DomainLease, "signing", lease()))
+	_, err = testTrust(t).CheckRecord(s, signed(t, DomainLease, "signing", lease()))
 	wantErr(t, err, Invalid, "too long")
 }
 
@@ -241,10 +241,10 @@ func FuzzStatement(f *testing.F) {
 	for _, s := range statements(f) {
 		f.Add([]byte(s.Body), s.Sig)
 	}
-	tr := trusting(f)
+	tr := testTrust(f)
 	valid := statements(f)
 	f.Fuzz(func(t *testing.T, body, sig []byte) {
-		for _, key := range []KeyID{KeyIDOf(pub32("signing")), KeyIDOf(pub32("a"))} {
+		for _, key := range []KeyID{KeyIDOf(publicKey("signing")), KeyIDOf(publicKey("a"))} {
 			s := Signed{Key: key, Body: body, Sig: sig}
 			_, errL := tr.CheckLease(s)
 			_, errI := tr.CheckIdentity(s)
@@ -257,7 +257,7 @@ func FuzzStatement(f *testing.F) {
 			}
 		}
 		// Sign the same bytes with valid keys, so that they also reach the decoder.
-		own := Signed{Key: KeyIDOf(pub32("a")), Body: body, Sig: resign(DomainRecord, "a", body)}
+		own := Signed{Key: KeyIDOf(publicKey("a")), Body: body, Sig: signBytes(DomainRecord, "a", body)}
 		if c, err := tr.CheckRecord(own, valid["lease-v1"]); err == nil {
 			for i, ip := range c.Record.IPs {
 				if g, ok := lease().Granted(ip); !ok || g != c.Granted[i] {
@@ -268,7 +268,7 @@ func FuzzStatement(f *testing.F) {
 				t.Fatal(err)
 			}
 		}
-		l := Signed{Key: KeyIDOf(pub32("signing")), Body: body, Sig: resign(DomainLease, "signing", body)}
+		l := Signed{Key: KeyIDOf(publicKey("signing")), Body: body, Sig: signBytes(DomainLease, "signing", body)}
 		if l, err := tr.CheckLease(l); err == nil {
 			l.Granted(addr("10.1.0.2"))
 		}

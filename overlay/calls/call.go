@@ -109,7 +109,7 @@ func (c *Call[B, In, Out]) Ask(ctx context.Context, by Client, to To, in In) (ou
 		err = by.Ready(c.level(in))
 	}
 	if err == nil {
-		err = by.ask(ctx, &c.About, to, in, &out)
+		err = by.roundTrip(ctx, &c.About, to, in, &out)
 	}
 	return out, err
 }
@@ -133,7 +133,7 @@ type Client struct {
 	Waiting func(what string)
 }
 
-func (c Client) ask(ctx context.Context, a *About, to To, in, out any) (err error) {
+func (c Client) roundTrip(ctx context.Context, a *About, to To, in, out any) (err error) {
 	var body []byte
 	if in != any(None{}) {
 		if body, err = json.Marshal(in); err != nil {
@@ -142,7 +142,7 @@ func (c Client) ask(ctx context.Context, a *About, to To, in, out any) (err erro
 	}
 	target := strings.Replace(a.Path, "{ref}", url.PathEscape(to.Ref), 1)
 	if a.Where == Fresh {
-		to.Query = ViewOf(ctx).in(to.Query)
+		to.Query = ViewOf(ctx).addTo(to.Query)
 	}
 	if len(to.Query) > 0 {
 		target += "?" + to.Query.Encode()
@@ -188,7 +188,7 @@ func (s Served) Read(
 		}
 	}
 	to := To{r.PathValue("ref"), r.URL.Query()}
-	view := viewIn(to)
+	view := parseView(to)
 	view.unknown = unknown
 	return func(ctx context.Context) (any, error) {
 		out, err := do(WithView(ctx, view), to)

@@ -14,11 +14,11 @@ import (
 // A request that an older manager would ignore or reject is not sent until the managers support it.
 func TestRequestsRequireFeatureLevel(t *testing.T) {
 	allowed := overlay.Allowance{Sources: []netip.Prefix{netip.MustParsePrefix("192.168.50.0/24")}}
-	spread := []overlay.Publish{{Port: 8000, Target: 80, Count: 300, Proto: "tcp"}}
-	none := http.ErrServerClosed // no request is sent
+	portRange := []overlay.Publish{{Port: 8000, Target: 80, Count: 300, Proto: "tcp"}}
+	errNotReady := http.ErrServerClosed // no request is sent
 	for name, tt := range map[string]struct {
 		level int
-		ask   func(context.Context, Client) error
+		call  func(context.Context, Client) error
 	}{
 		"a network": {0, func(ctx context.Context, c Client) error {
 			_, err := c.CreateNetwork(ctx, overlay.NetworkSpec{Name: "blue"})
@@ -65,25 +65,25 @@ func TestRequestsRequireFeatureLevel(t *testing.T) {
 			return err
 		}},
 		"a service of many ports": {overlay.PortsLevel, func(ctx context.Context, c Client) error {
-			_, err := c.UpdateService(ctx, "web", overlay.ServiceUpdate{Publish: spread})
+			_, err := c.UpdateService(ctx, "web", overlay.ServiceUpdate{Publish: portRange})
 			return err
 		}},
 	} {
-		asked := 0
+		gotLevel := 0
 		c := Client{
 			Ready: func(level int, what string) error {
-				if asked = level; level > 0 && what == "" {
+				if gotLevel = level; level > 0 && what == "" {
 					t.Errorf("%s: the operation has no name", name)
 				}
-				return none
+				return errNotReady
 			},
 			Send: func(context.Context, string, string, []byte) (*http.Response, error) {
 				t.Errorf("%s: the request was sent", name)
-				return nil, none
+				return nil, errNotReady
 			},
 		}
-		if err := tt.ask(t.Context(), c); !errors.Is(err, none) || asked != tt.level {
-			t.Errorf("%s requires level %d, want %d (%v)", name, asked, tt.level, err)
+		if err := tt.call(t.Context(), c); !errors.Is(err, errNotReady) || gotLevel != tt.level {
+			t.Errorf("%s requires level %d, want %d (%v)", name, gotLevel, tt.level, err)
 		}
 	}
 }
@@ -92,9 +92,9 @@ func TestRequestsRequireFeatureLevel(t *testing.T) {
 func TestViewRoundTrip(t *testing.T) {
 	all := View{Stale: true, Own: true, Local: true}
 	for _, v := range []View{{}, {Stale: true}, {Own: true}, {Local: true}, all} {
-		q := v.in(url.Values{"force": {"1"}})
-		if to := (To{Query: q}); viewIn(to) != v || !to.Flag("force") {
-			t.Errorf("%+v was decoded as %+v from %s", v, viewIn(to), q.Encode())
+		q := v.addTo(url.Values{"force": {"1"}})
+		if to := (To{Query: q}); parseView(to) != v || !to.Flag("force") {
+			t.Errorf("%+v was decoded as %+v from %s", v, parseView(to), q.Encode())
 		}
 	}
 }

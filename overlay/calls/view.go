@@ -34,13 +34,13 @@ func ViewOf(ctx context.Context) View {
 // Handlers that must not ignore such fields call it.
 func Unknown(ctx context.Context) error { return ViewOf(ctx).unknown }
 
-func viewIn(to To) View {
-	own := to.Query.Get("scope") == overlay.ScopeNode
-	return View{Stale: to.Flag("stale"), Own: own, Local: to.Query.Get("local") != ""}
+func parseView(to To) View {
+	nodeScope := to.Query.Get("scope") == overlay.ScopeNode
+	return View{Stale: to.Flag("stale"), Own: nodeScope, Local: to.Query.Get("local") != ""}
 }
 
-// in returns a copy of q with the view's parameters added.
-func (v View) in(q url.Values) url.Values {
+// addTo returns a copy of q with the view's parameters added.
+func (v View) addTo(q url.Values) url.Values {
 	all := url.Values{}
 	if v.Stale {
 		all.Set("stale", "1")

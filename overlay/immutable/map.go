@@ -14,10 +14,10 @@ import (
 
 // Map is an immutable map. The zero value is empty. It is safe for concurrent use, and is encoded
 // in JSON like a Go map.
-type Map[K ~string, V any] struct{ tree *btree.BTreeG[row[K, V]] }
+type Map[K ~string, V any] struct{ tree *btree.BTreeG[entry[K, V]] }
 
-// row holds its value by pointer, so that an update copies little.
-type row[K ~string, V any] struct {
+// entry holds its value by pointer, so that an update copies little.
+type entry[K ~string, V any] struct {
 	key   K
 	value *V
 }
@@ -27,20 +27,20 @@ const degree = 16 // half the maximum number of entries in a tree node
 // Of returns a Map with the entries of m.
 func Of[K ~string, V any](m map[K]V) Map[K, V] { return Map[K, V]{}.With(nil, maps.All(m)) }
 
-// With returns a copy of m with the keys in gone deleted and then rows inserted.
-func (m Map[K, V]) With(gone []K, rows iter.Seq2[K, V]) Map[K, V] {
-	var next *btree.BTreeG[row[K, V]]
+// With returns a copy of m with the keys in deleted removed and then entries inserted.
+func (m Map[K, V]) With(deleted []K, entries iter.Seq2[K, V]) Map[K, V] {
+	var next *btree.BTreeG[entry[K, V]]
 	if m.tree == nil {
-		next = btree.NewG(degree, func(a, b row[K, V]) bool { return a.key < b.key })
+		next = btree.NewG(degree, func(a, b entry[K, V]) bool { return a.key < b.key })
 	} else {
 		old := *m.tree // Clone writes to its receiver, which others may be reading
 		next = old.Clone()
 	}
-	for _, k := range gone {
-		next.Delete(row[K, V]{key: k})
+	for _, k := range deleted {
+		next.Delete(entry[K, V]{key: k})
 	}
-	for k, v := range rows {
-		next.ReplaceOrInsert(row[K, V]{k, &v})
+	for k, v := range entries {
+		next.ReplaceOrInsert(entry[K, V]{k, &v})
 	}
 	return Map[K, V]{next}
 }
@@ -61,7 +61,7 @@ func (m Map[K, V]) Get(k K) (v V, ok bool) {
 	if m.tree == nil {
 		return v, false
 	}
-	r, ok := m.tree.Get(row[K, V]{key: k})
+	r, ok := m.tree.Get(entry[K, V]{key: k})
 	if ok {
 		v = *r.value
 	}
@@ -89,7 +89,7 @@ func (m Map[K, V]) IsZero() bool { return m.Len() == 0 }
 func (m Map[K, V]) All() iter.Seq2[K, V] {
 	return func(yield func(K, V) bool) {
 		if m.tree != nil {
-			m.tree.Ascend(func(r row[K, V]) bool { return yield(r.key, *r.value) })
+			m.tree.Ascend(func(r entry[K, V]) bool { return yield(r.key, *r.value) })
 		}
 	}
 }
@@ -102,7 +102,7 @@ func (m Map[K, V]) MarshalJSON() ([]byte, error) {
 	var b bytes.Buffer
 	enc, sep := json.NewEncoder(&b), byte('{')
 	var err error
-	m.tree.Ascend(func(r row[K, V]) bool {
+	m.tree.Ascend(func(r entry[K, V]) bool {
 		b.WriteByte(sep)
 		sep = ','
 		if err = enc.Encode(string(r.key)); err == nil {
@@ -120,10 +120,10 @@ func (m Map[K, V]) MarshalJSON() ([]byte, error) {
 
 // UnmarshalJSON decodes a JSON object.
 func (m *Map[K, V]) UnmarshalJSON(b []byte) error {
-	var rows map[K]V
-	if err := json.Unmarshal(b, &rows); err != nil || rows == nil {
+	var entries map[K]V
+	if err := json.Unmarshal(b, &entries); err != nil || entries == nil {
 		return err
 	}
-	*m = Of(rows)
+	*m = Of(entries)
 	return nil
 }

@@ -14,7 +14,7 @@ import (
 func TestMap(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		type version struct {
-			is   Map[string, int]
+			got  Map[string, int]
 			want map[string]int
 		}
 		all := []version{{want: map[string]int{}}}
@@ -22,38 +22,38 @@ func TestMap(t *testing.T) {
 			from := all[rapid.IntRange(0, len(all)-1).Draw(t, "from")]
 			next := version{want: maps.Clone(from.want)}
 			key := rapid.Custom(func(t *rapid.T) string { return fmt.Sprint(rapid.IntRange(0, 200).Draw(t, "key")) })
-			gone, rows := rapid.SliceOf(key).Draw(t, "gone"), map[string]int{}
-			for _, k := range gone {
+			deleted, entries := rapid.SliceOf(key).Draw(t, "gone"), map[string]int{}
+			for _, k := range deleted {
 				delete(next.want, k)
 			}
 			for _, k := range rapid.SliceOf(key).Draw(t, "rows") {
-				rows[k], next.want[k] = i, i
+				entries[k], next.want[k] = i, i
 			}
-			next.is = from.is.With(gone, maps.All(rows))
+			next.got = from.got.With(deleted, maps.All(entries))
 			all = append(all, next)
 		}
 		for _, v := range all {
-			if got := maps.Collect(v.is.All()); !maps.Equal(got, v.want) || v.is.Len() != len(v.want) {
+			if got := maps.Collect(v.got.All()); !maps.Equal(got, v.want) || v.got.Len() != len(v.want) {
 				t.Fatalf("%v, want %v", got, v.want)
 			}
 			for k, want := range v.want {
-				if v.is.At(k) != want {
-					t.Fatalf("%s is %d, want %d", k, v.is.At(k), want)
+				if v.got.At(k) != want {
+					t.Fatalf("%s is %d, want %d", k, v.got.At(k), want)
 				}
 			}
 			var keys []string
-			for k := range v.is.All() {
+			for k := range v.got.All() {
 				keys = append(keys, k)
 			}
-			if _, there := v.is.Get("none"); there || !slices.IsSorted(keys) {
-				t.Fatalf("missing key found: %v; keys (want sorted): %v", there, keys)
+			if _, found := v.got.Get("none"); found || !slices.IsSorted(keys) {
+				t.Fatalf("missing key found: %v; keys (want sorted): %v", found, keys)
 			}
 		}
 	})
 }
 
 func TestJSON(t *testing.T) {
-	type facts struct {
+	type state struct {
 		Rows Map[string, []string] `json:"rows"`
 		More Map[string, int]      `json:"more,omitzero"`
 	}
@@ -70,7 +70,7 @@ func TestJSON(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var f facts
+		var f state
 		if err := json.Unmarshal(text, &f); err != nil {
 			t.Fatal(err)
 		}
@@ -78,7 +78,7 @@ func TestJSON(t *testing.T) {
 			t.Errorf("%s, %v; want %s", again, err, text)
 		}
 	}
-	if err := json.Unmarshal([]byte(`{"rows":[]}`), &facts{}); err == nil {
+	if err := json.Unmarshal([]byte(`{"rows":[]}`), &state{}); err == nil {
 		t.Error("a JSON array was accepted as a map")
 	}
 }

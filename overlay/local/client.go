@@ -67,10 +67,10 @@ func NewClientBy(dial func(ctx context.Context, _, _ string) (net.Conn, error)) 
 	return newClient(&http.Transport{DialContext: dial, MaxConnsPerHost: 1})
 }
 
-func newClient(by *http.Transport) *Client {
+func newClient(transport *http.Transport) *Client {
 	c := &Client{}
 	c.Send = c.send
-	c.http.Transport = by
+	c.http.Transport = transport
 	return c
 }
 
@@ -110,11 +110,11 @@ func (c *Client) unreachable(err error) error {
 	}
 	switch {
 	case errors.Is(err, fs.ErrPermission):
-		who := "or set socket-group in /etc/heddle/heddle.toml to a group, whose members then"
+		hint := "or set socket-group in /etc/heddle/heddle.toml to a group, whose members then"
 		if group := groupOf(c.socket); group != "" {
-			who = "or as a member of the group " + group + ", whose members"
+			hint = "or as a member of the group " + group + ", whose members"
 		}
-		return overlay.Errorf(overlay.Denied, "permission denied on the daemon's socket %s; run this command as root, %s have full control of the cluster", c.socket, who)
+		return overlay.Errorf(overlay.Denied, "permission denied on the daemon's socket %s; run this command as root, %s have full control of the cluster", c.socket, hint)
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
 		return overlay.Errorf(overlay.Unavailable, "%w at %s; start it with `systemctl start heddle`, or manually with `heddle daemon`", ErrNoDaemon, c.socket)
 	}
@@ -224,8 +224,8 @@ func (c *Client) Endpoints(ctx context.Context, localOnly bool) ([]overlay.Endpo
 	case localOnly:
 		return c.Client.Endpoints(calls.WithView(ctx, calls.View{Local: true}))
 	case c.Stale != nil:
-		held, err := c.Copy(ctx)
-		return held.Endpoints, err
+		cached, err := c.Copy(ctx)
+		return cached.Endpoints, err
 	}
 	return withLocalFallback(ctx, c.Client.Endpoints)
 }
@@ -235,8 +235,8 @@ func (c *Client) Endpoints(ctx context.Context, localOnly bool) ([]overlay.Endpo
 // error.
 func (c *Client) Networks(ctx context.Context) ([]overlay.NetworkRow, error) {
 	if c.Stale != nil {
-		held, err := c.Copy(ctx)
-		return held.Networks, err
+		cached, err := c.Copy(ctx)
+		return cached.Networks, err
 	}
 	return withLocalFallback(ctx, c.Client.Networks)
 }
@@ -248,11 +248,11 @@ func withLocalFallback[T any](ctx context.Context, list func(context.Context) ([
 	if k := overlay.KindOf(err); k != overlay.Unavailable && k != overlay.NotMember {
 		return rows, err
 	}
-	own, failed := list(calls.WithView(ctx, calls.View{Own: true}))
-	if failed == nil && len(own) > 0 {
+	localRows, localErr := list(calls.WithView(ctx, calls.View{Own: true}))
+	if localErr == nil && len(localRows) > 0 {
 		err = overlay.Errorf(overlay.KindOf(err), "%w; listing node-local networks and endpoints only", err)
 	}
-	return own, err
+	return localRows, err
 }
 
 // Network returns the network with the given name, ID or ID prefix.
@@ -260,11 +260,11 @@ func (c *Client) Network(ctx context.Context, ref string) (row overlay.NetworkRo
 	if c.Stale == nil {
 		return c.Client.Network(ctx, ref)
 	}
-	held, err := c.Copy(ctx)
+	cached, err := c.Copy(ctx)
 	if err != nil {
 		return row, err
 	}
-	return overlay.Find("network", ref, held.Networks,
+	return overlay.Find("network", ref, cached.Networks,
 		func(n overlay.NetworkRow) (id, name string) { return string(n.ID), n.Name })
 }
 
@@ -273,8 +273,8 @@ func (c *Client) Services(ctx context.Context) ([]overlay.ServiceRow, error) {
 	if c.Stale == nil {
 		return c.Client.Services(ctx)
 	}
-	held, err := c.Copy(ctx)
-	return held.Services, err
+	cached, err := c.Copy(ctx)
+	return cached.Services, err
 }
 
 // Service returns one service. See [overlay.FindService] for the forms of ref.
@@ -282,11 +282,11 @@ func (c *Client) Service(ctx context.Context, ref string) (row overlay.ServiceRo
 	if c.Stale == nil {
 		return c.Client.Service(ctx, ref)
 	}
-	held, err := c.Copy(ctx)
+	cached, err := c.Copy(ctx)
 	if err != nil {
 		return row, err
 	}
-	return overlay.FindService(ref, held.Services, overlay.ServiceRow.ServiceName)
+	return overlay.FindService(ref, cached.Services, overlay.ServiceRow.ServiceName)
 }
 
 // Nodes lists the cluster's nodes.
@@ -294,6 +294,6 @@ func (c *Client) Nodes(ctx context.Context) ([]overlay.NodeRow, error) {
 	if c.Stale == nil {
 		return c.Client.Nodes(ctx)
 	}
-	held, err := c.Copy(ctx)
-	return held.Nodes, err
+	cached, err := c.Copy(ctx)
+	return cached.Nodes, err
 }

@@ -23,9 +23,9 @@ func TestNoPermission(t *testing.T) {
 		if err := errors.Join(os.Chown(socket, 0, daemon), os.Chmod(socket, mode)); err != nil {
 			t.Fatal(err)
 		}
-		said := NewClient(socket).unreachable(fs.ErrPermission).Error()
-		if !strings.Contains(said, want) || !strings.Contains(said, "full control") {
-			t.Errorf("mode %o: %q does not contain %q", mode, said, want)
+		msg := NewClient(socket).unreachable(fs.ErrPermission).Error()
+		if !strings.Contains(msg, want) || !strings.Contains(msg, "full control") {
+			t.Errorf("mode %o: %q does not contain %q", mode, msg, want)
 		}
 	}
 }
