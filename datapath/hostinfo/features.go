@@ -1,7 +1,6 @@
 package hostinfo
 
 import (
-	"fmt"
 	"os"
 
 	"golang.org/x/sys/unix"
@@ -54,32 +53,6 @@ func tryFilter() error {
 	t := nft.NewTables(netns.Resolver{})
 	defer t.Close()
 	return t.SetFilter(nil, datapath.Filter{Port: 4789, MinVNI: 1 << 23})
-}
-
-// oldest is the oldest supported Linux version.
-var oldest = [2]int{5, 10}
-
-// tryRelease returns an error if the running kernel is too old.
-func tryRelease() error {
-	var u unix.Utsname
-	if err := unix.Uname(&u); err != nil {
-		return fmt.Errorf("failed to get the kernel version: %w", err)
-	}
-	return checkRelease(unix.ByteSliceToString(u.Release[:]))
-}
-
-// checkRelease checks a release string from uname(2), such as "6.1.0-37-amd64".
-func checkRelease(release string) error {
-	var is [2]int
-	if n, _ := fmt.Sscanf(release, "%d.%d", &is[0], &is[1]); n != 2 {
-		return nil // assume that a custom kernel is recent enough
-	}
-	if is[0] > oldest[0] || is[0] == oldest[0] && is[1] >= oldest[1] {
-		return nil
-	}
-	return datapath.Errorf(datapath.Unsupported,
-		"Linux %s is not supported; upgrade the kernel to %d.%d or later", release,
-		oldest[0], oldest[1])
 }
 
 // tryProcess tests for pidfd_open(2), which heddle uses to detect that a workload has exited.

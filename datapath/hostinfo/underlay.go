@@ -74,7 +74,7 @@ func (h *Host) Underlay(local netip.AddrPort) (u Underlay, err error) {
 			return err
 		}
 		defer tables.Close()
-		if link.Kind == "bridge" && !scrubsRedirects() {
+		if link.Kind == "bridge" && !ScrubsRedirects() {
 			if err := checkBridgeFilters(tables, name); err != nil {
 				return err
 			}
@@ -136,17 +136,6 @@ func checkLink(c *rtnl.Conn, l rtnl.Link) error {
 		return fmt.Errorf("%s has an ingress tc filter (%s)", l.Name, others[0])
 	}
 	return err
-}
-
-// scrubsRedirects reports whether bpf_redirect_peer resets a packet's conntrack state, which it does
-// since Linux 6.15.
-func scrubsRedirects() bool {
-	var name unix.Utsname
-	var major, minor int
-	if unix.Uname(&name) == nil {
-		_, _ = fmt.Sscanf(unix.ByteSliceToString(name.Release[:]), "%d.%d", &major, &minor)
-	}
-	return major > 6 || major == 6 && minor >= 15
 }
 
 // checkBridgeFilters returns an error if a bridge may give a frame a conntrack state before the fast

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -12,21 +13,24 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/datapathtest"
 	"github.com/heddle-net/heddle/datapath/fastpath"
+	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/internal/wake"
 )
 
 // A rule for one node applies to that node's packets, and leaves the others on the second stage.
+// Before Linux 6.6, all nodes stay on the first stage.
 func TestHostBypassExcludesOneNode(t *testing.T) {
-	if bestStage() < fastpath.SecondStage {
-		t.Skip("requires Linux 6.6")
-	}
-	l := newFastLab(t, fastpath.SecondStage)
+	stage := bestStage()
+	l := newFastLab(t, stage)
 	l.b.o.Members = append(l.b.o.Members, vtep(2))
 	l.b.want(t, l.b.o.WithEgress())
 	host := hostPath(l.b.host)
 	run(t, host, "sh", "-ec", "ip rule add pref 9 lookup local; ip rule del pref 0") // makes room for a rule
-	is := func(want string) {
+	waitForPath := func(want string) {
 		t.Helper()
+		if stage == fastpath.FirstStage {
+			want = "first stage"
+		}
 		waitFor(t, want, func() bool { return strings.HasPrefix(l.b.path().String()+".", want) })
 	}
 	const table, noTable = "nft 'table ip other { chain c { type filter hook ", "nft delete table ip other"
@@ -39,23 +43,23 @@ func TestHostBypassExcludesOneNode(t *testing.T) {
 		{"ip rule add pref 1 from %s ipproto udp blackhole", "ip rule del pref 1", "a routing rule", l.one, l.far},
 	} {
 		run(t, host, "sh", "-ec", fmt.Sprintf(c.do, vtep(2)))
-		is(fmt.Sprintf("second stage: except %s: %s", vtep(2), c.reason))
-		if got := l.stageTaken(t, l.far.IPv4(), 9); got != fastpath.SecondStage {
-			t.Errorf("%s: another node's packets take stage %d", c.do, got)
+		waitForPath(fmt.Sprintf("second stage: except %s: %s", vtep(2), c.reason))
+		if got := l.stageTaken(t, l.far.IPv4(), 9); got != stage {
+			t.Errorf("%s: another node's packets take stage %d, want %d", c.do, got, stage)
 		}
 		run(t, host, "sh", "-ec", c.undo)
-		is("second stage.")
+		waitForPath("second stage.")
 
 		// The rule is added while the daemon is stopped, and its maps still allow the node.
 		l.b.stopFast()
 		run(t, host, "sh", "-ec", fmt.Sprintf(c.do, vtep(0)))
 		l.b.startFast(t, fastpath.Object())
-		is(fmt.Sprintf("second stage: except %s: %s", vtep(0), c.reason))
+		waitForPath(fmt.Sprintf("second stage: except %s: %s", vtep(0), c.reason))
 		if datagram(t, c.from, c.to, c.to.IPv4(), 9, shortTimeout) {
 			t.Errorf("%s: a datagram bypassed the rule", c.do)
 		}
 		run(t, host, "sh", "-ec", c.undo)
-		is("second stage.")
+		waitForPath("second stage.")
 	}
 }
 
@@ -91,21 +95,25 @@ func TestHostBypassEndsWhileReconcilerIsBusy(t *testing.T) {
 	waitFor(t, "the first stage", func() bool { return strings.Contains(n.path().String(), "ip other c") })
 }
 
+// A bridge as the underlay allows the second stage, except with br_netfilter before Linux 6.15.
+// Firewalls in the workload and on the bridge work at either stage.
 func TestHostBypassOnBridge(t *testing.T) {
-	if bestStage() < fastpath.SecondStage {
-		t.Skip("requires Linux 6.6")
-	}
-	l := newFastLab(t, fastpath.SecondStage)
+	stage := bestStage()
+	l := newFastLab(t, stage)
 	host := hostPath(l.b.host)
 	run(t, host, "sh", "-ec", fmt.Sprintf(`mac=$(ip -br link show eth0 | grep -Eo '(..:){5}..')
 		ip link add lan address $mac type bridge; ip addr flush eth0; ip link set eth0 master lan
 		ip addr add %s/24 dev lan; ip link set lan up`, vtep(1)))
 	must(t, l.b.fast.Sync(t.Context()))
-	if path := l.b.path(); strings.Contains(path.String(), "requires Linux 6.15") {
-		t.Skip(path)
+	_, err := in(t, host, func() (os.FileInfo, error) { return os.Stat("/proc/sys/net/bridge") })
+	if brNetfilter := err == nil; stage == fastpath.SecondStage && brNetfilter && !hostinfo.ScrubsRedirects() {
+		stage = fastpath.FirstStage
+		waitFor(t, "the path to name the required version", func() bool {
+			return strings.Contains(l.b.path().String(), "requires Linux 6.15")
+		})
 	}
-	waitFor(t, "the second stage", func() bool {
-		return datagram(t, l.one, l.far, l.far.IPv4(), 9, shortTimeout) && l.stageTaken(t, l.far.IPv4(), 9) == fastpath.SecondStage
+	waitFor(t, fmt.Sprint("packets to take stage ", int(stage)), func() bool {
+		return datagram(t, l.one, l.far, l.far.IPv4(), 9, shortTimeout) && l.stageTaken(t, l.far.IPv4(), 9) == stage
 	})
 	transfer(t, l.one, l.far, l.far.IPv4())
 
