@@ -42,7 +42,7 @@ func drawConfig(t *rapid.T, k *datapathtest.Kernel) datapath.Config {
 				o.Endpoints = append(o.Endpoints, datapathtest.Endpoint{N: e, VTEP: vteps[where%3]})
 			case where == 6:
 				o.Endpoints = append(o.Endpoints, datapathtest.Endpoint{
-					N: e, Make: fmt.Sprintf("w%d-%d", n, e),
+					N: e, NetnsName: fmt.Sprintf("w%d-%d", n, e),
 				})
 			}
 		}
@@ -239,7 +239,7 @@ func TestGolden(t *testing.T) {
 		ID: "n1", VNI: datapathtest.MinVNI, Local: netip.MustParseAddr("192.0.2.1"),
 		Members: []netip.Addr{netip.MustParseAddr("192.0.2.2")},
 		Endpoints: []datapathtest.Endpoint{
-			{N: 1, Make: "web"}, {N: 2, VTEP: netip.MustParseAddr("192.0.2.2")},
+			{N: 1, NetnsName: "web"}, {N: 2, VTEP: netip.MustParseAddr("192.0.2.2")},
 		},
 	}.Config()
 	var got string

@@ -16,12 +16,12 @@ import (
 )
 
 type responder struct {
-	address netip.Addr
-	mac     datapath.MAC
-	frames  *os.File
-	group   *os.File // holds the membership of the solicited-node multicast group
-	rival   atomic.Pointer[datapath.MAC]
-	reading sync.WaitGroup
+	address  netip.Addr
+	mac      datapath.MAC
+	frames   *os.File
+	group    *os.File // holds the membership of the solicited-node multicast group
+	conflict atomic.Pointer[datapath.MAC]
+	reading  sync.WaitGroup
 }
 
 // Respond starts answering ARP or neighbour solicitations for a on a segment. A request is answered
@@ -80,10 +80,10 @@ func (r *responder) read(may func() bool) {
 			continue
 		}
 		if a, ok := arp.Read(b[:n]); ok && a.IP == r.address && a.MAC != r.mac {
-			r.rival.Store(&a.MAC)
+			r.conflict.Store(&a.MAC)
 		}
-		if answer := arp.Reply(b[:n], r.address, r.mac); answer != nil && may() {
-			_ = r.send(answer) // the client retries if the reply is lost
+		if reply := arp.Reply(b[:n], r.address, r.mac); reply != nil && may() {
+			_ = r.send(reply) // the client retries if the reply is lost
 		}
 	}
 }
@@ -104,7 +104,7 @@ func (r *responder) Announce() error {
 }
 
 func (r *responder) Conflict() (mac datapath.MAC, heard bool) {
-	if m := r.rival.Swap(nil); m != nil {
+	if m := r.conflict.Swap(nil); m != nil {
 		return *m, true
 	}
 	return mac, false

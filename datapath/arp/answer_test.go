@@ -8,18 +8,18 @@ import (
 )
 
 func TestRepliesOnlyToRequestsForTheAddress(t *testing.T) {
-	owner, asker := datapath.MAC{2, 5: 1}, datapath.MAC{2, 5: 2}
+	owner, requester := datapath.MAC{2, 5: 1}, datapath.MAC{2, 5: 2}
 	for _, ip := range []netip.Addr{netip.MustParseAddr("192.0.2.50"), netip.MustParseAddr("2001:db8::50")} {
-		told, _ := Announcement(ip, asker)
-		others := [][]byte{told, Request(ip.Next(), ip.Prev(), asker)}
+		announcement, _ := Announcement(ip, requester)
+		others := [][]byte{announcement, Request(ip.Next(), ip.Prev(), requester)}
 		for _, from := range []netip.Addr{{}, ip.Prev()} {
-			answer := Reply(Request(ip, from, asker), ip, owner)
-			if got, ok := Read(answer); !ok || got.IP != ip || got.MAC != owner {
+			reply := Reply(Request(ip, from, requester), ip, owner)
+			if got, ok := Read(reply); !ok || got.IP != ip || got.MAC != owner {
 				t.Errorf("request from %s for %s: got %+v", from, ip, got)
 			}
-			others = append(others, answer)
+			others = append(others, reply)
 		}
-		probe := Request(ip, netip.Addr{}, asker)
+		probe := Request(ip, netip.Addr{}, requester)
 		for n := range probe {
 			others = append(others, probe[:n:n])
 		}

@@ -25,7 +25,7 @@ type Env interface {
 type step struct {
 	name  string
 	want  datapath.Config
-	undo  []datapath.Op    // external changes, applied first
+	drift []datapath.Op    // external changes, applied first
 	fault []datapath.Fault // the only failures allowed
 	ops   int              // expected number of operations; 0 means any, -1 none
 }
@@ -59,11 +59,11 @@ func Run(t *testing.T, newEnv func(t *testing.T) Env, makes func(datapath.Kind) 
 		"uplinks":           uplinks,
 		"published ports":   publishedPorts,
 		"encrypted":         encrypted,
-		"children":          children,
+		"children":          childLinks,
 		"segments":          segments,
 	}
 	if makes(datapath.VLAN) {
-		cases["trunks"] = trunks
+		cases["trunks"] = vlanTrunks
 	}
 	if makes(datapath.IPvlan) {
 		cases["shared MACs"] = sharedMACs
@@ -81,7 +81,7 @@ func Run(t *testing.T, newEnv func(t *testing.T) Env, makes func(datapath.Kind) 
 func (s step) run(t *testing.T, e Env) {
 	t.Helper()
 	ctx := t.Context()
-	for _, op := range s.undo {
+	for _, op := range s.drift {
 		if err := e.Apply(ctx, op); err != nil {
 			t.Fatalf("%s: undo: %v", s.name, err)
 		}
@@ -217,8 +217,8 @@ func replacements(t *testing.T, e Env) []step {
 	for i, p := range []string{"10.64.255.253/16", "fd00:64::fffe/64"} {
 		other.Addresses[i].Prefix = netip.MustParsePrefix(p)
 	}
-	gateless := full.Config()
-	gateless.Addresses = gateless.Addresses[1:] // IPv6 only
+	noGateway := full.Config()
+	noGateway.Addresses = noGateway.Addresses[1:] // IPv6 only
 	vni := full
 	vni.VNI++
 	swapped := full
@@ -236,7 +236,7 @@ func replacements(t *testing.T, e Env) []step {
 		{name: "another prefix length", want: prefix},
 		{name: "and back", want: c},
 		{name: "another gateway address in the same subnet", want: other, ops: 4},
-		{name: "no IPv4 gateway", want: gateless},
+		{name: "no IPv4 gateway", want: noGateway},
 		{name: "another VNI", want: vni.Config()},
 		{name: "workloads swapped", want: swapped.Config()},
 		{name: "the namespace's name", want: renamed.Config()},
@@ -247,7 +247,7 @@ func drift(t *testing.T, e Env) []step {
 	a, b := e.Workload(t, "a"), e.Workload(t, "b")
 	o := sample(a, b)
 	c := o.Config()
-	rogue := datapath.Link{
+	unknownLink := datapath.Link{
 		NS: o.NS(), Name: "rogue", Kind: datapath.Veth, MAC: datapath.MAC{2, 9, 9, 9, 9, 9},
 		MTU: 1450, Master: "br0",
 		Peer: datapath.Peer{
@@ -263,40 +263,40 @@ func drift(t *testing.T, e Env) []step {
 	unmarked := port
 	unmarked.Owner, unmarked.Peer.Owner = "", ""
 	steps := []step{{name: "first", want: c}}
-	stranger := datapath.Allow{Source: netip.MustParseAddr("192.0.2.99"), VNI: MinVNI + 7}
+	unknownSource := datapath.Allow{Source: netip.MustParseAddr("192.0.2.99"), VNI: MinVNI + 7}
 	surplus := datapath.FDBEntry{
 		NS: o.NS(), Link: "vx0", MAC: datapath.MAC{2, 7, 7, 7, 7, 7}, VTEP: o.Members[0],
 	}
-	undo := func(name string, ops ...datapath.Op) {
-		steps = append(steps, step{name: name, undo: ops, want: c})
+	drift := func(name string, ops ...datapath.Op) {
+		steps = append(steps, step{name: name, drift: ops, want: c})
 	}
-	undo("fdb", datapath.DelFDB{FDBEntry: c.FDB[2]})
-	undo("local fdb", datapath.DelFDB{FDBEntry: c.FDB[0]})
-	undo("neighbor",
+	drift("fdb", datapath.DelFDB{FDBEntry: c.FDB[2]})
+	drift("local fdb", datapath.DelFDB{FDBEntry: c.FDB[0]})
+	drift("neighbor",
 		datapath.DelNeighbor{Neighbor: c.Neighbors[0]},
 		datapath.DelNeighbor{Neighbor: c.Neighbors[1]})
-	undo("gateway",
+	drift("gateway",
 		datapath.DelAddress{Address: c.Addresses[0]},
 		datapath.DelAddress{Address: c.Addresses[1]})
-	undo("address in the workload",
+	drift("address in the workload",
 		datapath.DelAddress{Address: c.Addresses[2]},
 		datapath.DelAddress{Address: c.Addresses[3]})
-	undo("endpoint's link", datapath.DelLink{Link: port})
-	undo("bridge", datapath.DelLink{Link: bridge})
-	undo("VXLAN device", datapath.DelLink{Link: vx})
-	undo("source guard", datapath.DelSourceGuard{SourceGuard: c.SourceGuards[0]})
-	undo("altered source guard", datapath.SetSourceGuard{SourceGuard: loose})
-	undo("extra source guard", datapath.SetSourceGuard{SourceGuard: more})
-	undo("port flags", datapath.SetLink{Link: flood})
-	undo("mark", datapath.SetLink{Link: unmarked})
-	undo("allowlist",
+	drift("endpoint's link", datapath.DelLink{Link: port})
+	drift("bridge", datapath.DelLink{Link: bridge})
+	drift("VXLAN device", datapath.DelLink{Link: vx})
+	drift("source guard", datapath.DelSourceGuard{SourceGuard: c.SourceGuards[0]})
+	drift("altered source guard", datapath.SetSourceGuard{SourceGuard: loose})
+	drift("extra source guard", datapath.SetSourceGuard{SourceGuard: more})
+	drift("port flags", datapath.SetLink{Link: flood})
+	drift("mark", datapath.SetLink{Link: unmarked})
+	drift("allowlist",
 		datapath.DelAllow{Filter: datapath.Filter{Allowed: c.Filters[0].Allowed[:1]}})
-	undo("filter", datapath.DelFilter{})
-	undo("more allowed",
-		datapath.AddAllow{Filter: datapath.Filter{Allowed: []datapath.Allow{stranger}}})
-	undo("a link of others in our namespace", datapath.AddLink{Link: rogue})
-	undo("an entry too many", datapath.SetFDB{FDBEntry: surplus})
-	undo("namespace", datapath.DelNamespace{Namespace: c.Namespaces[0]})
+	drift("filter", datapath.DelFilter{})
+	drift("more allowed",
+		datapath.AddAllow{Filter: datapath.Filter{Allowed: []datapath.Allow{unknownSource}}})
+	drift("a link of others in our namespace", datapath.AddLink{Link: unknownLink})
+	drift("an entry too many", datapath.SetFDB{FDBEntry: surplus})
+	drift("namespace", datapath.DelNamespace{Namespace: c.Namespaces[0]})
 	return steps
 }
 
@@ -332,7 +332,7 @@ func foreignObjects(t *testing.T, e Env) []step {
 func ownNamespaces(t *testing.T, e Env) []step {
 	o := sample(datapath.NS{}, datapath.NS{})
 	o.Endpoints = slices.Clone(o.Endpoints)
-	o.Endpoints[0].Make, o.Endpoints[1].Make = "web", "db"
+	o.Endpoints[0].NetnsName, o.Endpoints[1].NetnsName = "web", "db"
 	one := o
 	one.Endpoints = o.Endpoints[1:]
 	return []step{
@@ -388,7 +388,7 @@ func uplinks(t *testing.T, e Env) []step {
 		{name: "other metrics", want: other},
 		{name: "back", want: open},
 	}
-	for _, undo := range []struct {
+	for _, drift := range []struct {
 		name string
 		op   datapath.Op
 	}{
@@ -401,7 +401,7 @@ func uplinks(t *testing.T, e Env) []step {
 		{"the namespace's part", datapath.SetNamespace{Namespace: closed}},
 		{"the DNS addresses", datapath.SetNamespace{Namespace: other53}},
 	} {
-		steps = append(steps, step{name: undo.name, undo: []datapath.Op{undo.op}, want: open})
+		steps = append(steps, step{name: drift.name, drift: []datapath.Op{drift.op}, want: open})
 	}
 	return append(steps, step{name: "closed again", want: o.Config()}, step{
 		name: "nothing", want: datapath.Config{},
@@ -438,7 +438,7 @@ func encrypted(t *testing.T, e Env) []step {
 		{name: "unencrypted", want: plain.Config()},
 		{name: "encrypted again", want: c},
 	}
-	for _, undo := range []struct {
+	for _, drift := range []struct {
 		name string
 		op   datapath.Op
 	}{
@@ -451,7 +451,7 @@ func encrypted(t *testing.T, e Env) []step {
 		{"the allowlist", datapath.DelFilter{Filter: datapath.Filter{NS: Tunnels.NS()}}},
 		{"the tunnels' namespace", datapath.DelNamespace{Namespace: Tunnels}},
 	} {
-		steps = append(steps, step{name: undo.name, undo: []datapath.Op{undo.op}, want: c})
+		steps = append(steps, step{name: drift.name, drift: []datapath.Op{drift.op}, want: c})
 	}
 	return append(steps, step{name: "nothing", want: datapath.Config{}})
 }

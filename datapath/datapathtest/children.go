@@ -24,8 +24,8 @@ func OnWire(mode string, all ...Endpoint) (c datapath.Config) {
 // child adds an endpoint's macvlan interface to c.
 func child(c *datapath.Config, e Endpoint, parent datapath.LinkKey, mode string) {
 	owner, ns := e.Owner(), e.namespace()
-	if e.Make != "" {
-		c.Namespaces = append(c.Namespaces, datapath.Namespace{Name: e.Make, Owner: owner})
+	if e.NetnsName != "" {
+		c.Namespaces = append(c.Namespaces, datapath.Namespace{Name: e.NetnsName, Owner: owner})
 	}
 	l := datapath.Link{
 		NS: ns, Name: "eth0", Owner: owner, Kind: datapath.Macvlan, MAC: e.MAC(),
@@ -56,21 +56,21 @@ func child(c *datapath.Config, e Endpoint, parent datapath.LinkKey, mode string)
 	}
 }
 
-func children(t *testing.T, e Env) []step {
+func childLinks(t *testing.T, e Env) []step {
 	e.Wire(t, wire.Name)
 	a, b := e.Workload(t, "a"), e.Workload(t, "b")
-	one, two, made := Endpoint{N: 1, NS: a}, Endpoint{N: 2, NS: b}, Endpoint{N: 3, Make: "web"}
-	all := OnWire("bridge", one, two, made)
+	one, two, created := Endpoint{N: 1, NS: a}, Endpoint{N: 2, NS: b}, Endpoint{N: 3, NetnsName: "web"}
+	all := OnWire("bridge", one, two, created)
 	host := OnWire("bridge", one, Endpoint{N: 5})
 	host.Links[1].Name, host.Addresses[2].Link, host.Addresses[3].Link = "heddle0", "heddle0",
 		"heddle0"
 	host.Routes, host.SourceGuards = host.Routes[:2], host.SourceGuards[:1]
-	small := OnWire("bridge", one, two, made)
+	small := OnWire("bridge", one, two, created)
 	small.Links[0].MTU = 1400
 	lost := OnWire("bridge", one, two)
-	child(&lost, Endpoint{N: 4, Make: "lost"}, datapath.LinkKey{Name: "nowhere"}, "bridge")
+	child(&lost, Endpoint{N: 4, NetnsName: "lost"}, datapath.LinkKey{Name: "nowhere"}, "bridge")
 	alone := OnWire("bridge", one, two)
-	child(&alone, Endpoint{N: 4, Make: "alone"}, wire, "passthru")
+	child(&alone, Endpoint{N: 4, NetnsName: "alone"}, wire, "passthru")
 	steps := []step{
 		{name: "first", want: all},
 		{name: "again", want: all, ops: -1},
@@ -78,14 +78,14 @@ func children(t *testing.T, e Env) []step {
 		{name: "that of the parent", want: all, ops: 1},
 		{name: "one on the host itself", want: host},
 		{name: "all again", want: all},
-		{name: "another mode", want: OnWire("private", one, two, made)},
+		{name: "another mode", want: OnWire("private", one, two, created)},
 		{name: "no such parent", want: lost, fault: []datapath.Fault{datapath.NoParent}},
 		{name: "passthru beside others", want: alone, fault: []datapath.Fault{datapath.Taken}},
 		{name: "nothing", want: datapath.Config{}},
 		{name: "passthru", want: OnWire("passthru", one)},
 		{name: "back", want: all},
 	}
-	for _, undo := range []datapath.Op{
+	for _, drift := range []datapath.Op{
 		datapath.DelSourceGuard{SourceGuard: all.SourceGuards[0]},
 		datapath.DelLink{Link: all.Links[0]},
 		datapath.DelLink{Link: all.Links[2]},
@@ -94,7 +94,7 @@ func children(t *testing.T, e Env) []step {
 		datapath.DelNamespace{Namespace: all.Namespaces[0]},
 	} {
 		steps = append(steps, step{
-			name: "without " + fmt.Sprintf("%T %s", undo, undo), undo: []datapath.Op{undo},
+			name: "without " + fmt.Sprintf("%T %s", drift, drift), drift: []datapath.Op{drift},
 			want: all,
 		})
 	}
@@ -113,7 +113,7 @@ func segments(t *testing.T, e Env) []step {
 		},
 	}
 	c := datapath.Config{Namespaces: []datapath.Namespace{own}, Links: []datapath.Link{segment}}
-	for _, ep := range []Endpoint{{N: 1, NS: e.Workload(t, "a")}, {N: 2, Make: "web"}} {
+	for _, ep := range []Endpoint{{N: 1, NS: e.Workload(t, "a")}, {N: 2, NetnsName: "web"}} {
 		child(&c, ep, segment.Key(), "bridge")
 	}
 	less := c
@@ -124,18 +124,18 @@ func segments(t *testing.T, e Env) []step {
 		{name: "again", want: c, ops: -1},
 		{name: "one less", want: less},
 		{name: "both", want: c},
-		{name: "without the segment", undo: []datapath.Op{
+		{name: "without the segment", drift: []datapath.Op{
 			datapath.DelLink{Link: segment},
 		}, want: c},
-		{name: "without its namespace", undo: []datapath.Op{
+		{name: "without its namespace", drift: []datapath.Op{
 			datapath.DelNamespace{Namespace: own},
 		}, want: c},
 		{name: "nothing", want: datapath.Config{}},
 	}
 }
 
-// trunks tests a VLAN parent interface that is created and removed with its children.
-func trunks(t *testing.T, e Env) []step {
+// vlanTrunks tests a VLAN parent interface that is created and removed with its children.
+func vlanTrunks(t *testing.T, e Env) []step {
 	e.Wire(t, wire.Name)
 	tagged := func(tag uint16, all ...Endpoint) (c datapath.Config) {
 		l := datapath.Link{
@@ -148,7 +148,7 @@ func trunks(t *testing.T, e Env) []step {
 		}
 		return c
 	}
-	one, two := Endpoint{N: 1, NS: e.Workload(t, "a")}, Endpoint{N: 2, Make: "web"}
+	one, two := Endpoint{N: 1, NS: e.Workload(t, "a")}, Endpoint{N: 2, NetnsName: "web"}
 	c := tagged(10, one, two)
 	both, other := tagged(10, one), tagged(20, two)
 	both.Namespaces, both.Links, both.Addresses, both.Routes = other.Namespaces,
@@ -160,7 +160,7 @@ func trunks(t *testing.T, e Env) []step {
 		{name: "again", want: c, ops: -1},
 		{name: "one of them in another VLAN", want: both},
 		{name: "back", want: c},
-		{name: "without the VLAN", undo: []datapath.Op{
+		{name: "without the VLAN", drift: []datapath.Op{
 			datapath.DelLink{Link: c.Links[0]},
 		}, want: c},
 		{name: "nothing", want: datapath.Config{}},
@@ -169,7 +169,7 @@ func trunks(t *testing.T, e Env) []step {
 
 func sharedMACs(t *testing.T, e Env) []step {
 	e.Wire(t, wire.Name)
-	one, two := Endpoint{N: 1, NS: e.Workload(t, "a")}, Endpoint{N: 2, Make: "web"}
+	one, two := Endpoint{N: 1, NS: e.Workload(t, "a")}, Endpoint{N: 2, NetnsName: "web"}
 	in := func(mode, flag string) (c datapath.Config) {
 		for _, ep := range []Endpoint{one, two} {
 			child(&c, ep, wire, mode)
@@ -195,6 +195,6 @@ func sharedMACs(t *testing.T, e Env) []step {
 		}
 	}
 	return append(steps,
-		step{name: "without one", undo: []datapath.Op{datapath.DelLink{Link: c.Links[0]}}, want: c},
+		step{name: "without one", drift: []datapath.Op{datapath.DelLink{Link: c.Links[0]}}, want: c},
 		step{name: "nothing", want: datapath.Config{}})
 }

@@ -24,10 +24,10 @@ type Overlay struct {
 
 // Endpoint is the Nth endpoint of a network. It is remote if VTEP is set, and otherwise in NS.
 type Endpoint struct {
-	N    int
-	VTEP netip.Addr
-	NS   datapath.NS
-	Make string // if set, heddle creates a namespace of this name, and NS is ignored
+	N         int
+	VTEP      netip.Addr
+	NS        datapath.NS
+	NetnsName string // if set, heddle creates a namespace of this name, and NS is ignored
 }
 
 // NS returns the network's namespace.
@@ -84,8 +84,8 @@ func (e Endpoint) Owner() datapath.Owner { return datapath.Owner(fmt.Sprintf("en
 
 // namespace returns the namespace that the endpoint is in.
 func (e Endpoint) namespace() datapath.NS {
-	if e.Make != "" {
-		return datapath.Namespace{Name: e.Make}.NS()
+	if e.NetnsName != "" {
+		return datapath.Namespace{Name: e.NetnsName}.NS()
 	}
 	return e.NS
 }
@@ -102,8 +102,8 @@ func (e Endpoint) add(c *datapath.Config, ns datapath.NS) {
 		})
 		return
 	}
-	if e.Make != "" {
-		c.Namespaces = append(c.Namespaces, datapath.Namespace{Name: e.Make, Owner: e.Owner()})
+	if e.NetnsName != "" {
+		c.Namespaces = append(c.Namespaces, datapath.Namespace{Name: e.NetnsName, Owner: e.Owner()})
 	}
 	e.NS = e.namespace()
 	port := fmt.Sprintf("e%d", e.N)

@@ -8,7 +8,7 @@ import (
 )
 
 // Publish is like WithEgress, but also forwards each port to port Target of the local endpoints
-// listed in Ns.
+// listed in Endpoints.
 func (o Overlay) Publish(ports ...Published) datapath.Config {
 	c := o.WithEgress()
 	inner := datapath.PublishedPorts{
@@ -28,14 +28,14 @@ func (o Overlay) Publish(ports ...Published) datapath.Config {
 				continue
 			}
 			in := datapath.PortForward{Proto: p.Proto, At: near, Port: p.Port, Count: p.Count}
-			for _, n := range p.Ns {
+			for _, n := range p.Endpoints {
 				e := Endpoint{N: n}
 				ip, gateway := e.IPv4(), netip.MustParseAddr("10.64.255.254")
 				if near.Is6() {
 					ip, gateway = e.IPv6(), netip.MustParseAddr("fd00:64::ffff")
 				}
 				in.To = append(in.To, datapath.Backend{At: netip.AddrPortFrom(ip, p.Target)})
-				if p.Hide {
+				if p.ForceSNAT {
 					inner.Workloads.Sources = append(inner.Workloads.Sources,
 						datapath.SNAT{Of: ip, As: gateway})
 				}
@@ -57,16 +57,16 @@ type Published struct {
 	At           netip.Addr
 	Port, Target uint16
 	Count        uint16 // of a range
-	Ns           []int
-	Hide         bool // translate the source to the gateway's address
+	Endpoints    []int
+	ForceSNAT    bool // translate the source to the gateway's address
 }
 
 // publishedPorts tests that workload and service ports are updated independently.
 func publishedPorts(t *testing.T, e Env) []step {
 	o := sample(e.Workload(t, "a"), e.Workload(t, "b"))
-	few := []Published{{Proto: "tcp", Port: 8080, Target: 80, Ns: []int{1}}}
-	many := append(few, Published{Proto: "udp", Port: 8080, Target: 80, Ns: []int{1, 2}}, Published{
-		Proto: "tcp", At: o.Local, Port: 8081, Target: 80, Ns: []int{2}, Hide: true,
+	few := []Published{{Proto: "tcp", Port: 8080, Target: 80, Endpoints: []int{1}}}
+	many := append(few, Published{Proto: "udp", Port: 8080, Target: 80, Endpoints: []int{1, 2}}, Published{
+		Proto: "tcp", At: o.Local, Port: 8081, Target: 80, Endpoints: []int{2}, ForceSNAT: true,
 	})
 	published := o.Publish(many...)
 	both := o.Publish(many...)
@@ -83,7 +83,7 @@ func publishedPorts(t *testing.T, e Env) []step {
 	for _, ns := range []datapath.NS{{}, o.NS()} {
 		steps = append(steps, step{
 			name: "without its rules",
-			undo: []datapath.Op{
+			drift: []datapath.Op{
 				datapath.DelPublishedPorts{PublishedPorts: datapath.PublishedPorts{NS: ns}},
 			}, want: both, ops: 1,
 		})

@@ -88,9 +88,9 @@ func (l *Loop) Changed() <-chan struct{} { return l.changed }
 // Sync runs a full pass and waits for it to finish.
 func (l *Loop) Sync(ctx context.Context) error {
 	done := make(chan struct{})
-	for asks := l.syncs; ; asks = nil {
+	for requests := l.syncs; ; requests = nil {
 		select {
-		case asks <- done:
+		case requests <- done:
 		case <-done:
 			return nil
 		case <-ctx.Done():

@@ -26,7 +26,7 @@ func TestRemovedPortForgetsIndex(t *testing.T) {
 			want := func(numbers ...int) *network {
 				o := datapathtest.Overlay{ID: "n1"}
 				for _, n := range numbers {
-					o.Endpoints = append(o.Endpoints, datapathtest.Endpoint{N: n, Make: "w"})
+					o.Endpoints = append(o.Endpoints, datapathtest.Endpoint{N: n, NetnsName: "w"})
 				}
 				return f.follow(func() *datapath.Config { return new(o.Config()) }).networks[o.NS()]
 			}

@@ -104,13 +104,13 @@ func (w *worker) round(ctx context.Context, s scope) {
 	if switched {
 		s = everything
 	}
-	begun := time.Now()
-	if w.scheduleSweep(len(v.networks)); s == periodic && w.swept < w.sweepEnd && begun.After(w.nextRead) {
+	start := time.Now()
+	if w.scheduleSweep(len(v.networks)); s == periodic && w.swept < w.sweepEnd && start.After(w.nextRead) {
 		s = someNetworks
 	}
 	if w.syncNetworks(t, v, s, u.Index != 0); s >= someNetworks {
 		t.repairs += w.forwarding.repair()
-		w.nextRead = begun.Add(min(readShare*time.Since(begun), longestPause))
+		w.nextRead = start.Add(min(readShare*time.Since(start), longestPause))
 	}
 	w.reconciler.CountDrift("fast path", t.repairs)
 	if err := w.forwarding.renew(); err != nil {

@@ -64,7 +64,7 @@ func (t *table[K, V]) change(have map[K]V, want []entry[K, V]) (int, error) {
 	var keys []K
 	var values []V
 	for _, e := range want {
-		if v, there := have[e.key]; !there || v != e.value {
+		if v, exists := have[e.key]; !exists || v != e.value {
 			keys, values = append(keys, e.key), append(values, e.value)
 		}
 	}

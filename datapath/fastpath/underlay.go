@@ -84,13 +84,13 @@ func summarize(nodes []netip.Addr, hops map[netip.Addr]hostinfo.Hop) (exceptions
 		return nil, nil
 	}
 	first := excluded[0]
-	switch why := hops[first].Obstacle; {
+	switch obstacle := hops[first].Obstacle; {
 	case !slices.ContainsFunc(nodes, func(n netip.Addr) bool { return hops[n].Next.IsValid() }):
-		return nil, why
+		return nil, obstacle
 	case len(excluded) == 1:
-		return fmt.Errorf("except %s: %w", first, why), nil
+		return fmt.Errorf("except %s: %w", first, obstacle), nil
 	default:
-		return fmt.Errorf("except %s and %d more: %w", first, len(excluded)-1, why), nil
+		return fmt.Errorf("except %s and %d more: %w", first, len(excluded)-1, obstacle), nil
 	}
 }
 

@@ -19,14 +19,14 @@ type BlackholeRoute struct {
 	To     netip.Prefix // the queried prefix that it affects
 }
 
-var sinkKinds = map[byte]string{
+var blackholeKinds = map[byte]string{
 	unix.RTN_BLACKHOLE: "blackhole", unix.RTN_UNREACHABLE: "unreachable",
 	unix.RTN_PROHIBIT: "prohibit",
 }
 
-// sinkKind returns the type of the route or rule that dropped a route lookup, or "". The kernel
+// blackholeKind returns the type of the route or rule that dropped a route lookup, or "". The kernel
 // reports each type as an error code instead of returning the route.
-func sinkKind(r rtnl.Route, err error) string {
+func blackholeKind(r rtnl.Route, err error) string {
 	switch {
 	case errors.Is(err, unix.EINVAL):
 		r.Kind = unix.RTN_BLACKHOLE
@@ -35,15 +35,15 @@ func sinkKind(r rtnl.Route, err error) string {
 	case errors.Is(err, unix.EACCES):
 		r.Kind = unix.RTN_PROHIBIT
 	}
-	return sinkKinds[r.Kind]
+	return blackholeKinds[r.Kind]
 }
 
-// sinkRoute returns the most specific route of a type that covers an address, in ip-route(8)
+// blackholeRoute returns the most specific route of a type that covers an address, in ip-route(8)
 // syntax, or "" if there is none.
-func sinkRoute(routes []rtnl.Route, kind string, a netip.Addr) (route string) {
+func blackholeRoute(routes []rtnl.Route, kind string, a netip.Addr) (route string) {
 	bits := -1
 	for _, r := range routes {
-		if sinkKinds[r.Kind] != kind || !r.Prefix.Contains(a) || r.Prefix.Bits() <= bits {
+		if blackholeKinds[r.Kind] != kind || !r.Prefix.Contains(a) || r.Prefix.Bits() <= bits {
 			continue
 		}
 		bits, route = r.Prefix.Bits(), fmt.Sprint(kind, " ", r.Prefix)
@@ -64,7 +64,7 @@ func (h *Host) BlackholeRoutes(ns datapath.NS, to ...netip.Prefix) (out []Blackh
 	defer c.Close()
 	routes, err := c.Routes()
 	for _, r := range routes {
-		kind := sinkKinds[r.Kind]
+		kind := blackholeKinds[r.Kind]
 		if kind == "" || r.Ours() {
 			continue
 		}
@@ -89,7 +89,7 @@ func narrower(a, b netip.Prefix) netip.Prefix {
 func drops(c *rtnl.Conn, p netip.Prefix) bool {
 	a := p.Masked().Addr()
 	for range 3 {
-		if r, err := c.RouteTo(a); err != nil || sinkKinds[r.Kind] != "" {
+		if r, err := c.RouteTo(a); err != nil || blackholeKinds[r.Kind] != "" {
 			return true
 		}
 		if a = a.Next(); !p.Contains(a) {

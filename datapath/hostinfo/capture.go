@@ -71,12 +71,12 @@ func (t Tracer) Watch(
 				if err != nil && !errors.Is(err, unix.ENETDOWN) { // the link may come up again
 					return
 				}
-				p, answer := find(b[min(n, l.Wrapped):n], probes)
+				p, reply := find(b[min(n, l.Wrapped):n], probes)
 				if p < 0 {
 					continue
 				}
 				mu.Lock()
-				if answer {
+				if reply {
 					seen[i][p].Answer = true
 				} else {
 					seen[i][p].Probe = true
@@ -98,7 +98,7 @@ const snapSize = 256 // bytes captured per packet
 
 // watchAt opens a socket that receives a link's possible probes, without their link-layer header.
 func (t Tracer) watchAt(at CapturePoint, probes []Probe) (socket *os.File, err error) {
-	err = t.places.Do(at.NS, func() error {
+	err = t.resolver.Do(at.NS, func() error {
 		link, err := net.InterfaceByName(at.Link)
 		if err != nil {
 			return err
@@ -169,7 +169,7 @@ func filter(wrapped int, probes []Probe) (out []unix.SockFilter) {
 
 // find returns the index of the probe that an IP packet belongs to, or -1, and whether it is the
 // reply.
-func find(ip []byte, probes []Probe) (i int, answer bool) {
+func find(ip []byte, probes []Probe) (i int, reply bool) {
 	for i, p := range probes {
 		l := p.layout()
 		if len(ip) < l.head+8 || ip[0]&0xf0 != l.version || ip[l.proto] != l.number {

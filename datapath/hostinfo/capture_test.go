@@ -32,7 +32,7 @@ func TestFilterMatchesOnlyProbes(t *testing.T) {
 	for name, tt := range map[string]struct {
 		packet []byte
 		probe  int // -1 if it is not a probe
-		answer bool
+		reply  bool
 	}{
 		"echo request":                  {packet(v4[0], v4[1], 1, 8, 0, 0, 0, 0xab, 0xcd), 0, false},
 		"echo reply":                    {packet(v4[1], v4[0], 1, 0, 0, 0, 0, 0xab, 0xcd), 0, true},
@@ -47,20 +47,20 @@ func TestFilterMatchesOnlyProbes(t *testing.T) {
 		"same port between other hosts": {packet("fd00::5", "fd00::6", 17, append(port(50001), port(53)...)...), -1, false},
 	} {
 		for _, wrapped := range []int{0, VXLANOverhead(probes[0].To), VXLANOverhead(probes[2].To)} {
-			got := filtered(t, filter(wrapped, probes), append(bytes.Repeat([]byte{0x45}, wrapped), tt.packet...))
-			i, answer := -1, false
+			got := runFilter(t, filter(wrapped, probes), append(bytes.Repeat([]byte{0x45}, wrapped), tt.packet...))
+			i, reply := -1, false
 			if got != nil {
-				i, answer = find(got[wrapped:], probes)
+				i, reply = find(got[wrapped:], probes)
 			}
-			if i != tt.probe || answer != tt.answer {
-				t.Errorf("%s after %d bytes of encapsulation: got probe %d, reply %v; want %d, %v", name, wrapped, i, answer, tt.probe, tt.answer)
+			if i != tt.probe || reply != tt.reply {
+				t.Errorf("%s after %d bytes of encapsulation: got probe %d, reply %v; want %d, %v", name, wrapped, i, reply, tt.probe, tt.reply)
 			}
 		}
 	}
 }
 
-// filtered runs a packet through a BPF filter in the kernel, and returns what is delivered, or nil.
-func filtered(t *testing.T, f []unix.SockFilter, packet []byte) []byte {
+// runFilter runs a packet through a BPF filter in the kernel, and returns what is delivered, or nil.
+func runFilter(t *testing.T, f []unix.SockFilter, packet []byte) []byte {
 	t.Helper()
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

@@ -26,7 +26,7 @@ const (
 // done.
 func (h *Host) ProbeMTU(ctx context.Context, to netip.Addr, sizes []int) (passed []int, err error) {
 	var c *net.IPConn
-	err = h.places.Do(datapath.NS{}, func() (err error) {
+	err = h.resolver.Do(datapath.NS{}, func() (err error) {
 		c, err = dialEcho(netip.Addr{}, to)
 		return err
 	})
@@ -37,7 +37,7 @@ func (h *Host) ProbeMTU(ctx context.Context, to netip.Addr, sizes []int) (passed
 	if err := disableFragmentation(c, to); err != nil {
 		return nil, err
 	}
-	return echoes(ctx, c, to, randomID(), sizes), nil
+	return sendEchoes(ctx, c, to, randomID(), sizes), nil
 }
 
 // dialEcho opens a socket for echo requests in the calling thread's namespace.
@@ -59,9 +59,9 @@ func dialIP(network string, from, to netip.Addr) (*net.IPConn, error) {
 
 func randomID() uint16 { return uint16(rand.N(1 << 16)) }
 
-// echoes sends echo requests of each size until all are answered or ctx is done. It returns the
+// sendEchoes sends echo requests of each size until all are answered or ctx is done. It returns the
 // answered sizes in order.
-func echoes(
+func sendEchoes(
 	ctx context.Context, c *net.IPConn, to netip.Addr, id uint16, sizes []int,
 ) (passed []int) {
 	request, reply, head := byte(8), byte(0), 20
@@ -112,7 +112,7 @@ func exchange(
 		_ = c.SetReadDeadline(time.Now().Add(echoInterval))
 		for ctx.Err() == nil {
 			n, err := c.Read(buf)
-			if t, is := err.(net.Error); is && t.Timeout() {
+			if t, ok := err.(net.Error); ok && t.Timeout() {
 				break
 			}
 			if err != nil {

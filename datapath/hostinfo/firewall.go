@@ -86,15 +86,15 @@ func (w firewall) droppingRule(
 	}
 	for _, r := range rules {
 		match := w.matchesRule(r, p)
-		v, is := last(r).(*expr.Verdict)
+		v, ok := lastExpr(r).(*expr.Verdict)
 		switch {
 		case match == no:
-		case refuses(last(r)):
+		case isDropOrReject(lastExpr(r)):
 			// A catch-all rule in a base chain is treated as its policy.
-			if general := depth == maxDepth && refusesAll(r); match == yes && !general {
+			if general := depth == maxDepth && dropsAll(r); match == yes && !general {
 				return ch, r, true, nil
 			}
-		case !is:
+		case !ok:
 		case v.Kind == expr.VerdictAccept:
 			return nil, nil, true, nil
 		case v.Kind == expr.VerdictReturn:
@@ -197,7 +197,7 @@ func (w firewall) condition(
 	case *expr.Meta:
 		switch e.Key {
 		case expr.MetaKeyL4PROTO:
-			if set, ok := next[*expr.Lookup](exprs); ok {
+			if set, ok := nextExpr[*expr.Lookup](exprs); ok {
 				if slices.ContainsFunc(w.elements(r, set), func(s nftables.SetElement) bool { return proto(s.Key) }) == set.Invert {
 					return no, 2
 				}
@@ -211,7 +211,7 @@ func (w firewall) condition(
 				return binary.BigEndian.Uint16(d) == etherType(p.At)
 			})
 		case expr.MetaKeyIIFNAME, expr.MetaKeyOIFNAME:
-			if cmp, is := next[*expr.Cmp](exprs); is && cmp.Op == expr.CmpOpEq &&
+			if cmp, ok := nextExpr[*expr.Cmp](exprs); ok && cmp.Op == expr.CmpOpEq &&
 				netlink.Text(cmp.Data) == "lo" {
 				return no, 2
 			}
@@ -226,7 +226,7 @@ func (w firewall) condition(
 			return equal(true, proto)
 		// source and destination port in one comparison, as in ufw's rule for DHCP
 		case e.Base == expr.PayloadBaseTransportHeader && e.Offset == 0 && e.Len == 4:
-			if with, ok := next[*expr.Cmp](exprs); ok && with.Op == expr.CmpOpEq &&
+			if with, ok := nextExpr[*expr.Cmp](exprs); ok && with.Op == expr.CmpOpEq &&
 				len(with.Data) == 4 && binary.BigEndian.Uint16(with.Data[2:]) != p.Port {
 				return no, 2
 			}
@@ -249,9 +249,9 @@ func (w firewall) ctCondition(
 	r *nftables.Rule, key expr.CtKey, exprs []expr.Any,
 ) (_ matchResult, used int) {
 	var bits uint32
-	if mask, is := next[*expr.Bitwise](exprs); is && len(mask.Mask) == 4 {
+	if mask, ok := nextExpr[*expr.Bitwise](exprs); ok && len(mask.Mask) == 4 {
 		bits, used = binary.NativeEndian.Uint32(mask.Mask), 3 // including the comparison
-	} else if set, is := next[*expr.Lookup](exprs); is {
+	} else if set, ok := nextExpr[*expr.Lookup](exprs); ok {
 		used = 2
 		for _, v := range w.elements(r, set) {
 			bits |= netlink.U32(v.Key)
@@ -332,14 +332,14 @@ func multiportCondition(info []byte, port uint16) matchResult {
 func (w firewall) portCondition(
 	r *nftables.Rule, exprs []expr.Any, port []byte,
 ) (all matchResult, used int) {
-	if r, is := exprs[0].(*expr.Range); is {
+	if r, ok := exprs[0].(*expr.Range); ok {
 		inside := string(r.FromData) <= string(port) && string(port) <= string(r.ToData)
 		if inside == (r.Op == expr.CmpOpEq) {
 			return yes, 2
 		}
 		return no, 2
 	}
-	if _, is := exprs[0].(*expr.Cmp); !is {
+	if _, ok := exprs[0].(*expr.Cmp); !ok {
 		if w.matchesPort(r, exprs[0], port) {
 			return yes, 2
 		}
@@ -347,8 +347,8 @@ func (w firewall) portCondition(
 	}
 	all, used = yes, 1
 	for _, e := range exprs {
-		cmp, is := e.(*expr.Cmp)
-		if !is {
+		cmp, ok := e.(*expr.Cmp)
+		if !ok {
 			break
 		}
 		used++
@@ -363,11 +363,11 @@ func (w firewall) portCondition(
 	return all, used
 }
 
-func next[E expr.Any](exprs []expr.Any) (e E, is bool) {
+func nextExpr[E expr.Any](exprs []expr.Any) (e E, ok bool) {
 	if len(exprs) > 1 {
-		e, is = exprs[1].(E)
+		e, ok = exprs[1].(E)
 	}
-	return e, is
+	return e, ok
 }
 
 func etherType(a netip.Addr) uint16 {

@@ -22,7 +22,7 @@ type DroppingChain struct {
 // DroppingChains returns the base chains in a namespace that drop or reject any incoming or
 // outgoing packets.
 func (h *Host) DroppingChains(ns datapath.NS) (out []DroppingChain, err error) {
-	f, err := h.places.Open(ns)
+	f, err := h.resolver.Open(ns)
 	if err != nil {
 		return nil, err
 	}
@@ -41,7 +41,7 @@ func (h *Host) DroppingChains(ns datapath.NS) (out []DroppingChain, err error) {
 				nft.IsOurs(ch.Table.Name) {
 				continue
 			}
-			refuses, err := w.refusesSome(ch, maxDepth)
+			refuses, err := w.dropsSome(ch, maxDepth)
 			if err != nil {
 				return err
 			}
@@ -55,23 +55,23 @@ func (h *Host) DroppingChains(ns datapath.NS) (out []DroppingChain, err error) {
 	return out, err
 }
 
-// refusesSome reports whether a chain, or one that it calls, has a rule that drops or rejects.
-func (w firewall) refusesSome(ch *nftables.Chain, depth int) (bool, error) {
+// dropsSome reports whether a chain, or one that it calls, has a rule that drops or rejects.
+func (w firewall) dropsSome(ch *nftables.Chain, depth int) (bool, error) {
 	rules, err := w.c.GetRules(ch.Table, ch)
 	if err != nil {
 		return false, fmt.Errorf("failed to list the rules of %s: %w", chainName(ch), err)
 	}
 	for _, r := range rules {
-		if refuses(last(r)) {
+		if isDropOrReject(lastExpr(r)) {
 			return true, nil
 		}
-		v, is := last(r).(*expr.Verdict)
-		if !is || v.Kind != expr.VerdictJump && v.Kind != expr.VerdictGoto || depth == 0 {
+		v, ok := lastExpr(r).(*expr.Verdict)
+		if !ok || v.Kind != expr.VerdictJump && v.Kind != expr.VerdictGoto || depth == 0 {
 			continue
 		}
 		if called := w.byName[chainName(
 			&nftables.Chain{Table: ch.Table, Name: v.Chain})]; called != nil {
-			if some, err := w.refusesSome(called, depth-1); some || err != nil {
+			if some, err := w.dropsSome(called, depth-1); some || err != nil {
 				return some, err
 			}
 		}

@@ -121,7 +121,7 @@ func (w firewall) zoneOption(t *nftables.Table, p datapath.Port) string {
 		}
 		rules, _ := w.c.GetRules(t, ch)
 		for _, r := range rules {
-			v, ok := last(r).(*expr.Verdict)
+			v, ok := lastExpr(r).(*expr.Verdict)
 			if !ok || w.matchesRule(r, p) != yes {
 				continue
 			}

@@ -90,7 +90,7 @@ func (w firewall) decide(ch *nftables.Chain, f forwardedFlow, depth int) (decisi
 		if match == no || match == maybe && !f.inbound && !f.isNamedBy(r) {
 			continue
 		}
-		if accepts(r) || match == yes && refuses(last(r)) {
+		if accepts(r) || match == yes && isDropOrReject(lastExpr(r)) {
 			return decision{ch, r, i + 1}, nil
 		}
 		if called := w.calledBy(r); called != nil && depth > 0 {
@@ -99,7 +99,7 @@ func (w firewall) decide(ch *nftables.Chain, f forwardedFlow, depth int) (decisi
 				return d, err
 			}
 		}
-		if v, ok := last(r).(*expr.Verdict); ok &&
+		if v, ok := lastExpr(r).(*expr.Verdict); ok &&
 			(v.Kind == expr.VerdictReturn || v.Kind == expr.VerdictGoto && match == yes) {
 			break
 		}
@@ -119,7 +119,7 @@ func (w firewall) matchesFlow(r *nftables.Rule, f forwardedFlow) matchResult {
 	return allConditions(r, func(exprs []expr.Any) (matchResult, int) {
 		switch e := exprs[0].(type) {
 		case *expr.Meta:
-			with, compared := next[*expr.Cmp](exprs)
+			with, compared := nextExpr[*expr.Cmp](exprs)
 			switch {
 			case !compared:
 			case e.Key == expr.MetaKeyIIFNAME, e.Key == expr.MetaKeyOIFNAME:
@@ -173,13 +173,13 @@ func (f forwardedFlow) addressOffset() uint32 {
 // matchesAddress evaluates a load of an address, an optional mask and a comparison.
 func matchesAddress(a netip.Addr, exprs []expr.Any) (_ matchResult, used int) {
 	address := a.AsSlice()
-	if mask, ok := next[*expr.Bitwise](exprs); ok {
+	if mask, ok := nextExpr[*expr.Bitwise](exprs); ok {
 		for i := range min(len(mask.Mask), len(address)) {
 			address[i] &= mask.Mask[i]
 		}
 		used++
 	}
-	with, ok := next[*expr.Cmp](exprs[used:])
+	with, ok := nextExpr[*expr.Cmp](exprs[used:])
 	if !ok {
 		return maybe, 1
 	}

@@ -67,7 +67,7 @@ func (h *Host) FirewallProblems(e datapath.Egress, ports ...datapath.Port) (out 
 
 // LegacyTables returns the iptables-legacy tables in use. heddle cannot read their rules.
 func (h *Host) LegacyTables() (out []string, err error) {
-	err = h.places.Do(datapath.NS{}, func() error {
+	err = h.resolver.Do(datapath.NS{}, func() error {
 		for _, file := range []string{"ip_tables_names", "ip6_tables_names"} {
 			b, err := os.ReadFile("/proc/thread-self/net/" + file)
 			if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -103,7 +103,7 @@ func (w firewall) chainIn(t *nftables.Table, name string) *nftables.Chain {
 
 // calledBy returns the target of a rule's jump or goto, or nil.
 func (w firewall) calledBy(r *nftables.Rule) *nftables.Chain {
-	if v, ok := last(r).(*expr.Verdict); ok && v.Chain != "" {
+	if v, ok := lastExpr(r).(*expr.Verdict); ok && v.Chain != "" {
 		return w.chainIn(r.Table, v.Chain)
 	}
 	return nil
@@ -122,7 +122,7 @@ func (w firewall) portProblems(ch *nftables.Chain, ports []datapath.Port) (out [
 	if err != nil {
 		return nil, fmt.Errorf("failed to list the rules of %s: %w", chainName(ch), err)
 	}
-	if !dropsByPolicy(ch) && (len(rules) == 0 || !refusesAll(rules[len(rules)-1])) {
+	if !dropsByPolicy(ch) && (len(rules) == 0 || !dropsAll(rules[len(rules)-1])) {
 		return out, nil
 	}
 	for _, p := range ports {
@@ -163,25 +163,25 @@ func (w firewall) mayAccept(ch *nftables.Chain, p datapath.Port, depth int) (boo
 	return false, nil
 }
 
-func last(r *nftables.Rule) expr.Any {
+func lastExpr(r *nftables.Rule) expr.Any {
 	if len(r.Exprs) == 0 {
 		return nil
 	}
 	return r.Exprs[len(r.Exprs)-1]
 }
 
-// refusesAll reports whether a rule drops or rejects unconditionally.
-func refusesAll(r *nftables.Rule) bool {
+// dropsAll reports whether a rule drops or rejects unconditionally.
+func dropsAll(r *nftables.Rule) bool {
 	for _, e := range r.Exprs[:max(0, len(r.Exprs)-1)] {
 		if _, counts := e.(*expr.Counter); !counts {
 			return false
 		}
 	}
-	return refuses(last(r))
+	return isDropOrReject(lastExpr(r))
 }
 
-// refuses reports whether an expression drops or rejects the packet.
-func refuses(e expr.Any) bool {
+// isDropOrReject reports whether an expression drops or rejects the packet.
+func isDropOrReject(e expr.Any) bool {
 	switch e := e.(type) {
 	case *expr.Verdict:
 		return e.Kind == expr.VerdictDrop
@@ -194,7 +194,7 @@ func refuses(e expr.Any) bool {
 }
 
 func accepts(r *nftables.Rule) bool {
-	v, ok := last(r).(*expr.Verdict)
+	v, ok := lastExpr(r).(*expr.Verdict)
 	return ok && v.Kind == expr.VerdictAccept
 }
 

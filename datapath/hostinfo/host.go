@@ -12,17 +12,17 @@ import (
 
 // Host inspects a host. It is safe for concurrent use.
 type Host struct {
-	places    netns.Resolver
+	resolver  netns.Resolver
 	tables    *nft.Tables
 	wireguard []string // command that runs a userspace WireGuard device
 }
 
 // New returns a Host that reads nftables through tables.
-func New(places netns.Resolver, tables *nft.Tables, wireguard []string) *Host {
-	return &Host{places, tables, wireguard}
+func New(resolver netns.Resolver, tables *nft.Tables, wireguard []string) *Host {
+	return &Host{resolver, tables, wireguard}
 }
 
 // open returns a new connection to a namespace, so that concurrent callers do not share one.
 func (h *Host) open(ns datapath.NS) (*rtnl.Conn, error) {
-	return rtnl.Open(h.places.Path(ns), ns.Inode)
+	return rtnl.Open(h.resolver.Path(ns), ns.Inode)
 }

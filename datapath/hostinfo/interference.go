@@ -45,7 +45,7 @@ func (h *Host) InterferingProcesses(ctx context.Context, spaces []datapath.NS) (
 		readers.Wait()
 	}()
 	for _, ns := range spaces {
-		for protocol, list := range deletions {
+		for protocol, list := range deletionGroups {
 			s, err := h.listen(ns, protocol, list)
 			if err != nil {
 				continue // the namespace is gone, possibly deleted by the process in question
@@ -64,19 +64,19 @@ func (h *Host) InterferingProcesses(ctx context.Context, spaces []datapath.NS) (
 			})
 		}
 	}
-	begun, err := processesUntil(ctx)
+	started, err := processesUntil(ctx)
 	if err != nil {
 		return nil, err
 	}
 	mu.Lock()
 	defer mu.Unlock()
-	return begun.changers(by, h.inodes(append(slices.Clip(spaces), datapath.NS{}))), nil
+	return started.attribute(by, h.inodes(append(slices.Clip(spaces), datapath.NS{}))), nil
 }
 
 // inodes returns the inode numbers of the namespaces that exist.
 func (h *Host) inodes(spaces []datapath.NS) (out []uint64) {
 	for _, ns := range spaces {
-		f, err := h.places.Open(ns)
+		f, err := h.resolver.Open(ns)
 		if err != nil {
 			continue
 		}
@@ -88,8 +88,8 @@ func (h *Host) inodes(spaces []datapath.NS) (out []uint64) {
 	return out
 }
 
-// deletions lists, by netlink protocol, the multicast groups that report deletions.
-var deletions = map[int][]int{
+// deletionGroups lists, by netlink protocol, the multicast groups that report deletions.
+var deletionGroups = map[int][]int{
 	unix.NETLINK_ROUTE: {
 		unix.RTNLGRP_LINK, unix.RTNLGRP_NEIGH, unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV6_IFADDR,
 		unix.RTNLGRP_IPV4_ROUTE, unix.RTNLGRP_IPV6_ROUTE,
@@ -98,7 +98,7 @@ var deletions = map[int][]int{
 }
 
 func (h *Host) listen(ns datapath.NS, protocol int, groups []int) (s *os.File, err error) {
-	f, err := h.places.Open(ns)
+	f, err := h.resolver.Open(ns)
 	if err != nil {
 		return nil, err
 	}
@@ -166,12 +166,12 @@ func processesUntil(ctx context.Context) (processes, error) {
 		last = newest
 		young = young[max(0, len(young)-maxYoungPIDs):]
 		young = slices.DeleteFunc(young, func(pid int) bool {
-			p, there := readProcess(pid)
-			if there && p.command != "" {
+			p, exists := readProcess(pid)
+			if exists && p.command != "" {
 				p.netns = cmp.Or(p.netns, out[pid].netns) // it may have just exited
 				out[pid] = p
 			}
-			return !there
+			return !exists
 		})
 		time.Sleep(pollInterval)
 	}
@@ -188,7 +188,7 @@ func newestProcess() (int, error) {
 	return strconv.Atoi(string(words[len(words)-1]))
 }
 
-func readProcess(pid int) (p process, there bool) {
+func readProcess(pid int) (p process, exists bool) {
 	dir := "/proc/" + strconv.Itoa(pid)
 	stat, err := os.ReadFile(dir + "/stat")
 	if err != nil {
@@ -206,15 +206,15 @@ func readProcess(pid int) (p process, there bool) {
 	return p, err == nil
 }
 
-// tools are the commands that change network configuration on behalf of another process.
-var tools = []string{
+// networkTools are the commands that change network configuration on behalf of another process.
+var networkTools = []string{
 	"ip", "bridge", "nft", "iptables", "ip6tables", "iptables-restore", "ip6tables-restore", "tc",
 }
 
-// changers returns the processes behind the netlink port IDs of deletions, which are usually PIDs.
+// attribute returns the processes behind the netlink port IDs of deletions, which are usually PIDs.
 // The kernel omits the port ID when an FDB entry or a namespace is deleted. Such a deletion is
 // attributed to the networking tools that ran in one of the watched namespaces.
-func (all processes) changers(ports []int, watched []uint64) (out []InterferingProcess) {
+func (all processes) attribute(ports []int, watched []uint64) (out []InterferingProcess) {
 	unknown := !slices.ContainsFunc(ports, func(port int) bool {
 		_, err := os.Stat("/proc/" + strconv.Itoa(port))
 		_, seen := all[port]
@@ -222,17 +222,17 @@ func (all processes) changers(ports []int, watched []uint64) (out []InterferingP
 	})
 	for pid, p := range all {
 		program, _, _ := strings.Cut(p.command, "\x00")
-		if unknown && slices.Contains(watched, p.netns) && slices.Contains(tools, filepath.Base(program)) {
+		if unknown && slices.Contains(watched, p.netns) && slices.Contains(networkTools, filepath.Base(program)) {
 			ports = append(ports, pid)
 		}
 	}
 	for _, pid := range ports {
-		for p, begun := all[pid]; begun && p.parent > 1; p, begun = all[pid] {
+		for p, started := all[pid]; started && p.parent > 1; p, started = all[pid] {
 			pid = p.parent
 		}
-		p, there := readProcess(pid)
+		p, exists := readProcess(pid)
 		known := slices.ContainsFunc(out, func(c InterferingProcess) bool { return c.PID == pid })
-		if !there || known || pid <= 1 || pid == os.Getpid() {
+		if !exists || known || pid <= 1 || pid == os.Getpid() {
 			continue
 		}
 		out = append(out, InterferingProcess{

@@ -90,7 +90,7 @@ func (h *Host) LinkOf(path string, owner datapath.Owner) (ns datapath.NS, link s
 // have.
 func (h *Host) Settings(ns datapath.NS, paths ...string) (map[string]string, error) {
 	out := map[string]string{}
-	err := h.places.Do(ns, func() error {
+	err := h.resolver.Do(ns, func() error {
 		for _, p := range paths {
 			value, err := sysctl.Read(p)
 			if err != nil && !errors.Is(err, os.ErrNotExist) {

@@ -28,7 +28,7 @@ const probeInterval = time.Second
 func (h *Host) Listen(
 	ctx context.Context, at datapath.ListenPoint, report func(datapath.Announced),
 ) error {
-	socket, err := listenAt(h.places, at, arp.Filter)
+	socket, err := listenAt(h.resolver, at, arp.Filter)
 	if err != nil {
 		return fmt.Errorf("failed to listen for ARP and NDP on %s/%s: %w", at.NS, at.Link, err)
 	}
@@ -68,9 +68,9 @@ func (h *Host) Listen(
 // listenAt opens a packet socket on a link. It can send, and it receives the incoming frames that
 // pass filter.
 func listenAt(
-	places netns.Resolver, at datapath.ListenPoint, filter []unix.SockFilter,
+	resolver netns.Resolver, at datapath.ListenPoint, filter []unix.SockFilter,
 ) (socket *os.File, err error) {
-	err = places.Do(at.NS, func() error {
+	err = resolver.Do(at.NS, func() error {
 		link, err := net.InterfaceByName(at.Link)
 		if err != nil {
 			return err

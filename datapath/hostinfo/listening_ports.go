@@ -19,7 +19,7 @@ func (h *Host) ListeningPorts(among ...datapath.PortForward) (out []datapath.Por
 	for _, p := range among {
 		ranges[p.Proto] = append(ranges[p.Proto], portRange{p.Port, p.Port + max(p.Count, 1) - 1})
 	}
-	err = h.places.Visit(datapath.NS{}, func() error {
+	err = h.resolver.Visit(datapath.NS{}, func() error {
 		for _, proto := range []string{"tcp", "udp", "sctp"} {
 			if len(among) == 0 {
 				ranges[proto] = []portRange{{1, math.MaxUint16}}

@@ -30,7 +30,7 @@ const (
 
 // Offloads returns the offload features of a host device by their ethtool(8) names.
 func (h *Host) Offloads(link string) (out map[string]Offload, err error) {
-	err = h.places.Do(datapath.NS{}, func() error {
+	err = h.resolver.Do(datapath.NS{}, func() error {
 		names, err := featureNames(link)
 		if err != nil {
 			return err

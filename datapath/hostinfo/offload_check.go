@@ -37,7 +37,7 @@ func (h *Host) CheckOffload(
 	family := map[bool]string{true: "4", false: "6"}[to.Is4()]
 	var echo, rawUDP, rawTCP *net.IPConn
 	var udp *net.UDPConn
-	err = h.places.Do(ns, func() (err error) {
+	err = h.resolver.Do(ns, func() (err error) {
 		open := func(c **net.IPConn, network string) {
 			if err == nil {
 				*c, err = dialIP(network, from, to)
@@ -65,10 +65,10 @@ func (h *Host) CheckOffload(
 	}
 	defer udp.Close()
 	var wg sync.WaitGroup
-	wg.Go(func() { f.Echo = len(echoes(ctx, echo, to, randomID(), []int{84})) > 0 })
-	wg.Go(func() { f.UDP = answersDatagram(ctx, udp, []byte("heddle doctor")) })
-	wg.Go(func() { f.SummedUDP = answersDatagram(ctx, rawUDP, summedUDP(from, to)) })
-	wg.Go(func() { f.SummedTCP = answersSYN(ctx, rawTCP, from, to) })
+	wg.Go(func() { f.Echo = len(sendEchoes(ctx, echo, to, randomID(), []int{84})) > 0 })
+	wg.Go(func() { f.UDP = isDatagramReply(ctx, udp, []byte("heddle doctor")) })
+	wg.Go(func() { f.SummedUDP = isDatagramReply(ctx, rawUDP, checksummedUDP(from, to)) })
+	wg.Go(func() { f.SummedTCP = isSYNReply(ctx, rawTCP, from, to) })
 	wg.Go(func() { f.TCP = h.connects(ctx, ns, from, to) })
 	wg.Wait()
 	return f, nil
@@ -77,7 +77,7 @@ func (h *Host) CheckOffload(
 // connects reports whether a TCP connection attempt is accepted or refused.
 func (h *Host) connects(ctx context.Context, ns datapath.NS, from, to netip.Addr) (yes bool) {
 	d := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0))}
-	_ = h.places.Do(ns, func() error {
+	_ = h.resolver.Do(ns, func() error {
 		c, err := d.DialContext(ctx, "tcp", netip.AddrPortFrom(to, discardPort).String())
 		if err == nil {
 			c.Close()
@@ -88,8 +88,8 @@ func (h *Host) connects(ctx context.Context, ns datapath.NS, from, to netip.Addr
 	return yes
 }
 
-// answersDatagram reports whether a datagram gets a reply, including "port unreachable".
-func answersDatagram(ctx context.Context, c net.Conn, b []byte) (yes bool) {
+// isDatagramReply reports whether a datagram gets a reply, including "port unreachable".
+func isDatagramReply(ctx context.Context, c net.Conn, b []byte) (yes bool) {
 	err := exchange(ctx, c, func() { _, _ = c.Write(b) }, func(got []byte) bool {
 		yes = len(got) > 0
 		return true
@@ -97,10 +97,10 @@ func answersDatagram(ctx context.Context, c net.Conn, b []byte) (yes bool) {
 	return yes || errors.Is(err, syscall.ECONNREFUSED)
 }
 
-// answersSYN reports whether the peer's kernel answers a raw TCP SYN. The local kernel has no
+// isSYNReply reports whether the peer's kernel answers a raw TCP SYN. The local kernel has no
 // socket for the connection, so it resets it.
-func answersSYN(ctx context.Context, c *net.IPConn, from, to netip.Addr) (yes bool) {
-	b := summedSYN(from, to)
+func isSYNReply(ctx context.Context, c *net.IPConn, from, to netip.Addr) (yes bool) {
+	b := checksummedSYN(from, to)
 	exchange(ctx, c, func() { _, _ = c.Write(b) }, func(got []byte) bool {
 		yes = len(got) >= 4 && slices.Equal(got[:2], b[2:4]) && slices.Equal(got[2:4], b[:2])
 		return yes
@@ -108,8 +108,8 @@ func answersSYN(ctx context.Context, c *net.IPConn, from, to netip.Addr) (yes bo
 	return yes
 }
 
-// summedUDP returns a UDP datagram (RFC 768) to the discard port, with its checksum.
-func summedUDP(from, to netip.Addr) []byte {
+// checksummedUDP returns a UDP datagram (RFC 768) to the discard port, with its checksum.
+func checksummedUDP(from, to netip.Addr) []byte {
 	b := append(make([]byte, 8), "heddle doctor."...)
 	binary.BigEndian.PutUint16(b, randomPort())
 	binary.BigEndian.PutUint16(b[2:], discardPort)
@@ -118,8 +118,8 @@ func summedUDP(from, to netip.Addr) []byte {
 	return b
 }
 
-// summedSYN returns a TCP SYN (RFC 9293) to the discard port, with its checksum.
-func summedSYN(from, to netip.Addr) []byte {
+// checksummedSYN returns a TCP SYN (RFC 9293) to the discard port, with its checksum.
+func checksummedSYN(from, to netip.Addr) []byte {
 	b := make([]byte, 20)
 	binary.BigEndian.PutUint16(b, randomPort())
 	binary.BigEndian.PutUint16(b[2:], discardPort)

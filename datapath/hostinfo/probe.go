@@ -23,7 +23,7 @@ func (t Tracer) SendProbe(ctx context.Context, ns datapath.NS, p Probe, port uin
 	from, to := netip.AddrPortFrom(p.From, p.Mark), netip.AddrPortFrom(p.To, port)
 	if p.Proto == "tcp" {
 		d := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(from)}
-		return t.places.Do(ns, func() error {
+		return t.resolver.Do(ns, func() error {
 			c, err := d.DialContext(ctx, "tcp", to.String())
 			if err == nil {
 				return c.Close()
@@ -36,7 +36,7 @@ func (t Tracer) SendProbe(ctx context.Context, ns datapath.NS, p Probe, port uin
 	}
 	var echo *net.IPConn
 	var udp *net.UDPConn
-	err := t.places.Do(ns, func() (err error) {
+	err := t.resolver.Do(ns, func() (err error) {
 		if p.Proto == "udp" {
 			udp, err = net.DialUDP("udp", net.UDPAddrFromAddrPort(from),
 				net.UDPAddrFromAddrPort(to))
@@ -55,7 +55,7 @@ func (t Tracer) SendProbe(ctx context.Context, ns datapath.NS, p Probe, port uin
 			func(got []byte) bool { answered = len(got) > 0; return true })
 	} else {
 		defer echo.Close()
-		answered = len(echoes(ctx, echo, p.To, p.Mark, []int{84})) > 0
+		answered = len(sendEchoes(ctx, echo, p.To, p.Mark, []int{84})) > 0
 	}
 	switch {
 	case answered:
@@ -82,9 +82,9 @@ func (t Tracer) LookupRoute(ns datapath.NS, a netip.Addr) (w RouteResult, err er
 	}
 	defer c.Close()
 	r, err := c.RouteTo(a)
-	if w.Sink = sinkKind(r, err); w.Sink != "" && a.IsValid() {
+	if w.Sink = blackholeKind(r, err); w.Sink != "" && a.IsValid() {
 		routes, err := c.Routes()
-		w.SinkRoute = sinkRoute(routes, w.Sink, a)
+		w.SinkRoute = blackholeRoute(routes, w.Sink, a)
 		return w, err
 	}
 	if err != nil {
@@ -117,7 +117,7 @@ func (t Tracer) LinkState(ns datapath.NS, name string) (string, error) {
 
 // Listens reports whether a process in a namespace listens on a port and address.
 func (t Tracer) Listens(ns datapath.NS, at datapath.Port) (yes bool, err error) {
-	err = t.places.Do(ns, func() error {
+	err = t.resolver.Do(ns, func() error {
 		eachSocket(at.Proto, func(s socket) bool {
 			yes = yes ||
 				s.listening && s.at.Port == at.Port && (!s.at.At.IsValid() || s.at.At == at.At)

@@ -21,7 +21,7 @@ import (
 // ProcessOnPort describes the process that has a host port open, such as "dnsmasq (PID 812)". It
 // returns "" if it finds none.
 func (h *Host) ProcessOnPort(p datapath.Port) string {
-	f, err := h.places.Open(datapath.NS{})
+	f, err := h.resolver.Open(datapath.NS{})
 	if err != nil {
 		return ""
 	}

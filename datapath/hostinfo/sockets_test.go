@@ -32,8 +32,8 @@ func TestParseProcNetSockets(t *testing.T) {
 			got = append(got, fmt.Sprint(s.at.At, " ", s.at.Port, " ", s.listening, " ", s.inode))
 			return true
 		})
-		if is := strings.Join(got, ", "); is != tt.want {
-			t.Errorf("%s: %s, want %s", tt.proto, is, tt.want)
+		if ok := strings.Join(got, ", "); ok != tt.want {
+			t.Errorf("%s: %s, want %s", tt.proto, ok, tt.want)
 		}
 	}
 }

@@ -16,7 +16,7 @@ import (
 func (h *Host) ListenAtTap(
 	name string, owner datapath.Owner, filter []unix.SockFilter,
 ) (*os.File, error) {
-	host, err := rtnl.Open(h.places.Path(datapath.NS{}), 0)
+	host, err := rtnl.Open(h.resolver.Path(datapath.NS{}), 0)
 	if err != nil {
 		return nil, err
 	}
@@ -28,5 +28,5 @@ func (h *Host) ListenAtTap(
 	if err != nil {
 		return nil, fmt.Errorf("failed to listen on tap %s: %w", name, err)
 	}
-	return listenAt(h.places, datapath.ListenPoint{Link: name}, filter)
+	return listenAt(h.resolver, datapath.ListenPoint{Link: name}, filter)
 }

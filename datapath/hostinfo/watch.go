@@ -40,9 +40,9 @@ func (h *Host) WatchChains(ctx context.Context, changed func()) error {
 // isForeignChain reports whether m adds or deletes a chain in a table that is not heddle's.
 func isForeignChain(m syscall.NetlinkMessage) bool {
 	const subsystem = unix.NFNL_SUBSYS_NFTABLES << 8
-	made, removed := m.Header.Type == subsystem|unix.NFT_MSG_NEWCHAIN,
+	created, removed := m.Header.Type == subsystem|unix.NFT_MSG_NEWCHAIN,
 		m.Header.Type == subsystem|unix.NFT_MSG_DELCHAIN
-	return (made || removed) && !nft.IsOurs(nft.TableOf(m))
+	return (created || removed) && !nft.IsOurs(nft.TableOf(m))
 }
 
 // WatchHost calls changed once it has subscribed, whenever the host's links, addresses or routes
@@ -75,7 +75,7 @@ type subscription struct {
 // and after any were lost. It runs until ctx is done.
 func (h *Host) watch(ctx context.Context, w subscription, changed func()) error {
 	var s *os.File
-	err := h.places.Do(datapath.NS{}, func() (err error) {
+	err := h.resolver.Do(datapath.NS{}, func() (err error) {
 		s, err = netlink.Listen(w.protocol, w.groups...)
 		return err
 	})

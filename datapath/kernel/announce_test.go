@@ -21,7 +21,7 @@ func TestMovedAddressIsAnnounced(t *testing.T) {
 	n.o.Endpoints = []datapathtest.Endpoint{local, remote}
 	n.apply(t, local.Owner(), remote.Owner())
 	ips := []netip.Addr{remote.IPv4(), remote.IPv6()}
-	remembers := func(mac datapath.MAC) bool {
+	hasNeighbor := func(mac datapath.MAC) bool {
 		for _, a := range ips {
 			if out := ip(t, n.places.Path(ns), "neigh", "show", a.String(), "dev", "eth0"); !strings.Contains(out, mac.String()) {
 				return false
@@ -32,13 +32,13 @@ func TestMovedAddressIsAnnounced(t *testing.T) {
 	for _, a := range ips {
 		ip(t, n.places.Path(ns), "neigh", "replace", a.String(), "dev", "eth0", "lladdr", remote.MAC().String(), "nud", "reachable")
 	}
-	gone := n.o
-	gone.Endpoints = []datapathtest.Endpoint{local}
+	detached := n.o
+	detached.Endpoints = []datapathtest.Endpoint{local}
 	last := remote.MAC()
 	for i, step := range []struct {
 		what string
 		over datapathtest.Overlay // the intermediate state
-	}{{"replaced", n.o}, {"gone, then there again", gone}} {
+	}{{"replaced", n.o}, {"detached, then attached again", detached}} {
 		c := step.over.Config()
 		if err := n.loop.Wait(t.Context(), n.loop.Set(c), local.Owner()); err != nil {
 			t.Fatal(err)
@@ -55,13 +55,13 @@ func TestMovedAddressIsAnnounced(t *testing.T) {
 				c.FDB[j].MAC = mac
 			}
 		}
-		if !remembers(last) {
+		if !hasNeighbor(last) {
 			t.Fatalf("%s: the old neighbour entry is already gone", step.what)
 		}
 		if err := n.loop.Wait(t.Context(), n.loop.Set(c), local.Owner()); err != nil {
 			t.Fatal(err)
 		}
-		for end := time.Now().Add(2 * time.Second); !remembers(mac); time.Sleep(time.Millisecond) {
+		for end := time.Now().Add(2 * time.Second); !hasNeighbor(mac); time.Sleep(time.Millisecond) {
 			if time.Now().After(end) {
 				t.Fatalf("%s: the neighbour entries were not updated:\n%s", step.what, ip(t, n.places.Path(ns), "neigh"))
 			}

@@ -22,7 +22,7 @@ import (
 // anyPortVIP forwards all ports to the given workloads, except frontPort, which goes to workload 2.
 func anyPortVIP(n int, seats ...int) *datapath.VIP {
 	var backends []netip.AddrPort
-	for _, b := range at(seats...) {
+	for _, b := range backendAddrs(seats...) {
 		backends = append(backends, netip.AddrPortFrom(b.Addr(), 0))
 	}
 	v := newVIP(n, 2)
@@ -31,7 +31,7 @@ func anyPortVIP(n int, seats ...int) *datapath.VIP {
 }
 
 // eachFlow calls f for TCP and UDP over IPv4 and IPv6.
-func eachFlow(f func(proto string, six bool)) {
+func eachFlow(f func(proto string, ipv6 bool)) {
 	for _, proto := range []string{"tcp", "udp"} {
 		f(proto, false)
 		f(proto, true)
@@ -45,18 +45,18 @@ func TestVIPForwardsAllPorts(t *testing.T) {
 		was := []*datapath.VIP{anyPortVIP(100, 1)}
 		s.setVIPs(t, nil, was)
 		var open []net.Conn
-		eachFlow(func(proto string, six bool) {
-			if got, err := s.once(t, proto, segmentAddr(100, six), frontPort); !strings.HasPrefix(got, "2 ") {
-				t.Errorf("%s, IPv6 %v, the port with its own entry: %q, %v", proto, six, got, err)
+		eachFlow(func(proto string, ipv6 bool) {
+			if got, err := s.request(t, proto, segmentAddr(100, ipv6), frontPort); !strings.HasPrefix(got, "2 ") {
+				t.Errorf("%s, IPv6 %v: unexpected reply from the port with its own entry: %q, %v", proto, ipv6, got, err)
 			}
-			c, err := s.dial(t, proto, segmentAddr(100, six), backendPort)
+			c, err := s.dial(t, proto, segmentAddr(100, ipv6), backendPort)
 			must(t, err)
 			t.Cleanup(func() { c.Close() })
-			if want := netip.AddrPortFrom(segmentAddr(100, six), backendPort).String(); c.RemoteAddr().String() != want {
+			if want := netip.AddrPortFrom(segmentAddr(100, ipv6), backendPort).String(); c.RemoteAddr().String() != want {
 				t.Errorf("the peer is %s, want %s", c.RemoteAddr(), want)
 			}
-			if got, err := ask(c); !strings.HasPrefix(got, "1 ") {
-				t.Errorf("%s, IPv6 %v, another port: %q, %v", proto, six, got, err)
+			if got, err := roundTrip(c); !strings.HasPrefix(got, "1 ") {
+				t.Errorf("%s, IPv6 %v: unexpected reply from another port: %q, %v", proto, ipv6, got, err)
 			}
 			open = append(open, c)
 		})
@@ -65,13 +65,13 @@ func TestVIPForwardsAllPorts(t *testing.T) {
 			was = now
 		}
 		for _, c := range open {
-			if got, err := ask(c); !strings.HasPrefix(got, "1 ") {
-				t.Errorf("flow to %s after other backends came and went: %q, %v", c.RemoteAddr(), got, err)
+			if got, err := roundTrip(c); !strings.HasPrefix(got, "1 ") {
+				t.Errorf("the flow to %s broke after other backends changed: %q, %v", c.RemoteAddr(), got, err)
 			}
 		}
 		s.setVIPs(t, was, []*datapath.VIP{anyPortVIP(100, 2)})
 		for _, c := range open {
-			if got, _ := ask(c); strings.HasPrefix(got, "1 ") {
+			if got, _ := roundTrip(c); strings.HasPrefix(got, "1 ") {
 				t.Errorf("the flow to %s still reaches the removed backend", c.RemoteAddr())
 			}
 		}
@@ -83,7 +83,7 @@ func TestVIPForwardsAllPorts(t *testing.T) {
 
 // balanceWithSockets runs the balancer for one namespace as the daemon does.
 func (s *segment) balanceWithSockets(t *testing.T, b datapath.Balancer) {
-	l := lb.New(lbKernel{s.Kernel}, socketlb.New(s.Kernel, pinnedAt(t)),
+	l := lb.New(lbKernel{s.Kernel}, socketlb.New(s.Kernel, newPinDir(t)),
 		lb.Config{Sweep: time.Hour}, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
@@ -103,7 +103,7 @@ func TestVIPsForForwardedTraffic(t *testing.T) {
 			must(t, s.lab.Make("inner", func() error { return nil }))
 			router, inner := s.ns[0].Path, s.lab.Path("inner")
 			forward := func(value sysctl.Setting) {
-				inside(t, router, func() error {
+				mustInNetns(t, router, func() error {
 					return sysctl.Write([]sysctl.Setting{"net/ipv4/ip_forward=" + value, "net/ipv6/conf/all/forwarding=" + value})
 				})
 			}
@@ -127,8 +127,8 @@ func TestVIPsForForwardedTraffic(t *testing.T) {
 			} else {
 				first, last = last, first
 				clients = map[bool]string{false: "10.8.0.2", true: "fd08::2"}
-				for six, client := range clients {
-					ip(t, s.ns[1].Path, "route", "add", client, "via", segmentAddr(0, six).String())
+				for ipv6, client := range clients {
+					ip(t, s.ns[1].Path, "route", "add", client, "via", segmentAddr(0, ipv6).String())
 				}
 			}
 			first()
@@ -144,14 +144,14 @@ func TestVIPsForForwardedTraffic(t *testing.T) {
 				}
 			}
 			behind := &segment{host: s.host, ns: []datapath.NS{{Path: inner}}}
-			eachFlow(func(proto string, six bool) {
+			eachFlow(func(proto string, ipv6 bool) {
 				for n, port := range map[int]uint16{100: frontPort, 101: backendPort} {
-					if got, err := behind.once(t, proto, segmentAddr(n, six), port); got != "1 "+clients[six] {
-						t.Errorf("%s to %s: %q, %v; want client %s", proto, segmentAddr(n, six), got, err, clients[six])
+					if got, err := behind.request(t, proto, segmentAddr(n, ipv6), port); got != "1 "+clients[ipv6] {
+						t.Errorf("%s to %s: %q, %v; want client %s", proto, segmentAddr(n, ipv6), got, err, clients[ipv6])
 					}
 				}
-				if _, err := behind.once(t, proto, segmentAddr(100, six), 81); !errors.Is(err, unix.ECONNREFUSED) {
-					t.Errorf("%s to a closed port of %s: %v", proto, segmentAddr(100, six), err)
+				if _, err := behind.request(t, proto, segmentAddr(100, ipv6), 81); !errors.Is(err, unix.ECONNREFUSED) {
+					t.Errorf("%s to a closed port of %s: got %v, want it refused", proto, segmentAddr(100, ipv6), err)
 				}
 			})
 		})
@@ -174,7 +174,7 @@ func TestPerPacketBalancing(t *testing.T) {
 		Networks: []datapath.NetworkVIPs{{Network: "blue", VIPs: []*datapath.VIP{newVIP(100, 1), newVIP(101, 1)}}},
 	})
 	for n, want := range map[int]string{100: "0 ", 101: "1 "} {
-		if got, err := s.once(t, "tcp", segmentAddr(n, false), frontPort); !strings.HasPrefix(got, want) {
+		if got, err := s.request(t, "tcp", segmentAddr(n, false), frontPort); !strings.HasPrefix(got, want) {
 			t.Errorf("%s: %q, %v; want workload %s", segmentAddr(n, false), got, err, want)
 		}
 	}

@@ -79,8 +79,8 @@ func TestBalancersAreAdoptedAndRepaired(t *testing.T) {
 	l, stop := startBalance(t, s.host)
 	l.Set(wanted)
 	must(t, l.Wait(t.Context(), datapath.NS{}, s.ns[0]))
-	if got, err := s.once(t, "tcp", segmentAddr(101, false), frontPort); err != nil || !strings.HasPrefix(got, "1 ") {
-		t.Fatalf("%q, %v", got, err)
+	if got, err := s.request(t, "tcp", segmentAddr(101, false), frontPort); err != nil || !strings.HasPrefix(got, "1 ") {
+		t.Fatalf("unexpected reply from the VIP: %q, %v", got, err)
 	}
 	before := s.rules(t)
 	stop()

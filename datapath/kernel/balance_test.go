@@ -40,20 +40,20 @@ func newSegment(t testing.TB, h *host, n int) *segment {
 		ip(t, ns.Path, "link", "add", "eth0", "type", "veth", "peer", "name", fmt.Sprint("p", i), "netns", at)
 		ip(t, ns.Path, "link", "set", "eth0", "up")
 		ip(t, at, "link", "set", fmt.Sprint("p", i), "master", "br9", "up")
-		for _, six := range []bool{false, true} {
+		for _, ipv6 := range []bool{false, true} {
 			bits := "/24"
-			if six {
+			if ipv6 {
 				bits = "/64"
 			}
-			ip(t, ns.Path, "addr", "add", segmentAddr(i, six).String()+bits, "dev", "eth0", "nodad")
+			ip(t, ns.Path, "addr", "add", segmentAddr(i, ipv6).String()+bits, "dev", "eth0", "nodad")
 		}
 	}
 	return s
 }
 
 // segmentAddr returns the address of workload i. Addresses from 100 are VIPs.
-func segmentAddr(i int, six bool) netip.Addr {
-	if six {
+func segmentAddr(i int, ipv6 bool) netip.Addr {
+	if ipv6 {
 		return netip.AddrFrom16([16]byte{0xfd, 9, 15: byte(i)})
 	}
 	return netip.AddrFrom4([4]byte{10, 9, 0, byte(i)})
@@ -64,21 +64,21 @@ const (
 	frontPort   = 80
 )
 
-// at returns the backend addresses of workloads, in both families.
-func at(seats ...int) (out []netip.AddrPort) {
-	for _, i := range seats {
+// backendAddrs returns the backend addresses of workloads, in both families.
+func backendAddrs(backends ...int) (out []netip.AddrPort) {
+	for _, i := range backends {
 		out = append(out, netip.AddrPortFrom(segmentAddr(i, false), backendPort), netip.AddrPortFrom(segmentAddr(i, true), backendPort))
 	}
 	slices.SortFunc(out, netip.AddrPort.Compare)
 	return out
 }
 
-func newVIP(n int, backends ...int) *datapath.VIP { return newKeepingVIP(n, nil, backends...) }
+func newVIP(n int, backends ...int) *datapath.VIP { return newDrainingVIP(n, nil, backends...) }
 
-func newKeepingVIP(n int, kept []netip.AddrPort, backends ...int) *datapath.VIP {
+func newDrainingVIP(n int, kept []netip.AddrPort, backends ...int) *datapath.VIP {
 	var ports []datapath.VIPPort
 	for _, proto := range []string{"tcp", "udp"} {
-		ports = append(ports, datapath.VIPPort{Proto: proto, Port: frontPort, Backends: at(backends...), Draining: kept})
+		ports = append(ports, datapath.VIPPort{Proto: proto, Port: frontPort, Backends: backendAddrs(backends...), Draining: kept})
 	}
 	return datapath.NewVIP(fmt.Sprint("s", n), []netip.Addr{segmentAddr(n, false), segmentAddr(n, true)}, ports)
 }
@@ -86,14 +86,14 @@ func newKeepingVIP(n int, kept []netip.AddrPort, backends ...int) *datapath.VIP 
 // serve makes workload i reply to TCP and UDP with its number and the client's address.
 func (s *segment) serve(t testing.TB, i int) {
 	t.Helper()
-	for _, six := range []bool{false, true} {
-		local := netip.AddrPortFrom(segmentAddr(i, six), backendPort)
+	for _, ipv6 := range []bool{false, true} {
+		local := netip.AddrPortFrom(segmentAddr(i, ipv6), backendPort)
 		var l net.Listener
-		inside(t, s.ns[i].Path, func() (err error) {
+		mustInNetns(t, s.ns[i].Path, func() (err error) {
 			l, err = net.Listen("tcp", local.String())
 			return err
 		})
-		u := udp(t, s.ns[i].Path, local)
+		u := listenUDP(t, s.ns[i].Path, local)
 		u.SetReadDeadline(time.Time{})
 		t.Cleanup(func() { l.Close() })
 		answer := func(from net.Addr) []byte {
@@ -132,15 +132,15 @@ func (s *segment) serve(t testing.TB, i int) {
 // dial opens a flow from the client.
 func (s *segment) dial(t testing.TB, proto string, to netip.Addr, port uint16) (c net.Conn, err error) {
 	t.Helper()
-	inside(t, s.ns[0].Path, func() error {
+	mustInNetns(t, s.ns[0].Path, func() error {
 		c, err = net.DialTimeout(proto, netip.AddrPortFrom(to, port).String(), 2*time.Second)
 		return nil
 	})
 	return c, err
 }
 
-// ask sends a request on a flow and returns the reply.
-func ask(c net.Conn) (string, error) {
+// roundTrip sends a request on a flow and returns the reply.
+func roundTrip(c net.Conn) (string, error) {
 	_ = c.SetDeadline(time.Now().Add(2 * time.Second))
 	if _, err := c.Write([]byte("x")); err != nil {
 		return "", err
@@ -150,15 +150,15 @@ func ask(c net.Conn) (string, error) {
 	return string(b[:n]), err
 }
 
-// once sends one request on a new flow.
-func (s *segment) once(t testing.TB, proto string, to netip.Addr, port uint16) (string, error) {
+// request sends one request on a new flow.
+func (s *segment) request(t testing.TB, proto string, to netip.Addr, port uint16) (string, error) {
 	t.Helper()
 	c, err := s.dial(t, proto, to, port)
 	if err != nil {
 		return "", err
 	}
 	defer c.Close()
-	return ask(c)
+	return roundTrip(c)
 }
 
 // setVIPs changes the client's VIPs from was to now, and verifies both states.
@@ -200,8 +200,8 @@ func testVIP(t *testing.T, s *segment) {
 	refused := func(proto string, to netip.AddrPort) {
 		t.Helper()
 		begin := time.Now()
-		_, err := s.once(t, proto, to.Addr(), to.Port())
-		if is := errors.Is(err, unix.ECONNREFUSED) || errors.Is(err, unix.EPERM); !is {
+		_, err := s.request(t, proto, to.Addr(), to.Port())
+		if refused := errors.Is(err, unix.ECONNREFUSED) || errors.Is(err, unix.EPERM); !refused {
 			t.Errorf("%s to %s: %v after %s", proto, to, err, time.Since(begin))
 		}
 	}
@@ -211,34 +211,34 @@ func testVIP(t *testing.T, s *segment) {
 	}
 	s.setVIPs(t, none, []*datapath.VIP{newVIP(100, 0, 1, 2), none[0], newVIP(102, 1)})
 	for _, proto := range []string{"tcp", "udp"} {
-		for _, six := range []bool{false, true} {
-			t.Run(fmt.Sprint(proto, " IPv6 ", six), func(t *testing.T) {
+		for _, ipv6 := range []bool{false, true} {
+			t.Run(fmt.Sprint(proto, " IPv6 ", ipv6), func(t *testing.T) {
 				const tries = 300
 				by := map[string]int{}
 				for range tries {
-					got, err := s.once(t, proto, segmentAddr(100, six), frontPort)
+					got, err := s.request(t, proto, segmentAddr(100, ipv6), frontPort)
 					must(t, err)
-					who, from, _ := strings.Cut(got, " ")
-					if from != segmentAddr(0, six).String() {
-						t.Fatalf("%s sees the client as %s", who, from)
+					backend, from, _ := strings.Cut(got, " ")
+					if from != segmentAddr(0, ipv6).String() {
+						t.Fatalf("%s sees the client as %s", backend, from)
 					}
-					by[who]++
+					by[backend]++
 				}
 				if len(by) != 3 {
 					t.Errorf("replies by backend: %v, want 3 backends", by)
 				}
-				for who, n := range by {
+				for backend, n := range by {
 					if n < tries/3/2 || n > tries/3*3/2 {
-						t.Errorf("backend %s got %d of %d flows", who, n, tries)
+						t.Errorf("backend %s got %d of %d flows", backend, n, tries)
 					}
 				}
-				if got, err := s.once(t, proto, segmentAddr(102, six), frontPort); err != nil || !strings.HasPrefix(got, "1 ") {
-					t.Errorf("one backend: %q, %v", got, err)
+				if got, err := s.request(t, proto, segmentAddr(102, ipv6), frontPort); err != nil || !strings.HasPrefix(got, "1 ") {
+					t.Errorf("unexpected reply from a VIP with one backend: %q, %v", got, err)
 				}
-				refused(proto, netip.AddrPortFrom(segmentAddr(101, six), frontPort))
-				refused(proto, netip.AddrPortFrom(segmentAddr(100, six), 81))
-				if got, err := s.once(t, proto, segmentAddr(1, six), backendPort); err != nil || !strings.HasPrefix(got, "1 ") {
-					t.Errorf("direct connection: %q, %v", got, err)
+				refused(proto, netip.AddrPortFrom(segmentAddr(101, ipv6), frontPort))
+				refused(proto, netip.AddrPortFrom(segmentAddr(100, ipv6), 81))
+				if got, err := s.request(t, proto, segmentAddr(1, ipv6), backendPort); err != nil || !strings.HasPrefix(got, "1 ") {
+					t.Errorf("unexpected reply on a direct connection: %q, %v", got, err)
 				}
 			})
 		}
@@ -258,24 +258,24 @@ func TestVIPTrafficIsCounted(t *testing.T) {
 	}
 	const tries = 20
 	want := map[datapath.Traffic]bool{}
-	for _, six := range []bool{false, true} {
+	for _, ipv6 := range []bool{false, true} {
 		by := map[string]uint64{}
 		for i := range tries {
-			c, err := s.dial(t, []string{"tcp", "udp"}[i%2], segmentAddr(100, six), frontPort)
+			c, err := s.dial(t, []string{"tcp", "udp"}[i%2], segmentAddr(100, ipv6), frontPort)
 			must(t, err)
 			for range 3 { // on the same flow
-				got, err := ask(c)
+				got, err := roundTrip(c)
 				must(t, err)
-				if who, _, _ := strings.Cut(got, " "); who == "1" || who == "2" {
-					by[who]++
+				if backend, _, _ := strings.Cut(got, " "); backend == "1" || backend == "2" {
+					by[backend]++
 				}
 			}
 			c.Close()
 		}
-		for i, who := range []string{"1", "2"} {
-			want[datapath.Traffic{Service: "s100", Backend: segmentAddr(i+1, six), Flows: by[who] / 3}] = true
+		for i, backend := range []string{"1", "2"} {
+			want[datapath.Traffic{Service: "s100", Backend: segmentAddr(i+1, ipv6), Flows: by[backend] / 3}] = true
 		}
-		want[datapath.Traffic{Service: "s101", Backend: segmentAddr(1, six)}] = true
+		want[datapath.Traffic{Service: "s101", Backend: segmentAddr(1, ipv6)}] = true
 	}
 	got, err := s.Tables.Traffic(s.ns[0], vips)
 	must(t, err)
@@ -285,7 +285,7 @@ func TestVIPTrafficIsCounted(t *testing.T) {
 		}
 	}
 	if len(got) != len(want) {
-		t.Errorf("%v, want %v", got, want)
+		t.Errorf("got %v, want %v", got, want)
 	}
 }
 
@@ -297,36 +297,36 @@ func testFlowsFollowBackendRemoval(t *testing.T, s *segment) {
 	for i := range 3 {
 		s.serve(t, i)
 	}
-	for _, six := range []bool{false, true} {
+	for _, ipv6 := range []bool{false, true} {
 		for _, proto := range []string{"tcp", "udp"} {
-			t.Run(fmt.Sprint(proto, " IPv6 ", six), func(t *testing.T) {
+			t.Run(fmt.Sprint(proto, " IPv6 ", ipv6), func(t *testing.T) {
 				was := []*datapath.VIP{newVIP(100, 1)}
 				s.setVIPs(t, nil, was)
-				c, err := s.dial(t, proto, segmentAddr(100, six), frontPort)
+				c, err := s.dial(t, proto, segmentAddr(100, ipv6), frontPort)
 				must(t, err)
 				defer c.Close()
-				direct, err := s.dial(t, proto, segmentAddr(1, six), backendPort)
+				direct, err := s.dial(t, proto, segmentAddr(1, ipv6), backendPort)
 				must(t, err)
 				defer direct.Close()
 				answers := func(c net.Conn, want string) {
 					t.Helper()
-					if got, err := ask(c); err != nil || !strings.HasPrefix(got, want+" ") {
-						t.Errorf("%q, %v; want %s", got, err, want)
+					if got, err := roundTrip(c); err != nil || !strings.HasPrefix(got, want+" ") {
+						t.Errorf("got %q, %v; want %s", got, err, want)
 					}
 				}
 				answers(c, "1")
 				answers(direct, "1")
-				kept := newKeepingVIP(100, at(1), 2)
+				kept := newDrainingVIP(100, backendAddrs(1), 2)
 				s.setVIPs(t, was, []*datapath.VIP{kept})
 				answers(c, "1")
-				if got, _ := s.once(t, proto, segmentAddr(100, six), frontPort); !strings.HasPrefix(got, "2 ") {
+				if got, _ := s.request(t, proto, segmentAddr(100, ipv6), frontPort); !strings.HasPrefix(got, "2 ") {
 					t.Errorf("a new flow went to %q, want backend 2", got)
 				}
 				s.setVIPs(t, []*datapath.VIP{kept}, []*datapath.VIP{newVIP(100, 2)})
 				if proto == "udp" {
 					answers(c, "2")
-				} else if got, err := ask(c); !errors.Is(err, unix.ECONNRESET) && !errors.Is(err, unix.ECONNABORTED) && !errors.Is(err, io.EOF) {
-					t.Errorf("TCP to a backend that is gone: %q, %v", got, err)
+				} else if got, err := roundTrip(c); !errors.Is(err, unix.ECONNRESET) && !errors.Is(err, unix.ECONNABORTED) && !errors.Is(err, io.EOF) {
+					t.Errorf("TCP to a removed backend: got %q, %v", got, err)
 				}
 				answers(direct, "1")
 				b, err := s.OpenBalancer(s.ns[0])
@@ -384,7 +384,7 @@ func TestVIPsAreChangedOneByOne(t *testing.T) {
 	must(t, b.Remove())
 	must(t, b.Remove())
 	if now := s.rules(t); strings.Contains(now, "heddle-services") || !strings.Contains(now, "mine") {
-		t.Errorf("after removal:\n%s", now)
+		t.Errorf("rules remain after removal:\n%s", now)
 	}
 }
 
@@ -445,7 +445,7 @@ func TestDamagedBalancer(t *testing.T) {
 			_, err = b.Write(st.Generation, !st.Intact, datapath.ChangedVIPs(st.VIPs, all))
 			must(t, err)
 			if st, err = b.Read(all); err != nil || !st.Intact || len(datapath.ChangedVIPs(st.VIPs, all)) > 0 {
-				t.Errorf("after the repair: %+v, %v", st, err)
+				t.Errorf("unexpected state after the repair: %+v, %v", st, err)
 			}
 			must(t, b.Remove())
 		})
@@ -481,20 +481,20 @@ func TestWatchRules(t *testing.T) {
 	must(t, err)
 	b.Close()
 	ctx, cancel := context.WithCancel(t.Context())
-	type news struct {
+	type event struct {
 		ns         datapath.NS
 		generation uint32
 	}
-	heard, ended := make(chan news, 100), make(chan error, 1)
+	events, ended := make(chan event, 100), make(chan error, 1)
 	go func() {
-		ended <- s.WatchRules(ctx, func(ns datapath.NS, g uint32, lost bool) { heard <- news{ns, g} })
+		ended <- s.WatchRules(ctx, func(ns datapath.NS, g uint32, lost bool) { events <- event{ns, g} })
 	}()
 	defer func() { cancel(); <-ended }()
 	for begin := time.Now(); ; {
 		run(t, s.ns[1].Path, "nft", "add", "table", "inet", "unknown")
 		run(t, s.ns[0].Path, "nft", "add", "table", "inet", fmt.Sprint("t", time.Since(begin).Microseconds()))
 		select {
-		case n := <-heard:
+		case n := <-events:
 			if n.ns != s.ns[0] || n.generation == 0 {
 				t.Fatalf("unexpected notification %+v", n)
 			}

@@ -13,9 +13,9 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// sent returns the number of netlink requests so far, and how many of them were dumps. The loop
+// requestCounts returns the number of netlink requests so far, and how many of them were dumps. The loop
 // must be idle.
-func (k *Kernel) sent() (requests, dumps int) {
+func (k *Kernel) requestCounts() (requests, dumps int) {
 	all := []*namespace{k.host}
 	for _, n := range k.own {
 		all = append(all, n)
@@ -29,13 +29,13 @@ func (k *Kernel) sent() (requests, dumps int) {
 	return requests, dumps
 }
 
-// settled waits until the loop has processed all notifications.
-func (n *node) settled(t *testing.T) {
+// waitIdle waits until the loop has processed all notifications.
+func (n *node) waitIdle(t *testing.T) {
 	t.Helper()
 	time.Sleep(4 * 50 * time.Millisecond) // four times the loop's debounce interval
 }
 
-func (n *node) remote(from, to int) {
+func (n *node) addRemoteEndpoints(from, to int) {
 	for i := from; i < to; i++ {
 		n.o.Endpoints = append(n.o.Endpoints, datapathtest.Endpoint{N: 1000 + i, VTEP: vtep(1)})
 	}
@@ -47,24 +47,24 @@ func TestTenThousand(t *testing.T) {
 	n := newNode(t)
 	n.apply(t)
 	read := n.loop.Status().Read
-	n.remote(0, 10000)
+	n.addRemoteEndpoints(0, 10000)
 	n.apply(t)
-	n.settled(t)
+	n.waitIdle(t)
 	all := n.o.Endpoints
 	for _, c := range []struct {
 		name     string
 		change   func()
 		requests int
 	}{
-		{"one more", func() { n.remote(10000, 10001) }, 3},
-		{"one less", func() { n.o.Endpoints = all }, 3},
-		{"one moved", func() { n.o.Endpoints[5000].VTEP = vtep(2) }, 1},
+		{"add one", func() { n.addRemoteEndpoints(10000, 10001) }, 3},
+		{"remove one", func() { n.o.Endpoints = all }, 3},
+		{"move one", func() { n.o.Endpoints[5000].VTEP = vtep(2) }, 1},
 	} {
-		requests, dumps := n.sent()
+		requests, dumps := n.requestCounts()
 		c.change()
 		n.apply(t)
-		n.settled(t)
-		if r, d := n.sent(); r-requests != c.requests || d != dumps {
+		n.waitIdle(t)
+		if r, d := n.requestCounts(); r-requests != c.requests || d != dumps {
 			t.Errorf("%s: %d requests and %d dumps, want %d requests", c.name, r-requests, d-dumps, c.requests)
 		}
 	}
@@ -113,9 +113,9 @@ func TestBatchReportsEachError(t *testing.T) {
 // Changes whose notifications are lost in an overrun are found as soon as the loss is reported.
 func TestResyncAfterLostNotifications(t *testing.T) {
 	n := newNode(t)
-	n.remote(0, 500)
+	n.addRemoteEndpoints(0, 500)
 	n.apply(t)
-	n.settled(t)
+	n.waitIdle(t)
 	ns, w := n.dir.Path("heddle-n1"), n.own["heddle-n1"].watcher
 	for _, s := range w.sockets {
 		shrinkBuffer(t, s)

@@ -19,7 +19,7 @@ func latencies(b *testing.B, d []time.Duration) {
 }
 
 func benchNode(b *testing.B, remote int) *node {
-	h := underlay(b, 1)[0]
+	h := newUnderlayHosts(b, 1)[0]
 	n := startNode(b, h, datapathtest.Overlay{ID: "n1", VNI: datapathtest.MinVNI + 1, Local: vtep(0), Members: nil})
 	n.o.Members = append(n.o.Members, vtep(1))
 	for i := range remote {
@@ -32,17 +32,17 @@ func benchNode(b *testing.B, remote int) *node {
 // BenchmarkAttach measures the time from Set until the interface is up and its addresses are
 // usable.
 func BenchmarkAttach(b *testing.B) {
-	for _, made := range []bool{false, true} {
-		b.Run(map[bool]string{false: "namespace of others", true: "own namespace"}[made], func(b *testing.B) {
+	for _, created := range []bool{false, true} {
+		b.Run(map[bool]string{false: "namespace of others", true: "own namespace"}[created], func(b *testing.B) {
 			n := benchNode(b, 0)
 			var took []time.Duration
 			for i := range 100 {
 				e := datapathtest.Endpoint{N: i + 1}
-				if e.Make = fmt.Sprintf("w%d", i); !made {
-					must(b, n.lab.Make(e.Make, func() error { return nil }))
-					inode, err := netns.Inode(n.lab.Path(e.Make))
+				if e.NetnsName = fmt.Sprintf("w%d", i); !created {
+					must(b, n.lab.Make(e.NetnsName, func() error { return nil }))
+					inode, err := netns.Inode(n.lab.Path(e.NetnsName))
 					must(b, err)
-					e.NS, e.Make = datapath.NS{Path: n.lab.Path(e.Make), Inode: inode}, ""
+					e.NS, e.NetnsName = datapath.NS{Path: n.lab.Path(e.NetnsName), Inode: inode}, ""
 				}
 				n.o.Endpoints = append(n.o.Endpoints, e)
 				start := time.Now()
@@ -75,7 +75,7 @@ func BenchmarkRemote(b *testing.B) {
 
 // BenchmarkNetwork measures the time from Set until an empty network exists.
 func BenchmarkNetwork(b *testing.B) {
-	h := underlay(b, 1)[0]
+	h := newUnderlayHosts(b, 1)[0]
 	n := startNode(b, h, datapathtest.Overlay{})
 	var took []time.Duration
 	var all datapath.Config

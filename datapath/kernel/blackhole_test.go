@@ -14,7 +14,7 @@ import (
 
 // Routes that drop traffic to a link's subnets are reported.
 func TestBlackholeRoutes(t *testing.T) {
-	h := underlay(t, 1)[0]
+	h := newUnderlayHosts(t, 1)[0]
 	ns := h.Workload(t, "web")
 	ip(t, ns.Path, "link", "add", "eth0", "type", "bridge")
 	ip(t, ns.Path, "link", "set", "eth0", "up")
@@ -44,7 +44,7 @@ func TestBlackholeRoutes(t *testing.T) {
 
 // The kernel answers a route lookup with a different error for each type of dropping route.
 func TestLookupRouteNamesBlackholeRoute(t *testing.T) {
-	h := underlay(t, 1)[0]
+	h := newUnderlayHosts(t, 1)[0]
 	ns := h.Workload(t, "web")
 	ip(t, ns.Path, "link", "set", "lo", "up")
 	ip(t, ns.Path, "rule", "add", "to", "10.64.0.0/16", "lookup", "100")
@@ -71,7 +71,7 @@ func TestLookupRouteNamesBlackholeRoute(t *testing.T) {
 
 // Input and output chains that drop or reject packets are reported.
 func TestRejectingChains(t *testing.T) {
-	h := underlay(t, 1)[0]
+	h := newUnderlayHosts(t, 1)[0]
 	path := hostPath(h)
 	for _, tt := range []struct{ rules, want string }{
 		{"table inet f {\nchain i { type filter hook input priority 0; policy drop;\n}\n}\n", "[{inet f i false}]"},

@@ -13,8 +13,8 @@ import (
 	"github.com/heddle-net/heddle/e2e/frames"
 )
 
-// onWire returns a host with two macvlan workloads on one of its links.
-func onWire(t *testing.T) (h *host, one, two datapathtest.Endpoint) {
+// newMacvlanHost returns a host with two macvlan workloads on one of its links.
+func newMacvlanHost(t *testing.T) (h *host, one, two datapathtest.Endpoint) {
 	h = newHost(t)
 	h.Wire(t, "wire")
 	one, two = datapathtest.Endpoint{N: 1, NS: h.Workload(t, "w1")}, datapathtest.Endpoint{N: 2, NS: h.Workload(t, "w2")}
@@ -36,20 +36,20 @@ func (h *host) converge(t *testing.T, want datapath.Config) {
 // A macvlan workload cannot spoof either. Its frames are filtered in its own namespace, because the
 // link has no bridge side.
 func TestMacvlanSpoofingIsDropped(t *testing.T) {
-	h, one, two := onWire(t)
+	h, one, two := newMacvlanHost(t)
 	from, to := rawSocket(t, one.NS.Path, "eth0"), rawSocket(t, two.NS.Path, "eth0")
 	passed, stopped := 0, map[string]uint64{}
-	for _, f := range frames.From(station(one), station(two), station(two)) {
+	for _, f := range frames.From(stationOf(one), stationOf(two), stationOf(two)) {
 		_, err := unix.Write(from, f.Bytes)
 		if f.Kind != "" && errors.Is(err, unix.ENOBUFS) { // the sender of a dropped frame gets ENOBUFS
 			err = nil
 		}
 		must(t, err)
-		honest := f.Kind == ""
-		if sees(to, f.Bytes, map[bool]time.Duration{true: time.Second}[honest]) != honest {
-			t.Errorf("%s (%q): passed is %v", f.Name, f.Kind, !honest)
+		legitimate := f.Kind == ""
+		if receivesFrame(to, f.Bytes, map[bool]time.Duration{true: time.Second}[legitimate]) != legitimate {
+			t.Errorf("%s (%q): delivered = %v, want the opposite", f.Name, f.Kind, !legitimate)
 		}
-		if honest {
+		if legitimate {
 			passed++
 		} else {
 			stopped[f.Kind]++
@@ -69,15 +69,15 @@ func TestMacvlanSpoofingIsDropped(t *testing.T) {
 
 // A restarted daemon finds the links that an earlier one left in workload namespaces.
 func TestLeftoverLinksAreRemoved(t *testing.T) {
-	h, one, two := onWire(t)
+	h, one, two := newMacvlanHost(t)
 	again := &host{Kernel: New(Config{Host: h.lab.Path("host"), Netns: h.dir}), dir: h.dir, lab: h.lab}
 	t.Cleanup(again.Close)
 	again.converge(t, datapathtest.OnWire("bridge", one))
 	if links := ip(t, two.NS.Path, "-o", "link"); len(links) == 0 || strings.Contains(links, "eth0") {
-		t.Errorf("the second workload has %s", links)
+		t.Errorf("unexpected links in the second workload: %s", links)
 	}
 	if links := ip(t, one.NS.Path, "-o", "link"); !strings.Contains(links, "eth0") {
-		t.Errorf("the first workload has %s", links)
+		t.Errorf("unexpected links in the first workload: %s", links)
 	}
 }
 
@@ -139,12 +139,12 @@ func TestChildFollowsRecreatedParent(t *testing.T) {
 
 // A child link follows its parent's MTU, also upwards.
 func TestChildFollowsParentMTU(t *testing.T) {
-	h, one, two := onWire(t)
+	h, one, two := newMacvlanHost(t)
 	for _, mtu := range []string{"1400", "9000", "1500"} {
 		ip(t, h.lab.Path("host"), "link", "set", "wire", "mtu", mtu)
 		h.converge(t, datapathtest.OnWire("bridge", one, two))
-		if said := ip(t, two.NS.Path, "-o", "link", "show", "eth0"); !strings.Contains(said, " mtu "+mtu+" ") {
-			t.Errorf("parent MTU %s, but the workload has %s", mtu, said)
+		if out := ip(t, two.NS.Path, "-o", "link", "show", "eth0"); !strings.Contains(out, " mtu "+mtu+" ") {
+			t.Errorf("parent MTU %s, but the workload has %s", mtu, out)
 		}
 	}
 }
@@ -155,13 +155,13 @@ func TestLinkMovedByRuntimeIsAdopted(t *testing.T) {
 	h := newHost(t)
 	h.Wire(t, "wire")
 	root, one := h.lab.Path("host"), datapathtest.Endpoint{N: 1, NS: h.Workload(t, "w1")}
-	there := datapathtest.OnWire("bridge", one)
-	l := there.Links[0]
+	attached := datapathtest.OnWire("bridge", one)
+	l := attached.Links[0]
 	l.NS, l.Name, l.HandoverAddrs = datapath.NS{}, "heddle-e1", datapath.ListOf(one.IPv4(), one.IPv6())
 	handed := datapath.Config{Links: []datapath.Link{l}}
 	h.converge(t, handed)
-	if said := ip(t, root, "-o", "link", "show", l.Name); strings.Contains(said, "UP") {
-		t.Errorf("the link was brought up: %s", said)
+	if out := ip(t, root, "-o", "link", "show", l.Name); strings.Contains(out, "UP") {
+		t.Errorf("the link was brought up: %s", out)
 	}
 	made, err := h.Read(t.Context(), &handed)
 	must(t, err)
@@ -187,7 +187,7 @@ func TestLinkMovedByRuntimeIsAdopted(t *testing.T) {
 	if ns, name, err := h.Host.LinkOf(one.NS.Path, l.Owner); ns != one.NS || name != "eth0" || err != nil {
 		t.Errorf("LinkOf() = %s in %s, %v", name, ns, err)
 	}
-	for _, op := range datapath.Diff(datapath.NewState(), &there) {
+	for _, op := range datapath.Diff(datapath.NewState(), &attached) {
 		must(t, again.Apply(t.Context(), op))
 	}
 	if now := index(); now != before {
@@ -197,7 +197,7 @@ func TestLinkMovedByRuntimeIsAdopted(t *testing.T) {
 
 // The deletion of a link in a foreign namespace is reported.
 func TestLinkDeletionInForeignNamespaceIsReported(t *testing.T) {
-	h, one, two := onWire(t)
+	h, one, two := newMacvlanHost(t)
 	want := datapathtest.OnWire("bridge", one, two)
 	b, err := h.OpenBalancer(one.NS) // as the load balancer's loop does
 	must(t, err)
@@ -206,13 +206,13 @@ func TestLinkDeletionInForeignNamespaceIsReported(t *testing.T) {
 	must(t, err)
 	h.CloseForeign()
 	time.Sleep(100 * time.Millisecond)
-	if news, lost := h.TakeNotifications(); lost || len(datapath.UnexpectedEvents(have, news)) > 0 {
-		t.Errorf("heddle's own changes are reported as unexpected: %v", news)
+	if events, lost := h.TakeNotifications(); lost || len(datapath.UnexpectedEvents(have, events)) > 0 {
+		t.Errorf("heddle's own changes are reported as unexpected: %v", events)
 	}
 	ip(t, one.NS.Path, "link", "del", "eth0")
 	for end := time.Now().Add(time.Second); ; {
-		news, _ := h.TakeNotifications()
-		if len(datapath.UnexpectedEvents(have, news)) > 0 {
+		events, _ := h.TakeNotifications()
+		if len(datapath.UnexpectedEvents(have, events)) > 0 {
 			return
 		}
 		if time.Now().After(end) {
@@ -232,8 +232,8 @@ func TestPluginCannotTakeHostLink(t *testing.T) {
 	if err := h.Take(g); datapath.FaultOf(err) != datapath.Foreign {
 		t.Errorf("Take() = %v, want a Foreign fault", err)
 	}
-	if said := ip(t, root, "addr", "show", "wire"); !strings.Contains(said, "192.0.2.77") {
-		t.Errorf("the host has %s", said)
+	if out := ip(t, root, "addr", "show", "wire"); !strings.Contains(out, "192.0.2.77") {
+		t.Errorf("the host's link lost its address: %s", out)
 	}
 	ip(t, root, "addr", "flush", "dev", "wire")
 	must(t, h.Take(g))

@@ -20,8 +20,8 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 )
 
-// inside runs fn in a namespace.
-func inside(t testing.TB, path string, fn func() error) {
+// mustInNetns runs fn in a namespace.
+func mustInNetns(t testing.TB, path string, fn func() error) {
 	t.Helper()
 	f, err := netns.Open(path, 0)
 	must(t, err)
@@ -31,7 +31,7 @@ func inside(t testing.TB, path string, fn func() error) {
 
 func changeRules(t *testing.T, path string, fn func(c *nftables.Conn)) {
 	t.Helper()
-	inside(t, path, func() error {
+	mustInNetns(t, path, func() error {
 		c, err := nftables.New(nftables.AsLasting())
 		if err != nil {
 			return err
@@ -46,7 +46,7 @@ func hostPath(h *host) string { return h.lab.Path("host") }
 
 func newNode(t *testing.T) *node {
 	o := datapathtest.Overlay{ID: "n1", VNI: datapathtest.MinVNI + 1, Local: vtep(0), Members: []netip.Addr{vtep(1)}}
-	return startNode(t, underlay(t, 1)[0], o)
+	return startNode(t, newUnderlayHosts(t, 1)[0], o)
 }
 
 // A conflicting object is named in a one-line error and left alone. The network comes up once it is
@@ -97,10 +97,10 @@ func TestConflictingObjectsAreReported(t *testing.T) {
 
 func TestUDPPortTaken(t *testing.T) {
 	n := newNode(t)
-	c := udp(t, hostPath(n.host), netip.AddrPortFrom(netip.IPv4Unspecified(), datapathtest.Port))
+	c := listenUDP(t, hostPath(n.host), netip.AddrPortFrom(netip.IPv4Unspecified(), datapathtest.Port))
 	err := n.loop.Wait(t.Context(), n.loop.Set(n.o.Config()), "n1")
-	if me := fmt.Sprintf("(PID %d)", os.Getpid()); datapath.FaultOf(err) != datapath.Taken || !strings.Contains(err.Error(), me) {
-		t.Errorf("got %v; want it to name %s", err, me)
+	if self := fmt.Sprintf("(PID %d)", os.Getpid()); datapath.FaultOf(err) != datapath.Taken || !strings.Contains(err.Error(), self) {
+		t.Errorf("got %v; want it to name %s", err, self)
 	}
 	t.Log(err)
 	c.Close()
@@ -140,13 +140,13 @@ func TestNamespaceSettings(t *testing.T) {
 	n := newNode(t)
 	n.apply(t)
 	path := n.dir.Path("heddle-n1")
-	spoil := []sysctl.Setting{"net/ipv4/ip_forward=1", "net/bridge/bridge-nf-call-iptables=1"}
-	inside(t, path, func() error { return sysctl.Write(spoil) })
+	changes := []sysctl.Setting{"net/ipv4/ip_forward=1", "net/bridge/bridge-nf-call-iptables=1"}
+	mustInNetns(t, path, func() error { return sysctl.Write(changes) })
 	n.loop.Resync()
 	n.apply(t)
-	inside(t, path, func() error {
+	mustInNetns(t, path, func() error {
 		for _, s := range namespaceSysctls {
-			if !s.Holds() {
+			if !s.IsSetOrAbsent() {
 				t.Errorf("%s was not restored", s)
 			}
 		}

@@ -34,11 +34,11 @@ func acceptRA(link, value string) sysctl.Setting {
 	return sysctl.Setting("net/ipv6/conf/" + link + "/accept_ra=" + value)
 }
 
-// withRA returns the names of the host's links whose accept_ra is value. The result may include
+// linksWithAcceptRA returns the names of the host's links whose accept_ra is value. The result may include
 // "default", which new links inherit.
-func withRA(links []hostLink, value string) (names []string) {
+func linksWithAcceptRA(links []hostLink, value string) (names []string) {
 	for _, l := range append(slices.Clip(links), hostLink{name: "default"}) {
-		if acceptRA(l.name, value).Is() {
+		if acceptRA(l.name, value).IsSet() {
 			names = append(names, l.name)
 		}
 	}
@@ -63,7 +63,7 @@ type egressPlan struct {
 // want adds a setting and reports whether it has to be written.
 func (p *egressPlan) want(s sysctl.Setting) bool {
 	p.settings = append(p.settings, s)
-	if s.Holds() {
+	if s.IsSetOrAbsent() {
 		return false
 	}
 	p.missing = append(p.missing, s)
@@ -72,7 +72,7 @@ func (p *egressPlan) want(s sysctl.Setting) bool {
 
 // plan inspects the host. Existing forwarding guards are kept for as long as they are needed.
 func (g egress) plan(e datapath.Egress) (p egressPlan, err error) {
-	had, _, err := g.tables.ForwardingGuards()
+	prev, _, err := g.tables.ForwardingGuards()
 	if err != nil {
 		return p, err
 	}
@@ -86,16 +86,16 @@ func (g egress) plan(e datapath.Egress) (p egressPlan, err error) {
 	}
 	p.host = host.File
 	err = netns.Do(p.host, func() error {
-		p.forward4(links, had)
-		p.forward6(links, had, e.HasIPv6())
+		p.forward4(links, prev)
+		p.forward6(links, prev, e.HasIPv6())
 		return nil
 	})
 	return p, err
 }
 
 // forward4 enables IPv4 forwarding on every link that has an address.
-func (p *egressPlan) forward4(links []hostLink, had nft.ForwardingGuards) {
-	all := !noForwarding.Is()
+func (p *egressPlan) forward4(links []hostLink, prev nft.ForwardingGuards) {
+	all := !noForwarding.IsSet()
 	if !all { // watched but never written: the guards are removed when it changes
 		p.settings = append(p.settings, noForwarding)
 	}
@@ -107,7 +107,7 @@ func (p *egressPlan) forward4(links []hostLink, had nft.ForwardingGuards) {
 			continue
 		}
 		written := (l.has4 || l.has6) && p.want(forwarding(l.name))
-		if !all && (written || slices.Contains(had.Links, l.name)) {
+		if !all && (written || slices.Contains(prev.Links, l.name)) {
 			p.guards.Links = append(p.guards.Links, l.name)
 		}
 	}
@@ -115,22 +115,22 @@ func (p *egressPlan) forward4(links []hostLink, had nft.ForwardingGuards) {
 }
 
 // forward6 enables IPv6 forwarding if both a network and the host have IPv6.
-func (p *egressPlan) forward6(links []hostLink, had nft.ForwardingGuards, needed bool) {
+func (p *egressPlan) forward6(links []hostLink, prev nft.ForwardingGuards, needed bool) {
 	needed = needed && slices.ContainsFunc(links, func(l hostLink) bool { return l.has6 && !l.uplink })
-	enable := needed && !forwardAll6.Holds()
+	enable := needed && !forwardAll6.IsSetOrAbsent()
 	switch {
-	case had.All6 && !isTakenOver6(had):
-		p.guards.All6, p.guards.RA, p.guards.Sentinel6 = true, had.RA, had.Sentinel6 && !enable
-	case had.All6:
-		p.missing = append(p.missing, restoreRA(links, had)...)
+	case prev.All6 && !isTakenOver6(prev):
+		p.guards.All6, p.guards.RA, p.guards.Sentinel6 = true, prev.RA, prev.Sentinel6 && !enable
+	case prev.All6:
+		p.missing = append(p.missing, restoreRA(links, prev)...)
 	case enable:
-		p.guards.All6, p.guards.RA = true, withRA(links, raAlways)
+		p.guards.All6, p.guards.RA = true, linksWithAcceptRA(links, raAlways)
 	}
 	if p.guards.All6 {
-		for _, name := range append(withRA(links, raOnHosts), withRA(links, raAlways)...) {
+		for _, name := range append(linksWithAcceptRA(links, raOnHosts), linksWithAcceptRA(links, raAlways)...) {
 			p.want(acceptRA(name, raAlways))
 		}
-		if enable || forwardAll6.Is() {
+		if enable || forwardAll6.IsSet() {
 			p.settings = append(p.settings, sentinel6)
 		}
 	}
@@ -141,7 +141,7 @@ func (p *egressPlan) forward6(links []hostLink, had nft.ForwardingGuards, needed
 		p.missing = append(p.missing, sentinel6)
 		// A link's own setting only selects router behaviour in neighbour discovery.
 		for _, l := range links {
-			if asHost := sysctl.Setting("net/ipv6/conf/" + l.name + "/forwarding=0"); asHost.Is() {
+			if asHost := sysctl.Setting("net/ipv6/conf/" + l.name + "/forwarding=0"); asHost.IsSet() {
 				p.missing = append(p.missing, asHost)
 			}
 		}
@@ -149,18 +149,18 @@ func (p *egressPlan) forward6(links []hostLink, had nft.ForwardingGuards, needed
 }
 
 // isTakenOver6 reports whether another process enabled IPv6 forwarding after heddle did.
-func isTakenOver6(had nft.ForwardingGuards) bool {
-	return had.Sentinel6 && !sentinel6.Holds() && forwardAll6.Is()
+func isTakenOver6(prev nft.ForwardingGuards) bool {
+	return prev.Sentinel6 && !sentinel6.IsSetOrAbsent() && forwardAll6.IsSet()
 }
 
 // restoreRA returns the settings that undo heddle's changes to accept_ra.
-func restoreRA(links []hostLink, had nft.ForwardingGuards) (back []sysctl.Setting) {
-	for _, name := range withRA(links, raAlways) {
-		if !slices.Contains(had.RA, name) {
-			back = append(back, acceptRA(name, raOnHosts))
+func restoreRA(links []hostLink, prev nft.ForwardingGuards) (restore []sysctl.Setting) {
+	for _, name := range linksWithAcceptRA(links, raAlways) {
+		if !slices.Contains(prev.RA, name) {
+			restore = append(restore, acceptRA(name, raOnHosts))
 		}
 	}
-	return back
+	return restore
 }
 
 // forwarding returns the setting that forwards IPv4 packets arriving on link.
@@ -176,11 +176,11 @@ func forwarding(link string) sysctl.Setting {
 // because replies carry the host's address while they are routed; see replyRoutingChains in package
 // nft.
 func uplinkSysctls(link string) []sysctl.Setting {
-	of := func(name, value string) sysctl.Setting {
+	setting := func(name, value string) sysctl.Setting {
 		return sysctl.Setting("net/ipv4/conf/" + link + "/" + name + "=" + value)
 	}
 	return []sysctl.Setting{
-		forwarding(link), of("route_localnet", "1"), of("accept_local", "1"), of("rp_filter", "2"),
+		forwarding(link), setting("route_localnet", "1"), setting("accept_local", "1"), setting("rp_filter", "2"),
 	}
 }
 
@@ -289,24 +289,24 @@ func (g egress) del() error {
 	if err != nil {
 		return err
 	}
-	had, _, err := g.tables.ForwardingGuards()
+	prev, _, err := g.tables.ForwardingGuards()
 	if err != nil {
 		return err
 	}
 	err = netns.Do(host.File, func() error {
-		var back []sysctl.Setting
-		if noForwarding.Is() {
-			for _, name := range had.Links {
-				back = append(back, sysctl.Setting("net/ipv4/conf/"+name+"/forwarding=0"))
+		var restore []sysctl.Setting
+		if noForwarding.IsSet() {
+			for _, name := range prev.Links {
+				restore = append(restore, sysctl.Setting("net/ipv4/conf/"+name+"/forwarding=0"))
 			}
 		}
-		if had.All6 {
-			if !isTakenOver6(had) {
-				back = append(back, "net/ipv6/conf/all/forwarding=0")
+		if prev.All6 {
+			if !isTakenOver6(prev) {
+				restore = append(restore, "net/ipv6/conf/all/forwarding=0")
 			}
-			back = append(back, restoreRA(links, had)...)
+			restore = append(restore, restoreRA(links, prev)...)
 		}
-		return sysctl.Write(back)
+		return sysctl.Write(restore)
 	})
 	if err != nil {
 		return err

@@ -22,13 +22,13 @@ func TestRouterAdvertisements(t *testing.T) {
 	set := func(s sysctl.Setting) {
 		t.Helper()
 		file, value := s.Cut()
-		inside(t, path, func() error { return os.WriteFile(file, []byte(value), 0) })
+		mustInNetns(t, path, func() error { return os.WriteFile(file, []byte(value), 0) })
 	}
 	want := func(when string, values map[string]string) {
 		t.Helper()
 		for name, want := range values {
 			file, _ := acceptRA(name, want).Cut()
-			inside(t, path, func() error {
+			mustInNetns(t, path, func() error {
 				b, err := os.ReadFile(file)
 				if got := strings.TrimSpace(string(b)); got != want {
 					t.Errorf("%s: accept_ra of %s is %s, want %s", when, name, got, want)
@@ -39,8 +39,8 @@ func TestRouterAdvertisements(t *testing.T) {
 	}
 	forwards := func(want string) {
 		t.Helper()
-		inside(t, path, func() error {
-			if !sysctl.Setting("net/ipv6/conf/all/forwarding=" + want).Holds() {
+		mustInNetns(t, path, func() error {
+			if !sysctl.Setting("net/ipv6/conf/all/forwarding=" + want).IsSetOrAbsent() {
 				t.Errorf("forwarding is not %s", want)
 			}
 			return nil
@@ -95,15 +95,15 @@ func TestSubnetTrafficNeverLeavesByUplink(t *testing.T) {
 	must(t, netns.Resolver{}.Do(datapath.NS{Path: ns}, func() error {
 		return sysctl.Write([]sysctl.Setting{"net/ipv4/conf/all/rp_filter=0", "net/ipv4/conf/br0/rp_filter=0"})
 	}))
-	for _, way := range []struct{ from, to, subnet, gateway string }{
+	for _, tt := range []struct{ from, to, subnet, gateway string }{
 		{e.IPv4().String(), "10.64.0.77", "10.64.0.0/16", "10.64.255.254"}, {e.IPv6().String(), "fd00:64::77", "fd00:64::/64", "fd00:64::ffff"},
 	} {
-		ip(t, e.NS.Path, "neigh", "replace", way.gateway, "lladdr", n.o.Config().Links[0].MAC.String(), "dev", "eth0", "nud", "permanent")
-		ip(t, e.NS.Path, "route", "add", way.to, "via", way.gateway)
-		ip(t, ns, "addr", "flush", "dev", "br0", "to", way.subnet)
-		c := udp(t, e.NS.Path, netip.AddrPortFrom(netip.MustParseAddr(way.from), 0))
+		ip(t, e.NS.Path, "neigh", "replace", tt.gateway, "lladdr", n.o.Config().Links[0].MAC.String(), "dev", "eth0", "nud", "permanent")
+		ip(t, e.NS.Path, "route", "add", tt.to, "via", tt.gateway)
+		ip(t, ns, "addr", "flush", "dev", "br0", "to", tt.subnet)
+		c := listenUDP(t, e.NS.Path, netip.AddrPortFrom(netip.MustParseAddr(tt.from), 0))
 		seen := func() (leaked int) {
-			_, _ = c.WriteToUDPAddrPort([]byte(canary), netip.AddrPortFrom(netip.MustParseAddr(way.to), testPort)) // may fail with "no route"
+			_, _ = c.WriteToUDPAddrPort([]byte(canary), netip.AddrPortFrom(netip.MustParseAddr(tt.to), testPort)) // may fail with "no route"
 			for _, f := range uplink() {
 				if bytes.Contains(f, []byte(canary)) {
 					leaked++
@@ -112,11 +112,11 @@ func TestSubnetTrafficNeverLeavesByUplink(t *testing.T) {
 			return leaked
 		}
 		if leaked := seen(); leaked != 0 {
-			t.Errorf("%d packets to %s have left the network", leaked, way.to)
+			t.Errorf("%d packets to %s leaked from the network", leaked, tt.to)
 		}
-		ip(t, ns, "route", "del", "unreachable", way.subnet)
+		ip(t, ns, "route", "del", "unreachable", tt.subnet)
 		if seen() == 0 {
-			t.Errorf("no packet to %s leaks without the guard, so the test is ineffective", way.to)
+			t.Errorf("no packet to %s leaks without the guard, so the test is ineffective", tt.to)
 		}
 	}
 }
@@ -148,8 +148,8 @@ func TestGuardsOfEarlierVersions(t *testing.T) {
 	}
 	must(t, h.egress.del())
 	for _, s := range []sysctl.Setting{"net/ipv4/conf/lan/forwarding=0", "net/ipv6/conf/all/forwarding=0"} {
-		inside(t, path, func() error {
-			if !s.Holds() {
+		mustInNetns(t, path, func() error {
+			if !s.IsSetOrAbsent() {
 				t.Errorf("%s was not restored", s)
 			}
 			return nil

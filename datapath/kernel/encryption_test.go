@@ -32,13 +32,13 @@ type encryptedLab struct {
 	endpoints []datapathtest.Endpoint // with NS
 }
 
-func inner(i int) netip.Addr { return netip.AddrFrom16([16]byte{0: 0xfd, 1: 7, 15: byte(i + 1)}) }
+func tunnelAddr(i int) netip.Addr { return netip.AddrFrom16([16]byte{0: 0xfd, 1: 7, 15: byte(i + 1)}) }
 
 func tunnelKey(host, device, generation int) datapath.PrivateKey {
 	return datapath.PrivateKey{0: 8, 1: byte(host), 2: byte(device), 3: byte(generation), 31: 64}
 }
 
-func public(k datapath.PrivateKey) datapath.PublicKey {
+func publicKey(k datapath.PrivateKey) datapath.PublicKey {
 	return datapath.PublicKey(wgtypes.Key(k).PublicKey())
 }
 
@@ -46,11 +46,11 @@ func startEncrypted(t *testing.T, hosts []*host) *encryptedLab {
 	s := &encryptedLab{}
 	for i, h := range hosts {
 		e := datapathtest.Endpoint{N: i + 1, NS: h.Workload(t, "w")}
-		o := datapathtest.Overlay{ID: "n1", VNI: datapathtest.MinVNI + 1, Local: inner(i), Endpoints: []datapathtest.Endpoint{e}}
+		o := datapathtest.Overlay{ID: "n1", VNI: datapathtest.MinVNI + 1, Local: tunnelAddr(i), Endpoints: []datapathtest.Endpoint{e}}
 		for j := range hosts {
 			if j != i {
-				o.Members = append(o.Members, inner(j))
-				o.Endpoints = append(o.Endpoints, datapathtest.Endpoint{N: j + 1, VTEP: inner(j)})
+				o.Members = append(o.Members, tunnelAddr(j))
+				o.Endpoints = append(o.Endpoints, datapathtest.Endpoint{N: j + 1, VTEP: tunnelAddr(j)})
 			}
 		}
 		s.endpoints = append(s.endpoints, e)
@@ -83,7 +83,7 @@ func (s *encryptedLab) config(i int) datapath.Config {
 		if p.Link == o.Tunnel(1) {
 			device = 1
 		}
-		p.Key, p.Endpoint = public(tunnelKey(host, device, 0)), netip.AddrPortFrom(vtep(host), p.Endpoint.Port())
+		p.Key, p.Endpoint = publicKey(tunnelKey(host, device, 0)), netip.AddrPortFrom(vtep(host), p.Endpoint.Port())
 	}
 	return c
 }
@@ -94,14 +94,14 @@ func (s *encryptedLab) apply(t *testing.T, i int, c datapath.Config) {
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", datapathtest.Tunnels.Owner, s.endpoints[i].Owner()))
 }
 
-// pass checks that the first packets between two workloads arrive, in both families.
-func (s *encryptedLab) pass(t *testing.T, i, j int) {
+// checkTraffic checks that the first packets between two workloads arrive, in both families.
+func (s *encryptedLab) checkTraffic(t *testing.T, i, j int) {
 	t.Helper()
 	for _, address := range []func(datapathtest.Endpoint) netip.Addr{datapathtest.Endpoint.IPv4, datapathtest.Endpoint.IPv6} {
 		at := func(i int) netip.AddrPort { return netip.AddrPortFrom(address(s.endpoints[i]), testPort) }
-		from, to := udp(t, s.endpoints[i].NS.Path, at(i)), udp(t, s.endpoints[j].NS.Path, at(j))
+		from, to := listenUDP(t, s.endpoints[i].NS.Path, at(i)), listenUDP(t, s.endpoints[j].NS.Path, at(j))
 		if !exchange(t, from, to, at(j)) {
-			t.Errorf("from %s to %s", at(i), at(j))
+			t.Errorf("no traffic from %s to %s", at(i), at(j))
 		}
 		from.Close()
 		to.Close()
@@ -109,11 +109,11 @@ func (s *encryptedLab) pass(t *testing.T, i, j int) {
 }
 
 func TestEncryptedTrafficPasses(t *testing.T) {
-	s := startEncrypted(t, underlay(t, 3))
+	s := startEncrypted(t, newUnderlayHosts(t, 3))
 	for i := range s.nodes {
 		for j := range s.nodes {
 			if i != j {
-				t.Run(fmt.Sprintf("%d to %d", i, j), func(t *testing.T) { s.pass(t, i, j) })
+				t.Run(fmt.Sprintf("%d to %d", i, j), func(t *testing.T) { s.checkTraffic(t, i, j) })
 			}
 		}
 	}
@@ -121,12 +121,12 @@ func TestEncryptedTrafficPasses(t *testing.T) {
 
 // A changed sysctl in the tunnel namespace is restored without affecting its VTEP allowlist.
 func TestSysctlRepairKeepsAllowlist(t *testing.T) {
-	s := startEncrypted(t, underlay(t, 2))
+	s := startEncrypted(t, newUnderlayHosts(t, 2))
 	n, c, setting := s.nodes[0], s.config(0), sysctl.Setting("net/ipv4/ip_forward=0")
 	wg := n.dir.Path(datapathtest.Tunnels.Name)
-	inside(t, wg, func() error { return sysctl.Write([]sysctl.Setting{"net/ipv4/ip_forward=1"}) })
-	waitFor(t, "the setting is back", func() (back bool) {
-		inside(t, wg, func() error { back = setting.Holds(); return nil })
+	mustInNetns(t, wg, func() error { return sysctl.Write([]sysctl.Setting{"net/ipv4/ip_forward=1"}) })
+	waitFor(t, "the sysctl to be restored", func() (back bool) {
+		mustInNetns(t, wg, func() error { back = setting.IsSetOrAbsent(); return nil })
 		return back
 	})
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c)))
@@ -161,8 +161,8 @@ func (s *encryptedLab) stream(t *testing.T, i, j int, every time.Duration) *flow
 	f.stop = func() { cancel(); senders.Wait() }
 	t.Cleanup(func() { f.stop(); receivers.Wait() })
 	for _, address := range []func(datapathtest.Endpoint) netip.Addr{datapathtest.Endpoint.IPv4, datapathtest.Endpoint.IPv6} {
-		from := udp(t, s.endpoints[i].NS.Path, netip.AddrPortFrom(address(s.endpoints[i]), 0))
-		to := udp(t, s.endpoints[j].NS.Path, netip.AddrPortFrom(address(s.endpoints[j]), streamPort))
+		from := listenUDP(t, s.endpoints[i].NS.Path, netip.AddrPortFrom(address(s.endpoints[i]), 0))
+		to := listenUDP(t, s.endpoints[j].NS.Path, netip.AddrPortFrom(address(s.endpoints[j]), streamPort))
 		to.SetReadDeadline(time.Time{})
 		raw, err := to.SyscallConn()
 		must(t, err)
@@ -215,12 +215,12 @@ func clearText(frames [][]byte) (out [][]byte) {
 
 // Whatever is deleted under traffic, nothing is sent in clear text, and traffic recovers.
 func TestNoCleartextDuringRepair(t *testing.T) {
-	s := startEncrypted(t, underlay(t, 2))
+	s := startEncrypted(t, newUnderlayHosts(t, 2))
 	n, other := s.nodes[0], s.nodes[1]
 	taps := []func() [][]byte{capture(t, hostPath(n.host), "eth0"), capture(t, hostPath(other.host), "eth0")}
 	c := s.config(0)
 	got := &s.stream(t, 0, 1, 5*time.Millisecond).got
-	comes := func(what string) time.Duration {
+	waitForTraffic := func(what string) time.Duration {
 		t.Helper()
 		begin, before := time.Now(), got.Load()
 		for got.Load() < before+10 {
@@ -231,15 +231,15 @@ func TestNoCleartextDuringRepair(t *testing.T) {
 		}
 		return time.Since(begin)
 	}
-	s.plain(t)
-	comes("not encrypted")
+	s.disableEncryption(t)
+	waitForTraffic("not encrypted")
 	if len(clearText(taps[0]())) < 10 || len(clearText(taps[1]())) < 10 {
 		t.Fatal("the canary was not captured without encryption, so the test is ineffective")
 	}
 	s.apply(t, 0, c)
 	s.apply(t, 1, s.config(1))
 	const rekeyTimeout = 5 * time.Second // after which WireGuard repeats a lost handshake
-	if took := comes("encrypted"); took > rekeyTimeout/2 {
+	if took := waitForTraffic("encrypted"); took > rekeyTimeout/2 {
 		t.Errorf("the session took %v: the side that was configured later did not start a handshake", took)
 	}
 	for _, tap := range taps {
@@ -256,27 +256,27 @@ func TestNoCleartextDuringRepair(t *testing.T) {
 		damage func()
 	}{
 		{"device", do(wg, "link", "del", dev)},
-		{"the other device", do(wg, "link", "del", n.o.Tunnel(1))},
+		{"second device", do(wg, "link", "del", n.o.Tunnel(1))},
 		{"device down", do(wg, "link", "set", dev, "down")},
-		{"its address", do(wg, "addr", "del", inner(0).String()+"/128", "dev", dev)},
-		{"route", do(wg, "route", "del", inner(1).String())},
+		{"device address", do(wg, "addr", "del", tunnelAddr(0).String()+"/128", "dev", dev)},
+		{"route", do(wg, "route", "del", tunnelAddr(1).String())},
 		{"MTU", do(wg, "link", "set", dev, "mtu", "1300")},
 		{"VXLAN device", do(net, "link", "del", "vx0")},
 		{"process", func() { kill(t, dev) }},
-		{"the namespace's name", func() { must(t, n.dir.Remove(datapathtest.Tunnels.Name)) }},
-		{"the network's name", func() { must(t, n.dir.Remove("heddle-n1")) }},
+		{"namespace name", func() { must(t, n.dir.Remove(datapathtest.Tunnels.Name)) }},
+		{"network namespace name", func() { must(t, n.dir.Remove("heddle-n1")) }},
 		{"peer", wgSet(wgtypes.Config{Peers: []wgtypes.PeerConfig{{PublicKey: wgtypes.Key(peer), Remove: true}}})},
 		{"all peers", wgSet(wgtypes.Config{ReplacePeers: true})},
-		{"the peer's allowed IPs", wgSet(wgtypes.Config{Peers: []wgtypes.PeerConfig{{PublicKey: wgtypes.Key(peer), ReplaceAllowedIPs: true}}})},
+		{"allowed IPs", wgSet(wgtypes.Config{Peers: []wgtypes.PeerConfig{{PublicKey: wgtypes.Key(peer), ReplaceAllowedIPs: true}}})},
 		{"preshared key", wgSet(wgtypes.Config{Peers: []wgtypes.PeerConfig{{PublicKey: wgtypes.Key(peer), PresharedKey: &key}}})},
 		{"private key", wgSet(wgtypes.Config{PrivateKey: &key})},
 		{"port", func() { port := 7777; configure(t, wg, dev, wgtypes.Config{ListenPort: &port}) }},
-		{"others accept all", func() {
+		{"foreign accept rules", func() {
 			for _, path := range []string{hostPath(n.host), wg, net} {
 				acceptAll(t, path)
 			}
 		}},
-		{"others accept all, and no device", func() { ip(t, wg, "link", "del", dev) }},
+		{"foreign accept rules and no device", func() { ip(t, wg, "link", "del", dev) }},
 		{"no rules", func() { run(t, wg, "nft", "flush", "ruleset"); ip(t, wg, "link", "del", dev) }},
 	} {
 		t.Run(d.name, func(t *testing.T) {
@@ -288,19 +288,19 @@ func TestNoCleartextDuringRepair(t *testing.T) {
 				}
 			}
 			repaired := time.Since(begin)
-			t.Logf("repaired in %v, traffic after %v more", repaired, comes(d.name))
+			t.Logf("repaired in %v, traffic after %v more", repaired, waitForTraffic(d.name))
 			for _, tap := range taps {
 				frames := tap()
 				if bad := clearText(frames); len(bad) > 0 {
-					t.Errorf("%d frames in clear text of %d, the first: % x", len(bad), len(frames), bad[0])
+					t.Errorf("%d of %d frames are in clear text; first: % x", len(bad), len(frames), bad[0])
 				}
 			}
 		})
 	}
 }
 
-// plain disables encryption.
-func (s *encryptedLab) plain(t *testing.T) {
+// disableEncryption disables encryption.
+func (s *encryptedLab) disableEncryption(t *testing.T) {
 	for i, n := range s.nodes {
 		o := n.o
 		o.Local, o.Members, o.Endpoints = vtep(i), nil, slices.Clone(o.Endpoints)
@@ -327,7 +327,7 @@ func configure(t *testing.T, path, device string, c wgtypes.Config) {
 
 // kill kills the userspace process of a device, if it has one.
 func kill(t *testing.T, device string) {
-	if p, there := wireguard.Find(device); there {
+	if p, found := wireguard.Find(device); found {
 		must(t, unix.Kill(p.PID, unix.SIGKILL))
 	}
 }

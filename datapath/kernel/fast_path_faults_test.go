@@ -20,7 +20,7 @@ import (
 
 func indexOf(t *testing.T, path, name string) int {
 	t.Helper()
-	i, err := in(t, path, func() (*net.Interface, error) { return net.InterfaceByName(name) })
+	i, err := inNetns(t, path, func() (*net.Interface, error) { return net.InterfaceByName(name) })
 	must(t, err)
 	return i.Index
 }
@@ -28,7 +28,7 @@ func indexOf(t *testing.T, path, name string) int {
 // tcxIDs returns the IDs of a link's ingress programs, or none if the kernel lacks tcx.
 func tcxIDs(t *testing.T, path, name string) (ids []ebpf.ProgramID) {
 	at := bpf.QueryOptions{Target: indexOf(t, path, name), Attach: ebpf.AttachTCXIngress}
-	if found, err := in(t, path, func() (*bpf.QueryResult, error) { return bpf.QueryPrograms(at) }); err == nil {
+	if found, err := inNetns(t, path, func() (*bpf.QueryResult, error) { return bpf.QueryPrograms(at) }); err == nil {
 		for _, p := range found.Programs {
 			ids = append(ids, p.ID)
 		}
@@ -57,7 +57,7 @@ func (n *fastNode) programs(t *testing.T) (ids map[string]ebpf.ProgramID, remova
 					p, err := ebpf.NewProgramFromID(id)
 					must(t, err)
 					defer p.Close()
-					inside(t, path, func() error {
+					mustInNetns(t, path, func() error {
 						return bpf.RawDetachProgram(bpf.RawDetachProgramOptions{Target: int(l.Index), Program: p, Attach: ebpf.AttachTCXIngress})
 					})
 				}
@@ -82,12 +82,12 @@ func (n *fastNode) pinnedMap(t *testing.T, name string) *ebpf.Map {
 func TestFastPathIsRepairedWithoutLoss(t *testing.T) {
 	l := newFastLab(t, bestStage())
 	defer l.startTraffic(t)()
-	before, harms := l.b.programs(t)
-	if want := map[fastpath.Stage]int{fastpath.FirstStage: 2, fastpath.SecondStage: 7}[bestStage()]; len(harms) != want {
-		t.Fatalf("programs are %v, want %d", before, want)
+	before, removals := l.b.programs(t)
+	if want := map[fastpath.Stage]int{fastpath.FirstStage: 2, fastpath.SecondStage: 7}[bestStage()]; len(removals) != want {
+		t.Fatalf("got programs %v, want %d", before, want)
 	}
 	for _, name := range []string{"sources", "destinations"} {
-		harms["an entry of "+name] = func() {
+		removals["an entry of "+name] = func() {
 			m := l.b.pinnedMap(t, name)
 			key, err := m.NextKeyBytes(nil)
 			must(t, err)
@@ -95,10 +95,10 @@ func TestFastPathIsRepairedWithoutLoss(t *testing.T) {
 		}
 	}
 	repairs := uint64(0)
-	for name, harm := range harms {
-		harm()
-		if !datagram(t, l.one, l.far, l.far.IPv6(), 9, longTimeout) || !datagram(t, l.far, l.one, l.one.IPv6(), 9, longTimeout) {
-			t.Errorf("without %s a datagram is lost", name)
+	for name, remove := range removals {
+		remove()
+		if !deliversDatagram(t, l.local, l.remote, l.remote.IPv6(), 9, longTimeout) || !deliversDatagram(t, l.remote, l.local, l.local.IPv6(), 9, longTimeout) {
+			t.Errorf("a datagram was lost after removing %s", name)
 		}
 		must(t, l.b.fast.Sync(t.Context()))
 		repairs++
@@ -109,7 +109,7 @@ func TestFastPathIsRepairedWithoutLoss(t *testing.T) {
 	must(t, os.RemoveAll(l.b.pins))
 	must(t, l.b.fast.Sync(t.Context()))
 	l.b.pinnedMap(t, "expiry")
-	if got := l.stageTaken(t, l.far.IPv4(), 9); got != bestStage() {
+	if got := l.stageTaken(t, l.remote.IPv4(), 9); got != bestStage() {
 		t.Errorf("after the pins were removed, packets take stage %d", got)
 	}
 }
@@ -118,10 +118,10 @@ func TestFastPathFindsRecreatedLinks(t *testing.T) {
 	l := newFastLab(t, bestStage())
 	for _, name := range []string{"e3", "vx0", "up0"} {
 		ip(t, l.b.network(), "link", "del", name)
-		waitFor(t, name+" is back", func() bool { d, err := l.b.loop.Plan(t.Context()); return err == nil && len(d) == 0 })
-		waitFor(t, "the fast path by "+name, func() bool {
-			return datagram(t, l.far, l.one, l.one.IPv4(), 9, shortTimeout) && datagram(t, l.one, l.far, l.far.IPv4(), 9, shortTimeout) &&
-				l.stageTaken(t, l.far.IPv4(), 9) == bestStage()
+		waitFor(t, name+" to be recreated", func() bool { d, err := l.b.loop.Plan(t.Context()); return err == nil && len(d) == 0 })
+		waitFor(t, "the fast path to use "+name, func() bool {
+			return deliversDatagram(t, l.remote, l.local, l.local.IPv4(), 9, shortTimeout) && deliversDatagram(t, l.local, l.remote, l.remote.IPv4(), 9, shortTimeout) &&
+				l.stageTaken(t, l.remote.IPv4(), 9) == bestStage()
 		})
 	}
 }
@@ -138,8 +138,8 @@ func TestFastPathOnLinksWithoutClsact(t *testing.T) {
 		n.startFast(t, fastpath.Object())
 	}
 	want := map[fastpath.Stage]string{fastpath.FirstStage: "an older heddle", fastpath.SecondStage: "second stage"}[bestStage()]
-	if path := l.b.path(); !strings.Contains(path.String(), want) || l.stageTaken(t, l.far.IPv4(), 9) != path.Stage {
-		t.Errorf("the path is %v, want %s and frames to take it", path, want)
+	if path := l.b.path(); !strings.Contains(path.String(), want) || l.stageTaken(t, l.remote.IPv4(), 9) != path.Stage {
+		t.Errorf("path = %v, want %s with traffic on it", path, want)
 	}
 }
 
@@ -152,7 +152,7 @@ func TestFastPathOverRestarts(t *testing.T) {
 		t.Helper()
 		n.stopFast()
 		n.startFast(t, object)
-		if got := l.stageTaken(t, l.far.IPv4(), 9); got != want {
+		if got := l.stageTaken(t, l.remote.IPv4(), 9); got != want {
 			t.Errorf("packets take stage %d, want %d: %v", got, want, n.path())
 		}
 		ids, _ := n.programs(t)
@@ -164,7 +164,7 @@ func TestFastPathOverRestarts(t *testing.T) {
 	upgraded := restart(append(fastpath.Object(), 0), bestStage())
 	for at, id := range first {
 		if upgraded[at] == id || upgraded[at] == 0 {
-			t.Errorf("after an upgrade %s has program %d, and had %d", at, upgraded[at], id)
+			t.Errorf("after an upgrade, %s has program %d (was %d)", at, upgraded[at], id)
 		}
 	}
 	n.pinnedMap(t, "expiry") // fails unless exactly one version is pinned
@@ -176,10 +176,10 @@ func TestFastPathOverRestarts(t *testing.T) {
 		t.Errorf("counted as repairs: %v", drift)
 	}
 	end()
-	n.want(t, datapath.Config{})
+	n.setDesired(t, datapath.Config{})
 	must(t, n.fast.Sync(t.Context()))
 	if _, err := os.Stat(n.pins); err == nil || len(tcxIDs(t, hostPath(n.host), "eth0")) > 0 {
-		t.Error("pins or a program outlast the last network")
+		t.Error("pins or programs remain after the last network was removed")
 	}
 }
 
@@ -204,7 +204,7 @@ func TestFastPathUnavailable(t *testing.T) {
 		left, _ := l.b.programs(t)
 		l.b.stopFast()
 		if !path.IsFault() || !strings.Contains(path.String(), c.reason) || strings.Count(l.b.log.String(), c.reason) != 1 || len(left) > 0 {
-			t.Errorf("%v, with the programs %v; want %q, and once in the log:\n%s", path, left, c.reason, &l.b.log)
+			t.Errorf("got path %v, programs %v; want reason %q, logged once:\n%s", path, left, c.reason, &l.b.log)
 		}
 	}
 }
@@ -241,11 +241,11 @@ func TestHostBypassRespectsHostPolicy(t *testing.T) {
 		run(t, host, "sh", "-ec", c.do)
 		if c.reason == "" {
 			if must(t, l.b.fast.Sync(t.Context())); l.b.path().String() != free {
-				t.Errorf("%s: %v", c.do, l.b.path())
+				t.Errorf("%s: unexpected path %v", c.do, l.b.path())
 			}
 		} else {
 			waitFor(t, c.do, func() bool { return strings.Contains(l.b.path().String(), c.reason) })
-			if got := l.stageTaken(t, l.far.IPv4(), 9); got != fastpath.FirstStage {
+			if got := l.stageTaken(t, l.remote.IPv4(), 9); got != fastpath.FirstStage {
 				t.Errorf("%s: packets take stage %d", c.do, got)
 			}
 		}
@@ -259,7 +259,7 @@ func TestHostBypassRespectsHostPolicy(t *testing.T) {
 	must(t, err)
 	defer other.Close()
 	at := bpf.TCXOptions{Interface: indexOf(t, host, "eth0"), Program: other, Attach: ebpf.AttachTCXIngress}
-	link, err := in(t, host, func() (bpf.Link, error) { return bpf.AttachTCX(at) })
+	link, err := inNetns(t, host, func() (bpf.Link, error) { return bpf.AttachTCX(at) })
 	must(t, err)
 	defer link.Close()
 	must(t, l.b.fast.Sync(t.Context()))
@@ -281,7 +281,7 @@ func TestFastPathWithAFullMap(t *testing.T) {
 	*l.a.loop.Wanted() = c
 	l.a.startFast(t, fastpath.Object())
 	if s := l.a.fast.Status(); s.LeftOut != 3 || s.Host.Stage != bestStage() {
-		t.Errorf("%+v, want 3 left out", s)
+		t.Errorf("status = %+v, want LeftOut 3", s)
 	}
-	transfer(t, l.one, l.far, l.far.IPv4())
+	transfer(t, l.local, l.remote, l.remote.IPv4())
 }

@@ -23,7 +23,7 @@ func TestHostBypassExcludesOneNode(t *testing.T) {
 	stage := bestStage()
 	l := newFastLab(t, stage)
 	l.b.o.Members = append(l.b.o.Members, vtep(2))
-	l.b.want(t, l.b.o.WithEgress())
+	l.b.setDesired(t, l.b.o.WithEgress())
 	host := hostPath(l.b.host)
 	run(t, host, "sh", "-ec", "ip rule add pref 9 lookup local; ip rule del pref 0") // makes room for a rule
 	waitForPath := func(want string) {
@@ -38,13 +38,13 @@ func TestHostBypassExcludesOneNode(t *testing.T) {
 		do, undo, reason string
 		from, to         datapathtest.Endpoint
 	}{
-		{table + "input priority 0; ip saddr %s drop; }; }'", noTable, "firewall chain", l.one, l.far},
-		{table + "output priority 0; ip daddr %s drop; }; }'", noTable, "firewall chain", l.far, l.one},
-		{"ip rule add pref 1 from %s ipproto udp blackhole", "ip rule del pref 1", "a routing rule", l.one, l.far},
+		{table + "input priority 0; ip saddr %s drop; }; }'", noTable, "firewall chain", l.local, l.remote},
+		{table + "output priority 0; ip daddr %s drop; }; }'", noTable, "firewall chain", l.remote, l.local},
+		{"ip rule add pref 1 from %s ipproto udp blackhole", "ip rule del pref 1", "a routing rule", l.local, l.remote},
 	} {
 		run(t, host, "sh", "-ec", fmt.Sprintf(c.do, vtep(2)))
 		waitForPath(fmt.Sprintf("second stage: except %s: %s", vtep(2), c.reason))
-		if got := l.stageTaken(t, l.far.IPv4(), 9); got != stage {
+		if got := l.stageTaken(t, l.remote.IPv4(), 9); got != stage {
 			t.Errorf("%s: another node's packets take stage %d, want %d", c.do, got, stage)
 		}
 		run(t, host, "sh", "-ec", c.undo)
@@ -55,7 +55,7 @@ func TestHostBypassExcludesOneNode(t *testing.T) {
 		run(t, host, "sh", "-ec", fmt.Sprintf(c.do, vtep(0)))
 		l.b.startFast(t, fastpath.Object())
 		waitForPath(fmt.Sprintf("second stage: except %s: %s", vtep(0), c.reason))
-		if datagram(t, c.from, c.to, c.to.IPv4(), 9, shortTimeout) {
+		if deliversDatagram(t, c.from, c.to, c.to.IPv4(), 9, shortTimeout) {
 			t.Errorf("%s: a datagram bypassed the rule", c.do)
 		}
 		run(t, host, "sh", "-ec", c.undo)
@@ -105,7 +105,7 @@ func TestHostBypassOnBridge(t *testing.T) {
 		ip link add lan address $mac type bridge; ip addr flush eth0; ip link set eth0 master lan
 		ip addr add %s/24 dev lan; ip link set lan up`, vtep(1)))
 	must(t, l.b.fast.Sync(t.Context()))
-	_, err := in(t, host, func() (os.FileInfo, error) { return os.Stat("/proc/sys/net/bridge") })
+	_, err := inNetns(t, host, func() (os.FileInfo, error) { return os.Stat("/proc/sys/net/bridge") })
 	if brNetfilter := err == nil; stage == fastpath.SecondStage && brNetfilter && !hostinfo.ScrubsRedirects() {
 		stage = fastpath.FirstStage
 		waitFor(t, "the path to name the required version", func() bool {
@@ -113,20 +113,20 @@ func TestHostBypassOnBridge(t *testing.T) {
 		})
 	}
 	waitFor(t, fmt.Sprint("packets to take stage ", int(stage)), func() bool {
-		return datagram(t, l.one, l.far, l.far.IPv4(), 9, shortTimeout) && l.stageTaken(t, l.far.IPv4(), 9) == stage
+		return deliversDatagram(t, l.local, l.remote, l.remote.IPv4(), 9, shortTimeout) && l.stageTaken(t, l.remote.IPv4(), 9) == stage
 	})
-	transfer(t, l.one, l.far, l.far.IPv4())
+	transfer(t, l.local, l.remote, l.remote.IPv4())
 
 	// A stateful firewall in the workload must not see the outer packet's conntrack state.
-	run(t, l.far.NS.Path, "nft", "table ip own { chain c { type filter hook input priority 0; ct state untracked drop; }; }")
-	if !datagram(t, l.one, l.far, l.far.IPv4(), 9, longTimeout) {
+	run(t, l.remote.NS.Path, "nft", "table ip own { chain c { type filter hook input priority 0; ct state untracked drop; }; }")
+	if !deliversDatagram(t, l.local, l.remote, l.remote.IPv4(), 9, longTimeout) {
 		t.Error("a datagram arrived untracked")
 	}
 	run(t, host, "nft", `table bridge other {
 		chain in { type filter hook input priority 0; udp dport 4789 drop; }
 		chain out { type filter hook output priority 0; udp dport 4789 drop; }
 	}`)
-	if datagram(t, l.one, l.far, l.far.IPv4(), 9, shortTimeout) || datagram(t, l.far, l.one, l.one.IPv4(), 9, shortTimeout) {
+	if deliversDatagram(t, l.local, l.remote, l.remote.IPv4(), 9, shortTimeout) || deliversDatagram(t, l.remote, l.local, l.local.IPv4(), 9, shortTimeout) {
 		t.Error("a datagram bypassed the bridge's rules")
 	}
 }

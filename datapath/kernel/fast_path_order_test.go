@@ -34,7 +34,7 @@ func flowHashes(t *testing.T, host string) *ebpf.Map {
 	}})
 	must(t, err)
 	defer filter.Close()
-	inside(t, host, func() error {
+	mustInNetns(t, host, func() error {
 		link, err := net.InterfaceByName("eth0")
 		if err != nil {
 			return err
@@ -58,18 +58,18 @@ func flowHashes(t *testing.T, host string) *ebpf.Map {
 func TestFastPathGivesAFlowOneHash(t *testing.T) {
 	l := newFastLab(t, bestStage())
 	hashes := flowHashes(t, hostPath(l.a.host))
-	at := netip.AddrPortFrom(l.far.IPv4(), testPort)
-	listener, err := in(t, l.far.NS.Path, func() (net.Listener, error) { return net.Listen("tcp", at.String()) })
+	at := netip.AddrPortFrom(l.remote.IPv4(), testPort)
+	listener, err := inNetns(t, l.remote.NS.Path, func() (net.Listener, error) { return net.Listen("tcp", at.String()) })
 	must(t, err)
 	defer listener.Close()
-	c, err := in(t, l.one.NS.Path, func() (net.Conn, error) { return net.Dial("tcp", at.String()) })
+	c, err := inNetns(t, l.local.NS.Path, func() (net.Conn, error) { return net.Dial("tcp", at.String()) })
 	must(t, err)
 	defer c.Close()
 	for i, size := range []int{1100, 4000} {
 		_, err := c.Write(make([]byte, size))
 		must(t, err)
 		seen := map[uint32]uint32{}
-		waitFor(t, "the packet is sent", func() bool {
+		waitFor(t, "the packet to be sent", func() bool {
 			var length, hash uint32
 			for all := hashes.Iterate(); all.Next(&length, &hash); {
 				seen[length] = hash
@@ -91,11 +91,11 @@ func TestFastPathSendsOuterChecksums(t *testing.T) {
 	l := newFastLab(t, bestStage())
 	run(t, hostPath(l.a.host), "ethtool", "-K", "eth0", "tx", "off") // so that checksums are final
 	wire := capture(t, hostPath(l.b.host), "eth0")
-	for _, at := range []netip.Addr{l.far.IPv4(), l.far.IPv6()} {
+	for _, at := range []netip.Addr{l.remote.IPv4(), l.remote.IPv6()} {
 		for _, size := range []int{1, 2, 999} {
 			waitFor(t, "the best stage", func() bool { return l.stageTaken(t, at, size) == bestStage() })
 		}
-		transfer(t, l.one, l.far, at)
+		transfer(t, l.local, l.remote, at)
 	}
 	checked := 0
 	for _, f := range wire() {

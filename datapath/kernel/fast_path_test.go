@@ -48,8 +48,8 @@ func (n *fastNode) startFast(t *testing.T, object []byte) {
 	must(t, n.fast.Sync(ctx))
 }
 
-// want sets the desired state as the daemon does, but waits only for the reconciler.
-func (n *fastNode) want(t *testing.T, c datapath.Config) {
+// setDesired sets the desired state as the daemon does, but waits only for the reconciler.
+func (n *fastNode) setDesired(t *testing.T, c datapath.Config) {
 	t.Helper()
 	gen := n.loop.Set(c)
 	n.fast.Update()
@@ -70,22 +70,22 @@ func bestStage() fastpath.Stage {
 // fastLab has the endpoints one and beside on node a, and far on node b. A third host is not a
 // member.
 type fastLab struct {
-	a, b             *fastNode
-	stranger         *host
-	one, beside, far datapathtest.Endpoint
+	a, b                  *fastNode
+	nonMember             *host
+	local, local2, remote datapathtest.Endpoint
 }
 
 func newFastLab(t *testing.T, stage fastpath.Stage) *fastLab {
-	hosts := underlay(t, 3)
+	hosts := newUnderlayHosts(t, 3)
 	a, b := twoNodes(t, hosts)
 	l := &fastLab{
-		a: &fastNode{node: a, pins: pinnedAt(t)}, b: &fastNode{node: b, pins: pinnedAt(t)}, stranger: hosts[2],
-		one:    datapathtest.Endpoint{N: 1, NS: a.Workload(t, "w1")},
-		beside: datapathtest.Endpoint{N: 2, NS: a.Workload(t, "w2")},
-		far:    datapathtest.Endpoint{N: 3, NS: b.Workload(t, "w3")},
+		a: &fastNode{node: a, pins: newPinDir(t)}, b: &fastNode{node: b, pins: newPinDir(t)}, nonMember: hosts[2],
+		local:  datapathtest.Endpoint{N: 1, NS: a.Workload(t, "w1")},
+		local2: datapathtest.Endpoint{N: 2, NS: a.Workload(t, "w2")},
+		remote: datapathtest.Endpoint{N: 3, NS: b.Workload(t, "w3")},
 	}
-	a.o.Endpoints = []datapathtest.Endpoint{l.one, l.beside, {N: 3, VTEP: vtep(1)}}
-	b.o.Endpoints = []datapathtest.Endpoint{{N: 1, VTEP: vtep(0)}, {N: 2, VTEP: vtep(0)}, l.far}
+	a.o.Endpoints = []datapathtest.Endpoint{l.local, l.local2, {N: 3, VTEP: vtep(1)}}
+	b.o.Endpoints = []datapathtest.Endpoint{{N: 1, VTEP: vtep(0)}, {N: 2, VTEP: vtep(0)}, l.remote}
 	for _, n := range []*fastNode{l.a, l.b} {
 		must(t, n.loop.Wait(t.Context(), n.loop.Set(n.o.WithEgress()), "n1"))
 		object := fastpath.Object()
@@ -96,7 +96,7 @@ func newFastLab(t *testing.T, stage fastpath.Stage) *fastLab {
 			ip(t, hostPath(n.host), "rule", "add", "sport", "9", "table", "7")
 		}
 		if n.startFast(t, object); n.path().Stage != stage {
-			t.Fatalf("the path is %v, want %v", n.path(), fastpath.Path{Stage: stage})
+			t.Fatalf("path = %v, want %v", n.path(), fastpath.Path{Stage: stage})
 		}
 	}
 	return l
@@ -108,11 +108,11 @@ func onEachStage(t *testing.T, test func(*testing.T, *fastLab, fastpath.Stage)) 
 	}
 }
 
-// datagram sends size bytes and reports whether they arrive intact in time.
-func datagram(t *testing.T, from, to datapathtest.Endpoint, at netip.Addr, size int, within time.Duration) bool {
+// deliversDatagram sends size bytes and reports whether they arrive intact in time.
+func deliversDatagram(t *testing.T, from, to datapathtest.Endpoint, at netip.Addr, size int, within time.Duration) bool {
 	t.Helper()
 	own := map[bool]netip.Addr{true: from.IPv4(), false: from.IPv6()}[at.Is4()]
-	out, in := udp(t, from.NS.Path, netip.AddrPortFrom(own, 0)), udp(t, to.NS.Path, netip.AddrPortFrom(at, 0))
+	out, in := listenUDP(t, from.NS.Path, netip.AddrPortFrom(own, 0)), listenUDP(t, to.NS.Path, netip.AddrPortFrom(at, 0))
 	defer out.Close()
 	defer in.Close()
 	sent, got := make([]byte, size), make([]byte, size+1)
@@ -132,8 +132,8 @@ func (l *fastLab) stageTaken(t *testing.T, at netip.Addr, size int) fastpath.Sta
 	t.Helper()
 	ns := l.a.o.NS()
 	a, b := l.a.fast.Traffic(ns), l.b.fast.Traffic(ns)
-	if !datagram(t, l.one, l.far, at, size, longTimeout) {
-		t.Fatalf("%d bytes to %s are lost", size, at)
+	if !deliversDatagram(t, l.local, l.remote, at, size, longTimeout) {
+		t.Fatalf("a %d-byte datagram to %s was lost", size, at)
 	}
 	switch now := l.b.fast.Traffic(ns); {
 	case l.a.fast.Traffic(ns).Device.SentPackets > a.Device.SentPackets && now.Device.ReceivedPackets > b.Device.ReceivedPackets:
@@ -147,10 +147,10 @@ func (l *fastLab) stageTaken(t *testing.T, at netip.Addr, size int) fastpath.Sta
 // transfer sends a megabyte over TCP and checks that it arrives intact.
 func transfer(t *testing.T, from, to datapathtest.Endpoint, at netip.Addr) {
 	t.Helper()
-	l, err := in(t, to.NS.Path, func() (net.Listener, error) { return net.Listen("tcp", netip.AddrPortFrom(at, 0).String()) })
+	l, err := inNetns(t, to.NS.Path, func() (net.Listener, error) { return net.Listen("tcp", netip.AddrPortFrom(at, 0).String()) })
 	must(t, err)
 	defer l.Close()
-	out, err := in(t, from.NS.Path, func() (net.Conn, error) { return net.DialTimeout("tcp", l.Addr().String(), longTimeout) })
+	out, err := inNetns(t, from.NS.Path, func() (net.Conn, error) { return net.DialTimeout("tcp", l.Addr().String(), longTimeout) })
 	must(t, err)
 	sent := make([]byte, 1<<20)
 	rand.Read(sent)
@@ -167,21 +167,21 @@ func transfer(t *testing.T, from, to datapathtest.Endpoint, at netip.Addr) {
 
 func TestFastPathCarriesTraffic(t *testing.T) {
 	onEachStage(t, func(t *testing.T, l *fastLab, stage fastpath.Stage) {
-		for at, most := range map[netip.Addr]int{l.far.IPv4(): 1450 - 28, l.far.IPv6(): 1450 - 48} {
-			for _, size := range []int{1, most} {
+		for at, maxSize := range map[netip.Addr]int{l.remote.IPv4(): 1450 - 28, l.remote.IPv6(): 1450 - 48} {
+			for _, size := range []int{1, maxSize} {
 				if got := l.stageTaken(t, at, size); got != stage {
 					t.Errorf("%d bytes to %s take stage %d", size, at, got)
 				}
 			}
 		}
-		for _, to := range []datapathtest.Endpoint{l.beside, l.far} {
+		for _, to := range []datapathtest.Endpoint{l.local2, l.remote} {
 			for _, at := range []netip.Addr{to.IPv4(), to.IPv6()} {
-				if !datagram(t, l.one, to, at, 20_000, longTimeout) {
-					t.Errorf("fragments to %s are lost", at)
+				if !deliversDatagram(t, l.local, to, at, 20_000, longTimeout) {
+					t.Errorf("a fragmented datagram to %s was lost", at)
 				}
-				transfer(t, l.one, to, at)
-				if _, _, err := askFrom(t, l.one.NS.Path, "udp", netip.AddrPortFrom(at, 9).String()); !strings.Contains(fmt.Sprint(err), "refused") {
-					t.Errorf("a closed port of %s: %v", at, err)
+				transfer(t, l.local, to, at)
+				if _, _, err := requestFrom(t, l.local.NS.Path, "udp", netip.AddrPortFrom(at, 9).String()); !strings.Contains(fmt.Sprint(err), "refused") {
+					t.Errorf("closed port of %s: got %v, want it refused", at, err)
 				}
 			}
 		}
@@ -196,9 +196,9 @@ func TestFastPathWithoutOffloads(t *testing.T) {
 		for _, n := range []*fastNode{l.a, l.b} {
 			run(t, hostPath(n.host), "ethtool", "-K", "eth0", "tx", "off", "rx", "off", "gro", gro)
 		}
-		for _, at := range []netip.Addr{l.far.IPv4(), l.far.IPv6()} {
+		for _, at := range []netip.Addr{l.remote.IPv4(), l.remote.IPv6()} {
 			waitFor(t, "the best stage", func() bool { return l.stageTaken(t, at, 999) == bestStage() })
-			transfer(t, l.one, l.far, at)
+			transfer(t, l.local, l.remote, at)
 		}
 	}
 }
@@ -206,15 +206,15 @@ func TestFastPathWithoutOffloads(t *testing.T) {
 // The programs write the same headers as the VXLAN device, except for the IP ID and checksums.
 func TestFastPathSendsWhatTheKernelWould(t *testing.T) {
 	l := newFastLab(t, bestStage())
-	to := udp(t, l.far.NS.Path, netip.AddrPortFrom(l.far.IPv4(), testPort))
-	from := udp(t, l.one.NS.Path, netip.AddrPortFrom(l.one.IPv4(), testPort))
+	to := listenUDP(t, l.remote.NS.Path, netip.AddrPortFrom(l.remote.IPv4(), testPort))
+	from := listenUDP(t, l.local.NS.Path, netip.AddrPortFrom(l.local.IPv4(), testPort))
 	raw, err := from.SyscallConn()
 	must(t, err)
 	wire := capture(t, hostPath(l.b.host), "eth0")
 	headers := func() (all []string) {
 		for _, tos := range []int{0, 1, 2, 3, 0xb8} {
 			raw.Control(func(fd uintptr) { must(t, unix.SetsockoptInt(int(fd), unix.SOL_IP, unix.IP_TOS, tos)) })
-			exchange(t, from, to, netip.AddrPortFrom(l.far.IPv4(), testPort))
+			exchange(t, from, to, netip.AddrPortFrom(l.remote.IPv4(), testPort))
 		}
 		for _, f := range wire() {
 			if bytes.HasSuffix(f, []byte("ping")) {
@@ -227,27 +227,27 @@ func TestFastPathSendsWhatTheKernelWould(t *testing.T) {
 	ip(t, hostPath(l.a.host), "rule", "add", "sport", "9", "table", "7")
 	must(t, l.a.fast.Sync(t.Context()))
 	if slow := headers(); len(slow) != 5 || !slices.Equal(fast, slow) {
-		t.Errorf("the programs send\n%s\nthe kernel\n%s", fast, slow)
+		t.Errorf("the fast path sent\n%s\nbut the kernel sent\n%s", fast, slow)
 	}
 }
 
 func TestFastPathForgeries(t *testing.T) {
 	onEachStage(t, func(t *testing.T, l *fastLab, _ fastpath.Stage) {
-		from, want := rawSocket(t, l.one.NS.Path, "eth0"), l.a.dropped(t, "e1")
-		for _, ends := range [][2]datapathtest.Endpoint{{l.beside, l.far}, {l.far, l.beside}} {
-			other, third := station(ends[0]), station(ends[1]) // not the gateway, which the programs do not know
+		from, want := rawSocket(t, l.local.NS.Path, "eth0"), l.a.dropped(t, "e1")
+		for _, ends := range [][2]datapathtest.Endpoint{{l.local2, l.remote}, {l.remote, l.local2}} {
+			other, third := stationOf(ends[0]), stationOf(ends[1]) // not the gateway, which the programs do not know
 			at := map[bool]int{true: rawSocket(t, ends[0].NS.Path, "eth0"), false: rawSocket(t, ends[1].NS.Path, "eth0")}
-			for _, f := range frames.From(station(l.one), other, third) {
+			for _, f := range frames.From(stationOf(l.local), other, third) {
 				_, err := unix.Write(from, f.Bytes)
 				must(t, err)
 				switch to := at[bytes.Equal(f.Bytes[:6], other.MAC)]; {
 				case f.Kind != "":
-					if want[datapath.SpoofKind(f.Kind)]++; sees(to, f.Bytes, 0) {
-						t.Errorf("%s has passed", f.Name)
+					if want[datapath.SpoofKind(f.Kind)]++; receivesFrame(to, f.Bytes, 0) {
+						t.Errorf("%s was delivered", f.Name)
 					}
-				case ends[0] == l.beside || strings.HasPrefix(f.Name, "IPv"): // the bridge answers ARP and ND for far
-					if !sees(to, f.Bytes, time.Second) {
-						t.Errorf("%s has not passed", f.Name)
+				case ends[0] == l.local2 || strings.HasPrefix(f.Name, "IPv"): // the bridge answers ARP and ND for far
+					if !receivesFrame(to, f.Bytes, time.Second) {
+						t.Errorf("%s was not delivered", f.Name)
 					}
 				}
 				if got := l.a.dropped(t, "e1"); !maps.Equal(got, want) {
@@ -256,11 +256,11 @@ func TestFastPathForgeries(t *testing.T) {
 				}
 			}
 		}
-		victim := udp(t, l.one.NS.Path, netip.AddrPortFrom(l.one.IPv4(), testPort))
-		stranger := udp(t, hostPath(l.stranger), netip.AddrPortFrom(vtep(2), 0))
-		_, err := stranger.WriteToUDPAddrPort(vxlanPacket(l.a.o.VNI, innerFrame(l.one, "forged")), netip.AddrPortFrom(vtep(0), datapathtest.Port))
+		victim := listenUDP(t, l.local.NS.Path, netip.AddrPortFrom(l.local.IPv4(), testPort))
+		nonMember := listenUDP(t, hostPath(l.nonMember), netip.AddrPortFrom(vtep(2), 0))
+		_, err := nonMember.WriteToUDPAddrPort(vxlanPacket(l.a.o.VNI, innerFrame(l.local, "forged")), netip.AddrPortFrom(vtep(0), datapathtest.Port))
 		must(t, err)
-		waitFor(t, "the unknown VTEP's frame is counted", func() bool { n, _, _ := l.a.Denied(); return n == 1 })
+		waitFor(t, "the unknown VTEP's frame to be counted", func() bool { n, _, _ := l.a.Denied(); return n == 1 })
 		victim.SetReadDeadline(time.Now().Add(shortTimeout))
 		if _, err := victim.Read(make([]byte, 9)); err == nil {
 			t.Error("a frame from an unknown VTEP was delivered")
@@ -277,23 +277,23 @@ func TestFastPathFollowsDesiredState(t *testing.T) {
 		from, to datapathtest.Endpoint
 		change   func(*datapath.Config)
 	}{
-		{"an address", l.one, l.far, func(c *datapath.Config) { c.SourceGuards[0].IPs = []netip.Addr{l.one.IPv6()} }},
-		{"a member", l.far, l.one, func(c *datapath.Config) { c.Filters[0].Allowed = nil }},
-		{"an FDB entry", l.one, l.far, func(c *datapath.Config) { c.FDB = c.FDB[:2] }},
-		{"the node of an entry", l.one, l.far, func(c *datapath.Config) { c.FDB[2].VTEP = vtep(2) }},
-		{"traffic between ports", l.one, l.beside, func(c *datapath.Config) { c.Links[2].Port.Isolated, c.Links[3].Port.Isolated = true, true }},
+		{"an address", l.local, l.remote, func(c *datapath.Config) { c.SourceGuards[0].IPs = []netip.Addr{l.local.IPv6()} }},
+		{"a member", l.remote, l.local, func(c *datapath.Config) { c.Filters[0].Allowed = nil }},
+		{"an FDB entry", l.local, l.remote, func(c *datapath.Config) { c.FDB = c.FDB[:2] }},
+		{"an FDB entry's VTEP", l.local, l.remote, func(c *datapath.Config) { c.FDB[2].VTEP = vtep(2) }},
+		{"traffic between ports", l.local, l.local2, func(c *datapath.Config) { c.Links[2].Port.Isolated, c.Links[3].Port.Isolated = true, true }},
 	} {
-		l.a.want(t, l.a.o.WithEgress())
+		l.a.setDesired(t, l.a.o.WithEgress())
 		must(t, l.a.fast.Sync(t.Context()))
-		if !datagram(t, c.from, c.to, c.to.IPv4(), 9, longTimeout) {
-			t.Fatalf("with %s nothing passes", c.name)
+		if !deliversDatagram(t, c.from, c.to, c.to.IPv4(), 9, longTimeout) {
+			t.Fatalf("no traffic before removing %s", c.name)
 		}
 		without := l.a.o.WithEgress()
 		c.change(&without)
-		l.a.want(t, without)
-		for _, when := range []string{"at once", "later"} {
-			if datagram(t, c.from, c.to, c.to.IPv4(), 9, shortTimeout) {
-				t.Errorf("without %s a datagram passes %s", c.name, when)
+		l.a.setDesired(t, without)
+		for _, when := range []string{"immediately", "later"} {
+			if deliversDatagram(t, c.from, c.to, c.to.IPv4(), 9, shortTimeout) {
+				t.Errorf("after removing %s, a datagram was delivered %s", c.name, when)
 			}
 			must(t, l.a.fast.Sync(t.Context()))
 		}
@@ -302,12 +302,12 @@ func TestFastPathFollowsDesiredState(t *testing.T) {
 
 func TestFastPathFollowsMTUsAndRoutes(t *testing.T) {
 	l := newFastLab(t, bestStage())
-	a, b, router := hostPath(l.a.host), hostPath(l.b.host), hostPath(l.stranger)
+	a, b, router := hostPath(l.a.host), hostPath(l.b.host), hostPath(l.nonMember)
 	takes := func(size int, want fastpath.Stage) {
 		t.Helper()
 		must(t, l.a.fast.Sync(t.Context()))
 		must(t, l.b.fast.Sync(t.Context()))
-		if got := l.stageTaken(t, l.far.IPv4(), size); got != want {
+		if got := l.stageTaken(t, l.remote.IPv4(), size); got != want {
 			t.Errorf("%d bytes take stage %d, want %d: %v", size, got, want, l.a.path())
 		}
 	}
@@ -315,11 +315,11 @@ func TestFastPathFollowsMTUsAndRoutes(t *testing.T) {
 	routed := sniff(t, router, "eth0")
 	ip(t, a, "route", "add", vtep(1).String(), "via", vtep(2).String(), "mtu", "1000")
 	if takes(922, bestStage()); len(routed()) != 2 {
-		t.Error("the frame has not passed the router")
+		t.Error("the frame did not go through the router")
 	}
-	datagram(t, l.one, l.far, l.far.IPv4(), 923, shortTimeout) // the VXLAN device reports the MTU to the workload
-	takes(923, fastpath.FirstStage)                            // in fragments
-	ip(t, l.one.NS.Path, "route", "flush", "cache")
+	deliversDatagram(t, l.local, l.remote, l.remote.IPv4(), 923, shortTimeout) // the VXLAN device reports the MTU to the workload
+	takes(923, fastpath.FirstStage)                                            // in fragments
+	ip(t, l.local.NS.Path, "route", "flush", "cache")
 
 	ip(t, a, "link", "add", "jumbo", "mtu", "9000", "type", "veth", "peer", "name", "jumbo", "mtu", "9000", "netns", b)
 	for i, n := range []*fastNode{l.a, l.b} {
@@ -330,18 +330,18 @@ func TestFastPathFollowsMTUsAndRoutes(t *testing.T) {
 				c.Links[i].Peer.MTU = 8950
 			}
 		}
-		n.want(t, c)
+		n.setDesired(t, c)
 	}
 	takes(8950-28, bestStage())
 	if left := tcxIDs(t, a, "eth0"); len(left) > 0 {
-		t.Errorf("the former underlay has the programs %v", left)
+		t.Errorf("programs remain on the previous underlay: %v", left)
 	}
 }
 
 // startTraffic sends numbered datagrams between one and far until end is called. The test fails if
 // any is lost.
 func (l *fastLab) startTraffic(t *testing.T) (end func()) {
-	ends := [2]*net.UDPConn{udp(t, l.one.NS.Path, netip.AddrPortFrom(l.one.IPv4(), 0)), udp(t, l.far.NS.Path, netip.AddrPortFrom(l.far.IPv4(), 0))}
+	ends := [2]*net.UDPConn{listenUDP(t, l.local.NS.Path, netip.AddrPortFrom(l.local.IPv4(), 0)), listenUDP(t, l.remote.NS.Path, netip.AddrPortFrom(l.remote.IPv4(), 0))}
 	ctx, cancel := context.WithCancel(t.Context())
 	var sending sync.WaitGroup
 	sending.Go(func() {
@@ -354,7 +354,7 @@ func (l *fastLab) startTraffic(t *testing.T) (end func()) {
 			from.WriteTo(binary.BigEndian.AppendUint32(nil, n), to.LocalAddr())
 			to.SetReadDeadline(time.Now().Add(longTimeout))
 			if _, err := to.Read(got); err != nil || binary.BigEndian.Uint32(got) != n {
-				t.Errorf("datagram %d is lost: %v", n, err)
+				t.Errorf("datagram %d was lost: %v", n, err)
 				return
 			}
 		}

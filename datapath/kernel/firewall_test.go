@@ -12,7 +12,7 @@ import (
 
 // Third-party rules that drop 4789/udp on eth0 are reported, and the suggested command fixes them.
 func TestRulesThatDrop(t *testing.T) {
-	h := underlay(t, 1)[0]
+	h := newUnderlayHosts(t, 1)[0]
 	path := hostPath(h)
 	base := func(rules string) string {
 		return "table inet other {\nchain blocked { counter drop\n}\nchain allowed { ip saddr 10.0.0.0/8 accept\n}\n" +
@@ -23,30 +23,30 @@ func TestRulesThatDrop(t *testing.T) {
 		rules string
 		words string // part of the report, or "" for none
 	}{
-		{"by port", base("udp dport 4789 drop"), "`inet other input` drops incoming traffic to 4789/udp"},
-		{"by a set of ports", base("udp dport { 53, 4789 } counter reject"), "inet other input"},
-		{"by a range", base("udp dport 4000-5000 drop"), "inet other input"},
-		{"by any port of its link", base(`iifname "eth0" meta l4proto udp log drop`), "inet other input"},
-		{"in a chain that is called", base("udp dport 4789 jump blocked"), "`inet other blocked`"},
-		{"after what is established", base("ct state established,related accept\nudp dport 4789 drop"), "inet other input"},
-		{"after another link's", base("iifname lo accept\ntcp dport 22 accept\nudp dport 4789 drop"), "inet other input"},
-		{"in a raw chain", "table ip other {\nchain pre { type filter hook prerouting priority raw;\nip protocol udp drop\n}\n}\n", "`ip other pre` drops incoming traffic"},
-		{"on its way out", "table ip other {\nchain out { type filter hook output priority 0;\nudp dport 4789 drop\n}\n}\n", "`ip other out` drops outgoing traffic to 4789/udp"},
-		{"at the device", "table netdev other {\nchain in { type filter hook ingress device eth0 priority 0;\nmeta protocol ip udp dport 4789 drop\n}\n}\n", "`netdev other in`"},
-		{"by iptables' rules", "table ip filter {\nchain INPUT { type filter hook input priority 0;\nmeta l4proto udp udp dport 4789 counter drop\n}\n}\n", "`ip filter INPUT`"},
+		{"port", base("udp dport 4789 drop"), "`inet other input` drops incoming traffic to 4789/udp"},
+		{"port set", base("udp dport { 53, 4789 } counter reject"), "inet other input"},
+		{"port range", base("udp dport 4000-5000 drop"), "inet other input"},
+		{"any port on the link", base(`iifname "eth0" meta l4proto udp log drop`), "inet other input"},
+		{"jump target", base("udp dport 4789 jump blocked"), "`inet other blocked`"},
+		{"after accepting established", base("ct state established,related accept\nudp dport 4789 drop"), "inet other input"},
+		{"after accepting another link", base("iifname lo accept\ntcp dport 22 accept\nudp dport 4789 drop"), "inet other input"},
+		{"raw chain", "table ip other {\nchain pre { type filter hook prerouting priority raw;\nip protocol udp drop\n}\n}\n", "`ip other pre` drops incoming traffic"},
+		{"output chain", "table ip other {\nchain out { type filter hook output priority 0;\nudp dport 4789 drop\n}\n}\n", "`ip other out` drops outgoing traffic to 4789/udp"},
+		{"netdev chain", "table netdev other {\nchain in { type filter hook ingress device eth0 priority 0;\nmeta protocol ip udp dport 4789 drop\n}\n}\n", "`netdev other in`"},
+		{"iptables rule", "table ip filter {\nchain INPUT { type filter hook input priority 0;\nmeta l4proto udp udp dport 4789 counter drop\n}\n}\n", "`ip filter INPUT`"},
 
-		{"by a policy", "table inet other {\nchain in { type filter hook input priority 0; policy drop;\niifname lo accept\nct state { established, related } accept\nct status dnat accept\ntcp dport 22 ct state { new, untracked } accept\nip protocol icmp accept\n}\n}\n", "the chain `inet other in` drops incoming traffic to 4789/udp"},
-		{"by the policy for what goes out", "table inet other {\nchain out { type filter hook output priority 0; policy drop;\nudp dport 53 accept\n}\n}\n", "drops outgoing traffic to 4789/udp"},
+		{"input policy", "table inet other {\nchain in { type filter hook input priority 0; policy drop;\niifname lo accept\nct state { established, related } accept\nct status dnat accept\ntcp dport 22 ct state { new, untracked } accept\nip protocol icmp accept\n}\n}\n", "the chain `inet other in` drops incoming traffic to 4789/udp"},
+		{"output policy", "table inet other {\nchain out { type filter hook output priority 0; policy drop;\nudp dport 53 accept\n}\n}\n", "drops outgoing traffic to 4789/udp"},
 
-		{"by a policy, but for some hosts", "table inet other {\nchain in { type filter hook input priority 0; policy drop;\nip saddr 10.99.0.0/24 accept\n}\n}\n", ""},
-		{"by a policy, but for its link", "table inet other {\nchain in { type filter hook input priority 0; policy drop;\niifname eth0 accept\n}\n}\n", ""},
-		{"of another port", base("udp dport 4790 drop\ntcp dport 4789 drop"), ""},
-		{"on another link", base(`iifname "eth1" udp dport 4789 drop`), ""},
-		{"of another family", base("meta nfproto ipv6 udp dport 4789 drop") + "table ip6 other {\nchain in { type filter hook input priority 0; policy drop;\n}\n}\n", ""},
+		{"policy with accepted hosts", "table inet other {\nchain in { type filter hook input priority 0; policy drop;\nip saddr 10.99.0.0/24 accept\n}\n}\n", ""},
+		{"policy with accepted link", "table inet other {\nchain in { type filter hook input priority 0; policy drop;\niifname eth0 accept\n}\n}\n", ""},
+		{"other port", base("udp dport 4790 drop\ntcp dport 4789 drop"), ""},
+		{"other link", base(`iifname "eth1" udp dport 4789 drop`), ""},
+		{"other family", base("meta nfproto ipv6 udp dport 4789 drop") + "table ip6 other {\nchain in { type filter hook input priority 0; policy drop;\n}\n}\n", ""},
 		{"after an accept", base("udp dport 4789 accept\nudp dport 4789 drop"), ""},
-		{"after an accept for some", base("ip saddr 10.0.0.0/8 accept\nudp dport 4789 drop"), ""},
-		{"after a chain that accepts some", base("jump allowed\nudp dport 4789 drop"), ""},
-		{"from one host", base("ip saddr 192.0.2.77 udp dport 4789 drop"), ""},
+		{"after a partial accept", base("ip saddr 10.0.0.0/8 accept\nudp dport 4789 drop"), ""},
+		{"after a partial accept in a jump target", base("jump allowed\nudp dport 4789 drop"), ""},
+		{"single source host", base("ip saddr 192.0.2.77 udp dport 4789 drop"), ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			file := filepath.Join(t.TempDir(), "rules")
@@ -68,7 +68,7 @@ func TestRulesThatDrop(t *testing.T) {
 			_, fix, _ := strings.Cut(got, "; run `")
 			run(t, path, append([]string{"nft"}, strings.Fields(strings.TrimPrefix(strings.TrimSuffix(fix, "`"), "nft "))...)...)
 			if left := lines(); left != "" {
-				t.Errorf("after %s there is %q", fix, left)
+				t.Errorf("after %s, a problem remains: %q", fix, left)
 			}
 		})
 	}
@@ -76,7 +76,7 @@ func TestRulesThatDrop(t *testing.T) {
 
 // Rules that drop ICMP from other nodes are reported, although ICMP has no ports.
 func TestRulesThatDropICMP(t *testing.T) {
-	h := underlay(t, 1)[0]
+	h := newUnderlayHosts(t, 1)[0]
 	path := hostPath(h)
 	lines := func() string {
 		out, err := h.Host.FirewallProblems(datapath.Egress{}, datapath.Port{Proto: "icmp", At: vtep(0), Link: "eth0"})
@@ -103,7 +103,7 @@ func TestRulesThatDropICMP(t *testing.T) {
 
 // iptables matches are understood, and the fix for an iptables table is an iptables command.
 func TestIptablesRulesThatDrop(t *testing.T) {
-	h := underlay(t, 1)[0]
+	h := newUnderlayHosts(t, 1)[0]
 	path := hostPath(h)
 	iptables := func(rule string) { run(t, path, append([]string{"iptables-nft"}, strings.Fields(rule)...)...) }
 	lines := func() string {
@@ -116,7 +116,7 @@ func TestIptablesRulesThatDrop(t *testing.T) {
 	}
 	const open = "iptables -I INPUT -p udp --dport 4789 -j ACCEPT"
 	if got := lines(); got != "the chain `ip filter INPUT` drops incoming traffic to 4789/udp; run `"+open+"`" {
-		t.Fatalf("got %q", got)
+		t.Fatalf("unexpected problems: %q", got)
 	}
 	iptables(strings.TrimPrefix(open, "iptables "))
 	if got := lines(); got != "" {
@@ -124,17 +124,17 @@ func TestIptablesRulesThatDrop(t *testing.T) {
 	}
 	iptables("-I INPUT -m conntrack --ctstate NEW -p udp --dport 4789 -j DROP")
 	if got := lines(); got != "" {
-		t.Errorf("a rule that is not understood is reported: %q", got)
+		t.Errorf("an unsupported rule was reported as a problem: %q", got)
 	}
 	iptables("-I INPUT -p udp -m udp --dport 4000:5000 -j REJECT")
 	if got := lines(); !strings.Contains(got, "a rule in the chain `ip filter INPUT` drops") {
-		t.Errorf("got %q", got)
+		t.Errorf("unexpected problems: %q", got)
 	}
 }
 
 // Forward chains are evaluated in rule order, and the suggested command removes the obstacle.
 func TestForwardObstacles(t *testing.T) {
-	h := underlay(t, 1)[0]
+	h := newUnderlayHosts(t, 1)[0]
 	path := hostPath(h)
 	ip(t, path, "route", "replace", "default", "dev", "eth0")
 	obstacles := func() string {

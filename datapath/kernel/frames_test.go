@@ -24,7 +24,7 @@ const (
 
 // TryFrames reports which kinds of frames pass between two workloads.
 func TestTryFrames(t *testing.T) {
-	hosts := underlay(t, 2)
+	hosts := newUnderlayHosts(t, 2)
 	var nodes []*node
 	ends := []datapathtest.Endpoint{{N: 1, NS: hosts[0].Workload(t, "w1")}, {N: 2, NS: hosts[1].Workload(t, "w2")}}
 	for i, h := range hosts {
@@ -34,10 +34,10 @@ func TestTryFrames(t *testing.T) {
 		n.apply(t, ends[i].Owner())
 		nodes = append(nodes, n)
 	}
-	try := func(six bool) hostinfo.OffloadResult {
+	try := func(ipv6 bool) hostinfo.OffloadResult {
 		t.Helper()
 		from, to := ends[0].IPv4(), ends[1].IPv4()
-		if six {
+		if ipv6 {
 			from, to = ends[0].IPv6(), ends[1].IPv6()
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
@@ -47,9 +47,9 @@ func TestTryFrames(t *testing.T) {
 		return f
 	}
 	all := hostinfo.OffloadResult{Echo: true, TCP: true, UDP: true, SummedTCP: true, SummedUDP: true}
-	for _, six := range []bool{false, true} {
-		if got := try(six); got != all {
-			t.Errorf("IPv6 %v: %+v", six, got)
+	for _, ipv6 := range []bool{false, true} {
+		if got := try(ipv6); got != all {
+			t.Errorf("IPv6 %v: unexpected result %+v", ipv6, got)
 		}
 	}
 	for _, tt := range []struct {
@@ -65,11 +65,11 @@ func TestTryFrames(t *testing.T) {
 		must(t, os.WriteFile(file, []byte("table ip spoil {\nchain in { type filter hook prerouting priority -500;\n"+tt.rules+"\n}\n}\n"), 0o600))
 		run(t, hostPath(hosts[1]), "nft", "-f", file)
 		if got := try(false); got != tt.want {
-			t.Errorf("with %s: %+v", tt.rules, got)
+			t.Errorf("with %s: unexpected result %+v", tt.rules, got)
 		}
 		run(t, hostPath(hosts[1]), "nft", "delete", "table", "ip", "spoil")
 	}
 	if got := try(false); got != all {
-		t.Errorf("afterwards: %+v", got)
+		t.Errorf("after removing the rules: unexpected result %+v", got)
 	}
 }

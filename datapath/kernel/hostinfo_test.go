@@ -16,7 +16,7 @@ import (
 )
 
 func TestPathTo(t *testing.T) {
-	h := underlay(t, 1)[0]
+	h := newUnderlayHosts(t, 1)[0]
 	path := hostPath(h)
 	ip(t, path, "link", "add", "other", "type", "bridge")
 	ip(t, path, "link", "set", "other", "up")
@@ -32,10 +32,10 @@ func TestPathTo(t *testing.T) {
 }
 
 func TestSettings(t *testing.T) {
-	h := underlay(t, 1)[0]
+	h := newUnderlayHosts(t, 1)[0]
 	const all, none = "net/ipv4/conf/all/rp_filter", "net/ipv4/conf/eth9/rp_filter"
 	for _, value := range []string{"1", "2"} {
-		inside(t, hostPath(h), func() error { return sysctl.Write([]sysctl.Setting{sysctl.Setting(all + "=" + value)}) })
+		mustInNetns(t, hostPath(h), func() error { return sysctl.Write([]sysctl.Setting{sysctl.Setting(all + "=" + value)}) })
 		if got, err := h.Host.Settings(datapath.NS{}, all, none); err != nil || len(got) != 1 || got[all] != value {
 			t.Errorf("settings %v, %v; want %s", got, err, value)
 		}
@@ -44,16 +44,16 @@ func TestSettings(t *testing.T) {
 
 // The reported neighbour table limits match /proc/sys.
 func TestNeighborTables(t *testing.T) {
-	h := underlay(t, 1)[0]
+	h := newUnderlayHosts(t, 1)[0]
 	before, err := h.Host.NeighborTables()
 	must(t, err)
 	if len(before) != 2 || before[0].Six == before[1].Six {
-		t.Fatalf("tables %+v; want one of each family", before)
+		t.Fatalf("got tables %+v, want one per family", before)
 	}
 	for _, n := range before {
 		name := map[bool]string{false: "ipv4", true: "ipv6"}[n.Six]
 		if b, err := os.ReadFile("/proc/sys/net/" + name + "/neigh/default/gc_thresh3"); err == nil && strings.TrimSpace(string(b)) != strconv.Itoa(n.Limit) {
-			t.Errorf("%s: limit %d, and the file says %s", name, n.Limit, b)
+			t.Errorf("%s: limit = %d, want %s", name, n.Limit, b)
 		}
 		if n.Limit == 0 {
 			t.Errorf("%s has no limit", name)
@@ -66,22 +66,22 @@ func TestNeighborTables(t *testing.T) {
 	must(t, err)
 	for i, n := range after {
 		if !n.Six && n.Entries < 50 {
-			t.Errorf("%d entries before 50 more, %d after", before[i].Entries, n.Entries)
+			t.Errorf("adding 50 entries changed the count from %d to %d", before[i].Entries, n.Entries)
 		}
 	}
 }
 
 func TestOffloads(t *testing.T) {
-	h := underlay(t, 1)[0]
+	h := newUnderlayHosts(t, 1)[0]
 	got, err := h.Host.Offloads("eth0")
 	must(t, err)
 	for _, name := range []string{"tx-udp_tnl-segmentation", "tx-udp_tnl-csum-segmentation", "tx-checksum-ip-generic"} {
-		if o, there := got[name]; !there || !o.On || o.Fixed {
-			t.Errorf("%s: %+v, %v; a veth has it", name, o, there)
+		if o, ok := got[name]; !ok || !o.On || o.Fixed {
+			t.Errorf("%s: got %+v, %v; want it on and changeable", name, o, ok)
 		}
 	}
 	if o := got["tx-fcoe-segmentation"]; !o.Fixed || o.On {
-		t.Errorf("tx-fcoe-segmentation: %+v; a veth can't have it", o)
+		t.Errorf("tx-fcoe-segmentation: got %+v, want it fixed off", o)
 	}
 	if _, err := h.Host.Offloads("eth9"); err == nil {
 		t.Error("Offloads succeeded for a missing device")
@@ -90,7 +90,7 @@ func TestOffloads(t *testing.T) {
 
 // Sizes finds the path MTU even if a device on the path drops larger packets silently.
 func TestSizes(t *testing.T) {
-	hosts := underlay(t, 2)
+	hosts := newUnderlayHosts(t, 2)
 	ip(t, hostPath(hosts[1]), "addr", "add", "2001:db8::2/64", "dev", "eth0", "nodad")
 	ip(t, hostPath(hosts[0]), "addr", "add", "2001:db8::1/64", "dev", "eth0", "nodad")
 	sizes := []int{576, 1280, 1399, 1400, 1500, 1501}
@@ -104,17 +104,17 @@ func TestSizes(t *testing.T) {
 	}
 	for _, to := range []netip.Addr{vtep(1), netip.MustParseAddr("2001:db8::2")} {
 		if got := pass(to); !slices.Equal(got, sizes[:5]) {
-			t.Errorf("%s: %v pass, want all but the last", to, got)
+			t.Errorf("%s: got sizes %v, want all but the last", to, got)
 		}
 	}
 	ip(t, hostPath(hosts[1]), "link", "set", "eth0", "mtu", "1400")
 	for _, to := range []netip.Addr{vtep(1), netip.MustParseAddr("2001:db8::2")} {
 		if got := pass(to); !slices.Equal(got, sizes[:4]) {
-			t.Errorf("%s: with a path MTU of 1400, %v pass", to, got)
+			t.Errorf("%s: unexpected sizes with a path MTU of 1400: %v", to, got)
 		}
 	}
 	if got := pass(vtep(9)); len(got) > 0 {
-		t.Errorf("sizes %v pass to an unused address", got)
+		t.Errorf("got sizes %v for an unused address, want none", got)
 	}
 }
 
@@ -123,7 +123,7 @@ func TestListening(t *testing.T) {
 	n.apply(t)
 	l, err := n.Listening()
 	if err != nil || l.Inotify != nil || l.Buffer < l.Wanted || l.Wanted == 0 {
-		t.Errorf("%+v, %v", l, err)
+		t.Errorf("unexpected result of Listening(): %+v, %v", l, err)
 	}
 	n.notifications.add(nil, true)
 	if more, _ := n.Listening(); more.Lost != l.Lost+1 {

@@ -26,9 +26,9 @@ import (
 	"github.com/heddle-net/heddle/datapath/reconcile"
 )
 
-// underlay returns n hosts on a bridge in a separate namespace. Host i has the address
+// newUnderlayHosts returns n hosts on a bridge in a separate namespace. Host i has the address
 // 10.99.0.(i+1).
-func underlay(t testing.TB, n int) []*host {
+func newUnderlayHosts(t testing.TB, n int) []*host {
 	t.Helper()
 	needRoot(t)
 	lab := namedDir(t)
@@ -89,8 +89,8 @@ func twoNodes(t testing.TB, hosts []*host) (a, b *node) {
 	return startNode(t, hosts[0], o(0, 1)), startNode(t, hosts[1], o(1, 0))
 }
 
-// udp opens a socket inside a namespace.
-func udp(t testing.TB, path string, at netip.AddrPort) *net.UDPConn {
+// listenUDP opens a socket inside a namespace.
+func listenUDP(t testing.TB, path string, at netip.AddrPort) *net.UDPConn {
 	t.Helper()
 	f, err := netns.Open(path, 0)
 	must(t, err)
@@ -184,7 +184,7 @@ func sniff(t testing.TB, path, name string) (frames func() [][]byte) {
 // TestFirstPackets attaches 100 workloads and checks that the first packet passes in each direction
 // and family, without a retry, a delay or address resolution between nodes.
 func TestFirstPackets(t *testing.T) {
-	a, b := twoNodes(t, underlay(t, 2))
+	a, b := twoNodes(t, newUnderlayHosts(t, 2))
 	first := datapathtest.Endpoint{N: 1, NS: a.Workload(t, "w1")}
 	beside := datapathtest.Endpoint{N: 2, NS: a.Workload(t, "w2")}
 	a.o.Endpoints = []datapathtest.Endpoint{first, beside}
@@ -192,7 +192,7 @@ func TestFirstPackets(t *testing.T) {
 	a.apply(t, first.Owner(), beside.Owner())
 	b.apply(t)
 	sockets := func(e datapathtest.Endpoint) (v4, v6 *net.UDPConn) {
-		return udp(t, e.NS.Path, netip.AddrPortFrom(e.IPv4(), testPort)), udp(t, e.NS.Path, netip.AddrPortFrom(e.IPv6(), testPort))
+		return listenUDP(t, e.NS.Path, netip.AddrPortFrom(e.IPv4(), testPort)), listenUDP(t, e.NS.Path, netip.AddrPortFrom(e.IPv6(), testPort))
 	}
 	c4, c6 := sockets(first)
 	frames := sniff(t, a.lab.Path("host"), "eth0")
@@ -252,15 +252,15 @@ func vxlanPacket(vni uint32, inner []byte) []byte {
 
 // VXLAN packets from a host that is not a member are dropped and counted.
 func TestForgedFrames(t *testing.T) {
-	hosts := underlay(t, 3)
+	hosts := newUnderlayHosts(t, 3)
 	a, b := twoNodes(t, hosts)
 	e := datapathtest.Endpoint{N: 1, NS: a.Workload(t, "w1")}
 	a.o.Endpoints = []datapathtest.Endpoint{e}
 	a.apply(t, e.Owner())
-	victim := udp(t, e.NS.Path, netip.AddrPortFrom(e.IPv4(), testPort))
+	victim := listenUDP(t, e.NS.Path, netip.AddrPortFrom(e.IPv4(), testPort))
 	to := netip.AddrPortFrom(vtep(0), datapathtest.Port)
-	member := udp(t, b.lab.Path("host"), netip.AddrPortFrom(vtep(1), 0))
-	stranger := udp(t, hosts[2].lab.Path("host"), netip.AddrPortFrom(vtep(2), 0))
+	member := listenUDP(t, b.lab.Path("host"), netip.AddrPortFrom(vtep(1), 0))
+	nonMember := listenUDP(t, hosts[2].lab.Path("host"), netip.AddrPortFrom(vtep(2), 0))
 	expectDenied := func(want uint64) {
 		t.Helper()
 		if n, _, err := a.Denied(); err != nil || n != want {
@@ -279,9 +279,9 @@ func TestForgedFrames(t *testing.T) {
 		t.Errorf("VXLAN from a process on a member: got %v, want EPERM; %d counted, %v", err, sent, derr)
 	}
 	must(t, b.Apply(t.Context(), datapath.DelFilter{})) // the rest simulates a compromised member
-	send(stranger, vni, "forged")
+	send(nonMember, vni, "forged")
 	expectDenied(1)
-	send(stranger, datapathtest.MinVNI-1, "other people's VNI")
+	send(nonMember, datapathtest.MinVNI-1, "other people's VNI")
 	expectDenied(1)
 	send(member, vni+1, "a network that the member is not in")
 	expectDenied(2)
@@ -302,11 +302,11 @@ func TestForgedFrames(t *testing.T) {
 
 // When the host itself is a workload, its VXLAN packets carry a host socket and must still pass.
 func TestHostAsWorkload(t *testing.T) {
-	a, b := twoNodes(t, underlay(t, 2))
-	here, there := datapathtest.Endpoint{N: 1}, datapathtest.Endpoint{N: 2, NS: b.Workload(t, "w1")}
-	a.o.Endpoints = []datapathtest.Endpoint{here, {N: 2, VTEP: vtep(1)}}
-	b.o.Endpoints = []datapathtest.Endpoint{{N: 1, VTEP: vtep(0)}, there}
-	b.apply(t, there.Owner())
+	a, b := twoNodes(t, newUnderlayHosts(t, 2))
+	onHost, remote := datapathtest.Endpoint{N: 1}, datapathtest.Endpoint{N: 2, NS: b.Workload(t, "w1")}
+	a.o.Endpoints = []datapathtest.Endpoint{onHost, {N: 2, VTEP: vtep(1)}}
+	b.o.Endpoints = []datapathtest.Endpoint{{N: 1, VTEP: vtep(0)}, remote}
+	b.apply(t, remote.Owner())
 	c := a.o.Config()
 	for i := range c.Links {
 		if c.Links[i].Peer.Name == "eth0" {
@@ -319,10 +319,10 @@ func TestHostAsWorkload(t *testing.T) {
 		}
 	}
 	c.SourceGuards[0].Host = true
-	must(t, a.loop.Wait(t.Context(), a.loop.Set(c), here.Owner(), "n1"))
-	for _, at := range [][2]netip.Addr{{here.IPv4(), there.IPv4()}, {here.IPv6(), there.IPv6()}} {
-		from := udp(t, a.lab.Path("host"), netip.AddrPortFrom(at[0], testPort))
-		to := udp(t, there.NS.Path, netip.AddrPortFrom(at[1], testPort))
+	must(t, a.loop.Wait(t.Context(), a.loop.Set(c), onHost.Owner(), "n1"))
+	for _, at := range [][2]netip.Addr{{onHost.IPv4(), remote.IPv4()}, {onHost.IPv6(), remote.IPv6()}} {
+		from := listenUDP(t, a.lab.Path("host"), netip.AddrPortFrom(at[0], testPort))
+		to := listenUDP(t, remote.NS.Path, netip.AddrPortFrom(at[1], testPort))
 		exchange(t, from, to, netip.AddrPortFrom(at[1], testPort))
 	}
 }
@@ -358,11 +358,11 @@ func sendFragmented(t *testing.T, path string, src, dst netip.Addr, payload []by
 	}))
 }
 
-// watch counts rtnetlink notifications about links, addresses and neighbours. It first waits for
+// countEvents counts rtnetlink notifications about links, addresses and neighbours. It first waits for
 // duplicate address detection, which causes notifications too.
-func watch(t *testing.T, path string) (events func() int) {
+func countEvents(t *testing.T, path string) (events func() int) {
 	t.Helper()
-	waitFor(t, "the end of address detection", func() bool { return ip(t, path, "-oneline", "addr", "show", "tentative") == "" })
+	waitFor(t, "duplicate address detection to finish", func() bool { return ip(t, path, "-oneline", "addr", "show", "tentative") == "" })
 	f, err := netns.Open(path, 0)
 	must(t, err)
 	defer f.Close()
@@ -397,10 +397,10 @@ func watch(t *testing.T, path string) (events func() int) {
 
 // A restarted daemon does not touch objects that are correct.
 func TestRestart(t *testing.T) {
-	hosts := underlay(t, 2)
+	hosts := newUnderlayHosts(t, 2)
 	a, _ := twoNodes(t, hosts)
 	e := datapathtest.Endpoint{N: 1, NS: a.Workload(t, "w1")}
-	a.o.Endpoints = []datapathtest.Endpoint{e, {N: 2, Make: "w2"}, {N: 3, VTEP: vtep(1)}}
+	a.o.Endpoints = []datapathtest.Endpoint{e, {N: 2, NetnsName: "w2"}, {N: 3, VTEP: vtep(1)}}
 	a.apply(t, e.Owner())
 	a.stop()
 	a.Close()
@@ -408,24 +408,24 @@ func TestRestart(t *testing.T) {
 	paths := []string{a.lab.Path("host"), a.dir.Path("heddle-n1"), a.dir.Path("w2"), e.NS.Path}
 	var events []func() int
 	for _, p := range paths {
-		events = append(events, watch(t, p))
+		events = append(events, countEvents(t, p))
 	}
 	before := hostRuleset(t, a.host)
-	locksBefore := run(t, a.dir.Path("heddle-n1"), "nft", "-a", "list", "ruleset") // a rewritten rule gets a new handle
+	rulesBefore := run(t, a.dir.Path("heddle-n1"), "nft", "-a", "list", "ruleset") // a rewritten rule gets a new handle
 	h := &host{Kernel: New(Config{Host: a.lab.Path("host"), Netns: a.dir}), dir: a.dir, lab: a.lab}
 	t.Cleanup(h.Close) // after the loop has ended
 	again := startNode(t, h, a.o)
 	again.apply(t, e.Owner())
 	if s := again.loop.Status(); s.Ops != 0 {
-		t.Errorf("%d operations", s.Ops)
+		t.Errorf("the restart applied %d operations, want 0", s.Ops)
 	}
 	for i, n := range events {
 		if n := n(); n != 0 {
-			t.Errorf("%d events in %s", n, paths[i])
+			t.Errorf("got %d events in %s, want 0", n, paths[i])
 		}
 	}
-	if locks := run(t, a.dir.Path("heddle-n1"), "nft", "-a", "list", "ruleset"); locks != locksBefore {
-		t.Errorf("the rules of the network were\n%s\nand are\n%s", locksBefore, locks)
+	if rules := run(t, a.dir.Path("heddle-n1"), "nft", "-a", "list", "ruleset"); rules != rulesBefore {
+		t.Errorf("the network's rules changed from\n%s\nto\n%s", rulesBefore, rules)
 	}
 	if after := hostRuleset(t, a.host); !bytes.Equal(before, after) {
 		t.Errorf("the filter changed:\n%s\n%s", before, after)

@@ -75,17 +75,17 @@ type Kernel struct {
 
 // New returns a Kernel. Namespaces and sockets are opened on first use.
 func New(cfg Config) *Kernel {
-	places := netns.Resolver{Host: cfg.Host, Named: cmp.Or(cfg.Netns, netns.Run)}
+	resolver := netns.Resolver{Host: cfg.Host, Named: cmp.Or(cfg.Netns, netns.Run)}
 	if cfg.WireGuard == nil {
 		program, _ := os.Executable() // a failure is reported when the command is started
 		cfg.WireGuard = []string{program, "wireguard"}
 	}
-	queue, tables := newNotifications(), nft.NewTables(places)
+	queue, tables := newNotifications(), nft.NewTables(resolver)
 	k := &Kernel{
-		Host:          hostinfo.New(places, tables, cfg.WireGuard),
+		Host:          hostinfo.New(resolver, tables, cfg.WireGuard),
 		Tables:        tables,
-		Sockets:       sockdiag.New(places),
-		places:        places,
+		Sockets:       sockdiag.New(resolver),
+		places:        resolver,
 		wireguard:     cfg.WireGuard,
 		own:           map[string]*namespace{},
 		workloads:     map[datapath.NS]*namespace{},
@@ -94,13 +94,13 @@ func New(cfg Config) *Kernel {
 
 		notifications: queue,
 		foreignNamespaces: &foreignNamespaces{
-			places: places, queue: queue,
+			places: resolver, queue: queue,
 			changers: changers{tables: tables, seen: map[string]time.Time{}},
 		},
 		settings: newSettingsWatch(queue),
 	}
 	k.links = rtnl.NewWriter(func(ns datapath.NS) (*rtnl.Conn, error) {
-		n, err := k.in(ns)
+		n, err := k.openNamespace(ns)
 		if err != nil {
 			return nil, err
 		}

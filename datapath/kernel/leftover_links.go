@@ -50,7 +50,7 @@ func (r *reader) findLeftoverLinks() {
 			if !guest || !l.Ours() || wanted[place{inode, l.Name}] || !k.hasParentHere(h, l) {
 				continue
 			}
-			if taken, is := handed[l.Owner()]; is {
+			if taken, ok := handed[l.Owner()]; ok {
 				r.s.Links[taken.Key()] = datapath.LinkState{Link: taken, Up: true}
 			} else {
 				k.leftoverLinks[datapath.LinkKey{
@@ -65,16 +65,16 @@ func (r *reader) findLeftoverLinks() {
 // hasParentHere reports whether the parent of a link in another namespace is in the host's
 // namespace or in one of heddle's.
 func (k *Kernel) hasParentHere(h *rtnl.Conn, l rtnl.Link) bool {
-	is := func(at *namespace) bool {
+	ok := func(at *namespace) bool {
 		into, err := h.HasPeerIn(l, at.File)
 		return err == nil && into
 	}
 	for _, n := range k.own {
-		if is(n) {
+		if ok(n) {
 			return true
 		}
 	}
-	return is(k.host)
+	return ok(k.host)
 }
 
 // namespacePaths returns paths to all network namespaces that are visible to this process.

@@ -17,7 +17,7 @@ import (
 // The workload that holds a shared address is found: immediately if it announces the address, and
 // otherwise by polling.
 func TestListen(t *testing.T) {
-	n, one, two := pair(t)
+	n, one, two := newEndpointPair(t)
 	shared := []netip.Addr{netip.MustParseAddr("10.64.0.200"), netip.MustParseAddr("fd00:64::200")}
 	c := n.o.Config()
 	for i := range c.SourceGuards {
@@ -25,17 +25,17 @@ func TestListen(t *testing.T) {
 	}
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), one.Owner(), two.Owner()))
 	ctx, cancel := context.WithCancel(t.Context())
-	heard, ended := make(chan datapath.Announced, 64), make(chan error, 1)
+	announced, ended := make(chan datapath.Announced, 64), make(chan error, 1)
 	at := datapath.ListenPoint{
 		NS: n.o.NS(), Link: "br0", MAC: c.Links[0].MAC, Addrs: shared,
 		From: []netip.Addr{netip.MustParseAddr("10.64.255.254"), netip.MustParseAddr("fd00:64::ffff")},
 	}
-	go func() { ended <- n.Host.Listen(ctx, at, func(a datapath.Announced) { heard <- a }) }()
+	go func() { ended <- n.Host.Listen(ctx, at, func(a datapath.Announced) { announced <- a }) }()
 	wait := func(want datapath.Announced) {
 		t.Helper()
 		for limit := time.After(3 * time.Second); ; {
 			select {
-			case a := <-heard:
+			case a := <-announced:
 				if a == want {
 					return
 				}

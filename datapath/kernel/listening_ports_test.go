@@ -14,7 +14,7 @@ import (
 func TestListeningPorts(t *testing.T) {
 	h := newHost(t)
 	ip(t, hostPath(h), "link", "set", "lo", "up")
-	inside(t, hostPath(h), func() error {
+	mustInNetns(t, hostPath(h), func() error {
 		keep := func(c io.Closer, err error) {
 			if err != nil {
 				t.Error(err)

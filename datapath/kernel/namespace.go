@@ -28,9 +28,9 @@ var namespaceSysctls = []sysctl.Setting{
 // global ICMP limit still applies.
 const noICMPv6Limit sysctl.Setting = "net/ipv6/icmp/ratelimit=0"
 
-// settings returns the sysctls of a namespace. It forwards if it has an uplink or guests. It sends
+// desiredSysctls returns the sysctls of a namespace. It forwards if it has an uplink or guests. It sends
 // no ICMP redirects, because workloads must keep using their gateway.
-func settings(n datapath.Namespace) []sysctl.Setting {
+func desiredSysctls(n datapath.Namespace) []sysctl.Setting {
 	all, forward := slices.Clip(namespaceSysctls), "0"
 	if !n.IsWorkload() {
 		all = append(all, noICMPv6Limit)
@@ -52,7 +52,7 @@ func (k *Kernel) setNamespace(n datapath.Namespace) error {
 		repair = func() error { return rtnl.MarkLoopback(n.Owner) }
 	}
 	err := k.spare.Make(k.places.Named, n.Name, prepare)
-	made := err == nil
+	created := err == nil
 	if err != nil && !errors.Is(err, os.ErrExist) {
 		return err
 	}
@@ -60,7 +60,7 @@ func (k *Kernel) setNamespace(n datapath.Namespace) error {
 	if err != nil {
 		return err
 	}
-	if !made {
+	if !created {
 		lo, err := h.LinkByName("lo")
 		if err == nil && !lo.Ours() {
 			err = datapath.Errorf(datapath.Foreign,
@@ -78,9 +78,9 @@ func (k *Kernel) setNamespace(n datapath.Namespace) error {
 		return err
 	}
 	if h.Workload = n.IsWorkload(); !h.Workload {
-		k.settings.watch(n.NS(), watchedSettings{h.File, settings(n)})
+		k.settings.watch(n.NS(), watchedSettings{h.File, desiredSysctls(n)})
 	}
-	if made && n.Uplink == "" && n.DNSAddrs.IsEmpty() {
+	if created && n.Uplink == "" && n.DNSAddrs.IsEmpty() {
 		return nil
 	}
 	return k.Tables.SetNamespaceRules(h.File, n)
@@ -111,7 +111,7 @@ func (k *Kernel) adopt(name string, h *rtnl.Conn) error {
 // prepareNamespace configures the calling thread's namespace and then marks it as heddle's, using
 // the alias of its loopback interface.
 func prepareNamespace(n datapath.Namespace) error {
-	if err := sysctl.Write(settings(n)); err != nil {
+	if err := sysctl.Write(desiredSysctls(n)); err != nil {
 		return err
 	}
 	return rtnl.MarkLoopback(n.Owner)
@@ -125,7 +125,7 @@ func (k *Kernel) delNamespace(name string) error {
 	if h == nil {
 		return nil
 	}
-	defer k.dropOwn(name)
+	defer k.closeUnnamed(name)
 	if inode, err := netns.Inode(k.places.Named.Path(name)); err != nil || inode != h.Inode {
 		return nil // the name was removed, or now refers to another namespace
 	}
@@ -210,7 +210,7 @@ func (k *Kernel) findNamespaces() error {
 			h.Close()
 			continue
 		}
-		k.dropOwn(name)
+		k.closeUnnamed(name)
 		if err := k.adopt(name, h); err != nil {
 			return err
 		}
@@ -220,15 +220,15 @@ func (k *Kernel) findNamespaces() error {
 		// Restore a deleted name. A new namespace would leave the processes in the old one without
 		// a network.
 		if !exists[name] && k.places.Named.Name(name, h.File) != nil {
-			k.dropOwn(name)
+			k.closeUnnamed(name)
 		}
 	}
 	return nil
 }
 
-// dropOwn closes a namespace that has lost its name. It deletes the tunnel devices, which would
+// closeUnnamed closes a namespace that has lost its name. It deletes the tunnel devices, which would
 // hold their VNIs and ports for as long as the namespace exists.
-func (k *Kernel) dropOwn(name string) {
+func (k *Kernel) closeUnnamed(name string) {
 	if h := k.own[name]; h != nil {
 		_ = k.delTunnels(h.Conn) // best effort: the namespace cannot be found again
 		k.settings.forget(datapath.Namespace{Name: name}.NS())
@@ -256,10 +256,10 @@ func (k *Kernel) namespace(
 	if h.Workload {
 		return n, nil
 	}
-	list := settings(n)
+	list := desiredSysctls(n)
 	holds := false
 	err := netns.Visit(h.File, func() error {
-		holds = !slices.ContainsFunc(list, func(s sysctl.Setting) bool { return !s.Holds() })
+		holds = !slices.ContainsFunc(list, func(s sysctl.Setting) bool { return !s.IsSetOrAbsent() })
 		return nil
 	})
 	if holds {

@@ -38,8 +38,8 @@ func (n *namespace) close() {
 	n.Conn.Close()
 }
 
-// in returns the open namespace for ns, opening it if necessary.
-func (k *Kernel) in(ns datapath.NS) (*namespace, error) {
+// openNamespace returns the open namespace for ns, opening it if necessary.
+func (k *Kernel) openNamespace(ns datapath.NS) (*namespace, error) {
 	if ns.Path == "" {
 		return k.hostNamespace()
 	}
@@ -81,33 +81,33 @@ func (k *Kernel) hostNamespace() (*namespace, error) {
 	return k.host, nil
 }
 
-// file returns an open namespace in the form that nft.Tables takes: nil for the host's.
-func (k *Kernel) file(ns datapath.NS) (*os.File, error) {
+// namespaceFile returns an open namespace in the form that nft.Tables takes: nil for the host's.
+func (k *Kernel) namespaceFile(ns datapath.NS) (*os.File, error) {
 	if ns == (datapath.NS{}) {
 		return nil, nil
 	}
-	n, err := k.in(ns)
+	n, err := k.openNamespace(ns)
 	if err != nil {
 		return nil, err
 	}
 	return n.File, nil
 }
 
-// rulesIn returns the nftables connection of an open namespace.
-func (k *Kernel) rulesIn(n *namespace) (c *nft.Conn, err error) {
+// nftConn returns the nftables connection of an open namespace.
+func (k *Kernel) nftConn(n *namespace) (c *nft.Conn, err error) {
 	if n.rules == nil {
 		n.rules, err = k.Tables.Open(n.File)
 	}
 	return n.rules, err
 }
 
-// rulesOf opens a namespace and returns its nftables connection.
-func (k *Kernel) rulesOf(ns datapath.NS) (*nft.Conn, error) {
-	n, err := k.in(ns)
+// openNftConn opens a namespace and returns its nftables connection.
+func (k *Kernel) openNftConn(ns datapath.NS) (*nft.Conn, error) {
+	n, err := k.openNamespace(ns)
 	if err != nil {
 		return nil, err
 	}
-	return k.rulesIn(n)
+	return k.nftConn(n)
 }
 
 // CloseForeign closes the namespaces that heddle did not create, so that it does not keep them

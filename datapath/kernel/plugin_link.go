@@ -7,16 +7,16 @@ import (
 
 // Take moves a link that a network plugin created into a workload's namespace. It is safe for
 // concurrent use.
-func (k *Kernel) Take(g datapath.PluginLink) error { return k.withBoth(g, rtnl.Take) }
+func (k *Kernel) Take(g datapath.PluginLink) error { return k.withNamespaces(g, rtnl.Take) }
 
 // GiveBack returns a plugin's link to the host under its original name. It is safe for concurrent
 // use.
 func (k *Kernel) GiveBack(g datapath.PluginLink) error {
-	return rtnl.IgnoreNotFound(k.withBoth(g, rtnl.GiveBack))
+	return rtnl.IgnoreNotFound(k.withNamespaces(g, rtnl.GiveBack))
 }
 
-// withBoth opens the host's namespace and the workload's, and calls do.
-func (k *Kernel) withBoth(
+// withNamespaces opens the host's namespace and the workload's, and calls do.
+func (k *Kernel) withNamespaces(
 	g datapath.PluginLink, do func(host, in *rtnl.Conn, g datapath.PluginLink) error,
 ) error {
 	host, err := rtnl.Open(k.places.Path(datapath.NS{}), 0)

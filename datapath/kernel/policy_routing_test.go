@@ -14,15 +14,15 @@ import (
 // A second interface has its own routing table, as is common in clouds. Replies from published
 // ports use it just as the host's own replies do, even with strict reverse path filtering.
 func TestRepliesFollowPolicyRouting(t *testing.T) {
-	n, _, _, w2 := published(t)
-	wanted := n.publish(t, datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Ns: []int{1}}, datapathtest.Published{Proto: "udp", Port: 8080, Target: 80, Ns: []int{1}})
+	n, _, _, w2 := newPublishingNode(t)
+	wanted := n.publish(t, datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Endpoints: []int{1}}, datapathtest.Published{Proto: "udp", Port: 8080, Target: 80, Endpoints: []int{1}})
 	host := hostPath(n.host)
 	serveIdentity(t, host, "host", 7001)
 	router := n.Workload(t, "router")
 	ip(t, host, "link", "add", "eth1", "type", "veth", "peer", "name", "eth0", "netns", router.Path)
 	ip(t, host, "route", "add", "default", "via", "10.99.0.2")
 	ip(t, host, "route", "add", "default", "via", "2001:db8::2")
-	ways := []struct{ client, host, router, net string }{
+	uplinks := []struct{ client, host, router, net string }{
 		{"192.0.2.9", "172.30.1.1", "172.30.1.2", "172.30.1.0/24"},
 		{"2001:db8:9::9", "2001:db8:1::1", "2001:db8:1::2", "2001:db8:1::/64"},
 	}
@@ -30,43 +30,43 @@ func TestRepliesFollowPolicyRouting(t *testing.T) {
 		ip(t, path, "link", "set", map[string]string{host: "eth1", router.Path: "eth0"}[path], "up")
 		ip(t, path, "link", "set", "lo", "up")
 	}
-	for _, w := range ways {
+	for _, w := range uplinks {
 		bits := netip.MustParsePrefix(w.net).Bits()
-		six := map[bool]string{true: "-4", false: "-6"}[bits == 24]
+		ipv6 := map[bool]string{true: "-4", false: "-6"}[bits == 24]
 		ip(t, host, "addr", "add", fmt.Sprintf("%s/%d", w.host, bits), "dev", "eth1")
 		ip(t, router.Path, "addr", "add", fmt.Sprintf("%s/%d", w.router, bits), "dev", "eth0")
 		ip(t, router.Path, "addr", "add", w.client, "dev", "lo")
-		ip(t, host, six, "route", "add", "default", "via", w.router, "dev", "eth1", "table", "100")
-		ip(t, host, six, "rule", "add", "from", w.host, "table", "100")
+		ip(t, host, ipv6, "route", "add", "default", "via", w.router, "dev", "eth1", "table", "100")
+		ip(t, host, ipv6, "rule", "add", "from", w.host, "table", "100")
 	}
 	// Published ports work on the new link only once the loop has configured it.
-	waitFor(t, "forwarding by the new link", func() bool { return len(n.pendingOps(t, &wanted)) == 0 })
-	ask := func(proto string, from, to netip.AddrPort) (who string, err error) {
+	waitFor(t, "forwarding on the new link", func() bool { return len(n.pendingOps(t, &wanted)) == 0 })
+	ask := func(proto string, from, to netip.AddrPort) (name string, err error) {
 		d := net.Dialer{Timeout: 500 * time.Millisecond, LocalAddr: net.TCPAddrFromAddrPort(from)}
 		if proto == "udp" {
 			d.LocalAddr = net.UDPAddrFromAddrPort(from)
 		}
-		c, err := in(t, router.Path, func() (net.Conn, error) { return d.Dial(proto, to.String()) })
+		c, err := inNetns(t, router.Path, func() (net.Conn, error) { return d.Dial(proto, to.String()) })
 		if err != nil {
 			return "", err
 		}
 		defer c.Close()
-		who, _, err = identityClient{c}.ask()
-		return who, err
+		name, _, err = identityClient{c}.request()
+		return name, err
 	}
 	for _, strict := range []string{"0", "1"} { // eth1 stays loose: translated packets have another return path
-		inside(t, host, func() error {
+		mustInNetns(t, host, func() error {
 			return sysctl.Write([]sysctl.Setting{sysctl.Setting("net/ipv4/conf/all/rp_filter=" + strict), "net/ipv4/conf/eth1/rp_filter=2"})
 		})
-		for _, w := range ways {
+		for _, w := range uplinks {
 			from, to := netip.AddrPortFrom(netip.MustParseAddr(w.client), 0), netip.MustParseAddr(w.host)
-			waitFor(t, "the host's own answer", func() bool { who, _ := ask("tcp", from, netip.AddrPortFrom(to, 7001)); return who == "host" })
-			if who, _, err := askFrom(t, w2.Path, "tcp", netip.AddrPortFrom(to, 8080).String()); who != "w1" {
-				t.Errorf("rp_filter %s: %s is answered to a workload by %q, %v", strict, to, who, err)
+			waitFor(t, "a reply from the host", func() bool { name, _ := ask("tcp", from, netip.AddrPortFrom(to, 7001)); return name == "host" })
+			if name, _, err := requestFrom(t, w2.Path, "tcp", netip.AddrPortFrom(to, 8080).String()); name != "w1" {
+				t.Errorf("rp_filter %s: request from a workload to %s: got %q, %v; want w1", strict, to, name, err)
 			}
 			for _, proto := range []string{"tcp", "udp"} {
-				if who, err := ask(proto, from, netip.AddrPortFrom(to, 8080)); who != "w1" {
-					t.Errorf("rp_filter %s: %s is answered by %q by %s, %v", strict, to, who, proto, err)
+				if name, err := ask(proto, from, netip.AddrPortFrom(to, 8080)); name != "w1" {
+					t.Errorf("rp_filter %s: request to %s: got %q over %s, %v; want w1", strict, to, name, proto, err)
 				}
 			}
 		}

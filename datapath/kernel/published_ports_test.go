@@ -18,8 +18,8 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
-// in runs fn in a namespace and returns its result.
-func in[T any](t testing.TB, path string, fn func() (T, error)) (v T, err error) {
+// inNetns runs fn in a namespace and returns its result.
+func inNetns[T any](t testing.TB, path string, fn func() (T, error)) (v T, err error) {
 	t.Helper()
 	f, err := netns.Open(path, 0)
 	must(t, err)
@@ -32,9 +32,9 @@ func in[T any](t testing.TB, path string, fn func() (T, error)) (v T, err error)
 // address.
 func serveIdentity(t testing.TB, path, name string, port uint16) {
 	t.Helper()
-	l, err := in(t, path, func() (net.Listener, error) { return net.Listen("tcp", fmt.Sprintf(":%d", port)) })
+	l, err := inNetns(t, path, func() (net.Listener, error) { return net.Listen("tcp", fmt.Sprintf(":%d", port)) })
 	must(t, err)
-	p, err := in(t, path, func() (net.PacketConn, error) { return net.ListenPacket("udp", fmt.Sprintf(":%d", port)) })
+	p, err := inNetns(t, path, func() (net.PacketConn, error) { return net.ListenPacket("udp", fmt.Sprintf(":%d", port)) })
 	must(t, err)
 	var mu sync.Mutex
 	var open []net.Conn
@@ -85,7 +85,7 @@ type identityClient struct{ net.Conn }
 
 func dialFrom(t testing.TB, path, proto, to string) (identityClient, error) {
 	t.Helper()
-	c, err := in(t, path, func() (net.Conn, error) { return net.DialTimeout(proto, to, time.Second) })
+	c, err := inNetns(t, path, func() (net.Conn, error) { return net.DialTimeout(proto, to, time.Second) })
 	if err != nil {
 		return identityClient{}, err
 	}
@@ -93,8 +93,8 @@ func dialFrom(t testing.TB, path, proto, to string) (identityClient, error) {
 	return identityClient{c}, nil
 }
 
-// ask returns the server's name and the client address that it saw.
-func (a identityClient) ask() (name string, seen netip.Addr, err error) {
+// request returns the server's name and the client address that it saw.
+func (a identityClient) request() (name string, seen netip.Addr, err error) {
 	if _, err := a.Write([]byte("who?")); err != nil {
 		return "", seen, err
 	}
@@ -109,20 +109,20 @@ func (a identityClient) ask() (name string, seen netip.Addr, err error) {
 	return name, at.Addr().Unmap(), err
 }
 
-func askFrom(t testing.TB, path, proto, to string) (name string, seen netip.Addr, err error) {
+func requestFrom(t testing.TB, path, proto, to string) (name string, seen netip.Addr, err error) {
 	t.Helper()
 	a, err := dialFrom(t, path, proto, to)
 	if err != nil {
 		return "", seen, err
 	}
-	return a.ask()
+	return a.request()
 }
 
-// published returns a node with two workloads that serve port 80, and the namespace of an external
+// newPublishingNode returns a node with two workloads that serve port 80, and the namespace of an external
 // client.
-func published(t *testing.T) (n *node, client string, w1, w2 datapath.NS) {
+func newPublishingNode(t *testing.T) (n *node, client string, w1, w2 datapath.NS) {
 	t.Helper()
-	hosts := underlay(t, 2)
+	hosts := newUnderlayHosts(t, 2)
 	n = startNode(t, hosts[0], datapathtest.Overlay{ID: "n1", VNI: datapathtest.MinVNI + 1, Local: vtep(0)})
 	client = hosts[1].lab.Path("host")
 	for i, path := range []string{hostPath(n.host), client} {
@@ -162,10 +162,10 @@ func withOwnPorts(c datapath.Config) datapath.Config {
 // A published port is reachable from outside, with the source IP preserved; from the host, on any
 // of its addresses; and from workloads, including its own backend.
 func TestPublishedPorts(t *testing.T) {
-	n, client, w1, w2 := published(t)
+	n, client, w1, w2 := newPublishingNode(t)
 	host := hostPath(n.host)
-	c := n.publish(t, datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Ns: []int{1}}, datapathtest.Published{Proto: "udp", Port: 8080, Target: 80, Ns: []int{1}},
-		datapathtest.Published{Proto: "tcp", At: vtep(0), Port: 8081, Target: 80, Ns: []int{2}, Hide: true})
+	c := n.publish(t, datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Endpoints: []int{1}}, datapathtest.Published{Proto: "udp", Port: 8080, Target: 80, Endpoints: []int{1}},
+		datapathtest.Published{Proto: "tcp", At: vtep(0), Port: 8081, Target: 80, Endpoints: []int{2}, ForceSNAT: true})
 	if ops := n.pendingOps(t, &c); len(ops) != 0 {
 		t.Fatalf("operations remain: %v", ops)
 	}
@@ -181,28 +181,28 @@ func TestPublishedPorts(t *testing.T) {
 		{"from itself", w1.Path, "10.99.0.1:8080", "169.254.128.0"},
 	} {
 		for _, proto := range []string{"tcp", "udp"} {
-			name, seen, err := askFrom(t, tt.from, proto, tt.to)
+			name, seen, err := requestFrom(t, tt.from, proto, tt.to)
 			if err != nil || name != "w1" || seen.String() != tt.seen {
-				t.Errorf("%s by %s: %s answers and sees %s, %v; want w1 that sees %s", tt.what, proto, name, seen, err, tt.seen)
+				t.Errorf("%s over %s: got backend %s, source %s, %v; want w1, source %s", tt.what, proto, name, seen, err, tt.seen)
 			}
 		}
 	}
-	if name, seen, err := askFrom(t, client, "tcp", "10.99.0.1:8081"); err != nil || name != "w2" || seen.String() != "10.64.255.254" {
-		t.Errorf("a workload that answers elsewhere: %s answers and sees %s, %v", name, seen, err)
+	if name, seen, err := requestFrom(t, client, "tcp", "10.99.0.1:8081"); err != nil || name != "w2" || seen.String() != "10.64.255.254" {
+		t.Errorf("workload with another return path: got backend %s, source %s, %v", name, seen, err)
 	}
 	for _, to := range []string{"10.99.0.1:80", "10.99.0.1:8082", "[2001:db8::1]:8081", "127.0.0.1:8081"} {
-		if name, _, err := askFrom(t, host, "tcp", to); err == nil {
-			t.Errorf("%s answers at %s", name, to)
+		if name, _, err := requestFrom(t, host, "tcp", to); err == nil {
+			t.Errorf("unexpected reply from %s at %s", name, to)
 		}
 	}
 }
 
 // A port range takes one rule regardless of its size, and maps the ports in order.
 func TestPublishedRanges(t *testing.T) {
-	n, client, _, _ := published(t)
-	c := n.publish(t, datapathtest.Published{Proto: "tcp", Port: 20000, Target: 20000, Count: 40000, Ns: []int{1}},
-		datapathtest.Published{Proto: "udp", Port: 8000, Target: 1, Count: 10000, Ns: []int{1, 2}},
-		datapathtest.Published{Proto: "udp", At: vtep(0), Port: 20000, Target: 1, Count: 100, Ns: []int{2}})
+	n, client, _, _ := newPublishingNode(t)
+	c := n.publish(t, datapathtest.Published{Proto: "tcp", Port: 20000, Target: 20000, Count: 40000, Endpoints: []int{1}},
+		datapathtest.Published{Proto: "udp", Port: 8000, Target: 1, Count: 10000, Endpoints: []int{1, 2}},
+		datapathtest.Published{Proto: "udp", At: vtep(0), Port: 20000, Target: 1, Count: 100, Endpoints: []int{2}})
 	if ops := n.pendingOps(t, &c); len(ops) != 0 {
 		t.Fatalf("operations remain: %v", ops)
 	}
@@ -230,39 +230,39 @@ func TestPublishedRanges(t *testing.T) {
 		if strings.HasPrefix(tt.to, "127.") {
 			from = hostPath(n.host)
 		}
-		name, _, err := askFrom(t, from, tt.proto, tt.to)
+		name, _, err := requestFrom(t, from, tt.proto, tt.to)
 		if !strings.Contains(tt.by, name) || (err != nil) != (tt.by == "") {
-			t.Errorf("%s %s is answered by %q, %v; want %q", tt.proto, tt.to, name, err, tt.by)
+			t.Errorf("%s %s: got backend %q, %v; want %q", tt.proto, tt.to, name, err, tt.by)
 		}
 	}
 	serveIdentity(t, n.o.Endpoints[0].NS.Path, "last", 59999)
-	if name, _, err := askFrom(t, client, "tcp", "10.99.0.1:59999"); err != nil || name != "last" {
-		t.Errorf("the last port of a range is answered by %q, %v", name, err)
+	if name, _, err := requestFrom(t, client, "tcp", "10.99.0.1:59999"); err != nil || name != "last" {
+		t.Errorf("last port of a range: got backend %q, %v", name, err)
 	}
 
 	a, err := dialFrom(t, client, "udp", "10.99.0.1:8079")
 	must(t, err)
-	before, _, err := a.ask()
+	before, _, err := a.request()
 	must(t, err)
 	c = withOwnPorts(c)
 	c.PublishedPorts[0].Workloads.Ports[0].Count-- // changing another range must not affect this flow
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", "publish"))
-	if after, _, err := a.ask(); err != nil || after != before {
-		t.Errorf("a flow of %s is answered by %q, %v", before, after, err)
+	if after, _, err := a.request(); err != nil || after != before {
+		t.Errorf("a flow to %s moved to %q, %v", before, after, err)
 	}
 }
 
 // rawSCTP returns a raw socket for SCTP packets, so that the kernel does not need SCTP support.
 func rawSCTP(t *testing.T, path string) *net.IPConn {
 	t.Helper()
-	c, err := in(t, path, func() (*net.IPConn, error) { return net.ListenIP("ip4:132", nil) })
+	c, err := inNetns(t, path, func() (*net.IPConn, error) { return net.ListenIP("ip4:132", nil) })
 	must(t, err)
 	t.Cleanup(func() { c.Close() })
 	return c
 }
 
-// sctp returns a packet with a single chunk (RFC 9260, section 3).
-func sctp(from, to uint16, tag uint32, chunk ...byte) []byte {
+// sctpPacket returns a packet with a single chunk (RFC 9260, section 3).
+func sctpPacket(from, to uint16, tag uint32, chunk ...byte) []byte {
 	b := binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(nil, from), to)
 	b = append(binary.BigEndian.AppendUint32(b, tag), 0, 0, 0, 0)
 	b = append(b, chunk...)
@@ -273,45 +273,45 @@ func sctp(from, to uint16, tag uint32, chunk ...byte) []byte {
 // An SCTP port is independent of the TCP and UDP ports with the same number, and replies reach the
 // client.
 func TestPublishedSCTP(t *testing.T) {
-	n, client, w1, _ := published(t)
-	n.publish(t, datapathtest.Published{Proto: "sctp", Port: 3868, Target: 80, Ns: []int{1}}, datapathtest.Published{Proto: "tcp", Port: 3868, Target: 80, Ns: []int{2}})
-	server, asking := rawSCTP(t, w1.Path), rawSCTP(t, client)
+	n, client, w1, _ := newPublishingNode(t)
+	n.publish(t, datapathtest.Published{Proto: "sctp", Port: 3868, Target: 80, Endpoints: []int{1}}, datapathtest.Published{Proto: "tcp", Port: 3868, Target: 80, Endpoints: []int{2}})
+	server, clientConn := rawSCTP(t, w1.Path), rawSCTP(t, client)
 	begin := []byte{1, 0, 0, 20, 0, 0, 0, 7, 0, 1, 0, 0, 0, 1, 0, 1, 0, 0, 0, 1} // INIT
-	_, err := asking.WriteTo(sctp(5000, 3868, 0, begin...), &net.IPAddr{IP: net.IPv4(10, 99, 0, 1)})
+	_, err := clientConn.WriteTo(sctpPacket(5000, 3868, 0, begin...), &net.IPAddr{IP: net.IPv4(10, 99, 0, 1)})
 	must(t, err)
 	receive := func(c *net.IPConn, from, to uint16) net.Addr {
 		t.Helper()
 		must(t, c.SetReadDeadline(time.Now().Add(3*time.Second)))
 		b := make([]byte, 1500)
-		size, who, err := c.ReadFrom(b)
+		size, src, err := c.ReadFrom(b)
 		must(t, err)
-		if is := binary.BigEndian.Uint16(b); size < 12 || is != from || binary.BigEndian.Uint16(b[2:]) != to {
-			t.Fatalf("%x from %s, want ports %d and %d", b[:size], who, from, to)
+		if srcPort := binary.BigEndian.Uint16(b); size < 12 || srcPort != from || binary.BigEndian.Uint16(b[2:]) != to {
+			t.Fatalf("%x from %s, want ports %d and %d", b[:size], src, from, to)
 		}
-		return who
+		return src
 	}
-	who := receive(server, 5000, 80)
-	if who.String() != "10.99.0.2" {
-		t.Errorf("the workload sees %s", who)
+	src := receive(server, 5000, 80)
+	if src.String() != "10.99.0.2" {
+		t.Errorf("the workload got unexpected source %s", src)
 	}
 	answer := slices.Concat([]byte{2}, begin[1:]) // INIT ACK
-	_, err = server.WriteTo(sctp(80, 5000, 7, answer...), who)
+	_, err = server.WriteTo(sctpPacket(80, 5000, 7, answer...), src)
 	must(t, err)
-	if who := receive(asking, 3868, 5000); who.String() != "10.99.0.1" {
-		t.Errorf("the reply came from %s", who)
+	if src := receive(clientConn, 3868, 5000); src.String() != "10.99.0.1" {
+		t.Errorf("the reply came from %s", src)
 	}
-	if name, _, err := askFrom(t, client, "tcp", "10.99.0.1:3868"); err != nil || name != "w2" {
-		t.Errorf("the TCP port with that number is answered by %q, %v", name, err)
+	if name, _, err := requestFrom(t, client, "tcp", "10.99.0.1:3868"); err != nil || name != "w2" {
+		t.Errorf("TCP port with the same number: got backend %q, %v", name, err)
 	}
 }
 
 // A host process keeps a port that it listens on, for both external and local clients, even if a
 // service publishes it. On other addresses the service gets the port.
 func TestHostKeepsItsPorts(t *testing.T) {
-	n, client, _, _ := published(t)
+	n, client, _, _ := newPublishingNode(t)
 	host := hostPath(n.host)
 	serveIdentity(t, host, "host", 8080)
-	c := n.o.Publish(datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Ns: []int{1}}, datapathtest.Published{Proto: "udp", Port: 8000, Target: 1, Count: 100, Ns: []int{1}})
+	c := n.o.Publish(datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Endpoints: []int{1}}, datapathtest.Published{Proto: "udp", Port: 8000, Target: 1, Count: 100, Endpoints: []int{1}})
 	for i := range c.PublishedPorts {
 		c.PublishedPorts[i].Services, c.PublishedPorts[i].Workloads = c.PublishedPorts[i].Workloads, datapath.PortForwards{}
 	}
@@ -323,8 +323,8 @@ func TestHostKeepsItsPorts(t *testing.T) {
 	}
 	answered := func(from, proto, to, want string) {
 		t.Helper()
-		if name, _, err := askFrom(t, from, proto, to); name != want || (err != nil) != (want == "") {
-			t.Errorf("%s %s is answered by %q, %v; want %q", proto, to, name, err, want)
+		if name, _, err := requestFrom(t, from, proto, to); name != want || (err != nil) != (want == "") {
+			t.Errorf("%s %s: got backend %q, %v; want %q", proto, to, name, err, want)
 		}
 	}
 	answered(client, "tcp", "10.99.0.1:8080", "host")
@@ -344,44 +344,44 @@ func TestHostKeepsItsPorts(t *testing.T) {
 // connections end; while it is only draining, they continue. Other flows are unaffected. A flow
 // that began before the port was published is forwarded too, and none is after it is unpublished.
 func TestFlowsFollowPublishedPorts(t *testing.T) {
-	n, client, _, _ := published(t)
-	of := func(backends ...int) []datapathtest.Published {
-		return []datapathtest.Published{{Proto: "tcp", Port: 8080, Target: 80, Ns: backends}, {Proto: "udp", Port: 8080, Target: 80, Ns: backends}}
+	n, client, _, _ := newPublishingNode(t)
+	portsWith := func(backends ...int) []datapathtest.Published {
+		return []datapathtest.Published{{Proto: "tcp", Port: 8080, Target: 80, Endpoints: backends}, {Proto: "udp", Port: 8080, Target: 80, Endpoints: backends}}
 	}
 	n.publish(t)
 	early, err := dialFrom(t, client, "udp", "10.99.0.1:8080")
 	must(t, err)
-	if name, _, err := early.ask(); err == nil {
-		t.Fatalf("%s answers at a port that is not open", name)
+	if name, _, err := early.request(); err == nil {
+		t.Fatalf("%s replied on an unpublished port", name)
 	}
-	c := n.publish(t, of(1, 2)...)
+	c := n.publish(t, portsWith(1, 2)...)
 
 	open := map[string]map[string]identityClient{"tcp": {}, "udp": {}} // one to each backend
 	for proto, by := range open {
 		for range 100 {
 			a, err := dialFrom(t, client, proto, "10.99.0.1:8080")
 			must(t, err)
-			name, _, err := a.ask()
+			name, _, err := a.request()
 			must(t, err)
 			if by[name] = a; len(by) == 2 {
 				break
 			}
 		}
 		if len(by) != 2 {
-			t.Fatalf("100 flows of %s go to one backend", proto)
+			t.Fatalf("all 100 %s flows went to one backend", proto)
 		}
 	}
 	answers := func(when, proto, was, want string) {
 		t.Helper()
-		name, _, err := open[proto][was].ask()
+		name, _, err := open[proto][was].request()
 		for i := 0; err != nil && want != "" && i < 2; i++ { // a datagram may be lost
-			name, _, err = open[proto][was].ask()
+			name, _, err = open[proto][was].request()
 		}
 		if name != want || (err != nil) != (want == "") {
-			t.Errorf("%s, the flow of %s to %s is answered by %q, %v; want %q", when, proto, was, name, err, want)
+			t.Errorf("%s: %s flow to %s: got backend %q, %v; want %q", when, proto, was, name, err, want)
 		}
 	}
-	if name, _, err := early.ask(); err != nil {
+	if name, _, err := early.request(); err != nil {
 		t.Errorf("the flow from before the port was published: %s, %v", name, err)
 	}
 
@@ -394,13 +394,13 @@ func TestFlowsFollowPublishedPorts(t *testing.T) {
 		answers("while w2 drains", proto, "w1", "w1")
 		answers("while w2 drains", proto, "w2", "w2")
 		for range 20 {
-			if name, _, err := askFrom(t, client, proto, "10.99.0.1:8080"); err != nil || name != "w1" {
-				t.Fatalf("a new flow of %s goes to %q, %v", proto, name, err)
+			if name, _, err := requestFrom(t, client, proto, "10.99.0.1:8080"); err != nil || name != "w1" {
+				t.Fatalf("new %s flow: got backend %q, %v", proto, name, err)
 			}
 		}
 	}
 
-	n.publish(t, of(1)...)
+	n.publish(t, portsWith(1)...)
 	answers("after w2 is removed", "udp", "w2", "w1")
 	answers("after w2 is removed", "tcp", "w2", "")
 	for proto := range open {
@@ -415,8 +415,8 @@ func TestFlowsFollowPublishedPorts(t *testing.T) {
 // A restart leaves the existing rules alone, including those of services that the daemon does not
 // know yet.
 func TestPublishedPortsAreAdopted(t *testing.T) {
-	n, client, _, _ := published(t)
-	port := datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Ns: []int{1}}
+	n, client, _, _ := newPublishingNode(t)
+	port := datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Endpoints: []int{1}}
 	c := n.o.Publish(port)
 	for i := range c.PublishedPorts {
 		c.PublishedPorts[i].Services, c.PublishedPorts[i].Workloads = c.PublishedPorts[i].Workloads, datapath.PortForwards{}
@@ -443,30 +443,30 @@ func TestPublishedPortsAreAdopted(t *testing.T) {
 		if after := rules(); after != before {
 			t.Errorf("a restart changed\n%s\nto\n%s", before, after)
 		}
-		if name, _, err := a.ask(); err != nil || name != "w1" {
-			t.Errorf("the connection is answered by %q, %v", name, err)
+		if name, _, err := a.request(); err != nil || name != "w1" {
+			t.Errorf("existing connection: got backend %q, %v", name, err)
 		}
 	}
 }
 
 // An uplink gives no access to the host's loopback or to another network's uplink.
 func TestUplinksAreIsolated(t *testing.T) {
-	n, client, w1, _ := published(t)
-	n.publish(t, datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Ns: []int{1}})
+	n, client, w1, _ := newPublishingNode(t)
+	n.publish(t, datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Endpoints: []int{1}})
 	host, ns := hostPath(n.host), n.dir.Path("heddle-n1")
 	serveIdentity(t, host, "host", 7777)
-	if name, _, err := askFrom(t, host, "tcp", "127.0.0.1:7777"); err != nil || name != "host" {
-		t.Fatalf("%q, %v", name, err)
+	if name, _, err := requestFrom(t, host, "tcp", "127.0.0.1:7777"); err != nil || name != "host" {
+		t.Fatalf("unexpected reply: %q, %v", name, err)
 	}
 	ip(t, ns, "route", "add", "127.0.0.0/8", "via", "169.254.128.0", "table", "77")
 	ip(t, ns, "rule", "add", "pref", "0", "to", "127.0.0.0/8", "lookup", "77")
 	ip(t, ns, "route", "add", "127.0.0.1/32", "via", "169.254.128.0")
 	for _, path := range []string{ns, w1.Path} {
-		c, err := in(t, path, func() (net.Conn, error) { return net.Dial("udp", "127.0.0.1:7777") })
+		c, err := inNetns(t, path, func() (net.Conn, error) { return net.Dial("udp", "127.0.0.1:7777") })
 		if err == nil {
 			a := identityClient{c}
-			if name, _, err := a.ask(); err == nil && name == "host" {
-				t.Errorf("the host's loopback is reached from %s", path)
+			if name, _, err := a.request(); err == nil && name == "host" {
+				t.Errorf("the host's loopback is reachable from %s", path)
 			}
 			c.Close()
 		}
@@ -475,8 +475,8 @@ func TestUplinksAreIsolated(t *testing.T) {
 	// that it is forwarded to.
 	ip(t, client, "route", "add", "169.254.128.0/17", "via", "10.99.0.1")
 	for _, from := range []string{client, w1.Path} {
-		if name, _, err := askFrom(t, from, "tcp", "169.254.128.1:8080"); err == nil {
-			t.Errorf("%s answers at the uplink's own address", name)
+		if name, _, err := requestFrom(t, from, "tcp", "169.254.128.1:8080"); err == nil {
+			t.Errorf("%s replied at the uplink's own address", name)
 		}
 	}
 }

@@ -51,7 +51,7 @@ func (k *Kernel) Read(ctx context.Context, want *datapath.Config) (*datapath.Sta
 		return nil, err
 	}
 	r.matchStrayPeers()
-	r.excuseDisabledIPv6(want)
+	r.tolerateDisabledIPv6(want)
 	r.inheritOwners()
 	return r.s, nil
 }

@@ -2,12 +2,12 @@ package kernel
 
 import "github.com/heddle-net/heddle/datapath"
 
-// excuseDisabledIPv6 reports the desired IPv6 addresses and routes of a link as present while its
+// tolerateDisabledIPv6 reports the desired IPv6 addresses and routes of a link as present while its
 // workload has IPv6 disabled there. They are neither drift nor an error, and the first read after
 // the workload enables IPv6 restores them.
-func (r *reader) excuseDisabledIPv6(want *datapath.Config) {
+func (r *reader) tolerateDisabledIPv6(want *datapath.Config) {
 	disabled := func(at datapath.LinkKey) bool {
-		h, err := r.k.in(at.NS)
+		h, err := r.k.openNamespace(at.NS)
 		return err == nil && h.HasDisabledIPv6(at.Name)
 	}
 	for _, a := range want.Addresses {

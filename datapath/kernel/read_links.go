@@ -62,7 +62,7 @@ func (r *reader) readTap(h *rtnl.Conn, l rtnl.Link, row *datapath.Link) error {
 	if want == nil || want.Kind != datapath.Tap {
 		return nil
 	}
-	joined, err := h.AreJoined(l, want.Tap.Redirect)
+	joined, err := h.RedirectsBothWays(l, want.Tap.Redirect)
 	if joined {
 		row.Tap.Redirect = want.Tap.Redirect
 	}
@@ -80,15 +80,15 @@ func (r *reader) findUnderlay(h *rtnl.Conn, l rtnl.Link, row *datapath.Link) err
 		candidates = []datapath.NS{want.VXLAN.Underlay, {}}
 	}
 	for _, ns := range candidates {
-		exists, err := r.k.in(ns)
+		underlay, err := r.k.openNamespace(ns)
 		if err != nil {
 			continue // the underlay is gone
 		}
-		over, err := h.HasPeerIn(l, exists.File)
+		isOver, err := h.HasPeerIn(l, underlay.File)
 		if err != nil {
 			return err
 		}
-		if over {
+		if isOver {
 			row.VXLAN.Underlay = ns
 			return nil
 		}
@@ -97,39 +97,39 @@ func (r *reader) findUnderlay(h *rtnl.Conn, l rtnl.Link, row *datapath.Link) err
 }
 
 // readPeer fills in a veth's peer if it is the desired one.
-func (r *reader) readPeer(row *datapath.LinkState, want datapath.Peer, near rtnl.Link) error {
+func (r *reader) readPeer(row *datapath.LinkState, want datapath.Peer, port rtnl.Link) error {
 	if want.Handed {
 		row.Peer = want
 		return nil
 	}
-	h, err := r.k.in(want.NS)
+	h, err := r.k.openNamespace(want.NS)
 	if datapath.FaultOf(err) != "" || errors.Is(err, unix.ENOENT) {
 		return nil // recreating the link reports the cause, or creates the namespace first
 	}
 	if err != nil {
 		return err
 	}
-	far, err := h.LinkByName(want.Name)
+	peer, err := h.LinkByName(want.Name)
 	if errors.Is(err, unix.ENODEV) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	proven := far.Ours() || far.MAC == want.MAC
-	if far.Kind != string(datapath.Veth) || far.Index != near.Peer || far.Peer != near.Index ||
-		!proven {
+	verified := peer.Ours() || peer.MAC == want.MAC
+	if peer.Kind != string(datapath.Veth) || peer.Index != port.Peer || peer.Peer != port.Index ||
+		!verified {
 		return nil
 	}
 	row.Peer = datapath.Peer{
-		NS: want.NS, Name: want.Name, MAC: far.MAC, MTU: far.MTU, Owner: far.Owner(),
+		NS: want.NS, Name: want.Name, MAC: peer.MAC, MTU: peer.MTU, Owner: peer.Owner(),
 	}
-	row.Up = row.Up && far.Up
-	err = r.readAddresses(want.NS, h.Conn, map[int32]rtnl.Link{far.Index: far}, false)
+	row.Up = row.Up && peer.Up
+	err = r.readAddresses(want.NS, h.Conn, map[int32]rtnl.Link{peer.Index: peer}, false)
 	if err != nil || !r.want.resolved[want.Key()] {
 		return err
 	}
-	return r.readNeighbors(want.NS, h.Conn, map[int32]string{far.Index: far.Name}, false)
+	return r.readNeighbors(want.NS, h.Conn, map[int32]string{peer.Index: peer.Name}, false)
 }
 
 // matchStrayPeers finds stray veths whose peer occupies the name of a desired interface, so that
@@ -142,20 +142,20 @@ func (r *reader) matchStrayPeers() {
 		if want.Kind != datapath.Veth || r.s.Links[key].Peer.Name != "" {
 			continue
 		}
-		h, err := r.k.in(want.Peer.NS)
+		h, err := r.k.openNamespace(want.Peer.NS)
 		if err != nil {
 			continue // creating the link reports the cause
 		}
-		far, err := h.LinkByName(want.Peer.Name)
-		if err != nil || !far.Ours() {
+		peer, err := h.LinkByName(want.Peer.Name)
+		if err != nil || !peer.Ours() {
 			continue
 		}
-		for stray, near := range r.stray {
-			if far.Index == near.Peer && far.Peer == near.Index {
+		for stray, port := range r.stray {
+			if peer.Index == port.Peer && peer.Peer == port.Index {
 				row := r.s.Links[stray]
 				row.Peer = datapath.Peer{
-					NS: want.Peer.NS, Name: want.Peer.Name, MAC: far.MAC, MTU: far.MTU,
-					Owner: far.Owner(),
+					NS: want.Peer.NS, Name: want.Peer.Name, MAC: peer.MAC, MTU: peer.MTU,
+					Owner: peer.Owner(),
 				}
 				r.s.Links[stray] = row
 			}

@@ -9,14 +9,14 @@ import (
 
 // readFilters reads the VTEP allowlists of the host and of the namespaces that should have one.
 func (r *reader) readFilters(want []datapath.Filter) error {
-	places := map[datapath.NS]bool{{}: true}
+	resolver := map[datapath.NS]bool{{}: true}
 	for _, f := range want {
 		if name, own := netns.OwnName(f.NS); own && r.k.own[name] != nil {
-			places[f.NS] = true
+			resolver[f.NS] = true
 		}
 	}
-	for ns := range places {
-		file, err := r.k.file(ns)
+	for ns := range resolver {
+		file, err := r.k.namespaceFile(ns)
 		if err != nil {
 			return err
 		}
@@ -25,7 +25,7 @@ func (r *reader) readFilters(want []datapath.Filter) error {
 			return fmt.Errorf("failed to read the VTEP allowlist of %s: %w", ns, err)
 		}
 		if exists {
-			r.k.noteUnderlay(ns)
+			r.k.recordUnderlay(ns)
 			r.s.Filters[ns] = f
 		}
 	}
@@ -35,17 +35,17 @@ func (r *reader) readFilters(want []datapath.Filter) error {
 // readAllPublishedPorts reads the published ports of the host and of each network's namespace.
 func (r *reader) readAllPublishedPorts() error {
 	read := func(ns datapath.NS, n *namespace) error {
-		c, err := r.k.rulesIn(n)
+		c, err := r.k.nftConn(n)
 		if err != nil {
 			return err
 		}
-		is, err := c.PublishedPorts()
+		have, err := c.PublishedPorts()
 		switch {
 		case datapath.FaultOf(err) == datapath.Unsupported: // reported when a port is published
 		case err != nil:
 			return fmt.Errorf("failed to read the published ports of %s: %w", ns, err)
-		case is != datapath.PublishedPortsState{}:
-			r.s.PublishedPorts[ns] = is
+		case have != datapath.PublishedPortsState{}:
+			r.s.PublishedPorts[ns] = have
 		}
 		return nil
 	}
@@ -64,15 +64,15 @@ func (r *reader) readAllPublishedPorts() error {
 // readSourceGuards reads the source guards of a namespace. A guard that differs from the desired
 // one is reported as allowing nothing.
 func (r *reader) readSourceGuards(ns datapath.NS, n *namespace) error {
-	c, err := r.k.rulesIn(n)
+	c, err := r.k.nftConn(n)
 	if err != nil {
 		return err
 	}
 	guards, err := c.SourceGuards()
-	for port, is := range guards {
+	for port, have := range guards {
 		row := datapath.SourceGuard{NS: ns, Link: port}
 		if want := r.want.guards[row.Key()]; want != nil {
-			if l, err := withLinkMAC(n, *want); err == nil && is.Matches(l) {
+			if l, err := withLinkMAC(n, *want); err == nil && have.Matches(l) {
 				row = *want
 			}
 		}

@@ -18,7 +18,7 @@ func (r *reader) readParents() error {
 			continue
 		}
 		var p rtnl.Link
-		h, err := r.k.in(at.NS)
+		h, err := r.k.openNamespace(at.NS)
 		if err == nil {
 			p, err = h.LinkByName(at.Name)
 		}
@@ -66,7 +66,7 @@ func (r *reader) readWorkloadLinks() error {
 // readWorkloadLink reads one of heddle's links in a workload's namespace, and reports whether the
 // link or its source guard exists.
 func (r *reader) readWorkloadLink(key datapath.LinkKey) (exists bool, err error) {
-	h, err := r.k.in(key.NS)
+	h, err := r.k.openNamespace(key.NS)
 	if err != nil {
 		return false, err
 	}

@@ -26,11 +26,11 @@ func (n *node) pendingOps(t *testing.T, c *datapath.Config) []datapath.Op {
 // changes do not cause it to read the kernel again.
 func TestRepairedAtOnce(t *testing.T) {
 	n := newNode(t)
-	n.o.Endpoints = []datapathtest.Endpoint{{N: 1, NS: n.Workload(t, "w1")}, {N: 2, Make: "made"}}
+	n.o.Endpoints = []datapathtest.Endpoint{{N: 1, NS: n.Workload(t, "w1")}, {N: 2, NetnsName: "made"}}
 	for i := range 200 {
 		n.o.Endpoints = append(n.o.Endpoints, datapathtest.Endpoint{N: 10 + i, VTEP: vtep(1)})
 	}
-	port := datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Ns: []int{1, 2}}
+	port := datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Endpoints: []int{1, 2}}
 	c := n.o.Publish(port)
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", "endpoint1", "endpoint2"))
 	quiet := func(what string) {
@@ -42,12 +42,12 @@ func TestRepairedAtOnce(t *testing.T) {
 		}
 	}
 	quiet("after the first read")
-	n.o.Endpoints = append(n.o.Endpoints, datapathtest.Endpoint{N: 300, VTEP: vtep(1)}, datapathtest.Endpoint{N: 301, Make: "late"})
+	n.o.Endpoints = append(n.o.Endpoints, datapathtest.Endpoint{N: 300, VTEP: vtep(1)}, datapathtest.Endpoint{N: 301, NetnsName: "late"})
 	c = n.o.Publish(port)
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", "endpoint301"))
 	quiet("after more endpoints")
 
-	ns, host, made := n.dir.Path("heddle-n1"), hostPath(n.host), n.dir.Path("made")
+	ns, host, created := n.dir.Path("heddle-n1"), hostPath(n.host), n.dir.Path("made")
 	mac := datapathtest.Endpoint{N: 10}.MAC().String()
 	table := &nftables.Table{Name: "heddle", Family: nftables.TableFamilyINet}
 	do := func(path string, args ...string) func() { return func() { ip(t, path, args...) } }
@@ -79,31 +79,34 @@ func TestRepairedAtOnce(t *testing.T) {
 		{"gateway", do(ns, "addr", "del", "10.64.255.254/16", "dev", "br0")},
 		{"route", do(ns, "route", "flush", "default")},
 		{"all routes", do(ns, "route", "flush", "table", "main")},
-		{"all routes of a workload", do(made, "route", "flush", "table", "main")},
-		{"address of a workload in a namespace of heddle's", do(made, "addr", "flush", "dev", "eth0")},
-		{"its interface down", do(made, "link", "set", "eth0", "down")},
-		{"its MTU", do(made, "link", "set", "eth0", "mtu", "1300")},
-		{"its name", func() { ip(t, made, "link", "set", "eth0", "down"); ip(t, made, "link", "set", "eth0", "name", "eth7") }},
+		{"all routes of a workload", do(created, "route", "flush", "table", "main")},
+		{"workload address in a managed namespace", do(created, "addr", "flush", "dev", "eth0")},
+		{"workload interface down", do(created, "link", "set", "eth0", "down")},
+		{"workload MTU", do(created, "link", "set", "eth0", "mtu", "1300")},
+		{"workload interface name", func() {
+			ip(t, created, "link", "set", "eth0", "down")
+			ip(t, created, "link", "set", "eth0", "name", "eth7")
+		}},
 		{"loopback down", do(ns, "link", "set", "lo", "down")},
 		{"uplink's host end", do(host, "link", "set", "hd-n1", "down")},
 		{"the allowlist's table", func() { changeRules(t, host, func(c *nftables.Conn) { c.DelTable(table) }) }},
-		{"its rules", func() { run(t, host, "nft", "flush", "chain", "inet", "heddle", "input") }},
+		{"allowlist rules", func() { run(t, host, "nft", "flush", "chain", "inet", "heddle", "input") }},
 		{"a member of the allowlist", func() { run(t, host, "nft", "flush", "set", "inet", "heddle", "members4") }},
 		{"a source guard's rules", func() { run(t, ns, "nft", "flush", "chain", "netdev", "heddle-e1", "ingress") }},
-		{"a rule before a source guard's", func() { run(t, ns, "nft", "insert", "rule", "netdev", "heddle-e1", "ingress", "accept") }},
+		{"rule inserted into a source guard", func() { run(t, ns, "nft", "insert", "rule", "netdev", "heddle-e1", "ingress", "accept") }},
 		{"a source guard", func() { run(t, ns, "nft", "delete", "table", "netdev", "heddle-e1") }},
 		{"an extra source guard", func() { run(t, ns, "nft", "add", "table", "netdev", "heddle-e99") }},
-		{"a port of the host", func() { run(t, host, "nft", "flush", "chain", "inet", "heddle-publish", "ports") }},
-		{"backends of a port", func() { run(t, ns, "nft", "delete", "table", "inet", "heddle-publish") }},
-		{"all rules of the host", func() { run(t, host, "nft", "flush", "ruleset") }},
-		{"all rules of the network", func() { run(t, ns, "nft", "flush", "ruleset") }},
+		{"published port on the host", func() { run(t, host, "nft", "flush", "chain", "inet", "heddle-publish", "ports") }},
+		{"published port backends", func() { run(t, ns, "nft", "delete", "table", "inet", "heddle-publish") }},
+		{"host ruleset", func() { run(t, host, "nft", "flush", "ruleset") }},
+		{"network ruleset", func() { run(t, ns, "nft", "flush", "ruleset") }},
 		{"a namespace's name", func() { must(t, n.dir.Remove("made")) }},
 		{"the network's namespace", func() { must(t, n.dir.Remove("heddle-n1")) }},
 	} {
 		t.Run(d.name, func(t *testing.T) {
 			d.damage()
 			begin := time.Now()
-			if len(n.pendingOps(t, &c)) == 0 && d.name != "its name" {
+			if len(n.pendingOps(t, &c)) == 0 && d.name != "workload interface name" {
 				t.Log("repaired before the first check")
 			}
 			for {
@@ -123,7 +126,7 @@ func TestRepairedAtOnce(t *testing.T) {
 // gets its name back.
 func TestNamespaceNameIsRestored(t *testing.T) {
 	n := newNode(t)
-	n.o.Endpoints = []datapathtest.Endpoint{{N: 1, Make: "made"}}
+	n.o.Endpoints = []datapathtest.Endpoint{{N: 1, NetnsName: "made"}}
 	c := n.o.Config()
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", "endpoint1"))
 	for _, name := range []string{"made", "heddle-n1"} {

@@ -20,7 +20,7 @@ func TestRuleChangerIsNamed(t *testing.T) {
 	if by := n.TakeChangers(); len(by) > 0 {
 		t.Errorf("heddle's own changes are attributed to %s", by)
 	}
-	waitFor(t, "nft is named", func() bool {
+	waitFor(t, "the change to be attributed to nft", func() bool {
 		must(t, exec.Command("nsenter", "--net="+hostPath(n.host), "nft", "flush", "ruleset").Run())
 		return slices.Contains(n.TakeChangers(), "nft")
 	})

@@ -21,15 +21,15 @@ func TestSettingsAreRepairedAtOnce(t *testing.T) {
 	n.settings.interval = time.Hour // the test polls
 	host := hostPath(n.host)
 	ip(t, host, "addr", "add", "2001:db8::1/64", "dev", "eth0", "nodad")
-	n.o.Endpoints = []datapathtest.Endpoint{{N: 1, NS: n.Workload(t, "w1")}, {N: 2, Make: "made"}}
+	n.o.Endpoints = []datapathtest.Endpoint{{N: 1, NS: n.Workload(t, "w1")}, {N: 2, NetnsName: "made"}}
 	c := n.o.WithEgress()
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", "endpoint1", "endpoint2"))
 
 	n.settings.mu.Lock()
-	places := maps.Clone(n.settings.watched)
+	resolver := maps.Clone(n.settings.watched)
 	n.settings.mu.Unlock()
 	for _, ns := range []datapath.NS{{}, n.o.NS(), datapath.Namespace{Name: "made"}.NS()} {
-		if len(places[ns].settings) == 0 {
+		if len(resolver[ns].settings) == 0 {
 			t.Errorf("no setting of %s is watched", ns)
 		}
 	}
@@ -39,7 +39,7 @@ func TestSettingsAreRepairedAtOnce(t *testing.T) {
 			path = n.places.Path(ns)
 		}
 		var missing bool // in this kernel
-		inside(t, path, func() error {
+		mustInNetns(t, path, func() error {
 			file, value := change.Cut()
 			err := os.WriteFile(file, []byte(value), 0)
 			missing = os.IsNotExist(err)
@@ -53,11 +53,11 @@ func TestSettingsAreRepairedAtOnce(t *testing.T) {
 			if !notifies {
 				n.settings.report(n.settings.nextBatch())
 			}
-			inside(t, path, func() error { back = watched.Holds(); return nil })
+			mustInNetns(t, path, func() error { back = watched.IsSetOrAbsent(); return nil })
 			return back
 		})
 	}
-	for ns, p := range places {
+	for ns, p := range resolver {
 		for _, s := range p.settings {
 			if s == noForwarding || s == sentinel6 {
 				continue // the administrator may change these
@@ -68,14 +68,14 @@ func TestSettingsAreRepairedAtOnce(t *testing.T) {
 		}
 	}
 	for _, link := range []string{"eth0", "hd-n1"} { // ip_forward changes their settings too
-		inside(t, host, func() error { return sysctl.Write([]sysctl.Setting{"net/ipv4/ip_forward=1"}) }) // as Docker does
+		mustInNetns(t, host, func() error { return sysctl.Write([]sysctl.Setting{"net/ipv4/ip_forward=1"}) }) // as Docker does
 		change(datapath.NS{}, sysctl.Setting("net/ipv4/ip_forward=0"), sysctl.Setting("net/ipv4/conf/"+link+"/forwarding=1"))
 	}
 	ip(t, host, "link", "add", "late", "type", "bridge") // a link that comes later
 	ip(t, host, "addr", "add", "10.1.0.1/24", "dev", "late")
 	change(datapath.NS{}, sysctl.Setting("net/ipv4/conf/late/forwarding=0"), forwarding("late"))
 	ip(t, host, "link", "del", "late") // this must leave no pending operation
-	waitFor(t, "no operation remains for the deleted link", func() bool { return len(n.pendingOps(t, &c)) == 0 })
+	waitFor(t, "no pending operations for the deleted link", func() bool { return len(n.pendingOps(t, &c)) == 0 })
 }
 
 // A poll checks a bounded number of namespaces, and each has its turn.

@@ -20,14 +20,14 @@ func withEachBalancer(t *testing.T, test func(*testing.T, *segment)) {
 	t.Run("rules", func(t *testing.T) { test(t, newSegment(t, newHost(t), 3)) })
 	t.Run("sockets", func(t *testing.T) {
 		s := newSegment(t, newHost(t), 3)
-		s.sockets = socketlb.New(s.Kernel, pinnedAt(t))
+		s.sockets = socketlb.New(s.Kernel, newPinDir(t))
 		t.Cleanup(s.sockets.Close)
 		test(t, s)
 	})
 }
 
-// pinnedAt returns a directory in a bpffs that is unmounted after the test, along with its pins.
-func pinnedAt(t testing.TB) string {
+// newPinDir returns a directory in a bpffs that is unmounted after the test, along with its pins.
+func newPinDir(t testing.TB) string {
 	dir := t.TempDir()
 	must(t, unix.Mount("bpf", dir, "bpf", 0, ""))
 	t.Cleanup(func() { must(t, unix.Unmount(dir, 0)) })
@@ -51,7 +51,7 @@ func (s *segment) setSockets(t testing.TB, all ...datapath.Balancer) {
 // workload's networks have the same VIP, the first takes precedence.
 func TestSocketsSeeVIPs(t *testing.T) {
 	s := newSegment(t, newHost(t), 3)
-	s.sockets = socketlb.New(s.Kernel, pinnedAt(t))
+	s.sockets = socketlb.New(s.Kernel, newPinDir(t))
 	defer s.sockets.Close()
 	for i := range 3 {
 		s.serve(t, i)
@@ -72,7 +72,7 @@ func TestSocketsSeeVIPs(t *testing.T) {
 		s.setSockets(t, datapath.Balancer{NS: s.ns[0], Networks: tc.served}, datapath.Balancer{NS: s.ns[1], Networks: []datapath.NetworkVIPs{green}})
 		for _, to := range []string{segmentAddr(tc.vip, false).String(), segmentAddr(tc.vip, true).String(), "::ffff:" + segmentAddr(tc.vip, false).String()} {
 			got := ""
-			inside(t, s.ns[0].Path, func() (err error) { got, err = askAs(netip.MustParseAddr(to)); return err })
+			mustInNetns(t, s.ns[0].Path, func() (err error) { got, err = requestViaSocket(netip.MustParseAddr(to)); return err })
 			if want := fmt.Sprintf("%s by %s", to, tc.by); got != want {
 				t.Errorf("%v: %s, want %s", tc.served, got, want)
 			}
@@ -80,9 +80,9 @@ func TestSocketsSeeVIPs(t *testing.T) {
 	}
 }
 
-// askAs connects a socket of the address's own family, and returns its peer and the backend that
+// requestViaSocket connects a socket of the address's own family, and returns its peer and the backend that
 // replied.
-func askAs(to netip.Addr) (string, error) {
+func requestViaSocket(to netip.Addr) (string, error) {
 	domain, at := unix.AF_INET6, unix.Sockaddr(&unix.SockaddrInet6{Port: frontPort, Addr: to.As16()})
 	if to.Is4() {
 		domain, at = unix.AF_INET, &unix.SockaddrInet4{Port: frontPort, Addr: to.As4()}
@@ -110,26 +110,26 @@ func askAs(to netip.Addr) (string, error) {
 	case *unix.SockaddrInet6:
 		seen = netip.AddrFrom16(p.Addr)
 	}
-	who, _, _ := strings.Cut(string(b), " ")
-	return fmt.Sprintf("%s by %s", seen, who), err
+	backend, _, _ := strings.Cut(string(b), " ")
+	return fmt.Sprintf("%s by %s", seen, backend), err
 }
 
 // VIPs keep working without a daemon. The next daemon keeps the counters, repairs damage, and
 // removes everything when no VIP is left.
 func TestSocketsOutliveTheDaemon(t *testing.T) {
 	s := newSegment(t, newHost(t), 2)
-	dir := pinnedAt(t)
+	dir := newPinDir(t)
 	s.sockets = socketlb.New(s.Kernel, dir)
 	s.serve(t, 1)
 	vips := []*datapath.VIP{newVIP(100, 1)}
 	wanted := datapath.Balancer{NS: s.ns[0], Networks: []datapath.NetworkVIPs{{Network: "blue", VIPs: vips}}}
-	asked := uint64(0)
+	requests := uint64(0)
 	works := func(when string) {
 		t.Helper()
-		if got, err := s.once(t, "tcp", segmentAddr(100, false), frontPort); err != nil || !strings.HasPrefix(got, "1 ") {
+		if got, err := s.request(t, "tcp", segmentAddr(100, false), frontPort); err != nil || !strings.HasPrefix(got, "1 ") {
 			t.Errorf("%s: %q, %v", when, got, err)
 		}
-		asked++
+		requests++
 	}
 	s.setSockets(t, wanted)
 	works("at first")
@@ -138,18 +138,18 @@ func TestSocketsOutliveTheDaemon(t *testing.T) {
 	s.sockets = socketlb.New(s.Kernel, dir)
 	s.setSockets(t, wanted)
 	works("after a restart")
-	if got := s.sockets.Traffic("blue", vips); len(got) != 1 || got[0] != (datapath.Traffic{Service: "s100", Backend: segmentAddr(1, false), Flows: asked}) {
+	if got := s.sockets.Traffic("blue", vips); len(got) != 1 || got[0] != (datapath.Traffic{Service: "s100", Backend: segmentAddr(1, false), Flows: requests}) {
 		t.Errorf("unexpected counters %v", got)
 	}
 	l, err := bpf.LoadPinnedLink(filepath.Join(dir, "connect4"), nil)
 	must(t, err)
 	must(t, l.Detach())
 	l.Close()
-	harmed := s.sockets.Harmed()
+	damaged := s.sockets.Harmed()
 	s.setSockets(t, wanted)
 	works("after a program was detached")
 	must(t, os.RemoveAll(dir))
-	if !harmed || !s.sockets.Harmed() {
+	if !damaged || !s.sockets.Harmed() {
 		t.Error("the damage was not detected")
 	}
 	s.setSockets(t, wanted)
@@ -161,24 +161,24 @@ func TestSocketsOutliveTheDaemon(t *testing.T) {
 	if _, err := os.Stat(dir); !os.IsNotExist(err) {
 		t.Errorf("the pins were not removed: %v", err)
 	}
-	if got, err := s.once(t, "tcp", segmentAddr(100, false), frontPort); err == nil {
-		t.Errorf("without services %q answers", got)
+	if got, err := s.request(t, "tcp", segmentAddr(100, false), frontPort); err == nil {
+		t.Errorf("got reply %q after all services were removed", got)
 	}
 }
 
 // While backends change, no connection is refused or sent to another service's backend.
 func TestSocketBalancingDuringChanges(t *testing.T) {
 	s := newSegment(t, newHost(t), 3)
-	s.sockets = socketlb.New(s.Kernel, pinnedAt(t))
+	s.sockets = socketlb.New(s.Kernel, newPinDir(t))
 	defer s.sockets.Close()
 	for i := range 3 {
 		s.serve(t, i)
 	}
-	lead := func(backends ...int) error {
+	setBackends := func(backends ...int) error {
 		_, err := s.sockets.Set([]datapath.Balancer{{NS: s.ns[0], Networks: []datapath.NetworkVIPs{{Network: "blue", VIPs: []*datapath.VIP{newVIP(100, backends...), newVIP(101, 0)}}}}})
 		return err
 	}
-	must(t, lead(1))
+	must(t, setBackends(1))
 	stop, changed := make(chan struct{}), make(chan error, 1)
 	go func() {
 		for i := 0; ; i++ {
@@ -188,16 +188,16 @@ func TestSocketBalancingDuringChanges(t *testing.T) {
 				return
 			default:
 			}
-			if err := lead([][]int{{1, 2}, {2}, {2, 1}, {1}}[i%4]...); err != nil {
+			if err := setBackends([][]int{{1, 2}, {2}, {2, 1}, {1}}[i%4]...); err != nil {
 				changed <- err
 				return
 			}
 		}
 	}()
 	by := map[string]int{}
-	inside(t, s.ns[0].Path, func() error {
+	mustInNetns(t, s.ns[0].Path, func() error {
 		for range 3000 {
-			got, err := askAs(segmentAddr(100, false))
+			got, err := requestViaSocket(segmentAddr(100, false))
 			if err != nil {
 				got = err.Error()
 			}
@@ -208,6 +208,6 @@ func TestSocketBalancingDuringChanges(t *testing.T) {
 	close(stop)
 	must(t, <-changed)
 	if len(by) != 2 || by[segmentAddr(100, false).String()+" by 0"] > 0 {
-		t.Errorf("answers: %v", by)
+		t.Errorf("unexpected replies by backend: %v", by)
 	}
 }

@@ -42,8 +42,8 @@ func rawSocket(t testing.TB, path, name string) int {
 	return fd
 }
 
-// sees reports whether frame arrives within wait.
-func sees(fd int, frame []byte, wait time.Duration) bool {
+// receivesFrame reports whether frame arrives within wait.
+func receivesFrame(fd int, frame []byte, wait time.Duration) bool {
 	buf := make([]byte, 2000)
 	for end := time.Now().Add(wait); ; {
 		n, _, err := unix.Recvfrom(fd, buf, 0)
@@ -56,13 +56,13 @@ func sees(fd int, frame []byte, wait time.Duration) bool {
 	}
 }
 
-func station(e datapathtest.Endpoint) frames.Station {
+func stationOf(e datapathtest.Endpoint) frames.Station {
 	mac := e.MAC()
 	return frames.Station{MAC: mac[:], IP4: e.IPv4(), IP6: e.IPv6()}
 }
 
-// pair returns a node with two endpoints.
-func pair(t *testing.T) (n *node, one, two datapathtest.Endpoint) {
+// newEndpointPair returns a node with two endpoints.
+func newEndpointPair(t *testing.T) (n *node, one, two datapathtest.Endpoint) {
 	n = newNode(t)
 	one, two = datapathtest.Endpoint{N: 1, NS: n.Workload(t, "w1")}, datapathtest.Endpoint{N: 2, NS: n.Workload(t, "w2")}
 	n.o.Endpoints = []datapathtest.Endpoint{one, two}
@@ -79,7 +79,7 @@ func (n *node) dropped(t *testing.T, port string) map[datapath.SpoofKind]uint64 
 
 // Spoofed frames are dropped and counted by kind. Legitimate frames pass and are not counted.
 func TestForgeries(t *testing.T) {
-	n, one, two := pair(t)
+	n, one, two := newEndpointPair(t)
 	from, to := rawSocket(t, one.NS.Path, "eth0"), rawSocket(t, two.NS.Path, "eth0")
 	bridge := rawSocket(t, n.dir.Path("heddle-n1"), "br0")
 	gateway := frames.Station{MAC: net.HardwareAddr{2, 0x64, 0xff, 0, 0, 1}, IP4: netip.MustParseAddr("10.64.255.254"), IP6: netip.MustParseAddr("fd00:64::ffff")}
@@ -90,7 +90,7 @@ func TestForgeries(t *testing.T) {
 		}
 	}
 	kinds := map[string]int{}
-	for _, f := range frames.From(station(one), station(two), gateway) {
+	for _, f := range frames.From(stationOf(one), stationOf(two), gateway) {
 		kinds[f.Kind]++
 		_, err := unix.Write(from, f.Bytes)
 		must(t, err)
@@ -98,11 +98,11 @@ func TestForgeries(t *testing.T) {
 		if bytes.Equal(f.Bytes[:6], gateway.MAC) {
 			at = bridge
 		}
-		honest := f.Kind == ""
-		if wait := map[bool]time.Duration{true: time.Second}[honest]; sees(at, f.Bytes, wait) != honest {
-			t.Errorf("%s (%q): passed is %v", f.Name, f.Kind, !honest)
+		legitimate := f.Kind == ""
+		if wait := map[bool]time.Duration{true: time.Second}[legitimate]; receivesFrame(at, f.Bytes, wait) != legitimate {
+			t.Errorf("%s (%q): delivered = %v, want the opposite", f.Name, f.Kind, !legitimate)
 		}
-		if !honest {
+		if !legitimate {
 			want[datapath.SpoofKind(f.Kind)]++
 		}
 		if got := n.dropped(t, "e1"); !maps.Equal(got, want) {
@@ -116,11 +116,11 @@ func TestForgeries(t *testing.T) {
 		}
 	}
 	t.Logf("frames by kind: %v", kinds)
-	strangers, err := n.Tables.SpoofedAddrs(n.o.NS(), "e1")
+	spoofed, err := n.Tables.SpoofedAddrs(n.o.NS(), "e1")
 	must(t, err)
 	for _, a := range []netip.Addr{two.IPv4(), two.IPv6(), gateway.IP4, gateway.IP6} {
-		if !slices.Contains(strangers, a) {
-			t.Errorf("spoofed address %s was not recorded: %v", a, strangers)
+		if !slices.Contains(spoofed, a) {
+			t.Errorf("spoofed address %s was not recorded: %v", a, spoofed)
 		}
 	}
 	if others := n.dropped(t, "e2"); fmt.Sprint(others) != fmt.Sprint(map[datapath.SpoofKind]uint64{"mac": 0, "ip": 0, "arp": 0, "nd": 0, "ra": 0, "dhcp": 0, "vlan": 0, "other": 0}) {
@@ -130,7 +130,7 @@ func TestForgeries(t *testing.T) {
 
 // After an endpoint's addresses change, it may use the new ones but not the old ones.
 func TestSourceGuardFollowsAddresses(t *testing.T) {
-	n, one, two := pair(t)
+	n, one, two := newEndpointPair(t)
 	from, to := rawSocket(t, one.NS.Path, "eth0"), rawSocket(t, two.NS.Path, "eth0")
 	c := n.o.Config()
 	second := netip.MustParseAddr("fd00:64::77:1")
@@ -140,16 +140,16 @@ func TestSourceGuardFollowsAddresses(t *testing.T) {
 		ip4, ip6 netip.Addr
 		passes4  bool
 	}{{one.IPv4(), one.IPv6(), false}, {c.SourceGuards[0].IPs[0], second, true}} {
-		s := frames.Station{MAC: station(one).MAC, IP4: at.ip4, IP6: at.ip6}
-		for _, f := range frames.From(s, station(two), station(two)) {
+		s := frames.Station{MAC: stationOf(one).MAC, IP4: at.ip4, IP6: at.ip6}
+		for _, f := range frames.From(s, stationOf(two), stationOf(two)) {
 			if f.Name != "IPv4" && f.Name != "IPv6" && f.Name != "a neighbour advertisement" && f.Name != "an ARP reply" {
 				continue
 			}
 			_, err := unix.Write(from, f.Bytes)
 			must(t, err)
 			want := at.passes4 || f.Name == "IPv6" || f.Name == "a neighbour advertisement"
-			if sees(to, f.Bytes, map[bool]time.Duration{true: time.Second}[want]) != want {
-				t.Errorf("%s from %s, %s: passed is %v", f.Name, at.ip4, at.ip6, !want)
+			if receivesFrame(to, f.Bytes, map[bool]time.Duration{true: time.Second}[want]) != want {
+				t.Errorf("%s from %s, %s: delivered = %v, want the opposite", f.Name, at.ip4, at.ip6, !want)
 			}
 		}
 	}
@@ -158,9 +158,9 @@ func TestSourceGuardFollowsAddresses(t *testing.T) {
 // A router may send from the prefixes that it routes, but not from a workload's address, and may
 // not answer ARP or ND for them.
 func TestSourceGuardOfRouter(t *testing.T) {
-	n, one, two := pair(t)
+	n, one, two := newEndpointPair(t)
 	from, to := rawSocket(t, one.NS.Path, "eth0"), rawSocket(t, two.NS.Path, "eth0")
-	c, s, all := n.o.Config(), station(one), netip.MustParsePrefix
+	c, s, all := n.o.Config(), stationOf(one), netip.MustParsePrefix
 	for _, tt := range []struct {
 		sources  string
 		ip4, ip6 string
@@ -178,7 +178,7 @@ func TestSourceGuardOfRouter(t *testing.T) {
 			c.SourceGuards[0].Sources = append(c.SourceGuards[0].Sources, all(p))
 		}
 		must(t, n.loop.Wait(t.Context(), n.loop.Set(c), one.Owner()))
-		for _, f := range frames.From(frames.Station{MAC: s.MAC, IP4: netip.MustParseAddr(tt.ip4), IP6: netip.MustParseAddr(tt.ip6)}, station(two), station(two)) {
+		for _, f := range frames.From(frames.Station{MAC: s.MAC, IP4: netip.MustParseAddr(tt.ip4), IP6: netip.MustParseAddr(tt.ip6)}, stationOf(two), stationOf(two)) {
 			data := slices.Contains([]string{"IPv4", "IPv6", "an echo request", "an ARP request", "a neighbour solicitation"}, f.Name)
 			if !data && f.Name != "a neighbour advertisement" && f.Name != "an ARP reply" && f.Name != "another station's IPv6" {
 				continue
@@ -186,8 +186,8 @@ func TestSourceGuardOfRouter(t *testing.T) {
 			_, err := unix.Write(from, f.Bytes)
 			must(t, err)
 			want := tt.passes && data
-			if sees(to, f.Bytes, map[bool]time.Duration{true: time.Second}[want]) != want {
-				t.Errorf("%q, %s from %s, %s: passed is %v", tt.sources, f.Name, tt.ip4, tt.ip6, !want)
+			if receivesFrame(to, f.Bytes, map[bool]time.Duration{true: time.Second}[want]) != want {
+				t.Errorf("%q, %s from %s, %s: delivered = %v, want the opposite", tt.sources, f.Name, tt.ip4, tt.ip6, !want)
 			}
 		}
 	}

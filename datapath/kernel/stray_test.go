@@ -20,8 +20,8 @@ const rst = 1 << 2 // in TCP's flags (RFC 9293)
 
 const flagFIN, flagSYN, flagACK = 1 << 0, 1 << 1, 1 << 4 // TCP flags (RFC 9293)
 
-// segmentOf returns a TCP segment without options.
-func segmentOf(from, to netip.AddrPort, seq, ack uint32, flags byte) []byte {
+// tcpSegment returns a TCP segment without options.
+func tcpSegment(from, to netip.AddrPort, seq, ack uint32, flags byte) []byte {
 	b := make([]byte, 20)
 	binary.BigEndian.PutUint16(b, from.Port())
 	binary.BigEndian.PutUint16(b[2:], to.Port())
@@ -37,7 +37,7 @@ func segmentOf(from, to netip.AddrPort, seq, ack uint32, flags byte) []byte {
 func sendIP(t testing.TB, path, proto string, from, to netip.Addr, b []byte) {
 	t.Helper()
 	family := map[bool]string{true: "ip4:", false: "ip6:"}[to.Is4()]
-	c, err := in(t, path, func() (*net.IPConn, error) {
+	c, err := inNetns(t, path, func() (*net.IPConn, error) {
 		return net.DialIP(family+proto, &net.IPAddr{IP: from.AsSlice()}, &net.IPAddr{IP: to.AsSlice()})
 	})
 	must(t, err)
@@ -48,7 +48,7 @@ func sendIP(t testing.TB, path, proto string, from, to netip.Addr, b []byte) {
 
 // A packet that belongs to no connection is not masqueraded, so it must not leave its network.
 func TestInvalidPacketsStayInNetwork(t *testing.T) {
-	n, client, w1, _ := published(t)
+	n, client, w1, _ := newPublishingNode(t)
 	n.publish(t)
 	const echoReply4, echoReply6 = "\x00\x00\xff\xff\x00\x00\x00\x00", "\x81\x00\x00\x00\x00\x01\x00\x01"
 	e := n.o.Endpoints[0]
@@ -58,8 +58,8 @@ func TestInvalidPacketsStayInNetwork(t *testing.T) {
 	} {
 		frames := capture(t, client, "eth0")
 		for _, to := range []netip.Addr{tt.client, tt.host} {
-			reset := segmentOf(netip.AddrPortFrom(tt.own, 5000), netip.AddrPortFrom(to, 5000), 1, 1, rst)
-			late := segmentOf(netip.AddrPortFrom(tt.own, 5001), netip.AddrPortFrom(to, 5001), 1, 0, 0)
+			reset := tcpSegment(netip.AddrPortFrom(tt.own, 5000), netip.AddrPortFrom(to, 5000), 1, 1, rst)
+			late := tcpSegment(netip.AddrPortFrom(tt.own, 5001), netip.AddrPortFrom(to, 5001), 1, 0, 0)
 			sendIP(t, w1.Path, "tcp", tt.own, to, reset)
 			sendIP(t, w1.Path, "tcp", tt.own, to, late)
 			if to.Is4() {
@@ -68,11 +68,11 @@ func TestInvalidPacketsStayInNetwork(t *testing.T) {
 				sendIP(t, w1.Path, "ipv6-icmp", tt.own, to, []byte(echoReply6))
 			}
 		}
-		c := udp(t, w1.Path, netip.AddrPortFrom(tt.own, 0))
+		c := listenUDP(t, w1.Path, netip.AddrPortFrom(tt.own, 0))
 		_, err := c.WriteToUDPAddrPort([]byte(canary), netip.AddrPortFrom(tt.client, testPort))
 		must(t, err)
 		var seen [][]byte
-		waitFor(t, "a datagram that leaves after them", func() bool {
+		waitFor(t, "the marker datagram", func() bool {
 			seen = append(seen, frames()...)
 			return bytes.Contains(bytes.Join(seen, nil), []byte(canary))
 		})
@@ -87,29 +87,29 @@ func TestInvalidPacketsStayInNetwork(t *testing.T) {
 // An out-of-window segment does not reset a workload's connection, just as it would not reset the
 // host's.
 func TestStraySegmentsResetNoConnection(t *testing.T) {
-	n, client, w1, _ := published(t)
-	n.publish(t, datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Ns: []int{1}})
+	n, client, w1, _ := newPublishingNode(t)
+	n.publish(t, datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Endpoints: []int{1}})
 	serveIdentity(t, client, "client", testPort)
 	serveIdentity(t, hostPath(n.host), "host", 7001)
 	for _, tt := range []struct{ what, from, to string }{
-		{"the host's", hostPath(n.host), "10.99.0.2:7000"},
-		{"the host's, IPv6", hostPath(n.host), "[2001:db8::2]:7000"},
-		{"a workload's", w1.Path, "10.99.0.2:7000"},
-		{"a workload's, IPv6", w1.Path, "[2001:db8::2]:7000"},
-		{"one to the host", client, "10.99.0.1:7001"},
-		{"one to a published port", client, "10.99.0.1:8080"},
-		{"one to a published port, IPv6", client, "[2001:db8::1]:8080"},
+		{"from the host", hostPath(n.host), "10.99.0.2:7000"},
+		{"from the host, IPv6", hostPath(n.host), "[2001:db8::2]:7000"},
+		{"from a workload", w1.Path, "10.99.0.2:7000"},
+		{"from a workload, IPv6", w1.Path, "[2001:db8::2]:7000"},
+		{"to the host", client, "10.99.0.1:7001"},
+		{"to a published port", client, "10.99.0.1:8080"},
+		{"to a published port, IPv6", client, "[2001:db8::1]:8080"},
 	} {
 		t.Run(tt.what, func(t *testing.T) {
 			frames := capture(t, client, "eth0")
 			a, err := dialFrom(t, tt.from, "tcp", tt.to)
 			must(t, err)
-			_, _, err = a.ask()
+			_, _, err = a.request()
 			must(t, err)
-			var last sent
-			waitFor(t, "a segment that came from the host", func() bool {
+			var last sentSegment
+			waitFor(t, "a segment from the host", func() bool {
 				for _, f := range frames() {
-					if s, ok := parseSent(f); ok && s.to.Addr() != vtep(0) && s.to.Addr() != netip.MustParseAddr("2001:db8::1") {
+					if s, ok := parseSegment(f); ok && s.to.Addr() != vtep(0) && s.to.Addr() != netip.MustParseAddr("2001:db8::1") {
 						last = s
 					}
 				}
@@ -131,13 +131,13 @@ func TestStraySegmentsResetNoConnection(t *testing.T) {
 				"SYN":           {1, 0, flagSYN},
 				"without flags": {0, 0, 0},
 			} {
-				sendIP(t, client, "tcp", last.to.Addr(), last.from.Addr(), segmentOf(last.to, last.from, last.ack+stray.seq, last.next+stray.ack, stray.flags))
+				sendIP(t, client, "tcp", last.to.Addr(), last.from.Addr(), tcpSegment(last.to, last.from, last.ack+stray.seq, last.next+stray.ack, stray.flags))
 				time.Sleep(20 * time.Millisecond) // long enough for a reply
-				if _, _, err := a.ask(); err != nil {
+				if _, _, err := a.request(); err != nil {
 					t.Fatalf("stray segment %q ended the connection: %v", name, err)
 				}
 				for _, f := range frames() {
-					if s, ok := parseSent(f); ok && s.from == last.from {
+					if s, ok := parseSegment(f); ok && s.from == last.from {
 						last = s
 					}
 				}
@@ -146,13 +146,13 @@ func TestStraySegmentsResetNoConnection(t *testing.T) {
 	}
 }
 
-// sent is a captured TCP segment.
-type sent struct {
+// sentSegment is a captured TCP segment.
+type sentSegment struct {
 	from, to  netip.AddrPort
 	ack, next uint32 // the sequence numbers that its sender expects and sends next
 }
 
-func parseSent(f []byte) (s sent, ok bool) {
+func parseSegment(f []byte) (s sentSegment, ok bool) {
 	const ethernet = 14
 	if len(f) < ethernet+40 {
 		return s, false
@@ -178,18 +178,18 @@ func parseSent(f []byte) (s sent, ok bool) {
 
 // Other hosts on the segment cannot reach ports on the host's loopback addresses.
 func TestLoopbackIsUnreachableFromOtherHosts(t *testing.T) {
-	n, client, _, _ := published(t)
-	n.publish(t, datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Ns: []int{1}},
-		datapathtest.Published{Proto: "udp", At: netip.MustParseAddr("127.0.0.1"), Port: 8081, Target: 80, Ns: []int{1}})
-	inside(t, client, func() error { return sysctl.Write([]sysctl.Setting{"net/ipv4/conf/all/route_localnet=1"}) })
+	n, client, _, _ := newPublishingNode(t)
+	n.publish(t, datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Endpoints: []int{1}},
+		datapathtest.Published{Proto: "udp", At: netip.MustParseAddr("127.0.0.1"), Port: 8081, Target: 80, Endpoints: []int{1}})
+	mustInNetns(t, client, func() error { return sysctl.Write([]sysctl.Setting{"net/ipv4/conf/all/route_localnet=1"}) })
 	ip(t, client, "addr", "del", "127.0.0.1/8", "dev", "lo")
 	ip(t, client, "route", "add", "127.0.0.0/8", "via", "10.99.0.1", "src", "10.99.0.2")
 	reached := func(proto string, port int) bool {
-		name, _, err := askFrom(t, client, proto, fmt.Sprintf("127.0.0.1:%d", port))
+		name, _, err := requestFrom(t, client, proto, fmt.Sprintf("127.0.0.1:%d", port))
 		return err == nil && name == "w1"
 	}
-	if name, _, err := askFrom(t, hostPath(n.host), "udp", "127.0.0.1:8081"); err != nil || name != "w1" {
-		t.Errorf("the host itself is answered by %q, %v", name, err)
+	if name, _, err := requestFrom(t, hostPath(n.host), "udp", "127.0.0.1:8081"); err != nil || name != "w1" {
+		t.Errorf("request from the host itself: got %q, %v", name, err)
 	}
 	for proto, port := range map[string]int{"tcp": 8080, "udp": 8081} {
 		if reached(proto, port) {

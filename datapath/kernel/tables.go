@@ -10,13 +10,13 @@ import (
 
 // applyFilter performs an operation on the VTEP allowlist of an underlay.
 func (k *Kernel) applyFilter(op datapath.Op) error {
-	ns, err := k.file(op.At().NS)
+	ns, err := k.namespaceFile(op.At().NS)
 	if err != nil {
 		return err
 	}
 	switch op := op.(type) {
 	case datapath.SetFilter:
-		k.noteUnderlay(op.NS)
+		k.recordUnderlay(op.NS)
 		return k.Tables.SetFilter(ns, op.Filter)
 	case datapath.AddAllow:
 		return k.Tables.Allow(ns, op.Filter, true)
@@ -27,7 +27,7 @@ func (k *Kernel) applyFilter(op datapath.Op) error {
 }
 
 func (k *Kernel) setPublishedPorts(op datapath.SetPublishedPorts) error {
-	c, err := k.rulesOf(op.NS)
+	c, err := k.openNftConn(op.NS)
 	if err == nil {
 		err = c.SetPublishedPorts(op)
 	}
@@ -38,14 +38,14 @@ func (k *Kernel) setPublishedPorts(op datapath.SetPublishedPorts) error {
 }
 
 func (k *Kernel) setSourceGuard(l datapath.SourceGuard) error {
-	n, err := k.in(l.NS)
+	n, err := k.openNamespace(l.NS)
 	if err != nil {
 		return err
 	}
 	if l, err = withLinkMAC(n, l); err != nil {
 		return err
 	}
-	c, err := k.rulesIn(n)
+	c, err := k.nftConn(n)
 	if err != nil {
 		return err
 	}
@@ -68,7 +68,7 @@ func withLinkMAC(n *namespace, l datapath.SourceGuard) (datapath.SourceGuard, er
 }
 
 func (k *Kernel) delSourceGuard(l datapath.SourceGuard) error {
-	c, err := k.rulesOf(l.NS)
+	c, err := k.openNftConn(l.NS)
 	if err != nil {
 		return err
 	}
@@ -83,8 +83,8 @@ func (k *Kernel) Denied() (received, sent uint64, err error) {
 	return k.Tables.Denied()
 }
 
-// noteUnderlay records a namespace with a VTEP allowlist, for Denied.
-func (k *Kernel) noteUnderlay(ns datapath.NS) {
+// recordUnderlay records a namespace with a VTEP allowlist, for Denied.
+func (k *Kernel) recordUnderlay(ns datapath.NS) {
 	var all []datapath.NS
 	if known := k.underlays.Load(); known != nil {
 		all = *known

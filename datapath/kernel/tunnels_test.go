@@ -33,8 +33,8 @@ func waitFor(t *testing.T, what string, holds func() bool) {
 // A daemon that restarts under traffic adopts the devices, processes and sessions without changing
 // them.
 func TestEncryptedRestart(t *testing.T) {
-	s := startEncrypted(t, underlay(t, 2))
-	s.pass(t, 0, 1) // when both sides begin a session at the same time, WireGuard tries again after 5 s
+	s := startEncrypted(t, newUnderlayHosts(t, 2))
+	s.checkTraffic(t, 0, 1) // when both sides begin a session at the same time, WireGuard tries again after 5 s
 	n := s.nodes[0]
 	flows := []*flow{s.stream(t, 0, 1, time.Millisecond), s.stream(t, 1, 0, time.Millisecond)}
 	waitFor(t, "traffic", func() bool { return flows[0].got.Load() > 10 && flows[1].got.Load() > 10 })
@@ -42,7 +42,7 @@ func TestEncryptedRestart(t *testing.T) {
 	var events []func() int
 	var before []uint32
 	for _, p := range paths {
-		events = append(events, watch(t, p))
+		events = append(events, countEvents(t, p))
 		before = append(before, generation(t, p))
 	}
 	process, _ := wireguard.Find(n.o.Tunnel(0))
@@ -55,23 +55,23 @@ func TestEncryptedRestart(t *testing.T) {
 		s.nodes[0] = n
 		s.apply(t, 0, s.config(0))
 		if st := n.loop.Status(); st.Ops != 0 {
-			t.Errorf("%d operations", st.Ops)
+			t.Errorf("the restart applied %d operations, want 0", st.Ops)
 		}
 	}
 	for i, p := range paths {
 		if c := events[i](); c != 0 {
-			t.Errorf("%d events in %s", c, p)
+			t.Errorf("got %d events in %s, want 0", c, p)
 		}
 		if g := generation(t, p); g != before[i] {
-			t.Errorf("the rules of %s were touched", p)
+			t.Errorf("the rules of %s changed", p)
 		}
 	}
 	if again, _ := wireguard.Find(n.o.Tunnel(0)); again.PID != process.PID {
-		t.Errorf("another process: %s, before %s", again, process)
+		t.Errorf("got process %s, want %s", again, process)
 	}
 	for _, f := range flows {
 		if lost := f.lost(); lost != 0 {
-			t.Errorf("%d of %d packets are lost", lost, f.sent.Load())
+			t.Errorf("%d of %d packets were lost", lost, f.sent.Load())
 		}
 	}
 }
@@ -89,8 +89,8 @@ func generation(t *testing.T, path string) (id uint32) {
 
 // A peer that has roamed keeps its new endpoint, regardless of the configured one.
 func TestRoamedPeerKeepsEndpoint(t *testing.T) {
-	s := startEncrypted(t, underlay(t, 2))
-	s.pass(t, 0, 1)
+	s := startEncrypted(t, newUnderlayHosts(t, 2))
+	s.checkTraffic(t, 0, 1)
 	moved := netip.MustParseAddr("10.99.0.102")
 	other := hostPath(s.nodes[1].host)
 	ip(t, other, "addr", "add", moved.String()+"/24", "dev", "eth0")
@@ -106,40 +106,40 @@ func TestRoamedPeerKeepsEndpoint(t *testing.T) {
 		return st.WGPeers[c.WGPeers[0].ID()].Endpoint
 	}
 	waitFor(t, "the peer at its new address", func() bool { return at().Addr() == moved })
-	for what, ops := range map[string][]datapath.Op{"one that starts": n.pendingOps(t, &c), "one that runs": nil} {
+	for what, ops := range map[string][]datapath.Op{"a starting daemon": n.pendingOps(t, &c), "a running daemon": nil} {
 		if len(ops) > 0 {
-			t.Errorf("%s would do %v", what, ops)
+			t.Errorf("%s would apply %v", what, ops)
 		}
 	}
 	done := n.loop.Status().Ops
 	n.loop.Resync()
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), datapathtest.Tunnels.Owner))
 	if st := n.loop.Status(); st.Ops != done || at().Addr() != moved {
-		t.Errorf("%d operations more, the peer at %s", st.Ops-done, at())
+		t.Errorf("got %d more operations, peer endpoint %s", st.Ops-done, at())
 	}
 	f.stop()
-	s.pass(t, 0, 1)
+	s.checkTraffic(t, 0, 1)
 }
 
 // Packets from a WireGuard peer that has no lease in the network are dropped and counted. WireGuard
 // itself drops those with another peer's source address.
 func TestWireGuardPeerWithoutLeaseIsDropped(t *testing.T) {
-	s := startEncrypted(t, underlay(t, 3))
+	s := startEncrypted(t, newUnderlayHosts(t, 3))
 	c := s.config(0)
-	c.Filters[0].Allowed = slices.DeleteFunc(c.Filters[0].Allowed, func(a datapath.Allow) bool { return a.Source == inner(2) })
+	c.Filters[0].Allowed = slices.DeleteFunc(c.Filters[0].Allowed, func(a datapath.Allow) bool { return a.Source == tunnelAddr(2) })
 	s.apply(t, 0, c)
 	e, victim := s.endpoints[0], s.nodes[0]
-	to := udp(t, e.NS.Path, netip.AddrPortFrom(e.IPv4(), testPort))
+	to := listenUDP(t, e.NS.Path, netip.AddrPortFrom(e.IPv4(), testPort))
 	forger := s.nodes[2].dir.Path(datapathtest.Tunnels.Name)
 	send := func(from netip.Addr, vni uint32, text string) {
-		socket := udp(t, forger, netip.AddrPortFrom(from, 0))
+		socket := listenUDP(t, forger, netip.AddrPortFrom(from, 0))
 		defer socket.Close()
 		raw, err := socket.SyscallConn()
 		must(t, err)
 		must(t, raw.Control(func(fd uintptr) { // root on that node can bypass the rule that stops its users
 			must(t, unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_PRIORITY, 8))
 		}))
-		_, err = socket.WriteToUDPAddrPort(vxlanPacket(vni, innerFrame(e, text)), netip.AddrPortFrom(inner(0), c.Links[1].VXLAN.Port))
+		_, err = socket.WriteToUDPAddrPort(vxlanPacket(vni, innerFrame(e, text)), netip.AddrPortFrom(tunnelAddr(0), c.Links[1].VXLAN.Port))
 		must(t, err)
 	}
 	denied := func(want uint64) {
@@ -151,25 +151,25 @@ func TestWireGuardPeerWithoutLeaseIsDropped(t *testing.T) {
 		})
 	}
 	denied(0)
-	send(inner(2), victim.o.VNI, "without a lease")
+	send(tunnelAddr(2), victim.o.VNI, "without a lease")
 	denied(1)
 	s.nodes[2].stop()
-	ip(t, forger, "addr", "add", inner(1).String()+"/128", "dev", s.nodes[2].o.Tunnel(0), "nodad")
-	send(inner(1), victim.o.VNI, "by another's address")
-	ip(t, forger, "addr", "del", inner(1).String()+"/128", "dev", s.nodes[2].o.Tunnel(0))
-	send(inner(2), victim.o.VNI, "after it by the same way")
+	ip(t, forger, "addr", "add", tunnelAddr(1).String()+"/128", "dev", s.nodes[2].o.Tunnel(0), "nodad")
+	send(tunnelAddr(1), victim.o.VNI, "by another's address")
+	ip(t, forger, "addr", "del", tunnelAddr(1).String()+"/128", "dev", s.nodes[2].o.Tunnel(0))
+	send(tunnelAddr(2), victim.o.VNI, "after it by the same way")
 	denied(2)
 	b := make([]byte, 100)
 	to.SetReadDeadline(time.Now().Add(50 * time.Millisecond))
 	if n, _, err := to.ReadFromUDPAddrPort(b); err == nil {
-		t.Errorf("the endpoint got %q", b[:n])
+		t.Errorf("the endpoint received %q, want nothing", b[:n])
 	}
 }
 
 // Keys are rotated under traffic in both directions: the routes switch to the other device, the
 // idle device gets a new key, and so on.
 func TestKeyRotation(t *testing.T) {
-	s := startEncrypted(t, underlay(t, 2))
+	s := startEncrypted(t, newUnderlayHosts(t, 2))
 	configs := []datapath.Config{s.config(0), s.config(1)}
 	change := func(i int, fn func(c *datapath.Config)) {
 		c := configs[i]
@@ -184,8 +184,8 @@ func TestKeyRotation(t *testing.T) {
 		must(t, err)
 		return slices.DeleteFunc(all, func(x hostinfo.Session) bool { return x.Link != s.nodes[i].o.Tunnel(device) })
 	}
-	// stand waits until both nodes have a session on a device that began after since.
-	stand := func(device int, since time.Time) {
+	// waitForSession waits until both nodes have a session on a device that began after since.
+	waitForSession := func(device int, since time.Time) {
 		t.Helper()
 		for i := range 2 {
 			waitFor(t, "a session", func() bool {
@@ -194,12 +194,12 @@ func TestKeyRotation(t *testing.T) {
 			})
 		}
 	}
-	// rest waits until a device is idle, because packets in flight are lost when its key changes.
-	rest := func(device int) {
+	// waitForIdle waits until a device is idle, because packets in flight are lost when its key changes.
+	waitForIdle := func(device int) {
 		t.Helper()
 		for i := range 2 {
 			last := ^uint64(0)
-			waitFor(t, "a device at rest", func() bool {
+			waitFor(t, "the device to be idle", func() bool {
 				before := last
 				last = sessions(i, device)[0].Received
 				return last == before
@@ -207,9 +207,9 @@ func TestKeyRotation(t *testing.T) {
 		}
 	}
 	// When both sides begin a session at the same time, WireGuard tries again after 5 s.
-	s.pass(t, 0, 1)
+	s.checkTraffic(t, 0, 1)
 	for d := range 2 {
-		stand(d, time.Time{})
+		waitForSession(d, time.Time{})
 	}
 	flows := []*flow{s.stream(t, 0, 1, time.Millisecond), s.stream(t, 1, 0, time.Millisecond)}
 	begin, rounds := time.Now(), 0
@@ -218,37 +218,37 @@ func TestKeyRotation(t *testing.T) {
 			for i := range 2 { // in turn, so that for a while they send on different devices
 				change(i, func(c *datapath.Config) { c.Routes[0].Link = s.nodes[i].o.Tunnel(1 - idle) })
 			}
-			rest(idle)
+			waitForIdle(idle)
 			for i := range 2 {
-				made, key, old := time.Now(), tunnelKey(i, idle, generation), public(tunnelKey(i, idle, generation-1))
+				created, key, old := time.Now(), tunnelKey(i, idle, generation), publicKey(tunnelKey(i, idle, generation-1))
 				change(i, func(c *datapath.Config) { c.Links[len(c.Links)-2+idle].WireGuard.Key = key })
 				change(1-i, func(c *datapath.Config) {
 					for j := range c.WGPeers {
 						if p := &c.WGPeers[j]; p.Key == old {
-							p.Key = public(key)
+							p.Key = publicKey(key)
 						}
 					}
 				})
-				stand(idle, made)
+				waitForSession(idle, created)
 			}
 			rounds++
 		}
 	}
-	t.Logf("%d keys of each of two nodes replaced in %v", rounds, time.Since(begin).Round(time.Millisecond))
+	t.Logf("rotated %d keys on each of two nodes in %v", rounds, time.Since(begin).Round(time.Millisecond))
 	for i, f := range flows {
 		lost := f.lost()
 		t.Logf("%d of %d packets lost from %d", lost, f.sent.Load(), i)
 		if lost != 0 {
-			t.Error("packets are lost")
+			t.Error("packets were lost")
 		}
 	}
 }
 
 // The error for a port in use names the process. The device comes up once the port is free.
 func TestWireGuardPortIsTaken(t *testing.T) {
-	hosts := underlay(t, 2)
-	c := udp(t, hostPath(hosts[0]), netip.MustParseAddrPort("0.0.0.0:5379"))
-	o := datapathtest.Overlay{ID: "n1", VNI: datapathtest.MinVNI + 1, Local: inner(0), Members: []netip.Addr{inner(1)}}
+	hosts := newUnderlayHosts(t, 2)
+	c := listenUDP(t, hostPath(hosts[0]), netip.MustParseAddrPort("0.0.0.0:5379"))
+	o := datapathtest.Overlay{ID: "n1", VNI: datapathtest.MinVNI + 1, Local: tunnelAddr(0), Members: []netip.Addr{tunnelAddr(1)}}
 	n := startNode(t, hosts[0], o)
 	gen := n.loop.Set(o.Encrypted())
 	err := n.loop.Wait(t.Context(), gen, datapathtest.Tunnels.Owner)
@@ -261,7 +261,7 @@ func TestWireGuardPortIsTaken(t *testing.T) {
 
 // startUserspace starts two hosts that use wireguard-go even if the kernel has WireGuard.
 func startUserspace(t *testing.T) *encryptedLab {
-	hosts := underlay(t, 2)
+	hosts := newUnderlayHosts(t, 2)
 	for _, h := range hosts {
 		h.links.UserspaceWireGuard = true
 	}
@@ -272,28 +272,28 @@ func startUserspace(t *testing.T) *encryptedLab {
 func TestProcessHangs(t *testing.T) {
 	s := startUserspace(t)
 	n := s.nodes[0]
-	p, there := wireguard.Find(n.o.Tunnel(0))
-	if !there {
+	p, found := wireguard.Find(n.o.Tunnel(0))
+	if !found {
 		t.Fatal("no wireguard-go process is running")
 	}
 	running := n.links.Reap()
 	if !slices.Contains(running, p.PID) || slices.Contains(running, -1) { // -1 would reap every child of this process
-		t.Errorf("it reaps %v, but started %d", running, p.PID)
+		t.Errorf("tracking processes %v, want %d", running, p.PID)
 	}
 	must(t, unix.Kill(p.PID, unix.SIGSTOP))
-	waitFor(t, "another process", func() bool {
-		again, there := wireguard.Find(n.o.Tunnel(0))
-		return there && again.PID != p.PID
+	waitFor(t, "a new process", func() bool {
+		again, found := wireguard.Find(n.o.Tunnel(0))
+		return found && again.PID != p.PID
 	})
 	s.apply(t, 0, s.config(0))
-	s.pass(t, 0, 1)
+	s.checkTraffic(t, 0, 1)
 	if _, err := os.Stat(fmt.Sprintf("/proc/%d", p.PID)); err == nil {
-		t.Errorf("%s is still there", p)
+		t.Errorf("%s is still running", p)
 	}
 	p, _ = wireguard.Find(n.o.Tunnel(0))
 	must(t, p.Kill())
 	if _, err := os.Stat("/var/run/wireguard/" + n.o.Tunnel(0) + ".sock"); err == nil {
-		t.Error("a process that was killed leaves its socket")
+		t.Error("the killed process's socket was not removed")
 	}
 }
 
@@ -302,8 +302,8 @@ func TestSlowWireGuardProcessIsNotKilled(t *testing.T) {
 	s := startUserspace(t)
 	n := s.nodes[0]
 	name := n.o.Tunnel(0)
-	p, there := wireguard.Find(name)
-	if !there {
+	p, found := wireguard.Find(name)
+	if !found {
 		t.Fatal("no wireguard-go process is running")
 	}
 	f, err := netns.Open(n.dir.Path(datapathtest.Tunnels.Name), 0)
@@ -313,14 +313,14 @@ func TestSlowWireGuardProcessIsNotKilled(t *testing.T) {
 	must(t, err)
 	defer tun.Close()
 	tun.Idle = 500 * time.Millisecond
-	s.pass(t, 0, 1)
+	s.checkTraffic(t, 0, 1)
 	flow := s.stream(t, 0, 1, time.Millisecond)
 	before := flow.got.Load()
 	must(t, tun.Do(name, func() error {
-		waitFor(t, "some seconds' traffic", func() bool { return flow.got.Load() > before+3000 })
+		waitFor(t, "a few seconds of traffic", func() bool { return flow.got.Load() > before+3000 })
 		return nil
 	}))
-	if again, there := wireguard.Find(name); !there || again.PID != p.PID {
+	if again, found := wireguard.Find(name); !found || again.PID != p.PID {
 		t.Errorf("the process changed from %s to %s", p, again)
 	}
 }
@@ -329,7 +329,7 @@ func TestSlowWireGuardProcessIsNotKilled(t *testing.T) {
 func TestEncryption(t *testing.T) {
 	needRoot(t)
 	if got := encryption(); got != "kernel, <nil>" && got != "wireguard-go, <nil>" {
-		t.Errorf("got %s", got)
+		t.Errorf("unexpected result of Encryption(): %s", got)
 	}
 	without := exec.Command("unshare", "--mount", "sh", "-c", `mount -t tmpfs none /dev/net && exec "$0" encryption`, os.Args[0])
 	out, err := without.CombinedOutput()
@@ -340,21 +340,21 @@ func TestEncryption(t *testing.T) {
 
 // No userspace process outlives its device, even as a zombie.
 func TestNoProcessIsLeft(t *testing.T) {
-	s := startEncrypted(t, underlay(t, 2))
+	s := startEncrypted(t, newUnderlayHosts(t, 2))
 	n := s.nodes[0]
 	var all []wireguard.Process
 	for i := range 2 {
-		if p, there := wireguard.Find(n.o.Tunnel(i)); there {
+		if p, found := wireguard.Find(n.o.Tunnel(i)); found {
 			all = append(all, p)
 		}
 	}
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(datapath.Config{})))
 	for _, p := range all {
 		if _, err := os.Stat(fmt.Sprintf("/proc/%d", p.PID)); err == nil {
-			t.Errorf("%s is still there", p)
+			t.Errorf("%s is still running", p)
 		}
 	}
 	if names, err := netns.Dir(n.dir).List(); err != nil || len(names) > 0 {
-		t.Errorf("namespaces %v are left, %v", names, err)
+		t.Errorf("namespaces remain: %v, %v", names, err)
 	}
 }

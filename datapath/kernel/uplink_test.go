@@ -40,7 +40,7 @@ func TestUplinkIsRenumbered(t *testing.T) {
 		if wrong := n.pendingOps(t, &c); len(wrong) > 0 {
 			t.Errorf("operations remain: %v", wrong)
 		}
-		if name, _, err := askFrom(t, e.NS.Path, "tcp", "10.99.0.1:9000"); name != "host" {
+		if name, _, err := requestFrom(t, e.NS.Path, "tcp", "10.99.0.1:9000"); name != "host" {
 			t.Errorf("request from the workload to the host: got %q, %v", name, err)
 		}
 	}

@@ -174,7 +174,7 @@ func (w *settingsWatch) check(ns datapath.NS) (all bool) {
 		return true
 	}
 	err := netns.Visit(p.file, func() error {
-		all = !slices.ContainsFunc(p.settings, func(s sysctl.Setting) bool { return !s.Holds() })
+		all = !slices.ContainsFunc(p.settings, func(s sysctl.Setting) bool { return !s.IsSetOrAbsent() })
 		return nil
 	})
 	if err != nil {

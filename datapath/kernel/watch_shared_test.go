@@ -18,16 +18,16 @@ func TestManyNamespacesShareAListener(t *testing.T) {
 	last, shared := all[len(all)-1], h.Kernel.host.shared
 	must(t, h.Apply(t.Context(), datapath.SetNamespace{Namespace: last})) // its watcher is replaced
 	if len(shared.watchers) != 2 || len(h.own[last.Name].watcher.sockets) != 1 {
-		t.Fatalf("%d namespaces share, the last has %v", len(shared.watchers), h.own[last.Name].watcher.sockets)
+		t.Fatalf("%d namespaces share the listener; the last one has sockets %v", len(shared.watchers), h.own[last.Name].watcher.sockets)
 	}
 	for _, n := range all[ownListeners-1:] {
 		ip(t, h.dir.Path(n.Name), "addr", "add", "10.9.0.1/32", "dev", "lo")
-		for told := false; !told; {
-			eventually(t, "the address in "+n.Name, h.Notified())
-			news, _ := h.TakeNotifications()
-			told = slices.ContainsFunc(news, func(one datapath.Event) bool {
-				a, is := one.(datapath.AddressEvent)
-				return is && a.NS == n.NS() && a.Prefix.String() == "10.9.0.1/32"
+		for reported := false; !reported; {
+			waitForSignal(t, "the address in "+n.Name, h.Notified())
+			events, _ := h.TakeNotifications()
+			reported = slices.ContainsFunc(events, func(one datapath.Event) bool {
+				a, ok := one.(datapath.AddressEvent)
+				return ok && a.NS == n.NS() && a.Prefix.String() == "10.9.0.1/32"
 			})
 		}
 	}
@@ -36,7 +36,7 @@ func TestManyNamespacesShareAListener(t *testing.T) {
 	run(t, h.dir.Path(last.Name), "sh", "-c", "seq -f 'addr add 10.9.1.%g dev lo' 100 | ip -batch -")
 	shared.mu.Unlock()
 	for lost := false; !lost; _, lost = h.TakeNotifications() {
-		eventually(t, "the loss", h.Notified())
+		waitForSignal(t, "the loss", h.Notified())
 	}
 	must(t, h.Apply(t.Context(), datapath.DelNamespace{Namespace: last}))
 	if len(shared.watchers) != 1 {

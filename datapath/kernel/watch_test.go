@@ -9,8 +9,8 @@ import (
 	"github.com/google/nftables"
 )
 
-// eventually waits for a signal.
-func eventually(t *testing.T, what string, c <-chan struct{}) {
+// waitForSignal waits for a signal.
+func waitForSignal(t *testing.T, what string, c <-chan struct{}) {
 	t.Helper()
 	select {
 	case <-c:
@@ -19,8 +19,8 @@ func eventually(t *testing.T, what string, c <-chan struct{}) {
 	}
 }
 
-// watched runs a watch in a host's namespace until the test ends.
-func watched(t *testing.T, k *Kernel, watch func(context.Context, func()) error) <-chan struct{} {
+// startWatch runs a watch in a host's namespace until the test ends.
+func startWatch(t *testing.T, k *Kernel, watch func(context.Context, func()) error) <-chan struct{} {
 	seen, done := make(chan struct{}, 64), make(chan error, 1)
 	ctx, cancel := context.WithCancel(context.Background())
 	go func() { done <- watch(ctx, func() { seen <- struct{}{} }) }()
@@ -35,10 +35,10 @@ func watched(t *testing.T, k *Kernel, watch func(context.Context, func()) error)
 
 // New chains are reported, except for heddle's own.
 func TestWatchChains(t *testing.T) {
-	h := underlay(t, 1)[0]
+	h := newUnderlayHosts(t, 1)[0]
 	k := New(Config{Host: hostPath(h)})
 	defer k.Close()
-	seen := watched(t, k, k.Host.WatchChains)
+	seen := startWatch(t, k, k.Host.WatchChains)
 	chain := func(table string) {
 		changeRules(t, hostPath(h), func(c *nftables.Conn) {
 			tab := c.AddTable(&nftables.Table{Name: table, Family: nftables.TableFamilyINet})
@@ -46,24 +46,24 @@ func TestWatchChains(t *testing.T) {
 			c.AddChain(&nftables.Chain{Name: "in", Table: tab})
 		})
 	}
-	eventually(t, "the initial call", seen)
+	waitForSignal(t, "the initial call", seen)
 	chain("first")
-	eventually(t, "a foreign chain", seen)
+	waitForSignal(t, "a foreign chain", seen)
 	chain("heddle")
 	time.Sleep(300 * time.Millisecond) // three times the debounce interval
 	if len(seen) > 0 {
 		t.Error("heddle's own chain was reported as foreign")
 	}
 	chain("other")
-	eventually(t, "a foreign chain", seen)
+	waitForSignal(t, "a foreign chain", seen)
 }
 
 func TestWatchHost(t *testing.T) {
-	h := underlay(t, 1)[0]
+	h := newUnderlayHosts(t, 1)[0]
 	k := New(Config{Host: hostPath(h)})
 	defer k.Close()
-	seen := watched(t, k, k.Host.WatchHost)
-	eventually(t, "the initial call", seen)
+	seen := startWatch(t, k, k.Host.WatchHost)
+	waitForSignal(t, "the initial call", seen)
 	ip(t, hostPath(h), "link", "add", "more", "type", "veth", "peer", "name", "erom")
 	ip(t, hostPath(h), "link", "set", "more", "up")
 	ip(t, hostPath(h), "addr", "add", "10.77.0.1/24", "dev", "more")
@@ -72,7 +72,7 @@ func TestWatchHost(t *testing.T) {
 	ip(t, hostPath(h), "route", "add", "default", "dev", "more")
 	ip(t, hostPath(h), "route", "add", "0.0.0.0/1", "dev", "more")
 	ip(t, hostPath(h), "route", "add", "128.0.0.0/1", "dev", "more")
-	eventually(t, "an address", seen)
+	waitForSignal(t, "an address", seen)
 	routes, err := k.Host.Routes()
 	must(t, err)
 	got := map[netip.Prefix]bool{}

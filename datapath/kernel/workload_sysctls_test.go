@@ -35,7 +35,7 @@ func TestWorkloadKeepsItsSysctls(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := newNode(t)
-			e, path := datapathtest.Endpoint{N: 1, Make: "made"}, n.dir.Path("made")
+			e, path := datapathtest.Endpoint{N: 1, NetnsName: "made"}, n.dir.Path("made")
 			if !tc.created {
 				e = datapathtest.Endpoint{N: 1, NS: n.Workload(t, "w1")}
 				path = e.NS.Path
@@ -43,13 +43,13 @@ func TestWorkloadKeepsItsSysctls(t *testing.T) {
 			set := func(list ...sysctl.Setting) {
 				for _, s := range list {
 					file, value := s.Cut()
-					inside(t, path, func() error { return os.WriteFile(file, []byte(value), 0) })
+					mustInNetns(t, path, func() error { return os.WriteFile(file, []byte(value), 0) })
 				}
 			}
 			n.o.Endpoints = []datapathtest.Endpoint{e}
 			c := n.o.WithEgress()
 			for i, ns := range c.Namespaces {
-				if ns.Name == e.Make {
+				if ns.Name == e.NetnsName {
 					c.Namespaces[i].Owner = datapath.WorkloadOwnerPrefix + "made"
 				}
 			}
@@ -73,10 +73,10 @@ func TestWorkloadKeepsItsSysctls(t *testing.T) {
 				ip(t, path, "link", "set", "lo", "down") // and the namespace
 			}
 			reconcile()
-			inside(t, path, func() error {
+			mustInNetns(t, path, func() error {
 				for _, list := range [][]sysctl.Setting{tc.before, tc.after, tc.inherited} {
 					for _, s := range list {
-						if !s.Is() {
+						if !s.IsSet() {
 							t.Errorf("%s was overridden", s)
 						}
 					}

@@ -88,8 +88,8 @@ func (w *fakeKernel) Watch(ctx context.Context, changed func(datapath.NS, uint32
 	return ctx.Err()
 }
 
-// do simulates an external change to a namespace's rules.
-func (w *fakeKernel) do(ns datapath.NS, f func(p *fakeNS)) {
+// modify simulates an external change to a namespace's rules.
+func (w *fakeKernel) modify(ns datapath.NS, f func(p *fakeNS)) {
 	w.mu.Lock()
 	p := w.namespaces[ns]
 	f(p)
@@ -99,7 +99,7 @@ func (w *fakeKernel) do(ns datapath.NS, f func(p *fakeNS)) {
 	changed(ns, g, false)
 }
 
-func (w *fakeKernel) look(ns datapath.NS, f func(p *fakeNS)) {
+func (w *fakeKernel) inspect(ns datapath.NS, f func(p *fakeNS)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	f(w.namespaces[ns])
@@ -186,9 +186,9 @@ var a, b = datapath.NS{Path: "/a", Inode: 1}, datapath.NS{Path: "/b", Inode: 2}
 // sockets is a fake Sockets.
 type sockets struct {
 	*fakeKernel
-	fail   error
-	harmed bool
-	ends   int // remaining calls of End
+	fail    error
+	damaged bool
+	ends    int // remaining calls of End
 }
 
 func (s *sockets) Set(all []datapath.Balancer) (absent []datapath.NS, err error) {
@@ -199,14 +199,14 @@ func (s *sockets) Set(all []datapath.Balancer) (absent []datapath.NS, err error)
 			absent = append(absent, b.NS)
 		}
 	}
-	s.harmed = false
+	s.damaged = false
 	return absent, s.fail
 }
 
 func (s *sockets) Harmed() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.harmed
+	return s.damaged
 }
 
 func (s *sockets) End() (bool, error) {
@@ -223,8 +223,8 @@ func balancer(ns datapath.NS, vips []*datapath.VIP) datapath.Balancer {
 	return datapath.Balancer{NS: ns, Networks: []datapath.NetworkVIPs{{VIPs: vips}}}
 }
 
-// bubble runs a loop with virtual time.
-func bubble(t *testing.T, w *fakeKernel, fn func(t *testing.T, l *Loop)) {
+// withLoop runs a loop with virtual time.
+func withLoop(t *testing.T, w *fakeKernel, fn func(t *testing.T, l *Loop)) {
 	synctest.Test(t, func(t *testing.T) {
 		l := New(w, &sockets{fakeKernel: w}, Config{}, slog.New(slog.DiscardHandler))
 		ctx, cancel := context.WithCancel(t.Context())
@@ -244,7 +244,7 @@ func bubble(t *testing.T, w *fakeKernel, fn func(t *testing.T, l *Loop)) {
 
 func (w *fakeKernel) expectVIPs(t *testing.T, ns datapath.NS, want []*datapath.VIP) {
 	t.Helper()
-	w.look(ns, func(p *fakeNS) {
+	w.inspect(ns, func(p *fakeNS) {
 		if !slices.Equal(p.vips, want) || p.there != (len(want) > 0) {
 			t.Errorf("%d VIPs are installed in %s, want %d", len(p.vips), ns, len(want))
 		}
@@ -257,13 +257,13 @@ func TestWritesOnlyChanges(t *testing.T) {
 	w := newFakeKernel(a, b)
 	all := vips(3, 2)
 	w.namespaces[a].vips, w.namespaces[a].there = all, true
-	bubble(t, w, func(t *testing.T, l *Loop) {
+	withLoop(t, w, func(t *testing.T, l *Loop) {
 		l.Set([]datapath.Balancer{balancer(a, all), balancer(b, all[:1])})
 		if err := l.Wait(t.Context(), a, b); err != nil {
 			t.Fatal(err)
 		}
 		synctest.Wait()
-		w.look(a, func(p *fakeNS) {
+		w.inspect(a, func(p *fakeNS) {
 			if len(p.writes) > 0 || len(p.flushed) != 1 || len(p.flushed[0]) != 3 {
 				t.Errorf("existing rules: writes %v, flushes %v", p.writes, p.flushed)
 			}
@@ -276,7 +276,7 @@ func TestWritesOnlyChanges(t *testing.T) {
 		}
 		synctest.Wait()
 		w.expectVIPs(t, a, next)
-		w.look(a, func(p *fakeNS) {
+		w.inspect(a, func(p *fakeNS) {
 			if len(p.writes) != 1 || len(p.writes[0]) != 1 || p.writes[0][0] != (datapath.VIPChange{Old: all[1], New: next[1]}) {
 				t.Errorf("written: %v", p.writes)
 			}
@@ -284,13 +284,13 @@ func TestWritesOnlyChanges(t *testing.T) {
 				t.Errorf("flushes: %v", p.flushed)
 			}
 		})
-		w.look(b, func(p *fakeNS) {
+		w.inspect(b, func(p *fakeNS) {
 			if len(p.writes) != 1 {
 				t.Errorf("in the other namespace: %v", p.writes)
 			}
 		})
 		time.Sleep(time.Second)
-		w.look(a, func(p *fakeNS) {
+		w.inspect(a, func(p *fakeNS) {
 			if p.reads != 1 || p.open != 0 {
 				t.Errorf("read %d times; %d namespaces are open", p.reads, p.open)
 			}
@@ -310,7 +310,7 @@ func TestBulkUpdateDoesNotBlock(t *testing.T) {
 	for _, ns := range []datapath.NS{a, c, d} {
 		w.namespaces[ns].cost = 20 * time.Millisecond
 	}
-	bubble(t, w, func(t *testing.T, l *Loop) {
+	withLoop(t, w, func(t *testing.T, l *Loop) {
 		l.Set([]datapath.Balancer{balancer(a, many), balancer(b, few), balancer(c, many), balancer(d, many), balancer(datapath.NS{Path: "/missing"}, many)})
 		begin := time.Now()
 		if err := l.Wait(t.Context(), b); err != nil || time.Since(begin) > 0 {
@@ -327,7 +327,7 @@ func TestBulkUpdateDoesNotBlock(t *testing.T) {
 		for range 10 {
 			time.Sleep(10 * time.Millisecond)
 		}
-		w.look(a, func(p *fakeNS) {
+		w.inspect(a, func(p *fakeNS) {
 			if len(p.vips) == len(many) || len(p.vips) == 0 || p.vips[0] != next[0] {
 				t.Errorf("a change waited for the bulk update: %d VIPs installed", len(p.vips))
 			}
@@ -347,7 +347,7 @@ func TestBulkUpdateDoesNotBlock(t *testing.T) {
 func TestNamespaceCreatedLate(t *testing.T) {
 	w := newFakeKernel()
 	all := vips(5, 2)
-	bubble(t, w, func(t *testing.T, l *Loop) {
+	withLoop(t, w, func(t *testing.T, l *Loop) {
 		var said strings.Builder
 		l.log = slog.New(slog.NewTextHandler(&said, nil))
 		l.Set([]datapath.Balancer{balancer(a, all)})
@@ -377,7 +377,7 @@ func TestNamespaceReplaced(t *testing.T) {
 			w := newFakeKernel(a)
 			w.namespaces[a].cost = 10 * time.Millisecond
 			all := vips(5, 2)
-			bubble(t, w, func(t *testing.T, l *Loop) {
+			withLoop(t, w, func(t *testing.T, l *Loop) {
 				l.Set([]datapath.Balancer{balancer(a, all)})
 				time.Sleep(5*time.Millisecond + rest)
 				l.Set(nil)
@@ -398,26 +398,26 @@ func TestNamespaceReplaced(t *testing.T) {
 func TestRepairs(t *testing.T) {
 	w := newFakeKernel(a)
 	all := vips(5, 2)
-	bubble(t, w, func(t *testing.T, l *Loop) {
+	withLoop(t, w, func(t *testing.T, l *Loop) {
 		l.Set([]datapath.Balancer{balancer(a, all)})
 		time.Sleep(time.Second)
-		w.do(a, func(p *fakeNS) { p.there, p.vips = false, nil })
+		w.modify(a, func(p *fakeNS) { p.there, p.vips = false, nil })
 		time.Sleep(10 * time.Millisecond)
 		w.expectVIPs(t, a, all)
-		w.look(a, func(p *fakeNS) { p.there, p.vips = false, nil; p.generation++ })
+		w.inspect(a, func(p *fakeNS) { p.there, p.vips = false, nil; p.generation++ })
 		time.Sleep(31 * time.Second)
 		w.expectVIPs(t, a, all)
-		w.look(a, func(p *fakeNS) { p.inode, p.there, p.vips, p.generation = 77, false, nil, 1 }) // recreated by heddle
+		w.inspect(a, func(p *fakeNS) { p.inode, p.there, p.vips, p.generation = 77, false, nil, 1 }) // recreated by heddle
 		w.changed(a, 0, false)
 		time.Sleep(10 * time.Millisecond)
 		w.expectVIPs(t, a, all)
 		for range 1000 { // unrelated ruleset changes
-			w.do(a, func(*fakeNS) {})
+			w.modify(a, func(*fakeNS) {})
 			time.Sleep(time.Millisecond)
 		}
 		time.Sleep(time.Second)
 		l.Set([]datapath.Balancer{balancer(a, all[1:])})
-		w.look(a, func(p *fakeNS) { p.generation++ }) // not notified yet
+		w.inspect(a, func(p *fakeNS) { p.generation++ }) // not notified yet
 		if err := l.Wait(t.Context(), a); err != nil {
 			t.Error(err)
 		}
@@ -428,15 +428,15 @@ func TestRepairs(t *testing.T) {
 // Failures are retried with backoff and reported by Wait.
 func TestFailuresAreRetried(t *testing.T) {
 	w := newFakeKernel(a)
-	bubble(t, w, func(t *testing.T, l *Loop) {
+	withLoop(t, w, func(t *testing.T, l *Loop) {
 		broken := errors.New("broken")
-		w.look(a, func(p *fakeNS) { p.fail = broken })
+		w.inspect(a, func(p *fakeNS) { p.fail = broken })
 		l.Set([]datapath.Balancer{balancer(a, vips(1, 1))})
 		if err := l.Wait(t.Context(), a); !errors.Is(err, broken) || !errors.Is(l.Errs()[a], broken) {
 			t.Errorf("%v, %v", err, l.Errs())
 		}
 		time.Sleep(time.Hour)
-		w.look(a, func(p *fakeNS) {
+		w.inspect(a, func(p *fakeNS) {
 			if p.reads < 100 || p.reads > 300 { // includes the sweeps
 				t.Errorf("read %d times in an hour", p.reads)
 			}
@@ -458,7 +458,7 @@ func TestRulesCoverWhatSocketsDoNot(t *testing.T) {
 	tcp = datapath.NewVIP(tcp.Service, tcp.Addrs, []datapath.VIPPort{{Proto: "tcp", Port: 80}})
 	old := []*datapath.VIP{mixed, tcp}
 	w.namespaces[b].vips, w.namespaces[b].there = old, true // left by an older version or an earlier fallback
-	bubble(t, w, func(t *testing.T, l *Loop) {
+	withLoop(t, w, func(t *testing.T, l *Loop) {
 		l.Set([]datapath.Balancer{balancer(a, []*datapath.VIP{mixed, tcp}), balancer(b, []*datapath.VIP{mixed, tcp, other})})
 		if err := l.Wait(t.Context(), a, b); err != nil || l.FallbackReason() != nil {
 			t.Fatal(err, l.FallbackReason())
@@ -474,7 +474,7 @@ func TestRulesCoverWhatSocketsDoNot(t *testing.T) {
 		w.expectVIPs(t, b, nil)
 		s := l.sockets.(*sockets)
 		s.mu.Lock()
-		s.harmed = true
+		s.damaged = true
 		s.mu.Unlock()
 		time.Sleep(checkEvery)
 		synctest.Wait()
@@ -483,7 +483,7 @@ func TestRulesCoverWhatSocketsDoNot(t *testing.T) {
 		}
 	})
 	w = newFakeKernel(a)
-	bubble(t, w, func(t *testing.T, l *Loop) {
+	withLoop(t, w, func(t *testing.T, l *Loop) {
 		l.sockets.(*sockets).fail = errors.New("none here")
 		l.Set([]datapath.Balancer{balancer(a, old)})
 		if err := l.Wait(t.Context(), a); err != nil || l.FallbackReason() == nil {

@@ -18,18 +18,18 @@ type worker struct {
 	ns   datapath.NS
 	wake wake.Signal
 
-	mu      sync.Mutex
-	want    []*datapath.VIP // all desired VIPs
-	rest    []*datapath.VIP // those that need rules: without TCP if sockets balance it
-	leave   bool            // the namespace is no longer listed
-	version uint64          // version of the desired state
-	done    uint64          // latest version that was processed
-	err     error
-	dirty   bool   // the rules may have been changed externally
-	known   uint32 // generation of installed; 0 if unknown
-	next    uint32 // generation being written; 0 if none
+	mu           sync.Mutex
+	want         []*datapath.VIP // all desired VIPs
+	ruleVIPs     []*datapath.VIP // those that need rules: without TCP if sockets balance it
+	unlisted     bool            // the namespace is no longer listed
+	version      uint64          // version of the desired state
+	done         uint64          // latest version that was processed
+	err          error
+	dirty        bool   // the rules may have been changed externally
+	installedGen uint32 // generation of installed; 0 if unknown
+	pendingGen   uint32 // generation being written; 0 if none
 	// forwards is up to date
-	checked bool
+	forwardingChecked bool
 
 	// The remaining fields belong to the worker's goroutine.
 	rules      Rules // nil while closed
@@ -37,10 +37,10 @@ type worker struct {
 	inode      uint64
 	installed  []*datapath.VIP
 	hasBase    bool                     // the parts shared by all VIPs exist
-	ending     map[string]*datapath.VIP // VIPs whose flows must be checked, by service
-	gone       map[netip.Addr]bool      // addresses whose flows must be checked
+	staleVIPs  map[string]*datapath.VIP // VIPs whose flows must be checked, by service
+	staleAddrs map[netip.Addr]bool      // addresses whose flows must be checked
 	quietUntil time.Time                // external changes are not checked until then
-	fails      int                      // consecutive failures
+	failures   int                      // consecutive failures
 	logged     bool                     // they have been logged
 
 	forwards bool // the namespace routes packets, so TCP needs rules too
@@ -48,22 +48,22 @@ type worker struct {
 
 func newWorker(l *Loop, ns datapath.NS) *worker {
 	return &worker{
-		Loop: l, ns: ns, wake: wake.New(), ending: map[string]*datapath.VIP{},
-		gone: map[netip.Addr]bool{},
+		Loop: l, ns: ns, wake: wake.New(), staleVIPs: map[string]*datapath.VIP{},
+		staleAddrs: map[netip.Addr]bool{},
 	}
 }
 
 // set updates the desired state.
-func (k *worker) set(vips, rest []*datapath.VIP, leave bool) {
+func (k *worker) set(vips, ruleVIPs []*datapath.VIP, unlisted bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.version > 0 && leave == k.leave && slices.Equal(vips, k.want) && slices.Equal(rest, k.rest) {
+	if k.version > 0 && unlisted == k.unlisted && slices.Equal(vips, k.want) && slices.Equal(ruleVIPs, k.ruleVIPs) {
 		return
 	}
-	if k.leave && !leave { // the namespace may have been replaced
-		k.known, k.dirty = 0, true
+	if k.unlisted && !unlisted { // the namespace may have been replaced
+		k.installedGen, k.dirty = 0, true
 	}
-	k.want, k.rest, k.leave = vips, rest, leave
+	k.want, k.ruleVIPs, k.unlisted = vips, ruleVIPs, unlisted
 	k.version++
 	k.wake.Send()
 }
@@ -72,7 +72,7 @@ func (k *worker) set(vips, rest []*datapath.VIP, leave bool) {
 func (k *worker) notify(generation uint32) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if generation != 0 && (generation == k.known || generation == k.next) {
+	if generation != 0 && (generation == k.installedGen || generation == k.pendingGen) {
 		return // caused by this worker
 	}
 	k.dirty = true
@@ -83,8 +83,8 @@ func (k *worker) notify(generation uint32) {
 func (k *worker) recheckForwarding() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.checked {
-		k.checked = false
+	if k.forwardingChecked {
+		k.forwardingChecked = false
 		k.wake.Send()
 	}
 }
@@ -109,7 +109,7 @@ func (k *worker) checkForwarding(ctx context.Context) error {
 func (k *worker) setChecked(checked bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.checked = checked
+	k.forwardingChecked = checked
 }
 
 // hasTCPRules reports whether the namespace has rules for TCP. Connections depend on them, so they
@@ -125,14 +125,14 @@ func (k *worker) settled() (bool, error) {
 func (k *worker) unwanted() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return k.leave
+	return k.unlisted
 }
 
 // setGenerations records the generation of installed, and the one being written.
 func (k *worker) setGenerations(known, next uint32) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.known, k.next = known, next
+	k.installedGen, k.pendingGen = known, next
 }
 
 const longTime = time.Hour
@@ -152,11 +152,11 @@ func (k *worker) loop(ctx context.Context) {
 		case <-timer.C:
 		}
 		if woken || !time.Now().Before(due) {
-			again, over := k.pass(ctx)
-			if over {
+			wait, exit := k.pass(ctx)
+			if exit {
 				return
 			}
-			due = time.Now().Add(again)
+			due = time.Now().Add(wait)
 		}
 		wait := time.Until(due)
 		if idle := time.Since(k.used); k.rules != nil && idle >= linger {
@@ -177,26 +177,26 @@ func (k *worker) close() {
 
 // pass reconciles the namespace once. It returns the longest time to wait before the next pass, and
 // whether the worker should exit.
-func (k *worker) pass(ctx context.Context) (again time.Duration, over bool) {
+func (k *worker) pass(ctx context.Context) (wait time.Duration, exit bool) {
 	k.mu.Lock()
-	asked, leave := k.version, k.leave
+	version, unlisted := k.version, k.unlisted
 	k.mu.Unlock()
 	var err error
-	if leave {
+	if unlisted {
 		err = k.cleanUp(ctx)
 	} else {
-		asked, err = k.sync(ctx)
+		version, err = k.sync(ctx)
 	}
 	if ctx.Err() != nil {
 		return longTime, true
 	}
-	if again = longTime; err != nil {
-		again = min(k.cfg.RetryMin<<min(k.fails, 20), k.cfg.RetryMax)
+	if wait = longTime; err != nil {
+		wait = min(k.cfg.RetryMin<<min(k.failures, 20), k.cfg.RetryMax)
 		absent := datapath.FaultOf(err) == datapath.NoNamespace
 		if absent { // no event reports its creation, and the reconciler logs its absence
-			again = min(again, absentRetry)
+			wait = min(wait, absentRetry)
 		}
-		if k.fails++; k.fails >= warnAfter && !absent && !k.logged {
+		if k.failures++; k.failures >= warnAfter && !absent && !k.logged {
 			k.logged = true
 			k.log.Warn("failed to update virtual IP rules; retrying", "namespace", k.ns,
 				"err", err)
@@ -205,23 +205,23 @@ func (k *worker) pass(ctx context.Context) (again time.Duration, over bool) {
 		if k.logged {
 			k.log.Info("virtual IP rules are in sync again", "namespace", k.ns)
 		}
-		k.fails, k.logged = 0, false
+		k.failures, k.logged = 0, false
 	}
 	k.mu.Lock()
 	if k.dirty {
-		again = min(again, max(0, time.Until(k.quietUntil)))
+		wait = min(wait, max(0, time.Until(k.quietUntil)))
 	}
 	k.mu.Unlock()
-	over = leave && err == nil && k.retire(k)
-	k.finish(asked, err)
-	return again, over
+	exit = unlisted && err == nil && k.retire(k)
+	k.finish(version, err)
+	return wait, exit
 }
 
 // finish publishes the result for a version of the desired state.
-func (k *worker) finish(asked uint64, err error) {
+func (k *worker) finish(version uint64, err error) {
 	k.mu.Lock()
-	same := k.done == asked && k.err == nil && err == nil
-	k.done, k.err = asked, err
+	same := k.done == version && k.err == nil && err == nil
+	k.done, k.err = version, err
 	k.mu.Unlock()
 	if !same {
 		k.signal()
@@ -253,57 +253,57 @@ func (k *worker) cleanUp(ctx context.Context) error {
 }
 
 // sync applies the latest desired state and returns its version.
-func (k *worker) sync(ctx context.Context) (asked uint64, err error) {
+func (k *worker) sync(ctx context.Context) (version uint64, err error) {
 	// justChecked keeps a stream of link changes from starving the other steps.
 	for refused, justChecked := 0, false; ; {
 		k.mu.Lock()
-		if !k.checked && !k.leave && !slices.Equal(k.want, k.rest) && !k.hasTCPRules() &&
+		if !k.forwardingChecked && !k.unlisted && !slices.Equal(k.want, k.ruleVIPs) && !k.hasTCPRules() &&
 			!justChecked {
-			asked, justChecked = k.version, true
+			version, justChecked = k.version, true
 			k.mu.Unlock()
 			if err := k.checkForwarding(ctx); err != nil {
-				return asked, err
+				return version, err
 			}
 			continue
 		}
 		justChecked = false
-		want, look := k.rest, k.dirty && !time.Now().Before(k.quietUntil)
-		asked, k.dirty = k.version, k.dirty && !look
-		known := k.known != 0
+		want, verify := k.ruleVIPs, k.dirty && !time.Now().Before(k.quietUntil)
+		version, k.dirty = k.version, k.dirty && !verify
+		known := k.installedGen != 0
 		if k.forwards || k.hasTCPRules() {
 			want = k.want
 		}
-		if k.leave {
+		if k.unlisted {
 			k.mu.Unlock()
-			return asked, nil
+			return version, nil
 		}
 		k.mu.Unlock()
 		var todo []datapath.VIPChange
 		if known {
 			todo = datapath.ChangedVIPs(k.installed, want)
-			if !look && len(todo) == 0 {
-				k.finish(asked, nil)
-				if len(k.ending) == 0 && len(k.gone) == 0 {
-					return asked, nil
+			if !verify && len(todo) == 0 {
+				k.finish(version, nil)
+				if len(k.staleVIPs) == 0 && len(k.staleAddrs) == 0 {
+					return version, nil
 				}
 			}
 		}
 		now := firstChunk(todo)
 		slots := k.quick
 		// Terminating flows counts as bulk work, so that it does not delay rule updates elsewhere.
-		if len(now) < len(todo) || known && !look && len(todo) == 0 {
+		if len(now) < len(todo) || known && !verify && len(todo) == 0 {
 			slots = k.bulk
 		}
 		if !acquire(ctx, slots) {
-			return asked, ctx.Err()
+			return version, ctx.Err()
 		}
-		err := k.step(want, now, len(now) == len(todo), look)
+		err := k.step(want, now, len(now) == len(todo), verify)
 		freeSlot(slots)
 		switch {
 		case errors.Is(err, datapath.ErrOtherGeneration) && refused < maxConflicts:
 			refused++
 		case err != nil:
-			return asked, err
+			return version, err
 		}
 	}
 }
@@ -360,22 +360,22 @@ func (k *worker) open() (err error) {
 
 // step does one unit of work: it reads the rules, writes changes or, once there are none left,
 // terminates flows.
-func (k *worker) step(want []*datapath.VIP, changes []datapath.VIPChange, last, look bool) error {
+func (k *worker) step(want []*datapath.VIP, changes []datapath.VIPChange, last, verify bool) error {
 	defer func() { k.used = time.Now() }()
 	if err := k.open(); err != nil {
 		return err
 	}
-	if look && k.known != 0 {
+	if verify && k.installedGen != 0 {
 		now, err := k.rules.Generation()
 		if err != nil {
 			return err
 		}
-		if now != k.known {
+		if now != k.installedGen {
 			k.setGenerations(0, 0)
 		}
 	}
 	switch {
-	case k.known == 0:
+	case k.installedGen == 0:
 		return k.read(want)
 	case len(changes) > 0 && len(want) == 0:
 		return k.remove()
@@ -399,7 +399,7 @@ func (k *worker) read(want []*datapath.VIP) error {
 		return k.remove()
 	}
 	for _, v := range want {
-		k.ending[v.Service] = v
+		k.staleVIPs[v.Service] = v
 	}
 	k.setGenerations(s.Generation, 0)
 	return nil
@@ -412,8 +412,8 @@ func (k *worker) remove() error {
 		return err
 	}
 	k.installed, k.hasBase = nil, false
-	clear(k.ending)
-	clear(k.gone)
+	clear(k.staleVIPs)
+	clear(k.staleAddrs)
 	now, err := k.rules.Generation()
 	if err == nil {
 		k.setGenerations(now, 0)
@@ -422,8 +422,8 @@ func (k *worker) remove() error {
 }
 
 func (k *worker) write(want []*datapath.VIP, changes []datapath.VIPChange, last bool) error {
-	k.setGenerations(k.known, k.known+1)
-	now, err := k.rules.Write(k.known, !k.hasBase, changes)
+	k.setGenerations(k.installedGen, k.installedGen+1)
+	now, err := k.rules.Write(k.installedGen, !k.hasBase, changes)
 	if err != nil {
 		k.setGenerations(0, 0)
 		return err
@@ -443,39 +443,39 @@ func (k *worker) write(want []*datapath.VIP, changes []datapath.VIPChange, last 
 }
 
 func (k *worker) scheduleFlush(c datapath.VIPChange) {
-	delete(k.ending, c.Old.Service)
+	delete(k.staleVIPs, c.Old.Service)
 	for _, a := range c.Old.Addrs {
-		k.gone[a] = true
+		k.staleAddrs[a] = true
 	}
 	if c.New != nil {
-		k.ending[c.New.Service] = c.New
+		k.staleVIPs[c.New.Service] = c.New
 	}
 }
 
 // flush terminates the flows that the installed VIPs no longer allow.
 func (k *worker) flush() error {
-	if len(k.ending) == 0 && len(k.gone) == 0 {
+	if len(k.staleVIPs) == 0 && len(k.staleAddrs) == 0 {
 		return nil
 	}
 	var now []*datapath.VIP
 	for _, v := range k.installed {
-		looked := k.ending[v.Service] != nil
+		wasStale := k.staleVIPs[v.Service] != nil
 		for _, a := range v.Addrs {
-			looked = looked || k.gone[a]
-			delete(k.gone, a)
+			wasStale = wasStale || k.staleAddrs[a]
+			delete(k.staleAddrs, a)
 		}
-		if looked {
+		if wasStale {
 			now = append(now, v)
 		}
 	}
 	var gone []netip.Addr
-	for a := range k.gone {
+	for a := range k.staleAddrs {
 		gone = append(gone, a)
 	}
 	if err := k.rules.Flush(now, gone); err != nil {
 		return err
 	}
-	clear(k.ending)
-	clear(k.gone)
+	clear(k.staleVIPs)
+	clear(k.staleAddrs)
 	return nil
 }

@@ -25,7 +25,7 @@ func dial(ctx context.Context, ns datapath.NS, at netip.AddrPort) (net.Conn, err
 	if err != nil {
 		return nil, err
 	}
-	err = unix.Connect(fd, address(at))
+	err = unix.Connect(fd, sockaddr(at))
 	s := os.NewFile(uintptr(fd), "tcp") // after connect, because an unconnected socket polls as writable
 	defer s.Close()                     // net.FileConn duplicates the descriptor
 	if errors.Is(err, unix.EINPROGRESS) {
@@ -92,7 +92,7 @@ func waitConnected(ctx context.Context, s *os.File) error {
 	return errors.Join(err, failed)
 }
 
-func address(at netip.AddrPort) unix.Sockaddr {
+func sockaddr(at netip.AddrPort) unix.Sockaddr {
 	if at.Addr().Is4() {
 		return &unix.SockaddrInet4{Addr: at.Addr().As4(), Port: int(at.Port())}
 	}

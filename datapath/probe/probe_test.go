@@ -81,23 +81,23 @@ func TestConnectWaits(t *testing.T) {
 	}
 	to := listen(t, ns, "10.0.0.2:80", func(http.ResponseWriter, *http.Request) {})
 	begin := time.Now()
-	checkErr(t, "no answer to a SYN", TCP(within(t, 200*time.Millisecond), ns, to), "timed out")
+	checkErr(t, "no answer to a SYN", TCP(timeoutContext(t, 200*time.Millisecond), ns, to), "timed out")
 	if took := time.Since(begin); took < 190*time.Millisecond {
 		t.Errorf("it took %s", took)
 	}
 }
 
-func within(t *testing.T, d time.Duration) context.Context {
+func timeoutContext(t *testing.T, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), d)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// checkErr fails the test unless err contains says, or is nil if says is "".
-func checkErr(t *testing.T, what string, err error, says string) {
+// checkErr fails the test unless err contains wantErr, or is nil if wantErr is "".
+func checkErr(t *testing.T, what string, err error, wantErr string) {
 	t.Helper()
-	if (err == nil) != (says == "") || err != nil && !strings.Contains(err.Error(), says) {
-		t.Errorf("%s: %v, want %q", what, err, says)
+	if (err == nil) != (wantErr == "") || err != nil && !strings.Contains(err.Error(), wantErr) {
+		t.Errorf("%s: %v, want %q", what, err, wantErr)
 	}
 }
 
@@ -109,25 +109,25 @@ func TestInANamespace(t *testing.T) {
 			w.Header().Set("Location", "http://192.0.2.1/") // must not be followed
 			w.WriteHeader(status)
 		})
-		checkErr(t, "TCP "+at, TCP(within(t, time.Second), ns, to), "")
-		checkErr(t, "TCP elsewhere", TCP(within(t, 5*time.Second), other, to), "connection refused")
-		for status, says := range map[int]string{200: "", 204: "", 301: "", 399: "", 400: "400 Bad Request", 503: "503 Service Unavailable"} {
-			err := HTTP(within(t, time.Second), ns, to, fmt.Sprintf("/up?status=%d", status))
-			checkErr(t, fmt.Sprint(at, " ", status), err, says)
+		checkErr(t, "TCP "+at, TCP(timeoutContext(t, time.Second), ns, to), "")
+		checkErr(t, "TCP elsewhere", TCP(timeoutContext(t, 5*time.Second), other, to), "connection refused")
+		for status, wantErr := range map[int]string{200: "", 204: "", 301: "", 399: "", 400: "400 Bad Request", 503: "503 Service Unavailable"} {
+			err := HTTP(timeoutContext(t, time.Second), ns, to, fmt.Sprintf("/up?status=%d", status))
+			checkErr(t, fmt.Sprint(at, " ", status), err, wantErr)
 		}
 	}
-	nobody := netip.MustParseAddrPort("10.0.0.2:81")
-	checkErr(t, "TCP to nobody", TCP(within(t, time.Second), ns, nobody), "connection refused")
-	checkErr(t, "HTTP to nobody", HTTP(within(t, time.Second), ns, nobody, "/"), "connection refused")
+	closedPort := netip.MustParseAddrPort("10.0.0.2:81")
+	checkErr(t, "TCP to nobody", TCP(timeoutContext(t, time.Second), ns, closedPort), "connection refused")
+	checkErr(t, "HTTP to nobody", HTTP(timeoutContext(t, time.Second), ns, closedPort, "/"), "connection refused")
 	// A connection to an unused ephemeral port eventually connects to itself.
 	setPorts(t, ns, "40000 40001")
 	for range 20 {
-		checkErr(t, "TCP to itself", TCP(within(t, time.Second), ns, netip.MustParseAddrPort("10.0.0.2:40000")), "connection refused")
-		checkErr(t, "TCP to itself", TCP(within(t, time.Second), ns, netip.MustParseAddrPort("[fd00::2]:40001")), "connection refused")
+		checkErr(t, "TCP to itself", TCP(timeoutContext(t, time.Second), ns, netip.MustParseAddrPort("10.0.0.2:40000")), "connection refused")
+		checkErr(t, "TCP to itself", TCP(timeoutContext(t, time.Second), ns, netip.MustParseAddrPort("[fd00::2]:40001")), "connection refused")
 	}
 	ns.Inode = 1
-	checkErr(t, "another namespace", TCP(within(t, time.Second), ns, nobody), "has been replaced")
-	checkErr(t, "no namespace", TCP(within(t, time.Second), datapath.NS{Path: "/nowhere"}, nobody), "does not exist")
+	checkErr(t, "another namespace", TCP(timeoutContext(t, time.Second), ns, closedPort), "has been replaced")
+	checkErr(t, "no namespace", TCP(timeoutContext(t, time.Second), datapath.NS{Path: "/nowhere"}, closedPort), "does not exist")
 }
 
 // A probe finishes in time, whether the server never responds or never stops.
@@ -144,17 +144,17 @@ func TestProbesTimeOut(t *testing.T) {
 			}
 		}
 	})
-	checkErr(t, "an answer without end", HTTP(within(t, 5*time.Second), ns, endless, "/endless"), "")
-	checkErr(t, "no answer", HTTP(within(t, 50*time.Millisecond), ns, endless, "/silent"), "timed out")
+	checkErr(t, "an answer without end", HTTP(timeoutContext(t, 5*time.Second), ns, endless, "/endless"), "")
+	checkErr(t, "no answer", HTTP(timeoutContext(t, 50*time.Millisecond), ns, endless, "/silent"), "timed out")
 	huge := listen(t, ns, "10.0.0.2:81", func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("X", strings.Repeat("x", 2*maxHeader))
 	})
-	checkErr(t, "a huge header", HTTP(within(t, 5*time.Second), ns, huge, "/"), "exceeded")
+	checkErr(t, "a huge header", HTTP(timeoutContext(t, 5*time.Second), ns, huge, "/"), "exceeded")
 }
 
 func TestCommand(t *testing.T) {
 	ns := newNamespace(t)
-	for _, c := range []struct{ line, says string }{
+	for _, c := range []struct{ line, wantErr string }{
 		{"true", ""},
 		{"ip -4 addr show dev lo | grep -q 10.0.0.2", ""}, // in the namespace
 		{"exit 3", "exit status 3"},
@@ -168,8 +168,8 @@ func TestCommand(t *testing.T) {
 	} {
 		t.Setenv("HEDDLE_SECRET", "x")
 		begin := time.Now()
-		err := Command(within(t, 500*time.Millisecond), ns, c.line)
-		checkErr(t, c.line, err, c.says)
+		err := Command(timeoutContext(t, 500*time.Millisecond), ns, c.line)
+		checkErr(t, c.line, err, c.wantErr)
 		if took := time.Since(begin); took > time.Minute || err != nil && len(err.Error()) > tailSize+100 {
 			t.Errorf("%s: took %s, error %q", c.line, took, err)
 		}
@@ -180,7 +180,7 @@ func TestCommand(t *testing.T) {
 func TestTimeoutKillsProcessGroup(t *testing.T) {
 	ns := newNamespace(t)
 	file := filepath.Join(t.TempDir(), "pids")
-	err := Command(within(t, 500*time.Millisecond), ns, fmt.Sprintf("sleep 100 & echo $! >>%[1]s; sh -c 'sleep 100 & echo $! >>%[1]s; wait'", file))
+	err := Command(timeoutContext(t, 500*time.Millisecond), ns, fmt.Sprintf("sleep 100 & echo $! >>%[1]s; sh -c 'sleep 100 & echo $! >>%[1]s; wait'", file))
 	checkErr(t, "a command with children", err, "timed out")
 	b, err := os.ReadFile(file)
 	if err != nil {

@@ -12,20 +12,20 @@ import (
 // Events must be evaluated before a pass, because the kernel sends none for many objects that it
 // deletes with a link or namespace.
 func TestEventsAreEvaluatedBeforePass(t *testing.T) {
-	for gone, readings := range map[bool]int{false: 1, true: 2} {
+	for deleted, reads := range map[bool]int{false: 1, true: 2} {
 		synctest.Test(t, func(t *testing.T) {
 			k := newKernel()
 			l, _ := start(t, k)
-			stays := datapathtest.Endpoint{N: 1, VTEP: peer}
-			both, one := sample(stays, datapathtest.Endpoint{N: 2, VTEP: peer}), sample(stays)
+			unchanged := datapathtest.Endpoint{N: 1, VTEP: peer}
+			both, one := sample(unchanged, datapathtest.Endpoint{N: 2, VTEP: peer}), sample(unchanged)
 			wait(t, l, l.Set(both), "n1")
 			for _, n := range both.Neighbors {
-				k.Notify(datapath.NeighborEvent{Neighbor: n, Gone: gone})
+				k.Notify(datapath.NeighborEvent{Neighbor: n, Gone: deleted})
 			}
 			wait(t, l, l.Set(one), "n1")
 			time.Sleep(time.Second)
-			if n := k.Reads(); n != readings {
-				t.Errorf("entries deleted externally: %v; got %d reads, want %d", gone, n, readings)
+			if n := k.Reads(); n != reads {
+				t.Errorf("entries deleted externally: %v; got %d reads, want %d", deleted, n, reads)
 			}
 		})
 	}

@@ -47,7 +47,7 @@ func openBatched(fd int, b *backlog) (tun.Device, error) {
 // virtioHeader.
 func (l batchedLink) Read(bufs [][]byte, sizes []int, offset int) (n int, err error) {
 	closed := l.file.Read(func(fd uintptr) (done bool) {
-		for most := min(len(bufs), l.backlog.room()); n < most; n++ {
+		for limit := min(len(bufs), l.backlog.room()); n < limit; n++ {
 			var size int
 			if size, err = unix.Read(int(fd), bufs[n][offset-virtioHeader:]); err != nil {
 				break

@@ -84,8 +84,8 @@ func (t *Client) Do(name string, fn func() error) error {
 		case <-time.After(t.Idle):
 		}
 		waited := time.Since(begin).Round(time.Second)
-		p, there := Find(name)
-		if !there || !p.Ours(t.command, name) {
+		p, found := Find(name)
+		if !found || !p.Ours(t.command, name) {
 			return fmt.Errorf("no response within %v from %s", waited, p)
 		}
 		if now := p.CPUTime(); now != used && waited < busyTimeout {
@@ -110,9 +110,9 @@ func ParsePeer(ns datapath.NS, link string, p *wgtypes.Peer) datapath.WGPeer {
 		at := p.Endpoint.AddrPort()
 		row.Endpoint = netip.AddrPortFrom(at.Addr().Unmap(), at.Port())
 	}
-	strange := row.Keepalive && p.PersistentKeepaliveInterval != Keepalive ||
+	unexpected := row.Keepalive && p.PersistentKeepaliveInterval != Keepalive ||
 		p.PresharedKey != wgtypes.Key{}
-	if len(p.AllowedIPs) == 1 && !strange {
+	if len(p.AllowedIPs) == 1 && !unexpected {
 		a, _ := netip.AddrFromSlice(p.AllowedIPs[0].IP)
 		if ones, bits := p.AllowedIPs[0].Mask.Size(); ones == bits {
 			row.Address = a

@@ -105,7 +105,7 @@ type Process struct {
 func socket(name string) string { return filepath.Join("/var/run/wireguard", name+".sock") }
 
 // Find returns the process that listens on the device's control socket, if any.
-func Find(name string) (p Process, there bool) {
+func Find(name string) (p Process, found bool) {
 	c, err := net.Dial("unix", socket(name))
 	if err != nil {
 		return p, false
@@ -116,9 +116,9 @@ func Find(name string) (p Process, there bool) {
 		return p, false
 	}
 	_ = raw.Control(func(fd uintptr) {
-		if who, err := unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET,
+		if cred, err := unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET,
 			unix.SO_PEERCRED); err == nil {
-			p.PID = int(who.Pid)
+			p.PID = int(cred.Pid)
 		}
 	})
 	b, _ := os.ReadFile("/proc/" + strconv.Itoa(p.PID) + "/cmdline")
@@ -150,14 +150,14 @@ func (p Process) CPUTime() time.Duration {
 	return time.Duration(user+system) * 10 * time.Millisecond
 }
 
-// End waits for the process to exit, as it does once its device or control socket is gone, and
+// WaitOrKill waits for the process to exit, as it does once its device or control socket is gone, and
 // kills it after a timeout.
-func (p Process) End() error { return p.end(endTime) }
+func (p Process) WaitOrKill() error { return p.killAfter(endTime) }
 
 // Kill kills the process immediately.
-func (p Process) Kill() error { return p.end(0) }
+func (p Process) Kill() error { return p.killAfter(0) }
 
-func (p Process) end(timeout time.Duration) error {
+func (p Process) killAfter(timeout time.Duration) error {
 	fd, err := unix.PidfdOpen(p.PID, 0)
 	if errors.Is(err, unix.ESRCH) {
 		return nil
@@ -196,8 +196,8 @@ func waitExit(pidfd int, wait time.Duration) bool {
 // RemoveOrphan stops a heddle process that holds the device's name although the device is not where
 // it should be. If another program holds the name, the error identifies it.
 func RemoveOrphan(command []string, name string) error {
-	p, there := Find(name)
-	if !there {
+	p, found := Find(name)
+	if !found {
 		return nil
 	}
 	if !p.Ours(command, name) {
@@ -207,5 +207,5 @@ func RemoveOrphan(command []string, name string) error {
 	if err := os.Remove(socket(name)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("failed to stop %s: %w", p, err)
 	}
-	return p.End()
+	return p.WaitOrKill()
 }

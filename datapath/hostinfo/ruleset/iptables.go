@@ -48,21 +48,21 @@ func (m match) u16(at int) uint16 { return binary.NativeEndian.Uint16(m.info[at:
 func (m match) u32(at int) uint32 { return binary.NativeEndian.Uint32(m.info[at:]) }
 
 func (m match) eval(p packet, _ *registers) truth {
-	is := func(name string, revision uint32, size int) bool {
+	isMatch := func(name string, revision uint32, size int) bool {
 		return m.name == name && m.revision == revision && len(m.info) >= size
 	}
 	switch {
 	case m.name == "comment":
 		return yes
-	case is("udp", 0, 9):
+	case isMatch("udp", 0, 9):
 		return m.udp(p)
-	case is("multiport", 1, 48):
+	case isMatch("multiport", 1, 48):
 		return m.multiport(p)
-	case is("addrtype", 1, 8):
+	case isMatch("addrtype", 1, 8):
 		return m.addrtype(p)
-	case (is("conntrack", 2, 152) || is("conntrack", 3, 152)) && p.at.untracked:
+	case (isMatch("conntrack", 2, 152) || isMatch("conntrack", 3, 152)) && p.at.untracked:
 		return m.conntrack()
-	case is("mark", 1, 9) && !p.at.incoming:
+	case isMatch("mark", 1, 9) && !p.at.incoming:
 		return truthOf(m.u32(0) == 0).invertedIf(m.info[8] != 0)
 	}
 	return maybe

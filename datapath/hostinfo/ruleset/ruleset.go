@@ -86,12 +86,12 @@ func (w walk) chain(c *chain) (returns bool, err error) {
 			case leave:
 				returns = true
 			case jump, goTo:
-				back, err := w.chain(a.target)
+				returned, err := w.chain(a.target)
 				if err != nil {
 					return false, err
 				}
-				continues = continues || back && a.kind == jump
-				returns = returns || back && a.kind == goTo
+				continues = continues || returned && a.kind == jump
+				returns = returns || returned && a.kind == goTo
 			}
 		}
 		if !continues {

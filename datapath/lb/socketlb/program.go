@@ -51,8 +51,8 @@ var ipv4 = int64(int32(binary.NativeEndian.Uint32([]byte{0, 0, 0xff, 0xff})))
 //	}
 //	forget(socket);
 //	return 1;
-func connect(six bool, t *tables) (is asm.Instructions) {
-	do := func(more ...asm.Instruction) { is = append(is, more...) }
+func connect(six bool, t *tables) (insns asm.Instructions) {
+	do := func(more ...asm.Instruction) { insns = append(insns, more...) }
 	lookup := func(in *ebpf.Map, key int32) {
 		do(asm.LoadMapPtr(asm.R1, in.FD()), asm.Mov.Reg(asm.R2, asm.RFP), asm.Add.Imm(asm.R2, key),
 			asm.FnMapLookupElem.Call())
@@ -119,7 +119,7 @@ func connect(six bool, t *tables) (is asm.Instructions) {
 		asm.Mov.Imm(asm.R1, 1).WithSymbol("found"),
 		asm.AddAtomic.Mem(asm.R7, asm.R1, asm.DWord, slotFlows),
 	)
-	do(peer(t, unix.BPF_SK_STORAGE_GET_F_CREATE)...)
+	do(loadPeerStorage(t, unix.BPF_SK_STORAGE_GET_F_CREATE)...)
 	do(
 		asm.JEq.Imm(asm.R0, 0, "rewrite"), // out of memory: getpeername will show the backend
 		asm.LoadMem(asm.R1, asm.RFP, stackKey+keyAddr, asm.DWord),
@@ -139,19 +139,19 @@ func connect(six bool, t *tables) (is asm.Instructions) {
 		asm.Mov.Imm(asm.R0, 0),
 		asm.Return(),
 	)
-	return is
+	return insns
 }
 
 // getpeername returns the program that reports the VIP as a socket's peer, instead of the backend.
 func getpeername(six bool, t *tables) asm.Instructions {
-	is := append(asm.Instructions{asm.Mov.Reg(asm.R6, asm.R1)}, peer(t, 0)...)
-	is = append(is, asm.JEq.Imm(asm.R0, 0, "allow"))
-	is = append(is, storeAddr(six, asm.R0)...)
-	return append(is, asm.Mov.Imm(asm.R0, 1).WithSymbol("allow"), asm.Return())
+	insns := append(asm.Instructions{asm.Mov.Reg(asm.R6, asm.R1)}, loadPeerStorage(t, 0)...)
+	insns = append(insns, asm.JEq.Imm(asm.R0, 0, "allow"))
+	insns = append(insns, storeAddr(six, asm.R0)...)
+	return append(insns, asm.Mov.Imm(asm.R0, 1).WithSymbol("allow"), asm.Return())
 }
 
-// peer loads a pointer to the socket's storage into R0.
-func peer(t *tables, flags int32) asm.Instructions {
+// loadPeerStorage loads a pointer to the socket's storage into R0.
+func loadPeerStorage(t *tables, flags int32) asm.Instructions {
 	return asm.Instructions{
 		asm.LoadMapPtr(asm.R1, t.peers.FD()),
 		asm.LoadMem(asm.R2, asm.R6, ctxSocket, asm.DWord),
@@ -163,7 +163,7 @@ func peer(t *tables, flags int32) asm.Instructions {
 
 // loadAddr copies the context's address to the stack. An IPv4 address is stored as ::ffff:a.b.c.d,
 // which is also how an IPv6 socket specifies one.
-func loadAddr(six bool, to int16) (is asm.Instructions) {
+func loadAddr(six bool, to int16) (insns asm.Instructions) {
 	if !six {
 		return asm.Instructions{
 			asm.StoreImm(asm.RFP, to, 0, asm.Word),
@@ -174,25 +174,25 @@ func loadAddr(six bool, to int16) (is asm.Instructions) {
 		}
 	}
 	for i := int16(0); i < 16; i += 4 {
-		is = append(is, asm.LoadMem(asm.R1, asm.R6, ctxIP6+i, asm.Word),
+		insns = append(insns, asm.LoadMem(asm.R1, asm.R6, ctxIP6+i, asm.Word),
 			asm.StoreMem(asm.RFP, to+i, asm.R1, asm.Word))
 	}
-	return is
+	return insns
 }
 
 // storeAddr copies the address and port that a register points to into the context. If that port is
 // 0, it jumps to "allow" and leaves the context's port unchanged.
-func storeAddr(six bool, from asm.Register) (is asm.Instructions) {
+func storeAddr(six bool, from asm.Register) (insns asm.Instructions) {
 	if six {
 		for i := int16(0); i < 16; i += 4 {
-			is = append(is, asm.LoadMem(asm.R1, from, slotAddr+i, asm.Word),
+			insns = append(insns, asm.LoadMem(asm.R1, from, slotAddr+i, asm.Word),
 				asm.StoreMem(asm.R6, ctxIP6+i, asm.R1, asm.Word))
 		}
 	} else {
-		is = append(is, asm.LoadMem(asm.R1, from, slotAddr+12, asm.Word),
+		insns = append(insns, asm.LoadMem(asm.R1, from, slotAddr+12, asm.Word),
 			asm.StoreMem(asm.R6, ctxIP4, asm.R1, asm.Word))
 	}
-	return append(is, asm.LoadMem(asm.R1, from, slotPort, asm.Word),
+	return append(insns, asm.LoadMem(asm.R1, from, slotPort, asm.Word),
 		asm.JEq.Imm(asm.R1, 0, "allow"),
 		asm.StoreMem(asm.R6, ctxPort, asm.R1, asm.Word))
 }

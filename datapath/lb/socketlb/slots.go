@@ -71,16 +71,16 @@ func (s slots) add(network [8]byte, v *datapath.VIP) {
 	}
 }
 
-// write updates m from was to now, skipping unchanged entries. A port that has backends both before
+// write updates m from prev to next, skipping unchanged entries. A port that has backends both before
 // and after has one at every moment in between.
-func write(m *ebpf.Map, was, now slots) error {
+func write(m *ebpf.Map, prev, next slots) error {
 	for _, first := range []bool{false, true} { // slot 0 goes last, because it holds the count
-		for k, s := range now {
-			old, there := was[k]
-			if first != (k.N == 0) || there && old == s {
+		for k, s := range next {
+			old, exists := prev[k]
+			if first != (k.N == 0) || exists && old == s {
 				continue
 			}
-			if there && old.Addr == s.Addr && old.Port == s.Port { // same backend: preserve its counter
+			if exists && old.Addr == s.Addr && old.Port == s.Port { // same backend: preserve its counter
 				var is slot
 				if m.Lookup(&k, &is) == nil {
 					s.Flows = is.Flows
@@ -91,8 +91,8 @@ func write(m *ebpf.Map, was, now slots) error {
 			}
 		}
 	}
-	for k := range was {
-		if _, stays := now[k]; !stays {
+	for k := range prev {
+		if _, kept := next[k]; !kept {
 			if err := m.Delete(&k); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
 				return err
 			}

@@ -84,17 +84,17 @@ func openTables(dir string) (*tables, error) {
 		},
 	} {
 		m.spec.Flags, m.spec.Pinning = unix.BPF_F_NO_PREALLOC, ebpf.PinByName
-		made, err := ebpf.NewMapWithOptions(&m.spec, ebpf.MapOptions{PinPath: dir})
+		created, err := ebpf.NewMapWithOptions(&m.spec, ebpf.MapOptions{PinPath: dir})
 		if errors.Is(err, ebpf.ErrMapIncompatible) { // pinned by another version
 			if err = os.Remove(filepath.Join(dir, m.spec.Name)); err == nil {
-				made, err = ebpf.NewMapWithOptions(&m.spec, ebpf.MapOptions{PinPath: dir})
+				created, err = ebpf.NewMapWithOptions(&m.spec, ebpf.MapOptions{PinPath: dir})
 			}
 		}
 		if err != nil {
 			t.close()
 			return nil, fmt.Errorf("failed to create map %s: %w", m.spec.Name, err)
 		}
-		*m.to = made
+		*m.to = created
 	}
 	return t, nil
 }

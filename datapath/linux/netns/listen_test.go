@@ -10,7 +10,7 @@ import (
 // Listen opens the socket in the given namespace, even if the address is not assigned there.
 func TestListen(t *testing.T) {
 	d := newDir(t)
-	if err := d.Make("a", nothing); err != nil {
+	if err := d.Make("a", noop); err != nil {
 		t.Fatal(err)
 	}
 	ns, err := Open(d.Path("a"), 0)

@@ -111,8 +111,8 @@ func Visit(ns *os.File, fn func() error) error {
 	done := make(chan error, 1)
 	go func() {
 		runtime.LockOSThread()
-		back, err := visit(ns, fn)
-		if back {
+		restored, err := visit(ns, fn)
+		if restored {
 			runtime.UnlockOSThread()
 		} // otherwise the thread exits with this goroutine
 		done <- err
@@ -121,7 +121,7 @@ func Visit(ns *os.File, fn func() error) error {
 }
 
 // visit runs fn in a namespace and reports whether the thread is back in its original one.
-func visit(ns *os.File, fn func() error) (back bool, err error) {
+func visit(ns *os.File, fn func() error) (restored bool, err error) {
 	// /proc/self refers to the main thread, which may have been left in another namespace.
 	home, err := open("/proc/thread-self/ns/net")
 	if err != nil {

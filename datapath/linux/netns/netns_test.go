@@ -26,7 +26,7 @@ func newDir(t *testing.T) Dir {
 	return d
 }
 
-func nothing() error { return nil }
+func noop() error { return nil }
 
 func current(t *testing.T) uint64 {
 	t.Helper()
@@ -48,7 +48,7 @@ func TestNamespace(t *testing.T) {
 	if err != nil || inode != inside || inode == here {
 		t.Fatalf("got inode %d, %v; want the new namespace %d, not the caller's %d", inode, err, inside, here)
 	}
-	if err := d.Make("a", nothing); !errors.Is(err, os.ErrExist) {
+	if err := d.Make("a", noop); !errors.Is(err, os.ErrExist) {
 		t.Errorf("second Make returned %v, want ErrExist", err)
 	}
 	f, err := Open(d.Path("a"), inode)
@@ -89,7 +89,7 @@ func TestNamespace(t *testing.T) {
 
 func TestFaults(t *testing.T) {
 	d := newDir(t)
-	if err := d.Make("a", nothing); err != nil {
+	if err := d.Make("a", noop); err != nil {
 		t.Fatal(err)
 	}
 	inode, _ := Inode(d.Path("a"))
@@ -134,7 +134,7 @@ func TestMakeAfterACrash(t *testing.T) {
 	if names, _ := d.List(); len(names) > 0 {
 		t.Errorf("list: %v", names)
 	}
-	if err := d.Make("stale", nothing); err != nil {
+	if err := d.Make("stale", noop); err != nil {
 		t.Errorf("Make over a stale file: %v", err)
 	}
 }

@@ -15,10 +15,10 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
-// claimTime is how long to wait for a reply to an address conflict probe. RFC 5227 waits for
+// conflictProbeTime is how long to wait for a reply to an address conflict probe. RFC 5227 waits for
 // seconds, which is too long for an attach; a machine on a wired segment replies within a
 // millisecond.
-const claimTime = 25 * time.Millisecond
+const conflictProbeTime = 25 * time.Millisecond
 
 // CheckAddressConflict returns an error if any of ips is in use on the segment of parent, or on a
 // link in this namespace other than the one with index self.
@@ -106,7 +106,7 @@ func (h *Conn) findClaimant(
 		}
 	}
 	buf := make([]byte, 128)
-	for end := time.Now().Add(claimTime); ; {
+	for end := time.Now().Add(conflictProbeTime); ; {
 		wait := unix.NsecToTimeval(max(time.Until(end), time.Microsecond).Nanoseconds())
 		if err := unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &wait); err != nil {
 			return ip, by, err

@@ -80,11 +80,11 @@ func (w *Writer) addChild(l datapath.Link) error {
 // hasChild reports whether the desired link already exists, because the container runtime that it
 // was created for has moved it here.
 func (h *Conn) hasChild(l datapath.Link, parent Link) bool {
-	there, err := h.LinkByName(l.Name)
+	existing, err := h.LinkByName(l.Name)
 	want := l.Child
 	want.Parent = datapath.LinkKey{}
-	return err == nil && there.Owner() == l.Owner && datapath.Kind(there.Kind) == l.Kind &&
-		there.Child == want && there.Peer == parent.Index
+	return err == nil && existing.Owner() == l.Owner && datapath.Kind(existing.Kind) == l.Kind &&
+		existing.Child == want && existing.Peer == parent.Index
 }
 
 // parentOf returns the parent interface of l and its namespace.
@@ -114,13 +114,13 @@ func (w *Writer) explainChild(l datapath.Link, h, in *Conn, parent Link, cause e
 		return datapath.Errorf(datapath.Unsupported,
 			"the kernel cannot create %s links: %w; load the module %s", l.Kind, cause, module)
 	case errors.Is(cause, unix.EEXIST) && l.Kind == datapath.VLAN:
-		return vlanTaken(in, parent, l, cause)
+		return vlanTakenError(in, parent, l, cause)
 	case errors.Is(cause, unix.EEXIST):
-		there, err := h.LinkByName(l.Name)
+		existing, err := h.LinkByName(l.Name)
 		if err != nil {
 			return cause
 		}
-		return takenName(h, l.NS, there, l.Owner, cause)
+		return nameTakenError(h, l.NS, existing, l.Owner, cause)
 	case errors.Is(cause, unix.EBUSY) && parent.Master != 0:
 		master := "a bridge or bond"
 		if links, err := in.Links(); err == nil {
@@ -152,13 +152,13 @@ func (w *Writer) setChild(l datapath.Link) error {
 	if err != nil {
 		return err
 	}
-	there, err := h.LinkByName(l.Name)
+	existing, err := h.LinkByName(l.Name)
 	if err != nil {
 		return err
 	}
 	mac, mtu := l.MAC, l.MTU
 	if mac == (datapath.MAC{}) {
-		mac = there.MAC
+		mac = existing.MAC
 	}
 	if mtu == 0 {
 		_, parent, err := w.parentOf(l)
@@ -198,12 +198,12 @@ func (w *Writer) upChild(h *Conn, l datapath.Link) error {
 			"parent interface %s of %s is down; run `ip link set %s up`", parent.Name, l.Name,
 			parent.Name)
 	}
-	there, err := h.LinkByName(l.Name)
+	existing, err := h.LinkByName(l.Name)
 	if err != nil {
 		return err
 	}
-	if there.Up {
-		return w.announceMAC(h, l, there.MAC)
+	if existing.Up {
+		return w.announceMAC(h, l, existing.MAC)
 	}
 	if l.InWorkload() && parent.oper == netlink.OperUp && l.Child.Parent.NS == (datapath.NS{}) &&
 		l.Child.Mode != "l3" && l.Child.Mode != "l3s" {
@@ -213,7 +213,7 @@ func (w *Writer) upChild(h *Conn, l datapath.Link) error {
 		}
 		self := int32(0)
 		if l.NS == (datapath.NS{}) {
-			self = there.Index
+			self = existing.Index
 		}
 		// Check for address conflicts before the link announces itself.
 		if err := in.CheckAddressConflict(parent, ips, self); err != nil {
@@ -256,16 +256,16 @@ func (h *Conn) delOurs(name string) error {
 	return h.DelLink(l)
 }
 
-// vlanTaken returns an error that names the existing link for a VLAN. A parent can have only one
+// vlanTakenError returns an error that names the existing link for a VLAN. A parent can have only one
 // link per VLAN ID.
-func vlanTaken(in *Conn, parent Link, l datapath.Link, cause error) error {
+func vlanTakenError(in *Conn, parent Link, l datapath.Link, cause error) error {
 	links, err := in.Links()
-	for _, there := range links {
-		if err == nil && there.Kind == string(datapath.VLAN) && there.Peer == parent.Index &&
-			there.Child.VLAN == l.Child.VLAN {
+	for _, existing := range links {
+		if err == nil && existing.Kind == string(datapath.VLAN) && existing.Peer == parent.Index &&
+			existing.Child.VLAN == l.Child.VLAN {
 			return datapath.Errorf(datapath.Taken,
 				"VLAN %d on %s already exists as interface %s (%w); use that interface as the parent", l.Child.VLAN,
-				parent.Name, there.Name, cause)
+				parent.Name, existing.Name, cause)
 		}
 	}
 	return cause

@@ -58,10 +58,10 @@ func ParseRule(ns datapath.NS, b []byte) (r datapath.RuleKey, ok bool) {
 	if len(b) < unix.SizeofRtMsg {
 		return r, false
 	}
-	of := func(typ uint16) []byte { return rawnl.Attribute(b[unix.SizeofRtMsg:], typ) }
+	attr := func(typ uint16) []byte { return rawnl.Attribute(b[unix.SizeofRtMsg:], typ) }
 	return ruleKey(ns, netlink.Rule{
-		Family: int(nl.DeserializeRtMsg(b).Family), Mark: rawnl.U32(of(unix.FRA_FWMARK)),
-		Protocol: rawnl.U8(of(unix.FRA_PROTOCOL)), Table: int(rawnl.U32(of(unix.FRA_TABLE))),
+		Family: int(nl.DeserializeRtMsg(b).Family), Mark: rawnl.U32(attr(unix.FRA_FWMARK)),
+		Protocol: rawnl.U8(attr(unix.FRA_PROTOCOL)), Table: int(rawnl.U32(attr(unix.FRA_TABLE))),
 	})
 }
 

@@ -19,7 +19,7 @@ func (h *Conn) writeSysctls(link string, created bool, more ...sysctl.Setting) e
 		switch {
 		case !h.Workload:
 			more = append(more, ipv6Sysctl(link, "disable_ipv6=0"), noRA, promoteSecondaries(link, "1"))
-		case ipv6Sysctl(link, "accept_ra=1").Is():
+		case ipv6Sysctl(link, "accept_ra=1").IsSet():
 			// This is the kernel's default. The source guard would drop packets from a SLAAC address.
 			more = append(more, noRA)
 		}
@@ -31,7 +31,7 @@ func (h *Conn) writeSysctls(link string, created bool, more ...sysctl.Setting) e
 func (h *Conn) HasDisabledIPv6(link string) (disabled bool) {
 	if h.Workload {
 		_ = netns.Visit(h.File, func() error { // the caller's next request reports a failure
-			disabled = !ipv6Sysctl(link, "disable_ipv6=0").Holds()
+			disabled = !ipv6Sysctl(link, "disable_ipv6=0").IsSetOrAbsent()
 			return nil
 		})
 	}
@@ -46,7 +46,7 @@ func (h *Conn) keepingSecondaries(link string, del func() error) error {
 	}
 	return netns.Visit(h.File, func() error {
 		on, off := promoteSecondaries(link, "1"), promoteSecondaries(link, "0")
-		if !off.Is() {
+		if !off.IsSet() {
 			return del()
 		}
 		if err := sysctl.Write([]sysctl.Setting{on}); err != nil {

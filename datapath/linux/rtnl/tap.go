@@ -85,8 +85,8 @@ func (w *Writer) setTap(l datapath.Link) error {
 	})
 }
 
-// AreJoined reports whether a tap and the named link redirect all their traffic to each other.
-func (h *Conn) AreJoined(tap Link, name string) (bool, error) {
+// RedirectsBothWays reports whether a tap and the named link redirect all their traffic to each other.
+func (h *Conn) RedirectsBothWays(tap Link, name string) (bool, error) {
 	veth, err := h.LinkByName(name)
 	if err != nil {
 		return false, IgnoreNotFound(err)

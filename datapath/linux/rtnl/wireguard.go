@@ -108,13 +108,13 @@ func (w *Writer) setWireGuard(l datapath.Link) error {
 
 // DelWireGuard deletes a device. Its UDP port is free when DelWireGuard returns.
 func (w *Writer) DelWireGuard(h *Conn, name string) error {
-	p, there := wireguard.Find(name)
+	p, found := wireguard.Find(name)
 	if err := h.delLinkNamed(name); err != nil {
 		return err
 	}
 	defer w.Reap()
-	if there && p.Ours(w.command, name) {
-		return p.End()
+	if found && p.Ours(w.command, name) {
+		return p.WaitOrKill()
 	}
 	return nil
 }

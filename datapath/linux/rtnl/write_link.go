@@ -35,7 +35,7 @@ func (w *Writer) AddLink(l datapath.Link) error {
 		}
 	}
 	var link netlink.Link
-	var far *Conn
+	var peerConn *Conn
 	in := h // the namespace that receives the request
 	switch attrs := linkAttrs(l.Name, l.MAC, l.MTU); l.Kind {
 	case datapath.Bridge:
@@ -48,7 +48,7 @@ func (w *Writer) AddLink(l datapath.Link) error {
 			LinkAttrs: attrs, VxlanId: int(l.VXLAN.VNI), Port: int(l.VXLAN.Port), SrcAddr: l.VXLAN.Local.AsSlice(),
 		}
 	case datapath.Veth:
-		if far, err = w.in(l.Peer.NS); err != nil {
+		if peerConn, err = w.in(l.Peer.NS); err != nil {
 			return err
 		}
 		// A veth uses one queue. By default the kernel allocates one per CPU, and then waits for an
@@ -56,14 +56,14 @@ func (w *Writer) AddLink(l datapath.Link) error {
 		attrs.NumTxQueues, attrs.NumRxQueues = 1, 1
 		link = &netlink.Veth{
 			LinkAttrs: attrs, PeerName: l.Peer.Name, PeerHardwareAddr: l.Peer.MAC[:],
-			PeerMTU: uint32(l.Peer.MTU), PeerTxQLen: -1, PeerNamespace: netlink.NsFd(far.File.Fd()),
+			PeerMTU: uint32(l.Peer.MTU), PeerTxQLen: -1, PeerNamespace: netlink.NsFd(peerConn.File.Fd()),
 		}
 	default:
 		return fmt.Errorf("unknown link kind %q", l.Kind)
 	}
 	delete(h.index, l.Name)
 	if err := h.addFrom(in, link); err != nil {
-		if err = w.explainAdd(l, h, far, err); err != nil {
+		if err = w.explainAdd(l, h, peerConn, err); err != nil {
 			return err
 		}
 		if err := h.addFrom(in, link); err != nil {
@@ -79,9 +79,9 @@ func (w *Writer) AddLink(l datapath.Link) error {
 			return errors.Join(err, h.delLinkNamed(l.Name))
 		}
 	}
-	if far != nil {
-		delete(far.index, l.Peer.Name)
-		if err := far.preparePeer(l.Peer, true); err != nil {
+	if peerConn != nil {
+		delete(peerConn.index, l.Peer.Name)
+		if err := peerConn.preparePeer(l.Peer, true); err != nil {
 			return err
 		}
 	}
@@ -163,7 +163,7 @@ func vxlanLocal(m *rawnl.Message, a netip.Addr) {
 
 // explainAdd translates the kernel's error from creating a link into one that names the cause. It
 // returns nil if the cause was a stale link of heddle's, which it has deleted.
-func (w *Writer) explainAdd(l datapath.Link, h, far *Conn, cause error) error {
+func (w *Writer) explainAdd(l datapath.Link, h, peerConn *Conn, cause error) error {
 	if errors.Is(cause, unix.EOPNOTSUPP) {
 		return datapath.Errorf(datapath.Unsupported,
 			"the kernel cannot create %s devices: %w; load the module %s", l.Kind, cause, l.Kind)
@@ -171,15 +171,15 @@ func (w *Writer) explainAdd(l datapath.Link, h, far *Conn, cause error) error {
 	if !errors.Is(cause, unix.EEXIST) {
 		return cause
 	}
-	if there, err := h.LinkByName(l.Name); err == nil {
+	if existing, err := h.LinkByName(l.Name); err == nil {
 		if _, ours := netns.OwnName(l.NS); ours {
 			return cause // heddle owns the namespace, so the next read will find the link
 		}
-		return takenName(h, l.NS, there, l.Owner, cause)
+		return nameTakenError(h, l.NS, existing, l.Owner, cause)
 	}
-	if far != nil {
-		if there, err := far.LinkByName(l.Peer.Name); err == nil {
-			return takenName(far, l.Peer.NS, there, l.Peer.Owner, cause)
+	if peerConn != nil {
+		if existing, err := peerConn.LinkByName(l.Peer.Name); err == nil {
+			return nameTakenError(peerConn, l.Peer.NS, existing, l.Peer.Owner, cause)
 		}
 	}
 	if l.Kind == datapath.VXLAN {
@@ -188,16 +188,16 @@ func (w *Writer) explainAdd(l datapath.Link, h, far *Conn, cause error) error {
 	return cause
 }
 
-func takenName(h *Conn, ns datapath.NS, there Link, owner datapath.Owner, cause error) error {
+func nameTakenError(h *Conn, ns datapath.NS, existing Link, owner datapath.Owner, cause error) error {
 	switch {
-	case !there.Ours():
+	case !existing.Ours():
 		return datapath.Errorf(datapath.Foreign,
-			"link %s already exists in namespace %s and is not managed by heddle (%w); rename or delete it, or choose another interface name", there.Name, ns, cause)
-	case there.Owner() != owner: // it belongs to another endpoint, which may be detaching
-		return fmt.Errorf("link %s in namespace %s belongs to %s: %w", there.Name, ns,
-			there.alias, cause)
+			"link %s already exists in namespace %s and is not managed by heddle (%w); rename or delete it, or choose another interface name", existing.Name, ns, cause)
+	case existing.Owner() != owner: // it belongs to another endpoint, which may be detaching
+		return fmt.Errorf("link %s in namespace %s belongs to %s: %w", existing.Name, ns,
+			existing.alias, cause)
 	}
-	return h.DelLink(there)
+	return h.DelLink(existing)
 }
 
 // DelLink deletes a link if it still exists.
@@ -244,14 +244,14 @@ func (w *Writer) SetLink(l datapath.Link) error {
 		return err
 	}
 	if l.Kind == datapath.Veth {
-		far, err := w.in(l.Peer.NS)
+		peerConn, err := w.in(l.Peer.NS)
 		if err != nil {
 			return err
 		}
-		if err := far.change(l.Peer.Name, l.Peer.MAC, l.Peer.MTU, nil); err != nil {
+		if err := peerConn.change(l.Peer.Name, l.Peer.MAC, l.Peer.MTU, nil); err != nil {
 			return err
 		}
-		if err := far.preparePeer(l.Peer, false); err != nil {
+		if err := peerConn.preparePeer(l.Peer, false); err != nil {
 			return err
 		}
 	}
@@ -361,20 +361,20 @@ func (w *Writer) UpLink(l datapath.Link) error {
 	if l.Peer.Handed {
 		return nil
 	}
-	far, err := w.in(l.Peer.NS)
+	peerConn, err := w.in(l.Peer.NS)
 	if err != nil {
 		return err
 	}
-	if err := far.setUp(l.Peer.Name); err != nil {
+	if err := peerConn.setUp(l.Peer.Name); err != nil {
 		return err
 	}
-	if err := far.waitReady(l.Peer.Name); err != nil {
+	if err := peerConn.waitReady(l.Peer.Name); err != nil {
 		return err
 	}
 	if err := h.waitReady(l.Name); err != nil {
 		return err
 	}
-	return far.waitAddresses(l.Peer.Name)
+	return peerConn.waitAddresses(l.Peer.Name)
 }
 
 // waitReady waits until a link passes traffic. Setting it up is not enough, because a kernel worker

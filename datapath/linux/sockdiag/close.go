@@ -17,7 +17,7 @@ import (
 
 // Cookie returns the cookie of a namespace. Unlike an inode number, it is not reused until reboot.
 func (s Sockets) Cookie(ns datapath.NS) (id uint64, err error) {
-	err = s.places.Do(ns, func() error {
+	err = s.resolver.Do(ns, func() error {
 		fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 		if err != nil {
 			return err

@@ -30,10 +30,10 @@ const (
 )
 
 // Sockets inspects the sockets in a host's namespaces. It is safe for concurrent use.
-type Sockets struct{ places netns.Resolver }
+type Sockets struct{ resolver netns.Resolver }
 
 // New returns the Sockets of a host.
-func New(places netns.Resolver) Sockets { return Sockets{places} }
+func New(resolver netns.Resolver) Sockets { return Sockets{resolver} }
 
 // Connected reports whether a namespace has an active TCP connection whose local address is one of
 // ips, or a UDP socket with unread packets.
@@ -49,7 +49,7 @@ func (s Sockets) Connected(ns datapath.NS, ips []netip.Addr) (is bool, err error
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
 		found, err := hasUnread(c, family)
 		if err != nil {
-			return false, fmt.Errorf("failed to check for unread packets in %s: %w", s.places.Path(ns), err)
+			return false, fmt.Errorf("failed to check for unread packets in %s: %w", s.resolver.Path(ns), err)
 		}
 		is = is || found
 		for _, ip := range ips {
@@ -59,7 +59,7 @@ func (s Sockets) Connected(ns datapath.NS, ips []netip.Addr) (is bool, err error
 			}
 			if is, err = hasConnection(c, family, ip); err != nil {
 				return false, fmt.Errorf("failed to list the connections of %s in %s: %w", ip,
-					s.places.Path(ns), err)
+					s.resolver.Path(ns), err)
 			}
 		}
 	}
@@ -68,7 +68,7 @@ func (s Sockets) Connected(ns datapath.NS, ips []netip.Addr) (is bool, err error
 
 // open opens a sock_diag socket in a namespace.
 func (s Sockets) open(ns datapath.NS) (c *rawnl.Conn, err error) {
-	err = s.places.Do(ns, func() (err error) {
+	err = s.resolver.Do(ns, func() (err error) {
 		c, err = rawnl.Dial(unix.NETLINK_INET_DIAG)
 		return err
 	})

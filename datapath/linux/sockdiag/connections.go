@@ -50,7 +50,7 @@ func (s Sockets) Connections(ns datapath.NS) (all []Connection, err error) {
 			})
 		})
 		if err != nil {
-			return nil, fmt.Errorf("failed to list connections in %s: %w", s.places.Path(ns), err)
+			return nil, fmt.Errorf("failed to list connections in %s: %w", s.resolver.Path(ns), err)
 		}
 	}
 	return all, nil

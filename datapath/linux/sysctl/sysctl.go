@@ -29,7 +29,7 @@ func Read(file string) (string, error) { return read(dir + file) }
 // does not have.
 func Write(list []Setting) error {
 	for _, s := range list {
-		if s.Holds() {
+		if s.IsSetOrAbsent() {
 			continue
 		}
 		path, value := s.Cut()
@@ -40,18 +40,18 @@ func Write(list []Setting) error {
 	return nil
 }
 
-// Is reports whether the parameter exists and has the value.
-func (s Setting) Is() bool {
+// IsSet reports whether the parameter exists and has the value.
+func (s Setting) IsSet() bool {
 	path, value := s.Cut()
-	is, err := read(path)
-	return err == nil && is == value
+	got, err := read(path)
+	return err == nil && got == value
 }
 
-// Holds reports whether the parameter has the value or does not exist.
-func (s Setting) Holds() bool {
+// IsSetOrAbsent reports whether the parameter has the value or does not exist.
+func (s Setting) IsSetOrAbsent() bool {
 	path, value := s.Cut()
-	is, err := read(path)
-	return errors.Is(err, os.ErrNotExist) || err == nil && is == value
+	got, err := read(path)
+	return errors.Is(err, os.ErrNotExist) || err == nil && got == value
 }
 
 // write is like os.WriteFile but skips registering with the poller, which takes longer than the
