@@ -15,7 +15,7 @@ func TestFrames(t *testing.T) {
 	} {
 		frame, _ := Announcement(ip, mac)
 		if a, ok := Read(frame); !ok || a != (datapath.Announced{IP: ip, MAC: mac, Unasked: true}) {
-			t.Errorf("%s is read as %+v, %v", ip, a, ok)
+			t.Errorf("%s was parsed as %+v, %v", ip, a, ok)
 		}
 		if a, _ := Read(Request(ip, netip.Addr{}, mac)); a.IP == ip {
 			t.Errorf("a probe for %s was parsed as a claim", ip)

@@ -83,7 +83,7 @@ func (s step) run(t *testing.T, e Env) {
 	ctx := t.Context()
 	for _, op := range s.drift {
 		if err := e.Apply(ctx, op); err != nil {
-			t.Fatalf("%s: undo: %v", s.name, err)
+			t.Fatalf("%s: failed to apply drift: %v", s.name, err)
 		}
 	}
 	e.CloseForeign()
@@ -136,10 +136,10 @@ func (s step) check(t *testing.T, e Env) {
 		t.Fatalf("%s: %v", s.name, err)
 	}
 	if got, want := have.String(), StateOf(s.want).String(); got != want {
-		t.Errorf("%s: the kernel holds\n%swant\n%s", s.name, got, want)
+		t.Errorf("%s: got state\n%swant\n%s", s.name, got, want)
 	}
 	if ops := datapath.Diff(have, &s.want); len(ops) > 0 {
-		t.Errorf("%s: still to do: %v", s.name, ops)
+		t.Errorf("%s: operations remain: %v", s.name, ops)
 	}
 }
 
@@ -158,7 +158,7 @@ func movedUnderlay(t *testing.T, e Env) []step {
 	before := o.Config()
 	o.Local = netip.MustParseAddr("192.0.2.77")
 	return []step{
-		{name: "first", want: before},
+		{name: "create", want: before},
 		{name: "another address", want: o.Config(), ops: 1},
 	}
 }
@@ -167,8 +167,8 @@ func createAndRemove(t *testing.T, e Env) []step {
 	c := sample(e.Workload(t, "a"), e.Workload(t, "b")).Config()
 	return []step{
 		{name: "empty", ops: -1},
-		{name: "first", want: c},
-		{name: "again", want: c, ops: -1},
+		{name: "create", want: c},
+		{name: "unchanged", want: c, ops: -1},
 		{name: "empty again", want: datapath.Config{}},
 		{name: "second", want: c},
 	}
@@ -183,11 +183,11 @@ func smallChanges(t *testing.T, e Env) []step {
 	one := full
 	one.Endpoints = full.Endpoints[1:]
 	return []step{
-		{name: "two local ones", want: fewer.Config()},
-		{name: "two remote ones, one member", want: full.Config(), ops: 7},
-		{name: "without a local one", want: one.Config(), ops: 4},
-		{name: "with it again", want: full.Config(), ops: 8},
-		{name: "without remote ones", want: fewer.Config(), ops: 7},
+		{name: "two local endpoints", want: fewer.Config()},
+		{name: "two remote endpoints, one member", want: full.Config(), ops: 7},
+		{name: "local endpoint removed", want: one.Config(), ops: 4},
+		{name: "local endpoint restored", want: full.Config(), ops: 8},
+		{name: "remote endpoints removed", want: fewer.Config(), ops: 7},
 	}
 }
 
@@ -227,14 +227,14 @@ func replacements(t *testing.T, e Env) []step {
 	renamed := full
 	renamed.ID = "n2" // needs the same VNI and veth peer names
 	return []step{
-		{name: "first", want: c},
+		{name: "create", want: c},
 		{name: "an endpoint moves to another node", want: moved, ops: 1},
 		{name: "MTU", want: mtu},
-		{name: "and back", want: c},
+		{name: "reverted", want: c},
 		{name: "MACs of the network's own links", want: mac},
-		{name: "and back", want: c},
+		{name: "reverted", want: c},
 		{name: "another prefix length", want: prefix},
-		{name: "and back", want: c},
+		{name: "reverted", want: c},
 		{name: "another gateway address in the same subnet", want: other, ops: 4},
 		{name: "no IPv4 gateway", want: noGateway},
 		{name: "another VNI", want: vni.Config()},
@@ -262,7 +262,7 @@ func drift(t *testing.T, e Env) []step {
 	more.Link = "vx0"
 	unmarked := port
 	unmarked.Owner, unmarked.Peer.Owner = "", ""
-	steps := []step{{name: "first", want: c}}
+	steps := []step{{name: "create", want: c}}
 	unknownSource := datapath.Allow{Source: netip.MustParseAddr("192.0.2.99"), VNI: MinVNI + 7}
 	surplus := datapath.FDBEntry{
 		NS: o.NS(), Link: "vx0", MAC: datapath.MAC{2, 7, 7, 7, 7, 7}, VTEP: o.Members[0],
@@ -292,10 +292,10 @@ func drift(t *testing.T, e Env) []step {
 	drift("allowlist",
 		datapath.DelAllow{Filter: datapath.Filter{Allowed: c.Filters[0].Allowed[:1]}})
 	drift("filter", datapath.DelFilter{})
-	drift("more allowed",
+	drift("extra allowlist entry",
 		datapath.AddAllow{Filter: datapath.Filter{Allowed: []datapath.Allow{unknownSource}}})
-	drift("a link of others in our namespace", datapath.AddLink{Link: unknownLink})
-	drift("an entry too many", datapath.SetFDB{FDBEntry: surplus})
+	drift("foreign link in a managed namespace", datapath.AddLink{Link: unknownLink})
+	drift("extra entry", datapath.SetFDB{FDBEntry: surplus})
 	drift("namespace", datapath.DelNamespace{Namespace: c.Namespaces[0]})
 	return steps
 }
@@ -318,7 +318,7 @@ func foreignObjects(t *testing.T, e Env) []step {
 	ended.Endpoints = without.Endpoints[1:]
 	return []step{
 		{name: "foreign link", want: o.Config(), fault: []datapath.Fault{datapath.Foreign}},
-		{name: "without it", want: without.Config(), ops: -1},
+		{name: "foreign link no longer wanted", want: without.Config(), ops: -1},
 		{name: "no such namespace", want: missing.Config(), fault: []datapath.Fault{
 			datapath.NoNamespace,
 		}},
@@ -337,7 +337,7 @@ func ownNamespaces(t *testing.T, e Env) []step {
 	one.Endpoints = o.Endpoints[1:]
 	return []step{
 		{name: "both", want: o.Config()},
-		{name: "again", want: o.Config(), ops: -1},
+		{name: "unchanged", want: o.Config(), ops: -1},
 		{name: "one", want: one.Config(), ops: 5},
 		{name: "both again", want: o.Config()},
 		{name: "none", want: datapath.Config{}},
@@ -359,7 +359,7 @@ func twoNetworks(t *testing.T, e Env) []step {
 	both.Filters[0].Allowed = append(both.Filters[0].Allowed, one.Filters[0].Allowed...)
 	return []step{
 		{name: "one", want: first.Config()},
-		{name: "two with the same addresses", want: both},
+		{name: "two networks with the same addresses", want: both},
 		{name: "the other", want: one},
 	}
 }
@@ -384,9 +384,9 @@ func uplinks(t *testing.T, e Env) []step {
 	steps := []step{
 		{name: "closed", want: o.Config()},
 		{name: "open", want: open},
-		{name: "again", want: open, ops: -1},
+		{name: "unchanged", want: open, ops: -1},
 		{name: "other metrics", want: other},
-		{name: "back", want: open},
+		{name: "reverted", want: open},
 	}
 	for _, drift := range []struct {
 		name string
@@ -394,7 +394,7 @@ func uplinks(t *testing.T, e Env) []step {
 	}{
 		{"a workload's route", datapath.DelRoute{Route: open.Routes[3]}},
 		{"the network's route", datapath.DelRoute{Route: open.Routes[1]}},
-		{"the route to nowhere", datapath.DelRoute{Route: open.Routes[2]}},
+		{"the unreachable route", datapath.DelRoute{Route: open.Routes[2]}},
 		{"the loopback's route", datapath.DelRoute{Route: open.Routes[0]}},
 		{"the uplink", datapath.DelLink{Link: up}},
 		{"the host's part", datapath.DelEgress{}},
@@ -404,7 +404,7 @@ func uplinks(t *testing.T, e Env) []step {
 		steps = append(steps, step{name: drift.name, drift: []datapath.Op{drift.op}, want: open})
 	}
 	return append(steps, step{name: "closed again", want: o.Config()}, step{
-		name: "nothing", want: datapath.Config{},
+		name: "empty", want: datapath.Config{},
 	})
 }
 
@@ -425,16 +425,16 @@ func encrypted(t *testing.T, e Env) []step {
 	fewer.Members = o.Members[:1]
 	plain := sample(a, b)
 	steps := []step{
-		{name: "first", want: c},
-		{name: "again", want: c, ops: -1},
-		{name: "a route by the other device", want: flipped, ops: 1},
-		{name: "and back", want: c, ops: 1},
+		{name: "create", want: c},
+		{name: "unchanged", want: c, ops: -1},
+		{name: "route via the other device", want: flipped, ops: 1},
+		{name: "reverted", want: c, ops: 1},
 		{name: "another private key", want: rekeyed, ops: 1},
-		{name: "and back", want: c, ops: 1},
-		{name: "another key of a peer", want: renewed, ops: 3},
-		{name: "and back", want: c, ops: 3},
-		{name: "a member less", want: fewer.Encrypted()},
-		{name: "and back", want: c},
+		{name: "reverted", want: c, ops: 1},
+		{name: "peer key changed", want: renewed, ops: 3},
+		{name: "reverted", want: c, ops: 3},
+		{name: "member removed", want: fewer.Encrypted()},
+		{name: "reverted", want: c},
 		{name: "unencrypted", want: plain.Config()},
 		{name: "encrypted again", want: c},
 	}
@@ -453,5 +453,5 @@ func encrypted(t *testing.T, e Env) []step {
 	} {
 		steps = append(steps, step{name: drift.name, drift: []datapath.Op{drift.op}, want: c})
 	}
-	return append(steps, step{name: "nothing", want: datapath.Config{}})
+	return append(steps, step{name: "empty", want: datapath.Config{}})
 }

@@ -72,18 +72,18 @@ func childLinks(t *testing.T, e Env) []step {
 	alone := OnWire("bridge", one, two)
 	child(&alone, Endpoint{N: 4, NetnsName: "alone"}, wire, "passthru")
 	steps := []step{
-		{name: "first", want: all},
-		{name: "again", want: all, ops: -1},
+		{name: "create", want: all},
+		{name: "unchanged", want: all, ops: -1},
 		{name: "another MTU", want: small, ops: 1},
-		{name: "that of the parent", want: all, ops: 1},
-		{name: "one on the host itself", want: host},
-		{name: "all again", want: all},
+		{name: "parent's MTU", want: all, ops: 1},
+		{name: "child on the host", want: host},
+		{name: "all restored", want: all},
 		{name: "another mode", want: OnWire("private", one, two, created)},
 		{name: "no such parent", want: lost, fault: []datapath.Fault{datapath.NoParent}},
-		{name: "passthru beside others", want: alone, fault: []datapath.Fault{datapath.Taken}},
-		{name: "nothing", want: datapath.Config{}},
+		{name: "passthru with other children", want: alone, fault: []datapath.Fault{datapath.Taken}},
+		{name: "empty", want: datapath.Config{}},
 		{name: "passthru", want: OnWire("passthru", one)},
-		{name: "back", want: all},
+		{name: "reverted", want: all},
 	}
 	for _, drift := range []datapath.Op{
 		datapath.DelSourceGuard{SourceGuard: all.SourceGuards[0]},
@@ -98,7 +98,7 @@ func childLinks(t *testing.T, e Env) []step {
 			want: all,
 		})
 	}
-	return append(steps, step{name: "nothing", want: datapath.Config{}})
+	return append(steps, step{name: "empty", want: datapath.Config{}})
 }
 
 // segments tests a parent interface that heddle creates in its own namespace.
@@ -120,9 +120,9 @@ func segments(t *testing.T, e Env) []step {
 	less.Links, less.Addresses, less.Routes, less.SourceGuards = slices.Clone(c.Links[:2]),
 		c.Addresses[:2], c.Routes[:2], c.SourceGuards[:1]
 	return []step{
-		{name: "first", want: c},
-		{name: "again", want: c, ops: -1},
-		{name: "one less", want: less},
+		{name: "create", want: c},
+		{name: "unchanged", want: c, ops: -1},
+		{name: "one child removed", want: less},
 		{name: "both", want: c},
 		{name: "without the segment", drift: []datapath.Op{
 			datapath.DelLink{Link: segment},
@@ -130,7 +130,7 @@ func segments(t *testing.T, e Env) []step {
 		{name: "without its namespace", drift: []datapath.Op{
 			datapath.DelNamespace{Namespace: own},
 		}, want: c},
-		{name: "nothing", want: datapath.Config{}},
+		{name: "empty", want: datapath.Config{}},
 	}
 }
 
@@ -156,14 +156,14 @@ func vlanTrunks(t *testing.T, e Env) []step {
 		append(both.Routes, other.Routes...)
 	both.SourceGuards = append(both.SourceGuards, other.SourceGuards...)
 	return []step{
-		{name: "first", want: c},
-		{name: "again", want: c, ops: -1},
-		{name: "one of them in another VLAN", want: both},
-		{name: "back", want: c},
+		{name: "create", want: c},
+		{name: "unchanged", want: c, ops: -1},
+		{name: "one child in another VLAN", want: both},
+		{name: "reverted", want: c},
 		{name: "without the VLAN", drift: []datapath.Op{
 			datapath.DelLink{Link: c.Links[0]},
 		}, want: c},
-		{name: "nothing", want: datapath.Config{}},
+		{name: "empty", want: datapath.Config{}},
 	}
 }
 
@@ -186,15 +186,15 @@ func sharedMACs(t *testing.T, e Env) []step {
 		return c
 	}
 	c := in("l2", "bridge")
-	steps := []step{{name: "first", want: c}, {name: "again", want: c, ops: -1}}
+	steps := []step{{name: "create", want: c}, {name: "unchanged", want: c, ops: -1}}
 	for _, mode := range []string{"l3", "l3s", "l2"} {
 		for _, flag := range []string{"private", "vepa", "bridge"} {
-			steps = append(steps, step{name: "nothing", want: datapath.Config{}}, step{
+			steps = append(steps, step{name: "empty", want: datapath.Config{}}, step{
 				name: mode + " " + flag, want: in(mode, flag),
 			})
 		}
 	}
 	return append(steps,
 		step{name: "without one", drift: []datapath.Op{datapath.DelLink{Link: c.Links[0]}}, want: c},
-		step{name: "nothing", want: datapath.Config{}})
+		step{name: "empty", want: datapath.Config{}})
 }

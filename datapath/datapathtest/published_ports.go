@@ -76,8 +76,8 @@ func publishedPorts(t *testing.T, e Env) []step {
 	steps := []step{
 		{name: "without ports", want: o.WithEgress()},
 		{name: "ports", want: published},
-		{name: "again", want: published, ops: -1},
-		{name: "fewer", want: o.Publish(few...), ops: 2},
+		{name: "unchanged", want: published, ops: -1},
+		{name: "fewer ports", want: o.Publish(few...), ops: 2},
 		{name: "services", want: both},
 	}
 	for _, ns := range []datapath.NS{{}, o.NS()} {
@@ -92,5 +92,5 @@ func publishedPorts(t *testing.T, e Env) []step {
 		step{name: "no services", want: o.Publish(few...), ops: 2},
 		step{name: "no ports", want: o.Publish(), ops: 2},
 		step{name: "none at all", want: o.WithEgress(), ops: -1},
-		step{name: "nothing", want: datapath.Config{}})
+		step{name: "empty", want: datapath.Config{}})
 }

@@ -15,10 +15,10 @@ func TestRemovedPortForgetsIndex(t *testing.T) {
 		steps [][]int // successive sets of desired endpoints, starting from {2}
 		kept  bool
 	}{
-		{"the same", [][]int{{2}}, true},
-		{"more", [][]int{{1, 2}, {1, 2, 3}}, true},
-		{"gone", [][]int{{1}}, false},
-		{"gone and back", [][]int{{}, {2}}, false},
+		{"unchanged", [][]int{{2}}, true},
+		{"port added", [][]int{{1, 2}, {1, 2, 3}}, true},
+		{"port removed", [][]int{{1}}, false},
+		{"port removed and added again", [][]int{{}, {2}}, false},
 	} {
 		for _, late := range []bool{false, true} {
 			var f forwarding

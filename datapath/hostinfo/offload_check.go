@@ -66,9 +66,9 @@ func (h *Host) CheckOffload(
 	defer udp.Close()
 	var wg sync.WaitGroup
 	wg.Go(func() { f.Echo = len(sendEchoes(ctx, echo, to, randomID(), []int{84})) > 0 })
-	wg.Go(func() { f.UDP = isDatagramReply(ctx, udp, []byte("heddle doctor")) })
-	wg.Go(func() { f.SummedUDP = isDatagramReply(ctx, rawUDP, checksummedUDP(from, to)) })
-	wg.Go(func() { f.SummedTCP = isSYNReply(ctx, rawTCP, from, to) })
+	wg.Go(func() { f.UDP = getsDatagramReply(ctx, udp, []byte("heddle doctor")) })
+	wg.Go(func() { f.SummedUDP = getsDatagramReply(ctx, rawUDP, checksummedUDP(from, to)) })
+	wg.Go(func() { f.SummedTCP = getsSYNReply(ctx, rawTCP, from, to) })
 	wg.Go(func() { f.TCP = h.connects(ctx, ns, from, to) })
 	wg.Wait()
 	return f, nil
@@ -88,8 +88,8 @@ func (h *Host) connects(ctx context.Context, ns datapath.NS, from, to netip.Addr
 	return yes
 }
 
-// isDatagramReply reports whether a datagram gets a reply, including "port unreachable".
-func isDatagramReply(ctx context.Context, c net.Conn, b []byte) (yes bool) {
+// getsDatagramReply reports whether a datagram gets a reply, including "port unreachable".
+func getsDatagramReply(ctx context.Context, c net.Conn, b []byte) (yes bool) {
 	err := exchange(ctx, c, func() { _, _ = c.Write(b) }, func(got []byte) bool {
 		yes = len(got) > 0
 		return true
@@ -97,9 +97,9 @@ func isDatagramReply(ctx context.Context, c net.Conn, b []byte) (yes bool) {
 	return yes || errors.Is(err, syscall.ECONNREFUSED)
 }
 
-// isSYNReply reports whether the peer's kernel answers a raw TCP SYN. The local kernel has no
+// getsSYNReply reports whether the peer's kernel answers a raw TCP SYN. The local kernel has no
 // socket for the connection, so it resets it.
-func isSYNReply(ctx context.Context, c *net.IPConn, from, to netip.Addr) (yes bool) {
+func getsSYNReply(ctx context.Context, c *net.IPConn, from, to netip.Addr) (yes bool) {
 	b := checksummedSYN(from, to)
 	exchange(ctx, c, func() { _, _ = c.Write(b) }, func(got []byte) bool {
 		yes = len(got) >= 4 && slices.Equal(got[:2], b[2:4]) && slices.Equal(got[2:4], b[:2])

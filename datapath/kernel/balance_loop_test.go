@@ -127,7 +127,7 @@ func (s *segment) hasVIPs(t testing.TB, ns datapath.NS, all []*datapath.VIP) boo
 }
 
 // Reading and watching a workload's namespace does not keep it alive.
-func TestBalancersKeepNothingAlive(t *testing.T) {
+func TestBalancerReleasesNamespace(t *testing.T) {
 	s := newSegment(t, newHost(t), 2)
 	l, _ := startBalance(t, s.host)
 	l.Set([]datapath.Balancer{{NS: s.ns[1], Networks: []datapath.NetworkVIPs{{VIPs: []*datapath.VIP{newVIP(100, 1)}}}}})

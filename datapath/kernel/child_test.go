@@ -82,7 +82,7 @@ func TestLeftoverLinksAreRemoved(t *testing.T) {
 }
 
 // An address that another machine on the segment uses is refused, in both families.
-func TestAnAddressInUseIsRefused(t *testing.T) {
+func TestAddressConflictIsRejected(t *testing.T) {
 	for _, with := range []string{"ip4", "ip6"} {
 		h := newHost(t)
 		h.Wire(t, "wire")

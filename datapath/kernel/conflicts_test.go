@@ -158,7 +158,7 @@ func TestNamespaceSettings(t *testing.T) {
 }
 
 // heddle keeps no descriptor that would keep a foreign namespace alive.
-func TestNothingIsPinned(t *testing.T) {
+func TestForeignNamespaceIsNotKeptOpen(t *testing.T) {
 	n := newNode(t)
 	ns := n.Workload(t, "w1")
 	e := datapathtest.Endpoint{N: 1, NS: ns}

@@ -55,7 +55,7 @@ func flowHashes(t *testing.T, host string) *ebpf.Map {
 
 // GSO packets take the VXLAN device and small ones bypass it. fq_codel picks a queue by skb->hash,
 // so it reorders a connection whose packets have two hashes.
-func TestFastPathGivesAFlowOneHash(t *testing.T) {
+func TestFastPathFlowHashIsStable(t *testing.T) {
 	l := newFastLab(t, bestStage())
 	hashes := flowHashes(t, hostPath(l.a.host))
 	at := netip.AddrPortFrom(l.remote.IPv4(), testPort)

@@ -204,7 +204,7 @@ func TestFastPathWithoutOffloads(t *testing.T) {
 }
 
 // The programs write the same headers as the VXLAN device, except for the IP ID and checksums.
-func TestFastPathSendsWhatTheKernelWould(t *testing.T) {
+func TestFastPathMatchesKernelEncapsulation(t *testing.T) {
 	l := newFastLab(t, bestStage())
 	to := listenUDP(t, l.remote.NS.Path, netip.AddrPortFrom(l.remote.IPv4(), testPort))
 	from := listenUDP(t, l.local.NS.Path, netip.AddrPortFrom(l.local.IPv4(), testPort))

@@ -88,8 +88,8 @@ func TestOffloads(t *testing.T) {
 	}
 }
 
-// Sizes finds the path MTU even if a device on the path drops larger packets silently.
-func TestSizes(t *testing.T) {
+// ProbeMTU finds the path MTU even if a device on the path drops larger packets silently.
+func TestProbeMTU(t *testing.T) {
 	hosts := newUnderlayHosts(t, 2)
 	ip(t, hostPath(hosts[1]), "addr", "add", "2001:db8::2/64", "dev", "eth0", "nodad")
 	ip(t, hostPath(hosts[0]), "addr", "add", "2001:db8::1/64", "dev", "eth0", "nodad")

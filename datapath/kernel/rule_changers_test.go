@@ -11,7 +11,7 @@ import (
 )
 
 // A process that changes heddle's rules is reported by name, and heddle itself is not.
-func TestRuleChangerIsNamed(t *testing.T) {
+func TestRuleChangeIsAttributed(t *testing.T) {
 	n := newNode(t)
 	go func() { _ = n.WatchRules(t.Context(), func(datapath.NS, uint32, bool) {}) }()
 	n.o.Endpoints = []datapathtest.Endpoint{{N: 1, NS: n.Workload(t, "w1")}}

@@ -8,7 +8,7 @@ import (
 
 // Published ports are reachable from the host and its segment even if the segment overlaps the
 // network's subnet.
-func TestPublishedPortsOfANetworkWithTheSegmentsSubnet(t *testing.T) {
+func TestPublishedPortsWithOverlappingHostSubnet(t *testing.T) {
 	n, client, w1, _ := newPublishingNode(t)
 	host := hostPath(n.host)
 	n.publish(t, datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Endpoints: []int{1}}, datapathtest.Published{Proto: "udp", Port: 8080, Target: 80, Endpoints: []int{1}})

@@ -339,7 +339,7 @@ func TestEncryption(t *testing.T) {
 }
 
 // No userspace process outlives its device, even as a zombie.
-func TestNoProcessIsLeft(t *testing.T) {
+func TestWireGuardProcessesExit(t *testing.T) {
 	s := startEncrypted(t, newUnderlayHosts(t, 2))
 	n := s.nodes[0]
 	var all []wireguard.Process

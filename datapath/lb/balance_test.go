@@ -278,15 +278,15 @@ func TestWritesOnlyChanges(t *testing.T) {
 		w.expectVIPs(t, a, next)
 		w.inspect(a, func(p *fakeNS) {
 			if len(p.writes) != 1 || len(p.writes[0]) != 1 || p.writes[0][0] != (datapath.VIPChange{Old: all[1], New: next[1]}) {
-				t.Errorf("written: %v", p.writes)
+				t.Errorf("unexpected writes: %v", p.writes)
 			}
 			if len(p.flushed) != 2 || len(p.flushed[1]) != 1 || p.flushed[1][0] != next[1] {
-				t.Errorf("flushes: %v", p.flushed)
+				t.Errorf("unexpected flushes: %v", p.flushed)
 			}
 		})
 		w.inspect(b, func(p *fakeNS) {
 			if len(p.writes) != 1 {
-				t.Errorf("in the other namespace: %v", p.writes)
+				t.Errorf("unexpected state in the other namespace: %v", p.writes)
 			}
 		})
 		time.Sleep(time.Second)
@@ -314,7 +314,7 @@ func TestBulkUpdateDoesNotBlock(t *testing.T) {
 		l.Set([]datapath.Balancer{balancer(a, many), balancer(b, few), balancer(c, many), balancer(d, many), balancer(datapath.NS{Path: "/missing"}, many)})
 		begin := time.Now()
 		if err := l.Wait(t.Context(), b); err != nil || time.Since(begin) > 0 {
-			t.Errorf("the small one took %s, %v", time.Since(begin), err)
+			t.Errorf("the small namespace took %s, %v", time.Since(begin), err)
 		}
 		time.Sleep(100 * time.Millisecond) // the bulk update is now in progress
 		next := slices.Clone(many)
@@ -451,7 +451,7 @@ func TestFailuresAreRetried(t *testing.T) {
 
 // With socket-level balancing, only UDP gets rules. Existing TCP rules are kept, because
 // established connections depend on them.
-func TestRulesCoverWhatSocketsDoNot(t *testing.T) {
+func TestFallbackToRules(t *testing.T) {
 	w := newFakeKernel(a, b)
 	mixed, tcp, other := vip(1, 2), vip(2, 2), vip(3, 2)
 	mixed = datapath.NewVIP(mixed.Service, mixed.Addrs, append([]datapath.VIPPort{{Proto: "tcp", Port: 80}}, mixed.Ports...))

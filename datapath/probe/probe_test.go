@@ -83,7 +83,7 @@ func TestConnectWaits(t *testing.T) {
 	begin := time.Now()
 	checkErr(t, "no answer to a SYN", TCP(timeoutContext(t, 200*time.Millisecond), ns, to), "timed out")
 	if took := time.Since(begin); took < 190*time.Millisecond {
-		t.Errorf("it took %s", took)
+		t.Errorf("took too long: %s", took)
 	}
 }
 
@@ -101,7 +101,7 @@ func checkErr(t *testing.T, what string, err error, wantErr string) {
 	}
 }
 
-func TestInANamespace(t *testing.T) {
+func TestProbesInNamespace(t *testing.T) {
 	ns, other := newNamespace(t), newNamespace(t)
 	for _, at := range []string{"10.0.0.2:80", "[fd00::2]:80"} {
 		to := listen(t, ns, at, func(w http.ResponseWriter, r *http.Request) {

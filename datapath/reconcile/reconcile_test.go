@@ -63,7 +63,7 @@ func wait(t *testing.T, l *Loop, gen uint64, owners ...datapath.Owner) {
 func expect(t *testing.T, k *datapathtest.Kernel, c datapath.Config) {
 	t.Helper()
 	if got, want := k.String(), datapathtest.StateOf(c).String(); got != want {
-		t.Fatalf("the kernel holds\n%swant\n%s", got, want)
+		t.Fatalf("got state\n%swant\n%s", got, want)
 	}
 }
 
@@ -92,7 +92,7 @@ func TestCreateAdoptAndRemove(t *testing.T) {
 		t.Errorf("operations although the kernel was in sync: %v", ops)
 	}
 	if s := l.Status(); s.Applied != gen || s.Ops != 0 || s.Read.IsZero() || len(s.Drift) > 0 {
-		t.Errorf("status %+v", s)
+		t.Errorf("unexpected status %+v", s)
 	}
 	wait(t, l, l.Set(datapath.Config{}), "n1")
 	expect(t, k, datapath.Config{})
@@ -181,7 +181,7 @@ func TestUnexpectedFailureTriggersResync(t *testing.T) {
 	wait(t, l, l.Set(c), "n1", "endpoint1")
 	expect(t, k, c)
 	if d := l.Status().Drift; d["namespace"] != 1 || d["link"] != 2 {
-		t.Errorf("drift %v", d)
+		t.Errorf("unexpected drift %v", d)
 	}
 }
 
@@ -284,13 +284,13 @@ func TestConfig(t *testing.T) {
 	}{
 		{"defaults", Config{}, ""},
 		{"negative", Config{Resync: -1}, "Resync"},
-		{"crossed", Config{RetryMin: time.Hour}, "RetryMin"},
+		{"minimum above maximum", Config{RetryMin: time.Hour}, "RetryMin"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			err := tt.c.Validate()
 			if (err == nil) != (tt.want == "") ||
 				err != nil && !strings.Contains(err.Error(), tt.want) {
-				t.Errorf("%v, want %q in it", err, tt.want)
+				t.Errorf("got %v, want an error containing %q", err, tt.want)
 			}
 		})
 	}

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestTheSlowestRoundsAreKept(t *testing.T) {
+func TestSlowestRoundsAreKept(t *testing.T) {
 	var r rounds
 	const all = 3 * keptRounds
 	for i := range all {
@@ -13,7 +13,7 @@ func TestTheSlowestRoundsAreKept(t *testing.T) {
 	}
 	took, slowest := r.all()
 	if took.Count != all || len(slowest) != keptRounds {
-		t.Fatalf("%d were counted and %d kept", took.Count, len(slowest))
+		t.Fatalf("got %d rounds counted and %d kept", took.Count, len(slowest))
 	}
 	for i, one := range slowest {
 		if want := time.Duration(all-1-i) * time.Second; one.Took != want {

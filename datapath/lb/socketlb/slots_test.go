@@ -10,7 +10,7 @@ import (
 )
 
 // A VIP uses one slot per TCP backend, plus a marker for each address. UDP ports use none.
-func TestSlotsOfAVIP(t *testing.T) {
+func TestVIPSlots(t *testing.T) {
 	at := netip.MustParseAddrPort
 	v := datapath.NewVIP("s", []netip.Addr{netip.MustParseAddr("10.0.0.9"), netip.MustParseAddr("fd00::9")}, []datapath.VIPPort{
 		{Proto: "tcp", Port: 80, Backends: []netip.AddrPort{at("10.0.0.1:8080"), at("10.0.0.2:8080"), at("[fd00::1]:8080")}},

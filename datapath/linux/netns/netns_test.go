@@ -64,12 +64,12 @@ func TestNamespace(t *testing.T) {
 	boom := errors.New("boom")
 	err = Do(f, func() error {
 		if i := current(t); i != inode {
-			t.Errorf("Do runs in %d, not %d", i, inode)
+			t.Errorf("Do ran in namespace %d, want %d", i, inode)
 		}
 		return boom
 	})
 	if !errors.Is(err, boom) {
-		t.Errorf("Do returns %v", err)
+		t.Errorf("Do returned unexpected error %v", err)
 	}
 	if i := current(t); i != here {
 		t.Errorf("this goroutine is in %d after Do, was in %d", i, here)

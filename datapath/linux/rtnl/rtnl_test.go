@@ -33,7 +33,7 @@ func TestParseLink(t *testing.T) {
 	l := ParseLink(body(m))
 	if l.Name != "br0" || l.Index != 3 || !l.Up || l.MTU != 1450 || l.Kind != "bridge" ||
 		l.Owner() != "n1" {
-		t.Errorf("%+v", l)
+		t.Errorf("ParseLink() returned unexpected link %+v", l)
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 
 // A script that deletes heddle's objects with short-lived commands is identified, and no other
 // process is.
-func TestChangersAreNamed(t *testing.T) {
+func TestInterferingProcessIsIdentified(t *testing.T) {
 	n := newNode(t)
 	n.o.Endpoints = []datapathtest.Endpoint{{N: 10, VTEP: vtep(1)}}
 	n.apply(t)

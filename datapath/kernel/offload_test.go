@@ -22,8 +22,8 @@ const (
 	spoilAll  = "udp dport 4789 drop"
 )
 
-// TryFrames reports which kinds of frames pass between two workloads.
-func TestTryFrames(t *testing.T) {
+// CheckOffload reports which kinds of frames pass between two workloads.
+func TestCheckOffload(t *testing.T) {
 	hosts := newUnderlayHosts(t, 2)
 	var nodes []*node
 	ends := []datapathtest.Endpoint{{N: 1, NS: hosts[0].Workload(t, "w1")}, {N: 2, NS: hosts[1].Workload(t, "w2")}}
