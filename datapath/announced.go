@@ -8,7 +8,7 @@ type Announced struct {
 	MAC MAC
 	// Unsolicited is set for a gratuitous ARP or an unsolicited neighbour advertisement, which a
 	// machine sends when it takes over an address.
-	Unasked bool
+	Unsolicited bool
 }
 
 // ListenPoint is a bridge on which to watch for the owners of Addrs.

@@ -8,7 +8,7 @@ import "net/netip"
 type PluginLink struct {
 	Name     string // its name on the host, where it is created
 	NS       NS     // the workload's
-	As       string // its name in NS
+	IfName   string // its name in NS
 	MAC      MAC    // zero keeps the existing MAC
 	Prefixes []netip.Prefix
 	Routes   []Route // only Prefix, Via and Metric are used

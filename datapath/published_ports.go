@@ -24,7 +24,7 @@ type PublishedPorts struct {
 	BackendPrefixes []netip.Prefix // covers every possible backend
 	Workloads       PortForwards   // ports of workloads of this node
 	Services        PortForwards   // ports of services
-	Callers         IngressNodes
+	Ingress         IngressNodes
 
 	// Partial means that Services may be incomplete, so the existing service rules are kept.
 	Partial bool
@@ -39,9 +39,9 @@ func (PublishedPorts) object() string { return "entrance" }
 
 // PortForwards is a set of forwarded ports.
 type PortForwards struct {
-	Ports   []PortForward
-	Sources []SNAT
-	Kept    []Port // ports of local processes, which take precedence over Ports for new flows
+	Ports    []PortForward
+	Sources  []SNAT
+	Reserved []Port // ports of local processes, which take precedence over Ports for new flows
 }
 
 // PortForward forwards a port or port range. Each address family is translated separately, and the
@@ -85,16 +85,16 @@ func (p PortForward) last() uint16 { return p.Port + max(1, p.Count) - 1 }
 
 // Backend is a destination of a port forward, chosen at random for each flow.
 type Backend struct {
-	At     netip.AddrPort
-	Leaves bool // keeps established flows, and gets no new ones
-	Weight int  // relative share of new flows; 0 means 1
+	At       netip.AddrPort
+	Draining bool // keeps established flows, and gets no new ones
+	Weight   int  // relative share of new flows; 0 means 1
 }
 
 // SNAT is a source NAT rule: connections to Backend get the address Source, because the backend
 // would otherwise route its replies elsewhere.
 type SNAT struct {
-	Of netip.Addr
-	As netip.Addr
+	Backend netip.Addr
+	Source  netip.Addr
 }
 
 // PublishedPortsState holds the digests of the installed port forwards. "" means none.
@@ -138,7 +138,7 @@ func (e PublishedPorts) digest(p PortForwards) string {
 		b = append(strconv.AppendInt(append(b, ' '), int64(len(row.To)), 10), '\n')
 		for _, to := range row.To {
 			b, _ = to.At.AppendBinary(b)
-			b = strconv.AppendBool(binary.AppendVarint(b, int64(to.Weight)), to.Leaves)
+			b = strconv.AppendBool(binary.AppendVarint(b, int64(to.Weight)), to.Draining)
 		}
 		if row.Count > 1 {
 			b = fmt.Appendln(b, row.Count)
@@ -149,11 +149,11 @@ func (e PublishedPorts) digest(p PortForwards) string {
 		h.Write(b)
 		b = b[:0]
 	}
-	if e.Callers.Device != "" {
-		b = fmt.Appendln(b, e.Callers.Device, e.Callers.Local)
+	if e.Ingress.Device != "" {
+		b = fmt.Appendln(b, e.Ingress.Device, e.Ingress.Local)
 	}
-	if len(p.Kept) > 0 {
-		b = fmt.Appendln(b, p.Kept)
+	if len(p.Reserved) > 0 {
+		b = fmt.Appendln(b, p.Reserved)
 	}
 	h.Write(fmt.Append(b, p.Sources))
 	return fmt.Sprintf("%x", h.Sum(nil)[:8])
@@ -171,17 +171,17 @@ func appendAddr(b []byte, a netip.Addr) []byte {
 func (e PublishedPorts) Equal(o PublishedPorts) bool {
 	return e.NS == o.NS && e.Owner == o.Owner && e.From == o.From && e.Bridge == o.Bridge &&
 		e.Partial == o.Partial && slices.Equal(e.BackendPrefixes, o.BackendPrefixes) &&
-		e.Workloads.equal(o.Workloads) && e.Services.equal(o.Services) && e.Callers.equal(o.Callers)
+		e.Workloads.equal(o.Workloads) && e.Services.equal(o.Services) && e.Ingress.equal(o.Ingress)
 }
 
 func (p PortForwards) equal(o PortForwards) bool {
 	return slices.EqualFunc(p.Ports, o.Ports, PortForward.Equal) &&
-		slices.Equal(p.Sources, o.Sources) && slices.Equal(p.Kept, o.Kept)
+		slices.Equal(p.Sources, o.Sources) && slices.Equal(p.Reserved, o.Reserved)
 }
 
 // State returns the state that is observed once e is installed.
 func (e PublishedPorts) State() PublishedPortsState {
-	return PublishedPortsState{e.digest(e.Workloads), e.digest(e.Services), e.Callers.digest()}
+	return PublishedPortsState{e.digest(e.Workloads), e.digest(e.Services), e.Ingress.digest()}
 }
 
 // BackendsFor returns the active and draining backends of the given destination.
@@ -219,7 +219,7 @@ func (p PortForwards) onlyAdds(prev PortForwards) bool {
 		for _, f := range of {
 			for _, b := range f.To {
 				w := mapping{Frontend{f.At, f.Proto, f.Port}, f.Count, b.At}
-				all[w] = f.Proto == "udp" && !b.Leaves
+				all[w] = f.Proto == "udp" && !b.Draining
 			}
 		}
 		return all
@@ -232,12 +232,12 @@ func (p PortForwards) onlyAdds(prev PortForwards) bool {
 		}
 		delete(old, w)
 	}
-	return len(old) == 0 && slices.Equal(p.Kept, prev.Kept)
+	return len(old) == 0 && slices.Equal(p.Reserved, prev.Reserved)
 }
 
 // IsReserved reports whether new flows to the destination go to a local process.
 func (e PublishedPorts) IsReserved(proto string, to netip.AddrPort) bool {
-	return slices.ContainsFunc(e.Services.Kept, func(p Port) bool {
+	return slices.ContainsFunc(e.Services.Reserved, func(p Port) bool {
 		return p.Proto == proto && p.Port == to.Port() && PortForward{At: p.At}.matches(to.Addr())
 	})
 }

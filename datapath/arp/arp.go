@@ -105,7 +105,7 @@ func Read(b []byte) (a datapath.Announced, ok bool) {
 			return a, false
 		}
 		a.MAC, a.IP = datapath.MAC(b[8:14]), netip.AddrFrom4([4]byte(b[14:18]))
-		a.Unasked = a.IP == netip.AddrFrom4([4]byte(b[24:28]))
+		a.Unsolicited = a.IP == netip.AddrFrom4([4]byte(b[24:28]))
 	case unix.ETH_P_IPV6: // RFC 4861, section 4.4
 		const solicited = 0x40
 		if len(b) < headerSize+ipv6Size+24 || b[20] != unix.IPPROTO_ICMPV6 ||
@@ -113,7 +113,7 @@ func Read(b []byte) (a datapath.Announced, ok bool) {
 			return a, false
 		}
 		a.MAC, b = datapath.MAC(b[6:12]), b[headerSize+ipv6Size:]
-		a.IP, a.Unasked = netip.AddrFrom16([16]byte(b[8:24])), b[4]&solicited == 0
+		a.IP, a.Unsolicited = netip.AddrFrom16([16]byte(b[8:24])), b[4]&solicited == 0
 	}
 	return a, a.IP.IsValid()
 }

@@ -14,7 +14,7 @@ func TestFrames(t *testing.T) {
 		netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("fd00::1"),
 	} {
 		frame, _ := Announcement(ip, mac)
-		if a, ok := Read(frame); !ok || a != (datapath.Announced{IP: ip, MAC: mac, Unasked: true}) {
+		if a, ok := Read(frame); !ok || a != (datapath.Announced{IP: ip, MAC: mac, Unsolicited: true}) {
 			t.Errorf("%s was parsed as %+v, %v", ip, a, ok)
 		}
 		if a, _ := Read(Request(ip, netip.Addr{}, mac)); a.IP == ip {

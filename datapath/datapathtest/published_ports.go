@@ -37,7 +37,7 @@ func (o Overlay) Publish(ports ...Published) datapath.Config {
 				in.To = append(in.To, datapath.Backend{At: netip.AddrPortFrom(ip, p.Target)})
 				if p.ForceSNAT {
 					inner.Workloads.Sources = append(inner.Workloads.Sources,
-						datapath.SNAT{Of: ip, As: gateway})
+						datapath.SNAT{Backend: ip, Source: gateway})
 				}
 			}
 			inner.Workloads.Ports = append(inner.Workloads.Ports, in)

@@ -228,7 +228,7 @@ func TestPluginCannotTakeHostLink(t *testing.T) {
 	h.Wire(t, "wire")
 	root := h.lab.Path("host")
 	ip(t, root, "addr", "add", "192.0.2.77/24", "dev", "wire")
-	g := datapath.PluginLink{Name: "wire", NS: h.Workload(t, "w1"), As: "eth0"}
+	g := datapath.PluginLink{Name: "wire", NS: h.Workload(t, "w1"), IfName: "eth0"}
 	if err := h.Take(g); datapath.FaultOf(err) != datapath.Foreign {
 		t.Errorf("Take() = %v, want a Foreign fault", err)
 	}

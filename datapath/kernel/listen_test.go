@@ -53,7 +53,7 @@ func TestListen(t *testing.T) {
 		frame, _ := arp.Announcement(ip, two.MAC())
 		_, err := unix.Write(from, frame)
 		must(t, err)
-		wait(datapath.Announced{IP: ip, MAC: two.MAC(), Unasked: true})
+		wait(datapath.Announced{IP: ip, MAC: two.MAC(), Unsolicited: true})
 	}
 	cancel()
 	if err := <-ended; !errors.Is(err, context.Canceled) {

@@ -315,7 +315,7 @@ func TestHostKeepsItsPorts(t *testing.T) {
 	for i := range c.PublishedPorts {
 		c.PublishedPorts[i].Services, c.PublishedPorts[i].Workloads = c.PublishedPorts[i].Workloads, datapath.PortForwards{}
 	}
-	c.PublishedPorts[1].Services.Kept = []datapath.Port{{Proto: "tcp", Port: 8080}, {Proto: "udp", Port: 8079, At: netip.MustParseAddr("127.0.0.1")}}
+	c.PublishedPorts[1].Services.Reserved = []datapath.Port{{Proto: "tcp", Port: 8080}, {Proto: "udp", Port: 8079, At: netip.MustParseAddr("127.0.0.1")}}
 	set := func() { must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", "publish")) }
 	set()
 	if ops := n.pendingOps(t, &c); len(ops) != 0 {
@@ -334,7 +334,7 @@ func TestHostKeepsItsPorts(t *testing.T) {
 	answered(host, "udp", "10.99.0.1:8079", "w1")
 	answered(host, "udp", "127.0.0.1:8079", "")
 	c = withOwnPorts(c)
-	c.PublishedPorts[1].Services.Kept = nil
+	c.PublishedPorts[1].Services.Reserved = nil
 	set()
 	answered(client, "tcp", "10.99.0.1:8080", "w1")
 	answered(host, "udp", "127.0.0.1:8079", "w1")
@@ -387,7 +387,7 @@ func TestFlowsFollowPublishedPorts(t *testing.T) {
 
 	c = withOwnPorts(c)
 	for i := range c.PublishedPorts[0].Workloads.Ports { // drain the second backend
-		c.PublishedPorts[0].Workloads.Ports[i].To[1].Leaves = true
+		c.PublishedPorts[0].Workloads.Ports[i].To[1].Draining = true
 	}
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", "publish"))
 	for proto := range open {

@@ -93,7 +93,7 @@ func TestSharedAddressOwnership(t *testing.T) {
 		announce := func(name string, unsolicited bool) func() {
 			return func() {
 				select {
-				case env.announced <- datapath.Announced{IP: shared, MAC: macs[name], Unasked: unsolicited}:
+				case env.announced <- datapath.Announced{IP: shared, MAC: macs[name], Unsolicited: unsolicited}:
 				case <-time.After(time.Second):
 					t.Errorf("no listener received the announcement of %s", name)
 				}

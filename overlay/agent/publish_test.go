@@ -39,7 +39,7 @@ func (env *fakeEnv) hostPorts() (all map[uint16]bool) {
 	for _, e := range env.config.PublishedPorts {
 		if e.Owner == plan.PublishOwner {
 			for _, p := range e.Workloads.Ports {
-				all[p.Port] = all[p.Port] || !p.To[0].Leaves
+				all[p.Port] = all[p.Port] || !p.To[0].Draining
 			}
 		}
 	}
@@ -210,7 +210,7 @@ func TestHostProcessKeepsListeningPort(t *testing.T) {
 			env.mu.Lock()
 			defer env.mu.Unlock()
 			for _, e := range env.config.PublishedPorts {
-				out = append(out, e.Services.Kept...)
+				out = append(out, e.Services.Reserved...)
 			}
 			return out
 		}

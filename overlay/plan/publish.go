@@ -34,8 +34,8 @@ func publishPorts(
 			m := portMapping{Publish: port}
 			for _, ip := range l.IPs {
 				m.backends = append(m.backends, datapath.Backend{
-					At:     netip.AddrPortFrom(ip, port.Target),
-					Leaves: l.Detaching,
+					At:       netip.AddrPortFrom(ip, port.Target),
+					Draining: l.Detaching,
 				})
 			}
 			ports = append(ports, m)
@@ -56,7 +56,7 @@ func publishPorts(
 		}
 	}
 	published.Workloads.Sources = gatewaySNAT(n, local)
-	published.Callers = v.addReturnPaths(c, ns, n)
+	published.Ingress = v.addReturnPaths(c, ns, n)
 	published.Services.Sources = v.routeRemoteBackends(c, ns, published.Owner, n, local)
 	return published
 }
@@ -92,7 +92,7 @@ func hostPorts(v View, parts []*part) datapath.PublishedPorts {
 				Count: port.Count,
 			})
 		}) {
-			e.Services.Kept = append(e.Services.Kept, l)
+			e.Services.Reserved = append(e.Services.Reserved, l)
 		}
 	}
 	return e
@@ -119,7 +119,7 @@ func (m portMapping) addForwards(host, inner *datapath.PortForwards, innerAddr n
 	for _, b := range m.backends {
 		if b.At.Addr().Is4() == innerAddr.Is4() {
 			to = append(to, b)
-			draining = draining && b.Leaves
+			draining = draining && b.Draining
 		}
 	}
 	if len(to) == 0 || m.uplinkPort == 0 {
@@ -131,7 +131,7 @@ func (m portMapping) addForwards(host, inner *datapath.PortForwards, innerAddr n
 	})
 	host.Ports = append(host.Ports, datapath.PortForward{
 		Proto: m.Proto, At: cmp.Or(m.Addr, unspecifiedAddr(innerAddr)), Port: m.Port, Count: m.Count,
-		To:    []datapath.Backend{{At: netip.AddrPortFrom(innerAddr, m.uplinkPort), Leaves: draining}},
+		To:    []datapath.Backend{{At: netip.AddrPortFrom(innerAddr, m.uplinkPort), Draining: draining}},
 		Allow: datapath.AllowFrom{Service: string(m.serviceID), From: m.policy.AllowFrom},
 	})
 }
@@ -195,7 +195,7 @@ func gatewaySNAT(n Network, local []Endpoint) (out []datapath.SNAT) {
 	for _, e := range local {
 		for _, ip := range e.IPs {
 			if s, ok := n.SubnetOf(ip); ok && (e.Host || !e.isDefault[boolToInt(ip.Is6())]) {
-				out = append(out, datapath.SNAT{Of: ip, As: s.Gateway})
+				out = append(out, datapath.SNAT{Backend: ip, Source: s.Gateway})
 			}
 		}
 	}

@@ -21,12 +21,12 @@ func formatForwards(p datapath.PortForwards) string {
 		at := port.At.String()
 		var to []string
 		for _, b := range port.To {
-			to = append(to, fmt.Sprintf("{%s %v}", b.At, b.Leaves))
+			to = append(to, fmt.Sprintf("{%s %v}", b.At, b.Draining))
 		}
 		out = append(out, fmt.Sprintf("%s %s %s %v", port.Proto, at, overlay.PortRange(port.Port, int(port.Count)), to))
 	}
 	for _, s := range p.Sources {
-		out = append(out, fmt.Sprintf("%s sees %s", s.Of, s.As))
+		out = append(out, fmt.Sprintf("%s sees %s", s.Backend, s.Source))
 	}
 	return strings.Join(out, "\n")
 }
@@ -69,7 +69,7 @@ func TestPublishedPortsOfWorkloads(t *testing.T) {
 		udp :: 53 [{[fd68:6564:646c:65::f]:881 false}]`)
 
 	v.Local[0].Detaching = true
-	if inner, host := publishedPortsOf(t, v); !inner.Workloads.Ports[0].To[0].Leaves || !host.Workloads.Ports[0].To[0].Leaves {
+	if inner, host := publishedPortsOf(t, v); !inner.Workloads.Ports[0].To[0].Draining || !host.Workloads.Ports[0].To[0].Draining {
 		t.Error("a detaching workload still gets new flows")
 	}
 }
@@ -165,7 +165,7 @@ func TestPublishedPortsOfServices(t *testing.T) {
 	checkLines(t, "one backend is leaving, the other unhealthy", formatForwards(inner.Services), `
 		tcp 169.254.128.15 80 [{10.20.0.2:8080 true}]
 		tcp fd68:6564:646c:65::f 80 [{[fd00:20::2]:8080 true}]`)
-	if to := host.Services.Ports[0].To; len(to) != 1 || !to[0].Leaves {
+	if to := host.Services.Ports[0].To; len(to) != 1 || !to[0].Draining {
 		t.Errorf("the host forwards to %v, want one draining backend", to)
 	}
 
@@ -212,8 +212,8 @@ func TestHostListenersKeepTheirPorts(t *testing.T) {
 	duplicate.ID = "s2"
 	v.with(blue, func(n *Network) { n.Services = append(n.Services, &duplicate) })
 	_, host := publishedPortsOf(t, v)
-	if !slices.Equal(host.Services.Kept, []datapath.Port{sshd}) || host.Workloads.Kept != nil {
-		t.Errorf("ports reserved for host processes = %v, want only sshd's", host.Services.Kept)
+	if !slices.Equal(host.Services.Reserved, []datapath.Port{sshd}) || host.Workloads.Reserved != nil {
+		t.Errorf("ports reserved for host processes = %v, want only sshd's", host.Services.Reserved)
 	}
 	checkLines(t, "on the host", formatForwards(host.Services), `
 		tcp 0.0.0.0 80 [{169.254.128.15:80 false}]

@@ -35,22 +35,22 @@ func sourceGuard(n Network, e Endpoint, guard datapath.SourceGuard) datapath.Sou
 	return guard
 }
 
-// Holder is the endpoint that currently has a shared address.
-type Holder struct {
+// AddressOwner is the endpoint that currently has a shared address.
+type AddressOwner struct {
 	overlay.Taken
 	Node     overlay.NodeID // "" for this node
 	Endpoint overlay.EndpointID
 	MAC      overlay.MAC
 }
 
-// Holders returns the current holder of each of a network's shared addresses, according to local
+// AddressOwners returns the current holder of each of a network's shared addresses, according to local
 // endpoints and remote claims.
-func Holders(n overlay.Network, local []Endpoint, remote []*overlay.Claim) map[netip.Addr]Holder {
+func AddressOwners(n overlay.Network, local []Endpoint, remote []*overlay.Claim) map[netip.Addr]AddressOwner {
 	if len(n.Allow.Addresses) == 0 {
 		return nil
 	}
-	out := map[netip.Addr]Holder{}
-	add := func(h Holder) {
+	out := map[netip.Addr]AddressOwner{}
+	add := func(h AddressOwner) {
 		current, exists := out[h.IP]
 		if slices.Contains(n.Allow.Addresses, h.IP) &&
 			(!exists || cmp.Or(cmp.Compare(h.Turn, current.Turn),
@@ -63,14 +63,14 @@ func Holders(n overlay.Network, local []Endpoint, remote []*overlay.Claim) map[n
 		isLocal[e.ID] = true
 		for _, t := range e.Taken {
 			if slices.Contains(e.Allow.Addresses, t.IP) {
-				add(Holder{t, "", e.ID, e.MAC})
+				add(AddressOwner{t, "", e.ID, e.MAC})
 			}
 		}
 	}
 	for _, c := range remote {
 		for _, t := range c.Record.Taken {
 			if !isLocal[c.Record.Endpoint] {
-				add(Holder{t, c.Record.Owner, c.Record.Endpoint, c.Record.MAC})
+				add(AddressOwner{t, c.Record.Owner, c.Record.Endpoint, c.Record.MAC})
 			}
 		}
 	}
@@ -82,7 +82,7 @@ func addSharedAddrs(c *datapath.Config, ns datapath.NS, n Network, local []Endpo
 	if n.Driver != overlay.DriverOverlay {
 		return // the bridge resolves it dynamically
 	}
-	holders := Holders(n.Network, local, n.Remote)
+	holders := AddressOwners(n.Network, local, n.Remote)
 	for _, ip := range n.Allow.Addresses {
 		if h, exists := holders[ip]; exists {
 			c.Neighbors = append(c.Neighbors, datapath.Neighbor{

@@ -74,8 +74,8 @@ func (v View) servicePorts(s *services.Service) (ports []portMapping) {
 			}
 			for _, ip := range b.IPs {
 				m.backends = append(m.backends, datapath.Backend{
-					At:     netip.AddrPortFrom(ip, p.Target),
-					Leaves: weights[i] == 0, Weight: weights[i],
+					At:       netip.AddrPortFrom(ip, p.Target),
+					Draining: weights[i] == 0, Weight: weights[i],
 				})
 			}
 		}
@@ -121,11 +121,11 @@ func (v View) routeRemoteBackends(
 					route.Link, route.Via = DeviceName, nextHop(b.Node)
 				}
 				c.Routes = append(c.Routes, route)
-				out = append(out, datapath.SNAT{Of: ip, As: self[family]})
+				out = append(out, datapath.SNAT{Backend: ip, Source: self[family]})
 			}
 		}
 	}
-	slices.SortFunc(out, func(a, b datapath.SNAT) int { return a.Of.Compare(b.Of) })
+	slices.SortFunc(out, func(a, b datapath.SNAT) int { return a.Backend.Compare(b.Backend) })
 	return out
 }
 

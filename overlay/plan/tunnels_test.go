@@ -68,7 +68,7 @@ func TestEncrypted(t *testing.T) {
 		}},
 		{"a leaving device keeps its traffic until the other has a session", func(v *View) {
 			v.Nodes[nodeB].WireGuard.Tunnels[0].Leaving = true
-			v.Tunnels.Seen = map[overlay.NodeID]tunnel.Session{nodeB: {Routed: true, Made: sessionKeys(v, 0)}}
+			v.Tunnels.Seen = map[overlay.NodeID]tunnel.Session{nodeB: {Routed: true, Keys: sessionKeys(v, 0)}}
 		}, func(c datapath.Config) bool {
 			return routedVia(c, nodeB) == "heddle-wg0" && keepaliveOn(c, nodeB) == "heddle-wg1"
 		}},
@@ -81,7 +81,7 @@ func TestEncrypted(t *testing.T) {
 		}},
 		{"traffic then uses the other device", func(v *View) {
 			v.Nodes[nodeB].WireGuard.Tunnels[0].Leaving = true
-			v.Tunnels.Seen = map[overlay.NodeID]tunnel.Session{nodeB: {Routed: true, Made: sessionKeys(v, 0, 1)}}
+			v.Tunnels.Seen = map[overlay.NodeID]tunnel.Session{nodeB: {Routed: true, Keys: sessionKeys(v, 0, 1)}}
 		}, func(c datapath.Config) bool {
 			return routedVia(c, nodeB) == "heddle-wg1" && keepaliveOn(c, nodeB) == ""
 		}},
@@ -99,7 +99,7 @@ func TestEncrypted(t *testing.T) {
 // sessionKeys returns sessions with node B that use the current keys.
 func sessionKeys(v *View, devices ...int) (m [2]tunnel.Pair) {
 	for _, i := range devices {
-		m[i] = tunnel.Between(v.Tunnels.Says, *v.Nodes[nodeB].WireGuard, i)
+		m[i] = tunnel.PairOf(v.Tunnels.Says, *v.Nodes[nodeB].WireGuard, i)
 	}
 	return m
 }

@@ -125,7 +125,7 @@ func randomPort(r *rand.Rand, port uint16, onHost bool) datapath.PortForward {
 	}
 	for _, n := range r.Perm(6)[:backends] {
 		p.To = append(p.To, datapath.Backend{
-			At: netip.AddrPortFrom(testAddr(v4, 2, n), 80), Leaves: rarely(), Weight: r.IntN(3),
+			At: netip.AddrPortFrom(testAddr(v4, 2, n), 80), Draining: rarely(), Weight: r.IntN(3),
 		})
 	}
 	return p
@@ -145,14 +145,14 @@ func mutate(r *rand.Rand, e datapath.PublishedPorts) datapath.PublishedPorts {
 	switch {
 	case r.IntN(2) == 0:
 	case onHost:
-		e.Services.Kept = []datapath.Port{{Proto: "tcp", Port: uint16(8000 + r.IntN(2))}}[:r.IntN(2)]
+		e.Services.Reserved = []datapath.Port{{Proto: "tcp", Port: uint16(8000 + r.IntN(2))}}[:r.IntN(2)]
 	default:
-		e.Services.Sources, e.Callers.Nodes = nil, nil
+		e.Services.Sources, e.Ingress.Nodes = nil, nil
 		for _, n := range r.Perm(5)[:r.IntN(4)] {
 			v4 := n%2 == 0
 			e.Services.Sources = append(e.Services.Sources,
-				datapath.SNAT{Of: testAddr(v4, 2, n), As: testAddr(v4, 4, r.IntN(2))})
-			e.Callers.Nodes = append(e.Callers.Nodes, datapath.IngressNode{
+				datapath.SNAT{Backend: testAddr(v4, 2, n), Source: testAddr(v4, 4, r.IntN(2))})
+			e.Ingress.Nodes = append(e.Ingress.Nodes, datapath.IngressNode{
 				MAC: datapath.MAC{0xfe, 5: byte(n)}, Mark: uint16(1 + n + 5*r.IntN(2)),
 				Transit: []netip.Addr{testAddr(v4, 5, n)},
 			})
@@ -164,7 +164,7 @@ func mutate(r *rand.Rand, e datapath.PublishedPorts) datapath.PublishedPorts {
 func networkPorts() datapath.PublishedPorts {
 	return datapath.PublishedPorts{
 		NS: datapath.NS{Path: "network"}, From: "uplink", Bridge: "br0",
-		Callers: datapath.IngressNodes{Device: "vxlan0", Self: []netip.Addr{testAddr(true, 5, 99)}},
+		Ingress: datapath.IngressNodes{Device: "vxlan0", Self: []netip.Addr{testAddr(true, 5, 99)}},
 	}
 }
 

@@ -52,7 +52,7 @@ func ingressNodeRules(e datapath.PublishedPorts, digest string) *elementTable {
 		[]expr.Any{zone, mark})
 	mangle := *nftables.ChainPriorityMangle
 	icmpErrors := chain{"errors", nftables.ChainTypeRoute, nftables.ChainHookOutput, mangle, nil}
-	for _, a := range e.Callers.Self {
+	for _, a := range e.Ingress.Self {
 		icmpErrors.rules = append(icmpErrors.rules, slices.Concat(familyIs(familyOf(a).proto), reply, rewriteSource(a)))
 	}
 	zones := w.zoneRules(e)
@@ -77,7 +77,7 @@ func (w *portForwardWriter) zoneRules(e datapath.PublishedPorts) (rules [][]expr
 	const zones, transit = "zones", "transit"
 	zoneType := nftables.TypeInteger
 	zoneType.Bytes = 2
-	for _, n := range e.Callers.Nodes {
+	for _, n := range e.Ingress.Nodes {
 		w.t.put(zones, namedSet{nftables.TypeEtherAddr, zoneType}, n.MAC[:],
 			binary.NativeEndian.AppendUint16(nil, n.Mark))
 		for _, a := range n.Transit {

@@ -93,7 +93,7 @@ func portForwardTable(
 			rules: rules,
 		})
 	}
-	rules := append(w.reservedPortRules(p.Kept), w.dnatRules(p.Ports)...)
+	rules := append(w.reservedPortRules(p.Reserved), w.dnatRules(p.Ports)...)
 	w.t.chains = append(w.t.chains, chain{name: portsChain, rules: rules})
 	jump := []expr.Any{&expr.Verdict{Kind: expr.VerdictJump, Chain: portsChain}}
 	if e.From == "" {
@@ -107,7 +107,7 @@ func portForwardTable(
 		w.t.chains = append(w.t.chains,
 			chain{name: sourcesChain, rules: w.snatRules(e.From, p.Sources)})
 		addNATChain("postrouting", nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource,
-			w.snatSelectors(e.Callers, p.Ports)...)
+			w.snatSelectors(e.Ingress, p.Ports)...)
 	}
 	w.addAllowlists(p.Ports)
 	return w.t.finish()
@@ -398,8 +398,8 @@ func (w *portForwardWriter) snatRules(uplink string, sources []datapath.SNAT) (r
 	for _, f := range families {
 		set := sourcesChain + f.suffix
 		for _, s := range sources {
-			if s.Of.Is4() == f.is4() {
-				w.t.put(set, namedSet{f.addrType(), f.addrType()}, s.Of.AsSlice(), s.As.AsSlice())
+			if s.Backend.Is4() == f.is4() {
+				w.t.put(set, namedSet{f.addrType(), f.addrType()}, s.Backend.AsSlice(), s.Source.AsSlice())
 			}
 		}
 		if w.t.hasSet(set) {
@@ -455,7 +455,7 @@ func toLocalAddress() []expr.Any {
 // countActive returns the number of backends of one family that get new flows, and one of them.
 func countActive(p datapath.PortForward, v4 bool) (one netip.AddrPort, n int) {
 	for _, b := range p.To {
-		if !b.Leaves && b.At.Addr().Is4() == v4 {
+		if !b.Draining && b.At.Addr().Is4() == v4 {
 			one, n = b.At, n+1
 		}
 	}
@@ -465,7 +465,7 @@ func countActive(p datapath.PortForward, v4 bool) (one netip.AddrPort, n int) {
 // activeBackends returns the backends of one family from which pickBackend chooses for a new flow.
 func activeBackends(p datapath.PortForward, v4 bool) []netip.AddrPort {
 	to := slices.DeleteFunc(slices.Clone(p.To), func(b datapath.Backend) bool {
-		return b.Leaves || b.At.Addr().Is4() != v4
+		return b.Draining || b.At.Addr().Is4() != v4
 	})
 	if p.ByClient && len(to) > 1 {
 		return datapath.AffinityList(to)
@@ -541,7 +541,7 @@ func isStale(f conntrack.Flow, e datapath.PublishedPorts) bool {
 	case f.Backend == to && f.Answers == f.From: // not translated
 		return f.Front.Proto == "udp" && !e.IsReserved(f.Front.Proto, to) &&
 			slices.ContainsFunc(backends, func(b datapath.Backend) bool {
-				return !b.Leaves && b.At.Addr().Is4() == to.Addr().Is4()
+				return !b.Draining && b.At.Addr().Is4() == to.Addr().Is4()
 			})
 	}
 	return false

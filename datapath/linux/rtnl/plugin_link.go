@@ -22,33 +22,33 @@ func Take(host, in *Conn, g datapath.PluginLink) error {
 			"cannot move link %s: the host uses it for address %s; the driver must create a separate link",
 			g.Name, ips[0])
 	}
-	if err := move(host, in, g.Name, g.As); err != nil {
+	if err := move(host, in, g.Name, g.IfName); err != nil {
 		return fmt.Errorf("failed to move link %s into %s: %w", g.Name, g.NS.Path, err)
 	}
-	i, err := in.indexOf(g.As)
+	i, err := in.indexOf(g.IfName)
 	if err != nil {
 		return err
 	}
 	if g.MAC != (datapath.MAC{}) {
 		if err := in.do(func(n *netlink.Handle) error { return n.LinkSetHardwareAddr(device(i), g.MAC[:]) }); err != nil {
-			return fmt.Errorf("failed to set the MAC address of %s: %w", g.As, err)
+			return fmt.Errorf("failed to set the MAC address of %s: %w", g.IfName, err)
 		}
 	}
 	in.Workload = g.NS != datapath.NS{}
-	if err := in.writeSysctls(g.As, true); err != nil {
+	if err := in.writeSysctls(g.IfName, true); err != nil {
 		return err
 	}
-	noIPv6 := in.HasDisabledIPv6(g.As)
+	noIPv6 := in.HasDisabledIPv6(g.IfName)
 	for _, p := range g.Prefixes {
 		if noIPv6 && p.Addr().Is6() {
 			continue
 		}
 		if err := in.replaceAddress(i, p, 0); err != nil {
-			return fmt.Errorf("failed to configure %s with address %s: %w", g.As, p, err)
+			return fmt.Errorf("failed to configure %s with address %s: %w", g.IfName, p, err)
 		}
 	}
-	if err := in.setUp(g.As); err != nil {
-		return fmt.Errorf("failed to bring up %s: %w", g.As, err)
+	if err := in.setUp(g.IfName); err != nil {
+		return fmt.Errorf("failed to bring up %s: %w", g.IfName, err)
 	}
 	for _, r := range g.Routes {
 		if noIPv6 && r.Prefix.Addr().Is6() {
@@ -57,7 +57,7 @@ func Take(host, in *Conn, g datapath.PluginLink) error {
 		// Without heddle's protocol number, the reconciler leaves the route alone.
 		route := newRoute(i, r, unix.RTPROT_STATIC)
 		if err := in.do(func(n *netlink.Handle) error { return n.RouteReplace(route) }); err != nil {
-			return fmt.Errorf("failed to add route %s on %s: %w", r.Prefix, g.As, err)
+			return fmt.Errorf("failed to add route %s on %s: %w", r.Prefix, g.IfName, err)
 		}
 	}
 	return nil
@@ -66,7 +66,7 @@ func Take(host, in *Conn, g datapath.PluginLink) error {
 // GiveBack moves a link back to the host under its original name. It is not an error if the link or
 // its namespace no longer exists.
 func GiveBack(host, in *Conn, g datapath.PluginLink) error {
-	return IgnoreNotFound(move(in, host, g.As, g.Name))
+	return IgnoreNotFound(move(in, host, g.IfName, g.Name))
 }
 
 // move moves a link to another namespace and renames it. Both happen in one request, which the

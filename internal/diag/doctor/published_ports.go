@@ -53,7 +53,7 @@ func (x kernelReader) programsAtPorts(f overlay.ClusterState) (out, kept []PortC
 			}
 			return ""
 		})...)
-		kept = append(kept, find(e.Services.Kept, func(own overlay.Publish) string {
+		kept = append(kept, find(e.Services.Reserved, func(own overlay.Publish) string {
 			for _, s := range f.Services.All() {
 				if slices.ContainsFunc(s.Publish, own.Clashes) {
 					return fmt.Sprintf("service %s in network %s", s.Name,

@@ -163,7 +163,7 @@ func (n Node) onBackendNode(
 	}
 	if caller := n.Nodes[q.Caller]; q.Caller != n.Agent.Self {
 		s := n.namespaceStage(ctx, "way back", "replies leave through "+caller.Name, e.network())
-		if len(ports.Callers.Nodes) == 0 {
+		if len(ports.Ingress.Nodes) == 0 {
 			s.Found, s.Verdict = "this node does not know about the published port", overlay.Problem
 			s.Mend = "heddle status   # on " + n.Name + ", to check its connection to the managers"
 		}
@@ -185,8 +185,8 @@ func portsIn(all []datapath.PublishedPorts, ns datapath.NS) datapath.PublishedPo
 // seenAs returns the source address that a backend sees after SNAT.
 func seenAs(p datapath.PortForwards, backend, from netip.Addr) netip.Addr {
 	for _, s := range p.Sources {
-		if s.Of == backend {
-			return s.As
+		if s.Backend == backend {
+			return s.Source
 		}
 	}
 	return from

@@ -164,7 +164,7 @@ func forwardTargets(all []datapath.PortForward, port datapath.Port) (out []Backe
 		}
 		for _, b := range f.To {
 			to := netip.AddrPortFrom(b.At.Addr(), b.At.Port()+port.Port-f.Port)
-			if to.Addr().Is4() == port.At.Is4() && !b.Leaves &&
+			if to.Addr().Is4() == port.At.Is4() && !b.Draining &&
 				!slices.ContainsFunc(out, func(o Backend) bool { return o.At == to }) {
 				out = append(out, Backend{At: to, allow: f.Allow, snat: f.ForceSNAT})
 			}

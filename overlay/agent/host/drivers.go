@@ -120,5 +120,5 @@ func (d Drivers) leave(
 }
 
 func pluginLink(link agent.PluginLink) datapath.PluginLink {
-	return datapath.PluginLink{Name: link.Link, NS: link.Namespace, As: link.IfName}
+	return datapath.PluginLink{Name: link.Link, NS: link.Namespace, IfName: link.IfName}
 }

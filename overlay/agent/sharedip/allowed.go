@@ -26,7 +26,7 @@ type Announcements struct {
 func (s Announcements) Taken(
 	n overlay.Network, local []plan.Endpoint, remote []*overlay.Claim, now time.Time,
 ) map[overlay.EndpointID][]overlay.Taken {
-	before := plan.Holders(n, local, remote)
+	before := plan.AddressOwners(n, local, remote)
 	byMAC := map[overlay.MAC]plan.Endpoint{}
 	for _, e := range local {
 		byMAC[e.MAC] = e
@@ -62,9 +62,9 @@ func (s Announcements) Taken(
 
 // holders returns the owner of each address after the announcements.
 func (s Announcements) holders(
-	n overlay.Network, byMAC map[overlay.MAC]plan.Endpoint, before map[netip.Addr]plan.Holder,
+	n overlay.Network, byMAC map[overlay.MAC]plan.Endpoint, before map[netip.Addr]plan.AddressOwner,
 	now time.Time,
-) map[netip.Addr]plan.Holder {
+) map[netip.Addr]plan.AddressOwner {
 	next := maps.Clone(before)
 	for _, a := range s.All {
 		e, local := byMAC[overlay.MAC(a.MAC)]
@@ -75,9 +75,9 @@ func (s Announcements) holders(
 		case current.Endpoint == e.ID:
 			current.Quiet = false
 			next[a.IP] = current
-		case a.Unasked || current.Turn == 0 || current.Quiet:
+		case a.Unsolicited || current.Turn == 0 || current.Quiet:
 			turn := max(current.Turn+1, uint64(now.UnixMilli()))
-			next[a.IP] = plan.Holder{
+			next[a.IP] = plan.AddressOwner{
 				Taken: overlay.Taken{IP: a.IP, Turn: turn}, Endpoint: e.ID,
 				MAC: e.MAC,
 			}

@@ -55,7 +55,7 @@ func TestTaken(t *testing.T) {
 			local[0].Taken = []overlay.Taken{tt.has}
 		}
 		batch := Announcements{
-			All:          []datapath.Announced{{IP: ip, MAC: datapath.MAC(tt.by), Unasked: tt.unsolicited}},
+			All:          []datapath.Announced{{IP: ip, MAC: datapath.MAC(tt.by), Unsolicited: tt.unsolicited}},
 			Unresponsive: func(netip.Addr, overlay.MAC) bool { return false },
 		}
 		got := batch.Taken(n, local, nil, now)

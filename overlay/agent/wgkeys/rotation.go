@@ -83,7 +83,7 @@ func Open(c Config) (*Rotator, error) {
 		r.use(tunnel.New(time.Now(), generateKey))
 		err = c.Store.SaveTunnelKeys(r.keys)
 	}
-	r.announced, r.since = r.public, r.keys.Made
+	r.announced, r.since = r.public, r.keys.Created
 	r.pollSessions()
 	return r, err
 }
@@ -244,7 +244,7 @@ func (r *Rotator) switching() bool {
 	advertised, nodes := r.advertised(), r.cfg.Nodes()
 	for id, s := range r.sessions {
 		if w := nodes[id].WireGuard; w != nil {
-			if now, wanted := tunnel.Choose(advertised, *w, s); now != wanted || s.By != now {
+			if now, wanted := tunnel.Choose(advertised, *w, s); now != wanted || s.Device != now {
 				return true
 			}
 		}
@@ -332,11 +332,11 @@ func sessionsByNode(
 		}
 		p := out[id]
 		if s.Handshake.After(announcedAt[i]) && now.Sub(s.Handshake) < sessionLife {
-			p.Made[i] = tunnel.Between(advertised, *nodes[id].WireGuard, i)
+			p.Keys[i] = tunnel.PairOf(advertised, *nodes[id].WireGuard, i)
 		}
-		p.Heard[i] = s.Received > received[peerKey{s.Link, s.Key}]
+		p.Received[i] = s.Received > received[peerKey{s.Link, s.Key}]
 		if s.Routed {
-			p.Routed, p.By = true, i
+			p.Routed, p.Device = true, i
 		}
 		out[id] = p
 	}

@@ -22,7 +22,7 @@ func TestOldKeySessionDoesNotCountForNewKey(t *testing.T) {
 		renewed: make(chan struct{}),
 	}
 	r.use(tunnel.New(start, generateKey))
-	r.announced, r.since = r.public, r.keys.Made
+	r.announced, r.since = r.public, r.keys.Created
 	old := r.public[0]
 
 	peer := overlay.NodeRecord{WireGuard: &overlay.WireGuard{}}
@@ -37,10 +37,10 @@ func TestOldKeySessionDoesNotCountForNewKey(t *testing.T) {
 		r.noteNewKeys(seen, now)
 		s := sessionsByNode(seen, r.advertised(), map[overlay.NodeID]overlay.NodeRecord{"peer": peer},
 			r.since, nil, now)["peer"]
-		return s.Made[0] == tunnel.Between(r.advertised(), *peer.WireGuard, 0)
+		return s.Keys[0] == tunnel.PairOf(r.advertised(), *peer.WireGuard, 0)
 	}
 	next := r.keys
-	next.Private[0], next.Made[0] = generateKey(), start.Add(time.Second)
+	next.Private[0], next.Created[0] = generateKey(), start.Add(time.Second)
 	r.use(next)
 	late := start.Add(2 * time.Second) // a handshake, before the device has the new key
 	established(old, late, start.Add(3*time.Second))

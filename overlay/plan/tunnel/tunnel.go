@@ -16,27 +16,27 @@ import (
 
 // Session is the kernel's state for a peer at the last poll.
 type Session struct {
-	Routed bool    // there is a route to the peer
-	By     int     // the device that the route uses
-	Made   [2]Pair // keys of the established session on each device; zero if there is none
-	Heard  [2]bool // each device received traffic since the previous poll
+	Routed   bool    // there is a route to the peer
+	Device   int     // the device that the route uses
+	Keys     [2]Pair // keys of the established session on each device; zero if there is none
+	Received [2]bool // each device received traffic since the previous poll
 }
 
 // Pair holds the public keys of a tunnel's two ends. A session belongs to one pair, so a node can
 // tell that a session it has observed is obsolete when either key changes.
 type Pair struct{ Self, Peer overlay.WireGuardKey }
 
-// Between returns the key pair of two nodes on a device.
-func Between(self, peer overlay.WireGuard, device int) Pair {
+// PairOf returns the key pair of two nodes on a device.
+func PairOf(self, peer overlay.WireGuard, device int) Pair {
 	return Pair{self.Tunnels[device].Key, peer.Tunnels[device].Key}
 }
 
 // established reports whether a device had a session.
-func (s Session) established(device int) bool { return s.Made[device] != Pair{} }
+func (s Session) established(device int) bool { return s.Keys[device] != Pair{} }
 
 // Equivalent reports whether Choose treats the two sessions the same.
 func (s Session) Equivalent(o Session) bool {
-	s.Heard, o.Heard = [2]bool{}, [2]bool{}
+	s.Received, o.Received = [2]bool{}, [2]bool{}
 	return s == o
 }
 
@@ -46,9 +46,9 @@ func Choose(self, peer overlay.WireGuard, s Session) (current, target int) {
 	if self.Tunnels[0].Leaving || peer.Tunnels[0].Leaving {
 		target = 1
 	}
-	ready := s.established(target) && s.Made[target] == Between(self, peer, target)
-	if s.Routed && s.By != target && !ready {
-		return s.By, target
+	ready := s.established(target) && s.Keys[target] == PairOf(self, peer, target)
+	if s.Routed && s.Device != target && !ready {
+		return s.Device, target
 	}
 	return target, target
 }
@@ -67,19 +67,19 @@ const (
 // Keys holds a node's WireGuard keys and the progress of their rotation.
 type Keys struct {
 	Private     [2][32]byte  `json:"private"`
-	Made        [2]time.Time `json:"made"`
+	Created     [2]time.Time `json:"made"`
 	RenewBefore time.Time    `json:"renew,omitzero"` // keys made at or before this time must be replaced
 	Leaving     [2]bool      `json:"leaving"`
 }
 
 // New returns two new keys. generate must return a clamped Curve25519 private key.
 func New(now time.Time, generate func() [32]byte) Keys {
-	return Keys{Private: [2][32]byte{generate(), generate()}, Made: [2]time.Time{now, now}}
+	return Keys{Private: [2][32]byte{generate(), generate()}, Created: [2]time.Time{now, now}}
 }
 
 // Begin requests the rotation of both keys.
 func (k *Keys) Begin(now time.Time) {
-	for _, created := range k.Made {
+	for _, created := range k.Created {
 		if now.Before(created) {
 			now = created // the clock was set back
 		}
@@ -89,12 +89,12 @@ func (k *Keys) Begin(now time.Time) {
 
 // Due reports whether a key is old enough to be rotated.
 func (k Keys) Due(now time.Time) bool {
-	return slices.ContainsFunc(k.Made[:], func(created time.Time) bool { return now.Sub(created) >= MaxKeyAge })
+	return slices.ContainsFunc(k.Created[:], func(created time.Time) bool { return now.Sub(created) >= MaxKeyAge })
 }
 
 // Renewing returns the device whose key is to be replaced next, if any.
 func (k Keys) Renewing() (device int, ok bool) {
-	for i, created := range k.Made {
+	for i, created := range k.Created {
 		if !created.After(k.RenewBefore) {
 			return i, true
 		}
@@ -134,9 +134,9 @@ func (r *Rotation) Step(
 	}
 	*r = Rotation{}
 	k.Leaving[device] = false
-	k.Private[device], k.Made[device] = generate(), now
-	if !k.Made[device].After(k.RenewBefore) {
-		k.Made[device] = k.RenewBefore.Add(1)
+	k.Private[device], k.Created[device] = generate(), now
+	if !k.Created[device].After(k.RenewBefore) {
+		k.Created[device] = k.RenewBefore.Add(1)
 	}
 	return k, late, true
 }
@@ -145,7 +145,7 @@ func (r *Rotation) Step(
 func peersOn(device int, sessions map[overlay.NodeID]Session) []overlay.NodeID {
 	var out []overlay.NodeID
 	for _, id := range slices.Sorted(maps.Keys(sessions)) {
-		if s := sessions[id]; s.Routed && s.By == device && s.established(device) || s.Heard[device] {
+		if s := sessions[id]; s.Routed && s.Device == device && s.established(device) || s.Received[device] {
 			out = append(out, id)
 		}
 	}

@@ -17,7 +17,7 @@ func TestChoose(t *testing.T) {
 	steady.Tunnels[0].Key, steady.Tunnels[1].Key = overlay.WireGuardKey{1}, overlay.WireGuardKey{2}
 	leaves0, leaves1, renewed := steady, steady, steady
 	renewed.Tunnels[0].Key = overlay.WireGuardKey{3}
-	both := [2]Pair{Between(steady, steady, 0), Between(steady, steady, 1)}
+	both := [2]Pair{PairOf(steady, steady, 0), PairOf(steady, steady, 1)}
 	only0, only1 := [2]Pair{both[0]}, [2]Pair{1: both[1]}
 	leaves0.Tunnels[0].Leaving, leaves1.Tunnels[1].Leaving = true, true
 	for _, tt := range []struct {
@@ -29,13 +29,13 @@ func TestChoose(t *testing.T) {
 		{"a new peer", steady, steady, Session{}, 0, 0},
 		{"a new peer that is leaving a device", steady, leaves0, Session{}, 1, 1},
 		{"nothing to do", steady, steady, Session{Routed: true}, 0, 0},
-		{"no session on the target yet", leaves0, steady, Session{Routed: true, Made: only0}, 0, 1},
-		{"a session is established", leaves0, steady, Session{Routed: true, Made: both}, 1, 1},
-		{"the peer requests the switch", steady, leaves0, Session{Routed: true, Made: both}, 1, 1},
-		{"switching back", steady, steady, Session{Routed: true, By: 1, Made: both}, 0, 0},
-		{"no switch back without a session", steady, steady, Session{Routed: true, By: 1, Made: only1}, 1, 0},
-		{"no switch back on a session with an old key", steady, renewed, Session{Routed: true, By: 1, Made: both}, 1, 0},
-		{"the nodes leave different devices", leaves0, leaves1, Session{Routed: true, Made: both}, 1, 1},
+		{"no session on the target yet", leaves0, steady, Session{Routed: true, Keys: only0}, 0, 1},
+		{"a session is established", leaves0, steady, Session{Routed: true, Keys: both}, 1, 1},
+		{"the peer requests the switch", steady, leaves0, Session{Routed: true, Keys: both}, 1, 1},
+		{"switching back", steady, steady, Session{Routed: true, Device: 1, Keys: both}, 0, 0},
+		{"no switch back without a session", steady, steady, Session{Routed: true, Device: 1, Keys: only1}, 1, 0},
+		{"no switch back on a session with an old key", steady, renewed, Session{Routed: true, Device: 1, Keys: both}, 1, 0},
+		{"the nodes leave different devices", leaves0, leaves1, Session{Routed: true, Keys: both}, 1, 1},
 	} {
 		if now, target := Choose(tt.self, tt.peer, tt.s); now != tt.now || target != tt.target {
 			t.Errorf("%s: got device %d and target %d; want %d and %d", tt.name, now, target, tt.now, tt.target)
@@ -137,10 +137,10 @@ func TestRotationLosesNoPackets(t *testing.T) {
 }
 
 func (n *node) poll(other *node) {
-	n.polled = Session{Routed: true, By: n.device}
-	for i := range n.polled.Made {
+	n.polled = Session{Routed: true, Device: n.device}
+	for i := range n.polled.Keys {
 		if hasSession(n, other, i) {
-			n.polled.Made[i] = Between(n.record(), n.peerRecords[0], i)
+			n.polled.Keys[i] = PairOf(n.record(), n.peerRecords[0], i)
 		}
 	}
 }
@@ -150,7 +150,7 @@ func (n *node) poll(other *node) {
 func (n *node) choose(t *rapid.T, other *node) {
 	was := n.device
 	n.device, _ = Choose(n.record(), n.peerRecords[0], n.polled)
-	if n.polled.By = n.device; n.device != was && n.peerRecords[0].Tunnels[n.device].Key == other.keys.Private[n.device] && !hasSession(n, other, n.device) {
+	if n.polled.Device = n.device; n.device != was && n.peerRecords[0].Tunnels[n.device].Key == other.keys.Private[n.device] && !hasSession(n, other, n.device) {
 		t.Fatalf("switched to device %d, which has no session", n.device)
 	}
 }
@@ -165,7 +165,7 @@ func TestRotationTimesOutOnStuckPeer(t *testing.T) {
 	var r Rotation
 	k := New(start, (&node{}).generateKey)
 	k.Begin(start)
-	stuck := map[overlay.NodeID]Session{"b": {Routed: true, Made: [2]Pair{{overlay.WireGuardKey{1}, overlay.WireGuardKey{2}}}}}
+	stuck := map[overlay.NodeID]Session{"b": {Routed: true, Keys: [2]Pair{{overlay.WireGuardKey{1}, overlay.WireGuardKey{2}}}}}
 	for now, steps := start, 0; ; now = now.Add(time.Second) {
 		next, late, ok := r.Step(k, now, stuck, (&node{lastKey: 9}).generateKey)
 		if !ok {
