@@ -1,5 +1,5 @@
-// Package cmd_test checks the import rules of the module: which rooms know which, where the
-// large libraries may appear, and that the pure packages are pure.
+// Package cmd_test checks the module's import rules: which packages may import which, where the
+// large libraries may be used, and that the pure packages have no side effects.
 package cmd_test
 
 import (
@@ -19,8 +19,9 @@ import (
 
 const module = "github.com/heddle-net/heddle/"
 
-// never lists the directories that each directory must not import, subdirectories included.
-var never = map[string][]string{
+// forbiddenImports lists the directories that each directory must not import, including
+// subdirectories.
+var forbiddenImports = map[string][]string{
 	"overlay":            {"cluster", "gossip", "cmd", "e2e"},
 	"cluster":            {"gossip", "datapath", "cmd", "e2e"},
 	"gossip":             {"cluster", "datapath", "cmd", "e2e"},
@@ -33,8 +34,9 @@ var never = map[string][]string{
 	"internal/histogram": {"overlay", "cluster", "gossip", "datapath"},
 }
 
-// homes lists where a library may be imported. A prefix stands for all packages below it.
-var homes = map[string][]string{
+// allowedImporters lists the packages that may import each library. An entry also covers the
+// packages below it.
+var allowedImporters = map[string][]string{
 	"github.com/hashicorp/raft":         {"cluster/raftnode"},
 	"github.com/hashicorp/raft-boltdb":  {"cluster/raftnode"},
 	"github.com/hashicorp/memberlist":   {"gossip"},
@@ -59,17 +61,18 @@ var homes = map[string][]string{
 	module + "datapath/linux/sysctl":  {"datapath"},
 }
 
-// pure packages hold no goroutine, clock, randomness or I/O.
-var pure = []string{"overlay", "overlay/agent/admission", "overlay/agent/conflicts", "overlay/agent/leases", "overlay/agent/ports", "overlay/agent/records", "overlay/services/health", "overlay/ipam", "overlay/dns/zone", "overlay/plan", "overlay/services", "overlay/services/traefik", "overlay/plan/tunnel", "cluster/state", "gossip/table", "datapath"}
+// purePackages must not use goroutines, the clock, randomness or I/O.
+var purePackages = []string{"overlay", "overlay/agent/admission", "overlay/agent/conflicts", "overlay/agent/leases", "overlay/agent/ports", "overlay/agent/records", "overlay/services/health", "overlay/ipam", "overlay/dns/zone", "overlay/plan", "overlay/services", "overlay/services/traefik", "overlay/plan/tunnel", "cluster/state", "gossip/table", "datapath"}
 
-var impure = []string{
+var impureImports = []string{
 	"os", "io/fs", "io/ioutil", "syscall", "log", "log/slog", "math/rand", "math/rand/v2", "crypto/rand",
 	"net/http", "net/rpc", "golang.org/x/sys", "go.etcd.io/bbolt", "unsafe", "plugin",
 	module + "internal/failpoint",
 }
 
-// allowed lists what a pure package may use of packages that also reach the outside.
-var allowed = map[string][]string{
+// pureIdentifiers lists the identifiers that a pure package may use from packages that also have
+// side effects.
+var pureIdentifiers = map[string][]string{
 	"net": {"HardwareAddr", "ParseMAC"},
 	"time": {
 		"Time", "Duration", "Month", "Weekday", "Location", "UTC", "Date", "Unix", "UnixMilli", "UnixMicro", "Parse", "ParseDuration",
@@ -78,20 +81,20 @@ var allowed = map[string][]string{
 }
 
 func TestImportRules(t *testing.T) {
-	bad, files, err := check(os.DirFS(".."))
+	violations, files, err := check(os.DirFS(".."))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if files < 20 {
-		t.Fatalf("only %d files were seen", files)
+		t.Fatalf("checked only %d files, want at least 20", files)
 	}
-	for _, b := range bad {
+	for _, b := range violations {
 		t.Error(b)
 	}
 }
 
-// check reads every Go file below root that is no test and returns the violations.
-func check(root fs.FS) (bad []string, files int, err error) {
+// check returns the violations in all non-test Go files below root.
+func check(root fs.FS) (violations []string, files int, err error) {
 	err = fs.WalkDir(root, ".", func(name string, d fs.DirEntry, err error) error {
 		switch base := path.Base(name); {
 		case err != nil:
@@ -105,49 +108,49 @@ func check(root fs.FS) (bad []string, files int, err error) {
 		if err != nil {
 			return err
 		}
-		set := token.NewFileSet()
-		f, err := parser.ParseFile(set, name, text, parser.SkipObjectResolution)
+		fset := token.NewFileSet()
+		f, err := parser.ParseFile(fset, name, text, parser.SkipObjectResolution)
 		if err != nil {
 			return err
 		}
 		files++
-		bad = append(bad, checkFile(set, path.Dir(name), f)...)
+		violations = append(violations, checkFile(fset, path.Dir(name), f)...)
 		return nil
 	})
-	return bad, files, err
+	return violations, files, err
 }
 
-func checkFile(set *token.FileSet, pkg string, f *ast.File) (bad []string) {
+func checkFile(fset *token.FileSet, pkg string, f *ast.File) (violations []string) {
 	report := func(n ast.Node, format string, args ...any) {
-		bad = append(bad, fmt.Sprintf("%s: %s", set.Position(n.Pos()), fmt.Sprintf(format, args...)))
+		violations = append(violations, fmt.Sprintf("%s: %s", fset.Position(n.Pos()), fmt.Sprintf(format, args...)))
 	}
-	isPure := slices.Contains(pure, pkg)
-	partly := map[string]string{} // name in this file of a package of which a part is allowed
+	isPure := slices.Contains(purePackages, pkg)
+	restricted := map[string]string{} // local name to import path, for packages in pureIdentifiers
 	for _, i := range f.Imports {
 		p, err := strconv.Unquote(i.Path.Value)
 		if err != nil {
 			report(i, "%v", err)
 			continue
 		}
-		if ours, ok := strings.CutPrefix(p, module); ok {
-			for dir, banned := range never {
-				if within(pkg, dir) && slices.ContainsFunc(banned, func(b string) bool { return within(ours, b) }) {
-					report(i, "%s must not import %s", pkg, ours)
+		if internalPath, ok := strings.CutPrefix(p, module); ok {
+			for dir, banned := range forbiddenImports {
+				if within(pkg, dir) && slices.ContainsFunc(banned, func(b string) bool { return within(internalPath, b) }) {
+					report(i, "%s must not import %s", pkg, internalPath)
 				}
 			}
 		}
-		for lib, where := range homes {
-			if within(p, lib) && !slices.ContainsFunc(where, func(h string) bool { return within(pkg, h) }) {
-				report(i, "%s belongs in %s, not in %s", p, strings.Join(where, " and "), pkg)
+		for lib, importers := range allowedImporters {
+			if within(p, lib) && !slices.ContainsFunc(importers, func(h string) bool { return within(pkg, h) }) {
+				report(i, "%s belongs in %s, not in %s", p, strings.Join(importers, " and "), pkg)
 			}
 		}
 		if !isPure {
 			continue
 		}
-		if slices.ContainsFunc(impure, func(x string) bool { return within(p, x) }) {
+		if slices.ContainsFunc(impureImports, func(x string) bool { return within(p, x) }) {
 			report(i, "%s is pure and must not import %s", pkg, p)
 		}
-		if allowed[p] != nil {
+		if pureIdentifiers[p] != nil {
 			name := path.Base(p)
 			if i.Name != nil {
 				name = i.Name.Name
@@ -155,11 +158,11 @@ func checkFile(set *token.FileSet, pkg string, f *ast.File) (bad []string) {
 			if name == "." {
 				report(i, "%s is pure and must not import all of %s", pkg, p)
 			}
-			partly[name] = p
+			restricted[name] = p
 		}
 	}
 	if !isPure {
-		return bad
+		return violations
 	}
 	ast.Inspect(f, func(n ast.Node) bool {
 		switch n := n.(type) {
@@ -167,56 +170,56 @@ func checkFile(set *token.FileSet, pkg string, f *ast.File) (bad []string) {
 			report(n, "%s is pure and must not start a goroutine", pkg)
 		case *ast.SelectorExpr:
 			if x, ok := n.X.(*ast.Ident); ok {
-				if p := partly[x.Name]; p != "" && !slices.Contains(allowed[p], n.Sel.Name) {
+				if p := restricted[x.Name]; p != "" && !slices.Contains(pureIdentifiers[p], n.Sel.Name) {
 					report(n, "%s is pure and must not use %s.%s", pkg, p, n.Sel.Name)
 				}
 			}
 		}
 		return true
 	})
-	return bad
+	return violations
 }
 
-// within says whether p is the package or one below it, also in a later major version.
+// within reports whether p is parent or a package below it, which includes later major versions.
 func within(p, parent string) bool { return p == parent || strings.HasPrefix(p, parent+"/") }
 
-func TestEveryRuleFailsWhenBroken(t *testing.T) {
+func TestImportRulesDetectViolations(t *testing.T) {
 	src := func(imports, body string) string { return "package p\nimport (\n" + imports + "\n)\n" + body + "\n" }
 	for _, c := range []struct{ name, file, text, want string }{
-		{"overlay knows cluster", "overlay/agent/a.go", src(`"`+module+`cluster/rpc"`, ""), "overlay/agent must not import cluster/rpc"},
-		{"overlay knows gossip", "overlay/a.go", src(`"`+module+`gossip"`, ""), "overlay must not import gossip"},
-		{"cluster knows gossip", "cluster/a.go", src(`"`+module+`gossip/table"`, ""), "cluster must not import gossip/table"},
-		{"gossip knows cluster", "gossip/a.go", src(`"`+module+`cluster"`, ""), "gossip must not import cluster"},
-		{"cluster knows datapath", "cluster/a.go", src(`"`+module+`datapath"`, ""), "cluster must not import datapath"},
-		{"datapath knows overlay", "datapath/kernel/a.go", src(`"`+module+`overlay"`, ""), "datapath/kernel must not import overlay"},
+		{"overlay imports cluster", "overlay/agent/a.go", src(`"`+module+`cluster/rpc"`, ""), "overlay/agent must not import cluster/rpc"},
+		{"overlay imports gossip", "overlay/a.go", src(`"`+module+`gossip"`, ""), "overlay must not import gossip"},
+		{"cluster imports gossip", "cluster/a.go", src(`"`+module+`gossip/table"`, ""), "cluster must not import gossip/table"},
+		{"gossip imports cluster", "gossip/a.go", src(`"`+module+`cluster"`, ""), "gossip must not import cluster"},
+		{"cluster imports datapath", "cluster/a.go", src(`"`+module+`datapath"`, ""), "cluster must not import datapath"},
+		{"datapath imports overlay", "datapath/kernel/a.go", src(`"`+module+`overlay"`, ""), "datapath/kernel must not import overlay"},
 		{"overlay imports the daemon", "overlay/local/a.go", src(`"`+module+`internal/daemon"`, ""), "belongs in cmd"},
-		{"e2e knows overlay", "e2e/lab/a.go", src(`"`+module+`overlay"`, ""), "e2e/lab must not import overlay"},
-		{"wake knows overlay", "internal/wake/a.go", src(`"`+module+`overlay"`, ""), "wake must not import overlay"},
-		{"raft outside", "cluster/a.go", src(`"github.com/hashicorp/raft"`, ""), "belongs in cluster/raftnode"},
-		{"raft-boltdb outside", "cluster/state/a.go", src(`"github.com/hashicorp/raft-boltdb/v2"`, ""), "belongs in cluster/raftnode"},
-		{"memberlist outside", "overlay/agent/a.go", src(`"github.com/hashicorp/memberlist"`, ""), "belongs in gossip"},
-		{"netlink outside", "internal/daemon/a.go", src(`n "github.com/vishvananda/netlink"`, ""), "belongs in datapath/linux"},
-		{"nftables outside", "datapath/a.go", src(`"github.com/google/nftables/expr"`, ""), "belongs in datapath/linux/nft"},
-		{"wgctrl outside", "datapath/kernel/a.go", src(`"golang.zx2c4.com/wireguard/wgctrl/wgtypes"`, ""), "belongs in datapath/wireguard"},
-		{"rtnetlink outside", "overlay/agent/host/a.go", src(`"`+module+`datapath/linux/rtnl"`, ""), "belongs in datapath"},
-		{"wireguard-go outside", "datapath/kernel/a.go", src(`"golang.zx2c4.com/wireguard/device"`, ""), "belongs in datapath/wireguard"},
-		{"client_golang outside", "overlay/dns/a.go", src(`"github.com/prometheus/client_golang/prometheus"`, ""), "belongs in internal/diag/metrics"},
+		{"e2e imports overlay", "e2e/lab/a.go", src(`"`+module+`overlay"`, ""), "e2e/lab must not import overlay"},
+		{"wake imports overlay", "internal/wake/a.go", src(`"`+module+`overlay"`, ""), "wake must not import overlay"},
+		{"raft in the wrong package", "cluster/a.go", src(`"github.com/hashicorp/raft"`, ""), "belongs in cluster/raftnode"},
+		{"raft-boltdb in the wrong package", "cluster/state/a.go", src(`"github.com/hashicorp/raft-boltdb/v2"`, ""), "belongs in cluster/raftnode"},
+		{"memberlist in the wrong package", "overlay/agent/a.go", src(`"github.com/hashicorp/memberlist"`, ""), "belongs in gossip"},
+		{"netlink in the wrong package", "internal/daemon/a.go", src(`n "github.com/vishvananda/netlink"`, ""), "belongs in datapath/linux"},
+		{"nftables in the wrong package", "datapath/a.go", src(`"github.com/google/nftables/expr"`, ""), "belongs in datapath/linux/nft"},
+		{"wgctrl in the wrong package", "datapath/kernel/a.go", src(`"golang.zx2c4.com/wireguard/wgctrl/wgtypes"`, ""), "belongs in datapath/wireguard"},
+		{"rtnetlink in the wrong package", "overlay/agent/host/a.go", src(`"`+module+`datapath/linux/rtnl"`, ""), "belongs in datapath"},
+		{"wireguard-go in the wrong package", "datapath/kernel/a.go", src(`"golang.zx2c4.com/wireguard/device"`, ""), "belongs in datapath/wireguard"},
+		{"client_golang in the wrong package", "overlay/dns/a.go", src(`"github.com/prometheus/client_golang/prometheus"`, ""), "belongs in internal/diag/metrics"},
 		{"goroutine", "overlay/plan/a.go", src("", "func f() { go f() }"), "must not start a goroutine"},
 		{"clock", "gossip/table/a.go", src(`"time"`, "var f = time.Now"), "must not use time.Now"},
 		{"renamed clock", "gossip/table/a.go", src(`clock "time"`, "func f() { clock.Sleep(1) }"), "must not use time.Sleep"},
-		{"dotted clock", "gossip/table/a.go", src(`. "time"`, ""), "must not import all of time"},
+		{"dot-imported clock", "gossip/table/a.go", src(`. "time"`, ""), "must not import all of time"},
 		{"randomness", "overlay/ipam/a.go", src(`"math/rand/v2"`, ""), "must not import math/rand/v2"},
-		{"strong randomness", "cluster/state/a.go", src(`"crypto/rand"`, ""), "must not import crypto/rand"},
+		{"crypto/rand", "cluster/state/a.go", src(`"crypto/rand"`, ""), "must not import crypto/rand"},
 		{"files", "datapath/a.go", src(`"os"`, ""), "must not import os"},
 		{"sockets", "overlay/a.go", src(`"net"`, "var f = net.Dial"), "must not use net.Dial"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			bad, _, err := check(fstest.MapFS{c.file: {Data: []byte(c.text)}})
+			violations, _, err := check(fstest.MapFS{c.file: {Data: []byte(c.text)}})
 			if err != nil {
 				t.Fatal(err)
 			}
-			if len(bad) == 0 || !strings.Contains(bad[0], c.want) {
-				t.Errorf("got %q, want %q", bad, c.want)
+			if len(violations) == 0 || !strings.Contains(violations[0], c.want) {
+				t.Errorf("got %q, want %q", violations, c.want)
 			}
 		})
 	}
@@ -229,8 +232,8 @@ func TestEveryRuleFailsWhenBroken(t *testing.T) {
 		"overlay/testdata/x.go":       {Data: []byte("nor this")},
 		"datapath/linux/netlink/a.go": {Data: []byte(src(`"github.com/vishvananda/netlink"`, ""))},
 	}
-	if bad, files, err := check(good); err != nil || len(bad) > 0 || files != 5 {
-		t.Errorf("what is allowed: %q, %d files, %v", bad, files, err)
+	if violations, files, err := check(good); err != nil || len(violations) > 0 || files != 5 {
+		t.Errorf("valid tree: got violations %q, %d files, %v; want none and 5 files", violations, files, err)
 	}
 }
 
@@ -242,7 +245,7 @@ func TestModuleSupportsGoInstall(t *testing.T) {
 	}
 	for line := range strings.Lines(string(b)) {
 		if strings.HasPrefix(line, "replace") || strings.HasPrefix(line, "exclude") {
-			t.Errorf("go.mod has: %s", line)
+			t.Errorf("go.mod has a directive that breaks go install: %s", line)
 		}
 	}
 }

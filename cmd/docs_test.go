@@ -8,19 +8,19 @@ import (
 	"testing"
 )
 
-// Every test that the pages on security and faults name is where they say.
+// Every test that the security and failure-mode pages cite exists in the package that they name.
 func TestDocsCiteExistingTests(t *testing.T) {
 	for _, page := range []string{"security", "failure-modes"} {
-		t.Run(page, func(t *testing.T) { namesTests(t, "../docs/"+page+".md") })
+		t.Run(page, func(t *testing.T) { checkCitedTests(t, "../docs/"+page+".md") })
 	}
 }
 
-func namesTests(t *testing.T, file string) {
+func checkCitedTests(t *testing.T, file string) {
 	page, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
-	dir, named := "", 0
+	dir, cited := "", 0
 	for _, word := range regexp.MustCompile("`[a-z0-9/]+`|\\bTest[A-Z]\\w+").FindAllString(string(page), -1) {
 		if word[0] == '`' {
 			dir = strings.Trim(word, "`")
@@ -30,19 +30,19 @@ func namesTests(t *testing.T, file string) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		there := false
+		found := false
 		for _, file := range files {
 			src, err := os.ReadFile(file)
 			if err != nil {
 				t.Fatal(err)
 			}
-			there = there || strings.Contains(string(src), "\nfunc "+word+"(")
+			found = found || strings.Contains(string(src), "\nfunc "+word+"(")
 		}
-		if named++; !there {
-			t.Errorf("%s has no %s", dir, word)
+		if cited++; !found {
+			t.Errorf("the page cites %s, which package %s does not have", word, dir)
 		}
 	}
-	if named == 0 {
-		t.Errorf("only %d tests are named; is the page written another way?", named)
+	if cited == 0 {
+		t.Errorf("found %d cited tests; the pattern in this test may be out of date", cited)
 	}
 }

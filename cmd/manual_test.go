@@ -11,11 +11,12 @@ import (
 )
 
 var (
-	link   = regexp.MustCompile(`\]\(([^)#:\s]+)(?:#[^)]*)?\)`)               // to a file, not to an address of the web
-	source = regexp.MustCompile("`((?:[a-z0-9_]+/)+[a-z0-9_]+\\.(?:go|md))`") // a path from the repository's root
+	linkPattern = regexp.MustCompile(`\]\(([^)#:\s]+)(?:#[^)]*)?\)`)               // a link to a file, not a URL
+	pathPattern = regexp.MustCompile("`((?:[a-z0-9_]+/)+[a-z0-9_]+\\.(?:go|md))`") // a path relative to the repository root
 )
 
-// What the manual's pages link to is there, and so are the files that docs/architecture.md names.
+// Every file that a Markdown page links to exists, and so does every file that docs/architecture.md
+// names.
 func TestDocsLinkToExistingFiles(t *testing.T) {
 	links := 0
 	err := filepath.WalkDir("..", func(page string, d fs.DirEntry, err error) error {
@@ -23,9 +24,9 @@ func TestDocsLinkToExistingFiles(t *testing.T) {
 			return err
 		}
 		text, err := os.ReadFile(page)
-		for _, m := range link.FindAllSubmatch(text, -1) {
+		for _, m := range linkPattern.FindAllSubmatch(text, -1) {
 			links++
-			exists(t, page, filepath.Join(filepath.Dir(page), string(m[1])))
+			checkExists(t, page, filepath.Join(filepath.Dir(page), string(m[1])))
 		}
 		return err
 	})
@@ -37,17 +38,17 @@ func TestDocsLinkToExistingFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, changes, _ := bytes.Cut(text, []byte("\n## Where a change goes\n"))
-	files := source.FindAllSubmatch(changes, -1)
+	files := pathPattern.FindAllSubmatch(changes, -1)
 	for _, m := range files {
-		exists(t, "docs/architecture.md", filepath.Join("..", string(m[1])))
+		checkExists(t, "docs/architecture.md", filepath.Join("..", string(m[1])))
 	}
 	if links == 0 || len(files) == 0 {
-		t.Errorf("only %d links and %d files were found; are they written another way?", links, len(files))
+		t.Errorf("found %d links and %d files; the patterns in this test may be out of date", links, len(files))
 	}
 }
 
-func exists(t *testing.T, page, file string) {
+func checkExists(t *testing.T, page, file string) {
 	if _, err := os.Stat(file); err != nil {
-		t.Errorf("%s names %s, which is not there", strings.TrimPrefix(page, "../"), strings.TrimPrefix(file, "../"))
+		t.Errorf("%s refers to %s, which does not exist", strings.TrimPrefix(page, "../"), strings.TrimPrefix(file, "../"))
 	}
 }

@@ -19,7 +19,7 @@ func addressCmd(c *cli) *cobra.Command {
 	address := func(r row) string { return r.Address.String() }
 	node := func(r row) string { return r.Node }
 	ls := list[row]{
-		short: "List floating IPs and their active nodes", id: address, wholeID: true,
+		short: "List floating IPs and their active nodes", id: address, fullID: true,
 		columns: []column[row]{
 			text("ADDRESS", address), text("NODE", node),
 			text("STANDBY", func(r row) string { return strconv.Itoa(len(r.Standby)) }),

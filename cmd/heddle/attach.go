@@ -18,11 +18,11 @@ func attachCmd(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "attach NAME --network NETWORK", Short: "Attach a workload to one or more networks",
 		Args: func(cmd *cobra.Command, args []string) error {
-			if f.r.Host && len(args) > 0 && strings.Contains(args[0], "://") {
+			if f.req.Host && len(args) > 0 && strings.Contains(args[0], "://") {
 				return usagef(cmd, "in attach, --host attaches the host itself; to select a daemon, use -H %s",
 					args[0])
 			}
-			if len(args) == 0 && f.r.Container.ID != "" {
+			if len(args) == 0 && f.req.Container.ID != "" {
 				return nil // NAME defaults to the container's name
 			}
 			return oneArg("NAME")(cmd, args)
@@ -53,16 +53,16 @@ the same name is attached on another node, it moves here with its addresses.`,
   heddle attach vm1 --network blue --tap tap0`,
 	}
 	f.add(cmd)
-	tapFlags(cmd.Flags(), &f.r.Tap)
-	trimmedFlag(cmd.Flags(), &f.r.Container.ID, "container", "name|id",
+	tapFlags(cmd.Flags(), &f.req.Tap)
+	trimmedFlag(cmd.Flags(), &f.req.Container.ID, "container", "name|id",
 		"attach a running Docker or Podman container", nonEmpty)
-	cmd.Flags().BoolVar(&f.r.Host, "host", false,
+	cmd.Flags().BoolVar(&f.req.Host, "host", false,
 		"attach the host itself: create the interface in the host's namespace")
 	c.target.addHostShorthand(cmd.Flags())
 	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only the endpoint ID")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		requests, err := f.requests(c, cmd, strings.Join(args, ""))
-		if err == nil && (f.r.Netns != "" || f.r.PID != 0) {
+		if err == nil && (f.req.Netns != "" || f.req.PID != 0) {
 			err = c.target.requireLocal("attach with --netns or --pid")
 		}
 		if err != nil {
@@ -83,7 +83,7 @@ the same name is attached on another node, it moves here with its addresses.`,
 
 // attachFlags holds the flags shared by attach, run and network connect.
 type attachFlags struct {
-	r         overlay.AttachRequest
+	req       overlay.AttachRequest
 	networks  []string
 	ips, ips6 []netip.Addr
 	labels    []pair[string]
@@ -97,9 +97,9 @@ func (f *attachFlags) add(cmd *cobra.Command) {
 	repeatedFlag(fs, &f.networks, "network", "network", "network to attach to, by name or ID; required",
 		trimmed(nonEmpty))
 	f.addEndpointFlags(cmd)
-	trimmedFlag(fs, &f.r.Netns, "netns", "path|name",
+	trimmedFlag(fs, &f.req.Netns, "netns", "path|name",
 		"attach an existing network namespace, by path or by its name in /run/netns", parseNetns)
-	fs.IntVar(&f.r.PID, "pid", 0, "attach the network namespace of the process with this `id`")
+	fs.IntVar(&f.req.PID, "pid", 0, "attach the network namespace of the process with this `id`")
 }
 
 // addEndpointFlags adds the flags that configure a workload's endpoint.
@@ -109,54 +109,54 @@ func (f *attachFlags) addEndpointFlags(cmd *cobra.Command) {
 		trimmed(overlay.ParseAddr))
 	repeatedFlag(fs, &f.ips6, "ip6", "ip", "IPv6 address, at most one per network; allocated automatically if omitted",
 		trimmed(overlay.ParseAddr))
-	trimmedFlag(fs, &f.r.MAC, "mac", "mac", "MAC address of the interface (default: random)", parseMAC)
-	listFlag(fs, &f.r.Aliases, "alias", "name", "additional DNS name for the workload in the network",
+	trimmedFlag(fs, &f.req.MAC, "mac", "mac", "MAC address of the interface (default: random)", parseMAC)
+	listFlag(fs, &f.req.Aliases, "alias", "name", "additional DNS name for the workload in the network",
 		parseAlias)
-	trimmedFlag(fs, &f.r.Service, "service", "name", "add the workload to this service as a backend",
+	trimmedFlag(fs, &f.req.Service, "service", "name", "add the workload to this service as a backend",
 		parseName("service"))
 	repeatedFlag(fs, &f.labels, "label", "key=value", "set a label on the endpoint", parseLabel)
 	repeatedFlagP(fs, &f.publish, "publish", "p",
 		"port",
 		"publish a workload port on this host, as [IP:]8080:80["+overlay.ProtocolForm+
 			"] or a range such as 8080-8082:80-82; 80 alone picks a free host port",
-		each(parseWorkloadPublish))
-	allowFlags(fs, &f.r.Allow, "",
+		commaList(parseWorkloadPublish))
+	allowFlags(fs, &f.req.Allow, "",
 		"additional IP that the workload may assign itself, as keepalived does; the network must allow it",
 		"subnet that the workload may route for, as a VPN gateway does; the network must allow it")
 	f.health.add(fs, "tcp|http:/path",
 		"health check for this workload, overriding its service's: a TCP connect, or an HTTP GET that returns 200 to 399", parseHealth)
 	valueFlag(fs, &f.command, "health-cmd", "command", "health check shell command that must exit with 0; runs as root in the workload's namespace, so only root may set it", nonEmpty)
-	trimmedFlag(fs, &f.r.IfName, "ifname", "name",
+	trimmedFlag(fs, &f.req.IfName, "ifname", "name",
 		"name of the interface (default: the first unused of eth0, eth1, ...)", nonEmpty)
-	fs.IntVar(&f.r.GwPriority, "gw-priority", 0, "default route priority: the network with the highest `number` wins, and ties go to the first by name")
+	fs.IntVar(&f.req.GwPriority, "gw-priority", 0, "default route priority: the network with the highest `number` wins, and ties go to the first by name")
 	addAlias(fs, "mac", "mac-address")
 	addAlias(fs, "alias", "network-alias")
 }
 
 // request returns the request for a single network.
 func (f *attachFlags) request(cmd *cobra.Command, name string) (overlay.AttachRequest, error) {
-	f.r.Name, f.r.Labels, f.r.Publish = name, toMap(f.labels),
+	f.req.Name, f.req.Labels, f.req.Publish = name, toMap(f.labels),
 		overlay.Singly(slices.Concat(f.publish...))
-	f.r.Network, f.r.IP, f.r.IP6 = lastOf(f.networks), lastOf(f.ips), lastOf(f.ips6)
-	if f.r.Network == "" {
-		return f.r, usagef(cmd, "%s requires --network; run `heddle network ls` to list networks",
+	f.req.Network, f.req.IP, f.req.IP6 = lastOf(f.networks), lastOf(f.ips), lastOf(f.ips6)
+	if f.req.Network == "" {
+		return f.req, usagef(cmd, "%s requires --network; run `heddle network ls` to list networks",
 			commandName(cmd))
 	}
-	if cmd.Flags().Changed("pid") && f.r.PID <= 0 {
-		return f.r, usagef(cmd, "invalid --pid %d: must be a positive process ID", f.r.PID)
+	if cmd.Flags().Changed("pid") && f.req.PID <= 0 {
+		return f.req, usagef(cmd, "invalid --pid %d: must be a positive process ID", f.req.PID)
 	}
 	if f.command != "" {
-		if f.health.h.Kind != "" {
-			return f.r, usagef(cmd,
+		if f.health.check.Kind != "" {
+			return f.req, usagef(cmd,
 				"cannot use both --health and --health-cmd")
 		}
-		f.health.h.Kind, f.health.h.Command = overlay.HealthCmd, f.command
+		f.health.check.Kind, f.health.check.Command = overlay.HealthCmd, f.command
 	}
 	var err error
-	if f.r.Health, err = f.health.health(cmd); err != nil {
-		return f.r, err
+	if f.req.Health, err = f.health.health(cmd); err != nil {
+		return f.req, err
 	}
-	return f.r, usage(cmd, f.r.Validate())
+	return f.req, usage(cmd, f.req.Validate())
 }
 
 func parseNetns(option, s string) (string, error) {
@@ -213,7 +213,7 @@ func endpointLine(e overlay.Endpoint) string {
 		s += " in " + e.Namespace
 	}
 	if len(e.Publish) > 0 {
-		s += "  " + published(publishRows(e.Publish))
+		s += "  " + formatPublished(publishRows(e.Publish))
 	}
 	return s
 }

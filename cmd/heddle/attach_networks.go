@@ -141,7 +141,7 @@ func (c *cli) attachAll(
 // rollBack detaches endpoints, even if the command was interrupted.
 func (c *cli) rollBack(cmd *cobra.Command, created []overlay.Endpoint) {
 	defer cmd.SetContext(cmd.Context())
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(cmd.Context()), detachTime)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(cmd.Context()), detachTimeout)
 	defer cancel()
 	cmd.SetContext(ctx)
 	for _, e := range created {

@@ -46,7 +46,7 @@ backup is created in it and named after the cluster and the time.`,
 	fs := cmd.Flags()
 	r.flags(fs)
 	repeatedFlag(fs, &r.recipients, "recipient", "age1...",
-		"encrypt to this age public key instead of using a passphrase", recipient)
+		"encrypt to this age public key instead of using a passphrase", parseRecipient)
 	fs.BoolVar(&r.plain, "plain", false, "do not encrypt the backup; anyone who can read it can take over the cluster")
 	fs.BoolVarP(&r.force, "force", "f", false, "overwrite FILE if it exists")
 	fs.IntVar(&r.keep, "keep", 0, "if FILE is a directory, keep this `number` of the cluster's automatically named backups and delete older ones")
@@ -58,7 +58,7 @@ backup is created in it and named after the cluster and the time.`,
 		case r.verify:
 			b, err := c.readBackup(args[0], r.secrets)
 			if err == nil {
-				c.describe(b)
+				c.printBackupSummary(b)
 			}
 			return err
 		case r.plain && (r.passphrase != "" || len(r.recipients) > 0):
@@ -88,11 +88,11 @@ func (c *cli) backUp(cmd *cobra.Command, path string, inDir bool, r backupReques
 		if err != nil {
 			return err
 		}
-		to, err := age.NewScryptRecipient(text)
+		recipient, err := age.NewScryptRecipient(text)
 		if err != nil {
 			return err
 		}
-		r.recipients = []age.Recipient{to}
+		r.recipients = []age.Recipient{recipient}
 	}
 	var file bytes.Buffer // buffered, so that a failure leaves no partial output
 	h, err := backup.Write(&file, b.State, thisVersion().Version, c.now(), r.recipients...)
@@ -109,7 +109,7 @@ func (c *cli) backUp(cmd *cobra.Command, path string, inDir bool, r backupReques
 	if inDir {
 		path = filepath.Join(path, backupName(h))
 	}
-	if err := newFile(path, r.force, func(w io.Writer) error {
+	if err := writeFileAtomic(path, r.force, func(w io.Writer) error {
 		_, err := w.Write(file.Bytes())
 		return err
 	}); err != nil {
@@ -124,24 +124,24 @@ func (c *cli) backUp(cmd *cobra.Command, path string, inDir bool, r backupReques
 
 // warnNoLeader warns that a backup taken without a Raft leader may be out of date.
 func (c *cli) warnNoLeader(since time.Duration) {
-	heard := "none since it started"
+	lastContact := "none since it started"
 	if since >= 0 {
-		heard = "last " + roughDuration(since) + " ago"
+		lastContact = "last " + roughDuration(since) + " ago"
 	}
 	c.note("no Raft leader is reachable, so the backup contains this manager's own state (leader contact: %s)",
-		heard)
+		lastContact)
 }
 
-const backupTime = "20060102T150405Z"
+const backupTimeLayout = "20060102T150405Z"
 
 // backupName returns the file name for a backup in a directory.
 func backupName(h backup.Header) string {
-	return fmt.Sprintf("heddle-%.12s-%s.backup", h.Cluster, h.Made.Format(backupTime))
+	return fmt.Sprintf("heddle-%.12s-%s.backup", h.Cluster, h.Made.Format(backupTimeLayout))
 }
 
 // removeOldest deletes the cluster's oldest backups so that keep of them remain, including newest.
 func removeOldest(newest string, h backup.Header, keep int) error {
-	named := regexp.MustCompile(fmt.Sprintf(`^heddle-%s-\d{8}T\d{6}Z\.backup$`,
+	pattern := regexp.MustCompile(fmt.Sprintf(`^heddle-%s-\d{8}T\d{6}Z\.backup$`,
 		regexp.QuoteMeta(h.Cluster[:min(12, len(h.Cluster))])))
 	dir := filepath.Dir(newest)
 	all, err := os.ReadDir(dir) // sorted by name, and therefore by time
@@ -149,7 +149,7 @@ func removeOldest(newest string, h backup.Header, keep int) error {
 		return err
 	}
 	all = slices.DeleteFunc(all, func(e os.DirEntry) bool {
-		return !e.Type().IsRegular() || !named.MatchString(e.Name()) ||
+		return !e.Type().IsRegular() || !pattern.MatchString(e.Name()) ||
 			e.Name() == filepath.Base(newest)
 	})
 	for _, old := range all[:max(0, len(all)-keep+1)] {
@@ -187,7 +187,7 @@ func (c *cli) readBackup(path string, s secrets) (b loadedBackup, err error) {
 	if f.Lock == backup.Open && s != (secrets{}) {
 		return b, overlay.Errorf(overlay.Denied, "%s is not encrypted, so anyone could have written it; if you trust it, omit --passphrase-file and --identity", path)
 	}
-	keys, err := s.open(c, f.Header)
+	keys, err := s.identities(c, f.Header)
 	if err != nil {
 		return b, err
 	}
@@ -198,8 +198,8 @@ func (c *cli) readBackup(path string, s secrets) (b loadedBackup, err error) {
 	return b, nil
 }
 
-// describe prints a summary of a backup.
-func (c *cli) describe(b loadedBackup) {
+// printBackupSummary prints a summary of a backup.
+func (c *cli) printBackupSummary(b loadedBackup) {
 	o := b.view.Overview(c.now().Unix())
 	c.printf("cluster    %s, epoch %d, revision %d\n", b.Cluster, b.Epoch, b.Revision)
 	c.printf("created    %s, %s, by heddle %s\n", b.Made.Format(time.RFC3339), c.since(b.Made),

@@ -22,11 +22,11 @@ const secretPhrase = "correct horse battery staple" // must never appear in any 
 
 func (d fakeCluster) Backup(context.Context) (overlay.Backup, error) {
 	b, err := os.ReadFile("../../cluster/state/testdata/snapshot-level5.json")
-	return overlay.Backup{State: b, Alone: d.unheard, Age: 200 * time.Second}, err
+	return overlay.Backup{State: b, Alone: d.neverConnected, Age: 200 * time.Second}, err
 }
 
 func (d *fakeDaemon) Restore(_ context.Context, r overlay.RestoreRequest) (overlay.Recovery, error) {
-	if !d.outside {
+	if !d.notMember {
 		return overlay.Recovery{}, overlay.Errorf(overlay.Exists, "this node is already in a cluster; run `heddle leave` first")
 	}
 	if want, _ := (fakeCluster{d}).Backup(context.Background()); !bytes.Equal(r.State, want.State) {
@@ -87,16 +87,16 @@ func TestBackupAndRestore(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.write("key", "# mine\n"+key.String()+"\n", 0o600)
-	for _, c := range []struct{ name, lock, open string }{
+	for _, c := range []struct{ name, encrypt, decrypt string }{
 		{"a", "--passphrase-file DIR/pass", "--passphrase-file DIR/pass"},
 		{"b", "--recipient " + key.Recipient().String(), "--identity DIR/key"},
 		{"c", "--plain", ""},
 	} {
-		if code, output := s.run("", "backup DIR/"+c.name+" "+c.lock); code != 0 || !strings.Contains(output, " contains a backup of cluster ") {
-			t.Fatalf("backup %s: exit %d, %s", c.lock, code, output)
+		if code, output := s.run("", "backup DIR/"+c.name+" "+c.encrypt); code != 0 || !strings.Contains(output, " contains a backup of cluster ") {
+			t.Fatalf("backup %s: exit %d, %s", c.encrypt, code, output)
 		}
 		if st, err := os.Stat(filepath.Join(s.dir, c.name)); err != nil || st.Mode() != 0o600 {
-			t.Errorf("backup %s: mode %v, %v; want 0600", c.lock, st.Mode(), err)
+			t.Errorf("backup %s: mode %v, %v; want 0600", c.encrypt, st.Mode(), err)
 		}
 		if c.name == "a" { // use a fixture that is cheaper to decrypt
 			b, err := os.ReadFile("../../cluster/backup/testdata/backup-v1-passphrase")
@@ -105,34 +105,34 @@ func TestBackupAndRestore(t *testing.T) {
 			}
 			s.write(c.name, string(b), 0o600)
 		}
-		code, output := s.run("", "backup --verify DIR/"+c.name+" "+c.open)
-		for _, part := range []string{"epoch 1", "created    2030-", "networks   ", "services   ", "managers   ", "workers    "} {
-			if code != 0 || !strings.Contains(output, part) {
-				t.Errorf("verify %s: exit %d, and %q is not in\n%s", c.open, code, part, output)
+		code, output := s.run("", "backup --verify DIR/"+c.name+" "+c.decrypt)
+		for _, want := range []string{"epoch 1", "created    2030-", "networks   ", "services   ", "managers   ", "workers    "} {
+			if code != 0 || !strings.Contains(output, want) {
+				t.Errorf("verify %s: exit %d, and %q is not in\n%s", c.decrypt, code, want, output)
 			}
 		}
-		s.outside = true
-		code, output = s.run("y\n", "restore DIR/"+c.name+" "+c.open)
+		s.notMember = true
+		code, output = s.run("y\n", "restore DIR/"+c.name+" "+c.decrypt)
 		if code != 0 || !strings.Contains(output, "beta-old: unreachable") || !strings.Contains(output, "in epoch 2") {
-			t.Errorf("restore %s: exit %d, %s", c.open, code, output)
+			t.Errorf("restore %s: exit %d, %s", c.decrypt, code, output)
 		}
-		s.outside = false
+		s.notMember = false
 	}
-	code, whole, output := s.exec(t.Context(), "", nil, "backup", "-", "--plain")
+	code, archive, output := s.exec(t.Context(), "", nil, "backup", "-", "--plain")
 	if code != 0 || output != "" {
 		t.Errorf("to stdout: exit %d, %s", code, output)
 	}
-	if code, output := s.run(whole, "backup - --verify"); code != 0 || !strings.Contains(output, "epoch 1") {
+	if code, output := s.run(archive, "backup - --verify"); code != 0 || !strings.Contains(output, "epoch 1") {
 		t.Errorf("from stdin: exit %d, %s", code, output)
 	}
-	s.outside = true
+	s.notMember = true
 	if code, output := s.run(secretPhrase+"\ny\n", "restore DIR/a --passphrase-file -"); code != 0 || !strings.Contains(output, "in epoch 2") {
 		t.Errorf("with passphrase and answer from stdin: exit %d, %s", code, output)
 	}
-	for _, no := range []string{"", "n\n"} {
+	for _, answer := range []string{"", "n\n"} {
 		s.takeRequests()
-		if _, output := s.run(no, "restore DIR/c"); strings.Contains(output, "in epoch 2. ") || len(s.takeRequests()) != 1 {
-			t.Errorf("answer %q must cancel the restore; got %s", no, output)
+		if _, output := s.run(answer, "restore DIR/c"); strings.Contains(output, "in epoch 2. ") || len(s.takeRequests()) != 1 {
+			t.Errorf("answer %q must cancel the restore; got %s", answer, output)
 		}
 	}
 }
@@ -181,8 +181,8 @@ func TestBackupErrors(t *testing.T) {
 			t.Errorf("heddle %s: exit %d, %s; want %q", c.line, code, output, c.output)
 		}
 	}
-	if now := s.files(); !slices.Equal(now, before) {
-		t.Errorf("files are %v, want %v", now, before)
+	if after := s.files(); !slices.Equal(after, before) {
+		t.Errorf("files are %v, want %v", after, before)
 	}
 }
 
@@ -193,17 +193,17 @@ func TestBackupKeepDeletesOldest(t *testing.T) {
 		t.Fatal(output)
 	}
 	newest := s.files()[0]
-	named := func(at string) string { return strings.Replace(newest, "20300102T030405Z", at, 1) }
-	others := []string{"heddle-another-20200101T000000Z.backup", "mine.backup", named("20200101T000000Z") + ".old", "pass"}
-	for _, name := range append(others, named("20290101T000000Z"), named("20280101T000000Z"), named("20270101T000000Z")) {
+	nameAt := func(at string) string { return strings.Replace(newest, "20300102T030405Z", at, 1) }
+	others := []string{"heddle-another-20200101T000000Z.backup", "mine.backup", nameAt("20200101T000000Z") + ".old", "pass"}
+	for _, name := range append(others, nameAt("20290101T000000Z"), nameAt("20280101T000000Z"), nameAt("20270101T000000Z")) {
 		s.write(name, "old", 0o600)
 	}
-	s.unheard = true
+	s.neverConnected = true
 	if code, output := s.run("", "backup DIR --plain --force --keep 2"); code != 0 || len(s.files()) != 8 || !strings.Contains(output, "leader contact: last 3m ago") {
 		t.Errorf("without a quorum: exit %d, %s leaves %v", code, output, s.files())
 	}
-	s.unheard = false
-	want := append(others, named("20290101T000000Z"), newest)
+	s.neverConnected = false
+	want := append(others, nameAt("20290101T000000Z"), newest)
 	slices.Sort(want)
 	if code, output := s.run("", "backup DIR --plain --force --keep 2"); code != 0 || !slices.Equal(s.files(), want) {
 		t.Errorf("exit %d, %s leaves %v, want %v", code, output, s.files(), want)
@@ -211,20 +211,20 @@ func TestBackupKeepDeletesOldest(t *testing.T) {
 }
 
 // A failed write leaves no partial file and preserves the existing one.
-func TestNewFile(t *testing.T) {
+func TestWriteFileAtomic(t *testing.T) {
 	s := newBackupEnv(t)
 	path := s.write("file", "old", 0o644)
-	full := errors.New("no space left on device")
+	errDiskFull := errors.New("no space left on device")
 	for _, replace := range []bool{true, false} {
 		at := path
 		if !replace {
 			at += "2"
 		}
-		err := newFile(at, replace, func(w io.Writer) error {
+		err := writeFileAtomic(at, replace, func(w io.Writer) error {
 			_, err := io.WriteString(w, "half of")
-			return errors.Join(err, full)
+			return errors.Join(err, errDiskFull)
 		})
-		if !errors.Is(err, full) || !slices.Equal(s.files(), []string{"file", "pass"}) {
+		if !errors.Is(err, errDiskFull) || !slices.Equal(s.files(), []string{"file", "pass"}) {
 			t.Errorf("got files %v and error %v", s.files(), err)
 		}
 	}

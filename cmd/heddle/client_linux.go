@@ -21,7 +21,7 @@ func checkCanRunDaemon() error                                     { return exec
 func runDaemon(context.Context, config.Config, *slog.Logger) error { return execFull() }
 func runWireGuard(context.Context, *slog.Logger) error             { return execFull() }
 
-func examineHost(string) (overlay.Diagnosis, error) { return overlay.Diagnosis{}, execFull() }
+func diagnoseHost(string) (overlay.Diagnosis, error) { return overlay.Diagnosis{}, execFull() }
 
 // fullBinary is where `make install` puts the full binary, relative to the client's directory.
 const fullBinary = "../libexec/heddle/heddle"
@@ -32,7 +32,7 @@ func execFull() error {
 	if err != nil {
 		return overlay.Errorf(overlay.Internal, "failed to locate the daemon binary: %w; check that /proc is mounted", err)
 	}
-	whole := filepath.Join(filepath.Dir(self), fullBinary)
-	return overlay.Errorf(overlay.Unavailable, "failed to start the daemon binary %s: %w; reinstall heddle, or copy that file too", whole,
-		syscall.Exec(whole, os.Args, os.Environ()))
+	binary := filepath.Join(filepath.Dir(self), fullBinary)
+	return overlay.Errorf(overlay.Unavailable, "failed to start the daemon binary %s: %w; reinstall heddle, or copy that file too", binary,
+		syscall.Exec(binary, os.Args, os.Environ()))
 }

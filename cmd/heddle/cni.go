@@ -34,7 +34,7 @@ name.`,
 		if err != nil {
 			return err
 		}
-		host, err := c.target.chosen()
+		host, err := c.target.selectedHost()
 		socket := ""
 		if err == nil && host.Socket != local.DefaultSocket {
 			socket, err = filepath.Abs(host.Socket)
@@ -67,7 +67,7 @@ func writeConfigList(path string, text []byte, replace bool) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
-	return newFile(path, true, func(w io.Writer) error {
+	return writeFileAtomic(path, true, func(w io.Writer) error {
 		_, err := w.Write(text)
 		return err
 	})

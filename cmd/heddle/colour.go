@@ -35,9 +35,9 @@ func (c *cli) coloured() bool {
 // colourise wraps text in the colour of the state that it begins with.
 func colourise(text string) string {
 	state, _, _ := strings.Cut(strings.ToLower(text), " ")
-	of := colours[strings.TrimRight(state, ",:")]
-	if of == "" {
-		of = plain
+	code := colours[strings.TrimRight(state, ",:")]
+	if code == "" {
+		code = plain
 	}
-	return string(of) + text + string(plain)
+	return string(code) + text + string(plain)
 }

@@ -16,8 +16,8 @@ import (
 // Timeouts for fetching names during shell completion. A delay of 50 ms is noticeable, and starting
 // the process takes most of that.
 const (
-	completionTime = 10 * time.Millisecond
-	sshTime        = time.Second // for a daemon that is reached over SSH
+	completionTimeout    = 10 * time.Millisecond
+	sshCompletionTimeout = time.Second // for a daemon that is reached over SSH
 )
 
 // lister fetches completion candidates from the daemon.
@@ -37,8 +37,8 @@ var (
 
 // workloadNames covers the commands whose NAME is an existing workload.
 var workloadNames = map[string]lister{
-	"detach": ownEndpointNames, "network connect": ownEndpointNames,
-	"network disconnect": ownEndpointNames, "resolve": endpointNames,
+	"detach": localEndpointNames, "network connect": localEndpointNames,
+	"network disconnect": localEndpointNames, "resolve": endpointNames,
 }
 
 // flagValues lists the values of enumerated flags. If an entry is nil, the values come from the
@@ -65,15 +65,15 @@ func (t *target) complete(root *cobra.Command) {
 
 // registerCompletions registers completion functions for cmd and its subcommands. Names are not
 // completed if the daemon is unreachable.
-func (t *target) registerCompletions(cmd *cobra.Command, below []*cobra.Command) {
-	for _, sub := range below {
+func (t *target) registerCompletions(cmd *cobra.Command, subcommands []*cobra.Command) {
+	for _, sub := range subcommands {
 		t.registerCompletions(sub, sub.Commands())
 	}
 	takesPath := strings.Contains(cmd.Use, "FILE") || strings.Contains(cmd.Use, "CMD")
 	if !cmd.HasSubCommands() && len(cmd.ValidArgs) == 0 && !takesPath {
 		cmd.ValidArgsFunction = t.completeArgument
 	}
-	give := func(f *pflag.Flag) {
+	register := func(f *pflag.Flag) {
 		kind, _ := pflag.UnquoteUsage(f)
 		if kind == "file" || kind == "directory" || strings.HasPrefix(kind, "path") {
 			return // the shell completes paths
@@ -84,20 +84,20 @@ func (t *target) registerCompletions(cmd *cobra.Command, below []*cobra.Command)
 			return withPrefix(typed, t.valuesOf(cmd, f.Name, kind))
 		})
 	}
-	cmd.Flags().VisitAll(give)
-	cmd.PersistentFlags().VisitAll(give)
+	cmd.Flags().VisitAll(register)
+	cmd.PersistentFlags().VisitAll(register)
 }
 
 // valuesOf returns the completion candidates for a flag.
 func (t *target) valuesOf(cmd *cobra.Command, flag, kind string) []string {
-	values, few := flagValues[flag]
+	values, enumerated := flagValues[flag]
 	switch {
 	case flag == "context":
 		return append(t.contexts.names(), defaultContext)
-	case few && values == nil:
+	case enumerated && values == nil:
 		return slices.DeleteFunc(strings.Split(kind, "|"),
 			func(v string) bool { return v == strings.ToUpper(v) })
-	case few:
+	case enumerated:
 		return values
 	}
 	return t.names(cmd, flagNames[flag])
@@ -135,36 +135,36 @@ func withPrefix(typed string, words []string) ([]string, cobra.ShellCompDirectiv
 // names fetches candidates with list, which may be nil. If the managers are slow, it falls back to
 // the daemon's cached state. Errors are ignored.
 func (t *target) names(cmd *cobra.Command, list lister) []string {
-	host, err := t.chosen()
+	host, err := t.selectedHost()
 	if list == nil || err != nil {
 		return nil
 	}
-	timeout := completionTime
+	timeout := completionTimeout
 	if host.SSH != "" {
-		timeout = sshTime
+		timeout = sshCompletionTimeout
 	}
-	ctx, cancel := context.WithTimeout(cmd.Context(), max(timeout, t.minCompletionTime))
+	ctx, cancel := context.WithTimeout(cmd.Context(), max(timeout, t.minCompletionTimeout))
 	defer cancel()
 	t.quiet = true
 	client, err := t.daemon(ctx)
 	if err != nil {
 		return nil
 	}
-	held := make(chan []string, 1)
+	cached := make(chan []string, 1)
 	if host.SSH == "" {
 		go func() {
-			own := local.NewClient(host.Socket)
-			defer own.Close()
-			own.Stale = func(overlay.Copy) {}
-			names, _ := list(ctx, own)
-			held <- names
+			cacheClient := local.NewClient(host.Socket)
+			defer cacheClient.Close()
+			cacheClient.Stale = func(overlay.Copy) {}
+			names, _ := list(ctx, cacheClient)
+			cached <- names
 		}()
 	} else {
-		held <- nil
+		cached <- nil
 	}
 	names, err := list(ctx, client)
-	if own := <-held; err != nil {
-		names = own
+	if cacheClient := <-cached; err != nil {
+		names = cacheClient
 	}
 	slices.Sort(names)
 	return slices.Compact(names)
@@ -199,7 +199,7 @@ var (
 	) {
 		return cl.Endpoints(ctx, false)
 	}, endpointName)
-	ownEndpointNames = rowNames(func(cl *local.Client, ctx context.Context) (
+	localEndpointNames = rowNames(func(cl *local.Client, ctx context.Context) (
 		[]overlay.Endpoint, error,
 	) {
 		return cl.Endpoints(ctx, true)

@@ -29,13 +29,13 @@ func hungSocket(t testing.TB) string {
 	return l.Addr().String()
 }
 
-func TestCompletionWithoutAWorkingDaemon(t *testing.T) {
+func TestCompletionWithoutDaemon(t *testing.T) {
 	completeSilently(t, filepath.Join(t.TempDir(), "missing"))
 	completeSilently(t, hungSocket(t))
 }
 
 // The target is 50 ms, including the start of the process.
-func BenchmarkCompletionWithAHungDaemon(b *testing.B) {
+func BenchmarkCompletionHungDaemon(b *testing.B) {
 	socket := hungSocket(b)
 	for b.Loop() {
 		completeSilently(b, socket)

@@ -32,7 +32,7 @@ func TestCompletion(t *testing.T) {
 		{"context use ", "default"},
 		{"network pru", "prune"},
 	}
-	offered := func(env map[string]string, line string) (string, string) {
+	complete := func(env map[string]string, line string) (string, string) {
 		args := append([]string{"__completeNoDesc"}, strings.Split(line, " ")...)
 		code, stdout, _ := d.exec(t.Context(), "", env, args...)
 		words, directive, _ := strings.Cut(stdout, ":")
@@ -42,21 +42,21 @@ func TestCompletion(t *testing.T) {
 		return strings.Join(strings.Fields(words), " "), strings.TrimSpace(directive)
 	}
 	for _, tc := range cases {
-		if got, _ := offered(nil, tc.line); got != tc.want {
+		if got, _ := complete(nil, tc.line); got != tc.want {
 			t.Errorf("%q offers %q, want %q", tc.line, got, tc.want)
 		}
 	}
-	d.alone = true
-	if got, _ := offered(nil, "network rm "); got != "blue" {
+	d.noManager = true
+	if got, _ := complete(nil, "network rm "); got != "blue" {
 		t.Errorf("without a manager: got %q, want the daemon's cached names", got)
 	}
-	d.alone = false
+	d.noManager = false
 	const noFiles, files = "4", "0"
-	nowhere := map[string]string{"HEDDLE_SOCKET": "/nowhere/heddle.sock"}
-	if got, directive := offered(nowhere, "network rm "); got != "" || directive != noFiles {
+	noDaemon := map[string]string{"HEDDLE_SOCKET": "/nowhere/heddle.sock"}
+	if got, directive := complete(noDaemon, "network rm "); got != "" || directive != noFiles {
 		t.Errorf("without a daemon: got %q, directive %s", got, directive)
 	}
-	if _, directive := offered(nil, "restore "); directive != files {
+	if _, directive := complete(nil, "restore "); directive != files {
 		t.Errorf("restore does not complete file names: directive %s", directive)
 	}
 }

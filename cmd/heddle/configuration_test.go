@@ -70,14 +70,14 @@ func keyTable(t *testing.T) string {
 			value = fmt.Sprintf("%q", value)
 		}
 		flag, usage := keyFlag(cmd, key)
-		remark := keyRemark(t, string(example), key, value)
-		if remark == "" {
-			remark = usage
+		comment := keyComment(t, string(example), key, value)
+		if comment == "" {
+			comment = usage
 		}
-		if remark == "" {
+		if comment == "" {
 			t.Errorf("%s has no description; add a comment after it in %s", key, exampleFile)
 		}
-		fmt.Fprintf(&b, "| `%s` | `%s` | %s | %s |\n", key, value, flag, strings.ReplaceAll(remark, "|", "\\|"))
+		fmt.Fprintf(&b, "| `%s` | `%s` | %s | %s |\n", key, value, flag, strings.ReplaceAll(comment, "|", "\\|"))
 	}
 	if lines := strings.Count(string(example), "\n# "); lines != defaults.NumField()+1 { // plus the second line of the header
 		t.Errorf("%s has %d lines for %d keys", exampleFile, lines, defaults.NumField())
@@ -94,9 +94,9 @@ func keyFlag(cmd *cobra.Command, key string) (flag, usage string) {
 	return "`--" + key + "`", strings.ReplaceAll(f.Usage, "`", "")
 }
 
-// keyRemark returns the comment after a key in the example file, and checks that the file shows the
-// key's default.
-func keyRemark(t *testing.T, example, key, value string) string {
+// keyComment returns the comment after a key in the example file, and checks that the file shows
+// the key's default.
+func keyComment(t *testing.T, example, key, value string) string {
 	line := regexp.MustCompile(`(?m)^# ` + key + ` = (\S+)(?: +# (.+))?$`).FindStringSubmatch(example)
 	if line == nil || line[1] != value {
 		t.Errorf("%s has no line `# %s = %s`, which is the default", exampleFile, key, value)
@@ -106,7 +106,7 @@ func keyRemark(t *testing.T, example, key, value string) string {
 }
 
 // Every environment variable that the CLI reads is documented.
-func TestTheConfigurationPageHasAllVariables(t *testing.T) {
+func TestConfigurationPageListsEnvVars(t *testing.T) {
 	page, err := os.ReadFile(configurationPage)
 	if err != nil {
 		t.Fatal(err)
@@ -115,7 +115,7 @@ func TestTheConfigurationPageHasAllVariables(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	asked := 0
+	found := 0
 	for _, file := range files {
 		if strings.HasSuffix(file, "_test.go") {
 			continue
@@ -125,12 +125,12 @@ func TestTheConfigurationPageHasAllVariables(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, m := range regexp.MustCompile(`\.env\("(\w+)"\)`).FindAllSubmatch(src, -1) {
-			if asked++; !bytes.Contains(page, []byte("| `"+string(m[1])+"` |")) {
+			if found++; !bytes.Contains(page, []byte("| `"+string(m[1])+"` |")) {
 				t.Errorf("%s reads %s, which %s does not document", file, m[1], configurationPage)
 			}
 		}
 	}
-	if asked == 0 {
+	if found == 0 {
 		t.Error("found no environment variables; the pattern in this test may be out of date")
 	}
 }

@@ -77,7 +77,7 @@ func contextLs(c *cli) *cobra.Command {
 		"output format: a table, a JSON array, or a Go template applied to each row", parseFormat)
 	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only context names")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		rows, missing := c.target.rows()
+		rows, listErr := c.target.rows()
 		var err error
 		switch {
 		case quiet:
@@ -97,7 +97,7 @@ func contextLs(c *cli) *cobra.Command {
 				text("HOST", func(r contextRow) string { return r.Host }),
 			}, shorten)
 		}
-		return cmp.Or(missing, err)
+		return cmp.Or(listErr, err)
 	}
 	return cmd
 }
@@ -129,9 +129,9 @@ func (t *target) rows() (rows []contextRow, err error) {
 		return nil, err
 	}
 	for _, name := range append([]string{defaultContext}, t.contexts.names()...) {
-		host, failed := t.contextHost(name)
-		if failed != nil {
-			err = errors.Join(err, failed)
+		host, hostErr := t.contextHost(name)
+		if hostErr != nil {
+			err = errors.Join(err, hostErr)
 			continue
 		}
 		rows = append(rows, contextRow{name, host.String(), inUse == name})

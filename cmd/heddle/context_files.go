@@ -130,7 +130,7 @@ func writeLine(path, line string, replace bool) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
-	return newFile(path, replace, func(w io.Writer) error {
+	return writeFileAtomic(path, replace, func(w io.Writer) error {
 		_, err := fmt.Fprintln(w, line)
 		return err
 	})

@@ -91,7 +91,7 @@ func override[T any](given bool, to *T, value T) {
 }
 
 // readConfig reads file on top of the defaults. The file may be missing unless the user named it.
-func readConfig(file string, named bool) (config.Config, error) {
+func readConfig(file string, explicit bool) (config.Config, error) {
 	cfg := config.Default()
 	var meta toml.MetaData
 	text, err := textfile.Read(file)
@@ -99,7 +99,7 @@ func readConfig(file string, named bool) (config.Config, error) {
 		meta, err = toml.Decode(text, &cfg)
 	}
 	switch {
-	case errors.Is(err, fs.ErrNotExist) && !named:
+	case errors.Is(err, fs.ErrNotExist) && !explicit:
 		return cfg, nil
 	case err != nil:
 		return cfg, overlay.Errorf(overlay.Invalid, "failed to read configuration file %s: %s", file,

@@ -22,8 +22,8 @@ func runDaemon(ctx context.Context, cfg config.Config, log *slog.Logger) error {
 	return daemon.Run(ctx, cfg, thisVersion().Version, log)
 }
 
-// examineHost runs the checks that work without a daemon. why is the reason that the daemon is
+// diagnoseHost runs the checks that work without a daemon. reason is why the daemon is
 // unreachable.
-func examineHost(why string) (overlay.Diagnosis, error) {
-	return doctor.ExamineHost(thisVersion().Version, config.Default().DataDir, why)
+func diagnoseHost(reason string) (overlay.Diagnosis, error) {
+	return doctor.ExamineHost(thisVersion().Version, config.Default().DataDir, reason)
 }

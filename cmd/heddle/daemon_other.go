@@ -15,6 +15,6 @@ func runDaemon(context.Context, config.Config, *slog.Logger) error { return notL
 // checkCanRunDaemon returns nil and lets runDaemon report the error.
 func checkCanRunDaemon() error { return nil }
 
-func examineHost(string) (overlay.Diagnosis, error) {
+func diagnoseHost(string) (overlay.Diagnosis, error) {
 	return overlay.Diagnosis{}, notLinux("doctor")
 }

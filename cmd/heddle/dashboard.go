@@ -47,11 +47,11 @@ and shows data from the remote daemon.`,
 		if err != nil {
 			return err
 		}
-		door, key := dashboard.OneTime()
+		auth, key := dashboard.OneTime()
 		c.printf("http://%s/enter?key=%s\n", l.Addr(), key)
 		c.note("the link works only once; press Ctrl-C to stop the dashboard")
 		return serveUntil(cmd.Context(), l,
-			dashboard.NewHandler(dashboard.FromDaemon(client), door))
+			dashboard.NewHandler(dashboard.FromDaemon(client), auth))
 	}
 	return cmd
 }

@@ -41,14 +41,14 @@ problem, and 0 if there are only warnings.`,
 		"check every node of the cluster; run on a manager, works without quorum")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if all {
-			return c.examineCluster(cmd, f, verbose)
+			return c.diagnoseCluster(cmd, f, verbose)
 		}
 		d, err := callDaemon(c, cmd,
 			func(ctx context.Context, cl *local.Client) (overlay.Diagnosis, error) {
 				return cl.Doctor(ctx)
 			})
 		if errors.Is(err, local.ErrNoDaemon) {
-			d, err = examineHost(err.Error())
+			d, err = diagnoseHost(err.Error())
 		}
 		switch {
 		case err != nil:
@@ -131,7 +131,7 @@ func (c *cli) printFindings(all []overlay.Finding) {
 }
 
 func (c *cli) printDrift(d overlay.Diagnosis) error {
-	err := section(c, "kernel state that differs from the desired state", d.Drift[:min(len(d.Drift), maxDriftRows)],
+	err := printSection(c, "kernel state that differs from the desired state", d.Drift[:min(len(d.Drift), maxDriftRows)],
 		text("WHAT", func(r overlay.DriftRow) string { return r.What }),
 		text("WHERE", func(r overlay.DriftRow) string { return r.Where }),
 		text("FOUND", func(r overlay.DriftRow) string { return r.Found }),

@@ -12,8 +12,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
-// examineCluster runs doctor on all nodes and prints the nodes with the most problems first.
-func (c *cli) examineCluster(cmd *cobra.Command, f format, verbose bool) error {
+// diagnoseCluster runs doctor on all nodes and prints the nodes with the most problems first.
+func (c *cli) diagnoseCluster(cmd *cobra.Command, f format, verbose bool) error {
 	all, err := callDaemon(c, cmd,
 		func(ctx context.Context, cl *local.Client) ([]overlay.Diagnosis, error) {
 			return cl.DoctorOf(ctx, "")

@@ -43,7 +43,7 @@ func endpointRows(all []overlay.Endpoint) []endpointRow {
 		rows[i] = endpointRow{
 			ID: e.ID, Name: e.Name, Node: e.NodeName, NodeID: e.Node, Network: e.NetworkName,
 			NetworkID: e.NetworkID, Driver: e.Driver, Scope: e.Scope,
-			IPv4: address(e.IPv4), IPv6: address(e.IPv6), MAC: e.MAC, State: e.State,
+			IPv4: formatPrefix(e.IPv4), IPv6: formatPrefix(e.IPv6), MAC: e.MAC, State: e.State,
 			Interface: e.Interface, Namespace: e.Namespace,
 			Aliases: e.Aliases, Service: e.Service, Labels: e.Labels, Health: e.Health,
 			Publish: publishRows(e.Publish),
@@ -52,7 +52,7 @@ func endpointRows(all []overlay.Endpoint) []endpointRow {
 	return rows
 }
 
-func address(p netip.Prefix) string {
+func formatPrefix(p netip.Prefix) string {
 	if !p.IsValid() {
 		return ""
 	}
@@ -77,7 +77,7 @@ var endpointColumns = []column[endpointRow]{
 		state, _ := overlay.SplitHealth(e.Health)
 		return cmp.Or(state, "-")
 	}),
-	text("PUBLISHED", func(e endpointRow) string { return published(e.Publish) }),
+	text("PUBLISHED", func(e endpointRow) string { return formatPublished(e.Publish) }),
 }
 
 func endpointCmd(c *cli) *cobra.Command {
@@ -90,21 +90,21 @@ func endpointCmd(c *cli) *cobra.Command {
 		columns: endpointColumns,
 		filters: map[string]matcher[row]{
 			"id":     prefix(func(r row) string { return string(r.ID) }),
-			"name":   part(func(r row) string { return r.Name }),
+			"name":   substring(func(r row) string { return r.Name }),
 			"driver": exact(func(r row) string { return r.Driver }),
 			"scope":  exact(func(r row) string { return r.Scope }),
-			"label":  labelled(func(r row) map[string]string { return r.Labels }),
-			"network": named(func(r row) (id, name string) {
+			"label":  hasLabel(func(r row) map[string]string { return r.Labels }),
+			"network": nameOrID(func(r row) (id, name string) {
 				return string(r.NetworkID), r.Network
 			}),
-			"node": named(func(r row) (id, name string) { return string(r.NodeID), r.Node }),
+			"node": nameOrID(func(r row) (id, name string) { return string(r.NodeID), r.Node }),
 			"service": func(r row, v string) bool {
 				return r.Service == v || services.anyBackend(v, func(b overlay.BackendRow) bool {
 					return b.Endpoint == r.ID
 				})
 			},
 		},
-		before: map[string]func(context.Context, *local.Client) error{
+		preload: map[string]func(context.Context, *local.Client) error{
 			"service": func(ctx context.Context, cl *local.Client) error {
 				if localOnly { // no manager is contacted, so backends selected by label are unknown
 					return nil
@@ -134,18 +134,18 @@ func findEndpoints(ctx context.Context, cl *local.Client, ref string) ([]endpoin
 	if err != nil && len(all) == 0 {
 		return nil, err
 	}
-	missing := err // the list may be incomplete
+	listErr := err // the list may be incomplete
 	rows := endpointRows(all)
-	named := slices.DeleteFunc(slices.Clone(rows),
+	matches := slices.DeleteFunc(slices.Clone(rows),
 		func(e endpointRow) bool { return e.Name != ref && e.Node+"/"+e.Name != ref })
-	if len(named) > 0 {
-		return named, nil
+	if len(matches) > 0 {
+		return matches, nil
 	}
-	found, err := one(overlay.Find("endpoint", ref, rows, func(e endpointRow) (id, name string) {
+	found, err := singleRow(overlay.Find("endpoint", ref, rows, func(e endpointRow) (id, name string) {
 		return string(e.ID), e.Name
 	}))
 	if err != nil {
-		err = cmp.Or(missing, err)
+		err = cmp.Or(listErr, err)
 	}
 	return found, err
 }

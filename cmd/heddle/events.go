@@ -18,7 +18,7 @@ import (
 // object as well as events that happened on or in it.
 var eventFilters = list[event.Event]{filters: map[string]matcher[event.Event]{
 	"kind": func(e event.Event, v string) bool { return string(e.Kind) == v || e.Action == v },
-	"name": named(func(e event.Event) (id, name string) { return e.ID, e.Name }),
+	"name": nameOrID(func(e event.Event) (id, name string) { return e.ID, e.Name }),
 	"node": func(e event.Event, v string) bool {
 		about := e.Kind == event.Node || e.Kind == event.Leader
 		return e.Node == v || e.Attributes["node"] == v || about && eventOf(e, v)
@@ -48,10 +48,10 @@ thousand events until its daemon stops. If no manager is reachable, only the
 events seen by this node are shown.`,
 	}
 	fs := cmd.Flags()
-	at := func(option, s string) (time.Time, error) { return parseTime(c.now(), option, s) }
+	parse := func(option, s string) (time.Time, error) { return parseTime(c.now(), option, s) }
 	const when = "`time`: a timestamp such as 2006-01-02T15:04:05, Unix seconds, or 10m for ten minutes ago"
-	trimmedFlag(fs, &since, "since", "time", "also show past events since this "+when, at)
-	trimmedFlag(fs, &until, "until", "time", "stop at this "+when, at)
+	trimmedFlag(fs, &since, "since", "time", "also show past events since this "+when, parse)
+	trimmedFlag(fs, &until, "until", "time", "stop at this "+when, parse)
 	repeatedFlagP(fs, &filters, "filter", "f", "key=value", "filter events by "+
 		strings.Join(eventFilters.keys(), ", ")+
 		"; an event must match one value of each key, and key!=value excludes", parseEventFilter)
@@ -65,7 +65,7 @@ events seen by this node are shown.`,
 			r.Since = c.now()
 		}
 		return c.streamEvents(cmd, r, until, func(e event.Event) error {
-			if !eventFilters.passes(e, filters) {
+			if !eventFilters.matches(e, filters) {
 				return nil
 			}
 			return c.printEvent(cmd, f, e)
@@ -110,10 +110,10 @@ func parseTime(now time.Time, option, s string) (time.Time, error) {
 			return t, nil
 		}
 	}
-	whole, part, _ := strings.Cut(s, ".")
-	sec, err := strconv.ParseInt(whole, 10, 64)
-	nano, bad := strconv.ParseUint((part + "000000000")[:9], 10, 32)
-	if err != nil || bad != nil || len(part) > 9 {
+	seconds, fraction, _ := strings.Cut(s, ".")
+	sec, err := strconv.ParseInt(seconds, 10, 64)
+	nano, fractionErr := strconv.ParseUint((fraction + "000000000")[:9], 10, 32)
+	if err != nil || fractionErr != nil || len(fraction) > 9 {
 		return time.Time{}, overlay.Errorf(overlay.Invalid, "invalid %s %q: expected a time such as 2006-01-02T15:04:05, Unix seconds, or 10m for ten minutes ago", option, s)
 	}
 	return time.Unix(sec, int64(nano)), nil
@@ -128,44 +128,44 @@ func (c *cli) streamEvents(
 	if err != nil {
 		return err
 	}
-	var silent []string
-	alone := ""
+	var unreachable []string
+	localOnlyReason := ""
 	for {
-		begun := c.now()
-		past := !until.IsZero() && !begun.Before(until)
+		start := c.now()
+		past := !until.IsZero() && !start.Before(until)
 		if r.Wait = event.MaxWait; !until.IsZero() {
-			r.Wait = max(0, min(r.Wait, until.Sub(begun)))
+			r.Wait = max(0, min(r.Wait, until.Sub(start)))
 		}
-		got, err := client.Events(ctx, r)
+		page, err := client.Events(ctx, r)
 		if ctx.Err() != nil { // an interrupt is the normal way to stop
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		if got.Lost > 0 {
-			c.note("%d events were dropped because they arrived faster than they were read", got.Lost)
+		if page.Lost > 0 {
+			c.note("%d events were dropped because they arrived faster than they were read", page.Lost)
 		}
-		if got.Alone != "" && alone == "" {
-			c.note("%s; showing only the events seen by this node", got.Alone)
+		if page.Alone != "" && localOnlyReason == "" {
+			c.note("%s; showing only the events seen by this node", page.Alone)
 		}
-		if len(got.Silent) > 0 && !slices.Equal(got.Silent, silent) {
+		if len(page.Silent) > 0 && !slices.Equal(page.Silent, unreachable) {
 			c.note("%s: unreachable; events that happen there and that no manager sees are missing",
-				overlay.Several(got.Silent))
+				overlay.Several(page.Silent))
 		}
-		alone, silent = got.Alone, got.Silent
-		got.Events = slices.DeleteFunc(got.Events, func(e event.Event) bool {
+		localOnlyReason, unreachable = page.Alone, page.Silent
+		page.Events = slices.DeleteFunc(page.Events, func(e event.Event) bool {
 			return !until.IsZero() && e.Time.After(until)
 		})
-		for _, e := range got.Events {
+		for _, e := range page.Events {
 			if err := emit(e); err != nil {
 				return err
 			}
 		}
-		if past && len(got.Events) == 0 {
+		if past && len(page.Events) == 0 {
 			return nil
 		}
-		r.After = got.Next
+		r.After = page.Next
 	}
 }
 
@@ -181,20 +181,20 @@ func (c *cli) printEvent(cmd *cobra.Command, f format, e event.Event) error {
 	case f.tmpl != nil:
 		return printRows(cmd, f, []event.Event{e})
 	}
-	what := []string{string(e.Kind), e.Action}
+	words := []string{string(e.Kind), e.Action}
 	if name := e.Name; name != "" {
-		what = append(what, name)
+		words = append(words, name)
 	} else if e.ID != "" {
-		what = append(what, shorten(e.ID))
+		words = append(words, shorten(e.ID))
 	}
-	var more []string
+	var attributes []string
 	for _, k := range slices.Sorted(maps.Keys(e.Attributes)) {
-		more = append(more, k+"="+e.Attributes[k])
+		attributes = append(attributes, k+"="+e.Attributes[k])
 	}
-	if len(more) > 0 {
-		what = append(what, "("+strings.Join(more, ", ")+")")
+	if len(attributes) > 0 {
+		words = append(words, "("+strings.Join(attributes, ", ")+")")
 	}
 	c.printf("%s %s %s\n", e.Time.Local().Format("2006-01-02T15:04:05.000Z07:00"), e.Node,
-		strings.Join(what, " "))
+		strings.Join(words, " "))
 	return nil
 }

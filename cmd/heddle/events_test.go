@@ -67,8 +67,8 @@ func TestEvents(t *testing.T) {
 				t.Errorf("events %s: line %d is %q, want %q", tt.line, i, lines[i], w)
 			}
 		}
-		if asked := d.takeRequests()[0]; !strings.Contains(asked, "since=2030-01-02T02%3A04%3A05") {
-			t.Errorf("events %s sent %s", tt.line, asked)
+		if request := d.takeRequests()[0]; !strings.Contains(request, "since=2030-01-02T02%3A04%3A05") {
+			t.Errorf("events %s sent %s", tt.line, request)
 		}
 	}
 }
@@ -86,10 +86,10 @@ func TestEventsAreJSONLines(t *testing.T) {
 }
 
 // Each reason for missing events is reported once.
-func TestMissingEventsAreCounted(t *testing.T) {
+func TestEventsReportsGaps(t *testing.T) {
 	d := startFake(t)
-	some := event.Page{Events: sampleEvents()[:1], Silent: []string{"n4"}, Alone: "no manager answers"}
-	d.events = []event.Page{some, some}
+	page := event.Page{Events: sampleEvents()[:1], Silent: []string{"n4"}, Alone: "no manager answers"}
+	d.events = []event.Page{page, page}
 	d.events[1].Lost = 12
 	_, _, stderr := d.exec(t.Context(), "", nil, "events", "--since", "1h", "--until", "0s")
 	const want = "heddle: no manager answers; showing only the events seen by this node\nheddle: n4: unreachable; events that happen there and that no manager sees are missing\nheddle: 12 events were dropped because they arrived faster than they were read\n"
@@ -118,7 +118,7 @@ func TestParseTime(t *testing.T) {
 	}
 }
 
-func TestUnknownKindsOfEvents(t *testing.T) {
+func TestEventsRejectsInvalidFilter(t *testing.T) {
 	d := startFake(t)
 	for _, bad := range []string{"kind=nod", "color=red", "kind"} {
 		if code, _, stderr := d.exec(t.Context(), "", nil, "events", "--filter", bad); code != exitUsage || strings.Count(stderr, "\n") != 1 {

@@ -11,11 +11,11 @@ import (
 	"github.com/heddle-net/heddle/overlay/calls"
 )
 
-// cutOff is a fake daemon that cannot reach a manager.
-type cutOff struct{ *fakeDaemon }
+// partitionedDaemon is a fake daemon that cannot reach a manager.
+type partitionedDaemon struct{ *fakeDaemon }
 
-func (d cutOff) Cluster() calls.Cluster {
-	return oneNode{d.fakeDaemon, calls.Client{
+func (d partitionedDaemon) Cluster() calls.Cluster {
+	return localOnlyCluster{d.fakeDaemon, calls.Client{
 		Send: func(context.Context, string, string, []byte) (*http.Response, error) {
 			return nil, overlay.Errorf(overlay.Unavailable,
 				"no manager answers; `heddle status` lists them")
@@ -23,13 +23,13 @@ func (d cutOff) Cluster() calls.Cluster {
 	}}
 }
 
-// oneNode serves requests for local endpoints without a manager.
-type oneNode struct {
+// localOnlyCluster serves requests for local endpoints without a manager.
+type localOnlyCluster struct {
 	*fakeDaemon
 	calls.Cluster
 }
 
-func (d oneNode) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
+func (d localOnlyCluster) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
 	if !calls.ViewOf(ctx).Local {
 		return d.Cluster.Endpoints(ctx)
 	}
@@ -41,7 +41,7 @@ func (d oneNode) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
 // fakeCluster stands in for the managers.
 type fakeCluster struct{ *fakeDaemon }
 
-func (d fakeCluster) here(r overlay.NetworkRow) overlay.NetworkRow {
+func (d fakeCluster) withLocalFields(r overlay.NetworkRow) overlay.NetworkRow {
 	if r.Name == "blue" {
 		r.Namespace, r.Bridge, r.Device = "heddle-b10000000000", "br0", "vxlan0"
 	}
@@ -51,7 +51,7 @@ func (d fakeCluster) here(r overlay.NetworkRow) overlay.NetworkRow {
 func (d fakeCluster) Networks(context.Context) ([]overlay.NetworkRow, error) {
 	all := slices.Clone(d.networks)
 	for i := range all {
-		all[i] = d.here(all[i])
+		all[i] = d.withLocalFields(all[i])
 	}
 	return all, nil
 }
@@ -59,7 +59,7 @@ func (d fakeCluster) Networks(context.Context) ([]overlay.NetworkRow, error) {
 func (d fakeCluster) Network(_ context.Context, ref string) (overlay.NetworkRow, error) {
 	key := func(n overlay.NetworkRow) (id, name string) { return string(n.ID), n.Name }
 	row, err := overlay.Find("network", ref, d.networks, key)
-	return d.here(row), err
+	return d.withLocalFields(row), err
 }
 
 func (d fakeCluster) RemoveNetwork(ctx context.Context, ref string) error {
@@ -91,7 +91,7 @@ func (d fakeCluster) CreateNetwork(
 
 func (d fakeCluster) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
 	if calls.ViewOf(ctx).Local {
-		return oneNode{d.fakeDaemon, nil}.Endpoints(ctx)
+		return localOnlyCluster{d.fakeDaemon, nil}.Endpoints(ctx)
 	}
 	return d.endpoints, nil
 }

@@ -40,23 +40,23 @@ type fakeDaemon struct {
 	socket   string
 	contexts contexts
 
-	mu        sync.Mutex
-	requests  []string
-	namespace string   // namespace of an attached workload, unless the request names one
-	silent    []string // nodes that do not acknowledge changes
-	outside   bool     // the node is not in a cluster
-	removed   bool     // the node was removed from its cluster
-	alone     bool     // no manager is reachable
-	unheard   bool     // no manager has been reachable since the start
-	hostile   bool     // responses contain control characters
-	networks  []overlay.NetworkRow
-	nodes     []overlay.NodeRow
-	tokens    []overlay.TokenRow
-	endpoints []overlay.Endpoint
-	services  []overlay.ServiceRow
-	problems  []string
-	detached  chan string  // receives the names of detached workloads, unless it is full
-	events    []event.Page // queued responses
+	mu             sync.Mutex
+	requests       []string
+	namespace      string   // namespace of an attached workload, unless the request names one
+	unacked        []string // nodes that do not acknowledge changes
+	notMember      bool     // the node is not in a cluster
+	removed        bool     // the node was removed from its cluster
+	noManager      bool     // no manager is reachable
+	neverConnected bool     // no manager has been reachable since the start
+	controlChars   bool     // responses contain control characters
+	networks       []overlay.NetworkRow
+	nodes          []overlay.NodeRow
+	tokens         []overlay.TokenRow
+	endpoints      []overlay.Endpoint
+	services       []overlay.ServiceRow
+	problems       []string
+	detached       chan string  // receives the names of detached workloads, unless it is full
+	events         []event.Page // queued responses
 }
 
 func startFake(t *testing.T) *fakeDaemon {
@@ -75,7 +75,7 @@ func startFake(t *testing.T) *fakeDaemon {
 	if err != nil {
 		t.Fatal(err)
 	}
-	api, alone := local.NewHandler(d), local.NewHandler(cutOff{d})
+	api, alone := local.NewHandler(d), local.NewHandler(partitionedDaemon{d})
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
 		line := r.Method + " " + r.URL.RequestURI()
@@ -87,7 +87,7 @@ func startFake(t *testing.T) *fakeDaemon {
 		d.mu.Unlock()
 		r.Body = io.NopCloser(bytes.NewReader(body))
 		e := &exchange{ResponseWriter: w, status: http.StatusOK}
-		if d.alone {
+		if d.noManager {
 			alone.ServeHTTP(e, r)
 		} else {
 			api.ServeHTTP(e, r)
@@ -105,7 +105,7 @@ func startFake(t *testing.T) *fakeDaemon {
 func (d *fakeDaemon) exec(ctx context.Context, stdin string, env map[string]string, args ...string) (code int, stdout, stderr string) {
 	var out, err bytes.Buffer
 	c := &cli{
-		in: strings.NewReader(stdin), out: &out, err: &err, now: func() time.Time { return epoch }, target: target{contexts: d.contexts, minCompletionTime: time.Minute},
+		in: strings.NewReader(stdin), out: &out, err: &err, now: func() time.Time { return epoch }, target: target{contexts: d.contexts, minCompletionTimeout: time.Minute},
 		env: func(k string) string {
 			if v, ok := env[k]; ok || k != "HEDDLE_SOCKET" {
 				return v
@@ -127,7 +127,7 @@ func (d *fakeDaemon) takeRequests() []string {
 }
 
 func (d *fakeDaemon) Init(_ context.Context, r overlay.InitRequest) (overlay.MemberReply, error) {
-	if !d.outside {
+	if !d.notMember {
 		return overlay.MemberReply{}, overlay.Errorf(overlay.Exists, "this node is already in a cluster; run `heddle leave` first")
 	}
 	reply := overlay.MemberReply{Node: id[overlay.NodeID]("a1"), Role: overlay.Manager, Join: "heddle join 192.0.2.1 --token " + freshToken}
@@ -166,7 +166,7 @@ func (d *fakeDaemon) Resolve(_ context.Context, r overlay.ResolveRequest) (overl
 }
 
 func (d *fakeDaemon) Recover(context.Context, overlay.RecoverRequest) (overlay.Recovery, error) {
-	if d.outside {
+	if d.notMember {
 		return overlay.Recovery{}, overlay.Errorf(overlay.NotMember, "this node is not in a cluster")
 	}
 	return overlay.Recovery{
@@ -184,12 +184,12 @@ func (d *fakeDaemon) Status(context.Context) (overlay.Status, error) {
 	if d.removed {
 		return overlay.Status{Version: "v1", Name: "alpha", Cluster: sampleStatus().Cluster, Problems: []string{"this node was removed"}}, nil
 	}
-	if d.outside {
+	if d.notMember {
 		return overlay.Status{Version: "v1", Name: "alpha"}, nil
 	}
 	s := sampleStatus()
 	s.Problems = d.problems
-	if d.hostile {
+	if d.controlChars {
 		taint(reflect.ValueOf(&s))
 	}
 	return s, nil
@@ -207,7 +207,7 @@ func (d *fakeDaemon) Doctor(context.Context) (overlay.Diagnosis, error) {
 			overlay.Finding{Name: "firewall", Verdict: overlay.Problem, Found: "a rule in the chain `inet f in` drops what other nodes send to 4789/udp", Mend: "nft delete rule inet f in handle 4"},
 			overlay.Finding{Name: "link MTU", Verdict: overlay.Warning, Found: "1500 here and 1400 on beta: networks that both take part in use the smaller", Mend: "ip link set LINK mtu 1500   # on beta"})
 	}
-	if d.hostile {
+	if d.controlChars {
 		taint(reflect.ValueOf(&g))
 	}
 	return g, nil
@@ -236,8 +236,8 @@ func (d *fakeDaemon) Attach(_ context.Context, r overlay.AttachRequest) (overlay
 	case d.namespace != "":
 		e.Namespace = d.namespace
 	}
-	reply := overlay.AttachReply{Endpoint: e, Silent: d.silent}
-	if d.hostile {
+	reply := overlay.AttachReply{Endpoint: e, Silent: d.unacked}
+	if d.controlChars {
 		taint(reflect.ValueOf(&reply))
 	}
 	return reply, nil
@@ -251,7 +251,7 @@ func (d *fakeDaemon) Detach(_ context.Context, r overlay.DetachRequest) (overlay
 	case d.detached <- r.Name:
 	default:
 	}
-	return overlay.DetachReply{Silent: d.silent}, nil
+	return overlay.DetachReply{Silent: d.unacked}, nil
 }
 
 func (d *fakeDaemon) RotateKeys(context.Context) error { return nil }
@@ -262,7 +262,7 @@ func (d *fakeDaemon) AllTraffic(context.Context) ([]traffic.Reading, error) {
 
 func (d *fakeDaemon) Copy(context.Context) (overlay.Copy, error) {
 	c := overlay.Copy{Revision: 41, Age: 83 * time.Second, Networks: d.networks[:1], Nodes: d.nodes, Endpoints: d.endpoints[:2], Services: d.services[:1]}
-	if d.unheard {
+	if d.neverConnected {
 		c.Age = -1
 	}
 	return c, nil

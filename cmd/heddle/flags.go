@@ -66,23 +66,23 @@ func listFlag[T any](
 	fs *pflag.FlagSet, to *[]T, name, kind, help string, parse func(option, s string) (T, error),
 ) {
 	fs.Var(&flagValue{kind: kind, replacedKeys: replacedKeys(name, to), set: func(s string) error {
-		all, err := each(parse)("--"+name, s)
+		all, err := commaList(parse)("--"+name, s)
 		*to = append(*to, all...)
 		return err
 	}}, name, help+" (may be repeated)")
 }
 
-// each returns a parser for a comma-separated list. It ignores white space around the elements.
-func each[T any](
+// commaList returns a parser for a comma-separated list. It trims white space from the elements.
+func commaList[T any](
 	parse func(option, text string) (T, error),
 ) func(option, text string) ([]T, error) {
 	return func(option, text string) (all []T, err error) {
 		for part := range strings.SplitSeq(text, ",") {
-			one, err := parse(option, strings.TrimSpace(part))
+			value, err := parse(option, strings.TrimSpace(part))
 			if err != nil {
 				return nil, err
 			}
-			all = append(all, one)
+			all = append(all, value)
 		}
 		return all, nil
 	}

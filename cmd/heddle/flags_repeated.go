@@ -8,9 +8,9 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// warnOfRepeatedFlags makes every command warn about a flag value that a later one replaces. It is
+// warnAboutRepeatedFlags makes every command warn when a later flag value replaces one. It is
 // not an error, because scripts override a default by appending the flag again.
-func (c *cli) warnOfRepeatedFlags(root *cobra.Command, line []string) {
+func (c *cli) warnAboutRepeatedFlags(root *cobra.Command, line []string) {
 	next := root.PersistentPreRun
 	root.PersistentPreRun = func(cmd *cobra.Command, args []string) {
 		if _, rest, err := root.Find(line); err == nil && !cmd.DisableFlagParsing {

@@ -46,7 +46,7 @@ func TestAliases(t *testing.T) {
 }
 
 func TestEveryForceFlagHasAShorthand(t *testing.T) {
-	lines := offered()
+	lines := publicInterfaces()
 	for _, line := range lines {
 		if strings.HasSuffix(line, " --force") && !slices.Contains(lines, line+" -f") {
 			t.Errorf("%s lacks -f", line)

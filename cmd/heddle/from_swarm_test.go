@@ -13,7 +13,7 @@ func TestCommandsFromSwarm(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	tried := 0
+	checked := 0
 	for _, m := range regexp.MustCompile("`heddle ([^`]+)`").FindAllStringSubmatch(string(page), -1) {
 		root := (&cli{env: func(string) string { return "" }}).root()
 		cmd, args, err := root.Find(strings.Fields(m[1]))
@@ -26,9 +26,9 @@ func TestCommandsFromSwarm(t *testing.T) {
 		if err != nil || cmd.HasSubCommands() {
 			t.Errorf("heddle %s: %v", m[1], err)
 		}
-		tried++
+		checked++
 	}
-	if tried < 20 {
-		t.Errorf("the tables have only %d commands", tried)
+	if checked < 20 {
+		t.Errorf("found only %d commands in the guide, want at least 20", checked)
 	}
 }

@@ -10,28 +10,28 @@ import (
 )
 
 // healthFlags holds the health check flags of a workload or a service.
-type healthFlags struct{ h overlay.Health }
+type healthFlags struct{ check overlay.Health }
 
 func (f *healthFlags) add(
 	fs *pflag.FlagSet, kinds, help string, parse func(option, s string) (overlay.Health, error),
 ) {
 	fs.Var(&flagValue{kind: kinds, set: func(s string) error {
 		h, err := parse("--health", s)
-		f.h.Kind, f.h.Path = h.Kind, h.Path
+		f.check.Kind, f.check.Path = h.Kind, h.Path
 		return err
 	}}, "health", help)
-	trimmedFlag(fs, &f.h.Port, "health-port", "port",
+	trimmedFlag(fs, &f.check.Port, "health-port", "port",
 		"port to health-check (default: the target of the service's first TCP port)",
 		func(option, s string) (uint16, error) {
 			return portArg{option, s, "80"}.port(s)
 		})
-	fs.DurationVar(&f.h.Interval, "health-interval", 0,
+	fs.DurationVar(&f.check.Interval, "health-interval", 0,
 		"`time` between health checks, 100ms to 1h (default 500ms)")
-	fs.DurationVar(&f.h.Timeout, "health-timeout", 0,
+	fs.DurationVar(&f.check.Timeout, "health-timeout", 0,
 		"`time` after which a health check fails, 10ms to 1m (default 500ms)")
-	fs.IntVar(&f.h.Rise, "health-rise", 0,
+	fs.IntVar(&f.check.Rise, "health-rise", 0,
 		"`number` of consecutive successful checks before a backend is marked healthy (default 1)")
-	fs.IntVar(&f.h.Fall, "health-fall", 0,
+	fs.IntVar(&f.check.Fall, "health-fall", 0,
 		"`number` of consecutive failed checks before a backend is marked unhealthy (default 2)")
 	addAlias(fs, "health-fall", "health-retries")
 }
@@ -41,12 +41,12 @@ func (f *healthFlags) health(cmd *cobra.Command) (overlay.Health, error) {
 	for _, name := range []string{
 		"health-port", "health-interval", "health-timeout", "health-rise", "health-fall",
 	} {
-		if f.h.Kind == "" && cmd.Flags().Changed(name) {
-			return f.h, usagef(cmd,
+		if f.check.Kind == "" && cmd.Flags().Changed(name) {
+			return f.check, usagef(cmd,
 				"--%s requires a health check; add --health tcp or --health http:/path", name)
 		}
 	}
-	return f.h, nil
+	return f.check, nil
 }
 
 func parseHealth(option, s string) (h overlay.Health, err error) {

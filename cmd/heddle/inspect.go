@@ -41,8 +41,8 @@ func inspectCmd[T any](
 	return cmd
 }
 
-// one wraps row in a slice, unless err is set.
-func one[T any](row T, err error) ([]T, error) {
+// singleRow wraps row in a slice, unless err is set.
+func singleRow[T any](row T, err error) ([]T, error) {
 	if err != nil {
 		return nil, err
 	}

@@ -39,8 +39,8 @@ waiting. The cluster also rotates these keys automatically every 90 days; see
 				manager = false
 			}
 		}
-		if _, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (none, error) {
-			return none{}, cl.RotateKeys(ctx)
+		if _, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (noResult, error) {
+			return noResult{}, cl.RotateKeys(ctx)
 		}); err != nil {
 			return err
 		}

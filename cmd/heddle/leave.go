@@ -19,8 +19,8 @@ workloads, can leave only with --force.`,
 	cmd.Flags().BoolVarP(&r.Force, "force", "f", false,
 		"leave even if workloads are attached, no manager is reachable, or this is the last manager")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		_, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (none, error) {
-			return none{}, cl.Leave(ctx, r)
+		_, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (noResult, error) {
+			return noResult{}, cl.Leave(ctx, r)
 		})
 		if err == nil {
 			c.printf("This node has left the cluster.\n")

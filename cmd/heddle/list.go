@@ -18,8 +18,8 @@ import (
 
 // column is one column of a table. cell returns a row's text, and formats IDs with id.
 type column[T any] struct {
-	head string
-	cell func(row T, id func(string) string) string
+	header string
+	cell   func(row T, id func(string) string) string
 }
 
 // matcher reports whether a row matches a filter value.
@@ -29,12 +29,12 @@ type matcher[T any] func(row T, value string) bool
 type list[T any] struct {
 	short   string // summary in the help
 	id      func(T) string
-	wholeID bool // never truncate IDs, because a prefix does not identify a row
+	fullID  bool // never truncate IDs, because a prefix does not identify a row
 	columns []column[T]
 	filters map[string]matcher[T]
-	// before maps a filter key to a function that loads the data it needs. The function runs only
+	// preload maps a filter key to a function that loads the data it needs. The function runs only
 	// if that filter is given.
-	before map[string]func(context.Context, *local.Client) error
+	preload map[string]func(context.Context, *local.Client) error
 }
 
 // command returns an ls command for the list.
@@ -54,7 +54,7 @@ func (l list[T]) commandWithArgs(
 ) *cobra.Command {
 	var f format
 	var filters []pair[string]
-	var quiet, whole bool
+	var quiet, noTrunc bool
 	cmd := &cobra.Command{Short: l.short}
 	valueFlag(cmd.Flags(), &f, "format", "table|json|TEMPLATE",
 		"output format: a table, a JSON array, or a Go template applied to each row", parseFormat)
@@ -63,7 +63,7 @@ func (l list[T]) commandWithArgs(
 		", ")+"; a row must match one value of each key, and key!=value excludes", l.parseFilter)
 	l.completeFilter(cmd)
 	fs.BoolVarP(&quiet, "quiet", "q", false, "print only IDs")
-	fs.BoolVar(&whole, "no-trunc", false, "do not truncate IDs")
+	fs.BoolVar(&noTrunc, "no-trunc", false, "do not truncate IDs")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		rows, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) ([]T, error) {
 			if err := l.prepare(ctx, cl, filters); err != nil {
@@ -74,10 +74,10 @@ func (l list[T]) commandWithArgs(
 		if err != nil && len(rows) == 0 {
 			return err
 		}
-		missing := err // the list may be incomplete
-		rows = slices.DeleteFunc(rows, func(row T) bool { return !l.passes(row, filters) })
+		listErr := err // the list may be incomplete
+		rows = slices.DeleteFunc(rows, func(row T) bool { return !l.matches(row, filters) })
 		id := shorten
-		if whole || l.wholeID {
+		if noTrunc || l.fullID {
 			id = func(s string) string { return s }
 		}
 		switch {
@@ -90,7 +90,7 @@ func (l list[T]) commandWithArgs(
 		default:
 			err = printTable(c, rows, l.columns, id)
 		}
-		return cmp.Or(missing, err)
+		return cmp.Or(listErr, err)
 	}
 	return cmd
 }
@@ -105,8 +105,8 @@ func (l list[T]) completeFilter(cmd *cobra.Command) {
 	for _, k := range l.keys() {
 		keys = append(keys, k+"=")
 	}
-	const more = cobra.ShellCompDirectiveNoSpace | cobra.ShellCompDirectiveNoFileComp
-	_ = cmd.RegisterFlagCompletionFunc("filter", cobra.FixedCompletions(keys, more)) // the flag exists
+	const flags = cobra.ShellCompDirectiveNoSpace | cobra.ShellCompDirectiveNoFileComp
+	_ = cmd.RegisterFlagCompletionFunc("filter", cobra.FixedCompletions(keys, flags)) // the flag exists
 }
 
 func (l list[T]) parseFilter(option, s string) (pair[string], error) {
@@ -123,11 +123,11 @@ func (l list[T]) parseFilter(option, s string) (pair[string], error) {
 }
 
 func (l list[T]) prepare(ctx context.Context, cl *local.Client, filters []pair[string]) error {
-	for key, before := range l.before {
+	for key, load := range l.preload {
 		if slices.ContainsFunc(filters, func(f pair[string]) bool {
 			return strings.TrimSuffix(f.key, "!") == key
 		}) {
-			if err := before(ctx, cl); err != nil {
+			if err := load(ctx, cl); err != nil {
 				return err
 			}
 		}
@@ -135,20 +135,20 @@ func (l list[T]) prepare(ctx context.Context, cl *local.Client, filters []pair[s
 	return nil
 }
 
-// passes reports whether row matches at least one value of each filter key, and no negated (!=)
+// matches reports whether row matches at least one value of each filter key, and no negated (!=)
 // value.
-func (l list[T]) passes(row T, filters []pair[string]) bool {
-	hit := map[string]bool{}
+func (l list[T]) matches(row T, filters []pair[string]) bool {
+	matched := map[string]bool{}
 	for _, f := range filters {
-		if key, not := strings.CutSuffix(f.key, "!"); not {
+		if key, negated := strings.CutSuffix(f.key, "!"); negated {
 			if l.filters[key](row, f.value) {
 				return false
 			}
 			continue
 		}
-		hit[f.key] = hit[f.key] || l.filters[f.key](row, f.value)
+		matched[f.key] = matched[f.key] || l.filters[f.key](row, f.value)
 	}
-	for _, ok := range hit {
+	for _, ok := range matched {
 		if !ok {
 			return false
 		}
@@ -164,14 +164,14 @@ func printTable[T any](c *cli, rows []T, columns []column[T], id func(string) st
 		var cells []string
 		for _, col := range columns {
 			text := printable(cell(col))
-			if colours && stateColumns[col.head] {
+			if colours && stateColumns[col.header] {
 				text = colourise(text)
 			}
 			cells = append(cells, text)
 		}
 		fmt.Fprintln(t, strings.Join(cells, "\t"))
 	}
-	line(func(col column[T]) string { return col.head })
+	line(func(col column[T]) string { return col.header })
 	for _, row := range rows {
 		line(func(col column[T]) string { return col.cell(row, id) })
 	}
@@ -181,41 +181,41 @@ func printTable[T any](c *cli, rows []T, columns []column[T], id func(string) st
 }
 
 // text returns a column that is never truncated.
-func text[T any](head string, cell func(T) string) column[T] {
-	return column[T]{head, func(row T, _ func(string) string) string { return cell(row) }}
+func text[T any](header string, cell func(T) string) column[T] {
+	return column[T]{header, func(row T, _ func(string) string) string { return cell(row) }}
 }
 
 // idColumn returns a column of IDs, which are truncated unless --no-trunc is given.
-func idColumn[T any](head string, cell func(T) string) column[T] {
-	return column[T]{head, func(row T, id func(string) string) string { return id(cell(row)) }}
+func idColumn[T any](header string, cell func(T) string) column[T] {
+	return column[T]{header, func(row T, id func(string) string) string { return id(cell(row)) }}
 }
 
-// prefix, part and exact return matchers for a prefix, a substring and the whole of a row's text.
-func prefix[T any](of func(T) string) matcher[T] {
-	return func(row T, v string) bool { return v != "" && strings.HasPrefix(of(row), v) }
+// prefix, substring and exact return matchers that compare a filter value with one field of a row.
+func prefix[T any](field func(T) string) matcher[T] {
+	return func(row T, v string) bool { return v != "" && strings.HasPrefix(field(row), v) }
 }
 
-func part[T any](of func(T) string) matcher[T] {
-	return func(row T, v string) bool { return strings.Contains(of(row), v) }
+func substring[T any](field func(T) string) matcher[T] {
+	return func(row T, v string) bool { return strings.Contains(field(row), v) }
 }
 
-func exact[T any](of func(T) string) matcher[T] {
-	return func(row T, v string) bool { return of(row) == v }
+func exact[T any](field func(T) string) matcher[T] {
+	return func(row T, v string) bool { return field(row) == v }
 }
 
-// named matches an object's name or a prefix of its ID.
-func named[T any](of func(T) (id, name string)) matcher[T] {
+// nameOrID matches an object's name or a prefix of its ID.
+func nameOrID[T any](field func(T) (id, name string)) matcher[T] {
 	return func(row T, v string) bool {
-		id, name := of(row)
+		id, name := field(row)
 		return name == v || v != "" && strings.HasPrefix(id, v)
 	}
 }
 
-// labelled matches KEY or KEY=VALUE.
-func labelled[T any](of func(T) map[string]string) matcher[T] {
+// hasLabel matches KEY or KEY=VALUE.
+func hasLabel[T any](field func(T) map[string]string) matcher[T] {
 	return func(row T, v string) bool {
-		k, want, some := strings.Cut(v, "=")
-		got, ok := of(row)[k]
-		return ok && (!some || got == want)
+		k, want, hasValue := strings.Cut(v, "=")
+		got, ok := field(row)[k]
+		return ok && (!hasValue || got == want)
 	}
 }

@@ -48,7 +48,7 @@ const (
 func (c *cli) run(ctx context.Context, args []string) int {
 	root := c.root()
 	root.SetArgs(args)
-	c.warnOfRepeatedFlags(root, args)
+	c.warnAboutRepeatedFlags(root, args)
 	defer c.target.close()
 	err := root.ExecuteContext(ctx)
 	if err == nil {
@@ -74,8 +74,8 @@ func (c *cli) run(ctx context.Context, args []string) int {
 
 // report prints an error to stderr, with one line for each joined error.
 func (c *cli) report(err error) {
-	if many, ok := err.(interface{ Unwrap() []error }); ok {
-		for _, e := range many.Unwrap() {
+	if joined, ok := err.(interface{ Unwrap() []error }); ok {
+		for _, e := range joined.Unwrap() {
 			c.report(e)
 		}
 		return
@@ -161,14 +161,14 @@ func callDaemon[T any](
 ) (T, error) {
 	client, err := c.target.daemon(cmd.Context())
 	if err != nil {
-		var nothing T
-		return nothing, err
+		var zero T
+		return zero, err
 	}
 	if stale, _ := cmd.Flags().GetBool(staleFlag); stale {
 		warned := false
-		client.Stale = func(held overlay.Copy) {
+		client.Stale = func(cached overlay.Copy) {
 			if !warned { // warn once, even if there are several reads
-				c.noteStale(held)
+				c.noteStale(cached)
 			}
 			warned = true
 		}
@@ -188,8 +188,8 @@ func send[In, Out any](
 	})
 }
 
-// none is the result of a request that returns nothing.
-type none struct{}
+// noResult is the result of a request that returns nothing.
+type noResult struct{}
 
 // callEach makes a request for each argument. It reports each failure with its argument and
 // continues.
@@ -199,8 +199,8 @@ func (c *cli) callEach(
 ) error {
 	failed := false
 	for _, arg := range args {
-		_, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (none, error) {
-			return none{}, call(ctx, cl, arg)
+		_, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (noResult, error) {
+			return noResult{}, call(ctx, cl, arg)
 		})
 		if err == nil {
 			continue

@@ -12,12 +12,12 @@ import (
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
-// asHeddle is the environment variable that makes the test binary run main, for tests that need a
+// runMainEnv is the environment variable that makes the test binary run main, for tests that need a
 // process.
-const asHeddle = "HEDDLE_TEST_RUN_MAIN"
+const runMainEnv = "HEDDLE_TEST_RUN_MAIN"
 
 func TestMain(m *testing.M) {
-	if os.Getenv(asHeddle) != "" {
+	if os.Getenv(runMainEnv) != "" {
 		main()
 	}
 	goleak.VerifyTestMain(m)

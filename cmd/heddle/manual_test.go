@@ -38,20 +38,20 @@ func TestManual(t *testing.T) {
 		}
 	}
 	root.DisableAutoGenTag = true
-	never := time.Unix(0, 0) // a fixed date keeps the pages reproducible
-	header := doc.GenManHeader{Section: "1", Source: "heddle", Manual: "heddle", Date: &never}
+	date := time.Unix(0, 0) // a fixed date keeps the pages reproducible
+	header := doc.GenManHeader{Section: "1", Source: "heddle", Manual: "heddle", Date: &date}
 	if err := doc.GenManTree(root, &header, filepath.Dir(file("man/man1/heddle.1"))); err != nil {
 		t.Fatal(err)
 	}
-	for name, part := range map[string]string{
+	for name, want := range map[string]string{
 		"man/man1/heddle-network-create.1":      "--subnet",
 		"bash-completion/completions/heddle":    "__complete",
 		"zsh/vendor-completions/_heddle":        "#compdef heddle",
 		"fish/vendor_completions.d/heddle.fish": "complete -c heddle",
 	} {
 		b, err := os.ReadFile(filepath.Join(dir, name))
-		if err != nil || !strings.Contains(strings.ReplaceAll(string(b), `\-`, "-"), part) {
-			t.Errorf("%s lacks %q: %v", name, part, err)
+		if err != nil || !strings.Contains(strings.ReplaceAll(string(b), `\-`, "-"), want) {
+			t.Errorf("%s lacks %q: %v", name, want, err)
 		}
 	}
 }

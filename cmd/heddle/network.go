@@ -33,15 +33,15 @@ func networkCmd(c *cli) *cobra.Command {
 			}),
 			text("SUBNETS",
 				func(r row) string { return cmp.Or(strings.Join(subnets(r), ", "), "-") }),
-			text("IN USE", inUse),
+			text("IN USE", formatUsage),
 		},
 		filters: map[string]matcher[row]{
 			"id":      prefix(func(r row) string { return string(r.ID) }),
-			"name":    part(func(r row) string { return r.Name }),
-			"network": named(func(r row) (id, name string) { return string(r.ID), r.Name }),
+			"name":    substring(func(r row) string { return r.Name }),
+			"network": nameOrID(func(r row) (id, name string) { return string(r.ID), r.Name }),
 			"driver":  exact(func(r row) string { return r.Driver }),
 			"scope":   exact(func(r row) string { return r.Scope }),
-			"label":   labelled(func(r row) map[string]string { return r.Labels }),
+			"label":   hasLabel(func(r row) map[string]string { return r.Labels }),
 			"service": func(r row, v string) bool {
 				return services.any(v, func(s overlay.ServiceRow) bool {
 					return s.NetworkID == r.ID
@@ -49,20 +49,20 @@ func networkCmd(c *cli) *cobra.Command {
 			},
 			"node": func(r row, v string) bool {
 				return slices.ContainsFunc(r.Participants, func(p overlay.ParticipantRow) bool {
-					return named(func(p overlay.ParticipantRow) (id, name string) {
+					return nameOrID(func(p overlay.ParticipantRow) (id, name string) {
 						return string(p.Node), p.Name
 					})(p, v)
 				})
 			},
 		},
-		before: map[string]func(context.Context, *local.Client) error{"service": services.load},
+		preload: map[string]func(context.Context, *local.Client) error{"service": services.load},
 	}
 	lsCmd := ls.command(c, func(ctx context.Context, cl *local.Client) ([]row, error) {
 		return cl.Networks(ctx)
 	})
 	inspect := inspectCmd(c, "NETWORK", "Show details of one or more networks as JSON",
 		func(ctx context.Context, cl *local.Client, ref string) ([]row, error) {
-			return one(cl.Network(ctx, ref))
+			return singleRow(cl.Network(ctx, ref))
 		})
 	addStaleFlag(lsCmd, inspect)
 	return group("network", "Manage networks", networkCreate(c), lsCmd, inspect, networkUpdate(c),
@@ -76,8 +76,8 @@ func subnets(r overlay.NetworkRow) (s []string) {
 	return s
 }
 
-// inUse returns the used and total number of addresses in the network's first address family.
-func inUse(r overlay.NetworkRow) string {
+// formatUsage returns the used and total number of addresses in the network's first address family.
+func formatUsage(r overlay.NetworkRow) string {
 	if len(r.IPAM.Config) == 0 {
 		return "-"
 	}

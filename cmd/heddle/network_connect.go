@@ -16,9 +16,9 @@ func networkConnect(c *cli) *cobra.Command {
 		Example: "  heddle network connect green web --gw-priority 1",
 	}
 	f.addEndpointFlags(cmd)
-	tapFlags(cmd.Flags(), &f.r.Tap)
+	tapFlags(cmd.Flags(), &f.req.Tap)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		f.networks, f.r.Connect = args[:1], true
+		f.networks, f.req.Connect = args[:1], true
 		requests, err := f.requests(c, cmd, args[1])
 		if err != nil {
 			return err

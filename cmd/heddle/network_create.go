@@ -133,7 +133,7 @@ func (f *createFlags) fill(s *overlay.NetworkSpec) error {
 		s.IPAM.Driver = ""
 	}
 	if !s.HasPluginDriver() {
-		if v, there := s.Options[encryptedOption]; there {
+		if v, ok := s.Options[encryptedOption]; ok {
 			s.Encrypted = v != "false"
 			delete(s.Options, encryptedOption)
 		}
@@ -150,18 +150,18 @@ func (f *createFlags) fill(s *overlay.NetworkSpec) error {
 // and a cluster-scoped one in Parents, whichever of --parent and Docker's `-o parent` was used.
 func (f *createFlags) setParents(s *overlay.NetworkSpec) {
 	s.Parents = toMap(f.parents)
-	all, one := s.Parents[overlay.OtherNodes], s.Options[parentOption]
+	fromFlag, fromOption := s.Parents[overlay.OtherNodes], s.Options[parentOption]
 	switch {
-	case !s.Shared && all != "" && len(s.Parents) == 1 && one == "":
+	case !s.Shared && fromFlag != "" && len(s.Parents) == 1 && fromOption == "":
 		if s.Options == nil {
 			s.Options = map[string]string{}
 		}
-		s.Options[parentOption], s.Parents = all, nil
-	case s.Shared && one != "" && all == "":
+		s.Options[parentOption], s.Parents = fromFlag, nil
+	case s.Shared && fromOption != "" && fromFlag == "":
 		if s.Parents == nil {
 			s.Parents = overlay.Parents{}
 		}
-		s.Parents[overlay.OtherNodes] = one
+		s.Parents[overlay.OtherNodes] = fromOption
 		delete(s.Options, parentOption)
 	}
 }
@@ -177,8 +177,8 @@ func (f *createFlags) parentFlag(fs *pflag.FlagSet) {
 }
 
 func parseParent(option, s string) (pair[string], error) {
-	node, link, named := strings.Cut(s, "=")
-	if !named {
+	node, link, hasNode := strings.Cut(s, "=")
+	if !hasNode {
 		node, link = overlay.OtherNodes, s
 	}
 	if node == "" || link == "" {

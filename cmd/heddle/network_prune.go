@@ -38,11 +38,11 @@ func networkPrune(c *cli, networks list[overlay.NetworkRow]) *cobra.Command {
 		}
 		var idle []string
 		for _, r := range rows {
-			if !networks.passes(r, filters) {
+			if !networks.matches(r, filters) {
 				continue
 			}
 			if len(r.Endpoints) > 0 {
-				c.note("keeping %s: in use by %s", r.Name, overlay.Several(users(r)))
+				c.note("keeping %s: in use by %s", r.Name, overlay.Several(workloadsOf(r)))
 				continue
 			}
 			idle = append(idle, r.Name)
@@ -76,8 +76,8 @@ func networkPrune(c *cli, networks list[overlay.NetworkRow]) *cobra.Command {
 	return cmd
 }
 
-// users returns the workloads of a network as NODE/NAME.
-func users(r overlay.NetworkRow) (names []string) {
+// workloadsOf returns the workloads of a network as NODE/NAME.
+func workloadsOf(r overlay.NetworkRow) (names []string) {
 	for _, e := range r.Endpoints {
 		names = append(names, e.NodeName+"/"+e.Name)
 	}

@@ -10,9 +10,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// newFile atomically writes a file that only its owner can read, and syncs it to disk. It
+// writeFileAtomic atomically writes a file that only its owner can read, and syncs it to disk. It
 // overwrites an existing file only if replace is set.
-func newFile(path string, replace bool, write func(io.Writer) error) (err error) {
+func writeFileAtomic(path string, replace bool, write func(io.Writer) error) (err error) {
 	switch st, err := os.Lstat(path); {
 	case errors.Is(err, fs.ErrNotExist):
 	case err != nil:

@@ -35,18 +35,18 @@ func nodeCmd(c *cli) *cobra.Command {
 		},
 		filters: map[string]matcher[overlay.NodeRow]{
 			"id":   prefix(func(r overlay.NodeRow) string { return string(r.ID) }),
-			"name": part(func(r overlay.NodeRow) string { return r.Name }),
-			"node": named(nodeKey),
+			"name": substring(func(r overlay.NodeRow) string { return r.Name }),
+			"node": nameOrID(nodeKey),
 			"role": exact(func(r overlay.NodeRow) string { return string(r.Role) }),
 			// node.label is Docker's name for this filter.
-			"label": labelled(nodeLabels), "node.label": labelled(nodeLabels),
+			"label": hasLabel(nodeLabels), "node.label": hasLabel(nodeLabels),
 			"service": func(r overlay.NodeRow, v string) bool {
 				return services.anyBackend(v, func(b overlay.BackendRow) bool {
 					return b.NodeID == r.ID
 				})
 			},
 		},
-		before: map[string]func(context.Context, *local.Client) error{"service": services.load},
+		preload: map[string]func(context.Context, *local.Client) error{"service": services.load},
 	}
 	lsCmd := ls.command(c, func(ctx context.Context, cl *local.Client) ([]overlay.NodeRow, error) {
 		return cl.Nodes(ctx)
@@ -57,7 +57,7 @@ func nodeCmd(c *cli) *cobra.Command {
 			if err != nil {
 				return nil, err
 			}
-			return one(overlay.Find("node", ref, all, nodeKey))
+			return singleRow(overlay.Find("node", ref, all, nodeKey))
 		})
 	addStaleFlag(lsCmd, inspect)
 	return group("node", "Manage nodes", lsCmd, inspect,

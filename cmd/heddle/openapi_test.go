@@ -25,8 +25,8 @@ const apiFile = "../../docs/openapi.json"
 // routes are the API endpoints that a node's socket serves.
 var routes = slices.Concat(local.Of(nil), calls.Of(nil))
 
-// described returns the OpenAPI 3.1 description of the local API, and the schemas of its types.
-var described = sync.OnceValues(func() (map[string]any, schemas) {
+// apiDescription returns the OpenAPI 3.1 description of the local API and its type schemas.
+var apiDescription = sync.OnceValues(func() (map[string]any, schemas) {
 	s := newSchemas(routes)
 	paths := map[string]map[string]any{}
 	for _, c := range routes {
@@ -65,39 +65,39 @@ var parameters = map[string]string{
 }
 
 func operation(s schemas, c calls.Served) map[string]any {
-	var takes []any
-	take := func(in, name string, required bool) {
-		takes = append(takes, map[string]any{
+	var params []any
+	addParam := func(in, name string, required bool) {
+		params = append(params, map[string]any{
 			"in": in, "name": name, "required": required, "description": parameters[name],
 			"schema": map[string]any{"type": "string"},
 		})
 	}
 	if strings.Contains(c.Path, "{ref}") {
-		take("path", "ref", true)
+		addParam("path", "ref", true)
 	}
 	for _, name := range c.Query {
-		take("query", name, c.Path == "/v1/resolve")
+		addParam("query", name, c.Path == "/v1/resolve")
 	}
 	if c.Where == calls.Fresh {
-		take("query", "stale", false)
+		addParam("query", "stale", false)
 	}
-	content := func(kind string, of *jsonschema.Schema) map[string]any {
-		return map[string]any{kind: map[string]any{"schema": of}}
+	content := func(kind string, schema *jsonschema.Schema) map[string]any {
+		return map[string]any{kind: map[string]any{"schema": schema}}
 	}
-	answer := content("application/json", s.of(c.Out))
+	success := content("application/json", s.of(c.Out))
 	if c.Stream {
-		answer = content("application/x-ndjson", s.line(c))
+		success = content("application/x-ndjson", s.line(c))
 	}
-	refusal := content("application/json", s.of(overlay.Error{}))
+	failure := content("application/json", s.of(overlay.Error{}))
 	op := map[string]any{
 		"summary": c.Does,
 		"responses": map[string]any{
-			"200":     map[string]any{"description": "done", "content": answer},
-			"default": map[string]any{"description": "refused", "content": refusal},
+			"200":     map[string]any{"description": "done", "content": success},
+			"default": map[string]any{"description": "refused", "content": failure},
 		},
 	}
-	if takes != nil {
-		op["parameters"] = takes
+	if params != nil {
+		op["parameters"] = params
 	}
 	if c.In != noMessage {
 		request := content("application/json", s.of(c.In))
@@ -111,7 +111,7 @@ func operation(s schemas, c calls.Served) map[string]any {
 
 // docs/openapi.json is generated from the routes by `go test ./cmd/heddle -update`.
 func TestOpenAPIDescription(t *testing.T) {
-	d, _ := described()
+	d, _ := apiDescription()
 	var b bytes.Buffer
 	enc := json.NewEncoder(&b)
 	enc.SetEscapeHTML(false)
@@ -138,7 +138,7 @@ func TestOpenAPIDescription(t *testing.T) {
 type exchange struct {
 	http.ResponseWriter
 	status int
-	answer bytes.Buffer
+	body   bytes.Buffer
 }
 
 func (e *exchange) WriteHeader(status int) {
@@ -149,7 +149,7 @@ func (e *exchange) WriteHeader(status int) {
 }
 
 func (e *exchange) Write(b []byte) (int, error) {
-	e.answer.Write(b)
+	e.body.Write(b)
 	return e.ResponseWriter.Write(b)
 }
 
@@ -159,16 +159,16 @@ func (e *exchange) Flush() { e.ResponseWriter.(http.Flusher).Flush() }
 // and response type.
 var messages = sync.OnceValues(func() (*http.ServeMux, *jsonschema.Resolved) {
 	m := http.NewServeMux()
-	_, s := described()
+	_, s := apiDescription()
 	all := &jsonschema.Schema{Defs: s.named, Properties: map[string]*jsonschema.Schema{
-		"refusal": s.of(overlay.Error{}),
+		"error": s.of(overlay.Error{}),
 	}}
 	for _, c := range routes {
 		m.HandleFunc(c.Pattern(), http.NotFound)
 		all.Properties[c.Pattern()+" request"] = s.of(c.In)
-		all.Properties[c.Pattern()+" answer"] = s.of(c.Out)
+		all.Properties[c.Pattern()+" response"] = s.of(c.Out)
 		if c.Stream {
-			all.Properties[c.Pattern()+" answer"] = s.line(c)
+			all.Properties[c.Pattern()+" response"] = s.line(c)
 		}
 	}
 	r, err := all.CloneSchemas().Resolve(nil)
@@ -180,7 +180,7 @@ var messages = sync.OnceValues(func() (*http.ServeMux, *jsonschema.Resolved) {
 
 // check validates the request and the response against the API description.
 func (e *exchange) check(t *testing.T, r *http.Request, request []byte) {
-	m, described := messages()
+	m, schema := messages()
 	_, pattern := m.Handler(r)
 	if pattern == "" {
 		t.Errorf("%s %s is not described", r.Method, r.URL.Path)
@@ -190,7 +190,7 @@ func (e *exchange) check(t *testing.T, r *http.Request, request []byte) {
 		var v any
 		err := json.Unmarshal(text, &v)
 		if err == nil {
-			err = described.Validate(map[string]any{what: v})
+			err = schema.Validate(map[string]any{what: v})
 		}
 		if err != nil {
 			t.Errorf("%s: %v: %s", what, err, text)
@@ -199,11 +199,11 @@ func (e *exchange) check(t *testing.T, r *http.Request, request []byte) {
 	if len(request) > 0 && e.status != http.StatusBadRequest {
 		compare(pattern+" request", request)
 	}
-	what := pattern + " answer"
+	what := pattern + " response"
 	if e.status != http.StatusOK {
-		what = "refusal"
+		what = "error"
 	}
-	for line := range bytes.Lines(e.answer.Bytes()) {
+	for line := range bytes.Lines(e.body.Bytes()) {
 		compare(what, line)
 	}
 }
@@ -219,7 +219,7 @@ func TestReleasedRequests(t *testing.T) {
 	c := http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true, DialContext: httpjson.Unix(d.socket),
 	}}
-	asked := map[string]bool{}
+	covered := map[string]bool{}
 	m, _ := messages()
 	for line := range strings.Lines(string(text)) {
 		f := append(strings.SplitN(strings.TrimSpace(line), " ", 4), "")
@@ -228,7 +228,7 @@ func TestReleasedRequests(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, pattern := m.Handler(r)
-		asked[pattern] = true
+		covered[pattern] = true
 		resp, err := c.Do(r)
 		if err != nil {
 			t.Fatal(err)
@@ -239,7 +239,7 @@ func TestReleasedRequests(t *testing.T) {
 		}
 	}
 	for _, c := range routes {
-		if !asked[c.Pattern()] {
+		if !covered[c.Pattern()] {
 			t.Errorf("testdata/requests lacks %s", c.Pattern())
 		}
 	}

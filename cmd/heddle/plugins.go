@@ -57,9 +57,9 @@ func (c *cli) linkPlugin(path string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
-	switch old, notLink := os.Readlink(path); {
+	switch old, readErr := os.Readlink(path); {
 	case old == program:
-	case notLink == nil:
+	case readErr == nil:
 		err = cmp.Or(os.Remove(path), os.Symlink(program, path))
 	default:
 		err = os.Symlink(program, path)

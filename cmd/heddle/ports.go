@@ -47,11 +47,11 @@ func (s portArg) port(text string) (uint16, error) {
 }
 
 func (s portArg) ports(text string) (r portRange, err error) {
-	first, last, several := strings.Cut(text, "-")
+	first, last, isRange := strings.Cut(text, "-")
 	if r.first, err = s.port(first); err != nil {
 		return r, err
 	}
-	if r.last = r.first; several {
+	if r.last = r.first; isRange {
 		if r.last, err = s.port(last); err != nil {
 			return r, err
 		}
@@ -137,7 +137,7 @@ func parseServicePublish(option, text string) ([]overlay.Publish, error) {
 		}.publishLong()
 		return []overlay.Publish{p}, err
 	}
-	return each(func(option, text string) (overlay.Publish, error) {
+	return commaList(func(option, text string) (overlay.Publish, error) {
 		return portArg{option, text, publishForm}.publish(overlay.PublishIngress)
 	})(option, text)
 }
@@ -149,20 +149,20 @@ func (s portArg) publish(mode overlay.PublishMode) (p overlay.Publish, err error
 		return p, err
 	}
 	p.Proto, p.Mode = proto, mode
-	host, rest, addressed := s.host(rest)
-	published, target, both := strings.Cut(rest, ":")
+	host, rest, hasAddr := s.host(rest)
+	published, target, hasTarget := strings.Cut(rest, ":")
 	switch {
 	case strings.Contains(target, ":"):
 		return p, s.errorf("too many colons; expected %s, with an IPv6 address in brackets",
 			s.form)
-	case addressed:
+	case hasAddr:
 		if p.Addr, err = s.addr(host); err != nil {
 			return p, err
 		}
-		if !both {
+		if !hasTarget {
 			return p, s.errorf("missing the workload port after the address; expected %s", s.form)
 		}
-	case !both:
+	case !hasTarget:
 		published, target = "", published
 	case published == "":
 		return p, s.errorf("%q is not a port; expected %s", published, s.form)
@@ -172,9 +172,9 @@ func (s portArg) publish(mode overlay.PublishMode) (p overlay.Publish, err error
 
 // host splits a host address off the front of text: a bracketed address, or the first of three
 // fields.
-func (s portArg) host(text string) (host, rest string, some bool) {
+func (s portArg) host(text string) (host, rest string, found bool) {
 	if inner, open := strings.CutPrefix(text, "["); open {
-		if host, rest, some = strings.Cut(inner, "]:"); some {
+		if host, rest, found = strings.Cut(inner, "]:"); found {
 			return host, rest, true
 		}
 	}
@@ -207,7 +207,7 @@ func (s portArg) publishLong() (p overlay.Publish, err error) {
 		default:
 			return p, s.errorf("unknown key %q; expected %s", k, s.form)
 		}
-		if _, twice := values[k]; twice {
+		if _, duplicate := values[k]; duplicate {
 			return p, s.errorf("%s is given twice", k)
 		}
 		if values[k] = strings.TrimSpace(v); values[k] == "" {

@@ -20,7 +20,7 @@ func FuzzPublish(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, s string) {
 		checkPublish(t, s, parseServicePublish, overlay.PublishIngress, overlay.PublishLocal)
-		checkPublish(t, s, each(parseWorkloadPublish), "")
+		checkPublish(t, s, commaList(parseWorkloadPublish), "")
 	})
 }
 
@@ -62,7 +62,7 @@ func TestPublishSyntaxVariants(t *testing.T) {
 		"30000-39999:30000-39999/udp":      "30000-39999:30000-39999/udp",
 		"192.0.2.1:9000-9001:80-81,53/udp": "192.0.2.1:9000-9001:80-81/tcp 0:53/udp",
 	} {
-		for _, parse := range []func(option, s string) ([]overlay.Publish, error){each(parseWorkloadPublish), parseServicePublish} {
+		for _, parse := range []func(option, s string) ([]overlay.Publish, error){commaList(parseWorkloadPublish), parseServicePublish} {
 			all, err := parse("-p", s)
 			got := make([]string, len(all))
 			for i, p := range all {
@@ -109,7 +109,7 @@ func FuzzProtoPorts(f *testing.F) {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {
-		all, err := each(parseProtoPort)("--port-rm", s)
+		all, err := commaList(parseProtoPort)("--port-rm", s)
 		if err != nil {
 			checkParseError(t, s, err)
 			return

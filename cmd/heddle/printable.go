@@ -35,7 +35,7 @@ func printables(args []any) []any {
 	out := make([]any, len(args))
 	for i, a := range args {
 		_, stringer := a.(fmt.Stringer)
-		if _, failed := a.(error); failed || stringer ||
+		if _, isError := a.(error); isError || stringer ||
 			reflect.ValueOf(a).Kind() == reflect.String {
 			a = escaped{a}
 		}

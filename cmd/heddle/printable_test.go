@@ -37,7 +37,7 @@ func TestOutputEscapesControlCharacters(t *testing.T) {
 	for _, rows := range []any{&d.networks, &d.nodes, &d.tokens, &d.endpoints, &d.services} {
 		taint(reflect.ValueOf(rows))
 	}
-	d.hostile = true
+	d.controlChars = true
 	for _, line := range []string{
 		"node ls", "node ls -q --no-trunc", "network ls", "endpoint ls", "service ls", "service ps d2", "token ls", "status", "doctor",
 		"node promote b2", "node update b2 --availability pause", "node rm b3", "network update b1 --label a=b", "network rm b1", "network prune", "token revoke 7f",

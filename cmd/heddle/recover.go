@@ -41,15 +41,15 @@ running, a temporary one runs for the duration of the command.`,
 			return err
 		}
 		defer stop()
-		recovers := func(r overlay.RecoverRequest) (overlay.Recovery, error) {
+		doRecover := func(r overlay.RecoverRequest) (overlay.Recovery, error) {
 			return callDaemon(c, cmd,
 				func(ctx context.Context, cl *local.Client) (overlay.Recovery, error) {
 					return cl.Recover(ctx, r)
 				})
 		}
-		asked := !yes
-		if asked {
-			plan, err := recovers(overlay.RecoverRequest{Try: true})
+		interactive := !yes
+		if interactive {
+			plan, err := doRecover(overlay.RecoverRequest{Try: true})
 			if err != nil {
 				return err
 			}
@@ -62,14 +62,14 @@ running, a temporary one runs for the duration of the command.`,
 				return err
 			}
 		}
-		done, err := recovers(overlay.RecoverRequest{})
+		result, err := doRecover(overlay.RecoverRequest{})
 		if err != nil {
 			return err
 		}
-		if !asked {
-			c.printRecovery(done)
+		if !interactive {
+			c.printRecovery(result)
 		}
-		c.printf("This node is now the only manager, in epoch %d of the cluster. Promote two more with `heddle node promote`.\n", done.Epoch)
+		c.printf("This node is now the only manager, in epoch %d of the cluster. Promote two more with `heddle node promote`.\n", result.Epoch)
 		return nil
 	}
 	return cmd
@@ -77,19 +77,19 @@ running, a temporary one runs for the duration of the command.`,
 
 // ensureDaemon starts a temporary in-process daemon if none is running. The caller must call stop.
 func (c *cli) ensureDaemon(cmd *cobra.Command) (stop func(), err error) {
-	host, err := c.target.chosen()
+	host, err := c.target.selectedHost()
 	if err != nil || host.SSH != "" { // a remote daemon cannot be started from here
 		return func() {}, err
 	}
 	c.target.socket = host.Socket
-	answers := func() bool {
+	listening := func() bool {
 		conn, err := net.Dial("unix", c.target.socket)
 		if err == nil {
 			conn.Close()
 		}
 		return err == nil
 	}
-	if answers() {
+	if listening() {
 		return func() {}, nil
 	}
 	if err := checkCanRunDaemon(); err != nil {
@@ -103,18 +103,18 @@ func (c *cli) ensureDaemon(cmd *cobra.Command) (stop func(), err error) {
 	c.note("no heddle daemon is listening on %s; starting a temporary one", c.target.socket)
 	log := slog.New(slog.NewTextHandler(c.err, &slog.HandlerOptions{Level: slog.LevelError}))
 	ctx, cancel := context.WithCancel(cmd.Context())
-	ended := make(chan error, 1)
-	go func() { ended <- runDaemon(ctx, cfg, log) }()
+	exited := make(chan error, 1)
+	go func() { exited <- runDaemon(ctx, cfg, log) }()
 	stop = func() {
 		cancel()
-		if err := <-ended; err != nil {
+		if err := <-exited; err != nil {
 			c.note("the temporary daemon failed: %v", err)
 		}
 		c.note("the temporary daemon has stopped; start heddle with `systemctl start heddle`")
 	}
-	for !answers() {
+	for !listening() {
 		select {
-		case err := <-ended:
+		case err := <-exited:
 			cancel()
 			return nil, errors.Join(err, cmd.Context().Err())
 		case <-time.After(daemonPollInterval):

@@ -26,29 +26,29 @@ var release = flag.Bool("release", false, "write "+releasedFile+" from this buil
 // Everything that a release offered must work in all later versions: commands, flags, the keys of
 // heddle.toml, and the output fields that templates and JSON consumers use.
 func TestReleasedInterfacesStillExist(t *testing.T) {
-	now := offered()
+	current := publicInterfaces()
 	if *release {
-		if err := os.WriteFile(releasedFile, []byte(strings.Join(now, "\n")+"\n"), 0o644); err != nil {
+		if err := os.WriteFile(releasedFile, []byte(strings.Join(current, "\n")+"\n"), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
-	was, err := os.ReadFile(releasedFile)
+	released, err := os.ReadFile(releasedFile)
 	if err != nil {
 		t.Fatal(err)
 	}
-	lines := strings.Split(strings.TrimSpace(string(was)), "\n")
+	lines := strings.Split(strings.TrimSpace(string(released)), "\n")
 	if len(lines) < 400 {
 		t.Fatalf("%s has only %d lines", releasedFile, len(lines))
 	}
 	for _, line := range lines {
-		if !slices.Contains(now, line) {
-			t.Errorf("released, and no longer offered: %s", line)
+		if !slices.Contains(current, line) {
+			t.Errorf("released interface no longer exists: %s", line)
 		}
 	}
 }
 
-// offered returns a sorted line for each interface that scripts can rely on.
-func offered() []string {
+// publicInterfaces returns a sorted line for each interface that scripts can rely on.
+func publicInterfaces() []string {
 	lines := map[string]bool{}
 	addCommands(lines, (&cli{env: func(string) string { return "" }}).root())
 	keys := reflect.TypeOf(config.Config{})
@@ -95,8 +95,8 @@ func addCommands(lines map[string]bool, cmd *cobra.Command) {
 }
 
 var (
-	asJSON = reflect.TypeFor[json.Marshaler]()
-	asText = reflect.TypeFor[encoding.TextMarshaler]()
+	jsonMarshaler = reflect.TypeFor[json.Marshaler]()
+	textMarshaler = reflect.TypeFor[encoding.TextMarshaler]()
 )
 
 // addFields adds the fields of a struct, recursively.
@@ -104,7 +104,7 @@ func addFields(lines map[string]bool, path string, t reflect.Type) {
 	for t.Kind() == reflect.Pointer || t.Kind() == reflect.Slice || t.Kind() == reflect.Map {
 		t = t.Elem()
 	}
-	if t.Kind() != reflect.Struct || t.Implements(asJSON) || t.Implements(asText) {
+	if t.Kind() != reflect.Struct || t.Implements(jsonMarshaler) || t.Implements(textMarshaler) {
 		return
 	}
 	for _, f := range reflect.VisibleFields(t) {

@@ -37,9 +37,9 @@ is newer than a backup.`,
 			return err
 		}
 		r.State = b.state
-		asked := !yes
-		if asked {
-			c.describe(b)
+		interactive := !yes
+		if interactive {
+			c.printBackupSummary(b)
 			r.Try = true
 			plan, err := send(c, cmd, (*local.Client).Restore, r)
 			if err != nil {
@@ -53,14 +53,14 @@ is newer than a backup.`,
 			}
 			r.Try = false
 		}
-		done, err := send(c, cmd, (*local.Client).Restore, r)
+		result, err := send(c, cmd, (*local.Client).Restore, r)
 		if err != nil {
 			return err
 		}
-		if !asked {
-			c.printRecovery(done)
+		if !interactive {
+			c.printRecovery(result)
 		}
-		c.printf("This node is now the only manager, in epoch %d of the cluster. Promote two more with `heddle node promote`.\n", done.Epoch)
+		c.printf("This node is now the only manager, in epoch %d of the cluster. Promote two more with `heddle node promote`.\n", result.Epoch)
 		return nil
 	}
 	return cmd

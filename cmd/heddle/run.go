@@ -29,7 +29,7 @@ const (
 
 const hostNetwork = "/proc/self/ns/net" // the namespace of a workload that uses the host's network
 
-const detachTime = 10 * time.Second // timeout for the detach after CMD exits
+const detachTimeout = 10 * time.Second // timeout for the detach after CMD exits
 
 func runCmd(c *cli) *cobra.Command {
 	var f attachFlags
@@ -63,7 +63,7 @@ killed it, 127 if it was not found, or 126 if it could not be started.`,
 		if name == "" {
 			name = workloadName(args[0], os.Getpid())
 		}
-		f.r.Session = os.Getpid() // the daemon detaches the workload when this process exits
+		f.req.Session = os.Getpid() // the daemon detaches the workload when this process exits
 		requests, err := f.requests(c, cmd, name)
 		if err != nil {
 			return err
@@ -106,7 +106,7 @@ func (f *attachFlags) checkCommand(cmd *cobra.Command, args []string) error {
 // detachAfter detaches the workload after CMD exits. A failure is only a warning and does not
 // change the exit code, because the daemon detaches the workload anyway when this process exits.
 func (c *cli) detachAfter(cmd *cobra.Command, e overlay.Endpoint) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(cmd.Context()), detachTime)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(cmd.Context()), detachTimeout)
 	defer cancel()
 	cmd.SetContext(ctx)
 	err := c.detach(cmd, overlay.DetachRequest{Name: e.Name, Network: string(e.NetworkID)})
@@ -132,15 +132,15 @@ func startError(command string, err error) error {
 	return &exitError{code, overlay.Errorf(overlay.Invalid, "cannot run %s: %w", command, err)}
 }
 
-var notInName = regexp.MustCompile(`[^a-zA-Z0-9_.-]`)
+var invalidNameChars = regexp.MustCompile(`[^a-zA-Z0-9_.-]`)
 
 // workloadName derives a valid workload name from a command and a process ID.
 func workloadName(command string, pid int) string {
-	const longest = 63
+	const maxLen = 63
 	suffix := "-" + strconv.Itoa(pid)
-	base := strings.TrimLeft(notInName.ReplaceAllString(filepath.Base(command), "-"), "_.-")
+	base := strings.TrimLeft(invalidNameChars.ReplaceAllString(filepath.Base(command), "-"), "_.-")
 	if base == "" {
 		base = "run"
 	}
-	return base[:min(len(base), longest-len(suffix))] + suffix
+	return base[:min(len(base), maxLen-len(suffix))] + suffix
 }

@@ -41,14 +41,14 @@ func (c *cli) runIn(ctx context.Context, path, program string, args []string) (i
 		if err := cmd.Start(); err != nil {
 			return startError(args[0], err)
 		}
-		ended, passed := make(chan struct{}), make(chan struct{})
+		exited, forwarderDone := make(chan struct{}), make(chan struct{})
 		go func() {
-			defer close(passed)
-			forwardSignals(signals, cmd.Process, ended)
+			defer close(forwarderDone)
+			forwardSignals(signals, cmd.Process, exited)
 		}()
 		err := cmd.Wait()
-		close(ended)
-		<-passed
+		close(exited)
+		<-forwarderDone
 		return err
 	})
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
@@ -61,14 +61,14 @@ func (c *cli) runIn(ctx context.Context, path, program string, args []string) (i
 }
 
 // forwardSignals sends p the signals that it has not already received from the terminal.
-func forwardSignals(signals <-chan os.Signal, p *os.Process, ended <-chan struct{}) {
+func forwardSignals(signals <-chan os.Signal, p *os.Process, exited <-chan struct{}) {
 	for {
 		select {
 		case s := <-signals:
 			if !fromTerminal(s) {
 				_ = p.Signal(s) // fails only if the process has just exited
 			}
-		case <-ended:
+		case <-exited:
 			return
 		}
 	}

@@ -42,7 +42,7 @@ func (d *fakeDaemon) process(t *testing.T, args ...string) (cmd *exec.Cmd, stdou
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	cmd = exec.Command(exe, args...)
-	cmd.Env = append(os.Environ(), asHeddle+"=1", "HEDDLE_SOCKET="+d.socket)
+	cmd.Env = append(os.Environ(), runMainEnv+"=1", "HEDDLE_SOCKET="+d.socket)
 	stdout, stderr = &bytes.Buffer{}, &bytes.Buffer{}
 	cmd.Stdout, cmd.Stderr = stdout, stderr
 	return cmd, stdout, stderr
@@ -103,8 +103,8 @@ func TestRunNamespaceGone(t *testing.T) {
 	}
 }
 
-// started waits for CMD's first line of output and returns it.
-func started(t *testing.T, r io.Reader) string {
+// awaitFirstLine waits for CMD's first line of output and returns it.
+func awaitFirstLine(t *testing.T, r io.Reader) string {
 	t.Helper()
 	line := make(chan string, 1)
 	go func() {
@@ -153,7 +153,7 @@ func TestRunPassesSignals(t *testing.T) {
 			cmd, _, stderr := d.process(t, "run", "--network", "blue", "--", "sh", "-c",
 				"trap 'exit 9' "+name+"; echo up; while :; do sleep 0.02; done")
 			cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // no terminal
-			started(t, pipeOut(t, cmd))
+			awaitFirstLine(t, pipeOut(t, cmd))
 			if err := cmd.Process.Signal(s); err != nil {
 				t.Fatal(err)
 			}
@@ -176,7 +176,7 @@ func TestRunKilled(t *testing.T) {
 	d.namespace = namespace(t)
 	cmd, _, _ := d.process(t, "run", "--network", "blue", "--", "sh", "-c", "echo $$; exec sleep 600")
 	pid := 0
-	if _, err := fmt.Sscan(started(t, pipeOut(t, cmd)), &pid); err != nil {
+	if _, err := fmt.Sscan(awaitFirstLine(t, pipeOut(t, cmd)), &pid); err != nil {
 		t.Fatal(err)
 	}
 	fd, err := unix.PidfdOpen(pid, 0)
@@ -214,7 +214,7 @@ func TestRunOnTerminal(t *testing.T) {
 	}
 	slave.Close()
 	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
-	if s := started(t, master); s != "up" {
+	if s := awaitFirstLine(t, master); s != "up" {
 		t.Fatalf("the command printed %q, want up", s)
 	}
 	if _, err := master.Write([]byte{3}); err != nil {

@@ -29,11 +29,11 @@ func newSchemas(all []calls.Served) schemas {
 	s := schemas{map[reflect.Type]*jsonschema.Schema{}, map[string]*jsonschema.Schema{}, comments()}
 	for _, c := range all {
 		if c.In != noMessage {
-			s.learn(reflect.TypeOf(c.In))
+			s.register(reflect.TypeOf(c.In))
 		}
 	}
-	for _, asked := range s.named {
-		asked.Required = nil
+	for _, schema := range s.named {
+		schema.Required = nil
 	}
 	return s
 }
@@ -49,15 +49,15 @@ func comments() map[string]string {
 			panic(err)
 		}
 		ast.Inspect(f, func(n ast.Node) bool {
-			t, is := n.(*ast.TypeSpec)
-			if !is {
+			t, ok := n.(*ast.TypeSpec)
+			if !ok {
 				return true
 			}
-			if s, is := t.Type.(*ast.StructType); is {
+			if s, ok := t.Type.(*ast.StructType); ok {
 				for _, field := range s.Fields.List {
-					said := strings.Fields(field.Doc.Text() + " " + field.Comment.Text())
+					words := strings.Fields(field.Doc.Text() + " " + field.Comment.Text())
 					for _, name := range field.Names {
-						all[t.Name.Name+"."+name.Name] = strings.Join(said, " ")
+						all[t.Name.Name+"."+name.Name] = strings.Join(words, " ")
 					}
 				}
 			}
@@ -75,7 +75,7 @@ func (s schemas) of(v any) *jsonschema.Schema {
 		return &jsonschema.Schema{Type: "null"}
 	}
 	t := reflect.TypeOf(v)
-	s.learn(t)
+	s.register(t)
 	return s.infer(t, s.types)
 }
 
@@ -86,7 +86,7 @@ func (s schemas) line(c calls.Served) *jsonschema.Schema {
 		result = s.of(c.Out)
 	}
 	return &jsonschema.Schema{
-		Type: "object", AdditionalProperties: nothing(),
+		Type: "object", AdditionalProperties: rejectAll(),
 		Properties: map[string]*jsonschema.Schema{
 			"waiting": {Type: "string", Description: "what the operation is waiting for"},
 			"result":  result, "error": s.of(overlay.Error{}),
@@ -94,29 +94,29 @@ func (s schemas) line(c calls.Served) *jsonschema.Schema {
 	}
 }
 
-func nothing() *jsonschema.Schema { return &jsonschema.Schema{Not: &jsonschema.Schema{}} }
+func rejectAll() *jsonschema.Schema { return &jsonschema.Schema{Not: &jsonschema.Schema{}} }
 
-// learn adds the schemas of t and the types that it contains.
-func (s schemas) learn(t reflect.Type) {
+// register adds the schemas of t and the types that it contains.
+func (s schemas) register(t reflect.Type) {
 	if s.types[t] != nil {
 		return
 	}
 	switch {
-	case t.Implements(asText):
+	case t.Implements(textMarshaler):
 		s.types[t] = &jsonschema.Schema{Type: "string"}
 	case t.Kind() == reflect.Slice && t.Elem().Kind() == reflect.Uint8:
 		s.types[t] = &jsonschema.Schema{
 			Types: []string{"null", "string"}, ContentEncoding: "base64",
 		}
 	case t.Kind() == reflect.Map:
-		s.learn(t.Key())
-		s.learn(t.Elem())
+		s.register(t.Key())
+		s.register(t.Elem())
 	case t.Kind() == reflect.Pointer || t.Kind() == reflect.Slice || t.Kind() == reflect.Array:
-		s.learn(t.Elem())
+		s.register(t.Elem())
 	case t.Kind() == reflect.Struct:
 		for _, f := range reflect.VisibleFields(t) {
 			if f.IsExported() && f.Tag.Get("json") != "-" {
-				s.learn(f.Type)
+				s.register(f.Type)
 			}
 		}
 		others := maps.Clone(s.types)
@@ -128,14 +128,14 @@ func (s schemas) learn(t reflect.Type) {
 		if t.Name() == "" {
 			return
 		}
-		whole := s.infer(t, others)
+		schema := s.infer(t, others)
 		for _, f := range reflect.VisibleFields(t) {
 			name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
-			if p := whole.Properties[cmp.Or(name, f.Name)]; p != nil {
+			if p := schema.Properties[cmp.Or(name, f.Name)]; p != nil {
 				p.Description = s.comments[t.Name()+"."+f.Name]
 			}
 		}
-		s.named[t.Name()] = whole
+		s.named[t.Name()] = schema
 		s.types[t] = &jsonschema.Schema{Ref: "#/$defs/" + t.Name()}
 	}
 }
@@ -148,11 +148,11 @@ func (s schemas) infer(
 	if err != nil {
 		panic(err) // the type cannot be represented in JSON
 	}
-	amend(all)
+	fixNullable(all)
 	return all
 }
 
-func amend(s *jsonschema.Schema) {
+func fixNullable(s *jsonschema.Schema) {
 	switch {
 	case s == nil:
 		return
@@ -160,10 +160,10 @@ func amend(s *jsonschema.Schema) {
 		*s = jsonschema.Schema{AnyOf: []*jsonschema.Schema{{Ref: s.Ref}, {Type: "null"}}}
 	case s.Type == "object" && s.Properties == nil:
 		s.Type, s.Types = "", []string{"null", "object"}
-		amend(s.AdditionalProperties)
+		fixNullable(s.AdditionalProperties)
 	}
 	for _, p := range s.Properties {
-		amend(p)
+		fixNullable(p)
 	}
-	amend(s.Items)
+	fixNullable(s.Items)
 }

@@ -35,8 +35,8 @@ func (s *secrets) flags(fs *pflag.FlagSet) {
 		"`file` with the age secret key for a backup that was created with --recipient")
 }
 
-// open returns the keys to try on a backup.
-func (s secrets) open(c *cli, h backup.Header) ([]age.Identity, error) {
+// identities returns the keys to try on a backup.
+func (s secrets) identities(c *cli, h backup.Header) ([]age.Identity, error) {
 	switch lock := h.Lock; {
 	case lock == backup.Open:
 		return nil, nil
@@ -44,7 +44,7 @@ func (s secrets) open(c *cli, h backup.Header) ([]age.Identity, error) {
 		return nil, overlay.Errorf(overlay.Invalid,
 			"the backup was created with --recipient; give its secret key with --identity FILE")
 	case lock == backup.Keys:
-		raw, err := secretFile(s.identity)
+		raw, err := readSecretFile(s.identity)
 		if err != nil {
 			return nil, err
 		}
@@ -105,10 +105,10 @@ func passphraseCandidates(text string, raw []byte, level int) (out []string) {
 
 var errEmptyPassphrase = overlay.Errorf(overlay.Invalid, "the passphrase is empty")
 
-// passphrase returns the passphrase from a file or the terminal. On a terminal, a fresh passphrase
+// passphrase returns the passphrase from a file or the terminal. On a terminal, a new passphrase
 // must be entered twice.
-func (c *cli) passphrase(file string, fresh bool) (string, error) {
-	text, _, err := c.readPassphrase(file, fresh)
+func (c *cli) passphrase(file string, isNew bool) (string, error) {
+	text, _, err := c.readPassphrase(file, isNew)
 	if err == nil && text == "" {
 		err = errEmptyPassphrase
 	}
@@ -116,7 +116,7 @@ func (c *cli) passphrase(file string, fresh bool) (string, error) {
 }
 
 // readPassphrase also returns the undecoded input, and warns about characters that are hard to type.
-func (c *cli) readPassphrase(file string, fresh bool) (text string, raw []byte, err error) {
+func (c *cli) readPassphrase(file string, isNew bool) (text string, raw []byte, err error) {
 	switch {
 	case file == "-":
 		if raw, err = textfile.ReadLine(c.in); err != nil {
@@ -124,12 +124,12 @@ func (c *cli) readPassphrase(file string, fresh bool) (text string, raw []byte, 
 		}
 		text = textfile.FirstLine(raw)
 	case file != "":
-		raw, err = secretFile(file)
+		raw, err = readSecretFile(file)
 		text = textfile.FirstLine(raw)
 	default:
-		if text, err = c.secret("Backup passphrase: "); err == nil && fresh && text != "" {
+		if text, err = c.promptSecret("Backup passphrase: "); err == nil && isNew && text != "" {
 			var again string
-			again, err = c.secret("Confirm passphrase: ")
+			again, err = c.promptSecret("Confirm passphrase: ")
 			if err == nil && again != text {
 				err = overlay.Errorf(overlay.Invalid, "the two passphrases differ")
 			}
@@ -140,36 +140,36 @@ func (c *cli) readPassphrase(file string, fresh bool) (text string, raw []byte, 
 	case err != nil:
 	case text != strings.TrimSpace(text):
 		c.note("warning: the passphrase has leading or trailing spaces, which are part of it")
-	case fresh && !utf8.ValidString(text):
+	case isNew && !utf8.ValidString(text):
 		c.note("warning: the passphrase is not valid UTF-8, so it cannot be typed; keep a copy of the file, or save it as UTF-8")
 	}
 	return text, raw, err
 }
 
 // terminal returns the file descriptor of stdin and reports whether it is a terminal.
-func (c *cli) terminal() (fd int, is bool) {
-	in, is := c.in.(*os.File)
-	if !is {
+func (c *cli) terminal() (fd int, ok bool) {
+	in, ok := c.in.(*os.File)
+	if !ok {
 		return 0, false
 	}
 	return int(in.Fd()), term.IsTerminal(int(in.Fd()))
 }
 
-// secret prompts for a secret on the terminal without echoing it.
-func (c *cli) secret(prompt string) (string, error) {
-	in, is := c.terminal()
-	if !is {
+// promptSecret prompts for a secret on the terminal without echoing it.
+func (c *cli) promptSecret(prompt string) (string, error) {
+	fd, ok := c.terminal()
+	if !ok {
 		return "", overlay.Errorf(overlay.Invalid,
 			"cannot prompt for the passphrase: there is no terminal; use --passphrase-file FILE")
 	}
 	fmt.Fprint(c.err, prompt)
-	text, err := term.ReadPassword(in)
+	text, err := term.ReadPassword(fd)
 	fmt.Fprintln(c.err)
 	return string(text), err
 }
 
-// secretFile reads a file and rejects it if other users have access to it. Pipes are exempt.
-func secretFile(path string) ([]byte, error) {
+// readSecretFile reads a file and rejects it if other users have access to it. Pipes are exempt.
+func readSecretFile(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, err
@@ -183,16 +183,16 @@ func secretFile(path string) ([]byte, error) {
 	if mode.IsRegular() && mode.Perm()&0o077 != 0 && runtime.GOOS != "windows" {
 		return nil, overlay.Errorf(overlay.Denied, "%s is accessible by other users (mode %04o); run `chmod 600 %[1]s`, and change the secret if they could have read it", path, mode.Perm())
 	}
-	const most = 1 << 20
-	text, err := io.ReadAll(io.LimitReader(f, most+1))
-	if err == nil && len(text) > most {
+	const maxSize = 1 << 20
+	text, err := io.ReadAll(io.LimitReader(f, maxSize+1))
+	if err == nil && len(text) > maxSize {
 		err = errors.New(path + " is too large to be a secret")
 	}
 	return text, err
 }
 
-// recipient parses an age public key.
-func recipient(option, text string) (age.Recipient, error) {
+// parseRecipient parses an age public key.
+func parseRecipient(option, text string) (age.Recipient, error) {
 	if strings.HasPrefix(strings.ToUpper(text), "AGE-SECRET-KEY-") {
 		return nil, overlay.Errorf(overlay.Invalid, "%s was given a secret key, which is now exposed; create a new key and pass its public key, which begins with age1", option)
 	}

@@ -33,10 +33,10 @@ func terminal(t *testing.T) (keyboard, in *os.File) {
 }
 
 // On a terminal, a new passphrase must be entered twice and is not echoed.
-func TestPassphraseOnATerminal(t *testing.T) {
+func TestPassphrasePrompt(t *testing.T) {
 	for _, c := range []struct {
-		typed, want, says string
-		fresh             bool
+		typed, want, wantErr string
+		isNew                bool
 	}{
 		{"warp\nwarp\n", "warp", "", true},
 		{"warp\nweft\n", "", "differ", true},
@@ -47,13 +47,13 @@ func TestPassphraseOnATerminal(t *testing.T) {
 		if _, err := keyboard.WriteString(c.typed); err != nil {
 			t.Fatal(err)
 		}
-		var shown bytes.Buffer
-		got, err := (&cli{in: in, err: &shown}).passphrase("", c.fresh)
-		if c.says == "" && (got != c.want || err != nil) || c.says != "" && (err == nil || !strings.Contains(err.Error(), c.says)) {
+		var output bytes.Buffer
+		got, err := (&cli{in: in, err: &output}).passphrase("", c.isNew)
+		if c.wantErr == "" && (got != c.want || err != nil) || c.wantErr != "" && (err == nil || !strings.Contains(err.Error(), c.wantErr)) {
 			t.Errorf("%q typed: %q, %v", c.typed, got, err)
 		}
-		if strings.Contains(shown.String(), "warp") || strings.Count(shown.String(), "\n") != strings.Count(c.typed, "\n") {
-			t.Errorf("%q typed: it shows %q", c.typed, shown.String())
+		if strings.Contains(output.String(), "warp") || strings.Count(output.String(), "\n") != strings.Count(c.typed, "\n") {
+			t.Errorf("%q typed: unexpected output %q", c.typed, output.String())
 		}
 	}
 }

@@ -48,8 +48,8 @@ func TestSecretFilesAreNormalised(t *testing.T) {
 	}
 	s.write("key", powershell("# mine\r\n"+key.String()+" "), 0o600)
 	for _, line := range []string{"backup DIR/b --recipient " + key.Recipient().String(), "backup --verify DIR/b --identity DIR/key"} {
-		if code, says := s.run("", line); code != 0 {
-			t.Errorf("%s: exit %d, %s", line, code, says)
+		if code, output := s.run("", line); code != 0 {
+			t.Errorf("%s: exit %d, %s", line, code, output)
 		}
 	}
 }
@@ -75,8 +75,8 @@ func TestBackupsFromUndecodedPassphrasesOpen(t *testing.T) {
 		s.write("old", old.String(), 0o600)
 		for pass, want := range map[string]int{file: 0, secretPhrase: 0, "another": 1} {
 			s.write("pass", pass, 0o600)
-			if code, says := s.run("", "backup --verify DIR/old --passphrase-file DIR/pass"); code != want {
-				t.Errorf("made with %q, opened with %q: exit %d, %s", file, pass, code, says)
+			if code, output := s.run("", "backup --verify DIR/old --passphrase-file DIR/pass"); code != want {
+				t.Errorf("made with %q, opened with %q: exit %d, %s", file, pass, code, output)
 			}
 		}
 	}

@@ -25,22 +25,22 @@ func serviceCmd(c *cli) *cobra.Command {
 			text("NAME", func(r row) string { return r.Name }),
 			text("NETWORK", func(r row) string { return r.Network }),
 			text("MODE", func(r row) string { return string(r.Mode) }),
-			text("VIP", func(r row) string { return listed(r.VIPs) }),
+			text("VIP", func(r row) string { return joinCell(r.VIPs) }),
 			text("PORTS", forwardedPorts),
 			text("BACKENDS", usedBackends),
-			text("PUBLISHED", func(r row) string { return published(r.Publish) }),
+			text("PUBLISHED", func(r row) string { return formatPublished(r.Publish) }),
 		},
 		filters: map[string]matcher[row]{
 			"id":    prefix(func(r row) string { return string(r.ID) }),
-			"name":  part(func(r row) string { return r.Name }),
-			"label": labelled(func(r row) map[string]string { return r.Labels }),
-			"network": named(func(r row) (id, name string) {
+			"name":  substring(func(r row) string { return r.Name }),
+			"label": hasLabel(func(r row) map[string]string { return r.Labels }),
+			"network": nameOrID(func(r row) (id, name string) {
 				return string(r.NetworkID), r.Network
 			}),
-			"service": named(key),
+			"service": nameOrID(key),
 			"node": func(r row, v string) bool {
 				return slices.ContainsFunc(r.Backends, func(b overlay.BackendRow) bool {
-					return named(backendNode)(b, v)
+					return nameOrID(backendNode)(b, v)
 				})
 			},
 		},
@@ -57,7 +57,7 @@ func serviceCmd(c *cli) *cobra.Command {
 		"Show details of services as JSON, by ID, NAME or NETWORK/NAME",
 		func(ctx context.Context, cl *local.Client, ref string) ([]row, error) {
 			s, err := cl.Service(ctx, ref)
-			return one(newServiceRow(s), err)
+			return singleRow(newServiceRow(s), err)
 		})
 	inspect.Args = serviceRefs(inspect.Args)
 	ps := servicePs(c)
@@ -75,18 +75,18 @@ func (f *serviceFilter) load(ctx context.Context, cl *local.Client) (err error) 
 	return err
 }
 
-// any reports whether has is true for a service with the name or ID prefix v.
-func (f *serviceFilter) any(v string, has func(overlay.ServiceRow) bool) bool {
+// any reports whether match is true for a service with the name or ID prefix v.
+func (f *serviceFilter) any(v string, match func(overlay.ServiceRow) bool) bool {
 	return slices.ContainsFunc(f.all, func(s overlay.ServiceRow) bool {
-		return named(func(s overlay.ServiceRow) (id, name string) {
+		return nameOrID(func(s overlay.ServiceRow) (id, name string) {
 			return string(s.ID), s.Name
-		})(s, v) && has(s)
+		})(s, v) && match(s)
 	})
 }
 
 // anyBackend is like any but tests the service's backends.
-func (f *serviceFilter) anyBackend(v string, is func(overlay.BackendRow) bool) bool {
-	return f.any(v, func(s overlay.ServiceRow) bool { return slices.ContainsFunc(s.Backends, is) })
+func (f *serviceFilter) anyBackend(v string, match func(overlay.BackendRow) bool) bool {
+	return f.any(v, func(s overlay.ServiceRow) bool { return slices.ContainsFunc(s.Backends, match) })
 }
 
 // serviceRefs adds a syntax check of each argument to count. A malformed reference would address
@@ -132,7 +132,7 @@ func servicePs(c *cli) *cobra.Command {
 		columns: []column[row]{
 			text("WORKLOAD", func(r row) string { return r.Workload }),
 			text("NODE", func(r row) string { return r.Node }),
-			text("ADDRESS", func(r row) string { return listed(r.IPs) }),
+			text("ADDRESS", func(r row) string { return joinCell(r.IPs) }),
 			text("STATE", backendState),
 			text("SINCE", func(r row) string {
 				if r.Since.IsZero() {
@@ -146,8 +146,8 @@ func servicePs(c *cli) *cobra.Command {
 		},
 		filters: map[string]matcher[row]{
 			"id":   prefix(func(r row) string { return string(r.Endpoint) }),
-			"name": part(func(r row) string { return r.Workload }),
-			"node": named(backendNode),
+			"name": substring(func(r row) string { return r.Workload }),
+			"node": nameOrID(backendNode),
 		},
 	}
 	cmd := ls.commandWithArgs(c, func(ctx context.Context, cl *local.Client, args []string) ([]row, error) {

@@ -16,7 +16,7 @@ const publishHelp = "as 8080:80[" + overlay.ProtocolForm +
 
 // serviceFlags are the flags that describe a new service.
 type serviceFlags struct {
-	r                overlay.ServiceRequest
+	req              overlay.ServiceRequest
 	ports            [][]overlay.ServicePort
 	publish          [][]overlay.Publish
 	selector, labels []pair[string]
@@ -25,15 +25,15 @@ type serviceFlags struct {
 }
 
 func (f *serviceFlags) add(fs *pflag.FlagSet) {
-	trimmedFlag(fs, &f.r.Network, "network", "network",
+	trimmedFlag(fs, &f.req.Network, "network", "network",
 		"network to create the service in, by name or ID (required)", nonEmpty)
 	repeatedFlag(fs, &f.ports, "port", "port", "port of the virtual IP, as [name:]80[:8080]["+
 		overlay.ProtocolForm+"], where 8080 is the backends' port; all ports if omitted",
-		each(parseServicePort))
-	listFlag(fs, &f.r.VIPs, "vip", "ip",
+		commaList(parseServicePort))
+	listFlag(fs, &f.req.VIPs, "vip", "ip",
 		"virtual IP, at most one per address family; allocated automatically if omitted", overlay.ParseAddr)
-	f.r.Mode = overlay.ModeVIP
-	trimmedFlag(fs, &f.r.Mode, "endpoint-mode", "vip|dnsrr",
+	f.req.Mode = overlay.ModeVIP
+	trimmedFlag(fs, &f.req.Mode, "endpoint-mode", "vip|dnsrr",
 		"what the service's DNS name resolves to: a virtual IP (vip) or the backends' addresses (dnsrr) (default vip)", parseEndpointMode)
 	repeatedFlag(fs, &f.selector, "selector", "key=value",
 		"use the workloads that have all of these labels as backends", parseLabel)
@@ -48,7 +48,7 @@ func (f *serviceFlags) add(fs *pflag.FlagSet) {
 
 // request builds the request from the parsed flags.
 func (f *serviceFlags) request(cmd *cobra.Command, name string) (overlay.ServiceRequest, error) {
-	r := f.r
+	r := f.req
 	r.Name, r.Ports = name, slices.Concat(f.ports...)
 	r.Publish = overlay.Singly(slices.Concat(f.publish...))
 	r.Selector, r.Labels = toMap(f.selector), toMap(f.labels)
@@ -126,21 +126,21 @@ func parseEndpointMode(option, s string) (overlay.EndpointMode, error) {
 // chosen, and warns about ports that other processes already use.
 func (c *cli) noteService(s overlay.ServiceRow) {
 	if len(s.VIPs) > 0 {
-		c.note("note: %s has the virtual IP %s", s.Name, listed(s.VIPs))
+		c.note("note: %s has the virtual IP %s", s.Name, joinCell(s.VIPs))
 	}
 	if len(s.Publish) > 0 {
-		c.note("note: %s is published at %s", s.Name, published(publishRows(s.Publish)))
+		c.note("note: %s is published at %s", s.Name, formatPublished(publishRows(s.Publish)))
 	}
-	var by []string
+	var holders []string
 	for i, k := range s.Kept { // sorted by port
-		who := cmp.Or(k.Program, "a process") + " on node " + k.Node
+		holder := cmp.Or(k.Program, "a process") + " on node " + k.Node
 		if k.At.IsValid() {
-			who += " at " + k.At.String()
+			holder += " at " + k.At.String()
 		}
-		by = append(by, who)
+		holders = append(holders, holder)
 		if i+1 == len(s.Kept) || s.Kept[i+1].Port != k.Port || s.Kept[i+1].Proto != k.Proto {
-			c.note("warning: port %d/%s remains in use by %s", k.Port, k.Proto, overlay.Several(by))
-			by = nil
+			c.note("warning: port %d/%s remains in use by %s", k.Port, k.Proto, overlay.Several(holders))
+			holders = nil
 		}
 	}
 }

@@ -107,7 +107,7 @@ func orEmpty[T any](all []T) []T {
 // forwardedPorts returns the PORTS cell of a service: what its virtual IPs forward.
 func forwardedPorts(r serviceRow) string {
 	if r.Mode != overlay.ModeVIP {
-		return listed(r.Ports)
+		return joinCell(r.Ports)
 	}
 	if len(r.Ports) == 0 {
 		return "all"
@@ -167,8 +167,8 @@ func (p publishRow) String() string {
 	return s
 }
 
-// published formats published ports for a table cell, merging consecutive ports into ranges.
-func published(rows []publishRow) string {
+// formatPublished formats published ports for a table cell, merging consecutive ports into ranges.
+func formatPublished(rows []publishRow) string {
 	all := make([]overlay.Publish, len(rows))
 	for i, p := range rows {
 		all[i] = overlay.Publish(p)
@@ -178,11 +178,11 @@ func published(rows []publishRow) string {
 	for i, p := range all {
 		rows[i] = publishRow(p)
 	}
-	return listed(rows)
+	return joinCell(rows)
 }
 
-// listed joins values for a table cell. It returns "-" if there are none.
-func listed[T fmt.Stringer](all []T) string {
+// joinCell joins values for a table cell. It returns "-" if there are none.
+func joinCell[T fmt.Stringer](all []T) string {
 	s := make([]string, len(all))
 	for i, v := range all {
 		s[i] = v.String()

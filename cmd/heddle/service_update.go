@@ -86,13 +86,13 @@ type serviceUpdateFlags struct {
 
 func (f *serviceUpdateFlags) add(fs *pflag.FlagSet) {
 	repeatedFlag(fs, &f.ports, "port-add", "port",
-		"add a port to the virtual IP, as [name:]80[:8080]["+overlay.ProtocolForm+"]", each(parseServicePort))
+		"add a port to the virtual IP, as [name:]80[:8080]["+overlay.ProtocolForm+"]", commaList(parseServicePort))
 	repeatedFlag(fs, &f.dropPorts, "port-rm", "port",
-		"remove a port from the virtual IP, as 80["+overlay.ProtocolForm+"]", each(parseProtoPort))
+		"remove a port from the virtual IP, as 80["+overlay.ProtocolForm+"]", commaList(parseProtoPort))
 	repeatedFlag(fs, &f.publish, "publish-add", "port", "add a published port, "+publishHelp,
 		parseServicePublish)
 	repeatedFlag(fs, &f.dropPublish, "publish-rm", "port",
-		"remove a published port, as 8080["+overlay.ProtocolForm+"]", each(parseProtoPort))
+		"remove a published port, as 8080["+overlay.ProtocolForm+"]", commaList(parseProtoPort))
 	listFlag(fs, &f.u.Networks, "network-add", "network",
 		"add the service to a network", parseNetworkRef)
 	listFlag(fs, &f.u.DropNetworks, "network-rm", "network",

@@ -33,9 +33,9 @@ func (c *cli) warnUnknownService(cmd *cobra.Command, e overlay.Endpoint) {
 	if slices.Contains(names, e.Service) {
 		return
 	}
-	if near := nearest(e.Service, names); near != "" {
+	if suggestion := nearest(e.Service, names); suggestion != "" {
 		c.note("warning: service %q does not exist in network %s; did you mean %q?",
-			e.Service, e.NetworkName, near)
+			e.Service, e.NetworkName, suggestion)
 		return
 	}
 	c.note("warning: service %q does not exist in network %s; check the name with `heddle service ls`, or create it with `heddle service create %[1]s --network %[2]s`",

@@ -68,7 +68,7 @@ func startSSH(t *testing.T, hosts map[string]string) sshHost {
 	l.Close()
 	known := fmt.Sprintf("[127.0.0.1]:%d %s\n", port, h.key(t, "host"))
 	h.write(t, "known", known, 0o600)
-	h.write(t, "other", fmt.Sprintf("[127.0.0.1]:%d %s\n", port, h.key(t, "stranger")), 0o600)
+	h.write(t, "other", fmt.Sprintf("[127.0.0.1]:%d %s\n", port, h.key(t, "unauthorized")), 0o600)
 	var allowed, config strings.Builder
 	for name, environment := range hosts {
 		fmt.Fprintf(&allowed, "%s %s\n", environment, h.key(t, name))
@@ -77,7 +77,7 @@ func startSSH(t *testing.T, hosts map[string]string) sshHost {
 	h.write(t, "allowed", allowed.String(), 0o600)
 	fmt.Fprintf(&config, "Host changed\n UserKnownHostsFile %s\n", h.path("other"))
 	fmt.Fprintf(&config, "Host *\n HostName 127.0.0.1\n Port %d\n UserKnownHostsFile %s\n IdentityFile %s\n"+
-		" IdentitiesOnly yes\n BatchMode yes\n StrictHostKeyChecking yes\n", port, h.path("known"), h.path("stranger"))
+		" IdentitiesOnly yes\n BatchMode yes\n StrictHostKeyChecking yes\n", port, h.path("known"), h.path("unauthorized"))
 	h.write(t, "config", config.String(), 0o600)
 	h.write(t, "ssh", fmt.Sprintf("#!/bin/sh\necho >>%s\nexec /usr/bin/ssh -F %s \"$@\"\n", h.path("runs"), h.path("config")), 0o755)
 	h.write(t, "sshd_config", fmt.Sprintf("ListenAddress 127.0.0.1:%d\nHostKey %s\nAuthorizedKeysFile %s\n"+
@@ -88,13 +88,13 @@ func startSSH(t *testing.T, hosts map[string]string) sshHost {
 			t.Fatal(err)
 		}
 	}
-	said, err := os.Create(h.path("log"))
+	logFile, err := os.Create(h.path("log"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer said.Close()
+	defer logFile.Close()
 	sshd := exec.Command("/usr/sbin/sshd", "-D", "-e", "-f", h.path("sshd_config"))
-	sshd.Stderr = said
+	sshd.Stderr = logFile
 	if err := sshd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -118,7 +118,7 @@ func startSSH(t *testing.T, hosts map[string]string) sshHost {
 }
 
 // Commands behave the same over SSH as locally, and use one connection each.
-func TestAnotherHostsDaemon(t *testing.T) {
+func TestDaemonOverSSH(t *testing.T) {
 	testenv.NeedRoot(t) // sshd refuses other accounts if they are locked
 	testenv.NeedTools(t, "/usr/sbin/sshd", "ssh")
 	d := startFake(t)
@@ -134,7 +134,7 @@ func TestAnotherHostsDaemon(t *testing.T) {
 	if err := os.WriteFile(noise, []byte("echo Welcome to this host\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	heddle := fmt.Sprintf(`environment="%s=1",environment="PATH=%s:/usr/bin:/bin"`, asHeddle, bin)
+	heddle := fmt.Sprintf(`environment="%s=1",environment="PATH=%s:/usr/bin:/bin"`, runMainEnv, bin)
 	h := startSSH(t, map[string]string{
 		"n1":   heddle + fmt.Sprintf(`,environment="HEDDLE_SOCKET=%s",environment="BASH_ENV=%s"`, d.socket, noise),
 		"idle": heddle + `,environment="HEDDLE_SOCKET=/nowhere/heddle.sock"`,
@@ -167,7 +167,7 @@ func TestAnotherHostsDaemon(t *testing.T) {
 		"ssh://idle":          "heddle: ssh://idle: ",
 		"ssh://bare":          "heddle: heddle was not found in the PATH on ssh://bare; install it there; ssh reported: ",
 		"ssh://changed":       "heddle: cannot verify the host key of ssh://changed; ",
-		"ssh://stranger":      "heddle: failed to connect to ssh://stranger: ",
+		"ssh://unauthorized":  "heddle: failed to connect to ssh://unauthorized: ",
 		"ssh://n1:1":          "heddle: failed to connect to ssh://n1:1: ssh: connect to host 127.0.0.1 port 1: Connection refused",
 	} {
 		code, _, stderr := exec("-H " + host + " network ls")
@@ -179,21 +179,21 @@ func TestAnotherHostsDaemon(t *testing.T) {
 		}
 	}
 	h.runs(t)
-	var there target // used concurrently, as by the dashboard
-	there.env = func(string) string { return "" }
+	var remote target // used concurrently, as by the dashboard
+	remote.env = func(string) string { return "" }
 	fs := pflag.NewFlagSet("", pflag.ContinueOnError)
-	there.flags(fs)
+	remote.flags(fs)
 	if err := fs.Parse([]string{"-H", "ssh://n1"}); err != nil {
 		t.Fatal(err)
 	}
-	client, err := there.daemon(t.Context())
+	client, err := remote.daemon(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer there.close()
-	var asked sync.WaitGroup
+	defer remote.close()
+	var wg sync.WaitGroup
 	for range 8 {
-		asked.Go(func() {
+		wg.Go(func() {
 			for range 3 {
 				if _, err := client.Status(t.Context()); err != nil {
 					t.Error(err)
@@ -201,7 +201,7 @@ func TestAnotherHostsDaemon(t *testing.T) {
 			}
 		})
 	}
-	asked.Wait()
+	wg.Wait()
 	if n := h.runs(t); n != 1 {
 		t.Errorf("concurrent requests opened %d connections, want 1", n)
 	}

@@ -19,10 +19,10 @@ func addStaleFlag(cmds ...*cobra.Command) {
 }
 
 // noteStale prints the age of the cached state.
-func (c *cli) noteStale(held overlay.Copy) {
-	age := "last contact with a manager was " + held.Age.Round(time.Second).String() + " ago"
-	if held.Age < 0 {
+func (c *cli) noteStale(cached overlay.Copy) {
+	age := "last contact with a manager was " + cached.Age.Round(time.Second).String() + " ago"
+	if cached.Age < 0 {
 		age = "no contact with a manager since the daemon started"
 	}
-	c.note("showing this node's cached state at revision %d; %s", held.Revision, age)
+	c.note("showing this node's cached state at revision %d; %s", cached.Revision, age)
 }

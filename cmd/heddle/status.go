@@ -45,14 +45,14 @@ func statusCmd(c *cli) *cobra.Command {
 func (c *cli) printStatus(s overlay.Status) error {
 	if !s.Member && s.Cluster != "" {
 		c.printf("%s is not participating in its cluster %s\n", s.Name, shorten(s.Cluster))
-		c.problems(s)
+		c.printProblems(s)
 		return nil
 	}
 	if !s.Member {
 		c.printf("%s is not in a cluster; create one with `heddle init`, or join one with `heddle join`\n",
 			s.Name)
-		c.problems(s)
-		return section(c, "local endpoints", endpointRows(s.Endpoints), endpointColumns...)
+		c.printProblems(s)
+		return printSection(c, "local endpoints", endpointRows(s.Endpoints), endpointColumns...)
 	}
 	c.printf("node       %s (%s), %s, %s\n", s.Name, s.Node.Short(), s.Role, s.Addr)
 	c.printf("data path  %s\n", s.DataPath)
@@ -63,18 +63,18 @@ func (c *cli) printStatus(s overlay.Status) error {
 		managerConnection(s.Managers))
 	c.printf("local      networks: %d, endpoints: %d, heddle %s\n", s.Networks, len(s.Endpoints),
 		s.Version)
-	c.problems(s)
+	c.printProblems(s)
 	return errors.Join(
-		section(c, "ports", s.Ports,
+		printSection(c, "ports", s.Ports,
 			text("PORT", func(p overlay.PortStatus) string {
 				return strconv.Itoa(int(p.Port)) + "/" + p.Proto
 			}),
 			text("USE", func(p overlay.PortStatus) string { return p.Use })),
-		section(c, "managers", s.Managers,
+		printSection(c, "managers", s.Managers,
 			text("NAME", func(m overlay.ManagerStatus) string { return m.Name }),
 			text("ADDRESS", func(m overlay.ManagerStatus) string { return m.Addr }),
 			text("STATE", managerState)),
-		section(c, "peers", s.Peers,
+		printSection(c, "peers", s.Peers,
 			text("NAME", func(p overlay.PeerStatus) string { return p.Name }),
 			text("ID", func(p overlay.PeerStatus) string { return p.Node.Short() }),
 			text("ADDRESS", func(p overlay.PeerStatus) string { return p.Addr }),
@@ -85,18 +85,18 @@ func (c *cli) printStatus(s overlay.Status) error {
 				return p.State + ", suspended " + c.since(p.Suspended)
 			}),
 			text("LAST PROBE", func(p overlay.PeerStatus) string { return c.since(p.LastProbe) }),
-			text("RTT", func(p overlay.PeerStatus) string { return rtt(p.RTT) })),
-		section(c, "local endpoints", endpointRows(s.Endpoints), endpointColumns...),
-		section(c, "cluster keys", s.Keys,
+			text("RTT", func(p overlay.PeerStatus) string { return formatRTT(p.RTT) })),
+		printSection(c, "local endpoints", endpointRows(s.Endpoints), endpointColumns...),
+		printSection(c, "cluster keys", s.Keys,
 			text("KEY", func(k overlay.KeyRow) string { return k.Key }),
 			text("MADE", func(k overlay.KeyRow) string { return c.since(k.Made) }),
 			text("REPLACED", c.nextRotation)),
-		section(c, "counters", slices.Sorted(maps.Keys(s.Counters)),
+		printSection(c, "counters", slices.Sorted(maps.Keys(s.Counters)),
 			text("WHAT", func(k string) string { return k }),
 			text("COUNT", func(k string) string { return strconv.FormatUint(s.Counters[k], 10) })))
 }
 
-func (c *cli) problems(s overlay.Status) {
+func (c *cli) printProblems(s overlay.Status) {
 	for i, p := range s.Problems {
 		if i == 0 {
 			c.printf("\nproblems\n")
@@ -105,8 +105,8 @@ func (c *cli) problems(s overlay.Status) {
 	}
 }
 
-// section prints a table with a title, or nothing if there are no rows.
-func section[T any](c *cli, title string, rows []T, columns ...column[T]) error {
+// printSection prints a table with a title, or nothing if there are no rows.
+func printSection[T any](c *cli, title string, rows []T, columns ...column[T]) error {
 	if len(rows) == 0 {
 		return nil
 	}
@@ -153,7 +153,7 @@ func managerState(m overlay.ManagerStatus) string {
 	return strings.Join(s, ", ")
 }
 
-func rtt(d time.Duration) string {
+func formatRTT(d time.Duration) string {
 	if d == 0 {
 		return "-"
 	}

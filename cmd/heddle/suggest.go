@@ -9,7 +9,7 @@ import (
 
 // suggestCommands returns suggestions for an unknown subcommand typed[0] of cmd: the subcommand
 // with the closest spelling or, failing that, the commands of that name in other groups.
-func suggestCommands(cmd *cobra.Command, typed []string) (near []string) {
+func suggestCommands(cmd *cobra.Command, typed []string) (suggestions []string) {
 	if sub := nearestCommand(cmd, typed[0]); sub != nil {
 		if len(typed) > 1 {
 			sub = cmp.Or(nearestCommand(sub, typed[1]), sub)
@@ -20,11 +20,11 @@ func suggestCommands(cmd *cobra.Command, typed []string) (near []string) {
 	for _, group := range append(root.Commands(), root) {
 		for _, sub := range group.Commands() {
 			if sub.Name() == typed[0] || sub.HasAlias(typed[0]) {
-				near = append(near, sub.CommandPath())
+				suggestions = append(suggestions, sub.CommandPath())
 			}
 		}
 	}
-	return near
+	return suggestions
 }
 
 // nearestCommand returns the subcommand of cmd whose name is closest to typed, or nil.
@@ -42,18 +42,18 @@ func nearestCommand(cmd *cobra.Command, typed string) *cobra.Command {
 
 // nearest returns the name that starts with typed, or else the one with the smallest edit distance.
 // It returns "" if every name differs in more than a third of the letters.
-func nearest(typed string, names []string) (near string) {
+func nearest(typed string, names []string) (best string) {
 	typed = strings.ToLower(typed)
-	least := len(typed)/3 + 1
+	bestDistance := len(typed)/3 + 1
 	for _, name := range names {
 		if len(typed) > 1 && strings.HasPrefix(name, typed) {
 			return name
 		}
-		if d := distance(typed, name); d < least {
-			near, least = name, d
+		if d := distance(typed, name); d < bestDistance {
+			best, bestDistance = name, d
 		}
 	}
-	return near
+	return best
 }
 
 // distance returns the optimal string alignment distance between a and b: the number of insertions,
@@ -67,11 +67,11 @@ func distance(a, b string) int {
 				d[i][j] = i + j
 				continue
 			}
-			differ := 1
+			cost := 1
 			if a[i-1] == b[j-1] {
-				differ = 0
+				cost = 0
 			}
-			d[i][j] = min(d[i-1][j]+1, d[i][j-1]+1, d[i-1][j-1]+differ)
+			d[i][j] = min(d[i-1][j]+1, d[i][j-1]+1, d[i-1][j-1]+cost)
 			if i > 1 && j > 1 && a[i-1] == b[j-2] && a[i-2] == b[j-1] {
 				d[i][j] = min(d[i][j], d[i-2][j-2]+1)
 			}

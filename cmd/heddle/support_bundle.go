@@ -57,7 +57,7 @@ is written to stdout.`,
 		if path == "-" {
 			return write(c.out)
 		}
-		if err := newFile(path, force, write); err != nil {
+		if err := writeFileAtomic(path, force, write); err != nil {
 			return fmt.Errorf("failed to write the archive: %w", err)
 		}
 		c.printf("%s\n", path)
@@ -86,9 +86,9 @@ func daemonParts(client *local.Client) []support.Part {
 	}
 }
 
-func jsonPart[T any](name string, ask func(context.Context) (T, error)) support.Part {
+func jsonPart[T any](name string, fetch func(context.Context) (T, error)) support.Part {
 	return support.Part{Name: name, Read: func(ctx context.Context) ([]byte, error) {
-		v, err := ask(ctx)
+		v, err := fetch(ctx)
 		if err != nil {
 			return nil, err
 		}

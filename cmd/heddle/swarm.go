@@ -42,11 +42,11 @@ creates the Docker network NETWORK-swarm for services and stacks to use.`,
 		if err := engine.InstallSwarmPlugin(cmd.Context(), program); err != nil {
 			return err
 		}
-		made, err := engine.CreateSwarmNetwork(cmd.Context(), forEngine(n))
+		created, err := engine.CreateSwarmNetwork(cmd.Context(), forEngine(n))
 		if err != nil {
 			return err
 		}
-		for _, name := range made {
+		for _, name := range created {
 			c.printf("%s\n", name)
 		}
 		return nil

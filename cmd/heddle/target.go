@@ -16,17 +16,17 @@ import (
 
 // target selects the daemon that a command connects to.
 type target struct {
-	env               func(string) string
-	contexts          contexts
-	quiet             bool          // ssh must not prompt for a password
-	minCompletionTime time.Duration // lower bound for the shell completion timeout
+	env                  func(string) string
+	contexts             contexts
+	quiet                bool          // ssh must not prompt for a password
+	minCompletionTimeout time.Duration // lower bound for the shell completion timeout
 
 	flagSet       *pflag.FlagSet
 	socket        string // socket of this host's daemon
 	host, context string // values of --host and --context
 
-	client *local.Client // created on first use; all requests of a command share its connection
-	first  chan net.Conn // holds the first SSH connection until the client takes it
+	client    *local.Client // created on first use; all requests of a command share its connection
+	firstConn chan net.Conn // holds the first SSH connection until the client takes it
 }
 
 func (t *target) flags(fs *pflag.FlagSet) {
@@ -46,8 +46,8 @@ func (t *target) addHostShorthand(fs *pflag.FlagSet) {
 	fs.Lookup("daemon-host").Hidden = true
 }
 
-// chosen returns the address of the selected daemon.
-func (t *target) chosen() (sshdial.Host, error) {
+// selectedHost returns the address of the selected daemon.
+func (t *target) selectedHost() (sshdial.Host, error) {
 	name, err := t.contextInUse()
 	switch {
 	case err != nil:
@@ -92,7 +92,7 @@ func (t *target) daemon(ctx context.Context) (*local.Client, error) {
 		t.client.Stale, t.client.Waiting = nil, nil
 		return t.client, nil
 	}
-	host, err := t.chosen()
+	host, err := t.selectedHost()
 	if err != nil {
 		return nil, err
 	}
@@ -104,11 +104,11 @@ func (t *target) daemon(ctx context.Context) (*local.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	t.first = make(chan net.Conn, 1)
-	t.first <- conn
+	t.firstConn = make(chan net.Conn, 1)
+	t.firstConn <- conn
 	t.client = local.NewClientBy(func(ctx context.Context, _, _ string) (net.Conn, error) {
 		select {
-		case conn := <-t.first:
+		case conn := <-t.firstConn:
 			return conn, nil
 		default:
 			return host.Dial(ctx, t.quiet)
@@ -123,7 +123,7 @@ func (t *target) close() {
 		t.client.Close()
 	}
 	select {
-	case conn := <-t.first:
+	case conn := <-t.firstConn:
 		conn.Close()
 	default:
 	}
@@ -131,7 +131,7 @@ func (t *target) close() {
 
 // requireLocal returns an error if the selected daemon is remote. what names the operation.
 func (t *target) requireLocal(what string) error {
-	host, err := t.chosen()
+	host, err := t.selectedHost()
 	if err != nil || host.SSH == "" {
 		return err
 	}

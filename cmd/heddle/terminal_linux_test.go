@@ -10,8 +10,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// shownBy returns the output of f on a terminal and on a pipe.
-func shownBy(t *testing.T, env map[string]string, f func(*cli)) (onTerminal, piped string) {
+// captureOutput returns the output of f on a terminal and on a pipe.
+func captureOutput(t *testing.T, env map[string]string, f func(*cli)) (onTerminal, piped string) {
 	t.Helper()
 	read := func(from, to *os.File) string {
 		c := &cli{out: to, err: to, env: func(k string) string { return env[k] }}
@@ -54,7 +54,7 @@ func TestWaiting(t *testing.T) {
 		{"xterm", "a b c c", "\r\x1b[Kwaiting for b …\r\x1b[Kwaiting for c …\r\x1b[K"},
 		{"dumb", "a b c", "waiting for b …\nwaiting for c …\n"},
 	} {
-		onTerminal, piped := shownBy(t, map[string]string{"TERM": tc.term}, func(c *cli) {
+		onTerminal, piped := captureOutput(t, map[string]string{"TERM": tc.term}, func(c *cli) {
 			synctest.Test(t, func(*testing.T) {
 				w := c.startWaiter()
 				for _, s := range strings.Fields(tc.steps) {
@@ -74,7 +74,7 @@ func TestWaiting(t *testing.T) {
 
 // States are coloured on a capable terminal unless NO_COLOR is set, and columns stay aligned.
 func TestColours(t *testing.T) {
-	const bare = "NAME   STATUS    ADDR\na      ready     1\nbb     down      2\nc      unknown   3\n"
+	const uncoloured = "NAME   STATUS    ADDR\na      ready     1\nbb     down      2\nc      unknown   3\n"
 	table := func(c *cli) {
 		rows := [][]string{{"a", "ready", "1"}, {"bb", "down", "2"}, {"c", "unknown", "3"}}
 		cell := func(i int) func([]string) string { return func(r []string) string { return r[i] } }
@@ -85,8 +85,8 @@ func TestColours(t *testing.T) {
 		}
 	}
 	for _, env := range []map[string]string{{"TERM": "xterm"}, {"TERM": "xterm", "NO_COLOR": "1"}, {"TERM": "dumb"}} {
-		onTerminal, piped := shownBy(t, env, table)
-		if piped != bare {
+		onTerminal, piped := captureOutput(t, env, table)
+		if piped != uncoloured {
 			t.Errorf("%v: a pipe got %q", env, piped)
 		}
 		if len(env) == 1 && env["TERM"] == "xterm" {
@@ -99,14 +99,14 @@ func TestColours(t *testing.T) {
 				onTerminal = strings.ReplaceAll(onTerminal, string(c), "")
 			}
 		}
-		if onTerminal != bare {
+		if onTerminal != uncoloured {
 			t.Errorf("%v: a terminal got %q", env, onTerminal)
 		}
 	}
 }
 
 func TestVerdictsHaveColours(t *testing.T) {
-	onTerminal, piped := shownBy(t, map[string]string{"TERM": "xterm"}, func(c *cli) {
+	onTerminal, piped := captureOutput(t, map[string]string{"TERM": "xterm"}, func(c *cli) {
 		c.printFindings([]overlay.Finding{{Name: "ports", Verdict: overlay.Problem, Found: "none\x1b[2J"}})
 	})
 	if want := "\nproblem  ports  none\\x1b[2J\n"; piped != want || onTerminal != strings.Replace(want, "problem", string(red)+"problem"+string(plain), 1) {

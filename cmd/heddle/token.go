@@ -42,9 +42,9 @@ func tokenCmd(c *cli) *cobra.Command {
 		columns: []column[overlay.TokenRow]{
 			idColumn("ID", func(r overlay.TokenRow) string { return r.ID }),
 			text("ROLE", func(r overlay.TokenRow) string { return string(r.Role) }),
-			text("USES", func(r overlay.TokenRow) string { return uses(r.Uses) }),
+			text("USES", func(r overlay.TokenRow) string { return formatUses(r.Uses) }),
 			text("CREATED", func(r overlay.TokenRow) string { return c.since(r.Created) }),
-			text("EXPIRES", c.expires),
+			text("EXPIRES", c.formatExpiry),
 		},
 		filters: map[string]matcher[overlay.TokenRow]{
 			"id": prefix(func(r overlay.TokenRow) string { return r.ID }),
@@ -119,14 +119,14 @@ func newTokenCmd(
 	return cmd
 }
 
-func uses(n int) string {
+func formatUses(n int) string {
 	if n < 0 {
 		return "any"
 	}
 	return strconv.Itoa(n)
 }
 
-func (c *cli) expires(r overlay.TokenRow) string {
+func (c *cli) formatExpiry(r overlay.TokenRow) string {
 	if r.Expires.IsZero() {
 		return "never"
 	}

@@ -76,28 +76,28 @@ func (c *cli) printTrace(t tracing.Trace, verbose bool) error {
 		port = "network " + t.Network + ", " + port
 	}
 	c.printf("%s → %s, %s\n", traceEnd(t.From), traceEnd(t.To), port)
-	ways := []struct {
+	directions := []struct {
 		name string
-		way  tracing.Way
+		path tracing.Way
 	}{{"forward", t.There}, {"return", t.Back}}
-	for _, w := range ways {
-		more := ""
-		if w.way.Fault == nil && !verbose && len(w.way.Stages) > 0 {
-			more = fmt.Sprintf("; %d stages passed, use -v to show them", len(w.way.Stages))
+	for _, w := range directions {
+		hint := ""
+		if w.path.Fault == nil && !verbose && len(w.path.Stages) > 0 {
+			hint = fmt.Sprintf("; %d stages passed, use -v to show them", len(w.path.Stages))
 		}
-		c.printf("%-7s  %s%s\n", w.name, w.way.Answer, more)
-		if s := w.way.Fault; s != nil {
+		c.printf("%-7s  %s%s\n", w.name, w.path.Answer, hint)
+		if s := w.path.Fault; s != nil {
 			c.printf("         %s on %s: %s\n", s.Name, s.Node, s.Found)
 			if s.Mend != "" {
 				c.printf("         → %s\n", s.Mend)
 			}
 		}
 	}
-	for _, w := range ways {
-		if !verbose && w.way.Fault == nil {
+	for _, w := range directions {
+		if !verbose && w.path.Fault == nil {
 			continue
 		}
-		if err := section(c, w.name, w.way.Stages, stageColumns...); err != nil {
+		if err := printSection(c, w.name, w.path.Stages, stageColumns...); err != nil {
 			return err
 		}
 	}

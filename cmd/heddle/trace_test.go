@@ -30,7 +30,7 @@ func TestTrace(t *testing.T) {
 	for _, tt := range []struct {
 		line string
 		code int
-		says string // expected substrings in order, separated by |
+		want string // expected substrings in order, separated by |
 	}{
 		{"web db", 0, "web on n1 (10.0.0.2) → db on n2 (10.0.0.9), network blue, echo request|forward|answered; 1 stages passed|return"},
 		{"web db -v --port 80", 0, "80/tcp|forward|answered|PLACE|tunnel|return|PLACE|tunnel"},
@@ -43,7 +43,7 @@ func TestTrace(t *testing.T) {
 	} {
 		code, stdout, stderr := d.exec(t.Context(), "", nil, append([]string{"trace"}, strings.Fields(tt.line)...)...)
 		rest := stdout + stderr
-		for word := range strings.SplitSeq(tt.says, "|") {
+		for word := range strings.SplitSeq(tt.want, "|") {
 			_, after, found := strings.Cut(rest, word)
 			if !found {
 				t.Errorf("trace %s: %q is missing or out of order:\n%s%s", tt.line, word, stdout, stderr)

@@ -53,7 +53,7 @@ func replay(t *testing.T, script string) string {
 		line = strings.TrimSuffix(line, "\n")
 		switch {
 		case strings.HasPrefix(line, "# fake: "):
-			d.become(t, strings.TrimPrefix(line, "# fake: "))
+			d.setState(t, strings.TrimPrefix(line, "# fake: "))
 		case strings.HasPrefix(line, "< "):
 			stdin += line[2:] + "\n"
 		case strings.HasPrefix(line, "$ "):
@@ -70,7 +70,7 @@ func replay(t *testing.T, script string) string {
 }
 
 func runLine(t *testing.T, d *fakeDaemon, b *strings.Builder, line, stdin string) {
-	env, args := words(t, line)
+	env, args := splitCommand(t, line)
 	code, stdout, stderr := d.exec(t.Context(), stdin, env, args...)
 	for _, r := range d.takeRequests() {
 		fmt.Fprintln(b, "> "+r)
@@ -99,22 +99,22 @@ func runLine(t *testing.T, d *fakeDaemon, b *strings.Builder, line, stdin string
 	}
 }
 
-func (d *fakeDaemon) become(t *testing.T, what string) {
+func (d *fakeDaemon) setState(t *testing.T, what string) {
 	switch what {
 	case "in no cluster":
-		d.outside = true
+		d.notMember = true
 	case "removed":
 		d.removed = true
 	case "no manager answers":
-		d.alone = true
+		d.noManager = true
 	case "no manager was heard":
-		d.alone, d.unheard = true, true
+		d.noManager, d.neverConnected = true, true
 	case "empty":
 		d.networks, d.nodes, d.tokens, d.endpoints, d.services = nil, nil, nil, nil, nil
 	case "gamma is silent":
-		d.silent = []string{"gamma"}
+		d.unacked = []string{"gamma"}
 	case "many are silent":
-		d.silent = []string{"n8", "n7", "n6", "n5", "n4", "n3", "n2", "n1"}
+		d.unacked = []string{"n8", "n7", "n6", "n5", "n4", "n3", "n2", "n1"}
 	case "has problems":
 		d.problems = []string{"192.0.2.3 does not answer on 5378/udp; open it there: nft add rule …"}
 	default:
@@ -122,8 +122,8 @@ func (d *fakeDaemon) become(t *testing.T, what string) {
 	}
 }
 
-// words splits a line like a shell, handling single quotes and leading K=V assignments.
-func words(t *testing.T, line string) (env map[string]string, args []string) {
+// splitCommand splits a line like a shell, handling single quotes and leading K=V assignments.
+func splitCommand(t *testing.T, line string) (env map[string]string, args []string) {
 	t.Helper()
 	env = map[string]string{}
 	var all []string

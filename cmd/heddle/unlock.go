@@ -25,8 +25,8 @@ on this node keep running while the manager is locked.`,
 		if err != nil {
 			return err
 		}
-		_, err = callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (none, error) {
-			return none{}, cl.Unlock(ctx, local.UnlockRequest{Key: key})
+		_, err = callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (noResult, error) {
+			return noResult{}, cl.Unlock(ctx, local.UnlockRequest{Key: key})
 		})
 		if err == nil {
 			c.printf("this manager is unlocked\n")
@@ -38,8 +38,8 @@ on this node keep running while the manager is locked.`,
 
 // unlockKey prompts for the key on a terminal, and otherwise reads it from stdin.
 func (c *cli) unlockKey() (string, error) {
-	if _, is := c.terminal(); is {
-		return c.secret("Unlock key: ")
+	if _, ok := c.terminal(); ok {
+		return c.promptSecret("Unlock key: ")
 	}
 	raw, err := textfile.ReadLine(c.in)
 	if err != nil {

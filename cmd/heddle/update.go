@@ -25,19 +25,19 @@ func updateCmd(c *cli) *cobra.Command {
 		"unused IPv4 subnet for the nodes' transit addresses; changing it resets connections that use one",
 		overlay.ParsePrefix)
 	addAlias(cmd.Flags(), "default-addr-pool", "default-addr-pool-add")
-	var lock bool
-	cmd.Flags().BoolVar(&lock, "autolock", false,
+	var autolock bool
+	cmd.Flags().BoolVar(&autolock, "autolock", false,
 		"encrypt the managers' state at rest; disable with --autolock=false")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		locks := cmd.Flags().Changed("autolock")
-		if locks {
-			if err := c.autolock(cmd, lock); err != nil {
+		autolockChanged := cmd.Flags().Changed("autolock")
+		if autolockChanged {
+			if err := c.autolock(cmd, autolock); err != nil {
 				return err
 			}
 		}
 		if len(u.AddPools) == 0 && u.Publishable == nil && u.RotateKeys == 0 && u.RotateCA == 0 &&
 			!u.TransitSubnet.IsValid() {
-			if locks {
+			if autolockChanged {
 				return nil
 			}
 			return usagef(cmd, "update requires at least one of --default-addr-pool, --publishable-ports, --rotate-keys, --rotate-ca, --transit-subnet or --autolock")
@@ -53,10 +53,10 @@ func updateCmd(c *cli) *cobra.Command {
 			c.printf("workers may publish services on ports %s\n", p.Publishable)
 		}
 		if u.RotateKeys != 0 {
-			c.printf("the signing key and the gossip key are rotated %s\n", every(p.RotateKeys))
+			c.printf("the signing key and the gossip key are rotated %s\n", formatInterval(p.RotateKeys))
 		}
 		if u.RotateCA != 0 {
-			c.printf("the CA is rotated %s\n", every(p.RotateCA))
+			c.printf("the CA is rotated %s\n", formatInterval(p.RotateCA))
 		}
 		if u.TransitSubnet.IsValid() {
 			if p.TransitSubnet != u.TransitSubnet { // an older daemon drops the field
@@ -69,8 +69,8 @@ func updateCmd(c *cli) *cobra.Command {
 	return cmd
 }
 
-// every describes a rotation interval.
-func every(c overlay.Cycle) string {
+// formatInterval describes a rotation interval.
+func formatInterval(c overlay.Cycle) string {
 	if c == overlay.Never {
 		return "only on request"
 	}

@@ -38,9 +38,9 @@ func usagef(cmd *cobra.Command, format string, args ...any) error {
 
 // unknownCommand returns the error for an unknown subcommand typed[0] of cmd, with suggestions.
 func unknownCommand(cmd *cobra.Command, typed []string) error {
-	if near := suggestCommands(cmd, typed); len(near) > 0 {
+	if suggestion := suggestCommands(cmd, typed); len(suggestion) > 0 {
 		return usagef(cmd, "unknown command %q (did you mean %s?)", typed[0],
-			overlay.Several(near))
+			overlay.Several(suggestion))
 	}
 	return usagef(cmd, "unknown command %q", typed[0])
 }
@@ -65,8 +65,8 @@ func flagError(cmd *cobra.Command, err error) error {
 	if e, ok := errors.AsType[*pflag.NotExistError](err); ok && e.GetSpecifiedShortnames() == "" {
 		var names []string
 		cmd.Flags().VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
-		if near := nearest(e.GetSpecifiedName(), names); near != "" {
-			return usagef(cmd, "unknown flag: --%s (did you mean --%s?)", e.GetSpecifiedName(), near)
+		if suggestion := nearest(e.GetSpecifiedName(), names); suggestion != "" {
+			return usagef(cmd, "unknown flag: --%s (did you mean --%s?)", e.GetSpecifiedName(), suggestion)
 		}
 	}
 	e, ok := errors.AsType[*pflag.InvalidValueError](err)

@@ -36,8 +36,8 @@ func thisVersion() versionRow {
 	return v
 }
 
-// pseudo matches a Go pseudo-version and captures its commit hash.
-const pseudo = `[-.]\d{14}-([0-9a-f]{12})(\+.*)?$`
+// pseudoVersion matches a Go pseudo-version and captures its commit hash.
+const pseudoVersion = `[-.]\d{14}-([0-9a-f]{12})(\+.*)?$`
 
 // complete fills in the fields that the linker did not set from the Go build information.
 func (v *versionRow) complete(info *debug.BuildInfo) {
@@ -52,17 +52,17 @@ func (v *versionRow) complete(info *debug.BuildInfo) {
 	if v.Commit != "" {
 		return
 	}
-	if m := regexp.MustCompile(pseudo).FindStringSubmatch(v.Version); m != nil {
+	if m := regexp.MustCompile(pseudoVersion).FindStringSubmatch(v.Version); m != nil {
 		v.Commit = m[1]
 	}
 }
 
 func (v versionRow) String() string {
-	of := ""
+	suffix := ""
 	if v.Commit != "" {
-		of = fmt.Sprintf(" (commit %.12s)", v.Commit)
+		suffix = fmt.Sprintf(" (commit %.12s)", v.Commit)
 	}
-	return fmt.Sprintf("heddle %s%s, %s, %s/%s", v.Version, of, v.GoVersion, v.OS, v.Arch)
+	return fmt.Sprintf("heddle %s%s, %s, %s/%s", v.Version, suffix, v.GoVersion, v.OS, v.Arch)
 }
 
 func versionCmd(c *cli) *cobra.Command {

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestVersionOfEachKindOfBuild(t *testing.T) {
+func TestVersionFromBuildInfo(t *testing.T) {
 	const revision = "8607ee4aa0b1c2d3e4f5061728394a5b6c7d8e9f"
 	for name, tc := range map[string]struct {
 		linked  versionRow

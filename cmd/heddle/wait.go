@@ -13,22 +13,22 @@ const progressDelay = time.Second // operations that take longer show progress
 // waiter shows on a terminal what a slow operation is waiting for. If the terminal supports it, the
 // waiter reuses one line and clears it at the end.
 type waiter struct {
-	to    io.Writer
+	out   io.Writer
 	clear string // sequence that clears the line; "" on a dumb terminal
 	end   string // line terminator
 	timer *time.Timer
 
-	mu   sync.Mutex
-	what string
-	late bool // progressDelay has passed
-	done bool
+	mu      sync.Mutex
+	what    string
+	visible bool // progressDelay has passed
+	done    bool
 }
 
 func (c *cli) startWaiter() *waiter {
-	w := &waiter{to: c.err, clear: "\r\x1b[K", what: "the daemon"}
+	w := &waiter{out: c.err, clear: "\r\x1b[K", what: "the daemon"}
 	switch {
 	case !isTerminal(c.err):
-		w.to = io.Discard
+		w.out = io.Discard
 	case c.env("TERM") == "dumb":
 		w.clear, w.end = "", "\n"
 	}
@@ -40,7 +40,7 @@ func (c *cli) startWaiter() *waiter {
 func (w *waiter) begin() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.late = true
+	w.visible = true
 	w.show()
 }
 
@@ -53,7 +53,7 @@ func (w *waiter) update(what string) {
 		return
 	}
 	w.what = what
-	if w.late {
+	if w.visible {
 		w.show()
 	}
 }
@@ -61,7 +61,7 @@ func (w *waiter) update(what string) {
 // show prints the line. The caller must hold w.mu.
 func (w *waiter) show() {
 	if !w.done {
-		fmt.Fprintf(w.to, "%swaiting for %s …%s", w.clear, w.what, w.end)
+		fmt.Fprintf(w.out, "%swaiting for %s …%s", w.clear, w.what, w.end)
 	}
 }
 
@@ -70,8 +70,8 @@ func (w *waiter) stop() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.done = true
-	if w.late {
-		fmt.Fprint(w.to, w.clear)
+	if w.visible {
+		fmt.Fprint(w.out, w.clear)
 	}
 }
 
