@@ -13,6 +13,7 @@ import (
 
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
+	"github.com/heddle-net/heddle/internal/tcpconn"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -24,9 +25,12 @@ import (
 // so it cannot be used to scan other hosts.
 
 const (
-	dialTime  = 1200 * time.Millisecond // for all ports, dialed concurrently
-	udpEvery  = 150 * time.Millisecond  // retry interval
-	probeSize = 16
+	// dialTime is the time for all ports, which are dialed concurrently. Once one has responded, the
+	// others get three times its response time in addition, up to maxExtraTime.
+	dialTime     = 1200 * time.Millisecond
+	maxExtraTime = 2 * time.Second
+	udpEvery     = 150 * time.Millisecond // retry interval
+	probeSize    = 16
 
 	defaultGossipPort = 5378
 )
@@ -45,8 +49,14 @@ func (ts *tokens) DialBack(
 			"data-path address %s is not in the cluster's address family; choose another with --data-path-addr",
 			r.DataPath.Addr())
 	}
-	ctx, cancel := context.WithTimeout(ctx, dialTime)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	begun, timeout := time.Now(), time.AfterFunc(dialTime, cancel)
+	defer timeout.Stop()
+	responded := sync.OnceFunc(func() {
+		took := time.Since(begun)
+		timeout.Reset(dialTime + min(3*took, maxExtraTime) - took)
+	})
 	tries := ts.dialable(v, r)
 	var wg sync.WaitGroup
 	for i := range tries {
@@ -57,6 +67,8 @@ func (ts *tokens) DialBack(
 			}
 			if err := try(ctx, tries[i].Addr, r.Probe); err != nil {
 				tries[i].Err = reasonOf(err)
+			} else {
+				responded()
 			}
 		})
 	}
@@ -104,15 +116,13 @@ func reasonOf(err error) string {
 var errWrongHost = errors.New("a different host responded")
 
 func dialTCP(ctx context.Context, at netip.AddrPort, probe []byte) error {
-	var d net.Dialer
-	c, err := d.DialContext(ctx, "tcp", at.String())
+	c, err := tcpconn.Connect(ctx, at.String())
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	if end, ok := ctx.Deadline(); ok {
-		_ = c.SetDeadline(end)
-	}
+	stop := context.AfterFunc(ctx, func() { c.Close() })
+	defer stop()
 	got := make([]byte, len(probe))
 	if _, err := io.ReadFull(c, got); err != nil {
 		return err

@@ -260,14 +260,14 @@ func (n *Node) round(
 // large cluster, acknowledging a packet is enough; only the node can know the packet's ID.
 func (n *Node) probe(ctx context.Context, id overlay.NodeID) error {
 	if n.IsLarge() {
-		pingCtx, cancel := context.WithTimeout(ctx, probeTimeout/2)
+		pingCtx, cancel := context.WithTimeout(ctx, probeTimeout/2+n.trips.to(id))
 		_, ok := n.pushes.request(pingCtx, id, n.emptyFrame())
 		cancel()
 		if ok {
 			return nil
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout+(dialTrips+1)*n.trips.to(id))
 	defer cancel()
 	return n.withStream(ctx, id, probeTimeout, func(c net.Conn) error {
 		if err := send(c, frame{Kind: kindNodes, From: n.Self}); err != nil {
@@ -326,6 +326,7 @@ func (n *Node) serveStream(ctx context.Context, c stream, largeReads chan struct
 	defer c.Close()
 	stop := context.AfterFunc(ctx, func() { c.Close() })
 	defer stop()
+	n.trips.note(c.peer, c.Conn)
 	_ = c.SetDeadline(time.Now().Add(exchangeTimeout))
 	f, err := receiveLimited(c, largeReads)
 	if err == nil && f.From != c.peer {

@@ -246,6 +246,7 @@ func (n *Node) mergeRemoval(s overlay.Signed) (isNew bool, err error) {
 		n.pushes.giveUp(id)
 		n.liveness.forget(id)
 		n.backlog.forget(id)
+		n.trips.forget(id)
 	}
 	return isNew, err
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/heddle-net/heddle/internal/tcpconn"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -24,7 +25,7 @@ import (
 // lan is an in-memory network that runs in virtual time. It delays, drops, duplicates and reorders
 // packets as configured. On a stream, a loss is a delay: a lost segment or acknowledgement is
 // retransmitted after 200 ms with exponential backoff, as Linux does without fast retransmit. A
-// lost SYN is retransmitted after 1 s, and connect makes further attempts in parallel. Windows are
+// lost SYN is retransmitted after 1 s, and tcpconn.Connect makes further attempts in parallel. Windows are
 // unlimited.
 //
 // If costs are set, each host has one core, which does its sending and receiving in sequence.
@@ -265,13 +266,13 @@ func (h *host) connect(ctx context.Context, addr string) (local, remote net.Conn
 // tcpHandshake blocks until the first of the parallel connection attempts succeeds.
 func (h *host) tcpHandshake(ctx context.Context, addr string) error {
 	ctx, cancel := context.WithCancel(ctx)
-	done := make(chan error, maxConnects)
+	done := make(chan error, tcpconn.MaxAttempts)
 	var all sync.WaitGroup
 	defer all.Wait()
 	defer cancel()
-	for i := range maxConnects {
+	for i := range tcpconn.MaxAttempts {
 		all.Go(func() {
-			err := pause(ctx, time.Duration(i)*connectStagger)
+			err := pause(ctx, time.Duration(i)*tcpconn.Stagger)
 			if err == nil {
 				err = h.roundTrip(ctx, addr, rtoSYN, 1)
 			}
@@ -476,6 +477,7 @@ func (c *conn) SetDeadline(t time.Time) error {
 	c.in.wake.Send()
 	return nil
 }
+func (c *conn) RoundTrip() time.Duration          { return 2 * c.out.from.lan.delay }
 func (c *conn) SetReadDeadline(t time.Time) error { return c.SetDeadline(t) }
 func (c *conn) SetWriteDeadline(time.Time) error  { return nil }
 func (c *conn) LocalAddr() net.Addr               { return net.TCPAddrFromAddrPort(c.at) }

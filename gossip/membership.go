@@ -20,6 +20,7 @@ type membership struct {
 	nodes    *directory
 	liveness *liveness
 	wire     wire
+	trips    *roundTrips
 	list     *memberlist.Memberlist // nil until start
 	keys     *memberlist.Keyring
 }
@@ -31,7 +32,7 @@ func newMembership(
 	if err != nil {
 		return nil, fmt.Errorf("failed to create the gossip keyring: %w", err)
 	}
-	m := &membership{nodes: nodes, liveness: liveness, wire: w, keys: ring}
+	m := &membership{nodes: nodes, liveness: liveness, wire: w, keys: ring, trips: newRoundTrips(nodes)}
 	return m, m.SetKeys(keys)
 }
 
@@ -40,7 +41,7 @@ func (m *membership) config(c Config) *memberlist.Config {
 	l := memberlist.DefaultLANConfig()
 	at := m.Advertised()
 	l.Name, l.Label = string(c.Self), c.Label
-	l.Transport, l.Keyring = dialObserver{m.wire, m.liveness}, m.keys
+	l.Transport, l.Keyring = dialObserver{m.wire, m.liveness, m.trips}, m.keys
 	l.AdvertiseAddr, l.AdvertisePort = at.Addr().String(), int(at.Port())
 	l.BindPort = l.AdvertisePort
 	// A node that returns at a new address is authenticated by its record.
@@ -147,7 +148,7 @@ func (m *membership) withStream(
 	if err != nil {
 		return err
 	}
-	dialCtx, cancel := context.WithTimeout(ctx, dialTimeout)
+	dialCtx, cancel := context.WithTimeout(ctx, dialTimeout+dialTrips*m.trips.to(with))
 	defer cancel()
 	c, err := m.wire.Dial(dialCtx, at, with)
 	if err != nil {
@@ -155,6 +156,7 @@ func (m *membership) withStream(
 			with.Short(), at, err)
 	}
 	defer c.Close()
+	m.trips.note(with, c)
 	stop := context.AfterFunc(ctx, func() { c.Close() })
 	defer stop()
 	return fn(c)
@@ -273,6 +275,7 @@ func (d delegate) AckPayload() []byte { return nil }
 type dialObserver struct {
 	wire
 	liveness *liveness
+	trips    *roundTrips
 }
 
 var _ memberlist.NodeAwareTransport = dialObserver{}
@@ -288,6 +291,8 @@ func (a dialObserver) DialAddressTimeout(
 	if id := overlay.NodeID(to.Name); id != "" {
 		if a.liveness.noteMissed(id, err != nil); err != nil {
 			a.liveness.missed(id)
+		} else {
+			a.trips.note(id, c)
 		}
 	}
 	return c, err

@@ -14,6 +14,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/heddle-net/heddle/internal/tcpconn"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event/journal"
 )
@@ -36,10 +37,6 @@ const (
 	maxMemberlistBytes          = 2 << 20 // bytes that memberlist may read from one stream
 	maxMemberlistStreams        = 64      // concurrent memberlist streams
 	maxMemberlistStreamsPerPeer = 4       // of which per peer
-
-	// connectStagger is the delay before an additional connection attempt starts.
-	connectStagger = 250 * time.Millisecond
-	maxConnects    = 4
 )
 
 // wire is a node's transport: memberlist's packets and streams, and the streams for exchanges.
@@ -189,6 +186,9 @@ type firstByteConn struct {
 	received bool
 }
 
+// NetConn returns the underlying connection.
+func (o *firstByteConn) NetConn() net.Conn { return o.Conn }
+
 func (o *firstByteConn) Read(b []byte) (int, error) {
 	n, err := o.Conn.Read(b)
 	if n > 0 && !o.received {
@@ -304,7 +304,7 @@ func (t *transport) Dial(ctx context.Context, addr string, node overlay.NodeID) 
 func (t *transport) dial(
 	ctx context.Context, addr string, node overlay.NodeID, alpn string,
 ) (net.Conn, error) {
-	raw, err := connect(ctx, addr)
+	raw, err := tcpconn.Connect(ctx, addr)
 	if err != nil {
 		return nil, err
 	}
@@ -314,48 +314,6 @@ func (t *transport) dial(
 		return nil, err
 	}
 	return c, nil
-}
-
-// connect opens a TCP connection. The kernel retransmits a lost SYN only after one second, and then
-// two, so connect starts further attempts in parallel and uses the first that succeeds.
-func connect(ctx context.Context, addr string) (net.Conn, error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel() // cancels the remaining attempts
-	type result struct {
-		c   net.Conn
-		err error
-	}
-	results, pending := make(chan result), 0
-	try := func() {
-		pending++
-		go func() { // exits when ctx is done, at the latest
-			var d net.Dialer
-			c, err := d.DialContext(ctx, "tcp", addr)
-			select {
-			case results <- result{c, err}:
-			case <-ctx.Done():
-				if c != nil {
-					c.Close()
-				}
-			}
-		}()
-	}
-	retry := time.NewTicker(connectStagger)
-	defer retry.Stop()
-	for try(); ; {
-		select {
-		case a := <-results:
-			if pending--; a.err == nil || pending == 0 {
-				return a.c, a.err
-			}
-		case <-retry.C:
-			if pending < maxConnects {
-				try()
-			}
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		}
-	}
 }
 
 // Advertised implements wire.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/cluster/pki"
+	"github.com/heddle-net/heddle/internal/tcpconn"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
 )
@@ -30,7 +31,7 @@ func DialJoin(ctx context.Context, at string, token pki.Token) (*JoinConn, error
 // Show presents the token from another local address. The manager dials back only addresses that
 // have done so.
 func (c *JoinConn) Show(ctx context.Context, from netip.Addr) error {
-	ctx, cancel := context.WithTimeout(ctx, showTimeout)
+	ctx, cancel := context.WithTimeout(ctx, showTimeout+showTrips*c.RoundTrip())
 	defer cancel()
 	local := net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0))
 	again, err := dialJoin(ctx, c.at, c.token, &net.Dialer{LocalAddr: local})
@@ -45,8 +46,13 @@ func (c *JoinConn) Show(ctx context.Context, from netip.Addr) error {
 	return err
 }
 
-// showTimeout is enough for any address that can reach the manager.
-const showTimeout = time.Second
+const (
+	showTimeout = time.Second // for an address to reach a nearby manager
+	showTrips   = 8           // three round trips, and the retransmission of one packet
+)
+
+// RoundTrip returns the round-trip time to the manager.
+func (c *JoinConn) RoundTrip() time.Duration { return tcpconn.RoundTrip(c.conn) }
 
 func dialJoin(
 	ctx context.Context, at string, token pki.Token, from *net.Dialer,

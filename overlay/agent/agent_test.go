@@ -256,6 +256,8 @@ func (env *fakeEnv) SetParticipants(networks map[overlay.NetworkID][]overlay.Nod
 	}
 }
 
+func (env *fakeEnv) RoundTrip() time.Duration { return 0 }
+
 func (env *fakeEnv) Suspended() map[overlay.NodeID]time.Time { return nil }
 
 func (env *fakeEnv) Claims(overlay.NetworkID) []*overlay.Claim {

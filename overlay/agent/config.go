@@ -62,6 +62,8 @@ type Peers interface {
 	Claims(overlay.NetworkID) []*overlay.Claim
 	// Suspended returns the unreachable nodes and the time at which each became so.
 	Suspended() map[overlay.NodeID]time.Time
+	// RoundTrip returns the longest round-trip time to any peer.
+	RoundTrip() time.Duration
 	// Stated returns the highest version of this node's records that peers held before it was
 	// passed to Publish.
 	Stated(overlay.NetworkID) overlay.Version

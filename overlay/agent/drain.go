@@ -89,7 +89,7 @@ func (a *Agent) announceDrain(runCtx context.Context, s statement) ([]string, er
 	if err := a.do(runCtx, func(st *state) { gen = st.replan() }); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(runCtx, drainAckTimeout)
+	ctx, cancel := context.WithTimeout(runCtx, a.ackWait(drainAckTimeout))
 	defer cancel()
 	unacked, err := a.records.publishUntil(ctx, s)
 	// Errors in individual objects are reported to their owners.

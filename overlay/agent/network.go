@@ -21,6 +21,7 @@ const (
 	// lingerTime is how long a network's kernel objects outlive its last local endpoint.
 	lingerTime  = time.Minute
 	syncTimeout = 2 * time.Second // for fetching the participants' records
+	syncTrips   = 12              // round trips added to it: three exchanges in a row
 	// The delay before retrying a failed fetch doubles from minSyncBackoff to maxSyncBackoff.
 	minSyncBackoff = 100 * time.Millisecond
 	maxSyncBackoff = time.Second
@@ -195,7 +196,7 @@ func (st *state) fetchRecords(id overlay.NetworkID) {
 	n.syncing, n.syncDone = true, make(chan struct{})
 	lease := n.leases[st.Self]
 	st.spawn(func(a *Agent) {
-		ctx, cancel := context.WithTimeout(a.runCtx, syncTimeout)
+		ctx, cancel := context.WithTimeout(a.runCtx, syncTimeout+syncTrips*a.Peers.RoundTrip())
 		defer cancel()
 		err := a.Peers.Sync(ctx, id, lease)
 		_ = a.do(context.Background(), func(st *state) {

@@ -10,9 +10,12 @@ import (
 )
 
 const (
-	// ackTimeout is how long an attach waits for peers before it reports them as unresponsive.
+	// ackTimeout is how long an attach waits for nearby peers before it reports them as unresponsive.
 	ackTimeout       = 100 * time.Millisecond
 	publishBatchSize = 1024 // records per push
+	// ackTrips is the number of round trips that are added to the wait for acknowledgements. A push
+	// over a new stream takes three.
+	ackTrips = 4
 )
 
 // statement is a signed record and the Change that saves it. It is saved before it is published.
@@ -125,7 +128,7 @@ func (st *state) startNewIncarnations() {
 					n.records.FinishReissue(c.Counter.Incarnation)
 				})
 			}()
-			wait, cancel := context.WithTimeout(a.runCtx, ackTimeout)
+			wait, cancel := context.WithTimeout(a.runCtx, a.ackWait(ackTimeout))
 			defer cancel()
 			if _, err := a.Peers.Publish(wait, id, records.Signed(c.Records), lease); err != nil {
 				a.Log.Error("failed to republish endpoint records", "network", id, "err", err)
@@ -147,13 +150,17 @@ func (n *network) reissue(
 	c.Floor = overlay.Version{Incarnation: c.Counter.Incarnation}
 }
 
+// ackWait extends a timeout for acknowledgements by the time that the most distant peer needs.
+func (c *common) ackWait(timeout time.Duration) time.Duration {
+	return timeout + ackTrips*c.Peers.RoundTrip()
+}
+
 // recordPublisher publishes this node's records to its peers.
 type recordPublisher struct{ *loop }
 
-// publish publishes a saved record. It returns the nodes that did not acknowledge it within
-// ackTimeout.
+// publish publishes a saved record. It returns the nodes that did not acknowledge it in time.
 func (p *recordPublisher) publish(ctx context.Context, s statement) (unacked []string, err error) {
-	wait, cancel := context.WithTimeout(ctx, ackTimeout)
+	wait, cancel := context.WithTimeout(ctx, p.ackWait(ackTimeout))
 	defer cancel()
 	return p.publishUntil(wait, s)
 }

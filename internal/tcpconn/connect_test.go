@@ -1,6 +1,6 @@
 //go:build linux
 
-package gossip
+package tcpconn
 
 import (
 	"context"
@@ -40,24 +40,24 @@ func TestConnectRetriesLostSYN(t *testing.T) {
 
 	short, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	if c, err := connect(short, addr); err == nil {
+	if c, err := Connect(short, addr); err == nil {
 		c.Close()
 		t.Fatal("the listener queued more than one connection")
 	}
 	begin := time.Now()
-	drain := time.AfterFunc(connectStagger/2, func() {
+	drain := time.AfterFunc(Stagger/2, func() {
 		if conn, _, err := unix.Accept(fd); err == nil {
 			unix.Close(conn)
 		}
 	})
 	defer drain.Stop()
-	c, err := connect(t.Context(), addr)
+	c, err := Connect(t.Context(), addr)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
 	if took := time.Since(begin); took >= time.Second {
-		t.Errorf("connect waited %s for the kernel to retransmit the SYN", took)
+		t.Errorf("Connect waited %s for the kernel to retransmit the SYN", took)
 	}
 }
 
@@ -68,7 +68,7 @@ func TestConnectRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.Close()
-	if _, err := connect(t.Context(), l.Addr().String()); !errors.Is(err, unix.ECONNREFUSED) {
+	if _, err := Connect(t.Context(), l.Addr().String()); !errors.Is(err, unix.ECONNREFUSED) {
 		t.Errorf("got %v, want connection refused", err)
 	}
 }

@@ -1,0 +1,23 @@
+package tcpconn
+
+import (
+	"math"
+	"net"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+func minRTT(c *net.TCPConn) (rtt time.Duration) {
+	raw, err := c.SyscallConn()
+	if err != nil {
+		return 0
+	}
+	_ = raw.Control(func(fd uintptr) { // fails only if c is closed
+		info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
+		if err == nil && info.Min_rtt != math.MaxUint32 { // the value before the first sample
+			rtt = time.Duration(info.Min_rtt) * time.Microsecond
+		}
+	})
+	return rtt
+}
