@@ -34,7 +34,7 @@ func Run(ctx context.Context, log *slog.Logger) error {
 }
 
 func runDevice(ctx context.Context, log *slog.Logger, ready *os.File) error {
-	bind := watchedBind{conn.NewDefaultBind(), &backlog{}}
+	bind := watchedBind{fragmentingBind{conn.NewDefaultBind()}, &backlog{}}
 	link, err := openTunnel(bind.backlog)
 	if err != nil {
 		return err
