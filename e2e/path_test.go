@@ -3,6 +3,10 @@
 package e2e
 
 import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -50,4 +54,41 @@ func TestLongRoundTrip(t *testing.T) {
 			t.Errorf("attach on %s: %v: %s", h.Name(), err, out)
 		}
 	}
+}
+
+// While two nodes cannot reach each other, the backends on one leave the other's rotation.
+// Doctor names the two nodes.
+func TestOnePairIsPartitioned(t *testing.T) {
+	t.Parallel()
+	env := startCluster(t, cluster.Config{Managers: 1, Workers: 2})
+	a, b, c := env.Host(1), env.Host(2), env.Host(3)
+	network := env.createNetwork(a)
+	vip := env.createVIPService(a, network)[0]
+	env.startBackend(a, "far", network)
+	env.startBackend(c, "near", network)
+	env.attach(b, "client", network)
+	awaitBackends := func(want ...string) {
+		t.Helper()
+		env.waitFor(2*testenv.Timeout, fmt.Sprint("the client uses ", want), func(context.Context) error {
+			inClient := func(args []string) []string { return inNetns("client", args) }
+			got := env.greet(b, inClient, vip, "-n", "16", "-timeout", "200ms")
+			if len(got.Errors) > 0 || !slices.Equal(slices.Sorted(maps.Keys(got.By)), want) {
+				return fmt.Errorf("%+v", got)
+			}
+			return nil
+		})
+	}
+	awaitBackends("far", "near")
+	if err := env.Partition([]*lab.Host{a}, []*lab.Host{b}); err != nil {
+		t.Fatal(err)
+	}
+	awaitBackends("near")
+	f := env.awaitFinding(b, "peers", "problem", "between n2 and n1")
+	if strings.Contains(f.Mend, "node rm") {
+		t.Errorf("doctor suggests %q", f.Mend)
+	}
+	if err := env.EndPartitions(); err != nil {
+		t.Fatal(err)
+	}
+	awaitBackends("far", "near")
 }

@@ -113,7 +113,7 @@ func newWithoutMembership(c Config, w wire) (*Node, error) {
 	n.backlog.compare = func(ctx context.Context, id overlay.NodeID) error {
 		return n.catchUp(ctx, id, n.records.syncingLease())
 	}
-	n.liveness.probe = n.probe
+	n.liveness.probe, n.liveness.noPath = n.probe, n.hasNoPath
 	n.liveness.missed = func(id overlay.NodeID) {
 		// memberlist's next ping of this node may be minutes away, and it is suspect until then.
 		if n.IsLarge() {

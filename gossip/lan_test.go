@@ -238,7 +238,7 @@ func handOver[C io.Closer](h *host, accepted chan<- C, c C) {
 // connect simulates the TCP and TLS 1.3 handshakes, which take two round trips.
 func (h *host) connect(ctx context.Context, addr string) (local, remote net.Conn, to *host, err error) {
 	if err := h.tcpHandshake(ctx, addr); err != nil {
-		return nil, nil, nil, err
+		return nil, nil, nil, classifyConnect(err)
 	}
 	if to = h.lan.host(addr); to == nil {
 		return nil, nil, nil, errors.New("connection refused")

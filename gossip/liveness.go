@@ -18,12 +18,13 @@ const (
 
 // liveness decides which nodes are suspended. memberlist is only a hint, because any member can
 // report any node as dead. A node that it reports dead is suspended only if it also fails this
-// node's own probe, and only until it responds.
+// node's own probe, and only until it responds. See also checkPath.
 type liveness struct {
 	nodes     *directory
 	revisions *revisions
 	life      *lifetime
 	probe     func(context.Context, overlay.NodeID) error // authenticated reachability check
+	noPath    func(context.Context, overlay.NodeID) bool  // see Node.hasNoPath
 	suspended func(overlay.NodeID)                        // called when a node is suspended
 	missed    func(overlay.NodeID)                        // called when memberlist fails to reach a node
 	slots     chan struct{}                               // limits concurrent probes
@@ -34,9 +35,11 @@ type liveness struct {
 	dead       map[overlay.NodeID]bool // according to memberlist
 	suspicions map[overlay.NodeID]*suspicion
 	pings      map[overlay.NodeID]ping
+	lastPing   time.Time               // when any node last answered a memberlist ping
+	checking   map[overlay.NodeID]bool // checkPath is running
 }
 
-// suspicion is the state of a node that memberlist has reported dead.
+// suspicion is the state of a node that memberlist has reported dead, or to which there is no path.
 type suspicion struct {
 	end       context.CancelFunc // stops its probes
 	answered  time.Time          // last authenticated response
@@ -61,12 +64,13 @@ func newLiveness(nodes *directory, revisions *revisions, life *lifetime) *livene
 		dead:       map[overlay.NodeID]bool{},
 		suspicions: map[overlay.NodeID]*suspicion{},
 		pings:      map[overlay.NodeID]ping{},
+		checking:   map[overlay.NodeID]bool{},
 	}
 }
 
-// Suspended returns the nodes that memberlist reports dead and that also fail this node's probes,
-// with the time of their suspension. Their names and addresses are used only if there are no
-// others, but their records are kept. Changed signals when the result changes.
+// Suspended returns the nodes that fail this node's probes, with the time of their suspension. Their
+// names and addresses are used only if there are no others, but their records are kept. Changed
+// signals when the result changes.
 func (l *liveness) Suspended() map[overlay.NodeID]time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -118,16 +122,23 @@ func (l *liveness) markDead(id overlay.NodeID) {
 	defer l.mu.Unlock()
 	l.dead[id] = true
 	l.version.Add(1)
+	l.suspect(id)
+}
+
+// suspect starts probing a node and returns the new suspicion, or nil if it has not created one. The
+// caller must hold mu.
+func (l *liveness) suspect(id overlay.NodeID) *suspicion {
 	if l.nodes.isRemoved(id) || l.suspicions[id] != nil {
-		return
+		return nil
 	}
 	ctx, cancel := context.WithCancel(l.life)
 	d := &suspicion{end: cancel}
-	if l.life.begin(func() { l.probeSuspect(ctx, id, d) }) {
-		l.suspicions[id] = d
-	} else {
+	if !l.life.begin(func() { l.probeSuspect(ctx, id, d) }) {
 		cancel()
+		return nil
 	}
+	l.suspicions[id] = d
+	return d
 }
 
 // markAlive records that memberlist considers a node alive. A suspended node stays suspended until
@@ -255,7 +266,8 @@ func (l *liveness) notePing(id overlay.NodeID, rtt time.Duration) {
 	if l.pings[id].missed {
 		l.version.Add(1)
 	}
-	l.pings[id] = ping{at: time.Now(), rtt: rtt}
+	l.lastPing = time.Now()
+	l.pings[id] = ping{at: l.lastPing, rtt: rtt}
 }
 
 // noteMissed records whether the last attempt to reach a node failed.

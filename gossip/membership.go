@@ -294,6 +294,9 @@ func (a dialObserver) DialAddressTimeout(
 		} else {
 			a.trips.note(id, c)
 		}
+		if isNoPath(err) {
+			a.liveness.checkPath(id)
+		}
 	}
 	return c, err
 }

@@ -306,7 +306,7 @@ func (t *transport) dial(
 ) (net.Conn, error) {
 	raw, err := tcpconn.Connect(ctx, addr)
 	if err != nil {
-		return nil, err
+		return nil, classifyConnect(err)
 	}
 	c := tls.Client(raw, t.client(node, alpn))
 	if err := c.HandshakeContext(ctx); err != nil {

@@ -205,7 +205,7 @@ func (o observer) Claims(id overlay.NetworkID) []*overlay.Claim {
 // Suspended returns the nodes that gossip considers dead.
 func (o observer) Suspended() map[overlay.NodeID]time.Time {
 	if g := o.m.gossip.Load(); g != nil {
-		return g.Suspended()
+		return g.Down()
 	}
 	return nil
 }

@@ -259,6 +259,11 @@ func TestFindings(t *testing.T) {
 		{"peer's daemon is stopped", func(r *Readings) { gone(r, "connect: connection refused", "dead") }, overlay.Problem, "peers", "n2 is unreachable on all ports", "systemctl start heddle   # on n2"},
 		{"peer rejects only this node", func(r *Readings) { gone(r, "connect: connection refused", "alive") }, overlay.Problem, "peers", "n2 is unreachable on all ports", "heddle doctor   # on n2"},
 		{"a host that is off", func(r *Readings) { gone(r, timeout, "dead"); r.Cluster.Peers[0].Passed = nil }, overlay.Problem, "peers", "its host does not reply to ping either", "heddle node rm n2   # if"},
+		{"only this node cannot reach a peer", func(r *Readings) {
+			r.Cluster.Self, r.Cluster.Peers = "n1", append(r.Cluster.Peers, r.Cluster.Peers[0])
+			gone(r, timeout, "suspect")
+			r.Cluster.Peers[0].Passed, r.Cluster.Peers[1].Name = nil, "n3"
+		}, overlay.Problem, "peers", "check the routes and firewalls between n1 and n2", "heddle doctor   # on n2"},
 		{"blackhole route to a peer", func(r *Readings) {
 			gone(r, "connect: invalid argument", "dead")
 			r.Cluster.Peers[0].DroppingRoutes = []DroppingRoute{{"this host", "n2", "", "blackhole", netip.MustParsePrefix("192.0.2.2/32"), 254}}

@@ -50,6 +50,11 @@ func peers(c Cluster) (out findings) {
 		fix := p.revive()
 		found := fmt.Sprintf("%s is unreachable on all ports (%s, %s): %s", p.Name,
 			p.Record.Control, p.Record.Gossip, p.Control)
+		// Gossip would have declared the peer dead if no node could reach it.
+		if !isolated && (p.State == "alive" || p.State == "suspect") && !strings.HasSuffix(p.Control, "refused") {
+			found += fmt.Sprintf("; other nodes do not report it down, so check the routes and firewalls between %s and %s", c.Self, p.Name)
+			fix = doctorOnPeer(p)
+		}
 		if fix == "" {
 			found += "; its host does not reply to ping either: check the host and the network path to it"
 			if c.Leader != "" { // removing a node needs a leader
