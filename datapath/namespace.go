@@ -27,6 +27,10 @@ type Namespace struct {
 
 	Guests Guests
 
+	// TCPMTU, if not 0, limits the size of TCP packets across the namespace's bridge, by clamping the
+	// maximum segment size of new connections.
+	TCPMTU int
+
 	// Partial means that the desired FDB and neighbour entries are still incomplete, as after a
 	// restart, so existing entries are not removed.
 	Partial bool
@@ -62,6 +66,9 @@ func (n Namespace) line() string {
 	}
 	if !n.Guests.Addrs.IsEmpty() {
 		s += " guests " + n.Guests.Addrs.String()
+	}
+	if n.TCPMTU != 0 {
+		s += fmt.Sprint(" tcp-mtu ", n.TCPMTU)
 	}
 	return s
 }

@@ -57,7 +57,7 @@ func doctorScenarios(t *testing.T) (testEnv, []doctorScenario) {
 	}
 	install("", a, b)
 	env.startResolvers(env.Hosts()...)
-	env.heddle(a, "network", "create", "blue")
+	env.heddle(a, "network", "create", "blue", "-o", "mtu=1450") // so that it does not adapt to a smaller path
 	env.attach(a, "web", "blue")
 	env.attach(a, "self", "blue", "--host")
 	env.attach(b, "db", "blue")

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/e2e/probe"
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
@@ -91,4 +93,71 @@ func TestOnePairIsPartitioned(t *testing.T) {
 		t.Fatal(err)
 	}
 	awaitBackends("far", "near")
+}
+
+// TCP works in every kind of network and both address families if the underlay's MTU is small,
+// whether the interfaces have that MTU or only the path, and whether or not the path sends ICMP
+// errors. An explicit MTU is not changed.
+func TestSmallPathMTU(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		name               string
+		addr               func(*lab.Host) netip.Addr
+		link, path, silent int // MTUs of the interfaces, the router, and a hop that sends no ICMP
+		plain, encrypted   int // expected MTUs of the networks
+	}{
+		{"PPPoE", (*lab.Host).Addr, 1500, 1492, 0, 1442, 1362},
+		{"VPN over IPv6", (*lab.Host).Addr6, 1280, 1500, 0, 1280, 1280},
+		{"black hole", (*lab.Host).Addr, 1500, 1500, 1280, 1280, 1280},
+		{"black hole over IPv6", (*lab.Host).Addr6, 1500, 1500, 1400, 1330, 1280},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			env, router := startRouted(t, cluster.Config{Managers: 1, Workers: 1, Lab: lab.Config{IPv6: true, MTU: c.link}})
+			router.DropAbove(c.silent)
+			if err := router.SetMTU(c.path); err != nil {
+				t.Fatal(err)
+			}
+			a, b := env.Host(1), env.Host(2)
+			env.heddle(a, "init", "--advertise-addr", c.addr(a).String())
+			env.heddle(b, "join", netip.AddrPortFrom(c.addr(a), 5377).String(), "--token", env.heddle(a, "token", "create", "worker", "-q"))
+			env.heddle(a, "network", "create", "plain", "--ipv6")
+			env.heddle(a, "network", "create", "encrypted", "--ipv6", "--encrypted")
+			want := map[string]int{"plain": c.plain, "encrypted": c.encrypted}
+			if c.path == 1492 { // its packets are fragmented, which fails for a batch in wireguard-go
+				env.heddle(a, "network", "create", "fixed", "--ipv6", "--encrypted", "-o", "mtu=1370")
+				want["fixed"] = 1370
+			}
+			for name := range want {
+				env.attach(a, name, name)
+				env.attach(b, name, name)
+				env.serveIn(b, name)
+			}
+			for name, mtu := range want {
+				env.awaitTransfers(a, b, name, mtu)
+			}
+		})
+	}
+}
+
+// awaitTransfers waits until the workloads that are named after a network have the given MTU, and
+// the one on a can download from the one on b over both address families.
+func (env testEnv) awaitTransfers(a, b *lab.Host, network string, mtu int) {
+	env.t.Helper()
+	to := endpointAddrs(env.endpoint(b, network))
+	env.waitFor(2*testenv.Timeout, "transfers in "+network, func(ctx context.Context) error {
+		for _, h := range []*lab.Host{a, b} {
+			out, err := h.Output(ctx, inNetns(network, []string{"cat", "/sys/class/net/eth0/mtu"})...)
+			if got := strings.TrimSpace(out); err != nil || got != fmt.Sprint(mtu) {
+				return fmt.Errorf("the MTU on %s is %s, want %d: %v", h.Name(), got, mtu, err)
+			}
+		}
+		for _, ip := range to {
+			url := fmt.Sprintf("http://%s/bulk", netip.AddrPortFrom(ip, 80))
+			if out, err := a.Output(ctx, inNetns(network, probe.Args("fetch", "-timeout", "10s", url))...); err != nil {
+				return fmt.Errorf("got %d bytes from %s: %w", len(out), ip, err)
+			}
+		}
+		return nil
+	})
 }

@@ -68,7 +68,7 @@ func (n *Node) compare(
 	}
 	f := frame{V: version, Kind: kindNodes, From: n.Self, Compare: scope, Networks: leases}
 	b, _ := json.Marshal(f) // cannot fail
-	if len(b) > maxPushPacket {
+	if len(b) > n.membership.maxPacket(id) {
 		f.Networks = nil
 		b, _ = json.Marshal(f)
 	}

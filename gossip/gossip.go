@@ -102,7 +102,7 @@ func newWithoutMembership(c Config, w wire) (*Node, error) {
 	n.backlog = newBacklog(n.directory)
 	n.liveness = newLiveness(n.directory, n.revisions, n.life)
 	var err error
-	if n.membership, err = newMembership(w, n.directory, n.liveness, c.Keys); err != nil {
+	if n.membership, err = newMembership(w, n.directory, n.liveness, c.Label, c.Keys); err != nil {
 		return nil, err
 	}
 	n.pushes = newPushes(c, n.life, n.directory, n.records, n.liveness, n.backlog, n.membership)
@@ -247,6 +247,7 @@ func (n *Node) mergeRemoval(s overlay.Signed) (isNew bool, err error) {
 		n.liveness.forget(id)
 		n.backlog.forget(id)
 		n.trips.forget(id)
+		n.mtus.forget(id)
 	}
 	return isNew, err
 }

@@ -167,6 +167,9 @@ func (h *host) WriteTo(b []byte, addr string) (time.Time, error) {
 	return time.Now(), nil
 }
 
+// WriteUnfragmented is the same as WriteTo, because the lan does not fragment.
+func (h *host) WriteUnfragmented(b []byte, addr string) (time.Time, error) { return h.WriteTo(b, addr) }
+
 // arrive puts a packet in the socket buffer and charges the core for reading it.
 func (h *host) arrive(p *memberlist.Packet) {
 	h.mu.Lock()

@@ -21,18 +21,22 @@ type membership struct {
 	liveness *liveness
 	wire     wire
 	trips    *roundTrips
+	mtus     *pathMTUs
 	list     *memberlist.Memberlist // nil until start
 	keys     *memberlist.Keyring
 }
 
 func newMembership(
-	w wire, nodes *directory, liveness *liveness, keys [][]byte,
+	w wire, nodes *directory, liveness *liveness, label string, keys [][]byte,
 ) (*membership, error) {
 	ring, err := memberlist.NewKeyring(nil, keys[0])
 	if err != nil {
 		return nil, fmt.Errorf("failed to create the gossip keyring: %w", err)
 	}
-	m := &membership{nodes: nodes, liveness: liveness, wire: w, keys: ring, trips: newRoundTrips(nodes)}
+	m := &membership{
+		nodes: nodes, liveness: liveness, wire: w, keys: ring,
+		trips: newRoundTrips(nodes), mtus: newPathMTUs(label),
+	}
 	return m, m.SetKeys(keys)
 }
 
@@ -48,7 +52,8 @@ func (m *membership) config(c Config) *memberlist.Config {
 	l.DeadNodeReclaimTime = time.Second
 	l.TCPTimeout = 2 * time.Second
 	l.EnableCompression = false
-	if m.nodes.IsLarge() { // every node relays every announcement, so send fewer and fuller packets
+	l.UDPBufferSize = minPathMTU - 40 - 8 - 5 // IPv6, UDP, and a checksum that memberlist does not count
+	if m.nodes.IsLarge() {                    // every node relays every announcement, so send fewer and fuller packets
 		l.GossipInterval, l.RetransmitMult = 400*time.Millisecond, 3
 	}
 	l.Logger = slog.NewLogLogger(c.Log.Handler(), slog.LevelDebug)
@@ -264,6 +269,7 @@ func recordNumber(meta []byte) uint64 {
 // NotifyPingComplete implements memberlist.PingDelegate.
 func (d delegate) NotifyPingComplete(m *memberlist.Node, rtt time.Duration, _ []byte) {
 	d.n.liveness.notePing(overlay.NodeID(m.Name), rtt)
+	d.n.checkPathMTU(overlay.NodeID(m.Name))
 }
 
 // AckPayload implements memberlist.PingDelegate.
@@ -281,6 +287,9 @@ type dialObserver struct {
 var _ memberlist.NodeAwareTransport = dialObserver{}
 
 func (a dialObserver) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
+	if to.Name == unfragmented {
+		return a.WriteUnfragmented(b, to.Addr)
+	}
 	return a.WriteTo(b, to.Addr)
 }
 

@@ -317,15 +317,16 @@ func (s *pushes) waitsFor(p *push, id overlay.NodeID) bool {
 // send makes one attempt to deliver a push to the remaining peers. It uses a packet if the push
 // fits, and otherwise at most one stream per peer.
 func (s *pushes) send(p *push, b []byte) {
-	if len(b) <= maxPushPacket {
-		s.sendPackets(p, b)
-		return
-	}
 	for _, to := range s.waiting(p) {
 		if !s.nodes.gossipAddress(to).IsValid() {
 			continue
 		}
-		if p.short != nil && s.nodes.supportsShortPushes(to) {
+		limit := s.members.maxPacket(to)
+		if len(b) <= limit {
+			s.members.send(to, withID(b, s.peerPushID(p.id, to)))
+			continue
+		}
+		if p.short != nil && len(p.short) <= limit && s.nodes.supportsShortPushes(to) {
 			s.members.send(to, withID(p.short, s.peerPushID(p.id, to)))
 			continue
 		}

@@ -43,6 +43,8 @@ const (
 // Tests use an in-memory one so that they can run in virtual time.
 type wire interface {
 	memberlist.Transport
+	// WriteUnfragmented is like WriteTo, but the packet is lost if it exceeds the path MTU.
+	WriteUnfragmented(b []byte, addr string) (time.Time, error)
 	// Advertised returns the address at which peers reach this node.
 	Advertised() netip.AddrPort
 	// Dial opens a stream to a node. It fails unless the peer authenticates as that node.
@@ -61,6 +63,7 @@ type stream struct {
 // exchanges over TLS on the same port.
 type transport struct {
 	udp        *net.UDPConn
+	writing    sync.RWMutex // held exclusively while a socket option of udp is changed
 	tcp        *net.TCPListener
 	advertise  netip.AddrPort
 	server     *tls.Config
@@ -81,7 +84,7 @@ type transport struct {
 // listen opens the TCP and UDP sockets of the gossip port.
 func listen(c Config) (*transport, error) {
 	bind, advertise := c.Bind, c.Advertise
-	tcp, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(bind))
+	tcp, err := tcpconn.Listen(bind)
 	if err != nil {
 		return nil, portError("tcp", bind, err)
 	}
@@ -281,6 +284,8 @@ func (t *transport) WriteTo(b []byte, addr string) (time.Time, error) {
 	if err != nil {
 		return time.Time{}, fmt.Errorf("invalid gossip address %q: %w", addr, err)
 	}
+	t.writing.RLock()
+	defer t.writing.RUnlock()
 	_, err = t.udp.WriteToUDPAddrPort(b, to)
 	return time.Now(), err
 }

@@ -73,8 +73,10 @@ type NodeRecord struct {
 	// AltSource is a second address from which this node accepts the peer's VXLAN packets. It is not
 	// part of the signed record, and is set only for a peer with a PrivatePath.
 	AltSource netip.Addr `json:"-"`
-	// MTU is the MTU of the interface that has the data-path address.
-	MTU int `json:"mtu"`
+	// MTU is the MTU of the interface that has the data-path address, or the path MTU to another node
+	// if that is smaller. In that case, LinkMTU is the interface's.
+	MTU     int `json:"mtu"`
+	LinkMTU int `json:"linkMTU,omitempty"`
 	// Routes lists the host's widest routes, at most MaxRoutes of them.
 	Routes    []netip.Prefix `json:"routes,omitempty"`
 	WireGuard *WireGuard     `json:"wireguard,omitempty"` // nil if the node cannot encrypt
@@ -93,6 +95,9 @@ func (r NodeRecord) DataPath() netip.Addr {
 	}
 	return r.DataPath6
 }
+
+// InterfaceMTU returns the MTU of the interface that has the data-path address.
+func (r NodeRecord) InterfaceMTU() int { return max(r.MTU, r.LinkMTU) }
 
 // SignedNode is a node record with the identity that its signature is verified against.
 type SignedNode struct {

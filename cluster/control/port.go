@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/cluster/pki"
+	"github.com/heddle-net/heddle/internal/tcpconn"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event/journal"
 )
@@ -46,7 +47,7 @@ type Port struct {
 
 // Listen opens the port. Nothing is accepted until Run.
 func Listen(addr netip.AddrPort, c *pki.Credentials, log *slog.Logger) (*Port, error) {
-	tcp, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(addr))
+	tcp, err := tcpconn.Listen(addr)
 	if errors.Is(err, syscall.EADDRINUSE) {
 		return nil, overlay.Errorf(overlay.InUse,
 			"control port %d/tcp is in use by another process; stop it (find it with `ss -ltnp sport = :%d`), or choose another port", addr.Port(),

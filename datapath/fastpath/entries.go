@@ -169,6 +169,9 @@ func (v view) destination(f *datapath.FDBEntry, ports map[datapath.LinkKey]port)
 		return d
 	}
 	d.Link = a.device
+	if n.clamped { // a SYN must cross the bridge, so only GSO packets may bypass it
+		d.MTU = 0
+	}
 	if hop := v.underlay.hops[f.VTEP]; hop.Next.IsValid() && v.onSecondStage(a) {
 		d.Uplink, d.Underlay, d.VTEP = a.uplink, v.underlay.Index, f.VTEP.As4()
 		d.NextHop, d.PathMTU = hop.Next.As4(), clamp(hop.MTU)

@@ -10,13 +10,14 @@ import (
 // network lists the links of an overlay that get programs. It is immutable, and is replaced when
 // the desired links change.
 type network struct {
-	ns     datapath.NS
-	vxlan  datapath.VXLANAttr
-	mtu    int
-	device link
-	uplink link // zero if the network is limited to the first stage
-	ports  []link
-	origin *network // the earliest predecessor since which no link was removed
+	ns      datapath.NS
+	vxlan   datapath.VXLANAttr
+	mtu     int
+	clamped bool // its bridge clamps the TCP segment size
+	device  link
+	uplink  link // zero if the network is limited to the first stage
+	ports   []link
+	origin  *network // the earliest predecessor since which no link was removed
 }
 
 // link holds the attributes that decide whether a link is recreated, and so gets a new index.
@@ -56,6 +57,11 @@ func networksOf(c *datapath.Config, before map[datapath.NS]*network) map[datapat
 			all[l.NS] = &network{ns: l.NS, vxlan: l.VXLAN, mtu: l.MTU, device: link{name: l.Name}}
 		}
 	}
+	for i := range c.Namespaces {
+		if space := &c.Namespaces[i]; space.TCPMTU != 0 && all[space.NS()] != nil {
+			all[space.NS()].clamped = true
+		}
+	}
 	for i := range c.Links {
 		l := &c.Links[i]
 		veth := link{l.Name, l.Peer.Key(), l.Port.Isolated}
@@ -71,7 +77,7 @@ func networksOf(c *datapath.Config, before map[datapath.NS]*network) map[datapat
 		switch o := before[ns]; {
 		case !n.includes(o):
 			n.origin = n
-		case len(n.ports) == len(o.ports) && n.mtu == o.mtu:
+		case len(n.ports) == len(o.ports) && n.mtu == o.mtu && n.clamped == o.clamped:
 			all[ns] = o
 		default:
 			n.origin = o.origin

@@ -64,7 +64,7 @@ func (ms *membership) openMember(
 	id pki.Identity, at store.Addresses, managers []rpc.Manager,
 ) (m *member, err error) {
 	m = &member{core: ms.core, membership: ms, log: ms.core.log, addrs: at, tasks: tasks{failed: ms.core.fail}}
-	m.role, m.record = &role{m: m}, &nodeRecord{m: m, deferred: wake.New()}
+	m.role, m.record = &role{m: m}, &nodeRecord{m: m, deferred: wake.New(), stateChanged: wake.New()}
 	if m.cred, err = pki.NewCredentials(id, m.revocationCheck(), time.Now); err != nil {
 		return nil, err
 	}
@@ -133,6 +133,7 @@ func (m *member) build(first *overlay.ClusterState) error {
 	own := others[id.Node]
 	delete(others, id.Node)
 	g.AddNodes(orderSavedNodes(others, f.Nodes))
+	m.record.restorePathMTU(own.Record)
 	if g.IsLarge() {
 		m.record.resume(own.Record)
 	}
@@ -182,6 +183,7 @@ func (m *member) run() {
 	m.tasks.start("certificate", m.renewLoop)
 	m.tasks.start("address", m.register)
 	m.tasks.start("node record", m.record.reassert)
+	m.tasks.start("path MTU", m.record.followPathMTU)
 	m.tasks.start("floating IP election", m.floating.Candidate.Run)
 	m.tasks.start("floating IPs", m.floating.Run)
 	m.role.sync(context.Background())
@@ -236,6 +238,7 @@ func (m *member) watchState(ctx context.Context) error {
 			retry = time.After(roleRetryInterval)
 		}
 		m.core.localNets.News.Send()
+		m.record.stateChanged.Send()
 		m.membership.onChange()
 		select {
 		case <-ctx.Done():

@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"reflect"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/heddle-net/heddle/internal/wake"
@@ -27,8 +28,10 @@ const maxFastPathLength = 100
 
 // nodeRecord publishes this node's signed description through gossip.
 type nodeRecord struct {
-	m        *member
-	deferred wake.Signal // sent when a change is held back for routesInterval
+	m            *member
+	deferred     wake.Signal  // sent when a change is held back for routesInterval
+	stateChanged wake.Signal  // sent when the cluster state changes
+	pathMTU      atomic.Int64 // see smallestPathMTU
 
 	mu        sync.Mutex
 	last      overlay.NodeRecord // the last record published, without its number
@@ -46,7 +49,7 @@ func (r *nodeRecord) describe() (record overlay.NodeRecord, row overlay.Node, er
 	_, mtu, err := m.core.kernel.LinkMTU(m.addrs.Local())
 	if err != nil {
 		m.log.Warn("data-path address is not assigned to any interface; overlay traffic to other nodes fails until it is restored", "addr", m.addrs.Local(), "err", err)
-		if mtu = r.last.MTU; mtu == 0 {
+		if mtu = r.last.InterfaceMTU(); mtu == 0 {
 			mtu = 1500
 		}
 	}
@@ -61,6 +64,9 @@ func (r *nodeRecord) describe() (record overlay.NodeRecord, row overlay.Node, er
 		FastPath: fmt.Sprintf("%.*s", maxFastPathLength, m.core.fastPath.Status().Host),
 		Control:  netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.ControlPort),
 		Gossip:   netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.GossipPort),
+	}
+	if path := int(r.pathMTU.Load()); path != 0 && path < mtu {
+		record.MTU, record.LinkMTU = path, mtu
 	}
 	if m.addrs.DataPath.Is4() {
 		record.DataPath4 = m.addrs.DataPath

@@ -1,7 +1,9 @@
 package tcpconn
 
 import (
+	"context"
 	"net"
+	"net/netip"
 	"time"
 )
 
@@ -18,4 +20,16 @@ func RoundTrip(c net.Conn) time.Duration {
 		return minRTT(c)
 	}
 	return 0
+}
+
+// Listen opens a listener whose connections use small segments in both directions, so that they do
+// not hang on a path that drops large packets without an ICMP error.
+func Listen(addr netip.AddrPort) (*net.TCPListener, error) {
+	config := net.ListenConfig{Control: limitSegments}
+	config.SetMultipathTCP(false) // most kernels cannot limit its segment size
+	l, err := config.Listen(context.Background(), "tcp", net.TCPAddrFromAddrPort(addr).String())
+	if err != nil {
+		return nil, err
+	}
+	return l.(*net.TCPListener), nil
 }

@@ -1,8 +1,10 @@
 package tcpconn
 
 import (
+	"cmp"
 	"math"
 	"net"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -20,4 +22,14 @@ func minRTT(c *net.TCPConn) (rtt time.Duration) {
 		}
 	})
 	return rtt
+}
+
+// maxSegment is the largest TCP segment that fits into the minimum IPv6 MTU of 1280 bytes.
+const maxSegment = 1280 - 40 - 20
+
+func limitSegments(_, _ string, c syscall.RawConn) (err error) {
+	closed := c.Control(func(fd uintptr) {
+		err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG, maxSegment)
+	})
+	return cmp.Or(closed, err)
 }

@@ -71,7 +71,7 @@ func addTunnels(c *datapath.Config, v View, encrypted []Network) {
 	c.Filters = append(c.Filters, filter)
 	for i, name := range deviceNames {
 		c.Links = append(c.Links, datapath.Link{
-			NS: ns, Name: name, Owner: TunnelsOwner, Kind: datapath.WireGuard, MTU: tunnelMTU(self),
+			NS: ns, Name: name, Owner: TunnelsOwner, Kind: datapath.WireGuard, MTU: tunnelMTU(self, encrypted),
 			WireGuard: datapath.WireGuardAttr{
 				Key:  v.Tunnels.Keys[i],
 				Port: v.Tunnels.Says.Tunnels[i].Port,
@@ -109,14 +109,22 @@ func (v View) addWGPeer(c *datapath.Config, ns datapath.NS, id overlay.NodeID) {
 
 // tunnelMTU returns the MTU of a node's WireGuard devices. Full-size frames of every network fit
 // inside. If the underlay is too small for that, the outer WireGuard packets are fragmented.
-func tunnelMTU(self overlay.NodeRecord) int {
-	return max(cmp.Or(self.MTU, defaultMTU)-wireGuardOverhead(self), minMTU+overhead6)
+//
+// WireGuard pads packets up to this size, so it follows the path MTU unless a network's explicit MTU
+// needs more.
+func tunnelMTU(self overlay.NodeRecord, encrypted []Network) int {
+	overhead := wireGuardOverhead(self.DataPath())
+	mtu := max(cmp.Or(self.MTU, defaultMTU)-overhead, minMTU+overhead6)
+	for _, n := range encrypted {
+		mtu = max(mtu, min(n.NetworkSpec.MTU()+overhead6, self.InterfaceMTU()-overhead))
+	}
+	return mtu
 }
 
 // wireGuardOverhead returns the bytes that WireGuard adds to a packet: outer IP, UDP, and 32 of its
 // own.
-func wireGuardOverhead(r overlay.NodeRecord) int {
-	if r.DataPath().Is6() {
+func wireGuardOverhead(at netip.Addr) int {
+	if at.Is6() {
 		return 40 + 8 + 32
 	}
 	return 20 + 8 + 32

@@ -28,6 +28,13 @@ func PortName(id overlay.EndpointID) string { return "ep-" + string(id)[:min(len
 func addOverlay(c *datapath.Config, v View, n Network, local []Endpoint) {
 	owner := datapath.Owner(n.ID)
 	ns, mtu := addBridge(c, v, n, local)
+	if fits := unfragmentedMTU(n, v); fits < minMTU && n.NetworkSpec.MTU() == 0 {
+		if n.Encrypted { // WireGuard pads its payload to a multiple of 16 bytes
+			fits -= (fits + overhead6) % 16
+		}
+		i := slices.IndexFunc(c.Namespaces, func(s datapath.Namespace) bool { return s.NS() == ns })
+		c.Namespaces[i].TCPMTU = max(fits, minTCPMTU)
+	}
 	device := datapath.VXLANAttr{VNI: n.VNI, Port: v.DataPathPort, Local: v.underlay()}
 	if n.Encrypted {
 		device.Port, device.Local, device.Underlay = innerPort, overlay.InnerAddr(
@@ -151,9 +158,12 @@ const defaultMTU = 1500 // if the underlay's is unknown
 // and every network's links have IPv6 addresses, even if its workloads do not.
 const minMTU = 1280
 
+// minTCPMTU is the packet size that every IPv4 host must accept (RFC 791).
+const minTCPMTU = 576
+
 // MTU returns a network's MTU in bytes: the configured value, or else the smallest underlay MTU of
 // its participants minus the encapsulation. The computed value is at least minMTU. On a smaller
-// underlay, full-size frames are fragmented, as RFC 8200 requires.
+// underlay, TCP segments are clamped to fit, and other full-size frames need fragmentation.
 func MTU(n Network, v View) int {
 	if m := n.NetworkSpec.MTU(); m != 0 {
 		return m
@@ -162,28 +172,35 @@ func MTU(n Network, v View) int {
 		return 0 // inherited from the parent
 	}
 	if n.Driver == overlay.DriverBridge || n.IsOnHostSegment() { // there is no encapsulation
-		return max(cmp.Or(v.Nodes[v.Self].MTU, defaultMTU), minMTU)
+		return max(cmp.Or(v.Nodes[v.Self].InterfaceMTU(), defaultMTU), minMTU)
 	}
-	overhead, smallest := overhead4, v.Nodes[v.Self].MTU
-	switch {
-	case n.Encrypted:
-		overhead = overhead6 + wireGuardOverhead(v.Nodes[v.Self])
-	case v.Nodes[v.Self].DataPath().Is6():
-		overhead = overhead6
-	}
+	return max(unfragmentedMTU(n, v), minMTU)
+}
+
+// unfragmentedMTU returns the size of the largest packet that all participants of an overlay can
+// exchange without fragmentation.
+func unfragmentedMTU(n Network, v View) int {
+	smallest := v.Nodes[v.Self].MTU
 	for _, id := range n.Participants {
 		if m := v.Nodes[id].MTU; m > 0 && (smallest == 0 || m < smallest) {
 			smallest = m
 		}
 	}
-	return max(cmp.Or(smallest, defaultMTU)-overhead, minMTU)
+	return cmp.Or(smallest, defaultMTU) - Overhead(n.Encrypted, v.Nodes[v.Self].DataPath())
 }
 
-// MinUnderlayMTU returns the smallest MTU that the interface of a data-path address needs to carry
-// unencrypted networks without fragmentation.
-func MinUnderlayMTU(at netip.Addr) int {
-	if at.Is6() {
-		return minMTU + overhead6
+// Overhead returns the bytes that an overlay adds to each packet, given the data-path address.
+func Overhead(encrypted bool, at netip.Addr) int {
+	switch {
+	case encrypted:
+		return overhead6 + wireGuardOverhead(at)
+	case at.Is6():
+		return overhead6
 	}
-	return minMTU + overhead4
+	return overhead4
+}
+
+// MinUnderlayMTU returns the smallest underlay MTU that carries a network without fragmentation.
+func MinUnderlayMTU(n overlay.NetworkSpec, at netip.Addr) int {
+	return cmp.Or(n.MTU(), minMTU) + Overhead(n.Encrypted, at)
 }

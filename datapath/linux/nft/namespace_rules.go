@@ -68,6 +68,9 @@ func namespaceRules(n datapath.Namespace) table {
 			t.chains = append(t.chains, resetFilterChains()...)
 		}
 	}
+	if n.TCPMTU != 0 { // so that clampRules is also removed when it is no longer needed
+		t.text += " clamped"
+	}
 	if n.Isolated {
 		t.text += " isolated"
 		t.chains = append(t.chains, filterChain("isolate", nftables.ChainHookForward, forwardPriority,
@@ -123,6 +126,9 @@ func (t *Tables) SetNamespaceRules(ns *os.File, n datapath.Namespace) error {
 		if err := setGuestReplyRules(c, n.Guests); err != nil {
 			return fmt.Errorf("failed to write the nftables bridge table for virtual machines: %w", err)
 		}
+		if err := setClampRules(c, n.TCPMTU); err != nil {
+			return fmt.Errorf("failed to write the nftables bridge table that clamps the TCP segment size: %w", err)
+		}
 		return namespaceRules(n).write(c)
 	})
 }
@@ -151,6 +157,9 @@ func (t *Tables) AreNamespaceRulesCurrent(ns *os.File, n datapath.Namespace) (cu
 		current, err = namespaceRules(n).isCurrent(c)
 		if current && !n.Guests.Addrs.IsEmpty() {
 			current, err = guestReplyRules(n.Guests).isCurrent(c)
+		}
+		if current && n.TCPMTU != 0 {
+			current, err = clampRules(n.TCPMTU).isCurrent(c)
 		}
 		return err
 	})

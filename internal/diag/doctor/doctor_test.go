@@ -277,9 +277,17 @@ func TestFindings(t *testing.T) {
 		{"TCP checksums are corrupt", func(r *Readings) { r.Cluster.Peers[0].Frames.TCP = false }, overlay.Problem, "checksums", "TCP traffic from web to db on n2", "ethtool -K eth0 tx-checksum-ip-generic off"},
 		{"TCP and UDP checksums are corrupt", func(r *Readings) { f := r.Cluster.Peers[0].Frames; f.TCP, f.UDP = false, false }, overlay.Problem, "checksums", "TCP and UDP traffic", "ethtool"},
 		{"a smaller path", func(r *Readings) { r.Cluster.Peers[0].Passed = []int{576, 1400} }, overlay.Problem, "path MTU", "of 1400 bytes reach n2 and return, but packets of 1500", "ip link set eth0 mtu 1400"},
+		{"a fixed MTU exceeds the path", func(r *Readings) {
+			p := &r.Cluster.Peers[0]
+			p.Passed, p.PathMTU, p.Networks = nil, 1400, []SharedNetwork{{Name: "blue", Needs: 1500, Fixed: true}}
+		}, overlay.Problem, "path MTU", "is 1400, but the mtu option of network blue needs 1500", "ip link set eth0 mtu 1400"},
+		{"encryption does not fit the path", func(r *Readings) {
+			p := &r.Cluster.Peers[0]
+			p.Passed, p.PathMTU, p.Networks = []int{1400}, 1400, []SharedNetwork{{Name: "blue", Needs: 1410, Encrypted: true}}
+		}, overlay.Warning, "path MTU", "network blue needs 1410", ""},
 		{"no echoes", func(r *Readings) { r.Cluster.Peers[0].Passed = nil }, overlay.Warning, "path MTU", "does not reply to ping", "heddle doctor   # on n2"},
-		{"peer's MTU is too small", func(r *Readings) { r.Cluster.Peers[0].Record.MTU = 100 }, overlay.Problem, "link MTU", "100 on n2, but networks need 1330", "mtu 1500   # on n2"},
-		{"local MTU is too small", func(r *Readings) { r.Cluster.Link.MTU = 1000; r.Cluster.Peers[0].Record.MTU = 1000 }, overlay.Problem, "link MTU", "1000 on eth0, but networks need 1330", "ip link set eth0 mtu 1500"},
+		{"peer's MTU is too small", func(r *Readings) { r.Cluster.Peers[0].Record.MTU = 100 }, overlay.Problem, "link MTU", "100 on n2, but networks need 1280", "mtu 1500   # on n2"},
+		{"local MTU is too small", func(r *Readings) { r.Cluster.Link.MTU = 1000; r.Cluster.Peers[0].Record.MTU = 1000 }, overlay.Problem, "link MTU", "1000 on eth0, but networks need 1280", "ip link set eth0 mtu 1500"},
 		{"an offload is off", func(r *Readings) { r.Cluster.Link.Offloads["tx-udp_tnl-csum-segmentation"] = Offload{} }, overlay.Warning, "offloads", "off on eth0", "ethtool -K eth0 tx-udp_tnl-csum-segmentation on"},
 		{"strict rp_filter with asymmetric routing", func(r *Readings) { w := &r.Cluster.Peers[0].Way; w.Strict, w.Back = true, "tun0" }, overlay.Problem, "rp_filter", "n2 (192.0.2.2) are routed through tun0", "net.ipv4.conf.eth0.rp_filter=2"},
 		{"strict rp_filter on an uplink", func(r *Readings) { w := &r.Cluster.Uplinks[0]; w.Strict, w.Back = true, "tun0" }, overlay.Problem, "rp_filter", "strict on hd-b1", "net.ipv4.conf.hd-b1.rp_filter=2"},
@@ -316,12 +324,18 @@ func clocksAhead(r *Readings, ahead ...time.Duration) {
 // Unusual but harmless conditions produce no warnings.
 func TestHarmlessConditions(t *testing.T) {
 	for name, change := range map[string]func(*Readings){
-		"a host without name servers": func(r *Readings) { r.Host.Servers = nil },
-		"alone":                       func(r *Readings) { r.Cluster.Peers = nil },
-		"another MTU there":           func(r *Readings) { r.Cluster.Peers[0].Record.MTU = 1400 },
-		"another MTU here":            func(r *Readings) { r.Cluster.Peers[0].Record.MTU = 9000 },
-		"in no cluster":               func(r *Readings) { r.Cluster = nil },
-		"wireguard-go":                func(r *Readings) { r.Host.Encryption = "wireguard-go" },
+		"a host without name servers":       func(r *Readings) { r.Host.Servers = nil },
+		"alone":                             func(r *Readings) { r.Cluster.Peers = nil },
+		"another MTU there":                 func(r *Readings) { r.Cluster.Peers[0].Record.MTU = 1400 },
+		"networks have adapted to the path": func(r *Readings) { p := &r.Cluster.Peers[0]; p.Passed, p.PathMTU = []int{1400}, 1400 },
+		"a VPN with the minimum MTU": func(r *Readings) {
+			p := &r.Cluster.Peers[0]
+			r.Cluster.Link.MTU, p.Record.MTU, p.Full, p.Passed = 1280, 1280, 1280, []int{1280}
+			p.Networks = []SharedNetwork{{Name: "blue", Needs: 1330}}
+		},
+		"another MTU here": func(r *Readings) { r.Cluster.Peers[0].Record.MTU = 9000 },
+		"in no cluster":    func(r *Readings) { r.Cluster = nil },
+		"wireguard-go":     func(r *Readings) { r.Host.Encryption = "wireguard-go" },
 		"strict rp_filter with symmetric routing": func(r *Readings) { r.Cluster.Peers[0].Way.Strict = true },
 		"loose rp_filter with asymmetric routing": func(r *Readings) { r.Cluster.Peers[0].Way.Back = "tun0" },
 		"unsupported offload":                     func(r *Readings) { r.Cluster.Link.Offloads["tx-udp_tnl-segmentation"] = Offload{Fixed: true} },

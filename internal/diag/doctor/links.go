@@ -101,58 +101,6 @@ func sizes(full int) []int {
 	return append(slices.DeleteFunc(all, func(s int) bool { return s >= full }), full)
 }
 
-func packetSizes(c Cluster) (out findings) {
-	const name = "path MTU"
-	var fullSize []string
-	for _, p := range c.Peers {
-		switch {
-		case p.gone() || p.Full == 0:
-		case p.SizesErr != "":
-			out.add(name, overlay.Warning, "", "to %s: %s", p.Name, p.SizesErr)
-		case len(p.Passed) == 0:
-			out.add(name, overlay.Warning, doctorOnPeer(p),
-				"%s (%s) does not reply to ping, so the path MTU is unknown", p.Name, p.Record.DataPath())
-		case slices.Contains(p.Passed, p.Full):
-			fullSize = append(fullSize, p.Name)
-		default:
-			most := slices.Max(p.Passed)
-			out.add(name, overlay.Problem, fmt.Sprintf("ip link set %s mtu %d   # here, and on %s for its interface; or raise the MTU of the network in between", c.Link.Name, most, p.Name),
-				"packets of %d bytes reach %s and return, but packets of %d bytes, which both interfaces allow, do not: large packets are dropped", most, p.Name, p.Full)
-		}
-	}
-	if len(out) == 0 && len(fullSize) == 0 {
-		return nil
-	}
-	return out.orGood(name, "full-size packets reach %s", overlay.Several(fullSize))
-}
-
-func linkMTUs(c Cluster) (out findings) {
-	if c.Link.MTU == 0 {
-		return nil
-	}
-	const small = "the MTU is %d on %s, but networks need %d: their largest packets are fragmented or dropped"
-	if need := plan.MinUnderlayMTU(c.Link.Addr); c.Link.MTU < need {
-		out = finding("link MTU", overlay.Problem,
-			fmt.Sprintf("ip link set %s mtu 1500", c.Link.Name), small, c.Link.MTU, c.Link.Name,
-			need)
-	}
-	for _, p := range c.Peers {
-		theirs := p.Record.MTU
-		if theirs == 0 || theirs == c.Link.MTU {
-			continue
-		}
-		if need := plan.MinUnderlayMTU(p.Record.DataPath()); theirs < need {
-			out.add("link MTU", overlay.Problem, "ip link set LINK mtu 1500   # on "+p.Name, small,
-				theirs, p.Name, need)
-			continue
-		}
-		out.add("link MTU", overlay.Good, "",
-			"%d here and %d on %s: networks that span both nodes use the smaller MTU", c.Link.MTU,
-			theirs, p.Name)
-	}
-	return out.orGood("link MTU", "%d here and on all other nodes", c.Link.MTU)
-}
-
 // offloads checks segmentation offload for tunnels, which makes TCP inside VXLAN three times as
 // fast.
 func offloads(c Cluster) (out findings) {

@@ -134,6 +134,8 @@ type Peer struct {
 	Full           int           // the expected path MTU
 	Passed         []int         // the packet sizes that got a reply, sorted
 	SizesErr       string
+	PathMTU        int             // as measured by the daemon; 0 unless it is smaller than Full
+	Networks       []SharedNetwork // the overlays in which both nodes participate
 	Way            ReturnPath
 	Frames         *Frames // in an unencrypted network; nil if not probed
 	Encrypted      *Frames // likewise, in an encrypted network
@@ -199,7 +201,8 @@ func (m *Membership) readPeer(
 	wg.Go(func() { p.Packets = reason(g.Echo(ctx, id)) })
 	if at := p.Record.DataPath(); at.IsValid() && link.Err == "" {
 		p.Way = x.returnPath(row.Name, at, link.Name)
-		p.Full = min(link.MTU, cmp.Or(p.Record.MTU, link.MTU))
+		p.Full = min(link.MTU, cmp.Or(p.Record.InterfaceMTU(), link.MTU))
+		p.PathMTU, p.Networks = g.PathMTUs()[id], m.sharedNetworks(id, at)
 		wg.Go(func() {
 			var err error
 			if p.Passed, err = x.kernel.ProbeMTU(ctx, at, sizes(p.Full)); err != nil {

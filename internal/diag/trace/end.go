@@ -371,6 +371,9 @@ func (e inspector) inspectHost(ctx context.Context) {
 		r.Obstacles = []string{fmt.Sprintf("cannot read the host's firewall rules: %v", err)}
 	}
 	if !r.Encrypted {
+		if _, inner, ok := e.Agent.Network(e.endpoint.NetworkID); ok {
+			mtu = min(mtu, inner+plan.Overhead(false, e.DataPath))
+		}
 		r.MTU = mtu
 		r.Passed, _ = e.Kernel.ProbeMTU(ctx, r.VTEP, doctor.Sizes(mtu))
 	}

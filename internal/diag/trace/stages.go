@@ -42,7 +42,7 @@ type Reading struct {
 	Encrypted bool
 	Outer     datapath.NS          // the namespace that sends the VXLAN packets
 	Out       hostinfo.RouteResult // the route from that namespace
-	MTU       int                  // of the host's interface, in bytes
+	MTU       int                  // of the network's largest packet on the underlay, in bytes
 	Passed    []int                // the packet sizes that got a reply
 	Obstacles []string             // third-party firewall rules that block the traffic
 
@@ -330,7 +330,7 @@ func (r Reading) underlay() tracing.Stage {
 		most := slices.Max(r.Passed)
 		s.Found = fmt.Sprintf("via %s, packets of %d bytes pass", r.Out.Link, most)
 		if most < r.MTU {
-			s.Found += fmt.Sprintf(", but the interface's MTU is %d: large packets are dropped", r.MTU)
+			s.Found += fmt.Sprintf(", but the network needs %d: large packets are dropped", r.MTU)
 			s.Verdict = overlay.Problem
 			s.Mend = fmt.Sprintf("ip link set %s mtu %d", r.Out.Link, most)
 		}
