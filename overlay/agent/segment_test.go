@@ -9,7 +9,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// newMacvlanEnv returns a world whose network blue is a macvlan on eth0.
+// newMacvlanEnv returns a test environment whose network blue is a macvlan on eth0.
 func newMacvlanEnv() *fakeEnv {
 	env := newFakeEnv()
 	env.def.Driver, env.def.Options = overlay.DriverMacvlan, map[string]string{"parent": "eth0"}
