@@ -139,7 +139,7 @@ func (Host) HasFlows(a netip.Addr) (has bool, err error) {
 	}
 	defer c.Close()
 	err = conntrack.Delete(c, datapath.NS{}, func(f conntrack.Flow) bool {
-		has = has || f.Front.Addr == a
+		has = has || f.Frontend.Addr == a
 		return false // delete nothing
 	})
 	return has, err

@@ -163,7 +163,7 @@ func TestLinkMovedByRuntimeIsAdopted(t *testing.T) {
 	if out := ip(t, root, "-o", "link", "show", l.Name); strings.Contains(out, "UP") {
 		t.Errorf("the link was brought up: %s", out)
 	}
-	made, err := h.Read(t.Context(), &handed)
+	created, err := h.Read(t.Context(), &handed)
 	must(t, err)
 	ip(t, root, "link", "set", l.Name, "netns", one.NS.Path)
 	ip(t, one.NS.Path, "link", "set", l.Name, "name", "eth0", "up")
@@ -178,11 +178,11 @@ func TestLinkMovedByRuntimeIsAdopted(t *testing.T) {
 	for _, k := range []*host{h, again} {
 		have, err := k.Read(t.Context(), &handed)
 		must(t, err)
-		have.KeepUnreadable(made)
+		have.KeepUnreadable(created)
 		if ops := datapath.Diff(have, &handed); len(ops) > 0 {
 			t.Errorf("operations while the link is being moved: %v", ops)
 		}
-		made = datapath.NewState()
+		created = datapath.NewState()
 	}
 	if ns, name, err := h.Host.LinkOf(one.NS.Path, l.Owner); ns != one.NS || name != "eth0" || err != nil {
 		t.Errorf("LinkOf() = %s in %s, %v", name, ns, err)

@@ -34,8 +34,8 @@ func acceptRA(link, value string) sysctl.Setting {
 	return sysctl.Setting("net/ipv6/conf/" + link + "/accept_ra=" + value)
 }
 
-// linksWithAcceptRA returns the names of the host's links whose accept_ra is value. The result may include
-// "default", which new links inherit.
+// linksWithAcceptRA returns the names of the host's links whose accept_ra is value. The result may
+// include "default", which new links inherit.
 func linksWithAcceptRA(links []hostLink, value string) (names []string) {
 	for _, l := range append(slices.Clip(links), hostLink{name: "default"}) {
 		if acceptRA(l.name, value).IsSet() {

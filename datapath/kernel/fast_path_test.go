@@ -67,8 +67,8 @@ func bestStage() fastpath.Stage {
 	return fastpath.SecondStage
 }
 
-// fastLab has the endpoints one and beside on node a, and far on node b. A third host is not a
-// member.
+// fastLab has the endpoints local and local2 on node a, and remote on node b. A third host is not
+// a member.
 type fastLab struct {
 	a, b                  *fastNode
 	nonMember             *host

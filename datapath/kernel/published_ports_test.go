@@ -118,8 +118,8 @@ func requestFrom(t testing.TB, path, proto, to string) (name string, seen netip.
 	return a.request()
 }
 
-// newPublishingNode returns a node with two workloads that serve port 80, and the namespace of an external
-// client.
+// newPublishingNode returns a node with two workloads that serve port 80, and the namespace of an
+// external client.
 func newPublishingNode(t *testing.T) (n *node, client string, w1, w2 datapath.NS) {
 	t.Helper()
 	hosts := newUnderlayHosts(t, 2)

@@ -80,8 +80,8 @@ func TestSocketsSeeVIPs(t *testing.T) {
 	}
 }
 
-// requestViaSocket connects a socket of the address's own family, and returns its peer and the backend that
-// replied.
+// requestViaSocket connects a socket of the address's own family, and returns its peer and the
+// backend that replied.
 func requestViaSocket(to netip.Addr) (string, error) {
 	domain, at := unix.AF_INET6, unix.Sockaddr(&unix.SockaddrInet6{Port: frontPort, Addr: to.As16()})
 	if to.Is4() {

@@ -43,8 +43,8 @@ type AddressOwner struct {
 	MAC      overlay.MAC
 }
 
-// AddressOwners returns the current holder of each of a network's shared addresses, according to local
-// endpoints and remote claims.
+// AddressOwners returns the current owner of each of a network's shared addresses, according to
+// local endpoints and remote claims.
 func AddressOwners(n overlay.Network, local []Endpoint, remote []*overlay.Claim) map[netip.Addr]AddressOwner {
 	if len(n.Allow.Addresses) == 0 {
 		return nil

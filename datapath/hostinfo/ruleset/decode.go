@@ -143,7 +143,7 @@ func (t *table) verdict(data attributes) action {
 	case unix.NFT_CONTINUE:
 		return action{kind: next}
 	case unix.NFT_RETURN:
-		return action{kind: leave}
+		return action{kind: returnFromChain}
 	case unix.NFT_JUMP:
 		return action{kind: jump, target: t.chain(v.text(unix.NFTA_VERDICT_CHAIN))}
 	case unix.NFT_GOTO:

@@ -14,7 +14,7 @@ type expression any
 // condition is an expression whose only effects are to write registers and to end the rule.
 type condition interface {
 	// eval returns whether the rule continues.
-	eval(p packet, r *registers) truth
+	eval(p packet, r *registers) tristate
 }
 
 // action is a verdict, or anything else that ends the evaluation of a rule.
@@ -27,10 +27,10 @@ type action struct {
 type actionKind int
 
 const (
-	obstruct actionKind = iota // the packet must not bypass this rule
+	noBypass actionKind = iota // the packet must not bypass this rule
 	accept
-	next  // continue with the next rule
-	leave // return
+	next            // continue with the next rule
+	returnFromChain // return
 	jump
 	goTo
 )
@@ -65,7 +65,7 @@ func (v value) bounds() (low, high []byte) {
 	return v.data, high
 }
 
-func (v value) equals(data []byte) truth {
+func (v value) equals(data []byte) tristate {
 	result := yes
 	for i, b := range data {
 		if b&v.known[i] != v.data[i] {
@@ -79,7 +79,7 @@ func (v value) equals(data []byte) truth {
 }
 
 // within returns whether v is in a closed interval, in network byte order.
-func (v value) within(from, to []byte) truth {
+func (v value) within(from, to []byte) tristate {
 	switch low, high := v.bounds(); {
 	case bytes.Compare(high, from) < 0 || bytes.Compare(low, to) > 0:
 		return no
@@ -103,7 +103,7 @@ func (r *registers) read(at, size int) value {
 }
 
 // load writes v, padded with zeros to a multiple of four bytes as in the kernel.
-func (r *registers) load(at int, v value) truth {
+func (r *registers) load(at int, v value) tristate {
 	padding := exact(make([]byte, -len(v.data)&3))
 	copy(r.data[at:], slices.Concat(v.data, padding.data))
 	copy(r.known[at:], slices.Concat(v.known, padding.known))
@@ -113,7 +113,7 @@ func (r *registers) load(at int, v value) truth {
 // opaque loads a value that is not modelled. Such a load may also fail, which ends the rule.
 type opaque struct{ to int }
 
-func (e opaque) eval(_ packet, r *registers) truth {
+func (e opaque) eval(_ packet, r *registers) tristate {
 	clear(r.data[e.to:]) // its size is not known either
 	clear(r.known[e.to:])
 	return maybe
@@ -124,7 +124,7 @@ type immediate struct {
 	data []byte
 }
 
-func (e immediate) eval(_ packet, r *registers) truth { return r.load(e.to, exact(e.data)) }
+func (e immediate) eval(_ packet, r *registers) tristate { return r.load(e.to, exact(e.data)) }
 
 type payload struct {
 	to           int
@@ -132,7 +132,7 @@ type payload struct {
 	offset, size int
 }
 
-func (e payload) eval(p packet, r *registers) truth {
+func (e payload) eval(p packet, r *registers) tristate {
 	var header value
 	set := func(at int, data ...byte) {
 		copy(header.data[at:], data)
@@ -163,7 +163,7 @@ type meta struct {
 	key uint32
 }
 
-func (e meta) eval(p packet, r *registers) truth {
+func (e meta) eval(p packet, r *registers) tristate {
 	switch in := p.at.incoming; {
 	case e.key == unix.NFT_META_PROTOCOL:
 		return r.load(e.to, exact(binary.BigEndian.AppendUint16(nil, unix.ETH_P_IP)))
@@ -190,7 +190,7 @@ type conntrack struct {
 	key uint32
 }
 
-func (e conntrack) eval(p packet, r *registers) truth {
+func (e conntrack) eval(p packet, r *registers) tristate {
 	const untracked = 1 << 6 // NF_CT_STATE_UNTRACKED_BIT
 	switch {
 	case !p.at.untracked:
@@ -207,7 +207,7 @@ type addressType struct {
 	source bool
 }
 
-func (e addressType) eval(p packet, r *registers) truth {
+func (e addressType) eval(p packet, r *registers) tristate {
 	return r.load(e.to, exact32(p.addressType(e.source)))
 }
 
@@ -216,7 +216,7 @@ type bitwise struct {
 	mask, xor []byte // of equal length
 }
 
-func (e bitwise) eval(_ packet, r *registers) truth {
+func (e bitwise) eval(_ packet, r *registers) tristate {
 	v := r.read(e.from, len(e.mask))
 	for i, mask := range e.mask {
 		v.known[i] |= ^mask
@@ -233,7 +233,7 @@ type compare struct {
 	data []byte
 }
 
-func (e compare) eval(_ packet, r *registers) truth {
+func (e compare) eval(_ packet, r *registers) tristate {
 	v := r.read(e.from, len(e.data))
 	least, greatest := unknown(len(e.data)).bounds()
 	switch e.op {
@@ -253,7 +253,7 @@ type interval struct {
 	inverted  bool
 }
 
-func (e interval) eval(_ packet, r *registers) truth {
+func (e interval) eval(_ packet, r *registers) tristate {
 	return r.read(e.from, len(e.low)).within(e.low, e.high).invertedIf(e.inverted)
 }
 
@@ -263,7 +263,7 @@ type lookup struct {
 	inverted bool
 }
 
-func (e lookup) eval(_ packet, r *registers) truth {
+func (e lookup) eval(_ packet, r *registers) tristate {
 	found, _ := e.set.find(r.read(e.from, e.set.keyLen))
 	return found.invertedIf(e.inverted)
 }
@@ -292,11 +292,11 @@ func compareElements(a, b element) int {
 	if order := bytes.Compare(a.key, b.key); order != 0 {
 		return order
 	}
-	return int(truthOf(b.end) - truthOf(a.end))
+	return int(tristateOf(b.end) - tristateOf(a.end))
 }
 
 // find returns whether the set contains key, and the verdicts that it may map key to.
-func (s *set) find(key value) (_ truth, verdicts []action) {
+func (s *set) find(key value) (_ tristate, verdicts []action) {
 	if s.uncertain || key.equals(key.data) != yes {
 		for _, e := range s.elements {
 			verdicts = append(verdicts, e.verdict...)

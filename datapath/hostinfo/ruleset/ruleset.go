@@ -78,12 +78,12 @@ func (w walk) chain(c *chain) (returns bool, err error) {
 		continues := match != yes
 		for _, a := range actions {
 			switch a.kind {
-			case obstruct:
+			case noBypass:
 				return false, fmt.Errorf("firewall chain `%s` "+a.effect, c.name, w.Port)
 			case accept:
 			case next:
 				continues = true
-			case leave:
+			case returnFromChain:
 				returns = true
 			case jump, goTo:
 				returned, err := w.chain(a.target)
@@ -102,7 +102,7 @@ func (w walk) chain(c *chain) (returns bool, err error) {
 }
 
 // rule returns whether a packet reaches the first action of a rule, and the actions that may apply.
-func (p packet) rule(rule []expression) (match truth, _ []action) {
+func (p packet) rule(rule []expression) (match tristate, _ []action) {
 	var r registers
 	match = yes
 	for _, e := range rule {
@@ -121,24 +121,24 @@ func (p packet) rule(rule []expression) (match truth, _ []action) {
 	return no, nil
 }
 
-// truth says whether something holds for none, some or all packets of a flow. The minimum of two
+// tristate says whether something holds for none, some or all packets of a flow. The minimum of two
 // values is their conjunction.
-type truth int
+type tristate int
 
 const (
-	no truth = iota
+	no tristate = iota
 	maybe
 	yes
 )
 
-func truthOf(b bool) truth {
+func tristateOf(b bool) tristate {
 	if b {
 		return yes
 	}
 	return no
 }
 
-func (t truth) invertedIf(inverted bool) truth {
+func (t tristate) invertedIf(inverted bool) tristate {
 	if inverted {
 		return yes - t
 	}

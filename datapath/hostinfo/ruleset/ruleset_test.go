@@ -32,7 +32,7 @@ func TestControlFlow(t *testing.T) {
 	call := func(kind actionKind, rules ...rule) action {
 		return action{kind: kind, target: &chain{"called", rules}}
 	}
-	accepts, returns := action{kind: accept}, action{kind: leave}
+	accepts, returns := action{kind: accept}, action{kind: returnFromChain}
 	const policy = "`base` may drop 4789/udp by its policy"
 	for name, c := range map[string]struct {
 		rules []rule
@@ -76,7 +76,7 @@ func TestComparisonsOfPartlyKnownValues(t *testing.T) {
 			data := byte(i>>8) &^ unknownBits
 			least, most := yes, no
 			for bits := range byte(16) {
-				result := truthOf(holds(data|bits&unknownBits, with))
+				result := tristateOf(holds(data|bits&unknownBits, with))
 				least, most = min(least, result), max(most, result)
 			}
 			want := least

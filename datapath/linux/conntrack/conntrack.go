@@ -15,12 +15,12 @@ import (
 
 // Flow is a tracked TCP, UDP or SCTP connection.
 type Flow struct {
-	Front   datapath.Frontend // original destination
-	Backend netip.AddrPort    // reply source: the destination after DNAT
-	From    netip.AddrPort    // original source
-	Answers netip.AddrPort    // reply destination: the source after SNAT
-	orig    []byte            // encoded CTA_TUPLE_ORIG
-	id      []byte
+	Frontend  datapath.Frontend // original destination
+	Backend   netip.AddrPort    // reply source: the destination after DNAT
+	Source    netip.AddrPort    // original source
+	ReplyDest netip.AddrPort    // reply destination: the source after SNAT
+	orig      []byte            // encoded CTA_TUPLE_ORIG
+	id        []byte
 }
 
 // Delete deletes the flows in ns for which match reports true. c must be a netfilter socket in ns.
@@ -42,7 +42,7 @@ func Delete(c *netlink.Conn, ns datapath.NS, match func(Flow) bool) error {
 	}
 	for _, f := range old {
 		family := uint8(unix.NFPROTO_IPV4)
-		if f.Front.Addr.Is6() {
+		if f.Frontend.Addr.Is6() {
 			family = unix.NFPROTO_IPV6
 		}
 		m := netlink.Request(subsystem|nl.IPCTNL_MSG_CT_DELETE, 0, netlink.Netfilter(family, 0)).
@@ -88,11 +88,11 @@ func parseFlow(b []byte) (f Flow, ok bool) {
 	f.orig, f.id = netlink.Attribute(b[netlink.NetfilterSize:], nl.CTA_TUPLE_ORIG),
 		netlink.Attribute(b[netlink.NetfilterSize:], nl.CTA_ID)
 	from, to, proto := parseTuple(f.orig)
-	f.From = from
-	f.Backend, f.Answers, _ = parseTuple(netlink.Attribute(b[netlink.NetfilterSize:],
+	f.Source = from
+	f.Backend, f.ReplyDest, _ = parseTuple(netlink.Attribute(b[netlink.NetfilterSize:],
 		nl.CTA_TUPLE_REPLY))
-	f.Front = datapath.Frontend{Addr: to.Addr(), Proto: Protocols[proto], Port: to.Port()}
-	return f, f.Front.Proto != "" && to.IsValid() && f.Backend.IsValid()
+	f.Frontend = datapath.Frontend{Addr: to.Addr(), Proto: Protocols[proto], Port: to.Port()}
+	return f, f.Frontend.Proto != "" && to.IsValid() && f.Backend.IsValid()
 }
 
 func parseTuple(b []byte) (from, to netip.AddrPort, proto byte) {

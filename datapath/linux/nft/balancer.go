@@ -196,9 +196,9 @@ func (b *Balancer) Flush(current []*datapath.VIP, gone []netip.Addr) error {
 		removed[a] = byAddr[a] == nil
 	}
 	return conntrack.Delete(b.c.Conn, b.ns, func(f conntrack.Flow) bool {
-		if byAddr[f.Front.Addr] == nil && !removed[f.Front.Addr] {
+		if byAddr[f.Frontend.Addr] == nil && !removed[f.Frontend.Addr] {
 			return false
 		}
-		return !byAddr[f.Front.Addr].Keeps(f.Front, f.Backend)
+		return !byAddr[f.Frontend.Addr].Keeps(f.Frontend, f.Backend)
 	})
 }

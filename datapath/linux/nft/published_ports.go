@@ -528,8 +528,8 @@ func isStale(f conntrack.Flow, e datapath.PublishedPorts) bool {
 	isBackendAddr := func(a netip.Addr) bool {
 		return slices.ContainsFunc(e.BackendPrefixes, func(p netip.Prefix) bool { return p.Contains(a) })
 	}
-	to := netip.AddrPortFrom(f.Front.Addr, f.Front.Port)
-	backends := e.BackendsFor(f.Front.Proto, to)
+	to := netip.AddrPortFrom(f.Frontend.Addr, f.Frontend.Port)
+	backends := e.BackendsFor(f.Frontend.Proto, to)
 	switch {
 	case isBackendAddr(f.Backend.Addr()) && !isBackendAddr(to.Addr()): // translated
 		if e.Partial && len(backends) == 0 {
@@ -538,8 +538,8 @@ func isStale(f conntrack.Flow, e datapath.PublishedPorts) bool {
 		return !slices.ContainsFunc(backends, func(b datapath.Backend) bool {
 			return b.At == f.Backend
 		})
-	case f.Backend == to && f.Answers == f.From: // not translated
-		return f.Front.Proto == "udp" && !e.IsReserved(f.Front.Proto, to) &&
+	case f.Backend == to && f.ReplyDest == f.Source: // not translated
+		return f.Frontend.Proto == "udp" && !e.IsReserved(f.Frontend.Proto, to) &&
 			slices.ContainsFunc(backends, func(b datapath.Backend) bool {
 				return !b.Draining && b.At.Addr().Is4() == to.Addr().Is4()
 			})

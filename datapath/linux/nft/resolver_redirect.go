@@ -81,7 +81,7 @@ func (t *Tables) changeRedirect(
 	defer c.Close()
 	frontend := datapath.Frontend{Addr: r.From.Addr(), Proto: "udp", Port: r.From.Port()}
 	err = conntrack.Delete(c.Conn, ns, func(f conntrack.Flow) bool {
-		return f.Front == frontend && f.Backend.Port() != r.UDP
+		return f.Frontend == frontend && f.Backend.Port() != r.UDP
 	})
 	if datapath.FaultOf(err) == datapath.Unsupported {
 		return nil // the flows time out instead
