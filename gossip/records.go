@@ -73,6 +73,7 @@ func (r *records) SetParticipants(
 			delete(r.leases, id)
 			delete(r.syncs, id)
 			r.table.DropNetwork(id)
+			r.check.dropNetwork(id)
 		}
 	}
 	r.listed = map[overlay.NetworkID]bool{}

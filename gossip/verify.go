@@ -2,6 +2,7 @@ package gossip
 
 import (
 	"bytes"
+	"maps"
 	"runtime"
 	"sync"
 
@@ -48,6 +49,13 @@ func (c *verifier) lease(trust overlay.Trust, s overlay.Signed) verifiedLease {
 	}
 	c.verified[string(s.Sig)] = l
 	return l
+}
+
+// dropNetwork removes a network's leases from the cache.
+func (c *verifier) dropNetwork(id overlay.NetworkID) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	maps.DeleteFunc(c.verified, func(_ string, l verifiedLease) bool { return l.Network == id })
 }
 
 // records verifies the records of a batch against their leases, on all CPUs. The claims and errors
