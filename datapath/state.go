@@ -50,7 +50,8 @@ func (s *State) KeepUnreadable(old *State) {
 		}
 	}
 	for k, mac := range old.LastMAC {
-		if _, known := s.LastMAC[k]; !known {
+		// The host's entries are on uplinks, which no workload is on. They would accumulate.
+		if _, known := s.LastMAC[k]; !known && k.NS != (NS{}) {
 			s.LastMAC[k] = mac
 		}
 	}
