@@ -37,6 +37,8 @@ type indexedState struct {
 	owned      map[NS]bool           // namespaces in which heddle owns everything
 	byPeer     map[LinkKey]LinkState // veths, by the key of their peer
 	handedOver map[Owner]bool        // owners whose link a runtime is moving into a workload's namespace
+
+	removable map[NS]map[RemovalEvent]bool // results of removalsIn
 }
 
 func (b *indexedState) index() {

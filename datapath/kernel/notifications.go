@@ -224,7 +224,10 @@ func (w *watcher) decode(m syscall.NetlinkMessage) []datapath.Event {
 		}
 		return w.decodeNeighbor(b, m.Header.Type == unix.RTM_DELNEIGH)
 	case unix.RTM_NEWNETCONF:
-		w.settings.recheck(w.ns)
+		// Every new link causes one, but only the host has watched settings for single links.
+		if w.ns == (datapath.NS{}) || !isLinkNetconf(b) {
+			w.settings.recheck(w.ns)
+		}
 	case unix.RTM_NEWRULE, unix.RTM_DELRULE:
 		if r, ours := rtnl.ParseRule(w.ns, b); ours && w.ns != (datapath.NS{}) {
 			gone := m.Header.Type == unix.RTM_DELRULE
@@ -242,8 +245,19 @@ func (w *watcher) decode(m syscall.NetlinkMessage) []datapath.Event {
 				Address: datapath.Address{NS: w.ns, Link: link, Prefix: at}, Gone: true,
 			}}
 		}
+		if e, is := decodeRemoval(m); is && (link != "" || !gone) {
+			e.NS = w.ns
+			return []datapath.Event{e}
+		}
 	}
 	return nil
+}
+
+// isLinkNetconf reports whether a netconf notification is about one link, rather than "all" or
+// "default", which have negative indexes.
+func isLinkNetconf(b []byte) bool {
+	const header, ifindex = 4, 1 // the aligned size of struct netconfmsg, and NETCONFA_IFINDEX
+	return len(b) > header && int32(netlink.U32(netlink.Attribute(b[header:], ifindex))) > 0
 }
 
 func (w *watcher) decodeLink(b []byte, gone bool) []datapath.Event {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"sync"
 	"syscall"
 
@@ -18,7 +19,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
-// foreignNamespaces reports changes to rules and links in namespaces that heddle did not create.
+// foreignNamespaces reports changes in namespaces that heddle did not create.
 //
 // A socket in such a namespace would keep it alive. Instead, a socket in the host's namespace
 // listens to every namespace that has an ID (nsid) there. An ID does not keep its namespace alive,
@@ -30,6 +31,7 @@ type foreignNamespaces struct {
 
 	mu      sync.Mutex
 	ids     map[datapath.NS]nsid
+	byID    map[uint32][]datapath.NS                           // the inverse of ids, newest last
 	changed func(ns datapath.NS, generation uint32, lost bool) // nil unless WatchRules is running
 }
 
@@ -59,9 +61,10 @@ func (a *foreignNamespaces) addNamespace(ns datapath.NS, file *os.File, inode ui
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.ids == nil {
-		a.ids = map[datapath.NS]nsid{}
+		a.ids, a.byID = map[datapath.NS]nsid{}, map[uint32][]datapath.NS{}
 	}
-	a.ids[ns] = nsid{id, inode}
+	a.dropID(ns)
+	a.ids[ns], a.byID[id] = nsid{id, inode}, append(a.byID[id], ns)
 	return nil
 }
 
@@ -81,14 +84,13 @@ func (a *foreignNamespaces) watch(changed func(ns datapath.NS, generation uint32
 	a.changed = changed
 }
 
-// find returns the namespace with the given ID.
+// find returns the namespace with the given ID. It prefers the newest, because the kernel reuses the
+// IDs of deleted namespaces.
 func (a *foreignNamespaces) find(id uint32) (datapath.NS, bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for ns, n := range a.ids {
-		if n.id == id {
-			return ns, true
-		}
+	if all := a.byID[id]; len(all) > 0 {
+		return all[len(all)-1], true
 	}
 	return datapath.NS{}, false
 }
@@ -98,7 +100,20 @@ func (a *foreignNamespaces) find(id uint32) (datapath.NS, bool) {
 func (a *foreignNamespaces) ForgetRules(ns datapath.NS) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	a.dropID(ns)
+}
+
+// dropID forgets a namespace's ID. The caller holds mu.
+func (a *foreignNamespaces) dropID(ns datapath.NS) {
+	n, known := a.ids[ns]
+	if !known {
+		return
+	}
 	delete(a.ids, ns)
+	a.byID[n.id] = slices.DeleteFunc(a.byID[n.id], func(o datapath.NS) bool { return o == ns })
+	if len(a.byID[n.id]) == 0 {
+		delete(a.byID, n.id)
+	}
 }
 
 // WatchRules calls changed whenever the nftables rules change in a namespace that OpenBalancer has
@@ -123,9 +138,12 @@ func (a *foreignNamespaces) WatchRules(
 	return ctx.Err()
 }
 
-// watchLinks reports link changes in foreign namespaces until stop is called.
+// watchLinks reports changes to links in foreign namespaces, and the removal of their addresses and
+// routes, until stop is called.
 func (a *foreignNamespaces) watchLinks() (stop func(), err error) {
-	s, err := a.listenInAllNamespaces(unix.NETLINK_ROUTE, unix.RTNLGRP_LINK)
+	s, err := a.listenInAllNamespaces(unix.NETLINK_ROUTE, unix.RTNLGRP_LINK,
+		unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV6_IFADDR,
+		unix.RTNLGRP_IPV4_ROUTE, unix.RTNLGRP_IPV6_ROUTE)
 	if err != nil {
 		return nil, fmt.Errorf("failed to watch links: %w", err)
 	}
@@ -139,13 +157,20 @@ func (a *foreignNamespaces) watchLinks() (stop func(), err error) {
 }
 
 func (a *foreignNamespaces) readLinks(messages []syscall.NetlinkMessage, oob []byte) {
-	ns, known := a.originOf(oob)
-	if !known || ns.Inode == 0 { // the host's and heddle's namespaces have their own watchers
-		return
-	}
 	var events []datapath.Event
 	for _, m := range messages {
-		if l := rtnl.ParseLink(m.Data); l.Kind != "" && m.Data[0] != unix.AF_BRIDGE {
+		removal, isRemoval := decodeRemoval(m)
+		if !isRemoval && m.Header.Type != unix.RTM_NEWLINK && m.Header.Type != unix.RTM_DELLINK {
+			continue
+		}
+		ns, known := a.originOf(oob)
+		if !known || ns.Inode == 0 { // the host's and heddle's namespaces have their own watchers
+			return
+		}
+		if isRemoval {
+			removal.NS = ns
+			events = append(events, removal)
+		} else if l := rtnl.ParseLink(m.Data); l.Kind != "" && m.Data[0] != unix.AF_BRIDGE {
 			events = append(events, linkEvent(ns, l, m.Header.Type == unix.RTM_DELLINK))
 		}
 	}
