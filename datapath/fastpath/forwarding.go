@@ -3,6 +3,7 @@ package fastpath
 import (
 	"errors"
 	"maps"
+	"slices"
 	"sync"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -25,7 +26,9 @@ func (f *forwarding) follow(wanted func() *datapath.Config) view {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	v := &f.view
-	if want := wanted(); want != v.want {
+	if want := wanted(); want == v.want || haveSameEntries(want, v.want) {
+		v.want = want
+	} else {
 		before := v.networks
 		v.want, v.networks = want, networksOf(want, before)
 		for ns, a := range v.attached {
@@ -40,6 +43,14 @@ func (f *forwarding) follow(wanted func() *datapath.Config) view {
 	copied := *v
 	copied.attached = maps.Clone(v.attached)
 	return copied
+}
+
+// haveSameEntries reports whether two Configs are known to have the same programs and map entries,
+// as after a change to a service or a published port.
+func haveSameEntries(a, b *datapath.Config) bool {
+	return a != nil && b != nil && datapath.SameRows(a.Links, b.Links) &&
+		datapath.SameRows(a.FDB, b.FDB) && datapath.SameRows(a.SourceGuards, b.SourceGuards) &&
+		slices.Equal(a.Namespaces, b.Namespaces) && slices.Equal(allowedOnHost(a), allowedOnHost(b))
 }
 
 // use closes the current objects and starts over with o, or with none for the reason off. The

@@ -52,7 +52,8 @@ func (p *Planner) Build(v View) datapath.Config {
 	cluster := v
 	cluster.Networks, cluster.Local, cluster.Listening, cluster.Tunnels = nil, nil, nil, Tunnels{}
 	before := p.parts
-	if !reflect.DeepEqual(cluster, p.cluster) {
+	nodes, all := changedNodes(p.cluster, cluster)
+	if all {
 		before = nil
 	}
 	p.cluster, p.parts = cluster, make(map[overlay.NetworkID]*part, len(v.Networks))
@@ -68,7 +69,7 @@ func (p *Planner) Build(v View) datapath.Config {
 		}
 		n.uplink, n.transit = pairs[id], v.transitSubnet()
 		next := before[id]
-		if next == nil || !next.isFor(&n, byNet[id]) {
+		if next == nil || !next.isFor(&n, byNet[id]) || n.involves(nodes) {
 			next = newPart(cluster, n, byNet[id])
 		}
 		p.parts[id], parts = next, append(parts, next)
@@ -76,6 +77,52 @@ func (p *Planner) Build(v View) datapath.Config {
 	c := p.join(v, parts)
 	addBalancers(&c, v, workloads)
 	return c
+}
+
+// changedNodes returns the other nodes that differ between two views. If all is set, the views differ
+// in something that every network depends on.
+func changedNodes(a, b View) (nodes map[overlay.NodeID]bool, all bool) {
+	nodes = map[overlay.NodeID]bool{}
+	var x, y overlay.NodeRecord
+	for id := range a.Nodes {
+		x, y = a.Nodes[id], b.Nodes[id]
+		x.Number, x.Routes, x.FastPath = y.Number, y.Routes, y.FastPath // no part depends on these
+		if !reflect.DeepEqual(&x, &y) {
+			nodes[id] = true
+		}
+	}
+	for id := range b.Nodes {
+		if _, known := a.Nodes[id]; !known {
+			nodes[id] = true
+		}
+	}
+	for id, old := range a.Numbers {
+		if now, known := b.Numbers[id]; !known || now != old {
+			nodes[id] = true
+		}
+	}
+	for id := range b.Numbers {
+		if _, known := a.Numbers[id]; !known {
+			nodes[id] = true
+		}
+	}
+	a.Nodes, a.Numbers, b.Nodes, b.Numbers = nil, nil, nil, nil
+	return nodes, nodes[b.Self] || !reflect.DeepEqual(a, b)
+}
+
+// involves reports whether one of the nodes participates in the network or has a backend in it.
+func (n *Network) involves(nodes map[overlay.NodeID]bool) bool {
+	if len(nodes) == 0 {
+		return false
+	}
+	for _, s := range n.Services {
+		for i := range s.Backends {
+			if nodes[s.Backends[i].Node] {
+				return true
+			}
+		}
+	}
+	return slices.ContainsFunc(n.Participants, func(id overlay.NodeID) bool { return nodes[id] })
 }
 
 // newPart plans one network.

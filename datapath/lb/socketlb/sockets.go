@@ -89,8 +89,8 @@ func (s *Sockets) Set(all []datapath.Balancer) (absent []datapath.NS, err error)
 }
 
 func (s *Sockets) set(all []datapath.Balancer) (absent []datapath.NS, err error) {
-	served, spaces, places := map[[8]byte][]*datapath.VIP{}, map[cookie]space{},
-		map[datapath.NS]space{}
+	served := make(map[[8]byte][]*datapath.VIP, len(s.served))
+	spaces, places := make(map[cookie]space, len(s.spaces)), make(map[datapath.NS]space, len(s.spaces))
 	for _, b := range all {
 		if b.PerPacket {
 			continue
