@@ -13,24 +13,6 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// FillLogs makes enough changes to fill the Raft log and the managers' event journals. Both are
-// bounded, but would otherwise grow for hours, like a leak.
-func (f *Fleet) FillLogs(ctx context.Context) error {
-	const networks = 2100 // two entries and events each
-	return each(f.members[:Managers], Managers, func(h *lab.Host) error {
-		for range networks / Managers {
-			id, err := createNetwork(ctx, h, "fill-"+h.Name())
-			if err == nil {
-				err = remove(ctx, h, "/v1/networks/"+id)
-			}
-			if err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-}
-
 // Cycle runs cycle number n of the soak test's churn, pausing after each change. It replaces a
 // workload on every node, and creates and removes a network with a published service and two
 // backends. All names are new, and the cluster ends with as many objects as before.

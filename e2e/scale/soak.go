@@ -45,7 +45,7 @@ func (o options) soakTest(ctx context.Context, f *fleet.Fleet) error {
 		if _, err := f.Run(ctx, fleet.GrowTo(len(f.Hosts()))); err != nil {
 			return err
 		}
-		return f.FillLogs(ctx)
+		return f.FillBuffers(ctx)
 	}); err != nil {
 		return err
 	}
