@@ -82,7 +82,7 @@ func TestLeaderWithSkewedClockStepsDown(t *testing.T) {
 	l := leader(t, hosts)
 	l.clock.Store(int64(200 * day))
 	eventually(t, "leader whose clock is right", func() bool {
-		return !l.manager.raft.Leads() && leader(t, hosts) != l
+		return !l.manager.raft.IsLeader() && leader(t, hosts) != l
 	})
 	if err := l.do("POST", "/v1/networks", spec("blue"), nil); err != nil {
 		t.Errorf("write: %v", err)

@@ -35,7 +35,7 @@ func (m *Manager) runLeaderTasks(ctx context.Context) error {
 		leader := m.raft.LeaderChanged()
 		m.raft.DropRevoked()
 		for _, task := range tasks {
-			if !m.raft.Leads() {
+			if !m.raft.IsLeader() {
 				break
 			}
 			if err := task.do(ctx); err != nil && ctx.Err() == nil {

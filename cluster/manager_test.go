@@ -431,7 +431,7 @@ func leader(t *testing.T, hosts []*host) *host {
 	var l *host
 	eventually(t, "leader", func() bool {
 		i := slices.IndexFunc(hosts, func(h *host) bool {
-			return h.manager != nil && h.manager.raft.Leads()
+			return h.manager != nil && h.manager.raft.IsLeader()
 		})
 		if i >= 0 {
 			l = hosts[i]
@@ -672,7 +672,7 @@ func TestPromoteDemoteLeave(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, "new leader as the only voter", func() bool {
-		return b.manager.raft.Leads() && countVoters(b) == 1
+		return b.manager.raft.IsLeader() && countVoters(b) == 1
 	})
 	eventually(t, "demotion in the cluster state", func() bool {
 		return a.clusterState().Nodes[a.id.Node].Role == overlay.Worker

@@ -9,7 +9,7 @@ import (
 // Counts holds a manager's metrics.
 type Counts struct {
 	Raft            raftnode.Stats
-	Leads           bool
+	IsLeader        bool
 	Commits, Writes histogram.Counts // see raftnode.Times
 	State           state.Counts
 	Free            []state.FreeIPv4 // the networks with the fewest free addresses
@@ -19,7 +19,7 @@ type Counts struct {
 // of Free.
 func (m *Manager) Counts(networks int) Counts {
 	return Counts{
-		Raft: m.raft.Stats(), Leads: m.raft.Leads(), State: m.state.View().Counts(),
+		Raft: m.raft.Stats(), IsLeader: m.raft.IsLeader(), State: m.state.View().Counts(),
 		Free:    m.state.FreeIPv4(networks, m.Now().Unix()),
 		Commits: m.raft.Times.Commits.Counts(), Writes: m.raft.Times.Writes.Counts(),
 	}

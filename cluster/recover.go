@@ -116,7 +116,7 @@ func (m *Manager) Recover(a RecoveryInput, control netip.AddrPort) (r overlay.Re
 func (vs *voters) Led(ctx context.Context) error {
 	for {
 		changed := vs.raft.LeaderChanged()
-		if vs.raft.Leads() {
+		if vs.raft.IsLeader() {
 			return nil
 		}
 		select {

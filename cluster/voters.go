@@ -26,7 +26,7 @@ type voters struct {
 
 // Leader, LeaderChanged and Verify implement rpc.Backend.
 
-func (vs *voters) Leader() (overlay.NodeID, bool)   { return vs.raft.Leader(), vs.raft.Leads() }
+func (vs *voters) Leader() (overlay.NodeID, bool)   { return vs.raft.Leader(), vs.raft.IsLeader() }
 func (vs *voters) LeaderChanged() <-chan struct{}   { return vs.raft.LeaderChanged() }
 func (vs *voters) Verify(ctx context.Context) error { return vs.raft.VerifyLeader(ctx) }
 

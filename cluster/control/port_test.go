@@ -70,8 +70,8 @@ func start(t *testing.T) *fixture {
 	return f
 }
 
-// echo answers each connection of a listener with a word.
-func echo(l net.Listener, word string) {
+// respondWith answers each connection of a listener with a word.
+func respondWith(l net.Listener, word string) {
 	go func() {
 		for {
 			c, err := l.Accept()
@@ -84,8 +84,8 @@ func echo(l net.Listener, word string) {
 	}()
 }
 
-// ask connects from a source address and reads the word.
-func (f *fixture) ask(from string, t *tls.Config) (string, error) {
+// dial connects from a source address and reads the word.
+func (f *fixture) dial(from string, t *tls.Config) (string, error) {
 	d := net.Dialer{Timeout: 3 * time.Second, LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
 	c, err := tls.DialWithDialer(&d, "tcp", f.port.Addr().String(), t)
 	if err != nil {
@@ -100,12 +100,12 @@ func (f *fixture) ask(from string, t *tls.Config) (string, error) {
 func TestDispatchByProtocol(t *testing.T) {
 	f := start(t)
 	m, w := f.node(overlay.Manager), f.node(overlay.Worker)
-	echo(f.port.Listener(pki.ALPNAPI), "api")
-	if _, err := f.ask("127.0.0.1", m.ForRaft("")); err == nil {
+	respondWith(f.port.Listener(pki.ALPNAPI), "api")
+	if _, err := f.dial("127.0.0.1", m.ForRaft("")); err == nil {
 		t.Error("a Raft connection succeeded without a listener")
 	}
 	raft := f.port.Listener(pki.ALPNRaft)
-	echo(raft, "raft")
+	respondWith(raft, "raft")
 	for _, tc := range []struct {
 		name string
 		tls  *tls.Config
@@ -114,26 +114,26 @@ func TestDispatchByProtocol(t *testing.T) {
 		{"api", w.ForManager(f.me.Identity().Node), "api"},
 		{"raft of a manager", m.ForRaft(""), "raft"},
 		{"raft of a worker", w.ForRaft(""), ""},
-		{"join that nobody serves", pki.ForJoin(pki.Digest(f.ca.Cert.Raw), time.Now), ""},
+		{"join without a listener", pki.ForJoin(pki.Digest(f.ca.Cert.Raw), time.Now), ""},
 	} {
-		if got, err := f.ask("127.0.0.1", tc.tls); got != tc.want {
-			t.Errorf("%s: %q (%v)", tc.name, got, err)
+		if got, err := f.dial("127.0.0.1", tc.tls); got != tc.want {
+			t.Errorf("%s: got %q (%v), want %q", tc.name, got, err, tc.want)
 		}
 	}
 	raft.Close()
-	if _, err := f.ask("127.0.0.1", m.ForRaft("")); err == nil {
+	if _, err := f.dial("127.0.0.1", m.ForRaft("")); err == nil {
 		t.Error("a Raft connection succeeded after its listener was closed")
 	}
-	echo(f.port.Listener(pki.ALPNAPI), "api2")
-	if got, err := f.ask("127.0.0.1", w.ForManager("")); got != "api2" {
+	respondWith(f.port.Listener(pki.ALPNAPI), "api2")
+	if got, err := f.dial("127.0.0.1", w.ForManager("")); got != "api2" {
 		t.Errorf("after replacing the listener: %q (%v)", got, err)
 	}
 }
 
 // Stalled handshakes do not delay other clients.
-func TestHalfOpen(t *testing.T) {
+func TestStalledHandshakesDoNotDelayOthers(t *testing.T) {
 	f := start(t)
-	echo(f.port.Listener(pki.ALPNAPI), "api")
+	respondWith(f.port.Listener(pki.ALPNAPI), "api")
 	var held []net.Conn
 	defer func() {
 		for _, c := range held {
@@ -149,8 +149,8 @@ func TestHalfOpen(t *testing.T) {
 		_, _ = c.Write([]byte{22}) // the first byte of a ClientHello
 	}
 	begin := time.Now()
-	if got, err := f.ask("127.0.0.2", f.node(overlay.Worker).ForManager("")); got != "api" {
-		t.Fatalf("%q (%v)", got, err)
+	if got, err := f.dial("127.0.0.2", f.node(overlay.Worker).ForManager("")); got != "api" {
+		t.Fatalf("a healthy client got %q (%v), want api", got, err)
 	}
 	if d := time.Since(begin); d >= handshakeTimeout/2 {
 		t.Errorf("a healthy client waited %v for stalled handshakes to time out", d)
@@ -196,7 +196,7 @@ func TestJoinsAreCounted(t *testing.T) {
 		return f.port.total
 	}
 	if n := count(); n != 1 {
-		t.Errorf("%d connections are counted", n)
+		t.Errorf("%d connections are counted, want 1", n)
 	}
 	s.Close()
 	s.Close() // counts once
@@ -209,6 +209,6 @@ func TestPortInUse(t *testing.T) {
 	f := start(t)
 	_, err := Listen(f.port.Addr(), f.me, slog.New(slog.DiscardHandler))
 	if overlay.KindOf(err) != overlay.InUse {
-		t.Errorf("%v", err)
+		t.Errorf("Listen on a used port = %v, want in use", err)
 	}
 }

@@ -53,7 +53,7 @@ func TestUnfinishedSnapshotsAreRemoved(t *testing.T) {
 	m := stoppedManagerWith(t, "a")
 	m.open()
 	m.run()
-	m.wait("leader", m.Leads)
+	m.wait("leader", m.IsLeader)
 	if err := m.Node.raft.Load().Snapshot().Error(); err != nil {
 		t.Fatal(err)
 	}

@@ -39,7 +39,7 @@ var faults = []fault{
 	}},
 	{"disk slow", func(m *manager, d time.Duration) { m.disk.fail(d, func(k *memoryDisk, on bool) { k.slow = on }) }},
 	{"transfers leadership", func(m *manager, _ time.Duration) {
-		if n, _ := m.running(); n != nil && n.Leads() {
+		if n, _ := m.running(); n != nil && n.IsLeader() {
 			ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 			defer cancel()
 			_ = n.Transfer(ctx)

@@ -41,7 +41,7 @@ func TestLogCorruptionIsDetected(t *testing.T) {
 	old := disktest.Read(t, path)
 	m.open()
 	m.run()
-	m.wait("leader", m.Leads)
+	m.wait("leader", m.IsLeader)
 	m.c.propose("second")
 	m.c.propose("the last command")
 	m.shutdown()
@@ -89,7 +89,7 @@ func TestCorruptSnapshotIsDetected(t *testing.T) {
 	m := stoppedManagerWith(t, "a", "b")
 	m.open()
 	m.run()
-	m.wait("leader", m.Leads)
+	m.wait("leader", m.IsLeader)
 	if err := m.Node.raft.Load().Snapshot().Error(); err != nil {
 		t.Fatal(err)
 	}

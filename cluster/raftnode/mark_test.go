@@ -23,7 +23,7 @@ func TestDirectoryRollbackIsDetected(t *testing.T) {
 	replace(t, m.dir, image)
 	m.open()
 	m.run()
-	m.wait("leader", m.Leads)
+	m.wait("leader", m.IsLeader)
 	m.c.propose("b")
 	m.shutdown()
 	replace(t, image, m.dir)

@@ -239,7 +239,7 @@ func (g *group) startAll() {
 		m.run()
 	}
 	first := g.members[0]
-	first.wait("leader", first.Leads)
+	first.wait("leader", first.IsLeader)
 	for _, m := range g.members[1:] {
 		if err := first.AddVoter(g.ctx(), m.Self, m.port.Addr()); err != nil {
 			g.t.Fatal(err)
@@ -256,7 +256,7 @@ func (g *group) ctx() context.Context {
 func (g *group) leader() *member {
 	var l *member
 	g.members[0].wait("leader", func() bool {
-		i := slices.IndexFunc(g.members, func(m *member) bool { return m.stop != nil && m.Leads() })
+		i := slices.IndexFunc(g.members, func(m *member) bool { return m.stop != nil && m.IsLeader() })
 		if i >= 0 {
 			l = g.members[i]
 		}
@@ -351,7 +351,7 @@ func TestSnapshot(t *testing.T) {
 		t.Errorf("state exists after a restart = %v, %v; want true", used, err)
 	}
 	m.run()
-	m.wait("leader", m.Leads)
+	m.wait("leader", m.IsLeader)
 	if d := time.Since(begin); d >= m.c.timing.Heartbeat {
 		t.Errorf("a single manager waited %v for an election timeout", d)
 	}
@@ -446,7 +446,7 @@ func TestSlowDiskAfterElection(t *testing.T) {
 	m.run()
 	m.wait("election", func() bool { return m.Leader() == m.Self })
 	time.AfterFunc(enqueueTimeout+500*time.Millisecond, func() { close(m.hung) }) // longer than one barrier waits
-	m.wait("leader", m.Leads)
+	m.wait("leader", m.IsLeader)
 }
 
 func TestUnknownCommandStops(t *testing.T) {

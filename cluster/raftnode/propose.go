@@ -140,8 +140,8 @@ func (n *Node) Leader() overlay.NodeID {
 	return overlay.NodeID(id)
 }
 
-// Leads reports whether this node is the leader and has applied all earlier entries.
-func (n *Node) Leads() bool {
+// IsLeader reports whether this node is the leader and has applied all earlier entries.
+func (n *Node) IsLeader() bool {
 	r, err := n.running()
 	return err == nil && r.State() == raft.Leader && n.ready.Load() == r.CurrentTerm()
 }

@@ -47,7 +47,7 @@ func TestRecover(t *testing.T) {
 	}
 	last.run()
 	for _, s := range []string{"d", "e"} {
-		last.wait("leader", last.Leads)
+		last.wait("leader", last.IsLeader)
 		if _, err := last.Propose(g.ctx(), []byte(s)); err != nil {
 			t.Fatal(err)
 		}
@@ -58,7 +58,7 @@ func TestRecover(t *testing.T) {
 		last.open()
 		last.run()
 	}
-	last.wait("leader", last.Leads)
+	last.wait("leader", last.IsLeader)
 	fresh := []*member{g.add(), g.add()}
 	for _, m := range fresh {
 		m.open()

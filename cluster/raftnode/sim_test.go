@@ -200,7 +200,7 @@ func (m *manager) run(ctx context.Context, first bool) {
 // leader returns the leader, if this manager can reach it.
 func (m *manager) leader() *Node {
 	for _, l := range m.managers {
-		if n, _ := l.running(); n != nil && n.Leads() && m.lan.connected(raft.ServerID(m.id), raft.ServerID(l.id)) && m.lan.connected(raft.ServerID(l.id), raft.ServerID(m.id)) {
+		if n, _ := l.running(); n != nil && n.IsLeader() && m.lan.connected(raft.ServerID(m.id), raft.ServerID(l.id)) && m.lan.connected(raft.ServerID(l.id), raft.ServerID(m.id)) {
 			return n
 		}
 	}

@@ -87,16 +87,16 @@ const registerInterval = time.Second
 
 // register sends this node's addresses to the managers when they differ from the cluster state.
 func (m *member) register(ctx context.Context) error {
-	here := rpc.Addresses{
+	current := rpc.Addresses{
 		Control: netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.ControlPort),
 		Gossip:  netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.GossipPort),
 	}
-	differs := func(row overlay.Node) bool { return row.Control != here.Control || row.Gossip != here.Gossip }
+	differs := func(row overlay.Node) bool { return row.Control != current.Control || row.Gossip != current.Gossip }
 	for {
 		if row, ok := m.self(); ok && differs(row) && !m.detectDuplicate(ctx, row) {
-			if _, err := m.client.UpdateSelf(ctx, here); err != nil && ctx.Err() == nil {
+			if _, err := m.client.UpdateSelf(ctx, current); err != nil && ctx.Err() == nil {
 				m.log.Warn("failed to register this node's address with the managers; retrying",
-					"addr", here.Control, "err", err)
+					"addr", current.Control, "err", err)
 			}
 		}
 		_ = m.watcher.Load().Await(ctx, func(f *overlay.ClusterState) bool { // fails only if ctx is done

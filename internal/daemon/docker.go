@@ -109,8 +109,8 @@ func (n dockerNode) CreateNetwork(
 	if s.Driver == overlay.DriverOverlay && n.d.inNoCluster() {
 		return "", overlay.Errorf(overlay.NotMember, "this host is not in a cluster; create one with `heddle init`, join one with `heddle join HOST --token T`, or add -o driver=bridge for a node-local network")
 	}
-	made, err := n.d.router().CreateNetwork(ctx, s)
-	return made.ID, err
+	row, err := n.d.router().CreateNetwork(ctx, s)
+	return row.ID, err
 }
 
 // RemoveNetwork removes a network.
@@ -155,9 +155,9 @@ func (n dockerNode) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
 // Subnet picks a free subnet from the cluster's address pools, or from the node-local pools outside
 // a cluster. It avoids host routes and known networks. Another host may pick the same subnet
 // concurrently, which is harmless because networks may overlap.
-func (n dockerNode) Subnet(v4 bool, bits int, beside []netip.Prefix) (netip.Prefix, error) {
+func (n dockerNode) Subnet(v4 bool, bits int, avoid []netip.Prefix) (netip.Prefix, error) {
 	if n.d.membership.current() == nil {
-		return n.d.localSubnet(v4, bits, beside)
+		return n.d.localSubnet(v4, bits, avoid)
 	}
 	f, err := n.state()
 	if err != nil {
@@ -178,7 +178,7 @@ func (n dockerNode) Subnet(v4 bool, bits int, beside []netip.Prefix) (netip.Pref
 	} else {
 		bits = cmp.Or(bits, f.Params.PoolBits6)
 	}
-	p, ok := ipam.NextSubnet(f.Params.Pools, v4, bits, &used, slices.Concat(beside, routes))
+	p, ok := ipam.NextSubnet(f.Params.Pools, v4, bits, &used, slices.Concat(avoid, routes))
 	if !ok {
 		return p, overlay.Errorf(overlay.Exhausted, "no free subnet in the address pools that does not overlap a host route; specify one, for example --subnet 10.20.0.0/16")
 	}
@@ -187,13 +187,13 @@ func (n dockerNode) Subnet(v4 bool, bits int, beside []netip.Prefix) (netip.Pref
 
 // Reserve reserves an address for a container.
 func (n dockerNode) Reserve(
-	ctx context.Context, id overlay.NetworkID, v4 bool, asked netip.Addr,
+	ctx context.Context, id overlay.NetworkID, v4 bool, requested netip.Addr,
 ) (netip.Addr, error) {
 	a, err := n.d.membership.agent()
 	if err != nil {
 		return netip.Addr{}, err
 	}
-	return a.Reserve(ctx, id, v4, asked)
+	return a.Reserve(ctx, id, v4, requested)
 }
 
 // Unreserve releases an address that Reserve returned.

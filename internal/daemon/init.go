@@ -87,10 +87,11 @@ func natWarnings(at store.Addresses, node string) []string {
 }
 
 // bootstrap starts this node as a cluster's only manager. open initializes the manager's Raft log,
-// and led waits until it is the leader. On failure, bootstrap removes everything that it created.
+// and awaitLeader waits until it is the leader. On failure, bootstrap removes everything that it
+// created.
 func (ms *membership) bootstrap(
 	ctx context.Context, id pki.Identity, at store.Addresses,
-	open func(*cluster.Manager) error, led func(*cluster.Manager, context.Context) error,
+	open func(*cluster.Manager) error, awaitLeader func(*cluster.Manager, context.Context) error,
 ) (err error) {
 	if err := cluster.Forget(ms.core.raftDir()); err != nil { // left by a failed attempt
 		return err
@@ -117,7 +118,7 @@ func (ms *membership) bootstrap(
 	httpjson.Waiting(ctx, "the first manager to become the leader")
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	if err := led(first, ctx); err != nil {
+	if err := awaitLeader(first, ctx); err != nil {
 		return err
 	}
 	return ms.finishJoin(m, first.FactsFor(id.Node))

@@ -159,11 +159,11 @@ func (o localNetworks) logEvent(row overlay.NetworkRow, action string, err error
 
 // networkNames returns the IDs of the cluster networks that this node knows, by name.
 func (m *member) networkNames() map[string]overlay.NetworkID {
-	theirs := map[string]overlay.NetworkID{}
+	ids := map[string]overlay.NetworkID{}
 	for id, n := range m.state().All() {
-		theirs[n.Name] = id
+		ids[n.Name] = id
 	}
-	return theirs
+	return ids
 }
 
 // has reports whether ref is the name, ID or ID prefix of a node-local network. The name of a

@@ -25,9 +25,9 @@ func (d *Daemon) addHostNotes(row *overlay.NetworkRow) {
 	}
 	found, _ := d.core.kernel.Links() // on error, the notes report the interfaces as missing
 	links := overlay.HostLinks(found)
-	for _, way := range s.Ways(links) {
+	for _, route := range s.Ways(links) {
 		row.Notes = append(row.Notes,
-			"to reach this network from other hosts, add a route through this host on your router: "+way)
+			"to reach this network from other hosts, add a route through this host on your router: "+route)
 	}
 	for _, a := range sources {
 		if a.IsValid() && !links.Has(a) {
@@ -40,12 +40,12 @@ func (d *Daemon) addHostNotes(row *overlay.NetworkRow) {
 // addSubnetNotes adds notes about a node-local network's subnets: which other networks they
 // overlap, and which host routes they hide from workloads.
 func (d *Daemon) addSubnetNotes(row *overlay.NetworkRow) {
-	facts := []*overlay.ClusterState{localnet.StateSource{Networks: d.core.localNets}.State()}
+	states := []*overlay.ClusterState{localnet.StateSource{Networks: d.core.localNets}.State()}
 	if m := d.membership.current(); m != nil {
-		facts = append(facts, m.state())
+		states = append(states, m.state())
 	}
 	var others []overlay.Network
-	for _, f := range facts {
+	for _, f := range states {
 		for _, n := range f.All() {
 			others = append(others, n)
 		}

@@ -53,21 +53,21 @@ func (ms *membership) Recover(
 		return reply, errHasQuorum(err)
 	}
 	httpjson.Waiting(ctx, "the other nodes")
-	alone := cluster.RecoveryInput{Self: m.cred.Identity().Node, Now: time.Now().Unix()}
+	input := cluster.RecoveryInput{Self: m.cred.Identity().Node, Now: time.Now().Unix()}
 	since, err := manager.LoggedRevision()
 	if err != nil {
 		return reply, err
 	}
-	if alone.Held, err = m.collectState(ctx, since); err != nil {
+	if input.Held, err = m.collectState(ctx, since); err != nil {
 		return reply, err
 	}
-	if err := m.checkNoMajority(alone); err != nil {
+	if err := m.checkNoMajority(input); err != nil {
 		return reply, err
 	}
 	if r.Try {
-		return manager.PlanRecovery(alone)
+		return manager.PlanRecovery(input)
 	}
-	return ms.forceNewCluster(ctx, m, alone)
+	return ms.forceNewCluster(ctx, m, input)
 }
 
 // errHasQuorum returns the error for recovering a cluster that has a quorum, or err if the check
@@ -123,12 +123,12 @@ func (ms *membership) forceNewCluster(
 	ctx context.Context, m *member, a cluster.RecoveryInput,
 ) (overlay.Recovery, error) {
 	return m.restartAsSoleManager(ctx, m.cred.Identity(),
-		func(r *role) (manager *cluster.Manager, did overlay.Recovery, err error) {
+		func(r *role) (manager *cluster.Manager, report overlay.Recovery, err error) {
 			if manager, err = r.open(); err == nil {
 				at := netip.AddrPortFrom(m.addrs.Advertise, ms.core.cfg.ControlPort)
-				did, err = manager.Recover(a, at)
+				report, err = manager.Recover(a, at)
 			}
-			return manager, did, err
+			return manager, report, err
 		})
 }
 

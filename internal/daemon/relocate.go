@@ -60,10 +60,10 @@ func (ms *membership) relocate(
 // withAdvertise returns the node's addresses with a new advertise address. Listen and data-path
 // addresses that were set separately at init or join are kept.
 func (m *member) withAdvertise(advertised string) (store.Addresses, error) {
-	six := m.state().Params.DataPath6
+	ipv6 := m.state().Params.DataPath6
 	r := advertise.Request{
 		Command: "node update " + m.state().Nodes[m.cred.Identity().Node].Name,
-		Found:   m.addrs.Local(), Advertise: advertised, Six: &six,
+		Found:   m.addrs.Local(), Advertise: advertised, Six: &ipv6,
 	}
 	if m.addrs.Listen != m.addrs.Advertise {
 		r.Listen = m.addrs.Listen.String()

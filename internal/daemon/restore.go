@@ -63,7 +63,7 @@ func (ms *membership) Restore(
 		return reply, err
 	}
 	b := restoration{Saved: saved, self: self}
-	if b.alone.Held, err = collectForRestore(ctx, saved, id, b.self.Control, r.Force); err != nil {
+	if b.input.Held, err = collectForRestore(ctx, saved, id, b.self.Control, r.Force); err != nil {
 		return reply, err
 	}
 	defer func() { reply.Warnings = natWarnings(at, self.Name) }()
@@ -71,7 +71,7 @@ func (ms *membership) Restore(
 		return reply, err
 	}
 	err = ms.bootstrap(ctx, id, at, func(m *cluster.Manager) error {
-		if reply, err = m.Restore(saved, b.self, b.alone); err != nil {
+		if reply, err = m.Restore(saved, b.self, b.input); err != nil {
 			return err
 		}
 		return failpoint.At("restore/log")
@@ -99,13 +99,13 @@ func (c *core) newNode(id pki.Identity, name string, at store.Addresses) cluster
 type restoration struct {
 	*cluster.Saved
 	self  cluster.NewNode
-	alone cluster.RecoveryInput
+	input cluster.RecoveryInput
 }
 
 // plan returns what the restore will do, and this node's identity in the restored cluster.
 func (b *restoration) plan(id pki.Identity) (overlay.Recovery, pki.Identity, error) {
-	b.alone.Self, b.alone.Now = id.Node, time.Now().Unix()
-	r, revision, err := b.Try(b.self, b.alone)
+	b.input.Self, b.input.Now = id.Node, time.Now().Unix()
+	r, revision, err := b.Try(b.self, b.input)
 	if err == nil {
 		id, err = b.Manager(id, revision, time.Now())
 	}
@@ -127,24 +127,24 @@ func (m *member) restore(
 	id := m.cred.Identity()
 	b := restoration{Saved: saved, self: m.core.newNode(id, m.state().Nodes[id.Node].Name, m.addrs)}
 	httpjson.Waiting(ctx, "the other nodes")
-	if b.alone.Held, err = m.collectState(ctx, saved.Revision); err != nil {
+	if b.input.Held, err = m.collectState(ctx, saved.Revision); err != nil {
 		return reply, err
 	}
-	if err := m.checkNoMajority(b.alone); err != nil && !r.Force {
+	if err := m.checkNoMajority(b.input); err != nil && !r.Force {
 		return reply, err
 	}
 	if reply, id, err = b.plan(id); err != nil || r.Try {
 		return reply, err
 	}
 	reply, err = m.restartAsSoleManager(ctx, id,
-		func(r *role) (manager *cluster.Manager, did overlay.Recovery, err error) {
+		func(r *role) (manager *cluster.Manager, report overlay.Recovery, err error) {
 			if _, err = disk.Quarantine(m.core.raftDir(), time.Now()); err == nil {
 				manager, err = cluster.Open(r.config())
 			}
 			if err == nil {
-				did, err = manager.Restore(saved, b.self, b.alone)
+				report, err = manager.Restore(saved, b.self, b.input)
 			}
-			return manager, did, err
+			return manager, report, err
 		})
 	if err != nil {
 		return reply, err
@@ -179,7 +179,7 @@ func collectForRestore(
 	defer all.Close()
 	httpjson.Waiting(ctx, "the cluster's nodes")
 	for begun := time.Now(); ; {
-		led, running := survey(ctx, all, &f)
+		led, running := probeNodes(ctx, all, &f)
 		if len(led) > 0 {
 			return nil, overlay.Errorf(overlay.InUse, "cannot restore while the cluster is running: %s can reach managers that have a leader; to roll back to the backup, first stop the daemon on all managers",
 				overlay.Several(slices.Sorted(maps.Values(led))))
@@ -190,8 +190,8 @@ func collectForRestore(
 			continue
 		}
 		maps.DeleteFunc(running, func(n overlay.NodeID, _ string) bool {
-			_, told := held[n]
-			return told
+			_, reported := held[n]
+			return reported
 		})
 		if len(running) == 0 || force {
 			held[id.Node] = overlay.Held{Revision: saved.Revision}
@@ -225,32 +225,32 @@ func mergeNodes(
 	return all, more
 }
 
-// survey returns the names of the nodes that can reach managers with a leader, and of all nodes
+// probeNodes returns the names of the nodes that can reach managers with a leader, and of all nodes
 // that are running.
-func survey(
+func probeNodes(
 	ctx context.Context, all *rpc.NodeClient, f *overlay.ClusterState,
 ) (led, running map[overlay.NodeID]string) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	led, running = map[overlay.NodeID]string{}, map[overlay.NodeID]string{}
-	var asked sync.WaitGroup
+	var wg sync.WaitGroup
 	var mu sync.Mutex
 	for id, n := range f.Nodes {
 		if id == all.Self() {
 			continue
 		}
-		asked.Go(func() {
-			follows, runs := all.Led(ctx, id)
+		wg.Go(func() {
+			hasLeader, isRunning := all.Led(ctx, id)
 			mu.Lock()
 			defer mu.Unlock()
-			if runs {
+			if isRunning {
 				running[id] = n.Name
 			}
-			if follows {
+			if hasLeader {
 				led[id] = n.Name
 			}
 		})
 	}
-	asked.Wait()
+	wg.Wait()
 	return led, running
 }

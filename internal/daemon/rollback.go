@@ -87,10 +87,10 @@ func (m *member) recoverFromFork(ctx context.Context) {
 		return
 	}
 	m.log.Warn("this manager's disk was rolled back and its history has diverged; recovering state from other nodes")
-	alone := cluster.RecoveryInput{Self: m.cred.Identity().Node, Now: time.Now().Unix(), Forked: true}
+	input := cluster.RecoveryInput{Self: m.cred.Identity().Node, Now: time.Now().Unix(), Forked: true}
 	var err error
-	if alone.Held, err = m.collectState(ctx, 0); err == nil {
-		_, err = m.membership.forceNewCluster(ctx, m, alone)
+	if input.Held, err = m.collectState(ctx, 0); err == nil {
+		_, err = m.membership.forceNewCluster(ctx, m, input)
 	}
 	if err != nil && ctx.Err() == nil {
 		m.log.Error("failed to recover state from other nodes", "err", err)

@@ -43,7 +43,7 @@ func Choose(r Request, host []Candidate) (a store.Addresses, err error) {
 	if a.Underlay = r.behindNAT(external, host); a.Underlay.IsValid() {
 		a.Advertise = external
 	} else if r.Advertise != "" || !r.Found.IsValid() {
-		a.Advertise, err = byFlag(r.Command, "--advertise-addr", r.Advertise, host)
+		a.Advertise, err = resolveFlag(r.Command, "--advertise-addr", r.Advertise, host)
 		if err != nil {
 			return a, err
 		}
@@ -102,19 +102,19 @@ func (r Request) dataPath(advertised netip.Addr, host []Candidate) (netip.Addr, 
 	if (r.DataPath == "" || given == advertised) && (r.Six == nil || advertised.Is6() == *r.Six) {
 		return advertised, nil
 	}
-	fit := host
+	candidates := host
 	if r.Six != nil {
-		if fit = family(host, *r.Six); len(fit) == 0 {
+		if candidates = ofFamily(host, *r.Six); len(candidates) == 0 {
 			return netip.Addr{}, overlay.Errorf(overlay.Invalid,
 				"the cluster's data path uses %s, but this host has no global %[1]s address; assign one", familyName(*r.Six))
 		}
 	}
 	value := r.DataPath
 	if c, _ := find(host, advertised); value == "" && c.Virtual &&
-		slices.ContainsFunc(fit, func(o Candidate) bool { return o.Link == c.Link }) {
+		slices.ContainsFunc(candidates, func(o Candidate) bool { return o.Link == c.Link }) {
 		value = c.Link // keep the data path inside the VPN
 	}
-	return byFlag(r.Command, "--data-path-addr", value, fit)
+	return resolveFlag(r.Command, "--data-path-addr", value, candidates)
 }
 
 func find(host []Candidate, a netip.Addr) (c Candidate, ok bool) {
@@ -124,17 +124,17 @@ func find(host []Candidate, a netip.Addr) (c Candidate, ok bool) {
 	return c, false
 }
 
-// byFlag resolves a flag's value, which is a local address, an interface name, or empty to select
-// the only candidate. If the choice is ambiguous, the error suggests a command for each candidate.
-// command is the subcommand with its other arguments.
-func byFlag(command, flag, value string, all []Candidate) (netip.Addr, error) {
+// resolveFlag resolves a flag's value, which is a local address, an interface name, or empty to
+// select the only candidate. If the choice is ambiguous, the error suggests a command for each
+// candidate. command is the subcommand with its other arguments.
+func resolveFlag(command, flag, value string, all []Candidate) (netip.Addr, error) {
 	if value == "" {
-		return only(command, flag, slices.DeleteFunc(slices.Clone(all), func(c Candidate) bool { return c.Virtual }))
+		return soleCandidate(command, flag, slices.DeleteFunc(slices.Clone(all), func(c Candidate) bool { return c.Virtual }))
 	}
 	if a, err := netip.ParseAddr(value); err == nil {
 		if _, has := find(all, a.Unmap()); !has {
 			return a, overlay.Errorf(overlay.Invalid, "invalid %s %s: not an address of this host, which has %s",
-				flag, value, list(all))
+				flag, value, formatCandidates(all))
 		}
 		return a.Unmap(), nil
 	}
@@ -147,13 +147,13 @@ func byFlag(command, flag, value string, all []Candidate) (netip.Addr, error) {
 	if len(on) == 0 {
 		return netip.Addr{}, overlay.Errorf(overlay.Invalid,
 			"invalid %s %q: not an IP address or an interface with a global address; this host has %s",
-			flag, value, list(all))
+			flag, value, formatCandidates(all))
 	}
-	return only(command, flag, on)
+	return soleCandidate(command, flag, on)
 }
 
-// only returns the only candidate, preferring IPv4 over IPv6.
-func only(command, flag string, all []Candidate) (netip.Addr, error) {
+// soleCandidate returns the only candidate, preferring IPv4 over IPv6.
+func soleCandidate(command, flag string, all []Candidate) (netip.Addr, error) {
 	pick := slices.DeleteFunc(slices.Clone(all), func(c Candidate) bool { return !c.Addr.Is4() })
 	if len(pick) == 0 {
 		pick = all
@@ -175,7 +175,7 @@ func only(command, flag string, all []Candidate) (netip.Addr, error) {
 		strings.Join(try, ", "))
 }
 
-func list(all []Candidate) string {
+func formatCandidates(all []Candidate) string {
 	var s []string
 	for _, c := range all {
 		s = append(s, c.Addr.String()+" ("+c.Link+")")
@@ -186,17 +186,17 @@ func list(all []Candidate) string {
 	return strings.Join(s, ", ")
 }
 
-func family(all []Candidate, six bool) (out []Candidate) {
+func ofFamily(all []Candidate, ipv6 bool) (out []Candidate) {
 	for _, c := range all {
-		if c.Addr.Is6() == six {
+		if c.Addr.Is6() == ipv6 {
 			out = append(out, c)
 		}
 	}
 	return out
 }
 
-func familyName(six bool) string {
-	if six {
+func familyName(ipv6 bool) string {
+	if ipv6 {
 		return "IPv6"
 	}
 	return "IPv4"

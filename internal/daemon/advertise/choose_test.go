@@ -23,11 +23,11 @@ func TestChoose(t *testing.T) {
 	}
 	two := at("eth0", "192.0.2.1", "eth1", "198.51.100.1", "eth1", "2001:db8::1")
 	cases := []struct {
-		name  string
-		value string
-		all   []Candidate
-		want  string
-		fails []string // substrings of the error
+		name    string
+		value   string
+		all     []Candidate
+		want    string
+		wantErr []string // substrings of the error
 	}{
 		{"the only address", "", at("eth0", "192.0.2.1"), "192.0.2.1", nil},
 		{"IPv4 before IPv6", "", at("eth0", "2001:db8::1", "eth0", "192.0.2.1"), "192.0.2.1", nil},
@@ -43,8 +43,8 @@ func TestChoose(t *testing.T) {
 	}
 	for _, tc := range cases {
 		t.Run(tc.name, func(t *testing.T) {
-			got, err := byFlag("init", "--advertise-addr", tc.value, tc.all)
-			if len(tc.fails) == 0 {
+			got, err := resolveFlag("init", "--advertise-addr", tc.value, tc.all)
+			if len(tc.wantErr) == 0 {
 				if err != nil || got.String() != tc.want {
 					t.Fatalf("got %v, %v; want %s", got, err, tc.want)
 				}
@@ -53,7 +53,7 @@ func TestChoose(t *testing.T) {
 			if err == nil {
 				t.Fatalf("got %v, want an error", got)
 			}
-			for _, s := range tc.fails {
+			for _, s := range tc.wantErr {
 				if !strings.Contains(err.Error(), s) {
 					t.Errorf("error %q lacks %q", err, s)
 				}
@@ -66,20 +66,20 @@ func TestChooseAllAddresses(t *testing.T) {
 	ip := netip.MustParseAddr
 	host := []Candidate{nic("eth0", ip("192.0.2.1")), nic("eth1", ip("198.51.100.1")), nic("eth1", ip("2001:db8::1"))}
 	host = append(host, tunnel("vpn0", ip("100.64.0.1")), tunnel("vpn0", ip("fd7a::1")), tunnel("lo", ip("203.0.113.9")))
-	six := true
+	ipv6 := true
 	for _, tc := range []struct {
 		name                          string
 		r                             Request
 		advertise, dataPath, underlay string
-		fails                         string
+		wantErr                       string
 	}{
 		{"found by connecting to a manager", Request{Found: ip("192.0.2.1")}, "192.0.2.1", "192.0.2.1", "", ""},
 		{"behind 1:1 NAT", Request{Found: ip("192.0.2.1"), Advertise: "203.0.113.1"}, "203.0.113.1", "203.0.113.1", "192.0.2.1", ""},
 		{"separate data path", Request{Found: ip("192.0.2.1"), DataPath: "eth1"}, "192.0.2.1", "198.51.100.1", "", ""},
-		{"the cluster's family", Request{Found: ip("192.0.2.1"), Six: &six}, "192.0.2.1", "2001:db8::1", "", ""},
+		{"the cluster's family", Request{Found: ip("192.0.2.1"), Six: &ipv6}, "192.0.2.1", "2001:db8::1", "", ""},
 		{"init on a VPN", Request{Advertise: "100.64.0.1"}, "100.64.0.1", "100.64.0.1", "", ""},
 		{"join through a VPN", Request{Found: ip("100.64.0.1")}, "100.64.0.1", "100.64.0.1", "", ""},
-		{"the data path stays in the VPN", Request{Found: ip("100.64.0.1"), Six: &six}, "100.64.0.1", "fd7a::1", "", ""},
+		{"the data path stays in the VPN", Request{Found: ip("100.64.0.1"), Six: &ipv6}, "100.64.0.1", "fd7a::1", "", ""},
 		{"loopback", Request{Found: ip("192.0.2.1"), Seen: ip("192.0.2.1"), Advertise: "lo"}, "203.0.113.9", "203.0.113.9", "", ""},
 		{"NAT address on loopback", Request{Found: ip("192.0.2.1"), Seen: ip("203.0.113.9"), Advertise: "203.0.113.9"}, "203.0.113.9", "203.0.113.9", "192.0.2.1", ""},
 		{"brackets", Request{Advertise: "[2001:db8::1]", Listen: "[::]", DataPath: "[fd7a::1]"}, "2001:db8::1", "fd7a::1", "", ""},
@@ -94,9 +94,9 @@ func TestChooseAllAddresses(t *testing.T) {
 	} {
 		tc.r.Source = func(to netip.Addr) netip.Addr { return map[bool]netip.Addr{true: ip("198.51.100.1")}[to.Is4()] }
 		a, err := Choose(tc.r, host)
-		if tc.fails != "" {
-			if err == nil || !strings.Contains(err.Error(), tc.fails) {
-				t.Errorf("%s: %+v, %v; want %q", tc.name, a, err, tc.fails)
+		if tc.wantErr != "" {
+			if err == nil || !strings.Contains(err.Error(), tc.wantErr) {
+				t.Errorf("%s: %+v, %v; want %q", tc.name, a, err, tc.wantErr)
 			}
 			continue
 		}

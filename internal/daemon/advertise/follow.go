@@ -12,30 +12,30 @@ import (
 // family. The latter never moves a node to or from a virtual interface: while a VPN is down, its
 // traffic must not leave through the NIC instead.
 func Follow(at store.Addresses, host []Candidate) store.Addresses {
-	now := func(a netip.Addr, link *string, virtual *bool) netip.Addr {
+	current := func(a netip.Addr, link *string, virtual *bool) netip.Addr {
 		c, ok := find(host, a)
 		if !ok {
-			if c, ok = successor(family(host, a.Is6()), *link, *virtual); !ok {
+			if c, ok = successor(ofFamily(host, a.Is6()), *link, *virtual); !ok {
 				return a
 			}
 		}
 		*link, *virtual = c.Link, c.Virtual
 		return c.Addr
 	}
-	if was := at.Underlay; was.IsValid() { // behind NAT, the advertised address belongs to the NAT device
-		at.Underlay = now(was, &at.DataLink, &at.DataLinkVirtual)
-		if at.DataPath == was {
+	if previous := at.Underlay; previous.IsValid() { // behind NAT, the advertised address belongs to the NAT device
+		at.Underlay = current(previous, &at.DataLink, &at.DataLinkVirtual)
+		if at.DataPath == previous {
 			at.DataPath = at.Underlay
 		}
-		if at.Listen == was {
+		if at.Listen == previous {
 			at.Listen = at.Underlay
 		}
 		return at
 	}
-	was := at.Advertise
-	at.Advertise = now(at.Advertise, &at.Link, &at.LinkVirtual)
-	at.DataPath = now(at.DataPath, &at.DataLink, &at.DataLinkVirtual)
-	if at.Listen == was {
+	previous := at.Advertise
+	at.Advertise = current(at.Advertise, &at.Link, &at.LinkVirtual)
+	at.DataPath = current(at.DataPath, &at.DataLink, &at.DataLinkVirtual)
+	if at.Listen == previous {
 		at.Listen = at.Advertise
 	}
 	return at

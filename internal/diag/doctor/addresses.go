@@ -22,8 +22,9 @@ type DuplicateAddress struct {
 	Workload string // includes its node and network
 }
 
-// Clash is a primary address of the host that a workload uses in a network that the host can reach.
-type Clash struct {
+// PrimaryConflict is a primary address of the host that a workload uses in a network that the host
+// can reach.
+type PrimaryConflict struct {
 	DuplicateAddress
 	Name string // the workload's name
 }
@@ -114,7 +115,7 @@ func overlaps(w Workloads) (out findings) {
 
 // duplicateAddresses returns the host's addresses that a workload also uses, except those that
 // heddle assigned to the host. The first address of an interface counts as its primary address.
-func (l workloadReader) duplicateAddresses() (more []DuplicateAddress, own []Clash) {
+func (l workloadReader) duplicateAddresses() (secondary []DuplicateAddress, primary []PrimaryConflict) {
 	links, err := net.Interfaces()
 	if err != nil {
 		return nil, nil
@@ -139,15 +140,15 @@ func (l workloadReader) duplicateAddresses() (more []DuplicateAddress, own []Cla
 				}
 				switch {
 				case i > 0:
-					more = append(more, t)
+					secondary = append(secondary, t)
 				// A network that the host cannot reach may reuse the site's subnet.
 				case z.IsOnHostSegment() || l.hostIn(z.ID):
-					own = append(own, Clash{DuplicateAddress: t, Name: r.Workload})
+					primary = append(primary, PrimaryConflict{DuplicateAddress: t, Name: r.Workload})
 				}
 			}
 		}
 	}
-	return more, own
+	return secondary, primary
 }
 
 // onHost reports whether a local endpoint is the host itself.

@@ -62,7 +62,7 @@ func freeSpace(h Host) findings {
 	return finding("disk", overlay.Good, "", "%d MiB free in %s", mib, h.DataDir)
 }
 
-func quarantinedFiles(h Host) findings { return h.Damages }
+func quarantinedFiles(h Host) findings { return h.Quarantined }
 
 func inotify(h Host) findings {
 	if h.Inotify != "" {
@@ -140,11 +140,11 @@ type Host struct {
 	BufferWant    int
 	Links         []string // heddle's interfaces in the host's namespace
 	Networkd      Manager
-	NetMan        Manager  // NetworkManager
+	NetMan        Manager
 	Legacy        []string // loaded iptables-legacy tables
 	Servers       []Server // the host's upstream resolvers
 
-	Damages []overlay.Finding // quarantined files
+	Quarantined []overlay.Finding // quarantined files
 }
 
 // Server is one of the host's upstream resolvers. Err is "" if it works.
@@ -158,7 +158,7 @@ type Feature struct{ Name, Err string }
 
 // readHost collects the host's data and queries its upstream resolvers. It needs no daemon.
 func readHost(ctx context.Context, k *kernel.Kernel, dataDir string, servers *dns.Servers) Host {
-	h := Host{DataDir: dataDir, Damages: QuarantinedFiles(dataDir)}
+	h := Host{DataDir: dataDir, Quarantined: QuarantinedFiles(dataDir)}
 	for _, f := range hostinfo.Features() {
 		row := Feature{Name: f.Name}
 		if f.Err != nil {
@@ -171,7 +171,7 @@ func readHost(ctx context.Context, k *kernel.Kernel, dataDir string, servers *dn
 		h.EncryptionErr = err.Error()
 	}
 	if h.Free, h.Size = diskSpace(dataDir); h.Free < diskWarning {
-		h.Log = biggestLog(dataDir, "/var/log", "/var/crash", "/var/lib/systemd/coredump")
+		h.Log = largestLog(dataDir, "/var/log", "/var/crash", "/var/lib/systemd/coredump")
 	}
 	if l, err := k.Listening(); err == nil {
 		h.Buffer, h.BufferWant = l.Buffer, l.Wanted
@@ -183,7 +183,7 @@ func readHost(ctx context.Context, k *kernel.Kernel, dataDir string, servers *dn
 		h.Servers = append(h.Servers, Server{At: s.Addr, Err: reason(s.Err)})
 	}
 	h.Legacy, _ = k.LegacyTables() // the files are missing if there are no tables
-	running := programs()
+	running := processNames()
 	// The kernel truncates process names to 15 bytes.
 	h.Networkd = Manager{Running: running["systemd-network"], Files: readFiles(".network",
 		"/lib/systemd/network", "/usr/lib/systemd/network", "/usr/local/lib/systemd/network",

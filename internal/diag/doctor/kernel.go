@@ -159,14 +159,14 @@ func (x kernelReader) neighbors() (out []Neighbors) {
 			ports[l.NS]++
 		}
 	}
-	var own, coming [2]int
+	var own, potential [2]int
 	for _, n := range x.want.Neighbors {
 		i := 0
 		if n.IP.Is6() {
 			i = 1
 		}
 		own[i]++
-		coming[i] += ports[n.NS]
+		potential[i] += ports[n.NS]
 	}
 	tables, err := x.kernel.NeighborTables()
 	if err != nil {
@@ -178,7 +178,7 @@ func (x kernelReader) neighbors() (out []Neighbors) {
 			i = 1
 		}
 		out = append(out, Neighbors{
-			Six: t.Six, Limit: t.Limit, There: max(0, t.Entries-own[i]), Coming: coming[i],
+			Six: t.Six, Limit: t.Limit, There: max(0, t.Entries-own[i]), Coming: potential[i],
 		})
 	}
 	return out
@@ -200,9 +200,9 @@ func kernelState(k Kernel) (out findings) {
 	if k.Err != "" {
 		return finding(name, overlay.Problem, "", "%s", k.Err)
 	}
-	held, seen := map[datapath.Owner]bool{}, map[string]bool{}
+	failed, seen := map[datapath.Owner]bool{}, map[string]bool{}
 	for _, owner := range slices.Sorted(maps.Keys(k.Errors)) {
-		held[owner] = true
+		failed[owner] = true
 		if seen[k.Errors[owner]] { // one cause can affect many owners
 			continue
 		}
@@ -212,7 +212,7 @@ func kernelState(k Kernel) (out findings) {
 	}
 	drift := 0
 	for _, d := range k.Differences {
-		if !held[d.Owner] {
+		if !failed[d.Owner] {
 			drift++
 		}
 	}

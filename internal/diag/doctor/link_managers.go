@@ -42,8 +42,8 @@ func readFiles(suffix string, dirs ...string) (out []File) {
 	return out
 }
 
-// programs returns the names of the running processes, as truncated by the kernel.
-func programs() map[string]bool {
+// processNames returns the names of the running processes, as truncated by the kernel.
+func processNames() map[string]bool {
 	out := map[string]bool{}
 	files, _ := filepath.Glob("/proc/[0-9]*/comm")
 	for _, f := range files {
@@ -63,23 +63,24 @@ func patterns(link string) []string {
 	return p
 }
 
-// ours returns the names of heddle's interfaces on the host, plus a sample name for each pattern.
-func (h Host) ours() []string { return append([]string{"hd-0", "heddle0"}, h.Links...) }
+// ownLinks returns the names of heddle's interfaces on the host, plus a sample name for each
+// pattern.
+func (h Host) ownLinks() []string { return append([]string{"hd-0", "heddle0"}, h.Links...) }
 
 func networkd(h Host) findings {
 	const name = "systemd-networkd"
 	if !h.Networkd.Running {
 		return finding(name, overlay.Good, "", "not running")
 	}
-	var left []string
-	for _, link := range h.ours() {
+	var unmanagedIn []string
+	for _, link := range h.ownLinks() {
 		for _, f := range h.Networkd.Files {
 			s := parse(f.Text)
 			if !s.matches(link) {
 				continue
 			}
-			if on(s.last("Link", "Unmanaged")) {
-				left = append(left, path.Base(f.Path))
+			if isTrue(s.last("Link", "Unmanaged")) {
+				unmanagedIn = append(unmanagedIn, path.Base(f.Path))
 			} else {
 				return finding(name, overlay.Problem,
 					fmt.Sprintf(
@@ -91,12 +92,12 @@ func networkd(h Host) findings {
 			break // the first matching file applies
 		}
 	}
-	if len(left) == 0 {
+	if len(unmanagedIn) == 0 {
 		return finding(name, overlay.Good, "",
 			"no .network file matches heddle's interfaces")
 	}
 	return finding(name, overlay.Good, "", "heddle's interfaces are marked as unmanaged in %s",
-		overlay.Several(slices.Compact(left)))
+		overlay.Several(slices.Compact(unmanagedIn)))
 }
 
 // matches reports whether the [Match] section of a .network file matches a veth with the given name
@@ -130,7 +131,7 @@ func networkManager(h Host) findings {
 	if !h.NetMan.Running {
 		return finding(name, overlay.Good, "", "not running")
 	}
-	for _, link := range h.ours() {
+	for _, link := range h.ownLinks() {
 		if !isUnmanaged(h.NetMan.Files, link) {
 			return finding(name, overlay.Warning,
 				fmt.Sprintf(
@@ -161,7 +162,7 @@ func isUnmanaged(files []File, link string) bool {
 		}
 		managed = cmp.Or(s.managed(link), managed) // a later file takes precedence
 	}
-	return specMatches(unmanaged, link) || managed != "" && !on(managed)
+	return specMatches(unmanaged, link) || managed != "" && !isTrue(managed)
 }
 
 // managed returns the "managed" value that a file's [device…] sections set for link, or "". The
@@ -221,7 +222,7 @@ func glob(pattern, s string) bool {
 	return ok && err == nil
 }
 
-func on(value string) bool {
+func isTrue(value string) bool {
 	return slices.Contains([]string{"1", "yes", "true", "on", "y", "t"}, strings.ToLower(value))
 }
 

@@ -21,17 +21,17 @@ type PortConflict struct {
 	Leads   string // a description of what the port forwards to
 }
 
-// programsAtPorts finds host processes that listen on published ports. Those in out are shadowed by
-// a workload's port; those in kept take precedence over a service's port.
-func (x kernelReader) programsAtPorts(f overlay.ClusterState) (out, kept []PortConflict) {
+// programsAtPorts finds host processes that listen on published ports. Those in conflicts are
+// shadowed by a workload's port; those in taken take precedence over a service's port.
+func (x kernelReader) programsAtPorts(f overlay.ClusterState) (conflicts, taken []PortConflict) {
 	bound, _ := x.kernel.ListeningPorts()
 	seen := map[overlay.ProtoPort]bool{}
 	find := func(listening []datapath.Port,
-		leads func(overlay.Publish) string,
+		targetOf func(overlay.Publish) string,
 	) (found []PortConflict) {
 		for _, l := range listening {
 			at := overlay.ProtoPort{Proto: l.Proto, Port: l.Port}
-			to := leads(overlay.Publish{Proto: l.Proto, Port: l.Port, Addr: l.At})
+			to := targetOf(overlay.Publish{Proto: l.Proto, Port: l.Port, Addr: l.At})
 			if to == "" || seen[at] {
 				continue
 			}
@@ -45,7 +45,7 @@ func (x kernelReader) programsAtPorts(f overlay.ClusterState) (out, kept []PortC
 		if e.NS != (datapath.NS{}) {
 			continue
 		}
-		out = append(out, find(bound, func(own overlay.Publish) string {
+		conflicts = append(conflicts, find(bound, func(own overlay.Publish) string {
 			if slices.ContainsFunc(e.Workloads.Ports, func(row datapath.PortForward) bool {
 				return own.Clashes(publishedAs(row))
 			}) {
@@ -53,7 +53,7 @@ func (x kernelReader) programsAtPorts(f overlay.ClusterState) (out, kept []PortC
 			}
 			return ""
 		})...)
-		kept = append(kept, find(e.Services.Reserved, func(own overlay.Publish) string {
+		taken = append(taken, find(e.Services.Reserved, func(own overlay.Publish) string {
 			for _, s := range f.Services.All() {
 				if slices.ContainsFunc(s.Publish, own.Clashes) {
 					return fmt.Sprintf("service %s in network %s", s.Name,
@@ -63,7 +63,7 @@ func (x kernelReader) programsAtPorts(f overlay.ClusterState) (out, kept []PortC
 			return ""
 		})...)
 	}
-	return out, kept
+	return conflicts, taken
 }
 
 // publishedAs converts a port forward to the published port that it implements.
@@ -73,14 +73,14 @@ func publishedAs(row datapath.PortForward) overlay.Publish {
 
 // publishedTwice returns the ports of local workloads that are also ingress ports. This happens if
 // a node already published them when it joined.
-func (x kernelReader) publishedTwice(f overlay.ClusterState) (out []PortConflict) {
+func (x kernelReader) publishedTwice(f overlay.ClusterState) (conflicts []PortConflict) {
 	for _, e := range x.want.PublishedPorts {
 		for _, row := range e.Workloads.Ports {
 			p := publishedAs(row)
 			for _, s := range f.Services.All() {
 				if e.NS == (datapath.NS{}) && s.Ingress() &&
 					slices.ContainsFunc(s.Publish, p.Clashes) {
-					out = append(out, PortConflict{
+					conflicts = append(conflicts, PortConflict{
 						Port:  datapath.Port{Proto: row.Proto, Port: row.Port},
 						Leads: "service " + s.Name,
 					})
@@ -88,7 +88,7 @@ func (x kernelReader) publishedTwice(f overlay.ClusterState) (out []PortConflict
 			}
 		}
 	}
-	return out
+	return conflicts
 }
 
 // missingAddresses returns the published ports whose address is not on any of the host's

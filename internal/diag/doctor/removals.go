@@ -25,19 +25,19 @@ type Removals struct {
 
 const (
 	// This many repairs within this period indicate an ongoing conflict.
-	repeatedTimes  = 3
-	repeatedWithin = time.Minute
+	repeatThreshold = 3
+	repeatWindow    = time.Minute
 
-	catchTime = 3 * time.Second // how long to watch for the process
+	watchTimeout = 3 * time.Second // how long to watch for the process
 )
 
 // repeated reports whether repairs are ongoing: there were several, and the next is not overdue.
 func repeated(repairs []time.Time, now time.Time) bool {
 	repairs = slices.DeleteFunc(slices.Clone(repairs), func(at time.Time) bool {
-		return now.Sub(at) > repeatedWithin
+		return now.Sub(at) > repeatWindow
 	})
 	n := len(repairs)
-	if n < repeatedTimes {
+	if n < repeatThreshold {
 		return false
 	}
 	every := repairs[n-1].Sub(repairs[0]) / time.Duration(n-1)
@@ -51,7 +51,7 @@ func (x kernelReader) removals(ctx context.Context, loop *reconcile.Loop) *Remov
 	if !repeated(before.Repairs, time.Now()) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, catchTime)
+	ctx, cancel := context.WithTimeout(ctx, watchTimeout)
 	defer cancel()
 	spaces := []datapath.NS{{}}
 	for _, l := range x.want.Links {

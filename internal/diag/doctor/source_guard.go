@@ -21,7 +21,7 @@ type Forged struct {
 	Frames            uint64       // frames with a spoofed IP address
 	Addrs             []netip.Addr // the first few of those addresses
 	MACs              uint64       // frames with a spoofed MAC address
-	CardMAC           overlay.MAC  // the MAC address that a VM's NIC must use; zero for other workloads
+	NICMAC            overlay.MAC  // the MAC address that a VM's NIC must use; zero for other workloads
 }
 
 // forged returns the local workloads that have sent spoofed frames. It omits addresses that belong
@@ -36,7 +36,7 @@ func (l workloadReader) forged() (out []Forged) {
 			MACs: dropped[datapath.SpoofedMAC],
 		}
 		if e.VM {
-			f.CardMAC = e.MAC
+			f.NICMAC = e.MAC
 		}
 		f.Frames = dropped[datapath.SpoofedIP] + dropped[datapath.SpoofedARP] +
 			dropped[datapath.SpoofedND]
@@ -86,9 +86,9 @@ func forged(w Workloads) (out findings) {
 			out.add(name, overlay.Warning, f.fix(), "%s in network %s sends from addresses that are not assigned to it (%s): %d frames were dropped; allow the addresses if this is intended",
 				f.Workload, f.Network, overlay.Several(texts(f.Addrs)), f.Frames)
 		}
-		if f.MACs > 0 && !f.CardMAC.IsZero() {
+		if f.MACs > 0 && !f.NICMAC.IsZero() {
 			out.add(name, overlay.Warning, "", "%s in network %s sends from a MAC address that is not assigned to it: %d frames were dropped; set its NIC's MAC address to %s",
-				f.Workload, f.Network, f.MACs, f.CardMAC)
+				f.Workload, f.Network, f.MACs, f.NICMAC)
 		} else if f.MACs > 0 {
 			out.add(name, overlay.Warning, "", "%s in network %s sends from a MAC address that is not assigned to it: %d frames were dropped; anything bridged behind it must be attached separately",
 				f.Workload, f.Network, f.MACs)

@@ -69,7 +69,7 @@ func transit(c Cluster) (out findings) {
 			"the cluster uses %s instead of %s, because the version on %s supports no other",
 			t.Active, t.Configured, overlay.Several(t.Outdated))
 	}
-	var now, later []string
+	var colliding, future []string
 	for _, o := range t.Overlaps {
 		what := fmt.Sprintf("the route to %s", o.Prefix)
 		if o.Local {
@@ -82,21 +82,21 @@ func transit(c Cluster) (out findings) {
 			what += fmt.Sprintf(" in table %d", o.Table)
 		}
 		if slices.ContainsFunc(t.Addrs, o.Prefix.Contains) {
-			now = append(now, what)
+			colliding = append(colliding, what)
 		} else {
-			later = append(later, what)
+			future = append(future, what)
 		}
 	}
 	// A warning, because a route that covers a transit address need not lead to a host that has it.
 	switch {
-	case len(now) > 0:
+	case len(colliding) > 0:
 		out.add(name, overlay.Warning, fix,
 			"the nodes' transit addresses in %s collide with %s: a machine with such an address cannot use published ports, and workloads cannot reach it",
-			t.Active, overlay.Several(now))
-	case len(later) > 0:
+			t.Active, overlay.Several(colliding))
+	case len(future) > 0:
 		out.add(name, overlay.Warning, fix,
 			"%s overlaps %s, which will collide with a transit address as more nodes join",
-			t.Active, overlay.Several(later))
+			t.Active, overlay.Several(future))
 	}
 	return out.orGood(name, "%s overlaps no address or route of this host", t.Active)
 }

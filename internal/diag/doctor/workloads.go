@@ -24,7 +24,7 @@ type Workloads struct {
 	DroppingRoutes     []DroppingRoute
 	DuplicateAddresses []DuplicateAddress
 	Forged             []Forged
-	Clashes            []Clash
+	Clashes            []PrimaryConflict
 	Overlaps           []Overlap
 	Networks           []Network
 	Services           []Service
@@ -58,7 +58,7 @@ func unresponsive(w Workloads) (out findings) {
 		for _, r := range s.Firewall {
 			chains = append(chains, "`"+r.Chain+"`")
 			for _, p := range s.Subnets {
-				if familyFits(r.Chain, p) {
+				if seesFamily(r.Chain, p) {
 					fix = append(fix, s.Enter+"nft insert rule "+r.Chain+" "+matchPeer(p, r.Out)+
 						" accept")
 				}
@@ -71,8 +71,8 @@ func unresponsive(w Workloads) (out findings) {
 	return out.orGood(name, "all tested workloads respond to their own host (%d)", w.Tried)
 }
 
-// familyFits reports whether a chain sees packets of the subnet's address family.
-func familyFits(chain string, p netip.Prefix) bool {
+// seesFamily reports whether a chain sees packets of the subnet's address family.
+func seesFamily(chain string, p netip.Prefix) bool {
 	return !strings.HasPrefix(chain, "ip ") && !strings.HasPrefix(chain, "ip6 ") ||
 		strings.HasPrefix(chain, "ip6 ") == p.Addr().Is6()
 }
@@ -152,7 +152,7 @@ func (l workloadReader) name(id overlay.NodeID) string {
 
 // unresponsive probes each local workload from its network's namespace, and inspects those that do
 // not reply.
-func (l workloadReader) unresponsive(ctx context.Context) (tried int, out []UnresponsiveWorkload) {
+func (l workloadReader) unresponsive(ctx context.Context) (probed int, out []UnresponsiveWorkload) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var mu sync.Mutex
@@ -178,7 +178,7 @@ func (l workloadReader) unresponsive(ctx context.Context) (tried int, out []Unre
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			if tried++; !got.Echo && !got.TCP && !got.UDP {
+			if probed++; !got.Echo && !got.TCP && !got.UDP {
 				out = append(out, l.describeUnresponsive(e, z))
 			}
 		})
@@ -187,7 +187,7 @@ func (l workloadReader) unresponsive(ctx context.Context) (tried int, out []Unre
 	slices.SortFunc(out, func(a, b UnresponsiveWorkload) int {
 		return strings.Compare(a.Name, b.Name)
 	})
-	return tried, out
+	return probed, out
 }
 
 // describeUnresponsive describes a workload that does not reply, including the firewall chains that

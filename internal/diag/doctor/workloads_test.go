@@ -14,7 +14,7 @@ import (
 func TestFixesAreNotDestructive(t *testing.T) {
 	at := netip.MustParsePrefix("192.0.2.1/24")
 	r := healthy()
-	r.Workloads.Clashes = []Clash{{DuplicateAddress{at, "eth0", "db on n2 in network lan"}, "db"}}
+	r.Workloads.Clashes = []PrimaryConflict{{DuplicateAddress{at, "eth0", "db on n2 in network lan"}, "db"}}
 	r.Workloads.Networks = []Network{{Name: "lan", Subnets: []netip.Prefix{at}, Outside: true}}
 	fixes := map[string]string{}
 	for _, f := range Findings(r) {
@@ -24,6 +24,6 @@ func TestFixesAreNotDestructive(t *testing.T) {
 	}
 	if len(fixes) != 2 || !strings.HasPrefix(fixes["workloads' addresses"], "heddle detach db ") ||
 		!strings.HasPrefix(fixes["subnets"], "heddle detach NAME ") {
-		t.Errorf("%q", fixes)
+		t.Errorf("fixes = %q, want only two `heddle detach` commands", fixes)
 	}
 }

@@ -18,7 +18,7 @@ var (
 // readManager collects the metrics of this node's manager.
 func (r *scrape) readManager(m Manager) {
 	c := m.Counts(maxSeries)
-	r.add(leader, boolValue(c.Leads))
+	r.add(leader, boolValue(c.IsLeader))
 	r.add(term, float64(c.Raft.Term))
 	r.add(commit, float64(c.Raft.Commit))
 	since := c.Raft.Contact.Seconds()

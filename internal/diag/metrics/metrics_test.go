@@ -145,7 +145,7 @@ func (f *fake) network(name string, endpoints int, n uint64) {
 func TestValuesMatchComponents(t *testing.T) {
 	f := &fake{peers: []overlay.PeerStatus{{State: "alive"}, {State: "dead"}}}
 	f.manager = cluster.Counts{
-		Raft: raftnode.Stats{Term: 4, Contact: -1}, Leads: true, State: state.Counts{Nodes: 3},
+		Raft: raftnode.Stats{Term: 4, Contact: -1}, IsLeader: true, State: state.Counts{Nodes: 3},
 		Free: []state.FreeIPv4{{Network: "blue", Free: 5}, {Network: "big", Free: math.MaxUint64}},
 	}
 	m := New(f.node)

@@ -18,21 +18,21 @@ type BigFile struct {
 }
 
 const (
-	searchTime = time.Second
-	minLogSize = 16 << 20
+	searchTimeout = time.Second
+	minLogSize    = 16 << 20
 )
 
 // shellSafe matches paths that need no quoting in a shell.
 var shellSafe = regexp.MustCompile(`^[\w/.:@,+=-]+$`)
 
-// biggestLog returns the largest file under dirs that is on the same file system as dataDir. It
-// stops searching after searchTime.
-func biggestLog(dataDir string, dirs ...string) (big BigFile) {
+// largestLog returns the largest file under dirs that is on the same file system as dataDir. It
+// stops searching after searchTimeout.
+func largestLog(dataDir string, dirs ...string) (big BigFile) {
 	var at syscall.Stat_t
 	if syscall.Stat(dataDir, &at) != nil {
 		return big
 	}
-	end := time.Now().Add(searchTime)
+	end := time.Now().Add(searchTimeout)
 	for _, dir := range dirs {
 		_ = filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
 			if time.Now().After(end) {

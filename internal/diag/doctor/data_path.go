@@ -34,7 +34,7 @@ func (m *Membership) tryFrames(
 ) (f *Frames) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	tried, carried := 0, false
+	probed, carried := 0, false
 	for _, from := range eps {
 		if from.State != overlay.EndpointReady || from.Namespace == "" || from.VM ||
 			m.Facts.Networks.At(from.NetworkID).Encrypted != encrypted {
@@ -43,12 +43,12 @@ func (m *Membership) tryFrames(
 		for _, c := range m.Gossip.Claims(from.NetworkID) {
 			to := sameFamily(from, c.Record.IPs)
 			if c.Record.Owner != peer.ID || c.Record.Deleted || !to.IsValid() ||
-				tried == maxProbedWorkloads {
+				probed == maxProbedWorkloads {
 				continue
 			}
-			if tried++; tried == 1 {
+			if probed++; probed == 1 {
 				wg.Go(func() {
-					carried = m.carries(ctx, x, m.Facts.Networks.At(from.NetworkID), peer)
+					carried = m.transitReplies(ctx, x, m.Facts.Networks.At(from.NetworkID), peer)
 				})
 			}
 			wg.Go(func() {
@@ -75,9 +75,9 @@ func (m *Membership) tryFrames(
 	return f
 }
 
-// carries reports whether a peer's transit address in a network replies to this node's. The result
-// does not depend on any workload.
-func (m *Membership) carries(
+// transitReplies reports whether a peer's transit address in a network replies to this node's. The
+// result does not depend on any workload.
+func (m *Membership) transitReplies(
 	ctx context.Context, x kernelReader, n overlay.Network, peer overlay.Node,
 ) bool {
 	subnet := overlay.TransitSubnet6
