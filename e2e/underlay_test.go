@@ -26,7 +26,7 @@ func TestIPv6Underlay(t *testing.T) {
 		t.Errorf("the join command is %q", join)
 	}
 	token := env.heddle(m, "token", "create", "worker", "-q")
-	env.heddle(a, "join", "["+m.Addr6().String()+"]:5377", "--token", token)
+	env.heddle(a, "join", "["+m.Addr6().String()+"]", "--token", token)
 	for _, flags := range [][]string{{"--ipv6"}, {"--ipv6", "--ipv4=false"}, {}, {"--ipv6", "--encrypted"}} {
 		net := env.createNetwork(m, flags...)
 		one, two := env.attach(m, "one", net), env.attach(a, "two", net)

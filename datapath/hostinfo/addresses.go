@@ -79,10 +79,11 @@ func (h *Host) LinkWith(addr netip.Addr) (string, error) {
 	return at.Link, err
 }
 
-// IsTun reports whether a link is a tun or tap device, whose packets a process handles.
-func (h *Host) IsTun(name string) bool {
+// IsVPN reports whether a link is a tun, tap or WireGuard device.
+func (h *Host) IsVPN(name string) bool {
 	links, _, _ := h.hostAddrs()
-	return linkNamed(links, name).Kind == "tun"
+	kind := linkNamed(links, name).Kind // rtnl reports a tun device as WireGuard
+	return kind == string(datapath.WireGuard) || kind == string(datapath.Tap)
 }
 
 func findAddr(addrs []HostAddr, addr netip.Addr) (HostAddr, error) {

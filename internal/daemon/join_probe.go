@@ -37,6 +37,11 @@ func newProbeResponder(
 	if a.tcp, err = net.Listen("tcp", open); err != nil {
 		return nil, at, overlay.Errorf(overlay.InUse, "failed to listen on port %d/tcp: %w", gossip, err)
 	}
+	if addrs.Listen.IsUnspecified() && !addrs.Underlay.IsValid() {
+		// The manager accepts a reply only from the address that it probed, and a wildcard socket
+		// would use the route's source address.
+		open = netip.AddrPortFrom(addrs.Advertise, gossip).String()
+	}
 	p, err := net.ListenPacket("udp", open)
 	if err != nil {
 		a.tcp.Close()
