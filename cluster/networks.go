@@ -77,7 +77,12 @@ func (ns *networks) CreateNetwork(
 	if err != nil {
 		return overlay.NetworkRow{}, err
 	}
-	return ns.rowWithNotes(res.Network), nil
+	row := ns.rowWithNotes(res.Network)
+	if rows.IsCleartext(res.Network) {
+		public := rows.PublicPeers(ns.Self, ns.state.View().Nodes, ns.Observer.Record)
+		row.Notes = append(row.Notes, rows.Cleartext([]string{res.Network.Name}, public)...)
+	}
+	return row, nil
 }
 
 // checkSharedParent returns an error if a network conflicts with another on the same parent

@@ -20,6 +20,7 @@ import (
 	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/store"
+	"github.com/heddle-net/heddle/overlay/calls/rows"
 	"github.com/heddle-net/heddle/overlay/event/changes"
 )
 
@@ -172,7 +173,23 @@ func (ms *membership) join(
 	}
 	reply.Node, reply.Role = id.Node, answer.Node.Role
 	reply.Warnings = append(reply.Warnings, ms.awaitPeers(ctx, m)...)
+	reply.Warnings = append(reply.Warnings, m.cleartextWarnings()...)
 	return reply, nil
+}
+
+// cleartextWarnings returns a warning if this node would reach other nodes at public addresses in
+// the cluster's unencrypted networks.
+func (m *member) cleartextWarnings() []string {
+	f := m.state()
+	public := rows.PublicPeers(m.cred.Identity().Node, f.Nodes, m.gossip.Load().Record)
+	var names []string
+	for _, n := range f.All() {
+		if rows.IsCleartext(n) {
+			names = append(names, n.Name)
+		}
+	}
+	slices.Sort(names)
+	return rows.Cleartext(names, public)
 }
 
 // awaitPeers waits for contact with another node. It returns warnings about problems that may keep

@@ -62,6 +62,7 @@ func Findings(r Readings) []overlay.Finding {
 	out = append(out, fastPath(r.FastPath)...)
 	out = append(out, engines(r)...)
 	out = append(out, floating(r)...)
+	out = append(out, cleartext(r)...)
 	rank := map[overlay.Verdict]int{overlay.Problem: 0, overlay.Warning: 1, overlay.Good: 2}
 	slices.SortStableFunc(out, func(a, b overlay.Finding) int {
 		return rank[a.Verdict] - rank[b.Verdict]
@@ -154,6 +155,8 @@ type Readings struct {
 	Removed  string
 	Floating []string // problems with floating IPs
 	Engines  []string // problems with the host's container engines
+	// Cleartext has a warning for each unencrypted network that spans public addresses.
+	Cleartext []string
 
 	Kernel    *Kernel // nil without a daemon, like the fields below
 	FastPath  *fastpath.Status

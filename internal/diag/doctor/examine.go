@@ -97,7 +97,7 @@ func Examine(ctx context.Context, n Node) overlay.Diagnosis {
 			name = m.self().Name
 		}
 		c := n.readCluster(ctx, m, x)
-		r.Cluster = &c
+		r.Cluster, r.Cleartext = &c, m.cleartextNetworks()
 		ports = []datapath.Port{
 			{Proto: "tcp", Port: c.Ports.Control},
 			{Proto: "tcp", Port: c.Ports.Gossip},
