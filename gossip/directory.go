@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 
 	"github.com/heddle-net/heddle/gossip/table"
+	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -24,6 +25,10 @@ type directory struct {
 	revisions  *revisions
 	superseded chan uint64
 	version    atomic.Uint64 // counts changes to the node records
+
+	private        atomic.Pointer[privatePaths] // written with mu held
+	pathsChanged   wake.Signal                  // sent when private changes
+	targetsChanged wake.Signal                  // sent when the record of a node behind NAT changes
 
 	mu        sync.Mutex
 	nodes     map[overlay.NodeID]nodeEntry
@@ -46,6 +51,7 @@ func (e nodeEntry) digest() string { return e.signed.Record.Digest()[:16] }
 func newDirectory(c Config, counters *counters, revisions *revisions) *directory {
 	return &directory{
 		self: c.Self, trust: c.Trust, log: c.Log, counters: counters, revisions: revisions,
+		pathsChanged: wake.New(), targetsChanged: wake.New(),
 		superseded: make(chan uint64, 1),
 		nodes:      map[overlay.NodeID]nodeEntry{},
 		addresses:  addressOwners{},
@@ -66,13 +72,13 @@ func (d *directory) Removals() map[overlay.NodeID]overlay.Signed {
 }
 
 // Nodes returns the latest node records. It omits a data-path address that another node claimed
-// first.
+// first, and substitutes the private addresses that are in use.
 func (d *directory) Nodes() map[overlay.NodeID]overlay.NodeRecord {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	result := make(map[overlay.NodeID]overlay.NodeRecord, len(d.nodes))
 	for id, e := range d.nodes {
-		result[id] = d.withoutConflicts(e.record)
+		result[id] = d.asUsed(e.record)
 	}
 	return result
 }
@@ -82,7 +88,7 @@ func (d *directory) Record(id overlay.NodeID) (r overlay.NodeRecord, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	e, ok := d.nodes[id]
-	return d.withoutConflicts(e.record), ok
+	return d.asUsed(e.record), ok
 }
 
 // SignedNodes returns the latest node records in signed form.
@@ -139,7 +145,7 @@ func (d *directory) nameLocked(id overlay.NodeID) string {
 func (d *directory) gossipAddress(id overlay.NodeID) netip.AddrPort {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.nodes[id].record.Gossip
+	return withPrivatePath(d.nodes[id].record, d.PrivatePaths()[id]).Gossip
 }
 
 // expectedAddress returns a node's gossip address from its record, or else from the cluster state.
@@ -226,6 +232,9 @@ func (d *directory) merge(s overlay.SignedNode, own bool) error {
 	}
 	d.addresses.changeAddress(r.Node, known.record.DataPath(), r.DataPath())
 	d.nodes[r.Node] = nodeEntry{s, r}
+	if r.Private.IsValid() || known.record.Private.IsValid() {
+		d.targetsChanged.Send()
+	}
 	delete(d.signatures, string(known.signed.Record.Sig))
 	d.signatures[string(s.Record.Sig)] = r.Node
 	d.version.Add(1)
@@ -268,6 +277,9 @@ func (d *directory) remove(s overlay.Signed) (id overlay.NodeID, fresh bool, err
 	}
 	d.addresses.changeAddress(r.Node, d.nodes[r.Node].record.DataPath(), netip.Addr{})
 	delete(d.signatures, string(d.nodes[r.Node].signed.Record.Sig))
+	if d.nodes[r.Node].record.Private.IsValid() {
+		d.targetsChanged.Send()
+	}
 	delete(d.nodes, r.Node)
 	d.version.Add(1)
 	d.revisions.markChanged()

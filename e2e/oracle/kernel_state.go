@@ -206,7 +206,7 @@ func (n *node) expected() (lines []string) {
 		if e.NodeID != n.Node {
 			vtep := "n/a"
 			if owner := n.known[e.NodeID]; owner != nil {
-				vtep = owner.DataPath
+				vtep = n.vtepOf(owner)
 			}
 			lines = append(lines, fmt.Sprintf("%s: %s by vxlan0 to %s", ns, e.MAC, vtep),
 				fmt.Sprintf("%s: %s by vxlan0", ns, e.MAC))
@@ -216,6 +216,14 @@ func (n *node) expected() (lines []string) {
 			fmt.Sprintf("%s: link %s up in br0", ns, portOf(e.ID)))
 	}
 	return lines
+}
+
+// vtepOf returns the address to which n must send the VXLAN packets for another node.
+func (n *node) vtepOf(other *node) string {
+	if n.host.SharesCloud(other.host) {
+		return other.host.Addr().String()
+	}
+	return other.DataPath
 }
 
 // observed returns the same lines for what the kernel has, ignoring remnants of lost endpoints.
@@ -273,7 +281,7 @@ func (n *node) entries(ns string, lost map[string]bool) (lines []string) {
 		// A participant has a router entry even if it has no workloads.
 		if id := routers[f.MAC]; id != "" && f.State != "permanent" && !lost[f.MAC] {
 			owner[f.MAC] = id
-			if o := n.known[id]; o == nil || f.Dst == "" || f.Dst == o.DataPath ||
+			if o := n.known[id]; o == nil || f.Dst == "" || f.Dst == n.vtepOf(o) ||
 				o.namespaces[wireguardNS].has(f.Dst) {
 				continue
 			}
@@ -284,7 +292,7 @@ func (n *node) entries(ns string, lost map[string]bool) (lines []string) {
 			if o := n.known[owner[f.MAC]]; o == nil && owner[f.MAC] != "" {
 				f.Dst = "n/a"
 			} else if o != nil && o.namespaces[wireguardNS].has(f.Dst) {
-				f.Dst = o.DataPath
+				f.Dst = n.vtepOf(o)
 			}
 			lines = append(lines, fmt.Sprintf("%s: %s by %s to %s", ns, f.MAC, f.Dev, f.Dst))
 		case f.Master != "" && f.State != "permanent": // permanent entries are the ports' own MACs

@@ -134,6 +134,11 @@ func (m *member) build(first *overlay.ClusterState) error {
 	delete(others, id.Node)
 	g.AddNodes(orderSavedNodes(others, f.Nodes))
 	m.record.restorePathMTU(own.Record)
+	paths, err := m.core.store.LoadPrivatePaths(m.addrs.Local())
+	if err != nil {
+		return err
+	}
+	g.RestorePrivatePaths(paths)
 	if g.IsLarge() {
 		m.record.resume(own.Record)
 	}
@@ -179,6 +184,7 @@ func (m *member) run() {
 	m.tasks.start("state changes", m.watchState)
 	m.tasks.start("events", (&reporter{m: m}).run)
 	m.tasks.start("peer reconnection", newPeerKeeper(m).run)
+	m.tasks.start("private paths", m.findPrivatePaths)
 	m.tasks.start("epoch", m.watchEpoch)
 	m.tasks.start("certificate", m.renewLoop)
 	m.tasks.start("address", m.register)

@@ -1,0 +1,29 @@
+package store
+
+import (
+	"net/netip"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+var keyPrivatePaths = []byte("privatePaths")
+
+// privatePaths are the paths that were proven while this node had the local address From.
+type privatePaths struct {
+	From  netip.Addr                             `json:"from"`
+	Peers map[overlay.NodeID]overlay.PrivatePath `json:"peers"`
+}
+
+// SavePrivatePaths stores the private addresses at which peers were reached from a local address.
+func (s *Store) SavePrivatePaths(from netip.Addr, p map[overlay.NodeID]overlay.PrivatePath) error {
+	return s.save(keyPrivatePaths, privatePaths{from, p})
+}
+
+// LoadPrivatePaths returns the stored paths, unless they were found from another local address.
+func (s *Store) LoadPrivatePaths(from netip.Addr) (map[overlay.NodeID]overlay.PrivatePath, error) {
+	var p privatePaths
+	if err := s.get(keyPrivatePaths, &p); err != nil || p.From != from {
+		return nil, err
+	}
+	return p.Peers, nil
+}
