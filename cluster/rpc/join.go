@@ -88,6 +88,11 @@ func (c *JoinConn) Local() netip.Addr {
 	return c.conn.LocalAddr().(*net.TCPAddr).AddrPort().Addr().Unmap()
 }
 
+// Remote returns the address at which the manager was reached.
+func (c *JoinConn) Remote() netip.Addr {
+	return c.conn.RemoteAddr().(*net.TCPAddr).AddrPort().Addr().Unmap()
+}
+
 // Manager returns the manager's HOST:PORT.
 func (c *JoinConn) Manager() string { return c.at }
 

@@ -172,6 +172,7 @@ func (ms *membership) join(
 		return reply, err
 	}
 	reply.Node, reply.Role = id.Node, answer.Node.Role
+	m.introduceBehindNAT(ctx, c.Remote())
 	reply.Warnings = append(reply.Warnings, ms.awaitPeers(ctx, m)...)
 	reply.Warnings = append(reply.Warnings, m.cleartextWarnings()...)
 	return reply, nil

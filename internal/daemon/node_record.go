@@ -64,6 +64,7 @@ func (r *nodeRecord) describe() (record overlay.NodeRecord, row overlay.Node, er
 		FastPath: fmt.Sprintf("%.*s", maxFastPathLength, m.core.fastPath.Status().Host),
 		Control:  netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.ControlPort),
 		Gossip:   netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.GossipPort),
+		Private:  m.privateAddr(),
 	}
 	if path := int(r.pathMTU.Load()); path != 0 && path < mtu {
 		record.MTU, record.LinkMTU = path, mtu

@@ -73,6 +73,9 @@ func addRemoteEndpoints(
 		if !n.Encrypted {
 			c.Filters[0].Allowed = append(c.Filters[0].Allowed,
 				datapath.Allow{Source: vtep, VNI: n.VNI})
+			if alt := v.Nodes[id].AltSource; alt.IsValid() {
+				c.Filters[0].Allowed = append(c.Filters[0].Allowed, datapath.Allow{Source: alt, VNI: n.VNI})
+			}
 		}
 	}
 	if !n.Internal {

@@ -49,7 +49,8 @@ func (x kernelReader) readLink(addr netip.Addr) Link {
 	if by, err := x.kernel.Claimant(l.Name, addr); err == nil && by != (datapath.MAC{}) {
 		l.Claimant = by.String()
 	}
-	if all, err := x.kernel.Offloads(l.Name); err == nil {
+	// A VPN segments packets in software anyway.
+	if all, err := x.kernel.Offloads(l.Name); err == nil && !x.kernel.IsVPN(l.Name) {
 		l.Offloads = map[string]Offload{}
 		for name, o := range all {
 			l.Offloads[name] = Offload(o)
