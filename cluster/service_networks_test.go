@@ -30,9 +30,9 @@ func TestServiceChangesNetworks(t *testing.T) {
 		t.Errorf("after dropping blue: %+v", row)
 	}
 	for want, u := range map[string]overlay.ServiceUpdate{
-		`network "none" not found`:  {Networks: []overlay.NetworkID{"none"}},
-		`network "other" not found`: {DropNetworks: []overlay.NetworkID{"other"}},
-		"is in no other":            {DropNetworks: []overlay.NetworkID{"red"}},
+		`network "none" not found`:       {Networks: []overlay.NetworkID{"none"}},
+		`network "other" not found`:      {DropNetworks: []overlay.NetworkID{"other"}},
+		"cannot remove the last network": {DropNetworks: []overlay.NetworkID{"red"}},
 	} {
 		if err := a.do("PATCH", "/v1/services/web", u, nil); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: %v, want %q", u, err, want)

@@ -143,7 +143,7 @@ func (f floatingCluster) checkInvalidAddresses() {
 	for _, a := range []netip.Addr{f.client.Addr(), f.client.Addr6()} {
 		f.heddleFails(m, 1, []string{"in use", f.mac(f.client)}, "address", "create", a.String())
 	}
-	f.heddleFails(m, 1, []string{"node's own"}, "address", "create", m.Addr().String())
+	f.heddleFails(m, 1, []string{"address of a node"}, "address", "create", m.Addr().String())
 	f.heddleFails(m, 1, []string{"already"}, "address", "create", floatingIPs[0].String())
 	f.heddleFails(m, 2, []string{"invalid floating IP"}, "address", "create", "224.0.0.1")
 	f.heddleFails(f.worker, 1, []string{"on a manager"}, "address", "create", "192.168.77.241")

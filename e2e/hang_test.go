@@ -65,7 +65,7 @@ func (env testEnv) retryWithTimeout(timeout time.Duration, h *lab.Host, args ...
 		ctx, cancel := context.WithTimeout(env.t.Context(), timeout)
 		_, err = env.Do(ctx, h, args...)
 		cancel()
-		if tries > 1 && err != nil && strings.Contains(err.Error(), "exists already") { // an attempt that timed out has succeeded
+		if tries > 1 && err != nil && strings.Contains(err.Error(), "already exists") { // an attempt that timed out has succeeded
 			err = nil
 		}
 		if err == nil || env.t.Context().Err() != nil {

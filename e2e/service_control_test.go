@@ -94,9 +94,9 @@ func (env shopFixture) checkConflicts(h *lab.Host, taken cluster.Endpoint) {
 		env.t.Helper()
 		env.heddleFails(h, 1, words, append([]string{"service", "create"}, args...)...)
 	}
-	create([]string{`"shop" exists`, env.blue + "/shop"}, "shop", "--network", env.blue)
+	create([]string{`"shop" already exists`, env.blue + "/shop"}, "shop", "--network", env.blue)
 	create([]string{`network "green" not found`, "heddle network ls"}, "other", "--network", "green")
-	create([]string{"10.71.0.1 is in no subnet of network " + env.blue}, "other", "--network", env.blue, "--vip", "10.71.0.1")
+	create([]string{"10.71.0.1 is not in any subnet of network " + env.blue}, "other", "--network", env.blue, "--vip", "10.71.0.1")
 	create([]string{taken.IPv4.Addr().String(), "node " + taken.Node}, "other", "--network", env.blue, "--vip", taken.IPv4.Addr().String())
 	create([]string{"10.70.0.77", "service shop"}, "other", "--network", env.blue, "--vip", "10.70.0.77")
 	create([]string{"8080/tcp", env.blue + "/shop"}, "other", "--network", env.red, "--publish", "8080:80")

@@ -15,9 +15,9 @@ func TestAliases(t *testing.T) {
 		{longest, ""},
 		{longest + "x", "at most 253"},
 		{x + "x.example", "at most 63"},
-		{"", "needs a name"},
-		{"a b", "is not valid"},
-		{longest[:200] + "/", "is not valid"},
+		{"", "missing alias name"},
+		{"a b", "invalid alias name"},
+		{longest[:200] + "/", "invalid alias name"},
 	} {
 		err := ValidateAlias(tt.alias)
 		if (err == nil) != (tt.wantErr == "") || err != nil && !strings.Contains(err.Error(), tt.wantErr) {

@@ -73,22 +73,19 @@ func (a Allowance) Within(n Allowance) (out Allowance) {
 // Validate runs the checks that do not depend on the network.
 func (a Allowance) Validate() error {
 	if len(a.Addresses) > MaxAllowed || len(a.Sources) > MaxAllowed {
-		// Do not reword: this text is replicated state (see package cluster/state).
 		return Errorf(Invalid,
-			"%d addresses and %d sources are allowed, and at most %d of each can be; join sources to wider ones", len(a.Addresses), len(a.Sources), MaxAllowed)
+			"too many allowed addresses (%d) or sources (%d); use at most %d of each, or merge sources into larger prefixes", len(a.Addresses), len(a.Sources), MaxAllowed)
 	}
 	for _, ip := range a.Addresses {
 		if !ip.IsValid() || ip.Is4In6() || ip.Zone() != "" || !ip.IsGlobalUnicast() {
-			// Do not reword: this text is replicated state (see package cluster/state).
 			return Errorf(Invalid,
-				"--allow-address %s is no address of a workload; name one of the network's subnets",
+				"invalid --allow-address %s; use a unicast address in one of the network's subnets",
 				ip)
 		}
 	}
 	for _, p := range a.Sources {
 		if !p.IsValid() || p.Addr().Is4In6() || p.Masked() != p {
-			// Do not reword: this text is replicated state (see package cluster/state).
-			return Errorf(Invalid, "--allow-source %s is malformed; write it as 192.168.50.0/24", p)
+			return Errorf(Invalid, "invalid --allow-source %s; use a subnet such as 192.168.50.0/24", p)
 		}
 	}
 	return nil
@@ -99,13 +96,11 @@ func (a Allowance) In(subnets []Subnet) error {
 	for _, ip := range a.Addresses {
 		i := slices.IndexFunc(subnets, func(s Subnet) bool { return usable(s.Prefix, ip) })
 		if i < 0 {
-			// Do not reword: this text is replicated state (see package cluster/state).
 			return Errorf(Invalid,
-				"--allow-address %s is no usable address of the network's subnets", ip)
+				"--allow-address %s is not a usable address in the network's subnets", ip)
 		}
 		if subnets[i].Gateway == ip {
-			// Do not reword: this text is replicated state (see package cluster/state).
-			return Errorf(Invalid, "--allow-address %s is the network's gateway; name another", ip)
+			return Errorf(Invalid, "--allow-address %s is the network's gateway; choose another address", ip)
 		}
 	}
 	return a.Validate()

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+
+	"github.com/heddle-net/heddle/internal/legacytext"
 )
 
 // Kind classifies errors by what the caller can do about them. It is sent in API responses, so the
@@ -39,7 +41,7 @@ func (e *Error) Unwrap() error { return e.Err }
 // Errorf returns an [Error] of kind k. A %w in the format preserves the cause.
 func Errorf(k Kind, format string, args ...any) error {
 	err := fmt.Errorf(format, args...)
-	return &Error{Kind: k, Msg: err.Error(), Err: errors.Unwrap(err)}
+	return &Error{Kind: k, Msg: err.Error(), Err: legacytext.Annotate(errors.Unwrap(err), format, args...)}
 }
 
 // KindOf returns the kind of the first [Error] in err's chain, or Internal if there is none.

@@ -77,8 +77,7 @@ const maxName = 63 // maximum length of a DNS label (RFC 1035)
 // object in the error message.
 func ValidateName(what, name string) error {
 	if len(name) > maxName {
-		// Do not reword: this text is replicated state (see package cluster/state).
-		return Errorf(Invalid, "%s name %q has %d characters; use at most %d", what, name[:20]+"…",
+		return Errorf(Invalid, "%s name %q is too long (%d characters); use at most %d", what, name[:20]+"…",
 			len(name), maxName)
 	}
 	return validateNameSyntax(what, name)
@@ -87,11 +86,9 @@ func ValidateName(what, name string) error {
 func validateNameSyntax(what, name string) error {
 	switch {
 	case name == "":
-		// Do not reword: this text is replicated state (see package cluster/state).
-		return Errorf(Invalid, "a %s needs a name", what)
+		return Errorf(Invalid, "missing %s name", what)
 	case !namePattern.MatchString(name):
-		// Do not reword: this text is replicated state (see package cluster/state).
-		return Errorf(Invalid, "%s name %q is not valid; use letters, digits, '_', '.' and '-', and begin with a letter or digit", what, name)
+		return Errorf(Invalid, "invalid %s name %q; use letters, digits, '_', '.' and '-', and begin with a letter or digit", what, name)
 	}
 	return nil
 }

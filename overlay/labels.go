@@ -7,8 +7,7 @@ const MaxLabels = 64
 
 func validateLabels(labels map[string]string) error {
 	if len(labels) > MaxLabels {
-		// Do not reword: this text is replicated state (see package cluster/state).
-		return Errorf(Invalid, "%d labels are too many; use at most %d", len(labels), MaxLabels)
+		return Errorf(Invalid, "too many labels (%d); use at most %d", len(labels), MaxLabels)
 	}
 	for k, v := range labels {
 		if err := ValidateLabel(k, v); err != nil {

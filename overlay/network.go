@@ -173,9 +173,8 @@ func (s NetworkSpec) Validate() error {
 		}
 		for _, o := range s.Subnets[:i] {
 			if o.Prefix.Overlaps(n.Prefix) {
-				// Do not reword: this text is replicated state (see package cluster/state).
 				return Errorf(Invalid,
-					"subnets %s and %s of network %q overlap; give it subnets that do not",
+					"subnets %s and %s of network %q overlap; use separate ranges",
 					o.Prefix, n.Prefix, s.Name)
 			}
 		}
@@ -249,15 +248,13 @@ func (s Subnet) Validate() error {
 	}
 	bits := p.Addr().BitLen() - p.Bits()
 	if bits < 2 || (p.Addr().Is4() && p.Bits() < 8) || (p.Addr().Is6() && p.Bits() < 16) {
-		// Do not reword: this text is replicated state (see package cluster/state).
 		return Errorf(Invalid,
-			"subnet %s is too small or too large; use /8 to /30, or /16 to /126 for IPv6", p)
+			"subnet %s is too small or too large; use /8 to /30 for IPv4, or /16 to /126 for IPv6", p)
 	}
 	if a := p.Addr(); a.IsMulticast() || a.IsLoopback() || a.IsLinkLocalUnicast() ||
 		a.IsUnspecified() {
-		// Do not reword: this text is replicated state (see package cluster/state).
 		return Errorf(Invalid,
-			"subnet %s is reserved for other uses; take a private one like 10.20.0.0/16", p)
+			"subnet %s is reserved for other uses; use a private subnet such as 10.20.0.0/16", p)
 	}
 	if s.Gateway.IsValid() && !usable(p, s.Gateway) {
 		return Errorf(Invalid, "invalid gateway %s: not a usable address in subnet %s", s.Gateway, p)

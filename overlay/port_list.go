@@ -62,8 +62,7 @@ func (l PortList) With(more ...PortSpan) PortList {
 func (l PortList) Validate() error {
 	for i, s := range l {
 		if s.First == 0 || s.Last < s.First || i > 0 && int(s.First) <= int(l[i-1].Last)+1 {
-			// Do not reword: this text is replicated state (see package cluster/state).
-			return Errorf(Invalid, "the ports %d-%d are no range, or not in order; write them as 80,443,1024-65535", s.First, s.Last)
+			return Errorf(Invalid, "invalid port range %d-%d; list ports in ascending order, such as 80,443,1024-65535", s.First, s.Last)
 		}
 	}
 	return nil

@@ -120,8 +120,7 @@ func NewPorts(declared []ServicePort, published []Publish) (operation string, re
 // ValidatePublish checks published ports. modes lists the permitted modes.
 func ValidatePublish(ports []Publish, modes ...PublishMode) error {
 	if len(ports) > maxPublish {
-		// Do not reword: this text is replicated state (see package cluster/state).
-		return Errorf(Invalid, "%d published ports are too many; use at most %d, or ranges as 8080-8480:80-480", len(ports), maxPublish)
+		return Errorf(Invalid, "too many published ports (%d); use at most %d, or a range such as 8080-8480:80-480", len(ports), maxPublish)
 	}
 	for i, p := range ports {
 		last := p.Size() - 1
@@ -138,8 +137,7 @@ func ValidatePublish(ports []Publish, modes ...PublishMode) error {
 		}
 		for _, o := range ports[:i] {
 			if p.Clashes(o) {
-				// Do not reword: this text is replicated state (see package cluster/state).
-				return Errorf(Invalid, "port %d/%s is published twice; drop one of them",
+				return Errorf(Invalid, "port %d/%s is published twice; remove one of them",
 					max(p.Port, o.Port), p.Proto)
 			}
 		}

@@ -144,8 +144,7 @@ func (s ServiceSpec) Validate() error {
 		}
 	}
 	if len(s.Ports) > maxServicePorts {
-		// Do not reword: this text is replicated state (see package cluster/state).
-		return Errorf(Invalid, "%d ports are too many for service %q; use at most %d", len(s.Ports),
+		return Errorf(Invalid, "too many ports (%d) for service %q; use at most %d", len(s.Ports),
 			s.Name, maxServicePorts)
 	}
 	for i, p := range s.Ports {
@@ -155,8 +154,7 @@ func (s ServiceSpec) Validate() error {
 		for _, o := range s.Ports[:i] {
 			if o.Proto == p.Proto && o.Port == p.Port ||
 				p.Name != "" && o.Name == p.Name && o.Proto == p.Proto {
-				// Do not reword: this text is replicated state (see package cluster/state).
-				return Errorf(Invalid, "ports %s and %s of service %q are one; drop one of them", o,
+				return Errorf(Invalid, "ports %s and %s of service %q conflict; remove one of them", o,
 					p, s.Name)
 			}
 		}
@@ -205,9 +203,8 @@ func (h Health) validate(s ServiceSpec) error {
 	case HealthTCP, HealthHTTP:
 		if h.Port == 0 &&
 			!slices.ContainsFunc(s.Ports, func(p ServicePort) bool { return p.Proto == "tcp" }) {
-			// Do not reword: this text is replicated state (see package cluster/state).
 			return Errorf(Invalid,
-				"service %q has no tcp port to probe; add --port, or --health-port", s.Name)
+				"service %q has no TCP port for its health check; add --port or --health-port", s.Name)
 		}
 	}
 	return h.ValidateHealth()

@@ -86,18 +86,16 @@ func (u ServiceUpdate) Apply(s ServiceSpec) (ServiceSpec, error) {
 		s.Ports = slices.DeleteFunc(s.Ports,
 			func(p ServicePort) bool { return ProtoPort{Proto: p.Proto, Port: p.Port} == d })
 		if len(s.Ports) == n {
-			// Do not reword: this text is replicated state (see package cluster/state).
 			return s, Errorf(NotFound,
-				"service %q has no port %d/%s; `heddle service inspect %s` lists its ports", s.Name,
+				"service %q has no port %d/%s; see `heddle service inspect %s`", s.Name,
 				d.Port, d.Proto, s.Name)
 		}
 	}
 	for _, d := range u.DropPublish {
 		missing := false
 		if s.Publish, missing = d.cut(s.Publish); missing {
-			// Do not reword: this text is replicated state (see package cluster/state).
 			return s, Errorf(NotFound,
-				"service %q does not publish port %s; `heddle service inspect %s` lists what it does", s.Name, d, s.Name)
+				"service %q does not publish port %s; see `heddle service inspect %s`", s.Name, d, s.Name)
 		}
 	}
 	s.Ports, s.Publish = append(s.Ports, u.Ports...), append(s.Publish, u.Publish...)

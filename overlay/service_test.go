@@ -23,12 +23,12 @@ func TestServiceSpecs(t *testing.T) {
 		"two virtual IPs of the same family": func(s *ServiceSpec) {
 			s.VIPs = []netip.Addr{addr("10.1.0.9"), addr("10.1.0.8")}
 		},
-		"are one":                func(s *ServiceSpec) { s.Ports = append(s.Ports, ServicePort{"", "tcp", 80, 1}) },
+		"conflict":               func(s *ServiceSpec) { s.Ports = append(s.Ports, ServicePort{"", "tcp", 80, 1}) },
 		"invalid port 80:1/icmp": func(s *ServiceSpec) { s.Ports = append(s.Ports, ServicePort{"", "icmp", 80, 1}) },
-		"65 ports are too many":  func(s *ServiceSpec) { s.Ports = make([]ServicePort, 65) },
+		"too many ports (65)":    func(s *ServiceSpec) { s.Ports = make([]ServicePort, 65) },
 		`health check "icmp"`:    func(s *ServiceSpec) { s.Health = Health{Kind: "icmp"} },
 		"cannot be a command":    func(s *ServiceSpec) { s.Health = Health{Kind: HealthCmd, Command: "true"} },
-		"no tcp port":            func(s *ServiceSpec) { s.Ports, s.Health = nil, Health{Kind: HealthTCP} },
+		"no TCP port":            func(s *ServiceSpec) { s.Ports, s.Health = nil, Health{Kind: HealthTCP} },
 		"health check path":      func(s *ServiceSpec) { s.Health = Health{Kind: HealthHTTP, Path: "x"} },
 		"must be 100ms to 1h":    func(s *ServiceSpec) { s.Health = Health{Kind: HealthTCP, Interval: time.Millisecond} },
 		"thresholds 1 and 1000":  func(s *ServiceSpec) { s.Health = Health{Kind: HealthTCP, Fall: 1000} },
@@ -84,10 +84,10 @@ func TestServiceUpdates(t *testing.T) {
 	}{
 		"nothing":              {err: "changes nothing"},
 		"a port is moved":      {u: ServiceUpdate{DropPorts: []ProtoPort{{Proto: "tcp", Port: 80}}, Ports: []ServicePort{{"http", "tcp", 80, 9}}}, want: func(s *ServiceSpec) { s.Ports = []ServicePort{s.Ports[1], {"http", "tcp", 80, 9}} }},
-		"a port twice":         {u: ServiceUpdate{Ports: []ServicePort{{"", "tcp", 80, 9}}}, err: "are one"},
+		"a port twice":         {u: ServiceUpdate{Ports: []ServicePort{{"", "tcp", 80, 9}}}, err: "conflict"},
 		"an invalid port":      {u: ServiceUpdate{Ports: []ServicePort{{"", "icmp", 80, 9}}}, err: "invalid port"},
 		"no such port":         {u: ServiceUpdate{DropPorts: []ProtoPort{{Proto: "udp", Port: 80}}}, err: "no port 80/udp"},
-		"no port to probe":     {u: ServiceUpdate{DropPorts: []ProtoPort{{Proto: "tcp", Port: 80}}}, err: "no tcp port"},
+		"no port to probe":     {u: ServiceUpdate{DropPorts: []ProtoPort{{Proto: "tcp", Port: 80}}}, err: "no TCP port"},
 		"a published port":     {u: ServiceUpdate{DropPublish: []ProtoPort{{Proto: "tcp", Port: 80}}, Publish: []Publish{{Port: 81, Target: 1, Proto: "tcp", Mode: PublishLocal}}}, want: func(s *ServiceSpec) { s.Publish = []Publish{{Port: 81, Target: 1, Proto: "tcp", Mode: PublishLocal}} }},
 		"no such publish":      {u: ServiceUpdate{DropPublish: []ProtoPort{{Proto: "tcp", Port: 81}}}, err: "does not publish port 81/tcp"},
 		"published twice":      {u: ServiceUpdate{Publish: []Publish{{Port: 80, Target: 1, Proto: "tcp", Mode: PublishLocal}}}, err: "published twice"},

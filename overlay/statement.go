@@ -58,8 +58,7 @@ func (h Hello) Floors() bool { return h.Reads["floor"].Has(1) }
 // CheckVersion returns an error if this build cannot read version v of the format.
 func CheckVersion(format string, v int) error {
 	if r := reads[format]; !r.Has(v) {
-		// Do not reword: this text is replicated state (see package cluster/state).
-		return Errorf(Unread, "format %s version %d is unknown here (this build reads %s); upgrade heddle on this node", format, v, r)
+		return Errorf(Unread, "%s version %d is not supported (this build reads %s); upgrade heddle on this node", format, v, r)
 	}
 	return nil
 }
@@ -101,9 +100,8 @@ func Sign(d Domain, key ed25519.PrivateKey, body any) (Signed, error) {
 		return Signed{}, Errorf(Internal, "failed to encode %s: %w", d, err)
 	}
 	if len(b) > MaxStatement {
-		// Do not reword: this text is replicated state (see package cluster/state).
 		return Signed{}, Errorf(Invalid,
-			"%s has %d bytes; at most %d are allowed, so use fewer labels or names", d, len(b),
+			"%s is too large (%d bytes, at most %d); use fewer labels or names", d, len(b),
 			MaxStatement)
 	}
 	pub := key.Public().(ed25519.PublicKey)
@@ -120,12 +118,10 @@ func (s Signed) verify(d Domain, pub ed25519.PublicKey, v any) error {
 
 func (s Signed) checkSignature(d Domain, pub ed25519.PublicKey) error {
 	if len(s.Body) > MaxStatement {
-		// Do not reword: this text is replicated state (see package cluster/state).
-		return Errorf(Invalid, "%s of %d bytes is too long", d, len(s.Body))
+		return Errorf(Invalid, "%s is too large (%d bytes)", d, len(s.Body))
 	}
 	if len(pub) != ed25519.PublicKeySize || !ed25519.Verify(pub, signedBytes(d, s.Body), s.Sig) {
-		// Do not reword: this text is replicated state (see package cluster/state).
-		return Errorf(Denied, "%s: wrong signature", d)
+		return Errorf(Denied, "%s: invalid signature", d)
 	}
 	return nil
 }

@@ -107,8 +107,7 @@ func (s Signed) Resigned(d Domain, key ed25519.PrivateKey) Signed {
 
 func (t Trust) checkCluster(d Domain, p Place) error {
 	if p != t.Place {
-		// Do not reword: this text is replicated state (see package cluster/state).
-		return Errorf(Denied, "%s: of cluster %s epoch %d, not of this one (%s epoch %d)", d,
+		return Errorf(Denied, "%s: belongs to cluster %s epoch %d, not to this cluster (%s epoch %d)", d,
 			short(p.Cluster), p.Epoch, short(t.Cluster), t.Epoch)
 	}
 	return nil
@@ -222,8 +221,7 @@ func (t Trust) CheckRelease(s Signed, node NodeID, key ed25519.PublicKey) (Relea
 	for _, g := range r.Grants {
 		if !g.First.IsValid() || g.First.BitLen() != g.Last.BitLen() || g.Last.Less(g.First) ||
 			g.First.Zone() != "" || g.Last.Zone() != "" {
-			// Do not reword: this text is replicated state (see package cluster/state).
-			return Release{}, Errorf(Invalid, "release: %s-%s is no run of addresses", g.First,
+			return Release{}, Errorf(Invalid, "release: invalid address range %s-%s", g.First,
 				g.Last)
 		}
 	}

@@ -36,7 +36,7 @@ func TestCheckRecord(t *testing.T) {
 	}{
 		{name: "valid"},
 		{name: "tombstone", record: func(r *Record) { *r = tombstone() }},
-		{name: "signed by another node", signer: [2]string{"b", "signing"}, kind: Denied, substr: "wrong signature"},
+		{name: "signed by another node", signer: [2]string{"b", "signing"}, kind: Denied, substr: "invalid signature"},
 		{name: "lease signed by a node", signer: [2]string{"a", "a"}, kind: Denied, substr: "unknown signing key"},
 		{name: "lease signed by an uncertified key", signer: [2]string{"a", "other"}, kind: Denied, substr: "unknown signing key"},
 		{name: "outside the lease", record: func(r *Record) { r.IPs[0] = addr("10.1.0.10") }, kind: Denied, substr: "10.1.0.10 is outside the lease"},
@@ -117,7 +117,7 @@ func TestCheckNode(t *testing.T) {
 		substr   string
 	}{
 		{name: "valid", signer: "a"},
-		{name: "signed by another node", signer: "b", kind: Denied, substr: "wrong signature"},
+		{name: "signed by another node", signer: "b", kind: Denied, substr: "invalid signature"},
 		{name: "identity of another node", signer: "b", identity: func(i *Identity) { i.Node, i.Key = nodeB, publicKey("b") }, kind: Invalid, substr: "does not match the identity"},
 		{name: "without data path", signer: "a", record: func(r *NodeRecord) { r.DataPath4, r.DataPath6 = netip.Addr{}, netip.Addr{} }, kind: Invalid, substr: "data-path"},
 		{name: "without number", signer: "a", record: func(r *NodeRecord) { r.Number = 0 }, kind: Invalid, substr: "number"},
@@ -155,8 +155,8 @@ func TestCheckRing(t *testing.T) {
 		substr string
 	}{
 		{"valid", func(*Trust) {}, ""},
-		{"wrong CA", func(t *Trust) { t.CA = publicKey("x") }, "wrong signature"},
-		{"no CA", func(t *Trust) { t.CA = nil }, "wrong signature"},
+		{"wrong CA", func(t *Trust) { t.CA = publicKey("x") }, "invalid signature"},
+		{"no CA", func(t *Trust) { t.CA = nil }, "invalid signature"},
 		{"wrong cluster", func(t *Trust) { t.Cluster = "beef" }, "not certified"},
 		{"another key", func(t *Trust) { t.Ring[0].Public = publicKey("x") }, "not certified"},
 		{"another ID", func(t *Trust) { t.Ring[0].ID = "x" }, "not certified"},
@@ -206,7 +206,7 @@ func TestSignBounds(t *testing.T) {
 	s := signed(t, DomainRecord, "a", record())
 	s.Body = append(s.Body, bytes.Repeat([]byte(" "), MaxStatement)...)
 	_, err = testTrust(t).CheckRecord(s, signed(t, DomainLease, "signing", lease()))
-	wantErr(t, err, Invalid, "too long")
+	wantErr(t, err, Invalid, "too large")
 }
 
 // TestBeats checks that any two different claims to one address are strictly ordered.

@@ -135,7 +135,7 @@ func TestBadFiles(t *testing.T) {
 		{"long binary", bytes.Repeat([]byte{7}, 10000), key, "not a heddle backup"},
 		{"another age file", foreign.Bytes(), key, "encrypted with age but is not a heddle backup"},
 		{"another age file after a valid header", append(bytes.SplitAfter(withKey, []byte("\n"))[0], foreign.Bytes()...), key, "corrupt"},
-		{"later format", changed(`"v":1`, `"v":2`), key, "format backup version 2 is unknown here"},
+		{"later format", changed(`"v":1`, `"v":2`), key, "backup version 2 is not supported"},
 		{"later level", changed(`"level":5`, `"level":99`), key, "feature level 99, but this build supports 1 to"},
 		{"modified header", changed(`"epoch":1`, `"epoch":7`), key, "header was modified"},
 		{"truncated in the header", plain[:40], key, "truncated"},

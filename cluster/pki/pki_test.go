@@ -295,7 +295,7 @@ func TestIdentityFile(t *testing.T) {
 		{"readable by the group", "chmod 600", func() error { return os.Chmod(path, 0o640) }},
 		{"another's certificate", "another node", func() error { return swapped.Save(path) }},
 		{"truncated", "cannot be parsed", func() error { return os.WriteFile(path, []byte(`{"v":1,"no`), 0o600) }},
-		{"later version", "unknown here", func() error { return os.WriteFile(path, []byte(`{"v":9}`), 0o600) }},
+		{"later version", "version 9 is not supported", func() error { return os.WriteFile(path, []byte(`{"v":9}`), 0o600) }},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			if err := tc.corrupt(); err != nil {

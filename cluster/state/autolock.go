@@ -10,7 +10,7 @@ type SetUnlockKey struct {
 
 func (c SetUnlockKey) apply(t *tables, _ uint64) (ref, error) {
 	if len(c.Key) != 0 && len(c.Key) != unlockKeySize {
-		return ref{}, overlay.Errorf(overlay.Invalid, "an unlock key has %d bytes, this one %d",
+		return ref{}, overlay.Errorf(overlay.Invalid, "invalid unlock key: expected %d bytes, got %d",
 			unlockKeySize, len(c.Key))
 	}
 	t.UnlockKey = c.Key

@@ -47,10 +47,10 @@ func (c RotateCA) apply(t *tables, index uint64) (ref, error) {
 func checkCA(der []byte, k ed25519.PrivateKey) error {
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {
-		return overlay.Errorf(overlay.Invalid, "the CA's certificate can't be read: %w", err)
+		return overlay.Errorf(overlay.Invalid, "failed to parse the CA certificate: %w", err)
 	}
 	if pub := publicOf(k); pub == nil || !pub.Equal(cert.PublicKey) {
-		return overlay.Errorf(overlay.Invalid, "the CA's key does not belong to its certificate")
+		return overlay.Errorf(overlay.Invalid, "the CA key does not match the CA certificate")
 	}
 	return nil
 }

@@ -10,11 +10,12 @@
 //
 // The state keeps the errors of the last 4096 requests, and the first history digest covers the
 // whole snapshot at the entry that raises the feature level to 7 or more. Every build must compute
-// the same digest from that log, so an error that a command can return below level 7 must keep its
-// exact text and kind. That includes errors from the packages overlay and overlay/ipam, which are
-// marked "Do not reword" and pinned by TestFirstDigestIsStable.
+// the same digest from that log, so below level 7 an error must be recorded with its original kind
+// and text. That includes errors from the packages overlay and overlay/ipam. To reword such an error,
+// list its original format in internal/legacytext. The original text is recorded until level 10,
+// so that snapshots equal those of older builds. TestFirstDigestIsStable pins the result.
 //
-// Two kinds of error may be reworded. One is an error that managers have always ruled out before
+// Two kinds of error need no entry there. One is an error that managers have always ruled out before
 // proposing, with a check that does not depend on the state; a check that does can be overtaken by
 // a concurrent command. The other is an error of a command or field from level 7 on, because later
 // digests cover only the changed rows. A recovery also hashes the whole snapshot, but only one

@@ -18,15 +18,15 @@ func (c CreateFloating) apply(t *tables, _ uint64) (ref, error) {
 	at, ok := findFloating(t.Floating, c.Address)
 	if ok {
 		return ref{}, overlay.Errorf(overlay.Exists,
-			"%s is a floating address already; `heddle address ls` shows it", c.Address)
+			"floating IP %s already exists; see `heddle address ls`", c.Address)
 	}
 	if len(t.Floating) >= overlay.MaxFloating {
-		return ref{}, overlay.Errorf(overlay.Invalid, "the cluster has %d floating addresses, which is the most; remove one with `heddle address rm`", overlay.MaxFloating)
+		return ref{}, overlay.Errorf(overlay.Invalid, "the cluster already has the maximum of %d floating IPs; remove one with `heddle address rm`", overlay.MaxFloating)
 	}
 	for _, n := range t.nodes.m {
 		if n.Control.Addr() == c.Address {
 			return ref{}, overlay.Errorf(overlay.InUse,
-				"%s is a node's own address; use one that no machine has", c.Address)
+				"%s is the address of a node; choose an unused address", c.Address)
 		}
 	}
 	t.Floating = slices.Insert(slices.Clone(t.Floating), at, c.FloatingAddress)
@@ -43,7 +43,7 @@ func (c RemoveFloating) apply(t *tables, _ uint64) (ref, error) {
 	at, ok := findFloating(t.Floating, c.Address)
 	if !ok {
 		return ref{}, overlay.Errorf(overlay.NotFound,
-			"%s is no floating address; `heddle address ls` lists them", c.Address)
+			"floating IP %s not found; see `heddle address ls`", c.Address)
 	}
 	t.Floating = slices.Concat(t.Floating[:at], t.Floating[at+1:])
 	t.changed(key{table: tFloating})

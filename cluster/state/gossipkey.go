@@ -37,7 +37,7 @@ func (c RotateGossipKey) apply(t *tables, index uint64) (ref, error) {
 		if len(c.Key) != gossipKeySize ||
 			slices.ContainsFunc(keys, func(k []byte) bool { return bytes.Equal(k, c.Key) }) {
 			return ref{}, overlay.Errorf(overlay.Invalid,
-				"the gossip key is no new one of %d bytes", gossipKeySize)
+				"invalid gossip key: expected an unused key of %d bytes", gossipKeySize)
 		}
 		if pending {
 			keys = keys[:len(keys)-1]

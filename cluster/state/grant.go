@@ -47,10 +47,10 @@ func (c GrantLease) apply(t *tables, index uint64) (ref, error) {
 		return ref{}, noNode(c.Node)
 	case node.Availability != overlay.Active && !c.Bare:
 		return ref{}, overlay.Errorf(overlay.Denied,
-			"node %s takes no more endpoints (availability %s); `heddle node update --availability active %s` changes that",
+			"node %s does not accept new endpoints (availability %s); run `heddle node update --availability active %s`",
 			node.Name, node.Availability, node.Name)
 	case c.Want < 0 || c.Want > MaxWant || len(c.Addrs) > MaxWant:
-		return ref{}, overlay.Errorf(overlay.Invalid, "ask for 0 to %d addresses at a time",
+		return ref{}, overlay.Errorf(overlay.Invalid, "invalid lease request: the number of addresses must be 0 to %d",
 			MaxWant)
 	}
 	p := t.pools[c.Network]
@@ -94,7 +94,7 @@ func (t *tables) lease(
 	})
 	if err != nil {
 		return nil, overlay.Errorf(overlay.Exhausted,
-			"node %s holds too many separate runs of addresses in network %s; detach workloads there, or use another network: %w",
+			"the lease of node %s in network %s has too many address ranges; detach workloads there, or use another network: %w",
 			node.Name, n.def.Name, err)
 	}
 	next := *n
@@ -206,7 +206,7 @@ func errExhausted(n overlay.Network, v4 bool) error {
 		family = "IPv6"
 	}
 	return overlay.Errorf(overlay.Exhausted,
-		"network %s has no %s address left: all are leased to nodes, or are those of services; add a subnet with `heddle network update %s --subnet CIDR`, or remove nodes that are gone with `heddle node rm`",
+		"network %s has no %s address left: all are leased to nodes or used by services; add a subnet with `heddle network update %s --subnet CIDR`, or remove nodes that are gone with `heddle node rm`",
 		n.Name, family, n.Name)
 }
 
@@ -217,12 +217,12 @@ func (t *tables) checkRequested(node overlay.NodeID, n *network, a netip.Addr) (
 	s, ok := n.def.SubnetOf(a)
 	if !ok {
 		return false, overlay.Errorf(overlay.Invalid,
-			"address %s is in no subnet of network %s; `heddle network inspect %s` lists them",
+			"address %s is not in any subnet of network %s; see `heddle network inspect %s`",
 			a, name, name)
 	}
 	if ipam.Reserved(s).Has(a) {
 		return false, overlay.Errorf(overlay.Invalid,
-			"address %s of network %s is its gateway, an aux address or the subnet's own; take another",
+			"address %s of network %s is reserved as the gateway, auxiliary, network or broadcast address; choose another",
 			a, name)
 	}
 	if !p.used.Has(a) {
@@ -233,21 +233,21 @@ func (t *tables) checkRequested(node overlay.NodeID, n *network, a netip.Addr) (
 	}
 	if id, taken := p.vips[a]; taken {
 		return false, overlay.Errorf(overlay.Exists,
-			"address %s of network %s is that of service %s; take another",
+			"address %s of network %s is the virtual IP of service %s; choose another",
 			a, name, t.services.m[id].Name)
 	}
 	for id, grants := range p.held { // at most one matches
 		if has(grants, a) {
 			holder := t.nodes.m[id].Name
 			return false, overlay.Errorf(overlay.Exists,
-				"address %s of network %s is leased to node %s; take another, or `heddle node rm %s` if that node is gone",
+				"address %s of network %s is leased to node %s; choose another, or run `heddle node rm %s` if that node is gone",
 				a, name, holder, holder)
 		}
 	}
 	for id, grants := range n.fenced { // at most one matches
 		if has(grants, a) {
 			return false, overlay.Errorf(overlay.Exists,
-				"address %s of network %s was leased to node %s, which was removed and may still use it; take another",
+				"address %s of network %s was leased to node %s, which was removed and may still use it; choose another",
 				a, name, t.members.m[id].Name)
 		}
 	}

@@ -23,7 +23,7 @@ type Init struct {
 func (c Init) apply(t *tables, index uint64) (ref, error) {
 	if t.Cluster != "" {
 		return ref{}, overlay.Errorf(overlay.Exists,
-			"this is cluster %s already; `heddle leave` it before another `heddle init`", t.Cluster)
+			"this node is already in cluster %s; run `heddle leave` before `heddle init`", t.Cluster)
 	}
 	if err := c.validate(); err != nil {
 		return ref{}, err
@@ -48,24 +48,21 @@ func (c Init) apply(t *tables, index uint64) (ref, error) {
 }
 
 func (c Init) validate() error {
-	bad := func(format string, args ...any) error {
-		return overlay.Errorf(overlay.Invalid, "make a cluster: "+format, args...)
-	}
 	ca := checkCA(c.CA, c.CAKey)
 	switch {
 	case c.Cluster == "" || len(c.Cluster) > 64 || c.Epoch == 0:
-		return bad("cluster ID %.64q and epoch %d name no cluster", c.Cluster, c.Epoch)
+		return overlay.Errorf(overlay.Invalid, "cannot create the cluster: invalid cluster ID %.64q or epoch %d", c.Cluster, c.Epoch)
 	case ca != nil:
-		return bad("%w", ca)
+		return overlay.Errorf(overlay.Invalid, "cannot create the cluster: %w", ca)
 	case len(c.SigningKeys) == 0 || len(c.SigningKeys) > 8 ||
 		!allOfLen(c.SigningKeys, ed25519.SeedSize):
-		return bad("the signing keys are no 1 to 8 seeds of %d bytes", ed25519.SeedSize)
+		return overlay.Errorf(overlay.Invalid, "cannot create the cluster: expected 1 to 8 signing keys of %d bytes", ed25519.SeedSize)
 	case len(c.GossipKeys) == 0 || len(c.GossipKeys) > 8 || !allOfLen(c.GossipKeys, gossipKeySize):
-		return bad("the gossip keys are no 1 to 8 keys of %d bytes", gossipKeySize)
+		return overlay.Errorf(overlay.Invalid, "cannot create the cluster: expected 1 to 8 gossip keys of %d bytes", gossipKeySize)
 	case c.Level < 0 || c.Level > Level:
-		return bad("feature level %d is unknown", c.Level)
+		return overlay.Errorf(overlay.Invalid, "cannot create the cluster: feature level %d is unknown", c.Level)
 	case c.Params.DataPathPort == 0:
-		return bad("there is no data-path port; use 4789")
+		return overlay.Errorf(overlay.Invalid, "cannot create the cluster: the data path port is missing; use 4789")
 	}
 	if err := checkTransit(c.Params); err != nil {
 		return err

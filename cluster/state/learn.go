@@ -43,7 +43,7 @@ func (c Learn) learned(f snapshotFile, index uint64) (*merger, *tables, error) {
 	m.learn(map[overlay.NodeID]overlay.Held{c.Node: m.missingPart(c.Held)})
 	next, err := f.tables()
 	if err != nil {
-		return nil, nil, overlay.Errorf(overlay.Invalid, "take over what node %s holds: %w",
+		return nil, nil, overlay.Errorf(overlay.Invalid, "failed to adopt the state of node %s: %w",
 			c.Node.Short(), err)
 	}
 	m.updateServices(next)

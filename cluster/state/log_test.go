@@ -69,10 +69,10 @@ func TestBadSnapshots(t *testing.T) {
 		{"higher level", replaced(`"level":10`, `"level":99`), "feature level 99"},
 		{"unknown field", replaced(`"applied"`, `"x":1,"applied"`), "failed to decode snapshot"},
 		{"no key", replaced(`"signingKeys":[`, `"signingKeys":[],"tokens":{},"members":{},"done":[],"gossipKeys":[`), "malformed"},
-		{"VNI twice", replaced(`"vni":8388608`, `"vni":8388609`), "twice"},
-		{"fence outside", replaced(`"first":"10.1.0.3","last":"10.1.0.3"`, `"first":"10.1.0.3","last":"10.2.0.3"`), "no run"},
+		{"VNI twice", replaced(`"vni":8388608`, `"vni":8388609`), "duplicate name or VNI"},
+		{"fence outside", replaced(`"first":"10.1.0.3","last":"10.1.0.3"`, `"first":"10.1.0.3","last":"10.2.0.3"`), "not an address range"},
 		{"fence over a lease", replaced(`"first":"10.1.0.3","last":"10.1.0.3"`, `"first":"10.1.0.2","last":"10.1.0.2"`), "leased twice"},
-		{"another's row", replaced(`"nodes":{"`, `"nodes":{"x`), "another ID"},
+		{"another's row", replaced(`"nodes":{"`, `"nodes":{"x`), "mismatched ID"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s := New()
@@ -128,7 +128,7 @@ func TestRetry(t *testing.T) {
 	_, err := w.tryReq("grant", network4("red"))
 	wantErr(t, err, overlay.Invalid, "was used for a grant command")
 	_, err = w.tryReq("network", network4("blue"))
-	wantErr(t, err, overlay.NotFound, "no network")
+	wantErr(t, err, overlay.NotFound, "not found; see `heddle network ls`")
 	for i := range maxOutcomes { // push them out
 		w.tryReq(fmt.Sprint(i), RevokeToken{"x"})
 	}

@@ -31,7 +31,7 @@ const allowOperation = "allowing workloads to use additional addresses"
 
 func (c CreateNetwork) apply(t *tables, index uint64) (ref, error) {
 	if !overlay.ValidID(string(c.ID)) {
-		return ref{}, overlay.Errorf(overlay.Invalid, "%.32q is no network ID", string(c.ID))
+		return ref{}, overlay.Errorf(overlay.Invalid, "invalid network ID %.32q", string(c.ID))
 	}
 	spec, err := t.complete(c)
 	if err != nil {
@@ -39,17 +39,17 @@ func (c CreateNetwork) apply(t *tables, index uint64) (ref, error) {
 	}
 	if other, taken := t.networksByName[spec.Name]; taken {
 		return ref{}, overlay.Errorf(overlay.Exists,
-			"network %q exists already (%s); take another name, or remove that one with `heddle network rm %s`",
+			"network %q already exists (%s); choose another name, or remove it with `heddle network rm %s`",
 			spec.Name, other.Short(), spec.Name)
 	}
 	if _, taken := t.networks.m[c.ID]; taken {
-		return ref{}, overlay.Errorf(overlay.Exists, "network ID %s is taken; draw another",
+		return ref{}, overlay.Errorf(overlay.Exists, "network ID %s is already in use; try again",
 			c.ID.Short())
 	}
 	vni, ok := t.nextVNI()
 	if !ok {
 		return ref{}, overlay.Errorf(overlay.Exhausted,
-			"all %d VNIs are in use; remove networks that nobody needs",
+			"all %d VNIs are in use; remove unused networks",
 			overlay.MaxVNI-overlay.MinVNI+1)
 	}
 	t.NextVNI = vni + 1
@@ -67,7 +67,7 @@ func (c CreateNetwork) apply(t *tables, index uint64) (ref, error) {
 func (t *tables) complete(c CreateNetwork) (overlay.NetworkSpec, error) {
 	if c.Spec.Scope() != "cluster" {
 		return c.Spec, overlay.Errorf(overlay.Invalid,
-			"driver %s makes networks of a single node, which managers do not keep; use -d overlay",
+			"driver %s creates node-local networks, which managers do not store; use -d overlay",
 			c.Spec.Driver)
 	}
 	return ipam.Complete(c.Spec, func(v4 bool, beside []netip.Prefix) (netip.Prefix, error) {
@@ -79,7 +79,7 @@ func (t *tables) complete(c CreateNetwork) (overlay.NetworkSpec, error) {
 			slices.Concat(beside, c.Avoid))
 		if !ok {
 			return p, overlay.Errorf(overlay.Exhausted,
-				"no %s subnet is free in the address pools beside what nodes route; name one with --subnet %s, or add a pool with `heddle update --default-addr-pool`",
+				"the address pools have no free %s subnet that avoids the nodes' routes; specify one, such as --subnet %s, or add a pool with `heddle update --default-addr-pool`",
 				name, example)
 		}
 		return p, nil
@@ -190,7 +190,7 @@ func (c UpdateNetwork) apply(t *tables, _ uint64) (ref, error) {
 	}
 	if other, taken := t.networksByName[c.Name]; taken && other != c.ID {
 		return ref{}, overlay.Errorf(overlay.Exists,
-			"network %s can't be renamed: there is a network %q already (%s); take another name",
+			"cannot rename network %s: network %q already exists (%s); choose another name",
 			n.def.Name, c.Name, other.Short())
 	}
 	spec, err := ipam.Update(n.def.NetworkSpec, overlay.NetworkUpdate{

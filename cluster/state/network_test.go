@@ -47,7 +47,7 @@ func TestUpdateNetwork(t *testing.T) {
 		kind overlay.Kind
 		part string
 	}{
-		{UpdateNetwork{ID: netID("x")}, overlay.NotFound, "no network"},
+		{UpdateNetwork{ID: netID("x")}, overlay.NotFound, "not found; see `heddle network ls`"},
 		{UpdateNetwork{ID: blue.ID, Subnets: []overlay.Subnet{{Prefix: netip.MustParsePrefix("10.1.0.0/24")}}}, overlay.Invalid, "overlap"},
 		{UpdateNetwork{ID: blue.ID, Subnets: []overlay.Subnet{{Prefix: netip.MustParsePrefix("10.3.0.0/24"), Gateway: addr("10.4.0.1")}}}, overlay.Invalid, "gateway"},
 		{UpdateNetwork{ID: blue.ID, Subnets: []overlay.Subnet{{}}}, overlay.Invalid, "subnet"},
@@ -135,7 +135,7 @@ func TestAllowances(t *testing.T) {
 	for _, again := range []bool{false, true} { // and after a restart
 		for _, ip := range []string{"10.1.0.2", "10.1.0.9"} {
 			_, err := w.try(GrantLease{Network: blue.ID, Node: nid("w2"), Addrs: []netip.Addr{addr(ip)}, Now: now + 1000})
-			wantErr(t, err, overlay.Invalid, "aux address")
+			wantErr(t, err, overlay.Invalid, "auxiliary")
 		}
 		for _, g := range grantOf(t, w, GrantLease{Network: blue.ID, Node: nid("w2"), Want: 4, Now: now + 1000}) {
 			if g.Has(addr("10.1.0.2")) || g.Has(addr("10.1.0.9")) {

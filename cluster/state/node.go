@@ -25,7 +25,7 @@ func (t *tables) addNode(n NewNode, role overlay.Role, token string, index uint6
 		return overlay.Errorf(overlay.Invalid, "node %.32q has a malformed ID or key", string(n.ID))
 	case !n.Control.IsValid() || !n.Gossip.IsValid() || n.Control.Port() == 0 ||
 		n.Gossip.Port() == 0:
-		return overlay.Errorf(overlay.Invalid, "node %.63q says no address where it answers",
+		return overlay.Errorf(overlay.Invalid, "node %.63q has no valid advertise address",
 			n.Name)
 	}
 	if err := overlay.ValidateName("node", n.Name); err != nil {
@@ -33,7 +33,7 @@ func (t *tables) addNode(n NewNode, role overlay.Role, token string, index uint6
 	}
 	if other, taken := t.nodesByName[n.Name]; taken {
 		return overlay.Errorf(overlay.Exists,
-			"a node named %q is in the cluster already (%s); give this host another name (`hostnamectl set-hostname`), or `heddle node rm %s` if the other is gone",
+			"a node named %q already exists (%s); rename this host with `hostnamectl set-hostname`, or run `heddle node rm %s` if the other node is gone",
 			n.Name, other.Short(), n.Name)
 	}
 	id, err := t.sign(overlay.DomainIdentity, overlay.Identity{
@@ -67,11 +67,11 @@ func (c Join) apply(t *tables, index uint64) (ref, error) {
 	tok, known := t.tokens.m[t.tokensByHash[string(c.Token)]]
 	if !known {
 		return ref{}, overlay.Errorf(overlay.Denied,
-			"the join token is unknown here; make one with `heddle token create worker` on a manager")
+			"unknown join token; create one with `heddle token create worker` on a manager")
 	}
 	if _, removed := t.removals.m[c.Node.ID]; removed {
 		return ref{}, overlay.Errorf(overlay.Denied,
-			"node %s was removed from the cluster and can't come back as it is; run `heddle leave --force` on it and join again",
+			"node %s was removed from the cluster and cannot rejoin with the same identity; run `heddle leave --force` on it and join again",
 			c.Node.ID.Short())
 	}
 	row, exists := t.nodes.m[c.Node.ID]
@@ -145,7 +145,7 @@ func (c SetRole) apply(t *tables, index uint64) (ref, error) {
 	return t.update(c.Node, index, func(n *overlay.Node) error {
 		switch {
 		case c.Role != overlay.Manager && c.Role != overlay.Worker:
-			return overlay.Errorf(overlay.Invalid, "%.16q is no role; use manager or worker",
+			return overlay.Errorf(overlay.Invalid, "invalid role %.16q; use manager or worker",
 				string(c.Role))
 		case c.Role == overlay.Worker && t.lastManager(n.ID):
 			return overlay.Errorf(overlay.InUse,
@@ -170,7 +170,7 @@ func (c SetAvailability) apply(t *tables, index uint64) (ref, error) {
 			return nil
 		}
 		return overlay.Errorf(overlay.Invalid,
-			"%.16q is no availability; use active, pause or drain", string(c.Availability))
+			"invalid availability %.16q; use active, pause or drain", string(c.Availability))
 	})
 }
 

@@ -35,7 +35,7 @@ func (c UpdateParams) apply(t *tables, _ uint64) (ref, error) {
 		for _, old := range next.Params.Pools {
 			if old.Overlaps(p) {
 				return ref{}, overlay.Errorf(overlay.Exists,
-					"address pool %s overlaps %s, which the cluster has; name another", p, old)
+					"address pool %s overlaps the existing pool %s; choose another", p, old)
 			}
 		}
 		next.Params.Pools = append(next.Params.Pools, p)
@@ -75,7 +75,7 @@ func (c UpdateParams) apply(t *tables, _ uint64) (ref, error) {
 // checkPools returns an error if a pool cannot be divided into valid subnets.
 func checkPools(params overlay.Params) error {
 	if len(params.Pools) > 64 {
-		return overlay.Errorf(overlay.Invalid, "%d address pools are too many; use at most 64",
+		return overlay.Errorf(overlay.Invalid, "too many address pools (%d); use at most 64",
 			len(params.Pools))
 	}
 	for _, p := range params.Pools {
@@ -85,7 +85,7 @@ func checkPools(params overlay.Params) error {
 		}
 		if !p.IsValid() || p.Addr().Is4In6() || p != p.Masked() || bits < p.Bits() || bits > limit {
 			return overlay.Errorf(overlay.Invalid,
-				"address pool %s can't be cut into /%d subnets; use a mask length from the pool's to %d",
+				"address pool %s cannot be divided into /%d subnets; use a mask length between the pool's and %d",
 				p, bits, limit)
 		}
 		first := overlay.NetworkSpec{

@@ -21,9 +21,9 @@ func TestUpdateParams(t *testing.T) {
 		kind overlay.Kind
 		part string
 	}{
-		{"172.20.1.0/24", overlay.Exists, "overlaps 172.20.0.0/22"},
-		{"192.168.1.0/26", overlay.Invalid, "can't be cut into /24"},
-		{"172.21.0.1/16", overlay.Invalid, "can't be cut"},
+		{"172.20.1.0/24", overlay.Exists, "overlaps the existing pool 172.20.0.0/22"},
+		{"192.168.1.0/26", overlay.Invalid, "cannot be divided into /24"},
+		{"172.21.0.1/16", overlay.Invalid, "cannot be divided"},
 	} {
 		_, err := w.try(UpdateParams{AddPools: []netip.Prefix{netip.MustParsePrefix(tc.pool)}})
 		wantErr(t, err, tc.kind, tc.part)
@@ -40,5 +40,5 @@ func TestPublishablePorts(t *testing.T) {
 		}
 	}
 	_, err := w.try(UpdateParams{Publishable: overlay.PortList{{First: 2, Last: 1}}})
-	wantErr(t, err, overlay.Invalid, "no range")
+	wantErr(t, err, overlay.Invalid, "invalid port range")
 }

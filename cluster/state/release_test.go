@@ -79,9 +79,9 @@ func TestReleaseRefused(t *testing.T) {
 	forged := signedRelease("w1", g)
 	forged.Sig = signedRelease("w2", g).Sig
 	_, err := w.try(ReleaseAddresses{forged, now})
-	wantErr(t, err, overlay.Denied, "wrong signature")
+	wantErr(t, err, overlay.Denied, "invalid signature")
 	_, err = w.try(ReleaseAddresses{signedRelease("nobody", g), now})
-	wantErr(t, err, overlay.NotFound, "there is no node")
+	wantErr(t, err, overlay.NotFound, "not found; see `heddle node ls`")
 	if got := grantsText(w.leaseOf("blue", "w1")); got != "10.1.0.2-10.1.0.4" {
 		t.Errorf("w1 has %s", got)
 	}

@@ -118,7 +118,7 @@ func grantResult(t *tables, r ref) (any, error) {
 	}
 	lease, ok := n.leases[r.Node]
 	if !ok {
-		return nil, overlay.Errorf(overlay.NotFound, "node %s has no lease in network %s any more",
+		return nil, overlay.Errorf(overlay.NotFound, "node %s no longer has a lease in network %s",
 			r.Node.Short(), n.def.Name)
 	}
 	return GrantResult{n.def, lease, n.leases, t.revision}, nil
@@ -126,20 +126,20 @@ func grantResult(t *tables, r ref) (any, error) {
 
 func noNode(id overlay.NodeID) error {
 	return overlay.Errorf(overlay.NotFound,
-		"there is no node %s; `heddle node ls` lists what there is", id.Short())
+		"node %s not found; see `heddle node ls`", id.Short())
 }
 
 func noNetwork(id overlay.NetworkID) error {
 	return overlay.Errorf(overlay.NotFound,
-		"there is no network %s; `heddle network ls` lists what there is", id.Short())
+		"network %s not found; see `heddle network ls`", id.Short())
 }
 
 func noService(id overlay.ServiceID) error {
 	return overlay.Errorf(overlay.NotFound,
-		"there is no service %s; `heddle service ls` lists what there is", id.Short())
+		"service %s not found; see `heddle service ls`", id.Short())
 }
 
 func noToken(id string) error {
 	return overlay.Errorf(overlay.NotFound,
-		"there is no join token %.32q; `heddle token ls` lists what there is", id)
+		"join token %.32q not found; see `heddle token ls`", id)
 }

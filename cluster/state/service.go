@@ -49,12 +49,12 @@ func (c CreateService) row(t *tables, index uint64) (*overlay.Service, error) {
 	n, ok := t.networks.m[c.Network]
 	switch {
 	case !overlay.ValidID(string(c.ID)):
-		return nil, overlay.Errorf(overlay.Invalid, "%.32q is no service ID", string(c.ID))
+		return nil, overlay.Errorf(overlay.Invalid, "invalid service ID %.32q", string(c.ID))
 	case !ok:
 		return nil, noNetwork(c.Network)
 	case n.def.Driver != overlay.DriverOverlay:
 		return nil, overlay.Errorf(overlay.Invalid,
-			"network %s has driver %s, and services need an overlay network; host and none have no addresses of their own",
+			"network %s has driver %s, but services require an overlay network",
 			n.def.Name, n.def.Driver)
 	}
 	spec := c.Spec
@@ -63,11 +63,11 @@ func (c CreateService) row(t *tables, index uint64) (*overlay.Service, error) {
 	}
 	if other, taken := t.servicesByName[serviceName{c.Network, spec.Name}]; taken {
 		return nil, overlay.Errorf(overlay.Exists,
-			"service %q exists in network %s already (%s); take another name, or remove that one with `heddle service rm %s`",
+			"service %q already exists in network %s (%s); choose another name, or remove it with `heddle service rm %s`",
 			spec.Name, n.def.Name, other.Short(), t.qualifiedName(other))
 	}
 	if _, taken := t.services.m[c.ID]; taken {
-		return nil, overlay.Errorf(overlay.Exists, "service ID %s is taken; draw another",
+		return nil, overlay.Errorf(overlay.Exists, "service ID %s is already in use; try again",
 			c.ID.Short())
 	}
 	var err error
@@ -295,7 +295,7 @@ func (t *tables) checkRequestedVIP(n *network, a netip.Addr, now int64) error {
 		if left := r.Until - now; left > 0 &&
 			has([]overlay.GrantedRange{{First: r.First, Last: r.Last}}, a) {
 			return overlay.Errorf(overlay.Exists,
-				"address %s of network %s was an endpoint's a moment ago, and others may still take it for that; take another, or try again in %d s",
+				"address %s of network %s was just released by an endpoint and may still be cached; choose another, or try again in %d s",
 				a, n.def.Name, left)
 		}
 	}
@@ -338,12 +338,12 @@ func (t *tables) choosePorts(
 		}
 		if at, by := t.findPortConflict(id, p, false); by != "" {
 			return nil, overlay.Errorf(overlay.Exists,
-				"port %d/%s is published by service %s already; take another, or leave it open for a free one",
+				"port %d/%s is already published by service %s; choose another port, or omit it to get a free one",
 				at, p.Proto, by)
 		}
 		if at, by := t.nodeListener(p); by != "" {
 			return nil, overlay.Errorf(overlay.Exists,
-				"port %d/%s is where %s; take another, or leave it open for a free one",
+				"cannot publish port %d/%s, on which %s; choose another port, or omit it to get a free one",
 				at, p.Proto, by)
 		}
 	}
@@ -354,7 +354,7 @@ func (t *tables) choosePorts(
 		free, ok := t.freePort(id, ports[i], ports)
 		if !ok {
 			return nil, overlay.Errorf(overlay.Exhausted,
-				"all %s ports from %d to %d are published; name another one",
+				"all %s ports from %d to %d are published; specify a port outside that range",
 				ports[i].Proto, overlay.FirstDynamicPort, overlay.LastDynamicPort)
 		}
 		ports[i].Port = free
@@ -441,7 +441,7 @@ func (t *tables) checkNoServices(n *network) error {
 	}
 	slices.Sort(names)
 	return overlay.Errorf(overlay.InUse,
-		"network %s has the services %s; remove them first with `heddle service rm`",
+		"network %s still has services (%s); remove them first with `heddle service rm`",
 		n.def.Name, overlay.Several(names))
 }
 
@@ -449,7 +449,7 @@ func (t *tables) checkNoServices(n *network) error {
 func (t *tables) restoreService(id overlay.ServiceID, s overlay.Service) error {
 	n, ok := t.networks.m[s.Network]
 	if _, duplicate := t.servicesByName[serviceName{s.Network, s.Name}]; duplicate || !ok || s.ID != id {
-		return fmt.Errorf("it is there twice, in no network, or under another ID")
+		return fmt.Errorf("duplicate name, unknown network or mismatched ID")
 	}
 	if err := s.Validate(); err != nil {
 		return err
@@ -457,12 +457,12 @@ func (t *tables) restoreService(id overlay.ServiceID, s overlay.Service) error {
 	p := t.pools[s.Network]
 	for _, a := range s.VIPs {
 		if _, in := n.def.SubnetOf(a); !in || p.used.Has(a) {
-			return fmt.Errorf("%s is no address of its network, or another's", a)
+			return fmt.Errorf("virtual IP %s is outside the network or already in use", a)
 		}
 	}
 	for _, pub := range s.Publish {
 		if _, by := t.findPortConflict(id, pub, false); pub.Port == 0 || by != "" {
-			return fmt.Errorf("port %d/%s is open, or another's", pub.Port, pub.Proto)
+			return fmt.Errorf("port %d/%s is unassigned or already in use", pub.Port, pub.Proto)
 		}
 	}
 	t.services.m[id] = &s

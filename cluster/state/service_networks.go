@@ -36,7 +36,7 @@ func (c UpdateService) move(t *tables, next *overlay.Service) (ref, error) {
 	for _, id := range u.DropNetworks {
 		if all[id] == nil {
 			return ref{}, overlay.Errorf(overlay.NotFound,
-				"service %q is not in network %s; `heddle service ls` says where it is",
+				"service %q is not in network %s; see `heddle service ls`",
 				next.Name, t.networkName(id))
 		}
 		ports = append(ports, all[id].Publish...)
@@ -44,7 +44,7 @@ func (c UpdateService) move(t *tables, next *overlay.Service) (ref, error) {
 	}
 	for _, id := range u.Networks {
 		if all[id] != nil {
-			return ref{}, overlay.Errorf(overlay.Exists, "service %q is in network %s already",
+			return ref{}, overlay.Errorf(overlay.Exists, "service %q is already in network %s",
 				next.Name, t.networkName(id))
 		}
 		spec := next.ServiceSpec
@@ -60,7 +60,7 @@ func (c UpdateService) move(t *tables, next *overlay.Service) (ref, error) {
 	}
 	if len(all) == 0 {
 		return ref{}, overlay.Errorf(overlay.InUse,
-			"service %q is in no other network; name one with --network-add, or remove the service with `heddle service rm`", next.Name)
+			"cannot remove the last network of service %q; add one with --network-add, or remove the service with `heddle service rm`", next.Name)
 	}
 	target, err := all.inheritPorts(next, ports)
 	if err != nil {

@@ -56,12 +56,12 @@ func TestServiceMoves(t *testing.T) {
 		kind      overlay.Kind
 		part      string
 	}{
-		{"", "blue", overlay.InUse, `service "web" is in no other network; name one with --network-add`},
-		{"red", "", overlay.Exists, `service "web" exists in network red already`}, // another one
-		{"blue", "", overlay.Exists, "is in network blue already"},
-		{"green green", "", overlay.Exists, "is in network green already"},
-		{"none", "", overlay.NotFound, "no network"},
-		{"green none", "blue", overlay.NotFound, "no network"},
+		{"", "blue", overlay.InUse, `cannot remove the last network of service "web"; add one with --network-add`},
+		{"red", "", overlay.Exists, `service "web" already exists in network red`}, // another one
+		{"blue", "", overlay.Exists, "is already in network blue"},
+		{"green green", "", overlay.Exists, "is already in network green"},
+		{"none", "", overlay.NotFound, "not found; see `heddle network ls`"},
+		{"green none", "blue", overlay.NotFound, "not found; see `heddle network ls`"},
 		{"", "green", overlay.NotFound, `service "web" is not in network green`},
 	} {
 		before := rows()

@@ -41,7 +41,7 @@ func TestServiceAddresses(t *testing.T) {
 		}
 	}
 	_, err := w.try(GrantLease{Network: netID("blue"), Node: nid("w1"), Addrs: []netip.Addr{addr("10.1.0.126")}})
-	wantErr(t, err, overlay.Exists, "10.1.0.126 of network blue is that of service b")
+	wantErr(t, err, overlay.Exists, "10.1.0.126 of network blue is the virtual IP of service b")
 	w.do(GrantLease{Network: netID("blue"), Node: nid("w1"), Want: 1000})
 	if got := grantsText(w.leaseOf("blue", "w1")); !strings.HasPrefix(got, "10.1.0.2-10.1.0.124 fd00::2-fd00::4 fd00::6-fd00::") {
 		t.Errorf("a lease of all there is has %s", got)
@@ -63,7 +63,7 @@ func TestServiceAddressCooldown(t *testing.T) {
 	}
 	w.do(release("10.1.0.4", "10.1.0.5"))
 	_, err := w.try(withVIPs(service("a"), "10.1.0.5"))
-	wantErr(t, err, overlay.Exists, "10.1.0.5 of network blue was an endpoint's a moment ago, and others may still take it for that; take another, or try again in 60 s")
+	wantErr(t, err, overlay.Exists, "10.1.0.5 of network blue was just released by an endpoint and may still be cached; choose another, or try again in 60 s")
 	_, err = w.try(withVIPs(service("a"), "10.1.0.2"))
 	wantErr(t, err, overlay.Exists, "leased to node w1")
 	if s := w.do(service("a")).(ServiceResult).Service; s.VIPs[0] != addr("10.1.0.5") { // nothing else is left
@@ -112,23 +112,23 @@ func TestPublishedPorts(t *testing.T) {
 	want("local", ports(local("e", 80, 0)), "80/tcp/local 30004/tcp/local")
 	want("local beside local", ports(local("f", 80)), "80/tcp/local")
 	for what, c := range map[string]CreateService{
-		"port 443/tcp is published by service blue/c already; take another, or leave it open for a free one": changed(published("x", 443), func(c *CreateService) { c.Network = netID("red") }),
-		"port 443/tcp is published by service blue/c":                                                        local("x", 443),
-		"port 80/tcp is published by service blue/e":                                                         published("x", 80),
-		"port 5377/tcp is where node m1 answers other nodes":                                                 published("x", 5377),
-		"port 5378/tcp is where node":                                                                        local("x", 5378),
-		"port 4789/udp is where nodes receive VXLAN":                                                         changed(published("x", 4789), func(c *CreateService) { c.Spec.Publish[0].Proto = "udp" }),
+		"port 443/tcp is already published by service blue/c; choose another port": changed(published("x", 443), func(c *CreateService) { c.Network = netID("red") }),
+		"port 443/tcp is already published by service blue/c":                      local("x", 443),
+		"port 80/tcp is already published by service blue/e":                       published("x", 80),
+		"port 5377/tcp, on which node m1 answers other nodes":                      published("x", 5377),
+		"port 5378/tcp, on which node":                                             local("x", 5378),
+		"port 4789/udp, on which nodes receive VXLAN":                              changed(published("x", 4789), func(c *CreateService) { c.Spec.Publish[0].Proto = "udp" }),
 	} {
 		_, err := w.try(c)
 		wantErr(t, err, overlay.Exists, what)
 	}
 	want("a range", ports(ranged("r", 20000, 10000)), "20000/tcp/ingress")
 	for what, c := range map[string]CreateService{
-		"port 20500/tcp is published by service blue/r already":             published("x", 20500),
-		"port 29998/tcp is published by service blue/r already":             ranged("x", 29998, 2),
-		"port 30001/tcp is published by service blue/a already":             ranged("x", 30001, 2),
-		"port 5377/tcp is where node m1 answers other nodes":                ranged("x", 5370, 8),
-		"all tcp ports from 30000 to 32767 are published; name another one": ranged("x", 0, 2768),
+		"port 20500/tcp is already published by service blue/r":           published("x", 20500),
+		"port 29998/tcp is already published by service blue/r":           ranged("x", 29998, 2),
+		"port 30001/tcp is already published by service blue/a":           ranged("x", 30001, 2),
+		"port 5377/tcp, on which node m1 answers other nodes":             ranged("x", 5370, 8),
+		"all tcp ports from 30000 to 32767 are published; specify a port": ranged("x", 0, 2768),
 	} {
 		_, err := w.try(c)
 		wantErr(t, err, overlay.KindOf(err), what)
@@ -154,7 +154,7 @@ func TestDynamicPortsExhausted(t *testing.T) {
 		n -= some
 	}
 	_, err := w.try(published("x", 0))
-	wantErr(t, err, overlay.Exhausted, "all tcp ports from 30000 to 32767 are published; name another one")
+	wantErr(t, err, overlay.Exhausted, "all tcp ports from 30000 to 32767 are published; specify a port")
 }
 
 func TestInvalidServiceCommandsAreRejected(t *testing.T) {
@@ -167,22 +167,22 @@ func TestInvalidServiceCommandsAreRejected(t *testing.T) {
 		kind overlay.Kind
 		part string
 	}{
-		{"ID malformed", changed(service("x"), func(c *CreateService) { c.ID = "1" }), overlay.Invalid, "no service ID"},
-		{"ID taken", changed(service("x"), func(c *CreateService) { c.ID = servID("web") }), overlay.Exists, "draw another"},
-		{"no network", changed(service("x"), func(c *CreateService) { c.Network = netID("x") }), overlay.NotFound, "no network"},
+		{"ID malformed", changed(service("x"), func(c *CreateService) { c.ID = "1" }), overlay.Invalid, "invalid service ID"},
+		{"ID taken", changed(service("x"), func(c *CreateService) { c.ID = servID("web") }), overlay.Exists, "already in use"},
+		{"no network", changed(service("x"), func(c *CreateService) { c.Network = netID("x") }), overlay.NotFound, "not found; see `heddle network ls`"},
 		{"name taken", changed(service("x"), func(c *CreateService) { c.Spec.Name = "web" }), overlay.Exists, "`heddle service rm blue/web`"},
 		{"malformed", changed(service("x"), func(c *CreateService) { c.Spec.Mode = "" }), overlay.Invalid, "endpoint mode"},
-		{"address outside", withVIPs(service("x"), "10.2.0.1"), overlay.Invalid, "in no subnet of network blue"},
-		{"a family that the network lacks", withVIPs(service("x"), "fd00::1"), overlay.Invalid, "in no subnet"},
+		{"address outside", withVIPs(service("x"), "10.2.0.1"), overlay.Invalid, "not in any subnet of network blue"},
+		{"a family that the network lacks", withVIPs(service("x"), "fd00::1"), overlay.Invalid, "not in any subnet"},
 		{"the gateway", withVIPs(service("x"), "10.1.0.1"), overlay.Invalid, "gateway"},
-		{"broadcast", withVIPs(service("x"), "10.1.0.7"), overlay.Invalid, "own"},
-		{"another service's", withVIPs(service("x"), "10.1.0.6"), overlay.Exists, "that of service web"},
-		{"leased", withVIPs(service("x"), "10.1.0.2"), overlay.Exists, "leased to node w2; take another, or `heddle node rm w2`"},
-		{"update an unknown ID", UpdateService{servID("x"), overlay.ServiceUpdate{DropLabels: []string{"a"}}}, overlay.NotFound, "no service"},
+		{"broadcast", withVIPs(service("x"), "10.1.0.7"), overlay.Invalid, "broadcast address"},
+		{"another service's", withVIPs(service("x"), "10.1.0.6"), overlay.Exists, "virtual IP of service web"},
+		{"leased", withVIPs(service("x"), "10.1.0.2"), overlay.Exists, "leased to node w2; choose another, or run `heddle node rm w2`"},
+		{"update an unknown ID", UpdateService{servID("x"), overlay.ServiceUpdate{DropLabels: []string{"a"}}}, overlay.NotFound, "not found; see `heddle service ls`"},
 		{"empty update", UpdateService{ID: servID("web")}, overlay.Invalid, "changes nothing"},
 		{"drop a missing port", UpdateService{servID("web"), overlay.ServiceUpdate{DropPorts: []overlay.ProtoPort{{Proto: "tcp", Port: 1}}}}, overlay.NotFound, "no port 1/tcp"},
-		{"remove an unknown ID", RemoveService{servID("x")}, overlay.NotFound, "no service"},
-		{"remove its network", RemoveNetwork{netID("blue")}, overlay.InUse, "network blue has the services web; remove them first with `heddle service rm`"},
+		{"remove an unknown ID", RemoveService{servID("x")}, overlay.NotFound, "not found; see `heddle service ls`"},
+		{"remove its network", RemoveNetwork{netID("blue")}, overlay.InUse, "network blue still has services (web); remove them first with `heddle service rm`"},
 	} {
 		before := asJSON(t, w.s.FactsFor(nid("m1")))
 		_, err := w.try(tc.cmd)
@@ -194,7 +194,7 @@ func TestInvalidServiceCommandsAreRejected(t *testing.T) {
 	red.def.Driver = "host"
 	w.s.t.networks.edit()[netID("red")] = &red
 	_, err := w.try(changed(service("x"), func(c *CreateService) { c.Network = netID("red") }))
-	wantErr(t, err, overlay.Invalid, "services need an overlay network")
+	wantErr(t, err, overlay.Invalid, "services require an overlay network")
 }
 
 // TestServiceDeltaVisibility checks the service deltas of participants and non-participants, and
@@ -267,13 +267,13 @@ func TestServicesInSnapshot(t *testing.T) {
 	_, err = restored.Apply(w.index+2, mustEncode(t, published("x", 30000)))
 	wantErr(t, err, overlay.Exists, "blue/web")
 	for _, tc := range []struct{ name, old, new, part string }{
-		{"of no network", `"network":"` + string(netID("blue")) + `","name":"web"`, `"network":"` + string(netID("x")) + `","name":"web"`, "in no network"},
-		{"under another ID", `"services":{"`, `"services":{"x`, "another ID"},
-		{"nothing", `"services":{`, `"services":{"x":null,`, "is nothing"},
+		{"of no network", `"network":"` + string(netID("blue")) + `","name":"web"`, `"network":"` + string(netID("x")) + `","name":"web"`, "unknown network"},
+		{"under another ID", `"services":{"`, `"services":{"x`, "mismatched ID"},
+		{"nothing", `"services":{`, `"services":{"x":null,`, "is empty"},
 		{"malformed", `"mode":"vip"`, `"mode":"x"`, "endpoint mode"},
-		{"a leased address", `"10.1.0.6"`, `"10.1.0.2"`, "another's"},
-		{"an address outside", `"10.1.0.6"`, `"10.9.0.6"`, "no address of its network"},
-		{"an open port", `"port":30000,`, ``, "is open"},
+		{"a leased address", `"10.1.0.6"`, `"10.1.0.2"`, "already in use"},
+		{"an address outside", `"10.1.0.6"`, `"10.9.0.6"`, "outside the network"},
+		{"an open port", `"port":30000,`, ``, "is unassigned"},
 	} {
 		if !strings.Contains(good, tc.old) {
 			t.Fatalf("%s: the snapshot is %s", tc.name, good)

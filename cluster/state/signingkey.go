@@ -34,7 +34,7 @@ func (c RotateSigningKey) apply(t *tables, index uint64) (ref, error) {
 		same := func(k []byte) bool { return bytes.Equal(k, c.Seed) }
 		if len(c.Seed) != ed25519.SeedSize || slices.ContainsFunc(t.Signing, same) {
 			return ref{}, overlay.Errorf(overlay.Invalid,
-				"the signing key is no new seed of %d bytes", ed25519.SeedSize)
+				"invalid signing key: expected an unused seed of %d bytes", ed25519.SeedSize)
 		}
 		next.Signing = append(slices.Clip(next.Signing), c.Seed)
 		next.Made = t.keyTimes()

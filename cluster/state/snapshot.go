@@ -113,7 +113,7 @@ func (f *snapshotFile) tables() (*tables, error) {
 	t.setCluster(f.cluster)
 	for id, row := range f.Nodes {
 		if _, duplicate := t.nodesByName[row.Name]; duplicate || row.ID != id {
-			return nil, fmt.Errorf("node %s is there twice, or under another ID", row.Name)
+			return nil, fmt.Errorf("node %s has a duplicate name or a mismatched ID", row.Name)
 		}
 		t.nodes.m[id], t.nodesByName[row.Name] = row, id
 	}
@@ -121,13 +121,13 @@ func (f *snapshotFile) tables() (*tables, error) {
 	for id, s := range f.Removals {
 		var r overlay.Removal
 		if err := s.Decode(overlay.DomainRemoval, &r); err != nil {
-			return nil, fmt.Errorf("the removal of node %s: %w", id.Short(), err)
+			return nil, fmt.Errorf("invalid removal of node %s: %w", id.Short(), err)
 		}
 		t.removals.m[id], t.removed = s, max(t.removed, r.Index)
 	}
 	for id, tok := range f.Tokens {
 		if _, duplicate := t.tokensByHash[string(tok.Hash)]; duplicate || tok.ID != id {
-			return nil, fmt.Errorf("token %s is there twice, or under another ID", id)
+			return nil, fmt.Errorf("token %s has a duplicate secret or a mismatched ID", id)
 		}
 		t.tokens.m[id], t.tokensByHash[string(tok.Hash)] = tok, id
 	}
@@ -138,7 +138,7 @@ func (f *snapshotFile) tables() (*tables, error) {
 	}
 	for id, s := range f.Services {
 		if s == nil {
-			return nil, fmt.Errorf("service %s is nothing", id)
+			return nil, fmt.Errorf("service %s is empty", id)
 		}
 		if err := t.restoreService(id, *s); err != nil {
 			return nil, fmt.Errorf("service %s: %w", s.Name, err)
@@ -153,13 +153,13 @@ func (f *snapshotFile) tables() (*tables, error) {
 func (f *snapshotFile) check() error {
 	switch pub := publicOf(f.CAKey); {
 	case f.Revision > f.Applied:
-		return fmt.Errorf("revision %d is above the newest entry %d", f.Revision, f.Applied)
+		return fmt.Errorf("revision %d is later than the last applied entry %d", f.Revision, f.Applied)
 	case len(f.Done) > maxOutcomes:
-		return fmt.Errorf("%d requests are too many", len(f.Done))
+		return fmt.Errorf("too many recorded requests (%d)", len(f.Done))
 	case f.Cluster == "" &&
 		len(f.Signing)+len(f.Nodes)+len(f.Removals)+len(f.Networks)+len(f.Tokens)+
 			len(f.Services) > 0:
-		return fmt.Errorf("there are rows, but no cluster")
+		return fmt.Errorf("it has objects but no cluster ID")
 	case f.Cluster != "" &&
 		(pub == nil || len(f.Signing) == 0 || !allOfLen(f.Signing, ed25519.SeedSize) ||
 			len(f.GossipKeys) == 0 || !allOfLen(f.GossipKeys, gossipKeySize)):
@@ -177,7 +177,7 @@ func (t *tables) restoreNetwork(id overlay.NetworkID, f snapshotNetwork) error {
 		return err
 	}
 	if _, duplicate := t.networksByName[n.def.Name]; duplicate || t.vnis[n.def.VNI] || n.def.ID != id {
-		return fmt.Errorf("its name or VNI is there twice, or it is under another ID")
+		return fmt.Errorf("duplicate name or VNI, or mismatched ID")
 	}
 	for _, grants := range n.fenced {
 		if err := checkGrants(n.def, grants); err != nil {
@@ -200,7 +200,7 @@ func (t *tables) restoreNetwork(id overlay.NetworkID, f snapshotNetwork) error {
 			return err
 		}
 		if _, member := t.nodes.m[node]; !member || l.Node != node || l.Network != id {
-			return fmt.Errorf("the lease of node %s is another's", node.Short())
+			return fmt.Errorf("the lease of node %s names another node or network, or the node is not a member", node.Short())
 		}
 		if err := checkGrants(n.def, l.Grants); err != nil {
 			return err
@@ -223,7 +223,7 @@ func checkGrants(n overlay.Network, grants []overlay.GrantedRange) error {
 	for _, g := range grants {
 		s, ok := n.SubnetOf(g.First)
 		if !ok || !s.Prefix.Contains(g.Last) || g.Last.Less(g.First) {
-			return fmt.Errorf("%s-%s is no run of its addresses", g.First, g.Last)
+			return fmt.Errorf("%s-%s is not an address range in the network", g.First, g.Last)
 		}
 	}
 	return nil

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/heddle-net/heddle/internal/legacytext"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -53,6 +54,9 @@ func (s *State) Apply(index uint64, entry []byte) (any, error) {
 	o := outcome{Req: e.Req, Kind: e.Kind}
 	if o.ref, err = t.apply(c, index); err != nil {
 		o.Error = &overlay.Error{Kind: overlay.KindOf(err), Msg: err.Error()}
+		if t.level < overlay.CoexistenceLevel { // record what older managers record
+			o.Error.Msg = legacytext.Of(err)
+		}
 	}
 	t.done.add(o)
 	if len(t.changes) > 0 {

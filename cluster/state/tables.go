@@ -148,7 +148,7 @@ func newTables() *tables {
 func (t *tables) apply(c Command, index uint64) (ref, error) {
 	if _, first := c.(Init); !first && t.Cluster == "" {
 		return ref{}, overlay.Errorf(overlay.NotMember,
-			"there is no cluster yet; make one with `heddle init`")
+			"there is no cluster yet; create one with `heddle init`")
 	}
 	return c.apply(t, index)
 }

@@ -49,15 +49,14 @@ func (t Token) Live(now int64) bool { return t.check(now) == nil }
 
 // check returns an error if the token is revoked, expired or used up.
 func (t Token) check(now int64) error {
-	const fix = "make one with `heddle token create %s` on a manager"
 	switch {
 	case t.Revoked:
-		return overlay.Errorf(overlay.Denied, "the join token was revoked; "+fix, t.Role)
+		return overlay.Errorf(overlay.Denied, "the join token was revoked; create a new one with `heddle token create %s` on a manager", t.Role)
 	case t.Expires != 0 && now >= t.Expires:
-		return overlay.Errorf(overlay.Denied, "the join token expired at %s; "+fix,
+		return overlay.Errorf(overlay.Denied, "the join token expired at %s; create a new one with `heddle token create %s` on a manager",
 			unix(t.Expires).Format(time.RFC3339), t.Role)
 	case t.Uses != 0 && t.Used >= t.Uses:
-		return overlay.Errorf(overlay.Denied, "the join token is used up (%d of %d uses); "+fix,
+		return overlay.Errorf(overlay.Denied, "the join token is used up (%d of %d uses); create a new one with `heddle token create %s` on a manager",
 			t.Used, t.Uses, t.Role)
 	}
 	return nil
@@ -66,19 +65,19 @@ func (t Token) check(now int64) error {
 func (n NewToken) validate(t *tables) error {
 	switch {
 	case n.ID == "" || len(n.ID) > 64 || len(n.Hash) != sha256.Size:
-		return overlay.Errorf(overlay.Invalid, "join token %.64q has no proper ID or hash", n.ID)
+		return overlay.Errorf(overlay.Invalid, "join token %.64q has an invalid ID or hash", n.ID)
 	case n.Role != overlay.Manager && n.Role != overlay.Worker:
-		return overlay.Errorf(overlay.Invalid, "%.16q is no role; use manager or worker",
+		return overlay.Errorf(overlay.Invalid, "invalid role %.16q; use manager or worker",
 			string(n.Role))
 	case n.Uses < 0 || n.Expires < 0 || (n.Expires != 0 && n.Expires <= n.Created):
 		return overlay.Errorf(overlay.Invalid,
-			"join token %s could never be used; give it a longer --ttl and more --uses", n.ID)
+			"join token %s could never be used; increase --ttl or --uses", n.ID)
 	case t.tokensByHash[string(n.Hash)] != "":
 		return overlay.Errorf(overlay.Exists,
-			"the secret of join token %s is in use; draw another", n.ID)
+			"the secret of join token %s is already in use; try again", n.ID)
 	}
 	if _, taken := t.tokens.m[n.ID]; taken {
-		return overlay.Errorf(overlay.Exists, "join token %s exists already; draw another ID", n.ID)
+		return overlay.Errorf(overlay.Exists, "join token %s already exists; try again", n.ID)
 	}
 	return nil
 }

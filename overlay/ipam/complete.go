@@ -42,9 +42,8 @@ func Complete(
 			s.Gateway = Gateway(*s)
 		}
 		if !s.Gateway.IsValid() {
-			// Do not reword: this text is replicated state (see package cluster/state).
 			return spec, overlay.Errorf(overlay.Invalid,
-				"subnet %s has no address left for its gateway; use fewer aux addresses", s.Prefix)
+				"subnet %s has no address left for its gateway; use fewer auxiliary addresses", s.Prefix)
 		}
 	}
 	spec = reserveAllowed(spec)
