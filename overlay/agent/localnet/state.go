@@ -11,7 +11,7 @@ import (
 // a cluster, it provides only those networks.
 type StateSource struct {
 	*Networks
-	Cluster func() *overlay.ClusterState // nil outside a cluster; changes are signaled on Notify
+	Cluster func() *overlay.ClusterState // nil outside a cluster; changes are signaled on News
 }
 
 var _ agent.ClusterStateSource = StateSource{}
