@@ -25,12 +25,12 @@ import (
 // so it cannot be used to scan other hosts.
 
 const (
-	// dialTime is the time for all ports, which are dialed concurrently. Once one has responded, the
-	// others get three times its response time in addition, up to maxExtraTime.
-	dialTime     = 1200 * time.Millisecond
-	maxExtraTime = 2 * time.Second
-	udpEvery     = 150 * time.Millisecond // retry interval
-	probeSize    = 16
+	// dialBackTimeout is the time for all ports, which are dialed concurrently. Once one has
+	// responded, the others get three times its response time in addition, up to maxExtraTime.
+	dialBackTimeout  = 1200 * time.Millisecond
+	maxExtraTime     = 2 * time.Second
+	udpRetryInterval = 150 * time.Millisecond // retry interval
+	probeSize        = 16
 
 	defaultGossipPort = 5378
 )
@@ -51,22 +51,22 @@ func (ts *tokens) DialBack(
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	begun, timeout := time.Now(), time.AfterFunc(dialTime, cancel)
+	begun, timeout := time.Now(), time.AfterFunc(dialBackTimeout, cancel)
 	defer timeout.Stop()
 	responded := sync.OnceFunc(func() {
 		took := time.Since(begun)
-		timeout.Reset(dialTime + min(3*took, maxExtraTime) - took)
+		timeout.Reset(dialBackTimeout + min(3*took, maxExtraTime) - took)
 	})
-	tries := ts.dialable(v, r)
+	ports := ts.dialable(v, r)
 	var wg sync.WaitGroup
-	for i := range tries {
+	for i := range ports {
 		wg.Go(func() {
-			try := dialTCP
-			if tries[i].Proto == "udp" {
-				try = dialUDP
+			dial := dialTCP
+			if ports[i].Proto == "udp" {
+				dial = dialUDP
 			}
-			if err := try(ctx, tries[i].Addr, r.Probe); err != nil {
-				tries[i].Err = reasonOf(err)
+			if err := dial(ctx, ports[i].Addr, r.Probe); err != nil {
+				ports[i].Err = reasonOf(err)
 			} else {
 				responded()
 			}
@@ -74,7 +74,7 @@ func (ts *tokens) DialBack(
 	}
 	wg.Wait()
 	reply := rpc.JoinReply{V: 1, Manager: v.Nodes[ts.Self].Name, Source: source}
-	for _, t := range tries {
+	for _, t := range ports {
 		if t.Err != "" {
 			reply.Blocked = append(reply.Blocked, t)
 		}
@@ -85,11 +85,11 @@ func (ts *tokens) DialBack(
 // dialable returns the ports of a joining node that the manager may dial: heddle's own, on
 // addresses that have presented the token.
 func (ts *tokens) dialable(v *state.View, r rpc.JoinRequest) (out []rpc.Blocked) {
-	gossips := r.Gossip.Port() == defaultGossipPort
+	isGossipPort := r.Gossip.Port() == defaultGossipPort
 	for _, n := range v.Nodes {
-		gossips = gossips || n.Gossip.Port() == r.Gossip.Port()
+		isGossipPort = isGossipPort || n.Gossip.Port() == r.Gossip.Port()
 	}
-	if gossips && ts.attempts.seen(r.Secret, r.Gossip.Addr(), ts.Now()) {
+	if isGossipPort && ts.attempts.seen(r.Secret, r.Gossip.Addr(), ts.Now()) {
 		out = append(out, rpc.Blocked{Proto: "tcp", Addr: r.Gossip},
 			rpc.Blocked{Proto: "udp", Addr: r.Gossip})
 	}
@@ -154,7 +154,7 @@ func dialUDP(ctx context.Context, at netip.AddrPort, probe []byte) error {
 		}
 		_, err := c.Write(probe)
 		if err == nil {
-			_ = c.SetReadDeadline(time.Now().Add(udpEvery))
+			_ = c.SetReadDeadline(time.Now().Add(udpRetryInterval))
 			got := make([]byte, 2*len(probe))
 			var n int
 			if n, err = c.Read(got); err == nil && bytes.Equal(got[:n], probe) {
@@ -165,7 +165,7 @@ func dialUDP(ctx context.Context, at netip.AddrPort, probe []byte) error {
 			!t.Timeout() { // failed immediately; avoid a busy loop
 			last = err
 			select {
-			case <-time.After(udpEvery):
+			case <-time.After(udpRetryInterval):
 			case <-ctx.Done():
 			}
 		}

@@ -188,7 +188,7 @@ func (ks *keys) hasKeys(
 	}
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
-	err := ks.nodeClient.Of(id).TakeKeys(ctx, since)
+	err := ks.nodeClient.Of(id).ConfirmKeys(ctx, since)
 	return err == nil || errors.Is(err, syscall.ECONNREFUSED) // its daemon is not running
 }
 

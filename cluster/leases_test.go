@@ -50,7 +50,7 @@ func (k *fakeNode) Keeps(
 	return kept, nil
 }
 
-func (k *fakeNode) TakeKeys(ctx context.Context, revision uint64) error {
+func (k *fakeNode) ConfirmKeys(ctx context.Context, revision uint64) error {
 	k.mu.Lock()
 	k.keyRequests++
 	lacks := k.lacksKeys

@@ -34,15 +34,15 @@ func (m *Manager) BackupLocal() (overlay.Backup, error) {
 // NewNode is a joining node's description of itself.
 type NewNode = state.NewNode
 
-// Saved is a cluster loaded from a backup. It contains the cluster's secrets.
-type Saved struct {
+// ParsedBackup is a cluster loaded from a backup. It contains the cluster's secrets.
+type ParsedBackup struct {
 	state []byte
 	*state.View
 	facts *overlay.ClusterState // as a manager sees it
 }
 
-// NewSaved parses the State field of a Backup.
-func NewSaved(b []byte) (*Saved, error) {
+// ParseBackup parses the State field of a Backup.
+func ParseBackup(b []byte) (*ParsedBackup, error) {
 	s := state.New()
 	if err := s.Restore(bytes.NewReader(b)); err != nil {
 		return nil, err
@@ -51,17 +51,18 @@ func NewSaved(b []byte) (*Saved, error) {
 	if !v.Ready() {
 		return nil, overlay.Errorf(overlay.Invalid, "the backup contains no cluster")
 	}
-	return &Saved{b, v, s.FactsFor(v.Managers()[0].ID)}, nil
+	return &ParsedBackup{b, v, s.FactsFor(v.Managers()[0].ID)}, nil
 }
 
 // Facts returns the cluster state in the backup.
-func (s *Saved) Facts() *overlay.ClusterState { return s.facts }
+func (s *ParsedBackup) Facts() *overlay.ClusterState { return s.facts }
 
-// Anytime is higher than every revision. It is for a manager whose first revision is not known yet.
-const Anytime uint64 = math.MaxUint64
+// MaxRevision is higher than every revision. It is for a manager whose first revision is not known
+// yet.
+const MaxRevision uint64 = math.MaxUint64
 
 // Manager returns id with a manager certificate issued at the given revision.
-func (s *Saved) Manager(id pki.Identity, revision uint64, now time.Time) (pki.Identity, error) {
+func (s *ParsedBackup) Manager(id pki.Identity, revision uint64, now time.Time) (pki.Identity, error) {
 	ca, err := pki.LoadCA(s.CA, s.CAKey)
 	if err != nil {
 		return id, err
@@ -76,11 +77,11 @@ func (s *Saved) Manager(id pki.Identity, revision uint64, now time.Time) (pki.Id
 }
 
 // Try is a dry run of Restore. It also returns the first revision of the new epoch.
-func (s *Saved) Try(n NewNode, a RecoveryInput) (r overlay.Recovery, revision uint64, err error) {
+func (s *ParsedBackup) Try(n NewNode, a RecoveryInput) (r overlay.Recovery, revision uint64, err error) {
 	return s.restore(state.New(), n, a)
 }
 
-func (s *Saved) restore(
+func (s *ParsedBackup) restore(
 	to *state.State, n NewNode, a RecoveryInput,
 ) (r overlay.Recovery, revision uint64, err error) {
 	if err = to.Restore(bytes.NewReader(s.state)); err == nil {
@@ -94,7 +95,7 @@ func (s *Saved) restore(
 
 // Restore starts a new epoch of a saved cluster with this node, which has no log, as the only
 // manager. Call it between Open and Run, and close the manager if it fails.
-func (m *Manager) Restore(s *Saved, n NewNode, a RecoveryInput) (r overlay.Recovery, err error) {
+func (m *Manager) Restore(s *ParsedBackup, n NewNode, a RecoveryInput) (r overlay.Recovery, err error) {
 	if err := m.raft.Bootstrap(n.Control); err != nil {
 		return r, err
 	}

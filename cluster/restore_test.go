@@ -34,7 +34,7 @@ func TestRestore(t *testing.T) {
 	}
 	old.shutdown()
 
-	saved, err := NewSaved(b.State)
+	saved, err := ParseBackup(b.State)
 	if err != nil {
 		t.Fatal(err)
 	}

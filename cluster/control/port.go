@@ -27,8 +27,8 @@ const (
 	handshakeTimeout = 5 * time.Second
 
 	// Limits on concurrent unauthenticated connections: handshakes and joins.
-	maxPerSource = 64
-	maxUnchecked = 1024
+	maxPerSource       = 64
+	maxUnauthenticated = 1024
 )
 
 // Port is the control port. Its protocols can change at run time, as the node's role does.
@@ -37,12 +37,12 @@ type Port struct {
 	tls *tls.Config
 	log *slog.Logger
 
-	mu        sync.Mutex
-	serving   map[string]*listener
-	unchecked map[netip.Addr]int
-	total     int
-	shut      bool
-	conns     sync.WaitGroup
+	mu              sync.Mutex
+	serving         map[string]*listener
+	unauthenticated map[netip.Addr]int
+	total           int
+	closed          bool
+	conns           sync.WaitGroup
 }
 
 // Listen opens the port. Nothing is accepted until Run.
@@ -56,7 +56,7 @@ func Listen(addr netip.AddrPort, c *pki.Credentials, log *slog.Logger) (*Port, e
 	if err != nil {
 		return nil, fmt.Errorf("failed to listen on control port %s: %w", addr, err)
 	}
-	p := &Port{tcp: tcp, log: log, serving: map[string]*listener{}, unchecked: map[netip.Addr]int{}}
+	p := &Port{tcp: tcp, log: log, serving: map[string]*listener{}, unauthenticated: map[netip.Addr]int{}}
 	p.tls = c.Control(p.serves)
 	return p, nil
 }
@@ -94,7 +94,7 @@ func (p *Port) Run(ctx context.Context) error {
 			continue
 		}
 		src := source(conn)
-		if !p.enter(src) {
+		if !p.acquire(src) {
 			conn.Close()
 			continue
 		}
@@ -109,43 +109,43 @@ func source(c net.Conn) netip.Addr {
 // handshake authenticates one connection, outside the accept loop, and dispatches it.
 func (p *Port) handshake(ctx context.Context, tcp *net.TCPConn, src netip.Addr) {
 	var once sync.Once
-	leave := func() { once.Do(func() { p.leave(src) }) }
+	release := func() { once.Do(func() { p.release(src) }) }
 	conn := tls.Server(tcp, p.tls)
 	hs, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
 	if err := conn.HandshakeContext(hs); err != nil {
 		journal.Refused(p.log, src, err)
 		tcp.Close()
-		leave()
+		release()
 		return
 	}
 	alpn := conn.ConnectionState().NegotiatedProtocol
-	out := &Conn{Conn: conn, closed: leave}
+	out := &Conn{Conn: conn, closed: release}
 	if alpn != pki.ALPNJoin { // a join is counted until it is closed
-		leave()
+		release()
 	}
 	if l := p.listener(alpn); l == nil || !l.deliver(out) {
 		out.Close()
 	}
 }
 
-func (p *Port) enter(src netip.Addr) bool {
+func (p *Port) acquire(src netip.Addr) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.total >= maxUnchecked || p.unchecked[src] >= maxPerSource {
+	if p.total >= maxUnauthenticated || p.unauthenticated[src] >= maxPerSource {
 		return false
 	}
 	p.total++
-	p.unchecked[src]++
+	p.unauthenticated[src]++
 	return true
 }
 
-func (p *Port) leave(src netip.Addr) {
+func (p *Port) release(src netip.Addr) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.total--
-	if p.unchecked[src]--; p.unchecked[src] == 0 {
-		delete(p.unchecked, src)
+	if p.unauthenticated[src]--; p.unauthenticated[src] == 0 {
+		delete(p.unauthenticated, src)
 	}
 }
 
@@ -164,12 +164,12 @@ func (p *Port) Listener(alpn string) net.Listener {
 	p.mu.Lock()
 	old := p.serving[alpn]
 	p.serving[alpn] = l
-	shut := p.shut
+	closed := p.closed
 	p.mu.Unlock()
 	if old != nil {
 		old.Close()
 	}
-	if shut {
+	if closed {
 		l.Close()
 	}
 	return l
@@ -178,7 +178,7 @@ func (p *Port) Listener(alpn string) net.Listener {
 func (p *Port) shutdown() {
 	p.tcp.Close()
 	p.mu.Lock()
-	p.shut = true
+	p.closed = true
 	var all []*listener
 	for _, l := range p.serving {
 		all = append(all, l)

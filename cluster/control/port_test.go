@@ -157,7 +157,7 @@ func TestStalledHandshakesDoNotDelayOthers(t *testing.T) {
 	}
 	f.port.mu.Lock()
 	defer f.port.mu.Unlock()
-	if n := f.port.unchecked[netip.MustParseAddr("127.0.0.1")]; n > maxPerSource {
+	if n := f.port.unauthenticated[netip.MustParseAddr("127.0.0.1")]; n > maxPerSource {
 		t.Errorf("%d connections of one source are held", n)
 	}
 }

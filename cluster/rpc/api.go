@@ -62,9 +62,9 @@ type NodeBackend interface {
 	Release(context.Context, overlay.ReleaseRequest) (overlay.ReleaseReply, error)
 	// Forgot returns nil once this node's kernel has no entries that point to a removed node.
 	Forgot(context.Context, overlay.NodeID) error
-	// TakeKeys returns nil once this node uses the keys of the given revision or a later one: the
-	// gossip key and, from feature level 7, a certificate from the current CA.
-	TakeKeys(ctx context.Context, revision uint64) error
+	// ConfirmKeys returns nil once this node uses the keys of the given revision or a later one:
+	// the gossip key and, from feature level 7, a certificate from the current CA.
+	ConfirmKeys(ctx context.Context, revision uint64) error
 	// Keeps returns those of the given ports on which local processes are listening.
 	Keeps(context.Context, []overlay.Publish) ([]overlay.KeptPort, error)
 }

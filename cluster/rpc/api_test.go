@@ -344,7 +344,7 @@ func (fakeNode) Release(context.Context, overlay.ReleaseRequest) (r overlay.Rele
 	return r, nil
 }
 func (fakeNode) Forgot(context.Context, overlay.NodeID) error { return nil }
-func (fakeNode) TakeKeys(context.Context, uint64) error       { return nil }
+func (fakeNode) ConfirmKeys(context.Context, uint64) error    { return nil }
 func (fakeNode) Keeps(context.Context, []overlay.Publish) ([]overlay.KeptPort, error) {
 	return nil, nil
 }

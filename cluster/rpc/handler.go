@@ -77,7 +77,7 @@ func NewHandler(c HandlerConfig) *Handler {
 		h.handle(s, func(w http.ResponseWriter, r *http.Request, by Caller) { h.serveLocal(w, r, s, by) })
 	}
 	var readable []calls.Served
-	if node, ok := c.LocalNode.(Readable); ok {
+	if node, ok := c.LocalNode.(Inspector); ok {
 		readable = inspectionRoutes(node)
 	}
 	if node, ok := c.LocalNode.(Journals); ok {

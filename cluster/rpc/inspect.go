@@ -11,10 +11,10 @@ import (
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
 
-// Readable gives other nodes read-only access to a node, without involving a manager. Requests
+// Inspector gives other nodes read-only access to a node, without involving a manager. Requests
 // that reveal more about a host than its role in networks are restricted to managers; see
 // docs/security.md.
-type Readable interface {
+type Inspector interface {
 	// Doctor runs the node's diagnostics.
 	Doctor(context.Context) (overlay.Diagnosis, error)
 	// Traffic returns the traffic of the node's workloads, by peer.
@@ -25,17 +25,17 @@ type Readable interface {
 
 var (
 	doctor = calls.On(calls.Operator, calls.Here, "GET /v1/node/doctor", // level 8
-		"Runs the node's diagnostics.", calls.List(Readable.Doctor))
+		"Runs the node's diagnostics.", calls.List(Inspector.Doctor))
 	nodeTraffic = calls.On(calls.Operator, calls.Here, "GET /v1/node/traffic", // level 8
 		"Returns the traffic of the node's workloads, by peer.",
-		calls.List(Readable.Traffic))
+		calls.List(Inspector.Traffic))
 	traceEnd = calls.On(calls.Member, calls.Here, "POST /v1/node/trace", // level 8
 		"Traces test packets between one of the node's workloads and another workload.",
-		calls.With(Readable.TraceEnd))
+		calls.With(Inspector.TraceEnd))
 )
 
 // inspectionRoutes returns the routes with which nodes inspect each other.
-func inspectionRoutes(r Readable) []calls.Served {
+func inspectionRoutes(r Inspector) []calls.Served {
 	return []calls.Served{doctor.By(r), traceEnd.By(r), nodeTraffic.By(r)}
 }
 
@@ -51,7 +51,7 @@ const (
 )
 
 // Read returns an inspector for another node. Each call takes at most ReadTimeout.
-func (h *NodeClient) Read(node overlay.NodeID) Readable {
+func (h *NodeClient) Read(node overlay.NodeID) Inspector {
 	return reader{node, calls.Client{Send: h.limitedSender(maxInspectResponse, node)}}
 }
 
@@ -77,7 +77,7 @@ func (r reader) TraceEnd(
 
 // read makes a call within ReadTimeout, and translates errors for the operator.
 func read[In, Out any](
-	ctx context.Context, r reader, c *calls.Call[Readable, In, Out], in In,
+	ctx context.Context, r reader, c *calls.Call[Inspector, In, Out], in In,
 ) (out Out, err error) {
 	ctx, cancel := context.WithTimeout(ctx, ReadTimeout)
 	defer cancel()

@@ -82,7 +82,7 @@ func (n remote) Forgot(ctx context.Context, removed overlay.NodeID) error {
 	return err
 }
 
-func (n remote) TakeKeys(ctx context.Context, revision uint64) error {
+func (n remote) ConfirmKeys(ctx context.Context, revision uint64) error {
 	_, err := takeKeys.Ask(ctx, n.Client, calls.To{}, revision)
 	return err
 }

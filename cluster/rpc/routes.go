@@ -51,7 +51,7 @@ var (
 	forgot = calls.On(calls.Operator, calls.Here, "POST /v1/holder/forgot",
 		"Checks that the node has applied a removal.", calls.Do(NodeBackend.Forgot))
 	takeKeys = calls.On(calls.Operator, calls.Here, "POST /v1/holder/gossip-keys", // level 6
-		"Checks that the node has the keys of a revision.", calls.Do(NodeBackend.TakeKeys))
+		"Checks that the node has the keys of a revision.", calls.Do(NodeBackend.ConfirmKeys))
 	keeps = calls.On(calls.Operator, calls.Here, "POST /v1/holder/ports", // level 6
 		"Returns those of the given ports on which local processes are listening.", calls.With(NodeBackend.Keeps))
 )

@@ -19,7 +19,7 @@ import (
 // that runs accordingly. It changes on init, join and leave, and when the host's addresses change.
 type membership struct {
 	core     *core
-	readable rpc.Readable // serves other nodes' queries
+	readable rpc.Inspector // serves other nodes' queries
 
 	onChange   func()      // called when the cluster state has changed
 	duplicate  chan error  // capacity 1; receives the error when another host has this node's identity
@@ -37,7 +37,7 @@ type membership struct {
 
 // newMembership creates the membership and loads the node-local networks, which are independent of
 // any cluster.
-func newMembership(c *core, self rpc.Readable, onChange func()) (ms *membership, err error) {
+func newMembership(c *core, self rpc.Inspector, onChange func()) (ms *membership, err error) {
 	ms = &membership{
 		core: c, readable: self, onChange: onChange, duplicate: make(chan error, 1), rolledBack: wake.New(),
 	}

@@ -40,7 +40,7 @@ func (ms *membership) Restore(
 		return reply, err
 	}
 	defer end()
-	saved, err := cluster.NewSaved(r.State)
+	saved, err := cluster.ParseBackup(r.State)
 	if err != nil {
 		return reply, err
 	}
@@ -62,7 +62,7 @@ func (ms *membership) Restore(
 	if err != nil {
 		return reply, err
 	}
-	b := restoration{Saved: saved, self: self}
+	b := restoration{ParsedBackup: saved, self: self}
 	if b.input.Held, err = collectForRestore(ctx, saved, id, b.self.Control, r.Force); err != nil {
 		return reply, err
 	}
@@ -97,7 +97,7 @@ func (c *core) newNode(id pki.Identity, name string, at store.Addresses) cluster
 
 // restoration holds the inputs for restoring a cluster on this node.
 type restoration struct {
-	*cluster.Saved
+	*cluster.ParsedBackup
 	self  cluster.NewNode
 	input cluster.RecoveryInput
 }
@@ -122,10 +122,10 @@ func (m *member) lacksLog() bool {
 // restore restores a backup on a manager that has lost its Raft log. Its cached state is merged
 // like that of any other node, and its workloads keep running.
 func (m *member) restore(
-	ctx context.Context, saved *cluster.Saved, r overlay.RestoreRequest,
+	ctx context.Context, saved *cluster.ParsedBackup, r overlay.RestoreRequest,
 ) (reply overlay.Recovery, err error) {
 	id := m.cred.Identity()
-	b := restoration{Saved: saved, self: m.core.newNode(id, m.state().Nodes[id.Node].Name, m.addrs)}
+	b := restoration{ParsedBackup: saved, self: m.core.newNode(id, m.state().Nodes[id.Node].Name, m.addrs)}
 	httpjson.Waiting(ctx, "the other nodes")
 	if b.input.Held, err = m.collectState(ctx, saved.Revision); err != nil {
 		return reply, err
@@ -160,9 +160,9 @@ const managerLossTimeout = 12 * time.Second
 // fails if the cluster has a leader. It also fails if running nodes withhold their state, for
 // example because they are connected to leaderless managers, unless force is set.
 func collectForRestore(
-	ctx context.Context, saved *cluster.Saved, id pki.Identity, at netip.AddrPort, force bool,
+	ctx context.Context, saved *cluster.ParsedBackup, id pki.Identity, at netip.AddrPort, force bool,
 ) (map[overlay.NodeID]overlay.Held, error) {
-	id, err := saved.Manager(id, cluster.Anytime, time.Now())
+	id, err := saved.Manager(id, cluster.MaxRevision, time.Now())
 	if err != nil {
 		return nil, err
 	}

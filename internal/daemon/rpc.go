@@ -77,7 +77,7 @@ func (c managerControl) Release(ctx context.Context, s overlay.Signed) (agent.Ne
 // nodeService handles RPCs from other nodes: managers' requests about this node's leases, keys and
 // ports, and read-only queries. Most fail with errStarting until the agent exists.
 type nodeService struct {
-	rpc.Readable
+	rpc.Inspector
 	m *member
 }
 
@@ -85,7 +85,7 @@ type nodeService struct {
 // silently disable its routes.
 var (
 	_ rpc.StateCache = nodeService{}
-	_ rpc.Readable   = nodeService{}
+	_ rpc.Inspector  = nodeService{}
 	_ rpc.Journals   = nodeService{}
 	_ interface {
 		Led() bool
@@ -111,7 +111,7 @@ func (h nodeService) Forgot(ctx context.Context, n overlay.NodeID) error {
 	return a.ConfirmNodeRemoved(ctx, n)
 }
 
-func (h nodeService) TakeKeys(ctx context.Context, revision uint64) error {
+func (h nodeService) ConfirmKeys(ctx context.Context, revision uint64) error {
 	if h.m.rpcAgent.Load() == nil {
 		return errStarting
 	}

@@ -18,7 +18,7 @@ func (d *Daemon) Trace(ctx context.Context, r tracing.Request) (t tracing.Trace,
 	if err != nil {
 		return t, err
 	}
-	by := trace.Tracer{Self: a.Self, Here: d}
+	by := trace.Tracer{Self: a.Self, Local: d}
 	m := d.membership.current()
 	if m == nil { // only node-local networks exist
 		known := overlay.Copy{}

@@ -33,7 +33,7 @@ type PrimaryConflict struct {
 type Overlap struct {
 	Addr     netip.Prefix // the host's address
 	Link     string
-	LeadsOut bool // other hosts may be reachable through the interface
+	External bool // other hosts may be reachable through the interface
 	Network  string
 	Subnet   netip.Prefix
 	Self     string       // the host's workload name in the network, or "" if it is not attached
@@ -57,7 +57,7 @@ func (l workloadReader) overlaps() (out []Overlap) {
 				continue
 			}
 			o := Overlap{Addr: p, Link: link.Name}
-			o.LeadsOut = slices.ContainsFunc(outside, func(h hostinfo.HostAddr) bool {
+			o.External = slices.ContainsFunc(outside, func(h hostinfo.HostAddr) bool {
 				return h.Addr == p.Addr() && !h.Virtual
 			})
 			out = append(out, l.overlapping(o)...)
@@ -102,7 +102,7 @@ func overlaps(w Workloads) (out findings) {
 			out.add(name, overlay.Warning, "heddle network create NAME --subnet "+next+
 				"   # then attach the workloads to the new network",
 				"the host's subnet %s on %s overlaps network %s (%s): its workloads cannot reach hosts behind that interface", o.Addr.Masked(), o.Link, o.Network, o.Subnet)
-		case o.LeadsOut:
+		case o.External:
 			out.add(name, overlay.Problem, "heddle detach "+o.Self,
 				"the host's subnet %[1]s on %[2]s overlaps network %[4]s (%[5]s), to which the host is attached as %[3]s: the host can reach only one of them", o.Addr.Masked(), o.Link, o.Self, o.Network, o.Subnet)
 		default:

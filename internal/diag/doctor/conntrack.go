@@ -13,7 +13,7 @@ import (
 // Flows is the usage of the conntrack table in one namespace.
 type Flows struct {
 	Of           string // "this host", or a network's namespace
-	There, Limit int
+	InUse, Limit int
 }
 
 // flows reads the conntrack usage of the host and of each network's namespace. The limit is the
@@ -29,7 +29,7 @@ func (x kernelReader) flows() (out []Flows) {
 		if ns != (datapath.NS{}) {
 			f.Of = ns.String()
 		}
-		f.There, _ = strconv.Atoi(s[count])
+		f.InUse, _ = strconv.Atoi(s[count])
 		f.Limit, _ = strconv.Atoi(s[limit])
 		out = append(out, f)
 	}
@@ -42,16 +42,16 @@ func flows(k Kernel) (out findings) {
 		fix := fmt.Sprintf("sysctl -w net.netfilter.nf_conntrack_max=%d", 2*f.Limit)
 		switch {
 		case f.Limit == 0: // unlimited
-		case f.There >= f.Limit/100*95:
-			out.add(name, overlay.Problem, fix, "%s tracks %d connections, and the limit is %d: new connections are dropped when the table is full", f.Of, f.There, f.Limit)
-		case f.There >= f.Limit/100*80:
+		case f.InUse >= f.Limit/100*95:
+			out.add(name, overlay.Problem, fix, "%s tracks %d connections, and the limit is %d: new connections are dropped when the table is full", f.Of, f.InUse, f.Limit)
+		case f.InUse >= f.Limit/100*80:
 			out.add(name, overlay.Warning, fix, "%s tracks %d connections, and the limit is %d", f.Of,
-				f.There, f.Limit)
+				f.InUse, f.Limit)
 		}
 	}
 	if len(k.Flows) == 0 {
 		return nil
 	}
-	return out.orGood(name, "%d of %d entries in use", k.Flows[0].There,
+	return out.orGood(name, "%d of %d entries in use", k.Flows[0].InUse,
 		k.Flows[0].Limit)
 }

@@ -20,16 +20,16 @@ type Frames struct {
 	Echo                 bool
 	TCP, UDP             bool
 	SummedTCP, SummedUDP bool
-	Carried              bool // the peer's transit address in the network replies
+	TransitReplies       bool // the peer's transit address in the network replies
 }
 
 // maxProbedWorkloads is how many of a peer's workloads are probed. One reply is enough.
 const maxProbedWorkloads = 3
 
-// tryFrames probes some of a peer's workloads from local workloads in the same network, and also
-// the peer's transit address. It uses only encrypted or only unencrypted networks, and returns nil
-// if there are no such workloads.
-func (m *Membership) tryFrames(
+// probeWorkloads probes some of a peer's workloads from local workloads in the same network, and
+// also the peer's transit address. It uses only encrypted or only unencrypted networks, and returns
+// nil if there are no such workloads.
+func (m *Membership) probeWorkloads(
 	ctx context.Context, x kernelReader, peer overlay.Node, eps []overlay.Endpoint, encrypted bool,
 ) (f *Frames) {
 	var mu sync.Mutex
@@ -70,7 +70,7 @@ func (m *Membership) tryFrames(
 	}
 	wg.Wait()
 	if f != nil {
-		f.Carried = carried
+		f.TransitReplies = carried
 	}
 	return f
 }
@@ -150,10 +150,10 @@ func frames(c Cluster, at uint16, carrier string, of func(Peer) *Frames) (out fi
 	var reachable []string
 	for _, p := range c.Peers {
 		switch f := of(p); {
-		case p.gone() || f == nil:
+		case p.unreachable() || f == nil:
 		case f.any():
 			reachable = append(reachable, p.Name)
-		case f.Carried:
+		case f.TransitReplies:
 			out.add("workloads", overlay.Problem,
 				fmt.Sprintf("heddle doctor   # on %s, to check %s", p.Name, f.To),
 				"%s on %s does not respond to %s, although the network works in both directions", f.To, p.Name, f.From)
@@ -175,7 +175,7 @@ func checksums(c Cluster) (out findings) {
 	var reachable []string
 	for _, p := range c.Peers {
 		f := p.Frames
-		if p.gone() || f == nil || !f.any() {
+		if p.unreachable() || f == nil || !f.any() {
 			continue
 		}
 		var bad string

@@ -25,9 +25,9 @@ func healthy() Readings {
 			Encryption: "kernel", Buffer: 4 << 20, BufferWant: 4 << 20, Links: []string{"hd-b1"},
 			Servers: []Server{{At: at("192.0.2.53")}, {At: at("192.0.2.54")}},
 		},
-		Kernel: &Kernel{Objects: 12, Overlays: 1, Parents: map[string]string{"eth0": "up"}, Neighbors: []Neighbors{{Limit: 1024, There: 5, Coming: 8}, {Six: true, Limit: 1024}}},
+		Kernel: &Kernel{Objects: 12, Overlays: 1, Parents: map[string]string{"eth0": "up"}, Neighbors: []Neighbors{{Limit: 1024, InUse: 5, Potential: 8}, {Six: true, Limit: 1024}}},
 		Workloads: &Workloads{
-			Tried:    1,
+			Probed:   1,
 			Networks: []Network{{Name: "blue", Subnets: []netip.Prefix{netip.MustParsePrefix("10.61.0.0/24")}, Free: 250}},
 			Services: []Service{{Name: "shop", Network: "blue", Used: 1, Out: []Backend{{Workload: "old", Node: "n2", Reason: "unhealthy"}}}},
 		},
@@ -35,7 +35,7 @@ func healthy() Readings {
 			Follows: "n1", Leader: "n1", Managers: []string{"n1"}, Revision: 7, Level: overlay.Level, Expires: time.Time{}.Add(60 * 24 * time.Hour), Ports: Ports{5377, 5378, 4789, 5379},
 			Link: Link{Name: "eth0", Addr: at("192.0.2.1"), MTU: 1500, Offloads: map[string]Offload{"tx-udp_tnl-segmentation": {On: true}, "tx-udp_tnl-csum-segmentation": {On: true}}},
 			Peers: []Peer{{
-				Name: "n2", Record: overlay.NodeRecord{MTU: 1500, Control: netip.MustParseAddrPort("192.0.2.2:5377"), Gossip: netip.MustParseAddrPort("192.0.2.2:5378"), DataPath4: at("192.0.2.2")}, Full: 1500, Passed: []int{1400, 1500},
+				Name: "n2", Record: overlay.NodeRecord{MTU: 1500, Control: netip.MustParseAddrPort("192.0.2.2:5377"), Gossip: netip.MustParseAddrPort("192.0.2.2:5378"), DataPath4: at("192.0.2.2")}, Full: 1500, PassedSizes: []int{1400, 1500},
 				Way:    ReturnPath{Of: "n2", Addr: at("192.0.2.2"), In: "eth0", Back: "eth0"},
 				Frames: &Frames{From: "web", To: "db", Echo: true, TCP: true, UDP: true, SummedTCP: true, SummedUDP: true},
 			}},
@@ -44,10 +44,10 @@ func healthy() Readings {
 	}
 }
 
-func TestHealthy(t *testing.T) {
+func TestHealthyNodeHasNoProblems(t *testing.T) {
 	for _, f := range Findings(healthy()) {
 		if f.Verdict != overlay.Good || f.Mend != "" || f.Found == "" {
-			t.Errorf("%+v", f)
+			t.Errorf("unexpected finding %+v", f)
 		}
 	}
 	if n := len(Findings(healthy())); n < 20 {
@@ -55,8 +55,8 @@ func TestHealthy(t *testing.T) {
 	}
 }
 
-// gone makes the peer unreachable on all ports.
-func gone(r *Readings, err, state string) {
+// makeUnreachable makes the peer unreachable on all ports.
+func makeUnreachable(r *Readings, err, state string) {
 	p := &r.Cluster.Peers[0]
 	p.Control, p.Gossip, p.Packets, p.State = err, err, err, state
 }
@@ -64,7 +64,7 @@ func gone(r *Readings, err, state string) {
 func TestFindingsAreSortedBySeverity(t *testing.T) {
 	r := healthy()
 	r.Host.Free, r.Kernel.Differences = 300<<20, []datapath.Difference{{Kind: "fdb"}}
-	gone(&r, "connect: connection refused", "dead")
+	makeUnreachable(&r, "connect: connection refused", "dead")
 	seen := ""
 	for _, f := range Findings(r)[:4] {
 		seen += f.Name + ": " + string(f.Verdict) + ", "
@@ -87,11 +87,11 @@ func TestFixesWithoutQuorum(t *testing.T) {
 		{"no answer", "dead", nil, ""},
 	} {
 		r := healthy()
-		gone(&r, tt.err, tt.state)
-		r.Cluster.Leader, r.Cluster.Managers, r.Cluster.Peers[0].Passed = "", []string{"n1", "n2"}, tt.passed
+		makeUnreachable(&r, tt.err, tt.state)
+		r.Cluster.Leader, r.Cluster.Managers, r.Cluster.Peers[0].PassedSizes = "", []string{"n1", "n2"}, tt.passed
 		for _, f := range Findings(r) {
 			if f.Name == "managers" && !strings.Contains(f.Found, "1 of 2 managers are reachable (missing: n2) and 2 are needed") {
-				t.Errorf("%+v", f)
+				t.Errorf("unexpected finding %+v", f)
 			}
 			if f.Verdict != overlay.Good && f.Mend != tt.fix {
 				t.Errorf("%s, %s: %+v; want %q", tt.err, tt.state, f, tt.fix)
@@ -103,7 +103,7 @@ func TestFixesWithoutQuorum(t *testing.T) {
 // overlapping returns a host subnet that overlaps network blue.
 func overlapping(self string, leadsOut bool) Overlap {
 	return Overlap{
-		Addr: netip.MustParsePrefix("10.61.0.9/25"), Link: "lan", LeadsOut: leadsOut, Network: "blue", Self: self,
+		Addr: netip.MustParsePrefix("10.61.0.9/25"), Link: "lan", External: leadsOut, Network: "blue", Self: self,
 		Subnet: netip.MustParsePrefix("10.61.0.0/24"), Next: netip.MustParsePrefix("10.64.3.0/24"),
 	}
 }
@@ -122,12 +122,12 @@ func TestFindings(t *testing.T) {
 		fix     string
 	}{
 		{"no daemon", func(r *Readings) { *r = Readings{Host: r.Host, Daemon: "no heddle daemon answers on /s"} }, overlay.Problem, "daemon", "no heddle daemon", "systemctl enable --now heddle"},
-		{"a daemon that does not answer", func(r *Readings) { *r = Readings{Host: r.Host, Daemon: "no daemon on /s; start it", Process: 8} }, overlay.Problem, "daemon", "no daemon on /s, but a daemon is running as process 8", "systemctl restart heddle"},
+		{"an unresponsive daemon", func(r *Readings) { *r = Readings{Host: r.Host, Daemon: "no daemon on /s; start it", Process: 8} }, overlay.Problem, "daemon", "no daemon on /s, but a daemon is running as process 8", "systemctl restart heddle"},
 		{"a removed node", func(r *Readings) { r.Cluster, r.Removed = nil, "this node was removed" }, overlay.Problem, "daemon", "was removed", "leave --force"},
 		{"a kernel without VXLAN", func(r *Readings) { r.Host.Features[0].Err = "load the module vxlan" }, overlay.Problem, "kernel", "VXLAN: load", ""},
 		{"no WireGuard at all", func(r *Readings) { r.Host.Encryption, r.Host.EncryptionErr = "", "no TUN" }, overlay.Warning, "encryption", "encrypted networks are unavailable: no TUN", "modprobe wireguard"},
 		{"a full disk", func(r *Readings) { r.Host.Free = 3 << 20 }, overlay.Problem, "disk", "3 MiB", "df"},
-		{"a disk that a log has filled", func(r *Readings) { r.Host.Free, r.Host.Log = 0, BigFile{"/var/log/app.log", 3 << 30} }, overlay.Problem, "disk", "0 MiB", "truncate -s 0 /var/log/app.log   # the largest log on that disk (3072 MiB)"},
+		{"a disk that a log has filled", func(r *Readings) { r.Host.Free, r.Host.Log = 0, LargeFile{"/var/log/app.log", 3 << 30} }, overlay.Problem, "disk", "0 MiB", "truncate -s 0 /var/log/app.log   # the largest log on that disk (3072 MiB)"},
 		{"a disk that fills up", func(r *Readings) { r.Host.Free = 300 << 20 }, overlay.Warning, "disk", "300 MiB", "df"},
 		{"unreadable disk", func(r *Readings) { r.Host.Size = 0 }, overlay.Warning, "disk", "cannot read", ""},
 		{"inotify limit reached", func(r *Readings) { r.Host.Inotify = "too many open files" }, overlay.Problem, "inotify", "too many", "max_user_instances"},
@@ -143,17 +143,17 @@ func TestFindings(t *testing.T) {
 			r.Host.Networkd = Manager{true, []File{ini("/a/1.network", "[Match]\nName=!eth0 lo\nType=ether\n")}}
 		}, overlay.Problem, "systemd-networkd", "1.network also matches", "00-heddle.network"},
 		{"NetworkManager without our file", func(r *Readings) {
-			r.Host.NetMan = Manager{true, []File{ini("/a", "[keyfile]\nunmanaged-devices=interface-name:docker0\n")}}
+			r.Host.NetworkManager = Manager{true, []File{ini("/a", "[keyfile]\nunmanaged-devices=interface-name:docker0\n")}}
 		}, overlay.Warning, "NetworkManager", "not marked as unmanaged", "[device-heddle]"},
 		{"a later file resets unmanaged-devices", func(r *Readings) {
-			r.Host.NetMan = Manager{true, []File{ini("/a", "[keyfile]\nunmanaged-devices+=interface-name:hd-*;interface-name:heddle*\n"), ini("/b", "[keyfile]\nunmanaged-devices=none\n")}}
+			r.Host.NetworkManager = Manager{true, []File{ini("/a", "[keyfile]\nunmanaged-devices+=interface-name:hd-*;interface-name:heddle*\n"), ini("/b", "[keyfile]\nunmanaged-devices=none\n")}}
 		}, overlay.Warning, "NetworkManager", "not marked as unmanaged", "[device-heddle]"},
 		{"a later file manages all", func(r *Readings) {
-			r.Host.NetMan = Manager{true, []File{ini("/a", "[device-heddle]\nmatch-device=interface-name:hd-*;interface-name:heddle*\nmanaged=0\n"), ini("/b", "[device]\nmanaged=1\n")}}
+			r.Host.NetworkManager = Manager{true, []File{ini("/a", "[device-heddle]\nmatch-device=interface-name:hd-*;interface-name:heddle*\nmanaged=0\n"), ini("/b", "[device]\nmanaged=1\n")}}
 		}, overlay.Warning, "NetworkManager", "not marked as unmanaged", "[device-heddle]"},
 		{"custom interface name", func(r *Readings) {
 			r.Host.Links = []string{"lan7"}
-			r.Host.NetMan = Manager{true, []File{ini("/a", "[keyfile]\nunmanaged-devices=interface-name:hd-*,interface-name:heddle*\n")}}
+			r.Host.NetworkManager = Manager{true, []File{ini("/a", "[keyfile]\nunmanaged-devices=interface-name:hd-*,interface-name:heddle*\n")}}
 		}, overlay.Warning, "NetworkManager", "lan7", "interface-name:lan7"},
 
 		{"one of two resolvers is down", func(r *Readings) { r.Host.Servers[0].Err = "no answer" }, overlay.Warning, "name servers", "192.0.2.53 in /etc/resolv.conf is not working (no answer): workloads resolve external names slowly", `sed -i '/nameserver.*192\.0\.2\.53\b/d' /etc/resolv.conf`},
@@ -161,7 +161,7 @@ func TestFindings(t *testing.T) {
 		{"systemd-resolved is gone", func(r *Readings) {
 			r.Host.Servers = []Server{{netip.MustParseAddr("127.0.0.53"), "connection refused"}}
 		}, overlay.Warning, "name servers", "systemd-resolved is not responding", "systemctl restart systemd-resolved"},
-		{"pings are dropped", func(r *Readings) { r.Kernel.EchoObstacles = []string{"the chain `inet f i` drops them; run `nft y`"} }, overlay.Warning, "firewall", "need ICMP echo", "nft y"},
+		{"pings are dropped", func(r *Readings) { r.Kernel.EchoProblems = []string{"the chain `inet f i` drops them; run `nft y`"} }, overlay.Warning, "firewall", "need ICMP echo", "nft y"},
 
 		{
 			"a workload's own firewall", func(r *Readings) {
@@ -171,7 +171,7 @@ func TestFindings(t *testing.T) {
 		},
 		{"probes from an unresponsive workload are ignored", func(r *Readings) {
 			r.Workloads.Unresponsive = []UnresponsiveWorkload{{Name: "web", Enter: "x ", Firewall: []RefusingChain{{"inet f in", false}}}}
-			*r.Cluster.Peers[0].Frames = Frames{From: "web", To: "db", Carried: true}
+			*r.Cluster.Peers[0].Frames = Frames{From: "web", To: "db", TransitReplies: true}
 		}, overlay.Problem, "workloads", "web does not respond", ""},
 		{"unresponsive workload without a known cause", func(r *Readings) {
 			r.Workloads.Unresponsive = []UnresponsiveWorkload{{Name: "web", Enter: "ip netns exec web "}}
@@ -184,14 +184,14 @@ func TestFindings(t *testing.T) {
 		}, overlay.Problem, "workloads' addresses", "this host has 10.61.0.9 on eth0, which is also the address of db on n2", "ip addr del 10.61.0.9/24 dev eth0"},
 		{
 			"a workload with addresses that are not its own", func(r *Readings) {
-				r.Workloads.Forged = []Forged{{
+				r.Workloads.Spoofing = []Spoofing{{
 					Workload: "lb", Network: "blue", Subnets: []netip.Prefix{netip.MustParsePrefix("10.61.0.0/24")}, Frames: 7,
 					Addrs: []netip.Addr{netip.MustParseAddr("10.61.0.50"), netip.MustParseAddr("192.168.50.7"), netip.MustParseAddr("192.168.50.9")}, Allow: overlay.Allowance{Addresses: []netip.Addr{netip.MustParseAddr("10.61.0.49")}},
 				}}
 			}, overlay.Warning, "source guard", "lb in network blue sends from addresses that are not assigned to it (10.61.0.50, 192.168.50.7, 192.168.50.9): 7 frames were dropped",
 			"heddle network update blue --allow-address 10.61.0.50 --allow-source 192.168.50.0/24 && heddle attach lb --network blue --allow-address 10.61.0.49,10.61.0.50 --allow-source 192.168.50.0/24",
 		},
-		{"a workload with another MAC", func(r *Readings) { r.Workloads.Forged = []Forged{{Workload: "vm", Network: "blue", MACs: 3}} }, overlay.Warning, "source guard", "a MAC address that is not assigned to it: 3 frames", ""},
+		{"a workload with another MAC", func(r *Readings) { r.Workloads.Spoofing = []Spoofing{{Workload: "vm", Network: "blue", MACs: 3}} }, overlay.Warning, "source guard", "a MAC address that is not assigned to it: 3 frames", ""},
 		{"subnet overlaps the host's", func(r *Readings) { r.Workloads.Overlaps = []Overlap{overlapping("", false)} }, overlay.Warning, "subnets", "10.61.0.0/25 on lan overlaps network blue (10.61.0.0/24): its workloads cannot reach", "heddle network create NAME --subnet 10.64.3.0/24"},
 		{"subnet overlaps that of an attached host", func(r *Readings) { r.Workloads.Overlaps = []Overlap{overlapping("self", false)} }, overlay.Problem, "subnets", "leaves through the wrong interface", "ip addr del 10.61.0.9/25 dev lan"},
 		{"the site's subnet, and a host in the network", func(r *Readings) { r.Workloads.Overlaps = []Overlap{overlapping("self", true)} }, overlay.Problem, "subnets", "attached as self: the host can reach only one of them", "heddle detach self"},
@@ -202,7 +202,7 @@ func TestFindings(t *testing.T) {
 		{"a service whose backend is dead", func(r *Readings) {
 			r.Workloads.Services[0] = Service{"shop", "blue", 0, []Backend{{"web", "n1", "ip netns exec web ", overlay.ProtoPort{Proto: "tcp", Port: 80}, "unhealthy", "connection refused"}}}
 		}, overlay.Problem, "services", "service shop in network blue has no working backend: web on n1 is unhealthy (connection refused)", "ip netns exec web PROGRAM   # start the server that should listen on port 80/tcp"},
-		{"a service whose backend takes no connection", func(r *Readings) {
+		{"a backend that does not accept connections", func(r *Readings) {
 			r.Workloads.Services[0] = Service{"shop", "blue", 0, []Backend{{"web", "n1", "ip netns exec web ", overlay.ProtoPort{Proto: "tcp", Port: 80}, "", "no answer"}}}
 		}, overlay.Problem, "services", "web on n1 does not accept connections (no answer)", "ip netns exec web PROGRAM"},
 		{"a service whose backends are elsewhere", func(r *Readings) { r.Workloads.Services[0].Used = 0 }, overlay.Problem, "services", "old on n2 is unhealthy", "heddle doctor   # on n2"},
@@ -210,7 +210,7 @@ func TestFindings(t *testing.T) {
 		{"service without backends", func(r *Readings) { r.Workloads.Services[0] = Service{Name: "shop", Network: "blue"} }, overlay.Warning, "services", "has no backends", "heddle attach NAME --network blue --service shop"},
 
 		{"drift", func(r *Readings) { r.Kernel.Differences = []datapath.Difference{{Kind: "fdb"}} }, overlay.Warning, "kernel state", "1 objects", ""},
-		{"a foreign link in the way", func(r *Readings) {
+		{"a conflicting foreign link", func(r *Readings) {
 			r.Kernel.Differences = []datapath.Difference{{Kind: "link", Owner: "e1"}}
 			r.Kernel.Errors = map[datapath.Owner]string{"e1": "link eth0 in namespace web is not heddle's; rename it"}
 		}, overlay.Problem, "kernel state", "is not heddle's", ""},
@@ -219,9 +219,9 @@ func TestFindings(t *testing.T) {
 		{"parent interface is down", func(r *Readings) { r.Kernel.Parents["eth1"] = "down" }, overlay.Problem, "segments", "parent interface eth1 is down", "ip link set eth1 up"},
 		{"parent interface has no carrier", func(r *Readings) { r.Kernel.Parents["eth1"] = "no carrier" }, overlay.Problem, "segments", "eth1 has no carrier", ""},
 		{"parent interface was renamed", func(r *Readings) { r.Kernel.Parents["eth1"] = "" }, overlay.Warning, "segments", "eth1 does not exist", "--parent LINK"},
-		{"a full neighbour table", func(r *Readings) { r.Kernel.Neighbors[0].There = 1000 }, overlay.Problem, "neighbours IPv4", "1000 of 1024", "net.ipv4.neigh.default.gc_thresh3=2048"},
-		{"a neighbour table that may fill up", func(r *Readings) { r.Kernel.Neighbors[1].Coming = 3000 }, overlay.Warning, "neighbours IPv6", "up to 3000 more", "net.ipv6.neigh.default.gc_thresh3=8192"},
-		{"a full table of connections", func(r *Readings) { r.Kernel.Flows = []Flows{{"this host", 990, 1000}} }, overlay.Problem, "conntrack", "this host tracks 990 connections, and the limit is 1000", "sysctl -w net.netfilter.nf_conntrack_max=2000"},
+		{"a full neighbour table", func(r *Readings) { r.Kernel.Neighbors[0].InUse = 1000 }, overlay.Problem, "neighbours IPv4", "1000 of 1024", "net.ipv4.neigh.default.gc_thresh3=2048"},
+		{"a neighbour table that may fill up", func(r *Readings) { r.Kernel.Neighbors[1].Potential = 3000 }, overlay.Warning, "neighbours IPv6", "up to 3000 more", "net.ipv6.neigh.default.gc_thresh3=8192"},
+		{"a full conntrack table", func(r *Readings) { r.Kernel.Flows = []Flows{{"this host", 990, 1000}} }, overlay.Problem, "conntrack", "this host tracks 990 connections, and the limit is 1000", "sysctl -w net.netfilter.nf_conntrack_max=2000"},
 		{"many connections", func(r *Readings) { r.Kernel.Flows = []Flows{{"this host", 5, 1000}, {"heddle-b1", 850, 1000}} }, overlay.Warning, "conntrack", "heddle-b1 tracks 850", "nf_conntrack_max=2000"},
 		{"a program that removes our rules", func(r *Readings) {
 			r.Kernel.Removals = &Removals{[]string{"filter"}, []hostinfo.InterferingProcess{{PID: 812, Command: "sh /opt/clean"}}}
@@ -229,23 +229,23 @@ func TestFindings(t *testing.T) {
 		{"a service that removes our rules", func(r *Readings) {
 			r.Kernel.Removals = &Removals{[]string{"filter"}, []hostinfo.InterferingProcess{{PID: 812, Command: "/usr/bin/wall", Unit: "wall.service"}}}
 		}, overlay.Problem, "other programs", "/usr/bin/wall", "systemctl stop wall.service"},
-		{"something that removes routes unseen", func(r *Readings) { r.Kernel.Removals = &Removals{Kinds: []string{"route"}} }, overlay.Problem, "other programs", "unidentified process", "heddle doctor   # again"},
-		{"blocking firewall rule", func(r *Readings) { r.Kernel.Obstacles = []string{"the chain `inet f i` drops it; run `nft x`"} }, overlay.Problem, "firewall", "drops it", "nft x"},
-		{"a program behind a published port", func(r *Readings) {
+		{"an unidentified process removes routes", func(r *Readings) { r.Kernel.Removals = &Removals{Kinds: []string{"route"}} }, overlay.Problem, "other programs", "unidentified process", "heddle doctor   # again"},
+		{"blocking firewall rule", func(r *Readings) { r.Kernel.FirewallProblems = []string{"the chain `inet f i` drops it; run `nft x`"} }, overlay.Problem, "firewall", "drops it", "nft x"},
+		{"a process shadowed by a published port", func(r *Readings) {
 			r.Kernel.HiddenPrograms = []PortConflict{{datapath.Port{Proto: "tcp", Port: 80}, "nginx", "a workload"}}
 		}, overlay.Warning, "published ports", "port 80/tcp forwards to a workload, so nginx, which also listens on it, is unreachable", ""},
-		{"a program at a service's port", func(r *Readings) {
+		{"a process on a service's port", func(r *Readings) {
 			r.Kernel.KeptByPrograms = []PortConflict{{datapath.Port{Proto: "tcp", Port: 22}, "sshd (PID 812)", "service web in network blue"}}
 		}, overlay.Warning, "published ports", "port 22/tcp of service web in network blue is in use by sshd (PID 812) on this node", ""},
 		{"a published port at another host's address", func(r *Readings) { r.Kernel.MissingAddresses = []string{"10.9.9.9:80/tcp"} }, overlay.Warning, "published ports", "10.9.9.9:80/tcp is unreachable", ""},
 		{"a port of a service that a workload had before", func(r *Readings) {
-			r.Kernel.PublishedTwice = []PortConflict{{Port: datapath.Port{Proto: "tcp", Port: 80}, Leads: "service web in network blue"}}
+			r.Kernel.PublishedTwice = []PortConflict{{Port: datapath.Port{Proto: "tcp", Port: 80}, Target: "service web in network blue"}}
 		}, overlay.Warning, "published ports", "port 80/tcp forwards to a local workload on this node, but to service web", ""},
-		{"no socket-level load balancing", func(r *Readings) { r.Kernel.ByRules = "nothing can be pinned at /x; run `mount /x`" }, overlay.Warning, "service addresses", "slower: nothing can be pinned at /x", "mount /x"},
-		{"unreadable firewall rules", func(r *Readings) { r.Kernel.ObstaclesErr = "no" }, overlay.Warning, "firewall", "cannot read", ""},
+		{"no socket-level load balancing", func(r *Readings) { r.Kernel.NATFallbackReason = "nothing can be pinned at /x; run `mount /x`" }, overlay.Warning, "service addresses", "slower: nothing can be pinned at /x", "mount /x"},
+		{"unreadable firewall rules", func(r *Readings) { r.Kernel.FirewallErr = "no" }, overlay.Warning, "firewall", "cannot read", ""},
 
 		{"no manager", func(r *Readings) { r.Cluster.Leader = "" }, overlay.Problem, "managers", "no leader, although all managers are reachable (n1)", "heddle doctor   # on n1"},
-		{"a manager with another state", func(r *Readings) { r.Cluster.Role, r.Cluster.StandsStill, r.Cluster.Self = "stands still", true, "n2" }, overlay.Problem, "managers", "stands still", "heddle node demote n2 && heddle node promote n2"},
+		{"a diverged manager", func(r *Readings) { r.Cluster.Role, r.Cluster.StandsStill, r.Cluster.Self = "halted", true, "n2" }, overlay.Problem, "managers", "halted", "heddle node demote n2 && heddle node promote n2"},
 		{"managers restored from an old snapshot", func(r *Readings) { r.Cluster.Ahead = []string{"w1"} }, overlay.Problem, "managers", "on w1 is newer", "heddle recover"},
 		{"a manager that does not run", func(r *Readings) { r.Cluster.Role = "disk" }, overlay.Problem, "managers", "disk", "restart"},
 		{"managers of an older build", func(r *Readings) { r.Cluster.Level, r.Cluster.Behind = 1, []string{"n3"} }, overlay.Warning, "feature level", "upgrade of n3", "sh dist/install.sh   # on n3"},
@@ -255,20 +255,20 @@ func TestFindings(t *testing.T) {
 		{"no address", func(r *Readings) { r.Cluster.Link.Err = "no link has it" }, overlay.Problem, "data-path address", "no link has it", "ip addr add 192.0.2.1"},
 		{"two workloads with one MAC", func(r *Readings) { r.Cluster.Disputes = []string{"evil on n3"} }, overlay.Problem, "MACs and keys", "evil on n3", ""},
 		{"two nodes at an address", func(r *Readings) { r.Cluster.Conflicts = []string{"n2 and n3"} }, overlay.Problem, "data-path address", "n2 and n3", ""},
-		{"a node is gone", func(r *Readings) { gone(r, timeout, "dead") }, overlay.Problem, "peers", "n2 is unreachable on all ports", "heddle doctor   # on n2"},
-		{"peer's daemon is stopped", func(r *Readings) { gone(r, "connect: connection refused", "dead") }, overlay.Problem, "peers", "n2 is unreachable on all ports", "systemctl start heddle   # on n2"},
-		{"peer rejects only this node", func(r *Readings) { gone(r, "connect: connection refused", "alive") }, overlay.Problem, "peers", "n2 is unreachable on all ports", "heddle doctor   # on n2"},
-		{"a host that is off", func(r *Readings) { gone(r, timeout, "dead"); r.Cluster.Peers[0].Passed = nil }, overlay.Problem, "peers", "its host does not reply to ping either", "heddle node rm n2   # if"},
+		{"a node is gone", func(r *Readings) { makeUnreachable(r, timeout, "dead") }, overlay.Problem, "peers", "n2 is unreachable on all ports", "heddle doctor   # on n2"},
+		{"peer's daemon is stopped", func(r *Readings) { makeUnreachable(r, "connect: connection refused", "dead") }, overlay.Problem, "peers", "n2 is unreachable on all ports", "systemctl start heddle   # on n2"},
+		{"peer rejects only this node", func(r *Readings) { makeUnreachable(r, "connect: connection refused", "alive") }, overlay.Problem, "peers", "n2 is unreachable on all ports", "heddle doctor   # on n2"},
+		{"a host that is off", func(r *Readings) { makeUnreachable(r, timeout, "dead"); r.Cluster.Peers[0].PassedSizes = nil }, overlay.Problem, "peers", "its host does not reply to ping either", "heddle node rm n2   # if"},
 		{"only this node cannot reach a peer", func(r *Readings) {
 			r.Cluster.Self, r.Cluster.Peers = "n1", append(r.Cluster.Peers, r.Cluster.Peers[0])
-			gone(r, timeout, "suspect")
-			r.Cluster.Peers[0].Passed, r.Cluster.Peers[1].Name = nil, "n3"
+			makeUnreachable(r, timeout, "suspect")
+			r.Cluster.Peers[0].PassedSizes, r.Cluster.Peers[1].Name = nil, "n3"
 		}, overlay.Problem, "peers", "check the routes and firewalls between n1 and n2", "heddle doctor   # on n2"},
 		{"blackhole route to a peer", func(r *Readings) {
-			gone(r, "connect: invalid argument", "dead")
+			makeUnreachable(r, "connect: invalid argument", "dead")
 			r.Cluster.Peers[0].DroppingRoutes = []DroppingRoute{{"this host", "n2", "", "blackhole", netip.MustParsePrefix("192.0.2.2/32"), 254}}
 		}, overlay.Problem, "routes", "the route `blackhole 192.0.2.2/32` drops traffic from this host to n2", "ip route del blackhole 192.0.2.2/32"},
-		{"unresponsive remote workload", func(r *Readings) { *r.Cluster.Peers[0].Frames = Frames{From: "web", To: "db", Carried: true} }, overlay.Problem, "workloads", "db on n2 does not respond", "heddle doctor   # on n2, to check db"},
+		{"unresponsive remote workload", func(r *Readings) { *r.Cluster.Peers[0].Frames = Frames{From: "web", To: "db", TransitReplies: true} }, overlay.Problem, "workloads", "db on n2 does not respond", "heddle doctor   # on n2, to check db"},
 		{"no control port", func(r *Readings) { r.Cluster.Peers[0].Control = timeout }, overlay.Problem, "port 5377/tcp", "cannot reach n2", "heddle doctor   # on n2"},
 		{"no gossip streams", func(r *Readings) { r.Cluster.Peers[0].Gossip = timeout }, overlay.Problem, "port 5378/tcp", "cannot reach n2", "heddle doctor   # on n2"},
 		{"no gossip packets", func(r *Readings) { r.Cluster.Peers[0].Packets = timeout }, overlay.Problem, "port 5378/udp", "cannot reach n2", "heddle doctor   # on n2"},
@@ -276,16 +276,16 @@ func TestFindings(t *testing.T) {
 		{"no WireGuard between two", func(r *Readings) { r.Cluster.Peers[0].Encrypted = &Frames{From: "web", To: "db"} }, overlay.Problem, "port 5379/udp", "WireGuard is blocked", "heddle doctor   # on n2"},
 		{"TCP checksums are corrupt", func(r *Readings) { r.Cluster.Peers[0].Frames.TCP = false }, overlay.Problem, "checksums", "TCP traffic from web to db on n2", "ethtool -K eth0 tx-checksum-ip-generic off"},
 		{"TCP and UDP checksums are corrupt", func(r *Readings) { f := r.Cluster.Peers[0].Frames; f.TCP, f.UDP = false, false }, overlay.Problem, "checksums", "TCP and UDP traffic", "ethtool"},
-		{"a smaller path", func(r *Readings) { r.Cluster.Peers[0].Passed = []int{576, 1400} }, overlay.Problem, "path MTU", "of 1400 bytes reach n2 and return, but packets of 1500", "ip link set eth0 mtu 1400"},
+		{"a smaller path", func(r *Readings) { r.Cluster.Peers[0].PassedSizes = []int{576, 1400} }, overlay.Problem, "path MTU", "of 1400 bytes reach n2 and return, but packets of 1500", "ip link set eth0 mtu 1400"},
 		{"a fixed MTU exceeds the path", func(r *Readings) {
 			p := &r.Cluster.Peers[0]
-			p.Passed, p.PathMTU, p.Networks = nil, 1400, []SharedNetwork{{Name: "blue", Needs: 1500, Fixed: true}}
+			p.PassedSizes, p.PathMTU, p.Networks = nil, 1400, []SharedNetwork{{Name: "blue", Needs: 1500, Fixed: true}}
 		}, overlay.Problem, "path MTU", "is 1400, but the mtu option of network blue needs 1500", "ip link set eth0 mtu 1400"},
 		{"encryption does not fit the path", func(r *Readings) {
 			p := &r.Cluster.Peers[0]
-			p.Passed, p.PathMTU, p.Networks = []int{1400}, 1400, []SharedNetwork{{Name: "blue", Needs: 1410, Encrypted: true}}
+			p.PassedSizes, p.PathMTU, p.Networks = []int{1400}, 1400, []SharedNetwork{{Name: "blue", Needs: 1410, Encrypted: true}}
 		}, overlay.Warning, "path MTU", "network blue needs 1410", ""},
-		{"no echoes", func(r *Readings) { r.Cluster.Peers[0].Passed = nil }, overlay.Warning, "path MTU", "does not reply to ping", "heddle doctor   # on n2"},
+		{"no echoes", func(r *Readings) { r.Cluster.Peers[0].PassedSizes = nil }, overlay.Warning, "path MTU", "does not reply to ping", "heddle doctor   # on n2"},
 		{"peer's MTU is too small", func(r *Readings) { r.Cluster.Peers[0].Record.MTU = 100 }, overlay.Problem, "link MTU", "100 on n2, but networks need 1280", "mtu 1500   # on n2"},
 		{"local MTU is too small", func(r *Readings) { r.Cluster.Link.MTU = 1000; r.Cluster.Peers[0].Record.MTU = 1000 }, overlay.Problem, "link MTU", "1000 on eth0, but networks need 1280", "ip link set eth0 mtu 1500"},
 		{"an offload is off", func(r *Readings) { r.Cluster.Link.Offloads["tx-udp_tnl-csum-segmentation"] = Offload{} }, overlay.Warning, "offloads", "off on eth0", "ethtool -K eth0 tx-udp_tnl-csum-segmentation on"},
@@ -301,11 +301,11 @@ func TestFindings(t *testing.T) {
 			tt.change(&r)
 			bad := slices.DeleteFunc(Findings(r), func(f overlay.Finding) bool { return f.Verdict == overlay.Good })
 			if len(bad) != 1 {
-				t.Fatalf("%d findings: %+v", len(bad), bad)
+				t.Fatalf("got %d findings, want 1: %+v", len(bad), bad)
 			}
 			f := bad[0]
 			if f.Verdict != tt.verdict || f.Name != tt.finding || !strings.Contains(f.Found, tt.found) || !strings.Contains(f.Mend, tt.fix) || (tt.fix == "") != (f.Mend == "") {
-				t.Errorf("got %+v", f)
+				t.Errorf("got %+v, want a %s for %q containing %q, with fix %q", f, tt.verdict, tt.finding, tt.found, tt.fix)
 			}
 		})
 	}
@@ -313,11 +313,11 @@ func TestFindings(t *testing.T) {
 
 // clocksAhead replaces the peers with ones whose clocks are ahead by the given amounts.
 func clocksAhead(r *Readings, ahead ...time.Duration) {
-	like := r.Cluster.Peers[0]
+	template := r.Cluster.Peers[0]
 	r.Cluster.Peers = nil
 	for i, d := range ahead {
-		like.Name, like.Ahead = fmt.Sprintf("n%d", i+2), d
-		r.Cluster.Peers = append(r.Cluster.Peers, like)
+		template.Name, template.Ahead = fmt.Sprintf("n%d", i+2), d
+		r.Cluster.Peers = append(r.Cluster.Peers, template)
 	}
 }
 
@@ -325,17 +325,17 @@ func clocksAhead(r *Readings, ahead ...time.Duration) {
 func TestHarmlessConditions(t *testing.T) {
 	for name, change := range map[string]func(*Readings){
 		"a host without name servers":       func(r *Readings) { r.Host.Servers = nil },
-		"alone":                             func(r *Readings) { r.Cluster.Peers = nil },
-		"another MTU there":                 func(r *Readings) { r.Cluster.Peers[0].Record.MTU = 1400 },
-		"networks have adapted to the path": func(r *Readings) { p := &r.Cluster.Peers[0]; p.Passed, p.PathMTU = []int{1400}, 1400 },
+		"single node":                       func(r *Readings) { r.Cluster.Peers = nil },
+		"smaller MTU on the peer":           func(r *Readings) { r.Cluster.Peers[0].Record.MTU = 1400 },
+		"networks have adapted to the path": func(r *Readings) { p := &r.Cluster.Peers[0]; p.PassedSizes, p.PathMTU = []int{1400}, 1400 },
 		"a VPN with the minimum MTU": func(r *Readings) {
 			p := &r.Cluster.Peers[0]
-			r.Cluster.Link.MTU, p.Record.MTU, p.Full, p.Passed = 1280, 1280, 1280, []int{1280}
+			r.Cluster.Link.MTU, p.Record.MTU, p.Full, p.PassedSizes = 1280, 1280, 1280, []int{1280}
 			p.Networks = []SharedNetwork{{Name: "blue", Needs: 1330}}
 		},
-		"another MTU here": func(r *Readings) { r.Cluster.Peers[0].Record.MTU = 9000 },
-		"in no cluster":    func(r *Readings) { r.Cluster = nil },
-		"wireguard-go":     func(r *Readings) { r.Host.Encryption = "wireguard-go" },
+		"larger MTU on the peer":                  func(r *Readings) { r.Cluster.Peers[0].Record.MTU = 9000 },
+		"in no cluster":                           func(r *Readings) { r.Cluster = nil },
+		"wireguard-go":                            func(r *Readings) { r.Host.Encryption = "wireguard-go" },
 		"strict rp_filter with symmetric routing": func(r *Readings) { r.Cluster.Peers[0].Way.Strict = true },
 		"loose rp_filter with asymmetric routing": func(r *Readings) { r.Cluster.Peers[0].Way.Back = "tun0" },
 		"unsupported offload":                     func(r *Readings) { r.Cluster.Link.Offloads["tx-udp_tnl-segmentation"] = Offload{Fixed: true} },
@@ -348,23 +348,23 @@ func TestHarmlessConditions(t *testing.T) {
 		"networkd with our file": func(r *Readings) {
 			r.Host.Networkd = Manager{true, []File{ini("/x/00-heddle.network", "# ours\n[Match]\nName=hd-* heddle*\n\n[Link]\nUnmanaged=yes\n"), ini("/x/50-all.network", "[Match]\nName=*\n")}}
 		},
-		"networkd with files of others": func(r *Readings) {
+		"networkd with unrelated files": func(r *Readings) {
 			r.Host.Networkd = Manager{true, []File{
 				ini("/x/10-eth.network", "[Match]\nName=eth* en*\n"), ini("/x/20-mac.network", "[Match]\nMACAddress=02:00:00:00:00:01\n"),
 				ini("/x/80-ve.network", "[Match]\nKind=veth\nName=ve-*\n"), ini("/x/89.network", "[Match]\nType=ether\nKind=!*\n"), ini("/x/90.network", "[Network]\nDHCP=yes\n"),
 			}}
 		},
 		"NetworkManager with our file": func(r *Readings) {
-			r.Host.NetMan = Manager{true, []File{ini("/a", "[keyfile]\nunmanaged-devices=interface-name:docker0\n"), ini("/b", "[keyfile]\nunmanaged-devices+=interface-name:hd-*;interface-name:heddle*\n")}}
+			r.Host.NetworkManager = Manager{true, []File{ini("/a", "[keyfile]\nunmanaged-devices=interface-name:docker0\n"), ini("/b", "[keyfile]\nunmanaged-devices+=interface-name:hd-*;interface-name:heddle*\n")}}
 		},
 		"NetworkManager by kind of device": func(r *Readings) {
-			r.Host.NetMan = Manager{true, []File{ini("/a", "[device-veth]\nmatch-device=type:veth\nmanaged=0\n")}}
+			r.Host.NetworkManager = Manager{true, []File{ini("/a", "[device-veth]\nmatch-device=type:veth\nmanaged=0\n")}}
 		},
 		"NetworkManager with an except: section": func(r *Readings) {
-			r.Host.NetMan = Manager{true, []File{ini("/a", "[device]\nmanaged=1\n[device-x]\nmatch-device=except:interface-name:eth*\nmanaged=0\n")}}
+			r.Host.NetworkManager = Manager{true, []File{ini("/a", "[device]\nmanaged=1\n[device-x]\nmatch-device=except:interface-name:eth*\nmanaged=0\n")}}
 		},
 		"NetworkManager with one link": func(r *Readings) {
-			r.Host.NetMan = Manager{true, []File{ini("/a", "[main]\n[keyfile]\nunmanaged-devices=*,except:interface-name:eth0\n")}}
+			r.Host.NetworkManager = Manager{true, []File{ini("/a", "[main]\n[keyfile]\nunmanaged-devices=*,except:interface-name:eth0\n")}}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -372,7 +372,7 @@ func TestHarmlessConditions(t *testing.T) {
 			change(&r)
 			for _, f := range Findings(r) {
 				if f.Verdict != overlay.Good || f.Mend != "" {
-					t.Errorf("%+v", f)
+					t.Errorf("unexpected finding %+v", f)
 				}
 			}
 		})
@@ -383,10 +383,10 @@ func TestHarmlessConditions(t *testing.T) {
 func TestShippedConfigurationPasses(t *testing.T) {
 	r := healthy()
 	r.Host.Networkd = Manager{true, []File{installed(t, "systemd/00-heddle.network"), ini("/x/50-all.network", "[Match]\nName=*\n")}}
-	r.Host.NetMan = Manager{true, []File{installed(t, "NetworkManager/heddle.conf")}}
+	r.Host.NetworkManager = Manager{true, []File{installed(t, "NetworkManager/heddle.conf")}}
 	for _, f := range Findings(r) {
 		if f.Verdict != overlay.Good {
-			t.Errorf("%+v", f)
+			t.Errorf("unexpected finding %+v", f)
 		}
 	}
 }
@@ -401,7 +401,7 @@ func installed(t *testing.T, name string) File {
 }
 
 // Ongoing interference is told apart from past changes, whatever its rate.
-func TestRepeated(t *testing.T) {
+func TestRepeatedRepairs(t *testing.T) {
 	now := time.Now()
 	at := func(ago ...time.Duration) (out []time.Time) {
 		for _, d := range ago {
@@ -422,7 +422,7 @@ func TestRepeated(t *testing.T) {
 		{"long ago, and now", at(time.Hour, 2*time.Minute, time.Second), false},
 	} {
 		if got := repeated(tt.repairs, now); got != tt.want {
-			t.Errorf("%s: %t", tt.name, got)
+			t.Errorf("%s: repeated = %t, want %t", tt.name, got, tt.want)
 		}
 	}
 }

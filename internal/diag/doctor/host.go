@@ -129,20 +129,20 @@ var resolved = netip.AddrFrom4([4]byte{127, 0, 0, 53})
 
 // Host is the data that can be collected without a daemon.
 type Host struct {
-	Features      []Feature // required kernel features
-	Encryption    string    // the WireGuard implementation: "kernel", "wireguard-go" or ""
-	EncryptionErr string    // why there is none
-	DataDir       string
-	Free, Size    uint64  // of DataDir's file system, in bytes; Size is 0 if unknown
-	Log           BigFile // the largest log there, if space is low
-	Inotify       string  // why no more directories can be watched, or ""
-	Buffer        int     // size of the netlink notification buffer, in bytes
-	BufferWant    int
-	Links         []string // heddle's interfaces in the host's namespace
-	Networkd      Manager
-	NetMan        Manager
-	Legacy        []string // loaded iptables-legacy tables
-	Servers       []Server // the host's upstream resolvers
+	Features       []Feature // required kernel features
+	Encryption     string    // the WireGuard implementation: "kernel", "wireguard-go" or ""
+	EncryptionErr  string    // why there is none
+	DataDir        string
+	Free, Size     uint64    // of DataDir's file system, in bytes; Size is 0 if unknown
+	Log            LargeFile // the largest log there, if space is low
+	Inotify        string    // why no more directories can be watched, or ""
+	Buffer         int       // size of the netlink notification buffer, in bytes
+	BufferWant     int
+	Links          []string // heddle's interfaces in the host's namespace
+	Networkd       Manager
+	NetworkManager Manager
+	Legacy         []string // loaded iptables-legacy tables
+	Servers        []Server // the host's upstream resolvers
 
 	Quarantined []overlay.Finding // quarantined files
 }
@@ -191,7 +191,7 @@ func readHost(ctx context.Context, k *kernel.Kernel, dataDir string, servers *dn
 	slices.SortFunc(h.Networkd.Files, func(a, b File) int {
 		return strings.Compare(filepath.Base(a.Path), filepath.Base(b.Path))
 	})
-	h.NetMan = Manager{Running: running["NetworkManager"], Files: readFiles(".conf",
+	h.NetworkManager = Manager{Running: running["NetworkManager"], Files: readFiles(".conf",
 		"/usr/lib/NetworkManager/conf.d", "/run/NetworkManager/conf.d", "/etc/NetworkManager",
 		"/etc/NetworkManager/conf.d")}
 	return h

@@ -30,11 +30,11 @@ type Kernel struct {
 	Removals  *Removals // nil if there is no ongoing conflict
 	// Parents maps each parent interface to "up", "down", "no carrier", or "" if it is missing.
 	Parents map[string]string
-	// Obstacles lists third-party firewall rules that block heddle, each with a fix.
-	Obstacles      []string
-	ObstaclesErr   string
-	EchoObstacles  []string // likewise, for rules that block ICMP echo requests
-	HiddenPrograms []PortConflict
+	// FirewallProblems lists third-party firewall rules that block heddle, each with a fix.
+	FirewallProblems []string
+	FirewallErr      string
+	EchoProblems     []string // likewise, for rules that block ICMP echo requests
+	HiddenPrograms   []PortConflict
 	// KeptByPrograms lists service ports that a process on this host keeps for itself.
 	KeptByPrograms []PortConflict
 	// PublishedTwice lists ingress ports that a local workload also publishes.
@@ -42,17 +42,18 @@ type Kernel struct {
 	// MissingAddresses lists published ports, as ADDRESS:PORT/PROTOCOL, whose address is not on any
 	// of the host's interfaces.
 	MissingAddresses []string
-	// ByRules is why virtual IPs use per-packet NAT instead of socket-level load balancing, or "".
-	ByRules string
+	// NATFallbackReason is why virtual IPs use per-packet NAT instead of socket-level load
+	// balancing, or "".
+	NATFallbackReason string
 }
 
 // Neighbors is the usage of one address family's neighbor table, which all namespaces share.
 type Neighbors struct {
-	Six    bool
-	Limit  int
-	There  int // excludes heddle's permanent entries, which do not count towards Limit
-	Coming int // added if every local workload contacted every address in its networks
-	Full   uint64
+	Six       bool
+	Limit     int
+	InUse     int // excludes heddle's permanent entries, which do not count towards Limit
+	Potential int // added if every local workload contacted every address in its networks
+	Full      uint64
 }
 
 // kernelReader inspects the kernel with knowledge of the node's desired state.
@@ -81,8 +82,8 @@ func (x kernelReader) readKernel(ports []datapath.Port) (k Kernel) {
 		egress = plan.Egress()
 	}
 	lines, err := x.kernel.FirewallProblems(egress, ports...)
-	if k.Obstacles = lines; err != nil {
-		k.ObstaclesErr = err.Error()
+	if k.FirewallProblems = lines; err != nil {
+		k.FirewallErr = err.Error()
 	}
 	for _, p := range ports[:min(1, len(ports))] {
 		p.Port, p.Proto = 0, "icmp"
@@ -90,7 +91,7 @@ func (x kernelReader) readKernel(ports []datapath.Port) (k Kernel) {
 			p.Proto = "ipv6-icmp"
 		}
 		// A failure to read the rules was recorded above.
-		k.EchoObstacles, _ = x.kernel.FirewallProblems(datapath.Egress{}, p)
+		k.EchoProblems, _ = x.kernel.FirewallProblems(datapath.Egress{}, p)
 	}
 	if l, err := x.kernel.Listening(); err == nil {
 		k.LostNotifications = l.Lost
@@ -109,7 +110,7 @@ func (n Node) readDrift(ctx context.Context, x kernelReader, k *Kernel) {
 		k.Errors[owner] = err.Error()
 	}
 	if err := n.Balancer.FallbackReason(); err != nil {
-		k.ByRules = strings.ReplaceAll(err.Error(), "\n", "; ")
+		k.NATFallbackReason = strings.ReplaceAll(err.Error(), "\n", "; ")
 	}
 	w := x.want
 	for _, f := range w.Filters {
@@ -178,7 +179,7 @@ func (x kernelReader) neighbors() (out []Neighbors) {
 			i = 1
 		}
 		out = append(out, Neighbors{
-			Six: t.Six, Limit: t.Limit, There: max(0, t.Entries-own[i]), Coming: potential[i],
+			Six: t.Six, Limit: t.Limit, InUse: max(0, t.Entries-own[i]), Potential: potential[i],
 		})
 	}
 	return out
@@ -248,7 +249,7 @@ func neighbors(k Kernel) (out findings) {
 		if n.Six {
 			name, family = "neighbours IPv6", "ipv6"
 		}
-		need := 2 * (n.There + n.Coming)
+		need := 2 * (n.InUse + n.Potential)
 		limit := 1024
 		for limit < need {
 			limit *= 2
@@ -257,14 +258,14 @@ func neighbors(k Kernel) (out findings) {
 			"sysctl -w net.%s.neigh.default.gc_thresh3=%d net.%s.neigh.default.gc_thresh2=%d",
 			family, limit, family, limit/2)
 		switch {
-		case n.There*10 >= n.Limit*9:
-			out.add(name, overlay.Problem, fix, "%d of %d entries in use across all namespaces: workloads lose connectivity when the table is full", n.There, n.Limit)
-		case n.There+n.Coming > n.Limit:
-			out.add(name, overlay.Warning, fix, "%d entries in use, and up to %d more if local workloads contact all their peers: that exceeds the limit of %d, which all namespaces share", n.There, n.Coming, n.Limit)
+		case n.InUse*10 >= n.Limit*9:
+			out.add(name, overlay.Problem, fix, "%d of %d entries in use across all namespaces: workloads lose connectivity when the table is full", n.InUse, n.Limit)
+		case n.InUse+n.Potential > n.Limit:
+			out.add(name, overlay.Warning, fix, "%d entries in use, and up to %d more if local workloads contact all their peers: that exceeds the limit of %d, which all namespaces share", n.InUse, n.Potential, n.Limit)
 		default:
 			out.add(name, overlay.Good, "",
-				"%d of %d entries in use; local workloads can add up to %d", n.There,
-				n.Limit, n.Coming)
+				"%d of %d entries in use; local workloads can add up to %d", n.InUse,
+				n.Limit, n.Potential)
 		}
 	}
 	return out
@@ -272,18 +273,18 @@ func neighbors(k Kernel) (out findings) {
 
 func firewall(k Kernel) (out findings) {
 	const name = "firewall"
-	if k.ObstaclesErr != "" {
+	if k.FirewallErr != "" {
 		return finding(name, overlay.Warning, "", "cannot read the host's firewall rules: %s",
-			k.ObstaclesErr)
+			k.FirewallErr)
 	}
-	for _, line := range k.Obstacles {
+	for _, line := range k.FirewallProblems {
 		found, fix := cut(line)
 		if strings.HasPrefix(fix, "nft ") || strings.HasPrefix(fix, "ip") {
 			found += " (save the ruleset after the fix, or a reboot undoes it)"
 		}
 		out.add(name, overlay.Problem, fix, "%s", found)
 	}
-	for _, line := range k.EchoObstacles {
+	for _, line := range k.EchoProblems {
 		found, fix := cut(line)
 		out.add(name, overlay.Warning, fix, "%s; other nodes need ICMP echo to measure the path MTU",
 			found)
@@ -293,8 +294,8 @@ func firewall(k Kernel) (out findings) {
 
 func connections(k Kernel) findings {
 	const name = "service addresses"
-	if k.ByRules != "" {
-		found, fix := cut(k.ByRules)
+	if k.NATFallbackReason != "" {
+		found, fix := cut(k.NATFallbackReason)
 		return finding(name, overlay.Warning, fix,
 			"using per-packet NAT, which is slower: %s", found)
 	}

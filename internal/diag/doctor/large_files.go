@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// BigFile is a log or crash dump that could be deleted to free disk space.
-type BigFile struct {
+// LargeFile is a log or crash dump that could be deleted to free disk space.
+type LargeFile struct {
 	Path string
 	Size uint64 // disk usage in bytes
 }
@@ -27,7 +27,7 @@ var shellSafe = regexp.MustCompile(`^[\w/.:@,+=-]+$`)
 
 // largestLog returns the largest file under dirs that is on the same file system as dataDir. It
 // stops searching after searchTimeout.
-func largestLog(dataDir string, dirs ...string) (big BigFile) {
+func largestLog(dataDir string, dirs ...string) (big LargeFile) {
 	var at syscall.Stat_t
 	if syscall.Stat(dataDir, &at) != nil {
 		return big
@@ -44,7 +44,7 @@ func largestLog(dataDir string, dirs ...string) (big BigFile) {
 			var st syscall.Stat_t
 			if syscall.Lstat(path, &st) == nil && st.Dev == at.Dev &&
 				uint64(st.Blocks)*512 > big.Size {
-				big = BigFile{path, uint64(st.Blocks) * 512}
+				big = LargeFile{path, uint64(st.Blocks) * 512}
 			}
 			return nil
 		})

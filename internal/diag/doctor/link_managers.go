@@ -128,11 +128,11 @@ func (s settings) matches(link string) bool {
 
 func networkManager(h Host) findings {
 	const name = "NetworkManager"
-	if !h.NetMan.Running {
+	if !h.NetworkManager.Running {
 		return finding(name, overlay.Good, "", "not running")
 	}
 	for _, link := range h.ownLinks() {
-		if !isUnmanaged(h.NetMan.Files, link) {
+		if !isUnmanaged(h.NetworkManager.Files, link) {
 			return finding(name, overlay.Warning,
 				fmt.Sprintf(
 					`printf '[device-heddle]\nmatch-device=interface-name:%s\nmanaged=0\n' `+

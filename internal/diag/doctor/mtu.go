@@ -42,19 +42,19 @@ func packetSizes(c Cluster) (out findings) {
 	var fullSize []string
 	for _, p := range c.Peers {
 		switch {
-		case p.gone() || p.Full == 0:
-		case slices.Contains(p.Passed, p.Full):
+		case p.unreachable() || p.Full == 0:
+		case slices.Contains(p.PassedSizes, p.Full):
 			fullSize = append(fullSize, p.Name)
 			out = append(out, c.smallLinks(name, p)...)
 		case p.PathMTU > 0:
 			out = append(out, c.smallPath(name, p)...)
-		case p.SizesErr != "":
-			out.add(name, overlay.Warning, "", "to %s: %s", p.Name, p.SizesErr)
-		case len(p.Passed) == 0:
+		case p.MTUProbeErr != "":
+			out.add(name, overlay.Warning, "", "to %s: %s", p.Name, p.MTUProbeErr)
+		case len(p.PassedSizes) == 0:
 			out.add(name, overlay.Warning, doctorOnPeer(p),
 				"%s (%s) does not reply to ping, so the path MTU is unknown", p.Name, p.Record.DataPath())
 		default:
-			most := slices.Max(p.Passed)
+			most := slices.Max(p.PassedSizes)
 			out.add(name, overlay.Problem, c.lowerMTU(p, most),
 				"packets of %d bytes reach %s and return, but packets of %d bytes, which both interfaces allow, do not: large packets are dropped", most, p.Name, p.Full)
 		}

@@ -17,9 +17,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// gone reports whether the peer is unreachable on all ports. Such a peer gets one finding instead
-// of one per port.
-func (p Peer) gone() bool { return p.Control != "" && p.Gossip != "" && p.Packets != "" }
+// unreachable reports whether the peer is unreachable on all ports. Such a peer gets one finding
+// instead of one per port.
+func (p Peer) unreachable() bool { return p.Control != "" && p.Gossip != "" && p.Packets != "" }
 
 const startDaemon = "systemctl start heddle   # on "
 
@@ -29,7 +29,7 @@ func (p Peer) revive() string {
 	switch refused := strings.HasSuffix(p.Control, "refused"); {
 	case refused && p.State != "alive":
 		return startDaemon + p.Name
-	case refused || p.State == "alive" || len(p.Passed) > 0:
+	case refused || p.State == "alive" || len(p.PassedSizes) > 0:
 		return fmt.Sprintf("heddle doctor   # on %s, to see whether its firewall blocks this node or heddle is stopped", p.Name)
 	}
 	return ""
@@ -38,9 +38,9 @@ func (p Peer) revive() string {
 func peers(c Cluster) (out findings) {
 	var reachable []string
 	// A node that reaches any other learns new addresses through gossip.
-	isolated := !slices.ContainsFunc(c.Peers, func(p Peer) bool { return !p.gone() })
+	isolated := !slices.ContainsFunc(c.Peers, func(p Peer) bool { return !p.unreachable() })
 	for _, p := range c.Peers {
-		if !p.gone() {
+		if !p.unreachable() {
 			reachable = append(reachable, p.Name)
 			continue
 		}
@@ -82,7 +82,7 @@ func port(c Cluster, own uint16, proto, use string, err func(Peer) string) (out 
 	var reachable []string
 	for _, p := range c.Peers {
 		switch e := err(p); {
-		case p.gone():
+		case p.unreachable():
 		case e == "":
 			reachable = append(reachable, p.Name)
 		default:
@@ -132,8 +132,8 @@ type Peer struct {
 	Packets        string        // error from the gossip port over UDP
 	Ahead          time.Duration // how far its clock is ahead; valid if Control is ""
 	Full           int           // the expected path MTU
-	Passed         []int         // the packet sizes that got a reply, sorted
-	SizesErr       string
+	PassedSizes    []int         // the packet sizes that got a reply, sorted
+	MTUProbeErr    string
 	PathMTU        int             // as measured by the daemon; 0 unless it is smaller than Full
 	Networks       []SharedNetwork // the overlays in which both nodes participate
 	Way            ReturnPath
@@ -205,13 +205,13 @@ func (m *Membership) readPeer(
 		p.PathMTU, p.Networks = g.PathMTUs()[id], m.sharedNetworks(id, at)
 		wg.Go(func() {
 			var err error
-			if p.Passed, err = x.kernel.ProbeMTU(ctx, at, sizes(p.Full)); err != nil {
-				p.SizesErr = err.Error()
+			if p.PassedSizes, err = x.kernel.ProbeMTU(ctx, at, sizes(p.Full)); err != nil {
+				p.MTUProbeErr = err.Error()
 			}
 		})
 	}
-	wg.Go(func() { p.Frames = m.tryFrames(ctx, x, row, eps, false) })
-	wg.Go(func() { p.Encrypted = m.tryFrames(ctx, x, row, eps, true) })
+	wg.Go(func() { p.Frames = m.probeWorkloads(ctx, x, row, eps, false) })
+	wg.Go(func() { p.Encrypted = m.probeWorkloads(ctx, x, row, eps, true) })
 	wg.Wait()
 	return p
 }

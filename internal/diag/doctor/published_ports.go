@@ -18,7 +18,7 @@ import (
 type PortConflict struct {
 	Port    datapath.Port
 	Program string // the listening process, or "" if unknown
-	Leads   string // a description of what the port forwards to
+	Target  string // a description of what the port forwards to
 }
 
 // programsAtPorts finds host processes that listen on published ports. Those in conflicts are
@@ -37,7 +37,7 @@ func (x kernelReader) programsAtPorts(f overlay.ClusterState) (conflicts, taken 
 			}
 			seen[at] = true
 			p := datapath.Port{Proto: l.Proto, Port: l.Port}
-			found = append(found, PortConflict{Port: p, Program: x.kernel.ProcessOnPort(p), Leads: to})
+			found = append(found, PortConflict{Port: p, Program: x.kernel.ProcessOnPort(p), Target: to})
 		}
 		return found
 	}
@@ -81,8 +81,8 @@ func (x kernelReader) publishedTwice(f overlay.ClusterState) (conflicts []PortCo
 				if e.NS == (datapath.NS{}) && s.Ingress() &&
 					slices.ContainsFunc(s.Publish, p.Clashes) {
 					conflicts = append(conflicts, PortConflict{
-						Port:  datapath.Port{Proto: row.Proto, Port: row.Port},
-						Leads: "service " + s.Name,
+						Port:   datapath.Port{Proto: row.Proto, Port: row.Port},
+						Target: "service " + s.Name,
 					})
 				}
 			}
@@ -113,18 +113,18 @@ func publishedPorts(k Kernel) (out findings) {
 	const name = "published ports"
 	for _, s := range k.HiddenPrograms {
 		out.add(name, overlay.Warning, "", "port %d/%s forwards to %s, so %s, which also listens on it, is unreachable; publish another port, or move that process to another port",
-			s.Port.Port, s.Port.Proto, s.Leads, cmp.Or(s.Program, "a process on this host"))
+			s.Port.Port, s.Port.Proto, s.Target, cmp.Or(s.Program, "a process on this host"))
 	}
 	for _, s := range k.KeptByPrograms {
 		out.add(name, overlay.Warning, "", "port %d/%s of %s is in use by %s on this node; publish another port, or stop that process",
-			s.Port.Port, s.Port.Proto, s.Leads, cmp.Or(s.Program, "a process on this host"))
+			s.Port.Port, s.Port.Proto, s.Target, cmp.Or(s.Program, "a process on this host"))
 	}
 	for _, at := range k.MissingAddresses {
 		out.add(name, overlay.Warning, "", "%s is unreachable because no interface on this host has that address; publish the port on another address, or without one", at)
 	}
 	for _, r := range k.PublishedTwice {
 		out.add(name, overlay.Warning, "", "port %d/%s forwards to a local workload on this node, but to %s on all other nodes; publish one of them on another port", r.Port.Port,
-			r.Port.Proto, r.Leads)
+			r.Port.Proto, r.Target)
 	}
 	return out.orGood(name, "no conflicts with processes on this host")
 }

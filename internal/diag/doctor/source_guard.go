@@ -13,8 +13,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
-// Forged describes the spoofed frames that the source guard dropped from a local workload.
-type Forged struct {
+// Spoofing describes the spoofed frames that the source guard dropped from a local workload.
+type Spoofing struct {
 	Workload, Network string
 	Subnets           []netip.Prefix // the network's subnets
 	Allow             overlay.Allowance
@@ -26,12 +26,12 @@ type Forged struct {
 
 // forged returns the local workloads that have sent spoofed frames. It omits addresses that belong
 // to another workload or a gateway, because no option can allow those.
-func (l workloadReader) forged() (out []Forged) {
+func (l workloadReader) forged() (out []Spoofing) {
 	for _, e := range l.endpoints {
 		ns, port := guardedLink(e)
 		all, _ := l.kernel.Dropped(ns) // empty if the network's namespace does not exist
 		dropped := all[port]
-		f := Forged{
+		f := Spoofing{
 			Workload: e.Name, Network: e.NetworkName, Allow: e.Allow,
 			MACs: dropped[datapath.SpoofedMAC],
 		}
@@ -81,7 +81,7 @@ func guardedLink(e overlay.Endpoint) (datapath.NS, string) {
 // forged reports dropped spoofed frames, with the options that would allow them.
 func forged(w Workloads) (out findings) {
 	const name = "source guard"
-	for _, f := range w.Forged {
+	for _, f := range w.Spoofing {
 		if f.Frames > 0 && len(f.Addrs) > 0 {
 			out.add(name, overlay.Warning, f.fix(), "%s in network %s sends from addresses that are not assigned to it (%s): %d frames were dropped; allow the addresses if this is intended",
 				f.Workload, f.Network, overlay.Several(texts(f.Addrs)), f.Frames)
@@ -100,7 +100,7 @@ func forged(w Workloads) (out findings) {
 // fix returns the commands that allow the dropped addresses. Addresses in the network's subnets are
 // allowed individually. For others, the workload is probably a router, so their /24 or /64 is
 // allowed.
-func (f Forged) fix() string {
+func (f Spoofing) fix() string {
 	var allow overlay.Allowance
 	for _, a := range f.Addrs {
 		if slices.ContainsFunc(f.Subnets, func(p netip.Prefix) bool { return p.Contains(a) }) {

@@ -19,11 +19,11 @@ import (
 
 // Workloads is the data about local workloads and their networks.
 type Workloads struct {
-	Tried              int // number of workloads that were probed
+	Probed             int // number of workloads that were probed
 	Unresponsive       []UnresponsiveWorkload
 	DroppingRoutes     []DroppingRoute
 	DuplicateAddresses []DuplicateAddress
-	Forged             []Forged
+	Spoofing           []Spoofing
 	Clashes            []PrimaryConflict
 	Overlaps           []Overlap
 	Networks           []Network
@@ -68,7 +68,7 @@ func unresponsive(w Workloads) (out findings) {
 			"%s does not respond, even to its own host: it has its own firewall rules in %s",
 			s.Name, overlay.Several(chains))
 	}
-	return out.orGood(name, "all tested workloads respond to their own host (%d)", w.Tried)
+	return out.orGood(name, "all tested workloads respond to their own host (%d)", w.Probed)
 }
 
 // seesFamily reports whether a chain sees packets of the subnet's address family.
@@ -116,8 +116,8 @@ func (n Node) readWorkloads(ctx context.Context, x kernelReader, f overlay.Clust
 	}
 	w := &Workloads{DroppingRoutes: l.droppingRoutes(), Networks: l.networks()}
 	w.DuplicateAddresses, w.Clashes = l.duplicateAddresses()
-	w.Forged, w.Overlaps = l.forged(), l.overlaps()
-	w.Tried, w.Unresponsive = l.unresponsive(ctx)
+	w.Spoofing, w.Overlaps = l.forged(), l.overlaps()
+	w.Probed, w.Unresponsive = l.unresponsive(ctx)
 	w.Services = l.services(ctx, w.Unresponsive)
 	return w
 }

@@ -29,8 +29,8 @@ func (t Tracer) fromClient(ctx context.Context, w path, all []overlay.Endpoint) 
 	for _, e := range all {
 		if led := ingress.Led; e.NetworkID == led.Network && address(e, w.ipv6) == led.To {
 			q.Endpoint, q.Client, q.Caller = e.ID, led.From, w.node.ID
-			far := <-t.queryEnd(ctx, e.Node, e.NodeName, q)
-			forward, back = append(forward, stagesOf(far, far.In)...), append(far.Out, back...)
+			dst := <-t.queryEnd(ctx, e.Node, e.NodeName, q)
+			forward, back = append(forward, stagesOf(dst, dst.In)...), append(dst.Out, back...)
 			out.Network = e.NetworkName
 		}
 	}
@@ -56,9 +56,9 @@ func unprobed(stages []tracing.Stage) tracing.Way {
 func (n Node) onIngressNode(
 	ctx context.Context, q tracing.EndRequest, p Published, all []datapath.PublishedPorts,
 ) (out tracing.EndReply) {
-	r := Reading{Node: n.Name, Other: Workload{Addr: q.Client}}
-	r.Out, _ = hostinfo.Tracer{Host: n.Kernel.Host}.LookupRoute(datapath.NS{}, q.Client)
-	r.Obstacles, _ = n.Kernel.FirewallProblems(plan.Egress())
+	r := EndState{Node: n.Name, Remote: Workload{Addr: q.Client}}
+	r.HostRoute, _ = hostinfo.Tracer{Host: n.Kernel.Host}.LookupRoute(datapath.NS{}, q.Client)
+	r.FirewallProblems, _ = n.Kernel.FirewallProblems(plan.Egress())
 	out.In = []tracing.Stage{n.reversePath(r, q.Published)}
 	out.Out = []tracing.Stage{r.hostRoute("")}
 	if len(p.To) == 0 {
@@ -81,41 +81,41 @@ func (n Node) onIngressNode(
 	if inside || b.snat || !slices.ContainsFunc(want.Routes, func(r datapath.Route) bool {
 		return r.NS == e.NS && r.Link == plan.DeviceName && r.Prefix.Addr() == out.Led.To
 	}) {
-		out.Led.From = seenAs(e.Services, out.Led.To, out.Led.From)
+		out.Led.From = sourceAfterSNAT(e.Services, out.Led.To, out.Led.From)
 	}
 	return out
 }
 
 // reversePath checks that rp_filter accepts the client's packets to the host address at.
-func (n Node) reversePath(r Reading, at netip.Addr) tracing.Stage {
-	s := r.stage("rp_filter", fmt.Sprintf("packets from %s are accepted", r.Other.Addr))
+func (n Node) reversePath(r EndState, at netip.Addr) tracing.Stage {
+	s := r.stage("rp_filter", fmt.Sprintf("packets from %s are accepted", r.Remote.Addr))
 	link, err := n.Kernel.LinkWith(at)
-	if err != nil || !at.Is4() || slices.Contains([]string{"", "lo", link}, r.Out.Link) {
+	if err != nil || !at.Is4() || slices.Contains([]string{"", "lo", link}, r.HostRoute.Link) {
 		return s
 	}
 	all, own := "net/ipv4/conf/all/rp_filter", "net/ipv4/conf/"+link+"/rp_filter"
 	if is, _ := n.Kernel.Settings(datapath.NS{}, all, own); max(is[all], is[own]) == "1" {
-		s.Found = fmt.Sprintf("strict on %s, but replies are routed through %s: the client's packets on %[1]s are dropped", link, r.Out.Link)
+		s.Found = fmt.Sprintf("strict on %s, but replies are routed through %s: the client's packets on %[1]s are dropped", link, r.HostRoute.Link)
 		s.Verdict, s.Mend = overlay.Problem, "sysctl -w "+own+"=2"
 	}
 	return s
 }
 
-func (r Reading) allowFrom(a datapath.AllowFrom) tracing.Stage {
-	s := r.stage("allow-from", fmt.Sprintf("%s is allowed", r.Other.Addr))
-	if len(a.From) == 0 || r.Out.Link == "lo" {
+func (r EndState) allowFrom(a datapath.AllowFrom) tracing.Stage {
+	s := r.stage("allow-from", fmt.Sprintf("%s is allowed", r.Remote.Addr))
+	if len(a.From) == 0 || r.HostRoute.Link == "lo" {
 		return s
 	}
 	list := ""
 	for _, p := range a.From {
-		if list += p.String() + ","; p.Contains(r.Other.Addr) {
+		if list += p.String() + ","; p.Contains(r.Remote.Addr) {
 			s.Found = "allowed by " + p.String()
 			return s
 		}
 	}
 	s.Found, s.Verdict = "not on the service's source allowlist", overlay.Problem
 	s.Mend = fmt.Sprintf("heddle service update %.12s --allow-from %s%s", a.Service, list,
-		r.Other.Addr)
+		r.Remote.Addr)
 	return s
 }
 
@@ -124,10 +124,10 @@ func (r Reading) allowFrom(a datapath.AllowFrom) tracing.Stage {
 func (n Node) namespaceStage(ctx context.Context, name, wanted string, ns datapath.NS) tracing.Stage {
 	ctx, cancel := context.WithTimeout(ctx, compareTimeout)
 	defer cancel()
-	r, differs := Reading{Node: n.Name}, ""
+	r, differs := EndState{Node: n.Name}, ""
 	all, err := n.Reconciler.Plan(ctx)
 	if err != nil {
-		r.Unread = err.Error()
+		r.DiffErr = err.Error()
 	}
 	for _, d := range all {
 		if d.Where == ns.String() || d.Where == ns.String()+"/"+plan.DeviceName {
@@ -141,7 +141,7 @@ func (n Node) namespaceStage(ctx context.Context, name, wanted string, ns datapa
 func (n Node) onBackendNode(
 	ctx context.Context, q tracing.EndRequest, all []datapath.PublishedPorts,
 ) (out tracing.EndReply) {
-	r := Reading{Node: n.Name}
+	r := EndState{Node: n.Name}
 	seen := r.stage("client's address", "the backend sees the client's IP")
 	eps, _ := n.Agent.Endpoints(ctx)
 	i := slices.IndexFunc(eps, func(e overlay.Endpoint) bool { return e.ID == q.Endpoint })
@@ -151,14 +151,14 @@ func (n Node) onBackendNode(
 	}
 	e := inspector{Node: n, endpoint: eps[i]}
 	ports := portsIn(all, e.network())
-	r.Other.Addr = seenAs(ports.Workloads, address(e.endpoint, q.Client.Is6()), q.Client)
-	seen.Found = fmt.Sprintf("%s sees %s", e.endpoint.Name, r.Other.Addr)
-	if r.Other.Addr != q.Client {
+	r.Remote.Addr = sourceAfterSNAT(ports.Workloads, address(e.endpoint, q.Client.Is6()), q.Client)
+	seen.Found = fmt.Sprintf("%s sees %s", e.endpoint.Name, r.Remote.Addr)
+	if r.Remote.Addr != q.Client {
 		seen.Found += ", its gateway, because its default route is in another network"
 	}
-	r.Here = Workload{Link: e.endpoint.Interface, Enter: doctor.Enter(e.endpoint.Namespace)}
-	if r.Here.State, _ = e.host().LinkState(e.ns(), r.Here.Link); r.Here.State == "up" {
-		r.Way, _ = e.host().LookupRoute(e.ns(), r.Other.Addr)
+	r.Local = Workload{Link: e.endpoint.Interface, Enter: doctor.Enter(e.endpoint.Namespace)}
+	if r.Local.State, _ = e.host().LinkState(e.ns(), r.Local.Link); r.Local.State == "up" {
+		r.Route, _ = e.host().LookupRoute(e.ns(), r.Remote.Addr)
 		out.Out = append(out.Out, r.route())
 	}
 	if caller := n.Nodes[q.Caller]; q.Caller != n.Agent.Self {
@@ -182,8 +182,8 @@ func portsIn(all []datapath.PublishedPorts, ns datapath.NS) datapath.PublishedPo
 	return datapath.PublishedPorts{}
 }
 
-// seenAs returns the source address that a backend sees after SNAT.
-func seenAs(p datapath.PortForwards, backend, from netip.Addr) netip.Addr {
+// sourceAfterSNAT returns the source address that a backend sees after SNAT.
+func sourceAfterSNAT(p datapath.PortForwards, backend, from netip.Addr) netip.Addr {
 	for _, s := range p.Sources {
 		if s.Backend == backend {
 			return s.Source

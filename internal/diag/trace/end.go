@@ -50,9 +50,9 @@ const probeTimeout = 1500 * time.Millisecond
 // process keeps changing.
 const compareTimeout = 2500 * time.Millisecond
 
-// graceTime is how long to keep waiting for the other end's probe once ours has a reply, which
+// gracePeriod is how long to keep waiting for the other end's probe once ours has a reply, which
 // already proves that both directions work.
-const graceTime = 300 * time.Millisecond
+const gracePeriod = 300 * time.Millisecond
 
 // End inspects this node's end of a path while both ends send probes, and returns its stages.
 func (n Node) End(ctx context.Context, q tracing.EndRequest) (out tracing.EndReply, err error) {
@@ -71,8 +71,8 @@ func (n Node) End(ctx context.Context, q tracing.EndRequest) (out tracing.EndRep
 		return out, overlay.Errorf(overlay.Unsupported, "cannot trace %s, which is a virtual machine; capture its traffic with `tcpdump -i %s` on %s", eps[i].Name, eps[i].Interface,
 			n.Name)
 	}
-	r := Reading{Node: n.Name, Network: eps[i].NetworkName, Port: q.Own}
-	r.Here = Workload{
+	r := EndState{Node: n.Name, Network: eps[i].NetworkName, Port: q.Own}
+	r.Local = Workload{
 		Name: eps[i].Name, Addr: address(eps[i], q.Six), Link: eps[i].Interface,
 		Enter: doctor.Enter(eps[i].Namespace),
 	}
@@ -84,11 +84,11 @@ func (n Node) End(ctx context.Context, q tracing.EndRequest) (out tracing.EndRep
 	}
 	r.Service = q.Service
 	if q.Outside.IsValid() {
-		r.Outside, r.Other.Addr = true, q.Outside
+		r.Outside, r.Remote.Addr = true, q.Outside
 	} else {
-		r.Other, r.Peer = n.other(eps, eps[i].NetworkID, q)
+		r.Remote, r.Peer = n.other(eps, eps[i].NetworkID, q)
 	}
-	if !r.Other.Addr.IsValid() {
+	if !r.Remote.Addr.IsValid() {
 		return tracing.EndReply{Out: []tracing.Stage{missingRecordStage(r, q.Other)}}, nil
 	}
 	e := inspector{n, eps[i], q, &r}
@@ -127,7 +127,7 @@ type inspector struct {
 	Node
 	endpoint overlay.Endpoint
 	q        tracing.EndRequest
-	r        *Reading
+	r        *EndState
 }
 
 func (e inspector) host() hostinfo.Tracer { return hostinfo.Tracer{Host: e.Kernel.Host} }
@@ -150,24 +150,24 @@ func (e inspector) inspect(ctx context.Context) (out tracing.EndReply) {
 	wg.Go(func() { e.probe(ctx, &out) })
 	wg.Go(func() { e.compare(ctx) })
 	wg.Go(func() {
-		r.Here.State, _ = e.host().LinkState(e.ns(), r.Here.Link)
-		r.Way, _ = e.host().LookupRoute(e.ns(), r.Other.Addr)
+		r.Local.State, _ = e.host().LinkState(e.ns(), r.Local.Link)
+		r.Route, _ = e.host().LookupRoute(e.ns(), r.Remote.Addr)
 	})
 	wg.Go(func() {
-		refusers, _ := e.Kernel.DroppingChains(e.ns())
-		for _, c := range refusers {
+		chains, _ := e.Kernel.DroppingChains(e.ns())
+		for _, c := range chains {
 			r.Firewall = append(r.Firewall, doctor.RefusingChain(c))
 		}
 	})
 	if r.Port.Port != 0 {
 		wg.Go(func() {
 			r.Listens, _ = e.host().Listens(e.ns(),
-				datapath.Port{Proto: r.Port.Proto, Port: r.Port.Port, At: r.Here.Addr})
+				datapath.Port{Proto: r.Port.Proto, Port: r.Port.Port, At: r.Local.Addr})
 		})
 	}
 	switch {
 	case r.Outside:
-		wg.Go(func() { r.Obstacles, _ = e.Kernel.FirewallProblems(plan.Egress()) })
+		wg.Go(func() { r.FirewallProblems, _ = e.Kernel.FirewallProblems(plan.Egress()) })
 	case r.VTEP.IsValid():
 		wg.Go(func() { e.inspectHost(ctx) })
 	}
@@ -205,25 +205,25 @@ func (e inspector) underlay() {
 		return
 	}
 	if r.Outside {
-		r.Out, _ = e.host().LookupRoute(datapath.NS{}, r.Other.Addr)
+		r.HostRoute, _ = e.host().LookupRoute(datapath.NS{}, r.Remote.Addr)
 		return
 	}
 	if want == nil || r.Peer == e.Name {
 		return
 	}
 	for _, f := range want.FDB {
-		if f.NS == e.network() && f.Link == plan.DeviceName && f.MAC == r.Other.MAC {
+		if f.NS == e.network() && f.Link == plan.DeviceName && f.MAC == r.Remote.MAC {
 			r.VTEP = f.VTEP
 		}
 	}
 	for _, l := range want.Links {
 		if l.NS == e.network() && l.Kind == datapath.VXLAN {
 			r.VNI, r.Encrypted = l.VXLAN.VNI, l.VXLAN.Underlay != datapath.NS{}
-			r.Outer = l.VXLAN.Underlay
+			r.UnderlayNS = l.VXLAN.Underlay
 		}
 	}
 	if r.VTEP.IsValid() {
-		r.Out, _ = e.host().LookupRoute(r.Outer, r.VTEP)
+		r.HostRoute, _ = e.host().LookupRoute(r.UnderlayNS, r.VTEP)
 	}
 }
 
@@ -239,7 +239,7 @@ const (
 func (e inspector) capturePoints() []hostinfo.CapturePoint {
 	r := e.r
 	at := []hostinfo.CapturePoint{
-		atWorkload: {NS: e.ns(), Link: r.Here.Link},
+		atWorkload: {NS: e.ns(), Link: r.Local.Link},
 		atPort:     {NS: e.network(), Link: plan.PortName(e.endpoint.ID)},
 	}
 	switch {
@@ -247,12 +247,12 @@ func (e inspector) capturePoints() []hostinfo.CapturePoint {
 		return []hostinfo.CapturePoint{at[atWorkload], {}, {}, {Link: r.Segment}}
 	case r.Outside:
 		at = append(at, hostinfo.CapturePoint{Link: plan.UplinkHostName(e.endpoint.NetworkID)})
-		if r.Out.Link != "lo" { // "lo" means that the address is this host's own
-			at = append(at, hostinfo.CapturePoint{Link: r.Out.Link})
+		if r.HostRoute.Link != "lo" { // "lo" means that the address is this host's own
+			at = append(at, hostinfo.CapturePoint{Link: r.HostRoute.Link})
 		}
 	case r.VTEP.IsValid():
 		at = append(at, hostinfo.CapturePoint{NS: e.network(), Link: plan.DeviceName}, hostinfo.CapturePoint{
-			NS: r.Outer, Link: r.Out.Link, Wrapped: hostinfo.VXLANOverhead(r.VTEP),
+			NS: r.UnderlayNS, Link: r.HostRoute.Link, Wrapped: hostinfo.VXLANOverhead(r.VTEP),
 		})
 	}
 	return at
@@ -263,7 +263,7 @@ func (e inspector) probe(ctx context.Context, out *tracing.EndReply) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	r := e.r
-	own := hostinfo.Probe{From: r.Here.Addr, To: r.Other.Addr, Proto: "icmp", Mark: e.q.Mark}
+	own := hostinfo.Probe{From: r.Local.Addr, To: r.Remote.Addr, Proto: "icmp", Mark: e.q.Mark}
 	others := hostinfo.Probe{From: own.To, To: own.From, Proto: "icmp", Mark: e.q.OtherMark}
 	if e.q.Port.Port != 0 {
 		own.Proto = e.q.Port.Proto
@@ -277,7 +277,7 @@ func (e inspector) probe(ctx context.Context, out *tracing.EndReply) {
 		sent.Go(func() {
 			out.Answer = probeResult(e.host().SendProbe(ctx, e.ns(), own, e.q.Port.Port))
 			if out.Answer == answered || out.Answer == refused {
-				time.AfterFunc(graceTime, cancel)
+				time.AfterFunc(gracePeriod, cancel)
 			}
 		})
 	}, func(s hostinfo.CaptureResults) bool {
@@ -285,7 +285,7 @@ func (e inspector) probe(ctx context.Context, out *tracing.EndReply) {
 		return w != nil && w[0].Answer && (w[1].Answer || r.Outside)
 	})
 	sent.Wait()
-	r.Guarded = e.spoofedFrames() - before
+	r.SpoofedFrames = e.spoofedFrames() - before
 	if r.Segment != "" {
 		r.SegmentState, _ = e.host().LinkState(datapath.NS{}, r.Segment)
 	}
@@ -320,7 +320,7 @@ func (e inspector) compare(ctx context.Context) {
 	r := e.r
 	all, err := e.Reconciler.Plan(ctx)
 	if err != nil {
-		r.Unread = err.Error()
+		r.DiffErr = err.Error()
 		return
 	}
 	ns, port := e.network().String(), plan.PortName(e.endpoint.ID)
@@ -334,15 +334,15 @@ func (e inspector) compare(ctx context.Context) {
 		case d.Where == ns+"/"+port:
 			r.Differs.Port = text
 		case d.Where == ns+"/"+plan.BridgeName && d.Kind == "neighbor" &&
-			containsWords(d.Do, r.Other.Addr.String()):
+			containsWords(d.Do, r.Remote.Addr.String()):
 			r.Differs.Neighbor = text
 		case d.Where == ns+"/"+plan.DeviceName && d.Kind == "link":
 			r.Differs.Device = text
-		case d.Where == ns+"/"+plan.DeviceName && containsWords(d.Do, r.Other.MAC.String()):
+		case d.Where == ns+"/"+plan.DeviceName && containsWords(d.Do, r.Remote.MAC.String()):
 			r.Differs.Entry = text
 		case d.Where == ns+"/"+plan.UplinkName, d.Where == "host/"+uplink, d.Kind == "egress":
 			r.Differs.Uplink = text
-		case d.Kind == "filter" && d.Where == r.Outer.String() &&
+		case d.Kind == "filter" && d.Where == r.UnderlayNS.String() &&
 			(d.Found == "missing" || containsWords(d.Do, allowed)):
 			r.Differs.Allow = text
 		}
@@ -367,8 +367,8 @@ func (e inspector) inspectHost(ctx context.Context) {
 	for _, p := range of {
 		ports = append(ports, datapath.Port{Proto: "udp", Port: p, At: e.DataPath, Link: link})
 	}
-	if r.Obstacles, err = e.Kernel.FirewallProblems(datapath.Egress{}, ports...); err != nil {
-		r.Obstacles = []string{fmt.Sprintf("cannot read the host's firewall rules: %v", err)}
+	if r.FirewallProblems, err = e.Kernel.FirewallProblems(datapath.Egress{}, ports...); err != nil {
+		r.FirewallProblems = []string{fmt.Sprintf("cannot read the host's firewall rules: %v", err)}
 	}
 	if !r.Encrypted {
 		if _, inner, ok := e.Agent.Network(e.endpoint.NetworkID); ok {

@@ -17,7 +17,7 @@ import (
 
 // serviceAddress checks the service's virtual IP. It is faulty if the backend replies directly but
 // not through the virtual IP.
-func (r Reading) serviceAddress() tracing.Stage {
+func (r EndState) serviceAddress() tracing.Stage {
 	s := r.stage("service address", fmt.Sprintf("%s forwards to a backend", r.Service))
 	s.Found = "connection accepted"
 	if r.ServiceErr != nil {
@@ -31,45 +31,45 @@ func (r Reading) serviceAddress() tracing.Stage {
 }
 
 // uplink checks the veth pair between the network's namespace and the host.
-func (r Reading) uplink(probe tracing.Passage) tracing.Stage {
+func (r EndState) uplink(probe tracing.Passage) tracing.Stage {
 	s := r.object("uplink", r.Network+" has egress", r.Differs.Uplink)
 	s.Probe = probe
 	if r.Internal {
 		s.Found, s.Verdict = "internal networks have no egress", overlay.Problem
 		s.Mend = fmt.Sprintf("heddle attach %s --network NETWORK   # one that is not internal",
-			r.Here.Name)
+			r.Local.Name)
 	}
 	return s
 }
 
 // forwarding checks for third-party firewall rules that drop traffic forwarded for workloads.
-func (r Reading) forwarding() tracing.Stage {
+func (r EndState) forwarding() tracing.Stage {
 	s := r.stage(hostFirewall, "workload traffic is forwarded")
 	s.Found = "found no rule that drops it"
-	if len(r.Obstacles) > 0 {
-		s.Found, s.Mend = doctor.SplitFix(r.Obstacles[0])
+	if len(r.FirewallProblems) > 0 {
+		s.Found, s.Mend = doctor.SplitFix(r.FirewallProblems[0])
 		s.Verdict = overlay.Problem
 	}
 	return s
 }
 
 // leftHost reports whether the probe left the host.
-func (r Reading) leftHost() bool { return r.passage(atHost, 0) == tracing.Arrived }
+func (r EndState) leftHost() bool { return r.passage(atHost, 0) == tracing.Arrived }
 
 // hostRoute checks the host's route to an external address.
-func (r Reading) hostRoute(probe tracing.Passage) tracing.Stage {
-	s := r.stage("host's route", fmt.Sprintf("to %s", r.Other.Addr))
-	s.Found, s.Probe = "via "+r.Out.Link, probe
+func (r EndState) hostRoute(probe tracing.Passage) tracing.Stage {
+	s := r.stage("host's route", fmt.Sprintf("to %s", r.Remote.Addr))
+	s.Found, s.Probe = "via "+r.HostRoute.Link, probe
 	switch {
 	case probe == tracing.Missed && r.passage(atDevice, 0) == tracing.Arrived && !r.leftHost():
 		s.Verdict = overlay.Problem
-		s.Found = fmt.Sprintf("nothing leaves through %s: either %s or the gateway to it does not respond, or a firewall rule on the host drops the packets", r.Out.Link, r.Other.Addr)
-		s.Mend = fmt.Sprintf("ip neigh show dev %s   # FAILED marks a neighbor that does not respond", r.Out.Link)
-	case r.Out.Sink != "":
-		s = dropped(s, r.Out, "")
-	case r.Out.Link == "lo":
+		s.Found = fmt.Sprintf("nothing leaves through %s: either %s or the gateway to it does not respond, or a firewall rule on the host drops the packets", r.HostRoute.Link, r.Remote.Addr)
+		s.Mend = fmt.Sprintf("ip neigh show dev %s   # FAILED marks a neighbor that does not respond", r.HostRoute.Link)
+	case r.HostRoute.Sink != "":
+		s = dropped(s, r.HostRoute, "")
+	case r.HostRoute.Link == "lo":
 		s.Found = "the address is local to this host"
-	case r.Out.Link == "":
+	case r.HostRoute.Link == "":
 		s.Found, s.Verdict = "no route", overlay.Problem
 		s.Mend = "ip route add default via GATEWAY"
 	}
@@ -174,7 +174,7 @@ func forwardTargets(all []datapath.PortForward, port datapath.Port) (out []Backe
 }
 
 func (p Published) stages() []tracing.Stage {
-	r := Reading{Node: p.Node}
+	r := EndState{Node: p.Node}
 	s := r.stage("published port", fmt.Sprintf("%s forwards to a workload", p.Port))
 	if len(p.To) == 0 {
 		s.Found, s.Verdict = "the port is not published, and no process on the host listens on it",

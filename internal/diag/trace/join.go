@@ -35,24 +35,24 @@ func joinBoth(src, dst reply) (forward, back tracing.Way) {
 	if back.Answer != answered {
 		return forward, back
 	}
-	if forward.Answer == lostAnswer { // a datagram that the application ignores
+	if forward.Answer == replyLost { // a datagram that the application ignores
 		forward.Answer = "the probe arrives, but the application does not reply"
 	}
-	if f := forward.Fault; f != nil && strings.HasSuffix(f.Found, noFurther) {
+	if f := forward.Fault; f != nil && strings.HasSuffix(f.Found, unexplainedLoss) {
 		f.Found += ", although ping works: a NIC may be computing checksums incorrectly"
 		f.Mend = "heddle doctor   # on " + forward.Stages[0].Node + ", to test checksum offload"
 	}
 	return forward, back
 }
 
-const lostAnswer = "the probe arrives, but the reply is lost on the return path"
+const replyLost = "the probe arrives, but the reply is lost on the return path"
 
-// noFurther is the finding for a probe that is lost on a node for no known reason.
-const noFurther = "the probe reaches this stage and goes no further"
+// unexplainedLoss is the finding for a probe that is lost on a node for no known reason.
+const unexplainedLoss = "the probe reaches this stage and goes no further"
 
-// join builds one direction of a path from the replies of its first and last nodes. otherFails is
+// join builds one direction of a path from the replies of its first and last nodes. reverseFails is
 // set if the opposite direction has a fault, which explains a probe that arrives but gets no reply.
-func join(src, dst reply, otherFails bool) (w tracing.Way) {
+func join(src, dst reply, reverseFails bool) (w tracing.Way) {
 	w.Answer = src.Answer
 	w.Stages = append(stagesOf(src, src.Out), stagesOf(dst, dst.In)...)
 	at := -1
@@ -60,13 +60,13 @@ func join(src, dst reply, otherFails bool) (w tracing.Way) {
 	case w.Answer == answered || w.Answer == refused || dst.Replied:
 		at = markPassed(w.Stages, w.Answer == refused)
 	default:
-		at = markFault(w.Stages, otherFails)
+		at = markFault(w.Stages, reverseFails)
 	}
 	switch {
 	case src.err != nil:
 		w.Answer = "unknown"
 	case at < 0 && w.Answer == hostinfo.ErrNoAnswer.Error():
-		w.Answer = lostAnswer
+		w.Answer = replyLost
 	}
 	for i := range w.Stages { // keep fixes only on faulty stages
 		if s := &w.Stages[i]; i != at && !isProblem(*s) {
@@ -126,7 +126,7 @@ func isProblem(s tracing.Stage) bool { return s.Verdict == overlay.Problem }
 // The fault lies between the last capture point that saw the probe and the next one that missed it.
 // A faulty stage in that range is preferred, then a suspicious one. Failing that, a later stage on
 // the same node may be the cause, because nothing is sent to a destination that cannot be resolved.
-func markFault(all []tracing.Stage, otherFails bool) (at int) {
+func markFault(all []tracing.Stage, reverseFails bool) (at int) {
 	last := 0
 	for i, s := range all {
 		if s.Probe == tracing.Arrived {
@@ -157,7 +157,7 @@ func markFault(all []tracing.Stage, otherFails bool) (at int) {
 			return last + i
 		}
 	}
-	if next >= len(all) && otherFails {
+	if next >= len(all) && reverseFails {
 		return -1
 	}
 	all[last].Found = strings.TrimPrefix(all[last].Found+"; ", asWanted+"; ") + describeLoss(between)
@@ -175,7 +175,7 @@ func describeLoss(between []tracing.Stage) string {
 	case from.Node != to.Node:
 		return fmt.Sprintf("the probe leaves %s but does not reach %s: the network between the hosts drops it; allow overlay traffic from %[1]s to %[2]s", from.Node, to.Node)
 	}
-	return noFurther
+	return unexplainedLoss
 }
 
 // prepend inserts a stage at the start of a path. If the stage is faulty, it becomes the path's

@@ -17,40 +17,40 @@ import (
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
-// Reading is the data collected at one end of a path.
-type Reading struct {
+// EndState is the data collected at one end of a path.
+type EndState struct {
 	Node, Peer string // the names of this node and of the node at the other end
 	Network    string
 	Internal   bool           // the network has no egress
 	Subnets    []netip.Prefix // the network's subnets
-	Here       Workload
-	Other      Workload          // its State and Enter are unknown here
+	Local      Workload
+	Remote     Workload          // its State and Enter are unknown here
 	Port       overlay.ProtoPort // the port that should be listening here, or zero
 	Listens    bool
 
-	Way      hostinfo.RouteResult   // the workload's route to the other end
-	Firewall []doctor.RefusingChain // the workload's own firewall
-	Guarded  uint64                 // frames that its source guard dropped during the trace
-	FastPath *fastpath.Path         // nil if the network is not an overlay
-	Differs  Differences
-	Unread   string // why Differs is unknown, or ""
+	Route         hostinfo.RouteResult   // the workload's route to the other end
+	Firewall      []doctor.RefusingChain // the workload's own firewall
+	SpoofedFrames uint64                 // frames that its source guard dropped during the trace
+	FastPath      *fastpath.Path         // nil if the network is not an overlay
+	Differs       Differences
+	DiffErr       string // why Differs is unknown, or ""
 
 	// VTEP is the other node's data-path address. It is invalid if both ends are on this node or
 	// the address is unknown. The next fields describe the path to it.
-	VTEP      netip.Addr
-	VNI       uint32
-	Encrypted bool
-	Outer     datapath.NS          // the namespace that sends the VXLAN packets
-	Out       hostinfo.RouteResult // the route from that namespace
-	MTU       int                  // of the network's largest packet on the underlay, in bytes
-	Passed    []int                // the packet sizes that got a reply
-	Obstacles []string             // third-party firewall rules that block the traffic
+	VTEP             netip.Addr
+	VNI              uint32
+	Encrypted        bool
+	UnderlayNS       datapath.NS          // the namespace that sends the VXLAN packets
+	HostRoute        hostinfo.RouteResult // the route from that namespace
+	MTU              int                  // of the network's largest packet on the underlay, in bytes
+	Passed           []int                // the packet sizes that got a reply
+	FirewallProblems []string             // third-party firewall rules that block the traffic
 
 	// Segment is the parent interface, if the network is on the host's segment. Such a network has
 	// no bridge or tunnel.
 	Segment, SegmentState string
 
-	Outside bool // the other end is outside the network, and Out is the host's route to it
+	Outside bool // the other end is outside the network, and HostRoute is the host's route to it
 
 	Service    netip.AddrPort // the virtual IP and port that also reach the other end, or zero
 	ServiceErr error          // the result of connecting to Service
@@ -74,7 +74,7 @@ type Workload struct {
 type Differences struct{ Bridge, Port, Neighbor, Entry, Device, Allow, Uplink string }
 
 // captured returns what a capture point saw of a probe: 0 is this end's, and 1 is the other end's.
-func (r Reading) captured(point, probe int) (s hostinfo.CaptureResult) {
+func (r EndState) captured(point, probe int) (s hostinfo.CaptureResult) {
 	if point < len(r.Seen) && r.Seen[point] != nil {
 		s = r.Seen[point][probe]
 	}
@@ -82,7 +82,7 @@ func (r Reading) captured(point, probe int) (s hostinfo.CaptureResult) {
 }
 
 // passage returns whether a probe reached a capture point, or "" if nothing was captured there.
-func (r Reading) passage(point, probe int) tracing.Passage {
+func (r EndState) passage(point, probe int) tracing.Passage {
 	switch {
 	case point >= len(r.Seen) || r.Seen[point] == nil:
 		return ""
@@ -93,7 +93,7 @@ func (r Reading) passage(point, probe int) tracing.Passage {
 }
 
 // answered is like passage, for the reply to this end's probe.
-func (r Reading) answered(point int) tracing.Passage {
+func (r EndState) answered(point int) tracing.Passage {
 	switch {
 	case point >= len(r.Seen) || r.Seen[point] == nil:
 		return ""
@@ -104,7 +104,7 @@ func (r Reading) answered(point int) tracing.Passage {
 }
 
 // stage returns a good stage, which the caller may then mark as faulty.
-func (r Reading) stage(name, wanted string) tracing.Stage {
+func (r EndState) stage(name, wanted string) tracing.Stage {
 	return tracing.Stage{
 		Name: name, Node: r.Node, Wanted: wanted, Found: asWanted, Verdict: overlay.Good,
 	}
@@ -113,11 +113,11 @@ func (r Reading) stage(name, wanted string) tracing.Stage {
 const asWanted = "as wanted"
 
 // object returns the stage for a kernel object that heddle manages and repairs automatically.
-func (r Reading) object(name, wanted, differs string) tracing.Stage {
+func (r EndState) object(name, wanted, differs string) tracing.Stage {
 	s := r.stage(name, wanted)
 	switch {
-	case r.Unread != "":
-		s.Found, s.Verdict = r.Unread, ""
+	case r.DiffErr != "":
+		s.Found, s.Verdict = r.DiffErr, ""
 	case differs != "":
 		s.Found, s.Verdict = differs, overlay.Problem
 		s.Mend = "heddle doctor   # on " + r.Node + ", to find what keeps changing it"
@@ -126,7 +126,7 @@ func (r Reading) object(name, wanted, differs string) tracing.Stage {
 }
 
 // out returns the stages that the workload's outgoing packets pass on this node, in order.
-func (r Reading) out() []tracing.Stage {
+func (r EndState) out() []tracing.Stage {
 	var all []tracing.Stage
 	if r.Service.IsValid() {
 		all = append(all, r.serviceAddress())
@@ -137,7 +137,7 @@ func (r Reading) out() []tracing.Stage {
 	}
 	if !r.Outside {
 		all = append(all, r.object("neighbour",
-			fmt.Sprintf("%s is at %s", r.Other.Addr, r.Other.MAC), r.Differs.Neighbor))
+			fmt.Sprintf("%s is at %s", r.Remote.Addr, r.Remote.MAC), r.Differs.Neighbor))
 	}
 	all = append(all, r.link(r.passage(atWorkload, 0)), r.guard())
 	all = append(append(all, r.fastPath()...), r.bridge())
@@ -149,12 +149,12 @@ func (r Reading) out() []tracing.Stage {
 		return all
 	}
 	return append(all, r.object("forwarding entry",
-		fmt.Sprintf("%s via %s", r.Other.MAC, r.VTEP), r.Differs.Entry),
+		fmt.Sprintf("%s via %s", r.Remote.MAC, r.VTEP), r.Differs.Entry),
 		r.tunnel(0), r.underlay())
 }
 
 // in returns the stages that the workload's incoming packets pass on this node, in order.
-func (r Reading) in() (all []tracing.Stage) {
+func (r EndState) in() (all []tracing.Stage) {
 	if r.Segment != "" {
 		seen := r.passage
 		if r.Outside {
@@ -188,7 +188,7 @@ func (r Reading) in() (all []tracing.Stage) {
 }
 
 // fastPath returns an informational stage that shows which later stages eBPF bypasses.
-func (r Reading) fastPath() []tracing.Stage {
+func (r EndState) fastPath() []tracing.Stage {
 	if r.FastPath == nil || r.Outside {
 		return nil
 	}
@@ -199,19 +199,19 @@ func (r Reading) fastPath() []tracing.Stage {
 
 // bridge checks the network's bridge and the workload's port. It ignores the port while the
 // workload's interface is down, because that takes the port down too.
-func (r Reading) bridge() tracing.Stage {
+func (r EndState) bridge() tracing.Stage {
 	port := r.Differs.Port
-	if r.Here.State != "up" {
+	if r.Local.State != "up" {
 		port = ""
 	}
-	return r.object("bridge", "br0 with a port for "+r.Here.Name, cmp.Or(r.Differs.Bridge, port))
+	return r.object("bridge", "br0 with a port for "+r.Local.Name, cmp.Or(r.Differs.Bridge, port))
 }
 
 // firewall checks the workload's own firewall. Outgoing packets pass only the output chains;
 // incoming ones depend on all chains, because the reply has to leave. A chain that drops some
 // packets is a fault only if the probe is lost here.
-func (r Reading) firewall(out bool) tracing.Stage {
-	s := r.stage(ownFirewall, r.Here.Name+" allows this traffic")
+func (r EndState) firewall(out bool) tracing.Stage {
+	s := r.stage(ownFirewall, r.Local.Name+" allows this traffic")
 	s.Found = "no blocking rules"
 	chains := slices.DeleteFunc(slices.Clone(r.Firewall), func(c doctor.RefusingChain) bool {
 		return out && !c.Out
@@ -225,7 +225,7 @@ func (r Reading) firewall(out bool) tracing.Stage {
 	}
 	s.Found = overlay.Several(names) + " blocks some packets"
 	s.Mend = doctor.FirewallFix(doctor.UnresponsiveWorkload{
-		Name: r.Here.Name, Enter: r.Here.Enter, Firewall: chains, Subnets: r.Subnets,
+		Name: r.Local.Name, Enter: r.Local.Enter, Firewall: chains, Subnets: r.Subnets,
 	})
 	return s
 }
@@ -244,43 +244,43 @@ func dropped(s tracing.Stage, w hostinfo.RouteResult, enter string) tracing.Stag
 	return s
 }
 
-func (r Reading) route() tracing.Stage {
-	s := r.stage("route", fmt.Sprintf("%s via %s", r.Other.Addr, r.Here.Link))
-	fix := fmt.Sprintf("%sip route replace %s dev %s", r.Here.Enter, r.Other.Addr, r.Here.Link)
+func (r EndState) route() tracing.Stage {
+	s := r.stage("route", fmt.Sprintf("%s via %s", r.Remote.Addr, r.Local.Link))
+	fix := fmt.Sprintf("%sip route replace %s dev %s", r.Local.Enter, r.Remote.Addr, r.Local.Link)
 	switch {
-	case r.Here.State != "up": // the route disappears with the interface
+	case r.Local.State != "up": // the route disappears with the interface
 		s.Found, s.Verdict = "no route while the interface is down", ""
-	case r.Way.Sink != "":
-		s = dropped(s, r.Way, r.Here.Enter)
-	case r.Way.Link == "":
+	case r.Route.Sink != "":
+		s = dropped(s, r.Route, r.Local.Enter)
+	case r.Route.Link == "":
 		s.Found, s.Verdict = "no route", overlay.Problem
 		s.Mend = fix
-	case r.Way.Link != r.Here.Link:
-		s.Found, s.Verdict = "via "+r.Way.Link+", which is the wrong interface", overlay.Problem
+	case r.Route.Link != r.Local.Link:
+		s.Found, s.Verdict = "via "+r.Route.Link+", which is the wrong interface", overlay.Problem
 		s.Mend = fix
 	}
 	return s
 }
 
 // link checks the workload's interface. probe is what was captured on it.
-func (r Reading) link(probe tracing.Passage) tracing.Stage {
-	s := r.stage("interface", fmt.Sprintf("%s with %s is up", r.Here.Link, r.Here.Addr))
+func (r EndState) link(probe tracing.Passage) tracing.Stage {
+	s := r.stage("interface", fmt.Sprintf("%s with %s is up", r.Local.Link, r.Local.Addr))
 	s.Probe = probe
-	if r.Here.State == "up" {
+	if r.Local.State == "up" {
 		return s
 	}
-	s.Found, s.Verdict = r.Here.State, overlay.Problem
-	s.Mend = fmt.Sprintf("%sip link set %s up", r.Here.Enter, r.Here.Link)
-	if r.Here.State == "" {
+	s.Found, s.Verdict = r.Local.State, overlay.Problem
+	s.Mend = fmt.Sprintf("%sip link set %s up", r.Local.Enter, r.Local.Link)
+	if r.Local.State == "" {
 		s.Found = "missing"
-		s.Mend = fmt.Sprintf("heddle detach %s && heddle attach %[1]s --network %s", r.Here.Name,
+		s.Mend = fmt.Sprintf("heddle detach %s && heddle attach %[1]s --network %s", r.Local.Name,
 			r.Network)
 	}
 	return s
 }
 
 // segment checks the network's parent interface.
-func (r Reading) segment(probe tracing.Passage) tracing.Stage {
+func (r EndState) segment(probe tracing.Passage) tracing.Stage {
 	s := r.stage("segment", r.Segment+" is up")
 	if s.Probe = probe; r.SegmentState != "up" {
 		s.Found, s.Verdict = cmp.Or(r.SegmentState, "missing"), overlay.Problem
@@ -289,19 +289,19 @@ func (r Reading) segment(probe tracing.Passage) tracing.Stage {
 	return s
 }
 
-func (r Reading) guard() tracing.Stage {
-	s := r.stage("source guard", fmt.Sprintf("%s is assigned to %s", r.Here.Addr, r.Here.Name))
+func (r EndState) guard() tracing.Stage {
+	s := r.stage("source guard", fmt.Sprintf("%s is assigned to %s", r.Local.Addr, r.Local.Name))
 	s.Probe = r.passage(atPort, 0)
-	if r.Guarded > 0 {
+	if r.SpoofedFrames > 0 {
 		s.Found = fmt.Sprintf("dropped %d frames with spoofed addresses",
-			r.Guarded)
+			r.SpoofedFrames)
 		s.Mend = "heddle doctor   # on " + r.Node + ", to list the addresses"
 	}
 	return s
 }
 
 // tunnel checks the VXLAN device in the network's namespace.
-func (r Reading) tunnel(probe int) tracing.Stage {
+func (r EndState) tunnel(probe int) tracing.Stage {
 	s := r.object("tunnel", fmt.Sprintf("vxlan0, VNI %d", r.VNI), r.Differs.Device)
 	s.Probe = r.passage(atDevice, probe)
 	if s.Probe == tracing.Missed && r.FastPath != nil && r.FastPath.Stage == fastpath.SecondStage {
@@ -311,66 +311,66 @@ func (r Reading) tunnel(probe int) tracing.Stage {
 }
 
 // underlay checks the route and the path MTU from this host to the other.
-func (r Reading) underlay() tracing.Stage {
+func (r EndState) underlay() tracing.Stage {
 	s := r.stage("underlay", fmt.Sprintf("to %s", r.VTEP))
 	s.Probe = r.passage(atHost, 0)
 	switch {
 	case !r.VTEP.IsValid():
 		s.Found, s.Verdict = "the data-path address of "+r.Peer+" is unknown", overlay.Problem
 		s.Mend = "heddle doctor   # on " + r.Peer
-	case r.Out.Sink != "":
-		s = dropped(s, r.Out, "")
-	case r.Out.Link == "":
+	case r.HostRoute.Sink != "":
+		s = dropped(s, r.HostRoute, "")
+	case r.HostRoute.Link == "":
 		s.Found, s.Verdict = "no route", overlay.Problem
 	case r.Encrypted:
-		s.Found = "via WireGuard, " + r.Out.Link
+		s.Found = "via WireGuard, " + r.HostRoute.Link
 	case len(r.Passed) == 0:
-		s.Found = fmt.Sprintf("via %s; %s does not reply to ping, so the path MTU is unknown", r.Out.Link, r.Peer)
+		s.Found = fmt.Sprintf("via %s; %s does not reply to ping, so the path MTU is unknown", r.HostRoute.Link, r.Peer)
 	default:
-		most := slices.Max(r.Passed)
-		s.Found = fmt.Sprintf("via %s, packets of %d bytes pass", r.Out.Link, most)
-		if most < r.MTU {
+		largest := slices.Max(r.Passed)
+		s.Found = fmt.Sprintf("via %s, packets of %d bytes pass", r.HostRoute.Link, largest)
+		if largest < r.MTU {
 			s.Found += fmt.Sprintf(", but the network needs %d: large packets are dropped", r.MTU)
 			s.Verdict = overlay.Problem
-			s.Mend = fmt.Sprintf("ip link set %s mtu %d", r.Out.Link, most)
+			s.Mend = fmt.Sprintf("ip link set %s mtu %d", r.HostRoute.Link, largest)
 		}
 	}
 	return s
 }
 
 // arrival returns the stage at which the other node's packets reach this host.
-func (r Reading) arrival() tracing.Stage {
+func (r EndState) arrival() tracing.Stage {
 	s := r.stage("underlay", "from "+r.Peer)
-	s.Found, s.Probe = "via "+r.Out.Link, r.passage(atHost, 1)
+	s.Found, s.Probe = "via "+r.HostRoute.Link, r.passage(atHost, 1)
 	return s
 }
 
 // hostFirewall checks for third-party firewall rules that block incoming overlay traffic.
-func (r Reading) hostFirewall() tracing.Stage {
+func (r EndState) hostFirewall() tracing.Stage {
 	s := r.stage(hostFirewall, "VXLAN is allowed")
 	if r.Encrypted {
 		s.Wanted = "WireGuard is allowed"
 	}
 	s.Found = "found no rule that drops it"
-	if len(r.Obstacles) > 0 {
-		s.Found, s.Mend = doctor.SplitFix(r.Obstacles[0])
+	if len(r.FirewallProblems) > 0 {
+		s.Found, s.Mend = doctor.SplitFix(r.FirewallProblems[0])
 		s.Verdict = overlay.Problem
 	}
 	return s
 }
 
-func (r Reading) listener() tracing.Stage {
+func (r EndState) listener() tracing.Stage {
 	s := r.stage(listener, fmt.Sprintf("a process listens on %s", r.Port))
 	if s.Found = "listening"; !r.Listens {
-		s.Found, s.Verdict = fmt.Sprintf("nothing listens on port %s of %s", r.Port, r.Here.Addr),
+		s.Found, s.Verdict = fmt.Sprintf("nothing listens on port %s of %s", r.Port, r.Local.Addr),
 			overlay.Problem
-		s.Mend = r.Here.Enter + "ss -ltunp   # shows its listening ports"
+		s.Mend = r.Local.Enter + "ss -ltunp   # shows its listening ports"
 	}
 	return s
 }
 
 // missingRecordStage returns the stage for an endpoint of which this node has no record.
-func missingRecordStage(r Reading, other overlay.EndpointID) tracing.Stage {
+func missingRecordStage(r EndState, other overlay.EndpointID) tracing.Stage {
 	return tracing.Stage{
 		Name: "record", Node: r.Node, Wanted: "the other end is known", Verdict: overlay.Problem,
 		Found: fmt.Sprintf("%s has no record of endpoint %s in network %s", r.Node, other.Short(),

@@ -21,9 +21,9 @@ import (
 
 // Tracer runs traces. It need not be on the node of either end.
 type Tracer struct {
-	Self overlay.NodeID
-	Here rpc.Readable                      // this node
-	Node func(overlay.NodeID) rpc.Readable // returns a client for another node
+	Self  overlay.NodeID
+	Local rpc.Inspector                      // this node
+	Node  func(overlay.NodeID) rpc.Inspector // returns a client for another node
 }
 
 // Trace resolves both ends from known and queries their nodes. If a node does not respond, its
@@ -114,7 +114,7 @@ type reply struct {
 func (t Tracer) queryEnd(
 	ctx context.Context, id overlay.NodeID, name string, q tracing.EndRequest,
 ) <-chan reply {
-	node := t.Here
+	node := t.Local
 	if id != t.Self {
 		node = t.Node(id)
 	}

@@ -18,13 +18,13 @@ import (
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
-// reading returns a healthy end at which no probe has been captured yet.
-func reading(here, other string) Reading {
-	r := Reading{
+// healthyEnd returns a healthy end at which no probe has been captured yet.
+func healthyEnd(here, other string) EndState {
+	r := EndState{
 		Node: "n-" + here, Peer: "n-" + other, Network: "blue", Subnets: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/24")},
-		Here:  Workload{Name: here, Addr: netip.MustParseAddr("10.0.0.2"), Link: "eth0", State: "up", Enter: "in " + here + " "},
-		Other: Workload{Name: other, Addr: netip.MustParseAddr("10.0.0.9")},
-		Way:   hostinfo.RouteResult{Link: "eth0"}, Out: hostinfo.RouteResult{Link: "ens1"},
+		Local:  Workload{Name: here, Addr: netip.MustParseAddr("10.0.0.2"), Link: "eth0", State: "up", Enter: "in " + here + " "},
+		Remote: Workload{Name: other, Addr: netip.MustParseAddr("10.0.0.9")},
+		Route:  hostinfo.RouteResult{Link: "eth0"}, HostRoute: hostinfo.RouteResult{Link: "ens1"},
 		VTEP: netip.MustParseAddr("192.0.2.9"), VNI: 7, MTU: 1500, Passed: []int{576, 1500},
 		Seen: make(hostinfo.CaptureResults, 4),
 	}
@@ -34,9 +34,9 @@ func reading(here, other string) Reading {
 	return r
 }
 
-// travel marks a probe as seen at the first n capture points: four at the sender, then four at the
-// receiver.
-func travel(from, to Reading, n int) {
+// markCaptured marks a probe as seen at the first n capture points: four at the sender, then four
+// at the receiver.
+func markCaptured(from, to EndState, n int) {
 	for i := range min(n, 4) {
 		from.Seen[i][0].Probe = true
 	}
@@ -46,7 +46,7 @@ func travel(from, to Reading, n int) {
 }
 
 // replyOf returns the reply that a node would send for r.
-func replyOf(r Reading, reached, replies bool) reply {
+func replyOf(r EndState, reached, replies bool) reply {
 	r.Answer = hostinfo.ErrNoAnswer.Error()
 	if reached {
 		r.Answer = answered
@@ -61,36 +61,36 @@ func TestFaultIsLocated(t *testing.T) {
 	}
 	for name, tt := range map[string]struct {
 		points    int // capture points that the probe passes
-		change    func(near, far *Reading)
+		change    func(src, dst *EndState)
 		want, fix string // STAGE on NODE
 	}{
-		"all is well":             {8, func(_, _ *Reading) {}, "", ""},
-		"a firewall at the start": {0, func(n, _ *Reading) { n.Firewall = firewall(true) }, "own firewall on n-a", "in a nft insert rule"},
-		"no route": {0, func(n, _ *Reading) {
-			n.Way = hostinfo.RouteResult{Sink: "blackhole", SinkRoute: "blackhole 10.0.0.0/8"}
+		"no fault":                {8, func(_, _ *EndState) {}, "", ""},
+		"a firewall at the start": {0, func(n, _ *EndState) { n.Firewall = firewall(true) }, "own firewall on n-a", "in a nft insert rule"},
+		"no route": {0, func(n, _ *EndState) {
+			n.Route = hostinfo.RouteResult{Sink: "blackhole", SinkRoute: "blackhole 10.0.0.0/8"}
 		}, "route on n-a", "in a ip route del blackhole 10.0.0.0/8"},
-		"a routing rule":       {0, func(n, _ *Reading) { n.Way = hostinfo.RouteResult{Sink: "prohibit"} }, "route on n-a", "in a ip rule show"},
-		"no neighbour":         {0, func(n, _ *Reading) { n.Differs.Neighbor = "missing" }, "neighbour on n-a", "heddle doctor   # on n-a"},
-		"an interface is down": {0, func(n, _ *Reading) { n.Here.State, n.Way = "down", hostinfo.RouteResult{} }, "interface on n-a", "in a ip link set eth0 up"},
-		"a spoofed address":    {2, func(n, _ *Reading) { n.Guarded = 3 }, "source guard on n-a", "heddle doctor   # on n-a"},
-		"no bridge":            {2, func(n, _ *Reading) { n.Differs.Bridge = "missing" }, "bridge on n-a", ""},
-		"no forwarding entry":  {2, func(n, _ *Reading) { n.Differs.Entry = "missing" }, "forwarding entry on n-a", ""},
-		"a route of the host": {3, func(n, _ *Reading) {
-			n.Out = hostinfo.RouteResult{Sink: "unreachable", SinkRoute: "unreachable 192.0.2.9/32"}
+		"a routing rule":       {0, func(n, _ *EndState) { n.Route = hostinfo.RouteResult{Sink: "prohibit"} }, "route on n-a", "in a ip rule show"},
+		"no neighbour":         {0, func(n, _ *EndState) { n.Differs.Neighbor = "missing" }, "neighbour on n-a", "heddle doctor   # on n-a"},
+		"an interface is down": {0, func(n, _ *EndState) { n.Local.State, n.Route = "down", hostinfo.RouteResult{} }, "interface on n-a", "in a ip link set eth0 up"},
+		"a spoofed address":    {2, func(n, _ *EndState) { n.SpoofedFrames = 3 }, "source guard on n-a", "heddle doctor   # on n-a"},
+		"no bridge":            {2, func(n, _ *EndState) { n.Differs.Bridge = "missing" }, "bridge on n-a", ""},
+		"no forwarding entry":  {2, func(n, _ *EndState) { n.Differs.Entry = "missing" }, "forwarding entry on n-a", ""},
+		"a route of the host": {3, func(n, _ *EndState) {
+			n.HostRoute = hostinfo.RouteResult{Sink: "unreachable", SinkRoute: "unreachable 192.0.2.9/32"}
 		}, "underlay on n-a", "ip route del unreachable 192.0.2.9"},
-		"between the hosts":              {4, func(_, _ *Reading) {}, "underlay on n-a", ""},
-		"a firewall of the host":         {5, func(_, f *Reading) { f.Obstacles = []string{"a chain drops it; run `nft x`"} }, "host's firewall on n-b", "nft x"},
-		"the allow-set":                  {5, func(_, f *Reading) { f.Differs.Allow = "missing" }, "allow-set on n-b", ""},
-		"the last port":                  {6, func(_, f *Reading) { f.Differs.Port = "down" }, "bridge on n-b", ""},
-		"a firewall at the end":          {8, func(_, f *Reading) { f.Firewall = firewall(false) }, "own firewall on n-b", "in b nft insert rule"},
-		"a firewall that blocks replies": {8, func(_, f *Reading) { f.Firewall = firewall(true) }, "own firewall on n-b", ""},
-		"large packets vanish":           {8, func(n, _ *Reading) { n.Passed = []int{576, 1400} }, "underlay on n-a", "ip link set ens1 mtu 1400"},
+		"between the hosts":              {4, func(_, _ *EndState) {}, "underlay on n-a", ""},
+		"a firewall of the host":         {5, func(_, f *EndState) { f.FirewallProblems = []string{"a chain drops it; run `nft x`"} }, "host's firewall on n-b", "nft x"},
+		"the VTEP allowlist":             {5, func(_, f *EndState) { f.Differs.Allow = "missing" }, "allow-set on n-b", ""},
+		"the destination's bridge port":  {6, func(_, f *EndState) { f.Differs.Port = "down" }, "bridge on n-b", ""},
+		"a firewall at the end":          {8, func(_, f *EndState) { f.Firewall = firewall(false) }, "own firewall on n-b", "in b nft insert rule"},
+		"a firewall that blocks replies": {8, func(_, f *EndState) { f.Firewall = firewall(true) }, "own firewall on n-b", ""},
+		"large packets are dropped":      {8, func(n, _ *EndState) { n.Passed = []int{576, 1400} }, "underlay on n-a", "ip link set ens1 mtu 1400"},
 	} {
-		near, far := reading("a", "b"), reading("b", "a")
-		tt.change(&near, &far)
-		travel(near, far, tt.points)
-		reached := tt.points == 8 && len(far.Firewall) == 0
-		w := join(replyOf(near, reached, false), replyOf(far, false, reached), false)
+		src, dst := healthyEnd("a", "b"), healthyEnd("b", "a")
+		tt.change(&src, &dst)
+		markCaptured(src, dst, tt.points)
+		reached := tt.points == 8 && len(dst.Firewall) == 0
+		w := join(replyOf(src, reached, false), replyOf(dst, false, reached), false)
 		got, fix := "", ""
 		if w.Fault != nil {
 			got, fix = w.Fault.Name+" on "+w.Fault.Node, w.Fault.Mend
@@ -106,22 +106,22 @@ func TestFaultIsLocated(t *testing.T) {
 func TestProbeResultOverridesInspection(t *testing.T) {
 	for name, tt := range map[string]struct {
 		answer string
-		change func(far *Reading)
+		change func(dst *EndState)
 		want   string
 	}{
-		"answered":                    {answered, func(f *Reading) { f.Obstacles = []string{"a chain drops it"} }, ""},
-		"answered by another program": {answered, func(f *Reading) { f.Port.Port = 80 }, ""},
-		"refused":                     {refused, func(f *Reading) { f.Port.Port = 80 }, "listener"},
-		"refused by a firewall": {refused, func(f *Reading) {
+		"answered":                    {answered, func(f *EndState) { f.FirewallProblems = []string{"a chain drops it"} }, ""},
+		"answered by another program": {answered, func(f *EndState) { f.Port.Port = 80 }, ""},
+		"refused":                     {refused, func(f *EndState) { f.Port.Port = 80 }, "listener"},
+		"refused by a firewall": {refused, func(f *EndState) {
 			f.Port.Port, f.Listens, f.Firewall = 80, true, []doctor.RefusingChain{{Chain: "inet own chain"}}
 		}, "own firewall"},
 	} {
-		near, far := reading("a", "b"), reading("b", "a")
-		tt.change(&far)
-		a := replyOf(near, true, false)
+		src, dst := healthyEnd("a", "b"), healthyEnd("b", "a")
+		tt.change(&dst)
+		a := replyOf(src, true, false)
 		a.Answer = tt.answer
 		got := ""
-		if f := join(a, replyOf(far, true, true), false).Fault; f != nil {
+		if f := join(a, replyOf(dst, true, true), false).Fault; f != nil {
 			got = f.Name
 		}
 		if got != tt.want {
@@ -132,40 +132,40 @@ func TestProbeResultOverridesInspection(t *testing.T) {
 
 // A lost reply is not blamed on the forward path.
 func TestLostReply(t *testing.T) {
-	near, far := reading("a", "b"), reading("b", "a")
-	travel(near, far, 8)
-	travel(far, near, 4)
-	a, b := replyOf(near, false, false), replyOf(far, false, true)
+	src, dst := healthyEnd("a", "b"), healthyEnd("b", "a")
+	markCaptured(src, dst, 8)
+	markCaptured(dst, src, 4)
+	a, b := replyOf(src, false, false), replyOf(dst, false, true)
 	forward, back := joinBoth(a, b)
 	if forward.Fault != nil || !strings.Contains(forward.Answer, "return path") {
-		t.Errorf("there: %+v", forward)
+		t.Errorf("forward path: %+v", forward)
 	}
 	if f := back.Fault; f == nil || f.Name != "underlay" || f.Node != "n-b" {
-		t.Errorf("back: %+v", back)
+		t.Errorf("return path: %+v", back)
 	}
 	// Only TCP is lost.
-	near, far = reading("a", "b"), reading("b", "a")
-	travel(near, far, 5)
-	forward, _ = joinBoth(replyOf(near, false, false), replyOf(far, true, false))
+	src, dst = healthyEnd("a", "b"), healthyEnd("b", "a")
+	markCaptured(src, dst, 5)
+	forward, _ = joinBoth(replyOf(src, false, false), replyOf(dst, true, false))
 	if f := forward.Fault; f == nil || !strings.Contains(f.Found, "checksums") || f.Mend == "" {
-		t.Errorf("there: %+v", forward)
+		t.Errorf("forward path: %+v", forward)
 	}
 	// The application ignores a datagram.
-	if forward, _ = joinBoth(replyOf(near, false, false), replyOf(far, true, true)); forward.Fault != nil || !strings.Contains(forward.Answer, "does not reply") {
-		t.Errorf("there: %+v", forward)
+	if forward, _ = joinBoth(replyOf(src, false, false), replyOf(dst, true, true)); forward.Fault != nil || !strings.Contains(forward.Answer, "does not reply") {
+		t.Errorf("forward path: %+v", forward)
 	}
 	// b receives the probe, but has no FDB entry for the reply.
-	near, far = reading("a", "b"), reading("b", "a")
-	travel(near, far, 8)
-	far.Differs.Entry = "missing"
-	forward, back = joinBoth(replyOf(near, false, false), replyOf(far, false, false))
+	src, dst = healthyEnd("a", "b"), healthyEnd("b", "a")
+	markCaptured(src, dst, 8)
+	dst.Differs.Entry = "missing"
+	forward, back = joinBoth(replyOf(src, false, false), replyOf(dst, false, false))
 	if f := back.Fault; forward.Fault != nil || f == nil || f.Name != "forwarding entry" {
-		t.Errorf("there: %+v, back: %+v", forward, back)
+		t.Errorf("forward path: %+v, return path: %+v", forward, back)
 	}
 }
 
 // hungNode never responds, and ignores cancellation.
-type hungNode struct{ rpc.Readable }
+type hungNode struct{ rpc.Inspector }
 
 func (hungNode) TraceEnd(context.Context, tracing.EndRequest) (r tracing.EndReply, _ error) {
 	time.Sleep(time.Hour)
@@ -173,11 +173,11 @@ func (hungNode) TraceEnd(context.Context, tracing.EndRequest) (r tracing.EndRepl
 }
 
 // healthyNode reports a healthy end.
-type healthyNode struct{ rpc.Readable }
+type healthyNode struct{ rpc.Inspector }
 
 func (healthyNode) TraceEnd(context.Context, tracing.EndRequest) (tracing.EndReply, error) {
-	r := reading("a", "b")
-	travel(r, r, 4)
+	r := healthyEnd("a", "b")
+	markCaptured(r, r, 4)
 	return replyOf(r, false, false).EndReply, nil
 }
 
@@ -192,7 +192,7 @@ func TestHungNodeIsReported(t *testing.T) {
 	known := overlay.Copy{Endpoints: []overlay.Endpoint{endpoint("a", "n-a", "blue", "10.0.0.2"), endpoint("b", "n-b", "blue", "10.0.0.9")}}
 	synctest.Test(t, func(t *testing.T) {
 		begun := time.Now()
-		tr := Tracer{Self: "n-a", Here: healthyNode{}, Node: func(overlay.NodeID) rpc.Readable { return hungNode{} }}
+		tr := Tracer{Self: "n-a", Local: healthyNode{}, Node: func(overlay.NodeID) rpc.Inspector { return hungNode{} }}
 		got, err := tr.Trace(t.Context(), known, tracing.Request{From: "a", To: "b"})
 		if f := got.There.Fault; err != nil || f == nil || f.Name != "node" || f.Node != "n-b" || time.Since(begun) > rpc.ReadTimeout {
 			t.Errorf("after %v: %+v, %v", time.Since(begun), got.There, err)
