@@ -98,7 +98,7 @@ func TestSizeIsBounded(t *testing.T) {
 
 func TestSecretsAreRemoved(t *testing.T) {
 	for _, c := range []struct{ name, text, secret string }{
-		{"a join line", "heddle join 10.0.0.1 --token HDL1-ABCD234-QWERTZ7", "QWERTZ7"},
+		{"a join line", "heddle join 10.0.0.1 --token HDL1-abcd234-qwertz7", "qwertz7"},
 		{"an unlock key", "unlock with HDLKEY-1-ABCDEF234", "ABCDEF234"},
 		{"an age identity", "AGE-SECRET-KEY-1QQPZRY", "QQPZRY"},
 		{

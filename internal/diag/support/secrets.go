@@ -14,8 +14,8 @@ type secret struct {
 // secrets compiles the patterns on first use, so that other commands do not pay for it at startup.
 var secrets = sync.OnceValue(func() []secret {
 	return []secret{
-		{regexp.MustCompile(`HDL1-[A-Z2-7]+-[A-Z2-7]+`), "HDL1-(removed)"},
-		{regexp.MustCompile(`HDLKEY-1-[A-Z2-7]+`), "HDLKEY-1-(removed)"},
+		{regexp.MustCompile(`(?i)HDL1-[A-Z2-7]+-[A-Z2-7]+`), "HDL1-(removed)"},
+		{regexp.MustCompile(`(?i)HDLKEY-1-[A-Z2-7]+`), "HDLKEY-1-(removed)"},
 		{regexp.MustCompile(`AGE-SECRET-KEY-1[0-9A-Z]+`), "AGE-SECRET-KEY-1(removed)"},
 		{
 			regexp.MustCompile(`(?s)-----BEGIN ([A-Z ]*)PRIVATE KEY-----.*?-----END [A-Z ]*KEY-----`),
