@@ -36,6 +36,8 @@ type backlog struct {
 	ping     func([]overlay.NodeID)
 	changed  wake.Signal // signaled when a node falls behind, responds or has caught up
 
+	congestion congestion
+
 	mu       sync.Mutex
 	clock    uint64 // logical time; see now
 	behind   map[overlay.NodeID]*lag
@@ -167,9 +169,18 @@ func (b *backlog) run(ctx context.Context) {
 		}
 		b.exchangeWithReachable(ctx, &reachable)
 		if round == nil && !b.isEmpty() {
-			round = time.After(pingInterval)
+			round = time.After(b.retryAfter(pingInterval))
 		}
 	}
+}
+
+// retryAfter returns how long to wait for a response before sending a packet again. That is d,
+// unless the cluster is large and peers are slow to respond.
+func (b *backlog) retryAfter(d time.Duration) time.Duration {
+	if !b.nodes.IsLarge() {
+		return d
+	}
+	return b.congestion.stretch(d)
 }
 
 // exchangeWithReachable starts exchanges with the nodes that have responded, up to maxCatchUps.
@@ -240,7 +251,7 @@ func (b *backlog) exchangeBlindly(ctx context.Context, group *errgroup.Group) {
 		}
 		if !l.answered && !b.trying[id] && group.TryGo(func() error { b.tryExchange(ctx, id); return nil }) {
 			b.trying[id] = true
-			b.nextTry = time.Now().Add(blindInterval/2 + rand.N(blindInterval))
+			b.nextTry = time.Now().Add(8*b.congestion.stretch(0) + blindInterval/2 + rand.N(blindInterval))
 		}
 	}
 }

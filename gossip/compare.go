@@ -3,7 +3,6 @@ package gossip
 import (
 	"context"
 	"encoding/json"
-	"sync"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -91,56 +90,6 @@ func (n *Node) sendChecksum(f frame) {
 	}
 }
 
-// catchUp ensures that this node and a peer have each other's own records. It runs an exchange only
-// if their checksums differ.
-func (n *Node) catchUp(ctx context.Context, id overlay.NodeID, leases []part) error {
-	matches := func() (bool, error) {
-		begun := n.backlog.now()
-		same, err := n.compare(ctx, id, scopePair, leases)
-		if same {
-			n.liveness.markAnswered(id)
-			n.backlog.markCurrent(id, begun)
-		}
-		return same, err
-	}
-	if same, err := matches(); same || err != nil {
-		return err
-	}
-	release := sync.OnceFunc(func() { <-n.repairs })
-	select {
-	case n.repairs <- struct{}{}:
-	default:
-		select {
-		case n.repairs <- struct{}{}:
-		case <-ctx.Done():
-			return overlay.Errorf(overlay.Unavailable,
-				"timed out waiting to exchange records with node %s: %w", id.Short(), ctx.Err())
-		}
-		if same, err := matches(); same || err != nil {
-			release()
-			return err
-		}
-	}
-	// The exchange outlives the caller's deadline. On an overloaded host, one that is canceled and
-	// started again would never finish.
-	done := make(chan error, 1)
-	if !n.life.begin(func() {
-		defer release()
-		defer time.AfterFunc(repairSlotTimeout, release).Stop()
-		done <- n.exchange(n.life, id, handshakeTimeout)
-	}) {
-		release()
-		return n.life.Err()
-	}
-	select {
-	case err := <-done:
-		return err
-	case <-ctx.Done():
-		return overlay.Errorf(overlay.Unavailable,
-			"timed out exchanging records with node %s: %w", id.Short(), ctx.Err())
-	}
-}
-
 // request is a packet whose sender is waiting for the content of the acknowledgement.
 type request struct {
 	to  overlay.NodeID
@@ -151,23 +100,27 @@ type request struct {
 // acknowledgement. It reports false if there is none after compareTries attempts.
 func (s *pushes) request(ctx context.Context, to overlay.NodeID, b []byte) (ack frame, ok bool) {
 	r := request{to, make(chan frame, 1)}
-	s.mu.Lock()
-	s.last++
-	id := s.last
-	s.requests[id] = r
-	s.mu.Unlock()
+	var ids []uint64 // one for each attempt, so that a response shows how long it took
 	defer func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		delete(s.requests, id)
+		for _, id := range ids {
+			delete(s.requests, id)
+		}
 	}()
 	for try := 0; try < compareTries && ctx.Err() == nil; try++ {
+		s.mu.Lock()
+		s.last++
+		id := s.last
+		s.requests[id], ids = r, append(ids, id)
+		s.mu.Unlock()
+		s.backlog.congestion.noteSent(id)
 		s.members.send(to, withID(b, s.peerPushID(id, to)))
 		select {
 		case ack = <-r.ack:
 			return ack, true
 		case <-ctx.Done():
-		case <-time.After(compareRetry << try):
+		case <-time.After(s.backlog.retryAfter(compareRetry) << try):
 		}
 	}
 	return frame{}, false
@@ -176,6 +129,7 @@ func (s *pushes) request(ctx context.Context, to overlay.NodeID, b []byte) (ack 
 // respond passes an acknowledgement to the request that is waiting for it, if any.
 func (s *pushes) respond(ack frame) {
 	id := s.peerPushID(ack.ID, ack.From)
+	s.backlog.congestion.noteResponse(id)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if r := s.requests[id]; r.to == ack.From {

@@ -17,6 +17,7 @@ func (s *pushes) ping(ids []overlay.NodeID) {
 	s.last++
 	push := s.last
 	s.mu.Unlock()
+	s.backlog.congestion.noteSent(push)
 	for _, id := range ids {
 		s.members.send(id, withID(s.emptyFrame(), s.peerPushID(push, id)))
 	}

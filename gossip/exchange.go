@@ -99,10 +99,8 @@ func (n *Node) exchangeAll(
 			var err error
 			if !large {
 				err = n.exchange(ctx, id, exchangeTimeout)
-			} else if !n.backlog.isCurrent(id, since) {
-				if err = n.catchUp(ctx, id, leases); err != nil && ctx.Err() == nil {
-					n.backlog.add(id) // it tries a stream, in case only UDP is blocked
-				}
+			} else if err = n.catchUp(ctx, id, since, leases); err != nil && ctx.Err() == nil {
+				n.backlog.add(id) // it tries a stream, in case only UDP is blocked
 			}
 			switch {
 			case err == nil:
@@ -135,6 +133,9 @@ func (n *Node) waitForRecord(ctx context.Context, id overlay.NodeID) {
 	}
 }
 
+// recompareDelay is how long anti-entropy waits for pushes to arrive before it compares again.
+const recompareDelay = time.Second
+
 // runAntiEntropy runs periodic anti-entropy exchanges with one peer per network, unless their
 // checksums match.
 func (n *Node) runAntiEntropy(ctx context.Context) {
@@ -147,7 +148,7 @@ func (n *Node) runAntiEntropy(ctx context.Context) {
 		case <-pause.C:
 		}
 		for _, id := range n.pickPartners() {
-			if same, _ := n.compare(ctx, id, scopeAll, nil); same {
+			if n.agreesWith(ctx, id) {
 				continue
 			}
 			// The timeout keeps a peer with a large backlog from delaying the others.
@@ -162,10 +163,32 @@ func (n *Node) runAntiEntropy(ctx context.Context) {
 	}
 }
 
-// pickPartners chooses a live node from each of the record sources, and one from the whole cluster.
+// agreesWith reports whether a peer's checksum of all records matches this node's. In a large
+// cluster, some push is often under way, so a mismatch counts only if it is still there a moment
+// later.
+func (n *Node) agreesWith(ctx context.Context, id overlay.NodeID) bool {
+	same, err := n.compare(ctx, id, scopeAll, nil)
+	if same || err != nil || !n.IsLarge() {
+		return same
+	}
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(recompareDelay):
+	}
+	same, _ = n.compare(ctx, id, scopeAll, nil)
+	return same
+}
+
+// pickPartners chooses a live node from the whole cluster, and one from each of the record sources.
+// In a large cluster, one node may stand for several of them.
 func (n *Node) pickPartners() []overlay.NodeID {
 	chosen := map[overlay.NodeID]bool{}
-	for _, ids := range append(n.records.sources(), n.directory.others()) {
+	large := n.IsLarge()
+	for _, ids := range slices.Insert(n.records.sources(), 0, n.directory.others()) {
+		if large && slices.ContainsFunc(slices.Collect(maps.Keys(chosen)), func(id overlay.NodeID) bool { return ids[id] }) {
+			continue
+		}
 		for id := range ids { // map order is random enough
 			if id != n.Self && !n.liveness.isSuspended(id) {
 				chosen[id] = true
@@ -260,7 +283,7 @@ func (n *Node) round(
 // large cluster, acknowledging a packet is enough; only the node can know the packet's ID.
 func (n *Node) probe(ctx context.Context, id overlay.NodeID) error {
 	if n.IsLarge() {
-		pingCtx, cancel := context.WithTimeout(ctx, probeTimeout/2+n.trips.to(id))
+		pingCtx, cancel := context.WithTimeout(ctx, probeTimeout/2+n.trips.to(id)+4*n.backlog.congestion.stretch(0))
 		_, ok := n.pushes.request(pingCtx, id, n.emptyFrame())
 		cancel()
 		if ok {

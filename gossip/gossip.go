@@ -17,6 +17,7 @@ import (
 	"crypto/tls"
 	"encoding/json"
 	"log/slog"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -63,6 +64,8 @@ type Node struct {
 	// initialNodes holds the nodes that were in the cluster when this one started. Later ones
 	// contact it.
 	initialNodes map[overlay.NodeID]overlay.Node
+	announced    announcements
+	catchUps     catchUps
 	inbox        *inbox
 	life         *lifetime
 	wire         wire
@@ -111,7 +114,7 @@ func newWithoutMembership(c Config, w wire) (*Node, error) {
 		return n.exchange(ctx, id, exchangeDialTimeout)
 	}
 	n.backlog.compare = func(ctx context.Context, id overlay.NodeID) error {
-		return n.catchUp(ctx, id, n.records.syncingLease())
+		return n.catchUp(ctx, id, n.backlog.now(), n.records.syncingLease())
 	}
 	n.liveness.probe, n.liveness.noPath = n.probe, n.hasNoPath
 	n.liveness.missed = func(id overlay.NodeID) {
@@ -183,7 +186,11 @@ func (n *Node) SetSelf(s overlay.SignedNode) error {
 	if err := n.directory.merge(s, true); err != nil {
 		return err
 	}
-	n.pushes.publishNodes(frame{Nodes: []overlay.SignedNode{s}})
+	to := n.directory.others()
+	if !replaces {
+		maps.Copy(to, n.earlyAudience())
+	}
+	n.pushes.publishNodesTo(to, frame{Nodes: []overlay.SignedNode{s}})
 	if !replaces || !n.IsLarge() { // every member would relay it several times
 		n.membership.update()
 	}
@@ -206,7 +213,9 @@ func (n *Node) Introduce(ctx context.Context, to overlay.NodeID) error {
 	if err := n.exchange(ctx, to, exchangeTimeout); err != nil {
 		return err
 	}
-	n.pushes.publishNodes(frame{Nodes: []overlay.SignedNode{n.SignedNodes()[n.Self]}})
+	rest, early := n.directory.others(), n.earlyAudience()
+	maps.DeleteFunc(rest, func(id overlay.NodeID, _ bool) bool { return early[id] })
+	n.pushes.publishNodesTo(rest, frame{Nodes: []overlay.SignedNode{n.SignedNodes()[n.Self]}})
 	return nil
 }
 

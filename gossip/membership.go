@@ -45,7 +45,7 @@ func (m *membership) config(c Config) *memberlist.Config {
 	l := memberlist.DefaultLANConfig()
 	at := m.Advertised()
 	l.Name, l.Label = string(c.Self), c.Label
-	l.Transport, l.Keyring = dialObserver{m.wire, m.liveness, m.trips}, m.keys
+	l.Transport, l.Keyring = privateRouter{dialObserver{m.wire, m.liveness, m.trips}, m.nodes}, m.keys
 	l.AdvertiseAddr, l.AdvertisePort = at.Addr().String(), int(at.Port())
 	l.BindPort = l.AdvertisePort
 	// A node that returns at a new address is authenticated by its record.
@@ -125,9 +125,19 @@ func (m *membership) SetKeys(keys [][]byte) error {
 
 // send sends a packet to a node, if its address is known.
 func (m *membership) send(to overlay.NodeID, b []byte) {
-	if at := m.nodes.gossipAddress(to); at.IsValid() {
+	if at := m.packetAddress(to); at.IsValid() {
 		_ = m.list.SendToAddress(memberlist.Address{Addr: hostPort(at), Name: string(to)}, b)
 	}
+}
+
+// packetAddress returns a node's gossip address from its record. In a large cluster it falls back to
+// the cluster state, so that a new node can send and respond while it is still fetching the records.
+func (m *membership) packetAddress(id overlay.NodeID) netip.AddrPort {
+	at := m.nodes.gossipAddress(id)
+	if !at.IsValid() && m.nodes.IsLarge() && !m.nodes.isRemoved(id) {
+		at, _ = m.nodes.expectedAddress(id)
+	}
+	return at
 }
 
 // addressOf returns a node's gossip address from its record, or else from memberlist. The latter is
@@ -198,13 +208,18 @@ func (d delegate) NotifyJoin(m *memberlist.Node) {
 	}
 	d.n.liveness.setMember(id, true)
 	d.n.liveness.markAlive(id)
-	// A peer that has missed an update since it was last current is in the backlog already.
-	_, initial := d.n.initialNodes[id]
-	if d.n.IsLarge() && (!initial || d.n.backlog.isCurrent(id, 0)) && !d.isOutdated(m) {
+	// Managers do not wait, and a node that has just joined gets all records from one of them.
+	rows := d.n.Trust().Nodes
+	switch large, outdated := d.n.IsLarge(), d.isOutdated(m); {
+	case large && outdated && rows[id].Role != overlay.Manager && rows[d.n.Self].Role != overlay.Manager:
 		d.n.backlog.markAnswered(id)
-		return
+		d.n.awaitRecord(id, recordNumber(m.Meta))
+	case large && !outdated && !d.n.neverCaughtUp(id):
+		// A peer that has missed an update since it was last current is in the backlog already.
+		d.n.backlog.markAnswered(id)
+	default:
+		d.n.backlog.addReachable(id)
 	}
-	d.n.backlog.addReachable(id)
 }
 
 // NotifyUpdate implements memberlist.EventDelegate. Usually the new record has already arrived.
@@ -216,8 +231,7 @@ func (d delegate) NotifyUpdate(m *memberlist.Node) {
 
 // isOutdated reports whether a member announces a newer node record than this node has.
 func (d delegate) isOutdated(m *memberlist.Node) bool {
-	known, ok := d.n.Record(overlay.NodeID(m.Name))
-	return !ok || known.Number < recordNumber(m.Meta)
+	return d.n.lacksRecord(overlay.NodeID(m.Name), recordNumber(m.Meta))
 }
 
 // NotifyLeave implements memberlist.EventDelegate.

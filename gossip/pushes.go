@@ -112,14 +112,17 @@ func (s *pushes) publish(
 }
 
 // publishNodes pushes node records and removals to all nodes.
-func (s *pushes) publishNodes(f frame) {
+func (s *pushes) publishNodes(f frame) { s.publishNodesTo(s.nodes.others(), f) }
+
+// publishNodesTo pushes node records and removals to the given nodes.
+func (s *pushes) publishNodesTo(nodes map[overlay.NodeID]bool, f frame) {
 	f.V, f.Kind, f.From = version, kindNodes, s.self
 	b, err := json.Marshal(f)
 	if err != nil {
 		return
 	}
 	s.mu.Lock()
-	p := s.add(s.nodes.others())
+	p := s.add(nodes)
 	s.mu.Unlock()
 	s.life.begin(func() {
 		if len(b) > maxPushPacket { // try fragmented UDP first; it is cheaper than streams
@@ -129,8 +132,12 @@ func (s *pushes) publishNodes(f frame) {
 			}
 			for try := range tries {
 				s.sendPackets(p, b)
-				s.awaitRetry(p, retryMax<<try, deadline, func() {})
+				s.awaitRetry(p, s.backlog.retryAfter(retryMax)<<try, deadline, func() {})
 			}
+		}
+		if s.backlog.retryAfter(retryMax) > retryMax && len(b) > maxPushPacket {
+			s.end(p) // the peers are overloaded, and the backlog catches them up a few at a time
+			return
 		}
 		s.deliver(p, b, func() {})
 	})
@@ -241,7 +248,7 @@ func (s *pushes) deliver(p *push, b []byte, sent func()) {
 	for wait := retryFirst; ; wait = min(2*wait, longest) {
 		s.skipBehind(p)
 		s.send(p, b)
-		if !s.awaitRetry(p, wait, deadline, sent) {
+		if !s.awaitRetry(p, s.backlog.retryAfter(wait), deadline, sent) {
 			return
 		}
 		// A peer that is only slow must not be sent a stream, least of all in a large cluster.
@@ -318,7 +325,7 @@ func (s *pushes) waitsFor(p *push, id overlay.NodeID) bool {
 // fits, and otherwise at most one stream per peer.
 func (s *pushes) send(p *push, b []byte) {
 	for _, to := range s.waiting(p) {
-		if !s.nodes.gossipAddress(to).IsValid() {
+		if !s.members.packetAddress(to).IsValid() {
 			continue
 		}
 		limit := s.members.maxPacket(to)

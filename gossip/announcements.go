@@ -1,0 +1,85 @@
+package gossip
+
+import (
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// recordGrace is the shortest wait for a node record that memberlist has announced. The longest is
+// twice that, unless peers are slow to respond.
+const recordGrace = 5 * time.Second
+
+// announcements holds the node records that memberlist has announced but that have not arrived. In
+// a large cluster, the announcement often overtakes the push. If every node then fetched the record,
+// its owner would have to serve a TLS handshake and an exchange for each of them.
+type announcements struct {
+	mu      sync.Mutex
+	numbers map[overlay.NodeID]uint64 // the highest announced number
+}
+
+// add notes an announcement and reports whether it is the first one pending for the node.
+func (a *announcements) add(id overlay.NodeID, number uint64) (first bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.numbers == nil {
+		a.numbers = map[overlay.NodeID]uint64{}
+	}
+	earlier, pending := a.numbers[id]
+	a.numbers[id] = max(earlier, number)
+	return !pending
+}
+
+// take removes a node's announcement and returns its number.
+func (a *announcements) take(id overlay.NodeID) uint64 {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	defer delete(a.numbers, id)
+	return a.numbers[id]
+}
+
+// awaitRecord catches up with a node after a grace period, unless that has become unnecessary.
+func (n *Node) awaitRecord(id overlay.NodeID, number uint64) {
+	if !n.announced.add(id, number) {
+		return
+	}
+	n.life.begin(func() {
+		select {
+		case <-n.life.Done():
+		case <-time.After(recordGrace + rand.N(recordGrace) + 4*n.backlog.congestion.stretch(0)):
+			if n.lacksRecord(id, n.announced.take(id)) || n.neverCaughtUp(id) {
+				n.backlog.addReachable(id)
+			}
+		}
+	})
+}
+
+// earlyAudience returns the nodes that get this node's first record before it has theirs. In a large
+// cluster that is all of them, because fetching and verifying their records takes a while.
+func (n *Node) earlyAudience() map[overlay.NodeID]bool {
+	if len(n.initialNodes) <= largeCluster {
+		return nil
+	}
+	all := map[overlay.NodeID]bool{}
+	for id, row := range n.initialNodes {
+		if id != n.Self && row.Gossip.IsValid() {
+			all[id] = true
+		}
+	}
+	return all
+}
+
+// lacksRecord reports whether this node has no record of a node with at least the given number.
+func (n *Node) lacksRecord(id overlay.NodeID, number uint64) bool {
+	known, ok := n.Record(id)
+	return !ok || known.Number < number
+}
+
+// neverCaughtUp reports whether a node was in the cluster when this one started, and the two have
+// not compared their records since.
+func (n *Node) neverCaughtUp(id overlay.NodeID) bool {
+	_, initial := n.initialNodes[id]
+	return initial && !n.backlog.isCurrent(id, 0)
+}

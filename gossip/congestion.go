@@ -1,0 +1,54 @@
+package gossip
+
+import (
+	"sync"
+	"time"
+)
+
+const (
+	maxTimedPackets  = 1024
+	maxResponseTime  = 2 * time.Second
+	responseHalfLife = 10 * time.Second
+)
+
+// congestion measures how long peers take to respond to pings and comparisons, including the time
+// that the packets wait to be processed on both nodes. If all nodes are busy, as after a restart of
+// a large cluster, retries at fixed intervals add more work than the nodes can finish. The zero
+// value is ready to use.
+type congestion struct {
+	mu      sync.Mutex
+	packets [maxTimedPackets]timedPacket // the latest ones, by ID
+	mean    time.Duration                // moving average
+	at      time.Time                    // of the last response
+}
+
+type timedPacket struct {
+	id   uint64
+	sent time.Time
+}
+
+// noteSent records that a packet is being sent for the first and only time.
+func (c *congestion) noteSent(id uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.packets[id%maxTimedPackets] = timedPacket{id, time.Now()}
+}
+
+// noteResponse records a response, even if its sender is no longer waiting for it.
+func (c *congestion) noteResponse(id uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if p := c.packets[id%maxTimedPackets]; p.id == id && !p.sent.IsZero() {
+		c.mean, c.at = (7*c.current()+min(time.Since(p.sent), maxResponseTime))/8, time.Now()
+	}
+}
+
+// current returns the mean, which fades while there are no responses. The caller must hold mu.
+func (c *congestion) current() time.Duration { return c.mean >> (time.Since(c.at) / responseHalfLife) }
+
+// stretch returns d, or twice the recent response time if that is longer.
+func (c *congestion) stretch(d time.Duration) time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return max(d, 2*c.current())
+}
