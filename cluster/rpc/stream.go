@@ -21,10 +21,11 @@ const (
 
 // Every join changes every node's state. While a manager serves more than spreadAbove streams, each
 // of them therefore pauses after a delta with nodes or leases, so that the next one covers several
-// joins. The pause stays well below replicationDelay.
+// joins. A delta that concerns only other workers is held back for heldPauses more.
 const (
 	pausePerStream = 2 * time.Millisecond
-	maxStreamPause = 500 * time.Millisecond
+	maxStreamPause = 500 * time.Millisecond // well below replicationDelay
+	heldPauses     = 3
 )
 
 // streams holds what the watch streams of one manager share. The zero value is ready to use.
@@ -127,15 +128,19 @@ func watch(
 	}
 	beat := true
 	var pace wake.Pace
+	var holdUntil time.Time
 	for {
 		changed := s.Changed(has.Entry)
 		if d, ok := nextSince(s, place, has, node); ok {
-			if !send(all.encode(d)) {
-				return
+			pause := all.pauseAfter(d)
+			if pause == 0 || time.Now().After(holdUntil) || !concernsOthers(d, node) {
+				if !send(all.encode(d)) {
+					return
+				}
+				has, holdUntil = History{d.Revision, d.Digest}, time.Now().Add(heldPauses*pause)
+				pace.Wait(r.Context())
 			}
-			has = History{d.Revision, d.Digest}
-			pace.Wait(r.Context())
-			if pause := all.pauseAfter(d); pause > 0 {
+			if pause > 0 {
 				select {
 				case <-wake.Tick(pause): // streams that resume together can share the next delta
 				case <-r.Context().Done():

@@ -37,18 +37,18 @@ func TestManyStreamsCollectJoins(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, out, all := newStub(), httptest.NewRecorder(), &streams{}
 		all.open.Store(300)
-		ctx, cancel := context.WithTimeout(t.Context(), 5900*time.Millisecond)
+		ctx, cancel := context.WithTimeout(t.Context(), 7500*time.Millisecond)
 		defer cancel()
 		go func() {
 			for i := range 500 {
-				s.put(uint64(i+1), overlay.Node{ID: nodeID(i + 1)})
+				s.put(uint64(i+1), overlay.Node{ID: nodeID(i + 2)})
 				time.Sleep(10 * time.Millisecond)
 			}
 		}()
 		watch(out, httptest.NewRequestWithContext(ctx, "GET", pathWatch, nil), s, nodeID(1), overlay.Hello{}, all, nil)
 		sent := out.Body.String()
 		deltas, beats := strings.Count(sent, `{"delta"`), strings.Count(sent, `{"beat"`)
-		if last := strings.Contains(sent, string(nodeID(500))); deltas > 14 || beats < 5 || !last {
+		if last := strings.Contains(sent, string(nodeID(501))); deltas > 5 || beats < 7 || !last {
 			t.Errorf("500 joins in 5 s: %d deltas, %d heartbeats, last join sent: %v", deltas, beats, last)
 		}
 		if d := all.pauseAfter(overlay.Delta{Networks: []overlay.Network{{}}}); d != 0 {

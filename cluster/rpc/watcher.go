@@ -62,6 +62,8 @@ type Watcher struct {
 	unsaved wake.Signal // sent when dirty is set
 	began   time.Time
 
+	changedLater, unsavedLater delayedSignal // for the joins of other nodes
+
 	mu     sync.Mutex
 	facts  *overlay.ClusterState
 	newer  chan struct{} // closed when facts changes
@@ -109,7 +111,8 @@ func (w *Watcher) Facts() *overlay.ClusterState {
 	return w.facts
 }
 
-// Changed signals that the cluster state has changed. It supports only one reader.
+// Changed signals that the cluster state has changed. It supports only one reader. In a large
+// cluster, the signal for other nodes' joins comes up to maxJoinBatch late.
 func (w *Watcher) Changed() <-chan struct{} { return w.changed }
 
 // Newer returns a channel that is closed once f is no longer the latest cluster state.
@@ -457,7 +460,6 @@ func (w *Watcher) apply(d overlay.Delta) error {
 		next = markComplete(next)
 	}
 	w.facts, w.dirty = next, true
-	w.unsaved.Send()
 	close(w.newer)
 	w.newer = make(chan struct{})
 	w.mu.Unlock()
@@ -466,6 +468,12 @@ func (w *Watcher) apply(d overlay.Delta) error {
 			w.Client.SetManagers(managers)
 		}
 	}
+	if onlyAddsOthers(d, old, w.Self) {
+		w.changedLater.send(w.changed, min(time.Duration(len(old.Nodes))*joinBatchPerNode, maxJoinBatch))
+		w.unsavedLater.send(w.unsaved, saveMaxLarge)
+		return nil
+	}
+	w.unsaved.Send()
 	w.changed.Send()
 	return nil
 }
