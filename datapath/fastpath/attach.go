@@ -83,6 +83,10 @@ func (t *attacher) attach(c *rtnl.Conn, link, was int32, h hook, p program) erro
 // underlay attaches to the host's underlay interface. It refuses if another program is attached
 // there, because that program may need to see the VXLAN packets.
 func (t *attacher) underlay(u underlay, was int32) error {
+	// This runs every few seconds, and opening the programs costs far more than listing them.
+	if ids, _ := tcxIDs(t.host, u.Index); len(ids) == 1 && ids[0] == t.objects.underlayID {
+		return nil
+	}
 	ours, others, err := tcxPrograms(t.host, u.Index)
 	ours.Close()
 	if len(others) > 0 {
@@ -96,6 +100,7 @@ func (t *attacher) underlay(u underlay, was int32) error {
 		return err
 	}
 	defer p.Close()
+	t.objects.underlayID = p.id
 	return t.attach(t.host, u.Index, was, tcx, p)
 }
 

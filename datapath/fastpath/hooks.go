@@ -95,9 +95,8 @@ func tcxAndClsact(c *rtnl.Conn, link int32, p program) (bool, error) {
 
 var errNoTCX = errors.New("the kernel lacks tcx, which requires Linux 6.6")
 
-// tcxPrograms returns heddle's ingress program on a link, if any, and the names of the other
-// programs. The caller closes ours.
-func tcxPrograms(c *rtnl.Conn, link int32) (ours program, others []string, err error) {
+// tcxIDs returns the IDs of the ingress programs on a link.
+func tcxIDs(c *rtnl.Conn, link int32) (ids []ebpf.ProgramID, err error) {
 	var found *bpflink.QueryResult
 	err = netns.Visit(c.File, func() (err error) {
 		found, err = bpflink.QueryPrograms(
@@ -105,13 +104,23 @@ func tcxPrograms(c *rtnl.Conn, link int32) (ours program, others []string, err e
 		return err
 	})
 	if errors.Is(err, unix.EINVAL) || errors.Is(err, ebpf.ErrNotSupported) {
-		return ours, nil, errNoTCX
+		return nil, errNoTCX
 	}
 	if err != nil {
-		return ours, nil, fmt.Errorf("failed to list the interface's eBPF programs: %w", err)
+		return nil, fmt.Errorf("failed to list the interface's eBPF programs: %w", err)
 	}
 	for _, at := range found.Programs {
-		p, err := ebpf.NewProgramFromID(at.ID)
+		ids = append(ids, at.ID)
+	}
+	return ids, nil
+}
+
+// tcxPrograms returns heddle's ingress program on a link, if any, and the names of the other
+// programs. The caller closes ours.
+func tcxPrograms(c *rtnl.Conn, link int32) (ours program, others []string, err error) {
+	ids, err := tcxIDs(c, link)
+	for _, id := range ids {
+		p, err := ebpf.NewProgramFromID(id)
 		if err != nil {
 			continue // it was just unloaded
 		}
@@ -120,11 +129,11 @@ func tcxPrograms(c *rtnl.Conn, link int32) (ours program, others []string, err e
 			name = info.Name
 		}
 		if ours.isNone() && strings.HasPrefix(name, programPrefix) {
-			ours = program{p, at.ID}
+			ours = program{p, id}
 			continue
 		}
 		others = append(others, name)
 		p.Close()
 	}
-	return ours, others, nil
+	return ours, others, err
 }

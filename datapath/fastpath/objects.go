@@ -40,6 +40,8 @@ type objects struct {
 	dir  string
 	spec *ebpf.CollectionSpec
 	maps map[string]*ebpf.Map
+
+	underlayID ebpf.ProgramID // of the underlay program, once it has been attached
 }
 
 // errNoFS means that no bpffs is mounted.
@@ -57,7 +59,7 @@ func openObjects(dir string, elf []byte) (*objects, error) {
 		return nil, fmt.Errorf("failed to parse the eBPF programs: %w", err)
 	}
 	digest := fmt.Sprintf("%.8x", sha256.Sum256(elf))
-	o := &objects{filepath.Join(dir, digest), spec, map[string]*ebpf.Map{}}
+	o := &objects{dir: filepath.Join(dir, digest), spec: spec, maps: map[string]*ebpf.Map{}}
 	if !o.arePinned() {
 		if err := errors.Join(os.RemoveAll(dir), os.MkdirAll(o.dir, 0o700)); err != nil {
 			return nil, err

@@ -55,9 +55,9 @@ const (
 	workerSeekInterval = 10 * time.Second
 	joinGracePeriod    = 10 * time.Second
 
-	// Each save writes the records of all nodes, and each node causes saves, so the interval grows
-	// with the square of their number.
-	saveIntervalPerPair = time.Millisecond
+	// Each save writes the records of all nodes, so in a large cluster the interval between saves
+	// grows with their number.
+	saveIntervalPerNode = 500 * time.Millisecond
 	maxSaveInterval     = time.Minute
 )
 
@@ -87,16 +87,15 @@ func (c *peerKeeper) run(ctx context.Context) error {
 func orderSavedNodes(
 	records map[overlay.NodeID]overlay.SignedNode, rows map[overlay.NodeID]overlay.Node,
 ) []overlay.SignedNode {
-	late := func(id overlay.NodeID) int {
+	late := map[overlay.NodeID]int{}
+	for id, s := range records {
 		var r overlay.NodeRecord
-		if records[id].Record.Decode(overlay.DomainNodeRecord, &r) == nil &&
-			rows[id].Gossip.Addr() == r.DataPath() {
-			return 0
+		if s.Record.Decode(overlay.DomainNodeRecord, &r) != nil || rows[id].Gossip.Addr() != r.DataPath() {
+			late[id] = 1
 		}
-		return 1
 	}
 	ids := slices.SortedFunc(maps.Keys(records), func(a, b overlay.NodeID) int {
-		return cmp.Or(late(a)-late(b), cmp.Compare(rows[a].Number, rows[b].Number))
+		return cmp.Or(late[a]-late[b], cmp.Compare(rows[a].Number, rows[b].Number))
 	})
 	out := make([]overlay.SignedNode, len(ids))
 	for i, id := range ids {
@@ -208,6 +207,8 @@ func (c *peerKeeper) saveRecords() error {
 	if !changed {
 		return nil
 	}
-	c.nextSave = time.Now().Add(min(time.Duration(len(nodes)*len(nodes))*saveIntervalPerPair, maxSaveInterval))
+	if g.IsLarge() {
+		c.nextSave = time.Now().Add(min(time.Duration(len(nodes))*saveIntervalPerNode, maxSaveInterval))
+	}
 	return c.m.core.store.SaveNodes(nodes)
 }

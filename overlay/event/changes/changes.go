@@ -36,6 +36,8 @@ type Tracker struct {
 	leader       overlay.NodeID
 	lastLeaderAt time.Time // when there last was a leader
 	quorumLost   bool      // the loss of quorum was reported
+
+	settled bool // no node has a state that is still to be reported
 }
 
 // Next returns the changes since the previous snapshot.

@@ -134,6 +134,10 @@ const debounce = time.Second
 
 // liveness reports nodes that became unreachable or reachable again.
 func (t *Tracker) liveness(now Snapshot, emit func(Change)) {
+	if t.settled && now.Facts == t.last.Facts && slices.Equal(now.Peers, t.last.Peers) {
+		return
+	}
+	t.settled = true
 	next := make(map[overlay.NodeID]health, len(now.Peers))
 	for _, p := range now.Peers {
 		n, member := now.Facts.Nodes[p.Node]
@@ -151,6 +155,8 @@ func (t *Tracker) liveness(now Snapshot, emit func(Change)) {
 		if changed && now.At.Sub(h.since) >= debounce {
 			h.reported = p.State
 			emit(livenessChange(n, p))
+		} else if changed {
+			t.settled = false
 		}
 		next[p.Node] = h
 	}
