@@ -62,3 +62,28 @@ func (p process) rss() (float64, error) {
 	_, err := fmt.Sscan(strings.Join(statusField(fmt.Sprint("/proc/", p), "VmRSS"), " "), &kib)
 	return kib / 1024, err
 }
+
+// ReniceManagers sets the nice value that processes started on the managers' hosts inherit.
+func (f *Fleet) ReniceManagers(nice int) error {
+	inits := map[*lab.Host]int{}
+	for _, h := range f.Hosts()[:Managers] {
+		inits[h] = 1
+	}
+	processes, err := findProcesses(inits)
+	if err != nil {
+		return err
+	}
+	for h, p := range processes {
+		threads, err := os.ReadDir(fmt.Sprintf("/proc/%d/task", p))
+		if err != nil {
+			return err
+		}
+		for _, t := range threads { // each thread has its own value
+			tid, _ := strconv.Atoi(t.Name())
+			if err := unix.Setpriority(unix.PRIO_PROCESS, tid, nice); err != nil {
+				return fmt.Errorf("%s: failed to set the nice value %d: %w", h.Name(), nice, err)
+			}
+		}
+	}
+	return nil
+}

@@ -30,6 +30,7 @@ type options struct {
 	idle, limit time.Duration
 	logs        string
 	hold        bool
+	managerNice int
 }
 
 func main() {
@@ -47,6 +48,8 @@ func main() {
 	flag.DurationVar(&o.limit, "timeout", 5*time.Minute, "time limit of each step")
 	flag.StringVar(&o.logs, "logs", "", "copy the daemons' logs to this `directory` at the end")
 	flag.BoolVar(&o.hold, "hold", false, "keep the cluster running at the end, until interrupted")
+	flag.IntVar(&o.managerNice, "manager-nice", 0,
+		"nice value of the managers; a negative one keeps the workers from taking their CPU time, as separate machines would")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, unix.SIGTERM, unix.SIGHUP, unix.SIGPIPE)
 	err := o.run(ctx)
@@ -86,6 +89,11 @@ func (o options) withFleet(
 		return err
 	}
 	defer func() { err = errors.Join(err, o.saveLogs(f), f.Close()) }()
+	if o.managerNice != 0 {
+		if err := f.ReniceManagers(o.managerNice); err != nil {
+			return err
+		}
+	}
 	for _, h := range f.Hosts() {
 		link := filepath.Join(f.Dir(), h.Name(), "heddle.sock")
 		if err := os.Symlink(h.Path("/run/heddle/heddle.sock"), link); err != nil {
