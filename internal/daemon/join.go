@@ -146,6 +146,7 @@ func (ms *membership) join(
 	if reply.Warnings, err = proveAddresses(ctx, c, at, t, r.AdvertiseAddr != ""); err != nil {
 		return reply, err
 	}
+	timeout := readyTimeout + readyTrips*c.RoundTrip() // the request closes c
 	answer, err := ms.requestJoin(ctx, c, at, t, rpc.JoinRequest{
 		V: 1, Node: self.ID, Key: self.Key, Name: self.Name, Hello: ms.core.hello(),
 		Control: self.Control, Gossip: self.Gossip,
@@ -173,7 +174,7 @@ func (ms *membership) join(
 	}
 	reply.Node, reply.Role = id.Node, answer.Node.Role
 	m.introduceBehindNAT(ctx, c.Remote())
-	reply.Warnings = append(reply.Warnings, ms.awaitPeers(ctx, m)...)
+	reply.Warnings = append(reply.Warnings, ms.awaitPeers(ctx, m, timeout)...)
 	reply.Warnings = append(reply.Warnings, m.cleartextWarnings()...)
 	return reply, nil
 }
@@ -195,9 +196,9 @@ func (m *member) cleartextWarnings() []string {
 
 // awaitPeers waits for contact with another node. It returns warnings about problems that may keep
 // this node from working.
-func (ms *membership) awaitPeers(ctx context.Context, m *member) (warnings []string) {
+func (ms *membership) awaitPeers(ctx context.Context, m *member, timeout time.Duration) (warnings []string) {
 	httpjson.Waiting(ctx, "another node to respond")
-	if !m.awaitReady(ctx) {
+	if !m.awaitReady(ctx, timeout) {
 		warnings = append(warnings,
 			fmt.Sprintf("this node → other nodes, %d/tcp and %d/udp: no response yet; open these ports on the other nodes and check `heddle status`",
 				ms.core.cfg.GossipPort, ms.core.cfg.GossipPort))
@@ -209,11 +210,14 @@ func (ms *membership) awaitPeers(ctx context.Context, m *member) (warnings []str
 // without it; `heddle status` shows which nodes are reachable.
 const readyTimeout = 5 * time.Second
 
+// readyTrips is the number of round trips to the manager that are added to readyTimeout.
+const readyTrips = 20
+
 // awaitReady waits until this node has contacted a manager and, if it is a manager itself, has
 // become a voter. It reports whether that happened. A manager is preferred because it knows every
 // node's address. After the timeout any peer is accepted, although it may only just have joined.
-func (m *member) awaitReady(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
+func (m *member) awaitReady(ctx context.Context, timeout time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
