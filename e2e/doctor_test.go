@@ -291,7 +291,7 @@ func TestDoctorChecksUnderlay(t *testing.T) {
 	}
 	env.awaitFinding(a, "link MTU", "ok", "1500 here and 1400 on n2")
 	env.awaitFinding(b, "link MTU", "ok", "1400 here and 1500 on n1")
-	env.sh(b, "ip link set eth0 mtu 1500") // the switch port stays at 1400
+	env.sh(b, "ip link set eth0 mtu 1500")                                // the switch port stays at 1400
 	env.awaitFinding(a, "path MTU", "ok", "overlay networks adapt to it") // to 1404, because a veth has room for a VLAN tag
 	if err := env.SetMTU(b, 1500); err != nil {
 		t.Fatal(err)

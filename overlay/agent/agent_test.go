@@ -375,6 +375,7 @@ func (env *fakeEnv) Load() (Saved, error) {
 	defer env.mu.Unlock()
 	return env.saved, nil
 }
+
 func (env *fakeEnv) Save(c Change) error {
 	env.mu.Lock()
 	defer env.mu.Unlock()
