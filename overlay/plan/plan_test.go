@@ -167,6 +167,17 @@ func TestBuild(t *testing.T) {
 			},
 		},
 		{
+			"a peer with a private path is allowed at both addresses", func(v *View) {
+				r := v.Nodes[nodeB]
+				r.AltSource = netip.MustParseAddr("10.0.0.2")
+				v.Nodes[nodeB] = r
+			},
+			func(c datapath.Config) bool {
+				return len(c.Filters[0].Allowed) == 3 &&
+					slices.ContainsFunc(c.Filters[0].Allowed, func(a datapath.Allow) bool { return a.Source.String() == "10.0.0.2" })
+			},
+		},
+		{
 			"a partial network stays marked", func(v *View) { v.with(blue, func(n *Network) { n.Partial = true }) },
 			func(c datapath.Config) bool {
 				return slices.ContainsFunc(c.Namespaces, func(n datapath.Namespace) bool { return n.Partial })
