@@ -1,0 +1,57 @@
+//go:build linux
+
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
+)
+
+// Two managers share a cloud without hairpin NAT. A worker in another cloud has the same private
+// address as one of them.
+func TestCloudWithoutHairpinNAT(t *testing.T) {
+	t.Parallel()
+	env := startHosts(t, cluster.Config{Managers: 2, Workers: 1, Spare: 2})
+	a, b, far := env.Host(1), env.Host(2), env.Host(3)
+	env.createCloud(env.Host(4), env.instance(1, 1), env.instance(2, 2))
+	env.createCloud(env.Host(5), env.instance(3, 2))
+	env.heddle(a, "init", "--advertise-addr", "203.0.113.1")
+	env.heddle(b, "join", "10.0.0.1", "--advertise-addr", "203.0.113.2", "--token", env.heddle(a, "token", "create", "manager", "-q"))
+	env.waitFor(testenv.Timeout, "both managers vote", func(ctx context.Context) error {
+		out, err := env.Do(ctx, a, "node", "ls", "--format", "{{.ManagerStatus}}")
+		if err == nil && !strings.Contains(out, "Reachable") {
+			err = fmt.Errorf("got %q", out)
+		}
+		return err
+	})
+	env.heddle(far, "join", "203.0.113.1", "--advertise-addr", "203.0.113.3", "--token", env.heddle(a, "token", "create", "worker", "-q"))
+	env.awaitNodesAt(a, "203.0.113.1", "203.0.113.2", "203.0.113.3")
+	env.attachBothKinds(b, a, far)
+	env.awaitBothKindsConnected(a, b, far)
+	for h, want := range map[*lab.Host]string{
+		a: "10.0.0.2:5378 203.0.113.3:5378", b: "10.0.0.1:5378 203.0.113.3:5378", far: "203.0.113.1:5378 203.0.113.2:5378",
+	} {
+		if got := env.heddle(h, "status", "--format", "{{range .Peers}}{{.Addr}} {{end}}"); got != want {
+			t.Errorf("%s reaches its peers at %s, want %s", h.Name(), got, want)
+		}
+	}
+	if f := env.awaitFinding(a, "public addresses", "warning", "n3 (203.0.113.3)"); strings.Contains(f.Found, "n2") {
+		t.Errorf("doctor warns about a private path: %s", f.Found)
+	}
+	env.awaitFinding(a, "port 5378/udp", "ok", "n2")
+
+	done := env.startPing(a, "plain", env.endpoint(b, "plain").IPv4.Addr())
+	env.restartDaemon(a)
+	env.waitFor(testenv.Timeout, "a write after the restart", func(ctx context.Context) error {
+		_, err := env.Do(ctx, b, "node", "update", "n3", "--label-add", "site=far")
+		return err
+	})
+	done()
+	env.awaitBothKindsConnected(a, b, far)
+}
