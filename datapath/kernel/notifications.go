@@ -346,10 +346,11 @@ func (w *watcher) decodeFDB(b []byte, gone bool) []datapath.Event {
 }
 
 // decodeTable reports changes by other processes to heddle's tables and to the iptables chains
-// that it shares with them.
+// that it shares with them. It omits balancers, which the reconciler does not repair; see WatchRules.
 func (w *watcher) decodeTable(m syscall.NetlinkMessage) []datapath.Event {
 	shared := w.ns == (datapath.NS{}) && nft.AffectsAcceptRules(m)
-	if table := nft.TableOf(m); (shared || nft.IsOurs(table)) && !w.tables.IsOwnPortID(m.Header.Pid) {
+	table := nft.TableOf(m)
+	if (shared || nft.IsOurs(table) && !nft.IsBalancer(table)) && !w.tables.IsOwnPortID(m.Header.Pid) {
 		return []datapath.Event{datapath.TableEvent{NS: w.ns, Table: table}}
 	}
 	return nil

@@ -78,6 +78,9 @@ func (t *Tables) In(ns *os.File, fn func(*nftables.Conn) error) (err error) {
 // IsOurs reports whether a table name is one of heddle's.
 func IsOurs(table string) bool { return strings.HasPrefix(table, tableName) }
 
+// IsBalancer reports whether a table name is that of a Balancer.
+func IsBalancer(table string) bool { return table == balancerTable }
+
 // IsOwnPortID reports whether a netlink port ID belongs to one of heddle's connections, and so
 // whether heddle made the change that a notification describes.
 func (t *Tables) IsOwnPortID(portID uint32) bool { return t.ownPorts.has(portID) }
