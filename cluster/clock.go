@@ -49,7 +49,7 @@ func (c *clockMonitor) stepDownIfSkewed(ctx context.Context) error {
 		})
 	}
 	wg.Wait()
-	offset, skewed := pki.OffClock(ahead, len(managers), pki.Skew)
+	offset, skewed := pki.ClockSkew(ahead, len(managers), pki.Skew)
 	if !skewed {
 		return nil
 	}

@@ -99,7 +99,7 @@ func TestDialBackReachesOnlyTheJoiningNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if err := c.Show(ctx(t), foreign.at.Addr()); err != nil {
+	if err := c.PresentToken(ctx(t), foreign.at.Addr()); err != nil {
 		t.Fatal(err)
 	}
 	if joinWith("another-address", foreign.at, netip.AddrPort{}); foreign.dials.Load() == 0 {

@@ -71,7 +71,7 @@ func (fs *fences) removalApplied(
 		g.Go(func() error {
 			nodeCtx, cancel := context.WithTimeout(ctx, nodeTimeout)
 			defer cancel()
-			err := fs.nodeClient.Of(id).Forgot(nodeCtx, f.Node)
+			err := fs.nodeClient.Of(id).AwaitRemoval(nodeCtx, f.Node)
 			if err == nil {
 				mu.Lock()
 				applied[id] = true

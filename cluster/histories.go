@@ -154,7 +154,7 @@ func (h *histories) CheckHistory(ctx context.Context, node overlay.NodeID, their
 	if sole && own.Entry < theirs.Entry { // the log may not be fully applied yet
 		ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 		defer cancel()
-		if err := h.Led(ctx); err != nil {
+		if err := h.AwaitLeadership(ctx); err != nil {
 			return err
 		}
 		own = h.History(theirs.Entry)

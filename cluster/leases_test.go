@@ -35,7 +35,7 @@ type fakeNode struct {
 	listening []overlay.KeptPort // ports of local processes
 }
 
-func (k *fakeNode) Keeps(
+func (k *fakeNode) PortsInUse(
 	_ context.Context, ports []overlay.Publish,
 ) (kept []overlay.KeptPort, _ error) {
 	k.mu.Lock()
@@ -101,7 +101,7 @@ func (k *fakeNode) Release(
 	return reply, err
 }
 
-func (k *fakeNode) Forgot(context.Context, overlay.NodeID) error {
+func (k *fakeNode) AwaitRemoval(context.Context, overlay.NodeID) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.removalApplied {

@@ -36,7 +36,7 @@ func TestManagerWithLostLogIsNonVoter(t *testing.T) {
 	if n := countVoters(l); n != 3 {
 		t.Errorf("%d managers have a vote, want 3", n)
 	}
-	if clusterState := f.manager.FactsFor(f.id.Node); clusterState == nil || len(clusterState.Nodes) != 3 {
+	if clusterState := f.manager.StateFor(f.id.Node); clusterState == nil || len(clusterState.Nodes) != 3 {
 		t.Errorf("became a voter without the cluster state: %+v", clusterState)
 	}
 }

@@ -177,7 +177,7 @@ func (m *Manager) Bootstrap(f *PendingCluster) error { return m.raft.Bootstrap(f
 // Init waits until this manager is the leader, then creates the cluster and its first worker token.
 // Run must be running.
 func (m *Manager) Init(ctx context.Context, f *PendingCluster) (overlay.TokenReply, error) {
-	if err := m.Led(ctx); err != nil {
+	if err := m.AwaitLeadership(ctx); err != nil {
 		return overlay.TokenReply{}, err
 	}
 	if _, err := propose[state.NodeResult](ctx, m.consensus, "init", f.init); err != nil {
@@ -229,12 +229,12 @@ func ServeWorker(
 	return rpc.Serve(ctx, l, h, log)
 }
 
-// FactsFor implements rpc.Source. It returns nil before the cluster is initialized.
-func (m *Manager) FactsFor(n overlay.NodeID) *overlay.ClusterState {
+// StateFor implements rpc.Source. It returns nil before the cluster is initialized.
+func (m *Manager) StateFor(n overlay.NodeID) *overlay.ClusterState {
 	if !m.state.View().Ready() {
 		return nil
 	}
-	return m.state.FactsFor(n)
+	return m.state.StateFor(n)
 }
 
 func (m *Manager) Since(rev uint64, n overlay.NodeID) (overlay.Delta, bool) {

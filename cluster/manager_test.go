@@ -35,13 +35,13 @@ type memoryStore struct {
 	f  *overlay.ClusterState
 }
 
-func (m *memoryStore) LoadFacts() (*overlay.ClusterState, error) {
+func (m *memoryStore) LoadClusterState() (*overlay.ClusterState, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.f, nil
 }
 
-func (m *memoryStore) SaveFacts(f *overlay.ClusterState) error {
+func (m *memoryStore) SaveClusterState(f *overlay.ClusterState) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.f = f
@@ -173,7 +173,7 @@ func (h *host) clusterState() *overlay.ClusterState {
 	if !h.watching.Load() {
 		return nil
 	}
-	return h.watcher.Facts()
+	return h.watcher.ClusterState()
 }
 
 // now returns the time on the host's clock.
@@ -305,7 +305,7 @@ func newClusterAtLevel(t *testing.T, level int, announced overlay.Hello) (*host,
 	if err != nil {
 		t.Fatal(err)
 	}
-	h.watch(h.manager.FactsFor(h.id.Node))
+	h.watch(h.manager.StateFor(h.id.Node))
 	h.watcher.SetLocal(h.manager)
 	return h, tok
 }
@@ -359,8 +359,8 @@ func join(t *testing.T, via *host, name, tok string) *host {
 	if err != nil {
 		t.Fatal(err)
 	}
-	h.listen(id, at, rpc.Managers(&reply.Facts))
-	h.watch(&reply.Facts)
+	h.listen(id, at, rpc.Managers(&reply.ClusterState))
+	h.watch(&reply.ClusterState)
 	if reply.Node.Role == overlay.Manager {
 		h.openManager()
 		h.runManager()

@@ -60,7 +60,7 @@ func (ns *nodes) Join(ctx context.Context, r rpc.JoinRequest) (reply rpc.JoinRep
 		return reply, err
 	}
 	return rpc.JoinReply{
-		V: 1, Node: res.Node, Certificate: cert, Facts: *ns.state.FactsFor(r.Node), Hello: ns.Hello,
+		V: 1, Node: res.Node, Certificate: cert, ClusterState: *ns.state.StateFor(r.Node), Hello: ns.Hello,
 	}, nil
 }
 

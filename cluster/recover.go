@@ -112,8 +112,8 @@ func (m *Manager) Recover(a RecoveryInput, control netip.AddrPort) (r overlay.Re
 	return r, err
 }
 
-// Led waits until this manager is the leader and ready to serve.
-func (vs *voters) Led(ctx context.Context) error {
+// AwaitLeadership waits until this manager is the leader and ready to serve.
+func (vs *voters) AwaitLeadership(ctx context.Context) error {
 	for {
 		changed := vs.raft.LeaderChanged()
 		if vs.raft.IsLeader() {

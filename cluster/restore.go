@@ -27,7 +27,7 @@ func (m *Manager) BackupLocal() (overlay.Backup, error) {
 	}
 	var b bytes.Buffer
 	err := s.Snapshot().Write(&b)
-	age := time.Duration(m.Beat().Age) * time.Millisecond
+	age := time.Duration(m.Heartbeat().Age) * time.Millisecond
 	return overlay.Backup{State: b.Bytes(), Alone: true, Age: age}, err
 }
 
@@ -38,7 +38,7 @@ type NewNode = state.NewNode
 type ParsedBackup struct {
 	state []byte
 	*state.View
-	facts *overlay.ClusterState // as a manager sees it
+	clusterState *overlay.ClusterState // as a manager sees it
 }
 
 // ParseBackup parses the State field of a Backup.
@@ -51,11 +51,11 @@ func ParseBackup(b []byte) (*ParsedBackup, error) {
 	if !v.Ready() {
 		return nil, overlay.Errorf(overlay.Invalid, "the backup contains no cluster")
 	}
-	return &ParsedBackup{b, v, s.FactsFor(v.Managers()[0].ID)}, nil
+	return &ParsedBackup{b, v, s.StateFor(v.Managers()[0].ID)}, nil
 }
 
-// Facts returns the cluster state in the backup.
-func (s *ParsedBackup) Facts() *overlay.ClusterState { return s.facts }
+// ClusterState returns the cluster state in the backup.
+func (s *ParsedBackup) ClusterState() *overlay.ClusterState { return s.clusterState }
 
 // MaxRevision is higher than every revision. It is for a manager whose first revision is not known
 // yet.

@@ -62,10 +62,10 @@ func TestRestore(t *testing.T) {
 		t.Fatalf("Restore = %+v, %v", r, err)
 	}
 	h.runManager()
-	if err := h.manager.Led(ctx(t)); err != nil {
+	if err := h.manager.AwaitLeadership(ctx(t)); err != nil {
 		t.Fatal(err)
 	}
-	h.watch(h.manager.FactsFor(id.Node))
+	h.watch(h.manager.StateFor(id.Node))
 	h.watcher.SetLocal(h.manager)
 	if all, err := h.manager.Networks(ctx(t)); err != nil || len(all) != 1 || all[0].Name != "net" {
 		t.Errorf("the networks are %+v, %v", all, err)

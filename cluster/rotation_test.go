@@ -174,7 +174,7 @@ func TestRemovalRevokesCertificateOnAllNodes(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, h := range hosts {
-			h.watcher.Leave(l.manager.FactsFor(l.id.Node).Removals) // as gossip would
+			h.watcher.Leave(l.manager.StateFor(l.id.Node).Removals) // as gossip would
 			eventually(t, "rejection by "+h.name, func() bool { return !accepted(h) })
 		}
 	}

@@ -299,7 +299,7 @@ func (ss *services) rowWithPortConflicts(
 			continue
 		}
 		g.Go(func() error {
-			conflicts, err := ss.nodeClient.Of(id).Keeps(ctx, opened)
+			conflicts, err := ss.nodeClient.Of(id).PortsInUse(ctx, opened)
 			if err != nil { // older versions lack this request
 				ss.Log.Debug("failed to check a node for port conflicts",
 					"node", n.Name, "err", err)

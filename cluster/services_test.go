@@ -129,7 +129,7 @@ func TestServices(t *testing.T) {
 		return c.clusterState().Services.Len()+c.clusterState().Networks.Len() == 0
 	})
 	if err := b.do("DELETE", "/v1/networks/red", nil, nil); overlay.KindOf(err) != overlay.InUse ||
-		!strings.Contains(err.Error(), "has the services web") {
+		!strings.Contains(err.Error(), "still has services (web)") {
 		t.Errorf("a network with a service was removed: %v", err)
 	}
 	if err := b.do("DELETE", "/v1/services/blue%2Fweb", nil, nil); err != nil {

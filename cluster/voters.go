@@ -30,7 +30,7 @@ func (vs *voters) Leader() (overlay.NodeID, bool)   { return vs.raft.Leader(), v
 func (vs *voters) LeaderChanged() <-chan struct{}   { return vs.raft.LeaderChanged() }
 func (vs *voters) Verify(ctx context.Context) error { return vs.raft.VerifyLeader(ctx) }
 
-func (vs *voters) Beat() rpc.Heartbeat {
+func (vs *voters) Heartbeat() rpc.Heartbeat {
 	s := vs.raft.Stats()
 	b := rpc.Heartbeat{Leader: s.Leader, Commit: s.Commit, Age: s.Contact.Milliseconds()}
 	if s.Contact < 0 {

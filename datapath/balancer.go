@@ -175,13 +175,13 @@ func (v *VIP) PortFor(f Frontend) (p VIPPort, ok bool) {
 	return p, false
 }
 
-// Keeps reports whether a flow from a frontend of the VIP to a backend may continue.
-func (v *VIP) Keeps(f Frontend, backend netip.AddrPort) bool {
+// KeepsFlow reports whether a flow from a frontend of the VIP to a backend may continue.
+func (v *VIP) KeepsFlow(f Frontend, backend netip.AddrPort) bool {
 	if p, ok := v.PortFor(f); ok {
-		return p.Keeps(backend)
+		return p.KeepsFlow(backend)
 	}
 	p, _ := v.PortFor(Frontend{Addr: f.Addr, Proto: f.Proto})
-	return backend.Port() == f.Port && p.Keeps(netip.AddrPortFrom(backend.Addr(), 0))
+	return backend.Port() == f.Port && p.KeepsFlow(netip.AddrPortFrom(backend.Addr(), 0))
 }
 
 // BackendsFor returns the backends in the address family of f.
@@ -203,8 +203,8 @@ func (v *VIP) Equal(o *VIP) bool {
 		})
 }
 
-// Keeps reports whether an established flow to b may continue.
-func (p VIPPort) Keeps(b netip.AddrPort) bool {
+// KeepsFlow reports whether an established flow to b may continue.
+func (p VIPPort) KeepsFlow(b netip.AddrPort) bool {
 	return slices.Contains(p.Backends, b) || slices.Contains(p.Draining, b)
 }
 
@@ -218,7 +218,7 @@ func (c VIPChange) EndsFlows(protos ...string) bool {
 		prev, _ := c.Old.PortFor(f)
 		next, _ := c.New.PortFor(f)
 		for _, b := range slices.Concat(prev.Backends, prev.Draining) {
-			if b.Addr().Is4() == f.Addr.Is4() && !next.Keeps(b) {
+			if b.Addr().Is4() == f.Addr.Is4() && !next.KeepsFlow(b) {
 				return true
 			}
 		}

@@ -444,7 +444,7 @@ func TestDiffKeepsHandedOverLink(t *testing.T) {
 	ns := datapath.Namespace{Name: "net", Owner: "n"}
 	port := datapath.Link{
 		NS: ns.NS(), Name: "e1", Owner: "e", Kind: datapath.Veth, MTU: 1450,
-		Peer: datapath.Peer{Name: "heddle-e1", MTU: 1450, Owner: "e", Handed: true},
+		Peer: datapath.Peer{Name: "heddle-e1", MTU: 1450, Owner: "e", HandedOver: true},
 	}
 	s := datapath.NewState()
 	for _, op := range datapath.Diff(s, &datapath.Config{

@@ -53,7 +53,7 @@ func (b *indexedState) index() {
 		if l.Kind == Veth && l.Peer.Name != "" {
 			b.byPeer[l.Peer.Key()] = l
 		}
-		if l.Peer.Handed || !l.HandoverAddrs.IsEmpty() {
+		if l.Peer.HandedOver || !l.HandoverAddrs.IsEmpty() {
 			b.handedOver[l.Owner] = true
 		}
 	}

@@ -44,7 +44,7 @@ func TestUnexpectedEvents(t *testing.T) {
 	}
 	handed := port
 	handed.Name, handed.Peer = "e2",
-		Peer{Name: "heddle-e2", MAC: MAC{2, 0, 0, 0, 0, 8}, MTU: 1450, Owner: "e", Handed: true}
+		Peer{Name: "heddle-e2", MAC: MAC{2, 0, 0, 0, 0, 8}, MTU: 1450, Owner: "e", HandedOver: true}
 	s.Apply(AddLink{handed})
 	s.Apply(UpLink{handed})
 	movedPeer := Link{Name: "heddle-e2", Owner: "e", Kind: Veth, MAC: handed.Peer.MAC, MTU: 1450}

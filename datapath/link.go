@@ -98,10 +98,10 @@ type Peer struct {
 	MTU   int
 	Owner Owner
 
-	// Handed means that a runtime such as Docker moves, renames and addresses the peer. It is left
-	// down and is not checked afterwards. If it is later desired elsewhere without Handed, the link
+	// HandedOver means that a runtime such as Docker moves, renames and addresses the peer. It is left
+	// down and is not checked afterwards. If it is later desired elsewhere without HandedOver, the link
 	// is kept as it is.
-	Handed bool
+	HandedOver bool
 }
 
 // Key returns the peer's key.
@@ -291,7 +291,7 @@ func mustReplace(have, want *Link) bool {
 		h.Local = w.Local
 	}
 	return have.Kind != want.Kind || h != w || have.Child != want.Child ||
-		have.Peer.Key() != want.Peer.Key() && !have.Peer.Handed || mustReplaceTap(have, want)
+		have.Peer.Key() != want.Peer.Key() && !have.Peer.HandedOver || mustReplaceTap(have, want)
 }
 
 func (d *differ) deleteLink(l Link) {
@@ -402,7 +402,7 @@ func (n LinkEvent) matches(b *indexedState) bool {
 		if !isPeer {
 			return n.Gone || !b.owned[key.NS] && n.Link.Owner == "" || b.handedOver[n.Link.Owner]
 		}
-		if port.Peer.Handed {
+		if port.Peer.HandedOver {
 			return true
 		}
 		have = LinkState{
@@ -423,7 +423,7 @@ func (n LinkEvent) matches(b *indexedState) bool {
 		}
 	}
 	return !n.Gone && l.Kind == have.Kind && l.MAC == have.MAC && l.MTU == have.MTU &&
-		l.Owner == have.Owner && (l.Up || !have.Up || have.Peer.Handed)
+		l.Owner == have.Owner && (l.Up || !have.Up || have.Peer.HandedOver)
 }
 
 func (n LinkEvent) matchesNamespace(b *indexedState) bool {

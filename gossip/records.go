@@ -32,7 +32,7 @@ type records struct {
 	listed       map[overlay.NetworkID]bool                    // networks in the last SetParticipants call
 	managers     map[overlay.NodeID]bool
 	leases       map[overlay.NetworkID]overlay.Signed  // this node's leases
-	stated       map[overlay.NetworkID]overlay.Version // see Stated
+	stated       map[overlay.NetworkID]overlay.Version // see PriorVersion
 	// syncs holds, for each network whose Sync has not succeeded yet, the backlog time of the first
 	// attempt.
 	syncs map[overlay.NetworkID]uint64
@@ -100,10 +100,10 @@ func (r *records) Claims(id overlay.NetworkID) []*overlay.Claim {
 	return r.table.Live(id)
 }
 
-// Stated returns the highest version of this node's own records that it received from a peer before
+// PriorVersion returns the highest version of this node's own records that it received from a peer before
 // it had published that version itself. If that is higher than the version stored at startup, the
 // disk was rolled back.
-func (r *records) Stated(id overlay.NetworkID) overlay.Version {
+func (r *records) PriorVersion(id overlay.NetworkID) overlay.Version {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.stated[id]

@@ -90,7 +90,7 @@ func TestSyncFillsEmptyTable(t *testing.T) {
 				t.Errorf("after Sync, records of node %d are missing", i)
 			}
 		}
-		if v := p.Stated(blue); v.Number != 1 {
+		if v := p.PriorVersion(blue); v.Number != 1 {
 			t.Errorf("Stated returned number %d, want 1", v.Number)
 		}
 	})
@@ -117,11 +117,11 @@ func TestRollbackOfEndpointRecordsIsDetected(t *testing.T) {
 		for e := range 5 {
 			p.attach(10 + e)
 		}
-		if v := p.Stated(blue); v.Number != 5 {
+		if v := p.PriorVersion(blue); v.Number != 5 {
 			t.Errorf("Stated returned number %d, want 5", v.Number)
 		}
 		time.Sleep(time.Minute)
-		if v := p.Stated(blue); v.Number != 5 {
+		if v := p.PriorVersion(blue); v.Number != 5 {
 			t.Errorf("Stated returned number %d, which the node published after its restart", v.Number)
 		}
 	})

@@ -5,11 +5,11 @@ import (
 	"time"
 )
 
-// OffClock reports whether this host's clock is skewed, and how far the other hosts are ahead of
+// ClockSkew reports whether this host's clock is skewed, and how far the other hosts are ahead of
 // it. ahead holds the offset of each host that responded, and all is the number of hosts including
 // this one. The clock is skewed if a majority agree with each other within the tolerance, but not
 // with this host.
-func OffClock(ahead []time.Duration, all int, within time.Duration) (by time.Duration, off bool) {
+func ClockSkew(ahead []time.Duration, all int, within time.Duration) (by time.Duration, off bool) {
 	sorted := slices.Sorted(slices.Values(ahead))
 	need := all/2 + 1
 	for i := 0; i+need <= len(sorted); i++ {

@@ -23,7 +23,7 @@ func TestOffClock(t *testing.T) {
 		{"one is unreachable", []time.Duration{5 * h}, 3, 0},
 		{"all disagree", []time.Duration{5 * h, 10 * h, 15 * h}, 4, 0},
 	} {
-		if by, off := OffClock(tc.ahead, tc.all, h); by != tc.by || off != (tc.by != 0) {
+		if by, off := ClockSkew(tc.ahead, tc.all, h); by != tc.by || off != (tc.by != 0) {
 			t.Errorf("%s: offset %v, skewed %v; want offset %v", tc.name, by, off, tc.by)
 		}
 	}

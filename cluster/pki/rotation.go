@@ -37,14 +37,14 @@ func (c CA) Next(cluster string, now time.Time) (next CA, cross []byte, err erro
 // links ca to next.
 func Former(ca, cross, next []byte, former [][]byte) ([][]byte, error) {
 	all := append([][]byte{cross, ca}, former...)
-	if !Leads(Digest(ca), next, all) || bytes.Equal(ca, next) {
+	if !IsAncestor(Digest(ca), next, all) || bytes.Equal(ca, next) {
 		return nil, overlay.Errorf(overlay.Invalid, "the new CA is not signed by the previous one")
 	}
 	return all[:min(len(all), MaxFormer)], nil
 }
 
-// Leads reports whether the CA with digest from is ca or one of its predecessors.
-func Leads(from [sha256.Size]byte, ca []byte, former [][]byte) bool {
+// IsAncestor reports whether the CA with digest from is ca or one of its predecessors.
+func IsAncestor(from [sha256.Size]byte, ca []byte, former [][]byte) bool {
 	presented := parseAll(append([][]byte{ca}, former...))
 	i := slices.IndexFunc(presented, func(c *x509.Certificate) bool { return Digest(c.Raw) == from })
 	return i >= 0 && hasKey(successors(presented[i], presented), presented[0])

@@ -87,7 +87,7 @@ func TestCARotation(t *testing.T) {
 	for range MaxFormer / 2 {
 		former = c.rotate(former)
 	}
-	if Leads(token, c.ca.Cert.Raw, former) || len(former) != MaxFormer {
+	if IsAncestor(token, c.ca.Cert.Raw, former) || len(former) != MaxFormer {
 		t.Errorf("chain has %d certificates; want it truncated to MaxFormer", len(former))
 	}
 	other := newCluster(t, "c1")

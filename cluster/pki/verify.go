@@ -86,9 +86,9 @@ func Peer(cs tls.ConnectionState) (overlay.NodeID, error) {
 //
 // Dates matter only in that case. A cluster whose certificates expired while it was shut down can
 // therefore start and renew them, and clock skew locks nobody out.
-func RevokedBy(facts func() *overlay.ClusterState, lacks func(revision uint64) bool) func(Subject) bool {
+func RevokedBy(clusterState func() *overlay.ClusterState, lacks func(revision uint64) bool) func(Subject) bool {
 	return func(s Subject) bool {
-		f := facts()
+		f := clusterState()
 		if f == nil || s.listedIn(f) {
 			return false
 		}
@@ -98,7 +98,7 @@ func RevokedBy(facts func() *overlay.ClusterState, lacks func(revision uint64) b
 			return true
 		}
 		trusted := lacks(s.Revision) && !s.Outdated
-		return !trusted && !s.listedIn(facts())
+		return !trusted && !s.listedIn(clusterState())
 	}
 }
 

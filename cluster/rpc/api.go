@@ -60,26 +60,26 @@ type Backend interface {
 type NodeBackend interface {
 	// Release gives up idle addresses.
 	Release(context.Context, overlay.ReleaseRequest) (overlay.ReleaseReply, error)
-	// Forgot returns nil once this node's kernel has no entries that point to a removed node.
-	Forgot(context.Context, overlay.NodeID) error
+	// AwaitRemoval returns nil once this node's kernel has no entries that point to a removed node.
+	AwaitRemoval(context.Context, overlay.NodeID) error
 	// ConfirmKeys returns nil once this node uses the keys of the given revision or a later one:
 	// the gossip key and, from feature level 7, a certificate from the current CA.
 	ConfirmKeys(ctx context.Context, revision uint64) error
-	// Keeps returns those of the given ports on which local processes are listening.
-	Keeps(context.Context, []overlay.Publish) ([]overlay.KeptPort, error)
+	// PortsInUse returns those of the given ports on which local processes are listening.
+	PortsInUse(context.Context, []overlay.Publish) ([]overlay.KeptPort, error)
 }
 
 // Source is a cluster state that can be watched.
 type Source interface {
-	// FactsFor returns the cluster state that a node may see.
-	FactsFor(overlay.NodeID) *overlay.ClusterState
+	// StateFor returns the cluster state that a node may see.
+	StateFor(overlay.NodeID) *overlay.ClusterState
 	// Since returns the changes visible to a node after a revision. It reports false if the node
 	// needs the full state.
 	Since(revision uint64, node overlay.NodeID) (overlay.Delta, bool)
 	// Changed returns a channel that is closed when the state is newer than the revision.
 	Changed(revision uint64) <-chan struct{}
-	// Beat reports how fresh the state is.
-	Beat() Heartbeat
+	// Heartbeat reports how fresh the state is.
+	Heartbeat() Heartbeat
 	// History returns the digest at a log index, or at the last applied index if that is lower.
 	History(entry uint64) History
 	// CheckHistory checks the history of a node that starts watching. If it returns an error, the
@@ -143,10 +143,10 @@ type Certificate struct {
 
 // JoinReply is the response to a JoinRequest.
 type JoinReply struct {
-	V     int                  `json:"v"`
-	Node  overlay.Node         `json:"node"`
-	Facts overlay.ClusterState `json:"facts"`
-	Hello overlay.Hello        `json:"hello"`
+	V            int                  `json:"v"`
+	Node         overlay.Node         `json:"node"`
+	ClusterState overlay.ClusterState `json:"facts"`
+	Hello        overlay.Hello        `json:"hello"`
 	Certificate
 
 	// If the dial-back fails, the node is not admitted and only these fields are set.

@@ -38,7 +38,7 @@ var place = overlay.Place{Cluster: "c1", Epoch: 1}
 // fakeBackend is a fake Backend and Source whose cluster state the test sets.
 type fakeBackend struct {
 	mu            sync.Mutex
-	facts         overlay.ClusterState
+	clusterState  overlay.ClusterState
 	changed       chan struct{}
 	beat          Heartbeat
 	asked         []Caller
@@ -51,7 +51,7 @@ type fakeBackend struct {
 }
 
 func newStub() *fakeBackend {
-	return &fakeBackend{historyChecks: map[string]int{}, changed: make(chan struct{}), beat: Heartbeat{Leader: "x", Commit: 1 << 40}, facts: overlay.ClusterState{V: 1, Level: 1, Place: place, Nodes: map[overlay.NodeID]overlay.Node{}}}
+	return &fakeBackend{historyChecks: map[string]int{}, changed: make(chan struct{}), beat: Heartbeat{Leader: "x", Commit: 1 << 40}, clusterState: overlay.ClusterState{V: 1, Level: 1, Place: place, Nodes: map[overlay.NodeID]overlay.Node{}}}
 }
 
 func (s *fakeBackend) Leader() (overlay.NodeID, bool) {
@@ -164,10 +164,10 @@ func (s *fakeBackend) Release(context.Context, overlay.Signed) (g GrantReply, _ 
 func (s *fakeBackend) ManagerReady(context.Context, Ready) error       { return nil }
 func (s *fakeBackend) ManagerLostLog(context.Context) (Learner, error) { return Learner{}, nil }
 
-func (s *fakeBackend) FactsFor(overlay.NodeID) *overlay.ClusterState {
+func (s *fakeBackend) StateFor(overlay.NodeID) *overlay.ClusterState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	f := s.facts
+	f := s.clusterState
 	return &f
 }
 
@@ -178,8 +178,8 @@ func (s *fakeBackend) Since(rev uint64, _ overlay.NodeID) (overlay.Delta, bool) 
 	if s.whole {
 		return overlay.Delta{}, false
 	}
-	d := overlay.Delta{V: 1, Revision: s.facts.Revision}
-	for _, n := range s.facts.Nodes {
+	d := overlay.Delta{V: 1, Revision: s.clusterState.Revision}
+	for _, n := range s.clusterState.Nodes {
 		if n.Index > rev {
 			d.Nodes = append(d.Nodes, n)
 		}
@@ -190,7 +190,7 @@ func (s *fakeBackend) Since(rev uint64, _ overlay.NodeID) (overlay.Delta, bool) 
 func (s *fakeBackend) Changed(rev uint64) <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.facts.Revision > rev {
+	if s.clusterState.Revision > rev {
 		done := make(chan struct{})
 		close(done)
 		return done
@@ -198,7 +198,7 @@ func (s *fakeBackend) Changed(rev uint64) <-chan struct{} {
 	return s.changed
 }
 
-func (s *fakeBackend) Beat() Heartbeat {
+func (s *fakeBackend) Heartbeat() Heartbeat {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.beat
@@ -207,7 +207,7 @@ func (s *fakeBackend) Beat() Heartbeat {
 func (s *fakeBackend) History(entry uint64) History {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return History{min(entry, s.facts.Revision), s.facts.Digest}
+	return History{min(entry, s.clusterState.Revision), s.clusterState.Digest}
 }
 
 func (s *fakeBackend) CheckHistory(_ context.Context, _ overlay.NodeID, has History) error {
@@ -226,12 +226,12 @@ func (s *fakeBackend) put(rev uint64, n overlay.Node) {
 	defer s.mu.Unlock()
 	n.Index = rev
 	nodes := map[overlay.NodeID]overlay.Node{n.ID: n}
-	for k, v := range s.facts.Nodes {
+	for k, v := range s.clusterState.Nodes {
 		if k != n.ID {
 			nodes[k] = v
 		}
 	}
-	s.facts.Nodes, s.facts.Revision = nodes, rev
+	s.clusterState.Nodes, s.clusterState.Revision = nodes, rev
 	close(s.changed)
 	s.changed = make(chan struct{})
 }
@@ -343,9 +343,9 @@ type fakeNode struct{}
 func (fakeNode) Release(context.Context, overlay.ReleaseRequest) (r overlay.ReleaseReply, _ error) {
 	return r, nil
 }
-func (fakeNode) Forgot(context.Context, overlay.NodeID) error { return nil }
-func (fakeNode) ConfirmKeys(context.Context, uint64) error    { return nil }
-func (fakeNode) Keeps(context.Context, []overlay.Publish) ([]overlay.KeptPort, error) {
+func (fakeNode) AwaitRemoval(context.Context, overlay.NodeID) error { return nil }
+func (fakeNode) ConfirmKeys(context.Context, uint64) error          { return nil }
+func (fakeNode) PortsInUse(context.Context, []overlay.Publish) ([]overlay.KeptPort, error) {
 	return nil, nil
 }
 func (fakeNode) Doctor(context.Context) (d overlay.Diagnosis, _ error) { return d, nil }
@@ -363,7 +363,7 @@ func TestRoutesByRole(t *testing.T) {
 	m := c.serve(overlay.Manager, newStub())
 	gone := c.node(overlay.Manager)
 	c.removed[gone.Identity().Node] = true
-	m.facts.Removals = map[overlay.NodeID]overlay.Signed{gone.Identity().Node: {}}
+	m.clusterState.Removals = map[overlay.NodeID]overlay.Signed{gone.Identity().Node: {}}
 	callers := map[string]*pki.Credentials{"worker": c.node(overlay.Worker), "manager": c.node(overlay.Manager), "removed": gone, "anonymous": nil}
 	want := map[calls.Who]map[string]bool{
 		calls.Member:   {"worker": true, "manager": true},

@@ -53,9 +53,9 @@ type Client struct {
 	// Where optionally returns addresses that are newer than the managers' rows. Set it before
 	// first use.
 	Where func(overlay.NodeID) (netip.AddrPort, bool)
-	// Leads optionally reports whether this node is the leader, in which case it is tried first.
+	// IsLeader optionally reports whether this node is the leader, in which case it is tried first.
 	// Set it before first use.
-	Leads func() bool
+	IsLeader func() bool
 
 	self  overlay.NodeID
 	trans *http.Transport
@@ -67,7 +67,7 @@ type Client struct {
 	// accumulates across requests, so that callers with short deadlines still get past a hung
 	// manager.
 	waited     map[overlay.NodeID]time.Duration
-	candidates []Manager // possible managers; see Met
+	candidates []Manager // possible managers; see Remembered
 }
 
 // NewClient returns a client with the credentials of node self. It does not connect.
@@ -143,17 +143,17 @@ func (c *Client) Managers() []Manager {
 
 const maxCandidates = 8
 
-// Met returns the nodes that most recently introduced themselves as managers, whether or not the
+// Remembered returns the nodes that most recently introduced themselves as managers, whether or not the
 // cluster state lists them. They are the fallback if all known managers were replaced or the
 // cluster was restored from a backup.
-func (c *Client) Met() []Manager {
+func (c *Client) Remembered() []Manager {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return slices.Clone(c.candidates)
 }
 
-// Meet remembers a node that may be a manager.
-func (c *Client) Meet(m Manager) {
+// Remember remembers a node that may be a manager.
+func (c *Client) Remember(m Manager) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	others := slices.DeleteFunc(c.candidates, func(o Manager) bool { return o.ID == m.ID })
@@ -177,7 +177,7 @@ func (c *Client) order() []overlay.NodeID {
 	for _, m := range c.Managers() {
 		out = append(out, m.ID)
 	}
-	if i := slices.Index(out, c.self); i > 0 && c.Leads != nil && c.Leads() {
+	if i := slices.Index(out, c.self); i > 0 && c.IsLeader != nil && c.IsLeader() {
 		out = slices.Insert(slices.Delete(out, i, i+1), 0, c.self)
 	}
 	return out
@@ -207,7 +207,7 @@ func (c *Client) address(id overlay.NodeID) (netip.AddrPort, bool) {
 			return at, true
 		}
 	}
-	for _, m := range slices.Concat(c.Managers(), c.Met()) {
+	for _, m := range slices.Concat(c.Managers(), c.Remembered()) {
 		if m.ID == id {
 			return m.Control, true
 		}

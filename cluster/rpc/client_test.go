@@ -42,7 +42,7 @@ func TestManagerOrder(t *testing.T) {
 	}
 	c := NewClient("self", nil, all("a", "b", "self"))
 	leads := true
-	c.Leads = func() bool { return leads }
+	c.IsLeader = func() bool { return leads }
 	if got := c.order(); !slices.Equal(got, []overlay.NodeID{"self", "a", "b"}) {
 		t.Errorf("order on the leader = %v", got)
 	}

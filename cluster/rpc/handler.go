@@ -205,7 +205,7 @@ func (h *Handler) caller(r *http.Request, need calls.Who) (Caller, error) {
 func (h *Handler) checkNonMember(s pki.Subject, need calls.Who) error {
 	var f *overlay.ClusterState
 	if h.Backend != nil {
-		f = h.Backend.FactsFor(s.Node)
+		f = h.Backend.StateFor(s.Node)
 	}
 	switch {
 	case f == nil || (f.Revision < s.Revision && !f.Removed(s.Node)): // another manager may know it
@@ -222,7 +222,7 @@ func (h *Handler) checkNonMember(s pki.Subject, need calls.Who) error {
 func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 	p, _ := r.Context().Value(peerKey{}).(peer)
 	if p.known { // a removed node is sent only its own removal
-		if f := h.Backend.FactsFor(p.Node); f != nil && f.Removed(p.Node) {
+		if f := h.Backend.StateFor(p.Node); f != nil && f.Removed(p.Node) {
 			w.Header().Set("Content-Type", "application/x-ndjson")
 			removals := map[overlay.NodeID]overlay.Signed{p.Node: f.Removals[p.Node]}
 			d := overlay.Delta{V: 1, Revision: f.Revision, Removals: removals}

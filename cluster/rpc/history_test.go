@@ -12,7 +12,7 @@ import (
 func TestWatchFromAnotherHistory(t *testing.T) {
 	c := newCluster(t)
 	m := c.serve(overlay.Manager, newStub())
-	m.facts.Digest = "here"
+	m.clusterState.Digest = "here"
 	m.put(5, overlay.Node{ID: nodeID(1), Name: "a"})
 	had := func(digest string) *disk {
 		lost := overlay.Node{ID: nodeID(2), Name: "lost", Index: 4}
@@ -22,11 +22,11 @@ func TestWatchFromAnotherHistory(t *testing.T) {
 	}
 	w, _ := watching(t, c.node(overlay.Worker), had("there"), nil, m)
 	eventually(t, "only the manager's state", func() bool {
-		f := w.Facts()
+		f := w.ClusterState()
 		return f.Digest == "here" && len(f.Nodes) == 1 && f.Nodes[nodeID(1)].Name == "a"
 	})
 	m.put(6, overlay.Node{ID: nodeID(3), Name: "c"})
-	eventually(t, "later deltas", func() bool { return len(w.Facts().Nodes) == 2 })
+	eventually(t, "later deltas", func() bool { return len(w.ClusterState().Nodes) == 2 })
 
 	same, _ := watching(t, c.node(overlay.Worker), had("rejected"), nil, m)
 	eventually(t, "the manager to refuse the watch", func() bool {
@@ -34,7 +34,7 @@ func TestWatchFromAnotherHistory(t *testing.T) {
 		defer m.mu.Unlock()
 		return m.historyChecks["rejected"] > 1
 	})
-	if f := same.Facts(); f.Revision != 5 || f.Nodes[nodeID(2)].Name != "lost" {
+	if f := same.ClusterState(); f.Revision != 5 || f.Nodes[nodeID(2)].Name != "lost" {
 		t.Errorf("the refused node received revision %d", f.Revision)
 	}
 }

@@ -28,9 +28,9 @@ func DialJoin(ctx context.Context, at string, token pki.Token) (*JoinConn, error
 	return dialJoin(ctx, at, token, &net.Dialer{})
 }
 
-// Show presents the token from another local address. The manager dials back only addresses that
+// PresentToken presents the token from another local address. The manager dials back only addresses that
 // have done so.
-func (c *JoinConn) Show(ctx context.Context, from netip.Addr) error {
+func (c *JoinConn) PresentToken(ctx context.Context, from netip.Addr) error {
 	ctx, cancel := context.WithTimeout(ctx, showTimeout+showTrips*c.RoundTrip())
 	defer cancel()
 	local := net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0))
@@ -120,11 +120,11 @@ func (c *JoinConn) Join(ctx context.Context, r JoinRequest) (JoinReply, error) {
 	if err := overlay.CheckVersion("join", reply.V); err != nil || len(reply.Blocked) > 0 {
 		return reply, err
 	}
-	if !pki.Leads(c.token.CA, reply.CA, reply.Former) {
+	if !pki.IsAncestor(c.token.CA, reply.CA, reply.Former) {
 		return JoinReply{}, overlay.Errorf(overlay.Denied,
 			"manager %s returned a CA that does not match the token", c.at)
 	}
-	if reply.Node.ID != r.Node || reply.Facts.Place != reply.Place {
+	if reply.Node.ID != r.Node || reply.ClusterState.Place != reply.Place {
 		return JoinReply{}, overlay.Errorf(overlay.Internal,
 			"manager %s returned a reply for another node or cluster", c.at)
 	}

@@ -39,11 +39,11 @@ func TestJoinsAreBatched(t *testing.T) {
 				}
 				w := &Watcher{
 					WatcherConfig: WatcherConfig{Self: self, Client: NewClient("", nil, nil)},
-					changed:       wake.New(), unsaved: wake.New(), newer: make(chan struct{}), facts: f,
+					changed:       wake.New(), unsaved: wake.New(), newer: make(chan struct{}), clusterState: f,
 				}
 				c.delta.V, c.delta.Revision = 1, 1
-				if err := w.apply(c.delta); err != nil || w.Facts().Revision != 1 {
-					t.Fatalf("revision %d, %v", w.Facts().Revision, err)
+				if err := w.apply(c.delta); err != nil || w.ClusterState().Revision != 1 {
+					t.Fatalf("revision %d, %v", w.ClusterState().Revision, err)
 				}
 				begun := time.Now()
 				<-w.changed

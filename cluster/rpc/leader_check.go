@@ -17,8 +17,8 @@ const pathLed = "/v1/led"
 
 // follower is a NodeBackend that watches the managers.
 type follower interface {
-	Led() bool
-	Meet(Manager)
+	HasLeader() bool
+	Remember(Manager)
 }
 
 // managerAddrParam is the query parameter in which a manager sends its own address.
@@ -38,7 +38,7 @@ func (h *Handler) noteManager(r *http.Request) peer {
 	p, _ := r.Context().Value(peerKey{}).(peer)
 	at, err := netip.ParseAddrPort(r.URL.Query().Get(managerAddrParam))
 	if f, ok := h.LocalNode.(follower); ok && err == nil && p.known && p.Role == overlay.Manager {
-		f.Meet(Manager{p.Node, at})
+		f.Remember(Manager{p.Node, at})
 	}
 	return p
 }
@@ -46,18 +46,18 @@ func (h *Handler) noteManager(r *http.Request) peer {
 func (h *Handler) serveLed(w http.ResponseWriter, r *http.Request) {
 	p := h.noteManager(r)
 	f, ok := h.LocalNode.(follower)
-	httpjson.Write(w, ok && p.known && f.Led(), nil)
+	httpjson.Write(w, ok && p.known && f.HasLeader(), nil)
 }
 
-// Led reports whether the source of the cluster state has a leader.
-func (w *Watcher) Led() bool {
+// HasLeader reports whether the source of the cluster state has a leader.
+func (w *Watcher) HasLeader() bool {
 	_, b := w.Source()
-	return b.Led()
+	return b.HasLeader()
 }
 
-// Led asks a node whether it is connected to managers that have a leader. running reports whether
+// HasLeader asks a node whether it is connected to managers that have a leader. running reports whether
 // the node responded; an older manager that lacks this request counts as running.
-func (h *NodeClient) Led(ctx context.Context, node overlay.NodeID) (led, running bool) {
+func (h *NodeClient) HasLeader(ctx context.Context, node overlay.NodeID) (led, running bool) {
 	resp, err := h.to(node)(ctx, http.MethodGet, h.withOwnAddr(pathLed), nil)
 	if err != nil {
 		return false, false

@@ -77,7 +77,7 @@ func (n remote) Release(
 	return releaseIdle.Ask(ctx, n.Client, calls.To{}, r)
 }
 
-func (n remote) Forgot(ctx context.Context, removed overlay.NodeID) error {
+func (n remote) AwaitRemoval(ctx context.Context, removed overlay.NodeID) error {
 	_, err := forgot.Ask(ctx, n.Client, calls.To{}, removed)
 	return err
 }
@@ -87,6 +87,6 @@ func (n remote) ConfirmKeys(ctx context.Context, revision uint64) error {
 	return err
 }
 
-func (n remote) Keeps(ctx context.Context, ports []overlay.Publish) ([]overlay.KeptPort, error) {
+func (n remote) PortsInUse(ctx context.Context, ports []overlay.Publish) ([]overlay.KeptPort, error) {
 	return keeps.Ask(ctx, n.Client, calls.To{}, ports)
 }

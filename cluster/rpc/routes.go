@@ -49,11 +49,11 @@ var (
 	releaseIdle = calls.On(calls.Operator, calls.Here, "POST /v1/holder/release",
 		"Asks the node to release idle addresses.", calls.With(NodeBackend.Release))
 	forgot = calls.On(calls.Operator, calls.Here, "POST /v1/holder/forgot",
-		"Checks that the node has applied a removal.", calls.Do(NodeBackend.Forgot))
+		"Checks that the node has applied a removal.", calls.Do(NodeBackend.AwaitRemoval))
 	takeKeys = calls.On(calls.Operator, calls.Here, "POST /v1/holder/gossip-keys", // level 6
 		"Checks that the node has the keys of a revision.", calls.Do(NodeBackend.ConfirmKeys))
 	keeps = calls.On(calls.Operator, calls.Here, "POST /v1/holder/ports", // level 6
-		"Returns those of the given ports on which local processes are listening.", calls.With(NodeBackend.Keeps))
+		"Returns those of the given ports on which local processes are listening.", calls.With(NodeBackend.PortsInUse))
 )
 
 // managerRoutes returns the routes that managers serve. All others are rejected.

@@ -72,7 +72,7 @@ func (h *Handler) serveRemoval(w http.ResponseWriter, r *http.Request) {
 // does. The caller must have verified them.
 func (w *Watcher) Leave(removals map[overlay.NodeID]overlay.Signed) {
 	w.mu.Lock()
-	f := w.facts
+	f := w.clusterState
 	newRemovals := map[overlay.NodeID]overlay.Signed{}
 	for id, s := range removals {
 		var r overlay.Removal
@@ -88,7 +88,7 @@ func (w *Watcher) Leave(removals map[overlay.NodeID]overlay.Signed) {
 		w.mu.Unlock()
 		return
 	}
-	w.facts = overlay.Delta{Revision: f.Revision, Removals: newRemovals}.Apply(f)
+	w.clusterState = overlay.Delta{Revision: f.Revision, Removals: newRemovals}.Apply(f)
 	w.dirty = true
 	w.unsaved.Send()
 	close(w.newer)

@@ -91,10 +91,10 @@ func TestWatcherLeavesManagersOfEarlierEpoch(t *testing.T) {
 	gone, later := old.cred.Identity().Node, overlay.NextEpoch(5)
 	old.put(5, overlay.Node{ID: nodeID(1), Name: "a"})
 	w, _ := watching(t, c.node(overlay.Worker), &disk{}, &overlay.ClusterState{V: 1, Level: 1, Place: place}, old, next)
-	eventually(t, "state of the old epoch", func() bool { return w.Facts().Revision == 5 })
+	eventually(t, "state of the old epoch", func() bool { return w.ClusterState().Revision == 5 })
 	other := next.cred.Identity().Node
 	w.Leave(map[overlay.NodeID]overlay.Signed{other: removal(t, other, 6)})
-	if w.Facts().Removed(other) {
+	if w.ClusterState().Removed(other) {
 		t.Error("a removal in this epoch was applied before a manager sent it")
 	}
 	next.put(later, overlay.Node{ID: nodeID(1), Name: "b"})
@@ -102,13 +102,13 @@ func TestWatcherLeavesManagersOfEarlierEpoch(t *testing.T) {
 	c.removed[gone] = true // as the cluster state now says
 	c.mu.Unlock()
 	w.Leave(map[overlay.NodeID]overlay.Signed{gone: removal(t, gone, later)})
-	if !w.Facts().Removed(gone) {
+	if !w.ClusterState().Removed(gone) {
 		t.Error("the removal was not applied")
 	}
-	eventually(t, "state of the next epoch", func() bool { return w.Facts().Revision == later })
+	eventually(t, "state of the next epoch", func() bool { return w.ClusterState().Revision == later })
 	eventually(t, "another manager", func() bool { from, _ := w.Source(); return from == other })
 	w.Leave(map[overlay.NodeID]overlay.Signed{other: removal(t, other, later+1)})
-	if !w.Facts().Removed(other) {
+	if !w.ClusterState().Removed(other) {
 		t.Error("the removal of the watched manager was not applied")
 	}
 }

@@ -45,9 +45,9 @@ func (s *streams) pauseAfter(d overlay.Delta) time.Duration {
 
 // watchLine is a line of a watch stream.
 type watchLine struct {
-	Hello *overlay.Hello `json:"hello,omitempty"`
-	Delta *overlay.Delta `json:"delta,omitempty"`
-	Beat  *Heartbeat     `json:"beat,omitempty"`
+	Hello     *overlay.Hello `json:"hello,omitempty"`
+	Delta     *overlay.Delta `json:"delta,omitempty"`
+	Heartbeat *Heartbeat     `json:"beat,omitempty"`
 }
 
 // deltaEncoder encodes a delta once for all streams that send the same one. The zero value is ready
@@ -116,7 +116,7 @@ func watch(
 	if !send(encodeLine(watchLine{Hello: &hello})) {
 		return
 	}
-	first := s.FactsFor(node)
+	first := s.StateFor(node)
 	if first != nil && first.Epoch != epoch {
 		has = History{} // from a different epoch
 	}
@@ -148,8 +148,8 @@ func watch(
 			}
 		}
 		if beat {
-			b := s.Beat()
-			if !send(encodeLine(watchLine{Beat: &b})) {
+			b := s.Heartbeat()
+			if !send(encodeLine(watchLine{Heartbeat: &b})) {
 				return
 			}
 		}

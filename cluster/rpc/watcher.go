@@ -40,9 +40,9 @@ const (
 
 // Store persists the latest cluster state on the node's disk.
 type Store interface {
-	// LoadFacts returns the saved cluster state, or nil if there is none.
-	LoadFacts() (*overlay.ClusterState, error)
-	SaveFacts(*overlay.ClusterState) error
+	// LoadClusterState returns the saved cluster state, or nil if there is none.
+	LoadClusterState() (*overlay.ClusterState, error)
+	SaveClusterState(*overlay.ClusterState) error
 }
 
 // WatcherConfig configures a Watcher. All fields except First are required.
@@ -64,51 +64,51 @@ type Watcher struct {
 
 	changedLater, unsavedLater delayedSignal // for the joins of other nodes
 
-	mu     sync.Mutex
-	facts  *overlay.ClusterState
-	newer  chan struct{} // closed when facts changes
-	local  Source
-	swap   chan struct{} // closed when local changes
-	source overlay.NodeID
-	heard  time.Time // last contact with a source
-	beat   Heartbeat
-	dirty  bool // facts is not saved yet
+	mu           sync.Mutex
+	clusterState *overlay.ClusterState
+	newer        chan struct{} // closed when clusterState changes
+	local        Source
+	swap         chan struct{} // closed when local changes
+	source       overlay.NodeID
+	heard        time.Time // last contact with a source
+	beat         Heartbeat
+	dirty        bool // clusterState is not saved yet
 }
 
 // NewWatcher loads the node's cached cluster state. It starts nothing.
 func NewWatcher(c WatcherConfig) (*Watcher, error) {
 	w := &Watcher{
-		WatcherConfig: c, began: time.Now(), facts: c.First,
+		WatcherConfig: c, began: time.Now(), clusterState: c.First,
 		changed: wake.New(), unsaved: wake.New(), swap: make(chan struct{}), newer: make(chan struct{}),
 	}
-	if w.facts == nil {
-		f, err := c.Store.LoadFacts()
+	if w.clusterState == nil {
+		f, err := c.Store.LoadClusterState()
 		if err != nil {
 			return nil, err
 		}
 		if f == nil {
 			return nil, overlay.Errorf(overlay.Internal, "this node has no saved cluster state; run `heddle leave --force` and join again")
 		}
-		w.facts = f
+		w.clusterState = f
 	} else {
-		w.facts = markComplete(c.First)
-		if err := c.Store.SaveFacts(w.facts); err != nil {
+		w.clusterState = markComplete(c.First)
+		if err := c.Store.SaveClusterState(w.clusterState); err != nil {
 			return nil, err
 		}
 	}
-	managers := Managers(w.facts)
+	managers := Managers(w.clusterState)
 	w.Client.SetManagers(managers)
-	if len(w.facts.Nodes) > spreadAbove && len(managers) > 0 && w.facts.Nodes[c.Self].Role == overlay.Worker {
+	if len(w.clusterState.Nodes) > spreadAbove && len(managers) > 0 && w.clusterState.Nodes[c.Self].Role == overlay.Worker {
 		w.Client.prefer(managers[rand.N(len(managers))].ID)
 	}
 	return w, nil
 }
 
-// Facts returns the latest cluster state. It is never nil.
-func (w *Watcher) Facts() *overlay.ClusterState {
+// ClusterState returns the latest cluster state. It is never nil.
+func (w *Watcher) ClusterState() *overlay.ClusterState {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.facts
+	return w.clusterState
 }
 
 // Changed signals that the cluster state has changed. It supports only one reader. In a large
@@ -119,7 +119,7 @@ func (w *Watcher) Changed() <-chan struct{} { return w.changed }
 func (w *Watcher) Newer(f *overlay.ClusterState) <-chan struct{} {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if f == w.facts {
+	if f == w.clusterState {
 		return w.newer
 	}
 	closed := make(chan struct{})
@@ -131,7 +131,7 @@ func (w *Watcher) Newer(f *overlay.ClusterState) <-chan struct{} {
 func (w *Watcher) Await(ctx context.Context, is func(*overlay.ClusterState) bool) error {
 	for {
 		w.mu.Lock()
-		f, newer := w.facts, w.newer
+		f, newer := w.clusterState, w.newer
 		w.mu.Unlock()
 		if is(f) {
 			return nil
@@ -149,7 +149,7 @@ func (w *Watcher) Await(ctx context.Context, is func(*overlay.ClusterState) bool
 func (w *Watcher) Lacks(revision uint64) bool {
 	there := func(f *overlay.ClusterState) bool { return f.Revision >= revision }
 	if w.lost() {
-		return !there(w.Facts())
+		return !there(w.ClusterState())
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), replicationDelay)
 	defer cancel()
@@ -158,7 +158,7 @@ func (w *Watcher) Lacks(revision uint64) bool {
 
 // lost reports whether there has been no manager contact for lostAfter.
 func (w *Watcher) lost() bool {
-	last := w.Heard()
+	last := w.LastContact()
 	if last.IsZero() {
 		last = w.began
 	}
@@ -172,8 +172,8 @@ func (w *Watcher) Source() (overlay.NodeID, Heartbeat) {
 	return w.source, w.beat
 }
 
-// Heard returns the time of the last manager contact, or zero if there has been none since startup.
-func (w *Watcher) Heard() time.Time {
+// LastContact returns the time of the last manager contact, or zero if there has been none since startup.
+func (w *Watcher) LastContact() time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.heard
@@ -235,7 +235,7 @@ func (w *Watcher) round(ctx context.Context, swap <-chan struct{}) bool {
 			return true
 		}
 	}
-	for _, m := range slices.Concat(w.Client.Managers(), w.Client.Met()) {
+	for _, m := range slices.Concat(w.Client.Managers(), w.Client.Remembered()) {
 		if m.ID == w.Self {
 			continue
 		}
@@ -256,9 +256,9 @@ var errSwapped = errors.New("a better source is available")
 // goodLocal returns this node's manager if it has a leader and is not behind.
 func (w *Watcher) goodLocal() Source {
 	w.mu.Lock()
-	local, f := w.local, w.facts
+	local, f := w.local, w.clusterState
 	w.mu.Unlock()
-	if local == nil || !local.Beat().Led() {
+	if local == nil || !local.Heartbeat().HasLeader() {
 		return nil
 	}
 	select {
@@ -276,7 +276,7 @@ func (w *Watcher) followLocal(ctx context.Context, s Source, swap <-chan struct{
 	health := newHealth()
 	var pace wake.Pace
 	for {
-		f := w.Facts()
+		f := w.ClusterState()
 		changed := s.Changed(since(f))
 		if d, ok := next(s, f, w.Self); ok {
 			if err := w.apply(d); err != nil {
@@ -284,9 +284,9 @@ func (w *Watcher) followLocal(ctx context.Context, s Source, swap <-chan struct{
 			}
 			pace.Wait(ctx)
 		}
-		b := s.Beat()
+		b := s.Heartbeat()
 		w.setSource(w.Self, b)
-		if err := health.check(b, w.Facts()); err != nil {
+		if err := health.check(b, w.ClusterState()); err != nil {
 			return err
 		}
 		select {
@@ -337,7 +337,7 @@ func nextSince(s Source, p overlay.Place, has History, self overlay.NodeID) (ove
 			}
 		}
 	}
-	f := s.FactsFor(self)
+	f := s.StateFor(self)
 	if f == nil || (f.Place == p &&
 		(f.Revision < has.Entry || (f.Revision == has.Entry && !other))) {
 		return overlay.Delta{}, false
@@ -350,19 +350,19 @@ type health struct{ good time.Time }
 
 func newHealth() *health { return &health{time.Now()} }
 
-// Led reports whether the manager is in contact with a leader.
-func (b Heartbeat) Led() bool {
+// HasLeader reports whether the manager is in contact with a leader.
+func (b Heartbeat) HasLeader() bool {
 	return b.Leader != "" && b.Age >= 0 && time.Duration(b.Age)*time.Millisecond < sourceTimeout
 }
 
 func (h *health) check(b Heartbeat, f *overlay.ClusterState) error {
-	if b.Led() && b.Commit >= f.Revision {
+	if b.HasLeader() && b.Commit >= f.Revision {
 		h.good = time.Now()
 	}
 	if time.Since(h.good) < sourceTimeout {
 		return nil
 	}
-	if b.Led() {
+	if b.HasLeader() {
 		return fmt.Errorf("manager has been behind for %v", sourceTimeout)
 	}
 	return fmt.Errorf("manager has had no leader for %v", sourceTimeout)
@@ -386,7 +386,7 @@ func (w *Watcher) follow(ctx context.Context, m overlay.NodeID, swap <-chan stru
 	defer side.Wait()
 	defer close(stop)
 
-	f := w.Facts()
+	f := w.ClusterState()
 	target := fmt.Sprintf("%s?since=%d&epoch=%d&digest=%s", pathWatch, since(f), f.Epoch,
 		f.Digest)
 	req, err := newRequest(ctx, m, http.MethodGet, target, nil)
@@ -416,10 +416,10 @@ func (w *Watcher) follow(ctx context.Context, m overlay.NodeID, swap <-chan stru
 				return err
 			}
 		}
-		if e.Beat != nil {
+		if e.Heartbeat != nil {
 			w.Client.prefer(m)
-			w.setSource(m, *e.Beat)
-			if err := health.check(*e.Beat, w.Facts()); err != nil {
+			w.setSource(m, *e.Heartbeat)
+			if err := health.check(*e.Heartbeat, w.ClusterState()); err != nil {
 				return err
 			}
 			if w.goodLocal() != nil {
@@ -443,7 +443,7 @@ func (w *Watcher) apply(d overlay.Delta) error {
 		return err
 	}
 	w.mu.Lock()
-	old := w.facts
+	old := w.clusterState
 	next := d.Apply(old)
 	switch {
 	case next.Cluster != old.Cluster:
@@ -459,7 +459,7 @@ func (w *Watcher) apply(d overlay.Delta) error {
 	if d.Full != nil {
 		next = markComplete(next)
 	}
-	w.facts, w.dirty = next, true
+	w.clusterState, w.dirty = next, true
 	close(w.newer)
 	w.newer = make(chan struct{})
 	w.mu.Unlock()
@@ -503,14 +503,14 @@ func (w *Watcher) save(ctx context.Context) {
 			}
 		}
 		w.mu.Lock()
-		f, dirty := w.facts, w.dirty
+		f, dirty := w.clusterState, w.dirty
 		w.dirty = false
 		w.mu.Unlock()
 		if !dirty {
 			continue
 		}
 		begin := time.Now()
-		err := w.Store.SaveFacts(f)
+		err := w.Store.SaveClusterState(f)
 		// The whole state is written each time, so a large one must not saturate the disk.
 		next = time.Now().Add(max(saveEvery, min(saveShare*time.Since(begin), saveMax),
 			min(time.Duration(len(f.Nodes)*len(f.Nodes))*savePerPair, saveMaxLarge)))

@@ -20,13 +20,13 @@ type disk struct {
 	f  *overlay.ClusterState
 }
 
-func (d *disk) LoadFacts() (*overlay.ClusterState, error) {
+func (d *disk) LoadClusterState() (*overlay.ClusterState, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.f, nil
 }
 
-func (d *disk) SaveFacts(f *overlay.ClusterState) error {
+func (d *disk) SaveClusterState(f *overlay.ClusterState) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.f = f
@@ -70,10 +70,10 @@ func TestWatchAndResume(t *testing.T) {
 	cred, d := c.node(overlay.Worker), &disk{}
 	m.put(5, overlay.Node{ID: nodeID(1), Name: "a"})
 	w, stop := watching(t, cred, d, &overlay.ClusterState{V: 1, Level: 1, Place: place}, m)
-	eventually(t, "initial state", func() bool { return w.Facts().Revision == 5 })
+	eventually(t, "initial state", func() bool { return w.ClusterState().Revision == 5 })
 	<-w.Changed()
 	m.put(6, overlay.Node{ID: nodeID(2), Name: "b"})
-	eventually(t, "difference", func() bool { return len(w.Facts().Nodes) == 2 })
+	eventually(t, "difference", func() bool { return len(w.ClusterState().Nodes) == 2 })
 	if id, b := w.Source(); id != m.cred.Identity().Node || b.Leader != "x" {
 		eventually(t, "source", func() bool { id, _ := w.Source(); return id == m.cred.Identity().Node })
 	}
@@ -86,10 +86,10 @@ func TestWatchAndResume(t *testing.T) {
 	m.sinces = nil
 	m.mu.Unlock()
 	w, stop = watching(t, cred, d, nil, m)
-	if w.Facts().Revision != 6 {
-		t.Errorf("revision after a restart = %d", w.Facts().Revision)
+	if w.ClusterState().Revision != 6 {
+		t.Errorf("revision after a restart = %d", w.ClusterState().Revision)
 	}
-	eventually(t, "the missed changes", func() bool { return len(w.Facts().Nodes) == 3 })
+	eventually(t, "the missed changes", func() bool { return len(w.ClusterState().Nodes) == 3 })
 	m.mu.Lock()
 	if slices.ContainsFunc(m.sinces, func(rev uint64) bool { return rev != 6 }) {
 		t.Errorf("deltas were requested from %v, want 6", m.sinces)
@@ -99,7 +99,7 @@ func TestWatchAndResume(t *testing.T) {
 	stop()
 	m.put(9, overlay.Node{ID: nodeID(1), Name: "a2"})
 	w, _ = watching(t, cred, d, nil, m)
-	eventually(t, "the full state", func() bool { return w.Facts().Nodes[nodeID(1)].Name == "a2" && len(w.Facts().Nodes) == 3 })
+	eventually(t, "the full state", func() bool { return w.ClusterState().Nodes[nodeID(1)].Name == "a2" && len(w.ClusterState().Nodes) == 3 })
 }
 
 // Without a manager the stored state is used, and a manager that starts later is found.
@@ -108,13 +108,13 @@ func TestWatchFromDisk(t *testing.T) {
 	m := c.serve(overlay.Manager, newStub())
 	m.stop()
 	w, _ := watching(t, c.node(overlay.Worker), &disk{f: &overlay.ClusterState{V: 1, Level: 1, Place: place, Revision: 3}}, nil, m)
-	if w.Facts().Revision != 3 {
+	if w.ClusterState().Revision != 3 {
 		t.Error("the stored state was lost")
 	}
 	later := c.serve(overlay.Manager, newStub())
 	later.put(4, overlay.Node{ID: nodeID(1)})
 	w.Client.SetManagers([]Manager{m.at(), later.at()})
-	eventually(t, "facts", func() bool { return w.Facts().Revision == 4 })
+	eventually(t, "facts", func() bool { return w.ClusterState().Revision == 4 })
 	if _, err := NewWatcher(WatcherConfig{Client: NewClient("", nil, nil), Store: &disk{}}); err == nil || !strings.Contains(err.Error(), "heddle leave") {
 		t.Errorf("%v", err)
 	}
@@ -137,7 +137,7 @@ func TestLeavesBadManagers(t *testing.T) {
 			w, _ := watching(t, c.node(overlay.Worker), &disk{}, &overlay.ClusterState{V: 1, Level: 1, Place: place, Revision: 3}, bad, good)
 			good.put(4, overlay.Node{ID: nodeID(1)})
 			begin := time.Now()
-			eventually(t, "another manager", func() bool { return w.Facts().Revision == 4 })
+			eventually(t, "another manager", func() bool { return w.ClusterState().Revision == 4 })
 			if d := time.Since(begin); d < sourceTimeout-time.Second || d > sourceTimeout+3*time.Second {
 				t.Errorf("left the manager after %v", d)
 			}
@@ -151,23 +151,23 @@ func TestWatchLocal(t *testing.T) {
 	remote, cred := c.serve(overlay.Manager, newStub()), c.node(overlay.Manager)
 	remote.put(5, overlay.Node{ID: nodeID(1)})
 	w, _ := watching(t, cred, &disk{}, &overlay.ClusterState{V: 1, Level: 1, Place: place}, remote)
-	eventually(t, "facts", func() bool { return w.Facts().Revision == 5 })
+	eventually(t, "facts", func() bool { return w.ClusterState().Revision == 5 })
 	local := newStub() // just started, so it is behind
 	w.SetLocal(local)
 	remote.put(6, overlay.Node{ID: nodeID(2)})
-	eventually(t, "state from the remote manager", func() bool { return w.Facts().Revision == 6 })
+	eventually(t, "state from the remote manager", func() bool { return w.ClusterState().Revision == 6 })
 	local.put(6, overlay.Node{ID: nodeID(2)})
 	eventually(t, "switch to the local manager", func() bool { id, _ := w.Source(); return id == cred.Identity().Node })
 	local.put(7, overlay.Node{ID: nodeID(3)})
-	eventually(t, "state from the local manager", func() bool { return w.Facts().Revision == 7 })
+	eventually(t, "state from the local manager", func() bool { return w.ClusterState().Revision == 7 })
 	w.SetLocal(nil)
 	remote.put(8, overlay.Node{ID: nodeID(4)})
-	eventually(t, "state from the remote manager again", func() bool { return w.Facts().Revision == 8 })
+	eventually(t, "state from the remote manager again", func() bool { return w.ClusterState().Revision == 8 })
 }
 
 // idle returns a watcher that is not running and has no store.
-func idle(c WatcherConfig, facts *overlay.ClusterState) *Watcher {
-	return &Watcher{WatcherConfig: c, changed: make(chan struct{}, 1), newer: make(chan struct{}), facts: facts}
+func idle(c WatcherConfig, clusterState *overlay.ClusterState) *Watcher {
+	return &Watcher{WatcherConfig: c, changed: make(chan struct{}, 1), newer: make(chan struct{}), clusterState: clusterState}
 }
 
 // Await returns as soon as its condition holds or its context is canceled.
@@ -216,8 +216,8 @@ func TestRevisionNeverDecreases(t *testing.T) {
 		{"later format", overlay.Delta{V: 9, Revision: 30}, 4, true},
 	} {
 		err := w.apply(tc.d)
-		if (err != nil) != tc.fails || w.Facts().Revision != tc.rev {
-			t.Errorf("%s: revision %d, %v", tc.name, w.Facts().Revision, err)
+		if (err != nil) != tc.fails || w.ClusterState().Revision != tc.rev {
+			t.Errorf("%s: revision %d, %v", tc.name, w.ClusterState().Revision, err)
 		}
 	}
 }
@@ -234,7 +234,7 @@ func TestRemovedNodeKeepsItsState(t *testing.T) {
 	err := w.apply(overlay.Delta{V: 1, Revision: 10, Full: &overlay.ClusterState{
 		V: 1, Level: 1, Place: place, Revision: 10, Removals: map[overlay.NodeID]overlay.Signed{self: {}},
 	}})
-	f := w.Facts()
+	f := w.ClusterState()
 	if err != nil || f.Revision != 10 || !f.Removed(self) || f.Removed(m) {
 		t.Errorf("the removal is not seen: %+v, %v", f, err)
 	}
@@ -260,7 +260,7 @@ func checkFullFetch(t *testing.T, old *overlay.ClusterState) {
 	m.put(5, overlay.Node{ID: nodeID(1), Name: "a"})
 	d := &disk{f: old}
 	w, stop := watching(t, cred, d, nil, m)
-	eventually(t, "the full state", func() bool { return w.Facts().Level == 1 && len(w.Facts().Nodes) == 1 })
+	eventually(t, "the full state", func() bool { return w.ClusterState().Level == 1 && len(w.ClusterState().Nodes) == 1 })
 	stop()
 	_, _ = watching(t, cred, d, nil, m)
 	asked := func() []uint64 {

@@ -139,13 +139,13 @@ func TestInvalidCommandsAreRejected(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			w := threeNodes(t)
 			w.do(tc.setup...)
-			before := asJSON(t, w.s.FactsFor(nid("m1")))
+			before := asJSON(t, w.s.StateFor(nid("m1")))
 			_, err := w.try(tc.cmd)
 			wantErr(t, err, tc.kind, tc.part)
 			if strings.Contains(err.Error(), "\n") {
 				t.Errorf("more than one line: %q", err)
 			}
-			if after := asJSON(t, w.s.FactsFor(nid("m1"))); after != before {
+			if after := asJSON(t, w.s.StateFor(nid("m1"))); after != before {
 				t.Errorf("the refused command changed %s\nto %s", before, after)
 			}
 		})
@@ -244,7 +244,7 @@ func TestNodes(t *testing.T) {
 	}
 	first := w.do(RemoveNode{Node: nid("w2")}).(RemovalResult)
 	again := w.do(RemoveNode{Node: nid("w2")}).(RemovalResult)
-	r, err := w.s.FactsFor(nid("w1")).Trust().CheckRemoval(first.Removal)
+	r, err := w.s.StateFor(nid("w1")).Trust().CheckRemoval(first.Removal)
 	if err != nil || r.Node != nid("w2") || first.Removal.Digest() != again.Removal.Digest() {
 		t.Errorf("CheckRemoval = %+v, %v; want the same removal of w2 both times", r, err)
 	}
@@ -264,7 +264,7 @@ func numbered(n int) map[string]string {
 func TestNodeLabels(t *testing.T) {
 	w := threeNodes(t)
 	was := w.do(UpdateNode{Node: nid("w1"), Labels: map[string]string{"rack": "a4", "ssd": ""}}).(NodeResult).Node
-	seen := w.s.FactsFor(nid("w2"))
+	seen := w.s.StateFor(nid("w2"))
 	w.do(UpdateNode{Node: nid("w1"), DropLabels: []string{"ssd", "none"}, Labels: map[string]string{"rack": "a5", "zone": "b"}})
 	d, ok := w.s.Since(seen.Revision, nid("w2"))
 	if got := fmt.Sprint(d.Apply(seen).Nodes[nid("w1")].Labels); !ok || got != "map[rack:a5 zone:b]" {
@@ -461,7 +461,7 @@ func TestBareGrant(t *testing.T) {
 	if _, in := g.Leases[nid("w1")]; !in || grantsText(w.leaseOf("blue", "w1")) != "" {
 		t.Fatalf("lease = %q in %+v, want an empty one", grantsText(w.leaseOf("blue", "w1")), g)
 	}
-	if f := w.s.FactsFor(nid("w1")); len(f.Leases[netID("blue")]) != 1 {
+	if f := w.s.StateFor(nid("w1")); len(f.Leases[netID("blue")]) != 1 {
 		t.Errorf("leases in the node's state = %v", f.Leases)
 	}
 	rev := w.s.View().Revision

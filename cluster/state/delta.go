@@ -11,13 +11,13 @@ import (
 	"github.com/heddle-net/heddle/overlay/immutable"
 )
 
-// FactsFor returns the cluster state that a node may see.
+// StateFor returns the cluster state that a node may see.
 //
 // A manager sees everything. A worker sees all nodes, the networks in which it has a lease along
 // with their services, and all ingress services along with their networks. From feature level 5 it
 // also sees the definitions of all networks. A non-member sees the removals, so that it can find
 // its own.
-func (s *State) FactsFor(node overlay.NodeID) *overlay.ClusterState {
+func (s *State) StateFor(node overlay.NodeID) *overlay.ClusterState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	t := s.t
@@ -89,7 +89,7 @@ func (t *tables) putServices(f *overlay.ClusterState, visible map[overlay.Networ
 }
 
 // Since returns the changes visible to a node after revision rev. The delta is empty if rev is
-// current or newer. If Since reports false, no delta is available and the caller must send FactsFor
+// current or newer. If Since reports false, no delta is available and the caller must send StateFor
 // in Delta.Full.
 func (s *State) Since(rev uint64, node overlay.NodeID) (overlay.Delta, bool) {
 	s.mu.Lock()

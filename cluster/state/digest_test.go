@@ -51,7 +51,7 @@ func TestDigest(t *testing.T) {
 	if _, d := other.s.DigestAt(fork - 1); d != "" {
 		t.Error("got a digest for an entry before the snapshot")
 	}
-	if at, d := w.s.DigestAt(w.index + 9); at != w.index || d != w.s.FactsFor(nid("w1")).Digest {
+	if at, d := w.s.DigestAt(w.index + 9); at != w.index || d != w.s.StateFor(nid("w1")).Digest {
 		t.Errorf("digest for a future entry = %q at %d", d, at)
 	}
 }

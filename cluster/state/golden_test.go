@@ -158,7 +158,7 @@ func TestGolden(t *testing.T) {
 	}
 	golden(t, "commands-level10.jsonl", log.Bytes())
 	golden(t, "snapshot-level10.json", snapshot(t, s))
-	golden(t, "facts-level10.json", stateJSON(t, s.FactsFor(nid("w1"))))
+	golden(t, "facts-level10.json", stateJSON(t, s.StateFor(nid("w1"))))
 	if got := snapshot(t, replay(t, "commands-level10.jsonl")); !bytes.Equal(got, snapshot(t, s)) {
 		t.Errorf("replaying the golden log gives %s", got)
 	}

@@ -173,7 +173,7 @@ func threeNodes(t tb) *harness {
 }
 
 func trust(w *harness) overlay.Trust {
-	f := w.s.FactsFor(nid("m1"))
+	f := w.s.StateFor(nid("m1"))
 	return f.Trust()
 }
 

@@ -244,7 +244,7 @@ type seen struct {
 
 // catchUp updates a node's state as its watch stream would, and checks the result.
 func catchUp(t *rapid.T, s *State, name string, had seen) seen {
-	old, whole := had.f, s.FactsFor(nid(name))
+	old, whole := had.f, s.StateFor(nid(name))
 	now := seen{whole, asJSON(t, whole)}
 	if old == nil {
 		return now

@@ -24,7 +24,7 @@ func TestLevel1Golden(t *testing.T) {
 	if got := snapshot(t, restored); !bytes.Equal(got, want) || restored.View().Level != 1 {
 		t.Errorf("a restore of it gives level %d and\n%s", restored.View().Level, got)
 	}
-	f := s.FactsFor(nid("w1"))
+	f := s.StateFor(nid("w1"))
 	if f.Level != 1 {
 		t.Errorf("cluster state has level %d, want 1", f.Level)
 	}
@@ -49,7 +49,7 @@ func TestLevel1Golden(t *testing.T) {
 func TestIntermediateLevelsGolden(t *testing.T) {
 	for _, level := range []string{"level2", "level3", "level4", "level5", "level6", "level7", "level8", "level9"} {
 		s := replay(t, "commands-"+level+".jsonl")
-		for name, got := range map[string][]byte{"snapshot-" + level + ".json": snapshot(t, s), "facts-" + level + ".json": stateJSON(t, s.FactsFor(nid("w1")))} {
+		for name, got := range map[string][]byte{"snapshot-" + level + ".json": snapshot(t, s), "facts-" + level + ".json": stateJSON(t, s.StateFor(nid("w1")))} {
 			if want := append(bytes.Join(goldenLines(t, name), []byte("\n")), '\n'); !bytes.Equal(bytes.TrimSpace(got), bytes.TrimSpace(want)) {
 				t.Errorf("%s:\n%s\nwant\n%s", name, got, want)
 			}
@@ -108,7 +108,7 @@ func TestSetLevel(t *testing.T) {
 	if slices.ContainsFunc(w.log, func(e []byte) bool { return !bytes.Contains(e, []byte(`"level":1,`)) }) {
 		t.Fatalf("a log at level 1 is %s", w.log)
 	}
-	before := w.s.FactsFor(nid("w1"))
+	before := w.s.StateFor(nid("w1"))
 	if res := w.do(SetLevel{2}).(LevelResult); res.Level != 2 {
 		t.Fatalf("result = %+v", res)
 	}

@@ -209,7 +209,7 @@ func TestDeltaVisibility(t *testing.T) {
 	if d := since(rev, "m1"); len(d.Networks) != 0 || len(d.Leases) != 1 {
 		t.Errorf("a participant gets %+v", d)
 	}
-	if f := w.s.FactsFor(nid("w2")); f.Networks.Len()+len(f.Leases) != 0 || len(f.Nodes) != 3 || len(f.GossipKeys) != 1 {
+	if f := w.s.StateFor(nid("w2")); f.Networks.Len()+len(f.Leases) != 0 || len(f.Nodes) != 3 || len(f.GossipKeys) != 1 {
 		t.Errorf("a non-participant sees %+v", f)
 	}
 	rev = w.s.View().Revision
@@ -217,7 +217,7 @@ func TestDeltaVisibility(t *testing.T) {
 	if d := since(rev, "w1"); len(d.GoneNets) != 1 || len(d.GoneNodes) != 1 || len(d.Removals) != 1 {
 		t.Errorf("after the removals: %+v", d)
 	}
-	if f := w.s.FactsFor(nid("w2")); len(f.Nodes)+len(f.GossipKeys) != 0 || len(f.Removals) != 1 {
+	if f := w.s.StateFor(nid("w2")); len(f.Nodes)+len(f.GossipKeys) != 0 || len(f.Removals) != 1 {
 		t.Errorf("a removed node sees %+v", f)
 	}
 	if _, ok := w.s.Since(rev, nid("w2")); ok {
@@ -228,9 +228,9 @@ func TestDeltaVisibility(t *testing.T) {
 		t.Error("a promoted node got a delta instead of the full state")
 	}
 	w.do(join("w3", "wt"), network4("red"), GrantLease{Network: netID("red"), Node: nid("m1")}, GrantLease{Network: netID("red"), Node: nid("w3")})
-	f := w.s.FactsFor(nid("w3"))
+	f := w.s.StateFor(nid("w3"))
 	w.do(RemoveNetwork{netID("red")}, network4("red"), GrantLease{Network: netID("red"), Node: nid("w3")}) // all in one delta
-	if d := since(f.Revision, "w3"); asJSON(t, d.Apply(f)) != asJSON(t, w.s.FactsFor(nid("w3"))) {
+	if d := since(f.Revision, "w3"); asJSON(t, d.Apply(f)) != asJSON(t, w.s.StateFor(nid("w3"))) {
 		t.Errorf("after a removal and a return: %+v", d)
 	}
 	restored := New()

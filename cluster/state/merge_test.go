@@ -61,7 +61,7 @@ func changeEverything(w *harness) {
 func heldBy(w *harness, nodes ...string) map[overlay.NodeID]overlay.Held {
 	held := map[overlay.NodeID]overlay.Held{}
 	for _, n := range nodes {
-		held[nid(n)] = w.s.FactsFor(nid(n)).HeldSince(0)
+		held[nid(n)] = w.s.StateFor(nid(n)).HeldSince(0)
 	}
 	return held
 }
@@ -163,7 +163,7 @@ func TestRecoverListsUnverifiedChanges(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			live, backup := clusterAndBackup(t)
-			before, old := backup.s.t.settings().Digest(), live.s.FactsFor(nid("w1")).Checkpoint
+			before, old := backup.s.t.settings().Digest(), live.s.StateFor(nid("w1")).Checkpoint
 			changeEverything(live)
 			held := heldBy(live, "w1")
 			h := held[nid("w1")]
@@ -228,7 +228,7 @@ func TestLearnAdoptsServiceUpdates(t *testing.T) {
 	live, backup := clusterAndBackup(t)
 	changeEverything(live)
 	recoverWith(t, backup, RecoveryInput{})
-	before, facts := backup.s.View().Revision, backup.s.FactsFor(nid("w2"))
+	before, clusterState := backup.s.View().Revision, backup.s.StateFor(nid("w2"))
 	learn := Learn{nid("w1"), heldBy(live, "w1")[nid("w1")]}
 	learn.Held.Told = nil
 	r, _, err := backup.s.TryLearn(learn)
@@ -241,7 +241,7 @@ func TestLearnAdoptsServiceUpdates(t *testing.T) {
 		t.Errorf("the service is %+v, want %+v", got, want)
 	}
 	d, ok := backup.s.Since(before, nid("w2"))
-	if !ok || !sameJSON(d.Apply(facts), backup.s.FactsFor(nid("w2"))) {
+	if !ok || !sameJSON(d.Apply(clusterState), backup.s.StateFor(nid("w2"))) {
 		t.Errorf("the delta %+v does not lead to the current state", d)
 	}
 }

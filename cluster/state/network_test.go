@@ -20,10 +20,10 @@ func TestUpdateNetwork(t *testing.T) {
 	if len(n.Labels) != 1 || n.Labels["team"] != "b" || len(n.Subnets) != 2 || n.Subnets[1].Gateway != addr("10.2.0.1") {
 		t.Fatalf("the network is %+v", n)
 	}
-	if f := w.s.FactsFor(nid("w1")); len(f.Networks.At(blue.ID).Subnets) != 2 {
+	if f := w.s.StateFor(nid("w1")); len(f.Networks.At(blue.ID).Subnets) != 2 {
 		t.Error("the participant does not see the new subnet")
 	}
-	if f := w.s.FactsFor(nid("w2")); f.Networks.Len() != 0 || f.Catalog.Len() != 2 {
+	if f := w.s.StateFor(nid("w2")); f.Networks.Len() != 0 || f.Catalog.Len() != 2 {
 		t.Errorf("a non-participant sees %+v and %+v", f.Networks, f.Catalog)
 	}
 
@@ -61,7 +61,7 @@ func TestUpdateNetwork(t *testing.T) {
 func TestRenameNetwork(t *testing.T) {
 	w := threeNodes(t)
 	w.do(network4("blue"), network4("red"))
-	before := w.s.FactsFor(nid("w2"))
+	before := w.s.StateFor(nid("w2"))
 	w.do(UpdateNetwork{ID: netID("blue"), Name: "green"}, UpdateNetwork{ID: netID("blue"), Name: "green"})
 	d, ok := w.s.Since(before.Revision, nid("w2"))
 	if f := d.Apply(before); !ok || f.Catalog.At(netID("blue")).Name != "green" || f.Catalog.At(netID("red")).Name != "red" {
@@ -75,7 +75,7 @@ func TestRenameNetwork(t *testing.T) {
 	blue.ID = netID("another")
 	w.do(blue, RemoveNetwork{netID("blue")}, UpdateNetwork{ID: netID("red"), Name: "green"})
 	d, ok = w.s.Since(before.Revision, nid("w2"))
-	if f := d.Apply(before); !ok || asJSON(t, f) != asJSON(t, w.s.FactsFor(nid("w2"))) {
+	if f := d.Apply(before); !ok || asJSON(t, f) != asJSON(t, w.s.StateFor(nid("w2"))) {
 		t.Errorf("after a removal another node sees %+v", f.All())
 	}
 }

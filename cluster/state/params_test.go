@@ -10,7 +10,7 @@ import (
 
 func TestUpdateParams(t *testing.T) {
 	w := threeNodes(t)
-	before := w.s.FactsFor(nid("w1"))
+	before := w.s.StateFor(nid("w1"))
 	w.do(UpdateParams{AddPools: []netip.Prefix{netip.MustParsePrefix("172.20.0.0/22"), netip.MustParsePrefix("fd77::/48")}})
 	d, ok := w.s.Since(before.Revision, nid("w1"))
 	if p := d.Apply(before).Params.Pools; !ok || p[len(p)-1] != netip.MustParsePrefix("fd77::/48") {
@@ -35,7 +35,7 @@ func TestPublishablePorts(t *testing.T) {
 	w := threeNodes(t)
 	for _, l := range []overlay.PortList{{{First: 53, Last: 53}}, {}} {
 		w.do(UpdateParams{Publishable: l}, UpdateParams{AddPools: []netip.Prefix{netip.PrefixFrom(netip.AddrFrom4([4]byte{172, byte(20 + len(l)), 0, 0}), 16)}})
-		if got := w.s.FactsFor(nid("w1")).Params.Publishable; got == nil || !slices.Equal(got, l) {
+		if got := w.s.StateFor(nid("w1")).Params.Publishable; got == nil || !slices.Equal(got, l) {
 			t.Errorf("publishable ports = %v, want %v", got, l)
 		}
 	}

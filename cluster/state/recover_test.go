@@ -27,8 +27,8 @@ func TestRecover(t *testing.T) {
 		GrantLease{Network: netID("new"), Node: nid("w2")}, GrantLease{Network: netID("new"), Node: nid("w3")})
 	self := initCmd().Node.ID
 	got, err := survivor.s.Recover(RecoveryInput{Self: self, Now: 1000, Held: map[overlay.NodeID]overlay.Held{
-		self: survivor.s.FactsFor(self).HeldSince(since), nid("w1"): w.s.FactsFor(nid("w1")).HeldSince(since), nid("w2"): w.s.FactsFor(nid("w2")).HeldSince(since),
-		nid("n3"): survivor.s.FactsFor(nid("n3")).HeldSince(since),
+		self: survivor.s.StateFor(self).HeldSince(since), nid("w1"): w.s.StateFor(nid("w1")).HeldSince(since), nid("w2"): w.s.StateFor(nid("w2")).HeldSince(since),
+		nid("n3"): survivor.s.StateFor(nid("n3")).HeldSince(since),
 	}})
 	if err != nil {
 		t.Fatal(err)
@@ -91,9 +91,9 @@ func TestRecoverKeepsRemovals(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.do(RemoveNetwork{netID("gone")}, RemoveService{servID("old")}, network4("short"))
-	stale := w.s.FactsFor(nid("w2")).HeldSince(since)
+	stale := w.s.StateFor(nid("w2")).HeldSince(since)
 	w.do(RemoveNetwork{netID("short")}, network4("new"), service("since", "stays"))
-	r, err := survivor.Recover(RecoveryInput{Self: nid("m1"), Held: map[overlay.NodeID]overlay.Held{nid("w1"): w.s.FactsFor(nid("w1")).HeldSince(since), nid("w2"): stale}})
+	r, err := survivor.Recover(RecoveryInput{Self: nid("m1"), Held: map[overlay.NodeID]overlay.Held{nid("w1"): w.s.StateFor(nid("w1")).HeldSince(since), nid("w2"): stale}})
 	if err != nil || !slices.Equal(r.Gone, []string{"service old", "network gone"}) {
 		t.Errorf("Recover = %+v, %v", r, err)
 	}
@@ -121,7 +121,7 @@ func TestRemovedManagerCannotRecover(t *testing.T) {
 	before, since := snapshot(t, old), old.View().Revision
 	w.do(RemoveNode{Node: nid("n2"), Force: true, Now: 1})
 	_, err := old.Recover(RecoveryInput{Self: nid("n2"), Held: map[overlay.NodeID]overlay.Held{
-		nid("n2"): old.FactsFor(nid("n2")).HeldSince(since), nid("n3"): w.s.FactsFor(nid("n3")).HeldSince(since),
+		nid("n2"): old.StateFor(nid("n2")).HeldSince(since), nid("n3"): w.s.StateFor(nid("n3")).HeldSince(since),
 	}})
 	if overlay.KindOf(err) != overlay.Denied || !bytes.Equal(snapshot(t, old), before) {
 		t.Errorf("Recover on a removed manager: %v", err)
@@ -140,7 +140,7 @@ func TestLearnMergesLateNode(t *testing.T) {
 	w.do(network4("late"), GrantLease{Network: netID("late"), Node: nid("w1")}, CreateService{servID("s"), netID("late"), overlay.ServiceSpec{
 		Name: "s", Mode: overlay.ModeVIP, Publish: []overlay.Publish{{Port: 80, Target: 80, Proto: "tcp", Mode: overlay.PublishIngress}},
 	}, now}, GrantLease{Network: netID("old"), Node: nid("w1"), Addrs: []netip.Addr{addr("10.1.0.100"), addr("10.1.0.101")}})
-	held := w.s.FactsFor(nid("w1")).HeldSince(0)
+	held := w.s.StateFor(nid("w1")).HeldSince(0)
 	if _, err := survivor.s.Recover(RecoveryInput{Self: nid("m1")}); err != nil {
 		t.Fatal(err)
 	}
@@ -192,7 +192,7 @@ func TestRecoverRolledBackManager(t *testing.T) {
 	}
 	input := func() RecoveryInput {
 		return RecoveryInput{Self: nid("m1"), RolledBack: true, Held: map[overlay.NodeID]overlay.Held{
-			nid("w1"): w.s.FactsFor(nid("w1")).HeldSince(since), nid("w2"): w.s.FactsFor(nid("w2")).HeldSince(since),
+			nid("w1"): w.s.StateFor(nid("w1")).HeldSince(since), nid("w2"): w.s.StateFor(nid("w2")).HeldSince(since),
 		}}
 	}
 	before := snapshot(t, old)
@@ -220,7 +220,7 @@ func TestRecoverMergesDivergedHistories(t *testing.T) {
 	again := network4("twice")
 	again.ID = netID("another")
 	rolledBack.do(again)
-	held := w.s.FactsFor(nid("w1")).HeldSince(0)
+	held := w.s.StateFor(nid("w1")).HeldSince(0)
 	r, err := rolledBack.s.Recover(RecoveryInput{Self: nid("m1"), Forked: true, Held: map[overlay.NodeID]overlay.Held{nid("w1"): held}})
 	if err != nil {
 		t.Fatal(err)

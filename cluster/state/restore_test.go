@@ -33,7 +33,7 @@ func TestRestore(t *testing.T) {
 		a := RecoveryInput{Self: n.ID, Now: 1000, Held: map[overlay.NodeID]overlay.Held{n.ID: {Revision: since}}}
 		for _, id := range []overlay.NodeID{nid("w1"), nid("w2"), nid("late")} {
 			if !slices.Contains(unreachable, id) {
-				a.Held[id] = w.s.FactsFor(id).HeldSince(since)
+				a.Held[id] = w.s.StateFor(id).HeldSince(since)
 			}
 		}
 		if err := s.Admit(n, a); err != nil {
@@ -51,7 +51,7 @@ func TestRestore(t *testing.T) {
 	if r.Epoch != 2 || !slices.Equal(r.Removed, []string{lost.Name + "-old"}) || r.Learned != (overlay.Learned{Nodes: 1, Leases: 1}) || len(r.Silent)+len(r.Lost) > 0 {
 		t.Errorf("Recover = %+v", r)
 	}
-	f := s.FactsFor(fresh.ID)
+	f := s.StateFor(fresh.ID)
 	if _, err := f.Trust().CheckLease(f.Leases[netID("old")][nid("late")]); err != nil {
 		t.Errorf("an adopted lease is invalid: %v", err)
 	}

@@ -184,9 +184,9 @@ func TestInvalidServiceCommandsAreRejected(t *testing.T) {
 		{"remove an unknown ID", RemoveService{servID("x")}, overlay.NotFound, "not found; see `heddle service ls`"},
 		{"remove its network", RemoveNetwork{netID("blue")}, overlay.InUse, "network blue still has services (web); remove them first with `heddle service rm`"},
 	} {
-		before := asJSON(t, w.s.FactsFor(nid("m1")))
+		before := asJSON(t, w.s.StateFor(nid("m1")))
 		_, err := w.try(tc.cmd)
-		if wantErr(t, err, tc.kind, tc.part); asJSON(t, w.s.FactsFor(nid("m1"))) != before {
+		if wantErr(t, err, tc.kind, tc.part); asJSON(t, w.s.StateFor(nid("m1"))) != before {
 			t.Errorf("%s: the refused command changed something", tc.name)
 		}
 	}
@@ -207,7 +207,7 @@ func TestServiceDeltaVisibility(t *testing.T) {
 	}
 	have := map[string]*overlay.ClusterState{}
 	for _, node := range []string{"m1", "w1", "w2"} {
-		have[node] = w.s.FactsFor(nid(node))
+		have[node] = w.s.StateFor(nid(node))
 	}
 	// step applies commands and checks the deltas of m1, w1 and w2.
 	step := func(what string, want string, cs ...Command) {
@@ -221,7 +221,7 @@ func TestServiceDeltaVisibility(t *testing.T) {
 			}
 			got = append(got, fmt.Sprintf("%d-%d,%d-%d", len(d.Services), len(d.GoneServs), len(d.Networks), len(d.GoneNets)))
 			have[node] = d.Apply(have[node])
-			if got, want := asJSON(t, have[node]), asJSON(t, w.s.FactsFor(nid(node))); got != want {
+			if got, want := asJSON(t, have[node]), asJSON(t, w.s.StateFor(nid(node))); got != want {
 				t.Errorf("%s: %s has\n%s\nbut may see\n%s", what, node, got, want)
 			}
 		}
@@ -304,7 +304,7 @@ func TestManyServicesInOneNetwork(t *testing.T) {
 	if n := len(w.s.t.pools[netID("blue")].used.Ranges()); n > 4 {
 		t.Errorf("virtual IPs are fragmented into %d ranges", n)
 	}
-	old := w.s.FactsFor(nid("w1"))
+	old := w.s.StateFor(nid("w1"))
 	w.do(RemoveService{servID("s7")}, service("more"))
 	d, ok := w.s.Since(old.Revision, nid("w1"))
 	if !ok || len(d.Services) != 1 || len(d.GoneServs) != 1 || d.Full != nil {

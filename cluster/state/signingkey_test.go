@@ -33,7 +33,7 @@ func TestStatementsStayValidDuringKeyRotation(t *testing.T) {
 			first[n] = w.s.View().Leases(netID("a"))[nid(n)]
 		}
 		states := map[string]*overlay.ClusterState{}
-		sync := func(n string) { states[n] = w.s.FactsFor(nid(n)) }
+		sync := func(n string) { states[n] = w.s.StateFor(nid(n)) }
 		for _, n := range names {
 			sync(n)
 		}

@@ -33,9 +33,9 @@ type noSockets struct{}
 
 func (noSockets) Set([]datapath.Balancer) ([]datapath.NS, error) { return nil, errors.ErrUnsupported }
 func (noSockets) Forget(datapath.NS)                             {}
-func (noSockets) End() (bool, error)                             { return false, nil }
+func (noSockets) CloseStale() (bool, error)                      { return false, nil }
 func (noSockets) Close()                                         {}
-func (noSockets) Harmed() bool                                   { return false }
+func (noSockets) Damaged() bool                                  { return false }
 
 func startBalance(t testing.TB, h *host) (l *lb.Loop, stop func()) {
 	l = lb.New(lbKernel{h.Kernel}, noSockets{}, lb.Config{}, slog.New(slog.DiscardHandler))

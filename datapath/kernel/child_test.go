@@ -229,15 +229,15 @@ func TestPluginCannotTakeHostLink(t *testing.T) {
 	root := h.lab.Path("host")
 	ip(t, root, "addr", "add", "192.0.2.77/24", "dev", "wire")
 	g := datapath.PluginLink{Name: "wire", NS: h.Workload(t, "w1"), IfName: "eth0"}
-	if err := h.Take(g); datapath.FaultOf(err) != datapath.Foreign {
-		t.Errorf("Take() = %v, want a Foreign fault", err)
+	if err := h.TakeLink(g); datapath.FaultOf(err) != datapath.Foreign {
+		t.Errorf("TakeLink() = %v, want a Foreign fault", err)
 	}
 	if out := ip(t, root, "addr", "show", "wire"); !strings.Contains(out, "192.0.2.77") {
 		t.Errorf("the host's link lost its address: %s", out)
 	}
 	ip(t, root, "addr", "flush", "dev", "wire")
-	must(t, h.Take(g))
-	must(t, h.GiveBack(g))
+	must(t, h.TakeLink(g))
+	must(t, h.ReturnLink(g))
 	ip(t, root, "link", "show", "wire")
 }
 

@@ -5,14 +5,14 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
-// Take moves a link that a network plugin created into a workload's namespace. It is safe for
+// TakeLink moves a link that a network plugin created into a workload's namespace. It is safe for
 // concurrent use.
-func (k *Kernel) Take(g datapath.PluginLink) error { return k.withNamespaces(g, rtnl.Take) }
+func (k *Kernel) TakeLink(g datapath.PluginLink) error { return k.withNamespaces(g, rtnl.TakeLink) }
 
-// GiveBack returns a plugin's link to the host under its original name. It is safe for concurrent
+// ReturnLink returns a plugin's link to the host under its original name. It is safe for concurrent
 // use.
-func (k *Kernel) GiveBack(g datapath.PluginLink) error {
-	return rtnl.IgnoreNotFound(k.withNamespaces(g, rtnl.GiveBack))
+func (k *Kernel) ReturnLink(g datapath.PluginLink) error {
+	return rtnl.IgnoreNotFound(k.withNamespaces(g, rtnl.ReturnLink))
 }
 
 // withNamespaces opens the host's namespace and the workload's, and calls do.

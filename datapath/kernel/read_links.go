@@ -98,7 +98,7 @@ func (r *reader) findUnderlay(h *rtnl.Conn, l rtnl.Link, row *datapath.Link) err
 
 // readPeer fills in a veth's peer if it is the desired one.
 func (r *reader) readPeer(row *datapath.LinkState, want datapath.Peer, port rtnl.Link) error {
-	if want.Handed {
+	if want.HandedOver {
 		row.Peer = want
 		return nil
 	}

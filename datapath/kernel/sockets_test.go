@@ -42,7 +42,7 @@ func (s *segment) setSockets(t testing.TB, all ...datapath.Balancer) {
 	}
 	for more := true; more; {
 		var err error
-		more, err = s.sockets.End()
+		more, err = s.sockets.CloseStale()
 		must(t, err)
 	}
 }
@@ -145,11 +145,11 @@ func TestSocketsOutliveTheDaemon(t *testing.T) {
 	must(t, err)
 	must(t, l.Detach())
 	l.Close()
-	damaged := s.sockets.Harmed()
+	damaged := s.sockets.Damaged()
 	s.setSockets(t, wanted)
 	works("after a program was detached")
 	must(t, os.RemoveAll(dir))
-	if !damaged || !s.sockets.Harmed() {
+	if !damaged || !s.sockets.Damaged() {
 		t.Error("the damage was not detected")
 	}
 	s.setSockets(t, wanted)

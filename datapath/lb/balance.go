@@ -67,13 +67,13 @@ type Sockets interface {
 	// Set applies the desired balancers and returns the namespaces that do not exist. After an
 	// error, nothing is balanced.
 	Set(all []datapath.Balancer) (absent []datapath.NS, err error)
-	// Harmed reports whether a program or map was removed externally. Set repairs that.
-	Harmed() bool
+	// Damaged reports whether a program or map was removed externally. Set repairs that.
+	Damaged() bool
 	// Forget notes that a namespace may have been replaced.
 	Forget(datapath.NS)
-	// End terminates some of the connections whose backends are neither active nor draining, and
+	// CloseStale terminates some of the connections whose backends are neither active nor draining, and
 	// reports whether more remain.
-	End() (more bool, err error)
+	CloseStale() (more bool, err error)
 	// Close releases the programs and maps, leaving them in place.
 	Close()
 }
@@ -313,7 +313,7 @@ func (l *Loop) Run(ctx context.Context) error {
 		case <-again.C:
 			wait = min(2*wait, l.cfg.RetryMax)
 		case <-look:
-			if look = nil; !l.sockets.Harmed() {
+			if look = nil; !l.sockets.Damaged() {
 				continue
 			}
 		case <-sweep:
@@ -337,7 +337,7 @@ func (l *Loop) countBalancers() int {
 func (l *Loop) endConnections(ctx context.Context) {
 	for more := true; more && len(l.wake) == 0 && ctx.Err() == nil; {
 		var err error
-		if more, err = l.sockets.End(); err != nil && !l.warned { // log only once, because the error would recur
+		if more, err = l.sockets.CloseStale(); err != nil && !l.warned { // log only once, because the error would recur
 			l.warned = true
 			l.log.Warn("failed to close connections to removed backends; they may hang until they time out",
 				"err", err)

@@ -188,7 +188,7 @@ type sockets struct {
 	*fakeKernel
 	fail    error
 	damaged bool
-	ends    int // remaining calls of End
+	ends    int // remaining calls of CloseStale
 }
 
 func (s *sockets) Set(all []datapath.Balancer) (absent []datapath.NS, err error) {
@@ -203,13 +203,13 @@ func (s *sockets) Set(all []datapath.Balancer) (absent []datapath.NS, err error)
 	return absent, s.fail
 }
 
-func (s *sockets) Harmed() bool {
+func (s *sockets) Damaged() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.damaged
 }
 
-func (s *sockets) End() (bool, error) {
+func (s *sockets) CloseStale() (bool, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.ends--
@@ -478,7 +478,7 @@ func TestFallbackToRules(t *testing.T) {
 		s.mu.Unlock()
 		time.Sleep(checkEvery)
 		synctest.Wait()
-		if s.Harmed() {
+		if s.Damaged() {
 			t.Error("socket-level balancing was not repaired within a second")
 		}
 	})

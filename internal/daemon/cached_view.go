@@ -25,7 +25,7 @@ func (d *Daemon) Copy(context.Context) (c overlay.Copy, err error) {
 		Revision: f.Revision, Age: -1, Networks: []overlay.NetworkRow{},
 		Nodes: m.nodeRows(), Endpoints: []overlay.Endpoint{}, Services: []overlay.ServiceRow{},
 	}
-	if at := m.watcher.Load().Heard(); !at.IsZero() {
+	if at := m.watcher.Load().LastContact(); !at.IsZero() {
 		c.Age = time.Since(at)
 	}
 	add := func(row overlay.NetworkRow) {

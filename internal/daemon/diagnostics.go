@@ -76,7 +76,7 @@ func (d *Daemon) metricSources() metrics.Node {
 	}
 	from, _ := m.watcher.Load().Source()
 	n.Member = &metrics.Member{
-		Facts: m.state(), Connected: from != "", Gossip: m.gossip.Load(), Credentials: m.cred,
+		ClusterState: m.state(), Connected: from != "", Gossip: m.gossip.Load(), Credentials: m.cred,
 	}
 	if manager := m.role.running(); manager != nil {
 		n.Member.Manager = manager

@@ -42,8 +42,8 @@ func (m *member) doctorInput() *doctor.Membership {
 	f, cfg := m.state(), m.core.cfg
 	from, beat := m.watcher.Load().Source()
 	return &doctor.Membership{
-		Facts: f, Follows: from, Leader: beat.Leader, Behind: m.managersBelow(overlay.Level),
-		ManagerErr: m.role.problem(), StandsStill: errors.Is(m.role.problem(), raftnode.ErrDiverged),
+		ClusterState: f, Follows: from, Leader: beat.Leader, Behind: m.managersBelow(overlay.Level),
+		ManagerErr: m.role.problem(), Halted: errors.Is(m.role.problem(), raftnode.ErrDiverged),
 		Ahead: m.nodesAhead(), Gossip: m.gossip.Load(), Credentials: m.cred,
 		DataPath: m.addrs.Local(), FramePorts: m.dataPorts(),
 		Ports: doctor.Ports{

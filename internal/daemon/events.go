@@ -159,7 +159,7 @@ func (r *reporter) run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 		case <-wake.Tick(snapshotInterval):
-		case <-r.m.watcher.Load().Newer(r.now.Facts):
+		case <-r.m.watcher.Load().Newer(r.now.ClusterState):
 			select {
 			case <-time.After(snapshotMinInterval - time.Since(r.now.At)):
 			case <-ctx.Done():
@@ -174,20 +174,20 @@ func (r *reporter) snapshot(ctx context.Context) {
 	m, last, g := r.m, r.now, r.m.gossip.Load()
 	view := m.peerView()
 	r.now = changes.Snapshot{
-		At: time.Now(), Self: m.cred.Identity().Node, Facts: view.state, Peers: last.Peers,
+		At: time.Now(), Self: m.cred.Identity().Node, ClusterState: view.state, Peers: last.Peers,
 		Services: last.Services,
 	}
 	if view != r.peers {
 		r.now.Peers, r.peers = g.Peers(), view
 	}
-	if from, beat := m.watcher.Load().Source(); from != "" && beat.Led() {
+	if from, beat := m.watcher.Load().Source(); from != "" && beat.HasLeader() {
 		r.now.Leader = beat.Leader
 	}
 	manager := m.role.running()
 	switch {
 	case manager == nil:
 		r.now.Services = nil
-	case r.now.Facts.Services.Len() == 0:
+	case r.now.ClusterState.Services.Len() == 0:
 		r.now.Services = []overlay.ServiceRow{}
 	default:
 		r.listServices(ctx, manager, g.Revision())
@@ -197,12 +197,12 @@ func (r *reporter) snapshot(ctx context.Context) {
 // listServices refreshes the services in the snapshot if anything has changed. It is rate-limited,
 // because its cost grows with the number of backends.
 func (r *reporter) listServices(ctx context.Context, manager *cluster.Manager, revision uint64) {
-	same := r.revision == revision && r.now.Facts.Revision == r.stateRevision
+	same := r.revision == revision && r.now.ClusterState.Revision == r.stateRevision
 	if r.now.At.Sub(r.listed) < snapshotInterval || same && r.now.Services != nil {
 		return
 	}
 	r.now.Services, _ = manager.Services(ctx) // never fails
-	r.listed, r.revision, r.stateRevision = r.now.At, revision, r.now.Facts.Revision
+	r.listed, r.revision, r.stateRevision = r.now.At, revision, r.now.ClusterState.Revision
 }
 
 // report logs a change as an event.

@@ -121,7 +121,7 @@ func (ms *membership) bootstrap(
 	if err := awaitLeader(first, ctx); err != nil {
 		return err
 	}
-	return ms.finishJoin(m, first.FactsFor(id.Node))
+	return ms.finishJoin(m, first.StateFor(id.Node))
 }
 
 // enableAutolock enables autolock in a new cluster and returns the unlock key.

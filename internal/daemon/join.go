@@ -157,7 +157,7 @@ func (ms *membership) join(
 	if id, err = id.Joined(answer.Place, answer.Cert, answer.CA); err != nil {
 		return reply, err
 	}
-	m, err := ms.openMember(id, at, rpc.Managers(&answer.Facts))
+	m, err := ms.openMember(id, at, rpc.Managers(&answer.ClusterState))
 	if err != nil {
 		return reply, err
 	}
@@ -166,7 +166,7 @@ func (ms *membership) join(
 	}
 	if err == nil {
 		m.serveControl(nil)
-		err = ms.finishJoin(m, &answer.Facts)
+		err = ms.finishJoin(m, &answer.ClusterState)
 	}
 	if err != nil {
 		m.stop()

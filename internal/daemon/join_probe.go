@@ -149,7 +149,7 @@ func proveAddresses(
 		return nil, errBehindNAT(c.Manager(), t.Source, at.Advertise)
 	}
 	for _, a := range slices.Compact([]netip.Addr{at.Advertise, at.DataPath}) {
-		if a != t.Source && c.Show(ctx, a) != nil {
+		if a != t.Source && c.PresentToken(ctx, a) != nil {
 			warnings = append(warnings,
 				fmt.Sprintf("manager %s did not see this node connect from %s and could not verify that other nodes can reach that address; run `heddle doctor` to check it",
 					c.Manager(), a))

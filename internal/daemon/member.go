@@ -74,7 +74,7 @@ func (ms *membership) openMember(
 	}
 	m.tasks.atStop(func() { _ = m.port.Close() })
 	m.client = rpc.NewClient(id.Node, m.cred, managers)
-	m.client.Where, m.client.Leads = m.gossipedControlAddr, m.role.isLeader
+	m.client.Where, m.client.IsLeader = m.gossipedControlAddr, m.role.isLeader
 	m.tasks.atStop(m.client.Close)
 	m.peers = rpc.NewNodeClient(m.cred, nil, m.controlAddr)
 	m.tasks.atStop(m.peers.Close)
@@ -153,7 +153,7 @@ func (m *member) build(first *overlay.ClusterState) error {
 		return err
 	}
 	c.Underlay, c.Tunnels = m.addrs.Underlay, m.tunnels
-	c.Facts = localnet.StateSource{Networks: m.core.localNets, Cluster: m.state}
+	c.Cluster = localnet.StateSource{Networks: m.core.localNets, Cluster: m.state}
 	c.Control = localnet.Control{Networks: m.core.localNets, Cluster: managerControl{m}}
 	c.Peers = localnet.Peers{Peers: g, Own: m.core.localNets}
 	c.Postpone = g.Postpone
@@ -201,7 +201,7 @@ func (m *member) stop() { m.tasks.stop() }
 // state returns the latest cluster state, or nil if there is none yet.
 func (m *member) state() *overlay.ClusterState {
 	if w := m.watcher.Load(); w != nil {
-		return w.Facts()
+		return w.ClusterState()
 	}
 	return nil
 }

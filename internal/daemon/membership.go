@@ -124,7 +124,7 @@ func (ms *membership) exclusion() (*pki.Identity, error) {
 // startMember starts a member from the saved state. A removed node is excluded instead, because
 // other nodes reject it: it runs no member and loses its overlays.
 func (ms *membership) startMember(id pki.Identity) error {
-	f, err := ms.core.store.LoadFacts()
+	f, err := ms.core.store.LoadClusterState()
 	if err != nil {
 		return err
 	}

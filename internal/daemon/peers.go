@@ -186,7 +186,7 @@ func (c *peerKeeper) discoverManagers() {
 	}
 	for id, r := range m.gossip.Load().Nodes() {
 		if _, known := m.state().Nodes[id]; !known && r.Control.IsValid() {
-			m.client.Meet(rpc.Manager{ID: id, Control: r.Control})
+			m.client.Remember(rpc.Manager{ID: id, Control: r.Control})
 		}
 	}
 }

@@ -174,5 +174,5 @@ func (m *member) restartAsSoleManager(
 	httpjson.Waiting(ctx, "this manager to become the leader")
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	return r, manager.Led(ctx)
+	return r, manager.AwaitLeadership(ctx)
 }

@@ -23,11 +23,13 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/store"
 )
 
-// Led reports whether this node can reach managers that have a leader.
-func (h nodeService) Led() bool { return h.m.watcher.Load() != nil && h.m.watcher.Load().Led() }
+// HasLeader reports whether this node can reach managers that have a leader.
+func (h nodeService) HasLeader() bool {
+	return h.m.watcher.Load() != nil && h.m.watcher.Load().HasLeader()
+}
 
-// Meet remembers a manager as a fallback for those in the cluster state.
-func (h nodeService) Meet(m rpc.Manager) { h.m.client.Meet(m) }
+// Remember remembers a manager as a fallback for those in the cluster state.
+func (h nodeService) Remember(m rpc.Manager) { h.m.client.Remember(m) }
 
 // Restore makes this node the only manager of the cluster in a backup, merging in newer state from
 // reachable nodes. The node must be outside any cluster, or be a manager of that cluster whose Raft
@@ -76,7 +78,7 @@ func (ms *membership) Restore(
 		}
 		return failpoint.At("restore/log")
 	}, func(m *cluster.Manager, ctx context.Context) error {
-		if err := m.Led(ctx); err != nil {
+		if err := m.AwaitLeadership(ctx); err != nil {
 			return err
 		}
 		return failpoint.At("restore/led")
@@ -115,7 +117,7 @@ func (b *restoration) plan(id pki.Identity) (overlay.Recovery, pki.Identity, err
 // lacksLog reports whether this node is a manager that has lost its Raft log and sees no leader.
 func (m *member) lacksLog() bool {
 	row, member := m.self()
-	return member && row.Role == overlay.Manager && m.role.running() == nil && !m.watcher.Load().Led() &&
+	return member && row.Role == overlay.Manager && m.role.running() == nil && !m.watcher.Load().HasLeader() &&
 		errors.Is(m.role.problem(), raftnode.ErrLost)
 }
 
@@ -170,7 +172,7 @@ func collectForRestore(
 	if err != nil {
 		return nil, err
 	}
-	f := *saved.Facts()
+	f := *saved.ClusterState()
 	all := rpc.NewNodeClient(cred, nil, func(n overlay.NodeID) (netip.AddrPort, bool) {
 		row, known := f.Nodes[n]
 		return row.Control, known
@@ -240,7 +242,7 @@ func probeNodes(
 			continue
 		}
 		wg.Go(func() {
-			hasLeader, isRunning := all.Led(ctx, id)
+			hasLeader, isRunning := all.HasLeader(ctx, id)
 			mu.Lock()
 			defer mu.Unlock()
 			if isRunning {

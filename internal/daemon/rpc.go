@@ -88,8 +88,8 @@ var (
 	_ rpc.Inspector  = nodeService{}
 	_ rpc.Journals   = nodeService{}
 	_ interface {
-		Led() bool
-		Meet(rpc.Manager)
+		HasLeader() bool
+		Remember(rpc.Manager)
 	} = nodeService{}
 )
 
@@ -103,7 +103,7 @@ func (h nodeService) Release(
 	return a.Release(ctx, r)
 }
 
-func (h nodeService) Forgot(ctx context.Context, n overlay.NodeID) error {
+func (h nodeService) AwaitRemoval(ctx context.Context, n overlay.NodeID) error {
 	a := h.m.rpcAgent.Load()
 	if a == nil {
 		return errStarting
@@ -123,7 +123,7 @@ func (h nodeService) ConfirmKeys(ctx context.Context, revision uint64) error {
 	return h.m.applyKeys(ctx)
 }
 
-func (h nodeService) Keeps(_ context.Context, ports []overlay.Publish) ([]overlay.KeptPort, error) {
+func (h nodeService) PortsInUse(_ context.Context, ports []overlay.Publish) ([]overlay.KeptPort, error) {
 	a := h.m.rpcAgent.Load()
 	if a == nil {
 		return nil, errStarting

@@ -38,7 +38,7 @@ func (ms *membership) startStandalone() error {
 	if err != nil {
 		return err
 	}
-	c.Facts, c.Control = localnet.StateSource{Networks: ms.core.localNets}, localnet.Control{Networks: ms.core.localNets}
+	c.Cluster, c.Control = localnet.StateSource{Networks: ms.core.localNets}, localnet.Control{Networks: ms.core.localNets}
 	c.Peers, c.Tunnels = localnet.Peers{Peers: localnet.NoPeers{}, Own: ms.core.localNets}, noTunnels{}
 	l := &standaloneAgent{tasks: tasks{failed: ms.core.fail}}
 	if l.agent, err = agent.New(c); err != nil {

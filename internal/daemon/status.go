@@ -135,7 +135,7 @@ func (m *member) dataPorts() []uint16 {
 
 // conflicts describes the addresses, MACs and keys that more than one node claims.
 func (m *member) conflicts(ctx context.Context) []string {
-	return slices.Concat(m.gossip.Load().Conflicts(), m.agent.Disputes(ctx))
+	return slices.Concat(m.gossip.Load().Conflicts(), m.agent.Conflicts(ctx))
 }
 
 // corruptFiles describes this node's quarantined files, each with the command to run.

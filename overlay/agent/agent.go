@@ -169,7 +169,7 @@ func (st *state) run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-st.Facts.Changed():
+		case <-st.Cluster.Changed():
 			st.applyClusterState()
 			st.updateAllHealthChecks()
 			if st.Postpone == nil || !st.Postpone() {

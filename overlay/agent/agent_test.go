@@ -266,7 +266,7 @@ func (env *fakeEnv) Claims(overlay.NetworkID) []*overlay.Claim {
 	return slices.Clone(env.claims)
 }
 
-func (env *fakeEnv) Stated(overlay.NetworkID) overlay.Version {
+func (env *fakeEnv) PriorVersion(overlay.NetworkID) overlay.Version {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	return env.stated
@@ -460,7 +460,7 @@ func start(t testing.TB, env *fakeEnv) (a *Agent, stop func()) {
 func startWithStore(t testing.TB, env *fakeEnv, store Store) (a *Agent, stop func()) {
 	t.Helper()
 	a, err := New(Config{
-		Self: self, Name: "node-a", Key: nodeKey, Boot: env.boot, Facts: fakeClusterState{env}, Control: env, Peers: env, Tunnels: fakeTunnels{env}, Datapath: env, Processes: env, Workloads: env, Resolver: env, Store: store,
+		Self: self, Name: "node-a", Key: nodeKey, Boot: env.boot, Cluster: fakeClusterState{env}, Control: env, Peers: env, Tunnels: fakeTunnels{env}, Datapath: env, Processes: env, Workloads: env, Resolver: env, Store: store,
 		Random: func(b []byte) {
 			env.randomCalls++
 			b[0], b[1], b[len(b)-1] = byte(env.randomCalls), byte(env.randomCalls>>8), byte(env.randomCalls>>16)

@@ -177,7 +177,7 @@ func (st *state) planEndpoint(
 func (st *state) checkAttach(n *network, r overlay.AttachRequest, t target) (old *endpoint, err error) {
 	check := admission.Attach{
 		AttachRequest: r, Network: &n.def, Location: t.Location, NodeName: st.Name,
-		Node: st.Facts.State().Nodes[st.Self], Routes: t.routes, Links: t.links,
+		Node: st.Cluster.State().Nodes[st.Self], Routes: t.routes, Links: t.links,
 		MACHolder: func(mac overlay.MAC) string {
 			return st.macHolder(n, r, mac)
 		},
@@ -220,10 +220,10 @@ func (st *state) macHolder(n *network, r overlay.AttachRequest, mac overlay.MAC)
 	}
 	for _, claim := range st.remoteClaims(n) {
 		if claim.Record.MAC == mac && claim.Record.Owner != st.Self {
-			return claim.Record.Workload + " on " + st.Facts.State().NodeName(claim.Record.Owner)
+			return claim.Record.Workload + " on " + st.Cluster.State().NodeName(claim.Record.Owner)
 		}
 	}
-	return plan.Routers(st.Peers.Nodes())[mac]
+	return plan.ReservedMACs(st.Peers.Nodes())[mac]
 }
 
 // differingOption returns the first option in which a repeated request differs from the endpoint,
@@ -379,7 +379,7 @@ func (a *Agent) activate(ctx context.Context, op attachOp) (unacked []string, er
 		op.e.endChange()
 		st.watch(op.e)
 		st.updateHealthChecks(op.e)
-		if op.e.isExposed(st.Facts.State()) {
+		if op.e.isExposed(st.Cluster.State()) {
 			st.replan() // make it reachable for local workloads too
 			return
 		}
@@ -408,7 +408,7 @@ func (c *common) warnings(op attachOp) (all []string) {
 	n := op.def
 	// Only the first attach reports firewall problems; later ones would repeat them.
 	if op.first && !n.HasNoLinks() && !n.IsOnHostSegment() && !n.HasPluginDriver() {
-		all = c.Datapath.FirewallProblems(!n.Internal, dataPathPorts(n, c.Facts.State(),
+		all = c.Datapath.FirewallProblems(!n.Internal, dataPathPorts(n, c.Cluster.State(),
 			c.Tunnels.Tunnels())...)
 	}
 	for _, p := range ports.Unreachable(n, op.publish) {
@@ -425,7 +425,7 @@ func dataPathPorts(n overlay.Network, f *overlay.ClusterState, t plan.Tunnels) [
 	case !n.Encrypted:
 		return []uint16{f.Params.DataPathPort}
 	}
-	return []uint16{t.Says.Tunnels[0].Port, t.Says.Tunnels[1].Port}
+	return []uint16{t.Published.Tunnels[0].Port, t.Published.Tunnels[1].Port}
 }
 
 // undoAttach rolls back a failed attach.

@@ -64,9 +64,9 @@ type Peers interface {
 	Suspended() map[overlay.NodeID]time.Time
 	// RoundTrip returns the longest round-trip time to any peer.
 	RoundTrip() time.Duration
-	// Stated returns the highest version of this node's records that peers held before it was
+	// PriorVersion returns the highest version of this node's records that peers held before it was
 	// passed to Publish.
-	Stated(overlay.NetworkID) overlay.Version
+	PriorVersion(overlay.NetworkID) overlay.Version
 	Nodes() map[overlay.NodeID]overlay.NodeRecord
 	// Revision identifies the current results of Claims and Nodes. Applied reports that a revision
 	// is programmed into the kernel, so that peers may rely on it.
@@ -140,7 +140,7 @@ type Config struct {
 	Boot string // kernel boot ID; namespaces from another boot are gone
 	// Underlay is the host's local data-path address if the node is behind NAT, or else zero.
 	Underlay netip.Addr
-	Facts    ClusterStateSource
+	Cluster  ClusterStateSource
 	Control  Control
 	Peers    Peers
 	// Postpone optionally reports whether the node is overloaded. A change of the cluster state is then

@@ -57,7 +57,7 @@ func (a *Agent) endpointsOf(ctx context.Context, name, ref string) (matches []*e
 			}
 		}
 		if ref != "" {
-			n, err := findAmong(st.Facts.State(), ref, networks)
+			n, err := findAmong(st.Cluster.State(), ref, networks)
 			matches = slices.DeleteFunc(matches, func(e *endpoint) bool {
 				return err != nil || e.Network != n.def.ID
 			})
@@ -101,7 +101,7 @@ func (a *Agent) removeEndpoint(
 			} else if busy == nil {
 				e.beginChange()
 				if grace != noDrain && e.state == overlay.EndpointReady &&
-					st.endpoints.hasClients(e, st.network(e.Network), st.Facts.State()) {
+					st.endpoints.hasClients(e, st.network(e.Network), st.Cluster.State()) {
 					l = st.startDrain(e, grace)
 				}
 			}

@@ -112,7 +112,7 @@ func (e *endpoint) servesUDP(f *overlay.ClusterState) bool {
 func (a *Agent) finishDrain(runCtx context.Context, e *endpoint, l *drain, end time.Time) error {
 	var notBefore time.Time
 	_ = a.do(runCtx, func(st *state) {
-		if e.servesUDP(st.Facts.State()) {
+		if e.servesUDP(st.Cluster.State()) {
 			notBefore = time.Now().Add(udpReplyTime)
 		}
 		if st.planner.table.Zones()[e.Network].HasProxy() {

@@ -42,7 +42,7 @@ func TestHandover(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if p := env.workloadEnd(e); !p.Handed || p.NS != (datapath.NS{}) || p.Name != e.Interface || !strings.HasPrefix(p.Name, handoverPrefix) {
+		if p := env.workloadEnd(e); !p.HandedOver || p.NS != (datapath.NS{}) || p.Name != e.Interface || !strings.HasPrefix(p.Name, handoverPrefix) {
 			t.Errorf("before the handover, the interface is planned as %+v", p)
 		}
 		if _, err := attachHandover(t, a, "idle", "/never", netip.Addr{}); err != nil {
@@ -54,7 +54,7 @@ func TestHandover(t *testing.T) {
 		defer stop()
 		env.set(func() { env.inodes["/sandbox"] = 5 })
 		time.Sleep(time.Second)
-		if p := env.workloadEnd(e); p.Handed || p.NS != (datapath.NS{Path: "/sandbox", Inode: 5}) || p.Name != "eth0" {
+		if p := env.workloadEnd(e); p.HandedOver || p.NS != (datapath.NS{Path: "/sandbox", Inode: 5}) || p.Name != "eth0" {
 			t.Errorf("after the handover, the interface is planned as %+v", p)
 		}
 		time.Sleep(handoverTimeout)

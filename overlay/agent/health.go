@@ -15,7 +15,7 @@ func (st *state) healthChecks(e *endpoint) []overlay.Health {
 	r := e.record()
 	r.Network = e.Network
 	all := &st.network(e.Network).services
-	all.update(st.Facts.State(), e.Network)
+	all.update(st.Cluster.State(), e.Network)
 	return health.Checks(&r, e.Check, all.selecting(&r))
 }
 

@@ -129,7 +129,7 @@ func (l *leaseClient) release(
 		c = n.change()
 		c.Released = &released
 		statement = overlay.Release{
-			V: 1, Place: st.Facts.State().Place, Network: id, Node: st.Self,
+			V: 1, Place: st.Cluster.State().Place, Network: id, Node: st.Self,
 			Grants: released,
 		}
 	})
@@ -295,7 +295,7 @@ func (l *leaseClient) enterIngress(
 			if err == nil {
 				st.updateNetwork(g)
 			}
-			if done = err == nil || !hasIngressService(st.Facts.State(), id); done {
+			if done = err == nil || !hasIngressService(st.Cluster.State(), id); done {
 				n.entering = false
 				st.applyClusterState()
 				st.replan()

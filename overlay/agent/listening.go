@@ -44,7 +44,7 @@ func (s *servicePorts) update(f *overlay.ClusterState) (added bool) {
 // published ports immediately, so that a service never takes one over, even briefly.
 func (st *state) hostListeners() []datapath.Port {
 	p := &st.planner
-	if p.published.update(st.Facts.State()) {
+	if p.published.update(st.Cluster.State()) {
 		if bound, err := st.Datapath.ListeningPorts(p.published.ranges...); err == nil {
 			p.listening.Update(time.Now(), bound, true)
 		}
@@ -70,7 +70,7 @@ func (a *Agent) watchHostListeners(ctx context.Context) {
 		_ = a.do(ctx, func(st *state) {
 			if slices.ContainsFunc(st.planner.listening.Update(time.Now(), bound, false),
 				func(p datapath.Port) bool {
-					return isPublished(st.Facts.State(), p)
+					return isPublished(st.Cluster.State(), p)
 				}) {
 				st.replan()
 			}

@@ -63,14 +63,14 @@ func TestFirstClaimantKeepsMAC(t *testing.T) {
 		if got := strings.Join(env.vtepsFor(tt.mac), " "); got != tt.to {
 			t.Errorf("%s: its frames go to %q, want %q", tt.name, got, tt.to)
 		}
-		lines := a.Disputes(t.Context())
+		lines := a.Conflicts(t.Context())
 		if tt.first != "" && (len(lines) != 1 || !strings.Contains(lines[0], "evil on node-c") || !strings.Contains(lines[0], tt.first+" had first")) {
 			t.Errorf("%s: unexpected conflicts %q", tt.name, lines)
 		}
 	}
 	setClaims(claim(third, "evil", "10.20.0.10", db))
-	if got := env.vtepsFor(db); !slices.Equal(got, []string{"192.0.2.3"}) || len(a.Disputes(t.Context())) > 0 {
-		t.Errorf("after the first claimant left, frames go to %v and disputes are %v", got, a.Disputes(t.Context()))
+	if got := env.vtepsFor(db); !slices.Equal(got, []string{"192.0.2.3"}) || len(a.Conflicts(t.Context())) > 0 {
+		t.Errorf("after the first claimant left, frames go to %v and disputes are %v", got, a.Conflicts(t.Context()))
 	}
 	_, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "duplicate", Network: "blue", MAC: db})
 	if overlay.KindOf(err) != overlay.Exists || !strings.Contains(err.Error(), "evil on node-c already uses --mac 02:01:01:01:01:01") {
@@ -81,7 +81,7 @@ func TestFirstClaimantKeepsMAC(t *testing.T) {
 // routerOf returns the MAC address of a node's router.
 func routerOf(t *testing.T, env *fakeEnv, id overlay.NodeID) overlay.MAC {
 	t.Helper()
-	for mac, owner := range plan.Routers(env.Nodes()) {
+	for mac, owner := range plan.ReservedMACs(env.Nodes()) {
 		if owner == "node "+env.Nodes()[id].Name+" itself" {
 			return mac
 		}

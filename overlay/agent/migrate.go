@@ -26,7 +26,7 @@ func (a *Agent) migrateVM(
 	}); e != nil || err != nil || remote == nil {
 		return "", firstError(e, err)
 	}
-	from = a.Facts.State().NodeName(remote.Owner)
+	from = a.Cluster.State().NodeName(remote.Owner)
 	httpjson.Waiting(ctx, "node "+from+" to detach "+r.Name)
 	g, err := a.Control.Move(ctx, id, r.Name, remote.IPs)
 	if err != nil {
@@ -62,7 +62,7 @@ func (st *state) planMigration(
 	if !inherit(r, remote) {
 		return nil, overlay.Errorf(overlay.Exists,
 			"%s is attached on node %s with %s; omit these flags to migrate it here, or detach it there",
-			r.Name, st.Facts.State().NodeName(remote.Owner), addressFlags(*r))
+			r.Name, st.Cluster.State().NodeName(remote.Owner), addressFlags(*r))
 	}
 	if len(r.Publish) == 0 {
 		return remote, nil

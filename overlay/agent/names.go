@@ -51,7 +51,7 @@ func (st *state) nameInput() zone.Input {
 	for id := range st.Peers.Suspended() {
 		in.Excluded[id] = true
 	}
-	for id, n := range st.Facts.State().Nodes {
+	for id, n := range st.Cluster.State().Nodes {
 		if n.Availability == overlay.Drain {
 			in.Excluded[id] = true
 		}

@@ -110,7 +110,7 @@ func (st *state) updateNetwork(g NetworkLeases) *network {
 // applyClusterState applies the latest cluster state and passes each network's participants to
 // gossip.
 func (st *state) applyClusterState() {
-	f := st.Facts.State()
+	f := st.Cluster.State()
 	if _, removed := f.Removals[st.Self]; removed && !st.removed {
 		st.removed = true
 		st.Log.Warn("this node was removed from the cluster; tearing down its overlay networks",
@@ -241,7 +241,7 @@ func (st *state) findNetwork(ref string) *network {
 			known = append(known, n)
 		}
 	}
-	n, err := findAmong(st.Facts.State(), ref, known)
+	n, err := findAmong(st.Cluster.State(), ref, known)
 	if err != nil {
 		return nil
 	}
@@ -278,7 +278,7 @@ func (st *state) refillLease(n *network) {
 // adoptLocalNetworks loads the node-local networks. A node gets a new identity when it leaves a
 // cluster, so records signed under the old one are reissued in a new incarnation.
 func (st *state) adoptLocalNetworks() {
-	f := st.Facts.State()
+	f := st.Cluster.State()
 	for id, def := range f.Networks.All() {
 		if def.Scope() != overlay.ScopeNode {
 			continue

@@ -65,7 +65,7 @@ func (a *Agent) confirmApplied(ctx context.Context) {
 
 // view returns the input for plan.Build.
 func (st *state) view() plan.View {
-	f, before := st.Facts.State(), st.planner.conflicts
+	f, before := st.Cluster.State(), st.planner.conflicts
 	st.planner.conflicts = conflicts.NewReport(st.Self, f)
 	v := plan.View{
 		Self: st.Self, DataPathPort: f.Params.DataPathPort, Underlay: st.Underlay,
@@ -86,7 +86,7 @@ func (st *state) view() plan.View {
 			local[e.Network] = append(local[e.Network], e)
 		}
 	}
-	routers, ingress := plan.Routers(v.Nodes), ingressNetworks(f)
+	routers, ingress := plan.ReservedMACs(v.Nodes), ingressNetworks(f)
 	for id, n := range st.networks {
 		linger := (time.Now().Before(n.lingerUntil) || ingress[id] && n.carriesIngress(st.Self)) &&
 			!st.isTornDown(n)
@@ -148,9 +148,9 @@ func withOwners(participants []overlay.NodeID, claims []*overlay.Claim) []overla
 	return slices.Sorted(maps.Keys(known))
 }
 
-// Disputes returns a line for each node that claims MAC addresses (per network) or WireGuard keys
+// Conflicts returns a line for each node that claims MAC addresses (per network) or WireGuard keys
 // already in use, and for each local address that is no longer in this node's lease.
-func (a *Agent) Disputes(ctx context.Context) (lines []string) {
+func (a *Agent) Conflicts(ctx context.Context) (lines []string) {
 	_ = a.do(ctx, func(st *state) {
 		lines = append(st.planner.conflicts.Lines(), st.unleasedWarnings()...)
 	})

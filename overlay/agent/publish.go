@@ -35,7 +35,7 @@ func (st *state) portHolders() (out []ports.Holder) {
 			}
 		}
 	}
-	f := st.Facts.State()
+	f := st.Cluster.State()
 	for _, s := range f.Services.All() {
 		for _, p := range s.Publish {
 			out = append(out, ports.Holder{
@@ -67,7 +67,7 @@ func ingressNetworks(f *overlay.ClusterState) map[overlay.NetworkID]bool {
 
 // enterIngressNetworks makes the node a participant of every network that has an ingress service.
 func (st *state) enterIngressNetworks() {
-	f := st.Facts.State()
+	f := st.Cluster.State()
 	for _, s := range f.Services.All() {
 		def, known := f.Networks.Get(s.Network)
 		if !s.Ingress() || !known || def.Internal || st.removed {

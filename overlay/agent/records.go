@@ -40,7 +40,7 @@ func (st *state) sign(e *endpoint, r overlay.Record) (s statement, err error) {
 // signer returns the identity with which this node signs records in the network.
 func (n *network) signer(c *common) records.Signer {
 	return records.Signer{
-		Key: c.Key, Place: c.Facts.State().Place, Self: c.Self, Lease: n.leases[c.Self],
+		Key: c.Key, Place: c.Cluster.State().Place, Self: c.Self, Lease: n.leases[c.Self],
 		NewID: func() overlay.EndpointID {
 			return overlay.NewID[overlay.EndpointID](random[[16]byte](c.Random))
 		},
@@ -108,7 +108,7 @@ func (st *state) republishRecords() {
 // reissues the records of its live endpoints.
 func (st *state) startNewIncarnations() {
 	for id, n := range st.networks {
-		remote := st.Peers.Stated(id)
+		remote := st.Peers.PriorVersion(id)
 		lease, leased := n.leases[st.Self]
 		if n.def.ID == "" || !leased || !n.records.IsBehind(remote) {
 			continue
@@ -183,7 +183,7 @@ func (p *recordPublisher) publishUntil(
 		p.skipRecord(s.Statement)
 	}
 	for _, node := range ids {
-		unacked = append(unacked, p.Facts.State().NodeName(node))
+		unacked = append(unacked, p.Cluster.State().NodeName(node))
 	}
 	return unacked, err
 }
@@ -244,7 +244,7 @@ func (p *recordPublisher) compact(ctx context.Context, id overlay.NetworkID) err
 // compaction watermarks. One that does not would keep a deleted endpoint whose tombstone it missed.
 func (n *network) allSupportCompaction(c *common) bool {
 	receivers, nodes := n.participants(), c.Peers.Nodes()
-	for _, m := range c.Facts.State().Managers() {
+	for _, m := range c.Cluster.State().Managers() {
 		receivers = append(receivers, m.ID)
 	}
 	return !slices.ContainsFunc(receivers, func(id overlay.NodeID) bool {

@@ -74,7 +74,7 @@ func (a *Agent) ConfirmNodeRemoved(ctx context.Context, node overlay.NodeID) err
 	var gen uint64
 	removed, partial := false, ""
 	if err := a.do(ctx, func(st *state) {
-		if _, removed = st.Facts.State().Removals[node]; removed {
+		if _, removed = st.Cluster.State().Removals[node]; removed {
 			v := st.view()
 			for _, n := range v.Networks {
 				if n.Partial {

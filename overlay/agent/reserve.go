@@ -49,7 +49,7 @@ func (a *Agent) reserve(
 		if n.def.ID == "" {
 			return overlay.Errorf(overlay.NotFound, "network %s has been removed", id.Short())
 		}
-		if err := admission.CheckAvailability(st.Facts.State().Nodes[st.Self], n.def); err != nil {
+		if err := admission.CheckAvailability(st.Cluster.State().Nodes[st.Self], n.def); err != nil {
 			return err
 		}
 		if requested.IsValid() { // an explicit request takes precedence over a lost endpoint

@@ -63,7 +63,7 @@ func (st *state) dnsClientIn(ref string) (*zone.Client, error) {
 			known[id] = n
 		}
 	}
-	f := st.Facts.State()
+	f := st.Cluster.State()
 	if f.Nodes[st.Self].Role == overlay.Manager { // a manager observes all networks
 		for id, def := range f.Networks.All() {
 			if known[id] == nil {
@@ -71,7 +71,7 @@ func (st *state) dnsClientIn(ref string) (*zone.Client, error) {
 			}
 		}
 	}
-	n, err := findAmong(st.Facts.State(), ref, slices.Collect(maps.Values(known)))
+	n, err := findAmong(st.Cluster.State(), ref, slices.Collect(maps.Values(known)))
 	if overlay.KindOf(err) == overlay.NotFound {
 		return nil, overlay.Errorf(overlay.NotFound,
 			"cannot resolve names in network %s: it has had no workload on this node; run the command on a node that has one, or on a manager",

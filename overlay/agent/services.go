@@ -71,7 +71,7 @@ func (s *serviceState) vips(found []*services.Service) []*datapath.VIP {
 func (st *state) findBackends(
 	n *network, local []*endpoint, claims []*overlay.Claim,
 ) []*services.Service {
-	if n.services.update(st.Facts.State(), n.def.ID); len(n.services.input.Services) == 0 {
+	if n.services.update(st.Cluster.State(), n.def.ID); len(n.services.input.Services) == 0 {
 		n.services.current = nil
 		return nil
 	}

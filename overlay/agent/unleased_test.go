@@ -16,7 +16,7 @@ func TestLostLeaseIsRequestedAgain(t *testing.T) {
 	env := newFakeEnv()
 	a, _ := start(t, env)
 	web := attach(t, a, "web")
-	if lines := a.Disputes(t.Context()); len(lines) > 0 {
+	if lines := a.Conflicts(t.Context()); len(lines) > 0 {
 		t.Errorf("unexpected conflicts: %q", lines)
 	}
 	loseLease := func(down bool) {
@@ -30,16 +30,16 @@ func TestLostLeaseIsRequestedAgain(t *testing.T) {
 		_ = a.do(t.Context(), func(st *state) { st.applyClusterState() })
 	}
 	loseLease(true)
-	lines := a.Disputes(t.Context())
+	lines := a.Conflicts(t.Context())
 	if len(lines) == 0 || !strings.Contains(lines[0], "workload web has address "+web.IPv4.Addr().String()) {
 		t.Errorf("conflicts are %q, want one about web's address", lines)
 	}
 	if _, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "db", Network: "blue"}); overlay.KindOf(err) != overlay.Unavailable {
 		t.Errorf("attach with the lost lease: %v", err)
 	}
-	for end := time.Now().Add(time.Minute); len(a.Disputes(t.Context())) > 0; time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(time.Minute); len(a.Conflicts(t.Context())) > 0; time.Sleep(5 * time.Millisecond) {
 		if loseLease(false); time.Now().After(end) {
-			t.Fatalf("the address was not leased again: %q", a.Disputes(t.Context()))
+			t.Fatalf("the address was not leased again: %q", a.Conflicts(t.Context()))
 		}
 	}
 }

@@ -29,14 +29,14 @@ type Host interface {
 
 // StateSource provides the latest cluster state.
 type StateSource interface {
-	Facts() *overlay.ClusterState
+	ClusterState() *overlay.ClusterState
 	Await(context.Context, func(*overlay.ClusterState) bool) error
 }
 
 // Keeper manages the floating IPs of one node. The caller must also run its Candidate.
 type Keeper struct {
 	Self      overlay.NodeID
-	Facts     StateSource
+	Cluster   StateSource
 	Candidate *election.Candidate
 	Host      Host
 	Log       *slog.Logger
@@ -55,9 +55,9 @@ const repairEvery = time.Second
 func (k *Keeper) Run(ctx context.Context) error {
 	k.resume()
 	for ctx.Err() == nil {
-		wait := k.step(k.Facts.Facts())
+		wait := k.step(k.Cluster.ClusterState())
 		if len(k.addresses)+len(k.written) == 0 {
-			_ = k.Facts.Await(ctx, func(f *overlay.ClusterState) bool { return len(k.desired(f)) > 0 })
+			_ = k.Cluster.Await(ctx, func(f *overlay.ClusterState) bool { return len(k.desired(f)) > 0 })
 			continue
 		}
 		select {
@@ -89,7 +89,7 @@ func (k *Keeper) resume() {
 	if err != nil {
 		k.Log.Warn("failed to read floating IPs from the kernel; established connections may break", "err", err)
 	}
-	k.syncAddresses(k.Facts.Facts())
+	k.syncAddresses(k.Cluster.ClusterState())
 	for _, a := range k.addresses {
 		if slices.Contains(accepted, a.Address) {
 			a.lastActive, a.wasLastActive = time.Now(), true

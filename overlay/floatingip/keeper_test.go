@@ -32,7 +32,7 @@ func locked[T any](s *simulation, get func() T) T {
 	return get()
 }
 
-func (s *simulation) Facts() *overlay.ClusterState {
+func (s *simulation) ClusterState() *overlay.ClusterState {
 	return locked(s, func() *overlay.ClusterState { return s.cluster })
 }
 
@@ -95,10 +95,10 @@ func simulate(t *testing.T, test func(s *simulation)) {
 				if locked(s, func() bool { return s.down }) {
 					return nil, errors.New("down")
 				}
-				return voter.Vote(s.Facts(), id, r), nil
+				return voter.Vote(s.ClusterState(), id, r), nil
 			})
 			h := &host{simulation: s, own: netip.AddrFrom4([4]byte{192, 0, 2, id[0]})}
-			h.keeper = &Keeper{Self: id, Facts: s, Candidate: c, Host: h, Log: slog.New(slog.DiscardHandler)}
+			h.keeper = &Keeper{Self: id, Cluster: s, Candidate: c, Host: h, Log: slog.New(slog.DiscardHandler)}
 			running.Go(func() { _ = c.Run(t.Context()) })
 			running.Go(func() { _ = h.keeper.Run(t.Context()) })
 			return h

@@ -65,7 +65,7 @@ func addPort(c *datapath.Config, ns datapath.NS, mtu int, n Network, e Endpoint)
 		peer = addTap(c, ns, e, peer)
 	}
 	if e.HandoverName != "" {
-		peer.NS, peer.Name, peer.Handed = datapath.NS{}, e.HandoverName, true
+		peer.NS, peer.Name, peer.HandedOver = datapath.NS{}, e.HandoverName, true
 	}
 	c.Links = append(c.Links, datapath.Link{
 		NS: ns, Name: name, Owner: owner, Kind: datapath.Veth, MAC: portMAC(e), MTU: mtu,
@@ -76,7 +76,7 @@ func addPort(c *datapath.Config, ns datapath.NS, mtu int, n Network, e Endpoint)
 		Peer: peer,
 	})
 	for _, ip := range e.IPs {
-		if s, ok := n.SubnetOf(ip); ok && !peer.Handed && !vm {
+		if s, ok := n.SubnetOf(ip); ok && !peer.HandedOver && !vm {
 			c.Addresses = append(c.Addresses, datapath.Address{
 				NS: e.Namespace, Link: e.IfName,
 				Prefix: netip.PrefixFrom(ip, s.Prefix.Bits()), Owner: owner,

@@ -31,9 +31,9 @@ func DeviceIndex(link string) (int, bool) {
 
 // Tunnels are this node's WireGuard devices.
 type Tunnels struct {
-	Keys [2]datapath.PrivateKey
-	Says overlay.WireGuard                 // as published in this node's record
-	Seen map[overlay.NodeID]tunnel.Session // the peers' state in the kernel
+	Keys      [2]datapath.PrivateKey
+	Published overlay.WireGuard                 // as published in this node's record
+	Seen      map[overlay.NodeID]tunnel.Session // the peers' state in the kernel
 }
 
 // TunnelsNS returns the namespace of the WireGuard devices.
@@ -74,7 +74,7 @@ func addTunnels(c *datapath.Config, v View, encrypted []Network) {
 			NS: ns, Name: name, Owner: TunnelsOwner, Kind: datapath.WireGuard, MTU: tunnelMTU(self, encrypted),
 			WireGuard: datapath.WireGuardAttr{
 				Key:  v.Tunnels.Keys[i],
-				Port: v.Tunnels.Says.Tunnels[i].Port,
+				Port: v.Tunnels.Published.Tunnels[i].Port,
 			},
 		})
 	}
@@ -93,7 +93,7 @@ func addTunnels(c *datapath.Config, v View, encrypted []Network) {
 func (v View) addWGPeer(c *datapath.Config, ns datapath.NS, id overlay.NodeID) {
 	r, session := v.Nodes[id], v.Tunnels.Seen[id]
 	inner := overlay.InnerAddr(r.Cluster, id)
-	device, target := tunnel.Choose(v.Tunnels.Says, *r.WireGuard, session)
+	device, target := tunnel.Choose(v.Tunnels.Published, *r.WireGuard, session)
 	for i, t := range r.WireGuard.Tunnels {
 		c.WGPeers = append(c.WGPeers, datapath.WGPeer{
 			NS: ns, Link: deviceNames[i], Key: datapath.PublicKey(t.Key), Owner: TunnelsOwner,

@@ -24,7 +24,7 @@ func encryptedView() View {
 		}
 		v.Nodes[id] = r
 	}
-	v.Tunnels = Tunnels{Keys: [2]datapath.PrivateKey{{1}, {2}}, Says: *v.Nodes[nodeA].WireGuard}
+	v.Tunnels = Tunnels{Keys: [2]datapath.PrivateKey{{1}, {2}}, Published: *v.Nodes[nodeA].WireGuard}
 	return v
 }
 
@@ -73,7 +73,7 @@ func TestEncrypted(t *testing.T) {
 			return routedVia(c, nodeB) == "heddle-wg0" && keepaliveOn(c, nodeB) == "heddle-wg1"
 		}},
 		{"only one node initiates that session", func(v *View) {
-			v.Self, v.Tunnels.Says = nodeB, *v.Nodes[nodeB].WireGuard
+			v.Self, v.Tunnels.Published = nodeB, *v.Nodes[nodeB].WireGuard
 			v.Nodes[nodeA].WireGuard.Tunnels[0].Leaving = true
 			v.Tunnels.Seen = map[overlay.NodeID]tunnel.Session{nodeA: {Routed: true}}
 		}, func(c datapath.Config) bool {
@@ -99,7 +99,7 @@ func TestEncrypted(t *testing.T) {
 // sessionKeys returns sessions with node B that use the current keys.
 func sessionKeys(v *View, devices ...int) (m [2]tunnel.Pair) {
 	for _, i := range devices {
-		m[i] = tunnel.PairOf(v.Tunnels.Says, *v.Nodes[nodeB].WireGuard, i)
+		m[i] = tunnel.PairOf(v.Tunnels.Published, *v.Nodes[nodeB].WireGuard, i)
 	}
 	return m
 }

@@ -117,9 +117,9 @@ func (v View) underlay() netip.Addr {
 // namespace itself, because a bridge delivers frames for a port's own address locally.
 func routerMAC(id overlay.NodeID) datapath.MAC { return macFromID(string(id)) }
 
-// Routers returns the MACs that heddle reserves in every network, with a description of each owner:
+// ReservedMACs returns the MACs that heddle reserves in every network, with a description of each owner:
 // the gateway or a node.
-func Routers(nodes map[overlay.NodeID]overlay.NodeRecord) map[overlay.MAC]string {
+func ReservedMACs(nodes map[overlay.NodeID]overlay.NodeRecord) map[overlay.MAC]string {
 	all := map[overlay.MAC]string{overlay.MAC(GatewayMAC): "the gateway"}
 	for id, r := range nodes {
 		all[overlay.MAC(routerMAC(id))] = "node " + r.Name + " itself"

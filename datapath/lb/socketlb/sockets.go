@@ -194,9 +194,9 @@ func (s *Sockets) write(
 	return nil
 }
 
-// End terminates, in one namespace, the connections whose backends are neither active nor draining,
+// CloseStale terminates, in one namespace, the connections whose backends are neither active nor draining,
 // so that their clients do not hang. It reports whether more namespaces remain.
-func (s *Sockets) End() (more bool, err error) {
+func (s *Sockets) CloseStale() (more bool, err error) {
 	for ns := range s.ending {
 		delete(s.ending, ns)
 		in, there := s.places[ns]
@@ -214,7 +214,7 @@ func (s *Sockets) End() (more bool, err error) {
 		err = s.kernel.CloseConnections(ns, s.tables.peers.FD(),
 			func(value []byte, peer netip.AddrPort) bool {
 				front := frontOf(value)
-				return !at[front.Addr].Keeps(front, peer)
+				return !at[front.Addr].KeepsFlow(front, peer)
 			})
 		break
 	}
@@ -249,9 +249,9 @@ func (s *Sockets) Traffic(network string, vips []*datapath.VIP) (all []datapath.
 	return all
 }
 
-// Harmed reports whether a program or map was removed externally. No event reports that, so it must
+// Damaged reports whether a program or map was removed externally. No event reports that, so it must
 // be polled.
-func (s *Sockets) Harmed() bool { return s.links != nil && !s.isIntact() }
+func (s *Sockets) Damaged() bool { return s.links != nil && !s.isIntact() }
 
 // isIntact reports whether everything is pinned and attached.
 func (s *Sockets) isIntact() bool {

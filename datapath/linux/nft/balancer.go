@@ -199,6 +199,6 @@ func (b *Balancer) Flush(current []*datapath.VIP, gone []netip.Addr) error {
 		if byAddr[f.Frontend.Addr] == nil && !removed[f.Frontend.Addr] {
 			return false
 		}
-		return !byAddr[f.Frontend.Addr].Keeps(f.Frontend, f.Backend)
+		return !byAddr[f.Frontend.Addr].KeepsFlow(f.Frontend, f.Backend)
 	})
 }

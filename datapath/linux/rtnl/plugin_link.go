@@ -9,10 +9,10 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// Take moves a link that a plugin created on the host into a workload's namespace, and configures
-// its addresses and routes. After a failure the link may be in either namespace; GiveBack handles
+// TakeLink moves a link that a plugin created on the host into a workload's namespace, and configures
+// its addresses and routes. After a failure the link may be in either namespace; ReturnLink handles
 // both cases.
-func Take(host, in *Conn, g datapath.PluginLink) error {
+func TakeLink(host, in *Conn, g datapath.PluginLink) error {
 	ips, err := host.ipsOf(datapath.Link{Name: g.Name})
 	if err != nil {
 		return fmt.Errorf("failed to inspect link %s: %w", g.Name, err)
@@ -63,9 +63,9 @@ func Take(host, in *Conn, g datapath.PluginLink) error {
 	return nil
 }
 
-// GiveBack moves a link back to the host under its original name. It is not an error if the link or
+// ReturnLink moves a link back to the host under its original name. It is not an error if the link or
 // its namespace no longer exists.
-func GiveBack(host, in *Conn, g datapath.PluginLink) error {
+func ReturnLink(host, in *Conn, g datapath.PluginLink) error {
 	return IgnoreNotFound(move(in, host, g.IfName, g.Name))
 }
 

@@ -358,7 +358,7 @@ func (w *Writer) UpLink(l datapath.Link) error {
 	if l.Kind != datapath.Veth {
 		return h.waitAddresses(l.Name)
 	}
-	if l.Peer.Handed {
+	if l.Peer.HandedOver {
 		return nil
 	}
 	peerConn, err := w.in(l.Peer.NS)

@@ -73,7 +73,7 @@ const (
 
 // leaseAddresses leases enough addresses for count endpoints.
 func leaseAddresses(disk *store.Store, id pki.Identity, name string, count int) (*network, error) {
-	state, err := disk.LoadFacts()
+	state, err := disk.LoadClusterState()
 	if err != nil {
 		return nil, err
 	}

@@ -129,8 +129,8 @@ func join(ctx context.Context, i int, manager string, token pki.Token) (*worker,
 		return nil, err
 	}
 	w, err := rpc.NewWatcher(rpc.WatcherConfig{
-		Self: id.Node, Client: rpc.NewClient(id.Node, cred, rpc.Managers(&reply.Facts)),
-		Store: noStore{}, First: &reply.Facts, Log: slog.Default(),
+		Self: id.Node, Client: rpc.NewClient(id.Node, cred, rpc.Managers(&reply.ClusterState)),
+		Store: noStore{}, First: &reply.ClusterState, Log: slog.Default(),
 	})
 	return &worker{Watcher: w}, err
 }
@@ -145,5 +145,5 @@ func (w *worker) lease(ctx context.Context, network string) error {
 // noStore discards the cluster state, because these workers never restart.
 type noStore struct{}
 
-func (noStore) LoadFacts() (*overlay.ClusterState, error) { return nil, errors.ErrUnsupported }
-func (noStore) SaveFacts(*overlay.ClusterState) error     { return nil }
+func (noStore) LoadClusterState() (*overlay.ClusterState, error) { return nil, errors.ErrUnsupported }
+func (noStore) SaveClusterState(*overlay.ClusterState) error     { return nil }

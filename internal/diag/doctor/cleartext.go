@@ -12,7 +12,7 @@ import (
 // cleartextNetworks returns a warning for each unencrypted network that this node shares with a
 // peer at a public address.
 func (m *Membership) cleartextNetworks() (out []string) {
-	f, self := m.Facts, m.Credentials.Identity().Node
+	f, self := m.ClusterState, m.Credentials.Identity().Node
 	for _, n := range f.Networks.All() {
 		if _, joined := f.Leases[n.ID][self]; !joined || !rows.IsCleartext(n) {
 			continue

@@ -24,15 +24,15 @@ type Cluster struct {
 	Revision uint64
 	Self     string
 	Role     string // why this node's manager is not running, or ""
-	// StandsStill is set if the manager halted because its state diverged from the others'.
-	StandsStill bool
-	Ahead       []string // nodes whose cluster state is newer than the managers'
-	Level       int      // the cluster's feature level
-	Behind      []string
-	Now         time.Time // according to this node's clock
-	Expires     time.Time // when this node's certificate expires
-	Conflicts   []string  // duplicate data-path addresses
-	Disputes    []string  // duplicate MAC addresses and WireGuard keys
+	// Halted is set if the manager halted because its state diverged from the others'.
+	Halted     bool
+	Ahead      []string // nodes whose cluster state is newer than the managers'
+	Level      int      // the cluster's feature level
+	Behind     []string
+	Now        time.Time // according to this node's clock
+	Expires    time.Time // when this node's certificate expires
+	Conflicts  []string  // duplicate data-path addresses
+	Duplicates []string  // duplicate MAC addresses and WireGuard keys
 
 	Link    Link
 	Ports   Ports
@@ -46,11 +46,11 @@ type Ports struct{ Control, Gossip, DataPath, WireGuard uint16 }
 
 // readCluster collects this node's view of the cluster and probes its peers.
 func (n Node) readCluster(ctx context.Context, m *Membership, x kernelReader) Cluster {
-	f, g := m.Facts, m.Gossip
+	f, g := m.ClusterState, m.Gossip
 	c := Cluster{
 		Leader: f.Nodes[m.Leader].Name, Follows: f.Nodes[m.Follows].Name, Revision: f.Revision,
-		Self: m.self().Name, StandsStill: m.StandsStill, Ahead: m.Ahead,
-		Level: f.Level, Behind: m.Behind, Conflicts: g.Conflicts(), Disputes: n.Agent.Disputes(ctx),
+		Self: m.self().Name, Halted: m.Halted, Ahead: m.Ahead,
+		Level: f.Level, Behind: m.Behind, Conflicts: g.Conflicts(), Duplicates: n.Agent.Conflicts(ctx),
 		Ports: m.Ports, Now: m.Credentials.Now(), Expires: m.expires(),
 	}
 	for _, n := range f.Managers() {
@@ -100,7 +100,7 @@ func managers(c Cluster) (out findings) {
 	const name = "managers"
 	if c.Role != "" {
 		fix := "systemctl restart heddle"
-		if c.StandsStill {
+		if c.Halted {
 			fix = fmt.Sprintf("heddle node demote %s && heddle node promote %[1]s", c.Self)
 		}
 		out = finding(name, overlay.Problem, fix,
@@ -199,7 +199,7 @@ func addresses(c Cluster) (out findings) {
 // disputes reports MAC addresses and WireGuard keys that more than one node claims.
 func disputes(c Cluster) (out findings) {
 	const name = "MACs and keys"
-	for _, line := range c.Disputes {
+	for _, line := range c.Duplicates {
 		out.add(name, overlay.Problem, "", "%s", line)
 	}
 	return out.orGood(name, "no duplicates between nodes")
@@ -223,7 +223,7 @@ func clocks(c Cluster) (out findings) {
 		}
 		return overlay.Warning
 	}
-	others, off := pki.OffClock(ahead, len(ahead)+1, near)
+	others, off := pki.ClockSkew(ahead, len(ahead)+1, near)
 	if off {
 		out.add(name, verdict(others), "timedatectl set-ntp true", "this node's clock differs from the majority of nodes by %s", others.Abs().Round(time.Second))
 	}

@@ -37,7 +37,7 @@ func (m *Membership) probeWorkloads(
 	probed, carried := 0, false
 	for _, from := range eps {
 		if from.State != overlay.EndpointReady || from.Namespace == "" || from.VM ||
-			m.Facts.Networks.At(from.NetworkID).Encrypted != encrypted {
+			m.ClusterState.Networks.At(from.NetworkID).Encrypted != encrypted {
 			continue
 		}
 		for _, c := range m.Gossip.Claims(from.NetworkID) {
@@ -48,7 +48,7 @@ func (m *Membership) probeWorkloads(
 			}
 			if probed++; probed == 1 {
 				wg.Go(func() {
-					carried = m.transitReplies(ctx, x, m.Facts.Networks.At(from.NetworkID), peer)
+					carried = m.transitReplies(ctx, x, m.ClusterState.Networks.At(from.NetworkID), peer)
 				})
 			}
 			wg.Go(func() {

@@ -245,7 +245,7 @@ func TestFindings(t *testing.T) {
 		{"unreadable firewall rules", func(r *Readings) { r.Kernel.FirewallErr = "no" }, overlay.Warning, "firewall", "cannot read", ""},
 
 		{"no manager", func(r *Readings) { r.Cluster.Leader = "" }, overlay.Problem, "managers", "no leader, although all managers are reachable (n1)", "heddle doctor   # on n1"},
-		{"a diverged manager", func(r *Readings) { r.Cluster.Role, r.Cluster.StandsStill, r.Cluster.Self = "halted", true, "n2" }, overlay.Problem, "managers", "halted", "heddle node demote n2 && heddle node promote n2"},
+		{"a diverged manager", func(r *Readings) { r.Cluster.Role, r.Cluster.Halted, r.Cluster.Self = "halted", true, "n2" }, overlay.Problem, "managers", "halted", "heddle node demote n2 && heddle node promote n2"},
 		{"managers restored from an old snapshot", func(r *Readings) { r.Cluster.Ahead = []string{"w1"} }, overlay.Problem, "managers", "on w1 is newer", "heddle recover"},
 		{"a manager that does not run", func(r *Readings) { r.Cluster.Role = "disk" }, overlay.Problem, "managers", "disk", "restart"},
 		{"managers of an older build", func(r *Readings) { r.Cluster.Level, r.Cluster.Behind = 1, []string{"n3"} }, overlay.Warning, "feature level", "upgrade of n3", "sh dist/install.sh   # on n3"},
@@ -253,7 +253,7 @@ func TestFindings(t *testing.T) {
 		{"certificate expires now", func(r *Readings) { r.Cluster.Expires = time.Time{} }, overlay.Problem, "certificate", "renewal has been failing", "journalctl -u heddle"},
 		{"another machine has the address", func(r *Readings) { r.Cluster.Link.Claimant = "02:00:00:00:00:09" }, overlay.Problem, "data-path address", "another machine on the segment of eth0 also uses 192.0.2.1", "ip addr del 192.0.2.1 dev LINK   # on the machine whose link has the MAC 02:00:00:00:00:09"},
 		{"no address", func(r *Readings) { r.Cluster.Link.Err = "no link has it" }, overlay.Problem, "data-path address", "no link has it", "ip addr add 192.0.2.1"},
-		{"two workloads with one MAC", func(r *Readings) { r.Cluster.Disputes = []string{"evil on n3"} }, overlay.Problem, "MACs and keys", "evil on n3", ""},
+		{"two workloads with one MAC", func(r *Readings) { r.Cluster.Duplicates = []string{"evil on n3"} }, overlay.Problem, "MACs and keys", "evil on n3", ""},
 		{"two nodes at an address", func(r *Readings) { r.Cluster.Conflicts = []string{"n2 and n3"} }, overlay.Problem, "data-path address", "n2 and n3", ""},
 		{"a node is gone", func(r *Readings) { makeUnreachable(r, timeout, "dead") }, overlay.Problem, "peers", "n2 is unreachable on all ports", "heddle doctor   # on n2"},
 		{"peer's daemon is stopped", func(r *Readings) { makeUnreachable(r, "connect: connection refused", "dead") }, overlay.Problem, "peers", "n2 is unreachable on all ports", "systemctl start heddle   # on n2"},

@@ -49,22 +49,22 @@ type Node struct {
 
 // Membership holds the components that exist only on a cluster member.
 type Membership struct {
-	Facts       *overlay.ClusterState
-	Follows     overlay.NodeID // the manager that this node gets the cluster state from, or ""
-	Leader      overlay.NodeID // the Raft leader, or ""
-	Behind      []string       // see Cluster
-	ManagerErr  error          // why this node's manager is not running, or nil
-	StandsStill bool           // see Cluster
-	Ahead       []string       // see Cluster
-	Gossip      *gossip.Node
-	Credentials *pki.Credentials
-	DataPath    netip.Addr // this node's data-path address
-	Ports       Ports
-	FramePorts  []uint16 // the UDP ports on which overlay traffic arrives
+	ClusterState *overlay.ClusterState
+	Follows      overlay.NodeID // the manager that this node gets the cluster state from, or ""
+	Leader       overlay.NodeID // the Raft leader, or ""
+	Behind       []string       // see Cluster
+	ManagerErr   error          // why this node's manager is not running, or nil
+	Halted       bool           // see Cluster
+	Ahead        []string       // see Cluster
+	Gossip       *gossip.Node
+	Credentials  *pki.Credentials
+	DataPath     netip.Addr // this node's data-path address
+	Ports        Ports
+	FramePorts   []uint16 // the UDP ports on which overlay traffic arrives
 }
 
 // self returns this node's entry in the cluster state.
-func (m *Membership) self() overlay.Node { return m.Facts.Nodes[m.Credentials.Identity().Node] }
+func (m *Membership) self() overlay.Node { return m.ClusterState.Nodes[m.Credentials.Identity().Node] }
 
 // examineTimeout bounds Examine. It allows for reading 10,000 kernel entries while waiting for
 // unreachable peers.
@@ -85,7 +85,7 @@ func Examine(ctx context.Context, n Node) overlay.Diagnosis {
 	var ports []datapath.Port
 	var f overlay.ClusterState
 	if n.Cluster != nil {
-		f = *n.Cluster.Facts
+		f = *n.Cluster.ClusterState
 	}
 	var wg sync.WaitGroup // steps that wait run concurrently
 	var gone *Removals

@@ -26,10 +26,10 @@ type SharedNetwork struct {
 // sharedNetworks returns the overlays that this node shares with a peer, sorted by name.
 func (m *Membership) sharedNetworks(peer overlay.NodeID, at netip.Addr) (all []SharedNetwork) {
 	self := m.self().ID
-	for id, leases := range m.Facts.Leases {
+	for id, leases := range m.ClusterState.Leases {
 		_, here := leases[self]
 		_, there := leases[peer]
-		if n := m.Facts.Networks.At(id); here && there && n.Driver == overlay.DriverOverlay {
+		if n := m.ClusterState.Networks.At(id); here && there && n.Driver == overlay.DriverOverlay {
 			all = append(all, SharedNetwork{n.Name, plan.MinUnderlayMTU(n.NetworkSpec, at), n.MTU() != 0, n.Encrypted})
 		}
 	}

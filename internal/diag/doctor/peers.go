@@ -151,7 +151,7 @@ const (
 // peers returns the nodes to probe, sorted by name. If there are too many, it prefers those that
 // share a network with local workloads, then managers.
 func (m *Membership) peers(eps []overlay.Endpoint) []overlay.NodeID {
-	f, rank := m.Facts, map[overlay.NodeID]int{}
+	f, rank := m.ClusterState, map[overlay.NodeID]int{}
 	for _, e := range eps {
 		for id := range f.Leases[e.NetworkID] {
 			rank[id] = -2
@@ -180,7 +180,7 @@ func (m *Membership) readPeer(
 ) Peer {
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
-	g, row := m.Gossip, m.Facts.Nodes[id]
+	g, row := m.Gossip, m.ClusterState.Nodes[id]
 	p := Peer{Name: row.Name}
 	var known bool
 	if p.Record, known = g.Record(id); !known {

@@ -23,13 +23,13 @@ type Transit struct {
 }
 
 func (m *Membership) transitSubnet() netip.Prefix {
-	return m.Facts.Params.ActiveTransitSubnet(m.Gossip.Nodes())
+	return m.ClusterState.Params.ActiveTransitSubnet(m.Gossip.Nodes())
 }
 
 func (m *Membership) readTransit(x kernelReader) Transit {
-	t := Transit{Configured: m.Facts.Params.TransitSubnet, Active: m.transitSubnet()}
-	for _, id := range slices.Sorted(maps.Keys(m.Facts.Nodes)) {
-		n := m.Facts.Nodes[id]
+	t := Transit{Configured: m.ClusterState.Params.TransitSubnet, Active: m.transitSubnet()}
+	for _, id := range slices.Sorted(maps.Keys(m.ClusterState.Nodes)) {
+		n := m.ClusterState.Nodes[id]
 		if a, fits := overlay.TransitAddr(t.Active, n.Number); fits {
 			t.Addrs = append(t.Addrs, a)
 		}

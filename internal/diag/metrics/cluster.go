@@ -20,7 +20,7 @@ var (
 // readCluster collects the metrics of a cluster member.
 func (r *scrape) readCluster(m Member) {
 	r.add(connected, boolValue(m.Connected))
-	r.add(revision, float64(m.Facts.Revision))
+	r.add(revision, float64(m.ClusterState.Revision))
 	for _, state := range []string{"alive", "suspect", "dead", "unknown"} {
 		r.add(peers, 0, state)
 	}
@@ -35,11 +35,11 @@ func (r *scrape) readCluster(m Member) {
 	own, ca := m.Credentials.Expires()
 	r.addTime(certificate, own, "node")
 	r.addTime(certificate, ca, "ca")
-	if m.Facts.Made != (overlay.KeyTimes{}) {
+	if m.ClusterState.Made != (overlay.KeyTimes{}) {
 		labels := map[string]string{
 			overlay.KeyCA: "ca", overlay.KeySigning: "signing", overlay.KeyGossip: "gossip",
 		}
-		for _, k := range m.Facts.Params.Keys(m.Facts.Made) {
+		for _, k := range m.ClusterState.Params.Keys(m.ClusterState.Made) {
 			r.addTime(keys, k.Due, labels[k.Key])
 		}
 	}

@@ -86,8 +86,8 @@ func (f *fake) node() Node {
 			}
 		},
 		Member: &Member{
-			Facts:  &overlay.ClusterState{Made: overlay.KeyTimes{CA: 1, Signing: 1, Gossip: 1}},
-			Gossip: f, Credentials: f, Manager: fakeManager{f}, Connected: true,
+			ClusterState: &overlay.ClusterState{Made: overlay.KeyTimes{CA: 1, Signing: 1, Gossip: 1}},
+			Gossip:       f, Credentials: f, Manager: fakeManager{f}, Connected: true,
 		},
 	}
 }

@@ -49,11 +49,11 @@ type Agent interface {
 
 // Member holds the components that exist only on a cluster member.
 type Member struct {
-	Facts       *overlay.ClusterState
-	Connected   bool // connected to a manager
-	Gossip      Gossip
-	Credentials interface{ Expires() (own, ca time.Time) }
-	Manager     Manager // nil unless a manager runs on this node
+	ClusterState *overlay.ClusterState
+	Connected    bool // connected to a manager
+	Gossip       Gossip
+	Credentials  interface{ Expires() (own, ca time.Time) }
+	Manager      Manager // nil unless a manager runs on this node
 }
 
 // Gossip provides the peers' states and the gossip counters.

@@ -48,7 +48,7 @@ func (k Datapath) Wait(ctx context.Context, gen uint64, owners ...datapath.Owner
 	var namespaces []datapath.NS
 	c := k.Reconciler.Wanted()
 	for _, l := range c.Links {
-		if slices.Contains(owners, l.Owner) && l.Owner == l.Peer.Owner && !l.Peer.Handed {
+		if slices.Contains(owners, l.Owner) && l.Owner == l.Peer.Owner && !l.Peer.HandedOver {
 			namespaces = append(namespaces, l.Peer.NS)
 		}
 	}

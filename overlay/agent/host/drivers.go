@@ -19,8 +19,8 @@ import (
 type Drivers struct {
 	docker.Registry
 	Kernel interface {
-		Take(datapath.PluginLink) error
-		GiveBack(datapath.PluginLink) error
+		TakeLink(datapath.PluginLink) error
+		ReturnLink(datapath.PluginLink) error
 		LinkNames(datapath.NS) ([]string, error)
 	}
 }
@@ -74,7 +74,7 @@ func (d Drivers) Join(
 			config.Routes = append(config.Routes,
 				datapath.Route{Prefix: r.Prefix, Via: r.Via, Metric: plan.ForeignMetric + i})
 		}
-		err = WithKind(d.Kernel.Take(config))
+		err = WithKind(d.Kernel.TakeLink(config))
 	}
 	if err != nil {
 		err = overlay.Errorf(overlay.KindOf(err),
@@ -111,7 +111,7 @@ func (d Drivers) leave(
 	leaveErr := p.Leave(ctx, n.ID, link.Endpoint)
 	var restoreErr error
 	if link.Link != "" {
-		restoreErr = WithKind(d.Kernel.GiveBack(pluginLink(link)))
+		restoreErr = WithKind(d.Kernel.ReturnLink(pluginLink(link)))
 	}
 	if err := errors.Join(restoreErr, p.DeleteEndpoint(ctx, n.ID, link.Endpoint)); err != nil {
 		return err

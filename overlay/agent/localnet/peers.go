@@ -122,7 +122,7 @@ func (NoPeers) RoundTrip() time.Duration { return 0 }
 
 func (NoPeers) Suspended() map[overlay.NodeID]time.Time { return nil }
 
-func (NoPeers) Stated(overlay.NetworkID) overlay.Version { return overlay.Version{} }
+func (NoPeers) PriorVersion(overlay.NetworkID) overlay.Version { return overlay.Version{} }
 
 func (NoPeers) Nodes() map[overlay.NodeID]overlay.NodeRecord { return nil }
 func (NoPeers) Revision() uint64                             { return 0 }

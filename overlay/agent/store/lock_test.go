@@ -46,7 +46,7 @@ func TestLock(t *testing.T) {
 		return found
 	}
 	for range 3 {
-		must(s.SaveFacts(f))
+		must(s.SaveClusterState(f))
 		must(s.SaveTunnelKeys(tunnel.Keys{}))
 	}
 	if !hasPlaintext() {
@@ -57,16 +57,16 @@ func TestLock(t *testing.T) {
 	if hasPlaintext() {
 		t.Error("the secret can be read")
 	}
-	if _, err := s.LoadFacts(); err == nil {
+	if _, err := s.LoadClusterState(); err == nil {
 		t.Error("the cluster state can be read without the key")
 	}
 	must(s.SetLock(lock))
-	got, err := s.LoadFacts()
+	got, err := s.LoadClusterState()
 	must(err)
 	if got.Revision != 7 || !bytes.Equal(got.GossipKeys[0], secret) {
 		t.Errorf("the cluster state is %+v", got)
 	}
-	must(s.SaveFacts(f))
+	must(s.SaveClusterState(f))
 	if hasPlaintext() {
 		t.Error("a secret written after encryption can be read")
 	}

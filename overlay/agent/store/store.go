@@ -418,8 +418,8 @@ func deleteNetwork(tx *bbolt.Tx, id overlay.NetworkID) error {
 	return nil
 }
 
-// SaveFacts stores the cluster state.
-func (s *Store) SaveFacts(f *overlay.ClusterState) error {
+// SaveClusterState stores the cluster state.
+func (s *Store) SaveClusterState(f *overlay.ClusterState) error {
 	err := s.save(keyClusterState, f)
 	if err == nil {
 		s.clusterState.Store(f)
@@ -427,8 +427,8 @@ func (s *Store) SaveFacts(f *overlay.ClusterState) error {
 	return err
 }
 
-// LoadFacts returns the stored cluster state, or nil.
-func (s *Store) LoadFacts() (*overlay.ClusterState, error) {
+// LoadClusterState returns the stored cluster state, or nil.
+func (s *Store) LoadClusterState() (*overlay.ClusterState, error) {
 	if f := s.clusterState.Load(); f != nil {
 		return f, nil
 	}

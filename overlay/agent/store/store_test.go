@@ -117,21 +117,21 @@ func TestLeave(t *testing.T) {
 func TestClusterStateIsParsedOnce(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "node.db")
 	s := open(t, path)
-	if err := s.SaveFacts(&overlay.ClusterState{V: 1, Revision: 7}); err != nil {
+	if err := s.SaveClusterState(&overlay.ClusterState{V: 1, Revision: 7}); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
 	s = open(t, path)
-	f, err := s.LoadFacts()
-	if again, _ := s.LoadFacts(); err != nil || f.Revision != 7 || again != f {
+	f, err := s.LoadClusterState()
+	if again, _ := s.LoadClusterState(); err != nil || f.Revision != 7 || again != f {
 		t.Errorf("LoadFacts = %+v, then %+v, %v; want the same state at revision 7", f, again, err)
 	}
 	if err := s.Leave(); err != nil {
 		t.Fatal(err)
 	}
-	if f, err := s.LoadFacts(); f != nil || err != nil {
+	if f, err := s.LoadClusterState(); f != nil || err != nil {
 		t.Errorf("after Leave: %+v, %v", f, err)
 	}
 }

@@ -154,7 +154,7 @@ func (r *Rotator) Advertised() *overlay.WireGuard {
 func (r *Rotator) Tunnels() plan.Tunnels {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	p := plan.Tunnels{Says: r.advertised(), Seen: r.sessions}
+	p := plan.Tunnels{Published: r.advertised(), Seen: r.sessions}
 	for i, k := range r.keys.Private {
 		p.Keys[i] = datapath.PrivateKey(k)
 	}

@@ -11,11 +11,11 @@ import (
 
 // Snapshot is a node's view of the cluster at one moment.
 type Snapshot struct {
-	At     time.Time
-	Self   overlay.NodeID
-	Facts  *overlay.ClusterState
-	Leader overlay.NodeID // the Raft leader; "" if none is known
-	Peers  []overlay.PeerStatus
+	At           time.Time
+	Self         overlay.NodeID
+	ClusterState *overlay.ClusterState
+	Leader       overlay.NodeID // the Raft leader; "" if none is known
+	Peers        []overlay.PeerStatus
 	// Services includes the backends. It is nil on a worker, which does not see them all.
 	Services []overlay.ServiceRow
 }
@@ -46,7 +46,7 @@ func (t *Tracker) Next(now Snapshot) (out []Change) {
 		c.Scope = overlay.ScopeCluster
 		out = append(out, c)
 	}
-	if t.last.Facts == nil {
+	if t.last.ClusterState == nil {
 		t.last, t.lastLeaderAt, t.nodes = now, now.At, map[overlay.NodeID]health{}
 	}
 	t.members(now, emit)

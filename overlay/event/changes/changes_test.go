@@ -56,7 +56,7 @@ func (c *cluster) setPeerState(state string, names ...string) {
 // advance advances the clock and returns a snapshot.
 func (c *cluster) advance(later time.Duration) changes.Snapshot {
 	c.At = c.At.Add(later)
-	c.Facts = &overlay.ClusterState{Nodes: maps.Clone(c.nodes), Networks: immutable.Of(c.networks)}
+	c.ClusterState = &overlay.ClusterState{Nodes: maps.Clone(c.nodes), Networks: immutable.Of(c.networks)}
 	return c.snapshot
 }
 

@@ -11,7 +11,7 @@ import (
 
 // networks reports networks that were created, updated or removed.
 func (t *Tracker) networks(now Snapshot, emit func(Change)) {
-	was, current := t.last.Facts, now.Facts
+	was, current := t.last.ClusterState, now.ClusterState
 	if was == current {
 		return
 	}

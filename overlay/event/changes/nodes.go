@@ -12,7 +12,7 @@ import (
 
 // members reports nodes that joined, left, or changed their role or availability.
 func (t *Tracker) members(now Snapshot, emit func(Change)) {
-	if now.Facts == t.last.Facts {
+	if now.ClusterState == t.last.ClusterState {
 		return
 	}
 	changed := func(n overlay.Node, action, format string, args ...any) {
@@ -22,7 +22,7 @@ func (t *Tracker) members(now Snapshot, emit func(Change)) {
 		detail := fmt.Sprintf(format, args...)
 		emit(Change{Sentence: "node " + n.Name + detail, Event: Member(n, action)})
 	}
-	diffMaps(t.last.Facts.Nodes, now.Facts.Nodes,
+	diffMaps(t.last.ClusterState.Nodes, now.ClusterState.Nodes,
 		func(n overlay.Node) { changed(n, "joined", " joined as a %s", n.Role) },
 		func(n overlay.Node) { changed(n, "left", " left the cluster") },
 		func(old, n overlay.Node) {
@@ -72,7 +72,7 @@ func (t *Tracker) managers(now Snapshot, emit func(Change)) {
 		}
 		return
 	}
-	name := now.Facts.NodeName(now.Leader)
+	name := now.ClusterState.NodeName(now.Leader)
 	if t.lastLeaderAt = now.At; t.quorumLost {
 		t.quorumLost = false
 		emit(Change{
@@ -91,7 +91,7 @@ func (t *Tracker) managers(now Snapshot, emit func(Change)) {
 // unreachableManagers returns the sorted names of the managers that this node cannot reach.
 func unreachableManagers(now Snapshot) (names []string) {
 	for _, p := range now.Peers {
-		if now.Facts.Nodes[p.Node].Role == overlay.Manager && p.State != "alive" {
+		if now.ClusterState.Nodes[p.Node].Role == overlay.Manager && p.State != "alive" {
 			names = append(names, p.Name)
 		}
 	}
@@ -102,7 +102,7 @@ func unreachableManagers(now Snapshot) (names []string) {
 // noQuorum returns a message with the likely cause of a loss of quorum, its impact and the remedy.
 // known is false if the cause is unknown.
 func noQuorum(now Snapshot) (message string, known bool) {
-	all, unreachable := now.Facts.Managers(), unreachableManagers(now)
+	all, unreachable := now.ClusterState.Managers(), unreachableManagers(now)
 	var cause, remedy string
 	anyAlive := slices.ContainsFunc(now.Peers,
 		func(p overlay.PeerStatus) bool { return p.State == "alive" })
@@ -134,13 +134,13 @@ const debounce = time.Second
 
 // liveness reports nodes that became unreachable or reachable again.
 func (t *Tracker) liveness(now Snapshot, emit func(Change)) {
-	if t.settled && now.Facts == t.last.Facts && slices.Equal(now.Peers, t.last.Peers) {
+	if t.settled && now.ClusterState == t.last.ClusterState && slices.Equal(now.Peers, t.last.Peers) {
 		return
 	}
 	t.settled = true
 	next := make(map[overlay.NodeID]health, len(now.Peers))
 	for _, p := range now.Peers {
-		n, member := now.Facts.Nodes[p.Node]
+		n, member := now.ClusterState.Nodes[p.Node]
 		if !member {
 			continue
 		}
