@@ -87,8 +87,9 @@ func TestImmediateAddressReuse(t *testing.T) {
 		env.checkReachable(p, "peer", e)
 		for _, gap := range []time.Duration{gap4(), gap6()} {
 			t.Logf("%s replaced %s: no replies for %s", e.Name, move.old.Name, gap)
-			if gap > time.Second {
-				t.Errorf("no replies for %s", gap)
+			// The kernel would correct a stale neighbour entry itself after 5 s at the earliest.
+			if gap >= 5*time.Second {
+				t.Errorf("no replies for %s; the neighbour cache was not updated", gap)
 			}
 		}
 	}
