@@ -69,7 +69,7 @@ func TestSyncInLargeCluster(t *testing.T) {
 	})
 }
 
-// A peer that has not yet heard of a new participant learns of it from the comparison.
+// A peer that does not know a new participant yet learns of it from the comparison.
 func TestComparisonAddsParticipant(t *testing.T) {
 	runStatic(t, largeCluster+1, func(w *sim) {
 		p, other := w.peers[0], w.peers[1]

@@ -31,7 +31,7 @@ func DialJoin(ctx context.Context, at string, token pki.Token) (*JoinConn, error
 // PresentToken presents the token from another local address. The manager dials back only addresses that
 // have done so.
 func (c *JoinConn) PresentToken(ctx context.Context, from netip.Addr) error {
-	ctx, cancel := context.WithTimeout(ctx, showTimeout+showTrips*c.RoundTrip())
+	ctx, cancel := context.WithTimeout(ctx, presentTimeout+presentTrips*c.RoundTrip())
 	defer cancel()
 	local := net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0))
 	again, err := dialJoin(ctx, c.at, c.token, &net.Dialer{LocalAddr: local})
@@ -47,8 +47,8 @@ func (c *JoinConn) PresentToken(ctx context.Context, from netip.Addr) error {
 }
 
 const (
-	showTimeout = time.Second // for an address to reach a nearby manager
-	showTrips   = 8           // three round trips, and the retransmission of one packet
+	presentTimeout = time.Second // for an address to reach a nearby manager
+	presentTrips   = 8           // three round trips, and the retransmission of one packet
 )
 
 // RoundTrip returns the round-trip time to the manager.

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	beatEvery        = time.Second
-	lineWriteTimeout = 10 * time.Second // for one line of a stream
+	heartbeatInterval = time.Second
+	lineWriteTimeout  = 10 * time.Second // for one line of a stream
 )
 
 // Every join changes every node's state. While a manager serves more than spreadAbove streams, each
@@ -120,7 +120,7 @@ func watch(
 	if first != nil && first.Epoch != epoch {
 		has = History{} // from a different epoch
 	}
-	tick := time.NewTicker(beatEvery)
+	tick := time.NewTicker(heartbeatInterval)
 	defer tick.Stop()
 	place := overlay.Place{}
 	if first != nil {

@@ -61,7 +61,7 @@ func keyTable(t *testing.T) string {
 		t.Fatal(err)
 	}
 	var b strings.Builder
-	b.WriteString("| key | default | flag | what |\n|---|---|---|---|\n")
+	b.WriteString("| key | default | flag | description |\n|---|---|---|---|\n")
 	defaults := reflect.ValueOf(config.Default())
 	for i := range defaults.NumField() {
 		key := defaults.Type().Field(i).Tag.Get("toml")
