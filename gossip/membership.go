@@ -140,16 +140,15 @@ func (m *membership) packetAddress(id overlay.NodeID) netip.AddrPort {
 	return at
 }
 
-// addressOf returns a node's gossip address from its record, or else from memberlist. The latter is
-// safe to try because TLS authenticates the node.
+// addressOf returns a node's gossip address from its record. For a member without one, it returns
+// the address at which NotifyAlive admits it. memberlist's own copy cannot be read safely, because
+// Members returns pointers to entries that it keeps updating.
 func (m *membership) addressOf(id overlay.NodeID) (string, error) {
 	if at := m.nodes.gossipAddress(id); at.IsValid() {
 		return hostPort(at), nil
 	}
-	for _, other := range m.list.Members() {
-		if other.Name == string(id) {
-			return other.Address(), nil
-		}
+	if at, found := m.nodes.expectedAddress(id); found && at.IsValid() && m.liveness.IsMember(id) {
+		return hostPort(at), nil
 	}
 	return "", overlay.Errorf(overlay.Unavailable, "the gossip address of node %s is not known yet", id.Short())
 }
