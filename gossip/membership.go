@@ -113,7 +113,8 @@ func (m *membership) SetKeys(keys [][]byte) error {
 	if err := m.keys.UseKey(keys[0]); err != nil {
 		return fmt.Errorf("failed to activate gossip key: %w", err)
 	}
-	for _, old := range slices.Clone(m.keys.GetKeys()) { // RemoveKey modifies the slice in place
+	// RemoveKey shifts the later keys in a slice that memberlist may be reading, so start at the end.
+	for _, old := range slices.Backward(slices.Clone(m.keys.GetKeys())) {
 		if !slices.ContainsFunc(keys, func(k []byte) bool { return string(k) == string(old) }) {
 			if err := m.keys.RemoveKey(old); err != nil {
 				return fmt.Errorf("failed to remove gossip key: %w", err)
