@@ -28,7 +28,9 @@ func TestClientAddress(t *testing.T) {
 		// The host's fwmark rules must not match heddle's marks.
 		env.sh(h, "sysctl -qw net.ipv4.conf.all.rp_filter=1 && ip rule add not fwmark 0/0xffff blackhole")
 	}
-	env.heddle(m, "network", "create", "net", "--ipv6")
+	// The gateway shares a longer prefix with the client than the transit address does. The kernel
+	// therefore sends ICMPv6 errors from the gateway, and heddle must rewrite their source.
+	env.heddle(m, "network", "create", "net", "--ipv6", "--subnet", "fd74::/64")
 	env.heddle(m, "service", "create", "shop", "--network", "net", "--publish", "8080:80", "--publish", "8080:80/udp", "--publish", "8081:81/udp")
 	env.startEchoBackend(m, "web", "--network", "net", "--service", "shop")
 	env.awaitSourceIP(true, env.clientConns(8080, env.nodes()...)...)

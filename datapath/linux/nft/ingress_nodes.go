@@ -104,9 +104,13 @@ func (f inetFamily) loadSourceAddr() expr.Any {
 
 // rewriteSource sets a packet's source address.
 func rewriteSource(a netip.Addr) []expr.Any {
+	load := &expr.Immediate{Register: 1, Data: a.AsSlice()}
+	if a.Is6() {
+		return []expr.Any{load, setSourceIPv6{}}
+	}
 	write := familyOf(a).setSource()
 	write.CsumFlags = unix.NFT_PAYLOAD_L4CSUM_PSEUDOHDR
-	return []expr.Any{&expr.Immediate{Register: 1, Data: a.AsSlice()}, write}
+	return []expr.Any{load, write}
 }
 
 // directionIs matches packets of one direction of their connection.

@@ -114,8 +114,8 @@ func (t table) ruleMessage(
 		Bytes(unix.NFTA_RULE_USERDATA, userdata.AppendString(nil, userdata.TypeComment, comment))
 	m.Nest(unix.NFTA_RULE_EXPRESSIONS|unix.NLA_F_NESTED, func() {
 		for _, e := range exprs {
-			if z, ok := e.(setOriginalZone); ok {
-				m.Nest(unix.NFTA_LIST_ELEM|unix.NLA_F_NESTED, func() { z.addTo(m) })
+			if raw, ok := e.(rawExpr); ok {
+				m.Nest(unix.NFTA_LIST_ELEM|unix.NLA_F_NESTED, func() { raw.addTo(m) })
 				continue
 			}
 			var b []byte
@@ -128,8 +128,25 @@ func (t table) ruleMessage(
 	return m, err
 }
 
+// rawExpr is an expression that the nftables library cannot encode, so only Conn.install can write
+// it.
+type rawExpr interface{ addTo(*netlink.Message) }
+
+// setSourceIPv6 writes register 1 to the IPv6 source address and updates the transport checksum. The
+// library omits the checksum flags unless there is a header checksum, which IPv6 lacks.
+type setSourceIPv6 struct{ expr.Any }
+
+func (setSourceIPv6) addTo(m *netlink.Message) {
+	const offset, length = 8, 16
+	m.Str(unix.NFTA_EXPR_NAME, "payload").Nest(unix.NFTA_EXPR_DATA|unix.NLA_F_NESTED, func() {
+		m.BE32(unix.NFTA_PAYLOAD_SREG, 1).BE32(unix.NFTA_PAYLOAD_BASE, unix.NFT_PAYLOAD_NETWORK_HEADER).
+			BE32(unix.NFTA_PAYLOAD_OFFSET, offset).BE32(unix.NFTA_PAYLOAD_LEN, length).
+			BE32(unix.NFTA_PAYLOAD_CSUM_FLAGS, unix.NFT_PAYLOAD_L4CSUM_PSEUDOHDR)
+	})
+}
+
 // setOriginalZone sets the conntrack zone of a connection's original direction from register 1. The
-// nftables library cannot encode a direction for a zone, so only Conn.install can write it.
+// library cannot encode a direction for a zone.
 type setOriginalZone struct{ expr.Any }
 
 func (setOriginalZone) addTo(m *netlink.Message) {
