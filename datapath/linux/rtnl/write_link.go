@@ -162,7 +162,7 @@ func vxlanLocal(m *rawnl.Message, a netip.Addr) {
 }
 
 // explainAdd translates the kernel's error from creating a link into one that names the cause. It
-// returns nil if the cause was a stale link of heddle's, which it has deleted.
+// returns nil if the cause was a stale link that it has deleted, or that is gone by now.
 func (w *Writer) explainAdd(l datapath.Link, h, peerConn *Conn, cause error) error {
 	if errors.Is(cause, unix.EOPNOTSUPP) {
 		return datapath.Errorf(datapath.Unsupported,
@@ -181,6 +181,7 @@ func (w *Writer) explainAdd(l datapath.Link, h, peerConn *Conn, cause error) err
 		if existing, err := peerConn.LinkByName(l.Peer.Name); err == nil {
 			return nameTakenError(peerConn, l.Peer.NS, existing, l.Peer.Owner, cause)
 		}
+		return nil // the kernel has just finished destroying the namespace of the old peer
 	}
 	if l.Kind == datapath.VXLAN {
 		return datapath.Errorf(datapath.Taken, "VNI %d on UDP port %d is in use by a VXLAN device that heddle does not manage (%w); remove that device", l.VXLAN.VNI, l.VXLAN.Port, cause)
