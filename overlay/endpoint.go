@@ -28,6 +28,8 @@ type Endpoint struct {
 	Health      string            `json:"Health,omitempty"`
 	Publish     []Publish         `json:"Publish,omitempty"` // set only on its own node
 	Labels      map[string]string `json:"Labels,omitempty"`
+	// Tags omits those that the network's policy does not allow the endpoint's node to assign.
+	Tags []string `json:"Tags,omitempty"`
 	// Allow lists additional addresses that it may use. It is set only on the endpoint's own node.
 	Allow     Allowance    `json:"Allow,omitzero"`
 	Container ContainerRef `json:"Container,omitzero"` // set only on its own node
@@ -125,6 +127,8 @@ type AttachRequest struct {
 	Service string            `json:"service,omitempty"`
 	Labels  map[string]string `json:"labels,omitempty"`
 	IfName  string            `json:"ifname,omitempty"` // default: first free of eth0, eth1, …
+	// Tags are the identities by which a network policy selects the workload.
+	Tags []string `json:"tags,omitempty"`
 	// BesideEngine is set if a container engine assigns eth0, eth1, … in the namespace without
 	// checking for conflicts. The default names are then heddle0, heddle1, …
 	BesideEngine bool `json:"-"`
@@ -284,7 +288,7 @@ func (r AttachRequest) Validate() error {
 			return Errorf(Invalid, "no health check port for workload %s; add --health-port", r.Name)
 		}
 	}
-	if err := cmp.Or(r.validateTap(), r.Allow.Validate()); err != nil {
+	if err := cmp.Or(r.validateTap(), r.Allow.Validate(), ValidateTags(r.Tags)); err != nil {
 		return err
 	}
 	return ValidatePublish(r.Publish, "")

@@ -32,6 +32,8 @@ type Record struct {
 	Since int64   `json:"since,omitempty"`
 	Taken []Taken `json:"taken,omitempty"` // announced allowed addresses, outside the lease
 	VM    bool    `json:"vm,omitempty"`    // a virtual machine, which may migrate
+	// Tags are as the owner assigned them. Builds before feature level 10 relay but ignore them.
+	Tags []string `json:"tags,omitempty"`
 	// Deleted marks a tombstone, which has no addresses or names.
 	Deleted bool   `json:"deleted,omitempty"`
 	Lease   string `json:"lease,omitempty"` // digest of the lease that covers IPs

@@ -251,6 +251,8 @@ func (r Record) validate() error {
 		return Errorf(Invalid, "record: MAC is not unicast, or there is no address")
 	case !r.Deleted && ValidateName("workload", r.Workload) != nil:
 		return Errorf(Invalid, "record: malformed workload name")
+	case ValidateTags(r.Tags) != nil:
+		return Errorf(Invalid, "record: malformed tags")
 	case len(r.Health) > maxHealth || strings.ContainsFunc(r.Health, unicode.IsControl):
 		return Errorf(Invalid, "record: malformed health")
 	case len(r.Names)+len(r.LongNames) > maxNames:

@@ -115,6 +115,7 @@ func (f *attachFlags) addEndpointFlags(cmd *cobra.Command) {
 	trimmedFlag(fs, &f.req.Service, "service", "name", "add the workload to this service as a backend",
 		parseName("service"))
 	repeatedFlag(fs, &f.labels, "label", "key=value", "set a label on the endpoint", parseLabel)
+	listFlag(fs, &f.req.Tags, "tag", "name", "tag by which network policies select the workload", parseTag)
 	repeatedFlagP(fs, &f.publish, "publish", "p",
 		"port",
 		"publish a workload port on this host, as [IP:]8080:80["+overlay.ProtocolForm+
@@ -138,6 +139,7 @@ func (f *attachFlags) request(cmd *cobra.Command, name string) (overlay.AttachRe
 	f.req.Name, f.req.Labels, f.req.Publish = name, toMap(f.labels),
 		overlay.Singly(slices.Concat(f.publish...))
 	f.req.Network, f.req.IP, f.req.IP6 = lastOf(f.networks), lastOf(f.ips), lastOf(f.ips6)
+	f.req.Tags = overlay.SortTags(f.req.Tags)
 	if f.req.Network == "" {
 		return f.req, usagef(cmd, "%s requires --network; run `heddle network ls` to list networks",
 			commandName(cmd))
@@ -217,5 +219,7 @@ func endpointLine(e overlay.Endpoint) string {
 	}
 	return s
 }
+
+func parseTag(_, s string) (string, error) { return s, overlay.ValidateTag(s) }
 
 func parseAlias(_, s string) (string, error) { return s, overlay.ValidateAlias(s) }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -35,6 +36,7 @@ type endpointRow struct {
 	Aliases   []string          `json:",omitempty"`
 	Service   string            `json:",omitempty"`
 	Labels    map[string]string `json:",omitempty"`
+	Tags      []string          `json:",omitempty"`
 }
 
 func endpointRows(all []overlay.Endpoint) []endpointRow {
@@ -46,7 +48,7 @@ func endpointRows(all []overlay.Endpoint) []endpointRow {
 			IPv4: formatPrefix(e.IPv4), IPv6: formatPrefix(e.IPv6), MAC: e.MAC, State: e.State,
 			Interface: e.Interface, Namespace: e.Namespace,
 			Aliases: e.Aliases, Service: e.Service, Labels: e.Labels, Health: e.Health,
-			Publish: publishRows(e.Publish),
+			Publish: publishRows(e.Publish), Tags: e.Tags,
 		}
 	}
 	return rows
@@ -88,12 +90,16 @@ func endpointCmd(c *cli) *cobra.Command {
 		short:   "List endpoints",
 		id:      func(r row) string { return string(r.ID) },
 		columns: endpointColumns,
+		optional: []column[row]{
+			text("TAGS", func(r row) string { return strings.Join(r.Tags, ",") }),
+		},
 		filters: map[string]matcher[row]{
 			"id":     prefix(func(r row) string { return string(r.ID) }),
 			"name":   substring(func(r row) string { return r.Name }),
 			"driver": exact(func(r row) string { return r.Driver }),
 			"scope":  exact(func(r row) string { return r.Scope }),
 			"label":  hasLabel(func(r row) map[string]string { return r.Labels }),
+			"tag":    func(r row, v string) bool { return slices.Contains(r.Tags, v) },
 			"network": nameOrID(func(r row) (id, name string) {
 				return string(r.NetworkID), r.Network
 			}),

@@ -31,7 +31,9 @@ type list[T any] struct {
 	id      func(T) string
 	fullID  bool // never truncate IDs, because a prefix does not identify a row
 	columns []column[T]
-	filters map[string]matcher[T]
+	// optional columns follow the others, and are shown only if a row has a value.
+	optional []column[T]
+	filters  map[string]matcher[T]
 	// preload maps a filter key to a function that loads the data it needs. The function runs only
 	// if that filter is given.
 	preload map[string]func(context.Context, *local.Client) error
@@ -88,7 +90,7 @@ func (l list[T]) commandWithArgs(
 		case f.json || f.tmpl != nil:
 			err = printRows(cmd, f, rows)
 		default:
-			err = printTable(c, rows, l.columns, id)
+			err = printTable(c, rows, l.columnsFor(rows), id)
 		}
 		return cmp.Or(listErr, err)
 	}
@@ -98,6 +100,17 @@ func (l list[T]) commandWithArgs(
 func shorten(id string) string { return id[:min(len(id), 12)] }
 
 func (l list[T]) keys() []string { return slices.Sorted(maps.Keys(l.filters)) }
+
+// columnsFor returns the columns of a table of rows.
+func (l list[T]) columnsFor(rows []T) []column[T] {
+	columns := slices.Clip(l.columns)
+	for _, col := range l.optional {
+		if slices.ContainsFunc(rows, func(row T) bool { return col.cell(row, shorten) != "" }) {
+			columns = append(columns, col)
+		}
+	}
+	return columns
+}
 
 // completeFilter registers shell completion for the keys of --filter.
 func (l list[T]) completeFilter(cmd *cobra.Command) {

@@ -25,6 +25,7 @@ func (a *Agent) Attach(
 	ctx context.Context, r overlay.AttachRequest,
 ) (reply overlay.AttachReply, err error) {
 	defer trace.StartRegion(ctx, "attach").End()
+	r.Tags = overlay.SortTags(r.Tags)
 	if err := r.Validate(); err != nil {
 		return reply, err
 	}
@@ -250,6 +251,8 @@ func (e *endpoint) differingOption(r overlay.AttachRequest, t target) string {
 		return "--alias"
 	case len(r.Labels) > 0 && !maps.Equal(r.Labels, e.Labels):
 		return "--label"
+	case len(r.Tags) > 0 && !slices.Equal(r.Tags, e.Tags):
+		return "--tag"
 	case r.Service != "" && r.Service != e.Service:
 		return "--service"
 	case r.Health.Kind != "" && r.Health.DefaultHealth() != e.Check.DefaultHealth():
@@ -274,7 +277,7 @@ func (st *state) allocate(
 		Namespace: t.NS, ManagedNS: t.ManagedNS, Host: t.Host, BootID: st.Boot, PID: t.session,
 		PIDStartTime: t.sessionStart,
 		Aliases:      r.Aliases, Service: r.Service, Labels: r.Labels, Priority: r.GwPriority,
-		Check: r.Health, Container: r.Container, Allow: r.Allow,
+		Check: r.Health, Container: r.Container, Allow: r.Allow, Tags: r.Tags,
 	}}
 	if lost == nil {
 		e.ID = overlay.NewID[overlay.EndpointID](random[[16]byte](st.Random))

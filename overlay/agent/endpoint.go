@@ -45,7 +45,7 @@ func (e *endpoint) planned() plan.Endpoint {
 		ID: e.ID, Network: e.Network, MAC: e.MAC, IPs: e.IPs, Allow: e.Allow, Taken: e.SharedIPs,
 		Namespace: e.Namespace, NetnsName: e.ManagedNS, Host: e.Host, IfName: e.IfName, HandoverName: e.HostIfName,
 		Priority: e.Priority, Publish: e.Publish, Detaching: e.DrainDeadline != 0, Tap: e.Tap,
-		Labels: e.Labels, EngineRoutes: e.AddressesNotKept,
+		Labels: e.Labels, Tags: e.Tags, EngineRoutes: e.AddressesNotKept,
 	}
 }
 
@@ -55,7 +55,7 @@ func (e *endpoint) record() overlay.Record {
 		Endpoint: e.ID, Workload: e.Workload, MAC: e.MAC, IPs: e.IPs,
 		Names:   append([]string{e.Workload}, e.Aliases...),
 		Service: e.Service, Labels: e.Labels, Health: e.Health, Since: e.HealthSince, Taken: e.SharedIPs,
-		VM: e.Namespace.IsVM(),
+		VM: e.Namespace.IsVM(), Tags: e.Tags,
 	}
 }
 
@@ -78,6 +78,6 @@ func (e *endpoint) request(pid int) overlay.AttachRequest {
 		Name: e.Workload, Network: string(e.Network), PID: pid, Container: e.Container,
 		Aliases: e.Aliases, Service: e.Service, Labels: e.Labels,
 		IfName: e.IfName, GwPriority: e.Priority, Publish: e.Publish, Health: e.Check,
-		Allow: e.Allow,
+		Allow: e.Allow, Tags: e.Tags,
 	}
 }

@@ -73,8 +73,8 @@ func (st *state) planMigration(
 	return remote, firstError(ports.CheckReachable(), err)
 }
 
-// inherit copies a record's MAC and IP addresses to r, and also its service, aliases and labels
-// unless r has its own. It reports false if r requested a different MAC or IP address.
+// inherit copies a record's MAC and IP addresses to r, and also its service, aliases, labels and
+// tags unless r has its own. It reports false if r requested a different MAC or IP address.
 func inherit(r *overlay.AttachRequest, remote *overlay.Record) (compatible bool) {
 	compatible = (r.MAC.IsZero() || r.MAC == remote.MAC) && !slices.ContainsFunc(requestedAddrs(*r),
 		func(ip netip.Addr) bool { return !slices.Contains(remote.IPs, ip) })
@@ -91,6 +91,9 @@ func inherit(r *overlay.AttachRequest, remote *overlay.Record) (compatible bool)
 	}
 	if len(r.Labels) == 0 {
 		r.Labels = remote.Labels
+	}
+	if len(r.Tags) == 0 {
+		r.Tags = overlay.SortTags(remote.Tags)
 	}
 	return compatible
 }

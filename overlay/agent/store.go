@@ -62,6 +62,7 @@ type Row struct {
 	Aliases          []string          `json:"aliases,omitempty"`
 	Service          string            `json:"service,omitempty"`
 	Labels           map[string]string `json:"labels,omitempty"`
+	Tags             []string          `json:"tags,omitempty"`    // sorted
 	Publish          []overlay.Publish `json:"publish,omitempty"` // with the allocated host ports
 	Allow            overlay.Allowance `json:"allow,omitzero"`
 	SharedIPs        []overlay.Taken   `json:"taken,omitempty"`

@@ -71,6 +71,7 @@ type Endpoint struct {
 	Taken        []overlay.Taken
 	Tap          overlay.Tap // of a virtual machine
 	Labels       map[string]string
+	Tags         []string // sorted; only those that this node may assign
 
 	EngineRoutes bool // its container engine adds the default route
 

@@ -28,7 +28,7 @@ func Endpoints(
 			ID: c.Record.Endpoint, Name: c.Record.Workload, Node: node.ID, NodeName: node.Name,
 			NetworkID: n.ID, NetworkName: n.Name, Driver: n.Driver, Scope: n.Scope(),
 			MAC: c.Record.MAC, State: overlay.EndpointReady, Service: c.Record.Service,
-			Labels: c.Record.Labels,
+			Labels: c.Record.Labels, Tags: c.Record.Tags,
 			Health: c.Record.Health,
 		}
 		if len(c.Record.Names) > 1 {
