@@ -303,8 +303,8 @@ func TestDockerRestarts(t *testing.T) {
 		must(other.Start(t.Context()))
 		env.waitFor(20*time.Second, "the container restarts with the same address", func(ctx context.Context) error {
 			c, err := other.Container(ctx, "comes")
-			if now := c.NetworkSettings.Networks["app"].IPAddress; err == nil && (!c.State.Running || now != restartedAddr) {
-				err = fmt.Errorf("running = %t, address = %s; want true, %s", c.State.Running, now, restartedAddr)
+			if now := c.NetworkSettings.Networks["app"].IPAddress; err == nil && (c.State.Status != "running" || now != restartedAddr) {
+				err = fmt.Errorf("the container is %s with address %s; want running with %s", c.State.Status, now, restartedAddr)
 			}
 			return err
 		})

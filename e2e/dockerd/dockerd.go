@@ -143,14 +143,21 @@ func (e *Engine) signalAndWait(s unix.Signal) error {
 	return nil
 }
 
-// Halt simulates a power failure. It kills dockerd and all containers, and removes the runtime
-// state that a reboot would clear.
+// Halt simulates a power failure. It kills dockerd, containerd, the shims and all containers, and
+// removes the runtime state that a reboot would clear.
 func (e *Engine) Halt(ctx context.Context) error {
-	const gone = `for f in $(find /run/docker/containerd -name '*.pid'); do kill -9 $(cat $f) || true; done 2>/dev/null
-		awk '$2 ~ "^/run/(docker|containerd)/|^` + dataRoot + `/" {print $2}' /proc/mounts | xargs -r umount -l
+	const gone = `awk '$2 ~ "^/run/(docker|containerd)/|^` + dataRoot + `/" {print $2}' /proc/mounts | xargs -r umount -l
 		rm -rf /run/containerd /run/docker.pid /run/docker/containerd /run/docker/netns /run/docker/runtime-runc`
-	err := errors.Join(e.Kill(), e.killContainers())
-	return errors.Join(err, e.host.Run(ctx, "sh", "-c", gone))
+	return errors.Join(e.Kill(), e.killContainerd(ctx), e.killContainers(), e.host.Run(ctx, "sh", "-c", gone))
+}
+
+// killContainerd kills containerd and its shims in the host's PID namespace. A surviving shim
+// would report its container's exit to the next containerd, and dockerd would apply that event to
+// the restarted container.
+func (e *Engine) killContainerd(ctx context.Context) error {
+	const kill = `pids=$(grep -ls ^containerd /proc/[0-9]*/comm | cut -d/ -f3)
+		[ -z "$pids" ] || { kill -9 $pids; echo "still running:" $pids >&2; exit 1; }`
+	return cluster.Eventually(ctx, startTimeout, func(ctx context.Context) error { return e.host.Run(ctx, "sh", "-c", kill) })
 }
 
 // killContainers kills all processes in the containers' cgroups and removes the cgroups.
@@ -210,8 +217,8 @@ type Container struct {
 	ID    string `json:"Id"`
 	Name  string
 	State struct {
-		Running bool
-		Pid     int // in the host's PID namespace
+		Status string // such as "running" or "restarting"
+		Pid    int    // in the host's PID namespace
 	}
 	NetworkSettings struct {
 		SandboxKey string

@@ -4,6 +4,7 @@ package dockerd_test
 
 import (
 	"os"
+	"strings"
 	"testing"
 
 	"github.com/heddle-net/heddle/e2e/dockerd"
@@ -66,5 +67,14 @@ func TestContainersSurviveDockerdCrash(t *testing.T) {
 	}
 	if got := ok("exec", "c1", "echo", "hello"); got != "hello" {
 		t.Errorf("exec printed %q", got)
+	}
+
+	if err := e.Halt(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	const commandLines = `cat /proc/[0-9]*/cmdline 2>/dev/null | tr '\0' ' '`
+	left, err := l.Host(1).Output(t.Context(), "sh", "-c", commandLines)
+	if err != nil || strings.Contains(left, "containerd") {
+		t.Errorf("containerd or a shim survived the power failure: %q, %v", left, err)
 	}
 }
