@@ -17,6 +17,8 @@ type ClusterSettings struct {
 	Allow    map[NetworkID]Allowance `json:"allow,omitempty"`
 	// Ports has the published ports of ingress services that a worker is not allowed to publish.
 	Ports map[ServiceID][]Publish `json:"ports,omitempty"`
+	// Policies has the last policy change of each network that has or had a policy.
+	Policies map[NetworkID]PolicyVersion `json:"policies,omitempty"`
 }
 
 // NodeSettings is what an operator sets on a node. The zero value is an active worker.
@@ -52,6 +54,12 @@ func NewClusterSettings(
 	for id, n := range networks {
 		if !n.Allow.IsZero() {
 			s.Allow[id] = n.Allow
+		}
+		if n.PolicyVersion != (PolicyVersion{}) {
+			if s.Policies == nil {
+				s.Policies = map[NetworkID]PolicyVersion{}
+			}
+			s.Policies[id] = n.PolicyVersion
 		}
 	}
 	for id, service := range services {

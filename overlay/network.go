@@ -70,6 +70,9 @@ type Network struct {
 	NetworkSpec
 	VNI     uint32 `json:"vni"`
 	Created uint64 `json:"created"` // Raft index
+	// Policy is nil if the network allows all traffic. Set it with WithPolicy. Level 10.
+	Policy        *NetworkPolicy `json:"policy,omitempty"`
+	PolicyVersion PolicyVersion  `json:"policyVersion,omitzero"`
 }
 
 // NamespaceName returns the name, under /run/netns, of the network's namespace on a participant.

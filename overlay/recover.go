@@ -84,7 +84,7 @@ func (f *ClusterState) HeldSince(revision uint64) Held {
 	for id, n := range f.All() {
 		// A node has all services of a network if it is a manager or a participant.
 		told.Networks[id] = f.Catalog.Len() == 0 || len(f.Leases[id]) > 0
-		if n.Created > revision {
+		if max(n.Created, n.PolicyVersion.Index) > revision {
 			h.Networks[id] = n
 		}
 	}

@@ -62,6 +62,8 @@ type NetworkRow struct {
 	// Allow lists the additional addresses that workloads can be allowed to use.
 	Allow Allowance `json:",omitzero"`
 	Notes []string  `json:",omitempty"` // warnings and caveats for the operator
+	// Policy summarizes the network's policy, if it has one.
+	Policy PolicySummary `json:",omitzero"`
 }
 
 // NetworkUpdate changes the mutable settings of a network.

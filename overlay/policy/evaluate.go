@@ -1,0 +1,175 @@
+// Package policy parses, formats, compares and evaluates network policies. It is pure: package
+// overlay defines the document, the managers store it, and the datapath enforces it.
+package policy
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// PartyKind says where one end of a connection is, relative to a network.
+type PartyKind string
+
+const (
+	Workload  PartyKind = "workload"   // an endpoint of the network
+	Host      PartyKind = "host"       // see [overlay.SelectHost]
+	Outside   PartyKind = "outside"    // see [overlay.SelectOutside]
+	LinkLocal PartyKind = "link-local" // any other link-local address; only a CIDR matches it
+)
+
+// Party is one end of a connection, after a virtual IP or published port is translated to a backend.
+type Party struct {
+	Kind PartyKind
+	Tags []string   // of a workload; only those that its node may assign
+	Addr netip.Addr // zero if unknown
+	// Within is used if Addr is unknown. A CIDR matches if it contains one of these prefixes.
+	Within []netip.Prefix
+	// Names are the DNS names from which the source resolved an outside destination.
+	Names []string
+}
+
+// Flow is a new connection, or the first packet of a UDP or ICMP exchange.
+type Flow struct {
+	From, To Party
+	Proto    string // "tcp", "udp", "sctp", "icmp", or any other name for other protocols
+	Port     uint16 // destination port
+}
+
+// Verdict is the result of evaluating a flow. It does not depend on the policy's mode.
+type Verdict struct {
+	Allowed bool
+	// Rule is the number, from 1, of the first rule that allows the flow. It is 0 if the flow is
+	// denied, or if no policy applies to it.
+	Rule int
+}
+
+// Evaluate returns the verdict of p for the flow. Everything is allowed if p is nil or neither end
+// is a workload.
+func Evaluate(p *overlay.NetworkPolicy, f Flow) Verdict {
+	if p == nil || f.From.Kind != Workload && f.To.Kind != Workload {
+		return Verdict{Allowed: true}
+	}
+	for i, r := range p.Allow {
+		if HasPort(r, f.Proto, f.Port) && Connects(r, f.From, f.To) {
+			return Verdict{Allowed: true, Rule: i + 1}
+		}
+	}
+	return Verdict{}
+}
+
+// HasPort reports whether the rule covers the protocol and destination port.
+func HasPort(r overlay.PolicyRule, proto string, port uint16) bool {
+	return len(r.Ports) == 0 ||
+		slices.ContainsFunc(r.Ports, func(p overlay.PolicyPort) bool { return p.Has(proto, port) })
+}
+
+// Connects reports whether the rule's selectors match the source and the destination.
+func Connects(r overlay.PolicyRule, from, to Party) bool {
+	if !slices.ContainsFunc(r.From, from.Is) {
+		return false
+	}
+	if !r.Private && IsPrivate(to.Addr) {
+		to.Names = nil
+	}
+	return slices.ContainsFunc(r.To, to.Is)
+}
+
+// Is reports whether the selector matches the party.
+func (p Party) Is(s overlay.Selector) bool {
+	switch s.Kind {
+	case overlay.SelectAny:
+		return p.Kind == Workload
+	case overlay.SelectTag:
+		return p.Kind == Workload && slices.Contains(p.Tags, s.Name)
+	case overlay.SelectHost:
+		return p.Kind == Host
+	case overlay.SelectOutside:
+		return p.Kind == Outside
+	case overlay.SelectDNS:
+		return p.Kind == Outside && slices.ContainsFunc(p.Names, s.MatchesName)
+	case overlay.SelectCIDR:
+		if p.Addr.IsValid() {
+			return s.Prefix.Contains(p.Addr)
+		}
+		return slices.ContainsFunc(p.Within, func(w netip.Prefix) bool {
+			return s.Prefix.Bits() <= w.Bits() && s.Prefix.Contains(w.Addr())
+		})
+	}
+	return false
+}
+
+var nonPublic = []netip.Prefix{
+	netip.MustParsePrefix("0.0.0.0/8"),
+	netip.MustParsePrefix("100.64.0.0/10"), // RFC 6598
+	netip.MustParsePrefix("240.0.0.0/4"),
+}
+
+// IsPrivate reports whether a is an address that a DNS name opens only in a rule with Private set.
+func IsPrivate(a netip.Addr) bool {
+	a = a.Unmap()
+	return a.IsValid() && (a.IsPrivate() || !a.IsGlobalUnicast() ||
+		slices.ContainsFunc(nonPublic, func(p netip.Prefix) bool { return p.Contains(a) }))
+}
+
+// PartyAt returns the party that has the address, without tags or names. isNode reports whether an
+// address belongs to a node or is a floating IP; it may be nil.
+func PartyAt(n overlay.Network, a netip.Addr, isNode func(netip.Addr) bool) Party {
+	p := Party{Kind: Outside, Addr: a}
+	subnet, inside := n.SubnetOf(a)
+	switch {
+	case inside && a != subnet.Gateway:
+		p.Kind = Workload
+	case inside, isNode != nil && isNode(a):
+		p.Kind = Host
+	case a.IsLinkLocalUnicast():
+		p.Kind = LinkLocal
+	}
+	return p
+}
+
+// RuleName names the rule with the given number, as in `rule 3` or `rule 3 "database"`.
+func RuleName(p *overlay.NetworkPolicy, number int) string {
+	if name := p.Allow[number-1].Name; name != "" {
+		return fmt.Sprintf("rule %d %q", number, name)
+	}
+	return fmt.Sprintf("rule %d", number)
+}
+
+// DescribeRule returns the rule on one line, as in "from tag:web to tag:db on 5432/tcp".
+func DescribeRule(r overlay.PolicyRule) string {
+	ports := "all protocols"
+	if len(r.Ports) > 0 {
+		ports = strings.Join(texts(r.Ports), ", ")
+	}
+	if r.Private {
+		ports += " (private addresses too)"
+	}
+	return fmt.Sprintf("from %s to %s on %s", strings.Join(texts(r.From), ", "), strings.Join(texts(r.To), ", "), ports)
+}
+
+// Explain returns a verdict of p as a phrase that names the deciding rule.
+func Explain(p *overlay.NetworkPolicy, v Verdict) string {
+	switch {
+	case p == nil:
+		return "allowed: the network has no policy"
+	case v.Rule > 0:
+		return fmt.Sprintf("allowed by %s: %s", RuleName(p, v.Rule), DescribeRule(p.Allow[v.Rule-1]))
+	case v.Allowed:
+		return "allowed: the policy does not apply, because neither end is a workload of the network"
+	case p.Enforced():
+		return "denied: no rule allows it"
+	}
+	return "would be denied: no rule allows it, but the policy is in audit mode"
+}
+
+func texts[T fmt.Stringer](list []T) []string {
+	out := make([]string, len(list))
+	for i, v := range list {
+		out[i] = v.String()
+	}
+	return out
+}
