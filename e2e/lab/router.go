@@ -5,7 +5,9 @@ package lab
 import (
 	"encoding/binary"
 	"fmt"
+	"net/netip"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -90,15 +92,29 @@ func (r *Router) addRoutes(ipv6 bool) error {
 	if err != nil {
 		return err
 	}
-	for _, h := range r.lab.hosts {
+	return r.routeHosts(ipv6)
+}
+
+// SetAddr is like Lab.SetAddr, but keeps the host's traffic passing through the router.
+func (r *Router) SetAddr(h *Host, a netip.Addr) error {
+	if err := h.setAddr(a); err != nil {
+		return err
+	}
+	return r.routeHosts(false)
+}
+
+// routeHosts adds host routes between the hosts that are connected to the switch.
+func (r *Router) routeHosts(ipv6 bool) error {
+	hosts := slices.DeleteFunc(slices.Clone(r.lab.hosts), (*Host).BehindRouter)
+	for _, h := range hosts {
 		var b strings.Builder
-		for _, to := range r.lab.hosts {
+		for _, to := range hosts {
 			if to == h {
 				continue
 			}
-			fmt.Fprintf(&b, "route add %s via %s\n", to.Addr(), addr4(254).Addr())
+			fmt.Fprintf(&b, "route replace %s via %s\n", to.Addr(), addr4(254).Addr())
 			if ipv6 {
-				fmt.Fprintf(&b, "route add %s via %s\n", to.Addr6(), addr6(254).Addr())
+				fmt.Fprintf(&b, "route replace %s via %s\n", to.Addr6(), addr6(254).Addr())
 			}
 		}
 		if err := h.ip(b.String()); err != nil {
