@@ -22,6 +22,7 @@ func TestDiffOfWireGuardPeers(t *testing.T) {
 		want         netip.AddrPort
 		address      netip.Addr // observed
 		keepalive    bool       // observed
+		roams        bool       // desired
 		wantNoOp     bool       // expect no operation; otherwise one that sets wantEndpoint
 		wantEndpoint netip.AddrPort
 	}{
@@ -35,6 +36,7 @@ func TestDiffOfWireGuardPeers(t *testing.T) {
 		{name: "moved, session expired", observed: configured, written: configured, want: roamed, address: inner, wantEndpoint: roamed},
 		{name: "moved to where it roamed", observed: roamed, live: true, written: configured, want: roamed, address: inner, wantNoOp: true},
 		{name: "desired endpoint unknown", observed: roamed, want: none, address: inner, wantNoOp: true},
+		{name: "changed by another component", observed: roamed, written: roamed, want: configured, address: inner, roams: true, wantNoOp: true},
 		{name: "no endpoint", observed: none, want: configured, address: inner, wantEndpoint: configured},
 		{name: "allowed IP changed, roamed", observed: roamed, live: true, written: configured, want: configured, address: other, wantEndpoint: none},
 		{name: "allowed IP changed, session expired", observed: roamed, want: configured, address: other, wantEndpoint: configured},
@@ -51,7 +53,7 @@ func TestDiffOfWireGuardPeers(t *testing.T) {
 				s.WrittenEndpoints[peer.ID()] = tc.written
 			}
 			p := peer
-			p.Endpoint = tc.want
+			p.Endpoint, p.Roams = tc.want, tc.roams
 			want := datapath.Config{Links: []datapath.Link{wg}, WGPeers: []datapath.WGPeer{p}}
 			ops := datapath.Diff(s, &want)
 			if tc.wantNoOp {

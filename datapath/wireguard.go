@@ -37,6 +37,8 @@ type WGPeer struct {
 	// Endpoint is the peer's configured address. If the peer roams, its new address is kept until
 	// Endpoint changes or the session expires.
 	Endpoint netip.AddrPort
+	// Roams is set if another component changes the endpoint. Endpoint is then only its first value.
+	Roams bool
 
 	Address   netip.Addr // the peer's only allowed IP
 	Keepalive bool       // keep the session alive while idle
@@ -135,7 +137,7 @@ func (d *differ) addWGPeers() {
 		written, known := d.have.WrittenEndpoints[p.ID()]
 		switch {
 		case !ok || d.isNewLink(p.At()):
-		case p.Endpoint.IsValid() && have.Endpoint != p.Endpoint &&
+		case !p.Roams && p.Endpoint.IsValid() && have.Endpoint != p.Endpoint &&
 			(!have.Live || known && written != p.Endpoint):
 		case have.Address != p.Address || have.Keepalive != p.Keepalive:
 			p.Endpoint = netip.AddrPort{}

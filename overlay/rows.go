@@ -319,4 +319,6 @@ type PeerStatus struct {
 	Suspended time.Time     `json:",omitzero"`
 	LastProbe time.Time     `json:",omitzero"`
 	RTT       time.Duration // round-trip time of the last probe
+	// Path is set if this node or the peer is behind NAT, and they share an encrypted network.
+	Path PeerPath `json:",omitzero"`
 }
