@@ -1,0 +1,144 @@
+//go:build linux
+
+// Package rawudp sends and receives UDP datagrams on ports that another socket owns, such as those
+// of a kernel WireGuard device. The owner still receives every datagram.
+package rawudp
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"syscall"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	headerSize = 8
+	maxPacket  = 2048 // longer datagrams are not received
+	// bufferSize leaves room for datagrams that wait for the ARP reply of a host that does not exist.
+	bufferSize = 4 << 20
+)
+
+// Conn is a raw socket for one address family. While it is open, the kernel runs its filter on each
+// UDP packet of that family that is delivered to the host.
+type Conn struct {
+	conn  *net.IPConn
+	raw   syscall.RawConn
+	ports [2]uint16
+}
+
+// Listen opens a socket that receives the datagrams for two ports whose payload starts with prefix.
+func Listen(ipv6 bool, ports [2]uint16, prefix uint32) (*Conn, error) {
+	network := "ip4:17"
+	if ipv6 {
+		network = "ip6:17"
+	}
+	conn, err := net.ListenIP(network, nil)
+	if err != nil {
+		return nil, fmt.Errorf("failed to open a raw socket: %w", err)
+	}
+	c := &Conn{conn: conn, ports: ports}
+	if c.raw, err = conn.SyscallConn(); err == nil {
+		err = c.control(func(fd int) error { return configure(fd, ipv6, filter(ipv6, ports, prefix)) })
+	}
+	if err != nil {
+		conn.Close()
+		return nil, fmt.Errorf("failed to configure a raw socket: %w", err)
+	}
+	return c, nil
+}
+
+func (c *Conn) control(f func(fd int) error) (err error) {
+	if closed := c.raw.Control(func(fd uintptr) { err = f(int(fd)) }); closed != nil {
+		return closed
+	}
+	return err
+}
+
+func configure(fd int, ipv6 bool, program []unix.SockFilter) error {
+	// Best effort: the socket also works with a smaller buffer.
+	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, bufferSize)
+	err := errors.Join(
+		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER,
+			&unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}),
+		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_BROADCAST, 0))
+	if err == nil && ipv6 {
+		const checksumOffset = 6
+		err = unix.SetsockoptInt(fd, unix.SOL_IPV6, unix.IPV6_CHECKSUM, checksumOffset)
+	}
+	return err
+}
+
+// filter returns the classic BPF program. It sees the IP header only for IPv4.
+func filter(ipv6 bool, ports [2]uint16, prefix uint32) []unix.SockFilter {
+	const equal = unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K
+	udpOffset := unix.SockFilter{Code: unix.BPF_LDX | unix.BPF_B | unix.BPF_MSH}
+	if ipv6 {
+		udpOffset = unix.SockFilter{Code: unix.BPF_LDX | unix.BPF_IMM}
+	}
+	return []unix.SockFilter{
+		udpOffset,
+		{Code: unix.BPF_LD | unix.BPF_H | unix.BPF_IND, K: 2}, // destination port
+		{Code: equal, K: uint32(ports[0]), Jt: 1},
+		{Code: equal, K: uint32(ports[1]), Jf: 3},
+		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_IND, K: headerSize},
+		{Code: equal, K: prefix, Jf: 1},
+		{Code: unix.BPF_RET | unix.BPF_K, K: maxPacket},
+		{Code: unix.BPF_RET | unix.BPF_K},
+	}
+}
+
+// Serve calls handle with each datagram and the index of its port, until the socket is closed. The
+// payload is valid only during the call, and IPv4 checksums are not verified.
+func (c *Conn) Serve(handle func(port int, from netip.AddrPort, payload []byte)) {
+	for b := make([]byte, maxPacket); ; {
+		n, from, err := c.conn.ReadFromIP(b)
+		if errors.Is(err, net.ErrClosed) {
+			return
+		}
+		if err != nil || n < headerSize || int(binary.BigEndian.Uint16(b[4:])) != n {
+			continue
+		}
+		ip, _ := netip.AddrFromSlice(from.IP)
+		// Other packets may have arrived before the filter was attached.
+		if port := slices.Index(c.ports[:], binary.BigEndian.Uint16(b[2:])); port >= 0 {
+			handle(port, netip.AddrPortFrom(ip.Unmap(), binary.BigEndian.Uint16(b)), b[headerSize:n])
+		}
+	}
+}
+
+// Send sends a datagram from the port with the given index, without blocking. A ttl of 0 means the
+// default.
+//
+// An IPv4 datagram has no checksum, which also keeps the receiver's GRO from appending it to the
+// owner's datagrams, where the filter would miss it.
+func (c *Conn) Send(port int, to netip.AddrPort, ttl int, payload []byte) error {
+	b := make([]byte, headerSize, headerSize+len(payload))
+	binary.BigEndian.PutUint16(b, c.ports[port])
+	binary.BigEndian.PutUint16(b[2:], to.Port())
+	binary.BigEndian.PutUint16(b[4:], uint16(headerSize+len(payload)))
+	var addr unix.Sockaddr = &unix.SockaddrInet6{Addr: to.Addr().As16()}
+	level, option := int32(unix.SOL_IPV6), int32(unix.IPV6_HOPLIMIT)
+	if to.Addr().Is4() {
+		addr, level, option = &unix.SockaddrInet4{Addr: to.Addr().As4()}, unix.SOL_IP, unix.IP_TTL
+	}
+	var control []byte
+	if ttl != 0 {
+		control = make([]byte, unix.CmsgSpace(4))
+		h := (*unix.Cmsghdr)(unsafe.Pointer(&control[0]))
+		h.Level, h.Type = level, option
+		h.SetLen(unix.CmsgLen(4))
+		binary.NativeEndian.PutUint32(control[unix.CmsgLen(0):], uint32(ttl))
+	}
+	return c.control(func(fd int) error {
+		return unix.Sendmsg(fd, append(b, payload...), control, addr, unix.MSG_DONTWAIT)
+	})
+}
+
+// Close closes the socket, which makes Serve return.
+func (c *Conn) Close() error { return c.conn.Close() }
