@@ -27,6 +27,8 @@ type Namespace struct {
 
 	Guests Guests
 
+	Device DeviceRole
+
 	// TCPMTU, if not 0, limits the size of TCP packets across the namespace's bridge, by clamping the
 	// maximum segment size of new connections.
 	TCPMTU int
@@ -42,6 +44,11 @@ const WorkloadOwnerPrefix = "workload/"
 // IsWorkload reports whether a workload runs in the namespace. Its sysctls then belong to the
 // workload: heddle only initializes them.
 func (n Namespace) IsWorkload() bool { return strings.HasPrefix(string(n.Owner), WorkloadOwnerPrefix) }
+
+// HasRules reports whether the namespace needs nftables rules of its own.
+func (n Namespace) HasRules() bool {
+	return n.Uplink != "" || !n.DNSAddrs.IsEmpty() || n.Device == DeviceProxy
+}
 
 // NS returns the identifier by which other objects refer to the namespace.
 func (n Namespace) NS() NS { return NS{Path: "/run/netns/" + n.Name} }
@@ -66,6 +73,9 @@ func (n Namespace) line() string {
 	}
 	if !n.Guests.Addrs.IsEmpty() {
 		s += " guests " + n.Guests.Addrs.String()
+	}
+	if n.Device != "" {
+		s += " " + string(n.Device)
 	}
 	if n.TCPMTU != 0 {
 		s += fmt.Sprint(" tcp-mtu ", n.TCPMTU)

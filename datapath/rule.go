@@ -3,11 +3,12 @@ package datapath
 import (
 	"cmp"
 	"fmt"
+	"net/netip"
 	"strings"
 )
 
 // Rule is a policy routing rule that sends packets with a mark to the routes of that mark. The rule
-// for mark 0 lets unmarked packets skip the remaining rules. Key: (NS, IPv6, Mark).
+// for mark 0 lets unmarked packets skip the remaining rules. Key: RuleKey.
 type Rule struct {
 	RuleKey
 	Owner Owner
@@ -18,13 +19,25 @@ type RuleKey struct {
 	NS   NS
 	IPv6 bool
 	Mark uint16
+
+	// If In is set, the rule selects packets by their incoming link instead of their mark, and Mark
+	// only identifies the routes. If From is set too, they must have that source address.
+	In   string
+	From netip.Addr
 }
 
 func (k RuleKey) text() string {
+	s := fmt.Sprintf("%s IPv4 mark %d", k.NS, k.Mark)
 	if k.IPv6 {
-		return fmt.Sprintf("%s IPv6 mark %d", k.NS, k.Mark)
+		s = fmt.Sprintf("%s IPv6 mark %d", k.NS, k.Mark)
 	}
-	return fmt.Sprintf("%s IPv4 mark %d", k.NS, k.Mark)
+	if k.In != "" {
+		s += " iif " + k.In
+	}
+	if k.From.IsValid() {
+		s += " from " + k.From.String()
+	}
+	return s
 }
 
 // Key returns the rule's key.

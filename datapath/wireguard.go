@@ -40,12 +40,16 @@ type WGPeer struct {
 	// Roams is set if another component changes the endpoint. Endpoint is then only its first value.
 	Roams bool
 
-	Address   netip.Addr // the peer's only allowed IP
+	Address   netip.Addr // the peer's allowed IP
+	Address6  netip.Addr // a second allowed IP, which is IPv6, if Address is IPv4; usually zero
 	Keepalive bool       // keep the session alive while idle
 }
 
 func (p WGPeer) text() string {
 	s := fmt.Sprintf("%s/%s %s address %s", p.NS, p.Link, p.Key, p.Address)
+	if p.Address6.IsValid() {
+		s += " and " + p.Address6.String()
+	}
 	if p.Keepalive {
 		s += " keepalive"
 	}
@@ -80,7 +84,7 @@ func (p WGPeerState) line() string {
 }
 
 func (p WGPeerState) same(o WGPeerState) bool {
-	return p.Address == o.Address && p.Keepalive == o.Keepalive
+	return p.Address == o.Address && p.Address6 == o.Address6 && p.Keepalive == o.Keepalive
 }
 
 // SetWGPeer adds or updates a WireGuard peer. A zero Endpoint keeps the current one.
@@ -139,7 +143,7 @@ func (d *differ) addWGPeers() {
 		case !ok || d.isNewLink(p.At()):
 		case !p.Roams && p.Endpoint.IsValid() && have.Endpoint != p.Endpoint &&
 			(!have.Live || known && written != p.Endpoint):
-		case have.Address != p.Address || have.Keepalive != p.Keepalive:
+		case have.Address != p.Address || have.Address6 != p.Address6 || have.Keepalive != p.Keepalive:
 			p.Endpoint = netip.AddrPort{}
 		default:
 			continue
@@ -188,7 +192,7 @@ func (n WGEvent) matches(b *indexedState) bool {
 	}
 	for _, p := range n.Peers {
 		if have, exists := b.WGPeers[p.ID()]; !exists || have.Address != p.Address ||
-			have.Keepalive != p.Keepalive {
+			have.Address6 != p.Address6 || have.Keepalive != p.Keepalive {
 			return false
 		}
 	}

@@ -26,9 +26,13 @@ func (k *Kernel) explainPort(l datapath.Link, err error) error {
 		return datapath.Errorf(datapath.Taken,
 			"UDP port %d for VXLAN is in use by %s (%w); stop it, or choose another port with `heddle init --data-path-port`", l.VXLAN.Port, k.Host.UDPPortUser(l.VXLAN.Port), err)
 	case datapath.WireGuard:
+		setting := "wireguard-port"
+		if l.Name == datapath.DeviceLink {
+			setting = "device-port"
+		}
 		return datapath.Errorf(datapath.Taken,
-			"UDP port %d for WireGuard is in use by %s (%w); stop it, or change wireguard-port in /etc/heddle/heddle.toml", l.WireGuard.Port,
-			k.Host.UDPPortUser(l.WireGuard.Port), err)
+			"UDP port %d for WireGuard is in use by %s (%w); stop it, or change %s in /etc/heddle/heddle.toml", l.WireGuard.Port,
+			k.Host.UDPPortUser(l.WireGuard.Port), err, setting)
 	}
 	return err
 }

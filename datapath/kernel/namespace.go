@@ -28,8 +28,8 @@ var namespaceSysctls = []sysctl.Setting{
 // global ICMP limit still applies.
 const noICMPv6Limit sysctl.Setting = "net/ipv6/icmp/ratelimit=0"
 
-// desiredSysctls returns the sysctls of a namespace. It forwards if it has an uplink or guests. It sends
-// no ICMP redirects, because workloads must keep using their gateway.
+// desiredSysctls returns the sysctls of a namespace. It forwards if it has an uplink or guests, or
+// serves devices. It sends no ICMP redirects, because workloads must keep using their gateway.
 func desiredSysctls(n datapath.Namespace) []sysctl.Setting {
 	all, forward := slices.Clip(namespaceSysctls), "0"
 	if !n.IsWorkload() {
@@ -39,6 +39,12 @@ func desiredSysctls(n datapath.Namespace) []sysctl.Setting {
 		// Use loose mode regardless of the host: clients of other nodes arrive on the bridge, not
 		// on the uplink.
 		all, forward = append(all, "net/ipv4/conf/all/rp_filter=2"), "1"
+	}
+	if n.Device != "" {
+		// A device's packets arrive on links without addresses, and from an address that its proxy has
+		// too. WireGuard and the source guard check their source.
+		all, forward = append(all, "net/ipv4/conf/all/rp_filter=0", "net/ipv4/conf/default/rp_filter=0",
+			"net/ipv4/conf/all/accept_local=1"), "1"
 	}
 	return append(all, sysctl.Setting("net/ipv4/ip_forward="+forward),
 		sysctl.Setting("net/ipv4/conf/all/send_redirects=0"),
@@ -80,7 +86,7 @@ func (k *Kernel) setNamespace(n datapath.Namespace) error {
 	if h.Workload = n.IsWorkload(); !h.Workload {
 		k.settings.watch(n.NS(), watchedSettings{h.File, desiredSysctls(n)})
 	}
-	if created && n.Uplink == "" && n.DNSAddrs.IsEmpty() {
+	if created && !n.HasRules() {
 		return nil
 	}
 	return k.Tables.SetNamespaceRules(h.File, n)
@@ -113,6 +119,11 @@ func (k *Kernel) adopt(name string, h *rtnl.Conn) error {
 func prepareNamespace(n datapath.Namespace) error {
 	if err := sysctl.Write(desiredSysctls(n)); err != nil {
 		return err
+	}
+	if n.Device == datapath.DeviceProxy {
+		if err := rtnl.DeferLocalRules(); err != nil {
+			return err
+		}
 	}
 	return rtnl.MarkLoopback(n.Owner)
 }
@@ -247,7 +258,7 @@ func (k *Kernel) namespace(
 ) (datapath.Namespace, error) {
 	n := datapath.Namespace{
 		Name: name, Owner: lo.Owner(), Uplink: want.Uplink, Isolated: want.Isolated, DNSAddrs: want.DNSAddrs,
-		Guests: want.Guests,
+		Guests: want.Guests, Device: want.Device, TCPMTU: want.TCPMTU,
 	}
 	h.Workload = n.IsWorkload()
 	if !lo.Up {

@@ -3,8 +3,10 @@ package wireguard
 import (
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -112,13 +114,31 @@ func ParsePeer(ns datapath.NS, link string, p *wgtypes.Peer) datapath.WGPeer {
 	}
 	unexpected := row.Keepalive && p.PersistentKeepaliveInterval != Keepalive ||
 		p.PresharedKey != wgtypes.Key{}
-	if len(p.AllowedIPs) == 1 && !unexpected {
-		a, _ := netip.AddrFromSlice(p.AllowedIPs[0].IP)
-		if ones, bits := p.AllowedIPs[0].Mask.Size(); ones == bits {
-			row.Address = a
-		}
+	if !unexpected {
+		row.Address, row.Address6 = parseAllowedIPs(p.AllowedIPs)
 	}
 	return row
+}
+
+// parseAllowedIPs returns a peer's only address, or its IPv4 and its IPv6 address. For any other
+// list, it returns zero addresses.
+func parseAllowedIPs(all []net.IPNet) (first, second netip.Addr) {
+	var addrs []netip.Addr
+	for _, allowed := range all {
+		a, _ := netip.AddrFromSlice(allowed.IP)
+		if ones, bits := allowed.Mask.Size(); ones != bits {
+			return first, second
+		}
+		addrs = append(addrs, a.Unmap())
+	}
+	slices.SortFunc(addrs, netip.Addr.Compare)
+	switch {
+	case len(addrs) == 1:
+		first = addrs[0]
+	case len(addrs) == 2 && addrs[0].Is4() && addrs[1].Is6():
+		first, second = addrs[0], addrs[1]
+	}
+	return first, second
 }
 
 // ParseDevice returns a device's configuration, without the endpoints of its peers.

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"strings"
 	"sync/atomic"
 
 	"golang.org/x/sys/unix"
@@ -55,7 +56,12 @@ func runDevice(ctx context.Context, log *slog.Logger, ready *os.File) error {
 	defer l.Close()
 	dev := device.NewDevice(link, bind, &device.Logger{
 		Verbosef: device.DiscardLogf,
-		Errorf:   func(format string, args ...any) { log.Error(fmt.Sprintf(format, args...)) },
+		Errorf: func(format string, args ...any) {
+			// Laptops and phones are often offline or unreachable, which is not an error of this node.
+			if name != datapath.DeviceLink || !strings.Contains(format, "Failed to send") {
+				log.Error(fmt.Sprintf(format, args...))
+			}
+		},
 	})
 	defer dev.Close() // release the ports before the control socket disappears
 	if err := dev.Up(); err != nil {

@@ -51,6 +51,9 @@ const (
 // With guests, it also has guestChains. Without an uplink or guests, nothing is tracked, and the
 // table has only the rate limit.
 func namespaceRules(n datapath.Namespace) table {
+	if n.Device == datapath.DeviceProxy {
+		return deviceProxyRules()
+	}
 	t := table{name: tableName, text: "2 uplink " + n.Uplink}
 	if n.Uplink != "" {
 		toUplink := linkIs(expr.MetaKeyOIFNAME, ExactName(n.Uplink))
@@ -119,7 +122,7 @@ func dnsChains(n datapath.Namespace) []chain {
 
 // SetNamespaceRules writes the rules of a network's namespace, or deletes them if it needs none.
 func (t *Tables) SetNamespaceRules(ns *os.File, n datapath.Namespace) error {
-	if n.Uplink == "" && n.DNSAddrs.IsEmpty() {
+	if !n.HasRules() {
 		return t.In(ns, removeNamespaceRules)
 	}
 	return t.In(ns, func(c *nftables.Conn) error {
@@ -150,7 +153,7 @@ func removeNamespaceRules(c *nftables.Conn) error {
 
 // AreNamespaceRulesCurrent reports whether the rules of a network's namespace are up to date.
 func (t *Tables) AreNamespaceRulesCurrent(ns *os.File, n datapath.Namespace) (current bool, err error) {
-	if n.Uplink == "" && n.DNSAddrs.IsEmpty() {
+	if !n.HasRules() {
 		return true, nil
 	}
 	err = t.In(ns, func(c *nftables.Conn) (err error) {

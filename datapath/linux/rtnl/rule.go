@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"net"
+	"net/netip"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
@@ -44,7 +46,12 @@ func (w *Writer) rule(apply func(*netlink.Handle, *netlink.Rule) error, r datapa
 		rule.Family = unix.AF_INET6
 	}
 	rule.Priority, rule.Table = 100+int(min(r.Mark, 1)), int(tableOf(r.Mark))
-	rule.Mark, rule.Mask = uint32(r.Mark), &mask
+	if rule.IifName = r.In; r.In == "" {
+		rule.Mark, rule.Mask = uint32(r.Mark), &mask
+	}
+	if r.From.IsValid() {
+		rule.Src = ipNet(netip.PrefixFrom(r.From, r.From.BitLen()))
+	}
 	err = h.do(func(n *netlink.Handle) error { return apply(n, rule) })
 	if errors.Is(err, unix.EEXIST) {
 		return nil
@@ -62,12 +69,19 @@ func ParseRule(ns datapath.NS, b []byte) (r datapath.RuleKey, ok bool) {
 	return ruleKey(ns, netlink.Rule{
 		Family: int(nl.DeserializeRtMsg(b).Family), Mark: rawnl.U32(attr(unix.FRA_FWMARK)),
 		Protocol: rawnl.U8(attr(unix.FRA_PROTOCOL)), Table: int(rawnl.U32(attr(unix.FRA_TABLE))),
+		IifName: unix.ByteSliceToString(attr(unix.FRA_IIFNAME)), Src: &net.IPNet{IP: attr(unix.FRA_SRC)},
 	})
 }
 
 // ruleKey returns the key of a rule in ns, and reports whether the rule is heddle's.
 func ruleKey(ns datapath.NS, r netlink.Rule) (datapath.RuleKey, bool) {
 	key := datapath.RuleKey{NS: ns, IPv6: r.Family == unix.AF_INET6, Mark: uint16(r.Mark)}
+	if key.In = r.IifName; key.In != "" {
+		key.Mark = markOf(uint32(r.Table))
+	}
+	if r.Src != nil {
+		key.From, _ = netip.AddrFromSlice(r.Src.IP)
+	}
 	return key, r.Protocol == protoHeddle && r.Table == int(tableOf(key.Mark))
 }
 

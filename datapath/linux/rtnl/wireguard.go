@@ -3,6 +3,7 @@ package rtnl
 import (
 	"errors"
 	"net"
+	"net/netip"
 	"time"
 
 	"github.com/vishvananda/netlink"
@@ -125,16 +126,19 @@ func (w *Writer) setWGPeer(p datapath.WGPeer) error {
 	if p.Keepalive {
 		interval = wireguard.Keepalive
 	}
-	bits := p.Address.BitLen()
 	row := wgtypes.PeerConfig{
 		PublicKey: wgtypes.Key(p.Key), PresharedKey: &wgtypes.Key{},
 		PersistentKeepaliveInterval: &interval, ReplaceAllowedIPs: true,
-		AllowedIPs: []net.IPNet{{IP: p.Address.AsSlice(), Mask: net.CIDRMask(bits, bits)}},
+	}
+	for _, a := range []netip.Addr{p.Address, p.Address6} {
+		if a.IsValid() {
+			row.AllowedIPs = append(row.AllowedIPs, *ipNet(netip.PrefixFrom(a, a.BitLen())))
+		}
 	}
 	if p.Endpoint.IsValid() {
 		row.Endpoint = net.UDPAddrFromAddrPort(p.Endpoint)
 	}
-	if err := w.configurePeers(p.NS, p.Link, row); err != nil || p.Keepalive {
+	if err := w.configurePeers(p.NS, p.Link, row); err != nil || p.Keepalive || p.Link == datapath.DeviceLink {
 		return err
 	}
 	return w.beginSessions(p.NS, p.Link, row.PublicKey)
@@ -161,6 +165,9 @@ func (w *Writer) beginSessions(ns datapath.NS, link string, peers ...wgtypes.Key
 
 // upWireGuard starts handshakes with the peers of a device that has just come up.
 func (w *Writer) upWireGuard(h *Conn, l datapath.Link) error {
+	if l.Name == datapath.DeviceLink {
+		return nil // laptops and phones always start the handshake
+	}
 	t, err := h.WireGuard(w.command)
 	if err != nil {
 		return err

@@ -1,0 +1,44 @@
+package nft
+
+import (
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath"
+)
+
+// deviceProxyRules returns the table of a device's namespace. As nft would print it:
+//
+//	table inet heddle {
+//		chain received { type filter hook prerouting priority mangle
+//			icmpv6 type 133-137 accept  # neighbour discovery is for the namespace itself
+//			meta mark set DEVICE_MARK
+//		}
+//		chain sent { type route hook output priority mangle; … }  # the same, for a balancer's rejects
+//		chain forward { type filter hook forward priority -10; iifname != TUNNEL oifname != TUNNEL drop }
+//	}
+func deviceProxyRules() table {
+	rules := [][]expr.Any{
+		slices.Concat(protocolIs(unix.IPPROTO_ICMPV6), []expr.Any{
+			&expr.Payload{DestRegister: 1, Base: atTransport, Len: 1},
+			&expr.Range{
+				Op: expr.CmpOpEq, Register: 1,
+				FromData: []byte{ndRouterSolicitation}, ToData: []byte{ndRedirect},
+			},
+		}, verdict(expr.VerdictAccept)),
+		setPacketMark(datapath.DeviceMark),
+	}
+	mangle := *nftables.ChainPriorityMangle
+	return table{name: tableName, text: "1 device", chains: []chain{
+		filterChain("received", nftables.ChainHookPrerouting, mangle, rules...),
+		{"sent", nftables.ChainTypeRoute, nftables.ChainHookOutput, mangle, rules},
+		// Workloads must not use the namespace as a router to each other.
+		filterChain("forward", nftables.ChainHookForward, forwardPriority, slices.Concat(
+			compareLink(expr.MetaKeyIIFNAME, ExactName(datapath.DeviceTunnel), expr.CmpOpNeq),
+			compareLink(expr.MetaKeyOIFNAME, ExactName(datapath.DeviceTunnel), expr.CmpOpNeq),
+			verdict(expr.VerdictDrop))),
+	}}
+}
