@@ -10,6 +10,9 @@ import (
 // FDBEntry is a static forwarding database entry. With a VTEP, one request writes it to both the
 // VXLAN device (self, permanent) and its bridge (master, static). Without one, it maps the MAC to a
 // local port (master, static). Key: (NS, Link, MAC).
+//
+// With the zero MAC, it is one of the VXLAN device's default destinations, each of which gets a copy of
+// every flooded frame. It is then written only to the device, and its VTEP is part of the key.
 type FDBEntry struct {
 	NS    NS
 	Link  string
@@ -27,7 +30,16 @@ func (f FDBEntry) text() string {
 }
 
 // Key returns the entry's key.
-func (f FDBEntry) Key() FDBKey { return FDBKey{f.NS, f.Link, f.MAC} }
+func (f FDBEntry) Key() FDBKey {
+	key := FDBKey{NS: f.NS, Link: f.Link, MAC: f.MAC}
+	if f.IsFlood() {
+		key.VTEP = f.VTEP
+	}
+	return key
+}
+
+// IsFlood reports whether the entry is a default destination.
+func (f FDBEntry) IsFlood() bool { return f.MAC == MAC{} && f.VTEP.IsValid() }
 
 // At returns the key of its link.
 func (f FDBEntry) At() LinkKey { return LinkKey{f.NS, f.Link} }
@@ -43,10 +55,11 @@ type FDBKey struct {
 	NS   NS
 	Link string
 	MAC  MAC
+	VTEP netip.Addr // only of a default destination
 }
 
 // IncompleteVTEP is the VTEP of an FDB entry that is only partly present, and must be deleted
-// before it is set again.
+// before it is set again, or of default destinations that heddle would not write.
 var IncompleteVTEP = netip.IPv4Unspecified()
 
 // SetFDB adds or replaces an FDB entry.
@@ -98,7 +111,7 @@ func (d *differ) delFDB() {
 
 func compareFDB(a, b FDBKey) int {
 	return cmp.Or(compareLinks(LinkKey{a.NS, a.Link}, LinkKey{b.NS, b.Link}),
-		slices.Compare(a.MAC[:], b.MAC[:]))
+		slices.Compare(a.MAC[:], b.MAC[:]), a.VTEP.Compare(b.VTEP))
 }
 
 // FDBEvent reports a change to one half of an FDB entry: the one in the device (Self) or the one in
@@ -135,6 +148,7 @@ func (s *State) dropFDB(l LinkKey, left bool) {
 	for k, f := range s.FDB {
 		switch {
 		case k.NS != l.NS || k.Link != l.Name:
+		case left && f.IsFlood():
 		case left && f.VTEP.IsValid():
 			f.VTEP = IncompleteVTEP
 			s.FDB[k] = f

@@ -23,6 +23,7 @@ type Link struct {
 	Peer      Peer          // Kind Veth
 	Tap       TapAttr       // Kind Tap
 	Child     Child         // Kinds VLAN, Macvlan and IPvlan
+	Shaper    Shaper        // Kinds Veth and IFB
 
 	// HandoverAddrs is set for a macvlan or ipvlan link that a runtime such as Docker moves into the
 	// workload's namespace, and lists the addresses that the runtime assigns. The link is left down
@@ -68,6 +69,7 @@ const (
 	Macvlan   Kind = "macvlan"   // in a workload's namespace; without a MAC it has its parent's
 	IPvlan    Kind = "ipvlan"    // likewise
 	Tap       Kind = "tap"       // of a virtual machine
+	IFB       Kind = "ifb"       // queues the frames that a port receives; see SourceGuard.Shaper
 )
 
 // VXLANAttr holds the attributes of a VXLAN device (RFC 7348). Learning is always off.
@@ -163,6 +165,9 @@ func (l LinkState) String() string {
 		fmt.Fprintf(&b, " peer %s/%s mac %s mtu %d owner %s", l.Peer.NS, l.Peer.Name, l.Peer.MAC,
 			l.Peer.MTU, l.Peer.Owner)
 	}
+	if l.Shaper.Rate != 0 {
+		fmt.Fprint(&b, " ", l.Shaper)
+	}
 	if l.Up {
 		b.WriteString(" up")
 	}
@@ -181,7 +186,8 @@ func (o AddLink) describeObserved(s *State) string {
 	return describeRow(exists, false, l.String())
 }
 
-// SetLink updates a link's mutable attributes: MAC, MTU, master, port flags and ownership mark.
+// SetLink updates a link's mutable attributes: MAC, MTU, master, port flags, shaper and ownership
+// mark.
 type SetLink struct{ Link }
 
 func (o SetLink) String() string { return "set link " + o.text() }
@@ -239,7 +245,7 @@ func (o DelLink) apply(s *State) {
 
 func (DelLink) describeObserved(*State) string { return notWanted }
 
-var kindOrder = []Kind{WireGuard, Bridge, VXLAN, Veth, Tap, VLAN, Macvlan, IPvlan}
+var kindOrder = []Kind{WireGuard, Bridge, VXLAN, IFB, Veth, Tap, VLAN, Macvlan, IPvlan}
 
 func (d *differ) addLinks() {
 	for i := range d.want.Links {

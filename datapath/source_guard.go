@@ -31,6 +31,11 @@ type SourceGuard struct {
 	// Sources lists the prefixes that the workload routes for. Packets from them are also accepted
 	// from its MAC, unless their source is in Except.
 	Sources, Except []netip.Prefix
+
+	// Shaper, if set, names the ifb device in NS through which accepted frames pass before they
+	// reach the bridge. Package kernel fills in ShaperIndex.
+	Shaper      string
+	ShaperIndex int32
 }
 
 // SpoofKind is the reason why a source guard dropped a frame.
@@ -61,7 +66,7 @@ func (l SourceGuard) For() Owner   { return l.Owner }
 func (SourceGuard) object() string { return "lock" }
 func (l SourceGuard) line() string { return "lock " + l.String() }
 func (l SourceGuard) same(o SourceGuard) bool {
-	return l.MAC == o.MAC && l.Host == o.Host && l.Egress == o.Egress && l.VM == o.VM &&
+	return l.MAC == o.MAC && l.Host == o.Host && l.Egress == o.Egress && l.VM == o.VM && l.Shaper == o.Shaper &&
 		slices.Equal(l.IPs, o.IPs) &&
 		slices.Equal(l.Sources, o.Sources) && slices.Equal(l.Except, o.Except) ||
 		l.Allows() == o.Allows() // slower, but ignores the order of addresses
@@ -90,6 +95,12 @@ func (l SourceGuard) Allows() string {
 	if l.Egress {
 		out += " out"
 	}
+	if l.Shaper != "" {
+		out += " via " + l.Shaper
+	}
+	if l.ShaperIndex != 0 { // the rule refers to the index, which changes if the device is recreated
+		out += fmt.Sprint(" index ", l.ShaperIndex)
+	}
 	return out
 }
 
@@ -98,7 +109,8 @@ func (l SourceGuard) String() string { return fmt.Sprintf("%s/%s %s", l.NS, l.Li
 // addSourceGuards installs missing or outdated guards. It runs before ports are brought up.
 func (d *differ) addSourceGuards() {
 	for _, l := range d.want.SourceGuards {
-		if have, ok := d.have.SourceGuards[l.Key()]; !ok || !have.same(l) || d.isNewLink(l.Key()) {
+		if have, ok := d.have.SourceGuards[l.Key()]; !ok || !have.same(l) || d.isNewLink(l.Key()) ||
+			l.Shaper != "" && d.isNewLink(LinkKey{l.NS, l.Shaper}) {
 			d.emit(SetSourceGuard{l})
 		}
 	}

@@ -80,12 +80,12 @@ func (v view) ports() map[datapath.LinkKey]port {
 
 // sources returns the addresses that the source guards allow. Traffic that a workload routes for
 // others is left to its guard, as is traffic from the host as a workload, which the guard must
-// mark.
+// mark, and traffic that it must forward to a shaper.
 func (v view) sources(ports map[datapath.LinkKey]port) (all []entry[foldedSource, source]) {
 	taken := map[foldedSource]bool{}
 	for _, g := range v.want.SourceGuards {
 		p, has := ports[g.Key()]
-		if !has || g.Host {
+		if !has || g.Host || g.Shaper != "" {
 			continue
 		}
 		for _, ip := range g.IPs {
@@ -116,9 +116,14 @@ func (v view) destinations(ports map[datapath.LinkKey]port) []entry[station, des
 	var d destination
 	var last *datapath.FDBEntry
 	bridged := v.guestPorts()
+	for i := range v.want.Links { // the programs deliver to a port's peer, past its qdisc
+		if l := &v.want.Links[i]; l.Shaper.Rate != 0 {
+			bridged[l.Key()] = true
+		}
+	}
 	for i := range v.want.FDB {
 		f := &v.want.FDB[i]
-		if !f.VTEP.IsValid() && bridged[f.At()] {
+		if f.IsFlood() || !f.VTEP.IsValid() && bridged[f.At()] {
 			continue
 		}
 		if last == nil || f.VTEP != last.VTEP || f.At() != last.At() { // most entries differ only by MAC

@@ -81,7 +81,7 @@ var groups = map[int][]int{
 	unix.NETLINK_ROUTE: {
 		unix.RTNLGRP_LINK, unix.RTNLGRP_NEIGH, unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV6_IFADDR,
 		unix.RTNLGRP_IPV4_ROUTE, unix.RTNLGRP_IPV6_ROUTE,
-		unix.RTNLGRP_IPV4_RULE, unix.RTNLGRP_IPV6_RULE,
+		unix.RTNLGRP_IPV4_RULE, unix.RTNLGRP_IPV6_RULE, unix.RTNLGRP_TC,
 		unix.RTNLGRP_IPV4_NETCONF, unix.RTNLGRP_IPV6_NETCONF,
 	},
 	unix.NETLINK_NETFILTER: {unix.NFNLGRP_NFTABLES},
@@ -223,6 +223,8 @@ func (w *watcher) decode(m syscall.NetlinkMessage) []datapath.Event {
 			return w.decodeFDB(b, m.Header.Type == unix.RTM_DELNEIGH)
 		}
 		return w.decodeNeighbor(b, m.Header.Type == unix.RTM_DELNEIGH)
+	case unix.RTM_NEWQDISC, unix.RTM_DELQDISC:
+		return w.decodeQdisc(b, m.Header.Type == unix.RTM_DELQDISC)
 	case unix.RTM_NEWNETCONF:
 		// Every new link causes one, but only the host has watched settings for single links.
 		if w.ns == (datapath.NS{}) || !isLinkNetconf(b) {

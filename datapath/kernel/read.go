@@ -158,6 +158,9 @@ func (r *reader) readNS(ns datapath.NS, h *namespace, whole bool) error {
 		return err
 	}
 	if whole {
+		if err := r.readShapers(ns, h.Conn, links); err != nil {
+			return err
+		}
 		if err := r.readSourceGuards(ns, h); err != nil {
 			return err
 		}
@@ -253,7 +256,7 @@ func (r *reader) readFDB(ns datapath.NS, h *rtnl.Conn, links map[int32]rtnl.Link
 		if !known {
 			return
 		}
-		key := datapath.FDBKey{NS: ns, Link: l.Name, MAC: row.MAC}
+		key := datapath.FDBEntry{NS: ns, Link: l.Name, MAC: row.MAC, VTEP: row.VTEP}.Key()
 		e := found[key]
 		switch {
 		case row.Self && l.Kind == string(datapath.VXLAN):
@@ -269,7 +272,7 @@ func (r *reader) readFDB(ns datapath.NS, h *rtnl.Conn, links map[int32]rtnl.Link
 	for key, e := range found {
 		f := datapath.FDBEntry{NS: ns, Link: key.Link, MAC: key.MAC}
 		switch {
-		case e.self == 1 && e.master:
+		case e.self == 1 && e.master, key.VTEP.IsValid():
 			f.VTEP = e.vtep
 		case e.self > 0 ||
 			r.s.Links[datapath.LinkKey{NS: ns, Name: key.Link}].Kind == datapath.VXLAN:

@@ -72,7 +72,7 @@ func (r *reader) readSourceGuards(ns datapath.NS, n *namespace) error {
 	for port, have := range guards {
 		row := datapath.SourceGuard{NS: ns, Link: port}
 		if want := r.want.guards[row.Key()]; want != nil {
-			if l, err := withLinkMAC(n, *want); err == nil && have.Matches(l) {
+			if l, err := completeGuard(n, *want); err == nil && have.Matches(l) {
 				row = *want
 			}
 		}

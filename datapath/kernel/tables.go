@@ -42,7 +42,7 @@ func (k *Kernel) setSourceGuard(l datapath.SourceGuard) error {
 	if err != nil {
 		return err
 	}
-	if l, err = withLinkMAC(n, l); err != nil {
+	if l, err = completeGuard(n, l); err != nil {
 		return err
 	}
 	c, err := k.nftConn(n)
@@ -57,8 +57,14 @@ func (k *Kernel) setSourceGuard(l datapath.SourceGuard) error {
 	return err
 }
 
-// withLinkMAC fills in the MAC of a source guard whose link inherits its parent's.
-func withLinkMAC(n *namespace, l datapath.SourceGuard) (datapath.SourceGuard, error) {
+// completeGuard fills in the index of a source guard's shaper, or the MAC of a link that inherits its
+// parent's.
+func completeGuard(n *namespace, l datapath.SourceGuard) (datapath.SourceGuard, error) {
+	if l.Shaper != "" {
+		link, err := n.LinkByName(l.Shaper)
+		l.ShaperIndex = link.Index
+		return l, err
+	}
 	if l.MAC != (datapath.MAC{}) {
 		return l, nil
 	}

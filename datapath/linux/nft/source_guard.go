@@ -43,7 +43,8 @@ func (c *Conn) SetSourceGuard(g datapath.SourceGuard) error {
 	})
 	all = append(all, table(unix.NFT_MSG_NEWTABLE, unix.NLM_F_CREATE), newSpoofedSet(name), chain)
 	rules := guardRules(g)
-	for i, comment := range guardComments(g, rules) {
+	comments := guardComments(g, rules)
+	for i, comment := range comments[:len(rules)] {
 		m := netdevMessage(unix.NFT_MSG_NEWRULE, unix.NLM_F_CREATE|unix.NLM_F_APPEND).
 			Str(unix.NFTA_RULE_TABLE, name).Str(unix.NFTA_RULE_CHAIN, guardChain)
 		if err := addRule(m, unix.NFPROTO_NETDEV, rules[i].exprs(), comment); err != nil {
@@ -51,7 +52,13 @@ func (c *Conn) SetSourceGuard(g datapath.SourceGuard) error {
 		}
 		all = append(all, m)
 	}
+	if g.Shaper != "" {
+		all = append(all, shaperMessages(name, g, comments[len(rules)])...)
+	}
 	err := c.transact(all...)
+	if g.Shaper != "" && errors.Is(err, unix.ENOENT) {
+		return datapath.Errorf(datapath.Unsupported, "the kernel cannot limit outbound bandwidth: %w; load the module nft_fwd_netdev", err)
+	}
 	if g.Egress && errors.Is(err, unix.EOPNOTSUPP) {
 		return ErrNoEgressHook
 	}

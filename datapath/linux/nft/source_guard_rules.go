@@ -347,5 +347,8 @@ func guardComments(g datapath.SourceGuard, rules []guardRule) []string {
 	for i, r := range rules {
 		out[i] = fmt.Sprintf("heddle lock %x.%d %s", sum[:8], i, r.kind)
 	}
+	if g.Shaper != "" { // for the rule in shaperChain
+		out = append(out, fmt.Sprintf("heddle lock %x.%d ", sum[:8], len(rules)))
+	}
 	return out
 }

@@ -65,9 +65,15 @@ func (w *Writer) entry(op datapath.Op) (h *Conn, typ uint16, e netlink.Neigh, er
 		typ, e = unix.RTM_DELNEIGH, neighborEntry(i, op.IP, op.MAC)
 	case datapath.SetFDB:
 		typ, e = unix.RTM_NEWNEIGH, fdbEntry(i, op.MAC, op.VTEP)
+		if op.IsFlood() {
+			e = floodEntry(i, op.VTEP)
+		}
 	case datapath.DelFDB:
 		typ, e = unix.RTM_DELNEIGH, fdbEntry(i, op.MAC, op.VTEP)
 		e.IP = anyVTEP
+		if op.IsFlood() {
+			e = floodEntry(i, op.VTEP)
+		}
 	}
 	return h, typ, e, err
 }
@@ -77,6 +83,9 @@ func entryRequest(typ uint16, e *netlink.Neigh) *rawnl.Message {
 	var flags uint16
 	if typ == unix.RTM_NEWNEIGH {
 		flags = unix.NLM_F_CREATE | unix.NLM_F_REPLACE
+		if isFlood(e) {
+			flags = unix.NLM_F_CREATE | unix.NLM_F_APPEND
+		}
 	}
 	head := netlink.Ndmsg{
 		Family: uint8(e.Family), Index: uint32(e.LinkIndex), State: uint16(e.State), Flags: uint8(e.Flags),
@@ -87,9 +96,15 @@ func entryRequest(typ uint16, e *netlink.Neigh) *rawnl.Message {
 
 // applyEntry applies a single operation on a neighbor or FDB entry.
 func (w *Writer) applyEntry(op datapath.Op) error {
+	if del, ok := op.(datapath.DelFDB); ok && del.IsFlood() && del.VTEP == datapath.IncompleteVTEP {
+		return w.delAlteredFlood(del.FDBEntry)
+	}
 	h, typ, e, err := w.entry(op)
 	if err != nil {
 		return err
+	}
+	if isFlood(&e) {
+		return h.Do(entryRequest(typ, &e))
 	}
 	if typ == unix.RTM_NEWNEIGH {
 		return h.do(func(n *netlink.Handle) error { return n.NeighSet(&e) })

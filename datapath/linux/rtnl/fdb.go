@@ -29,15 +29,21 @@ func ParseFDB(b []byte) (r FDBRow, ok bool) {
 	state := rawnl.U16(b[8:])
 	r.Self = b[10]&unix.NTF_SELF != 0
 	r.Static = !r.Self && state&unix.NUD_NOARP != 0 && state&unix.NUD_PERMANENT == 0
+	altered := false
 	for t, v := range rawnl.Attributes(b[unix.SizeofNdMsg:]) {
 		switch t {
 		case unix.NDA_LLADDR:
 			copy(r.MAC[:], v)
 		case unix.NDA_DST:
 			r.VTEP, _ = netip.AddrFromSlice(v)
+		case unix.NDA_PORT, unix.NDA_VNI, unix.NDA_IFINDEX: // only if they differ from the device's
+			altered = true
 		case unix.NDA_VLAN:
 			return r, false // from a VLAN-filtering bridge, which heddle does not use
 		}
+	}
+	if altered && r.Self && r.MAC == (datapath.MAC{}) {
+		r.VTEP = datapath.IncompleteVTEP
 	}
 	return r, true
 }

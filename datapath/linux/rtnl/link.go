@@ -28,6 +28,7 @@ type Link struct {
 	Up                  bool
 	oper                netlink.LinkOperState
 	Name, alias, Kind   string
+	qdisc               string // the kind of its root qdisc
 	MAC                 datapath.MAC
 	MTU                 int
 	VXLAN               datapath.VXLANAttr
@@ -91,6 +92,7 @@ func ParseLink(b []byte) (l Link) {
 
 	// The library renames some kinds, and decodes neither port flags nor STP settings.
 	info := rawnl.Attribute(b[unix.SizeofIfInfomsg:], unix.IFLA_LINKINFO)
+	l.qdisc = rawnl.Text(rawnl.Attribute(b[unix.SizeofIfInfomsg:], unix.IFLA_QDISC))
 	l.Kind = rawnl.Text(rawnl.Attribute(info, unix.IFLA_INFO_KIND))
 	l.Port, l.altered = portFlags(rawnl.Attribute(info, unix.IFLA_INFO_SLAVE_DATA))
 

@@ -40,6 +40,8 @@ func (w *Writer) AddLink(l datapath.Link) error {
 	switch attrs := linkAttrs(l.Name, l.MAC, l.MTU); l.Kind {
 	case datapath.Bridge:
 		link = &netlink.Bridge{LinkAttrs: attrs, MulticastSnooping: new(bool)}
+	case datapath.IFB:
+		link = &netlink.Ifb{LinkAttrs: attrs}
 	case datapath.VXLAN: // its UDP socket stays in the namespace that receives the request
 		if in, err = w.in(l.VXLAN.Underlay); err != nil {
 			return err
@@ -86,7 +88,10 @@ func (w *Writer) AddLink(l datapath.Link) error {
 		}
 	}
 	w.AddClsact(l)
-	return h.writeLink(l)
+	if err := h.writeLink(l); err != nil {
+		return err
+	}
+	return h.shapeNewLink(l)
 }
 
 // linkAttrs returns the attributes of a new link. A zero MAC or MTU selects the kernel's default.
@@ -242,6 +247,9 @@ func (w *Writer) SetLink(l datapath.Link) error {
 		}
 	}
 	if err := h.change(l.Name, l.MAC, l.MTU, &master); err != nil {
+		return err
+	}
+	if err := h.setShaper(l.Name, l.Shaper); err != nil {
 		return err
 	}
 	if l.Kind == datapath.Veth {
