@@ -36,6 +36,8 @@ type Endpoint struct {
 	// VM is set for a virtual machine, and only on the endpoint's own node. Interface is then the
 	// tap device, and Namespace is "vm:NAME".
 	VM bool `json:"VM,omitempty"`
+	// Bandwidth is set only on the endpoint's own node.
+	Bandwidth Bandwidth `json:"Bandwidth,omitzero"`
 }
 
 // Addresses returns the endpoint's addresses, IPv4 first.
@@ -115,8 +117,8 @@ const (
 )
 
 // AttachRequest attaches a workload to a network. Repeating a request for the same workload and
-// network returns the existing endpoint if every field that is set, except Allow, matches it.
-// Otherwise the request fails.
+// network returns the existing endpoint if every field that is set, except Allow and Bandwidth,
+// matches it. Otherwise the request fails.
 type AttachRequest struct {
 	Name    string            `json:"name"`
 	Network string            `json:"network"` // name, ID or ID prefix
@@ -165,6 +167,8 @@ type AttachRequest struct {
 	Allow Allowance `json:"allow,omitzero"`
 	// Health is a health check for this endpoint only. A command runs as root on this node.
 	Health Health `json:"health,omitzero"`
+	// Bandwidth sets bandwidth limits. A repeated request changes them.
+	Bandwidth BandwidthUpdate `json:"bandwidth,omitzero"`
 }
 
 // RouteRank orders the networks of a workload, both for its default routes and for resolving its
@@ -288,7 +292,7 @@ func (r AttachRequest) Validate() error {
 			return Errorf(Invalid, "no health check port for workload %s; add --health-port", r.Name)
 		}
 	}
-	if err := cmp.Or(r.validateTap(), r.Allow.Validate(), ValidateTags(r.Tags)); err != nil {
+	if err := cmp.Or(r.validateTap(), r.Allow.Validate(), r.Bandwidth.Validate(), ValidateTags(r.Tags)); err != nil {
 		return err
 	}
 	return ValidatePublish(r.Publish, "")

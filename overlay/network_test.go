@@ -30,7 +30,7 @@ func TestDriverOptions(t *testing.T) {
 		wantErr               string // expected in the error; empty if valid
 	}{
 		{DriverOverlay, "mtu", "1400", ""},
-		{DriverOverlay, "icc", "false", "the overlay driver supports encrypted and mtu"},
+		{DriverOverlay, "icc", "false", "the overlay driver supports encrypted, mtu, multicast and multicast-rate"},
 		{DriverBridge, "mtu", "1400", ""},
 		{DriverBridge, "mtu", "100", "between 1280 and"},
 		{DriverBridge, "icc", "false", ""},

@@ -17,7 +17,9 @@ type option struct {
 
 // options lists each driver's options by their heddle names.
 var options = map[string]map[string]option{
-	DriverOverlay: {"mtu": mtuOption},
+	DriverOverlay: {
+		"mtu": mtuOption, OptionMulticast: {"", checkMulticast}, OptionMulticastRate: {"", checkMulticastRate},
+	},
 	DriverBridge: {
 		"mtu": mtuOption,
 		"icc": {
@@ -128,6 +130,9 @@ func (s NetworkSpec) validateOptions() error {
 	if s.HasPluginDriver() { // the plugin validates its own options
 		return nil
 	}
+	if err := s.validateMulticast(); err != nil {
+		return err
+	}
 	known := options[s.Driver]
 	names := slices.Sorted(maps.Keys(known))
 	if s.Driver == DriverOverlay {
@@ -168,6 +173,9 @@ func Plain(driver string, given map[string]string) map[string]string {
 			name = k
 		}
 		out[name] = v
+	}
+	if driver == DriverOverlay {
+		normalizeMulticast(out)
 	}
 	return out
 }

@@ -1,0 +1,128 @@
+package overlay
+
+import (
+	"maps"
+	"strconv"
+)
+
+const (
+	// MulticastLevel is the feature level that added multicast between nodes. Every node has to
+	// support it, because an older one would not flood its workloads' frames.
+	MulticastLevel = 10
+	// EnablingMulticast names the operation in errors about MulticastLevel.
+	EnablingMulticast = "multicast between nodes"
+
+	// OptionMulticast is the overlay option that floods multicast and broadcast frames to other
+	// nodes. It is "true" or absent.
+	OptionMulticast = "multicast"
+	// OptionMulticastRate is the overlay option that limits how many of those frames each workload
+	// may send per second.
+	OptionMulticastRate = "multicast-rate"
+
+	// DefaultMulticastRate applies to a network without OptionMulticastRate.
+	DefaultMulticastRate = 1000
+	maxMulticastRate     = 1_000_000
+)
+
+// HasMulticast reports whether the network carries multicast and broadcast between nodes.
+func (s NetworkSpec) HasMulticast() bool {
+	return s.Driver == DriverOverlay && s.Options[OptionMulticast] == "true"
+}
+
+// MulticastRate returns how many multicast and broadcast frames each workload may send to other
+// nodes per second, or 0 if the network does not carry them.
+func (s NetworkSpec) MulticastRate() int {
+	if !s.HasMulticast() {
+		return 0
+	}
+	if n, err := strconv.Atoi(s.Options[OptionMulticastRate]); err == nil {
+		return n
+	}
+	return DefaultMulticastRate
+}
+
+// MulticastUpdate changes a network's multicast settings. The zero value changes nothing.
+type MulticastUpdate struct {
+	Enable *bool `json:"enable,omitempty"` // false also resets the rate
+	Rate   int   `json:"rate,omitempty"`   // frames per second and workload
+}
+
+// Apply returns the spec with the update applied. The caller must validate the result.
+func (u MulticastUpdate) Apply(s NetworkSpec) (NetworkSpec, error) {
+	if u == (MulticastUpdate{}) {
+		return s, nil
+	}
+	if s.Driver != DriverOverlay {
+		return s, s.errMulticastDriver()
+	}
+	options := map[string]string{}
+	maps.Copy(options, s.Options)
+	switch {
+	case u.Enable == nil:
+	case *u.Enable:
+		options[OptionMulticast] = "true"
+	default:
+		delete(options, OptionMulticast)
+		delete(options, OptionMulticastRate)
+	}
+	if u.Rate != 0 {
+		options[OptionMulticastRate] = strconv.Itoa(u.Rate)
+	}
+	if s.Options = options; len(options) == 0 {
+		s.Options = nil
+	}
+	return s, nil
+}
+
+// MulticastChange returns the update that leads from one spec's multicast settings to another's.
+func MulticastChange(from, to NetworkSpec) (u MulticastUpdate) {
+	if from.HasMulticast() != to.HasMulticast() {
+		u.Enable = new(to.HasMulticast())
+	}
+	if to.HasMulticast() && from.Options[OptionMulticastRate] != to.Options[OptionMulticastRate] {
+		u.Rate = to.MulticastRate()
+	}
+	return u
+}
+
+func (s NetworkSpec) errMulticastDriver() error {
+	return Errorf(Invalid, "cannot configure multicast for network %q: only overlay networks have that setting, and driver %s leaves multicast to its own segment; omit the setting, or use an overlay network", s.Name, s.Driver)
+}
+
+// validateMulticast checks that the multicast options suit the driver and each other.
+func (s NetworkSpec) validateMulticast() error {
+	_, enabled := s.Options[OptionMulticast]
+	_, limited := s.Options[OptionMulticastRate]
+	switch {
+	case s.Driver != DriverOverlay && (enabled || limited):
+		return s.errMulticastDriver()
+	case limited && !enabled:
+		return Errorf(Invalid, "cannot set a multicast rate for network %q, which does not carry multicast; add --multicast or -o multicast", s.Name)
+	}
+	return nil
+}
+
+func checkMulticast(name, v string) error {
+	if v != "true" {
+		return Errorf(Invalid, "invalid option %s=%.40q; use true or false", name, v)
+	}
+	return nil
+}
+
+func checkMulticastRate(_, v string) error {
+	if n, err := strconv.Atoi(v); err != nil || n < 1 || n > maxMulticastRate {
+		return Errorf(Invalid, "invalid multicast rate %.40q: use a number of packets per second from 1 to %d, such as %d", v, maxMulticastRate, DefaultMulticastRate)
+	}
+	return nil
+}
+
+// normalizeMulticast rewrites the option as it is stored. Like `-o encrypted`, it needs no value.
+func normalizeMulticast(options map[string]string) {
+	v, given := options[OptionMulticast]
+	switch on, err := strconv.ParseBool(v); {
+	case given && v == "", on:
+		options[OptionMulticast] = "true"
+	case err == nil:
+		delete(options, OptionMulticast)
+	}
+}
