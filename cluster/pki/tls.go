@@ -18,6 +18,10 @@ const (
 	ALPNJoin = "heddle-join/1" // needs no client certificate
 	ALPNAPI  = "heddle-api/1"
 	ALPNRaft = "heddle-raft/1" // managers only
+
+	// The two connections between a node and a relay; see package relay.
+	ALPNRelay     = "heddle-relay/1"
+	ALPNRelayData = "heddle-relay-data/1"
 )
 
 // Credentials holds this node's TLS identity. A renewed certificate takes effect at the next
@@ -185,6 +189,9 @@ func (c *Credentials) Control(serves func(alpn string) bool) *tls.Config {
 		ALPNJoin: c.server(nil, ALPNJoin),
 		ALPNAPI:  c.server(&rules{removed: true}, ALPNAPI),
 		ALPNRaft: c.server(&rules{manager: true, epoch: true}, ALPNRaft),
+
+		ALPNRelay:     c.PeerServer(ALPNRelay),
+		ALPNRelayData: c.PeerServer(ALPNRelayData),
 	}
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,

@@ -1,0 +1,213 @@
+// Package relay connects NATed nodes, which accept no incoming connections, with the rest of the
+// cluster.
+//
+// While a cluster has a NATed node, every node keeps two mutually authenticated TLS connections to
+// each relay (see overlay.Relays). A relay forwards datagrams and splices streams between those
+// connections. The destination is a node ID and a service, never an IP address, and the source is
+// the node in the sender's certificate. See docs/decisions/0056.
+package relay
+
+import (
+	"context"
+	"crypto/tls"
+	"log/slog"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// Service identifies the receiver of a datagram or stream on the destination node.
+type Service uint8
+
+// The values are part of the protocol.
+const (
+	Gossip     Service = 1 // datagrams and streams for the gossip port
+	Control    Service = 2 // streams for the control port
+	Paths      Service = 3 // datagrams that negotiate direct paths
+	WireGuard0 Service = 4 // packets for the first WireGuard device
+	WireGuard1 Service = 5 // packets for the second WireGuard device
+
+	numServices = 6
+)
+
+func (s Service) channel() channel {
+	if s == WireGuard0 || s == WireGuard1 {
+		return dataChannel
+	}
+	return controlChannel
+}
+
+// Config configures a Node. All fields are required.
+type Config struct {
+	Self overlay.NodeID
+	// Listen returns the connections of an ALPN protocol, after their TLS handshake.
+	Listen func(alpn string) net.Listener
+	// Dial connects to a relay and authenticates it.
+	Dial func(ctx context.Context, relay overlay.NodeID, alpn string) (net.Conn, error)
+	// Peer returns the authenticated node of a TLS connection.
+	Peer func(tls.ConnectionState) (overlay.NodeID, error)
+	// Member reports whether a node is a current member of the cluster.
+	Member func(overlay.NodeID) bool
+	Log    *slog.Logger
+}
+
+// Node is this node's client of the relays and, if it is one of them, its relay server. It is safe
+// for concurrent use. It has no goroutines or sockets while there are no relays.
+type Node struct {
+	cfg       Config
+	self      rawID
+	receivers [numServices]atomic.Pointer[func(overlay.NodeID, []byte)]
+	acceptors [numServices]atomic.Pointer[func(net.Conn)]
+	tasks     sync.WaitGroup
+
+	forwarded, queueFull, unroutable atomic.Uint64
+
+	mu      sync.RWMutex
+	links   [len(alpns)][]*link // by channel, in the order of the relays
+	server  *server             // nil unless this node is a relay
+	clients map[sessionKey]*session
+	closed  bool
+}
+
+// New returns a node without relays. The caller must call Close.
+func New(c Config) *Node {
+	self, _ := parseID(c.Self)
+	return &Node{cfg: c, self: self, clients: map[sessionKey]*session{}}
+}
+
+// Update sets the cluster's relays, and ends the sessions of nodes that are no longer members.
+func (n *Node) Update(relays []overlay.NodeID) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.closed {
+		return
+	}
+	for ch, before := range n.links {
+		var now []*link
+		for _, id := range relays {
+			if i := slices.IndexFunc(before, func(l *link) bool { return l.id == id }); i >= 0 {
+				now = append(now, before[i])
+			} else if raw, ok := parseID(id); ok && id != n.cfg.Self {
+				now = append(now, n.startLink(sessionKey{raw, channel(ch)}))
+			}
+		}
+		for _, l := range before {
+			if !slices.Contains(now, l) {
+				l.stop()
+			}
+		}
+		n.links[ch] = now
+	}
+	switch serves := slices.Contains(relays, n.cfg.Self); {
+	case serves && n.server == nil:
+		n.server = n.startServer()
+	case !serves && n.server != nil:
+		n.server.stop()
+		n.server = nil
+	}
+	for _, s := range n.clients {
+		if !n.cfg.Member(s.id) {
+			s.close()
+		}
+	}
+}
+
+// Close ends all sessions and waits for the node's goroutines.
+func (n *Node) Close() {
+	n.Update(nil)
+	n.mu.Lock()
+	n.closed = true
+	n.mu.Unlock()
+	n.tasks.Wait()
+}
+
+// Receive sets the receiver of a service's datagrams. It is called concurrently, and must not block
+// or keep b. from is the sender as authenticated by the relay, so a compromised relay can forge it.
+func (n *Node) Receive(s Service, receiver func(from overlay.NodeID, b []byte)) {
+	n.receivers[s].Store(&receiver)
+}
+
+// Send queues a copy of a datagram for a node, and reports whether it did. It never blocks. As with
+// UDP, the datagram may still be lost.
+func (n *Node) Send(to overlay.NodeID, service Service, b []byte) bool {
+	raw, ok := parseID(to)
+	if !ok || len(b) > MaxDatagram {
+		return false
+	}
+	s, direct := n.route(raw, service.channel(), nil)
+	if s == nil {
+		n.unroutable.Add(1)
+		return false
+	}
+	if direct {
+		raw = n.self // a relay names the source
+	}
+	return n.enqueue(s, frame{kindDatagram, service, raw, b})
+}
+
+func (n *Node) enqueue(s *session, f frame) bool {
+	ok := s.send(f)
+	if !ok {
+		n.queueFull.Add(1)
+	}
+	return ok
+}
+
+func (n *Node) deliver(from overlay.NodeID, f frame) {
+	if f.service < numServices {
+		if receiver := n.receivers[f.service].Load(); receiver != nil {
+			(*receiver)(from, f.payload)
+		}
+	}
+}
+
+// Via returns the relay that currently carries a service's datagrams to a node. It can be this node
+// or the destination. It reports false if no relay is connected.
+func (n *Node) Via(to overlay.NodeID, service Service) (relay overlay.NodeID, ok bool) {
+	raw, _ := parseID(to)
+	switch s, direct := n.route(raw, service.channel(), nil); {
+	case !s.healthy():
+		return "", false
+	case direct:
+		return n.cfg.Self, true
+	default:
+		return s.id, true
+	}
+}
+
+// Status is the state of this node's connections to one relay.
+type Status struct {
+	Relay overlay.NodeID
+	RTT   time.Duration
+	Err   error // nil if both connections work
+}
+
+// Relays returns the status of each relay other than this node.
+func (n *Node) Relays() (all []Status) {
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	for i, l := range n.links[controlChannel] {
+		s := l.status()
+		if s.Err == nil {
+			s = n.links[dataChannel][i].status()
+		}
+		all = append(all, s)
+	}
+	return all
+}
+
+// Counters count datagrams since the node was created.
+type Counters struct {
+	Forwarded uint64 // for other nodes, as a relay
+	QueueFull uint64 // dropped because a connection's queue was full
+	NoRoute   uint64 // dropped because no session leads to the destination
+}
+
+// Counters returns the current counts.
+func (n *Node) Counters() Counters {
+	return Counters{n.forwarded.Load(), n.queueFull.Load(), n.unroutable.Load()}
+}
