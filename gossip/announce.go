@@ -24,7 +24,10 @@ func (n *Node) AnnounceTo(ctx context.Context, at netip.AddrPort) error {
 	defer stop()
 	self := []overlay.SignedNode{n.SignedNodes()[n.Self]}
 	if err = send(c, frame{Kind: kindNodes, From: n.Self, Nodes: self}); err == nil {
-		_, err = receive(c)
+		var ack frame
+		if ack, err = receive(c); err == nil {
+			n.AddNodes(ack.Nodes) // see ackNodes
+		}
 	}
 	if err != nil {
 		return overlay.Errorf(overlay.Unavailable, "no response from the node at %s: %w", at, err)

@@ -71,8 +71,8 @@ func (d *directory) Removals() map[overlay.NodeID]overlay.Signed {
 	return maps.Clone(d.removals)
 }
 
-// Nodes returns the latest node records. It omits a data-path address that another node claimed
-// first, and substitutes the private addresses that are in use.
+// Nodes returns the latest node records. It omits the data-path address of a NATed peer and one that
+// another node claimed first, and substitutes the private addresses that are in use.
 func (d *directory) Nodes() map[overlay.NodeID]overlay.NodeRecord {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -118,10 +118,10 @@ func (d *directory) Conflicts() (lines []string) {
 	return lines
 }
 
-// withoutConflicts clears a record's data-path addresses if another node owns the one in use. This
+// withoutConflicts clears a record's data-path addresses unless its node owns the one in use. This
 // node's own record is never changed. The caller must hold mu.
 func (d *directory) withoutConflicts(r overlay.NodeRecord) overlay.NodeRecord {
-	if r.Node != d.self && !d.addresses.isOwner(r.Node, r.DataPath()) {
+	if r.Node != d.self && (r.NATed() || !d.addresses.isOwner(r.Node, r.DataPath())) {
 		r.DataPath4, r.DataPath6 = netip.Addr{}, netip.Addr{}
 	}
 	return r
@@ -230,7 +230,7 @@ func (d *directory) merge(s overlay.SignedNode, own bool) error {
 	case same: // keep the first record with this number
 		return nil
 	}
-	d.addresses.changeAddress(r.Node, known.record.DataPath(), r.DataPath())
+	d.addresses.changeAddress(r.Node, claimedAddr(known.record), claimedAddr(r))
 	d.nodes[r.Node] = nodeEntry{s, r}
 	if r.Private.IsValid() || known.record.Private.IsValid() {
 		d.targetsChanged.Send()
@@ -238,7 +238,7 @@ func (d *directory) merge(s overlay.SignedNode, own bool) error {
 	delete(d.signatures, string(known.signed.Record.Sig))
 	d.signatures[string(s.Record.Sig)] = r.Node
 	d.version.Add(1)
-	if a := r.DataPath(); !d.addresses.isOwner(r.Node, a) {
+	if a := claimedAddr(r); !d.addresses.isOwner(r.Node, a) {
 		d.log.Warn("data-path address conflict; the first node to claim it keeps it",
 			"node", d.nameLocked(r.Node), "addr", a, "held-by", d.nameLocked(d.addresses[a][0]))
 	}
@@ -275,7 +275,7 @@ func (d *directory) remove(s overlay.Signed) (id overlay.NodeID, fresh bool, err
 	if known {
 		return r.Node, false, nil
 	}
-	d.addresses.changeAddress(r.Node, d.nodes[r.Node].record.DataPath(), netip.Addr{})
+	d.addresses.changeAddress(r.Node, claimedAddr(d.nodes[r.Node].record), netip.Addr{})
 	delete(d.signatures, string(d.nodes[r.Node].signed.Record.Sig))
 	if d.nodes[r.Node].record.Private.IsValid() {
 		d.targetsChanged.Send()

@@ -387,7 +387,7 @@ func (n *Node) serveExchange(ctx context.Context, c stream, f frame, largeReads 
 		}
 	case kindNodes:
 		n.mergeNodes(f)
-		return send(c, n.ack(f))
+		return send(c, n.ackNodes(f))
 	case kindAsk:
 	default:
 		return overlay.Errorf(overlay.Unread, "unknown frame kind %.20q at the start of a stream", f.Kind)

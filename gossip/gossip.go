@@ -28,7 +28,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Config configures a Node. All fields are required.
+// Config configures a Node. All fields except Relay are required.
 type Config struct {
 	Self      overlay.NodeID
 	Bind      netip.AddrPort // port 0 selects a free port
@@ -40,6 +40,7 @@ type Config struct {
 	// Peer returns the authenticated node of a TLS connection.
 	Peer  func(tls.ConnectionState) (overlay.NodeID, error)
 	Trust func() overlay.Trust // returns the current value
+	Relay Relay
 	Hello overlay.Hello
 	Log   *slog.Logger
 }
@@ -297,7 +298,7 @@ func (n *Node) PeerStatus(id overlay.NodeID) (p overlay.PeerStatus, ok bool) {
 	if !ok || id == n.Self {
 		return p, false
 	}
-	p = overlay.PeerStatus{Node: id, Name: n.directory.name(id), Addr: r.Gossip.String()}
+	p = overlay.PeerStatus{Node: id, Name: n.directory.name(id), Addr: overlay.DisplayAddr(r.Gossip)}
 	n.liveness.describe(&p)
 	return p, true
 }

@@ -45,7 +45,8 @@ func (m *membership) config(c Config) *memberlist.Config {
 	l := memberlist.DefaultLANConfig()
 	at := m.Advertised()
 	l.Name, l.Label = string(c.Self), c.Label
-	l.Transport, l.Keyring = privateRouter{dialObserver{m.wire, m.liveness, m.trips}, m.nodes}, m.keys
+	direct := privateRouter{dialObserver{m.wire, m.liveness, m.trips}, m.nodes}
+	l.Transport, l.Keyring = relayRouter{direct, c.Relay, overlay.IsRelayedAddr(at.Addr())}, m.keys
 	l.AdvertiseAddr, l.AdvertisePort = at.Addr().String(), int(at.Port())
 	l.BindPort = l.AdvertisePort
 	// A node that returns at a new address is authenticated by its record.

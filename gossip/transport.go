@@ -69,6 +69,8 @@ type transport struct {
 	server     *tls.Config
 	client     func(overlay.NodeID, ...string) *tls.Config
 	peer       func(tls.ConnectionState) (overlay.NodeID, error)
+	trust      func() overlay.Trust
+	relay      Relay
 	log        *slog.Logger
 	packets    chan *memberlist.Packet
 	streams    chan net.Conn
@@ -101,7 +103,7 @@ func listen(c Config) (*transport, error) {
 	}
 	t := &transport{
 		udp: udp, tcp: tcp, advertise: advertise, server: c.Server(alpnGossip, alpnSync),
-		client: c.Client, peer: c.Peer, log: c.Log,
+		client: c.Client, peer: c.Peer, trust: c.Trust, relay: c.Relay, log: c.Log,
 		packets: make(chan *memberlist.Packet, 1024), streams: make(chan net.Conn),
 		syncs:      make(chan stream),
 		handshakes: newConnLimiter[netip.Prefix](maxHandshakes, maxHandshakesPerSource),
@@ -176,8 +178,8 @@ func (t *transport) accept() {
 func source(a net.Addr) netip.Prefix {
 	ip := a.(*net.TCPAddr).AddrPort().Addr().Unmap()
 	bits := 64
-	if ip.Is4() {
-		bits = 32
+	if ip.Is4() || overlay.IsRelayedAddr(ip) {
+		bits = ip.BitLen()
 	}
 	p, _ := ip.WithZone("").Prefix(bits)
 	return p
@@ -309,14 +311,27 @@ func (t *transport) Dial(ctx context.Context, addr string, node overlay.NodeID) 
 func (t *transport) dial(
 	ctx context.Context, addr string, node overlay.NodeID, alpn string,
 ) (net.Conn, error) {
-	raw, err := tcpconn.Connect(ctx, addr)
+	raw, err := t.connect(ctx, addr, node)
 	if err != nil {
-		return nil, classifyConnect(err)
+		return nil, err
 	}
 	c := tls.Client(raw, t.client(node, alpn))
 	if err := c.HandshakeContext(ctx); err != nil {
 		raw.Close()
 		return nil, err
+	}
+	return c, nil
+}
+
+// connect opens a TCP connection, or a relayed stream to a NATed node. A failure of the latter does
+// not show that there is no path, because a daemon that restarts loses its relay sessions too.
+func (t *transport) connect(ctx context.Context, addr string, node overlay.NodeID) (net.Conn, error) {
+	if isRelayed(addr) {
+		return t.dialRelayed(ctx, addr, node)
+	}
+	c, err := tcpconn.Connect(ctx, addr)
+	if err != nil {
+		return nil, classifyConnect(err)
 	}
 	return c, nil
 }
