@@ -41,7 +41,12 @@ func (ts *tokens) DialBack(
 	ctx context.Context, r rpc.JoinRequest, source netip.Addr,
 ) (rpc.JoinReply, error) {
 	v := ts.state.View()
-	if ts.presentToken(ctx, r.Secret, source) != nil || len(r.Probe) != probeSize {
+	valid := ts.presentToken(ctx, r.Secret, source) == nil
+	if valid && isRelayed(r.Control, r.Gossip) {
+		// The leader checks again, but it may run a version that does not.
+		return rpc.JoinReply{}, ts.checkNATedJoin(ctx, r)
+	}
+	if !valid || len(r.Probe) != probeSize {
 		return rpc.JoinReply{}, nil
 	}
 	if p := v.Params; r.DataPath.IsValid() && r.DataPath.Addr().Is6() != p.DataPath6 {

@@ -78,8 +78,7 @@ func (ts *tokens) Terms(
 		return rpc.Terms{}, err
 	}
 	p := ts.state.View().Params
-	return rpc.Terms{V: 1, DataPathPort: p.DataPathPort, DataPath6: p.DataPath6, Source: source},
-		nil
+	return rpc.Terms{V: 1, DataPathPort: p.DataPathPort, DataPath6: p.DataPath6, Source: source, Relays: true}, nil
 }
 
 // joinAttempts records which addresses have recently presented a valid token. The zero value is

@@ -43,6 +43,9 @@ func (ls *leases) Grant(
 	if err != nil {
 		return reply, err
 	}
+	if err := checkEncrypted(ls.state.View().Nodes[node], n); err != nil {
+		return reply, err
+	}
 	if err := ls.checkSupported(node, n); err != nil {
 		return reply, err
 	}

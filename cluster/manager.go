@@ -40,7 +40,7 @@ type Observer interface {
 	Refresh(ctx context.Context, nodes []overlay.NodeID) error
 }
 
-// Config configures a Manager. All fields except Lock are required.
+// Config configures a Manager. All fields except Lock and Relay are required.
 type Config struct {
 	Self        overlay.NodeID
 	Dir         string         // for the Raft log and snapshots
@@ -48,6 +48,7 @@ type Config struct {
 	Credentials *pki.Credentials
 	Port        *control.Port
 	Client      *rpc.Client // this node's client, for requests to the leader
+	Relay       rpc.RelayDialer
 	Observer    Observer
 	LocalNode   rpc.NodeBackend // this node
 	Hello       overlay.Hello
@@ -101,7 +102,8 @@ func open(c Config, applied func(*state.State) raftnode.State) (*Manager, error)
 		levels:     &levels{consensus: all},
 		nodeClient: rpc.NewNodeClient(c.Credentials, c.LocalNode, all.address),
 	}
-	m.nodes = &nodes{all, m.voters, m.tokens, m.levels}
+	m.nodeClient.Relay = c.Relay
+	m.nodes = &nodes{consensus: all, voters: m.voters, tokens: m.tokens, levels: m.levels}
 	m.leases = &leases{all, m.nodeClient}
 	m.networks = &networks{all, m.leases}
 	m.services = &services{all, m.nodeClient}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"sync"
 
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/cluster/rpc"
@@ -17,6 +18,8 @@ type nodes struct {
 	voters *voters
 	tokens *tokens
 	levels *levels
+
+	natJoins sync.RWMutex // see guardNAT
 }
 
 // Join adds a node and issues its certificate.
@@ -35,7 +38,7 @@ func (ns *nodes) Join(ctx context.Context, r rpc.JoinRequest) (reply rpc.JoinRep
 		}
 	}
 	var res state.NodeResult
-	join := func() (err error) {
+	add := func() (err error) {
 		res, err = propose[state.NodeResult](ctx, ns.consensus, "join", state.Join{
 			Token: t.Hash(), Now: ns.Now().Unix(),
 			Node: state.NewNode{
@@ -44,6 +47,7 @@ func (ns *nodes) Join(ctx context.Context, r rpc.JoinRequest) (reply rpc.JoinRep
 		})
 		return err
 	}
+	join := func() error { return ns.guardNAT(ctx, r, add) }
 	if ns.tokens.roleOf(t) == overlay.Manager {
 		record := func(overlay.NodeID) (overlay.NodeRecord, bool) {
 			return overlay.NodeRecord{Hello: r.Hello}, true
@@ -90,6 +94,9 @@ func (ns *nodes) Renew(ctx context.Context) (rpc.Certificate, error) {
 
 // UpdateSelf changes the calling node's addresses.
 func (ns *nodes) UpdateSelf(ctx context.Context, a rpc.Addresses) (overlay.Node, error) {
+	if err := checkAddressUpdate(ns.state.View().Nodes[rpc.CallerOf(ctx).Node], a); err != nil {
+		return overlay.Node{}, err
+	}
 	res, err := propose[state.NodeResult](ctx, ns.consensus, "self", state.UpdateNode{
 		Node: rpc.CallerOf(ctx).Node, Control: a.Control, Gossip: a.Gossip,
 	})
@@ -181,6 +188,9 @@ func (ns *nodes) UpdateNode(
 }
 
 func (ns *nodes) promote(ctx context.Context, row overlay.Node) error {
+	if err := checkPromotable(row); err != nil {
+		return err
+	}
 	return ns.levels.admit(row, ns.Observer.Record, func() error {
 		_, err := propose[state.NodeResult](ctx, ns.consensus, "role", state.SetRole{
 			Node: row.ID, Role: overlay.Manager,
@@ -202,7 +212,7 @@ func (ns *nodes) Nodes(context.Context) ([]overlay.NodeRow, error) {
 
 func (ns *nodes) nodeRow(n overlay.Node, votes map[overlay.NodeID]bool) overlay.NodeRow {
 	r := overlay.NodeRow{
-		ID: n.ID, Name: n.Name, Addr: n.Control.String(), Role: n.Role,
+		ID: n.ID, Name: n.Name, Addr: overlay.DisplayAddr(n.Control), Role: n.Role,
 		Availability: n.Availability, Number: n.Number, Labels: n.Labels,
 	}
 	r.Status, r.Version = ns.Observer.Peer(n.ID)

@@ -102,12 +102,23 @@ func (p *Port) Run(ctx context.Context) error {
 	}
 }
 
+// Serve authenticates and dispatches a relayed connection as if it had arrived on the port, and takes
+// ownership of it. Its remote address must be a *net.TCPAddr.
+func (p *Port) Serve(conn net.Conn) {
+	src := source(conn)
+	if !p.acquire(src) {
+		conn.Close()
+		return
+	}
+	p.handshake(context.Background(), conn, src)
+}
+
 func source(c net.Conn) netip.Addr {
 	return c.RemoteAddr().(*net.TCPAddr).AddrPort().Addr().Unmap()
 }
 
 // handshake authenticates one connection, outside the accept loop, and dispatches it.
-func (p *Port) handshake(ctx context.Context, tcp *net.TCPConn, src netip.Addr) {
+func (p *Port) handshake(ctx context.Context, tcp net.Conn, src netip.Addr) {
 	var once sync.Once
 	release := func() { once.Do(func() { p.release(src) }) }
 	conn := tls.Server(tcp, p.tls)

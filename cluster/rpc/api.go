@@ -123,6 +123,8 @@ type Terms struct {
 	DataPath6    bool   `json:"dataPath6,omitempty"` // VXLAN runs over IPv6
 	// Source is the request's source address as the manager saw it. Older managers omit it.
 	Source netip.Addr `json:"source,omitzero"`
+	// Relays is set if the manager's version supports NATed nodes.
+	Relays bool `json:"relays,omitempty"`
 }
 
 // Blocked is a port of a joining node that the manager could not reach.

@@ -78,9 +78,37 @@ func NewClient(self overlay.NodeID, cred *pki.Credentials, managers []Manager) *
 	return c
 }
 
-// newTransport returns a pooling transport for URLs whose host is a node ID.
+// RelayDialer opens an unauthenticated stream to the control port of a NATed node.
+type RelayDialer func(context.Context, overlay.NodeID) (net.Conn, error)
+
+// dialTLS opens a stream and authenticates the node at its other end. d may be nil.
+func (d RelayDialer) dialTLS(ctx context.Context, id overlay.NodeID, config *tls.Config) (net.Conn, error) {
+	if d == nil {
+		return nil, errors.New("the node is behind NAT, and no relay is available")
+	}
+	raw, err := d(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	c := tls.Client(raw, config)
+	if err := c.HandshakeContext(ctx); err != nil {
+		raw.Close()
+		return nil, err
+	}
+	return c, nil
+}
+
+// newTransport returns a pooling transport for URLs whose host is the ID of a reachable node.
 func newTransport(
 	client func(overlay.NodeID) *tls.Config, address func(overlay.NodeID) (netip.AddrPort, bool),
+) *http.Transport {
+	return newRelayedTransport(client, address, new(RelayDialer))
+}
+
+// newRelayedTransport is like newTransport, but reaches NATed nodes through *relay.
+func newRelayedTransport(
+	client func(overlay.NodeID) *tls.Config, address func(overlay.NodeID) (netip.AddrPort, bool),
+	relay *RelayDialer,
 ) *http.Transport {
 	return &http.Transport{
 		MaxIdleConnsPerHost: maxIdleConns,
@@ -93,6 +121,9 @@ func newTransport(
 			}
 			ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 			defer cancel()
+			if overlay.IsRelayedAddr(at.Addr()) {
+				return relay.dialTLS(ctx, id, client(id))
+			}
 			d := tls.Dialer{Config: client(id)}
 			return d.DialContext(ctx, "tcp", at.String())
 		},

@@ -31,8 +31,15 @@ type helloResponse struct {
 // skew.
 func Greet(
 	ctx context.Context, cred *pki.Credentials, node overlay.NodeID, at netip.AddrPort,
+) (Greeting, error) {
+	return RelayDialer(nil).Greet(ctx, cred, node, at)
+}
+
+// Greet is like the function Greet, but also reaches NATed nodes.
+func (d RelayDialer) Greet(
+	ctx context.Context, cred *pki.Credentials, node overlay.NodeID, at netip.AddrPort,
 ) (g Greeting, err error) {
-	t := newTransport(cred.ForNode, func(overlay.NodeID) (netip.AddrPort, bool) { return at, true })
+	t := newRelayedTransport(cred.ForNode, func(overlay.NodeID) (netip.AddrPort, bool) { return at, true }, &d)
 	defer t.CloseIdleConnections()
 	req, err := newRequest(ctx, node, hello.Method, hello.Path, nil)
 	if err != nil {

@@ -28,6 +28,11 @@ func DialJoin(ctx context.Context, at string, token pki.Token) (*JoinConn, error
 	return dialJoin(ctx, at, token, &net.Dialer{})
 }
 
+// Redial opens another connection to the same manager.
+func (c *JoinConn) Redial(ctx context.Context) (*JoinConn, error) {
+	return DialJoin(ctx, c.at, c.token)
+}
+
 // PresentToken presents the token from another local address. The manager dials back only addresses that
 // have done so.
 func (c *JoinConn) PresentToken(ctx context.Context, from netip.Addr) error {

@@ -16,6 +16,8 @@ import (
 type NodeClient struct {
 	// At is this manager's control address, if set. It is sent to nodes, which may not know it.
 	At netip.AddrPort
+	// Relay optionally connects to NATed nodes. Set it before first use.
+	Relay RelayDialer
 
 	self  overlay.NodeID
 	own   NodeBackend
@@ -27,9 +29,9 @@ type NodeClient struct {
 func NewNodeClient(
 	cred *pki.Credentials, own NodeBackend, address func(overlay.NodeID) (netip.AddrPort, bool),
 ) *NodeClient {
-	return &NodeClient{
-		self: cred.Identity().Node, own: own, trans: newTransport(cred.ForNode, address),
-	}
+	c := &NodeClient{self: cred.Identity().Node, own: own}
+	c.trans = newRelayedTransport(cred.ForNode, address, &c.Relay)
+	return c
 }
 
 func (h *NodeClient) Close() { h.trans.CloseIdleConnections() }
