@@ -20,7 +20,7 @@ func startWithSpare(t *testing.T, cfg lab.Config) (env testEnv, m, late *lab.Hos
 	return env, m, late, env.heddle(m, "token", "create", "worker", "-q")
 }
 
-// A node that the others cannot reach is not admitted. The error lists each blocked port with its
+// A manager that the others cannot reach is not admitted. The error lists each blocked port with its
 // direction and the command that opens it. Once the ports are open, the same join succeeds.
 func TestJoinReportsBlockedPorts(t *testing.T) {
 	t.Parallel() // mostly idle
@@ -41,7 +41,7 @@ func TestJoinReportsBlockedPorts(t *testing.T) {
 			env.sh(late, "nft 'add table inet wall; add chain inet wall in { type filter hook input priority 0; }; add rule inet wall in "+tc.rule+"'")
 			defer env.sh(late, "nft delete table inet wall")
 			output, err := late.Output(t.Context(), "sh", "-c", "heddle "+strings.Join(join, " ")+" 2>&1; true")
-			if err != nil || !strings.Contains(output, "failed to join") {
+			if err != nil || !strings.Contains(output, "failed to join") || !strings.Contains(output, "a manager must be reachable") {
 				t.Fatalf("got %q, %v", output, err)
 			}
 			for _, p := range []string{"5378/tcp", "5378/udp", "4789/udp"} {
@@ -103,7 +103,8 @@ func TestJoinManagerWithWorkloads(t *testing.T) {
 	}
 }
 
-// If a chain's policy blocks a port, the error names the chain and the rule that opens the port.
+// If a chain's policy blocks its ports, a worker joins as a NATed node. The warning names the chain
+// and the rules that open the ports, after which it can join as a reachable node.
 func TestJoinReportsFirewallChain(t *testing.T) {
 	t.Parallel()
 	env, m, late, token := startWithSpare(t, lab.Config{})
@@ -112,6 +113,15 @@ func TestJoinReportsFirewallChain(t *testing.T) {
 	output, err := late.Output(t.Context(), "sh", "-c", line)
 	if err != nil {
 		t.Fatal(err)
+	}
+	address := func() string { return env.heddle(m, "node", "inspect", late.Name(), "--format", "{{.Addr}}") }
+	if got := address(); got != "NAT" || !strings.Contains(output, "run `heddle leave` and join again") {
+		t.Fatalf("address = %q, want NAT and a warning with the remedy: %q", got, output)
+	}
+	env.heddle(late, "leave")
+	_, err = env.Do(t.Context(), late, "join", m.Addr().String(), "--token", token, "--advertise-addr", "eth0")
+	if err == nil || !strings.Contains(err.Error(), "omit --advertise-addr") {
+		t.Fatalf("joining with an unreachable advertise address: got %v, want a refusal", err)
 	}
 	for _, command := range []string{"iptables -I INPUT -p tcp --dport 5378 -j ACCEPT", "iptables -I INPUT -p udp --dport 5378 -j ACCEPT", "iptables -I INPUT -p udp --dport 4789 -j ACCEPT"} {
 		if !strings.Contains(output, "`ip filter INPUT`") || !strings.Contains(output, command) {
@@ -122,9 +132,12 @@ func TestJoinReportsFirewallChain(t *testing.T) {
 	if output, err := late.Output(t.Context(), "sh", "-c", line); err != nil || !strings.Contains(output, "joined the cluster as a worker") {
 		t.Errorf("join failed after the ports were opened: %q, %v", output, err)
 	}
+	if got, want := address(), late.Addr().String()+":5377"; got != want {
+		t.Errorf("address = %q, want %q", got, want)
+	}
 }
 
-// A node behind NAT is rejected with an error that says so. With 1:1 NAT and its external address
+// A manager behind NAT is rejected with an error that says so. With 1:1 NAT and its external address
 // advertised, the join and the data path work.
 func TestJoinThroughNAT(t *testing.T) {
 	t.Parallel()
@@ -133,7 +146,8 @@ func TestJoinThroughNAT(t *testing.T) {
 	env.sh(late, "ip addr flush dev eth0 scope global; ip addr add 10.5.5.2/24 dev eth0; ip route add 192.168.77.0/24 dev eth0 src 10.5.5.2; ip addr add "+outside+"/32 dev lo; "+ // answer ARP for the NAT address, since this host's kernel does the translation
 		"nft 'add table ip nat; add chain ip nat out { type nat hook postrouting priority 100; }; add rule ip nat out oifname eth0 ip saddr 10.5.5.2 snat to "+outside+"'")
 	join := []string{"join", m.Addr().String(), "--token", token}
-	env.heddleFails(late, 1, []string{"10.5.5.2", outside, "cannot join through NAT", "--advertise-addr"}, join...)
+	env.heddleFails(late, 1, []string{"10.5.5.2", outside, "cannot join through NAT", "--advertise-addr", "a manager must be reachable"},
+		"join", m.Addr().String(), "--token", env.heddle(m, "token", "create", "manager", "-q"))
 	env.sh(late, "nft delete table ip nat; nft 'add table ip one; add chain ip one in { type filter hook prerouting priority -400; }; add rule ip one in ip daddr "+outside+" ip daddr set 10.5.5.2; add chain ip one out { type filter hook postrouting priority 400; }; add rule ip one out oifname eth0 ip saddr 10.5.5.2 ip saddr set "+outside+"'")
 	env.heddle(late, append(join, "--advertise-addr", outside)...)
 	env.heddle(m, "network", "create", "net", "--ipv6")

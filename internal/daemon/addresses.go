@@ -88,8 +88,8 @@ const registerInterval = time.Second
 // register sends this node's addresses to the managers when they differ from the cluster state.
 func (m *member) register(ctx context.Context) error {
 	current := rpc.Addresses{
-		Control: netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.ControlPort),
-		Gossip:  netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.GossipPort),
+		Control: m.advertised(m.core.cfg.ControlPort),
+		Gossip:  m.advertised(m.core.cfg.GossipPort),
 	}
 	differs := func(row overlay.Node) bool { return row.Control != current.Control || row.Gossip != current.Gossip }
 	for {

@@ -77,7 +77,7 @@ func (m *member) nodeRows() []overlay.NodeRow {
 	obs, all := observer{m}, []overlay.NodeRow{}
 	for id, row := range m.state().Nodes {
 		r := overlay.NodeRow{
-			ID: id, Name: row.Name, Addr: row.Control.String(), Role: row.Role,
+			ID: id, Name: row.Name, Addr: overlay.DisplayAddr(row.Control), Role: row.Role,
 			Availability: row.Availability, Number: row.Number, Labels: row.Labels,
 			Self: id == m.cred.Identity().Node,
 		}

@@ -21,7 +21,7 @@ const epochCheckInterval = time.Second
 // known node at a time. watchEpoch also triggers a new epoch if this node is the only manager and
 // its disk was rolled back.
 func (m *member) watchEpoch(ctx context.Context) error {
-	client := rpc.NewNodeClient(m.cred, nil, m.controlAddr)
+	client := m.newNodeClient()
 	client.At = netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.ControlPort)
 	defer client.Close()
 	for {

@@ -143,14 +143,11 @@ func (ms *membership) join(
 	if err != nil {
 		return reply, err
 	}
-	if reply.Warnings, err = proveAddresses(ctx, c, at, t, r.AdvertiseAddr != ""); err != nil {
-		return reply, err
-	}
 	timeout := readyTimeout + readyTrips*c.RoundTrip() // the request closes c
-	answer, err := ms.requestJoin(ctx, c, at, t, rpc.JoinRequest{
+	answer, warnings, err := ms.requestAdmission(ctx, c, at, t, rpc.JoinRequest{
 		V: 1, Node: self.ID, Key: self.Key, Name: self.Name, Hello: ms.core.hello(),
 		Control: self.Control, Gossip: self.Gossip,
-	})
+	}, r.AdvertiseAddr != "")
 	if err != nil {
 		return reply, err
 	}
@@ -172,7 +169,7 @@ func (ms *membership) join(
 		m.stop()
 		return reply, err
 	}
-	reply.Node, reply.Role = id.Node, answer.Node.Role
+	reply.Node, reply.Role, reply.Warnings = id.Node, answer.Node.Role, warnings
 	m.introduceBehindNAT(ctx, c.Remote())
 	reply.Warnings = append(reply.Warnings, ms.awaitPeers(ctx, m, timeout)...)
 	reply.Warnings = append(reply.Warnings, m.cleartextWarnings()...)
@@ -182,6 +179,9 @@ func (ms *membership) join(
 // cleartextWarnings returns a warning if this node would reach other nodes at public addresses in
 // the cluster's unencrypted networks.
 func (m *member) cleartextWarnings() []string {
+	if m.isNATed() { // it cannot use them
+		return nil
+	}
 	f := m.state()
 	public := rows.PublicPeers(m.cred.Identity().Node, f.Nodes, m.gossip.Load().Record)
 	var names []string
@@ -198,6 +198,10 @@ func (m *member) cleartextWarnings() []string {
 // this node from working.
 func (ms *membership) awaitPeers(ctx context.Context, m *member, timeout time.Duration) (warnings []string) {
 	httpjson.Waiting(ctx, "another node to respond")
+	if m.isNATed() && !m.awaitRelays(ctx, timeout) {
+		warnings = append(warnings,
+			fmt.Sprintf("this node → relays, %d/tcp: no response yet; run `heddle doctor` to find the cause", ms.core.cfg.ControlPort))
+	}
 	if !m.awaitReady(ctx, timeout) {
 		warnings = append(warnings,
 			fmt.Sprintf("this node → other nodes, %d/tcp and %d/udp: no response yet; open these ports on the other nodes and check `heddle status`",

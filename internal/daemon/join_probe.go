@@ -138,7 +138,7 @@ func (ms *membership) requestJoin(
 
 // proveAddresses connects to the manager from each of this node's addresses, because a manager only
 // probes addresses from which it has seen the node. It returns a warning for each address that
-// fails. A node behind NAT is rejected unless its advertise address was given explicitly.
+// fails. A node behind NAT is unreachable unless its advertise address was given explicitly.
 func proveAddresses(
 	ctx context.Context, c *rpc.JoinConn, at store.Addresses, t joinTerms, explicit bool,
 ) (warnings []string, err error) {
@@ -159,8 +159,12 @@ func proveAddresses(
 }
 
 func errBehindNAT(manager string, seen, advertised netip.Addr) error {
-	return overlay.Errorf(overlay.Denied,
-		"cannot join through NAT: this node advertises %s, but manager %s sees it at %s; for 1:1 NAT, set the external address with --advertise-addr, or put the nodes on the same network", advertised, manager, seen)
+	return unreachableError{
+		overlay.Errorf(overlay.Denied,
+			"cannot join through NAT: this node advertises %s, but manager %s sees it at %s; for 1:1 NAT, set the external address with --advertise-addr, or put the nodes on the same network", advertised, manager, seen),
+		fmt.Sprintf("this node is behind NAT (it has the address %s, but manager %s sees it at %s), so other nodes reach it through relays, and it can use only encrypted networks; if all of heddle's ports are forwarded to it (1:1 NAT), you can run `heddle leave` and join again with --advertise-addr %[3]s",
+			advertised, manager, seen),
+	}
 }
 
 // errUnreachable returns the error for a join that was rejected because the manager's probes
@@ -188,6 +192,9 @@ func (ms *membership) errUnreachable(r rpc.JoinReply, req rpc.JoinRequest, seen 
 		}
 		lines = append(lines, line)
 	}
-	return overlay.Errorf(overlay.Denied,
-		"failed to join: this node is unreachable from the cluster; %s", strings.Join(lines, "\n  "))
+	ports := strings.Join(lines, "\n  ")
+	return unreachableError{
+		overlay.Errorf(overlay.Denied, "failed to join: this node is unreachable from the cluster; %s", ports),
+		fmt.Sprintf("this node is unreachable from the cluster, so other nodes reach it through relays, and it can use only encrypted networks; to avoid that, open these ports, run `heddle leave` and join again:\n  %s", ports),
+	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/gossip"
+	"github.com/heddle-net/heddle/internal/relay"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
@@ -33,6 +34,7 @@ type member struct {
 	addrs      store.Addresses
 	cred       *pki.Credentials
 	port       *control.Port
+	relay      *relay.Node
 	client     *rpc.Client
 	peers      *rpc.NodeClient // client for queries to other nodes
 	events     *clusterEvents
@@ -73,10 +75,12 @@ func (ms *membership) openMember(
 		return nil, err
 	}
 	m.tasks.atStop(func() { _ = m.port.Close() })
+	m.relay = m.newRelay()
+	m.tasks.atStop(m.relay.Close)
 	m.client = rpc.NewClient(id.Node, m.cred, managers)
 	m.client.Where, m.client.IsLeader = m.gossipedControlAddr, m.role.isLeader
 	m.tasks.atStop(m.client.Close)
-	m.peers = rpc.NewNodeClient(m.cred, nil, m.controlAddr)
+	m.peers = m.newNodeClient()
 	m.tasks.atStop(m.peers.Close)
 	m.events = newClusterEvents(m)
 	m.tasks.atStop(m.events.gatherer.Close)
@@ -110,14 +114,15 @@ func (m *member) build(first *overlay.ClusterState) error {
 	g, err := gossip.New(gossip.Config{
 		Self: id.Node, Label: f.Cluster, Keys: f.GossipKeys,
 		Bind:      netip.AddrPortFrom(m.addrs.Listen, m.core.cfg.GossipPort),
-		Advertise: netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.GossipPort),
+		Advertise: m.advertised(m.core.cfg.GossipPort),
 		Server:    m.cred.PeerServer, Client: m.cred.PeerClient, Peer: pki.Peer, Trust: m.trust,
-		Hello: m.core.hello(), Log: m.log,
+		Relay: gossipRelay{m.relay}, Hello: m.core.hello(), Log: m.log,
 	})
 	if err != nil {
 		return err
 	}
 	m.gossip.Store(g)
+	m.serveRelayed(g)
 	m.tasks.atStop(func() { _ = g.Close() }) // in case it is never started
 	m.tunnels, err = wgkeys.Open(wgkeys.Config{
 		Kernel: m.core.kernel, Store: m.core.store, Ports: m.core.cfg.WireGuardPorts(), Log: m.log,
@@ -229,7 +234,7 @@ func (m *member) self() (row overlay.Node, ok bool) {
 // roleRetryInterval is how often a node retries a role or autolock change.
 const roleRetryInterval = time.Second
 
-// watchState propagates cluster state changes to gossip, the role and the agent.
+// watchState propagates cluster state changes to gossip, the relay, the role and the agent.
 func (m *member) watchState(ctx context.Context) error {
 	for {
 		f, g := m.state(), m.gossip.Load()
@@ -239,6 +244,7 @@ func (m *member) watchState(ctx context.Context) error {
 		for _, s := range f.Removals {
 			_ = g.AddRemoval(s) // gossip counts failures
 		}
+		m.relay.Update(overlay.Relays(f.Nodes))
 		var retry <-chan time.Time
 		if !m.role.sync(ctx) || !m.role.syncAutolock() {
 			retry = time.After(roleRetryInterval)

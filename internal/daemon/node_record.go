@@ -8,7 +8,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net/netip"
 	"reflect"
 	"sync"
 	"sync/atomic"
@@ -62,8 +61,8 @@ func (r *nodeRecord) describe() (record overlay.NodeRecord, row overlay.Node, er
 		Routes: routes[:min(len(routes), overlay.MaxRoutes)],
 		Hello:  m.core.hello(), WireGuard: m.tunnels.Advertised(),
 		FastPath: fmt.Sprintf("%.*s", maxFastPathLength, m.core.fastPath.Status().Host),
-		Control:  netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.ControlPort),
-		Gossip:   netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.GossipPort),
+		Control:  m.advertised(m.core.cfg.ControlPort),
+		Gossip:   m.advertised(m.core.cfg.GossipPort),
 		Private:  m.privateAddr(),
 	}
 	if path := int(r.pathMTU.Load()); path != 0 && path < mtu {

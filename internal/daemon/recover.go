@@ -10,7 +10,6 @@ import (
 
 	"github.com/heddle-net/heddle/cluster"
 	"github.com/heddle-net/heddle/cluster/pki"
-	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/internal/failpoint"
 	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
@@ -83,7 +82,7 @@ func errHasQuorum(err error) error {
 func (m *member) collectState(
 	ctx context.Context, since uint64,
 ) (map[overlay.NodeID]overlay.Held, error) {
-	all := rpc.NewNodeClient(m.cred, nil, m.controlAddr)
+	all := m.newNodeClient()
 	defer all.Close()
 	held := cluster.CollectState(ctx, all, m.state(), since)
 	own, err := nodeService{m: m}.Held(ctx, since)

@@ -39,6 +39,10 @@ func (ms *membership) relocate(
 			"only node %s can change its own address; run this command on that node", node.Name)
 	}
 	if u.AdvertiseAddr != "" {
+		if node.NATed() {
+			return row, overlay.Errorf(overlay.Invalid,
+				"node %s has no advertise address because it joined through relays; to give it one, run `heddle leave` and join again", node.Name)
+		}
 		at, err := m.withAdvertise(u.AdvertiseAddr)
 		if err == nil {
 			err = ms.move(m, at)
@@ -53,7 +57,7 @@ func (ms *membership) relocate(
 	return overlay.NodeRow{
 		ID: node.ID, Name: node.Name, Role: node.Role, Availability: node.Availability,
 		Number: node.Number, Labels: node.Labels, Self: true,
-		Addr: netip.AddrPortFrom(m.addrs.Advertise, ms.core.cfg.ControlPort).String(),
+		Addr: overlay.DisplayAddr(m.advertised(ms.core.cfg.ControlPort)),
 	}, m.contactPeers(ctx, u.Nodes)
 }
 

@@ -37,7 +37,7 @@ func (r *role) config() cluster.Config {
 		Lock: lock.Lock,
 		Self: m.cred.Identity().Node, Dir: m.core.raftDir(), Credentials: m.cred, Port: m.port,
 		Client: m.client, Observer: observer{m}, LocalNode: nodeService{m.membership.readable, m}, Hello: m.core.hello(),
-		Now: time.Now, Log: m.log,
+		Relay: m.dialNATed, Now: time.Now, Log: m.log,
 	}
 }
 

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/cluster"
-	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -29,7 +28,7 @@ func (m *member) recoverFromRollback() *cluster.Manager {
 	if all := f.Managers(); len(all) != 1 || all[0].ID != self {
 		return nil // other managers have the current log
 	}
-	all := rpc.NewNodeClient(m.cred, nil, m.controlAddr)
+	all := m.newNodeClient()
 	defer all.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), rollbackCheckTimeout)
 	defer cancel()

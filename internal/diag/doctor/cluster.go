@@ -37,6 +37,7 @@ type Cluster struct {
 	Link    Link
 	Ports   Ports
 	Peers   []Peer
+	Relays  []Relay
 	Uplinks []ReturnPath
 	Transit Transit
 }
@@ -59,6 +60,7 @@ func (n Node) readCluster(ctx context.Context, m *Membership, x kernelReader) Cl
 	if m.ManagerErr != nil {
 		c.Role = strings.ReplaceAll(m.ManagerErr.Error(), "\n", "; ")
 	}
+	c.Relays = m.readRelays()
 	c.Link, c.Transit = x.readLink(m.DataPath), m.readTransit(x)
 	for link, a := range x.uplinks() {
 		c.Uplinks = append(c.Uplinks, x.returnPath("workloads", a.Prefix.Addr(), link))

@@ -16,12 +16,14 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/cluster/pki"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/fastpath"
 	"github.com/heddle-net/heddle/datapath/kernel"
 	"github.com/heddle-net/heddle/datapath/lb"
 	"github.com/heddle-net/heddle/datapath/reconcile"
 	"github.com/heddle-net/heddle/gossip"
+	"github.com/heddle-net/heddle/internal/relay"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
 	"github.com/heddle-net/heddle/overlay/dns"
@@ -57,6 +59,8 @@ type Membership struct {
 	Halted       bool           // see Cluster
 	Ahead        []string       // see Cluster
 	Gossip       *gossip.Node
+	Relays       []relay.Status
+	DialNATed    rpc.RelayDialer
 	Credentials  *pki.Credentials
 	DataPath     netip.Addr // this node's data-path address
 	Ports        Ports
@@ -105,6 +109,9 @@ func Examine(ctx context.Context, n Node) overlay.Diagnosis {
 		}
 		for _, port := range m.FramePorts {
 			ports = append(ports, datapath.Port{Proto: "udp", Port: port})
+		}
+		if m.self().NATed() { // it needs no open port
+			ports = nil
 		}
 		for i := range ports {
 			ports[i].At, ports[i].Link = c.Link.Addr, c.Link.Name

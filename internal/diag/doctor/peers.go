@@ -13,7 +13,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -45,6 +44,10 @@ func peers(c Cluster) (out findings) {
 			continue
 		}
 		if len(p.DroppingRoutes) > 0 { // peerRoutes reports the cause
+			continue
+		}
+		if p.Record.NATed() {
+			out = append(out, natedPeerDown(p)...)
 			continue
 		}
 		fix := p.revive()
@@ -188,10 +191,13 @@ func (m *Membership) readPeer(
 	}
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		greeting, err := rpc.Greet(ctx, m.Credentials, id, p.Record.Control)
+		greeting, err := m.DialNATed.Greet(ctx, m.Credentials, id, p.Record.Control)
 		p.Control, p.Ahead = reason(err), greeting.Ahead
 	})
 	wg.Go(func() {
+		if row.NATed() { // the same relay sessions carry both kinds of stream
+			return
+		}
 		var d net.Dialer
 		c, err := d.DialContext(ctx, "tcp", p.Record.Gossip.String())
 		if p.Gossip = reason(err); err == nil {
@@ -213,5 +219,8 @@ func (m *Membership) readPeer(
 	wg.Go(func() { p.Frames = m.probeWorkloads(ctx, x, row, eps, false) })
 	wg.Go(func() { p.Encrypted = m.probeWorkloads(ctx, x, row, eps, true) })
 	wg.Wait()
+	if row.NATed() {
+		p.Gossip = p.Control
+	}
 	return p
 }

@@ -27,7 +27,7 @@ func (x kernelReader) findDroppingRoutes(peers []Peer) {
 	of := map[netip.Prefix]int{}
 	for i, p := range peers {
 		for _, a := range []netip.Addr{p.Record.Control.Addr(), p.Record.DataPath()} {
-			if at := netip.PrefixFrom(a, a.BitLen()); a.IsValid() && !slices.Contains(to, at) {
+			if at := netip.PrefixFrom(a, a.BitLen()); a.IsValid() && !overlay.IsRelayedAddr(a) && !slices.Contains(to, at) {
 				to, of[at] = append(to, at), i
 			}
 		}

@@ -42,7 +42,7 @@ func Member(n overlay.Node, action string) event.Event {
 		Scope:      overlay.ScopeCluster,
 		Attributes: map[string]string{"role": string(n.Role)},
 	}
-	if at := n.Control.Addr(); at.IsValid() {
+	if at := n.Control.Addr(); at.IsValid() && !n.NATed() {
 		e.Attributes["addr"] = at.String()
 	}
 	if n.Availability != overlay.Active {

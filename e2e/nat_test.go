@@ -1,0 +1,167 @@
+//go:build linux
+
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/e2e/released"
+	"github.com/heddle-net/heddle/internal/testenv"
+)
+
+// waitForOutput waits until the output of a heddle command on h contains all of want.
+func (env testEnv) waitForOutput(h *lab.Host, args []string, want ...string) {
+	env.t.Helper()
+	env.waitFor(slowTimeout, fmt.Sprint(h.Name(), ": heddle ", args), func(ctx context.Context) error {
+		out, err := env.Do(ctx, h, args...)
+		for _, w := range want {
+			if err == nil && !strings.Contains(out, w) {
+				err = fmt.Errorf("the output lacks %q:\n%s", w, out)
+			}
+		}
+		return err
+	})
+}
+
+// waitForGossip waits until each of the hosts lists all the others as alive.
+func (env testEnv) waitForGossip(hosts ...*lab.Host) {
+	env.t.Helper()
+	for _, h := range hosts {
+		var want []string
+		for _, peer := range hosts {
+			if peer != h {
+				want = append(want, peer.Name()+" alive,")
+			}
+		}
+		env.waitForOutput(h, []string{"status", "--format", "{{range .Peers}}{{.Name}} {{.State}},{{end}}"}, want...)
+	}
+}
+
+// Workers behind NAT are full members. Two of them share a public address, two have the same private
+// address, and one cannot send UDP.
+func TestNATedWorkers(t *testing.T) {
+	t.Parallel()
+	env := startHosts(t, cluster.Config{Managers: 1, Workers: 1, Spare: 5})
+	m, cloud, home, sibling, office := env.Host(1), env.Host(2), env.Host(3), env.Host(4), env.Host(5)
+	homeRouter, officeRouter := env.Host(6), env.Host(7)
+	if err := env.NAT(lab.SymmetricNAT, homeRouter, home, sibling); err != nil {
+		t.Fatal(err)
+	}
+	if err := env.NAT(lab.NoUDPNAT, officeRouter, office); err != nil {
+		t.Fatal(err)
+	}
+	if err := env.Form(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	token := env.heddle(m, "token", "create", "worker", "-q")
+	for _, h := range []*lab.Host{home, sibling, office} {
+		out := env.shell(h.Name(), "heddle join "+m.Addr().String()+" --token "+token)
+		if !strings.Contains(out, "joined the cluster as a worker") || !strings.Contains(out, "this node is behind NAT") {
+			t.Fatalf("%s: %s", h.Name(), out)
+		}
+	}
+	members := []*lab.Host{m, cloud, home, sibling, office}
+	env.waitForGossip(members...)
+	run := func(name string, step func(env testEnv)) {
+		t.Run(name, func(t *testing.T) { step(testEnv{env.Cluster, t, env.finalChecks}) })
+	}
+
+	run("refusals", func(env testEnv) {
+		env.heddleFails(m, 1, []string{"cannot promote node n3", "must be reachable"}, "node", "promote", "n3")
+		env.heddle(m, "network", "create", "plain")
+		env.heddleFails(home, 1, []string{"behind NAT", "network create --encrypted"}, "attach", "a", "--network", "plain")
+		env.heddleFails(home, 1, []string{"heddle leave"}, "node", "update", "n3", "--advertise-addr", "eth0")
+	})
+	run("queries", func(env testEnv) {
+		env.waitForOutput(m, []string{"node", "ls", "--format", "{{.Name}} {{.Addr}} {{.Status}}"},
+			"n3 NAT ready", "n4 NAT ready", "n5 NAT ready")
+		env.waitForOutput(office, []string{"doctor", "-v"}, "NATed nodes are reached through n1, n2", "reachable: n1, n2, n3, n4")
+		env.waitForOutput(m, []string{"doctor", "--cluster"}, "n3", "n4", "n5")
+		env.heddle(m, "key", "rotate")
+		env.waitForGossip(members...)
+	})
+	run("new public address", func(env testEnv) {
+		if err := env.SetAddr(officeRouter, netip.MustParseAddr("192.168.77.107")); err != nil {
+			env.t.Fatal(err)
+		}
+		env.waitForOutput(home, []string{"doctor", "-v"}, "reachable: n1, n2, n4, n5")
+	})
+	run("a relay fails", func(env testEnv) {
+		if err := cloud.KillDaemon(); err != nil {
+			env.t.Fatal(err)
+		}
+		env.waitFor(slowTimeout, "n3 reaches n5 without n2", func(context.Context) error {
+			out := env.shell(home.Name(), "heddle doctor -v")
+			if !strings.Contains(out, "n2, a relay for NATed nodes") || !strings.Contains(out, "gossip over UDP: reachable on n1, n4, n5") {
+				return fmt.Errorf("doctor: %s", out)
+			}
+			return nil
+		})
+		if err := cloud.StartDaemon(); err != nil {
+			env.t.Fatal(err)
+		}
+		env.waitForGossip(members...)
+	})
+	run("removal ends relay sessions", func(env testEnv) {
+		sessions := func(want bool) func(context.Context) error {
+			return func(ctx context.Context) error {
+				out, err := cloud.Output(ctx, "ss", "-Htn", "state", "established", "sport", "=", ":5377", "dst", officeRouter.Addr().String())
+				if got := strings.TrimSpace(out) != ""; err == nil && got != want {
+					err = fmt.Errorf("connections from n5: %q", out)
+				}
+				return err
+			}
+		}
+		env.waitFor(testenv.Timeout, "n5 is connected to n2", sessions(true))
+		env.heddle(m, "node", "rm", "--force", "n5")
+		env.waitFor(slowTimeout, "n2 has closed the sessions of n5", sessions(false))
+	})
+}
+
+// A cluster never has both a NATed node and a node whose version cannot reach it.
+func TestNATedWorkerAndReleasedVersion(t *testing.T) {
+	t.Parallel()
+	needRoot(t)
+	dir, err := cluster.Bin()
+	if err != nil {
+		t.Fatal(err)
+	}
+	env := startHosts(t, cluster.Config{Managers: 1, Spare: 3, Lab: lab.Config{Bin: filepath.Dir(buildCommit(t, released.Commit))}})
+	m, old, home, router := env.Host(1), env.Host(2), env.Host(3), env.Host(4)
+	upgrade := func(h *lab.Host) {
+		t.Helper()
+		if err := h.StopDaemon(); err != nil {
+			t.Fatal(err)
+		}
+		h.Install(filepath.Join(dir, "heddle"))
+		if err := h.StartDaemon(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := env.NAT(lab.HomeNAT, router, home); err != nil {
+		t.Fatal(err)
+	}
+	if err := env.Form(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	join := []string{"join", m.Addr().String(), "--token", env.heddle(m, "token", "create", "worker", "-q")}
+	upgrade(home)
+	env.heddleFails(home, 1, []string{"cannot join through NAT", "upgrade heddle on all nodes"}, join...)
+
+	upgrade(m)
+	env.waitForOutput(m, []string{"node", "ls"}, "Leader")
+	env.heddle(old, join...)
+	env.waitForOutput(m, []string{"node", "ls"}, released.Commit[:7])
+	env.heddleFails(home, 1, []string{"joining through a relay requires feature level 10", "upgrade heddle on n2"}, join...)
+
+	env.heddle(old, "leave")
+	env.heddle(home, join...)
+	env.heddleFails(old, 1, []string{`cannot reach the cluster's NATed nodes \(n3\)`, "upgrade it"}, join...)
+}
