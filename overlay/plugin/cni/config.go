@@ -29,6 +29,7 @@ type config struct {
 	baseConfig
 	Network       string
 	Service       string
+	Tags          []string
 	DNS           types.DNS
 	IPAM          types.IPAM
 	Args          struct{ CNI struct{ IPs []string } }
@@ -49,7 +50,7 @@ type config struct {
 // validKeys lists the valid configuration keys, apart from those with the reserved prefix cni.dev/.
 var validKeys = []string{
 	"cniVersion", "cniVersions", "name", "type", "capabilities", "args", "runtimeConfig",
-	"prevResult", "dns", "ipam", "network", "service", "socket",
+	"prevResult", "dns", "ipam", "network", "service", "socket", "tags",
 }
 
 func decode(input []byte, to any) error {
@@ -66,7 +67,7 @@ func parseConfig(input []byte) (c config, err error) {
 	}
 	for _, k := range slices.Sorted(maps.Keys(all)) {
 		if !slices.Contains(validKeys, k) && !strings.HasPrefix(k, "cni.dev/") {
-			return c, errorf(types.ErrUnsupportedField, "unknown configuration key %.60q: %.60s; %s supports network, service, socket and dns", k, all[k], Type)
+			return c, errorf(types.ErrUnsupportedField, "unknown configuration key %.60q: %.60s; %s supports network, service, tags, socket and dns", k, all[k], Type)
 		}
 	}
 	switch {
@@ -121,6 +122,9 @@ func (c config) request(cmd *skel.CmdArgs) (r overlay.AttachRequest, err error) 
 		Service: cmp.Or(args["HEDDLE_SERVICE"], c.Service),
 		Aliases: plugin.Aliases(append(runtime.Aliases[c.Name],
 			args["NERDCTL_CNI_DHCP_HOSTNAME"], args["NOMAD_GROUP_NAME"], qualifiedPodName(args))),
+	}
+	if r.Tags, err = overlay.ParseTags(cmp.Or(args["HEDDLE_TAGS"], strings.Join(c.Tags, ","))); err != nil {
+		return r, err
 	}
 	for _, p := range runtime.PortMappings {
 		r.Publish = append(r.Publish, overlay.Publish{

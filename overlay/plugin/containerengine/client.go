@@ -67,6 +67,7 @@ type Network struct {
 type Container struct {
 	ID        string
 	Name      string
+	Image     string // ID of its image; set only by Client.Containers
 	Running   bool
 	Unhealthy bool   // the health check is failing or starting; set only by Client.Containers
 	PID       int    // if running; set only by Client.Container
@@ -222,6 +223,7 @@ func (c *Client) Containers(ctx context.Context) ([]Container, error) {
 	var rows []struct {
 		ID              string `json:"Id"`
 		Names           []string
+		ImageID         string
 		State, Status   string
 		Labels          map[string]string
 		NetworkSettings settings
@@ -231,7 +233,7 @@ func (c *Client) Containers(ctx context.Context) ([]Container, error) {
 	for _, r := range rows {
 		k := Container{
 			ID: r.ID, Running: r.State == "running" || r.State == "paused", Labels: r.Labels,
-			Networks: r.NetworkSettings.attachments(),
+			Networks: r.NetworkSettings.attachments(), Image: r.ImageID,
 			Unhealthy: strings.HasSuffix(r.Status, "(health: starting)") ||
 				strings.HasSuffix(r.Status, "(unhealthy)"),
 		}

@@ -140,7 +140,7 @@ func TestDescribe(t *testing.T) {
 	infos := map[string]endpointInfo{"d1": {container: "c1", aliases: []string{"shop", "web", "c1", "not a name"}}, "d2": {container: "c1"}}
 	long := strings.Repeat("x", 300)
 	containers := []Container{{ID: "c1", Name: "web", Labels: map[string]string{composeService: "front", LabelService: "store", "long": long}}, {ID: "c2", Name: "other"}}
-	all, problems := describe(containers, infos, local)
+	all, problems := describe(containers, infos, local, nil)
 	if len(problems) > 0 {
 		t.Errorf("problems are %q", problems)
 	}
@@ -166,7 +166,7 @@ func TestDescribe(t *testing.T) {
 			local[i].Name, local[i].Aliases, local[i].Labels, local[i].Service = all[0].Name, desc.Aliases, desc.Labels, desc.Service
 		}
 	}
-	if again, _ := describe(containers, infos, local); len(again) != 0 {
+	if again, _ := describe(containers, infos, local, nil); len(again) != 0 {
 		t.Errorf("got updates for unchanged containers: %+v", again)
 	}
 }
@@ -189,7 +189,7 @@ func TestDescribeLongNames(t *testing.T) {
 	} {
 		local := []overlay.Endpoint{{ID: "e1", Name: "docker-d1", Labels: map[string]string{docker.LabelEndpoint: "d1"}}, {ID: "e2", Name: "docker-d2", Labels: map[string]string{docker.LabelEndpoint: "d2"}}}
 		info := endpointInfo{container: "c1", aliases: tt.aliases}
-		all, problems := describe([]Container{{ID: "c1", Name: tt.name}}, map[string]endpointInfo{"d1": info, "d2": info}, local)
+		all, problems := describe([]Container{{ID: "c1", Name: tt.name}}, map[string]endpointInfo{"d1": info, "d2": info}, local, nil)
 		if len(all) != 1 || all[0].Validate() != nil {
 			t.Errorf("%s: got descriptions %v", tt.name, all)
 			continue

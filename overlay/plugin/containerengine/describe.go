@@ -24,10 +24,11 @@ type endpointInfo struct {
 }
 
 // describe returns the name, aliases, labels and service for each container whose workload is out
-// of date. local lists this node's endpoints, and infos is keyed by Docker endpoint ID. Each
-// name that had to be shortened is reported as a one-line problem.
+// of date. local lists this node's endpoints, and infos is keyed by Docker endpoint ID. ignored
+// lists the labels to omit. Each name that had to be shortened is reported as a one-line problem.
 func describe(
 	containers []Container, infos map[string]endpointInfo, local []overlay.Endpoint,
+	ignored map[overlay.EndpointID][]string,
 ) (all []overlay.Description, problems []string) {
 	byContainer := map[string][]overlay.Endpoint{}
 	for _, e := range local {
@@ -44,9 +45,8 @@ func describe(
 			id := e.Labels[docker.LabelEndpoint]
 			names, warnings := aliases(c, infos[id].aliases)
 			problems = append(problems, warnings...)
-			desc := overlay.Described{
-				Aliases: names, Labels: labels(c.Labels, id), Service: c.Labels[LabelService],
-			}
+			own := withoutLabels(c.Labels, ignored[e.ID])
+			desc := overlay.Described{Aliases: names, Labels: labels(own, id), Service: own[LabelService]}
 			d.Endpoints[e.ID] = desc
 			changed = changed || e.Name != d.Name || !slices.Equal(e.Aliases, desc.Aliases) ||
 				!maps.Equal(e.Labels, desc.Labels) || e.Service != desc.Service

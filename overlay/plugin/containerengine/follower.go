@@ -72,8 +72,9 @@ type Follower struct {
 	mirrors      map[overlay.NetworkID]mirror // owned by networkLoop
 	destroyed    atomic.Pointer[time.Time]    // when the engine last reported a removal
 	pass         atomic.Pointer[syncPass]
-	endpoints    map[string]endpointInfo // by Docker endpoint ID; owned by workloadLoop
-	stateChanged wake.Signal             // the cluster state has changed
+	endpoints    map[string]endpointInfo      // by Docker endpoint ID; owned by workloadLoop
+	images       map[string]map[string]string // labels by image ID; owned by workloadLoop
+	stateChanged wake.Signal                  // the cluster state has changed
 }
 
 // syncLoop is the state of one reconcile loop. The loops run independently, because the engine may
@@ -114,6 +115,7 @@ func NewFollower(socket string, n Networks, w Workloads, log *slog.Logger) *Foll
 		Client: NewClient(socket), networks: n, workloads: w, log: log.With("engine", socket),
 		networkLoop: newSyncLoop(), workloadLoop: newSyncLoop(), endpoints: map[string]endpointInfo{},
 		usageLoop: newSyncLoop(), mirrors: map[overlay.NetworkID]mirror{}, stateChanged: wake.New(),
+		images: map[string]map[string]string{},
 	}
 }
 
@@ -125,10 +127,15 @@ func (f *Follower) Wake() { f.stateChanged.Send() }
 func (f *Follower) watchNetworks(ctx context.Context) {
 	var known map[overlay.NetworkID]string
 	var knownUsers map[overlay.NetworkID]int
+	var knownPolicies map[overlay.NetworkID]bool
 	for {
 		names, users := map[overlay.NetworkID]string{}, map[overlay.NetworkID]int{}
+		policies := map[overlay.NetworkID]bool{}
 		for id, n := range f.networks.Networks() {
 			names[id] = n.Name
+			if n.Policy != nil {
+				policies[id] = true
+			}
 			if n.Labels[docker.LabelNetwork] != "" {
 				users[id] = len(docker.OtherUsers(n.Labels, ""))
 			}
@@ -139,7 +146,10 @@ func (f *Follower) watchNetworks(ctx context.Context) {
 		if !maps.Equal(known, names) {
 			f.networkLoop.changed.Send()
 		}
-		known, knownUsers = names, users
+		if !maps.Equal(knownPolicies, policies) {
+			f.workloadLoop.changed.Send()
+		}
+		known, knownUsers, knownPolicies = names, users, policies
 		select {
 		case <-ctx.Done():
 			return
@@ -320,7 +330,8 @@ func (f *Follower) syncNames(ctx context.Context, problem func(error)) {
 		problem(err)
 		return
 	}
-	updates, problems := describe(containers, f.endpoints, local)
+	ignored, containers := f.ignoredLabels(ctx, containers, local, problem)
+	updates, problems := describe(containers, f.endpoints, local, ignored)
 	for _, p := range problems {
 		problem(errors.New(p))
 	}

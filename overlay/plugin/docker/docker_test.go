@@ -123,7 +123,7 @@ func (n *fakeNode) Attach(_ context.Context, r overlay.AttachRequest) (overlay.A
 	n.last++
 	id := overlay.EndpointID(fmt.Sprintf("%032x", n.last))
 	n.calls = append(n.calls, fmt.Sprintf("attach %s to %s at %s %s, %s in %s", r.Name, r.Network, r.IP, r.IP6, r.Labels, r.Sandbox))
-	e := overlay.Endpoint{ID: id, Name: r.Name, NetworkID: overlay.NetworkID(r.Network), Labels: r.Labels, Interface: "heddle-" + r.Name[7:], Namespace: r.Sandbox, Allow: r.Allow}
+	e := overlay.Endpoint{ID: id, Name: r.Name, NetworkID: overlay.NetworkID(r.Network), Labels: r.Labels, Interface: "heddle-" + r.Name[7:], Namespace: r.Sandbox, Allow: r.Allow, Tags: r.Tags}
 	for ip, to := range map[netip.Addr]*netip.Prefix{r.IP: &e.IPv4, r.IP6: &e.IPv6} {
 		if ip.IsValid() {
 			*to = netip.PrefixFrom(ip, ip.BitLen())

@@ -18,6 +18,7 @@ type endpoint struct {
 	ip, ip6 netip.Addr
 	mac     overlay.MAC
 	allow   overlay.Allowance
+	tags    []string
 	prefix  string // interface name prefix, if the endpoint requests one
 }
 
@@ -41,6 +42,7 @@ type endpointRequest struct {
 		// lists separated by commas or spaces.
 		AllowAddress string `json:"allow-address"`
 		AllowSource  string `json:"allow-source"`
+		Tags         string `json:"heddle.tags"` // overlay.OptionTags
 	}
 }
 
@@ -68,6 +70,9 @@ func (d *Driver) createEndpoint(_ context.Context, r endpointRequest) (any, erro
 	if e.allow.Sources, err = parseList(
 		"allow-source", r.Options.AllowSource, overlay.ParsePrefix,
 	); err != nil {
+		return nil, err
+	}
+	if e.tags, err = overlay.ParseTags(r.Options.Tags); err != nil {
 		return nil, err
 	}
 	for _, a := range []struct {
@@ -141,7 +146,7 @@ func (d *Driver) join(ctx context.Context, r endpointRequest) (any, error) {
 	}
 	reply, err := d.node.Attach(ctx, overlay.AttachRequest{
 		Name: "docker-" + r.EndpointID[:12], Network: string(e.network), IP: e.ip, IP6: e.ip6,
-		MAC: e.mac, Allow: e.allow, Sandbox: r.SandboxKey,
+		MAC: e.mac, Allow: e.allow, Tags: e.tags, Sandbox: r.SandboxKey,
 		Labels: map[string]string{LabelEndpoint: r.EndpointID},
 	})
 	if err != nil {

@@ -8,18 +8,14 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// usagePrefix starts the labels by which hosts record that they need a network that was created
-// through Docker. The rest of the key is the node's ID, and the value is its name.
-const usagePrefix = "docker.used-by."
-
 // UsageLabel returns the key of the label that records a node's use of a network.
-func UsageLabel(node overlay.NodeID) string { return usagePrefix + string(node) }
+func UsageLabel(node overlay.NodeID) string { return overlay.LabelUsedBy + string(node) }
 
 // OtherUsers returns the names of the nodes, except self, that a network's labels record as users.
 func OtherUsers(labels map[string]string, self overlay.NodeID) map[overlay.NodeID]string {
 	users := map[overlay.NodeID]string{}
 	for key, name := range labels {
-		if id, ok := strings.CutPrefix(key, usagePrefix); ok && overlay.NodeID(id) != self {
+		if id, ok := strings.CutPrefix(key, overlay.LabelUsedBy); ok && overlay.NodeID(id) != self {
 			users[overlay.NodeID(id)] = name
 		}
 	}
@@ -28,7 +24,7 @@ func OtherUsers(labels map[string]string, self overlay.NodeID) map[overlay.NodeI
 
 // IsBookkeeping reports whether heddle, rather than the user, sets a network label.
 func IsBookkeeping(key string) bool {
-	return strings.HasPrefix(key, usagePrefix) || slices.Contains(
+	return strings.HasPrefix(key, overlay.LabelUsedBy) || slices.Contains(
 		[]string{LabelNetwork, LabelAutoSubnets, LabelIgnoredOptions, LabelInterfacePrefix}, key)
 }
 
@@ -49,8 +45,10 @@ func (d *Driver) RemoveIfUnused(ctx context.Context, id overlay.NetworkID) error
 	if err == nil {
 		err = d.node.RemoveNetwork(ctx, id)
 	}
-	if overlay.KindOf(err) == overlay.NotFound {
+	if kind := overlay.KindOf(err); kind == overlay.NotFound {
 		return nil
+	} else if kind == overlay.Denied { // only a manager may remove it
+		return overlay.Errorf(overlay.InUse, "%w", err)
 	}
 	return err
 }

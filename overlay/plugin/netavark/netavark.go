@@ -78,10 +78,14 @@ type container struct {
 	Network network
 	Options struct {
 		Aliases []string
-		IfName  string                   `json:"interface_name"`
-		IPs     []string                 `json:"static_ips"`
-		MAC     string                   `json:"static_mac"`
-		Driver  struct{ Service string } `json:"options"` // from --network NAME:service=SERVICE
+		IfName  string   `json:"interface_name"`
+		IPs     []string `json:"static_ips"`
+		MAC     string   `json:"static_mac"`
+		// Driver is from --network NAME:KEY=VALUE.
+		Driver struct {
+			Service string
+			Tags    string `json:"heddle.tags"` // overlay.OptionTags
+		} `json:"options"`
 	} `json:"network_options"`
 }
 
@@ -127,6 +131,9 @@ func setup(ctx context.Context, p plugin.Process) (any, error) {
 		Name: overlay.ShortName(c.Name), Network: c.Network.Name, Netns: p.Args[1],
 		Aliases: plugin.Aliases(c.Options.Aliases), Service: c.Options.Driver.Service,
 		Publish: c.published(),
+	}
+	if r.Tags, err = overlay.ParseTags(c.Options.Driver.Tags); err != nil {
+		return nil, err
 	}
 	if err := plugin.SetAddresses(&r, c.Options.MAC, c.Options.IPs); err != nil {
 		return nil, err

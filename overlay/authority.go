@@ -1,0 +1,14 @@
+package overlay
+
+// AuditLevel is the feature level from which Raft log entries record their author.
+const AuditLevel = 10
+
+// ReadOnlyWorkersLevel is the feature level that added [Params].ReadOnlyWorkers.
+const ReadOnlyWorkersLevel = 10
+
+// SettingReadOnlyWorkers names the operation in errors about ReadOnlyWorkersLevel.
+const SettingReadOnlyWorkers = "making workers read-only"
+
+// LabelUsedBy starts the labels by which hosts record that they need a network that was created
+// through Docker. The rest of the key is the node's ID, and the value is its name.
+const LabelUsedBy = "docker.used-by."
