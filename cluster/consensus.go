@@ -61,7 +61,10 @@ func (c *consensus) alreadyApplied(ctx context.Context, step string) (bool, erro
 func propose[R any](
 	ctx context.Context, c *consensus, step string, cmd state.Command,
 ) (result R, err error) {
-	b, err := state.Encode(c.state.Level(), stepID(ctx, step), cmd)
+	if err := c.authorize(ctx, cmd); err != nil {
+		return result, err
+	}
+	b, err := state.EncodeBy(c.state.Level(), stepID(ctx, step), cmd, c.authorOf(ctx, cmd))
 	if tooNew, ok := errors.AsType[*state.TooNew](err); ok {
 		return result, c.explainTooNew(tooNew)
 	}

@@ -46,7 +46,7 @@ func (ls *leases) Grant(
 	if err := checkEncrypted(ls.state.View().Nodes[node], n); err != nil {
 		return reply, err
 	}
-	if err := ls.checkSupported(node, n); err != nil {
+	if err := cmp.Or(ls.checkSupported(node, n), ls.checkMove(ctx, n, r.Move)); err != nil {
 		return reply, err
 	}
 	for attempt := range maxLeaseAttempts {

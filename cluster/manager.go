@@ -85,6 +85,7 @@ func Open(c Config) (*Manager, error) {
 
 func open(c Config, applied func(*state.State) raftnode.State) (*Manager, error) {
 	all := &consensus{Config: c, state: state.New()}
+	all.recordChanges()
 	raft, err := raftnode.Open(raftnode.Config{
 		Self: c.Self, Dir: c.Dir, Lock: c.Lock, State: applied(all.state),
 		Credentials: c.Credentials,

@@ -21,22 +21,22 @@ type networks struct {
 }
 
 // Networks returns all networks, sorted by name.
-func (ns *networks) Networks(context.Context) ([]overlay.NetworkRow, error) {
+func (ns *networks) Networks(ctx context.Context) ([]overlay.NetworkRow, error) {
 	all := []overlay.NetworkRow{}
 	v := ns.state.View()
 	for _, n := range v.Networks() {
-		all = append(all, ns.networkRow(v, n))
+		all = append(all, ns.networkRow(ctx, v, n))
 	}
 	return all, nil
 }
 
 // Network returns a network by name, ID or ID prefix.
-func (ns *networks) Network(_ context.Context, ref string) (overlay.NetworkRow, error) {
+func (ns *networks) Network(ctx context.Context, ref string) (overlay.NetworkRow, error) {
 	n, err := ns.findNetwork(ref)
 	if err != nil {
 		return overlay.NetworkRow{}, err
 	}
-	row := ns.rowWithNotes(n)
+	row := ns.rowWithNotes(ctx, n)
 	if !n.Encrypted && n.Driver == overlay.DriverOverlay {
 		row.Notes = append(row.Notes,
 			"not encrypted: a host on the underlay can inject packets by spoofing a participant's source address; create the network with --encrypted to prevent that")
@@ -77,7 +77,7 @@ func (ns *networks) CreateNetwork(
 	if err != nil {
 		return overlay.NetworkRow{}, err
 	}
-	row := ns.rowWithNotes(res.Network)
+	row := ns.rowWithNotes(ctx, res.Network)
 	if rows.IsCleartext(res.Network) {
 		public := rows.PublicPeers(ns.Self, ns.state.View().Nodes, ns.Observer.Record)
 		row.Notes = append(row.Notes, rows.Cleartext([]string{res.Network.Name}, public)...)
@@ -156,7 +156,7 @@ func (ns *networks) UpdateNetwork(
 	for attempt := range maxLeaseAttempts {
 		res, err := propose[state.NetworkResult](ctx, ns.consensus, fmt.Sprint("network ", attempt), c)
 		if err == nil {
-			return ns.rowWithNotes(res.Network), nil
+			return ns.rowWithNotes(ctx, res.Network), nil
 		}
 		if attempt == maxLeaseAttempts-1 || len(u.Allow.Addresses) == 0 || overlay.KindOf(err) != overlay.Exists {
 			return overlay.NetworkRow{}, err
@@ -182,6 +182,7 @@ func (ns *networks) UpdateCluster(
 	res, err := propose[state.ParamsResult](ctx, ns.consensus, "params", state.UpdateParams{
 		AddPools: u.AddPools, Publishable: u.Publishable,
 		RotateKeys: u.RotateKeys, RotateCA: u.RotateCA, TransitSubnet: u.TransitSubnet,
+		ReadOnlyWorkers: u.ReadOnlyWorkers,
 	})
 	return res.Params, err
 }
@@ -196,6 +197,10 @@ func (ns *networks) RemoveNetwork(ctx context.Context, ref string) error {
 	if err != nil {
 		return err
 	}
+	// Authorize first, because the errors below name the network's workloads.
+	if err := ns.authorize(ctx, state.RemoveNetwork{ID: n.ID}); err != nil {
+		return err
+	}
 	v := ns.state.View()
 	nodeCtx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
@@ -204,7 +209,8 @@ func (ns *networks) RemoveNetwork(ctx context.Context, ref string) error {
 			"cannot check whether network %s has endpoints because a participant is unreachable (%w); start it, or remove it with `heddle node rm` if it is gone",
 			n.Name, err)
 	}
-	if endpoints := ns.endpoints(v, n); len(endpoints) > 0 {
+	// This includes the workloads of nodes that the policy excludes, which would lose their interfaces.
+	if endpoints := rows.Endpoints(n, v.Nodes, ns.Observer.Claims(n.ID)); len(endpoints) > 0 {
 		var names []string
 		for _, e := range endpoints {
 			names = append(names, e.NodeName+"/"+e.Name)
@@ -218,28 +224,24 @@ func (ns *networks) RemoveNetwork(ctx context.Context, ref string) error {
 }
 
 // Endpoints returns all endpoints known to this manager, sorted by node and name.
-func (ns *networks) Endpoints(context.Context) ([]overlay.Endpoint, error) {
+func (ns *networks) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
 	all := []overlay.Endpoint{}
 	v := ns.state.View()
 	for _, n := range v.Networks() {
-		all = append(all, ns.endpoints(v, n)...)
+		all = append(all, rows.Endpoints(n, v.Nodes, ns.visibleClaims(ctx, v, n))...)
 	}
 	rows.Sort(all)
 	return all, nil
 }
 
-func (ns *networks) endpoints(v *state.View, n overlay.Network) []overlay.Endpoint {
-	return rows.Endpoints(n, v.Nodes, ns.Observer.Claims(n.ID))
-}
-
-func (ns *networks) networkRow(v *state.View, n overlay.Network) overlay.NetworkRow {
-	return rows.Network(n, v.Nodes, v.Leases(n.ID), ns.Observer.Claims(n.ID))
+func (ns *networks) networkRow(ctx context.Context, v *state.View, n overlay.Network) overlay.NetworkRow {
+	return rows.Network(n, v.Nodes, v.Leases(n.ID), ns.visibleClaims(ctx, v, n))
 }
 
 // rowWithNotes returns a network's row with warnings for the operator.
-func (ns *networks) rowWithNotes(n overlay.Network) overlay.NetworkRow {
+func (ns *networks) rowWithNotes(ctx context.Context, n overlay.Network) overlay.NetworkRow {
 	v := ns.state.View()
-	row := ns.networkRow(v, n)
+	row := ns.networkRow(ctx, v, n)
 	if !n.IsOnHostSegment() { // otherwise it is meant to overlap the nodes' subnet
 		row.Notes = append(row.Notes, ns.shadowedRoutes(v, n.Subnets)...)
 	}

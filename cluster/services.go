@@ -35,26 +35,26 @@ func (ss *services) findService(ref string) (*overlay.Service, error) {
 }
 
 // Services returns all services, sorted by network and name.
-func (ss *services) Services(context.Context) ([]overlay.ServiceRow, error) {
+func (ss *services) Services(ctx context.Context) ([]overlay.ServiceRow, error) {
 	v, all := ss.state.View(), []overlay.ServiceRow{}
 	byNetwork := map[overlay.NetworkID][]overlay.Service{}
 	for _, s := range v.Services() {
 		byNetwork[s.Network] = append(byNetwork[s.Network], *s)
 	}
 	for id, services := range byNetwork {
-		all = append(all, ss.serviceRows(v, id, services)...)
+		all = append(all, ss.serviceRows(ctx, v, id, services)...)
 	}
 	rows.SortServices(all)
 	return all, nil
 }
 
 // Service returns one service. See overlay.FindService for the forms of ref.
-func (ss *services) Service(_ context.Context, ref string) (overlay.ServiceRow, error) {
+func (ss *services) Service(ctx context.Context, ref string) (overlay.ServiceRow, error) {
 	s, err := ss.findService(ref)
 	if err != nil {
 		return overlay.ServiceRow{}, err
 	}
-	return ss.serviceRow(*s), nil
+	return ss.serviceRow(ctx, *s), nil
 }
 
 // CreateService creates a service.
@@ -278,7 +278,7 @@ const portCheckTimeout = time.Second
 func (ss *services) rowWithPortConflicts(
 	ctx context.Context, s overlay.Service, ports []overlay.Publish,
 ) overlay.ServiceRow {
-	row := ss.serviceRow(s)
+	row := ss.serviceRow(ctx, s)
 	if len(ports) == 0 {
 		return row
 	}
@@ -335,14 +335,14 @@ func (ss *services) RemoveService(ctx context.Context, ref string) error {
 	return err
 }
 
-func (ss *services) serviceRow(s overlay.Service) overlay.ServiceRow {
-	return ss.serviceRows(ss.state.View(), s.Network, []overlay.Service{s})[0]
+func (ss *services) serviceRow(ctx context.Context, s overlay.Service) overlay.ServiceRow {
+	return ss.serviceRows(ctx, ss.state.View(), s.Network, []overlay.Service{s})[0]
 }
 
 // serviceRows returns the rows for services of one network.
 func (ss *services) serviceRows(
-	v *state.View, id overlay.NetworkID, services []overlay.Service,
+	ctx context.Context, v *state.View, id overlay.NetworkID, services []overlay.Service,
 ) []overlay.ServiceRow {
 	n, _ := v.Network(id)
-	return rows.Services(n, services, v.Nodes, ss.Observer.Claims(id), ss.Observer.Suspended())
+	return rows.Services(n, services, v.Nodes, ss.visibleClaims(ctx, v, n), ss.Observer.Suspended())
 }

@@ -20,6 +20,8 @@ type Filter struct {
 
 	// Partial means that Allowed may be incomplete, so existing members are not removed.
 	Partial bool
+	// Revoked lists the members that are removed even if Partial is set, unless they are in Allowed.
+	Revoked []Allow
 }
 
 // At returns the key of its namespace.
@@ -31,7 +33,7 @@ func (Filter) object() string { return "filter" }
 
 func (f Filter) equal(o Filter) bool {
 	return f.NS == o.NS && f.Port == o.Port && f.MinVNI == o.MinVNI && f.Partial == o.Partial &&
-		slices.Equal(f.Allowed, o.Allowed)
+		slices.Equal(f.Allowed, o.Allowed) && slices.Equal(f.Revoked, o.Revoked)
 }
 
 // Allow is one member of the VTEP allowlist.
@@ -160,7 +162,7 @@ func (d *differ) delFilters() {
 		if have.Port != want.Port || have.MinVNI != want.MinVNI || len(have.Allowed) == 0 {
 			continue // addFilters has recreated it
 		}
-		if !want.Partial {
+		if !want.Partial || len(want.Revoked) > 0 {
 			d.disallow(have, want)
 		}
 	}
@@ -179,7 +181,7 @@ func (d *differ) disallow(have FilterState, want Filter) {
 	}
 	want.Allowed = nil
 	for a := range have.Allowed {
-		if !keep[a] {
+		if !keep[a] && (!want.Partial || slices.Contains(want.Revoked, a)) {
 			want.Allowed = append(want.Allowed, a)
 		}
 	}

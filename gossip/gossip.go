@@ -28,7 +28,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Config configures a Node. All fields except Relay are required.
+// Config configures a Node. All fields except Relay and Admits are required.
 type Config struct {
 	Self      overlay.NodeID
 	Bind      netip.AddrPort // port 0 selects a free port
@@ -41,8 +41,11 @@ type Config struct {
 	Peer  func(tls.ConnectionState) (overlay.NodeID, error)
 	Trust func() overlay.Trust // returns the current value
 	Relay Relay
-	Hello overlay.Hello
-	Log   *slog.Logger
+	// Admits reports whether a leaseholder may receive a network's records. If nil, all may. It must
+	// not block.
+	Admits func(overlay.NetworkID, overlay.NodeID) bool
+	Hello  overlay.Hello
+	Log    *slog.Logger
 }
 
 // Node is the local gossip node. It is safe for concurrent use.

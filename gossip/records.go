@@ -20,6 +20,7 @@ const bulkSize = 16
 type records struct {
 	self      overlay.NodeID
 	trust     func() overlay.Trust
+	admits    func(overlay.NetworkID, overlay.NodeID) bool // see Config.Admits
 	nodes     *directory
 	counters  *counters
 	revisions *revisions
@@ -40,7 +41,7 @@ type records struct {
 
 func newRecords(c Config, nodes *directory, counters *counters, revisions *revisions) *records {
 	return &records{
-		self: c.Self, trust: c.Trust, nodes: nodes, counters: counters, revisions: revisions,
+		self: c.Self, trust: c.Trust, admits: c.Admits, nodes: nodes, counters: counters, revisions: revisions,
 		table:        table.New(),
 		participants: map[overlay.NetworkID]map[overlay.NodeID]bool{},
 		managers:     map[overlay.NodeID]bool{},
@@ -169,10 +170,17 @@ func (r *records) audienceLocked(network overlay.NetworkID) map[overlay.NodeID]b
 	if all == nil {
 		all = map[overlay.NodeID]bool{}
 	}
+	maps.DeleteFunc(all, func(id overlay.NodeID, _ bool) bool { return !r.inAudience(network, id) })
 	maps.Copy(all, r.managers)
 	delete(all, r.self)
 	r.nodes.dropRemoved(all)
 	return all
+}
+
+// inAudience reports whether a node receives a network's records. A lease stays valid after a policy
+// has excluded its holder, so it is not sufficient. The caller must hold mu.
+func (r *records) inAudience(network overlay.NetworkID, id overlay.NodeID) bool {
+	return r.managers[id] || r.participants[network][id] && (r.admits == nil || r.admits(network, id))
 }
 
 // sources returns sets of nodes, from each of which one should be picked for anti-entropy. Each
@@ -364,8 +372,8 @@ func (r *records) digests(with overlay.NodeID) (parts []part) {
 	trust := r.trust()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for id, ids := range r.participants {
-		if ids[with] || r.managers[with] || r.managers[r.self] {
+	for id := range r.participants {
+		if r.inAudience(id, with) || r.managers[r.self] {
 			p := part{Network: id, Digest: r.table.Digest(id, with)}
 			if l, ok := r.leases[id]; ok {
 				l = trust.CurrentLease(l, id, r.self)
@@ -382,8 +390,8 @@ func (r *records) digests(with overlay.NodeID) (parts []part) {
 func (r *records) checksum(with overlay.NodeID, all bool, salt uint64) (sum uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for id, ids := range r.participants {
-		if !ids[with] && !r.managers[with] || !ids[r.self] && !r.managers[r.self] {
+	for id := range r.participants {
+		if !r.inAudience(id, with) || !r.inAudience(id, r.self) {
 			continue
 		}
 		seed := table.MixText(salt, id)
@@ -402,7 +410,7 @@ func (r *records) missing(to overlay.NodeID, theirs []part) (parts []part, more 
 	defer r.mu.Unlock()
 	budget := maxRecordBytes
 	for _, p := range theirs {
-		if r.participants[p.Network] == nil || !(r.participants[p.Network][to] || r.managers[to]) {
+		if r.participants[p.Network] == nil || !r.inAudience(p.Network, to) {
 			continue // not followed here, or the peer is not in its audience
 		}
 		q := part{Network: p.Network}

@@ -103,6 +103,16 @@ type Checkpoint struct {
 	// UnlockKey identifies the key without revealing it. It is empty without autolock.
 	UnlockKey KeyID    `json:"unlockKey,omitempty"`
 	Keys      KeyTimes `json:"keys,omitzero"`
+	// Protected has the networks that workers may not change. If there are too many to list, it is
+	// nil and ProtectedTruncated is set.
+	Protected          map[NetworkID]NetworkDigest `json:"protected,omitempty"`
+	ProtectedTruncated bool                        `json:"protectedTruncated,omitempty"`
+}
+
+// NetworkDigest holds hashes of a network's settings and of all its services.
+type NetworkDigest struct {
+	Spec     string `json:"n"`
+	Services string `json:"s"`
 }
 
 // TokenUse is the part of a join token that a Checkpoint records. It contains no secret.

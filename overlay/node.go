@@ -126,4 +126,7 @@ type Params struct {
 
 	// TransitSubnet holds the nodes' IPv4 transit addresses. If unset, it is 100.64.0.0/16. Level 10.
 	TransitSubnet netip.Prefix `json:"transitSubnet,omitzero"`
+
+	// ReadOnlyWorkers reserves all changes to networks and services for managers. Level 10.
+	ReadOnlyWorkers bool `json:"readOnlyWorkers,omitempty"`
 }

@@ -88,6 +88,8 @@ type ClusterUpdate struct {
 	RotateCA   Cycle `json:"rotateCA,omitzero"`
 	// TransitSubnet replaces the subnet of the nodes' IPv4 transit addresses. Level 10.
 	TransitSubnet netip.Prefix `json:"transitSubnet,omitzero"`
+	// ReadOnlyWorkers replaces the setting of the same name, unless it is nil. Level 10.
+	ReadOnlyWorkers *bool `json:"readOnlyWorkers,omitempty"`
 }
 
 // IPAMRow is a network's address configuration, in Docker's format.

@@ -146,6 +146,7 @@ func (c *Client) sendTo(
 		return nil, err
 	}
 	req.Header.Set(headerRequest, id)
+	sendUser(req)
 	resp, err := c.roundTrip(manager, req)
 	if err != nil {
 		return nil, fmt.Errorf("manager %s: %w", manager.Short(), err)

@@ -374,7 +374,7 @@ func invoke(ctx context.Context, s calls.Served, c call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return run(WithCaller(ctx, c.by))
+	return run(WithCaller(withUser(ctx, c.Request), c.by))
 }
 
 // forward sends a request to the leader on the caller's behalf, and aborts if the leader changes.
@@ -431,6 +431,7 @@ func (h *Handler) sendToLeader(ctx context.Context, leader overlay.NodeID, c cal
 	if id := c.Header.Get(headerRequest); id != "" {
 		req.Header.Set(headerRequest, id)
 	}
+	forwardUser(req, c.Request)
 	if err := failpoint.At("forward/ask"); err != nil {
 		return nil, err
 	}

@@ -152,6 +152,7 @@ func (c *JoinConn) send(
 	}
 	req, err := newRequest(ctx, "manager", method, target, body)
 	if err == nil {
+		sendUser(req)
 		resp, err = t.RoundTrip(req)
 	}
 	if err != nil {

@@ -37,6 +37,7 @@ func (t *tables) signedCheckpoint() overlay.Signed {
 	if len(c.Tokens) > maxCheckpointTokens {
 		c.Tokens = nil
 	}
+	c.Protected, c.ProtectedTruncated = t.protectedDigests()
 	// Without a checkpoint, a recovery lists the changes instead of adopting them.
 	t.checkpoint, _ = t.sign(overlay.DomainCheckpoint, c)
 	return t.checkpoint

@@ -17,6 +17,7 @@ type envelope struct {
 	Req   string          `json:"req,omitempty"`
 	Kind  string          `json:"kind"`
 	Body  json.RawMessage `json:"body"`
+	By    *Author         `json:"by,omitempty"` // level 10
 }
 
 // maxRequestID is the maximum length of a request ID in bytes.
@@ -26,6 +27,12 @@ const maxRequestID = 64
 // [*TooNew] error. req identifies the request and is at most 64 bytes long. A retry with the same
 // ID gets the result of the first attempt; an empty ID is never deduplicated.
 func Encode(level int, req string, c Command) ([]byte, error) {
+	return EncodeBy(level, req, c, nil)
+}
+
+// EncodeBy is like [Encode], and records the command's author if by is not nil. Below
+// overlay.AuditLevel it omits the author, because older managers reject unknown fields.
+func EncodeBy(level int, req string, c Command, by *Author) ([]byte, error) {
 	if len(req) > maxRequestID {
 		return nil, overlay.Errorf(overlay.Invalid,
 			"request ID of %d bytes is too long; use at most %d", len(req), maxRequestID)
@@ -35,9 +42,12 @@ func Encode(level int, req string, c Command) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	if level < overlay.AuditLevel {
+		by = nil
+	}
 	body, err := json.Marshal(c)
 	if err == nil {
-		body, err = json.Marshal(envelope{V: 1, Level: level, Req: req, Kind: k.name, Body: body})
+		body, err = json.Marshal(envelope{V: 1, Level: level, Req: req, Kind: k.name, Body: body, By: by})
 	}
 	if err != nil {
 		return nil, overlay.Errorf(overlay.Internal, "failed to encode command %s: %w", k.name, err)

@@ -49,6 +49,7 @@ func (c Learn) learned(f snapshotFile, index uint64) (*merger, *tables, error) {
 	m.updateServices(next)
 	m.adoptServices(next)
 	m.listUnverified(next)
+	m.listRefused(next)
 	return m, next, nil
 }
 

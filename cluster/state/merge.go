@@ -28,6 +28,11 @@ type merging struct {
 	settings   *overlay.ClusterSettings   // the newest verified settings after base
 	checkpoint *overlay.Checkpoint        // the newest valid checkpoint, even if it is not after base
 	reshaped   map[overlay.NetworkID]bool // networks whose reserved addresses may have changed
+
+	reporters        map[*overlay.Told]overlay.NodeID // the node that each summary is from
+	acceptedServices map[serviceSource]bool           // cached results of acceptsServices
+	refusedNetworks  []overlay.Network                // see listRefused
+	refusedServices  []overlay.Service
 }
 
 // witness is the state that one node holds.

@@ -32,6 +32,9 @@ func (m *merger) updateNetworks() {
 		if m.late != "" || m.edited[key{table: tNetwork, network: id}] {
 			continue
 		}
+		if !m.acceptsSpec(w.node, n.Network, claimed[id]) {
+			continue
+		}
 		if next, err := ipam.Update(old, m.networkUpdate(n.Network, w)); err == nil {
 			specs[id] = next
 		}

@@ -18,6 +18,8 @@ type UpdateParams struct {
 	RotateCA   overlay.Cycle `json:"rotateCA,omitzero"`
 	// TransitSubnet replaces the current one if it is set. Level 10.
 	TransitSubnet netip.Prefix `json:"transitSubnet,omitzero"`
+	// ReadOnlyWorkers replaces the current setting unless it is nil. Level 10.
+	ReadOnlyWorkers *bool `json:"readOnlyWorkers,omitempty"`
 }
 
 func (c UpdateParams) requirements() []requirement {
@@ -25,6 +27,7 @@ func (c UpdateParams) requirements() []requirement {
 		{6, c.Publishable != nil, "listing the ports that workers may publish"},
 		{7, c.RotateKeys != 0 || c.RotateCA != 0, "rotating keys on a schedule"},
 		{overlay.CoexistenceLevel, c.TransitSubnet.IsValid(), overlay.ChangingTransit},
+		{overlay.ReadOnlyWorkersLevel, c.ReadOnlyWorkers != nil, overlay.SettingReadOnlyWorkers},
 	}
 }
 
@@ -64,8 +67,11 @@ func (c UpdateParams) apply(t *tables, _ uint64) (ref, error) {
 	}
 	next.Params.RotateKeys = cmp.Or(c.RotateKeys, next.Params.RotateKeys)
 	next.Params.RotateCA = cmp.Or(c.RotateCA, next.Params.RotateCA)
+	if c.ReadOnlyWorkers != nil {
+		next.Params.ReadOnlyWorkers = *c.ReadOnlyWorkers
+	}
 	if len(c.AddPools) > 0 || c.Publishable != nil || c.RotateKeys != 0 || c.RotateCA != 0 ||
-		c.TransitSubnet.IsValid() {
+		c.TransitSubnet.IsValid() || c.ReadOnlyWorkers != nil {
 		t.setCluster(next)
 		t.changed(key{table: tParams})
 	}

@@ -69,6 +69,7 @@ func (s *State) Recover(a RecoveryInput) (overlay.Recovery, error) {
 	m.updateServices(t)
 	m.adoptServices(t)
 	m.listUnverified(t)
+	m.listRefused(t)
 	if err := m.makeSoleManager(t, a); err != nil {
 		return overlay.Recovery{}, err
 	}
@@ -144,11 +145,15 @@ func (m *merger) learn(held map[overlay.NodeID]overlay.Held) {
 			m.adoptNode(m.verifiedNode(n, id), names)
 		}
 		for _, n := range sortedValues(h.Networks) {
-			m.adoptNetwork(n)
+			if m.acceptsNewNetwork(id, n) {
+				m.adoptNetwork(n)
+			}
 		}
 		for _, s := range sortedValues(h.Services) {
 			_, known := m.Services[s.ID]
-			if known || !m.changed[key{table: tService, service: s.ID, network: s.Network}] {
+			if !m.acceptsServices(id, s.Network) {
+				m.refusedServices = append(m.refusedServices, s)
+			} else if known || !m.changed[key{table: tService, service: s.ID, network: s.Network}] {
 				m.services = append(m.services, heldService{s, id})
 			}
 		}
@@ -171,13 +176,16 @@ func (m *merger) learn(held map[overlay.NodeID]overlay.Held) {
 // dropRemoved deletes the services and networks that other nodes know to have been removed. It does
 // nothing after a fork, when it would also delete what this manager has created since.
 func (m *merger) dropRemoved(held map[overlay.NodeID]overlay.Held) {
-	for _, h := range sortedValues(held) {
+	m.reporters = map[*overlay.Told]overlay.NodeID{}
+	var newest overlay.NodeID
+	for _, id := range slices.Sorted(maps.Keys(held)) {
+		h := held[id]
 		if h.Told == nil || m.forked {
 			continue
 		}
-		m.summaries = append(m.summaries, h.Told)
+		m.summaries, m.reporters[h.Told] = append(m.summaries, h.Told), id
 		if h.Told.Revision > m.newestSummary.Revision {
-			m.newestSummary = *h.Told
+			m.newestSummary, newest = *h.Told, id
 		}
 	}
 	m.Services = maps.Clone(m.Services)
@@ -188,7 +196,11 @@ func (m *merger) dropRemoved(held map[overlay.NodeID]overlay.Held) {
 		}
 	}
 	for _, n := range sortedValues(m.Networks) {
-		if m.newestSummary.Lacks(n.Network.ID, n.Network.Created) {
+		switch {
+		case !m.newestSummary.Lacks(n.Network.ID, n.Network.Created):
+		case !m.acceptsNetworkRemoval(newest, n.Network):
+			m.noteReverted("the removal of network %s (cannot be verified); run `heddle network rm %[1]s`", n.Network.Name)
+		default:
 			delete(m.Networks, n.Network.ID)
 			m.Gone = append(m.Gone, "network "+n.Network.Name)
 		}
@@ -288,7 +300,9 @@ func (m *merger) adoptServices(t *tables) {
 
 // stillExists reports whether no node knows the service to have been removed.
 func (m *merger) stillExists(s overlay.Service) bool {
-	return !slices.ContainsFunc(m.summaries, func(t *overlay.Told) bool { return removedAt(t, s) })
+	return !slices.ContainsFunc(m.summaries, func(t *overlay.Told) bool {
+		return removedAt(t, s) && m.acceptsServiceRemoval(t, s)
+	})
 }
 
 // removedAt reports whether a node's state shows that the service was removed.

@@ -16,6 +16,8 @@ type State struct {
 	journal journal
 	waiting map[uint64]chan struct{} // by revision; closed when it is exceeded
 	view    *View                    // nil after a change
+
+	onChange func(Change) // see OnChange
 }
 
 // New returns an empty state.
@@ -51,7 +53,7 @@ func (s *State) Apply(index uint64, entry []byte) (any, error) {
 		}
 		return t.result(o)
 	}
-	o := outcome{Req: e.Req, Kind: e.Kind}
+	o, removed := outcome{Req: e.Req, Kind: e.Kind}, t.removedBy(c)
 	if o.ref, err = t.apply(c, index); err != nil {
 		o.Error = &overlay.Error{Kind: overlay.KindOf(err), Msg: err.Error()}
 		if t.level < overlay.CoexistenceLevel { // record what older managers record
@@ -61,6 +63,9 @@ func (s *State) Apply(index uint64, entry []byte) (any, error) {
 	t.done.add(o)
 	if len(t.changes) > 0 {
 		s.advanceRevision()
+		if e.By != nil && s.onChange != nil {
+			s.onChange(t.change(e, c, o.ref, removed))
+		}
 	}
 	return t.result(o)
 }
@@ -118,6 +123,23 @@ func (s *State) Level() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.t.level
+}
+
+// Params returns the cluster's settings.
+func (s *State) Params() overlay.Params {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.t.Params
+}
+
+// NetworkWithID looks up a network by its full ID only, since another network may be named like it.
+func (s *State) NetworkWithID(id overlay.NetworkID) (overlay.Network, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if n, ok := s.t.networks.m[id]; ok {
+		return n.def, true
+	}
+	return overlay.Network{}, false
 }
 
 // NetworkNamed looks up a network by name or full ID in constant time.

@@ -23,6 +23,9 @@ var eventFilters = list[event.Event]{filters: map[string]matcher[event.Event]{
 		about := e.Kind == event.Node || e.Kind == event.Leader
 		return e.Node == v || e.Attributes["node"] == v || about && eventOf(e, v)
 	},
+	"user": func(e event.Event, v string) bool {
+		return v != "" && (e.Attributes["user"] == v || e.Attributes["login"] == v)
+	},
 	"network": func(e event.Event, v string) bool {
 		return e.Attributes["network"] == v || e.Kind == event.Network && eventOf(e, v)
 	},
@@ -41,7 +44,8 @@ func eventsCmd(c *cli) *cobra.Command {
 		Use: "events", Short: "Stream events from the cluster", Args: noArgs,
 		Long: `Stream events from the cluster until interrupted. Events cover nodes, the Raft
 leader and quorum, networks, workloads, services and their backends, kernel
-repairs and rejected peers.
+repairs and rejected peers. Events of kind audit name the node and the user
+behind each change to the cluster state; a worker sees only its own.
 
 With --since, past events are printed first. Each node keeps its last few
 thousand events until its daemon stops. If no manager is reachable, only the

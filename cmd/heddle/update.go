@@ -25,7 +25,9 @@ func updateCmd(c *cli) *cobra.Command {
 		"unused IPv4 subnet for the nodes' transit addresses; changing it resets connections that use one",
 		overlay.ParsePrefix)
 	addAlias(cmd.Flags(), "default-addr-pool", "default-addr-pool-add")
-	var autolock bool
+	var autolock, readOnly bool
+	cmd.Flags().BoolVar(&readOnly, "read-only-workers", false,
+		"allow only managers to change networks and services; disable with --read-only-workers=false")
 	cmd.Flags().BoolVar(&autolock, "autolock", false,
 		"encrypt the managers' state at rest; disable with --autolock=false")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -35,12 +37,15 @@ func updateCmd(c *cli) *cobra.Command {
 				return err
 			}
 		}
+		if cmd.Flags().Changed("read-only-workers") {
+			u.ReadOnlyWorkers = &readOnly
+		}
 		if len(u.AddPools) == 0 && u.Publishable == nil && u.RotateKeys == 0 && u.RotateCA == 0 &&
-			!u.TransitSubnet.IsValid() {
+			!u.TransitSubnet.IsValid() && u.ReadOnlyWorkers == nil {
 			if autolockChanged {
 				return nil
 			}
-			return usagef(cmd, "update requires at least one of --default-addr-pool, --publishable-ports, --rotate-keys, --rotate-ca, --transit-subnet or --autolock")
+			return usagef(cmd, "update requires at least one of --default-addr-pool, --publishable-ports, --rotate-keys, --rotate-ca, --transit-subnet, --read-only-workers or --autolock")
 		}
 		p, err := send(c, cmd, (*local.Client).UpdateCluster, u)
 		if err != nil {
@@ -63,6 +68,15 @@ func updateCmd(c *cli) *cobra.Command {
 				return overlay.Errorf(overlay.Unsupported, "cannot change the transit subnet: the daemon does not support it; upgrade and restart heddle")
 			}
 			c.printf("the transit subnet is %s\n", p.TransitSubnet)
+		}
+		switch {
+		case u.ReadOnlyWorkers == nil:
+		case p.ReadOnlyWorkers != readOnly: // an older daemon drops the field
+			return overlay.Errorf(overlay.Unsupported, "cannot set --read-only-workers: the daemon does not support it; upgrade and restart heddle")
+		case readOnly:
+			c.printf("only managers may change networks and services\n")
+		default:
+			c.printf("workers may change networks and services, unless a policy restricts them\n")
 		}
 		return nil
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/access"
 	"github.com/heddle-net/heddle/overlay/agent"
 	"github.com/heddle-net/heddle/overlay/calls/rows"
 )
@@ -38,7 +39,10 @@ func (d *Daemon) Copy(context.Context) (c overlay.Copy, err error) {
 		servicesByNetwork[s.Network] = append(servicesByNetwork[s.Network], s)
 	}
 	for id, k := range d.knownNetworks(m) {
-		claims := g.Claims(id)
+		var claims []*overlay.Claim
+		if self, _ := m.self(); self.Role == overlay.Manager || k.Network.Policy.AdmitsNode(self) {
+			claims = access.Claims(k.Network.Policy, f.Nodes, g.Claims(id))
+		}
 		add(rows.Network(k.Network, f.Nodes, k.Leases, claims))
 		c.Services = append(c.Services,
 			rows.Services(k.Network, servicesByNetwork[id], f.Nodes, claims, g.Suspended())...)

@@ -116,6 +116,9 @@ func (h nodeService) ClusterEvents(ctx context.Context, r event.Request) (event.
 		page, err := h.m.events.query(ctx, r)
 		all := len(page.Events)
 		page.Events = visibleEvents(page.Events, by.Role, h.m.state().NodeName(by.Node))
+		if by.Role != overlay.Manager {
+			page.Events = withoutExcluded(page.Events, h.m.state(), by.Node)
+		}
 		if err != nil || len(page.Events) > 0 || all == 0 {
 			return page, err
 		}
@@ -124,11 +127,29 @@ func (h nodeService) ClusterEvents(ctx context.Context, r event.Request) (event.
 }
 
 // visibleEvents filters events for the requesting node. A worker does not see kernel repairs or
-// refused requests on other hosts.
+// refused requests on other hosts, or the users behind their changes.
 func visibleEvents(all []event.Event, role overlay.Role, name string) []event.Event {
 	return slices.DeleteFunc(all, func(e event.Event) bool {
+		if e.Kind == event.Audit {
+			return role != overlay.Manager && e.Attributes["node"] != name
+		}
 		ofHost := e.Kind == event.Kernel || e.Action == "refused"
 		return ofHost && role != overlay.Manager && e.Node != name
+	})
+}
+
+// withoutExcluded drops the events about other nodes' workloads in the networks whose policy excludes
+// the node.
+func withoutExcluded(all []event.Event, f *overlay.ClusterState, id overlay.NodeID) []event.Event {
+	node, excluded := f.Nodes[id], map[string]bool{}
+	for _, n := range f.All() {
+		if !n.Policy.AdmitsNode(node) {
+			excluded[n.Name] = true
+		}
+	}
+	return slices.DeleteFunc(all, func(e event.Event) bool {
+		remote := e.Kind == event.Backend || e.Kind == event.Endpoint && e.Node != node.Name
+		return remote && excluded[e.Attributes["network"]]
 	})
 }
 

@@ -31,6 +31,11 @@ func (ms *membership) Recover(
 		return reply, err
 	}
 	defer end()
+	defer func() {
+		if err == nil && !r.Try {
+			ms.auditRecovery(ctx, "recover")
+		}
+	}()
 	m, err := ms.joined()
 	if err != nil {
 		return reply, err

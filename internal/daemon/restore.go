@@ -42,6 +42,11 @@ func (ms *membership) Restore(
 		return reply, err
 	}
 	defer end()
+	defer func() {
+		if err == nil && !r.Try {
+			ms.auditRecovery(ctx, "restore")
+		}
+	}()
 	saved, err := cluster.ParseBackup(r.State)
 	if err != nil {
 		return reply, err

@@ -46,8 +46,9 @@ func (l *leaseClient) enter(
 		if err != nil {
 			return "", err
 		}
-		// Wait for the network's services, which determine the workload's health checks.
-		if r.Service != "" || len(r.Labels) > 0 {
+		// Wait for the network's services, which determine the workload's health checks, and for
+		// the node labels on which the grant was based.
+		if r.Service != "" || len(r.Labels) > 0 || g.Network.Policy.RestrictsNodes() {
 			l.Control.AwaitNetwork(ctx, g.Network.ID)
 		}
 		if err := l.do(ctx, func(st *state) {
@@ -295,7 +296,8 @@ func (l *leaseClient) enterIngress(
 			if err == nil {
 				st.updateNetwork(g)
 			}
-			if done = err == nil || !hasIngressService(st.Cluster.State(), id); done {
+			f := st.Cluster.State()
+			if done = err == nil || !hasIngressService(f, id) || !st.isAdmitted(f.Networks.At(id)); done {
 				n.entering = false
 				st.applyClusterState()
 				st.replan()

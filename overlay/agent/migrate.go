@@ -9,6 +9,7 @@ import (
 
 	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/access"
 )
 
 // migrateVM takes a virtual machine over from the node that has it in the network, if any. That
@@ -63,6 +64,9 @@ func (st *state) planMigration(
 		return nil, overlay.Errorf(overlay.Exists,
 			"%s is attached on node %s with %s; omit these flags to migrate it here, or detach it there",
 			r.Name, st.Cluster.State().NodeName(remote.Owner), addressFlags(*r))
+	}
+	if err := access.CheckAttach(n.def, st.self(), r.Tags); err != nil { // they may be inherited
+		return nil, err
 	}
 	if len(r.Publish) == 0 {
 		return remote, nil

@@ -11,6 +11,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/access"
 	"github.com/heddle-net/heddle/overlay/agent/conflicts"
 	"github.com/heddle-net/heddle/overlay/agent/leases"
 	"github.com/heddle-net/heddle/overlay/agent/records"
@@ -58,6 +59,8 @@ type network struct {
 	leaseChecked bool // the current lease has been compared with the addresses in use
 	mtu          plan.MTUTracker
 	macs         conflicts.MACs
+	claims       access.ClaimFilter
+	excluded     bool // the policy does not admit this node
 }
 
 // network returns the entry for id, creating it if necessary.
@@ -150,6 +153,7 @@ func (st *state) applyClusterState() {
 	st.enterIngressNetworks()
 	for id, n := range st.networks { // fetching requires the participants set above
 		if n.def.ID != "" {
+			st.trackAdmission(n)
 			st.fetchRecords(id)
 		}
 	}
@@ -251,7 +255,7 @@ func (st *state) findNetwork(ref string) *network {
 // refillLease requests more addresses in the background if the lease is low, and repeats as long as
 // the lease grows. If no manager is reachable, maintainLeases retries.
 func (st *state) refillLease(n *network) {
-	if n.refill != nil || !n.addrs.IsLow(n.def, st.endpoints.usedAddrs(n.def.ID)) {
+	if n.refill != nil || n.excluded || !n.addrs.IsLow(n.def, st.endpoints.usedAddrs(n.def.ID)) {
 		return
 	}
 	done := make(chan struct{})

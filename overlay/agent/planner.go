@@ -82,7 +82,9 @@ func (st *state) view() plan.View {
 	local := make(map[overlay.NetworkID][]*endpoint, len(st.networks))
 	for _, e := range st.endpoints {
 		if e.state != overlay.EndpointLost && !st.isTornDown(st.network(e.Network)) {
-			v.Local = append(v.Local, e.planned())
+			planned := e.planned()
+			planned.Tags = st.effectiveTags(e, st.network(e.Network))
+			v.Local = append(v.Local, planned)
 			local[e.Network] = append(local[e.Network], e)
 		}
 	}
@@ -109,9 +111,9 @@ func (st *state) planNetwork(
 ) plan.Network {
 	claims := st.remoteClaims(n)
 	next := plan.Network{
-		Network: n.def, Participants: withOwners(n.participants(), claims), Remote: claims,
-		Partial: !n.synced, Unsettled: n.isUnsettled(),
+		Network: n.def, Remote: claims, Partial: !n.synced, Unsettled: n.isUnsettled(),
 	}
+	next.Participants, next.Excluded = st.splitParticipants(n, withOwners(n.participants(), claims))
 	if n.def.Driver == overlay.DriverOverlay {
 		next.Remote = n.macs.Resolve(st.planner.conflicts, n.def, claims, routers)
 	}
@@ -123,12 +125,13 @@ func (st *state) planNetwork(
 	return next
 }
 
-// remoteClaims returns the claims in a network, or nil if it does not span nodes.
+// remoteClaims returns the claims that count under the network's policy, or nil if the network does
+// not span nodes.
 func (st *state) remoteClaims(n *network) []*overlay.Claim {
-	if !n.def.SpansNodes() {
+	if !n.def.SpansNodes() || !st.isAdmitted(n.def) {
 		return nil
 	}
-	return st.Peers.Claims(n.def.ID)
+	return n.claims.Apply(n.def.Policy, st.Cluster.State().Nodes, st.Peers.Claims(n.def.ID))
 }
 
 // withOwners adds the owners of claims to the participants, because a claim and its lease may
@@ -149,10 +152,11 @@ func withOwners(participants []overlay.NodeID, claims []*overlay.Claim) []overla
 }
 
 // Conflicts returns a line for each node that claims MAC addresses (per network) or WireGuard keys
-// already in use, and for each local address that is no longer in this node's lease.
+// already in use, for each local address that is no longer in this node's lease, and for each
+// workload that a policy no longer allows on this node.
 func (a *Agent) Conflicts(ctx context.Context) (lines []string) {
 	_ = a.do(ctx, func(st *state) {
-		lines = append(st.planner.conflicts.Lines(), st.unleasedWarnings()...)
+		lines = slices.Concat(st.planner.conflicts.Lines(), st.unleasedWarnings(), st.accessWarnings())
 	})
 	return lines
 }

@@ -51,7 +51,7 @@ func (st *state) portHolders() (out []ports.Holder) {
 // carriesIngress reports whether the network's ingress services, if any, need it on this node.
 func (n *network) carriesIngress(self overlay.NodeID) bool {
 	_, member := n.leases[self]
-	return member && !n.def.Internal
+	return member && !n.def.Internal && !n.excluded
 }
 
 // ingressNetworks returns the networks in which a service has an ingress port.
@@ -70,7 +70,7 @@ func (st *state) enterIngressNetworks() {
 	f := st.Cluster.State()
 	for _, s := range f.Services.All() {
 		def, known := f.Networks.Get(s.Network)
-		if !s.Ingress() || !known || def.Internal || st.removed {
+		if !s.Ingress() || !known || def.Internal || st.removed || !st.isAdmitted(def) {
 			continue
 		}
 		n := st.network(s.Network)

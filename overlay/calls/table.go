@@ -21,7 +21,7 @@ var (
 	endpoints = On(Member, Fresh, "GET /v1/endpoints?scope&local",
 		"List endpoints.", List(Networks.Endpoints))
 	updateCluster = On(Operator, Leader, "PATCH /v1/cluster",
-		"Update the cluster's address pools, publishable ports, key rotation or transit subnet.",
+		"Update the cluster's address pools, publishable ports, key rotation, transit subnet or workers' write access.",
 		With(Cluster.UpdateCluster)).Needs(updateClusterLevel)
 
 	services = On(Member, Fresh, "GET /v1/services",
@@ -139,6 +139,9 @@ func updateNetworkLevel(u overlay.NetworkUpdate) (level int, what string) {
 }
 
 func updateClusterLevel(u overlay.ClusterUpdate) (level int, what string) {
+	if u.ReadOnlyWorkers != nil {
+		return overlay.ReadOnlyWorkersLevel, overlay.SettingReadOnlyWorkers
+	}
 	if u.TransitSubnet.IsValid() {
 		return overlay.CoexistenceLevel, overlay.ChangingTransit
 	}

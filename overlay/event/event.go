@@ -16,6 +16,9 @@ const (
 	Backend  Kind = "backend" // a service's backend became active or inactive
 	Address  Kind = "address" // a floating IP
 	Kernel   Kind = "kernel"  // kernel objects that heddle manages
+	// Audit is a change to the cluster state. Its attributes name the "operation", and the "node" and
+	// "user" that requested it.
+	Audit Kind = "audit"
 )
 
 // Actions lists the possible actions for each kind.
@@ -29,6 +32,7 @@ var Actions = map[Kind][]string{
 	Backend:  {"in", "out"},
 	Address:  {"taken", "released"},
 	Kernel:   {"repaired"},
+	Audit:    {"committed"},
 }
 
 // Event is one change in a cluster.

@@ -32,6 +32,7 @@ type View struct {
 type Network struct {
 	overlay.Network
 	Participants []overlay.NodeID
+	Excluded     []overlay.NodeID    // leaseholders whose frames the policy forbids
 	Remote       []*overlay.Claim    // other nodes' live endpoints
 	Services     []*services.Service // with their backends
 	VIPs         []*datapath.VIP     // from a VIPSet

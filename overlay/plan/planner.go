@@ -167,7 +167,8 @@ func (p *part) isFor(n *Network, local []*Endpoint) bool {
 func (n *Network) equal(o *Network) bool {
 	return n.MTU == o.MTU && n.Partial == o.Partial && n.Unsettled == o.Unsettled &&
 		n.uplink == o.uplink && n.transit == o.transit &&
-		slices.Equal(n.Participants, o.Participants) && slices.Equal(n.Remote, o.Remote) &&
+		slices.Equal(n.Participants, o.Participants) && slices.Equal(n.Excluded, o.Excluded) &&
+		slices.Equal(n.Remote, o.Remote) &&
 		slices.Equal(n.Services, o.Services) && reflect.DeepEqual(&n.Network, &o.Network)
 }
 
@@ -219,6 +220,8 @@ func (p *Planner) join(v View, parts []*part) datapath.Config {
 		filter.Partial = filter.Partial || n.network.Partial
 		if n.network.Encrypted {
 			encrypted = append(encrypted, n.network)
+		} else {
+			filter.Revoked = append(filter.Revoked, v.revoked(n.network)...)
 		}
 		if n.config.Egress != (datapath.Egress{}) {
 			uplinks = append(uplinks, n.config.Egress)

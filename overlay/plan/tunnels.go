@@ -60,6 +60,7 @@ func addTunnels(c *datapath.Config, v View, encrypted []Network) {
 	peers := map[overlay.NodeID]bool{}
 	for _, n := range encrypted {
 		filter.Partial = filter.Partial || n.Partial
+		filter.Revoked = append(filter.Revoked, v.revoked(n)...)
 		for _, id := range n.Participants {
 			if vtep := v.vtep(n, id); id != v.Self && vtep.IsValid() {
 				filter.Allowed = append(filter.Allowed, datapath.Allow{Source: vtep, VNI: n.VNI})

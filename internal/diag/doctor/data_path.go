@@ -40,6 +40,10 @@ func (m *Membership) probeWorkloads(
 			m.ClusterState.Networks.At(from.NetworkID).Encrypted != encrypted {
 			continue
 		}
+		policy := m.ClusterState.Networks.At(from.NetworkID).Policy
+		if !policy.AdmitsNode(peer) || !policy.AdmitsNode(m.ClusterState.Nodes[from.Node]) {
+			continue
+		}
 		for _, c := range m.Gossip.Claims(from.NetworkID) {
 			to := sameFamily(from, c.Record.IPs)
 			if c.Record.Owner != peer.ID || c.Record.Deleted || !to.IsValid() ||

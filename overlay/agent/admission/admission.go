@@ -7,6 +7,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/access"
 )
 
 // Location is the location of a workload.
@@ -66,7 +67,7 @@ type rule func(Attach) error
 
 // Check applies the rules for every attach, including a repeated one.
 func (a Attach) Check() error {
-	return a.apply(checkLinklessNetwork, checkExclusiveDrivers, checkParent,
+	return a.apply(checkAccess, checkLinklessNetwork, checkExclusiveDrivers, checkParent,
 		checkDriverOptions, checkAllowance)
 }
 
@@ -75,6 +76,9 @@ func (a Attach) CheckNew() error {
 	return a.apply(checkAvailability, checkBridgePorts, checkOverlap, checkHandover, checkMAC,
 		checkHostRoutes, checkTap)
 }
+
+// checkAccess rejects a node or a tag that the network's policy does not allow.
+func checkAccess(a Attach) error { return access.CheckAttach(*a.Network, a.Node, a.Tags) }
 
 func (a Attach) apply(rules ...rule) error {
 	for _, check := range rules {

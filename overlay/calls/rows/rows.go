@@ -5,6 +5,7 @@ package rows
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
@@ -96,7 +97,11 @@ func Network(
 				p.Leased += int(held)
 			}
 		}
-		r.Participants = append(r.Participants, p)
+		if n.Policy.AdmitsNode(nodes[id]) {
+			r.Participants = append(r.Participants, p)
+		} else {
+			r.Notes = append(r.Notes, fmt.Sprintf("the policy excludes node %s, which participated before; %d addresses stay reserved in case it is admitted again", p.Name, p.Leased))
+		}
 	}
 	return r
 }

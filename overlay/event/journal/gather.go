@@ -202,7 +202,9 @@ func (n *gathering) history(ctx context.Context) map[overlay.NodeID]string {
 	for id, events := range seen {
 		for _, e := range events {
 			before := id == oldest && e.Time.Before(began[""])
-			if id == "" || e.Scope == overlay.ScopeNode || before {
+			// A manager that replays its Raft log repeats changes from before its start.
+			replayed := e.Kind == event.Audit && oldest != "" && e.Time.Before(began[""])
+			if id == "" && !replayed || e.Scope == overlay.ScopeNode || before {
 				all = append(all, e)
 			}
 		}

@@ -1,0 +1,61 @@
+// Package localuser carries the identity of the user who made a request, from the daemon's socket
+// to the manager that records the change.
+package localuser
+
+import (
+	"context"
+	"net/url"
+	"strings"
+	"unicode"
+)
+
+// User is an account on the node where a request was made. Names are numeric IDs if the account
+// has none. The zero value means that the daemon acted on its own.
+type User struct {
+	Name string `json:"user,omitempty"`
+	// Login is the account that the process logged in with, if it then became Name, as with sudo.
+	Login string `json:"login,omitempty"`
+}
+
+type userKey struct{}
+
+// With returns a context that carries a user. lookup runs only if the user is needed, because it
+// may read files.
+func With(ctx context.Context, lookup func() User) context.Context {
+	return context.WithValue(ctx, userKey{}, lookup)
+}
+
+// Of returns the user in ctx, or the zero User.
+func Of(ctx context.Context) User {
+	if lookup, ok := ctx.Value(userKey{}).(func() User); ok {
+		return lookup()
+	}
+	return User{}
+}
+
+// Encode returns the user as the value of an HTTP header, which is empty for the zero User.
+func (u User) Encode() string {
+	return strings.TrimSpace(url.QueryEscape(u.Name) + " " + url.QueryEscape(u.Login))
+}
+
+// maxName is the maximum length of a name in bytes, as in LOGIN_NAME_MAX.
+const maxName = 256
+
+// Decode is the inverse of Encode. The text comes from another node, so names are truncated, and
+// characters that could imitate further attributes of an event are replaced.
+func Decode(text string) User {
+	name, login, _ := strings.Cut(text, " ")
+	return User{Name: decodeName(name), Login: decodeName(login)}
+}
+
+func decodeName(s string) string {
+	if plain, err := url.QueryUnescape(s); err == nil {
+		s = plain
+	}
+	return strings.Map(func(r rune) rune {
+		if !unicode.IsPrint(r) || strings.ContainsRune(",=()", r) || r == unicode.ReplacementChar {
+			return '?'
+		}
+		return r
+	}, s[:min(len(s), maxName)])
+}

@@ -1,0 +1,131 @@
+// Package access decides what a node may do in a network: join it, assign tags, change it and take
+// over its virtual machines. Decisions depend on node labels, which only managers can set, so every
+// node can check the others without trusting them. The package is pure.
+package access
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// LabelAcceptVM starts the node labels with which a manager lets a worker take over a virtual
+// machine. The rest of the key is the VM's name, and the value lists networks, separated by commas.
+const LabelAcceptVM = "heddle.accept-vm."
+
+// CheckJoin returns an error if the network's policy excludes the node.
+func CheckJoin(n overlay.Network, node overlay.Node) error {
+	if n.Policy.AdmitsNode(node) {
+		return nil
+	}
+	return overlay.Errorf(overlay.Denied,
+		"node %s may not join network %s, whose policy requires the node labels %s; use another node, or run `%s` on a manager",
+		node.Name, n.Name, n.Policy.Nodes, labelCommand(node, n.Policy.Nodes))
+}
+
+// CheckAttach returns an error if the node may not attach a workload with the tags.
+func CheckAttach(n overlay.Network, node overlay.Node, tags []string) error {
+	if err := CheckJoin(n, node); err != nil {
+		return err
+	}
+	for _, tag := range tags {
+		if !n.Policy.MayAssign(node, tag) {
+			return overlay.Errorf(overlay.Denied,
+				"node %s may not assign tag %s in network %s, whose policy requires the node labels %s for it; use another node, or run `%s` on a manager",
+				node.Name, tag, n.Name, n.Policy.Tags[tag], labelCommand(node, n.Policy.Tags[tag]))
+		}
+	}
+	return nil
+}
+
+// labelCommand returns the command that makes the node match a selector.
+func labelCommand(node overlay.Node, s overlay.NodeSelector) string {
+	command := "heddle node update " + node.Name
+	for term := range strings.SplitSeq(string(s), ",") {
+		command += " --label-add " + shellQuote(strings.TrimSpace(term))
+	}
+	return command
+}
+
+// shellQuote returns s as one shell word.
+func shellQuote(s string) string {
+	const plain = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_.,/=-"
+	if strings.Trim(s, plain) == "" {
+		return s
+	}
+	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
+}
+
+// Tags returns those of the tags that the node may assign. It returns tags itself if that is all of
+// them.
+func Tags(p *overlay.NetworkPolicy, node overlay.Node, tags []string) []string {
+	denied := func(tag string) bool { return !p.MayAssign(node, tag) }
+	if !p.RestrictsNodes() || !slices.ContainsFunc(tags, denied) {
+		return tags
+	}
+	return slices.DeleteFunc(slices.Clone(tags), denied)
+}
+
+// Protected reports whether only managers may change the network and its services.
+func Protected(p overlay.Params, n overlay.Network) bool {
+	return p.ReadOnlyWorkers || n.Policy.RestrictsNodes()
+}
+
+// CheckWorkerCreate returns an error if workers may not create networks.
+func CheckWorkerCreate(p overlay.Params) error {
+	if !p.ReadOnlyWorkers {
+		return nil
+	}
+	return overlay.Errorf(overlay.Denied,
+		"a worker cannot change networks or services, because the cluster has --read-only-workers set; run the command on a manager")
+}
+
+// CheckWorkerChange returns an error if workers may not change the network or its services.
+func CheckWorkerChange(p overlay.Params, n overlay.Network) error {
+	if n.Policy.RestrictsNodes() {
+		return overlay.Errorf(overlay.Denied,
+			"a worker cannot change network %s or its services, because its policy restricts nodes or tags; run the command on a manager",
+			n.Name)
+	}
+	return CheckWorkerCreate(p)
+}
+
+// CheckWorkerReplace returns an error if workers may not remove or rename the network. Either would
+// let a worker put a network without a policy in its place.
+func CheckWorkerReplace(p overlay.Params, n overlay.Network) error {
+	if n.Policy != nil && !Protected(p, n) {
+		return overlay.Errorf(overlay.Denied,
+			"a worker cannot remove or rename network %s, because it has a policy; run the command on a manager",
+			n.Name)
+	}
+	return CheckWorkerChange(p, n)
+}
+
+// CheckWorkerUpdate returns an error if the worker may not make the update. A worker may always
+// record whether its own Docker engine uses the network, because that keeps other hosts from
+// removing it.
+func CheckWorkerUpdate(p overlay.Params, n overlay.Network, worker overlay.NodeID, u overlay.NetworkUpdate) error {
+	if u.Name != "" && u.Name != n.Name {
+		return CheckWorkerReplace(p, n)
+	}
+	own := overlay.LabelUsedBy + string(worker)
+	_, sets := u.Labels[own]
+	if len(u.Labels)+len(u.DropLabels) == 1 && (sets || slices.Contains(u.DropLabels, own)) &&
+		len(u.Subnets)+len(u.Parents) == 0 && u.Allow.IsZero() && u.Disallow.IsZero() {
+		return nil
+	}
+	return CheckWorkerChange(p, n)
+}
+
+// CheckWorkerMove returns an error if the worker may not take a virtual machine over from another
+// node.
+func CheckWorkerMove(p overlay.Params, n overlay.Network, worker overlay.Node, vm string) error {
+	accepted := strings.FieldsFunc(worker.Labels[LabelAcceptVM+vm], func(r rune) bool { return r == ',' })
+	if !Protected(p, n) || slices.Contains(accepted, n.Name) {
+		return nil
+	}
+	return overlay.Errorf(overlay.Denied,
+		"moving virtual machine %s in network %s to a worker needs a manager's approval; run `heddle node update %s --label-add %s` on a manager",
+		vm, n.Name, worker.Name, shellQuote(LabelAcceptVM+vm+"="+strings.Join(append(accepted, n.Name), ",")))
+}

@@ -1,0 +1,77 @@
+package agent
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/access"
+)
+
+// self returns this node's entry in the cluster state.
+func (c *common) self() overlay.Node { return c.Cluster.State().Nodes[c.Self] }
+
+// isAdmitted reports whether the network's policy lets this node participate.
+func (c *common) isAdmitted(def overlay.Network) bool {
+	return !def.Policy.RestrictsNodes() || def.Policy.AdmitsNode(c.self())
+}
+
+// effectiveTags returns those of a local endpoint's tags that this node may assign. The row and the
+// record keep all of them, so that they count again if the policy or the node's labels change.
+func (c *common) effectiveTags(e *endpoint, n *network) []string {
+	if !n.def.Policy.RestrictsNodes() {
+		return e.Tags
+	}
+	return access.Tags(n.def.Policy, c.self(), e.Tags)
+}
+
+// splitParticipants returns the participants that this node exchanges traffic with, and those that
+// it does not because the policy excludes either of the two.
+func (st *state) splitParticipants(n *network, all []overlay.NodeID) (admitted, excluded []overlay.NodeID) {
+	if !n.def.Policy.RestrictsNodes() {
+		return all, nil
+	}
+	nodes, inside := st.Cluster.State().Nodes, st.isAdmitted(n.def)
+	for _, id := range all {
+		if id == st.Self || inside && n.def.Policy.AdmitsNode(nodes[id]) {
+			admitted = append(admitted, id)
+		} else {
+			excluded = append(excluded, id)
+		}
+	}
+	return admitted, excluded
+}
+
+// trackAdmission notices when the policy excludes this node or admits it again. In the latter case
+// the node fetches the records that its peers have withheld in the meantime.
+func (st *state) trackAdmission(n *network) {
+	excluded := !st.isAdmitted(n.def)
+	switch {
+	case excluded && !n.excluded:
+		st.Log.Warn("a network's policy excludes this node; its workloads there are cut off from other nodes",
+			"network", n.def.Name)
+	case !excluded && n.excluded:
+		st.Log.Info("a network's policy admits this node again", "network", n.def.Name)
+		n.synced = false
+	}
+	n.excluded = excluded
+}
+
+// accessWarnings returns a line for each workload that has lost access or tags since its attach.
+func (st *state) accessWarnings() (lines []string) {
+	for _, e := range st.endpoints {
+		n := st.networks[e.Network]
+		if n == nil || !n.def.Policy.RestrictsNodes() || e.state == overlay.EndpointLost {
+			continue
+		}
+		switch err := access.CheckAttach(n.def, st.self(), e.Tags); {
+		case err == nil:
+		case st.isAdmitted(n.def):
+			lines = append(lines, fmt.Sprintf("a tag of workload %s is ignored: %v", e.Workload, err))
+		default:
+			lines = append(lines, fmt.Sprintf("workload %s is cut off from other nodes: %v", e.Workload, err))
+		}
+	}
+	slices.Sort(lines)
+	return lines
+}
