@@ -33,6 +33,8 @@ type Namespace struct {
 	// maximum segment size of new connections.
 	TCPMTU int
 
+	Multicast Multicast
+
 	// Partial means that the desired FDB and neighbour entries are still incomplete, as after a
 	// restart, so existing entries are not removed.
 	Partial bool
@@ -79,6 +81,9 @@ func (n Namespace) line() string {
 	}
 	if n.TCPMTU != 0 {
 		s += fmt.Sprint(" tcp-mtu ", n.TCPMTU)
+	}
+	if n.Multicast.IsOn() {
+		s += fmt.Sprint(" multicast ", n.Multicast.Rate)
 	}
 	return s
 }

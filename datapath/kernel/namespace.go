@@ -258,7 +258,7 @@ func (k *Kernel) namespace(
 ) (datapath.Namespace, error) {
 	n := datapath.Namespace{
 		Name: name, Owner: lo.Owner(), Uplink: want.Uplink, Isolated: want.Isolated, DNSAddrs: want.DNSAddrs,
-		Guests: want.Guests, Device: want.Device, TCPMTU: want.TCPMTU,
+		Guests: want.Guests, Multicast: want.Multicast, Device: want.Device, TCPMTU: want.TCPMTU,
 	}
 	h.Workload = n.IsWorkload()
 	if !lo.Up {

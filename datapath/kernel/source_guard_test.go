@@ -80,6 +80,10 @@ func (n *node) dropped(t *testing.T, port string) map[datapath.SpoofKind]uint64 
 // Spoofed frames are dropped and counted by kind. Legitimate frames pass and are not counted.
 func TestForgeries(t *testing.T) {
 	n, one, two := newEndpointPair(t)
+	checkForgeries(t, n, one, two)
+}
+
+func checkForgeries(t *testing.T, n *node, one, two datapathtest.Endpoint) {
 	from, to := rawSocket(t, one.NS.Path, "eth0"), rawSocket(t, two.NS.Path, "eth0")
 	bridge := rawSocket(t, n.dir.Path("heddle-n1"), "br0")
 	gateway := frames.Station{MAC: net.HardwareAddr{2, 0x64, 0xff, 0, 0, 1}, IP4: netip.MustParseAddr("10.64.255.254"), IP6: netip.MustParseAddr("fd00:64::ffff")}

@@ -74,6 +74,9 @@ func namespaceRules(n datapath.Namespace) table {
 	if n.TCPMTU != 0 { // so that clampRules is also removed when it is no longer needed
 		t.text += " clamped"
 	}
+	if n.Multicast.IsOn() { // likewise for multicastRules
+		t.text += " multicast"
+	}
 	if n.Isolated {
 		t.text += " isolated"
 		t.chains = append(t.chains, filterChain("isolate", nftables.ChainHookForward, forwardPriority,
@@ -132,6 +135,9 @@ func (t *Tables) SetNamespaceRules(ns *os.File, n datapath.Namespace) error {
 		if err := setClampRules(c, n.TCPMTU); err != nil {
 			return fmt.Errorf("failed to write the nftables bridge table that clamps the TCP segment size: %w", err)
 		}
+		if err := setMulticastRules(c, n.Multicast); err != nil {
+			return fmt.Errorf("failed to write the nftables bridge table for multicast: %w", err)
+		}
 		return namespaceRules(n).write(c)
 	})
 }
@@ -163,6 +169,9 @@ func (t *Tables) AreNamespaceRulesCurrent(ns *os.File, n datapath.Namespace) (cu
 		}
 		if current && n.TCPMTU != 0 {
 			current, err = clampRules(n.TCPMTU).isCurrent(c)
+		}
+		if current && n.Multicast.IsOn() {
+			current, err = multicastRules(n.Multicast).isCurrent(c)
 		}
 		return err
 	})
