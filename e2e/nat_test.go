@@ -4,17 +4,31 @@ package e2e
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/released"
 	"github.com/heddle-net/heddle/internal/testenv"
 )
+
+// moveBehindNAT calls Lab.NAT and marks the hosts as modified.
+func (env testEnv) moveBehindNAT(kind lab.NATKind, router *lab.Host, hosts ...*lab.Host) {
+	env.t.Helper()
+	env.markModified(router)
+	for _, h := range hosts {
+		env.markModified(h)
+	}
+	if err := env.NAT(kind, router, hosts...); err != nil {
+		env.t.Fatal(err)
+	}
+}
 
 // waitForOutput waits until the output of a heddle command on h contains all of want.
 func (env testEnv) waitForOutput(h *lab.Host, args []string, want ...string) {
@@ -51,12 +65,8 @@ func TestNATedWorkers(t *testing.T) {
 	env := startHosts(t, cluster.Config{Managers: 1, Workers: 1, Spare: 5})
 	m, cloud, home, sibling, office := env.Host(1), env.Host(2), env.Host(3), env.Host(4), env.Host(5)
 	homeRouter, officeRouter := env.Host(6), env.Host(7)
-	if err := env.NAT(lab.SymmetricNAT, homeRouter, home, sibling); err != nil {
-		t.Fatal(err)
-	}
-	if err := env.NAT(lab.NoUDPNAT, officeRouter, office); err != nil {
-		t.Fatal(err)
-	}
+	env.moveBehindNAT(lab.SymmetricNAT, homeRouter, home, sibling)
+	env.moveBehindNAT(lab.NoUDPNAT, officeRouter, office)
 	if err := env.Form(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -145,9 +155,7 @@ func TestNATedWorkerAndReleasedVersion(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := env.NAT(lab.HomeNAT, router, home); err != nil {
-		t.Fatal(err)
-	}
+	env.moveBehindNAT(lab.HomeNAT, router, home)
 	if err := env.Form(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -164,4 +172,51 @@ func TestNATedWorkerAndReleasedVersion(t *testing.T) {
 	env.heddle(old, "leave")
 	env.heddle(home, join...)
 	env.heddleFails(old, 1, []string{`cannot reach the cluster's NATed nodes \(n3\)`, "upgrade it"}, join...)
+
+	upgrade(old)
+	env.heddle(old, join...)
+	env.waitForGossip(m, old, home)
+}
+
+// A NATed worker joins over a slow path, survives restarts, and can be told where its only relay is
+// after that was restored on another host.
+func TestNATedWorkerFindsItsRelay(t *testing.T) {
+	t.Parallel()
+	env := startHosts(t, cluster.Config{Managers: 1, Spare: 3})
+	m, home, router, replacement := env.Host(1), env.Host(2), env.Host(3), env.Host(4)
+	env.moveBehindNAT(lab.HomeNAT, router, home)
+	env.markModified(m)
+	env.markModified(replacement)
+	wan, err := env.Route(false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer wan.Close()
+	must := func(errs ...error) {
+		t.Helper()
+		if err := errors.Join(errs...); err != nil {
+			t.Fatal(err)
+		}
+	}
+	connected := func(to *lab.Host) {
+		t.Helper()
+		env.waitForGossip(to, home)
+		env.waitForOutput(to, []string{"doctor", "-v"}, "reachable: n2")
+		env.waitForOutput(home, []string{"doctor", "-v"}, "connected to "+to.Name())
+	}
+	must(env.Form(t.Context()))
+	wan.SetRoundTrip(250 * time.Millisecond)
+	must(env.Join(t.Context(), home, env.heddle(m, "token", "create", "worker", "-q")))
+	env.waitForGossip(m, home)
+	wan.SetRoundTrip(0)
+
+	must(home.StopDaemon(), m.StopDaemon(), home.StartDaemon(), m.StartDaemon())
+	connected(m)
+
+	backup, err := m.Output(t.Context(), "sh", "-c", "heddle backup --plain /run/backup >/dev/null && base64 -w0 /run/backup")
+	must(err, m.StopDaemon())
+	env.sh(replacement, "echo "+backup+" | base64 -d >/run/backup && heddle restore --yes /run/backup")
+	// A node trusts an unknown manager only after it has been without one for a while.
+	env.waitForOutput(home, []string{"node", "update", "n2", "--nodes", replacement.Addr().String()})
+	connected(replacement)
 }
