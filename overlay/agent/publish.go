@@ -73,6 +73,9 @@ func (st *state) enterIngressNetworks() {
 		if !s.Ingress() || !known || def.Internal || st.removed || !st.isAdmitted(def) {
 			continue
 		}
+		if !def.Encrypted && def.Driver == overlay.DriverOverlay && f.Nodes[st.Self].NATed() { // the managers would refuse
+			continue
+		}
 		n := st.network(s.Network)
 		if _, member := n.leases[st.Self]; member || n.entering {
 			continue
