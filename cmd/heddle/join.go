@@ -21,6 +21,10 @@ func joinCmd(c *cli) *cobra.Command {
 they are tried in order. The token determines whether the node becomes a worker
 or a manager.
 
+A worker that the manager cannot connect to, because it is behind NAT or a
+firewall, joins as a NATed node. Other nodes reach it through relays, and it can
+use only encrypted networks. A manager must be reachable.
+
 Other users of this host can see --token in the process list. To keep the token
 private, use --token-file FILE, --token-file - (stdin) or the HEDDLE_TOKEN
 environment variable.`,
