@@ -86,6 +86,7 @@ func (c *cli) printStatus(s overlay.Status) error {
 			}),
 			text("LAST PROBE", func(p overlay.PeerStatus) string { return c.since(p.LastProbe) }),
 			text("RTT", func(p overlay.PeerStatus) string { return formatRTT(p.RTT) })),
+		c.printPaths(s.Peers),
 		printSection(c, "local endpoints", endpointRows(s.Endpoints), endpointColumns...),
 		printSection(c, "cluster keys", s.Keys,
 			text("KEY", func(k overlay.KeyRow) string { return k.Key }),
@@ -94,6 +95,23 @@ func (c *cli) printStatus(s overlay.Status) error {
 		printSection(c, "counters", slices.Sorted(maps.Keys(s.Counters)),
 			text("WHAT", func(k string) string { return k }),
 			text("COUNT", func(k string) string { return strconv.FormatUint(s.Counters[k], 10) })))
+}
+
+// printPaths prints the paths of the encrypted traffic that crosses NAT, if there is any.
+func (c *cli) printPaths(peers []overlay.PeerStatus) error {
+	peers = slices.DeleteFunc(slices.Clone(peers), func(p overlay.PeerStatus) bool { return p.Path.Kind == "" })
+	return printSection(c, "paths", peers,
+		text("PEER", func(p overlay.PeerStatus) string { return p.Name }),
+		text("PATH", func(p overlay.PeerStatus) string { return string(p.Path.Kind) }),
+		text("ENDPOINT", func(p overlay.PeerStatus) string {
+			if !p.Path.Addr.IsValid() {
+				return "-"
+			}
+			return p.Path.Addr.String()
+		}),
+		text("RTT", func(p overlay.PeerStatus) string { return formatRTT(p.Path.RTT) }),
+		text("LOSS", func(p overlay.PeerStatus) string { return fmt.Sprintf("%.0f%%", 100*p.Path.Loss) }),
+		text("REASON", func(p overlay.PeerStatus) string { return p.Path.Reason }))
 }
 
 func (c *cli) printProblems(s overlay.Status) {

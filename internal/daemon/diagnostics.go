@@ -76,7 +76,10 @@ func (d *Daemon) metricSources() metrics.Node {
 	}
 	from, _ := m.watcher.Load().Source()
 	n.Member = &metrics.Member{
-		ClusterState: m.state(), Connected: from != "", Gossip: m.gossip.Load(), Credentials: m.cred,
+		ClusterState: m.state(), Connected: from != "", Gossip: m.withPaths(), Credentials: m.cred,
+	}
+	if overlay.Relays(m.state().Nodes) != nil {
+		n.Member.Relay = new(m.relay.Counters())
 	}
 	if manager := m.role.running(); manager != nil {
 		n.Member.Manager = manager

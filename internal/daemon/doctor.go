@@ -45,7 +45,7 @@ func (m *member) doctorInput() *doctor.Membership {
 		ClusterState: f, Follows: from, Leader: beat.Leader, Behind: m.managersBelow(overlay.Level),
 		ManagerErr: m.role.problem(), Halted: errors.Is(m.role.problem(), raftnode.ErrDiverged),
 		Ahead: m.nodesAhead(), Gossip: m.gossip.Load(), Credentials: m.cred,
-		Relays: m.relay.Relays(), DialNATed: m.dialNATed,
+		Relays: m.relay.Relays(), DialNATed: m.dialNATed, Paths: m.withPaths().Peers(),
 		DataPath: m.addrs.Local(), FramePorts: m.dataPorts(),
 		Ports: doctor.Ports{
 			Control: cfg.ControlPort, Gossip: cfg.GossipPort, DataPath: f.Params.DataPathPort,

@@ -20,6 +20,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
 	"github.com/heddle-net/heddle/overlay/agent/localnet"
+	"github.com/heddle-net/heddle/overlay/agent/natpath"
 	"github.com/heddle-net/heddle/overlay/agent/store"
 	"github.com/heddle-net/heddle/overlay/agent/wgkeys"
 	"github.com/heddle-net/heddle/overlay/floatingip"
@@ -42,6 +43,7 @@ type member struct {
 	watcher    atomic.Pointer[rpc.Watcher] // atomic because TLS handshakes may read it before it is set
 	gossip     atomic.Pointer[gossip.Node] // atomic because the manager may read it before it is set
 	tunnels    *wgkeys.Rotator
+	paths      *natpath.Paths
 	agent      *agent.Agent
 	rpcAgent   atomic.Pointer[agent.Agent] // the agent, for RPCs that may arrive before it is set
 
@@ -77,6 +79,7 @@ func (ms *membership) openMember(
 	m.tasks.atStop(func() { _ = m.port.Close() })
 	m.relay = m.newRelay()
 	m.tasks.atStop(m.relay.Close)
+	m.paths = m.openPaths()
 	m.client = rpc.NewClient(id.Node, m.cred, managers)
 	m.client.Where, m.client.IsLeader = m.gossipedControlAddr, m.role.isLeader
 	m.tasks.atStop(m.client.Close)
@@ -157,7 +160,7 @@ func (m *member) build(first *overlay.ClusterState) error {
 	if err != nil {
 		return err
 	}
-	c.Underlay, c.Tunnels = m.addrs.Underlay, m.tunnels
+	c.Underlay, c.Tunnels, c.Paths = m.addrs.Underlay, m.tunnels, m.paths
 	c.Cluster = localnet.StateSource{Networks: m.core.localNets, Cluster: m.state}
 	c.Control = localnet.Control{Networks: m.core.localNets, Cluster: managerControl{m}}
 	c.Peers = localnet.Peers{Peers: g, Own: m.core.localNets}
@@ -244,6 +247,7 @@ func (m *member) watchState(ctx context.Context) error {
 		for _, s := range f.Removals {
 			_ = g.AddRemoval(s) // gossip counts failures
 		}
+		m.paths.StateChanged()
 		m.relay.Update(overlay.Relays(f.Nodes))
 		var retry <-chan time.Time
 		if !m.role.sync(ctx) || !m.role.syncAutolock() {

@@ -59,7 +59,7 @@ func (d *Daemon) Status(ctx context.Context) (s overlay.Status, err error) {
 	if f.Made != (overlay.KeyTimes{}) {
 		s.Keys = f.Params.Keys(f.Made)
 	}
-	s.Peers = append(s.Peers, m.gossip.Load().Peers()...)
+	s.Peers = append(s.Peers, m.withPaths().Peers()...)
 	eps, err := m.agent.Endpoints(ctx)
 	if err != nil {
 		return s, err

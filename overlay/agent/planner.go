@@ -33,6 +33,7 @@ func (st *state) replan() uint64 {
 	revision := st.Peers.Revision() // read first, so that the view is at least as new
 	v := st.view()
 	v.Listening = st.hostListeners() // after the view, so that it covers the view's services
+	v.Tunnels.Loopback = st.natEndpoints(v)
 	gen := st.Datapath.Set(st.planner.builder.Build(v))
 	st.replanned.send()
 	st.updateNames(v)

@@ -29,11 +29,16 @@ func DeviceIndex(link string) (int, bool) {
 	return i, i >= 0
 }
 
+// DeviceLink returns the name of the WireGuard device with the given index.
+func DeviceLink(device int) string { return deviceNames[device] }
+
 // Tunnels are this node's WireGuard devices.
 type Tunnels struct {
 	Keys      [2]datapath.PrivateKey
 	Published overlay.WireGuard                 // as published in this node's record
 	Seen      map[overlay.NodeID]tunnel.Session // the peers' state in the kernel
+	// Loopback holds the relay's endpoints on both devices for each of the view's NATPeers.
+	Loopback map[overlay.NodeID][2]netip.AddrPort
 }
 
 // TunnelsNS returns the namespace of the WireGuard devices.
@@ -96,9 +101,10 @@ func (v View) addWGPeer(c *datapath.Config, ns datapath.NS, id overlay.NodeID) {
 	inner := overlay.InnerAddr(r.Cluster, id)
 	device, target := tunnel.Choose(v.Tunnels.Published, *r.WireGuard, session)
 	for i, t := range r.WireGuard.Tunnels {
+		endpoint, roams := v.wgEndpoint(id, i)
 		c.WGPeers = append(c.WGPeers, datapath.WGPeer{
 			NS: ns, Link: deviceNames[i], Key: datapath.PublicKey(t.Key), Owner: TunnelsOwner,
-			Endpoint: netip.AddrPortFrom(r.DataPath(), t.Port), Address: inner,
+			Endpoint: endpoint, Roams: roams, Address: inner,
 			Keepalive: i == target && device != target && v.Self < id,
 		})
 	}

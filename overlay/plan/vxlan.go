@@ -189,7 +189,11 @@ func unfragmentedMTU(n Network, v View) int {
 			smallest = m
 		}
 	}
-	return cmp.Or(smallest, defaultMTU) - Overhead(n.Encrypted, v.Nodes[v.Self].DataPath())
+	mtu := cmp.Or(smallest, defaultMTU) - Overhead(n.Encrypted, v.Nodes[v.Self].DataPath())
+	if v.hasNATedNode(n) { // a path across NAT can change at any time, and is proven only for this size
+		return min(mtu, minMTU)
+	}
+	return mtu
 }
 
 // Overhead returns the bytes that an overlay adds to each packet, given the data-path address.

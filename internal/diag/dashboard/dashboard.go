@@ -32,6 +32,7 @@ type Snapshot struct {
 	Role      overlay.Role
 	Missing   string // a warning about missing or stale data, or ""
 	Nodes     []overlay.NodeRow
+	Paths     map[overlay.NodeID]overlay.PeerPath // from the reporting node
 	Networks  []overlay.NetworkRow
 	Services  []overlay.ServiceRow
 	Endpoints []overlay.Endpoint

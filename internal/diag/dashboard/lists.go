@@ -14,6 +14,7 @@ type lists map[string]map[string]json.RawMessage
 type (
 	node struct {
 		overlay.NodeRow
+		Path   path   `json:",omitzero"`
 		Broken string `json:",omitempty"`
 	}
 	network struct {
@@ -40,7 +41,7 @@ func listsOf(p, before Snapshot) lists {
 		"Node": p.Node, "Role": string(p.Role), "Missing": p.Missing,
 	})
 	for _, n := range p.Nodes {
-		l.add("nodes", string(n.ID), node{n, nodeProblem(n)})
+		l.add("nodes", string(n.ID), node{n, pathOf(p.Paths[n.ID]), nodeProblem(n)})
 	}
 	for _, n := range p.Networks {
 		n.Endpoints = nil // endpoints have their own list

@@ -43,6 +43,7 @@ func (d *daemon) Snapshot(ctx context.Context) (p Snapshot, err error) {
 	if overlay.KindOf(err) == overlay.NotMember {
 		state, err = d.standalone(ctx)
 	}
+	p.Paths = d.paths(ctx, state.Nodes)
 	wg.Wait()
 	p.Nodes, p.Networks = state.Nodes, state.Networks
 	p.Services, p.Endpoints = state.Services, state.Endpoints

@@ -38,6 +38,7 @@ type Cluster struct {
 	Ports   Ports
 	Peers   []Peer
 	Relays  []Relay
+	Paths   []overlay.PeerStatus
 	Uplinks []ReturnPath
 	Transit Transit
 }
@@ -60,7 +61,7 @@ func (n Node) readCluster(ctx context.Context, m *Membership, x kernelReader) Cl
 	if m.ManagerErr != nil {
 		c.Role = strings.ReplaceAll(m.ManagerErr.Error(), "\n", "; ")
 	}
-	c.Relays = m.readRelays()
+	c.Relays, c.Paths = m.readRelays(), m.Paths
 	c.Link, c.Transit = x.readLink(m.DataPath), m.readTransit(x)
 	for link, a := range x.uplinks() {
 		c.Uplinks = append(c.Uplinks, x.returnPath("workloads", a.Prefix.Addr(), link))

@@ -32,7 +32,7 @@ func Findings(r Readings) []overlay.Finding {
 		firewall, publishedPorts, connections,
 	}
 	cluster := []func(Cluster) findings{
-		managers, level, certificate, addresses, disputes, peerRoutes, relays, peers, transit,
+		managers, level, certificate, addresses, disputes, peerRoutes, relays, paths, peers, transit,
 		controlPort, gossipPort, gossipPackets, dataPath, wireGuard,
 		checksums, packetSizes, linkMTUs, offloads, reversePath, clocks,
 	}

@@ -60,6 +60,7 @@ type Membership struct {
 	Ahead        []string       // see Cluster
 	Gossip       *gossip.Node
 	Relays       []relay.Status
+	Paths        []overlay.PeerStatus
 	DialNATed    rpc.RelayDialer
 	Credentials  *pki.Credentials
 	DataPath     netip.Addr // this node's data-path address

@@ -26,7 +26,9 @@ func (r *scrape) readCluster(m Member) {
 	}
 	for _, p := range m.Gossip.Peers() {
 		r.add(peers, 1, p.State)
+		r.readPath(p)
 	}
+	r.readRelay(m.Relay)
 	for what, n := range m.Gossip.Counters() {
 		what, reason, _ := strings.Cut(what, ": ")
 		r.add(refused, float64(n), what, reason)

@@ -8,6 +8,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/reconcile"
 	"github.com/heddle-net/heddle/internal/histogram"
+	"github.com/heddle-net/heddle/internal/relay"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
 	"github.com/heddle-net/heddle/overlay/dns"
@@ -53,7 +54,8 @@ type Member struct {
 	Connected    bool // connected to a manager
 	Gossip       Gossip
 	Credentials  interface{ Expires() (own, ca time.Time) }
-	Manager      Manager // nil unless a manager runs on this node
+	Relay        *relay.Counters // nil unless the cluster has a NATed node
+	Manager      Manager         // nil unless a manager runs on this node
 }
 
 // Gossip provides the peers' states and the gossip counters.

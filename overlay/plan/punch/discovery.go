@@ -102,7 +102,7 @@ func (d *Discovery) Outside(now time.Time) (outside netip.AddrPort, nat NAT) {
 	switch {
 	case latest.round == 0 && now.Sub(d.started) < urgentTime:
 		return outside, Unknown
-	case latest.round == 0 || now.Sub(latest.at) > mappingLife:
+	case latest.round == 0 || now.Sub(latest.at) > mappingLife || d.nonce-latest.round > lateRounds+1:
 		return outside, Blocked
 	}
 	// An answer from the previous round counts too, or else the result would depend on the order in

@@ -39,7 +39,7 @@ const (
 	NoNAT                // the node is reachable at its advertised address
 	Cone                 // the outside port is the same for all destinations
 	Symmetric            // the outside port depends on the destination
-	Blocked              // no manager replies over UDP
+	Blocked              // no relay replies over UDP
 )
 
 // Sizes in bytes.

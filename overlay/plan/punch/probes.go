@@ -61,6 +61,9 @@ func (p *probes) answer(now time.Time, nonce uint64, from netip.AddrPort) (sent 
 	case !r.measures:
 	case p.rtt == 0:
 		p.rtt = sample
+		for i := range p.recent[:len(p.recent)-1-int(age)] { // the peer was not ready for these
+			p.recent[i].measures = false
+		}
 	default:
 		p.rtt += (sample - p.rtt) / 8
 	}

@@ -43,19 +43,19 @@ func (p *Path) whyRelayed() string {
 	bothNATed := p.own.NAT != NoNAT && !p.advertised.IsValid()
 	switch {
 	case p.own.NAT == Blocked:
-		return "UDP is blocked between this node and the managers"
+		return "UDP is blocked between this node and the relays"
 	case p.peer.NAT == Blocked:
-		return "UDP is blocked between the peer and the managers"
+		return "UDP is blocked between the peer and the relays"
+	case bothNATed && p.attempt.failures > 0 && p.own.NAT == Symmetric:
+		return "this node is behind symmetric NAT"
+	case bothNATed && p.attempt.failures > 0 && p.peer.NAT == Symmetric:
+		return "the peer is behind symmetric NAT"
 	case p.failed:
 		return "the direct path failed"
 	case p.attempt.failures == 0:
 		return "hole punching is in progress"
 	case p.peer.NAT == Unknown:
 		return "the peer does not respond through the relay"
-	case bothNATed && p.own.NAT == Symmetric:
-		return "this node is behind symmetric NAT"
-	case bothNATed && p.peer.NAT == Symmetric:
-		return "the peer is behind symmetric NAT"
 	}
 	return "direct probes get no reply"
 }

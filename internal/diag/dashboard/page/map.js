@@ -54,7 +54,7 @@ export function drawNodes(touched) {
 
 function roleOf(node) {
   const role = node.ManagerStatus === 'Leader' ? 'leader' : node.Role;
-  return node.Status === 'ready' ? role : `${role}, ${node.Status}`;
+  return [role, node.Status === 'ready' ? node.Path?.Kind : node.Status].filter(Boolean).join(', ');
 }
 
 function drawWorkloads(list, workloads) {

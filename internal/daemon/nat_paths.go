@@ -1,0 +1,62 @@
+//go:build linux
+
+package daemon
+
+import (
+	"net/netip"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/diag/metrics"
+	"github.com/heddle-net/heddle/internal/relay"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/agent/natpath"
+	"github.com/heddle-net/heddle/overlay/plan"
+)
+
+// openPaths connects the WireGuard devices with the relay.
+func (m *member) openPaths() *natpath.Paths {
+	id, services := m.cred.Identity(), [2]relay.Service{relay.WireGuard0, relay.WireGuard1}
+	paths := natpath.New(natpath.Config{
+		Self: id.Node, Key: id.Key, Ports: [2]uint16(m.core.cfg.WireGuardPorts()), Log: m.log,
+		State: m.state, LocalAddrs: m.candidateAddrs,
+		SetEndpoints: func(device int, choose func(datapath.WGPeer) netip.AddrPort) error {
+			return m.core.kernel.SetEndpoints(plan.TunnelsNS(), plan.DeviceLink(device), choose)
+		},
+		RelayPacket:  func(to overlay.NodeID, device int, b []byte) { m.relay.Send(to, services[device], b) },
+		RelayMessage: func(to overlay.NodeID, b []byte) { m.relay.Send(to, relay.Paths, b) },
+	})
+	m.tasks.atStop(paths.Close)
+	for device, service := range services {
+		m.relay.Receive(service, func(from overlay.NodeID, b []byte) { paths.ReceivePacket(from, device, b) })
+	}
+	m.relay.Receive(relay.Paths, func(_ overlay.NodeID, b []byte) { paths.ReceiveMessage(b) })
+	return paths
+}
+
+// candidateAddrs returns the addresses that this node offers to peers for a direct path: its
+// data-path address and those of its NICs. It omits other virtual links, whose traffic may itself be
+// tunnelled through heddle.
+func (m *member) candidateAddrs() []netip.Addr {
+	all := []netip.Addr{m.addrs.Local()}
+	addrs, _ := m.core.kernel.GlobalAddrs() // read again shortly
+	for _, a := range addrs {
+		if !a.Virtual && a.Addr != all[0] {
+			all = append(all, a.Addr)
+		}
+	}
+	return all
+}
+
+// peerPaths is a gossip node whose list of peers includes their paths.
+type peerPaths struct {
+	metrics.Gossip
+	paths *natpath.Paths
+}
+
+func (p peerPaths) Peers() []overlay.PeerStatus {
+	peers := p.Gossip.Peers()
+	p.paths.Describe(peers)
+	return peers
+}
+
+func (m *member) withPaths() peerPaths { return peerPaths{m.gossip.Load(), m.paths} }

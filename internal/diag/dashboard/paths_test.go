@@ -1,0 +1,25 @@
+package dashboard
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+func TestNodeRowsHavePaths(t *testing.T) {
+	nodes := listsOf(Snapshot{
+		Nodes: []overlay.NodeRow{{ID: "home"}, {ID: "cloud"}},
+		Paths: map[overlay.NodeID]overlay.PeerPath{
+			"home": {Kind: overlay.PathRelayed, Reason: "the direct path failed", RTT: 80 * time.Millisecond, Loss: 0.02},
+		},
+	}, Snapshot{})["nodes"]
+	const want = `"Path":{"Kind":"relayed","Reason":"the direct path failed","RTT":"80ms","Loss":"2%"}`
+	if row := string(nodes["home"]); !strings.Contains(row, want) {
+		t.Errorf("row = %s, want %s in it", row, want)
+	}
+	if row := string(nodes["cloud"]); strings.Contains(row, `"Path"`) {
+		t.Errorf("a node without a path has the row %s", row)
+	}
+}

@@ -1,0 +1,116 @@
+//go:build linux
+
+package natpath
+
+import (
+	"encoding/binary"
+	"errors"
+	"net"
+	"net/netip"
+	"slices"
+	"sync/atomic"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plan/punch"
+)
+
+// receiveBuffer holds the bursts that WireGuard sends, which has no flow control.
+const receiveBuffer = 4 << 20
+
+// link connects one WireGuard device with the same device of a peer.
+type link struct {
+	// conn is the peer's endpoint while it is relayed. It is connected to the device's port, so the
+	// kernel discards what other local processes send to it.
+	conn   *net.UDPConn
+	addr   netip.AddrPort
+	direct atomic.Pointer[netip.AddrPort] // path.Direct, or nil
+
+	// Paths.mu guards these.
+	path *punch.Path
+	seen bool // the device's endpoint has been read since the link was opened
+}
+
+func (p *Paths) openPeer(id overlay.NodeID, inner netip.Addr) (*peer, error) {
+	to := &peer{id: id, inner: inner}
+	for device, port := range p.cfg.Ports {
+		conn, err := dialDevice(port)
+		if err != nil {
+			to.close()
+			return nil, err
+		}
+		at := conn.LocalAddr().(*net.UDPAddr).AddrPort()
+		l := &link{conn: conn, addr: netip.AddrPortFrom(at.Addr().Unmap(), at.Port()), path: punch.NewPath(randomSeed())}
+		to.links[device] = l
+		p.tasks.Go(func() { p.forward(l, id, device) })
+	}
+	return to, nil
+}
+
+func (to *peer) close() {
+	for _, l := range to.links {
+		if l != nil {
+			l.conn.Close()
+		}
+	}
+}
+
+func dialDevice(port uint16) (*net.UDPConn, error) {
+	conn, err := net.DialUDP("udp4", nil, &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: int(port)})
+	if err != nil {
+		return nil, err
+	}
+	// Best effort: both options only improve throughput.
+	if raw, err := conn.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) {
+			_ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, receiveBuffer)
+			_ = unix.SetsockoptInt(int(fd), unix.SOL_UDP, unix.UDP_GRO, 1)
+		})
+	}
+	return conn, nil
+}
+
+// forward passes on the packets that a device sends to a link, until the link is closed.
+func (p *Paths) forward(l *link, to overlay.NodeID, device int) {
+	b, control := make([]byte, 1<<16), make([]byte, unix.CmsgSpace(4))
+	for {
+		n, controlLen, _, _, err := l.conn.ReadMsgUDPAddrPort(b, control)
+		if errors.Is(err, net.ErrClosed) {
+			return
+		}
+		if err != nil || n == 0 { // ECONNREFUSED if the device did not exist when it was sent a packet
+			continue
+		}
+		direct := l.direct.Load()
+		for packet := range slices.Chunk(b[:n], segmentSize(control[:controlLen], n)) {
+			if direct == nil {
+				p.cfg.RelayPacket(to, device, packet)
+			} else {
+				// A late packet from the relay has made WireGuard roam back to this link. Relaying the
+				// reply would do the same to the peer, and both would stay relayed.
+				p.raw.Load().send(device, *direct, 0, packet)
+			}
+		}
+		if direct != nil {
+			p.check.Send()
+		}
+	}
+}
+
+// segmentSize returns the size of the datagrams that UDP_GRO has joined into total bytes.
+func segmentSize(control []byte, total int) int {
+	if len(control) >= unix.CmsgLen(4) { // no other control message is enabled
+		if size := int(binary.NativeEndian.Uint32(control[unix.CmsgLen(0):])); size > 0 {
+			return size
+		}
+	}
+	return total
+}
+
+// ReceivePacket passes a relayed WireGuard packet to a device, if the sender is a peer.
+func (p *Paths) ReceivePacket(from overlay.NodeID, device int, b []byte) {
+	if to := (*p.peers.Load())[from]; to != nil {
+		_, _ = to.links[device].conn.Write(b) // a failure is a lost packet
+	}
+}

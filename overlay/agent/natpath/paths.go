@@ -1,0 +1,190 @@
+//go:build linux
+
+// Package natpath carries WireGuard traffic between two nodes if either is behind NAT. The rules are
+// in overlay/plan/punch; this package owns the sockets.
+//
+// WireGuard itself is unchanged, so the kernel and wireguard-go work alike. A relayed peer's endpoint
+// is a loopback socket that passes packets to and from the relay. A raw socket sends probes from the
+// devices' own ports, and when one succeeds, the endpoint is set to the peer's address.
+package natpath
+
+import (
+	"context"
+	"crypto/ed25519"
+	"crypto/rand"
+	"encoding/binary"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/wake"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plan/punch"
+)
+
+// Config holds the dependencies of Paths. All fields are required.
+type Config struct {
+	Self  overlay.NodeID
+	Key   ed25519.PrivateKey
+	Ports [2]uint16 // UDP ports of the two devices
+	Log   *slog.Logger
+
+	State func() *overlay.ClusterState
+	// LocalAddrs returns the host's addresses at which a peer may be able to reach it.
+	LocalAddrs func() []netip.Addr
+	// SetEndpoints sets the endpoints of a device's peers to the results of choose that are not zero.
+	SetEndpoints func(device int, choose func(datapath.WGPeer) netip.AddrPort) error
+
+	// RelayPacket and RelayMessage send through the relay. They must neither block nor keep b.
+	RelayPacket  func(to overlay.NodeID, device int, b []byte)
+	RelayMessage func(to overlay.NodeID, b []byte)
+}
+
+// Paths owns this node's paths to its WireGuard peers. It is safe for concurrent use. It has no
+// goroutines or sockets unless it has a peer or is a reflector.
+type Paths struct {
+	cfg   Config
+	tasks sync.WaitGroup
+	check wake.Signal // makes followEndpoints compare the devices with the paths
+
+	// These are read for each packet, without mu. The map is replaced, never modified.
+	peers atomic.Pointer[map[overlay.NodeID]*peer]
+	raw   atomic.Pointer[rawSockets] // nil while closed
+
+	mu        sync.Mutex
+	nodes     map[overlay.NodeID]overlay.NodeRecord
+	keys      map[overlay.NodeID]punch.Key
+	local     []netip.Addr
+	discovery [2]*punch.Discovery // nil unless this node is NATed and has peers
+	relays    []overlay.NodeID    // the reflectors
+	changed   time.Time           // when a path last changed
+	stopLoops context.CancelFunc  // nil while there are no peers
+	rawErr    error
+	closed    bool
+}
+
+// peer is a WireGuard peer, with a link for each device.
+type peer struct {
+	id    overlay.NodeID
+	inner netip.Addr
+	links [2]*link
+}
+
+// New returns Paths without peers. The caller must call Close.
+func New(c Config) *Paths {
+	p := &Paths{cfg: c, check: wake.New(), keys: map[overlay.NodeID]punch.Key{}}
+	p.peers.Store(&map[overlay.NodeID]*peer{})
+	return p
+}
+
+// SetPeers sets the WireGuard peers that need a path, and returns the loopback endpoint of each on
+// both devices. It keeps nodes, which must include this node's record.
+func (p *Paths) SetPeers(
+	ids []overlay.NodeID, nodes map[overlay.NodeID]overlay.NodeRecord,
+) map[overlay.NodeID][2]netip.AddrPort {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	before := *p.peers.Load()
+	if p.closed || len(ids)+len(before) == 0 {
+		return nil
+	}
+	now := make(map[overlay.NodeID]*peer, len(ids))
+	endpoints := make(map[overlay.NodeID][2]netip.AddrPort, len(ids))
+	for _, id := range ids {
+		next := before[id]
+		if next == nil {
+			var err error
+			if next, err = p.openPeer(id, overlay.InnerAddr(nodes[id].Cluster, id)); err != nil {
+				p.cfg.Log.Error("failed to open a loopback socket for a relayed peer", "node", nodes[id].Name, "err", err)
+				continue
+			}
+			p.check.Send()
+		}
+		now[id], endpoints[id] = next, [2]netip.AddrPort{next.links[0].addr, next.links[1].addr}
+	}
+	p.nodes = nodes
+	p.replacePeers(now)
+	return endpoints
+}
+
+// replacePeers closes the peers that are not in now. The caller must hold mu.
+func (p *Paths) replacePeers(now map[overlay.NodeID]*peer) {
+	for id, old := range *p.peers.Swap(&now) {
+		if now[id] == nil {
+			old.close()
+		}
+	}
+	p.openOrCloseRaw()
+	switch {
+	case len(now) > 0 && p.stopLoops == nil:
+		ctx, cancel := context.WithCancel(context.Background())
+		p.stopLoops = cancel
+		p.tasks.Go(func() { p.probe(ctx) })
+		p.tasks.Go(func() { p.followEndpoints(ctx) })
+	case len(now) == 0 && p.stopLoops != nil:
+		p.stopLoops()
+		p.stopLoops, p.discovery, p.nodes = nil, [2]*punch.Discovery{}, nil
+	}
+}
+
+// StateChanged must be called when the cluster state changes. It makes this node a reflector, which
+// tells NATed nodes their outside addresses, for as long as it is a relay.
+func (p *Paths) StateChanged() {
+	f := p.cfg.State()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	maps.DeleteFunc(p.keys, func(id overlay.NodeID, _ punch.Key) bool { return !isMember(f, id) })
+	p.relays = overlay.Relays(f.Nodes)
+	p.openOrCloseRaw()
+}
+
+func isMember(f *overlay.ClusterState, id overlay.NodeID) bool {
+	_, known := f.Nodes[id]
+	return known && !f.Removed(id)
+}
+
+// Close closes all sockets and waits for the goroutines. Direct paths keep working without them.
+func (p *Paths) Close() {
+	p.mu.Lock()
+	p.closed = true
+	p.replacePeers(map[overlay.NodeID]*peer{})
+	p.mu.Unlock()
+	p.tasks.Wait()
+}
+
+// Describe sets the Path of each peer that has one.
+func (p *Paths) Describe(peers []overlay.PeerStatus) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now := time.Now()
+	for i := range peers {
+		to := (*p.peers.Load())[peers[i].Node]
+		if to == nil {
+			continue
+		}
+		peers[i].Path = to.links[p.deviceInUse(to.id)].path.Status(now)
+		if p.rawErr != nil && peers[i].Path.Kind == overlay.PathRelayed {
+			peers[i].Path.Reason = p.rawErr.Error()
+		}
+	}
+}
+
+// deviceInUse returns the device that carries the traffic to a peer. The caller must hold mu.
+func (p *Paths) deviceInUse(id overlay.NodeID) (device int) {
+	for _, w := range []*overlay.WireGuard{p.nodes[p.cfg.Self].WireGuard, p.nodes[id].WireGuard} {
+		if w != nil && w.Tunnels[0].Leaving {
+			device = 1
+		}
+	}
+	return device
+}
+
+func randomSeed() uint64 {
+	var b [8]byte
+	_, _ = rand.Read(b[:]) // never fails
+	return binary.BigEndian.Uint64(b[:])
+}

@@ -1,0 +1,43 @@
+package plan
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// NATPeers returns the WireGuard peers that are reached through NAT, because they or this node are
+// behind it. They need an entry in Tunnels.Loopback.
+func (v View) NATPeers() (peers []overlay.NodeID) {
+	selfNATed := v.Nodes[v.Self].NATed()
+	for _, n := range v.Networks {
+		if !n.Encrypted {
+			continue
+		}
+		for _, id := range n.Participants {
+			if r := v.Nodes[id]; id != v.Self && r.WireGuard != nil && (selfNATed || r.NATed()) {
+				peers = append(peers, id)
+			}
+		}
+	}
+	slices.Sort(peers)
+	return slices.Compact(peers)
+}
+
+// wgEndpoint returns the endpoint of a peer's device, and reports whether it is only the first value.
+// WireGuard never gets an unproven address across NAT, because its handshakes would interfere with
+// hole punching.
+func (v View) wgEndpoint(id overlay.NodeID, device int) (at netip.AddrPort, roams bool) {
+	r := v.Nodes[id]
+	if r.NATed() || v.Nodes[v.Self].NATed() {
+		return v.Tunnels.Loopback[id][device], true
+	}
+	return netip.AddrPortFrom(r.DataPath(), r.WireGuard.Tunnels[device].Port), false
+}
+
+// hasNATedNode reports whether this node or another participant of a network is behind NAT.
+func (v View) hasNATedNode(n Network) bool {
+	return v.Nodes[v.Self].NATed() ||
+		slices.ContainsFunc(n.Participants, func(id overlay.NodeID) bool { return v.Nodes[id].NATed() })
+}
