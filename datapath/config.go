@@ -32,6 +32,7 @@ type Config struct {
 	Namespaces     []Namespace
 	Links          []Link
 	SourceGuards   []SourceGuard
+	Policies       []Policy
 	Addresses      []Address
 	Neighbors      []Neighbor
 	FDB            []FDBEntry

@@ -10,7 +10,7 @@ import (
 //
 // Additions come first, and a link is brought up only once its protections are in place: a VXLAN
 // device is never up without its port flags and the VTEP allowlist, nor an endpoint's port without
-// its source guard. Removals come last, unless a replacement needs the name.
+// its source guard and its network's policy. Removals come last, unless a replacement needs the name.
 func Diff(have *State, want *Config) []Op {
 	partial := map[NS]bool{}
 	for i := range want.Namespaces {
@@ -47,6 +47,7 @@ func compare(have *State, want *Config, allLinks map[LinkKey]LinkState, partial 
 	d.addEgress()
 	d.addNamespaces()
 	d.addFilters(true)
+	d.addPolicies()
 	d.addLinks()
 	d.addSourceGuards()
 	d.addAddresses()
@@ -69,6 +70,7 @@ func compare(have *State, want *Config, allLinks map[LinkKey]LinkState, partial 
 	d.delLinks()
 	d.delNamespaces()
 	d.delSourceGuards()
+	d.delPolicies()
 	d.delEgress()
 	d.delFilters()
 	return d

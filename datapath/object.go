@@ -23,6 +23,7 @@ var objects = []object{
 	rows(func(s *State) *map[RouteKey]Route { return &s.Routes }),
 	rows(func(s *State) *map[RuleKey]Rule { return &s.Rules }),
 	rows(func(s *State) *map[WGPeerKey]WGPeerState { return &s.WGPeers }),
+	rows(func(s *State) *map[NS]PolicyState { return &s.Policies }),
 	egress,
 	publishedPorts,
 	filters,

@@ -13,6 +13,7 @@ type State struct {
 	Namespaces     map[string]Namespace
 	Links          map[LinkKey]LinkState
 	SourceGuards   map[LinkKey]SourceGuard
+	Policies       map[NS]PolicyState
 	Addresses      map[AddressKey]Address
 	Neighbors      map[NeighborKey]Neighbor
 	FDB            map[FDBKey]FDBEntry

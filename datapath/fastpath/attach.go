@@ -56,12 +56,18 @@ func (t *attacher) network(n *network, before attached, secondStage, verify bool
 		}
 		return l.Index
 	}
-	a.device = attach(c, n.device.name, before.device, clsactOrTCX, device)
+	bridged, remember, err := t.bridgePortHook(c, n)
+	if err != nil {
+		a.err = err
+		return a
+	}
+	defer remember.Close()
 	for _, p := range n.ports {
 		if a.ports[p] = before.ports[p]; verify || a.ports[p] == 0 {
-			a.ports[p] = attach(c, p.name, a.ports[p], clsactOrTCX, port)
+			a.ports[p] = attach(c, p.name, a.ports[p], bridged, port)
 		}
 	}
+	a.device = attach(c, n.device.name, before.device, bridged, device) // last; see bridgePortHook
 	if n.hasUplink() && (secondStage || t.objects == nil) {
 		near := attach(c, n.uplink.name, before.uplink, tcxAndClsact, uplink)
 		far := attach(t.host, n.uplink.peer.Name, before.hostEnd, tcxAndClsact, uplink)

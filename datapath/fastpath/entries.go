@@ -45,7 +45,7 @@ type (
 	traffic struct{ Delivered, Encapsulated, Decapsulated count }
 )
 
-const isLocal, isIsolated = 1, 2 // flags of a destination
+const isLocal, isIsolated, hasPolicy = 1, 2, 4 // flags of a destination
 
 // view holds the inputs from which the map entries are computed.
 type view struct {
@@ -160,12 +160,15 @@ func (v view) destination(f *datapath.FDBEntry, ports map[datapath.LinkKey]port)
 		return d
 	}
 	d.Station.VNI, d.MTU = n.vxlan.VNI, clamp(n.mtu)
+	if n.hasPolicy {
+		d.Flags = hasPolicy
+	}
 	if v.onSecondStage(a) {
 		d.Local, d.UDPPort = n.vxlan.Local.As4(), bigEndian(n.vxlan.Port)
 	}
 	if !f.VTEP.IsValid() {
 		p := ports[f.At()]
-		if d.Link, d.Flags = p.index, isLocal; p.isolated {
+		if d.Link, d.Flags = p.index, d.Flags|isLocal; p.isolated {
 			d.Flags |= isIsolated
 		}
 		if v.onSecondStage(a) {

@@ -122,7 +122,8 @@ func (l *Loop) Run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 		case <-ended:
-			if ended = l.reconciler.RoundEnded(); w.sawRepair() {
+			ended = l.reconciler.RoundEnded()
+			if w.forgetStaleVerdicts(); w.sawRepair() {
 				w.round(ctx, everything)
 			} else if settled == nil {
 				settled = time.After(settleTime)
@@ -145,6 +146,7 @@ func (l *Loop) Run(ctx context.Context) error {
 			w.round(ctx, periodic)
 		case done := <-l.syncs:
 			w.round(ctx, everything)
+			w.forgetStaleVerdicts()
 			close(done)
 		}
 	}

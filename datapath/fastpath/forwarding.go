@@ -50,7 +50,8 @@ func (f *forwarding) follow(wanted func() *datapath.Config) view {
 func haveSameEntries(a, b *datapath.Config) bool {
 	return a != nil && b != nil && datapath.SameRows(a.Links, b.Links) &&
 		datapath.SameRows(a.FDB, b.FDB) && datapath.SameRows(a.SourceGuards, b.SourceGuards) &&
-		slices.Equal(a.Namespaces, b.Namespaces) && slices.Equal(allowedOnHost(a), allowedOnHost(b))
+		slices.Equal(a.Namespaces, b.Namespaces) && slices.Equal(allowedOnHost(a), allowedOnHost(b)) &&
+		slices.EqualFunc(a.Policies, b.Policies, func(p, q datapath.Policy) bool { return p.NS == q.NS })
 }
 
 // use closes the current objects and starts over with o, or with none for the reason off. The

@@ -10,14 +10,15 @@ import (
 // network lists the links of an overlay that get programs. It is immutable, and is replaced when
 // the desired links change.
 type network struct {
-	ns      datapath.NS
-	vxlan   datapath.VXLANAttr
-	mtu     int
-	clamped bool // its bridge clamps the TCP segment size
-	device  link
-	uplink  link // zero if the network is limited to the first stage
-	ports   []link
-	origin  *network // the earliest predecessor since which no link was removed
+	ns        datapath.NS
+	vxlan     datapath.VXLANAttr
+	mtu       int
+	clamped   bool // its bridge clamps the TCP segment size
+	hasPolicy bool // its links also need the program that caches verdicts
+	device    link
+	uplink    link // zero if the network is limited to the first stage
+	ports     []link
+	origin    *network // the earliest predecessor since which no link was removed
 }
 
 // link holds the attributes that decide whether a link is recreated, and so gets a new index.
@@ -30,9 +31,10 @@ type link struct {
 func (n *network) isEncrypted() bool { return n.vxlan.Underlay != datapath.NS{} }
 func (n *network) hasUplink() bool   { return n.uplink != link{} }
 
-// equalExceptPorts reports whether two networks have the same VXLAN device and uplink.
+// equalExceptPorts reports whether two networks have the same VXLAN device, uplink and programs.
 func (n *network) equalExceptPorts(o *network) bool {
-	return o != nil && n.vxlan == o.vxlan && n.device == o.device && n.uplink == o.uplink
+	return o != nil && n.vxlan == o.vxlan && n.device == o.device && n.uplink == o.uplink &&
+		n.hasPolicy == o.hasPolicy
 }
 
 // includes reports whether n has all of o's links, in the same order.
@@ -60,6 +62,11 @@ func networksOf(c *datapath.Config, before map[datapath.NS]*network) map[datapat
 	for i := range c.Namespaces {
 		if space := &c.Namespaces[i]; space.TCPMTU != 0 && all[space.NS()] != nil {
 			all[space.NS()].clamped = true
+		}
+	}
+	for i := range c.Policies {
+		if n := all[c.Policies[i].NS]; n != nil {
+			n.hasPolicy = true
 		}
 	}
 	for i := range c.Links {

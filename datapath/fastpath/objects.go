@@ -28,10 +28,11 @@ const (
 	programPrefix   = "heddle_"
 	portProgram     = "heddle_port"
 	vxlanProgram    = "heddle_vxlan"
+	rememberProgram = "heddle_remember"
 	uplinkProgram   = "heddle_uplink"
 	underlayProgram = "heddle_underlay"
 
-	expiryMap, trafficMap = "expiry", "traffic"
+	expiryMap, trafficMap, verdictsMap = "expiry", "traffic", "verdicts"
 )
 
 // objects holds the maps and programs of one version. They are pinned as DIR/DIGEST/MAP and

@@ -45,6 +45,7 @@ type worker struct {
 	nextTry          time.Time
 	nextRead         time.Time // of programs and maps
 	lastRepair       time.Time // by the reconciler
+	cachedRules      string    // the policies' rules that all cached verdicts are known to follow
 	reported, warned string    // the host's last reported Path, and its last logged fault
 }
 

@@ -180,6 +180,8 @@ func (k *Kernel) apply(op datapath.Op) error {
 		return rtnl.IgnoreNotFound(k.setPublishedPorts(datapath.SetPublishedPorts{
 			PublishedPorts: none, Workload: true, Service: true, Ingress: true,
 		}))
+	case datapath.SetPolicy, datapath.DelPolicy:
+		return k.applyPolicy(op)
 	case datapath.SetNamespace:
 		return k.setNamespace(op.Namespace)
 	case datapath.DelNamespace:

@@ -111,6 +111,9 @@ func (r *reader) readOwn(name string, h *namespace) error {
 	if _, wanted := r.want.namespaces[name]; wanted && !r.want.exclusive[ns] {
 		return nil // a workload's namespace, whose interfaces are read as veth peers
 	}
+	if err := r.readPolicy(ns, h); err != nil {
+		return err
+	}
 	rules, err := h.RoutingRules(ns)
 	if err != nil {
 		return err

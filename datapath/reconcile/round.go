@@ -243,7 +243,7 @@ func (r *result) fail(op datapath.Op, err error) {
 		r.errs[op.For()] = err
 	}
 	switch op := op.(type) {
-	case datapath.SetNamespace, datapath.AddLink:
+	case datapath.SetNamespace, datapath.AddLink, datapath.SetPolicy:
 		r.at[op.At()] = err
 	case datapath.UpLink:
 		if op.Kind == datapath.WireGuard || op.Kind == datapath.VLAN {

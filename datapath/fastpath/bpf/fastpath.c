@@ -1,4 +1,4 @@
-// The fast path's ingress programs. They forward only frames that are clearly valid. All others
+// The fast path's programs. They forward only frames that are clearly valid. All others
 // continue unchanged to the source guard, the VTEP allowlist and the bridge.
 //
 //   first stage:   port → VXLAN device            VXLAN device → workload      port → workload
@@ -42,6 +42,10 @@ enum { ECHO_REQUEST6 = 128, ECHO_REPLY6 = 129 };
 // be spoofed, because a veth clears the mark of any packet that is transmitted through it.
 enum { FOR_PORT = 0x68640001, FOR_UNDERLAY = 0x68640002 };
 
+// Marks of frames that cross the bridge of a network with a policy; see datapath.VerdictWanted.
+enum { VERDICT_WANTED = 0x68640010, VERDICT_CALL, VERDICT_REPLY };
+#define VERDICT_LIFETIME (1000 * 1000 * 1000)
+
 struct ethernet {
 	__u16 to[3], from[3];
 	__be16 type;
@@ -56,8 +60,8 @@ struct tunnel {
 };
 #define OVERHEAD 50 // its bytes, without padding
 
-// The VNI for heddle_port and heddle_vxlan, which are loaded once per network, because before
-// Linux 6.13 a program cannot find out which namespace it runs in.
+// The VNI for heddle_port, heddle_vxlan and heddle_remember, which are loaded once per network,
+// because before Linux 6.13 a program cannot find out which namespace it runs in.
 volatile const __u32 network_vni = 0;
 
 // find copies the destination of a MAC. It returns false if there is none or the maps have expired.
@@ -247,6 +251,117 @@ INLINE bool may_send(struct source *from)
 	return may && is[0] == may[0] && is[1] == may[1] && is[2] == may[2] && is[3] == may[3];
 }
 
+struct transport {
+	__be16 from, to;
+	__u8 skipped[9], tcp_flags;
+};
+
+// flow_of extracts the flow of the frame at an offset. It returns false unless the frame is
+// unfragmented TCP or UDP, without IP options or extension headers.
+INLINE bool flow_of(struct __sk_buff *skb, __u32 at, __u32 vni, struct flow *f, bool *opens)
+{
+	struct {
+		__u16 padding;
+		struct ethernet eth;
+		union {
+			struct {
+				struct iphdr ip;
+				struct transport after4;
+			};
+			struct {
+				struct ipv6hdr ip6;
+				struct transport after6;
+			};
+		};
+	} h = {};
+	const __u64 least = ETH_HLEN + sizeof(h.ip) + sizeof(struct udphdr);
+	const __u64 most = ETH_HLEN + sizeof(h.ip6) + sizeof(h.after6);
+	__u64 length = skb->len - at;
+	asm volatile("" : "+r"(length)); // so that the verifier sees the bounds on this register
+	if (length > most)
+		length = most;
+	asm volatile("" : "+r"(length));
+	if (length < least || bpf_skb_load_bytes(skb, at, &h.eth, length))
+		return false;
+	struct transport t;
+	__u8 protocol;
+	if (h.eth.type == IPV4 && h.ip.ihl == 5 && !(h.ip.frag_off & FRAGMENT)) {
+		protocol = h.ip.protocol, t = h.after4;
+		f->vni_protocol = vni << 8 | protocol;
+		f->ips[0] = h.ip.saddr, f->ips[1] = h.ip.daddr;
+	} else if (h.eth.type == IPV6) {
+		protocol = h.ip6.nexthdr, t = h.after6;
+		f->vni_protocol = vni << 8 | 0x80 | protocol;
+		__builtin_memcpy(f->ips, &h.ip6.saddr, sizeof(f->ips));
+	} else {
+		return false;
+	}
+	__builtin_memcpy(f->macs, &h.eth, sizeof(f->macs));
+	f->from = t.from, f->to = t.to;
+	*opens = (t.tcp_flags & 0x12) == 0x02; // SYN without ACK
+	return (protocol == IPPROTO_TCP || protocol == IPPROTO_UDP) && t.from && t.to;
+}
+
+INLINE bool is_tcp(struct flow *f)
+{
+	return (f->vni_protocol & 0x7f) == IPPROTO_TCP;
+}
+
+INLINE bool remembered(struct flow *f, __be16 from, __be16 to)
+{
+	f->from = from, f->to = to;
+	__u64 *until = bpf_map_lookup_elem(&verdicts, f);
+	return until && *until > bpf_ktime_get_coarse_ns();
+}
+
+// allowed reports whether the network has no policy, or has recently allowed the flow of the frame
+// at an offset.
+INLINE bool allowed(struct __sk_buff *skb, __u32 at, struct destination *to)
+{
+	if (!(to->flags & POLICY))
+		return true;
+	struct flow f = {};
+	bool opens;
+	if (!flow_of(skb, at, to->station.vni, &f, &opens))
+		return false;
+	__be16 source = f.from, dest = f.to;
+	if (!is_tcp(&f))
+		return remembered(&f, source, dest);
+	if (opens || bpf_ntohs(dest) <= bpf_ntohs(source)) // try the likelier direction first
+		return remembered(&f, 0, dest) || (!opens && remembered(&f, source, 0));
+	return remembered(&f, source, 0) || remembered(&f, 0, dest);
+}
+
+// ask_policy passes a frame to the bridge, and requests the verdict of its rules. The mark cannot
+// escape, because each link in the destinations of such a network has heddle_remember.
+INLINE int ask_policy(struct __sk_buff *skb, struct destination *to)
+{
+	if (!(to->flags & LOCAL))
+		set_flow_hash(skb, port_number(skb));
+	skb->mark = VERDICT_WANTED;
+	return PASS;
+}
+
+// heddle_remember handles frames that leave the bridge of a network with a policy.
+SEC("tc") int heddle_remember(struct __sk_buff *skb)
+{
+	__u32 mark = skb->mark;
+	if (mark < VERDICT_WANTED || mark > VERDICT_REPLY)
+		return PASS;
+	skb->mark = 0;
+	struct flow f = {};
+	bool opens;
+	if (mark == VERDICT_WANTED || !flow_of(skb, 0, network_vni, &f, &opens))
+		return PASS;
+	if (is_tcp(&f) && mark == VERDICT_CALL)
+		f.from = 0;
+	else if (is_tcp(&f))
+		f.to = 0;
+	__u64 until = bpf_ktime_get_coarse_ns() + VERDICT_LIFETIME;
+	bpf_map_update_elem(&verdicts, &f, &until, BPF_ANY);
+	return PASS;
+}
+
 // heddle_port handles frames sent by a workload.
 SEC("tc") int heddle_port(struct __sk_buff *skb)
 {
@@ -264,6 +379,8 @@ SEC("tc") int heddle_port(struct __sk_buff *skb)
 	if (!ordinary || !find(network_vni, eth.to, &to) || !fits(skb, ETH_HLEN, &to) ||
 		!may_send(&from))
 		return PASS;
+	if (!allowed(skb, 0, &to))
+		return ask_policy(skb, &to);
 	if (to.flags & LOCAL)
 		return to.flags & ISOLATED || to.link == from.port ? PASS : deliver(skb, &to);
 	if (!to.uplink || !encapsulate(skb, &to, &eth, ecn, total))
@@ -293,7 +410,7 @@ SEC("tc") int heddle_vxlan(struct __sk_buff *skb)
 	if ((void *)(eth + 1) > (void *)(long)skb->data_end || skb->vlan_present ||
 		!for_workload(network_vni, eth, &to) || !fits(skb, ETH_HLEN, &to))
 		return PASS;
-	return deliver(skb, &to);
+	return allowed(skb, 0, &to) ? deliver(skb, &to) : ask_policy(skb, &to);
 }
 
 // is_vxlan reports whether a packet of the given length is complete, plain VXLAN.
@@ -345,7 +462,8 @@ SEC("tc") int heddle_underlay(struct __sk_buff *skb)
 	if (!passed_at)
 		return PASS;
 	bool congested = (t.ip.tos & ECN_CE) == ECN_CE; // the kernel carries that mark inwards
-	if (congested || would_overtake(*passed_at, now) || !decapsulate(skb, &t)) {
+	bool must_pass = congested || !allowed(skb, OVERHEAD, &to);
+	if (must_pass || would_overtake(*passed_at, now) || !decapsulate(skb, &t)) {
 		if (congested || skb->gso_size)
 			*passed_at = now;
 		return PASS;

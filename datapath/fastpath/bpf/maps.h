@@ -20,7 +20,7 @@ struct station {
 	__u16 mac[3], zero;
 };
 
-enum { LOCAL = 1, ISOLATED = 2 };
+enum { LOCAL = 1, ISOLATED = 2, POLICY = 4 }; // POLICY: its network has one
 
 // An FDB entry: how to reach a station.
 struct destination {
@@ -54,6 +54,15 @@ struct traffic {
 	struct count delivered, encapsulated, decapsulated;
 };
 
+// A TCP or UDP flow that a network's policy allows. For TCP the caller's port is 0, so that one
+// entry serves all its connections.
+struct flow {
+	__u32 vni_protocol; // with the top bit of the protocol set for IPv6
+	__u16 macs[6];
+	__be16 from, to;
+	__u32 ips[8];
+};
+
 #define MAP(name, kind, flags, most, K, V) \
 	struct { \
 		__uint(type, BPF_MAP_TYPE_##kind); \
@@ -67,6 +76,9 @@ MAP(sources, HASH, BPF_F_NO_PREALLOC, 16384, struct folded_source, struct source
 MAP(destinations, HASH, BPF_F_NO_PREALLOC, 65536, struct station, struct destination);
 MAP(senders, HASH, BPF_F_NO_PREALLOC, 65536, struct sender, __u8);
 MAP(traffic, PERCPU_HASH, BPF_F_NO_PREALLOC, 16384, __u32, struct traffic); // by VNI
+
+// When each verdict expires. Only heddle_remember adds entries.
+MAP(verdicts, LRU_HASH, 0, 16384, struct flow, __u64);
 
 // When the other maps expire, in ns of CLOCK_MONOTONIC. This layout must never change, so that any
 // version can deactivate the others.

@@ -343,9 +343,13 @@ type setElement struct {
 	key   []byte
 	data  []byte
 	chain string
+	end   bool // it ends an interval
 }
 
 func addElement(m *netlink.Message, e setElement) {
+	if e.end {
+		m.BE32(unix.NFTA_SET_ELEM_FLAGS, unix.NFT_SET_ELEM_INTERVAL_END)
+	}
 	m.Nest(unix.NFTA_SET_ELEM_KEY|unix.NLA_F_NESTED, func() {
 		m.Bytes(unix.NFTA_DATA_VALUE, e.key)
 	})

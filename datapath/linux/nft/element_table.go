@@ -7,6 +7,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"time"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
@@ -38,10 +39,18 @@ const (
 )
 
 // namedSet is the type of a named set. data is zero unless it is a map.
-type namedSet struct{ key, data nftables.SetDatatype }
+type namedSet struct {
+	key, data nftables.SetDatatype
+	flags     uint32 // with NFT_SET_TIMEOUT, the elements are neither written nor checked
+	timeout   time.Duration
+	size      uint32
+}
 
 // namedElement is an element of a named set. A map element has either data or a chain.
-type namedElement struct{ set, key, data, chain string }
+type namedElement struct {
+	set, key, data, chain string
+	end                   bool // it ends an interval
+}
 
 // elementGroup holds elements that are added and removed together. It is immutable, so that
 // consecutive versions of a table can share it.
@@ -156,10 +165,12 @@ func (t *elementTable) update(
 func (t *elementTable) changedElements(prev *elementTable) (deleted, added map[string][]setElement) {
 	deleted, added = map[string][]setElement{}, map[string][]setElement{}
 	for e := range prev.elementsNotIn(t) {
-		appendElement(deleted, e.set, setElement{key: []byte(e.key)})
+		if t.hasSet(e.set) { // otherwise the whole set is deleted
+			appendElement(deleted, e.set, setElement{key: []byte(e.key)})
+		}
 	}
 	for e := range t.elementsNotIn(prev) {
-		element := setElement{key: []byte(e.key), chain: e.chain}
+		element := setElement{key: []byte(e.key), chain: e.chain, end: e.end}
 		if e.data != "" {
 			element.data = []byte(e.data)
 		}

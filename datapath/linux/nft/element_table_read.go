@@ -15,20 +15,29 @@ import (
 // installedDigest returns the digest of an elementTable, or of the table that an earlier release
 // wrote in its place. It returns "" if the table does not exist, and datapath.Altered if another
 // process has changed its rules or elements. In both cases the next write replaces the table.
-func (c *Conn) installedDigest(name string) (digest string, err error) {
-	digest, err = c.readDigest(table{name: name})
-	if cached := c.installed[name]; cached != nil && cached.digest != digest {
-		delete(c.installed, name)
+func (c *Conn) installedDigest(name string) (string, error) { return c.digestOf(table{name: name}) }
+
+func (c *Conn) digestOf(t table) (digest string, err error) {
+	digest, err = c.readDigest(t)
+	if cached := c.installed[t.name]; cached != nil && cached.digest != digest {
+		delete(c.installed, t.name)
 	}
 	return digest, err
 }
 
 func (c *Conn) readDigest(t table) (string, error) {
-	if err := c.Get(t.message(unix.NFT_MSG_GETTABLE, 0), func([]byte) {}); err != nil {
+	dormant := false
+	if err := c.Get(t.message(unix.NFT_MSG_GETTABLE, 0), func(b []byte) {
+		dormant = len(b) > netlink.NetfilterSize &&
+			netlink.BE32(netlink.Attribute(b[netlink.NetfilterSize:], unix.NFTA_TABLE_FLAGS))&unix.NFT_TABLE_F_DORMANT != 0
+	}); err != nil {
 		if errors.Is(err, unix.ENOENT) {
 			return "", nil
 		}
 		return "", explainUnsupported(fmt.Errorf("failed to look up table %s: %w", t.name, err))
+	}
+	if dormant {
+		return datapath.Altered, nil
 	}
 	rules, err := c.list(t, t.message(unix.NFT_MSG_GETRULE, 0))
 	if err != nil {
@@ -63,33 +72,46 @@ func (c *Conn) readDigest(t table) (string, error) {
 
 // elementChecksum returns the checksum of the elements in a table's named sets.
 func (c *Conn) elementChecksum(t table) (sum uint64, err error) {
+	err = c.eachNamedSet(t, func(_ string, _ uint32, elements map[namedElement]bool) {
+		for e := range elements {
+			sum += e.checksum()
+		}
+	})
+	return sum, err
+}
+
+// eachNamedSet calls fn for each of a table's named sets. It omits elements that expire.
+func (c *Conn) eachNamedSet(t table, fn func(name string, flags uint32, elements map[namedElement]bool)) error {
 	sets, err := c.list(t, t.message(unix.NFT_MSG_GETSET, 0))
 	if err != nil {
-		return 0, err
+		return err
 	}
 	for _, s := range sets {
-		if netlink.BE32(netlink.Attribute(s, unix.NFTA_SET_FLAGS))&unix.NFT_SET_ANONYMOUS != 0 {
+		flags := netlink.BE32(netlink.Attribute(s, unix.NFTA_SET_FLAGS))
+		if flags&unix.NFT_SET_ANONYMOUS != 0 {
 			continue // it cannot be changed without its rule
 		}
 		name := netlink.Text(netlink.Attribute(s, unix.NFTA_SET_NAME))
+		if flags&unix.NFT_SET_TIMEOUT != 0 {
+			fn(name, flags, nil)
+			continue
+		}
 		parts, err := c.list(t,
 			t.message(unix.NFT_MSG_GETSETELEM, 0).Str(unix.NFTA_SET_ELEM_LIST_SET, name))
 		if err != nil {
-			return 0, err
+			return err
 		}
 		// The kernel may list an element twice while it resizes a set.
 		seen := map[namedElement]bool{}
 		for _, part := range parts {
 			for _, b := range netlink.Attributes(
 				netlink.Attribute(part, unix.NFTA_SET_ELEM_LIST_ELEMENTS)) {
-				if e := parseNamedElement(name, b); !seen[e] {
-					seen[e] = true
-					sum += e.checksum()
-				}
+				seen[parseNamedElement(name, b)] = true
 			}
 		}
+		fn(name, flags, seen)
 	}
-	return sum, nil
+	return nil
 }
 
 func parseNamedElement(set string, b []byte) namedElement {

@@ -78,7 +78,7 @@ func (w *portForwardWriter) zoneRules(e datapath.PublishedPorts) (rules [][]expr
 	zoneType := nftables.TypeInteger
 	zoneType.Bytes = 2
 	for _, n := range e.Ingress.Nodes {
-		w.t.put(zones, namedSet{nftables.TypeEtherAddr, zoneType}, n.MAC[:],
+		w.t.put(zones, namedSet{key: nftables.TypeEtherAddr, data: zoneType}, n.MAC[:],
 			binary.NativeEndian.AppendUint16(nil, n.Mark))
 		for _, a := range n.Transit {
 			f := familyOf(a)

@@ -150,9 +150,9 @@ func (w *portForwardWriter) dnatRules(ports []datapath.PortForward) (rules [][]e
 			case active > 1:
 				pickers[w.balance(f, p)] = true
 			case specific:
-				w.t.put(addressed, namedSet{keyType, backend}, portKey(p.At, p), encodeBackend(only))
+				w.t.put(addressed, namedSet{key: keyType, data: backend}, portKey(p.At, p), encodeBackend(only))
 			default:
-				w.t.put(wildcard, namedSet{protoPortKey, backend}, portKey(netip.Addr{}, p),
+				w.t.put(wildcard, namedSet{key: protoPortKey, data: backend}, portKey(netip.Addr{}, p),
 					encodeBackend(only))
 			}
 		}
@@ -160,9 +160,9 @@ func (w *portForwardWriter) dnatRules(ports []datapath.PortForward) (rules [][]e
 			rules = append(rules, slices.Concat(familyIs(f.proto), f.loadAddrPort(), f.dnat(addressed)))
 		}
 		if len(pickers) > 0 {
-			w.t.named[f.ports] = namedSet{keyType, nftables.TypeVerdict}
-			w.t.named[f.backends] = namedSet{nftables.MustConcatSetType(f.addrType(),
-				nftables.TypeInetProto, nftables.TypeInetService, nftables.TypeMark), backend}
+			w.t.named[f.ports] = namedSet{key: keyType, data: nftables.TypeVerdict}
+			w.t.named[f.backends] = namedSet{key: nftables.MustConcatSetType(f.addrType(),
+				nftables.TypeInetProto, nftables.TypeInetService, nftables.TypeMark), data: backend}
 			w.addPickers(f, pickers)
 			rules = append(rules, slices.Concat(familyIs(f.proto), f.loadAddrPort(),
 				[]expr.Any{&expr.Lookup{SourceRegister: 1, IsDestRegSet: true, SetName: f.ports}}))
@@ -399,7 +399,7 @@ func (w *portForwardWriter) snatRules(uplink string, sources []datapath.SNAT) (r
 		set := sourcesChain + f.suffix
 		for _, s := range sources {
 			if s.Backend.Is4() == f.is4() {
-				w.t.put(set, namedSet{f.addrType(), f.addrType()}, s.Backend.AsSlice(), s.Source.AsSlice())
+				w.t.put(set, namedSet{key: f.addrType(), data: f.addrType()}, s.Backend.AsSlice(), s.Source.AsSlice())
 			}
 		}
 		if w.t.hasSet(set) {

@@ -16,7 +16,14 @@ import (
 // message.
 func (t table) message(typ, flags uint16) *netlink.Message {
 	return netlink.Request(unix.NFNL_SUBSYS_NFTABLES<<8|typ, flags,
-		netlink.Netfilter(unix.NFPROTO_INET, 0)).Str(unix.NFTA_TABLE_NAME, t.name)
+		netlink.Netfilter(t.family(), 0)).Str(unix.NFTA_TABLE_NAME, t.name)
+}
+
+func (t table) family() byte {
+	if t.bridge {
+		return unix.NFPROTO_BRIDGE
+	}
+	return unix.NFPROTO_INET
 }
 
 // setMessage returns the message that creates an empty set. id must be unique in the transaction.
@@ -24,6 +31,13 @@ func (t table) setMessage(name string, id, flags uint32, typ namedSet) *netlink.
 	m := t.message(unix.NFT_MSG_NEWSET, unix.NLM_F_CREATE).Str(unix.NFTA_SET_NAME, name).
 		BE32(unix.NFTA_SET_ID, id).BE32(unix.NFTA_SET_KEY_TYPE, typ.key.GetNFTMagic()).
 		BE32(unix.NFTA_SET_KEY_LEN, typ.key.Bytes)
+	flags |= typ.flags
+	if typ.timeout != 0 {
+		m.Bytes(unix.NFTA_SET_TIMEOUT, binary.BigEndian.AppendUint64(nil, uint64(typ.timeout.Milliseconds())))
+	}
+	if typ.size != 0 {
+		m.Nest(unix.NFTA_SET_DESC|unix.NLA_F_NESTED, func() { m.BE32(unix.NFTA_SET_DESC_SIZE, typ.size) })
+	}
 	switch typ.data {
 	case nftables.SetDatatype{}:
 		return m.BE32(unix.NFTA_SET_FLAGS, flags)
@@ -42,7 +56,7 @@ func (t table) anonymousSetMessages(s tableSet) []*netlink.Message {
 	if s.set.Interval {
 		flags |= unix.NFT_SET_INTERVAL
 	}
-	m := t.setMessage(s.set.Name, s.set.ID, flags, namedSet{s.set.KeyType, s.set.DataType})
+	m := t.setMessage(s.set.Name, s.set.ID, flags, namedSet{key: s.set.KeyType, data: s.set.DataType})
 	m.Nest(unix.NFTA_SET_DESC|unix.NLA_F_NESTED, func() {
 		m.BE32(unix.NFTA_SET_DESC_SIZE, uint32(len(s.elements)))
 	})
@@ -54,10 +68,7 @@ func (t table) anonymousSetMessages(s tableSet) []*netlink.Message {
 		all = append(all, m.Nest(unix.NFTA_SET_ELEM_LIST_ELEMENTS|unix.NLA_F_NESTED, func() {
 			for _, e := range part {
 				m.Nest(unix.NFTA_LIST_ELEM|unix.NLA_F_NESTED, func() {
-					addElement(m, setElement{key: e.Key, data: e.Val})
-					if e.IntervalEnd {
-						m.BE32(unix.NFTA_SET_ELEM_FLAGS, unix.NFT_SET_ELEM_INTERVAL_END)
-					}
+					addElement(m, setElement{key: e.Key, data: e.Val, end: e.IntervalEnd})
 				})
 			}
 		}))
@@ -119,7 +130,7 @@ func (t table) ruleMessage(
 				continue
 			}
 			var b []byte
-			if b, err = expr.Marshal(unix.NFPROTO_INET, e); err != nil {
+			if b, err = expr.Marshal(t.family(), e); err != nil {
 				return
 			}
 			m.Bytes(unix.NFTA_LIST_ELEM|unix.NLA_F_NESTED, b)

@@ -1,0 +1,218 @@
+package nft
+
+import (
+	"slices"
+	"time"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath"
+)
+
+const (
+	policyBridgedTable = tableName + "-policy"
+
+	// flowsSet holds the UDP flows that local members have started. If it is full, socketsSet holds
+	// only their MAC and source port. That bounds each member to 65,536 elements, so none can
+	// displace the flows of another.
+	flowsSet, socketsSet = "flows", "sockets"
+	maxFlows, maxSockets = 1 << 17, 1 << 26
+	flowTimeout          = 2 * time.Minute
+
+	guestsSet  = "guests"
+	auditedSet = "audited-flows"
+
+	firstEphemeralPort = 32768
+)
+
+// bridgedPolicy returns the table that filters frames between members, without connection tracking.
+// As nft would print it, abridged, for rules between tags:
+//
+//	table bridge heddle-policy {
+//		map members { type ether_addr : mark }  # the class of each member
+//		set tag-tag-port { type mark . mark . inet_proto . inet_service }
+//		chain calls {
+//			ether saddr map @members . ether daddr map @members . meta l4proto . th dport @tag-tag-port goto call
+//		}
+//		chain replies { … }  # the same with both ends swapped; goto reply
+//		chain call { REMEMBER_UDP_FLOW; jump log-allow; accept }
+//		chain reply { tcp flags & (syn | ack) != syn accept; KNOWN_UDP_FLOW accept }
+//		chain prerouting { type filter hook prerouting priority -300
+//			ether daddr GATEWAY accept  # see routedPolicy
+//			GROUP accept                # see chain forward
+//			ether saddr @routers accept
+//			ether saddr != @members goto deny
+//			ether daddr != @members goto deny
+//			ether type arp accept
+//			LATER_FRAGMENT goto related
+//			jump calls; jump replies
+//			ICMP_ERROR goto related
+//			goto deny
+//		}
+//		chain forward { type filter hook forward priority filter; GROUP oifname @ports goto group }
+//	}
+//
+// Unicast is filtered in prerouting, before guestReplyRules diverts it.
+func bridgedPolicy(p *datapath.Policy, c *classes) *elementTable {
+	t := newPolicyTable(policyBridgedTable, true, p, c)
+	t.addBridgedMembers()
+	t.addCallChains()
+	t.addReplyChains()
+	t.addGroupChains()
+	t.addChain("related", slices.Concat(t.grantRules(t.kinds, sender, receiver, true, "pass"),
+		t.grantRules(t.kinds, receiver, sender, true, "pass"), [][]expr.Any{t.refuse()})...)
+	t.addChain("pass", acceptIf())
+	t.addDenyChain(t.auditRules()...)
+
+	udp := protocolIs(unix.IPPROTO_UDP)
+	toGateway := payloadIs(atLink, 0, p.Gateway[:])
+	rules := [][]expr.Any{
+		// The replies to a guest's request to a virtual IP, or to a multicast request, come from a
+		// MAC that is not known yet.
+		slices.Concat(toGateway, udp, macIn(sender, guestsSet), socketKey(sender), []expr.Any{updateSet(socketsSet)}),
+		acceptIf(toGateway),
+		slices.Concat(isGroup(), udp, macIn(sender, localSet), socketKey(sender), []expr.Any{updateSet(socketsSet)}),
+		acceptIf(isGroup()),
+		acceptIf(macIn(sender, routersSet)),
+		acceptIf(isEtherType(typeARP)),
+	}
+	for _, match := range laterFragments() {
+		rules = append(rules, slices.Concat(match, macIn(sender, membersSet), macIn(receiver, membersSet), goTo("related")),
+			append(match, t.refuse()...))
+	}
+	rules = append(rules,
+		acceptIf(protocolIs(unix.IPPROTO_ICMPV6), icmpTypes(neighborSolicit, neighborAdvert)),
+		append([]expr.Any{loadMAC(sender, 1), notInSet(membersSet)}, goTo("deny")...),
+		append([]expr.Any{loadMAC(receiver, 1), notInSet(membersSet)}, goTo("deny")...),
+		// If both directions are allowed, this keeps most replies from being logged and cached as calls.
+		append([]expr.Any{loadDestPort(1), &expr.Cmp{Op: expr.CmpOpGte, Register: 1, Data: bigEndian(uint16(firstEphemeralPort))}},
+			jumpTo("replies")...))
+	for _, f := range families {
+		rules = append(rules, append(f.isEcho(false), jumpTo("replies")...))
+	}
+	rules = append(rules, jumpTo("calls"), jumpTo("replies"))
+	for _, match := range [][]expr.Any{
+		append(protocolIs(unix.IPPROTO_ICMP), icmpTypes(3, 3)...),   // destination unreachable
+		append(protocolIs(unix.IPPROTO_ICMP), icmpTypes(11, 12)...), // time exceeded, parameter problem
+		append(protocolIs(unix.IPPROTO_ICMPV6), icmpTypes(1, 4)...), // the same, and packet too big
+	} {
+		rules = append(rules, append(match, goTo("related")...))
+	}
+	const beforeGuests = bridgePriority - 100
+	t.chains = append(t.chains,
+		filterChain("prerouting", nftables.ChainHookPrerouting, beforeGuests, append(rules, goTo("deny"))...),
+		filterChain("forward", nftables.ChainHookForward, bridgePriority, slices.Concat(isGroup(),
+			[]expr.Any{&expr.Meta{Key: expr.MetaKeyOIFNAME, Register: 1}, inSet(portsSet)}, goTo("group"))))
+	return t.finish()
+}
+
+func (t *policyTable) addBridgedMembers() {
+	macs := namedSet{key: nftables.TypeEtherAddr}
+	members := namedSet{key: nftables.TypeEtherAddr, data: nftables.TypeMark}
+	ports := namedSet{key: nftables.TypeIFName, data: nftables.TypeMark}
+	t.named[membersSet], t.named[portsSet], t.named[localSet], t.named[guestsSet] = members, ports, macs, macs
+	for i, m := range t.p.Members {
+		class := nativeEndian(t.ofMember[i].number)
+		t.put(membersSet, members, m.MAC[:], class)
+		if m.Port == "" {
+			continue
+		}
+		t.put(localSet, macs, m.MAC[:], nil)
+		t.put(portsSet, ports, []byte(ExactName(m.Port)), class)
+		if m.VM {
+			t.put(guestsSet, macs, m.MAC[:], nil)
+		}
+	}
+}
+
+func (t *policyTable) addCallChains() {
+	mac, port := nftables.TypeEtherAddr, nftables.TypeInetService
+	t.dynamicSet(flowsSet, flowTimeout, maxFlows, mac, mac, nftables.TypeInetProto, port, port)
+	t.dynamicSet(socketsSet, flowTimeout, maxSockets, mac, port)
+	t.addChain("remember",
+		slices.Concat(flowKey(sender, receiver), []expr.Any{updateSet(flowsSet)}, verdict(expr.VerdictReturn)),
+		append(socketKey(sender), updateSet(socketsSet)))
+	t.addLogChains(datapath.PolicyAllowed)
+	t.addChain("call", slices.Concat(protocolIs(unix.IPPROTO_UDP), macIn(sender, localSet), jumpTo("remember")),
+		jumpTo("log-"+datapath.PolicyAllowed), cacheAs(datapath.VerdictCall), acceptIf())
+	t.addChain("calls", t.grantRules(t.kinds, sender, receiver, false, "call")...)
+}
+
+func (t *policyTable) addReplyChains() {
+	udp, accept := protocolIs(unix.IPPROTO_UDP), goTo("accept-reply")
+	t.addChain("accept-reply", cacheAs(datapath.VerdictReply), acceptIf())
+	t.addChain("reply", append(t.replyRules(accept),
+		// Only the caller's node knows its flows.
+		slices.Concat(udp, []expr.Any{loadMAC(receiver, 1), notInSet(localSet)}, accept),
+		slices.Concat(udp, flowKey(receiver, sender), []expr.Any{inSet(flowsSet), updateSet(flowsSet)}, accept),
+		slices.Concat(udp, socketKey(receiver), []expr.Any{inSet(socketsSet), updateSet(socketsSet)}, accept))...)
+	t.addChain("replies", t.grantRules(t.kinds, receiver, sender, false, "reply")...)
+}
+
+// addGroupChains adds the chains that filter each copy of a multicast or broadcast frame by the
+// local port that it leaves through.
+func (t *policyTable) addGroupChains() {
+	const listenerQuery = 130
+	t.addChain("group-call", jumpTo("log-"+datapath.PolicyAllowed), acceptIf())
+	t.addChain("group-related", append(t.grantRules(t.kinds, sender, outputPort, true, "pass"), t.refuse())...)
+	rules := [][]expr.Any{acceptIf(isEtherType(typeARP))}
+	for _, match := range laterFragments() {
+		rules = append(rules, slices.Concat(match, macIn(sender, membersSet), goTo("group-related")), append(match, t.refuse()...))
+	}
+	icmp6 := protocolIs(unix.IPPROTO_ICMPV6)
+	rules = append(rules, acceptIf(icmp6, icmpTypes(listenerQuery, neighborAdvert)),
+		acceptIf(icmp6, icmpTypes(listenerReport, listenerReport)), acceptIf(protocolIs(unix.IPPROTO_IGMP)),
+		append([]expr.Any{loadMAC(sender, 1), notInSet(membersSet)}, goTo("deny")...))
+	t.addChain("group", slices.Concat(rules, t.grantRules(t.kinds, sender, outputPort, false, "group-call"),
+		[][]expr.Any{goTo("deny")})...)
+}
+
+// auditRules returns the rules that keep the replies to an audited call out of the log.
+func (t *policyTable) auditRules() (rules [][]expr.Any) {
+	if !t.p.Audit {
+		return nil
+	}
+	t.named[auditedSet] = t.named[flowsSet]
+	for _, f := range families {
+		rules = append(rules, acceptIf(f.isEcho(false)))
+	}
+	return append(rules, acceptIf(flowKey(receiver, sender), []expr.Any{inSet(auditedSet), updateSet(auditedSet)}),
+		append(flowKey(sender, receiver), updateSet(auditedSet)))
+}
+
+// cacheAs lets the fast path cache the verdict for a frame, if it has asked for one.
+func cacheAs(mark uint32) []expr.Any {
+	return append(hasPacketMark(datapath.VerdictWanted), setPacketMark(mark)...)
+}
+
+func flowKey(caller, callee end) []expr.Any {
+	return []expr.Any{
+		loadMAC(caller, firstRegister), loadMAC(callee, firstRegister+2),
+		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: firstRegister + 4},
+		loadPort(caller, firstRegister+5), loadPort(callee, firstRegister+6),
+	}
+}
+
+func socketKey(caller end) []expr.Any {
+	return []expr.Any{loadMAC(caller, firstRegister), loadPort(caller, firstRegister+2)}
+}
+
+// isGroup matches multicast and broadcast frames.
+func isGroup() []expr.Any {
+	return []expr.Any{
+		&expr.Payload{DestRegister: 1, Base: atLink, Len: 1},
+		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 1, Mask: []byte{1}, Xor: []byte{0}},
+		&expr.Cmp{Register: 1, Data: []byte{1}},
+	}
+}
+
+// laterFragments returns a match for each IP version's fragments that have no transport header.
+func laterFragments() [][]expr.Any {
+	nonzero := &expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: make([]byte, 2)}
+	return [][]expr.Any{
+		slices.Concat(isEtherType(typeIPv4), firstFragment4()[:2], []expr.Any{nonzero}),
+		slices.Concat(isEtherType(typeIPv6), firstFragment6()[:2], []expr.Any{nonzero}),
+	}
+}

@@ -1,0 +1,334 @@
+package nft
+
+import (
+	"fmt"
+	"hash/fnv"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/google/nftables"
+
+	"github.com/heddle-net/heddle/datapath"
+)
+
+// A policy is compiled into grants: set elements that each allow one class of callers to reach one
+// class of callees on one block of ports. A class of members is a combination of the tags that the
+// rules name, and a class of addresses is the longest prefix in the rules that contains them. The
+// cost of a packet therefore depends on the kinds of rules, not on their number.
+
+// scope is what a grant matches besides its two classes. The first four values are port blocks of
+// 1, 16, 256 and 4,096 ports, so that hash sets can hold ranges.
+type scope uint8
+
+const (
+	scopeProtocol scope = iota + 4 // all ports of a protocol
+	scopePing
+	scopeAll
+	scopeRelated // packets without ports, between classes that have any other grant
+)
+
+func (s scope) hasPorts() bool   { return s < scopeProtocol }
+func (s scope) portMask() uint16 { return 0xffff << (4 * s) }
+
+// grantKind identifies one set of grants.
+type grantKind struct {
+	from, to datapath.SelectorKind
+	scope    scope
+}
+
+var selectorNames = [...]string{"tag", "any", "cidr", "host", "outside", "name"}
+
+func (k grantKind) set() string {
+	scopes := [...]string{"port", "ports16", "ports256", "ports4096", "protocol", "ping", "all", "related"}
+	return selectorNames[k.from] + "-" + selectorNames[k.to] + "-" + scopes[k.scope]
+}
+
+func isName(k datapath.SelectorKind) bool { return k == datapath.SelectName }
+
+func isMember(k datapath.SelectorKind) bool {
+	return k == datapath.SelectTag || k == datapath.SelectMember
+}
+
+func isBridged(k datapath.SelectorKind) bool { return isMember(k) || k == datapath.SelectPrefix }
+
+// hasClass reports whether selectors of a kind contribute to the key of a grant.
+func hasClass(k datapath.SelectorKind) bool {
+	return k == datapath.SelectTag || k == datapath.SelectPrefix || isName(k)
+}
+
+// keyTypes returns the fields of the set's key. Without any, the kind needs no set.
+func (k grantKind) keyTypes() (fields []nftables.SetDatatype) {
+	for _, end := range []datapath.SelectorKind{k.from, k.to} {
+		if hasClass(end) {
+			fields = append(fields, nftables.TypeMark)
+		}
+	}
+	if k.scope <= scopeProtocol {
+		fields = append(fields, nftables.TypeInetProto)
+	}
+	if k.scope.hasPorts() {
+		fields = append(fields, nftables.TypeInetService)
+	}
+	return fields
+}
+
+// portBlock is the part of a grant after its classes.
+type portBlock struct {
+	scope scope
+	proto uint8
+	first uint16
+}
+
+// portBlocks splits ranges into aligned blocks.
+func portBlocks(ranges []datapath.PortRange) (all []portBlock) {
+	for _, r := range ranges {
+		switch {
+		case r.Proto == 0:
+			all = append(all, portBlock{scope: scopeAll})
+		case r.Proto == datapath.ProtoPing:
+			all = append(all, portBlock{scope: scopePing})
+		case r.Last == 0:
+			all = append(all, portBlock{scope: scopeProtocol, proto: r.Proto})
+		default:
+			for port := int(r.First); port <= int(r.Last); {
+				s := scopeProtocol - 1
+				for port%(1<<(4*s)) != 0 || port+1<<(4*s)-1 > int(r.Last) {
+					s--
+				}
+				all = append(all, portBlock{s, r.Proto, uint16(port)})
+				port += 1 << (4 * s)
+			}
+		}
+	}
+	return all
+}
+
+// class is a class of members, addresses or names. Its number is derived from its contents, so that
+// it does not change with other classes.
+type class struct {
+	number uint32
+	local  bool // this node may send or receive its traffic
+	routed bool // this node may route its traffic
+}
+
+// classes holds the classes of a policy.
+type classes struct {
+	ofMember   []*class // parallel to Members
+	bySelector map[datapath.Selector][]*class
+	prefixes   []netip.Prefix // sorted, each before those that it contains
+	names      []uint32       // sorted
+}
+
+func classify(p *datapath.Policy) *classes {
+	c := &classes{bySelector: map[datapath.Selector][]*class{}}
+	for _, r := range p.Rules {
+		for _, s := range slices.Concat(r.From, r.To) {
+			if _, known := c.bySelector[s]; known {
+				continue
+			}
+			switch c.bySelector[s] = nil; {
+			case s.Kind == datapath.SelectPrefix:
+				c.prefixes = append(c.prefixes, s.Prefix)
+			case isName(s.Kind):
+				c.names = append(c.names, datapath.NameID(s.Name))
+				c.bySelector[s] = []*class{{datapath.NameID(s.Name), true, true}}
+			case s.Kind != datapath.SelectTag:
+				c.bySelector[s] = []*class{{local: true, routed: true}}
+			}
+		}
+	}
+	c.names = slices.Compact(slices.Sorted(slices.Values(c.names)))
+	c.classifyPrefixes()
+	c.classifyMembers(p.Members)
+	return c
+}
+
+// classifyPrefixes numbers the prefixes by their position, from 1.
+func (c *classes) classifyPrefixes() {
+	slices.SortFunc(c.prefixes, func(a, b netip.Prefix) int {
+		if order := a.Addr().Compare(b.Addr()); order != 0 {
+			return order
+		}
+		return a.Bits() - b.Bits()
+	})
+	var outer []netip.Prefix
+	for i, p := range c.prefixes {
+		for len(outer) > 0 && !outer[len(outer)-1].Contains(p.Addr()) {
+			outer = outer[:len(outer)-1]
+		}
+		outer = append(outer, p)
+		for _, o := range outer {
+			s := datapath.Selector{Kind: datapath.SelectPrefix, Prefix: o}
+			c.bySelector[s] = append(c.bySelector[s], &class{uint32(i + 1), true, true})
+		}
+	}
+}
+
+func (c *classes) classifyMembers(members []datapath.PolicyMember) {
+	byTags := map[string]*class{}
+	c.ofMember = make([]*class, len(members))
+	var key []byte
+	for i, m := range members {
+		key = key[:0]
+		for _, tag := range m.Tags {
+			if _, used := c.bySelector[datapath.Selector{Name: tag}]; used {
+				key = append(append(key, tag...), 0)
+			}
+		}
+		k := byTags[string(key)]
+		if k == nil {
+			k = &class{}
+			byTags[string(key)] = k
+		}
+		k.local, k.routed = k.local || m.Port != "", k.routed || len(m.Addrs) > 0
+		c.ofMember[i] = k
+	}
+	taken := map[uint32]bool{}
+	for _, tags := range slices.Sorted(maps.Keys(byTags)) {
+		k, h := byTags[tags], fnv.New32a()
+		h.Write([]byte(tags))
+		for k.number = h.Sum32(); taken[k.number]; {
+			k.number++
+		}
+		taken[k.number] = true
+		for tag := range strings.SplitSeq(tags, "\x00") {
+			if s := (datapath.Selector{Name: tag}); tag != "" {
+				c.bySelector[s] = append(c.bySelector[s], k)
+			}
+		}
+	}
+}
+
+// intervals returns the elements of the interval map from the addresses of one family to their
+// classes, in ascending order.
+func (c *classes) intervals(set string, is4 bool) (all []namedElement) {
+	var open []int      // the prefixes that contain next, outermost first
+	var next netip.Addr // the first address that no element covers; invalid after the last
+	// cover assigns the addresses before end to the innermost open prefix.
+	cover := func(end netip.Addr) {
+		if len(open) > 0 && next.IsValid() && next != end {
+			all = append(all, namedElement{set: set, key: string(next.AsSlice()), data: classKey(uint32(open[len(open)-1] + 1))})
+			if end.IsValid() {
+				all = append(all, namedElement{set: set, key: string(end.AsSlice()), end: true})
+			}
+		}
+		next = end
+	}
+	closeUpTo := func(a netip.Addr) {
+		for len(open) > 0 && !c.prefixes[open[len(open)-1]].Contains(a) {
+			cover(lastAddr(c.prefixes[open[len(open)-1]]).Next())
+			open = open[:len(open)-1]
+		}
+	}
+	for i, p := range c.prefixes {
+		if p.Addr().Is4() == is4 {
+			closeUpTo(p.Addr())
+			cover(p.Addr())
+			open = append(open, i)
+		}
+	}
+	closeUpTo(netip.Addr{})
+	return all
+}
+
+func lastAddr(p netip.Prefix) netip.Addr {
+	b := p.Addr().AsSlice()
+	for i := p.Bits(); i < 8*len(b); i++ {
+		b[i/8] |= 0x80 >> (i % 8)
+	}
+	a, _ := netip.AddrFromSlice(b)
+	return a
+}
+
+func classKey(number uint32) string { return string(nativeEndian(number)) }
+
+// prefixSet returns the name of the interval map for a family. A map is replaced, not updated, if
+// the prefixes change: older kernels report overlaps with elements that the same transaction
+// deletes.
+func (c *classes) prefixSet(f inetFamily) string {
+	return "cidrs" + f.suffix + digest(fmt.Sprint(c.prefixes))
+}
+
+// addGrants adds the grants that this node needs to its bridge or inet table. It returns their
+// kinds, which depend only on the rules.
+func (c *classes) addGrants(t *elementTable, rules []datapath.PolicyRule) []grantKind {
+	sets := map[grantKind]grantSet{}
+	for _, r := range rules {
+		blocks := portBlocks(r.Ports)
+		if t.bridge {
+			blocks = append(blocks, portBlock{scope: scopeRelated})
+		}
+		for _, from := range r.From {
+			for _, to := range r.To {
+				if !isBridged(from.Kind) && !isBridged(to.Kind) ||
+					t.bridge && !(isBridged(from.Kind) && isBridged(to.Kind)) {
+					continue
+				}
+				pairs := c.pairs(from, to, t.bridge)
+				for _, b := range blocks {
+					kind := grantKind{from.Kind, to.Kind, b.scope}
+					s, exists := sets[kind]
+					if !exists {
+						s = newGrantSet(t, kind)
+						sets[kind] = s
+					}
+					s.add(t, pairs, b)
+				}
+			}
+		}
+	}
+	return slices.SortedFunc(maps.Keys(sets), func(a, b grantKind) int {
+		return int(a.scope)<<8 + int(a.from)<<4 + int(a.to) - int(b.scope)<<8 - int(b.from)<<4 - int(b.to)
+	})
+}
+
+// pairs returns the encoded pairs of classes that two selectors match, and whose traffic this node
+// may bridge or route.
+func (c *classes) pairs(from, to datapath.Selector, bridged bool) (all []string) {
+	key := func(s datapath.Selector, k *class) string {
+		if hasClass(s.Kind) {
+			return classKey(k.number)
+		}
+		return ""
+	}
+	for _, a := range c.bySelector[from] {
+		for _, b := range c.bySelector[to] {
+			if (a.local || b.local) && (bridged || a.routed && b.routed) {
+				all = append(all, key(from, a)+key(to, b))
+			}
+		}
+	}
+	return all
+}
+
+// grantSet is a set of grants. Its name is empty if its kind needs no set.
+type grantSet struct {
+	name string
+	typ  namedSet
+}
+
+func newGrantSet(t *elementTable, kind grantKind) (s grantSet) {
+	switch fields := kind.keyTypes(); len(fields) {
+	case 0:
+		return s
+	case 1:
+		s.typ.key = fields[0]
+	default:
+		s.typ.key = nftables.MustConcatSetType(fields...)
+	}
+	s.name = kind.set()
+	t.named[s.name] = s.typ
+	return s
+}
+
+func (s grantSet) add(t *elementTable, pairs []string, b portBlock) {
+	if s.name == "" {
+		return
+	}
+	for _, pair := range pairs {
+		key := append([]byte(pair), b.proto, 0, 0, 0, byte(b.first>>8), byte(b.first), 0, 0)
+		t.put(s.name, s.typ, key[:s.typ.key.Bytes], nil)
+	}
+}

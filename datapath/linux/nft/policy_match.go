@@ -1,0 +1,311 @@
+package nft
+
+import (
+	"encoding/binary"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath"
+)
+
+// The names of sets and counters that both tables of a policy have.
+const (
+	membersSet, localSet, routersSet = "members", "local", "routers"
+	hostsSet, portsSet               = "hosts", "ports"
+
+	policyDenied, policyAudited, policyOmitted = "denied", "audited", "omitted"
+)
+
+// end is one end of a packet.
+type end int
+
+const (
+	sender end = iota
+	receiver
+	outputPort // the receiver of a multicast or broadcast frame
+)
+
+// policyTable builds one of the two tables of a policy.
+type policyTable struct {
+	*elementTable
+	*classes
+	p     *datapath.Policy
+	kinds []grantKind
+}
+
+func newPolicyTable(name string, bridge bool, p *datapath.Policy, c *classes) *policyTable {
+	t := &policyTable{elementTable: newElementTable(name, p.Digest()), classes: c, p: p}
+	t.bridge, t.counters = bridge, []string{policyDenied, policyAudited, policyOmitted}
+	t.kinds = c.addGrants(t.elementTable, p.Rules)
+	for _, f := range families {
+		set := c.prefixSet(f)
+		if elements := c.intervals(set, f.is4()); len(elements) > 0 {
+			t.named[set] = namedSet{key: f.addrType(), data: nftables.TypeMark, flags: unix.NFT_SET_INTERVAL}
+			t.groups[set] = newGroup(elements...)
+		}
+	}
+	t.named[routersSet] = namedSet{key: nftables.TypeEtherAddr}
+	for _, mac := range p.Routers {
+		t.put(routersSet, t.named[routersSet], mac[:], nil)
+	}
+	return t
+}
+
+func (t *policyTable) addChain(name string, rules ...[]expr.Any) {
+	t.chains = append(t.chains, chain{name: name, rules: rules})
+}
+
+// dynamicSet declares a set that packets fill. Its size is a multiple of 65,536, because the kernel
+// preallocates buckets for the low 16 bits of the size.
+func (t *policyTable) dynamicSet(name string, timeout time.Duration, size uint32, fields ...nftables.SetDatatype) {
+	t.named[name] = namedSet{
+		key: nftables.MustConcatSetType(fields...), flags: unix.NFT_SET_TIMEOUT | unix.NFT_SET_EVAL,
+		timeout: timeout, size: size,
+	}
+}
+
+// isFamily matches the packets of one IP version.
+func (t *policyTable) isFamily(f inetFamily) []expr.Any {
+	switch {
+	case !t.bridge:
+		return familyIs(f.proto)
+	case f.is4():
+		return isEtherType(typeIPv4)
+	}
+	return isEtherType(typeIPv6)
+}
+
+// grantRules returns the rules that go to a chain if a grant allows the caller to reach the callee.
+// If related is set, they ignore protocols and ports.
+func (t *policyTable) grantRules(kinds []grantKind, caller, callee end, related bool, next string) (rules [][]expr.Any) {
+	for _, k := range kinds {
+		if related != (k.scope == scopeRelated) {
+			continue
+		}
+		if t.bridge && isMember(k.from) && isMember(k.to) && k.scope != scopePing {
+			rules = append(rules, append(t.matchGrant(k, inetFamily{}, caller, callee), goTo(next)...))
+			continue
+		}
+		for _, f := range families {
+			if (k.from == datapath.SelectPrefix || k.to == datapath.SelectPrefix) && !t.hasSet(t.prefixSet(f)) {
+				continue
+			}
+			rules = append(rules, slices.Concat(t.isFamily(f), t.matchGrant(k, f, caller, callee), goTo(next)))
+		}
+	}
+	return rules
+}
+
+func (t *policyTable) matchGrant(k grantKind, f inetFamily, caller, callee end) []expr.Any {
+	var match []expr.Any
+	if k.scope == scopePing {
+		match = f.isEcho(caller == sender)
+	}
+	match = slices.Concat(match, t.matchKind(k.from, f, caller), t.matchKind(k.to, f, callee))
+	register := uint32(firstRegister)
+	for i, kind := range []datapath.SelectorKind{k.from, k.to} {
+		if hasClass(kind) {
+			match = append(match, t.loadClass(kind, f, [...]end{caller, callee}[i], register)...)
+			register++
+		}
+	}
+	if k.scope <= scopeProtocol {
+		match = append(match, &expr.Meta{Key: expr.MetaKeyL4PROTO, Register: register})
+	}
+	if k.scope.hasPorts() {
+		match = append(match, loadPort(callee, register+1))
+		if k.scope > 0 {
+			mask := mask16(k.scope.portMask())
+			mask.SourceRegister, mask.DestRegister = register+1, register+1
+			match = append(match, mask)
+		}
+	}
+	if t.hasSet(k.set()) {
+		match = append(match, inSet(k.set()))
+	}
+	return match
+}
+
+// matchKind matches if selectors of a kind can apply to one end of the packet.
+func (t *policyTable) matchKind(kind datapath.SelectorKind, f inetFamily, e end) []expr.Any {
+	switch {
+	case kind == datapath.SelectMember && !t.bridge: // the bridge has already checked both MACs
+		return t.isMember(f, e)
+	case kind == datapath.SelectHost:
+		return []expr.Any{f.loadAddr(e, 1), inSet(hostsSet + f.suffix)}
+	case kind == datapath.SelectOutside || isName(kind):
+		return append([]expr.Any{f.loadAddr(e, 1), notInSet(hostsSet + f.suffix)}, f.notIn(e, t.p.Inside)...)
+	}
+	return nil
+}
+
+func (t *policyTable) isMember(f inetFamily, e end) []expr.Any {
+	return []expr.Any{f.loadAddr(e, 1), inSet(membersSet + f.suffix)}
+}
+
+// loadClass loads the class of one end of the packet. It may overwrite the next three registers.
+func (t *policyTable) loadClass(kind datapath.SelectorKind, f inetFamily, e end, register uint32) []expr.Any {
+	key, set := f.loadAddr(e, register), membersSet+f.suffix
+	switch {
+	case isName(kind):
+		return []expr.Any{&expr.Ct{Key: expr.CtKeyMARK, Register: register}}
+	case kind == datapath.SelectPrefix:
+		set = t.prefixSet(f)
+	case e == outputPort:
+		key, set = &expr.Meta{Key: expr.MetaKeyOIFNAME, Register: register}, portsSet
+	case t.bridge:
+		key, set = loadMAC(e, register), membersSet
+	}
+	return []expr.Any{key, &expr.Lookup{SourceRegister: register, DestRegister: register, IsDestRegSet: true, SetName: set}}
+}
+
+// replyRules returns the rules that go to a chain for packets that cannot open a connection. UDP has
+// no such packets.
+func (t *policyTable) replyRules(next []expr.Any) (rules [][]expr.Any) {
+	const tcpFlags, syn, ack, sctpChunkType, sctpInit = 13, 0x02, 0x10, 12, 1
+	rules = [][]expr.Any{
+		slices.Concat(protocolIs(unix.IPPROTO_TCP), []expr.Any{
+			&expr.Payload{DestRegister: 1, Base: atTransport, Offset: tcpFlags, Len: 1},
+			&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 1, Mask: []byte{syn | ack}, Xor: []byte{0}},
+			&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: []byte{syn}},
+		}, next),
+		slices.Concat(protocolIs(unix.IPPROTO_SCTP), payloadIsNot(atTransport, sctpChunkType, []byte{sctpInit}), next),
+	}
+	for _, f := range families {
+		rules = append(rules, slices.Concat(f.isEcho(false), next))
+	}
+	return rules
+}
+
+// addLogChains adds the chain "log-PREFIX", which logs a packet unless a similar one was logged in
+// the last second.
+func (t *policyTable) addLogChains(prefix string) {
+	const keys = 1<<unix.NFTA_LOG_GROUP | 1<<unix.NFTA_LOG_PREFIX | 1<<unix.NFTA_LOG_SNAPLEN
+	send := "send-" + prefix
+	t.addChain(send, []expr.Any{
+		&expr.Limit{Type: expr.LimitTypePkts, Rate: datapath.PolicyLogRate, Unit: expr.LimitTimeSecond, Burst: datapath.PolicyLogRate},
+		&expr.Log{Key: keys, Group: datapath.PolicyLogGroup, Snaplen: datapath.PolicyLogBytes, Data: []byte(prefix)},
+		&expr.Verdict{Kind: expr.VerdictReturn},
+	}, countAs(policyOmitted))
+	var rules [][]expr.Any
+	for _, f := range families {
+		set, second := "logged-"+prefix+f.suffix, f.nextReg
+		rest := 2*second - firstRegister
+		t.dynamicSet(set, time.Second, 1<<16, f.addrType(), f.addrType(), nftables.TypeInetProto, nftables.TypeInetService)
+		key := append([]expr.Any{f.loadAddr(sender, 1), f.loadAddr(receiver, second)}, loadProtoPort(rest)...)
+		withoutPort := append(slices.Clone(key),
+			&expr.Bitwise{SourceRegister: rest + 1, DestRegister: rest + 1, Len: 2, Mask: make([]byte, 2), Xor: make([]byte, 2)})
+		icmp := protocolIs(f.icmp()) // has a checksum in place of a port
+		for _, match := range [][2][]expr.Any{{icmp, withoutPort}, {protocolIsNot(f.icmp()), key}} {
+			packet := slices.Concat(t.isFamily(f), match[0], match[1])
+			rules = append(rules, slices.Concat(packet, []expr.Any{inSet(set)}, verdict(expr.VerdictReturn)),
+				slices.Concat(packet, []expr.Any{updateSet(set)}, goTo(send)))
+		}
+	}
+	t.addChain("log-"+prefix, append(rules, goTo(send))...)
+}
+
+// addDenyChain adds the chain for packets that no rule allows. In audit mode, first runs before a
+// packet is counted.
+func (t *policyTable) addDenyChain(first ...[]expr.Any) {
+	prefix, counter := datapath.PolicyAudited, policyAudited
+	if !t.p.Audit {
+		prefix, counter, first = datapath.PolicyDenied, policyDenied, nil
+	}
+	t.addLogChains(prefix)
+	t.addChain("deny", append(first, countAs(counter), jumpTo("log-"+prefix), t.refuse())...)
+}
+
+// refuse drops a packet, except in audit mode.
+func (t *policyTable) refuse() []expr.Any {
+	if t.p.Audit {
+		return verdict(expr.VerdictAccept)
+	}
+	return verdict(expr.VerdictDrop)
+}
+
+func goTo(chain string) []expr.Any {
+	return []expr.Any{&expr.Verdict{Kind: expr.VerdictGoto, Chain: chain}}
+}
+
+func jumpTo(chain string) []expr.Any {
+	return []expr.Any{&expr.Verdict{Kind: expr.VerdictJump, Chain: chain}}
+}
+
+func acceptIf(match ...[]expr.Any) []expr.Any {
+	return append(slices.Concat(match...), verdict(expr.VerdictAccept)...)
+}
+
+func countAs(counter string) []expr.Any {
+	return []expr.Any{&expr.Objref{Type: int(nftables.ObjTypeCounter), Name: counter}}
+}
+
+func notInSet(name string) expr.Any {
+	return &expr.Lookup{SourceRegister: 1, SetName: name, Invert: true}
+}
+
+// updateSet adds the key in register 1 to a dynamic set, or renews it. If the set is full, the rest
+// of the rule is skipped.
+func updateSet(name string) expr.Any {
+	return &expr.Dynset{SrcRegKey: 1, SetName: name, Operation: uint32(unix.NFT_DYNSET_OP_UPDATE)}
+}
+
+func isEtherType(t uint16) []expr.Any { return payloadIs(atLink, 12, bigEndian(t)) }
+
+func macIn(e end, set string) []expr.Any { return []expr.Any{loadMAC(e, 1), inSet(set)} }
+
+func loadMAC(e end, register uint32) expr.Any {
+	load := &expr.Payload{DestRegister: register, Base: atLink, Len: 6}
+	if e == sender {
+		load.Offset = 6
+	}
+	return load
+}
+
+func loadPort(e end, register uint32) expr.Any {
+	if e == sender {
+		return &expr.Payload{DestRegister: register, Base: atTransport, Len: 2}
+	}
+	return loadDestPort(register)
+}
+
+func (f inetFamily) loadAddr(e end, register uint32) expr.Any {
+	load := &expr.Payload{DestRegister: register, Base: atNetwork, Offset: f.dstOffset, Len: f.addrLen}
+	if e == sender {
+		load.Offset -= f.addrLen
+	}
+	return load
+}
+
+// notIn matches if the address of one end is in none of the prefixes.
+func (f inetFamily) notIn(e end, prefixes []netip.Prefix) (match []expr.Any) {
+	for _, p := range prefixes {
+		if p.Addr().Is4() == f.is4() {
+			match = append(append(match, f.loadAddr(e, 1)), inPrefix(p, expr.CmpOpNeq)...)
+		}
+	}
+	return match
+}
+
+func (f inetFamily) icmp() byte {
+	if f.is4() {
+		return unix.IPPROTO_ICMP
+	}
+	return unix.IPPROTO_ICMPV6
+}
+
+// isEcho matches echo requests, or echo replies.
+func (f inetFamily) isEcho(request bool) []expr.Any {
+	types := map[bool]byte{true: 128, false: 129}
+	if f.is4() {
+		types = map[bool]byte{true: 8, false: 0}
+	}
+	return append(protocolIs(f.icmp()), payloadIs(atTransport, 0, []byte{types[request]})...)
+}
+
+func nativeEndian(n uint32) []byte { return binary.NativeEndian.AppendUint32(nil, n) }

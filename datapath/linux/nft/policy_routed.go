@@ -1,0 +1,125 @@
+package nft
+
+import (
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath"
+)
+
+// routedPolicy returns the table that filters what a network's namespace routes: egress, published
+// ports, the virtual IPs of guests, and traffic that a member sends to another through the gateway.
+// As nft would print it, abridged, for one family:
+//
+//	table inet heddle-policy-routed {
+//		map members4 { type ipv4_addr : mark }
+//		set resolved4 { type ether_addr . ipv4_addr . mark; flags timeout }
+//		chain calls { … goto call }  # as in bridgedPolicy, but by address
+//		chain replies { … goto pass }
+//		chain names { ether saddr . ip daddr . NAME_ID @resolved4 ct mark set NAME_ID jump named-calls }
+//		chain forward { type filter hook forward priority -5
+//			ct state related accept
+//			ct direction reply goto reply
+//			ether saddr @routers ip saddr TRANSIT accept  # the ingress node has filtered it
+//			jump calls; jump names
+//			goto deny
+//		}
+//	}
+//
+// The hook runs after DNAT and before SNAT in both directions, so the rules see the real ends.
+// Connection tracking supplies only the direction. Every packet needs a grant, so removing a rule
+// stops established connections without deleting their entries.
+func routedPolicy(p *datapath.Policy, c *classes) *elementTable {
+	if !p.Forwards { // the rules would turn on connection tracking
+		return newElementTable(datapath.PolicyRoutedTable, "")
+	}
+	t := newPolicyTable(datapath.PolicyRoutedTable, false, p, c)
+	t.addRoutedMembers()
+	t.addChain("pass", acceptIf())
+	t.addLogChains(datapath.PolicyAllowed)
+	t.addChain("call", jumpTo("log-"+datapath.PolicyAllowed), acceptIf())
+	t.addChain("calls", t.grantRules(t.kinds, sender, receiver, false, "call")...)
+	t.addChain("replies", t.grantRules(t.kinds, receiver, sender, false, "pass")...)
+	t.addNameChains()
+	t.addDenyChain()
+
+	uplink, fromRouter := ExactName(p.Uplink), macIn(sender, routersSet)
+	forward := [][]expr.Any{
+		acceptIf(hasPacketMark(divertedMark)), // bridgedPolicy has filtered it
+		acceptIf(ctBits(expr.CtKeySTATE, expr.CtStateBitRELATED, expr.CmpOpNeq)),
+		append(directionIs(expr.CtDirReply), goTo("reply")...),
+		acceptIf(linkIs(expr.MetaKeyOIFNAME, uplink), fromRouter), // egress for another node's member
+	}
+	var reply [][]expr.Any
+	for _, transit := range p.Transit {
+		forward = append(forward, acceptIf(sourceIn(transit), fromRouter))
+		reply = append(reply, acceptIf(addrIn(transit, familyOf(transit.Addr()).dstOffset),
+			compareLink(expr.MetaKeyOIFNAME, uplink, expr.CmpOpNeq)))
+	}
+	forward = append(forward, jumpTo("calls"), jumpTo("names"))
+	for _, f := range families {
+		toRemote := append(familyIs(f.proto), f.loadAddr(receiver, 1), notInSet(localSet+f.suffix))
+		reply = append(reply, acceptIf(linkIs(expr.MetaKeyIIFNAME, uplink), toRemote))
+		if p.Asymmetric {
+			forward = append(forward, slices.Concat(toRemote, t.isMember(f, sender), t.isMember(f, receiver), jumpTo("untracked")))
+		}
+	}
+	if p.Asymmetric { // this node has not seen the request
+		t.addChain("untracked", append(t.replyRules(goTo("replies")), append(protocolIs(unix.IPPROTO_UDP), goTo("replies")...))...)
+	}
+	t.addChain("reply", append(reply, jumpTo("replies"), t.refuse())...)
+	t.chains = append(t.chains,
+		filterChain("forward", nftables.ChainHookForward, forwardPriority+5, append(forward, goTo("deny"))...))
+	return t.finish()
+}
+
+func (t *policyTable) addRoutedMembers() {
+	for _, f := range families {
+		addrs := namedSet{key: f.addrType()}
+		t.named[hostsSet+f.suffix], t.named[localSet+f.suffix] = addrs, addrs
+		t.named[membersSet+f.suffix] = namedSet{key: f.addrType(), data: nftables.TypeMark}
+	}
+	put := func(set string, key, data []byte) { t.put(set, t.named[set], key, data) }
+	for _, a := range t.p.Hosts {
+		put(hostsSet+familyOf(a).suffix, a.AsSlice(), nil)
+	}
+	for i, m := range t.p.Members {
+		for _, a := range m.Addrs {
+			put(membersSet+familyOf(a).suffix, a.AsSlice(), nativeEndian(t.ofMember[i].number))
+			if m.Port != "" {
+				put(localSet+familyOf(a).suffix, a.AsSlice(), nil)
+			}
+		}
+	}
+}
+
+// addNameChains adds the chains that try each DNS name pattern for a packet that no other rule
+// allows. The connection keeps the pattern as its mark, and so outlives the resolved address.
+func (t *policyTable) addNameChains() {
+	var rules [][]expr.Any
+	for i, f := range families {
+		set := [...]string{datapath.PolicyResolved4, datapath.PolicyResolved6}[i]
+		t.named[set] = namedSet{
+			key:   nftables.MustConcatSetType(nftables.TypeEtherAddr, f.addrType(), nftables.TypeMark),
+			flags: unix.NFT_SET_TIMEOUT, size: datapath.PolicyResolvedMax,
+		}
+		last := f.nextReg + 2
+		for _, id := range t.names {
+			rules = append(rules, slices.Concat(familyIs(f.proto), []expr.Any{
+				loadMAC(sender, firstRegister), f.loadAddr(receiver, firstRegister+2),
+				// A constant, in a form that nft can list in a concatenation.
+				&expr.Ct{Key: expr.CtKeyMARK, Register: last},
+				&expr.Bitwise{SourceRegister: last, DestRegister: last, Len: 4, Mask: make([]byte, 4), Xor: nativeEndian(id)},
+				inSet(set),
+				&expr.Immediate{Register: 1, Data: nativeEndian(id)},
+				&expr.Ct{Key: expr.CtKeyMARK, SourceRegister: true, Register: 1},
+			}, jumpTo("named-calls")))
+		}
+	}
+	named := slices.DeleteFunc(slices.Clone(t.kinds), func(k grantKind) bool { return !isName(k.to) })
+	t.addChain("named-calls", t.grantRules(named, sender, receiver, false, "call")...)
+	t.addChain("names", rules...)
+}

@@ -1,0 +1,256 @@
+package datapath
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+)
+
+// The interface between a Policy and the code that logs flows and resolves names.
+const (
+	// PolicyLogGroup is the NFLOG group, in the network's namespace, that receives the first
+	// PolicyLogBytes of a packet. Each verdict is logged at most once per second for a caller,
+	// callee, protocol and port, and at most PolicyLogRate times per second on each of the bridged
+	// and the routed path.
+	PolicyLogGroup = 7
+	PolicyLogBytes = 128
+	PolicyLogRate  = 200
+
+	// These are the NFLOG prefixes.
+	PolicyAllowed = "allow"
+	PolicyDenied  = "deny"
+	PolicyAudited = "audit" // accepted only because the policy is in audit mode
+
+	// PolicyRoutedTable is the inet table that has the sets PolicyResolved4 and PolicyResolved6, if
+	// the namespace forwards. A key consists of the client's MAC padded to 8 bytes, the address, and
+	// the NameID of the pattern in host byte order. Elements need a timeout, and are not reconciled.
+	PolicyRoutedTable = "heddle-policy-routed"
+	PolicyResolved4   = "resolved4"
+	PolicyResolved6   = "resolved6"
+	PolicyResolvedMax = 1 << 18    // elements in each set
+	PrivateSuffix     = " private" // see Selector.Name
+)
+
+// The fast path sets VerdictWanted as the mark of a frame for which it has no cached verdict. The
+// rules replace it if they accept the frame, and the fast path clears it as the frame leaves the
+// bridge. bpf/fastpath.c has the same values.
+const (
+	VerdictWanted = 0x68640010 + iota
+	VerdictCall
+	VerdictReply
+
+	// VerdictLifetime is how long the fast path caches a verdict.
+	VerdictLifetime = time.Second
+)
+
+// PolicyCounters counts packets since a network got a policy on this node.
+type PolicyCounters struct {
+	Denied, Audited uint64
+	Omitted         uint64 // log messages that exceeded PolicyLogRate
+}
+
+// Policy is the firewall of a network's namespace (docs/decisions/0060). It accepts the traffic
+// that one of Rules allows, and its replies. Use NewPolicy to create one. Key: NS.
+type Policy struct {
+	PolicySpec
+	// Forwards means that the namespace routes packets, which must then be filtered too.
+	Forwards bool
+
+	rules, all [sha256.Size]byte // digests
+}
+
+// PolicySpec holds the inputs of a Policy.
+type PolicySpec struct {
+	NS      NS
+	Owner   Owner
+	Audit   bool // log what no rule allows, but accept it
+	Rules   []PolicyRule
+	Members []PolicyMember
+
+	Uplink  string
+	Gateway MAC
+	// Routers are the source MACs of frames that another node has routed, and so filtered.
+	Routers []MAC
+	// Transit holds the addresses behind which other nodes hide the clients of ingress ports.
+	Transit []netip.Prefix
+	// Hosts are the addresses that SelectHost matches.
+	Hosts []netip.Addr
+	// Inside holds the addresses, other than Hosts, that SelectOutside does not match.
+	Inside []netip.Prefix
+	// Asymmetric means that the network has several subnets of one IP version. Between them, a
+	// request and its reply may be routed by different nodes.
+	Asymmetric bool
+
+	// Partial means that Members, Routers and Hosts may be incomplete, so the installed ones are not
+	// removed unless Rules change.
+	Partial bool
+}
+
+// PolicyMember is an endpoint of the network. A MAC that is not a member can reach only the gateway.
+type PolicyMember struct {
+	MAC  MAC
+	Tags []string
+	Port string // its bridge port; "" if it is on another node
+	VM   bool
+	// Addrs is needed only if this node routes packets from or to the member.
+	Addrs []netip.Addr
+}
+
+// PolicyRule allows each of From to connect to each of To.
+type PolicyRule struct {
+	From, To []Selector
+	Ports    []PortRange
+}
+
+// Selector matches one end of a connection.
+type Selector struct {
+	Kind   SelectorKind
+	Name   string       // of a tag; or a DNS name pattern, which ends in PrivateSuffix if its rule allows private addresses
+	Prefix netip.Prefix // for SelectPrefix; masked
+}
+
+// SelectorKind is the type of a Selector.
+type SelectorKind uint8
+
+const (
+	SelectTag     SelectorKind = iota
+	SelectMember               // any member
+	SelectPrefix               // the address in the packet, whoever has it
+	SelectHost                 // routed traffic only
+	SelectOutside              // routed traffic only
+	SelectName                 // the outside addresses that the client has resolved; only in To
+)
+
+// ProtoPing is the Proto of a PortRange that matches ICMP and ICMPv6 echo requests.
+const ProtoPing = 1
+
+// PortRange matches an IP protocol, or all of them if Proto is 0. Last is 0 to match any port.
+type PortRange struct {
+	Proto       uint8
+	First, Last uint16
+}
+
+// NameID returns the nonzero number that stands for a DNS name pattern in the kernel.
+func NameID(pattern string) uint32 {
+	sum := sha256.Sum256([]byte(pattern))
+	return max(1, binary.BigEndian.Uint32(sum[:]))
+}
+
+// NewPolicy returns the policy for s, which must not be modified afterwards.
+func NewPolicy(s PolicySpec) Policy {
+	const version = 1 // increase when the nftables rules change, so that tables are rewritten
+	// With 10,000 members this runs on every attach, and package fmt would take most of its time.
+	var b []byte
+	number := func(n int) { b = binary.AppendUvarint(b, uint64(n)) }
+	text := func(s string) { number(len(s)); b = append(b, s...) }
+	addr := func(a netip.Addr) { b = append(a.AppendTo(b), ' ') }
+	for _, r := range s.Rules {
+		for _, end := range [][]Selector{r.From, r.To} {
+			number(len(end))
+			for _, sel := range end {
+				number(int(sel.Kind))
+				text(sel.Name)
+				b = append(sel.Prefix.AppendTo(b), ' ')
+			}
+		}
+		number(len(r.Ports))
+		for _, p := range r.Ports {
+			b = append(b, p.Proto, byte(p.First>>8), byte(p.First), byte(p.Last>>8), byte(p.Last))
+		}
+	}
+	p := Policy{PolicySpec: s, rules: sha256.Sum256(fmt.Appendln(b, version, s.Audit))}
+	b = fmt.Appendln(b[:0], p.rules, s.Uplink, s.Gateway, s.Routers, s.Transit, s.Hosts, s.Inside,
+		s.Asymmetric, s.Partial)
+	for i := range s.Members {
+		m := &s.Members[i]
+		b = append(b, m.MAC[:]...)
+		text(m.Port)
+		if m.VM {
+			text("vm")
+		}
+		number(len(m.Tags))
+		for _, tag := range m.Tags {
+			text(tag)
+		}
+		number(len(m.Addrs))
+		for _, a := range m.Addrs {
+			addr(a)
+		}
+	}
+	p.all = sha256.Sum256(b)
+	return p
+}
+
+// RulesDigest identifies the rules and the mode.
+func (p Policy) RulesDigest() string { return fmt.Sprintf("%x", p.rules[:8]) }
+
+// Digest identifies the whole policy. It starts with RulesDigest.
+func (p Policy) Digest() string {
+	if p.Forwards {
+		return fmt.Sprintf("%x-%x+", p.rules[:8], p.all[:12])
+	}
+	return fmt.Sprintf("%x-%x", p.rules[:8], p.all[:12])
+}
+
+// PolicyForwards reports whether a Digest is that of a policy with Forwards set.
+func PolicyForwards(digest string) bool { return strings.HasSuffix(digest, "+") }
+
+// At returns the key of its namespace.
+func (p Policy) At() LinkKey { return LinkKey{NS: p.NS} }
+
+// For returns the owner.
+func (p Policy) For() Owner   { return p.Owner }
+func (Policy) object() string { return "policy" }
+
+// PolicyState is an observed Policy.
+type PolicyState struct {
+	NS     NS
+	Digest string // or Altered
+}
+
+func (PolicyState) object() string            { return "policy" }
+func (p PolicyState) same(o PolicyState) bool { return p == o }
+func (p PolicyState) line() string            { return fmt.Sprintf("policy %s %s", p.NS, p.Digest) }
+
+// SetPolicy installs or updates a policy.
+type SetPolicy struct{ Policy }
+
+func (o SetPolicy) String() string {
+	return fmt.Sprintf("set network policy of %s with %d rules and %d endpoints", o.NS, len(o.Rules), len(o.Members))
+}
+
+func (o SetPolicy) apply(s *State) { s.Policies[o.NS] = PolicyState{o.NS, o.Digest()} }
+
+func (o SetPolicy) describeObserved(s *State) string {
+	_, exists := s.Policies[o.NS]
+	return describeRow(exists, false, "rules or endpoints differ")
+}
+
+// DelPolicy removes the policy of a namespace.
+type DelPolicy struct{ Policy }
+
+func (o DelPolicy) String() string               { return fmt.Sprintf("delete network policy of %s", o.NS) }
+func (o DelPolicy) apply(s *State)               { delete(s.Policies, o.NS) }
+func (DelPolicy) describeObserved(*State) string { return notWanted }
+
+// addPolicies installs missing or outdated policies. It runs before links are created.
+func (d *differ) addPolicies() {
+	for _, p := range d.want.Policies {
+		if d.have.Policies[p.NS].Digest != p.Digest() {
+			d.emit(SetPolicy{p})
+		}
+	}
+}
+
+func (d *differ) delPolicies() {
+	for _, ns := range slices.SortedFunc(maps.Keys(d.have.Policies), compareNS) {
+		if !d.removedNS[ns] && !slices.ContainsFunc(d.want.Policies, func(p Policy) bool { return p.NS == ns }) {
+			d.emit(DelPolicy{Policy{PolicySpec: PolicySpec{NS: ns}}})
+		}
+	}
+}
