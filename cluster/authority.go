@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"context"
+	"reflect"
 	"slices"
 
 	"github.com/heddle-net/heddle/cluster/rpc"
@@ -28,10 +29,7 @@ func (c *consensus) authorize(ctx context.Context, cmd state.Command) error {
 	case state.CreateNetwork:
 		return access.CheckWorkerCreate(c.state.Params())
 	case state.UpdateNetwork:
-		return access.CheckWorkerUpdate(c.state.Params(), c.networkWithID(cmd.ID), by.Node, overlay.NetworkUpdate{
-			Name: cmd.Name, Labels: cmd.Labels, DropLabels: cmd.DropLabels, Subnets: cmd.Subnets,
-			Parents: cmd.Parents, Allow: cmd.Allow, Disallow: cmd.Disallow,
-		})
+		return checkWorkerUpdate(c.state.Params(), c.networkWithID(cmd.ID), by.Node, cmd)
 	case state.RemoveNetwork:
 		return access.CheckWorkerReplace(c.state.Params(), c.networkWithID(cmd.ID))
 	case state.CreateService:
@@ -42,6 +40,19 @@ func (c *consensus) authorize(ctx context.Context, cmd state.Command) error {
 		return c.checkWorkerMayChange(ctx, c.affectedNetworks(cmd.ID, overlay.ServiceUpdate{})...)
 	}
 	return nil
+}
+
+// checkWorkerUpdate returns an error if the worker may not make the update to network n.
+func checkWorkerUpdate(p overlay.Params, n overlay.Network, worker overlay.NodeID, u state.UpdateNetwork) error {
+	// Comparing whole commands keeps fields that are added later out of the exception.
+	onlyLabels := reflect.DeepEqual(u, state.UpdateNetwork{ID: u.ID, Labels: u.Labels, DropLabels: u.DropLabels})
+	switch {
+	case onlyLabels && access.IsOwnUsage(worker, u.Labels, u.DropLabels):
+		return nil
+	case u.Name != "" && u.Name != n.Name:
+		return access.CheckWorkerReplace(p, n)
+	}
+	return access.CheckWorkerChange(p, n)
 }
 
 // checkWorkerMayChange returns an error if the caller is a worker, and only managers may change one

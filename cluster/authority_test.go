@@ -1,11 +1,44 @@
 package cluster
 
 import (
+	"net/netip"
 	"strings"
 	"testing"
 
+	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
 )
+
+func TestWorkerUpdates(t *testing.T) {
+	const own = overlay.LabelUsedBy + "app"
+	open, readOnly := overlay.Params{}, overlay.Params{ReadOnlyWorkers: true}
+	policy := &overlay.NetworkPolicy{Nodes: "zone=prod"}
+	label := func(key string) map[string]string { return map[string]string{key: "x"} }
+	rules, subnets := &overlay.NetworkPolicy{}, []overlay.Subnet{{Prefix: netip.MustParsePrefix("10.1.0.0/24")}}
+	for name, tt := range map[string]struct {
+		params overlay.Params
+		policy *overlay.NetworkPolicy
+		update state.UpdateNetwork
+		want   string
+	}{
+		"rename without a policy": {open, nil, state.UpdateNetwork{Name: "red"}, ""},
+		"rename with only rules":  {open, rules, state.UpdateNetwork{Name: "red"}, "has a policy"},
+		"label with only rules":   {open, rules, state.UpdateNetwork{Labels: label("a")}, ""},
+		"label if restricted":     {open, policy, state.UpdateNetwork{Labels: label("a")}, "restricts nodes or tags"},
+		"label if read-only":      {readOnly, nil, state.UpdateNetwork{Labels: label("a")}, "--read-only-workers"},
+		"own usage":               {readOnly, policy, state.UpdateNetwork{Labels: label(own)}, ""},
+		"end of own usage":        {readOnly, policy, state.UpdateNetwork{DropLabels: []string{own}}, ""},
+		"usage of another node":   {readOnly, nil, state.UpdateNetwork{DropLabels: []string{overlay.LabelUsedBy + "lab"}}, "manager"},
+		"own usage and a label":   {readOnly, nil, state.UpdateNetwork{Labels: label(own), DropLabels: []string{"a"}}, "manager"},
+		"own usage and a subnet":  {readOnly, nil, state.UpdateNetwork{Labels: label(own), Subnets: subnets}, "manager"},
+		"own usage and a name":    {readOnly, nil, state.UpdateNetwork{Labels: label(own), Name: "red"}, "manager"},
+	} {
+		err := checkWorkerUpdate(tt.params, overlay.Network{Policy: tt.policy}, "app", tt.update)
+		if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
+			t.Errorf("%s: got %v, want %q", name, err, tt.want)
+		}
+	}
+}
 
 func TestReadOnlyWorkers(t *testing.T) {
 	a, tok := newCluster(t)

@@ -102,20 +102,13 @@ func CheckWorkerReplace(p overlay.Params, n overlay.Network) error {
 	return CheckWorkerChange(p, n)
 }
 
-// CheckWorkerUpdate returns an error if the worker may not make the update. A worker may always
-// record whether its own Docker engine uses the network, because that keeps other hosts from
-// removing it.
-func CheckWorkerUpdate(p overlay.Params, n overlay.Network, worker overlay.NodeID, u overlay.NetworkUpdate) error {
-	if u.Name != "" && u.Name != n.Name {
-		return CheckWorkerReplace(p, n)
-	}
-	own := overlay.LabelUsedBy + string(worker)
-	_, sets := u.Labels[own]
-	if len(u.Labels)+len(u.DropLabels) == 1 && (sets || slices.Contains(u.DropLabels, own)) &&
-		len(u.Subnets)+len(u.Parents) == 0 && u.Allow.IsZero() && u.Disallow.IsZero() {
-		return nil
-	}
-	return CheckWorkerChange(p, n)
+// IsOwnUsage reports whether a change of a network's labels only records whether the node's own Docker
+// engine uses the network. A worker may always do that, because it keeps other hosts from removing
+// the network.
+func IsOwnUsage(node overlay.NodeID, set map[string]string, drop []string) bool {
+	own := overlay.LabelUsedBy + string(node)
+	_, sets := set[own]
+	return len(set)+len(drop) == 1 && (sets || slices.Contains(drop, own))
 }
 
 // CheckWorkerMove returns an error if the worker may not take a virtual machine over from another

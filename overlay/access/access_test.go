@@ -1,7 +1,6 @@
 package access
 
 import (
-	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -38,33 +37,6 @@ func TestCheckAttach(t *testing.T) {
 	checkDenied(t, "listed tag", CheckAttach(blue(policy), nodes["app"], tags), "`heddle node update app --label-add tier=data`")
 	checkDenied(t, "excluded node", CheckAttach(blue(policy), nodes["lab"], nil), "`heddle node update lab --label-add zone=prod`")
 	checkDenied(t, "shell syntax", CheckJoin(blue(&overlay.NetworkPolicy{Nodes: "a=$(b)c,d=e"}), nodes["lab"]), "--label-add 'a=$(b)c' --label-add d=e")
-}
-
-func TestWorkerUpdates(t *testing.T) {
-	const own = overlay.LabelUsedBy + "app"
-	open, readOnly := overlay.Params{}, overlay.Params{ReadOnlyWorkers: true}
-	label := func(key string) map[string]string { return map[string]string{key: "x"} }
-	rules, subnets := &overlay.NetworkPolicy{}, []overlay.Subnet{{Prefix: netip.MustParsePrefix("10.1.0.0/24")}}
-	for name, tt := range map[string]struct {
-		params overlay.Params
-		policy *overlay.NetworkPolicy
-		update overlay.NetworkUpdate
-		want   string
-	}{
-		"rename without a policy": {open, nil, overlay.NetworkUpdate{Name: "red"}, ""},
-		"rename with only rules":  {open, rules, overlay.NetworkUpdate{Name: "red"}, "has a policy"},
-		"label with only rules":   {open, rules, overlay.NetworkUpdate{Labels: label("a")}, ""},
-		"label if restricted":     {open, policy, overlay.NetworkUpdate{Labels: label("a")}, "restricts nodes or tags"},
-		"label if read-only":      {readOnly, nil, overlay.NetworkUpdate{Labels: label("a")}, "--read-only-workers"},
-		"own usage":               {readOnly, policy, overlay.NetworkUpdate{Labels: label(own)}, ""},
-		"end of own usage":        {readOnly, policy, overlay.NetworkUpdate{DropLabels: []string{own}}, ""},
-		"usage of another node":   {readOnly, nil, overlay.NetworkUpdate{DropLabels: []string{overlay.LabelUsedBy + "lab"}}, "manager"},
-		"own usage and a label":   {readOnly, nil, overlay.NetworkUpdate{Labels: label(own), DropLabels: []string{"a"}}, "manager"},
-		"own usage and a subnet":  {readOnly, nil, overlay.NetworkUpdate{Labels: label(own), Subnets: subnets}, "manager"},
-		"own usage and a name":    {readOnly, nil, overlay.NetworkUpdate{Labels: label(own), Name: "red"}, "manager"},
-	} {
-		checkDenied(t, name, CheckWorkerUpdate(tt.params, blue(tt.policy), "app", tt.update), tt.want)
-	}
 }
 
 func TestMoveNeedsApproval(t *testing.T) {
