@@ -119,7 +119,7 @@ func (m *member) build(first *overlay.ClusterState) error {
 		Bind:      netip.AddrPortFrom(m.addrs.Listen, m.core.cfg.GossipPort),
 		Advertise: m.advertised(m.core.cfg.GossipPort),
 		Server:    m.cred.PeerServer, Client: m.cred.PeerClient, Peer: pki.Peer, Trust: m.trust,
-		Relay: gossipRelay{m.relay}, Hello: m.core.hello(), Log: m.log,
+		Relay: gossipRelay{m.relay}, Admits: m.admits, Hello: m.core.hello(), Log: m.log,
 	})
 	if err != nil {
 		return err
@@ -215,6 +215,13 @@ func (m *member) state() *overlay.ClusterState {
 }
 
 func (m *member) place() overlay.Place { return m.cred.Identity().Place }
+
+// admits reports whether the network's policy, if any, lets the node participate.
+func (m *member) admits(network overlay.NetworkID, node overlay.NodeID) bool {
+	f := m.state()
+	n, _ := f.Network(network)
+	return !n.Policy.RestrictsNodes() || n.Policy.AdmitsNode(f.Nodes[node])
+}
 
 // trust returns the Trust for the latest cluster state. The result is cached.
 func (m *member) trust() overlay.Trust {
