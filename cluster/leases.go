@@ -88,6 +88,8 @@ func (ls *leases) checkSupported(node overlay.NodeID, n overlay.Network) error {
 		return unsupported("network %s is encrypted", n.Name)
 	case n.Shared && level < 5:
 		return unsupported("network %s is a %s network for all nodes", n.Name, n.Driver)
+	case n.HasMulticast() && level < overlay.MulticastLevel:
+		return unsupported("network %s carries multicast", n.Name)
 	// An older node would treat SCTP as TCP.
 	case level < overlay.PortsLevel && usesSCTP(ls.state.View(), n.ID):
 		return unsupported("a service in network %s has an SCTP port", n.Name)

@@ -61,6 +61,9 @@ func (ns *networks) CreateNetwork(
 	if err := ns.checkTransitOverlap(s.Subnets); err != nil {
 		return overlay.NetworkRow{}, err
 	}
+	if err := ns.checkMulticastSupported(overlay.NetworkSpec{}, s); err != nil {
+		return overlay.NetworkRow{}, err
+	}
 	if err := overlay.ValidateReserve(s.Labels); err != nil {
 		return overlay.NetworkRow{}, err
 	}
@@ -146,12 +149,15 @@ func (ns *networks) UpdateNetwork(
 	if err == nil {
 		err = ns.checkSharedParent(next, n.ID)
 	}
+	if err == nil {
+		err = ns.checkMulticastSupported(n.NetworkSpec, next)
+	}
 	if err != nil {
 		return overlay.NetworkRow{}, err
 	}
 	c := state.UpdateNetwork{
 		ID: n.ID, Name: u.Name, Labels: u.Labels, DropLabels: u.DropLabels, Subnets: u.Subnets,
-		Parents: u.Parents, Allow: u.Allow, Disallow: u.Disallow,
+		Parents: u.Parents, Allow: u.Allow, Disallow: u.Disallow, Multicast: u.Multicast,
 	}
 	for attempt := range maxLeaseAttempts {
 		res, err := propose[state.NetworkResult](ctx, ns.consensus, fmt.Sprint("network ", attempt), c)

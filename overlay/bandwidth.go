@@ -80,7 +80,9 @@ type Bandwidth struct {
 	Out Limit `json:"out,omitzero"` // for traffic from the workload
 }
 
-func (b Bandwidth) String() string { return "in " + b.In.Rate.String() + ", out " + b.Out.Rate.String() }
+func (b Bandwidth) String() string {
+	return "in " + b.In.Rate.String() + ", out " + b.Out.Rate.String()
+}
 
 // BandwidthUpdate changes an endpoint's bandwidth limits. A nil field keeps the current limit, and
 // the zero Limit removes it.

@@ -21,7 +21,8 @@ const (
 
 	// DefaultMulticastRate applies to a network without OptionMulticastRate.
 	DefaultMulticastRate = 1000
-	maxMulticastRate     = 1_000_000
+	// MaxMulticastRate is the largest value of OptionMulticastRate.
+	MaxMulticastRate = 1_000_000
 )
 
 // HasMulticast reports whether the network carries multicast and broadcast between nodes.
@@ -109,11 +110,18 @@ func checkMulticast(name, v string) error {
 	return nil
 }
 
-func checkMulticastRate(_, v string) error {
-	if n, err := strconv.Atoi(v); err != nil || n < 1 || n > maxMulticastRate {
-		return Errorf(Invalid, "invalid multicast rate %.40q: use a number of packets per second from 1 to %d, such as %d", v, maxMulticastRate, DefaultMulticastRate)
+// ParseMulticastRate parses a multicast rate limit. option names the setting in errors.
+func ParseMulticastRate(option, s string) (int, error) {
+	n, err := strconv.Atoi(s)
+	if err != nil || n < 1 || n > MaxMulticastRate {
+		return 0, Errorf(Invalid, "invalid %s %.40q: use a number of packets per second from 1 to %d, such as %d", option, s, MaxMulticastRate, DefaultMulticastRate)
 	}
-	return nil
+	return n, nil
+}
+
+func checkMulticastRate(name, v string) error {
+	_, err := ParseMulticastRate("option "+name, v)
+	return err
 }
 
 // normalizeMulticast rewrites the option as it is stored. Like `-o encrypted`, it needs no value.

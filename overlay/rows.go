@@ -59,6 +59,10 @@ type NetworkRow struct {
 	Namespace    string
 	Bridge       string
 	Device       string
+	// Multicast is set if the network carries multicast and broadcast between nodes. Each workload may
+	// then send MulticastRate such packets per second.
+	Multicast     bool `json:",omitempty"`
+	MulticastRate int  `json:",omitempty"`
 	// Allow lists the additional addresses that workloads can be allowed to use.
 	Allow Allowance `json:",omitzero"`
 	Notes []string  `json:",omitempty"` // warnings and caveats for the operator
@@ -76,6 +80,8 @@ type NetworkUpdate struct {
 	Parents  Parents   `json:"parents,omitempty"`
 	Allow    Allowance `json:"allow,omitzero"`    // entries to add; level 6
 	Disallow Allowance `json:"disallow,omitzero"` // entries to remove
+
+	Multicast MulticastUpdate `json:"multicast,omitzero"` // level 10
 }
 
 // ClusterUpdate changes the mutable parameters of a cluster.

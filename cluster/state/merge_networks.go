@@ -68,6 +68,7 @@ func (m *merger) networkUpdate(old overlay.Network, w witness) overlay.NetworkUp
 	if len(next.Subnets) > len(old.Subnets) {
 		u.Subnets = next.Subnets[len(old.Subnets):]
 	}
+	u.Multicast = overlay.MulticastChange(old.NetworkSpec, next.NetworkSpec)
 	// A worker may withdraw an allowance, but only a manager may grant one.
 	u.Disallow, u.Allow = old.Allow.Without(next.Allow), next.Allow.Without(old.Allow)
 	if !m.trusted[w.node] {

@@ -23,6 +23,7 @@ func (c CreateNetwork) requirements() []requirement {
 		{3, c.Spec.Encrypted, "creating an encrypted network"},
 		{5, c.Spec.Shared, "creating a node-local network on every node"},
 		{6, !c.Spec.Allow.IsZero(), allowOperation},
+		{overlay.MulticastLevel, c.Spec.HasMulticast(), overlay.EnablingMulticast},
 	}
 }
 
@@ -173,6 +174,8 @@ type UpdateNetwork struct {
 	Parents  overlay.Parents   `json:"parents,omitempty"` // to set; level 5
 	Allow    overlay.Allowance `json:"allow,omitzero"`    // to add; level 6
 	Disallow overlay.Allowance `json:"disallow,omitzero"` // to remove; level 6
+
+	Multicast overlay.MulticastUpdate `json:"multicast,omitzero"` // level 10
 }
 
 func (c UpdateNetwork) requirements() []requirement {
@@ -180,6 +183,7 @@ func (c UpdateNetwork) requirements() []requirement {
 		{5, c.Name != "", "renaming a network"},
 		{5, len(c.Parents) > 0, "setting a network's parent interfaces"},
 		{6, !c.Allow.IsZero() || !c.Disallow.IsZero(), allowOperation},
+		{overlay.MulticastLevel, c.Multicast != overlay.MulticastUpdate{}, overlay.EnablingMulticast},
 	}
 }
 
@@ -195,7 +199,7 @@ func (c UpdateNetwork) apply(t *tables, _ uint64) (ref, error) {
 	}
 	spec, err := ipam.Update(n.def.NetworkSpec, overlay.NetworkUpdate{
 		Name: c.Name, Labels: c.Labels, DropLabels: c.DropLabels, Subnets: c.Subnets,
-		Parents: c.Parents, Allow: c.Allow, Disallow: c.Disallow,
+		Parents: c.Parents, Allow: c.Allow, Disallow: c.Disallow, Multicast: c.Multicast,
 	})
 	if err != nil {
 		return ref{}, err

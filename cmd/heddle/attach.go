@@ -124,6 +124,7 @@ func (f *attachFlags) addEndpointFlags(cmd *cobra.Command) {
 	allowFlags(fs, &f.req.Allow, "",
 		"additional IP that the workload may assign itself, as keepalived does; the network must allow it",
 		"subnet that the workload may route for, as a VPN gateway does; the network must allow it")
+	bandwidthFlags(fs, &f.req.Bandwidth)
 	f.health.add(fs, "tcp|http:/path",
 		"health check for this workload, overriding its service's: a TCP connect, or an HTTP GET that returns 200 to 399", parseHealth)
 	valueFlag(fs, &f.command, "health-cmd", "command", "health check shell command that must exit with 0; runs as root in the workload's namespace, so only root may set it", nonEmpty)

@@ -5,6 +5,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"regexp"
 
 	"github.com/spf13/cobra"
 
@@ -55,11 +56,14 @@ name.`,
 	return group("cni", "Use heddle networks with containerd, Nomad and other CNI runtimes", cmd)
 }
 
+var bandwidthCapability = regexp.MustCompile(` *"bandwidth": true,\n`)
+
 func writeConfigList(path string, text []byte, replace bool) error {
 	old, err := os.ReadFile(path)
 	switch {
 	case bytes.Equal(old, text):
 		return nil
+	case bytes.Equal(old, bandwidthCapability.ReplaceAll(text, nil)): // as earlier versions wrote it
 	case err == nil && !replace:
 		return overlay.Errorf(overlay.Exists,
 			"%s already exists with different contents; use --force to overwrite it", path)

@@ -37,6 +37,9 @@ type endpointRow struct {
 	Service   string            `json:",omitempty"`
 	Labels    map[string]string `json:",omitempty"`
 	Tags      []string          `json:",omitempty"`
+	// RateIn and RateOut are the bandwidth limits. They are set only on the endpoint's own node.
+	RateIn  string `json:",omitempty"`
+	RateOut string `json:",omitempty"`
 }
 
 func endpointRows(all []overlay.Endpoint) []endpointRow {
@@ -49,6 +52,7 @@ func endpointRows(all []overlay.Endpoint) []endpointRow {
 			Interface: e.Interface, Namespace: e.Namespace,
 			Aliases: e.Aliases, Service: e.Service, Labels: e.Labels, Health: e.Health,
 			Publish: publishRows(e.Publish), Tags: e.Tags,
+			RateIn: formatLimit(e.Bandwidth.In), RateOut: formatLimit(e.Bandwidth.Out),
 		}
 	}
 	return rows
@@ -92,6 +96,8 @@ func endpointCmd(c *cli) *cobra.Command {
 		columns: endpointColumns,
 		optional: []column[row]{
 			text("TAGS", func(r row) string { return strings.Join(r.Tags, ",") }),
+			text("RATE IN", func(r row) string { return r.RateIn }),
+			text("RATE OUT", func(r row) string { return r.RateOut }),
 		},
 		filters: map[string]matcher[row]{
 			"id":     prefix(func(r row) string { return string(r.ID) }),
@@ -124,13 +130,14 @@ func endpointCmd(c *cli) *cobra.Command {
 		return endpointRows(all), err
 	})
 	lsCmd.Long = `List endpoints. An endpoint is one workload's attachment to one network.
-Published ports are shown only on the node that publishes them.`
+Published ports and bandwidth limits are shown only on the endpoint's own node.`
 	lsCmd.Flags().BoolVar(&localOnly, "local", false,
 		"list only this node's endpoints; works without a manager")
 	inspect := inspectCmd(c, "ENDPOINT", "Show details of endpoints as JSON, by ID, NAME or NODE/NAME",
 		findEndpoints)
 	addStaleFlag(lsCmd, inspect)
-	return group("endpoint", "List and inspect endpoints (workloads attached to networks)", lsCmd, inspect)
+	return group("endpoint", "List, inspect and update endpoints (workloads attached to networks)", lsCmd, inspect,
+		endpointUpdate(c))
 }
 
 // findEndpoints returns all endpoints of the workload NAME or NODE/NAME, or the endpoint with the

@@ -133,7 +133,7 @@ func parseLabel(_, s string) (pair[string], error) {
 // parseOption parses key=value. It also accepts Docker's `-o encrypted`, which has no value.
 func parseOption(option, s string) (pair[string], error) {
 	k, v, ok := strings.Cut(s, "=")
-	if !ok && k != encryptedOption || k == "" {
+	if !ok && k != encryptedOption && k != overlay.OptionMulticast || k == "" {
 		return pair[string]{}, overlay.Errorf(overlay.Invalid,
 			"invalid %s %q: expected key=value, such as mtu=1400", option, s)
 	}

@@ -15,16 +15,17 @@ import (
 
 // createFlags holds the flags of `network create` that do not map directly to a field of the spec.
 type createFlags struct {
-	subnets  []netip.Prefix
-	gateways []netip.Addr
-	ranges   []netip.Prefix
-	aux      []pair[netip.Addr]
-	labels   []pair[string]
-	options  []pair[string]
-	parents  []pair[string]
-	ipam     []pair[string]
-	scope    string
-	notes    []string // how ambiguous flag values were interpreted
+	subnets   []netip.Prefix
+	gateways  []netip.Addr
+	ranges    []netip.Prefix
+	aux       []pair[netip.Addr]
+	labels    []pair[string]
+	options   []pair[string]
+	parents   []pair[string]
+	ipam      []pair[string]
+	scope     string
+	multicast multicastFlags
+	notes     []string // how ambiguous flag values were interpreted
 }
 
 func (f *createFlags) ipamFlags(fs *pflag.FlagSet, to *overlay.IPAM) {
@@ -76,6 +77,7 @@ contains it.`,
 	fs.BoolVar(&attachable, "attachable", true,
 		"ignored, for compatibility with Docker: every network is attachable")
 	fs.BoolVar(&s.Encrypted, "encrypted", false, "encrypt traffic between nodes with WireGuard")
+	f.multicast.add(fs, "carry multicast and broadcast between the nodes of an overlay network")
 	fs.BoolVarP(&quiet, "quiet", "q", false, "print only the network ID, without notes on stderr")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		s.Name = args[0]
@@ -143,6 +145,10 @@ func (f *createFlags) fill(s *overlay.NetworkSpec) error {
 		return err
 	}
 	f.setParents(s)
+	var err error
+	if *s, err = f.multicast.update().Apply(*s); err != nil {
+		return err
+	}
 	return s.ValidateNew()
 }
 

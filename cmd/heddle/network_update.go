@@ -17,13 +17,15 @@ func networkUpdate(c *cli) *cobra.Command {
 	var allow, disallow overlay.Allowance
 	cmd := &cobra.Command{
 		Use:   "update NETWORK",
-		Short: "Update a network's name, labels, subnets or allowed addresses",
+		Short: "Update a network's name, labels, subnets, multicast or allowed addresses",
 		Args:  oneArg("NETWORK"),
-		Long: `Rename a network, change its labels, add subnets, or change which additional
-addresses its workloads may use. Existing endpoints keep their addresses. New
-endpoints get theirs from the first subnet that has one free.`,
+		Long: `Rename a network, change its labels, add subnets, turn multicast on or off, or
+change which additional addresses its workloads may use. Existing endpoints keep
+their addresses. New endpoints get theirs from the first subnet that has one
+free.`,
 		Example: `  heddle network update blue --label team=a --label-rm old
   heddle network update blue --subnet 10.21.0.0/16
+  heddle network update blue --multicast
   heddle network update blue --allow-address 10.20.0.50 --allow-source 192.168.50.0/24`,
 	}
 	fs := cmd.Flags()
@@ -37,6 +39,7 @@ endpoints get theirs from the first subnet that has one free.`,
 	allowFlags(fs, &disallow, "-rm", "stop allowing workloads to use this additional address",
 		"stop allowing workloads to route for this subnet")
 	f.parentFlag(fs)
+	f.multicast.add(fs, "carry multicast and broadcast between the nodes of an overlay network; --multicast=false turns that off")
 	for _, name := range []string{"label", "subnet", "allow-address", "allow-source"} {
 		addAlias(fs, name, name+"-add")
 	}
@@ -47,11 +50,11 @@ endpoints get theirs from the first subnet that has one free.`,
 		}
 		u := overlay.NetworkUpdate{
 			Name: name, Labels: toMap(f.labels), DropLabels: drop, Subnets: spec.Subnets,
-			Parents: toMap(f.parents), Allow: allow, Disallow: disallow,
+			Parents: toMap(f.parents), Allow: allow, Disallow: disallow, Multicast: f.multicast.update(),
 		}
 		if u.Name == "" && len(u.Labels)+len(u.DropLabels)+len(u.Subnets)+len(u.Parents) == 0 &&
-			u.Allow.IsZero() && u.Disallow.IsZero() {
-			return usagef(cmd, "network update requires at least one of --name, --label, --label-rm, --subnet, --parent, --allow-address or --allow-source")
+			u.Allow.IsZero() && u.Disallow.IsZero() && u.Multicast == (overlay.MulticastUpdate{}) {
+			return usagef(cmd, "network update requires at least one of --name, --label, --label-rm, --subnet, --parent, --multicast, --multicast-rate, --allow-address or --allow-source")
 		}
 		row, err := callDaemon(c, cmd,
 			func(ctx context.Context, cl *local.Client) (overlay.NetworkRow, error) {

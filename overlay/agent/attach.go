@@ -65,6 +65,7 @@ type attachOp struct {
 	statement
 	gen         uint64
 	synced      <-chan struct{} // closed when remote records are fetched; nil if they already are
+	saved       <-chan struct{} // closed when a repeated request's changes are saved; nil if there are none
 	repeated    bool            // the request repeats an earlier attach
 	wasLost     bool            // the endpoint replaces a lost one of the same name
 	fixedIfName bool            // the request specifies the interface name
@@ -84,6 +85,11 @@ func (a *Agent) attachEndpoint(
 		}
 		httpjson.Waiting(ctx, "the kernel and the other participants")
 		if op.repeated {
+			if op.saved != nil {
+				if err := await(ctx, op.saved, "the changes to "+r.Name+" to be saved"); err != nil {
+					return err
+				}
+			}
 			// The first request may have been interrupted before its record was published.
 			reply.Silent, err = a.records.publish(ctx, op.statement)
 			err = firstError(a.Datapath.Wait(ctx, op.gen, op.owners...), err)
@@ -155,10 +161,10 @@ func (st *state) planEndpoint(
 	case err != nil:
 		return op, err
 	case old != nil && old.state != overlay.EndpointLost:
-		if old.allow(r.Allow) {
+		if allowed, limited := old.allow(r.Allow), old.limit(r.Bandwidth); allowed || limited {
 			st.republishEndpoint(old)
 		}
-		return attachOp{e: old, n: n, repeated: true, gen: st.replan(), statement: statement{
+		return attachOp{e: old, n: n, repeated: true, saved: old.changing, gen: st.replan(), statement: statement{
 			Statement: n.records.Newest(old.ID), lease: n.leases[st.Self],
 		}}, nil
 	}
@@ -239,7 +245,7 @@ func (e *endpoint) differingOption(r overlay.AttachRequest, t target) string {
 		return "--ifname"
 	case r.Tap != overlay.Tap{} && r.Tap != e.Tap:
 		return "--tap"
-	case !ports.Same(r.Publish, e.Publish):
+	case !ports.Same(r.Publish, e.Publish) && (len(r.Publish) > 0 || r.Bandwidth == overlay.BandwidthUpdate{}):
 		return "--publish"
 	case !r.MAC.IsZero() && r.MAC != e.MAC:
 		return "--mac"
@@ -277,7 +283,8 @@ func (st *state) allocate(
 		Namespace: t.NS, ManagedNS: t.ManagedNS, Host: t.Host, BootID: st.Boot, PID: t.session,
 		PIDStartTime: t.sessionStart,
 		Aliases:      r.Aliases, Service: r.Service, Labels: r.Labels, Priority: r.GwPriority,
-		Check: r.Health, Container: r.Container, Allow: r.Allow, Tags: r.Tags,
+		Bandwidth: r.Bandwidth.Apply(overlay.Bandwidth{}),
+		Check:     r.Health, Container: r.Container, Allow: r.Allow, Tags: r.Tags,
 	}}
 	if lost == nil {
 		e.ID = overlay.NewID[overlay.EndpointID](random[[16]byte](st.Random))

@@ -12,6 +12,7 @@ type Counts struct {
 	Network   overlay.Network
 	Endpoints map[overlay.EndpointState]int // local endpoints by state
 	Leased    int                           // leased addresses of both families
+	Limited   bool                          // a local endpoint has a bandwidth limit
 	Services  []*services.Service           // with their backends, as seen by this node
 }
 
@@ -19,7 +20,9 @@ type Counts struct {
 func (l *loop) Counts(ctx context.Context) (all []Counts, err error) {
 	err = l.do(ctx, func(st *state) {
 		byState := map[overlay.NetworkID]map[overlay.EndpointState]int{}
+		limited := map[overlay.NetworkID]bool{}
 		for _, e := range st.endpoints {
+			limited[e.Network] = limited[e.Network] || e.Bandwidth != overlay.Bandwidth{}
 			if byState[e.Network] == nil {
 				byState[e.Network] = map[overlay.EndpointState]int{}
 			}
@@ -28,7 +31,7 @@ func (l *loop) Counts(ctx context.Context) (all []Counts, err error) {
 		for id, n := range st.networks {
 			c := Counts{
 				Network: n.def, Endpoints: byState[id], Leased: n.addrs.Size(),
-				Services: n.services.current,
+				Services: n.services.current, Limited: limited[id],
 			}
 			if n.def.ID != "" && (len(c.Endpoints)+len(c.Services) > 0 || c.Leased > 0) {
 				all = append(all, c)

@@ -45,7 +45,7 @@ func (e *endpoint) planned() plan.Endpoint {
 		ID: e.ID, Network: e.Network, MAC: e.MAC, IPs: e.IPs, Allow: e.Allow, Taken: e.SharedIPs,
 		Namespace: e.Namespace, NetnsName: e.ManagedNS, Host: e.Host, IfName: e.IfName, HandoverName: e.HostIfName,
 		Priority: e.Priority, Publish: e.Publish, Detaching: e.DrainDeadline != 0, Tap: e.Tap,
-		Labels: e.Labels, Tags: e.Tags, EngineRoutes: e.AddressesNotKept,
+		Labels: e.Labels, Tags: e.Tags, EngineRoutes: e.AddressesNotKept, Bandwidth: e.Bandwidth,
 	}
 }
 
@@ -78,6 +78,6 @@ func (e *endpoint) request(pid int) overlay.AttachRequest {
 		Name: e.Workload, Network: string(e.Network), PID: pid, Container: e.Container,
 		Aliases: e.Aliases, Service: e.Service, Labels: e.Labels,
 		IfName: e.IfName, GwPriority: e.Priority, Publish: e.Publish, Health: e.Check,
-		Allow: e.Allow, Tags: e.Tags,
+		Allow: e.Allow, Tags: e.Tags, Bandwidth: e.bandwidthUpdate(),
 	}
 }

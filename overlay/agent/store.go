@@ -80,6 +80,8 @@ type Row struct {
 	// DrainDeadline is the end of the grace period in Unix milliseconds, or 0 if it is not draining.
 	DrainDeadline int64 `json:"leaving,omitempty"`
 
+	Bandwidth overlay.Bandwidth `json:"bandwidth,omitzero"`
+
 	// Tap is the tap of a virtual machine, whose Namespace is a datapath.VM.
 	Tap overlay.Tap `json:"tap,omitzero"`
 

@@ -118,6 +118,8 @@ func handleRemoveNode(ctx context.Context, c Cluster, to To, _ None) (None, erro
 
 func createNetworkLevel(s overlay.NetworkSpec) (level int, what string) {
 	switch {
+	case s.HasMulticast():
+		return overlay.MulticastLevel, overlay.EnablingMulticast
 	case !s.Allow.IsZero():
 		return 6, "allowing additional addresses or sources"
 	case s.Shared:
@@ -130,6 +132,8 @@ func createNetworkLevel(s overlay.NetworkSpec) (level int, what string) {
 
 func updateNetworkLevel(u overlay.NetworkUpdate) (level int, what string) {
 	switch {
+	case u.Multicast != overlay.MulticastUpdate{}:
+		return overlay.MulticastLevel, overlay.EnablingMulticast
 	case !u.Allow.IsZero() || !u.Disallow.IsZero():
 		return 6, "allowing additional addresses or sources"
 	case u.Name != "" || len(u.Parents) > 0:

@@ -15,6 +15,9 @@ func Update(spec overlay.NetworkSpec, u overlay.NetworkUpdate) (overlay.NetworkS
 	if spec.Labels, err = overlay.Relabelled(spec.Labels, u.DropLabels, u.Labels); err != nil {
 		return spec, err
 	}
+	if spec, err = u.Multicast.Apply(spec); err != nil {
+		return spec, err
+	}
 	if len(u.Parents) > 0 {
 		parents := maps.Clone(spec.Parents)
 		if parents == nil {

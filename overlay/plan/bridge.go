@@ -73,7 +73,7 @@ func addPort(c *datapath.Config, ns datapath.NS, mtu int, n Network, e Endpoint)
 			BroadcastFlood: true, MulticastFlood: true,
 			Isolated: !n.Mingles(),
 		},
-		Peer: peer,
+		Peer: peer, Shaper: shaper(e.Bandwidth.In, mtu),
 	})
 	for _, ip := range e.IPs {
 		if s, ok := n.SubnetOf(ip); ok && !peer.HandedOver && !vm {
@@ -87,9 +87,10 @@ func addPort(c *datapath.Config, ns datapath.NS, mtu int, n Network, e Endpoint)
 			MAC: datapath.MAC(e.MAC), Owner: owner,
 		})
 	}
+	outbound := addOutboundShaper(c, ns, mtu, e)
 	c.SourceGuards = append(c.SourceGuards, sourceGuard(n, e, datapath.SourceGuard{
 		NS: ns, Link: name,
-		MAC: datapath.MAC(e.MAC), Host: e.Host || vm, VM: vm, Owner: owner,
+		MAC: datapath.MAC(e.MAC), Host: e.Host || vm, VM: vm, Shaper: outbound, Owner: owner,
 	}))
 	c.FDB = append(c.FDB, datapath.FDBEntry{
 		NS: ns, Link: name, MAC: datapath.MAC(e.MAC),

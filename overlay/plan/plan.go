@@ -71,6 +71,7 @@ type Endpoint struct {
 	Allow        overlay.Allowance
 	Taken        []overlay.Taken
 	Tap          overlay.Tap // of a virtual machine
+	Bandwidth    overlay.Bandwidth
 	Labels       map[string]string
 	Tags         []string // sorted; only those that this node may assign
 
@@ -99,6 +100,9 @@ func addNetwork(c *datapath.Config, v View, n Network, local []Endpoint) (usesVX
 		addIPvlan(c, v, n, local)
 	default:
 		addOverlay(c, v, n, local)
+		if n.HasMulticast() {
+			addMulticast(c, n)
+		}
 		return true
 	}
 	return false

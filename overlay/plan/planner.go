@@ -178,6 +178,7 @@ func (e *Endpoint) equal(o *Endpoint) bool {
 	return e.ID == o.ID && e.Network == o.Network && e.MAC == o.MAC && e.Namespace == o.Namespace &&
 		e.NetnsName == o.NetnsName && e.IfName == o.IfName && e.Host == o.Host && e.Priority == o.Priority &&
 		e.HandoverName == o.HandoverName && e.Detaching == o.Detaching && e.Tap == o.Tap &&
+		e.Bandwidth == o.Bandwidth &&
 		e.EngineRoutes == o.EngineRoutes && e.rank == o.rank && e.isDefault == o.isDefault &&
 		slices.Equal(e.IPs, o.IPs) && slices.Equal(e.Tags, o.Tags) && slices.Equal(e.Publish, o.Publish) &&
 		slices.Equal(e.Allow.Addresses, o.Allow.Addresses) &&

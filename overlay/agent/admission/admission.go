@@ -68,7 +68,7 @@ type rule func(Attach) error
 // Check applies the rules for every attach, including a repeated one.
 func (a Attach) Check() error {
 	return a.apply(checkAccess, checkLinklessNetwork, checkExclusiveDrivers, checkParent,
-		checkDriverOptions, checkAllowance)
+		checkDriverOptions, checkBandwidth, checkAllowance)
 }
 
 // CheckNew applies the additional rules for a new endpoint.

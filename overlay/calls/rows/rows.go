@@ -71,6 +71,7 @@ func Network(
 		Internal:   n.Internal, Encrypted: n.Encrypted, Labels: n.Labels, Options: n.Options,
 		MTU: n.MTU(), Allow: n.Allow, Endpoints: Endpoints(n, nodes, claims),
 		Participants: []overlay.ParticipantRow{}, Notes: notes(n),
+		Multicast: n.HasMulticast(), MulticastRate: n.MulticastRate(),
 	}
 	for id, link := range n.Parents {
 		if r.Parents == nil {

@@ -37,6 +37,7 @@ type config struct {
 	RuntimeConfig struct {
 		IPs          []string
 		MAC          string
+		Bandwidth    bandwidth
 		Aliases      map[string][]string // set by Podman, keyed by the configuration's name
 		DNS          struct{ Servers, Searches, Options []string }
 		PortMappings []struct {
@@ -118,7 +119,7 @@ func (c config) request(cmd *skel.CmdArgs) (r overlay.AttachRequest, err error) 
 	runtime := c.RuntimeConfig
 	r = overlay.AttachRequest{
 		Name:    workloadName(cmd.ContainerID, args),
-		Network: c.Network, Netns: cmd.Netns,
+		Network: c.Network, Netns: cmd.Netns, Bandwidth: runtime.Bandwidth.update(),
 		Service: cmp.Or(args["HEDDLE_SERVICE"], c.Service),
 		Aliases: plugin.Aliases(append(runtime.Aliases[c.Name],
 			args["NERDCTL_CNI_DHCP_HOSTNAME"], args["NOMAD_GROUP_NAME"], qualifiedPodName(args))),
@@ -169,7 +170,7 @@ func ConfigList(n overlay.NetworkRow, socket string) []byte {
 	plugin := map[string]any{
 		"type": Type, "network": n.Name,
 		"capabilities": map[string]bool{
-			"ips": true, "mac": true, "dns": true, "aliases": true, "portMappings": !n.Internal,
+			"ips": true, "mac": true, "dns": true, "aliases": true, "portMappings": !n.Internal, "bandwidth": true,
 		},
 	}
 	if socket != "" {

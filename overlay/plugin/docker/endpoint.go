@@ -14,12 +14,13 @@ import (
 
 // endpoint is an endpoint that the engine has created. It is attached when a container joins it.
 type endpoint struct {
-	network overlay.NetworkID
-	ip, ip6 netip.Addr
-	mac     overlay.MAC
-	allow   overlay.Allowance
-	tags    []string
-	prefix  string // interface name prefix, if the endpoint requests one
+	network   overlay.NetworkID
+	ip, ip6   netip.Addr
+	mac       overlay.MAC
+	allow     overlay.Allowance
+	tags      []string
+	bandwidth overlay.BandwidthUpdate
+	prefix    string // interface name prefix, if the endpoint requests one
 }
 
 type endpointRequest struct {
@@ -42,6 +43,8 @@ type endpointRequest struct {
 		// lists separated by commas or spaces.
 		AllowAddress string `json:"allow-address"`
 		AllowSource  string `json:"allow-source"`
+		RateIn       string `json:"rate-in"`
+		RateOut      string `json:"rate-out"`
 		Tags         string `json:"heddle.tags"` // overlay.OptionTags
 	}
 }
@@ -73,6 +76,9 @@ func (d *Driver) createEndpoint(_ context.Context, r endpointRequest) (any, erro
 		return nil, err
 	}
 	if e.tags, err = overlay.ParseTags(r.Options.Tags); err != nil {
+		return nil, err
+	}
+	if e.bandwidth, err = overlay.ParseBandwidth(r.Options.RateIn, r.Options.RateOut); err != nil {
 		return nil, err
 	}
 	for _, a := range []struct {
@@ -146,7 +152,7 @@ func (d *Driver) join(ctx context.Context, r endpointRequest) (any, error) {
 	}
 	reply, err := d.node.Attach(ctx, overlay.AttachRequest{
 		Name: "docker-" + r.EndpointID[:12], Network: string(e.network), IP: e.ip, IP6: e.ip6,
-		MAC: e.mac, Allow: e.allow, Tags: e.tags, Sandbox: r.SandboxKey,
+		MAC: e.mac, Allow: e.allow, Tags: e.tags, Bandwidth: e.bandwidth, Sandbox: r.SandboxKey,
 		Labels: map[string]string{LabelEndpoint: r.EndpointID},
 	})
 	if err != nil {

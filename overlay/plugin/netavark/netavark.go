@@ -84,6 +84,8 @@ type container struct {
 		// Driver is from --network NAME:KEY=VALUE.
 		Driver struct {
 			Service string
+			RateIn  string `json:"rate-in"`
+			RateOut string `json:"rate-out"`
 			Tags    string `json:"heddle.tags"` // overlay.OptionTags
 		} `json:"options"`
 	} `json:"network_options"`
@@ -133,6 +135,9 @@ func setup(ctx context.Context, p plugin.Process) (any, error) {
 		Publish: c.published(),
 	}
 	if r.Tags, err = overlay.ParseTags(c.Options.Driver.Tags); err != nil {
+		return nil, err
+	}
+	if r.Bandwidth, err = overlay.ParseBandwidth(c.Options.Driver.RateIn, c.Options.Driver.RateOut); err != nil {
 		return nil, err
 	}
 	if err := plugin.SetAddresses(&r, c.Options.MAC, c.Options.IPs); err != nil {

@@ -1,0 +1,99 @@
+package main
+
+import (
+	"context"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/local"
+)
+
+func bandwidthFlags(fs *pflag.FlagSet, to *overlay.BandwidthUpdate) {
+	trimmedFlag(fs, &to.In, "rate-in", "rate",
+		"limit the bandwidth that the workload receives in each network, such as 50mbit, or unlimited", parseLimit)
+	trimmedFlag(fs, &to.Out, "rate-out", "rate",
+		"limit the bandwidth that the workload sends in each network, such as 10mbit, or unlimited", parseLimit)
+}
+
+func parseLimit(option, s string) (*overlay.Limit, error) {
+	rate, err := overlay.ParseRate(option, s)
+	return &overlay.Limit{Rate: rate}, err
+}
+
+// formatLimit returns a limit's rate, or "" if there is no limit.
+func formatLimit(l overlay.Limit) string {
+	if l.Rate == 0 {
+		return ""
+	}
+	return l.Rate.String()
+}
+
+func endpointUpdate(c *cli) *cobra.Command {
+	var u overlay.BandwidthUpdate
+	var network string
+	cmd := &cobra.Command{
+		Use: "update NAME", Short: "Change the bandwidth limits of a workload on this node", Args: oneArg("NAME"),
+		Long: `Change the bandwidth limits of a running workload on this node. Its connections
+stay open. A direction that you omit keeps its limit.`,
+		Example: `  heddle endpoint update web --rate-in 50mbit --rate-out 10mbit
+  heddle endpoint update web --network blue --rate-out unlimited`,
+	}
+	bandwidthFlags(cmd.Flags(), &u)
+	trimmedFlag(cmd.Flags(), &network, "network", "network",
+		"change only the endpoint in this network, by name or ID (default: all of the workload's networks)", nonEmpty)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if u == (overlay.BandwidthUpdate{}) {
+			return usagef(cmd, "endpoint update requires --rate-in or --rate-out")
+		}
+		updated, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) ([]overlay.Endpoint, error) {
+			return updateBandwidth(ctx, cl, args[0], network, u)
+		})
+		for _, e := range updated {
+			c.printf("%s in %s: %s\n", e.Name, e.NetworkName, e.Bandwidth)
+		}
+		return err
+	}
+	return cmd
+}
+
+// updateBandwidth changes the limits of a local workload in one network, or in all if network is "".
+// It returns the endpoints that it has changed, even after an error.
+func updateBandwidth(
+	ctx context.Context, cl *local.Client, name, network string, u overlay.BandwidthUpdate,
+) (updated []overlay.Endpoint, err error) {
+	all, err := cl.Endpoints(ctx, true)
+	if err != nil {
+		return nil, err
+	}
+	var own, byName, byID []overlay.Endpoint
+	for _, e := range all {
+		if e.Name != name || e.State == overlay.EndpointLost {
+			continue
+		}
+		own = append(own, e)
+		if network == "" || e.NetworkName == network {
+			byName = append(byName, e)
+		} else if strings.HasPrefix(string(e.NetworkID), network) {
+			byID = append(byID, e)
+		}
+	}
+	switch {
+	case len(own) == 0:
+		return nil, overlay.Errorf(overlay.NotFound, "workload %q is not running on this node; run the command on its node, which `heddle endpoint ls` shows", name)
+	case len(byName) == 0 && len(byID) != 1:
+		return nil, overlay.Errorf(overlay.NotFound, "workload %s is not attached to network %q; `heddle endpoint ls --local` lists its networks", name, network)
+	case len(byName) == 0:
+		byName = byID
+	}
+	for _, e := range byName {
+		reply, err := cl.Attach(ctx, overlay.AttachRequest{Name: name, Network: string(e.NetworkID), Connect: true, Bandwidth: u})
+		if err != nil {
+			return updated, err
+		}
+		updated = append(updated, reply.Endpoint)
+	}
+	return updated, nil
+}
