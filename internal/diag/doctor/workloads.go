@@ -24,6 +24,8 @@ type Workloads struct {
 	DroppingRoutes     []DroppingRoute
 	DuplicateAddresses []DuplicateAddress
 	Spoofing           []Spoofing
+	Multicast          []MulticastUse
+	Limited            []LimitedWorkload
 	Clashes            []PrimaryConflict
 	Overlaps           []Overlap
 	Networks           []Network
@@ -117,6 +119,7 @@ func (n Node) readWorkloads(ctx context.Context, x kernelReader, f overlay.Clust
 	w := &Workloads{DroppingRoutes: l.droppingRoutes(), Networks: l.networks()}
 	w.DuplicateAddresses, w.Clashes = l.duplicateAddresses()
 	w.Spoofing, w.Overlaps = l.forged(), l.overlaps()
+	w.Multicast, w.Limited = l.multicastUse(), l.limited()
 	w.Probed, w.Unresponsive = l.unresponsive(ctx)
 	w.Services = l.services(ctx, w.Unresponsive)
 	return w

@@ -30,6 +30,8 @@ import (
 
 // fake implements the daemon's components.
 type fake struct {
+	shaped, flooded map[string]uint64 // dropped packets, by link
+
 	links    map[datapath.NS]map[string]datapath.LinkTraffic
 	forged   map[datapath.NS]map[string]map[datapath.SpoofKind]uint64
 	err      error // returned by the kernel methods
@@ -46,7 +48,10 @@ func (f *fake) LinkTraffic(ns datapath.NS) (map[string]datapath.LinkTraffic, err
 func (f *fake) Dropped(ns datapath.NS) (map[string]map[datapath.SpoofKind]uint64, error) {
 	return f.forged[ns], f.err
 }
-func (f *fake) Denied() (received, sent uint64, err error) { return 7, 1, nil }
+
+func (f *fake) ShaperDropped(datapath.NS) (map[string]uint64, error)    { return f.shaped, f.err }
+func (f *fake) MulticastDropped(datapath.NS) (map[string]uint64, error) { return f.flooded, f.err }
+func (f *fake) Denied() (received, sent uint64, err error)              { return 7, 1, nil }
 func (f *fake) AllowCounts() (map[string]datapath.AllowCounts, error) {
 	all := map[string]datapath.AllowCounts{}
 	for _, t := range f.flows {

@@ -51,6 +51,7 @@ func (r *scrape) readNetworks(ctx context.Context, n Node, t *totals) {
 		if !c.Network.HasNoLinks() && !c.Network.HasPluginDriver() && len(c.Endpoints) > 0 {
 			ns := datapath.Namespace{Name: c.Network.NamespaceName()}.NS()
 			readTraffic(n.Kernel, ns, c.Network.Name, t)
+			readLimits(n.Kernel, ns, c, t)
 		}
 	}
 	allowCounts, _ := n.Kernel.AllowCounts() // omit the counters if they cannot be read

@@ -33,6 +33,8 @@ type Node struct {
 type Kernel interface {
 	LinkTraffic(datapath.NS) (map[string]datapath.LinkTraffic, error)
 	Dropped(datapath.NS) (map[string]map[datapath.SpoofKind]uint64, error)
+	ShaperDropped(datapath.NS) (map[string]uint64, error)
+	MulticastDropped(datapath.NS) (map[string]uint64, error)
 	AllowCounts() (map[string]datapath.AllowCounts, error)
 	Denied() (received, sent uint64, err error)
 }

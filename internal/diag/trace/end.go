@@ -143,6 +143,7 @@ func (e inspector) network() datapath.NS {
 func (e inspector) inspect(ctx context.Context) (out tracing.EndReply) {
 	r := e.r
 	e.underlay()
+	r.Limits = e.limits()
 	if path, isOverlay := e.FastPath.Networks[e.network()]; isOverlay {
 		r.FastPath = &path
 	}
@@ -331,7 +332,7 @@ func (e inspector) compare(ctx context.Context) {
 		switch {
 		case d.Where == ns, d.Where == ns+"/"+plan.BridgeName && d.Kind == "link":
 			r.Differs.Bridge = text
-		case d.Where == ns+"/"+port:
+		case d.Where == ns+"/"+port, d.Where == ns+"/"+plan.ShaperName(e.endpoint.ID):
 			r.Differs.Port = text
 		case d.Where == ns+"/"+plan.BridgeName && d.Kind == "neighbor" &&
 			containsWords(d.Do, r.Remote.Addr.String()):
@@ -340,6 +341,8 @@ func (e inspector) compare(ctx context.Context) {
 			r.Differs.Device = text
 		case d.Where == ns+"/"+plan.DeviceName && containsWords(d.Do, r.Remote.MAC.String()):
 			r.Differs.Entry = text
+		case d.Where == ns+"/"+plan.DeviceName && containsWords(d.Do, fmt.Sprint(datapath.MAC{}, " dst ", r.VTEP)):
+			r.Differs.Flood = text
 		case d.Where == ns+"/"+plan.UplinkName, d.Where == "host/"+uplink, d.Kind == "egress":
 			r.Differs.Uplink = text
 		case d.Kind == "filter" && d.Where == r.UnderlayNS.String() &&

@@ -32,6 +32,7 @@ type EndState struct {
 	Firewall      []doctor.RefusingChain // the workload's own firewall
 	SpoofedFrames uint64                 // frames that its source guard dropped during the trace
 	FastPath      *fastpath.Path         // nil if the network is not an overlay
+	Limits        Limits
 	Differs       Differences
 	DiffErr       string // why Differs is unknown, or ""
 
@@ -71,7 +72,7 @@ type Workload struct {
 
 // Differences describes how each kernel object on the path differs from the desired state. A field
 // is "" if the object is correct.
-type Differences struct{ Bridge, Port, Neighbor, Entry, Device, Allow, Uplink string }
+type Differences struct{ Bridge, Port, Neighbor, Entry, Flood, Device, Allow, Uplink string }
 
 // captured returns what a capture point saw of a probe: 0 is this end's, and 1 is the other end's.
 func (r EndState) captured(point, probe int) (s hostinfo.CaptureResult) {
@@ -140,7 +141,9 @@ func (r EndState) out() []tracing.Stage {
 			fmt.Sprintf("%s is at %s", r.Remote.Addr, r.Remote.MAC), r.Differs.Neighbor))
 	}
 	all = append(all, r.link(r.passage(atWorkload, 0)), r.guard())
+	all = append(all, r.bandwidth(r.Limits.Bandwidth.Out, r.Limits.DroppedOut)...)
 	all = append(append(all, r.fastPath()...), r.bridge())
+	all = append(all, r.multicast()...)
 	switch {
 	case r.Outside:
 		return append(all, r.uplink(r.passage(atDevice, 0)), r.forwarding(),
@@ -180,7 +183,8 @@ func (r EndState) in() (all []tracing.Stage) {
 			r.tunnel(1),
 		}
 	}
-	all = append(all, r.bridge(), r.link(r.passage(atWorkload, 1)), r.firewall(false))
+	all = append(append(all, r.bridge()), r.bandwidth(r.Limits.Bandwidth.In, r.Limits.DroppedIn)...)
+	all = append(all, r.link(r.passage(atWorkload, 1)), r.firewall(false))
 	if r.Port.Port != 0 {
 		all = append(all, r.listener())
 	}
