@@ -157,6 +157,11 @@ func rollingUpgrade(t *testing.T, from release) {
 	if from.level < overlay.Level {
 		env.heddleFails(env.Host(1), 1, tooOld, "node", "promote", "n6")
 	}
+	if from.level < overlay.MulticastLevel {
+		refused := []string{"multicast", "upgrade heddle on .*n6"}
+		env.heddleFails(env.Host(1), 1, refused, "network", "create", "lan", "--multicast")
+		env.heddleFails(env.Host(1), 1, refused, "network", "update", "blue", "--multicast")
+	}
 	if from.level < overlay.KeysLevel {
 		env.heddleFails(env.Host(1), 1, tooOld, "ca", "rotate")
 	}

@@ -26,6 +26,23 @@ install_missing() {
 	apt-get -qq install -y --no-install-recommends $missing >/dev/null
 }
 
+# install_without_service PACKAGE UNIT... installs a package unless its program exists. Its units are
+# masked meanwhile and disabled afterwards, so that they start neither now nor at boot.
+install_without_service() {
+	! command -v "$1" >/dev/null || return 0
+	missing=" $1"
+	shift
+	if [ "$(id -u)" != 0 ] || ! command -v systemctl >/dev/null; then
+		install_missing
+		return
+	fi
+	systemctl -q mask "$@"
+	(install_missing) && status=0 || status=$?
+	systemctl -q unmask "$@"
+	! command -v "${missing# }" >/dev/null || systemctl -q disable "$@"
+	return $status
+}
+
 # conda PREFIX PROGRAM PACKAGE... installs from conda-forge unless the program exists.
 conda() {
 	prefix=$1 program=$2
@@ -76,6 +93,8 @@ need nebula nebula
 need caddy caddy
 need haproxy haproxy
 install_missing
+install_without_service keepalived keepalived.service
+install_without_service avahi-daemon avahi-daemon.service avahi-daemon.socket
 
 # Debian 12 has no Traefik, its Podman has no network plugins, and its cnitool has no GC command.
 newer=/opt/heddle-tests

@@ -19,7 +19,7 @@ type Network struct {
 	ID, Name, Driver, Scope   string
 	VNI                       uint32
 	Namespace, Bridge, Device string
-	EnableIPv6                bool
+	EnableIPv6, Multicast     bool
 	MTU                       int
 	IPAM                      struct {
 		Config []struct{ Subnet netip.Prefix }
@@ -36,6 +36,7 @@ type Endpoint struct {
 	VM                                  bool
 	Interface, Namespace                string
 	Allow                               *struct{ Addresses []netip.Addr } // nil if nothing is allowed
+	Bandwidth                           struct{ Out struct{ Rate uint64 } }
 }
 
 // Service is a row of service ls.

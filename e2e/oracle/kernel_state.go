@@ -20,6 +20,7 @@ type node struct {
 	live       map[string]cluster.Endpoint // the cluster's ready endpoints, by ID
 	known      map[string]*node            // members with a running daemon, by ID
 	namespaces map[string]namespace        // as read from its kernel
+	multicast  map[string]bool             // by namespace; see readMulticast
 }
 
 // Expected is the expected kernel state, according to the endpoints' owners and the managers.
@@ -101,6 +102,9 @@ func (t Expected) Compare(ctx context.Context) (differences []string, err error)
 	for _, members := range t.clusters {
 		for _, n := range members {
 			if n.namespaces, err = readNamespaces(ctx, n.host, n.Endpoints); err != nil {
+				return nil, err
+			}
+			if err := n.readMulticast(ctx); err != nil {
 				return nil, err
 			}
 		}
@@ -210,7 +214,11 @@ func (n *node) expected() (lines []string) {
 			}
 			lines = append(lines, fmt.Sprintf("%s: %s by vxlan0 to %s", ns, e.MAC, vtep),
 				fmt.Sprintf("%s: %s by vxlan0", ns, e.MAC))
+			lines = append(lines, n.expectedMulticast(e, vtep)...)
 			continue
+		}
+		if e.Bandwidth.Out.Rate != 0 {
+			lines = append(lines, fmt.Sprintf("%s: link out%.12s up", ns, e.ID))
 		}
 		lines = append(lines, fmt.Sprintf("%s: %s by %s", ns, e.MAC, portOf(e.ID)),
 			fmt.Sprintf("%s: link %s up in br0", ns, portOf(e.ID)))
@@ -288,6 +296,8 @@ func (n *node) entries(ns string, lost map[string]bool) (lines []string) {
 		}
 		switch {
 		case lost[f.MAC]:
+		case f.MAC == floodMAC:
+			lines = append(lines, fmt.Sprintf("%s: %s by %s to %s", ns, f.MAC, f.Dev, n.floodVTEP(f.Dst)))
 		case f.Dst != "":
 			if o := n.known[owner[f.MAC]]; o == nil && owner[f.MAC] != "" {
 				f.Dst = "n/a"

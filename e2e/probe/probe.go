@@ -40,6 +40,8 @@ var probes = map[string]func(args []string) error{
 	"pour":       pour,
 	"driver":     driver,
 	"states":     states,
+	"subscribe":  subscribe,
+	"publish":    publish,
 }
 
 // Args returns the command line that runs a probe. The calling binary must be readable inside the
