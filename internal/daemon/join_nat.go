@@ -29,6 +29,10 @@ func (ms *membership) requestAdmission(
 ) (reply rpc.JoinReply, warnings []string, err error) {
 	if warnings, err = proveAddresses(ctx, c, at, t, explicit); err == nil {
 		reply, err = ms.requestJoin(ctx, c, at, t, r)
+		// Becoming a NATed node is permanent, so one burst of loss or load must not cause it.
+		if len(reply.Blocked) > 0 && t.Relays && !explicit {
+			reply, err = ms.repeatJoin(ctx, c, at, t, r)
+		}
 	}
 	cause, unreachable := errors.AsType[unreachableError](err)
 	switch {
@@ -44,6 +48,18 @@ func (ms *membership) requestAdmission(
 		}
 	}
 	return reply, nil, overlay.Errorf(overlay.Denied, "%s; %w", cause.Error(), err)
+}
+
+// repeatJoin is requestJoin on a new connection.
+func (ms *membership) repeatJoin(
+	ctx context.Context, c *rpc.JoinConn, at store.Addresses, t joinTerms, r rpc.JoinRequest,
+) (rpc.JoinReply, error) {
+	c, err := c.Redial(ctx)
+	if err != nil {
+		return rpc.JoinReply{}, err
+	}
+	defer c.Close()
+	return ms.requestJoin(ctx, c, at, t, r)
 }
 
 // joinNATed repeats a join request with this node's placeholder address.
