@@ -7,6 +7,7 @@ import (
 	"flag"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -25,6 +26,12 @@ func TestGuide(t *testing.T) {
 	t.Parallel()
 	replayGuides(t, func(page string) bool { return !strings.Contains(page, swarmMarker) })
 }
+
+// natGuide is the page whose last host is behind a home router.
+const natGuide = "cloud-and-home.md"
+
+// slowPeer matches the warning that an attach prints while another node is still starting WireGuard.
+var slowPeer = regexp.MustCompile(`(?m)^heddle: warning: node \S+ has not acknowledged .*\n`)
 
 // swarmMarker identifies the Swarm migration page, which is slow and has its own test.
 const swarmMarker = "# docker swarm "
@@ -55,11 +62,22 @@ func replayGuides(t *testing.T, match func(page string) bool) {
 		tried++
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".md"), func(t *testing.T) {
 			t.Parallel()
-			env := startHosts(t, cluster.Config{Managers: len(hosts), Lab: lab.Config{IPv6: true}})
+			cfg := cluster.Config{Managers: len(hosts), Lab: lab.Config{IPv6: true}}
+			behindNAT := filepath.Base(file) == natGuide
+			if behindNAT {
+				cfg.Spare = 1 // the router
+			}
+			env := startHosts(t, cfg)
+			if behindNAT {
+				env.moveBehindNAT(lab.HomeNAT, env.Spare()[0], env.Host(len(hosts)))
+			}
 			for i := range hosts {
 				env.standaloneHost(i + 1)
 			}
 			run := env.shell
+			if behindNAT {
+				run = func(host, line string) string { return slowPeer.ReplaceAllString(env.shell(host, line), "") }
+			}
 			if strings.Contains(string(page), "# docker ") {
 				// Keep the default bridge, as readers do. Without it, Docker warns at each start.
 				run = env.startEnginesWith(env.Hosts(), func(h *lab.Host) *dockerd.Engine { return dockerd.New(h, "--bridge=") }).shell

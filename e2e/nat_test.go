@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -41,6 +42,21 @@ func (env testEnv) waitForOutput(h *lab.Host, args []string, want ...string) {
 			}
 		}
 		return err
+	})
+}
+
+// waitForDiagnosis waits until the output of `heddle doctor` on h contains all of want, whatever its
+// exit code is.
+func (env testEnv) waitForDiagnosis(h *lab.Host, flags string, want ...string) {
+	env.t.Helper()
+	env.waitFor(slowTimeout, h.Name()+": heddle doctor "+flags, func(context.Context) error {
+		out := env.shell(h.Name(), "heddle doctor "+flags)
+		for _, w := range want {
+			if !strings.Contains(out, w) {
+				return fmt.Errorf("the output lacks %q:\n%s", w, out)
+			}
+		}
+		return nil
 	})
 }
 
@@ -87,33 +103,68 @@ func TestNATedWorkers(t *testing.T) {
 		env.heddleFails(m, 1, []string{"cannot promote node n3", "must be reachable"}, "node", "promote", "n3")
 		env.heddle(m, "network", "create", "plain")
 		env.heddleFails(home, 1, []string{"behind NAT", "network create --encrypted"}, "attach", "a", "--network", "plain")
+		env.heddle(m, "network", "rm", "plain")
 		env.heddleFails(home, 1, []string{"heddle leave"}, "node", "update", "n3", "--advertise-addr", "eth0")
+	})
+	env.heddle(m, "network", "create", "blue", "--encrypted")
+	env.heddle(m, "service", "create", "shop", "--network", "blue", "--port", "80", "--publish", "8080:80")
+	env.heddle(office, "attach", "backend", "--network", "blue", "--service", "shop")
+	env.serveIn(office, "backend")
+	clients := []*lab.Host{cloud, home, sibling}
+	for _, h := range clients {
+		env.heddle(h, "attach", "client-"+h.Name(), "--network", "blue")
+	}
+	// served waits until a request gets the backend's response, which ends with suffix.
+	served := func(env testEnv, h *lab.Host, workload, at, suffix string) {
+		env.t.Helper()
+		env.waitFor(slowTimeout, "GET "+at+" from "+h.Name(), func(context.Context) error {
+			out, err := env.httpGet(h, workload, at)
+			if err == nil && (!strings.HasPrefix(out, "from backend, ") || !strings.HasSuffix(out, suffix)) {
+				err = fmt.Errorf("got %q", out)
+			}
+			return err
+		})
+	}
+	run("DNS, services and ingress", func(env testEnv) {
+		for _, h := range clients {
+			served(env, h, "client-"+h.Name(), "backend", "")
+			served(env, h, "client-"+h.Name(), "shop", "")
+		}
+		served(env, homeRouter, "", cloud.Addr().String()+":8080", " asked by "+homeRouter.Addr().String())
+		env.waitForOutput(m, []string{"trace", "client-n3", "backend", "--port", "80"}, "backend on n5")
 	})
 	run("queries", func(env testEnv) {
 		env.waitForOutput(m, []string{"node", "ls", "--format", "{{.Name}} {{.Addr}} {{.Status}}"},
 			"n3 NAT ready", "n4 NAT ready", "n5 NAT ready")
-		env.waitForOutput(office, []string{"doctor", "-v"}, "NATed nodes are reached through n1, n2", "reachable: n1, n2, n3, n4")
-		env.waitForOutput(m, []string{"doctor", "--cluster"}, "n3", "n4", "n5")
-		env.heddle(m, "key", "rotate")
+		env.waitForDiagnosis(office, "-v", "NATed nodes are reached through n1, n2", "reachable: n1, n2, n3, n4")
+		env.waitForDiagnosis(m, "--cluster -v", "reachable: n1, n2, n4, n5", "reachable: n1, n2, n3, n4")
+	})
+	run("key rotation", func(env testEnv) {
+		var all sync.WaitGroup
+		for _, h := range []*lab.Host{m, office} {
+			all.Go(func() {
+				if _, err := env.Do(env.t.Context(), h, "key", "rotate"); err != nil {
+					env.t.Error(err)
+				}
+			})
+		}
+		all.Wait()
 		env.waitForGossip(members...)
+		served(env, home, "client-n3", "shop", "")
 	})
 	run("new public address", func(env testEnv) {
 		if err := env.SetAddr(officeRouter, netip.MustParseAddr("192.168.77.107")); err != nil {
 			env.t.Fatal(err)
 		}
-		env.waitForOutput(home, []string{"doctor", "-v"}, "reachable: n1, n2, n4, n5")
+		env.waitForDiagnosis(home, "-v", "reachable: n1, n2, n4, n5")
+		served(env, home, "client-n3", "shop", "")
 	})
 	run("a relay fails", func(env testEnv) {
 		if err := cloud.KillDaemon(); err != nil {
 			env.t.Fatal(err)
 		}
-		env.waitFor(slowTimeout, "n3 reaches n5 without n2", func(context.Context) error {
-			out := env.shell(home.Name(), "heddle doctor -v")
-			if !strings.Contains(out, "n2, a relay for NATed nodes") || !strings.Contains(out, "gossip over UDP: reachable on n1, n4, n5") {
-				return fmt.Errorf("doctor: %s", out)
-			}
-			return nil
-		})
+		env.waitForDiagnosis(home, "-v", "n2, a relay for NATed nodes", "gossip over UDP: reachable on n1, n4, n5")
+		served(env, home, "client-n3", "shop", "")
 		if err := cloud.StartDaemon(); err != nil {
 			env.t.Fatal(err)
 		}
@@ -129,6 +180,7 @@ func TestNATedWorkers(t *testing.T) {
 				return err
 			}
 		}
+		env.heddle(office, "detach", "backend")
 		env.waitFor(testenv.Timeout, "n5 is connected to n2", sessions(true))
 		env.heddle(m, "node", "rm", "--force", "n5")
 		env.waitFor(slowTimeout, "n2 has closed the sessions of n5", sessions(false))
@@ -201,8 +253,8 @@ func TestNATedWorkerFindsItsRelay(t *testing.T) {
 	connected := func(to *lab.Host) {
 		t.Helper()
 		env.waitForGossip(to, home)
-		env.waitForOutput(to, []string{"doctor", "-v"}, "reachable: n2")
-		env.waitForOutput(home, []string{"doctor", "-v"}, "connected to "+to.Name())
+		env.waitForDiagnosis(to, "-v", "reachable: n2")
+		env.waitForDiagnosis(home, "-v", "connected to "+to.Name())
 	}
 	must(env.Form(t.Context()))
 	wan.SetRoundTrip(250 * time.Millisecond)
