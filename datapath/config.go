@@ -41,6 +41,7 @@ type Config struct {
 	WGPeers        []WGPeer
 	Filters        []Filter
 	Egress         Egress
+	EgressIPs      []EgressIPs      // the host's entry comes first
 	PublishedPorts []PublishedPorts // the host's entry comes last
 	// Balancers is handled by package lb. It is not part of State, and Diff ignores it.
 	Balancers []Balancer

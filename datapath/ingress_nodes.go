@@ -15,6 +15,8 @@ type IngressNodes struct {
 	// Local lists source prefixes that are meaningless on another node, and so are never preserved.
 	Local []netip.Prefix
 	Nodes []IngressNode
+	// Gateway lets the nodes' connections leave by the uplink, subject to [EgressIPs].
+	Gateway bool
 }
 
 // IngressNode is one ingress node.
@@ -25,7 +27,7 @@ type IngressNode struct {
 }
 
 func (c IngressNodes) equal(o IngressNodes) bool {
-	return c.Device == o.Device && slices.Equal(c.Self, o.Self) && slices.Equal(c.Local, o.Local) &&
+	return c.Device == o.Device && c.Gateway == o.Gateway && slices.Equal(c.Self, o.Self) && slices.Equal(c.Local, o.Local) &&
 		slices.EqualFunc(c.Nodes, o.Nodes, func(a, b IngressNode) bool {
 			return a.MAC == b.MAC && a.Mark == b.Mark && slices.Equal(a.Transit, b.Transit)
 		})
@@ -37,6 +39,10 @@ func (c IngressNodes) digest() string {
 	if len(c.Nodes) == 0 {
 		return ""
 	}
-	sum := sha256.Sum256(fmt.Append(nil, c))
+	text := fmt.Appendf(nil, "{%v %v %v %v}", c.Device, c.Self, c.Local, c.Nodes) // as in earlier releases
+	if c.Gateway {
+		text = append(text, " gateway"...)
+	}
+	sum := sha256.Sum256(text)
 	return fmt.Sprintf("%x", sum[:8])
 }

@@ -109,6 +109,7 @@ func (o DelNamespace) apply(s *State) {
 	delete(s.Namespaces, o.Name)
 	delete(s.Filters, o.NS())
 	delete(s.PublishedPorts, o.NS())
+	delete(s.EgressIPs, o.NS())
 	delete(s.Policies, o.NS())
 	delete(s.Inherited, o.NS())
 	s.dropRoutes(LinkKey{o.NS(), UnreachableLink}, false)

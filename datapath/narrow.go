@@ -40,6 +40,7 @@ func narrow(have *State, want *Config) (_ *State, _ *Config, ok bool) {
 	h.Filters, w.Filters = changedTables(h.Filters, last.Filters, w.Filters, Filter.equal)
 	h.PublishedPorts, w.PublishedPorts = changedTables(h.PublishedPorts, last.PublishedPorts,
 		w.PublishedPorts, PublishedPorts.Equal)
+	h.EgressIPs, w.EgressIPs = changedTables(h.EgressIPs, last.EgressIPs, w.EgressIPs, EgressIPs.equal)
 	return &h, &w, true
 }
 

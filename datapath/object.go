@@ -25,6 +25,7 @@ var objects = []object{
 	rows(func(s *State) *map[WGPeerKey]WGPeerState { return &s.WGPeers }),
 	rows(func(s *State) *map[NS]PolicyState { return &s.Policies }),
 	egress,
+	egressIPs,
 	publishedPorts,
 	filters,
 }

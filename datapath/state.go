@@ -21,7 +21,8 @@ type State struct {
 	Rules          map[RuleKey]Rule
 	WGPeers        map[WGPeerKey]WGPeerState
 	Filters        map[NS]FilterState
-	Egress         Egress // also zero if only partly installed
+	Egress         Egress        // also zero if only partly installed
+	EgressIPs      map[NS]string // digests
 	PublishedPorts map[NS]PublishedPortsState
 	Parents        map[LinkKey]Parent // parents of desired links, except those that only heddle creates
 

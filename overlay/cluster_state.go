@@ -51,6 +51,8 @@ type ClusterState struct {
 	Catalog immutable.Map[NetworkID, Network] `json:"catalog,omitzero"`
 	// Floating lists the floating IPs in sorted order. Level 9.
 	Floating []FloatingAddress `json:"floating,omitempty"`
+	// EgressIPs lists the egress IPs of all networks, sorted by name. Level 10.
+	EgressIPs []EgressIP `json:"egressIPs,omitempty"`
 	// Checkpoint is a signed [Checkpoint]; level 10.
 	Checkpoint Signed `json:"checkpoint,omitzero"`
 }
@@ -95,6 +97,7 @@ type Delta struct {
 	Catalog    []Network         `json:"catalog,omitempty"`
 	GoneCat    []NetworkID       `json:"goneCatalog,omitempty"`
 	Floating   []FloatingAddress `json:"floating,omitzero"`   // the full list, or nil if unchanged
+	EgressIPs  []EgressIP        `json:"egressIPs,omitzero"`  // the same
 	Checkpoint Signed            `json:"checkpoint,omitzero"` // set only if it changed
 }
 
@@ -126,6 +129,9 @@ func (d Delta) Apply(f *ClusterState) *ClusterState {
 	}
 	if d.Floating != nil {
 		n.Floating = append([]FloatingAddress(nil), d.Floating...) // an empty list becomes nil
+	}
+	if d.EgressIPs != nil {
+		n.EgressIPs = append([]EgressIP(nil), d.EgressIPs...)
 	}
 	if d.Params != nil {
 		n.Params = *d.Params

@@ -81,6 +81,9 @@ type NodeRecord struct {
 	Routes    []netip.Prefix `json:"routes,omitempty"`
 	WireGuard *WireGuard     `json:"wireguard,omitempty"` // nil if the node cannot encrypt
 	Hello     Hello          `json:"hello"`
+	// GatewayTerms has the floating IPs of egress IPs that the node was the last to acquire, as far
+	// as it knows. Each acquisition has a higher term than the previous one. Level 10.
+	GatewayTerms map[netip.Addr]uint64 `json:"gatewayTerms,omitempty"`
 	// FastPath describes, for display, the fast path's stage and why the next stage is not active.
 	FastPath string `json:"fastPath,omitempty"`
 }

@@ -173,6 +173,10 @@ func (k *Kernel) apply(op datapath.Op) error {
 		return k.egress.set(op.Egress)
 	case datapath.DelEgress:
 		return k.egress.del()
+	case datapath.SetEgressIPs:
+		return k.setEgressIPs(op.EgressIPs)
+	case datapath.DelEgressIPs:
+		return rtnl.IgnoreNotFound(k.setEgressIPs(op.EgressIPs))
 	case datapath.SetPublishedPorts:
 		return k.setPublishedPorts(op)
 	case datapath.DelPublishedPorts:

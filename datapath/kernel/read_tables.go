@@ -32,7 +32,8 @@ func (r *reader) readFilters(want []datapath.Filter) error {
 	return nil
 }
 
-// readAllPublishedPorts reads the published ports of the host and of each network's namespace.
+// readAllPublishedPorts reads the published ports and egress IPs of the host and of each network's
+// namespace.
 func (r *reader) readAllPublishedPorts() error {
 	read := func(ns datapath.NS, n *namespace) error {
 		c, err := r.k.nftConn(n)
@@ -47,7 +48,7 @@ func (r *reader) readAllPublishedPorts() error {
 		case have != datapath.PublishedPortsState{}:
 			r.s.PublishedPorts[ns] = have
 		}
-		return nil
+		return r.readEgressIPs(ns, n)
 	}
 	for name, h := range r.k.own {
 		ns := datapath.Namespace{Name: name}.NS()

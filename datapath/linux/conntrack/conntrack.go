@@ -13,7 +13,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// Flow is a tracked TCP, UDP or SCTP connection.
+// Flow is a tracked connection. Unless it is TCP, UDP or SCTP, it has no protocol name or ports.
 type Flow struct {
 	Frontend  datapath.Frontend // original destination
 	Backend   netip.AddrPort    // reply source: the destination after DNAT
@@ -23,8 +23,14 @@ type Flow struct {
 	id        []byte
 }
 
-// Delete deletes the flows in ns for which match reports true. c must be a netfilter socket in ns.
+// Delete deletes the TCP, UDP and SCTP flows in ns for which match reports true. c must be a
+// netfilter socket in ns.
 func Delete(c *netlink.Conn, ns datapath.NS, match func(Flow) bool) error {
+	return DeleteAnyProtocol(c, ns, func(f Flow) bool { return f.Frontend.Proto != "" && match(f) })
+}
+
+// DeleteAnyProtocol is like Delete, but includes protocols without ports, such as ICMP.
+func DeleteAnyProtocol(c *netlink.Conn, ns datapath.NS, match func(Flow) bool) error {
 	found, err := hasFlows(c, ns)
 	if err != nil || !found {
 		return err
@@ -80,7 +86,7 @@ var Protocols = map[byte]string{
 
 const subsystem = unix.NFNL_SUBSYS_CTNETLINK << 8
 
-// parseFlow decodes a conntrack entry. It reports false if the protocol has no ports.
+// parseFlow decodes a conntrack entry. It reports false if the entry has no addresses.
 func parseFlow(b []byte) (f Flow, ok bool) {
 	if len(b) < netlink.NetfilterSize {
 		return f, false
@@ -92,7 +98,7 @@ func parseFlow(b []byte) (f Flow, ok bool) {
 	f.Backend, f.ReplyDest, _ = parseTuple(netlink.Attribute(b[netlink.NetfilterSize:],
 		nl.CTA_TUPLE_REPLY))
 	f.Frontend = datapath.Frontend{Addr: to.Addr(), Proto: Protocols[proto], Port: to.Port()}
-	return f, f.Frontend.Proto != "" && to.IsValid() && f.Backend.IsValid()
+	return f, to.IsValid() && f.Backend.IsValid()
 }
 
 func parseTuple(b []byte) (from, to netip.AddrPort, proto byte) {

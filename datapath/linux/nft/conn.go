@@ -27,6 +27,8 @@ type Conn struct {
 	installed map[string]*elementTable
 	// flowsMatch holds the published ports that all flows are known to match, or nil.
 	flowsMatch *datapath.PublishedPorts
+	// egressFlowsMatch is the same for egress IPs.
+	egressFlowsMatch *datapath.EgressIPs
 }
 
 // Open opens a connection in a namespace. Changes made through it are recognised as heddle's own.

@@ -32,6 +32,7 @@ import (
 //		}
 //		chain routed { type filter hook postrouting priority mangle
 //			ct zone == 0 accept
+//			oifname "uplink" ct direction original accept  # only on the gateway of an egress IP
 //			oifname "uplink" drop  # the ingress node is gone
 //			meta mark set 0        # or the host's own rules would route the VXLAN packet by it
 //		}
@@ -56,14 +57,18 @@ func ingressNodeRules(e datapath.PublishedPorts, digest string) *elementTable {
 		icmpErrors.rules = append(icmpErrors.rules, slices.Concat(familyIs(familyOf(a).proto), reply, rewriteSource(a)))
 	}
 	zones := w.zoneRules(e)
+	toUplink := linkIs(expr.MetaKeyOIFNAME, ExactName(e.From))
+	routed := [][]expr.Any{append(zoned(expr.CmpOpEq), verdict(expr.VerdictAccept)...)}
+	if e.Ingress.Gateway {
+		routed = append(routed, slices.Concat(toUplink, directionIs(expr.CtDirOriginal), verdict(expr.VerdictAccept)))
+	}
+	routed = append(routed, slices.Concat(toUplink, verdict(expr.VerdictDrop)),
+		[]expr.Any{&expr.Immediate{Register: 1, Data: make([]byte, 4)}, mark})
 	w.t.chains = []chain{
 		filterChain("zone", nftables.ChainHookPrerouting, *nftables.ChainPriorityRaw, zones...),
 		filterChain("answers", nftables.ChainHookPrerouting, mangle, reply),
 		icmpErrors,
-		filterChain("routed", nftables.ChainHookPostrouting, mangle,
-			append(zoned(expr.CmpOpEq), verdict(expr.VerdictAccept)...),
-			append(linkIs(expr.MetaKeyOIFNAME, ExactName(e.From)), verdict(expr.VerdictDrop)...),
-			[]expr.Any{&expr.Immediate{Register: 1, Data: make([]byte, 4)}, mark}),
+		filterChain("routed", nftables.ChainHookPostrouting, mangle, routed...),
 	}
 	return w.t.finish()
 }

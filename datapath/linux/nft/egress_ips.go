@@ -1,0 +1,285 @@
+package nft
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/conntrack"
+)
+
+// egressIPTable implements egress IPs (docs/decisions/0065). As nft would print it in a network's
+// namespace, for one family:
+//
+//	table inet heddle-egress-ips {
+//		set known { type ether_addr }    # all local workloads
+//		set local-1 { type ether_addr }  # those that egress IP 1 selects
+//		set remote4-1 { type ipv4_addr }
+//		chain select { type filter hook prerouting priority -70
+//			iifname != "br0" accept
+//			ct direction reply accept
+//			fib daddr oifname != "uplink" accept
+//			ether daddr != GATEWAY goto remote
+//			ip daddr EXEMPT accept
+//			ether saddr != @known drop
+//			ether saddr @local-1 ip daddr TO meta mark set MARK accept
+//		}
+//		chain remote {
+//			ip daddr EXEMPT drop
+//			ip saddr @remote4-1 ip daddr TO meta mark set TRANSLATE+1 accept
+//			drop
+//		}
+//		chain forward { type filter hook forward priority -9; meta mark REJECT reject }
+//		chain translate { type nat hook postrouting priority srcnat - 11
+//			meta mark TRANSLATE+1 snat ip to INNER
+//		}
+//		chain check { type filter hook postrouting priority srcnat + 10
+//			oifname "vxlan0" meta mark set 0      # or the host would route the VXLAN packet by it
+//			oifname "uplink" meta mark NODE drop  # the route to the gateway is missing
+//			meta mark TRANSLATE+1 ip saddr != INNER drop  # an older flow
+//		}
+//	}
+//
+// On the host, it translates before the masquerade rules of heddle and other programs:
+//
+//	chain translate { type nat hook postrouting priority srcnat - 11
+//		ip saddr INNER snat ip to SOURCE
+//	}
+const egressIPTable = tableName + "-egress-ips"
+
+const (
+	// egressRejectMark marks packets to reject. Adding the number of an egress IP gives the mark of
+	// the packets to translate for it.
+	egressRejectMark = 0x68640100
+
+	selectPriority    = afterDestinationNAT + 10
+	translatePriority = beforeSourceNAT - 1
+	checkPriority     = 110 // after source NAT
+)
+
+// egressIPRules builds the table, which has no chains if it should not exist.
+func egressIPRules(e datapath.EgressIPs) *elementTable {
+	t := newElementTable(egressIPTable, e.Digest())
+	if t.digest == "" {
+		return t
+	}
+	translate := natChain("translate", nftables.ChainHookPostrouting, translatePriority)
+	for _, s := range e.Sources {
+		if rule, ok := sourceNAT(s); ok {
+			translate.rules = append(translate.rules, slices.Concat(rule[0], rule[1]))
+		}
+	}
+	if len(e.Rules) == 0 {
+		t.chains = []chain{translate}
+		return t.finish()
+	}
+	drop := verdict(expr.VerdictDrop)
+	check := filterChain("check", nftables.ChainHookPostrouting, checkPriority,
+		append(linkIs(expr.MetaKeyOIFNAME, ExactName(e.Device)), setPacketMark(0)...))
+	toUplink := linkIs(expr.MetaKeyOIFNAME, ExactName(e.Uplink))
+	marks, inner := map[uint16]bool{}, map[netip.Addr]bool{}
+	for _, r := range e.Rules {
+		if r.Action == datapath.EgressForward && !marks[r.Mark] {
+			marks[r.Mark] = true
+			check.rules = append(check.rules, slices.Concat(toUplink, hasPacketMark(uint32(r.Mark)), drop))
+		}
+		if r.Inner.IsValid() && !inner[r.Inner] {
+			inner[r.Inner] = true
+			f := familyOf(r.Inner)
+			match := slices.Concat(familyIs(f.proto), hasPacketMark(egressMark(r)))
+			snat, _ := sourceNAT(datapath.UplinkSource{Inner: r.Inner, Source: r.Inner})
+			translate.rules = append(translate.rules, slices.Concat(match, snat[1]))
+			check.rules = append(check.rules, slices.Concat(match, []expr.Any{
+				f.loadSourceAddr(), &expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: r.Inner.AsSlice()},
+			}, drop))
+		}
+	}
+	addEgressWorkloads(t, e.Workloads)
+	t.chains = []chain{
+		{name: "remote", rules: remoteEgressRules(t, e)},
+		filterChain("select", nftables.ChainHookPrerouting, selectPriority, localEgressRules(t, e)...),
+		filterChain("forward", nftables.ChainHookForward, forwardPriority+1,
+			append(hasPacketMark(egressRejectMark), &expr.Reject{
+				Type: unix.NFT_REJECT_ICMPX_UNREACH, Code: unix.NFT_REJECT_ICMPX_ADMIN_PROHIBITED,
+			})),
+		translate, check,
+	}
+	return t.finish()
+}
+
+const knownWorkloads = "known"
+
+func egressLocalSet(number uint8) string { return fmt.Sprint("local-", number) }
+
+func egressRemoteSet(f inetFamily, number uint8) string { return fmt.Sprint("remote", f.suffix, "-", number) }
+
+func addEgressWorkloads(t *elementTable, all []datapath.EgressWorkload) {
+	macs := namedSet{key: nftables.TypeEtherAddr}
+	for _, w := range all {
+		if w.MAC != (datapath.MAC{}) {
+			t.put(knownWorkloads, macs, w.MAC[:], nil)
+			for _, number := range w.Selected {
+				t.put(egressLocalSet(number), macs, w.MAC[:], nil)
+			}
+			continue
+		}
+		for _, number := range w.Selected {
+			for _, ip := range w.IPs {
+				f := familyOf(ip)
+				t.put(egressRemoteSet(f, number), namedSet{key: f.addrType()}, ip.AsSlice(), nil)
+			}
+		}
+	}
+}
+
+// localEgressRules returns the rules that select outbound packets, and mark those of local
+// workloads. They match the source MAC, which covers any additional addresses of a workload.
+func localEgressRules(t *elementTable, e datapath.EgressIPs) [][]expr.Any {
+	accept := verdict(expr.VerdictAccept)
+	rules := [][]expr.Any{
+		append(compareLink(expr.MetaKeyIIFNAME, ExactName(e.Bridge), expr.CmpOpNeq), accept...),
+		append(directionIs(expr.CtDirReply), accept...),
+		append([]expr.Any{
+			&expr.Fib{Register: 1, FlagDADDR: true, ResultOIFNAME: true},
+			&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: []byte(ExactName(e.Uplink))},
+		}, accept...),
+		{
+			&expr.Payload{DestRegister: 1, Base: atLink, Len: 6},
+			&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: e.GatewayMAC[:]},
+			&expr.Verdict{Kind: expr.VerdictGoto, Chain: "remote"},
+		},
+	}
+	for _, p := range e.Exempt {
+		rules = append(rules, append(destinationIn(p), accept...))
+	}
+	sourceMAC := &expr.Payload{DestRegister: 1, Base: atLink, Offset: 6, Len: 6}
+	if slices.ContainsFunc(e.Rules, func(r datapath.EgressRule) bool { return !r.All }) {
+		unknown := verdict(expr.VerdictDrop)
+		if t.hasSet(knownWorkloads) {
+			unknown = append([]expr.Any{
+				sourceMAC, &expr.Lookup{SourceRegister: 1, SetName: knownWorkloads, Invert: true},
+			}, unknown...)
+		}
+		rules = append(rules, unknown)
+	}
+	for _, r := range e.Rules {
+		switch set := egressLocalSet(r.Number); {
+		case r.All:
+			rules = append(rules, append(destinationIn(r.To), egressAction(r)...))
+		case t.hasSet(set):
+			rules = append(rules, slices.Concat(destinationIn(r.To), []expr.Any{sourceMAC, inSet(set)}, egressAction(r)))
+		}
+	}
+	return rules
+}
+
+// remoteEgressRules returns the rules for outbound packets that other nodes have forwarded. They
+// drop all that this node is not the gateway for.
+func remoteEgressRules(t *elementTable, e datapath.EgressIPs) (rules [][]expr.Any) {
+	drop := verdict(expr.VerdictDrop)
+	for _, p := range e.Exempt {
+		rules = append(rules, append(destinationIn(p), drop...))
+	}
+	for _, r := range e.Rules {
+		f := familyOf(r.To.Addr())
+		switch set := egressRemoteSet(f, r.Number); {
+		case r.Action != datapath.EgressTranslate:
+		case r.All:
+			rules = append(rules, append(destinationIn(r.To), egressAction(r)...))
+		case t.hasSet(set):
+			rules = append(rules, slices.Concat(destinationIn(r.To), []expr.Any{f.loadSourceAddr(), inSet(set)}, egressAction(r)))
+		}
+	}
+	return append(rules, drop)
+}
+
+func destinationIn(p netip.Prefix) []expr.Any { return addrIn(p, familyOf(p.Addr()).dstOffset) }
+
+func egressAction(r datapath.EgressRule) []expr.Any {
+	if r.Action == datapath.EgressDrop {
+		return verdict(expr.VerdictDrop)
+	}
+	return append(setPacketMark(egressMark(r)), verdict(expr.VerdictAccept)...)
+}
+
+func egressMark(r datapath.EgressRule) uint32 {
+	switch r.Action {
+	case datapath.EgressForward:
+		return uint32(r.Mark)
+	case datapath.EgressTranslate:
+		return egressRejectMark + uint32(r.Number)
+	}
+	return egressRejectMark
+}
+
+// SetEgressIPs writes the table, or deletes it if e has no rules. It then deletes the conntrack
+// entries with another translation than e needs, which would block a flow for as long as it sends.
+// addrs returns the namespace's own addresses.
+func (c *Conn) SetEgressIPs(e datapath.EgressIPs, addrs func() ([]netip.Prefix, error)) error {
+	onHost, prev := e.NS == datapath.NS{}, c.egressFlowsMatch
+	c.egressFlowsMatch = nil
+	if c.installed[egressIPTable] == nil { // flows may have started while the table was altered
+		prev = nil
+	}
+	if err := c.install(egressIPRules(e), onHost); err != nil {
+		return err
+	}
+	if prev == nil || !e.KeepsFlows(*prev) {
+		own, err := addrs()
+		if err != nil {
+			return err
+		}
+		stale := staleEgressFlow(e, own)
+		if onHost {
+			stale = staleHostEgressFlow(e.Sources)
+		}
+		if err := conntrack.DeleteAnyProtocol(c.Conn, e.NS, stale); err != nil {
+			return err
+		}
+	}
+	c.egressFlowsMatch = &e
+	return nil
+}
+
+// staleEgressFlow returns a function that reports whether an outbound flow in a network's namespace
+// has another source translation than a new one would get.
+func staleEgressFlow(e datapath.EgressIPs, own []netip.Prefix) func(conntrack.Flow) bool {
+	match := e.Matcher()
+	connected := func(a netip.Addr) bool {
+		return slices.ContainsFunc(own, func(p netip.Prefix) bool { return p.Contains(a) })
+	}
+	isOwn := func(a netip.Addr) bool {
+		return slices.ContainsFunc(own, func(p netip.Prefix) bool { return p.Addr() == a })
+	}
+	return func(f conntrack.Flow) bool {
+		from, to, translated := f.Source.Addr(), f.Frontend.Addr, f.ReplyDest.Addr()
+		if !connected(from) || isOwn(from) || connected(to) || connected(f.Backend.Addr()) {
+			return false
+		}
+		switch r, ok := match(from, to); {
+		case !ok, r.Action == datapath.EgressTranslate && !r.Inner.IsValid():
+			return !isOwn(translated) // not masqueraded
+		case r.Action == datapath.EgressTranslate:
+			return translated != r.Inner
+		}
+		return translated != from
+	}
+}
+
+// staleHostEgressFlow returns a function that reports whether the host translates a flow from an
+// intermediate address to another address than its egress IP.
+func staleHostEgressFlow(sources []datapath.UplinkSource) func(conntrack.Flow) bool {
+	return func(f conntrack.Flow) bool {
+		return slices.ContainsFunc(sources, func(s datapath.UplinkSource) bool {
+			return f.Source.Addr() == s.Inner && f.ReplyDest.Addr() != s.Source
+		})
+	}
+}
+
+// EgressIPs returns the digest of the installed table, or "" if there is none.
+func (c *Conn) EgressIPs() (string, error) { return c.installedDigest(egressIPTable) }
