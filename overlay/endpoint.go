@@ -36,6 +36,8 @@ type Endpoint struct {
 	// VM is set for a virtual machine, and only on the endpoint's own node. Interface is then the
 	// tap device, and Namespace is "vm:NAME".
 	VM bool `json:"VM,omitempty"`
+	// Device is set for a laptop or phone. Namespace then only forwards its packets.
+	Device *Device `json:"Device,omitempty"`
 	// Bandwidth is set only on the endpoint's own node.
 	Bandwidth Bandwidth `json:"Bandwidth,omitzero"`
 }
@@ -155,6 +157,9 @@ type AttachRequest struct {
 	// one.
 	Tap Tap `json:"tap,omitzero"`
 
+	// Device attaches a laptop or phone, which connects to this node with WireGuard.
+	Device DeviceRequest `json:"device,omitzero"`
+
 	// GwPriority selects the network that provides the workload's default route. The highest
 	// priority wins, and ties are broken by network name.
 	GwPriority int `json:"gwPriority,omitempty"`
@@ -226,6 +231,8 @@ type AttachReply struct {
 	Settings  Settings `json:"settings,omitzero"`
 	// UnknownService is set if the node knows no service with the requested name in the network.
 	UnknownService bool `json:"unknownService,omitempty"`
+	// Tunnel is set if the request added a device.
+	Tunnel *DeviceTunnel `json:"tunnel,omitempty"`
 }
 
 // Settings is a workload's routing and DNS configuration in a network. It is meant for container
@@ -292,7 +299,7 @@ func (r AttachRequest) Validate() error {
 			return Errorf(Invalid, "no health check port for workload %s; add --health-port", r.Name)
 		}
 	}
-	if err := cmp.Or(r.validateTap(), r.Allow.Validate(), r.Bandwidth.Validate(), ValidateTags(r.Tags)); err != nil {
+	if err := cmp.Or(r.validateTap(), r.validateDevice(), r.Allow.Validate(), r.Bandwidth.Validate(), ValidateTags(r.Tags)); err != nil {
 		return err
 	}
 	return ValidatePublish(r.Publish, "")

@@ -34,6 +34,8 @@ type Record struct {
 	VM    bool    `json:"vm,omitempty"`    // a virtual machine, which may migrate
 	// Tags are as the owner assigned them. Builds before feature level 10 relay but ignore them.
 	Tags []string `json:"tags,omitempty"`
+	// Device is set for a laptop or phone, which may be offline.
+	Device *Device `json:"device,omitempty"`
 	// Deleted marks a tombstone, which has no addresses or names.
 	Deleted bool   `json:"deleted,omitempty"`
 	Lease   string `json:"lease,omitempty"` // digest of the lease that covers IPs

@@ -200,7 +200,7 @@ func (st *state) checkAttach(n *network, r overlay.AttachRequest, t target) (old
 			old = e
 		}
 	}
-	if err := check.Check(); err != nil {
+	if err := firstError(st.checkDevice(n, r), check.Check()); err != nil {
 		return nil, err
 	}
 	if old == nil || old.state == overlay.EndpointLost {
@@ -304,6 +304,9 @@ func (st *state) allocate(
 		requested := leases.Request{Workload: r.Name, IP: r.IP, IP6: r.IP6, Previous: previous.IPs}
 		// Docker requests no IPv6 address for a container that has IPv6 disabled.
 		requested.NoIPv6 = t.Handover && r.IP.IsValid() && !r.IP6.IsValid()
+		if r.IsDevice() {
+			st.endpoints.addDeviceAddrs(used)
+		}
 		e.IPs, err = n.addrs.Choose(n.def, requested, used, time.Now())
 		return err
 	}); err != nil {
@@ -317,6 +320,9 @@ func (st *state) allocate(
 		if e.Publish, err = requested.Choose(); err != nil {
 			return nil, err
 		}
+	}
+	if r.IsDevice() {
+		e.Device = st.endpoints.newDevice(r.Device, time.Now())
 	}
 	if t.Handover {
 		e.HostIfName, e.AddressesNotKept = handoverIfName(e.ID), true

@@ -147,6 +147,7 @@ type Config struct {
 	// planned when Peers next signals a change, which it must do.
 	Postpone  func() bool
 	Tunnels   Tunnels
+	Devices   plan.DeviceHub
 	Paths     Paths // nil if the node is not in a cluster
 	Datapath  Datapath
 	Processes Processes

@@ -255,7 +255,7 @@ func (c *common) apiEndpoint(e *endpoint, n *network) overlay.Endpoint {
 		MAC: e.MAC, State: c.displayState(e), Interface: cmp.Or(e.IfName, e.HostIfName),
 		Namespace: e.Namespace.Path, Aliases: e.Aliases, Service: e.Service, Labels: e.Labels,
 		Health: e.Health, Publish: e.Publish, Allow: e.Allow, Container: e.Container,
-		Bandwidth: e.Bandwidth, VM: e.Namespace.IsVM(), Tags: c.effectiveTags(e, n),
+		Bandwidth: e.Bandwidth, VM: e.Namespace.IsVM(), Device: e.device(), Tags: c.effectiveTags(e, n),
 	}
 	for _, ip := range e.IPs {
 		s, _ := n.def.SubnetOf(ip)

@@ -36,7 +36,7 @@ func (e *endpoint) location() admission.Location {
 // hasExternalNamespace reports whether the namespace was created outside heddle, and so may
 // disappear at any time.
 func (e *endpoint) hasExternalNamespace() bool {
-	return e.ManagedNS == "" && !e.Host && !e.Namespace.IsVM()
+	return e.ManagedNS == "" && !e.Host && !e.Namespace.IsVM() && !e.isDevice()
 }
 
 // planned converts the endpoint to the planner's input type.
@@ -45,7 +45,7 @@ func (e *endpoint) planned() plan.Endpoint {
 		ID: e.ID, Network: e.Network, MAC: e.MAC, IPs: e.IPs, Allow: e.Allow, Taken: e.SharedIPs,
 		Namespace: e.Namespace, NetnsName: e.ManagedNS, Host: e.Host, IfName: e.IfName, HandoverName: e.HostIfName,
 		Priority: e.Priority, Publish: e.Publish, Detaching: e.DrainDeadline != 0, Tap: e.Tap,
-		Labels: e.Labels, Tags: e.Tags, EngineRoutes: e.AddressesNotKept, Bandwidth: e.Bandwidth,
+		Labels: e.Labels, Tags: e.Tags, EngineRoutes: e.AddressesNotKept, Device: e.plannedDevice(), Bandwidth: e.Bandwidth,
 	}
 }
 
@@ -55,7 +55,7 @@ func (e *endpoint) record() overlay.Record {
 		Endpoint: e.ID, Workload: e.Workload, MAC: e.MAC, IPs: e.IPs,
 		Names:   append([]string{e.Workload}, e.Aliases...),
 		Service: e.Service, Labels: e.Labels, Health: e.Health, Since: e.HealthSince, Taken: e.SharedIPs,
-		VM: e.Namespace.IsVM(), Tags: e.Tags,
+		VM: e.Namespace.IsVM(), Device: e.device(), Tags: e.Tags,
 	}
 }
 
@@ -64,6 +64,9 @@ func (e *endpoint) owners() []datapath.Owner {
 	o := []datapath.Owner{datapath.Owner(e.Network), datapath.Owner(e.ID)}
 	if e.ManagedNS != "" {
 		o = append(o, plan.NamespaceOwner(e.ManagedNS))
+	}
+	if e.isDevice() {
+		o = append(o, plan.DevicesOwner)
 	}
 	if len(e.Publish) > 0 {
 		o = append(o, plan.PublishOwner)

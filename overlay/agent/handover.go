@@ -23,7 +23,7 @@ const (
 // moves it.
 func handoverIfName(id overlay.EndpointID) string { return handoverPrefix + string(id)[:8] }
 
-// watch starts watching an endpoint's process and, during a handover, its interface.
+// watch starts watching an endpoint's process, its expiry and, during a handover, its interface.
 //
 // The handover is complete when the interface is up in the workload's namespace. DNS and services
 // are set up earlier, as soon as the namespace exists, because the application may start right
@@ -32,6 +32,7 @@ func (st *state) watch(e *endpoint) {
 	if e.PID != 0 {
 		st.processes.Watch(st.runCtx, probes.Process{PID: e.PID, Started: e.PIDStartTime})
 	}
+	st.watchExpiry(e)
 	if e.HostIfName == "" {
 		return
 	}

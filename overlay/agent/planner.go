@@ -70,7 +70,7 @@ func (st *state) view() plan.View {
 	st.planner.conflicts = conflicts.NewReport(st.Self, f)
 	v := plan.View{
 		Self: st.Self, DataPathPort: f.Params.DataPathPort, Underlay: st.Underlay,
-		Tunnels:  st.Tunnels.Tunnels(),
+		Tunnels: st.Tunnels.Tunnels(), Devices: st.Devices,
 		Nodes:    st.planner.keys.Resolve(st.planner.conflicts, st.Peers.Nodes()),
 		Numbers:  make(map[overlay.NodeID]uint32, len(f.Nodes)),
 		Networks: map[overlay.NetworkID]plan.Network{},

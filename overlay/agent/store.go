@@ -85,6 +85,8 @@ type Row struct {
 	// Tap is the tap of a virtual machine, whose Namespace is a datapath.VM.
 	Tap overlay.Tap `json:"tap,omitzero"`
 
+	Device DeviceRow `json:"device,omitzero"`
+
 	// Container is the container that the endpoint follows. While the container is stopped, the
 	// endpoint is lost but does not expire.
 	Container overlay.ContainerRef `json:"container,omitzero"`

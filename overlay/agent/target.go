@@ -11,6 +11,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/admission"
+	"github.com/heddle-net/heddle/overlay/plan"
 )
 
 // target is the location of a workload and what was found there.
@@ -33,6 +34,12 @@ func (a *Agent) findTarget(ctx context.Context, r overlay.AttachRequest) (t targ
 		return t, err
 	}
 	switch {
+	case r.IsDevice(): // checkDevice rejects a name that is in use
+		t.NS = plan.DeviceNS(r.Name)
+		return t, nil
+	case current != nil && current.NS == plan.DeviceNS(r.Name):
+		return t, overlay.Errorf(overlay.Exists,
+			"%s is a device; use another name, or remove it with `heddle device rm %s`", r.Name, r.Name)
 	case current == nil && r.Connect:
 		return t, overlay.Errorf(overlay.NotFound,
 			"%s is not attached on this node; attach it with `heddle attach %s --network %s`",
@@ -113,9 +120,9 @@ func (c *common) inspectTarget(t *target, r overlay.AttachRequest) (err error) {
 // processNS returns the path of a process's network namespace.
 func processNS(pid int) string { return fmt.Sprintf("/proc/%d/ns/net", pid) }
 
-// isReservedNS reports whether a path is reserved for the namespace of a network or of the
-// WireGuard devices.
+// isReservedNS reports whether a path is reserved for the namespace of a network, of
+// WireGuard interfaces or of a device.
 func isReservedNS(ns string) bool { return reservedNS.MatchString(path.Clean(ns)) }
 
 var reservedNS = regexp.MustCompile(
-	"^(/var)?" + datapath.Namespace{Name: overlay.OwnPrefix}.NS().Path + "([0-9a-f]{12}|wg)$")
+	"^(/var)?" + datapath.Namespace{Name: overlay.OwnPrefix}.NS().Path + "([0-9a-f]{12}|wg|dev|dev-[0-9a-f]{12})$")

@@ -27,7 +27,7 @@ var Actions = map[Kind][]string{
 	Leader:   {"changed"},
 	Quorum:   {"lost", "back"},
 	Network:  {"created", "updated", "removed"},
-	Endpoint: {"attached", "detached", "lost"},
+	Endpoint: {"attached", "detached", "lost", "expired"},
 	Service:  {"created", "updated", "removed"},
 	Backend:  {"in", "out"},
 	Address:  {"taken", "released"},

@@ -133,7 +133,7 @@ func addBalancers(c *datapath.Config, v View, workloads [][]*Endpoint) {
 		for _, e := range eps {
 			n, known := v.Networks[e.Network]
 			if known && !b.NS.IsVM() && (e.HandoverName == "" || b.NS.Inode != 0) {
-				b.PerPacket = b.PerPacket || !overlay.SocketBalancing(e.Labels, n.Labels)
+				b.PerPacket = b.PerPacket || e.IsDevice() || !overlay.SocketBalancing(e.Labels, n.Labels)
 				b.Networks = n.appendVIPs(b.Networks, e)
 			}
 		}

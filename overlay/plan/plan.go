@@ -25,6 +25,7 @@ type View struct {
 	// TransitSubnet holds the nodes' IPv4 transit addresses; unset is overlay.LegacyTransitSubnet.
 	TransitSubnet netip.Prefix
 	Tunnels       Tunnels
+	Devices       DeviceHub
 	Listening     []datapath.Port // ports that host processes listen on, in a stable order
 }
 
@@ -71,6 +72,7 @@ type Endpoint struct {
 	Allow        overlay.Allowance
 	Taken        []overlay.Taken
 	Tap          overlay.Tap // of a virtual machine
+	Device       Device
 	Bandwidth    overlay.Bandwidth
 	Labels       map[string]string
 	Tags         []string // sorted; only those that this node may assign

@@ -179,7 +179,7 @@ func (e *Endpoint) equal(o *Endpoint) bool {
 		e.NetnsName == o.NetnsName && e.IfName == o.IfName && e.Host == o.Host && e.Priority == o.Priority &&
 		e.HandoverName == o.HandoverName && e.Detaching == o.Detaching && e.Tap == o.Tap &&
 		e.Bandwidth == o.Bandwidth &&
-		e.EngineRoutes == o.EngineRoutes && e.rank == o.rank && e.isDefault == o.isDefault &&
+		e.Device == o.Device && e.EngineRoutes == o.EngineRoutes && e.rank == o.rank && e.isDefault == o.isDefault &&
 		slices.Equal(e.IPs, o.IPs) && slices.Equal(e.Tags, o.Tags) && slices.Equal(e.Publish, o.Publish) &&
 		slices.Equal(e.Allow.Addresses, o.Allow.Addresses) &&
 		slices.Equal(e.Allow.Sources, o.Allow.Sources) && slices.Equal(e.Taken, o.Taken)
@@ -236,6 +236,7 @@ func (p *Planner) join(v View, parts []*part) datapath.Config {
 	if len(encrypted) > 0 {
 		addTunnels(&c, v, encrypted)
 	}
+	addDevices(&c, v, parts)
 	if !usesVXLAN {
 		c.Filters = nil
 	}

@@ -116,7 +116,7 @@ func addUplink(c *datapath.Config, ns datapath.NS, mtu int, n Network, v View) {
 
 // addDefaultRoutes adds an endpoint's default routes through its network's gateway.
 func addDefaultRoutes(c *datapath.Config, n Network, e Endpoint) {
-	if n.Internal || e.Host || e.HandoverName != "" || e.Namespace.IsVM() {
+	if n.Internal || e.Host || e.HandoverName != "" || e.Namespace.IsVM() || e.IsDevice() {
 		return
 	}
 	for _, ip := range e.IPs {

@@ -36,7 +36,7 @@ func (m *Membership) probeWorkloads(
 	var wg sync.WaitGroup
 	probed, carried := 0, false
 	for _, from := range eps {
-		if from.State != overlay.EndpointReady || from.Namespace == "" || from.VM ||
+		if from.State != overlay.EndpointReady || from.Namespace == "" || from.VM || from.Device != nil ||
 			m.ClusterState.Networks.At(from.NetworkID).Encrypted != encrypted {
 			continue
 		}
@@ -46,7 +46,7 @@ func (m *Membership) probeWorkloads(
 		}
 		for _, c := range m.Gossip.Claims(from.NetworkID) {
 			to := sameFamily(from, c.Record.IPs)
-			if c.Record.Owner != peer.ID || c.Record.Deleted || !to.IsValid() ||
+			if c.Record.Owner != peer.ID || c.Record.Deleted || c.Record.Device != nil || !to.IsValid() ||
 				probed == maxProbedWorkloads {
 				continue
 			}

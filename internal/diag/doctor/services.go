@@ -47,7 +47,7 @@ func (l workloadReader) services(
 	for id, z := range l.zones {
 		client := slices.IndexFunc(l.endpoints, func(e overlay.Endpoint) bool {
 			return e.NetworkID == id && e.State == overlay.EndpointReady && e.Namespace != "" &&
-				!e.VM && !slices.ContainsFunc(unresponsive, func(s UnresponsiveWorkload) bool {
+				!e.VM && e.Device == nil && !slices.ContainsFunc(unresponsive, func(s UnresponsiveWorkload) bool {
 				return s.Name == e.Name
 			})
 		})

@@ -163,7 +163,7 @@ func (l workloadReader) unresponsive(ctx context.Context) (probed int, out []Unr
 	slots := make(chan struct{}, probeConcurrency)
 	for _, e := range l.endpoints {
 		z := l.zones[e.NetworkID]
-		if e.State != overlay.EndpointReady || e.Namespace == "" || e.VM || z == nil ||
+		if e.State != overlay.EndpointReady || e.Namespace == "" || e.VM || e.Device != nil || z == nil ||
 			z.IsOnHostSegment() || len(z.Subnets) == 0 {
 			continue
 		}

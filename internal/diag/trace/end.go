@@ -71,6 +71,9 @@ func (n Node) End(ctx context.Context, q tracing.EndRequest) (out tracing.EndRep
 		return out, overlay.Errorf(overlay.Unsupported, "cannot trace %s, which is a virtual machine; capture its traffic with `tcpdump -i %s` on %s", eps[i].Name, eps[i].Interface,
 			n.Name)
 	}
+	if eps[i].Device != nil {
+		return out, overlay.Errorf(overlay.Unsupported, "cannot trace %s, which is a device; check its latest handshake with `heddle device ls` on %s", eps[i].Name, n.Name)
+	}
 	r := EndState{Node: n.Name, Network: eps[i].NetworkName, Port: q.Own}
 	r.Local = Workload{
 		Name: eps[i].Name, Addr: address(eps[i], q.Six), Link: eps[i].Interface,

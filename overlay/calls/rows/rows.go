@@ -30,7 +30,7 @@ func Endpoints(
 			NetworkID: n.ID, NetworkName: n.Name, Driver: n.Driver, Scope: n.Scope(),
 			MAC: c.Record.MAC, State: overlay.EndpointReady, Service: c.Record.Service,
 			Labels: c.Record.Labels, Tags: c.Record.Tags,
-			Health: c.Record.Health,
+			Health: c.Record.Health, Device: c.Record.Device,
 		}
 		if len(c.Record.Names) > 1 {
 			e.Aliases = c.Record.Names[1:] // the first is the workload's name
