@@ -162,6 +162,9 @@ func rollingUpgrade(t *testing.T, from release) {
 		env.heddleFails(env.Host(1), 1, refused, "network", "create", "lan", "--multicast")
 		env.heddleFails(env.Host(1), 1, refused, "network", "update", "blue", "--multicast")
 	}
+	if from.level < overlay.DeviceLevel {
+		env.heddleFails(env.Host(1), 1, tooOld, "device", "add", "phone", "--network", "blue")
+	}
 	if from.level < overlay.KeysLevel {
 		env.heddleFails(env.Host(1), 1, tooOld, "ca", "rotate")
 	}

@@ -62,6 +62,7 @@ need sysctl procps
 need curl curl
 need openssl openssl
 need wg wireguard-tools
+need wireguard-go wireguard-go
 need busybox busybox-static
 if [ "${1:-core}" = core ]; then
 	install_missing

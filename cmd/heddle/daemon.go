@@ -23,8 +23,8 @@ daemon stops.
 
 The configuration file accepts the names of these flags as keys, and also
 socket-group, metrics-certificate, metrics-key, dashboard-token-file,
-docker-plugin, docker-socket, podman-socket, search-domains and fast-path. Flags
-override the file.`,
+device-port, docker-plugin, docker-socket, podman-socket, search-domains and
+fast-path. Flags override the file.`,
 	}
 	def := config.Default()
 	fs := cmd.Flags()
@@ -107,7 +107,7 @@ func readConfig(file string, explicit bool) (config.Config, error) {
 	}
 	if extra := meta.Undecoded(); len(extra) > 0 {
 		return cfg, overlay.Errorf(overlay.Invalid,
-			"configuration file %s has an unknown key %q; valid keys are data-dir, socket, socket-group, log-level, control-port, gossip-port, wireguard-port, metrics-address, metrics-certificate, metrics-key, dashboard-token-file, docker-plugin, docker-socket, podman-socket, search-domains and fast-path",
+			"configuration file %s has an unknown key %q; valid keys are data-dir, socket, socket-group, log-level, control-port, gossip-port, wireguard-port, device-port, metrics-address, metrics-certificate, metrics-key, dashboard-token-file, docker-plugin, docker-socket, podman-socket, search-domains and fast-path",
 			file, extra[0].String())
 	}
 	return cfg, nil

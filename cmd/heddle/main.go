@@ -102,7 +102,7 @@ func (c *cli) root() *cobra.Command {
 	addHelpGroup(root, "network", "Network Commands:",
 		networkCmd(c), serviceCmd(c), addressCmd(c))
 	addHelpGroup(root, "workload", "Workload Commands:",
-		attachCmd(c), detachCmd(c), runCmd(c), endpointCmd(c))
+		attachCmd(c), detachCmd(c), runCmd(c), endpointCmd(c), deviceCmd(c))
 	addHelpGroup(root, "runtime", "Container Runtime Commands:",
 		cniCmd(c), podmanCmd(c), swarmCmd(c))
 	addHelpGroup(root, "troubleshooting", "Monitoring and Troubleshooting Commands:",

@@ -73,7 +73,7 @@ func TestRootHelpGroupsEveryCommand(t *testing.T) {
 
 // Flags override the file, and the file overrides the defaults.
 func TestDaemonConfig(t *testing.T) {
-	file := config.Config{DataDir: "/srv/heddle", Socket: "/run/heddle/other.sock", SocketGroup: "heddle", LogLevel: "warn", ControlPort: 6377, GossipPort: 6378, WireGuardPort: 5379, DockerPlugin: docker.DefaultSocket, DockerSocket: "/run/other.sock"}
+	file := config.Config{DataDir: "/srv/heddle", Socket: "/run/heddle/other.sock", SocketGroup: "heddle", LogLevel: "warn", ControlPort: 6377, GossipPort: 6378, WireGuardPort: 5379, DevicePort: 5382, DockerPlugin: docker.DefaultSocket, DockerSocket: "/run/other.sock"}
 	flags := daemonFlags{"testdata/good.toml", config.Config{DataDir: "/data", Socket: "/s", LogLevel: "debug", ControlPort: 1, GossipPort: 2, WireGuardPort: 3}}
 	cases := []struct {
 		name  string
@@ -85,11 +85,11 @@ func TestDaemonConfig(t *testing.T) {
 		{"file", "testdata/good.toml", "", file},
 		{
 			"all flags", "testdata/good.toml", "config socket data-dir log-level control-port gossip-port wireguard-port",
-			config.Config{DataDir: "/data", Socket: "/s", SocketGroup: "heddle", LogLevel: "debug", ControlPort: 1, GossipPort: 2, WireGuardPort: 3, DockerPlugin: docker.DefaultSocket, DockerSocket: "/run/other.sock"},
+			config.Config{DataDir: "/data", Socket: "/s", SocketGroup: "heddle", LogLevel: "debug", ControlPort: 1, GossipPort: 2, WireGuardPort: 3, DevicePort: 5382, DockerPlugin: docker.DefaultSocket, DockerSocket: "/run/other.sock"},
 		},
 		{
 			"one flag", "testdata/good.toml", "data-dir",
-			config.Config{DataDir: "/data", Socket: file.Socket, SocketGroup: "heddle", LogLevel: "warn", ControlPort: 6377, GossipPort: 6378, WireGuardPort: 5379, DockerPlugin: docker.DefaultSocket, DockerSocket: "/run/other.sock"},
+			config.Config{DataDir: "/data", Socket: file.Socket, SocketGroup: "heddle", LogLevel: "warn", ControlPort: 6377, GossipPort: 6378, WireGuardPort: 5379, DevicePort: 5382, DockerPlugin: docker.DefaultSocket, DockerSocket: "/run/other.sock"},
 		},
 	}
 	for _, tc := range cases {

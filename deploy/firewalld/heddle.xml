@@ -1,11 +1,12 @@
 <?xml version="1.0" encoding="utf-8"?>
 <service>
   <short>heddle</short>
-  <description>Control plane, gossip, VXLAN and WireGuard between heddle nodes</description>
+  <description>Control plane, gossip, VXLAN and WireGuard between heddle nodes, and WireGuard from laptops and phones</description>
   <port protocol="tcp" port="5377"/>
   <port protocol="tcp" port="5378"/>
   <port protocol="udp" port="4789"/>
   <port protocol="udp" port="5378"/>
   <port protocol="udp" port="5379"/>
   <port protocol="udp" port="5381"/>
+  <port protocol="udp" port="5382"/>
 </service>

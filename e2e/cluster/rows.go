@@ -34,6 +34,7 @@ type Endpoint struct {
 	NodeID, NetworkID                   string
 	IPv4, IPv6                          netip.Prefix
 	VM                                  bool
+	Device                              *struct{ PublicKey string } // nil for a workload
 	Interface, Namespace                string
 	Allow                               *struct{ Addresses []netip.Addr } // nil if nothing is allowed
 	Bandwidth                           struct{ Out struct{ Rate uint64 } }

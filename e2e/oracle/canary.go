@@ -97,7 +97,7 @@ func ReadyWorkloads(ctx context.Context, c *cluster.Cluster) (Workloads, error) 
 			return nil, err
 		}
 		for _, e := range s.Endpoints {
-			if e.State != "ready" || e.Namespace == "" || e.VM {
+			if e.State != "ready" || e.Namespace == "" || e.VM || e.Device != nil {
 				continue
 			}
 			workloads[h] = append(workloads[h],

@@ -68,7 +68,7 @@ func inNetns(ns string, args ...string) []string {
 	return append([]string{"ip", "netns", "exec", ns}, args...)
 }
 
-var ownNamespace = regexp.MustCompile(`^heddle-([0-9a-f]{12}|wg)$`)
+var ownNamespace = regexp.MustCompile(`^heddle-([0-9a-f]{12}|wg|dev|dev-[0-9a-f]{12})$`)
 
 // heddleNamespaces returns the names of heddle's network namespaces on a host.
 func heddleNamespaces(h *lab.Host) (names []string, err error) {

@@ -27,6 +27,8 @@ func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
 	_, why := d.membership.exclusion()
 	if m := d.membership.current(); m != nil {
 		n.Cluster, n.Floating = m.doctorInput(), m.floating.Problems()
+		local, _ := m.agent.Endpoints(ctx) // fails only if the daemon is stopping
+		n.Cluster.FramePorts = append(n.Cluster.FramePorts, d.devicePorts(local)...)
 		if _, in := m.self(); !in {
 			why = errRemoved
 		}

@@ -209,5 +209,7 @@ func (d *Daemon) endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
 	if err != nil {
 		return nil, err
 	}
-	return a.Endpoints(ctx)
+	all, err := a.Endpoints(ctx)
+	d.addHandshakes(all)
+	return all, err
 }

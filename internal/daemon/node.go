@@ -45,6 +45,9 @@ func (d *Daemon) Attach(
 	if r.Health.Kind == overlay.HealthCmd && !unixhttp.ByRoot(ctx) {
 		return reply, overlay.Errorf(overlay.Denied, "only root may set a health command for %s, because it runs as root; attach as root, or use a tcp or http health check", r.Name)
 	}
+	if r.IsDevice() {
+		return d.addDevice(ctx, r)
+	}
 	if err := d.ensurePredefined(ctx, r.Network); err != nil {
 		return reply, err
 	}

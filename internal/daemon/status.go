@@ -65,6 +65,9 @@ func (d *Daemon) Status(ctx context.Context) (s overlay.Status, err error) {
 		return s, err
 	}
 	s.Endpoints = append(s.Endpoints, eps...)
+	for _, p := range d.devicePorts(eps) {
+		s.Ports = append(s.Ports, overlay.PortStatus{Port: p, Proto: "udp", Use: "devices (WireGuard)"})
+	}
 	networks := map[overlay.NetworkID]bool{}
 	for _, e := range eps {
 		networks[e.NetworkID] = true
@@ -185,7 +188,8 @@ func (d *Daemon) problems(
 		}
 	}
 	if s.Networks > 0 {
-		out = append(out, d.core.datapath().FirewallProblems(true, m.dataPorts()...)...)
+		ports := append(m.dataPorts(), d.devicePorts(s.Endpoints)...)
+		out = append(out, d.core.datapath().FirewallProblems(true, ports...)...)
 	}
 	out = append(out, m.agent.ServiceProblems(ctx)...)
 	out = append(out, d.engineProblems()...)

@@ -31,6 +31,9 @@ type Config struct {
 	GossipPort  uint16 `toml:"gossip-port"`  // TCP and UDP
 	// WireGuardPort is the UDP port for encrypted networks. This port + 2 is also used.
 	WireGuardPort uint16 `toml:"wireguard-port"`
+	// DevicePort is the UDP port to which laptops and phones connect. It is open only while the node
+	// has a device.
+	DevicePort uint16 `toml:"device-port"`
 	// DockerPlugin is the absolute path of the Docker plugin socket, or "" to disable the plugin.
 	DockerPlugin string `toml:"docker-plugin"`
 	// DockerSocket is the API socket of the Docker engine in which heddle's networks appear, or "".
@@ -56,7 +59,7 @@ type Config struct {
 func Default() Config {
 	return Config{
 		DataDir: "/var/lib/heddle", Socket: local.DefaultSocket, LogLevel: "info",
-		ControlPort: 5377, GossipPort: 5378, WireGuardPort: 5379,
+		ControlPort: 5377, GossipPort: 5378, WireGuardPort: 5379, DevicePort: 5382,
 		DockerPlugin: docker.DefaultSocket, DockerSocket: "/run/docker.sock",
 		PodmanSocket:  "/run/podman/podman.sock",
 		SearchDomains: true, FastPath: true,
@@ -100,6 +103,9 @@ func (c Config) Validate() error {
 		return overlay.Errorf(overlay.Invalid,
 			"wireguard-port %d, which also uses %d, conflicts with gossip-port; use different ports",
 			c.WireGuardPort, c.WireGuardPort+wireGuardStep)
+	case c.DevicePort == 0:
+		return overlay.Errorf(overlay.Invalid,
+			"invalid device-port 0: must be between 1 and 65535 (default 5382)")
 	case c.ControlPort == c.GossipPort:
 		return overlay.Errorf(overlay.Invalid,
 			"control-port and gossip-port are both %d; use different ports", c.ControlPort)
