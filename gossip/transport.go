@@ -14,6 +14,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/heddle-net/heddle/internal/handshake"
 	"github.com/heddle-net/heddle/internal/tcpconn"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event/journal"
@@ -66,7 +67,7 @@ type transport struct {
 	writing    sync.RWMutex // held exclusively while a socket option of udp is changed
 	tcp        *net.TCPListener
 	advertise  netip.AddrPort
-	server     *tls.Config
+	server     *handshake.Queue
 	client     func(overlay.NodeID, ...string) *tls.Config
 	peer       func(tls.ConnectionState) (overlay.NodeID, error)
 	trust      func() overlay.Trust
@@ -102,7 +103,7 @@ func listen(c Config) (*transport, error) {
 		advertise = netip.AddrPortFrom(advertise.Addr(), bind.Port())
 	}
 	t := &transport{
-		udp: udp, tcp: tcp, advertise: advertise, server: c.Server(alpnGossip, alpnSync),
+		udp: udp, tcp: tcp, advertise: advertise, server: handshake.NewQueue(c.Server(alpnGossip, alpnSync)),
 		client: c.Client, peer: c.Peer, trust: c.Trust, relay: c.Relay, log: c.Log,
 		packets: make(chan *memberlist.Packet, 1024), streams: make(chan net.Conn),
 		syncs:      make(chan stream),
@@ -204,7 +205,6 @@ func (o *firstByteConn) Read(b []byte) (int, error) {
 }
 
 func (t *transport) handshake(c net.Conn) {
-	tc := tls.Server(c, t.server)
 	ctx, cancel := context.WithTimeout(context.Background(), handshakeTimeout)
 	defer cancel()
 	stop := context.AfterFunc(ctx, func() { c.Close() })
@@ -217,7 +217,8 @@ func (t *transport) handshake(c net.Conn) {
 		case <-ctx.Done():
 		}
 	}()
-	if err := tc.HandshakeContext(ctx); err != nil {
+	tc, err := t.server.Accept(ctx, c)
+	if err != nil {
 		journal.Refused(t.log, source(c.RemoteAddr()).Addr(), err)
 		c.Close()
 		return

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/cluster/pki"
+	"github.com/heddle-net/heddle/internal/handshake"
 	"github.com/heddle-net/heddle/internal/tcpconn"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event/journal"
@@ -34,7 +35,7 @@ const (
 // Port is the control port. Its protocols can change at run time, as the node's role does.
 type Port struct {
 	tcp *net.TCPListener
-	tls *tls.Config
+	tls *handshake.Queue
 	log *slog.Logger
 
 	mu              sync.Mutex
@@ -57,7 +58,7 @@ func Listen(addr netip.AddrPort, c *pki.Credentials, log *slog.Logger) (*Port, e
 		return nil, fmt.Errorf("failed to listen on control port %s: %w", addr, err)
 	}
 	p := &Port{tcp: tcp, log: log, serving: map[string]*listener{}, unauthenticated: map[netip.Addr]int{}}
-	p.tls = c.Control(p.serves)
+	p.tls = handshake.NewQueue(c.Control(p.serves), pki.ALPNRaft)
 	return p, nil
 }
 
@@ -121,10 +122,10 @@ func source(c net.Conn) netip.Addr {
 func (p *Port) handshake(ctx context.Context, tcp net.Conn, src netip.Addr) {
 	var once sync.Once
 	release := func() { once.Do(func() { p.release(src) }) }
-	conn := tls.Server(tcp, p.tls)
 	hs, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	if err := conn.HandshakeContext(hs); err != nil {
+	conn, err := p.tls.Accept(hs, tcp)
+	if err != nil {
 		journal.Refused(p.log, src, err)
 		tcp.Close()
 		release()
