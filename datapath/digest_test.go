@@ -15,7 +15,7 @@ func TestDigestsMatchEarlierReleases(t *testing.T) {
 			{Proto: "tcp", Port: 80, To: []Backend{{At: netip.AddrPortFrom(a, 81), Weight: 2}}},
 			{Proto: "udp", At: a, Port: 90, Count: 5, ForceSNAT: true, Allow: AllowFrom{"web", p}},
 		}},
-		Ingress: IngressNodes{"vxlan0", []netip.Addr{a}, p, []IngressNode{{MAC{2}, 3, []netip.Addr{a.Next()}}}},
+		Ingress: IngressNodes{Device: "vxlan0", Self: []netip.Addr{a}, Local: p, Nodes: []IngressNode{{MAC{2}, 3, []netip.Addr{a.Next()}}}},
 	}
 	want := PublishedPortsState{"eba767b2ac917e80", "2f4a43e809883f40", "04f1cc699bc3a170"}
 	if got := e.State(); got != want {
