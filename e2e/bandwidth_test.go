@@ -87,11 +87,12 @@ func TestBandwidthLimits(t *testing.T) {
 	run("changes and restarts lose nothing", func(env testEnv) {
 		env.checkReachable(m, "far", web)
 		stop := env.startPing(m, "far", endpointAddrs(web)...)
+		env.heddle(a, "endpoint", "update", "web", "--rate-in", "70mbit")
+		env.checkShapers(a, "web", "70Mbit", "60Mbit")
 		env.heddle(a, "endpoint", "update", "web", "--rate-out", "40mbit")
-		env.checkShapers(a, "web", "80Mbit", "40Mbit")
 		env.restartDaemon(a)
 		stop()
-		env.checkShapers(a, "web", "80Mbit", "40Mbit")
+		env.checkShapers(a, "web", "70Mbit", "40Mbit")
 		env.checkLimited(40, m, "far", http(web.IPv4))
 	})
 	run("added and removed", func(env testEnv) {

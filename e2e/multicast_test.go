@@ -274,9 +274,11 @@ func TestMulticastApplications(t *testing.T) {
 	for _, w := range all {
 		env.awaitFloodEntries(w, 1)
 	}
-	// start runs a daemon with a configuration file, and returns a function that waits for a log line.
+	logs := t.TempDir()
+	// start runs a daemon with a configuration file. It returns a function that waits until any
+	// instance of that daemon has logged a text.
 	start := func(env testEnv, w subscriber, config string, args ...string) (*lab.Process, func(string)) {
-		log, err := os.CreateTemp(env.t.TempDir(), "log")
+		log, err := os.OpenFile(filepath.Join(logs, args[0]), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
 		if err != nil {
 			env.t.Fatal(err)
 		}
@@ -288,7 +290,7 @@ func TestMulticastApplications(t *testing.T) {
 		}
 		env.t.Cleanup(func() { _ = p.Stop(); log.Close() })
 		return p, func(text string) {
-			env.waitFor(testenv.Timeout, args[0]+" in "+w.Name+" logs "+text, func(context.Context) error {
+			env.waitFor(testenv.Timeout, args[0]+" logs "+text, func(context.Context) error {
 				if b, _ := os.ReadFile(log.Name()); !strings.Contains(string(b), text) {
 					return fmt.Errorf("its log is:\n%s", b)
 				}
@@ -329,7 +331,7 @@ func TestMulticastApplications(t *testing.T) {
 	t.Run("avahi", func(t *testing.T) {
 		t.Parallel()
 		env := testEnv{env.Cluster, t, env.finalChecks}
-		for i, name := range []string{"twin.local", "twin-2.local"} { // the second finds the name taken
+		for i, name := range []string{"twin.local", "twin-2.local"} { // one of them finds the name taken
 			_, await := start(env, all[i], "[server]\nenable-dbus=no\nhost-name=twin", "avahi-daemon", "--no-drop-root", "--no-chroot", "--no-rlimits")
 			await("Host name is " + name)
 		}

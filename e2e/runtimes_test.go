@@ -296,7 +296,8 @@ func testPodmanWithNetavark(env testEnv, m, a *lab.Host) {
 	env.sh(a, "podman network create -d heddle --subnet 10.71.0.0/16 --ip-range 10.71.3.0/24 -o multicast=true made")
 	env.checkOutput(m, "heddle network inspect made", "10.71.0.0/16", "10.71.3.0/24", `"Multicast": true`)
 	env.checkOutput(a, "podman network create -d heddle -o colour=red bad", "Error", "colour")
-	env.sh(a, "podman run -d --name job --network app:service=store,heddle.tags=web+api --mac-address 02:00:00:00:00:07 busybox sleep 1000")
+	env.sh(a, "podman run -d --name job --network app:service=store,heddle.tags=web+api,rate-in=5mbit,rate-out=1mbit --mac-address 02:00:00:00:00:07 busybox sleep 1000")
+	env.checkShapers(a, "job", "5Mbit", "1Mbit")
 	env.checkOutput(a, "heddle endpoint ls --local --format '{{.Service}} {{.MAC}} {{.Tags}}'; podman rm -f -t 0 job", "store 02:00:00:00:00:07 [api web]")
 	testPodman(env, m, a, "made")
 }

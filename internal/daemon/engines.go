@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"sync"
 
 	"github.com/heddle-net/heddle/internal/httpjson"
@@ -103,6 +104,11 @@ func (d *Daemon) resolveConnect(ctx context.Context, r *overlay.AttachRequest) e
 		return err
 	}
 	own, _ := d.endpoints(ctx) // Attach reports any error
+	if r.Bandwidth != (overlay.BandwidthUpdate{}) && slices.ContainsFunc(own, func(e overlay.Endpoint) bool {
+		return e.Name == r.Name && string(e.NetworkID) == r.Network && e.State != overlay.EndpointLost
+	}) {
+		return nil // it changes the limits of an existing endpoint, which the engine may own
+	}
 	for _, e := range own {
 		id := cmp.Or(e.Container.ID, e.Labels[plugin.LabelContainer])
 		if e.Labels[docker.LabelEndpoint] != "" {
