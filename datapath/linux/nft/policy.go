@@ -17,7 +17,16 @@ var policyTables = [...]table{{name: policyBridgedTable, bridge: true}, {name: d
 // unless another process has modified a table.
 func (c *Conn) SetPolicy(p datapath.Policy) error {
 	classes := classify(&p)
+	if classes.countGrants(p.Rules) > maxGrants {
+		return datapath.Errorf(datapath.Unsupported,
+			"cannot enforce the network policy: its rules and the endpoints' tags need more than %d entries; give endpoints fewer different combinations of tags, or use * in rules that apply to all", maxGrants)
+	}
 	for _, t := range []*elementTable{routedPolicy(&p, classes), bridgedPolicy(&p, classes)} {
+		if len(t.chains) == 0 {
+			if digest, err := c.digestOf(t.table); err == nil && digest == "" {
+				continue
+			}
+		}
 		if c.installed[t.name] == nil {
 			if err := c.adopt(t); err != nil {
 				return err

@@ -28,7 +28,7 @@ const (
 )
 
 // bridgedPolicy returns the table that filters frames between members, without connection tracking.
-// As nft would print it, abridged, for rules between tags:
+// In nft's syntax, abridged, for rules between tags (nft lists the keys differently; see throughMark):
 //
 //	table bridge heddle-policy {
 //		map members { type ether_addr : mark }  # the class of each member

@@ -251,6 +251,30 @@ func (c *classes) prefixSet(f inetFamily) string {
 	return "cidrs" + f.suffix + digest(fmt.Sprint(c.prefixes))
 }
 
+// maxGrants bounds the memory of a policy. Policies are limited to a quarter of it, but each
+// combination of tags multiplies the grants of the rules that it matches.
+const maxGrants = 2_000_000
+
+// countGrants returns an upper bound on the grants of each table, except for scopeRelated.
+func (c *classes) countGrants(rules []datapath.PolicyRule) (n int64) {
+	count := func(list []datapath.Selector) (all, remote int64) {
+		for _, s := range list {
+			for _, k := range c.bySelector[s] {
+				if all++; !k.local {
+					remote++
+				}
+			}
+		}
+		return all, remote
+	}
+	for _, r := range rules {
+		from, remoteFrom := count(r.From)
+		to, remoteTo := count(r.To)
+		n += (from*to - remoteFrom*remoteTo) * int64(len(portBlocks(r.Ports)))
+	}
+	return n
+}
+
 // addGrants adds the grants that this node needs to its bridge or inet table. It returns their
 // kinds, which depend only on the rules.
 func (c *classes) addGrants(t *elementTable, rules []datapath.PolicyRule) []grantKind {

@@ -108,12 +108,17 @@ func (t *policyTable) matchGrant(k grantKind, f inetFamily, caller, callee end) 
 	}
 	match = slices.Concat(match, t.matchKind(k.from, f, caller), t.matchKind(k.to, f, callee))
 	register := uint32(firstRegister)
+	var mapped []uint32
 	for i, kind := range []datapath.SelectorKind{k.from, k.to} {
 		if hasClass(kind) {
 			match = append(match, t.loadClass(kind, f, [...]end{caller, callee}[i], register)...)
+			if !isName(kind) {
+				mapped = append(mapped, register)
+			}
 			register++
 		}
 	}
+	match = append(match, throughMark(mapped)...)
 	if k.scope <= scopeProtocol {
 		match = append(match, &expr.Meta{Key: expr.MetaKeyL4PROTO, Register: register})
 	}
@@ -129,6 +134,21 @@ func (t *policyTable) matchGrant(k grantKind, f inetFamily, caller, callee end) 
 		match = append(match, inSet(k.set()))
 	}
 	return match
+}
+
+// throughMark copies each register to the packet's mark and back, and then restores the mark. That
+// changes nothing, but nft aborts when it lists a key that contains the result of a map.
+func throughMark(registers []uint32) (all []expr.Any) {
+	if len(registers) == 0 {
+		return nil
+	}
+	get := func(r uint32) expr.Any { return &expr.Meta{Key: expr.MetaKeyMARK, Register: r} }
+	set := func(r uint32) expr.Any { return &expr.Meta{Key: expr.MetaKeyMARK, Register: r, SourceRegister: true} }
+	all = append(all, get(unix.NFT_REG32_15))
+	for _, r := range registers {
+		all = append(all, set(r), get(r))
+	}
+	return append(all, set(unix.NFT_REG32_15))
 }
 
 // matchKind matches if selectors of a kind can apply to one end of the packet.
