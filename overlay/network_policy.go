@@ -145,7 +145,7 @@ func (p *NetworkPolicy) Validate() error {
 	if size := p.Size(); size > MaxPolicySize {
 		return Errorf(Invalid, "policy is too large (%d bytes as JSON, at most %d); use fewer rules or selectors", size, MaxPolicySize)
 	}
-	return nil
+	return p.checkCombinations()
 }
 
 const maxRuleName = 128
