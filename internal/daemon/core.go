@@ -219,7 +219,8 @@ func (c *core) agentConfig(id pki.Identity, name string) (agent.Config, error) {
 		Self: id.Node, Name: name, Key: id.Key, Boot: host.BootID(), Datapath: c.datapath(),
 		Processes: host.Processes{}, Workloads: host.Workloads{Kernel: c.kernel},
 		Drivers: c.drivers(), Resolver: c.resolver, Store: c.store, Random: random, Log: c.log,
-		Devices: devices,
+		Devices:   devices,
+		HostAddrs: c.globalAddrs,
 	}, c.localNets.SetSelf(localnet.Self{ID: id.Node, Name: name, Key: id.Key})
 }
 

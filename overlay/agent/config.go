@@ -143,6 +143,8 @@ type Config struct {
 	Cluster  ClusterStateSource
 	Control  Control
 	Peers    Peers
+	// HostAddrs optionally returns the host's own addresses, in a stable order.
+	HostAddrs func() ([]netip.Addr, error)
 	// Postpone optionally reports whether the node is overloaded. A change of the cluster state is then
 	// planned when Peers next signals a change, which it must do.
 	Postpone  func() bool

@@ -21,6 +21,7 @@ type planner struct {
 	keys      conflicts.Keys
 	conflicts *conflicts.Report // found in the latest view
 	listening ports.Listening
+	host      hostAddrs
 	published servicePorts // the ports that listening covers
 }
 
@@ -34,6 +35,7 @@ func (st *state) replan() uint64 {
 	v := st.view()
 	v.Listening = st.hostListeners() // after the view, so that it covers the view's services
 	v.Tunnels.Loopback = st.natEndpoints(v)
+	v.HostAddrs = st.hostAddrs()
 	gen := st.Datapath.Set(st.planner.builder.Build(v))
 	st.replanned.send()
 	st.updateNames(v)

@@ -26,7 +26,9 @@ type View struct {
 	TransitSubnet netip.Prefix
 	Tunnels       Tunnels
 	Devices       DeviceHub
-	Listening     []datapath.Port // ports that host processes listen on, in a stable order
+	// HostAddrs holds the floating IPs and this host's addresses, if a network has a policy.
+	HostAddrs []netip.Addr
+	Listening []datapath.Port // ports that host processes listen on, in a stable order
 }
 
 // Network is a node's view of a network that may be set up on it.

@@ -13,8 +13,9 @@ import (
 // Planner builds a series of configurations. It plans a network again only if the network's part of
 // the view has changed. The zero value is ready to use. It is not safe for concurrent use.
 type Planner struct {
-	cluster View // the last view, without the fields that no network's part depends on
-	parts   map[overlay.NetworkID]*part
+	cluster  View // the last view, without the fields that no network's part depends on
+	parts    map[overlay.NetworkID]*part
+	policies policies
 
 	links     rows[datapath.Link]
 	guards    rows[datapath.SourceGuard]
@@ -51,6 +52,7 @@ func Build(v View) datapath.Config {
 func (p *Planner) Build(v View) datapath.Config {
 	cluster := v
 	cluster.Networks, cluster.Local, cluster.Listening, cluster.Tunnels = nil, nil, nil, Tunnels{}
+	cluster.HostAddrs = nil
 	before := p.parts
 	nodes, all := changedNodes(p.cluster, cluster)
 	if all {
@@ -76,6 +78,7 @@ func (p *Planner) Build(v View) datapath.Config {
 	}
 	c := p.join(v, parts)
 	addBalancers(&c, v, workloads)
+	p.policies.add(&c, v, parts)
 	return c
 }
 

@@ -1,0 +1,54 @@
+package plan
+
+import (
+	"net/netip"
+	"slices"
+	"testing"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/overlay"
+)
+
+func viewWithPolicy() View {
+	v := view()
+	v.with(blue, func(n *Network) { n.Network = n.WithPolicy(&overlay.NetworkPolicy{Mode: overlay.PolicyEnforce}, 1) })
+	return v
+}
+
+func TestPolicyComesBeforeLinks(t *testing.T) {
+	if open := Build(view()); open.Policies != nil {
+		t.Errorf("a network without a policy has %+v", open.Policies)
+	}
+	c := Build(viewWithPolicy())
+	ops := datapath.Diff(datapath.NewState(), &c)
+	policy := slices.IndexFunc(ops, func(op datapath.Op) bool { _, is := op.(datapath.SetPolicy); return is })
+	link := slices.IndexFunc(ops, func(op datapath.Op) bool { _, is := op.(datapath.AddLink); return is })
+	if policy < 0 || link < policy {
+		t.Errorf("the policy is operation %d and the first link %d", policy, link)
+	}
+}
+
+func TestPlannerUpdatesPolicies(t *testing.T) {
+	var p Planner
+	last := p.Build(viewWithPolicy()).Policies[0].Digest()
+	var changes []func(*View)
+	for name, change := range map[string]func(*View){
+		"tags":        func(v *View) { v.Local[0].Tags = []string{"web"} },
+		"floating IP": func(v *View) { v.HostAddrs = []netip.Addr{netip.MustParseAddr("192.0.2.50")} },
+		"internal":    func(v *View) { v.with(blue, func(n *Network) { n.Internal = true }) },
+		"node that does not participate": func(v *View) {
+			v.Nodes["dd000000000000000000000000000000"] = overlay.NodeRecord{DataPath4: netip.MustParseAddr("192.0.2.4")}
+		},
+	} {
+		v := viewWithPolicy()
+		changes = append(changes, change)
+		for _, change := range changes {
+			change(&v)
+		}
+		want, got := Build(v).Policies[0].Digest(), p.Build(v).Policies[0].Digest()
+		if got != want || got == last {
+			t.Errorf("%s: the digest went from %s to %s, want %s", name, last, got, want)
+		}
+		last = got
+	}
+}
