@@ -40,6 +40,7 @@ var allowedImporters = map[string][]string{
 	"github.com/hashicorp/raft":         {"cluster/raftnode"},
 	"github.com/hashicorp/raft-boltdb":  {"cluster/raftnode"},
 	"github.com/hashicorp/memberlist":   {"gossip"},
+	"github.com/hashicorp/yamux":        {"internal/relay"},
 	"github.com/vishvananda/netlink":    {"datapath/linux", "datapath/hostinfo"},
 	"github.com/vishvananda/netns":      {"datapath/linux/netns"},
 	"github.com/mdlayher/netlink":       {"datapath/linux/nft"},
