@@ -211,15 +211,10 @@ func (c *core) findIPAM(name string) (localnet.IPAM, error) {
 // agentConfig returns the configuration that standalone and member agents share. The caller fills
 // in the cluster-specific fields.
 func (c *core) agentConfig(id pki.Identity, name string) (agent.Config, error) {
-	devices, err := deviceHub(id.Key, c.cfg.DevicePort)
-	if err != nil {
-		return agent.Config{}, err
-	}
 	return agent.Config{
 		Self: id.Node, Name: name, Key: id.Key, Boot: host.BootID(), Datapath: c.datapath(),
 		Processes: host.Processes{}, Workloads: host.Workloads{Kernel: c.kernel},
 		Drivers: c.drivers(), Resolver: c.resolver, Store: c.store, Random: random, Log: c.log,
-		Devices:   devices,
 		HostAddrs: c.globalAddrs,
 	}, c.localNets.SetSelf(localnet.Self{ID: id.Node, Name: name, Key: id.Key})
 }

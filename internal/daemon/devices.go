@@ -47,10 +47,7 @@ func (d *Daemon) addDevice(ctx context.Context, r overlay.AttachRequest) (reply 
 	if err := cmp.Or(m.checkDevices(), d.requireLevel(overlay.DeviceLevel, addingDevice)); err != nil {
 		return reply, err
 	}
-	hub, err := deviceHub(m.cred.Identity().Key, d.core.cfg.DevicePort)
-	if err != nil {
-		return reply, err
-	}
+	hub := m.agent.Devices
 	if r.Device.PublicKey == hub.PublicKey { // WireGuard would ignore the peer
 		return reply, overlay.Errorf(overlay.Invalid,
 			"invalid public key %s: it is this node's; use the key of the device's own interface", hub.PublicKey)

@@ -160,6 +160,9 @@ func (m *member) build(first *overlay.ClusterState) error {
 	if err != nil {
 		return err
 	}
+	if c.Devices, err = deviceHub(id.Key, m.core.cfg.DevicePort); err != nil {
+		return err
+	}
 	c.Underlay, c.Tunnels, c.Paths = m.addrs.Underlay, m.tunnels, m.paths
 	c.Cluster = localnet.StateSource{Networks: m.core.localNets, Cluster: m.state}
 	c.Control = localnet.Control{Networks: m.core.localNets, Cluster: managerControl{m}}
