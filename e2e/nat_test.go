@@ -103,6 +103,7 @@ func TestNATedWorkers(t *testing.T) {
 		env.heddleFails(m, 1, []string{"cannot promote node n3", "must be reachable"}, "node", "promote", "n3")
 		env.heddle(m, "network", "create", "plain")
 		env.heddleFails(home, 1, []string{"behind NAT", "network create --encrypted"}, "attach", "a", "--network", "plain")
+		env.heddleFails(home, 1, []string{"behind NAT", "on a reachable node"}, "device", "add", "phone", "--network", "plain")
 		env.heddle(m, "network", "rm", "plain")
 		env.heddleFails(home, 1, []string{"heddle leave"}, "node", "update", "n3", "--advertise-addr", "eth0")
 	})
@@ -219,6 +220,7 @@ func TestNATedWorkerAndReleasedVersion(t *testing.T) {
 	env.waitForOutput(m, []string{"node", "ls"}, "Leader")
 	env.heddle(old, join...)
 	env.waitForOutput(m, []string{"node", "ls"}, released.Commit[:7])
+	env.heddleFails(m, 1, []string{"adding a device requires feature level 10", "upgrade heddle on n2"}, "device", "add", "phone", "--network", "blue")
 	env.heddleFails(home, 1, []string{"joining through a relay requires feature level 10", "upgrade heddle on n2"}, join...)
 
 	env.heddle(old, "leave")
