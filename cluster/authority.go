@@ -16,10 +16,11 @@ import (
 // which requests a role may make at all; these checks depend on the state.
 func (c *consensus) authorize(ctx context.Context, cmd state.Command) error {
 	if g, ok := cmd.(state.GrantLease); ok { // the policy's nodes key applies to managers too
-		if n := c.networkWithID(g.Network); n.Policy.RestrictsNodes() {
-			return access.CheckJoin(n, c.state.View().Nodes[g.Node])
+		n := c.networkWithID(g.Network)
+		if err := c.checkEnforces(n, g.Node); err != nil || !n.Policy.RestrictsNodes() {
+			return err
 		}
-		return nil
+		return access.CheckJoin(n, c.state.View().Nodes[g.Node])
 	}
 	by := rpc.CallerOf(ctx)
 	if by.Role != overlay.Worker {

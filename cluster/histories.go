@@ -231,7 +231,9 @@ func (h *histories) Learn(ctx context.Context, l rpc.LateState) (revision uint64
 		l.Node, "learned", r.Learned, "updated", r.Updated, "lost", r.Lost)
 	c.Held.Networks = maps.Clone(c.Held.Networks)
 	for _, n := range h.state.View().Networks() { // they were needed only for the comparison
-		delete(c.Held.Networks, n.ID)
+		if c.Held.Networks[n.ID].PolicyVersion.Index <= n.PolicyVersion.Index {
+			delete(c.Held.Networks, n.ID)
+		}
 	}
 	done, err := propose[state.NodeResult](ctx, h.consensus, "learn", c)
 	return done.Revision, err

@@ -69,6 +69,7 @@ type Manager struct {
 	*keys
 	*locks
 	*floatingIPs
+	*policies
 	levels     *levels
 	fences     *fences
 	clock      *clockMonitor
@@ -104,7 +105,8 @@ func open(c Config, applied func(*state.State) raftnode.State) (*Manager, error)
 		nodeClient: rpc.NewNodeClient(c.Credentials, c.LocalNode, all.address),
 	}
 	m.nodeClient.Relay = c.Relay
-	m.nodes = &nodes{consensus: all, voters: m.voters, tokens: m.tokens, levels: m.levels}
+	m.policies = &policies{consensus: all}
+	m.nodes = &nodes{consensus: all, voters: m.voters, tokens: m.tokens, levels: m.levels, policies: m.policies}
 	m.leases = &leases{all, m.nodeClient}
 	m.networks = &networks{all, m.leases}
 	m.services = &services{all, m.nodeClient}

@@ -15,9 +15,10 @@ import (
 // nodes adds, updates and removes nodes.
 type nodes struct {
 	*consensus
-	voters *voters
-	tokens *tokens
-	levels *levels
+	voters   *voters
+	tokens   *tokens
+	levels   *levels
+	policies *policies
 
 	natJoins sync.RWMutex // see guardNAT
 }
@@ -47,7 +48,9 @@ func (ns *nodes) Join(ctx context.Context, r rpc.JoinRequest) (reply rpc.JoinRep
 		})
 		return err
 	}
-	join := func() error { return ns.guardNAT(ctx, r, add) }
+	join := func() error {
+		return ns.policies.admitNode(r.Name, r.Hello, func() error { return ns.guardNAT(ctx, r, add) })
+	}
 	if ns.tokens.roleOf(t) == overlay.Manager {
 		record := func(overlay.NodeID) (overlay.NodeRecord, bool) {
 			return overlay.NodeRecord{Hello: r.Hello}, true

@@ -237,7 +237,7 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 
 // serveLocal serves a request on this node, whatever its role.
 func (h *Handler) serveLocal(w http.ResponseWriter, r *http.Request, s calls.Served, by Caller) {
-	body, err := h.read(w, r)
+	body, err := h.read(w, r, s)
 	var v any
 	if err == nil {
 		v, err = invoke(r.Context(), s, call{r, body, by})
@@ -248,7 +248,7 @@ func (h *Handler) serveLocal(w http.ResponseWriter, r *http.Request, s calls.Ser
 // serveManager serves a request here or forwards it to the leader, retrying while it may still
 // succeed. All attempts share one request ID.
 func (h *Handler) serveManager(w http.ResponseWriter, r *http.Request, s calls.Served, by Caller) {
-	body, err := h.read(w, r)
+	body, err := h.read(w, r, s)
 	if err != nil {
 		httpjson.Write(w, nil, err)
 		return
@@ -317,10 +317,13 @@ func (h *Handler) dialBackJoiner(
 }
 
 // read returns a request's whole body.
-func (h *Handler) read(w http.ResponseWriter, r *http.Request) ([]byte, error) {
+func (h *Handler) read(w http.ResponseWriter, r *http.Request, s calls.Served) ([]byte, error) {
 	limit := http.NewResponseController(w)
 	_ = limit.SetReadDeadline(time.Now().Add(bodyReadTimeout))
 	defer func() { _ = limit.SetReadDeadline(time.Time{}) }()
+	if s.Long {
+		return httpjson.BodyWithin(httpjson.MaxState, w, r)
+	}
 	return httpjson.Body(w, r)
 }
 

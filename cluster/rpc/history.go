@@ -34,7 +34,7 @@ type LateState struct {
 }
 
 var learn = calls.On(calls.Operator, calls.Leader, "POST /v1/manager/learn", // level 7
-	"Merges a node's state from an earlier epoch.", calls.With(Backend.Learn))
+	"Merges a node's state from an earlier epoch.", calls.With(Backend.Learn)).Lengthy()
 
 // Learn asks the leader to merge a node's state from an earlier epoch.
 func (c *Client) Learn(ctx context.Context, l LateState) (revision uint64, err error) {

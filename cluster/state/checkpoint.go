@@ -46,7 +46,7 @@ func (t *tables) signedCheckpoint() overlay.Signed {
 func (t *tables) settings() overlay.ClusterSettings {
 	networks := func(yield func(overlay.NetworkID, overlay.Network) bool) {
 		for id, n := range t.networks.m {
-			if !n.def.Allow.IsZero() && !yield(id, n.def) {
+			if (!n.def.Allow.IsZero() || n.def.PolicyVersion.Index > 0) && !yield(id, n.def) {
 				return
 			}
 		}

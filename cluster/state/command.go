@@ -3,6 +3,8 @@ package state
 import (
 	"reflect"
 	"slices"
+
+	"github.com/heddle-net/heddle/overlay"
 )
 
 // Command is a change to the state. [Encode] turns it into a Raft log entry. Its fields are part of
@@ -42,6 +44,7 @@ var commands = []kind{
 	{"create-network", CreateNetwork{}, networkResult, 1, ""},
 	{"update-network", UpdateNetwork{}, networkResult, 2, "updating a network"},
 	{"remove-network", RemoveNetwork{}, removedNetwork, 1, ""},
+	{"set-policy", SetPolicy{}, networkResult, overlay.NetworkPolicyLevel, overlay.SettingNetworkPolicy},
 	{"grant", GrantLease{}, grantResult, 1, ""},
 	{"release", ReleaseAddresses{}, grantResult, 2, "releasing leased addresses"},
 

@@ -123,6 +123,7 @@ func sampleLog() []Command {
 		UpdateService{servID("db"), overlay.ServiceUpdate{Networks: []overlay.NetworkID{netID("green")}}},
 		UpdateService{servID("web"), overlay.ServiceUpdate{Networks: []overlay.NetworkID{netID("green")}, DropNetworks: []overlay.NetworkID{netID("blue")}}},
 		UpdateParams{TransitSubnet: overlay.DefaultTransitSubnet},
+		SetPolicy{netID("blue"), samplePolicy(5432)},
 		RemoveNetwork{netID("red")}, // refused
 	}
 }

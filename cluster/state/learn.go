@@ -158,7 +158,7 @@ func changedRows(t, next *tables) (keys []key) {
 		if !ok {
 			old = &network{}
 		}
-		if old.def.VNI != n.def.VNI {
+		if old.def.VNI != n.def.VNI || old.def.PolicyVersion != n.def.PolicyVersion {
 			keys = append(keys, key{table: tNetwork, network: id})
 		}
 		for node, lease := range n.leases {

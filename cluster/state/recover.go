@@ -123,6 +123,7 @@ func (m *merger) learn(held map[overlay.NodeID]overlay.Held) {
 	for _, n := range m.Nodes {
 		names[n.Name] = true
 	}
+	m.updatePolicies() // first, because a policy decides what else workers may report
 	m.dropRemoved(held)
 	m.adoptSettings()
 	m.updateNetworks()
@@ -145,7 +146,7 @@ func (m *merger) learn(held map[overlay.NodeID]overlay.Held) {
 			m.adoptNode(m.verifiedNode(n, id), names)
 		}
 		for _, n := range sortedValues(h.Networks) {
-			if m.acceptsNewNetwork(id, n) {
+			if n = m.withVerifiedPolicy(n); m.acceptsNewNetwork(id, n) {
 				m.adoptNetwork(n)
 			}
 		}

@@ -84,7 +84,7 @@ func TestCommands(t *testing.T) {
 		}
 	}
 	walk((&cli{env: func(string) string { return "" }}).root())
-	want := strings.Split("address create,address ls,address rm,attach,backup,ca rotate,cni install,context create,context ls,context rm,context show,context use,daemon,dashboard,detach,device add,device ls,device rm,dial-stdio,doctor,endpoint inspect,endpoint ls,endpoint update,events,init,join,key rotate,leave,network connect,network create,network disconnect,network inspect,network ls,network prune,network rm,network update,node demote,node inspect,node ls,node promote,node rm,node update,podman install,recover,resolve,restore,run,service create,service inspect,service ls,service ps,service rm,service update,status,support-bundle,swarm install,token create,token ls,token revoke,token rotate,trace,unlock,unlock-key,update,version,wireguard", ",")
+	want := strings.Split("address create,address ls,address rm,attach,backup,ca rotate,cni install,context create,context ls,context rm,context show,context use,daemon,dashboard,detach,device add,device ls,device rm,dial-stdio,doctor,endpoint inspect,endpoint ls,endpoint update,events,init,join,key rotate,leave,network connect,network create,network disconnect,network inspect,network ls,network prune,network rm,network update,node demote,node inspect,node ls,node promote,node rm,node update,podman install,policy apply,policy check,policy rm,policy show,recover,resolve,restore,run,service create,service inspect,service ls,service ps,service rm,service update,status,support-bundle,swarm install,token create,token ls,token revoke,token rotate,trace,unlock,unlock-key,update,version,wireguard", ",")
 	if !slices.Equal(got, want) {
 		t.Errorf("got  %q\nwant %q", got, want)
 	}

@@ -96,7 +96,7 @@ var (
 
 // Of returns all calls of this package, bound to c.
 func Of(c Cluster) []Served {
-	return []Served{
+	return append([]Served{
 		networks.By(c), network.By(c),
 		createNetwork.By(c), updateNetwork.By(c), removeNetwork.By(c),
 		endpoints.By(c), updateCluster.By(c),
@@ -106,7 +106,7 @@ func Of(c Cluster) []Served {
 		nodes.By(c), updateNode.By(c), removeNode.By(c),
 		tokens.By(c), createToken.By(c), rotateTokens.By(c), revokeToken.By(c),
 		unlockKey.By(c), changeUnlockKey.By(c), keys.By(c), replaceKeys.By(c), backup.By(c),
-	}
+	}, policyCalls(c)...)
 }
 
 func handleRemoveNode(ctx context.Context, c Cluster, to To, _ None) (None, error) {

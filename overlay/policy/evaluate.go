@@ -30,6 +30,8 @@ type Party struct {
 	Within []netip.Prefix
 	// Names are the DNS names from which the source resolved an outside destination.
 	Names []string
+
+	anyTags bool // the workload matches every tag
 }
 
 // Flow is a new connection, or the first packet of a UDP or ICMP exchange.
@@ -84,7 +86,7 @@ func (p Party) Is(s overlay.Selector) bool {
 	case overlay.SelectAny:
 		return p.Kind == Workload
 	case overlay.SelectTag:
-		return p.Kind == Workload && slices.Contains(p.Tags, s.Name)
+		return p.Kind == Workload && (p.anyTags || slices.Contains(p.Tags, s.Name))
 	case overlay.SelectHost:
 		return p.Kind == Host
 	case overlay.SelectOutside:

@@ -420,7 +420,7 @@ func deleteNetwork(tx *bbolt.Tx, id overlay.NetworkID) error {
 
 // SaveClusterState stores the cluster state.
 func (s *Store) SaveClusterState(f *overlay.ClusterState) error {
-	err := s.save(keyClusterState, f)
+	err := s.save(keyClusterState, markClusterState(f))
 	if err == nil {
 		s.clusterState.Store(f)
 	}
@@ -436,6 +436,7 @@ func (s *Store) LoadClusterState() (*overlay.ClusterState, error) {
 	if err := s.get(keyClusterState, &f); err != nil || f == nil {
 		return nil, err
 	}
+	f.V = unmarked(f.V)
 	if err := overlay.CheckVersion("facts", f.V); err != nil {
 		return nil, err
 	}
@@ -481,13 +482,16 @@ func (s *Store) LoadTunnelKeys() (k *tunnel.Keys, err error) {
 }
 
 // SaveLocalNetworks stores the node-local networks.
-func (s *Store) SaveLocalNetworks(o localnet.State) error { return s.save(keyLocalNetworks, o) }
+func (s *Store) SaveLocalNetworks(o localnet.State) error {
+	return s.save(keyLocalNetworks, markLocalNetworks(o))
+}
 
 // LoadLocalNetworks returns the stored node-local networks.
 func (s *Store) LoadLocalNetworks() (o localnet.State, err error) {
 	if err := s.get(keyLocalNetworks, &o); err != nil || o.V == 0 {
 		return o, err
 	}
+	o.V = unmarked(o.V)
 	return o, overlay.CheckVersion("disk", o.V)
 }
 

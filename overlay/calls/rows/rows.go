@@ -70,7 +70,7 @@ func Network(
 		EnableIPv6: n.IPv6,
 		Internal:   n.Internal, Encrypted: n.Encrypted, Labels: n.Labels, Options: n.Options,
 		MTU: n.MTU(), Allow: n.Allow, Endpoints: Endpoints(n, nodes, claims),
-		Participants: []overlay.ParticipantRow{}, Notes: notes(n),
+		Participants: []overlay.ParticipantRow{}, Notes: notes(n), Policy: n.Policy.Summary(),
 		Multicast: n.HasMulticast(), MulticastRate: n.MulticastRate(),
 	}
 	for id, link := range n.Parents {

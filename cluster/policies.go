@@ -1,0 +1,140 @@
+package cluster
+
+import (
+	"context"
+	"maps"
+	"net/netip"
+	"slices"
+	"sync"
+
+	"github.com/heddle-net/heddle/cluster/state"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/calls"
+	"github.com/heddle-net/heddle/overlay/calls/rows"
+	"github.com/heddle-net/heddle/overlay/policy"
+)
+
+// policies applies and removes network policies, and keeps out the nodes that would ignore them.
+type policies struct {
+	*consensus
+	changing sync.RWMutex // write-locked to change a policy, read-locked to add an old node
+}
+
+var _ calls.Policies = (*Manager)(nil)
+
+// Policy returns a network's policy.
+func (ps *policies) Policy(_ context.Context, ref string) (overlay.PolicyRow, error) {
+	n, err := ps.findNetwork(ref)
+	return policy.Row(n), err
+}
+
+// ApplyPolicy replaces a network's policy.
+func (ps *policies) ApplyPolicy(
+	ctx context.Context, ref string, r overlay.PolicyRequest,
+) (overlay.PolicyChange, error) {
+	if r.Policy == nil {
+		return overlay.PolicyChange{}, policy.ErrMissing
+	}
+	return ps.setPolicy(ctx, ref, r)
+}
+
+// RemovePolicy removes a network's policy.
+func (ps *policies) RemovePolicy(ctx context.Context, ref string) (overlay.PolicyChange, error) {
+	return ps.setPolicy(ctx, ref, overlay.PolicyRequest{})
+}
+
+func (ps *policies) setPolicy(
+	ctx context.Context, ref string, r overlay.PolicyRequest,
+) (overlay.PolicyChange, error) {
+	ps.changing.Lock()
+	defer ps.changing.Unlock()
+	n, err := ps.findNetwork(ref)
+	if err != nil {
+		return overlay.PolicyChange{}, err
+	}
+	if done, err := ps.alreadyApplied(ctx, "policy"); done {
+		return overlay.PolicyChange{Network: n.Name, NetworkID: n.ID, Changed: true}, err
+	}
+	v := ps.state.View()
+	change, err := policy.Review(ps.policyTarget(v, n), r.Policy)
+	if err == nil && r.Policy != nil {
+		err = ps.checkPolicyFits(v, n, r.Policy)
+	}
+	if err != nil || r.DryRun {
+		return change, err
+	}
+	// An unchanged policy is proposed too, because only a commit proves that this state is current.
+	_, err = propose[state.NetworkResult](ctx, ps.consensus, "policy", state.SetPolicy{ID: n.ID, Policy: r.Policy})
+	return change, err
+}
+
+func (ps *policies) policyTarget(v *state.View, n overlay.Network) policy.Target {
+	addrs := map[netip.Addr]bool{}
+	for id, node := range v.Nodes {
+		r, _ := ps.Observer.Record(id)
+		addrs[node.Control.Addr()], addrs[r.DataPath4], addrs[r.DataPath6] = true, true, true
+	}
+	for _, f := range ps.state.Floating().Floating {
+		addrs[f.Address] = true
+	}
+	return policy.Target{
+		Network: n, Nodes: v.Nodes, Endpoints: rows.Endpoints(n, v.Nodes, ps.Observer.Claims(n.ID)),
+		Participants: slices.Collect(maps.Keys(v.Leases(n.ID))),
+		IsNode:       func(a netip.Addr) bool { return addrs[a] },
+	}
+}
+
+// checkPolicyFits returns an error if a node would ignore the policy, or if the cluster state would
+// become too large.
+func (ps *policies) checkPolicyFits(v *state.View, n overlay.Network, p *overlay.NetworkPolicy) error {
+	nodes := slices.Collect(maps.Values(v.Nodes))
+	if n.Policy != nil { // nodes were checked for its first policy, and one that is away must not block a revocation
+		nodes = slices.DeleteFunc(nodes, func(node overlay.Node) bool {
+			_, known := ps.Observer.Record(node.ID)
+			return !known
+		})
+	}
+	if behind := overlay.Behind(overlay.NetworkPolicyLevel, nodes, ps.Observer.Record); len(behind) > 0 {
+		slices.Sort(behind)
+		return overlay.Waits(overlay.SettingNetworkPolicy, overlay.NetworkPolicyLevel, behind)
+	}
+	size := p.Size()
+	for _, other := range v.Networks() {
+		if other.ID != n.ID {
+			size += other.Policy.Size()
+		}
+	}
+	if size > overlay.MaxPoliciesSize {
+		return overlay.Errorf(overlay.Exhausted, "the cluster's policies would be too large (%d bytes as JSON, at most %d); shorten or remove some", size, overlay.MaxPoliciesSize)
+	}
+	return nil
+}
+
+// admitNode calls join, unless the joining node would ignore a network's policy.
+func (ps *policies) admitNode(name string, hello overlay.Hello, join func() error) error {
+	if hello.Level() >= overlay.NetworkPolicyLevel {
+		return join()
+	}
+	ps.changing.RLock()
+	defer ps.changing.RUnlock()
+	if slices.ContainsFunc(ps.state.View().Networks(), func(n overlay.Network) bool { return n.Policy != nil }) {
+		return tooOldForPolicies(name, hello)
+	}
+	return join()
+}
+
+// checkEnforces returns an error if the network has a policy that the node would ignore. That
+// happens if the node was downgraded before the policy reached it.
+func (c *consensus) checkEnforces(n overlay.Network, node overlay.NodeID) error {
+	if n.Policy == nil {
+		return nil
+	}
+	if r, known := c.Observer.Record(node); known && r.Hello.Level() < overlay.NetworkPolicyLevel {
+		return tooOldForPolicies(c.state.View().Nodes[node].Name, r.Hello)
+	}
+	return nil
+}
+
+func tooOldForPolicies(name string, hello overlay.Hello) error {
+	return overlay.Errorf(overlay.Unsupported, "node %.63s (heddle %.40s) cannot enforce the cluster's network policies, which require feature level %d; upgrade heddle on it", name, hello.Version, overlay.NetworkPolicyLevel)
+}

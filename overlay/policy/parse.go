@@ -1,0 +1,313 @@
+package policy
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/BurntSushi/toml"
+
+	"github.com/heddle-net/heddle/internal/textfile"
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// Parse parses and validates a policy in TOML. It accepts a byte order mark, UTF-16 and any line
+// ending. An error names the line, the key and the remedy. Parse does not run the policy's tests,
+// which depend on the network; see [RunTests].
+func Parse(raw []byte) (*overlay.NetworkPolicy, error) {
+	if len(raw) > overlay.MaxPolicySize {
+		return nil, overlay.Errorf(overlay.Invalid, "policy is too large (more than %d MiB); use fewer rules, by listing several selectors in one rule", overlay.MaxPolicySize>>20)
+	}
+	text := textfile.Decode(raw)
+	index, tooDeep := scanLines(text)
+	if tooDeep > 0 {
+		return nil, overlay.Errorf(overlay.Invalid, "line %d: keys or lists are nested too deeply; check the brackets and quotes", tooDeep)
+	}
+	if s, over := index[location{table: "allow", index: overlay.MaxPolicyRules}]; over {
+		return nil, overlay.Errorf(overlay.Invalid, "line %d: too many rules; use at most %d, by listing several selectors in one rule", s.line, overlay.MaxPolicyRules)
+	}
+	var doc map[string]any
+	if _, err := toml.Decode(text, &doc); err != nil {
+		return nil, syntaxError(err)
+	}
+	if len(doc) == 0 { // more likely a truncated file than a wish to deny everything
+		return nil, overlay.Errorf(overlay.Invalid, `policy is empty; add [[allow]] rules, or write mode = "enforce" to deny all traffic`)
+	}
+	ps := &parser{lines: index}
+	p := ps.policy(table{parser: ps, values: doc})
+	if ps.err != nil {
+		return nil, ps.err
+	}
+	if err := p.Validate(); err != nil {
+		return nil, err
+	}
+	return p, nil
+}
+
+func syntaxError(err error) error {
+	e, ok := errors.AsType[toml.ParseError](err)
+	if !ok {
+		return overlay.Errorf(overlay.Invalid, "invalid TOML: %.200s", err.Error())
+	}
+	key := ""
+	if e.LastKey != "" {
+		key = fmt.Sprintf(", key %.40q", e.LastKey)
+	}
+	remedy := `write each setting as key = "text" or key = ["text", "text"]`
+	if strings.Contains(e.Message, "already") {
+		remedy = "start each rule with [[allow]] and each test with [[test]], and set each key once"
+	}
+	return overlay.Errorf(overlay.Invalid, "line %d%s: invalid TOML: %.200s; %s", e.Position.Line, key, strings.TrimSuffix(e.Message, "."), remedy)
+}
+
+// parser converts a decoded document. It keeps the first error.
+type parser struct {
+	lines lines
+	err   error
+}
+
+// table is a TOML table and its place in the document.
+type table struct {
+	*parser
+	name   string
+	index  int
+	values map[string]any
+}
+
+func (ps *parser) policy(top table) *overlay.NetworkPolicy {
+	top.allowOnly("mode", "nodes", "tags", "allow", "test")
+	p := &overlay.NetworkPolicy{Mode: overlay.PolicyEnforce, Nodes: top.nodeSelector("nodes")}
+	if mode, set := top.text("mode"); set {
+		p.Mode = overlay.PolicyMode(strings.ToLower(mode))
+		if p.Mode != overlay.PolicyEnforce && p.Mode != overlay.PolicyAudit {
+			top.failf("mode", "", `invalid mode %.40q; use "enforce" or "audit"`, mode)
+		}
+	}
+	if v, set := top.values["tags"]; set {
+		values, ok := v.(map[string]any)
+		if !ok {
+			top.failf("tags", "", `expected a table; write [tags], followed by lines such as db = "tier=data"`)
+		}
+		p.Tags = table{parser: ps, name: "tags", values: values}.tags()
+	}
+	for _, t := range top.tables("allow") {
+		p.Allow = append(p.Allow, t.rule())
+	}
+	for _, t := range top.tables("test") {
+		p.Tests = append(p.Tests, t.test())
+	}
+	return p
+}
+
+func (t table) tags() (tags map[string]overlay.NodeSelector) {
+	for _, tag := range slices.Sorted(maps.Keys(t.values)) {
+		if _, nested := t.values[tag].(map[string]any); nested {
+			t.failf(tag, "", `expected a string; quote a tag that contains a dot, as in "db.main" = "tier=data"`)
+		}
+		if name, prefixed := strings.CutPrefix(tag, "tag:"); prefixed {
+			t.failf(tag, "", "a key of [tags] has no tag: prefix; did you mean %.70q?", name)
+		}
+		t.check(tag, "", overlay.ValidateTag(tag))
+		if tags == nil {
+			tags = map[string]overlay.NodeSelector{}
+		}
+		tags[tag] = t.nodeSelector(tag)
+	}
+	return tags
+}
+
+func (t table) rule() (r overlay.PolicyRule) {
+	t.allowOnly("name", "from", "to", "ports", "private")
+	r.Name, _ = t.text("name")
+	r.From = parseList(t, "from", overlay.ParseSelector)
+	r.To = parseList(t, "to", overlay.ParseSelector)
+	r.Ports = parseList(t, "ports", overlay.ParsePolicyPort)
+	if _, set := t.values["ports"]; set && len(r.Ports) == 0 {
+		t.failf("ports", "", `the list is empty; add a port such as "5432/tcp", or remove the key to allow all protocols`)
+	}
+	if v, set := t.values["private"]; set {
+		if r.Private, set = v.(bool); !set {
+			t.failf("private", "", "expected true or false, without quotes")
+		}
+	}
+	if t.err == nil {
+		key, err := r.Validate()
+		t.check(key, "", err)
+	}
+	return r
+}
+
+func (t table) test() (test overlay.PolicyTest) {
+	t.allowOnly("from", "allow", "deny")
+	from, set := t.text("from")
+	if !set {
+		t.failf("from", "", `missing source; add from = "tag:NAME"`)
+	}
+	source, err := parseSource(from)
+	t.check("from", from, err)
+	target := func(text string) (string, error) {
+		_, _, err := parseTarget(source, text)
+		return text, err
+	}
+	test = overlay.PolicyTest{From: from, Allow: parseList(t, "allow", target), Deny: parseList(t, "deny", target)}
+	if len(test.Allow)+len(test.Deny) == 0 {
+		t.failf("deny", "", `the test checks nothing; add allow or deny, as in deny = ["tag:web:22/tcp"]`)
+	}
+	return test
+}
+
+func (t table) failf(key, value, format string, args ...any) {
+	t.check(key, value, fmt.Errorf(format, args...))
+}
+
+// check records err, if it is the first error. value is the string that it is about, if any.
+func (t table) check(key, value string, err error) {
+	if err == nil || t.err != nil {
+		return
+	}
+	in := ""
+	switch t.name {
+	case "allow":
+		in = fmt.Sprintf(" of rule %d", t.index+1)
+	case "test":
+		in = fmt.Sprintf(" of test %d", t.index+1)
+	case "tags":
+		in = " of [tags]"
+	}
+	line := t.lines.find(location{t.name, t.index, key}, value)
+	t.err = overlay.Errorf(overlay.Invalid, "line %d, key %.40q%s: %w", line, key, in, err)
+}
+
+// synonyms maps keys of other policy languages to the key that has their role.
+var synonyms = map[string]string{
+	"src": "from", "source": "from", "sources": "from", "dst": "to", "dest": "to", "destination": "to",
+	"proto": "ports", "protocol": "ports", "description": "name", "comment": "name",
+	"rule": "allow", "rules": "allow", "acls": "allow", "accept": "allow",
+}
+
+// allowOnly rejects all other keys.
+func (t table) allowOnly(known ...string) {
+	for _, key := range slices.Sorted(maps.Keys(t.values)) {
+		if slices.Contains(known, key) {
+			continue
+		}
+		guess := synonyms[key]
+		if !slices.Contains(known, guess) {
+			guess = closest(strings.ToLower(key), known)
+		}
+		switch {
+		case key == "deny" || key == "action":
+			t.failf(key, "", "unknown key; rules can only allow, and everything else is denied, so remove it")
+		case t.name != "" && (key == "mode" || key == "nodes"):
+			t.failf(key, "", "unknown key in this table; move it to the top of the file, before the first table")
+		case t.name == "" && (key == "from" || key == "to" || key == "ports"):
+			t.failf(key, "", "unknown key outside a rule; start the rule with [[allow]]")
+		case guess != "":
+			t.failf(key, "", "unknown key; did you mean %q?", guess)
+		default:
+			t.failf(key, "", "unknown key; use %s", strings.Join(known, ", "))
+		}
+		return
+	}
+}
+
+func (t table) text(key string) (s string, set bool) {
+	v, set := t.values[key]
+	s, ok := v.(string)
+	if set && !ok {
+		t.failf(key, "", "expected one string; put it in quotes, without brackets")
+	}
+	return s, set
+}
+
+func (t table) nodeSelector(key string) overlay.NodeSelector {
+	text, set := t.text(key)
+	if set && text == "" {
+		t.failf(key, "", `the node selector is empty; use "*" for all nodes, or labels such as "zone=prod"`)
+	}
+	t.check(key, "", overlay.NodeSelector(text).Validate())
+	return overlay.NodeSelector(text)
+}
+
+// tables returns an array of tables, which may also be written inline.
+func (t table) tables(key string) (out []table) {
+	v, set := t.values[key]
+	list, ok := v.([]map[string]any)
+	if inline, isList := v.([]any); isList {
+		ok = true
+		for _, element := range inline {
+			values, isTable := element.(map[string]any)
+			list, ok = append(list, values), ok && isTable
+		}
+	}
+	if set && !ok {
+		t.failf(key, "", "expected an array of tables; start each entry with [[%s]], in double brackets", key)
+		return nil
+	}
+	for i, values := range list {
+		out = append(out, table{t.parser, key, i, values})
+	}
+	return out
+}
+
+// parseList parses a list of strings. A single value needs no brackets, and a port number no quotes.
+func parseList[T any](t table, key string, parse func(string) (T, error)) (out []T) {
+	v, set := t.values[key]
+	list, isList := v.([]any)
+	if set && !isList {
+		list = []any{v}
+	}
+	for _, element := range list {
+		text, ok := element.(string)
+		if number, isNumber := element.(int64); isNumber && key == "ports" {
+			text, ok = strconv.FormatInt(number, 10), true
+		}
+		if !ok {
+			t.failf(key, "", "expected a list of strings; put each entry in quotes")
+		}
+		if t.err != nil {
+			return nil
+		}
+		parsed, err := parse(text)
+		t.check(key, text, err)
+		out = append(out, parsed)
+	}
+	return out
+}
+
+// closest returns the candidate that word is most likely a misspelling of, or "".
+func closest(word string, candidates []string) (best string) {
+	limit := min(2, (len(word)+1)/2)
+	for _, c := range candidates {
+		if max(len(word)-len(c), len(c)-len(word)) > limit {
+			continue
+		}
+		if d := editDistance(word, c); d <= limit {
+			best, limit = c, d-1
+		}
+	}
+	return best
+}
+
+// editDistance returns the Levenshtein distance.
+func editDistance(a, b string) int {
+	row := make([]int, len(b)+1)
+	for j := range row {
+		row[j] = j
+	}
+	for i := range len(a) {
+		diagonal := row[0]
+		row[0] = i + 1
+		for j := range len(b) {
+			cost := diagonal
+			if a[i] != b[j] {
+				cost++
+			}
+			diagonal, row[j+1] = row[j+1], min(cost, row[j]+1, row[j+1]+1)
+		}
+	}
+	return row[len(b)]
+}
