@@ -287,6 +287,8 @@ type Status struct {
 	Keys      []KeyRow          `json:",omitempty"` // the cluster's keys; level 7
 	Problems  []string          `json:",omitempty"` // one line each, with a remedy
 	Counters  map[string]uint64 `json:",omitempty"` // rejected records and frames, and drift
+	// ReadOnlyWorkers is set if only managers may change networks and services.
+	ReadOnlyWorkers bool `json:",omitempty"`
 }
 
 // Copy is a node's cached view of the cluster, which may be stale. A worker has only its own

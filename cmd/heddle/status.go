@@ -61,6 +61,9 @@ func (c *cli) printStatus(s overlay.Status) error {
 	}
 	c.printf("cluster    %s, revision %d, %s\n", shorten(s.Cluster), s.Revision,
 		managerConnection(s.Managers))
+	if s.ReadOnlyWorkers {
+		c.printf("workers    read-only\n")
+	}
 	c.printf("local      networks: %d, endpoints: %d, heddle %s\n", s.Networks, len(s.Endpoints),
 		s.Version)
 	c.printProblems(s)

@@ -41,7 +41,7 @@ func (d *Daemon) Status(ctx context.Context) (s overlay.Status, err error) {
 		m.cred.Subject().Role, f.Revision
 	s.Addr, s.DataPath, s.Networks = m.addrs.Advertise.String(), m.addrs.DataPath.String(), 0
 	s.FastPath = m.core.fastPath.Status().Host.String()
-	s.Level = f.Level
+	s.Level, s.ReadOnlyWorkers = f.Level, f.Params.ReadOnlyWorkers
 	row, member := m.self()
 	if member {
 		s.Name, s.Role = row.Name, row.Role
