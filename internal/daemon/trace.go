@@ -8,6 +8,8 @@ import (
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/internal/diag/trace"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/access"
+	"github.com/heddle-net/heddle/overlay/agent"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
@@ -61,8 +63,32 @@ func (d *Daemon) TraceEnd(
 		FastPath: d.core.fastPath.Status(),
 	}
 	if m := d.membership.current(); m != nil {
-		end.Nodes, end.Claims = m.state().Nodes, m.gossip.Load().Claims
+		f := m.state()
+		if err := checkMayTrace(ctx, f, a, r.Endpoint); err != nil {
+			return reply, err
+		}
+		end.Nodes, end.Claims = f.Nodes, func(id overlay.NetworkID) []*overlay.Claim {
+			n, _ := f.Network(id)
+			return access.Claims(n.Policy, f.Nodes, m.gossip.Load().Claims(id))
+		}
 		end.DataPath, end.Ports = m.addrs.Local(), m.dataPorts()
 	}
 	return end.End(ctx, r)
+}
+
+// checkMayTrace returns an error if the caller is a worker that the policy of the endpoint's network
+// excludes. It may remember endpoints from before, and a trace would describe them.
+func checkMayTrace(ctx context.Context, f *overlay.ClusterState, a *agent.Agent, id overlay.EndpointID) error {
+	by := rpc.CallerOf(ctx)
+	if by.Role != overlay.Worker {
+		return nil
+	}
+	local, err := a.Endpoints(ctx)
+	for _, e := range local {
+		if e.ID == id {
+			n, _ := f.Network(e.NetworkID)
+			return access.CheckJoin(n, f.Nodes[by.Node])
+		}
+	}
+	return err
 }
