@@ -50,6 +50,7 @@ type policyLab struct {
 	hosts              [2]*party
 	outside, linkLocal *party
 	change             func(node int, n *plan.Network) // optionally edits a node's view
+	guests             datapath.Guests                 // the workloads whose replies the bridges divert
 }
 
 var policyNodes = [2]overlay.NodeID{"aa000000000000000000000000000000", "bb000000000000000000000000000000"}
@@ -157,7 +158,9 @@ func (l *policyLab) config(node int) datapath.Config {
 		l.change(node, &n)
 	}
 	v.Networks = map[overlay.NetworkID]plan.Network{n.ID: n}
-	return plan.Build(v)
+	c := plan.Build(v)
+	c.Namespaces[0].Guests = l.guests
+	return c
 }
 
 // apply sets the policy, which may be nil, and returns once both nodes enforce it.

@@ -2,6 +2,7 @@ package kernel
 
 import (
 	"fmt"
+	"net"
 	"net/netip"
 	"regexp"
 	"slices"
@@ -52,6 +53,8 @@ func TestPolicy(t *testing.T) {
 			{"fragments and errors", l.testFragmentsAndErrors},
 			{"through the gateway", l.testThroughGateway},
 			{"through published ports", l.testThroughPublishedPorts},
+			{"diverted replies", l.testDivertedReplies},
+			{"SCTP", l.testSCTP},
 			{"broadcast", l.testBroadcast},
 			{"revocation", l.testRevocation},
 			{"names", l.testNames},
@@ -124,6 +127,50 @@ func (l threeTiers) testThroughPublishedPorts(t *testing.T) {
 		try(l.other, l.linkLocal, false, 80, "tcp"))
 	l.apply(t, allow(t, "* host", "outside tag:db"))
 	check(t, viaNodes(l.outside, true), viaNodes(l.hosts[0], false), viaNodes(l.other, false), viaNodes(l.other2, false))
+}
+
+// Once a virtual machine has used a virtual IP, everything from its backend is routed to it.
+func (l threeTiers) testDivertedReplies(t *testing.T) {
+	defer func() { l.guests = datapath.Guests{} }()
+	l.guests = datapath.Guests{Addrs: datapath.ListOf(l.web2.addrs[:]...), GatewayMAC: plan.GatewayMAC}
+	l.apply(t, l.network.Policy)
+	for i, set := range []string{"pairs4", "pairs6"} {
+		l.nft(t, 1, fmt.Sprintf("add element bridge heddle-guests %s { %s . %s }", set, l.db.addrs[i], l.web2.addrs[i]))
+		route := []string{l.web2.addrs[i].String(), "via", l.network.Subnets[i].Gateway.String()}
+		check(t, try(l.web2, l.db, true, 5432, "tcp", "udp"))
+		ip(t, l.db.path, append([]string{"route", "add"}, route...)...)
+		check(t, l.control(), try(l.db, l.web2, false, 80, "udp"))
+		ip(t, l.db.path, append([]string{"route", "del"}, route...)...)
+	}
+}
+
+// The packets are raw, because not every kernel has SCTP.
+func (l threeTiers) testSCTP(t *testing.T) {
+	const initChunk, initAckChunk, client, server = 1, 2, 40, 50
+	l.apply(t, allow(t, "tag:web tag:db 50/sctp"))
+	open := func(p *party) net.PacketConn {
+		c, err := inNetns(t, p.path, func() (net.PacketConn, error) { return net.ListenPacket("ip4:132", p.addrs[0].String()) })
+		must(t, err)
+		t.Cleanup(func() { c.Close() })
+		c.SetDeadline(time.Now().Add(6 * longTimeout))
+		return c
+	}
+	// firstToArrive sends a forbidden packet and then an allowed one. Each is two ports and a chunk type.
+	firstToArrive := func(from, to net.PacketConn, forbidden, allowed [3]byte) {
+		for _, p := range [][3]byte{forbidden, allowed} {
+			_, err := from.WriteTo([]byte{1: p[0], 3: p[1], 12: p[2], 31: 0}, to.LocalAddr())
+			must(t, err)
+		}
+		b := make([]byte, 100)
+		_, _, err := to.ReadFrom(b)
+		must(t, err)
+		if got := [3]byte{b[1], b[3], b[12]}; got != allowed {
+			t.Errorf("got packet %v, want %v", got, allowed)
+		}
+	}
+	web, db := open(l.web), open(l.db)
+	firstToArrive(web, db, [3]byte{client, server + 1, initChunk}, [3]byte{client, server, initChunk})
+	firstToArrive(db, web, [3]byte{server, client, initChunk}, [3]byte{server, client, initAckChunk})
 }
 
 // Each copy of a broadcast is filtered by the port that it leaves through.

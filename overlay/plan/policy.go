@@ -86,7 +86,8 @@ func policySpec(v View, n *Network, local []Endpoint, nodes []netip.Addr) datapa
 			s.Routers = append(s.Routers, routerMAC(id))
 		}
 	}
-	s.Members = policyMembers(n, local, s.Asymmetric)
+	hasVM := slices.ContainsFunc(local, func(e Endpoint) bool { return e.Namespace.IsVM() })
+	s.Members = policyMembers(n, local, s.Asymmetric || hasVM)
 	return s
 }
 

@@ -48,7 +48,6 @@ func routedPolicy(p *datapath.Policy, c *classes) *elementTable {
 
 	uplink, fromRouter := ExactName(p.Uplink), macIn(sender, routersSet)
 	forward := [][]expr.Any{
-		acceptIf(hasPacketMark(divertedMark)), // bridgedPolicy has filtered it
 		acceptIf(ctBits(expr.CtKeySTATE, expr.CtStateBitRELATED, expr.CmpOpNeq)),
 		append(directionIs(expr.CtDirReply), goTo("reply")...),
 		acceptIf(linkIs(expr.MetaKeyOIFNAME, uplink), fromRouter), // egress for another node's member
@@ -59,7 +58,10 @@ func routedPolicy(p *datapath.Policy, c *classes) *elementTable {
 		reply = append(reply, acceptIf(addrIn(transit, familyOf(transit.Addr()).dstOffset),
 			compareLink(expr.MetaKeyOIFNAME, uplink, expr.CmpOpNeq)))
 	}
-	forward = append(forward, jumpTo("calls"), jumpTo("names"))
+	forward = append(forward, jumpTo("calls"), jumpTo("names"),
+		// The bridge also diverts the replies to a guest's direct connections. The mark does not prove
+		// that bridgedPolicy has filtered the frame, which may have been addressed to the gateway.
+		append(hasPacketMark(divertedMark), jumpTo("untracked")...))
 	for _, f := range families {
 		toRemote := append(familyIs(f.proto), f.loadAddr(receiver, 1), notInSet(localSet+f.suffix))
 		reply = append(reply, acceptIf(linkIs(expr.MetaKeyIIFNAME, uplink), toRemote))
@@ -67,9 +69,8 @@ func routedPolicy(p *datapath.Policy, c *classes) *elementTable {
 			forward = append(forward, slices.Concat(toRemote, t.isMember(f, sender), t.isMember(f, receiver), jumpTo("untracked")))
 		}
 	}
-	if p.Asymmetric { // this node has not seen the request
-		t.addChain("untracked", append(t.replyRules(goTo("replies")), append(protocolIs(unix.IPPROTO_UDP), goTo("replies")...))...)
-	}
+	// This chain is for replies whose request this node has not routed.
+	t.addChain("untracked", append(t.replyRules(goTo("replies")), append(protocolIs(unix.IPPROTO_UDP), goTo("replies")...))...)
 	t.addChain("reply", append(reply, jumpTo("replies"), t.refuse())...)
 	t.chains = append(t.chains,
 		filterChain("forward", nftables.ChainHookForward, forwardPriority+5, append(forward, goTo("deny"))...))
