@@ -36,8 +36,8 @@ func (v View) wgEndpoint(id overlay.NodeID, device int) (at netip.AddrPort, roam
 	return netip.AddrPortFrom(r.DataPath(), r.WireGuard.Tunnels[device].Port), false
 }
 
-// hasNATedNode reports whether this node or another participant of a network is behind NAT.
+// hasNATedNode reports whether this node or another participant of an encrypted network is behind NAT.
 func (v View) hasNATedNode(n Network) bool {
-	return v.Nodes[v.Self].NATed() ||
-		slices.ContainsFunc(n.Participants, func(id overlay.NodeID) bool { return v.Nodes[id].NATed() })
+	nated := func(id overlay.NodeID) bool { return v.Nodes[id].NATed() }
+	return n.Encrypted && (nated(v.Self) || slices.ContainsFunc(n.Participants, nated))
 }
