@@ -53,7 +53,7 @@ type Path struct {
 	missed int            // direct probes sent since then
 	failed bool           // the path is relayed because a direct one failed
 
-	relayHeard                        time.Time // when the latest answered relay probe was sent
+	relayHeard                        time.Time // when the first relay probe since heard that got a reply was sent
 	lastDirect, lastRelay, lastAnswer time.Time // when each kind of probe was last sent
 
 	probes  probes
@@ -107,8 +107,10 @@ func (p *Path) Punching(now time.Time) bool {
 // Tick advances the timers and returns the packets to send.
 func (p *Path) Tick(now time.Time) []Packet {
 	// If the peer does not answer through the relay either, its daemon may only be restarting.
-	// WireGuard then still carries the traffic on the direct path.
-	if p.silentFor(now, failedAfter) && p.missed >= minMissed && p.relayHeard.After(p.heard) {
+	// WireGuard then still carries the traffic on the direct path, which gets time to answer once the
+	// daemon is back.
+	if p.silentFor(now, failedAfter) && p.missed >= minMissed &&
+		p.relayHeard.After(p.heard) && now.Sub(p.relayHeard) > overdueAfter {
 		p.use(now, netip.AddrPort{})
 		p.attempt.begin(now)
 	}
@@ -160,7 +162,9 @@ func (p *Path) receivePong(now time.Time, m Message, from netip.AddrPort) {
 	switch {
 	case !ok:
 	case !from.IsValid():
-		p.relayHeard = sent
+		if !p.relayHeard.After(p.heard) {
+			p.relayHeard = sent
+		}
 	case from == p.direct:
 		p.heard, p.missed = now, 0
 	case m.Full && p.wouldUse(now, from):

@@ -114,6 +114,9 @@ func TestStoppedDaemonKeepsDirectPath(t *testing.T) {
 	}
 	n.restart(n.b)
 	n.b.path.Adopt(n.now, before)
+	n.drop = dropAll // the relay answers first
+	n.stays(400*time.Millisecond, "direct", n.direct)
+	n.drop = nil
 	n.stays(time.Minute, "direct", n.direct)
 	n.checkReason(n.a, "hole punching succeeded")
 }
