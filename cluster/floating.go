@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"net/netip"
 	"time"
@@ -43,23 +44,34 @@ func (fs *floatingIPs) CreateAddress(
 	ctx context.Context, a overlay.FloatingAddress,
 ) (row overlay.FloatingRow, err error) {
 	end := time.Now().Add(activeNodeTimeout)
-	if _, err := propose[state.FloatingResult](ctx, fs.consensus, "create address",
-		state.CreateFloating{FloatingAddress: a}); err != nil {
+	if err := fs.addAddress(ctx, a); err != nil {
 		return row, err
 	}
+	if row, err = fs.awaitActiveNode(ctx, a, end); err != nil {
+		err = cmp.Or(fs.RemoveAddress(ctx, a.Address.String()), err)
+	}
+	return row, err
+}
+
+func (fs *floatingIPs) addAddress(ctx context.Context, a overlay.FloatingAddress) error {
+	_, err := propose[state.FloatingResult](ctx, fs.consensus, "create address "+a.Address.String(),
+		state.CreateFloating{FloatingAddress: a})
+	return err
+}
+
+// awaitActiveNode waits until end for a new floating IP to get an active node. It fails only if
+// another machine uses the address.
+func (fs *floatingIPs) awaitActiveNode(
+	ctx context.Context, a overlay.FloatingAddress, end time.Time,
+) (overlay.FloatingRow, error) {
 	for {
 		time.Sleep(election.Tick)
-		row = fs.voter.Row(fs.state.Floating(), a)
-		if row.Node != "" || ctx.Err() != nil || time.Now().After(end) {
+		switch row := fs.voter.Row(fs.state.Floating(), a); {
+		case row.Node != "" || ctx.Err() != nil || time.Now().After(end):
 			return row, nil
+		case row.InUseBy != "":
+			return row, overlay.Errorf(overlay.InUse, "%s is in use by the machine with MAC address %s; remove it there or use another address", a.Address, row.InUseBy)
 		}
-		if row.InUseBy == "" {
-			continue
-		}
-		if err := fs.RemoveAddress(ctx, a.Address.String()); err != nil {
-			return row, err
-		}
-		return row, overlay.Errorf(overlay.InUse, "%s is in use by the machine with MAC address %s; remove it there or use another address", a.Address, row.InUseBy)
 	}
 }
 
@@ -70,7 +82,7 @@ func (fs *floatingIPs) RemoveAddress(ctx context.Context, ref string) error {
 		return overlay.Errorf(overlay.Invalid,
 			"invalid address %.60q; run `heddle address ls` to list floating IPs", ref)
 	}
-	_, err = propose[state.FloatingResult](ctx, fs.consensus, "remove address",
+	_, err = propose[state.FloatingResult](ctx, fs.consensus, "remove address "+a.String(),
 		state.RemoveFloating{Address: a})
 	if err == nil {
 		fs.voter.Forget(a)

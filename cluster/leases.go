@@ -93,6 +93,8 @@ func (ls *leases) checkSupported(node overlay.NodeID, n overlay.Network) error {
 	// An older node would treat SCTP as TCP.
 	case level < overlay.PortsLevel && usesSCTP(ls.state.View(), n.ID):
 		return unsupported("a service in network %s has an SCTP port", n.Name)
+	case level < overlay.EgressIPLevel && usesEgressIPs(ls.state.Floating(), n.ID):
+		return unsupported("network %s has an egress IP", n.Name)
 	case level < overlay.IngressLevel && usesAllowFrom(ls.state.View(), n.ID):
 		return unsupported("a service in network %s uses --allow-from", n.Name)
 	}

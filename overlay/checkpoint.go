@@ -11,10 +11,11 @@ import (
 // ClusterSettings is the part of the cluster state that every node holds and only managers may change.
 // After a recovery it is accepted from a worker only if it matches a [Checkpoint].
 type ClusterSettings struct {
-	Params   Params                  `json:"params"`
-	Floating []FloatingAddress       `json:"floating,omitempty"`
-	Nodes    map[NodeID]NodeSettings `json:"nodes,omitempty"` // omits active, unlabelled workers
-	Allow    map[NetworkID]Allowance `json:"allow,omitempty"`
+	Params    Params                  `json:"params"`
+	Floating  []FloatingAddress       `json:"floating,omitempty"`
+	Nodes     map[NodeID]NodeSettings `json:"nodes,omitempty"` // omits active, unlabelled workers
+	Allow     map[NetworkID]Allowance `json:"allow,omitempty"`
+	EgressIPs []EgressIP              `json:"egressIPs,omitempty"`
 	// Ports has the published ports of ingress services that a worker is not allowed to publish.
 	Ports map[ServiceID][]Publish `json:"ports,omitempty"`
 	// Policies has the last policy change of each network that has or had a policy.
@@ -39,11 +40,11 @@ func (n Node) Settings() NodeSettings {
 
 // NewClusterSettings extracts the settings from the cluster state.
 func NewClusterSettings(
-	p Params, floating []FloatingAddress, nodes map[NodeID]Node,
+	p Params, floating []FloatingAddress, egress []EgressIP, nodes map[NodeID]Node,
 	networks iter.Seq2[NetworkID, Network], services iter.Seq2[ServiceID, Service],
 ) ClusterSettings {
 	s := ClusterSettings{
-		Params: p, Floating: floating, Nodes: map[NodeID]NodeSettings{},
+		Params: p, Floating: floating, EgressIPs: egress, Nodes: map[NodeID]NodeSettings{},
 		Allow: map[NetworkID]Allowance{}, Ports: map[ServiceID][]Publish{},
 	}
 	for id, n := range nodes {

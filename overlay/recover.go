@@ -98,7 +98,7 @@ func (f *ClusterState) HeldSince(revision uint64) Held {
 		h.AddLeases(leases, revision)
 	}
 	if f.Revision > revision && f.Level >= 5 { // from level 5, workers know all networks
-		settings := NewClusterSettings(f.Params, f.Floating, f.Nodes, f.All(), f.Services.All())
+		settings := NewClusterSettings(f.Params, f.Floating, f.EgressIPs, f.Nodes, f.All(), f.Services.All())
 		h.Told, h.Settings, h.Checkpoint = told, &settings, f.Checkpoint
 	}
 	return h

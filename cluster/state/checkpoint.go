@@ -58,7 +58,7 @@ func (t *tables) settings() overlay.ClusterSettings {
 			}
 		}
 	}
-	return overlay.NewClusterSettings(t.Params, t.Floating, t.nodes.m, networks, services)
+	return overlay.NewClusterSettings(t.Params, t.Floating, t.EgressIPs, t.nodes.m, networks, services)
 }
 
 // unlockKeyID returns a truncated hash of the unlock key, which is random and too long to guess.

@@ -65,6 +65,9 @@ var commands = []kind{
 	{"create-floating", CreateFloating{}, floatingResult, 9, "creating a floating IP"},
 	{"remove-floating", RemoveFloating{}, floatingResult, 9, "removing a floating IP"},
 
+	{"create-egress-ip", CreateEgressIP{}, egressIPResult, overlay.EgressIPLevel, overlay.CreatingEgressIP},
+	{"remove-egress-ip", RemoveEgressIP{}, egressIPResult, overlay.EgressIPLevel, "removing an egress IP"},
+
 	// The name "recover" is reserved.
 }
 

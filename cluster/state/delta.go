@@ -34,7 +34,7 @@ func (s *State) StateFor(node overlay.NodeID) *overlay.ClusterState {
 		return f
 	}
 	f.GossipKeys, f.Nodes, f.Floating = t.GossipKeys, t.nodes.share(), t.Floating
-	f.Checkpoint = t.signedCheckpoint()
+	f.EgressIPs, f.Checkpoint = t.EgressIPs, t.signedCheckpoint()
 	visible := map[overlay.NetworkID]overlay.Network{}
 	put := func(id overlay.NetworkID) {
 		n := t.networks.m[id]
@@ -145,6 +145,8 @@ func (w *deltaBuilder) row(k key) {
 		w.d.Params = &p
 	case tFloating:
 		w.d.Floating = append([]overlay.FloatingAddress{}, t.Floating...)
+	case tEgressIPs:
+		w.d.EgressIPs = append([]overlay.EgressIP{}, t.EgressIPs...)
 	case tLevel:
 		w.d.Level = t.level
 		w.keys()

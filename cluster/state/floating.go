@@ -45,6 +45,9 @@ func (c RemoveFloating) apply(t *tables, _ uint64) (ref, error) {
 		return ref{}, overlay.Errorf(overlay.NotFound,
 			"floating IP %s not found; see `heddle address ls`", c.Address)
 	}
+	if err := t.checkNotEgressIP(c.Address); err != nil {
+		return ref{}, err
+	}
 	t.Floating = slices.Concat(t.Floating[:at], t.Floating[at+1:])
 	t.changed(key{table: tFloating})
 	return ref{}, nil
@@ -60,10 +63,11 @@ type FloatingResult struct{ Revision uint64 }
 
 func floatingResult(t *tables, _ ref) (any, error) { return FloatingResult{t.revision}, nil }
 
-// Floating returns a cluster state that contains only the floating IPs and the nodes. Unlike View,
-// it does not force the next network or service change to copy a table, so it can be called often.
+// Floating returns a cluster state that contains only the floating IPs, egress IPs and nodes.
+// Unlike View, it does not force the next network or service change to copy a table, so it can be
+// called often.
 func (s *State) Floating() *overlay.ClusterState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return &overlay.ClusterState{Floating: s.t.Floating, Nodes: s.t.nodes.share()}
+	return &overlay.ClusterState{Floating: s.t.Floating, EgressIPs: s.t.EgressIPs, Nodes: s.t.nodes.share()}
 }

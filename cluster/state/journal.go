@@ -28,6 +28,7 @@ const (
 	tUnpublished // an ingress service that was removed or lost its ingress ports
 	tIngress     // a network that gained its first ingress service or lost its last
 	tFloating    // all floating IPs
+	tEgressIPs   // all egress IPs
 )
 
 // key identifies a changed row.

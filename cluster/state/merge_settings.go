@@ -27,6 +27,10 @@ func (m *merger) adoptSettings() {
 		m.Floating = s.Floating
 		m.noteUpdated("floating IPs")
 	}
+	if !m.edited[key{table: tEgressIPs}] && len(egressIPChanges(m.EgressIPs, s.EgressIPs)) > 0 {
+		m.EgressIPs = s.EgressIPs
+		m.noteUpdated("egress IPs")
+	}
 	for _, n := range sortedValues(m.Nodes) {
 		if m.edited[key{table: tNode, node: n.ID}] || m.removedSince(n.ID) {
 			continue
@@ -149,6 +153,9 @@ func (m *merger) listUnverified(t *tables) {
 	}
 	for _, change := range floatingChanges(t.Floating, w.Settings.Floating) {
 		m.noteReverted("%s; repeat it with `heddle address`", change)
+	}
+	for _, change := range egressIPChanges(t.EgressIPs, w.Settings.EgressIPs) {
+		m.noteReverted("%s; repeat it with `heddle egress`", change)
 	}
 }
 

@@ -148,6 +148,9 @@ func (c RemoveNetwork) apply(t *tables, _ uint64) (ref, error) {
 	if err := t.checkNoServices(n); err != nil {
 		return ref{}, err
 	}
+	if name := t.egressIPOf(c.ID); name != "" {
+		return ref{}, overlay.Errorf(overlay.InUse, "network %s has egress IP %s; run `heddle egress rm %[2]s` on a manager first", n.def.Name, name)
+	}
 	for _, node := range slices.Sorted(maps.Keys(n.leases)) {
 		delete(t.leased[node], c.ID)
 		t.changed(key{table: tLease, node: node, network: c.ID})

@@ -183,8 +183,11 @@ func (t *tables) replaceService(old, next *overlay.Service) {
 const dropBareLevel = 5
 
 // dropBareLeases removes the participants that hold no addresses in a network. They joined it only
-// to serve an ingress port.
+// to serve an ingress port or an egress IP, so they stay while it has an egress IP.
 func (t *tables) dropBareLeases(id overlay.NetworkID) {
+	if t.egressIPOf(id) != "" {
+		return
+	}
 	n, p := t.networks.m[id], t.pools[id]
 	next := *n
 	next.leases = maps.Clone(n.leases)

@@ -72,7 +72,8 @@ type cluster struct {
 	// Ends maps each finished epoch to its last log index in this history.
 	Ends map[uint64]uint64 `json:"ends,omitempty"`
 
-	Floating []overlay.FloatingAddress `json:"floating,omitempty"` // sorted; level 9
+	Floating  []overlay.FloatingAddress `json:"floating,omitempty"`  // sorted; level 9
+	EgressIPs []overlay.EgressIP        `json:"egressIPs,omitempty"` // sorted by name; level 10
 
 	// CheckpointIndex is the index of the last change that a checkpoint covers; level 10.
 	CheckpointIndex uint64 `json:"checkpointIndex,omitempty"`

@@ -100,7 +100,7 @@ func (c *cli) root() *cobra.Command {
 	addHelpGroup(root, "cluster", "Cluster Commands:",
 		initCmd(c), joinCmd(c), leaveCmd(c), nodeCmd(c), tokenCmd(c), updateCmd(c))
 	addHelpGroup(root, "network", "Network Commands:",
-		networkCmd(c), serviceCmd(c), addressCmd(c), policyCmd(c))
+		networkCmd(c), serviceCmd(c), addressCmd(c), egressCmd(c), policyCmd(c))
 	addHelpGroup(root, "workload", "Workload Commands:",
 		attachCmd(c), detachCmd(c), runCmd(c), endpointCmd(c), deviceCmd(c))
 	addHelpGroup(root, "runtime", "Container Runtime Commands:",

@@ -14,6 +14,6 @@ func (c *core) segment() announce.Host { return announce.Host{Tables: c.kernel.T
 func (m *member) newFloating() *floatingip.Keeper {
 	return &floatingip.Keeper{
 		Self: m.cred.Identity().Node, Cluster: m.watcher.Load(), Host: m.core.segment(), Log: m.log,
-		Candidate: election.NewCandidate(m.peers.Vote),
+		Candidate: election.NewCandidate(m.peers.Vote), ActiveChanged: m.record.gatewayChanged.Send,
 	}
 }

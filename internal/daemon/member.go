@@ -68,7 +68,7 @@ func (ms *membership) openMember(
 	id pki.Identity, at store.Addresses, managers []rpc.Manager,
 ) (m *member, err error) {
 	m = &member{core: ms.core, membership: ms, log: ms.core.log, addrs: at, tasks: tasks{failed: ms.core.fail}}
-	m.role, m.record = &role{m: m}, &nodeRecord{m: m, deferred: wake.New(), stateChanged: wake.New()}
+	m.role, m.record = &role{m: m}, &nodeRecord{m: m, deferred: wake.New(), stateChanged: wake.New(), gatewayChanged: wake.New()}
 	if m.cred, err = pki.NewCredentials(id, m.revocationCheck(), time.Now); err != nil {
 		return nil, err
 	}
@@ -142,6 +142,7 @@ func (m *member) build(first *overlay.ClusterState) error {
 	delete(others, id.Node)
 	g.AddNodes(orderSavedNodes(others, f.Nodes))
 	m.record.restorePathMTU(own.Record)
+	m.record.restoreGatewayTerms(own.Record)
 	paths, err := m.core.store.LoadPrivatePaths(m.addrs.Local())
 	if err != nil {
 		return err
@@ -203,6 +204,7 @@ func (m *member) run() {
 	m.tasks.start("path MTU", m.record.followPathMTU)
 	m.tasks.start("floating IP election", m.floating.Candidate.Run)
 	m.tasks.start("floating IPs", m.floating.Run)
+	m.tasks.start("egress gateway", m.record.followGatewayTerms)
 	m.role.sync(context.Background())
 }
 
@@ -265,6 +267,7 @@ func (m *member) watchState(ctx context.Context) error {
 		}
 		m.core.localNets.News.Send()
 		m.record.stateChanged.Send()
+		m.record.gatewayChanged.Send()
 		m.membership.onChange()
 		select {
 		case <-ctx.Done():

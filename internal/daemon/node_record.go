@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/netip"
 	"reflect"
 	"sync"
 	"sync/atomic"
@@ -31,6 +32,9 @@ type nodeRecord struct {
 	deferred     wake.Signal  // sent when a change is held back for routesInterval
 	stateChanged wake.Signal  // sent when the cluster state changes
 	pathMTU      atomic.Int64 // see smallestPathMTU
+
+	gatewayChanged wake.Signal // sent when gatewayTerms may have to change
+	gatewayTerms   atomic.Pointer[map[netip.Addr]uint64]
 
 	mu        sync.Mutex
 	last      overlay.NodeRecord // the last record published, without its number
@@ -60,10 +64,11 @@ func (r *nodeRecord) describe() (record overlay.NodeRecord, row overlay.Node, er
 		V: 1, Place: m.state().Place, Node: row.ID, Name: row.Name, MTU: mtu,
 		Routes: routes[:min(len(routes), overlay.MaxRoutes)],
 		Hello:  m.core.hello(), WireGuard: m.tunnels.Advertised(),
-		FastPath: fmt.Sprintf("%.*s", maxFastPathLength, m.core.fastPath.Status().Host),
-		Control:  m.advertised(m.core.cfg.ControlPort),
-		Gossip:   m.advertised(m.core.cfg.GossipPort),
-		Private:  m.privateAddr(),
+		FastPath:     fmt.Sprintf("%.*s", maxFastPathLength, m.core.fastPath.Status().Host),
+		Control:      m.advertised(m.core.cfg.ControlPort),
+		Gossip:       m.advertised(m.core.cfg.GossipPort),
+		Private:      m.privateAddr(),
+		GatewayTerms: r.currentGatewayTerms(),
 	}
 	if path := int(r.pathMTU.Load()); path != 0 && path < mtu {
 		record.MTU, record.LinkMTU = path, mtu

@@ -275,8 +275,9 @@ func (st *state) withReclaim(n *network, step func(leases.Used) error) error {
 	}
 }
 
-// enterIngress retries entering a network until it succeeds or no ingress service needs it.
-func (l *leaseClient) enterIngress(
+// enterTransit retries entering a network until it succeeds, or no ingress service or egress IP
+// needs it.
+func (l *leaseClient) enterTransit(
 	ctx context.Context, id overlay.NetworkID, name string, n *network,
 ) {
 	wait, warned := minSyncBackoff, false
@@ -284,7 +285,7 @@ func (l *leaseClient) enterIngress(
 		g, err := l.Control.Enter(ctx, id)
 		if err != nil && ctx.Err() == nil && !warned {
 			warned = true
-			l.Log.Warn("failed to enter the network of an ingress service; retrying",
+			l.Log.Warn("failed to enter the network of an ingress service or egress IP; retrying",
 				"network", name, "err", err)
 		}
 		done := false
@@ -296,8 +297,8 @@ func (l *leaseClient) enterIngress(
 			if err == nil {
 				st.updateNetwork(g)
 			}
-			f := st.Cluster.State()
-			if done = err == nil || !hasIngressService(f, id) || !st.isAdmitted(f.Networks.At(id)); done {
+			def, _ := st.Cluster.State().Network(id)
+			if done = err == nil || !st.forwardsFor(id) || !st.isAdmitted(def); done {
 				n.entering = false
 				st.applyClusterState()
 				st.replan()

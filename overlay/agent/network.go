@@ -54,7 +54,7 @@ type network struct {
 	created        time.Time // when this entry was created
 	// remoteIPAM is held while addresses are requested from or released to an IPAM plugin.
 	remoteIPAM   sync.Mutex
-	entering     bool // a lease is being requested for an ingress service
+	entering     bool // a lease is being requested for an ingress service or egress IP
 	reclaiming   bool // addresses in use but missing from the lease are being requested
 	leaseChecked bool // the current lease has been compared with the addresses in use
 	mtu          plan.MTUTracker
@@ -150,7 +150,7 @@ func (st *state) applyClusterState() {
 		managers = append(managers, m.ID)
 	}
 	st.Peers.SetParticipants(participants, managers)
-	st.enterIngressNetworks()
+	st.enterTransitNetworks()
 	for id, n := range st.networks { // fetching requires the participants set above
 		if n.def.ID != "" {
 			st.trackAdmission(n)

@@ -93,11 +93,12 @@ func (st *state) view() plan.View {
 	}
 	routers, ingress := plan.ReservedMACs(v.Nodes), ingressNetworks(f)
 	for id, n := range st.networks {
-		linger := (time.Now().Before(n.lingerUntil) || ingress[id] && n.carriesIngress(st.Self)) &&
+		linger := (time.Now().Before(n.lingerUntil) ||
+			(ingress[id] || mayBeGateway(f, id, st.Self)) && n.carriesIngress(st.Self)) &&
 			!st.isTornDown(n)
 		if n.def.ID != "" && (len(local[id]) > 0 || linger) {
 			next := st.planNetwork(n, local[id], v, routers)
-			next.Linger = linger
+			next.Linger, next.EgressIPs = linger, egressIPs(f, id, v.Nodes)
 			v.Networks[id] = next
 		}
 	}

@@ -65,23 +65,33 @@ func ingressNetworks(f *overlay.ClusterState) map[overlay.NetworkID]bool {
 	return all
 }
 
-// enterIngressNetworks makes the node a participant of every network that has an ingress service.
-func (st *state) enterIngressNetworks() {
+// enterTransitNetworks makes the node a participant of every network whose traffic it has to
+// forward: those with an ingress service, and those with an egress IP that it may be the gateway of.
+func (st *state) enterTransitNetworks() {
 	f := st.Cluster.State()
-	for _, s := range f.Services.All() {
-		def, known := f.Networks.Get(s.Network)
-		if !s.Ingress() || !known || def.Internal || st.removed || !st.isAdmitted(def) {
-			continue
+	enter := func(def overlay.Network, known bool) {
+		if !known || def.Internal || st.removed || !st.isAdmitted(def) {
+			return
 		}
 		if !def.Encrypted && def.Driver == overlay.DriverOverlay && f.Nodes[st.Self].NATed() { // the managers would refuse
-			continue
+			return
 		}
-		n := st.network(s.Network)
+		n := st.network(def.ID)
 		if _, member := n.leases[st.Self]; member || n.entering {
-			continue
+			return
 		}
 		n.entering = true
-		st.spawn(func(a *Agent) { a.leases.enterIngress(a.runCtx, s.Network, def.Name, n) })
+		st.spawn(func(a *Agent) { a.leases.enterTransit(a.runCtx, def.ID, def.Name, n) })
+	}
+	for _, s := range f.Services.All() {
+		if s.Ingress() {
+			enter(f.Networks.Get(s.Network))
+		}
+	}
+	for _, e := range f.EgressIPs {
+		if f.MayBeGateway(e, st.Self) {
+			enter(f.Network(e.Network))
+		}
 	}
 }
 

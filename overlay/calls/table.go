@@ -106,7 +106,7 @@ func Of(c Cluster) []Served {
 		nodes.By(c), updateNode.By(c), removeNode.By(c),
 		tokens.By(c), createToken.By(c), rotateTokens.By(c), revokeToken.By(c),
 		unlockKey.By(c), changeUnlockKey.By(c), keys.By(c), replaceKeys.By(c), backup.By(c),
-	}, policyCalls(c)...)
+	}, append(policyCalls(c), egressIPCalls(c)...)...)
 }
 
 func handleRemoveNode(ctx context.Context, c Cluster, to To, _ None) (None, error) {

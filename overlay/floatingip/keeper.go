@@ -40,10 +40,13 @@ type Keeper struct {
 	Candidate *election.Candidate
 	Host      Host
 	Log       *slog.Logger
+	// ActiveChanged, if not nil, is called when the result of Active changes.
+	ActiveChanged func()
 
 	addresses []*address // in the order of the cluster state
 	written   []datapath.Floating
 	writtenAt time.Time
+	active    atomic.Pointer[[]netip.Addr]
 	problems  atomic.Pointer[[]string]
 }
 
@@ -81,6 +84,29 @@ func (k *Keeper) Problems() []string {
 		return *p
 	}
 	return nil
+}
+
+// Active returns the floating IPs of which this node is the active node.
+func (k *Keeper) Active() []netip.Addr {
+	if p := k.active.Load(); p != nil {
+		return *p
+	}
+	return nil
+}
+
+func (k *Keeper) updateActive() {
+	var all []netip.Addr
+	for _, a := range k.addresses {
+		if a.phase == active {
+			all = append(all, a.Address)
+		}
+	}
+	if slices.Equal(all, k.Active()) {
+		return
+	}
+	if k.active.Store(&all); k.ActiveChanged != nil {
+		k.ActiveChanged()
+	}
 }
 
 // resume adopts the addresses that the previous daemon left in the kernel.
@@ -154,6 +180,7 @@ func (k *Keeper) step(f *overlay.ClusterState) time.Duration {
 	}
 	k.Candidate.Bid(f, bids)
 	k.problems.Store(&problems)
+	k.updateActive()
 	return wait
 }
 

@@ -40,6 +40,7 @@ type Network struct {
 	Services     []*services.Service // with their backends
 	VIPs         []*datapath.VIP     // from a VIPSet
 	AffinityVIPs AffinityVIPs
+	EgressIPs    []EgressIP
 	MTU          int // in bytes; if not zero, it overrides [MTU]
 
 	Partial bool // Remote is not yet known to be complete

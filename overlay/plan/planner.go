@@ -33,9 +33,10 @@ type part struct {
 
 	// config has no workload namespaces or balancers. Its filter and egress are the network's part
 	// of the host's.
-	config    datapath.Config
-	host      datapath.PublishedPorts // the network's part of the host's ports
-	usesVXLAN bool                    // the network receives VXLAN traffic from other nodes
+	config        datapath.Config
+	host          datapath.PublishedPorts // the network's part of the host's ports
+	egressSources []datapath.UplinkSource // the network's part of the host's egress IPs
+	usesVXLAN     bool                    // the network receives VXLAN traffic from other nodes
 }
 
 // Build returns the complete desired configuration. A network has kernel objects on a node while it
@@ -145,6 +146,7 @@ func newPart(v View, n Network, local []*Endpoint) *part {
 	}
 	if !n.Internal && !n.IsOnHostSegment() {
 		c.PublishedPorts = []datapath.PublishedPorts{publishPorts(c, &p.host, v, n, p.local)}
+		p.egressSources = addEgressIPs(c, v, n, p.local)
 	}
 	return p
 }
@@ -172,7 +174,8 @@ func (n *Network) equal(o *Network) bool {
 		n.uplink == o.uplink && n.transit == o.transit &&
 		slices.Equal(n.Participants, o.Participants) && slices.Equal(n.Excluded, o.Excluded) &&
 		slices.Equal(n.Remote, o.Remote) &&
-		slices.Equal(n.Services, o.Services) && reflect.DeepEqual(&n.Network, &o.Network)
+		slices.Equal(n.Services, o.Services) && reflect.DeepEqual(n.EgressIPs, o.EgressIPs) &&
+		reflect.DeepEqual(&n.Network, &o.Network)
 }
 
 // equal reports whether two endpoints are the same, apart from Labels, on which only balancers
@@ -208,6 +211,7 @@ func (p *Planner) join(v View, parts []*part) datapath.Config {
 			func(c config) []datapath.Route { return c.Routes }),
 		Rules: p.rules.join(parts, slices.Equal,
 			func(c config) []datapath.Rule { return c.Rules }),
+		EgressIPs: joinEgressIPs(parts),
 		PublishedPorts: concat(parts,
 			func(p *part) []datapath.PublishedPorts { return p.config.PublishedPorts }),
 	}

@@ -10,18 +10,18 @@ import (
 )
 
 // addReturnPaths adds the routes that take replies back to the ingress node, if the network has an
-// ingress port. They depend only on the cluster state, so a restarted daemon plans the same routes
-// that are already installed.
+// ingress port. Egress IPs use the same routes to and from their gateways. They depend only on the
+// cluster state, so a restarted daemon plans the same routes that are already installed.
 func (v View) addReturnPaths(c *datapath.Config, ns datapath.NS, n Network) (out datapath.IngressNodes) {
 	ingress := slices.ContainsFunc(n.Services,
 		func(s *services.Service) bool { return s.Ingress() })
-	if !ingress || v.mark(v.Self) == 0 {
+	if !ingress && len(n.EgressIPs) == 0 || v.mark(v.Self) == 0 {
 		return out
 	}
 	owner := datapath.Owner(n.ID)
 	out = datapath.IngressNodes{
 		Device: DeviceName, Self: v.transitAddrs(v.Self),
-		Local: []netip.Prefix{uplinkPool4, uplinkPool6},
+		Local: []netip.Prefix{uplinkPool4, uplinkPool6}, Gateway: n.isEgressGateway(v.Self),
 	}
 	rules := func(mark uint16) {
 		for _, a := range out.Self {

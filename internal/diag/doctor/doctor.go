@@ -29,7 +29,7 @@ func Findings(r Readings) []overlay.Finding {
 	}
 	kernel := []func(Kernel) findings{
 		kernelState, removals, lostNotifications, bridgeFilter, parents, neighbors, flows,
-		firewall, publishedPorts, connections,
+		firewall, publishedPorts, egressIPs, connections,
 	}
 	cluster := []func(Cluster) findings{
 		managers, level, certificate, addresses, disputes, peerRoutes, relays, paths, peers, transit,

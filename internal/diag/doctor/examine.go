@@ -121,6 +121,7 @@ func Examine(ctx context.Context, n Node) overlay.Diagnosis {
 	k := x.readKernel(ports)
 	k.HiddenPrograms, k.KeptByPrograms = x.programsAtPorts(f)
 	k.PublishedTwice, k.MissingAddresses = x.publishedTwice(f), x.missingAddresses()
+	k.EgressIPs = x.egressIPs(f)
 	n.readDrift(ctx, x, &k)
 	r.Kernel = &k
 	wg.Wait()

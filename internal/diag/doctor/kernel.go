@@ -37,6 +37,7 @@ type Kernel struct {
 	HiddenPrograms   []PortConflict
 	// KeptByPrograms lists service ports that a process on this host keeps for itself.
 	KeptByPrograms []PortConflict
+	EgressIPs      []EgressIP
 	// PublishedTwice lists ingress ports that a local workload also publishes.
 	PublishedTwice []PortConflict
 	// MissingAddresses lists published ports, as ADDRESS:PORT/PROTOCOL, whose address is not on any

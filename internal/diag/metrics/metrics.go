@@ -71,6 +71,7 @@ func (m *Metrics) read() *scrape {
 	m.totals.end(r)
 	if n.Member != nil {
 		r.readCluster(*n.Member)
+		r.readEgressIPs(n)
 	}
 	return r
 }

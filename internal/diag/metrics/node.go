@@ -55,6 +55,7 @@ type Member struct {
 	ClusterState *overlay.ClusterState
 	Connected    bool // connected to a manager
 	Gossip       Gossip
+	NodeRecord   func(overlay.NodeID) (overlay.NodeRecord, bool)
 	Credentials  interface{ Expires() (own, ca time.Time) }
 	Relay        *relay.Counters // nil unless the cluster has a NATed node
 	Manager      Manager         // nil unless a manager runs on this node

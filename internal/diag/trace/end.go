@@ -209,6 +209,7 @@ func (e inspector) underlay() {
 		return
 	}
 	if r.Outside {
+		r.EgressIP = e.egressIP(want, r.Remote.Addr)
 		r.HostRoute, _ = e.host().LookupRoute(datapath.NS{}, r.Remote.Addr)
 		return
 	}
@@ -249,6 +250,8 @@ func (e inspector) capturePoints() []hostinfo.CapturePoint {
 	switch {
 	case r.Segment != "":
 		return []hostinfo.CapturePoint{at[atWorkload], {}, {}, {Link: r.Segment}}
+	case r.Outside && !r.leavesHere():
+		at = append(at, hostinfo.CapturePoint{NS: e.network(), Link: plan.DeviceName})
 	case r.Outside:
 		at = append(at, hostinfo.CapturePoint{Link: plan.UplinkHostName(e.endpoint.NetworkID)})
 		if r.HostRoute.Link != "lo" { // "lo" means that the address is this host's own

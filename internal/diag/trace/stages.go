@@ -51,7 +51,8 @@ type EndState struct {
 	// no bridge or tunnel.
 	Segment, SegmentState string
 
-	Outside bool // the other end is outside the network, and HostRoute is the host's route to it
+	Outside  bool      // the other end is outside the network, and HostRoute is the host's route to it
+	EgressIP *EgressIP // nil unless one applies to the path
 
 	Service    netip.AddrPort // the virtual IP and port that also reach the other end, or zero
 	ServiceErr error          // the result of connecting to Service
@@ -145,8 +146,10 @@ func (r EndState) out() []tracing.Stage {
 	all = append(append(all, r.fastPath()...), r.bridge())
 	all = append(all, r.multicast()...)
 	switch {
+	case r.Outside && !r.leavesHere():
+		return append(all, r.egressIP(r.passage(atDevice, 0))...)
 	case r.Outside:
-		return append(all, r.uplink(r.passage(atDevice, 0)), r.forwarding(),
+		return append(append(all, r.egressIP("")...), r.uplink(r.passage(atDevice, 0)), r.forwarding(),
 			r.hostRoute(r.passage(atHost, 0)))
 	case r.Peer == r.Node:
 		return all
@@ -169,6 +172,9 @@ func (r EndState) in() (all []tracing.Stage) {
 			all = append(all, r.listener())
 		}
 		return all
+	}
+	if r.Outside && !r.leavesHere() {
+		return []tracing.Stage{r.bridge(), r.link(r.answered(atWorkload)), r.firewall(false)}
 	}
 	if r.Outside {
 		return []tracing.Stage{

@@ -1,0 +1,108 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/netip"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/local"
+)
+
+func egressCmd(c *cli) *cobra.Command {
+	type row = overlay.EgressIPRow
+	name := func(r row) string { return r.Name }
+	network := func(r row) string { return r.Network }
+	ls := list[row]{
+		short: "List egress IPs and their gateways", id: name, fullID: true,
+		columns: []column[row]{
+			text("NAME", name), text("NETWORK", network),
+			text("ADDRESS", func(r row) string { return cmp.Or(commaSeparated(r.Addresses), "(the gateway's)") }),
+			text("GATEWAY", func(r row) string { return commaSeparated(r.Gateways) }),
+			text("TAGS", func(r row) string { return cmp.Or(commaSeparated(r.Tags), "*") }),
+			text("TO", func(r row) string { return cmp.Or(commaSeparated(r.To), "*") }),
+		},
+		optional: []column[row]{text("PROBLEM", func(r row) string { return r.Problem })},
+		filters:  map[string]matcher[row]{"name": substring(name), "network": exact(network)},
+	}
+	return group("egress", "Manage egress IPs, which give workloads a fixed source address",
+		egressCreateCmd(c),
+		ls.command(c, func(ctx context.Context, cl *local.Client) ([]row, error) { return cl.EgressIPs(ctx) }),
+		inspectCmd(c, "NAME", "Show details of one or more egress IPs",
+			func(ctx context.Context, cl *local.Client, name string) ([]row, error) {
+				return singleRow(cl.EgressIP(ctx, name))
+			}),
+		egressRemoveCmd(c))
+}
+
+func commaSeparated[T any](values []T) string {
+	texts := make([]string, len(values))
+	for i, v := range values {
+		texts[i] = fmt.Sprint(v)
+	}
+	return strings.Join(texts, ",")
+}
+
+func egressCreateCmd(c *cli) *cobra.Command {
+	var r overlay.EgressIPRequest
+	cmd := &cobra.Command{
+		Use: "create NAME --network NETWORK (--address IP | --node NODE)", Args: oneArg("name"),
+		Short: "Make workloads appear outside the cluster with one source address",
+	}
+	fs := cmd.Flags()
+	valueFlag(fs, &r.Network, "network", "name", "overlay network of the workloads", nonEmpty)
+	listFlag(fs, &r.Addresses, "address", "IP",
+		"source address, one for each family: a floating IP, which is created if necessary, or an address of --node", overlay.ParseAddr)
+	valueFlag(fs, &r.Node, "node", "name", "use this node as the gateway instead of a floating IP, as on clouds", nonEmpty)
+	listFlag(fs, &r.Tags, "tag", "tag", "select only workloads with one of these tags (default: all)", nonEmpty)
+	listFlag(fs, &r.To, "to", "CIDR", "select only traffic to these destinations (default: all)", parseDestination)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if r.Name = args[0]; r.Network == "" {
+			return usagef(cmd, "--network is required")
+		}
+		if err := r.Validate(); err != nil {
+			return usagef(cmd, "%v", err)
+		}
+		row, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (overlay.EgressIPRow, error) {
+			return cl.CreateEgressIP(ctx, r)
+		})
+		if err != nil {
+			return err
+		}
+		c.printf("%s\n", row.Name)
+		if row.Problem != "" {
+			c.note("egress IP %s drops its traffic for now: %s", row.Name, row.Problem)
+		}
+		return nil
+	}
+	return cmd
+}
+
+// parseDestination parses a subnet or a single address.
+func parseDestination(option, s string) (netip.Prefix, error) {
+	if a, err := overlay.ParseAddr(option, s); err == nil {
+		return netip.PrefixFrom(a, a.BitLen()), nil
+	}
+	return overlay.ParsePrefix(option, s)
+}
+
+func egressRemoveCmd(c *cli) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "rm NAME...", Aliases: []string{"remove"}, Args: someArgs("name"),
+		Short: "Remove one or more egress IPs, but not their floating IPs",
+	}
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		return c.callEach(cmd, args, func(ctx context.Context, cl *local.Client, name string) error {
+			err := cl.RemoveEgressIP(ctx, name)
+			if err == nil {
+				c.printf("%s\n", name)
+			}
+			return err
+		})
+	}
+	return cmd
+}

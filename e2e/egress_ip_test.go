@@ -1,0 +1,214 @@
+//go:build linux
+
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/e2e/probe"
+	"github.com/heddle-net/heddle/internal/testenv"
+)
+
+// egressCluster has a manager with the workloads app, which is tagged, and other. Two workers are
+// eligible for the floating IPs, and the partner is outside the cluster.
+type egressCluster struct {
+	testEnv
+	m, partner *lab.Host
+	edges      []*lab.Host
+}
+
+func TestEgressIPs(t *testing.T) {
+	t.Parallel()
+	env := startHosts(t, cluster.Config{Managers: 1, Workers: 2, Spare: 1, Lab: lab.Config{IPv6: true}})
+	m := env.Host(1)
+	c := egressCluster{env, m, env.Host(4), []*lab.Host{env.Host(2), env.Host(3)}}
+	env.heddle(m, "init", "--advertise-addr", m.Addr().String())
+	for _, h := range c.edges {
+		env.markModified(h)
+		env.heddle(h, "join", m.Addr().String(), "--token", env.heddle(m, "token", "create", "worker", "-q"))
+		env.heddle(m, "node", "update", h.Name(), "--label-add", "edge=yes")
+	}
+	env.startServer(c.partner, probe.Args("answer", "-name", "partner"))
+	env.heddle(m, "network", "create", "blue", "--ipv6")
+	env.attach(m, "app", "blue", "--tag", "billing", "-p", "80:8080")
+	env.attach(m, "other", "blue")
+	env.startInWorkload(m, "app", probe.Args("answer", "-name", "app")...)
+	for _, step := range []struct {
+		name string
+		run  func(egressCluster)
+	}{
+		{"invalid requests", egressCluster.checkInvalid},
+		{"floating IPs", egressCluster.checkFloating},
+		{"fails closed", egressCluster.checkFailsClosed},
+		{"fixed node", egressCluster.checkFixedNode},
+		{"removal", egressCluster.checkRemoval},
+	} {
+		if !t.Run(step.name, func(t *testing.T) { c.t = t; step.run(c) }) {
+			return
+		}
+	}
+}
+
+// partnerAddr returns the partner's address in the family of a.
+func (c egressCluster) partnerAddr(a netip.Addr) netip.Addr {
+	if a.Is4() {
+		return c.partner.Addr()
+	}
+	return c.partner.Addr6()
+}
+
+// awaitSource waits until the partner sees a workload with each of the addresses.
+func (c egressCluster) awaitSource(h *lab.Host, workload string, want ...netip.Addr) {
+	c.t.Helper()
+	in := func(args []string) []string { return inNetns(workload, args) }
+	for _, a := range want {
+		for _, proto := range []string{"tcp", "udp"} {
+			c.waitFor(testenv.Timeout, fmt.Sprintf("%s appears as %s over %s", workload, a, proto), func(context.Context) error {
+				if got := c.greet(h, in, c.partnerAddr(a), "-n", "1", "-proto", proto, "-timeout", "500ms"); got.From[a.String()] != 1 {
+					return fmt.Errorf("%+v", got)
+				}
+				return nil
+			})
+		}
+	}
+}
+
+// awaitMetric waits until a node exports a value for a series.
+func (c egressCluster) awaitMetric(h *lab.Host, series string, want float64) {
+	c.t.Helper()
+	c.waitFor(testenv.Timeout, h.Name()+" exports "+series, func(context.Context) error {
+		if got, ok := c.metrics(h)[series]; !ok || got != want {
+			return fmt.Errorf("value %v (exported: %t), want %v", got, ok, want)
+		}
+		return nil
+	})
+}
+
+func (c egressCluster) checkInvalid() {
+	create := func(flags ...string) []string {
+		return append([]string{"egress", "create", "out", "--network", "blue"}, flags...)
+	}
+	c.heddleFails(c.m, 2, []string{"--address", "--node"}, create()...)
+	c.heddleFails(c.m, 1, []string{"node", "nowhere"}, create("--node", "nowhere")...)
+	c.heddleFails(c.edges[0], 1, []string{"manager"}, create("--node", "n2")...)
+	c.heddleFails(c.m, 1, []string{"address of a node"}, create("--address", c.edges[0].Addr().String())...)
+	if got := c.heddle(c.m, "egress", "ls", "-q") + c.heddle(c.m, "address", "ls", "-q"); got != "" {
+		c.t.Errorf("the failed requests left %q behind", got)
+	}
+}
+
+func (c egressCluster) checkFloating() {
+	args := []string{"egress", "create", "out", "--network", "blue", "--tag", "billing"}
+	for _, a := range floatingIPs {
+		c.heddle(c.m, "address", "create", a.String(), "--node-label", "edge=yes")
+		args = append(args, "--address", a.String())
+	}
+	c.heddle(c.m, args...)
+	c.awaitSource(c.m, "app", floatingIPs...)
+	c.awaitSource(c.m, "other", c.m.Addr(), c.m.Addr6())
+	for _, a := range []netip.Addr{c.m.Addr(), c.m.Addr6()} {
+		if got := c.greet(c.partner, onHost, a, "-n", "1"); got.By["app"] != 1 || got.From[c.partnerAddr(a).String()] != 1 {
+			c.t.Errorf("the published port on %s: %+v", a, got)
+		}
+	}
+	if got := c.heddle(c.m, "trace", "app", c.partner.Addr().String()); !strings.Contains(got, "out, through node") {
+		c.t.Errorf("trace does not name the egress IP:\n%s", got)
+	}
+	c.heddleFails(c.m, 1, []string{"egress rm out"}, "address", "rm", floatingIPs[0].String())
+}
+
+// checkFailsClosed counts the packets that reach the partner with any other source than the egress
+// IPs, while workloads start and the gateways fail.
+func (c egressCluster) checkFailsClosed() {
+	c.sh(c.partner, fmt.Sprintf(`nft 'table inet leaks { chain in { type filter hook prerouting priority raw;
+		ip saddr %s accept; ip6 saddr %s accept; th dport 80 meta l4proto { tcp, udp } counter; }; }'`, floatingIPs[0], floatingIPs[1]))
+	var flows []func() probe.GreetResult
+	send := func(h *lab.Host, workload string) {
+		for _, a := range floatingIPs { // one long flow, which has to follow the gateway
+			stop := c.startGreeting(h, workload, c.partnerAddr(a), "-proto", "udp", "-keep", "-every", "20ms", "-timeout", "50ms")
+			flows = append(flows, func() probe.GreetResult { return stop(0) })
+		}
+	}
+	send(c.m, "app")
+	for _, h := range c.edges { // one is the gateway, and both send before they are attached
+		name := "early-" + h.Name()
+		c.sh(h, "ip netns add "+name)
+		send(h, name)
+		c.attach(h, name, "blue", "--netns", "/run/netns/"+name, "--tag", "billing")
+		c.awaitSource(h, name, floatingIPs...)
+	}
+	for _, lost := range c.edges {
+		c.must(c.Cut(lost))
+		c.awaitSource(c.m, "app", floatingIPs...)
+		c.must(c.Lab.Join(lost))
+		c.awaitSource(lost, "early-"+lost.Name(), floatingIPs...)
+	}
+	for _, h := range c.edges {
+		c.heddle(c.m, "node", "update", h.Name(), "--label-rm", "edge")
+	}
+	c.awaitFinding(c.m, "egress IPs", "problem", "no gateway")
+	c.awaitMetric(c.m, `heddle_egress_ip_available{name="out"}`, 0)
+	c.heddle(c.m, "node", "update", c.edges[0].Name(), "--label-add", "edge=yes")
+	c.awaitSource(c.m, "app", floatingIPs...)
+	c.awaitMetric(c.edges[0], `heddle_egress_ip_gateway{name="out"}`, 1)
+	for i, stop := range flows {
+		if from := slices.Collect(maps.Keys(stop().From)); !slices.Equal(from, []string{floatingIPs[i%2].String()}) {
+			c.t.Errorf("the partner saw flow %d from %v", i, from)
+		}
+	}
+	if got := c.stdout(c.partner, "nft list table inet leaks; nft delete table inet leaks"); !strings.Contains(got, "packets 0 ") {
+		c.t.Errorf("packets left with another address:\n%s", got)
+	}
+}
+
+func (c egressCluster) checkFixedNode() {
+	gateway := c.edges[1]
+	c.heddle(c.m, "egress", "create", "partner", "--network", "blue", "--node", gateway.Name(), "--to", c.partner.Addr().String())
+	c.awaitSource(c.m, "app", gateway.Addr(), floatingIPs[1]) // the longer prefix wins
+	c.awaitSource(c.m, "other", gateway.Addr(), c.m.Addr6())
+
+	stop := c.startPing(c.m, "other", c.partner.Addr())
+	for _, h := range []*lab.Host{gateway, c.m} {
+		c.must(h.KillDaemon())
+		c.must(h.StartDaemon())
+		c.waitFor(slowTimeout, h.Name()+" has applied its state", func(context.Context) error {
+			if d := c.doctor(h); len(d.Drift) > 0 {
+				return fmt.Errorf("%+v", d.Drift)
+			}
+			return nil
+		})
+	}
+	stop()
+
+	c.waitFor(slowTimeout, "the manager accepts changes", func(ctx context.Context) error {
+		_, err := c.Do(ctx, c.m, "egress", "rm", "partner")
+		return err
+	})
+	c.heddle(c.m, "egress", "create", "ipv4", "--network", "blue", "--node", gateway.Name(), "--address", gateway.Addr().String())
+	c.awaitSource(c.m, "other", gateway.Addr())
+	c.waitFor(testenv.Timeout, "IPv6 is rejected", func(context.Context) error {
+		if got := c.greet(c.m, func(args []string) []string { return inNetns("other", args) }, c.partner.Addr6(), "-n", "1"); !strings.Contains(fmt.Sprint(got.Errors), "permission denied") {
+			return fmt.Errorf("%+v", got)
+		}
+		return nil
+	})
+}
+
+func (c egressCluster) checkRemoval() {
+	c.heddle(c.m, "egress", "rm", "out", "ipv4")
+	c.awaitSource(c.m, "app", c.m.Addr(), c.m.Addr6())
+	for _, h := range append(c.edges, c.m) {
+		c.waitFor(testenv.Timeout, h.Name()+" removes the rules", func(ctx context.Context) error {
+			return h.Run(ctx, "sh", "-c", "! { nft list tables; ip -all netns exec nft list tables; } | grep egress-ips")
+		})
+	}
+	c.heddle(c.m, "address", "rm", floatingIPs[0].String(), floatingIPs[1].String())
+}
