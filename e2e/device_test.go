@@ -131,7 +131,7 @@ func TestDevices(t *testing.T) {
 	env.heddle(manager, "network", "create", "blue", "--ipv6", "--subnet", "10.70.0.0/24")
 	env.heddle(manager, "service", "create", "shop", "--network", "blue", "--port", "80")
 	env.heddle(manager, "service", "create", "empty", "--network", "blue", "--port", "80")
-	env.heddle(manager, "attach", "web", "--network", "blue", "--service", "shop")
+	env.heddle(manager, "attach", "web", "--network", "blue", "--service", "shop", "--tag", "shop")
 	env.heddle(worker, "attach", "db", "--network", "blue")
 	web, db := env.endpoint(manager, "web"), env.endpoint(worker, "db")
 	vips := env.inspectService(manager, "blue/shop").VIPs
@@ -222,7 +222,17 @@ func TestDevices(t *testing.T) {
 		env.heddleFails(worker, 1, []string{"in use in network blue on node n1"}, add("web")...)
 		env.heddleFails(worker, 1, []string{"laptop is a device"}, "attach", "laptop", "--network", "blue")
 		env.heddleFails(worker, 1, []string{"not found"}, "device", "rm", "db")
-		env.heddleFails(manager, 1, []string{"connects to node n2"}, "device", "rm", "laptop")
+		env.waitFor(slowTimeout, "device rm names the device's node", func(context.Context) error {
+			if out := env.shell(manager.Name(), "heddle device rm laptop"); !strings.Contains(out, "connects to node n2") {
+				return errors.New(out)
+			}
+			return nil
+		})
+		env.startServer(manager, probe.Args("answer", "-port", "5382"))
+		env.heddleFails(manager, 1, []string{"port 5382 .* in use", "device-port"}, add("other")...)
+		if _, listed := env.devices(manager, "--local")["other"]; listed {
+			env.t.Error("a device that could not be added is listed")
+		}
 	})
 	step("two devices", func(t *testing.T, env deviceEnv) {
 		first := env.heddle(worker, append(addPhone, "blue")...)
@@ -243,6 +253,10 @@ func TestDevices(t *testing.T) {
 		}
 		if got := env.stdout(worker, "ip netns exec db nft list table ip seen"); !strings.Contains(got, "packets 0 ") {
 			t.Errorf("a packet with a spoofed source arrived:\n%s", got)
+		}
+		env.awaitPrinted(env.router, "laptop", " 1 received", []string{"ping", "-c", "1", "-W", "1", db.IPv4.Addr().String()})
+		if got := env.stdout(worker, "ip netns exec db nft list table ip seen"); strings.Contains(got, "packets 0 ") {
+			t.Errorf("the laptop's own request was not counted:\n%s", got)
 		}
 		env.sh(env.router, fmt.Sprintf("ip -n phone addr del %s/32 dev phone", laptop.addrs()[0]))
 
@@ -300,5 +314,22 @@ func TestDevices(t *testing.T) {
 		env.serveIn(worker, "db")
 		env.connect("laptop", config) // otherwise WireGuard waits 15 s before it starts a new session
 		checkLaptop(env)
+	})
+	step("policy", func(_ *testing.T, env deviceEnv) {
+		connectPhone(env, env.heddle(worker, append(addPhone, "blue")...))
+		env.serveIn(worker, "db")
+		env.awaitPage(env.router, "phone", vips[0], "from web")
+		env.awaitPage(env.router, "laptop", db.IPv4.Addr(), "from db")
+		env.sh(manager, `printf '%s\n' 'mode = "enforce"' '[[allow]]' 'from = ["tag:admin"]' 'to = ["tag:shop"]' \
+			'ports = ["80/tcp"]' | heddle policy apply blue -`)
+		for from, to := range map[string]netip.Addr{"phone": vips[0], "laptop": db.IPv4.Addr()} {
+			env.waitFor(slowTimeout, "the policy denies "+from, func(context.Context) error {
+				if page, err := env.httpGet(env.router, from, netip.AddrPortFrom(to, 80).String()); err == nil {
+					return fmt.Errorf("got %q", page)
+				}
+				return nil
+			})
+		}
+		env.awaitPage(env.router, "laptop", vips[0], "from web")
 	})
 }
