@@ -311,6 +311,7 @@ func TestDevices(t *testing.T) {
 		env.simulateReboot(worker)
 		env.must(worker.StartDaemon())
 		env.awaitRecovered(worker)
+		env.awaitPage(worker, "db", web.IPv4.Addr(), "from web") // its namespace exists again
 		env.serveIn(worker, "db")
 		env.connect("laptop", config) // otherwise WireGuard waits 15 s before it starts a new session
 		checkLaptop(env)
