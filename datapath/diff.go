@@ -97,6 +97,7 @@ type differ struct {
 	changed       []Neighbor // entries for which workloads may have cached another MAC
 	oldAddresses  []Address  // to be removed at the end
 	oldNamespaces []Namespace
+	afterGuards   []Op // to be emitted once the source guards are written
 }
 
 func (d *differ) emit(op Op) { d.ops = append(d.ops, op) }

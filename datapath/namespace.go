@@ -35,6 +35,10 @@ type Namespace struct {
 
 	Multicast Multicast
 
+	// ShapedPorts lists the ports whose source guard has a Shaper. The bridge drops their frames unless
+	// they have passed through it.
+	ShapedPorts List[string]
+
 	// Partial means that the desired FDB and neighbour entries are still incomplete, as after a
 	// restart, so existing entries are not removed.
 	Partial bool
@@ -81,6 +85,9 @@ func (n Namespace) line() string {
 	}
 	if n.TCPMTU != 0 {
 		s += fmt.Sprint(" tcp-mtu ", n.TCPMTU)
+	}
+	if !n.ShapedPorts.IsEmpty() {
+		s += " shaped " + n.ShapedPorts.String()
 	}
 	if n.Multicast.IsOn() {
 		s += fmt.Sprint(" multicast ", n.Multicast.Rate)
@@ -137,7 +144,9 @@ func (DelNamespace) describeObserved(*State) string { return notWanted }
 func (d *differ) addNamespaces() {
 	for _, n := range d.want.Namespaces {
 		n.Partial = false // describes the Config, so it is not part of the kernel state
-		if d.have.Namespaces[n.Name] != n {
+		if have := d.have.Namespaces[n.Name]; onlyAddsShapedPorts(have, n) {
+			d.afterGuards = append(d.afterGuards, SetNamespace{n})
+		} else if have != n {
 			d.emit(SetNamespace{n})
 		}
 	}

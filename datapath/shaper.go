@@ -1,6 +1,9 @@
 package datapath
 
-import "fmt"
+import (
+	"fmt"
+	"slices"
+)
 
 // Shaper is a token bucket filter (tc-tbf(8)) that limits what a link transmits. The zero value
 // means none.
@@ -39,6 +42,17 @@ func NewShaper(rate, burst uint64, mtu int) Shaper {
 func (s Shaper) Same(o Shaper) bool { return s.Rate == o.Rate && s.Limit == o.Limit }
 
 func (s Shaper) String() string { return fmt.Sprintf("rate %dbit limit %d", 8*s.Rate, s.Limit) }
+
+// onlyAddsShapedPorts reports whether a namespace changes only by gaining shaped ports. That must wait
+// for their source guards, or the bridge would drop the frames of a running workload until then.
+func onlyAddsShapedPorts(have, want Namespace) bool {
+	before, after := have.ShapedPorts, want.ShapedPorts
+	if have.ShapedPorts = after; before == after || have != want {
+		return false
+	}
+	ports := after.All()
+	return !slices.ContainsFunc(before.All(), func(p string) bool { return !slices.Contains(ports, p) })
+}
 
 // ShaperEvent reports the shaper that a link has after a change to its root qdisc.
 type ShaperEvent struct {

@@ -114,6 +114,7 @@ func (d *differ) addSourceGuards() {
 			d.emit(SetSourceGuard{l})
 		}
 	}
+	d.ops = append(d.ops, d.afterGuards...)
 }
 
 // delSourceGuards removes stale guards. It runs after their ports are deleted.

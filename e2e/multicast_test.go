@@ -35,9 +35,9 @@ type subscriber struct {
 }
 
 // subscribe attaches a workload that joins all groups.
-func (env testEnv) subscribe(h *lab.Host, name, network string) subscriber {
+func (env testEnv) subscribe(h *lab.Host, name, network string, flags ...string) subscriber {
 	env.t.Helper()
-	s := subscriber{env.attach(h, name, network), h, filepath.Join(env.t.TempDir(), name)}
+	s := subscriber{env.attach(h, name, network, flags...), h, filepath.Join(env.t.TempDir(), name)}
 	env.startServer(h, inNetns(name, probe.Args("subscribe", s.file, "239.1.1.1", "224.0.0.251", "ff05::7", "ff02::fb")))
 	return s
 }
@@ -183,6 +183,25 @@ func TestMulticast(t *testing.T) {
 			env.t.Fatalf("the sender printed %q: %v", b, err)
 		}
 		env.checkCopies("steady", sent, groups[:1], sender, far, other)
+	})
+	run("policy", func(env testEnv) {
+		network := env.createNetwork(m, "--multicast", "--subnet", multicastSubnets)
+		from := env.subscribe(env.Host(2), "from", network, "--tag", "lb", "--rate-out", "10mbit")
+		allowed, denied := env.subscribe(m, "allowed", network, "--tag", "lb"), env.subscribe(m, "denied", network)
+		env.awaitFlooding("open", from, allowed, denied)
+		env.sh(m, `printf '%s\n' 'mode = "enforce"' '[[allow]]' 'from = ["tag:lb"]' 'to = ["tag:lb"]' 'ports = ["7100/udp"]' > /run/policy.toml`)
+		env.heddle(m, "policy", "apply", network, "/run/policy.toml")
+		for _, s := range []subscriber{from, allowed} {
+			env.waitFor(testenv.Timeout, s.host.Name()+" enforces the policy", func(ctx context.Context) error {
+				return s.host.Run(ctx, inNetns("heddle-"+s.NetworkID[:12], []string{"nft", "list", "chain", "bridge", "heddle-policy", "group"})...)
+			})
+		}
+		env.awaitFlooding("closed", from, allowed)
+		for _, g := range groups {
+			if denied.received("closed", g) > 0 {
+				env.t.Errorf("a datagram to %s reached a workload that the policy does not allow", g)
+			}
+		}
 	})
 	run("rate limit", func(env testEnv) {
 		const series = `heddle_network_rate_limited_packets_total{limit="multicast",network="lan"}`

@@ -15,6 +15,7 @@ func (n *node) limitedConfig(rate uint64) datapath.Config {
 	for i := range c.Namespaces {
 		if c.Namespaces[i].NS() == ns {
 			c.Namespaces[i].Multicast = datapath.Multicast{Device: "vx0", Rate: 1000}
+			c.Namespaces[i].ShapedPorts = datapath.ListOf("e1")
 			c.Namespaces[i].DNSAddrs = datapath.ListOf(netip.MustParseAddr("10.64.255.254")) // as in every network
 		}
 	}
@@ -66,6 +67,7 @@ func TestLimitsAreRepaired(t *testing.T) {
 		{"ip", "link", "del", "out1"},
 		{"nft", "flush", "chain", "netdev", "heddle-e1", "shaper"},
 		{"nft", "flush", "chain", "bridge", "heddle-multicast", "flood"},
+		{"nft", "delete", "table", "bridge", "heddle-shaped"},
 		{"bridge", "fdb", "del", zero, "dev", "vx0", "dst", vtep(1).String()},
 		{"bridge", "fdb", "append", zero, "dev", "vx0", "dst", "10.99.0.9"},
 		{"bridge", "fdb", "append", zero, "dev", "vx0", "dst", vtep(1).String(), "vni", "7", "port", "4790"},

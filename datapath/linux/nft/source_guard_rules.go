@@ -348,7 +348,7 @@ func guardComments(g datapath.SourceGuard, rules []guardRule) []string {
 		out[i] = fmt.Sprintf("heddle lock %x.%d %s", sum[:8], i, r.kind)
 	}
 	if g.Shaper != "" { // for the rule in shaperChain
-		out = append(out, fmt.Sprintf("heddle lock %x.%d ", sum[:8], len(rules)))
+		out = append(out, fmt.Sprintf("heddle lock %x.%s ", sum[:8], shaperChain))
 	}
 	return out
 }
