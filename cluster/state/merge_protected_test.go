@@ -60,3 +60,20 @@ func TestRecoverKeepsUsedNetworksWithoutDigests(t *testing.T) {
 		t.Error("the network with a lease is gone")
 	}
 }
+
+// A policy that is newer than the backup protects its network, and only that one.
+func TestRecoverRefusesChangesToRestrictedNetworks(t *testing.T) {
+	live, backup := clusterAndBackup(t)
+	live.do(SetPolicy{netID("blue"), &overlay.NetworkPolicy{Mode: overlay.PolicyEnforce, Nodes: "zone=prod"}})
+	signed, labels := live.s.StateFor(nid("w1")).Checkpoint, map[string]string{"team": "a"}
+	live.do(UpdateNetwork{ID: netID("blue"), Labels: labels}, UpdateNetwork{ID: netID("red"), Labels: labels}, service("cache"))
+	held := live.s.StateFor(nid("w1")).HeldSince(0)
+	held.Checkpoint = signed
+	r := recoverWith(t, backup, RecoveryInput{Held: map[overlay.NodeID]overlay.Held{nid("w1"): held}})
+	wantReverted(t, r, "network blue: labels", "creation of service blue/cache")
+	blue, _ := backup.s.NetworkNamed("blue")
+	red, _ := backup.s.NetworkNamed("red")
+	if !blue.Policy.RestrictsNodes() || len(blue.Labels) != 0 || len(red.Labels) != 1 {
+		t.Errorf("recovered %+v and %+v", blue, red)
+	}
+}
