@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"net/netip"
 	"time"
 
@@ -54,7 +55,7 @@ func (fs *floatingIPs) CreateAddress(
 }
 
 func (fs *floatingIPs) addAddress(ctx context.Context, a overlay.FloatingAddress) error {
-	_, err := propose[state.FloatingResult](ctx, fs.consensus, "create address "+a.Address.String(),
+	_, err := propose[state.FloatingResult](ctx, fs.consensus, addressStep("create", a.Address),
 		state.CreateFloating{FloatingAddress: a})
 	return err
 }
@@ -82,10 +83,13 @@ func (fs *floatingIPs) RemoveAddress(ctx context.Context, ref string) error {
 		return overlay.Errorf(overlay.Invalid,
 			"invalid address %.60q; run `heddle address ls` to list floating IPs", ref)
 	}
-	_, err = propose[state.FloatingResult](ctx, fs.consensus, "remove address "+a.String(),
+	_, err = propose[state.FloatingResult](ctx, fs.consensus, addressStep("remove", a),
 		state.RemoveFloating{Address: a})
 	if err == nil {
 		fs.voter.Forget(a)
 	}
 	return err
 }
+
+// addressStep names a proposal within its request, which may change one address of each family.
+func addressStep(verb string, a netip.Addr) string { return fmt.Sprint(verb, " address ", a.BitLen()) }

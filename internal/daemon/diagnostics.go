@@ -77,6 +77,7 @@ func (d *Daemon) metricSources() metrics.Node {
 	from, _ := m.watcher.Load().Source()
 	n.Member = &metrics.Member{
 		ClusterState: m.state(), Connected: from != "", Gossip: m.withPaths(), Credentials: m.cred,
+		NodeRecord: m.gossip.Load().Record,
 	}
 	if overlay.Relays(m.state().Nodes) != nil {
 		n.Member.Relay = new(m.relay.Counters())
