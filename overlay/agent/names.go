@@ -59,7 +59,9 @@ func (st *state) nameInput() zone.Input {
 	in.Own = make([]zone.Endpoint, 0, len(st.endpoints))
 	for _, e := range st.endpoints.sorted() { // so that the resolver can compare tables
 		if e.state != overlay.EndpointLost && !st.isTornDown(st.network(e.Network)) {
-			in.Own = append(in.Own, e.nameEntry())
+			entry := e.nameEntry()
+			entry.Tags = st.effectiveTags(e, st.network(e.Network))
+			in.Own = append(in.Own, entry)
 		}
 	}
 	return in

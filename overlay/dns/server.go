@@ -48,6 +48,8 @@ type Upstream interface {
 // Server is a DNS server. It is safe for concurrent use.
 type Server struct {
 	upstream Upstream
+	gate     Gate        // may be nil
+	host     Upstream    // for ForwardFromHost
 	inside   datapath.NS // namespace of the only client; zero if the server is for networks
 	counts   *Counts
 	log      *slog.Logger
@@ -75,7 +77,7 @@ func NewServerInside(ns datapath.NS, u Upstream, c *Counts, log *slog.Logger) *S
 
 // Clone returns a server with the same upstream and the current names, which is closed separately.
 func (s *Server) Clone() *Server {
-	c := NewServerInside(s.inside, s.upstream, s.counts, s.log)
+	c := NewServerInside(s.inside, s.upstream, s.counts, s.log).WithGate(s.gate, s.host)
 	c.SetTable(s.table.Load())
 	return c
 }
@@ -152,7 +154,7 @@ func (s *Server) handlePacket(
 		raw = append([]byte(nil), raw...)
 		s.inFlight.Go(func() {
 			defer done()
-			if reply := s.forwardQuery(raw, q); s.ctx.Err() == nil {
+			if reply := s.forwardUnderPolicy(a, raw, q); s.ctx.Err() == nil {
 				_, _ = c.WriteToUDPAddrPort(reply, from)
 			} // otherwise the client retries, and the next daemon answers
 		})
@@ -170,12 +172,12 @@ func (s *Server) checkLoop(q *query) {
 }
 
 // forwardQuery returns the upstream's reply, truncated to the size that the client accepts.
-func (s *Server) forwardQuery(raw []byte, q *query) []byte {
-	if probe := s.upstream.Probe(); probe != nil {
+func (s *Server) forwardQuery(upstream Upstream, raw []byte, q *query) []byte {
+	if probe := upstream.Probe(); probe != nil {
 		s.inFlight.Go(func() { probe(s.ctx) })
 	}
 	start := time.Now()
-	b, err := s.upstream.Forward(s.ctx, raw, &q.Msg)
+	b, err := upstream.Forward(s.ctx, raw, &q.Msg)
 	s.counts.forwarded(start, err)
 	if err != nil {
 		return q.empty(msg.RcodeServerFailure)
@@ -261,7 +263,7 @@ func (s *Server) handleStream(network overlay.NetworkID, c net.Conn, from netip.
 				s.counts.dropped.Add(1)
 				return
 			}
-			reply = s.forwardQuery(raw, q)
+			reply = s.forwardUnderPolicy(a, raw, q)
 			done()
 		} else if action == drop {
 			return

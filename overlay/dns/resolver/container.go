@@ -105,5 +105,5 @@ func (r *Resolver) serverInside(ns datapath.NS) *dns.Server {
 			})
 			return c, err
 		},
-	}, r.counts, r.cfg.Log)
+	}, r.counts, r.cfg.Log).WithGate(r.cfg.Policies, r.cfg.Servers)
 }

@@ -53,13 +53,24 @@ type Config struct {
 	Search  bool         // give workloads the host's search domains
 	Store   *FDStore
 	Log     *slog.Logger
+
+	Policies Policies // may be nil
+}
+
+// Policies applies network policies to DNS, and logs flows by the names in the table.
+type Policies interface {
+	dns.Gate
+	// SetTable must not block.
+	SetTable(*zone.Table)
+	// Sync is called with each SyncSockets, and reports whether it must be called again periodically.
+	Sync() (again bool)
 }
 
 // New returns a Resolver with no table.
 func New(c Config) *Resolver {
 	counts := &dns.Counts{}
 	return &Resolver{
-		cfg: c, counts: counts, server: dns.NewServer(c.Servers, counts, c.Log),
+		cfg: c, counts: counts, server: dns.NewServer(c.Servers, counts, c.Log).WithGate(c.Policies, c.Servers),
 		listeners: map[overlay.NetworkID]*listener{}, files: resolvFiles{dir: netnsEtc},
 		dhcp: dhcp.NewServer(c.Kernel),
 	}
@@ -73,6 +84,9 @@ func (r *Resolver) Stats() dns.Stats { return r.counts.Stats() }
 
 // SetTable replaces the table that queries are answered from.
 func (r *Resolver) SetTable(t *zone.Table) {
+	if r.cfg.Policies != nil {
+		r.cfg.Policies.SetTable(t)
+	}
 	r.server.SetTable(t)
 	r.table.Store(t)
 }
@@ -86,6 +100,7 @@ func (r *Resolver) SyncSockets() (again bool) {
 	if in.table == nil {
 		return false
 	}
+	again = r.cfg.Policies != nil && r.cfg.Policies.Sync()
 	if r.cfg.Search {
 		in.search = r.cfg.Servers.Search()
 	}
@@ -95,7 +110,7 @@ func (r *Resolver) SyncSockets() (again bool) {
 		}
 		r.completed = in
 	}
-	return len(r.listeners)+len(r.files.written) > 0
+	return again || len(r.listeners)+len(r.files.written) > 0
 }
 
 // update runs one pass, and reports whether it left nothing to retry or to repeat. The caller holds

@@ -47,8 +47,9 @@ type Endpoint struct {
 	IPs       []netip.Addr
 	Aliases   []string
 	Labels    map[string]string
-	Health    string // as in overlay.Record
-	Published bool   // its names are published; otherwise it can only send queries
+	Tags      []string // those that count under the network's policy
+	Health    string   // as in overlay.Record
+	Published bool     // its names are published; otherwise it can only send queries
 	Namespace datapath.NS
 	// ManagedNS is the name under /run/netns if heddle created the namespace, and otherwise "".
 	ManagedNS   string

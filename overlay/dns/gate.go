@@ -1,0 +1,143 @@
+package dns
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	msg "github.com/miekg/dns"
+
+	"github.com/heddle-net/heddle/overlay/dns/zone"
+)
+
+// Gate applies network policies to forwarded queries. It is called only for clients in a network
+// with a policy, and must be safe for concurrent use. Names are in lower case, without a final dot.
+type Gate interface {
+	// Admit decides what to do with a query.
+	Admit(c *zone.Client, name string) Admission
+	// Refused records that a name was not resolved because of Admit's decision.
+	Refused(c *zone.Client, name string)
+	// Resolved is called before the client receives an answer. If it fails, the client gets SERVFAIL.
+	Resolved(c *zone.Client, name string, a Answer) error
+}
+
+// Admission is a Gate's decision about a query.
+type Admission int
+
+const (
+	Refuse  Admission = iota // answer NXDOMAIN
+	Forward                  // forward it as if there were no policy
+	// ForwardFromHost bypasses a Chained resolver, because that sends its own queries from the
+	// workload's namespace, where the policy drops them.
+	ForwardFromHost
+)
+
+// Answer holds the records that answer a query, with their TTLs.
+type Answer struct {
+	Addrs   map[netip.Addr]time.Duration
+	Aliases map[string]time.Duration // the targets of the CNAME records that lead to Addrs
+}
+
+const (
+	maxAliases = 16  // length of a CNAME chain
+	maxAddrs   = 256 // of one answer
+	// chainedNameTimeout bounds the wait for a name that only a Chained resolver itself may answer.
+	chainedNameTimeout = time.Second
+)
+
+// WithGate makes the server consult g, and use host for ForwardFromHost. Call it before serving.
+func (s *Server) WithGate(g Gate, host Upstream) *Server {
+	s.gate, s.host = g, host
+	return s
+}
+
+// forwardUnderPolicy is like forwardQuery, but consults the gate if the client is subject to a
+// policy.
+func (s *Server) forwardUnderPolicy(c *zone.Client, raw []byte, q *query) []byte {
+	if s.gate == nil || !slices.ContainsFunc(c.Zones(), func(z *zone.Zone) bool { return z.Policy != nil }) {
+		return s.forwardQuery(s.upstream, raw, q)
+	}
+	name := canonical(q.Question[0].Name)
+	upstream, admission := s.upstream, s.gate.Admit(c, name)
+	resolved := func(a Answer) error { return s.gate.Resolved(c, name, a) }
+	if admission != Forward {
+		// A single label may be the name of a container on one of Docker's own networks.
+		if _, chained := upstream.(Chained); chained && !strings.Contains(name, ".") {
+			if reply := s.askBriefly(gated{upstream, resolved}, raw, q); reply != nil {
+				return reply
+			}
+		}
+		upstream = s.host
+	}
+	if admission == Refuse {
+		if q.parent {
+			return q.empty(msg.RcodeSuccess)
+		}
+		s.gate.Refused(c, name)
+		return q.empty(msg.RcodeNameError) // REFUSED makes some resolvers wait and retry
+	}
+	return s.forwardQuery(gated{upstream, resolved}, raw, q)
+}
+
+// askBriefly returns the upstream's reply if it knows the name within chainedNameTimeout, or nil.
+func (s *Server) askBriefly(upstream Upstream, raw []byte, q *query) []byte {
+	ctx, cancel := context.WithTimeout(s.ctx, chainedNameTimeout)
+	defer cancel()
+	b, err := upstream.Forward(ctx, raw, &q.Msg)
+	if err != nil || b[3]&0xf != msg.RcodeSuccess || isHeaderOnly(b) || len(b) > q.size {
+		return nil
+	}
+	return b
+}
+
+// gated is an Upstream that reports each answer before it returns it.
+type gated struct {
+	Upstream
+	resolved func(Answer) error
+}
+
+func (g gated) Forward(ctx context.Context, raw []byte, q *msg.Msg) ([]byte, error) {
+	b, err := g.Upstream.Forward(ctx, raw, q)
+	var r msg.Msg
+	if err == nil && r.Unpack(b) == nil && r.Rcode == msg.RcodeSuccess && len(r.Answer) > 0 {
+		err = g.resolved(answerFor(canonical(q.Question[0].Name), r.Answer))
+	}
+	return b, err
+}
+
+// answerFor follows the CNAME records from name, and returns the addresses along that chain. Records
+// for any other name are ignored.
+func answerFor(name string, records []msg.RR) Answer {
+	a := Answer{Addrs: map[netip.Addr]time.Duration{}, Aliases: map[string]time.Duration{}}
+	for range maxAliases + 1 {
+		next := ""
+		for _, rr := range records {
+			if canonical(rr.Header().Name) != name {
+				continue
+			}
+			ttl, ip := time.Duration(rr.Header().Ttl)*time.Second, netip.Addr{}
+			switch rr := rr.(type) {
+			case *msg.A:
+				ip, _ = netip.AddrFromSlice(rr.A)
+			case *msg.AAAA:
+				ip, _ = netip.AddrFromSlice(rr.AAAA)
+			case *msg.CNAME:
+				if next == "" {
+					next = canonical(rr.Target)
+					a.Aliases[next] = ttl
+				}
+			}
+			if ip.IsValid() && len(a.Addrs) < maxAddrs {
+				a.Addrs[ip.Unmap()] = ttl
+			}
+		}
+		if name = next; name == "" {
+			break
+		}
+	}
+	return a
+}
+
+func canonical(name string) string { return strings.TrimSuffix(strings.ToLower(name), ".") }

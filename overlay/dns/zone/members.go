@@ -1,0 +1,69 @@
+package zone
+
+import (
+	"iter"
+	"net/netip"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// Self returns the ID of the node that the table belongs to.
+func (t *Table) Self() overlay.NodeID { return t.self }
+
+// Members returns the records of the endpoints in a network, starting with the local ones. Unlike
+// DNS answers, it includes endpoints that are starting or detaching.
+func (t *Table) Members(network overlay.NetworkID) iter.Seq[*overlay.Record] {
+	return func(yield func(*overlay.Record) bool) {
+		for e := range t.LocalIn(network) {
+			if !yield(e.member(t.self)) {
+				return
+			}
+		}
+		for _, c := range t.zones[network].claims {
+			if !c.Record.Deleted && c.Record.Owner != t.self && !yield(&c.Record) {
+				return
+			}
+		}
+	}
+}
+
+// MemberAt returns the record of the endpoint that has an address and a MAC, or nil. It uses the
+// DNS indexes, which lack remote endpoints that are detaching. A zero MAC matches any.
+func (t *Table) MemberAt(network overlay.NetworkID, ip netip.Addr, mac overlay.MAC) *overlay.Record {
+	if c := t.Client(network, ip); c != nil {
+		for i, e := range c.Endpoints {
+			if e.Network == network && (mac == overlay.MAC{} || mac == e.NIC.MAC) {
+				return c.Endpoints[i].member(t.self)
+			}
+		}
+	}
+	for r := range t.zones[network].at(ip) {
+		if r.Owner != t.self && (mac == overlay.MAC{} || mac == r.MAC) {
+			return r
+		}
+	}
+	return nil
+}
+
+// LocalIn returns the local endpoints in a network.
+func (t *Table) LocalIn(network overlay.NetworkID) iter.Seq[*Endpoint] {
+	return func(yield func(*Endpoint) bool) {
+		for i := range t.local {
+			if t.local[i].Network == network && !yield(&t.local[i]) {
+				return
+			}
+		}
+	}
+}
+
+// IsVIP reports whether ip is the virtual IP of one of the zone's services.
+func (z *Zone) IsVIP(ip netip.Addr) bool {
+	_, is := z.byVIP[ip]
+	return is
+}
+
+func (e *Endpoint) member(self overlay.NodeID) *overlay.Record {
+	r := e.record(self)
+	r.MAC, r.Tags = e.NIC.MAC, e.Tags
+	return r
+}
