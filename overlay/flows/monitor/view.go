@@ -1,0 +1,78 @@
+//go:build linux
+
+package monitor
+
+import (
+	"net/netip"
+	"slices"
+	"sync"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
+	"github.com/heddle-net/heddle/overlay/flows"
+	"github.com/heddle-net/heddle/overlay/policy"
+)
+
+// view is a snapshot from which addresses get their names and tags.
+type view struct {
+	*zone.Table
+	cluster func() Cluster
+
+	mu    sync.Mutex
+	byMAC map[overlay.NetworkID]map[overlay.MAC]*overlay.Record // indexed on first use
+}
+
+// policy returns the policy of a network on this node, or nil.
+func (v *view) policy(id overlay.NetworkID) *overlay.NetworkPolicy {
+	if z := v.Zones()[id]; z != nil {
+		return z.Policy
+	}
+	return nil
+}
+
+// peer describes an address in a packet. Like the kernel's rules, it identifies a workload by its
+// MAC, unless that is zero or belongs to a router.
+func (v *view) peer(z *zone.Zone, a netip.Addr, mac overlay.MAC) flows.Peer {
+	r := v.MemberAt(z.ID, a, mac)
+	if r == nil && mac != (overlay.MAC{}) {
+		if r = v.memberWith(z.ID, mac); r == nil {
+			r = v.MemberAt(z.ID, a, overlay.MAC{})
+		}
+	}
+	c := v.cluster()
+	switch {
+	case r != nil:
+		return flows.Peer{Kind: policy.Workload, Name: r.Workload, Node: c.Names[r.Owner], Tags: r.Tags, Addr: a}
+	case a.IsMulticast() || mac[0]&1 != 0:
+		return flows.Peer{Kind: flows.Multicast, Addr: a}
+	}
+	isNode := func(a netip.Addr) bool { return c.Hosts[a] || within(c.Uplinks, a) || within(c.Transit, a) }
+	return flows.Peer{Kind: policy.PartyAt(z.Network, a, isNode).Kind, Addr: a}
+}
+
+func (v *view) memberWith(id overlay.NetworkID, mac overlay.MAC) *overlay.Record {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.byMAC[id] == nil {
+		index := map[overlay.MAC]*overlay.Record{}
+		for r := range v.Members(id) {
+			if index[r.MAC] == nil {
+				index[r.MAC] = r
+			}
+		}
+		if v.byMAC == nil {
+			v.byMAC = map[overlay.NetworkID]map[overlay.MAC]*overlay.Record{}
+		}
+		v.byMAC[id] = index
+	}
+	return v.byMAC[id][mac]
+}
+
+func within(all []netip.Prefix, a netip.Addr) bool {
+	return slices.ContainsFunc(all, func(p netip.Prefix) bool { return p.Contains(a) })
+}
+
+// isGateway reports whether a is one of the network's gateways, which no policy restricts.
+func isGateway(z *zone.Zone, a netip.Addr) bool {
+	return slices.ContainsFunc(z.Subnets, func(s overlay.Subnet) bool { return s.Gateway == a })
+}
