@@ -7,6 +7,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
+	"github.com/heddle-net/heddle/overlay/flows"
 	"github.com/heddle-net/heddle/overlay/tracing"
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
@@ -21,6 +22,8 @@ type Inspector interface {
 	Traffic(context.Context) (traffic.Reading, error)
 	// TraceEnd runs this node's end of a trace between two workloads.
 	TraceEnd(context.Context, tracing.EndRequest) (tracing.EndReply, error)
+	// Flows returns the node's flow logs.
+	Flows(context.Context, flows.Query) (flows.Report, error)
 }
 
 var (
@@ -32,11 +35,13 @@ var (
 	traceEnd = calls.On(calls.Member, calls.Here, "POST /v1/node/trace", // level 8
 		"Traces test packets between one of the node's workloads and another workload.",
 		calls.With(Inspector.TraceEnd))
+	nodeFlows = calls.On(calls.Operator, calls.Here, "POST /v1/node/flows", // level 10
+		"Returns the node's flow logs.", calls.With(Inspector.Flows))
 )
 
 // inspectionRoutes returns the routes with which nodes inspect each other.
 func inspectionRoutes(r Inspector) []calls.Served {
-	return []calls.Served{doctor.By(r), traceEnd.By(r), nodeTraffic.By(r)}
+	return []calls.Served{doctor.By(r), traceEnd.By(r), nodeTraffic.By(r), nodeFlows.By(r)}
 }
 
 const (
@@ -73,6 +78,10 @@ func (r reader) TraceEnd(
 	ctx context.Context, q tracing.EndRequest,
 ) (tracing.EndReply, error) {
 	return read(ctx, r, traceEnd, q)
+}
+
+func (r reader) Flows(ctx context.Context, q flows.Query) (flows.Report, error) {
+	return read(ctx, r, nodeFlows, q)
 }
 
 // read makes a call within ReadTimeout, and translates errors for the operator.

@@ -28,6 +28,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/store"
 	"github.com/heddle-net/heddle/overlay/dns"
 	"github.com/heddle-net/heddle/overlay/dns/resolver"
+	"github.com/heddle-net/heddle/overlay/flows/monitor"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
@@ -45,6 +46,7 @@ type core struct {
 	sockets   *socketlb.Sockets
 	servers   *dns.Servers // the host's upstream resolvers
 	resolver  *resolver.Resolver
+	flows     *monitor.Monitor
 	localNets *localnet.Networks // node-local networks
 	plugins   docker.Registry    // where to find third-party plugins
 	failed    chan error         // capacity 1; receives the error that stops the daemon
@@ -54,7 +56,7 @@ type core struct {
 const programsDir = "/sys/fs/bpf/heddle"
 
 // openCore creates all components except localNets, and registers their cleanup with t.
-func openCore(cfg Config, version string, log *slog.Logger, t *tasks) (*core, error) {
+func openCore(cfg Config, version string, log *slog.Logger, t *tasks, nodes func() monitor.Cluster) (*core, error) {
 	c := &core{
 		cfg: cfg, version: version, log: log,
 		servers: dns.NewServers(), plugins: docker.DefaultRegistry(),
@@ -79,8 +81,11 @@ func openCore(cfg Config, version string, log *slog.Logger, t *tasks) (*core, er
 	c.fastPath = c.newFastPath()
 	c.sockets = socketlb.New(c.kernel, programsDir)
 	c.balancer = lb.New(host.BalancerKernel{Kernel: c.kernel}, c.sockets, lb.Config{}, log)
+	c.flows = monitor.New(monitor.Config{Kernel: c.kernel, Cluster: nodes, Log: log})
+	t.atStop(c.flows.Close)
 	c.resolver = resolver.New(resolver.Config{
 		Kernel: c.kernel, Servers: c.servers, Search: cfg.SearchDomains, Store: inherited, Log: log,
+		Policies: c.flows,
 	})
 	t.atStop(c.resolver.Close)
 	return c, nil

@@ -60,7 +60,7 @@ func Run(ctx context.Context, cfg Config, version string, log *slog.Logger) erro
 	}
 	var d Daemon
 	defer d.tasks.stop()
-	c, err := openCore(cfg, version, log, &d.tasks)
+	c, err := openCore(cfg, version, log, &d.tasks, d.describeNodes)
 	if err != nil {
 		return err
 	}

@@ -60,7 +60,7 @@ func (d *Daemon) TraceEnd(
 	}
 	end := trace.Node{
 		Name: a.Name, Kernel: d.core.kernel, Reconciler: d.core.loop, Agent: a, Zones: d.core.resolver.Zones(),
-		FastPath: d.core.fastPath.Status(),
+		FastPath: d.core.fastPath.Status(), Policies: d.core.flows,
 	}
 	if m := d.membership.current(); m != nil {
 		f := m.state()

@@ -107,7 +107,7 @@ func Of(n Node) []calls.Served {
 		initCall.By(n), joinCall.By(n), leaveCall.By(n), recoverCall.By(n), restoreCall.By(n),
 		unlockCall.By(n), statusCall.By(n), doctorCall.By(n), doctorAllCall.By(n),
 		attachCall.By(n), detachCall.By(n), resolveCall.By(n), rotateKeysCall.By(n), copyCall.By(n),
-		eventsCall.By(n), traceCall.By(n), trafficCall.By(n),
+		eventsCall.By(n), traceCall.By(n), trafficCall.By(n), flowsCall.By(n),
 	}
 }
 

@@ -22,6 +22,8 @@ type Trace struct {
 	Network     string
 	Port        overlay.ProtoPort `json:",omitzero"`
 	There, Back Way
+	// Policy names the rule that decides the forward path, if the network has a policy.
+	Policy string `json:",omitempty"`
 }
 
 // End is the source or destination of a trace.
@@ -92,6 +94,8 @@ type EndReply struct {
 	// replied to this node's.
 	Replied bool
 	Led     Led `json:",omitzero"`
+	// Policy is the verdict of the network's policy on this node's test packet or external client.
+	Policy *Stage `json:",omitempty"`
 }
 
 // Led describes how an ingress node forwards a client's packets from a published port to one

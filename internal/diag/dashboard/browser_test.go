@@ -17,6 +17,7 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event"
+	"github.com/heddle-net/heddle/overlay/flows"
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
 
@@ -59,6 +60,10 @@ func (t fakeCluster) Snapshot(context.Context) (p Snapshot, _ error) {
 		Backends: []overlay.BackendRow{{Endpoint: "e0-0", Workload: markup, Out: "unhealthy"}},
 	}}
 	p.Events = []event.Event{{Time: t.began, Node: "host-0", Kind: "node", Action: "dead", Name: markup}}
+	p.Denials = []flows.Flow{{
+		Network: "net0", Verdict: flows.Denied, From: flows.Peer{Name: "web"}, To: flows.Peer{Name: markup},
+		Proto: "tcp", Port: 22, Last: t.began,
+	}}
 	return p, nil
 }
 
@@ -178,6 +183,7 @@ func TestDashboardInBrowser(t *testing.T) {
 		shows("#broken", "host-1 is unreachable"),
 		shows("#broken", "shop has no active backend: "+markup),
 		shows("#events", "dead "+markup),
+		shows("#denials", "net-0: denied web → "+markup+", 22/tcp"),
 		"document.querySelectorAll('.workload').length === 30",
 		"document.querySelectorAll('#lines path').length === 5", // one per conversation
 	} {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event"
+	"github.com/heddle-net/heddle/overlay/flows"
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
 
@@ -38,6 +39,7 @@ type Snapshot struct {
 	Endpoints []overlay.Endpoint
 	Traffic   []traffic.Reading // one for each node that responded
 	Events    []event.Event     // recent events, oldest first
+	Denials   []flows.Flow      // recent flows that no rule of a policy allows
 }
 
 // NewHandler returns a handler that serves the dashboard to authenticated browsers.

@@ -35,7 +35,7 @@ type (
 func listsOf(p, before Snapshot) lists {
 	l := lists{
 		"about": {}, "nodes": {}, "networks": {}, "services": {}, "endpoints": {},
-		"rates": {}, "conversations": {}, "history": {}, "events": {},
+		"rates": {}, "conversations": {}, "history": {}, "events": {}, "denials": {},
 	}
 	l.add("about", "about", map[string]string{
 		"Node": p.Node, "Role": string(p.Role), "Missing": p.Missing,
@@ -65,6 +65,7 @@ func listsOf(p, before Snapshot) lists {
 	for _, e := range p.Events {
 		l.add("events", fmt.Sprint(e.Time.UnixNano(), e.Node, e.Kind, e.Action, e.ID, e.Name), e)
 	}
+	l.addDenials(p.Denials)
 	return l
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event"
+	"github.com/heddle-net/heddle/overlay/flows"
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
@@ -25,6 +26,7 @@ type daemon struct {
 	mu     sync.Mutex
 	events []event.Event
 	after  string // the cursor for the next events
+	denied []flows.Flow
 }
 
 // FromDaemon returns a Source for what a node knows: the whole cluster on a manager, and otherwise
@@ -44,6 +46,7 @@ func (d *daemon) Snapshot(ctx context.Context) (p Snapshot, err error) {
 		state, err = d.standalone(ctx)
 	}
 	p.Paths = d.paths(ctx, state.Nodes)
+	p.Denials = d.denials(ctx, state.Networks)
 	wg.Wait()
 	p.Nodes, p.Networks = state.Nodes, state.Networks
 	p.Services, p.Endpoints = state.Services, state.Endpoints

@@ -231,6 +231,7 @@ func large() *fake {
 			f.flows = append(f.flows, datapath.Traffic{Service: string(web.ID), Flows: 1})
 		}
 	}
+	f.networks[0].Network.Policy = &overlay.NetworkPolicy{}
 	for i := range 999 {
 		f.peers = append(f.peers, overlay.PeerStatus{Name: fmt.Sprint("node-", i), State: "alive"})
 	}

@@ -36,6 +36,7 @@ type Kernel interface {
 	ShaperDropped(datapath.NS) (map[string]uint64, error)
 	MulticastDropped(datapath.NS) (map[string]uint64, error)
 	AllowCounts() (map[string]datapath.AllowCounts, error)
+	PolicyCounters(datapath.NS) (datapath.PolicyCounters, error)
 	Denied() (received, sent uint64, err error)
 }
 

@@ -26,6 +26,9 @@ func (t Tracer) fromClient(ctx context.Context, w path, all []overlay.Endpoint) 
 	q := tracing.EndRequest{Published: w.external, Own: w.port, Client: w.client}
 	ingress := <-t.queryEnd(ctx, w.node.ID, w.node.Name, q)
 	forward, back := stagesOf(ingress, ingress.In), ingress.Out
+	if ingress.Policy != nil {
+		forward = append(forward, *ingress.Policy)
+	}
 	for _, e := range all {
 		if led := ingress.Led; e.NetworkID == led.Network && address(e, w.ipv6) == led.To {
 			q.Endpoint, q.Client, q.Caller = e.ID, led.From, w.node.ID
@@ -72,6 +75,7 @@ func (n Node) onIngressNode(
 	out.In = append(out.In, p.stages()...)
 	e := portsIn(all, b.Within)
 	out.Led = tracing.Led{Network: overlay.NetworkID(e.Owner), From: q.Client, To: b.At.Addr()}
+	out.Policy = n.policyStage(out.Led.Network, q.Client, b.At.Addr(), overlay.ProtoPort{Proto: q.Own.Proto, Port: b.At.Port()})
 	want := n.Reconciler.Wanted()
 	inside := slices.ContainsFunc(want.Egress.Subnets.All(),
 		func(p netip.Prefix) bool { return p.Contains(q.Client) })

@@ -33,6 +33,7 @@ type Node struct {
 	Reconciler *reconcile.Loop
 	FastPath   fastpath.Status
 	Agent      *agent.Agent
+	Policies   Policies
 	Zones      map[overlay.NetworkID]*zone.Zone // the networks of local workloads
 
 	// The remaining fields are unset if the node is not in a cluster.
@@ -95,7 +96,9 @@ func (n Node) End(ctx context.Context, q tracing.EndRequest) (out tracing.EndRep
 		return tracing.EndReply{Out: []tracing.Stage{missingRecordStage(r, q.Other)}}, nil
 	}
 	e := inspector{n, eps[i], q, &r}
-	return e.inspect(ctx), nil
+	out = e.inspect(ctx)
+	out.Policy = n.policyStage(eps[i].NetworkID, r.Local.Addr, r.Remote.Addr, q.Port)
+	return out, nil
 }
 
 // other returns the other end and the name of its node, as far as this node knows them.

@@ -36,7 +36,7 @@ func (t Tracer) Trace(
 		return out, err
 	}
 	if path.client.IsValid() {
-		return t.fromClient(ctx, path, known.Endpoints), nil
+		return namePolicy(t.fromClient(ctx, path, known.Endpoints)), nil
 	}
 	out = tracing.Trace{
 		From: path.source(), To: path.to, Network: path.from.NetworkName, Port: path.port,
@@ -52,7 +52,7 @@ func (t Tracer) Trace(
 	if path.service != nil {
 		prepend(&out.There, *path.service)
 	}
-	return out, nil
+	return namePolicy(out), nil
 }
 
 // betweenEndpoints traces between two endpoints, which may be on the same node.
@@ -66,7 +66,8 @@ func (t Tracer) betweenEndpoints(ctx context.Context, p path) (forward, back tra
 		Mark: q.OtherMark, OtherMark: q.Mark,
 	})
 	src, dst := <-t.queryEnd(ctx, p.from.Node, p.from.NodeName, q), <-pending
-	forward, back = joinBoth(src, dst)
+	forward, back = joinUnderPolicy(src, dst)
+	forward = withPolicy(forward, src)
 	if dst.err != nil && (src.Answer == answered || src.Answer == refused) {
 		back.Answer = "replies arrive"
 	}
@@ -86,7 +87,7 @@ func (t Tracer) toExternal(ctx context.Context, p path) (forward, back tracing.W
 	}
 	src := <-pending
 	dst.Replied = src.Replied
-	forward = join(src, dst, false)
+	forward = withPolicy(join(src, dst, false), src)
 	if !src.Replied && src.Answer != answered {
 		return forward, tracing.Way{Answer: "no reply"}
 	}

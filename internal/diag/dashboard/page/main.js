@@ -27,6 +27,7 @@ function drawNow() {
   if (any('networks', 'endpoints', 'rates')) drawNetworks();
   if (any('services')) drawServices();
   if (any('events')) drawEvents();
+  if (any('denials', 'networks')) drawDenials();
   if (any('about', 'nodes', 'networks', 'services', 'endpoints')) drawSummary();
   const selected = selection();
   const ids = highlighted(selected, search.value.trim());
@@ -74,6 +75,15 @@ function drawEvents() {
   document.getElementById('events').replaceChildren(...rows.map(([, e]) => (
     element('li', {}, element('time', { dateTime: e.Time }, new Date(e.Time).toLocaleTimeString()),
       ` ${formatEvent(e)}`))));
+}
+
+function drawDenials() {
+  const rows = [...lists.denials.values()].sort((a, b) => new Date(b.Last) - new Date(a.Last));
+  const section = document.getElementById('denials');
+  section.hidden = !rows.length;
+  section.lastElementChild.replaceChildren(...rows.map((d) => (
+    element('li', {}, element('time', { dateTime: d.Last }, new Date(d.Last).toLocaleTimeString()),
+      ` ${lists.networks.get(d.Network)?.Name ?? d.Network}: ${d.Verdict} ${d.From} → ${d.To}, ${d.Port}`))));
 }
 
 // formatEvent formats an event like `heddle events`.

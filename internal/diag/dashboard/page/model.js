@@ -1,7 +1,7 @@
 // The page's data: the rows that the server sends, by ID, and queries over them.
 
 const names = ['about', 'nodes', 'networks', 'services', 'endpoints', 'rates', 'conversations',
-  'history', 'events'];
+  'history', 'events', 'denials'];
 export const lists = Object.fromEntries(names.map((name) => [name, new Map()]));
 
 const onNode = new Map(); // node ID → endpoints by ID

@@ -1,0 +1,21 @@
+package metrics
+
+import "github.com/heddle-net/heddle/datapath"
+
+var (
+	policyDenied  = counter("policy_denied_packets", "Packets on this node that no rule of a network's policy allows. The action is \"dropped\", or \"audited\" if they passed because the policy is in audit mode.", "network", "action")
+	policyOmitted = counter("policy_omitted_log_entries", "Packets on this node that the rate limit left out of a network's flow log.", "network")
+)
+
+// readPolicy collects the counters of a network's policy on this node.
+func readPolicy(k Kernel, ns datapath.NS, network string, t *totals) {
+	place := ns.Path + " policy"
+	c, err := k.PolicyCounters(ns)
+	if err != nil {
+		t.keep(place)
+		return
+	}
+	t.add(source{place, "dropped", policyDenied}, c.Denied, network, "dropped")
+	t.add(source{place, "audited", policyDenied}, c.Audited, network, "audited")
+	t.add(source{place, "omitted", policyOmitted}, c.Omitted, network)
+}

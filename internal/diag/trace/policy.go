@@ -1,0 +1,86 @@
+//go:build linux
+
+package trace
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/policy"
+	"github.com/heddle-net/heddle/overlay/tracing"
+)
+
+// Policies evaluates the network policies that are in force on a node.
+type Policies interface {
+	// Evaluate returns a network's policy, or nil, and its verdict for a new connection.
+	Evaluate(id overlay.NetworkID, from netip.Addr, to netip.AddrPort, proto string) (*overlay.NetworkPolicy, policy.Verdict)
+}
+
+const policyStageName = "policy"
+
+// policyStage returns the stage that names the rule for a probe, or nil if there is no policy. A
+// zero port stands for an echo request.
+func (n Node) policyStage(id overlay.NetworkID, from, to netip.Addr, port overlay.ProtoPort) *tracing.Stage {
+	proto := overlay.ProtoICMP
+	if port.Port != 0 {
+		proto = cmp.Or(port.Proto, "tcp")
+	}
+	p, verdict := n.Policies.Evaluate(id, from, netip.AddrPortFrom(to, port.Port), proto)
+	if p == nil {
+		return nil
+	}
+	s := &tracing.Stage{
+		Name: policyStageName, Node: n.Name, Wanted: "a rule allows it", Found: policy.Explain(p, verdict), Verdict: overlay.Good,
+	}
+	if !verdict.Allowed && p.Enforced() {
+		s.Verdict = overlay.Problem
+		s.Mend = fmt.Sprintf("heddle policy show %s   # add a rule, and apply the result with `heddle policy apply`", n.Zones[id].Name)
+	}
+	return s
+}
+
+// namePolicy copies the finding of the policy stage to the summary of a trace.
+func namePolicy(t tracing.Trace) tracing.Trace {
+	for _, s := range t.There.Stages {
+		if s.Name == policyStageName {
+			t.Policy = s.Found
+		}
+	}
+	return t
+}
+
+func (r reply) isDenied() bool { return r.Policy != nil && isProblem(*r.Policy) }
+
+// joinUnderPolicy is like joinBoth, but does not mistake a probe that the policy drops for a fault
+// elsewhere. Most policies allow only one direction, and so drop the destination's own probe.
+func joinUnderPolicy(src, dst reply) (forward, back tracing.Way) {
+	if !dst.isDenied() {
+		return joinBoth(src, dst)
+	}
+	if src.Answer != answered && src.Answer != refused {
+		return join(src, dst, false), tracing.Way{Answer: "not tested: the policy denies ping in this direction"}
+	}
+	dst.Answer = answered
+	forward, back = joinBoth(src, dst)
+	back.Answer = "replies arrive"
+	return forward, back
+}
+
+// withPolicy adds the source's policy stage to a forward path. If the policy explains why there was
+// no reply, that stage replaces the others.
+func withPolicy(w tracing.Way, src reply) tracing.Way {
+	switch {
+	case src.Policy == nil:
+	case src.isDenied() && src.Answer != answered && src.Answer != refused:
+		return tracing.Way{Answer: "dropped by the network's policy", Stages: []tracing.Stage{*src.Policy}, Fault: src.Policy}
+	case src.isDenied():
+		s := *src.Policy
+		s.Found, s.Mend = s.Found+", but the probe passed", "heddle doctor   # on "+s.Node+", to check that the policy is installed"
+		prepend(&w, s)
+	default:
+		prepend(&w, *src.Policy)
+	}
+	return w
+}
