@@ -106,7 +106,7 @@ func (c *cli) root() *cobra.Command {
 	addHelpGroup(root, "runtime", "Container Runtime Commands:",
 		cniCmd(c), podmanCmd(c), swarmCmd(c))
 	addHelpGroup(root, "troubleshooting", "Monitoring and Troubleshooting Commands:",
-		statusCmd(c), doctorCmd(c), traceCmd(c), resolveCmd(c), eventsCmd(c), dashboardCmd(c),
+		statusCmd(c), doctorCmd(c), traceCmd(c), flowsCmd(c), resolveCmd(c), eventsCmd(c), dashboardCmd(c),
 		supportBundleCmd(c))
 	addHelpGroup(root, "security", "Security Commands:",
 		caCmd(c), keyCmd(c), unlockCmd(c), unlockKeyCmd(c))

@@ -16,7 +16,7 @@ import (
 
 func policyCmd(c *cli) *cobra.Command {
 	return group("policy", "Manage network policies, which limit the connections of workloads",
-		policyApplyCmd(c), policyShowCmd(c), policyRemoveCmd(c), policyCheckCmd(c))
+		policyApplyCmd(c), policyShowCmd(c), policyRemoveCmd(c), policyCheckCmd(c), policySuggestCmd(c))
 }
 
 func policyApplyCmd(c *cli) *cobra.Command {
@@ -35,7 +35,7 @@ force. Run it on a manager, unless the network is node-local. An example:
     to = ["tag:db"]
     ports = ["5432/tcp"]`,
 	}
-	cmd.Flags().BoolVar(&r.DryRun, "dry-run", false, "check the policy and show what would change, without applying it")
+	cmd.Flags().BoolVar(&r.DryRun, "dry-run", false, "check the policy, and show what would change and which live connections it would cut, without applying it")
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 		if r.Policy, err = c.readPolicy(args[1]); err != nil {
 			return err
@@ -63,6 +63,9 @@ force. Run it on a manager, unless the network is node-local. An example:
 		}
 		c.printf("Policy of network %s %s: mode %s, rules: %d, tests passed: %d\n",
 			change.Network, outcome, r.Policy.Mode, len(r.Policy.Allow), len(r.Policy.Tests))
+		if r.DryRun {
+			return c.printCut(cmd, change.NetworkID, r.Policy)
+		}
 		return nil
 	}
 	return cmd

@@ -28,7 +28,8 @@ FROM can be the address of an external client, if TO is a node and --port is
 published there. The nodes then inspect the client's path to a backend and back.
 
 The test packet is an ICMP echo request. With --port, it is a TCP connection
-that is closed immediately, or one UDP datagram.
+that is closed immediately, or one UDP datagram. If the network has a policy, the
+trace names the rule that allows the packet, or reports that none does.
 
 The command runs on any node and does not need a manager. A node that does not
 respond within 5 seconds is reported as such. The exit code is 1 if either path
@@ -76,6 +77,9 @@ func (c *cli) printTrace(t tracing.Trace, verbose bool) error {
 		port = "network " + t.Network + ", " + port
 	}
 	c.printf("%s → %s, %s\n", traceEnd(t.From), traceEnd(t.To), port)
+	if t.Policy != "" {
+		c.printf("policy   %s\n", t.Policy)
+	}
 	directions := []struct {
 		name string
 		path tracing.Way
