@@ -170,6 +170,8 @@ func trafficStages() []stage {
 			{"containers", (*bench).containers},
 			{"bridges", (*bench).bridges},
 		}},
+		{cluster.Config{Managers: 1, Workers: 1}, []step{{"policy", (*bench).policyTraffic}}},
+		{cluster.Config{Managers: 1, Workers: 19}, []step{{"policy-change", (*bench).policyChange}}},
 		{cluster.Config{Managers: 1, Workers: 1, Spare: 1}, []step{{"ingress", (*bench).ingress}}},
 		{cluster.Config{Managers: 1, Workers: 19, Spare: 1}, []step{{"ports", (*bench).ingressPortLatency}}},
 		{cluster.Config{Managers: 3, Workers: 1, Spare: 1}, []step{{"address", (*bench).floatingFailover}}},

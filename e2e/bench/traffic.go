@@ -109,14 +109,15 @@ func (b *bench) overlayPath(ctx context.Context, network string) (ours netPath, 
 }
 
 const (
-	tcp        = "TCP throughput"
-	udp        = "64-byte UDP packets"
-	roundTrips = "TCP round trips"
+	tcp            = "TCP throughput"
+	udp            = "64-byte UDP packets"
+	roundTrips     = "TCP round trips"
+	newConnections = "one-byte TCP connections"
 )
 
 // comparePaths measures path w and records its rates and their ratios to those of other. Row names
 // start with prefix. minRatios maps each kind of traffic to measure to its target ratio; nil
-// measures all kinds without targets.
+// measures all kinds except newConnections, without targets.
 func (b *bench) comparePaths(
 	ctx context.Context, w, other netPath, prefix string, minRatios map[string]float64,
 ) error {
@@ -127,9 +128,10 @@ func (b *bench) comparePaths(
 		{tcp, "Gbit/s", netPath.tcpStream},
 		{udp, "1,000/s", netPath.udpBurst},
 		{roundTrips, "1,000/s", netPath.tcpRoundTrips},
+		{newConnections, "1,000/s", netPath.tcpConnections},
 	} {
 		for _, f := range []family{ipv4, ipv6} {
-			if _, wanted := minRatios[k.name]; !w.addr[f].IsValid() || minRatios != nil && !wanted {
+			if _, wanted := minRatios[k.name]; !w.addr[f].IsValid() || !wanted && (minRatios != nil || k.name == newConnections) {
 				continue
 			}
 			n := pairs
