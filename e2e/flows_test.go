@@ -35,7 +35,7 @@ func (env testEnv) startSites(outside *lab.Host, hosts ...*lab.Host) {
 	env.sh(outside, fmt.Sprintf("for a in %s %s %s %s; do ip addr add $a dev lo; done", apiSite, apiSite6, cdnSite, privateSite))
 	env.startServer(outside, probe.Args("answer", "-name", "site", "-port", "80"))
 	server, err := outside.Start(lab.Command{Args: []string{
-		"dnsmasq", "-k", "--pid-file", "--no-resolv", "--no-hosts", "--local=/#/",
+		"dnsmasq", "-k", "--pid-file", "--no-resolv", "--no-hosts", "--local=/#/", "--local-ttl=3600",
 		fmt.Sprintf("--host-record=api.example.test,%s,%s", apiSite, apiSite6), "--host-record=edge.cdn.test," + cdnSite.String(),
 		"--host-record=other.test," + cdnSite.String(), "--cname=www.example.test,edge.cdn.test",
 		"--host-record=nas.example.test," + privateSite.String(),
@@ -149,7 +149,7 @@ func TestFlowsAndDNSRules(t *testing.T) {
 		env.must(eventually(env.t.Context(), slowTimeout, func(ctx context.Context) error {
 			out, err := env.Do(ctx, manager, "trace", "web", "db", "--port", "80")
 			if err == nil && !strings.Contains(out, ": from tag:web to ") {
-				env.t.Errorf("the trace does not name the rule:\n%s", out)
+				return fmt.Errorf("the trace does not name the rule:\n%s", out)
 			}
 			return err
 		}))

@@ -52,9 +52,9 @@ func (r *scrape) readNetworks(ctx context.Context, n Node, t *totals) {
 			ns := datapath.Namespace{Name: c.Network.NamespaceName()}.NS()
 			readTraffic(n.Kernel, ns, c.Network.Name, t)
 			readLimits(n.Kernel, ns, c, t)
-			if c.Network.Policy != nil {
-				readPolicy(n.Kernel, ns, c.Network.Name, t)
-			}
+		}
+		if c.Network.Policy != nil { // an ingress node filters traffic without any local endpoint
+			readPolicy(n.Kernel, datapath.Namespace{Name: c.Network.NamespaceName()}.NS(), c.Network.Name, t)
 		}
 	}
 	allowCounts, _ := n.Kernel.AllowCounts() // omit the counters if they cannot be read
