@@ -180,6 +180,9 @@ func trafficStages() []stage {
 		{cluster.Config{}, []step{
 			{"swarm", (*bench).swarm},
 			{"nebula", (*bench).nebula},
+			{"nat-paths", (*bench).natTraversal},
+			{"nat-traffic", (*bench).natTraffic},
+			{"nat-soak", (*bench).natSoak},
 		}},
 	}
 }
