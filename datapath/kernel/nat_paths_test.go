@@ -29,7 +29,7 @@ type relayedLab struct {
 	foreign  atomic.Bool       // the relay has seen a packet that WireGuard did not send
 }
 
-func underlay6(i int) netip.Addr {
+func candidate6(i int) netip.Addr {
 	return netip.AddrFrom16([16]byte{0: 0xfd, 1: 0x99, 15: byte(i + 1)})
 }
 
@@ -51,11 +51,11 @@ func startRelayed(t *testing.T) *relayedLab {
 	var deliveries sync.WaitGroup
 	t.Cleanup(deliveries.Wait)
 	for i, n := range s.nodes {
-		ip(t, hostPath(n.host), "addr", "add", underlay6(i).String()+"/64", "dev", "eth0", "nodad")
+		ip(t, hostPath(n.host), "addr", "add", candidate6(i).String()+"/64", "dev", "eth0", "nodad")
 		s.paths[i] = natpath.New(natpath.Config{
 			Self: s.ids[i], Key: keys[i], Ports: ports, Log: slog.New(slog.DiscardHandler),
 			State:      func() *overlay.ClusterState { return state },
-			LocalAddrs: func() []netip.Addr { return []netip.Addr{vtep(i), underlay6(i)} },
+			LocalAddrs: func() []netip.Addr { return []netip.Addr{vtep(i), candidate6(i)} },
 			SetEndpoints: func(device int, choose func(datapath.WGPeer) netip.AddrPort) error {
 				return n.SetEndpoints(datapathtest.Tunnels.NS(), n.o.Tunnel(device), func(p datapath.WGPeer) netip.AddrPort {
 					p.Address = overlay.InnerAddr("", s.ids[1-i])
@@ -128,7 +128,7 @@ func TestRelayedAndDirectPaths(t *testing.T) {
 		s.allowOnly(t, family)
 		for i := range s.nodes {
 			want := map[string]netip.AddrPort{
-				"ipv4": netip.AddrPortFrom(vtep(1-i), 5379), "ipv6": netip.AddrPortFrom(underlay6(1-i), 5379), "": s.loopback[i],
+				"ipv4": netip.AddrPortFrom(vtep(1-i), 5379), "ipv6": netip.AddrPortFrom(candidate6(1-i), 5379), "": s.loopback[i],
 			}[family]
 			await("the endpoint "+want.String(), func() bool {
 				status := []overlay.PeerStatus{{Node: s.ids[1-i]}}

@@ -214,7 +214,8 @@ func (n *network) receive(h *host, m Message, from netip.AddrPort) {
 	}
 }
 
-func (n *network) direct() bool  { return n.a.path.Direct().IsValid() && n.b.path.Direct().IsValid() }
+func (n *network) direct() bool { return n.a.path.Direct().IsValid() && n.b.path.Direct().IsValid() }
+
 func (n *network) relayed() bool { return !n.a.path.Direct().IsValid() && !n.b.path.Direct().IsValid() }
 
 // within fails the test unless a condition becomes true within d.
