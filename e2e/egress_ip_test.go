@@ -36,7 +36,7 @@ func TestEgressIPs(t *testing.T) {
 		env.heddle(h, "join", m.Addr().String(), "--token", env.heddle(m, "token", "create", "worker", "-q"))
 		env.heddle(m, "node", "update", h.Name(), "--label-add", "edge=yes")
 	}
-	env.startServer(c.partner, probe.Args("answer", "-name", "partner"))
+	env.startServer(c.partner, probe.Args("answer", "-name", "partner", "-port", "80"))
 	env.heddle(m, "network", "create", "blue", "--ipv6")
 	env.attach(m, "app", "blue", "--tag", "billing", "-p", "80:8080")
 	env.attach(m, "other", "blue")
@@ -47,6 +47,7 @@ func TestEgressIPs(t *testing.T) {
 	}{
 		{"invalid requests", egressCluster.checkInvalid},
 		{"floating IPs", egressCluster.checkFloating},
+		{"network policy", egressCluster.checkPolicy},
 		{"fails closed", egressCluster.checkFailsClosed},
 		{"fixed node", egressCluster.checkFixedNode},
 		{"removal", egressCluster.checkRemoval},
@@ -119,10 +120,32 @@ func (c egressCluster) checkFloating() {
 			c.t.Errorf("the published port on %s: %+v", a, got)
 		}
 	}
-	if got := c.heddle(c.m, "trace", "app", c.partner.Addr().String()); !strings.Contains(got, "out, through node") {
+	if got := c.heddle(c.m, "trace", "-v", "app", c.partner.Addr().String()); !strings.Contains(got, "out, through node") {
 		c.t.Errorf("trace does not name the egress IP:\n%s", got)
 	}
 	c.heddleFails(c.m, 1, []string{"egress rm out"}, "address", "rm", floatingIPs[0].String())
+}
+
+// checkPolicy checks that a policy judges selected traffic like any other egress.
+func (c egressCluster) checkPolicy() {
+	apply := func(port string) {
+		c.sh(c.m, `printf 'mode = "enforce"\n[[allow]]\nfrom = ["tag:billing"]\nto = ["outside"]\nports = ["`+port+`/tcp", "80/udp"]\n' >/run/policy.toml`)
+		c.heddle(c.m, "policy", "apply", "blue", "/run/policy.toml")
+	}
+	apply("443")
+	for _, a := range floatingIPs {
+		c.waitFor(testenv.Timeout, "the policy denies TCP from "+a.String(), func(context.Context) error {
+			in := func(args []string) []string { return inNetns("app", args) }
+			if got := c.greet(c.m, in, c.partnerAddr(a), "-n", "1", "-timeout", "300ms"); len(got.From) > 0 {
+				return fmt.Errorf("%+v", got)
+			}
+			return nil
+		})
+	}
+	apply("80")
+	c.awaitSource(c.m, "app", floatingIPs...)
+	c.heddle(c.m, "policy", "rm", "blue")
+	c.awaitSource(c.m, "app", floatingIPs...)
 }
 
 // checkFailsClosed counts the packets that reach the partner with any other source than the egress
