@@ -10,7 +10,7 @@ import (
 
 func TestEgressIPPrecedence(t *testing.T) {
 	addr := netip.MustParseAddr
-	current := overlay.NodeRecord{Hello: overlay.Hello{Reads: map[string]overlay.Span{"level": {Max: overlay.Level}}}}
+	current := overlay.NodeRecord{Hello: overlay.Hello{Reads: map[string]overlay.Range{"level": {Max: overlay.Level}}}}
 	v := View{
 		Self: "self", Numbers: map[overlay.NodeID]uint32{"self": 1, "peer": 2, "outsider": 3},
 		Nodes: map[overlay.NodeID]overlay.NodeRecord{"self": current, "peer": current, "outsider": current},
