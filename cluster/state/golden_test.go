@@ -124,8 +124,8 @@ func sampleLog() []Command {
 		UpdateService{servID("web"), overlay.ServiceUpdate{Networks: []overlay.NetworkID{netID("green")}, DropNetworks: []overlay.NetworkID{netID("blue")}}},
 		UpdateParams{TransitSubnet: overlay.DefaultTransitSubnet},
 		SetPolicy{netID("blue"), samplePolicy(5432)},
-		CreateEgressIP{sampleEgressIP("out", "192.0.2.50")},
-		CreateEgressIP{sampleEgressIP("old", "192.0.2.51")},
+		CreateEgressIP{sampleEgressIP("green", "out", "192.0.2.50")},
+		CreateEgressIP{sampleEgressIP("green", "old", "192.0.2.51")},
 		RemoveEgressIP{"old"},
 		RemoveNetwork{netID("red")}, // refused
 	}

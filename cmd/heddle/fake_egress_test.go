@@ -11,7 +11,7 @@ func (fakeCluster) EgressIPs(context.Context) ([]overlay.EgressIPRow, error) {
 	return []overlay.EgressIPRow{
 		{
 			Name: "partner", Network: "blue", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.50")}, Tags: []string{"billing"},
-			To: []netip.Prefix{cidr("203.0.113.0/24")}, Floating: true, Gateways: []string{"n1"},
+			To: []netip.Prefix{netip.MustParsePrefix("203.0.113.0/24")}, Floating: true, Gateways: []string{"n1"},
 		},
 		{Name: "cloud", Network: "blue", Gateways: []string{"n2"}, Problem: "node n2 is down"},
 	}, nil
