@@ -17,6 +17,9 @@ type Tracer struct{ *Host }
 // ErrNoAnswer means that a probe got no reply. Its text is sent between nodes and must not change.
 var ErrNoAnswer = errors.New("no answer")
 
+// probeText is the payload of a UDP probe. Its length must be even, for arp.Checksum.
+const probeText = "heddle trace"
+
 // SendProbe sends a probe from a namespace until it gets a reply or ctx is done. port is ignored
 // for ICMP. If the port is closed, the error wraps syscall.ECONNREFUSED.
 func (t Tracer) SendProbe(ctx context.Context, ns datapath.NS, p Probe, port uint16) error {
@@ -51,7 +54,7 @@ func (t Tracer) SendProbe(ctx context.Context, ns datapath.NS, p Probe, port uin
 	answered := false
 	if udp != nil {
 		defer udp.Close()
-		err = exchange(ctx, udp, func() { _, _ = udp.Write([]byte("heddle trace")) },
+		err = exchange(ctx, udp, func() { _, _ = udp.Write([]byte(probeText)) },
 			func(got []byte) bool { answered = len(got) > 0; return true })
 	} else {
 		defer echo.Close()

@@ -5,12 +5,16 @@ import (
 	"slices"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/overlay"
 )
+
+// TapVethName returns the name of the host's interface that exchanges frames with an endpoint's tap.
+func TapVethName(id overlay.EndpointID) string { return "heddlev" + string(id)[:min(len(id), 8)] }
 
 // addTap adds a virtual machine's tap. It returns the workload side of the port's veth pair, which
 // stays on the host next to the tap (decision 36).
 func addTap(c *datapath.Config, ns datapath.NS, e Endpoint, peer datapath.Peer) datapath.Peer {
-	peer.NS, peer.Name = datapath.NS{}, "heddlev"+string(e.ID)[:min(len(e.ID), 8)]
+	peer.NS, peer.Name = datapath.NS{}, TapVethName(e.ID)
 	c.Links = append(c.Links, datapath.Link{
 		Name: e.Tap.Name, Owner: peer.Owner, Kind: datapath.Tap, MAC: portMAC(e), MTU: peer.MTU,
 		Tap: datapath.TapAttr{Redirect: peer.Name, SingleQueue: e.Tap.SingleQueue, User: e.Tap.User},

@@ -1,0 +1,91 @@
+package hostinfo
+
+import (
+	"errors"
+	"net/netip"
+	"slices"
+	"syscall"
+	"testing"
+
+	"github.com/heddle-net/heddle/datapath/arp"
+)
+
+func injectedProbes() (all []Probe) {
+	for _, ends := range [][2]string{{"10.0.0.2", "10.0.0.9"}, {"fd00::2", "fd00::9"}} {
+		for _, proto := range []string{"icmp", "tcp", "udp"} {
+			all = append(all, Probe{From: netip.MustParseAddr(ends[0]), To: netip.MustParseAddr(ends[1]), Proto: proto, Mark: 50000})
+		}
+	}
+	return all
+}
+
+func TestInjectedProbesAreValid(t *testing.T) {
+	for _, p := range injectedProbes() {
+		ip, l := p.frame(Injection{}, 80)[etherHead:], p.layout()
+		if i, reply := find(ip, []Probe{p}); i != 0 || reply {
+			t.Errorf("%+v: a capture does not recognize %x", p, ip)
+		}
+		sum := arp.TransportChecksum(p.From, p.To, l.number, ip[l.head:])
+		if p.To.Is4() && p.Proto == "icmp" {
+			sum = arp.Checksum(ip[l.head:])
+		}
+		if sum != 0 || p.To.Is4() && arp.Checksum(ip[:l.head]) != 0 {
+			t.Errorf("%+v: wrong checksum in %x", p, ip)
+		}
+	}
+}
+
+func TestOutcomeOfInjectedProbes(t *testing.T) {
+	for _, p := range injectedProbes() {
+		l := p.layout()
+		sent := p.frame(Injection{}, 80)[etherHead:]
+		back := Probe{From: p.To, To: p.From, Proto: p.Proto, Mark: 80}
+		if p.Proto == "icmp" {
+			back.Mark = p.Mark
+		}
+		reply := func(flags byte) []byte {
+			ip := back.frame(Injection{}, p.Mark)[etherHead:]
+			switch p.Proto {
+			case "icmp":
+				ip[l.head] = l.reply
+			case "tcp":
+				ip[l.head+13] = flags
+			}
+			return ip
+		}
+		unreachable := func(quoted []byte) []byte {
+			proto, typ, code := p.unreachable()
+			ip := slices.Concat(reply(0)[:l.head], []byte{typ, code, 0, 0, 0, 0, 0, 0}, quoted)
+			ip[l.proto] = proto
+			return ip
+		}
+		check := func(name string, ip []byte, wantReply bool, wantErr error) {
+			if got, err := p.outcome(ip); got != wantReply || !errors.Is(err, wantErr) {
+				t.Errorf("%+v, %s: got %v, %v; want %v, %v", p, name, got, err, wantReply, wantErr)
+			}
+		}
+		other := p
+		other.Mark++
+		check("the probe itself", sent, false, nil)
+		check("a reply", reply(tcpSYN|tcpACK), true, nil)
+		check("port unreachable", unreachable(sent), true, syscall.ECONNREFUSED)
+		check("an error for another packet", unreachable(other.frame(Injection{}, 80)[etherHead:]), false, nil)
+		if p.Proto == "tcp" {
+			check("a reset", reply(tcpRST|tcpACK), true, syscall.ECONNREFUSED)
+			check("a segment of one of the guest's connections", reply(tcpACK), false, nil)
+		}
+	}
+}
+
+func FuzzProbeOutcome(f *testing.F) {
+	for _, p := range injectedProbes() {
+		f.Add(p.frame(Injection{}, p.Mark)[etherHead:])
+	}
+	f.Fuzz(func(t *testing.T, ip []byte) {
+		for _, p := range injectedProbes() {
+			if isReply, err := p.outcome(ip); !isReply && err != nil {
+				t.Errorf("%+v: %v without a reply", p, err)
+			}
+		}
+	})
+}
