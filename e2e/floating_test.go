@@ -50,12 +50,14 @@ func TestFloatingIPs(t *testing.T) {
 		run  func(floatingCluster)
 	}{
 		{"published ports", floatingCluster.checkServed},
+		{"trace", floatingCluster.checkTraces},
 		{"invalid addresses", floatingCluster.checkInvalidAddresses},
 		{"drain", floatingCluster.checkDrain},
 		{"restart", floatingCluster.checkRestart},
 		{"partitioned or hung active node", floatingCluster.checkFencing},
 		{"lost announcements", floatingCluster.checkLostAnnouncements},
 		{"second cluster", floatingCluster.checkSecondCluster},
+		{"trace without a majority", floatingCluster.checkTraceWithoutMajority},
 		{"removal", floatingCluster.checkRemoval},
 	} {
 		if !t.Run(step.name, func(t *testing.T) { f.t = t; step.run(f) }) {
@@ -136,6 +138,48 @@ func (f floatingCluster) checkServed() {
 			return nil
 		})
 	}
+}
+
+// checkTraces traces to a floating IP from a workload and from the client. The managers have a strict
+// rp_filter, which must be judged for the interface that announces the address.
+func (f floatingCluster) checkTraces() {
+	for _, c := range [][2]string{
+		{"web1", floatingIPs[0].String()},
+		{f.client.Addr().String(), floatingIPs[0].String()},
+		{f.client.Addr6().String(), floatingIPs[1].String()},
+	} {
+		f.waitFor(testenv.Timeout, "trace names the active node", func(ctx context.Context) error {
+			got, err := runTrace(ctx, f.worker, "", "", c[0], c[1], "--port", "80")
+			if err != nil {
+				return err
+			}
+			active := f.activeNode(netip.MustParseAddr(c[1]), nil).Name()
+			if s := got.There.Stages[0]; s.Name != "floating IP" || s.Node != active || !got.There.has("published port", active) {
+				return fmt.Errorf("the active node is %s, but the path is %+v", active, got.There)
+			}
+			return nil
+		})
+	}
+}
+
+// checkTraceWithoutMajority stops a majority of the managers. No node is active then.
+func (f floatingCluster) checkTraceWithoutMajority() {
+	a := floatingIPs[0]
+	last := f.activeNode(a, nil)
+	others := slices.DeleteFunc(slices.Clone(f.Managers()), func(h *lab.Host) bool { return h == last })
+	f.stopDaemons(others...)
+	f.waitFor(testenv.Timeout, "trace finds no active node", func(ctx context.Context) error {
+		got, err := runTrace(ctx, f.worker, "floating IP on "+f.worker.Name(), "", f.client.Addr().String(), a.String(), "--port", "80")
+		if err == nil && !strings.Contains(got.There.Fault.Found, "no active node") {
+			err = fmt.Errorf("%+v", got.There)
+		}
+		return err
+	})
+	f.startDaemons(others...)
+	for _, h := range others {
+		f.awaitRecovered(h)
+	}
+	f.checkServed()
 }
 
 func (f floatingCluster) checkInvalidAddresses() {

@@ -47,6 +47,7 @@ func TestTapWorkloads(t *testing.T) {
 		{"connectivity", vmEnv.checkConnectivity},
 		{"invalid requests", vmEnv.checkInvalidRequests},
 		{"virtual IPs", vmEnv.checkVirtualIPs},
+		{"trace", vmEnv.checkTraces},
 		{"source guard", vmEnv.checkSourceGuard},
 		{"second network", vmEnv.checkSecondNetwork},
 		{"repair", vmEnv.checkRepair},
@@ -143,9 +144,36 @@ func (g vmEnv) checkInvalidRequests() {
 	ctx, cancel := context.WithTimeout(g.t.Context(), 10*time.Second)
 	defer cancel()
 	g.checkFailure(g.a.Run(ctx, probe.Args("guest", "-user", "1000", "tap0", "/run/netns/guest", "eth9")...), 1, []string{"not permitted"})
-	if output := g.shell(g.m.Name(), "heddle trace client vm1"); !strings.Contains(output, "virtual machine") {
-		g.t.Errorf("trace does not mention the virtual machine:\n%s", output)
-	}
+}
+
+// checkTraces traces to and from the VM.
+func (g vmEnv) checkTraces() {
+	g.createVIPService(g.m, "app", "-p", "8072:8080")
+	g.startBackend(g.b, "server", "app")
+	g.waitForOutput(g.m, []string{"trace", "client", "vm1"}, "cannot inspect the guest on n2")
+	g.awaitTrace(g.b, "guest on n2", "", "client", "vm1", "--port", "81")
+	g.awaitTrace(g.m, "", "", "vm1", "server", "--port", "8080/udp")
+	g.awaitTrace(g.m, "listener on n3", "", "vm1", "server", "--port", "81")
+	g.awaitTrace(g.m, "listener on n3", "", "vm1", "server", "--port", "81/udp")
+	g.awaitTrace(g.m, "", "", "vm1", "shop", "--port", "80")
+	g.awaitTrace(g.m, "", "", "vm1", g.b.Addr().String())
+	g.awaitTrace(g.m, "", "", "vm1", g.b.Name(), "--port", "8072")
+
+	g.sh(g.a, "ip netns exec guest nft 'table inet own { chain in { type filter hook input priority 0; icmp type echo-request drop; }; }'")
+	g.awaitTrace(g.m, "guest on n2", "", "client", "vm1")
+	g.sh(g.a, "ip netns exec guest nft delete table inet own")
+
+	g.heddle(g.m, "network", "create", "six", "--ipv4=false", "--subnet", "fd00:74::/64")
+	g.attach(g.b, "stopped", "six", "--tap", "tap3")
+	g.attach(g.m, "peer", "six")
+	g.waitFor(testenv.Timeout, "a probe in place of a stopped VM gets a reply over IPv6", func(ctx context.Context) error {
+		got, err := runTrace(ctx, g.m, "tap on n3", "tap on n3", "stopped", "peer")
+		if err == nil && got.There.Answer != "answered" {
+			err = fmt.Errorf("%+v", got.There)
+		}
+		return err
+	})
+	g.heddle(g.b, "detach", "stopped")
 }
 
 func (g vmEnv) checkSourceGuard() {

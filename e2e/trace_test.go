@@ -3,12 +3,15 @@
 package e2e
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"sync"
 	"testing"
 
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // traceResult is the part of heddle trace's JSON output that the tests read.
@@ -30,18 +33,40 @@ func (p tracedPath) faultLocation() string {
 	return p.Fault.Name + " on " + p.Fault.Node
 }
 
+// has reports whether the path has a stage on a node.
+func (p tracedPath) has(stage, node string) bool {
+	return slices.ContainsFunc(p.Stages, func(s tracedStage) bool { return s.Name == stage && s.Node == node })
+}
+
 // checkTrace runs heddle trace on h and checks where the forward and return paths fail.
-func (env testEnv) checkTrace(h *lab.Host, wantForward, wantReturn string, args ...string) (got traceResult) {
+func (env testEnv) checkTrace(h *lab.Host, wantForward, wantReturn string, args ...string) traceResult {
 	env.t.Helper()
-	out, err := h.Output(env.t.Context(), append([]string{"heddle", "trace", "--format", "json"}, args...)...)
-	if jerr := json.Unmarshal([]byte(out), &got); jerr != nil {
-		env.t.Errorf("trace %v: %v, %v: %q", args, err, jerr, out)
-		return got
-	}
-	if got.There.faultLocation() != wantForward || got.Back.faultLocation() != wantReturn || (err == nil) != (wantForward+wantReturn == "") {
-		env.t.Errorf("trace %v: %q and %q, want %q and %q; %v\n%s", args, got.There.faultLocation(), got.Back.faultLocation(), wantForward, wantReturn, err, out)
+	got, err := runTrace(env.t.Context(), h, wantForward, wantReturn, args...)
+	if err != nil {
+		env.t.Error(err)
 	}
 	return got
+}
+
+// awaitTrace is like checkTrace, but waits for the nodes to converge.
+func (env testEnv) awaitTrace(h *lab.Host, wantForward, wantReturn string, args ...string) {
+	env.t.Helper()
+	env.waitFor(testenv.Timeout, fmt.Sprint("trace ", args), func(ctx context.Context) error {
+		_, err := runTrace(ctx, h, wantForward, wantReturn, args...)
+		return err
+	})
+}
+
+// runTrace runs heddle trace on h. It returns an error unless the paths fail at the given places.
+func runTrace(ctx context.Context, h *lab.Host, wantForward, wantReturn string, args ...string) (got traceResult, _ error) {
+	out, err := h.Output(ctx, append([]string{"heddle", "trace", "--format", "json"}, args...)...)
+	if jerr := json.Unmarshal([]byte(out), &got); jerr != nil {
+		return got, fmt.Errorf("trace %v: %v, %v: %q", args, err, jerr, out)
+	}
+	if got.There.faultLocation() != wantForward || got.Back.faultLocation() != wantReturn || (err == nil) != (wantForward+wantReturn == "") {
+		return got, fmt.Errorf("trace %v: %q and %q, want %q and %q; %v\n%s", args, got.There.faultLocation(), got.Back.faultLocation(), wantForward, wantReturn, err, out)
+	}
+	return got, nil
 }
 
 // Trace reports the stage and node of each fault, and the suggested fix works.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -23,9 +24,12 @@ func traceCmd(c *cli) *cobra.Command {
 of the path: its desired state, its state in the kernel, and whether the packet
 arrived. The first stage that fails is reported with its likely cause and a fix.
 
-TO can also be a service, a node with a published port, or an external address.
-FROM can be the address of an external client, if TO is a node and --port is
-published there. The nodes then inspect the client's path to a backend and back.
+TO can also be a service, a node with a published port, a floating IP, or an
+external address. FROM can be the address of an external client, if TO is a node
+or a floating IP and --port is published there. The nodes then inspect the
+client's path to a backend and back.
+
+A virtual machine is traced as far as its tap; the guest cannot be inspected.
 
 The test packet is an ICMP echo request. With --port, it is a TCP connection
 that is closed immediately, or one UDP datagram. If the network has a policy, the
@@ -87,7 +91,7 @@ func (c *cli) printTrace(t tracing.Trace, verbose bool) error {
 	for _, w := range directions {
 		hint := ""
 		if w.path.Fault == nil && !verbose && len(w.path.Stages) > 0 {
-			hint = fmt.Sprintf("; %d stages passed, use -v to show them", len(w.path.Stages))
+			hint = passedStages(w.path.Stages)
 		}
 		c.printf("%-7s  %s%s\n", w.name, w.path.Answer, hint)
 		if s := w.path.Fault; s != nil {
@@ -106,6 +110,21 @@ func (c *cli) printTrace(t tracing.Trace, verbose bool) error {
 		}
 	}
 	return nil
+}
+
+// passedStages summarizes the stages of a path that has no fault.
+func passedStages(all []tracing.Stage) string {
+	var guests []string
+	for _, s := range all {
+		if s.Name == tracing.GuestStage {
+			guests = append(guests, "the guest on "+s.Node)
+		}
+	}
+	text := fmt.Sprintf("; %d stages passed, use -v to show them", len(all)-len(guests))
+	if len(guests) > 0 {
+		text += "; cannot inspect " + strings.Join(guests, " or ")
+	}
+	return text
 }
 
 func traceEnd(e tracing.End) string {

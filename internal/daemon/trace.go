@@ -29,7 +29,7 @@ func (d *Daemon) Trace(ctx context.Context, r tracing.Request) (t tracing.Trace,
 		}
 		return by.Trace(ctx, known, r)
 	}
-	by.Node = m.peers.Read
+	by.Node, by.Floating, by.FloatingRows = m.peers.Read, m.state().Floating, m.floatingRows
 	known, err := d.Copy(ctx)
 	if err != nil {
 		return t, err
@@ -71,7 +71,7 @@ func (d *Daemon) TraceEnd(
 			n, _ := f.Network(id)
 			return access.Claims(n.Policy, f.Nodes, m.gossip.Load().Claims(id))
 		}
-		end.DataPath, end.Ports = m.addrs.Local(), m.dataPorts()
+		end.DataPath, end.Ports, end.Floating = m.addrs.Local(), m.dataPorts(), tracedFloatingIPs{m}
 	}
 	return end.End(ctx, r)
 }

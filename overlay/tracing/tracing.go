@@ -84,6 +84,8 @@ type EndRequest struct {
 	// ingress node that forwarded the connection to it.
 	Client netip.Addr     `json:"client,omitzero"`
 	Caller overlay.NodeID `json:"caller,omitempty"`
+	// Floating, if set, asks only for the node's role for this floating IP.
+	Floating netip.Addr `json:"floating,omitzero"`
 }
 
 // EndReply describes one node's end of a path.
@@ -94,6 +96,8 @@ type EndReply struct {
 	// replied to this node's.
 	Replied bool
 	Led     Led `json:",omitzero"`
+	// Floating is the response to EndRequest.Floating.
+	Floating FloatingRole `json:",omitempty"`
 	// Policy is the verdict of the network's policy on this node's test packet or external client.
 	Policy *Stage `json:",omitempty"`
 }

@@ -3,6 +3,7 @@
 package trace
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
@@ -22,6 +23,10 @@ import (
 func (t Tracer) fromClient(ctx context.Context, w path, all []overlay.Endpoint) tracing.Trace {
 	out := tracing.Trace{
 		From: tracing.End{Name: w.client.String(), Addr: w.client}, To: w.to, Port: w.port,
+	}
+	if w.node.ID == "" { // a floating IP that no node accepts
+		out.There, out.Back = unprobed(nil), unprobed(nil)
+		return out
 	}
 	q := tracing.EndRequest{Published: w.external, Own: w.port, Client: w.client}
 	ingress := <-t.queryEnd(ctx, w.node.ID, w.node.Name, q)
@@ -48,7 +53,7 @@ func unprobed(stages []tracing.Stage) tracing.Way {
 	}
 	w := tracing.Way{Answer: "no problem found by inspection", Stages: stages}
 	if i := slices.IndexFunc(stages, func(s tracing.Stage) bool {
-		return s.Verdict != overlay.Good
+		return s.Verdict != overlay.Good && s.Name != tracing.GuestStage
 	}); i >= 0 {
 		w.Answer, w.Fault = "problem found", &stages[i]
 	}
@@ -94,6 +99,9 @@ func (n Node) onIngressNode(
 func (n Node) reversePath(r EndState, at netip.Addr) tracing.Stage {
 	s := r.stage("rp_filter", fmt.Sprintf("packets from %s are accepted", r.Remote.Addr))
 	link, err := n.Kernel.LinkWith(at)
+	if link == "lo" && n.Floating != nil { // a floating IP's packets arrive on another interface
+		link = cmp.Or(n.Floating.Link(at), link)
+	}
 	if err != nil || !at.Is4() || slices.Contains([]string{"", "lo", link}, r.HostRoute.Link) {
 		return s
 	}
@@ -160,8 +168,12 @@ func (n Node) onBackendNode(
 	if r.Remote.Addr != q.Client {
 		seen.Found += ", its gateway, because its default route is in another network"
 	}
-	r.Local = Workload{Link: e.endpoint.Interface, Enter: doctor.Enter(e.endpoint.Namespace)}
-	if r.Local.State, _ = e.host().LinkState(e.ns(), r.Local.Link); r.Local.State == "up" {
+	r.Local = Workload{Name: e.endpoint.Name, Link: e.endpoint.Interface, Enter: doctor.Enter(e.endpoint.Namespace)}
+	out.In = []tracing.Stage{seen}
+	r.Local.State, _ = e.host().LinkState(e.linkNS(), r.Local.Link)
+	if e.endpoint.VM {
+		out.In, out.Out = append(out.In, r.tap(""), r.guest()), []tracing.Stage{r.guest()}
+	} else if r.Local.State == "up" {
 		r.Route, _ = e.host().LookupRoute(e.ns(), r.Remote.Addr)
 		out.Out = append(out.Out, r.route())
 	}
@@ -173,7 +185,6 @@ func (n Node) onBackendNode(
 		}
 		out.Out = append(out.Out, s)
 	}
-	out.In = []tracing.Stage{seen}
 	return out
 }
 

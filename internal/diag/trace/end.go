@@ -16,7 +16,6 @@ import (
 	"github.com/heddle-net/heddle/datapath/fastpath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/datapath/kernel"
-	"github.com/heddle-net/heddle/datapath/probe"
 	"github.com/heddle-net/heddle/datapath/reconcile"
 	"github.com/heddle-net/heddle/internal/diag/doctor"
 	"github.com/heddle-net/heddle/overlay"
@@ -38,6 +37,7 @@ type Node struct {
 
 	// The remaining fields are unset if the node is not in a cluster.
 	Nodes    map[overlay.NodeID]overlay.Node
+	Floating FloatingIPs
 	Claims   func(overlay.NetworkID) []*overlay.Claim
 	DataPath netip.Addr // this node's data-path address
 	Ports    []uint16   // the UDP ports on which overlay traffic arrives
@@ -57,6 +57,9 @@ const gracePeriod = 300 * time.Millisecond
 
 // End inspects this node's end of a path while both ends send probes, and returns its stages.
 func (n Node) End(ctx context.Context, q tracing.EndRequest) (out tracing.EndReply, err error) {
+	if q.Floating.IsValid() && n.Floating != nil {
+		return tracing.EndReply{Floating: n.Floating.Role(q.Floating)}, nil
+	}
 	if q.Published.IsValid() {
 		return n.published(ctx, q), nil
 	}
@@ -68,17 +71,13 @@ func (n Node) End(ctx context.Context, q tracing.EndRequest) (out tracing.EndRep
 	if i < 0 {
 		return out, overlay.Errorf(overlay.NotFound, "the workload no longer exists on %s", n.Name)
 	}
-	if eps[i].VM {
-		return out, overlay.Errorf(overlay.Unsupported, "cannot trace %s, which is a virtual machine; capture its traffic with `tcpdump -i %s` on %s", eps[i].Name, eps[i].Interface,
-			n.Name)
-	}
 	if eps[i].Device != nil {
 		return out, overlay.Errorf(overlay.Unsupported, "cannot trace %s, which is a device; check its latest handshake with `heddle device ls` on %s", eps[i].Name, n.Name)
 	}
 	r := EndState{Node: n.Name, Network: eps[i].NetworkName, Port: q.Own}
 	r.Local = Workload{
 		Name: eps[i].Name, Addr: address(eps[i], q.Six), Link: eps[i].Interface,
-		Enter: doctor.Enter(eps[i].Namespace),
+		Enter: doctor.Enter(eps[i].Namespace), MAC: datapath.MAC(eps[i].MAC), VM: eps[i].VM,
 	}
 	if z := n.Zones[eps[i].NetworkID]; z != nil {
 		r.Internal = z.Internal
@@ -156,21 +155,9 @@ func (e inspector) inspect(ctx context.Context) (out tracing.EndReply) {
 	var wg sync.WaitGroup
 	wg.Go(func() { e.probe(ctx, &out) })
 	wg.Go(func() { e.compare(ctx) })
-	wg.Go(func() {
-		r.Local.State, _ = e.host().LinkState(e.ns(), r.Local.Link)
-		r.Route, _ = e.host().LookupRoute(e.ns(), r.Remote.Addr)
-	})
-	wg.Go(func() {
-		chains, _ := e.Kernel.DroppingChains(e.ns())
-		for _, c := range chains {
-			r.Firewall = append(r.Firewall, doctor.RefusingChain(c))
-		}
-	})
-	if r.Port.Port != 0 {
-		wg.Go(func() {
-			r.Listens, _ = e.host().Listens(e.ns(),
-				datapath.Port{Proto: r.Port.Proto, Port: r.Port.Port, At: r.Local.Addr})
-		})
+	wg.Go(func() { r.Local.State, _ = e.host().LinkState(e.linkNS(), r.Local.Link) })
+	if !r.Local.VM {
+		wg.Go(e.inspectWorkload)
 	}
 	switch {
 	case r.Outside:
@@ -182,7 +169,7 @@ func (e inspector) inspect(ctx context.Context) (out tracing.EndReply) {
 		wg.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 			defer cancel()
-			r.ServiceErr = probe.TCP(ctx, e.ns(), q)
+			r.ServiceErr = e.connect(ctx, q)
 		})
 	}
 	wg.Wait()
@@ -191,11 +178,22 @@ func (e inspector) inspect(ctx context.Context) (out tracing.EndReply) {
 	if r.Outside {
 		out.Replied = r.captured(atDevice, 0).Answer || r.captured(atHost, 0).Answer
 	}
-	// A UDP server need not reply to a datagram that it does not understand.
-	out.Replied = out.Replied || e.q.Own.Proto == "udp" && r.Listens && len(r.Firewall) == 0 &&
-		r.captured(atWorkload, 1).Probe
+	out.Replied = out.Replied || r.acceptsDatagram()
 	out.Out, out.In = r.out(), r.in()
 	return out
+}
+
+// inspectWorkload reads the route, firewall and listener in the workload's namespace.
+func (e inspector) inspectWorkload() {
+	r := e.r
+	r.Route, _ = e.host().LookupRoute(e.ns(), r.Remote.Addr)
+	chains, _ := e.Kernel.DroppingChains(e.ns())
+	for _, c := range chains {
+		r.Firewall = append(r.Firewall, doctor.RefusingChain(c))
+	}
+	if r.Port.Port != 0 {
+		r.Listens, _ = e.host().Listens(e.ns(), datapath.Port{Proto: r.Port.Proto, Port: r.Port.Port, At: r.Local.Addr})
+	}
 }
 
 // underlay finds the interface, if any, through which packets for the other end leave the host.
@@ -247,7 +245,7 @@ const (
 func (e inspector) capturePoints() []hostinfo.CapturePoint {
 	r := e.r
 	at := []hostinfo.CapturePoint{
-		atWorkload: {NS: e.ns(), Link: r.Local.Link},
+		atWorkload: {NS: e.linkNS(), Link: r.Local.Link},
 		atPort:     {NS: e.network(), Link: plan.PortName(e.endpoint.ID)},
 	}
 	switch {
@@ -285,13 +283,16 @@ func (e inspector) probe(ctx context.Context, out *tracing.EndReply) {
 	var sent sync.WaitGroup
 	r.Seen = e.host().Watch(ctx, e.capturePoints(), []hostinfo.Probe{own, others}, func() {
 		sent.Go(func() {
-			out.Answer = probeResult(e.host().SendProbe(ctx, e.ns(), own, e.q.Port.Port))
+			out.Answer = probeResult(e.send(ctx, own, e.q.Port.Port))
 			if out.Answer == answered || out.Answer == refused {
 				time.AfterFunc(gracePeriod, cancel)
 			}
 		})
 	}, func(s hostinfo.CaptureResults) bool {
 		w := s[atWorkload]
+		if r.Outside && len(s) > atDevice && s[atDevice] != nil && !s[atDevice][0].Answer {
+			return false // that capture may not have read the reply yet
+		}
 		return w != nil && w[0].Answer && (w[1].Answer || r.Outside)
 	})
 	sent.Wait()
@@ -343,6 +344,8 @@ func (e inspector) compare(ctx context.Context) {
 			r.Differs.Bridge = text
 		case d.Where == ns+"/"+port, d.Where == ns+"/"+plan.ShaperName(e.endpoint.ID):
 			r.Differs.Port = text
+		case r.Local.VM && d.Where == "host/"+r.Local.Link:
+			r.Differs.Tap = text
 		case d.Where == ns+"/"+plan.BridgeName && d.Kind == "neighbor" &&
 			containsWords(d.Do, r.Remote.Addr.String()):
 			r.Differs.Neighbor = text

@@ -86,7 +86,13 @@ func join(src, dst reply, reverseFails bool) (w tracing.Way) {
 func markPassed(all []tracing.Stage, isRefused bool) (at int) {
 	for i := range all {
 		s := &all[i]
-		s.Probe = tracing.Arrived
+		if s.Name == tracing.GuestStage { // nothing is captured in a guest
+			s.Found = guestUnknown
+			continue
+		}
+		if s.Name != tapStage || s.Probe != "" { // an injected probe does not pass the tap
+			s.Probe = tracing.Arrived
+		}
 		if s.Name == hostFirewall || s.Name == listener && !isRefused {
 			s.Verdict = overlay.Good
 		}

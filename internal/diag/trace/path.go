@@ -27,6 +27,8 @@ type path struct {
 	external netip.Addr
 	node     overlay.NodeRow // the node that has the external address, or zero
 	client   netip.Addr      // an external client of that node; replaces from
+
+	floating *overlay.FloatingAddress // set if external is a floating IP; node is then found later
 }
 
 func (w path) source() tracing.End {
@@ -36,7 +38,7 @@ func (w path) source() tracing.End {
 }
 
 // resolve looks up both ends of a request in this node's view of the cluster.
-func resolve(known overlay.Copy, r tracing.Request) (w path, err error) {
+func resolve(known overlay.Copy, floating []overlay.FloatingAddress, r tracing.Request) (w path, err error) {
 	w.port = r.Port
 	if at, err := netip.ParseAddrPort(r.To); err == nil {
 		r.To = at.Addr().String()
@@ -45,7 +47,7 @@ func resolve(known overlay.Copy, r tracing.Request) (w path, err error) {
 	from := matchingEndpoints(known.Endpoints, r.From, r.Network)
 	if len(from) == 0 {
 		if w.client, _ = netip.ParseAddr(r.From); w.client.IsValid() {
-			err := w.setIngress(known.Nodes, r.To)
+			err := w.setIngress(known.Nodes, floating, r.To)
 			return w, err
 		}
 		return w, overlay.Errorf(overlay.NotFound, "workload %s not found%s; list workloads with `heddle endpoint ls`", r.From, networkSuffix(r.Network))
@@ -73,7 +75,7 @@ func resolve(known overlay.Copy, r tracing.Request) (w path, err error) {
 		return w, overlay.Errorf(overlay.NotFound, "%s (in %s) and %s (in %s) have no network in common; use `heddle attach` to attach one to the other's network", r.From,
 			overlay.Several(networks(from)), r.To, overlay.Several(networks(others)))
 	}
-	w.setExternal(known.Nodes, r.To)
+	w.setExternal(known.Nodes, floating, r.To)
 	if !w.external.IsValid() {
 		return w, overlay.Errorf(overlay.NotFound, "%s is not a node, or a workload or service in a network of %s; for an external host, use its IP address", r.To, r.From)
 	}
@@ -81,10 +83,13 @@ func resolve(known overlay.Copy, r tracing.Request) (w path, err error) {
 	return w, nil
 }
 
-// setExternal sets the destination to an external address or to a node's address.
-func (w *path) setExternal(nodes []overlay.NodeRow, to string) {
+// setExternal sets the destination to an external address, a node's address or a floating IP.
+func (w *path) setExternal(nodes []overlay.NodeRow, floating []overlay.FloatingAddress, to string) {
 	w.to = tracing.End{Name: to}
 	w.external, _ = netip.ParseAddr(to)
+	if i := slices.IndexFunc(floating, func(f overlay.FloatingAddress) bool { return f.Address == w.external }); i >= 0 {
+		w.floating = &floating[i]
+	}
 	for _, n := range nodes {
 		at, _ := netip.ParseAddrPort(n.Addr)
 		if n.Name == to || at.Addr().IsValid() && at.Addr() == w.external {
@@ -93,14 +98,17 @@ func (w *path) setExternal(nodes []overlay.NodeRow, to string) {
 	}
 }
 
-// setIngress sets the destination of an external client, which must be a port on a node.
-func (w *path) setIngress(nodes []overlay.NodeRow, to string) error {
-	if w.setExternal(nodes, to); w.node.ID == "" || w.port.Port == 0 {
-		return overlay.Errorf(overlay.NotFound, "workload %s not found; to trace from an external client, run `heddle trace %[1]s NODE --port PORT`", w.client)
+// setIngress sets the destination of an external client, which must be a port on a node or on a
+// floating IP.
+func (w *path) setIngress(nodes []overlay.NodeRow, floating []overlay.FloatingAddress, to string) error {
+	if w.setExternal(nodes, floating, to); w.node.ID == "" && w.floating == nil || w.port.Port == 0 {
+		return overlay.Errorf(overlay.NotFound, "workload %s not found; to trace from an external client, run `heddle trace %[1]s NODE --port PORT`, with the name of a node or a floating IP", w.client)
 	}
 	switch w.ipv6 = w.client.Is6(); {
 	case w.external.Is6() == w.ipv6:
 		w.to.Addr = w.external
+	case w.floating != nil:
+		return overlay.Errorf(overlay.Invalid, "client %s cannot reach floating IP %s; use two IPv4 or two IPv6 addresses", w.client, w.external)
 	case w.ipv6: // the node's address in the client's family is unknown here
 		w.external = netip.IPv6Unspecified()
 	default:

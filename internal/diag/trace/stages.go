@@ -69,11 +69,12 @@ type Workload struct {
 	Link  string // its interface
 	State string // Link's state: "up", "down", "no carrier", or "" if it is missing
 	Enter string // the command prefix that enters its namespace
+	VM    bool   // it is a virtual machine, and Link is its tap
 }
 
 // Differences describes how each kernel object on the path differs from the desired state. A field
 // is "" if the object is correct.
-type Differences struct{ Bridge, Port, Neighbor, Entry, Flood, Device, Allow, Uplink string }
+type Differences struct{ Bridge, Port, Neighbor, Entry, Flood, Device, Allow, Uplink, Tap string }
 
 // captured returns what a capture point saw of a probe: 0 is this end's, and 1 is the other end's.
 func (r EndState) captured(point, probe int) (s hostinfo.CaptureResult) {
@@ -87,6 +88,8 @@ func (r EndState) captured(point, probe int) (s hostinfo.CaptureResult) {
 func (r EndState) passage(point, probe int) tracing.Passage {
 	switch {
 	case point >= len(r.Seen) || r.Seen[point] == nil:
+		return ""
+	case r.Local.VM && point == atWorkload && probe == 0: // it is injected after the tap
 		return ""
 	case r.Seen[point][probe].Probe:
 		return tracing.Arrived
@@ -133,7 +136,7 @@ func (r EndState) out() []tracing.Stage {
 	if r.Service.IsValid() {
 		all = append(all, r.serviceAddress())
 	}
-	all = append(all, r.firewall(true), r.route())
+	all = append(all, r.sending()...)
 	if r.Segment != "" {
 		return append(all, r.link(r.passage(atWorkload, 0)), r.segment(r.passage(atHost, 0)))
 	}
@@ -166,21 +169,16 @@ func (r EndState) in() (all []tracing.Stage) {
 		if r.Outside {
 			seen = func(point, _ int) tracing.Passage { return r.answered(point) }
 		}
-		all = append(all, r.segment(seen(atHost, 1)), r.link(seen(atWorkload, 1)),
-			r.firewall(false))
-		if r.Port.Port != 0 {
-			all = append(all, r.listener())
-		}
-		return all
+		return append([]tracing.Stage{r.segment(seen(atHost, 1)), r.link(seen(atWorkload, 1))}, r.receiving()...)
 	}
 	if r.Outside && !r.leavesHere() {
-		return []tracing.Stage{r.bridge(), r.link(r.answered(atWorkload)), r.firewall(false)}
+		return append([]tracing.Stage{r.bridge(), r.link(r.answered(atWorkload))}, r.receiving()...)
 	}
 	if r.Outside {
-		return []tracing.Stage{
+		return append([]tracing.Stage{
 			r.hostRoute(r.answered(atHost)), r.uplink(r.answered(atDevice)), r.bridge(),
-			r.link(r.answered(atWorkload)), r.firewall(false),
-		}
+			r.link(r.answered(atWorkload)),
+		}, r.receiving()...)
 	}
 	if r.Peer != r.Node {
 		all = []tracing.Stage{
@@ -190,11 +188,7 @@ func (r EndState) in() (all []tracing.Stage) {
 		}
 	}
 	all = append(append(all, r.bridge()), r.bandwidth(r.Limits.Bandwidth.In, r.Limits.DroppedIn)...)
-	all = append(all, r.link(r.passage(atWorkload, 1)), r.firewall(false))
-	if r.Port.Port != 0 {
-		all = append(all, r.listener())
-	}
-	return all
+	return append(append(all, r.link(r.passage(atWorkload, 1))), r.receiving()...)
 }
 
 // fastPath returns an informational stage that shows which later stages eBPF bypasses.
@@ -274,6 +268,9 @@ func (r EndState) route() tracing.Stage {
 
 // link checks the workload's interface. probe is what was captured on it.
 func (r EndState) link(probe tracing.Passage) tracing.Stage {
+	if r.Local.VM {
+		return r.tap(probe)
+	}
 	s := r.stage("interface", fmt.Sprintf("%s with %s is up", r.Local.Link, r.Local.Addr))
 	s.Probe = probe
 	if r.Local.State == "up" {

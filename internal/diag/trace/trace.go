@@ -24,6 +24,9 @@ type Tracer struct {
 	Self  overlay.NodeID
 	Local rpc.Inspector                      // this node
 	Node  func(overlay.NodeID) rpc.Inspector // returns a client for another node
+
+	Floating     []overlay.FloatingAddress
+	FloatingRows func(context.Context) ([]overlay.FloatingRow, error) // asks a manager
 }
 
 // Trace resolves both ends from known and queries their nodes. If a node does not respond, its
@@ -31,12 +34,20 @@ type Tracer struct {
 func (t Tracer) Trace(
 	ctx context.Context, known overlay.Copy, r tracing.Request,
 ) (out tracing.Trace, err error) {
-	path, err := resolve(known, r)
+	path, err := resolve(known, t.Floating, r)
 	if err != nil {
 		return out, err
 	}
+	if path.floating != nil {
+		return namePolicy(t.toFloating(ctx, path, known)), nil
+	}
+	return namePolicy(t.follow(ctx, path, known)), nil
+}
+
+// follow queries the nodes on a resolved path.
+func (t Tracer) follow(ctx context.Context, path path, known overlay.Copy) (out tracing.Trace) {
 	if path.client.IsValid() {
-		return namePolicy(t.fromClient(ctx, path, known.Endpoints)), nil
+		return t.fromClient(ctx, path, known.Endpoints)
 	}
 	out = tracing.Trace{
 		From: path.source(), To: path.to, Network: path.from.NetworkName, Port: path.port,
@@ -52,7 +63,7 @@ func (t Tracer) Trace(
 	if path.service != nil {
 		prepend(&out.There, *path.service)
 	}
-	return namePolicy(out), nil
+	return out
 }
 
 // betweenEndpoints traces between two endpoints, which may be on the same node.

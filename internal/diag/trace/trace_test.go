@@ -235,7 +235,7 @@ func TestResolve(t *testing.T) {
 		{"a", "nobody", tcp(80), "not a node, or a workload or service"},
 		{"nobody", "a", tcp(80), "workload nobody not found"},
 	} {
-		w, err := resolve(known, tracing.Request{From: tt.from, To: tt.to, Port: tt.port})
+		w, err := resolve(known, nil, tracing.Request{From: tt.from, To: tt.to, Port: tt.port})
 		got := strings.Join([]string{w.from.NetworkName, w.to.Name, w.to.Addr.String(), w.port.String()}, " ")
 		if err != nil {
 			got = err.Error()
