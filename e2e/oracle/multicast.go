@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 )
@@ -40,7 +41,8 @@ func (n *node) expectedMulticast(e cluster.Endpoint, vtep string) (lines []strin
 	if !n.multicast[ns] {
 		return nil
 	}
-	if e.IPv6.IsValid() {
+	// The address of a MAC that starts with fe is among those that entries ignores.
+	if e.IPv6.IsValid() && !slices.ContainsFunc(infrastructure, func(p netip.Prefix) bool { return p.Contains(LinkLocal(e.MAC)) }) {
 		lines = append(lines, fmt.Sprintf("%s: neighbour %s is %s", ns, LinkLocal(e.MAC), e.MAC))
 	}
 	return append(lines, fmt.Sprintf("%s: %s by vxlan0 to %s", ns, floodMAC, vtep))
