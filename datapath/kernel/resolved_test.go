@@ -12,7 +12,7 @@ import (
 )
 
 func TestPolicyResolvedAddresses(t *testing.T) {
-	l := newPolicyLab(t, false, 1, 1)
+	l := newPolicyLab(t, false, 2, 1)
 	client := l.workloads[0]
 	change := func(timeout time.Duration, renew bool, addrs ...netip.Addr) error {
 		var all []datapath.ResolvedChange
