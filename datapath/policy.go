@@ -99,6 +99,10 @@ type PolicyMember struct {
 	VM   bool
 	// Addrs is needed only if this node routes packets from or to the member.
 	Addrs []netip.Addr
+	// Sources are the addresses that a local member may send from. If Forwards is set, it may also
+	// use those that are not Inside.
+	Sources  []netip.Addr
+	Forwards bool
 }
 
 // PolicyRule allows each of From to connect to each of To.
@@ -177,9 +181,14 @@ func NewPolicy(s PolicySpec) Policy {
 		for _, tag := range m.Tags {
 			text(tag)
 		}
-		number(len(m.Addrs))
-		for _, a := range m.Addrs {
-			addr(a)
+		if m.Forwards {
+			text("forwards")
+		}
+		for _, addrs := range [...][]netip.Addr{m.Addrs, m.Sources} {
+			number(len(addrs))
+			for _, a := range addrs {
+				addr(a)
+			}
 		}
 	}
 	p.all = sha256.Sum256(b)

@@ -54,6 +54,8 @@ func TestPolicy(t *testing.T) {
 			{"through the gateway", l.testThroughGateway},
 			{"through published ports", l.testThroughPublishedPorts},
 			{"diverted replies", l.testDivertedReplies},
+			{"borrowed addresses", l.testBorrowedAddresses},
+			{"router", l.testRouter},
 			{"SCTP", l.testSCTP},
 			{"broadcast", l.testBroadcast},
 			{"revocation", l.testRevocation},
@@ -142,6 +144,43 @@ func (l threeTiers) testDivertedReplies(t *testing.T) {
 		check(t, l.control(), try(l.db, l.web2, false, 80, "udp"))
 		ip(t, l.db.path, append([]string{"route", "del"}, route...)...)
 	}
+}
+
+// The policy checks senders itself, because a frame can skip its source guard.
+func (l threeTiers) testBorrowedAddresses(t *testing.T) {
+	defer func() { l.unguarded = false }()
+	l.unguarded = true
+	l.apply(t, allow(t, webToDB, "10.20.0.99,fd00:20::99 tag:db"))
+	borrower := *l.other2
+	borrower.addrs = [2]netip.Addr{netip.MustParseAddr("10.20.0.99"), netip.MustParseAddr("fd00:20::99")}
+	for _, a := range borrower.addrs {
+		ip(t, borrower.path, "addr", "add", a.String(), "dev", "eth0", "nodad")
+		defer ip(t, borrower.path, "addr", "del", netip.PrefixFrom(a, a.BitLen()).String(), "dev", "eth0")
+	}
+	setMAC := func(m overlay.MAC) {
+		ip(t, borrower.path, "link", "set", "eth0", "address", m.String())
+		for _, a := range l.db.addrs {
+			ip(t, borrower.path, "neigh", "replace", a.String(), "dev", "eth0", "lladdr", l.db.endpoint.MAC.String())
+		}
+	}
+	for mac, from := range map[overlay.MAC]*party{l.other2.endpoint.MAC: &borrower, l.web2.endpoint.MAC: l.other2} {
+		setMAC(mac)
+		check(t, l.control(), try(from, l.db, false, 5432, "udp"))
+	}
+	setMAC(l.other2.endpoint.MAC)
+}
+
+// A CIDR matches the addresses behind a workload that routes for them.
+func (l threeTiers) testRouter(t *testing.T) {
+	site := overlay.Allowance{Sources: []netip.Prefix{netip.MustParsePrefix("192.168.5.0/24")}}
+	defer func() { l.network.Allow, l.other.endpoint.Allow = overlay.Allowance{}, overlay.Allowance{} }()
+	l.network.Allow, l.other.endpoint.Allow = site, site
+	l.apply(t, allow(t, "192.168.5.0/24 tag:db 5432/tcp,5432/udp"))
+	behind := *l.other
+	behind.addrs[0] = netip.MustParseAddr("192.168.5.1")
+	ip(t, behind.path, "addr", "add", "192.168.5.1/32", "dev", "lo")
+	ip(t, l.db.path, "route", "add", "192.168.5.0/24", "via", l.other.addrs[0].String())
+	check(t, try(&behind, l.db, true, 5432, "tcp")[:1], try(&behind, l.db, true, 5432, "udp")[:1], try(l.other, l.db, false, 5432, "udp"))
 }
 
 // The packets are raw, because not every kernel has SCTP.
