@@ -56,7 +56,7 @@ type policyLab struct {
 
 var policyNodes = [2]overlay.NodeID{"aa000000000000000000000000000000", "bb000000000000000000000000000000"}
 
-func underlay6(i int) netip.Addr { return netip.MustParseAddr(fmt.Sprintf("fd00:99::%d", i+1)) }
+func policyUnderlay6(i int) netip.Addr { return netip.MustParseAddr(fmt.Sprintf("fd00:99::%d", i+1)) }
 
 // newPolicyLab starts the given number of workloads, on alternating nodes. Each of the subnets has
 // one of each family.
@@ -73,14 +73,14 @@ func newPolicyLab(t *testing.T, fast bool, workloads, subnets int) *policyLab {
 		}
 	}
 	for i, h := range hosts {
-		ip(t, hostPath(h), "addr", "add", underlay6(i).String()+"/64", "dev", "eth0", "nodad")
+		ip(t, hostPath(h), "addr", "add", policyUnderlay6(i).String()+"/64", "dev", "eth0", "nodad")
 	}
-	l.outside = &party{name: "outside", kind: "outside", path: hostPath(hosts[2]), addrs: [2]netip.Addr{vtep(2), underlay6(2)}}
+	l.outside = &party{name: "outside", kind: "outside", path: hostPath(hosts[2]), addrs: [2]netip.Addr{vtep(2), policyUnderlay6(2)}}
 	l.linkLocal = &party{name: "link-local", kind: "link-local", path: l.outside.path, addrs: [2]netip.Addr{netip.MustParseAddr("169.254.7.7")}}
 	ip(t, l.outside.path, "addr", "add", "169.254.7.7/32", "dev", "eth0")
 	for i := range l.nodes {
 		l.nodes[i] = &fastNode{node: startNode(t, hosts[i], datapathtest.Overlay{}), pins: newPinDir(t)}
-		l.hosts[i] = &party{name: fmt.Sprint("host", i), kind: "host", node: i, path: hostPath(hosts[i]), addrs: [2]netip.Addr{vtep(i), underlay6(i)}}
+		l.hosts[i] = &party{name: fmt.Sprint("host", i), kind: "host", node: i, path: hostPath(hosts[i]), addrs: [2]netip.Addr{vtep(i), policyUnderlay6(i)}}
 		ip(t, l.hosts[i].path, "route", "add", "169.254.7.7", "via", vtep(2).String())
 	}
 	for i := range workloads {
@@ -136,7 +136,7 @@ func (l *policyLab) config(node int) datapath.Config {
 		Nodes: map[overlay.NodeID]overlay.NodeRecord{}, Numbers: map[overlay.NodeID]uint32{},
 	}
 	for i, id := range policyNodes {
-		r := overlay.NodeRecord{DataPath4: vtep(i), DataPath6: underlay6(i), MTU: 1500}
+		r := overlay.NodeRecord{DataPath4: vtep(i), DataPath6: policyUnderlay6(i), MTU: 1500}
 		r.Hello.Reads = map[string]overlay.Range{"level": {Max: overlay.NetworkPolicyLevel}}
 		v.Nodes[id], v.Numbers[id] = r, uint32(i+1)
 	}
