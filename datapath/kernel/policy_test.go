@@ -1,6 +1,7 @@
 package kernel
 
 import (
+	"encoding/binary"
 	"fmt"
 	"net"
 	"net/netip"
@@ -13,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/datapathtest"
 	"github.com/heddle-net/heddle/datapath/fastpath"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plan"
@@ -150,24 +152,32 @@ func (l threeTiers) testDivertedReplies(t *testing.T) {
 func (l threeTiers) testBorrowedAddresses(t *testing.T) {
 	defer func() { l.unguarded = false }()
 	l.unguarded = true
-	l.apply(t, allow(t, webToDB, "10.20.0.99,fd00:20::99 tag:db"))
-	borrower := *l.other2
-	borrower.addrs = [2]netip.Addr{netip.MustParseAddr("10.20.0.99"), netip.MustParseAddr("fd00:20::99")}
-	for _, a := range borrower.addrs {
-		ip(t, borrower.path, "addr", "add", a.String(), "dev", "eth0", "nodad")
-		defer ip(t, borrower.path, "addr", "del", netip.PrefixFrom(a, a.BitLen()).String(), "dev", "eth0")
+	l.apply(t, allow(t, webToDB, "10.20.0.99 tag:db"))
+	from, to := rawSocket(t, l.other2.path, "eth0"), rawSocket(t, l.db.path, "eth0")
+	frame := func(mac overlay.MAC, source string) []byte { // UDP to port 5432
+		b := innerFrame(datapathtest.Endpoint{}, source)
+		copy(b, slices.Concat(l.db.endpoint.MAC[:], mac[:]))
+		header := b[14:34]
+		copy(header[10:], slices.Concat([]byte{0, 0}, netip.MustParseAddr(source).AsSlice(), l.db.addrs[0].AsSlice()))
+		var sum uint32
+		for word := range slices.Chunk(header, 2) {
+			sum += uint32(binary.BigEndian.Uint16(word))
+		}
+		binary.BigEndian.PutUint16(header[10:], ^uint16(sum+sum>>16))
+		binary.BigEndian.PutUint16(b[36:], 5432)
+		return b
 	}
-	setMAC := func(m overlay.MAC) {
-		ip(t, borrower.path, "link", "set", "eth0", "address", m.String())
-		for _, a := range l.db.addrs {
-			ip(t, borrower.path, "neigh", "replace", a.String(), "dev", "eth0", "lladdr", l.db.endpoint.MAC.String())
+	own := frame(l.web2.endpoint.MAC, l.web2.addrs[0].String())
+	_, err := unix.Write(rawSocket(t, l.web2.path, "eth0"), own)
+	if must(t, err); !receivesFrame(to, own, 6*longTimeout) {
+		t.Fatal("a frame from its rightful sender was lost")
+	}
+	for name, b := range map[string][]byte{"MAC": own, "IP address": frame(l.other2.endpoint.MAC, "10.20.0.99")} {
+		_, err := unix.Write(from, b)
+		if must(t, err); receivesFrame(to, b, shortTimeout) {
+			t.Errorf("a frame with a borrowed %s was delivered", name)
 		}
 	}
-	for mac, from := range map[overlay.MAC]*party{l.other2.endpoint.MAC: &borrower, l.web2.endpoint.MAC: l.other2} {
-		setMAC(mac)
-		check(t, l.control(), try(from, l.db, false, 5432, "udp"))
-	}
-	setMAC(l.other2.endpoint.MAC)
 }
 
 // A CIDR matches the addresses behind a workload that routes for them.
