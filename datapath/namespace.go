@@ -38,6 +38,9 @@ type Namespace struct {
 	// ShapedPorts lists the ports whose source guard has a Shaper. The bridge drops their frames unless
 	// they have passed through it.
 	ShapedPorts List[string]
+	// ProvenPrefix, if set, starts the names of the ports whose source guard has Proves set. The bridge
+	// drops their frames unless the guard has seen them.
+	ProvenPrefix string
 
 	// Partial means that the desired FDB and neighbour entries are still incomplete, as after a
 	// restart, so existing entries are not removed.
@@ -88,6 +91,9 @@ func (n Namespace) line() string {
 	}
 	if !n.ShapedPorts.IsEmpty() {
 		s += " shaped " + n.ShapedPorts.String()
+	}
+	if n.ProvenPrefix != "" {
+		s += " proven " + n.ProvenPrefix
 	}
 	if n.Multicast.IsOn() {
 		s += fmt.Sprint(" multicast ", n.Multicast.Rate)
@@ -144,7 +150,7 @@ func (DelNamespace) describeObserved(*State) string { return notWanted }
 func (d *differ) addNamespaces() {
 	for _, n := range d.want.Namespaces {
 		n.Partial = false // describes the Config, so it is not part of the kernel state
-		if have := d.have.Namespaces[n.Name]; onlyAddsShapedPorts(have, n) {
+		if have, exists := d.have.Namespaces[n.Name]; exists && have != n && waitsForGuards(have, n) {
 			d.afterGuards = append(d.afterGuards, SetNamespace{n})
 		} else if have != n {
 			d.emit(SetNamespace{n})

@@ -43,15 +43,15 @@ func (s Shaper) Same(o Shaper) bool { return s.Rate == o.Rate && s.Limit == o.Li
 
 func (s Shaper) String() string { return fmt.Sprintf("rate %dbit limit %d", 8*s.Rate, s.Limit) }
 
-// onlyAddsShapedPorts reports whether a namespace changes only by gaining shaped ports. That must wait
-// for their source guards, or the bridge would drop the frames of a running workload until then.
-func onlyAddsShapedPorts(have, want Namespace) bool {
-	before, after := have.ShapedPorts, want.ShapedPorts
-	if have.ShapedPorts = after; before == after || have != want {
-		return false
+// waitsForGuards reports whether a change to a namespace must come after the source guards. Otherwise
+// the bridge would drop the frames of running workloads until their guards mark them.
+func waitsForGuards(have, want Namespace) bool {
+	before := have.ShapedPorts.All()
+	if have.Owner == "" { // the installed rules are unknown
+		before = nil
 	}
-	ports := after.All()
-	return !slices.ContainsFunc(before.All(), func(p string) bool { return !slices.Contains(ports, p) })
+	return want.ProvenPrefix != "" ||
+		slices.ContainsFunc(want.ShapedPorts.All(), func(p string) bool { return !slices.Contains(before, p) })
 }
 
 // ShaperEvent reports the shaper that a link has after a change to its root qdisc.

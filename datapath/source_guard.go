@@ -36,6 +36,8 @@ type SourceGuard struct {
 	// reach the bridge. Package kernel fills in ShaperIndex.
 	Shaper      string
 	ShaperIndex int32
+	// Proves marks accepted frames, for Namespace.ProvenPrefix. A guard with a Shaper always does.
+	Proves bool
 }
 
 // SpoofKind is the reason why a source guard dropped a frame.
@@ -67,6 +69,7 @@ func (SourceGuard) object() string { return "lock" }
 func (l SourceGuard) line() string { return "lock " + l.String() }
 func (l SourceGuard) same(o SourceGuard) bool {
 	return l.MAC == o.MAC && l.Host == o.Host && l.Egress == o.Egress && l.VM == o.VM && l.Shaper == o.Shaper &&
+		l.Proves == o.Proves &&
 		slices.Equal(l.IPs, o.IPs) &&
 		slices.Equal(l.Sources, o.Sources) && slices.Equal(l.Except, o.Except) ||
 		l.Allows() == o.Allows() // slower, but ignores the order of addresses
@@ -94,6 +97,9 @@ func (l SourceGuard) Allows() string {
 	}
 	if l.Egress {
 		out += " out"
+	}
+	if l.Proves {
+		out += " proves"
 	}
 	if l.Shaper != "" {
 		out += " via " + l.Shaper

@@ -115,15 +115,7 @@ func TestBandwidthLimits(t *testing.T) {
 	})
 	run("cannot be lifted from inside", func(env testEnv) {
 		env.attach(a, "admin", "app", "--rate-out", "1mbit")
-		env.checkReachable(a, "admin", far)
-		// Frames that return from an ifb device skip the next netdev ingress hook, even across a veth.
-		env.sh(a, `ip -n admin link add own up type ifb &&
-			ip netns exec admin nft 'table netdev own { chain out { type filter hook egress device eth0 priority 0; fwd to own; }; }'`)
-		if env.ping(a, "admin", far.IPv4.Addr()) == nil {
-			env.t.Error("a frame bypassed the outbound limit")
-		}
-		env.sh(a, "ip netns exec admin nft delete table netdev own")
-		env.checkReachable(a, "admin", far)
+		env.checkGuardCannotBeSkipped(a, "admin", far)
 	})
 	run("virtual machine", func(env testEnv) {
 		vm := env.attach(a, "vm1", "app", "--tap", "tap0", "--rate-in", "40mbit", "--rate-out", "40mbit")

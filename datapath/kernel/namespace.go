@@ -259,7 +259,7 @@ func (k *Kernel) namespace(
 	n := datapath.Namespace{
 		Name: name, Owner: lo.Owner(), Uplink: want.Uplink, Isolated: want.Isolated, DNSAddrs: want.DNSAddrs,
 		Guests: want.Guests, Multicast: want.Multicast, Device: want.Device, TCPMTU: want.TCPMTU,
-		ShapedPorts: want.ShapedPorts,
+		ShapedPorts: want.ShapedPorts, ProvenPrefix: want.ProvenPrefix,
 	}
 	h.Workload = n.IsWorkload()
 	if !lo.Up {

@@ -20,6 +20,9 @@ func addBridge(c *datapath.Config, v View, n Network, local []Endpoint) (ns data
 	if !n.Internal {
 		namespace.Uplink, namespace.Isolated = UplinkName, !n.Mingles()
 	}
+	if n.Policy != nil { // it identifies senders by the MAC that the source guard has checked
+		namespace.ProvenPrefix = PortName("")
+	}
 	c.Namespaces = append(c.Namespaces, namespace)
 	ns, mtu = namespace.NS(), cmp.Or(n.MTU, MTU(n, v))
 	c.Links = append(c.Links, datapath.Link{
@@ -90,7 +93,8 @@ func addPort(c *datapath.Config, ns datapath.NS, mtu int, n Network, e Endpoint)
 	outbound := addOutboundShaper(c, ns, mtu, e)
 	c.SourceGuards = append(c.SourceGuards, sourceGuard(n, e, datapath.SourceGuard{
 		NS: ns, Link: name,
-		MAC: datapath.MAC(e.MAC), Host: e.Host || vm, VM: vm, Shaper: outbound, Owner: owner,
+		MAC: datapath.MAC(e.MAC), Host: e.Host || vm, VM: vm, Owner: owner,
+		Shaper: outbound, Proves: n.Policy != nil,
 	}))
 	c.FDB = append(c.FDB, datapath.FDBEntry{
 		NS: ns, Link: name, MAC: datapath.MAC(e.MAC),

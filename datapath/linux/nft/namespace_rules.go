@@ -77,8 +77,8 @@ func namespaceRules(n datapath.Namespace) table {
 	if n.Multicast.IsOn() { // likewise for multicastRules
 		t.text += " multicast"
 	}
-	if !n.ShapedPorts.IsEmpty() { // likewise for shapedPortRules
-		t.text += " shaped"
+	if needsProof(n) { // likewise for proofRules
+		t.text += " proof"
 	}
 	if n.Isolated {
 		t.text += " isolated"
@@ -141,8 +141,8 @@ func (t *Tables) SetNamespaceRules(ns *os.File, n datapath.Namespace) error {
 		if err := setMulticastRules(c, n.Multicast); err != nil {
 			return fmt.Errorf("failed to write the nftables bridge table for multicast: %w", err)
 		}
-		if err := setShapedPortRules(c, n.ShapedPorts); err != nil {
-			return fmt.Errorf("failed to write the nftables bridge table for bandwidth limits: %w", err)
+		if err := setProofRules(c, n); err != nil {
+			return fmt.Errorf("failed to write the nftables bridge table that enforces the source guards: %w", err)
 		}
 		return namespaceRules(n).write(c)
 	})
@@ -176,8 +176,8 @@ func (t *Tables) AreNamespaceRulesCurrent(ns *os.File, n datapath.Namespace) (cu
 		if current && n.TCPMTU != 0 {
 			current, err = clampRules(n.TCPMTU).isCurrent(c)
 		}
-		if current && !n.ShapedPorts.IsEmpty() {
-			current, err = shapedPortRules(n.ShapedPorts).isCurrent(c)
+		if current && needsProof(n) {
+			current, err = proofRules(n).isCurrent(c)
 		}
 		if current && n.Multicast.IsOn() {
 			current, err = multicastRules(n.Multicast).isCurrent(c)

@@ -52,8 +52,8 @@ func (c *Conn) SetSourceGuard(g datapath.SourceGuard) error {
 		}
 		all = append(all, m)
 	}
-	if g.Shaper != "" {
-		all = append(all, shaperMessages(name, g, comments[len(rules)])...)
+	if g.Shaper != "" || g.Proves {
+		all = append(all, acceptedMessages(name, g, comments[len(rules)])...)
 	}
 	err := c.transact(all...)
 	if g.Shaper != "" && errors.Is(err, unix.ENOENT) {

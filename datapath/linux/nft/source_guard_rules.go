@@ -347,8 +347,8 @@ func guardComments(g datapath.SourceGuard, rules []guardRule) []string {
 	for i, r := range rules {
 		out[i] = fmt.Sprintf("heddle lock %x.%d %s", sum[:8], i, r.kind)
 	}
-	if g.Shaper != "" { // for the rule in shaperChain
-		out = append(out, fmt.Sprintf("heddle lock %x.%s ", sum[:8], shaperChain))
+	if g.Shaper != "" || g.Proves { // for the rule in acceptedChain
+		out = append(out, fmt.Sprintf("heddle lock %x.%s ", sum[:8], acceptedChain))
 	}
 	return out
 }
