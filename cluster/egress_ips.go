@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/access"
 	"github.com/heddle-net/heddle/overlay/calls"
 	"github.com/heddle-net/heddle/overlay/floatingip/election"
 )
@@ -78,6 +80,9 @@ func (es *egressIPs) problem(f *overlay.ClusterState, e overlay.EgressIP, a neti
 	if status, _ := es.Observer.Peer(gateway); status == "down" {
 		return fmt.Sprintf("node %s is down", f.NodeName(gateway))
 	}
+	if err := checkGateway(es.state.View().Nodes[gateway], es.networkWithID(e.Network)); err != nil {
+		return err.Error()
+	}
 	if _, participates := es.state.View().Leases(e.Network)[gateway]; !participates {
 		return fmt.Sprintf("node %s has not joined the network; see its log", f.NodeName(gateway))
 	}
@@ -124,8 +129,16 @@ func (es *egressIPs) resolve(r overlay.EgressIPRequest) (e overlay.EgressIP, err
 		return e, err
 	}
 	node, err := es.findNode(r.Node)
+	if err != nil {
+		return e, err
+	}
 	e.Node = node.ID
-	return e, err
+	return e, checkGateway(node, n)
+}
+
+// checkGateway returns an error if a node cannot join the network whose traffic it would forward.
+func checkGateway(node overlay.Node, n overlay.Network) error {
+	return cmp.Or(checkEncrypted(node, n), access.CheckJoin(n, node))
 }
 
 // createFloatingIPs creates the floating IPs of a new egress IP. If one cannot be created, or

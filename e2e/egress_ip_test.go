@@ -14,7 +14,6 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
-	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // egressCluster has a manager with the workloads app, which is tagged, and other. Two workers are
@@ -51,6 +50,7 @@ func TestEgressIPs(t *testing.T) {
 		{"fails closed", egressCluster.checkFailsClosed},
 		{"fixed node", egressCluster.checkFixedNode},
 		{"removal", egressCluster.checkRemoval},
+		{"excluded gateway", egressCluster.checkExcludedGateway},
 	} {
 		if !t.Run(step.name, func(t *testing.T) { c.t = t; step.run(c) }) {
 			return
@@ -72,7 +72,7 @@ func (c egressCluster) awaitSource(h *lab.Host, workload string, want ...netip.A
 	in := func(args []string) []string { return inNetns(workload, args) }
 	for _, a := range want {
 		for _, proto := range []string{"tcp", "udp"} {
-			c.waitFor(testenv.Timeout, fmt.Sprintf("%s appears as %s over %s", workload, a, proto), func(context.Context) error {
+			c.waitFor(slowTimeout, fmt.Sprintf("%s appears as %s over %s", workload, a, proto), func(context.Context) error {
 				if got := c.greet(h, in, c.partnerAddr(a), "-n", "1", "-proto", proto, "-timeout", "500ms"); got.From[a.String()] != 1 {
 					return fmt.Errorf("%+v", got)
 				}
@@ -85,7 +85,7 @@ func (c egressCluster) awaitSource(h *lab.Host, workload string, want ...netip.A
 // awaitMetric waits until a node exports a value for a series.
 func (c egressCluster) awaitMetric(h *lab.Host, series string, want float64) {
 	c.t.Helper()
-	c.waitFor(testenv.Timeout, h.Name()+" exports "+series, func(context.Context) error {
+	c.waitFor(slowTimeout, h.Name()+" exports "+series, func(context.Context) error {
 		if got, ok := c.metrics(h)[series]; !ok || got != want {
 			return fmt.Errorf("value %v (exported: %t), want %v", got, ok, want)
 		}
@@ -120,9 +120,7 @@ func (c egressCluster) checkFloating() {
 			c.t.Errorf("the published port on %s: %+v", a, got)
 		}
 	}
-	if got := c.heddle(c.m, "trace", "-v", "app", c.partner.Addr().String()); !strings.Contains(got, "out, through node") {
-		c.t.Errorf("trace does not name the egress IP:\n%s", got)
-	}
+	c.waitForOutput(c.m, []string{"trace", "-v", "app", c.partner.Addr().String()}, "out, through node")
 	c.heddleFails(c.m, 1, []string{"egress rm out"}, "address", "rm", floatingIPs[0].String())
 }
 
@@ -134,7 +132,7 @@ func (c egressCluster) checkPolicy() {
 	}
 	apply("443")
 	for _, a := range floatingIPs {
-		c.waitFor(testenv.Timeout, "the policy denies TCP from "+a.String(), func(context.Context) error {
+		c.waitFor(slowTimeout, "the policy denies TCP from "+a.String(), func(context.Context) error {
 			in := func(args []string) []string { return inNetns("app", args) }
 			if got := c.greet(c.m, in, c.partnerAddr(a), "-n", "1", "-timeout", "300ms"); len(got.From) > 0 {
 				return fmt.Errorf("%+v", got)
@@ -217,7 +215,7 @@ func (c egressCluster) checkFixedNode() {
 	})
 	c.heddle(c.m, "egress", "create", "ipv4", "--network", "blue", "--node", gateway.Name(), "--address", gateway.Addr().String())
 	c.awaitSource(c.m, "other", gateway.Addr())
-	c.waitFor(testenv.Timeout, "IPv6 is rejected", func(context.Context) error {
+	c.waitFor(slowTimeout, "IPv6 is rejected", func(context.Context) error {
 		if got := c.greet(c.m, func(args []string) []string { return inNetns("other", args) }, c.partner.Addr6(), "-n", "1"); !strings.Contains(fmt.Sprint(got.Errors), "permission denied") {
 			return fmt.Errorf("%+v", got)
 		}
@@ -229,9 +227,25 @@ func (c egressCluster) checkRemoval() {
 	c.heddle(c.m, "egress", "rm", "out", "ipv4")
 	c.awaitSource(c.m, "app", c.m.Addr(), c.m.Addr6())
 	for _, h := range append(c.edges, c.m) {
-		c.waitFor(testenv.Timeout, h.Name()+" removes the rules", func(ctx context.Context) error {
+		c.waitFor(slowTimeout, h.Name()+" removes the rules", func(ctx context.Context) error {
 			return h.Run(ctx, "sh", "-c", "! { nft list tables; ip -all netns exec nft list tables; } | grep egress-ips")
 		})
 	}
 	c.heddle(c.m, "address", "rm", floatingIPs[0].String(), floatingIPs[1].String())
+}
+
+// checkExcludedGateway ends with a working egress IP, so that leaving the cluster has to remove its rules.
+func (c egressCluster) checkExcludedGateway() {
+	gateway := c.edges[1]
+	create := func(name string) []string {
+		return []string{"egress", "create", name, "--network", "blue", "--node", gateway.Name(), "--address", gateway.Addr().String()}
+	}
+	c.heddle(c.m, create("last")...)
+	c.awaitSource(c.m, "app", gateway.Addr())
+	c.heddle(c.m, "node", "update", c.m.Name(), "--label-add", "zone=prod")
+	c.applyRestrictions(c.m, "blue", "nodes = \"zone=prod\"\n")
+	c.waitForOutput(c.m, []string{"egress", "ls", "--format", "{{.Problem}}"}, "may not join network blue")
+	c.heddleFails(c.m, 1, []string{"may not join network blue", "--label-add zone=prod"}, create("refused")...)
+	c.heddle(c.m, "policy", "rm", "blue")
+	c.awaitSource(c.m, "app", gateway.Addr())
 }

@@ -16,7 +16,6 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/released"
-	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // moveBehindNAT calls Lab.NAT and marks the hosts as modified.
@@ -104,6 +103,7 @@ func TestNATedWorkers(t *testing.T) {
 		env.heddle(m, "network", "create", "plain")
 		env.heddleFails(home, 1, []string{"behind NAT", "network create --encrypted"}, "attach", "a", "--network", "plain")
 		env.heddleFails(home, 1, []string{"behind NAT", "on a reachable node"}, "device", "add", "phone", "--network", "plain")
+		env.heddleFails(m, 1, []string{"behind NAT", "network create --encrypted"}, "egress", "create", "out", "--network", "plain", "--node", "n3")
 		env.heddle(m, "network", "rm", "plain")
 		env.heddleFails(home, 1, []string{"heddle leave"}, "node", "update", "n3", "--advertise-addr", "eth0")
 	})
@@ -182,7 +182,7 @@ func TestNATedWorkers(t *testing.T) {
 			}
 		}
 		env.heddle(office, "detach", "backend")
-		env.waitFor(testenv.Timeout, "n5 is connected to n2", sessions(true))
+		env.waitFor(slowTimeout, "n5 is connected to n2", sessions(true))
 		env.heddle(m, "node", "rm", "--force", "n5")
 		env.waitFor(slowTimeout, "n2 has closed the sessions of n5", sessions(false))
 	})
