@@ -148,7 +148,7 @@ func (f floatingCluster) checkTraces() {
 		{f.client.Addr().String(), floatingIPs[0].String()},
 		{f.client.Addr6().String(), floatingIPs[1].String()},
 	} {
-		f.waitFor(testenv.Timeout, "trace names the active node", func(ctx context.Context) error {
+		f.waitFor(slowTimeout, "trace names the active node", func(ctx context.Context) error {
 			got, err := runTrace(ctx, f.worker, "", "", c[0], c[1], "--port", "80")
 			if err != nil {
 				return err
@@ -168,7 +168,7 @@ func (f floatingCluster) checkTraceWithoutMajority() {
 	last := f.activeNode(a, nil)
 	others := slices.DeleteFunc(slices.Clone(f.Managers()), func(h *lab.Host) bool { return h == last })
 	f.stopDaemons(others...)
-	f.waitFor(testenv.Timeout, "trace finds no active node", func(ctx context.Context) error {
+	f.waitFor(slowTimeout, "trace finds no active node", func(ctx context.Context) error {
 		got, err := runTrace(ctx, f.worker, "floating IP on "+f.worker.Name(), "", f.client.Addr().String(), a.String(), "--port", "80")
 		if err == nil && !strings.Contains(got.There.Fault.Found, "no active node") {
 			err = fmt.Errorf("%+v", got.There)

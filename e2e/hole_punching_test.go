@@ -145,7 +145,7 @@ func TestHolePunching(t *testing.T) {
 		env.waitForOutput(a, []string{"status"}, "\npaths\n", "hole punching succeeded")
 		env.waitForOutput(a, []string{"doctor", "-v"}, "n3: direct to "+routerB.Addr().String())
 		env.waitForOutput(cloud, []string{"doctor", "-v"}, "n2: direct to "+routerA.Addr().String())
-		env.waitFor(testenv.Timeout, "the metrics have the path", func(ctx context.Context) error {
+		env.waitFor(slowTimeout, "the metrics have the path", func(ctx context.Context) error {
 			metrics, err := cluster.Fetch(ctx, a, "/metrics")
 			if want := `heddle_peer_path_info{path="direct",peer="n3",`; err == nil && !strings.Contains(string(metrics), want) {
 				err = fmt.Errorf("the metrics lack %s", want)

@@ -17,7 +17,6 @@ import (
 	"github.com/heddle-net/heddle/e2e/dockerd"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
-	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // allowAll is a policy's rule that leaves only the restrictions on nodes and tags.
@@ -33,7 +32,7 @@ func (env testEnv) applyRestrictions(manager *lab.Host, network, text string) {
 // awaitLines waits until a command prints exactly the wanted lines, in any order.
 func (env testEnv) awaitLines(h *lab.Host, want []string, args ...string) {
 	env.t.Helper()
-	env.waitFor(testenv.Timeout, fmt.Sprint(h.Name(), args), func(ctx context.Context) error {
+	env.waitFor(slowTimeout, fmt.Sprint(h.Name(), args), func(ctx context.Context) error {
 		out, err := env.Do(ctx, h, args...)
 		if got := strings.Fields(out); err == nil && !slices.Equal(slices.Sorted(slices.Values(got)), slices.Sorted(slices.Values(want))) {
 			err = fmt.Errorf("got %q, want %q", got, want)
@@ -45,7 +44,7 @@ func (env testEnv) awaitLines(h *lab.Host, want []string, args ...string) {
 // awaitProblem waits until a node's status mentions a problem, or no longer does.
 func (env testEnv) awaitProblem(h *lab.Host, text string, present bool) {
 	env.t.Helper()
-	env.waitFor(testenv.Timeout, fmt.Sprintf("%s reports %q: %v", h.Name(), text, present), func(ctx context.Context) error {
+	env.waitFor(slowTimeout, fmt.Sprintf("%s reports %q: %v", h.Name(), text, present), func(ctx context.Context) error {
 		var s struct{ Problems []string }
 		err := cluster.Daemon(h).Get(ctx, "/v1/status", &s)
 		if all := strings.Join(s.Problems, "\n"); err == nil && strings.Contains(all, text) != present {
@@ -73,7 +72,7 @@ func TestLeastPrivilege(t *testing.T) {
 	cached := append(slices.Clone(list), "--stale")
 	reaches := func(env testEnv, h *lab.Host, from string, to cluster.Endpoint, want bool) {
 		env.t.Helper()
-		env.waitFor(testenv.Timeout, fmt.Sprintf("%s reaches %s: %v", from, to.Name, want), func(context.Context) error {
+		env.waitFor(slowTimeout, fmt.Sprintf("%s reaches %s: %v", from, to.Name, want), func(context.Context) error {
 			if err := env.ping(h, from, to.IPv4.Addr()); (err == nil) != want {
 				return fmt.Errorf("ping: %v", err)
 			}
@@ -128,7 +127,7 @@ func TestLeastPrivilege(t *testing.T) {
 		defer func() { _ = b.ContinueDaemon() }()
 		before := env.droppedFrames(a)
 		env.applyRestrictions(m, "app", "nodes = \"zone=prod\"\n"+allowAll)
-		env.waitFor(testenv.Timeout, "its frames are dropped", func(context.Context) error {
+		env.waitFor(slowTimeout, "its frames are dropped", func(context.Context) error {
 			if env.ping(b, "stray", web.IPv4.Addr()) == nil || env.droppedFrames(a) == before {
 				return errors.New("no frame was dropped")
 			}

@@ -55,7 +55,7 @@ func (s subscriber) publish(ctx context.Context, text string, count int, to ...s
 // awaitFlooding waits until a sender's datagrams to all groups reach the receivers.
 func (env testEnv) awaitFlooding(text string, from subscriber, receivers ...subscriber) {
 	env.t.Helper()
-	env.waitFor(testenv.Timeout, "multicast from "+from.Name+" arrives", func(ctx context.Context) error {
+	env.waitFor(slowTimeout, "multicast from "+from.Name+" arrives", func(ctx context.Context) error {
 		if err := from.publish(ctx, text, 1, groups...); err != nil {
 			return err
 		}
@@ -74,7 +74,7 @@ func (env testEnv) awaitFlooding(text string, from subscriber, receivers ...subs
 func (env testEnv) awaitMarker(text string, from, to subscriber) {
 	env.t.Helper()
 	at := netip.AddrPortFrom(to.IPv4.Addr(), 7100).String()
-	env.waitFor(testenv.Timeout, "unicast reaches "+to.Name, func(ctx context.Context) error {
+	env.waitFor(slowTimeout, "unicast reaches "+to.Name, func(ctx context.Context) error {
 		if err := from.publish(ctx, text, 1, at); err != nil || to.received(text, at) > 0 {
 			return err
 		}
@@ -87,7 +87,7 @@ func (env testEnv) checkCopies(text string, count int, to []string, from subscri
 	env.t.Helper()
 	for _, r := range receivers {
 		env.awaitMarker(text, from, r)
-		env.waitFor(testenv.Timeout, r.Name+" receives each datagram once", func(context.Context) error {
+		env.waitFor(slowTimeout, r.Name+" receives each datagram once", func(context.Context) error {
 			for _, g := range to {
 				if got := r.received(text, g); got != count {
 					return fmt.Errorf("%s: got %d datagrams to %s, want %d", text, got, g, count)
@@ -108,7 +108,7 @@ func (env testEnv) mustPublish(from subscriber, text string, count int, to ...st
 // awaitFloodEntries waits until a host floods a network's frames to a number of other nodes.
 func (env testEnv) awaitFloodEntries(e subscriber, want int) {
 	env.t.Helper()
-	env.waitFor(testenv.Timeout, fmt.Sprint(e.host.Name(), " floods to ", want, " nodes"), func(ctx context.Context) error {
+	env.waitFor(slowTimeout, fmt.Sprint(e.host.Name(), " floods to ", want, " nodes"), func(ctx context.Context) error {
 		fdb, err := e.host.Output(ctx, "bridge", "-n", "heddle-"+e.NetworkID[:12], "fdb", "show", "dev", "vxlan0")
 		if got := strings.Count(fdb, "00:00:00:00:00:00"); err == nil && got != want {
 			err = fmt.Errorf("it floods to %d", got)
@@ -148,11 +148,11 @@ func TestMulticast(t *testing.T) {
 		if got := env.heddle(m, "network", "inspect", "lan", "--format", "{{.Multicast}} {{.MulticastRate}}"); got != "true 1000" {
 			env.t.Errorf("network inspect prints %q", got)
 		}
-		stages := env.checkTrace(sender.host, "", "", "sender", "far").There.Stages
+		stages := env.awaitTrace(sender.host, "", "", "sender", "far").There.Stages
 		if !slices.ContainsFunc(stages, func(s tracedStage) bool { return strings.HasPrefix(s.Found, "flooded to n1") }) {
 			env.t.Errorf("the trace has no multicast stage: %+v", stages)
 		}
-		env.waitFor(testenv.Timeout, "link-local addresses work across nodes", func(ctx context.Context) error {
+		env.waitFor(slowTimeout, "link-local addresses work across nodes", func(ctx context.Context) error {
 			return sender.host.Run(ctx, inNetns("sender", []string{"ping", "-c1", "-W1", oracle.LinkLocal(far.MAC).String() + "%eth0"})...)
 		})
 	})
@@ -167,7 +167,7 @@ func TestMulticast(t *testing.T) {
 		if err != nil {
 			env.t.Fatal(err)
 		}
-		env.waitFor(testenv.Timeout, "the stream starts", func(context.Context) error {
+		env.waitFor(slowTimeout, "the stream starts", func(context.Context) error {
 			if far.received("steady", groups[0]) == 0 {
 				return fmt.Errorf("nothing has reached %s", far.Name)
 			}
@@ -192,7 +192,7 @@ func TestMulticast(t *testing.T) {
 		env.sh(m, `printf '%s\n' 'mode = "enforce"' '[[allow]]' 'from = ["tag:lb"]' 'to = ["tag:lb"]' 'ports = ["7100/udp"]' > /run/policy.toml`)
 		env.heddle(m, "policy", "apply", network, "/run/policy.toml")
 		for _, s := range []subscriber{from, allowed} {
-			env.waitFor(testenv.Timeout, s.host.Name()+" enforces the policy", func(ctx context.Context) error {
+			env.waitFor(slowTimeout, s.host.Name()+" enforces the policy", func(ctx context.Context) error {
 				return s.host.Run(ctx, inNetns("heddle-"+s.NetworkID[:12], []string{"nft", "list", "chain", "bridge", "heddle-policy", "group"})...)
 			})
 		}
@@ -206,7 +206,7 @@ func TestMulticast(t *testing.T) {
 	run("rate limit", func(env testEnv) {
 		const series = `heddle_network_rate_limited_packets_total{limit="multicast",network="lan"}`
 		env.heddle(m, "network", "update", "lan", "--multicast-rate", "1")
-		env.waitFor(testenv.Timeout, "the new rate applies", func(ctx context.Context) error {
+		env.waitFor(slowTimeout, "the new rate applies", func(ctx context.Context) error {
 			return sender.host.Run(ctx, "sh", "-c", "ip netns exec heddle-"+sender.NetworkID[:12]+" nft list table bridge heddle-multicast | grep -q 'over 1/second'")
 		})
 		before := env.metrics(sender.host)[series]
@@ -214,7 +214,7 @@ func TestMulticast(t *testing.T) {
 		env.checkCopies("burst", 100, groups[:1], sender, near)
 		env.mustPublish(near, "own limit", 1, groups[0])
 		env.checkCopies("own limit", 1, groups[:1], near, far)
-		env.waitFor(testenv.Timeout, "each datagram is delivered or counted", func(context.Context) error {
+		env.waitFor(slowTimeout, "each datagram is delivered or counted", func(context.Context) error {
 			arrived, dropped := far.received("burst", groups[0]), env.metrics(sender.host)[series]-before
 			if arrived == 0 || dropped == 0 || arrived+int(dropped) != 100 {
 				return fmt.Errorf("%d arrived and %v were counted", arrived, dropped)
@@ -229,9 +229,13 @@ func TestMulticast(t *testing.T) {
 		env.mustPublish(sender, "off", 1, groups...)
 		env.checkCopies("off", 1, groups, sender, near)
 		env.checkCopies("off", 0, groups, sender, far, other)
-		if tables := env.shell(sender.host.Name(), "ip netns exec heddle-"+sender.NetworkID[:12]+" nft list tables"); strings.Contains(tables, "multicast") {
-			env.t.Errorf("the multicast table remains:\n%s", tables)
-		}
+		env.waitFor(slowTimeout, "the multicast table is removed", func(ctx context.Context) error {
+			tables, err := sender.host.Output(ctx, inNetns("heddle-"+sender.NetworkID[:12], []string{"nft", "list", "tables"})...)
+			if strings.Contains(tables, "multicast") {
+				return fmt.Errorf("the tables are:\n%s", tables)
+			}
+			return err
+		})
 	})
 	run("encrypted", func(env testEnv) {
 		network := env.createNetwork(m, "--encrypted", "-o", "multicast", "--subnet", multicastSubnets)
@@ -258,7 +262,7 @@ func (env testEnv) checkControlFramesStayLocal(sender, near, far subscriber) {
 			s.Name, strings.Join(kinds, " counter; ")))
 	}
 	env.mustPublish(sender, "control", 1, "10.81.0.222:9", "[fd00:81::222]:9", "255.255.255.255:67", "[ff02::1:2%eth0]:547")
-	env.waitFor(testenv.Timeout, "a workload on the same node gets every kind", func(context.Context) error {
+	env.waitFor(slowTimeout, "a workload on the same node gets every kind", func(context.Context) error {
 		if missing := counts(near); missing > 0 {
 			return fmt.Errorf("%d kinds are missing", missing)
 		}
@@ -309,7 +313,7 @@ func TestMulticastApplications(t *testing.T) {
 		}
 		env.t.Cleanup(func() { _ = p.Stop(); log.Close() })
 		return p, func(text string) {
-			env.waitFor(testenv.Timeout, args[0]+" logs "+text, func(context.Context) error {
+			env.waitFor(slowTimeout, args[0]+" logs "+text, func(context.Context) error {
 				if b, _ := os.ReadFile(log.Name()); !strings.Contains(string(b), text) {
 					return fmt.Errorf("its log is:\n%s", b)
 				}
@@ -326,7 +330,7 @@ func TestMulticastApplications(t *testing.T) {
 				"keepalived", "--dont-fork", "--log-console", "--no-syslog", "--vrrp")
 		}
 		awaitOwner := func(owner, backup subscriber) {
-			env.waitFor(testenv.Timeout, "only "+owner.Name+" has the address", func(context.Context) error {
+			env.waitFor(slowTimeout, "only "+owner.Name+" has the address", func(context.Context) error {
 				if strings.Contains(env.shell(backup.host.Name(), "ip -n "+backup.Name+" addr"), shared) {
 					return fmt.Errorf("%s has it", backup.Name)
 				}

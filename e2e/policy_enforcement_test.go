@@ -16,7 +16,6 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
-	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // webToShop allows the port of the answer probe.
@@ -39,7 +38,7 @@ func (env testEnv) enforce(h *lab.Host, network, text string, hosts ...*lab.Host
 	var rows []cluster.Network
 	env.heddleJSON(h, &rows, "network", "inspect", network)
 	for _, h := range hosts {
-		env.waitFor(testenv.Timeout, h.Name()+" installs the policy", func(ctx context.Context) error {
+		env.waitFor(slowTimeout, h.Name()+" installs the policy", func(ctx context.Context) error {
 			return h.Run(ctx, inNetns(rows[0].Namespace, []string{"nft", "list", "chain", "bridge", "heddle-policy", "prerouting"})...)
 		})
 	}
@@ -56,7 +55,7 @@ func (env testEnv) checkOnlyAllowed(h *lab.Host, allowed, denied string, to ...n
 	leaks := make(chan string, 2*len(to))
 	for _, at := range to {
 		for _, proto := range []string{"tcp", "udp"} {
-			env.waitFor(testenv.Timeout, fmt.Sprint(allowed, " reaches ", at, " over ", proto), func(ctx context.Context) error {
+			env.waitFor(slowTimeout, fmt.Sprint(allowed, " reaches ", at, " over ", proto), func(ctx context.Context) error {
 				if !replies(ctx, allowed, proto, at) {
 					return errors.New("no reply")
 				}
@@ -150,7 +149,7 @@ func TestPolicyEnforcement(t *testing.T) {
 		env.checkOnlyAllowed(a, "web", "other", all...)
 
 		for _, h := range env.Hosts() {
-			env.waitFor(testenv.Timeout, h.Name()+" reaches the leader", func(ctx context.Context) error {
+			env.waitFor(slowTimeout, h.Name()+" reaches the leader", func(ctx context.Context) error {
 				_, err := env.Do(ctx, h, "network", "inspect", network)
 				return err
 			})

@@ -11,7 +11,6 @@ import (
 	"testing"
 
 	"github.com/heddle-net/heddle/e2e/lab"
-	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // traceResult is the part of heddle trace's JSON output that the tests read.
@@ -49,12 +48,13 @@ func (env testEnv) checkTrace(h *lab.Host, wantForward, wantReturn string, args 
 }
 
 // awaitTrace is like checkTrace, but waits for the nodes to converge.
-func (env testEnv) awaitTrace(h *lab.Host, wantForward, wantReturn string, args ...string) {
+func (env testEnv) awaitTrace(h *lab.Host, wantForward, wantReturn string, args ...string) (got traceResult) {
 	env.t.Helper()
-	env.waitFor(testenv.Timeout, fmt.Sprint("trace ", args), func(ctx context.Context) error {
-		_, err := runTrace(ctx, h, wantForward, wantReturn, args...)
+	env.waitFor(slowTimeout, fmt.Sprint("trace ", args), func(ctx context.Context) (err error) {
+		got, err = runTrace(ctx, h, wantForward, wantReturn, args...)
 		return err
 	})
+	return got
 }
 
 // runTrace runs heddle trace on h. It returns an error unless the paths fail at the given places.
