@@ -158,6 +158,8 @@ func (g vmEnv) checkTraces() {
 	g.awaitTrace(g.m, "", "", "vm1", "shop", "--port", "80")
 	g.awaitTrace(g.m, "", "", "vm1", g.b.Addr().String())
 	g.awaitTrace(g.m, "", "", "vm1", g.b.Name(), "--port", "8072")
+	g.serveIn(g.a, "guest")
+	g.awaitTrace(g.m, "", "", g.b.Addr().String(), g.a.Name(), "--port", "8071")
 
 	g.sh(g.a, "ip netns exec guest nft 'table inet own { chain in { type filter hook input priority 0; icmp type echo-request drop; }; }'")
 	g.awaitTrace(g.m, "guest on n2", "", "client", "vm1")
@@ -173,7 +175,10 @@ func (g vmEnv) checkTraces() {
 		}
 		return err
 	})
+	g.sh(g.m, `echo 'mode = "enforce"' | heddle policy apply six -`)
+	g.awaitTrace(g.m, "policy on n3", "", "stopped", "peer")
 	g.heddle(g.b, "detach", "stopped")
+	g.heddle(g.m, "detach", "peer")
 }
 
 func (g vmEnv) checkSourceGuard() {
@@ -183,7 +188,10 @@ func (g vmEnv) checkSourceGuard() {
 	}
 	send := func(name string, args ...string) {
 		g.sh(g.a, strings.Join(inNetns("guest", probe.Args(name, args...)), " "))
-		g.checkReachable(g.a, "guest", beside) // the reply shows that the earlier frames have been processed
+		// A reply shows that the earlier frames have been processed. The request queues behind them.
+		g.waitFor(slowTimeout, "the guest reaches its neighbour after "+name, func(context.Context) error {
+			return g.ping(g.a, "guest", endpointAddrs(beside)...)
+		})
 	}
 	send("spoof", "-me", identity(g.vm), "-other", identity(beside), "-gateway", "02:68:65:64:00:01,10.71.0.1,fd00:71::1")
 	dropped := g.spoofCounters(g.a)
