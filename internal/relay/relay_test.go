@@ -131,6 +131,7 @@ func newTestCluster(t *testing.T) *testCluster {
 	}
 	c.update()
 	time.Sleep(2 * settleTime)
+	synctest.Wait() // heartbeats are due at this instant, and a cut must not split one
 	return c
 }
 
