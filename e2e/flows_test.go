@@ -103,7 +103,7 @@ func TestFlowsAndDNSRules(t *testing.T) {
 	env.startSites(env.Host(3), manager, worker)
 	env.heddle(manager, "network", "create", "blue", "--subnet", "10.81.0.0/24", "--subnet", "fd00:81::/64")
 	db := env.attach(manager, "db", "blue", "--tag", "db").IPv4.Addr()
-	web := env.attach(worker, "web", "blue", "--tag", "web").IPv4.Addr()
+	web := env.attach(worker, "web", "blue", "--tag", "web", "--publish", "8080:80").IPv4.Addr()
 	env.attach(worker, "web2", "blue", "--tag", "web")
 	env.attach(worker, "plain", "blue")
 	env.startServer(manager, inNetns("db", probe.Args("answer", "-name", "db", "-port", "80")))
@@ -173,6 +173,27 @@ func TestFlowsAndDNSRules(t *testing.T) {
 			}
 			return fmt.Errorf("got %s", text)
 		})
+	})
+
+	step("an external client of a published port", func(env testEnv) {
+		client := env.Host(3)
+		request := probe.Args("greet", "-n", "1", "-timeout", "500ms", netip.AddrPortFrom(worker.Addr(), 8080).String())
+		env.awaitFlow("blue", "denied outside web 80/tcp", client, request)
+		env.awaitOutput(manager, "policy on n2: denied", "sh", "-c", fmt.Sprintf("heddle trace %s n2 --port 8080 || true", client.Addr()))
+	})
+
+	step("a node-local network", func(env testEnv) {
+		h := worker
+		env.heddle(h, "network", "create", "solo", "--driver", "bridge", "--scope", "node")
+		env.heddle(h, "policy", "apply", "solo", env.policyFile(h, `mode = "audit"`))
+		env.heddle(h, "attach", "a", "--network", "solo", "--tag", "a")
+		env.heddle(h, "attach", "b", "--network", "solo", "--tag", "b")
+		b := env.endpoint(h, "b").IPv4.Addr()
+		ping := strings.Join(inNetns("a", probe.Args("ping", b.String())), " ")
+		env.awaitOutput(h, `from = ["tag:a"] to = ["tag:b"] ports = ["icmp"]`, "sh", "-c", ping+"; heddle policy suggest solo")
+		env.heddle(h, "detach", "a")
+		env.heddle(h, "detach", "b")
+		env.heddle(h, "network", "rm", "solo")
 	})
 
 	step("DNS rules", func(env testEnv) {

@@ -124,7 +124,8 @@ func TestSuggestionAllowsAllFlows(t *testing.T) {
 	sources := append([]Peer{outside("192.0.2.9"), {Kind: policy.Host}}, workloads...)
 	targets := append([]Peer{
 		outside("2001:db8::1"), outside("10.9.0.1", "a.test"), outside("192.0.2.1", "a.test", `odd\032name.test`),
-		{Kind: policy.LinkLocal, Addr: netip.MustParseAddr("169.254.0.1")}, {Kind: Multicast, Addr: netip.MustParseAddr("239.0.0.1")},
+		{Kind: policy.LinkLocal, Addr: netip.MustParseAddr("169.254.0.1")},
+		{Kind: Multicast, Addr: netip.MustParseAddr("239.0.0.1")},
 	}, sources...)
 	flow := rapid.Custom(func(t *rapid.T) Flow {
 		return audited(rapid.SampledFrom(sources).Draw(t, "from"), rapid.SampledFrom(targets).Draw(t, "to"),

@@ -289,8 +289,11 @@ func TestFlowLog(t *testing.T) {
 	})
 	run(t, "established connections without a policy", "", func(f *fixture) {
 		for _, ends := range [][2]string{
-			{"10.0.0.2:40000", "10.0.0.3:5432"}, {"10.0.0.2:40001", "10.0.0.3:5432"}, {"10.0.0.2:80", "192.0.2.9:1234"},
-			{"10.0.0.2:80", "10.0.0.1:50000"}, {"10.9.0.2:40000", "10.9.0.3:1"}, // a health check, and another network
+			{"10.0.0.2:40000", "10.0.0.3:5432"},
+			{"10.0.0.2:40001", "10.0.0.3:5432"},
+			{"10.0.0.2:80", "192.0.2.9:1234"},
+			{"10.0.0.2:80", "10.0.0.1:50000"},
+			{"10.9.0.2:40000", "10.9.0.3:1"}, // a health check, and another network
 		} {
 			f.connections = append(f.connections, sockdiag.Connection{Local: netip.MustParseAddrPort(ends[0]), Peer: netip.MustParseAddrPort(ends[1])})
 		}
