@@ -116,7 +116,9 @@ const knownWorkloads = "known"
 
 func egressLocalSet(number uint8) string { return fmt.Sprint("local-", number) }
 
-func egressRemoteSet(f inetFamily, number uint8) string { return fmt.Sprint("remote", f.suffix, "-", number) }
+func egressRemoteSet(f inetFamily, number uint8) string {
+	return fmt.Sprint("remote", f.suffix, "-", number)
+}
 
 func addEgressWorkloads(t *elementTable, all []datapath.EgressWorkload) {
 	macs := namedSet{key: nftables.TypeEtherAddr}
