@@ -73,6 +73,7 @@ func replayGuides(t *testing.T, match func(page string) bool) {
 			}
 			for i := range hosts {
 				env.standaloneHost(i + 1)
+				env.saveGuideFiles(env.Host(i+1), string(page))
 			}
 			run := env.shell
 			if behindNAT {
@@ -97,6 +98,16 @@ func replayGuides(t *testing.T, match func(page string) bool) {
 	}
 	if tried == 0 {
 		t.Error("no page matched")
+	}
+}
+
+// saveGuideFiles writes the files that a page shows to the host.
+func (env testEnv) saveGuideFiles(h *lab.Host, page string) {
+	env.t.Helper()
+	for path, text := range guide.Files(page) {
+		if err := h.Run(env.t.Context(), "sh", "-c", `mkdir -p "${1%/*}" && printf %s "$2" > "$1"`, "sh", path, text); err != nil {
+			env.t.Fatal(err)
+		}
 	}
 }
 
