@@ -185,4 +185,5 @@ func TestPolicyKeepsOldNodesOut(t *testing.T) {
 	env.heddleFails(spare, 1, []string{"n3 .*cannot enforce"}, join...)
 	mustRestartWith(spare, "")
 	env.heddle(spare, "network", "rm", "own")
+	env.heddle(spare, join...)
 }
