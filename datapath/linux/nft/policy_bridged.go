@@ -39,17 +39,15 @@ const (
 //		chain replies { … }  # the same with both ends swapped; goto reply
 //		chain call { REMEMBER_UDP_FLOW; jump log-allow; accept }
 //		chain reply { tcp flags & (syn | ack) != syn accept; KNOWN_UDP_FLOW accept }
+//		chain unicast { jump calls; jump replies; ICMP_ERROR goto related; goto deny }
 //		chain prerouting { type filter hook prerouting priority -300
 //			iifname @ports jump sender  # see addSenderChain
 //			ether daddr GATEWAY accept  # see routedPolicy
 //			GROUP accept                # see chain forward
 //			ether saddr @routers accept
-//			ether saddr != @members goto deny
-//			ether daddr != @members goto deny
 //			ether type arp accept
 //			LATER_FRAGMENT goto related
-//			jump calls; jump replies
-//			ICMP_ERROR goto related
+//			ether saddr @members ether daddr @members goto unicast
 //			goto deny
 //		}
 //		chain forward { type filter hook forward priority filter; GROUP oifname @ports goto group }
@@ -71,7 +69,7 @@ func bridgedPolicy(p *datapath.Policy, c *classes) *elementTable {
 	udp := protocolIs(unix.IPPROTO_UDP)
 	toGateway := payloadIs(atLink, 0, p.Gateway[:])
 	rules := [][]expr.Any{
-		append([]expr.Any{&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: 1}, inSet(portsSet)}, jumpTo("sender")...),
+		append(inMap(&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: 1}, portsSet), jumpTo("sender")...),
 		// The replies to a guest's request to a virtual IP, or to a multicast request, come from a
 		// MAC that is not known yet.
 		slices.Concat(toGateway, udp, macIn(sender, guestsSet), socketKey(sender), []expr.Any{updateSet(socketsSet)}),
@@ -82,32 +80,34 @@ func bridgedPolicy(p *datapath.Policy, c *classes) *elementTable {
 		acceptIf(isEtherType(typeARP)),
 	}
 	for _, match := range laterFragments() {
-		rules = append(rules, slices.Concat(match, macIn(sender, membersSet), macIn(receiver, membersSet), goTo("related")),
+		rules = append(rules, slices.Concat(match, hasMemberMAC(sender), hasMemberMAC(receiver), goTo("related")),
 			append(match, t.refuse()...))
 	}
 	rules = append(rules,
 		acceptIf(protocolIs(unix.IPPROTO_ICMPV6), icmpTypes(neighborSolicit, neighborAdvert)),
-		append([]expr.Any{loadMAC(sender, 1), notInSet(membersSet)}, goTo("deny")...),
-		append([]expr.Any{loadMAC(receiver, 1), notInSet(membersSet)}, goTo("deny")...),
+		slices.Concat(hasMemberMAC(sender), hasMemberMAC(receiver), goTo("unicast")), goTo("deny"))
+	unicast := [][]expr.Any{
 		// If both directions are allowed, this keeps most replies from being logged and cached as calls.
 		append([]expr.Any{loadDestPort(1), &expr.Cmp{Op: expr.CmpOpGte, Register: 1, Data: bigEndian(uint16(firstEphemeralPort))}},
-			jumpTo("replies")...))
-	for _, f := range families {
-		rules = append(rules, append(f.isEcho(false), jumpTo("replies")...))
+			jumpTo("replies")...),
 	}
-	rules = append(rules, jumpTo("calls"), jumpTo("replies"))
+	for _, f := range families {
+		unicast = append(unicast, append(f.isEcho(false), jumpTo("replies")...))
+	}
+	unicast = append(unicast, jumpTo("calls"), jumpTo("replies"))
 	for _, match := range [][]expr.Any{
 		append(protocolIs(unix.IPPROTO_ICMP), icmpTypes(3, 3)...),   // destination unreachable
 		append(protocolIs(unix.IPPROTO_ICMP), icmpTypes(11, 12)...), // time exceeded, parameter problem
 		append(protocolIs(unix.IPPROTO_ICMPV6), icmpTypes(1, 4)...), // the same, and packet too big
 	} {
-		rules = append(rules, append(match, goTo("related")...))
+		unicast = append(unicast, append(match, goTo("related")...))
 	}
+	t.addChain("unicast", append(unicast, goTo("deny"))...)
 	const beforeGuests = bridgePriority - 100
 	t.chains = append(t.chains,
-		filterChain("prerouting", nftables.ChainHookPrerouting, beforeGuests, append(rules, goTo("deny"))...),
+		filterChain("prerouting", nftables.ChainHookPrerouting, beforeGuests, rules...),
 		filterChain("forward", nftables.ChainHookForward, bridgePriority, slices.Concat(isGroup(),
-			[]expr.Any{&expr.Meta{Key: expr.MetaKeyOIFNAME, Register: 1}, inSet(portsSet)}, goTo("group"))))
+			inMap(&expr.Meta{Key: expr.MetaKeyOIFNAME, Register: 1}, portsSet), goTo("group"))))
 	return t.finish()
 }
 
@@ -162,14 +162,14 @@ func (t *policyTable) addGroupChains() {
 	t.addChain("group-related", append(t.grantRules(t.kinds, sender, outputPort, true, "pass"), t.refuse())...)
 	rules := [][]expr.Any{acceptIf(isEtherType(typeARP))}
 	for _, match := range laterFragments() {
-		rules = append(rules, slices.Concat(match, macIn(sender, membersSet), goTo("group-related")), append(match, t.refuse()...))
+		rules = append(rules, slices.Concat(match, hasMemberMAC(sender), goTo("group-related")), append(match, t.refuse()...))
 	}
 	icmp6 := protocolIs(unix.IPPROTO_ICMPV6)
 	rules = append(rules, acceptIf(icmp6, icmpTypes(listenerQuery, neighborAdvert)),
 		acceptIf(icmp6, icmpTypes(listenerReport, listenerReport)), acceptIf(protocolIs(unix.IPPROTO_IGMP)),
-		append([]expr.Any{loadMAC(sender, 1), notInSet(membersSet)}, goTo("deny")...))
-	t.addChain("group", slices.Concat(rules, t.grantRules(t.kinds, sender, outputPort, false, "group-call"),
-		[][]expr.Any{goTo("deny")})...)
+		append(hasMemberMAC(sender), jumpTo("group-calls")...), goTo("deny"))
+	t.addChain("group-calls", t.grantRules(t.kinds, sender, outputPort, false, "group-call")...)
+	t.addChain("group", rules...)
 }
 
 // auditRules returns the rules that keep the replies to an audited call out of the log.

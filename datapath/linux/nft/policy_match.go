@@ -165,7 +165,7 @@ func (t *policyTable) matchKind(kind datapath.SelectorKind, f inetFamily, e end)
 }
 
 func (t *policyTable) isMember(f inetFamily, e end) []expr.Any {
-	return []expr.Any{f.loadAddr(e, 1), inSet(membersSet + f.suffix)}
+	return inMap(f.loadAddr(e, 1), membersSet+f.suffix)
 }
 
 // loadClass loads the class of one end of the packet. It may overwrite the next three registers.
@@ -278,6 +278,14 @@ func updateSet(name string) expr.Any {
 func isEtherType(t uint16) []expr.Any { return payloadIs(atLink, 12, bigEndian(t)) }
 
 func macIn(e end, set string) []expr.Any { return []expr.Any{loadMAC(e, 1), inSet(set)} }
+
+func hasMemberMAC(e end) []expr.Any { return inMap(loadMAC(e, 1), membersSet) }
+
+// inMap matches if a map has the key that load puts in register 1. Before Linux 6.5, inSet and
+// notInSet are invalid for maps. Without throughMark, nft would not list the lookup.
+func inMap(load expr.Any, name string) []expr.Any {
+	return append([]expr.Any{load, fromMap(name)}, throughMark([]uint32{firstRegister})...)
+}
 
 func loadMAC(e end, register uint32) expr.Any {
 	load := &expr.Payload{DestRegister: register, Base: atLink, Len: 6}
