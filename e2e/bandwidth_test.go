@@ -14,7 +14,6 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
-	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // checkLimited downloads 4 MiB into a workload, and checks that this takes as long as a limit of
@@ -76,7 +75,7 @@ func TestBandwidthLimits(t *testing.T) {
 		env.checkLimited(60, m, "far", netip.AddrPortFrom(a.Addr(), 8082))
 	})
 	run("diagnostics", func(env testEnv) {
-		trace := env.checkTrace(a, "", "", "web", "far")
+		trace := env.awaitTrace(a, "", "", "web", "far")
 		for rate, path := range map[string]tracedPath{"60mbit": trace.There, "80mbit": trace.Back} {
 			if !slices.ContainsFunc(path.Stages, func(s tracedStage) bool { return s.Name == "bandwidth limit" && strings.HasPrefix(s.Found, rate) }) {
 				env.t.Errorf("the trace lacks the limit of %s: %+v", rate, path.Stages)
@@ -101,7 +100,7 @@ func TestBandwidthLimits(t *testing.T) {
 		env.checkReachable(a, "near", far)
 		env.checkShapers(a, "near", "", "100Kbit")
 		before := env.metrics(a)[series]
-		env.waitFor(testenv.Timeout, "drops are counted", func(ctx context.Context) error {
+		env.waitFor(slowTimeout, "drops are counted", func(ctx context.Context) error {
 			// Many sockets, because each one blocks before it fills the queue.
 			err := a.Run(ctx, "sh", "-c", "for i in 1 2 3 4 5 6 7 8; do "+strings.Join(inNetns("near", probe.Args("publish", strings.Repeat("x", 1000), "20", "0s", far.IPv4.Addr().String()+":9")), " ")+"; done")
 			if err == nil && env.metrics(a)[series] == before {

@@ -13,7 +13,6 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/released"
-	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // savePolicyFile writes a policy to a file that every host can read, and returns its path.
@@ -29,7 +28,7 @@ func (env testEnv) savePolicyFile(text string) string {
 // waitForCachedPolicy waits until the host has the policy, in the form that `policy show` prints.
 func (env testEnv) waitForCachedPolicy(h *lab.Host, network, want string) {
 	env.t.Helper()
-	env.waitFor(testenv.Timeout, h.Name()+" has the policy of "+network, func(ctx context.Context) error {
+	env.waitFor(slowTimeout, h.Name()+" has the policy of "+network, func(ctx context.Context) error {
 		got, err := env.Do(ctx, h, "policy", "show", network, "--stale")
 		if err == nil && strings.TrimSpace(got) != strings.TrimSpace(want) {
 			err = fmt.Errorf("got %.300q", got)
@@ -49,7 +48,7 @@ func TestPolicyDocument(t *testing.T) {
 	env.heddle(manager, "attach", "pg", "--network", "blue", "--tag", "db")
 	env.heddle(worker, "attach", "front", "--network", "blue", "--tag", "web")
 
-	env.waitFor(testenv.Timeout, "the manager knows the worker's version", func(ctx context.Context) error {
+	env.waitFor(slowTimeout, "the manager knows the worker's version", func(ctx context.Context) error {
 		out, err := env.Do(ctx, manager, "policy", "apply", "blue", file, "--dry-run")
 		if err == nil && !strings.Contains(out, "+ allow from tag:web to tag:db on 5432/tcp") {
 			err = fmt.Errorf("got %q", out)
@@ -58,7 +57,7 @@ func TestPolicyDocument(t *testing.T) {
 	})
 	env.heddleFails(manager, 1, []string{"has no policy"}, "policy", "show", "blue")
 	env.heddle(manager, "policy", "apply", "blue", file)
-	env.waitFor(testenv.Timeout, "check names the rule", func(ctx context.Context) error {
+	env.waitFor(slowTimeout, "check names the rule", func(ctx context.Context) error {
 		out, err := env.Do(ctx, worker, "policy", "check", "front", "pg:5432")
 		if err == nil && !strings.Contains(out, "allowed by rule 1") {
 			err = fmt.Errorf("got %q", out)
@@ -111,7 +110,7 @@ func TestPolicyDocument(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	env.waitFor(testenv.Timeout, "the manager leads again", func(ctx context.Context) error {
+	env.waitFor(slowTimeout, "the manager leads again", func(ctx context.Context) error {
 		_, err := env.Do(ctx, manager, "node", "ls")
 		return err
 	})
@@ -169,7 +168,7 @@ func TestPolicyKeepsOldNodesOut(t *testing.T) {
 	env.heddle(worker, join...)
 	env.heddleFails(manager, 1, []string{"network policy", "upgrade heddle on n2"}, "policy", "apply", "blue", file)
 	mustRestartWith(worker, "")
-	env.waitFor(testenv.Timeout, "the policy is accepted after the upgrade", func(ctx context.Context) error {
+	env.waitFor(slowTimeout, "the policy is accepted after the upgrade", func(ctx context.Context) error {
 		_, err := env.Do(ctx, manager, "policy", "apply", "blue", file)
 		return err
 	})

@@ -9,7 +9,6 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
-	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // checkGuardCannotBeSkipped checks that a workload's frames are dropped while it sends them through
@@ -17,14 +16,14 @@ import (
 func (env testEnv) checkGuardCannotBeSkipped(h *lab.Host, workload string, to cluster.Endpoint) {
 	env.t.Helper()
 	reach := func(context.Context) error { return env.ping(h, workload, to.IPv4.Addr()) }
-	env.waitFor(testenv.Timeout, workload+" reaches "+to.Name, reach)
+	env.waitFor(slowTimeout, workload+" reaches "+to.Name, reach)
 	env.sh(h, fmt.Sprintf(`ip -n %s link add own up type ifb &&
 		ip netns exec %[1]s nft 'table netdev own { chain out { type filter hook egress device eth0 priority 0; fwd to own; }; }'`, workload))
 	if reach(env.t.Context()) == nil {
 		env.t.Errorf("a frame of %s skipped its source guard", workload)
 	}
 	env.sh(h, "ip netns exec "+workload+" nft delete table netdev own")
-	env.waitFor(testenv.Timeout, workload+" reaches "+to.Name+" again", reach)
+	env.waitFor(slowTimeout, workload+" reaches "+to.Name+" again", reach)
 }
 
 // Even a policy that blocks nothing makes the bridge check that frames have passed their source guard.
@@ -36,7 +35,7 @@ func TestSourceGuardCannotBeSkippedUnderAPolicy(t *testing.T) {
 	env.heddle(h, "network", "create", "app")
 	early, peer := env.attach(h, "early", "app"), env.attach(h, "peer", "app")
 	awaitProof := func(want bool) {
-		env.waitFor(testenv.Timeout, fmt.Sprint("the bridge checks frames: ", want), func(ctx context.Context) error {
+		env.waitFor(slowTimeout, fmt.Sprint("the bridge checks frames: ", want), func(ctx context.Context) error {
 			err := h.Run(ctx, inNetns("heddle-"+early.NetworkID[:12], []string{"nft", "list", "table", "bridge", "heddle-proof"})...)
 			if (err == nil) != want {
 				return fmt.Errorf("listing the table returned %v", err)
