@@ -99,10 +99,6 @@ type PolicyMember struct {
 	VM   bool
 	// Addrs is needed only if this node routes packets from or to the member.
 	Addrs []netip.Addr
-	// Sources are the addresses that a local member may send from. If Forwards is set, it may also
-	// use those that are not Inside.
-	Sources  []netip.Addr
-	Forwards bool
 }
 
 // PolicyRule allows each of From to connect to each of To.
@@ -181,14 +177,9 @@ func NewPolicy(s PolicySpec) Policy {
 		for _, tag := range m.Tags {
 			text(tag)
 		}
-		if m.Forwards {
-			text("forwards")
-		}
-		for _, addrs := range [...][]netip.Addr{m.Addrs, m.Sources} {
-			number(len(addrs))
-			for _, a := range addrs {
-				addr(a)
-			}
+		number(len(m.Addrs))
+		for _, a := range m.Addrs {
+			addr(a)
 		}
 	}
 	p.all = sha256.Sum256(b)

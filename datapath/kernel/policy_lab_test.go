@@ -51,7 +51,6 @@ type policyLab struct {
 	outside, linkLocal *party
 	change             func(node int, n *plan.Network) // optionally edits a node's view
 	guests             datapath.Guests                 // the workloads whose replies the bridges divert
-	unguarded          bool                            // the ports have no source guards
 }
 
 var policyNodes = [2]overlay.NodeID{"aa000000000000000000000000000000", "bb000000000000000000000000000000"}
@@ -161,9 +160,6 @@ func (l *policyLab) config(node int) datapath.Config {
 	v.Networks = map[overlay.NetworkID]plan.Network{n.ID: n}
 	c := plan.Build(v)
 	c.Namespaces[0].Guests = l.guests
-	if l.unguarded {
-		c.SourceGuards = nil
-	}
 	return c
 }
 

@@ -1,7 +1,6 @@
 package kernel
 
 import (
-	"encoding/binary"
 	"fmt"
 	"net"
 	"net/netip"
@@ -14,7 +13,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/datapathtest"
 	"github.com/heddle-net/heddle/datapath/fastpath"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plan"
@@ -56,7 +54,6 @@ func TestPolicy(t *testing.T) {
 			{"through the gateway", l.testThroughGateway},
 			{"through published ports", l.testThroughPublishedPorts},
 			{"diverted replies", l.testDivertedReplies},
-			{"borrowed addresses", l.testBorrowedAddresses},
 			{"router", l.testRouter},
 			{"SCTP", l.testSCTP},
 			{"broadcast", l.testBroadcast},
@@ -145,38 +142,6 @@ func (l threeTiers) testDivertedReplies(t *testing.T) {
 		ip(t, l.db.path, append([]string{"route", "add"}, route...)...)
 		check(t, l.control(), try(l.db, l.web2, false, 80, "udp"))
 		ip(t, l.db.path, append([]string{"route", "del"}, route...)...)
-	}
-}
-
-// The policy checks senders itself, because a frame can skip its source guard.
-func (l threeTiers) testBorrowedAddresses(t *testing.T) {
-	defer func() { l.unguarded = false }()
-	l.unguarded = true
-	l.apply(t, allow(t, webToDB, "10.20.0.99 tag:db"))
-	from, to := rawSocket(t, l.other2.path, "eth0"), rawSocket(t, l.db.path, "eth0")
-	frame := func(mac overlay.MAC, source string) []byte { // UDP to port 5432
-		b := innerFrame(datapathtest.Endpoint{}, source)
-		copy(b, slices.Concat(l.db.endpoint.MAC[:], mac[:]))
-		header := b[14:34]
-		copy(header[10:], slices.Concat([]byte{0, 0}, netip.MustParseAddr(source).AsSlice(), l.db.addrs[0].AsSlice()))
-		var sum uint32
-		for word := range slices.Chunk(header, 2) {
-			sum += uint32(binary.BigEndian.Uint16(word))
-		}
-		binary.BigEndian.PutUint16(header[10:], ^uint16(sum+sum>>16))
-		binary.BigEndian.PutUint16(b[36:], 5432)
-		return b
-	}
-	own := frame(l.web2.endpoint.MAC, l.web2.addrs[0].String())
-	_, err := unix.Write(rawSocket(t, l.web2.path, "eth0"), own)
-	if must(t, err); !receivesFrame(to, own, 6*longTimeout) {
-		t.Fatal("a frame from its rightful sender was lost")
-	}
-	for name, b := range map[string][]byte{"MAC": own, "IP address": frame(l.other2.endpoint.MAC, "10.20.0.99")} {
-		_, err := unix.Write(from, b)
-		if must(t, err); receivesFrame(to, b, shortTimeout) {
-			t.Errorf("a frame with a borrowed %s was delivered", name)
-		}
 	}
 }
 
@@ -427,6 +392,8 @@ func TestPolicyIsReconciled(t *testing.T) {
 	}
 
 	t.Run("a new workload changes only elements", func(t *testing.T) {
+		l.addWorkload(t, 1, 0) // the first change after the namespace was opened rewrites the rules
+		l.apply(t, p)
 		before := rules(t)
 		w := l.addWorkload(t, 0, 0)
 		w.tags = []string{"web"}

@@ -104,14 +104,12 @@ func policyMembers(n *Network, local []Endpoint, routeAll bool) []datapath.Polic
 	}
 	all := make([]datapath.PolicyMember, 0, len(local)+len(n.Remote))
 	for _, e := range local {
-		guard := sourceGuard(*n, e, datapath.SourceGuard{})
 		addrs := slices.Concat(e.IPs, shared[e.ID])
 		if n.Driver != overlay.DriverOverlay { // a bridge network does not track the current owner
-			addrs = guard.IPs
+			addrs = append(addrs, e.Allow.Within(n.Allow).Addresses...)
 		}
 		all = append(all, datapath.PolicyMember{
 			MAC: datapath.MAC(e.MAC), Tags: e.Tags, Port: PortName(e.ID), VM: e.Namespace.IsVM(), Addrs: addrs,
-			Sources: guard.IPs, Forwards: len(guard.Sources) > 0,
 		})
 	}
 	backends := map[netip.Addr]bool{}

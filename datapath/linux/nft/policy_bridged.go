@@ -41,7 +41,6 @@ const (
 //		chain reply { tcp flags & (syn | ack) != syn accept; KNOWN_UDP_FLOW accept }
 //		chain unicast { jump calls; jump replies; ICMP_ERROR goto related; goto deny }
 //		chain prerouting { type filter hook prerouting priority -300
-//			iifname @ports jump sender  # see addSenderChain
 //			ether daddr GATEWAY accept  # see routedPolicy
 //			GROUP accept                # see chain forward
 //			ether saddr @routers accept
@@ -57,7 +56,6 @@ const (
 func bridgedPolicy(p *datapath.Policy, c *classes) *elementTable {
 	t := newPolicyTable(policyBridgedTable, true, p, c)
 	t.addBridgedMembers()
-	t.addSenderChain()
 	t.addCallChains()
 	t.addReplyChains()
 	t.addGroupChains()
@@ -69,7 +67,6 @@ func bridgedPolicy(p *datapath.Policy, c *classes) *elementTable {
 	udp := protocolIs(unix.IPPROTO_UDP)
 	toGateway := payloadIs(atLink, 0, p.Gateway[:])
 	rules := [][]expr.Any{
-		append(inMap(&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: 1}, portsSet), jumpTo("sender")...),
 		// The replies to a guest's request to a virtual IP, or to a multicast request, come from a
 		// MAC that is not known yet.
 		slices.Concat(toGateway, udp, macIn(sender, guestsSet), socketKey(sender), []expr.Any{updateSet(socketsSet)}),
