@@ -20,12 +20,14 @@ var (
 		"TestConflictingObjectsAreReported", "TestFastPathOverRestarts", "TestFeatures", "TestForgedFrames",
 		"TestHostLinkWithSameName", "TestPassthruParentIsExclusive", "TestRestart", "TestSocketsOutliveTheDaemon",
 		"TestSocketsSeeVIPs", "TestWireGuardPeerWithoutLeaseIsDropped",
+		"TestForgeriesOnLimitedPort", "TestPolicyMatchesReference", "TestRelayedAndDirectPaths",
 	}
 	// unsupportedTests have deadlines that an emulated CPU would miss, test userspace WireGuard, or
 	// need iptables or ethtool, which are not installed. They are matched as prefixes.
 	unsupportedTests = []string{
 		"TestFastPathWithoutOffloads", "TestIptablesRulesThatDrop", "TestProcessHangs", "TestRepairedAtOnce",
 		"TestSettingsAreRepaired", "TestSlowWireGuardProcessIsNotKilled", "TestTenThousand",
+		"TestPolicyAtScale", "TestPolicyIsReconciled", "TestPolicyWithFullFlowSet",
 	}
 )
 
@@ -38,7 +40,7 @@ var progressLines = regexp.MustCompile(`(?m)^\s*(=== |--- PASS).*\n`)
 func TestDatapathOnDebianKernel(t *testing.T) {
 	env := sharedCluster(t)
 	run := func(h *vm.Host, required []string, flags ...string) {
-		out, err := h.Output(t.Context(), append([]string{kernelTests, "-test.v"}, flags...)...)
+		out, err := h.Output(t.Context(), append([]string{kernelTests, "-test.v", "-policy-rounds=2"}, flags...)...)
 		if err != nil {
 			t.Errorf("%v\n%s", err, progressLines.ReplaceAllString(out, ""))
 			return
