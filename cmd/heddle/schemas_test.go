@@ -42,7 +42,7 @@ func newSchemas(all []calls.Served) schemas {
 func comments() map[string]string {
 	all := map[string]string{}
 	files, _ := filepath.Glob("../../overlay/*.go")
-	files = append(files, "../../overlay/local/node.go", "../../overlay/event/event.go", "../../overlay/traffic/traffic.go", "../../overlay/tracing/tracing.go")
+	files = append(files, "../../overlay/local/node.go", "../../overlay/event/event.go", "../../overlay/traffic/traffic.go", "../../overlay/tracing/tracing.go", "../../overlay/flows/flows.go")
 	for _, name := range files {
 		f, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.ParseComments)
 		if err != nil {

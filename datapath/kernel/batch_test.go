@@ -89,7 +89,7 @@ func TestBatchReportsEachError(t *testing.T) {
 	}
 	ops := []datapath.Op{
 		set("vx0", datapath.MAC{2, 0, 0, 0, 0, 1}),
-		set("vx0", datapath.MAC{}), // invalid MAC
+		datapath.SetFDB{FDBEntry: datapath.FDBEntry{NS: ns, Link: "vx0"}}, // the bridge rejects the zero MAC
 		set("vx0", datapath.MAC{2, 0, 0, 0, 0, 3}),
 		datapath.DelNeighbor{Neighbor: datapath.Neighbor{NS: ns, Link: "br0", IP: have.IPv6()}}, // does not exist
 		set("none", datapath.MAC{2, 0, 0, 0, 0, 5}),
