@@ -10,8 +10,9 @@ import (
 // the cluster has reached its level.
 const Level = 10
 
-// Features describes, for messages, what this build's level adds.
-const Features = "a configurable transit subnet and verified recovery"
+// Features summarizes, for messages, what this build's level adds. docs/guide/upgrading.md has the
+// full list.
+const Features = "NAT traversal, devices, network policies, multicast, egress IPs and other features"
 
 // IngressLevel is the feature level that added source IP preservation on ingress ports, service
 // policies and floating IPs.
