@@ -9,6 +9,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/heddle-net/heddle/internal/relay"
+	"github.com/heddle-net/heddle/overlay"
 )
 
 var update = flag.Bool("update", false, "regenerate the list of metrics in the guide")
@@ -30,7 +34,7 @@ func TestGuideListsAllMetrics(t *testing.T) {
 	if !begins || !ends {
 		t.Fatalf("%s lacks the markers %q and %q", guide, listBegin, listEnd)
 	}
-	got := table(read(t, New(large().node).Handler()))
+	got := table(read(t, New(nodeWithAllFeatures).Handler()))
 	switch {
 	case got == string(list):
 	case *update:
@@ -41,6 +45,18 @@ func TestGuideListsAllMetrics(t *testing.T) {
 	default:
 		t.Errorf("%s is out of date; run go test ./internal/diag/metrics -update. Want:\n%s", guide, got)
 	}
+}
+
+// nodeWithAllFeatures returns a node that also exports the metrics of optional features.
+func nodeWithAllFeatures() Node {
+	f := large()
+	f.networks[0].Network.Driver = overlay.DriverOverlay
+	f.networks[0].Network.Options = map[string]string{overlay.OptionMulticast: "true"}
+	f.peers[0].Path = overlay.PeerPath{Kind: overlay.PathRelayed, Reason: "the direct path failed", RTT: time.Millisecond}
+	n := f.node()
+	n.Member.Relay = &relay.Counters{}
+	n.Member.ClusterState.EgressIPs = []overlay.EgressIP{{EgressIPSpec: overlay.EgressIPSpec{Name: "partner"}}}
+	return n
 }
 
 // table returns a Markdown table of heddle's metrics in a scrape.
