@@ -17,6 +17,9 @@ const (
 	MaxEgressDestinations = 256 // of one egress IP
 )
 
+// EgressSubnet holds the intermediate IPv4 addresses that gateways use internally.
+var EgressSubnet = netip.MustParsePrefix("247.103.255.0/24")
+
 // EgressIPSpec is the requested configuration of an egress IP: the source address with which
 // selected workloads appear outside the cluster, whichever node they run on.
 type EgressIPSpec struct {

@@ -51,6 +51,7 @@ func ValidateTransitSubnet(p netip.Prefix) error {
 	}
 	for _, reserved := range []string{
 		"0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/4", "255.255.255.255/32",
+		EgressSubnet.String(),
 	} {
 		if p.Overlaps(netip.MustParsePrefix(reserved)) {
 			return Errorf(Invalid, "invalid transit subnet %s: it overlaps the reserved range %s; use another, such as %s", p, reserved, DefaultTransitSubnet)

@@ -21,7 +21,7 @@ const egressIPOwner datapath.Owner = "egress-ips"
 // egressPools hold one intermediate address for each egress IP, by which a gateway's host
 // recognizes its traffic. They are outside the uplink pools, which the host would masquerade.
 var egressPools = [2]netip.Prefix{
-	netip.MustParsePrefix("247.103.255.0/24"), netip.MustParsePrefix("fd68:6564:646c:66::/64"),
+	overlay.EgressSubnet, netip.MustParsePrefix("fd68:6564:646c:66::/64"),
 }
 
 // egressExempt lists the destinations that never use a gateway. From another node, the first would
