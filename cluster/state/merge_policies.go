@@ -71,6 +71,15 @@ func (m *merger) lacksPolicy(n overlay.Network) bool {
 	return false
 }
 
+// keepsPolicy reports whether the network still has a policy according to the newest verified
+// settings, or else to this state. Only a manager may remove such a network.
+func (m *merger) keepsPolicy(n overlay.Network) bool {
+	if m.settings == nil {
+		return n.Policy != nil
+	}
+	return m.settings.Policies[n.ID].Digest != ""
+}
+
 // withVerifiedPolicy returns a network that this state lacks, with the policy that it must have. If
 // a policy is known to exist but no node has a valid copy, the network denies all traffic.
 func (m *merger) withVerifiedPolicy(n overlay.Network) overlay.Network {

@@ -145,6 +145,9 @@ func (m *merger) acceptsServices(from overlay.NodeID, id overlay.NetworkID) bool
 
 // acceptsNetworkRemoval reports whether the node's report that the network is gone may be adopted.
 func (m *merger) acceptsNetworkRemoval(from overlay.NodeID, n overlay.Network) bool {
+	if !m.trusted[from] && m.keepsPolicy(n) {
+		return false
+	}
 	c := m.laterCheckpoint()
 	_, listed := c.Protected[n.ID]
 	return !m.isProtected(from, n) || c.Index > 0 && !c.ProtectedTruncated && !listed

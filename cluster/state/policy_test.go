@@ -105,3 +105,26 @@ func TestLearnAdoptsLaterPolicies(t *testing.T) {
 	wantPolicy(t, backup, "blue", samplePolicy(80))
 	wantPolicy(t, backup, "red", samplePolicy(443))
 }
+
+// A worker may not remove a network that has a policy, so its report counts only with signed settings.
+func TestRecoverVerifiesRemovalOfNetworkWithPolicy(t *testing.T) {
+	for _, inBackup := range []bool{false, true} {
+		for _, signed := range []bool{false, true} {
+			live, backup := clusterAndBackup(t)
+			if live.do(SetPolicy{netID("red"), samplePolicy(80)}); inBackup {
+				backup.do(SetPolicy{netID("red"), samplePolicy(80)})
+			}
+			before := heldBy(live, "w1")[nid("w1")]
+			live.do(RemoveNetwork{ID: netID("red")})
+			held := heldBy(live, "w1")[nid("w1")]
+			if !signed {
+				held.Checkpoint, held.Settings = before.Checkpoint, before.Settings
+			}
+			r := recoverWith(t, backup, RecoveryInput{Held: map[overlay.NodeID]overlay.Held{nid("w1"): held}})
+			_, kept := backup.s.NetworkNamed("red")
+			if reported := strings.Contains(strings.Join(r.Reverted, "\n"), "removal of network red"); kept == signed || reported == signed {
+				t.Errorf("policy in backup: %v, removal signed: %v; network kept: %v, reverted: %q", inBackup, signed, kept, r.Reverted)
+			}
+		}
+	}
+}
