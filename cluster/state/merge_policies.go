@@ -50,9 +50,14 @@ func (m *merger) updatePolicies() {
 		default:
 			m.noteUpdated("policy of network " + own.Name)
 		}
-		if m.lacksPolicy(row.Network) {
-			m.noteReverted("a later change to the policy of network %s; check `heddle policy show %[1]s`, and repeat the change", own.Name)
-		}
+		m.reportLaterPolicy(row.Network)
+	}
+}
+
+// reportLaterPolicy lists a later policy that the network lacks as reverted.
+func (m *merger) reportLaterPolicy(n overlay.Network) {
+	if m.lacksPolicy(n) {
+		m.noteReverted("a later change to the policy of network %s; check `heddle policy show %[1]s`, and repeat the change", n.Name)
 	}
 }
 
@@ -94,9 +99,11 @@ func (m *merger) withVerifiedPolicy(n overlay.Network) overlay.Network {
 	switch {
 	case found && verified.PolicyVersion.Index >= signed.Index && n.CheckPolicy(verified.Policy) == nil:
 		n.Policy, n.PolicyVersion = verified.Policy, verified.PolicyVersion
+		m.reportLaterPolicy(n)
 		return n
 	case n.Policy == nil && signed.Digest == "":
 		n.PolicyVersion = signed
+		m.reportLaterPolicy(n)
 		return n
 	case signed.Digest != "" || n.CheckPolicy(n.Policy) != nil:
 		m.noteLost("the policy of network %s: no node has a valid copy, so the network denies all traffic; run `heddle policy apply`", n.Name)

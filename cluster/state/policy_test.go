@@ -128,3 +128,19 @@ func TestRecoverVerifiesRemovalOfNetworkWithPolicy(t *testing.T) {
 		}
 	}
 }
+
+// A lease grant can bring a node a policy that is newer than its checkpoint. That version cannot be
+// verified, but its loss is reported, also if the network is newer than the backup.
+func TestRecoverReportsLaterPolicyOfNewNetwork(t *testing.T) {
+	for _, first := range []*overlay.NetworkPolicy{nil, samplePolicy(1)} {
+		live, backup := clusterAndBackup(t)
+		live.do(network4("green", "10.3.0.0/24"), SetPolicy{netID("green"), first})
+		held := heldBy(live, "w1", "w2")
+		live.do(SetPolicy{netID("green"), samplePolicy(80)})
+		held[nid("w2")].Networks[netID("green")], _ = live.s.NetworkNamed("green")
+		r := recoverWith(t, backup, RecoveryInput{Held: held})
+		if n, _ := backup.s.NetworkNamed("green"); n.Policy.Digest() != samplePolicy(80).Digest() {
+			wantReverted(t, r, "policy of network green")
+		}
+	}
+}
