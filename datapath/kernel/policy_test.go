@@ -51,6 +51,7 @@ func TestPolicy(t *testing.T) {
 		}{
 			{"replies", l.testReplies},
 			{"fragments and errors", l.testFragmentsAndErrors},
+			{"split headers", l.testSplitHeaders},
 			{"through the gateway", l.testThroughGateway},
 			{"through published ports", l.testThroughPublishedPorts},
 			{"diverted replies", l.testDivertedReplies},

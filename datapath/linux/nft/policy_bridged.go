@@ -45,6 +45,7 @@ const (
 //			GROUP accept                # see chain forward
 //			ether saddr @routers accept
 //			ether type arp accept
+//			SPLIT_HEADER drop
 //			LATER_FRAGMENT goto related
 //			ether saddr @members ether daddr @members goto unicast
 //			goto deny
@@ -59,6 +60,7 @@ func bridgedPolicy(p *datapath.Policy, c *classes) *elementTable {
 	t.addCallChains()
 	t.addReplyChains()
 	t.addGroupChains()
+	t.addFragmentChain()
 	t.addChain("related", slices.Concat(t.grantRules(t.kinds, sender, receiver, true, "pass"),
 		t.grantRules(t.kinds, receiver, sender, true, "pass"), [][]expr.Any{t.refuse()})...)
 	t.addChain("pass", acceptIf())
@@ -76,6 +78,7 @@ func bridgedPolicy(p *datapath.Policy, c *classes) *elementTable {
 		acceptIf(macIn(sender, routersSet)),
 		acceptIf(isEtherType(typeARP)),
 	}
+	rules = append(rules, t.splitHeaderRules()...)
 	for _, match := range laterFragments() {
 		rules = append(rules, slices.Concat(match, hasMemberMAC(sender), hasMemberMAC(receiver), goTo("related")),
 			append(match, t.refuse()...))
@@ -157,7 +160,7 @@ func (t *policyTable) addGroupChains() {
 	const listenerQuery = 130
 	t.addChain("group-call", jumpTo("log-"+datapath.PolicyAllowed), acceptIf())
 	t.addChain("group-related", append(t.grantRules(t.kinds, sender, outputPort, true, "pass"), t.refuse())...)
-	rules := [][]expr.Any{acceptIf(isEtherType(typeARP))}
+	rules := append(t.splitHeaderRules(), acceptIf(isEtherType(typeARP)))
 	for _, match := range laterFragments() {
 		rules = append(rules, slices.Concat(match, hasMemberMAC(sender), goTo("group-related")), append(match, t.refuse()...))
 	}
@@ -216,3 +219,28 @@ func laterFragments() [][]expr.Any {
 		slices.Concat(isEtherType(typeIPv6), firstFragment6()[:2], []expr.Any{nonzero}),
 	}
 }
+
+// splitHeaderRules returns the rules that refuse a packet whose first fragment may lack the ports, the
+// TCP flags or the SCTP chunk type (RFC 1858, RFC 7112). The other rules would read the frame's
+// padding in their place, which the receiver discards.
+func (t *policyTable) splitHeaderRules() [][]expr.Any {
+	return [][]expr.Any{
+		slices.Concat(isEtherType(typeIPv4), firstFragment4()[:2], equals16(1), t.refuse()), // at byte 8
+		slices.Concat(isEtherType(typeIPv6), unfragmented6()[:1],
+			[]expr.Any{&expr.Cmp{Register: 1, Data: []byte{1}}}, jumpTo("fragment6")),
+	}
+}
+
+// addFragmentChain adds the IPv6 part of splitHeaderRules. An extension header after the fragment
+// header could move the transport header into any fragment.
+func (t *policyTable) addFragmentChain() {
+	rules := [][]expr.Any{slices.Concat(firstFragment6()[:2], equals16(8), t.refuse())}
+	for _, next := range []byte{unix.IPPROTO_HOPOPTS, unix.IPPROTO_ROUTING, unix.IPPROTO_FRAGMENT, unix.IPPROTO_DSTOPTS} {
+		rules = append(rules, append([]expr.Any{
+			&expr.Exthdr{DestRegister: 1, Type: unix.IPPROTO_FRAGMENT, Len: 1}, &expr.Cmp{Register: 1, Data: []byte{next}},
+		}, t.refuse()...))
+	}
+	t.addChain("fragment6", rules...)
+}
+
+func equals16(n uint16) []expr.Any { return []expr.Any{&expr.Cmp{Register: 1, Data: bigEndian(n)}} }
