@@ -317,9 +317,15 @@ func (c *classes) pairs(from, to datapath.Selector, bridged bool) (all []string)
 		}
 		return ""
 	}
+	// Most classes of a large network are remote, and pairs of those need no grant.
+	local := slices.DeleteFunc(slices.Clone(c.bySelector[to]), func(k *class) bool { return !k.local })
 	for _, a := range c.bySelector[from] {
-		for _, b := range c.bySelector[to] {
-			if (a.local || b.local) && (bridged || a.routed && b.routed) {
+		callees := local
+		if a.local {
+			callees = c.bySelector[to]
+		}
+		for _, b := range callees {
+			if bridged || a.routed && b.routed {
 				all = append(all, key(from, a)+key(to, b))
 			}
 		}

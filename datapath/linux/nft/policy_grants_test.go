@@ -69,3 +69,18 @@ func TestTooManyGrantsAreRefused(t *testing.T) {
 		t.Errorf("got %v, want a refusal", err)
 	}
 }
+
+func TestOnlyPairsWithALocalClassGetGrants(t *testing.T) {
+	const members = 10000
+	all := datapath.Selector{Kind: datapath.SelectTag, Name: "all"}
+	s := datapath.PolicySpec{Rules: []datapath.PolicyRule{{From: []datapath.Selector{all}}}}
+	for i := range members {
+		own := datapath.Selector{Kind: datapath.SelectTag, Name: string(rune(0x100 + i))}
+		s.Rules[0].To = append(s.Rules[0].To, own)
+		s.Members = append(s.Members, datapath.PolicyMember{Tags: []string{"all", own.Name}})
+	}
+	s.Members[0].Port = "port"
+	if got := len(classify(&datapath.Policy{PolicySpec: s}).pairs(all, all, true)); got != 2*members-1 {
+		t.Errorf("got %d pairs, want %d", got, 2*members-1)
+	}
+}
