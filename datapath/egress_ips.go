@@ -22,8 +22,8 @@ type EgressIPs struct {
 	GatewayMAC             MAC            // local workloads send to it, and other nodes do not
 	Exempt                 []netip.Prefix // destinations that only make sense on the workload's node
 	Rules                  []EgressRule   // the first match applies
-	// Workloads is set if a rule selects only some. It lists all local workloads, and the selected
-	// remote ones on a gateway. Traffic from any other is dropped.
+	// Workloads is set if a rule selects only some. It lists the local workloads that have egress,
+	// and the selected remote ones on a gateway. Traffic from any other is dropped.
 	Workloads []EgressWorkload
 
 	// Partial means that Workloads may lack remote ones, so existing rules are kept.

@@ -86,7 +86,7 @@ func (st *state) view() plan.View {
 	for _, e := range st.endpoints {
 		if e.state != overlay.EndpointLost && !st.isTornDown(st.network(e.Network)) {
 			planned := e.planned()
-			planned.Tags = st.effectiveTags(e, st.network(e.Network))
+			planned.Tags, planned.AttachedTags = st.effectiveTags(e, st.network(e.Network)), e.Tags
 			v.Local = append(v.Local, planned)
 			local[e.Network] = append(local[e.Network], e)
 		}

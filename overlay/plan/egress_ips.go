@@ -59,9 +59,11 @@ func addEgressIPs(c *datapath.Config, v View, n Network, local []Endpoint) (sour
 	}
 	if len(tagged) > 0 {
 		for _, w := range local {
-			e.Workloads = append(e.Workloads, datapath.EgressWorkload{
-				MAC: datapath.MAC(w.MAC), IPs: w.IPs, Selected: selecting(tagged, w.Tags),
-			})
+			selected := selecting(tagged, w.Tags)
+			if len(selected) < len(selecting(tagged, w.AttachedTags)) {
+				continue // a revoked tag must not let its traffic leave with the node's address
+			}
+			e.Workloads = append(e.Workloads, datapath.EgressWorkload{MAC: datapath.MAC(w.MAC), IPs: w.IPs, Selected: selected})
 		}
 	}
 	if len(servedHere) > 0 {

@@ -2,6 +2,7 @@ package plan
 
 import (
 	"net/netip"
+	"slices"
 	"testing"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -57,5 +58,24 @@ func TestEgressIPPrecedence(t *testing.T) {
 		if r, _ := match(tt.from, addr(tt.to)); r.Name != tt.name || r.Action != tt.action {
 			t.Errorf("%s to %s: got rule %+v, want %q with action %d", tt.from, tt.to, r, tt.name, tt.action)
 		}
+	}
+}
+
+// The rules drop the outbound traffic of a workload that they do not list.
+func TestRevokedTagEndsEgress(t *testing.T) {
+	var e EgressIP
+	e.Name, e.Number, e.Tags = "partner", 1, []string{"billing"}
+	var c datapath.Config
+	addEgressIPs(&c, View{Self: "self"}, Network{EgressIPs: []EgressIP{e}}, []Endpoint{
+		{MAC: overlay.MAC{2}, AttachedTags: []string{"billing"}},
+		{MAC: overlay.MAC{4}, AttachedTags: []string{"billing", "web"}, Tags: []string{"billing"}},
+		{MAC: overlay.MAC{6}, AttachedTags: []string{"web"}},
+	})
+	var listed []datapath.MAC
+	for _, w := range c.EgressIPs[0].Workloads {
+		listed = append(listed, w.MAC)
+	}
+	if want := []datapath.MAC{{4}, {6}}; !slices.Equal(listed, want) {
+		t.Errorf("the rules list %v, want %v", listed, want)
 	}
 }

@@ -79,6 +79,7 @@ type Endpoint struct {
 	Bandwidth    overlay.Bandwidth
 	Labels       map[string]string
 	Tags         []string // sorted; only those that this node may assign
+	AttachedTags []string // sorted; also those that the policy has since revoked
 
 	EngineRoutes bool // its container engine adds the default route
 

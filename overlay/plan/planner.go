@@ -187,6 +187,7 @@ func (e *Endpoint) equal(o *Endpoint) bool {
 		e.Bandwidth == o.Bandwidth &&
 		e.Device == o.Device && e.EngineRoutes == o.EngineRoutes && e.rank == o.rank && e.isDefault == o.isDefault &&
 		slices.Equal(e.IPs, o.IPs) && slices.Equal(e.Tags, o.Tags) && slices.Equal(e.Publish, o.Publish) &&
+		slices.Equal(e.AttachedTags, o.AttachedTags) &&
 		slices.Equal(e.Allow.Addresses, o.Allow.Addresses) &&
 		slices.Equal(e.Allow.Sources, o.Allow.Sources) && slices.Equal(e.Taken, o.Taken)
 }
