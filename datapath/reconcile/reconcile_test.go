@@ -171,6 +171,27 @@ func TestVXLANStaysDownWithoutAllowlist(t *testing.T) {
 	}
 }
 
+func TestNoPortIsAddedWithoutEgressIPRules(t *testing.T) {
+	k := newKernel()
+	l, _ := start(t, k)
+	wait(t, l, l.Set(sample()), "n1")
+	k.FailWith(func(op datapath.Op) error {
+		if _, ok := op.(datapath.SetEgressIPs); ok {
+			return datapath.Errorf(datapath.Unsupported, "no fib expression")
+		}
+		return nil
+	})
+	e := datapathtest.Endpoint{N: 1, NS: workloadA}
+	c := sample(e)
+	c.EgressIPs = []datapath.EgressIPs{{
+		NS: datapath.Namespace{Name: "heddle-n1"}.NS(), Owner: "n1", Rules: []datapath.EgressRule{{Number: 1, All: true}},
+	}}
+	if err := l.Wait(t.Context(), l.Set(c), e.Owner()); datapath.FaultOf(err) != datapath.Unsupported {
+		t.Errorf("the endpoint of a network without its rules: %v", err)
+	}
+	expect(t, k, sample())
+}
+
 func TestUnexpectedFailureTriggersResync(t *testing.T) {
 	k := newKernel()
 	l, _ := start(t, k)

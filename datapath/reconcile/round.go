@@ -249,8 +249,8 @@ func (r *result) fail(op datapath.Op, err error) {
 		if op.Kind == datapath.WireGuard || op.Kind == datapath.VLAN {
 			r.at[op.At()] = err
 		}
-	case datapath.SetFilter, datapath.AddAllow:
-		if op.At().NS != (datapath.NS{}) { // a failure on the host is already a node-wide error
+	case datapath.SetFilter, datapath.AddAllow, datapath.SetEgressIPs:
+		if op.At().NS != (datapath.NS{}) { // a failure on the host must not block all of its links
 			r.at[op.At()] = err
 		}
 	}
