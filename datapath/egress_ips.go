@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"reflect"
 	"slices"
+	"strings"
 )
 
 // EgressIPs holds the rules for egress IPs in one namespace. A network's namespace sends the
@@ -26,7 +27,8 @@ type EgressIPs struct {
 	// and the selected remote ones on a gateway. Traffic from any other is dropped.
 	Workloads []EgressWorkload
 
-	// Partial means that Workloads may lack remote ones, so existing rules are kept.
+	// Partial means that Workloads may lack remote ones, so the installed rules are kept unless
+	// something else has changed.
 	Partial bool
 }
 
@@ -68,14 +70,19 @@ func (e EgressIPs) For() Owner   { return e.Owner }
 func (EgressIPs) object() string { return "egress-ips" }
 
 // Digest returns a hash of everything that the kernel's rules depend on, or "" if there are none.
+// Its first localDigestLen characters do not depend on remote workloads.
 func (e EgressIPs) Digest() string {
 	if len(e.Rules)+len(e.Sources) == 0 {
 		return ""
 	}
 	e.Partial = false
-	sum := sha256.Sum256(fmt.Append(nil, e))
-	return fmt.Sprintf("%x", sum[:8])
+	all := sha256.Sum256(fmt.Append(nil, e))
+	e.Workloads = slices.DeleteFunc(slices.Clone(e.Workloads), func(w EgressWorkload) bool { return w.MAC == MAC{} })
+	local := sha256.Sum256(fmt.Append(nil, e))
+	return fmt.Sprintf("%x%x", local[:localDigestLen/2], all[:8])
 }
+
+const localDigestLen = 16
 
 func (e EgressIPs) equal(o EgressIPs) bool { return reflect.DeepEqual(e, o) }
 
@@ -154,8 +161,8 @@ func (DelEgressIPs) describeObserved(*State) string { return notWanted }
 // addEgressIPs runs before links are added, so that a workload's first packet meets the rules.
 func (d *differ) addEgressIPs() {
 	for _, e := range d.want.EgressIPs {
-		have := d.have.EgressIPs[e.NS]
-		if keep := e.Partial && have != "" && have != Altered; have != e.Digest() && !keep {
+		have, want := d.have.EgressIPs[e.NS], e.Digest()
+		if have != want && (!e.Partial || want == "" || !strings.HasPrefix(have, want[:localDigestLen])) {
 			d.emit(SetEgressIPs{e})
 		}
 	}
