@@ -16,8 +16,10 @@ type EgressIPs struct {
 	NS    NS
 	Owner Owner
 
-	// Sources maps intermediate addresses to egress IPs. It is the only field set for the host.
+	// Sources maps intermediate addresses to egress IPs, and packets from any other address in Pools
+	// are dropped. They are the only fields set for the host.
 	Sources []UplinkSource
+	Pools   []netip.Prefix
 
 	Bridge, Device, Uplink string
 	GatewayMAC             MAC            // local workloads send to it, and other nodes do not

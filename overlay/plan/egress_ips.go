@@ -130,7 +130,7 @@ func (n Network) isEgressGateway(id overlay.NodeID) bool {
 // joinEgressIPs returns the rules of all networks, after those of the host that they rely on.
 func joinEgressIPs(parts []*part) (all []datapath.EgressIPs) {
 	if sources := concat(parts, func(p *part) []datapath.UplinkSource { return p.egressSources }); len(sources) > 0 {
-		all = append(all, datapath.EgressIPs{Owner: egressIPOwner, Sources: sources})
+		all = append(all, datapath.EgressIPs{Owner: egressIPOwner, Sources: sources, Pools: egressPools[:]})
 	}
 	return append(all, concat(parts, func(p *part) []datapath.EgressIPs { return p.config.EgressIPs })...)
 }

@@ -49,6 +49,7 @@ import (
 //
 //	chain translate { type nat hook postrouting priority srcnat - 11
 //		ip saddr INNER snat ip to SOURCE
+//		ip saddr POOL drop  # a network still translates for an egress IP that has moved
 //	}
 const egressIPTable = tableName + "-egress-ips"
 
@@ -74,11 +75,14 @@ func egressIPRules(e datapath.EgressIPs) *elementTable {
 			translate.rules = append(translate.rules, slices.Concat(rule[0], rule[1]))
 		}
 	}
+	drop := verdict(expr.VerdictDrop)
+	for _, pool := range e.Pools {
+		translate.rules = append(translate.rules, slices.Concat(sourceIn(pool), drop))
+	}
 	if len(e.Rules) == 0 {
 		t.chains = []chain{translate}
 		return t.finish()
 	}
-	drop := verdict(expr.VerdictDrop)
 	check := filterChain("check", nftables.ChainHookPostrouting, checkPriority,
 		append(linkIs(expr.MetaKeyOIFNAME, ExactName(e.Device)), setPacketMark(0)...))
 	toUplink := linkIs(expr.MetaKeyOIFNAME, ExactName(e.Uplink))
