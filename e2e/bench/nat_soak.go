@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"strings"
 	"time"
 
@@ -53,6 +54,7 @@ func (b *bench) natSoak(ctx context.Context) (err error) {
 		joins++
 		if _, err := c.Do(ctx, h, "join", manager.Addr().String(), "--token", strings.TrimSpace(token)); err != nil {
 			failed++
+			fmt.Fprintln(os.Stderr, err)
 		}
 	}
 	join(stays)
