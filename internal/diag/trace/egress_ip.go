@@ -43,10 +43,9 @@ func (e inspector) egressIP(want *datapath.Config, to netip.Addr) *EgressIP {
 	return out
 }
 
-// leavesHere reports whether traffic to an external address leaves through this node's uplink.
-func (r EndState) leavesHere() bool {
-	return r.Outside && (r.EgressIP == nil || r.EgressIP.Action == datapath.EgressTranslate)
-}
+// leavesHere reports whether the traffic leaves through this node's uplink, as it does without an
+// egress IP.
+func (e *EgressIP) leavesHere() bool { return e == nil || e.Action == datapath.EgressTranslate }
 
 // egressIP returns the stage for the path's egress IP, if it has one.
 func (r EndState) egressIP(probe tracing.Passage) []tracing.Stage {

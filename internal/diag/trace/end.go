@@ -251,7 +251,7 @@ func (e inspector) capturePoints() []hostinfo.CapturePoint {
 	switch {
 	case r.Segment != "":
 		return []hostinfo.CapturePoint{at[atWorkload], {}, {}, {Link: r.Segment}}
-	case r.Outside && !r.leavesHere():
+	case r.Outside && !r.EgressIP.leavesHere():
 		at = append(at, hostinfo.CapturePoint{NS: e.network(), Link: plan.DeviceName})
 	case r.Outside:
 		at = append(at, hostinfo.CapturePoint{Link: plan.UplinkHostName(e.endpoint.NetworkID)})

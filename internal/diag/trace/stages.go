@@ -149,7 +149,7 @@ func (r EndState) out() []tracing.Stage {
 	all = append(append(all, r.fastPath()...), r.bridge())
 	all = append(all, r.multicast()...)
 	switch {
-	case r.Outside && !r.leavesHere():
+	case r.Outside && !r.EgressIP.leavesHere():
 		return append(all, r.egressIP(r.passage(atDevice, 0))...)
 	case r.Outside:
 		return append(append(all, r.egressIP("")...), r.uplink(r.passage(atDevice, 0)), r.forwarding(),
@@ -171,7 +171,7 @@ func (r EndState) in() (all []tracing.Stage) {
 		}
 		return append([]tracing.Stage{r.segment(seen(atHost, 1)), r.link(seen(atWorkload, 1))}, r.receiving()...)
 	}
-	if r.Outside && !r.leavesHere() {
+	if r.Outside && !r.EgressIP.leavesHere() {
 		return append([]tracing.Stage{r.bridge(), r.link(r.answered(atWorkload))}, r.receiving()...)
 	}
 	if r.Outside {
