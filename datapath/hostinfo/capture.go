@@ -57,6 +57,7 @@ func (t Tracer) Watch(
 	var mu sync.Mutex
 	seen := make(CaptureResults, len(at))
 	var wg sync.WaitGroup
+	mu.Lock() // the other end's probe may arrive while later captures are still being added
 	for i, l := range at {
 		socket, err := t.watchAt(l, probes)
 		if err != nil {
@@ -88,6 +89,7 @@ func (t Tracer) Watch(
 			}
 		})
 	}
+	mu.Unlock()
 	ready()
 	<-ctx.Done()
 	wg.Wait()
