@@ -102,6 +102,17 @@ func (c *consensus) managersBelow(level int) []string {
 	return overlay.Behind(level, c.state.View().Managers(), c.Observer.Record)
 }
 
+// requireOnAllNodes returns an error for an operation while any node, workers included, is not known
+// to support a feature level.
+func (c *consensus) requireOnAllNodes(level int, operation string) error {
+	behind := overlay.Behind(level, slices.Collect(maps.Values(c.state.View().Nodes)), c.Observer.Record)
+	if len(behind) == 0 {
+		return nil
+	}
+	slices.Sort(behind)
+	return overlay.Waits(operation, level, behind)
+}
+
 // explainTooNew returns an error that names the managers that must be upgraded first.
 func (c *consensus) explainTooNew(tooNew *state.TooNew) error {
 	if behind := c.managersBelow(tooNew.Level); len(behind) > 0 {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"net/netip"
 	"slices"
 	"time"
@@ -117,10 +116,8 @@ func (es *egressIPs) resolve(r overlay.EgressIPRequest) (e overlay.EgressIP, err
 	if err := r.Validate(); err != nil {
 		return e, err
 	}
-	nodes := slices.Collect(maps.Values(es.state.View().Nodes))
-	if behind := overlay.Behind(overlay.EgressIPLevel, nodes, es.Observer.Record); len(behind) > 0 {
-		slices.Sort(behind)
-		return e, overlay.Waits(overlay.CreatingEgressIP, overlay.EgressIPLevel, behind)
+	if err := es.requireOnAllNodes(overlay.EgressIPLevel, overlay.CreatingEgressIP); err != nil {
+		return e, err
 	}
 	n, err := es.findNetwork(r.Network)
 	e = overlay.EgressIP{EgressIPSpec: r.EgressIPSpec, Network: n.ID}

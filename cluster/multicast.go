@@ -1,9 +1,6 @@
 package cluster
 
 import (
-	"maps"
-	"slices"
-
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -13,11 +10,5 @@ func (ns *networks) checkMulticastSupported(from, to overlay.NetworkSpec) error 
 	if from.HasMulticast() || !to.HasMulticast() {
 		return nil
 	}
-	nodes := slices.Collect(maps.Values(ns.state.View().Nodes))
-	behind := overlay.Behind(overlay.MulticastLevel, nodes, ns.Observer.Record)
-	if len(behind) == 0 {
-		return nil
-	}
-	slices.Sort(behind)
-	return overlay.Waits(overlay.EnablingMulticast, overlay.MulticastLevel, behind)
+	return ns.requireOnAllNodes(overlay.MulticastLevel, overlay.EnablingMulticast)
 }

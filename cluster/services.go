@@ -235,12 +235,7 @@ func (ss *services) checkPolicySupported(p overlay.Policy) error {
 	if p.HideClient = false; p.IsZero() {
 		return nil
 	}
-	nodes := slices.Collect(maps.Values(ss.state.View().Nodes))
-	if behind := overlay.Behind(overlay.IngressLevel, nodes, ss.Observer.Record); len(behind) > 0 {
-		slices.Sort(behind)
-		return overlay.Waits(overlay.SettingPolicy, overlay.IngressLevel, behind)
-	}
-	return nil
+	return ss.requireOnAllNodes(overlay.IngressLevel, overlay.SettingPolicy)
 }
 
 func hasSCTP(own []overlay.ServicePort, published []overlay.Publish) bool {

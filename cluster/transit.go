@@ -1,22 +1,13 @@
 package cluster
 
 import (
-	"maps"
-	"slices"
-
 	"github.com/heddle-net/heddle/overlay"
 )
 
 // checkTransitSupported returns an error while any node, workers included, runs a version that
 // would ignore a new transit subnet.
 func (ns *networks) checkTransitSupported() error {
-	nodes := slices.Collect(maps.Values(ns.state.View().Nodes))
-	behind := overlay.Behind(overlay.CoexistenceLevel, nodes, ns.Observer.Record)
-	if len(behind) == 0 {
-		return nil
-	}
-	slices.Sort(behind)
-	return overlay.Waits(overlay.ChangingTransit, overlay.CoexistenceLevel, behind)
+	return ns.requireOnAllNodes(overlay.CoexistenceLevel, overlay.ChangingTransit)
 }
 
 // checkTransitOverlap returns an error if a subnet overlaps the configured transit subnet.
