@@ -3,10 +3,7 @@
 package doctor
 
 import (
-	"net"
 	"net/netip"
-	"slices"
-	"strings"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
@@ -21,6 +18,7 @@ type EgressIP struct {
 
 // egressIPs returns the egress IPs that this node has rules for.
 func (x kernelReader) egressIPs(f overlay.ClusterState) (all []EgressIP) {
+	isHostAddress := hostAddresses()
 	for _, e := range f.EgressIPs {
 		out, known := EgressIP{Name: e.Name}, false
 		for _, table := range x.want.EgressIPs {
@@ -39,11 +37,6 @@ func (x kernelReader) egressIPs(f overlay.ClusterState) (all []EgressIP) {
 		}
 	}
 	return all
-}
-
-func isHostAddress(a netip.Addr) bool {
-	all, _ := net.InterfaceAddrs()
-	return slices.ContainsFunc(all, func(own net.Addr) bool { return strings.HasPrefix(own.String(), a.String()+"/") })
 }
 
 func egressIPs(k Kernel) (out findings) {

@@ -91,17 +91,22 @@ func (x kernelReader) publishedTwice(f overlay.ClusterState) (conflicts []PortCo
 	return conflicts
 }
 
+// hostAddresses returns a function that reports whether an address is on one of the host's interfaces.
+func hostAddresses() func(netip.Addr) bool {
+	all, _ := net.InterfaceAddrs()
+	return func(a netip.Addr) bool {
+		return slices.ContainsFunc(all, func(own net.Addr) bool { return strings.HasPrefix(own.String(), a.String()+"/") })
+	}
+}
+
 // missingAddresses returns the published ports whose address is not on any of the host's
 // interfaces.
 func (x kernelReader) missingAddresses() (out []string) {
-	has, _ := net.InterfaceAddrs()
+	isHostAddress := hostAddresses()
 	for _, e := range x.want.PublishedPorts {
 		for _, row := range slices.Concat(e.Workloads.Ports, e.Services.Ports) {
-			held := func(a net.Addr) bool {
-				return strings.HasPrefix(a.String(), row.At.String()+"/")
-			}
 			if e.NS == (datapath.NS{}) && row.At.IsValid() && !row.At.IsUnspecified() &&
-				!row.At.IsLoopback() && !slices.ContainsFunc(has, held) {
+				!row.At.IsLoopback() && !isHostAddress(row.At) {
 				out = append(out, netip.AddrPortFrom(row.At, row.Port).String()+"/"+row.Proto)
 			}
 		}
