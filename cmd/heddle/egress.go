@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"net/netip"
 	"strings"
 
@@ -21,10 +20,10 @@ func egressCmd(c *cli) *cobra.Command {
 		short: "List egress IPs and their gateways", id: name, fullID: true,
 		columns: []column[row]{
 			text("NAME", name), text("NETWORK", network),
-			text("ADDRESS", func(r row) string { return cmp.Or(commaSeparated(r.Addresses), "(the gateway's)") }),
-			text("GATEWAY", func(r row) string { return commaSeparated(r.Gateways) }),
-			text("TAGS", func(r row) string { return cmp.Or(commaSeparated(r.Tags), "*") }),
-			text("TO", func(r row) string { return cmp.Or(commaSeparated(r.To), "*") }),
+			text("ADDRESS", func(r row) string { return joinCellOr(r.Addresses, "(the gateway's)") }),
+			text("GATEWAY", func(r row) string { return strings.Join(r.Gateways, ", ") }),
+			text("TAGS", func(r row) string { return cmp.Or(strings.Join(r.Tags, ", "), "*") }),
+			text("TO", func(r row) string { return joinCellOr(r.To, "*") }),
 		},
 		optional: []column[row]{text("PROBLEM", func(r row) string { return r.Problem })},
 		filters:  map[string]matcher[row]{"name": substring(name), "network": exact(network)},
@@ -37,14 +36,6 @@ func egressCmd(c *cli) *cobra.Command {
 				return singleRow(cl.EgressIP(ctx, name))
 			}),
 		egressRemoveCmd(c))
-}
-
-func commaSeparated[T any](values []T) string {
-	texts := make([]string, len(values))
-	for i, v := range values {
-		texts[i] = fmt.Sprint(v)
-	}
-	return strings.Join(texts, ",")
 }
 
 func egressCreateCmd(c *cli) *cobra.Command {

@@ -182,10 +182,13 @@ func formatPublished(rows []publishRow) string {
 }
 
 // joinCell joins values for a table cell. It returns "-" if there are none.
-func joinCell[T fmt.Stringer](all []T) string {
+func joinCell[T fmt.Stringer](all []T) string { return joinCellOr(all, "-") }
+
+// joinCellOr is like joinCell, with another text for no values.
+func joinCellOr[T fmt.Stringer](all []T, none string) string {
 	s := make([]string, len(all))
 	for i, v := range all {
 		s[i] = v.String()
 	}
-	return cmp.Or(strings.Join(s, ", "), "-")
+	return cmp.Or(strings.Join(s, ", "), none)
 }
