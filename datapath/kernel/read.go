@@ -16,7 +16,6 @@ func (k *Kernel) Read(ctx context.Context, want *datapath.Config) (*datapath.Sta
 		stray: map[datapath.LinkKey]rtnl.Link{}, parents: map[datapath.LinkKey]rtnl.Link{},
 	}
 	defer k.CloseForeign()
-	k.links.Reap()
 	if err := k.findNamespaces(); err != nil {
 		return nil, err
 	}

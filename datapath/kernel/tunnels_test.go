@@ -276,10 +276,6 @@ func TestProcessHangs(t *testing.T) {
 	if !found {
 		t.Fatal("no wireguard-go process is running")
 	}
-	running := n.links.Reap()
-	if !slices.Contains(running, p.PID) || slices.Contains(running, -1) { // -1 would reap every child of this process
-		t.Errorf("tracking processes %v, want %d", running, p.PID)
-	}
 	must(t, unix.Kill(p.PID, unix.SIGSTOP))
 	waitFor(t, "a new process", func() bool {
 		again, found := wireguard.Find(n.o.Tunnel(0))
@@ -287,14 +283,28 @@ func TestProcessHangs(t *testing.T) {
 	})
 	s.apply(t, 0, s.config(0))
 	s.checkTraffic(t, 0, 1)
-	if _, err := os.Stat(fmt.Sprintf("/proc/%d", p.PID)); err == nil {
-		t.Errorf("%s is still running", p)
+	waitUntilReaped(t, p)
+}
+
+// A killed process leaves neither a socket nor a zombie, even if no reconcile pass follows.
+func TestKilledProcessLeavesNothing(t *testing.T) {
+	n := startUserspace(t).nodes[0]
+	p, found := wireguard.Find(n.o.Tunnel(0))
+	if !found {
+		t.Fatal("no wireguard-go process is running")
 	}
-	p, _ = wireguard.Find(n.o.Tunnel(0))
+	n.stop() // or it would start another process, with a new socket
 	must(t, p.Kill())
 	if _, err := os.Stat("/var/run/wireguard/" + n.o.Tunnel(0) + ".sock"); err == nil {
 		t.Error("the killed process's socket was not removed")
 	}
+	waitUntilReaped(t, p)
+}
+
+// waitUntilReaped waits until a process no longer exists, not even as a zombie.
+func waitUntilReaped(t *testing.T, p wireguard.Process) {
+	t.Helper()
+	waitFor(t, p.String()+" to be reaped", func() bool { return unix.Kill(p.PID, 0) == unix.ESRCH })
 }
 
 // A process that is slow to respond but still carries packets is not treated as hung.
@@ -350,9 +360,7 @@ func TestWireGuardProcessesExit(t *testing.T) {
 	}
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(datapath.Config{})))
 	for _, p := range all {
-		if _, err := os.Stat(fmt.Sprintf("/proc/%d", p.PID)); err == nil {
-			t.Errorf("%s is still running", p)
-		}
+		waitUntilReaped(t, p)
 	}
 	if names, err := netns.Dir(n.dir).List(); err != nil || len(names) > 0 {
 		t.Errorf("namespaces remain: %v, %v", names, err)

@@ -59,16 +59,16 @@ func TUN(name string) (*os.File, error) {
 
 // Start creates a TUN device in the namespace ns, and starts a process that serves it with UDP
 // sockets in the namespace host. It returns once the device can be configured. The process is a
-// child of this one, in its own session.
-func Start(command []string, host, ns *os.File, name string) (pid int, err error) {
+// child of this one, in its own session, and is reaped as soon as it exits.
+func Start(command []string, host, ns *os.File, name string) error {
 	var tun *os.File
 	if err := netns.Do(ns, func() (err error) { tun, err = TUN(name); return err }); err != nil {
-		return 0, err
+		return err
 	}
 	defer tun.Close()
 	r, w, err := os.Pipe()
 	if err != nil {
-		return 0, err
+		return err
 	}
 	defer r.Close()
 	cmd := &exec.Cmd{
@@ -79,7 +79,7 @@ func Start(command []string, host, ns *os.File, name string) (pid int, err error
 	err = netns.Do(host, cmd.Start)
 	w.Close()
 	if err != nil {
-		return 0, fmt.Errorf("failed to start %s: %w", strings.Join(cmd.Args, " "), err)
+		return fmt.Errorf("failed to start %s: %w", strings.Join(cmd.Args, " "), err)
 	}
 	_ = r.SetReadDeadline(time.Now().Add(readyTime))
 	answer, err := io.ReadAll(r)
@@ -89,10 +89,10 @@ func Start(command []string, host, ns *os.File, name string) (pid int, err error
 	if err != nil {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
-		return 0, fmt.Errorf("failed to start %s: %w", strings.Join(cmd.Args, " "), err)
+		return fmt.Errorf("failed to start %s: %w", strings.Join(cmd.Args, " "), err)
 	}
-	pid = cmd.Process.Pid // Release resets it
-	return pid, cmd.Process.Release()
+	go func() { _ = cmd.Wait() }() // the reconciler notices the exit when the device disappears
+	return nil
 }
 
 // Process is a userspace WireGuard process, which heddle may or may not have started.

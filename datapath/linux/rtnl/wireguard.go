@@ -54,23 +54,7 @@ func (w *Writer) startWireGuard(l datapath.Link, host, h *Conn) error {
 	if err := wireguard.RemoveOrphan(w.command, l.Name); err != nil {
 		return err
 	}
-	pid, err := wireguard.Start(w.command, host.File, h.File, l.Name)
-	if err == nil {
-		w.children = append(w.children, pid)
-	}
-	return err
-}
-
-// Reap collects the userspace WireGuard processes that have exited, and returns the PIDs of the
-// others.
-func (w *Writer) Reap() (running []int) {
-	for _, pid := range w.children {
-		if ended, err := unix.Wait4(pid, nil, unix.WNOHANG, nil); ended == 0 && err == nil {
-			running = append(running, pid)
-		}
-	}
-	w.children = running
-	return running
+	return wireguard.Start(w.command, host.File, h.File, l.Name)
 }
 
 // setWireGuard updates a device. It writes only what differs, because writing the port makes a
@@ -113,7 +97,6 @@ func (w *Writer) DelWireGuard(h *Conn, name string) error {
 	if err := h.delLinkNamed(name); err != nil {
 		return err
 	}
-	defer w.Reap()
 	if found && p.Ours(w.command, name) {
 		return p.WaitOrKill()
 	}

@@ -14,9 +14,8 @@ type Writer struct {
 	// UserspaceWireGuard selects wireguard-go even if the kernel has WireGuard.
 	UserspaceWireGuard bool
 
-	in       func(datapath.NS) (*Conn, error)
-	command  []string // runs a userspace WireGuard device
-	children []int    // PIDs of the userspace devices that this process started
+	in      func(datapath.NS) (*Conn, error)
+	command []string // runs a userspace WireGuard device
 }
 
 // NewWriter returns a Writer that gets its connections from in, which remains their owner. command
