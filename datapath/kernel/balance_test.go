@@ -263,14 +263,14 @@ func TestVIPTrafficIsCounted(t *testing.T) {
 		for i := range tries {
 			c, err := s.dial(t, []string{"tcp", "udp"}[i%2], segmentAddr(100, ipv6), frontPort)
 			must(t, err)
-			for range 3 { // on the same flow
+			defer c.Close() // a UDP socket that reuses the port would continue this flow
+			for range 3 {   // on the same flow
 				got, err := roundTrip(c)
 				must(t, err)
 				if backend, _, _ := strings.Cut(got, " "); backend == "1" || backend == "2" {
 					by[backend]++
 				}
 			}
-			c.Close()
 		}
 		for i, backend := range []string{"1", "2"} {
 			want[datapath.Traffic{Service: "s100", Backend: segmentAddr(i+1, ipv6), Flows: by[backend] / 3}] = true
