@@ -9,6 +9,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/datapathtest"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // A workload that has cached the MAC of an address learns the new MAC immediately, even if the
@@ -61,7 +62,7 @@ func TestMovedAddressIsAnnounced(t *testing.T) {
 		if err := n.loop.Wait(t.Context(), n.loop.Set(c), local.Owner()); err != nil {
 			t.Fatal(err)
 		}
-		for end := time.Now().Add(2 * time.Second); !hasNeighbor(mac); time.Sleep(time.Millisecond) {
+		for end := time.Now().Add(testenv.Timeout); !hasNeighbor(mac); time.Sleep(time.Millisecond) {
 			if time.Now().After(end) {
 				t.Fatalf("%s: the neighbour entries were not updated:\n%s", step.what, ip(t, n.places.Path(ns), "neigh"))
 			}

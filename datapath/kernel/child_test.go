@@ -11,6 +11,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/datapathtest"
 	"github.com/heddle-net/heddle/e2e/frames"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // newMacvlanHost returns a host with two macvlan workloads on one of its links.
@@ -46,7 +47,7 @@ func TestMacvlanSpoofingIsDropped(t *testing.T) {
 		}
 		must(t, err)
 		legitimate := f.Kind == ""
-		if receivesFrame(to, f.Bytes, map[bool]time.Duration{true: time.Second}[legitimate]) != legitimate {
+		if receivesFrame(to, f.Bytes, map[bool]time.Duration{true: testenv.Timeout}[legitimate]) != legitimate {
 			t.Errorf("%s (%q): delivered = %v, want the opposite", f.Name, f.Kind, !legitimate)
 		}
 		if legitimate {
@@ -210,7 +211,7 @@ func TestLinkDeletionInForeignNamespaceIsReported(t *testing.T) {
 		t.Errorf("heddle's own changes are reported as unexpected: %v", events)
 	}
 	ip(t, one.NS.Path, "link", "del", "eth0")
-	for end := time.Now().Add(time.Second); ; {
+	for end := time.Now().Add(testenv.Timeout); ; {
 		events, _ := h.TakeNotifications()
 		if len(datapath.UnexpectedEvents(have, events)) > 0 {
 			return

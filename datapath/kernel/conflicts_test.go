@@ -140,7 +140,8 @@ func TestNamespaceSettings(t *testing.T) {
 	n := newNode(t)
 	n.apply(t)
 	path := n.dir.Path("heddle-n1")
-	changes := []sysctl.Setting{"net/ipv4/ip_forward=1", "net/bridge/bridge-nf-call-iptables=1"}
+	// ip_forward is last, because its notification starts the repair.
+	changes := []sysctl.Setting{"net/bridge/bridge-nf-call-iptables=1", "net/ipv4/ip_forward=1"}
 	mustInNetns(t, path, func() error { return sysctl.Write(changes) })
 	n.loop.Resync()
 	n.apply(t)

@@ -24,6 +24,11 @@ func TestConnected(t *testing.T) {
 			t.Errorf("%s: connected %v, %v; want %v", when, got, err, want)
 		}
 	}
+	becomes := func(want bool, when string, ips ...netip.Addr) {
+		t.Helper()
+		holdsSoon(func() bool { got, err := h.Connected(ns, ips); return got == want || err != nil })
+		connected(want, when, ns, ips...)
+	}
 	for _, tc := range []struct {
 		name         string
 		listen, from string
@@ -59,7 +64,7 @@ func TestConnected(t *testing.T) {
 			_, err = io.ReadAll(server)
 			must(t, err)
 			must(t, server.Close())
-			connected(false, "closed", ns, ipv4, ipv6)
+			becomes(false, "closed", ipv4, ipv6)
 		})
 	}
 	t.Run("UDP datagram", func(t *testing.T) {
@@ -71,7 +76,7 @@ func TestConnected(t *testing.T) {
 		connected(false, "none sent", ns, ipv4)
 		_, err := from.WriteTo([]byte("?"), net.UDPAddrFromAddrPort(netip.AddrPortFrom(ipv4, 53)))
 		must(t, err)
-		connected(true, "queued", ns, ipv4)
+		becomes(true, "queued", ipv4)
 		_, _, err = at.ReadFrom(make([]byte, 10))
 		must(t, err)
 		connected(false, "read", ns, ipv4)

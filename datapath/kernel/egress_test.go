@@ -115,7 +115,7 @@ func TestSubnetTrafficNeverLeavesByUplink(t *testing.T) {
 			t.Errorf("%d packets to %s leaked from the network", leaked, tt.to)
 		}
 		ip(t, ns, "route", "del", "unreachable", tt.subnet)
-		if seen() == 0 {
+		if !holdsSoon(func() bool { return seen() > 0 }) {
 			t.Errorf("no packet to %s leaks without the guard, so the test is ineffective", tt.to)
 		}
 	}

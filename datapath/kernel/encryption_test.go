@@ -94,13 +94,15 @@ func (s *encryptedLab) apply(t *testing.T, i int, c datapath.Config) {
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", datapathtest.Tunnels.Owner, s.endpoints[i].Owner()))
 }
 
+const rekeyTimeout = 5 * time.Second // after which WireGuard repeats a lost handshake
+
 // checkTraffic checks that the first packets between two workloads arrive, in both families.
 func (s *encryptedLab) checkTraffic(t *testing.T, i, j int) {
 	t.Helper()
 	for _, address := range []func(datapathtest.Endpoint) netip.Addr{datapathtest.Endpoint.IPv4, datapathtest.Endpoint.IPv6} {
 		at := func(i int) netip.AddrPort { return netip.AddrPortFrom(address(s.endpoints[i]), testPort) }
 		from, to := listenUDP(t, s.endpoints[i].NS.Path, at(i)), listenUDP(t, s.endpoints[j].NS.Path, at(j))
-		if !exchange(t, from, to, at(j)) {
+		if !exchangeWithin(t, from, to, at(j), rekeyTimeout-time.Second) {
 			t.Errorf("no traffic from %s to %s", at(i), at(j))
 		}
 		from.Close()
@@ -238,7 +240,6 @@ func TestNoCleartextDuringRepair(t *testing.T) {
 	}
 	s.apply(t, 0, c)
 	s.apply(t, 1, s.config(1))
-	const rekeyTimeout = 5 * time.Second // after which WireGuard repeats a lost handshake
 	if took := waitForTraffic("encrypted"); took > rekeyTimeout/2 {
 		t.Errorf("the session took %v: the side that was configured later did not start a handshake", took)
 	}

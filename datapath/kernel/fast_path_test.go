@@ -242,11 +242,14 @@ func TestFastPathForgeries(t *testing.T) {
 				must(t, err)
 				switch to := at[bytes.Equal(f.Bytes[:6], other.MAC)]; {
 				case f.Kind != "":
-					if want[datapath.SpoofKind(f.Kind)]++; receivesFrame(to, f.Bytes, 0) {
+					kind := datapath.SpoofKind(f.Kind)
+					want[kind]++
+					holdsSoon(func() bool { return l.a.dropped(t, "e1")[kind] >= want[kind] })
+					if receivesFrame(to, f.Bytes, 0) {
 						t.Errorf("%s was delivered", f.Name)
 					}
 				case ends[0] == l.local2 || strings.HasPrefix(f.Name, "IPv"): // the bridge answers ARP and ND for far
-					if !receivesFrame(to, f.Bytes, time.Second) {
+					if !receivesFrame(to, f.Bytes, longTimeout) {
 						t.Errorf("%s was not delivered", f.Name)
 					}
 				}

@@ -24,6 +24,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 	"github.com/heddle-net/heddle/datapath/reconcile"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // newUnderlayHosts returns n hosts on a bridge in a separate namespace. Host i has the address
@@ -105,15 +106,33 @@ func listenUDP(t testing.TB, path string, at netip.AddrPort) *net.UDPConn {
 	return c
 }
 
-// exchange sends one packet and its reply. Both must arrive without a retry.
+// holdsSoon reports whether a condition holds within testenv.Timeout. A packet's effects can lag
+// behind the call that sent it, because the kernel may defer its processing to ksoftirqd.
+func holdsSoon(holds func() bool) bool {
+	for end := time.Now().Add(testenv.Timeout); !holds(); time.Sleep(time.Millisecond) {
+		if time.Now().After(end) {
+			return false
+		}
+	}
+	return true
+}
+
+// exchange sends one packet and its reply. Both must arrive without a retry, which address
+// resolution makes after a second.
 func exchange(t *testing.T, from, to *net.UDPConn, dst netip.AddrPort) (ok bool) {
+	t.Helper()
+	return exchangeWithin(t, from, to, dst, 900*time.Millisecond)
+}
+
+// exchangeWithin is like exchange, with the given time limit for each packet.
+func exchangeWithin(t *testing.T, from, to *net.UDPConn, dst netip.AddrPort, limit time.Duration) (ok bool) {
 	t.Helper()
 	if _, err := from.WriteToUDPAddrPort([]byte("ping"), dst); err != nil {
 		t.Errorf("send to %s: %v", dst, err)
 		return false
 	}
 	b := make([]byte, 100)
-	to.SetReadDeadline(time.Now().Add(500 * time.Millisecond))
+	to.SetReadDeadline(time.Now().Add(limit))
 	_, src, err := to.ReadFromUDPAddrPort(b)
 	if err != nil {
 		t.Errorf("first packet to %s: %v", dst, err)
@@ -123,7 +142,7 @@ func exchange(t *testing.T, from, to *net.UDPConn, dst netip.AddrPort) (ok bool)
 		t.Error(err)
 		return false
 	}
-	from.SetReadDeadline(time.Now().Add(500 * time.Millisecond))
+	from.SetReadDeadline(time.Now().Add(limit))
 	if _, _, err := from.ReadFromUDPAddrPort(b); err != nil {
 		t.Errorf("reply from %s: %v", dst, err)
 		return false
@@ -263,6 +282,7 @@ func TestForgedFrames(t *testing.T) {
 	nonMember := listenUDP(t, hosts[2].lab.Path("host"), netip.AddrPortFrom(vtep(2), 0))
 	expectDenied := func(want uint64) {
 		t.Helper()
+		holdsSoon(func() bool { n, _, err := a.Denied(); return n >= want || err != nil })
 		if n, _, err := a.Denied(); err != nil || n != want {
 			t.Errorf("%d denied, %v; want %d", n, err, want)
 		}
@@ -289,7 +309,7 @@ func TestForgedFrames(t *testing.T) {
 	expectDenied(3)
 	send(member, vni, "true")
 	b1 := make([]byte, 100)
-	victim.SetReadDeadline(time.Now().Add(time.Second))
+	victim.SetReadDeadline(time.Now().Add(testenv.Timeout))
 	n, _, err := victim.ReadFromUDPAddrPort(b1)
 	if err != nil || string(b1[:n]) != "true" {
 		t.Errorf("the endpoint got %q, %v; want only the member's packet", b1[:n], err)
