@@ -14,6 +14,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/arp"
 	"github.com/heddle-net/heddle/datapath/datapathtest"
 	"github.com/heddle-net/heddle/datapath/linux/sysctl"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 const rst = 1 << 2 // in TCP's flags (RFC 9293)
@@ -184,21 +185,21 @@ func TestLoopbackIsUnreachableFromOtherHosts(t *testing.T) {
 	mustInNetns(t, client, func() error { return sysctl.Write([]sysctl.Setting{"net/ipv4/conf/all/route_localnet=1"}) })
 	ip(t, client, "addr", "del", "127.0.0.1/8", "dev", "lo")
 	ip(t, client, "route", "add", "127.0.0.0/8", "via", "10.99.0.1", "src", "10.99.0.2")
-	reached := func(proto string, port int) bool {
-		name, _, err := requestFrom(t, client, proto, fmt.Sprintf("127.0.0.1:%d", port))
+	reached := func(proto string, port int, timeout time.Duration) bool {
+		name, _, err := requestWithin(t, timeout, client, proto, fmt.Sprintf("127.0.0.1:%d", port))
 		return err == nil && name == "w1"
 	}
 	if name, _, err := requestFrom(t, hostPath(n.host), "udp", "127.0.0.1:8081"); err != nil || name != "w1" {
 		t.Errorf("request from the host itself: got %q, %v", name, err)
 	}
 	for proto, port := range map[string]int{"tcp": 8080, "udp": 8081} {
-		if reached(proto, port) {
+		if reached(proto, port, time.Second) {
 			t.Errorf("127.0.0.1:%d is reachable from the segment over %s", port, proto)
 		}
 	}
 	n.stop() // prevent repairs
 	run(t, hostPath(n.host), "nft", "delete", "table", "inet", "heddle-localnet")
-	if !reached("tcp", 8080) {
+	if !reached("tcp", 8080, testenv.Timeout) {
 		t.Error("the port is unreachable without the guard too, so the test is ineffective")
 	}
 }

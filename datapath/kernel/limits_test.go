@@ -73,7 +73,7 @@ func TestLimitsAreRepaired(t *testing.T) {
 		{"bridge", "fdb", "append", zero, "dev", "vx0", "dst", vtep(1).String(), "vni", "7", "port", "4790"},
 	} {
 		run(t, n.dir.Path("heddle-n1"), damage...)
-		waitFor(t, "the repair after "+damage[0]+" "+damage[2], func() bool { return len(n.pendingOps(t, &c)) == 0 })
+		n.waitForSync(t, "the repair after "+damage[0]+" "+damage[2], &c)
 	}
 	set(n.o.Config())
 	if shapers, err := n.ShaperDropped(n.o.NS()); err != nil || len(shapers) > 0 {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/arp"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // The workload that holds a shared address is found: immediately if it announces the address, and
@@ -33,7 +34,7 @@ func TestListen(t *testing.T) {
 	go func() { ended <- n.Host.Listen(ctx, at, func(a datapath.Announced) { announced <- a }) }()
 	wait := func(want datapath.Announced) {
 		t.Helper()
-		for limit := time.After(3 * time.Second); ; {
+		for limit := time.After(testenv.Timeout); ; {
 			select {
 			case a := <-announced:
 				if a == want {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath/datapathtest"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // These rules simulate a NIC that drops the packets whose checksum it should compute. Only the
@@ -34,13 +35,15 @@ func TestCheckOffload(t *testing.T) {
 		n.apply(t, ends[i].Owner())
 		nodes = append(nodes, n)
 	}
-	try := func(ipv6 bool) hostinfo.OffloadResult {
+	// The UDP checks need more "port unreachable" errors than the default rate limit guarantees.
+	mustInNetns(t, ends[1].NS.Path, func() error { return os.WriteFile("/proc/sys/net/ipv4/icmp_ratelimit", []byte("0"), 0) })
+	try := func(ipv6 bool, timeout time.Duration) hostinfo.OffloadResult {
 		t.Helper()
 		from, to := ends[0].IPv4(), ends[1].IPv4()
 		if ipv6 {
 			from, to = ends[0].IPv6(), ends[1].IPv6()
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		defer cancel()
 		f, err := nodes[0].Host.CheckOffload(ctx, ends[0].NS, from, to)
 		must(t, err)
@@ -48,7 +51,7 @@ func TestCheckOffload(t *testing.T) {
 	}
 	all := hostinfo.OffloadResult{Echo: true, TCP: true, UDP: true, SummedTCP: true, SummedUDP: true}
 	for _, ipv6 := range []bool{false, true} {
-		if got := try(ipv6); got != all {
+		if got := try(ipv6, testenv.Timeout); got != all {
 			t.Errorf("IPv6 %v: unexpected result %+v", ipv6, got)
 		}
 	}
@@ -64,12 +67,12 @@ func TestCheckOffload(t *testing.T) {
 		file := filepath.Join(t.TempDir(), "rules")
 		must(t, os.WriteFile(file, []byte("table ip spoil {\nchain in { type filter hook prerouting priority -500;\n"+tt.rules+"\n}\n}\n"), 0o600))
 		run(t, hostPath(hosts[1]), "nft", "-f", file)
-		if got := try(false); got != tt.want {
+		if got := try(false, 500*time.Millisecond); got != tt.want {
 			t.Errorf("with %s: unexpected result %+v", tt.rules, got)
 		}
 		run(t, hostPath(hosts[1]), "nft", "delete", "table", "ip", "spoil")
 	}
-	if got := try(false); got != all {
+	if got := try(false, testenv.Timeout); got != all {
 		t.Errorf("after removing the rules: unexpected result %+v", got)
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath/datapathtest"
 	"github.com/heddle-net/heddle/datapath/linux/sysctl"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // A second interface has its own routing table, as is common in clouds. Replies from published
@@ -40,9 +41,9 @@ func TestRepliesFollowPolicyRouting(t *testing.T) {
 		ip(t, host, ipv6, "rule", "add", "from", w.host, "table", "100")
 	}
 	// Published ports work on the new link only once the loop has configured it.
-	waitFor(t, "forwarding on the new link", func() bool { return len(n.pendingOps(t, &wanted)) == 0 })
-	ask := func(proto string, from, to netip.AddrPort) (name string, err error) {
-		d := net.Dialer{Timeout: 500 * time.Millisecond, LocalAddr: net.TCPAddrFromAddrPort(from)}
+	n.waitForSync(t, "forwarding on the new link", &wanted)
+	ask := func(proto string, from, to netip.AddrPort, timeout time.Duration) (name string, err error) {
+		d := net.Dialer{Timeout: timeout, LocalAddr: net.TCPAddrFromAddrPort(from)}
 		if proto == "udp" {
 			d.LocalAddr = net.UDPAddrFromAddrPort(from)
 		}
@@ -51,7 +52,7 @@ func TestRepliesFollowPolicyRouting(t *testing.T) {
 			return "", err
 		}
 		defer c.Close()
-		name, _, err = identityClient{c}.request()
+		name, _, err = identityClient{c}.requestWithin(timeout)
 		return name, err
 	}
 	for _, strict := range []string{"0", "1"} { // eth1 stays loose: translated packets have another return path
@@ -60,12 +61,15 @@ func TestRepliesFollowPolicyRouting(t *testing.T) {
 		})
 		for _, w := range uplinks {
 			from, to := netip.AddrPortFrom(netip.MustParseAddr(w.client), 0), netip.MustParseAddr(w.host)
-			waitFor(t, "a reply from the host", func() bool { name, _ := ask("tcp", from, netip.AddrPortFrom(to, 7001)); return name == "host" })
+			waitFor(t, "a reply from the host", func() bool {
+				name, _ := ask("tcp", from, netip.AddrPortFrom(to, 7001), 500*time.Millisecond)
+				return name == "host"
+			})
 			if name, _, err := requestFrom(t, w2.Path, "tcp", netip.AddrPortFrom(to, 8080).String()); name != "w1" {
 				t.Errorf("rp_filter %s: request from a workload to %s: got %q, %v; want w1", strict, to, name, err)
 			}
 			for _, proto := range []string{"tcp", "udp"} {
-				if name, err := ask(proto, from, netip.AddrPortFrom(to, 8080)); name != "w1" {
+				if name, err := ask(proto, from, netip.AddrPortFrom(to, 8080), testenv.Timeout); name != "w1" {
 					t.Errorf("rp_filter %s: request to %s: got %q over %s, %v; want w1", strict, to, name, proto, err)
 				}
 			}

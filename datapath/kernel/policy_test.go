@@ -331,9 +331,10 @@ func TestPolicyWithFullFlowSet(t *testing.T) {
 	l := newThreeTiers(t, false)
 	l.apply(t, allow(t, "tag:web tag:db udp"))
 	const capacity = 1 << 17
-	for range 3 { // packets to a workload on the same node are filtered before the write returns
+	const spare = 5000 // insertions can fail while the kernel resizes the set
+	for range 3 {      // packets to a workload on the same node are filtered before the write returns
 		c := listenUDP(t, l.web2.path, netip.AddrPortFrom(l.web2.addrs[0], 0))
-		for port := range capacity/3 + 100 {
+		for port := range capacity/3 + spare {
 			_, err := c.WriteToUDPAddrPort(nil, netip.AddrPortFrom(l.db.addrs[0], uint16(10000+port)))
 			must(t, err)
 		}

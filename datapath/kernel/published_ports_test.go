@@ -16,6 +16,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/datapathtest"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // inNetns runs fn in a namespace and returns its result.
@@ -83,9 +84,23 @@ func serveIdentity(t testing.TB, path, name string, port uint16) {
 // identityClient is a TCP or UDP client of serveIdentity.
 type identityClient struct{ net.Conn }
 
+// replyTimeout returns how long to wait for a reply that should or should not arrive.
+func replyTimeout(expected bool) time.Duration {
+	if expected {
+		return testenv.Timeout
+	}
+	return time.Second
+}
+
+// dialFrom opens a connection that should succeed.
 func dialFrom(t testing.TB, path, proto, to string) (identityClient, error) {
 	t.Helper()
-	c, err := inNetns(t, path, func() (net.Conn, error) { return net.DialTimeout(proto, to, time.Second) })
+	return dialWithin(t, testenv.Timeout, path, proto, to)
+}
+
+func dialWithin(t testing.TB, timeout time.Duration, path, proto, to string) (identityClient, error) {
+	t.Helper()
+	c, err := inNetns(t, path, func() (net.Conn, error) { return net.DialTimeout(proto, to, timeout) })
 	if err != nil {
 		return identityClient{}, err
 	}
@@ -95,10 +110,14 @@ func dialFrom(t testing.TB, path, proto, to string) (identityClient, error) {
 
 // request returns the server's name and the client address that it saw.
 func (a identityClient) request() (name string, seen netip.Addr, err error) {
+	return a.requestWithin(testenv.Timeout)
+}
+
+func (a identityClient) requestWithin(timeout time.Duration) (name string, seen netip.Addr, err error) {
 	if _, err := a.Write([]byte("who?")); err != nil {
 		return "", seen, err
 	}
-	_ = a.SetReadDeadline(time.Now().Add(time.Second))
+	_ = a.SetReadDeadline(time.Now().Add(timeout))
 	b := make([]byte, 100)
 	n, err := a.Read(b)
 	if err != nil && err != io.EOF {
@@ -109,13 +128,19 @@ func (a identityClient) request() (name string, seen netip.Addr, err error) {
 	return name, at.Addr().Unmap(), err
 }
 
+// requestFrom makes a request that should succeed.
 func requestFrom(t testing.TB, path, proto, to string) (name string, seen netip.Addr, err error) {
 	t.Helper()
-	a, err := dialFrom(t, path, proto, to)
+	return requestWithin(t, testenv.Timeout, path, proto, to)
+}
+
+func requestWithin(t testing.TB, timeout time.Duration, path, proto, to string) (name string, seen netip.Addr, err error) {
+	t.Helper()
+	a, err := dialWithin(t, timeout, path, proto, to)
 	if err != nil {
 		return "", seen, err
 	}
-	return a.request()
+	return a.requestWithin(timeout)
 }
 
 // newPublishingNode returns a node with two workloads that serve port 80, and the namespace of an
@@ -191,7 +216,7 @@ func TestPublishedPorts(t *testing.T) {
 		t.Errorf("workload with another return path: got backend %s, source %s, %v", name, seen, err)
 	}
 	for _, to := range []string{"10.99.0.1:80", "10.99.0.1:8082", "[2001:db8::1]:8081", "127.0.0.1:8081"} {
-		if name, _, err := requestFrom(t, host, "tcp", to); err == nil {
+		if name, _, err := requestWithin(t, time.Second, host, "tcp", to); err == nil {
 			t.Errorf("unexpected reply from %s at %s", name, to)
 		}
 	}
@@ -230,7 +255,7 @@ func TestPublishedRanges(t *testing.T) {
 		if strings.HasPrefix(tt.to, "127.") {
 			from = hostPath(n.host)
 		}
-		name, _, err := requestFrom(t, from, tt.proto, tt.to)
+		name, _, err := requestWithin(t, replyTimeout(tt.by != ""), from, tt.proto, tt.to)
 		if !strings.Contains(tt.by, name) || (err != nil) != (tt.by == "") {
 			t.Errorf("%s %s: got backend %q, %v; want %q", tt.proto, tt.to, name, err, tt.by)
 		}
@@ -281,7 +306,7 @@ func TestPublishedSCTP(t *testing.T) {
 	must(t, err)
 	receive := func(c *net.IPConn, from, to uint16) net.Addr {
 		t.Helper()
-		must(t, c.SetReadDeadline(time.Now().Add(3*time.Second)))
+		must(t, c.SetReadDeadline(time.Now().Add(testenv.Timeout)))
 		b := make([]byte, 1500)
 		size, src, err := c.ReadFrom(b)
 		must(t, err)
@@ -323,7 +348,7 @@ func TestHostKeepsItsPorts(t *testing.T) {
 	}
 	answered := func(from, proto, to, want string) {
 		t.Helper()
-		if name, _, err := requestFrom(t, from, proto, to); name != want || (err != nil) != (want == "") {
+		if name, _, err := requestWithin(t, replyTimeout(want != ""), from, proto, to); name != want || (err != nil) != (want == "") {
 			t.Errorf("%s %s: got backend %q, %v; want %q", proto, to, name, err, want)
 		}
 	}
@@ -351,7 +376,7 @@ func TestFlowsFollowPublishedPorts(t *testing.T) {
 	n.publish(t)
 	early, err := dialFrom(t, client, "udp", "10.99.0.1:8080")
 	must(t, err)
-	if name, _, err := early.request(); err == nil {
+	if name, _, err := early.requestWithin(time.Second); err == nil {
 		t.Fatalf("%s replied on an unpublished port", name)
 	}
 	c := n.publish(t, portsWith(1, 2)...)
@@ -373,7 +398,7 @@ func TestFlowsFollowPublishedPorts(t *testing.T) {
 	}
 	answers := func(when, proto, was, want string) {
 		t.Helper()
-		name, _, err := open[proto][was].request()
+		name, _, err := open[proto][was].requestWithin(replyTimeout(want != ""))
 		for i := 0; err != nil && want != "" && i < 2; i++ { // a datagram may be lost
 			name, _, err = open[proto][was].request()
 		}
@@ -465,7 +490,7 @@ func TestUplinksAreIsolated(t *testing.T) {
 		c, err := inNetns(t, path, func() (net.Conn, error) { return net.Dial("udp", "127.0.0.1:7777") })
 		if err == nil {
 			a := identityClient{c}
-			if name, _, err := a.request(); err == nil && name == "host" {
+			if name, _, err := a.requestWithin(time.Second); err == nil && name == "host" {
 				t.Errorf("the host's loopback is reachable from %s", path)
 			}
 			c.Close()
@@ -475,7 +500,7 @@ func TestUplinksAreIsolated(t *testing.T) {
 	// that it is forwarded to.
 	ip(t, client, "route", "add", "169.254.128.0/17", "via", "10.99.0.1")
 	for _, from := range []string{client, w1.Path} {
-		if name, _, err := requestFrom(t, from, "tcp", "169.254.128.1:8080"); err == nil {
+		if name, _, err := requestWithin(t, time.Second, from, "tcp", "169.254.128.1:8080"); err == nil {
 			t.Errorf("%s replied at the uplink's own address", name)
 		}
 	}

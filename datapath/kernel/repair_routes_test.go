@@ -29,9 +29,7 @@ func TestWorkloadAddressesAndRoutesAreRepaired(t *testing.T) {
 			"addr del " + e.IPv6().String() + "/64 dev eth0",
 		} {
 			run(t, path, "sh", "-c", "ip "+damage)
-			waitFor(t, "the repair of `ip "+damage+"` in "+path, func() bool {
-				return len(n.pendingOps(t, &c)) == 0
-			})
+			n.waitForSync(t, "the repair of `ip "+damage+"` in "+path, &c)
 		}
 	}
 }

@@ -15,11 +15,34 @@ import (
 // pendingOps reads the kernel independently and returns the operations that are still needed.
 func (n *node) pendingOps(t *testing.T, c *datapath.Config) []datapath.Op {
 	t.Helper()
+	ops, err := n.readPendingOps(t, c)
+	must(t, err)
+	return ops
+}
+
+func (n *node) readPendingOps(t *testing.T, c *datapath.Config) ([]datapath.Op, error) {
 	k := New(Config{Host: hostPath(n.host), Netns: n.dir})
 	defer k.Close()
 	s, err := k.Read(t.Context(), c)
-	must(t, err)
-	return datapath.Diff(s, c)
+	if err != nil {
+		return nil, err
+	}
+	return datapath.Diff(s, c), nil
+}
+
+// waitForSync waits until the kernel is in the desired state. A read may fail while the loop
+// changes the objects that it reads.
+func (n *node) waitForSync(t *testing.T, what string, c *datapath.Config) {
+	t.Helper()
+	for end := time.Now().Add(testenv.Timeout); ; time.Sleep(10 * time.Millisecond) {
+		ops, err := n.readPendingOps(t, c)
+		if err == nil && len(ops) == 0 {
+			return
+		}
+		if time.Now().After(end) {
+			t.Fatalf("timed out waiting for %s: %d operations remain, starting with %v; read error: %v", what, len(ops), ops[:min(len(ops), 1)], err)
+		}
+	}
 }
 
 // Every manual change is repaired on its notification, before the periodic resync. heddle's own
@@ -105,19 +128,7 @@ func TestRepairedAtOnce(t *testing.T) {
 	} {
 		t.Run(d.name, func(t *testing.T) {
 			d.damage()
-			begin := time.Now()
-			if len(n.pendingOps(t, &c)) == 0 && d.name != "workload interface name" {
-				t.Log("repaired before the first check")
-			}
-			for {
-				ops := n.pendingOps(t, &c)
-				if len(ops) == 0 {
-					break
-				}
-				if time.Since(begin) > testenv.Timeout {
-					t.Fatalf("%d operations remain, the first is %v", len(ops), ops[0])
-				}
-			}
+			n.waitForSync(t, "the repair", &c)
 		})
 	}
 }

@@ -43,9 +43,8 @@ func TestPolicyResolvedAddresses(t *testing.T) {
 	check(t, try(client, l.outside, true, 80, "tcp"), try(client, l.outside, false, 5432, "tcp"))
 
 	must(t, change(time.Hour, true, many...))
-	if n := elements(); n != len(many)+len(site) {
-		t.Errorf("got %d elements, want %d", n, len(many)+len(site))
-	}
+	// A listing may repeat elements while the kernel resizes the set.
+	waitFor(t, "one element for each address", func() bool { return elements() == len(many)+len(site) })
 	for range 2 { // deleting a missing element succeeds
 		must(t, change(0, false, many...))
 	}

@@ -75,7 +75,7 @@ func TestSettingsAreRepairedAtOnce(t *testing.T) {
 	ip(t, host, "addr", "add", "10.1.0.1/24", "dev", "late")
 	change(datapath.NS{}, sysctl.Setting("net/ipv4/conf/late/forwarding=0"), forwarding("late"))
 	ip(t, host, "link", "del", "late") // this must leave no pending operation
-	waitFor(t, "no pending operations for the deleted link", func() bool { return len(n.pendingOps(t, &c)) == 0 })
+	n.waitForSync(t, "no pending operations for the deleted link", &c)
 }
 
 // A poll checks a bounded number of namespaces, and each has its turn.

@@ -18,6 +18,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/datapathtest"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 	"github.com/heddle-net/heddle/e2e/frames"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // rawSocket sends and receives the frames of a link.
@@ -103,11 +104,13 @@ func checkForgeries(t *testing.T, n *node, one, two datapathtest.Endpoint) {
 			at = bridge
 		}
 		legitimate := f.Kind == ""
-		if wait := map[bool]time.Duration{true: time.Second}[legitimate]; receivesFrame(at, f.Bytes, wait) != legitimate {
-			t.Errorf("%s (%q): delivered = %v, want the opposite", f.Name, f.Kind, !legitimate)
+		if !legitimate { // the kernel may process the frame after the write has returned
+			kind := datapath.SpoofKind(f.Kind)
+			want[kind]++
+			waitFor(t, f.Name+" to be counted as "+f.Kind, func() bool { return n.dropped(t, "e1")[kind] >= want[kind] })
 		}
-		if !legitimate {
-			want[datapath.SpoofKind(f.Kind)]++
+		if wait := map[bool]time.Duration{true: testenv.Timeout}[legitimate]; receivesFrame(at, f.Bytes, wait) != legitimate {
+			t.Errorf("%s (%q): delivered = %v, want the opposite", f.Name, f.Kind, !legitimate)
 		}
 		if got := n.dropped(t, "e1"); !maps.Equal(got, want) {
 			t.Errorf("%s: counters %v, want %v", f.Name, got, want)
@@ -152,7 +155,7 @@ func TestSourceGuardFollowsAddresses(t *testing.T) {
 			_, err := unix.Write(from, f.Bytes)
 			must(t, err)
 			want := at.passes4 || f.Name == "IPv6" || f.Name == "a neighbour advertisement"
-			if receivesFrame(to, f.Bytes, map[bool]time.Duration{true: time.Second}[want]) != want {
+			if receivesFrame(to, f.Bytes, map[bool]time.Duration{true: testenv.Timeout}[want]) != want {
 				t.Errorf("%s from %s, %s: delivered = %v, want the opposite", f.Name, at.ip4, at.ip6, !want)
 			}
 		}
@@ -190,7 +193,7 @@ func TestSourceGuardOfRouter(t *testing.T) {
 			_, err := unix.Write(from, f.Bytes)
 			must(t, err)
 			want := tt.passes && data
-			if receivesFrame(to, f.Bytes, map[bool]time.Duration{true: time.Second}[want]) != want {
+			if receivesFrame(to, f.Bytes, map[bool]time.Duration{true: testenv.Timeout}[want]) != want {
 				t.Errorf("%q, %s from %s, %s: delivered = %v, want the opposite", tt.sources, f.Name, tt.ip4, tt.ip6, !want)
 			}
 		}

@@ -2,6 +2,7 @@ package kernel
 
 import (
 	"testing"
+	"time"
 
 	"github.com/heddle-net/heddle/datapath/datapathtest"
 )
@@ -18,7 +19,7 @@ func TestPublishedPortsWithOverlappingHostSubnet(t *testing.T) {
 	}
 	serveIdentity(t, host, "host", 7001)
 	waitFor(t, "a reply from the host's new address", func() bool {
-		_, _, err := requestFrom(t, client, "tcp", "[fd00:64::7:1]:7001")
+		_, _, err := requestWithin(t, time.Second, client, "tcp", "[fd00:64::7:1]:7001")
 		return err == nil
 	})
 	for _, tt := range []struct{ from, to, seen string }{

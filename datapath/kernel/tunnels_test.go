@@ -18,14 +18,15 @@ import (
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 	"github.com/heddle-net/heddle/datapath/wireguard"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // waitFor waits until holds returns true.
 func waitFor(t *testing.T, what string, holds func() bool) {
 	t.Helper()
-	for end := time.Now().Add(10 * time.Second); !holds(); time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(testenv.Timeout); !holds(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatal("timed out after 10 s waiting for:", what)
+			t.Fatalf("timed out after %v waiting for: %s", testenv.Timeout, what)
 		}
 	}
 }

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/google/nftables"
+
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // waitForSignal waits for a signal.
@@ -14,7 +16,7 @@ func waitForSignal(t *testing.T, what string, c <-chan struct{}) {
 	t.Helper()
 	select {
 	case <-c:
-	case <-time.After(5 * time.Second):
+	case <-time.After(testenv.Timeout):
 		t.Fatal(what, "was not seen")
 	}
 }
