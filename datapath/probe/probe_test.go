@@ -109,25 +109,25 @@ func TestProbesInNamespace(t *testing.T) {
 			w.Header().Set("Location", "http://192.0.2.1/") // must not be followed
 			w.WriteHeader(status)
 		})
-		checkErr(t, "TCP "+at, TCP(timeoutContext(t, time.Second), ns, to), "")
+		checkErr(t, "TCP "+at, TCP(timeoutContext(t, testenv.Timeout), ns, to), "")
 		checkErr(t, "TCP elsewhere", TCP(timeoutContext(t, 5*time.Second), other, to), "connection refused")
 		for status, wantErr := range map[int]string{200: "", 204: "", 301: "", 399: "", 400: "400 Bad Request", 503: "503 Service Unavailable"} {
-			err := HTTP(timeoutContext(t, time.Second), ns, to, fmt.Sprintf("/up?status=%d", status))
+			err := HTTP(timeoutContext(t, testenv.Timeout), ns, to, fmt.Sprintf("/up?status=%d", status))
 			checkErr(t, fmt.Sprint(at, " ", status), err, wantErr)
 		}
 	}
 	closedPort := netip.MustParseAddrPort("10.0.0.2:81")
-	checkErr(t, "TCP to nobody", TCP(timeoutContext(t, time.Second), ns, closedPort), "connection refused")
-	checkErr(t, "HTTP to nobody", HTTP(timeoutContext(t, time.Second), ns, closedPort, "/"), "connection refused")
+	checkErr(t, "TCP to nobody", TCP(timeoutContext(t, testenv.Timeout), ns, closedPort), "connection refused")
+	checkErr(t, "HTTP to nobody", HTTP(timeoutContext(t, testenv.Timeout), ns, closedPort, "/"), "connection refused")
 	// A connection to an unused ephemeral port eventually connects to itself.
 	setPorts(t, ns, "40000 40001")
 	for range 20 {
-		checkErr(t, "TCP to itself", TCP(timeoutContext(t, time.Second), ns, netip.MustParseAddrPort("10.0.0.2:40000")), "connection refused")
-		checkErr(t, "TCP to itself", TCP(timeoutContext(t, time.Second), ns, netip.MustParseAddrPort("[fd00::2]:40001")), "connection refused")
+		checkErr(t, "TCP to itself", TCP(timeoutContext(t, testenv.Timeout), ns, netip.MustParseAddrPort("10.0.0.2:40000")), "connection refused")
+		checkErr(t, "TCP to itself", TCP(timeoutContext(t, testenv.Timeout), ns, netip.MustParseAddrPort("[fd00::2]:40001")), "connection refused")
 	}
 	ns.Inode = 1
-	checkErr(t, "another namespace", TCP(timeoutContext(t, time.Second), ns, closedPort), "has been replaced")
-	checkErr(t, "no namespace", TCP(timeoutContext(t, time.Second), datapath.NS{Path: "/nowhere"}, closedPort), "does not exist")
+	checkErr(t, "another namespace", TCP(timeoutContext(t, testenv.Timeout), ns, closedPort), "has been replaced")
+	checkErr(t, "no namespace", TCP(timeoutContext(t, testenv.Timeout), datapath.NS{Path: "/nowhere"}, closedPort), "does not exist")
 }
 
 // A probe finishes in time, whether the server never responds or never stops.
@@ -162,13 +162,12 @@ func TestCommand(t *testing.T) {
 		{"seq 100000; exit 1", "99999\n100000\n"},
 		{"nosuchcommand", "not found"},
 		{"test $(pwd) = / && test -z \"$HEDDLE_SECRET\" && ! read line", ""},
-		{"sleep 1 & true", ""}, // background children do not affect the result
-		{"echo begun; sleep 100; true", "timed out: begun"},
+		{"(while echo; do sleep 0.1; done) & true", ""}, // background children do not affect the result
 		{"kill -9 $$", "signal: killed"},
 	} {
 		t.Setenv("HEDDLE_SECRET", "x")
 		begin := time.Now()
-		err := Command(timeoutContext(t, 500*time.Millisecond), ns, c.line)
+		err := Command(timeoutContext(t, testenv.Timeout), ns, c.line)
 		checkErr(t, c.line, err, c.wantErr)
 		if took := time.Since(begin); took > time.Minute || err != nil && len(err.Error()) > tailSize+100 {
 			t.Errorf("%s: took %s, error %q", c.line, took, err)
@@ -180,8 +179,17 @@ func TestCommand(t *testing.T) {
 func TestTimeoutKillsProcessGroup(t *testing.T) {
 	ns := newNamespace(t)
 	file := filepath.Join(t.TempDir(), "pids")
-	err := Command(timeoutContext(t, 500*time.Millisecond), ns, fmt.Sprintf("sleep 100 & echo $! >>%[1]s; sh -c 'sleep 100 & echo $! >>%[1]s; wait'", file))
-	checkErr(t, "a command with children", err, "timed out")
+	ctx, expire := context.WithCancel(timeoutContext(t, testenv.Timeout))
+	go func() { // the time is up once both children have started
+		defer expire()
+		for ; ctx.Err() == nil; time.Sleep(time.Millisecond) {
+			if b, _ := os.ReadFile(file); strings.Count(string(b), "\n") == 2 {
+				return
+			}
+		}
+	}()
+	err := Command(ctx, ns, fmt.Sprintf("echo begun; sleep 100 & echo $! >>%[1]s; sh -c 'sleep 100 & echo $! >>%[1]s; wait'", file))
+	checkErr(t, "a command with children", err, "timed out: begun")
 	b, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
