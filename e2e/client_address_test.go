@@ -119,7 +119,7 @@ func (env ingressEnv) checkPathMTU(mtu int) {
 		conn, err := c.dial()
 		env.must(err)
 		defer conn.Close()
-		_ = conn.SetDeadline(time.Now().Add(5 * time.Second))
+		_ = conn.SetDeadline(time.Now().Add(testenv.Timeout))
 		_, _ = conn.Write([]byte("!"))
 		if n, err := io.CopyN(io.Discard, conn, downloadSize); err != nil {
 			env.t.Errorf("%s, after %d bytes: %v", c, n, err)
@@ -134,7 +134,7 @@ func (env ingressEnv) checkPathMTU(mtu int) {
 // them.
 func (env ingressEnv) workloadCannotSpoofClient() {
 	m, a := env.Host(1), env.Host(2)
-	env.heddle(a, "attach", "poser", "--network", "net")
+	env.awaitAcknowledged(a, "poser", "net")
 	c := connSpec{ns: netnsPath(a, "poser"), proto: "udp", to: netip.AddrPortFrom(env.endpoint(m, "web").IPv4.Addr(), 82)}
 	var web net.PacketConn
 	env.must(lab.InNetNS(netnsPath(m, "web"), func() (err error) { web, err = net.ListenPacket("udp", ":82"); return err }))
@@ -149,7 +149,7 @@ func (env ingressEnv) workloadCannotSpoofClient() {
 		_, _ = conn.Write([]byte("?"))
 		conn.Close()
 	}
-	_ = web.SetDeadline(time.Now().Add(2 * time.Second))
+	_ = web.SetDeadline(time.Now().Add(testenv.Timeout))
 	if _, from, err := web.ReadFrom(make([]byte, 1)); err != nil || from.String() != c.from.String() {
 		env.t.Errorf("the first packet came from %v (%v), want the workload's own address", from, err)
 	}
@@ -192,7 +192,7 @@ func (env ingressEnv) manyFlowsOfOneClient() {
 			}
 			b := make([]byte, 100)
 			for _, c := range batch {
-				_ = c.SetDeadline(time.Now().Add(2 * time.Second))
+				_ = c.SetDeadline(time.Now().Add(testenv.Timeout))
 				n, err := c.Read(b)
 				if c.Close(); string(b[:n]) != "web "+client {
 					return fmt.Errorf("%s got the response %q: %v", c.LocalAddr(), b[:n], err)

@@ -83,7 +83,7 @@ func TestWorkloadDNS(t *testing.T) {
 	net := env.createNetwork(a, "--ipv6")
 	near := env.attach(a, "near", net)
 	const long = "kafka-0.kafka-headless.production-eu-west-1.svc.cluster.example.com"
-	far := env.attach(b, "Far", net, "--alias", "db", "--alias", long)
+	far := env.attachAcknowledged(b, "Far", net, "--alias", "db", "--alias", long)
 	env.checkResolves(a, "near", "far", far)
 	env.checkResolves(a, "near", long, far)
 	env.checkResolves(a, "near", "db."+net, far)
@@ -145,7 +145,7 @@ func TestServiceDNS(t *testing.T) {
 	})
 	s := env.inspectService(a, vip)
 	one := env.attach(a, "one", net, "--service", "flat").IPv4.Addr().String()
-	two := env.attach(b, "two", net, "--service", "flat").IPv4.Addr().String()
+	two := env.attachAcknowledged(b, "two", net, "--service", "flat").IPv4.Addr().String()
 	env.waitFor(testenv.Timeout, "the services resolve", func(context.Context) error {
 		for _, name := range []string{"shop", "tasks.shop", "flat"} {
 			if got := env.queryDNS(a, "client", name); strings.HasPrefix(got, "NXDOMAIN") {
@@ -162,7 +162,14 @@ func TestServiceDNS(t *testing.T) {
 	env.checkDNSAnswer(a, "client", "NOERROR "+strings.Join(both, " "), "tasks.flat."+net+".heddle.internal")
 	env.checkDNSAnswer(a, "client", fmt.Sprintf("NOERROR 0 1 80 shop.%s.heddle.internal.", net), "-type", "SRV", "_http._tcp.shop")
 	env.checkDNSAnswer(a, "client", fmt.Sprintf("NOERROR 0 1 8080 one.%[1]s.heddle.internal. 0 1 8080 two.%[1]s.heddle.internal.", net), "-type", "SRV", "_http._tcp.flat")
-	env.heddle(b, "detach", "two")
+	if warning := env.heddleStderr(b, "detach", "two"); strings.Contains(warning, "did not acknowledge") {
+		env.waitFor(testenv.Timeout, "the detach reaches the client's node", func(context.Context) error {
+			if got := env.queryDNS(a, "client", "flat"); got != "NOERROR "+one {
+				return errors.New(got)
+			}
+			return nil
+		})
+	}
 	env.checkDNSAnswer(a, "client", "NOERROR "+one, "flat")
 }
 
@@ -229,7 +236,7 @@ func TestDNSIsNeverStale(t *testing.T) {
 		defer c.Close()
 		for churn.Err() == nil {
 			got := answer{sent: time.Now()}
-			r, _, err := new(dns.Client).ExchangeWithConn(new(dns.Msg).SetQuestion("flat.", dns.TypeA), c)
+			r, _, err := (&dns.Client{Timeout: testenv.Timeout}).ExchangeWithConn(new(dns.Msg).SetQuestion("flat.", dns.TypeA), c)
 			if err != nil {
 				return err
 			}
@@ -310,10 +317,10 @@ func TestDNSWithMultipleNetworks(t *testing.T) {
 		}
 	})
 	env.attach(a, "client", "names-red")
-	env.attach(b, "both", "names-red")
+	env.attachAcknowledged(b, "both", "names-red")
 	env.heddle(b, "network", "connect", "names-blue", "both")
 	inRed, inBlue := env.heddle(b, "resolve", "both", "--network", "names-red"), env.heddle(b, "resolve", "both", "--network", "names-blue")
-	redOnly := env.attach(b, "red-only", "names-red").IPv4.Addr().String()
+	redOnly := env.attachAcknowledged(b, "red-only", "names-red").IPv4.Addr().String()
 	env.checkDNSAnswer(a, "client", "NOERROR "+inRed, "both")
 	env.heddle(a, "network", "connect", "names-blue", "client")
 	env.checkDNSAnswer(a, "client", "NOERROR "+inBlue, "both") // blue takes precedence over red
@@ -362,7 +369,7 @@ func TestRestartLosesNoDNSQueries(t *testing.T) {
 	a, b := env.Host(4), env.Host(5)
 	net := env.createNetwork(a)
 	env.attach(a, "asker", net)
-	far := env.attach(b, "far", net)
+	far := env.attachAcknowledged(b, "far", net)
 	output, err := os.CreateTemp(t.TempDir(), "ask")
 	if err != nil {
 		t.Fatal(err)

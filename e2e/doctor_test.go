@@ -40,7 +40,7 @@ func (env testEnv) doctor(h *lab.Host) (d cluster.Diagnosis) {
 // awaitHealthy waits until doctor reports no problem, warning, suggestion or drift.
 func (env testEnv) awaitHealthy(h *lab.Host, when string) {
 	env.t.Helper()
-	env.awaitHealthyWithin(8*time.Second, h, when)
+	env.awaitHealthyWithin(slowTimeout, h, when)
 }
 
 func (env testEnv) awaitHealthyWithin(d time.Duration, h *lab.Host, when string) {
