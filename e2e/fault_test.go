@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"os"
 	"regexp"
 	"strings"
@@ -430,33 +431,23 @@ func (env testEnv) droppedFrames(h *lab.Host) uint64 {
 	return sum
 }
 
-// countReceived returns the number of UDP packets that arrive at a workload's port 7777 while step
-// runs.
+// countReceived runs step, and returns the number of UDP packets that arrive at a workload's port
+// 7777 until the port has been idle for half a second afterwards.
 func (env testEnv) countReceived(h *lab.Host, workload string, step func() error) (got int) {
 	env.t.Helper()
-	r, out, err := os.Pipe()
-	if err != nil {
-		env.t.Fatal(err)
+	var c net.PacketConn
+	env.must(lab.InNetNS(netnsPath(h, workload), func() (err error) {
+		c, err = net.ListenPacket("udp4", ":7777")
+		return err
+	}))
+	defer c.Close()
+	env.must(step())
+	for buf := make([]byte, 64); ; got++ {
+		env.must(c.SetReadDeadline(time.Now().Add(500 * time.Millisecond)))
+		_, _, err := c.ReadFrom(buf)
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			return got
+		}
+		env.must(err)
 	}
-	defer r.Close()
-	p, err := h.Start(lab.Command{Args: inNetns(workload, probe.Args("count", "-for", "700ms")), Stdout: out, Stderr: out})
-	out.Close()
-	if err != nil {
-		env.t.Fatal(err)
-	}
-	buf := make([]byte, 64)
-	if n, _ := r.Read(buf); string(buf[:n]) != "listening\n" {
-		env.t.Fatalf("the count probe printed %q", buf[:n])
-	}
-	if err := step(); err != nil {
-		env.t.Fatal(err)
-	}
-	if err := p.Wait(env.t.Context()); err != nil {
-		env.t.Fatal(err)
-	}
-	n, _ := r.Read(buf)
-	if _, err := fmt.Sscan(string(buf[:n]), &got); err != nil {
-		env.t.Fatal(err)
-	}
-	return got
 }
