@@ -46,10 +46,10 @@ func TestTheMTUFollowsTheUnderlay(t *testing.T) {
 					env.awaitMTU(within, a, b, k.name, mtu-underlay.overhead(k))
 				}
 			}
-			awaitAll(5*time.Second, 9000)
+			awaitAll(testenv.Timeout, 9000)
 			for _, mtu := range []int{1500, 1450} {
 				env.setUnderlayMTU(mtu, a, b)
-				awaitAll(5*time.Second, mtu)
+				awaitAll(testenv.Timeout, mtu)
 			}
 			if *rounds > 1 { // make soak
 				env.setUnderlayMTU(1500, a, b)
