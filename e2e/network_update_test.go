@@ -76,12 +76,14 @@ func TestReadsWithoutManagers(t *testing.T) {
 	env.heddle(a, "service", "create", "shop", "--network", "blue", "--vip", "10.64.0.77")
 	env.heddle(a, "service", "create", "shop", "--network", "red")
 	e := env.attach(a, "one", "blue", "--service", "shop")
+	m := env.Host(3) // the manager that is left without a quorum; a commit does not wait for it
+	env.waitForOutput(m, []string{"service", "ls", "--stale", "--format", "{{.Network}}/{{.Name}}"}, "red/shop")
+	env.waitForOutput(m, []string{"endpoint", "ls", "--stale", "--format", "{{.Node}}/{{.Name}}"}, a.Name()+"/one")
 	for _, h := range env.Managers()[:2] {
 		if err := h.KillDaemon(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	m := env.Host(3) // a manager without a quorum
 	for _, h := range []*lab.Host{a, m} {
 		_, err := env.Do(t.Context(), h, "network", "ls")
 		env.checkFailure(err, 1, []string{"--stale"})

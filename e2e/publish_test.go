@@ -241,9 +241,13 @@ func TestIngress(t *testing.T) {
 		return err
 	})
 
-	if in := env.heddle(m, "network", "inspect", "net", "--format", "{{range .Participants}}{{.Name}} {{end}}"); strings.Contains(in, b.Name()) || !strings.Contains(in, a.Name()) {
-		t.Errorf("unexpected participants after the port moved: %q", in)
-	}
+	env.waitFor(testenv.Timeout, "the node releases its lease after the port moved", func(ctx context.Context) error {
+		in, err := env.Do(ctx, m, "network", "inspect", "net", "--format", "{{range .Participants}}{{.Name}} {{end}}")
+		if err == nil && (strings.Contains(in, b.Name()) || !strings.Contains(in, a.Name())) {
+			err = fmt.Errorf("the participants are %q", in)
+		}
+		return err
+	})
 
 	env.heddle(m, "network", "create", "sealed", "--encrypted", "--ipv6")
 	env.checkIngress(m, a, b, "net")

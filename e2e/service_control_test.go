@@ -81,9 +81,7 @@ func (env shopFixture) checkCreate(h *lab.Host) {
 	if p := s.Publish[2]; p.Port < 30000 || p.Port > 32767 || p.Target != 80 || p.Mode != "ingress" {
 		env.t.Errorf("the automatically assigned port is %+v", p)
 	}
-	if out := env.heddle(h, "service", "ls", "--filter", "label=team=a"); !strings.Contains(out, "10.70.0.77, ") || !strings.Contains(out, "/2 ") || !strings.Contains(out, "8080->80/tcp, 8443->80/tcp local") {
-		env.t.Errorf("service ls printed\n%s", out)
-	}
+	env.waitForOutput(h, []string{"service", "ls", "--filter", "label=team=a"}, "10.70.0.77, ", "/2 ", "8080->80/tcp, 8443->80/tcp local")
 }
 
 // checkConflicts requests names, addresses and ports that are in use. Each error must name the
@@ -124,9 +122,7 @@ func (env shopFixture) checkBackendStates(m, a *lab.Host) {
 	env.startInWorkload(m, "web2", probe.Args("serve", "-port", "8080")...)
 	env.awaitBackendState(m, "shop", "n4", "web1", "used", "")
 	env.awaitBackendState(a, "shop", "n2", "web2", "used", "")
-	if out := env.heddle(a, "service", "ls"); !strings.Contains(out, "2/2") {
-		env.t.Errorf("service ls printed\n%s", out)
-	}
+	env.waitForOutput(a, []string{"service", "ls"}, "2/2")
 	env.attach(a, "web3", env.blue, "--service", "shop", "--health-cmd", "echo it is cold; exit 3")
 	env.awaitBackendState(m, "shop", "n4", "web3", "starting", "exit status 3: it is cold")
 	env.heddle(a, "detach", "web3", "--grace", "0")
@@ -134,9 +130,12 @@ func (env shopFixture) checkBackendStates(m, a *lab.Host) {
 		env.t.Fatal(err)
 	}
 	env.awaitBackendState(m, "shop", "n4", "web1", "unhealthy", "failed to connect to ")
-	if s := env.inspectService(a, "shop"); len(s.Backends) != 2 || !strings.Contains(s.Backends[1].Detail, "refused") || time.Since(s.Backends[1].Since).Abs() > time.Minute {
-		env.t.Errorf("unexpected backends: %+v", s.Backends)
-	}
+	env.waitFor(testenv.Timeout, "web3 is gone and web1 refuses connections", func(context.Context) error {
+		if s := env.inspectService(a, "shop"); len(s.Backends) != 2 || !strings.Contains(s.Backends[1].Detail, "refused") || time.Since(s.Backends[1].Since).Abs() > time.Minute {
+			return fmt.Errorf("unexpected backends: %+v", s.Backends)
+		}
+		return nil
+	})
 	env.heddle(m, "node", "update", "--availability", "drain", "n2")
 	env.awaitBackendState(a, "shop", "n2", "web2", "draining", "")
 	env.heddle(m, "node", "update", "--availability", "active", "n2")

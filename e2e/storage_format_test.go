@@ -82,8 +82,11 @@ func TestStoredFormat(t *testing.T) {
 			return containsRows(now, before)
 		})
 	}
+	first := endpointAddrs(env.endpoint(env.Host(1), "web-n1"))
 	for _, h := range env.Hosts()[1:] {
-		env.checkReachable(h, "web-"+h.Name(), env.endpoint(env.Host(1), "web-n1"))
+		for _, to := range first {
+			env.waitFor(testenv.Timeout, h.Name()+" reaches web-n1", func(context.Context) error { return env.ping(h, "web-"+h.Name(), to) })
+		}
 	}
 }
 

@@ -74,7 +74,7 @@ func TestTraceNamesTheFault(t *testing.T) {
 	t.Parallel() // mostly waits
 	env, a, b := startDoctorCluster(t)
 	net := env.endpoint(a, "web").Network
-	healthy := env.checkTrace(a, "", "", "web", "db")
+	healthy := env.awaitTrace(a, "", "", "web", "db")
 	for _, s := range append(healthy.There.Stages, healthy.Back.Stages...) {
 		if s.Probe != "arrived" || s.Mend != "" {
 			t.Errorf("unexpected stage on a working path: %+v", s)
@@ -85,9 +85,9 @@ func TestTraceNamesTheFault(t *testing.T) {
 	}
 
 	env.heddle(a, "service", "create", "api", "--network", net, "--port", "80:8080")
-	env.checkTrace(a, "service on n1", "", "web", "api")
+	env.awaitTrace(a, "service on n1", "", "web", "api")
 	env.attach(b, "be", net, "--service", "api")
-	env.checkTrace(a, "listener on n2", "", "web", "api", "--port", "80")
+	env.awaitTrace(a, "listener on n2", "", "web", "api", "--port", "80")
 	env.heddle(a, "service", "rm", "api")
 	env.checkTrace(a, "", "", "web", b.Addr().String())
 	env.checkTrace(a, "published port on n2", "", "web", "n2", "--port", "8080")
@@ -102,13 +102,13 @@ func TestTraceNamesTheFault(t *testing.T) {
 	env.sh(b, "ip netns exec d2 nft 'add table inet own; add chain inet own in { type filter hook input priority 0; policy drop; }'")
 	var all sync.WaitGroup
 	all.Go(func() { env.checkTrace(a, "listener on n2", "", "web", "db", "--port", "80") })
-	all.Go(func() { env.checkTrace(b, "route on n1", "", "w0", "d0") })
-	all.Go(func() { env.checkTrace(a, "", "route on n2", "w1", "d1") })
-	all.Go(func() { env.checkTrace(b, "own firewall on n2", "", "w2", "d2") })
+	all.Go(func() { env.awaitTrace(b, "route on n1", "", "w0", "d0") })
+	all.Go(func() { env.awaitTrace(a, "", "route on n2", "w1", "d1") })
+	all.Go(func() { env.awaitTrace(b, "own firewall on n2", "", "w2", "d2") })
 	all.Wait()
 
 	env.loadNftRules(b, "table inet other {\nchain in { type filter hook input priority 0;\nudp dport 4789 drop\n}\n}\n")
-	got := env.checkTrace(a, "host's firewall on n2", "", "web", "db")
+	got := env.awaitTrace(a, "host's firewall on n2", "", "web", "db")
 	if f := got.There.Fault; f != nil {
 		env.sh(b, f.Mend)
 		env.checkTrace(a, "", "", "web", "db")
