@@ -5,6 +5,7 @@ package e2e
 import (
 	"context"
 	"flag"
+	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -30,8 +31,9 @@ func TestGuide(t *testing.T) {
 // natGuide is the page whose last host is behind a home router.
 const natGuide = "cloud-and-home.md"
 
-// slowPeer matches the warning that an attach prints while another node is still starting WireGuard.
-var slowPeer = regexp.MustCompile(`(?m)^heddle: warning: node \S+ has not acknowledged .*\n`)
+// slowPeer matches the warning that an attach or a detach prints if another node acknowledges it
+// late, for example on a busy machine or while that node is starting WireGuard.
+var slowPeer = regexp.MustCompile(`(?m)^heddle: warning: node \S+ (?:has not acknowledged|did not acknowledge) .*\n`)
 
 // swarmMarker identifies the Swarm migration page, which is slow and has its own test.
 const swarmMarker = "# docker swarm "
@@ -76,14 +78,13 @@ func replayGuides(t *testing.T, match func(page string) bool) {
 				env.saveGuideFiles(env.Host(i+1), string(page))
 			}
 			run := env.shell
-			if behindNAT {
-				run = func(host, line string) string { return slowPeer.ReplaceAllString(env.shell(host, line), "") }
-			}
 			if strings.Contains(string(page), "# docker ") {
 				// Keep the default bridge, as readers do. Without it, Docker warns at each start.
 				run = env.startEnginesWith(env.Hosts(), func(h *lab.Host) *dockerd.Engine { return dockerd.New(h, "--bridge=") }).shell
 			}
-			got := guide.Replay(string(page), run)
+			got := guide.Replay(string(page), func(host, line string) string {
+				return slowPeer.ReplaceAllString(run(host, line), "")
+			})
 			if got == string(page) {
 				return
 			}
@@ -117,9 +118,11 @@ func (env testEnv) shell(host, line string) string {
 	return out
 }
 
-// shell waits for Docker to have heddle's networks before a docker command, as a reader's typing would.
+// shell waits, as a reader's typing would, for Docker to have heddle's networks before a docker
+// command, and for a new endpoint to get its container's name afterwards.
 func (env dockerEnv) shell(host, line string) string {
-	if h := env.hostNamed(host); strings.HasPrefix(line, "docker ") {
+	h := env.hostNamed(host)
+	if strings.HasPrefix(line, "docker ") {
 		env.waitFor(testenv.Timeout, "Docker on "+host+" has heddle's networks", func(ctx context.Context) error {
 			// List them on every attempt: a network created through Docker gets its name a moment later.
 			names, err := env.Do(ctx, h, "network", "ls", "--format", "{{.Name}}")
@@ -129,7 +132,17 @@ func (env dockerEnv) shell(host, line string) string {
 			return env.checkDockerNetworks(ctx, h, slices.Sorted(slices.Values(strings.Fields(names))))
 		})
 	}
-	return env.testEnv.shell(host, line)
+	out := env.testEnv.shell(host, line)
+	if strings.HasPrefix(line, "docker run -d ") || strings.HasPrefix(line, "docker network connect ") {
+		env.waitFor(testenv.Timeout, "the endpoints on "+host+" have their containers' names", func(ctx context.Context) error {
+			names, err := env.Do(ctx, h, "endpoint", "ls", "--local", "--format", "{{.Name}}")
+			if err == nil && strings.Contains(names, "docker-") {
+				err = fmt.Errorf("got endpoints %q", strings.Fields(names))
+			}
+			return err
+		})
+	}
+	return out
 }
 
 // hostNamed returns the host with the given name.
