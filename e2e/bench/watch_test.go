@@ -6,7 +6,6 @@ import (
 	"os"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/internal/testenv"
@@ -45,11 +44,11 @@ func TestWatcherSeesEndpointEntries(t *testing.T) {
 	run("bridge -n x fdb add " + mac + " dev vx0 dst 192.168.77.9 self master static")
 	run("ip -n x neigh add 10.0.0.9 lladdr " + mac + " dev br0")
 	run("ip -n x neigh add fd00::9 lladdr " + mac + " dev br0")
-	if _, err := w.wait(t.Context(), 2*time.Second, []string{mac}, nil); err != nil {
+	if _, err := w.wait(t.Context(), testenv.Timeout, []string{mac}, nil); err != nil {
 		t.Fatal(err)
 	}
 	run("bridge -n x fdb del " + mac + " dev vx0 dst 192.168.77.9 self master")
-	if _, err := w.wait(t.Context(), 2*time.Second, nil, []string{mac}); err != nil {
+	if _, err := w.wait(t.Context(), testenv.Timeout, nil, []string{mac}); err != nil {
 		t.Fatal(err)
 	}
 }

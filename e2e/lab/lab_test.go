@@ -50,10 +50,13 @@ func newLab(t *testing.T, cfg lab.Config) *lab.Lab {
 	return l
 }
 
-// reaches reports whether a host can ping an address.
-func reaches(t *testing.T, from *lab.Host, to netip.Addr) bool {
+// shortWait is how long to wait for a packet that may never arrive.
+const shortWait = 300 * time.Millisecond
+
+// reaches reports whether a host gets a reply to one ping within the given time.
+func reaches(t *testing.T, from *lab.Host, to netip.Addr, wait time.Duration) bool {
 	t.Helper()
-	err := from.Run(t.Context(), probe.Args("ping", "-w", "300ms", to.String())...)
+	err := from.Run(t.Context(), probe.Args("ping", "-w", wait.String(), to.String())...)
 	if _, ok := errors.AsType[*lab.ExitError](err); err != nil && !ok {
 		t.Fatal(err)
 	}
@@ -64,7 +67,7 @@ func TestFiveHostsReachEachOther(t *testing.T) {
 	l := newLab(t, lab.Config{Hosts: 5, IPv6: true})
 	for _, from := range l.Hosts() {
 		for _, to := range l.Hosts() {
-			if !reaches(t, from, to.Addr()) || !reaches(t, from, to.Addr6()) {
+			if !reaches(t, from, to.Addr(), testenv.Timeout) || !reaches(t, from, to.Addr6(), testenv.Timeout) {
 				t.Errorf("%s does not reach %s", from.Name(), to.Name())
 			}
 		}
@@ -150,9 +153,15 @@ func TestCommandExitStatus(t *testing.T) {
 	if _, err = h.Output(ctx, "sh", "-c", "sleep 60; echo"); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("a command that timed out returned %v", err)
 	}
-	if s, err := h.Output(t.Context(), "sh", "-c", "(sh -c 'exit 0' &) ; sleep 0.1; grep -l zombie /proc/[0-9]*/status || echo none"); err != nil || s != "none\n" {
-		t.Errorf("orphans are not reaped: %q, %v", s, err)
+	// The orphan outlives its parent, so only init can reap it.
+	orphan, err := h.Output(t.Context(), "sh", "-c", "sleep 0.1 >/dev/null 2>&1 & echo $!")
+	if err != nil {
+		t.Fatal(err)
 	}
+	waitFor(t, "init to reap all orphans", func() bool {
+		s, err := h.Output(t.Context(), "sh", "-c", `ls -d "/proc/$1" 2>/dev/null; grep -ls zombie /proc/[0-9]*/status; true`, "sh", strings.TrimSpace(orphan))
+		return err == nil && s == ""
+	})
 }
 
 func TestSwitchFaults(t *testing.T) {
@@ -168,7 +177,7 @@ func TestSwitchFaults(t *testing.T) {
 	expect := func(what string, want bool, from, to int) {
 		t.Helper()
 		// After a fault the kernel retries ARP only once a second.
-		for end := time.Now().Add(5 * time.Second); reaches(t, h(from), h(to).Addr()) != want; {
+		for end := time.Now().Add(testenv.Timeout); reaches(t, h(from), h(to).Addr(), shortWait) != want; {
 			if !want || time.Now().After(end) {
 				t.Errorf("%s: n%d reaches n%d is %v, want %v", what, from, to, !want, want)
 				return
@@ -183,10 +192,10 @@ func TestSwitchFaults(t *testing.T) {
 	expect("healed", true, 1, 2)
 
 	must(l.PartitionOneWay(l.Hosts()[:1], l.Hosts()[1:2]))
-	if n := oneWay(t, h(1), h(2)); n != 0 {
+	if n := oneWay(t, h(1), h(2), shortWait); n != 0 {
 		t.Errorf("one way: %d packets passed the cut direction", n)
 	}
-	if n := oneWay(t, h(2), h(1)); n != 10 {
+	if n := oneWay(t, h(2), h(1), testenv.Timeout); n != 10 {
 		t.Errorf("one way: %d of 10 packets passed the open direction", n)
 	}
 	must(l.Heal())
@@ -215,14 +224,14 @@ func TestSwitchFaults(t *testing.T) {
 	old := h(3).Addr()
 	must(l.SetAddr(h(3), netip.MustParseAddr("192.168.77.103")))
 	expect("new address", true, 1, 3)
-	if reaches(t, h(1), old) {
+	if reaches(t, h(1), old, shortWait) {
 		t.Error("the old address still answers")
 	}
 }
 
-// oneWay sends ten UDP packets and returns how many arrive. It adds a static neighbour entry,
-// because ARP needs both directions.
-func oneWay(t *testing.T, from, to *lab.Host) int {
+// oneWay sends ten UDP packets and returns how many arrive within the given time. It adds a static
+// neighbour entry, because ARP needs both directions.
+func oneWay(t *testing.T, from, to *lab.Host, wait time.Duration) int {
 	t.Helper()
 	mac, err := to.Output(t.Context(), "cat", "/sys/class/net/eth0/address")
 	if err != nil {
@@ -231,34 +240,29 @@ func oneWay(t *testing.T, from, to *lab.Host) int {
 	if err := from.Run(t.Context(), "ip", "neigh", "replace", to.Addr().String(), "lladdr", strings.TrimSpace(mac), "dev", "eth0"); err != nil {
 		t.Fatal(err)
 	}
-	result := make(chan string, 1)
-	r, w, err := os.Pipe()
+	var conn *net.UDPConn
+	err = lab.InNetNS(to.Path("/proc/1/ns/net"), func() (err error) {
+		conn, err = net.ListenUDP("udp4", &net.UDPAddr{Port: 7777})
+		return err
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer r.Close()
-	p, err := to.Start(lab.Command{Args: probe.Args("count", "-for", "300ms"), Stdout: w, Stderr: w})
-	w.Close()
-	if err != nil {
-		t.Fatal(err)
-	}
-	buf := make([]byte, 64)
-	n, _ := r.Read(buf) // listening
-	if string(buf[:n]) != "listening\n" {
-		t.Fatalf("count printed %q", buf[:n])
-	}
+	defer conn.Close()
 	if err := from.Run(t.Context(), probe.Args("forge", "-to", fmt.Sprintf("%s:7777", to.Addr()), "-dst-mac", "02:00:00:00:00:02", "-src", "10.0.0.1", "-dst", "10.0.0.2")...); err != nil {
 		t.Fatal(err)
 	}
-	go func() {
-		n, _ := r.Read(buf)
-		result <- strings.TrimSpace(string(buf[:n]))
-	}()
-	if err := p.Wait(t.Context()); err != nil {
+	if err := conn.SetReadDeadline(time.Now().Add(wait)); err != nil {
 		t.Fatal(err)
 	}
-	var got int
-	fmt.Sscan(<-result, &got)
+	got := 0
+	for buf := make([]byte, 2048); got < 10; got++ {
+		if _, err := conn.Read(buf); errors.Is(err, os.ErrDeadlineExceeded) {
+			break
+		} else if err != nil {
+			t.Fatal(err)
+		}
+	}
 	return got
 }
 
@@ -378,7 +382,7 @@ func abandon() {
 
 func waitFor(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	for end := time.Now().Add(5 * time.Second); !ok(); time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(testenv.Timeout); !ok(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatal("timed out waiting for", what)
 		}
