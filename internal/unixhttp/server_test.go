@@ -13,11 +13,12 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
-// In-flight requests get complete responses at shutdown, even if they are blocked. Later clients
-// are refused before they send anything, so they can safely retry.
+// In-flight requests get complete responses at shutdown. Later clients are refused before they send
+// anything, so they can safely retry.
 func TestShutdownCompletesResponses(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "plugin.sock")
 	l, err := Listen(path, "")
@@ -26,32 +27,20 @@ func TestShutdownCompletesResponses(t *testing.T) {
 	}
 	begun, resume := make(chan struct{}), make(chan struct{})
 	ctx, stop := context.WithCancel(t.Context())
-	h := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		begun <- struct{}{}
-		if r.URL.Path == "/slow" {
-			<-resume
-		} else {
-			<-r.Context().Done()
-		}
+	h := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		close(begun)
+		<-resume
 		fmt.Fprint(w, "whole")
 	})
 	done := make(chan error, 1)
-	go func() {
-		done <- ServeGracefully(ctx, l, h, 100*time.Millisecond, slog.New(slog.DiscardHandler))
-	}()
-	conns := map[string]net.Conn{"/slow": nil, "/stuck": nil}
-	for what := range conns {
-		c, err := net.Dial("unix", path)
-		if err == nil {
-			_, err = fmt.Fprintf(c, "POST %s HTTP/1.1\r\nHost: heddle\r\n\r\n", what)
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer c.Close()
-		conns[what] = c
-		<-begun
+	go func() { done <- ServeGracefully(ctx, l, h, time.Minute, slog.New(slog.DiscardHandler)) }()
+	client, err := net.Dial("unix", path)
+	if err != nil {
+		t.Fatal(err)
 	}
+	defer client.Close()
+	post(t, client)
+	<-begun
 	stop()
 	for !errors.Is(err, syscall.ECONNREFUSED) {
 		var c net.Conn
@@ -60,12 +49,47 @@ func TestShutdownCompletesResponses(t *testing.T) {
 		}
 	}
 	close(resume)
-	for what, c := range conns {
-		if r, err := http.ReadResponse(bufio.NewReader(c), nil); err != nil || r.StatusCode != http.StatusOK || !r.Close {
-			t.Errorf("response to %s = %+v, %v", what, r, err)
-		}
-	}
+	expectLastResponse(t, client)
 	if err := <-done; err != nil {
 		t.Error(err)
+	}
+}
+
+// A request that is still blocked after the grace period is canceled, and gets a complete response.
+func TestShutdownCancelsBlockedRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client, server := net.Pipe()
+		defer client.Close()
+		l := oneConn{make(chan net.Conn, 1), make(chan struct{})}
+		l.conns <- server
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		h := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			stop()
+			<-r.Context().Done()
+			fmt.Fprint(w, "whole")
+		})
+		done := make(chan error, 1)
+		go func() { done <- ServeGracefully(ctx, l, h, time.Second, slog.New(slog.DiscardHandler)) }()
+		post(t, client)
+		expectLastResponse(t, client)
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+func post(t *testing.T, c net.Conn) {
+	t.Helper()
+	if _, err := fmt.Fprint(c, "POST / HTTP/1.1\r\nHost: heddle\r\n\r\n"); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// expectLastResponse reads a successful response that closes the connection.
+func expectLastResponse(t *testing.T, c net.Conn) {
+	t.Helper()
+	if r, err := http.ReadResponse(bufio.NewReader(c), nil); err != nil || r.StatusCode != http.StatusOK || !r.Close {
+		t.Errorf("response = %+v, %v", r, err)
 	}
 }
