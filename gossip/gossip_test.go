@@ -147,14 +147,19 @@ func nodeWith(t testing.TB, id overlay.NodeID, autoApply bool, log *slog.Logger)
 	t.Helper()
 	server, client := tlsConfigs(t, id)
 	tr, nodeList := trust(t), nodeListOf(t)
-	n, err := New(Config{
+	config := Config{
 		Self: id, Bind: netip.MustParseAddrPort("127.0.0.1:0"), Advertise: netip.MustParseAddrPort("127.0.0.1:0"), Label: "c1",
 		Keys: [][]byte{make([]byte, 32)}, Server: server, Client: client, Log: log,
 		Trust: func() overlay.Trust { return nodeList.trust(id, tr) },
 		Peer: func(cs tls.ConnectionState) (overlay.NodeID, error) {
 			return overlay.NodeID(cs.PeerCertificates[0].Subject.CommonName), nil
 		},
-	})
+	}
+	n, err := New(config)
+	// The kernel picks a port that is free for TCP, but it may be in use for UDP.
+	for i := 0; i < 10 && err != nil && overlay.KindOf(err) == overlay.InUse; i++ {
+		n, err = New(config)
+	}
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -85,14 +85,21 @@ func TestMemberlistStreamLimits(t *testing.T) {
 	}
 	var open []net.Conn
 	for range maxMemberlistStreamsPerPeer {
-		c, err := a.wire.DialTimeout(hostPort(b.Advertised()), time.Second)
+		c, err := a.wire.DialTimeout(hostPort(b.Advertised()), 10*time.Second)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer c.Close()
 		open = append(open, c)
 	}
-	waitUntil(t, "all are served", func() bool { return w.members.acquire(nodeA) == nil || release(w.members, nodeA) })
+	waitUntil(t, "all are served", func() bool { // polling with acquire could take a stream's slot
+		w.members.mu.Lock()
+		defer w.members.mu.Unlock()
+		return w.members.total == maxMemberlistStreamsPerPeer
+	})
+	if w.members.acquire(nodeA) != nil {
+		t.Fatal("a stream beyond the limit was admitted")
+	}
 	for _, c := range open {
 		c.Close()
 	}
