@@ -287,8 +287,16 @@ func (g *group) expectCommands(want []string) {
 	}
 }
 
+// slowElections is for tests that must not wait for an election timeout. Its timeouts are long enough
+// to tell one from a stall of a busy machine.
+var slowElections = Timing{
+	Heartbeat: 5 * time.Second, Election: 5 * time.Second, Lease: 5 * time.Second,
+	Commit: DefaultTiming.Commit, Write: DefaultTiming.Write,
+}
+
 func TestThreeManagers(t *testing.T) {
 	g := newGroup(t, 3)
+	g.timing = slowElections
 	begin := time.Now()
 	g.startAll()
 	t.Logf("three managers after %v", time.Since(begin))
@@ -317,7 +325,7 @@ func TestThreeManagers(t *testing.T) {
 	l.shutdown()
 	begin = time.Now()
 	g.propose("b")
-	if d := time.Since(begin); d >= g.timing.Heartbeat {
+	if d := time.Since(begin); d >= g.timing.Heartbeat/2 { // the timeout runs from the last heartbeat
 		t.Errorf("the write after a handover waited %v for an election", d)
 	}
 	l.open()
@@ -333,10 +341,13 @@ func TestThreeManagers(t *testing.T) {
 	if s, err := l.Servers(); err != nil || len(s) != 2 {
 		t.Errorf("Servers after a removal = %v, %v; want 2", s, err)
 	}
+	// Stop the follower first, or it would become the leader and wait for the stopped one to catch up.
+	g.members[(slices.Index(g.members, l)+2)%3].shutdown()
 }
 
 func TestSnapshot(t *testing.T) {
 	g := newGroup(t, 1)
+	g.timing = slowElections
 	g.startAll()
 	m := g.members[0]
 	g.propose("a")
