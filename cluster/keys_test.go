@@ -108,12 +108,13 @@ func TestGossipKeyRotationTimesOutOnMembers(t *testing.T) {
 			}
 			eventually(t, "second key", func() bool { return len(a.clusterState().GossipKeys) == 2 })
 			v := a.manager.state.View()
-			keys := keys{consensus: a.manager.consensus, nodeClient: a.manager.nodeClient}
+			own, begin := *a.manager.consensus, time.Now()
+			keys := keys{consensus: &own, nodeClient: a.manager.nodeClient}
 			for _, step := range []struct {
 				after time.Duration
 				want  bool
 			}{{0, false}, {tc.timeout - time.Second, false}, {tc.timeout + time.Second, true}} {
-				a.clock.Store(int64(step.after))
+				own.Now = func() time.Time { return begin.Add(step.after) }
 				if got := keys.confirmed(ctx(t), v, v.KeyStep()); got != step.want {
 					t.Errorf("after %v: confirmed = %v, want %v", step.after, got, step.want)
 				}

@@ -23,6 +23,8 @@ func TestRemovedManagerCannotForgeCertificates(t *testing.T) {
 	if victim == l {
 		victim = hosts[2]
 	}
+	// A voter has stored the log, but may not have applied it yet.
+	eventually(t, "the manager to apply the log", func() bool { return len(removed.manager.state.View().Nodes) == 3 })
 	v := removed.manager.state.View()
 	ca, err := pki.LoadCA(v.CA, v.CAKey)
 	if err != nil {
