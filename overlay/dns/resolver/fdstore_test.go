@@ -29,19 +29,22 @@ func supervisor(t *testing.T) (path string, messages func() []string) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
+	const last = "END" // follows the queued messages, which closing the socket would discard
 	all := make(chan string, 10000)
 	go func() {
 		defer close(all)
 		for b := make([]byte, 1000); ; {
 			n, _, err := c.ReadFrom(b)
-			if err != nil {
+			if err != nil || string(b[:n]) == last {
 				return
 			}
 			all <- string(b[:n])
 		}
 	}()
 	return path, func() (received []string) {
-		c.Close()
+		if err := (&FDStore{socket: path}).notify(last); err != nil {
+			t.Fatal(err)
+		}
 		for s := range all {
 			received = append(received, s)
 		}
