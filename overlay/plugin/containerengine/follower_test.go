@@ -270,13 +270,13 @@ func TestFollow(t *testing.T) {
 
 	// A user removes it from the engine. It is not recreated while the managers handle the removal,
 	// but it is after they refuse.
+	begin := time.Now() // a pass in progress may notice the removal before its event
 	h.mu.Lock()
 	d.mu.Lock()
 	original := d.networks[dockerID]
 	delete(d.networks, dockerID)
 	d.mu.Unlock()
 	h.mu.Unlock()
-	begin := time.Now()
 	d.events <- "disconnect"
 	d.events <- "destroy"
 	eventually(t, h, d, "the network to be restored", func() bool { return d.networks["id-app"] != nil })
