@@ -237,6 +237,7 @@ func TestRestartWhileDraining(t *testing.T) {
 				}
 				time.Sleep(10 * time.Millisecond)
 			}
+			synctest.Wait() // the tombstone is published after the endpoint is removed
 			if took, limit := time.Since(begin), max(0, defaultGrace-downtime)+20*time.Millisecond; took > limit || d.takePublished(d.t) != `"" "leaving" gone` {
 				t.Errorf("%s: it took %s, want at most %s", name, took, limit)
 			}
