@@ -6,6 +6,7 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/heddle-net/heddle/cluster/raftnode"
 	"github.com/heddle-net/heddle/cluster/rpc"
@@ -104,13 +105,33 @@ func (c *consensus) managersBelow(level int) []string {
 
 // requireOnAllNodes returns an error for an operation while any node, workers included, is not known
 // to support a feature level.
-func (c *consensus) requireOnAllNodes(level int, operation string) error {
-	behind := overlay.Behind(level, slices.Collect(maps.Values(c.state.View().Nodes)), c.Observer.Record)
+func (c *consensus) requireOnAllNodes(ctx context.Context, level int, operation string) error {
+	nodes := slices.Collect(maps.Values(c.state.View().Nodes))
+	c.awaitRecords(ctx, nodes)
+	behind := overlay.Behind(level, nodes, c.Observer.Record)
 	if len(behind) == 0 {
 		return nil
 	}
 	slices.Sort(behind)
 	return overlay.Waits(operation, level, behind)
+}
+
+// awaitRecords waits briefly for the node records that gossip has not delivered yet, as happens
+// right after this manager has started or a node has joined.
+func (c *consensus) awaitRecords(ctx context.Context, nodes []overlay.Node) {
+	unknown := func(n overlay.Node) bool {
+		_, known := c.Observer.Record(n.ID)
+		return !known
+	}
+	ctx, cancel := context.WithTimeout(ctx, recordWait)
+	defer cancel()
+	for slices.ContainsFunc(nodes, unknown) {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(recordWait / 100):
+		}
+	}
 }
 
 // explainTooNew returns an error that names the managers that must be upgraded first.

@@ -4,10 +4,12 @@ import (
 	"context"
 	"net/netip"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/cluster/state"
+	"github.com/heddle-net/heddle/overlay"
 )
 
 // newLocalConsensus returns a cluster of one node, n1, that applies commands directly without Raft,
@@ -36,4 +38,35 @@ func newLocalConsensus(t *testing.T) (*consensus, *fakeObserver) {
 		t.Fatal(err)
 	}
 	return c, observer
+}
+
+// lateObserver has no node records until a given time.
+type lateObserver struct {
+	Observer
+	until time.Time
+}
+
+func (o lateObserver) Record(id overlay.NodeID) (overlay.NodeRecord, bool) {
+	if time.Now().Before(o.until) {
+		return overlay.NodeRecord{}, false
+	}
+	return o.Observer.Record(id)
+}
+
+// A manager that has just started does not mistake a node record that is on its way for an old version.
+func TestLevelCheckWaitsForNodeRecords(t *testing.T) {
+	for _, delay := range []time.Duration{0, recordWait / 2, time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			c, observer := newLocalConsensus(t)
+			begin := time.Now()
+			c.Observer = lateObserver{observer, begin.Add(delay)}
+			err := c.requireOnAllNodes(t.Context(), overlay.MulticastLevel, overlay.EnablingMulticast)
+			if wantErr := delay > recordWait; (err != nil) != wantErr {
+				t.Errorf("with records after %v: got error %v, want an error: %v", delay, err, wantErr)
+			}
+			if got, want := time.Since(begin), min(delay, recordWait); got != want {
+				t.Errorf("with records after %v: waited %v, want %v", delay, got, want)
+			}
+		})
+	}
 }

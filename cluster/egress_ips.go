@@ -92,7 +92,7 @@ func (es *egressIPs) problem(f *overlay.ClusterState, e overlay.EgressIP, a neti
 // workloads' traffic is dropped until there is a gateway.
 func (es *egressIPs) CreateEgressIP(ctx context.Context, r overlay.EgressIPRequest) (row overlay.EgressIPRow, err error) {
 	end := time.Now().Add(activeNodeTimeout)
-	e, err := es.resolve(r)
+	e, err := es.resolve(ctx, r)
 	if err != nil {
 		return row, err
 	}
@@ -112,11 +112,11 @@ func (es *egressIPs) CreateEgressIP(ctx context.Context, r overlay.EgressIPReque
 }
 
 // resolve checks a request and looks up its network and node.
-func (es *egressIPs) resolve(r overlay.EgressIPRequest) (e overlay.EgressIP, err error) {
+func (es *egressIPs) resolve(ctx context.Context, r overlay.EgressIPRequest) (e overlay.EgressIP, err error) {
 	if err := r.Validate(); err != nil {
 		return e, err
 	}
-	if err := es.requireOnAllNodes(overlay.EgressIPLevel, overlay.CreatingEgressIP); err != nil {
+	if err := es.requireOnAllNodes(ctx, overlay.EgressIPLevel, overlay.CreatingEgressIP); err != nil {
 		return e, err
 	}
 	n, err := es.findNetwork(r.Network)

@@ -21,9 +21,10 @@ import (
 )
 
 const (
-	nodeTimeout        = time.Second // for one request to another node
-	nodeConcurrency    = 16          // concurrent requests to other nodes
-	maxLeaseAttempts   = 3           // another node may take the reclaimed addresses first
+	recordWait         = 3 * time.Second // for gossip to deliver a node's record
+	nodeTimeout        = time.Second     // for one request to another node
+	nodeConcurrency    = 16              // concurrent requests to other nodes
+	maxLeaseAttempts   = 3               // another node may take the reclaimed addresses first
 	forcedFenceTimeout = 10 * time.Minute
 )
 

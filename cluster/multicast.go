@@ -1,14 +1,16 @@
 package cluster
 
 import (
+	"context"
+
 	"github.com/heddle-net/heddle/overlay"
 )
 
 // checkMulticastSupported returns an error if a network is to start carrying multicast while any
 // node, workers included, runs a version that would not flood it.
-func (ns *networks) checkMulticastSupported(from, to overlay.NetworkSpec) error {
+func (ns *networks) checkMulticastSupported(ctx context.Context, from, to overlay.NetworkSpec) error {
 	if from.HasMulticast() || !to.HasMulticast() {
 		return nil
 	}
-	return ns.requireOnAllNodes(overlay.MulticastLevel, overlay.EnablingMulticast)
+	return ns.requireOnAllNodes(ctx, overlay.MulticastLevel, overlay.EnablingMulticast)
 }

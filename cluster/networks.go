@@ -61,7 +61,7 @@ func (ns *networks) CreateNetwork(
 	if err := ns.checkTransitOverlap(s.Subnets); err != nil {
 		return overlay.NetworkRow{}, err
 	}
-	if err := ns.checkMulticastSupported(overlay.NetworkSpec{}, s); err != nil {
+	if err := ns.checkMulticastSupported(ctx, overlay.NetworkSpec{}, s); err != nil {
 		return overlay.NetworkRow{}, err
 	}
 	if err := overlay.ValidateReserve(s.Labels); err != nil {
@@ -150,7 +150,7 @@ func (ns *networks) UpdateNetwork(
 		err = ns.checkSharedParent(next, n.ID)
 	}
 	if err == nil {
-		err = ns.checkMulticastSupported(n.NetworkSpec, next)
+		err = ns.checkMulticastSupported(ctx, n.NetworkSpec, next)
 	}
 	if err != nil {
 		return overlay.NetworkRow{}, err
@@ -181,7 +181,7 @@ func (ns *networks) UpdateCluster(
 	ctx context.Context, u overlay.ClusterUpdate,
 ) (overlay.Params, error) {
 	if u.TransitSubnet.IsValid() {
-		if err := ns.checkTransitSupported(); err != nil {
+		if err := ns.checkTransitSupported(ctx); err != nil {
 			return overlay.Params{}, err
 		}
 	}

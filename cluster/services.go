@@ -68,7 +68,7 @@ func (ss *services) CreateService(
 	if err := r.Validate(); err != nil {
 		return overlay.ServiceRow{}, err
 	}
-	if err := ss.checkPolicySupported(r.Policy); err != nil {
+	if err := ss.checkPolicySupported(ctx, r.Policy); err != nil {
 		return overlay.ServiceRow{}, err
 	}
 	if err := ss.checkWireGuardPorts(r.Publish); err != nil {
@@ -155,7 +155,7 @@ func (ss *services) UpdateService(
 	if err := u.Validate(); err != nil {
 		return overlay.ServiceRow{}, err
 	}
-	if err := ss.checkPolicySupported(u.Policy.Apply(overlay.Policy{})); err != nil {
+	if err := ss.checkPolicySupported(ctx, u.Policy.Apply(overlay.Policy{})); err != nil {
 		return overlay.ServiceRow{}, err
 	}
 	if err := ss.checkWireGuardPorts(u.Publish); err != nil {
@@ -231,11 +231,11 @@ func (ss *services) compatiblePorts(
 
 // checkPolicySupported returns an error if a node's version would ignore the policy and so admit
 // every client. HideClient is exempt because those versions always hide clients.
-func (ss *services) checkPolicySupported(p overlay.Policy) error {
+func (ss *services) checkPolicySupported(ctx context.Context, p overlay.Policy) error {
 	if p.HideClient = false; p.IsZero() {
 		return nil
 	}
-	return ss.requireOnAllNodes(overlay.IngressLevel, overlay.SettingPolicy)
+	return ss.requireOnAllNodes(ctx, overlay.IngressLevel, overlay.SettingPolicy)
 }
 
 func hasSCTP(own []overlay.ServicePort, published []overlay.Publish) bool {

@@ -213,15 +213,7 @@ func (c egressCluster) checkFixedNode() {
 		_, err := c.Do(ctx, c.m, "egress", "rm", "partner")
 		return err
 	})
-	var err error
-	c.waitFor(slowTimeout, "the restarted manager learns the version of every node", func(ctx context.Context) error {
-		_, err = c.Do(ctx, c.m, "egress", "create", "ipv4", "--network", "blue", "--node", gateway.Name(), "--address", gateway.Addr().String())
-		if err != nil && strings.Contains(err.Error(), "version unknown") {
-			return err
-		}
-		return nil
-	})
-	c.must(err)
+	c.heddle(c.m, "egress", "create", "ipv4", "--network", "blue", "--node", gateway.Name(), "--address", gateway.Addr().String())
 	c.awaitSource(c.m, "other", gateway.Addr())
 	c.waitFor(slowTimeout, "IPv6 is rejected", func(context.Context) error {
 		if got := c.greet(c.m, func(args []string) []string { return inNetns("other", args) }, c.partner.Addr6(), "-n", "1"); !strings.Contains(fmt.Sprint(got.Errors), "permission denied") {
