@@ -4,7 +4,6 @@ package e2e
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -72,18 +71,13 @@ func TestHTTPFromEveryHostDualStack(t *testing.T) {
 }
 
 // awaitAcknowledged runs an attach, and repeats it while it warns that a node has not acknowledged
-// the workload. attach waits only about 100 ms for that, which a busy node can exceed. It reports
-// whether the first attach was acknowledged.
+// the workload. It reports whether the first attach was acknowledged.
 func (env testEnv) awaitAcknowledged(h *lab.Host, name, network string, flags ...string) bool {
 	env.t.Helper()
 	attempts := 0
 	env.waitFor(slowTimeout, "all nodes acknowledge "+name, func(context.Context) error {
 		attempts++
-		warning := env.heddleStderr(h, append([]string{"attach", name, "--network", network}, flags...)...)
-		if strings.Contains(warning, "not acknowledged") {
-			return errors.New(warning)
-		}
-		return nil
+		return env.tryAttach(h, name, network, flags...)
 	})
 	return attempts == 1
 }
@@ -93,20 +87,6 @@ func (env testEnv) attachAcknowledged(h *lab.Host, name, network string, flags .
 	env.t.Helper()
 	env.awaitAcknowledged(h, name, network, flags...)
 	return env.detachLater(h, name)
-}
-
-// detachLater returns a workload's endpoint, and detaches the workload when the test ends.
-func (env testEnv) detachLater(h *lab.Host, name string) cluster.Endpoint {
-	env.t.Helper()
-	env.t.Cleanup(func() {
-		env.runFinalChecks()
-		_, _ = env.Do(context.Background(), h, "detach", name)
-	})
-	e := env.endpoint(h, name)
-	if e.Name == "" {
-		env.t.Fatalf("%s does not list %s after attaching it", h.Name(), name)
-	}
-	return e
 }
 
 // A workload is reachable as soon as attach returns without a warning: the first packet passes in

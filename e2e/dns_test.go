@@ -51,9 +51,15 @@ func (env testEnv) checkResolves(h *lab.Host, workload, name string, to ...clust
 			}
 		}
 		slices.Sort(want)
-		got, err := env.getent(env.t.Context(), h, workload, database, name)
-		if len(want) > 0 && err != nil || fmt.Sprint(got) != fmt.Sprint(want) {
-			env.t.Errorf("%s got %s for %q (%v), want %s", workload, got, name, err, want)
+		err := env.afterAttach(func(ctx context.Context) error {
+			got, err := env.getent(ctx, h, workload, database, name)
+			if len(want) > 0 && err != nil || fmt.Sprint(got) != fmt.Sprint(want) {
+				return fmt.Errorf("%s got %s for %q (%v), want %s", workload, got, name, err, want)
+			}
+			return nil
+		})
+		if err != nil {
+			env.t.Error(err)
 		}
 	}
 }

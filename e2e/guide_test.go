@@ -33,7 +33,7 @@ const natGuide = "cloud-and-home.md"
 
 // slowPeer matches the warning that an attach or a detach prints if another node acknowledges it
 // late, for example on a busy machine or while that node is starting WireGuard.
-var slowPeer = regexp.MustCompile(`(?m)^heddle: warning: node \S+ (?:has not acknowledged|did not acknowledge) .*\n`)
+var slowPeer = regexp.MustCompile(`(?m)^heddle: warning: (?:node \S+|\d+ nodes) (?:ha(?:s|ve) not acknowledged|did not acknowledge) .*\n`)
 
 // swarmMarker identifies the Swarm migration page, which is slow and has its own test.
 const swarmMarker = "# docker swarm "
