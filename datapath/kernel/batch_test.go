@@ -10,7 +10,6 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/datapathtest"
-	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // requestCounts returns the number of netlink requests so far, and how many of them were dumps. The loop
@@ -125,13 +124,8 @@ func TestResyncAfterLostNotifications(t *testing.T) {
 	mac := datapathtest.Endpoint{N: 1499}.MAC().String()
 	run(t, ns, "bridge", "fdb", "del", mac, "dev", "vx0", "self")
 	w.mu.Unlock()
-	begin := time.Now()
 	c := n.o.Config()
-	for ops := n.pendingOps(t, &c); len(ops) > 0; ops = n.pendingOps(t, &c) {
-		if time.Since(begin) > testenv.Timeout {
-			t.Fatalf("%d operations remain, the first is %v", len(ops), ops[0])
-		}
-	}
+	n.waitForSync(t, "the repair", &c)
 	if !dropped(run(t, ns, "cat", "/proc/net/netlink")) {
 		t.Error("no notification was lost, so the test is ineffective")
 	}

@@ -22,7 +22,6 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 	"github.com/heddle-net/heddle/datapath/wireguard"
-	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // encryptedLab is a set of hosts in one encrypted network, with one workload each. Host i has the
@@ -283,11 +282,7 @@ func TestNoCleartextDuringRepair(t *testing.T) {
 		t.Run(d.name, func(t *testing.T) {
 			d.damage()
 			begin := time.Now()
-			for len(n.pendingOps(t, &c)) > 0 {
-				if time.Since(begin) > testenv.Timeout {
-					t.Fatalf("operations remain: %v", n.pendingOps(t, &c))
-				}
-			}
+			n.waitForSync(t, "the repair", &c)
 			repaired := time.Since(begin)
 			t.Logf("repaired in %v, traffic after %v more", repaired, waitForTraffic(d.name))
 			for _, tap := range taps {
