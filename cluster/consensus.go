@@ -106,7 +106,11 @@ func (c *consensus) managersBelow(level int) []string {
 // requireOnAllNodes returns an error for an operation while any node, workers included, is not known
 // to support a feature level.
 func (c *consensus) requireOnAllNodes(ctx context.Context, level int, operation string) error {
-	nodes := slices.Collect(maps.Values(c.state.View().Nodes))
+	return c.requireOn(ctx, slices.Collect(maps.Values(c.state.View().Nodes)), level, operation)
+}
+
+// requireOn is like requireOnAllNodes for the given nodes.
+func (c *consensus) requireOn(ctx context.Context, nodes []overlay.Node, level int, operation string) error {
 	c.awaitRecords(ctx, nodes)
 	behind := overlay.Behind(level, nodes, c.Observer.Record)
 	if len(behind) == 0 {
@@ -116,6 +120,9 @@ func (c *consensus) requireOnAllNodes(ctx context.Context, level int, operation 
 	return overlay.Waits(operation, level, behind)
 }
 
+// recordTimeout is how long a feature level check waits for the node records that it lacks.
+const recordTimeout = 3 * time.Second
+
 // awaitRecords waits briefly for the node records that gossip has not delivered yet, as happens
 // right after this manager has started or a node has joined.
 func (c *consensus) awaitRecords(ctx context.Context, nodes []overlay.Node) {
@@ -123,13 +130,13 @@ func (c *consensus) awaitRecords(ctx context.Context, nodes []overlay.Node) {
 		_, known := c.Observer.Record(n.ID)
 		return !known
 	}
-	ctx, cancel := context.WithTimeout(ctx, recordWait)
+	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
 	defer cancel()
 	for slices.ContainsFunc(nodes, unknown) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(recordWait / 100):
+		case <-time.After(recordTimeout / 100):
 		}
 	}
 }

@@ -55,16 +55,16 @@ func (o lateObserver) Record(id overlay.NodeID) (overlay.NodeRecord, bool) {
 
 // A manager that has just started does not mistake a node record that is on its way for an old version.
 func TestLevelCheckWaitsForNodeRecords(t *testing.T) {
-	for _, delay := range []time.Duration{0, recordWait / 2, time.Hour} {
+	for _, delay := range []time.Duration{0, recordTimeout / 2, time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
 			c, observer := newLocalConsensus(t)
 			begin := time.Now()
 			c.Observer = lateObserver{observer, begin.Add(delay)}
 			err := c.requireOnAllNodes(t.Context(), overlay.MulticastLevel, overlay.EnablingMulticast)
-			if wantErr := delay > recordWait; (err != nil) != wantErr {
+			if wantErr := delay > recordTimeout; (err != nil) != wantErr {
 				t.Errorf("with records after %v: got error %v, want an error: %v", delay, err, wantErr)
 			}
-			if got, want := time.Since(begin), min(delay, recordWait); got != want {
+			if got, want := time.Since(begin), min(delay, recordTimeout); got != want {
 				t.Errorf("with records after %v: waited %v, want %v", delay, got, want)
 			}
 		})

@@ -84,7 +84,7 @@ func (ks *keys) rotate(ctx context.Context) error {
 // due returns a key that is due for rotation, or "". Nothing is due while a member is too old to
 // support rotation.
 func (ks *keys) due(v *state.View) string {
-	if v.Level < overlay.KeysLevel || len(ks.outdatedNodes(v)) > 0 {
+	if v.Level < overlay.KeysLevel || ks.hasOutdatedNodes(v) {
 		return ""
 	}
 	for _, k := range v.Params.Keys(v.Made) {
@@ -95,12 +95,9 @@ func (ks *keys) due(v *state.View) string {
 	return ""
 }
 
-// outdatedNodes returns the names of the members that do not support rotating the CA or signing
-// key.
-func (ks *keys) outdatedNodes(v *state.View) []string {
-	all := slices.Collect(maps.Values(v.Nodes))
-	slices.SortFunc(all, func(a, b overlay.Node) int { return int(a.Number) - int(b.Number) })
-	return overlay.Behind(overlay.KeysLevel, all, ks.Observer.Record)
+// hasOutdatedNodes reports whether any member is not known to support rotating the CA or signing key.
+func (ks *keys) hasOutdatedNodes(v *state.View) bool {
+	return len(overlay.Behind(overlay.KeysLevel, slices.Collect(maps.Values(v.Nodes)), ks.Observer.Record)) > 0
 }
 
 // newKey returns the command that starts the rotation of a key.
@@ -214,10 +211,10 @@ func (ks *keys) Keys(context.Context) ([]overlay.KeyRow, error) {
 // ReplaceKeys starts rotating the requested keys, unless they are already being rotated. The
 // current leader, and any later one, completes the rotation in the background.
 func (ks *keys) ReplaceKeys(ctx context.Context, c overlay.KeyChange) ([]overlay.KeyRow, error) {
-	v := ks.state.View()
-	if outdated := ks.outdatedNodes(v); len(outdated) > 0 {
-		return nil, overlay.Waits("rotating the cluster's keys", overlay.KeysLevel, outdated)
+	if err := ks.requireOnAllNodes(ctx, overlay.KeysLevel, "rotating the cluster's keys"); err != nil {
+		return nil, err
 	}
+	v := ks.state.View()
 	for _, k := range []struct {
 		key       string
 		requested bool

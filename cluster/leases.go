@@ -21,10 +21,9 @@ import (
 )
 
 const (
-	recordWait         = 3 * time.Second // for gossip to deliver a node's record
-	nodeTimeout        = time.Second     // for one request to another node
-	nodeConcurrency    = 16              // concurrent requests to other nodes
-	maxLeaseAttempts   = 3               // another node may take the reclaimed addresses first
+	nodeTimeout        = time.Second // for one request to another node
+	nodeConcurrency    = 16          // concurrent requests to other nodes
+	maxLeaseAttempts   = 3           // another node may take the reclaimed addresses first
 	forcedFenceTimeout = 10 * time.Minute
 )
 
@@ -47,7 +46,7 @@ func (ls *leases) Grant(
 	if err := checkEncrypted(ls.state.View().Nodes[node], n); err != nil {
 		return reply, err
 	}
-	if err := cmp.Or(ls.checkSupported(node, n), ls.checkMove(ctx, n, r.Move)); err != nil {
+	if err := cmp.Or(ls.checkSupported(ctx, node, n), ls.checkMove(ctx, n, r.Move)); err != nil {
 		return reply, err
 	}
 	for attempt := range maxLeaseAttempts {
@@ -74,8 +73,13 @@ func (ls *leases) Grant(
 }
 
 // checkSupported returns an error if the node's version would misinterpret the network.
-func (ls *leases) checkSupported(node overlay.NodeID, n overlay.Network) error {
+func (ls *leases) checkSupported(ctx context.Context, node overlay.NodeID, n overlay.Network) error {
 	record, ok := ls.Observer.Record(node)
+	// A version that ignored these settings would expose traffic, so it is worth a wait to learn it.
+	if !ok && (usesEgressIPs(ls.state.Floating(), n.ID) || usesAllowFrom(ls.state.View(), n.ID)) {
+		ls.awaitRecords(ctx, []overlay.Node{{ID: node}})
+		record, ok = ls.Observer.Record(node)
+	}
 	if !ok {
 		return nil
 	}

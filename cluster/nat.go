@@ -2,20 +2,13 @@ package cluster
 
 import (
 	"context"
+	"maps"
 	"net/netip"
 	"slices"
-	"time"
 
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/overlay"
-)
-
-const (
-	// recordTimeout is how long a NATed node's join waits for the records of nodes that have just
-	// joined, which tell their versions.
-	recordTimeout      = 2 * time.Second
-	recordPollInterval = 20 * time.Millisecond
 )
 
 func isRelayed(control, gossip netip.AddrPort) bool {
@@ -33,36 +26,8 @@ func (ts *tokens) checkNATedJoin(ctx context.Context, r rpc.JoinRequest) error {
 		return overlay.Errorf(overlay.Denied,
 			"a manager must be reachable by the other nodes; make this host reachable, or join it with a worker token, which lets it use a relay")
 	}
-	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
-	defer cancel()
-	for {
-		behind, unknown := ts.withoutNATSupport()
-		if len(behind) == 0 {
-			return nil
-		}
-		if !unknown || ctx.Err() != nil {
-			return overlay.Waits("joining through a relay", overlay.NATLevel, behind)
-		}
-		time.Sleep(recordPollInterval)
-	}
-}
-
-// withoutNATSupport describes the nodes that are not known to support NATed nodes. unknown reports
-// whether the record of any of them is missing.
-func (c *consensus) withoutNATSupport() (behind []string, unknown bool) {
-	var reachable []overlay.Node
-	for _, n := range c.state.View().Nodes {
-		if !n.NATed() {
-			reachable = append(reachable, n)
-		}
-	}
-	behind = overlay.Behind(overlay.NATLevel, reachable, func(id overlay.NodeID) (overlay.NodeRecord, bool) {
-		r, ok := c.Observer.Record(id)
-		unknown = unknown || !ok
-		return r, ok
-	})
-	slices.Sort(behind)
-	return behind, unknown
+	reachable := slices.DeleteFunc(slices.Collect(maps.Values(ts.state.View().Nodes)), overlay.Node.NATed)
+	return ts.requireOn(ctx, reachable, overlay.NATLevel, "joining through a relay")
 }
 
 // guardNAT calls join, unless that would put a NATed node into one cluster with a node whose version

@@ -58,7 +58,7 @@ func (ps *policies) setPolicy(
 	v := ps.state.View()
 	change, err := policy.Review(ps.policyTarget(v, n), r.Policy)
 	if err == nil && r.Policy != nil {
-		err = ps.checkPolicyFits(v, n, r.Policy)
+		err = ps.checkPolicyFits(ctx, v, n, r.Policy)
 	}
 	if err != nil || r.DryRun {
 		return change, err
@@ -86,7 +86,9 @@ func (ps *policies) policyTarget(v *state.View, n overlay.Network) policy.Target
 
 // checkPolicyFits returns an error if a node would ignore the policy, or if the cluster state would
 // become too large.
-func (ps *policies) checkPolicyFits(v *state.View, n overlay.Network, p *overlay.NetworkPolicy) error {
+func (ps *policies) checkPolicyFits(
+	ctx context.Context, v *state.View, n overlay.Network, p *overlay.NetworkPolicy,
+) error {
 	nodes := slices.Collect(maps.Values(v.Nodes))
 	if n.Policy != nil { // nodes were checked for its first policy, and one that is away must not block a revocation
 		nodes = slices.DeleteFunc(nodes, func(node overlay.Node) bool {
@@ -94,9 +96,8 @@ func (ps *policies) checkPolicyFits(v *state.View, n overlay.Network, p *overlay
 			return !known
 		})
 	}
-	if behind := overlay.Behind(overlay.NetworkPolicyLevel, nodes, ps.Observer.Record); len(behind) > 0 {
-		slices.Sort(behind)
-		return overlay.Waits(overlay.SettingNetworkPolicy, overlay.NetworkPolicyLevel, behind)
+	if err := ps.requireOn(ctx, nodes, overlay.NetworkPolicyLevel, overlay.SettingNetworkPolicy); err != nil {
+		return err
 	}
 	size := p.Size()
 	for _, other := range v.Networks() {
