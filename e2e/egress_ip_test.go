@@ -14,6 +14,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
+	"github.com/heddle-net/heddle/e2e/released"
 )
 
 // egressCluster has a manager with the workloads app, which is tagged, and other. Two workers are
@@ -248,4 +249,30 @@ func (c egressCluster) checkExcludedGateway() {
 	c.heddleFails(c.m, 1, []string{"may not join network blue", "--label-add zone=prod"}, create("refused")...)
 	c.heddle(c.m, "policy", "rm", "blue")
 	c.awaitSource(c.m, "app", gateway.Addr())
+}
+
+// The released version would send selected traffic with its node's address, so a node that runs it
+// never has workloads in a network with an egress IP.
+func TestEgressIPsAndReleasedVersion(t *testing.T) {
+	t.Parallel()
+	needRoot(t)
+	binary := buildCommit(t, released.Commit) // first, so that it is removed after the hosts
+	env := startHosts(t, cluster.Config{Managers: 1, Spare: 1})
+	m, old := env.Host(1), env.Host(2)
+	env.must(old.StopDaemon())
+	old.Install(binary)
+	env.must(old.StartDaemon())
+	env.markModified(old)
+	env.must(env.Form(t.Context()))
+	env.heddle(m, "network", "create", "blue")
+	join := []string{"join", m.Addr().String(), "--token", env.heddle(m, "token", "create", "worker", "-q")}
+	create := []string{"egress", "create", "out", "--network", "blue", "--node", m.Name()}
+
+	env.heddle(old, join...)
+	env.heddleFails(m, 1, []string{"requires feature level 10", "upgrade heddle on n2"}, create...)
+
+	env.heddle(old, "leave")
+	env.heddle(m, create...)
+	env.heddle(old, join...)
+	env.heddleFails(old, 1, []string{"network blue has an egress IP", "upgrade it"}, "attach", "app", "--network", "blue")
 }

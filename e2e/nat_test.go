@@ -16,6 +16,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/released"
+	"github.com/heddle-net/heddle/overlay"
 )
 
 // moveBehindNAT calls Lab.NAT and marks the hosts as modified.
@@ -218,7 +219,7 @@ func TestNATedWorkerAndReleasedVersion(t *testing.T) {
 	env.heddleFails(home, 1, []string{"cannot join through NAT", "upgrade heddle on all nodes"}, join...)
 
 	upgrade(m)
-	env.waitForOutput(m, []string{"node", "ls"}, "Leader")
+	env.waitForOutput(m, []string{"status", "--format", "{{.Level}}"}, fmt.Sprint(overlay.Level))
 	env.heddle(old, join...)
 	env.waitForOutput(m, []string{"node", "ls"}, released.Commit[:7])
 	env.heddleFails(m, 1, []string{"adding a device requires feature level 10", "upgrade heddle on n2"}, "device", "add", "phone", "--network", "blue")
