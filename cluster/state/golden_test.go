@@ -209,8 +209,12 @@ func FuzzApply(f *testing.F) {
 		f.Add(e)
 	}
 	f.Add([]byte(`{"v":1,"level":1,"kind":"grant","body":{"addrs":["::ffff:10.1.0.1","fe80::1%x"]}}`))
+	step := 5
+	if testing.Short() {
+		step = 25
+	}
 	f.Fuzz(func(t *testing.T, entry []byte) {
-		for n := 0; n < len(sampleLog()); n += 5 {
+		for n := 0; n < len(sampleLog()); n += step {
 			a, b := New(), New()
 			for i, c := range sampleLog()[:n] {
 				e, _ := Encode(Level, "", c)

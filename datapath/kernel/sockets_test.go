@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 
@@ -192,6 +193,7 @@ func TestSocketBalancingDuringChanges(t *testing.T) {
 				changed <- err
 				return
 			}
+			runtime.Gosched() // with -cpu 1, each request would otherwise wait for a preemption
 		}
 	}()
 	by := map[string]int{}
