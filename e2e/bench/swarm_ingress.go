@@ -29,7 +29,7 @@ func (b *bench) swarmIngress(ctx context.Context) (err error) {
 		fmt.Fprintln(os.Stderr, "skipped:", reason)
 		return nil
 	}
-	l, err := vm.New(ctx, vm.Config{Hosts: 3, Memory: 768})
+	l, err := vm.New(ctx, vm.Config{Hosts: 3})
 	if err != nil {
 		return err
 	}

@@ -25,8 +25,10 @@ import (
 const bootTimeout = 5 * time.Minute
 
 // kernelArgs disables features that are slow under emulation and protect nothing here, and names
-// the NIC eth0.
-const kernelArgs = "console=ttyS0 quiet mitigations=off apparmor=0 net.ifnames=0 panic=-1"
+// the NIC eth0. With address space randomization, qemu translates a program's code again each time
+// that the program starts.
+const kernelArgs = "console=ttyS0 quiet mitigations=off apparmor=0 audit=0 init_on_alloc=0 nokaslr norandmaps " +
+	"net.ifnames=0 panic=-1"
 
 // Host is a virtual machine. Its methods are safe for concurrent use, except for Boot and PowerOff.
 type Host struct {

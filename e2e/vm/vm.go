@@ -25,7 +25,7 @@ import (
 // Config describes the machines to create.
 type Config struct {
 	Hosts  int                     // at most 200
-	Memory int                     // MiB per host; default 512
+	Memory int                     // MiB per host; default 1024
 	Bare   bool                    // do not install heddle
 	Files  func(root string) error // adds files to the hosts' root file system, staged at root
 }
@@ -60,7 +60,7 @@ func Missing() string {
 // set, heddle is installed with `make install` but not enabled.
 func New(ctx context.Context, cfg Config) (*Lab, error) {
 	if cfg.Memory == 0 {
-		cfg.Memory = 512
+		cfg.Memory = 1024
 	}
 	l := &Lab{sw: newSwitch()}
 	err := l.prepare(ctx, cfg)
