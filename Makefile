@@ -88,7 +88,7 @@ slow: build setup-all reporter ## run the cluster scenarios that `make test` omi
 	$(TEST) -timeout 40m -parallel 3 -skip $(CORE) ./e2e
 
 vm: build setup-all reporter ## run the scenarios on Debian's kernel and systemd in qemu; RUN=REGEXP selects tests (root)
-	$(TEST) $(VMFLAGS) -timeout 40m -run '$(RUN)' ./e2e/vm
+	$(TEST) $(VMFLAGS) -timeout 60m -run '$(RUN)' ./e2e/vm
 
 mutants: need-go ## check that the tests catch deliberately injected bugs; RUN=REGEXP selects mutants
 	$(GO) build -C tools -o ../bin/mutants ./mutants

@@ -24,7 +24,7 @@ func TestFirewalldReloads(t *testing.T) {
 	env.run(env.hostA, "firewall-cmd", "--state") // blocks until firewalld has loaded its rules
 	env.checkReachable(env.hostB, "b", a)
 	before := env.nftRules(env.hostA)
-	env.run(env.hostA, "firewall-cmd", "--reload")
+	env.reloadFirewalld(env.hostA)
 	env.checkReachable(env.hostA, "a", b)
 	env.checkReachable(env.hostB, "b", a)
 	if after := env.nftRules(env.hostA); after != before || before == "" {
@@ -64,8 +64,16 @@ func TestFirewalldAllowsPublishedPorts(t *testing.T) {
 		if fetch(t.Context(), "80") == nil {
 			t.Errorf("%s, the host's own port 80 is open, so the test is ineffective", when)
 		}
-		env.run(env.hostA, "firewall-cmd", "--reload")
+		env.reloadFirewalld(env.hostA)
 	}
+}
+
+// reloadFirewalld makes the D-Bus call of `firewall-cmd --reload`. That command gives up after 25 s,
+// which a reload can exceed under emulation.
+func (env testEnv) reloadFirewalld(h *vm.Host) {
+	env.t.Helper()
+	const service = "org.fedoraproject.FirewallD1"
+	env.run(h, "busctl", "--timeout=300", "call", service, "/org/fedoraproject/FirewallD1", service, "reload")
 }
 
 // nftRules returns heddle's nftables tables in the host's namespace, without counter values.
