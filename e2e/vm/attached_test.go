@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/vm"
 )
@@ -38,7 +37,7 @@ func (env testEnv) startAttachedUnit(h *vm.Host) {
 // awaitUnitReachable waits until a workload reaches the unit by its alias.
 func (env testEnv) awaitUnitReachable(h *vm.Host, to string) {
 	env.t.Helper()
-	env.waitFor(time.Minute, "the unit is reachable by its alias", func(ctx context.Context) error {
+	env.waitFor("the unit is reachable by its alias", func(ctx context.Context) error {
 		output, err := h.Output(ctx, probeInWorkload(to, "fetch", "http://shop/")...)
 		if err == nil && !strings.HasPrefix(output, "a-unit") {
 			err = fmt.Errorf("got %q", output)
@@ -65,7 +64,7 @@ func TestAttachedSystemdUnit(t *testing.T) {
 		t.Errorf("the unit's endpoint changed from %+v to %+v", first, again)
 	}
 	env.run(env.hostA, "systemctl", "stop", "page")
-	env.waitFor(time.Minute, "the unit is detached", func(ctx context.Context) error {
+	env.waitFor("the unit is detached", func(ctx context.Context) error {
 		output, err := env.hostA.Output(ctx, "heddle", "endpoint", "ls", "--local", "-q")
 		if err == nil && strings.TrimSpace(output) != "" {
 			err = fmt.Errorf("leftover endpoint %s", output)

@@ -42,7 +42,7 @@ func TestContainersAfterReboot(t *testing.T) {
 	env := sharedCluster(t)
 	b := env.attach(env.hostB, "b")
 	env.startDocker(env.hostA)
-	env.waitFor(time.Minute, "Docker has the cluster's network", func(ctx context.Context) error {
+	env.waitFor("Docker has the cluster's network", func(ctx context.Context) error {
 		return env.hostA.Run(ctx, "docker", "network", "inspect", network)
 	})
 	run := func(name string, flags ...string) {
@@ -64,7 +64,7 @@ func TestContainersAfterReboot(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"web", "db"} {
-		env.waitFor(2*time.Minute, name+" reaches the other host", func(ctx context.Context) error {
+		env.waitFor(name+" reaches the other host", func(ctx context.Context) error {
 			return env.hostA.Run(ctx, "docker", "exec", name, "busybox", "ping", "-c", "1", "-W", "2", b.IPv4.Addr().String())
 		})
 		env.awaitReachable(env.hostB, "b", env.endpoint(env.hostA, name))
@@ -72,7 +72,7 @@ func TestContainersAfterReboot(t *testing.T) {
 	if after := [2]string{env.containerAddrs("web"), env.containerAddrs("db")}; after != before {
 		t.Errorf("the containers' addresses changed from %q to %q", before, after)
 	}
-	env.waitFor(time.Minute, "only the two restarted containers have endpoints", func(ctx context.Context) error {
+	env.waitFor("only the two restarted containers have endpoints", func(ctx context.Context) error {
 		output, err := env.hostA.Output(ctx, "heddle", "endpoint", "ls", "--local", "-q")
 		if n := len(strings.Fields(output)); err == nil && n != 2 {
 			err = fmt.Errorf("got %d endpoints:\n%s", n, output)

@@ -35,7 +35,7 @@ func TestNodeLocalDrivers(t *testing.T) {
 		t.Log(what, time.Since(start).Round(time.Second))
 	}
 	checkConnectivity := func(ctx context.Context) error {
-		env.waitFor(3*time.Minute, "connectivity is as expected", m.Check)
+		env.waitFor("connectivity is as expected", m.Check)
 		return nil
 	}
 	do("attach", m.CreateParents, m.Attach, checkConnectivity)
@@ -57,7 +57,7 @@ func TestNodeLocalDrivers(t *testing.T) {
 	env.run(env.hostA, "heddle", "detach", "lonely")
 	env.run(env.hostA, "heddle", "network", "rm", "host", "none")
 	do("detach", m.Detach)
-	env.waitFor(3*time.Minute, "VLAN links are removed with the last workload", func(ctx context.Context) error {
+	env.waitFor("VLAN links are removed with the last workload", func(ctx context.Context) error {
 		left, err := env.hostA.Output(ctx, "ip", "-br", "link", "show", "type", "vlan")
 		if err == nil && left != "" {
 			err = fmt.Errorf("leftover links: %s", left)

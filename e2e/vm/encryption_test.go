@@ -9,7 +9,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/vm"
@@ -21,7 +20,7 @@ func TestKernelWireGuard(t *testing.T) {
 	env := sharedCluster(t)
 	env.run(env.hostA, "heddle", "network", "create", "sealed", "--encrypted", "--ipv6")
 	t.Cleanup(func() {
-		err := cluster.Eventually(context.Background(), 30*time.Second, func(ctx context.Context) error {
+		err := cluster.Eventually(context.Background(), waitTimeout, func(ctx context.Context) error {
 			return env.hostA.Run(ctx, "heddle", "network", "rm", "sealed")
 		})
 		if err != nil {
@@ -30,7 +29,7 @@ func TestKernelWireGuard(t *testing.T) {
 	})
 	a, b := env.attachTo("sealed", env.hostA, "sa"), env.attachTo("sealed", env.hostB, "sb")
 	for _, h := range []*vm.Host{env.hostA, env.hostB} {
-		env.waitFor(time.Minute, h.Name()+" reports its encryption implementation", func(context.Context) error {
+		env.waitFor(h.Name()+" reports its encryption implementation", func(context.Context) error {
 			var rows []struct{ Encryption string }
 			err := json.Unmarshal([]byte(env.run(h, "heddle", "node", "inspect", h.Name())), &rows)
 			if err == nil && (len(rows) != 1 || rows[0].Encryption != "kernel") {

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/dockerd"
@@ -42,7 +41,7 @@ func TestDebianGuest(t *testing.T) {
 	docker := func(args ...string) func(context.Context) error {
 		return func(ctx context.Context) error { _, err := engine.Do(ctx, args...); return err }
 	}
-	env.waitFor(time.Minute, "Docker has the network", docker("network", "inspect", "app"))
+	env.waitFor("Docker has the network", docker("network", "inspect", "app"))
 	must(docker("run", "-d", "--name", "web", "--network", "app", dockerd.Busybox, "sleep", "3600")(ctx))
 
 	const mac = "52:54:00:71:00:09"
@@ -53,7 +52,7 @@ func TestDebianGuest(t *testing.T) {
 	}
 	checkGuest := func(when string) {
 		t.Helper()
-		env.waitFor(time.Minute, when, func(ctx context.Context) error {
+		env.waitFor(when, func(ctx context.Context) error {
 			config, err := guest.Output(ctx, "sh", "-c", "ip addr show eth0 -tentative; ip route; ip -6 route; cat /run/systemd/netif/links/*")
 			for _, want := range []string{
 				"10.71.0.200/24", "fd00:71::200/128", "mtu 1450", "default via 10.71.0.1", "fd00:71::/64 dev eth0",

@@ -21,8 +21,8 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// bootTimeout is thirty times as long as a boot on an idle machine.
-const bootTimeout = 5 * time.Minute
+// bootTimeout allows for a reboot with Docker containers, which can exceed five minutes on a slow machine.
+const bootTimeout = 15 * time.Minute
 
 // kernelArgs disables features that are slow under emulation and protect nothing here, and names
 // the NIC eth0. With address space randomization, qemu translates a program's code again each time

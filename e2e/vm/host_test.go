@@ -5,7 +5,6 @@ package vm_test
 import (
 	"context"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -59,7 +58,7 @@ func TestFirewalldAllowsPublishedPorts(t *testing.T) {
 	}
 	for _, when := range []string{"with firewalld", "after a reload"} {
 		for _, port := range []string{"8080", "8081"} {
-			env.waitFor(time.Minute, "port "+port+" "+when, func(ctx context.Context) error { return fetch(ctx, port) })
+			env.waitFor("port "+port+" "+when, func(ctx context.Context) error { return fetch(ctx, port) })
 		}
 		if fetch(t.Context(), "80") == nil {
 			t.Errorf("%s, the host's own port 80 is open, so the test is ineffective", when)
@@ -90,7 +89,7 @@ func TestNetworkdRestartsUnderTraffic(t *testing.T) {
 	before := env.networkConfig(env.hostA)
 	stopPing := env.startPing(env.hostA, "a", b)
 	env.run(env.hostA, "systemctl", "restart", "systemd-networkd")
-	env.run(env.hostA, "/lib/systemd/systemd-networkd-wait-online", "--timeout=20")
+	env.run(env.hostA, "/lib/systemd/systemd-networkd-wait-online", "--timeout=120")
 	stopPing()
 	if after := env.networkConfig(env.hostA); after != before {
 		t.Errorf("links, addresses, routes and rules changed from\n%s\nto\n%s", before, after)

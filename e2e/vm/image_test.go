@@ -8,7 +8,6 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 )
 
 // The daemon runs in a container, using the commands in docs/installing.md. It attaches workloads
@@ -42,7 +41,7 @@ func TestDaemonInContainer(t *testing.T) {
 		return env.run(h, append([]string{"docker", "exec", "heddle", "heddle"}, args...)...)
 	}
 	responds := func(ctx context.Context) error { return h.Run(ctx, "docker", "exec", "heddle", "heddle", "status") }
-	env.waitFor(time.Minute, "the daemon responds", responds)
+	env.waitFor("the daemon responds", responds)
 	heddle("network", "create", "-d", "bridge", "own")
 	for _, name := range []string{"a", "b"} {
 		heddle("attach", name, "--network", "own")
@@ -51,11 +50,11 @@ func TestDaemonInContainer(t *testing.T) {
 		t.Helper()
 		addr := heddle("endpoint", "ls", "--local", "--filter", "name=b", "--format", "{{.IPv4}}")
 		addr, _, _ = strings.Cut(addr, "/")
-		env.run(h, probeInWorkload("a", "ping", "-w", "5s", addr)...)
+		env.run(h, probeInWorkload("a", "ping", "-w", "15s", addr)...)
 	}
 	reach()
 	env.run(h, "docker", "restart", "heddle")
-	env.waitFor(time.Minute, "the daemon responds again", responds)
+	env.waitFor("the daemon responds again", responds)
 	reach()
 	heddle("detach", "a")
 	heddle("detach", "b")

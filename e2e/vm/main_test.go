@@ -230,7 +230,7 @@ func endpointAddrs(e cluster.Endpoint) []netip.Addr {
 func (env testEnv) checkReachable(h *vm.Host, workload string, to cluster.Endpoint) {
 	env.t.Helper()
 	for _, a := range endpointAddrs(to) {
-		if err := h.Run(env.t.Context(), probeInWorkload(workload, "ping", "-w", "5s", a.String())...); err != nil {
+		if err := h.Run(env.t.Context(), probeInWorkload(workload, "ping", "-w", "15s", a.String())...); err != nil {
 			env.t.Errorf("%s does not reach %s: %v", workload, to.Name, err)
 		}
 	}
@@ -247,7 +247,7 @@ func (env testEnv) startPingEvery(interval string, h *vm.Host, workload string, 
 	env.t.Helper()
 	var streams []*vm.Process
 	for _, a := range endpointAddrs(to) {
-		p, err := h.Start(probeInWorkload(workload, "ping", "-c", "0", "-i", interval, "-w", "3s", a.String())...)
+		p, err := h.Start(probeInWorkload(workload, "ping", "-c", "0", "-i", interval, "-w", "15s", a.String())...)
 		if err != nil {
 			env.t.Fatal(err)
 		}
@@ -266,10 +266,14 @@ func (env testEnv) startPingEvery(interval string, h *vm.Host, workload string, 
 	}
 }
 
-// waitFor fails the test unless the step succeeds within d.
-func (env testEnv) waitFor(d time.Duration, what string, step func(context.Context) error) {
+// waitTimeout is the deadline for anything that must happen. The speed of emulation varies by a
+// factor of three between machines.
+const waitTimeout = 5 * time.Minute
+
+// waitFor fails the test unless the step succeeds within waitTimeout.
+func (env testEnv) waitFor(what string, step func(context.Context) error) {
 	env.t.Helper()
-	if err := cluster.Eventually(env.t.Context(), d, step); err != nil {
+	if err := cluster.Eventually(env.t.Context(), waitTimeout, step); err != nil {
 		env.t.Errorf("%s: %v", what, err)
 	}
 }

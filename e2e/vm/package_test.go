@@ -141,7 +141,7 @@ func (env testEnv) checkDowngrade(h *vm.Host) {
 		env.checkOutput(h, "dpkg -i "+newRelease+"/*.deb", "")
 		return
 	}
-	env.waitFor(time.Minute, "the cluster has this build's feature level", func(ctx context.Context) error {
+	env.waitFor("the cluster has this build's feature level", func(ctx context.Context) error {
 		output, err := h.Output(ctx, "heddle", "status", "--format", "{{.Level}}")
 		if err == nil && strings.TrimSpace(output) != fmt.Sprint(overlay.Level) {
 			err = errors.New("the level is " + output)

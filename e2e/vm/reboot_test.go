@@ -72,7 +72,7 @@ func (env testEnv) withoutManager(step func()) {
 		if err := env.manager.Boot(context.Background()); err != nil {
 			env.t.Fatal(err)
 		}
-		env.waitFor(time.Minute, "the manager is the leader again", func(ctx context.Context) error {
+		env.waitFor("the manager is the leader again", func(ctx context.Context) error {
 			out, err := env.manager.Output(ctx, "heddle", "node", "ls", "--format", "{{.Name}} {{.Status}}")
 			if err == nil && strings.Count(out, "ready") < 3 {
 				err = fmt.Errorf("the nodes are %q", out)
@@ -87,7 +87,7 @@ func (env testEnv) withoutManager(step func()) {
 func (env testEnv) awaitReachable(h *vm.Host, workload string, to cluster.Endpoint) {
 	env.t.Helper()
 	for _, a := range endpointAddrs(to) {
-		env.waitFor(time.Minute, workload+" reaches "+to.Name, func(ctx context.Context) error {
+		env.waitFor(workload+" reaches "+to.Name, func(ctx context.Context) error {
 			return h.Run(ctx, probeInWorkload(workload, "ping", a.String())...)
 		})
 	}

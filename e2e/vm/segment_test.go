@@ -6,7 +6,6 @@ import (
 	"context"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 )
@@ -18,7 +17,7 @@ func (env testEnv) createVLANNetwork() string {
 	env.run(env.manager, "heddle", "network", "create", "trunk", "-d", "ipvlan", "--scope", "cluster", "-o", "parent=eth0.20",
 		"--subnet", "10.20.0.0/24", "--subnet", "fd20::/64")
 	env.t.Cleanup(func() {
-		if err := cluster.Eventually(context.Background(), time.Minute, func(ctx context.Context) error {
+		if err := cluster.Eventually(context.Background(), waitTimeout, func(ctx context.Context) error {
 			return env.manager.Run(ctx, "heddle", "network", "rm", "trunk")
 		}); err != nil {
 			env.t.Error(err)

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/vm"
 	"github.com/heddle-net/heddle/overlay"
@@ -30,7 +29,7 @@ func TestUnitPrivileges(t *testing.T) {
 		t.Errorf("the daemon's mount namespace is %s, want the host's %s", daemonNS, hostNS)
 	}
 	env.attach(env.hostA, "a", "--health-timeout", "30s", "--health-cmd", "setpriv --reuid=65534 --clear-groups true && : <> /dev/net/tun && ! date -s now")
-	env.waitFor(time.Minute, "the health check succeeds", func(ctx context.Context) error {
+	env.waitFor("the health check succeeds", func(ctx context.Context) error {
 		output, err := env.hostA.Output(ctx, "heddle", "endpoint", "ls", "--local", "--format", "{{.Health}}")
 		if err == nil && strings.TrimSpace(output) != overlay.HealthHealthy {
 			err = fmt.Errorf("the health is %s", output)
@@ -52,7 +51,7 @@ func TestUnitRestartUnderTraffic(t *testing.T) {
 	} {
 		before, old := env.links(env.hostA), env.daemonPID(env.hostA)
 		env.run(env.hostA, "sh", "-c", command)
-		env.waitFor(time.Minute, command+": the daemon responds", func(ctx context.Context) error {
+		env.waitFor(command+": the daemon responds", func(ctx context.Context) error {
 			if now := env.daemonPID(env.hostA); now == old || now == "0" {
 				return fmt.Errorf("the daemon's PID is %s, want a new process", now)
 			}
