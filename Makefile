@@ -31,8 +31,10 @@ PACKAGES  = $$($(GO) list ./... | grep -v -e '/e2e$$' -e '/e2e/vm$$')
 names        = '^($(shell grep '^Test' $(1) | paste -sd '|'))$$'
 CORE         = $(call names,tools/core-scenarios.txt)
 THIRD_PARTY  = $(call names,tools/third-party-tests.txt)
+# The qemu tests that do not use the shared cluster. Most tests keep only one core busy, so these run beside the others.
+VM_SEPARATE  = '^(TestDaemonInContainer|TestDebianGuest|TestGuide|TestNodeLocalDrivers|TestPackageLifecycle)$$'
 
-.PHONY: help build generate check test test-all test-extended race fuzz e2e slow vm mutants soak soak-leaks scale sim demo demo-shell bench figures
+.PHONY: help build generate check test test-all test-extended race fuzz e2e slow vm vm-shared vm-separate mutants soak soak-leaks scale sim demo demo-shell bench figures
 .PHONY: install uninstall packages release clean fmt setup setup-all reporter need-go need-build need-root
 
 help: ## list the targets
@@ -69,7 +71,7 @@ test-all: need-root ## run test, race and test-extended; installs Docker, qemu a
 test-extended: build setup-all reporter ## run what `make test` omits: third-party software, upgrades, qemu (root)
 	$(TEST) -timeout 10m -run $(THIRD_PARTY) $(PACKAGES)
 	$(MAKE) slow
-	$(MAKE) vm
+	$(MAKE) -j2 --output-sync vm-shared vm-separate
 
 # -cpu 1: with several threads, timers in a testing/synctest bubble can crash the race detector
 # (https://go.dev/issue/78156).
@@ -89,6 +91,12 @@ slow: build setup-all reporter ## run the cluster scenarios that `make test` omi
 
 vm: build setup-all reporter ## run the scenarios on Debian's kernel and systemd in qemu; RUN=REGEXP selects tests (root)
 	$(TEST) $(VMFLAGS) -timeout 60m -run '$(RUN)' ./e2e/vm
+
+vm-shared: build setup-all reporter
+	$(TEST) $(VMFLAGS) -timeout 60m -skip $(VM_SEPARATE) ./e2e/vm
+
+vm-separate: build setup-all reporter
+	$(TEST) $(VMFLAGS) -timeout 60m -run $(VM_SEPARATE) ./e2e/vm
 
 mutants: need-go ## check that the tests catch deliberately injected bugs; RUN=REGEXP selects mutants
 	$(GO) build -C tools -o ../bin/mutants ./mutants
