@@ -18,7 +18,6 @@ var probes = map[string]func(args []string) error{
 	"fetch":      fetch,
 	"ping":       ping,
 	"reach":      reach,
-	"count":      count,
 	"forge":      forge,
 	"spoof":      spoof,
 	"announce":   announce,

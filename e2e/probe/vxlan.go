@@ -8,8 +8,6 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"os"
-	"time"
 )
 
 // forge -to HOST:4789 -vni N -src-mac M -dst-mac M -src A -dst A -port P [-n 10]: sends VXLAN
@@ -76,28 +74,4 @@ func udpFrame(srcMAC, dstMAC, src, dst string, port uint16) ([]byte, error) {
 	binary.BigEndian.PutUint16(ip[24:], uint16(8+len(payload))) // no UDP checksum
 	ip = append(ip, payload...)
 	return append(append(append(dm, sm...), 0x08, 0x00), ip...), nil
-}
-
-// count [-port 7777] [-for 1s]: prints the number of UDP packets received in that time. It first
-// prints a line once it is listening.
-func count(args []string) error {
-	f := flag.NewFlagSet("count", flag.ExitOnError)
-	port := f.Int("port", 7777, "UDP port")
-	long := f.Duration("for", time.Second, "duration")
-	_ = f.Parse(args)
-	conn, err := net.ListenUDP("udp", &net.UDPAddr{Port: *port})
-	if err != nil {
-		return err
-	}
-	defer conn.Close()
-	fmt.Fprintln(os.Stderr, "listening")
-	_ = conn.SetReadDeadline(time.Now().Add(*long))
-	got, buf := 0, make([]byte, 2048)
-	for {
-		if _, err := conn.Read(buf); err != nil {
-			fmt.Println(got)
-			return nil
-		}
-		got++
-	}
 }
