@@ -27,7 +27,7 @@ func (b *bench) wireguard(ctx context.Context) (err error) {
 		fmt.Fprintln(os.Stderr, "skipped:", reason)
 		return nil
 	}
-	l, err := vm.New(ctx, vm.Config{Hosts: 1, Memory: 1024, Files: func(root string) error {
+	l, err := vm.New(ctx, vm.Config{Hosts: 1, Files: func(root string) error {
 		wg, err := exec.LookPath("wg")
 		if err != nil {
 			return err
