@@ -377,7 +377,7 @@ func (c egressCluster) checkRemovedGateway() {
 func TestEgressIPsAndReleasedVersion(t *testing.T) {
 	t.Parallel()
 	needRoot(t)
-	binary := buildCommit(t, released.Commit) // first, so that it is removed after the hosts
+	binary := buildCommit(t, released.Level9)
 	env := startHosts(t, cluster.Config{Managers: 1, Spare: 1})
 	m, old := env.Host(1), env.Host(2)
 	env.must(old.StopDaemon())

@@ -198,7 +198,7 @@ func TestNATedWorkerAndReleasedVersion(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	env := startHosts(t, cluster.Config{Managers: 1, Spare: 3, Lab: lab.Config{Bin: filepath.Dir(buildCommit(t, released.Commit))}})
+	env := startHosts(t, cluster.Config{Managers: 1, Spare: 3, Lab: lab.Config{Bin: filepath.Dir(buildCommit(t, released.Level9))}})
 	m, old, home, router := env.Host(1), env.Host(2), env.Host(3), env.Host(4)
 	upgrade := func(h *lab.Host) {
 		t.Helper()
@@ -221,7 +221,7 @@ func TestNATedWorkerAndReleasedVersion(t *testing.T) {
 	upgrade(m)
 	env.waitForOutput(m, []string{"status", "--format", "{{.Level}}"}, fmt.Sprint(overlay.Level))
 	env.heddle(old, join...)
-	env.waitForOutput(m, []string{"node", "ls"}, released.Commit[:7])
+	env.waitForOutput(m, []string{"node", "ls"}, released.Level9[:7])
 	env.heddleFails(m, 1, []string{"adding a device requires feature level 10", "upgrade heddle on n2"}, "device", "add", "phone", "--network", "blue")
 	env.heddleFails(home, 1, []string{"joining through a relay requires feature level 10", "upgrade heddle on n2"}, join...)
 

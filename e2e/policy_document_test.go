@@ -133,7 +133,7 @@ func TestPolicyKeepsOldNodesOut(t *testing.T) {
 	t.Parallel()
 	env := startCluster(t, cluster.Config{Managers: 1, Spare: 2})
 	manager, worker, spare := env.Host(1), env.Host(2), env.Host(3)
-	old := buildCommit(t, released.Commit)
+	old := buildCommit(t, released.Level9)
 	restartWith := func(h *lab.Host, binary string) error {
 		if h.Daemon() != nil {
 			if err := h.StopDaemon(); err != nil {

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -31,27 +30,19 @@ type release struct {
 }
 
 // releases are the versions from which a rolling upgrade must work.
-var releases = []release{{format1, 5}, {released.Commit, released.Level}}
+var releases = []release{{format1, 5}, {released.Level9, 9}, {released.Commit, released.Level}}
 
-// buildCommit compiles heddle at a commit and returns the path of the binary.
+// buildCommit returns the path of heddle's binary at a commit.
 func buildCommit(t *testing.T, commit string) string {
 	t.Helper()
-	dir := t.TempDir()
-	run := func(where, line string, args ...string) {
-		t.Helper()
-		c := exec.CommandContext(t.Context(), "sh", append([]string{"-c", line, "sh"}, args...)...)
-		c.Dir = where
-		if out, err := c.CombinedOutput(); err != nil {
-			t.Fatalf("%s: %v\n%s", line, err, out)
-		}
+	binary, err := released.Build(t.Context(), commit)
+	if errors.Is(err, released.ErrNoHistory) {
+		t.Skip(err)
 	}
-	if exec.Command("git", "cat-file", "-e", commit+"^{commit}").Run() != nil {
-		t.Skipf("requires commit %s; run `git fetch --unshallow`", commit)
+	if err != nil {
+		t.Fatal(err)
 	}
-	src, file := filepath.Join(dir, "src"), filepath.Join(dir, "bin", "heddle")
-	run("..", `mkdir "$2" && git archive "$1" | tar -x -C "$2"`, commit, src)
-	run(src, `CGO_ENABLED=0 go build -trimpath -tags hashicorpmetrics -ldflags "-s -w -X main.version=$1" -o "$2" ./cmd/heddle`, commit[:7], file)
-	return file
+	return binary
 }
 
 // upgradeEnv is a cluster whose hosts are upgraded to this build one at a time, while they all

@@ -1,7 +1,12 @@
-// Package released identifies the latest release. The tests upgrade from it and downgrade to it.
+// Package released identifies and builds the released versions. The tests upgrade from them and
+// downgrade to them.
 package released
 
+// The latest release.
 const (
-	Commit = "70a99a4426e9b68d84ed04ff94dc8e83bf4bf8a2"
-	Level  = 9 // the highest feature level that it supports
+	Commit = "d15435efb4a08dbfcd1a32076795cb9bc53b6682"
+	Level  = 10 // the highest feature level that it supports
 )
+
+// Level9 is the last release without network policies, egress IPs, devices and NATed nodes.
+const Level9 = "70a99a4426e9b68d84ed04ff94dc8e83bf4bf8a2"
