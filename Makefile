@@ -12,6 +12,8 @@ MINUTES ?= 30
 FUZZTIME ?= 30s
 # Without -short, `make vm` repeats every kernel test under emulation.
 VMFLAGS ?= -short
+# With RACE=1, `make test` uses the race detector wherever there are goroutines.
+RACE    ?=
 
 # Every target uses the same flags, so that nothing is compiled twice.
 GOFLAGS ?= -trimpath
@@ -25,16 +27,28 @@ BUILD   := $(GO) build -trimpath -ldflags '$(LDFLAGS)'
 TOOL    := $(GO) tool -modfile=tools/go.mod
 
 TEST     := bin/testreport -vet=off -count=1
-PACKAGES  = $$($(GO) list ./... | grep -v -e '/e2e$$' -e '/e2e/vm$$')
+MODULE   := github.com/heddle-net/heddle
+PACKAGES  = $(filter-out %/e2e %/e2e/vm %/e2e/robustness,$(shell $(GO) list ./...))
 
 # Each list splits a suite in two, so every test runs in either `make test` or `make test-extended`.
-names        = '^($(shell grep '^Test' $(1) | paste -sd '|'))$$'
-CORE         = $(call names,tools/core-scenarios.txt)
-THIRD_PARTY  = $(call names,tools/third-party-tests.txt)
-# The qemu tests that do not use the shared cluster. Most tests keep only one core busy, so these run beside the others.
-VM_SEPARATE  = '^(TestDaemonInContainer|TestDebianGuest|TestGuide|TestNodeLocalDrivers|TestPackageLifecycle)$$'
+names       = $(shell grep '^Test' $(1) | paste -sd '|')
+CORE        = '^($(call names,tools/core-scenarios.txt))$$'
+THIRD_PARTY = '^($(call names,tools/third-party-tests.txt))$$'
 
-.PHONY: help build generate check test test-all test-extended race fuzz e2e slow vm vm-shared vm-separate mutants soak soak-leaks scale sim demo demo-shell bench figures
+# matching returns the packages whose source matches a regular expression.
+matching      = $(filter $(patsubst ./%/,$(MODULE)/%,$(dir $(shell grep -rlE --include='*.go' $(1) .))),$(PACKAGES))
+CONCURRENCY  := '^\s*go |\.Go\b|"sync(/atomic)?"|synctest'
+RACE_PACKAGES = $(call matching,$(CONCURRENCY))
+# These packages have tests that the race detector's run leaves out.
+PARTLY_RACED  = $(call matching,'^//go:build .*!race|testing\.Short')
+
+# The groups of tests in e2e/vm. A test that is in none of them belongs to vm-shared.
+VM_SEPARATE := TestDebianGuest|TestGuide|TestNodeLocalDrivers
+VM_SYSTEMD  := TestAttachedSystemdUnit|TestConnectivityUnderSystemd|TestContainersAfterReboot|TestFirewalld.*|TestNetworkd.*|TestPackageLifecycle|TestUnit.*
+VM_RELEASE  := TestDaemonInContainer
+
+.PHONY: help build generate check test test-all test-extended test-release race fuzz e2e slow vm mutants soak soak-leaks scale sim demo demo-shell bench figures
+.PHONY: unit unit-race core build-race third-party vm-groups vm-shared vm-separate vm-systemd
 .PHONY: install uninstall packages release clean fmt setup setup-all reporter need-go need-build need-root
 
 help: ## list the targets
@@ -59,26 +73,38 @@ check: need-go ## check formatting, vet, staticcheck, import rules, and the CLI 
 	GOOS=windows $(GO) build -o /dev/null ./cmd/heddle
 	$(GO) test ./cmd
 
-test: build setup reporter ## run the unit, kernel and core cluster tests
-	$(TEST) -timeout 15m -skip $(THIRD_PARTY) $(PACKAGES)
-	$(TEST) -timeout 20m -parallel 3 -run $(CORE) ./e2e
+test: unit $(if $(RACE),unit-race) core ## run the unit, kernel and core cluster tests
 
-test-all: need-root ## run test, race and test-extended; installs Docker, qemu and more (root)
-	$(MAKE) test
+test-all: need-root ## run race and test-extended; installs Docker, qemu and more (root)
 	$(MAKE) race
 	$(MAKE) test-extended
 
-test-extended: build setup-all reporter ## run what `make test` omits: third-party software, upgrades, qemu (root)
-	$(TEST) -timeout 10m -run $(THIRD_PARTY) $(PACKAGES)
-	$(MAKE) slow
-	$(MAKE) -j2 --output-sync vm-shared vm-separate
+test-extended: third-party slow vm-groups ## run what `make test` omits: third-party software, upgrades, qemu (root)
+
+test-release: build setup-all reporter ## run the emulated test of the container image, which test-all omits (root)
+	$(TEST) -timeout 30m -run '^($(VM_RELEASE))$$' ./e2e/vm
+
+race: setup-all ## run `make test` with the race detector (root)
+	$(MAKE) test RACE=1
+
+unit: build setup reporter
+	@$(TEST) -timeout 15m -skip $(THIRD_PARTY) $(if $(RACE),$(filter-out $(RACE_PACKAGES),$(PACKAGES)) $(PARTLY_RACED),$(PACKAGES))
 
 # -cpu 1: with several threads, timers in a testing/synctest bubble can crash the race detector
 # (https://go.dev/issue/78156).
-race: setup-all reporter ## run the unit tests, and the daemon in the core scenarios, with the race detector (root)
-	CGO_ENABLED=1 $(TEST) -race -short -cpu 1 -timeout 15m -skip $(THIRD_PARTY) $(PACKAGES)
+unit-race: build setup reporter
+	@CGO_ENABLED=1 $(TEST) -race -short -cpu 1 -parallel 3 -timeout 15m -skip $(THIRD_PARTY) $(RACE_PACKAGES)
+
+core: build setup reporter $(if $(RACE),build-race)
+	@$(if $(RACE),HEDDLE=$(CURDIR)/bin/race/heddle) $(TEST) -timeout 20m -parallel $(if $(RACE),2,3) -run $(CORE) ./e2e
+
+# `go list -export` fills the build cache for unit-race.
+build-race: need-go
 	CGO_ENABLED=1 $(BUILD) -race -o bin/race/heddle ./cmd/heddle
-	HEDDLE=$(CURDIR)/bin/race/heddle $(TEST) -timeout 20m -parallel 2 -run $(CORE) ./e2e
+	@CGO_ENABLED=1 $(GO) list -race -test -export $(RACE_PACKAGES) >/dev/null
+
+third-party: build setup-all reporter
+	$(TEST) -timeout 10m -run $(THIRD_PARTY) $(call matching,'^func ($(call names,tools/third-party-tests.txt))\b')
 
 fuzz: need-go ## run each fuzz target for FUZZTIME; RUN=REGEXP selects targets
 	GO='$(GO)' tools/fuzz.sh '$(RUN)' '$(FUZZTIME)'
@@ -87,16 +113,23 @@ e2e: build setup-all reporter ## run the cluster scenarios; RUN=REGEXP selects t
 	$(TEST) -timeout 45m -parallel 3 -run '$(RUN)' ./e2e
 
 slow: build setup-all reporter ## run the cluster scenarios that `make test` omits (root)
-	$(TEST) -timeout 40m -parallel 3 -skip $(CORE) ./e2e
+	@$(TEST) -timeout 40m -parallel 3 -skip $(CORE) ./e2e
 
-vm: build setup-all reporter ## run the scenarios on Debian's kernel and systemd in qemu; RUN=REGEXP selects tests (root)
+vm: build setup-all reporter ## run the scenarios on Debian's kernel and systemd; RUN=REGEXP selects tests (root)
 	$(TEST) $(VMFLAGS) -timeout 60m -run '$(RUN)' ./e2e/vm
 
+# An emulated test mostly keeps one core busy, so two groups run at once.
+vm-groups:
+	$(MAKE) -j2 --output-sync vm-shared vm-separate vm-systemd
+
 vm-shared: build setup-all reporter
-	$(TEST) $(VMFLAGS) -timeout 60m -skip $(VM_SEPARATE) ./e2e/vm
+	$(TEST) $(VMFLAGS) -timeout 40m -skip '^($(VM_SEPARATE)|$(VM_SYSTEMD)|$(VM_RELEASE))$$' ./e2e/vm
 
 vm-separate: build setup-all reporter
-	$(TEST) $(VMFLAGS) -timeout 60m -run $(VM_SEPARATE) ./e2e/vm
+	$(TEST) $(VMFLAGS) -timeout 40m -run '^($(VM_SEPARATE))$$' ./e2e/vm
+
+vm-systemd: build setup-all reporter
+	$(TEST) -timeout 40m -run '^($(VM_SYSTEMD))$$' ./e2e/vm
 
 mutants: need-go ## check that the tests catch deliberately injected bugs; RUN=REGEXP selects mutants
 	$(GO) build -C tools -o ../bin/mutants ./mutants
@@ -166,7 +199,7 @@ packages: need-go ## write dist/: deb, rpm, apk, archives, image, installer, sum
 	$(GO) build -C tools -o ../bin/packages ./packages
 	bin/packages $(addprefix -platforms=,$(PLATFORMS))
 
-release: need-go ## check that VERSION=v0.1.0 can be released, run .ci/run, tag it and write dist/; publishes nothing
+release: need-go ## check that VERSION=v0.1.0 can be released, run .ci/run and test-release, tag it and write dist/; publishes nothing
 	$(GO) build -C tools -o ../bin/release ./release
 	bin/release '$(VERSION)'
 

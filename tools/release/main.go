@@ -42,6 +42,10 @@ func release(version string) error {
 	if err := runVerbose(suite); err != nil {
 		return fmt.Errorf("the test suite failed, so nothing was tagged: %w", err)
 	}
+	if err := runVerbose("make", "test-release"); err != nil {
+		return fmt.Errorf("make test-release failed, so nothing was tagged: %w", err)
+	}
+
 	if _, err := git("tag", "-a", version, "-m", "heddle "+version+"\n\n"+notes); err != nil {
 		return err
 	}
@@ -157,6 +161,7 @@ func runVerbose(name string, args ...string) error {
 			cmd.Env = append(cmd.Env, v)
 		}
 	}
+	cmd.Env = append(cmd.Env, "CI=true") // a skipped test is a failure
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	return cmd.Run()
 }
