@@ -39,7 +39,7 @@ install_without_service() {
 	systemctl -q mask "$@"
 	(install_missing) && status=0 || status=$?
 	systemctl -q unmask "$@"
-	! command -v "${missing# }" >/dev/null || systemctl -q disable "$@"
+	[ $status != 0 ] || ! command -v apt-get >/dev/null || systemctl -q disable "$@"
 	return $status
 }
 
@@ -96,6 +96,7 @@ need haproxy haproxy
 install_missing
 install_without_service keepalived keepalived.service
 install_without_service avahi-daemon avahi-daemon.service avahi-daemon.socket
+ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || install_without_service postgresql postgresql.service
 
 # Debian 12 has no Traefik, its Podman has no network plugins, and its cnitool has no GC command.
 newer=/opt/heddle-tests
