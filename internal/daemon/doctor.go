@@ -8,6 +8,7 @@ import (
 	"net/netip"
 
 	"github.com/heddle-net/heddle/cluster/raftnode"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/internal/diag/doctor"
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -17,7 +18,7 @@ func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
 	n := doctor.Node{
 		Version: d.core.version, DataDir: d.core.cfg.DataDir, Kernel: d.core.kernel, Reconciler: d.core.loop,
 		Balancer: d.core.balancer, Servers: d.core.servers, Zones: d.core.resolver.Zones(),
-		Engines: d.engineProblems(), FastPath: d.core.fastPath.Status(),
+		Engines: d.engineProblems(), FastPath: d.core.fastPath.Status(), Inspect: d.inspector,
 	}
 	n.FreeSubnet = func(v4 bool) netip.Prefix {
 		p, _ := dockerNode{d}.Subnet(v4, 0, nil)
@@ -37,6 +38,15 @@ func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
 		n.Removed = why.Error()
 	}
 	return doctor.Examine(ctx, n), nil
+}
+
+// inspector returns a client for a node, which may be this one.
+func (d *Daemon) inspector(id overlay.NodeID) rpc.Inspector {
+	m := d.membership.current()
+	if m == nil || id == m.cred.Identity().Node {
+		return d
+	}
+	return m.peers.Read(id)
 }
 
 // doctorInput returns the membership state that doctor checks.

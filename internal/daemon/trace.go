@@ -3,6 +3,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/heddle-net/heddle/cluster/rpc"
@@ -64,7 +65,7 @@ func (d *Daemon) TraceEnd(
 	}
 	if m := d.membership.current(); m != nil {
 		f := m.state()
-		if err := checkMayTrace(ctx, f, a, r.Endpoint); err != nil {
+		if err := checkMayTrace(ctx, f, a, cmp.Or(r.Backend, r.Endpoint)); err != nil {
 			return reply, err
 		}
 		end.Nodes, end.Claims = f.Nodes, func(id overlay.NetworkID) []*overlay.Claim {

@@ -78,6 +78,8 @@ type EndRequest struct {
 	OtherMark uint16 `json:"otherMark,omitempty"`
 	// Service is the virtual IP and port through which Endpoint also reaches the remote end.
 	Service netip.AddrPort `json:"service,omitzero"`
+	// ServiceMark is the source port of the connection to Service, or zero for any.
+	ServiceMark uint16 `json:"serviceMark,omitempty"`
 	// Published is the node's own address on which Own is published.
 	Published netip.Addr `json:"published,omitzero"`
 	// Client is the external client of the published port. If Endpoint is set, Caller is the
@@ -86,7 +88,26 @@ type EndRequest struct {
 	Caller overlay.NodeID `json:"caller,omitempty"`
 	// Floating, if set, asks only for the node's role for this floating IP.
 	Floating netip.Addr `json:"floating,omitzero"`
+	// Backend, if set, asks only whether this endpoint accepts a connection to Own from its gateway.
+	// Endpoint is then empty, so that a node that does not know this field sends nothing.
+	Backend overlay.EndpointID `json:"backend,omitempty"`
+	// Expect, if set, only announces test packets. Endpoint is empty, as with Backend.
+	Expect []TestPacket `json:"expect,omitempty"`
 }
+
+// TestPacket describes a test packet that is about to be sent, so that a node keeps it and its
+// replies out of the flow log.
+type TestPacket struct {
+	// Network is empty if To and Port are a published port. The node then expects the packet at the
+	// port's backends.
+	Network overlay.NetworkID `json:"network,omitempty"`
+	To      netip.Addr        `json:"to"`
+	Port    overlay.ProtoPort `json:"port,omitzero"` // zero for an ICMP echo request
+	Mark    uint16            `json:"mark"`          // as in EndRequest
+}
+
+// Answered is the result of a test packet that got a reply other than a refusal.
+const Answered = "answered"
 
 // EndReply describes one node's end of a path.
 type EndReply struct {
@@ -100,6 +121,11 @@ type EndReply struct {
 	Floating FloatingRole `json:",omitempty"`
 	// Policy is the verdict of the network's policy on this node's test packet or external client.
 	Policy *Stage `json:",omitempty"`
+	// ReplyOut and ReplyIn are like Out and In, but follow the replies to the test packets.
+	ReplyOut, ReplyIn []Stage `json:",omitempty"`
+	// Tunnel is the result of an echo request from this node's gateway to that of the other node. It
+	// is sent only if the policy denies this node's test packet.
+	Tunnel string `json:",omitempty"`
 }
 
 // Led describes how an ingress node forwards a client's packets from a published port to one

@@ -13,8 +13,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Frames is the result of probing a remote workload from a local one over the data path. The Summed
-// probes have their checksums computed by the kernel; the others use checksum offload if available.
+// Frames is the result of probing a remote workload or gateway from a local one over the data path.
+// The Summed probes have their checksums computed by the kernel; the others use checksum offload if
+// available.
 type Frames struct {
 	From, To             string
 	Echo                 bool
@@ -26,73 +27,114 @@ type Frames struct {
 // maxProbedWorkloads is how many of a peer's workloads are probed. One reply is enough.
 const maxProbedWorkloads = 3
 
-// probeWorkloads probes some of a peer's workloads from local workloads in the same network, and
-// also the peer's transit address. It uses only encrypted or only unencrypted networks, and returns
-// nil if there are no such workloads.
-func (m *Membership) probeWorkloads(
+// probeDataPath tests the data path to a peer, in only encrypted or only unencrypted networks. It
+// returns nil if the two nodes have no such network in common.
+//
+// Probes between workloads cover more of the path, but a policy would drop or log them. The gateways
+// are exempt from policies, so they stand in if no pair of workloads can be probed.
+func (m *Membership) probeDataPath(
 	ctx context.Context, x kernelReader, peer overlay.Node, eps []overlay.Endpoint, encrypted bool,
-) (f *Frames) {
-	var mu sync.Mutex
+) *Frames {
+	pairs, shared := m.probeTargets(peer, eps, encrypted)
+
+	var gateways *Frames
 	var wg sync.WaitGroup
-	probed, carried := 0, false
-	for _, from := range eps {
-		if from.State != overlay.EndpointReady || from.Namespace == "" || from.VM || from.Device != nil ||
-			m.ClusterState.Networks.At(from.NetworkID).Encrypted != encrypted {
-			continue
-		}
-		policy := m.ClusterState.Networks.At(from.NetworkID).Policy
-		if !policy.AdmitsNode(peer) || !policy.AdmitsNode(m.ClusterState.Nodes[from.Node]) {
-			continue
-		}
-		for _, c := range m.Gossip.Claims(from.NetworkID) {
-			to := sameFamily(from, c.Record.IPs)
-			if c.Record.Owner != peer.ID || c.Record.Deleted || c.Record.Device != nil || !to.IsValid() ||
-				probed == maxProbedWorkloads {
-				continue
-			}
-			if probed++; probed == 1 {
-				wg.Go(func() {
-					carried = m.transitReplies(ctx, x, m.ClusterState.Networks.At(from.NetworkID), peer)
-				})
-			}
-			wg.Go(func() {
-				got, err := x.kernel.CheckOffload(ctx, datapath.NS{Path: from.Namespace},
-					source(from, to), to)
-				if err != nil {
-					return
-				}
-				mu.Lock()
-				defer mu.Unlock()
-				if f == nil || !f.Echo && !f.TCP && !f.UDP {
-					f = &Frames{
-						From: from.Name, To: c.Record.Workload, Echo: got.Echo, TCP: got.TCP,
-						UDP: got.UDP, SummedTCP: got.SummedTCP, SummedUDP: got.SummedUDP,
-					}
-				}
-			})
-		}
+	if shared != nil {
+		wg.Go(func() { gateways = m.probeGateway(ctx, x, *shared, peer) })
+	}
+	results := make([]*Frames, len(pairs))
+	for i, p := range pairs {
+		wg.Go(func() {
+			results[i] = x.probe(ctx, datapath.NS{Path: p.from.Namespace}, source(p.from, p.addr), p.addr, p.from.Name, p.to)
+		})
 	}
 	wg.Wait()
-	if f != nil {
-		f.TransitReplies = carried
+
+	results = slices.DeleteFunc(results, func(f *Frames) bool { return f == nil })
+	if len(results) == 0 {
+		return gateways
 	}
-	return f
+	best := results[max(0, slices.IndexFunc(results, func(f *Frames) bool { return f.Echo || f.TCP || f.UDP }))]
+	best.TransitReplies = gateways != nil && gateways.Echo
+	return best
 }
 
-// transitReplies reports whether a peer's transit address in a network replies to this node's. The
-// result does not depend on any workload.
-func (m *Membership) transitReplies(
+// workloadPair is a local workload, and the name and address of a remote one that it can probe.
+type workloadPair struct {
+	from overlay.Endpoint
+	to   string
+	addr netip.Addr
+}
+
+// probeTargets returns the workloads to probe on a peer, and a network in which both nodes have a
+// transit address, or nil.
+func (m *Membership) probeTargets(
+	peer overlay.Node, eps []overlay.Endpoint, encrypted bool,
+) (pairs []workloadPair, shared *overlay.Network) {
+	for _, from := range eps {
+		n := m.ClusterState.Networks.At(from.NetworkID)
+		admitsBoth := n.Policy.AdmitsNode(peer) && n.Policy.AdmitsNode(m.self())
+		if from.State != overlay.EndpointReady || n.Encrypted != encrypted || !admitsBoth {
+			continue
+		}
+
+		hasTransit := n.Driver == overlay.DriverOverlay && !n.Internal
+		for _, c := range m.Gossip.Claims(from.NetworkID) {
+			r := &c.Record
+			if r.Owner != peer.ID || r.Deleted {
+				continue
+			}
+			if shared == nil && hasTransit {
+				shared = &n
+			}
+			if n.Policy != nil || !canSendProbes(from) || len(pairs) == maxProbedWorkloads {
+				break
+			}
+			mayBeOff := r.VM || r.Device != nil
+			if to := sameFamily(from, r.IPs); to.IsValid() && !mayBeOff {
+				pairs = append(pairs, workloadPair{from, r.Workload, to})
+			}
+		}
+	}
+	return pairs, shared
+}
+
+// canSendProbes reports whether an endpoint has a namespace that holds its addresses.
+func canSendProbes(e overlay.Endpoint) bool {
+	return e.State == overlay.EndpointReady && e.Namespace != "" && !e.VM && e.Device == nil
+}
+
+// probeGateway probes a peer's transit address in a network from this node's. The result does not
+// depend on any workload or policy.
+func (m *Membership) probeGateway(
 	ctx context.Context, x kernelReader, n overlay.Network, peer overlay.Node,
-) bool {
+) *Frames {
 	subnet := overlay.TransitSubnet6
 	if n.Subnets[0].Prefix.Addr().Is4() {
 		subnet = m.transitSubnet()
 	}
-	from, _ := overlay.TransitAddr(subnet, m.self().Number)
-	to, _ := overlay.TransitAddr(subnet, peer.Number)
+	from, fromFits := overlay.TransitAddr(subnet, m.self().Number)
+	to, toFits := overlay.TransitAddr(subnet, peer.Number)
+	if !fromFits || !toFits {
+		return nil
+	}
+
 	ns := datapath.Namespace{Name: n.NamespaceName()}.NS()
+	return x.probe(ctx, ns, from, to, "the gateway of network "+n.Name, "the gateway")
+}
+
+// probe sends each kind of packet from a namespace. It returns nil if they cannot be sent.
+func (x kernelReader) probe(
+	ctx context.Context, ns datapath.NS, from, to netip.Addr, fromName, toName string,
+) *Frames {
 	got, err := x.kernel.CheckOffload(ctx, ns, from, to)
-	return err == nil && got.Echo
+	if err != nil {
+		return nil
+	}
+	return &Frames{
+		From: fromName, To: toName, Echo: got.Echo, TCP: got.TCP, UDP: got.UDP,
+		SummedTCP: got.SummedTCP, SummedUDP: got.SummedUDP,
+	}
 }
 
 // sameFamily returns the first address in to whose family e also has.
@@ -141,7 +183,7 @@ func (f Frames) any() bool { return f.Echo || f.TCP || f.UDP || f.SummedTCP || f
 func dataPath(c Cluster) findings {
 	out := frames(c, c.Ports.DataPath, "VXLAN", func(p Peer) *Frames { return p.Frames })
 	return out.orGood(fmt.Sprintf("port %d/udp", c.Ports.DataPath),
-		"VXLAN was not tested: no local workload shares an unencrypted network with a workload on another node")
+		"VXLAN was not tested: no local workload shares an unencrypted network with a workload on another node, other than internal networks with a policy")
 }
 
 // wireGuard reports nothing if no workloads share an encrypted network across nodes.

@@ -46,7 +46,9 @@ type Node struct {
 	Removed    string                           // see Readings
 	// FreeSubnet returns an unused subnet, or the zero value if there is none.
 	FreeSubnet func(v4 bool) netip.Prefix
-	Cluster    *Membership // nil if the node is not in a cluster
+	// Inspect returns a client for a node, which may be this one.
+	Inspect func(overlay.NodeID) rpc.Inspector
+	Cluster *Membership // nil if the node is not in a cluster
 }
 
 // Membership holds the components that exist only on a cluster member.

@@ -216,8 +216,8 @@ func (m *Membership) readPeer(
 			}
 		})
 	}
-	wg.Go(func() { p.Frames = m.probeWorkloads(ctx, x, row, eps, false) })
-	wg.Go(func() { p.Encrypted = m.probeWorkloads(ctx, x, row, eps, true) })
+	wg.Go(func() { p.Frames = m.probeDataPath(ctx, x, row, eps, false) })
+	wg.Go(func() { p.Encrypted = m.probeDataPath(ctx, x, row, eps, true) })
 	wg.Wait()
 	if row.NATed() {
 		p.Gossip = p.Control

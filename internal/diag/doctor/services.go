@@ -9,11 +9,14 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/probe"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/services"
+	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
 // Service is a service in a network that local workloads are attached to.
@@ -35,32 +38,23 @@ type Backend struct {
 }
 
 // services returns the services in the networks of local workloads. Each is probed from a
-// responsive local workload, if there is one.
+// responsive local workload, if there is one, or from the gateways if the network has a policy.
 func (l workloadReader) services(
 	ctx context.Context, unresponsive []UnresponsiveWorkload,
 ) (out []Service) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, servicesTimeout)
 	defer cancel()
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	slots := make(chan struct{}, probeConcurrency)
-	for id, z := range l.zones {
-		client := slices.IndexFunc(l.endpoints, func(e overlay.Endpoint) bool {
-			return e.NetworkID == id && e.State == overlay.EndpointReady && e.Namespace != "" &&
-				!e.VM && e.Device == nil && !slices.ContainsFunc(unresponsive, func(s UnresponsiveWorkload) bool {
-				return s.Name == e.Name
-			})
-		})
+	for _, z := range l.zones {
+		connect := l.connector(z, unresponsive)
 		for _, s := range z.Services() {
 			wg.Go(func() {
 				slots <- struct{}{}
 				defer func() { <-slots }()
-				from := ""
-				if client >= 0 {
-					from = l.endpoints[client].Namespace
-				}
 				row := Service{Name: s.Name, Network: z.Name}
-				for _, b := range l.backends(ctx, s, from) {
+				for _, b := range l.backends(ctx, s, connect) {
 					if b.Reason == "" && b.Detail == "" {
 						row.Used++
 					} else {
@@ -78,9 +72,47 @@ func (l workloadReader) services(
 	return out
 }
 
-// backends returns a service's backends. Unless from is "", it connects from that namespace to the
-// active ones among the first maxProbedBackends.
-func (l workloadReader) backends(ctx context.Context, s *services.Service, from string) []Backend {
+// servicesTimeout bounds the probes of all services. It allows for a request to a backend's node,
+// and for that node's wait for the backend.
+const servicesTimeout = 3 * time.Second
+
+// connectFunc connects to a backend. It returns why that failed, or "" if it succeeded or could not
+// be tried.
+type connectFunc func(context.Context, services.Backend, overlay.ProtoPort) string
+
+// connector returns how to test the backends in a network, or nil if there is no way.
+func (l workloadReader) connector(z *zone.Zone, unresponsive []UnresponsiveWorkload) connectFunc {
+	if z.Policy != nil {
+		return l.connectFromGateway
+	}
+
+	for _, e := range l.endpoints {
+		isUnresponsive := slices.ContainsFunc(unresponsive, func(s UnresponsiveWorkload) bool { return s.Name == e.Name })
+		if e.NetworkID != z.ID || !canSendProbes(e) || isUnresponsive {
+			continue
+		}
+		return func(ctx context.Context, b services.Backend, port overlay.ProtoPort) string {
+			ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+			defer cancel()
+			return reason(probe.TCP(ctx, datapath.NS{Path: e.Namespace}, netip.AddrPortFrom(b.IPs[0], port.Port)))
+		}
+	}
+	return nil
+}
+
+// connectFromGateway asks a backend's node to connect to it, which a policy neither denies nor logs.
+// Other checks report a node that does not respond.
+func (l workloadReader) connectFromGateway(ctx context.Context, b services.Backend, port overlay.ProtoPort) string {
+	reply, err := l.inspect(b.Node).TraceEnd(ctx, tracing.EndRequest{Backend: b.Endpoint, Own: port})
+	if err != nil || reply.Answer == tracing.Answered {
+		return ""
+	}
+	return reply.Answer
+}
+
+// backends returns a service's backends. Unless connect is nil, it tests the active ones among the
+// first maxProbedBackends.
+func (l workloadReader) backends(ctx context.Context, s *services.Service, connect connectFunc) []Backend {
 	port := probePort(s)
 	out := make([]Backend, len(s.Backends))
 	var wg sync.WaitGroup
@@ -92,10 +124,11 @@ func (l workloadReader) backends(ctx context.Context, s *services.Service, from 
 		switch {
 		case !b.Active:
 			out[i].Detail = b.Detail
-		case from != "" && port.Port != 0 && len(b.IPs) > 0 && i < maxProbedBackends:
+		case connect != nil && port.Port != 0 && len(b.IPs) > 0 && i < maxProbedBackends:
 			wg.Go(func() {
-				out[i].Detail = reason(probe.TCP(ctx, datapath.NS{Path: from},
-					netip.AddrPortFrom(b.IPs[0], port.Port)))
+				if why := connect(ctx, b, port); ctx.Err() == nil { // otherwise it had too little time
+					out[i].Detail = why
+				}
 			})
 		}
 	}

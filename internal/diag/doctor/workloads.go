@@ -3,6 +3,7 @@
 package doctor
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
@@ -11,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 	"github.com/heddle-net/heddle/overlay"
@@ -106,12 +108,13 @@ type workloadReader struct {
 	nodes     map[overlay.NodeID]overlay.Node
 	self      overlay.NodeID
 	next      func(v4 bool) netip.Prefix // returns a free subnet
+	inspect   func(overlay.NodeID) rpc.Inspector
 }
 
 // readWorkloads collects the data about local workloads. f is empty if the node is not in a
 // cluster.
 func (n Node) readWorkloads(ctx context.Context, x kernelReader, f overlay.ClusterState) *Workloads {
-	l := workloadReader{kernelReader: x, zones: n.Zones, nodes: f.Nodes, next: n.FreeSubnet}
+	l := workloadReader{kernelReader: x, zones: n.Zones, nodes: f.Nodes, next: n.FreeSubnet, inspect: n.Inspect}
 	if n.Agent != nil {
 		l.self = n.Agent.Self
 		l.endpoints, _ = n.Agent.Endpoints(ctx)
@@ -163,19 +166,19 @@ func (l workloadReader) unresponsive(ctx context.Context) (probed int, out []Unr
 	slots := make(chan struct{}, probeConcurrency)
 	for _, e := range l.endpoints {
 		z := l.zones[e.NetworkID]
-		if e.State != overlay.EndpointReady || e.Namespace == "" || e.VM || e.Device != nil || z == nil ||
-			z.IsOnHostSegment() || len(z.Subnets) == 0 {
+		if !canSendProbes(e) || z == nil || z.IsOnHostSegment() {
 			continue
 		}
 		wg.Go(func() {
 			slots <- struct{}{}
 			defer func() { <-slots }()
-			from, to := z.Subnets[0].Gateway, e.IPv4.Addr()
-			if from.Is6() {
-				to = e.IPv6.Addr()
+			to := cmp.Or(e.IPv4, e.IPv6).Addr()
+			subnet, inside := z.SubnetOf(to)
+			if !inside {
+				return
 			}
 			got, err := l.kernel.CheckOffload(ctx, datapath.Namespace{Name: z.NamespaceName()}.NS(),
-				from, to)
+				subnet.Gateway, to)
 			if err != nil {
 				return
 			}

@@ -3,6 +3,7 @@
 package trace
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -67,9 +68,12 @@ func (n Node) End(ctx context.Context, q tracing.EndRequest) (out tracing.EndRep
 	if err != nil {
 		return out, err
 	}
-	i := slices.IndexFunc(eps, func(e overlay.Endpoint) bool { return e.ID == q.Endpoint })
+	i := slices.IndexFunc(eps, func(e overlay.Endpoint) bool { return e.ID == cmp.Or(q.Backend, q.Endpoint) })
 	if i < 0 {
 		return out, overlay.Errorf(overlay.NotFound, "the workload no longer exists on %s", n.Name)
+	}
+	if q.Backend != "" {
+		return tracing.EndReply{Answer: n.connectFromGateway(ctx, eps[i], q.Own.Port)}, nil
 	}
 	if eps[i].Device != nil {
 		return out, overlay.Errorf(overlay.Unsupported, "cannot trace %s, which is a device; check its latest handshake with `heddle device ls` on %s", eps[i].Name, n.Name)
@@ -141,7 +145,11 @@ func (e inspector) ns() datapath.NS { return datapath.NS{Path: e.endpoint.Namesp
 
 // network returns the namespace of the endpoint's network.
 func (e inspector) network() datapath.NS {
-	return datapath.Namespace{Name: overlay.Network{ID: e.endpoint.NetworkID}.NamespaceName()}.NS()
+	return namespaceOf(e.endpoint.NetworkID)
+}
+
+func namespaceOf(id overlay.NetworkID) datapath.NS {
+	return datapath.Namespace{Name: overlay.Network{ID: id}.NamespaceName()}.NS()
 }
 
 // inspect runs all probes and lookups concurrently, and returns the stages.

@@ -14,7 +14,7 @@ import (
 
 // Results of a probe that got a reply. Any other result is an error message.
 const (
-	answered = "answered"
+	answered = tracing.Answered
 	refused  = "refused"
 )
 

@@ -1,0 +1,106 @@
+//go:build linux
+
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/e2e/probe"
+)
+
+const (
+	denyAll  = "mode = \"enforce\"\n"
+	auditAll = "mode = \"audit\"\n"
+	webToDB  = denyAll + `
+[[allow]]
+from = ["tag:web", "outside", "host"]
+to = ["tag:db"]
+ports = ["8080/tcp", "8080/udp", "8081/udp", "icmp"]
+`
+)
+
+// tiersCluster has the workload web on node a, and db on node b. db is the backend of the service
+// store, which is published on port 9000.
+type tiersCluster struct {
+	testEnv
+	a, b   *lab.Host
+	db     cluster.Endpoint
+	server *lab.Process
+}
+
+func startTiers(t *testing.T) tiersCluster {
+	c := tiersCluster{testEnv: startCluster(t, cluster.Config{Managers: 1, Workers: 1})}
+	c.a, c.b = c.Host(1), c.Host(2)
+	c.startResolvers(c.a, c.b)
+	c.heddle(c.a, "network", "create", "blue", "--subnet", "10.81.0.0/24")
+	c.heddle(c.a, "service", "create", "store", "--network", "blue", "--port", "80:8080",
+		"--publish", "9000:8080", "--publish", "9000:8080/udp")
+	c.attach(c.a, "web", "blue", "--tag", "web")
+	c.db = c.attach(c.b, "db", "blue", "--tag", "db", "--service", "store")
+	c.server = c.startInWorkload(c.b, "db", probe.Args("answer", "-name", "db")...)
+	return c
+}
+
+// applyPolicy applies a policy to a network, and waits until the hosts have it in their kernels.
+func (env testEnv) applyPolicy(network, text string, hosts ...*lab.Host) {
+	env.t.Helper()
+	env.enforce(env.Host(1), network, text, hosts...)
+	want := env.heddle(env.Host(1), "policy", "show", network)
+	for _, h := range hosts {
+		env.waitFor(slowTimeout, h.Name()+" has the policy", func(ctx context.Context) error {
+			got, err := env.Do(ctx, h, "policy", "show", network, "--stale")
+			if drift := env.doctor(h).Drift; err == nil && (got != want || len(drift) > 0) {
+				err = fmt.Errorf("it has %q, with the differences %v", got, drift)
+			}
+			return err
+		})
+	}
+}
+
+// dropVXLAN makes a host's firewall drop incoming VXLAN packets, until the result is called.
+func (env testEnv) dropVXLAN(h *lab.Host) (undo func()) {
+	env.t.Helper()
+	env.loadNftRules(h, "table inet wall { chain in { type filter hook input priority 0; udp dport 4789 drop; }; }")
+	return func() { env.sh(h, "nft delete table inet wall") }
+}
+
+// checkNothingLogged checks that a network's flow log and denial counters are empty.
+func (env testEnv) checkNothingLogged(network string, hosts ...*lab.Host) {
+	env.t.Helper()
+	if out := env.heddle(env.Host(1), "flows", network, "--format", "{{.Verdict}} {{.From}} {{.To}} {{.Service}}"); out != "" {
+		env.t.Errorf("the flow log has probes:\n%s", out)
+	}
+	for _, h := range hosts {
+		for name, value := range env.metrics(h) {
+			if strings.HasPrefix(name, "heddle_policy_denied_packets_total") && value > 0 {
+				env.t.Errorf("%s: %s is %v", h.Name(), name, value)
+			}
+		}
+	}
+}
+
+// A policy that denies everything is not a fault, and does not hide one.
+func TestDoctorUnderPolicy(t *testing.T) {
+	t.Parallel()
+	c := startTiers(t)
+	for _, policy := range []string{auditAll, denyAll} {
+		c.applyPolicy("blue", policy, c.a, c.b)
+		c.awaitHealthy(c.a, "under "+policy)
+		c.awaitHealthy(c.b, "under "+policy)
+	}
+	c.awaitFinding(c.a, "port 4789/udp", "ok", "n2 are reachable")
+
+	undo := c.dropVXLAN(c.b)
+	c.awaitFinding(c.a, "port 4789/udp", "problem", "VXLAN is blocked")
+	undo()
+
+	c.must(c.server.Kill())
+	c.awaitFinding(c.a, "services", "problem", "db on n2 does not accept connections")
+	c.awaitFinding(c.b, "services", "problem", "db on n2 does not accept connections")
+	c.checkNothingLogged("blue", c.a, c.b)
+}
