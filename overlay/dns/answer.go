@@ -134,6 +134,8 @@ func (q *query) resolve(client *zone.Client) (*msg.Msg, outcome) {
 	r.Rcode, r.Authoritative = msg.RcodeSuccess, true
 	local := q.fill(r, client, short)
 	switch {
+	case inDomain && len(r.Answer) == 0 && q.mustContinueSearch(client, short):
+		r.Rcode = msg.RcodeNameError
 	case local, short == "" && inDomain:
 	case client.Partial() && (inDomain || mayBeOurs(client, name)):
 		// The name may exist in a record that has not arrived yet.
@@ -142,8 +144,9 @@ func (q *query) resolve(client *zone.Client) (*msg.Msg, outcome) {
 	case !inDomain && client.Host: // the host has its own resolvers, and may be one itself
 		r.Rcode, r.Authoritative = msg.RcodeRefused, false
 		return r, replied
-	case !inDomain && (client.HasFallback || !client.Internal()):
-		q.parent = hasDescendants(client, short)
+	case !inDomain && resolvesExternalNames(client):
+		// A search tries the name without any domain last, so a single label cannot cut it short.
+		q.parent = hasDescendants(client, short) && (!q.asksForAddress() || !strings.Contains(name, "."))
 		return nil, forward
 	case hasDescendants(client, short): // an empty non-terminal
 	default: // also for workloads without egress: REFUSED makes some resolvers wait and retry
@@ -153,6 +156,27 @@ func (q *query) resolve(client *zone.Client) (*msg.Msg, outcome) {
 		r.Ns = append(r.Ns, authority())
 	}
 	return r, replied
+}
+
+// mustContinueSearch reports whether an empty answer for a name in heddle's domain must be NXDOMAIN
+// even if the name exists. musl tries its next search domain only after NXDOMAIN, so a name without
+// any address would otherwise hide an external machine with the same short name (decision 77).
+func (q *query) mustContinueSearch(client *zone.Client, short string) bool {
+	if short == "" || !q.asksForAddress() || !resolvesExternalNames(client) || client.Partial() {
+		return false
+	}
+	ips, _ := client.Addrs(short)
+	return len(ips) == 0
+}
+
+func (q *query) asksForAddress() bool {
+	kind := q.Question[0].Qtype
+	return kind == msg.TypeA || kind == msg.TypeAAAA
+}
+
+// resolvesExternalNames reports whether the client's queries for other names are forwarded.
+func resolvesExternalNames(client *zone.Client) bool {
+	return !client.Host && (client.HasFallback || !client.Internal())
 }
 
 // hasDescendants reports whether any forward or reverse name of heddle's is below name.
