@@ -322,6 +322,24 @@ func TestDevices(t *testing.T) {
 		env.serveIn(worker, "db")
 		env.awaitPage(env.router, "phone", vips[0], "from web")
 		env.awaitPage(env.router, "laptop", db.IPv4.Addr(), "from db")
+		checkExternalDNS := func() {
+			server, _, _ := strings.Cut(wgSetting(config, "DNS"), ",")
+			env.checkDNSAnswer(env.router, "laptop", "NOERROR 192.0.2.53", "-server", server, "laptop.example")
+		}
+
+		env.sh(manager, `echo 'mode = "audit"' | heddle policy apply blue -`)
+		env.waitFor(slowTimeout, "the draft has a workload's lookup", func(context.Context) error {
+			env.queryDNS(worker, "db", "db.example")
+			if draft := env.shell(manager.Name(), "heddle policy suggest blue"); !strings.Contains(draft, "db.example") {
+				return errors.New(draft)
+			}
+			return nil
+		})
+		checkExternalDNS()
+		if draft := env.shell(manager.Name(), "heddle policy suggest blue"); strings.Contains(draft, "laptop.example") {
+			env.t.Errorf("the draft has a device's lookup:\n%s", draft)
+		}
+
 		env.sh(manager, `printf '%s\n' 'mode = "enforce"' '[[allow]]' 'from = ["tag:admin"]' 'to = ["tag:shop"]' \
 			'ports = ["80/tcp"]' | heddle policy apply blue -`)
 		for from, to := range map[string]netip.Addr{"phone": vips[0], "laptop": db.IPv4.Addr()} {
@@ -333,5 +351,7 @@ func TestDevices(t *testing.T) {
 			})
 		}
 		env.awaitPage(env.router, "laptop", vips[0], "from web")
+		env.awaitPrinted(worker, "db", "NXDOMAIN", probe.Args("ask", "db.example"))
+		checkExternalDNS()
 	})
 }

@@ -127,6 +127,7 @@ and their open connections carry no more traffic.`,
 				}
 				if err == nil {
 					c.printf("%s\n", ref)
+					c.note("note: switch the tunnel off on %s; until then, it may not resolve any names", d.Name)
 				}
 				return err
 			})

@@ -108,6 +108,7 @@ func (c *cli) addDevice(cmd *cobra.Command, r overlay.AttachRequest, server host
 	if reply.Tunnel.Internal {
 		c.note("warning: network %s is internal, so its DNS server resolves no external names; remove the DNS line if the device needs them while it is connected", reply.Endpoint.NetworkName)
 	}
+	c.note("note: the device uses this node for all DNS while its tunnel is on; switch the tunnel off if the node is down, or the device has expired or was removed")
 	return nil
 }
 

@@ -73,7 +73,7 @@ func (e *endpoint) nameEntry() zone.Endpoint {
 	return zone.Endpoint{
 		ID: e.ID, Network: e.Network, Workload: e.Workload, IPs: e.IPs, Aliases: e.Aliases,
 		Namespace: e.Namespace, ManagedNS: e.ManagedNS, EngineOwned: e.AddressesNotKept, Host: e.Host,
-		Labels: e.Labels, Health: e.Health,
+		Labels: e.Labels, Health: e.Health, Device: e.isDevice(),
 		Priority: e.Priority, Published: e.state == overlay.EndpointReady &&
 			e.Health != overlay.HealthLeaving,
 		NIC: zone.NIC{Tap: e.Tap.Name, MAC: e.MAC},

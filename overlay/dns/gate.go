@@ -12,7 +12,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
-// Gate applies network policies to forwarded queries. It is called only for clients in a network
+// Gate applies network policies to forwarded queries. It is called only for workloads in a network
 // with a policy, and must be safe for concurrent use. Names are in lower case, without a final dot.
 type Gate interface {
 	// Admit decides what to do with a query.
@@ -53,10 +53,18 @@ func (s *Server) WithGate(g Gate, host Upstream) *Server {
 	return s
 }
 
+// isGated reports whether a policy applies to the client's external names. It does not apply to a
+// device, which sends all its queries here but reaches the Internet outside the tunnel.
+func isGated(c *zone.Client) bool {
+	hasPolicy := slices.ContainsFunc(c.Zones(), func(z *zone.Zone) bool { return z.Policy != nil })
+	isDevice := slices.ContainsFunc(c.Endpoints, func(e zone.Endpoint) bool { return e.Device })
+	return hasPolicy && !isDevice
+}
+
 // forwardUnderPolicy is like forwardQuery, but consults the gate if the client is subject to a
 // policy.
 func (s *Server) forwardUnderPolicy(c *zone.Client, raw []byte, q *query) []byte {
-	if s.gate == nil || !slices.ContainsFunc(c.Zones(), func(z *zone.Zone) bool { return z.Policy != nil }) {
+	if s.gate == nil || !isGated(c) {
 		return s.forwardQuery(s.upstream, raw, q)
 	}
 	name := canonical(q.Question[0].Name)

@@ -94,6 +94,29 @@ func TestGate(t *testing.T) {
 	}
 }
 
+// The gate is not consulted for a device, so it neither refuses, logs nor opens anything.
+func TestDevicesBypassGate(t *testing.T) {
+	g := &recordingGate{admission: Refuse}
+	s := NewServer(g.upstream(t, "upstream"), &Counts{}, slog.New(slog.DiscardHandler)).WithGate(g, nil)
+	defer s.Close()
+
+	n := networkOf(blue, "blue", "10.0.0.0/24", false)
+	n.Policy = &overlay.NetworkPolicy{Mode: overlay.PolicyEnforce}
+	laptop := localEndpoint("1", blue, "laptop", "10.0.0.2")
+	laptop.Device = true
+	client := clientOf(zone.Input{Networks: []zone.Network{n}, Own: []zone.Endpoint{laptop}}, blue, "10.0.0.2")
+
+	raw, err := new(msg.Msg).SetQuestion("a.test.", msg.TypeA).Pack()
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, q, _ := answer(client, raw, true)
+	code := int(s.forwardUnderPolicy(client, raw, q)[3] & 0xf)
+	if calls := strings.Join(g.calls, "; "); code != msg.RcodeSuccess || calls != "upstream" {
+		t.Errorf("got code %d and calls %q, want an answer from the upstream and no other call", code, calls)
+	}
+}
+
 func FuzzAnswerFor(f *testing.F) {
 	f.Add("a. 1 CNAME b.\nb. 1 CNAME a.\nb. 1 AAAA ::ffff:10.0.0.1")
 	f.Add("a. 1 A 192.0.2.1\nc. 1 A 192.0.2.2")

@@ -55,6 +55,7 @@ type Endpoint struct {
 	ManagedNS   string
 	EngineOwned bool // a container engine created the namespace and runs its own resolver there
 	Host        bool // the host itself is the workload
+	Device      bool // a laptop or phone, of which only the network's own traffic passes this node
 	Priority    int  // as in plan.Endpoint
 	NIC         NIC
 }
