@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/internal/sshdial"
+	"github.com/heddle-net/heddle/internal/textfile"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -47,7 +48,7 @@ func (dir contexts) host(name string) (sshdial.Host, error) {
 	if err != nil {
 		return sshdial.Host{}, err
 	}
-	text, err := os.ReadFile(path)
+	text, err := textfile.Read(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return sshdial.Host{}, overlay.Errorf(overlay.NotFound, "context %s not found; run `heddle context ls` to list contexts, or `heddle context use %s` to use this host", name,
 			defaultContext)
@@ -55,7 +56,7 @@ func (dir contexts) host(name string) (sshdial.Host, error) {
 	if err != nil {
 		return sshdial.Host{}, err
 	}
-	return sshdial.Parse(path, strings.TrimSpace(string(text)))
+	return sshdial.Parse(path, strings.TrimSpace(text))
 }
 
 // names returns the names of all contexts that have a file.
@@ -74,8 +75,8 @@ func (dir contexts) current() string {
 	if dir == "" {
 		return defaultContext
 	}
-	text, _ := os.ReadFile(dir.path("context")) // usually does not exist
-	return cmp.Or(strings.TrimSpace(string(text)), defaultContext)
+	text, _ := textfile.Read(dir.path("context")) // usually does not exist
+	return cmp.Or(strings.TrimSpace(text), defaultContext)
 }
 
 func (dir contexts) add(name, host string) error {

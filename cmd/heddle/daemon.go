@@ -11,6 +11,7 @@ import (
 
 	"github.com/heddle-net/heddle/internal/daemon/config"
 	"github.com/heddle-net/heddle/internal/textfile"
+	"github.com/heddle-net/heddle/internal/tomlfile"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -96,13 +97,13 @@ func readConfig(file string, explicit bool) (config.Config, error) {
 	var meta toml.MetaData
 	text, err := textfile.Read(file)
 	if err == nil {
-		meta, err = toml.Decode(text, &cfg)
+		meta, err = tomlfile.Decode(text, &cfg)
 	}
 	switch {
 	case errors.Is(err, fs.ErrNotExist) && !explicit:
 		return cfg, nil
 	case err != nil:
-		return cfg, overlay.Errorf(overlay.Invalid, "failed to read configuration file %s: %s", file,
+		return cfg, overlay.Errorf(overlay.Invalid, "failed to read configuration file %s: %.400s", file,
 			strings.TrimPrefix(err.Error(), "toml: "))
 	}
 	if extra := meta.Undecoded(); len(extra) > 0 {

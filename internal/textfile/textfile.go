@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"strings"
@@ -55,9 +56,21 @@ func utf16Order(raw []byte) binary.ByteOrder {
 	return nil
 }
 
+// MaxSize is the size of the largest file that Read accepts, in bytes.
+const MaxSize = 1 << 20
+
 // Read returns the decoded contents of a file.
 func Read(path string) (string, error) {
-	raw, err := os.ReadFile(path)
+	f, err := os.Open(path)
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+
+	raw, err := io.ReadAll(io.LimitReader(f, MaxSize+1))
+	if len(raw) > MaxSize {
+		return "", fmt.Errorf("%s is too large (more than %d MiB); check that it is the right file", path, MaxSize>>20)
+	}
 	return Decode(raw), err
 }
 

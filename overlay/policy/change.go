@@ -26,6 +26,10 @@ func Review(t Target, next *overlay.NetworkPolicy) (overlay.PolicyChange, error)
 	if err := n.CheckPolicy(next); err != nil {
 		return overlay.PolicyChange{}, err
 	}
+	if err := checkTexts(next); err != nil {
+		return overlay.PolicyChange{}, err
+	}
+
 	c := overlay.PolicyChange{
 		Network: n.Name, NetworkID: n.ID, Changed: next.Digest() != n.PolicyVersion.Digest,
 		Diff: Diff(n.Policy, next),

@@ -2,11 +2,9 @@ package policy
 
 import (
 	"strings"
-)
 
-// maxNesting limits nested brackets and the parts of a dotted key. No valid policy comes close, and
-// the TOML library needs quadratic time for both.
-const maxNesting = 8
+	"github.com/heddle-net/heddle/internal/tomlfile"
+)
 
 // location is a key or, without key, a table. index counts the tables of an array from 0.
 type location struct {
@@ -24,19 +22,13 @@ type statement struct {
 // lines finds the line of each key, which the TOML library does not report for arrays of tables.
 type lines map[location]statement
 
-// scanLines indexes a document, which may be malformed. tooDeep is the line at which maxNesting is
-// exceeded, or 0.
-func scanLines(text string) (l lines, tooDeep int) {
-	l = lines{}
+// scanLines indexes a valid TOML document.
+func scanLines(text string) lines {
+	l := lines{}
 	var at location
 	tables := map[string]int{}
-	for line := 1; text != ""; {
-		n, ok := statementLength(text)
-		if !ok {
-			return nil, line
-		}
-		s := statement{line, text[:n]}
-		line, text = line+strings.Count(s.text, "\n"), text[n:]
+	for line, text := range tomlfile.Statements(text) {
+		s := statement{line, text}
 		switch trimmed := strings.TrimSpace(s.text); {
 		case trimmed == "" || trimmed[0] == '#':
 		case trimmed[0] == '[':
@@ -58,61 +50,7 @@ func scanLines(text string) (l lines, tooDeep int) {
 			l[location{at.table, at.index, strings.Trim(key, " \t\"'")}] = s
 		}
 	}
-	return l, 0
-}
-
-// statementLength returns the length of the first statement, including its newline. It reports
-// false if the statement exceeds maxNesting.
-func statementLength(text string) (int, bool) {
-	depth, dots := 0, 0
-	for i := 0; i < len(text); i++ {
-		switch text[i] {
-		case '"', '\'':
-			i += stringLength(text[i:]) - 1
-		case '#':
-			for i+1 < len(text) && text[i+1] != '\n' {
-				i++
-			}
-		case '[', '{':
-			depth++
-		case ']', '}':
-			depth--
-		case '.':
-			dots++
-		case ',', '=':
-			dots = 0
-		case '\n':
-			if depth <= 0 {
-				return i + 1, true
-			}
-		}
-		if depth > maxNesting || dots > maxNesting {
-			return 0, false
-		}
-	}
-	return len(text), true
-}
-
-// stringLength returns the length of the string that text starts with, including its quotes.
-func stringLength(text string) int {
-	end := text[:1]
-	if triple := strings.Repeat(end, 3); strings.HasPrefix(text, triple) {
-		end = triple
-	}
-	for i := len(end); i < len(text); i++ {
-		switch {
-		case text[i] == '\\' && end[0] == '"':
-			i++
-		case text[i] == '\n' && len(end) == 1:
-			return i
-		case strings.HasPrefix(text[i:], end):
-			for i += len(end); len(end) == 3 && i < len(text) && text[i] == end[0]; {
-				i++ // a multi-line string may end with quotes
-			}
-			return i
-		}
-	}
-	return len(text)
+	return l
 }
 
 // find returns the line of a string value at a location, or else of the closest enclosing

@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -11,6 +12,7 @@ import (
 	"github.com/BurntSushi/toml"
 
 	"github.com/heddle-net/heddle/internal/textfile"
+	"github.com/heddle-net/heddle/internal/tomlfile"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -22,20 +24,19 @@ func Parse(raw []byte) (*overlay.NetworkPolicy, error) {
 		return nil, overlay.Errorf(overlay.Invalid, "policy is too large (more than %d MiB); use fewer rules, by listing several selectors in one rule", overlay.MaxPolicySize>>20)
 	}
 	text := textfile.Decode(raw)
-	index, tooDeep := scanLines(text)
-	if tooDeep > 0 {
-		return nil, overlay.Errorf(overlay.Invalid, "line %d: keys or lists are nested too deeply; check the brackets and quotes", tooDeep)
+	var doc map[string]any
+	if _, err := tomlfile.Decode(text, &doc); err != nil {
+		return nil, syntaxError(err)
 	}
+
+	index := scanLines(text)
 	if s, over := index[location{table: "allow", index: overlay.MaxPolicyRules}]; over {
 		return nil, overlay.Errorf(overlay.Invalid, "line %d: too many rules; use at most %d, by listing several selectors in one rule", s.line, overlay.MaxPolicyRules)
-	}
-	var doc map[string]any
-	if _, err := toml.Decode(text, &doc); err != nil {
-		return nil, syntaxError(err)
 	}
 	if len(doc) == 0 { // more likely a truncated file than a wish to deny everything
 		return nil, overlay.Errorf(overlay.Invalid, `policy is empty; add [[allow]] rules, or write mode = "enforce" to deny all traffic`)
 	}
+
 	ps := &parser{lines: index}
 	p := ps.policy(table{parser: ps, values: doc})
 	if ps.err != nil {
@@ -48,6 +49,9 @@ func Parse(raw []byte) (*overlay.NetworkPolicy, error) {
 }
 
 func syntaxError(err error) error {
+	if limit, ok := errors.AsType[*tomlfile.LimitError](err); ok {
+		return overlay.Errorf(overlay.Invalid, "%w", limit)
+	}
 	e, ok := errors.AsType[toml.ParseError](err)
 	if !ok {
 		return overlay.Errorf(overlay.Invalid, "invalid TOML: %.200s", err.Error())
@@ -146,11 +150,12 @@ func (t table) test() (test overlay.PolicyTest) {
 	if !set {
 		t.failf("from", "", `missing source; add from = "tag:NAME"`)
 	}
+	t.check("from", "", checkLength("source", from))
 	source, err := parseSource(from)
 	t.check("from", from, err)
 	target := func(text string) (string, error) {
 		_, _, err := parseTarget(source, text)
-		return text, err
+		return text, cmp.Or(checkLength("destination", text), err)
 	}
 	test = overlay.PolicyTest{From: from, Allow: parseList(t, "allow", target), Deny: parseList(t, "deny", target)}
 	if len(test.Allow)+len(test.Deny) == 0 {
@@ -228,6 +233,7 @@ func (t table) nodeSelector(key string) overlay.NodeSelector {
 	if set && text == "" {
 		t.failf(key, "", `the node selector is empty; use "*" for all nodes, or labels such as "zone=prod"`)
 	}
+	t.check(key, "", checkLength("node selector", text))
 	t.check(key, "", overlay.NodeSelector(text).Validate())
 	return overlay.NodeSelector(text)
 }

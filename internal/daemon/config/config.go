@@ -74,22 +74,22 @@ func (c Config) Validate() error {
 	switch {
 	case !path.IsAbs(c.DataDir):
 		return overlay.Errorf(overlay.Invalid,
-			"invalid data-dir %q: must be an absolute path, such as /var/lib/heddle", c.DataDir)
+			"invalid data-dir %.200q: must be an absolute path, such as /var/lib/heddle", c.DataDir)
 	case !path.IsAbs(c.Socket):
-		return overlay.Errorf(overlay.Invalid, "invalid socket %q: must be an absolute path, such as %s",
+		return overlay.Errorf(overlay.Invalid, "invalid socket %.200q: must be an absolute path, such as %s",
 			c.Socket, local.DefaultSocket)
 	case len(c.Socket) > maxSocketPath:
 		return overlay.Errorf(overlay.Invalid,
-			"invalid socket %q: the kernel limits socket paths to %d bytes", c.Socket, maxSocketPath)
+			"invalid socket %.200q: the kernel limits socket paths to %d bytes", c.Socket, maxSocketPath)
 	case c.DockerPlugin != "" &&
 		(!path.IsAbs(c.DockerPlugin) || len(c.DockerPlugin) > maxSocketPath):
 		return overlay.Errorf(overlay.Invalid,
-			"invalid docker-plugin %q: must be an absolute path of at most %d bytes, such as %s, or \"\" to disable it", c.DockerPlugin, maxSocketPath,
+			"invalid docker-plugin %.200q: must be an absolute path of at most %d bytes, such as %s, or \"\" to disable it", c.DockerPlugin, maxSocketPath,
 			docker.DefaultSocket)
 	case c.DockerSocket != "" && !path.IsAbs(c.DockerSocket):
-		return overlay.Errorf(overlay.Invalid, "invalid docker-socket %q: must be an absolute path, such as /run/docker.sock, or \"\" to disable it", c.DockerSocket)
+		return overlay.Errorf(overlay.Invalid, "invalid docker-socket %.200q: must be an absolute path, such as /run/docker.sock, or \"\" to disable it", c.DockerSocket)
 	case c.PodmanSocket != "" && !path.IsAbs(c.PodmanSocket):
-		return overlay.Errorf(overlay.Invalid, "invalid podman-socket %q: must be an absolute path, such as /run/podman/podman.sock, or \"\" to disable it", c.PodmanSocket)
+		return overlay.Errorf(overlay.Invalid, "invalid podman-socket %.200q: must be an absolute path, such as /run/podman/podman.sock, or \"\" to disable it", c.PodmanSocket)
 	case c.ControlPort == 0:
 		return overlay.Errorf(overlay.Invalid,
 			"invalid control-port 0: must be between 1 and 65535 (default 5377)")
@@ -133,7 +133,7 @@ func (c Config) validateMetrics() error {
 	port, portErr := strconv.ParseUint(text, 10, 16)
 	if _, hostErr := netip.ParseAddr(host); err != nil || portErr != nil || port == 0 ||
 		host != "" && hostErr != nil {
-		return overlay.Errorf(overlay.Invalid, "invalid metrics-address %q: must be an IP address and port, such as 127.0.0.1:5380, or :5380 for all addresses", c.MetricsAddress)
+		return overlay.Errorf(overlay.Invalid, "invalid metrics-address %.200q: must be an IP address and port, such as 127.0.0.1:5380, or :5380 for all addresses", c.MetricsAddress)
 	}
 	if uint16(port) == c.ControlPort || uint16(port) == c.GossipPort {
 		return overlay.Errorf(overlay.Invalid,
@@ -160,7 +160,7 @@ func (c Config) Level() (slog.Level, error) {
 	l, ok := levels[strings.ToLower(strings.TrimSpace(c.LogLevel))]
 	if !ok {
 		return 0, overlay.Errorf(overlay.Invalid,
-			"invalid log-level %q: must be debug, info, warn or error", c.LogLevel)
+			"invalid log-level %.200q: must be debug, info, warn or error", c.LogLevel)
 	}
 	return l, nil
 }
