@@ -54,6 +54,7 @@ import (
 //		}
 //		chain sources { oifname != "uplink" snat ip to ip daddr map @sources4 }
 //		chain postrouting { type nat hook postrouting priority srcnat - 1
+//			iifname "br0" oifname "vxlan0" accept  # between subnets
 //			ip saddr LOCAL goto sources
 //			meta l4proto tcp ct original proto-dst @masqueraded4-tcp goto sources
 //			oifname "vxlan0" ct status dnat accept  # source IP preserved
@@ -107,7 +108,7 @@ func portForwardTable(
 		w.t.chains = append(w.t.chains,
 			chain{name: sourcesChain, rules: w.snatRules(e.From, p.Sources)})
 		addNATChain("postrouting", nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource,
-			w.snatSelectors(e.Ingress, p.Ports)...)
+			w.snatSelectors(e.Ingress, e.Bridge, p.Ports)...)
 	}
 	w.addAllowlists(p.Ports)
 	return w.t.finish()
@@ -348,12 +349,16 @@ func (w *portForwardWriter) addPickers(f inetFamily, pickers map[picker]bool) {
 // snatSelectors returns the rules that send a flow to the SNAT chain unless its source IP is
 // preserved.
 func (w *portForwardWriter) snatSelectors(
-	c datapath.IngressNodes, ports []datapath.PortForward,
+	c datapath.IngressNodes, bridge string, ports []datapath.PortForward,
 ) (rules [][]expr.Any) {
 	toSNAT := &expr.Verdict{Kind: expr.VerdictGoto, Chain: sourcesChain}
 	if c.Device == "" {
 		return [][]expr.Any{{toSNAT}}
 	}
+
+	// A workload in another subnet takes the same route to a backend as an ingress port does. Behind
+	// the transit address, the backend's node would take it for a client that is already filtered.
+	rules = append(rules, acceptIf(linkIs(expr.MetaKeyIIFNAME, ExactName(bridge)), linkIs(expr.MetaKeyOIFNAME, ExactName(c.Device))))
 	for _, p := range c.Local {
 		rules = append(rules, append(sourceIn(p), toSNAT))
 	}
