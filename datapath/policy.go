@@ -81,7 +81,8 @@ type PolicySpec struct {
 	// Hosts are the addresses that SelectHost matches.
 	Hosts []netip.Addr
 	// Inside holds the addresses, other than Hosts, that SelectOutside does not match.
-	Inside []netip.Prefix
+	Inside  []netip.Prefix
+	Subnets []netip.Prefix // the network's
 	// Asymmetric means that the network has several subnets of one IP version. Between them, a
 	// request and its reply may be routed by different nodes.
 	Asymmetric bool
@@ -165,7 +166,7 @@ func NewPolicy(s PolicySpec) Policy {
 	}
 	p := Policy{PolicySpec: s, rules: sha256.Sum256(fmt.Appendln(b, version, s.Audit))}
 	b = fmt.Appendln(b[:0], p.rules, s.Uplink, s.Gateway, s.Routers, s.Transit, s.Hosts, s.Inside,
-		s.Asymmetric, s.Partial)
+		s.Subnets, s.Asymmetric, s.Partial)
 	for i := range s.Members {
 		m := &s.Members[i]
 		b = append(b, m.MAC[:]...)

@@ -34,6 +34,8 @@ type party struct {
 	node     int
 	endpoint plan.Endpoint
 	tags     []string
+
+	noIngress bool // it backs no ingress port
 }
 
 // Every party echoes on servedPorts. Workload i publishes publishedTarget as firstPublished+i, and as
@@ -146,6 +148,9 @@ func (l *policyLab) config(node int) datapath.Config {
 			v.Local = append(v.Local, e)
 		} else {
 			n.Remote = append(n.Remote, &overlay.Claim{Record: overlay.Record{Owner: owner, Endpoint: e.ID, MAC: e.MAC, IPs: e.IPs, Tags: e.Tags}})
+		}
+		if w.noIngress {
+			continue
 		}
 		n.Services = append(n.Services, &services.Service{
 			Service: overlay.Service{ID: overlay.ServiceID(w.name), Network: n.ID, ServiceSpec: overlay.ServiceSpec{

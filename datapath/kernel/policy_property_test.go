@@ -16,7 +16,7 @@ import (
 
 var (
 	policySeed   = flag.Uint64("policy-seed", 1, "seed of TestPolicyMatchesReference")
-	policyRounds = flag.Int("policy-rounds", 6, "policies that TestPolicyMatchesReference generates for each topology")
+	policyRounds = flag.Int("policy-rounds", 4, "policies that TestPolicyMatchesReference generates for each topology")
 )
 
 // peer is one end of a connection, as the documentation of policies describes it.
@@ -89,7 +89,8 @@ func randomRules(r *rand.Rand, l *policyLab) (rules []string) {
 		}
 		rules = append(rules, rule)
 	}
-	return append(rules, "tag:control * 5432/tcp")
+	// A rule without ports lets every packet in the other direction look like a reply.
+	return append(rules, "tag:c tag:d", "tag:control * 5432/tcp")
 }
 
 // randomAttempt returns an attempt with the result that the reference predicts. It also checks that
@@ -108,7 +109,11 @@ func randomAttempt(t *testing.T, r *rand.Rand, l *policyLab, rules []string) att
 		proto, port = pick(r, []string{"tcp", "udp"}), publishedTarget
 		node := l.hosts[r.IntN(2)]
 		via = netip.AddrPortFrom(node.addrs[family], uint16(firstIngress+order[1]))
-		if node.node == to.node && r.IntN(2) == 0 {
+		if to.noIngress {
+			node = l.hosts[to.node]
+			via = netip.AddrPortFrom(node.addrs[family], via.Port())
+		}
+		if to.noIngress || node.node == to.node && r.IntN(2) == 0 {
 			via = netip.AddrPortFrom(via.Addr(), uint16(firstPublished+order[1]))
 		}
 		from = pick(r, []*party{l.outside, l.outside, l.hosts[1-node.node]})
@@ -131,11 +136,17 @@ func randomAttempt(t *testing.T, r *rand.Rand, l *policyLab, rules []string) att
 // TestPolicyMatchesReference sends real packets under random policies, tags and placements. Each
 // policy replaces the previous one in place.
 func TestPolicyMatchesReference(t *testing.T) {
+	for subnets := 1; subnets <= 2; subnets++ {
+		t.Run(fmt.Sprint("subnets=", subnets), func(t *testing.T) { testPolicyMatchesReference(t, subnets) })
+	}
+}
+
+func testPolicyMatchesReference(t *testing.T, subnets int) {
 	withAndWithoutFastPath(t, func(t *testing.T, fast bool) {
 		r := rand.New(rand.NewPCG(*policySeed, map[bool]uint64{true: 1}[fast]))
-		l := newPolicyLab(t, fast, 2, 1)
+		l := newPolicyLab(t, fast, 2, subnets)
 		for range 3 + r.IntN(2) {
-			l.addWorkload(t, r.IntN(2), 0)
+			l.addWorkload(t, r.IntN(2), subnets-1)
 		}
 		l.apply(t, nil)
 		for _, w := range l.workloads[2:] {
@@ -147,6 +158,8 @@ func TestPolicyMatchesReference(t *testing.T) {
 				w.tags = slices.DeleteFunc([]string{"a", "b", "c", "d"}, func(string) bool { return r.IntN(5) < 3 })
 			}
 			l.workloads[0].tags = append(l.workloads[0].tags, "control")
+			// Between subnets, the path to a workload depends on whether it backs an ingress port.
+			l.workloads[1].noIngress, l.workloads[2].noIngress = r.IntN(2) == 0, r.IntN(2) == 0
 			rules := randomRules(r, l)
 			l.apply(t, allow(t, rules...))
 			attempts := try(l.workloads[0], l.workloads[1], true, 5432, "tcp")

@@ -77,7 +77,7 @@ func policySpec(v View, n *Network, local []Endpoint, nodes []netip.Addr) datapa
 	}
 	var subnets [2]int
 	for _, subnet := range n.Subnets {
-		s.Inside = append(s.Inside, subnet.Prefix)
+		s.Inside, s.Subnets = append(s.Inside, subnet.Prefix), append(s.Subnets, subnet.Prefix)
 		subnets[boolToInt(subnet.Prefix.Addr().Is6())]++
 	}
 	s.Asymmetric = n.SpansNodes() && max(subnets[0], subnets[1]) > 1

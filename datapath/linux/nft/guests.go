@@ -59,11 +59,16 @@ func guestChains(g datapath.Guests) []chain {
 				}}))
 		}
 	}
+	return []chain{requests, sources, redirectsChain()}
+}
+
+// redirectsChain returns the chain that keeps the gateway from sending ICMP redirects. A workload
+// that follows one bridges a direction of a connection that connection tracking needs to see.
+func redirectsChain() chain {
 	drop := verdict(expr.VerdictDrop)
-	return []chain{requests, sources, filterChain("redirects", nftables.ChainHookOutput,
-		forwardPriority,
+	return filterChain("redirects", nftables.ChainHookOutput, forwardPriority,
 		slices.Concat(protocolIs(unix.IPPROTO_ICMP), payloadIs(atTransport, 0, []byte{icmpRedirect}), drop),
-		slices.Concat(protocolIs(unix.IPPROTO_ICMPV6), payloadIs(atTransport, 0, []byte{ndRedirect}), drop))}
+		slices.Concat(protocolIs(unix.IPPROTO_ICMPV6), payloadIs(atTransport, 0, []byte{ndRedirect}), drop))
 }
 
 // guestReplyRules returns the table that diverts replies. A backend sends them straight to the
@@ -80,7 +85,7 @@ func guestChains(g datapath.Guests) []chain {
 //		}
 //		chain replies { type filter hook prerouting priority filter
 //			icmpv6 type 133-137 accept  # neighbour discovery cannot be routed
-//			ip saddr . ip daddr @pairs4
+//			ether daddr != GATEWAY ip saddr . ip daddr @pairs4
 //				meta mark set DIVERTED meta pkttype set host ether daddr set GATEWAY
 //		}
 //	}
@@ -95,6 +100,8 @@ func guestReplyRules(g datapath.Guests) table {
 				FromData: []byte{ndRouterSolicitation}, ToData: []byte{ndRedirect},
 			},
 		}, verdict(expr.VerdictAccept)))
+	// A frame for the gateway is routed anyway, and the mark would pass it off as a reply to a policy.
+	bridged := payloadIsNot(atLink, 0, g.GatewayMAC[:])
 	for _, f := range families {
 		set, etherType := "pairs"+f.suffix, uint16(unix.ETH_P_IPV6)
 		if f.is4() {
@@ -117,7 +124,7 @@ func guestReplyRules(g datapath.Guests) table {
 			pair(destination, source), []expr.Any{&expr.Dynset{
 				SrcRegKey: 1, SetName: set, Operation: uint32(unix.NFT_DYNSET_OP_UPDATE),
 			}}))
-		replies.rules = append(replies.rules, slices.Concat(pair(source, destination),
+		replies.rules = append(replies.rules, slices.Concat(bridged, pair(source, destination),
 			[]expr.Any{&expr.Lookup{SourceRegister: 1, SetName: set}}, setPacketMark(divertedMark),
 			[]expr.Any{
 				&expr.Immediate{Register: 1, Data: []byte{unix.PACKET_HOST}},

@@ -70,6 +70,9 @@ func namespaceRules(n datapath.Namespace) table {
 		if n.Uplink == "" {
 			t.chains = append(t.chains, resetFilterChains()...)
 		}
+	} else if routesBetweenSubnets(n) {
+		t.text += " subnets"
+		t.chains = append(t.chains, redirectsChain())
 	}
 	if n.TCPMTU != 0 { // so that clampRules is also removed when it is no longer needed
 		t.text += " clamped"
@@ -100,6 +103,18 @@ func namespaceRules(n datapath.Namespace) table {
 	}
 	t.chains = append(t.chains, dnsChains(n)...)
 	return t
+}
+
+// routesBetweenSubnets reports whether the namespace has several gateways of one family.
+func routesBetweenSubnets(n datapath.Namespace) bool {
+	seen := map[bool]bool{}
+	for _, gateway := range n.DNSAddrs.All() {
+		if seen[gateway.Is4()] {
+			return true
+		}
+		seen[gateway.Is4()] = true
+	}
+	return false
 }
 
 // dnsChains returns the chains that rate-limit each workload's DNS queries and, if the namespace

@@ -41,6 +41,7 @@ const (
 //		chain reply { tcp flags & (syn | ack) != syn accept; KNOWN_UDP_FLOW accept }
 //		chain unicast { jump calls; jump replies; ICMP_ERROR goto related; goto deny }
 //		chain prerouting { type filter hook prerouting priority -300
+//			UDP_BETWEEN_SUBNETS         # see crossSubnetRules
 //			ether daddr GATEWAY accept  # see routedPolicy
 //			GROUP accept                # see chain forward
 //			ether saddr @routers accept
@@ -78,7 +79,7 @@ func bridgedPolicy(p *datapath.Policy, c *classes) *elementTable {
 		acceptIf(macIn(sender, routersSet)),
 		acceptIf(isEtherType(typeARP)),
 	}
-	rules = append(rules, t.splitHeaderRules()...)
+	rules = slices.Concat(t.crossSubnetRules(), rules, t.splitHeaderRules())
 	for _, match := range laterFragments() {
 		rules = append(rules, slices.Concat(match, hasMemberMAC(sender), hasMemberMAC(receiver), goTo("related")),
 			append(match, t.refuse()...))

@@ -36,10 +36,12 @@ type policyTable struct {
 	*classes
 	p     *datapath.Policy
 	kinds []grantKind
+
+	byAddress bool // its rules identify members by IP address instead of by MAC
 }
 
 func newPolicyTable(name string, bridge bool, p *datapath.Policy, c *classes) *policyTable {
-	t := &policyTable{elementTable: newElementTable(name, p.Digest()), classes: c, p: p}
+	t := &policyTable{elementTable: newElementTable(name, p.Digest()), classes: c, p: p, byAddress: !bridge}
 	t.bridge, t.counters = bridge, []string{policyDenied, policyAudited, policyOmitted}
 	t.kinds = c.addGrants(t.elementTable, p.Rules)
 	for _, f := range families {
@@ -87,7 +89,7 @@ func (t *policyTable) grantRules(kinds []grantKind, caller, callee end, related 
 		if related != (k.scope == scopeRelated) {
 			continue
 		}
-		if t.bridge && isMember(k.from) && isMember(k.to) && k.scope != scopePing {
+		if !t.byAddress && isMember(k.from) && isMember(k.to) && k.scope != scopePing {
 			rules = append(rules, append(t.matchGrant(k, inetFamily{}, caller, callee), goTo(next)...))
 			continue
 		}
@@ -154,7 +156,7 @@ func throughMark(registers []uint32) (all []expr.Any) {
 // matchKind matches if selectors of a kind can apply to one end of the packet.
 func (t *policyTable) matchKind(kind datapath.SelectorKind, f inetFamily, e end) []expr.Any {
 	switch {
-	case kind == datapath.SelectMember && !t.bridge: // the bridge has already checked both MACs
+	case kind == datapath.SelectMember && t.byAddress: // the bridge has already checked both MACs
 		return t.isMember(f, e)
 	case kind == datapath.SelectHost:
 		return []expr.Any{f.loadAddr(e, 1), inSet(hostsSet + f.suffix)}
@@ -178,7 +180,7 @@ func (t *policyTable) loadClass(kind datapath.SelectorKind, f inetFamily, e end,
 		set = t.prefixSet(f)
 	case e == outputPort:
 		key, set = &expr.Meta{Key: expr.MetaKeyOIFNAME, Register: register}, portsSet
-	case t.bridge:
+	case !t.byAddress:
 		key, set = loadMAC(e, register), membersSet
 	}
 	return []expr.Any{key, &expr.Lookup{SourceRegister: register, DestRegister: register, IsDestRegSet: true, SetName: set}}

@@ -59,8 +59,7 @@ func routedPolicy(p *datapath.Policy, c *classes) *elementTable {
 			compareLink(expr.MetaKeyOIFNAME, uplink, expr.CmpOpNeq)))
 	}
 	forward = append(forward, jumpTo("calls"), jumpTo("names"),
-		// The bridge also diverts the replies to a guest's direct connections. The mark does not prove
-		// that bridgedPolicy has filtered the frame, which may have been addressed to the gateway.
+		// The bridge also diverts the replies to a guest's direct connections.
 		append(hasPacketMark(divertedMark), jumpTo("untracked")...))
 	for _, f := range families {
 		toRemote := append(familyIs(f.proto), f.loadAddr(receiver, 1), notInSet(localSet+f.suffix))
@@ -69,7 +68,8 @@ func routedPolicy(p *datapath.Policy, c *classes) *elementTable {
 			forward = append(forward, slices.Concat(toRemote, t.isMember(f, sender), t.isMember(f, receiver), jumpTo("untracked")))
 		}
 	}
-	// This chain is for replies whose request this node has not routed.
+	// This chain is for replies whose request this node has not routed. It passes any UDP
+	// datagram that could be one, and bridgedPolicy on the caller's node checks that it is.
 	t.addChain("untracked", append(t.replyRules(goTo("replies")), append(protocolIs(unix.IPPROTO_UDP), goTo("replies")...))...)
 	t.addChain("reply", append(reply, jumpTo("replies"), t.refuse())...)
 	t.chains = append(t.chains,
@@ -81,18 +81,30 @@ func (t *policyTable) addRoutedMembers() {
 	for _, f := range families {
 		addrs := namedSet{key: f.addrType()}
 		t.named[hostsSet+f.suffix], t.named[localSet+f.suffix] = addrs, addrs
-		t.named[membersSet+f.suffix] = namedSet{key: f.addrType(), data: nftables.TypeMark}
 	}
 	put := func(set string, key, data []byte) { t.put(set, t.named[set], key, data) }
 	for _, a := range t.p.Hosts {
 		put(hostsSet+familyOf(a).suffix, a.AsSlice(), nil)
 	}
-	for i, m := range t.p.Members {
+	for _, m := range t.p.Members {
 		for _, a := range m.Addrs {
-			put(membersSet+familyOf(a).suffix, a.AsSlice(), nativeEndian(t.ofMember[i].number))
 			if m.Port != "" {
 				put(localSet+familyOf(a).suffix, a.AsSlice(), nil)
 			}
+		}
+	}
+	t.addMemberAddrs()
+}
+
+// addMemberAddrs adds the maps from the members' addresses to their classes.
+func (t *policyTable) addMemberAddrs() {
+	for _, f := range families {
+		t.named[membersSet+f.suffix] = namedSet{key: f.addrType(), data: nftables.TypeMark}
+	}
+	for i, m := range t.p.Members {
+		for _, a := range m.Addrs {
+			set := membersSet + familyOf(a).suffix
+			t.put(set, t.named[set], a.AsSlice(), nativeEndian(t.ofMember[i].number))
 		}
 	}
 }
