@@ -14,9 +14,6 @@ import (
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
-// netnsEtc holds the files that `ip netns exec NAME` mounts over those in /etc (ip-netns(8)).
-const netnsEtc = "/etc/netns"
-
 // resolvMark is the prefix by which heddle recognizes its own files, including those of earlier
 // versions, so it must not change. Other files are never modified.
 const resolvMark = "# by heddle for workload "

@@ -8,7 +8,9 @@ package resolver
 import (
 	"errors"
 	"log/slog"
+	"maps"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -18,6 +20,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dhcp"
 	"github.com/heddle-net/heddle/overlay/dns"
+	"github.com/heddle-net/heddle/overlay/dns/resolvmount"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
@@ -40,6 +43,7 @@ type Resolver struct {
 	listeners map[overlay.NetworkID]*listener
 	proxies   map[datapath.NS]*routeServer
 	files     resolvFiles
+	mounts    resolvmount.Keeper
 	dhcp      *dhcp.Server
 	lastError string // the last error that was logged
 	completed inputs // of the last pass, if it left nothing to retry
@@ -71,8 +75,8 @@ func New(c Config) *Resolver {
 	counts := &dns.Counts{}
 	return &Resolver{
 		cfg: c, counts: counts, server: dns.NewServer(c.Servers, counts, c.Log).WithGate(c.Policies, c.Servers),
-		listeners: map[overlay.NetworkID]*listener{}, files: resolvFiles{dir: netnsEtc},
-		dhcp: dhcp.NewServer(c.Kernel),
+		listeners: map[overlay.NetworkID]*listener{}, files: resolvFiles{dir: resolvmount.Dir},
+		mounts: resolvmount.Keeper{Log: c.Log}, dhcp: dhcp.NewServer(c.Kernel),
 	}
 }
 
@@ -152,6 +156,7 @@ func (r *Resolver) update(t *zone.Table, search []string) (complete bool) {
 	proxies, nics := t.Proxies("traefik"), nicConfigs(t, search)
 	errs = errors.Join(errs, r.reconcileProxies(proxies), r.dhcp.Reconcile(nics),
 		r.cfg.Store.dropUnclaimed(), r.files.write(t, search))
+	errs = errors.Join(errs, r.mounts.Keep(slices.Collect(maps.Keys(r.files.written))))
 	r.logError(errs)
 	// The DHCP server repeats its router advertisements only when it is called.
 	return complete && errs == nil && len(r.proxies) == len(proxies) && len(nics) == 0
@@ -184,6 +189,7 @@ func (r *Resolver) Close() {
 	}
 	_ = r.reconcileProxies(nil)
 	r.dhcp.Close()
+	r.mounts.Close()
 	r.served.Wait()
 	r.server.Close()
 	for _, l := range r.listeners {
