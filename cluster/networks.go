@@ -145,6 +145,7 @@ func (ns *networks) UpdateNetwork(
 	if u.Parents, err = ns.resolveParents(u.Parents); err != nil {
 		return overlay.NetworkRow{}, err
 	}
+	u = keepMulticastRate(n.NetworkSpec, u)
 	next, err := ipam.Update(n.NetworkSpec, u)
 	if err == nil {
 		err = ns.checkSharedParent(next, n.ID)

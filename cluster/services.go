@@ -174,12 +174,18 @@ func (ss *services) UpdateService(
 		next.Health = *u.Health
 		u.Health = new(next.WithProbePort().Health)
 	}
-	res, err := propose[state.ServiceResult](ctx, ss.consensus, "service",
-		state.UpdateService{ID: s.ID, Update: u})
+
+	c, warnings, err := groupOf(ss.state.View(), *s).plan(u)
+	if done, _ := ss.alreadyApplied(ctx, "service"); err != nil && !done {
+		return overlay.ServiceRow{}, cmp.Or(ss.authorize(ctx, c), err)
+	}
+	res, err := propose[state.ServiceResult](ctx, ss.consensus, "service", c)
 	if err != nil {
 		return overlay.ServiceRow{}, err
 	}
-	return ss.rowWithPortConflicts(ctx, res.Service, u.Publish), nil
+	row := ss.rowWithPortConflicts(ctx, res.Service, u.Publish)
+	row.Warnings = warnings
+	return row, nil
 }
 
 // checkWireGuardPorts returns an error if a port is used by a node's WireGuard device. The state

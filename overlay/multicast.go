@@ -18,6 +18,9 @@ const (
 	// OptionMulticastRate is the overlay option that limits how many of those frames each workload
 	// may send per second.
 	OptionMulticastRate = "multicast-rate"
+	// LabelSavedMulticastRate holds a network's rate while multicast is off. The option cannot,
+	// because older versions reject a rate without multicast.
+	LabelSavedMulticastRate = "heddle.saved-multicast-rate"
 
 	// DefaultMulticastRate applies to a network without OptionMulticastRate.
 	DefaultMulticastRate = 1000
@@ -44,7 +47,7 @@ func (s NetworkSpec) MulticastRate() int {
 
 // MulticastUpdate changes a network's multicast settings. The zero value changes nothing.
 type MulticastUpdate struct {
-	Enable *bool `json:"enable,omitempty"` // false also resets the rate
+	Enable *bool `json:"enable,omitempty"` // the managers restore the previous rate with true
 	Rate   int   `json:"rate,omitempty"`   // frames per second and workload
 }
 

@@ -144,6 +144,8 @@ type ServiceRow struct {
 	Policy Policy     `json:",omitzero"`
 	// AllowCounts are the responding node's counters. The managers do not collect them.
 	AllowCounts AllowCounts `json:",omitzero"`
+	// Warnings, in the reply to an update, names settings that are lost or apply in only one network.
+	Warnings []string `json:",omitempty"`
 }
 
 // KeptPort is a published port that a process on a node already uses, and keeps.

@@ -27,8 +27,9 @@ Removals are applied before additions, so you can replace a port in one command.
 --network-add gives the service its DNS name and a separate virtual IP in
 another network, and a separate row in "heddle service ls". Its backends there
 must be attached to that network, so first run "heddle network connect NETWORK
-WORKLOAD --service SERVICE" on their hosts. After --network-rm, published ports
-forward to the remaining network.`,
+WORKLOAD --service SERVICE" on their hosts. Each row has its own settings. After
+--network-rm, published ports forward to the remaining network and keep their
+allowlist. The command warns about other settings that the remaining row lacks.`,
 		Example: `  heddle service update shop --port-rm 80 --port-add 80:8081
   heddle service update shop --network-add green --network-rm blue
   heddle service update blue/shop --publish-add 8080:80 --health none`,
@@ -47,6 +48,9 @@ forward to the remaining network.`,
 			return err
 		}
 		c.printf("%s\n", row.Name)
+		for _, w := range row.Warnings {
+			c.note("warning: %s", w)
+		}
 		for _, network := range u.Networks {
 			c.noteNoBackends(cmd, string(network), row.Name)
 		}
