@@ -109,6 +109,14 @@ func (b *backlog) markAnswered(id overlay.NodeID) {
 	}
 }
 
+// isSilent reports whether a node has missed an update and has not responded since.
+func (b *backlog) isSilent(id overlay.NodeID) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	l := b.behind[id]
+	return l != nil && !l.answered
+}
+
 // markCurrent records that this node and a peer have all of each other's updates from before the
 // given time.
 func (b *backlog) markCurrent(id overlay.NodeID, at uint64) {

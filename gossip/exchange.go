@@ -105,6 +105,9 @@ func (n *Node) exchangeAll(
 			switch {
 			case err == nil:
 				done.Add(1)
+				if large && len(leases) > 0 { // matching checksums may have replaced the exchange
+					n.records.markHeard(leases[0].Network, id)
+				}
 			case ignorable(id):
 				return nil
 			}
@@ -209,8 +212,14 @@ func (n *Node) exchange(ctx context.Context, id overlay.NodeID, dialTimeout time
 		if err == nil && !more && n.IsLarge() {
 			n.backlog.markCurrent(id, begun)
 		}
-		if err != nil || !more {
+		if err != nil {
 			return err
+		}
+		if !more {
+			for network := range held[1].networks { // those that both nodes follow
+				n.records.markHeard(network, id)
+			}
+			return nil
 		}
 		if reflect.DeepEqual(held, before) {
 			break
@@ -382,7 +391,7 @@ func (n *Node) serveExchange(ctx context.Context, c stream, f frame, largeReads 
 			return send(c, n.ack(f))
 		case <-ctx.Done():
 			return nil
-		case <-time.After(time.Second): // the sender has stopped waiting
+		case <-time.After(pushTimeout): // the sender has stopped waiting
 			return nil
 		}
 	case kindNodes:

@@ -28,7 +28,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Config configures a Node. All fields except Relay and Admits are required.
+// Config configures a Node. All fields except Relay, Admits and Journal are required.
 type Config struct {
 	Self      overlay.NodeID
 	Bind      netip.AddrPort // port 0 selects a free port
@@ -44,8 +44,10 @@ type Config struct {
 	// Admits reports whether a leaseholder may receive a network's records. If nil, all may. It must
 	// not block.
 	Admits func(overlay.NetworkID, overlay.NodeID) bool
-	Hello  overlay.Hello
-	Log    *slog.Logger
+	// Journal is the file that keeps the other nodes' endpoint records across restarts.
+	Journal string
+	Hello   overlay.Hello
+	Log     *slog.Logger
 }
 
 // Node is the local gossip node. It is safe for concurrent use.
@@ -106,6 +108,7 @@ func newWithoutMembership(c Config, w wire) (*Node, error) {
 	n.directory = newDirectory(c, n.counters, n.revisions)
 	n.revisions.interval = n.directory.batchInterval
 	n.records = newRecords(c, n.directory, n.counters, n.revisions)
+	n.journal.read(n.records.restore)
 	n.backlog = newBacklog(n.directory)
 	n.liveness = newLiveness(n.directory, n.revisions, n.life)
 	var err error
@@ -147,6 +150,7 @@ func (n *Node) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	for _, task := range []func(context.Context){
 		n.readInbox, n.readInbox, n.serveExchanges, n.runAntiEntropy, n.backlog.run,
+		func(ctx context.Context) { n.journal.run(ctx, n.records) },
 	} {
 		g.Go(func() error { task(ctx); return nil })
 	}
@@ -268,7 +272,8 @@ func (n *Node) mergeRemoval(s overlay.Signed) (isNew bool, err error) {
 // Publish stores this node's own records and pushes them to the participants and the managers. It
 // publishes nothing if any record would exceed the limits that peers enforce. It returns when every
 // live peer has acknowledged, or when ctx is done, with the peers that have not. The push to those
-// is retried for a while, and then left to an exchange.
+// is retried for a while, and then left to an exchange. It waits only briefly for peers that seem
+// to be down, and not at all for suspended ones.
 func (n *Node) Publish(
 	ctx context.Context, network overlay.NetworkID, records []overlay.Signed, lease overlay.Signed,
 ) (unacked []overlay.NodeID, err error) {

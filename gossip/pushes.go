@@ -23,10 +23,11 @@ import (
 const (
 	retryFirst       = 15 * time.Millisecond // first retry interval; doubles up to retryMax
 	retryMax         = 250 * time.Millisecond
-	pushTimeout      = 2 * time.Second // after this, delivery is left to an exchange
-	maxFirstAttempts = 8               // pushes in their first attempt; the rest are queued
-	mergeThreshold   = 16              // queue length above which pushes are merged and streamed
-	maxPushStreams   = 64              // concurrent push streams
+	pushTimeout      = 2 * time.Second        // after this, delivery is left to an exchange
+	downWait         = 100 * time.Millisecond // for a peer that seems to be down, in case it is back
+	maxFirstAttempts = 8                      // pushes in their first attempt; the rest are queued
+	mergeThreshold   = 16                     // queue length above which pushes are merged and streamed
+	maxPushStreams   = 64                     // concurrent push streams
 	streamTimeout    = 5 * time.Second
 	ackWindow        = 1 << 20 // how many pushes back an acknowledgement is still valid
 )
@@ -101,14 +102,28 @@ func (s *pushes) publish(
 	if idle {
 		s.life.begin(s.sendQueued) // runs until the queue is empty
 	}
-	select {
-	case <-p.done:
-	case <-ctx.Done():
-	}
+	s.awaitLivePeers(ctx, p)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p.abandoned = true
 	return slices.Sorted(maps.Keys(p.unacked))
+}
+
+// awaitLivePeers waits until a push is acknowledged by all peers but those that seem to be down.
+func (s *pushes) awaitLivePeers(ctx context.Context, p *push) {
+	seemsLive := func(id overlay.NodeID) bool { return !s.liveness.isDead(id) && !s.backlog.isSilent(id) }
+	for {
+		select {
+		case <-p.done:
+			return
+		case <-ctx.Done():
+			return
+		case <-time.After(downWait + s.members.trips.longest()):
+		}
+		if !slices.ContainsFunc(s.waiting(p), seemsLive) {
+			return
+		}
+	}
 }
 
 // publishNodes pushes node records and removals to all nodes.

@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	"github.com/heddle-net/heddle/gossip/table"
+	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -24,6 +25,7 @@ type records struct {
 	nodes     *directory
 	counters  *counters
 	revisions *revisions
+	journal   *recordJournal
 	check     verifier
 	bulk      sync.Mutex // serializes the verification of large batches
 
@@ -37,12 +39,16 @@ type records struct {
 	// syncs holds, for each network whose Sync has not succeeded yet, the backlog time of the first
 	// attempt.
 	syncs map[overlay.NetworkID]uint64
+	// heard holds the nodes that have sent all of their own records, of which there may be none.
+	heard map[overlay.NetworkID]map[overlay.NodeID]bool
 }
 
 func newRecords(c Config, nodes *directory, counters *counters, revisions *revisions) *records {
 	return &records{
 		self: c.Self, trust: c.Trust, admits: c.Admits, nodes: nodes, counters: counters, revisions: revisions,
+		journal:      &recordJournal{path: c.Journal, log: c.Log, changed: wake.New()},
 		table:        table.New(),
+		heard:        map[overlay.NetworkID]map[overlay.NodeID]bool{},
 		participants: map[overlay.NetworkID]map[overlay.NodeID]bool{},
 		managers:     map[overlay.NodeID]bool{},
 		leases:       map[overlay.NetworkID]overlay.Signed{},
@@ -73,6 +79,7 @@ func (r *records) SetParticipants(
 			delete(r.participants, id)
 			delete(r.leases, id)
 			delete(r.syncs, id)
+			delete(r.heard, id)
 			r.table.DropNetwork(id)
 			r.check.dropNetwork(id)
 		}
@@ -99,6 +106,28 @@ func (r *records) Claims(id overlay.NetworkID) []*overlay.Claim {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.table.Live(id)
+}
+
+// Knows reports whether this node has an owner's records in a network without gaps, as of some
+// point in time. If not, the absence of an endpoint from Claims means nothing.
+func (r *records) Knows(network overlay.NetworkID, owner overlay.NodeID) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	upTo := r.table.UpTo(network, owner)
+	return r.heard[network][owner] || upTo.Number > 0 && upTo == r.table.Newest(network, owner)
+}
+
+// markHeard records that an owner has sent all of its records in a network.
+func (r *records) markHeard(network overlay.NetworkID, owner overlay.NodeID) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.participants[network] == nil {
+		return
+	}
+	if r.heard[network] == nil {
+		r.heard[network] = map[overlay.NodeID]bool{}
+	}
+	r.heard[network][owner] = true
 }
 
 // PriorVersion returns the highest version of this node's own records that it received from a peer before
@@ -263,29 +292,35 @@ func (r *records) mergeBatch(from overlay.NodeID, network overlay.NetworkID, b b
 		r.bulk.Lock()
 		defer r.bulk.Unlock()
 	}
+	verified, rejected := r.verify(network, b)
+	for _, err := range rejected {
+		r.counters.refused("record", from, err)
+	}
+	if err := r.mergeClaims(from, network, verified); err != nil {
+		r.counters.refused("record", from, err)
+	}
+}
+
+// verify returns the valid records of a batch that may be new, and an error for each invalid one.
+func (r *records) verify(network overlay.NetworkID, b batch) (in table.Batch, rejected []error) {
 	if b.Records = r.unknown(network, b); len(b.Records) == 0 {
 		b.Leases = nil
 	}
 	claims, errs := r.check.records(r.trust(), b)
-	in, complete := table.Batch{Owner: b.Owner, UpTo: b.UpTo, Claims: claims[:0]}, true
+
+	in = table.Batch{Owner: b.Owner, UpTo: b.UpTo, Claims: claims[:0]}
 	for i, c := range claims {
 		err := errs[i]
 		if err == nil && (c.Record.Network != network || c.Record.Owner != b.Owner) {
 			err = overlay.Errorf(overlay.Denied, "record: network or owner does not match the batch")
 		}
 		if err != nil {
-			r.counters.refused("record", from, err)
-			complete = false
+			rejected, in.UpTo = append(rejected, err), overlay.Version{}
 			continue
 		}
 		in.Claims = append(in.Claims, c)
 	}
-	if !complete {
-		in.UpTo = overlay.Version{}
-	}
-	if err := r.mergeClaims(from, network, in); err != nil {
-		r.counters.refused("record", from, err)
-	}
+	return in, rejected
 }
 
 // unknown returns the records of an unverified batch that may be new.
@@ -335,7 +370,11 @@ func (r *records) mergeClaims(from overlay.NodeID, network overlay.NetworkID, b 
 		r.follow(network, b.Owner) // its lease is valid, so it is a participant
 	}
 	r.counters.add("records accepted", len(b.Claims))
+	before := r.table.UpTo(network, b.Owner)
 	changed, err := r.table.MergeBatch(network, from, b)
+	if b.UpTo = r.table.UpTo(network, b.Owner); changed || b.UpTo != before {
+		r.journal.add(change{network, b})
+	}
 	if changed {
 		r.revisions.markChanged()
 	}

@@ -17,11 +17,12 @@ import (
 // sim is a cluster in virtual time. Its nodes share one lan and all participate in the network
 // blue.
 type sim struct {
-	t     testing.TB
-	lan   *lan
-	trust overlay.Trust
-	all   []overlay.NodeID
-	peers []*peer
+	journals map[int]string // by node; most nodes have none
+	t        testing.TB
+	lan      *lan
+	trust    overlay.Trust
+	all      []overlay.NodeID
+	peers    []*peer
 }
 
 // peer is a node of a sim. It applies every change immediately.
@@ -80,7 +81,7 @@ func (w *sim) make(i int) *peer {
 	p := &peer{sim: w, host: w.lan.join(id, at), marks: map[overlay.NodeID]uint64{}, watch: map[overlay.NodeID]func(){}}
 	var err error
 	p.Node, err = newWithoutMembership(Config{
-		Self: id, Label: "c1", Keys: [][]byte{make([]byte, 32)},
+		Self: id, Label: "c1", Keys: [][]byte{make([]byte, 32)}, Journal: w.journals[i],
 		Trust: func() overlay.Trust { return w.trust }, Hello: overlay.Hello{Version: "test", Reads: overlay.Reads()}, Log: slog.New(slog.DiscardHandler),
 	}, p.host)
 	if err != nil {

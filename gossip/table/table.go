@@ -277,6 +277,15 @@ func (t *Table) Mark(n overlay.NetworkID, id overlay.NodeID) overlay.Version {
 	return overlay.Version{}
 }
 
+// UpTo returns the version up to which an owner's records are complete, according to the owner or
+// to a relay.
+func (t *Table) UpTo(n overlay.NetworkID, id overlay.NodeID) overlay.Version {
+	if o := t.owners(n)[id]; o != nil {
+		return o.upTo()
+	}
+	return overlay.Version{}
+}
+
 // Newest returns the highest version that an owner is known to have published.
 func (t *Table) Newest(n overlay.NetworkID, id overlay.NodeID) overlay.Version {
 	v := t.Mark(n, id)

@@ -1,0 +1,210 @@
+package gossip
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"io/fs"
+	"log/slog"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/heddle-net/heddle/gossip/table"
+	"github.com/heddle-net/heddle/internal/wake"
+	"github.com/heddle-net/heddle/overlay"
+)
+
+const (
+	maxUnwritten = 4096    // queued changes; beyond that, the file is rewritten instead
+	journalSlack = 1 << 20 // bytes by which the file may exceed twice its rewritten size
+	journalRetry = 10 * time.Second
+)
+
+// recordJournal keeps the other nodes' endpoint records in a file, so that a restarted node knows what it
+// knew before, even if no peer responds (decision 67).
+//
+// Each change is appended as a line of JSON. The file is never synced: it has to be current only
+// while the kernel still has the entries that were derived from it, and then the page cache has
+// survived too. Its records are verified like those from a relay, so damage can only lose some.
+type recordJournal struct {
+	path    string // "" if nothing is kept
+	log     *slog.Logger
+	changed wake.Signal
+
+	mu        sync.Mutex
+	unwritten []change
+	outdated  bool // appending cannot bring the file up to date
+
+	// These belong to run.
+	file        *os.File // nil until the first rewrite, and after a failure
+	size, limit int64
+}
+
+// change is a batch of one owner's records. Its UpTo is the version up to which this node has them.
+type change struct {
+	network overlay.NetworkID
+	table.Batch
+}
+
+// add queues a change. It does not block.
+func (j *recordJournal) add(c change) {
+	if j.path == "" {
+		return
+	}
+	j.mu.Lock()
+	defer j.mu.Unlock()
+
+	// A watermark takes effect only on its owner's word, so reading it back would delete nothing.
+	compacts := slices.ContainsFunc(c.Claims, func(c overlay.Claim) bool { return c.Record.Floor > 0 })
+	if compacts || len(j.unwritten) == maxUnwritten {
+		j.unwritten, j.outdated = nil, true
+	} else {
+		j.unwritten = append(j.unwritten, c)
+	}
+	j.changed.Send()
+}
+
+func (j *recordJournal) take() (changes []change, outdated bool) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	changes, outdated = j.unwritten, j.outdated
+	j.unwritten, j.outdated = nil, false
+	return changes, outdated
+}
+
+// run writes the changes to r as they occur, and the last ones when ctx is done.
+func (j *recordJournal) run(ctx context.Context, r *records) {
+	if j.path == "" {
+		return
+	}
+	defer j.close()
+
+	for failing := false; ; {
+		stopping := ctx.Err() != nil
+		err := j.flush(r)
+		if err != nil && !failing {
+			j.log.Warn("failed to save the other nodes' endpoints; after a restart, their names resolve only once a peer responds",
+				"err", err)
+		}
+		failing = err != nil
+
+		changed, retry := j.changed, (<-chan time.Time)(nil)
+		if failing { // an outdated file would pass for a current one
+			j.close()
+			_ = os.Remove(j.path)
+			changed, retry = nil, time.After(journalRetry)
+		}
+		if stopping {
+			return
+		}
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-retry:
+		}
+	}
+}
+
+// flush appends the queued changes, or replaces the file with the current records.
+func (j *recordJournal) flush(r *records) error {
+	changes, outdated := j.take()
+	if j.file != nil && !outdated && j.size <= j.limit {
+		return j.write(changes, r.trust())
+	}
+
+	j.close()
+	next := j.path + ".new"
+	defer os.Remove(next)
+	var err error
+	if j.file, err = os.OpenFile(next, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600); err != nil {
+		return err
+	}
+	if err := j.write(r.ofOthers(), r.trust()); err != nil {
+		return err
+	}
+	j.limit = 2*j.size + journalSlack
+	return os.Rename(next, j.path)
+}
+
+func (j *recordJournal) write(changes []change, trust overlay.Trust) (err error) {
+	w := bufio.NewWriter(j.file)
+	lines := json.NewEncoder(w)
+	for _, c := range changes {
+		if err := lines.Encode(part{Network: c.network, Batches: []batch{encodeBatch(c.Batch, trust)}}); err != nil {
+			return err
+		}
+	}
+	if err := w.Flush(); err != nil {
+		return err
+	}
+	j.size, err = j.file.Seek(0, io.SeekCurrent)
+	return err
+}
+
+func (j *recordJournal) close() {
+	if j.file != nil {
+		j.file.Close()
+		j.file = nil
+	}
+}
+
+// read calls restore for each batch in the file, up to the first damaged line.
+func (j *recordJournal) read(restore func(overlay.NetworkID, batch)) {
+	f, err := os.Open(j.path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return
+	}
+	if err == nil {
+		defer f.Close()
+	}
+
+	for lines := json.NewDecoder(f); err == nil; {
+		var p part
+		if err = lines.Decode(&p); err == nil {
+			for _, b := range p.Batches {
+				restore(p.Network, b)
+			}
+		}
+	}
+	if !errors.Is(err, io.EOF) {
+		j.log.Info("some saved endpoints of other nodes are unreadable; fetching them again", "file", j.path, "err", err)
+	}
+}
+
+// ofOthers returns all records of the other nodes.
+func (r *records) ofOthers() (all []change) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, network := range r.table.Networks() {
+		for _, b := range r.table.Missing(network, nil) {
+			if b.Owner != r.self {
+				all = append(all, change{network, b})
+			}
+		}
+	}
+	return all
+}
+
+// restore merges a saved batch. It does not start following the network, because peers would then
+// take this node's answers for complete before it has published its own records again.
+func (r *records) restore(network overlay.NetworkID, b batch) {
+	trust := r.trust()
+	_, participates := trust.Leases[network][r.self]
+	observes := trust.Nodes[r.self].Role == overlay.Manager && len(trust.Leases[network]) > 0
+	if b.Owner == r.self || !participates && !observes {
+		return
+	}
+
+	for i, lease := range b.Leases { // the signing key may have been rotated since
+		b.Leases[i] = trust.CurrentLease(lease, network, b.Owner)
+	}
+	verified, _ := r.verify(network, b) // peers send the rejected records again
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	_, _ = r.table.MergeBatch(network, "", verified)
+}
