@@ -58,7 +58,8 @@ type VIP struct {
 	Service string // service ID
 	Addrs   []netip.Addr
 	Ports   []VIPPort
-	NoTCP   *VIP // this VIP without TCP ports: itself if it has none, nil if it has only those
+	Unknown Unknown // see WithUnknown
+	NoTCP   *VIP    // this VIP without TCP ports: itself if it has none, nil if it has only those
 }
 
 // NewVIP returns a VIP with NoTCP filled in.
@@ -177,6 +178,9 @@ func (v *VIP) PortFor(f Frontend) (p VIPPort, ok bool) {
 
 // KeepsFlow reports whether a flow from a frontend of the VIP to a backend may continue.
 func (v *VIP) KeepsFlow(f Frontend, backend netip.AddrPort) bool {
+	if v != nil && v.Unknown.Has(backend.Addr()) {
+		return true
+	}
 	if p, ok := v.PortFor(f); ok {
 		return p.KeepsFlow(backend)
 	}
@@ -196,7 +200,7 @@ func (p VIPPort) BackendsFor(f Frontend) (out []netip.AddrPort) {
 
 // Equal reports whether two VIPs have the same service, addresses, ports and backends.
 func (v *VIP) Equal(o *VIP) bool {
-	return v.Service == o.Service && slices.Equal(v.Addrs, o.Addrs) &&
+	return v.Service == o.Service && slices.Equal(v.Addrs, o.Addrs) && slices.Equal(v.Unknown, o.Unknown) &&
 		slices.EqualFunc(v.Ports, o.Ports, func(a, b VIPPort) bool {
 			return a.Proto == b.Proto && a.Port == b.Port && slices.Equal(a.Backends, b.Backends) &&
 				slices.Equal(a.Draining, b.Draining)
@@ -209,8 +213,11 @@ func (p VIPPort) KeepsFlow(b netip.AddrPort) bool {
 }
 
 // EndsFlows reports whether the change may terminate flows of the given protocols, because it removes a
-// backend that was active or draining.
+// backend that was active, draining or unknown.
 func (c VIPChange) EndsFlows(protos ...string) bool {
+	if c.Old != nil && len(c.Old.Unknown) > 0 && (c.New == nil || !slices.Equal(c.Old.Unknown, c.New.Unknown)) {
+		return true
+	}
 	for _, f := range c.Old.Frontends() {
 		if !slices.Contains(protos, f.Proto) {
 			continue

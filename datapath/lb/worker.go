@@ -280,6 +280,7 @@ func (k *worker) sync(ctx context.Context) (version uint64, err error) {
 		k.mu.Unlock()
 		var todo []datapath.VIPChange
 		if known {
+			want = datapath.KeepUnknown(want, k.installed)
 			todo = datapath.ChangedVIPs(k.installed, want)
 			if !verify && len(todo) == 0 {
 				k.finish(version, nil)

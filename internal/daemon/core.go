@@ -103,6 +103,7 @@ func (c *core) openStore() (err error) {
 }
 
 func (c *core) identityFile() string { return filepath.Join(c.cfg.DataDir, "identity.json") }
+func (c *core) journalFile() string  { return filepath.Join(c.cfg.DataDir, "peers.jsonl") }
 func (c *core) raftDir() string      { return filepath.Join(c.cfg.DataDir, "raft") }
 
 // identity returns this node's ID and key, generating them on first use.
@@ -198,7 +199,7 @@ func (c *core) fail(what string, err error) {
 
 func (c *core) datapath() host.Datapath {
 	return host.Datapath{
-		Kernel: c.kernel, Reconciler: c.loop, FastPath: c.fastPath, Balancer: c.balancer,
+		Kernel: c.kernel, Reconciler: c.loop, FastPath: c.fastPath, Balancer: c.balancer, Log: c.log,
 	}
 }
 

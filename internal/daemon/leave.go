@@ -94,6 +94,7 @@ func (ms *membership) clean(ctx context.Context) error {
 	ms.mu.Unlock()
 	ms.core.disk.set(pki.DiskLock{}, nil)
 	err := errors.Join(ms.core.store.Leave(), cluster.Forget(ms.core.raftDir()), ms.core.segment().Clear(),
+		os.RemoveAll(ms.core.journalFile()),
 		disk.RemoveQuarantined(ms.core.cfg.DataDir)) // quarantined files contain keys
 	if e := ms.runStandalone(); e != nil {
 		return errors.Join(err, e)

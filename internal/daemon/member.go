@@ -119,7 +119,7 @@ func (m *member) build(first *overlay.ClusterState) error {
 		Bind:      netip.AddrPortFrom(m.addrs.Listen, m.core.cfg.GossipPort),
 		Advertise: m.advertised(m.core.cfg.GossipPort),
 		Server:    m.cred.PeerServer, Client: m.cred.PeerClient, Peer: pki.Peer, Trust: m.trust,
-		Relay: gossipRelay{m.relay}, Admits: m.admits, Hello: m.core.hello(), Log: m.log,
+		Relay: gossipRelay{m.relay}, Admits: m.admits, Journal: m.core.journalFile(), Hello: m.core.hello(), Log: m.log,
 	})
 	if err != nil {
 		return err

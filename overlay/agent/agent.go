@@ -163,6 +163,10 @@ func (st *state) run(ctx context.Context) {
 	st.markLostAfterReboot()
 	st.resumeDrains()
 	st.applyClusterState()
+	for _, n := range st.networks {
+		n.inherited = true
+	}
+	st.awaitUnsavedRecords(ctx)
 	st.updateAllHealthChecks()
 	st.replan()
 	for {

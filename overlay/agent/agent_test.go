@@ -256,6 +256,12 @@ func (env *fakeEnv) SetParticipants(networks map[overlay.NetworkID][]overlay.Nod
 	}
 }
 
+func (env *fakeEnv) Knows(overlay.NetworkID, overlay.NodeID) bool {
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	return env.syncErr == nil
+}
+
 func (env *fakeEnv) RoundTrip() time.Duration { return 0 }
 
 func (env *fakeEnv) Suspended() map[overlay.NodeID]time.Time { return nil }

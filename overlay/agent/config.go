@@ -60,6 +60,8 @@ type Peers interface {
 	SetParticipants(networks map[overlay.NetworkID][]overlay.NodeID, managers []overlay.NodeID)
 	// Claims returns the live endpoints of a network, including the local ones.
 	Claims(overlay.NetworkID) []*overlay.Claim
+	// Knows reports whether Claims covers an owner's endpoints, as of some point in time.
+	Knows(network overlay.NetworkID, owner overlay.NodeID) bool
 	// Suspended returns the unreachable nodes and the time at which each became so.
 	Suspended() map[overlay.NodeID]time.Time
 	// RoundTrip returns the longest round-trip time to any peer.

@@ -45,11 +45,11 @@ func (st *state) updateNames(v plan.View) {
 	st.tableChanged.Send()
 }
 
-// nameInput returns the local endpoints, and the nodes whose endpoints are omitted from DNS.
+// nameInput returns the local endpoints, and the nodes whose endpoints DNS avoids.
 func (st *state) nameInput() zone.Input {
-	in := zone.Input{Self: st.Self, Excluded: map[overlay.NodeID]bool{}}
+	in := zone.Input{Self: st.Self, Excluded: map[overlay.NodeID]bool{}, Suspended: map[overlay.NodeID]bool{}}
 	for id := range st.Peers.Suspended() {
-		in.Excluded[id] = true
+		in.Suspended[id] = true
 	}
 	for id, n := range st.Cluster.State().Nodes {
 		if n.Availability == overlay.Drain {

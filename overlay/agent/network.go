@@ -26,9 +26,6 @@ const (
 	// The delay before retrying a failed fetch doubles from minSyncBackoff to maxSyncBackoff.
 	minSyncBackoff = 100 * time.Millisecond
 	maxSyncBackoff = time.Second
-	// settleTime is how long published ports wait for the participants' records before they use the
-	// backends known so far.
-	settleTime = 30 * time.Second
 )
 
 // network is the node's state for a network that it participates in. It is owned by the loop.
@@ -43,8 +40,13 @@ type network struct {
 	synced   bool
 	syncing  bool          // a fetch is in progress
 	syncDone chan struct{} // closed when that fetch ends
-	syncWait time.Duration // current backoff after a failed fetch
-	syncNext time.Time     // earliest time for the next fetch
+	// syncAnswered is closed just before that, without the loop's help.
+	syncAnswered chan struct{}
+	syncWait     time.Duration    // current backoff after a failed fetch
+	syncNext     time.Time        // earliest time for the next fetch
+	fetched      bool             // a fetch has ended, with or without success
+	inherited    bool             // an earlier daemon may have left entries in the kernel
+	awaited      []overlay.NodeID // participants whose records were unknown after the first fetch, and still are
 	// refill is closed when the refill in progress ends. It is nil if there is none.
 	refill         chan struct{}
 	refillFailed   bool                 // the last refill reached no manager
@@ -197,14 +199,17 @@ func (st *state) fetchRecords(id overlay.NetworkID) {
 	if n.synced || n.syncing || time.Now().Before(n.syncNext) {
 		return
 	}
-	n.syncing, n.syncDone = true, make(chan struct{})
+	answered := make(chan struct{})
+	n.syncing, n.syncDone, n.syncAnswered = true, make(chan struct{}), answered
 	lease := n.leases[st.Self]
 	st.spawn(func(a *Agent) {
 		ctx, cancel := context.WithTimeout(a.runCtx, syncTimeout+syncTrips*a.Peers.RoundTrip())
 		defer cancel()
 		err := a.Peers.Sync(ctx, id, lease)
+		close(answered)
 		_ = a.do(context.Background(), func(st *state) {
 			n.syncing, n.synced = false, err == nil
+			st.noteFetched(n)
 			close(n.syncDone)
 			if err != nil {
 				st.fetchRecordsLater(id, n, err)

@@ -113,9 +113,10 @@ func (st *state) view() plan.View {
 func (st *state) planNetwork(
 	n *network, local []*endpoint, v plan.View, routers map[overlay.MAC]string,
 ) plan.Network {
-	claims := st.remoteClaims(n)
+	remote := st.remoteEndpoints(n)
+	claims := remote.claims
 	next := plan.Network{
-		Network: n.def, Remote: claims, Partial: !n.synced, Unsettled: n.isUnsettled(),
+		Network: n.def, Remote: claims, Partial: remote.partial, Unsettled: n.isUnsettled(),
 	}
 	next.Participants, next.Excluded = st.splitParticipants(n, withOwners(n.participants(), claims))
 	if n.def.Driver == overlay.DriverOverlay {
@@ -123,14 +124,14 @@ func (st *state) planNetwork(
 	}
 	next.MTU = n.mtu.Update(plan.MTU(next, v), time.Now())
 	next.Services = st.findBackends(n, local, next.Remote)
-	next.VIPs = n.services.vips(next.Services)
-	n.services.affine = n.services.affine.Update(next.Services, v.Local)
+	next.VIPs = n.services.vips(next.Services, remote.unknown)
+	n.services.affine = n.services.affine.Update(next.Services, v.Local, remote.unknown)
 	next.AffinityVIPs = n.services.affine
 	return next
 }
 
 // remoteClaims returns the claims that count under the network's policy, or nil if the network does
-// not span nodes.
+// not span nodes. They may be incomplete, so use remoteEndpoints to decide what to remove.
 func (st *state) remoteClaims(n *network) []*overlay.Claim {
 	if !n.def.SpansNodes() || !st.isAdmitted(n.def) {
 		return nil

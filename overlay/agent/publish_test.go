@@ -348,14 +348,19 @@ func TestNodeEntersIngressNetwork(t *testing.T) {
 	})
 }
 
-// Unresponsive participants delay published ports only for settleTime.
+// After a restart, participants whose endpoints are unknown delay published ports only for settleTime.
 func TestPublishedPortsSettle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := newFakeEnv()
 		env.syncErr = errors.New("peers are unreachable")
+		env.lease.Network = blue
+		env.setIngress(true)
+		held := netip.MustParseAddr("10.20.0.99")
+		env.cluster.Leases[blue][other], _ = overlay.Sign(overlay.DomainLease, managerKey, overlay.Lease{
+			V: 1, Network: blue, Node: other, Grants: []overlay.GrantedRange{{First: held, Last: held}},
+		})
 		_, stop := start(t, env)
 		defer stop()
-		env.setIngress(true)
 		partial := func() (found bool) {
 			env.mu.Lock()
 			defer env.mu.Unlock()

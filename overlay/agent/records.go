@@ -10,9 +10,11 @@ import (
 )
 
 const (
-	// ackTimeout is how long an attach waits for nearby peers before it reports them as unresponsive.
-	ackTimeout       = 100 * time.Millisecond
-	publishBatchSize = 1024 // records per push
+	// ackTimeout is how long an attach waits for live peers before it reports them as unresponsive.
+	ackTimeout = 2 * time.Second
+	// removalAckTimeout is the same for a tombstone, on which no workload's first packet depends.
+	removalAckTimeout = 100 * time.Millisecond
+	publishBatchSize  = 1024 // records per push
 	// ackTrips is the number of round trips that are added to the wait for acknowledgements. A push
 	// over a new stream takes three.
 	ackTrips = 4
@@ -23,6 +25,9 @@ type statement struct {
 	records.Statement
 	change Change
 	lease  overlay.Signed
+
+	workload string // for the log
+	removes  bool   // it is a tombstone
 }
 
 // sign signs an endpoint's next record. The resulting change also saves the endpoint's row.
@@ -32,6 +37,7 @@ func (st *state) sign(e *endpoint, r overlay.Record) (s statement, err error) {
 		return s, err
 	}
 	row := e.Row
+	s.workload, s.removes = e.Workload, r.Deleted
 	s.change, s.lease = n.change(), n.leases[st.Self]
 	s.change.Put, s.change.Records = &row, append(s.change.Records, s.Statement)
 	return s, nil
@@ -160,9 +166,19 @@ type recordPublisher struct{ *loop }
 
 // publish publishes a saved record. It returns the nodes that did not acknowledge it in time.
 func (p *recordPublisher) publish(ctx context.Context, s statement) (unacked []string, err error) {
-	wait, cancel := context.WithTimeout(ctx, p.ackWait(ackTimeout))
+	timeout := ackTimeout
+	if s.removes {
+		timeout = removalAckTimeout
+	}
+	wait, cancel := context.WithTimeout(ctx, p.ackWait(timeout))
 	defer cancel()
-	return p.publishUntil(wait, s)
+
+	unacked, err = p.publishUntil(wait, s)
+	if len(unacked) > 0 && !s.removes && ctx.Err() == nil { // container engines discard the reply's warning
+		p.Log.Warn("some nodes have not acknowledged a workload, and may be unable to reach it until they do",
+			"workload", s.workload, "endpoint", s.Endpoint, "nodes", overlay.Several(unacked))
+	}
+	return unacked, err
 }
 
 // publishUntil is like publish but waits until ctx is done. The first record of an incarnation

@@ -61,8 +61,8 @@ func (s *serviceState) next(
 }
 
 // vips returns the VIPs of the services, with their backends.
-func (s *serviceState) vips(found []*services.Service) []*datapath.VIP {
-	s.vipSet = s.vipSet.Update(found)
+func (s *serviceState) vips(found []*services.Service, unknown datapath.Unknown) []*datapath.VIP {
+	s.vipSet = s.vipSet.WithUnknown(unknown).Update(found)
 	return s.vipSet.VIPs
 }
 
@@ -121,9 +121,6 @@ func (s *serviceState) awaitSlowStart(st *state) {
 		_ = a.do(a.runCtx, func(st *state) { st.replan() })
 	})
 }
-
-// isUnsettled reports whether backends may be missing, as they are just after a start.
-func (n *network) isUnsettled() bool { return !n.synced && time.Since(n.created) < settleTime }
 
 // servicesOf returns the services of a network, sorted by name. If e is not nil, it returns only
 // those that select e.

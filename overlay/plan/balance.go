@@ -16,14 +16,23 @@ type VIPSet struct {
 	perService []*datapath.VIP     // parallel to services; nil for a service without a VIP
 	VIPs       []*datapath.VIP     // the non-nil elements of perService
 
-	client netip.Addr // the only workload that the set is for; zero if it is shared
+	client  netip.Addr // the only workload that the set is for; zero if it is shared
+	unknown datapath.Unknown
+}
+
+// WithUnknown returns a set whose next Update keeps the installed backends at the unknown addresses.
+func (b VIPSet) WithUnknown(u datapath.Unknown) VIPSet {
+	if slices.Equal(u, b.unknown) {
+		return b
+	}
+	return VIPSet{client: b.client, unknown: u}
 }
 
 // Update returns the set for the given services, which are sorted by ID. A VIP whose targets are
 // unchanged keeps its pointer.
 func (b VIPSet) Update(current []*services.Service) VIPSet {
 	next := VIPSet{
-		services: current, perService: make([]*datapath.VIP, len(current)), client: b.client,
+		services: current, perService: make([]*datapath.VIP, len(current)), client: b.client, unknown: b.unknown,
 		VIPs: make([]*datapath.VIP, 0, len(current)),
 	}
 	i := 0
@@ -36,7 +45,7 @@ func (b VIPSet) Update(current []*services.Service) VIPSet {
 			v = b.perService[i]
 		}
 		if i == len(b.services) || b.services[i] != s {
-			if fresh := serviceVIP(s, b.client); v == nil || fresh == nil || !v.Equal(fresh) {
+			if fresh := serviceVIP(s, b.client).WithUnknown(b.unknown); v == nil || fresh == nil || !v.Equal(fresh) {
 				v = fresh
 			}
 		}
@@ -55,7 +64,7 @@ func (b VIPSet) Update(current []*services.Service) VIPSet {
 type AffinityVIPs map[overlay.EndpointID]VIPSet
 
 // Update is like [VIPSet.Update], for each local endpoint in the services' network.
-func (a AffinityVIPs) Update(current []*services.Service, local []Endpoint) AffinityVIPs {
+func (a AffinityVIPs) Update(current []*services.Service, local []Endpoint, u datapath.Unknown) AffinityVIPs {
 	var withAffinity []*services.Service
 	for _, s := range current {
 		if s.Policy.Affinity != "" {
@@ -69,7 +78,7 @@ func (a AffinityVIPs) Update(current []*services.Service, local []Endpoint) Affi
 	for _, e := range local {
 		if b := a[e.ID]; e.Network == withAffinity[0].Network && len(e.IPs) > 0 {
 			b.client = e.IPs[0]
-			next[e.ID] = b.Update(withAffinity)
+			next[e.ID] = b.WithUnknown(u).Update(withAffinity)
 		}
 	}
 	return next
@@ -92,8 +101,7 @@ func pinBackend(client netip.Addr, all []services.Backend, weights []int) {
 	}
 }
 
-// serviceVIP returns a service's VIP, or nil. TCP and SCTP connections are kept for as long as their
-// backend exists, because the backend closes them itself.
+// serviceVIP returns a service's VIP, or nil.
 func serviceVIP(s *services.Service, client netip.Addr) *datapath.VIP {
 	if s.Mode != overlay.ModeVIP || len(s.VIPs) == 0 {
 		return nil
@@ -111,7 +119,7 @@ func serviceVIP(s *services.Service, client netip.Addr) *datapath.VIP {
 				switch at := netip.AddrPortFrom(ip, port.Target); {
 				case weights[i] > 0:
 					active = append(active, datapath.Backend{At: at, Weight: weights[i]})
-				case port.Proto != "udp" || b.KeepsConnections():
+				case b.KeepsFlows(port.Proto):
 					p.Draining = append(p.Draining, at)
 				}
 			}

@@ -163,8 +163,10 @@ func TestPublishedPortsOfServices(t *testing.T) {
 	v.Networks[blue].Services[0].Backends[1].Active, v.Networks[blue].Services[0].Backends[1].Reason = false, services.Unhealthy
 	inner, host = publishedPortsOf(t, v)
 	checkLines(t, "one backend is leaving, the other unhealthy", formatForwards(inner.Services), `
-		tcp 169.254.128.15 80 [{10.20.0.2:8080 true}]
-		tcp fd68:6564:646c:65::f 80 [{[fd00:20::2]:8080 true}]`)
+		tcp 169.254.128.15 80 [{10.20.0.2:8080 true} {10.20.0.9:8080 true}]
+		tcp fd68:6564:646c:65::f 80 [{[fd00:20::2]:8080 true} {[fd00:20::9]:8080 true}]
+		10.20.0.9 sees 100.64.0.1
+		fd00:20::9 sees fd68:6564:646c:74::1`)
 	if to := host.Services.Ports[0].To; len(to) != 1 || !to[0].Draining {
 		t.Errorf("the host forwards to %v, want one draining backend", to)
 	}

@@ -72,7 +72,7 @@ func (v View) servicePorts(s *services.Service) (ports []portMapping) {
 	for _, p := range s.Follow() {
 		m := portMapping{Publish: p, service: true, serviceID: s.ID, policy: s.Policy}
 		for i, b := range s.Backends {
-			if !b.KeepsConnections() || p.Mode == overlay.PublishLocal && b.Node != v.Self {
+			if !b.KeepsFlows(p.Proto) || p.Mode == overlay.PublishLocal && b.Node != v.Self {
 				continue
 			}
 			for _, ip := range b.IPs {
@@ -105,7 +105,7 @@ func (v View) routeRemoteBackends(
 			continue
 		}
 		for _, b := range s.Backends {
-			if b.Node == v.Self || !b.KeepsConnections() || len(self) == 0 {
+			if b.Node == v.Self || len(self) == 0 {
 				continue
 			}
 			for _, ip := range b.IPs {

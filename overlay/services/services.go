@@ -60,9 +60,11 @@ const (
 	Suspended Reason = "suspended" // its node is unreachable
 )
 
-// KeepsConnections reports whether established connections to the backend are kept.
-func (b Backend) KeepsConnections() bool {
-	return b.Active || b.Reason == Leaving || b.Reason == Draining
+// KeepsFlows reports whether established flows of a protocol stay with the backend. Connections do
+// for as long as it exists, because neither a failed check nor a silent daemon shows that they are
+// broken. A UDP flow has no end, so it moves to another backend instead.
+func (b Backend) KeepsFlows(proto string) bool {
+	return proto != "udp" || b.Active || b.Reason == Leaving || b.Reason == Draining
 }
 
 // Finder incrementally computes the backends of a network's services, at a cost that grows with the

@@ -71,6 +71,28 @@ func (s slots) add(network [8]byte, v *datapath.VIP) {
 	}
 }
 
+// installed returns a network's VIPs with the TCP backends that the slots have for them.
+func (s slots) installed(network [8]byte, vips []*datapath.VIP) (all []*datapath.VIP) {
+	for _, v := range vips {
+		var ports []datapath.VIPPort
+		for _, p := range v.Ports {
+			if p.Proto != "tcp" {
+				continue
+			}
+			found := datapath.VIPPort{Proto: p.Proto, Port: p.Port}
+			for _, a := range v.Addrs {
+				k := key{Bits: keyBits, Network: network, Addr: a.As16(), Port: port(p.Port)}
+				for count := s[k].Count; k.N < count; k.N++ {
+					found.Backends = append(found.Backends, address(s[k].Addr, s[k].Port))
+				}
+			}
+			ports = append(ports, found)
+		}
+		all = append(all, datapath.NewVIP(v.Service, v.Addrs, ports))
+	}
+	return all
+}
+
 // write updates m from prev to next, skipping unchanged entries. A port that has backends both before
 // and after has one at every moment in between.
 func write(m *ebpf.Map, prev, next slots) error {

@@ -156,6 +156,13 @@ func (s *Sockets) write(
 			return err
 		}
 	}
+	for n, vips := range served {
+		installed := s.served[n]
+		if s.served == nil {
+			installed = was.installed(n, vips)
+		}
+		served[n] = datapath.KeepUnknown(vips, installed)
+	}
 	networks := maps.Clone(served)
 	maps.Copy(networks, s.served)
 	for n := range networks {

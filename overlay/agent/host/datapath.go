@@ -6,6 +6,7 @@ package host
 
 import (
 	"context"
+	"log/slog"
 	"net/netip"
 	"slices"
 	"time"
@@ -24,6 +25,7 @@ type Datapath struct {
 	Reconciler *reconcile.Loop
 	FastPath   *fastpath.Loop
 	Balancer   *lb.Loop
+	Log        *slog.Logger
 }
 
 func (k Datapath) Set(c datapath.Config) uint64 {
@@ -33,33 +35,53 @@ func (k Datapath) Set(c datapath.Config) uint64 {
 	return gen
 }
 
-// balancerTimeout bounds the wait for load balancer updates. Most take a tenth of it, and a large
-// one must not delay the caller.
-const balancerTimeout = 50 * time.Millisecond
+const (
+	// balancerTimeout bounds the wait for the load balancer that a workload's first connection needs.
+	balancerTimeout = 2 * time.Second
+	// rulesTimeout bounds the wait for the rules of all namespaces. Most take a tenth of it, and one
+	// large or vanished namespace must not delay every acknowledgement.
+	rulesTimeout = 50 * time.Millisecond
+)
 
-// Wait implements agent.Datapath. It also waits briefly for the load balancers in the owners'
-// namespaces, or in all namespaces if no owners are given.
+// Wait implements agent.Datapath. It also waits for the load balancers in the owners' namespaces, or
+// in all namespaces if no owners are given. A load balancer's failure does not fail the endpoint.
 func (k Datapath) Wait(ctx context.Context, gen uint64, owners ...datapath.Owner) error {
 	if err := k.Reconciler.Wait(ctx, gen, owners...); err != nil {
 		return WithKind(err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, balancerTimeout)
-	defer cancel()
-	var namespaces []datapath.NS
+
 	c := k.Reconciler.Wanted()
+	var own []datapath.NS
 	for _, l := range c.Links {
-		if slices.Contains(owners, l.Owner) && l.Owner == l.Peer.Owner && !l.Peer.HandedOver {
-			namespaces = append(namespaces, l.Peer.NS)
+		if !slices.Contains(owners, l.Owner) {
+			continue
+		}
+		if l.Owner == l.Peer.Owner && !l.Peer.HandedOver {
+			own = append(own, l.Peer.NS)
+		} else if l.Master != "" {
+			own = append(own, l.NS) // the gateway balances for virtual machines
 		}
 	}
+	if err := k.awaitBalancers(ctx, balancerTimeout, own); err != nil && len(own) > 0 && ctx.Err() == nil {
+		k.Log.Warn("a workload's virtual IPs are not ready; its connections to services may fail until they are",
+			"namespaces", own, "err", err)
+	}
+
 	if len(owners) == 0 {
+		var all []datapath.NS
 		for _, b := range c.Balancers {
-			namespaces = append(namespaces, b.NS)
+			all = append(all, b.NS)
 		}
+		_ = k.awaitBalancers(ctx, rulesTimeout, all) // the balancer logs lasting failures
 	}
-	// A load balancer error does not fail the endpoint.
-	_ = k.Balancer.Wait(ctx, namespaces...)
 	return nil
+}
+
+// awaitBalancers waits for socket-level balancing, and for the rules of the given namespaces.
+func (k Datapath) awaitBalancers(ctx context.Context, timeout time.Duration, in []datapath.NS) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return k.Balancer.Wait(ctx, in...)
 }
 
 // BalancerKernel adapts a Kernel to the interface that the load balancer loop uses.

@@ -118,6 +118,8 @@ func (NoPeers) Claims(overlay.NetworkID) []*overlay.Claim {
 	return nil
 }
 
+func (NoPeers) Knows(overlay.NetworkID, overlay.NodeID) bool { return true }
+
 func (NoPeers) RoundTrip() time.Duration { return 0 }
 
 func (NoPeers) Suspended() map[overlay.NodeID]time.Time { return nil }

@@ -89,7 +89,8 @@ func (c *Client) each(name string, try func(z *Zone, name string) (found bool)) 
 // without Domain. A known name may have no addresses.
 //
 // A service resolves to its VIPs, or else to its active backends; "tasks.SERVICE" always resolves
-// to the backends. Other names match workload names and aliases.
+// to the backends. Other names match workload names and aliases. Workloads on suspended nodes are
+// omitted only if the name has others, because they may well be running.
 func (c *Client) Addrs(name string) (ips []netip.Addr, known bool) {
 	c.each(name, func(z *Zone, name string) bool {
 		found, exists := c.addrs(z, name)
@@ -125,11 +126,19 @@ func (c *Client) addrs(z *Zone, name string) (ips []netip.Addr, known bool) {
 		}
 		return activeAddrs(s), true
 	}
+	var lastResort []netip.Addr
 	for r := range z.named(name) {
 		known = true
-		if !c.table.excluded[r.Owner] {
+		switch {
+		case c.table.excluded[r.Owner]:
+		case c.table.suspended[r.Owner]:
+			lastResort = append(lastResort, r.IPs...)
+		default:
 			ips = append(ips, r.IPs...)
 		}
+	}
+	if len(ips) == 0 {
+		ips = lastResort
 	}
 	if known {
 		return ips, true

@@ -29,6 +29,9 @@ func (z *Zone) HasProxy() bool {
 	}))
 }
 
+// IsLastResort reports whether a workload should be used only if there is no other.
+func (a *Client) IsLastResort(r *overlay.Record) bool { return a.table.suspended[r.Owner] }
+
 // HealthyRecords returns the workloads in z that may receive new connections.
 func (a *Client) HealthyRecords(z *Zone) (all []*overlay.Record) {
 	for _, e := range z.local {

@@ -26,8 +26,10 @@ type Input struct {
 	Self     overlay.NodeID
 	Networks []Network
 	Own      []Endpoint
-	// Excluded holds the nodes whose endpoints are omitted from DNS because they are down or draining.
+	// Excluded holds the nodes whose endpoints are omitted from DNS because they are draining.
 	Excluded map[overlay.NodeID]bool
+	// Suspended holds the nodes whose daemons do not respond. Their endpoints are the last resort.
+	Suspended map[overlay.NodeID]bool
 }
 
 // Network is a node's view of one network.
@@ -69,10 +71,11 @@ type NIC struct {
 
 // Table is a snapshot of a node's DNS data.
 type Table struct {
-	self     overlay.NodeID
-	zones    map[overlay.NetworkID]*Zone
-	local    []Endpoint
-	excluded map[overlay.NodeID]bool
+	self      overlay.NodeID
+	zones     map[overlay.NetworkID]*Zone
+	local     []Endpoint
+	excluded  map[overlay.NodeID]bool
+	suspended map[overlay.NodeID]bool
 
 	// The clients are indexed on first use, because most tables are replaced before that.
 	indexed     sync.Once
@@ -94,7 +97,7 @@ func (t *Table) Next(in Input) *Table {
 	}
 	next := &Table{
 		self: in.Self, zones: make(map[overlay.NetworkID]*Zone, len(in.Networks)), local: in.Own,
-		excluded: in.Excluded,
+		excluded: in.Excluded, suspended: in.Suspended,
 	}
 	byNetwork := make(map[overlay.NetworkID][]*Endpoint, len(in.Networks))
 	for i := range in.Own {

@@ -171,7 +171,7 @@ func livenessChange(n overlay.Node, p overlay.PeerStatus) Change {
 		c.Sentence = "node " + n.Name + " is not responding; probing it through other nodes"
 	case "dead":
 		c.Action, c.Warning = "dead", true
-		c.Sentence = "node " + n.Name + " is down: its workloads are omitted from DNS, and its backends are used only if there are no others. Check heddle on that host; if it is permanently gone, run `heddle node rm " + n.Name + "`"
+		c.Sentence = "node " + n.Name + " is down: its workloads are used for a name or a service only if there are no others. Check heddle on that host; if it is permanently gone, run `heddle node rm " + n.Name + "`"
 	default:
 		c.Action, c.Sentence = "returned", "node "+n.Name+" is reachable again"
 	}

@@ -34,6 +34,7 @@ type source struct {
 	labels     map[string]string
 	ports      []overlay.ServicePort
 	servers    []netip.Addr // active backends
+	lastResort bool         // its servers are used only if their service has no others
 }
 
 // Routes returns the configuration for a proxy, to be encoded as JSON, and a sorted list of
@@ -76,7 +77,7 @@ func sources(proxy *zone.Client) (all []source, problems []string) {
 			if !accept(string(cmp.Or(s.Origin, s.ID)), "service "+s.Name, s.Labels) {
 				continue
 			}
-			src := source{"service", s.Name, s.Labels, s.KnownPorts(), nil}
+			src := source{"service", s.Name, s.Labels, s.KnownPorts(), nil, false}
 			for _, b := range s.Backends {
 				if b.Active {
 					src.servers = append(src.servers, b.IPs[0])
@@ -86,7 +87,7 @@ func sources(proxy *zone.Client) (all []source, problems []string) {
 		}
 		for _, r := range proxy.HealthyRecords(z) {
 			if accept(string(r.Owner)+"/"+r.Workload, "workload "+r.Workload, r.Labels) {
-				all = append(all, source{"workload", r.Workload, r.Labels, nil, r.IPs[:1]})
+				all = append(all, source{"workload", r.Workload, r.Labels, nil, r.IPs[:1], proxy.IsLastResort(r)})
 			}
 		}
 	}
@@ -97,6 +98,7 @@ func sources(proxy *zone.Client) (all []source, problems []string) {
 // equal, except that the servers of services are concatenated.
 func merge(all []source) (config section, problems []string) {
 	elements, servers := map[element]section{}, map[element][]section{}
+	lastResort := map[element][]section{}
 	first, conflicting := map[element]source{}, map[element]bool{}
 	for _, src := range all {
 		own, at, err := src.elements()
@@ -105,7 +107,11 @@ func merge(all []source) (config section, problems []string) {
 				fmt.Sprintf("%s %s has no routes: %v", src.kind, src.name, err))
 		}
 		for e, s := range own {
-			servers[e] = append(servers[e], at[e]...)
+			if src.lastResort {
+				lastResort[e] = append(lastResort[e], at[e]...)
+			} else {
+				servers[e] = append(servers[e], at[e]...)
+			}
 			if other, known := first[e]; !known {
 				elements[e], first[e] = s, src
 			} else if !conflicting[e] && !reflect.DeepEqual(s, elements[e]) {
@@ -117,6 +123,9 @@ func merge(all []source) (config section, problems []string) {
 	}
 	config = section{}
 	for e, s := range elements {
+		if len(servers[e]) == 0 {
+			servers[e] = lastResort[e]
+		}
 		if e.kind == "services" {
 			subsection(s, "loadbalancer")["servers"] = servers[e]
 		}

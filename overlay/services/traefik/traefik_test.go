@@ -11,7 +11,7 @@ import (
 
 // web returns a service with a server at 10.0.0.n, unless n is 0. Labels get the prefix "traefik.".
 func web(n byte, labels ...string) source {
-	s := source{"service", "web", map[string]string{"traefik.enable": "true"}, []overlay.ServicePort{{Proto: "tcp", Port: 80, Target: 8080}}, nil}
+	s := source{"service", "web", map[string]string{"traefik.enable": "true"}, []overlay.ServicePort{{Proto: "tcp", Port: 80, Target: 8080}}, nil, false}
 	if n != 0 {
 		s.servers = []netip.Addr{netip.AddrFrom4([4]byte{10, 0, 0, n})}
 	}
@@ -32,6 +32,19 @@ func mergedJSON(t *testing.T, all ...source) (config, problems string) {
 		t.Fatal(err)
 	}
 	return strings.ReplaceAll(string(b), `"`, ""), strings.Join(p, "\n")
+}
+
+func TestSuspendedServersAreTheLastResort(t *testing.T) {
+	suspended := web(1, rule)
+	suspended.lastResort = true
+	for want, from := range map[string][]source{
+		"servers:[{url:http://10.0.0.1:8080}]": {suspended},
+		"servers:[{url:http://10.0.0.2:8080}]": {suspended, web(2, rule)},
+	} {
+		if got, _ := mergedJSON(t, from...); !strings.Contains(got, want) {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	}
 }
 
 func TestLabelsBecomeRoutes(t *testing.T) {

@@ -1,0 +1,100 @@
+package agent
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// settleTime is how long published ports and egress IPs stay as they are for the sake of unknown
+// endpoints. Their tables are replaced as a whole, so waiting longer would withhold other changes.
+const settleTime = 30 * time.Second
+
+// remoteEndpoints is what this node knows about the other nodes' endpoints in a network, together
+// with what it does not know. An endpoint that is absent from claims counts as removed only if its
+// address is not unknown (decision 67).
+type remoteEndpoints struct {
+	claims  []*overlay.Claim
+	unknown datapath.Unknown
+	// partial means that the kernel may have entries for live endpoints that claims lacks.
+	partial bool
+}
+
+// remoteEndpoints returns the input for everything that removes state from the kernel.
+func (st *state) remoteEndpoints(n *network) remoteEndpoints {
+	// Completeness is read first, so that the claims are at least as new.
+	n.awaited = slices.DeleteFunc(n.awaited, func(id overlay.NodeID) bool {
+		return st.Peers.Knows(n.def.ID, id) || len(n.leasedTo(id)) == 0
+	})
+	owners := n.awaited
+	if n.inherited && !n.fetched {
+		owners = n.addressHolders(st.Self)
+	}
+
+	r := remoteEndpoints{claims: st.remoteClaims(n), partial: !n.synced || len(owners) > 0}
+	for _, id := range owners {
+		r.unknown = append(r.unknown, n.leasedTo(id)...)
+	}
+	return r
+}
+
+// isUnsettled reports whether backends may be missing, as they are just after a start.
+func (n *network) isUnsettled() bool {
+	return (!n.fetched || len(n.awaited) > 0) && time.Since(n.created) < settleTime
+}
+
+// leasedTo returns the addresses in a node's lease.
+func (n *network) leasedTo(id overlay.NodeID) (all []datapath.AddrRange) {
+	var lease overlay.Lease
+	if n.leases[id].Decode(overlay.DomainLease, &lease) != nil {
+		return nil
+	}
+	for _, g := range lease.Grants {
+		all = append(all, datapath.AddrRange{First: g.First, Last: g.Last})
+	}
+	return all
+}
+
+// addressHolders returns the other participants that can have endpoints.
+func (n *network) addressHolders(self overlay.NodeID) []overlay.NodeID {
+	return slices.DeleteFunc(n.participants(), func(id overlay.NodeID) bool {
+		return id == self || len(n.leasedTo(id)) == 0
+	})
+}
+
+// unknownOwners returns the participants whose records this node has neither saved nor received.
+func (st *state) unknownOwners(n *network) []overlay.NodeID {
+	if !n.inherited || !n.def.SpansNodes() || n.excluded {
+		return nil
+	}
+	return slices.DeleteFunc(n.addressHolders(st.Self), func(id overlay.NodeID) bool {
+		return st.Peers.Knows(n.def.ID, id)
+	})
+}
+
+// noteFetched records the end of an attempt to fetch a network's records. Whoever is unknown after
+// the first stays so until its records arrive or it leaves the network.
+func (st *state) noteFetched(n *network) {
+	if n.fetched {
+		return
+	}
+	n.fetched, n.awaited = true, st.unknownOwners(n)
+	for _, id := range n.awaited {
+		st.Log.Warn("a node's endpoints are unknown; keeping the kernel's entries for them until it responds or is removed",
+			"network", n.def.Name, "node", st.Cluster.State().NodeName(id))
+	}
+}
+
+// awaitUnsavedRecords delays the first plan until the first fetch has ended, if the saved records
+// are incomplete. That is the case after an upgrade from a version that saved none, which is also
+// when tables are most likely to be rewritten from scratch.
+func (st *state) awaitUnsavedRecords(ctx context.Context) {
+	for _, n := range st.networks {
+		if n.syncing && len(st.unknownOwners(n)) > 0 {
+			_ = await(ctx, n.syncAnswered, "the other participants")
+		}
+	}
+}
