@@ -65,6 +65,8 @@ func (r AttachRequest) validateDevice() error {
 	case r.Service != "" || len(r.Labels) > 0 || len(r.Publish) > 0 || r.Health.Kind != "" ||
 		len(r.Allow.Addresses)+len(r.Allow.Sources) > 0:
 		return Errorf(Invalid, "cannot add device %s with a service, label, published port, health check or additional address; omit it", r.Name)
+	case r.Bandwidth.Apply(Bandwidth{}) != Bandwidth{}:
+		return Errorf(Invalid, "cannot add device %s with bandwidth limits; limit the workloads that it connects to instead", r.Name)
 	}
 	return r.Device.PublicKey.Validate()
 }

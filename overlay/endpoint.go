@@ -40,6 +40,10 @@ type Endpoint struct {
 	Device *Device `json:"Device,omitempty"`
 	// Bandwidth is set only on the endpoint's own node.
 	Bandwidth Bandwidth `json:"Bandwidth,omitzero"`
+	// HealthCheck, GwPriority and Tap are as requested. They are set only on the endpoint's own node.
+	HealthCheck Health `json:"HealthCheck,omitzero"`
+	GwPriority  int    `json:"GwPriority,omitempty"`
+	Tap         Tap    `json:"Tap,omitzero"`
 }
 
 // Addresses returns the endpoint's addresses, IPv4 first.
@@ -120,7 +124,8 @@ const (
 
 // AttachRequest attaches a workload to a network. Repeating a request for the same workload and
 // network returns the existing endpoint if every field that is set, except Allow and Bandwidth,
-// matches it. Otherwise the request fails.
+// matches it. Otherwise the request fails. The first request after a reboot, unless it sets Connect,
+// replaces all options except the addresses and the interface.
 type AttachRequest struct {
 	Name    string            `json:"name"`
 	Network string            `json:"network"` // name, ID or ID prefix
@@ -224,8 +229,12 @@ type DetachReply struct {
 type AttachReply struct {
 	Endpoint Endpoint `json:"endpoint"`
 	Silent   []string `json:"silent,omitempty"` // participants that did not acknowledge in time
-	// Warnings lists problems on this host that affect the workload, each with a suggested command.
+	// Warnings lists problems on this host that affect the workload, and options of an earlier
+	// attach that it has lost or kept without the request saying so. Each suggests a remedy.
 	Warnings []string `json:"warnings,omitempty"`
+	// Restored lists the workload's other networks that were restored after a reboot, and that no
+	// request has named since.
+	Restored []string `json:"restored,omitempty"`
 	// MovedFrom is the node that a virtual machine was migrated from.
 	MovedFrom string   `json:"movedFrom,omitempty"`
 	Settings  Settings `json:"settings,omitzero"`

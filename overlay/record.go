@@ -38,6 +38,9 @@ type Record struct {
 	Device *Device `json:"device,omitempty"`
 	// Bandwidth is set for a virtual machine with limits, so that they follow it when it migrates.
 	Bandwidth *Bandwidth `json:"bandwidth,omitempty"`
+	// Options is set for a virtual machine. It holds those options of its attach that have no field
+	// above, so that they follow it too. Older builds omit it, and relay but ignore it.
+	Options *AttachRequest `json:"options,omitempty"`
 	// Deleted marks a tombstone, which has no addresses or names.
 	Deleted bool   `json:"deleted,omitempty"`
 	Lease   string `json:"lease,omitempty"` // digest of the lease that covers IPs

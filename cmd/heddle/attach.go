@@ -45,7 +45,11 @@ container's name.
 
 A virtual machine (--tap) gets a tap device on this host and receives its
 addresses by DHCP. Its NIC must use the MAC address that is printed. If a VM of
-the same name is attached on another node, it moves here with its addresses.`,
+the same name is attached on another node, it moves here with its addresses and
+options.
+
+Repeating an attach keeps the options that you omit, with a warning. After a
+reboot, or if the workload's namespace is gone, the new flags replace the old.`,
 		Example: `  heddle attach web --network blue
   heddle attach db --network blue --pid 4711 --ip 10.64.0.7
   heddle attach proxy --network front --network back
@@ -176,6 +180,11 @@ func parseNetns(option, s string) (string, error) {
 
 // attach creates an endpoint and prints warnings about anything that may make it unreachable.
 func (c *cli) attach(cmd *cobra.Command, r overlay.AttachRequest) (overlay.Endpoint, error) {
+	reply, err := c.attachWithReply(cmd, r)
+	return reply.Endpoint, err
+}
+
+func (c *cli) attachWithReply(cmd *cobra.Command, r overlay.AttachRequest) (overlay.AttachReply, error) {
 	reply, err := send(c, cmd, (*local.Client).Attach, r)
 	if len(reply.Silent) == 1 {
 		c.note("warning: node %s has not acknowledged %s yet, and may be unable to reach it until it does",
@@ -193,7 +202,7 @@ func (c *cli) attach(cmd *cobra.Command, r overlay.AttachRequest) (overlay.Endpo
 	if reply.UnknownService {
 		c.warnUnknownService(cmd, reply.Endpoint)
 	}
-	return reply.Endpoint, err
+	return reply, err
 }
 
 // endpointLine returns the line that attach prints: name, addresses, interface and published ports.

@@ -122,10 +122,10 @@ func (c *cli) attachAll(
 			return nil, err
 		}
 	}
+	var reply overlay.AttachReply
 	for _, r := range requests {
-		e, err := c.attach(cmd, r)
-		if err == nil {
-			attached = append(attached, e)
+		if reply, err = c.attachWithReply(cmd, r); err == nil {
+			attached = append(attached, reply.Endpoint)
 			continue
 		}
 		c.rollBack(cmd, slices.DeleteFunc(attached, func(e overlay.Endpoint) bool {
@@ -134,6 +134,11 @@ func (c *cli) attachAll(
 			})
 		}))
 		return nil, err
+	}
+
+	for _, network := range reply.Restored {
+		c.note("warning: %s is also still attached to network %s, with its options from before the reboot; if it no longer needs that, run `heddle detach %[1]s --network %[2]s`",
+			reply.Endpoint.Name, network)
 	}
 	return attached, nil
 }

@@ -9,6 +9,8 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
+	"github.com/heddle-net/heddle/overlay/plugin"
+	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
 func bandwidthFlags(fs *pflag.FlagSet, to *overlay.BandwidthUpdate) {
@@ -53,6 +55,10 @@ stay open. A direction that you omit keeps its limit.`,
 		})
 		for _, e := range updated {
 			c.printf("%s in %s: %s\n", e.Name, e.NetworkName, e.Bandwidth)
+			if e.Labels[docker.LabelEndpoint] != "" || e.Labels[plugin.LabelContainer] != "" {
+				c.note("warning: this change lasts until container %s restarts, because its runtime attached it to %s; to keep it, set the limits in the runtime too",
+					e.Name, e.NetworkName)
+			}
 		}
 		return err
 	}

@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"net/netip"
 	"slices"
 	"strings"
 
@@ -12,58 +11,6 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 )
-
-// endpointRow is an endpoint whose field names match its JSON output, so that templates use the
-// same names.
-type endpointRow struct {
-	ID        overlay.EndpointID
-	Name      string
-	Node      string
-	NodeID    overlay.NodeID
-	Network   string
-	NetworkID overlay.NetworkID
-	Driver    string // of the network
-	Scope     string // of the network
-	IPv4      string // with the prefix length; "" if there is no address
-	IPv6      string
-	MAC       overlay.MAC
-	State     overlay.EndpointState
-	// Health is "" if there is no health check. The cause of a failure follows a colon.
-	Health    string            `json:",omitempty"`
-	Interface string            `json:",omitempty"`
-	Namespace string            `json:",omitempty"`
-	Publish   []publishRow      `json:",omitempty"` // set only on the endpoint's own node
-	Aliases   []string          `json:",omitempty"`
-	Service   string            `json:",omitempty"`
-	Labels    map[string]string `json:",omitempty"`
-	Tags      []string          `json:",omitempty"`
-	// RateIn and RateOut are the bandwidth limits. They are set only on the endpoint's own node.
-	RateIn  string `json:",omitempty"`
-	RateOut string `json:",omitempty"`
-}
-
-func endpointRows(all []overlay.Endpoint) []endpointRow {
-	rows := make([]endpointRow, len(all))
-	for i, e := range all {
-		rows[i] = endpointRow{
-			ID: e.ID, Name: e.Name, Node: e.NodeName, NodeID: e.Node, Network: e.NetworkName,
-			NetworkID: e.NetworkID, Driver: e.Driver, Scope: e.Scope,
-			IPv4: formatPrefix(e.IPv4), IPv6: formatPrefix(e.IPv6), MAC: e.MAC, State: e.State,
-			Interface: e.Interface, Namespace: e.Namespace,
-			Aliases: e.Aliases, Service: e.Service, Labels: e.Labels, Health: e.Health,
-			Publish: publishRows(e.Publish), Tags: e.Tags,
-			RateIn: formatLimit(e.Bandwidth.In), RateOut: formatLimit(e.Bandwidth.Out),
-		}
-	}
-	return rows
-}
-
-func formatPrefix(p netip.Prefix) string {
-	if !p.IsValid() {
-		return ""
-	}
-	return p.String()
-}
 
 var endpointColumns = []column[endpointRow]{
 	idColumn("ID", func(e endpointRow) string { return string(e.ID) }),

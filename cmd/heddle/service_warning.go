@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/heddle-net/heddle/internal/spelling"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -33,7 +34,7 @@ func (c *cli) warnUnknownService(cmd *cobra.Command, e overlay.Endpoint) {
 	if slices.Contains(names, e.Service) {
 		return
 	}
-	if suggestion := nearest(e.Service, names); suggestion != "" {
+	if suggestion := spelling.Nearest(e.Service, names); suggestion != "" {
 		c.note("warning: service %q does not exist in network %s; did you mean %q?",
 			e.Service, e.NetworkName, suggestion)
 		return

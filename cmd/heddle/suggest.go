@@ -2,9 +2,10 @@ package main
 
 import (
 	"cmp"
-	"strings"
 
 	"github.com/spf13/cobra"
+
+	"github.com/heddle-net/heddle/internal/spelling"
 )
 
 // suggestCommands returns suggestions for an unknown subcommand typed[0] of cmd: the subcommand
@@ -37,45 +38,5 @@ func nearestCommand(cmd *cobra.Command, typed string) *cobra.Command {
 			commands[sub.Name()] = sub
 		}
 	}
-	return commands[nearest(typed, names)]
-}
-
-// nearest returns the name that starts with typed, or else the one with the smallest edit distance.
-// It returns "" if every name differs in more than a third of the letters.
-func nearest(typed string, names []string) (best string) {
-	typed = strings.ToLower(typed)
-	bestDistance := len(typed)/3 + 1
-	for _, name := range names {
-		if len(typed) > 1 && strings.HasPrefix(name, typed) {
-			return name
-		}
-		if d := distance(typed, name); d < bestDistance {
-			best, bestDistance = name, d
-		}
-	}
-	return best
-}
-
-// distance returns the optimal string alignment distance between a and b: the number of insertions,
-// deletions, substitutions and transpositions.
-func distance(a, b string) int {
-	d := make([][]int, len(a)+1)
-	for i := range d {
-		d[i] = make([]int, len(b)+1)
-		for j := range d[i] {
-			if i == 0 || j == 0 {
-				d[i][j] = i + j
-				continue
-			}
-			cost := 1
-			if a[i-1] == b[j-1] {
-				cost = 0
-			}
-			d[i][j] = min(d[i-1][j]+1, d[i][j-1]+1, d[i-1][j-1]+cost)
-			if i > 1 && j > 1 && a[i-1] == b[j-2] && a[i-2] == b[j-1] {
-				d[i][j] = min(d[i][j], d[i-2][j-2]+1)
-			}
-		}
-	}
-	return d[len(a)][len(b)]
+	return commands[spelling.Nearest(typed, names)]
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/heddle-net/heddle/internal/spelling"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -65,7 +66,7 @@ func flagError(cmd *cobra.Command, err error) error {
 	if e, ok := errors.AsType[*pflag.NotExistError](err); ok && e.GetSpecifiedShortnames() == "" {
 		var names []string
 		cmd.Flags().VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
-		if suggestion := nearest(e.GetSpecifiedName(), names); suggestion != "" {
+		if suggestion := spelling.Nearest(e.GetSpecifiedName(), names); suggestion != "" {
 			return usagef(cmd, "unknown flag: --%s (did you mean --%s?)", e.GetSpecifiedName(), suggestion)
 		}
 	}

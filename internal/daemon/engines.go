@@ -142,6 +142,14 @@ func (n dockerNode) Describe(ctx context.Context, what overlay.Description) erro
 	return a.Describe(ctx, what)
 }
 
+func (n dockerNode) Supersede(ctx context.Context, manual, docker overlay.EndpointID) error {
+	a, err := n.d.membership.agent()
+	if err != nil {
+		return err
+	}
+	return a.Supersede(ctx, manual, docker)
+}
+
 func (n dockerNode) Reattach(ctx context.Context, c overlay.ContainerRef, pid int) error {
 	a, err := n.d.membership.agent()
 	if err != nil {

@@ -12,19 +12,6 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
-// allow replaces the endpoint's allowed addresses and sources if a repeated attach specifies any.
-// It reports whether they changed.
-func (e *endpoint) allow(to overlay.Allowance) bool {
-	if to.IsZero() || e.Allow.Equal(to) || e.changing != nil {
-		return false
-	}
-	e.Allow = to
-	e.SharedIPs = slices.DeleteFunc(slices.Clone(e.SharedIPs), func(t overlay.Taken) bool {
-		return !slices.Contains(to.Addresses, t.IP)
-	})
-	return true
-}
-
 // listenPoints returns the networks and shared addresses for which the node must watch ARP and
 // neighbor discovery.
 func (st *state) listenPoints() sharedip.ListenPoints {

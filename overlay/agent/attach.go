@@ -2,10 +2,8 @@ package agent
 
 import (
 	"context"
-	"maps"
 	"net/netip"
 	"runtime/trace"
-	"slices"
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -39,7 +37,7 @@ func (a *Agent) Attach(
 		return reply, err
 	}
 	if t.NS.IsVM() {
-		if reply.MovedFrom, err = a.migrateVM(ctx, id, &r, t); err != nil {
+		if err = a.migrateVM(ctx, id, &r, t, &reply); err != nil {
 			return reply, err
 		}
 	}
@@ -61,6 +59,7 @@ type attachOp struct {
 	def     overlay.Network
 	owners  []datapath.Owner
 	publish []overlay.Publish
+	notes   []string // warnings about the request's options
 
 	statement
 	gen         uint64
@@ -96,7 +95,7 @@ func (a *Agent) attachEndpoint(
 			break
 		}
 		if reply.Silent, err = a.activate(ctx, op); err == nil {
-			reply.Warnings = a.warnings(op)
+			reply.Warnings = append(reply.Warnings, a.warnings(op)...)
 			break
 		}
 		a.undoAttach(op)
@@ -105,10 +104,12 @@ func (a *Agent) attachEndpoint(
 			return err
 		}
 	}
+	reply.Warnings = append(reply.Warnings, op.notes...)
 	a.listener.Update(ctx, r.Allow.Addresses)
 	_ = a.do(context.WithoutCancel(ctx), func(st *state) {
 		n := st.network(op.e.Network)
 		reply.Endpoint, reply.UnknownService = st.apiEndpoint(op.e, n), op.e.namesUnknownService(n)
+		reply.Restored = st.restoredNetworks(op.e)
 	})
 	return err
 }
@@ -128,6 +129,7 @@ func (a *Agent) createEndpoint(
 			}
 			if op, err = st.planEndpoint(id, r, t); err == nil {
 				op.def, op.owners, op.publish = op.n.def, op.e.owners(), op.e.Publish
+				op.notes = append(op.notes, ineffectiveOptions(op.def, r)...)
 			}
 			return err
 		})
@@ -161,12 +163,7 @@ func (st *state) planEndpoint(
 	case err != nil:
 		return op, err
 	case old != nil && old.state != overlay.EndpointLost:
-		if allowed, limited := old.allow(r.Allow), old.limit(r.Bandwidth); allowed || limited {
-			st.republishEndpoint(old)
-		}
-		return attachOp{e: old, n: n, repeated: true, saved: old.changing, gen: st.replan(), statement: statement{
-			Statement: n.records.Newest(old.ID), lease: n.leases[st.Self],
-		}}, nil
+		return st.repeatAttach(old, n, r, t)
 	}
 	e, err := st.allocate(n, r, t, old)
 	if err != nil {
@@ -175,6 +172,9 @@ func (st *state) planEndpoint(
 	op = attachOp{
 		e: e, n: n, wasLost: old != nil, fixedIfName: r.IfName != "",
 		first: len(st.endpoints.usedAddrs(id)) == 0,
+	}
+	if old != nil {
+		op.notes = st.reattachWarnings(n, &r, &old.Row, &e.Row)
 	}
 	return op, st.register(&op)
 }
@@ -204,9 +204,9 @@ func (st *state) checkAttach(n *network, r overlay.AttachRequest, t target) (old
 		return nil, err
 	}
 	if old == nil || old.state == overlay.EndpointLost {
-		return old, check.CheckNew()
+		return old, firstError(check.CheckNew(), checkRuntimeSuccessor(old, n, r))
 	}
-	if option := old.differingOption(r, t); option != "" {
+	if option := st.differingOption(old, r, t); option != "" {
 		return nil, overlay.Errorf(overlay.Exists,
 			"workload %q is already attached to network %q (%s in %s) with a different %s; detach it first or use another name",
 			r.Name, n.def.Name, old.IfName, old.location(), option)
@@ -233,42 +233,6 @@ func (st *state) macHolder(n *network, r overlay.AttachRequest, mac overlay.MAC)
 	return plan.ReservedMACs(st.Peers.Nodes())[mac]
 }
 
-// differingOption returns the first option in which a repeated request differs from the endpoint,
-// or "" if it matches. Most options are compared only if the request specifies them.
-func (e *endpoint) differingOption(r overlay.AttachRequest, t target) string {
-	switch {
-	case e.Namespace != t.NS || e.ManagedNS != t.ManagedNS:
-		return "namespace"
-	case e.PID != t.session:
-		return "process"
-	case r.IfName != "" && r.IfName != e.IfName:
-		return "--ifname"
-	case r.Tap != overlay.Tap{} && r.Tap != e.Tap:
-		return "--tap"
-	case !ports.Same(r.Publish, e.Publish) && (len(r.Publish) > 0 || r.Bandwidth == overlay.BandwidthUpdate{}):
-		return "--publish"
-	case !r.MAC.IsZero() && r.MAC != e.MAC:
-		return "--mac"
-	case r.IP.IsValid() && !slices.Contains(e.IPs, r.IP):
-		return "--ip"
-	case r.IP6.IsValid() && !slices.Contains(e.IPs, r.IP6):
-		return "--ip6"
-	case len(r.Aliases) > 0 && !slices.Equal(r.Aliases, e.Aliases):
-		return "--alias"
-	case len(r.Labels) > 0 && !maps.Equal(r.Labels, e.Labels):
-		return "--label"
-	case len(r.Tags) > 0 && !slices.Equal(r.Tags, e.Tags):
-		return "--tag"
-	case r.Service != "" && r.Service != e.Service:
-		return "--service"
-	case r.Health.Kind != "" && r.Health.DefaultHealth() != e.Check.DefaultHealth():
-		return "--health"
-	case r.GwPriority != 0 && r.GwPriority != e.Priority:
-		return "--gw-priority"
-	}
-	return ""
-}
-
 // allocate returns a new endpoint with a MAC address, IP addresses, published ports and an
 // interface name. It prefers the requested values, then those of the lost endpoint, if any.
 func (st *state) allocate(
@@ -279,13 +243,14 @@ func (st *state) allocate(
 		previous = lost.Row
 	}
 	e = &endpoint{state: overlay.EndpointPending, Row: Row{
-		V: 1, ID: previous.ID, Network: n.def.ID, Workload: r.Name, MAC: r.MAC,
+		V: 1, ID: previous.ID, Network: n.def.ID, Workload: r.Name, Container: r.Container,
 		Namespace: t.NS, ManagedNS: t.ManagedNS, Host: t.Host, BootID: st.Boot, PID: t.session,
 		PIDStartTime: t.sessionStart,
-		Aliases:      r.Aliases, Service: r.Service, Labels: r.Labels, Priority: r.GwPriority,
-		Bandwidth: r.Bandwidth.Apply(overlay.Bandwidth{}),
-		Check:     r.Health, Container: r.Container, Allow: r.Allow, Tags: r.Tags,
 	}}
+	e.setOptions(&r)
+	if r.Container.ID != "" && r.Container == previous.Container {
+		e.Given = previous.Given // heddle made this request, when the container restarted
+	}
 	if lost == nil {
 		e.ID = overlay.NewID[overlay.EndpointID](random[[16]byte](st.Random))
 	}
@@ -312,14 +277,8 @@ func (st *state) allocate(
 	}); err != nil {
 		return nil, err
 	}
-	if len(r.Publish) > 0 {
-		requested := st.portRequest(n, r, previous.Publish, t.listening)
-		if err := requested.CheckReachable(); err != nil {
-			return nil, err
-		}
-		if e.Publish, err = requested.Choose(); err != nil {
-			return nil, err
-		}
+	if e.Publish, err = st.choosePorts(n, r, previous.Publish, t); err != nil {
+		return nil, err
 	}
 	if r.IsDevice() {
 		e.Device = st.endpoints.newDevice(r.Device, time.Now())
@@ -327,7 +286,7 @@ func (st *state) allocate(
 	if t.Handover {
 		e.HostIfName, e.AddressesNotKept = handoverIfName(e.ID), true
 	} else if t.NS.IsVM() {
-		e.Tap, e.IfName = r.Tap, r.Tap.Name
+		e.IfName = r.Tap.Name
 	} else if !n.def.HasNoLinks() {
 		e.IfName, err = st.endpoints.chooseIfName(r, t)
 	}

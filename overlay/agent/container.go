@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plugin"
 )
 
 // Reattach moves the endpoints of a restarted container to the namespace of its init process, pid.
@@ -82,8 +84,8 @@ func (l *loop) inNamespace(ctx context.Context, path string) (all []Row, err err
 // different paths for its namespace. The target gets the path that is already known, because routes
 // and services are planned per path.
 //
-// If both attach it to the same network, Docker's endpoint wins and the manual one is rejected or
-// detached. Docker would otherwise repeat its failed request at every start.
+// If both attach it to the same network, the engine's endpoint replaces the manual one, unless that
+// would lose an option. The second request is then rejected.
 func (a *Agent) shareNamespace(ctx context.Context, t *target, r overlay.AttachRequest) error {
 	manual := r.Container.ID != ""
 	if !manual && r.Sandbox == "" && r.Netns == "" {
@@ -106,7 +108,10 @@ func (a *Agent) shareNamespace(ctx context.Context, t *target, r overlay.AttachR
 	for _, e := range existing {
 		switch {
 		case e.Network != network.ID:
-		case t.Handover && e.Container.ID != "":
+		case isFromRuntime(r) && e.Container.ID != "":
+			if err := checkReplaceable(&e, requestedRow(&r), &r, network.Name); err != nil {
+				return err
+			}
 			_, err = a.Detach(ctx, overlay.DetachRequest{
 				Name: e.Workload, Network: string(e.Network), Grace: new(time.Duration),
 			})
@@ -116,5 +121,49 @@ func (a *Agent) shareNamespace(ctx context.Context, t *target, r overlay.AttachR
 				network.Name, e.Workload, e.IfName)
 		}
 	}
+	return err
+}
+
+// isFromRuntime reports whether a container engine makes the request, through one of the plugins.
+func isFromRuntime(r overlay.AttachRequest) bool {
+	return r.Sandbox != "" || r.Labels[plugin.LabelContainer] != ""
+}
+
+// checkReplaceable returns an error if the engine's endpoint, which r describes, lacks an option of
+// the container's manual endpoint in the same network.
+func checkReplaceable(manual, engine *Row, r *overlay.AttachRequest, network string) error {
+	dropped := droppedFlags(r, manual, engine)
+	if len(dropped) == 0 {
+		return nil
+	}
+	return overlay.Errorf(overlay.InUse,
+		"heddle has already attached container %s to network %s with %s, which the engine's connection would lose; keep that attachment, or run `heddle network disconnect %[2]s %[1]s` first",
+		manual.Workload, network, strings.Join(dropped, " "))
+}
+
+// checkRuntimeSuccessor applies checkReplaceable when Podman starts a container that it connected
+// while the container was stopped. lost may be nil.
+func checkRuntimeSuccessor(lost *endpoint, n *network, r overlay.AttachRequest) error {
+	if lost == nil || lost.Container.ID == "" || lost.Container.ID != r.Labels[plugin.LabelContainer] {
+		return nil
+	}
+	return checkReplaceable(&lost.Row, requestedRow(&r), &r, n.def.Name)
+}
+
+// Supersede detaches a container's manual endpoint in favor of the one that Docker has created in the
+// same network. If that would lose an option, it changes nothing and returns an InUse error.
+func (a *Agent) Supersede(ctx context.Context, manual, docker overlay.EndpointID) (err error) {
+	var old *endpoint
+	if e := a.do(ctx, func(st *state) {
+		next := st.endpoints[docker]
+		if next == nil || st.endpoints[manual] == nil {
+			return
+		}
+		old = st.endpoints[manual]
+		err = checkReplaceable(&old.Row, &next.Row, &overlay.AttachRequest{}, st.network(old.Network).def.Name)
+	}); e != nil || err != nil || old == nil {
+		return firstError(e, err)
+	}
+	_, err = a.removeEndpoint(ctx, old, 0)
 	return err
 }

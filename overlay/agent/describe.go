@@ -60,6 +60,9 @@ func (st *state) claimName(d overlay.Description) (busy chan struct{}, err error
 
 // rename updates an endpoint's name, aliases, labels and service.
 func (st *state) rename(e *endpoint, name string, desc overlay.Described) {
+	if e.wasGiven(flagService) { // a driver option wins over the container's label
+		desc.Service = e.Service
+	}
 	if e.Workload == name && slices.Equal(e.Aliases, desc.Aliases) &&
 		maps.Equal(e.Labels, desc.Labels) && e.Service == desc.Service {
 		return

@@ -252,11 +252,16 @@ func (c *common) apiEndpoint(e *endpoint, n *network) overlay.Endpoint {
 	r := overlay.Endpoint{
 		ID: e.ID, Name: e.Workload, Node: c.Self, NodeName: c.Name, NetworkID: e.Network,
 		NetworkName: n.def.Name, Driver: n.def.Driver, Scope: n.def.Scope(),
-		MAC: e.MAC, State: c.displayState(e), Interface: cmp.Or(e.IfName, e.HostIfName),
-		Namespace: e.Namespace.Path, Aliases: e.Aliases, Service: e.Service, Labels: e.Labels,
-		Health: e.Health, Publish: e.Publish, Allow: e.Allow, Container: e.Container,
-		Bandwidth: e.Bandwidth, VM: e.Namespace.IsVM(), Device: e.device(), Tags: c.effectiveTags(e, n),
+		State: c.displayState(e), Namespace: e.Namespace.Path, Health: e.Health,
+		Container: e.Container, VM: e.Namespace.IsVM(), Device: e.device(),
 	}
+	for _, o := range options {
+		if o.show != nil {
+			o.show(&r, &e.Row)
+		}
+	}
+	r.Interface, r.Tags = cmp.Or(e.IfName, e.HostIfName), c.effectiveTags(e, n)
+
 	for _, ip := range e.IPs {
 		s, _ := n.def.SubnetOf(ip)
 		if p := netip.PrefixFrom(ip, s.Prefix.Bits()); ip.Is4() {

@@ -51,12 +51,16 @@ func (e *endpoint) planned() plan.Endpoint {
 
 // record returns the unsigned record that describes the endpoint to other nodes.
 func (e *endpoint) record() overlay.Record {
-	return overlay.Record{
+	r := overlay.Record{
 		Endpoint: e.ID, Workload: e.Workload, MAC: e.MAC, IPs: e.IPs,
 		Names:   append([]string{e.Workload}, e.Aliases...),
 		Service: e.Service, Labels: e.Labels, Health: e.Health, Since: e.HealthSince, Taken: e.SharedIPs,
-		VM: e.Namespace.IsVM(), Device: e.device(), Tags: e.Tags, Bandwidth: e.migratingBandwidth(),
+		VM: e.Namespace.IsVM(), Device: e.device(), Tags: e.Tags,
 	}
+	if r.VM {
+		e.addMigratingOptions(&r)
+	}
+	return r
 }
 
 // owners returns the owners of the kernel objects that the endpoint depends on.
@@ -77,10 +81,13 @@ func (e *endpoint) owners() []datapath.Owner {
 // request returns the request that reattaches the endpoint in the namespace of pid. It omits the
 // addresses, which are kept for the workload's name.
 func (e *endpoint) request(pid int) overlay.AttachRequest {
-	return overlay.AttachRequest{
-		Name: e.Workload, Network: string(e.Network), PID: pid, Container: e.Container,
-		Aliases: e.Aliases, Service: e.Service, Labels: e.Labels,
-		IfName: e.IfName, GwPriority: e.Priority, Publish: e.Publish, Health: e.Check,
-		Allow: e.Allow, Tags: e.Tags, Bandwidth: e.bandwidthUpdate(),
+	r := overlay.AttachRequest{
+		Name: e.Workload, Network: string(e.Network), PID: pid, Container: e.Container, IfName: e.IfName,
 	}
+	for _, o := range options {
+		if !o.allocated {
+			o.load(&r, &e.Row)
+		}
+	}
+	return r
 }

@@ -26,12 +26,16 @@ func (st *state) markLostAfterReboot() {
 
 // watchNamespaces periodically checks for namespaces that were deleted or replaced.
 func (a *Agent) watchNamespaces(ctx context.Context) {
-	a.poll(ctx, probes.NamespacePollInterval, func() bool { return a.checkNamespaces(ctx, "") })
+	a.poll(ctx, probes.NamespacePollInterval, func() bool {
+		external, _ := a.checkNamespaces(ctx, "")
+		return external
+	})
 }
 
 // checkNamespaces checks the namespaces of one workload, or of all if workload is empty. It reports
-// whether any endpoint is in a namespace that heddle did not create.
-func (l *loop) checkNamespaces(ctx context.Context, workload string) (external bool) {
+// whether any endpoint is in a namespace that heddle did not create. If an endpoint has lost its
+// namespace but is being updated, it also returns the channel to wait on before checking again.
+func (l *loop) checkNamespaces(ctx context.Context, workload string) (external bool, busy chan struct{}) {
 	namespaces := map[overlay.EndpointID]datapath.NS{}
 	_ = l.do(ctx, func(st *state) {
 		for id, e := range st.endpoints {
@@ -46,12 +50,15 @@ func (l *loop) checkNamespaces(ctx context.Context, workload string) (external b
 		_ = l.do(ctx, func(st *state) {
 			for _, id := range gone {
 				if e := st.endpoints[id]; e != nil && e.Namespace == namespaces[id] {
+					if e.state == overlay.EndpointReady && e.drain == nil && e.changing != nil {
+						busy = e.changing
+					}
 					st.namespaceGone(e)
 				}
 			}
 		})
 	}
-	return external
+	return external, busy
 }
 
 // namespaceGone handles the loss of an endpoint's namespace, unless the endpoint is busy.

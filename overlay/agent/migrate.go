@@ -1,12 +1,14 @@
 package agent
 
 import (
-	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 
+	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/access"
@@ -14,27 +16,58 @@ import (
 
 // migrateVM takes a virtual machine over from the node that has it in the network, if any. That
 // node detaches it, and the managers lease its addresses to this one. migrateVM fills in r with the
-// settings that the VM inherits, and returns the name of the previous node.
+// options that the VM inherits, and reply with the previous node and the options that it loses.
 func (a *Agent) migrateVM(
-	ctx context.Context, id overlay.NetworkID, r *overlay.AttachRequest, t target,
-) (from string, err error) {
+	ctx context.Context, id overlay.NetworkID, r *overlay.AttachRequest, t target, reply *overlay.AttachReply,
+) (err error) {
 	if err := a.awaitRecords(ctx, id); err != nil {
-		return "", err
+		return err
 	}
 	var remote *overlay.Record
-	if e := a.do(ctx, func(st *state) {
-		remote, err = st.planMigration(st.network(id), r, t)
-	}); e != nil || err != nil || remote == nil {
-		return "", firstError(e, err)
+	if err := a.do(ctx, func(st *state) { remote = st.remoteVM(st.network(id), r.Name) }); err != nil || remote == nil {
+		return err
 	}
-	from = a.Cluster.State().NodeName(remote.Owner)
-	httpjson.Waiting(ctx, "node "+from+" to detach "+r.Name)
+
+	var host hostFacts
+	if remote.Options != nil && len(remote.Options.Publish) > 0 && len(r.Publish) == 0 {
+		if host, err = a.hostFacts(); err != nil {
+			return err
+		}
+	}
+	var m *migration
+	if e := a.do(ctx, func(st *state) {
+		m, err = st.planMigration(st.network(id), r, t, remote, host)
+	}); e != nil || err != nil || m == nil {
+		return firstError(e, err)
+	}
+
+	httpjson.Waiting(ctx, "node "+m.from+" to detach "+r.Name)
 	g, err := a.Control.Move(ctx, id, r.Name, remote.IPs)
 	if err != nil {
-		return "", overlay.Errorf(overlay.KindOf(err), "failed to migrate %s (%s) from node %s: %w",
-			r.Name, reattachFlags(*r), from, err)
+		return overlay.Errorf(overlay.KindOf(err), "failed to migrate %s (%s) from node %s: %w",
+			r.Name, reattachFlags(*r), m.from, err)
 	}
-	return from, a.do(ctx, func(st *state) { st.updateNetwork(g) })
+	reply.MovedFrom, reply.Warnings = m.from, m.warnings
+	return a.do(ctx, func(st *state) { st.updateNetwork(g) })
+}
+
+// migration is a move of a virtual machine to this node that has passed all checks.
+type migration struct {
+	from     string // name of the previous node
+	warnings []string
+}
+
+// hostFacts determines which of a virtual machine's published ports this host can take over.
+type hostFacts struct {
+	listening []datapath.Port
+	addrs     []netip.Addr
+}
+
+func (c *common) hostFacts() (h hostFacts, err error) {
+	if h.listening, err = c.Datapath.ListeningPorts(); err == nil && c.HostAddrs != nil {
+		h.addrs, err = c.HostAddrs()
+	}
+	return h, err
 }
 
 // awaitRecords waits for any fetch of the network's remote records to finish.
@@ -47,89 +80,139 @@ func (a *Agent) awaitRecords(ctx context.Context, id overlay.NetworkID) error {
 	return await(ctx, fetched, "the other participants")
 }
 
-// planMigration returns the VM's record on another node, or nil if there is nothing to migrate. It
-// checks the request first, so that a VM is not detached there only to be rejected here.
+// planMigration completes r from the VM's record on another node. It returns nil if the VM is
+// already attached here. It checks the request first, so that a VM is not detached there only to be
+// rejected here.
 func (st *state) planMigration(
-	n *network, r *overlay.AttachRequest, t target,
-) (*overlay.Record, error) {
-	remote := st.remoteVM(n, r.Name)
-	if remote == nil {
-		return nil, nil
-	}
+	n *network, r *overlay.AttachRequest, t target, remote *overlay.Record, host hostFacts,
+) (*migration, error) {
 	old, err := st.checkAttach(n, *r, t)
 	if err != nil || old != nil && old.state != overlay.EndpointLost {
 		return nil, err
 	}
-	if !inherit(r, remote) {
-		return nil, overlay.Errorf(overlay.Exists,
-			"%s is attached on node %s with %s; omit these flags to migrate it here, or detach it there",
-			r.Name, st.Cluster.State().NodeName(remote.Owner), addressFlags(*r))
-	}
-	// The tags and limits may be inherited.
-	if err := firstError(access.CheckAttach(n.def, st.self(), r.Tags), r.Bandwidth.Validate()); err != nil {
-		return nil, err
-	}
-	if len(r.Publish) == 0 {
-		return remote, nil
-	}
-	ports := st.portRequest(n, *r, nil, t.listening)
-	ports.Ports = n.def.Bound(ports.Ports)
-	_, err = ports.Choose()
-	return remote, firstError(ports.CheckReachable(), err)
-}
-
-// inherit copies a record's MAC and IP addresses to r, and also its service, aliases, labels, tags
-// and bandwidth limits unless r has its own. It reports false if r requested a different MAC or IP
-// address.
-func inherit(r *overlay.AttachRequest, remote *overlay.Record) (compatible bool) {
-	compatible = (r.MAC.IsZero() || r.MAC == remote.MAC) && !slices.ContainsFunc(requestedAddrs(*r),
-		func(ip netip.Addr) bool { return !slices.Contains(remote.IPs, ip) })
-	r.MAC, r.Service = remote.MAC, cmp.Or(r.Service, remote.Service)
-	for _, ip := range remote.IPs {
-		if ip.Is4() {
-			r.IP = ip
-		} else {
-			r.IP6 = ip
+	m := &migration{from: st.Cluster.State().NodeName(remote.Owner)}
+	before := migratingRow(remote)
+	for _, o := range options {
+		if o.allocated && o.migration != staysBehind && o.differs(r, &before) {
+			return nil, overlay.Errorf(overlay.Exists,
+				"%s is attached on node %s with %s; omit these flags to migrate it here, or detach it there",
+				r.Name, m.from, addressFlags(&before))
 		}
 	}
-	if len(r.Aliases) == 0 && len(remote.Names) > 1 {
-		r.Aliases = remote.Names[1:]
+
+	// An option that this node cannot honor must not strand a VM that is already on its way.
+	inherited := before
+	inherited.Allow = before.Allow.Within(n.def.Allow)
+	inherited.Publish = st.portsThatFit(n, r.Name, before.Publish, host)
+	var unavailable []string
+	for _, o := range options {
+		if o.migration != staysBehind && !o.isGiven(r) {
+			o.load(r, &inherited)
+			unavailable = append(unavailable, missingFlags(o.flags(&before), o.flags(&inherited))...)
+		}
 	}
-	if len(r.Labels) == 0 {
-		r.Labels = remote.Labels
+	if err := firstError(r.Validate(), access.CheckAttach(n.def, st.self(), r.Tags)); err != nil {
+		return nil, err
 	}
-	if len(r.Tags) == 0 {
-		r.Tags = overlay.SortTags(remote.Tags)
+	if _, err := st.choosePorts(n, *r, nil, t); err != nil {
+		return nil, err
 	}
-	if remote.Bandwidth != nil {
-		b := r.Bandwidth.Apply(*remote.Bandwidth)
-		r.Bandwidth = overlay.BandwidthUpdate{In: &b.In, Out: &b.Out}
+
+	m.warnOfLoss(r, unavailable, "it is in use, unavailable or no longer allowed here")
+	m.warnOfLoss(r, missingFlags(tapSettings(before.Tap), tapSettings(r.Tap)), "each host has its own tap options")
+	if remote.Options == nil {
+		m.warnOfUnknownOptions(r)
 	}
-	return compatible
+	return m, nil
 }
 
-// reattachFlags returns the command-line flags for the addresses and bandwidth limits of r.
+// portsThatFit returns those of another host's published ports that can be opened on this one.
+func (st *state) portsThatFit(n *network, vm string, all []overlay.Publish, host hostFacts) (fit []overlay.Publish) {
+	request := st.portRequest(n, overlay.AttachRequest{Name: vm}, nil, host.listening)
+	request.ProcessName = func(datapath.Port) string { return "" } // the error is not shown
+	for _, p := range all {
+		anyHost := !p.Addr.IsValid() || p.Addr.IsUnspecified() || p.Addr.IsLoopback()
+		request.Ports = []overlay.Publish{p}
+		if _, err := request.Choose(); err == nil && (anyHost || slices.Contains(host.addrs, p.Addr)) {
+			fit = append(fit, p)
+		}
+	}
+	return fit
+}
+
+// warnOfLoss adds a warning about flags that did not follow the VM, if there are any.
+func (m *migration) warnOfLoss(r *overlay.AttachRequest, flags []string, reason string) {
+	if len(flags) > 0 {
+		m.warnings = append(m.warnings, fmt.Sprintf(
+			"%s no longer has %s, which it had on node %s, because %s; to change its options, detach it and attach it again, starting from %s",
+			r.Name, strings.Join(flags, " "), m.from, reason, reattachFlags(*r)))
+	}
+}
+
+// warnOfUnknownOptions adds a warning about the options that the VM's record says nothing about.
+func (m *migration) warnOfUnknownOptions(r *overlay.AttachRequest) {
+	var unknown []string
+	for _, o := range options {
+		if o.migration == inRecordOptions && !o.isGiven(r) {
+			unknown = append(unknown, o.flag)
+		}
+	}
+	if len(unknown) > 0 {
+		m.warnings = append(m.warnings, fmt.Sprintf(
+			"%s has lost any %s that it had on node %s, because an older heddle attached it there or its options were too long to pass on; if it needs them, detach it and attach it with them and %s",
+			r.Name, strings.Join(unknown, ", "), m.from, reattachFlags(*r)))
+	}
+}
+
+// recordReserve is the room that a record needs for the fields that are added when it is signed,
+// and for a later change of its health.
+const recordReserve = 2 << 10
+
+// addMigratingOptions adds to a virtual machine's record what only its next node needs.
+func (e *endpoint) addMigratingOptions(r *overlay.Record) {
+	if e.Bandwidth != (overlay.Bandwidth{}) {
+		r.Bandwidth = new(e.Bandwidth)
+	}
+	r.Options = &overlay.AttachRequest{Tap: e.Tap} // the next node warns if its tap differs
+	for _, o := range options {
+		if o.migration == inRecordOptions {
+			o.load(r.Options, &e.Row)
+		}
+	}
+	if encoded, err := json.Marshal(r); err != nil || len(encoded) > overlay.MaxStatement-recordReserve {
+		r.Options = nil
+	}
+}
+
+// migratingRow returns the options of a virtual machine on another node.
+func migratingRow(r *overlay.Record) Row {
+	row := Row{MAC: r.MAC, IPs: r.IPs, Service: r.Service, Labels: r.Labels, Tags: overlay.SortTags(r.Tags)}
+	if len(r.Names) > 1 {
+		row.Aliases = r.Names[1:]
+	}
+	if r.Bandwidth != nil {
+		row.Bandwidth = *r.Bandwidth
+	}
+	if r.Options == nil {
+		return row
+	}
+	row.Tap = r.Options.Tap
+	for _, o := range options {
+		if o.migration == inRecordOptions {
+			o.store(&row, r.Options)
+		}
+	}
+	return row
+}
+
+// reattachFlags returns the command-line flags for the options of r that follow a virtual machine.
 func reattachFlags(r overlay.AttachRequest) string {
-	flags, b := addressFlags(r), r.Bandwidth.Apply(overlay.Bandwidth{})
-	if b.In.Rate != 0 {
-		flags += fmt.Sprint(" --rate-in ", b.In.Rate)
-	}
-	if b.Out.Rate != 0 {
-		flags += fmt.Sprint(" --rate-out ", b.Out.Rate)
-	}
-	return flags
+	return commandLine(requestedRow(&r), func(o option) bool { return o.migration != staysBehind })
 }
 
-// addressFlags returns the command-line flags for the MAC and IP addresses of r.
-func addressFlags(r overlay.AttachRequest) string {
-	flags := fmt.Sprint("--mac ", r.MAC)
-	if r.IP.IsValid() {
-		flags += fmt.Sprint(" --ip ", r.IP)
-	}
-	if r.IP6.IsValid() {
-		flags += fmt.Sprint(" --ip6 ", r.IP6)
-	}
-	return flags
+// addressFlags returns the command-line flags for an endpoint's MAC and IP addresses.
+func addressFlags(row *Row) string {
+	return commandLine(row, func(o option) bool { return o.allocated && o.migration != staysBehind })
 }
 
 // migrateAway detaches a virtual machine that another node is taking over. It returns once that is

@@ -73,7 +73,7 @@ func (p *pluginLinks) create(ctx context.Context, e *endpoint, fixed bool) error
 	}
 	var c Change
 	if err = p.do(context.WithoutCancel(ctx), func(st *state) {
-		e.Link, e.IfName, e.BootID = link.Link, link.IfName, st.Boot
+		e.Link, e.IfName = link.Link, link.IfName
 		row := e.Row
 		c = st.network(e.Network).change()
 		c.Put = &row

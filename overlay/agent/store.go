@@ -71,7 +71,7 @@ type Row struct {
 	Host             bool              `json:"host,omitempty"` // Namespace is the host's
 	// Priority is the priority of the default route through this endpoint.
 	Priority int    `json:"gwPriority,omitempty"`
-	BootID   string `json:"boot,omitempty"` // boot ID at the time of the attach
+	BootID   string `json:"boot,omitempty"` // boot ID at the time of the latest attach
 	// LostAt is when Namespace was found to be gone, in Unix seconds, or 0.
 	LostAt      int64          `json:"lost,omitempty"`
 	Check       overlay.Health `json:"check,omitzero"`   // in addition to the checks of its services
@@ -81,6 +81,10 @@ type Row struct {
 	DrainDeadline int64 `json:"leaving,omitempty"`
 
 	Bandwidth overlay.Bandwidth `json:"bandwidth,omitzero"`
+
+	// Given names the options that the request specified, as opposed to those that heddle chose or
+	// learned from the container engine. Older builds did not store it.
+	Given []string `json:"given,omitempty"`
 
 	// Tap is the tap of a virtual machine, whose Namespace is a datapath.VM.
 	Tap overlay.Tap `json:"tap,omitzero"`

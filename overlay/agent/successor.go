@@ -19,11 +19,17 @@ func (e *endpoint) diedInReboot(boot string) bool {
 // detectDeadEndpoints finds workloads that ended since the last periodic check and may hold something
 // that the request needs. A runtime can replace a container faster than that.
 func (l *loop) detectDeadEndpoints(ctx context.Context, r overlay.AttachRequest) {
+	workload := r.Name
 	if len(requestedAddrs(r)) > 0 || !r.MAC.IsZero() || len(r.Publish) > 0 {
-		l.checkNamespaces(ctx, "")
-		return
+		workload = ""
 	}
-	l.checkNamespaces(ctx, r.Name)
+	for {
+		// A workload that ends fails its health check, so its record may be changing right now.
+		_, busy := l.checkNamespaces(ctx, workload)
+		if busy == nil || await(ctx, busy, "a pending operation on a workload") != nil {
+			return
+		}
+	}
 }
 
 // awaitDeadEndpoints waits until the loss of dead endpoints is on disk, because their addresses

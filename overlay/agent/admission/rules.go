@@ -85,7 +85,7 @@ func checkDriverOptions(a Attach) error {
 	n := a.Network
 	switch {
 	// Containers are exempt, because one description applies to all of their networks.
-	case a.Service != "" && !n.SpansNodes() && a.Container.ID == "" && !a.Location.Handover:
+	case a.Service != "" && !n.SpansNodes() && a.Container.ID == "":
 		return overlay.Errorf(overlay.Invalid,
 			"network %s does not support services because it does not span nodes; omit --service or use an overlay network",
 			n.Name)

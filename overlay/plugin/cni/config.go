@@ -28,8 +28,7 @@ type baseConfig struct {
 type config struct {
 	baseConfig
 	Network       string
-	Service       string
-	Tags          []string
+	options       map[string]string // endpoint options for all containers
 	DNS           types.DNS
 	IPAM          types.IPAM
 	Args          struct{ CNI struct{ IPs []string } }
@@ -48,10 +47,11 @@ type config struct {
 	}
 }
 
-// validKeys lists the valid configuration keys, apart from those with the reserved prefix cni.dev/.
+// validKeys lists the valid configuration keys, apart from the endpoint options and those with the
+// reserved prefix cni.dev/.
 var validKeys = []string{
 	"cniVersion", "cniVersions", "name", "type", "capabilities", "args", "runtimeConfig",
-	"prevResult", "dns", "ipam", "network", "service", "socket", "tags",
+	"prevResult", "dns", "ipam", "network", "socket",
 }
 
 func decode(input []byte, to any) error {
@@ -66,10 +66,8 @@ func parseConfig(input []byte) (c config, err error) {
 	if err := cmp.Or(decode(input, &all), decode(input, &c)); err != nil {
 		return c, err
 	}
-	for _, k := range slices.Sorted(maps.Keys(all)) {
-		if !slices.Contains(validKeys, k) && !strings.HasPrefix(k, "cni.dev/") {
-			return c, errorf(types.ErrUnsupportedField, "unknown configuration key %.60q: %.60s; %s supports network, service, tags, socket and dns", k, all[k], Type)
-		}
+	if c.options, err = endpointOptions(all); err != nil {
+		return c, err
 	}
 	switch {
 	case c.IPAM.Type != "":
@@ -80,6 +78,50 @@ func parseConfig(input []byte) (c config, err error) {
 		return c, errorf(types.ErrDecodingFailure, "invalid prevResult: an interface or address is null")
 	}
 	return c, nil
+}
+
+// endpointOptions returns the endpoint options in a configuration, and rejects unknown keys. A value
+// is a string or a list of strings.
+func endpointOptions(all map[string]json.RawMessage) (map[string]string, error) {
+	options, optionKeys := map[string]string{}, plugin.OptionKeys()
+	for _, key := range slices.Sorted(maps.Keys(all)) {
+		if slices.Contains(validKeys, key) || strings.HasPrefix(key, "cni.dev/") {
+			continue
+		}
+		if !slices.Contains(optionKeys, key) {
+			remedy := Type + " supports network, socket, dns, " + strings.Join(optionKeys, ", ")
+			if o, found := plugin.NearestOption(key); found {
+				remedy = "did you mean " + o.Key + "?"
+			}
+			return nil, errorf(types.ErrUnsupportedField, "unknown configuration key %.60q: %.60s; %s", key, all[key], remedy)
+		}
+
+		values := []string{""}
+		if json.Unmarshal(all[key], &values[0]) != nil {
+			if err := decode(all[key], &values); err != nil {
+				return nil, err
+			}
+		}
+		options[key] = strings.Join(values, ",")
+	}
+	return options, nil
+}
+
+// setOptions applies the endpoint options of the configuration, then the runtime's bandwidth
+// capability, and then the HEDDLE_ variables of CNI_ARGS.
+func (c config) setOptions(r *overlay.AttachRequest, args map[string]string) error {
+	if err := plugin.SetOptions(r, c.options, plugin.DriverOption); err != nil {
+		return err
+	}
+
+	limits := c.RuntimeConfig.Bandwidth.update()
+	r.Bandwidth.In, r.Bandwidth.Out = cmp.Or(limits.In, r.Bandwidth.In), cmp.Or(limits.Out, r.Bandwidth.Out)
+
+	own := maps.Clone(args)
+	maps.DeleteFunc(own, func(key, _ string) bool {
+		return key == "HEDDLE_NAME" || !strings.HasPrefix(strings.ToUpper(key), "HEDDLE")
+	})
+	return plugin.SetOptions(r, own, plugin.Variable)
 }
 
 // parseArgs parses CNI_ARGS. It accepts any key, because all plugins in a chain get the same value.
@@ -119,12 +161,11 @@ func (c config) request(cmd *skel.CmdArgs) (r overlay.AttachRequest, err error) 
 	runtime := c.RuntimeConfig
 	r = overlay.AttachRequest{
 		Name:    workloadName(cmd.ContainerID, args),
-		Network: c.Network, Netns: cmd.Netns, Bandwidth: runtime.Bandwidth.update(),
-		Service: cmp.Or(args["HEDDLE_SERVICE"], c.Service),
+		Network: c.Network, Netns: cmd.Netns,
 		Aliases: plugin.Aliases(append(runtime.Aliases[c.Name],
 			args["NERDCTL_CNI_DHCP_HOSTNAME"], args["NOMAD_GROUP_NAME"], qualifiedPodName(args))),
 	}
-	if r.Tags, err = overlay.ParseTags(cmp.Or(args["HEDDLE_TAGS"], strings.Join(c.Tags, ","))); err != nil {
+	if err := c.setOptions(&r, args); err != nil {
 		return r, err
 	}
 	for _, p := range runtime.PortMappings {

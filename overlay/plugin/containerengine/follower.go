@@ -55,6 +55,9 @@ type Workloads interface {
 	Describe(context.Context, overlay.Description) error
 	Reattach(ctx context.Context, container overlay.ContainerRef, pid int) error
 	Detach(context.Context, overlay.DetachRequest) (overlay.DetachReply, error)
+	// Supersede detaches a container's manual endpoint in favor of Docker's in the same network. It
+	// returns an InUse error instead if an option would be lost.
+	Supersede(ctx context.Context, manual, docker overlay.EndpointID) error
 	// Release detaches the endpoint of a container that exited while heddle was down, and keeps its
 	// addresses for its next start.
 	Release(context.Context, overlay.Endpoint) error
@@ -326,10 +329,11 @@ func (f *Follower) syncNames(ctx context.Context, problem func(error)) {
 			problem(f.detach(ctx, e))
 		}
 	}
-	if err := f.detachReplaced(ctx, local); err != nil {
+	if err := f.resolveDoubleConnections(ctx, local); err != nil {
 		problem(err)
 		return
 	}
+	f.checkLabels(containers, local, problem)
 	f.checkDNSServers(containers, local, problem)
 	ignored, containers := f.ignoredLabels(ctx, containers, local, problem)
 	updates, problems := describe(containers, f.endpoints, local, ignored)
@@ -344,25 +348,6 @@ func (f *Follower) syncNames(ctx context.Context, problem func(error)) {
 		}
 		cancel()
 	}
-}
-
-// detachReplaced detaches manually attached endpoints from networks that Docker has since connected
-// the same container to, while it was stopped.
-func (f *Follower) detachReplaced(ctx context.Context, endpoints []overlay.Endpoint) error {
-	has := map[string][]overlay.NetworkID{}
-	for _, e := range endpoints {
-		if id := f.endpoints[e.Labels[docker.LabelEndpoint]].container; id != "" {
-			has[id] = append(has[id], e.NetworkID)
-		}
-	}
-	local, err := f.workloads.Endpoints(ctx)
-	for _, e := range local {
-		if slices.Contains(has[e.Container.ID], e.NetworkID) {
-			f.log.Info("detaching a manually attached endpoint because Docker has connected the container to the same network", "workload", e.Name, "network", e.NetworkName)
-			err = errors.Join(err, f.detach(ctx, e))
-		}
-	}
-	return err
 }
 
 // locate finds the container of each Docker endpoint. While a container is starting or being

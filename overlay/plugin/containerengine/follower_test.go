@@ -204,6 +204,10 @@ func (h *fakeNode) Detach(_ context.Context, r overlay.DetachRequest) (overlay.D
 	return overlay.DetachReply{}, nil
 }
 
+func (h *fakeNode) Supersede(context.Context, overlay.EndpointID, overlay.EndpointID) error {
+	return nil
+}
+
 func (h *fakeNode) Release(ctx context.Context, e overlay.Endpoint) error {
 	_, err := h.Detach(ctx, overlay.DetachRequest{Name: e.Name})
 	return err

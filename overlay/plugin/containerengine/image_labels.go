@@ -58,9 +58,6 @@ func (f *Follower) ignoredLabels(
 		if !ok || unknown[c.ID] {
 			continue
 		}
-		if _, set := c.Labels[overlay.OptionTags]; set && len(e.Tags) == 0 {
-			problem(fmt.Errorf("the label heddle.tags of container %s has no effect in network %s, because tags never come from labels; set the endpoint's driver option heddle.tags instead", c.Name, e.NetworkName))
-		}
 		if !withPolicy[e.NetworkID] {
 			continue
 		}

@@ -4,23 +4,20 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"encoding/json"
 	"net/netip"
 	"path"
 	"strings"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plugin"
 )
 
 // endpoint is an endpoint that the engine has created. It is attached when a container joins it.
 type endpoint struct {
-	network   overlay.NetworkID
-	ip, ip6   netip.Addr
-	mac       overlay.MAC
-	allow     overlay.Allowance
-	tags      []string
-	bandwidth overlay.BandwidthUpdate
-	prefix    string // interface name prefix, if the endpoint requests one
+	request overlay.AttachRequest // without the name and the namespace
+	prefix  string                // interface name prefix, if the endpoint requests one
 }
 
 type endpointRequest struct {
@@ -36,20 +33,47 @@ type endpointRequest struct {
 		Ports []portMap `json:"com.docker.network.portmap"`
 		// SplitGateways is true if different endpoints have the IPv4 and IPv6 default routes. Docker 28
 		// sets it for both of them, Docker 29 only for the IPv4 one.
-		SplitGateways any         `json:"com.docker.network.driver.private.no_proxy_6to4"`
-		Ifname        string      `json:"com.docker.network.endpoint.ifname"`
-		MAC           overlay.MAC `json:"heddle.mac-address"` // OptionMAC
-		// AllowAddress and AllowSource come from --driver-opt of `docker network connect`. They are
-		// lists separated by commas or spaces.
-		AllowAddress string `json:"allow-address"`
-		AllowSource  string `json:"allow-source"`
-		RateIn       string `json:"rate-in"`
-		RateOut      string `json:"rate-out"`
-		Tags         string `json:"heddle.tags"` // overlay.OptionTags
+		SplitGateways any `json:"com.docker.network.driver.private.no_proxy_6to4"`
 	}
 }
 
-func (d *Driver) createEndpoint(_ context.Context, r endpointRequest) (any, error) {
+// createRequest is the only request that has the user's driver options, among the engine's own.
+type createRequest struct {
+	endpointRequest
+	Options map[string]json.RawMessage
+}
+
+// parseEndpointOptions returns an endpoint with the given options. It skips those that are the
+// engine's business.
+func parseEndpointOptions(all map[string]json.RawMessage) (e endpoint, err error) {
+	values := map[string]string{}
+	for key, raw := range all {
+		if strings.HasPrefix(key, "com.docker.") && key != optionIfname {
+			continue
+		}
+		var value string
+		if json.Unmarshal(raw, &value) != nil {
+			return e, overlay.Errorf(overlay.Invalid, "invalid request from Docker: endpoint option %.60q is not a string", key)
+		}
+
+		switch {
+		case key != optionIfname && key != OptionMAC:
+			values[key] = value
+		case value == "":
+		case key == optionIfname:
+			e.prefix, err = prefixForName(value)
+		default:
+			err = e.request.MAC.UnmarshalText([]byte(value))
+		}
+		if err != nil {
+			return e, err
+		}
+	}
+	err = plugin.SetOptions(&e.request, values, plugin.DriverOption)
+	return e, err
+}
+
+func (d *Driver) createEndpoint(_ context.Context, r createRequest) (any, error) {
 	id, known := d.networkOf(r.NetworkID)
 	if !known {
 		return nil, overlay.Errorf(overlay.NotFound,
@@ -58,33 +82,16 @@ func (d *Driver) createEndpoint(_ context.Context, r endpointRequest) (any, erro
 	if err := checkID("endpoint", r.EndpointID); err != nil {
 		return nil, err
 	}
-	e := endpoint{network: id}
-	var err error
-	if r.Options.Ifname != "" {
-		if e.prefix, err = prefixForName(r.Options.Ifname); err != nil {
-			return nil, err
-		}
-	}
-	if e.allow.Addresses, err = parseList(
-		"allow-address", r.Options.AllowAddress, overlay.ParseAddr,
-	); err != nil {
+	e, err := parseEndpointOptions(r.Options)
+	if err != nil {
 		return nil, err
 	}
-	if e.allow.Sources, err = parseList(
-		"allow-source", r.Options.AllowSource, overlay.ParsePrefix,
-	); err != nil {
-		return nil, err
-	}
-	if e.tags, err = overlay.ParseTags(r.Options.Tags); err != nil {
-		return nil, err
-	}
-	if e.bandwidth, err = overlay.ParseBandwidth(r.Options.RateIn, r.Options.RateOut); err != nil {
-		return nil, err
-	}
+	e.request.Network = string(id)
+
 	for _, a := range []struct {
 		text string
 		to   *netip.Addr
-	}{{r.Interface.Address, &e.ip}, {r.Interface.AddressIPv6, &e.ip6}} {
+	}{{r.Interface.Address, &e.request.IP}, {r.Interface.AddressIPv6, &e.request.IP6}} {
 		if a.text == "" {
 			continue
 		}
@@ -95,22 +102,25 @@ func (d *Driver) createEndpoint(_ context.Context, r endpointRequest) (any, erro
 		}
 		*a.to = p.Addr()
 	}
-	if !e.ip.IsValid() && !e.ip6.IsValid() {
+	if !e.request.IP.IsValid() && !e.request.IP6.IsValid() {
 		return nil, overlay.Errorf(overlay.Invalid,
 			"the container has no address; create the Docker network with --ipam-driver heddle")
 	}
 	reply := map[string]any{}
 	if r.Interface.MacAddress != "" {
-		if err := e.mac.UnmarshalText([]byte(r.Interface.MacAddress)); err != nil {
+		if err := e.request.MAC.UnmarshalText([]byte(r.Interface.MacAddress)); err != nil {
 			return nil, err
 		}
 	} else if def, _ := d.node.Network(id); !def.HasNoMACs() {
 		// The reply may set only fields that the request left empty.
 		var random [6]byte
 		_, _ = rand.Read(random[:])
-		e.mac = cmp.Or(r.Options.MAC, overlay.MACFrom(random))
-		reply["Interface"] = map[string]string{"MacAddress": e.mac.String()}
+		e.request.MAC = cmp.Or(e.request.MAC, overlay.MACFrom(random))
+		reply["Interface"] = map[string]string{"MacAddress": e.request.MAC.String()}
+	} else {
+		e.request.MAC = overlay.MAC{}
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if _, exists := d.endpoints[r.EndpointID]; exists {
@@ -119,20 +129,6 @@ func (d *Driver) createEndpoint(_ context.Context, r endpointRequest) (any, erro
 	}
 	d.endpoints[r.EndpointID] = e
 	return reply, nil
-}
-
-// parseList parses an option whose values are separated by commas or spaces.
-func parseList[T any](
-	option, text string, parse func(option, s string) (T, error),
-) (all []T, err error) {
-	for _, w := range strings.FieldsFunc(text, func(r rune) bool { return r == ',' || r == ' ' }) {
-		v, err := parse(option, w)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, v)
-	}
-	return all, nil
 }
 
 // join attaches a container whose namespace does not exist yet. The engine later moves the
@@ -150,15 +146,15 @@ func (d *Driver) join(ctx context.Context, r endpointRequest) (any, error) {
 			"invalid container namespace %.60q from Docker: not an absolute path",
 			r.SandboxKey)
 	}
-	reply, err := d.node.Attach(ctx, overlay.AttachRequest{
-		Name: "docker-" + r.EndpointID[:12], Network: string(e.network), IP: e.ip, IP6: e.ip6,
-		MAC: e.mac, Allow: e.allow, Tags: e.tags, Bandwidth: e.bandwidth, Sandbox: r.SandboxKey,
-		Labels: map[string]string{LabelEndpoint: r.EndpointID},
-	})
+
+	e.request.Name, e.request.Sandbox = "docker-"+r.EndpointID[:12], r.SandboxKey
+	e.request.Labels = map[string]string{LabelEndpoint: r.EndpointID}
+	reply, err := d.node.Attach(ctx, e.request)
 	if err != nil {
 		return nil, err
 	}
-	def, _ := d.node.Network(e.network)
+
+	def, _ := d.node.Network(overlay.NetworkID(e.request.Network))
 	resp := joinReply{DisableGatewayService: true}
 	resp.InterfaceName.SrcName = reply.Endpoint.Interface
 	resp.InterfaceName.DstPrefix = cmp.Or(e.prefix, def.Labels[LabelInterfacePrefix], "eth")
@@ -169,7 +165,7 @@ func (d *Driver) join(ctx context.Context, r endpointRequest) (any, error) {
 		ip    netip.Addr
 		all   string
 		reply *string
-	}{{e.ip, "0.0.0.0/0", &resp.Gateway}, {e.ip6, "::/0", &resp.GatewayIPv6}} {
+	}{{e.request.IP, "0.0.0.0/0", &resp.Gateway}, {e.request.IP6, "::/0", &resp.GatewayIPv6}} {
 		s, ok := def.SubnetOf(family.ip)
 		switch {
 		case ok && def.IsReachedByRoutes():

@@ -82,12 +82,7 @@ type container struct {
 		IPs     []string `json:"static_ips"`
 		MAC     string   `json:"static_mac"`
 		// Driver is from --network NAME:KEY=VALUE.
-		Driver struct {
-			Service string
-			RateIn  string `json:"rate-in"`
-			RateOut string `json:"rate-out"`
-			Tags    string `json:"heddle.tags"` // overlay.OptionTags
-		} `json:"options"`
+		Driver map[string]string `json:"options"`
 	} `json:"network_options"`
 }
 
@@ -131,13 +126,9 @@ func setup(ctx context.Context, p plugin.Process) (any, error) {
 	}
 	r := overlay.AttachRequest{
 		Name: overlay.ShortName(c.Name), Network: c.Network.Name, Netns: p.Args[1],
-		Aliases: plugin.Aliases(c.Options.Aliases), Service: c.Options.Driver.Service,
-		Publish: c.published(),
+		Aliases: plugin.Aliases(c.Options.Aliases), Publish: c.published(),
 	}
-	if r.Tags, err = overlay.ParseTags(c.Options.Driver.Tags); err != nil {
-		return nil, err
-	}
-	if r.Bandwidth, err = overlay.ParseBandwidth(c.Options.Driver.RateIn, c.Options.Driver.RateOut); err != nil {
+	if err := plugin.SetOptions(&r, c.Options.Driver, plugin.DriverOption); err != nil {
 		return nil, err
 	}
 	if err := plugin.SetAddresses(&r, c.Options.MAC, c.Options.IPs); err != nil {

@@ -1,0 +1,141 @@
+//go:build linux
+
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/dockerd"
+	"github.com/heddle-net/heddle/e2e/lab"
+)
+
+// allowingFlags create a network in which workloads may use the allowances of these tests.
+var allowingFlags = []string{"--subnet", "10.70.0.0/24", "--allow-address", "10.70.0.50", "--allow-source", "192.168.50.0/24"}
+
+// awaitInspect waits until `endpoint inspect` prints want for a workload's only endpoint.
+func (env testEnv) awaitInspect(h *lab.Host, workload, format, want string) {
+	env.t.Helper()
+	env.waitFor(slowTimeout, "the options of "+workload+" are "+want, func(ctx context.Context) error {
+		got, err := env.Do(ctx, h, "endpoint", "inspect", workload, "--format", format)
+		if err == nil && strings.TrimSpace(got) != want {
+			err = fmt.Errorf("got %q", got)
+		}
+		return err
+	})
+}
+
+func TestDockerEndpointOptions(t *testing.T) {
+	t.Parallel()
+	hosts := startCluster(t, cluster.Config{Managers: 1, Workers: 1})
+	env := hosts.startEngines(hosts.Workers())
+	m, a := env.Host(1), env.Host(2)
+	env.createSharedNetwork("app", allowingFlags...)
+	env.docker(a, "network", "create", "--internal", "dockers")
+
+	env.runContainer(a, "web", "dockers", "--label", "heddle.rate-in=1mbit", "--label", "org.example.tags=x")
+	env.checkOutput(a, "docker network connect --driver-opt rate_out=1mbit app web", "did you mean rate-out?")
+	env.checkOutput(a, "docker network connect --driver-opt heddle.tag=web app web", "did you mean tags?")
+	env.docker(a, "network", "connect", "--driver-opt", "heddle.rate-out=1mbit", "--driver-opt", "tags=web", "--driver-opt", "service=store",
+		"--driver-opt", "allow-address=10.70.0.50", "app", "web")
+	env.awaitInspect(a, "web", "{{.Tags}} {{.RateOut}} {{.Service}} {{.AllowAddresses}}", "[web] 1mbit store [10.70.0.50]")
+	env.waitFor(slowTimeout, "status reports the label", func(context.Context) error {
+		if out := hosts.shell(a.Name(), "heddle status"); !strings.Contains(out, "label heddle.rate-in of container web has no effect") {
+			return fmt.Errorf("got %s", out)
+		}
+		return nil
+	})
+	env.docker(a, "rm", "-f", "web")
+
+	env.docker(a, "run", "-d", "--name", "job", "--stop-signal", "KILL", "--network", "dockers", dockerd.Busybox,
+		"sh", "-c", "echo hello > /index.html; exec httpd -f -h /")
+	env.heddle(a, "attach", "--container", "job", "--network", "app", "--tag", "t", "--rate-out", "10mbit", "-p", "8080:80")
+	checkOptions := func() {
+		t.Helper()
+		env.awaitInspect(a, "job", "{{.State}} {{.Interface}} {{.Tags}} {{len .Publish}}", "ready heddle0 [t] 1")
+		env.checkShapers(a, "job", "", "10Mbit")
+		env.awaitIndexPage(m, a, 8080)
+	}
+	checkOptions()
+	env.checkOutput(a, "docker network connect app job", "--tag t --publish 8080:80/tcp --rate-out 10mbit", "heddle network disconnect app job")
+	checkOptions()
+	env.docker(a, "restart", "job")
+	checkOptions()
+	env.sh(a, "docker stop job && docker network connect app job && docker start job")
+	checkOptions()
+	env.checkOutput(a, "docker inspect -f '{{len .NetworkSettings.Networks}} network' job", "1 network")
+	env.restartDaemon(a)
+	checkOptions()
+
+	env.sh(a, "heddle network disconnect app job && docker network connect --driver-opt tags=u app job")
+	env.awaitInspect(a, "job", "{{.Tags}}", "[u]")
+	env.docker(a, "rm", "-f", "job")
+	env.awaitNetworks(a, "job")
+}
+
+func TestPodmanEndpointOptions(t *testing.T) {
+	t.Parallel()
+	env := startCluster(t, cluster.Config{Managers: 1})
+	h := env.Host(1)
+	env.prepareForRuntimes(h)
+	env.usePodman(h, "netavark")
+	env.heddle(h, append([]string{"network", "create", "app"}, allowingFlags...)...)
+	env.sh(h, "heddle podman install && podman network create -d heddle app")
+
+	env.checkOutput(h, "podman run --rm --network app:rate_out=1mbit busybox true", "did you mean rate-out?")
+	env.checkOutput(h, "podman run --rm --network app:tags=web,api busybox true", "with +")
+	env.sh(h, "podman run -d --name web --network app:alias=shop,allow-address=10.70.0.50,allow-source=192.168.50.0/24,tags=web busybox sleep 1000")
+	for range 2 {
+		env.awaitInspect(h, "web", "{{.AllowAddresses}} {{.AllowSources}} {{.Tags}}", "[10.70.0.50] [192.168.50.0/24] [web]")
+		env.sh(h, "podman stop -t 0 web && podman start web")
+	}
+
+	env.sh(h, "mkdir -p /run/podman && podman rm -f -t 0 web && podman network create -d heddle back && podman run -d --name job --network back busybox sleep 1000")
+	service, err := h.Start(lab.Command{Args: []string{"podman", "system", "service", "--time=0", "unix:///run/podman/podman.sock"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = service.Signal(unix.SIGTERM); <-service.Done() })
+	env.waitFor(slowTimeout, "the API socket is up", func(ctx context.Context) error {
+		return h.Run(ctx, "curl", "-sf", "--unix-socket", "/run/podman/podman.sock", "http://podman/_ping")
+	})
+	env.heddle(h, "attach", "--container", "job", "--network", "app", "--tag", "t")
+	env.checkOutput(h, "podman network connect app job", "--tag t", "heddle network disconnect app job")
+	env.checkOutput(h, "podman stop -t 0 job && podman start job && echo started", "started")
+	env.awaitNetworks(h, "job", "app", "back")
+	env.checkOutput(h, "heddle endpoint ls --format '{{.Network}} {{.Tags}}'", "app [t]")
+	env.sh(h, "podman rm -f -t 0 job")
+	env.awaitNetworks(h, "job")
+}
+
+// A virtual machine takes its options to another node. After a reboot, a new attach decides.
+func TestOptionsAfterMigrationAndReboot(t *testing.T) {
+	t.Parallel()
+	env := startCluster(t, cluster.Config{Managers: 1, Workers: 1})
+	m, a := env.Host(1), env.Host(2)
+	env.heddle(m, append([]string{"network", "create", "app"}, allowingFlags...)...)
+	env.heddle(m, "network", "create", "back")
+
+	env.sh(a, "heddle attach vm1 --network app --tap tap0 --tag t -p 8080:80 --rate-in 5mbit --gw-priority 7"+
+		" --allow-address 10.70.0.50 --allow-source 192.168.50.0/24 --health tcp --health-port 22")
+	env.sh(m, "heddle attach vm1 --network app --tap tap0")
+	env.awaitInspect(m, "vm1",
+		"{{.VM}} {{.Tags}} {{len .Publish}} {{.RateIn}} {{.GwPriority}} {{.AllowAddresses}} {{.AllowSources}} {{.HealthCheck.Port}}",
+		"true [t] 1 5mbit 7 [10.70.0.50] [192.168.50.0/24] 22")
+	env.heddle(m, "detach", "vm1", "--grace", "0")
+
+	env.sh(a, "heddle attach job --network app --network back --tag admin --rate-out 1mbit")
+	env.stopDaemons(a)
+	env.simulateReboot(a)
+	env.startDaemons(a)
+	env.checkOutput(a, "heddle attach job --network app", "no longer has --tag admin --rate-out 1mbit", "still attached to network back")
+	env.heddle(a, "detach", "job", "--network", "back")
+	env.awaitInspect(m, "job", "{{.Tags}}", "[]")
+	env.checkShapers(a, "job", "", "")
+	env.heddle(a, "detach", "job")
+}

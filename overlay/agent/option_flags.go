@@ -1,0 +1,99 @@
+package agent
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// This file formats options as flags of `heddle attach`, so that a user can paste them from a
+// message.
+
+// flagOf is the name of a flag whose values have type T.
+type flagOf[T comparable] string
+
+// single returns the flag with a value, or nothing for the zero value.
+func (f flagOf[T]) single(value T) []string {
+	var zero T
+	if value == zero {
+		return nil
+	}
+	return []string{string(f) + " " + shellQuote(fmt.Sprint(value))}
+}
+
+// all returns the flag once for each value.
+func (f flagOf[T]) all(values []T) (flags []string) {
+	for _, v := range values {
+		flags = append(flags, f.single(v)...)
+	}
+	return flags
+}
+
+func shellQuote(s string) string {
+	if !strings.ContainsAny(s, " \t\n\"'`$&|;<>()*?#\\") {
+		return s
+	}
+	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
+}
+
+func labelFlags(labels map[string]string) (flags []string) {
+	for _, key := range slices.Sorted(maps.Keys(labels)) {
+		flags = append(flags, "--label "+shellQuote(key)+"="+shellQuote(labels[key]))
+	}
+	return flags
+}
+
+func publishFlags(all []overlay.Publish) []string {
+	return flagOf[overlay.Publish]("--publish").all(overlay.Ranges(all))
+}
+
+func tapFlags(t overlay.Tap) []string {
+	return append(flagOf[string]("--tap").single(t.Name), tapSettings(t)...)
+}
+
+// tapSettings returns the flags of a tap, except for its name.
+func tapSettings(t overlay.Tap) []string {
+	flags := flagOf[uint32]("--tap-user").single(t.User)
+	if t.SingleQueue {
+		flags = append(flags, "--tap-single-queue")
+	}
+	return flags
+}
+
+// healthFlags omits the settings that have their default values.
+func healthFlags(h overlay.Health) (flags []string) {
+	switch h.Kind {
+	case "":
+		return nil
+	case overlay.HealthCmd:
+		flags = flagOf[string]("--health-cmd").single(h.Command)
+	case overlay.HealthHTTP:
+		flags = flagOf[string]("--health").single("http:" + h.Path)
+	default:
+		flags = flagOf[overlay.HealthKind]("--health").single(h.Kind)
+	}
+
+	h, standard := h.DefaultHealth(), overlay.Health{Kind: h.Kind}.DefaultHealth()
+	add := func(flag string, value, standard any) {
+		if value != standard {
+			flags = append(flags, fmt.Sprint(flag, " ", value))
+		}
+	}
+	add("--health-port", h.Port, standard.Port)
+	add("--health-interval", h.Interval, standard.Interval)
+	add("--health-timeout", h.Timeout, standard.Timeout)
+	add("--health-rise", h.Rise, standard.Rise)
+	add("--health-fall", h.Fall, standard.Fall)
+	return flags
+}
+
+// missingFlags returns the flags of before that are not in after. A label is identified by its key.
+func missingFlags(before, after []string) []string {
+	key := func(flag string) string { return strings.Split(flag, "=")[0] }
+	return slices.DeleteFunc(before, func(flag string) bool {
+		return slices.ContainsFunc(after, func(other string) bool { return key(other) == key(flag) })
+	})
+}
