@@ -29,6 +29,10 @@ func open() (*rtnl.Conn, error) { return rtnl.Open(netns.Resolver{}.Path(datapat
 // Locate returns the interface on which the host can serve a: the named one or, if name is "", the
 // one whose subnet contains a. An error explains why the host cannot serve it.
 func (Host) Locate(a netip.Addr, name string) (s datapath.Segment, err error) {
+	if a.Is4() && !nft.HasPayloadWrites() { // see SuppressARP
+		return s, errors.New("the kernel does not let an unprivileged container rewrite ARP requests, which a floating IPv4 address needs; use a privileged container or a virtual machine")
+	}
+
 	c, err := open()
 	if err != nil {
 		return s, err

@@ -125,6 +125,7 @@ func (p *egressPlan) forward6(links []hostLink, prev nft.ForwardingGuards, neede
 		p.missing = append(p.missing, restoreRA(links, prev)...)
 	case enable:
 		p.guards.All6, p.guards.RA = true, linksWithAcceptRA(links, raAlways)
+		slices.Sort(p.guards.RA) // as it will be read back
 	}
 	if p.guards.All6 {
 		for _, name := range append(linksWithAcceptRA(links, raOnHosts), linksWithAcceptRA(links, raAlways)...) {
@@ -199,6 +200,13 @@ func (g egress) prepareUplink(link string) error {
 type hostLink struct {
 	name               string
 	uplink, has4, has6 bool // has4 and has6 refer to global addresses
+	onlyVeths          bool // it is a bridge with ports, which are all veths
+}
+
+// isContainerBridge6 reports whether the host is the IPv6 gateway of containers on l. netavark and
+// the CNI bridge plugin disable accept_ra on the bridges that they create.
+func (l hostLink) isContainerBridge6() bool {
+	return l.onlyVeths && l.has6 && acceptRA(l.name, "0").IsSet()
 }
 
 // hostLinks returns the host's links, except for loopback and the links that attach the host itself
@@ -216,10 +224,17 @@ func hostLinks(h *rtnl.Conn, uplinks string) (out []hostLink, err error) {
 			has6[a.Index] = has6[a.Index] || a.Prefix.Addr().Is6()
 		}
 	}
+	hasVeth, hasOther := map[int32]bool{}, map[int32]bool{}
 	for _, l := range links {
+		isVeth := l.Kind == string(datapath.Veth)
+		hasVeth[l.Master] = hasVeth[l.Master] || isVeth
+		hasOther[l.Master] = hasOther[l.Master] || !isVeth
+	}
+	for _, l := range links {
+		onlyVeths := l.Kind == string(datapath.Bridge) && hasVeth[l.Index] && !hasOther[l.Index]
 		uplink := strings.HasPrefix(l.Name, uplinks)
 		if l.Name != "lo" && (uplink || !l.Ours()) {
-			out = append(out, hostLink{l.Name, uplink, has4[l.Index], has6[l.Index]})
+			out = append(out, hostLink{l.Name, uplink, has4[l.Index], has6[l.Index], onlyVeths})
 		}
 	}
 	return out, err
@@ -300,7 +315,8 @@ func (g egress) del() error {
 				restore = append(restore, sysctl.Setting("net/ipv4/conf/"+name+"/forwarding=0"))
 			}
 		}
-		if prev.All6 {
+		// A container engine that found forwarding enabled relies on it, and would have enabled it.
+		if prev.All6 && !slices.ContainsFunc(links, hostLink.isContainerBridge6) {
 			if !isTakenOver6(prev) {
 				restore = append(restore, "net/ipv6/conf/all/forwarding=0")
 			}

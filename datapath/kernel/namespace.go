@@ -2,11 +2,13 @@ package kernel
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"slices"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/datapath/linux/nft"
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 )
@@ -28,6 +30,8 @@ var namespaceSysctls = []sysctl.Setting{
 // global ICMP limit still applies.
 const noICMPv6Limit sysctl.Setting = "net/ipv6/icmp/ratelimit=0"
 
+var keepHalfClosed = sysctl.Setting(fmt.Sprint("net/netfilter/nf_conntrack_tcp_timeout_close_wait=", nft.HalfClosedSeconds))
+
 // desiredSysctls returns the sysctls of a namespace. It forwards if it has an uplink or guests, or
 // serves devices. It sends no ICMP redirects, because workloads must keep using their gateway.
 func desiredSysctls(n datapath.Namespace) []sysctl.Setting {
@@ -45,6 +49,9 @@ func desiredSysctls(n datapath.Namespace) []sysctl.Setting {
 		// too. WireGuard and the source guard check their source.
 		all, forward = append(all, "net/ipv4/conf/all/rp_filter=0", "net/ipv4/conf/default/rp_filter=0",
 			"net/ipv4/conf/all/accept_local=1"), "1"
+	}
+	if forward == "1" {
+		all = append(all, keepHalfClosed)
 	}
 	return append(all, sysctl.Setting("net/ipv4/ip_forward="+forward),
 		sysctl.Setting("net/ipv4/conf/all/send_redirects=0"),

@@ -6,6 +6,7 @@ import (
 	"context"
 	"net/netip"
 
+	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/internal/unixhttp"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
@@ -59,6 +60,9 @@ func (d *Daemon) Attach(
 		return reply, err
 	}
 	reply, err = a.Attach(ctx, r)
+	if reply.Endpoint.VM && !hostinfo.CanBalanceForVMs() {
+		reply.Warnings = append(reply.Warnings, "a virtual machine in an unprivileged container cannot connect to virtual IPs; connect to the backends by name")
+	}
 	if def, known := (dockerNode{d}).Network(reply.Endpoint.NetworkID); known {
 		reply.Settings = settingsOf(def, reply.Endpoint)
 	}

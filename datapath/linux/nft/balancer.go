@@ -147,6 +147,9 @@ func (b *Balancer) create() (all []*netlink.Message, err error) {
 	if err != nil {
 		return nil, err
 	}
+	if all, err = b.c.timeoutUpdate(balancerTimeouts()); err != nil {
+		return nil, err
+	}
 	shared, err := sharedMessages()
 	if exists {
 		all = append(all, balancerMessage(unix.NFT_MSG_DELTABLE, 0))
@@ -161,6 +164,9 @@ func (b *Balancer) Remove() error {
 		return err
 	}
 	if _, err := b.Read(nil); err != nil { // fails if the table is not heddle's
+		return err
+	}
+	if err := b.c.withLibrary(balancerTimeouts().remove); err != nil {
 		return err
 	}
 	return ignoreNotFound(b.c.transact(balancerMessage(unix.NFT_MSG_DELTABLE, 0)))

@@ -6,12 +6,9 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
-	"github.com/google/nftables/userdata"
-	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
 )
@@ -47,6 +44,7 @@ import (
 //		# chain output, chain resets: see resetFilterChains
 //		# chain route, chain routed: see replyRoutingChains
 //		# chain guard, chain guard-forward, chain guard-bridges: see ForwardingGuards
+//		# set guarded-links, set ra-links: see guardedLinksSet
 //	}
 //	table inet heddle-localnet {
 //		chain prerouting { type filter hook prerouting priority raw
@@ -58,18 +56,15 @@ const (
 	egressTable     = "heddle-egress"
 	masqueradeChain = "postrouting"
 	forwardPriority = -10
+	ctStatusSNAT    = 1 << 4 // IPS_SRC_NAT
 	ctStatusDNAT    = 1 << 5 // IPS_DST_NAT
 )
 
 func egressRules(e datapath.Egress, g ForwardingGuards) table {
-	version := "4" + digest(e.Sources.String()+" "+e.Subnets.String())
-	if g.Sentinel6 {
-		version += sentinelMark
-	}
-	t := table{name: egressTable, text: fmt.Sprintf("egress %s/%s %s %s %s guards %s %v %s%s",
-		e.Uplinks, e.HostLinks, e.Pool4, e.Pool6, version,
-		strings.Join(g.Links, ","), g.All6, raMark, strings.Join(g.RA, ","))}
+	t := table{name: egressTable, text: egressText(e, g)}
 	nat := t.egressNAT(e)
+	t.addLinkSet(guardedLinksSet, g.Links)
+	t.addLinkSet(raLinksSet, g.RA)
 	t.chains = slices.Concat([]chain{
 		natChain(masqueradeChain, nftables.ChainHookPostrouting, *nftables.ChainPriorityNATSource,
 			nat...),
@@ -167,51 +162,6 @@ func localnetRules() table {
 	}}}
 }
 
-// ForwardingGuards returns the guards that are recorded in the egress table's rule comments, by
-// this or an earlier version, and whether the table exists.
-func (t *Tables) ForwardingGuards() (g ForwardingGuards, exists bool, err error) {
-	err = t.In(nil, func(c *nftables.Conn) (err error) {
-		if exists, err = (table{name: egressTable}).exists(c); err == nil && exists {
-			g, err = readForwardingGuards(c)
-		}
-		return err
-	})
-	return g, exists, err
-}
-
-func readForwardingGuards(c *nftables.Conn) (g ForwardingGuards, err error) {
-	t := table{name: egressTable}
-	rules, err := c.GetRules(t.nft(), &nftables.Chain{Name: masqueradeChain, Table: t.nft()})
-	if err != nil && !errors.Is(err, unix.ENOENT) {
-		return g, fmt.Errorf("failed to list the egress rules: %w", err)
-	}
-	if len(rules) == 0 {
-		return g, nil
-	}
-	comment, _ := userdata.GetString(rules[0].UserData, userdata.TypeComment)
-	// heddle egress UPLINKS/INSIDE POOL4 POOL6 [VERSION] guards [LINKS] ALL6 [ra:[LINKS]] I.J
-	words := strings.Fields(comment)
-	at := slices.Index(words, "guards")
-	if at < 5 || len(words) < at+3 {
-		return g, nil
-	}
-	g.Sentinel6 = strings.HasSuffix(words[at-1], sentinelMark)
-	words = words[at+1 : len(words)-1]
-	if ra, ok := strings.CutPrefix(words[len(words)-1], raMark); ok { // absent in the earliest builds
-		g.RA, words = strings.Split(ra, ","), words[:len(words)-1]
-	}
-	if len(words) == 2 {
-		g.Links = strings.Split(words[0], ",")
-	}
-	g.All6 = words[len(words)-1] == "true"
-	return g, nil
-}
-
-const (
-	raMark       = "ra:" // link names cannot contain a colon
-	sentinelMark = "+"   // follows the version, which earlier releases do not parse
-)
-
 // loopbacks are the IPv4 and IPv6 loopback prefixes.
 var loopbacks = [2]netip.Prefix{
 	netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128"),
@@ -219,19 +169,27 @@ var loopbacks = [2]netip.Prefix{
 
 // SetEgress writes the egress tables. Call it before enabling forwarding.
 func (t *Tables) SetEgress(e datapath.Egress, g ForwardingGuards) error {
-	return t.In(nil, func(c *nftables.Conn) error {
-		if err := localnetRules().write(c); err != nil {
+	return t.onHost(func(c *Conn) error {
+		if err := c.withLibrary(localnetRules().write); err != nil {
 			return err
 		}
-		return egressRules(e, g).write(c)
+		if err := c.withLibrary(egressRules(e, g).write); err != nil {
+			return err
+		}
+		return c.setTimeouts(hostTimeouts(e.Uplinks))
 	})
 }
 
 // IsEgressCurrent reports whether all egress rules are up to date, including those in iptables
 // chains.
 func (t *Tables) IsEgressCurrent(e datapath.Egress, g ForwardingGuards) (current bool, err error) {
+	tables := []table{egressRules(e, g), localnetRules()}
+	if HasTimeoutPolicies() {
+		tables = append(tables, hostTimeouts(e.Uplinks))
+	}
+
 	err = t.In(nil, func(c *nftables.Conn) error {
-		for _, t := range []table{egressRules(e, g), localnetRules()} {
+		for _, t := range tables {
 			if current, err = t.isCurrent(c); err != nil || !current {
 				return err
 			}
@@ -249,6 +207,6 @@ func (t *Tables) DelEgress() error {
 		if err := setAcceptRules(c, ""); err != nil {
 			return err
 		}
-		return errors.Join(table{name: egressTable}.remove(c), localnetRules().remove(c))
+		return errors.Join(hostTimeouts("").remove(c), table{name: egressTable}.remove(c), localnetRules().remove(c))
 	})
 }

@@ -31,19 +31,23 @@ const metaInKind, metaOutKind expr.MetaKey = 26, 27
 //		ip daddr 224.0.0.0/4 accept;  ip6 daddr ff00::/8 accept  # has its own setting
 //		ct state established,related accept
 //		meta nfproto ipv4 iifname LINK drop
+//		meta nfproto ipv6 meta iifkind "bridge" ct status snat accept
 //		meta nfproto ipv6 ct status != dnat drop
 //	}
 //	chain guard-forward { type filter hook forward priority -10
 //		meta iifkind "bridge" meta oifkind "bridge" accept
+//		meta nfproto ipv6 meta iifkind "bridge" ct state != untracked accept
 //		goto guard
 //	}
-//	chain guard-bridges { type filter hook postrouting priority -10
+//	chain guard-bridges { type filter hook postrouting priority srcnat + 10
 //		# the host's own neighbour discovery is untracked
 //		meta iifkind "bridge" meta oifkind "bridge" ct state != untracked goto guard
+//		meta nfproto ipv6 meta iifkind "bridge" ct state != untracked goto guard
 //	}
 //
 // With br_netfilter, the forward hook cannot distinguish a bridged frame from a routed packet.
-// The postrouting hook can: only the routed packet has an input interface there.
+// The postrouting hook can: only the routed packet has an input interface there. IPv6 from a
+// bridge is also judged there, once it is known whether a container engine masquerades it.
 func (g ForwardingGuards) chains(uplinks string) []chain {
 	if len(g.Links) == 0 && !g.All6 {
 		return nil
@@ -61,19 +65,22 @@ func (g ForwardingGuards) chains(uplinks string) []chain {
 	for _, name := range g.Links {
 		add(familyIs(unix.NFPROTO_IPV4), linkIs(expr.MetaKeyIIFNAME, ExactName(name)), drop)
 	}
+	bridge := ExactName("bridge")
+	fromBridge6 := slices.Concat(familyIs(unix.NFPROTO_IPV6), linkIs(metaInKind, bridge))
 	if g.All6 {
 		// A container engine that finds forwarding enabled may never write the setting itself.
+		add(fromBridge6, ctBits(expr.CtKeySTATUS, ctStatusSNAT, expr.CmpOpNeq), accept)
 		add(familyIs(unix.NFPROTO_IPV6), isNotDNAT, drop)
 	}
-	bridge := ExactName("bridge")
+
 	bridges := slices.Concat(linkIs(metaInKind, bridge), linkIs(metaOutKind, bridge))
 	tracked := ctBits(expr.CtKeySTATE, expr.CtStateBitUNTRACKED, expr.CmpOpEq)
 	toGuard := []expr.Any{&expr.Verdict{Kind: expr.VerdictGoto, Chain: guard.name}}
 	return []chain{
 		guard,
 		filterChain("guard-forward", nftables.ChainHookForward, forwardPriority,
-			slices.Concat(bridges, accept), toGuard),
-		filterChain("guard-bridges", nftables.ChainHookPostrouting, forwardPriority,
-			slices.Concat(bridges, tracked, toGuard)),
+			slices.Concat(bridges, accept), slices.Concat(fromBridge6, tracked, accept), toGuard),
+		filterChain("guard-bridges", nftables.ChainHookPostrouting, checkPriority,
+			slices.Concat(bridges, tracked, toGuard), slices.Concat(fromBridge6, tracked, toGuard)),
 	}
 }

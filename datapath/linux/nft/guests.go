@@ -140,6 +140,9 @@ func guestReplyRules(g datapath.Guests) table {
 	requests.rules = append(requests.rules,
 		append(hasPacketMark(datapath.GuestMark), setPacketMark(0)...))
 	t.chains = []chain{requests, replies}
+	if !HasPayloadWrites() { // only the guests' connections to virtual IPs fail
+		t.chains = []chain{requests}
+	}
 	return t
 }
 

@@ -54,7 +54,11 @@ func ingressNodeRules(e datapath.PublishedPorts, digest string) *elementTable {
 	mangle := *nftables.ChainPriorityMangle
 	icmpErrors := chain{"errors", nftables.ChainTypeRoute, nftables.ChainHookOutput, mangle, nil}
 	for _, a := range e.Ingress.Self {
-		icmpErrors.rules = append(icmpErrors.rules, slices.Concat(familyIs(familyOf(a).proto), reply, rewriteSource(a)))
+		rule := slices.Concat(familyIs(familyOf(a).proto), reply)
+		if HasPayloadWrites() { // otherwise the client gets no ICMP errors from this namespace
+			rule = append(rule, rewriteSource(a)...)
+		}
+		icmpErrors.rules = append(icmpErrors.rules, rule)
 	}
 	zones := w.zoneRules(e)
 	toUplink := linkIs(expr.MetaKeyOIFNAME, ExactName(e.From))

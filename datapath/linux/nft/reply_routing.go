@@ -24,7 +24,13 @@ import (
 //	chain routed { type filter hook forward priority raw
 //		iifname "hd-*" ct direction reply ct reply ip saddr POOL4 ip saddr set ct reply ip saddr
 //	}
+//
+// Without HasPayloadWrites there are no such chains, and only those policy rules are affected.
 func replyRoutingChains(e datapath.Egress) []chain {
+	if !HasPayloadWrites() {
+		return nil
+	}
+
 	const last = 300 // after firewalld, which drops packets that appear to come from the host
 	route := filterChain("route", nftables.ChainHookPrerouting, last)
 	// Restore the source before any firewall sees it: Tailscale, for one, drops forwarded packets

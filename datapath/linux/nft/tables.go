@@ -52,7 +52,7 @@ func (t *Tables) closeHost() {
 
 // In calls fn with a connection in the namespace ns, or in the host's if ns is nil. The connection
 // is valid only until fn returns. It does not report the handles of rules that fn adds.
-func (t *Tables) In(ns *os.File, fn func(*nftables.Conn) error) (err error) {
+func (t *Tables) In(ns *os.File, fn func(*nftables.Conn) error) error {
 	if ns != nil {
 		c, err := t.Open(ns)
 		if err != nil {
@@ -62,6 +62,11 @@ func (t *Tables) In(ns *os.File, fn func(*nftables.Conn) error) (err error) {
 		defer t.ownPorts.remember(c.id)
 		return c.withLibrary(fn)
 	}
+	return t.onHost(func(c *Conn) error { return c.withLibrary(fn) })
+}
+
+// onHost calls fn with the host's connection, which is valid only until fn returns.
+func (t *Tables) onHost(fn func(*Conn) error) (err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.host == nil {
@@ -69,7 +74,7 @@ func (t *Tables) In(ns *os.File, fn func(*nftables.Conn) error) (err error) {
 			return err
 		}
 	}
-	if err = t.host.withLibrary(fn); err != nil {
+	if err = fn(t.host); err != nil {
 		t.closeHost() // it may have unread replies
 	}
 	return err

@@ -26,7 +26,12 @@ func features(h Host) (out findings) {
 			out.add("kernel", overlay.Problem, "", "%s: %s", f.Name, f.Err)
 		}
 	}
-	return out.orGood("kernel", "supports %s", strings.Join(names, ", "))
+	out = out.orGood("kernel", "supports %s", strings.Join(names, ", "))
+
+	for _, limitation := range h.Limitations {
+		out.add("kernel", overlay.Warning, "", "%s", limitation)
+	}
+	return out
 }
 
 func encryption(h Host) findings {
@@ -130,6 +135,7 @@ var resolved = netip.AddrFrom4([4]byte{127, 0, 0, 53})
 // Host is the data that can be collected without a daemon.
 type Host struct {
 	Features       []Feature // required kernel features
+	Limitations    []string  // missing optional ones
 	Encryption     string    // the WireGuard implementation: "kernel", "wireguard-go" or ""
 	EncryptionErr  string    // why there is none
 	DataDir        string
@@ -158,7 +164,7 @@ type Feature struct{ Name, Err string }
 
 // readHost collects the host's data and queries its upstream resolvers. It needs no daemon.
 func readHost(ctx context.Context, k *kernel.Kernel, dataDir string, servers *dns.Servers) Host {
-	h := Host{DataDir: dataDir, Quarantined: QuarantinedFiles(dataDir)}
+	h := Host{DataDir: dataDir, Quarantined: QuarantinedFiles(dataDir), Limitations: hostinfo.Limitations()}
 	for _, f := range hostinfo.Features() {
 		row := Feature{Name: f.Name}
 		if f.Err != nil {

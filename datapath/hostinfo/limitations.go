@@ -1,0 +1,18 @@
+package hostinfo
+
+import "github.com/heddle-net/heddle/datapath/linux/nft"
+
+// Limitations describes the optional kernel features that are missing, each with its effect and
+// remedy.
+func Limitations() (all []string) {
+	if !nft.HasPayloadWrites() {
+		all = append(all, "the kernel does not let an unprivileged container rewrite packets, so this node cannot hold a floating IPv4 address, its virtual machines cannot use virtual IPs, and replies from published ports ignore `ip rule from` rules; if you need these, use a privileged container or a virtual machine")
+	}
+	if nft.LacksTimeoutPolicies() {
+		all = append(all, "the kernel lacks CONFIG_NF_CONNTRACK_TIMEOUT, so a half-closed connection through a published port or egress ends after 60 idle seconds; if you need longer, raise the sysctl net.netfilter.nf_conntrack_tcp_timeout_close_wait")
+	}
+	return all
+}
+
+// CanBalanceForVMs reports whether virtual machines on this host can connect to virtual IPs.
+func CanBalanceForVMs() bool { return nft.HasPayloadWrites() }

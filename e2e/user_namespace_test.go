@@ -1,0 +1,85 @@
+//go:build linux
+
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/e2e/probe"
+)
+
+const containerAddr = "192.0.2.2"
+
+// startContainerHost starts a daemon in an unprivileged container on h, at containerAddr. It returns
+// a function that makes a command run in the container.
+func (env testEnv) startContainerHost(h *lab.Host) (inside func(args ...string) []string) {
+	env.t.Helper()
+	daemon, err := h.Start(lab.Command{Args: []string{"unshare", "-Urnmu", "sh", "-ec", `
+		hostname container
+		for dir in /run /var/lib/heddle /sys/fs/bpf; do mount -t tmpfs none $dir; done
+		ip link set lo up
+		exec heddle daemon 2>/run/daemon.log`}})
+	if err != nil {
+		env.t.Fatal(err)
+	}
+	inside = func(args ...string) []string {
+		return append([]string{"nsenter", "-U", "-n", "-m", "-u", "--preserve-credentials", "-t", fmt.Sprint(daemon.PID())}, args...)
+	}
+	env.t.Cleanup(func() {
+		if env.t.Failed() {
+			log, _ := h.Output(context.Background(), inside("tail", "-25", "/run/daemon.log")...)
+			env.t.Logf("container: end of the daemon's log:\n%s", log)
+		}
+		daemon.Kill()
+	})
+
+	env.awaitShell(h, strings.Join(inside("sh -c 'test -e /run/daemon.log && heddle status'"), " "))
+	env.sh(h, fmt.Sprintf(`set -e
+		ip link add container up type veth peer name eth0 netns %d
+		ip addr add 192.0.2.1/24 dev container
+		%s sh -ec 'ip addr add %s/24 dev eth0; ip link set eth0 up; ip route add default via 192.0.2.1'`,
+		daemon.PID(), strings.Join(inside(), " "), containerAddr))
+	return inside
+}
+
+// A node works in a user namespace, where recent kernels refuse rules that rewrite packets.
+func TestNodeInUserNamespace(t *testing.T) {
+	t.Parallel()
+	env := startCluster(t, cluster.Config{Managers: 1})
+	h := env.Host(1)
+	inside := env.startContainerHost(h)
+	run := func(args ...string) string {
+		t.Helper()
+		out, err := h.Output(t.Context(), inside(args...)...)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return out
+	}
+
+	run("heddle", "join", h.Addr().String(), "--token", env.heddle(h, "token", "create", "worker", "-q"))
+	env.heddle(h, "network", "create", "net")
+	env.heddle(h, "service", "create", "shop", "--network", "net", "-p", "8081:80")
+	env.attach(h, "peer", "net")
+	run("heddle", "attach", "web", "--network", "net", "--service", "shop", "-p", "8080:80")
+	env.startServer(h, inside(inNetns("web", probe.Args("serve", "-text", "from web"))...))
+	env.serve(h)
+
+	env.awaitHTTP(h, "", containerAddr+":8080", containerAddr+":8081", h.Addr().String()+":8081")
+	env.awaitHTTP(h, "peer", "web", "shop")
+	for _, to := range []string{"192.0.2.1", "shop"} {
+		run(append([]string{"heddle", "run", "--network", "net", "--"}, probe.Args("fetch", "http://"+to+"/")...)...)
+	}
+
+	env.enforce(h, "net", "[[allow]]\nfrom = [\"*\"]\nto = [\"*\"]\n")
+	env.checkHTTPBlocked(h, "", containerAddr+":8080")
+	env.awaitHTTP(h, "peer", "web")
+	run("heddle", "doctor") // fails if it finds a problem
+
+	run("heddle", "leave", "--force")
+}
