@@ -26,7 +26,9 @@ import (
 type Kernel interface {
 	// Cookie returns a namespace's cookie, which is never reused.
 	Cookie(datapath.NS) (uint64, error)
-	// EndConnections terminates the TCP connections in ns for which ends returns true. ends
+	// CheckClose returns an error if the kernel does not support CloseConnections.
+	CheckClose() error
+	// CloseConnections terminates the TCP connections in ns for which ends returns true. ends
 	// receives the socket's value in the storage map with the descriptor sockets, and its peer.
 	CloseConnections(
 		ns datapath.NS, sockets int, ends func(value []byte, peer netip.AddrPort) bool,
@@ -122,6 +124,9 @@ func (s *Sockets) set(all []datapath.Balancer) (absent []datapath.NS, err error)
 	}
 	if len(served) == 0 {
 		return nil, s.remove()
+	}
+	if err := s.kernel.CheckClose(); err != nil { // the clients of a removed backend would hang
+		return nil, err
 	}
 	if !s.isIntact() {
 		s.Close()
