@@ -109,11 +109,22 @@ func TestFirewalld(t *testing.T) {
 	testenv.NeedTools(t, "firewalld", "dbus-daemon")
 	env, h, other := hostWithWebPort(t)
 	env.attach(other, "peer", "net")
-	env.installProfile(h, "firewalld/heddle.xml", "/etc/firewalld/services/heddle.xml")
+	for _, service := range []string{"heddle", "heddle-nodes", "heddle-devices"} {
+		env.installProfile(h, "firewalld/"+service+".xml", "/etc/firewalld/services/"+service+".xml")
+	}
 	env.startFirewalld(h, "--zone=work --add-interface=eth0")
 	env.applyFirewallFixes(h, other, "firewall-cmd ", "--zone=work --add-port=4789/udp", "firewall-cmd --reload")
 
 	env.sh(h, "firewall-cmd --zone=public --add-service=heddle && firewall-cmd --zone=public --change-interface=eth0")
 	env.checkFirewallOpen(h)
+
+	// The guide's commands, which allow the nodes only.
+	env.sh(h, "firewall-cmd --zone=public --remove-service=heddle && firewall-cmd --zone=public --add-service=heddle-devices")
+	if len(env.firewallFixes(h)) == 0 {
+		t.Error("the service for devices opens the ports of the nodes")
+	}
+	env.sh(h, "firewall-cmd --zone=public --add-rich-rule='rule family=ipv4 source address="+other.Addr().String()+"/32 service name=heddle-nodes accept'")
+	env.checkFirewallOpen(h)
+	env.checkReachable(other, "peer", env.endpoint(h, "web"))
 	env.sh(h, "firewall-cmd --zone=trusted --remove-interface=hd-+")
 }

@@ -1,7 +1,7 @@
 <?xml version="1.0" encoding="utf-8"?>
 <service>
   <short>heddle</short>
-  <description>Control plane, gossip, VXLAN and WireGuard between heddle nodes, and WireGuard from laptops and phones</description>
+  <description>The ports of both heddle-nodes and heddle-devices. Prefer those services, which can have different sources.</description>
   <port protocol="tcp" port="5377"/>
   <port protocol="tcp" port="5378"/>
   <port protocol="udp" port="4789"/>
