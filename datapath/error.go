@@ -18,6 +18,8 @@ const (
 	Claimed     Fault = "claimed"     // a machine on the segment has the address
 	Unsupported Fault = "unsupported" // the kernel lacks the feature
 	Denied      Fault = "denied"      // insufficient privileges
+	// Blocked means that a policy could not be installed, so its network's traffic is dropped instead.
+	Blocked Fault = "blocked"
 )
 
 // Error is a failure with a known cause. Its message is one line that names the problem and the

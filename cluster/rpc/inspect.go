@@ -24,6 +24,19 @@ type Inspector interface {
 	TraceEnd(context.Context, tracing.EndRequest) (tracing.EndReply, error)
 	// Flows returns the node's flow logs.
 	Flows(context.Context, flows.Query) (flows.Report, error)
+	// AwaitPolicy waits until the node has tried to install a policy.
+	AwaitPolicy(context.Context, PolicyQuery) (PolicyOutcome, error)
+}
+
+// PolicyQuery names a version of a network's policy, which may be its removal.
+type PolicyQuery struct {
+	Network overlay.NetworkID     `json:"network"`
+	Version overlay.PolicyVersion `json:"version"`
+}
+
+// PolicyOutcome is the result of installing a policy on one node.
+type PolicyOutcome struct {
+	Refusal string `json:"refusal,omitempty"` // why it is not installed
 }
 
 var (
@@ -37,11 +50,13 @@ var (
 		calls.With(Inspector.TraceEnd))
 	nodeFlows = calls.On(calls.Operator, calls.Here, "POST /v1/node/flows", // level 10
 		"Returns the node's flow logs.", calls.With(Inspector.Flows))
+	nodePolicy = calls.On(calls.Operator, calls.Here, "POST /v1/node/policy", // older nodes lack it
+		"Waits until the node has tried to install a policy.", calls.With(Inspector.AwaitPolicy))
 )
 
 // inspectionRoutes returns the routes with which nodes inspect each other.
 func inspectionRoutes(r Inspector) []calls.Served {
-	return []calls.Served{doctor.By(r), traceEnd.By(r), nodeTraffic.By(r), nodeFlows.By(r)}
+	return []calls.Served{doctor.By(r), traceEnd.By(r), nodeTraffic.By(r), nodeFlows.By(r), nodePolicy.By(r)}
 }
 
 const (
@@ -82,6 +97,10 @@ func (r reader) TraceEnd(
 
 func (r reader) Flows(ctx context.Context, q flows.Query) (flows.Report, error) {
 	return read(ctx, r, nodeFlows, q)
+}
+
+func (r reader) AwaitPolicy(ctx context.Context, q PolicyQuery) (PolicyOutcome, error) {
+	return read(ctx, r, nodePolicy, q)
 }
 
 // read makes a call within ReadTimeout, and translates errors for the operator.

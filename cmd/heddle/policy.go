@@ -133,6 +133,9 @@ func policyRemoveCmd(c *cli) *cobra.Command {
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		return c.callEach(cmd, args, func(ctx context.Context, cl *local.Client, ref string) error {
 			change, err := cl.RemovePolicy(ctx, ref)
+			for _, warning := range change.Warnings {
+				c.note("warning: %s", warning)
+			}
 			switch {
 			case err != nil:
 				return err

@@ -1,9 +1,11 @@
 package kernel
 
 import (
+	"errors"
 	"fmt"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/nft"
 )
 
 func (k *Kernel) applyPolicy(op datapath.Op) error {
@@ -12,9 +14,49 @@ func (k *Kernel) applyPolicy(op datapath.Op) error {
 		return err
 	}
 	if set, ok := op.(datapath.SetPolicy); ok {
-		return c.SetPolicy(set.Policy)
+		return k.setPolicy(c, set.Policy)
 	}
-	return c.DelPolicy()
+	if err := c.DelPolicy(); err != nil {
+		return err
+	}
+	return c.Unblock()
+}
+
+// setPolicy installs a policy. If it cannot, the network fails closed (docs/decisions/0075).
+func (k *Kernel) setPolicy(c *nft.Conn, p datapath.Policy) error {
+	cause := c.SetLargePolicy(p)
+	if cause == nil {
+		return c.Unblock()
+	}
+
+	blocked, _ := c.IsBlocked() // if that is unknown, only the rules decide
+	if !blocked && (p.Audit || c.HasPolicyRules(p)) {
+		return cause
+	}
+
+	if err := c.Block(); err != nil {
+		// The kernel cannot filter bridges at all. The reconciler brings them up after the next success.
+		if err := k.stopBridges(p.NS); err != nil {
+			return fmt.Errorf("%w; failed to block the network instead: %w", cause, err)
+		}
+	}
+	return datapath.Errorf(datapath.Blocked,
+		"the network in %s is blocked on this node until its policy can be installed: %w", p.NS, cause)
+}
+
+// stopBridges takes down the bridges of a namespace.
+func (k *Kernel) stopBridges(ns datapath.NS) error {
+	n, err := k.openNamespace(ns)
+	if err != nil {
+		return err
+	}
+	links, err := n.Links()
+	for _, l := range links {
+		if l.Kind == string(datapath.Bridge) && l.Up {
+			err = errors.Join(err, n.SetDown(l))
+		}
+	}
+	return err
 }
 
 func (r *reader) readPolicy(ns datapath.NS, n *namespace) error {
@@ -25,6 +67,12 @@ func (r *reader) readPolicy(ns datapath.NS, n *namespace) error {
 	digest, err := c.PolicyDigest()
 	if err != nil {
 		return fmt.Errorf("failed to read the network policy: %w", err)
+	}
+	switch blocked, err := c.IsBlocked(); {
+	case err != nil:
+		return err
+	case blocked:
+		digest = datapath.Altered
 	}
 	if digest != "" {
 		r.s.Policies[ns] = datapath.PolicyState{NS: ns, Digest: digest}

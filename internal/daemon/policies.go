@@ -33,11 +33,19 @@ func (r router) Policy(ctx context.Context, ref string) (overlay.PolicyRow, erro
 }
 
 func (r router) ApplyPolicy(ctx context.Context, ref string, in overlay.PolicyRequest) (overlay.PolicyChange, error) {
-	return r.policiesOf(ref).ApplyPolicy(ctx, ref, in)
+	change, err := r.policiesOf(ref).ApplyPolicy(ctx, ref, in)
+	if err != nil || in.DryRun {
+		return change, err
+	}
+	return r.confirmPolicy(ctx, change)
 }
 
 func (r router) RemovePolicy(ctx context.Context, ref string) (overlay.PolicyChange, error) {
-	return r.policiesOf(ref).RemovePolicy(ctx, ref)
+	change, err := r.policiesOf(ref).RemovePolicy(ctx, ref)
+	if err != nil || !change.Changed {
+		return change, err
+	}
+	return r.confirmPolicy(ctx, change)
 }
 
 func (o localNetworks) Policy(_ context.Context, ref string) (overlay.PolicyRow, error) {

@@ -33,6 +33,7 @@ func (d *Daemon) Status(ctx context.Context) (s overlay.Status, err error) {
 			s.Endpoints, err = l.agent.Endpoints(ctx)
 			s.Networks = len(d.core.localNets.Rows())
 		}
+		s.Problems = append(s.Problems, d.core.kernelProblems()...)
 		return s, err
 	}
 	f := m.state()
@@ -194,10 +195,7 @@ func (d *Daemon) problems(
 	out = append(out, m.agent.ServiceProblems(ctx)...)
 	out = append(out, d.engineProblems()...)
 	out = append(out, m.floating.Problems()...)
-	errs := d.core.loop.Status().Errors
-	for _, owner := range slices.Sorted(maps.Keys(errs)) {
-		out = append(out, strings.ReplaceAll(errs[owner].Error(), "\n", "; "))
-	}
+	out = append(out, d.core.kernelProblems()...)
 	var services []string
 	for ns, err := range d.core.balancer.Errs() {
 		services = append(services,
@@ -205,4 +203,16 @@ func (d *Daemon) problems(
 				strings.ReplaceAll(err.Error(), "\n", "; ")))
 	}
 	return append(out, slices.Sorted(slices.Values(services))...)
+}
+
+// kernelProblems describes the kernel objects that the reconciler cannot write.
+func (c *core) kernelProblems() (out []string) {
+	errs := c.loop.Status().Errors
+	for _, owner := range slices.Sorted(maps.Keys(errs)) {
+		// One cause can affect many owners.
+		if line := strings.ReplaceAll(errs[owner].Error(), "\n", "; "); !slices.Contains(out, line) {
+			out = append(out, line)
+		}
+	}
+	return out
 }

@@ -43,7 +43,8 @@ func (c Client) Policy(ctx context.Context, network string) (overlay.PolicyRow, 
 	return policy.Ask(ctx, c, To{Ref: network}, none)
 }
 
-// ApplyPolicy replaces a network's policy. On error, the previous policy stays in force.
+// ApplyPolicy replaces a network's policy. On error, the previous policy stays in force, unless the
+// error says that the policy is stored and names the nodes that could not install it.
 func (c Client) ApplyPolicy(
 	ctx context.Context, network string, r overlay.PolicyRequest,
 ) (overlay.PolicyChange, error) {

@@ -174,6 +174,9 @@ func (c *Conn) Outcome() (first error) {
 		if errors.Is(err, unix.EAGAIN) {
 			return cmp.Or(first, noReply)
 		}
+		if errors.Is(err, unix.ENOBUFS) { // too many errors; the first ones are still queued
+			continue
+		}
 		if err != nil {
 			return fmt.Errorf("failed to receive netlink reply: %w", err)
 		}

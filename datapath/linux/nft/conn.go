@@ -29,6 +29,8 @@ type Conn struct {
 	flowsMatch *datapath.PublishedPorts
 	// egressFlowsMatch is the same for egress IPs.
 	egressFlowsMatch *datapath.EgressIPs
+	// inParts lets transact split what exceeds the send buffer, at the price of atomicity.
+	inParts bool
 }
 
 // Open opens a connection in a namespace. Changes made through it are recognised as heddle's own.
@@ -88,8 +90,22 @@ func addRule(m *netlink.Message, family byte, exprs []expr.Any, comment string) 
 	return err
 }
 
-// transact applies the messages atomically.
-func (c *Conn) transact(messages ...*netlink.Message) error { return c.transactAt(0, messages...) }
+// transact applies the messages atomically, unless c.inParts is set.
+func (c *Conn) transact(messages ...*netlink.Message) error {
+	err := c.transactAt(0, messages...)
+	if !c.inParts || !isTooLarge(err) || len(messages) == 1 {
+		return err
+	}
+
+	half := len(messages) / 2
+	if err := c.transact(messages[:half]...); err != nil {
+		return err
+	}
+	return c.transact(messages[half:]...)
+}
+
+// isTooLarge reports whether a transaction was not sent because it exceeds the send buffer.
+func isTooLarge(err error) bool { return errors.Is(err, unix.EMSGSIZE) }
 
 // transactAt is like transact, but fails with ERESTART unless the ruleset is at the given
 // generation. A generation of 0 matches any.
@@ -110,8 +126,12 @@ func (c *Conn) transactAt(generation uint32, messages ...*netlink.Message) error
 	b = netlink.Request(unix.NFNL_MSG_BATCH_END, 0, head).AppendTo(b, 0, 0)
 	err := c.Send(b)
 	if errors.Is(err, unix.EMSGSIZE) { // a transaction must fit in one datagram
-		c.growSendBuffer(len(b))
+		growSendBuffer(c.FD(), len(b))
 		err = c.Send(b)
+	}
+	if errors.Is(err, unix.EMSGSIZE) {
+		return datapath.Errorf(datapath.Unsupported,
+			"an nftables transaction of %d bytes exceeds the socket buffer of a user namespace: %w; outside the container, run `sysctl -w net.core.wmem_max=%[1]d`", len(b), err)
 	}
 	if err != nil {
 		return fmt.Errorf("failed to send the nftables transaction: %w", err)
@@ -119,10 +139,11 @@ func (c *Conn) transactAt(generation uint32, messages ...*netlink.Message) error
 	return c.Outcome()
 }
 
-// growSendBuffer makes room for a datagram of size bytes. A failure shows in the next send.
-func (c *Conn) growSendBuffer(size int) {
-	if unix.SetsockoptInt(c.FD(), unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, size) != nil {
+// growSendBuffer makes room for a datagram of size bytes. A failure shows in the next send. Tests
+// replace it, because the limit is one setting for the whole machine.
+var growSendBuffer = func(fd, size int) {
+	if unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, size) != nil {
 		// In a user namespace, the size is limited to net.core.wmem_max.
-		_ = unix.SetsockoptInt(c.FD(), unix.SOL_SOCKET, unix.SO_SNDBUF, size)
+		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUF, size)
 	}
 }

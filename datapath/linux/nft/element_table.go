@@ -270,11 +270,19 @@ func (c *Conn) install(t *elementTable, shared bool) error {
 	if len(t.chains) == 0 {
 		return c.replace(t, shared)
 	}
-	// If an update fails, another process has changed the table since it was last read.
-	if prev == nil || c.update(t, prev) != nil {
-		if err := c.replace(t, shared); err != nil {
-			return err
+	if prev != nil {
+		switch err := c.update(t, prev); {
+		case err == nil:
+			c.installed[t.name] = t
+			return nil
+		case isTooLarge(err) && !c.inParts: // nothing was sent, and a replacement would lose the dynamic sets
+			c.installed[t.name] = prev
+			return fmt.Errorf("failed to write table %s: %w", t.name, err)
 		}
+		// Another process has changed the table since it was last read.
+	}
+	if err := c.replace(t, shared); err != nil {
+		return err
 	}
 	c.installed[t.name] = t
 	return nil

@@ -32,7 +32,7 @@ func (c *Conn) withLibrary(fn func(*nftables.Conn) error) error {
 // libraryTransport carries the requests of google/nftables over a Conn.
 type libraryTransport struct {
 	c     *Conn
-	cause error // the last failure without an errno, which the library sees as EIO
+	cause error // the last failure that an errno cannot describe, which the library sees as EIO
 }
 
 // replyTypes maps each request that reads objects to the message type of its replies.
@@ -63,7 +63,7 @@ func (t *libraryTransport) roundTrip(
 	}
 	// The failure must be a netlink message. The library would retry a Go error forever.
 	var errno unix.Errno
-	if !errors.As(err, &errno) {
+	if !errors.As(err, &errno) || isTooLarge(err) {
 		errno, t.cause = unix.EIO, err
 	}
 	return nltest.Error(int(errno), requests)

@@ -25,6 +25,11 @@ func (h *Conn) setUp(name string) error {
 	return h.ensureIPv6(before)
 }
 
+// SetDown takes a link down.
+func (h *Conn) SetDown(l Link) error {
+	return h.do(func(n *netlink.Handle) error { return n.LinkSetDown(device(l.Index)) })
+}
+
 // staticIPv6 returns the IPv6 addresses that replaceAddress has added to a link that is still down.
 func (h *Conn) staticIPv6(name string) ([]Addr, error) {
 	l, err := h.LinkByName(name)

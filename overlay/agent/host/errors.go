@@ -15,6 +15,7 @@ var kinds = map[datapath.Fault]overlay.Kind{
 	datapath.NoParent:    overlay.NotFound,
 	datapath.Replaced:    overlay.NotFound,
 	datapath.Unsupported: overlay.Unsupported,
+	datapath.Blocked:     overlay.Unsupported,
 	datapath.Denied:      overlay.Denied,
 }
 

@@ -1,0 +1,79 @@
+package nft
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/heddle-net/heddle/datapath"
+)
+
+// Earlier releases read the guards from the comment, so it must have the names whenever they fit,
+// and must never have a part of them.
+func TestEgressComment(t *testing.T) {
+	e := datapath.Egress{
+		Uplinks: "hd-", Pool4: netip.MustParsePrefix("169.254.128.0/17"), Pool6: netip.MustParsePrefix("fd68:6564:646c:65::/64"),
+	}
+	g := ForwardingGuards{All6: true, Sentinel6: true, RA: []string{"guards"}}
+	seen := map[string]bool{}
+	for i := range 300 {
+		g.Links = append(g.Links, fmt.Sprint("enp3s0f0.", 100+i))
+		comment := egressRules(e, g).comment(9, 99999)
+		if len(comment) > 253 || seen[comment] {
+			t.Fatalf("%d links: the comment is too long or not unique: %s", len(g.Links), comment)
+		}
+		seen[comment] = true
+
+		got := parseEgressComment(comment)
+		hasNames := slices.Equal(got.Links, g.Links) && slices.Equal(got.RA, g.RA)
+		hasNone := len(got.Links)+len(got.RA) == 0
+		if !got.All6 || !got.Sentinel6 || !hasNames && (!hasNone || len(g.Links) <= 10) {
+			t.Fatalf("%d links: got %+v from %s", len(g.Links), got, comment)
+		}
+	}
+}
+
+// limitSendBuffer keeps the send buffer at its default size, as a user namespace does if
+// net.core.wmem_max is low.
+func limitSendBuffer(t *testing.T) {
+	grow := growSendBuffer
+	growSendBuffer = func(int, int) {}
+	t.Cleanup(func() { growSendBuffer = grow })
+}
+
+func TestPolicyLargerThanTheSendBuffer(t *testing.T) {
+	withPorts := func(first, count uint16) datapath.Policy {
+		tag := []datapath.Selector{{Kind: datapath.SelectTag, Name: "web"}}
+		rule := datapath.PolicyRule{From: tag, To: tag}
+		for i := range count {
+			rule.Ports = append(rule.Ports, datapath.PortRange{Proto: 6, First: first + 2*i, Last: first + 2*i})
+		}
+		p := datapath.NewPolicy(datapath.PolicySpec{
+			Rules: []datapath.PolicyRule{rule}, Uplink: "uplink",
+			Members: []datapath.PolicyMember{{MAC: datapath.MAC{2, 1}, Tags: []string{"web"}, Port: "port"}},
+		})
+		p.Forwards = true
+		return p
+	}
+	n := newPortsNamespace(t)
+	limitSendBuffer(t)
+
+	err := n.SetPolicy(withPorts(1, 20000))
+	if !isTooLarge(err) || !strings.Contains(err.Error(), "sysctl -w net.core.wmem_max=") {
+		t.Fatalf("one transaction: got %v, want an error that names the sysctl", err)
+	}
+
+	for _, p := range []datapath.Policy{withPorts(1, 20000), withPorts(2, 20000), withPorts(1, 1)} {
+		mustDo(t, n.SetLargePolicy(p))
+		if blocked, err := n.IsBlocked(); err != nil || !blocked {
+			t.Errorf("the network was open while the policy was incomplete: %v", err)
+		}
+		mustDo(t, n.Unblock())
+		// The digest is valid only if all rules and elements are installed.
+		if got, err := n.PolicyDigest(); err != nil || got != p.Digest() {
+			t.Errorf("got digest %q, %v; want %q", got, err, p.Digest())
+		}
+	}
+}
