@@ -26,7 +26,8 @@ func policyApplyCmd(c *cli) *cobra.Command {
 		Short: "Replace a network's policy with a TOML file",
 		Long: `Replace a network's policy with a TOML file, or with standard input if FILE is -.
 If the file is invalid or one of its tests fails, the previous policy stays in
-force. Run it on a manager, unless the network is node-local. An example:
+force. The command waits for the nodes, and fails if one cannot install the
+policy. Run it on a manager, unless the network is node-local. An example:
 
     mode = "enforce"    # or "audit", which only logs what would be denied
 
