@@ -41,6 +41,8 @@ type About struct {
 	Does         string   // one-sentence summary
 	Stream       bool     // the response streams progress, one line at a time
 	Long         bool     // the request may be as large as the cluster state
+
+	screen func(body []byte) error // refuses a request that is too costly to decode; may be nil
 }
 
 // Pattern returns the call's http.ServeMux pattern.
@@ -93,6 +95,12 @@ func (c *Call[B, In, Out]) Streamed() *Call[B, In, Out] {
 // Lengthy allows the request to be as large as the cluster state.
 func (c *Call[B, In, Out]) Lengthy() *Call[B, In, Out] {
 	c.Long = true
+	return c
+}
+
+// screened sets a check that runs before the request is decoded.
+func (c *Call[B, In, Out]) screened(screen func(body []byte) error) *Call[B, In, Out] {
+	c.screen = screen
 	return c
 }
 
@@ -179,6 +187,12 @@ func (s Served) Stale(r *http.Request) bool {
 func (s Served) Read(
 	r *http.Request, body []byte,
 ) (run func(context.Context) (any, error), unknown error) {
+	if s.screen != nil {
+		if err := s.screen(body); err != nil {
+			return nil, err
+		}
+	}
+
 	in, do := s.begin()
 	if s.In != any(None{}) {
 		if unknown = httpjson.Read(body, in); unknown != nil {

@@ -23,7 +23,7 @@ var (
 		"Replace a network's policy, if it is valid and its tests pass.", Change(Policies.ApplyPolicy)).
 		Needs(func(overlay.PolicyRequest) (int, string) {
 			return overlay.NetworkPolicyLevel, overlay.SettingNetworkPolicy
-		}).Lengthy()
+		}).Lengthy().screened(screenPolicy)
 	removePolicy = On(Operator, Leader, "DELETE /v1/networks/{ref}/policy",
 		"Remove a network's policy, which allows all traffic again.", Find(Policies.RemovePolicy)).
 		Needs(func(None) (int, string) { return overlay.NetworkPolicyLevel, "removing a network policy" })
