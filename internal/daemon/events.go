@@ -222,8 +222,25 @@ func (r *reporter) listServices(ctx context.Context, manager *cluster.Manager, r
 	if r.now.At.Sub(r.listed) < snapshotInterval || same && r.now.Services != nil {
 		return
 	}
-	r.now.Services, _ = manager.Services(ctx) // never fails
-	r.listed, r.revision, r.stateRevision = r.now.At, revision, r.now.ClusterState.Revision
+	rows, _ := manager.Services(ctx) // never fails
+	if r.listed = r.now.At; r.now.Services == nil && isOlder(rows, r.now.ClusterState) {
+		return // the manager is still replaying its log, and old changes are no events
+	}
+	r.now.Services, r.revision, r.stateRevision = rows, revision, r.now.ClusterState.Revision
+}
+
+// isOlder reports whether a list of services lacks a change that the cluster state has.
+func isOlder(rows []overlay.ServiceRow, f *overlay.ClusterState) bool {
+	updated := make(map[overlay.ServiceID]uint64, len(rows))
+	for _, r := range rows {
+		updated[r.ID] = r.Updated
+	}
+	for id, s := range f.Services.All() {
+		if updated[id] < s.Updated {
+			return true
+		}
+	}
+	return false
 }
 
 // report logs a change as an event.
