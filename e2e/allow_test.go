@@ -56,7 +56,7 @@ func TestAllowedAddresses(t *testing.T) {
 		t.Logf("%s has both addresses after %s", step.name, time.Since(start).Round(time.Millisecond))
 	}
 
-	router := env.attachAcknowledged(a, "router", net, "--allow-source", "192.168.50.0/24")
+	router := env.attach(a, "router", net, "--allow-source", "192.168.50.0/24")
 	env.sh(a, "ip -n router addr add 192.168.50.7/32 dev lo && ip -n router addr add 192.168.51.7/32 dev lo")
 	env.sh(c, "ip -n client route add 192.168.48.0/21 via "+router.IPv4.Addr().String())
 	if err := env.ping(c, "client", netip.MustParseAddr("192.168.50.7")); err != nil {

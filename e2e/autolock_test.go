@@ -30,7 +30,7 @@ func TestAutolock(t *testing.T) {
 	}
 	env.heddle(a, "network", "create", "a-network-of-secret-name")
 	e := env.attach(b, "b", "a-network-of-secret-name")
-	env.attachAcknowledged(a, "a", "a-network-of-secret-name")
+	env.attach(a, "a", "a-network-of-secret-name")
 	done := env.startPing(a, "a", e.IPv4.Addr())
 	for _, h := range env.Hosts() {
 		env.waitFor(testenv.Timeout, h.Name()+"'s disk is encrypted", func(ctx context.Context) error {

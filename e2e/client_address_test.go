@@ -134,7 +134,7 @@ func (env ingressEnv) checkPathMTU(mtu int) {
 // them.
 func (env ingressEnv) workloadCannotSpoofClient() {
 	m, a := env.Host(1), env.Host(2)
-	env.awaitAcknowledged(a, "poser", "net")
+	env.heddle(a, "attach", "poser", "--network", "net")
 	c := connSpec{ns: netnsPath(a, "poser"), proto: "udp", to: netip.AddrPortFrom(env.endpoint(m, "web").IPv4.Addr(), 82)}
 	var web net.PacketConn
 	env.must(lab.InNetNS(netnsPath(m, "web"), func() (err error) { web, err = net.ListenPacket("udp", ":82"); return err }))

@@ -69,7 +69,7 @@ func TestClonedNodeIsFenced(t *testing.T) {
 		env.heddle(clone, "leave", "--force")
 	}
 	env.heddle(clone, "join", m.Addr().String(), "--token", env.heddle(m, "token", "create", "worker", "-q"))
-	env.checkReachable(a, "a", env.attachAcknowledged(clone, "c", net))
+	env.checkReachable(a, "a", env.attach(clone, "c", net))
 }
 
 // A clone that starts while the original is down takes its place. The original stays inactive when

@@ -70,36 +70,16 @@ func TestHTTPFromEveryHostDualStack(t *testing.T) {
 	}
 }
 
-// awaitAcknowledged runs an attach, and repeats it while it warns that a node has not acknowledged
-// the workload. It reports whether the first attach was acknowledged.
-func (env testEnv) awaitAcknowledged(h *lab.Host, name, network string, flags ...string) bool {
-	env.t.Helper()
-	attempts := 0
-	env.waitFor(slowTimeout, "all nodes acknowledge "+name, func(context.Context) error {
-		attempts++
-		return env.tryAttach(h, name, network, flags...)
-	})
-	return attempts == 1
-}
-
-// attachAcknowledged is like attach, but returns only when all nodes have acknowledged the workload.
-func (env testEnv) attachAcknowledged(h *lab.Host, name, network string, flags ...string) cluster.Endpoint {
-	env.t.Helper()
-	env.awaitAcknowledged(h, name, network, flags...)
-	return env.detachLater(h, name)
-}
-
-// A workload is reachable as soon as attach returns without a warning: the first packet passes in
-// both directions.
+// A workload is reachable as soon as attach returns: the first packet passes in both directions.
 func TestFirstPacketsPass(t *testing.T) {
 	env := sharedCluster(t)
 	net := env.createNetwork(env.Host(1), "--ipv6")
 	observers := []*lab.Host{env.Host(2), env.Host(5)}
 	seen := map[*lab.Host]cluster.Endpoint{}
 	for _, h := range observers {
-		seen[h] = env.attachAcknowledged(h, "observer", net)
+		seen[h] = env.attach(h, "observer", net)
 	}
-	lost, sent, acknowledged := 0, 0, 0
+	lost, sent := 0, 0
 	try := func(h *lab.Host, workload string, to cluster.Endpoint) {
 		for _, a := range endpointAddrs(to) {
 			sent++
@@ -112,10 +92,7 @@ func TestFirstPacketsPass(t *testing.T) {
 	for i := range 15 {
 		h := env.Hosts()[i%5]
 		name := fmt.Sprintf("w%d", i)
-		if env.awaitAcknowledged(h, name, net) {
-			acknowledged++
-		}
-		e := env.detachLater(h, name)
+		e := env.attach(h, name, net)
 		for _, o := range observers {
 			if o != h {
 				try(o, "observer", e)
@@ -125,9 +102,6 @@ func TestFirstPacketsPass(t *testing.T) {
 	}
 	if sent < 90 || lost > 0 {
 		t.Errorf("%d of %d first packets were lost", lost, sent)
-	}
-	if acknowledged == 0 {
-		t.Error("every attach returned before all nodes had acknowledged it")
 	}
 }
 
@@ -190,7 +164,7 @@ func TestAttachExistingNamespace(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer h.Run(context.Background(), "ip", "netns", "del", "theirs")
-	env.attachAcknowledged(h, "by-path", net, "--netns", "/run/netns/theirs")
+	env.attach(h, "by-path", net, "--netns", "/run/netns/theirs")
 	env.checkReachable(h, "theirs", peer)
 
 	p, err := h.Start(lab.Command{Args: inNetns("theirs", []string{"sleep", "100"})})

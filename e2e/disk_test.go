@@ -44,7 +44,7 @@ func TestWorkerDiskFull(t *testing.T) {
 	}
 	env.heddle(m, "network", "create", "net", "--ipv6")
 	env.attach(a, "a", "net")
-	e := env.attachAcknowledged(b, "b", "net")
+	e := env.attach(b, "b", "net")
 	done := env.startPing(a, "a", e.IPv4.Addr())
 	fill()
 	var err error
@@ -77,7 +77,7 @@ func TestWorkerDiskFull(t *testing.T) {
 		return err
 	})
 	free()
-	env.checkReachable(a, "a", env.attachAcknowledged(b, name, "net"))
+	env.checkReachable(a, "a", env.attach(b, name, "net"))
 	done()
 }
 
@@ -97,7 +97,7 @@ func TestManagerDiskFull(t *testing.T) {
 	}
 	env.heddle(m, "network", "create", "net")
 	e := env.attach(m, "on-it", "net")
-	env.attachAcknowledged(env.Host(2), "peer", "net")
+	env.attach(env.Host(2), "peer", "net")
 	done := env.startPing(env.Host(2), "peer", e.IPv4.Addr())
 	fill()
 	created := map[string]bool{}
@@ -213,7 +213,7 @@ func TestTruncatedStateFiles(t *testing.T) {
 		env.heddle(h, "join", m.Addr().String(), "--token", env.heddle(m, "token", "create", "manager", "-q"))
 	}
 	env.heddle(m, "network", "create", "net")
-	e, p := env.attach(m, "on-it", "net"), env.attachAcknowledged(peer, "peer", "net")
+	e, p := env.attach(m, "on-it", "net"), env.attach(peer, "peer", "net")
 	done := env.startPing(peer, "peer", e.IPv4.Addr())
 	if err := m.StopDaemon(); err != nil {
 		t.Fatal(err)
@@ -240,7 +240,7 @@ func TestTruncatedStateFiles(t *testing.T) {
 	if err := m.StartDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	env.checkReachable(m, "on-it", env.attachAcknowledged(peer, "young", "net")) // an endpoint that it has not seen before
+	env.checkReachable(m, "on-it", env.attach(peer, "young", "net")) // an endpoint that it has not seen before
 	done()
 	env.sh(m, "mount -o remount,rw /var/lib/heddle")
 	env.awaitManagerRunning(m)

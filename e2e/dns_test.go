@@ -51,15 +51,9 @@ func (env testEnv) checkResolves(h *lab.Host, workload, name string, to ...clust
 			}
 		}
 		slices.Sort(want)
-		err := env.afterAttach(func(ctx context.Context) error {
-			got, err := env.getent(ctx, h, workload, database, name)
-			if len(want) > 0 && err != nil || fmt.Sprint(got) != fmt.Sprint(want) {
-				return fmt.Errorf("%s got %s for %q (%v), want %s", workload, got, name, err, want)
-			}
-			return nil
-		})
-		if err != nil {
-			env.t.Error(err)
+		got, err := env.getent(env.t.Context(), h, workload, database, name)
+		if len(want) > 0 && err != nil || fmt.Sprint(got) != fmt.Sprint(want) {
+			env.t.Errorf("%s got %s for %q (%v), want %s", workload, got, name, err, want)
 		}
 	}
 }
@@ -89,7 +83,7 @@ func TestWorkloadDNS(t *testing.T) {
 	net := env.createNetwork(a, "--ipv6")
 	near := env.attach(a, "near", net)
 	const long = "kafka-0.kafka-headless.production-eu-west-1.svc.cluster.example.com"
-	far := env.attachAcknowledged(b, "Far", net, "--alias", "db", "--alias", long)
+	far := env.attach(b, "Far", net, "--alias", "db", "--alias", long)
 	env.checkResolves(a, "near", "far", far)
 	env.checkResolves(a, "near", long, far)
 	env.checkResolves(a, "near", "db."+net, far)
@@ -151,7 +145,7 @@ func TestServiceDNS(t *testing.T) {
 	})
 	s := env.inspectService(a, vip)
 	one := env.attach(a, "one", net, "--service", "flat").IPv4.Addr().String()
-	two := env.attachAcknowledged(b, "two", net, "--service", "flat").IPv4.Addr().String()
+	two := env.attach(b, "two", net, "--service", "flat").IPv4.Addr().String()
 	env.waitFor(testenv.Timeout, "the services resolve", func(context.Context) error {
 		for _, name := range []string{"shop", "tasks.shop", "flat"} {
 			if got := env.queryDNS(a, "client", name); strings.HasPrefix(got, "NXDOMAIN") {
@@ -323,10 +317,10 @@ func TestDNSWithMultipleNetworks(t *testing.T) {
 		}
 	})
 	env.attach(a, "client", "names-red")
-	env.attachAcknowledged(b, "both", "names-red")
+	env.attach(b, "both", "names-red")
 	env.heddle(b, "network", "connect", "names-blue", "both")
 	inRed, inBlue := env.heddle(b, "resolve", "both", "--network", "names-red"), env.heddle(b, "resolve", "both", "--network", "names-blue")
-	redOnly := env.attachAcknowledged(b, "red-only", "names-red").IPv4.Addr().String()
+	redOnly := env.attach(b, "red-only", "names-red").IPv4.Addr().String()
 	env.checkDNSAnswer(a, "client", "NOERROR "+inRed, "both")
 	env.heddle(a, "network", "connect", "names-blue", "client")
 	env.checkDNSAnswer(a, "client", "NOERROR "+inBlue, "both") // blue takes precedence over red
@@ -375,7 +369,7 @@ func TestRestartLosesNoDNSQueries(t *testing.T) {
 	a, b := env.Host(4), env.Host(5)
 	net := env.createNetwork(a)
 	env.attach(a, "asker", net)
-	far := env.attachAcknowledged(b, "far", net)
+	far := env.attach(b, "far", net)
 	output, err := os.CreateTemp(t.TempDir(), "ask")
 	if err != nil {
 		t.Fatal(err)

@@ -31,9 +31,9 @@ func TestGuide(t *testing.T) {
 // natGuide is the page whose last host is behind a home router.
 const natGuide = "cloud-and-home.md"
 
-// slowPeer matches the warning that an attach or a detach prints if another node acknowledges it
-// late, for example on a busy machine or while that node is starting WireGuard.
-var slowPeer = regexp.MustCompile(`(?m)^heddle: warning: (?:node \S+|\d+ nodes) (?:ha(?:s|ve) not acknowledged|did not acknowledge) .*\n`)
+// slowPeer matches the warning that a detach prints if another node acknowledges it late, for
+// example on a busy machine.
+var slowPeer = regexp.MustCompile(`(?m)^heddle: warning: (?:node \S+|\d+ nodes) did not acknowledge the detach .*\n`)
 
 // swarmMarker identifies the Swarm migration page, which is slow and has its own test.
 const swarmMarker = "# docker swarm "

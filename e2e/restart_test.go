@@ -115,7 +115,9 @@ func TestRestartsAreNotNoticed(t *testing.T) {
 			}
 			for _, q := range monitors {
 				output := slices.DeleteFunc(q.Lines(), func(line string) bool {
-					return slices.ContainsFunc(expected, func(word string) bool { return strings.Contains(line, word) })
+					// The kernel collects its own cached entries when all namespaces together have many.
+					collected := strings.Contains(line, "[NEIGH]Deleted") && strings.Contains(line, "NOARP")
+					return collected || slices.ContainsFunc(expected, func(word string) bool { return strings.Contains(line, word) })
 				})
 				if len(output) > 0 {
 					t.Errorf("the monitors reported %d unexpected lines, including\n%s", len(output), strings.Join(output[:min(len(output), 20)], "\n"))

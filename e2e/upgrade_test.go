@@ -268,7 +268,7 @@ func (env *upgradeEnv) checkConnectivity(stage string, hosts []*lab.Host) {
 		name := fmt.Sprintf("s%d-%s", env.stage, h.Name())
 		env.heddle(h, "attach", name, "--network", "blue")
 		e := env.endpoint(h, name)
-		env.waitFor(testenv.Timeout, stage, func(context.Context) error { // a node that was too busy to acknowledge the attach catches up later
+		env.waitFor(testenv.Timeout, stage, func(context.Context) error { // the released versions wait only 100 ms for their peers
 			err := env.ping(h, e.Name, all...)
 			for _, other := range hosts {
 				err = errors.Join(err, env.ping(other, original[other].Name, e.IPv4.Addr()))

@@ -135,12 +135,6 @@ func TestVirtualIPLoadBalancing(t *testing.T) {
 	env.startBackend(b, "web2", net)
 	env.attach(c, "outside", net, "--host")
 	env.awaitBackends(a, "client", vips[0], time.Now(), "web1", "web2")
-	env.waitFor(testenv.Timeout, "the host reaches both backends", func(context.Context) error {
-		if got := env.greet(c, onHost, vips[0], "-n", "20"); len(got.By) != 2 || len(got.Errors) > 0 {
-			return fmt.Errorf("%+v", got)
-		}
-		return nil
-	})
 	for i, vip := range vips {
 		for _, proto := range []string{"tcp", "udp"} {
 			got := env.greet(a, inWorkload("client"), vip, "-n", "200", "-proto", proto)

@@ -64,7 +64,7 @@ func (a *api) stream(ctx context.Context, path string, body, result any) error {
 }
 
 // attach ignores warnings about participants that did not acknowledge. They show up in the measured
-// time, because the daemon waits 100 ms for them.
+// time, because the daemon waits up to two seconds for them.
 func (a *api) attach(ctx context.Context, name, network string) (cluster.Endpoint, error) {
 	return a.attachWith(ctx, map[string]any{"name": name, "network": network})
 }
