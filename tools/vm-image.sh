@@ -1,6 +1,7 @@
 #!/bin/sh
 # Builds the image that `make vm` boots and prints its cache directory. The image consists of Debian's kernel, a small
-# initramfs and a root file system with systemd. Packages are only unpacked; nothing is installed on the host.
+# initramfs and a root file system with systemd, as a disk for qemu and as a directory for containers. Packages are only
+# unpacked; nothing is installed on the host.
 set -eu
 
 packages='linux-image-amd64 systemd systemd-sysv udev dbus kmod iproute2 iputils-ping nftables firewalld docker.io netbase busybox-static xz-utils'
@@ -137,6 +138,8 @@ chmod 755 ram/init
 
 rm -rf root/boot
 mke2fs -q -t ext4 -O ^has_journal -d root image/root.ext4 1000M >&2
+chmod 700 image # the directory has setuid programs that get no security updates
+mv root image/root
 touch image/done
 find "$cache" -mindepth 2 -maxdepth 2 -name done -mtime +7 -printf '%h\0' | xargs -0r rm -rf # remove images unused for a week
 mv image "$image"

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -41,12 +42,17 @@ type (
 	}
 )
 
-// Main runs the agent if the program was started as one, and then does not return.
+// Main runs the agent or a container's first process if the program was started as one, and then
+// does not return.
 func Main() {
-	if len(os.Args) < 2 || os.Args[1] != agentArg {
+	switch {
+	case len(os.Args) == 2 && os.Args[1] == agentArg:
+		fmt.Fprintln(os.Stderr, serve())
+	case len(os.Args) == 4 && os.Args[1] == initArg:
+		fmt.Fprintln(os.Stderr, execSystemd(os.Args[2], os.Args[3]))
+	default:
 		return
 	}
-	fmt.Fprintln(os.Stderr, serve())
 	os.Exit(1)
 }
 
@@ -56,7 +62,7 @@ func serve() error {
 	if err != nil {
 		return err
 	}
-	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	boot, err := os.ReadFile(bootIDFile)
 	if err != nil {
 		return err
 	}
@@ -76,8 +82,13 @@ func serve() error {
 	}
 }
 
-// openPort opens the serial port by its name, which the kernel knows before udev runs.
-func openPort() (*os.File, error) {
+// openPort opens the serial port by its name, which the kernel knows before udev runs. In a
+// container, it connects to the lab's socket instead.
+func openPort() (io.ReadWriter, error) {
+	if _, err := os.Stat(agentSocket); err == nil {
+		return net.Dial("unix", agentSocket)
+	}
+
 	names, err := filepath.Glob("/sys/class/virtio-ports/*/name")
 	if err != nil {
 		return nil, err

@@ -49,7 +49,7 @@ func (env testEnv) awaitUnitReachable(h *vm.Host, to string) {
 // A user's unit runs in a namespace that heddle attached before the unit started. It is reachable
 // by name and resolves other names. A restart keeps its endpoint, and stopping it detaches it.
 func TestAttachedSystemdUnit(t *testing.T) {
-	env := sharedCluster(t)
+	env := systemdCluster(t)
 	b := env.attach(env.hostB, "b")
 	env.startAttachedUnit(env.hostA)
 	env.awaitUnitReachable(env.hostB, "b")

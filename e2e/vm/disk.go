@@ -80,8 +80,29 @@ func stageDisk(dir string) error {
 	return os.Symlink("../lab-agent.service", units+"/sysinit.target.wants/lab-agent.service")
 }
 
-// newDisk adds a host's own files to dir and creates its disk from dir, as an in-memory file.
-func newDisk(ctx context.Context, dir string, h *Host, hosts int) (*os.File, error) {
+// createDisk adds the host's own files to dir and creates its disk from dir.
+func (h *Host) createDisk(ctx context.Context, dir string, cfg Config) (err error) {
+	if err := h.stageIdentity(dir, cfg.Hosts); err != nil {
+		return err
+	}
+	if cfg.Containers {
+		h.container, err = newContainer(ctx, dir)
+	} else {
+		h.disk, err = newDisk(ctx, dir, h)
+	}
+	return err
+}
+
+func (h *Host) removeDisk() error {
+	if h.container != nil {
+		return os.RemoveAll(h.container.dir)
+	}
+	h.disk.Close()
+	return nil
+}
+
+// stageIdentity writes the host's name and addresses, and the names of the other hosts.
+func (h *Host) stageIdentity(dir string, hosts int) error {
 	names := "127.0.0.1 localhost\n::1 localhost\n"
 	for i := range hosts {
 		names += fmt.Sprintf("%s n%d\n", addr4(i+1).Addr(), i+1)
@@ -97,9 +118,14 @@ func newDisk(ctx context.Context, dir string, h *Host, hosts int) (*os.File, err
 		if err := os.WriteFile(
 			filepath.Join(dir, "upper/etc", file), []byte(text), 0o644,
 		); err != nil {
-			return nil, err
+			return err
 		}
 	}
+	return nil
+}
+
+// newDisk creates a file system from dir, as an in-memory file.
+func newDisk(ctx context.Context, dir string, h *Host) (*os.File, error) {
 	fd, err := unix.MemfdCreate("disk of "+h.Name(), unix.MFD_CLOEXEC)
 	if err != nil {
 		return nil, err

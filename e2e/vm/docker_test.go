@@ -8,7 +8,6 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/vm"
 )
@@ -39,16 +38,15 @@ func (env testEnv) startDocker(h *vm.Host) {
 // Containers that Docker restarts after a reboot keep their addresses, whether static or dynamic. A
 // container that is not restarted leaves no endpoint.
 func TestContainersAfterReboot(t *testing.T) {
-	env := sharedCluster(t)
+	env := systemdCluster(t)
 	b := env.attach(env.hostB, "b")
 	env.startDocker(env.hostA)
 	env.waitFor("Docker has the cluster's network", func(ctx context.Context) error {
 		return env.hostA.Run(ctx, "docker", "network", "inspect", network)
 	})
 	run := func(name string, flags ...string) {
-		start := time.Now()
-		defer func() { t.Log("docker run", name, time.Since(start).Round(time.Second)) }()
-		env.run(env.hostA, append(append([]string{"docker", "run", "-d", "--name", name, "--network", network}, flags...), "box", "sleep", "100000")...)
+		// The host lacks CAP_MKNOD, so it cannot grant it.
+		env.run(env.hostA, append(append([]string{"docker", "run", "-d", "--name", name, "--network", network, "--cap-drop", "MKNOD"}, flags...), "box", "sleep", "100000")...)
 	}
 	staticAddrs := func(last byte) []string {
 		v4, v6 := b.IPv4.Addr().As4(), b.IPv6.Addr().As16()

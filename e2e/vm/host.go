@@ -30,20 +30,24 @@ const bootTimeout = 15 * time.Minute
 const kernelArgs = "console=ttyS0 quiet mitigations=off apparmor=0 audit=0 init_on_alloc=0 nokaslr norandmaps " +
 	"net.ifnames=0 panic=-1"
 
-// Host is a virtual machine. Its methods are safe for concurrent use, except for Boot and PowerOff.
+// Host is a virtual machine or a container. Its methods are safe for concurrent use, except for
+// Boot, Reboot and PowerOff.
 type Host struct {
 	lab    *Lab
 	n      int
 	memory int
-	disk   *os.File
+
+	disk      *os.File   // of a virtual machine
+	container *container // nil for a virtual machine
 
 	namespace string // network namespace of qemu; guests only
 	nics      []NIC  // guests only
 
-	console tailBuffer
-	agent   *agentConn
-	exited  chan struct{} // closed when qemu has exited
-	kill    func()        // kills qemu
+	console  tailBuffer
+	agent    *agentConn
+	exited   chan struct{} // closed when qemu or the container has exited
+	kill     func()        // kills it
+	leftover error         // what could not be removed after it exited
 }
 
 // Name returns the host's name, which the other hosts can resolve.
@@ -68,7 +72,11 @@ func addr6(i int) netip.Prefix {
 // Boot powers the host on and waits until systemd has finished starting. A failed unit is an error.
 // The host must be off.
 func (h *Host) Boot(ctx context.Context) error {
-	if err := h.powerOn(); err != nil {
+	if h.container != nil {
+		return h.bootContainer(ctx)
+	}
+
+	if err := h.startQemu(); err != nil {
 		return fmt.Errorf("failed to power on %s: %w", h.Name(), err)
 	}
 	return h.waitBooted(ctx, "")
@@ -76,6 +84,10 @@ func (h *Host) Boot(ctx context.Context) error {
 
 // Reboot reboots the host through systemd and waits as Boot does.
 func (h *Host) Reboot(ctx context.Context) error {
+	if h.container != nil {
+		return h.rebootContainer(ctx)
+	}
+
 	before, _, _ := h.agent.state()
 	if err := h.Run(ctx, "systemctl", "reboot"); err != nil && !errors.Is(err, errRebooted) {
 		return err
@@ -111,9 +123,7 @@ func (h *Host) waitBooted(ctx context.Context, before string) error {
 	return fmt.Errorf("%s has booted and is %s: %s", h.Name(), strings.TrimSpace(state), failed)
 }
 
-// powerOn starts qemu from a thread that lives as long as qemu does, because the kernel sends the
-// parent-death signal when the thread that created the child exits.
-func (h *Host) powerOn() error {
+func (h *Host) startQemu() error {
 	agent, agentChild, err := socketPair(unix.SOCK_STREAM)
 	if err != nil {
 		return err
@@ -125,7 +135,27 @@ func (h *Host) powerOn() error {
 		return err
 	}
 	defer nic.Close()
-	cmd := h.qemu(h.disk, agentChild, nic)
+
+	release := func() { removePort(); agent.Close() }
+	if err := h.start(h.qemu(h.disk, agentChild, nic), release); err != nil {
+		release()
+		return err
+	}
+	h.agent = newAgentConn(agent)
+	return nil
+}
+
+// start starts the host's process, and calls release after it has exited. It uses a thread that
+// lives as long as the process does, because the kernel sends the parent-death signal when the
+// thread that created the child exits.
+func (h *Host) start(cmd *exec.Cmd, release func()) error {
+	cmd.Stdout, cmd.Stderr = &h.console, &h.console
+	if cmd.SysProcAttr == nil {
+		cmd.SysProcAttr = &syscall.SysProcAttr{}
+	}
+	cmd.SysProcAttr.Pdeathsig = unix.SIGKILL
+	cmd.SysProcAttr.Setpgid = true // keep the terminal's Ctrl-C away from the host
+
 	started, exited := make(chan error), make(chan struct{})
 	go func() {
 		defer close(exited)
@@ -135,15 +165,13 @@ func (h *Host) powerOn() error {
 		started <- err
 		if err == nil {
 			_ = cmd.Wait()
+			release()
 		}
-		removePort()
-		agent.Close()
 	}()
 	if err := <-started; err != nil {
 		return err
 	}
-	h.agent, h.exited = newAgentConn(agent), exited
-	h.kill = func() { _ = cmd.Process.Kill() }
+	h.exited, h.kill = exited, func() { _ = cmd.Process.Kill() }
 	return nil
 }
 
@@ -166,22 +194,18 @@ func (h *Host) qemu(disk, agent, nic *os.File) *exec.Cmd {
 		cmd = exec.Command("nsenter", append([]string{"--net=" + h.namespace}, cmd.Args...)...)
 	}
 	cmd.ExtraFiles = []*os.File{disk, agent, nic}
-	cmd.Stdout, cmd.Stderr = &h.console, &h.console
-	cmd.SysProcAttr = &syscall.SysProcAttr{
-		Pdeathsig: unix.SIGKILL,
-		Setpgid:   true, // keep the terminal's Ctrl-C away from qemu
-	}
 	return cmd
 }
 
-// PowerOff powers the host off abruptly. Data that it has not written to disk is lost.
+// PowerOff powers the host off abruptly. A virtual machine loses data that it has not written to
+// disk.
 func (h *Host) PowerOff() error {
 	if h.kill != nil {
 		h.kill()
 		<-h.exited
 		h.kill = nil
 	}
-	return nil
+	return h.leftover
 }
 
 // Process is a command that runs in a host.

@@ -15,7 +15,7 @@ import (
 // the reload, firewalld drops everything that conntrack does not consider established. That
 // includes VXLAN, whose two directions use different port pairs.
 func TestFirewalldReloads(t *testing.T) {
-	env := sharedCluster(t)
+	env := systemdCluster(t)
 	env.run(env.hostA, "firewall-offline-cmd", "--add-port=5377/tcp", "--add-port=5378/tcp", "--add-port=5378/udp", "--add-port=4789/udp")
 	env.run(env.hostA, "systemctl", "start", "firewalld")
 	t.Cleanup(func() { _ = env.hostA.Run(context.Background(), "systemctl", "stop", "firewalld") })
@@ -23,7 +23,7 @@ func TestFirewalldReloads(t *testing.T) {
 	env.run(env.hostA, "firewall-cmd", "--state") // blocks until firewalld has loaded its rules
 	env.checkReachable(env.hostB, "b", a)
 	before := env.nftRules(env.hostA)
-	env.reloadFirewalld(env.hostA)
+	env.run(env.hostA, "firewall-cmd", "--reload")
 	env.checkReachable(env.hostA, "a", b)
 	env.checkReachable(env.hostB, "b", a)
 	if after := env.nftRules(env.hostA); after != before || before == "" {
@@ -34,7 +34,7 @@ func TestFirewalldReloads(t *testing.T) {
 // Published ports are reachable without firewalld configuration, before and after a reload. The
 // host's own ports stay closed.
 func TestFirewalldAllowsPublishedPorts(t *testing.T) {
-	env := sharedCluster(t)
+	env := systemdCluster(t)
 	env.run(env.hostA, "firewall-offline-cmd", "--add-port=5377/tcp", "--add-port=5378/tcp", "--add-port=5378/udp", "--add-port=4789/udp")
 	env.run(env.hostA, "systemctl", "start", "firewalld")
 	t.Cleanup(func() { _ = env.hostA.Run(context.Background(), "systemctl", "stop", "firewalld") })
@@ -63,16 +63,8 @@ func TestFirewalldAllowsPublishedPorts(t *testing.T) {
 		if fetch(t.Context(), "80") == nil {
 			t.Errorf("%s, the host's own port 80 is open, so the test is ineffective", when)
 		}
-		env.reloadFirewalld(env.hostA)
+		env.run(env.hostA, "firewall-cmd", "--reload")
 	}
-}
-
-// reloadFirewalld makes the D-Bus call of `firewall-cmd --reload`. That command gives up after 25 s,
-// which a reload can exceed under emulation.
-func (env testEnv) reloadFirewalld(h *vm.Host) {
-	env.t.Helper()
-	const service = "org.fedoraproject.FirewallD1"
-	env.run(h, "busctl", "--timeout=300", "call", service, "/org/fedoraproject/FirewallD1", service, "reload")
 }
 
 // nftRules returns heddle's nftables tables in the host's namespace, without counter values.
@@ -83,9 +75,12 @@ func (env testEnv) nftRules(h *vm.Host) string {
 
 // Restarting systemd-networkd leaves heddle's addresses and routes in place.
 func TestNetworkdRestartsUnderTraffic(t *testing.T) {
-	env := sharedCluster(t)
+	env := systemdCluster(t)
 	env.attach(env.hostA, "a")
 	b := env.attach(env.hostB, "b")
+	env.waitFor("duplicate address detection ends", func(ctx context.Context) error {
+		return env.hostA.Run(ctx, "sh", "-c", "! ip -o addr show tentative | grep . >&2")
+	})
 	before := env.networkConfig(env.hostA)
 	stopPing := env.startPing(env.hostA, "a", b)
 	env.run(env.hostA, "systemctl", "restart", "systemd-networkd")

@@ -8,19 +8,16 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/heddle-net/heddle/e2e/vm"
 )
 
 // The daemon runs in a container, using the commands in docs/installing.md. It attaches workloads
-// on the host, and they stay connected across a restart of the container.
+// on the host, and they stay connected across a restart of the container. A privileged container
+// needs every capability, so the host is a virtual machine.
 func TestDaemonInContainer(t *testing.T) {
-	env := bare.env(t)
-	h := env.Hosts()[1]
-	t.Cleanup(func() { // after the container is gone; TestPackageLifecycle needs this host without heddle
-		if err := h.Run(context.Background(), "sh", "-ec", `umount /run/netns || true
-			rm -rf /run/netns /run/heddle /run/docker/plugins /var/lib/heddle/node.db* /var/lib/heddle/identity.json`); err != nil {
-			t.Error(err)
-		}
-	})
+	env := ownHosts(t, vm.Config{Hosts: 1, Bare: true, Files: addReleases})
+	h := env.Hosts()[0]
 	env.startDocker(h)
 	page, err := os.ReadFile("../../docs/installing.md")
 	if err != nil {

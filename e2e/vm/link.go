@@ -36,17 +36,21 @@ func newAgentConn(conn net.Conn) *agentConn {
 	return l
 }
 
-var errRebooted = errors.New("the host has rebooted")
+var (
+	errRebooted = errors.New("the host has rebooted")
+	errOff      = errors.New("the host is off")
+)
 
 // readLoop reads responses until the connection ends.
 func (l *agentConn) readLoop() {
+	defer l.conn.Close()
 	lines := bufio.NewReader(l.conn)
 	for {
 		line, err := lines.ReadBytes('\n')
 		if err != nil {
 			l.mu.Lock()
 			defer l.mu.Unlock()
-			l.down = errors.New("the host is off")
+			l.down = errOff
 			l.failPending(l.down)
 			return
 		}

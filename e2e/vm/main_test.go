@@ -28,17 +28,19 @@ func TestMain(m *testing.M) {
 	vm.Main()
 	probe.Main()
 	code := m.Run()
-	if err := errors.Join(shared.close(), standalone.close(), bare.close()); err != nil {
+	if err := errors.Join(shared.close(), containers.close(), standalone.close()); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		code = 1
 	}
 	os.Exit(code)
 }
 
-// shared is the cluster that the tests share: a manager and two workers. standalone is two hosts
-// outside any cluster. Each test must leave them as it found them.
+// shared and containers are the clusters that the tests share: a manager and two workers, as virtual
+// machines and as containers. standalone is two virtual machines outside any cluster. Each test must
+// leave them as it found them.
 var (
 	shared     = lazyLab{cfg: vm.Config{Hosts: 3, Files: addKernelTests}, prepare: formCluster}
+	containers = lazyLab{cfg: vm.Config{Hosts: 3, Containers: true}, prepare: formCluster}
 	standalone = lazyLab{cfg: vm.Config{Hosts: 2}, prepare: enableDaemons}
 )
 
@@ -103,12 +105,34 @@ type testEnv struct {
 	manager, hostA, hostB *vm.Host // manager is nil without a cluster
 }
 
-// sharedCluster returns the cluster of one manager and the workers hostA and hostB.
+// sharedCluster returns a cluster of one manager and the workers hostA and hostB, on Debian's kernel.
 func sharedCluster(t *testing.T) testEnv {
 	t.Helper()
-	env := shared.env(t)
+	return shared.env(t).withRoles()
+}
+
+// systemdCluster is like sharedCluster, for tests that do not need Debian's kernel. Its hosts are
+// containers.
+func systemdCluster(t *testing.T) testEnv {
+	t.Helper()
+	return containers.env(t).withRoles()
+}
+
+func (env testEnv) withRoles() testEnv {
 	env.manager, env.hostA, env.hostB = env.Hosts()[0], env.Hosts()[1], env.Hosts()[2]
 	return env
+}
+
+// ownHosts boots hosts for this test only.
+func ownHosts(t *testing.T, cfg vm.Config) testEnv {
+	t.Helper()
+	l := &lazyLab{cfg: cfg, prepare: func(context.Context, []*vm.Host) error { return nil }}
+	t.Cleanup(func() {
+		if err := l.close(); err != nil {
+			t.Error(err)
+		}
+	})
+	return l.env(t)
 }
 
 // standaloneHosts returns two hosts that are not in a cluster.
@@ -240,14 +264,9 @@ func (env testEnv) checkReachable(h *vm.Host, workload string, to cluster.Endpoi
 // fails the test if any ping was lost.
 func (env testEnv) startPing(h *vm.Host, workload string, to cluster.Endpoint) func() {
 	env.t.Helper()
-	return env.startPingEvery("10ms", h, workload, to)
-}
-
-func (env testEnv) startPingEvery(interval string, h *vm.Host, workload string, to cluster.Endpoint) func() {
-	env.t.Helper()
 	var streams []*vm.Process
 	for _, a := range endpointAddrs(to) {
-		p, err := h.Start(probeInWorkload(workload, "ping", "-c", "0", "-i", interval, "-w", "15s", a.String())...)
+		p, err := h.Start(probeInWorkload(workload, "ping", "-c", "0", "-i", "10ms", "-w", "15s", a.String())...)
 		if err != nil {
 			env.t.Fatal(err)
 		}

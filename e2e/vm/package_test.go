@@ -25,12 +25,6 @@ const (
 	sourceInstall = "/opt/made" // the files that `make install` installs
 )
 
-// bare is two hosts that have dpkg but no heddle.
-var bare = lazyLab{
-	cfg:     vm.Config{Hosts: 2, Bare: true, Files: addReleases},
-	prepare: func(context.Context, []*vm.Host) error { return nil },
-}
-
 func addReleases(root string) error {
 	dir, err := os.MkdirTemp("", "heddle-release-")
 	if err != nil {
@@ -62,7 +56,7 @@ func addReleases(root string) error {
 // This test follows a package on systemd hosts: it is installed, upgraded and downgraded under
 // traffic, replaces an installation from source, and is removed and purged.
 func TestPackageLifecycle(t *testing.T) {
-	env := bare.env(t)
+	env := ownHosts(t, vm.Config{Hosts: 2, Bare: true, Containers: true, Files: addReleases})
 	env.hostA, env.hostB = env.Hosts()[0], env.Hosts()[1]
 	step := func(what string, do func()) {
 		start := time.Now()
@@ -91,7 +85,7 @@ func TestPackageLifecycle(t *testing.T) {
 		b = env.endpoint(env.hostB, "b")
 		env.awaitReachable(env.hostA, "a", b)
 	})
-	stopPing := env.startPingEvery("50ms", env.hostB, "b", a) // runs for minutes, so a higher rate would overload an emulated CPU
+	stopPing := env.startPing(env.hostB, "b", a)
 	step("upgrade", func() { env.checkUpgrade(env.hostA) })
 	step("downgrade", func() { env.checkDowngrade(env.hostA) })
 	step("from make install to a package", func() { env.checkReplacesSourceInstall(env.hostB) })

@@ -4,6 +4,7 @@ package vm
 
 import (
 	"errors"
+	"io"
 	"net"
 	"os"
 	"sync"
@@ -26,7 +27,7 @@ type netSwitch struct {
 }
 
 type port struct {
-	conn net.Conn
+	conn io.ReadWriteCloser // carries one frame per read or write
 	out  chan []byte
 }
 
@@ -39,13 +40,18 @@ func (s *netSwitch) addPort() (child *os.File, remove func(), err error) {
 	if err != nil {
 		return nil, nil, err
 	}
+	return child, s.connect(conn), nil
+}
+
+// connect adds a port for conn, and returns a function that closes conn and removes the port.
+func (s *netSwitch) connect(conn io.ReadWriteCloser) (remove func()) {
 	p := &port{conn: conn, out: make(chan []byte, portQueue)}
 	s.mu.Lock()
 	s.ports[p] = true
 	s.mu.Unlock()
 	go s.receive(p)
 	go p.send()
-	return child, func() { conn.Close() }, nil
+	return func() { conn.Close() }
 }
 
 // receive reads a port's frames until its connection is closed.
@@ -53,7 +59,7 @@ func (s *netSwitch) receive(p *port) {
 	buf := make([]byte, maxFrame)
 	for {
 		n, err := p.conn.Read(buf)
-		if errors.Is(err, net.ErrClosed) {
+		if errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrClosed) {
 			break
 		}
 		if err == nil {

@@ -13,22 +13,32 @@ import (
 )
 
 func TestConnectivityUnderSystemd(t *testing.T) {
-	env := sharedCluster(t)
+	env := systemdCluster(t)
 	a, b := env.attach(env.hostA, "a"), env.attach(env.hostB, "b")
 	env.checkReachable(env.hostA, "a", b)
 	env.checkReachable(env.hostB, "b", a)
 }
 
 // The unit grants the daemon little more than it needs. The daemon shares the host's mounts and can
-// open the TUN device for userspace WireGuard. Health commands can switch users but cannot set the
-// clock.
+// open the TUN device for userspace WireGuard. Health commands can switch users.
 func TestUnitPrivileges(t *testing.T) {
-	env := sharedCluster(t)
+	env := systemdCluster(t)
 	env.run(env.hostA, "systemd-analyze", "security", "--no-pager", "--threshold=70", "heddle") // in tenths of the exposure score
 	if daemonNS, hostNS := env.run(env.hostA, "readlink", "/proc/"+env.daemonPID(env.hostA)+"/ns/mnt"), env.run(env.hostA, "readlink", "/proc/1/ns/mnt"); daemonNS != hostNS {
 		t.Errorf("the daemon's mount namespace is %s, want the host's %s", daemonNS, hostNS)
 	}
-	env.attach(env.hostA, "a", "--health-timeout", "30s", "--health-cmd", "setpriv --reuid=65534 --clear-groups true && : <> /dev/net/tun && ! date -s now")
+	env.checkHealthCommand("setpriv --reuid=65534 --clear-groups true && : <> /dev/net/tun")
+}
+
+// Nothing in a container can set the clock, so only a virtual machine shows that the unit forbids it.
+func TestHealthCommandCannotSetClock(t *testing.T) {
+	sharedCluster(t).checkHealthCommand("! date -s now")
+}
+
+// checkHealthCommand fails the test unless a workload on hostA passes a health command.
+func (env testEnv) checkHealthCommand(command string) {
+	env.t.Helper()
+	env.attach(env.hostA, "a", "--health-timeout", "30s", "--health-cmd", command)
 	env.waitFor("the health check succeeds", func(ctx context.Context) error {
 		output, err := env.hostA.Output(ctx, "heddle", "endpoint", "ls", "--local", "--format", "{{.Health}}")
 		if err == nil && strings.TrimSpace(output) != overlay.HealthHealthy {
@@ -40,7 +50,7 @@ func TestUnitPrivileges(t *testing.T) {
 
 // Restarting, stopping or killing the unit loses no packets and recreates no links.
 func TestUnitRestartUnderTraffic(t *testing.T) {
-	env := sharedCluster(t)
+	env := systemdCluster(t)
 	env.attach(env.hostA, "a")
 	b := env.attach(env.hostB, "b")
 	stopPing := env.startPing(env.hostA, "a", b)

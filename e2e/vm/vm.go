@@ -1,13 +1,14 @@
 //go:build linux
 
-// Package vm runs test hosts as virtual machines, with Debian's kernel and systemd under qemu's CPU
-// emulation, connected by an in-process switch. It creates no links or mounts on the local machine,
-// and needs no package installed there but qemu.
+// Package vm runs test hosts that boot Debian with systemd, connected by an in-process switch. A
+// host is a virtual machine with Debian's kernel under qemu's CPU emulation, or a much faster
+// container on the local kernel. The package creates no links or mounts on the local machine, and
+// needs no package installed there but qemu.
 //
 // Programs that use it must call Main first, because the calling program is also the agent that
 // runs commands in a host. Build it with CGO_ENABLED=0, so that it does not depend on the host's C
-// library. A Lab does not outlive its process: qemu is killed with it, and the disks are anonymous
-// files.
+// library. The hosts are killed with the process that created them. The disks of virtual machines
+// are anonymous files; Close removes those of containers.
 package vm
 
 import (
@@ -28,9 +29,13 @@ type Config struct {
 	Memory int                     // MiB per host; default 1024
 	Bare   bool                    // do not install heddle
 	Files  func(root string) error // adds files to the hosts' root file system, staged at root
+
+	// Containers runs the hosts on this machine's kernel. They have no udev, and cannot set the
+	// clock, create devices or load modules.
+	Containers bool
 }
 
-// Lab is a set of virtual machines and their switch.
+// Lab is a set of hosts and their switch.
 type Lab struct {
 	image string
 	sw    *netSwitch
@@ -106,7 +111,7 @@ func (l *Lab) prepare(ctx context.Context, cfg Config) error {
 	}
 	for i := range cfg.Hosts {
 		h := &Host{lab: l, n: i + 1, memory: cfg.Memory}
-		if h.disk, err = newDisk(ctx, root, h, cfg.Hosts); err != nil {
+		if err := h.createDisk(ctx, root, cfg); err != nil {
 			return fmt.Errorf("failed to create the disk of %s: %w", h.Name(), err)
 		}
 		l.hosts = append(l.hosts, h)
@@ -121,7 +126,7 @@ func (l *Lab) Hosts() []*Host { return l.hosts }
 func (l *Lab) Close() error {
 	err := each(l.hosts, (*Host).PowerOff)
 	for _, h := range l.hosts {
-		h.disk.Close()
+		err = errors.Join(err, h.removeDisk())
 	}
 	return err
 }
