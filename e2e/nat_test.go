@@ -86,7 +86,6 @@ func TestNATedWorkers(t *testing.T) {
 	if err := env.Form(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	env.waitForGossip(m, cloud) // a NATed node may join only once every node's version is known
 	token := env.heddle(m, "token", "create", "worker", "-q")
 	for _, h := range []*lab.Host{home, sibling, office} {
 		out := env.shell(h.Name(), "heddle join "+m.Addr().String()+" --token "+token)

@@ -48,13 +48,9 @@ func TestPolicyDocument(t *testing.T) {
 	env.heddle(manager, "attach", "pg", "--network", "blue", "--tag", "db")
 	env.heddle(worker, "attach", "front", "--network", "blue", "--tag", "web")
 
-	env.waitFor(slowTimeout, "the manager knows the worker's version", func(ctx context.Context) error {
-		out, err := env.Do(ctx, manager, "policy", "apply", "blue", file, "--dry-run")
-		if err == nil && !strings.Contains(out, "+ allow from tag:web to tag:db on 5432/tcp") {
-			err = fmt.Errorf("got %q", out)
-		}
-		return err
-	})
+	if out := env.heddle(manager, "policy", "apply", "blue", file, "--dry-run"); !strings.Contains(out, "+ allow from tag:web to tag:db on 5432/tcp") {
+		t.Errorf("the dry run printed %q", out)
+	}
 	env.heddleFails(manager, 1, []string{"has no policy"}, "policy", "show", "blue")
 	env.heddle(manager, "policy", "apply", "blue", file)
 	env.waitFor(slowTimeout, "check names the rule", func(ctx context.Context) error {
