@@ -57,7 +57,7 @@ func startCluster(t *testing.T, cfg cluster.Config) testEnv {
 func startHosts(t *testing.T, cfg cluster.Config) testEnv {
 	t.Helper()
 	needRoot(t)
-	c, err := cluster.NewHosts(t.Context(), t.Name(), cfg)
+	c, err := cluster.NewHosts(t.Context(), t.Name(), withoutResync(cfg))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -72,6 +72,13 @@ func startHosts(t *testing.T, cfg cluster.Config) testEnv {
 	})
 	env.recordInventory()
 	return env
+}
+
+// withoutResync turns off the daemons' periodic resync, so that a missed kernel notification fails
+// a test however long it waits.
+func withoutResync(cfg cluster.Config) cluster.Config {
+	cfg.Lab.Env = append([]string{"HEDDLE_TEST_NO_RESYNC=1"}, cfg.Lab.Env...)
+	return cfg
 }
 
 func needRoot(t *testing.T) {
@@ -106,7 +113,7 @@ func sharedCluster(t *testing.T) testEnv {
 	c := idleCluster.Swap(nil)
 	if c == nil {
 		var err error
-		if c, err = cluster.New(context.Background(), "common", cluster.Config{Managers: 3, Workers: 2}); err != nil {
+		if c, err = cluster.New(context.Background(), "common", withoutResync(cluster.Config{Managers: 3, Workers: 2})); err != nil {
 			t.Fatal("failed to start the shared cluster:", err)
 		}
 	}

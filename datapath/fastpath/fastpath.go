@@ -115,7 +115,9 @@ func (l *Loop) Run(ctx context.Context) error {
 		}
 	})
 	w := worker{Loop: l, hostChanged: hostChanged, underlayLink: unknownLink}
-	nextResync := func() time.Time { return time.Now().Add(wake.ResyncDelay(resyncTime, len(w.cached.hops))) }
+	nextResync := func() time.Time {
+		return time.Now().Add(wake.ResyncDelay(wake.Backstop(resyncTime), len(w.cached.hops)))
+	}
 	renew, resync := wake.Tick(renewEvery), nextResync()
 	var settled <-chan time.Time
 	for ended := l.reconciler.RoundEnded(); ctx.Err() == nil; {

@@ -49,7 +49,7 @@ func isForeignChain(m syscall.NetlinkMessage) bool {
 // change, and periodically. It runs until ctx is done.
 func (h *Host) WatchHost(ctx context.Context, changed func()) error {
 	w := subscription{
-		protocol: unix.NETLINK_ROUTE, settle: hostSettle, sweep: hostSweep,
+		protocol: unix.NETLINK_ROUTE, settle: hostSettle, sweep: wake.Backstop(hostSweep),
 		groups: []int{
 			unix.RTNLGRP_LINK, unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV6_IFADDR,
 			unix.RTNLGRP_IPV4_ROUTE, unix.RTNLGRP_IPV6_ROUTE,

@@ -299,7 +299,7 @@ func (l *Loop) Run(ctx context.Context) error {
 	for {
 		if n := l.countBalancers(); n > 0 || l.FallbackReason() != nil {
 			if sweep == nil {
-				sweep = time.After(wake.ResyncDelay(l.cfg.Sweep, n))
+				sweep = time.After(wake.ResyncDelay(wake.Backstop(l.cfg.Sweep), n))
 			}
 			if look == nil {
 				look = wake.Tick(checkEvery)

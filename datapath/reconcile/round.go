@@ -144,7 +144,7 @@ func (w *worker) attempt(ctx context.Context, want *datapath.Config) result {
 			seen.MarkFirstRead()
 		}
 		w.cache, r.read = seen, true
-		w.nextRead = time.Now().Add(wake.ResyncDelay(w.cfg.Resync, len(want.Links)+len(want.FDB)/2))
+		w.nextRead = time.Now().Add(wake.ResyncDelay(wake.Backstop(w.cfg.Resync), len(want.Links)+len(want.FDB)/2))
 	}
 	defer w.kernel.CloseForeign()
 	for _, run := range datapath.Batches(datapath.Diff(w.cache, want)) {

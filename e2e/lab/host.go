@@ -55,7 +55,7 @@ func newHost(l *Lab, n int, cfg Config) (*Host, error) {
 	if cfg.Bin != "" {
 		path = cfg.Bin + ":" + path
 	}
-	h.cfg = setup{Name: h.Name(), Data: dir + "/data", Hosts: hosts, Path: path}
+	h.cfg = setup{Name: h.Name(), Data: dir + "/data", Hosts: hosts, Path: path, Env: cfg.Env}
 	h.cmd = exec.Command("/proc/self/exe", initArg)
 	h.cmd.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: unix.CLONE_NEWNET | unix.CLONE_NEWNS | unix.CLONE_NEWPID | unix.CLONE_NEWUTS |

@@ -79,6 +79,7 @@ func (s *supervisor) run() {
 		"GORACE=atexit_sleep_ms=0 log_path=" + filepath.Join(filepath.Dir(cfg.Data), raceLog),
 		"HOSTNAME=" + cfg.Name, "DOCKER_CONFIG=" + dockerConfig,
 	}
+	s.env = append(s.env, cfg.Env...)
 	s.sendEvent(event{What: up})
 	for {
 		var r request

@@ -32,6 +32,8 @@ type Config struct {
 	MTU   int    // of the underlay; default 1500
 	IPv6  bool   // adds IPv6 to the underlay
 	Bin   string // directory prepended to the hosts' PATH, if set
+	// Env is added to the environment of every process in the hosts.
+	Env []string
 	// Dir is the parent of the lab's directory and should be on a real disk. It defaults to
 	// $HEDDLE_LAB_DIR or /var/tmp/heddle-lab.
 	Dir string

@@ -2,6 +2,7 @@ package wake
 
 import (
 	"math/rand/v2"
+	"os"
 	"time"
 )
 
@@ -23,4 +24,13 @@ const (
 func ResyncDelay(base time.Duration, objects int) time.Duration {
 	d := base * time.Duration(min(max(objects, resyncObjects), maxStretch*resyncObjects)) / resyncObjects
 	return d - rand.N(d/5+1)
+}
+
+// Backstop returns the interval d of a periodic check that only covers missed notifications. Such a
+// check would hide a missed notification from the end-to-end tests, so they postpone it.
+func Backstop(d time.Duration) time.Duration {
+	if os.Getenv("HEDDLE_TEST_NO_RESYNC") != "" {
+		return 24 * time.Hour
+	}
+	return d
 }
