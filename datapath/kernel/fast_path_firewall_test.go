@@ -20,6 +20,7 @@ import (
 // A rule for one node applies to that node's packets, and leaves the others on the second stage.
 // Before Linux 6.6, all nodes stay on the first stage.
 func TestHostBypassExcludesOneNode(t *testing.T) {
+	t.Parallel()
 	stage := bestStage()
 	l := newFastLab(t, stage)
 	l.b.o.Members = append(l.b.o.Members, vtep(2))
@@ -98,6 +99,7 @@ func TestHostBypassEndsWhileReconcilerIsBusy(t *testing.T) {
 // A bridge as the underlay allows the second stage, except with br_netfilter before Linux 6.15.
 // Firewalls in the workload and on the bridge work at either stage.
 func TestHostBypassOnBridge(t *testing.T) {
+	t.Parallel()
 	stage := bestStage()
 	l := newFastLab(t, stage)
 	host := hostPath(l.b.host)

@@ -56,6 +56,7 @@ func flowHashes(t *testing.T, host string) *ebpf.Map {
 // GSO packets take the VXLAN device and small ones bypass it. fq_codel picks a queue by skb->hash,
 // so it reorders a connection whose packets have two hashes.
 func TestFastPathFlowHashIsStable(t *testing.T) {
+	t.Parallel()
 	l := newFastLab(t, bestStage())
 	hashes := flowHashes(t, hostPath(l.a.host))
 	at := netip.AddrPortFrom(l.remote.IPv4(), testPort)
@@ -88,6 +89,7 @@ func TestFastPathFlowHashIsStable(t *testing.T) {
 
 // GRO treats packets with and without an outer checksum as two flows.
 func TestFastPathSendsOuterChecksums(t *testing.T) {
+	t.Parallel()
 	l := newFastLab(t, bestStage())
 	run(t, hostPath(l.a.host), "ethtool", "-K", "eth0", "tx", "off") // so that checksums are final
 	wire := capture(t, hostPath(l.b.host), "eth0")

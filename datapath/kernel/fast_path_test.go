@@ -166,6 +166,7 @@ func transfer(t *testing.T, from, to datapathtest.Endpoint, at netip.Addr) {
 }
 
 func TestFastPathCarriesTraffic(t *testing.T) {
+	t.Parallel()
 	onEachStage(t, func(t *testing.T, l *fastLab, stage fastpath.Stage) {
 		for at, maxSize := range map[netip.Addr]int{l.remote.IPv4(): 1450 - 28, l.remote.IPv6(): 1450 - 48} {
 			for _, size := range []int{1, maxSize} {
@@ -191,6 +192,7 @@ func TestFastPathCarriesTraffic(t *testing.T) {
 // Between veths, GSO packets are not segmented and checksums are not computed. Here the sender must
 // do both, and the receiver verifies the checksums or reassembles segments with GRO.
 func TestFastPathWithoutOffloads(t *testing.T) {
+	t.Parallel()
 	l := newFastLab(t, bestStage())
 	for _, gro := range []string{"off", "on"} {
 		for _, n := range []*fastNode{l.a, l.b} {
@@ -205,6 +207,7 @@ func TestFastPathWithoutOffloads(t *testing.T) {
 
 // The programs write the same headers as the VXLAN device, except for the IP ID and checksums.
 func TestFastPathMatchesKernelEncapsulation(t *testing.T) {
+	t.Parallel()
 	l := newFastLab(t, bestStage())
 	to := listenUDP(t, l.remote.NS.Path, netip.AddrPortFrom(l.remote.IPv4(), testPort))
 	from := listenUDP(t, l.local.NS.Path, netip.AddrPortFrom(l.local.IPv4(), testPort))
@@ -232,6 +235,7 @@ func TestFastPathMatchesKernelEncapsulation(t *testing.T) {
 }
 
 func TestFastPathForgeries(t *testing.T) {
+	t.Parallel()
 	onEachStage(t, func(t *testing.T, l *fastLab, _ fastpath.Stage) {
 		from, want := rawSocket(t, l.local.NS.Path, "eth0"), l.a.dropped(t, "e1")
 		for _, ends := range [][2]datapathtest.Endpoint{{l.local2, l.remote}, {l.remote, l.local2}} {
@@ -304,6 +308,7 @@ func TestFastPathFollowsDesiredState(t *testing.T) {
 }
 
 func TestFastPathFollowsMTUsAndRoutes(t *testing.T) {
+	t.Parallel()
 	l := newFastLab(t, bestStage())
 	a, b, router := hostPath(l.a.host), hostPath(l.b.host), hostPath(l.nonMember)
 	takes := func(size int, want fastpath.Stage) {

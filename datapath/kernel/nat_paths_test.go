@@ -113,6 +113,7 @@ func (s *relayedLab) endpoint(t *testing.T, i int) (at netip.AddrPort) {
 // WireGuard's traffic moves between the relay and direct paths of both families. The probes must
 // work with either implementation, although they use its ports.
 func TestRelayedAndDirectPaths(t *testing.T) {
+	t.Parallel() // the only parallel test with WireGuard, whose control sockets are outside the namespaces
 	s := startRelayed(t)
 	f := s.stream(t, 0, 1, 20*time.Millisecond)
 	// Hole punching pauses for up to 65 s between attempts.
