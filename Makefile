@@ -180,7 +180,7 @@ install: need-build ## build if needed, then install the binaries, systemd units
 	install -D -m 644 -t $(DESTDIR)$(PREFIX)/lib/systemd/network deploy/systemd/00-heddle.network deploy/systemd/00-heddle.link
 	install -D -m 644 -t $(DESTDIR)/usr/lib/NetworkManager/conf.d deploy/NetworkManager/heddle.conf
 	install -D -m 644 -t $(DESTDIR)$(PREFIX)/lib/sysctl.d deploy/sysctl.d/00-heddle.conf
-	install -D -m 644 -t $(DESTDIR)/usr/lib/firewalld/services deploy/firewalld/heddle.xml
+	install -D -m 644 -t $(DESTDIR)/usr/lib/firewalld/services deploy/firewalld/*.xml
 	test -e $(DESTDIR)/etc/ufw/applications.d/heddle || install -D -m 644 -t $(DESTDIR)/etc/ufw/applications.d deploy/ufw/heddle
 	install -d -m 755 $(DESTDIR)/etc/heddle
 	test -e $(DESTDIR)/etc/heddle/heddle.toml || install -m 644 deploy/heddle.toml $(DESTDIR)/etc/heddle/heddle.toml
@@ -192,7 +192,8 @@ uninstall: ## remove the installed files, except configuration and state
 	rm -f $(DESTDIR)$(PREFIX)/lib/systemd/network/00-heddle.network $(DESTDIR)$(PREFIX)/lib/systemd/network/00-heddle.link
 	rm -f $(DESTDIR)$(PREFIX)/lib/sysctl.d/00-heddle.conf
 	test -e $(DESTDIR)/usr/bin/heddle || rm -f $(DESTDIR)/usr/lib/NetworkManager/conf.d/heddle.conf \
-		$(DESTDIR)/usr/lib/firewalld/services/heddle.xml $(DESTDIR)/etc/ufw/applications.d/heddle # a package owns them, too
+		$(patsubst deploy/firewalld/%,$(DESTDIR)/usr/lib/firewalld/services/%,$(wildcard deploy/firewalld/*.xml)) \
+		$(DESTDIR)/etc/ufw/applications.d/heddle # a package owns them, too
 	@echo 'Left in place: $(DESTDIR)/etc/heddle and $(DESTDIR)/var/lib/heddle'
 
 packages: need-go ## write dist/: deb, rpm, apk, archives, image, installer, sums; PLATFORMS=linux/amd64 selects platforms

@@ -52,6 +52,8 @@ func TestInstallUsesExistingBinary(t *testing.T) {
 		"opt/heddle/share/heddle/grafana.json":                 "heddle_endpoints",
 		"opt/heddle/lib/sysctl.d/00-heddle.conf":               "gc_thresh3",
 		"usr/lib/firewalld/services/heddle.xml":                "<service>",
+		"usr/lib/firewalld/services/heddle-nodes.xml":          "4789",
+		"usr/lib/firewalld/services/heddle-devices.xml":        "5382",
 		"etc/ufw/applications.d/heddle":                        "[heddle]",
 		"etc/heddle/heddle.toml":                               "data-dir",
 	} {

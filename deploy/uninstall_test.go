@@ -42,7 +42,8 @@ func TestUninstall(t *testing.T) {
 	run("uninstall")
 	want := []string{
 		"etc/heddle", "etc/heddle/heddle.toml", "etc/ufw/applications.d/heddle", "opt/heddle", "usr/bin/heddle",
-		"usr/lib/NetworkManager/conf.d/heddle.conf", "usr/lib/firewalld/services/heddle.xml",
+		"usr/lib/NetworkManager/conf.d/heddle.conf", "usr/lib/firewalld/services/heddle-devices.xml",
+		"usr/lib/firewalld/services/heddle-nodes.xml", "usr/lib/firewalld/services/heddle.xml",
 	}
 	if got := left(); !slices.Equal(got, want) {
 		t.Errorf("with a package installed, remaining files = %q, want %q", got, want)

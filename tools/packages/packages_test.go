@@ -118,6 +118,7 @@ func TestReleaseFiles(t *testing.T) {
 		"usr/bin/heddle", "usr/libexec/heddle/heddle", "etc/heddle/heddle.toml", "usr/lib/systemd/system/heddle.service",
 		"usr/lib/NetworkManager/conf.d/heddle.conf", "usr/share/man/man1/heddle.1.gz", "usr/share/doc/heddle/copyright",
 		"etc/ufw/applications.d/heddle", "usr/lib/firewalld/services/heddle.xml", "usr/lib/sysctl.d/00-heddle.conf",
+		"usr/lib/firewalld/services/heddle-nodes.xml", "usr/lib/firewalld/services/heddle-devices.xml",
 	} {
 		if !strings.Contains(string(out), "./"+name+"\n") {
 			t.Errorf("the deb lacks %s:\n%s", name, out)
