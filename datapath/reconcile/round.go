@@ -184,6 +184,10 @@ func (w *worker) apply(ctx context.Context, run []datapath.Op, r *result) {
 			r.ops++
 		case ctx.Err() == nil:
 			r.resync = r.resync || datapath.FaultOf(err) == ""
+			if ns := op.At().NS; datapath.FaultOf(err) == datapath.Blocked {
+				// Even a return to the previous policy, or to none, must now be written.
+				w.cache.Policies[ns] = datapath.PolicyState{NS: ns, Digest: datapath.Altered}
+			}
 			r.fail(op, err)
 		}
 	}
