@@ -111,7 +111,7 @@ func (s *pushes) publish(
 
 // awaitLivePeers waits until a push is acknowledged by all peers but those that seem to be down.
 func (s *pushes) awaitLivePeers(ctx context.Context, p *push) {
-	seemsLive := func(id overlay.NodeID) bool { return !s.liveness.isDead(id) && !s.backlog.isSilent(id) }
+	seemsLive := func(id overlay.NodeID) bool { return !s.backlog.isSilent(id) }
 	for {
 		select {
 		case <-p.done:
