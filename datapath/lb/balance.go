@@ -11,6 +11,7 @@
 package lb
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -210,21 +211,29 @@ func (l *Loop) syncSockets() {
 }
 
 // Wait blocks until the last Set has been processed for the given namespaces. It returns the error
-// of the first one that failed, if any.
+// of the first one that failed, if any. Later calls of Set do not prolong the wait.
 func (l *Loop) Wait(ctx context.Context, namespaces ...datapath.NS) error {
+	l.mu.Lock()
+	asked := l.version
+	l.mu.Unlock()
+
+	awaited := map[*worker]uint64{} // each worker's version once it has been given that Set
 	for {
 		l.mu.Lock()
-		moved, busy := l.progress, l.done != l.version
+		moved, dispatched := l.progress, l.done >= asked
+		busy := !dispatched
 		var failed error
 		for _, ns := range namespaces {
 			busy = busy || l.absent[ns]
-			if k := l.workers[ns]; k != nil {
-				done, err := k.settled()
-				busy = busy || !done
-				if failed == nil {
-					failed = err
-				}
+			k := l.workers[ns]
+			if k == nil || !dispatched {
+				continue
 			}
+			version, done, err := k.status()
+			if awaited[k] == 0 {
+				awaited[k] = version
+			}
+			busy, failed = busy || done < awaited[k], cmp.Or(failed, err)
 		}
 		l.mu.Unlock()
 		if !busy {
@@ -244,7 +253,7 @@ func (l *Loop) Errs() map[datapath.NS]error {
 	defer l.mu.Unlock()
 	out := map[datapath.NS]error{}
 	for ns, k := range l.workers {
-		if _, err := k.settled(); err != nil {
+		if _, _, err := k.status(); err != nil {
 			out[ns] = err
 		}
 	}

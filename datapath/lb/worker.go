@@ -116,10 +116,11 @@ func (k *worker) setChecked(checked bool) {
 // stay as long as the namespace.
 func (k *worker) hasTCPRules() bool { return slices.ContainsFunc(k.installed, (*datapath.VIP).HasTCP) }
 
-func (k *worker) settled() (bool, error) {
+// status returns the latest version, and the last one that was processed with its result.
+func (k *worker) status() (version, done uint64, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return k.done == k.version, k.err
+	return k.version, k.done, k.err
 }
 
 func (k *worker) unwanted() bool {
