@@ -203,22 +203,10 @@ func (env testEnv) createNetwork(h *lab.Host, flags ...string) string {
 // attach attaches a workload that is detached when the test ends.
 func (env testEnv) attach(h *lab.Host, name, network string, flags ...string) cluster.Endpoint {
 	env.t.Helper()
-	if err := env.tryAttach(h, name, network, flags...); err != nil {
-		env.t.Log(err)
-		env.unacknowledged.Store(true)
+	if warning := env.heddleStderr(h, append([]string{"attach", name, "--network", network}, flags...)...); strings.Contains(warning, "not acknowledged") {
+		env.t.Log(warning)
 	}
 	return env.detachLater(h, name)
-}
-
-// tryAttach runs an attach, which must succeed. If it warns that a node has not acknowledged the
-// workload, tryAttach returns the warning. A busy node can exceed the 100 ms that an attach waits.
-func (env testEnv) tryAttach(h *lab.Host, name, network string, flags ...string) error {
-	env.t.Helper()
-	warning := env.heddleStderr(h, append([]string{"attach", name, "--network", network}, flags...)...)
-	if strings.Contains(warning, "not acknowledged") {
-		return errors.New(warning)
-	}
-	return nil
 }
 
 // detachLater returns a workload's endpoint, and detaches the workload when the test ends.
@@ -233,15 +221,6 @@ func (env testEnv) detachLater(h *lab.Host, name string) cluster.Endpoint {
 		env.t.Fatalf("%s does not list %s after attaching it", h.Name(), name)
 	}
 	return e
-}
-
-// afterAttach runs a check that depends on earlier attaches. It runs once if all of them were
-// acknowledged. Otherwise heddle promises only that it passes eventually, so it is awaited.
-func (env testEnv) afterAttach(check func(context.Context) error) error {
-	if env.unacknowledged.Load() {
-		return eventually(env.t.Context(), testenv.Timeout, check)
-	}
-	return check(env.t.Context())
 }
 
 // endpoint returns the endpoint of a workload on h, or the zero Endpoint if there is none.
@@ -275,11 +254,11 @@ func (env testEnv) ping(h *lab.Host, workload string, to ...netip.Addr) error {
 }
 
 // checkReachable fails the test unless the first ping to each of the endpoint's addresses gets a
-// reply. See afterAttach for the exception.
+// reply.
 func (env testEnv) checkReachable(h *lab.Host, workload string, to cluster.Endpoint) {
 	env.t.Helper()
 	for _, a := range endpointAddrs(to) {
-		if err := env.afterAttach(func(context.Context) error { return env.ping(h, workload, a) }); err != nil {
+		if err := env.ping(h, workload, a); err != nil {
 			env.t.Errorf("%s cannot reach %s: %v", workload, to.Name, err)
 		}
 	}
@@ -319,9 +298,6 @@ func eventually(ctx context.Context, d time.Duration, step func(context.Context)
 // with the times of the losses, if any ping was lost.
 func (env testEnv) startPing(h *lab.Host, workload string, to ...netip.Addr) func() {
 	env.t.Helper()
-	if env.unacknowledged.Load() {
-		env.waitFor(testenv.Timeout, "a first reply to "+workload, func(context.Context) error { return env.ping(h, workload, to...) })
-	}
 	return env.startPingWith(h, 10*time.Millisecond, to, func(args []string) []string { return inNetns(workload, args) })
 }
 

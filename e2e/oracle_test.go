@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -31,8 +30,6 @@ type finalChecks struct {
 	checked  map[*testing.T]bool
 	before   map[*lab.Host]map[string]int // each host's inventory before it joined a cluster
 	modified map[*lab.Host]bool           // hosts that the test has modified directly
-
-	unacknowledged atomic.Bool // an attach returned before every node had acknowledged it
 }
 
 func newFinalChecks() *finalChecks {
