@@ -70,8 +70,8 @@ func namespaceRules(n datapath.Namespace) table {
 		if n.Uplink == "" {
 			t.chains = append(t.chains, resetFilterChains()...)
 		}
-	} else if routesBetweenSubnets(n) {
-		t.text += " subnets"
+	} else if n.Uplink != "" || routesBetweenSubnets(n) { // replies to a transit address also return to the bridge
+		t.text += " redirects"
 		t.chains = append(t.chains, redirectsChain())
 	}
 	if n.TCPMTU != 0 { // so that clampRules is also removed when it is no longer needed
