@@ -13,6 +13,8 @@ import (
 
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath/hostinfo"
 )
 
 //go:generate bpf/compile.sh bpf/fastpath.o
@@ -85,6 +87,11 @@ func openObjects(dir string, elf []byte) (*objects, error) {
 
 // loadError explains in one line why the kernel rejected a map or program.
 func loadError(err error) error {
+	// Such a kernel also charges maps to RLIMIT_MEMLOCK and so reports EPERM, but a higher limit would
+	// not make it accept the programs.
+	if release, older := hostinfo.OlderThan(5, 11); older {
+		return fmt.Errorf("the eBPF programs require Linux 5.11, but this is %s", release)
+	}
 	if v, is := errors.AsType[*ebpf.VerifierError](err); is && len(v.Log) > 0 {
 		return fmt.Errorf("the verifier refuses the eBPF programs, which require Linux 5.11: %w", v)
 	}

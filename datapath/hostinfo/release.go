@@ -57,6 +57,14 @@ func checkRelease(release string) error {
 		"Linux %s is not supported; upgrade the kernel to %d.%d or later", release, minVersion.major, minVersion.minor)
 }
 
+// OlderThan reports whether the running kernel is known to be older than a version, and returns its
+// release.
+func OlderThan(major, minor int) (release string, older bool) {
+	release, _ = kernelRelease()
+	v, ok := parseRelease(release)
+	return release, ok && !v.atLeast(version{major, minor})
+}
+
 // ScrubsRedirects reports whether the running kernel is known to reset a packet's conntrack state in
 // bpf_redirect_peer.
 func ScrubsRedirects() bool {

@@ -26,6 +26,11 @@ func (s Sockets) Cookie(ns datapath.NS) (id uint64, err error) {
 		id, err = unix.GetsockoptUint64(fd, unix.SOL_SOCKET, unix.SO_NETNS_COOKIE)
 		return err
 	})
+	if errors.Is(err, unix.ENOPROTOOPT) {
+		var u unix.Utsname
+		_ = unix.Uname(&u) // cannot fail with a valid buffer
+		return 0, fmt.Errorf("namespace cookies require Linux 5.14, but this is %s: %w", unix.ByteSliceToString(u.Release[:]), err)
+	}
 	if err != nil {
 		return 0, fmt.Errorf("failed to get the cookie of namespace %s: %w", ns, err)
 	}
