@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"time"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
+	"github.com/heddle-net/heddle/overlay/naming"
 )
 
 func detachCmd(c *cli) *cobra.Command {
@@ -17,6 +19,7 @@ func detachCmd(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "detach NAME", Short: "Detach a workload from its networks", Args: oneArg("NAME"),
 		Long: `Detach a workload from all of its networks, or from those given with --network.
+An endpoint's ID or address, or NAME.NETWORK, selects only that network.
 
 A service backend is drained first. The other nodes stop sending it new
 connections, and it is detached when its last connection closes or the grace
@@ -26,13 +29,17 @@ period ends. To cut the wait short, run detach again with a shorter --grace.`,
 		"network to detach from, by name or ID; all networks if omitted", trimmed(nonEmpty))
 	addGrace(cmd, &r.Grace)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		r.Name = args[0]
 		if len(networks) == 0 {
 			networks = []string{""}
 		}
 		var failures []error
-		for _, r.Network = range unique(networks) {
-			failures = append(failures, c.detach(cmd, r))
+		ref := args[0]
+		for _, network := range unique(networks) {
+			failures = append(failures, c.onLocalWorkload(cmd, ref, func(w naming.Workload) error {
+				ref = w.Name // an alias disappears with its endpoint
+				r.Name, r.Network = w.Name, cmp.Or(network, string(w.Network))
+				return c.detach(cmd, r)
+			}))
 		}
 		err := errors.Join(failures...)
 		if err == nil {

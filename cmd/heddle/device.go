@@ -11,6 +11,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
+	"github.com/heddle-net/heddle/overlay/naming"
 )
 
 func deviceCmd(c *cli) *cobra.Command {
@@ -37,9 +38,9 @@ type deviceRow struct {
 	isLocal bool
 }
 
-// listDevices returns the devices of all nodes on a manager, and otherwise or if localOnly is set,
+// deviceEndpoints returns the devices of all nodes on a manager, and otherwise or if localOnly is set,
 // those of this node.
-func listDevices(ctx context.Context, cl *local.Client, localOnly bool) (rows []deviceRow, err error) {
+func deviceEndpoints(ctx context.Context, cl *local.Client, localOnly bool) ([]overlay.Endpoint, error) {
 	if !localOnly {
 		s, err := cl.Status(ctx)
 		if err != nil {
@@ -48,15 +49,19 @@ func listDevices(ctx context.Context, cl *local.Client, localOnly bool) (rows []
 		localOnly = s.Role != overlay.Manager
 	}
 	all, err := cl.Endpoints(ctx, localOnly)
+	return slices.DeleteFunc(all, func(e overlay.Endpoint) bool { return e.Device == nil }), err
+}
+
+func listDevices(ctx context.Context, cl *local.Client, localOnly bool) (rows []deviceRow, err error) {
+	all, err := deviceEndpoints(ctx, cl, localOnly)
 	for _, e := range all {
-		if d := e.Device; d != nil {
-			rows = append(rows, deviceRow{
-				ID: e.ID, Name: e.Name, Node: e.NodeName, NodeID: e.Node, Network: e.NetworkName,
-				NetworkID: e.NetworkID, IPv4: formatPrefix(e.IPv4), IPv6: formatPrefix(e.IPv6), State: e.State,
-				PublicKey: d.PublicKey, Tags: e.Tags, Expires: d.Expires, LastHandshake: d.LastHandshake,
-				isLocal: e.Namespace != "",
-			})
-		}
+		d := e.Device
+		rows = append(rows, deviceRow{
+			ID: e.ID, Name: e.Name, Node: e.NodeName, NodeID: e.Node, Network: e.NetworkName,
+			NetworkID: e.NetworkID, IPv4: formatPrefix(e.IPv4), IPv6: formatPrefix(e.IPv6), State: e.State,
+			PublicKey: d.PublicKey, Tags: e.Tags, Expires: d.Expires, LastHandshake: d.LastHandshake,
+			isLocal: e.Namespace != "",
+		})
 	}
 	return rows, err
 }
@@ -139,28 +144,27 @@ and their open connections carry no more traffic.`,
 const locateTimeout = 3 * time.Second
 
 // findDevice returns one of this node's devices. If it is on another node, the error names that.
-func findDevice(ctx context.Context, cl *local.Client, ref string) (deviceRow, error) {
-	identify := func(r deviceRow) (id, name string) {
-		if len(ref) < len(shorten(string(r.ID))) { // a mistaken name such as "db" must not match an ID
-			return "", r.Name
-		}
-		return string(r.ID), r.Name
-	}
-	own, err := listDevices(ctx, cl, true)
+func findDevice(ctx context.Context, cl *local.Client, ref string) (overlay.Endpoint, error) {
+	own, err := deviceEndpoints(ctx, cl, true)
 	if err != nil {
-		return deviceRow{}, err
+		return overlay.Endpoint{}, err
 	}
-	d, err := overlay.Find("device", ref, own, identify)
+	w, err := naming.Find(own, ref)
+	if err == nil {
+		return w.Endpoints[0], nil
+	}
 	if overlay.KindOf(err) != overlay.NotFound {
-		return d, err
+		return overlay.Endpoint{}, err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, locateTimeout)
 	defer cancel()
-	all, _ := listDevices(ctx, cl, false)
-	if d, err := overlay.Find("device", ref, all, identify); err == nil && !d.isLocal {
+	all, _ := deviceEndpoints(ctx, cl, false)
+	if remote := naming.Match(all, ref); len(remote) > 0 && remote[0].Namespace == "" {
+		d := remote[0]
 		return d, overlay.Errorf(overlay.NotFound,
-			"device %s connects to node %s; run `heddle device rm %s` on that node", d.Name, d.Node, d.Name)
+			"device %s connects to node %s; run `heddle device rm %s` on that node", d.Name, d.NodeName, d.Name)
 	}
-	return d, overlay.Errorf(overlay.NotFound,
+	return overlay.Endpoint{}, overlay.Errorf(overlay.NotFound,
 		"device %q not found on this node; run `heddle device ls` on a manager to list all devices", ref)
 }

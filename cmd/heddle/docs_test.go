@@ -19,6 +19,8 @@ func TestDocs(t *testing.T) {
 	b.WriteString("# CLI reference\n\n" +
 		"This page is generated from the help in `cmd/heddle` by `go test ./cmd/heddle -update`. Do not edit it.\n\n" +
 		"- Flags can come before or after arguments.\n- Refer to a network, node, endpoint or service by name, ID or ID prefix.\n" +
+		"- A workload can also be given as `NODE/NAME`, by its address, or by a DNS name such as an alias or `NAME.NETWORK`. A name\n" +
+		"  that matches several workloads is refused. Commands that change a workload look only on their own node.\n" +
 		"- If a single-value flag is repeated, the last value is used and a warning is printed.\n" +
 		"- Flags for addresses and subnets accept comma-separated lists.\n" +
 		"- The exit code is 0 on success, 1 on failure and 2 for an invalid command line. `run` exits with its command's code.\n- Every error is one line on stderr.\n")

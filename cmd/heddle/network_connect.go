@@ -6,6 +6,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/naming"
 )
 
 func networkConnect(c *cli) *cobra.Command {
@@ -19,15 +20,17 @@ func networkConnect(c *cli) *cobra.Command {
 	tapFlags(cmd.Flags(), &f.req.Tap)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		f.networks, f.req.Connect = args[:1], true
-		requests, err := f.requests(c, cmd, args[1])
-		if err != nil {
+		return c.onLocalWorkload(cmd, args[1], func(w naming.Workload) error {
+			requests, err := f.requests(c, cmd, w.Name)
+			if err != nil {
+				return err
+			}
+			e, err := c.attach(cmd, requests[0])
+			if err == nil {
+				c.printf("%s\n", endpointLine(e))
+			}
 			return err
-		}
-		e, err := c.attach(cmd, requests[0])
-		if err == nil {
-			c.printf("%s\n", endpointLine(e))
-		}
-		return err
+		})
 	}
 	return cmd
 }
@@ -42,12 +45,16 @@ func networkDisconnect(c *cli) *cobra.Command {
 	cmd.Flags().BoolVarP(&force, "force", "f", false, "do not fail if the workload is not connected")
 	addGrace(cmd, &grace)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		err := c.detach(cmd, overlay.DetachRequest{Name: args[1], Network: args[0], Grace: grace})
+		name := args[1]
+		err := c.onLocalWorkload(cmd, name, func(w naming.Workload) error {
+			name = w.Name
+			return c.detach(cmd, overlay.DetachRequest{Name: name, Network: args[0], Grace: grace})
+		})
 		if force && overlay.KindOf(err) == overlay.NotFound {
 			err = nil
 		}
 		if err == nil {
-			c.printf("%s\n", args[1])
+			c.printf("%s\n", name)
 		}
 		return err
 	}

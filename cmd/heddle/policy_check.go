@@ -19,9 +19,9 @@ func policyCheckCmd(c *cli) *cobra.Command {
 		Long: `Show whether a network's policy allows a connection, and by which rule. No
 packet is sent. The exit code is 1 if no rule allows it, in audit mode too.
 
-SOURCE and DEST are each a workload (NAME or NODE/NAME), tag:NAME, an IP address,
-host or outside. DEST may also be a service or a DNS name. PORT is a number with
-an optional protocol, such as 5432 or 53/udp, or icmp.`,
+SOURCE and DEST are each one workload, tag:NAME, an IP address, host or outside.
+DEST may also be a service or an external DNS name. PORT is a number with an
+optional protocol, such as 5432 or 53/udp, or icmp.`,
 	}
 	cmd.Flags().StringVar(&network, "network", "", "`name` of the network (default: every network that has both ends)")
 	cmd.Flags().StringVar(&file, "file", "", "check against the policy in this `file` instead of the applied one")

@@ -24,6 +24,8 @@ func traceCmd(c *cli) *cobra.Command {
 of the path: its desired state, its state in the kernel, and whether the packet
 arrived. The first stage that fails is reported with its likely cause and a fix.
 
+Name a replica as NODE/NAME. DNS names, IDs and addresses work too.
+
 TO can also be a service, a node with a published port, a floating IP, or an
 external address. FROM can be the address of an external client, if TO is a node
 or a floating IP and --port is published there. The nodes then inspect the
@@ -33,7 +35,8 @@ A virtual machine is traced as far as its tap; the guest cannot be inspected.
 
 The test packet is an ICMP echo request. With --port, it is a TCP connection
 that is closed immediately, or one UDP datagram. If the network has a policy, the
-trace names the rule that allows the packet, or reports that none does.
+trace names the rule that allows the packet, or reports that none does. Test
+packets do not appear in the flow log.
 
 The command runs on any node and does not need a manager. A node that does not
 respond within 5 seconds is reported as such. The exit code is 1 if either path

@@ -272,8 +272,10 @@ func TestQuery(t *testing.T) {
 	scopes := []Scope{{Network: overlay.NetworkRow{Name: "open"}}, {
 		Policy: mustParse(t, sample),
 		Network: overlay.NetworkRow{ID: "1", Name: "blue", Endpoints: []overlay.Endpoint{
-			{ID: "a", Name: "front", NodeName: "n1", Tags: []string{"web"}, IPv4: prefix("10.1.0.2/24"), IPv6: prefix("fd00::2/64")},
-			{ID: "b", Name: "pg", NodeName: "n2", Tags: []string{"db"}, IPv4: prefix("10.1.0.3/24"), Aliases: []string{"pg.main"}},
+			{ID: "a", Name: "front", NodeName: "n1", NetworkName: "blue", Tags: []string{"web"}, IPv4: prefix("10.1.0.2/24"), IPv6: prefix("fd00::2/64")},
+			{ID: "b", Name: "pg", NodeName: "n2", NetworkName: "blue", Tags: []string{"db"}, IPv4: prefix("10.1.0.3/24"), Aliases: []string{"pg.main"}},
+			{ID: "c", Name: "job", NodeName: "n1", NetworkName: "blue", IPv4: prefix("10.1.0.4/24")},
+			{ID: "d", Name: "job", NodeName: "n2", NetworkName: "blue", IPv4: prefix("10.1.0.5/24")},
 		}},
 		Services: []overlay.ServiceRow{{
 			Name: "sql", NetworkID: "1", VIPs: []netip.Addr{netip.MustParseAddr("10.1.0.9")},
@@ -281,20 +283,25 @@ func TestQuery(t *testing.T) {
 		}},
 	}}
 	for query, want := range map[string]string{
-		"front pg:5432":              "n1/front n2/pg:5432/tcp allowed by rule 1",
-		"n1/front pg.main:icmp":      "n1/front n2/pg:icmp allowed by rule 1",
-		"fd00::2 [2001:db8::1]:443":  "n1/front [2001:db8::1]:443/tcp allowed by rule 2",
-		"10.1.0.2 sql:80":            "n1/front n2/pg:5432/tcp allowed by rule 1",
-		"front 10.1.0.9:80":          "n1/front n2/pg:5432/tcp allowed by rule 1",
-		"front api.example.com:443":  "n1/front dns:api.example.com:443/tcp allowed by rule 2",
-		"tag:db tag:web:22":          "tag:db tag:web:22/tcp denied",
-		"outside front:9/sctp":       "outside n1/front:9/sctp allowed by rule 3",
-		"nosuch pg:1":                `source "nosuch" not found`,
-		"front nosuch:1":             `destination "nosuch" not found`,
-		"outside host:1":             "no network policy applies",
-		"front pg":                   "has no port",
-		"front pg:1-2":               "use one port",
-		"dns:example.com tag:web:80": "cannot be a source",
+		"front pg:5432":                  "n1/front n2/pg:5432/tcp allowed by rule 1",
+		"n1/front pg.main:icmp":          "n1/front n2/pg:icmp allowed by rule 1",
+		"fd00::2 [2001:db8::1]:443":      "n1/front [2001:db8::1]:443/tcp allowed by rule 2",
+		"10.1.0.2 sql:80":                "n1/front n2/pg:5432/tcp allowed by rule 1",
+		"front 10.1.0.9:80":              "n1/front n2/pg:5432/tcp allowed by rule 1",
+		"front api.example.com:443":      "n1/front dns:api.example.com:443/tcp allowed by rule 2",
+		"tag:db tag:web:22":              "tag:db tag:web:22/tcp denied",
+		"outside front:9/sctp":           "outside n1/front:9/sctp allowed by rule 3",
+		"a pg.blue.heddle.internal:5432": "n1/front n2/pg:5432/tcp allowed by rule 1",
+		"n2/job pg:1":                    "n2/job n2/pg:1/tcp denied",
+		"job pg:1":                       "use one of n1/job, n2/job",
+		"front job.blue:1":               "use one of n1/job, n2/job",
+		"front x.heddle.internal:1":      "not found",
+		"nosuch pg:1":                    `source "nosuch" not found`,
+		"front nosuch:1":                 `destination "nosuch" not found`,
+		"outside host:1":                 "no network policy applies",
+		"front pg":                       "has no port",
+		"front pg:1-2":                   "use one port",
+		"dns:example.com tag:web:80":     "cannot be a source",
 	} {
 		source, destination, _ := strings.Cut(query, " ")
 		q, err := ParseQuery(source, destination)

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/naming"
 )
 
 // Query asks whether a connection is allowed. Each end is a workload's name or a [Subject]; the
@@ -55,16 +56,27 @@ type end struct {
 	label string
 	addrs []netip.Addr // of a workload that exists
 	port  uint16
+	// named is the endpoint that the query names. It is nil for the backends of a service.
+	named *overlay.Endpoint
+}
+
+func (e end) appendNamed(all []overlay.Endpoint) []overlay.Endpoint {
+	if e.named == nil {
+		return all
+	}
+	return append(all, *e.named)
 }
 
 // Check returns the verdict for each pair of ends that the query can mean. If it names only
-// selectors, networks without a policy are skipped, unless there is only one.
+// selectors, networks without a policy are skipped, unless there is only one. A name must not
+// match several workloads.
 func (q Query) Check(scopes []Scope) (answers []Answer, err error) {
 	isKnown := slices.ContainsFunc(scopes, func(s Scope) bool { return len(s.destinations(q.to, q.port)) > 0 })
-	if !isKnown && strings.Contains(q.to, ".") && !strings.ContainsAny(q.to, "/:") {
+	if !isKnown && strings.Contains(q.to, ".") && !strings.ContainsAny(q.to, "/:") && !naming.IsInternal(q.to) {
 		q.to = "dns:" + q.to
 	}
 	var hasSource, hasDestination bool
+	var namedSources, namedDestinations []overlay.Endpoint
 	for _, s := range scopes {
 		sources, destinations := s.ends(q.from, 0), s.destinations(q.to, q.port)
 		hasSource, hasDestination = hasSource || len(sources) > 0, hasDestination || len(destinations) > 0
@@ -74,11 +86,16 @@ func (q Query) Check(scopes []Scope) (answers []Answer, err error) {
 					s.Policy == nil && len(scopes) > 1 && len(from.addrs)+len(to.addrs) == 0 {
 					continue
 				}
+				namedSources, namedDestinations = from.appendNamed(namedSources), to.appendNamed(namedDestinations)
 				v := Evaluate(s.Policy, flowBetween(from, to, q.port.Proto))
 				answers = append(answers, Answer{s.Network.Name, from.label, to.label, v, Explain(s.Policy, v)})
 			}
 		}
 	}
+	if err := cmp.Or(naming.CheckUnique(q.from, namedSources), naming.CheckUnique(q.to, namedDestinations)); err != nil {
+		return nil, err
+	}
+
 	switch {
 	case len(answers) > 0:
 		return answers, nil
@@ -112,12 +129,12 @@ func parseAddr(ref string) netip.Addr {
 func (s Scope) ends(ref string, port uint16) (out []end) {
 	subject, err := ParseSubject(ref)
 	addr := parseAddr(ref)
-	for _, e := range s.Network.Endpoints {
-		w := workloadEnd(e, port)
-		if slices.Contains(w.addrs, addr) {
-			w.addrs = []netip.Addr{addr}
-			out = append(out, w)
-		} else if err != nil && (ref == e.Name || ref == w.label || slices.Contains(e.Aliases, ref)) {
+	if isSelector := err == nil && !addr.IsValid(); !isSelector {
+		for _, e := range naming.Match(s.Network.Endpoints, ref) {
+			w := workloadEnd(e, port)
+			if w.named = &e; addr.IsValid() {
+				w.addrs = []netip.Addr{addr}
+			}
 			out = append(out, w)
 		}
 	}
@@ -132,10 +149,7 @@ func (s Scope) ends(ref string, port uint16) (out []end) {
 }
 
 func workloadEnd(e overlay.Endpoint, port uint16) end {
-	w := end{Party: Party{Kind: Workload, Tags: e.Tags}, label: e.Name, port: port}
-	if e.NodeName != "" {
-		w.label = e.NodeName + "/" + e.Name
-	}
+	w := end{Party: Party{Kind: Workload, Tags: e.Tags}, label: naming.Label(e), port: port}
 	for _, p := range []netip.Prefix{e.IPv4, e.IPv6} {
 		if p.IsValid() {
 			w.addrs = append(w.addrs, p.Addr())
@@ -148,7 +162,7 @@ func workloadEnd(e overlay.Endpoint, port uint16) end {
 // the rules see.
 func (s Scope) destinations(ref string, port overlay.PolicyPort) (out []end) {
 	for _, service := range s.Services {
-		if service.NetworkID != s.Network.ID || service.Name != ref && !slices.Contains(service.VIPs, parseAddr(ref)) {
+		if service.NetworkID != s.Network.ID || !naming.IsService(service, ref) {
 			continue
 		}
 		target := port.First

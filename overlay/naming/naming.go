@@ -1,0 +1,152 @@
+// Package naming finds the workload that an operator means by a name, an ID or an address. Every
+// command that takes a workload uses it. It is pure.
+package naming
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
+)
+
+// Workload is the workload that a reference names.
+type Workload struct {
+	Name      string
+	Endpoints []overlay.Endpoint // those that the reference matches
+	// Network is set if the reference names a single endpoint: by ID, by address or as NAME.NETWORK.
+	Network overlay.NetworkID
+}
+
+// minIDPrefix keeps a mistyped name, such as "db", from matching an ID.
+const minIDPrefix = 4
+
+// form is one way to refer to an endpoint.
+type form struct {
+	matches    func(e overlay.Endpoint, ref string) bool
+	oneNetwork bool
+}
+
+// forms is in order of precedence. An exact name comes first, so that no alias can hide a workload.
+var forms = []form{
+	{matches: func(e overlay.Endpoint, ref string) bool { return e.Name == ref }},
+	{matches: hasIDOrAddress, oneNetwork: true},
+	{matches: func(e overlay.Endpoint, ref string) bool { return hasDNSName(e, relative(ref)) }},
+	{matches: hasNameInNetwork, oneNetwork: true},
+	{matches: hasIDPrefix, oneNetwork: true},
+}
+
+func hasIDOrAddress(e overlay.Endpoint, ref string) bool {
+	a, err := netip.ParseAddr(strings.Trim(ref, "[]"))
+	return string(e.ID) == ref || err == nil && (e.IPv4.Addr() == a || e.IPv6.Addr() == a)
+}
+
+func hasDNSName(e overlay.Endpoint, name string) bool {
+	is := func(s string) bool { return strings.EqualFold(s, name) }
+	return is(e.Name) || slices.ContainsFunc(e.Aliases, is)
+}
+
+func hasNameInNetwork(e overlay.Endpoint, ref string) bool {
+	name, qualified := strings.CutSuffix(relative(ref), "."+strings.ToLower(e.NetworkName))
+	return qualified && hasDNSName(e, name)
+}
+
+func hasIDPrefix(e overlay.Endpoint, ref string) bool {
+	return len(ref) >= minIDPrefix && strings.HasPrefix(string(e.ID), ref)
+}
+
+// relative returns a DNS name in lower case, without heddle's domain.
+func relative(name string) string {
+	name, _ = zone.TrimDomain(strings.ToLower(strings.TrimSuffix(name, ".")))
+	return name
+}
+
+// Match returns the endpoints that ref matches, which may belong to several workloads. ref is a
+// name that DNS resolves, an ID, an ID prefix or an address, optionally after "NODE/".
+func Match(all []overlay.Endpoint, ref string) []overlay.Endpoint {
+	matches, _ := match(all, ref)
+	return matches
+}
+
+func match(all []overlay.Endpoint, ref string) (matches []overlay.Endpoint, by form) {
+	node, name, onNode := strings.Cut(ref, "/")
+	if !onNode {
+		name = ref
+	}
+	if name == "" {
+		return nil, by
+	}
+
+	for _, by = range forms {
+		for _, e := range all {
+			if (!onNode || e.NodeName == node || string(e.Node) == node) && by.matches(e, name) {
+				matches = append(matches, e)
+			}
+		}
+		if len(matches) > 0 {
+			break
+		}
+	}
+	return matches, by
+}
+
+// Find returns the only workload that ref matches.
+func Find(all []overlay.Endpoint, ref string) (Workload, error) {
+	matches, by := match(all, ref)
+	if len(matches) == 0 {
+		return Workload{}, overlay.Errorf(overlay.NotFound, "workload %.80q not found; list workloads with `heddle endpoint ls`", ref)
+	}
+	if err := CheckUnique(ref, matches); err != nil {
+		return Workload{}, err
+	}
+
+	w := Workload{Name: matches[0].Name, Endpoints: matches}
+	if by.oneNetwork && len(matches) == 1 {
+		w.Network = matches[0].NetworkID
+	}
+	return w, nil
+}
+
+// CheckUnique returns an error that lists the candidates if ref has matched endpoints of several
+// workloads.
+func CheckUnique(ref string, matches []overlay.Endpoint) error {
+	var candidates []string
+	for _, e := range matches {
+		candidates = append(candidates, Label(e))
+	}
+	slices.Sort(candidates)
+	if candidates = slices.Compact(candidates); len(candidates) < 2 {
+		return nil
+	}
+	return overlay.Errorf(overlay.Invalid, "ambiguous name %.80q: it matches %d workloads; use one of %s",
+		ref, len(candidates), overlay.Several(candidates))
+}
+
+// Label returns the unambiguous name of an endpoint's workload.
+func Label(e overlay.Endpoint) string {
+	if e.NodeName == "" {
+		return e.Name
+	}
+	return e.NodeName + "/" + e.Name
+}
+
+// IsService reports whether ref is a service's NETWORK/NAME, its ID, one of its virtual IPs, or a
+// name that DNS resolves to it or to its backends.
+func IsService(s overlay.ServiceRow, ref string) bool {
+	if a, err := netip.ParseAddr(strings.Trim(ref, "[]")); err == nil {
+		return slices.Contains(s.VIPs, a)
+	}
+	if ref == s.Network+"/"+s.Name || ref == string(s.ID) {
+		return true
+	}
+
+	name, network := strings.ToLower(s.Name), "."+strings.ToLower(s.Network)
+	return slices.Contains([]string{name, name + network, "tasks." + name, "tasks." + name + network}, relative(ref))
+}
+
+// IsInternal reports whether ref is in heddle's DNS domain, and so cannot name an external host.
+func IsInternal(ref string) bool {
+	_, internal := zone.TrimDomain(strings.ToLower(strings.TrimSuffix(ref, ".")))
+	return internal
+}
