@@ -5,7 +5,9 @@ package e2e
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
@@ -21,6 +23,10 @@ const (
 from = ["tag:web", "outside", "host"]
 to = ["tag:db"]
 ports = ["8080/tcp", "8080/udp", "8081/udp", "icmp"]
+
+[[allow]]
+from = ["tag:web"]
+to = ["host"]
 `
 )
 
@@ -103,4 +109,49 @@ func TestDoctorUnderPolicy(t *testing.T) {
 	c.awaitFinding(c.a, "services", "problem", "db on n2 does not accept connections")
 	c.awaitFinding(c.b, "services", "problem", "db on n2 does not accept connections")
 	c.checkNothingLogged("blue", c.a, c.b)
+}
+
+// traceAll runs each kind of trace from web to db at once. Each must fail at the given place, or
+// nowhere if that is "".
+func (c tiersCluster) traceAll(wantForward, wantReturn string, all ...string) {
+	c.t.Helper()
+	var wg sync.WaitGroup
+	for _, args := range all {
+		wg.Go(func() { c.checkTrace(c.a, wantForward, wantReturn, strings.Fields(args)...) })
+	}
+	wg.Wait()
+}
+
+var (
+	directTraces    = []string{"web db", "web db --port 8080", "web db --port 8080/udp", "web db --port 8081/udp", "web store --port 80"}
+	publishedTraces = []string{"192.0.2.77 n1 --port 9000", "192.0.2.77 n1 --port 9000/udp"}
+)
+
+// Trace gives the policy's verdict and finds a broken return path, and its probes are never logged.
+func TestTraceUnderPolicy(t *testing.T) {
+	t.Parallel()
+	c := startTiers(t)
+	c.sh(c.a, "ip route add 192.0.2.77 via "+c.b.Addr().String())
+	c.startInWorkload(c.b, "db", probe.Args("hold", "8081/udp")...) // it never replies
+	c.awaitOutput(c.b, ":8081", inNetns("db", []string{"ss", "-lun"})...)
+	c.awaitTrace(c.a, "", "", "web", "store", "--port", "80")
+
+	c.applyPolicy("blue", denyAll, c.a, c.b)
+	c.traceAll("policy on n1", "", directTraces...)
+	for _, policy := range []string{auditAll, webToDB} {
+		c.applyPolicy("blue", policy, c.a, c.b)
+		c.traceAll("", "", slices.Concat(directTraces, publishedTraces, []string{"web n1 --port 9000", "web n2 --port 9000"})...)
+	}
+
+	undo := c.dropVXLAN(c.a)
+	c.traceAll("", "host's firewall on n1", directTraces...)
+	c.traceAll("workload on n1", "host's firewall on n1", publishedTraces...)
+	undo()
+	c.checkNothingLogged("blue", c.a, c.b)
+
+	// An application's connection right after a probe is still logged, and so is one in the other direction.
+	c.checkTrace(c.a, "", "", "web", "db", "--port", "8080")
+	c.sh(c.a, strings.Join(inNetns("web", probe.Args("greet", "-n", "1", c.db.IPv4.Addr().String()+":8080")), " "))
+	c.awaitFlow("blue", "allowed web db 8080/tcp", c.a, []string{"true"})
+	c.awaitFlow("blue", "denied db web 80/tcp", c.b, greeting("db", c.endpoint(c.a, "web").IPv4.Addr()))
 }

@@ -29,6 +29,8 @@ func (t Tracer) SendProbe(ctx context.Context, ns datapath.NS, p Probe, port uin
 		return t.resolver.Do(ns, func() error {
 			c, err := d.DialContext(ctx, "tcp", to.String())
 			if err == nil {
+				// A reset ends the connection at once, whenever the server would have closed it.
+				_ = c.(*net.TCPConn).SetLinger(0)
 				return c.Close()
 			}
 			if ctx.Err() != nil {

@@ -72,6 +72,10 @@ func (d *Daemon) TraceEnd(
 			n, _ := f.Network(id)
 			return access.Claims(n.Policy, f.Nodes, m.gossip.Load().Claims(id))
 		}
+		if by := rpc.CallerOf(ctx); by.Role == overlay.Worker {
+			end.Caller = new(f.Nodes[by.Node])
+		}
+		end.Transit = f.Params.ActiveTransitSubnet(m.gossip.Load().Nodes())
 		end.DataPath, end.Ports, end.Floating = m.addrs.Local(), m.dataPorts(), tracedFloatingIPs{m}
 	}
 	return end.End(ctx, r)

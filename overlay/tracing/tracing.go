@@ -86,6 +86,8 @@ type EndRequest struct {
 	// ingress node that forwarded the connection to it.
 	Client netip.Addr     `json:"client,omitzero"`
 	Caller overlay.NodeID `json:"caller,omitempty"`
+	// Unreachable is set if Caller failed to connect to Endpoint.
+	Unreachable bool `json:"unreachable,omitempty"`
 	// Floating, if set, asks only for the node's role for this floating IP.
 	Floating netip.Addr `json:"floating,omitzero"`
 	// Backend, if set, asks only whether this endpoint accepts a connection to Own from its gateway.

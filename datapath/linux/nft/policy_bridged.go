@@ -140,6 +140,7 @@ func (t *policyTable) addCallChains() {
 		append(socketKey(sender), updateSet(socketsSet)))
 	t.addLogChains(datapath.PolicyAllowed)
 	t.addChain("call", slices.Concat(protocolIs(unix.IPPROTO_UDP), macIn(sender, localSet), jumpTo("remember")),
+		t.skipLogOfProbes("allowed-probes", acceptIf()),
 		jumpTo("log-"+datapath.PolicyAllowed), cacheAs(datapath.VerdictCall), acceptIf())
 	t.addChain("calls", t.grantRules(t.kinds, sender, receiver, false, "call")...)
 }

@@ -240,6 +240,7 @@ func (t *policyTable) addDenyChain(first ...[]expr.Any) {
 		prefix, counter, first = datapath.PolicyDenied, policyDenied, nil
 	}
 	t.addLogChains(prefix)
+	first = slices.Insert(first, 0, t.skipLogOfProbes("denied-probes", t.refuse()))
 	t.addChain("deny", append(first, countAs(counter), jumpTo("log-"+prefix), t.refuse())...)
 }
 

@@ -40,7 +40,7 @@ func routedPolicy(p *datapath.Policy, c *classes) *elementTable {
 	t.addRoutedMembers()
 	t.addChain("pass", acceptIf())
 	t.addLogChains(datapath.PolicyAllowed)
-	t.addChain("call", jumpTo("log-"+datapath.PolicyAllowed), acceptIf())
+	t.addChain("call", t.skipLogOfProbes("allowed-probes", acceptIf()), jumpTo("log-"+datapath.PolicyAllowed), acceptIf())
 	t.addChain("calls", t.grantRules(t.kinds, sender, receiver, false, "call")...)
 	t.addChain("replies", t.grantRules(t.kinds, receiver, sender, false, "pass")...)
 	t.addNameChains()

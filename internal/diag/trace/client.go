@@ -13,6 +13,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/internal/diag/doctor"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/plan"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
@@ -37,13 +38,38 @@ func (t Tracer) fromClient(ctx context.Context, w path, all []overlay.Endpoint) 
 	for _, e := range all {
 		if led := ingress.Led; e.NetworkID == led.Network && address(e, w.ipv6) == led.To {
 			q.Endpoint, q.Client, q.Caller = e.ID, led.From, w.node.ID
+			q.Unreachable = slices.ContainsFunc(ingress.In, func(s tracing.Stage) bool { return s.Name == backendStage && isProblem(s) })
 			dst := <-t.queryEnd(ctx, e.Node, e.NodeName, q)
 			forward, back = append(forward, stagesOf(dst, dst.In)...), append(dst.Out, back...)
 			out.Network = e.NetworkName
 		}
 	}
 	out.There, out.Back = unprobed(forward), unprobed(back)
+	blameTunnelFirewall(&out.There)
+	blameTunnelFirewall(&out.Back)
 	return out
+}
+
+// blameTunnelFirewall makes a rule that drops overlay traffic the path's fault, because it explains
+// why the backend does not respond.
+func blameTunnelFirewall(w *tracing.Way) {
+	i := slices.IndexFunc(w.Stages, func(s tracing.Stage) bool { return s.Name == hostFirewall && isProblem(s) })
+	if i >= 0 && w.Fault.Name == backendStage {
+		w.Fault = &w.Stages[i]
+	}
+}
+
+// tunnelFirewall returns the stage that names the rule, if any, that drops a network's traffic from
+// other nodes.
+func (n Node) tunnelFirewall(id overlay.NetworkID) tracing.Stage {
+	r := EndState{Node: n.Name}
+	if z := n.Zones[id]; z != nil {
+		r.Encrypted = z.Encrypted
+	}
+	if link, _, err := n.Kernel.LinkMTU(n.DataPath); err == nil {
+		r.FirewallProblems = n.tunnelFirewallProblems(link, r.Encrypted)
+	}
+	return r.hostFirewall()
 }
 
 // unprobed builds a path from stages that were inspected but not probed.
@@ -81,6 +107,9 @@ func (n Node) onIngressNode(
 	e := portsIn(all, b.Within)
 	out.Led = tracing.Led{Network: overlay.NetworkID(e.Owner), From: q.Client, To: b.At.Addr()}
 	out.Policy = n.policyStage(out.Led.Network, q.Client, b.At.Addr(), overlay.ProtoPort{Proto: q.Own.Proto, Port: b.At.Port()})
+	if z := n.Zones[out.Led.Network]; b.Err != nil && z != nil && isRemote(z, b.At.Addr(), n.Agent.Self) {
+		out.Out = append([]tracing.Stage{n.tunnelFirewall(out.Led.Network)}, out.Out...)
+	}
 	want := n.Reconciler.Wanted()
 	inside := slices.ContainsFunc(want.Egress.Subnets.All(),
 		func(p netip.Prefix) bool { return p.Contains(q.Client) })
@@ -178,6 +207,9 @@ func (n Node) onBackendNode(
 		out.Out = append(out.Out, r.route())
 	}
 	if caller := n.Nodes[q.Caller]; q.Caller != n.Agent.Self {
+		if q.Unreachable {
+			out.In = append([]tracing.Stage{n.tunnelFirewall(e.endpoint.NetworkID)}, out.In...)
+		}
 		s := n.namespaceStage(ctx, "way back", "replies leave through "+caller.Name, e.network())
 		if len(ports.Ingress.Nodes) == 0 {
 			s.Found, s.Verdict = "this node does not know about the published port", overlay.Problem
@@ -186,6 +218,11 @@ func (n Node) onBackendNode(
 		out.Out = append(out.Out, s)
 	}
 	return out
+}
+
+func isRemote(z *zone.Zone, a netip.Addr, self overlay.NodeID) bool {
+	holder := z.Holder(a)
+	return holder != nil && holder.Owner != self
 }
 
 func portsIn(all []datapath.PublishedPorts, ns datapath.NS) datapath.PublishedPorts {

@@ -38,6 +38,8 @@ type Node struct {
 
 	// The remaining fields are unset if the node is not in a cluster.
 	Nodes    map[overlay.NodeID]overlay.Node
+	Caller   *overlay.Node // the worker that sent the request, or nil
+	Transit  netip.Prefix  // holds the nodes' IPv4 transit addresses
 	Floating FloatingIPs
 	Claims   func(overlay.NetworkID) []*overlay.Claim
 	DataPath netip.Addr // this node's data-path address
@@ -60,6 +62,9 @@ const gracePeriod = 300 * time.Millisecond
 func (n Node) End(ctx context.Context, q tracing.EndRequest) (out tracing.EndReply, err error) {
 	if q.Floating.IsValid() && n.Floating != nil {
 		return tracing.EndReply{Floating: n.Floating.Role(q.Floating)}, nil
+	}
+	if len(q.Expect) > 0 {
+		return out, n.expect(q.Expect)
 	}
 	if q.Published.IsValid() {
 		return n.published(ctx, q), nil
@@ -99,9 +104,7 @@ func (n Node) End(ctx context.Context, q tracing.EndRequest) (out tracing.EndRep
 		return tracing.EndReply{Out: []tracing.Stage{missingRecordStage(r, q.Other)}}, nil
 	}
 	e := inspector{n, eps[i], q, &r}
-	out = e.inspect(ctx)
-	out.Policy = n.policyStage(eps[i].NetworkID, r.Local.Addr, r.Remote.Addr, q.Port)
-	return out, nil
+	return e.inspect(ctx), nil
 }
 
 // other returns the other end and the name of its node, as far as this node knows them.
@@ -160,8 +163,14 @@ func (e inspector) inspect(ctx context.Context) (out tracing.EndReply) {
 	if path, isOverlay := e.FastPath.Networks[e.network()]; isOverlay {
 		r.FastPath = &path
 	}
+	out.Policy = e.policyStage(e.endpoint.NetworkID, r.Local.Addr, r.Remote.Addr, e.q.Port)
+
 	var wg sync.WaitGroup
 	wg.Go(func() { e.probe(ctx, &out) })
+	// If this end's ping is denied and a datagram gets no reply, nothing else tests the return path.
+	if e.q.Own.Proto == "udp" && out.Policy != nil && isProblem(*out.Policy) {
+		wg.Go(func() { out.Tunnel = e.pingOtherGateway(ctx) })
+	}
 	wg.Go(func() { e.compare(ctx) })
 	wg.Go(func() { r.Local.State, _ = e.host().LinkState(e.linkNS(), r.Local.Link) })
 	if !r.Local.VM {
@@ -181,6 +190,7 @@ func (e inspector) inspect(ctx context.Context) (out tracing.EndReply) {
 		})
 	}
 	wg.Wait()
+
 	r.Answer = out.Answer
 	out.Replied = r.captured(atWorkload, 1).Answer
 	if r.Outside {
@@ -188,6 +198,10 @@ func (e inspector) inspect(ctx context.Context) (out tracing.EndReply) {
 	}
 	out.Replied = out.Replied || r.acceptsDatagram()
 	out.Out, out.In = r.out(), r.in()
+	if !r.Outside {
+		replies := r.forReplies()
+		out.ReplyOut, out.ReplyIn = replies.out(), replies.in()
+	}
 	return out
 }
 
@@ -382,17 +396,7 @@ func (e inspector) inspectHost(ctx context.Context) {
 	if err != nil {
 		return
 	}
-	of := e.Ports[:1] // the VXLAN port comes first, then WireGuard's
-	if r.Encrypted {
-		of = e.Ports[1:]
-	}
-	var ports []datapath.Port
-	for _, p := range of {
-		ports = append(ports, datapath.Port{Proto: "udp", Port: p, At: e.DataPath, Link: link})
-	}
-	if r.FirewallProblems, err = e.Kernel.FirewallProblems(datapath.Egress{}, ports...); err != nil {
-		r.FirewallProblems = []string{fmt.Sprintf("cannot read the host's firewall rules: %v", err)}
-	}
+	r.FirewallProblems = e.tunnelFirewallProblems(link, r.Encrypted)
 	if !r.Encrypted {
 		if _, inner, ok := e.Agent.Network(e.endpoint.NetworkID); ok {
 			mtu = min(mtu, inner+plan.Overhead(false, e.DataPath))
@@ -400,4 +404,23 @@ func (e inspector) inspectHost(ctx context.Context) {
 		r.MTU = mtu
 		r.Passed, _ = e.Kernel.ProbeMTU(ctx, r.VTEP, doctor.Sizes(mtu))
 	}
+}
+
+// tunnelFirewallProblems returns the third-party firewall rules that block the VXLAN or WireGuard
+// packets that arrive on a link.
+func (n Node) tunnelFirewallProblems(link string, encrypted bool) []string {
+	of := n.Ports[:1] // the VXLAN port comes first, then WireGuard's
+	if encrypted {
+		of = n.Ports[1:]
+	}
+	var ports []datapath.Port
+	for _, p := range of {
+		ports = append(ports, datapath.Port{Proto: "udp", Port: p, At: n.DataPath, Link: link})
+	}
+
+	problems, err := n.Kernel.FirewallProblems(datapath.Egress{}, ports...)
+	if err != nil {
+		return []string{fmt.Sprintf("cannot read the host's firewall rules: %v", err)}
+	}
+	return problems
 }

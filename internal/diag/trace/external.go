@@ -7,9 +7,9 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"sync"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/probe"
 	"github.com/heddle-net/heddle/internal/diag/doctor"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/tracing"
@@ -78,10 +78,7 @@ func (r EndState) hostRoute(probe tracing.Passage) tracing.Stage {
 
 // published inspects a published port of this node and its backends.
 func (n Node) published(ctx context.Context, q tracing.EndRequest) (out tracing.EndReply) {
-	var all []datapath.PublishedPorts
-	if want := n.Reconciler.Wanted(); want != nil {
-		all = want.PublishedPorts
-	}
+	all := n.publishedPorts()
 	if q.Endpoint != "" {
 		return n.onBackendNode(ctx, q, all)
 	}
@@ -89,18 +86,23 @@ func (n Node) published(ctx context.Context, q tracing.EndRequest) (out tracing.
 	p := Published{
 		Node: n.Name, Port: q.Own, Program: n.Kernel.ProcessOnPort(port), To: backendsOf(all, port),
 	}
-	probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
+	var wg sync.WaitGroup
 	for i, b := range p.To {
-		p.To[i].Err = probe.TCP(probeCtx, b.Within, b.At)
-		if q.Own.Proto != "tcp" {
-			p.To[i].Err = nil
-		}
+		wg.Go(func() { p.To[i].Err = n.testBackend(ctx, b, q.Own.Proto) })
 	}
+	wg.Wait()
+
 	if q.Client.IsValid() {
 		return n.onIngressNode(ctx, q, p, all)
 	}
 	return tracing.EndReply{In: p.stages()}
+}
+
+func (n Node) publishedPorts() []datapath.PublishedPorts {
+	if want := n.Reconciler.Wanted(); want != nil {
+		return want.PublishedPorts
+	}
+	return nil
 }
 
 // Published is the data collected about a published port.
@@ -173,6 +175,8 @@ func forwardTargets(all []datapath.PortForward, port datapath.Port) (out []Backe
 	return out
 }
 
+const backendStage = "workload"
+
 func (p Published) stages() []tracing.Stage {
 	r := EndState{Node: p.Node}
 	s := r.stage("published port", fmt.Sprintf("%s forwards to a workload", p.Port))
@@ -187,7 +191,7 @@ func (p Published) stages() []tracing.Stage {
 		return []tracing.Stage{s}
 	}
 	var at []string
-	dead := r.stage("workload", "accepts connections")
+	dead := r.stage(backendStage, "accepts connections")
 	dead.Found = "connection accepted"
 	for _, b := range p.To {
 		at = append(at, b.At.String())

@@ -36,7 +36,7 @@ func joinBoth(src, dst reply) (forward, back tracing.Way) {
 		return forward, back
 	}
 	if forward.Answer == replyLost { // a datagram that the application ignores
-		forward.Answer = "the probe arrives, but the application does not reply"
+		forward.Answer = ignored
 	}
 	if f := forward.Fault; f != nil && strings.HasSuffix(f.Found, unexplainedLoss) {
 		f.Found += ", although ping works: a NIC may be computing checksums incorrectly"
@@ -45,7 +45,12 @@ func joinBoth(src, dst reply) (forward, back tracing.Way) {
 	return forward, back
 }
 
-const replyLost = "the probe arrives, but the reply is lost on the return path"
+const (
+	replyLost = "the probe arrives, but the reply is lost on the return path"
+	ignored   = "the probe arrives, but the application does not reply"
+)
+
+const underlayStage = "underlay"
 
 // unexplainedLoss is the finding for a probe that is lost on a node for no known reason.
 const unexplainedLoss = "the probe reaches this stage and goes no further"
@@ -68,6 +73,12 @@ func join(src, dst reply, reverseFails bool) (w tracing.Way) {
 	case at < 0 && w.Answer == hostinfo.ErrNoAnswer.Error():
 		w.Answer = replyLost
 	}
+	setFault(&w, at)
+	return w
+}
+
+// setFault makes the stage at an index the path's fault, unless the index is -1.
+func setFault(w *tracing.Way, at int) {
 	for i := range w.Stages { // keep fixes only on faulty stages
 		if s := &w.Stages[i]; i != at && !isProblem(*s) {
 			s.Mend = ""
@@ -77,7 +88,6 @@ func join(src, dst reply, reverseFails bool) (w tracing.Way) {
 		fault := w.Stages[at]
 		w.Fault = &fault
 	}
-	return w
 }
 
 // markPassed records that the probe reached every stage. It returns the index of a stage that is
@@ -179,9 +189,13 @@ func describeLoss(between []tracing.Stage) string {
 	case from.Probe != tracing.Arrived:
 		return "the probe was not sent"
 	case from.Node != to.Node:
-		return fmt.Sprintf("the probe leaves %s but does not reach %s: the network between the hosts drops it; allow overlay traffic from %[1]s to %[2]s", from.Node, to.Node)
+		return describeDropBetween(from.Node, to.Node)
 	}
 	return unexplainedLoss
+}
+
+func describeDropBetween(from, to string) string {
+	return fmt.Sprintf("the probe leaves %s but does not reach %s: the network between the hosts drops it; allow overlay traffic from %[1]s to %[2]s", from, to)
 }
 
 // prepend inserts a stage at the start of a path. If the stage is faulty, it becomes the path's

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/naming"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
@@ -23,6 +24,8 @@ type path struct {
 
 	service *tracing.Stage // how the backend was chosen, if the destination is a service
 	vip     netip.AddrPort // the service's virtual IP and port, which are tested too
+	// behindVIP holds the backends that a connection to vip may reach.
+	behindVIP []overlay.Endpoint
 
 	external netip.Addr
 	node     overlay.NodeRow // the node that has the external address, or zero
@@ -44,7 +47,8 @@ func resolve(known overlay.Copy, floating []overlay.FloatingAddress, r tracing.R
 		r.To = at.Addr().String()
 		w.port = overlay.ProtoPort{Proto: cmp.Or(w.port.Proto, "tcp"), Port: at.Port()}
 	}
-	from := matchingEndpoints(known.Endpoints, r.From, r.Network)
+
+	from := naming.Match(inNetwork(known.Endpoints, r.Network), r.From)
 	if len(from) == 0 {
 		if w.client, _ = netip.ParseAddr(r.From); w.client.IsValid() {
 			err := w.setIngress(known.Nodes, floating, r.To)
@@ -52,35 +56,73 @@ func resolve(known overlay.Copy, floating []overlay.FloatingAddress, r tracing.R
 		}
 		return w, overlay.Errorf(overlay.NotFound, "workload %s not found%s; list workloads with `heddle endpoint ls`", r.From, networkSuffix(r.Network))
 	}
-	w.from = from[0]
-	others := matchingEndpoints(known.Endpoints, r.To, "")
-	for _, f := range from {
-		for _, o := range others {
-			if o.ID == f.ID {
-				return w, overlay.Errorf(overlay.Invalid,
-					"%s and %s are the same workload; choose another destination", r.From, r.To)
-			}
-			if o.NetworkID == f.NetworkID {
-				w.setEndpoints(f, o)
-				return w, nil
-			}
-		}
-		for _, s := range known.Services {
-			if s.NetworkID == f.NetworkID && matchesService(s, r.To) {
-				return w, w.chooseBackend(f, s, known.Endpoints)
-			}
-		}
+	if found, err := w.setInternal(known, from, r); found {
+		return w, err
 	}
-	if len(others) > 0 {
+
+	others := naming.Match(known.Endpoints, r.To)
+	if len(others) > 0 && !hidesNode(known.Nodes, others, r.To) {
 		return w, overlay.Errorf(overlay.NotFound, "%s (in %s) and %s (in %s) have no network in common; use `heddle attach` to attach one to the other's network", r.From,
 			overlay.Several(networks(from)), r.To, overlay.Several(networks(others)))
 	}
+	if err := naming.CheckUnique(r.From, from); err != nil {
+		return w, err
+	}
+	w.from = from[0]
 	w.setExternal(known.Nodes, floating, r.To)
 	if !w.external.IsValid() {
 		return w, overlay.Errorf(overlay.NotFound, "%s is not a node, or a workload or service in a network of %s; for an external host, use its IP address", r.To, r.From)
 	}
 	w.to.Addr, w.ipv6 = w.external, w.external.Is6()
 	return w, nil
+}
+
+// setInternal sets the ends to one of the endpoints in from, and to a workload or service in its
+// network. It reports whether there is one. A name is ambiguous only if several of its workloads share
+// a network with the other end.
+func (w *path) setInternal(known overlay.Copy, from []overlay.Endpoint, r tracing.Request) (found bool, _ error) {
+	in := func(id overlay.NetworkID) []overlay.Endpoint { return inNetwork(from, string(id)) }
+	neighbors := slices.DeleteFunc(slices.Clone(known.Endpoints), func(e overlay.Endpoint) bool { return len(in(e.NetworkID)) == 0 })
+	targets := naming.Match(neighbors, r.To)
+	if hidesNode(known.Nodes, targets, r.To) {
+		targets = nil
+	}
+
+	var sources []overlay.Endpoint
+	var services []overlay.ServiceRow
+	for _, f := range from {
+		for _, s := range known.Services {
+			if s.NetworkID == f.NetworkID && naming.IsService(s, r.To) {
+				sources, services = append(sources, f), append(services, s)
+			}
+		}
+	}
+	// As in DNS, a service takes precedence over aliases and over replicas of the same name.
+	namesOneWorkload := len(targets) > 0 && targets[0].Name == r.To && naming.CheckUnique(r.To, targets) == nil
+	if len(services) > 0 && !namesOneWorkload {
+		return true, cmp.Or(naming.CheckUnique(r.From, sources), w.chooseBackend(sources[0], services[0], known.Endpoints))
+	}
+	if len(targets) == 0 {
+		return false, nil
+	}
+
+	sources = slices.DeleteFunc(slices.Clone(from), func(f overlay.Endpoint) bool { return len(inNetwork(targets, string(f.NetworkID))) == 0 })
+	if err := cmp.Or(naming.CheckUnique(r.From, sources), naming.CheckUnique(r.To, targets)); err != nil {
+		return true, err
+	}
+	target := inNetwork(targets, string(sources[0].NetworkID))[0]
+	if target.ID == sources[0].ID {
+		return true, overlay.Errorf(overlay.Invalid, "%s and %s are the same workload; choose another destination", r.From, r.To)
+	}
+	w.setEndpoints(sources[0], target)
+	return true, nil
+}
+
+// hidesNode reports whether ref is a node's name, and has matched endpoints by something other than
+// their exact name.
+func hidesNode(nodes []overlay.NodeRow, matches []overlay.Endpoint, ref string) bool {
+	return len(matches) > 0 && matches[0].Name != ref &&
+		slices.ContainsFunc(nodes, func(n overlay.NodeRow) bool { return n.Name == ref })
 }
 
 // setExternal sets the destination to an external address, a node's address or a floating IP.
@@ -158,7 +200,7 @@ func (w *path) chooseBackend(from overlay.Endpoint, s overlay.ServiceRow, all []
 		w.setEndpoints(from, all[e])
 		if i >= 0 {
 			w.port = overlay.ProtoPort{Proto: ports[i].Proto, Port: ports[i].Target}
-			w.setVIP(s, ports[i])
+			w.setVIP(s, ports[i], all)
 		}
 		stage.Verdict, stage.Mend = overlay.Good, ""
 		stage.Found = fmt.Sprintf("%s on %s, one of %d", b.Workload, b.Node, len(s.Backends))
@@ -172,29 +214,27 @@ func (w *path) chooseBackend(from overlay.Endpoint, s overlay.ServiceRow, all []
 }
 
 // setVIP adds a test of the service's virtual IP, if it has one and the port is TCP.
-func (w *path) setVIP(s overlay.ServiceRow, p overlay.ServicePort) {
+func (w *path) setVIP(s overlay.ServiceRow, p overlay.ServicePort, all []overlay.Endpoint) {
 	for _, a := range s.VIPs {
 		if p.Proto == "tcp" && a.Is6() == w.ipv6 {
 			w.vip = netip.AddrPortFrom(a, p.Port)
 		}
 	}
+	if !w.vip.IsValid() {
+		return
+	}
+
+	used := map[overlay.EndpointID]bool{}
+	for _, b := range s.Backends {
+		used[b.Endpoint] = b.Used
+	}
+	w.behindVIP = slices.DeleteFunc(slices.Clone(all), func(e overlay.Endpoint) bool { return !used[e.ID] })
 }
 
-// matchesService reports whether ref is the service's name, ID or virtual IP.
-func matchesService(s overlay.ServiceRow, ref string) bool {
-	a, _ := netip.ParseAddr(ref)
-	return s.Name == ref || s.Network+"/"+s.Name == ref || string(s.ID) == ref ||
-		a.IsValid() && slices.Contains(s.VIPs, a)
-}
-
-// matchingEndpoints returns the endpoints whose name, ID or address is ref, optionally in one
-// network.
-func matchingEndpoints(all []overlay.Endpoint, ref, network string) (out []overlay.Endpoint) {
-	a, _ := netip.ParseAddr(ref)
+// inNetwork returns the endpoints in a network, by name or ID, or all of them if network is "".
+func inNetwork(all []overlay.Endpoint, network string) (out []overlay.Endpoint) {
 	for _, e := range all {
-		if (e.Name == ref || string(e.ID) == ref ||
-			a.IsValid() && (e.IPv4.Addr() == a || e.IPv6.Addr() == a)) &&
-			(network == "" || network == e.NetworkName || network == string(e.NetworkID)) {
+		if network == "" || network == e.NetworkName || network == string(e.NetworkID) {
 			out = append(out, e)
 		}
 	}

@@ -23,11 +23,7 @@ const policyStageName = "policy"
 // policyStage returns the stage that names the rule for a probe, or nil if there is no policy. A
 // zero port stands for an echo request.
 func (n Node) policyStage(id overlay.NetworkID, from, to netip.Addr, port overlay.ProtoPort) *tracing.Stage {
-	proto := overlay.ProtoICMP
-	if port.Port != 0 {
-		proto = cmp.Or(port.Proto, "tcp")
-	}
-	p, verdict := n.Policies.Evaluate(id, from, netip.AddrPortFrom(to, port.Port), proto)
+	p, verdict := n.Policies.Evaluate(id, from, netip.AddrPortFrom(to, port.Port), protocolOf(port))
 	if p == nil {
 		return nil
 	}
@@ -39,6 +35,14 @@ func (n Node) policyStage(id overlay.NetworkID, from, to netip.Addr, port overla
 		s.Mend = fmt.Sprintf("heddle policy show %s   # add a rule, and apply the result with `heddle policy apply`", n.Zones[id].Name)
 	}
 	return s
+}
+
+// protocolOf returns the protocol of the probe to a port.
+func protocolOf(port overlay.ProtoPort) string {
+	if port.Port == 0 {
+		return overlay.ProtoICMP
+	}
+	return cmp.Or(port.Proto, "tcp")
 }
 
 // namePolicy copies the finding of the policy stage to the summary of a trace.
@@ -55,16 +59,28 @@ func (r reply) isDenied() bool { return r.Policy != nil && isProblem(*r.Policy) 
 
 // joinUnderPolicy is like joinBoth, but does not mistake a probe that the policy drops for a fault
 // elsewhere. Most policies allow only one direction, and so drop the destination's own probe.
-func joinUnderPolicy(src, dst reply) (forward, back tracing.Way) {
-	if !dst.isDenied() {
-		return joinBoth(src, dst)
+// proto is the protocol of the source's probe.
+func joinUnderPolicy(src, dst reply, proto string) (forward, back tracing.Way) {
+	isReplyLost := !src.gotReply() && dst.sentReply(proto)
+	switch {
+	case !dst.isDenied():
+		if forward, back = joinBoth(src, dst); !isReplyLost || back.Fault != nil {
+			return forward, back
+		}
+	case src.gotReply():
+		dst.Answer = answered
+		forward, back = joinBoth(src, dst)
+		back.Answer = "replies arrive"
+		return forward, back
 	}
-	if src.Answer != answered && src.Answer != refused {
-		return join(src, dst, false), tracing.Way{Answer: "not tested: the policy denies ping in this direction"}
+
+	if isReplyLost {
+		return join(src, dst, true), followLostReply(src, dst)
 	}
-	dst.Answer = answered
-	forward, back = joinBoth(src, dst)
-	back.Answer = "replies arrive"
+	back = inspectReturn(src, dst)
+	if forward = join(src, dst, back.Fault != nil); forward.Answer == replyLost && back.Fault == nil {
+		forward.Answer = ignored
+	}
 	return forward, back
 }
 
@@ -73,7 +89,7 @@ func joinUnderPolicy(src, dst reply) (forward, back tracing.Way) {
 func withPolicy(w tracing.Way, src reply) tracing.Way {
 	switch {
 	case src.Policy == nil:
-	case src.isDenied() && src.Answer != answered && src.Answer != refused:
+	case src.isDenied() && !src.gotReply():
 		return tracing.Way{Answer: "dropped by the network's policy", Stages: []tracing.Stage{*src.Policy}, Fault: src.Policy}
 	case src.isDenied():
 		s := *src.Policy

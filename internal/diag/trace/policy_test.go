@@ -24,7 +24,7 @@ func TestPolicyExplainsDroppedProbes(t *testing.T) {
 		a, b := healthyEnd("a", "b"), healthyEnd("b", "a")
 		src, dst := replyOf(a, c.answered, false), replyOf(b, false, c.answered)
 		src.Policy, dst.Policy = c.policy, denied
-		forward, back := joinUnderPolicy(src, dst)
+		forward, back := joinUnderPolicy(src, dst, "tcp")
 		got := namePolicy(tracing.Trace{There: withPolicy(forward, src), Back: back})
 		blamesPolicy := got.There.Fault != nil && got.There.Fault.Name == policyStageName
 		if got.Policy != c.summary || back.Fault != nil || blamesPolicy != (c.policy == denied) || !blamesPolicy && got.There.Fault != nil {

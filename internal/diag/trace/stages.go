@@ -319,7 +319,7 @@ func (r EndState) tunnel(probe int) tracing.Stage {
 
 // underlay checks the route and the path MTU from this host to the other.
 func (r EndState) underlay() tracing.Stage {
-	s := r.stage("underlay", fmt.Sprintf("to %s", r.VTEP))
+	s := r.stage(underlayStage, fmt.Sprintf("to %s", r.VTEP))
 	s.Probe = r.passage(atHost, 0)
 	switch {
 	case !r.VTEP.IsValid():
@@ -347,7 +347,7 @@ func (r EndState) underlay() tracing.Stage {
 
 // arrival returns the stage at which the other node's packets reach this host.
 func (r EndState) arrival() tracing.Stage {
-	s := r.stage("underlay", "from "+r.Peer)
+	s := r.stage(underlayStage, "from "+r.Peer)
 	s.Found, s.Probe = "via "+r.HostRoute.Link, r.passage(atHost, 1)
 	return s
 }

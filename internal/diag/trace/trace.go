@@ -54,9 +54,9 @@ func (t Tracer) follow(ctx context.Context, path path, known overlay.Copy) (out 
 	}
 	switch {
 	case path.external.IsValid():
-		out.There, out.Back = t.toExternal(ctx, path)
+		out.There, out.Back = t.toExternal(ctx, path, known)
 	case path.target.ID != "":
-		out.There, out.Back = t.betweenEndpoints(ctx, path)
+		out.There, out.Back = t.betweenEndpoints(ctx, path, known)
 	default: // a service without a backend
 		out.There.Answer, out.Back.Answer = notSent, notSent
 	}
@@ -67,19 +67,27 @@ func (t Tracer) follow(ctx context.Context, path path, known overlay.Copy) (out 
 }
 
 // betweenEndpoints traces between two endpoints, which may be on the same node.
-func (t Tracer) betweenEndpoints(ctx context.Context, p path) (forward, back tracing.Way) {
+func (t Tracer) betweenEndpoints(ctx context.Context, p path, known overlay.Copy) (forward, back tracing.Way) {
 	q := tracing.EndRequest{
 		Endpoint: p.from.ID, Other: p.target.ID, Six: p.ipv6, Port: p.port, Service: p.vip,
-		Mark: newProbeMark(), OtherMark: newProbeMark(),
+		Mark: newProbeMark(), OtherMark: newProbeMark(), ServiceMark: newProbeMark(),
 	}
+	expected := announcements{}
+	expected.add(p.from, p.target, p.ipv6, p.port, q.Mark)
+	expected.add(p.target, p.from, p.ipv6, overlay.ProtoPort{}, q.OtherMark)
+	for _, b := range p.behindVIP {
+		expected.add(p.from, b, p.ipv6, p.port, q.ServiceMark)
+	}
+	t.announce(ctx, known, expected)
+
 	pending := t.queryEnd(ctx, p.target.Node, p.target.NodeName, tracing.EndRequest{
 		Endpoint: p.target.ID, Other: p.from.ID, Six: p.ipv6, Own: p.port,
 		Mark: q.OtherMark, OtherMark: q.Mark,
 	})
 	src, dst := <-t.queryEnd(ctx, p.from.Node, p.from.NodeName, q), <-pending
-	forward, back = joinUnderPolicy(src, dst)
+	forward, back = joinUnderPolicy(src, dst, protocolOf(p.port))
 	forward = withPolicy(forward, src)
-	if dst.err != nil && (src.Answer == answered || src.Answer == refused) {
+	if dst.err != nil && src.gotReply() {
 		back.Answer = "replies arrive"
 	}
 	return forward, back
@@ -87,12 +95,21 @@ func (t Tracer) betweenEndpoints(ctx context.Context, p path) (forward, back tra
 
 // toExternal traces from an endpoint to an external address. If the address belongs to a node, it
 // also queries that node about the published port.
-func (t Tracer) toExternal(ctx context.Context, p path) (forward, back tracing.Way) {
+func (t Tracer) toExternal(ctx context.Context, p path, known overlay.Copy) (forward, back tracing.Way) {
+	packet := tracing.TestPacket{Network: p.from.NetworkID, To: p.external, Port: p.port, Mark: newProbeMark()}
+	expected := announcements{p.from.Node: {packet}}
+	toPublishedPort := p.node.ID != "" && p.port.Port != 0
+	if toPublishedPort {
+		packet.Network = ""
+		expected[p.node.ID] = append(expected[p.node.ID], packet)
+	}
+	t.announce(ctx, known, expected)
+
 	pending := t.queryEnd(ctx, p.from.Node, p.from.NodeName, tracing.EndRequest{
-		Endpoint: p.from.ID, Outside: p.external, Six: p.ipv6, Port: p.port, Mark: newProbeMark(),
+		Endpoint: p.from.ID, Outside: p.external, Six: p.ipv6, Port: p.port, Mark: packet.Mark,
 	})
 	dst := reply{}
-	if p.node.ID != "" && p.port.Port != 0 {
+	if toPublishedPort {
 		dst = <-t.queryEnd(ctx, p.node.ID, p.node.Name,
 			tracing.EndRequest{Published: p.external, Own: p.port})
 	}
@@ -111,8 +128,9 @@ func (t Tracer) toExternal(ctx context.Context, p path) (forward, back tracing.W
 
 const notSent = "not sent"
 
-// newProbeMark returns a random dynamic port (RFC 6335) that identifies a probe.
-func newProbeMark() uint16 { return uint16(49152 + rand.N(16384)) }
+// newProbeMark returns a random port that identifies a probe. It is above Linux's default
+// ip_local_port_range, so that it is not the port of an application's connection.
+func newProbeMark() uint16 { return uint16(61000 + rand.N(4536)) }
 
 // reply is a node's report on its end, or the error from requesting it.
 type reply struct {

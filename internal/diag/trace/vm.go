@@ -3,13 +3,13 @@
 package trace
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
-	"github.com/heddle-net/heddle/datapath/probe"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plan"
 	"github.com/heddle-net/heddle/overlay/tracing"
@@ -38,10 +38,8 @@ func (e inspector) send(ctx context.Context, p hostinfo.Probe, port uint16) erro
 
 // connect tests a TCP connection from the endpoint to a virtual IP.
 func (e inspector) connect(ctx context.Context, to netip.AddrPort) error {
-	if !e.endpoint.VM {
-		return probe.TCP(ctx, e.ns(), to)
-	}
-	return e.send(ctx, hostinfo.Probe{From: e.r.Local.Addr, To: to.Addr(), Proto: "tcp", Mark: newProbeMark()}, to.Port())
+	mark := cmp.Or(e.q.ServiceMark, newProbeMark())
+	return e.send(ctx, hostinfo.Probe{From: e.r.Local.Addr, To: to.Addr(), Proto: "tcp", Mark: mark}, to.Port())
 }
 
 // acceptsDatagram reports whether the other end's UDP probe was delivered, as far as that is known.

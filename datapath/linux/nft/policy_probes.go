@@ -1,0 +1,133 @@
+package nft
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/netlink"
+)
+
+// The daemon announces the probes of a trace in these sets. A probe gets the verdict of any other
+// packet, but is neither logged nor counted (docs/decisions/0073). The key is the callee's address,
+// the protocol, the callee's port and the caller's port. An echo identifier stands for both ports.
+const (
+	probesSet     = "probes"
+	probeLifetime = 8 * time.Second // covers the announcement to other nodes, and the trace
+
+	// If its SYN-ACK is lost, the callee repeats it for about a minute, and the caller may then reset
+	// the connection. Only such packets match this set.
+	halfOpenProbesSet = "half-open-probes"
+	halfOpenLifetime  = 70 * time.Second
+
+	maxProbeLength = 128 // bytes
+)
+
+// skipLogOfProbes adds a chain that gives announced probes a verdict, and returns the rule that
+// jumps to it. That rule must come before those that log, count or cache a packet.
+func (t *policyTable) skipLogOfProbes(chain string, result []expr.Any) []expr.Any {
+	const syn, rst, ack = 0x02, 0x04, 0x10
+	small := []expr.Any{
+		&expr.Meta{Key: expr.MetaKeyLEN, Register: 1},
+		&expr.Byteorder{SourceRegister: 1, DestRegister: 1, Op: expr.ByteorderHton, Len: 4, Size: 4},
+		&expr.Cmp{Op: expr.CmpOpLte, Register: 1, Data: []byte{0, 0, 0, maxProbeLength}},
+	}
+
+	var rules [][]expr.Any
+	for _, f := range families {
+		probes, halfOpen := probesSet+f.suffix, halfOpenProbesSet+f.suffix
+		port := nftables.TypeInetService
+		key := nftables.MustConcatSetType(f.addrType(), nftables.TypeInetProto, port, port)
+		t.named[probes] = namedSet{key: key, flags: unix.NFT_SET_TIMEOUT, size: 1 << 16}
+		t.named[halfOpen] = t.named[probes]
+
+		// A reply may be of any length, so it must not be able to leave the network.
+		var toMember []expr.Any
+		if !t.bridge {
+			toMember = t.isMember(f, receiver)
+		}
+		hasPorts := protocolIsNot(f.icmp())
+		for _, match := range [][][]expr.Any{
+			{hasPorts, small, f.probeKey(receiver, sender), {inSet(probes)}},
+			{hasPorts, f.probeKey(sender, receiver), {inSet(probes)}, toMember},
+			{f.isEcho(true), small, f.echoKey(receiver), {inSet(probes)}},
+			{f.isEcho(false), small, f.echoKey(sender), {inSet(probes)}},
+			{hasTCPFlags(rst), small, f.probeKey(receiver, sender), {inSet(halfOpen)}},
+			{hasTCPFlags(syn | ack), small, f.probeKey(sender, receiver), {inSet(halfOpen)}},
+		} {
+			rules = append(rules, slices.Concat(t.isFamily(f), slices.Concat(match...), result))
+		}
+	}
+	t.addChain(chain, rules...)
+	return jumpTo(chain)
+}
+
+func (f inetFamily) probeKey(callee, caller end) []expr.Any {
+	return []expr.Any{
+		f.loadAddr(callee, 1), &expr.Meta{Key: expr.MetaKeyL4PROTO, Register: f.nextReg},
+		loadPort(callee, f.nextReg+1), loadPort(caller, f.nextReg+2),
+	}
+}
+
+func (f inetFamily) echoKey(callee end) []expr.Any {
+	identifier := func(register uint32) expr.Any {
+		return &expr.Payload{DestRegister: register, Base: atTransport, Offset: 4, Len: 2}
+	}
+	return []expr.Any{
+		f.loadAddr(callee, 1), &expr.Meta{Key: expr.MetaKeyL4PROTO, Register: f.nextReg},
+		identifier(f.nextReg + 1), identifier(f.nextReg + 2),
+	}
+}
+
+// hasTCPFlags matches TCP segments that have all of the flags.
+func hasTCPFlags(flags byte) []expr.Any {
+	return append(protocolIs(unix.IPPROTO_TCP),
+		&expr.Payload{DestRegister: 1, Base: atTransport, Offset: 13, Len: 1},
+		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 1, Mask: []byte{flags}, Xor: []byte{0}},
+		&expr.Cmp{Register: 1, Data: []byte{flags}})
+}
+
+// ExpectProbe keeps a probe and its replies out of the log and the counters of a namespace's policy
+// for the next seconds. proto is "tcp", "udp" or "icmp", and mark is the source port or the echo
+// identifier. It does nothing if there is no policy, and is safe for concurrent use.
+func (t *Tables) ExpectProbe(ns datapath.NS, proto string, to netip.AddrPort, mark uint16) error {
+	f := familyOf(to.Addr())
+	number, port := f.icmp(), mark
+	lifetimes := map[string]time.Duration{probesSet: probeLifetime}
+	switch proto {
+	case "tcp":
+		number, port = unix.IPPROTO_TCP, to.Port()
+		lifetimes[halfOpenProbesSet] = halfOpenLifetime
+	case "udp":
+		number, port = unix.IPPROTO_UDP, to.Port()
+	}
+	padding := []byte{0, 0}
+	key := slices.Concat(to.Addr().AsSlice(), []byte{number, 0}, padding, bigEndian(port), padding, bigEndian(mark), padding)
+
+	c, err := t.openAt(ns)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	defer t.ownPorts.remember(c.id)
+
+	for _, table := range policyTables {
+		var all []*netlink.Message
+		for set, lifetime := range lifetimes {
+			// Before Linux 6.12, adding an existing element does not restart its timeout.
+			add := table.timedElementMessage(unix.NFT_MSG_NEWSETELEM, set+f.suffix, key, lifetime)
+			all = append(all, add, table.timedElementMessage(unix.NFT_MSG_DELSETELEM, set+f.suffix, key, 0), add)
+		}
+		if err := c.transact(all...); err != nil && !errors.Is(err, unix.ENOENT) {
+			return fmt.Errorf("failed to announce a probe to the policy of %s: %w", ns, err)
+		}
+	}
+	return nil
+}
