@@ -38,9 +38,9 @@ type deviceRow struct {
 	isLocal bool
 }
 
-// deviceEndpoints returns the devices of all nodes on a manager, and otherwise or if localOnly is set,
+// endpointsOfDevices returns the devices of all nodes on a manager, and otherwise or if localOnly is set,
 // those of this node.
-func deviceEndpoints(ctx context.Context, cl *local.Client, localOnly bool) ([]overlay.Endpoint, error) {
+func endpointsOfDevices(ctx context.Context, cl *local.Client, localOnly bool) ([]overlay.Endpoint, error) {
 	if !localOnly {
 		s, err := cl.Status(ctx)
 		if err != nil {
@@ -53,7 +53,7 @@ func deviceEndpoints(ctx context.Context, cl *local.Client, localOnly bool) ([]o
 }
 
 func listDevices(ctx context.Context, cl *local.Client, localOnly bool) (rows []deviceRow, err error) {
-	all, err := deviceEndpoints(ctx, cl, localOnly)
+	all, err := endpointsOfDevices(ctx, cl, localOnly)
 	for _, e := range all {
 		d := e.Device
 		rows = append(rows, deviceRow{
@@ -145,7 +145,7 @@ const locateTimeout = 3 * time.Second
 
 // findDevice returns one of this node's devices. If it is on another node, the error names that.
 func findDevice(ctx context.Context, cl *local.Client, ref string) (overlay.Endpoint, error) {
-	own, err := deviceEndpoints(ctx, cl, true)
+	own, err := endpointsOfDevices(ctx, cl, true)
 	if err != nil {
 		return overlay.Endpoint{}, err
 	}
@@ -159,7 +159,7 @@ func findDevice(ctx context.Context, cl *local.Client, ref string) (overlay.Endp
 
 	ctx, cancel := context.WithTimeout(ctx, locateTimeout)
 	defer cancel()
-	all, _ := deviceEndpoints(ctx, cl, false)
+	all, _ := endpointsOfDevices(ctx, cl, false)
 	if remote := naming.Match(all, ref); len(remote) > 0 && remote[0].Namespace == "" {
 		d := remote[0]
 		return d, overlay.Errorf(overlay.NotFound,
