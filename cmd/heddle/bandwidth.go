@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"strings"
 
@@ -9,6 +10,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
+	"github.com/heddle-net/heddle/overlay/naming"
 	"github.com/heddle-net/heddle/overlay/plugin"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
@@ -50,8 +52,12 @@ stay open. A direction that you omit keeps its limit.`,
 		if u == (overlay.BandwidthUpdate{}) {
 			return usagef(cmd, "endpoint update requires --rate-in or --rate-out")
 		}
-		updated, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) ([]overlay.Endpoint, error) {
-			return updateBandwidth(ctx, cl, args[0], network, u)
+		var updated []overlay.Endpoint
+		err := c.onLocalWorkload(cmd, args[0], func(w naming.Workload) (err error) {
+			updated, err = callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) ([]overlay.Endpoint, error) {
+				return updateBandwidth(ctx, cl, w.Name, cmp.Or(network, string(w.Network)), u)
+			})
+			return err
 		})
 		for _, e := range updated {
 			c.printf("%s in %s: %s\n", e.Name, e.NetworkName, e.Bandwidth)

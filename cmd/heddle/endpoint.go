@@ -10,6 +10,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
+	"github.com/heddle-net/heddle/overlay/naming"
 )
 
 var endpointColumns = []column[endpointRow]{
@@ -87,21 +88,20 @@ Published ports and bandwidth limits are shown only on the endpoint's own node.`
 		endpointUpdate(c))
 }
 
-// findEndpoints returns all endpoints of the workload NAME or NODE/NAME, or the endpoint with the
-// given ID.
+// findEndpoints returns the endpoints that ref names. If they belong to several workloads, it also
+// returns an error.
 func findEndpoints(ctx context.Context, cl *local.Client, ref string) ([]endpointRow, error) {
 	all, err := cl.Endpoints(ctx, false)
 	if err != nil && len(all) == 0 {
 		return nil, err
 	}
 	listErr := err // the list may be incomplete
-	rows := endpointRows(all)
-	matches := slices.DeleteFunc(slices.Clone(rows),
-		func(e endpointRow) bool { return e.Name != ref && e.Node+"/"+e.Name != ref })
-	if len(matches) > 0 {
-		return matches, nil
+	if matches := naming.Match(all, ref); len(matches) > 0 {
+		return endpointRows(matches), naming.CheckUnique(ref, matches)
 	}
-	found, err := singleRow(overlay.Find("endpoint", ref, rows, func(e endpointRow) (id, name string) {
+
+	// This command changes nothing, so it accepts an ID prefix of any length.
+	found, err := singleRow(overlay.Find("endpoint", ref, endpointRows(all), func(e endpointRow) (id, name string) {
 		return string(e.ID), e.Name
 	}))
 	if err != nil {
