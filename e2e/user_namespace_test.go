@@ -67,6 +67,7 @@ func TestNodeInUserNamespace(t *testing.T) {
 	env.heddle(h, "service", "create", "shop", "--network", "net", "-p", "8081:80")
 	env.attach(h, "peer", "net")
 	run("heddle", "attach", "web", "--network", "net", "--service", "shop", "-p", "8080:80")
+	run("heddle", "attach", "vm", "--network", "net", "--tap", "tap0") // must not break the others
 	env.startServer(h, inside(inNetns("web", probe.Args("serve", "-text", "from web"))...))
 	env.serve(h)
 
