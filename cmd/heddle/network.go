@@ -101,11 +101,16 @@ func networkRm(c *cli) *cobra.Command {
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		return c.callEach(cmd, args, func(ctx context.Context, cl *local.Client, ref string) error {
-			err := cl.RemoveNetwork(ctx, ref)
-			if err == nil {
-				c.printf("%s\n", ref)
+			n, _ := cl.Network(ctx, ref) // the removal reports the same errors
+			if err := cl.RemoveNetwork(ctx, ref); err != nil {
+				return err
 			}
-			return err
+
+			c.printf("%s\n", ref)
+			if n.Policy != (overlay.PolicySummary{}) {
+				c.note("warning: the policy of network %s was removed with it; a new network of that name allows all traffic until you run `heddle policy apply`", n.Name)
+			}
+			return nil
 		})
 	}
 	return cmd

@@ -19,7 +19,7 @@ func networkPrune(c *cli, networks list[overlay.NetworkRow]) *cobra.Command {
 	var force bool
 	var filters []pair[string]
 	cmd := &cobra.Command{
-		Use: "prune", Short: "Remove all unused networks", Args: noArgs,
+		Use: "prune", Short: "Remove all unused networks that have no policy", Args: noArgs,
 	}
 	cmd.Flags().BoolVarP(&force, "force", "f", false, "do not prompt for confirmation")
 	cmd.Flags().BoolVarP(&force, "yes", "y", false, "do not prompt for confirmation; same as --force")
@@ -43,6 +43,10 @@ func networkPrune(c *cli, networks list[overlay.NetworkRow]) *cobra.Command {
 			}
 			if len(r.Endpoints) > 0 {
 				c.note("keeping %s: in use by %s", r.Name, overlay.Several(workloadsOf(r)))
+				continue
+			}
+			if r.Policy != (overlay.PolicySummary{}) {
+				c.note("keeping %s: it has a policy; remove both with `heddle network rm %[1]s`", r.Name)
 				continue
 			}
 			idle = append(idle, r.Name)

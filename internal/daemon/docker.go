@@ -5,10 +5,12 @@ package daemon
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"iter"
 	"maps"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/heddle-net/heddle/internal/unixhttp"
 	"github.com/heddle-net/heddle/overlay"
@@ -28,13 +30,18 @@ func (n dockerNode) Attach(
 ) (overlay.AttachReply, error) {
 	if !docker.IsSwarmRequest(ctx) {
 		r.Sandbox = unixhttp.SeenByCaller(ctx, r.Sandbox)
-		for _, f := range n.d.engines {
-			if err := f.Admit(ctx, overlay.NetworkID(r.Network)); err != nil {
-				return overlay.AttachReply{}, err
-			}
-		}
 	}
 	return n.d.Attach(ctx, r)
+}
+
+// Admit returns an error if containers must not start on a network.
+func (n dockerNode) Admit(ctx context.Context, id overlay.NetworkID) error {
+	for _, f := range n.d.engines {
+		if err := f.Admit(ctx, id); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // state returns the cluster state, if any, merged with the node-local networks.
@@ -122,13 +129,50 @@ func (n dockerNode) RemoveNetwork(ctx context.Context, id overlay.NetworkID) err
 func (n dockerNode) UpdateNetwork(
 	ctx context.Context, id overlay.NetworkID, u overlay.NetworkUpdate,
 ) (map[string]string, error) {
-	row, err := n.d.router().UpdateNetwork(ctx, string(id), u)
+	row, err := n.d.router().updateNetwork(ctx, string(id), u)
 	return row.Labels, err
 }
 
-// RemoveIfUnused removes a network that was created through Docker, unless another host needs it.
-func (n dockerNode) RemoveIfUnused(ctx context.Context, id overlay.NetworkID) error {
-	return n.d.docker.RemoveIfUnused(ctx, id)
+// FetchNetwork returns the current state of a network from the managers.
+func (n dockerNode) FetchNetwork(ctx context.Context, id overlay.NetworkID) (overlay.NetworkRow, error) {
+	return n.d.router().backendFor(string(id)).Network(ctx, string(id))
+}
+
+// CopyPolicy applies the policy of one network to another, and waits until this node has it.
+func (n dockerNode) CopyPolicy(ctx context.Context, from, to overlay.NetworkID) error {
+	row, err := n.d.router().Policy(ctx, string(from))
+	if err != nil || row.Policy == nil {
+		return err
+	}
+	if _, err := n.d.router().ApplyPolicy(ctx, string(to), overlay.PolicyRequest{Policy: row.Policy}); err != nil {
+		return fmt.Errorf("failed to give its policy to the new network: %w", err)
+	}
+
+	for {
+		if def, _ := n.Network(to); def.Policy != nil {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			return overlay.Errorf(overlay.Unavailable, "the new network's policy has not reached this node; try again")
+		case <-time.After(10 * time.Millisecond):
+		}
+	}
+}
+
+// NetworkOf returns the heddle network that a Docker network maps to.
+func (n dockerNode) NetworkOf(dockerID string) (overlay.NetworkID, bool) {
+	return n.d.docker.NetworkOf(dockerID)
+}
+
+// Adopt maps a Docker network to an existing network, and removes its duplicate.
+func (n dockerNode) Adopt(ctx context.Context, dockerID string, existing overlay.NetworkID) error {
+	return n.d.docker.Adopt(ctx, dockerID, existing)
+}
+
+// SupersedeNetwork removes a network that was created through Docker in favour of another.
+func (n dockerNode) SupersedeNetwork(ctx context.Context, old, next overlay.NetworkID) error {
+	return n.d.docker.SupersedeNetwork(ctx, old, next)
 }
 
 // Self returns this node's ID and name, which are empty outside a cluster.

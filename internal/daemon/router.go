@@ -12,6 +12,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
 	"github.com/heddle-net/heddle/overlay/calls/rows"
+	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
 // router dispatches API calls to the node-local networks or to the managers.
@@ -158,6 +159,15 @@ func (r router) CreateNetwork(
 func (r router) UpdateNetwork(
 	ctx context.Context, ref string, u overlay.NetworkUpdate,
 ) (overlay.NetworkRow, error) {
+	n, err := r.backendFor(ref).Network(ctx, ref)
+	if err != nil {
+		return n, err
+	}
+	return r.updateNetwork(ctx, ref, docker.RecordChange(n.Labels, u))
+}
+
+// updateNetwork makes an update without recording it as a user's.
+func (r router) updateNetwork(ctx context.Context, ref string, u overlay.NetworkUpdate) (overlay.NetworkRow, error) {
 	defer r.d.wakeEngines()
 	return r.backendFor(ref).UpdateNetwork(ctx, ref, u)
 }

@@ -2,6 +2,7 @@ package containerengine
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"strings"
 	"time"
@@ -23,45 +24,70 @@ func (c Conflict) Error() string {
 	if len(c.Differences) == 0 {
 		return "network " + name + " already exists in the cluster, and heddle replaces this host's duplicate when no container runs on it; stop any that do, and run the command again"
 	}
-	return "network " + name + " already exists with other settings than were requested (" + strings.Join(c.Differences, ", ") + ") and cannot be changed while it is in use; remove the containers and workloads that use it on every host (`docker compose down`), run `heddle network rm " + name + "` if it remains, and start again, or give the new network another name"
+	text := "network " + name + " already exists with other settings than were requested (" + strings.Join(c.Differences, ", ") + ") and cannot be changed while it is in use; remove the containers and workloads that use it on every host (`docker compose down`), run `heddle network rm " + name + "` if it remains, and start again, or give the new network another name"
+	if c.Existing.Policy != nil {
+		text += "; `heddle network rm` also removes its policy, so save that first with `heddle policy show " + name + "`"
+	}
+	return text
 }
 
-// Admit returns an error if a container must not start on a network, because Docker knows the
-// network by a name that belongs to another one. Docker's protocol carries no names, so the driver
-// cannot refuse such a network when it is created.
-//
-// If the engine or the managers do not answer, the container is admitted: the network has the
-// requested settings, and Docker's API is unavailable while it restarts containers at boot.
+// Admit settles the name of a network that was just created through Docker, before a container starts
+// on it. Docker's protocol carries no names, so the driver cannot do that when the network is created.
+// If the name is taken, the engine's network adopts the existing one or supersedes it, or else Admit
+// returns an error.
 func (f *Follower) Admit(ctx context.Context, id overlay.NetworkID) error {
 	if f.networks == nil {
 		return nil
 	}
 	cluster, known := f.awaitNetwork(ctx, id)
-	if !known || !isUnnamed(cluster[id]) {
+	if !known {
+		return f.admitUnnamed("the managers have not sent it to this node")
+	}
+	if !docker.IsUnnamed(cluster[id]) {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	listCtx, stop := context.WithTimeout(ctx, shortTimeout)
 	defer stop()
-	engine, err := f.Client.Networks(listCtx)
-	if err != nil {
+	engine, err := f.engineNetworks(listCtx)
+	if errors.Is(err, ErrAbsent) { // the container belongs to another engine
 		return nil
 	}
+	if err != nil {
+		return f.admitUnnamed(err.Error())
+	}
+
 	steps := Decide(cluster, engine, nil, true)
 	e, free := steps.Name[id]
 	for _, c := range append(steps.Conflicts, steps.Duplicates...) {
 		if c.New.ID != id {
 			continue
 		}
+		if len(c.Differences) == 0 {
+			return f.adopt(ctx, c)
+		}
 		// The last user of the old network may have gone since Docker tried to remove it.
-		if len(c.Differences) == 0 || f.networks.RemoveIfUnused(ctx, c.Existing.ID) != nil {
-			return overlay.Errorf(overlay.Exists, "%w", c)
+		if err := f.networks.SupersedeNetwork(ctx, c.Existing.ID, id); err != nil {
+			return overlay.Errorf(overlay.Exists, "%w (%v)", c, err)
 		}
 		e, free = c.Engine, true
 	}
 	if free && overlay.KindOf(f.applyName(ctx, cluster[id], e)) == overlay.Exists {
 		return overlay.Errorf(overlay.Exists, "another host created a network named %s at the same time; run the command again", e.Name)
+	}
+	return nil
+}
+
+// admitUnnamed decides on a network whose name cannot be found out, as when Docker restarts containers
+// at boot. It has the requested settings, so it is admitted, unless it could be standing in for a
+// network with a policy.
+func (f *Follower) admitUnnamed(cause string) error {
+	for _, n := range f.networks.Networks() {
+		if n.Policy != nil {
+			return overlay.Errorf(overlay.Unavailable, "cannot tell whether the new network has the name of one with a policy: %s; start the container again", cause)
+		}
 	}
 	return nil
 }

@@ -61,7 +61,12 @@ type Network struct {
 
 	// Containers is keyed by container ID. Only Client.Network sets it.
 	Containers map[string]struct{ EndpointID string }
+
+	mapsTo overlay.NetworkID // according to the driver; see Follower.engineNetworks
 }
+
+// isMirror reports whether a network was created for an existing heddle network.
+func (n Network) isMirror() bool { return n.Options[docker.OptionID] != "" }
 
 // Container is a container, running or not.
 type Container struct {

@@ -24,17 +24,24 @@ func differences(requested overlay.Network, inEngine Network, existing overlay.N
 	compare("driver", requested.Driver, existing.Driver)
 	compare("internal", requested.Internal, existing.Internal)
 	compare("encrypted", requested.Encrypted, existing.Encrypted)
-	compare("IPv4", requested.IPv4, existing.IPv4)
-	compare("IPv6", requested.IPv6, existing.IPv6)
+	extended := docker.Changed(existing.Labels, docker.ChangedSubnets) // perhaps by another family
+	compare("IPv4", requested.IPv4, existing.IPv4 && (requested.IPv4 || !extended))
+	compare("IPv6", requested.IPv6, existing.IPv6 && (requested.IPv6 || !extended))
 	compare("interface prefix", requested.Labels[docker.LabelInterfacePrefix], existing.Labels[docker.LabelInterfacePrefix])
 	options := slices.Concat(slices.Collect(maps.Keys(requested.Options)), slices.Collect(maps.Keys(existing.Options)))
 	slices.Sort(options)
+	hash := inEngine.Labels[composeHash]
+	sameDefinition := hash != "" && hash == existing.Labels[composeHash]
+	keepsMulticast := docker.Changed(existing.Labels, docker.ChangedMulticast) && (sameDefinition || !requested.HasMulticast())
 	for _, name := range slices.Compact(options) {
-		compare(name, requested.Options[name], existing.Options[name])
+		isMulticast := name == overlay.OptionMulticast || name == overlay.OptionMulticastRate
+		if !isMulticast || !keepsMulticast && !takesMulticast(requested, existing) {
+			compare(name, requested.Options[name], existing.Options[name])
+		}
 	}
 	// Docker's own IPAM driver does not say whether it chose a subnet. With the same Compose
 	// definition, subnets can differ only if it did.
-	if hash := inEngine.Labels[composeHash]; hash != "" && hash == existing.Labels[composeHash] {
+	if sameDefinition {
 		return out
 	}
 	automatic := strings.Fields(requested.Labels[docker.LabelAutoSubnets])
@@ -65,6 +72,13 @@ func differences(requested overlay.Network, inEngine Network, existing overlay.N
 	return out
 }
 
+// takesMulticast reports whether the existing network is to get the requested multicast settings.
+// Those that were set with heddle stay.
+func takesMulticast(requested, existing overlay.Network) bool {
+	return requested.HasMulticast() && existing.Labels[docker.LabelNetwork] != "" &&
+		!docker.Changed(existing.Labels, docker.ChangedMulticast)
+}
+
 // userLabels returns a network's labels without those that heddle keeps for itself.
 func userLabels(labels map[string]string) map[string]string {
 	labels = maps.Clone(labels)
@@ -92,8 +106,9 @@ func networkLabels(n Network) map[string]string {
 func relabel(existing overlay.Network, duplicate Network) (u overlay.NetworkUpdate, changed bool) {
 	u.Labels = networkLabels(duplicate)
 	have := userLabels(existing.Labels)
+	allFromDocker := existing.Labels[docker.LabelNetwork] != "" && !docker.Changed(existing.Labels, docker.ChangedLabels)
 	for _, key := range slices.Sorted(maps.Keys(have)) {
-		if _, kept := u.Labels[key]; !kept && existing.Labels[docker.LabelNetwork] != "" {
+		if _, kept := u.Labels[key]; !kept && allFromDocker {
 			u.DropLabels = append(u.DropLabels, key)
 		}
 	}

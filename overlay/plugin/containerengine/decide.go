@@ -1,6 +1,7 @@
 package containerengine
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -55,7 +56,7 @@ func Decide(
 		if n.HasNoLinks() || !n.IPv4 && !ipv6Only {
 			continue
 		}
-		if isUnnamed(n) {
+		if docker.IsUnnamed(n) {
 			s.planName(n, mirrors[id], names, containers)
 			continue
 		}
@@ -89,7 +90,7 @@ func heddleNetwork(e Network, cluster map[overlay.NetworkID]overlay.Network) (ov
 	if e.Driver != Driver {
 		return "", false
 	}
-	if id := overlay.NetworkID(e.Options[docker.OptionID]); id != "" {
+	if id := cmp.Or(overlay.NetworkID(e.Options[docker.OptionID]), e.mapsTo); id != "" {
 		_, exists := cluster[id]
 		return id, exists
 	}
@@ -99,12 +100,6 @@ func heddleNetwork(e Network, cluster map[overlay.NetworkID]overlay.Network) (ov
 		}
 	}
 	return "", false
-}
-
-// isUnnamed reports whether a network that was created through Docker still has its provisional name.
-func isUnnamed(n overlay.Network) bool {
-	from := n.Labels[docker.LabelNetwork]
-	return from != "" && n.Name == ProvisionalName(from)
 }
 
 // planName gives a network the name that it has in the engine that created it, unless the name is

@@ -3,6 +3,8 @@
 // with their containers.
 package containerengine
 
+import "github.com/heddle-net/heddle/overlay/plugin/docker"
+
 const (
 	// Driver is the name under which heddle serves Docker's network and IPAM driver protocols.
 	Driver = "heddle"
@@ -15,4 +17,4 @@ const (
 
 // ProvisionalName returns the temporary name of a network or workload created through Docker's driver
 // protocols, which carry no names. It is used until the real name has been read from the engine.
-func ProvisionalName(id string) string { return "docker-" + id[:min(len(id), shortID)] }
+func ProvisionalName(id string) string { return docker.ProvisionalName(id) }

@@ -37,14 +37,13 @@ const (
 
 // Networks provides access to heddle's networks.
 type Networks interface {
+	Mapping
 	// Networks returns the networks in the node's local state.
 	Networks() iter.Seq2[overlay.NetworkID, overlay.Network]
 	// FetchNetworks fetches all networks from the managers. Only their names and labels are set.
 	FetchNetworks(context.Context) (map[overlay.NetworkID]overlay.Network, error)
 	// UpdateNetwork returns the network's labels after the update.
 	UpdateNetwork(context.Context, overlay.NetworkID, overlay.NetworkUpdate) (map[string]string, error)
-	// RemoveIfUnused removes a network that was created through Docker, unless another host needs it.
-	RemoveIfUnused(context.Context, overlay.NetworkID) error
 	// Self returns this node's ID and name, which are empty outside a cluster.
 	Self() (overlay.NodeID, string)
 }
@@ -74,6 +73,7 @@ type Follower struct {
 	usageLoop    *syncLoop
 	mirrors      map[overlay.NetworkID]mirror // owned by networkLoop
 	destroyed    atomic.Pointer[time.Time]    // when the engine last reported a removal
+	duplicates   duplicates
 	pass         atomic.Pointer[syncPass]
 	endpoints    map[string]endpointInfo      // by Docker endpoint ID; owned by workloadLoop
 	images       map[string]map[string]string // labels by image ID; owned by workloadLoop

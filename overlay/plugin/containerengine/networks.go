@@ -28,7 +28,7 @@ func (f *Follower) list(ctx context.Context) ([]Network, []Container, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	engine, err := f.Client.Networks(ctx)
+	engine, err := f.engineNetworks(ctx)
 	return engine, containers, err
 }
 
@@ -51,6 +51,7 @@ func (f *Follower) syncNetworks(ctx context.Context, ipv6Only bool, problem func
 			f.log.Debug("failed to confirm with the managers that networks were removed", "err", err)
 		}
 		steps.Deleted = slices.DeleteFunc(steps.Deleted, func(e Network) bool {
+			e.mapsTo, _ = f.networks.NetworkOf(e.ID) // it may have been adopted in the meantime
 			_, exists := heddleNetwork(e, known)
 			return exists || err != nil
 		})
@@ -65,9 +66,7 @@ func (f *Follower) syncNetworks(ctx context.Context, ipv6Only bool, problem func
 		problem(f.applyName(call, cluster[id], steps.Name[id]))
 	}
 	f.remember(cluster, steps.EngineIDs)
-	for _, c := range steps.Duplicates {
-		problem(f.replace(ctx, c))
-	}
+	f.replaceDuplicates(ctx, cluster, engine, steps.Duplicates, problem)
 	for _, n := range steps.Create {
 		if renamed := len(steps.EngineIDs[n.ID]) > 0; renamed || f.isDue(n) {
 			problem(f.create(ctx, n))
@@ -144,26 +143,6 @@ func (f *Follower) create(ctx context.Context, n overlay.Network) error {
 		f.log.Warn("failed to reconnect stopped containers to a restored network; use `docker network connect`", "network", n.Name, "err", err)
 	}
 	return nil
-}
-
-// replace replaces a duplicate with the existing network, and gives that network the duplicate's
-// labels.
-func (f *Follower) replace(ctx context.Context, c Conflict) error {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	n := c.Existing
-	f.log.Info("a network with this name and these settings already exists; using it", "network", n.Name)
-	if u, changed := relabel(n, c.Engine); changed {
-		var err error
-		if n.Labels, err = f.networks.UpdateNetwork(ctx, n.ID, u); err != nil {
-			return fmt.Errorf("failed to update the labels of network %s: %w", n.Name, err)
-		}
-	}
-	if err := f.RemoveNetwork(ctx, c.Engine.ID); err != nil {
-		return fmt.Errorf("failed to replace this host's duplicate of network %s: %w", n.Name, err)
-	}
-	f.mirrors[n.ID] = mirror{ids: append(f.mirrors[n.ID].ids, c.Engine.ID)}
-	return f.create(ctx, n)
 }
 
 func (f *Follower) remove(ctx context.Context, n Network) error {

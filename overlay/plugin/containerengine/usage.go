@@ -21,13 +21,13 @@ func usageUpdates(
 ) map[overlay.NetworkID]overlay.NetworkUpdate {
 	needed := map[overlay.NetworkID]bool{}
 	for _, e := range engine {
-		if id, ok := heddleNetwork(e, cluster); ok && (cluster[id].Labels[docker.LabelNetwork] == e.ID || isUsedBy(containers, e)) {
+		if id, ok := heddleNetwork(e, cluster); ok && (!e.isMirror() || isUsedBy(containers, e)) {
 			needed[id] = true
 		}
 	}
 	key, updates := docker.UsageLabel(self), map[overlay.NetworkID]overlay.NetworkUpdate{}
 	for id, n := range cluster {
-		if n.Labels[docker.LabelNetwork] == "" || n.Scope() != overlay.ScopeCluster || isUnnamed(n) {
+		if n.Labels[docker.LabelNetwork] == "" || n.Scope() != overlay.ScopeCluster || docker.IsUnnamed(n) {
 			continue
 		}
 		switch _, recorded := n.Labels[key]; {

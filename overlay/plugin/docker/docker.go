@@ -55,6 +55,12 @@ type Node interface {
 	Network(overlay.NetworkID) (overlay.Network, bool)
 	// FetchNetworks fetches all networks from the managers. Only their names and labels are set.
 	FetchNetworks(context.Context) (map[overlay.NetworkID]overlay.Network, error)
+	// FetchNetwork fetches one network from the managers.
+	FetchNetwork(context.Context, overlay.NetworkID) (overlay.NetworkRow, error)
+	// CopyPolicy applies the policy of one network to another, and waits until this node has it.
+	CopyPolicy(ctx context.Context, from, to overlay.NetworkID) error
+	// Admit returns an error if containers must not start on a network. It may call Adopt.
+	Admit(context.Context, overlay.NetworkID) error
 	// CreateNetwork and RemoveNetwork need a manager.
 	CreateNetwork(context.Context, overlay.NetworkSpec) (overlay.NetworkID, error)
 	RemoveNetwork(context.Context, overlay.NetworkID) error
@@ -107,7 +113,8 @@ type Driver struct {
 	store Store
 	log   *slog.Logger
 
-	holdMu sync.Mutex // serializes holdPorts
+	holdMu  sync.Mutex // serializes holdPorts
+	admitMu sync.Mutex // serializes admit
 
 	mu        sync.Mutex // guards the fields below; not held during calls to node
 	state     State
@@ -153,7 +160,7 @@ func (d *Driver) Handler() http.Handler {
 	handleStatic(m)
 	handle(d, m, "NetworkDriver.CreateNetwork", d.createNetwork)
 	handle(d, m, "NetworkDriver.DeleteNetwork", d.deleteNetwork)
-	handle(d, m, "NetworkDriver.CreateEndpoint", d.createEndpoint)
+	handle(d, m, "NetworkDriver.CreateEndpoint", d.admitAndCreateEndpoint)
 	handle(d, m, "NetworkDriver.DeleteEndpoint", d.deleteEndpoint)
 	handle(d, m, "NetworkDriver.Join", d.join)
 	handle(d, m, "NetworkDriver.Leave", d.leave)

@@ -78,6 +78,18 @@ func (n *fakeNode) UpdateNetwork(_ context.Context, id overlay.NetworkID, u over
 	return def.Labels, err
 }
 
+func (n *fakeNode) FetchNetwork(_ context.Context, id overlay.NetworkID) (overlay.NetworkRow, error) {
+	def := n.networks[id]
+	return overlay.NetworkRow{Name: def.Name, Labels: def.Labels, Allow: def.Allow, Policy: def.Policy.Summary()}, n.down
+}
+
+func (n *fakeNode) CopyPolicy(_ context.Context, from, to overlay.NetworkID) error {
+	n.networks[to] = n.networks[to].WithPolicy(n.networks[from].Policy, 1)
+	return n.down
+}
+
+func (n *fakeNode) Admit(context.Context, overlay.NetworkID) error { return nil }
+
 func (n *fakeNode) HoldPorts(ports map[netip.AddrPort]bool) { n.held = ports }
 
 func (n *fakeNode) Self() (overlay.NodeID, string) { return "self", "n1" }

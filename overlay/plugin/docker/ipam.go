@@ -191,12 +191,25 @@ func (d *Driver) findPool(id string) (ref string, n overlay.NetworkID, s overlay
 			return ref, n, s, nil
 		}
 	}
+	// After Adopt, the engine still knows the pool by the subnet that was chosen for the duplicate.
+	for _, s := range def.Subnets {
+		if created && isIPv4(s) == prefix.Addr().Is4() {
+			return ref, n, s, nil
+		}
+	}
 	return ref, n, s, overlay.Errorf(overlay.NotFound,
 		"no heddle network has the address pool %.60q; remove the Docker network and recreate it with -d heddle", id)
 }
 
 // requestAddress allocates a network's gateway address or a container's address.
 func (d *Driver) requestAddress(ctx context.Context, r addressRequest) (any, error) {
+	gateway := r.Options[addressType] == gatewayType
+	if ref, _, _ := strings.Cut(r.PoolID, "/"); !gateway {
+		if err := d.admit(ctx, func(s State) overlay.NetworkID { return s.Pools[ref] }); err != nil {
+			return nil, err
+		}
+	}
+
 	ref, n, s, err := d.findPool(r.PoolID)
 	if err != nil {
 		return nil, err
@@ -211,7 +224,6 @@ func (d *Driver) requestAddress(ctx context.Context, r addressRequest) (any, err
 				"address %s is not in subnet %s; choose an address in the subnet", requested, s.Prefix)
 		}
 	}
-	gateway := r.Options[addressType] == gatewayType
 	reply := func(a netip.Addr) (any, error) {
 		return map[string]string{"Address": netip.PrefixFrom(a, s.Prefix.Bits()).String()}, nil
 	}

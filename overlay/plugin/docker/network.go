@@ -117,7 +117,7 @@ func (d *Driver) specOf(
 ) (spec overlay.NetworkSpec, pools []string, err error) {
 	internal, _ := r.Options["com.docker.network.internal"].(bool)
 	spec = overlay.NetworkSpec{
-		Name: "docker-" + r.NetworkID[:12], Driver: overlay.DriverOverlay,
+		Name: ProvisionalName(r.NetworkID), Driver: overlay.DriverOverlay,
 		IPv4: len(r.IPv4Data) > 0, IPv6: len(r.IPv6Data) > 0, Internal: internal,
 		Labels: map[string]string{LabelNetwork: r.NetworkID},
 	}
@@ -217,7 +217,7 @@ func (d *Driver) networkOf(dockerID string) (overlay.NetworkID, bool) {
 type networkID struct{ NetworkID string }
 
 // deleteNetwork forgets a Docker network and, if no other one maps to the same heddle network,
-// calls RemoveIfUnused. Docker deletes its network regardless of the reply. Swarm deletes its
+// calls removeIfUnused. Docker deletes its network regardless of the reply. Swarm deletes its
 // network along with a host's last task, which does not mean that the heddle network is unused.
 func (d *Driver) deleteNetwork(ctx context.Context, r networkID) (any, error) {
 	id, known := d.networkOf(r.NetworkID)
@@ -234,7 +234,7 @@ func (d *Driver) deleteNetwork(ctx context.Context, r networkID) (any, error) {
 	d.mu.Unlock()
 	var err error
 	if others == 0 && !IsSwarmRequest(ctx) {
-		err = d.RemoveIfUnused(ctx, id)
+		err = d.removeIfUnused(ctx, id, "")
 	}
 	if overlay.KindOf(err) == overlay.InUse {
 		d.log.Info("keeping a network that was removed from Docker", "reason", err)

@@ -24,13 +24,22 @@ func OtherUsers(labels map[string]string, self overlay.NodeID) map[overlay.NodeI
 
 // IsBookkeeping reports whether heddle, rather than the user, sets a network label.
 func IsBookkeeping(key string) bool {
-	return strings.HasPrefix(key, overlay.LabelUsedBy) || slices.Contains(
-		[]string{LabelNetwork, LabelAutoSubnets, LabelIgnoredOptions, LabelInterfacePrefix}, key)
+	return strings.HasPrefix(key, overlay.LabelUsedBy) || slices.Contains([]string{
+		LabelNetwork, LabelAutoSubnets, LabelIgnoredOptions, LabelInterfacePrefix, LabelChanged,
+		overlay.LabelSavedMulticastRate,
+	}, key)
 }
 
-// RemoveIfUnused ends this host's use of a network, and removes the network if it was created
-// through Docker and no other host needs it. Otherwise it returns an error of kind InUse.
-func (d *Driver) RemoveIfUnused(ctx context.Context, id overlay.NetworkID) error {
+// SupersedeNetwork removes a network that was created again with other settings, and gives its policy to
+// the new one. It returns an error of kind InUse if the old one has to stay.
+func (d *Driver) SupersedeNetwork(ctx context.Context, old, next overlay.NetworkID) error {
+	return d.removeIfUnused(ctx, old, next)
+}
+
+// removeIfUnused ends this host's use of a network, and removes the network if it was created
+// through Docker, no other host needs it, and no setting would be lost. Otherwise it returns an
+// error of kind InUse. The heir, if any, inherits its policy.
+func (d *Driver) removeIfUnused(ctx context.Context, id, heir overlay.NetworkID) error {
 	n, known := d.node.Network(id)
 	if !known {
 		return nil
@@ -43,6 +52,9 @@ func (d *Driver) RemoveIfUnused(ctx context.Context, id overlay.NetworkID) error
 		err = d.checkUnused(ctx, n)
 	}
 	if err == nil {
+		err = d.preserveSettings(ctx, id, heir)
+	}
+	if err == nil {
 		err = d.node.RemoveNetwork(ctx, id)
 	}
 	if kind := overlay.KindOf(err); kind == overlay.NotFound {
@@ -51,6 +63,31 @@ func (d *Driver) RemoveIfUnused(ctx context.Context, id overlay.NetworkID) error
 		return overlay.Errorf(overlay.InUse, "%w", err)
 	}
 	return err
+}
+
+// preserveSettings returns an error if removing a network would lose what was added to it with heddle.
+// It asks the managers, because a change may not have reached this node yet.
+func (d *Driver) preserveSettings(ctx context.Context, id, heir overlay.NetworkID) error {
+	n, err := d.node.FetchNetwork(ctx, id)
+	if err != nil {
+		return err
+	}
+
+	if n.Name == ProvisionalName(n.Labels[LabelNetwork]) {
+		return nil // at most, it has a copy of the policy of a network that it failed to supersede
+	}
+
+	added, hasPolicy := addedSettings(n), n.Policy != overlay.PolicySummary{}
+	if hasPolicy && len(added) == 0 && heir != "" {
+		return d.node.CopyPolicy(ctx, id, heir)
+	}
+	if hasPolicy {
+		added = append(added, "policy")
+	}
+	if len(added) > 0 {
+		return overlay.Errorf(overlay.InUse, "network %s has settings that Docker cannot restore (%s), so only `heddle network rm %[1]s` removes it", n.Name, strings.Join(added, ", "))
+	}
+	return nil
 }
 
 // checkUnused drops this host's label before it reads the others. Of two hosts that remove a
