@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"sync"
 	"time"
 
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/access"
@@ -18,26 +20,33 @@ import (
 // egressIPs manages egress IPs.
 type egressIPs struct {
 	*consensus
-	floating *floatingIPs
+	floating   *floatingIPs
+	nodeClient *rpc.NodeClient
 }
 
 var _ calls.EgressIPs = (*Manager)(nil)
 
 // EgressIPs returns the egress IPs with the gateways that this manager knows of.
-func (es *egressIPs) EgressIPs(context.Context) ([]overlay.EgressIPRow, error) {
-	f, rows := es.state.Floating(), []overlay.EgressIPRow{}
-	for _, e := range f.EgressIPs {
-		rows = append(rows, es.row(f, e))
+func (es *egressIPs) EgressIPs(ctx context.Context) ([]overlay.EgressIPRow, error) {
+	f := es.state.Floating()
+	rows := make([]overlay.EgressIPRow, len(f.EgressIPs))
+	var all sync.WaitGroup
+	for i, e := range f.EgressIPs {
+		rows[i] = es.row(f, e)
+		all.Go(func() { rows[i].Bypassing = es.bypassing(ctx, e) })
 	}
+	all.Wait()
 	return rows, nil
 }
 
 // EgressIP returns one egress IP.
-func (es *egressIPs) EgressIP(_ context.Context, name string) (overlay.EgressIPRow, error) {
+func (es *egressIPs) EgressIP(ctx context.Context, name string) (overlay.EgressIPRow, error) {
 	f := es.state.Floating()
 	for _, e := range f.EgressIPs {
 		if e.Name == name {
-			return es.row(f, e), nil
+			row := es.row(f, e)
+			row.Bypassing = es.bypassing(ctx, e)
+			return row, nil
 		}
 	}
 	return overlay.EgressIPRow{}, state.NoEgressIP(name)
@@ -102,9 +111,10 @@ func (es *egressIPs) CreateEgressIP(ctx context.Context, r overlay.EgressIPReque
 		return row, err
 	}
 	for {
-		row, err = es.EgressIP(ctx, e.Name)
-		if err != nil || row.Problem == "" || ctx.Err() != nil || time.Now().After(end) {
-			return row, err
+		row = es.row(es.state.Floating(), e)
+		if row.Problem == "" || ctx.Err() != nil || time.Now().After(end) {
+			row.Bypassing = es.settledBypassing(ctx, e)
+			return row, nil
 		}
 		time.Sleep(election.Tick)
 	}

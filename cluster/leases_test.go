@@ -35,6 +35,8 @@ type fakeNode struct {
 	listening []overlay.KeptPort // ports of local processes
 }
 
+func (*fakeNode) Bypassing(context.Context, overlay.EgressIP) ([]string, error) { return nil, nil }
+
 func (k *fakeNode) PortsInUse(
 	_ context.Context, ports []overlay.Publish,
 ) (kept []overlay.KeptPort, _ error) {

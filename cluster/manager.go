@@ -114,7 +114,7 @@ func open(c Config, applied func(*state.State) raftnode.State) (*Manager, error)
 	m.fences = &fences{consensus: all, nodeClient: m.nodeClient}
 	m.clock = &clockMonitor{voters: m.voters}
 	m.floatingIPs = &floatingIPs{consensus: all}
-	m.egressIPs = &egressIPs{all, m.floatingIPs}
+	m.egressIPs = &egressIPs{all, m.floatingIPs, m.nodeClient}
 	m.locks = &locks{m.voters}
 	m.keys = &keys{consensus: all, nodeClient: m.nodeClient}
 	m.histories = &histories{voters: m.voters, nodeClient: m.nodeClient}

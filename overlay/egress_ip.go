@@ -56,6 +56,8 @@ type EgressIPRow struct {
 	Floating  bool     // the gateway is the active node of a floating IP
 	Gateways  []string // the nodes that the traffic leaves from
 	Problem   string   // why traffic is dropped, or empty
+	// Bypassing lists, as NODE/NAME, the selected workloads that route through another network.
+	Bypassing []string `json:",omitempty"`
 }
 
 // Validate runs the checks that do not depend on the cluster state.

@@ -67,6 +67,8 @@ type NodeBackend interface {
 	ConfirmKeys(ctx context.Context, revision uint64) error
 	// PortsInUse returns those of the given ports on which local processes are listening.
 	PortsInUse(context.Context, []overlay.Publish) ([]overlay.KeptPort, error)
+	// Bypassing returns the local workloads that an egress IP selects, but that route around it.
+	Bypassing(context.Context, overlay.EgressIP) ([]string, error)
 }
 
 // Source is a cluster state that can be watched.

@@ -345,6 +345,10 @@ func (fakeNode) Release(context.Context, overlay.ReleaseRequest) (r overlay.Rele
 }
 func (fakeNode) AwaitRemoval(context.Context, overlay.NodeID) error { return nil }
 func (fakeNode) ConfirmKeys(context.Context, uint64) error          { return nil }
+func (fakeNode) Bypassing(context.Context, overlay.EgressIP) ([]string, error) {
+	return nil, nil
+}
+
 func (fakeNode) PortsInUse(context.Context, []overlay.Publish) ([]overlay.KeptPort, error) {
 	return nil, nil
 }

@@ -92,3 +92,7 @@ func (n remote) ConfirmKeys(ctx context.Context, revision uint64) error {
 func (n remote) PortsInUse(ctx context.Context, ports []overlay.Publish) ([]overlay.KeptPort, error) {
 	return keeps.Ask(ctx, n.Client, calls.To{}, ports)
 }
+
+func (n remote) Bypassing(ctx context.Context, e overlay.EgressIP) ([]string, error) {
+	return bypassing.Ask(ctx, n.Client, calls.To{}, e)
+}

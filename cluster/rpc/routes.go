@@ -54,6 +54,8 @@ var (
 		"Checks that the node has the keys of a revision.", calls.Do(NodeBackend.ConfirmKeys))
 	keeps = calls.On(calls.Operator, calls.Here, "POST /v1/holder/ports", // level 6
 		"Returns those of the given ports on which local processes are listening.", calls.With(NodeBackend.PortsInUse))
+	bypassing = calls.On(calls.Operator, calls.Here, "POST /v1/holder/bypassing",
+		"Returns the local workloads that an egress IP selects, but that route around it.", calls.With(NodeBackend.Bypassing))
 )
 
 // managerRoutes returns the routes that managers serve. All others are rejected.
@@ -65,5 +67,5 @@ func managerRoutes(b Backend) []calls.Served {
 
 // nodeRoutes returns the routes that every node serves to managers.
 func nodeRoutes(h NodeBackend) []calls.Served {
-	return []calls.Served{releaseIdle.By(h), forgot.By(h), takeKeys.By(h), keeps.By(h)}
+	return []calls.Served{releaseIdle.By(h), forgot.By(h), takeKeys.By(h), keeps.By(h), bypassing.By(h)}
 }

@@ -134,7 +134,7 @@ func (f *attachFlags) addEndpointFlags(cmd *cobra.Command) {
 	valueFlag(fs, &f.command, "health-cmd", "command", "health check shell command that must exit with 0; runs as root in the workload's namespace, so only root may set it", nonEmpty)
 	trimmedFlag(fs, &f.req.IfName, "ifname", "name",
 		"name of the interface (default: the first unused of eth0, eth1, ...)", nonEmpty)
-	fs.IntVar(&f.req.GwPriority, "gw-priority", 0, "default route priority: the network with the highest `number` wins, and ties go to the first by name")
+	fs.IntVar(&f.req.GwPriority, "gw-priority", 0, "default route priority: the network with the highest `number` wins, and ties go to one with an egress IP for the workload, then to the first by name")
 	addAlias(fs, "mac", "mac-address")
 	addAlias(fs, "alias", "network-alias")
 }

@@ -25,8 +25,11 @@ func egressCmd(c *cli) *cobra.Command {
 			text("TAGS", func(r row) string { return cmp.Or(strings.Join(r.Tags, ", "), "*") }),
 			text("TO", func(r row) string { return joinCellOr(r.To, "*") }),
 		},
-		optional: []column[row]{text("PROBLEM", func(r row) string { return r.Problem })},
-		filters:  map[string]matcher[row]{"name": substring(name), "network": exact(network)},
+		optional: []column[row]{
+			text("PROBLEM", func(r row) string { return r.Problem }),
+			text("BYPASSED BY", func(r row) string { return strings.Join(r.Bypassing, ", ") }),
+		},
+		filters: map[string]matcher[row]{"name": substring(name), "network": exact(network)},
 	}
 	return group("egress", "Manage egress IPs, which give workloads a fixed source address",
 		egressCreateCmd(c),
@@ -67,6 +70,10 @@ func egressCreateCmd(c *cli) *cobra.Command {
 		c.printf("%s\n", row.Name)
 		if row.Problem != "" {
 			c.note("egress IP %s drops its traffic for now: %s", row.Name, row.Problem)
+		}
+		if len(row.Bypassing) > 0 {
+			c.note("warning: egress IP %s is bypassed by %s, whose outbound traffic leaves through another network; give network %s the highest --gw-priority there",
+				row.Name, overlay.Several(row.Bypassing), row.Network)
 		}
 		return nil
 	}

@@ -18,7 +18,7 @@ func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
 	n := doctor.Node{
 		Version: d.core.version, DataDir: d.core.cfg.DataDir, Kernel: d.core.kernel, Reconciler: d.core.loop,
 		Balancer: d.core.balancer, Servers: d.core.servers, Zones: d.core.resolver.Zones(),
-		Engines: d.engineProblems(), FastPath: d.core.fastPath.Status(), Inspect: d.inspector,
+		Engines: d.engineProblems(), FastPath: d.core.fastPath.Status(), Bypasses: d.bypassWarnings(ctx, ""), Inspect: d.inspector,
 	}
 	n.FreeSubnet = func(v4 bool) netip.Prefix {
 		p, _ := dockerNode{d}.Subnet(v4, 0, nil)

@@ -66,6 +66,9 @@ func (d *Daemon) Attach(
 	if def, known := (dockerNode{d}).Network(reply.Endpoint.NetworkID); known {
 		reply.Settings = settingsOf(def, reply.Endpoint)
 	}
+	if err == nil {
+		reply.Warnings = append(reply.Warnings, d.bypassWarnings(ctx, reply.Endpoint.ID)...)
+	}
 	return reply, err
 }
 

@@ -195,6 +195,7 @@ func (d *Daemon) problems(
 	out = append(out, m.agent.ServiceProblems(ctx)...)
 	out = append(out, d.engineProblems()...)
 	out = append(out, m.floating.Problems()...)
+	out = append(out, d.egressProblems(ctx, m)...)
 	out = append(out, d.core.kernelProblems()...)
 	var services []string
 	for ns, err := range d.core.balancer.Errs() {

@@ -162,15 +162,23 @@ func rankEndpoints(v View) (workloads [][]*Endpoint) {
 	return workloads
 }
 
-// rankWorkload orders the endpoints of one namespace by priority, then by network name. The first
-// provides the effective default route.
+// rankWorkload orders the endpoints of one namespace by priority, then those that an egress IP
+// selects, then by network name. The first provides the effective default route.
 func rankWorkload(v View, eps []*Endpoint) {
 	rankOf := func(e *Endpoint) overlay.RouteRank {
 		return overlay.RouteRank{
 			Priority: e.Priority, Network: v.Networks[e.Network].Name, Endpoint: e.ID,
 		}
 	}
-	slices.SortFunc(eps, func(a, b *Endpoint) int { return rankOf(a).Compare(rankOf(b)) })
+	// An engine's own default route goes by priority and name, and published ports must agree with it.
+	engineChooses := slices.ContainsFunc(eps, func(e *Endpoint) bool { return e.EngineRoutes })
+	selected := func(e *Endpoint) int {
+		return boolToInt(!engineChooses && len(selecting(v.Networks[e.Network].EgressIPs, e.AttachedTags)) > 0)
+	}
+	slices.SortFunc(eps, func(a, b *Endpoint) int {
+		return cmp.Or(cmp.Compare(b.Priority, a.Priority), selected(b)-selected(a), rankOf(a).Compare(rankOf(b)))
+	})
+
 	for i, e := range eps {
 		e.rank, e.isDefault = i, [2]bool{}
 		if slices.ContainsFunc(eps, func(o *Endpoint) bool {

@@ -63,6 +63,7 @@ func Findings(r Readings) []overlay.Finding {
 	out = append(out, fastPath(r.FastPath)...)
 	out = append(out, engines(r)...)
 	out = append(out, floating(r)...)
+	out = append(out, bypasses(r)...)
 	out = append(out, cleartext(r)...)
 	rank := map[overlay.Verdict]int{overlay.Problem: 0, overlay.Warning: 1, overlay.Good: 2}
 	slices.SortStableFunc(out, func(a, b overlay.Finding) int {
@@ -81,6 +82,13 @@ func engines(r Readings) (out findings) {
 func floating(r Readings) (out findings) {
 	for _, p := range r.Floating {
 		out.add("floating address", overlay.Problem, "heddle address ls", "%s", p)
+	}
+	return out
+}
+
+func bypasses(r Readings) (out findings) {
+	for _, line := range r.Bypasses {
+		out.add("default routes", overlay.Warning, "", "%s", line)
 	}
 	return out
 }
@@ -155,6 +163,7 @@ type Readings struct {
 	// Removed is the message to show if this node was removed from its cluster.
 	Removed  string
 	Floating []string // problems with floating IPs
+	Bypasses []string // settings that workloads route around
 	Engines  []string // problems with the host's container engines
 	// Cleartext has a warning for each unencrypted network that spans public addresses.
 	Cleartext []string

@@ -41,6 +41,7 @@ type Node struct {
 	Servers    *dns.Servers                     // the host's upstream resolvers
 	Zones      map[overlay.NetworkID]*zone.Zone // the networks of local workloads
 	Agent      *agent.Agent                     // nil while the node has no networks
+	Bypasses   []string                         // see Readings
 	Floating   []string                         // see Readings
 	Engines    []string                         // see Readings
 	Removed    string                           // see Readings
@@ -86,7 +87,7 @@ func Examine(ctx context.Context, n Node) overlay.Diagnosis {
 		x.want = &datapath.Config{}
 	}
 	r := Readings{
-		Removed: n.Removed, Engines: n.Engines, Floating: n.Floating, FastPath: &n.FastPath,
+		Removed: n.Removed, Engines: n.Engines, Floating: n.Floating, Bypasses: n.Bypasses, FastPath: &n.FastPath,
 	}
 	name, _ := os.Hostname()
 	var ports []datapath.Port

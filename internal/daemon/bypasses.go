@@ -1,0 +1,59 @@
+//go:build linux
+
+package daemon
+
+import (
+	"context"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/agent/bypass"
+)
+
+// bypasses returns the settings that local workloads avoid by routing through another interface.
+// If id is set, only that endpoint's workload is checked.
+func (d *Daemon) bypasses(ctx context.Context, id overlay.EndpointID) []bypass.Bypass {
+	a, err := d.membership.agent()
+	if err != nil {
+		return nil
+	}
+	var egressIPs []overlay.EgressIP
+	if m := d.membership.current(); m != nil {
+		egressIPs = m.state().EgressIPs
+	}
+	return bypass.Find(a.RoutedEndpoints(ctx, id), egressIPs, d.core.kernel.SourceFor)
+}
+
+// bypassWarnings returns the messages of bypasses.
+func (d *Daemon) bypassWarnings(ctx context.Context, id overlay.EndpointID) (lines []string) {
+	for _, b := range d.bypasses(ctx, id) {
+		lines = append(lines, b.Message)
+	}
+	return lines
+}
+
+// egressProblems returns a line for each workload that bypasses an egress IP.
+func (d *Daemon) egressProblems(ctx context.Context, m *member) (lines []string) {
+	if len(m.state().EgressIPs) == 0 {
+		return nil
+	}
+	for _, b := range d.bypasses(ctx, "") {
+		if b.EgressIP != "" {
+			lines = append(lines, b.Message)
+		}
+	}
+	return lines
+}
+
+// Bypassing returns the local workloads that an egress IP selects, but that route around it.
+func (h nodeService) Bypassing(ctx context.Context, e overlay.EgressIP) (workloads []string, err error) {
+	a := h.m.rpcAgent.Load()
+	if a == nil {
+		return nil, errStarting
+	}
+	for _, b := range bypass.Find(a.RoutedEndpoints(ctx, ""), []overlay.EgressIP{e}, h.m.core.kernel.SourceFor) {
+		if b.EgressIP != "" {
+			workloads = append(workloads, b.Workload)
+		}
+	}
+	return workloads, nil
+}
