@@ -193,7 +193,7 @@ func TestWorkerCatchesUpAfterPartition(t *testing.T) {
 			}{{a, "n3"}, {b, "n2"}} {
 				env.awaitNodeDead(side.at, side.node)
 			}
-			env.heddleFails(a, 1, []string{onB.Name, "no workload of that name is active"}, "resolve", onB.Name, "--network", "net")
+			env.checkResolves(a, gone.Name, onB.Name, onB) // a partition looks like a stopped daemon
 		}
 		newA, newB := env.attach(a, fmt.Sprint("new-a", dead), "net"), env.attach(b, fmt.Sprint("new-b", dead), "net")
 		env.heddle(a, "detach", gone.Name)

@@ -326,8 +326,8 @@ type PeerStatus struct {
 	Name  string
 	Addr  string
 	State string // "alive", "suspect", "dead", "unknown"
-	// Suspended is when the node was found dead and unresponsive to probes, which removes its
-	// workloads from DNS and load balancing.
+	// Suspended is when the node was found dead and unresponsive to probes, which makes its
+	// workloads the last resort in DNS and load balancing.
 	Suspended time.Time     `json:",omitzero"`
 	LastProbe time.Time     `json:",omitzero"`
 	RTT       time.Duration // round-trip time of the last probe
