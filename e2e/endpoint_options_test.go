@@ -64,7 +64,7 @@ func TestDockerEndpointOptions(t *testing.T) {
 	checkOptions()
 	env.checkOutput(a, "docker network connect app job", "--tag t --publish 8080:80/tcp --rate-out 10mbit", "heddle network disconnect app job")
 	checkOptions()
-	env.docker(a, "restart", "job")
+	env.docker(a, "restart", "job") // Docker remembers the refused connection, and makes it now
 	checkOptions()
 	env.sh(a, "docker stop job && docker network connect app job && docker start job")
 	checkOptions()
@@ -72,6 +72,7 @@ func TestDockerEndpointOptions(t *testing.T) {
 	env.restartDaemon(a)
 	checkOptions()
 
+	env.checkOutput(a, "docker network connect app job", "heddle network disconnect app job")
 	env.sh(a, "heddle network disconnect app job && docker network connect --driver-opt tags=u app job")
 	env.awaitInspect(a, "job", "{{.Tags}}", "[u]")
 	env.docker(a, "rm", "-f", "job")

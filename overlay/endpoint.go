@@ -141,6 +141,8 @@ type AttachRequest struct {
 	// BesideEngine is set if a container engine assigns eth0, eth1, … in the namespace without
 	// checking for conflicts. The default names are then heddle0, heddle1, …
 	BesideEngine bool `json:"-"`
+	// OwnName is set if Name is not the name of Container.
+	OwnName bool `json:"-"`
 	// Netns is the path of a network namespace. If the request has no target, the workload's
 	// current namespace is used, or else /run/netns/NAME is created.
 	Netns string `json:"netns,omitempty"`

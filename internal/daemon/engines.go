@@ -89,6 +89,7 @@ func (d *Daemon) resolveContainer(ctx context.Context, r *overlay.AttachRequest)
 			return overlay.Errorf(overlay.Invalid, "container %s uses host networking; attach the host instead with `heddle attach %s --host`", c.Name, r.Network)
 		}
 		r.Name, r.PID, r.BesideEngine = cmp.Or(r.Name, c.Name), c.PID, c.Mode != "none"
+		r.OwnName = overlay.ShortName(r.Name) != overlay.ShortName(c.Name)
 		r.Container = overlay.ContainerRef{Engine: f.Socket, ID: c.ID}
 		d.undoIPv6Default(ctx, r.Container, c.PID)
 		return nil

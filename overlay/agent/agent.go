@@ -167,6 +167,7 @@ func (st *state) run(ctx context.Context) {
 		n.inherited = true
 	}
 	st.awaitUnsavedRecords(ctx)
+	st.upgradeVMRecords()
 	st.updateAllHealthChecks()
 	st.replan()
 	for {

@@ -133,11 +133,14 @@ func isFromRuntime(r overlay.AttachRequest) bool {
 // the container's manual endpoint in the same network.
 func checkReplaceable(manual, engine *Row, r *overlay.AttachRequest, network string) error {
 	dropped := droppedFlags(r, manual, engine)
+	if manual.wasGiven(givenName) {
+		dropped = slices.Insert(dropped, 0, "the name "+manual.Workload)
+	}
 	if len(dropped) == 0 {
 		return nil
 	}
 	return overlay.Errorf(overlay.InUse,
-		"heddle has already attached container %s to network %s with %s, which the engine's connection would lose; keep that attachment, or run `heddle network disconnect %[2]s %[1]s` first",
+		"heddle has already attached this container as %s to network %s with %s, which the engine's connection would lose; keep that attachment, or run `heddle network disconnect %[2]s %[1]s` first",
 		manual.Workload, network, strings.Join(dropped, " "))
 }
 

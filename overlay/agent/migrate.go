@@ -184,6 +184,21 @@ func (e *endpoint) addMigratingOptions(r *overlay.Record) {
 	}
 }
 
+// upgradeVMRecords republishes the virtual machines that an older build attached, so that their
+// options can follow them.
+func (st *state) upgradeVMRecords() {
+	for _, e := range st.endpoints {
+		if !e.Namespace.IsVM() || e.changing != nil || e.record().Options == nil {
+			continue
+		}
+		var stored overlay.Record
+		err := json.Unmarshal(st.network(e.Network).records.Newest(e.ID).Signed.Body, &stored)
+		if err == nil && stored.Options == nil {
+			st.republishEndpoint(e)
+		}
+	}
+}
+
 // migratingRow returns the options of a virtual machine on another node.
 func migratingRow(r *overlay.Record) Row {
 	row := Row{MAC: r.MAC, IPs: r.IPs, Service: r.Service, Labels: r.Labels, Tags: overlay.SortTags(r.Tags)}

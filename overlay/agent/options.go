@@ -53,7 +53,11 @@ const (
 	inRecordOptions                      // in overlay.Record.Options
 )
 
-const flagService = "--service"
+const (
+	flagService = "--service"
+	// givenName is in Row.Given if a container's workload does not have the container's name.
+	givenName = "NAME"
+)
 
 // options lists every option of an endpoint. TestOptionsSurvive fails for a field of
 // overlay.AttachRequest that is missing here.
@@ -201,6 +205,9 @@ func (row *Row) setOptions(r *request) {
 		if o.isGiven(r) {
 			row.Given = append(row.Given, o.flag)
 		}
+	}
+	if r.OwnName {
+		row.Given = append(row.Given, givenName)
 	}
 }
 

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 	"net/netip"
@@ -27,6 +28,7 @@ var notOptions = map[string]string{
 	"Container":     "locates the workload; the container stage follows it",
 	"Session":       "names a process, whose exit ends the endpoint",
 	"BesideEngine":  "only selects the default of IfName",
+	"OwnName":       "describes Name; TestStoppedContainerKeepsItsOptions covers it",
 	"PortsReserved": "only skips a check of this request",
 	"Device":        "excludes nearly all options, and a device neither restarts nor migrates",
 }
@@ -355,16 +357,61 @@ func TestEngineCannotDropOptions(t *testing.T) {
 	}
 }
 
+// Docker's request does not identify a container that starts, so both endpoints exist at first.
+func TestStoppedContainerKeepsItsOptions(t *testing.T) {
+	for want, change := range map[string]func(*overlay.AttachRequest){
+		"":             func(*overlay.AttachRequest) {},
+		"--tag t,":     func(r *overlay.AttachRequest) { r.Tags = []string{"t"} },
+		"the name job": func(r *overlay.AttachRequest) { r.OwnName = true },
+	} {
+		env, r := newFakeEnv(), job()
+		r.PID, r.Container = 7, overlay.ContainerRef{Engine: "/engine", ID: "c1"}
+		change(&r)
+		a, _ := start(t, env)
+		manual := mustAttach(t, a, r)
+		env.set(func() { env.inodes[processNS(7)] = noInode })
+		if err := a.Reattach(t.Context(), r.Container, 8); err != nil {
+			t.Fatal(err)
+		}
+		env.set(func() { env.inodes[processNS(8)] = noInode })
+		docker := mustAttach(t, a, overlay.AttachRequest{Name: "docker-1", Network: "blue", Sandbox: "/sandbox"})
+
+		err := a.Supersede(t.Context(), manual.ID, docker.ID)
+		kept := env.endpoint(t, a, "job").ID == manual.ID
+		if kept != (want != "") || kept != (err != nil) || !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("want an error with %q: got %v, and the manual endpoint was kept: %t", want, err, kept)
+		}
+	}
+}
+
+func TestOptionsOfOlderVMsArePublished(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		env, vm := newFakeEnv(), job()
+		vm.Tap.Name, vm.GwPriority = "tap0", 7
+		a, stop := start(t, env)
+		mustAttach(t, a, vm)
+		stop()
+		stored := &env.saved.Records[0].Signed
+		stored.Body = bytes.Replace(stored.Body, []byte(`"options"`), []byte(`"unknown"`), 1)
+
+		start(t, env)
+		synctest.Wait()
+		if r := record(t, env.published[len(env.published)-1]); r.Options == nil || r.Options.GwPriority != 7 {
+			t.Errorf("after an upgrade, the record is %+v", r)
+		}
+	})
+}
+
 func TestIneffectiveOptionsWarn(t *testing.T) {
 	host := overlay.Network{NetworkSpec: overlay.NetworkSpec{Name: "host", Driver: overlay.DriverHost}}
 	for want, tt := range map[string]struct {
 		n overlay.Network
 		r overlay.AttachRequest
 	}{
-		"--alias has no effect":  {host, overlay.AttachRequest{Aliases: []string{"a"}}},
-		"--gw-priority does not": {host, overlay.AttachRequest{GwPriority: 1}},
-		"use --tag":              {blueNet, overlay.AttachRequest{Labels: map[string]string{"heddle.tags": "a"}}},
-		"[]":                     {blueNet, overlay.AttachRequest{Labels: map[string]string{"tags": "a", "heddle.proxy": "traefik"}}},
+		"--alias has no effect": {host, overlay.AttachRequest{Aliases: []string{"a"}}},
+		"--gw-priority has no":  {host, overlay.AttachRequest{GwPriority: 1}},
+		"use --tag":             {blueNet, overlay.AttachRequest{Labels: map[string]string{"heddle.tags": "a"}}},
+		"[]":                    {blueNet, overlay.AttachRequest{Labels: map[string]string{"tags": "a", "heddle.proxy": "traefik"}}},
 	} {
 		if got := fmt.Sprint(ineffectiveOptions(tt.n, tt.r)); !strings.Contains(got, want) {
 			t.Errorf("%+v: got %s, want %q", tt.r, got, want)

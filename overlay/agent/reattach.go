@@ -160,8 +160,8 @@ func ineffectiveOptions(n overlay.Network, r overlay.AttachRequest) (warnings []
 	if len(r.Aliases) > 0 && (n.HasNoLinks() || n.HasPluginDriver()) {
 		warnings = append(warnings, fmt.Sprintf("--alias has no effect in network %s, because driver %s has no DNS server; use an overlay or bridge network", n.Name, n.Driver))
 	}
-	if r.GwPriority != 0 && (n.HasNoLinks() || n.Internal) {
-		warnings = append(warnings, fmt.Sprintf("--gw-priority does not give %s a default route, because network %s provides none; set it for another network", r.Name, n.Name))
+	if r.GwPriority != 0 && n.HasNoLinks() {
+		warnings = append(warnings, fmt.Sprintf("--gw-priority has no effect in network %s, because driver %s adds no routes; omit it", n.Name, n.Driver))
 	}
 	for _, key := range slices.Sorted(maps.Keys(r.Labels)) {
 		if o, resembles := plugin.OptionInLabel(key); resembles {
