@@ -79,4 +79,14 @@ func TestHostReplacesResolvConf(t *testing.T) {
 		env.awaitShell(h, enter+"test -c "+socket+"; "+enter+"grep new /etc/motd")
 	}
 	env.sh(h, "test -p "+socket)
+
+	env.sh(h, exec+"umount /etc/resolv.conf")
+	finding := env.awaitFinding(h, "resolv.conf", "warning", "of web reads the host's resolv.conf")
+	env.sh(h, finding.Mend)
+	env.sh(h, exec+resolves)
+	for _, f := range env.doctor(h).Findings {
+		if f.Name == "resolv.conf" {
+			t.Errorf("doctor still reports %+v", f)
+		}
+	}
 }

@@ -38,7 +38,7 @@ func Findings(r Readings) []overlay.Finding {
 	}
 	workloads := []func(Workloads) findings{
 		workloadRoutes, unresponsive, duplicateAddresses, overlaps, forged, subnets, backends,
-		multicast, bandwidth,
+		multicast, bandwidth, resolvConfs,
 	}
 	out := daemon(r)
 	for _, check := range host {

@@ -30,6 +30,7 @@ type Workloads struct {
 	Limited            []LimitedWorkload
 	Clashes            []PrimaryConflict
 	Overlaps           []Overlap
+	LostResolvConfs    []LostResolvConf
 	Networks           []Network
 	Services           []Service
 }
@@ -122,6 +123,7 @@ func (n Node) readWorkloads(ctx context.Context, x kernelReader, f overlay.Clust
 	w := &Workloads{DroppingRoutes: l.droppingRoutes(), Networks: l.networks()}
 	w.DuplicateAddresses, w.Clashes = l.duplicateAddresses()
 	w.Spoofing, w.Overlaps = l.forged(), l.overlaps()
+	w.LostResolvConfs = l.lostResolvConfs(ctx)
 	w.Multicast, w.Limited = l.multicastUse(), l.limited()
 	w.Probed, w.Unresponsive = l.unresponsive(ctx)
 	w.Services = l.services(ctx, w.Unresponsive)

@@ -1,0 +1,61 @@
+//go:build linux
+
+package doctor
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/dns/resolvmount"
+)
+
+// LostResolvConf is a workload's process that reads the host's resolv.conf instead of its own.
+type LostResolvConf struct {
+	Workload string
+	PID      int
+}
+
+func resolvConfs(w Workloads) (out findings) {
+	for _, l := range w.LostResolvConfs {
+		out.add("resolv.conf", overlay.Warning,
+			fmt.Sprintf("nsenter -m -t %d mount --bind %s /etc/resolv.conf   # or restart the process", l.PID, resolvmount.File(l.Workload)),
+			"process %d of %s reads the host's resolv.conf, so it cannot resolve other workloads", l.PID, l.Workload)
+	}
+	return out
+}
+
+// mountTime is how long a starting process, or the daemon, may take to mount a resolv.conf.
+const mountTime = 500 * time.Millisecond
+
+func (l workloadReader) lostResolvConfs(ctx context.Context) []LostResolvConf {
+	var namespaces []string
+	for _, e := range l.endpoints {
+		if name, named := strings.CutPrefix(e.Namespace, string(netns.Run)+"/"); named {
+			namespaces = append(namespaces, name)
+		}
+	}
+	find := func() (all []LostResolvConf) {
+		for _, e := range resolvmount.Find(namespaces) {
+			if e.ResolvConf {
+				all = append(all, LostResolvConf{e.Namespace, e.PID})
+			}
+		}
+		return all
+	}
+
+	first := find()
+	if len(first) == 0 {
+		return nil
+	}
+	select {
+	case <-ctx.Done():
+		return nil
+	case <-time.After(mountTime):
+	}
+	return slices.DeleteFunc(find(), func(lost LostResolvConf) bool { return !slices.Contains(first, lost) })
+}
