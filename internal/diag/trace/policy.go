@@ -72,6 +72,8 @@ func joinUnderPolicy(src, dst reply, proto string) (forward, back tracing.Way) {
 		forward, back = joinBoth(src, dst)
 		back.Answer = "replies arrive"
 		return forward, back
+	case src.isDenied() && !isReplyLost: // the forward path has that fault
+		return join(src, dst, false), tracing.Way{Answer: "not tested: the policy denies both directions"}
 	}
 
 	if isReplyLost {
