@@ -95,8 +95,9 @@ func matchPeer(p netip.Prefix, out bool) string {
 }
 
 const (
-	probeTimeout     = time.Second // a local workload normally replies within a millisecond
-	probeConcurrency = 32          // concurrent probes
+	probeTimeout     = time.Second     // a local workload normally replies within a millisecond
+	workloadsTimeout = 3 * time.Second // for the probes of all local workloads
+	probeConcurrency = 32              // concurrent probes
 
 	maxProbedBackends = 16 // per service
 )
@@ -161,7 +162,7 @@ func (l workloadReader) name(id overlay.NodeID) string {
 // unresponsive probes each local workload from its network's namespace, and inspects those that do
 // not reply.
 func (l workloadReader) unresponsive(ctx context.Context) (probed int, out []UnresponsiveWorkload) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, workloadsTimeout)
 	defer cancel()
 	var mu sync.Mutex
 	var wg sync.WaitGroup
@@ -179,9 +180,11 @@ func (l workloadReader) unresponsive(ctx context.Context) (probed int, out []Unr
 			if !inside {
 				return
 			}
-			got, err := l.kernel.CheckOffload(ctx, datapath.Namespace{Name: z.NamespaceName()}.NS(),
+			own, cancel := context.WithTimeout(ctx, probeTimeout)
+			defer cancel()
+			got, err := l.kernel.CheckOffload(own, datapath.Namespace{Name: z.NamespaceName()}.NS(),
 				subnet.Gateway, to)
-			if err != nil {
+			if err != nil || ctx.Err() != nil { // a probe that was cut short proves nothing
 				return
 			}
 			mu.Lock()
