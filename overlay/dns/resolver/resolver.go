@@ -178,6 +178,7 @@ func (r *Resolver) logError(err error) {
 func (r *Resolver) Close() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	r.mounts.Close() // closing inotify is slow, so do it while queries are still answered
 	for _, l := range r.listeners {
 		for _, s := range l.sockets {
 			if s.packets != nil {
@@ -189,7 +190,6 @@ func (r *Resolver) Close() {
 	}
 	_ = r.reconcileProxies(nil)
 	r.dhcp.Close()
-	r.mounts.Close()
 	r.served.Wait()
 	r.server.Close()
 	for _, l := range r.listeners {
