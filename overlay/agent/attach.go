@@ -59,6 +59,7 @@ type attachOp struct {
 	def     overlay.Network
 	owners  []datapath.Owner
 	publish []overlay.Publish
+	sandbox string   // the namespace into which a runtime will move the interface, or ""
 	notes   []string // warnings about the request's options
 
 	statement
@@ -129,6 +130,7 @@ func (a *Agent) createEndpoint(
 			}
 			if op, err = st.planEndpoint(id, r, t); err == nil {
 				op.def, op.owners, op.publish = op.n.def, op.e.owners(), op.e.Publish
+				op.sandbox = r.Sandbox
 				op.notes = append(op.notes, ineffectiveOptions(op.def, r)...)
 			}
 			return err
@@ -347,19 +349,30 @@ func (a *Agent) activate(ctx context.Context, op attachOp) (unacked []string, er
 	if err != nil {
 		return nil, err
 	}
+	a.enterSandboxEarly(ctx, op)
 	a.Resolver.SyncSockets()
-	return unacked, a.do(context.WithoutCancel(ctx), func(st *state) {
+	return unacked, a.markReady(ctx, op)
+}
+
+// markReady ends an attach. If the endpoint is a backend, it waits until local workloads can use it.
+func (a *Agent) markReady(ctx context.Context, op attachOp) error {
+	var gen uint64
+	err := a.do(context.WithoutCancel(ctx), func(st *state) {
 		op.e.state = overlay.EndpointReady
 		st.logRoutineEvent(op.e, "attached")
 		op.e.endChange()
 		st.watch(op.e)
 		st.updateHealthChecks(op.e)
 		if op.e.isExposed(st.Cluster.State()) {
-			st.replan() // make it reachable for local workloads too
+			gen = st.replan()
 			return
 		}
 		st.updateNames(st.view())
 	})
+	if gen != 0 {
+		_ = a.Datapath.Wait(ctx, gen, op.owners...) // the endpoint's own objects exist already
+	}
+	return err
 }
 
 // waitForRemoteEntries waits until the other participants' endpoints have been fetched and

@@ -67,6 +67,23 @@ func (st *state) watch(e *endpoint) {
 	})
 }
 
+// enterSandboxEarly sets up DNS and services in a runtime's namespace before the attach returns, if
+// the namespace exists already. Otherwise watch does so, in a race with the application's start.
+func (a *Agent) enterSandboxEarly(ctx context.Context, op attachOp) {
+	if op.sandbox == "" {
+		return
+	}
+	ns, _, _ := a.Datapath.LinkOf(op.sandbox, datapath.Owner(op.Endpoint)) // the link is not there yet
+	if ns.Inode == 0 {
+		return
+	}
+
+	var gen uint64
+	if a.do(ctx, func(st *state) { op.e.Namespace = ns; gen = st.replan() }) == nil {
+		_ = a.Datapath.Wait(ctx, gen, op.owners...) // the endpoint's own objects exist already
+	}
+}
+
 // finishHandover records the final namespace and name of an endpoint's interface. It reports false
 // if the endpoint is busy and the caller must retry.
 func (a *Agent) finishHandover(
