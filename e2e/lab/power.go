@@ -1,0 +1,98 @@
+//go:build linux
+
+package lab
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"runtime"
+)
+
+// PowerOff ends a host as a power failure would. Its processes, namespaces and kernel state are
+// gone, and only /var/lib/heddle remains. The returned function boots it again, with the same
+// addresses and without a daemon. The new Host replaces h, so do not call Hosts meanwhile.
+//
+// It supports IPv4 underlays, on the switch or behind NAT.
+func (l *Lab) PowerOff(h *Host) (powerOn func(context.Context) (*Host, error), err error) {
+	var nic *net.Interface
+	if err := InNetNS(h.nsPath(), func() (err error) {
+		nic, err = net.InterfaceByName("eth0")
+		return err
+	}); err != nil {
+		return nil, fmt.Errorf("lab: failed to read the interface of %s: %w", h.Name(), err)
+	}
+
+	// The kernel removes namespaces late, and the host would answer until then.
+	if err := h.ip("link del eth0\n"); err != nil {
+		return nil, fmt.Errorf("lab: failed to disconnect %s: %w", h.Name(), err)
+	}
+	h.end()
+
+	return func(ctx context.Context) (*Host, error) {
+		next, err := l.boot(ctx, h, nic)
+		if err != nil {
+			return nil, fmt.Errorf("lab: failed to boot %s: %w", h.Name(), err)
+		}
+		return next, nil
+	}, nil
+}
+
+func (l *Lab) boot(ctx context.Context, old *Host, nic *net.Interface) (*Host, error) {
+	h, err := newHost(l, old.n, Config{})
+	if err != nil {
+		return nil, err
+	}
+	h.cfg, h.addr, h.router, h.heddle = old.cfg, old.addr, old.router, old.heddle
+	l.hosts[h.n-1] = h
+
+	// The init process dies with the thread that starts it, so that thread outlives the lab.
+	started := make(chan error)
+	go func() {
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		started <- h.start()
+		<-l.ended
+	}()
+	if err := <-started; err != nil {
+		return nil, err
+	}
+	if err := recordHosts(l.dir, l.hosts); err != nil {
+		return nil, err
+	}
+
+	if err := l.plugIn(h, nic); err != nil {
+		return nil, err
+	}
+	if err := h.waitUp(ctx); err != nil {
+		return nil, err
+	}
+	const newBootID = `cat /proc/sys/kernel/random/uuid > /run/lab/boot_id && mount --bind /run/lab/boot_id /proc/sys/kernel/random/boot_id`
+	return h, h.Run(ctx, "sh", "-c", newBootID)
+}
+
+// plugIn connects a new host to the switch or to its router, with an interface like nic.
+func (l *Lab) plugIn(h *Host, nic *net.Interface) error {
+	upstream, bridge := func(lines string) error { return ipBatch(l.sw, lines) }, "br0"
+	if h.router != nil {
+		upstream, bridge = h.router.ip, "lan"
+	}
+	if err := upstream(fmt.Sprintf("link add %[1]s mtu %[2]d type veth peer name eth0 address %[3]s mtu %[2]d netns %[4]s\nlink set %[1]s master %[5]s up\n",
+		h.port(), nic.MTU, nic.HardwareAddr, h.nsPath(), bridge)); err != nil {
+		return err
+	}
+
+	gateway := h.addr.Addr().As4()
+	gateway[3] = 254
+	return h.ip(fmt.Sprintf("link set lo up\naddr add %s dev eth0\nlink set eth0 up\nroute add default via %s\n", h.addr, net.IP(gateway[:])))
+}
+
+// InSwitch runs fn on a thread in the switch's network namespace, where it can see every frame.
+func (l *Lab) InSwitch(fn func() error) error { return inNetNS(l.sw, fn) }
+
+// Program returns what the host runs for a program's name, for use in a shell command.
+func (h *Host) Program(name string) string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.program([]string{name})[0]
+}

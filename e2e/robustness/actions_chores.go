@@ -1,0 +1,81 @@
+//go:build linux
+
+package robustness
+
+import (
+	"strings"
+
+	"github.com/heddle-net/heddle/e2e/robustness/model"
+)
+
+type chore func(*testbed, *model.Cluster)
+
+// chores carries out each of model.Chores.
+var chores = map[string]chore{
+	"inspect": inspectEverything,
+	"diagnose": onManager(
+		"support-bundle --force /run/bundle.tar.gz", "backup --plain --force /run/spare", "backup --verify /run/spare",
+	),
+	"labels": onManager(
+		"node update n4 --label-add zone=east", "network update blue --label team=a", "network update green --label team=b",
+		"network update blue --label-rm team", "update --rotate-keys 30d",
+	),
+	"tokens": func(b *testbed, c *model.Cluster) {
+		onManager("token create worker", "token rotate worker")(b, c)
+		b.manage(c, append([]string{"token", "revoke"}, strings.Fields(b.manage(c, "token", "ls", "-q"))...)...)
+	},
+	"scratch-network": onManager(
+		"network create scratch --label scratch=yes", "run --network scratch --name job -- true",
+		"network prune --force --filter label=scratch=yes", "network create here -d bridge", "network rm here",
+	),
+	"floating-ip": onManager("address create 192.168.77.101", "address rm 192.168.77.101"),
+	"plugins": onManager(
+		"cni install --network blue --force --bin-dir /run/cni/bin --conf-dir /run/cni/conf",
+		"podman install --plugin-dir /run/netavark",
+	),
+	"autolock": restartWithAutolock,
+}
+
+func onManager(commands ...string) chore {
+	return func(b *testbed, c *model.Cluster) {
+		for _, command := range commands {
+			b.manage(c, strings.Fields(command)...)
+		}
+	}
+}
+
+func inspectEverything(b *testbed, c *model.Cluster) {
+	onManager("version", "status", "node ls", "node inspect n5", "network ls", "network inspect blue", "endpoint ls",
+		"service ls", "egress ls", "device ls", "address ls", "context ls", "context show", "events --since 10m --until 0s")(b, c)
+
+	for _, name := range c.Running() {
+		w := c.Workloads[name]
+		if len(w.Endpoints) == 1 && w.Kind != model.Replica && !c.Hosts[w.Host].Drained {
+			b.manage(c, "endpoint", "inspect", w.Host+"/"+name)
+			b.heddle(w.Host, "resolve", name, "--network", w.Networks()[0])
+		}
+	}
+	for name, s := range c.Services {
+		b.manage(c, "service", "ps", s.Networks[0]+"/"+name)
+	}
+	for name, n := range c.Networks {
+		if n.Policy != "" && c.Exists(name) {
+			onManager("policy show "+name, "policy suggest "+name)(b, c)
+		}
+		if n.Egress.Gateway != "" {
+			b.manage(c, "egress", "inspect", "partner")
+		}
+	}
+}
+
+// restartWithAutolock turns autolock on, restarts and unlocks a manager, and turns it off again.
+func restartWithAutolock(b *testbed, c *model.Cluster) {
+	manager := c.Managers()[0]
+	b.manage(c, "update", "--autolock")
+	key := b.manage(c, "unlock-key", "-q")
+
+	b.stopDaemon(manager, "term")
+	b.startDaemon(manager)
+	b.sh(manager, "echo "+key+" | heddle unlock")
+	b.manage(c, "update", "--autolock=false")
+}

@@ -1,0 +1,160 @@
+//go:build linux
+
+package robustness
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/e2e/robustness/model"
+)
+
+// downtime is longer than gossip and the managers need to declare a node down.
+const downtime = 12 * time.Second
+
+const backupFile = "/var/lib/heddle/cluster.backup" // on the disk that survives a reboot
+
+var hostActions = map[string]action{
+	"restart": func(b *testbed, _ *model.Cluster, s model.Step) {
+		b.stopDaemon(s.Host, s.Value)
+		b.startDaemon(s.Host)
+	},
+	"upgrade": func(b *testbed, _ *model.Cluster, s model.Step) {
+		b.stopDaemon(s.Host, "term")
+		b.note(s.Host, "make install")
+		b.host(s.Host).Install(b.binary)
+		b.startDaemon(s.Host)
+	},
+	"stop": func(b *testbed, _ *model.Cluster, s model.Step) {
+		b.stopDaemon(s.Host, s.Value)
+	},
+	"stop-managers": func(b *testbed, c *model.Cluster, s model.Step) {
+		for _, name := range c.Managers() {
+			b.stopDaemon(name, s.Value)
+		}
+	},
+	"partition": partition,
+	"power-off": func(b *testbed, _ *model.Cluster, s model.Step) {
+		b.powerOff(s.Host)
+	},
+	"downtime": func(b *testbed, _ *model.Cluster, _ model.Step) {
+		b.note(outsideHost, "sleep %.0f", downtime.Seconds())
+		select {
+		case <-time.After(downtime):
+		case <-b.ctx.Done():
+		}
+	},
+	"repair": repair,
+	"drain": func(b *testbed, c *model.Cluster, s model.Step) {
+		b.manage(c, "node", "update", s.Host, "--availability", "drain")
+	},
+	"activate": func(b *testbed, c *model.Cluster, s model.Step) {
+		b.manage(c, "node", "update", s.Host, "--availability", "active")
+	},
+	"promote": func(b *testbed, c *model.Cluster, s model.Step) {
+		b.manage(c, "node", "promote", s.Host)
+	},
+	"demote": func(b *testbed, c *model.Cluster, s model.Step) {
+		b.manage(c, "node", "demote", s.Host)
+	},
+	"key-rotate": func(b *testbed, _ *model.Cluster, s model.Step) {
+		b.heddle(s.Host, "key", "rotate")
+	},
+	"ca-rotate": func(b *testbed, c *model.Cluster, _ model.Step) {
+		b.manage(c, "ca", "rotate")
+	},
+	"backup": func(b *testbed, c *model.Cluster, _ model.Step) {
+		b.manage(c, "backup", backupFile, "--plain", "--force")
+	},
+	"restore": func(b *testbed, c *model.Cluster, _ model.Step) {
+		manager := c.Managers()[0]
+		b.stopDaemon(manager, "kill")
+		b.run(manager, "truncate", "--size", "5000", "/var/lib/heddle/raft/raft.db")
+		b.startDaemon(manager)
+		b.heddle(manager, "restore", backupFile, "--yes")
+	},
+	"recover": func(b *testbed, _ *model.Cluster, _ model.Step) {
+		for _, name := range model.LostManagers {
+			b.powerOff(name)
+		}
+		b.heddle(model.Survivor, "recover", "--yes")
+		for _, name := range model.LostManagers {
+			b.boot(name, true)
+			b.join(name, model.Survivor, false)
+		}
+	},
+	"rejoin": func(b *testbed, c *model.Cluster, s model.Step) {
+		if s.Value == "leave" {
+			b.heddle(s.Host, "leave", "--force")
+		} else {
+			b.powerOff(s.Host)
+			b.manage(c, "node", "rm", "--force", s.Host)
+			b.boot(s.Host, true)
+		}
+		b.join(s.Host, c.Managers()[0], false)
+	},
+}
+
+// partition cuts a node off from the other nodes. The outside host still reaches it.
+func partition(b *testbed, _ *model.Cluster, s model.Step) {
+	onSwitch := func(node string) *lab.Host {
+		if node == model.NATedNode {
+			return b.host(routerHost)
+		}
+		return b.host(node)
+	}
+	var others []*lab.Host
+	for _, name := range model.Nodes {
+		if name != s.Host {
+			others = append(others, onSwitch(name))
+		}
+	}
+
+	b.note(s.Host, "(is cut off from the other nodes)")
+	b.must(b.lab.Partition([]*lab.Host{onSwitch(s.Host)}, others))
+}
+
+func repair(b *testbed, c *model.Cluster, _ model.Step) {
+	for _, name := range c.Impaired() {
+		switch c.Hosts[name].Fault {
+		case model.DaemonStopped:
+			b.startDaemon(name)
+		case model.Partitioned:
+			b.note(name, "(is reconnected)")
+			b.must(b.lab.EndPartitions())
+		case model.PoweredOff:
+			b.boot(name, false)
+			for workload, w := range c.Workloads {
+				if w.Host == name && w.Kind == model.VM {
+					b.bootGuest(name, workload)
+				}
+			}
+		}
+	}
+}
+
+// awaitClusterState waits until the nodes that can hear of changes have the same cluster state.
+func (b *testbed) awaitClusterState(c *model.Cluster) {
+	if !c.HasQuorum() {
+		return
+	}
+	b.await("all nodes have the same cluster state", func(ctx context.Context) error {
+		revisions := map[string]uint64{}
+		var distinct []uint64
+		for _, name := range slices.DeleteFunc(slices.Clone(model.Nodes), func(n string) bool { return !c.Informed(n) }) {
+			status, err := b.status(ctx, name)
+			if err != nil {
+				return err
+			}
+			revisions[name] = status.Revision
+			distinct = slices.Compact(append(distinct, status.Revision))
+		}
+		if len(distinct) > 1 {
+			return fmt.Errorf("their revisions are %v", revisions)
+		}
+		return nil
+	})
+}

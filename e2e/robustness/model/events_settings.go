@@ -1,0 +1,132 @@
+package model
+
+import "slices"
+
+// servicePorts has the names of the services, and the ports that they publish with Ingress.
+var servicePorts = map[string]string{"api": "8080", "store": "8081"}
+
+var settingEvents = []event{
+	{
+		name: "policy-apply", weight: 7, needs: Features{Policies}, takes: []string{"network"}, value: drawPolicy,
+		then: []string{"compose-down", "check"}, duringFault: true, withRelease: true,
+		allowed: func(c *Cluster, _ Step) bool { return c.HasQuorum() },
+		apply:   editNetwork(func(n *Network, s Step) { n.Policy = Policy(s.Value) }),
+	},
+	{
+		name: "policy-rm", weight: 1, takes: []string{"network"},
+		allowed: func(c *Cluster, s Step) bool { return c.Networks[s.Network].Policy != "" },
+		apply:   editNetwork(func(n *Network, _ Step) { n.Policy = "" }),
+	},
+	{
+		name: "subnet-add", weight: 8, needs: Features{SecondSubnet}, takes: []string{"network"}, then: []string{"attach"},
+		allowed: func(c *Cluster, s Step) bool { return s.Network != Shop && !c.Networks[s.Network].SecondSubnet },
+		apply:   editNetwork(func(n *Network, _ Step) { n.SecondSubnet = true }),
+	},
+	{
+		// The value is "on", "off", or a rate with which multicast is turned on.
+		name: "multicast", weight: 5, needs: Features{Multicast}, takes: []string{"network"},
+		value: oneOf("on", "off", "50", "200"), then: []string{"multicast"},
+		allowed: func(c *Cluster, s Step) bool {
+			return s.Network != Shop && c.Networks[s.Network].Multicast == (s.Value == "off")
+		},
+		apply: editNetwork(func(n *Network, s Step) {
+			n.Multicast = s.Value != "off"
+			if n.Multicast && s.Value != "on" {
+				n.MulticastRate = s.Value
+			}
+		}),
+	},
+	{
+		name: "egress-create", weight: 6, needs: Features{EgressIP}, takes: []string{"network", "tag"},
+		value: oneOf("n1", "n2", "n3", "n4", Floating), then: []string{"attach"}, withRelease: true,
+		allowed: func(c *Cluster, s Step) bool {
+			isFirst := len(names(c.Networks, func(n Network) bool { return n.Egress.Gateway != "" })) == 0
+			return s.Network != Shop && isFirst
+		},
+		apply: editNetwork(func(n *Network, s Step) { n.Egress = Egress{Gateway: s.Value, Tag: s.Tag} }),
+	},
+	{
+		name: "egress-rm", weight: 1, takes: []string{"network"},
+		allowed: func(c *Cluster, s Step) bool { return c.Networks[s.Network].Egress.Gateway != "" },
+		apply: func(c *Cluster, s Step) {
+			edit(c.Networks, s.Network, func(n *Network) { n.Egress = Egress{} })
+			for name := range c.Workloads {
+				edit(c.Workloads, name, func(w *Workload) { w.BypassesEgress = false })
+			}
+		},
+	},
+	{
+		name: "service-create", weight: 4, needs: Features{Services}, takes: []string{"service", "network"},
+		value: oneOf("all-ports", "tcp-only"), then: []string{"attach"}, withRelease: true,
+		allowed: func(c *Cluster, s Step) bool {
+			_, exists := c.Services[s.Service]
+			return s.Service != "" && !exists && s.Network != Shop
+		},
+		apply: func(c *Cluster, s Step) {
+			service := Service{Networks: []string{s.Network}, TCPOnly: s.Value == "tcp-only"}
+			if c.Features.Has(Ingress) {
+				service.Port = servicePorts[s.Service]
+			}
+			c.Services[s.Service] = service
+		},
+	},
+	{
+		name: "service-rm", weight: 1, takes: []string{"service", "network"},
+		allowed: func(c *Cluster, s Step) bool {
+			return slices.Equal(c.Services[s.Service].Networks, []string{s.Network}) && !c.hasMembers(s.Service, s.Network)
+		},
+		apply: func(c *Cluster, s Step) { delete(c.Services, s.Service) },
+	},
+	{
+		name: "service-allow", weight: 4, needs: Features{Ingress}, takes: []string{"service", "network"},
+		value: oneOf(Customer, Customer, Customer, "any"), then: []string{"service-network-rm"}, withRelease: true,
+		allowed: func(c *Cluster, s Step) bool { // through the network that has the port
+			networks := c.Services[s.Service].Networks
+			return len(networks) > 0 && networks[0] == s.Network
+		},
+		apply: editService(func(service *Service, s Step) { service.Allowlist = s.Value == Customer }),
+	},
+	{
+		// None of these settings may be noticed by a client.
+		name: "service-tune", weight: 3, takes: []string{"service", "network"},
+		value:   oneOf("affinity", "no-affinity", "health", "no-health", "label"),
+		allowed: func(c *Cluster, s Step) bool { return slices.Contains(c.Services[s.Service].Networks, s.Network) },
+	},
+	{
+		name: "service-network-add", weight: 5, needs: Features{TwoNetworks}, takes: []string{"service", "network"},
+		then: []string{"service-allow", "connect"},
+		allowed: func(c *Cluster, s Step) bool {
+			networks := c.Services[s.Service].Networks
+			return len(networks) == 1 && networks[0] != s.Network && s.Network != Shop
+		},
+		apply: editService(func(service *Service, s Step) { service.Networks = []string{service.Networks[0], s.Network} }),
+	},
+	{
+		name: "service-network-rm", weight: 4, takes: []string{"service", "network"}, then: []string{"attach"},
+		allowed: func(c *Cluster, s Step) bool {
+			networks := c.Services[s.Service].Networks
+			return len(networks) == 2 && slices.Contains(networks, s.Network)
+		},
+		apply: editService(func(service *Service, s Step) {
+			service.Networks = slices.DeleteFunc(slices.Clone(service.Networks), func(n string) bool { return n == s.Network })
+		}),
+	},
+	{name: "chores", weight: 5, value: oneOf(Chores...)},
+	{name: "check", weight: 6},
+}
+
+// Chores names the groups of everyday commands that must not affect any traffic.
+var Chores = []string{"inspect", "diagnose", "labels", "tokens", "scratch-network", "floating-ip", "plugins", "autolock"}
+
+// hasMembers reports whether any workload, running or not, was attached as a service's backend.
+func (c *Cluster) hasMembers(service, network string) bool {
+	return len(names(c.Workloads, func(w Workload) bool { return w.Endpoints[network].Service == service })) > 0
+}
+
+func editNetwork(change func(*Network, Step)) func(*Cluster, Step) {
+	return func(c *Cluster, s Step) { edit(c.Networks, s.Network, func(n *Network) { change(n, s) }) }
+}
+
+func editService(change func(*Service, Step)) func(*Cluster, Step) {
+	return func(c *Cluster, s Step) { edit(c.Services, s.Service, func(v *Service) { change(v, s) }) }
+}

@@ -1,0 +1,218 @@
+package model
+
+import "slices"
+
+// maxWorkloads bounds the number of paths, which grows with its square.
+const maxWorkloads = 9
+
+var attachArguments = []string{"new", "host", "network", "tag", "service", "rate", "port", "ip"}
+
+var workloadEvents = []event{
+	{
+		name: "attach", weight: 8, takes: attachArguments, then: []string{"connect", "limit"},
+		duringFault: true, withRelease: true,
+		allowed: canAttach, apply: addWorkload(Namespace),
+	},
+	{
+		name: "attach-netns", weight: 3, takes: attachArguments, then: []string{"power-off"},
+		withRelease: true,
+		allowed:     canAttach, apply: addWorkload(OwnNamespace),
+	},
+	{
+		name: "reattach", weight: 30, takes: []string{"name"},
+		allowed: func(c *Cluster, s Step) bool {
+			w := c.Workloads[s.Name]
+			return w.Kind == OwnNamespace && w.Stopped && !c.Hosts[w.Host].Drained
+		},
+		apply: func(c *Cluster, s Step) { // without its former options
+			edit(c.Workloads, s.Name, func(w *Workload) {
+				w.Stopped = false
+				for network := range w.Endpoints {
+					w.Endpoints[network] = Options{}
+				}
+			})
+		},
+	},
+	{
+		name: "attach-tap", weight: 4, needs: Features{Taps}, takes: attachArguments, then: []string{"migrate"},
+		withRelease: true,
+		allowed:     canAttach, apply: addWorkload(VM),
+	},
+	{
+		name: "migrate", weight: 4, takes: []string{"name", "host"},
+		allowed: func(c *Cluster, s Step) bool {
+			w := c.Workloads[s.Name]
+			return w.Kind == VM && w.Host != s.Host && c.accepts(s.Host, w.Networks()[0])
+		},
+		interrupt: stopWorkload,
+		apply:     func(c *Cluster, s Step) { edit(c.Workloads, s.Name, func(w *Workload) { w.Host = s.Host }) },
+	},
+	{
+		name: "device-add", weight: 3, needs: Features{Devices}, takes: []string{"new", "host", "network", "tag"},
+		withRelease: true,
+		allowed:     func(c *Cluster, s Step) bool { return s.Host != NATedNode && canAttach(c, s) },
+		apply:       addWorkload(Device),
+	},
+	{
+		name: "docker-run", weight: 5, takes: []string{"new", "host", "network", "tag", "service", "rate", "port"},
+		then: []string{"connect", "docker-restart"}, withRelease: true,
+		allowed: canAttachContainer, apply: addWorkload(Container),
+	},
+	{
+		name: "attach-container", weight: 3, takes: attachArguments, then: []string{"docker-connect-attached", "docker-restart"},
+		allowed: canAttachContainer, apply: addWorkload(Attached),
+	},
+	{
+		// Docker takes over an endpoint that heddle attached. Its options must stay.
+		name: "docker-connect-attached", weight: 3, takes: []string{"name"}, then: []string{"docker-restart"},
+		allowed: func(c *Cluster, s Step) bool {
+			w := c.Workloads[s.Name]
+			return w.Kind == Attached && c.canRestart(w) && !w.Stopped
+		},
+		interrupt: stopWorkload,
+		apply:     func(c *Cluster, s Step) { edit(c.Workloads, s.Name, func(w *Workload) { w.Kind = Container }) },
+	},
+	{
+		name: "docker-stop", weight: 2, takes: []string{"name"}, then: []string{"docker-restart"},
+		allowed: func(c *Cluster, s Step) bool { return c.Workloads[s.Name].Kind.InDocker() && !c.Workloads[s.Name].Stopped },
+		apply:   stopWorkload,
+	},
+	{
+		name: "docker-restart", weight: 6, takes: []string{"name"},
+		allowed:   func(c *Cluster, s Step) bool { return c.canRestart(c.Workloads[s.Name]) },
+		interrupt: stopWorkload,
+		apply:     func(c *Cluster, s Step) { edit(c.Workloads, s.Name, func(w *Workload) { w.Stopped = false }) },
+	},
+	{
+		name: "dockerd-restart", weight: 1, takes: []string{"host"}, then: []string{"docker-restart"},
+		allowed: hasDocker,
+		apply: func(c *Cluster, s Step) {
+			for _, name := range names(c.Workloads, func(w Workload) bool { return w.Host == s.Host && w.Kind.InDocker() }) {
+				stopWorkload(c, Step{Name: name})
+			}
+		},
+	},
+	{
+		name: "docker-prune", weight: 2, takes: []string{"host"}, then: []string{"compose-up"},
+		allowed: hasDocker,
+		apply: func(c *Cluster, s Step) {
+			c.removeWorkloads(func(w Workload) bool { return w.Host == s.Host && w.Kind.InDocker() && w.Stopped })
+		},
+	},
+	{
+		// The value is a label of the network. Compose recreates a network whose labels changed.
+		name: "compose-up", weight: 7, needs: Features{Compose}, takes: []string{"host"}, value: oneOf("1", "1", "2"),
+		then:      []string{"policy-apply", "compose-up", "compose-down"},
+		allowed:   func(c *Cluster, s Step) bool { return hasDocker(c, s) && !c.Hosts[s.Host].Drained },
+		interrupt: removeReplica,
+		apply: func(c *Cluster, s Step) {
+			c.Workloads[ReplicaOn(s.Host)] = Workload{Kind: Replica, Host: s.Host, Endpoints: map[string]Options{Shop: {Tag: "web"}}}
+		},
+	},
+	{
+		name: "compose-down", weight: 5, takes: []string{"host"}, then: []string{"compose-up", "docker-prune"},
+		allowed: func(c *Cluster, s Step) bool { return c.Workloads[ReplicaOn(s.Host)].Kind == Replica },
+		apply:   removeReplica,
+	},
+	{
+		name: "remove", weight: 7, takes: []string{"name"}, duringFault: true,
+		allowed: func(c *Cluster, s Step) bool {
+			w := c.Workloads[s.Name]
+			return w.Kind != Replica && c.Informed(w.Host) && len(c.Workloads) > 4
+		},
+		apply: func(c *Cluster, s Step) { delete(c.Workloads, s.Name) },
+	},
+	{
+		name: "connect", weight: 7, needs: Features{TwoNetworks}, takes: []string{"name", "network", "tag", "service"},
+		allowed: func(c *Cluster, s Step) bool {
+			w := c.Workloads[s.Name]
+			canHaveTwo := w.Kind == Namespace || w.Kind == Container
+			// A container's service is a label, which would apply to both networks.
+			if w.Kind == Container && (s.Service != "" || w.Endpoints[w.Networks()[0]].Service != "") {
+				return false
+			}
+			return canHaveTwo && !w.Stopped && !w.in(s.Network) && c.accepts(w.Host, s.Network) && c.honours(s)
+		},
+		// The command may warn that the egress IP no longer applies, but only once it returns.
+		interrupt: func(c *Cluster, s Step) { c.WaiveEgress(s.Name) },
+		apply:     func(c *Cluster, s Step) { c.Workloads[s.Name].Endpoints[s.Network] = s.Options },
+	},
+	{
+		name: "disconnect", weight: 3, takes: []string{"name", "network"},
+		allowed: func(c *Cluster, s Step) bool {
+			w := c.Workloads[s.Name]
+			return !w.Stopped && len(w.Endpoints) == 2 && w.in(s.Network) && w.Endpoints[s.Network].Port == ""
+		},
+		apply: func(c *Cluster, s Step) {
+			delete(c.Workloads[s.Name].Endpoints, s.Network)
+			edit(c.Workloads, s.Name, func(w *Workload) { w.BypassesEgress = false })
+		},
+	},
+	{
+		name: "limit", weight: 3, needs: Features{Limits}, takes: []string{"name", "network", "rate"},
+		allowed: func(c *Cluster, s Step) bool {
+			w := c.Workloads[s.Name]
+			keepsUpdates := w.Kind != Container && w.Kind != Replica && w.Kind != Device
+			return keepsUpdates && !w.Stopped && w.in(s.Network)
+		},
+		apply: func(c *Cluster, s Step) {
+			edit(c.Workloads[s.Name].Endpoints, s.Network, func(o *Options) { o.Rate = s.Rate })
+		},
+	},
+}
+
+// ReplicaOn returns the model's name for Compose's container on a host. In the cluster, all of
+// them have the same name.
+func ReplicaOn(host string) string { return "replica-" + host }
+
+// accepts reports whether a user can attach a workload on a host to a network.
+func (c *Cluster) accepts(host, network string) bool {
+	canJoin := host != NATedNode || c.Networks[network].Encrypted
+	return network != Shop && canJoin && !c.Hosts[host].Drained
+}
+
+// honours reports whether the objects that a step's options refer to exist.
+func (c *Cluster) honours(s Step) bool {
+	hasService := s.Service == "" || slices.Contains(c.Services[s.Service].Networks, s.Network)
+	hasSubnet := s.IP == "" || c.Networks[s.Network].SecondSubnet
+	return hasService && hasSubnet
+}
+
+func canAttach(c *Cluster, s Step) bool {
+	if len(c.Workloads) >= maxWorkloads || !c.accepts(s.Host, s.Network) || !c.honours(s) {
+		return false
+	}
+	if len(c.Impaired()) == 0 {
+		return true
+	}
+
+	// A node that already has a lease needs no manager.
+	hasLease := len(names(c.Workloads, func(w Workload) bool {
+		return w.Host == s.Host && w.in(s.Network) && w.Kind == Namespace && w.Endpoints[s.Network].IP == ""
+	})) > 0
+	return c.Informed(s.Host) && hasLease && s.IP == ""
+}
+
+func hasDocker(_ *Cluster, s Step) bool { return slices.Contains(DockerNodes, s.Host) }
+
+func canAttachContainer(c *Cluster, s Step) bool { return hasDocker(c, s) && canAttach(c, s) }
+
+func (c *Cluster) canRestart(w Workload) bool { return w.Kind.InDocker() && !c.Hosts[w.Host].Drained }
+
+func addWorkload(kind Kind) func(*Cluster, Step) {
+	return func(c *Cluster, s Step) {
+		c.Workloads[s.Name] = Workload{Kind: kind, Host: s.Host, Endpoints: map[string]Options{s.Network: s.Options}}
+	}
+}
+
+func stopWorkload(c *Cluster, s Step) {
+	edit(c.Workloads, s.Name, func(w *Workload) { w.Stopped = true })
+}
+
+func removeReplica(c *Cluster, s Step) { delete(c.Workloads, ReplicaOn(s.Host)) }
+
+func (c *Cluster) removeWorkloads(match func(Workload) bool) {
+	for _, name := range names(c.Workloads, match) {
+		delete(c.Workloads, name)
+	}
+}

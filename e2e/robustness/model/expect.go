@@ -1,0 +1,363 @@
+package model
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+)
+
+// Port is one of the two ports on which every workload, and the outside host, answers.
+type Port string
+
+const (
+	TCP Port = "80/tcp"
+	UDP Port = "90/udp"
+)
+
+var ports = []Port{TCP, UDP}
+
+// Route is the way in which a path finds its destination.
+type Route string
+
+const (
+	Direct    Route = "direct"     // from a workload to another one's address
+	VirtualIP Route = "virtual IP" // from a workload to a service
+	Published Route = "published"  // from a client to a port of a node
+	Outbound  Route = "egress"     // from a workload to Outside
+	Lookup    Route = "DNS"        // a workload resolves the name of a workload or service
+)
+
+// The external clients of published ports. An allowlist has only the first.
+const (
+	Customer = "customer"
+	Stranger = "stranger"
+)
+
+// Path is something that the test tries continually.
+type Path struct {
+	Route    Route
+	From, To string
+	Network  string // of a direct path, a virtual IP or a lookup
+	Port     Port
+	HostPort string // of a published port
+}
+
+func (p Path) String() string {
+	return strings.Join(strings.Fields(fmt.Sprintf("%s %s -> %s %s %s %s", p.Route, p.From, p.To, p.HostPort, p.Port, p.Network)), " ")
+}
+
+// Promise says when a path must work.
+type Promise int
+
+const (
+	NoPromise  Promise = iota
+	Eventually         // once after each change
+	Always
+)
+
+// Expectation is what must and must not happen on a path.
+type Expectation struct {
+	Promise Promise
+	// Allowed lists those who may receive its packets. If it is empty, the path is denied.
+	Allowed []string
+	// Source is the gateway whose address its packets must have, or "" for any address.
+	Source string
+	// Intact has the receivers whose open connections must survive. Each value describes the way
+	// to the receiver: a connection may break when it changes.
+	Intact map[string]string
+}
+
+// Equal reports whether two expectations are the same.
+func (e Expectation) Equal(o Expectation) bool {
+	return e.Promise == o.Promise && e.Source == o.Source && slices.Equal(e.Allowed, o.Allowed) && maps.Equal(e.Intact, o.Intact)
+}
+
+// Meet returns what can be expected while the cluster is somewhere between two states.
+func (e Expectation) Meet(o Expectation) Expectation {
+	if e.Equal(o) {
+		return e
+	}
+
+	both := Expectation{Intact: map[string]string{}}
+	both.Allowed = slices.Compact(slices.Sorted(slices.Values(slices.Concat(e.Allowed, o.Allowed))))
+	if e.Source == o.Source {
+		both.Source = e.Source
+	}
+	for receiver, way := range e.Intact {
+		if other, ok := o.Intact[receiver]; ok && other == way {
+			both.Intact[receiver] = way
+		}
+	}
+	return both
+}
+
+// Expectations has an entry for every path of a cluster.
+type Expectations map[Path]Expectation
+
+// Meet returns the paths that both states have, and what holds in between.
+func (all Expectations) Meet(other Expectations) Expectations {
+	both := Expectations{}
+	for path, e := range all {
+		if o, ok := other[path]; ok {
+			both[path] = e.Meet(o)
+		}
+	}
+	return both
+}
+
+// Expectations returns what must hold once the cluster has settled in this state.
+func (c *Cluster) Expectations() Expectations {
+	all := c.expectIfInformed()
+	if c.beforeFault == nil {
+		return all
+	}
+
+	// An impaired node has missed the changes since the fault began.
+	outdated := c.beforeFault.clone()
+	outdated.Hosts = c.Hosts
+	missed := outdated.expectIfInformed()
+	for path, e := range all {
+		if c.betweenInformedNodes(path) {
+			continue
+		}
+		if old, ok := missed[path]; ok {
+			all[path] = e.Meet(old)
+		} else {
+			all[path] = Expectation{Allowed: e.Allowed, Source: e.Source}
+		}
+	}
+	return all
+}
+
+func (c *Cluster) betweenInformedNodes(p Path) bool {
+	to, isWorkload := c.Workloads[p.To]
+	return isWorkload && c.Informed(c.Workloads[p.From].Host) && c.Informed(to.Host)
+}
+
+// Informed reports whether a node hears of changes. The NATed node needs one of three relays.
+func (c *Cluster) Informed(host string) bool {
+	mayLackRelay := host == NATedNode && len(c.Impaired()) >= 3
+	return c.Hosts[host].Fault == Healthy && !mayLackRelay
+}
+
+func (c *Cluster) expectIfInformed() Expectations {
+	all := Expectations{}
+	for _, name := range c.Running() {
+		for _, network := range c.Workloads[name].Networks() {
+			c.expectInNetwork(all, name, network)
+		}
+		c.expectOutbound(all, name)
+		c.expectWorkloadPorts(all, name)
+	}
+	for name := range c.Services {
+		c.expectIngress(all, name)
+	}
+	return all
+}
+
+// connected reports whether the underlay carries packets between two nodes.
+func (c *Cluster) connected(a, b string) bool {
+	cut := func(host string) bool { return c.Hosts[host].Fault == PoweredOff || c.Hosts[host].Fault == Partitioned }
+	if a == b {
+		return c.Hosts[a].Fault != PoweredOff
+	}
+	return !cut(a) && !cut(b)
+}
+
+// receiver is a possible end of a path.
+type receiver struct {
+	name        string
+	mayReceive  bool // some policy on the way allows it
+	mustReceive bool // all of them do, and the underlay works
+	way         string
+}
+
+// expect combines the receivers among which a path is balanced. It always works if each one does.
+func expect(receivers ...receiver) Expectation {
+	e := Expectation{Intact: map[string]string{}}
+	for _, r := range receivers {
+		if r.mayReceive {
+			e.Allowed = append(e.Allowed, r.name)
+		}
+		if r.mustReceive {
+			e.Intact[r.name] = r.way
+		}
+	}
+	if len(receivers) > 0 && len(e.Intact) == len(receivers) {
+		e.Promise = Always
+	}
+	return e
+}
+
+// peer returns a workload as the receiver of another one's packets.
+func (c *Cluster) peer(from, to, network string, port Port) receiver {
+	src, dst := c.Workloads[from], c.Workloads[to]
+	allowed := c.Networks[network].Policy.passes(src.Endpoints[network].Tag, dst.Endpoints[network].Tag, port)
+	return receiver{
+		name:        to,
+		mayReceive:  allowed || from == to,
+		mustReceive: allowed && c.runs(dst) && c.connected(src.Host, dst.Host),
+	}
+}
+
+func (c *Cluster) expectInNetwork(all Expectations, from, network string) {
+	for _, to := range c.Running() {
+		if to == from || !c.Workloads[to].in(network) {
+			continue
+		}
+		for _, port := range ports {
+			all[Path{Route: Direct, From: from, To: to, Network: network, Port: port}] = expect(c.peer(from, to, network, port))
+		}
+		host := c.Workloads[to].Host
+		isListed := c.connected(c.Workloads[from].Host, host) && !c.Hosts[host].Drained
+		all[Path{Route: Lookup, From: from, To: to, Network: network}] = c.expectLookup(from, to, isListed)
+	}
+
+	for name, s := range c.Services {
+		if !slices.Contains(s.Networks, network) {
+			continue
+		}
+		for _, port := range ports {
+			if port == UDP && s.TCPOnly {
+				continue
+			}
+			all[Path{Route: VirtualIP, From: from, To: name, Network: network, Port: port}] = c.expectBalanced(name, network,
+				func(backend string) receiver { return c.peer(from, backend, network, port) })
+		}
+		all[Path{Route: Lookup, From: from, To: name, Network: network}] = c.expectLookup(from, name, true)
+	}
+}
+
+// expectLookup promises an answer unless the daemon that would give it is stopped.
+func (c *Cluster) expectLookup(from, name string, isListed bool) Expectation {
+	e := Expectation{Allowed: []string{name}}
+	if isListed && c.Hosts[c.Workloads[from].Host].Fault != DaemonStopped {
+		e.Promise = Always
+	}
+	return e
+}
+
+// expectBalanced covers a service's backends. Those on a host that has lost power count too,
+// because other nodes cannot know at once that they are gone.
+func (c *Cluster) expectBalanced(service, network string, reach func(backend string) receiver) Expectation {
+	var receivers []receiver
+	hasActive := false
+	for _, name := range names(c.Workloads, func(w Workload) bool { return w.Endpoints[network].Service == service }) {
+		w := c.Workloads[name]
+		if w.Stopped && c.Hosts[w.Host].Fault != PoweredOff {
+			continue
+		}
+		receivers = append(receivers, reach(name))
+		hasActive = hasActive || !c.Hosts[w.Host].Drained
+	}
+
+	e := expect(receivers...)
+	if !hasActive {
+		e.Promise = NoPromise
+	}
+	return e
+}
+
+// crossesPolicies says whether traffic between a workload and Outside passes the policy of some,
+// and of all, of its networks. The model does not predict which one has the default route.
+func (c *Cluster) crossesPolicies(w Workload, passes func(p Policy, tag string) bool) (some, all bool) {
+	all = true
+	for network, e := range w.Endpoints {
+		ok := passes(c.Networks[network].Policy, e.Tag)
+		some, all = some || ok, all && ok
+	}
+	return some, all
+}
+
+// EgressGateway returns the gateway of the egress IP that selects a workload, or "".
+func (c *Cluster) EgressGateway(workload string) string {
+	for network, e := range c.Workloads[workload].Endpoints {
+		if egress := c.Networks[network].Egress; egress.Gateway != "" && (egress.Tag == "" || egress.Tag == e.Tag) {
+			return egress.Gateway
+		}
+	}
+	return ""
+}
+
+// defaultRoute describes everything that may decide which network has a workload's default route.
+func (c *Cluster) defaultRoute(workload string) string {
+	networks := c.Workloads[workload].Networks()
+	if len(networks) == 1 {
+		return networks[0]
+	}
+	return fmt.Sprint(networks, c.Networks[Blue].Egress, c.Networks[Green].Egress)
+}
+
+func (c *Cluster) expectOutbound(all Expectations, from string) {
+	w := c.Workloads[from]
+	if w.Kind == Device {
+		return
+	}
+
+	gateway := c.EgressGateway(from)
+	hasGateway := gateway == "" || c.connected(w.Host, gateway)
+	if gateway == Floating {
+		hasGateway = len(c.Impaired()) == 0
+	}
+
+	for _, port := range ports {
+		may, must := c.crossesPolicies(w, func(p Policy, tag string) bool { return p.passes(tag, Outside, port) })
+		e := expect(receiver{Outside, may, must && hasGateway, c.defaultRoute(from) + gateway})
+		if !w.BypassesEgress {
+			e.Source = gateway
+		}
+		if gateway == Floating { // it moves whenever its node misses a vote, which ends connections
+			e.Promise, e.Intact = min(e.Promise, Eventually), nil
+		}
+		all[Path{Route: Outbound, From: from, To: Outside, Port: port}] = e
+	}
+}
+
+// behindPort returns a workload as the receiver of connections to a published port of a node.
+func (c *Cluster) behindPort(node, name string) receiver {
+	w := c.Workloads[name]
+	may, must := c.crossesPolicies(w, func(p Policy, tag string) bool { return p.passes(Outside, tag, TCP) })
+	return receiver{name, may, must && c.runs(w) && c.connected(node, w.Host), c.defaultRoute(name)}
+}
+
+func (c *Cluster) expectWorkloadPorts(all Expectations, name string) {
+	w := c.Workloads[name]
+	for _, e := range w.Endpoints {
+		if e.Port != "" && w.Host != NATedNode {
+			all[Path{Route: Published, From: Customer, To: w.Host, HostPort: e.Port, Port: TCP}] = expect(c.behindPort(w.Host, name))
+		}
+	}
+}
+
+func (c *Cluster) expectIngress(all Expectations, service string) {
+	s := c.Services[service]
+	if s.Port == "" {
+		return
+	}
+
+	for _, node := range Nodes {
+		if node == NATedNode || c.Hosts[node].Fault == PoweredOff {
+			continue
+		}
+		open := c.expectBalanced(service, s.Networks[0], func(backend string) receiver {
+			r := c.behindPort(node, backend)
+			r.way += " through " + s.Networks[0]
+			return r
+		})
+		path := Path{Route: Published, From: Customer, To: node, HostPort: s.Port, Port: TCP}
+		all[path] = open
+
+		path.From = Stranger
+		all[path] = open
+		if s.Allowlist {
+			all[path] = Expectation{}
+		}
+	}
+}
+
+// HasRule reports whether a rule of the network's policy allows a direct path, in any mode.
+func (c *Cluster) HasRule(p Path) bool {
+	tag := func(name string) string { return c.Workloads[name].Endpoints[p.Network].Tag }
+	return c.Networks[p.Network].Policy.hasRule(tag(p.From), tag(p.To), p.Port)
+}

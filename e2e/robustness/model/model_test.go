@@ -1,0 +1,120 @@
+package model
+
+import (
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+)
+
+func mustParse(t *testing.T, text string) Plan {
+	t.Helper()
+	p, err := Parse(text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return p
+}
+
+// Every plan is possible and survives its text form, and every event occurs in some plan.
+func TestGenerate(t *testing.T) {
+	unseen := Events()
+	for seed := range uint64(150) {
+		p := Generate(seed)
+		if again := Generate(seed); !reflect.DeepEqual(p, again) {
+			t.Fatalf("seed %d gives two plans:\n%s\n%s", seed, p, again)
+		}
+		if replayed := mustParse(t, p.String()).Possible(); !reflect.DeepEqual(p, replayed) {
+			t.Fatalf("seed %d gives\n%s\nwhich replays as\n%s", seed, p, replayed)
+		}
+		for _, s := range p.Steps {
+			unseen = slices.DeleteFunc(unseen, func(event string) bool { return event == s.Event })
+		}
+	}
+	if len(unseen) > 0 {
+		t.Errorf("no plan has the events %v", unseen)
+	}
+}
+
+func TestParseErrors(t *testing.T) {
+	for text, want := range map[string]string{
+		"features magic":         `line 1: unknown feature "magic"`,
+		"# comment\nexplode":     `line 2: unknown event "explode"`,
+		"restart node=n1":        `unknown argument "node=n1"`,
+		"\n\n  restart host n1 ": `line 3: unknown argument "n1"`,
+	} {
+		if _, err := Parse(text); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("Parse(%q) = %v, want %s", text, err, want)
+		}
+	}
+}
+
+func TestShrink(t *testing.T) {
+	p := mustParse(t, `features two-networks
+		attach name=a host=n1 network=blue
+		restart host=n2 value=kill
+		attach name=b host=n2 network=blue
+		ca-rotate
+		connect name=b network=green
+		check`)
+	connects := func(p Plan) bool {
+		return slices.ContainsFunc(p.Steps, func(s Step) bool { return s.Event == "connect" })
+	}
+
+	want := "features two-networks\nattach name=b host=n2 network=blue\nconnect name=b network=green\n"
+	if got := Shrink(p, connects, func() bool { return true }).String(); got != want {
+		t.Errorf("got\n%swant\n%s", got, want)
+	}
+}
+
+func TestExpectations(t *testing.T) {
+	const setUp = `features policy services ingress egress-ip
+		service-create service=api network=blue value=all-ports
+		attach name=client host=n1 network=blue tag=web
+		attach name=near host=n1 network=blue tag=db service=api
+		attach name=far host=n2 network=blue service=api
+	`
+	direct := Path{Route: Direct, From: "client", To: "far", Network: Blue, Port: TCP}
+	virtual := Path{Route: VirtualIP, From: "client", To: "api", Network: Blue, Port: TCP}
+	lookup := Path{Route: Lookup, From: "client", To: "far", Network: Blue}
+	outbound := Path{Route: Outbound, From: "client", To: Outside, Port: TCP}
+	stranger := Path{Route: Published, From: Stranger, To: "n3", HostPort: "8080", Port: TCP}
+
+	for _, c := range []struct {
+		steps           string
+		path            Path
+		promise         Promise
+		allowed, source string
+	}{
+		{"", virtual, Always, "far near", ""},
+		{"", stranger, Always, "far near", ""},
+		{"service-allow service=api network=blue value=customer", stranger, NoPromise, "", ""},
+		{"policy-apply network=blue value=enforce", direct, NoPromise, "", ""},
+		{"policy-apply network=blue value=audit", direct, Always, "far", ""},
+		{"policy-apply network=blue value=enforce,web>*:90/udp", direct, NoPromise, "", ""},
+		{"policy-apply network=blue value=enforce,web>db", virtual, NoPromise, "near", ""},
+		{"policy-apply network=blue value=enforce,*>*", outbound, NoPromise, "", ""},
+		{"stop host=n2", lookup, Always, "far", ""},
+		{"stop host=n1", lookup, NoPromise, "far", ""},
+		{"stop host=n1", direct, Always, "far", ""},
+		{"partition host=n2", direct, NoPromise, "far", ""},
+		{"stop host=n2\npolicy-apply network=blue value=enforce", direct, NoPromise, "far", ""}, // n2 has not heard
+		{"egress-create network=blue tag=web value=n3", outbound, Always, Outside, "n3"},
+		{"egress-create network=blue tag=db value=n3", outbound, Always, Outside, ""},
+		{"egress-create network=blue value=n3\npower-off host=n3", outbound, NoPromise, Outside, "n3"},
+	} {
+		p := mustParse(t, setUp+c.steps)
+		cluster := New(p.Features)
+		for _, s := range p.Steps {
+			if !cluster.Allows(s) {
+				t.Fatalf("%q is not allowed", s)
+			}
+			_, cluster = cluster.Apply(s)
+		}
+
+		got, ok := cluster.Expectations()[c.path]
+		if !ok || got.Promise != c.promise || strings.Join(got.Allowed, " ") != c.allowed || got.Source != c.source {
+			t.Errorf("after %q, %s: got %+v, want promise %d to %q from %q", c.steps, c.path, got, c.promise, c.allowed, c.source)
+		}
+	}
+}

@@ -1,0 +1,149 @@
+//go:build linux
+
+package robustness
+
+import (
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/dockerd"
+	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/e2e/probe"
+	"github.com/heddle-net/heddle/e2e/robustness/model"
+	"github.com/heddle-net/heddle/internal/testenv"
+)
+
+var (
+	firstSeed  = flag.Uint64("seed", 0, "run this seed instead of the fixed ones")
+	minutes    = flag.Int("minutes", 0, "run one seed after another for this long, from -seed or a random one")
+	planFile   = flag.String("plan", "", "replay this file instead of a seed")
+	shrinkTime = flag.Duration("shrink", 3*time.Minute, "time to spend on shortening a plan that fails")
+	keepGoing  = flag.Bool("keep-going", false, "finish a plan after a violation, and list all of them")
+	logDir     = flag.String("logs", "", "write the daemons' logs of a failed run to this directory")
+)
+
+// fixedSeeds run in CI. TestFixedSeedsCoverEverything keeps them useful.
+var fixedSeeds = []uint64{1, 2, 3, 4}
+
+func TestMain(m *testing.M) {
+	lab.Main()
+	probe.Main()
+	os.Exit(m.Run())
+}
+
+func TestRobustness(t *testing.T) {
+	testenv.NeedRoot(t)
+	testenv.NeedTools(t, "ip", "nft", "wg-quick", "wireguard-go", "busybox")
+	if err := dockerd.Missing(); err != nil {
+		t.Skip(err)
+	}
+	if _, err := cluster.Bin(); err != nil {
+		t.Skip(err)
+	}
+
+	switch {
+	case *planFile != "":
+		testPlan(t, readPlan(t, *planFile))
+	case *minutes > 0:
+		seed := *firstSeed
+		if seed == 0 {
+			seed = 1 + rand.Uint64N(1e9)
+		}
+		for end := time.Now().Add(time.Duration(*minutes) * time.Minute); time.Now().Before(end); seed++ {
+			t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { testPlan(t, model.Generate(seed)) })
+		}
+	case *firstSeed != 0:
+		t.Run(fmt.Sprint("seed=", *firstSeed), func(t *testing.T) { testPlan(t, model.Generate(*firstSeed)) })
+	default:
+		for _, seed := range fixedSeeds {
+			t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+				t.Parallel()
+				testPlan(t, model.Generate(seed))
+			})
+		}
+	}
+}
+
+func readPlan(t *testing.T, file string) model.Plan {
+	t.Helper()
+	text, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	plan, err := model.Parse(string(text))
+	if err != nil {
+		t.Fatalf("%s: %v", file, err)
+	}
+	if possible := plan.Possible(); len(possible.Steps) < len(plan.Steps) {
+		t.Fatalf("%s has steps whose preconditions do not hold; these remain:\n%s", file, possible)
+	}
+	return plan
+}
+
+func testPlan(t *testing.T, plan model.Plan) {
+	t.Log(plan.Header())
+	outcome, err := execute(t.Context(), plan, options{keepGoing: *keepGoing, progress: t.Logf})
+	if err != nil {
+		t.Error(err)
+	}
+	if len(outcome.violations) == 0 {
+		return
+	}
+
+	reportViolations(t, plan, outcome.violations)
+	reportLogs(t, outcome.logs)
+	t.Errorf("to replay, run `make robustness PLAN=FILE` with this file:\n%s", shrink(t, plan, outcome).transcript)
+}
+
+// reportViolations lists the first few violations of each promise in each step.
+func reportViolations(t *testing.T, plan model.Plan, violations []violation) {
+	const listed = 4
+	counts := map[violation]int{}
+	for _, v := range violations {
+		group := violation{promise: v.promise, step: v.step}
+		if counts[group]++; counts[group] <= listed {
+			t.Errorf("step %d (%s) breaks %q: %s", v.step+1, plan.Steps[v.step], v.promise, v.text)
+		}
+	}
+	t.Logf("%d violations in all", len(violations))
+}
+
+func reportLogs(t *testing.T, logs map[string]string) {
+	for _, node := range model.Nodes {
+		if *logDir == "" {
+			lines := strings.Split(strings.TrimSpace(logs[node]), "\n")
+			t.Logf("%s: end of the daemon's log:\n%s", node, strings.Join(lines[max(0, len(lines)-15):], "\n"))
+			continue
+		}
+		file := filepath.Join(*logDir, filepath.Base(t.Name())+"-"+node+".log")
+		if err := os.WriteFile(file, []byte(logs[node]), 0o644); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+// shrink looks for a shorter plan that breaks the same promise. The test has failed in any case.
+func shrink(t *testing.T, plan model.Plan, outcome result) result {
+	first := outcome.violations[0]
+	plan.Steps = plan.Steps[:first.step+1]
+	end := time.Now().Add(*shrinkTime)
+
+	model.Shrink(plan, func(shorter model.Plan) bool {
+		other, err := execute(t.Context(), shorter, options{progress: func(string, ...any) {}})
+		fails := err == nil && slices.ContainsFunc(other.violations, func(v violation) bool { return v.promise == first.promise })
+		if fails {
+			outcome = other
+			t.Logf("%d steps are enough: %s", len(shorter.Steps), other.violations[0].text)
+		}
+		return fails
+	}, func() bool { return time.Now().Before(end) })
+	return outcome
+}
