@@ -4,11 +4,9 @@ package robustness
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
@@ -16,7 +14,10 @@ import (
 )
 
 const (
-	probeInterval = 400 * time.Millisecond
+	// Balanced paths are few, and so are those that are changing. All others are probed less often,
+	// and at the end of each step.
+	fastInterval = 300 * time.Millisecond
+	slowInterval = 2 * time.Second
 	// A promised path may lose packets for this long, as on a busy machine. It may never refuse.
 	patience = 15 * time.Second
 	// Other probes wait briefly, because a denied packet gets no reply.
@@ -25,8 +26,8 @@ const (
 	settleTimeout = 60 * time.Second
 	// A path has changed once this many probes in a row agree.
 	probesToSettle = 3
-	// A balanced path is used this often in each probe, so that all its backends are likely to be hit.
-	connectionsPerBalancedPath = 4
+	// This many connections on a balanced path are likely to reach several backends.
+	connectionsPerBalancedPath = 3
 )
 
 // monitor probes all paths continually, and compares the results with the model. Only one
@@ -37,78 +38,6 @@ type monitor struct {
 
 	watchers map[model.Path]*watcher
 	sessions map[model.Path][]*session
-}
-
-// task is a goroutine that checks something repeatedly, until it is stopped or the check fails.
-type task struct {
-	stop func() // returns when the goroutine has ended
-
-	mu       sync.Mutex
-	streak   int       // successes in a row
-	lastGood time.Time // when the latest of them began
-	lastErr  error
-	ended    bool
-}
-
-// start calls check until it is fatal. A check that stop interrupts does not count.
-func (t *task) start(check func(context.Context) (fatal bool, err error), onFatal func(error)) {
-	ctx, cancel := context.WithCancel(context.Background())
-	var running sync.WaitGroup
-	t.stop = func() {
-		cancel()
-		running.Wait()
-	}
-
-	running.Go(func() {
-		tick := time.NewTicker(probeInterval)
-		defer tick.Stop()
-		for {
-			began := time.Now()
-			fatal, err := check(ctx)
-			if ctx.Err() != nil {
-				return
-			}
-			if fatal {
-				onFatal(err)
-			}
-			t.record(began, fatal, err)
-			if fatal {
-				return
-			}
-
-			select {
-			case <-tick.C:
-			case <-ctx.Done():
-				return
-			}
-		}
-	})
-}
-
-func (t *task) record(began time.Time, fatal bool, err error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.ended = fatal
-	if err != nil {
-		t.streak, t.lastErr = 0, err
-		return
-	}
-	t.streak++
-	t.lastGood = began
-}
-
-// pending returns nil if the task has succeeded n times in a row, the last time after since. A
-// task that has ended has already reported why.
-func (t *task) pending(n int, since time.Time) error {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.ended || t.streak >= n && t.lastGood.After(since) {
-		return nil
-	}
-	if t.lastErr == nil {
-		return errors.New("no result yet")
-	}
-	return t.lastErr
 }
 
 // watcher opens new connections on one path.
@@ -140,12 +69,20 @@ func (m *monitor) watch(t target, enforced, goal model.Expectation) *watcher {
 		wait = 2 * time.Second
 	}
 
+	interval, connections := slowInterval, 1
+	if isBalanced(t.Path) && goal.Promise == model.Always {
+		interval = fastInterval
+	}
+	if !enforced.Equal(goal) || goal.Promise == model.Eventually {
+		interval, connections = fastInterval, connectionsFor(t.Path, goal)
+	}
+
 	broken := newConnections
 	if t.Route == model.Lookup {
 		broken = names
 	}
-	w.start(func(ctx context.Context) (bool, error) {
-		for range connectionsFor(t.Path, goal) {
+	w.start(interval, func(ctx context.Context) (bool, error) {
+		for range connections {
 			deliveries, err := t.try(ctx, wait)
 			if leak := m.findLeak(deliveries, enforced); leak != nil {
 				broken = isolation
@@ -163,9 +100,10 @@ func (m *monitor) watch(t target, enforced, goal model.Expectation) *watcher {
 	return w
 }
 
+func isBalanced(p model.Path) bool { return p.Route == model.VirtualIP || p.Route == model.Published }
+
 func connectionsFor(p model.Path, e model.Expectation) int {
-	isBalanced := p.Route == model.VirtualIP || p.Route == model.Published
-	if isBalanced && e.Promise == model.Always && len(e.Allowed) > 1 {
+	if isBalanced(p) && e.Promise == model.Always && len(e.Allowed) > 1 {
 		return connectionsPerBalancedPath
 	}
 	return 1
@@ -190,7 +128,7 @@ func (m *monitor) hold(t target, e model.Expectation) {
 	m.sessions[t.Path] = append(m.sessions[t.Path], s)
 
 	var exchange func() error
-	s.start(func(ctx context.Context) (bool, error) {
+	s.start(slowInterval, func(ctx context.Context) (bool, error) {
 		if exchange != nil {
 			err := exchange()
 			return err != nil, err
@@ -289,20 +227,26 @@ func (m *monitor) openSessions() {
 	}
 }
 
-// awaitRound waits for a verdict from each strict watcher and each session. All of them give one
-// within their patience.
+// awaitRound waits until each path and each session has been tried after since. All of them have a
+// result within their patience.
 func (m *monitor) awaitRound(ctx context.Context, since time.Time) {
-	err := cluster.Eventually(ctx, 2*settleTimeout, func(context.Context) error {
-		for path, w := range m.watchers {
-			if err := w.pending(1, since); err != nil && w.enforced.Promise != model.Eventually {
-				return fmt.Errorf("%s: %w", path, err)
-			}
+	tasks := map[*task]model.Path{}
+	for path, w := range m.watchers {
+		if w.enforced.Promise != model.Eventually {
+			tasks[&w.task] = path
 		}
-		for path, sessions := range m.sessions {
-			for _, s := range sessions {
-				if err := s.pending(1, since); err != nil {
-					return fmt.Errorf("%s: %w", path, err)
-				}
+		for _, s := range m.sessions[path] {
+			tasks[&s.task] = path
+		}
+	}
+	for t := range tasks {
+		t.checkAfter(since)
+	}
+
+	err := cluster.Eventually(ctx, 2*settleTimeout, func(context.Context) error {
+		for t, path := range tasks {
+			if err := t.pending(1, since); err != nil {
+				return fmt.Errorf("%s: %w", path, err)
 			}
 		}
 		return nil

@@ -74,8 +74,10 @@ var workloadEvents = []event{
 	},
 	{
 		name: "docker-stop", weight: 2, takes: []string{"name"}, then: []string{"docker-restart"},
-		allowed: func(c *Cluster, s Step) bool { return c.Workloads[s.Name].Kind.InDocker() && !c.Workloads[s.Name].Stopped },
-		apply:   stopWorkload,
+		allowed: func(c *Cluster, s Step) bool {
+			return c.Workloads[s.Name].Kind.InDocker() && !c.Workloads[s.Name].Stopped
+		},
+		apply: stopWorkload,
 	},
 	{
 		name: "docker-restart", weight: 6, takes: []string{"name"},
