@@ -8,7 +8,6 @@ GO      ?= go
 RUN     ?= .
 ROUNDS  ?= 20
 NODES   ?= 200
-MINUTES ?= 30
 FUZZTIME ?= 30s
 # Without -short, `make vm` repeats every kernel test under emulation.
 VMFLAGS ?= -short
@@ -48,7 +47,7 @@ VM_SYSTEMD  := TestAttachedSystemdUnit|TestConnectivityUnderSystemd|TestContaine
 VM_RELEASE  := TestDaemonInContainer
 
 .PHONY: help build generate check test test-all test-extended test-release race fuzz e2e slow vm mutants soak soak-leaks scale sim demo demo-shell bench figures
-.PHONY: unit unit-race core build-race third-party vm-groups vm-shared vm-separate vm-systemd
+.PHONY: robustness robustness-ci unit unit-race core build-race third-party vm-groups vm-shared vm-separate vm-systemd
 .PHONY: install uninstall packages release clean fmt setup setup-all reporter need-go need-build need-root
 
 help: ## list the targets
@@ -79,7 +78,7 @@ test-all: need-root ## run race and test-extended; installs Docker, qemu and mor
 	$(MAKE) race
 	$(MAKE) test-extended
 
-test-extended: third-party slow vm-groups ## run what `make test` omits: third-party software, upgrades, qemu (root)
+test-extended: third-party slow vm-groups robustness-ci ## run what `make test` omits: third-party software, upgrades, qemu (root)
 
 test-release: build setup-all reporter ## run the emulated test of the container image, which test-all omits (root)
 	$(TEST) -timeout 30m -run '^($(VM_RELEASE))$$' ./e2e/vm
@@ -135,12 +134,19 @@ mutants: need-go ## check that the tests catch deliberately injected bugs; RUN=R
 	$(GO) build -C tools -o ../bin/mutants ./mutants
 	bin/mutants '$(RUN)'
 
+robustness: build setup-all ## run random events and faults against a model: a new seed, SEED=n, seeds for MINUTES=m, or PLAN=file (root)
+	$(GO) test -count=1 -v -timeout 0 -run '^TestRobustness$$' ./e2e/robustness -shrink 10m $(ROBUSTFLAGS) \
+		$(if $(PLAN),-plan '$(abspath $(PLAN))',-seed $(or $(SEED),$(shell shuf -i 1-1000000000 -n 1)) -minutes $(or $(MINUTES),0))
+
+robustness-ci: build setup-all reporter
+	$(TEST) -timeout 30m -parallel 2 ./e2e/robustness
+
 soak: build setup-all reporter ## repeat the failure scenarios ROUNDS times (root)
 	bin/testreport -count=1 -v -timeout 80m -run 'TestLinearizableUnderFaults|TestRestartsAreNotNoticed|TestTheMTUFollowsTheUnderlay|TestTapsLeaveNothing|TestRuntimes' ./e2e -rounds $(ROUNDS)
 
-soak-leaks: need-root build ## run MINUTES of churn and fail if a daemon's use of any resource grows (root)
+soak-leaks: need-root build ## run MINUTES (30) of churn and fail if a daemon's use of any resource grows (root)
 	$(BUILD) -o bin/heddle-scale ./e2e/scale
-	bin/heddle-scale -soak $(MINUTES)m
+	bin/heddle-scale -soak $(or $(MINUTES),30)m
 
 scale: need-root build ## test NODES real daemons, then 997 lightweight workers; RUN=REGEXP selects steps (root)
 	$(BUILD) -o bin/heddle-scale ./e2e/scale

@@ -5,7 +5,6 @@ package robustness
 import (
 	"flag"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -23,9 +22,9 @@ import (
 
 var (
 	firstSeed  = flag.Uint64("seed", 0, "run this seed instead of the fixed ones")
-	minutes    = flag.Int("minutes", 0, "run one seed after another for this long, from -seed or a random one")
+	minutes    = flag.Int("minutes", 0, "run one seed after another for this long, starting with -seed")
 	planFile   = flag.String("plan", "", "replay this file instead of a seed")
-	shrinkTime = flag.Duration("shrink", 3*time.Minute, "time to spend on shortening a plan that fails")
+	shrinkTime = flag.Duration("shrink", time.Minute, "time to spend on shortening a plan that fails")
 	keepGoing  = flag.Bool("keep-going", false, "finish a plan after a violation, and list all of them")
 	logDir     = flag.String("logs", "", "write the daemons' logs of a failed run to this directory")
 )
@@ -53,11 +52,8 @@ func TestRobustness(t *testing.T) {
 	case *planFile != "":
 		testPlan(t, readPlan(t, *planFile))
 	case *minutes > 0:
-		seed := *firstSeed
-		if seed == 0 {
-			seed = 1 + rand.Uint64N(1e9)
-		}
-		for end := time.Now().Add(time.Duration(*minutes) * time.Minute); time.Now().Before(end); seed++ {
+		end := time.Now().Add(time.Duration(*minutes) * time.Minute)
+		for seed := *firstSeed; time.Now().Before(end); seed++ {
 			t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { testPlan(t, model.Generate(seed)) })
 		}
 	case *firstSeed != 0:
