@@ -64,7 +64,10 @@ var workloadActions = map[string]action{
 	"docker-connect-attached": func(b *testbed, c *model.Cluster, s model.Step) {
 		w := c.Workloads[s.Name]
 		b.awaitDockerNetwork(w.Host, w.Networks()[0])
-		b.docker(w.Host, "network", "connect", w.Networks()[0], s.Name)
+		b.note(w.Host, "docker network connect %s %s", w.Networks()[0], s.Name)
+		if _, stderr, err := b.attempt(w.Host, "docker", "network", "connect", w.Networks()[0], s.Name); !strings.Contains(stderr, "would lose") {
+			b.must(err)
+		}
 	},
 	"docker-stop": func(b *testbed, c *model.Cluster, s model.Step) {
 		b.docker(c.Workloads[s.Name].Host, "stop", containerOf(c, s.Name))

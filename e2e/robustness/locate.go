@@ -100,6 +100,11 @@ func (d *directory) workloadAddr(ctx context.Context, c *model.Cluster, m member
 		}
 		d.stations[m.name] = s
 	}
+
+	// After a refused `docker network connect`, a container briefly starts with Docker's endpoint.
+	if c.Workloads[m.name].Kind == model.Attached && !d.stations[m.name].hasLink("heddle0") {
+		return netip.Addr{}, errors.New("heddle has not attached it yet")
+	}
 	return d.stations[m.name].addr(m.network)
 }
 

@@ -10,7 +10,7 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
-	"slices"
+	"regexp"
 	"strings"
 	"sync"
 	"time"
@@ -182,11 +182,11 @@ func (r *run) perform(s model.Step) {
 
 	actions[s.Event](r.bed, before, s)
 	r.state = after
-	r.acceptWarnings()
 	r.directory.discover(after)
 	if !isAttach(s) {
 		r.bed.awaitClusterState(after)
 	}
+	r.acceptWarnings()
 	if r.bed.err != nil {
 		return
 	}
@@ -211,17 +211,26 @@ func (r *run) perform(s model.Step) {
 	}
 }
 
-// acceptWarnings releases the product from a promise about which a command has warned.
+// acceptWarnings releases a workload from its egress IP if the user has been told that it bypasses
+// it. Docker chooses default routes itself and shows no warnings, so `egress ls` must tell instead.
 func (r *run) acceptWarnings() {
+	told := ""
 	for line := range strings.Lines(r.bed.warnings) {
-		if !strings.Contains(line, "egress IP") {
+		if strings.Contains(line, "egress IP") {
+			told += line
+		}
+	}
+
+	for _, name := range r.state.Running() {
+		w := r.state.Workloads[name]
+		if len(w.Endpoints) == 1 || w.BypassesEgress || r.state.EgressGateway(name) == "" {
 			continue
 		}
-		words := strings.FieldsFunc(line, func(c rune) bool { return strings.ContainsRune(" ,;:/\n", c) })
-		for name := range r.state.Workloads {
-			if slices.Contains(words, name) {
-				r.state.WaiveEgress(name)
-			}
+		if w.Kind.InDocker() && len(r.state.Impaired()) == 0 {
+			told += r.bed.manage(r.state, "egress", "ls")
+		}
+		if regexp.MustCompile(`\b` + name + `\b`).MatchString(told) {
+			r.state.WaiveEgress(name)
 		}
 	}
 }

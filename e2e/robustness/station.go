@@ -153,6 +153,13 @@ func (s *station) dial(kind int, from netip.Addr, to netip.AddrPort) (*os.File, 
 	return os.NewFile(uintptr(fd), to.String()), nil
 }
 
+func (s *station) hasLink(name string) bool {
+	return s.enter(func() error {
+		_, err := net.InterfaceByName(name)
+		return err
+	}) == nil
+}
+
 // addr returns the station's address in a network, as its kernel has it.
 func (s *station) addr(network string) (netip.Addr, error) {
 	var all []net.Addr

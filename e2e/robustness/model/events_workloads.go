@@ -63,14 +63,18 @@ var workloadEvents = []event{
 		allowed: canAttachContainer, apply: addWorkload(Attached),
 	},
 	{
-		// Docker takes over an endpoint that heddle attached. Its options must stay.
+		// Docker takes over an endpoint that heddle attached, unless that would lose options.
 		name: "docker-connect-attached", weight: 3, takes: []string{"name"}, then: []string{"docker-restart"},
 		allowed: func(c *Cluster, s Step) bool {
 			w := c.Workloads[s.Name]
 			return w.Kind == Attached && c.canRestart(w) && !w.Stopped
 		},
 		interrupt: stopWorkload,
-		apply:     func(c *Cluster, s Step) { edit(c.Workloads, s.Name, func(w *Workload) { w.Kind = Container }) },
+		apply: func(c *Cluster, s Step) {
+			if w := c.Workloads[s.Name]; w.Endpoints[w.Networks()[0]] == (Options{}) {
+				edit(c.Workloads, s.Name, func(w *Workload) { w.Kind = Container })
+			}
+		},
 	},
 	{
 		name: "docker-stop", weight: 2, takes: []string{"name"}, then: []string{"docker-restart"},
