@@ -163,7 +163,9 @@ func (e inspector) inspect(ctx context.Context) (out tracing.EndReply) {
 	if path, isOverlay := e.FastPath.Networks[e.network()]; isOverlay {
 		r.FastPath = &path
 	}
-	out.Policy = e.policyStage(e.endpoint.NetworkID, r.Local.Addr, r.Remote.Addr, e.q.Port)
+	if !r.isLoopback() {
+		out.Policy = e.policyStage(e.endpoint.NetworkID, r.Local.Addr, r.Remote.Addr, e.q.Port)
+	}
 
 	var wg sync.WaitGroup
 	wg.Go(func() { e.probe(ctx, &out) })

@@ -188,8 +188,15 @@ func (w *path) chooseBackend(from overlay.Endpoint, s overlay.ServiceRow, all []
 		Mend: fmt.Sprintf("heddle attach NAME --network %s --service %s", s.Network, s.Name),
 	}
 	w.service = &stage
+
+	// The path to another backend says more than the one to the source itself.
+	backends := slices.Clone(s.Backends)
+	if self := slices.IndexFunc(backends, func(b overlay.BackendRow) bool { return b.Endpoint == from.ID }); self >= 0 {
+		backends = append(slices.Delete(backends, self, self+1), s.Backends[self])
+	}
+
 	var out []string
-	for _, b := range s.Backends {
+	for _, b := range backends {
 		e := slices.IndexFunc(all, func(e overlay.Endpoint) bool { return e.ID == b.Endpoint })
 		if !b.Used || e < 0 {
 			why := strings.TrimSuffix(fmt.Sprintf("%s on %s is %s (%s)", b.Workload, b.Node, b.Out,

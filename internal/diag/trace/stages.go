@@ -130,11 +130,18 @@ func (r EndState) object(name, wanted, differs string) tracing.Stage {
 	return s
 }
 
+// isLoopback reports whether the path stays inside the workload, which is then its own service's
+// backend. Neither the network nor its policy sees such packets.
+func (r EndState) isLoopback() bool { return r.Local.Addr == r.Remote.Addr && !r.Local.VM }
+
 // out returns the stages that the workload's outgoing packets pass on this node, in order.
 func (r EndState) out() []tracing.Stage {
 	var all []tracing.Stage
 	if r.Service.IsValid() {
 		all = append(all, r.serviceAddress())
+	}
+	if r.isLoopback() {
+		return append(all, r.firewall(true))
 	}
 	all = append(all, r.sending()...)
 	if r.Segment != "" {
@@ -164,6 +171,9 @@ func (r EndState) out() []tracing.Stage {
 
 // in returns the stages that the workload's incoming packets pass on this node, in order.
 func (r EndState) in() (all []tracing.Stage) {
+	if r.isLoopback() {
+		return r.receiving()
+	}
 	if r.Segment != "" {
 		seen := r.passage
 		if r.Outside {
