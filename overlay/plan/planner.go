@@ -143,6 +143,7 @@ func newPart(v View, n Network, local []*Endpoint) *part {
 	p.usesVXLAN = addNetwork(c, v, n, p.local)
 	for _, e := range p.local {
 		addDefaultRoutes(c, n, e)
+		addSubnetRoutes(c, n, e)
 	}
 	if !n.Internal && !n.IsOnHostSegment() {
 		c.PublishedPorts = []datapath.PublishedPorts{publishPorts(c, &p.host, v, n, p.local)}

@@ -132,6 +132,31 @@ func addDefaultRoutes(c *datapath.Config, n Network, e Endpoint) {
 	}
 }
 
+// addSubnetRoutes adds an endpoint's routes to the other subnets of its network. The default route
+// does not lead there if another network provides it, or if this one is internal.
+func addSubnetRoutes(c *datapath.Config, n Network, e Endpoint) {
+	if n.IsOnHostSegment() || e.Host || e.HandoverName != "" || e.Namespace.IsVM() || e.IsDevice() {
+		return
+	}
+	for _, ip := range e.IPs {
+		own, ok := n.SubnetOf(ip)
+		if !ok {
+			continue
+		}
+		if n.Internal { // its gateway does not route, but all subnets share the bridge
+			own.Gateway = netip.Addr{}
+		}
+		for _, other := range n.Subnets {
+			if other.Prefix != own.Prefix && other.Prefix.Addr().Is4() == ip.Is4() {
+				c.Routes = append(c.Routes, datapath.Route{
+					NS: e.Namespace, Link: e.IfName, Prefix: other.Prefix, Via: own.Gateway,
+					Metric: routeMetric + e.rank, Owner: datapath.Owner(e.ID),
+				})
+			}
+		}
+	}
+}
+
 func defaultPrefix(a netip.Addr) netip.Prefix {
 	if a.Is4() {
 		return netip.PrefixFrom(netip.IPv4Unspecified(), 0)
