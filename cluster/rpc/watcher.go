@@ -64,6 +64,8 @@ type Watcher struct {
 
 	changedLater, unsavedLater delayedSignal // for the joins of other nodes
 
+	saving sync.Mutex // keeps an older state from overwriting a newer one
+
 	mu           sync.Mutex
 	clusterState *overlay.ClusterState
 	newer        chan struct{} // closed when clusterState changes
@@ -502,28 +504,41 @@ func (w *Watcher) save(ctx context.Context) {
 			case <-time.After(max(time.Until(next), rand.N(saveEvery))):
 			}
 		}
-		w.mu.Lock()
-		f, dirty := w.clusterState, w.dirty
-		w.dirty = false
-		w.mu.Unlock()
-		if !dirty {
-			continue
-		}
+
 		begin := time.Now()
-		err := w.Store.SaveClusterState(f)
+		err := w.Save()
 		// The whole state is written each time, so a large one must not saturate the disk.
+		state := w.ClusterState()
 		next = time.Now().Add(max(saveEvery, min(saveShare*time.Since(begin), saveMax),
-			min(time.Duration(len(f.Nodes)*len(f.Nodes))*savePerPair, saveMaxLarge)))
-		if err != nil {
-			w.mu.Lock()
-			w.dirty = true
-			w.mu.Unlock()
-			w.unsaved.Send()
-		}
+			min(time.Duration(len(state.Nodes)*len(state.Nodes))*savePerPair, saveMaxLarge)))
+
 		if err != nil && !failing {
-			w.Log.Error("failed to save cluster state; retrying",
-				"rev", f.Revision, "err", err)
+			w.Log.Error("failed to save cluster state; retrying", "rev", state.Revision, "err", err)
 		}
 		failing = err != nil
 	}
+}
+
+// Save returns once the current cluster state is on disk. Run calls it shortly after each change,
+// and again after a failure.
+func (w *Watcher) Save() error {
+	w.saving.Lock()
+	defer w.saving.Unlock()
+
+	w.mu.Lock()
+	state, dirty := w.clusterState, w.dirty
+	w.dirty = false
+	w.mu.Unlock()
+	if !dirty {
+		return nil
+	}
+
+	err := w.Store.SaveClusterState(state)
+	if err != nil {
+		w.mu.Lock()
+		w.dirty = true
+		w.mu.Unlock()
+		w.unsaved.Send()
+	}
+	return err
 }

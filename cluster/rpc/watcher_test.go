@@ -115,6 +115,12 @@ func TestWatchFromDisk(t *testing.T) {
 	later.put(4, overlay.Node{ID: nodeID(1)})
 	w.Client.SetManagers([]Manager{m.at(), later.at()})
 	eventually(t, "facts", func() bool { return w.ClusterState().Revision == 4 })
+	if err := w.Save(); err != nil {
+		t.Fatal(err)
+	}
+	if saved, _ := w.Store.LoadClusterState(); saved.Revision != 4 {
+		t.Errorf("after Save, the disk has revision %d", saved.Revision)
+	}
 	if _, err := NewWatcher(WatcherConfig{Client: NewClient("", nil, nil), Store: &disk{}}); err == nil || !strings.Contains(err.Error(), "heddle leave") {
 		t.Errorf("%v", err)
 	}

@@ -28,6 +28,11 @@ func (d *Daemon) AwaitPolicy(ctx context.Context, q rpc.PolicyQuery) (out rpc.Po
 	if refusal != nil {
 		out.Refusal = strings.ReplaceAll(refusal.Error(), "\n", "; ")
 	}
+
+	// A crash must not bring the previous policy back once this one is confirmed.
+	if m := d.membership.current(); m != nil && refusal == nil && err == nil {
+		err = m.watcher.Load().Save()
+	}
 	return out, err
 }
 
