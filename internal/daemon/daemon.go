@@ -112,6 +112,7 @@ func (d *Daemon) run(ctx context.Context) error {
 	d.tasks.start("local API", func(ctx context.Context) error {
 		return unixhttp.Serve(ctx, l, handler, apiGracePeriod, d.core.log)
 	})
+	d.awaitTaps(ctx)
 	d.core.log.Info("ready", "socket", d.core.cfg.Socket, "member", d.membership.current() != nil, "version", d.core.version)
 	_, _ = sd.SdNotify(false, sd.SdNotifyReady)
 	select {
@@ -120,6 +121,24 @@ func (d *Daemon) run(ctx context.Context) error {
 	}
 	_, _ = sd.SdNotify(false, sd.SdNotifyStopping)
 	return err
+}
+
+// tapTimeout limits how long the daemon's readiness waits for taps.
+const tapTimeout = 10 * time.Second
+
+// awaitTaps waits for the taps that are recreated after a boot. A hypervisor that finds none creates
+// its own, which leads nowhere and blocks the name.
+func (d *Daemon) awaitTaps(ctx context.Context) {
+	a, err := d.membership.agent()
+	if err != nil {
+		return // the node has no workloads now
+	}
+
+	wait, cancel := context.WithTimeout(ctx, tapTimeout)
+	defer cancel()
+	if err := a.AwaitTaps(wait); err != nil && ctx.Err() == nil {
+		d.core.log.Warn("the taps of virtual machines are not ready; run `heddle doctor` before you start them", "err", err)
+	}
 }
 
 // checkKernel logs the required features that the kernel lacks. They are not fatal, so that an
