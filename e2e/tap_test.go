@@ -282,10 +282,27 @@ func (g vmEnv) checkVirtualIPs() {
 			}
 		}
 		g.checkReachable(g.b, far.Name, c.vm)
+		g.checkSourcePortReuse(vips[0], near, far)
 	}
 	g.awaitHealthy(g.a, "with a virtual machine and services")
 	g.sh(g.a, "for ns in $(ls /run/netns); do ip netns exec $ns nft list ruleset; done | grep 'table bridge heddle-guests'")
 	g.heddle(g.a, "network", "disconnect", "closed", "vm1", "--grace", "0")
+}
+
+// checkSourcePortReuse sends to a virtual IP, and then from the same port straight to each backend.
+// The gateway must not take their replies for those of the first flow.
+func (g vmEnv) checkSourcePortReuse(vip netip.Addr, backends ...cluster.Endpoint) {
+	targets := []netip.AddrPort{netip.AddrPortFrom(vip, 80)}
+	for _, b := range backends {
+		targets = append(targets, netip.AddrPortFrom(b.IPv4.Addr(), 8080))
+	}
+
+	for _, to := range targets {
+		args := probe.Args("greet", "-n", "1", "-proto", "udp", "-from", "40000", to.String())
+		if out, err := g.a.Output(g.t.Context(), inNetns("guest", args)...); err != nil || strings.Contains(out, "timeout") {
+			g.t.Errorf("no reply from %s: %s %v", to, out, err)
+		}
+	}
 }
 
 func (g vmEnv) checkRepair() {
@@ -327,9 +344,9 @@ func (g vmEnv) checkMigration() {
 	g.simulateReboot(g.a)
 	g.sh(g.a, "ip link del tap0")
 	g.startDaemons(g.a)
+	g.sh(g.a, "ip link show tap0") // a hypervisor may start as soon as the daemon is ready
 	g.awaitRecovered(g.a)
 	g.sh(g.a, "ip netns add guest")
-	g.waitFor(testenv.Timeout, "the tap is recreated", func(ctx context.Context) error { return g.a.Run(ctx, "ip", "link", "show", "tap0") })
 	g.boot(g.a, e, "eth0")
 	g.checkReachable(g.m, "client", e)
 }

@@ -70,9 +70,9 @@ type GreetResult struct {
 	Longest  time.Duration
 }
 
-// greet [-proto tcp] [-n 100] [-every 0] [-timeout 2s] [-keep] [-until NAME] ADDR:PORT: sends
-// requests to an answer probe and prints a GreetResult as JSON. Each request uses a new connection
-// or UDP flow unless -keep is set.
+// greet [-proto tcp] [-n 100] [-every 0] [-timeout 2s] [-keep] [-until NAME] [-from PORT] ADDR:PORT:
+// sends requests to an answer probe and prints a GreetResult as JSON. Each request uses a new
+// connection or UDP flow unless -keep is set.
 func greet(args []string) error {
 	f := flag.NewFlagSet("greet", flag.ExitOnError)
 	proto := f.String("proto", "tcp", "tcp or udp")
@@ -81,7 +81,12 @@ func greet(args []string) error {
 	keep := f.Bool("keep", false, "send all requests over one connection or flow")
 	timeout := f.Duration("timeout", 2*time.Second, "timeout for each reply")
 	until := f.String("until", "", "stop after a reply from the server with this name")
+	from := f.Int("from", 0, "source port, for UDP")
 	_ = f.Parse(args)
+	dialer := net.Dialer{Timeout: *timeout}
+	if *from != 0 {
+		dialer.LocalAddr = &net.UDPAddr{Port: *from}
+	}
 	stop, cancel := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer cancel()
 	out := GreetResult{By: map[string]int{}, From: map[string]int{}}
@@ -90,7 +95,7 @@ func greet(args []string) error {
 		begin := time.Now()
 		err := func() (err error) {
 			if c == nil {
-				if c, err = net.DialTimeout(*proto, f.Arg(0), *timeout); err != nil {
+				if c, err = dialer.Dial(*proto, f.Arg(0)); err != nil {
 					return err
 				}
 			}

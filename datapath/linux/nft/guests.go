@@ -36,6 +36,7 @@ const (
 //	}
 //	chain guest-sources { type nat hook postrouting priority srcnat - 10
 //		ip saddr GUEST ip daddr GUEST masquerade  # a guest that is its own backend
+//		meta mark GUEST_MARK meta l4proto { tcp, udp } th sport 32768-60999 snat ip to ip saddr:1024-32767
 //		meta mark { GUEST_MARK, DIVERTED } snat ip to ip saddr  # no SNAT for published ports
 //	}
 //	chain redirects { type filter hook output priority -10; icmp type redirect drop }
@@ -52,6 +53,7 @@ func guestChains(g datapath.Guests) []chain {
 			payloadIs(atNetwork, familyOf(ip).dstOffset, ip.AsSlice()), []expr.Any{&expr.Masq{}}))
 	}
 	for _, f := range families {
+		sources.rules = append(sources.rules, moveSourcePort(f, unix.IPPROTO_TCP), moveSourcePort(f, unix.IPPROTO_UDP))
 		for _, mark := range []uint32{datapath.GuestMark, divertedMark} {
 			sources.rules = append(sources.rules, slices.Concat(familyIs(f.proto), hasPacketMark(mark),
 				[]expr.Any{f.loadSourceAddr(), &expr.NAT{
@@ -60,6 +62,23 @@ func guestChains(g datapath.Guests) []chain {
 		}
 	}
 	return []chain{requests, sources, redirectsChain()}
+}
+
+// moveSourcePort returns a rule that takes a guest's flow to a virtual IP out of the ephemeral ports.
+// Connection tracking does not see the guest's direct requests. If one of them went to the same backend
+// from the same port, its replies would be translated to the virtual IP.
+func moveSourcePort(f inetFamily, proto byte) []expr.Any {
+	const firstUnprivileged, firstEphemeral, lastEphemeral = 1024, 32768, 60999
+	return slices.Concat(familyIs(f.proto), hasPacketMark(datapath.GuestMark), protocolIs(proto), []expr.Any{
+		&expr.Payload{DestRegister: 1, Base: atTransport, Len: 2},
+		portInRange(firstEphemeral, lastEphemeral-firstEphemeral+1),
+		f.loadSourceAddr(),
+		&expr.Immediate{Register: 2, Data: bigEndian(uint16(firstUnprivileged))},
+		&expr.Immediate{Register: 3, Data: bigEndian(uint16(firstEphemeral - 1))},
+		&expr.NAT{
+			Type: expr.NATTypeSourceNAT, Family: uint32(f.proto), RegAddrMin: 1, RegProtoMin: 2, RegProtoMax: 3, Specified: true,
+		},
+	})
 }
 
 // redirectsChain returns the chain that keeps the gateway from sending ICMP redirects. A workload

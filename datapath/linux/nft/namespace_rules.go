@@ -65,7 +65,7 @@ func namespaceRules(n datapath.Namespace) table {
 		}, resetFilterChains()...)
 	}
 	if !n.Guests.Addrs.IsEmpty() {
-		t.text += fmt.Sprintf(" guests %.8x", sha256.Sum256([]byte(n.Guests.Addrs.String())))
+		t.text += fmt.Sprintf(" guests 2 %.8x", sha256.Sum256([]byte(n.Guests.Addrs.String())))
 		t.chains = append(t.chains, guestChains(n.Guests)...)
 		if n.Uplink == "" {
 			t.chains = append(t.chains, resetFilterChains()...)
