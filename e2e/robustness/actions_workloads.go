@@ -26,7 +26,12 @@ var workloadActions = map[string]action{
 	"attach-netns": attachOwnNamespace,
 	"reattach": func(b *testbed, c *model.Cluster, s model.Step) {
 		w := c.Workloads[s.Name]
-		attachOwnNamespace(b, c, model.Step{Name: s.Name, Host: w.Host, Network: w.Networks()[0]})
+		bare := model.Step{Name: s.Name, Host: w.Host, Network: w.Networks()[0]}
+		if w.Kind == model.OwnNamespace {
+			attachOwnNamespace(b, c, bare)
+		} else {
+			b.attach(bare, s.Name)
+		}
 	},
 	"attach-tap": func(b *testbed, _ *model.Cluster, s model.Step) {
 		b.attach(s, s.Name, "--tap", tapOf(s.Name))

@@ -30,7 +30,7 @@ var (
 )
 
 // fixedSeeds run in CI. TestFixedSeedsCoverEverything keeps them useful.
-var fixedSeeds = []uint64{1, 2, 3, 4}
+var fixedSeeds = []uint64{27, 139, 241, 304}
 
 func TestMain(m *testing.M) {
 	lab.Main()

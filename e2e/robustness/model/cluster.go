@@ -95,6 +95,7 @@ type Workload struct {
 	Kind      Kind
 	Host      string
 	Stopped   bool
+	Rebooted  bool               // its host has rebooted since a command last named it
 	Endpoints map[string]Options // by network
 	// BypassesEgress is set once a command has warned that its egress IP does not apply.
 	BypassesEgress bool

@@ -41,9 +41,11 @@ var hostEvents = []event{
 		allowed: func(c *Cluster, s Step) bool { return !c.Hosts[s.Host].Drained },
 		apply: func(c *Cluster, s Step) {
 			edit(c.Hosts, s.Host, func(h *Host) { h.Fault = PoweredOff })
-			needsUser := func(w Workload) bool { return w.Host == s.Host && (w.Kind.InDocker() || w.Kind == OwnNamespace) }
-			for _, name := range names(c.Workloads, needsUser) {
-				stopWorkload(c, Step{Name: name})
+			for _, name := range names(c.Workloads, func(w Workload) bool { return w.Host == s.Host }) {
+				edit(c.Workloads, name, func(w *Workload) {
+					w.Rebooted = true
+					w.Stopped = w.Kind.InDocker() || w.Kind == OwnNamespace // heddle restores the others
+				})
 			}
 		},
 	},

@@ -93,8 +93,8 @@ var settingEvents = []event{
 		allowed: func(c *Cluster, s Step) bool { return slices.Contains(c.Services[s.Service].Networks, s.Network) },
 	},
 	{
-		name: "service-network-add", weight: 5, needs: Features{TwoNetworks}, takes: []string{"service", "network"},
-		then: []string{"service-allow", "connect"},
+		name: "service-network-add", weight: 9, needs: Features{TwoNetworks}, takes: []string{"service", "network"},
+		then: []string{"service-allow", "service-allow", "connect"},
 		allowed: func(c *Cluster, s Step) bool {
 			networks := c.Services[s.Service].Networks
 			return len(networks) == 1 && networks[0] != s.Network && s.Network != Shop

@@ -19,16 +19,18 @@ var workloadEvents = []event{
 		allowed:     canAttach, apply: addWorkload(OwnNamespace),
 	},
 	{
-		name: "reattach", weight: 30, takes: []string{"name"},
+		// The first attach after a reboot decides on the options, and this one has none.
+		name: "reattach", weight: 15, takes: []string{"name"},
 		allowed: func(c *Cluster, s Step) bool {
 			w := c.Workloads[s.Name]
-			return w.Kind == OwnNamespace && w.Stopped && !c.Hosts[w.Host].Drained
+			isNamespace := w.Kind == OwnNamespace || w.Kind == Namespace
+			return isNamespace && w.Rebooted && len(w.Endpoints) == 1 && !c.Hosts[w.Host].Drained
 		},
-		apply: func(c *Cluster, s Step) { // without its former options
+		apply: func(c *Cluster, s Step) {
 			edit(c.Workloads, s.Name, func(w *Workload) {
-				w.Stopped = false
-				for network := range w.Endpoints {
-					w.Endpoints[network] = Options{}
+				w.Stopped, w.Rebooted = false, false
+				for network, old := range w.Endpoints {
+					w.Endpoints[network] = Options{IP: old.IP}
 				}
 			})
 		},
@@ -141,7 +143,9 @@ var workloadEvents = []event{
 		},
 		// The command may warn that the egress IP no longer applies, but only once it returns.
 		interrupt: func(c *Cluster, s Step) { c.WaiveEgress(s.Name) },
-		apply:     func(c *Cluster, s Step) { c.Workloads[s.Name].Endpoints[s.Network] = s.Options },
+		apply: func(c *Cluster, s Step) {
+			edit(c.Workloads, s.Name, func(w *Workload) { w.Endpoints[s.Network], w.Rebooted = s.Options, false })
+		},
 	},
 	{
 		name: "disconnect", weight: 3, takes: []string{"name", "network"},

@@ -24,8 +24,12 @@ func Generate(seed uint64) Plan {
 	features := drawFeatures(r)
 	g := generator{r: r, plan: Plan{Features: features}, cluster: New(features)}
 
-	g.try("service-create", "attach", "attach", "docker-run", "attach-netns", "attach-tap", "device-add",
-		"egress-create", "service-allow", "policy-apply", "backup")
+	g.try("service-create", "attach", "attach", "docker-run", "attach-netns", "attach-tap", "device-add", "egress-create")
+	for _, name := range []string{"service-allow", "policy-apply", "backup"} {
+		if r.IntN(3) > 0 { // otherwise it comes later, if at all
+			g.try(name)
+		}
+	}
 	for range Nodes {
 		g.try("upgrade")
 	}
