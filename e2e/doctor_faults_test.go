@@ -38,6 +38,7 @@ func repeatInBackground(line string) string {
 // inject.
 func doctorScenarios(t *testing.T) (testEnv, []doctorScenario) {
 	old := buildCommit(t, format1)
+	dir := t.TempDir() // before the hosts, which run programs from it until they are removed
 	env := startHosts(t, cluster.Config{Managers: 3, Spare: 1})
 	a, b, c, d := env.Host(1), env.Host(2), env.Host(3), env.Host(4)
 	install := func(file string, hosts ...*lab.Host) {
@@ -73,7 +74,7 @@ func doctorScenarios(t *testing.T) (testEnv, []doctorScenario) {
 	env.heddle(a, "network", "create", "tiny", "--subnet", "10.99.0.0/30")
 
 	ping := func(to string) string { return "ping -c 1 -W 1 " + to }
-	all, dir := losslessPing(far), t.TempDir()
+	all := losslessPing(far)
 	overlay := "$(ip netns list | grep -o '^heddle-[^ ]*' | head -1)"
 	return env, []doctorScenario{
 		{name: "an outdated version", host: a, wantFinding: "requires an upgrade of n3", faultHost: c},

@@ -219,8 +219,8 @@ func TestPrometheusScrapesCluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i, a := range answers {
-		// The service has had no connections, and nothing has needed a repair.
-		if len(a.Data.Result) == 0 && !regexp.MustCompile("heddle_service_connections|heddle_repairs").MatchString(queries[i]) {
+		// The service has had no connections, nothing has needed a repair, and gossip may have refused nothing.
+		if len(a.Data.Result) == 0 && !regexp.MustCompile("heddle_service_connections|heddle_repairs|heddle_gossip_refused").MatchString(queries[i]) {
 			t.Error("no data for", queries[i])
 		}
 	}

@@ -24,7 +24,8 @@ func TestDocumentedAttachMethods(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	rows := regexp.MustCompile("(?m)^\\| \\[?([^]|]+)[^|]*\\|(.*`.*)$").FindAllStringSubmatch(string(page), -1)
+	firstSection, _, _ := strings.Cut(string(page), "\n## ")
+	rows := regexp.MustCompile("(?m)^\\| \\[?([^]|]+)[^|]*\\|(.*`.*)$").FindAllStringSubmatch(firstSection, -1)
 	if len(rows) < 10 {
 		t.Fatalf("the page has only %d rows", len(rows))
 	}
