@@ -21,6 +21,9 @@ func TestSubnetsNeedNoDefaultRoute(t *testing.T) {
 	env.heddle(m, "network", "connect", "data", "web", "--ip", "10.86.0.9")
 	env.checkReachable(m, "web", env.attach(w, "db", "data", "--ip", "10.86.1.9"))
 
+	env.attach(m, "self", "data", "--host", "--ip", "10.86.0.10")
+	env.sh(m, "ping -c 1 -W 10 10.86.1.9")
+
 	env.attach(m, "near", "sealed", "--ip", "10.87.0.9")
 	env.checkReachable(m, "near", env.attach(w, "far", "sealed", "--ip", "10.87.1.9"))
 }

@@ -132,10 +132,11 @@ func addDefaultRoutes(c *datapath.Config, n Network, e Endpoint) {
 	}
 }
 
-// addSubnetRoutes adds an endpoint's routes to the other subnets of its network. The default route
-// does not lead there if another network provides it, or if this one is internal.
+// addSubnetRoutes adds an endpoint's routes to the other subnets of its network. A default route
+// leads there only if this network provides it, which an internal one never does. Hosts and devices
+// get none.
 func addSubnetRoutes(c *datapath.Config, n Network, e Endpoint) {
-	if n.IsOnHostSegment() || e.Host || e.HandoverName != "" || e.Namespace.IsVM() || e.IsDevice() {
+	if n.IsOnHostSegment() || e.HandoverName != "" || e.Namespace.IsVM() {
 		return
 	}
 	for _, ip := range e.IPs {
