@@ -130,7 +130,9 @@ func (a *Agent) createEndpoint(
 			}
 			if op, err = st.planEndpoint(id, r, t); err == nil {
 				op.def, op.owners, op.publish = op.n.def, op.e.owners(), op.e.Publish
-				op.sandbox = r.Sandbox
+				if t.Handover { // not r.Sandbox: the container's other endpoints may use another path
+					op.sandbox = t.NS.Path
+				}
 				op.notes = append(op.notes, ineffectiveOptions(op.def, r)...)
 			}
 			return err
