@@ -62,11 +62,8 @@ type upgradeEnv struct {
 func TestMixedVersions(t *testing.T) {
 	t.Parallel()
 	needRoot(t)
-	for _, from := range releases {
-		t.Run(from.commit[:7], func(t *testing.T) {
-			t.Parallel()
-			rollingUpgrade(t, from)
-		})
+	for _, from := range releases { // one at a time: each keeps most of a core busy
+		t.Run(from.commit[:7], func(t *testing.T) { rollingUpgrade(t, from) })
 	}
 }
 
