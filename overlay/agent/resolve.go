@@ -9,6 +9,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
+	"github.com/heddle-net/heddle/overlay/naming"
 )
 
 // Resolve returns the addresses that a network's workloads would get for a DNS name. It uses only
@@ -34,7 +35,7 @@ func (st *state) lookUpName(r overlay.ResolveRequest) ([]netip.Addr, error) {
 		return nil, err
 	}
 	network := client.Zones()[0].Name
-	short, _ := zone.TrimDomain(strings.TrimSuffix(strings.ToLower(r.Name), "."))
+	short, _ := naming.TrimDomain(strings.TrimSuffix(strings.ToLower(r.Name), "."))
 	ips, known := client.Addrs(short)
 	switch {
 	case len(ips) > 0:

@@ -13,6 +13,7 @@ import (
 	msg "github.com/miekg/dns"
 
 	"github.com/heddle-net/heddle/overlay/dns/zone"
+	"github.com/heddle-net/heddle/overlay/naming"
 )
 
 const (
@@ -130,7 +131,7 @@ func (q *query) resolve(client *zone.Client) (*msg.Msg, outcome) {
 		return r, replied
 	}
 	name := strings.TrimSuffix(strings.ToLower(question.Name), ".")
-	short, inDomain := zone.TrimDomain(name)
+	short, inDomain := naming.TrimDomain(name)
 	r.Rcode, r.Authoritative = msg.RcodeSuccess, true
 	local := q.fill(r, client, short)
 	switch {

@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
 // Workload is the workload that a reference names.
@@ -58,7 +57,7 @@ func hasIDPrefix(e overlay.Endpoint, ref string) bool {
 
 // relative returns a DNS name in lower case, without heddle's domain.
 func relative(name string) string {
-	name, _ = zone.TrimDomain(strings.ToLower(strings.TrimSuffix(name, ".")))
+	name, _ = TrimDomain(strings.ToLower(strings.TrimSuffix(name, ".")))
 	return name
 }
 
@@ -147,6 +146,6 @@ func IsService(s overlay.ServiceRow, ref string) bool {
 
 // IsInternal reports whether ref is in heddle's DNS domain, and so cannot name an external host.
 func IsInternal(ref string) bool {
-	_, internal := zone.TrimDomain(strings.ToLower(strings.TrimSuffix(ref, ".")))
+	_, internal := TrimDomain(strings.ToLower(strings.TrimSuffix(ref, ".")))
 	return internal
 }

@@ -61,15 +61,6 @@ func (c *Client) Partial() bool {
 	return slices.ContainsFunc(c.zones, func(z *Zone) bool { return z.Partial })
 }
 
-// TrimDomain removes Domain from a lower-case name, and reports whether the name was in it. It
-// returns "" for Domain itself.
-func TrimDomain(name string) (string, bool) {
-	if name == Domain {
-		return "", true
-	}
-	return strings.CutSuffix(name, "."+Domain)
-}
-
 // each calls try for each interpretation of name until one is found: first as a name in each of the
 // client's networks, then as NAME.NETWORK. The name is in lower case, without Domain.
 func (c *Client) each(name string, try func(z *Zone, name string) (found bool)) {

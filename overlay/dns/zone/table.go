@@ -15,11 +15,12 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/naming"
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
 // Domain is the suffix of all fully qualified names.
-const Domain = "heddle.internal"
+const Domain = naming.Domain
 
 // Input is the state from which a Table is built.
 type Input struct {
