@@ -59,6 +59,7 @@ func bridgedPolicy(p *datapath.Policy, c *classes) *elementTable {
 	t := newPolicyTable(policyBridgedTable, true, p, c)
 	t.addBridgedMembers()
 	t.addCallChains()
+	t.addGuestPorts()
 	t.addReplyChains()
 	t.addGroupChains()
 	t.addFragmentChain()
@@ -104,7 +105,6 @@ func bridgedPolicy(p *datapath.Policy, c *classes) *elementTable {
 		unicast = append(unicast, append(match, goTo("related")...))
 	}
 	t.addChain("unicast", append(unicast, goTo("deny"))...)
-	const beforeGuests = bridgePriority - 100
 	t.chains = append(t.chains,
 		filterChain("prerouting", nftables.ChainHookPrerouting, beforeGuests, rules...),
 		filterChain("forward", nftables.ChainHookForward, bridgePriority, slices.Concat(isGroup(),
@@ -148,11 +148,15 @@ func (t *policyTable) addCallChains() {
 func (t *policyTable) addReplyChains() {
 	udp, accept := protocolIs(unix.IPPROTO_UDP), goTo("accept-reply")
 	t.addChain("accept-reply", cacheAs(datapath.VerdictReply), acceptIf())
-	t.addChain("reply", append(t.replyRules(accept),
+	rules := append(t.replyRules(accept),
 		// Only the caller's node knows its flows.
 		slices.Concat(udp, []expr.Any{loadMAC(receiver, 1), notInSet(localSet)}, accept),
 		slices.Concat(udp, flowKey(receiver, sender), []expr.Any{inSet(flowsSet), updateSet(flowsSet)}, accept),
-		slices.Concat(udp, socketKey(receiver), []expr.Any{inSet(socketsSet), updateSet(socketsSet)}, accept))...)
+		slices.Concat(udp, socketKey(receiver), []expr.Any{inSet(socketsSet), updateSet(socketsSet)}, accept))
+	for _, f := range families {
+		rules = append(rules, slices.Concat(udp, t.isToGuestPort(f), accept))
+	}
+	t.addChain("reply", rules...)
 	t.addChain("replies", t.grantRules(t.kinds, receiver, sender, false, "reply")...)
 }
 

@@ -55,7 +55,8 @@ func (t *policyTable) addRoutedFlowChains() {
 		remember = append(remember,
 			slices.Concat(t.isFamily(f), f.routedFlowKey(sender, receiver), []expr.Any{updateSet(set)}, verdict(expr.VerdictReturn)))
 		incoming = append(incoming,
-			acceptIf(t.isFamily(f), f.routedFlowKey(receiver, sender), []expr.Any{inSet(set), updateSet(set)}))
+			acceptIf(t.isFamily(f), f.routedFlowKey(receiver, sender), []expr.Any{inSet(set), updateSet(set)}),
+			acceptIf(t.isToGuestPort(f)))
 	}
 	remember = append(remember, append(socketKey(sender), updateSet(socketsSet)))
 	incoming = append(incoming, acceptIf(socketKey(receiver), []expr.Any{inSet(socketsSet), updateSet(socketsSet)}))
