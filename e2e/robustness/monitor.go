@@ -197,7 +197,7 @@ func (m *monitor) settle(ctx context.Context, changes []change) {
 		}
 	}
 
-	_ = cluster.Eventually(ctx, settleTimeout, func(context.Context) error {
+	timedOut := cluster.Eventually(ctx, settleTimeout, func(context.Context) error {
 		for w := range converging {
 			if err := w.pending(probesToSettle, since); err != nil {
 				return err
@@ -206,7 +206,7 @@ func (m *monitor) settle(ctx context.Context, changes []change) {
 		return nil
 	})
 	for w, goal := range converging {
-		if err := w.pending(1, since); err != nil {
+		if err := w.pending(1, since); err != nil && timedOut != nil {
 			m.report(settings, "%s did not settle in %s: %v", w.target.Path, settleTimeout, err)
 		}
 		m.watch(w.target, goal, goal)

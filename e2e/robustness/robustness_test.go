@@ -61,8 +61,11 @@ func TestRobustness(t *testing.T) {
 	default:
 		for _, seed := range fixedSeeds {
 			t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-				t.Parallel()
-				testPlan(t, model.Generate(seed))
+				plan := model.Generate(seed)
+				if !plan.Features.Has(model.Load) { // that one already fills two cores
+					t.Parallel()
+				}
+				testPlan(t, plan)
 			})
 		}
 	}
