@@ -169,8 +169,8 @@ bench: need-root build ## run the benchmarks and write bin/bench.json; RUN=REGEX
 	$(GO) build -C tools -o ../bin/packages ./packages
 	bin/heddle-bench -run '$(RUN)' -json bin/bench.json $(BENCHFLAGS)
 
-figures: override BENCHFLAGS += -write docs/figures.md
-figures: bench ## run the benchmarks and update docs/figures.md
+figures: override BENCHFLAGS += -write docs/dev/benchmarks.md
+figures: bench ## run the benchmarks and update docs/dev/benchmarks.md
 
 install: need-build ## build if needed, then install the binaries, systemd units and configuration (PREFIX, DESTDIR)
 	if test -e $(CLIENT); then \

@@ -10,7 +10,7 @@ import (
 
 // Every test that the security and failure-mode pages cite exists in the package that they name.
 func TestDocsCiteExistingTests(t *testing.T) {
-	for _, page := range []string{"security", "failure-modes"} {
+	for _, page := range []string{"security", "dev/failure-modes"} {
 		t.Run(page, func(t *testing.T) { checkCitedTests(t, "../docs/"+page+".md") })
 	}
 }

@@ -15,7 +15,7 @@ var (
 	pathPattern = regexp.MustCompile("`((?:[a-z0-9_]+/)+[a-z0-9_]+\\.(?:go|md))`") // a path relative to the repository root
 )
 
-// Every file that a Markdown page links to exists, and so does every file that docs/architecture.md
+// Every file that a Markdown page links to exists, and so does every file that docs/dev/architecture.md
 // names.
 func TestDocsLinkToExistingFiles(t *testing.T) {
 	links := 0
@@ -33,14 +33,14 @@ func TestDocsLinkToExistingFiles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	text, err := os.ReadFile("../docs/architecture.md")
+	text, err := os.ReadFile("../docs/dev/architecture.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, changes, _ := bytes.Cut(text, []byte("\n## Where a change goes\n"))
 	files := pathPattern.FindAllSubmatch(changes, -1)
 	for _, m := range files {
-		checkExists(t, "docs/architecture.md", filepath.Join("..", string(m[1])))
+		checkExists(t, "docs/dev/architecture.md", filepath.Join("..", string(m[1])))
 	}
 	if links == 0 || len(files) == 0 {
 		t.Errorf("found %d links and %d files; the patterns in this test may be out of date", links, len(files))

@@ -54,7 +54,7 @@ type PolicyCounters struct {
 	Omitted         uint64 // log messages that exceeded PolicyLogRate
 }
 
-// Policy is the firewall of a network's namespace (docs/decisions/0060). It accepts the traffic
+// Policy is the firewall of a network's namespace (docs/dev/decisions/0060). It accepts the traffic
 // that one of Rules allows, and its replies. Use NewPolicy to create one. Key: NS.
 type Policy struct {
 	PolicySpec

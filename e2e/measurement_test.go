@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-const faultsPage = "../docs/failure-modes.md"
+const faultsPage = "../docs/dev/failure-modes.md"
 
 var updateFaultsPage = flag.Bool("faults", false, "write the measurements to "+faultsPage)
 

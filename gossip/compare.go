@@ -21,7 +21,7 @@ const (
 
 const (
 	// largeCluster is the number of nodes above which a node no longer runs an exchange with each
-	// peer that may have missed something. See docs/decisions/0051-checksums-before-exchanges.md.
+	// peer that may have missed something. See docs/dev/decisions/0051-checksums-before-exchanges.md.
 	largeCluster = 16
 
 	maxComparisons = 32 // concurrent comparisons in one Sync

@@ -13,7 +13,7 @@ import (
 
 // The path MTU to each peer is measured with padded packets that must not be fragmented, as in RFC
 // 8899, so it needs no ICMP. Every build acknowledges them. See
-// docs/decisions/0055-path-mtu-discovery.md.
+// docs/dev/decisions/0055-path-mtu-discovery.md.
 
 const (
 	minPathMTU = 1280

@@ -7,7 +7,7 @@ import (
 
 // Each node has a transit address in every overlay network: the transit subnet's first address plus
 // the node's number. Workloads cannot exchange traffic with an outside host that has the same
-// address. See docs/decisions/0046.
+// address. See docs/dev/decisions/0046.
 var (
 	// DefaultTransitSubnet is for new clusters. Linux routes 240.0.0.0/4 (RFC 1112) as unicast, and
 	// no public or private network is assigned addresses from it.

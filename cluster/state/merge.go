@@ -14,7 +14,7 @@ import (
 
 // merging is the part of a recovery that handles changes to existing objects. A change is adopted
 // if a worker could have made it through the API, if a manager reports it, or if it matches a signed
-// checkpoint. Any other change is listed as reverted. See docs/decisions/0045.
+// checkpoint. Any other change is listed as reverted. See docs/dev/decisions/0045.
 type merging struct {
 	enabled    bool // false for a Learn entry below overlay.CoexistenceLevel
 	unattended bool // no operator has asked for this recovery

@@ -23,7 +23,7 @@ const (
 
 // Writing forwardAll6 also sets the default for new links, even if forwarding was already enabled.
 // heddle resets that default, so that sentinel6 holds until another process enables forwarding
-// (docs/decisions/0038).
+// (docs/dev/decisions/0038).
 const (
 	forwardAll6  sysctl.Setting = "net/ipv6/conf/all/forwarding=1"
 	sentinel6    sysctl.Setting = "net/ipv6/conf/default/forwarding=0"

@@ -22,7 +22,7 @@ func (k *Kernel) applyPolicy(op datapath.Op) error {
 	return c.Unblock()
 }
 
-// setPolicy installs a policy. If it cannot, the network fails closed (docs/decisions/0075).
+// setPolicy installs a policy. If it cannot, the network fails closed (docs/dev/decisions/0075).
 func (k *Kernel) setPolicy(c *nft.Conn, p datapath.Policy) error {
 	cause := c.SetLargePolicy(p)
 	if cause == nil {

@@ -149,7 +149,7 @@ func rowNames(r report) string {
 
 // The summary table must agree with the full table.
 func TestSummaryMatchesFullTable(t *testing.T) {
-	b, err := os.ReadFile("../../docs/figures.md")
+	b, err := os.ReadFile("../../docs/dev/benchmarks.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,6 +1,6 @@
 //go:build linux
 
-// Command bench runs the benchmarks of docs/figures.md and compares the results with their targets.
+// Command bench runs the benchmarks of docs/dev/benchmarks.md and compares the results with their targets.
 // It runs the built binary on hosts in namespaces. Their state is on a real disk, whose fdatasync
 // latency is reported too.
 package main

@@ -1,7 +1,7 @@
 //go:build linux
 
 // Package robustness runs random sequences of everyday operations and faults against real daemons,
-// while monitors compare real packets with a model. docs/robustness.md describes it.
+// while monitors compare real packets with a model. docs/dev/robustness.md describes it.
 package robustness
 
 import (

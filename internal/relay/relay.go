@@ -4,7 +4,7 @@
 // While a cluster has a NATed node, every node keeps two mutually authenticated TLS connections to
 // each relay (see overlay.Relays). A relay forwards datagrams and splices streams between those
 // connections. The destination is a node ID and a service, never an IP address, and the source is
-// the node in the sender's certificate. See docs/decisions/0056.
+// the node in the sender's certificate. See docs/dev/decisions/0056.
 package relay
 
 import (

@@ -13,7 +13,7 @@ import (
 )
 
 // This file decides what becomes of an endpoint's options when its workload is attached again. See
-// docs/decisions/0069-a-new-attach-decides.md.
+// docs/dev/decisions/0069-a-new-attach-decides.md.
 
 // isRestored reports whether heddle recreated the endpoint after a reboot, and no request has
 // named it since. A device is not attached anew when its node reboots.

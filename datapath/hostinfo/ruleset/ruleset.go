@@ -2,7 +2,7 @@
 // with no effect other than on anonymous counters. Only such a flow may bypass them.
 //
 // Read copies the rules from the kernel. Check is a pure function that runs them on a packet of
-// which only some bits are known. See docs/decisions/0053-the-bypass-evaluates-the-firewall.md.
+// which only some bits are known. See docs/dev/decisions/0053-the-bypass-evaluates-the-firewall.md.
 package ruleset
 
 import (

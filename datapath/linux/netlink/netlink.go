@@ -1,6 +1,6 @@
 // Package netlink exchanges raw netlink(7) messages: batches, notifications, and the requests that
 // github.com/vishvananda/netlink cannot make. That library's nl package encodes them. See
-// docs/decisions/0049-netlink-library.md.
+// docs/dev/decisions/0049-netlink-library.md.
 package netlink
 
 import (

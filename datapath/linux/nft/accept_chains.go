@@ -16,7 +16,7 @@ import (
 
 // Docker sets the policy of the iptables FORWARD chain to DROP, which an accept in heddle's own
 // table cannot override. On such a host heddle keeps two rules at the end of FORWARD, so that they
-// override the policy and no rule (docs/decisions/0037):
+// override the policy and no rule (docs/dev/decisions/0037):
 //
 //	-A FORWARD -i hd-+ -m comment --comment "heddle uplinks" -j ACCEPT
 //	-A FORWARD -o hd-+ -m comment --comment "heddle uplinks" -j ACCEPT

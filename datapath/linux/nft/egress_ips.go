@@ -13,7 +13,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/conntrack"
 )
 
-// egressIPTable implements egress IPs (docs/decisions/0065). As nft would print it in a network's
+// egressIPTable implements egress IPs (docs/dev/decisions/0065). As nft would print it in a network's
 // namespace, for one family:
 //
 //	table inet heddle-egress-ips {

@@ -18,7 +18,7 @@ import (
 )
 
 // elementTable is a table that keeps most of its contents in named sets, and is updated in place
-// (docs/decisions/0052). An update writes the elements that differ. It replaces the rules, which
+// (docs/dev/decisions/0052). An update writes the elements that differ. It replaces the rules, which
 // are few, only if one of them differs.
 //
 // The comment of the only rule in stateChain holds the digest of the desired state and a checksum

@@ -13,7 +13,7 @@ import (
 )
 
 // ingressNodesTable makes a network's namespace send replies back through the ingress node that the
-// client connected to (docs/decisions/0033). As nft would print it, for one family:
+// client connected to (docs/dev/decisions/0033). As nft would print it, for one family:
 //
 //	table inet heddle-callers {
 //		set transit4 { type ipv4_addr }

@@ -16,7 +16,7 @@ import (
 )
 
 // The daemon announces the probes of a trace in these sets. A probe gets the verdict of any other
-// packet, but is neither logged nor counted (docs/decisions/0073). The key is the callee's address,
+// packet, but is neither logged nor counted (docs/dev/decisions/0073). The key is the callee's address,
 // the protocol, the callee's port and the caller's port. An echo identifier stands for both ports.
 const (
 	probesSet     = "probes"

@@ -2,7 +2,7 @@
 // entries. It also configures the keys and peers of WireGuard devices.
 //
 // It uses github.com/vishvananda/netlink, and raw messages for batches and for what that library
-// lacks. See docs/decisions/0049-netlink-library.md.
+// lacks. See docs/dev/decisions/0049-netlink-library.md.
 package rtnl
 
 import (
