@@ -50,7 +50,7 @@ func TestDockerMacvlan(t *testing.T) {
 		if routes := d.docker(h, "exec", "web", "ip", "route"); !strings.Contains(routes, "default via 192.168.77.254 dev eth0") {
 			t.Errorf("%s: the container's routes are\n%s", when, routes)
 		}
-		if output := env.heddle(h, "doctor"); strings.Contains(output, "not wanted") || strings.Contains(output, "missing") {
+		if output := env.heddle(h, "doctor"); strings.Contains(output, "unexpected") || strings.Contains(output, "missing") {
 			t.Errorf("%s: doctor reports drift: %s", when, output)
 		}
 	}

@@ -59,25 +59,25 @@ func (n firewalledNode) awaitBypass(peer *lab.Host, workload string, want bool) 
 // commands adds and removes a rule.
 func (n firewalledNode) checkFollowsRules(deny, log [2]string) {
 	n.t.Helper()
-	n.awaitPath("second stage")
+	n.awaitPath("host-stack bypass")
 	n.awaitBypass(n.denied, "denied", true)
 
 	n.sh(n.host, deny[0])
-	except := "second stage: except " + n.denied.Addr().String() + ": firewall chain .* may drop 4789/udp"
+	except := "host-stack bypass: except " + n.denied.Addr().String() + ": firewall chain .* may drop 4789/udp"
 	n.awaitPath(except)
 	if n.ping(n.denied, "denied", n.web.IPv4.Addr()) == nil {
 		n.t.Error("the denied peer's packets bypass the firewall")
 	}
 	n.awaitBypass(n.allowed, "allowed", true)
 	n.sh(n.host, deny[1])
-	n.awaitPath("second stage")
+	n.awaitPath("host-stack bypass")
 	n.awaitBypass(n.denied, "denied", true)
 
 	n.sh(n.host, log[0])
-	n.awaitPath("first stage: firewall chain .* may (log|limit) 4789/udp")
+	n.awaitPath("bridge bypass: firewall chain .* may (log|limit) 4789/udp")
 	n.awaitBypass(n.allowed, "allowed", false)
 	n.sh(n.host, log[1])
-	n.awaitPath("second stage")
+	n.awaitPath("host-stack bypass")
 }
 
 func TestFastPathBehindUFW(t *testing.T) {
@@ -91,9 +91,9 @@ func TestFastPathBehindUFW(t *testing.T) {
 	n.checkFollowsRules([2]string{"ufw prepend " + deny, "ufw delete " + deny}, [2]string{"ufw prepend " + log, "ufw delete " + log})
 
 	n.sh(n.host, "ufw prepend deny from 0.0.0.0/0 to any port 4789 proto udp")
-	n.awaitPath("first stage: firewall chain `ip filter ufw-user-input` may drop 4789/udp")
+	n.awaitPath("bridge bypass: firewall chain `ip filter ufw-user-input` may drop 4789/udp")
 	n.sh(n.host, "ufw disable")
-	n.awaitPath("second stage")
+	n.awaitPath("host-stack bypass")
 	n.awaitBypass(n.denied, "denied", true)
 }
 

@@ -95,7 +95,7 @@ func TestMacvlanConnectivity(t *testing.T) {
 		return nil
 	})
 	checkConnectivity("after a restart")
-	if output := env.heddle(h, "doctor"); strings.Contains(output, "not wanted") || strings.Contains(output, "missing") {
+	if output := env.heddle(h, "doctor"); strings.Contains(output, "unexpected") || strings.Contains(output, "missing") {
 		t.Errorf("doctor reports drift: %s", output)
 	}
 

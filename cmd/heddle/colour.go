@@ -14,11 +14,10 @@ const (
 
 // colours maps the states of nodes, workloads and services to colours. Other words are plain.
 var colours = map[string]colour{
-	"ready": green, "healthy": green, "used": green, "alive": green, "ok": green,
+	"ready": green, "healthy": green, "active": green, "alive": green, "ok": green,
 	"unknown": yellow, "starting": yellow, "leaving": yellow, "draining": yellow, "drain": yellow,
 	"pause": yellow, "suspect": yellow, "warning": yellow,
-	"down": red, "dead": red, "failed": red, "unhealthy": red, "unreachable": red, "suspended": red,
-	"problem": red,
+	"down": red, "failed": red, "unhealthy": red, "unreachable": red, "problem": red,
 }
 
 // stateColumns is the set of table headers whose cells are coloured.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 )
@@ -112,7 +113,7 @@ func summary(d overlay.Diagnosis) string {
 func (c *cli) printFindings(all []overlay.Finding) {
 	width := 0
 	for _, f := range all {
-		width = max(width, len(f.Name))
+		width = max(width, len(terms.Check.Text(f.Name)))
 	}
 	for i, f := range all {
 		if i == 0 {
@@ -123,7 +124,7 @@ func (c *cli) printFindings(all []overlay.Finding) {
 			verdict = colourise(verdict)
 		}
 		fmt.Fprint(c.out, verdict)
-		c.printf("  %-*s  %s\n", width, f.Name, f.Found)
+		c.printf("  %-*s  %s\n", width, terms.Check.Text(f.Name), terms.Found(f.Found))
 		if f.Mend != "" {
 			c.printf("%-7s  %-*s  → %s\n", "", width, "", f.Mend)
 		}
@@ -132,17 +133,17 @@ func (c *cli) printFindings(all []overlay.Finding) {
 
 func (c *cli) printDrift(d overlay.Diagnosis) error {
 	err := printSection(c, "kernel state that differs from the desired state", d.Drift[:min(len(d.Drift), maxDriftRows)],
-		text("WHAT", func(r overlay.DriftRow) string { return r.What }),
-		text("WHERE", func(r overlay.DriftRow) string { return r.Where }),
-		text("FOUND", func(r overlay.DriftRow) string { return r.Found }),
-		text("HEDDLE WOULD", func(r overlay.DriftRow) string { return r.Do }))
+		text("OBJECT", func(r overlay.DriftRow) string { return terms.KernelObject.Text(r.What) }),
+		text("LOCATION", func(r overlay.DriftRow) string { return r.Where }),
+		text("OBSERVED", func(r overlay.DriftRow) string { return terms.Observed.Text(r.Found) }),
+		text("REPAIR", func(r overlay.DriftRow) string { return r.Do }))
 	if more := len(d.Drift) - maxDriftRows; more > 0 {
 		c.printf("and %d more; use --format json to see all\n", more)
 	}
 	if len(d.Repaired) > 0 {
 		var kinds []string
 		for _, k := range slices.Sorted(maps.Keys(d.Repaired)) {
-			kinds = append(kinds, fmt.Sprintf("%s %d", k, d.Repaired[k]))
+			kinds = append(kinds, fmt.Sprintf("%s %d", terms.KernelObject.Text(k), d.Repaired[k]))
 		}
 		c.printf("\nexternal changes repaired since the daemon started: %s\n",
 			strings.Join(kinds, ", "))

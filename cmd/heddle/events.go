@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event"
 )
@@ -17,7 +18,7 @@ import (
 // eventFilters holds the filters of events. The node and network filters match events about that
 // object as well as events that happened on or in it.
 var eventFilters = list[event.Event]{filters: map[string]matcher[event.Event]{
-	"kind": func(e event.Event, v string) bool { return string(e.Kind) == v || e.Action == v },
+	"kind": func(e event.Event, v string) bool { return string(e.Kind) == v || isAction(e.Action, v) },
 	"name": nameOrID(func(e event.Event) (id, name string) { return e.ID, e.Name }),
 	"node": func(e event.Event, v string) bool {
 		about := e.Kind == event.Node || e.Kind == event.Leader
@@ -30,6 +31,11 @@ var eventFilters = list[event.Event]{filters: map[string]matcher[event.Event]{
 		return e.Attributes["network"] == v || e.Kind == event.Network && eventOf(e, v)
 	},
 }}
+
+// isAction reports whether name is an event's action, either as it is printed or as in JSON.
+func isAction(action, name string) bool {
+	return name == action || name == terms.EventAction.Text(action)
+}
 
 func eventOf(e event.Event, ref string) bool {
 	return e.Name == ref || ref != "" && strings.HasPrefix(e.ID, ref)
@@ -86,8 +92,9 @@ func parseEventFilter(option, s string) (pair[string], error) {
 		return p, err
 	}
 	kinds := slices.Sorted(maps.Keys(event.Actions))
+	isNamed := func(action string) bool { return isAction(action, p.value) }
 	for _, k := range kinds {
-		if string(k) == p.value || slices.Contains(event.Actions[k], p.value) {
+		if string(k) == p.value || slices.ContainsFunc(event.Actions[k], isNamed) {
 			return p, nil
 		}
 	}
@@ -185,6 +192,8 @@ func (c *cli) printEvent(cmd *cobra.Command, f format, e event.Event) error {
 	case f.tmpl != nil:
 		return printRows(cmd, f, []event.Event{e})
 	}
+
+	e = terms.Event(e)
 	words := []string{string(e.Kind), e.Action}
 	if name := e.Name; name != "" {
 		words = append(words, name)

@@ -37,6 +37,24 @@ func sampleEvents() []event.Event {
 	}
 }
 
+// An action is printed in standard terms, and a filter accepts both that term and the value in JSON.
+func TestEventActionTerms(t *testing.T) {
+	for line, want := range map[string]string{
+		"--filter kind=down":               "n1 node down n3",
+		"--filter kind=dead":               "n1 node down n3",
+		"--filter kind=down --format json": `"Action":"dead"`,
+	} {
+		d := startFake(t)
+		d.events = []event.Page{{Events: []event.Event{
+			{Time: epoch, Node: "n1", Kind: event.Node, Action: "dead", Name: "n3"},
+		}}}
+		args := append([]string{"events", "--since", "1h", "--until", "0s"}, strings.Fields(line)...)
+		if _, stdout, stderr := d.exec(t.Context(), "", nil, args...); !strings.Contains(stdout, want) {
+			t.Errorf("events %s printed %q and %q, want %q", line, stdout, stderr, want)
+		}
+	}
+}
+
 func TestEvents(t *testing.T) {
 	for _, tt := range []struct {
 		line string

@@ -178,7 +178,7 @@ const (
 )
 
 func (f *createFlags) parentFlag(fs *pflag.FlagSet) {
-	listFlag(fs, &f.parents, "parent", "[node=]link",
+	listFlag(fs, &f.parents, "parent", "[node=]interface",
 		"parent interface of a macvlan network, for one node or for all others; the latter may be a pattern such as en*", parseParent)
 }
 

@@ -2,16 +2,20 @@ package main
 
 import (
 	"cmp"
+	"fmt"
 	"go/ast"
 	"go/parser"
 	"go/token"
 	"maps"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
+	"testing"
 
 	"github.com/google/jsonschema-go/jsonschema"
 
+	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
 )
@@ -65,6 +69,72 @@ func comments() map[string]string {
 		})
 	}
 	return all
+}
+
+const balancingSettings = "the service's load balancing settings and source allowlist; not a network policy"
+
+// oldFields explains the released fields whose names are not standard terms and that have no source
+// comment.
+var oldFields = map[string]string{
+	"Finding.Found":         "the result of the check",
+	"KeyRow.Made":           "when the key was created",
+	"KeyRow.Waits":          "the nodes that a rotation is waiting for",
+	"LockRequest.Open":      "disable autolock",
+	"ServiceRequest.Policy": balancingSettings,
+	"ServiceRow.Policy":     balancingSettings,
+	"ServiceSpec.Policy":    balancingSettings,
+	"ServiceUpdate.Policy":  balancingSettings,
+}
+
+// oldValues lists the fields whose released values or keys the CLI prints in other words.
+var oldValues = map[string][]terms.Table{
+	"BackendRow.Out":     {terms.BackendState},
+	"Diagnosis.Repaired": {terms.KernelObject},
+	"DriftRow.Found":     {terms.Observed},
+	"DriftRow.What":      {terms.KernelObject},
+	"Event.Action":       {terms.EventAction},
+	"Event.Attributes":   {terms.EventAttribute, terms.BackendState, terms.KernelObject},
+	"Finding.Found":      {terms.FastPath},
+	"Finding.Name":       {terms.Check},
+	"NodeRow.FastPath":   {terms.FastPath},
+	"PeerStatus.State":   {terms.PeerState},
+	"Stage.Found":        {terms.Observed, terms.FastPath},
+	"Stage.Name":         {terms.Stage},
+	"Status.Counters":    {terms.Counter, terms.KernelObject},
+	"Status.FastPath":    {terms.FastPath},
+}
+
+// describe returns the description of TYPE.FIELD, followed by the meanings of its old values.
+func (s schemas) describe(field string) string {
+	text := cmp.Or(s.comments[field], oldFields[field])
+
+	var meanings []string
+	for _, table := range oldValues[field] {
+		for _, value := range slices.Sorted(maps.Keys(table)) {
+			meanings = append(meanings, fmt.Sprintf("%q as %q", value, table[value]))
+		}
+	}
+	if len(meanings) == 0 {
+		return text
+	}
+
+	if text != "" {
+		text = strings.TrimSuffix(text, ".") + ". "
+	}
+	return text + "Text output shows " + strings.Join(meanings, ", ") + "."
+}
+
+// An explanation of a field that was misspelled or renamed would be dropped silently.
+func TestExplainedFieldsExist(t *testing.T) {
+	_, s := apiDescription()
+	explained := slices.Concat(slices.Collect(maps.Keys(oldFields)), slices.Collect(maps.Keys(oldValues)))
+	for _, field := range explained {
+		typeName, name, _ := strings.Cut(field, ".")
+		schema := s.named[typeName]
+		if schema == nil || cmp.Or(schema.Properties[name], schema.Properties[strings.ToLower(name)]) == nil {
+			t.Errorf("the API has no field %s", field)
+		}
+	}
 }
 
 var noMessage any = calls.None{}
@@ -132,7 +202,7 @@ func (s schemas) register(t reflect.Type) {
 		for _, f := range reflect.VisibleFields(t) {
 			name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 			if p := schema.Properties[cmp.Or(name, f.Name)]; p != nil {
-				p.Description = s.comments[t.Name()+"."+f.Name]
+				p.Description = s.describe(t.Name() + "." + f.Name)
 			}
 		}
 		s.named[t.Name()] = schema

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 )
@@ -158,12 +159,12 @@ func servicePs(c *cli) *cobra.Command {
 	cmd.Long = `List the backends of a service. STATE shows whether each one receives new
 connections:
 
-    used       it is active
-    starting   its health check has not passed yet
-    unhealthy  its health check is failing
-    leaving    it is being detached
-    draining   its node is being drained
-    suspended  its node is unreachable; it is used only if no other backend is
+    active       it is in DNS and receives new connections
+    starting     its health check has not passed yet
+    unhealthy    its health check is failing
+    leaving      it is being detached
+    draining     its node is being drained
+    unreachable  its node is down; it is active only if no other backend is
 
 CONNECTIONS counts the connections and UDP flows that workloads on the queried
 node have opened to the backend through the virtual IP, since its rules were
@@ -175,11 +176,11 @@ published ports.`
 func backendState(r overlay.BackendRow) string {
 	switch {
 	case r.Out == "":
-		return "used"
-	case r.Used: // used as a last resort
-		return r.Out + ", used"
+		return "active"
+	case r.Used: // as a last resort
+		return terms.BackendState.Text(r.Out) + ", active"
 	}
-	return r.Out
+	return terms.BackendState.Text(r.Out)
 }
 
 func serviceRm(c *cli) *cobra.Command {

@@ -17,7 +17,7 @@ func serviceUpdate(c *cli) *cobra.Command {
 		Use:   "update SERVICE",
 		Short: "Update a service",
 		Args:  serviceRefs(oneArg("SERVICE")),
-		Long: `Update a service's ports, networks, health check, load balancing policy,
+		Long: `Update a service's ports, networks, health check, load balancing settings,
 selector or labels. Its name, endpoint mode and virtual IPs cannot be changed.
 
 Removals are applied before additions, so you can replace a port in one command.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 )
@@ -57,7 +58,7 @@ func (c *cli) printStatus(s overlay.Status) error {
 	c.printf("node       %s (%s), %s, %s\n", s.Name, s.Node.Short(), s.Role, s.Addr)
 	c.printf("data path  %s\n", s.DataPath)
 	if s.FastPath != "" {
-		c.printf("fast path  %s\n", s.FastPath)
+		c.printf("fast path  %s\n", terms.FastPath.Text(s.FastPath))
 	}
 	c.printf("cluster    %s, revision %d, %s\n", shorten(s.Cluster), s.Revision,
 		managerConnection(s.Managers))
@@ -81,23 +82,27 @@ func (c *cli) printStatus(s overlay.Status) error {
 			text("NAME", func(p overlay.PeerStatus) string { return p.Name }),
 			text("ID", func(p overlay.PeerStatus) string { return p.Node.Short() }),
 			text("ADDRESS", func(p overlay.PeerStatus) string { return p.Addr }),
-			text("STATE", func(p overlay.PeerStatus) string {
-				if p.Suspended.IsZero() {
-					return p.State
-				}
-				return p.State + ", suspended " + c.since(p.Suspended)
-			}),
+			text("STATE", c.peerState),
 			text("LAST PROBE", func(p overlay.PeerStatus) string { return c.since(p.LastProbe) }),
 			text("RTT", func(p overlay.PeerStatus) string { return formatRTT(p.RTT) })),
 		c.printPaths(s.Peers),
 		printSection(c, "local endpoints", endpointRows(s.Endpoints), endpointColumns...),
 		printSection(c, "cluster keys", s.Keys,
 			text("KEY", func(k overlay.KeyRow) string { return k.Key }),
-			text("MADE", func(k overlay.KeyRow) string { return c.since(k.Made) }),
-			text("REPLACED", c.nextRotation)),
+			text("CREATED", func(k overlay.KeyRow) string { return c.since(k.Made) }),
+			text("NEXT ROTATION", c.nextRotation)),
 		printSection(c, "counters", slices.Sorted(maps.Keys(s.Counters)),
-			text("WHAT", func(k string) string { return k }),
+			text("NAME", terms.CounterName),
 			text("COUNT", func(k string) string { return strconv.FormatUint(s.Counters[k], 10) })))
+}
+
+// peerState returns a peer's state, and for how long it has been unreachable.
+func (c *cli) peerState(p overlay.PeerStatus) string {
+	state := terms.PeerState.Text(p.State)
+	if p.Suspended.IsZero() {
+		return state
+	}
+	return state + ", unreachable for " + roughDuration(max(c.now().Sub(p.Suspended), 0))
 }
 
 // printPaths prints the paths of the encrypted traffic that crosses NAT, if there is any.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay/local"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
@@ -20,9 +21,10 @@ func traceCmd(c *cli) *cobra.Command {
 		Use:   "trace FROM TO",
 		Short: "Trace the packet path between two workloads and find where it breaks",
 		Args:  twoArgs("FROM", "TO"),
-		Long: `Send test packets in both directions between two workloads, and check each stage
-of the path: its desired state, its state in the kernel, and whether the packet
-arrived. The first stage that fails is reported with its likely cause and a fix.
+		Long: `Send probes (test packets) in both directions between two workloads, and check
+each stage of the path: its desired state, its observed state in the kernel, and
+whether the probe arrived. The first stage that fails is reported with its
+likely cause and a fix.
 
 Name a replica as NODE/NAME. DNS names, IDs and addresses work too.
 
@@ -33,10 +35,10 @@ client's path to a backend and back.
 
 A virtual machine is traced as far as its tap; the guest cannot be inspected.
 
-The test packet is an ICMP echo request. With --port, it is a TCP connection
-that is closed immediately, or one UDP datagram. If the network has a policy, the
-trace names the rule that allows the packet, or reports that none does. Test
-packets do not appear in the flow log.
+The probe is an ICMP echo request. With --port, it is a TCP connection that is
+closed immediately, or one UDP datagram. If the network has a policy, the trace
+names the rule that allows the probe, or reports that none does. Probes do not
+appear in the flow log.
 
 The command runs on any node and does not need a manager. A node that does not
 respond within 5 seconds is reported as such. The exit code is 1 if either path
@@ -98,7 +100,7 @@ func (c *cli) printTrace(t tracing.Trace, verbose bool) error {
 		}
 		c.printf("%-7s  %s%s\n", w.name, w.path.Answer, hint)
 		if s := w.path.Fault; s != nil {
-			c.printf("         %s on %s: %s\n", s.Name, s.Node, s.Found)
+			c.printf("         %s on %s: %s\n", terms.Stage.Text(s.Name), s.Node, terms.Found(s.Found))
 			if s.Mend != "" {
 				c.printf("         → %s\n", s.Mend)
 			}
@@ -142,10 +144,10 @@ func traceEnd(e tracing.End) string {
 }
 
 var stageColumns = []column[tracing.Stage]{
-	text("PLACE", func(s tracing.Stage) string { return s.Name }),
+	text("STAGE", func(s tracing.Stage) string { return terms.Stage.Text(s.Name) }),
 	text("NODE", func(s tracing.Stage) string { return s.Node }),
 	text("STATE", func(s tracing.Stage) string { return cmp.Or(string(s.Verdict), "unknown") }),
 	text("PROBE", func(s tracing.Stage) string { return cmp.Or(string(s.Probe), "-") }),
-	text("WANTED", func(s tracing.Stage) string { return s.Wanted }),
-	text("FOUND", func(s tracing.Stage) string { return s.Found }),
+	text("DESIRED", func(s tracing.Stage) string { return s.Wanted }),
+	text("OBSERVED", func(s tracing.Stage) string { return terms.Found(s.Found) }),
 }

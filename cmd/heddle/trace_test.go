@@ -15,7 +15,7 @@ func (d *fakeDaemon) Trace(_ context.Context, r tracing.Request) (t tracing.Trac
 	t.From = tracing.End{Name: r.From, Node: "n1", Addr: netip.MustParseAddr("10.0.0.2")}
 	t.To = tracing.End{Name: r.To, Node: "n2", Addr: netip.MustParseAddr("10.0.0.9")}
 	t.Network, t.Port = "blue", r.Port
-	stage := tracing.Stage{Name: "tunnel", Node: "n1", Wanted: "vxlan0", Found: "as wanted\x1b[2J", Verdict: overlay.Good, Probe: tracing.Arrived}
+	stage := tracing.Stage{Name: "allow-set", Node: "n1", Wanted: "vxlan0", Found: "as wanted; \x1b[2J", Verdict: overlay.Good, Probe: tracing.Arrived}
 	t.There = tracing.Way{Answer: "answered", Stages: []tracing.Stage{stage}}
 	t.Back = t.There
 	if r.To == "lost" {
@@ -33,9 +33,9 @@ func TestTrace(t *testing.T) {
 		want string // expected substrings in order, separated by |
 	}{
 		{"web db", 0, "web on n1 (10.0.0.2) → db on n2 (10.0.0.9), network blue, echo request|forward|answered; 1 stages passed|return"},
-		{"web db -v --port 80", 0, "80/tcp|forward|answered|PLACE|tunnel|return|PLACE|tunnel"},
-		{"web lost", 1, "forward|no answer|host's firewall on n1: as wanted\\x1b[2J|→ nft delete rule|PLACE|tunnel|n1|ok|arrived|host's firewall|problem"},
-		{"web lost --format json", 1, `"There"|"Fault"|"Mend": "nft delete rule"`},
+		{"web db -v --port 80", 0, "80/tcp|forward|answered|STAGE|VTEP allowlist|return|STAGE|VTEP allowlist"},
+		{"web lost", 1, "forward|no answer|host's firewall on n1: as desired; \\x1b[2J|→ nft delete rule|STAGE|VTEP allowlist|n1|ok|arrived|host's firewall|problem"},
+		{"web lost --format json", 1, `"There"|"allow-set"|"as wanted|"Fault"|"Mend": "nft delete rule"`},
 		{"web lost --format {{.There.Fault.Name}}", 1, "host's firewall"},
 		{"web", 2, "TO"},
 		{"web db --port 80-90", 2, "one port"},

@@ -76,7 +76,7 @@ func updateCmd(c *cli) *cobra.Command {
 		case readOnly:
 			c.printf("only managers may change networks and services\n")
 		default:
-			c.printf("workers may change networks and services, unless a policy restricts them\n")
+			c.printf("workers may change networks and services, unless a network policy restricts them\n")
 		}
 		return nil
 	}

@@ -16,12 +16,13 @@ type Request struct {
 	Port    overlay.ProtoPort `json:"port,omitzero"`     // destination port; zero sends an ICMP echo
 }
 
-// Trace is the result of `heddle trace`. There is the forward path, and Back is the return path.
+// Trace is the result of `heddle trace`.
 type Trace struct {
-	From, To    End
-	Network     string
-	Port        overlay.ProtoPort `json:",omitzero"`
-	There, Back Way
+	From, To End
+	Network  string
+	Port     overlay.ProtoPort `json:",omitzero"`
+	There    Way               // the forward path
+	Back     Way               // the return path
 	// Policy names the rule that decides the forward path, if the network has a policy.
 	Policy string `json:",omitempty"`
 }
@@ -45,10 +46,10 @@ type Way struct {
 type Stage struct {
 	Name    string
 	Node    string
-	Wanted  string          `json:",omitempty"`
+	Wanted  string          `json:",omitempty"` // the desired state
 	Found   string          // the observed state
 	Verdict overlay.Verdict // empty if the stage could not be inspected
-	Probe   Passage         `json:",omitempty"`
+	Probe   Passage         `json:",omitempty"` // whether the test packet was seen here
 	Mend    string          `json:",omitempty"` // suggested command, and where to run it if not on Node
 }
 

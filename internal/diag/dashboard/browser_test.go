@@ -182,7 +182,7 @@ func TestDashboardInBrowser(t *testing.T) {
 		shows("#summary", "5 nodes, 3 networks, 1 service, 30 endpoints: 3 problems"),
 		shows("#broken", "host-1 is unreachable"),
 		shows("#broken", "shop has no active backend: "+markup),
-		shows("#events", "dead "+markup),
+		shows("#events", "down "+markup),
 		shows("#denials", "net-0: denied web → "+markup+", 22/tcp"),
 		"document.querySelectorAll('.workload').length === 30",
 		"document.querySelectorAll('#lines path').length === 5", // one per conversation

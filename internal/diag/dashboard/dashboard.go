@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event"
 	"github.com/heddle-net/heddle/overlay/flows"
@@ -58,6 +59,10 @@ func NewHandler(s Source, auth *Authenticator) http.Handler {
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusServiceUnavailable)
 			return
+		}
+		for i, f := range d.Findings {
+			d.Findings[i].Name = terms.Check.Text(f.Name)
+			d.Findings[i].Found = terms.Found(f.Found)
 		}
 		w.Header().Set("Content-Type", "application/json")
 		_ = json.NewEncoder(w).Encode(d)

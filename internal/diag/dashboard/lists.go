@@ -3,14 +3,16 @@ package dashboard
 import (
 	"encoding/json"
 	"fmt"
+	"slices"
 
+	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 )
 
 // lists is the page's data: JSON rows, by list name and row ID.
 type lists map[string]map[string]json.RawMessage
 
-// Each row is the CLI's JSON for the object, plus its problem, if any.
+// Each row is the CLI's JSON for the object, with its values in standard terms, plus its problem, if any.
 type (
 	node struct {
 		overlay.NodeRow
@@ -23,7 +25,8 @@ type (
 	}
 	service struct {
 		overlay.ServiceRow
-		Broken string `json:",omitempty"`
+		Balancing overlay.Policy `json:",omitzero"` // replaces Policy, which suggests a network policy
+		Broken    string         `json:",omitempty"`
 	}
 	endpoint struct {
 		overlay.Endpoint
@@ -41,6 +44,7 @@ func listsOf(p, before Snapshot) lists {
 		"Node": p.Node, "Role": string(p.Role), "Missing": p.Missing,
 	})
 	for _, n := range p.Nodes {
+		n.FastPath = terms.FastPath.Text(n.FastPath)
 		l.add("nodes", string(n.ID), node{n, pathOf(p.Paths[n.ID]), nodeProblem(n)})
 	}
 	for _, n := range p.Networks {
@@ -48,7 +52,7 @@ func listsOf(p, before Snapshot) lists {
 		l.add("networks", string(n.ID), network{n, networkProblem(n)})
 	}
 	for _, s := range p.Services {
-		l.add("services", string(s.ID), service{s, serviceProblem(s)})
+		l.add("services", string(s.ID), serviceOf(s))
 	}
 	for _, e := range p.Endpoints {
 		l.add("endpoints", string(e.ID), endpoint{e, endpointProblem(e)})
@@ -63,10 +67,21 @@ func listsOf(p, before Snapshot) lists {
 		l.add("history", id, h)
 	}
 	for _, e := range p.Events {
-		l.add("events", fmt.Sprint(e.Time.UnixNano(), e.Node, e.Kind, e.Action, e.ID, e.Name), e)
+		l.add("events", fmt.Sprint(e.Time.UnixNano(), e.Node, e.Kind, e.Action, e.ID, e.Name), terms.Event(e))
 	}
 	l.addDenials(p.Denials)
 	return l
+}
+
+func serviceOf(s overlay.ServiceRow) service {
+	row := service{ServiceRow: s, Balancing: s.Policy, Broken: serviceProblem(s)}
+	row.Policy = overlay.Policy{}
+
+	row.Backends = slices.Clone(s.Backends)
+	for i, b := range row.Backends {
+		row.Backends[i].Out = terms.BackendState.Text(b.Out)
+	}
+	return row
 }
 
 func (l lists) add(list, id string, row any) {

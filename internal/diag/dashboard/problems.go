@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -31,7 +32,7 @@ func serviceProblem(s overlay.ServiceRow) string {
 		if b.Used {
 			return ""
 		}
-		why = append(why, b.Workload+" is "+b.Out)
+		why = append(why, b.Workload+" is "+terms.BackendState.Text(b.Out))
 	}
 	if len(why) == 0 {
 		return "has no backends"

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/naming"
 	"github.com/heddle-net/heddle/overlay/tracing"
@@ -199,8 +200,8 @@ func (w *path) chooseBackend(from overlay.Endpoint, s overlay.ServiceRow, all []
 	for _, b := range backends {
 		e := slices.IndexFunc(all, func(e overlay.Endpoint) bool { return e.ID == b.Endpoint })
 		if !b.Used || e < 0 {
-			why := strings.TrimSuffix(fmt.Sprintf("%s on %s is %s (%s)", b.Workload, b.Node, b.Out,
-				b.Detail), " ()")
+			why := strings.TrimSuffix(fmt.Sprintf("%s on %s is %s (%s)", b.Workload, b.Node,
+				terms.BackendState.Text(b.Out), b.Detail), " ()")
 			out = append(out, why)
 			continue
 		}

@@ -96,7 +96,7 @@ func TestChangesAreReportedOnce(t *testing.T) {
 		{"a service is created", func() { c.setBackends(web) }, "backend in web, service created shop", ""},
 		{"its backend fails", func() {
 			c.setBackends(overlay.BackendRow{Endpoint: "e", Workload: "web", Out: "unhealthy", Detail: "tcp 80: refused"})
-		}, "backend out web", "backend web of service shop is out of rotation: unhealthy: tcp 80: refused"},
+		}, "backend out web", "backend web of service shop is inactive: unhealthy: tcp 80: refused"},
 		{"it works again", func() { c.setBackends(web) }, "backend in web", ""},
 		{"it is detached", func() { c.setBackends() }, "backend out web", "detached"},
 		{"the service is removed", func() { c.Services = []overlay.ServiceRow{} }, "service removed shop", ""},

@@ -4,6 +4,7 @@ import (
 	"reflect"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event"
 	"github.com/heddle-net/heddle/overlay/services"
@@ -68,7 +69,7 @@ func byID(all []overlay.ServiceRow) map[overlay.ServiceID]overlay.ServiceRow {
 	return out
 }
 
-// backends reports backends that entered or left a service's rotation.
+// backends reports backends that became active or inactive.
 func backends(was, current overlay.ServiceRow, emit func(Change)) {
 	rows := func(r overlay.ServiceRow) map[overlay.EndpointID]overlay.BackendRow {
 		out := make(map[overlay.EndpointID]overlay.BackendRow, len(r.Backends))
@@ -81,7 +82,7 @@ func backends(was, current overlay.ServiceRow, emit func(Change)) {
 		attributes := map[string]string{"service": current.Name, "network": current.Network, "node": b.Node}
 		if reason != "" {
 			attributes["reason"] = reason
-			message += ": " + reason
+			message += ": " + terms.BackendState.Text(reason)
 		}
 		emit(Change{
 			Sentence: "backend " + b.Workload + " of service " + current.Name + " is " + message,
@@ -95,11 +96,11 @@ func backends(was, current overlay.ServiceRow, emit func(Change)) {
 	}
 	in := func(b overlay.BackendRow) {
 		if b.Used {
-			changed(b, "in", "in rotation", "")
+			changed(b, "in", "active", "")
 		}
 	}
 	out := func(b overlay.BackendRow, reason string) {
-		changed(b, "out", "out of rotation", reason)
+		changed(b, "out", "inactive", reason)
 	}
 	diffMaps(rows(was), rows(current), in,
 		func(b overlay.BackendRow) {

@@ -5,6 +5,7 @@ import { element, link, redraw, shape } from './element.js';
 
 const maxItems = 50; // per nested list
 const kinds = { nodes: 'node', networks: 'network', services: 'service', endpoints: 'workload' };
+const backendLabels = { Used: 'Active', Out: 'State' }; // shown instead of these JSON names
 const findings = new Map(); // node ID → findings, or null while doctor runs
 
 // drawDetails shows the selected object. It calls again when more data has arrived.
@@ -30,9 +31,11 @@ export function drawDetails(selected, again) {
 // fields lists a row's non-empty fields, under their JSON names.
 function fields(row) {
   const out = element('dl');
+  const isBackend = typeof row.Used === 'boolean';
   for (const [name, value] of Object.entries(row)) {
     if (name === 'Broken' || isEmpty(value)) continue;
-    out.append(element('dt', {}, name), element('dd', {}, name === 'ID' ? value : render(value)));
+    const label = (isBackend && backendLabels[name]) || name;
+    out.append(element('dt', {}, label), element('dd', {}, name === 'ID' ? value : render(value)));
   }
   return out;
 }
