@@ -13,8 +13,8 @@ type index[K comparable] struct{ branches [fanout]*branch[K] }
 
 // branch holds the entries whose hashes have the same low bits.
 type branch[K comparable] struct {
-	owner  *byte // mark of the edit that may modify the branch
-	leaves [fanout / 2][]entry[K]
+	owner  *byte // token of the edit that may modify the branch
+	leaves [leavesPerBranch][]entry[K]
 }
 
 type entry[K comparable] struct {
@@ -22,16 +22,22 @@ type entry[K comparable] struct {
 	record *overlay.Record
 }
 
-const fanout = 64
+const (
+	fanout          = 64 // branches per index
+	leavesPerBranch = fanout / 2
+)
+
+func branchIndex(hash uint32) uint32 { return hash % fanout }
+func leafIndex(hash uint32) uint32   { return hash / fanout % leavesPerBranch }
 
 // find returns the records with the given key.
 func (x *index[K]) find(key K, hash uint32) iter.Seq[*overlay.Record] {
 	return func(yield func(*overlay.Record) bool) {
-		b := x.branches[hash%fanout]
+		b := x.branches[branchIndex(hash)]
 		if b == nil {
 			return
 		}
-		for _, e := range b.leaves[hash/fanout%(fanout/2)] {
+		for _, e := range b.leaves[leafIndex(hash)] {
 			if e.key == key && !yield(e.record) {
 				return
 			}
@@ -42,46 +48,50 @@ func (x *index[K]) find(key K, hash uint32) iter.Seq[*overlay.Record] {
 // edit is a single-use, copy-on-write modification of an index.
 type edit[K comparable] struct {
 	result *index[K]
-	mark   *byte // identifies the edit; a pointer to the edit itself would keep all older indexes alive
+	token  *byte // identifies the edit; a pointer to the edit itself would keep all older indexes alive
 }
 
 func (x *index[K]) edit() *edit[K] {
 	copied := *x
-	return &edit[K]{&copied, new(byte)}
+	return &edit[K]{result: &copied, token: new(byte)}
 }
 
 // leaf returns the bucket for a hash, first copying its branch if the edit does not own it.
 func (e *edit[K]) leaf(hash uint32) *[]entry[K] {
-	b := &e.result.branches[hash%fanout]
+	i := branchIndex(hash)
+	b := e.result.branches[i]
 	switch {
-	case *b == nil:
-		*b = &branch[K]{owner: e.mark}
-	case (*b).owner != e.mark:
-		copied := **b
-		copied.owner = e.mark
-		*b = &copied
+	case b == nil:
+		b = &branch[K]{owner: e.token}
+	case b.owner != e.token:
+		copied := *b
+		copied.owner = e.token
+		b = &copied
 	}
-	return &(*b).leaves[hash/fanout%(fanout/2)]
+
+	e.result.branches[i] = b
+	return &b.leaves[leafIndex(hash)]
 }
 
 func (e *edit[K]) add(key K, hash uint32, r *overlay.Record) {
-	l := e.leaf(hash)
-	*l = append(slices.Clip(*l), entry[K]{key, r})
+	leaf := e.leaf(hash)
+	*leaf = append(slices.Clip(*leaf), entry[K]{key: key, record: r})
 }
 
 // remove deletes the entries for key that have the same endpoint and owner as r.
 func (e *edit[K]) remove(key K, hash uint32, r *overlay.Record) {
-	l := e.leaf(hash)
-	*l = slices.DeleteFunc(slices.Clone(*l), func(o entry[K]) bool {
-		return o.key == key && o.record.Endpoint == r.Endpoint && o.record.Owner == r.Owner
+	leaf := e.leaf(hash)
+	*leaf = slices.DeleteFunc(slices.Clone(*leaf), func(old entry[K]) bool {
+		return old.key == key && old.record.Endpoint == r.Endpoint && old.record.Owner == r.Owner
 	})
 }
 
 // hashOf returns an FNV-1a hash of key.
 func hashOf[K string | []byte](key K) uint32 {
-	h := uint32(2166136261)
+	const offsetBasis, prime = 2166136261, 16777619
+	h := uint32(offsetBasis)
 	for i := range len(key) {
-		h = (h ^ uint32(key[i])) * 16777619
+		h = (h ^ uint32(key[i])) * prime
 	}
 	return h ^ h>>15 // FNV's low bits depend little on the first bytes
 }

@@ -31,18 +31,19 @@ var Loopback = netip.MustParseAddr("127.0.0.12")
 
 // UsesLoopback reports whether the client's resolver is at Loopback. It is false for the host.
 func (c *Client) UsesLoopback() bool {
-	return !c.Host &&
-		!slices.ContainsFunc(c.zones, func(z *Zone) bool { return !z.IsOnHostSegment() })
+	hasGateway := slices.ContainsFunc(c.zones, func(z *Zone) bool { return !z.IsOnHostSegment() })
+	return !c.Host && !hasGateway
 }
 
 // Servers returns the client's resolver addresses: the gateways of its first network that has
 // heddle gateways, or else Loopback.
 func (c *Client) Servers() (all []netip.Addr) {
 	for _, z := range c.zones {
+		if z.IsOnHostSegment() {
+			continue
+		}
 		for _, s := range z.Subnets {
-			if !z.IsOnHostSegment() {
-				all = append(all, s.Gateway)
-			}
+			all = append(all, s.Gateway)
 		}
 		if len(all) > 0 {
 			return all
@@ -61,16 +62,18 @@ func (c *Client) Partial() bool {
 	return slices.ContainsFunc(c.zones, func(z *Zone) bool { return z.Partial })
 }
 
-// each calls try for each interpretation of name until one is found: first as a name in each of the
-// client's networks, then as NAME.NETWORK. The name is in lower case, without Domain.
-func (c *Client) each(name string, try func(z *Zone, name string) (found bool)) {
+// search calls try for each interpretation of name until one is found: first as a name in each of
+// the client's networks, then as NAME.NETWORK. The name is in lower case, without Domain.
+func (c *Client) search(name string, try func(z *Zone, name string) (found bool)) {
 	for _, z := range c.zones {
 		if try(z, name) {
 			return
 		}
 	}
+
 	for _, z := range c.zones {
-		if short, ok := strings.CutSuffix(name, "."+strings.ToLower(z.Name)); ok && try(z, short) {
+		short, inNetwork := strings.CutSuffix(name, "."+strings.ToLower(z.Name))
+		if inNetwork && try(z, short) {
 			return
 		}
 	}
@@ -83,9 +86,10 @@ func (c *Client) each(name string, try func(z *Zone, name string) (found bool)) 
 // to the backends. Other names match workload names and aliases. Workloads on suspended nodes are
 // omitted only if the name has others, because they may well be running.
 func (c *Client) Addrs(name string) (ips []netip.Addr, known bool) {
-	c.each(name, func(z *Zone, name string) bool {
-		found, exists := c.addrs(z, name)
-		ips, known = found, known || exists
+	c.search(name, func(z *Zone, name string) bool {
+		var exists bool
+		ips, exists = c.addrsInZone(z, name)
+		known = known || exists
 		return len(ips) > 0
 	})
 	return ips, known
@@ -95,12 +99,14 @@ func (c *Client) Addrs(name string) (ips []netip.Addr, known bool) {
 // Domain. Such a name exists even if it has no records (RFC 8020).
 func (c *Client) HasDescendants(name string) (found bool) {
 	suffix := "." + name
-	if slices.ContainsFunc(c.zones, func(z *Zone) bool {
+	isAtOrAboveNetwork := slices.ContainsFunc(c.zones, func(z *Zone) bool {
 		return strings.HasSuffix("."+strings.ToLower(z.Name), suffix)
-	}) {
+	})
+	if isAtOrAboveNetwork {
 		return true
 	}
-	c.each(name, func(z *Zone, name string) bool {
+
+	c.search(name, func(z *Zone, name string) bool {
 		found = z.hasDescendants(name)
 		return found
 	})
@@ -110,36 +116,46 @@ func (c *Client) HasDescendants(name string) (found bool) {
 // usesVIP reports whether a service's name resolves to its virtual IPs.
 func usesVIP(s *services.Service) bool { return len(s.VIPs) > 0 && s.Mode == overlay.ModeVIP }
 
-func (c *Client) addrs(z *Zone, name string) (ips []netip.Addr, known bool) {
+// addrsInZone is like Addrs for one network.
+func (c *Client) addrsInZone(z *Zone, name string) (ips []netip.Addr, known bool) {
 	if s := z.service(name); s != nil {
 		if usesVIP(s) {
 			return slices.Clone(s.VIPs), true
 		}
 		return activeAddrs(s), true
 	}
-	var lastResort []netip.Addr
-	for r := range z.named(name) {
-		known = true
-		switch {
-		case c.table.excluded[r.Owner]:
-		case c.table.suspended[r.Owner]:
-			lastResort = append(lastResort, r.IPs...)
-		default:
-			ips = append(ips, r.IPs...)
-		}
-	}
-	if len(ips) == 0 {
-		ips = lastResort
-	}
-	if known {
+
+	if ips, known := c.workloadAddrs(z, name); known {
 		return ips, true
 	}
+
 	if base, ok := strings.CutPrefix(name, "tasks."); ok {
 		if s := z.service(base); s != nil {
 			return activeAddrs(s), true
 		}
 	}
 	return nil, false
+}
+
+// workloadAddrs returns the addresses of the workloads in z that have a name or alias.
+func (c *Client) workloadAddrs(z *Zone, name string) (ips []netip.Addr, known bool) {
+	var lastResort []netip.Addr
+	for r := range z.recordsNamed(name) {
+		known = true
+		if c.table.excluded[r.Owner] {
+			continue
+		}
+		if c.table.suspended[r.Owner] {
+			lastResort = append(lastResort, r.IPs...)
+		} else {
+			ips = append(ips, r.IPs...)
+		}
+	}
+
+	if len(ips) == 0 {
+		return lastResort, known
+	}
+	return ips, known
 }
 
 // activeAddrs returns the addresses of a service's active backends.
@@ -152,27 +168,29 @@ func activeAddrs(s *services.Service) (ips []netip.Addr) {
 	return ips
 }
 
-// Names returns the fully qualified names of ip, without the trailing dot. ours reports whether ip
-// is in one of the client's networks, in which case the query must not be forwarded.
-func (c *Client) Names(ip netip.Addr) (names []string, ours bool) {
+// Names returns the fully qualified names of ip, without the trailing dot. isLocal reports whether
+// ip is in one of the client's networks, in which case the query must not be forwarded.
+func (c *Client) Names(ip netip.Addr) (names []string, isLocal bool) {
 	for _, z := range c.zones {
-		if _, in := z.SubnetOf(ip); !in {
+		if _, inSubnet := z.SubnetOf(ip); !inSubnet {
 			continue
 		}
-		ours = true
-		if i, ok := z.byVIP[ip]; ok {
+		isLocal = true
+
+		if i, ok := z.serviceByVIP[ip]; ok {
 			names = append(names, z.fqdn(z.services[i].Name))
 		}
-		for r := range z.at(ip) {
+		for r := range z.recordsAt(ip) {
 			if !c.table.excluded[r.Owner] {
 				names = append(names, z.fqdn(r.Workload))
 			}
 		}
+
 		if len(names) > 0 {
 			return names, true
 		}
 	}
-	return nil, ours
+	return nil, isLocal
 }
 
 // Services returns the network's services with their backends.
@@ -180,7 +198,7 @@ func (z *Zone) Services() []*services.Service { return z.services }
 
 // Holder returns the record that has ip, or nil.
 func (z *Zone) Holder(ip netip.Addr) *overlay.Record {
-	for r := range z.at(ip) {
+	for r := range z.recordsAt(ip) {
 		return r
 	}
 	return nil
@@ -202,9 +220,9 @@ func (z *Zone) Taken() (all []netip.Addr) {
 
 // Overlaps reports whether p overlaps a subnet of the client's networks.
 func (c *Client) Overlaps(p netip.Prefix) bool {
+	overlaps := func(s overlay.Subnet) bool { return s.Prefix.Overlaps(p) }
 	return slices.ContainsFunc(c.zones, func(z *Zone) bool {
-		return slices.ContainsFunc(z.Subnets,
-			func(s overlay.Subnet) bool { return s.Prefix.Overlaps(p) })
+		return slices.ContainsFunc(z.Subnets, overlaps)
 	})
 }
 
@@ -221,42 +239,47 @@ type Port struct {
 // Ports returns the SRV targets for a service's named port, and whether the service exists. The
 // arguments are in lower case, without Domain.
 func (c *Client) Ports(port, proto, service string) (ports []Port, known bool) {
-	c.each(service, func(z *Zone, name string) bool {
-		s, tasks := z.service(name), false
-		if base, ok := strings.CutPrefix(name, "tasks."); s == nil && ok {
-			s, tasks = z.service(base), true
+	c.search(service, func(z *Zone, name string) bool {
+		s := z.service(name)
+		isTasksName := false
+		if base, ok := strings.CutPrefix(name, "tasks."); ok && s == nil {
+			s = z.service(base)
+			isTasksName = true
 		}
 		if s == nil {
 			return false
 		}
+
 		known = true
 		for _, p := range s.Ports {
 			if strings.ToLower(p.Name) != port || p.Proto != proto || p.Name == "" {
 				continue
 			}
-			if !tasks && usesVIP(s) {
-				ports = append(ports, Port{z.fqdn(s.Name), p.Port, s.VIPs})
-				continue
+			if usesVIP(s) && !isTasksName {
+				ports = append(ports, Port{Target: z.fqdn(s.Name), Port: p.Port, IPs: s.VIPs})
+			} else {
+				ports = append(ports, z.backendPorts(s, p.Target)...)
 			}
-			ports = append(ports, z.backends(s, p.Target)...)
 		}
 		return true
 	})
 	return ports, known
 }
 
-// backends returns SRV targets for a service's active backends, merging those with the same name.
-func (z *Zone) backends(s *services.Service, port uint16) (ports []Port) {
+// backendPorts returns SRV targets for a service's active backends, merging those with the same
+// name.
+func (z *Zone) backendPorts(s *services.Service, port uint16) (ports []Port) {
 	for _, b := range s.Backends {
 		if !b.Active {
 			continue
 		}
+
 		name := z.fqdn(b.Workload)
 		if i := slices.IndexFunc(ports, func(p Port) bool { return p.Target == name }); i >= 0 {
 			ports[i].IPs = append(ports[i].IPs, b.IPs...)
 			continue
 		}
-		ports = append(ports, Port{name, port, slices.Clone(b.IPs)})
+		ports = append(ports, Port{Target: name, Port: port, IPs: slices.Clone(b.IPs)})
 	}
 	return ports
 }

@@ -15,12 +15,14 @@ func (t *Table) Self() overlay.NodeID { return t.self }
 func (t *Table) Members(network overlay.NetworkID) iter.Seq[*overlay.Record] {
 	return func(yield func(*overlay.Record) bool) {
 		for e := range t.LocalIn(network) {
-			if !yield(e.member(t.self)) {
+			if !yield(e.memberRecord(t.self)) {
 				return
 			}
 		}
+
 		for _, c := range t.zones[network].claims {
-			if !c.Record.Deleted && c.Record.Owner != t.self && !yield(&c.Record) {
+			isLiveRemote := !c.Record.Deleted && c.Record.Owner != t.self
+			if isLiveRemote && !yield(&c.Record) {
 				return
 			}
 		}
@@ -30,15 +32,17 @@ func (t *Table) Members(network overlay.NetworkID) iter.Seq[*overlay.Record] {
 // MemberAt returns the record of the endpoint that has an address and a MAC, or nil. It uses the
 // DNS indexes, which lack remote endpoints that are detaching. A zero MAC matches any.
 func (t *Table) MemberAt(network overlay.NetworkID, ip netip.Addr, mac overlay.MAC) *overlay.Record {
+	anyMAC := mac == overlay.MAC{}
 	if c := t.Client(network, ip); c != nil {
 		for i, e := range c.Endpoints {
-			if e.Network == network && (mac == overlay.MAC{} || mac == e.NIC.MAC) {
-				return c.Endpoints[i].member(t.self)
+			if e.Network == network && (anyMAC || mac == e.NIC.MAC) {
+				return c.Endpoints[i].memberRecord(t.self)
 			}
 		}
 	}
-	for r := range t.zones[network].at(ip) {
-		if r.Owner != t.self && (mac == overlay.MAC{} || mac == r.MAC) {
+
+	for r := range t.zones[network].recordsAt(ip) {
+		if r.Owner != t.self && (anyMAC || mac == r.MAC) {
 			return r
 		}
 	}
@@ -58,11 +62,12 @@ func (t *Table) LocalIn(network overlay.NetworkID) iter.Seq[*Endpoint] {
 
 // IsVIP reports whether ip is the virtual IP of one of the zone's services.
 func (z *Zone) IsVIP(ip netip.Addr) bool {
-	_, is := z.byVIP[ip]
-	return is
+	_, ok := z.serviceByVIP[ip]
+	return ok
 }
 
-func (e *Endpoint) member(self overlay.NodeID) *overlay.Record {
+// memberRecord is like record, but adds the MAC address and the tags.
+func (e *Endpoint) memberRecord(self overlay.NodeID) *overlay.Record {
 	r := e.record(self)
 	r.MAC, r.Tags = e.NIC.MAC, e.Tags
 	return r

@@ -22,31 +22,34 @@ func (t *Table) Proxies(software string) (all []*Client) {
 
 // HasProxy reports whether the network has a proxy on any node. The zone may be nil.
 func (z *Zone) HasProxy() bool {
-	return z != nil && (slices.ContainsFunc(z.local, func(e *Endpoint) bool {
-		return e.Labels[LabelProxy] != ""
-	}) || slices.ContainsFunc(z.claims, func(c *overlay.Claim) bool {
-		return c.Record.Labels[LabelProxy] != ""
-	}))
+	if z == nil {
+		return false
+	}
+
+	isLocalProxy := func(e *Endpoint) bool { return e.Labels[LabelProxy] != "" }
+	isRemoteProxy := func(c *overlay.Claim) bool { return c.Record.Labels[LabelProxy] != "" }
+	return slices.ContainsFunc(z.local, isLocalProxy) || slices.ContainsFunc(z.claims, isRemoteProxy)
 }
 
 // IsLastResort reports whether a workload should be used only if there is no other.
-func (a *Client) IsLastResort(r *overlay.Record) bool { return a.table.suspended[r.Owner] }
+func (c *Client) IsLastResort(r *overlay.Record) bool { return c.table.suspended[r.Owner] }
 
 // HealthyRecords returns the workloads in z that may receive new connections.
-func (a *Client) HealthyRecords(z *Zone) (all []*overlay.Record) {
+func (c *Client) HealthyRecords(z *Zone) (all []*overlay.Record) {
 	for _, e := range z.local {
-		r := e.record(a.table.self)
+		r := e.record(c.table.self)
 		r.Labels, r.Health = e.Labels, e.Health
 		all = append(all, r)
 	}
-	for _, c := range z.claims {
-		if c.Record.Owner != a.table.self {
-			all = append(all, &c.Record)
+	for _, claim := range z.claims {
+		if claim.Record.Owner != c.table.self {
+			all = append(all, &claim.Record)
 		}
 	}
+
 	return slices.DeleteFunc(all, func(r *overlay.Record) bool {
 		state, _ := overlay.SplitHealth(r.Health)
-		return len(r.IPs) == 0 || a.table.excluded[r.Owner] ||
-			state != "" && state != overlay.HealthHealthy
+		isHealthy := state == "" || state == overlay.HealthHealthy
+		return !isHealthy || len(r.IPs) == 0 || c.table.excluded[r.Owner]
 	})
 }

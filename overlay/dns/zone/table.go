@@ -79,8 +79,8 @@ type Table struct {
 	suspended map[overlay.NodeID]bool
 
 	// The clients are indexed on first use, because most tables are replaced before that.
-	indexed     sync.Once
-	clients     map[source]*Client
+	indexOnce   sync.Once
+	bySource    map[source]*Client
 	byNS        map[datapath.NS]*Client
 	engineOwned map[datapath.NS]bool
 }
@@ -97,78 +97,114 @@ func (t *Table) Next(in Input) *Table {
 		t = &Table{}
 	}
 	next := &Table{
-		self: in.Self, zones: make(map[overlay.NetworkID]*Zone, len(in.Networks)), local: in.Own,
-		excluded: in.Excluded, suspended: in.Suspended,
+		self:      in.Self,
+		zones:     make(map[overlay.NetworkID]*Zone, len(in.Networks)),
+		local:     in.Own,
+		excluded:  in.Excluded,
+		suspended: in.Suspended,
 	}
-	byNetwork := make(map[overlay.NetworkID][]*Endpoint, len(in.Networks))
+
+	published := make(map[overlay.NetworkID][]*Endpoint, len(in.Networks))
 	for i := range in.Own {
 		if e := &in.Own[i]; e.Published {
-			byNetwork[e.Network] = append(byNetwork[e.Network], e)
+			published[e.Network] = append(published[e.Network], e)
 		}
 	}
+
 	for _, n := range in.Networks {
-		own := byNetwork[n.ID]
-		slices.SortFunc(own, func(a, b *Endpoint) int { return cmp.Compare(a.ID, b.ID) })
-		next.zones[n.ID] = t.zones[n.ID].next(in.Self, n, own)
+		local := published[n.ID]
+		slices.SortFunc(local, func(a, b *Endpoint) int { return cmp.Compare(a.ID, b.ID) })
+		next.zones[n.ID] = t.zones[n.ID].next(in.Self, n, local)
 	}
 	return next
 }
 
 // HasSameClients reports whether two tables have the same networks and the same local endpoints, in
-// the same order. They may differ in names, and so in answers. o may be nil.
-func (t *Table) HasSameClients(o *Table) bool {
-	return t == o || o != nil && slices.EqualFunc(t.local, o.local, isSameClient) &&
-		maps.EqualFunc(t.zones, o.zones, func(a, b *Zone) bool {
-			return a.Partial == b.Partial && reflect.DeepEqual(&a.Network, &b.Network)
-		})
+// the same order. They may differ in names, and so in answers. other may be nil.
+func (t *Table) HasSameClients(other *Table) bool {
+	if t == other {
+		return true
+	}
+	return other != nil &&
+		slices.EqualFunc(t.local, other.local, isSameClient) &&
+		maps.EqualFunc(t.zones, other.zones, isSameNetwork)
 }
 
-func isSameClient(e, o Endpoint) bool {
-	return e.equal(&o) && e.Network == o.Network && e.Namespace == o.Namespace && e.ManagedNS == o.ManagedNS &&
-		e.EngineOwned == o.EngineOwned && e.Host == o.Host && e.Priority == o.Priority && e.NIC == o.NIC &&
-		maps.Equal(e.Labels, o.Labels)
+func isSameClient(a, b Endpoint) bool {
+	return a.hasSameRecord(&b) &&
+		a.Network == b.Network &&
+		a.Namespace == b.Namespace &&
+		a.ManagedNS == b.ManagedNS &&
+		a.EngineOwned == b.EngineOwned &&
+		a.Host == b.Host &&
+		a.Priority == b.Priority &&
+		a.NIC == b.NIC &&
+		maps.Equal(a.Labels, b.Labels)
+}
+
+func isSameNetwork(a, b *Zone) bool {
+	return a.Partial == b.Partial && reflect.DeepEqual(&a.Network, &b.Network)
 }
 
 // indexClients creates a Client for each workload namespace, and indexes it by its addresses.
 func (t *Table) indexClients() {
-	byNS := make(map[datapath.NS][]Endpoint, len(t.local))
+	endpointsByNS := make(map[datapath.NS][]Endpoint, len(t.local))
 	for i, e := range t.local {
 		if t.zones[e.Network] == nil {
 			continue
 		}
-		if all := byNS[e.Namespace]; all != nil {
-			byNS[e.Namespace] = append(all, e)
+		if endpoints := endpointsByNS[e.Namespace]; endpoints != nil {
+			endpointsByNS[e.Namespace] = append(endpoints, e)
 		} else { // most workloads have one endpoint, which needs no copy
-			byNS[e.Namespace] = t.local[i : i+1 : i+1]
+			endpointsByNS[e.Namespace] = t.local[i : i+1 : i+1]
 		}
 	}
-	t.clients, t.byNS, t.engineOwned = make(map[source]*Client, 2*len(t.local)),
-		make(map[datapath.NS]*Client, len(byNS)), map[datapath.NS]bool{}
-	for ns, all := range byNS {
-		rank := func(e Endpoint) overlay.RouteRank {
-			return overlay.RouteRank{
-				Priority: e.Priority, Network: t.zones[e.Network].Name, Endpoint: e.ID,
-			}
+
+	t.bySource = make(map[source]*Client, 2*len(t.local))
+	t.byNS = make(map[datapath.NS]*Client, len(endpointsByNS))
+	t.engineOwned = map[datapath.NS]bool{}
+	for ns, endpoints := range endpointsByNS {
+		slices.SortFunc(endpoints, t.compareRouteOrder)
+		t.addClient(ns, endpoints)
+	}
+}
+
+// compareRouteOrder orders a workload's endpoints like their default routes. Internal networks have
+// no default route, so they come last.
+func (t *Table) compareRouteOrder(a, b Endpoint) int {
+	zoneA, zoneB := t.zones[a.Network], t.zones[b.Network]
+	switch {
+	case zoneA.Internal && !zoneB.Internal:
+		return 1
+	case zoneB.Internal && !zoneA.Internal:
+		return -1
+	}
+
+	rankA := overlay.RouteRank{Priority: a.Priority, Network: zoneA.Name, Endpoint: a.ID}
+	rankB := overlay.RouteRank{Priority: b.Priority, Network: zoneB.Name, Endpoint: b.ID}
+	return rankA.Compare(rankB)
+}
+
+// addClient indexes the client of a namespace. Its endpoints are in default route order.
+func (t *Table) addClient(ns datapath.NS, endpoints []Endpoint) {
+	client := &Client{
+		Namespace: ns,
+		Host:      endpoints[0].Host,
+		ManagedNS: endpoints[0].ManagedNS,
+		Endpoints: endpoints,
+		table:     t,
+	}
+	t.byNS[ns] = client
+
+	for _, e := range endpoints {
+		if e.EngineOwned {
+			t.engineOwned[ns] = true
 		}
-		slices.SortFunc(all, func(a, b Endpoint) int {
-			// Internal networks have no default route, so they come last.
-			if in := t.zones[a.Network].Internal; in != t.zones[b.Network].Internal {
-				return map[bool]int{true: 1, false: -1}[in]
-			}
-			return rank(a).Compare(rank(b))
-		})
-		a := &Client{Namespace: ns, Host: all[0].Host, ManagedNS: all[0].ManagedNS, Endpoints: all, table: t}
-		t.byNS[ns] = a
-		for _, e := range all {
-			if e.EngineOwned {
-				t.engineOwned[ns] = true
-			}
-			if z := t.zones[e.Network]; !slices.Contains(a.zones, z) {
-				a.zones = append(a.zones, z)
-			}
-			for _, ip := range e.IPs {
-				t.clients[source{e.Network, ip}] = a
-			}
+		if z := t.zones[e.Network]; !slices.Contains(client.zones, z) {
+			client.zones = append(client.zones, z)
+		}
+		for _, ip := range e.IPs {
+			t.bySource[source{network: e.Network, ip: ip}] = client
 		}
 	}
 }
@@ -178,8 +214,8 @@ func (t *Table) Client(network overlay.NetworkID, ip netip.Addr) *Client {
 	if t == nil {
 		return nil
 	}
-	t.indexed.Do(t.indexClients)
-	return t.clients[source{network, ip}]
+	t.indexOnce.Do(t.indexClients)
+	return t.bySource[source{network: network, ip: ip}]
 }
 
 // ClientIn returns the client in namespace ns, or nil. The table may be nil.
@@ -187,19 +223,19 @@ func (t *Table) ClientIn(ns datapath.NS) *Client {
 	if t == nil {
 		return nil
 	}
-	t.indexed.Do(t.indexClients)
+	t.indexOnce.Do(t.indexClients)
 	return t.byNS[ns]
 }
 
 // IsEngineOwned reports whether a container engine created ns and runs its own resolver there.
 func (t *Table) IsEngineOwned(ns datapath.NS) bool {
-	t.indexed.Do(t.indexClients)
+	t.indexOnce.Do(t.indexClients)
 	return t.engineOwned[ns]
 }
 
 // Clients returns all local clients.
 func (t *Table) Clients() []*Client {
-	t.indexed.Do(t.indexClients)
+	t.indexOnce.Do(t.indexClients)
 	return slices.AppendSeq(make([]*Client, 0, len(t.byNS)), maps.Values(t.byNS))
 }
 
