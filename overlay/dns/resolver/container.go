@@ -26,16 +26,23 @@ import (
 // intercepts its queries and forwards those that it cannot answer (decision 14).
 var dockerResolver = netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 11}), dnsPort)
 
-// containers returns the clients that are Docker containers, by listener ID.
-func containers(t *zone.Table) map[overlay.NetworkID]*zone.Client {
+// containerClients returns the clients that are Docker containers, by listener ID.
+func containerClients(t *zone.Table) map[overlay.NetworkID]*zone.Client {
 	all := map[overlay.NetworkID]*zone.Client{}
 	for _, client := range t.Clients() {
-		if client.Namespace.Inode != 0 && (t.IsEngineOwned(client.Namespace) ||
-			strings.HasSuffix(path.Dir(client.Namespace.Path), "/docker/netns")) { // attached manually
+		if isDockerNamespace(t, client.Namespace) {
 			all[containerID(client)] = client
 		}
 	}
 	return all
+}
+
+func isDockerNamespace(t *zone.Table, ns datapath.NS) bool {
+	if ns.Inode == 0 {
+		return false
+	}
+	// The path identifies a container that was attached manually.
+	return t.IsEngineOwned(ns) || strings.HasSuffix(path.Dir(ns.Path), "/docker/netns")
 }
 
 // containerID returns the ID of a container's listener. Paths in /proc all have the same last
@@ -47,21 +54,22 @@ func containerID(client *zone.Client) overlay.NetworkID {
 	return overlay.NetworkID(path.Base(client.Namespace.Path))
 }
 
-// standalone returns the clients that have neither a heddle gateway nor Docker's resolver, by
-// listener ID.
-func standalone(t *zone.Table) map[overlay.NetworkID]*zone.Client {
-	all, inContainers := map[overlay.NetworkID]*zone.Client{}, containers(t)
+// standaloneClients returns the clients that have neither a heddle gateway nor Docker's resolver,
+// by listener ID.
+func standaloneClients(t *zone.Table) map[overlay.NetworkID]*zone.Client {
+	containers := containerClients(t)
+	all := map[overlay.NetworkID]*zone.Client{}
 	for _, client := range t.Clients() {
-		if client.UsesLoopback() && inContainers[containerID(client)] != client {
-			all[overlay.NetworkID(fmt.Sprintf("in-%s-%d", path.Base(client.Namespace.Path),
-				client.Namespace.Inode))] = client
+		if client.UsesLoopback() && containers[containerID(client)] != client {
+			id := fmt.Sprintf("in-%s-%d", path.Base(client.Namespace.Path), client.Namespace.Inode)
+			all[overlay.NetworkID(id)] = client
 		}
 	}
 	return all
 }
 
-// forStandalone returns a listener on the loopback address of a workload's namespace.
-func (r *Resolver) forStandalone(ns datapath.NS) *listener {
+// newStandaloneListener returns a listener on the loopback address of a workload's namespace.
+func (r *Resolver) newStandaloneListener(ns datapath.NS) *listener {
 	return &listener{
 		server:    dns.NewServerInside(ns, r.cfg.Servers, r.counts, r.cfg.Log),
 		temporary: ns.Inode != 0,
@@ -69,9 +77,14 @@ func (r *Resolver) forStandalone(ns datapath.NS) *listener {
 	}
 }
 
-// forContainer returns a listener that answers ahead of Docker's resolver.
-func (r *Resolver) forContainer(ns datapath.NS) *listener {
-	return &listener{server: r.serverInside(ns), redirect: &redirect{ns: ns, from: dockerResolver}}
+// newContainerListener returns a listener that answers ahead of Docker's resolver.
+func (r *Resolver) newContainerListener(ns datapath.NS) *listener {
+	upstream := dns.Chained{Addr: dockerResolver, Dial: dialerInside(ns)}
+	server := dns.NewServerInside(ns, upstream, r.counts, r.cfg.Log)
+	return &listener{
+		server:   server.WithGate(r.cfg.Policies, r.cfg.Servers),
+		redirect: &redirect{ns: ns, from: dockerResolver},
+	}
 }
 
 // forwardFrom holds the source addresses of queries that are forwarded to Docker's resolver. From
@@ -82,28 +95,28 @@ var forwardFrom = map[string]net.Addr{
 	"tcp": &net.TCPAddr{IP: zone.Loopback.AsSlice()},
 }
 
-// serverInside returns a server for one container that forwards to Docker's resolver.
-func (r *Resolver) serverInside(ns datapath.NS) *dns.Server {
-	mark := func(_, _ string, c syscall.RawConn) (err error) {
-		cerr := c.Control(func(fd uintptr) {
-			err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_MARK, nft.EngineMark)
+// dialerInside returns a function that connects to Docker's resolver from a container's namespace.
+func dialerInside(ns datapath.NS) dns.Dial {
+	return func(ctx context.Context, network string, server netip.AddrPort) (conn net.Conn, err error) {
+		nsFile, err := netns.Open(ns.Path, ns.Inode)
+		if err != nil {
+			return nil, err
+		}
+		defer nsFile.Close()
+
+		dialer := net.Dialer{Control: setEngineMark, LocalAddr: forwardFrom[network]}
+		err = netns.Do(nsFile, func() (err error) {
+			conn, err = dialer.DialContext(ctx, network, server.String())
+			return err
 		})
-		return errors.Join(err, cerr)
+		return conn, err
 	}
-	return dns.NewServerInside(ns, dns.Chained{
-		Addr: dockerResolver,
-		Dial: func(ctx context.Context, network string, at netip.AddrPort) (c net.Conn, err error) {
-			f, err := netns.Open(ns.Path, ns.Inode)
-			if err != nil {
-				return nil, err
-			}
-			defer f.Close()
-			dialer := net.Dialer{Control: mark, LocalAddr: forwardFrom[network]}
-			err = netns.Do(f, func() (err error) {
-				c, err = dialer.DialContext(ctx, network, at.String())
-				return err
-			})
-			return c, err
-		},
-	}, r.counts, r.cfg.Log).WithGate(r.cfg.Policies, r.cfg.Servers)
+}
+
+// setEngineMark exempts a socket's queries from the redirect to heddle.
+func setEngineMark(_, _ string, c syscall.RawConn) (err error) {
+	controlErr := c.Control(func(fd uintptr) {
+		err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_MARK, nft.EngineMark)
+	})
+	return errors.Join(err, controlErr)
 }

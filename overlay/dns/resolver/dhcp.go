@@ -21,28 +21,36 @@ func nicConfigs(t *zone.Table, search []string) map[datapath.Owner]*dhcp.NICConf
 		if !client.Namespace.IsVM() {
 			continue
 		}
+
 		domains := []string{zone.Domain}
 		if !client.Internal() {
 			domains = strings.Fields(searchLine(search))[1:]
 		}
-		routed := map[bool]bool{} // keyed by Is4
+
+		seenFamily := map[bool]bool{} // keyed by Is4; only the first address gets the default route
 		for _, e := range client.Endpoints {
 			z := t.Zones()[e.Network]
-			c := &dhcp.NICConfig{
-				Tap: e.NIC.Tap, Hostname: e.Workload, MAC: datapath.MAC(e.NIC.MAC),
-				GatewayMAC: plan.GatewayMAC, MTU: e.NIC.MTU, Search: domains,
+			nic := &dhcp.NICConfig{
+				Tap:        e.NIC.Tap,
+				Hostname:   e.Workload,
+				MAC:        datapath.MAC(e.NIC.MAC),
+				GatewayMAC: plan.GatewayMAC,
+				MTU:        e.NIC.MTU,
+				Search:     domains,
 			}
+
 			for _, ip := range e.IPs {
-				s, _ := z.SubnetOf(ip)
-				f := &c.V6
+				family := &nic.V6
 				if ip.Is4() {
-					f = &c.V4
+					family = &nic.V4
 				}
-				f.Address, f.Gateway = netip.PrefixFrom(ip, s.Prefix.Bits()), s.Gateway
-				f.Default = !z.Internal && !routed[ip.Is4()]
-				routed[ip.Is4()] = true
+				subnet, _ := z.SubnetOf(ip)
+				family.Address = netip.PrefixFrom(ip, subnet.Prefix.Bits())
+				family.Gateway = subnet.Gateway
+				family.Default = !z.Internal && !seenFamily[ip.Is4()]
+				seenFamily[ip.Is4()] = true
 			}
-			all[datapath.Owner(e.ID)] = c
+			all[datapath.Owner(e.ID)] = nic
 		}
 	}
 	return all

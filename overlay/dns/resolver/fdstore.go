@@ -42,10 +42,11 @@ func OpenFDStore() *FDStore {
 			long := name
 			name = shortName(long)
 			// Remove the old name first, or the service manager would ignore a duplicate.
-			if s.drop(long) == nil {
-				_ = s.keep(name, f) // on failure, the next daemon opens a new socket
+			if s.removeShort(long) == nil {
+				_ = s.putShort(name, f) // on failure, the next daemon opens a new socket
 			}
 		}
+
 		if old := s.inherited[name]; old != nil {
 			old.Close()
 		}
@@ -57,16 +58,17 @@ func OpenFDStore() *FDStore {
 // moveUp moves f to a descriptor above the range of select(2), if the process's limit allows it.
 func moveUp(f *os.File) *os.File {
 	const selectable = 1024 // FD_SETSIZE
-	high := -1
+	highFD := -1
 	err := withFD(f, func(fd int) (err error) {
-		high, err = unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, selectable)
+		highFD, err = unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, selectable)
 		return err
 	})
 	if err != nil {
 		return f
 	}
+
 	f.Close()
-	return os.NewFile(uintptr(high), f.Name())
+	return os.NewFile(uintptr(highFD), f.Name())
 }
 
 // withFD calls fn with the descriptor of f. Unlike File.Fd, it does not change the file's mode.
@@ -75,6 +77,7 @@ func withFD(f *os.File, fn func(fd int) error) error {
 	if err != nil {
 		return err
 	}
+
 	var fnErr error
 	err = raw.Control(func(fd uintptr) { fnErr = fn(int(fd)) })
 	return errors.Join(err, fnErr)
@@ -88,23 +91,25 @@ func (s *FDStore) take(name string) *os.File {
 }
 
 // put stores a descriptor with the service manager.
-func (s *FDStore) put(name string, f *os.File) error { return s.keep(shortName(name), f) }
+func (s *FDStore) put(name string, f *os.File) error { return s.putShort(shortName(name), f) }
 
 // remove deletes a descriptor from the service manager's store.
-func (s *FDStore) remove(name string) error { return s.drop(shortName(name)) }
+func (s *FDStore) remove(name string) error { return s.removeShort(shortName(name)) }
 
-func (s *FDStore) keep(short string, f *os.File) error {
+func (s *FDStore) putShort(short string, f *os.File) error {
 	return withFD(f, func(fd int) error { return s.notify("FDSTORE=1\nFDNAME="+short, fd) })
 }
 
-func (s *FDStore) drop(short string) error { return s.notify("FDSTOREREMOVE=1\nFDNAME=" + short) }
+func (s *FDStore) removeShort(short string) error {
+	return s.notify("FDSTOREREMOVE=1\nFDNAME=" + short)
+}
 
-// dropUnclaimed closes and deletes the inherited descriptors that were not taken.
-func (s *FDStore) dropUnclaimed() (err error) {
+// removeUnclaimed closes and deletes the inherited descriptors that were not taken.
+func (s *FDStore) removeUnclaimed() (err error) {
 	for short, f := range s.inherited {
 		f.Close()
-		if e := s.drop(short); e != nil {
-			err = e
+		if removeErr := s.removeShort(short); removeErr != nil {
+			err = removeErr
 		}
 	}
 	clear(s.inherited)
@@ -115,17 +120,19 @@ func (s *FDStore) notify(state string, fds ...int) error {
 	if s.socket == "" {
 		return nil
 	}
+
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return fmt.Errorf("failed to notify the service manager: %w", err)
 	}
 	defer unix.Close(fd)
+
 	var rights []byte
 	if len(fds) > 0 {
 		rights = unix.UnixRights(fds...)
 	}
-	if err := unix.Sendmsg(fd, []byte(state), rights, &unix.SockaddrUnix{Name: s.socket},
-		0); err != nil {
+	manager := &unix.SockaddrUnix{Name: s.socket}
+	if err := unix.Sendmsg(fd, []byte(state), rights, manager, 0); err != nil {
 		return fmt.Errorf("failed to notify the service manager: %w", err)
 	}
 	return nil

@@ -19,9 +19,9 @@ import (
 // listener holds the DNS sockets of a network, or those inside one workload's namespace.
 type listener struct {
 	server  *dns.Server
-	path    string // of the namespace
-	inode   uint64
-	since   time.Time
+	nsPath  string
+	nsInode uint64
+	created time.Time
 	sockets map[string]*socket // by name in the FDStore
 	serving bool
 
@@ -35,92 +35,103 @@ type listener struct {
 
 // socket is a UDP socket or a TCP listener.
 type socket struct {
-	packets *net.UDPConn
-	streams *net.TCPListener
+	udp     *net.UDPConn
+	tcp     *net.TCPListener
 	serving bool
 }
 
-// listen opens any missing sockets on the given addresses, if the namespace exists. It starts
-// serving once the other nodes' records have arrived, or after holdTime. The caller holds mu.
-func (r *Resolver) listen(
-	id overlay.NetworkID, in datapath.NS, at []netip.Addr, partial bool,
-	create func(datapath.NS) *listener,
-) error {
-	ns, err := netns.Open(in.Path, in.Inode)
-	if f := datapath.FaultOf(err); f == datapath.NoNamespace || f == datapath.Replaced {
-		if l := r.listeners[id]; l != nil { // the sockets would keep a removed namespace alive
-			delete(r.listeners, id)
-			return r.remove(l)
+// listenerSpec describes a listener that should exist.
+type listenerSpec struct {
+	id      overlay.NetworkID // for a listener in a workload's namespace, derived from that namespace
+	ns      datapath.NS
+	addrs   []netip.Addr
+	partial bool // records of other nodes may still be missing
+	create  func(datapath.NS) *listener
+}
+
+// listen opens any missing sockets of a listener, if its namespace exists. It starts serving once
+// the other nodes' records have arrived, or after holdTime. The caller holds mu.
+func (r *Resolver) listen(spec listenerSpec) error {
+	l := r.listeners[spec.id]
+	nsFile, err := netns.Open(spec.ns.Path, spec.ns.Inode)
+	if isNamespaceGone(err) {
+		if l == nil {
+			return nil // the namespace does not exist yet
 		}
-		return nil // the namespace does not exist yet
+		delete(r.listeners, spec.id)
+		return r.closeListener(l) // the sockets would keep a removed namespace alive
 	}
 	if err != nil {
 		return err
 	}
-	defer ns.Close()
-	inode, err := netns.InodeOf(ns)
+	defer nsFile.Close()
+	inode, err := netns.InodeOf(nsFile)
 	if err != nil {
 		return err
 	}
-	l := r.listeners[id]
-	if l != nil && l.inode != inode { // the namespace was recreated
-		err = r.remove(l)
+
+	var errs error
+	if l != nil && l.nsInode != inode { // the namespace was recreated
+		errs = r.closeListener(l)
 		l = nil
 	}
 	if l == nil {
-		l = create(in)
-		l.inode, l.since, l.sockets = inode, time.Now(), map[string]*socket{}
-		r.listeners[id] = l
+		l = spec.create(spec.ns)
+		l.nsInode = inode
+		l.created = time.Now()
+		l.sockets = map[string]*socket{}
+		r.listeners[spec.id] = l
 	}
-	l.path = in.Path
-	for _, a := range at {
+	l.nsPath = spec.ns.Path
+
+	for _, addr := range spec.addrs {
 		for _, proto := range []string{"udp", "tcp"} {
-			err = errors.Join(err, r.open(l, id, ns, proto, a))
+			errs = errors.Join(errs, r.openSocket(l, spec.id, nsFile, proto, addr))
 		}
 	}
+
 	if l.redirect != nil {
 		l.server.SetTable(r.table.Load()) // before the first waiting query is read
 	}
-	if l.serving = l.serving || !partial || time.Since(l.since) >= holdTime; l.serving {
+	l.serving = l.serving || !spec.partial || time.Since(l.created) >= holdTime
+	if l.serving {
 		for _, s := range l.sockets {
-			r.serve(l.server, id, s)
+			r.serve(l.server, spec.id, s)
 		}
 	}
-	if err == nil && l.redirect != nil {
-		err = r.maintainRedirect(id, l)
+
+	if errs != nil || l.redirect == nil {
+		return errs
 	}
-	return err
+	return r.maintainRedirect(spec.id, l)
 }
 
-// forNetwork returns a listener for a network's gateway addresses.
-func (r *Resolver) forNetwork(datapath.NS) *listener { return &listener{server: r.server} }
+// newNetworkListener returns a listener for a network's gateway addresses.
+func (r *Resolver) newNetworkListener(datapath.NS) *listener { return &listener{server: r.server} }
 
-// open adds a socket to l if it is missing, reusing one from the FDStore if possible. The caller
-// holds mu.
-func (r *Resolver) open(
-	l *listener, id overlay.NetworkID, ns *os.File, proto string, at netip.Addr,
+// openSocket adds a socket to l if it is missing, reusing one from the FDStore if possible. The
+// caller holds mu.
+func (r *Resolver) openSocket(
+	l *listener, id overlay.NetworkID, nsFile *os.File, proto string, addr netip.Addr,
 ) error {
-	name, port := socketName(id, proto, at), uint16(dnsPort)
+	name := socketName(id, proto, addr)
+	port := uint16(dnsPort)
 	if l.redirect != nil {
 		// After a downgrade, an earlier release must not mistake it for a socket on port 53.
-		name, port = name+"-redirected", 0
+		name += "-redirected"
+		port = 0
 	}
 	if l.sockets[name] != nil {
 		return nil
 	}
-	f := r.cfg.Store.take(name)
-	if f != nil {
-		if inode, err := netns.OfSocket(f); err != nil || inode != l.inode {
-			f.Close()
-			f = nil
-			if err := r.cfg.Store.remove(name); err != nil {
-				return err
-			}
-		}
+
+	f, err := r.takeStoredSocket(name, l.nsInode)
+	if err != nil {
+		return err
 	}
 	if f == nil {
-		var err error
-		if f, err = netns.Listen(ns, proto, netip.AddrPortFrom(at, port)); err != nil {
+		f, err = netns.Listen(nsFile, proto, netip.AddrPortFrom(addr, port))
+		if err != nil {
 			return err
 		}
 		if !l.temporary {
@@ -129,36 +140,52 @@ func (r *Resolver) open(
 			}
 		}
 	}
+
 	s, err := newSocket(f, proto)
-	if err == nil {
-		l.sockets[name] = s
+	if err != nil {
+		return err
 	}
-	return err
+	l.sockets[name] = s
+	return nil
+}
+
+// takeStoredSocket returns a socket that the previous daemon stored, or nil. A socket that is not in
+// the given namespace is deleted instead.
+func (r *Resolver) takeStoredSocket(name string, nsInode uint64) (*os.File, error) {
+	f := r.cfg.Store.take(name)
+	if f == nil {
+		return nil, nil
+	}
+
+	if inode, err := netns.OfSocket(f); err != nil || inode != nsInode {
+		f.Close()
+		return nil, r.cfg.Store.remove(name)
+	}
+	return f, nil
 }
 
 // socketName returns the name of a socket on port 53 in the FDStore.
-func socketName(id overlay.NetworkID, proto string, at netip.Addr) string {
-	return fmt.Sprintf("dns-%s-%s-%x", id, proto, at.As16())
+func socketName(id overlay.NetworkID, proto string, addr netip.Addr) string {
+	return fmt.Sprintf("dns-%s-%s-%x", id, proto, addr.As16())
 }
 
 // newSocket converts a file to a socket, and closes the file.
 func newSocket(f *os.File, proto string) (*socket, error) {
 	defer f.Close()
-	s := &socket{}
+
 	if proto == "udp" {
 		c, err := net.FilePacketConn(f)
 		if err != nil {
 			return nil, err
 		}
-		s.packets = c.(*net.UDPConn)
-	} else {
-		streams, err := net.FileListener(f)
-		if err != nil {
-			return nil, err
-		}
-		s.streams = streams.(*net.TCPListener)
+		return &socket{udp: c.(*net.UDPConn)}, nil
 	}
-	return s, nil
+
+	l, err := net.FileListener(f)
+	if err != nil {
+		return nil, err
+	}
+	return &socket{tcp: l.(*net.TCPListener)}, nil
 }
 
 // serve starts serving a socket, unless it is being served already. The caller holds mu.
@@ -166,18 +193,19 @@ func (r *Resolver) serve(server *dns.Server, id overlay.NetworkID, s *socket) {
 	if s.serving {
 		return
 	}
+
 	s.serving = true
-	r.served.Go(func() {
-		if s.packets != nil {
-			server.ServePackets(id, s.packets)
+	r.running.Go(func() {
+		if s.udp != nil {
+			server.ServePackets(id, s.udp)
 		} else {
-			server.ServeStreams(id, s.streams)
+			server.ServeStreams(id, s.tcp)
 		}
 	})
 }
 
-// remove closes a listener's sockets and deletes them from the FDStore. The caller holds mu.
-func (r *Resolver) remove(l *listener) (err error) {
+// closeListener closes a listener's sockets and deletes them from the FDStore. The caller holds mu.
+func (r *Resolver) closeListener(l *listener) (err error) {
 	if l.redirect != nil {
 		err = r.removeRedirect(l)
 	}
@@ -186,15 +214,25 @@ func (r *Resolver) remove(l *listener) (err error) {
 		err = errors.Join(err, r.cfg.Store.remove(name))
 	}
 	if l.server != r.server {
-		r.served.Go(l.server.Close)
+		r.running.Go(l.server.Close)
 	}
 	return err
 }
 
-func (s *socket) close() {
-	if s.packets != nil {
-		s.packets.Close()
+// interrupt makes the goroutine that serves the socket return, and leaves the socket open.
+func (s *socket) interrupt() {
+	past := time.Unix(1, 0)
+	if s.udp != nil {
+		_ = s.udp.SetReadDeadline(past)
 	} else {
-		s.streams.Close()
+		_ = s.tcp.SetDeadline(past)
+	}
+}
+
+func (s *socket) close() {
+	if s.udp != nil {
+		s.udp.Close()
+	} else {
+		s.tcp.Close()
 	}
 }

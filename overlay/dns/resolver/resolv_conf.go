@@ -14,9 +14,9 @@ import (
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
-// resolvMark is the prefix by which heddle recognizes its own files, including those of earlier
+// resolvHeader is the prefix by which heddle recognizes its own files, including those of earlier
 // versions, so it must not change. Other files are never modified.
-const resolvMark = "# by heddle for workload "
+const resolvHeader = "# by heddle for workload "
 
 // resolvFiles manages the resolv.conf(5) files of the namespaces that heddle created.
 type resolvFiles struct {
@@ -28,14 +28,16 @@ type resolvFiles struct {
 // so that processes that have one open see the change.
 func (r *resolvFiles) write(t *zone.Table, search []string) (err error) {
 	if r.written == nil {
-		r.written = r.find()
+		r.written = r.findExisting()
 	}
+
 	want := make(map[string]string, len(r.written))
 	for _, client := range t.Clients() {
 		if client.ManagedNS != "" {
 			want[client.ManagedNS] = resolvText(client, search)
 		}
 	}
+
 	for name := range r.written {
 		if want[name] == "" {
 			err = errors.Join(err, r.remove(name))
@@ -55,13 +57,20 @@ func resolvText(client *zone.Client, search []string) string {
 	if client.Internal() {
 		search = nil
 	}
-	text := append(make([]byte, 0, 256), resolvMark+client.ManagedNS+"; it changes with its networks\n"...)
-	text = append(append(text, searchLine(search)...), '\n')
+
+	text := make([]byte, 0, 256)
+	text = append(text, resolvHeader+client.ManagedNS+"; it changes with its networks\n"...)
+	text = append(text, searchLine(search)...)
+	text = append(text, '\n')
+
+	// List the first server of each family, starting with IPv4.
 	servers := client.Servers()
 	for _, v4 := range []bool{true, false} {
-		for _, at := range servers {
-			if at.Is4() == v4 {
-				text = append(at.AppendTo(append(text, "nameserver "...)), '\n')
+		for _, server := range servers {
+			if server.Is4() == v4 {
+				text = append(text, "nameserver "...)
+				text = server.AppendTo(text)
+				text = append(text, '\n')
 				break
 			}
 		}
@@ -77,16 +86,16 @@ const (
 )
 
 // searchLine returns a search line with heddle's domain and as many of the host's as fit.
-func searchLine(host []string) string {
-	all := []string{zone.Domain}
+func searchLine(hostDomains []string) string {
+	domains := []string{zone.Domain}
 	line := "search " + zone.Domain
-	for _, domain := range host {
-		same := func(s string) bool { return strings.EqualFold(s, domain) }
-		if len(all) == maxSearch || len(line)+len(" "+domain+"\n") > maxSearchLine {
+	for _, domain := range hostDomains {
+		if len(domains) == maxSearch || len(line)+len(" "+domain+"\n") > maxSearchLine {
 			break
 		}
-		if !slices.ContainsFunc(all, same) {
-			all = append(all, domain)
+		isSame := func(s string) bool { return strings.EqualFold(s, domain) }
+		if !slices.ContainsFunc(domains, isSame) {
+			domains = append(domains, domain)
 			line += " " + domain
 		}
 	}
@@ -95,24 +104,28 @@ func searchLine(host []string) string {
 
 func (r *resolvFiles) path(name string) string { return filepath.Join(r.dir, name, "resolv.conf") }
 
-// find returns the files that a previous daemon wrote.
-func (r *resolvFiles) find() map[string]string {
+// isManaged reports whether heddle wrote a file with these contents.
+func isManaged(contents []byte) bool { return strings.HasPrefix(string(contents), resolvHeader) }
+
+// findExisting returns the files that a previous daemon wrote.
+func (r *resolvFiles) findExisting() map[string]string {
 	all := map[string]string{}
 	paths, _ := filepath.Glob(r.path("*"))
 	for _, path := range paths {
-		if b, err := os.ReadFile(path); err == nil && strings.HasPrefix(string(b), resolvMark) {
+		if b, err := os.ReadFile(path); err == nil && isManaged(b) {
 			all[filepath.Base(filepath.Dir(path))] = string(b)
 		}
 	}
 	return all
 }
 
+// put writes a namespace's file, unless it exists and is not heddle's.
 func (r *resolvFiles) put(name, text string) error {
-	if b, err := os.ReadFile(r.path(name)); err == nil &&
-		!strings.HasPrefix(string(b), resolvMark) {
-		r.written[name] = text // not heddle's file
+	if b, err := os.ReadFile(r.path(name)); err == nil && !isManaged(b) {
+		r.written[name] = text
 		return nil
 	}
+
 	if err := os.MkdirAll(filepath.Dir(r.path(name)), 0o755); err != nil {
 		return fmt.Errorf("failed to write a workload's resolv.conf: %w", err)
 	}
@@ -123,8 +136,9 @@ func (r *resolvFiles) put(name, text string) error {
 	return nil
 }
 
+// remove deletes a namespace's file, if it is heddle's.
 func (r *resolvFiles) remove(name string) error {
-	if b, err := os.ReadFile(r.path(name)); err == nil && strings.HasPrefix(string(b), resolvMark) {
+	if b, err := os.ReadFile(r.path(name)); err == nil && isManaged(b) {
 		if err := os.Remove(r.path(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("failed to remove a workload's resolv.conf: %w", err)
 		}

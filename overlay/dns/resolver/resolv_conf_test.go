@@ -80,7 +80,7 @@ func TestResolvFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer open.Close()
-	if err := os.WriteFile(open.Name(), []byte(resolvMark+"web, of another network\n"),
+	if err := os.WriteFile(open.Name(), []byte(resolvHeader+"web, of another network\n"),
 		0o600); err != nil {
 		t.Fatal(err)
 	}

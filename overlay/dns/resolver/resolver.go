@@ -47,7 +47,7 @@ type Resolver struct {
 	dhcp      *dhcp.Server
 	lastError string // the last error that was logged
 	completed inputs // of the last pass, if it left nothing to retry
-	served    sync.WaitGroup
+	running   sync.WaitGroup
 }
 
 // Config configures a Resolver.
@@ -74,9 +74,13 @@ type Policies interface {
 func New(c Config) *Resolver {
 	counts := &dns.Counts{}
 	return &Resolver{
-		cfg: c, counts: counts, server: dns.NewServer(c.Servers, counts, c.Log).WithGate(c.Policies, c.Servers),
-		listeners: map[overlay.NetworkID]*listener{}, files: resolvFiles{dir: resolvmount.Dir},
-		mounts: resolvmount.Keeper{Log: c.Log}, dhcp: dhcp.NewServer(c.Kernel),
+		cfg:       c,
+		counts:    counts,
+		server:    dns.NewServer(c.Servers, counts, c.Log).WithGate(c.Policies, c.Servers),
+		listeners: map[overlay.NetworkID]*listener{},
+		files:     resolvFiles{dir: resolvmount.Dir},
+		mounts:    resolvmount.Keeper{Log: c.Log},
+		dhcp:      dhcp.NewServer(c.Kernel),
 	}
 }
 
@@ -100,19 +104,22 @@ func (r *Resolver) SetTable(t *zone.Table) {
 func (r *Resolver) SyncSockets() (again bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	in := inputs{table: r.table.Load()}
-	if in.table == nil {
+
+	current := inputs{table: r.table.Load()}
+	if current.table == nil {
 		return false
 	}
 	again = r.cfg.Policies != nil && r.cfg.Policies.Sync()
 	if r.cfg.Search {
-		in.search = r.cfg.Servers.Search()
+		current.search = r.cfg.Servers.Search()
 	}
-	if !r.isUnchanged(in) {
-		if r.completed = (inputs{}); !r.update(in.table, in.search) {
+
+	if !r.isUnchanged(current) {
+		r.completed = inputs{}
+		if complete := r.update(current.table, current.search); !complete {
 			return true
 		}
-		r.completed = in
+		r.completed = current
 	}
 	return again || len(r.listeners)+len(r.files.written) > 0
 }
@@ -120,78 +127,114 @@ func (r *Resolver) SyncSockets() (again bool) {
 // update runs one pass, and reports whether it left nothing to retry or to repeat. The caller holds
 // mu.
 func (r *Resolver) update(t *zone.Table, search []string) (complete bool) {
+	allServing, errs := r.reconcileListeners(t)
+
+	proxies := t.Proxies("traefik")
+	nics := nicConfigs(t, search)
+	errs = errors.Join(
+		errs,
+		r.reconcileProxies(proxies),
+		r.dhcp.Reconcile(nics),
+		r.cfg.Store.removeUnclaimed(),
+		r.files.write(t, search),
+	)
+
+	namespaces := slices.Collect(maps.Keys(r.files.written))
+	errs = errors.Join(errs, r.mounts.Keep(namespaces))
+	r.logError(errs)
+
+	// The DHCP server repeats its router advertisements only when it is called.
+	return errs == nil && allServing && len(r.proxies) == len(proxies) && len(nics) == 0
+}
+
+// reconcileListeners opens the listeners that t needs, and closes all others. The caller holds mu.
+func (r *Resolver) reconcileListeners(t *zone.Table) (allServing bool, errs error) {
 	zones := t.Zones()
-	var errs error
-	complete = true
-	listen := func(
-		id overlay.NetworkID, in datapath.NS, at []netip.Addr, partial bool, create func(datapath.NS) *listener,
-	) {
-		errs = errors.Join(errs, r.listen(id, in, at, partial, create))
-		l := r.listeners[id]
-		complete = complete && l != nil && l.serving
-	}
-	inContainers, standalones := containers(t), standalone(t)
+	containers := containerClients(t)
+	standalones := standaloneClients(t)
 	for id, l := range r.listeners {
-		if inContainers[id] == nil && standalones[id] == nil && zones[id] == nil {
-			errs = errors.Join(errs, r.remove(l))
+		if containers[id] == nil && standalones[id] == nil && zones[id] == nil {
+			errs = errors.Join(errs, r.closeListener(l))
 			delete(r.listeners, id)
 		}
 	}
+
+	allServing = true
+	listen := func(spec listenerSpec) {
+		errs = errors.Join(errs, r.listen(spec))
+		if l := r.listeners[spec.id]; l == nil || !l.serving {
+			allServing = false
+		}
+	}
+
 	for id, z := range zones {
 		if z.IsOnHostSegment() {
 			continue // the gateway is an external router
 		}
-		var at []netip.Addr
+		var gateways []netip.Addr
 		for _, s := range z.Subnets {
-			at = append(at, s.Gateway)
+			gateways = append(gateways, s.Gateway)
 		}
-		listen(id, datapath.Namespace{Name: z.NamespaceName()}.NS(), at, z.Partial, r.forNetwork)
+		listen(listenerSpec{
+			id:      id,
+			ns:      datapath.Namespace{Name: z.NamespaceName()}.NS(),
+			addrs:   gateways,
+			partial: z.Partial,
+			create:  r.newNetworkListener,
+		})
 	}
+
 	for id, client := range standalones {
-		listen(id, client.Namespace, client.Servers(), client.Partial(), r.forStandalone)
+		listen(listenerSpec{
+			id:      id,
+			ns:      client.Namespace,
+			addrs:   client.Servers(),
+			partial: client.Partial(),
+			create:  r.newStandaloneListener,
+		})
 	}
-	for id, client := range inContainers {
-		listen(id, client.Namespace, []netip.Addr{dockerResolver.Addr()}, client.Partial(), r.forContainer)
+
+	for id, client := range containers {
+		listen(listenerSpec{
+			id:      id,
+			ns:      client.Namespace,
+			addrs:   []netip.Addr{dockerResolver.Addr()},
+			partial: client.Partial(),
+			create:  r.newContainerListener,
+		})
 	}
-	proxies, nics := t.Proxies("traefik"), nicConfigs(t, search)
-	errs = errors.Join(errs, r.reconcileProxies(proxies), r.dhcp.Reconcile(nics),
-		r.cfg.Store.dropUnclaimed(), r.files.write(t, search))
-	errs = errors.Join(errs, r.mounts.Keep(slices.Collect(maps.Keys(r.files.written))))
-	r.logError(errs)
-	// The DHCP server repeats its router advertisements only when it is called.
-	return complete && errs == nil && len(r.proxies) == len(proxies) && len(nics) == 0
+	return allServing, errs
 }
 
 // logError logs err, unless the previous call had the same error.
 func (r *Resolver) logError(err error) {
-	text := ""
-	if err != nil {
-		text = err.Error()
+	if err == nil {
+		r.lastError = ""
+		return
 	}
-	if text != r.lastError && err != nil {
+
+	if text := err.Error(); text != r.lastError {
 		r.cfg.Log.Error("failed to set up DNS, DHCP or Traefik routes for some workloads; retrying", "err", err)
+		r.lastError = text
 	}
-	r.lastError = text
 }
 
 // Close stops serving. Later queries stay queued in the stored sockets for the next daemon.
 func (r *Resolver) Close() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.mounts.Close() // closing inotify is slow, so do it while queries are still answered
 	for _, l := range r.listeners {
 		for _, s := range l.sockets {
-			if s.packets != nil {
-				_ = s.packets.SetReadDeadline(time.Unix(1, 0))
-			} else {
-				_ = s.streams.SetDeadline(time.Unix(1, 0))
-			}
+			s.interrupt()
 		}
 	}
 	_ = r.reconcileProxies(nil)
 	r.dhcp.Close()
-	r.served.Wait()
+	r.running.Wait()
 	r.server.Close()
+
 	for _, l := range r.listeners {
 		if l.server != r.server {
 			l.server.Close()

@@ -27,9 +27,10 @@ const (
 	routesPort = 5382
 
 	// These limit the load that a workload can put on the daemon.
-	routesConnections = 8
-	routesTimeout     = 10 * time.Second
-	routesCacheTime   = 100 * time.Millisecond // how long a configuration is cached
+	routesConnections   = 8
+	routesMaxHeaderSize = 16 << 10 // in bytes
+	routesTimeout       = 10 * time.Second
+	routesCacheTime     = 100 * time.Millisecond // how long a configuration is cached
 )
 
 // routeServer serves the configuration to one Traefik instance.
@@ -48,34 +49,34 @@ type routeServer struct {
 // reconcileProxies runs a routeServer in the namespace of each proxy, and stops all others. The
 // caller holds mu.
 func (r *Resolver) reconcileProxies(proxies []*zone.Client) (errs error) {
-	old := r.proxies
+	stale := r.proxies
 	r.proxies = map[datapath.NS]*routeServer{}
 	for _, client := range proxies {
 		ns := client.Namespace
-		if s := old[ns]; s != nil {
+		if s := stale[ns]; s != nil {
 			r.proxies[ns] = s
-			delete(old, ns)
+			delete(stale, ns)
 		}
 		if r.proxies[ns] == nil {
 			errs = errors.Join(errs, r.serveRoutes(ns))
 		}
 	}
-	for _, s := range old {
+
+	for _, s := range stale {
 		_ = s.Close()
 	}
 	return errs
 }
 
-func (r *Resolver) serveRoutes(in datapath.NS) error {
-	ns, err := netns.Resolver{}.Open(in)
-	if f := datapath.FaultOf(err); f == datapath.NoNamespace || f == datapath.Replaced {
-		return nil // the namespace does not exist yet, or was removed
-	}
+// serveRoutes starts a routeServer in a proxy's namespace. The caller holds mu.
+func (r *Resolver) serveRoutes(ns datapath.NS) error {
+	nsFile, err := netns.Resolver{}.Open(ns)
 	if err != nil {
-		return err
+		return ignoreGone(err) // the namespace may not exist yet, or have been removed
 	}
-	defer ns.Close()
-	f, err := netns.Listen(ns, "tcp", netip.AddrPortFrom(zone.Loopback, routesPort))
+	defer nsFile.Close()
+
+	f, err := netns.Listen(nsFile, "tcp", netip.AddrPortFrom(zone.Loopback, routesPort))
 	if err != nil {
 		return err
 	}
@@ -84,10 +85,14 @@ func (r *Resolver) serveRoutes(in datapath.NS) error {
 	if err != nil {
 		return err
 	}
-	s := &routeServer{resolver: r, ns: in}
-	s.Handler, s.ReadTimeout, s.WriteTimeout, s.MaxHeaderBytes = s, routesTimeout, routesTimeout, 1<<14
-	r.proxies[in] = s
-	r.served.Go(func() { _ = s.Serve(netutil.LimitListener(l, routesConnections)) })
+
+	s := &routeServer{resolver: r, ns: ns}
+	s.Handler = s
+	s.ReadTimeout = routesTimeout
+	s.WriteTimeout = routesTimeout
+	s.MaxHeaderBytes = routesMaxHeaderSize
+	r.proxies[ns] = s
+	r.running.Go(func() { _ = s.Serve(netutil.LimitListener(l, routesConnections)) })
 	return nil
 }
 
@@ -97,7 +102,9 @@ func (s *routeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "not all workloads are known yet", http.StatusServiceUnavailable)
 		return
 	}
-	switch config, problems := s.routes(client); r.URL.Path {
+
+	config, problems := s.currentConfig(client)
+	switch r.URL.Path {
 	case "/traefik":
 		w.Header().Set("Content-Type", "application/json")
 		_, _ = w.Write(config)
@@ -110,20 +117,25 @@ func (s *routeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// routes returns the current configuration. It logs each problem when it first appears.
-func (s *routeServer) routes(client *zone.Client) (config []byte, problems []string) {
+// currentConfig returns the current configuration. It logs each problem when it first appears.
+func (s *routeServer) currentConfig(client *zone.Client) (config []byte, problems []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if client == s.client || time.Since(s.builtAt) < routesCacheTime {
 		return s.config, s.problems
 	}
+
 	routes, problems := traefik.Routes(client)
 	for _, p := range problems {
 		if _, logged := slices.BinarySearch(s.problems, p); !logged {
-			s.resolver.cfg.Log.Warn("invalid Traefik labels", "why", p)
+			s.resolver.cfg.Log.Warn("invalid Traefik labels", "problem", p)
 		}
 	}
+
 	config, _ = json.Marshal(routes) // cannot fail: only maps, lists and strings
-	s.client, s.builtAt, s.config, s.problems = client, time.Now(), config, problems
+	s.client = client
+	s.builtAt = time.Now()
+	s.config, s.problems = config, problems
 	return config, problems
 }

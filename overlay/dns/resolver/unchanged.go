@@ -23,13 +23,15 @@ func (r *Resolver) isUnchanged(current inputs) bool {
 		!slices.Equal(r.completed.search, current.search) {
 		return false
 	}
+
 	for id, l := range r.listeners {
-		if inode, err := netns.Inode(l.path); err != nil || inode != l.inode {
+		if inode, err := netns.Inode(l.nsPath); err != nil || inode != l.nsInode {
 			return false
 		}
 		if l.redirect == nil {
 			continue
 		}
+
 		if current.table != r.completed.table {
 			l.server.SetTable(current.table)
 		}
@@ -37,6 +39,7 @@ func (r *Resolver) isUnchanged(current inputs) bool {
 			return false
 		}
 	}
+
 	r.completed = current
 	return true
 }

@@ -23,8 +23,8 @@ type Exposure struct {
 	PID        int    // one of the processes
 	ResolvConf bool   // they read the host's resolv.conf
 
-	sockets     []string // the visible hostSockets
-	net, mounts fileID   // the namespaces
+	sockets        []string // the visible hostSockets
+	netNS, mountNS fileID
 }
 
 // Find returns the exposures in the named network namespaces. It omits containers with their own
@@ -32,14 +32,14 @@ type Exposure struct {
 func Find(namespaces []string) (all []Exposure) {
 	for _, e := range privateMounts(namespaces) {
 		root := procPath(e.PID, "root")
-		own := resolve("/", File(e.Namespace))
-		if own == (fileID{}) || own != resolve(root, File(e.Namespace)) {
+		workloadFile := resolve("/", File(e.Namespace))
+		if workloadFile == (fileID{}) || workloadFile != resolve(root, File(e.Namespace)) {
 			continue
 		}
 
 		e.ResolvConf = seesHostFile(root, resolvConf)
-		if !e.ResolvConf && resolve(root, resolvConf) != own {
-			continue // someone chose a third file
+		if !e.ResolvConf && resolve(root, resolvConf) != workloadFile {
+			continue // a third file was mounted deliberately
 		}
 		for _, socket := range hostSockets {
 			if seesHostFile(root, socket) {
@@ -47,7 +47,8 @@ func Find(namespaces []string) (all []Exposure) {
 			}
 		}
 
-		if (e.ResolvConf || len(e.sockets) > 0) && !propagatesToHost(e.PID) {
+		isExposed := e.ResolvConf || len(e.sockets) > 0
+		if isExposed && !propagatesToHost(e.PID) {
 			all = append(all, e)
 		}
 	}
@@ -60,6 +61,7 @@ func privateMounts(namespaces []string) []Exposure {
 	if len(namespaces) == 0 {
 		return nil
 	}
+
 	names := map[fileID]string{}
 	for _, name := range namespaces {
 		names[stat(netns.Run.Path(name))] = name
@@ -70,19 +72,21 @@ func privateMounts(namespaces []string) []Exposure {
 	shared := map[fileID]bool{stat(thisThread + "/ns/mnt"): true}
 	found := map[fileID]Exposure{}
 	for _, pid := range processes() {
-		net := stat(procPath(pid, "ns/net"))
-		if names[net] == "" && net != hostNet {
+		netNS := stat(procPath(pid, "ns/net"))
+		if names[netNS] == "" && netNS != hostNet {
 			continue
 		}
-		mounts := stat(procPath(pid, "ns/mnt"))
-		if first, seen := found[mounts]; net == hostNet || seen && first.net != net {
-			shared[mounts] = true
+
+		mountNS := stat(procPath(pid, "ns/mnt"))
+		first, seen := found[mountNS]
+		if netNS == hostNet || seen && first.netNS != netNS {
+			shared[mountNS] = true
 		} else if !seen {
-			found[mounts] = Exposure{Namespace: names[net], PID: pid, net: net, mounts: mounts}
+			found[mountNS] = Exposure{Namespace: names[netNS], PID: pid, netNS: netNS, mountNS: mountNS}
 		}
 	}
 
-	maps.DeleteFunc(found, func(mounts fileID, _ Exposure) bool { return shared[mounts] })
+	maps.DeleteFunc(found, func(mountNS fileID, _ Exposure) bool { return shared[mountNS] })
 	return slices.SortedFunc(maps.Values(found), func(a, b Exposure) int { return a.PID - b.PID })
 }
 
@@ -110,18 +114,19 @@ func seesHostFile(root, path string) bool {
 // propagatesToHost reports whether a mount in a process's namespace could appear on the host too
 // (mount_namespaces(7)).
 func propagatesToHost(pid int) bool {
-	theirs, err := os.ReadFile(procPath(pid, "mountinfo"))
-	ours, hostErr := os.ReadFile(thisThread + "/mountinfo")
+	processMounts, err := os.ReadFile(procPath(pid, "mountinfo"))
+	hostMounts, hostErr := os.ReadFile(thisThread + "/mountinfo")
 	if err != nil || hostErr != nil {
 		return true
 	}
 
-	host := map[string]bool{}
-	for field := range strings.FieldsSeq(string(ours)) {
-		host[field] = true
+	hostFields := map[string]bool{}
+	for field := range strings.FieldsSeq(string(hostMounts)) {
+		hostFields[field] = true
 	}
-	for field := range strings.FieldsSeq(string(theirs)) {
-		if group, ok := strings.CutPrefix(field, "shared:"); ok && (host[field] || host["master:"+group]) {
+	for field := range strings.FieldsSeq(string(processMounts)) {
+		group, isShared := strings.CutPrefix(field, "shared:")
+		if isShared && (hostFields[field] || hostFields["master:"+group]) {
 			return true
 		}
 	}

@@ -62,7 +62,8 @@ func (k *Keeper) restoreAll() (complete bool) {
 		case errors.Is(err, errGone):
 			complete = false
 		case err != nil:
-			k.Log.Warn("failed to restore a workload's resolv.conf; restart its process", "workload", e.Namespace, "pid", e.PID, "err", err)
+			k.Log.Warn("failed to restore a workload's resolv.conf; restart its process",
+				"workload", e.Namespace, "pid", e.PID, "err", err)
 		default:
 			k.Log.Info("restored a workload's resolver configuration", "workload", e.Namespace, "pid", e.PID)
 		}

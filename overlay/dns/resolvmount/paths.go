@@ -18,20 +18,20 @@ const maxSteps = 256
 //
 // openat2(2) could do this, but the unit's RestrictSUIDSGID= blocks it.
 func walk(root, file string) (steps []string) {
-	at, rest := "/", file
+	dir, rest := "/", file
 	for rest != "" && len(steps) < maxSteps {
 		var name string
 		name, rest, _ = strings.Cut(strings.TrimLeft(rest, "/"), "/")
-		next := path.Join(at, name)
+		next := path.Join(dir, name)
 		steps = append(steps, next)
 
 		target, err := os.Readlink(path.Join(root, next))
 		if err != nil {
-			at = next
+			dir = next
 			continue
 		}
 		if path.IsAbs(target) {
-			at = "/"
+			dir = "/"
 		}
 		rest = strings.TrimSuffix(target+"/"+rest, "/")
 	}
@@ -55,5 +55,5 @@ func identify(file string, flags int) fileID {
 	if unix.Fstatat(unix.AT_FDCWD, file, &s, flags) != nil {
 		return fileID{}
 	}
-	return fileID{s.Dev, s.Ino}
+	return fileID{device: s.Dev, inode: s.Ino}
 }

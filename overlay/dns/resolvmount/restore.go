@@ -16,20 +16,21 @@ var errGone = errors.New("the process is gone")
 
 // restore mounts the workload's resolv.conf, and hides the host's sockets.
 func (e Exposure) restore() error {
-	mounts, err := os.Open(procPath(e.PID, "ns/mnt"))
+	mountNS, err := os.Open(procPath(e.PID, "ns/mnt"))
 	if errors.Is(err, os.ErrNotExist) {
 		return errGone
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
-	defer mounts.Close()
+	defer mountNS.Close()
 
-	opened := stat(fmt.Sprintf("%s/fd/%d", thisThread, mounts.Fd()))
-	if opened != e.mounts || stat(procPath(e.PID, "ns/net")) != e.net {
+	opened := stat(fmt.Sprintf("%s/fd/%d", thisThread, mountNS.Fd()))
+	if opened != e.mountNS || stat(procPath(e.PID, "ns/net")) != e.netNS {
 		return errGone
 	}
 
-	return inMountNamespace(mounts, func() (err error) {
+	return inMountNamespace(mountNS, func() (err error) {
 		for _, socket := range e.sockets {
 			err = errors.Join(err, hide(socket))
 		}

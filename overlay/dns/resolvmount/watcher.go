@@ -34,7 +34,7 @@ func newWatcher(files []string) (*watcher, error) {
 	return &watcher{inotify: os.NewFile(uintptr(fd), "inotify"), files: files}, nil
 }
 
-// update watches the current way to each file. Call it before every wait.
+// update watches the directories that currently lead to each file. Call it before every wait.
 func (w *watcher) update() error {
 	for {
 		steps := w.steps()
@@ -54,7 +54,7 @@ func (w *watcher) steps() (all []string) {
 	return all
 }
 
-func (w *watcher) watch(steps []string) (failed error) {
+func (w *watcher) watch(steps []string) (lastErr error) {
 	raw, err := w.inotify.SyscallConn()
 	if err != nil {
 		return err
@@ -66,13 +66,13 @@ func (w *watcher) watch(steps []string) (failed error) {
 			watch, err := unix.InotifyAddWatch(int(fd), path.Dir(step), unix.IN_CREATE|unix.IN_MOVED_TO)
 			switch {
 			case err == nil:
-				w.watched[entry{watch, path.Base(step)}] = true
+				w.watched[entry{watch: watch, name: path.Base(step)}] = true
 			case !errors.Is(err, unix.ENOENT): // an earlier step notices when the directory appears
-				failed = fmt.Errorf("failed to watch %s: %w", path.Dir(step), err)
+				lastErr = fmt.Errorf("failed to watch %s: %w", path.Dir(step), err)
 			}
 		}
 	})
-	return failed
+	return lastErr
 }
 
 // wait returns true after a change, and false once the watcher is closed.
@@ -83,17 +83,28 @@ func (w *watcher) wait() bool {
 		if err != nil {
 			return false
 		}
-
-		for events := buf[:n]; len(events) >= unix.SizeofInotifyEvent; {
-			watch, mask := binary.NativeEndian.Uint32(events), binary.NativeEndian.Uint32(events[4:])
-			end := unix.SizeofInotifyEvent + int(binary.NativeEndian.Uint32(events[12:]))
-			name := unix.ByteSliceToString(events[unix.SizeofInotifyEvent:end])
-			if mask&unix.IN_Q_OVERFLOW != 0 || w.watched[entry{int(watch), name}] {
-				return true
-			}
-			events = events[end:]
+		if w.hasChange(buf[:n]) {
+			return true
 		}
 	}
+}
+
+// hasChange reports whether any of the inotify(7) events is for a watched entry, or means that
+// events were lost.
+func (w *watcher) hasChange(events []byte) bool {
+	for len(events) >= unix.SizeofInotifyEvent {
+		watch := binary.NativeEndian.Uint32(events)
+		mask := binary.NativeEndian.Uint32(events[4:])
+		nameLength := binary.NativeEndian.Uint32(events[12:])
+		end := unix.SizeofInotifyEvent + int(nameLength)
+		name := unix.ByteSliceToString(events[unix.SizeofInotifyEvent:end])
+
+		if mask&unix.IN_Q_OVERFLOW != 0 || w.watched[entry{watch: int(watch), name: name}] {
+			return true
+		}
+		events = events[end:]
+	}
+	return false
 }
 
 func (w *watcher) close() { w.inotify.Close() }
