@@ -5,7 +5,6 @@
 package dns
 
 import (
-	"encoding/binary"
 	"math/rand/v2"
 	"net/netip"
 	"strings"
@@ -20,9 +19,8 @@ const (
 	ttl         = 2 // in seconds
 	negativeTTL = 1 // in seconds
 
-	headerSize = 12   // in bytes
-	udpSize    = 1232 // largest UDP reply, in bytes: it fits into the minimum IPv6 MTU
-	maxTCP     = 1<<16 - 1
+	maxUDPSize = 1232 // largest UDP reply, in bytes: it fits into the minimum IPv6 MTU
+	maxTCPSize = 1<<16 - 1
 )
 
 // outcome is the action to take for a query.
@@ -37,28 +35,32 @@ const (
 // query is a parsed DNS query.
 type query struct {
 	msg.Msg
-	size   int  // largest reply that the client accepts, in bytes
-	parent bool // the name is an empty non-terminal of heddle's, but is forwarded anyway
+	maxReplySize int // that the client accepts, in bytes
+	// isEmptyNonTerminal is set if heddle has names below the query's name, but forwards it anyway.
+	isEmptyNonTerminal bool
 }
 
 // answer returns the reply to a client's query, or the outcome if there is no local reply. Without
 // EDNS, a UDP reply is limited to 512 bytes (RFC 1035).
 func answer(client *zone.Client, raw []byte, udp bool) (reply []byte, q *query, action outcome) {
-	if len(raw) < headerSize || raw[2]&0x80 != 0 {
+	if len(raw) < headerSize || isResponse(raw) {
 		return nil, nil, drop
 	}
-	q = &query{size: maxTCP}
+
+	q = &query{maxReplySize: maxTCPSize}
 	if udp {
-		q.size = msg.MinMsgSize
+		q.maxReplySize = msg.MinMsgSize
 	}
-	if !q.read(raw) {
-		q.Id, q.Opcode, q.Question, q.Extra = binary.BigEndian.Uint16(raw), int(raw[2]>>3&0xf), nil,
-			nil
-		return q.empty(msg.RcodeFormatError), q, replied
+	if !q.parse(raw) {
+		q.Id = idOf(raw)
+		q.Opcode = opcodeOf(raw)
+		q.Question, q.Extra = nil, nil
+		return q.emptyReply(msg.RcodeFormatError), q, replied
 	}
 	if opt := q.IsEdns0(); opt != nil && udp {
-		q.size = min(max(int(opt.UDPSize()), msg.MinMsgSize), udpSize)
+		q.maxReplySize = min(max(int(opt.UDPSize()), msg.MinMsgSize), maxUDPSize)
 	}
+
 	r, action := q.resolve(client)
 	if action != replied {
 		return nil, q, action
@@ -66,35 +68,45 @@ func answer(client *zone.Client, raw []byte, udp bool) (reply []byte, q *query, 
 	return q.pack(r), q, replied
 }
 
-// read parses raw into q, and reports whether it is well-formed. It rejects messages with
+// parse parses raw into q, and reports whether it is well-formed. It rejects messages with
 // unexpected record counts without parsing them.
-func (q *query) read(raw []byte) bool {
-	count := func(i int) uint16 { return binary.BigEndian.Uint16(raw[4+2*i:]) }
-	if raw[2]>>3&0xf != msg.OpcodeQuery {
-		q.Id, q.Opcode = binary.BigEndian.Uint16(raw), int(raw[2]>>3&0xf)
+func (q *query) parse(raw []byte) bool {
+	if opcodeOf(raw) != msg.OpcodeQuery {
+		q.Id = idOf(raw)
+		q.Opcode = opcodeOf(raw)
 		return true
 	}
-	if count(0) != 1 || count(1) != 0 || count(2) != 0 || count(3) > 2 {
-		return false
-	}
-	return q.Unpack(raw) == nil && len(q.Question) == 1
+
+	hasExpectedCounts := recordCount(raw, questionSection) == 1 &&
+		recordCount(raw, answerSection) == 0 &&
+		recordCount(raw, authoritySection) == 0 &&
+		recordCount(raw, additionalSection) <= 2
+	return hasExpectedCounts && q.Unpack(raw) == nil && len(q.Question) == 1
 }
 
-// empty returns a packed reply with the given code and no records.
-func (q *query) empty(code int) []byte {
-	r := q.reply()
+// emptyReply returns a packed reply with the given code and no records.
+func (q *query) emptyReply(code int) []byte {
+	r := q.newReply()
 	r.Rcode = code
 	return q.pack(r)
 }
 
-// reply returns a reply to q that has no records yet.
-func (q *query) reply() *msg.Msg {
-	r := &msg.Msg{MsgHdr: msg.MsgHdr{
-		Id: q.Id, Response: true, Opcode: q.Opcode, RecursionDesired: q.RecursionDesired,
-		RecursionAvailable: true, CheckingDisabled: q.CheckingDisabled,
-	}, Compress: true, Question: q.Question}
+// newReply returns a reply to q that has no records yet.
+func (q *query) newReply() *msg.Msg {
+	r := &msg.Msg{
+		MsgHdr: msg.MsgHdr{
+			Id:                 q.Id,
+			Response:           true,
+			Opcode:             q.Opcode,
+			RecursionDesired:   q.RecursionDesired,
+			RecursionAvailable: true,
+			CheckingDisabled:   q.CheckingDisabled,
+		},
+		Compress: true,
+		Question: q.Question,
+	}
 	if opt := q.IsEdns0(); opt != nil {
-		r.SetEdns0(udpSize, opt.Do())
+		r.SetEdns0(maxUDPSize, opt.Do())
 	}
 	return r
 }
@@ -102,61 +114,89 @@ func (q *query) reply() *msg.Msg {
 // pack encodes r, truncating it to the size that the client accepts.
 func (q *query) pack(r *msg.Msg) []byte {
 	b, err := r.Pack()
-	if err == nil && len(b) > q.size {
-		r.Truncate(q.size)
+	if err == nil && len(b) > q.maxReplySize {
+		r.Truncate(q.maxReplySize)
 		b, err = r.Pack()
 	}
+
 	if err != nil { // a name from another source is invalid
-		r.Rcode, r.Answer, r.Ns, r.Extra = msg.RcodeServerFailure, nil, nil, nil
+		r.Rcode = msg.RcodeServerFailure
+		r.Answer, r.Ns, r.Extra = nil, nil, nil
 		b, _ = r.Pack()
 	}
 	return b
 }
 
-// resolve builds the reply to a well-formed query.
+// resolve builds the reply to a well-formed query, or decides to forward it.
 func (q *query) resolve(client *zone.Client) (*msg.Msg, outcome) {
-	r := q.reply()
-	r.Rcode = msg.RcodeRefused
-	if q.Opcode != msg.OpcodeQuery {
-		r.Rcode = msg.RcodeNotImplemented
+	r := q.newReply()
+	if code, unsupported := q.unsupportedCode(); unsupported {
+		r.Rcode = code
 		return r, replied
+	}
+
+	name := canonical(q.Question[0].Name)
+	short, inDomain := naming.TrimDomain(name)
+	known := q.fill(r, client, short)
+	if inDomain && len(r.Answer) == 0 && q.mustContinueSearch(client, short) {
+		r.Rcode = msg.RcodeNameError
+		return authoritative(r, inDomain), replied
+	}
+	if isApex := inDomain && short == ""; known || isApex {
+		return authoritative(r, inDomain), replied
+	}
+
+	// An unknown name may exist in a record that has not arrived yet.
+	if client.Partial() && (inDomain || mayBeLocal(client, name)) {
+		r.Rcode = msg.RcodeServerFailure
+		return r, replied
+	}
+
+	if !inDomain && client.Host { // the host has its own resolvers, and may be one itself
+		r.Rcode = msg.RcodeRefused
+		return r, replied
+	}
+	if !inDomain && resolvesExternalNames(client) {
+		// A search tries the name without any domain last, so a single label cannot cut it short.
+		mayEndSearch := q.asksForAddress() && strings.Contains(name, ".")
+		q.isEmptyNonTerminal = hasDescendants(client, short) && !mayEndSearch
+		return nil, forward
+	}
+
+	// The name does not exist, unless it is an empty non-terminal. Workloads without egress get the
+	// same answer for external names, because REFUSED makes some resolvers wait and retry.
+	if !hasDescendants(client, short) {
+		r.Rcode = msg.RcodeNameError
+	}
+	return authoritative(r, inDomain), replied
+}
+
+// unsupportedCode returns the response code for a kind of query that the server does not support.
+func (q *query) unsupportedCode() (code int, unsupported bool) {
+	if q.Opcode != msg.OpcodeQuery {
+		return msg.RcodeNotImplemented, true
 	}
 	if opt := q.IsEdns0(); opt != nil && opt.Version() != 0 {
-		r.Rcode = msg.RcodeBadVers
-		return r, replied
+		return msg.RcodeBadVers, true
 	}
+
 	question := q.Question[0]
-	if question.Qclass != msg.ClassINET && question.Qclass != msg.ClassANY ||
-		question.Qtype == msg.TypeAXFR || question.Qtype == msg.TypeIXFR {
-		return r, replied
+	isInternetClass := question.Qclass == msg.ClassINET || question.Qclass == msg.ClassANY
+	isZoneTransfer := question.Qtype == msg.TypeAXFR || question.Qtype == msg.TypeIXFR
+	if !isInternetClass || isZoneTransfer {
+		return msg.RcodeRefused, true
 	}
-	name := strings.TrimSuffix(strings.ToLower(question.Name), ".")
-	short, inDomain := naming.TrimDomain(name)
-	r.Rcode, r.Authoritative = msg.RcodeSuccess, true
-	local := q.fill(r, client, short)
-	switch {
-	case inDomain && len(r.Answer) == 0 && q.mustContinueSearch(client, short):
-		r.Rcode = msg.RcodeNameError
-	case local, short == "" && inDomain:
-	case client.Partial() && (inDomain || mayBeOurs(client, name)):
-		// The name may exist in a record that has not arrived yet.
-		r.Rcode, r.Authoritative = msg.RcodeServerFailure, false
-		return r, replied
-	case !inDomain && client.Host: // the host has its own resolvers, and may be one itself
-		r.Rcode, r.Authoritative = msg.RcodeRefused, false
-		return r, replied
-	case !inDomain && resolvesExternalNames(client):
-		// A search tries the name without any domain last, so a single label cannot cut it short.
-		q.parent = hasDescendants(client, short) && (!q.asksForAddress() || !strings.Contains(name, "."))
-		return nil, forward
-	case hasDescendants(client, short): // an empty non-terminal
-	default: // also for workloads without egress: REFUSED makes some resolvers wait and retry
-		r.Rcode = msg.RcodeNameError
+	return msg.RcodeSuccess, false
+}
+
+// authoritative marks r as authoritative, and returns it. A negative answer for a name in heddle's
+// domain gets the SOA record, which tells the client how long to cache it (RFC 2308).
+func authoritative(r *msg.Msg, inDomain bool) *msg.Msg {
+	r.Authoritative = true
+	if inDomain && len(r.Answer) == 0 {
+		r.Ns = append(r.Ns, soaRecord())
 	}
-	if len(r.Answer) == 0 && inDomain {
-		r.Ns = append(r.Ns, authority())
-	}
-	return r, replied
+	return r
 }
 
 // mustContinueSearch reports whether an empty answer for a name in heddle's domain must be NXDOMAIN
@@ -171,8 +211,8 @@ func (q *query) mustContinueSearch(client *zone.Client, short string) bool {
 }
 
 func (q *query) asksForAddress() bool {
-	kind := q.Question[0].Qtype
-	return kind == msg.TypeA || kind == msg.TypeAAAA
+	qtype := q.Question[0].Qtype
+	return qtype == msg.TypeA || qtype == msg.TypeAAAA
 }
 
 // resolvesExternalNames reports whether the client's queries for other names are forwarded.
@@ -182,12 +222,15 @@ func resolvesExternalNames(client *zone.Client) bool {
 
 // hasDescendants reports whether any forward or reverse name of heddle's is below name.
 func hasDescendants(client *zone.Client, name string) bool {
-	p, ok := parseReversePrefix(name)
-	return ok && client.Overlaps(p) || client.HasDescendants(name)
+	prefix, isReverse := parseReversePrefix(name)
+	if isReverse && client.Overlaps(prefix) {
+		return true
+	}
+	return client.HasDescendants(name)
 }
 
-// mayBeOurs reports whether a name outside heddle's domain could be a workload or service name.
-func mayBeOurs(client *zone.Client, name string) bool {
+// mayBeLocal reports whether a name outside heddle's domain could be a workload or service name.
+func mayBeLocal(client *zone.Client, name string) bool {
 	if !strings.Contains(name, ".") {
 		return true
 	}
@@ -199,81 +242,98 @@ func mayBeOurs(client *zone.Client, name string) bool {
 	return false
 }
 
-func authority() msg.RR {
+func soaRecord() msg.RR {
 	return &msg.SOA{
-		Hdr: rrHeader(zone.Domain+".", msg.TypeSOA, negativeTTL), Ns: zone.Domain + ".",
-		Mbox:   "hostmaster." + zone.Domain + ".",
-		Serial: 1, Refresh: 60, Retry: 60, Expire: 60, Minttl: negativeTTL,
+		Hdr:     rrHeader(zone.Domain+".", msg.TypeSOA, negativeTTL),
+		Ns:      zone.Domain + ".",
+		Mbox:    "hostmaster." + zone.Domain + ".",
+		Serial:  1,
+		Refresh: 60,
+		Retry:   60,
+		Expire:  60,
+		Minttl:  negativeTTL,
 	}
 }
 
-func rrHeader(name string, kind uint16, ttl uint32) msg.RR_Header {
-	return msg.RR_Header{Name: name, Rrtype: kind, Class: msg.ClassINET, Ttl: ttl}
+func rrHeader(name string, rrType uint16, ttl uint32) msg.RR_Header {
+	return msg.RR_Header{Name: name, Rrtype: rrType, Class: msg.ClassINET, Ttl: ttl}
 }
 
 // fill adds the records for name to r, and reports whether the name is known. The name is in lower
 // case, without heddle's domain.
 func (q *query) fill(r *msg.Msg, client *zone.Client, name string) (known bool) {
-	question := q.Question[0]
 	if ip, ok := parseReverse(name); ok {
-		all, local := client.Names(ip)
-		for _, n := range all {
-			if question.Qtype == msg.TypePTR || question.Qtype == msg.TypeANY {
-				r.Answer = append(r.Answer,
-					&msg.PTR{Hdr: rrHeader(question.Name, msg.TypePTR, ttl), Ptr: n + "."})
-			}
-		}
-		if local && len(all) == 0 {
-			r.Rcode = msg.RcodeNameError
-			if client.Partial() {
-				r.Rcode = msg.RcodeServerFailure
-			}
-		}
-		return local
+		return q.fillPTR(r, client, ip)
 	}
 	if port, proto, service, ok := parseSRVName(name); ok {
-		return q.fillPorts(r, client, port, proto, service)
+		return q.fillSRV(r, client, port, proto, service)
 	}
+
+	question := q.Question[0]
 	ips, known := client.Addrs(name)
 	r.Answer = appendAddrs(r.Answer, question.Name, question.Qtype, ips)
 	return known
 }
 
-// appendAddrs appends the address records of the given type, in random order.
-func appendAddrs(to []msg.RR, name string, kind uint16, ips []netip.Addr) []msg.RR {
-	begin := len(to)
-	for _, ip := range ips {
-		switch {
-		case ip.Is4() && (kind == msg.TypeA || kind == msg.TypeANY):
-			to = append(to, &msg.A{Hdr: rrHeader(name, msg.TypeA, ttl), A: ip.AsSlice()})
-		case ip.Is6() && (kind == msg.TypeAAAA || kind == msg.TypeANY):
-			to = append(to, &msg.AAAA{Hdr: rrHeader(name, msg.TypeAAAA, ttl), AAAA: ip.AsSlice()})
+// fillPTR adds the names of ip to r, and reports whether ip is in one of the client's networks. If
+// it is, but has no name, fillPTR sets the response code.
+func (q *query) fillPTR(r *msg.Msg, client *zone.Client, ip netip.Addr) (known bool) {
+	names, isLocal := client.Names(ip)
+	if isLocal && len(names) == 0 {
+		r.Rcode = msg.RcodeNameError
+		if client.Partial() {
+			r.Rcode = msg.RcodeServerFailure
+		}
+		return true
+	}
+
+	question := q.Question[0]
+	if question.Qtype == msg.TypePTR || question.Qtype == msg.TypeANY {
+		header := rrHeader(question.Name, msg.TypePTR, ttl)
+		for _, name := range names {
+			r.Answer = append(r.Answer, &msg.PTR{Hdr: header, Ptr: name + "."})
 		}
 	}
-	shuffle(to[begin:])
-	return to
+	return isLocal
 }
 
-func shuffle(all []msg.RR) {
-	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+// appendAddrs appends the address records of the given type, in random order.
+func appendAddrs(records []msg.RR, name string, qtype uint16, ips []netip.Addr) []msg.RR {
+	begin := len(records)
+	for _, ip := range ips {
+		switch {
+		case ip.Is4() && (qtype == msg.TypeA || qtype == msg.TypeANY):
+			records = append(records, &msg.A{Hdr: rrHeader(name, msg.TypeA, ttl), A: ip.AsSlice()})
+		case ip.Is6() && (qtype == msg.TypeAAAA || qtype == msg.TypeANY):
+			records = append(records, &msg.AAAA{Hdr: rrHeader(name, msg.TypeAAAA, ttl), AAAA: ip.AsSlice()})
+		}
+	}
+	shuffle(records[begin:])
+	return records
 }
 
-// fillPorts adds the SRV records for a service's named port to r, with the targets' addresses.
-func (q *query) fillPorts(r *msg.Msg, client *zone.Client, port, proto, service string) (known bool) {
+func shuffle(records []msg.RR) {
+	rand.Shuffle(len(records), func(i, j int) { records[i], records[j] = records[j], records[i] })
+}
+
+// fillSRV adds the SRV records for a service's named port to r, with the targets' addresses.
+func (q *query) fillSRV(r *msg.Msg, client *zone.Client, port, proto, service string) (known bool) {
 	ports, ok := client.Ports(port, proto, service)
 	if !ok || len(ports) == 0 {
 		return false
 	}
-	if kind := q.Question[0].Qtype; kind != msg.TypeSRV && kind != msg.TypeANY {
+	question := q.Question[0]
+	if question.Qtype != msg.TypeSRV && question.Qtype != msg.TypeANY {
 		return true
 	}
+
 	for _, p := range ports {
-		r.Answer = append(r.Answer,
-			&msg.SRV{
-				Hdr: rrHeader(q.Question[0].Name, msg.TypeSRV, ttl), Port: p.Port,
-				Weight: 1, // HAProxy sends nothing to a server of weight 0
-				Target: p.Target + ".",
-			})
+		r.Answer = append(r.Answer, &msg.SRV{
+			Hdr:    rrHeader(question.Name, msg.TypeSRV, ttl),
+			Port:   p.Port,
+			Weight: 1, // HAProxy sends nothing to a server of weight 0
+			Target: p.Target + ".",
+		})
 		r.Extra = appendAddrs(r.Extra, p.Target+".", msg.TypeANY, p.IPs)
 	}
 	shuffle(r.Answer)

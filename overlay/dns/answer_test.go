@@ -175,7 +175,7 @@ func TestRepliesFit(t *testing.T) {
 		edns    uint16
 		maxSize int
 		all     bool
-	}{{true, 0, 512, false}, {true, 300, 512, false}, {true, 1000, 1000, false}, {true, 65535, udpSize, false}, {false, 0, maxTCP, true}} {
+	}{{true, 0, 512, false}, {true, 300, 512, false}, {true, 1000, 1000, false}, {true, 65535, maxUDPSize, false}, {false, 0, maxTCPSize, true}} {
 		q := new(msg.Msg).SetQuestion("many.", msg.TypeA)
 		if tc.edns > 0 {
 			q.SetEdns0(tc.edns, true)
@@ -286,8 +286,8 @@ func FuzzAnswer(f *testing.F) {
 		if err := m.Unpack(reply); err != nil {
 			t.Fatalf("%x does not unpack: %v", reply, err)
 		}
-		if len(reply) > q.size || !m.Response || m.Id != uint16(raw[0])<<8|uint16(raw[1]) {
-			t.Fatalf("%d bytes of %d: %s", len(reply), q.size, &m)
+		if len(reply) > q.maxReplySize || !m.Response || m.Id != uint16(raw[0])<<8|uint16(raw[1]) {
+			t.Fatalf("%d bytes of %d: %s", len(reply), q.maxReplySize, &m)
 		}
 		if m.Rcode != msg.RcodeFormatError && m.Rcode != msg.RcodeNotImplemented && (!wellFormed || len(m.Question) != 1 || m.Question[0] != query.Question[0]) {
 			t.Fatalf("the reply does not match the query: %s\n%s", &query, &m)

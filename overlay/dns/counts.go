@@ -11,10 +11,10 @@ import (
 
 // Counts collects query statistics. The zero value is ready to use.
 type Counts struct {
-	local, upstream histogram.Durations
-	partial         atomic.Uint64
-	unanswered      atomic.Uint64
-	dropped         atomic.Uint64
+	local, forwarded histogram.Durations
+	partial          atomic.Uint64
+	unanswered       atomic.Uint64
+	dropped          atomic.Uint64
 }
 
 // Stats holds query latencies and failure counts.
@@ -28,22 +28,25 @@ type Stats struct {
 // Stats returns the statistics so far.
 func (c *Counts) Stats() Stats {
 	return Stats{
-		Own: c.local.Counts(), Forwarded: c.upstream.Counts(), Partial: c.partial.Load(),
-		Unanswered: c.unanswered.Load(), Dropped: c.dropped.Load(),
+		Own:        c.local.Counts(),
+		Forwarded:  c.forwarded.Counts(),
+		Partial:    c.partial.Load(),
+		Unanswered: c.unanswered.Load(),
+		Dropped:    c.dropped.Load(),
 	}
 }
 
-// answered records a local reply.
-func (c *Counts) answered(start time.Time, reply []byte) {
+// addLocal records a local reply.
+func (c *Counts) addLocal(start time.Time, reply []byte) {
 	c.local.Add(time.Since(start))
-	if reply[3]&0xf == msg.RcodeServerFailure {
+	if rcodeOf(reply) == msg.RcodeServerFailure {
 		c.partial.Add(1)
 	}
 }
 
-// forwarded records a forwarded query.
-func (c *Counts) forwarded(start time.Time, err error) {
-	c.upstream.Add(time.Since(start))
+// addForwarded records a forwarded query.
+func (c *Counts) addForwarded(start time.Time, err error) {
+	c.forwarded.Add(time.Since(start))
 	if err != nil {
 		c.unanswered.Add(1)
 	}

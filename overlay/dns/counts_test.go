@@ -18,10 +18,10 @@ func TestQueriesAreCounted(t *testing.T) {
 		return b
 	}
 	for _, code := range []int{msg.RcodeSuccess, msg.RcodeNameError, msg.RcodeServerFailure} {
-		c.answered(time.Now(), reply(code))
+		c.addLocal(time.Now(), reply(code))
 	}
-	c.forwarded(time.Now().Add(-time.Second), nil)
-	c.forwarded(time.Now(), errNoServer)
+	c.addForwarded(time.Now().Add(-time.Second), nil)
+	c.addForwarded(time.Now(), errNoServer)
 	c.dropped.Add(1)
 	q := c.Stats()
 	if q.Own.Count != 3 || q.Partial != 1 || q.Forwarded.Count != 2 || q.Forwarded.Within[500*time.Millisecond] != 1 ||

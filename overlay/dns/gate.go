@@ -49,7 +49,7 @@ const (
 
 // WithGate makes the server consult g, and use host for ForwardFromHost. Call it before serving.
 func (s *Server) WithGate(g Gate, host Upstream) *Server {
-	s.gate, s.host = g, host
+	s.gate, s.hostUpstream = g, host
 	return s
 }
 
@@ -63,89 +63,108 @@ func isGated(c *zone.Client) bool {
 
 // forwardUnderPolicy is like forwardQuery, but consults the gate if the client is subject to a
 // policy.
-func (s *Server) forwardUnderPolicy(c *zone.Client, raw []byte, q *query) []byte {
-	if s.gate == nil || !isGated(c) {
+func (s *Server) forwardUnderPolicy(client *zone.Client, raw []byte, q *query) []byte {
+	if s.gate == nil || !isGated(client) {
 		return s.forwardQuery(s.upstream, raw, q)
 	}
+
 	name := canonical(q.Question[0].Name)
-	upstream, admission := s.upstream, s.gate.Admit(c, name)
-	resolved := func(a Answer) error { return s.gate.Resolved(c, name, a) }
-	if admission != Forward {
-		// A single label may be the name of a container on one of Docker's own networks.
-		if _, chained := upstream.(Chained); chained && !strings.Contains(name, ".") {
-			if reply := s.askBriefly(gated{upstream, resolved}, raw, q); reply != nil {
-				return reply
-			}
-		}
-		upstream = s.host
+	admission := s.gate.Admit(client, name)
+	resolved := func(a Answer) error { return s.gate.Resolved(client, name, a) }
+	if admission == Forward {
+		return s.forwardQuery(gatedUpstream{Upstream: s.upstream, resolved: resolved}, raw, q)
 	}
+
+	// A single label may be the name of a container on one of Docker's own networks.
+	if _, chained := s.upstream.(Chained); chained && !strings.Contains(name, ".") {
+		reply := s.queryBriefly(gatedUpstream{Upstream: s.upstream, resolved: resolved}, raw, q)
+		if reply != nil {
+			return reply
+		}
+	}
+
 	if admission == Refuse {
-		if q.parent {
-			return q.empty(msg.RcodeSuccess)
+		if q.isEmptyNonTerminal {
+			return q.emptyReply(msg.RcodeSuccess)
 		}
-		s.gate.Refused(c, name)
-		return q.empty(msg.RcodeNameError) // REFUSED makes some resolvers wait and retry
+		s.gate.Refused(client, name)
+		return q.emptyReply(msg.RcodeNameError) // REFUSED makes some resolvers wait and retry
 	}
-	return s.forwardQuery(gated{upstream, resolved}, raw, q)
+	return s.forwardQuery(gatedUpstream{Upstream: s.hostUpstream, resolved: resolved}, raw, q)
 }
 
-// askBriefly returns the upstream's reply if it knows the name within chainedNameTimeout, or nil.
-func (s *Server) askBriefly(upstream Upstream, raw []byte, q *query) []byte {
+// queryBriefly returns the upstream's reply if it knows the name within chainedNameTimeout, or nil.
+func (s *Server) queryBriefly(upstream Upstream, raw []byte, q *query) []byte {
 	ctx, cancel := context.WithTimeout(s.ctx, chainedNameTimeout)
 	defer cancel()
-	b, err := upstream.Forward(ctx, raw, &q.Msg)
-	if err != nil || b[3]&0xf != msg.RcodeSuccess || isHeaderOnly(b) || len(b) > q.size {
+
+	reply, err := upstream.Forward(ctx, raw, &q.Msg)
+	if err != nil || rcodeOf(reply) != msg.RcodeSuccess || len(reply) > q.maxReplySize {
 		return nil
 	}
-	return b
+	return reply
 }
 
-// gated is an Upstream that reports each answer before it returns it.
-type gated struct {
+// gatedUpstream is an Upstream that reports each answer before it returns it.
+type gatedUpstream struct {
 	Upstream
 	resolved func(Answer) error
 }
 
-func (g gated) Forward(ctx context.Context, raw []byte, q *msg.Msg) ([]byte, error) {
-	b, err := g.Upstream.Forward(ctx, raw, q)
-	var r msg.Msg
-	if err == nil && r.Unpack(b) == nil && r.Rcode == msg.RcodeSuccess && len(r.Answer) > 0 {
-		err = g.resolved(answerFor(canonical(q.Question[0].Name), r.Answer))
+func (g gatedUpstream) Forward(ctx context.Context, raw []byte, q *msg.Msg) ([]byte, error) {
+	reply, err := g.Upstream.Forward(ctx, raw, q)
+	if err != nil {
+		return reply, err
 	}
-	return b, err
+
+	var r msg.Msg
+	if r.Unpack(reply) != nil || r.Rcode != msg.RcodeSuccess || len(r.Answer) == 0 {
+		return reply, nil
+	}
+	return reply, g.resolved(answerFor(canonical(q.Question[0].Name), r.Answer))
 }
 
 // answerFor follows the CNAME records from name, and returns the addresses along that chain. Records
 // for any other name are ignored.
 func answerFor(name string, records []msg.RR) Answer {
-	a := Answer{Addrs: map[netip.Addr]time.Duration{}, Aliases: map[string]time.Duration{}}
+	result := Answer{Addrs: map[netip.Addr]time.Duration{}, Aliases: map[string]time.Duration{}}
 	for range maxAliases + 1 {
-		next := ""
-		for _, rr := range records {
-			if canonical(rr.Header().Name) != name {
-				continue
-			}
-			ttl, ip := time.Duration(rr.Header().Ttl)*time.Second, netip.Addr{}
-			switch rr := rr.(type) {
-			case *msg.A:
-				ip, _ = netip.AddrFromSlice(rr.A)
-			case *msg.AAAA:
-				ip, _ = netip.AddrFromSlice(rr.AAAA)
-			case *msg.CNAME:
-				if next == "" {
-					next = canonical(rr.Target)
-					a.Aliases[next] = ttl
-				}
-			}
-			if ip.IsValid() && len(a.Addrs) < maxAddrs {
-				a.Addrs[ip.Unmap()] = ttl
-			}
-		}
-		if name = next; name == "" {
+		name = result.addRecordsOf(name, records)
+		if name == "" {
 			break
 		}
 	}
-	return a
+	return result
 }
 
+// addRecordsOf adds the addresses of name and its first CNAME record to a. It returns the target of
+// that CNAME record, or "".
+func (a Answer) addRecordsOf(name string, records []msg.RR) (target string) {
+	for _, rr := range records {
+		if canonical(rr.Header().Name) != name {
+			continue
+		}
+
+		ttl := time.Duration(rr.Header().Ttl) * time.Second
+		var ip netip.Addr
+		switch rr := rr.(type) {
+		case *msg.A:
+			ip, _ = netip.AddrFromSlice(rr.A)
+		case *msg.AAAA:
+			ip, _ = netip.AddrFromSlice(rr.AAAA)
+		case *msg.CNAME:
+			if target == "" {
+				target = canonical(rr.Target)
+				a.Aliases[target] = ttl
+			}
+		}
+
+		if ip.IsValid() && len(a.Addrs) < maxAddrs {
+			a.Addrs[ip.Unmap()] = ttl
+		}
+	}
+	return target
+}
+
+// canonical returns a name in lower case, without the final dot.
 func canonical(name string) string { return strings.TrimSuffix(strings.ToLower(name), ".") }

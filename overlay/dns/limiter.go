@@ -27,31 +27,33 @@ type limiter struct {
 	streams  int
 }
 
+// usage is what one workload currently consumes.
 type usage struct {
 	tokens   float64
-	at       time.Time // when tokens was last updated
+	refilled time.Time // when tokens was last updated
 	forwards int
 	streams  int
 }
 
-// get returns a workload's usage, creating it if necessary. The caller holds mu.
-func (l *limiter) get(ns datapath.NS, now time.Time) *usage {
-	u := l.byNS[ns]
-	if u == nil {
-		if l.byNS == nil {
-			l.byNS = map[datapath.NS]*usage{}
-		}
-		l.prune(now)
-		u = &usage{tokens: burst, at: now}
-		l.byNS[ns] = u
+// usageOf returns a workload's usage, creating it if necessary. The caller holds mu.
+func (l *limiter) usageOf(ns datapath.NS, now time.Time) *usage {
+	if u := l.byNS[ns]; u != nil {
+		return u
 	}
+
+	if l.byNS == nil {
+		l.byNS = map[datapath.NS]*usage{}
+	}
+	l.prune(now)
+	u := &usage{tokens: burst, refilled: now}
+	l.byNS[ns] = u
 	return u
 }
 
 // prune deletes idle workloads, whose usage is the same as that of a new one.
 func (l *limiter) prune(now time.Time) {
 	for ns, u := range l.byNS {
-		if u.forwards == 0 && u.streams == 0 && now.Sub(u.at) > time.Second {
+		if u.forwards == 0 && u.streams == 0 && now.Sub(u.refilled) > time.Second {
 			delete(l.byNS, ns)
 		}
 	}
@@ -63,9 +65,11 @@ func (l *limiter) prune(now time.Time) {
 func (l *limiter) allowQuery(ns datapath.NS, now time.Time, backlogged bool) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	u := l.get(ns, now)
-	u.tokens = min(burst, u.tokens+now.Sub(u.at).Seconds()*queriesPerSecond)
-	u.at = now
+
+	u := l.usageOf(ns, now)
+	u.tokens = min(burst, u.tokens+now.Sub(u.refilled).Seconds()*queriesPerSecond)
+	u.refilled = now
+
 	cost := 1.0
 	if backlogged && l.othersActive(u, now) {
 		cost = backlogCost
@@ -81,34 +85,37 @@ func (l *limiter) allowQuery(ns datapath.NS, now time.Time, backlogged bool) boo
 // mu.
 func (l *limiter) othersActive(self *usage, now time.Time) bool {
 	for _, u := range l.byNS {
-		if u != self && now.Sub(u.at) < time.Second {
+		if u != self && now.Sub(u.refilled) < time.Second {
 			return true
 		}
 	}
 	return false
 }
 
-// acquireForward reserves a slot for a forwarded query; done releases it.
-func (l *limiter) acquireForward(ns datapath.NS, now time.Time) (done func(), ok bool) {
-	return l.acquire(ns, now, func(u *usage) (*int, *int) { return &u.forwards, &l.forwards },
-		maxWorkloadForwards, maxForwards)
+// acquireForward reserves a slot for a forwarded query, until release is called.
+func (l *limiter) acquireForward(ns datapath.NS, now time.Time) (release func(), ok bool) {
+	counters := func(u *usage) (own, total *int) { return &u.forwards, &l.forwards }
+	return l.acquire(ns, now, counters, maxWorkloadForwards, maxForwards)
 }
 
-// acquireStream reserves a slot for a TCP connection; done releases it.
-func (l *limiter) acquireStream(ns datapath.NS, now time.Time) (done func(), ok bool) {
-	return l.acquire(ns, now, func(u *usage) (*int, *int) { return &u.streams, &l.streams },
-		maxWorkloadStreams, maxStreams)
+// acquireStream reserves a slot for a TCP connection, until release is called.
+func (l *limiter) acquireStream(ns datapath.NS, now time.Time) (release func(), ok bool) {
+	counters := func(u *usage) (own, total *int) { return &u.streams, &l.streams }
+	return l.acquire(ns, now, counters, maxWorkloadStreams, maxStreams)
 }
 
+// acquire increments a workload's counter and the total one, unless either is at its limit.
 func (l *limiter) acquire(
-	ns datapath.NS, now time.Time, counters func(*usage) (own, total *int), limit, totalLimit int,
-) (done func(), ok bool) {
+	ns datapath.NS, now time.Time, counters func(*usage) (own, total *int), workloadLimit, totalLimit int,
+) (release func(), ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	own, total := counters(l.get(ns, now))
-	if *own >= limit || *total >= totalLimit {
+
+	own, total := counters(l.usageOf(ns, now))
+	if *own >= workloadLimit || *total >= totalLimit {
 		return nil, false
 	}
+
 	*own++
 	*total++
 	return func() {

@@ -18,49 +18,54 @@ import (
 const LoopDomain = "loop." + zone.Domain
 
 const (
-	tokenBytes  = 16
-	loopNameLen = 2*tokenBytes + 1 + len(LoopDomain) + 1
-	probeEvery  = 30 * time.Second
+	tokenBytes    = 16
+	loopNameLen   = 2*tokenBytes + 1 + len(LoopDomain) + 1
+	probeInterval = 30 * time.Second
 )
 
 // usable returns the servers that are not known to cause a loop.
 func (s *Servers) usable() []netip.AddrPort {
-	all := s.load().servers
+	servers := s.load().servers
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var list []netip.AddrPort
-	for _, at := range all {
-		if !s.loops[at] {
-			list = append(list, at)
+
+	var usable []netip.AddrPort
+	for _, server := range servers {
+		if !s.loops[server] {
+			usable = append(usable, server)
 		}
 	}
-	return list
+	return usable
 }
 
 // Probe implements Upstream. A probe is due when the servers have changed, and every 30 seconds
 // while queries are being forwarded.
 func (s *Servers) Probe() func(context.Context) {
-	list := s.load().servers
+	servers := s.load().servers
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if time.Since(s.probed) < probeEvery && !s.changed {
+	if time.Since(s.lastProbe) < probeInterval && !s.changed {
 		return nil
 	}
-	s.probed, s.changed = time.Now(), false
-	s.tokens = map[string]netip.AddrPort{}
-	questions := map[netip.AddrPort][]byte{}
-	for _, at := range list {
+
+	s.lastProbe = time.Now()
+	s.changed = false
+	s.probeTargets = map[string]netip.AddrPort{}
+	queries := map[netip.AddrPort][]byte{}
+	for _, server := range servers {
 		var token [tokenBytes]byte
 		_, _ = rand.Read(token[:])
 		name := hex.EncodeToString(token[:]) + "." + LoopDomain + "."
 		q := new(msg.Msg).SetQuestion(name, msg.TypeTXT)
 		if raw, err := q.Pack(); err == nil {
-			s.tokens[name], questions[at] = at, raw
+			s.probeTargets[name] = server
+			queries[server] = raw
 		}
 	}
+
 	return func(ctx context.Context) {
-		for at, raw := range questions {
-			_, _ = exchange(ctx, dialTo, at, raw) // the reply does not matter
+		for server, raw := range queries {
+			_, _ = exchange(ctx, dialFromHost, server, raw) // the reply does not matter
 		}
 	}
 }
@@ -70,10 +75,11 @@ func (s *Servers) Probe() func(context.Context) {
 func (s *Servers) MarkLoop(name string) (netip.AddrPort, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	at, probed := s.tokens[name]
-	if !probed || s.loops[at] {
-		return at, false
+
+	server, probed := s.probeTargets[name]
+	if !probed || s.loops[server] {
+		return server, false
 	}
-	s.loops[at] = true
-	return at, true
+	s.loops[server] = true
+	return server, true
 }

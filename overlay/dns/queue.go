@@ -14,10 +14,10 @@ const (
 
 // queue detects a backlog in a socket's receive queue.
 type queue struct {
-	conn  syscall.RawConn // nil if the socket cannot be inspected
-	count int
-	last  time.Time // when the last query was read
-	since time.Time // when the queue became non-empty; zero if it is empty
+	conn          syscall.RawConn // nil if the socket cannot be inspected
+	reads         int
+	lastRead      time.Time // when the last query was read
+	nonEmptySince time.Time // when the queue became non-empty; zero if it is empty
 }
 
 func newQueue(c PacketConn) *queue {
@@ -31,18 +31,26 @@ func newQueue(c PacketConn) *queue {
 // backlogged reports whether the queue has been non-empty for longer than backlogThreshold. Call it
 // for each query that is read.
 func (q *queue) backlogged(now time.Time) bool {
-	if now.Sub(q.last) > backlogThreshold {
-		q.since = time.Time{} // the socket was idle
+	if now.Sub(q.lastRead) > backlogThreshold {
+		q.nonEmptySince = time.Time{} // the socket was idle
 	}
-	q.last = now
-	if q.count++; q.count%sampleEvery == 0 && q.conn != nil {
-		next := 0 // size of the next datagram
-		_ = q.conn.Control(func(fd uintptr) { next, _ = unix.IoctlGetInt(int(fd), unix.TIOCINQ) })
-		if next == 0 {
-			q.since = time.Time{}
-		} else if q.since.IsZero() {
-			q.since = now
+	q.lastRead = now
+
+	q.reads++
+	if q.reads%sampleEvery == 0 && q.conn != nil {
+		if q.isEmpty() {
+			q.nonEmptySince = time.Time{}
+		} else if q.nonEmptySince.IsZero() {
+			q.nonEmptySince = now
 		}
 	}
-	return !q.since.IsZero() && now.Sub(q.since) > backlogThreshold
+	return !q.nonEmptySince.IsZero() && now.Sub(q.nonEmptySince) > backlogThreshold
+}
+
+func (q *queue) isEmpty() bool {
+	nextSize := 0 // of the next datagram
+	_ = q.conn.Control(func(fd uintptr) {
+		nextSize, _ = unix.IoctlGetInt(int(fd), unix.TIOCINQ)
+	})
+	return nextSize == 0
 }

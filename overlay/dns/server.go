@@ -47,53 +47,54 @@ type Upstream interface {
 
 // Server is a DNS server. It is safe for concurrent use.
 type Server struct {
-	upstream Upstream
-	gate     Gate        // may be nil
-	host     Upstream    // for ForwardFromHost
-	inside   datapath.NS // namespace of the only client; zero if the server is for networks
-	counts   *Counts
-	log      *slog.Logger
-	table    atomic.Pointer[zone.Table]
-	limiter  limiter
-	ctx      context.Context // for forwarded queries
-	cancel   context.CancelFunc
-	inFlight sync.WaitGroup // forwarded queries and TCP connections
+	upstream     Upstream
+	gate         Gate        // may be nil
+	hostUpstream Upstream    // for ForwardFromHost
+	clientNS     datapath.NS // namespace of the only client; zero if the server is for networks
+	counts       *Counts
+	log          *slog.Logger
+	table        atomic.Pointer[zone.Table]
+	limiter      limiter
+	ctx          context.Context // for forwarded queries
+	cancel       context.CancelFunc
+	inFlight     sync.WaitGroup // forwarded queries and TCP connections
 }
 
-// NewServer returns a server with no table. Several servers may share c.
-func NewServer(u Upstream, c *Counts, log *slog.Logger) *Server {
-	s := &Server{upstream: u, counts: c, log: log}
+// NewServer returns a server with no table. Several servers may share counts.
+func NewServer(upstream Upstream, counts *Counts, log *slog.Logger) *Server {
+	s := &Server{upstream: upstream, counts: counts, log: log}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }
 
-// NewServerInside is like NewServer, for sockets inside one workload's namespace. If u is a Chained
-// resolver, queries are forwarded even if all the workload's networks are internal.
-func NewServerInside(ns datapath.NS, u Upstream, c *Counts, log *slog.Logger) *Server {
-	s := NewServer(u, c, log)
-	s.inside = ns
+// NewServerInside is like NewServer, for sockets inside one workload's namespace. If upstream is a
+// Chained resolver, queries are forwarded even if all the workload's networks are internal.
+func NewServerInside(ns datapath.NS, upstream Upstream, counts *Counts, log *slog.Logger) *Server {
+	s := NewServer(upstream, counts, log)
+	s.clientNS = ns
 	return s
 }
 
 // Clone returns a server with the same upstream and the current names, which is closed separately.
 func (s *Server) Clone() *Server {
-	c := NewServerInside(s.inside, s.upstream, s.counts, s.log).WithGate(s.gate, s.host)
-	c.SetTable(s.table.Load())
-	return c
+	clone := NewServerInside(s.clientNS, s.upstream, s.counts, s.log).WithGate(s.gate, s.hostUpstream)
+	clone.SetTable(s.table.Load())
+	return clone
 }
 
 // client returns the client that sent a query from an address in a network, or nil.
 func (s *Server) client(network overlay.NetworkID, from netip.Addr) *zone.Client {
-	if s.inside == (datapath.NS{}) {
+	if s.clientNS == (datapath.NS{}) {
 		return s.table.Load().Client(network, from)
 	}
-	a := s.table.Load().ClientIn(s.inside)
-	if _, chained := s.upstream.(Chained); chained && a != nil {
-		withFallback := *a
+
+	client := s.table.Load().ClientIn(s.clientNS)
+	if _, chained := s.upstream.(Chained); chained && client != nil {
+		withFallback := *client
 		withFallback.HasFallback = true
 		return &withFallback
 	}
-	return a
+	return client
 }
 
 // SetTable replaces the table that queries are answered from.
@@ -111,52 +112,64 @@ func (s *Server) Close() {
 // ServePackets serves a network's UDP socket until it is closed or its deadline passes. A query
 // that was already read is still answered.
 func (s *Server) ServePackets(network overlay.NetworkID, c PacketConn) {
-	buf, q := make([]byte, maxQuerySize), newQueue(c)
+	buf := make([]byte, maxQuerySize)
+	queue := newQueue(c)
 	for {
 		n, from, err := c.ReadFromUDPAddrPort(buf)
-		switch {
-		case err == nil:
-			now := time.Now()
-			s.handlePacket(network, c, buf[:n], from, now, q.backlogged(now))
-		case errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrDeadlineExceeded):
+		if isShutdown(err) {
 			return
-		default:
+		}
+		if err != nil {
 			s.log.Debug("failed to read DNS query", "network", network, "err", err)
 			time.Sleep(errorBackoff) // avoid a busy loop
+			continue
 		}
+
+		now := time.Now()
+		s.handlePacket(network, c, buf[:n], from, now, queue.backlogged(now))
 	}
 }
 
+// isShutdown reports whether err means that a socket's owner has ended serving on it.
+func isShutdown(err error) bool {
+	return errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrDeadlineExceeded)
+}
+
+// handlePacket answers a UDP query, or starts a goroutine that forwards it.
 func (s *Server) handlePacket(
 	network overlay.NetworkID, c PacketConn, raw []byte, from netip.AddrPort, now time.Time,
 	backlogged bool,
 ) {
-	a := s.client(network, from.Addr().Unmap())
-	if a == nil {
+	client := s.client(network, from.Addr().Unmap())
+	if client == nil {
 		return
 	}
-	if !s.limiter.allowQuery(a.Namespace, now, backlogged) {
+	if !s.limiter.allowQuery(client.Namespace, now, backlogged) {
 		s.counts.dropped.Add(1)
 		return
 	}
-	reply, q, action := answer(a, raw, true)
+
+	reply, q, action := answer(client, raw, true)
 	switch action {
 	case replied:
 		s.checkLoop(q)
 		_, _ = c.WriteToUDPAddrPort(reply, from) // the client may be gone
-		s.counts.answered(now, reply)
+		s.counts.addLocal(now, reply)
 	case forward:
-		done, ok := s.limiter.acquireForward(a.Namespace, now)
+		release, ok := s.limiter.acquireForward(client.Namespace, now)
 		if !ok {
 			s.counts.dropped.Add(1)
 			return
 		}
-		raw = append([]byte(nil), raw...)
+
+		raw = append([]byte(nil), raw...) // the caller reuses its buffer
 		s.inFlight.Go(func() {
-			defer done()
-			if reply := s.forwardUnderPolicy(a, raw, q); s.ctx.Err() == nil {
-				_, _ = c.WriteToUDPAddrPort(reply, from)
-			} // otherwise the client retries, and the next daemon answers
+			defer release()
+			reply := s.forwardUnderPolicy(client, raw, q)
+			if s.ctx.Err() != nil {
+				return // the client retries, and the next daemon answers
+			}
+			_, _ = c.WriteToUDPAddrPort(reply, from)
 		})
 	}
 }
@@ -166,8 +179,9 @@ func (s *Server) checkLoop(q *query) {
 	if len(q.Question) == 0 || len(q.Question[0].Name) != loopNameLen {
 		return
 	}
-	if at, isNew := s.upstream.MarkLoop(strings.ToLower(q.Question[0].Name)); isNew {
-		s.log.Warn("DNS forwarding loop: skipping an upstream resolver that forwards queries back to heddle", "server", at)
+	if server, isNew := s.upstream.MarkLoop(strings.ToLower(q.Question[0].Name)); isNew {
+		s.log.Warn("DNS forwarding loop: skipping an upstream resolver that forwards queries back to heddle",
+			"server", server)
 	}
 }
 
@@ -176,25 +190,28 @@ func (s *Server) forwardQuery(upstream Upstream, raw []byte, q *query) []byte {
 	if probe := upstream.Probe(); probe != nil {
 		s.inFlight.Go(func() { probe(s.ctx) })
 	}
+
 	start := time.Now()
-	b, err := upstream.Forward(s.ctx, raw, &q.Msg)
-	s.counts.forwarded(start, err)
+	reply, err := upstream.Forward(s.ctx, raw, &q.Msg)
+	s.counts.addForwarded(start, err)
 	if err != nil {
-		return q.empty(msg.RcodeServerFailure)
+		return q.emptyReply(msg.RcodeServerFailure)
 	}
-	if q.parent && b[3]&0xf == msg.RcodeNameError { // an empty non-terminal exists
-		return q.empty(msg.RcodeSuccess)
+
+	if q.isEmptyNonTerminal && rcodeOf(reply) == msg.RcodeNameError { // the name exists here
+		return q.emptyReply(msg.RcodeSuccess)
 	}
-	if isHeaderOnly(b) { // some clients ignore a reply without the question
+	if isHeaderOnly(reply) { // some clients ignore a reply without the question
 		q.Extra = nil // EDNS may be what the upstream rejected
-		return q.empty(int(b[3] & 0xf))
+		return q.emptyReply(rcodeOf(reply))
 	}
-	if len(b) <= q.size {
-		return b
+
+	if len(reply) <= q.maxReplySize {
+		return reply
 	}
 	var r msg.Msg
-	if r.Unpack(b) != nil {
-		return q.empty(msg.RcodeServerFailure)
+	if r.Unpack(reply) != nil {
+		return q.emptyReply(msg.RcodeServerFailure)
 	}
 	return q.pack(&r)
 }
@@ -203,78 +220,99 @@ func (s *Server) forwardQuery(upstream Upstream, raw []byte, q *query) []byte {
 func (s *Server) ServeStreams(network overlay.NetworkID, l net.Listener) {
 	for {
 		c, err := l.Accept()
-		switch {
-		case err == nil:
-		case errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrDeadlineExceeded):
+		if isShutdown(err) {
 			return
-		default:
+		}
+		if err != nil {
 			s.log.Debug("failed to accept DNS connection", "network", network, "err", err)
 			time.Sleep(errorBackoff)
 			continue
 		}
-		from, _ := netip.ParseAddrPort(c.RemoteAddr().String())
-		a := s.client(network, from.Addr().Unmap())
-		if a == nil {
-			c.Close()
-			continue
-		}
-		done, ok := s.limiter.acquireStream(a.Namespace, time.Now())
-		if !ok {
-			c.Close()
-			continue
-		}
-		s.inFlight.Go(func() {
-			defer done()
-			defer c.Close()
-			defer context.AfterFunc(s.ctx, func() { c.Close() })()
-			s.handleStream(network, c, from.Addr().Unmap())
-		})
+		s.startStream(network, c)
 	}
+}
+
+// startStream serves a TCP connection in a new goroutine. It closes the connection instead if the
+// client is unknown or has too many.
+func (s *Server) startStream(network overlay.NetworkID, c net.Conn) {
+	remote, _ := netip.ParseAddrPort(c.RemoteAddr().String())
+	from := remote.Addr().Unmap()
+	client := s.client(network, from)
+	if client == nil {
+		c.Close()
+		return
+	}
+
+	release, ok := s.limiter.acquireStream(client.Namespace, time.Now())
+	if !ok {
+		c.Close()
+		return
+	}
+
+	s.inFlight.Go(func() {
+		defer release()
+		defer c.Close()
+		stop := context.AfterFunc(s.ctx, func() { c.Close() })
+		defer stop()
+		s.handleStream(network, c, from)
+	})
 }
 
 // handleStream answers the length-prefixed queries on a TCP connection in order (RFC 7766).
 func (s *Server) handleStream(network overlay.NetworkID, c net.Conn, from netip.Addr) {
-	var length [2]byte
+	var prefix [2]byte
 	for {
 		_ = c.SetDeadline(time.Now().Add(idleTimeout))
-		if _, err := io.ReadFull(c, length[:]); err != nil {
+		if _, err := io.ReadFull(c, prefix[:]); err != nil {
 			return
 		}
-		raw := make([]byte, min(int(binary.BigEndian.Uint16(length[:])), maxQuerySize))
-		if len(raw) < int(binary.BigEndian.Uint16(length[:])) {
-			return // too long for a query
+		length := binary.BigEndian.Uint16(prefix[:])
+		if length > maxQuerySize {
+			return
 		}
+		raw := make([]byte, length)
 		if _, err := io.ReadFull(c, raw); err != nil {
 			return
 		}
-		now := time.Now()
-		a := s.client(network, from)
-		if a == nil {
+
+		reply, ok := s.answerStreamQuery(network, from, raw)
+		if !ok {
 			return
 		}
-		if !s.limiter.allowQuery(a.Namespace, now, false) {
-			s.counts.dropped.Add(1)
-			return
-		}
-		reply, q, action := answer(a, raw, false)
-		if action == forward {
-			done, ok := s.limiter.acquireForward(a.Namespace, now)
-			if !ok {
-				s.counts.dropped.Add(1)
-				return
-			}
-			reply = s.forwardUnderPolicy(a, raw, q)
-			done()
-		} else if action == drop {
-			return
-		} else {
-			s.counts.answered(now, reply)
-		}
-		s.checkLoop(q)
-		if _, err := c.Write(
-			append(binary.BigEndian.AppendUint16(nil, uint16(len(reply))), reply...),
-		); err != nil {
+		if _, err := c.Write(withLengthPrefix(reply)); err != nil {
 			return
 		}
 	}
+}
+
+// answerStreamQuery returns the reply to a TCP query, or false if the connection must be closed.
+func (s *Server) answerStreamQuery(network overlay.NetworkID, from netip.Addr, raw []byte) ([]byte, bool) {
+	now := time.Now()
+	client := s.client(network, from)
+	if client == nil {
+		return nil, false
+	}
+	if !s.limiter.allowQuery(client.Namespace, now, false) {
+		s.counts.dropped.Add(1)
+		return nil, false
+	}
+
+	reply, q, action := answer(client, raw, false)
+	switch action {
+	case drop:
+		return nil, false
+	case replied:
+		s.counts.addLocal(now, reply)
+	case forward:
+		release, ok := s.limiter.acquireForward(client.Namespace, now)
+		if !ok {
+			s.counts.dropped.Add(1)
+			return nil, false
+		}
+		reply = s.forwardUnderPolicy(client, raw, q)
+		release()
+	}
+
+	s.checkLoop(q)
+	return reply, true
 }

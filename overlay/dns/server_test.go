@@ -286,7 +286,7 @@ func TestResolvConf(t *testing.T) {
 		{"domain a.example\nsearch b.example. c.example", "n1", "[127.0.0.1:53] [b.example c.example]"},
 		{"nameserver 9.9.9.9\nsearch .", "n1.corp.example", "[9.9.9.9:53] []"},
 	} {
-		c := parse(tt.text, 53, tt.host)
+		c := parseResolvConf(tt.text, 53, tt.host)
 		if got := fmt.Sprint(c.servers, c.search); got != tt.want {
 			t.Errorf("%q is %s, want %s", tt.text, got, tt.want)
 		}
