@@ -25,28 +25,31 @@ const (
 
 // circuitBreaker tracks plugins that recently timed out, so that later calls fail without waiting.
 type circuitBreaker struct {
-	mu    sync.Mutex
-	since map[string]time.Time // by plugin name
+	mu         sync.Mutex
+	timedOutAt map[string]time.Time // by plugin name
 }
 
 // check returns an error if the plugin timed out within the last backoffTime.
 func (b *circuitBreaker) check(name string) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	left := backoffTime - time.Since(b.since[name])
-	if left <= 0 {
+
+	remaining := backoffTime - time.Since(b.timedOutAt[name])
+	if remaining <= 0 {
 		return nil
 	}
-	return overlay.Errorf(overlay.Unavailable, "plugin %s recently timed out and will be retried in %s; check its log or restart it", name,
-		left.Round(time.Second))
+	return overlay.Errorf(overlay.Unavailable,
+		"plugin %s recently timed out and will be retried in %s; check its log or restart it",
+		name, remaining.Round(time.Second))
 }
 
 // record records whether the latest call to a plugin timed out.
 func (b *circuitBreaker) record(name string, timedOut bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if delete(b.since, name); timedOut {
-		b.since[name] = time.Now()
+	delete(b.timedOutAt, name)
+	if timedOut {
+		b.timedOutAt[name] = time.Now()
 	}
 }
 
@@ -59,37 +62,42 @@ func (p *Plugin) call(ctx context.Context, method string, request, response any)
 
 // create calls a plugin method that creates a resource. If the call succeeds after the caller has
 // stopped waiting, create passes the result to undo.
-func create[A any](
-	ctx context.Context, p *Plugin, method string, request any, undo func(A),
-) (result A, err error) {
+func create[R any](
+	ctx context.Context, p *Plugin, method string, request any, undo func(R),
+) (result R, err error) {
 	type outcome struct {
-		made A
-		err  error
+		result R
+		err    error
 	}
-	done, abandoned := make(chan outcome), make(chan struct{})
+	done := make(chan outcome)
+	abandoned := make(chan struct{})
 	defer close(abandoned)
+
 	go func() {
 		lateCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), p.timeout+backoffTime)
 		defer cancel()
+
 		var o outcome
-		var response any = &o.made
+		var response any = &o.result
 		if _, empty := response.(*struct{}); empty {
 			response = nil
 		}
 		o.err = p.exchange(lateCtx, method, request, response)
+
 		select {
 		case done <- o:
 		case <-abandoned:
 			if o.err == nil {
-				undo(o.made)
+				undo(o.result)
 			}
 		}
 	}()
+
 	timer := time.NewTimer(p.timeout)
 	defer timer.Stop()
 	select {
 	case o := <-done:
-		return o.made, o.err
+		return o.result, o.err
 	case <-ctx.Done():
 		return result, p.errNoResponse(method, ctx.Err())
 	case <-timer.C:
@@ -108,35 +116,34 @@ func (p *Plugin) exchange(ctx context.Context, method string, request, response 
 	if err := p.breaker.check(p.Name); err != nil {
 		return err
 	}
+
 	var body bytes.Buffer
 	if request != nil {
 		if err := json.NewEncoder(&body).Encode(request); err != nil {
 			return err
 		}
 	}
+
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost, p.url+"/"+method, &body)
 	if err != nil {
 		return err
 	}
 	r.Header.Set("Accept", mediaType)
 	r.Header.Set("Content-Type", mediaType)
+
 	resp, err := p.http.Do(r)
-	u, failed := errors.AsType[*url.Error](err)
+	urlErr, isURLError := errors.AsType[*url.Error](err)
 	if !errors.Is(err, context.Canceled) {
-		p.breaker.record(p.Name, failed && u.Timeout())
+		p.breaker.record(p.Name, isURLError && urlErr.Timeout())
+	}
+	if isURLError {
+		err = urlErr.Err
 	}
 	if err != nil {
-		if failed {
-			err = u.Err
-		}
-		if _, untrusted := errors.AsType[*tls.CertificateVerificationError](err); untrusted {
-			return overlay.Errorf(overlay.Unavailable,
-				"failed to verify the certificate of plugin %s against %s: %w; renew it, or set CAFile in the plugin's JSON file to the CA that signed it",
-				p.Name, cmp.Or(p.ca, "the system CAs"), err)
-		}
-		return p.errNoResponse(method, err)
+		return p.errRequestFailed(method, err)
 	}
 	defer resp.Body.Close()
+
 	b, err := io.ReadAll(io.LimitReader(resp.Body, maxBody))
 	if err != nil {
 		return overlay.Errorf(overlay.Unavailable, "failed to read the response of plugin %s to %s: %w",
@@ -145,24 +152,37 @@ func (p *Plugin) exchange(ctx context.Context, method string, request, response 
 	return p.decodeResponse(method, resp, b, response)
 }
 
+// errRequestFailed explains an error of the HTTP client.
+func (p *Plugin) errRequestFailed(method string, err error) error {
+	if _, untrusted := errors.AsType[*tls.CertificateVerificationError](err); untrusted {
+		return overlay.Errorf(overlay.Unavailable,
+			"failed to verify the certificate of plugin %s against %s: %w; renew it, or set CAFile in the plugin's JSON file to the CA that signed it",
+			p.Name, cmp.Or(p.caFile, "the system CAs"), err)
+	}
+	return p.errNoResponse(method, err)
+}
+
 // decodeResponse decodes a plugin's response. Network drivers report errors in Err, and IPAM
 // drivers in Error.
-func (p *Plugin) decodeResponse(method string, resp *http.Response, b []byte, response any) error {
+func (p *Plugin) decodeResponse(method string, resp *http.Response, body []byte, response any) error {
 	var failure struct{ Err, Error string }
-	decodeErr := json.Unmarshal(b, &failure)
+	decodeErr := json.Unmarshal(body, &failure)
 	reason := cmp.Or(failure.Err, failure.Error)
-	switch {
-	case reason != "":
-	case resp.StatusCode != http.StatusOK:
-		reason = resp.Status + " " + string(b)
-	case decodeErr == nil && response != nil:
-		decodeErr = json.Unmarshal(b, response)
+	if reason == "" && resp.StatusCode != http.StatusOK {
+		reason = resp.Status + " " + string(body)
 	}
 	if reason != "" {
-		return overlay.Errorf(overlay.Unsupported, "plugin %s rejected %s: %.300s", p.Name,
-			method, strings.Join(strings.Fields(reason), " "))
+		oneLine := strings.Join(strings.Fields(reason), " ")
+		return overlay.Errorf(overlay.Unsupported, "plugin %s rejected %s: %.300s", p.Name, method, oneLine)
 	}
-	if decodeErr != nil && response != nil {
+
+	if response == nil {
+		return nil
+	}
+	if decodeErr == nil {
+		decodeErr = json.Unmarshal(body, response)
+	}
+	if decodeErr != nil {
 		return overlay.Errorf(overlay.Internal,
 			"invalid response from plugin %s to %s: %w", p.Name, method, decodeErr)
 	}

@@ -101,7 +101,7 @@ func newPipePlugin(t *testing.T, answer http.HandlerFunc) *Plugin {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p.breaker = &circuitBreaker{since: map[string]time.Time{}}
+	p.breaker = &circuitBreaker{timedOutAt: map[string]time.Time{}}
 	l := pipeListener{make(chan net.Conn), make(chan struct{})}
 	p.http.Transport = &http.Transport{DisableKeepAlives: true, DialContext: func(context.Context, string, string) (net.Conn, error) {
 		client, server := net.Pipe()

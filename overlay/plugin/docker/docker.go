@@ -8,13 +8,7 @@ package docker
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
-	"fmt"
-	"io"
 	"log/slog"
-	"maps"
-	"net/http"
 	"net/netip"
 	"slices"
 	"sync"
@@ -86,35 +80,14 @@ type Node interface {
 	Endpoints(context.Context) ([]overlay.Endpoint, error)
 }
 
-// State is the driver's persistent state, mainly the mapping of Docker networks to heddle networks.
-type State struct {
-	V        int                          `json:"v"`
-	Networks map[string]overlay.NetworkID `json:"networks"` // by Docker network ID
-	// Pools is keyed by the first part of the engine's pool ID.
-	Pools   map[string]overlay.NetworkID `json:"pools"`
-	Pending map[string]PendingNetwork    `json:"making,omitempty"`
-	// Static lists the static addresses that containers have requested, oldest first. The engine
-	// requests them again each time a container starts.
-	Static map[overlay.NetworkID][]netip.Addr `json:"named,omitempty"`
-	// Released lists the addresses that were released shortly before the daemon stopped, oldest
-	// first.
-	Released []ReleasedAddress `json:"returned,omitempty"`
-}
-
-// Store persists the state on the node's disk.
-type Store interface {
-	SaveDocker(State) error
-	LoadDocker() (State, error)
-}
-
 // Driver serves the Docker engine's network and IPAM driver requests.
 type Driver struct {
 	node  Node
 	store Store
 	log   *slog.Logger
 
-	holdMu  sync.Mutex // serializes holdPorts
-	admitMu sync.Mutex // serializes admit
+	reservePortsMu sync.Mutex // serializes reservePorts
+	admitMu        sync.Mutex // serializes admit
 
 	mu        sync.Mutex // guards the fields below; not held during calls to node
 	state     State
@@ -123,18 +96,24 @@ type Driver struct {
 	released  []ReleasedAddress
 }
 
-// New returns a driver with the state loaded from s.
-func New(n Node, s Store, log *slog.Logger) (*Driver, error) {
-	state, err := s.LoadDocker()
+// New returns a driver with the state loaded from store.
+func New(node Node, store Store, log *slog.Logger) (*Driver, error) {
+	state, err := store.LoadDocker()
 	if err != nil {
 		return nil, err
 	}
 	for i := range state.Released {
 		state.Released[i].At = time.Now() // the host's downtime does not count
 	}
+
 	return &Driver{
-		node: n, store: s, log: log, state: state, pools: map[string]pool{},
-		endpoints: map[string]endpoint{}, released: state.Released,
+		node:      node,
+		store:     store,
+		log:       log,
+		state:     state,
+		pools:     map[string]pool{},
+		endpoints: map[string]endpoint{},
+		released:  state.Released,
 	}, nil
 }
 
@@ -143,126 +122,14 @@ func New(n Node, s Store, log *slog.Logger) (*Driver, error) {
 func (d *Driver) Close() {
 	d.mu.Lock()
 	d.expireReleased()
-	idle := len(d.released)+len(d.state.Released) == 0
+	nothingToSave := len(d.released)+len(d.state.Released) == 0
 	d.mu.Unlock()
-	if idle {
+	if nothingToSave {
 		return
 	}
-	err := d.change(func(s *State) { s.Released = slices.Clone(d.released) })
+
+	err := d.updateState(func(s *State) { s.Released = slices.Clone(d.released) })
 	if err != nil {
 		d.log.Warn("failed to save released addresses; restarted containers may swap addresses", "err", err)
 	}
-}
-
-// Handler serves both protocols.
-func (d *Driver) Handler() http.Handler {
-	m := http.NewServeMux()
-	handleStatic(m)
-	handle(d, m, "NetworkDriver.CreateNetwork", d.createNetwork)
-	handle(d, m, "NetworkDriver.DeleteNetwork", d.deleteNetwork)
-	handle(d, m, "NetworkDriver.CreateEndpoint", d.admitAndCreateEndpoint)
-	handle(d, m, "NetworkDriver.DeleteEndpoint", d.deleteEndpoint)
-	handle(d, m, "NetworkDriver.Join", d.join)
-	handle(d, m, "NetworkDriver.Leave", d.leave)
-	handle(d, m, "NetworkDriver.ProgramExternalConnectivity", d.publish)
-	handle(d, m, "NetworkDriver.RevokeExternalConnectivity", d.unpublish)
-	handle(d, m, "IpamDriver.RequestPool", d.requestPool)
-	handle(d, m, "IpamDriver.ReleasePool", d.releasePool)
-	handle(d, m, "IpamDriver.RequestAddress", d.requestAddress)
-	handle(d, m, "IpamDriver.ReleaseAddress", d.releaseAddress)
-	return m
-}
-
-// handleStatic registers the methods whose response does not depend on the request. Most of them
-// are called without a body.
-func handleStatic(m *http.ServeMux) {
-	for method, reply := range map[string]any{
-		"Plugin.Activate": map[string][]string{
-			"Implements": {"NetworkDriver", "IpamDriver"},
-		},
-		"NetworkDriver.GetCapabilities": map[string]string{
-			"Scope": "local", "ConnectivityScope": "global",
-		},
-		"NetworkDriver.EndpointOperInfo": map[string]struct{}{"Value": {}},
-		// These announce other engines, which heddle discovers itself.
-		"NetworkDriver.DiscoverNew":    struct{}{},
-		"NetworkDriver.DiscoverDelete": struct{}{},
-		"IpamDriver.GetCapabilities": map[string]bool{
-			"RequiresMACAddress": false, "RequiresRequestReplay": false,
-		},
-		"IpamDriver.GetDefaultAddressSpaces": map[string]string{
-			"LocalDefaultAddressSpace": addressSpace, "GlobalDefaultAddressSpace": addressSpace,
-		},
-	} {
-		m.HandleFunc("POST /"+method, func(w http.ResponseWriter, _ *http.Request) {
-			w.Header().Set("Content-Type", mediaType)
-			_ = json.NewEncoder(w).Encode(reply) // fails only if the client has disconnected
-		})
-	}
-}
-
-// handle registers one method. The engine shows errors to the user, prefixed with the method name.
-func handle[R any](
-	d *Driver, m *http.ServeMux, method string, do func(context.Context, R) (any, error),
-) {
-	m.HandleFunc("POST /"+method, func(w http.ResponseWriter, r *http.Request) {
-		ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
-		defer cancel()
-		ctx = context.WithValue(ctx, swarmKey{}, r.Header.Get(swarmHeader) != "")
-		begin := time.Now()
-		q, err := decode[R](http.MaxBytesReader(w, r.Body, maxBody))
-		var reply any
-		if err == nil {
-			reply, err = do(ctx, q)
-		}
-		w.Header().Set("Content-Type", mediaType)
-		if err != nil {
-			d.log.Info("Docker request failed", "method", method, "err", err)
-			reply = map[string]string{"Err": err.Error()}
-			// For some methods, the engine ignores Err if the status is 200.
-			w.WriteHeader(http.StatusInternalServerError)
-		}
-		d.log.Debug("handled Docker request", "method", method, "took", time.Since(begin))
-		_ = json.NewEncoder(w).Encode(reply)
-	})
-}
-
-// decode parses a request. It ignores unknown fields, which newer engines may send. An empty body
-// means that the engine is retrying an interrupted call, because it does not resend the body.
-func decode[R any](body io.Reader) (q R, err error) {
-	dec := json.NewDecoder(body)
-	if err = dec.Decode(&q); errors.Is(err, io.EOF) {
-		return q, overlay.Errorf(overlay.Unavailable,
-			"heddle was unavailable during this request, and Docker retried it with an empty body; run the command again")
-	}
-	if err == nil {
-		if _, more := dec.Token(); more != io.EOF {
-			err = errors.New("unexpected trailing data")
-		}
-	}
-	if err != nil {
-		return q, overlay.Errorf(overlay.Invalid,
-			"invalid request from Docker: %w", err)
-	}
-	return q, nil
-}
-
-// change applies f to a copy of the state, saves the copy, and makes it current.
-func (d *Driver) change(f func(*State)) error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	next := State{
-		V: 1, Networks: map[string]overlay.NetworkID{}, Pools: map[string]overlay.NetworkID{},
-		Pending: map[string]PendingNetwork{}, Static: map[overlay.NetworkID][]netip.Addr{},
-	}
-	maps.Copy(next.Networks, d.state.Networks)
-	maps.Copy(next.Pools, d.state.Pools)
-	maps.Copy(next.Pending, d.state.Pending)
-	maps.Copy(next.Static, d.state.Static)
-	f(&next)
-	if err := d.store.SaveDocker(next); err != nil {
-		return fmt.Errorf("failed to save Docker network state: %w", err)
-	}
-	d.state = next
-	return nil
 }

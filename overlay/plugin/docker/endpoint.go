@@ -37,44 +37,50 @@ type endpointRequest struct {
 	}
 }
 
-// createRequest is the only request that has the user's driver options, among the engine's own.
-type createRequest struct {
+// createEndpointRequest is the only request that has the user's driver options, among the engine's own.
+type createEndpointRequest struct {
 	endpointRequest
 	Options map[string]json.RawMessage
 }
 
-// parseEndpointOptions returns an endpoint with the given options. It skips those that are the
-// engine's business.
-func parseEndpointOptions(all map[string]json.RawMessage) (e endpoint, err error) {
+// parseEndpointOptions returns an endpoint with the given options. It skips those that are meant
+// for the engine.
+func parseEndpointOptions(options map[string]json.RawMessage) (e endpoint, err error) {
 	values := map[string]string{}
-	for key, raw := range all {
+	for key, raw := range options {
 		if strings.HasPrefix(key, "com.docker.") && key != optionIfname {
 			continue
 		}
 		var value string
 		if json.Unmarshal(raw, &value) != nil {
-			return e, overlay.Errorf(overlay.Invalid, "invalid request from Docker: endpoint option %.60q is not a string", key)
+			return e, overlay.Errorf(overlay.Invalid,
+				"invalid request from Docker: endpoint option %.60q is not a string", key)
 		}
 
-		switch {
-		case key != optionIfname && key != OptionMAC:
-			values[key] = value
-		case value == "":
-		case key == optionIfname:
-			e.prefix, err = prefixForName(value)
+		switch key {
+		case optionIfname:
+			if value != "" {
+				e.prefix, err = prefixForName(value)
+			}
+		case OptionMAC:
+			if value != "" {
+				err = e.request.MAC.UnmarshalText([]byte(value))
+			}
 		default:
-			err = e.request.MAC.UnmarshalText([]byte(value))
+			values[key] = value
 		}
 		if err != nil {
 			return e, err
 		}
 	}
+
 	err = plugin.SetOptions(&e.request, values, plugin.DriverOption)
 	return e, err
 }
 
-func (d *Driver) createEndpoint(_ context.Context, r createRequest) (any, error) {
-	id, known := d.networkOf(r.NetworkID)
+// createEndpoint remembers an endpoint's addresses and options until a container joins it.
+func (d *Driver) createEndpoint(_ context.Context, r createEndpointRequest) (any, error) {
+	id, known := d.NetworkOf(r.NetworkID)
 	if !known {
 		return nil, overlay.Errorf(overlay.NotFound,
 			"Docker network %.12s is not known to heddle; remove and recreate it", r.NetworkID)
@@ -82,43 +88,27 @@ func (d *Driver) createEndpoint(_ context.Context, r createRequest) (any, error)
 	if err := checkID("endpoint", r.EndpointID); err != nil {
 		return nil, err
 	}
+
 	e, err := parseEndpointOptions(r.Options)
 	if err != nil {
 		return nil, err
 	}
 	e.request.Network = string(id)
+	if err := e.setAddresses(r.Interface.Address, r.Interface.AddressIPv6); err != nil {
+		return nil, err
+	}
 
-	for _, a := range []struct {
-		text string
-		to   *netip.Addr
-	}{{r.Interface.Address, &e.request.IP}, {r.Interface.AddressIPv6, &e.request.IP6}} {
-		if a.text == "" {
-			continue
-		}
-		p, err := netip.ParsePrefix(a.text)
-		if err != nil {
-			return nil, overlay.Errorf(overlay.Invalid,
-				"invalid address %.60q: expected CIDR notation", a.text)
-		}
-		*a.to = p.Addr()
-	}
-	if !e.request.IP.IsValid() && !e.request.IP6.IsValid() {
-		return nil, overlay.Errorf(overlay.Invalid,
-			"the container has no address; create the Docker network with --ipam-driver heddle")
-	}
+	// The reply may set only fields that the request left empty.
 	reply := map[string]any{}
 	if r.Interface.MacAddress != "" {
 		if err := e.request.MAC.UnmarshalText([]byte(r.Interface.MacAddress)); err != nil {
 			return nil, err
 		}
-	} else if def, _ := d.node.Network(id); !def.HasNoMACs() {
-		// The reply may set only fields that the request left empty.
-		var random [6]byte
-		_, _ = rand.Read(random[:])
-		e.request.MAC = cmp.Or(e.request.MAC, overlay.MACFrom(random))
-		reply["Interface"] = map[string]string{"MacAddress": e.request.MAC.String()}
-	} else {
+	} else if network, _ := d.node.Network(id); network.HasNoMACs() {
 		e.request.MAC = overlay.MAC{}
+	} else {
+		e.request.MAC = cmp.Or(e.request.MAC, randomMAC())
+		reply["Interface"] = map[string]string{"MacAddress": e.request.MAC.String()}
 	}
 
 	d.mu.Lock()
@@ -131,59 +121,96 @@ func (d *Driver) createEndpoint(_ context.Context, r createRequest) (any, error)
 	return reply, nil
 }
 
+// setAddresses sets the addresses that the engine has assigned, of which one may be empty.
+func (e *endpoint) setAddresses(cidr4, cidr6 string) (err error) {
+	if e.request.IP, err = parseOptionalCIDR(cidr4); err != nil {
+		return err
+	}
+	if e.request.IP6, err = parseOptionalCIDR(cidr6); err != nil {
+		return err
+	}
+	if !e.request.IP.IsValid() && !e.request.IP6.IsValid() {
+		return overlay.Errorf(overlay.Invalid,
+			"the container has no address; create the Docker network with --ipam-driver heddle")
+	}
+	return nil
+}
+
+// parseOptionalCIDR parses an address in CIDR notation. It returns the zero address for "".
+func parseOptionalCIDR(cidr string) (netip.Addr, error) {
+	if cidr == "" {
+		return netip.Addr{}, nil
+	}
+	p, err := netip.ParsePrefix(cidr)
+	if err != nil {
+		return netip.Addr{}, overlay.Errorf(overlay.Invalid, "invalid address %.60q: expected CIDR notation", cidr)
+	}
+	return p.Addr(), nil
+}
+
+func randomMAC() overlay.MAC {
+	var random [6]byte
+	_, _ = rand.Read(random[:])
+	return overlay.MACFrom(random)
+}
+
 // join attaches a container whose namespace does not exist yet. The engine later moves the
 // interface into it.
 func (d *Driver) join(ctx context.Context, r endpointRequest) (any, error) {
 	d.mu.Lock()
 	e, created := d.endpoints[r.EndpointID]
 	d.mu.Unlock()
-	switch {
-	case !created:
+	if !created {
 		return nil, overlay.Errorf(overlay.NotFound,
 			"endpoint %.12s is not known to heddle, which may have restarted; start the container again", r.EndpointID)
-	case !path.IsAbs(r.SandboxKey) || strings.ContainsRune(r.SandboxKey, 0):
+	}
+	if !path.IsAbs(r.SandboxKey) || strings.ContainsRune(r.SandboxKey, 0) {
 		return nil, overlay.Errorf(overlay.Invalid,
-			"invalid container namespace %.60q from Docker: not an absolute path",
-			r.SandboxKey)
+			"invalid container namespace %.60q from Docker: not an absolute path", r.SandboxKey)
 	}
 
-	e.request.Name, e.request.Sandbox = "docker-"+r.EndpointID[:12], r.SandboxKey
+	e.request.Name = "docker-" + r.EndpointID[:12]
+	e.request.Sandbox = r.SandboxKey
 	e.request.Labels = map[string]string{LabelEndpoint: r.EndpointID}
-	reply, err := d.node.Attach(ctx, e.request)
+	attached, err := d.node.Attach(ctx, e.request)
 	if err != nil {
 		return nil, err
 	}
 
-	def, _ := d.node.Network(overlay.NetworkID(e.request.Network))
-	resp := joinReply{DisableGatewayService: true}
-	resp.InterfaceName.SrcName = reply.Endpoint.Interface
-	resp.InterfaceName.DstPrefix = cmp.Or(e.prefix, def.Labels[LabelInterfacePrefix], "eth")
-	if def.Internal {
-		return resp, nil
+	network, _ := d.node.Network(overlay.NetworkID(e.request.Network))
+	reply := joinReply{DisableGatewayService: true}
+	reply.InterfaceName.SrcName = attached.Endpoint.Interface
+	reply.InterfaceName.DstPrefix = cmp.Or(e.prefix, network.Labels[LabelInterfacePrefix], "eth")
+	if !network.Internal {
+		reply.addDefaultRoutes(network, e.request.IP, e.request.IP6)
 	}
-	for _, family := range []struct {
-		ip    netip.Addr
-		all   string
-		reply *string
-	}{{e.request.IP, "0.0.0.0/0", &resp.Gateway}, {e.request.IP6, "::/0", &resp.GatewayIPv6}} {
-		s, ok := def.SubnetOf(family.ip)
-		switch {
-		case ok && def.IsReachedByRoutes():
-			resp.StaticRoutes = append(resp.StaticRoutes,
-				staticRoute{Destination: family.all, RouteType: onLink})
-		case ok:
-			*family.reply = s.Gateway.String()
+	return reply, nil
+}
+
+// addDefaultRoutes adds a default route for each address that is in one of the network's subnets.
+func (j *joinReply) addDefaultRoutes(network overlay.Network, ip4, ip6 netip.Addr) {
+	add := func(ip netip.Addr, destination string, gateway *string) {
+		subnet, ok := network.SubnetOf(ip)
+		if !ok {
+			return
+		}
+		if network.IsReachedByRoutes() {
+			j.StaticRoutes = append(j.StaticRoutes, staticRoute{Destination: destination, RouteType: onLink})
+		} else {
+			*gateway = subnet.Gateway.String()
 		}
 	}
-	return resp, nil
+
+	add(ip4, "0.0.0.0/0", &j.Gateway)
+	add(ip6, "::/0", &j.GatewayIPv6)
 }
 
 // findEndpoint looks up an endpoint by its Docker ID, since its name may have changed.
 func (d *Driver) findEndpoint(
 	ctx context.Context, dockerID string,
 ) (e overlay.Endpoint, exists bool, err error) {
-	all, err := d.node.Endpoints(ctx)
-	for _, e := range all {
+	endpoints, err := d.node.Endpoints(ctx)
+	for _, e := range endpoints {
 		if e.Labels[LabelEndpoint] == dockerID {
 			return e, true, nil
 		}
@@ -191,24 +218,27 @@ func (d *Driver) findEndpoint(
 	return e, false, err
 }
 
+// leave detaches an endpoint. It succeeds if the endpoint is not attached.
 func (d *Driver) leave(ctx context.Context, r endpointRequest) (any, error) {
 	if r.EndpointID == "" {
-		return nil, overlay.Errorf(overlay.Invalid,
-			"invalid request from Docker: missing endpoint ID")
+		return nil, overlay.Errorf(overlay.Invalid, "invalid request from Docker: missing endpoint ID")
 	}
+
 	for {
 		e, exists, err := d.findEndpoint(ctx, r.EndpointID)
 		if err != nil || !exists {
 			return struct{}{}, err
 		}
+
 		var noGrace time.Duration // the container has exited or is being disconnected
 		_, err = d.node.Detach(ctx,
 			overlay.DetachRequest{Name: e.Name, Network: string(e.NetworkID), Grace: &noGrace})
 		if len(e.Publish) > 0 {
-			d.holdPorts(ctx)
+			d.reservePorts(ctx)
 		}
+
 		// NotFound means that the endpoint was renamed in the meantime, so look it up again.
-		if overlay.KindOf(err) != overlay.NotFound || err == nil {
+		if overlay.KindOf(err) != overlay.NotFound {
 			return struct{}{}, err
 		}
 	}
@@ -217,13 +247,16 @@ func (d *Driver) leave(ctx context.Context, r endpointRequest) (any, error) {
 // Release cleans up after a container that exited while heddle was unavailable. It detaches the
 // endpoint, and keeps the addresses for the next container that starts.
 func (d *Driver) Release(ctx context.Context, e overlay.Endpoint) error {
-	_, err := d.leave(ctx, endpointRequest{EndpointID: e.Labels[LabelEndpoint]})
+	if _, err := d.leave(ctx, endpointRequest{EndpointID: e.Labels[LabelEndpoint]}); err != nil {
+		return err
+	}
+
 	for _, p := range []netip.Prefix{e.IPv4, e.IPv6} {
-		if err == nil && p.IsValid() {
+		if p.IsValid() {
 			d.queueForReuse(e.NetworkID, p.Addr())
 		}
 	}
-	return err
+	return nil
 }
 
 // deleteEndpoint forgets an endpoint, and detaches it if leave has not already done so.
@@ -232,6 +265,7 @@ func (d *Driver) deleteEndpoint(ctx context.Context, r endpointRequest) (any, er
 	if err != nil {
 		return nil, err
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	delete(d.endpoints, r.EndpointID)

@@ -22,40 +22,46 @@ var interfacePrefix = regexp.MustCompile(`^[A-Za-z0-9_.-]{1,14}$`)
 // applyOptions sets a network's driver options, given by Docker's names or heddle's. It returns the
 // options that have no effect and are harmless to ignore. Unknown options are left to
 // NetworkSpec.Validate, which rejects them.
-func applyOptions(spec *overlay.NetworkSpec, given map[string]string) (ignored []string, err error) {
-	rest := map[string]string{}
-	for _, key := range slices.Sorted(maps.Keys(given)) {
-		value := given[key]
+func applyOptions(spec *overlay.NetworkSpec, options map[string]string) (ignored []string, err error) {
+	passed := map[string]string{}
+	for _, key := range slices.Sorted(maps.Keys(options)) {
+		value := options[key]
 		if key == "encrypted" {
 			spec.Encrypted = value != "false"
 			continue
 		}
+
 		name, fromDocker := strings.CutPrefix(key, optionPrefix)
 		if !fromDocker {
-			rest[key] = value
+			passed[key] = value
 			continue
 		}
+
 		if isBoolean(name) {
 			b, err := strconv.ParseBool(value)
 			if err != nil {
-				return nil, overlay.Errorf(overlay.Invalid, "invalid value %q for option %s; use true or false", value, key)
+				return nil, overlay.Errorf(overlay.Invalid,
+					"invalid value %q for option %s; use true or false", value, key)
 			}
 			value = strconv.FormatBool(b)
 		}
+
 		switch action, remedy := classifyOption(*spec, name, value); action {
 		case optionPassed:
-			rest[key] = value
+			passed[key] = value
 		case optionPrefixesInterfaces:
 			spec.Labels[LabelInterfacePrefix] = value
 		case optionIgnored:
 			ignored = append(ignored, name)
 		case optionRefused:
-			return nil, overlay.Errorf(overlay.Unsupported, "option %s=%q is not supported on heddle's %s networks; %s", key, value, spec.Driver, remedy)
-		case optionSatisfied:
+			return nil, overlay.Errorf(overlay.Unsupported,
+				"option %s=%q is not supported on heddle's %s networks; %s", key, value, spec.Driver, remedy)
+		case optionSatisfied: // nothing to do
 		}
 	}
-	if len(rest) > 0 {
-		spec.Options = overlay.Plain(spec.Driver, rest)
+
+	if len(passed) > 0 {
+		spec.Options = overlay.Plain(spec.Driver, passed)
 	}
 	return ignored, nil
 }
@@ -78,58 +84,90 @@ const (
 	optionRefused
 )
 
-// classifyOption decides on the option com.docker.network.NAME, and returns a remedy if it is refused.
+// classifyOption decides on the option com.docker.network.NAME. The remedy applies if it is refused.
 func classifyOption(spec overlay.NetworkSpec, name, value string) (_ optionAction, remedy string) {
-	bridge := spec.Driver == overlay.DriverBridge
-	choose := func(cond bool, yes, no optionAction) optionAction {
-		if cond {
-			return yes
-		}
-		return no
+	if spec.Driver == overlay.DriverBridge && slices.Contains(bridgeOptions, name) {
+		return optionPassed, ""
 	}
-	// These settings concern traffic that leaves the network, and an internal network has none.
-	refusedUnlessInternal := choose(spec.Internal, optionIgnored, optionRefused)
+
+	// Some settings concern traffic that leaves the network, and an internal network has none.
+	refusedUnlessInternal := optionRefused
+	if spec.Internal {
+		refusedUnlessInternal = optionIgnored
+	}
 	const useBridge = "remove it, or add the option driver=bridge for a single-host network"
 
 	switch name {
 	case "enable_ipv4": // Docker has already decided which subnets the network gets
-		return choose(spec.IPv4 == (value == "true"), optionSatisfied, optionIgnored), ""
+		return satisfiedIf(spec.IPv4 == (value == "true"), optionIgnored), ""
 	case "enable_ipv6":
-		return choose(spec.IPv6 == (value == "true"), optionSatisfied, optionIgnored), ""
+		return satisfiedIf(spec.IPv6 == (value == "true"), optionIgnored), ""
 	case "advertise_addr_nmsgs", "advertise_addr_ms": // Docker sends the announcements itself
 		return optionSatisfied, ""
 	case "driver.mtu":
-		return choose(value == "0", optionSatisfied, optionPassed), ""
-	case "container_iface_prefix":
-		if value == "" {
-			return optionSatisfied, ""
-		}
-		return choose(interfacePrefix.MatchString(value), optionPrefixesInterfaces, optionRefused), "use at most 14 letters, digits, dots, dashes and underscores"
-	case "driver.overlay.vxlanid_list", "bridge.default_bridge":
+		return satisfiedIf(value == "0", optionPassed), ""
+	case "driver.overlay.vxlanid_list", "bridge.default_bridge", "bridge.name":
 		return optionIgnored, ""
-	case "bridge.name":
-		return choose(bridge, optionPassed, optionIgnored), ""
 	case "bridge.enable_icc":
-		return choose(bridge, optionPassed, choose(value == "true", optionSatisfied, optionRefused)), useBridge
+		return satisfiedIf(value == "true", optionRefused), useBridge
+	case "host_ipv4", "host_ipv6":
+		return refusedUnlessInternal, useBridge
+
+	case "container_iface_prefix":
+		if interfacePrefix.MatchString(value) {
+			return optionPrefixesInterfaces, ""
+		}
+		return satisfiedIf(value == "", optionRefused), "use at most 14 letters, digits, dots, dashes and underscores"
+
 	case "bridge.enable_ip_masquerade":
 		if spec.IsOnHostSegment() { // which never masquerades
-			return choose(value == "false", optionSatisfied, optionIgnored), ""
+			return satisfiedIf(value == "false", optionIgnored), ""
 		}
-		return choose(value == "true", optionSatisfied, refusedUnlessInternal), "outgoing traffic is always masqueraded; make the network internal, or use the options driver=ipvlan and ipvlan_mode=l3 for routed addresses"
+		return satisfiedIf(value == "true", refusedUnlessInternal),
+			"outgoing traffic is always masqueraded; make the network internal, or use the options driver=ipvlan and ipvlan_mode=l3 for routed addresses"
+
 	case "bridge.host_binding_ipv4":
 		addr, err := netip.ParseAddr(value)
-		return choose(bridge, optionPassed, choose(err == nil && addr.IsUnspecified(), optionSatisfied, refusedUnlessInternal)), "give the address with each port instead, as in -p 127.0.0.1:8080:80"
-	case "host_ipv4", "host_ipv6":
-		return choose(bridge, optionPassed, refusedUnlessInternal), useBridge
+		return satisfiedIf(err == nil && addr.IsUnspecified(), refusedUnlessInternal),
+			"give the address with each port instead, as in -p 127.0.0.1:8080:80"
+
 	case "bridge.gateway_mode_ipv4", "bridge.gateway_mode_ipv6":
-		absent := strings.HasSuffix(name, "4") && !spec.IPv4 || strings.HasSuffix(name, "6") && !spec.IPv6
-		return choose(value == "nat", optionSatisfied, choose(absent, optionIgnored, refusedUnlessInternal)), "use nat, make the network internal, or use the options driver=ipvlan and ipvlan_mode=l3 for routed addresses"
+		hasFamily := spec.IPv6
+		if name == "bridge.gateway_mode_ipv4" {
+			hasFamily = spec.IPv4
+		}
+		if !hasFamily {
+			return satisfiedIf(value == "nat", optionIgnored), ""
+		}
+		return satisfiedIf(value == "nat", refusedUnlessInternal),
+			"use nat, make the network internal, or use the options driver=ipvlan and ipvlan_mode=l3 for routed addresses"
+
 	case "bridge.inhibit_ipv4":
-		return choose(value == "false", optionSatisfied, refusedUnlessInternal), "make the network internal, or use the option driver=macvlan for an external gateway"
+		return satisfiedIf(value == "false", refusedUnlessInternal),
+			"make the network internal, or use the option driver=macvlan for an external gateway"
+
 	case "bridge.trusted_host_interfaces":
-		return choose(value == "", optionSatisfied, refusedUnlessInternal), "containers cannot be reached by direct routing; use their published ports"
+		return satisfiedIf(value == "", refusedUnlessInternal),
+			"containers cannot be reached by direct routing; use their published ports"
 	}
-	return choose(strings.HasPrefix(name, "windowsshim."), optionIgnored, optionPassed), ""
+
+	if strings.HasPrefix(name, "windowsshim.") {
+		return optionIgnored, ""
+	}
+	return optionPassed, ""
+}
+
+// bridgeOptions are the options that only heddle's bridge driver implements.
+var bridgeOptions = []string{
+	"bridge.name", "bridge.enable_icc", "bridge.host_binding_ipv4", "host_ipv4", "host_ipv6",
+}
+
+// satisfiedIf returns optionSatisfied if the condition holds, and otherwise the given action.
+func satisfiedIf(condition bool, otherwise optionAction) optionAction {
+	if condition {
+		return optionSatisfied
+	}
+	return otherwise
 }
 
 // prefixForName returns the prefix from which Docker derives the interface name that an endpoint
@@ -137,7 +175,9 @@ func classifyOption(spec overlay.NetworkSpec, name, value string) (_ optionActio
 func prefixForName(name string) (string, error) {
 	prefix, ok := strings.CutSuffix(name, "0")
 	if !ok || !interfacePrefix.MatchString(prefix) {
-		return "", overlay.Errorf(overlay.Unsupported, "cannot name the interface %q (interface_name, %s): Docker lets a network plugin choose only a prefix, and appends 0; use a name such as lan0, or remove the setting", name, optionIfname)
+		return "", overlay.Errorf(overlay.Unsupported,
+			"cannot name the interface %q (interface_name, %s): Docker lets a network plugin choose only a prefix, and appends 0; use a name such as lan0, or remove the setting",
+			name, optionIfname)
 	}
 	return prefix, nil
 }

@@ -19,8 +19,8 @@ type PendingNetwork struct {
 
 // findCreated returns the heddle network that was created for a Docker network, or "".
 func (d *Driver) findCreated(ctx context.Context, dockerID string) (overlay.NetworkID, error) {
-	all, err := d.node.FetchNetworks(ctx)
-	for id, n := range all {
+	networks, err := d.node.FetchNetworks(ctx)
+	for id, n := range networks {
 		if n.Labels[LabelNetwork] == dockerID {
 			return id, nil
 		}
@@ -30,17 +30,17 @@ func (d *Driver) findCreated(ctx context.Context, dockerID string) (overlay.Netw
 
 // resumeCreate completes an interrupted network creation when the engine retries it.
 func (d *Driver) resumeCreate(
-	ctx context.Context, dockerID string, m PendingNetwork,
+	ctx context.Context, dockerID string, pending PendingNetwork,
 ) (id overlay.NetworkID, err error) {
 	if id, err = d.findCreated(ctx, dockerID); err != nil || id == "" {
 		return "", err
 	}
-	return id, d.saveMapping(dockerID, id, m.Pools)
+	return id, d.saveMapping(dockerID, id, pending.Pools)
 }
 
 // saveMapping records the heddle network that a Docker network and its pools map to.
 func (d *Driver) saveMapping(dockerID string, id overlay.NetworkID, pools []string) error {
-	return d.change(func(s *State) {
+	return d.updateState(func(s *State) {
 		delete(s.Pending, dockerID)
 		s.Networks[dockerID] = id
 		for _, ref := range pools {
@@ -51,14 +51,15 @@ func (d *Driver) saveMapping(dockerID string, id overlay.NetworkID, pools []stri
 }
 
 // RunCleanup runs until ctx is done. It removes networks whose creation was never confirmed to the
-// engine. It also updates the held ports when endpoints change without a call from the engine, such
-// as after a restart.
+// engine. It also updates the reserved ports when endpoints change without a call from the engine,
+// such as after a restart.
 func (d *Driver) RunCleanup(ctx context.Context) {
 	for retry := time.Second; ; retry = min(2*retry, pendingTimeout) {
 		wait := pendingTimeout
-		if !d.holdPorts(ctx) {
+		if !d.reservePorts(ctx) {
 			wait = retry
 		}
+
 		select {
 		case <-ctx.Done():
 			return
@@ -68,26 +69,27 @@ func (d *Driver) RunCleanup(ctx context.Context) {
 	}
 }
 
+// removeAbandoned removes the networks that have been pending for longer than pendingTimeout.
 func (d *Driver) removeAbandoned(ctx context.Context) {
 	d.mu.Lock()
-	pending := d.state.Pending // safe to read unlocked, because change copies the map
+	pending := d.state.Pending // safe to read unlocked, because updateState copies the map
 	d.mu.Unlock()
-	for dockerID, m := range pending {
-		if time.Since(m.Since) < pendingTimeout {
+
+	for dockerID, network := range pending {
+		if time.Since(network.Since) < pendingTimeout {
 			continue
 		}
+
 		id, err := d.findCreated(ctx, dockerID)
 		if err == nil && id != "" {
-			d.log.Info("removing a network whose creation was never confirmed to Docker",
-				"network", id)
+			d.log.Info("removing a network whose creation was never confirmed to Docker", "network", id)
 			err = d.node.RemoveNetwork(ctx, id)
 		}
 		if err == nil || overlay.KindOf(err) == overlay.NotFound {
-			err = d.change(func(s *State) { delete(s.Pending, dockerID) })
+			err = d.updateState(func(s *State) { delete(s.Pending, dockerID) })
 		}
 		if err != nil {
-			d.log.Warn("failed to remove an abandoned network; will retry", "docker", dockerID,
-				"err", err)
+			d.log.Warn("failed to remove an abandoned network; will retry", "docker", dockerID, "err", err)
 		}
 	}
 }

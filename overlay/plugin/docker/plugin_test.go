@@ -138,7 +138,7 @@ func TestBackoffAfterPluginTimeout(t *testing.T) {
 	if _, err := p.Find(t.Context(), "spec", "NetworkDriver"); err != nil {
 		t.Errorf("another plugin: %v", err)
 	}
-	p.breaker.since["byname"] = time.Now().Add(-backoffTime)
+	p.breaker.timedOutAt["byname"] = time.Now().Add(-backoffTime)
 	if _, err := p.Find(t.Context(), "byname", "NetworkDriver"); err != nil {
 		t.Errorf("the plugin was not retried after the backoff: %v", err)
 	}

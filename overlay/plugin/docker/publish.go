@@ -26,47 +26,64 @@ func (d *Driver) publish(ctx context.Context, r endpointRequest) (any, error) {
 		return nil, err
 	}
 	if len(ports) > 0 {
-		defer d.holdPorts(ctx)
+		defer d.reservePorts(ctx)
 	}
-	all, err := d.node.Endpoints(ctx)
+
+	endpoints, err := d.node.Endpoints(ctx)
 	if err != nil {
 		return nil, err
 	}
-	i := slices.IndexFunc(all, func(e overlay.Endpoint) bool {
+	i := slices.IndexFunc(endpoints, func(e overlay.Endpoint) bool {
 		return e.Labels[LabelEndpoint] == r.EndpointID
 	})
 	if i < 0 {
 		return nil, overlay.Errorf(overlay.NotFound,
 			"endpoint %.12s is not attached; start the container again", r.EndpointID)
 	}
-	e, has := all[i], [2]bool{}
-	split, v4 := r.Options.SplitGateways == true, e.IPv4.IsValid()
-	for _, other := range all {
-		if other.ID == e.ID || other.Namespace != e.Namespace || len(other.Publish) == 0 {
-			continue
-		}
-		if split { // the other endpoint may have published both families until now
-			if err := d.node.Publish(ctx, other.ID, ofFamily(other.Publish, !v4)); err != nil {
+	e := endpoints[i]
+
+	siblings := publishingSiblings(e, endpoints)
+	if r.Options.SplitGateways == true {
+		v4 := e.IPv4.IsValid()
+		ports = ofFamily(ports, v4)
+		for _, sibling := range siblings { // it may have published both families until now
+			if err := d.node.Publish(ctx, sibling.ID, ofFamily(sibling.Publish, !v4)); err != nil {
 				return nil, err
 			}
-			continue
 		}
-		for i, ip := range []netip.Prefix{other.IPv4, other.IPv6} {
-			has[i] = has[i] || ip.IsValid() && len(ofFamily(other.Publish, i == 0)) > 0
-		}
+	} else {
+		ports = ofRemainingFamily(ports, siblings)
 	}
-	switch {
-	case split:
-		ports = ofFamily(ports, v4)
-	case has == [2]bool{false, true}:
-		ports = ofFamily(ports, true)
-	case has == [2]bool{true, false}:
-		ports = ofFamily(ports, false)
-	}
+
 	if len(ports) == 0 && len(e.Publish) == 0 {
 		return struct{}{}, nil
 	}
 	return struct{}{}, d.node.Publish(ctx, e.ID, ports)
+}
+
+// publishingSiblings returns the other endpoints of e's container that have published ports.
+func publishingSiblings(e overlay.Endpoint, endpoints []overlay.Endpoint) (siblings []overlay.Endpoint) {
+	for _, other := range endpoints {
+		if other.ID != e.ID && other.Namespace == e.Namespace && len(other.Publish) > 0 {
+			siblings = append(siblings, other)
+		}
+	}
+	return siblings
+}
+
+// ofRemainingFamily restricts ports to one address family if the siblings publish exactly the other.
+func ofRemainingFamily(ports []overlay.Publish, siblings []overlay.Endpoint) []overlay.Publish {
+	hasIPv4 := slices.ContainsFunc(siblings, func(e overlay.Endpoint) bool {
+		return e.IPv4.IsValid() && len(ofFamily(e.Publish, true)) > 0
+	})
+	hasIPv6 := slices.ContainsFunc(siblings, func(e overlay.Endpoint) bool {
+		return e.IPv6.IsValid() && len(ofFamily(e.Publish, false)) > 0
+	})
+
+	if hasIPv4 == hasIPv6 {
+		return ports
+	}
+	return ofFamily(ports, !hasIPv4)
 }
 
 // ofFamily returns the ports restricted to host addresses of one family.
@@ -85,42 +102,49 @@ func ofFamily(ports []overlay.Publish, v4 bool) (out []overlay.Publish) {
 	return out
 }
 
+// unpublish removes an endpoint's published ports, if it has any.
 func (d *Driver) unpublish(ctx context.Context, r endpointRequest) (any, error) {
 	e, exists, err := d.findEndpoint(ctx, r.EndpointID)
 	if err != nil || !exists || len(e.Publish) == 0 {
 		return struct{}{}, err
 	}
-	defer d.holdPorts(ctx)
+	defer d.reservePorts(ctx)
 	return struct{}{}, d.node.Publish(ctx, e.ID, nil)
 }
 
+// protocolNames holds the protocols that ports can be published for, by IP protocol number.
+var protocolNames = map[int]string{6: "tcp", 17: "udp", 132: "sctp"}
+
 // parsePortMap converts the engine's port map, which lists each port of a range separately.
-func parsePortMap(all []portMap) (out []overlay.Publish, err error) {
-	for _, m := range all {
-		p := overlay.Publish{
-			Port: m.HostPort, Target: m.Port,
-			Proto: map[int]string{6: "tcp", 17: "udp", 132: "sctp"}[m.Proto],
-		}
+func parsePortMap(mappings []portMap) (ports []overlay.Publish, err error) {
+	for _, m := range mappings {
+		p := overlay.Publish{Port: m.HostPort, Target: m.Port, Proto: protocolNames[m.Proto]}
 		if p.Proto == "" {
 			return nil, overlay.Errorf(overlay.Unsupported,
 				"cannot publish port %d with IP protocol %d; use tcp, udp or sctp", m.Port, m.Proto)
 		}
 		if m.HostPortEnd > m.HostPort {
 			return nil, overlay.Errorf(overlay.Unsupported,
-				"cannot choose a host port for container port %d from %d-%d; specify one host port, or omit it to get any free port", m.Port, m.HostPort,
-				m.HostPortEnd)
+				"cannot choose a host port for container port %d from %d-%d; specify one host port, or omit it to get any free port",
+				m.Port, m.HostPort, m.HostPortEnd)
 		}
+
 		if m.HostIP != "" {
 			if p.Addr, err = overlay.ParseAddr("--publish", m.HostIP); err != nil {
 				return nil, err
 			}
 		}
-		out = append(out, p)
+		ports = append(ports, p)
 	}
-	slices.SortStableFunc(out, func(a, b overlay.Publish) int {
-		return cmp.Or(cmp.Compare(a.Proto, b.Proto), a.Addr.Compare(b.Addr),
-			cmp.Compare(a.Target, b.Target), cmp.Compare(a.Port, b.Port))
+
+	slices.SortStableFunc(ports, func(a, b overlay.Publish) int {
+		return cmp.Or(
+			cmp.Compare(a.Proto, b.Proto),
+			a.Addr.Compare(b.Addr),
+			cmp.Compare(a.Target, b.Target),
+			cmp.Compare(a.Port, b.Port),
+		)
 	})
-	out = overlay.Ranges(out)
-	return out, overlay.ValidatePublish(out, "")
+	ports = overlay.Ranges(ports)
+	return ports, overlay.ValidatePublish(ports, "")
 }

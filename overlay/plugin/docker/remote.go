@@ -53,43 +53,50 @@ func (p *Plugin) CreateNetwork(ctx context.Context, n overlay.Network) error {
 		options[k] = v
 	}
 	r := networkRequest{
-		NetworkID: string(n.ID), Options: map[string]any{"com.docker.network.generic": options},
+		NetworkID: string(n.ID),
+		Options:   map[string]any{"com.docker.network.generic": options},
 	}
 	if n.Internal {
 		r.Options["com.docker.network.internal"] = true
 	}
+
 	for _, s := range n.Subnets {
-		a := addressData{
-			AddressSpace: addressSpace, Pool: s.Prefix.String(),
-			Gateway: netip.PrefixFrom(s.Gateway, s.Prefix.Bits()).String(),
-		}
-		for name, ip := range s.Aux {
-			if a.AuxAddresses == nil {
-				a.AuxAddresses = map[string]string{}
-			}
-			a.AuxAddresses[name] = netip.PrefixFrom(ip, s.Prefix.Bits()).String()
-		}
-		if s.Prefix.Addr().Is4() {
-			r.IPv4Data = append(r.IPv4Data, a)
+		if isIPv4(s) {
+			r.IPv4Data = append(r.IPv4Data, addressDataOf(s))
 		} else {
-			r.IPv6Data = append(r.IPv6Data, a)
+			r.IPv6Data = append(r.IPv6Data, addressDataOf(s))
 		}
 	}
-	_, err := create(ctx, p, "NetworkDriver.CreateNetwork", r,
-		func(struct{}) { _ = p.DeleteNetwork(context.WithoutCancel(ctx), n.ID) })
+
+	undo := func(struct{}) { _ = p.DeleteNetwork(context.WithoutCancel(ctx), n.ID) }
+	_, err := create(ctx, p, "NetworkDriver.CreateNetwork", r, undo)
 	return err
+}
+
+// addressDataOf describes a subnet as the engine would.
+func addressDataOf(s overlay.Subnet) addressData {
+	data := addressData{
+		AddressSpace: addressSpace,
+		Pool:         s.Prefix.String(),
+		Gateway:      netip.PrefixFrom(s.Gateway, s.Prefix.Bits()).String(),
+	}
+	for name, ip := range s.Aux {
+		if data.AuxAddresses == nil {
+			data.AuxAddresses = map[string]string{}
+		}
+		data.AuxAddresses[name] = netip.PrefixFrom(ip, s.Prefix.Bits()).String()
+	}
+	return data
 }
 
 // DeleteNetwork deletes a network from the driver.
 func (p *Plugin) DeleteNetwork(ctx context.Context, id overlay.NetworkID) error {
-	return p.call(ctx, "NetworkDriver.DeleteNetwork", networkID{string(id)}, nil)
+	return p.call(ctx, "NetworkDriver.DeleteNetwork", deleteNetworkRequest{NetworkID: string(id)}, nil)
 }
 
 // Join creates and joins an endpoint, and returns its interface. On failure, the endpoint does not
 // remain in the driver.
-func (p *Plugin) Join(
-	ctx context.Context, id overlay.NetworkID, e Endpoint,
-) (i Interface, err error) {
+func (p *Plugin) Join(ctx context.Context, id overlay.NetworkID, e Endpoint) (Interface, error) {
 	r := endpointRequest{NetworkID: string(id), EndpointID: string(e.ID), SandboxKey: e.Namespace}
 	r.Interface.MacAddress = e.MAC.String()
 	for _, a := range e.Addrs {
@@ -99,63 +106,76 @@ func (p *Plugin) Join(
 			r.Interface.AddressIPv6 = a.String()
 		}
 	}
+
+	// Errors during a cleanup are dropped, because the first error is more useful.
 	cleanupCtx := context.WithoutCancel(ctx)
-	deleteEndpoint := func() { _ = p.DeleteEndpoint(cleanupCtx, id, e.ID) } // the first error is more useful
-	leave := func() { _ = p.Leave(cleanupCtx, id, e.ID); deleteEndpoint() }
-	if _, err := create(ctx, p, "NetworkDriver.CreateEndpoint", r, func(struct{}) {
-		deleteEndpoint()
-	}); err != nil {
-		return i, err
+	undoCreate := func() { _ = p.DeleteEndpoint(cleanupCtx, id, e.ID) }
+	undoJoin := func() {
+		_ = p.Leave(cleanupCtx, id, e.ID)
+		undoCreate()
 	}
-	j, err := create(ctx, p, "NetworkDriver.Join", r, func(joinReply) { leave() })
+
+	_, err := create(ctx, p, "NetworkDriver.CreateEndpoint", r, func(struct{}) { undoCreate() })
 	if err != nil {
-		deleteEndpoint()
-		return i, err
+		return Interface{}, err
 	}
-	if i, err = p.parseJoinReply(j); err != nil {
-		leave()
+	reply, err := create(ctx, p, "NetworkDriver.Join", r, func(joinReply) { undoJoin() })
+	if err != nil {
+		undoCreate()
+		return Interface{}, err
 	}
-	return i, err
+
+	iface, err := p.parseJoinReply(reply)
+	if err != nil {
+		undoJoin()
+	}
+	return iface, err
 }
 
 // parseJoinReply validates and converts a driver's response to Join.
-func (p *Plugin) parseJoinReply(j joinReply) (i Interface, err error) {
-	i = Interface{Link: j.InterfaceName.SrcName, Prefix: j.InterfaceName.DstPrefix}
-	if i.Link == "" {
-		return i, overlay.Errorf(overlay.Internal,
+func (p *Plugin) parseJoinReply(reply joinReply) (Interface, error) {
+	iface := Interface{Link: reply.InterfaceName.SrcName, Prefix: reply.InterfaceName.DstPrefix}
+	if iface.Link == "" {
+		return iface, overlay.Errorf(overlay.Internal,
 			"plugin %s returned no interface for the workload; check its log", p.Name)
 	}
-	route := func(to, via string) error {
-		var r Route
-		if r.Prefix, err = netip.ParsePrefix(to); err == nil && via != "" {
-			r.Via, err = netip.ParseAddr(via)
-		}
-		if err != nil {
-			return overlay.Errorf(overlay.Internal,
-				"plugin %s returned an invalid route to %.60q via %.60q: %w", p.Name, to, via,
-				err)
-		}
-		i.Routes = append(i.Routes, r)
-		return nil
-	}
-	for _, s := range j.StaticRoutes {
-		via := s.NextHop
-		if s.RouteType == onLink {
+
+	for _, static := range reply.StaticRoutes {
+		via := static.NextHop
+		if static.RouteType == onLink {
 			via = ""
 		}
-		if err := route(s.Destination, via); err != nil {
-			return i, err
+		route, err := p.parseRoute(static.Destination, via)
+		if err != nil {
+			return iface, err
 		}
+		iface.Routes = append(iface.Routes, route)
 	}
-	for to, via := range map[string]string{"0.0.0.0/0": j.Gateway, "::/0": j.GatewayIPv6} {
+
+	for destination, via := range map[string]string{"0.0.0.0/0": reply.Gateway, "::/0": reply.GatewayIPv6} {
 		if via == "" {
 			continue
 		}
-		if err := route(to, via); err != nil {
-			return i, err
+		route, err := p.parseRoute(destination, via)
+		if err != nil {
+			return iface, err
 		}
+		iface.Routes = append(iface.Routes, route)
 	}
-	return i, nil
+	return iface, nil
+}
+
+// parseRoute parses a route from a driver. It is on-link if via is empty.
+func (p *Plugin) parseRoute(destination, via string) (r Route, err error) {
+	r.Prefix, err = netip.ParsePrefix(destination)
+	if err == nil && via != "" {
+		r.Via, err = netip.ParseAddr(via)
+	}
+	if err != nil {
+		return r, overlay.Errorf(overlay.Internal,
+			"plugin %s returned an invalid route to %.60q via %.60q: %w", p.Name, destination, via, err)
+	}
+	return r, nil
 }
 
 // Leave notifies the driver that a workload has left its endpoint.

@@ -9,13 +9,13 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// RequestPool requests a subnet from an IPAM driver: s, or any subnet of the family if s.Prefix is
-// zero. It also reserves the gateway and auxiliary addresses, and returns the driver's pool ID and
-// the subnet. On failure, it releases everything that it reserved.
+// RequestPool requests a subnet from an IPAM driver, or any subnet of the family if requested.Prefix
+// is zero. It also reserves the gateway and auxiliary addresses, and returns the driver's pool ID
+// and the subnet. On failure, it releases everything that it reserved.
 func (p *Plugin) RequestPool(
-	s overlay.Subnet, v4 bool, options map[string]string,
+	requested overlay.Subnet, v4 bool, options map[string]string,
 ) (pool string, subnet overlay.Subnet, err error) {
-	reply, err := p.pool(s, v4, options)
+	reply, err := p.requestPool(requested, v4, options)
 	if err != nil {
 		return "", subnet, err
 	}
@@ -24,40 +24,45 @@ func (p *Plugin) RequestPool(
 			_ = p.ReleasePool(reply.PoolID, subnet) // the first error is more useful
 		}
 	}()
-	subnet.Range = s.Range
-	if subnet.Prefix, err = netip.ParsePrefix(reply.Pool); err != nil ||
-		subnet.Prefix.Addr().Is4() != v4 {
+
+	subnet.Range = requested.Range
+	subnet.Prefix, err = netip.ParsePrefix(reply.Pool)
+	if err != nil || isIPv4(subnet) != v4 {
 		return "", subnet, overlay.Errorf(overlay.Internal,
 			"plugin %s returned %.60q, which is not a subnet of the requested family; check its log", p.Name, reply.Pool)
 	}
-	if gateway := reply.Data[gatewayType]; gateway != "" && !s.Gateway.IsValid() {
-		subnet.Gateway, err = p.addr(gateway)
+
+	if gateway := reply.Data[gatewayType]; gateway != "" && !requested.Gateway.IsValid() {
+		subnet.Gateway, err = p.parseAddr(gateway)
 	} else {
-		subnet.Gateway, err = p.request(reply.PoolID, s.Gateway,
-			map[string]string{addressType: gatewayType})
+		subnet.Gateway, err = p.requestGateway(reply.PoolID, requested.Gateway)
 	}
-	for name, aux := range s.Aux {
-		if err != nil {
-			break
-		}
+	if err != nil {
+		return reply.PoolID, subnet, err
+	}
+
+	for name, aux := range requested.Aux {
 		if subnet.Aux == nil {
 			subnet.Aux = map[string]netip.Addr{}
 		}
-		if aux, err = p.request(reply.PoolID, aux, nil); err == nil {
-			subnet.Aux[name] = aux
+		aux, err = p.requestAddress(reply.PoolID, aux, nil)
+		if err != nil {
+			return reply.PoolID, subnet, err
 		}
+		subnet.Aux[name] = aux
 	}
-	return reply.PoolID, subnet, err
+	return reply.PoolID, subnet, nil
 }
 
-// pool calls RequestPool in the driver's default local address space.
-func (p *Plugin) pool(
+// requestPool calls RequestPool in the driver's default local address space.
+func (p *Plugin) requestPool(
 	s overlay.Subnet, v4 bool, options map[string]string,
 ) (reply poolReply, err error) {
 	var spaces struct{ LocalDefaultAddressSpace string }
 	if err := p.callIPAM("GetDefaultAddressSpaces", nil, &spaces); err != nil {
 		return reply, err
 	}
+
 	r := poolRequest{AddressSpace: spaces.LocalDefaultAddressSpace, Options: options, V6: !v4}
 	if s.Prefix.IsValid() {
 		r.Pool = s.Prefix.String()
@@ -65,8 +70,9 @@ func (p *Plugin) pool(
 	if s.Range.IsValid() {
 		r.SubPool = s.Range.String()
 	}
-	return create(context.Background(), p, "IpamDriver.RequestPool", r,
-		func(late poolReply) { _ = p.release("ReleasePool", poolID{late.PoolID}) })
+
+	undo := func(late poolReply) { _ = p.release("ReleasePool", releasePoolRequest{PoolID: late.PoolID}) }
+	return create(context.Background(), p, "IpamDriver.RequestPool", r, undo)
 }
 
 // ReleasePool releases a subnet with its gateway and auxiliary addresses.
@@ -81,7 +87,7 @@ func (p *Plugin) ReleasePool(pool string, s overlay.Subnet) error {
 			return err
 		}
 	}
-	return p.release("ReleasePool", poolID{pool})
+	return p.release("ReleasePool", releasePoolRequest{PoolID: pool})
 }
 
 // Capabilities are the optional protocol features that an IPAM driver requires.
@@ -102,7 +108,7 @@ func (p *Plugin) RequestAddress(
 	if p.capabilities.RequiresMACAddress && !mac.IsZero() {
 		options = map[string]string{macOption: mac.String()}
 	}
-	return p.request(pool, requested, options)
+	return p.requestAddress(pool, requested, options)
 }
 
 // Replay repeats the allocations from before a daemon restart, if the IPAM driver requires that: a
@@ -114,21 +120,20 @@ func (p *Plugin) Replay(
 	if !p.capabilities.RequiresRequestReplay {
 		return pool, nil
 	}
-	refused := func(err error) bool { return overlay.KindOf(err) == overlay.Unsupported }
-	reply, err := p.pool(s, s.Prefix.Addr().Is4(), options)
-	if err != nil && !refused(err) {
+
+	reply, err := p.requestPool(s, isIPv4(s), options)
+	if ignoreRejection(err) != nil {
 		return pool, err
 	}
 	if err == nil {
 		pool = reply.PoolID
 	}
-	if _, err = p.request(pool, s.Gateway, map[string]string{
-		addressType: gatewayType,
-	}); err != nil && !refused(err) {
+
+	if _, err := p.requestGateway(pool, s.Gateway); ignoreRejection(err) != nil {
 		return pool, err
 	}
 	for _, a := range slices.Concat(slices.Collect(maps.Values(s.Aux)), allocated) {
-		if _, err := p.request(pool, a, nil); err != nil && !refused(err) {
+		if _, err := p.requestAddress(pool, a, nil); ignoreRejection(err) != nil {
 			return pool, err
 		}
 	}
@@ -143,10 +148,15 @@ func (p *Plugin) ReleaseAddress(pool string, a netip.Addr) error {
 // release calls a Release method. A rejection counts as success, because it means that the driver
 // does not have the resource and would reject every retry.
 func (p *Plugin) release(method string, request any) error {
-	if err := p.callIPAM(method, request, nil); overlay.KindOf(err) != overlay.Unsupported {
-		return err
+	return ignoreRejection(p.callIPAM(method, request, nil))
+}
+
+// ignoreRejection returns nil if err means that the plugin has responded with an error.
+func ignoreRejection(err error) error {
+	if overlay.KindOf(err) == overlay.Unsupported {
+		return nil
 	}
-	return nil
+	return err
 }
 
 // callIPAM calls an IPAM driver method. It cannot be canceled, because an allocation must be known
@@ -155,27 +165,33 @@ func (p *Plugin) callIPAM(method string, request, response any) error {
 	return p.call(context.Background(), "IpamDriver."+method, request, response)
 }
 
-func (p *Plugin) request(
+func (p *Plugin) requestGateway(pool string, requested netip.Addr) (netip.Addr, error) {
+	return p.requestAddress(pool, requested, map[string]string{addressType: gatewayType})
+}
+
+func (p *Plugin) requestAddress(
 	pool string, requested netip.Addr, options map[string]string,
 ) (netip.Addr, error) {
 	r := addressRequest{PoolID: pool, Options: options}
 	if requested.IsValid() {
 		r.Address = requested.String()
 	}
-	type given struct{ Address string }
-	reply, err := create(context.Background(), p, "IpamDriver.RequestAddress", r, func(late given) {
-		if a, err := p.addr(late.Address); err == nil {
+
+	type addressReply struct{ Address string }
+	undo := func(late addressReply) {
+		if a, err := p.parseAddr(late.Address); err == nil {
 			_ = p.ReleaseAddress(pool, a)
 		}
-	})
+	}
+	reply, err := create(context.Background(), p, "IpamDriver.RequestAddress", r, undo)
 	if err != nil {
 		return netip.Addr{}, err
 	}
-	return p.addr(reply.Address)
+	return p.parseAddr(reply.Address)
 }
 
-// addr parses an address in CIDR notation.
-func (p *Plugin) addr(s string) (netip.Addr, error) {
+// parseAddr parses an address in CIDR notation.
+func (p *Plugin) parseAddr(s string) (netip.Addr, error) {
 	a, err := netip.ParsePrefix(s)
 	if err != nil {
 		return netip.Addr{}, overlay.Errorf(overlay.Internal,

@@ -23,23 +23,27 @@ func IsSwarmRequest(ctx context.Context) bool { return ctx.Value(swarmKey{}) == 
 // Swarm accepts only managed plugins. It answers the requests that the engine makes only once, at
 // startup, even if the daemon is down.
 func Forwarder(socket string) http.Handler {
-	m := http.NewServeMux()
-	handleStatic(m)
-	m.Handle("/", &httputil.ReverseProxy{
+	mux := http.NewServeMux()
+	handleStatic(mux)
+	mux.Handle("/", &httputil.ReverseProxy{
 		// Keep-alives are disabled so that no connection outlives a daemon restart.
 		Transport: &http.Transport{DialContext: httpjson.Unix(socket), DisableKeepAlives: true},
 		Rewrite: func(r *httputil.ProxyRequest) {
-			r.Out.URL.Scheme, r.Out.URL.Host, r.Out.Host = "http", "heddle", ""
+			r.Out.URL.Scheme = "http"
+			r.Out.URL.Host = "heddle"
+			r.Out.Host = ""
 			r.Out.Header.Set(swarmHeader, "1")
 		},
 		ErrorHandler: func(w http.ResponseWriter, _ *http.Request, _ error) {
+			const message = "cannot connect to the heddle daemon at " + DefaultSocket +
+				"; start it with `systemctl start heddle`"
 			w.WriteHeader(http.StatusInternalServerError)
-			_ = json.NewEncoder(w).Encode(map[string]string{"Err": "cannot connect to the heddle daemon at " +
-				DefaultSocket + "; start it with `systemctl start heddle`"})
+			_ = json.NewEncoder(w).Encode(map[string]string{"Err": message})
 		},
 	})
-	return m
+	return mux
 }
 
 // errCreatedBySwarm rejects a Swarm network that does not refer to an existing heddle network.
-var errCreatedBySwarm = overlay.Errorf(overlay.Unsupported, "Swarm cannot create heddle networks; run `heddle swarm install --network NAME` on each host and use NAME-swarm as an external network, or use `heddle service create` instead of Swarm")
+var errCreatedBySwarm = overlay.Errorf(overlay.Unsupported,
+	"Swarm cannot create heddle networks; run `heddle swarm install --network NAME` on each host and use NAME-swarm as an external network, or use `heddle service create` instead of Swarm")

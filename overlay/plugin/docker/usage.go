@@ -30,44 +30,51 @@ func IsBookkeeping(key string) bool {
 	}, key)
 }
 
-// SupersedeNetwork removes a network that was created again with other settings, and gives its policy to
-// the new one. It returns an error of kind InUse if the old one has to stay.
+// SupersedeNetwork removes a network that was created again with other settings, and gives its
+// policy to the new one. It returns an error of kind InUse if the old one has to stay.
 func (d *Driver) SupersedeNetwork(ctx context.Context, old, next overlay.NetworkID) error {
 	return d.removeIfUnused(ctx, old, next)
 }
 
 // removeIfUnused ends this host's use of a network, and removes the network if it was created
 // through Docker, no other host needs it, and no setting would be lost. Otherwise it returns an
-// error of kind InUse. The heir, if any, inherits its policy.
-func (d *Driver) removeIfUnused(ctx context.Context, id, heir overlay.NetworkID) error {
+// error of kind InUse. The successor, if any, inherits its policy.
+func (d *Driver) removeIfUnused(ctx context.Context, id, successor overlay.NetworkID) error {
 	n, known := d.node.Network(id)
 	if !known {
 		return nil
 	}
 	if n.Labels[LabelNetwork] == "" {
-		return overlay.Errorf(overlay.InUse, "network %s was not created through Docker, so only `heddle network rm %s` removes it", n.Name, n.Name)
+		return overlay.Errorf(overlay.InUse,
+			"network %s was not created through Docker, so only `heddle network rm %s` removes it", n.Name, n.Name)
 	}
-	var err error
-	if n.Scope() == overlay.ScopeCluster {
-		err = d.checkUnused(ctx, n)
-	}
-	if err == nil {
-		err = d.preserveSettings(ctx, id, heir)
-	}
-	if err == nil {
-		err = d.node.RemoveNetwork(ctx, id)
-	}
-	if kind := overlay.KindOf(err); kind == overlay.NotFound {
+
+	err := d.checkAndRemove(ctx, n, successor)
+	switch overlay.KindOf(err) {
+	case overlay.NotFound:
 		return nil
-	} else if kind == overlay.Denied { // only a manager may remove it
+	case overlay.Denied: // only a manager may remove it
 		return overlay.Errorf(overlay.InUse, "%w", err)
 	}
 	return err
 }
 
+// checkAndRemove removes a network unless another host uses it or a setting would be lost.
+func (d *Driver) checkAndRemove(ctx context.Context, n overlay.Network, successor overlay.NetworkID) error {
+	if n.Scope() == overlay.ScopeCluster {
+		if err := d.checkUnused(ctx, n); err != nil {
+			return err
+		}
+	}
+	if err := d.preserveSettings(ctx, n.ID, successor); err != nil {
+		return err
+	}
+	return d.node.RemoveNetwork(ctx, n.ID)
+}
+
 // preserveSettings returns an error if removing a network would lose what was added to it with heddle.
 // It asks the managers, because a change may not have reached this node yet.
-func (d *Driver) preserveSettings(ctx context.Context, id, heir overlay.NetworkID) error {
+func (d *Driver) preserveSettings(ctx context.Context, id, successor overlay.NetworkID) error {
 	n, err := d.node.FetchNetwork(ctx, id)
 	if err != nil {
 		return err
@@ -77,15 +84,19 @@ func (d *Driver) preserveSettings(ctx context.Context, id, heir overlay.NetworkI
 		return nil // at most, it has a copy of the policy of a network that it failed to supersede
 	}
 
-	added, hasPolicy := addedSettings(n), n.Policy != overlay.PolicySummary{}
-	if hasPolicy && len(added) == 0 && heir != "" {
-		return d.node.CopyPolicy(ctx, id, heir)
+	added := addedSettings(n)
+	hasPolicy := n.Policy != overlay.PolicySummary{}
+	if hasPolicy && len(added) == 0 && successor != "" {
+		return d.node.CopyPolicy(ctx, id, successor)
 	}
+
 	if hasPolicy {
 		added = append(added, "policy")
 	}
 	if len(added) > 0 {
-		return overlay.Errorf(overlay.InUse, "network %s has settings that Docker cannot restore (%s), so only `heddle network rm %[1]s` removes it", n.Name, strings.Join(added, ", "))
+		return overlay.Errorf(overlay.InUse,
+			"network %s has settings that Docker cannot restore (%s), so only `heddle network rm %[1]s` removes it",
+			n.Name, strings.Join(added, ", "))
 	}
 	return nil
 }
@@ -94,10 +105,12 @@ func (d *Driver) preserveSettings(ctx context.Context, id, heir overlay.NetworkI
 // network at the same time, at least one therefore sees no other user.
 func (d *Driver) checkUnused(ctx context.Context, n overlay.Network) error {
 	self, _ := d.node.Self()
-	labels, err := d.node.UpdateNetwork(ctx, n.ID, overlay.NetworkUpdate{DropLabels: []string{UsageLabel(self)}})
+	update := overlay.NetworkUpdate{DropLabels: []string{UsageLabel(self)}}
+	labels, err := d.node.UpdateNetwork(ctx, n.ID, update)
 	if err != nil {
 		return err
 	}
+
 	var names []string
 	for node, name := range OtherUsers(labels, self) {
 		if !d.node.Removed(node) {

@@ -12,7 +12,7 @@ import (
 // created through Docker. Docker could not create the network again with them.
 const LabelChanged = "docker.changed"
 
-// The words in LabelChanged.
+// The kinds of settings in LabelChanged.
 const (
 	ChangedLabels    = "labels"
 	ChangedMulticast = "multicast"
@@ -31,14 +31,16 @@ func RecordChange(labels map[string]string, u overlay.NetworkUpdate) overlay.Net
 	if labels[LabelNetwork] == "" || slices.Contains(u.DropLabels, LabelChanged) {
 		return u
 	}
-	kinds := strings.Fields(labels[LabelChanged])
-	for kind, changes := range map[string]bool{
+
+	isChanged := map[string]bool{
 		ChangedLabels:    len(u.Labels) > 0,
 		ChangedMulticast: u.Multicast != overlay.MulticastUpdate{},
 		ChangedParents:   len(u.Parents) > 0,
 		ChangedSubnets:   len(u.Subnets) > 0,
-	} {
-		if changes && !slices.Contains(kinds, kind) {
+	}
+	kinds := strings.Fields(labels[LabelChanged])
+	for kind, changed := range isChanged {
+		if changed && !slices.Contains(kinds, kind) {
 			kinds = append(kinds, kind)
 		}
 	}
@@ -47,9 +49,9 @@ func RecordChange(labels map[string]string, u overlay.NetworkUpdate) overlay.Net
 	}
 
 	slices.Sort(kinds)
-	set := map[string]string{LabelChanged: strings.Join(kinds, " ")}
-	maps.Copy(set, u.Labels)
-	u.Labels = set
+	updated := map[string]string{LabelChanged: strings.Join(kinds, " ")}
+	maps.Copy(updated, u.Labels)
+	u.Labels = updated
 	return u
 }
 
@@ -69,6 +71,6 @@ func ProvisionalName(dockerID string) string { return "docker-" + dockerID[:min(
 
 // IsUnnamed reports whether a network that was created through Docker still has its provisional name.
 func IsUnnamed(n overlay.Network) bool {
-	from := n.Labels[LabelNetwork]
-	return from != "" && n.Name == ProvisionalName(from)
+	dockerID := n.Labels[LabelNetwork]
+	return dockerID != "" && n.Name == ProvisionalName(dockerID)
 }

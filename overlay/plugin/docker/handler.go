@@ -1,0 +1,109 @@
+package docker
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"net/http"
+	"time"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// Handler serves both protocols.
+func (d *Driver) Handler() http.Handler {
+	mux := http.NewServeMux()
+	handleStatic(mux)
+	handle(d, mux, "NetworkDriver.CreateNetwork", d.createNetwork)
+	handle(d, mux, "NetworkDriver.DeleteNetwork", d.deleteNetwork)
+	handle(d, mux, "NetworkDriver.CreateEndpoint", d.admitAndCreateEndpoint)
+	handle(d, mux, "NetworkDriver.DeleteEndpoint", d.deleteEndpoint)
+	handle(d, mux, "NetworkDriver.Join", d.join)
+	handle(d, mux, "NetworkDriver.Leave", d.leave)
+	handle(d, mux, "NetworkDriver.ProgramExternalConnectivity", d.publish)
+	handle(d, mux, "NetworkDriver.RevokeExternalConnectivity", d.unpublish)
+	handle(d, mux, "IpamDriver.RequestPool", d.requestPool)
+	handle(d, mux, "IpamDriver.ReleasePool", d.releasePool)
+	handle(d, mux, "IpamDriver.RequestAddress", d.requestAddress)
+	handle(d, mux, "IpamDriver.ReleaseAddress", d.releaseAddress)
+	return mux
+}
+
+// handleStatic registers the methods whose response does not depend on the request. Most of them
+// are called without a body.
+func handleStatic(mux *http.ServeMux) {
+	replies := map[string]any{
+		"Plugin.Activate": map[string][]string{
+			"Implements": {"NetworkDriver", "IpamDriver"},
+		},
+		"NetworkDriver.GetCapabilities": map[string]string{
+			"Scope": "local", "ConnectivityScope": "global",
+		},
+		"NetworkDriver.EndpointOperInfo": map[string]struct{}{"Value": {}},
+		// These announce other engines, which heddle discovers itself.
+		"NetworkDriver.DiscoverNew":    struct{}{},
+		"NetworkDriver.DiscoverDelete": struct{}{},
+		"IpamDriver.GetCapabilities": map[string]bool{
+			"RequiresMACAddress": false, "RequiresRequestReplay": false,
+		},
+		"IpamDriver.GetDefaultAddressSpaces": map[string]string{
+			"LocalDefaultAddressSpace": addressSpace, "GlobalDefaultAddressSpace": addressSpace,
+		},
+	}
+
+	for method, reply := range replies {
+		mux.HandleFunc("POST /"+method, func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Type", mediaType)
+			_ = json.NewEncoder(w).Encode(reply) // fails only if the client has disconnected
+		})
+	}
+}
+
+// handle registers one method. The engine shows errors to the user, prefixed with the method name.
+func handle[R any](
+	d *Driver, mux *http.ServeMux, method string, handler func(context.Context, R) (any, error),
+) {
+	mux.HandleFunc("POST /"+method, func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
+		defer cancel()
+		ctx = context.WithValue(ctx, swarmKey{}, r.Header.Get(swarmHeader) != "")
+
+		start := time.Now()
+		request, err := decode[R](http.MaxBytesReader(w, r.Body, maxBody))
+		var reply any
+		if err == nil {
+			reply, err = handler(ctx, request)
+		}
+
+		w.Header().Set("Content-Type", mediaType)
+		if err != nil {
+			d.log.Info("Docker request failed", "method", method, "err", err)
+			reply = map[string]string{"Err": err.Error()}
+			// For some methods, the engine ignores Err if the status is 200.
+			w.WriteHeader(http.StatusInternalServerError)
+		}
+
+		d.log.Debug("handled Docker request", "method", method, "took", time.Since(start))
+		_ = json.NewEncoder(w).Encode(reply)
+	})
+}
+
+// decode parses a request. It ignores unknown fields, which newer engines may send. An empty body
+// means that the engine is retrying an interrupted call, because it does not resend the body.
+func decode[R any](body io.Reader) (request R, err error) {
+	dec := json.NewDecoder(body)
+	err = dec.Decode(&request)
+	if errors.Is(err, io.EOF) {
+		return request, overlay.Errorf(overlay.Unavailable,
+			"heddle was unavailable during this request, and Docker retried it with an empty body; run the command again")
+	}
+	if err != nil {
+		return request, overlay.Errorf(overlay.Invalid, "invalid request from Docker: %w", err)
+	}
+
+	if _, err := dec.Token(); err != io.EOF {
+		return request, overlay.Errorf(overlay.Invalid, "invalid request from Docker: unexpected trailing data")
+	}
+	return request, nil
+}

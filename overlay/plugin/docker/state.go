@@ -1,0 +1,55 @@
+package docker
+
+import (
+	"fmt"
+	"maps"
+	"net/netip"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// State is the driver's persistent state, mainly the mapping of Docker networks to heddle networks.
+type State struct {
+	V        int                          `json:"v"`
+	Networks map[string]overlay.NetworkID `json:"networks"` // by Docker network ID
+	// Pools is keyed by the first part of the engine's pool ID.
+	Pools   map[string]overlay.NetworkID `json:"pools"`
+	Pending map[string]PendingNetwork    `json:"making,omitempty"`
+	// Static lists the static addresses that containers have requested, oldest first. The engine
+	// requests them again each time a container starts.
+	Static map[overlay.NetworkID][]netip.Addr `json:"named,omitempty"`
+	// Released lists the addresses that were released shortly before the daemon stopped, oldest
+	// first.
+	Released []ReleasedAddress `json:"returned,omitempty"`
+}
+
+// Store persists the state on the node's disk.
+type Store interface {
+	SaveDocker(State) error
+	LoadDocker() (State, error)
+}
+
+// updateState applies modify to a copy of the state, saves the copy, and makes it current.
+func (d *Driver) updateState(modify func(*State)) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+
+	next := State{
+		V:        1,
+		Networks: map[string]overlay.NetworkID{},
+		Pools:    map[string]overlay.NetworkID{},
+		Pending:  map[string]PendingNetwork{},
+		Static:   map[overlay.NetworkID][]netip.Addr{},
+	}
+	maps.Copy(next.Networks, d.state.Networks)
+	maps.Copy(next.Pools, d.state.Pools)
+	maps.Copy(next.Pending, d.state.Pending)
+	maps.Copy(next.Static, d.state.Static)
+	modify(&next)
+
+	if err := d.store.SaveDocker(next); err != nil {
+		return fmt.Errorf("failed to save Docker network state: %w", err)
+	}
+	d.state = next
+	return nil
+}
