@@ -3,6 +3,7 @@ package containerengine
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"strings"
 	"time"
@@ -22,11 +23,17 @@ type Conflict struct {
 func (c Conflict) Error() string {
 	name := c.Existing.Name
 	if len(c.Differences) == 0 {
-		return "network " + name + " already exists in the cluster, and heddle replaces this host's duplicate when no container runs on it; stop any that do, and run the command again"
+		return fmt.Sprintf(
+			"network %s already exists in the cluster, and heddle replaces this host's duplicate when no container runs on it; stop any that do, and run the command again",
+			name)
 	}
-	text := "network " + name + " already exists with other settings than were requested (" + strings.Join(c.Differences, ", ") + ") and cannot be changed while it is in use; remove the containers and workloads that use it on every host (`docker compose down`), run `heddle network rm " + name + "` if it remains, and start again, or give the new network another name"
+
+	text := fmt.Sprintf(
+		"network %s already exists with other settings than were requested (%s) and cannot be changed while it is in use; remove the containers and workloads that use it on every host (`docker compose down`), run `heddle network rm %[1]s` if it remains, and start again, or give the new network another name",
+		name, strings.Join(c.Differences, ", "))
 	if c.Existing.Policy != nil {
-		text += "; `heddle network rm` also removes its policy, so save that first with `heddle policy show " + name + "`"
+		text += fmt.Sprintf(
+			"; `heddle network rm` also removes its policy, so save that first with `heddle policy show %s`", name)
 	}
 	return text
 }
@@ -39,6 +46,7 @@ func (f *Follower) Admit(ctx context.Context, id overlay.NetworkID) error {
 	if f.networks == nil {
 		return nil
 	}
+
 	cluster, known := f.awaitNetwork(ctx, id)
 	if !known {
 		return f.admitUnnamed("the managers have not sent it to this node")
@@ -49,8 +57,8 @@ func (f *Follower) Admit(ctx context.Context, id overlay.NetworkID) error {
 
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	listCtx, stop := context.WithTimeout(ctx, shortTimeout)
-	defer stop()
+	listCtx, cancelList := context.WithTimeout(ctx, shortTimeout)
+	defer cancelList()
 	engine, err := f.engineNetworks(listCtx)
 	if errors.Is(err, ErrAbsent) { // the container belongs to another engine
 		return nil
@@ -60,7 +68,7 @@ func (f *Follower) Admit(ctx context.Context, id overlay.NetworkID) error {
 	}
 
 	steps := Decide(cluster, engine, nil, true)
-	e, free := steps.Name[id]
+	engineNetwork, canRename := steps.Name[id]
 	for _, c := range append(steps.Conflicts, steps.Duplicates...) {
 		if c.New.ID != id {
 			continue
@@ -72,21 +80,28 @@ func (f *Follower) Admit(ctx context.Context, id overlay.NetworkID) error {
 		if err := f.networks.SupersedeNetwork(ctx, c.Existing.ID, id); err != nil {
 			return overlay.Errorf(overlay.Exists, "%w (%v)", c, err)
 		}
-		e, free = c.Engine, true
+		engineNetwork, canRename = c.Engine, true
 	}
-	if free && overlay.KindOf(f.applyName(ctx, cluster[id], e)) == overlay.Exists {
-		return overlay.Errorf(overlay.Exists, "another host created a network named %s at the same time; run the command again", e.Name)
+
+	if !canRename {
+		return nil
+	}
+	if err := f.applyName(ctx, cluster[id], engineNetwork); overlay.KindOf(err) == overlay.Exists {
+		return overlay.Errorf(overlay.Exists,
+			"another host created a network named %s at the same time; run the command again", engineNetwork.Name)
 	}
 	return nil
 }
 
-// admitUnnamed decides on a network whose name cannot be found out, as when Docker restarts containers
-// at boot. It has the requested settings, so it is admitted, unless it could be standing in for a
-// network with a policy.
+// admitUnnamed decides on a network whose name cannot be determined, as when Docker restarts
+// containers at boot. It has the requested settings, so it is admitted, unless it could be a
+// duplicate of a network with a policy.
 func (f *Follower) admitUnnamed(cause string) error {
 	for _, n := range f.networks.Networks() {
 		if n.Policy != nil {
-			return overlay.Errorf(overlay.Unavailable, "cannot tell whether the new network has the name of one with a policy: %s; start the container again", cause)
+			return overlay.Errorf(overlay.Unavailable,
+				"cannot tell whether the new network has the name of one with a policy: %s; start the container again",
+				cause)
 		}
 	}
 	return nil
@@ -94,9 +109,12 @@ func (f *Follower) admitUnnamed(cause string) error {
 
 // awaitNetwork returns the networks that this node knows, and reports whether id is among them. A
 // network that was just created may take a moment to arrive from the managers.
-func (f *Follower) awaitNetwork(ctx context.Context, id overlay.NetworkID) (map[overlay.NetworkID]overlay.Network, bool) {
+func (f *Follower) awaitNetwork(
+	ctx context.Context, id overlay.NetworkID,
+) (map[overlay.NetworkID]overlay.Network, bool) {
 	ctx, cancel := context.WithTimeout(ctx, shortTimeout)
 	defer cancel()
+
 	for {
 		cluster := maps.Collect(f.networks.Networks())
 		if _, known := cluster[id]; known {
@@ -112,10 +130,14 @@ func (f *Follower) awaitNetwork(ctx context.Context, id overlay.NetworkID) (map[
 
 // applyName gives a network the name and labels that it has in the engine that created it.
 func (f *Follower) applyName(ctx context.Context, n overlay.Network, e Network) error {
-	u := overlay.NetworkUpdate{Name: e.Name, Labels: networkLabels(e), DropLabels: []string{docker.LabelAutoSubnets}}
-	if self, name := f.networks.Self(); n.Scope() == overlay.ScopeCluster {
-		u.Labels[docker.UsageLabel(self)] = name
+	update := overlay.NetworkUpdate{
+		Name:       e.Name,
+		Labels:     networkLabels(e),
+		DropLabels: []string{docker.LabelAutoSubnets},
 	}
-	_, err := f.networks.UpdateNetwork(ctx, n.ID, u)
+	if self, name := f.networks.Self(); n.Scope() == overlay.ScopeCluster {
+		update.Labels[docker.UsageLabel(self)] = name
+	}
+	_, err := f.networks.UpdateNetwork(ctx, n.ID, update)
 	return err
 }

@@ -24,14 +24,15 @@ func (f *Follower) setPass(p *syncPass) {
 func (f *Follower) Await(ctx context.Context, id overlay.NetworkID) {
 	ctx, cancel := context.WithTimeout(ctx, shortTimeout)
 	defer cancel()
-	for p := f.pass.Load(); p != nil; p = f.pass.Load() {
-		if _, offered := p.networks[id]; offered {
+
+	for pass := f.pass.Load(); pass != nil; pass = f.pass.Load() {
+		if _, offered := pass.networks[id]; offered {
 			return
 		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-p.replaced:
+		case <-pass.replaced:
 		}
 	}
 }

@@ -20,8 +20,9 @@ type Steps struct {
 	Renamed []Network         // engine networks that have a heddle network's former name
 	// Duplicates are to be replaced by the existing network of their name. Conflicts cannot be.
 	Duplicates, Conflicts []Conflict
-	Problems              []string                       // why other networks cannot be synced, one line each
-	EngineIDs             map[overlay.NetworkID][]string // the engine's IDs of the cluster's networks
+
+	Problems  []string                       // why other networks cannot be synced, one line each
+	EngineIDs map[overlay.NetworkID][]string // the engine's IDs of the cluster's networks
 }
 
 // Decide compares heddle's networks, including node-local ones, with the engine's. A network that
@@ -36,52 +37,65 @@ func Decide(
 	ipv6Only bool,
 ) Steps {
 	s := Steps{Name: map[overlay.NetworkID]Network{}, EngineIDs: map[overlay.NetworkID][]string{}}
-	names := map[string]overlay.Network{}
+	clusterByName := map[string]overlay.Network{}
 	for _, n := range cluster {
-		names[n.Name] = n
+		clusterByName[n.Name] = n
 	}
-	byName, mirrors := map[string]Network{}, map[overlay.NetworkID][]Network{}
+
+	engineByName := map[string]Network{}
+	mirrors := map[overlay.NetworkID][]Network{}
 	for _, e := range engine {
-		byName[e.Name] = e
-		id, exists := heddleNetwork(e, cluster)
-		switch {
-		case exists:
-			mirrors[id], s.EngineIDs[id] = append(mirrors[id], e), append(s.EngineIDs[id], e.ID)
-		case e.Driver == Driver:
+		engineByName[e.Name] = e
+		if id, exists := heddleNetwork(e, cluster); exists {
+			mirrors[id] = append(mirrors[id], e)
+			s.EngineIDs[id] = append(s.EngineIDs[id], e.ID)
+		} else if e.Driver == Driver {
 			s.Deleted = append(s.Deleted, e)
 		}
 	}
+
 	for _, id := range slices.Sorted(maps.Keys(cluster)) {
 		n := cluster[id]
-		if n.HasNoLinks() || !n.IPv4 && !ipv6Only {
+		if isSupported := n.IPv4 || ipv6Only; n.HasNoLinks() || !isSupported {
 			continue
 		}
-		if docker.IsUnnamed(n) {
-			s.planName(n, mirrors[id], names, containers)
-			continue
+
+		hasCurrentName := func(e Network) bool { return e.Name == n.Name }
+		switch {
+		case docker.IsUnnamed(n):
+			s.planName(n, mirrors[id], clusterByName, containers)
+		case slices.ContainsFunc(mirrors[id], hasCurrentName):
+			s.planRemoveRenamed(n, mirrors[id], containers)
+		default:
+			s.planCreate(n, engineByName)
 		}
-		if slices.ContainsFunc(mirrors[id], func(e Network) bool { return e.Name == n.Name }) {
-			for _, e := range mirrors[id] {
-				if e.Name != n.Name && !isUsedBy(containers, e) {
-					s.Renamed = append(s.Renamed, e)
-				}
-			}
-			continue
-		}
-		if byName[n.Name].Driver == Driver {
-			// The name belongs to another heddle network, which is being removed or has already
-			// been reported.
-			continue
-		}
-		if e, taken := byName[n.Name]; taken {
-			s.Problems = append(s.Problems,
-				fmt.Sprintf("network %s is unavailable to containers on this host: the container engine has another network with that name (driver %s); rename the heddle network with `heddle network update %s --name NAME`, or remove the other with `docker network rm %s`",
-					n.Name, e.Driver, n.Name, e.ID[:min(len(e.ID), shortID)]))
-			continue
-		}
-		s.Create = append(s.Create, n)
 	}
 	return s
+}
+
+// planRemoveRenamed removes the engine networks that have a former name of n, once they are unused.
+func (s *Steps) planRemoveRenamed(n overlay.Network, mirrors []Network, containers []Container) {
+	for _, e := range mirrors {
+		if e.Name != n.Name && !isUsedBy(containers, e) {
+			s.Renamed = append(s.Renamed, e)
+		}
+	}
+}
+
+// planCreate creates a network in the engine, unless its name is taken there.
+func (s *Steps) planCreate(n overlay.Network, engineByName map[string]Network) {
+	other, taken := engineByName[n.Name]
+	if !taken {
+		s.Create = append(s.Create, n)
+		return
+	}
+
+	if other.Driver == Driver {
+		return // another heddle network, which is being removed or has already been reported
+	}
+	s.Problems = append(s.Problems, fmt.Sprintf(
+		"network %s is unavailable to containers on this host: the container engine has another network with that name (driver %s); rename the heddle network with `heddle network update %s --name NAME`, or remove the other with `docker network rm %s`",
+		n.Name, other.Driver, n.Name, other.ID[:min(len(other.ID), shortID)]))
 }
 
 // heddleNetwork returns the heddle network that an engine network maps to, and reports whether it
@@ -94,6 +108,7 @@ func heddleNetwork(e Network, cluster map[overlay.NetworkID]overlay.Network) (ov
 		_, exists := cluster[id]
 		return id, exists
 	}
+
 	for id, n := range cluster {
 		if n.Labels[docker.LabelNetwork] == e.ID {
 			return id, true
@@ -105,11 +120,11 @@ func heddleNetwork(e Network, cluster map[overlay.NetworkID]overlay.Network) (ov
 // planName gives a network the name that it has in the engine that created it, unless the name is
 // taken: two hosts created it at once, or it was removed and created again while others used it.
 func (s *Steps) planName(
-	n overlay.Network, mirrors []Network, names map[string]overlay.Network, containers []Container,
+	n overlay.Network, mirrors []Network, clusterByName map[string]overlay.Network, containers []Container,
 ) {
 	for _, e := range mirrors {
-		if other, taken := names[e.Name]; taken {
-			c := Conflict{Engine: e, New: n, Existing: other, Differences: differences(n, e, other)}
+		if existing, taken := clusterByName[e.Name]; taken {
+			c := Conflict{Engine: e, New: n, Existing: existing, Differences: differences(n, e, existing)}
 			running := slices.DeleteFunc(slices.Clone(containers), func(c Container) bool { return !c.Running })
 			if len(c.Differences) == 0 && !isUsedBy(running, e) {
 				s.Duplicates = append(s.Duplicates, c)
@@ -118,10 +133,11 @@ func (s *Steps) planName(
 			}
 			continue
 		}
+
 		if err := overlay.ValidateName("network", e.Name); err != nil {
 			s.Problems = append(s.Problems,
-				fmt.Sprintf("cannot apply the Docker name of network %s to the cluster: %s; choose another with `heddle network update %s --name NAME`", n.Name, err,
-					n.Name))
+				fmt.Sprintf("cannot apply the Docker name of network %s to the cluster: %s; choose another with `heddle network update %s --name NAME`",
+					n.Name, err, n.Name))
 			continue
 		}
 		s.Name[n.ID] = e
@@ -132,9 +148,17 @@ func (s *Steps) planName(
 // network.
 func isUsedBy(containers []Container, n Network) bool {
 	return slices.ContainsFunc(containers, func(c Container) bool {
-		return slices.ContainsFunc(c.Networks, func(p NetworkAttachment) bool {
-			return p.NetworkID == n.ID || p.NetworkID == "" &&
-				(p.Network == n.Name || p.Network != "" && strings.HasPrefix(n.ID, p.Network))
-		})
+		return slices.ContainsFunc(c.Networks, func(a NetworkAttachment) bool { return a.refersTo(n) })
 	})
+}
+
+// refersTo reports whether the attachment is to network n.
+func (a NetworkAttachment) refersTo(n Network) bool {
+	if a.NetworkID == n.ID {
+		return true
+	}
+
+	// A container that was never started has only the name or ID prefix that the user gave.
+	isIDPrefix := a.Network != "" && strings.HasPrefix(n.ID, a.Network)
+	return a.NetworkID == "" && (a.Network == n.Name || isIDPrefix)
 }

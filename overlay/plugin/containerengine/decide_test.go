@@ -158,7 +158,7 @@ func TestDescribe(t *testing.T) {
 	for i := range 100 {
 		many[fmt.Sprint("org.example.", i)] = long[:100]
 	}
-	if got := labels(many, "d1"); got["tier"] != "front" || len(got) < 10 || len(got) > 25 {
+	if got := workloadLabels(many, "d1"); got["tier"] != "front" || len(got) < 10 || len(got) > 25 {
 		t.Errorf("got %d labels, want 10 to 25 including tier: %v", len(got), got)
 	}
 	for i := range local {

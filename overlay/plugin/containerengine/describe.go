@@ -30,99 +30,126 @@ type endpointInfo struct {
 func describe(
 	containers []Container, infos map[string]endpointInfo, local []overlay.Endpoint,
 	ignored map[overlay.EndpointID][]string,
-) (all []overlay.Description, problems []string) {
+) (updates []overlay.Description, problems []string) {
 	byContainer := map[string][]overlay.Endpoint{}
 	for _, e := range local {
-		if p, known := infos[e.Labels[docker.LabelEndpoint]]; known {
-			byContainer[p.container] = append(byContainer[p.container], e)
+		if info, known := infos[e.Labels[docker.LabelEndpoint]]; known {
+			byContainer[info.container] = append(byContainer[info.container], e)
 		}
 	}
+
 	for _, c := range containers {
-		d, changed := overlay.Description{
-			Name: workloadName(c), Container: c.ID,
+		d := overlay.Description{
+			Name:      workloadName(c),
+			Container: c.ID,
 			Endpoints: map[overlay.EndpointID]overlay.Described{},
-		}, false
+		}
+		changed := false
 		for _, e := range byContainer[c.ID] {
-			id := e.Labels[docker.LabelEndpoint]
-			names, warnings := aliases(c, infos[id].aliases)
+			dockerID := e.Labels[docker.LabelEndpoint]
+			aliases, warnings := containerAliases(c, infos[dockerID].aliases)
 			problems = append(problems, warnings...)
-			own := withoutLabels(c.Labels, ignored[e.ID])
-			desc := overlay.Described{Aliases: names, Labels: labels(own, id), Service: own[LabelService]}
-			d.Endpoints[e.ID] = desc
-			changed = changed || e.Name != d.Name || !slices.Equal(e.Aliases, desc.Aliases) ||
-				!maps.Equal(e.Labels, desc.Labels) || e.Service != desc.Service
+
+			labels := withoutLabels(c.Labels, ignored[e.ID])
+			desired := overlay.Described{
+				Aliases: aliases,
+				Labels:  workloadLabels(labels, dockerID),
+				Service: labels[LabelService],
+			}
+			d.Endpoints[e.ID] = desired
+			changed = changed || e.Name != d.Name || !matchesDescription(e, desired)
 		}
 		if changed {
-			all = append(all, d)
+			updates = append(updates, d)
 		}
 	}
+
 	slices.Sort(problems)
-	return all, slices.Compact(problems)
+	return updates, slices.Compact(problems)
+}
+
+func matchesDescription(e overlay.Endpoint, d overlay.Described) bool {
+	return slices.Equal(e.Aliases, d.Aliases) && maps.Equal(e.Labels, d.Labels) && e.Service == d.Service
 }
 
 // workloadName returns the name of a container's workload.
 func workloadName(c Container) string { return overlay.ShortName(c.Name) }
 
-// aliases returns a container's additional DNS names in a network, omitting invalid ones. Names
-// that are too long for DNS are shortened, with a warning for each.
-func aliases(c Container, extra []string) (out, warnings []string) {
+// containerAliases returns a container's additional DNS names in a network, omitting invalid ones.
+// Names that are too long for DNS are shortened, with a warning for each.
+func containerAliases(c Container, extra []string) (names, warnings []string) {
 	if c.Running && !c.Unhealthy { // Swarm also publishes a task only in this state
 		extra = append(slices.Clip(extra), c.Labels[swarmService])
 	}
-	for _, a := range append([]string{c.Name, c.Labels[composeService]}, extra...) {
-		name := overlay.ShortAlias(a)
+
+	for _, alias := range append([]string{c.Name, c.Labels[composeService]}, extra...) {
+		name := overlay.ShortAlias(alias)
 		if overlay.ValidateAlias(name) != nil {
 			continue
 		}
-		if name != a {
+		if name != alias {
 			warnings = append(warnings,
 				fmt.Sprintf("container %s resolves as %s, not as %s, because a DNS label has at most 63 characters; use a shorter name",
-					c.Name, name, a))
+					c.Name, name, alias))
 		}
-		if name != workloadName(c) && !slices.Contains(out, name) && len(out) < overlay.MaxAliases {
-			out = append(out, name)
-		}
-	}
-	slices.Sort(out)
-	return out, warnings
-}
 
-// maxLabels limits the bytes of engine labels that are copied into a record.
-const maxLabels = 2 << 10
-
-// labels returns the workload labels for a container's labels and its Docker endpoint ID.
-func labels(all map[string]string, endpoint string) map[string]string {
-	out := fitLabels(all)
-	for k := range all { // a dropped Traefik label may be the one that requires authentication
-		if _, fits := out[k]; !fits && labelRank(k) == 0 && out[traefik.LabelEnable] != "" {
-			out[traefik.LabelEnable] = traefik.Incomplete
+		if name != workloadName(c) && !slices.Contains(names, name) && len(names) < overlay.MaxAliases {
+			names = append(names, name)
 		}
 	}
-	out[docker.LabelEndpoint] = endpoint
-	return out
+
+	slices.Sort(names)
+	return names, warnings
 }
 
-// labelRank returns 0 for labels that a proxy depends on, which take precedence over all others.
+// maxLabelBytes limits the bytes of engine labels that are copied into a record.
+const maxLabelBytes = 2 << 10
+
+// workloadLabels returns the workload labels for a container's labels and its Docker endpoint ID.
+func workloadLabels(containerLabels map[string]string, endpoint string) map[string]string {
+	labels := fitLabels(containerLabels)
+
+	// A dropped Traefik label may be the one that requires authentication.
+	for key := range containerLabels {
+		_, fits := labels[key]
+		if !fits && labelRank(key) == rankProxy && labels[traefik.LabelEnable] != "" {
+			labels[traefik.LabelEnable] = traefik.Incomplete
+		}
+	}
+
+	labels[docker.LabelEndpoint] = endpoint
+	return labels
+}
+
+// The ranks of labels. If not all fit, those of a lower rank take precedence.
+const (
+	rankProxy = iota // a proxy depends on the label
+	rankOther
+)
+
 func labelRank(key string) int {
 	if strings.HasPrefix(strings.ToLower(key), "traefik.") || key == overlay.LabelSocketBalancing {
-		return 0
+		return rankProxy
 	}
-	return 1
+	return rankOther
 }
 
 // fitLabels returns as many engine labels as fit, shortest first, leaving room for one label of
 // heddle's own. Images and tools add long labels that are of no use to other nodes.
 func fitLabels(all map[string]string) map[string]string {
-	out, size := map[string]string{}, 0
-	length := func(k string) int { return len(k) + len(all[k]) }
-	short := slices.SortedFunc(maps.Keys(all), func(a, b string) int {
+	length := func(key string) int { return len(key) + len(all[key]) }
+	keys := slices.SortedFunc(maps.Keys(all), func(a, b string) int {
 		return cmp.Or(labelRank(a)-labelRank(b), length(a)-length(b), cmp.Compare(a, b))
 	})
-	for _, k := range short {
-		if size += length(k); size <= maxLabels && len(out) < overlay.MaxLabels-1 &&
-			overlay.ValidateLabel(k, all[k]) == nil {
-			out[k] = all[k]
+
+	labels := map[string]string{}
+	size := 0
+	for _, key := range keys {
+		size += length(key)
+		fits := size <= maxLabelBytes && len(labels) < overlay.MaxLabels-1
+		if fits && overlay.ValidateLabel(key, all[key]) == nil {
+			labels[key] = all[key]
 		}
 	}
-	return out
+	return labels
 }

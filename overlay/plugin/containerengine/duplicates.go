@@ -22,16 +22,16 @@ type Mapping interface {
 	NetworkOf(engineID string) (overlay.NetworkID, bool)
 	// Adopt maps an engine network to an existing heddle network, and removes its duplicate.
 	Adopt(ctx context.Context, engineID string, existing overlay.NetworkID) error
-	// SupersedeNetwork removes a network in favour of another, which inherits its policy. It fails if another
-	// host needs the network, or if any other setting would be lost.
+	// SupersedeNetwork removes a network in favor of another, which inherits its policy. It fails if
+	// another host needs the network, or if any other setting would be lost.
 	SupersedeNetwork(ctx context.Context, old, next overlay.NetworkID) error
 }
 
-// duplicates decides between the two ends of a duplicate: a container's start makes it stand for
-// the existing network, or networkLoop replaces it.
+// duplicates ensures that a duplicate is resolved in only one way: either a container's start maps
+// it to the existing network, or networkLoop replaces it.
 type duplicates struct {
 	mu        sync.Mutex           // held throughout an adoption
-	since     map[string]time.Time // by engine ID
+	firstSeen map[string]time.Time // by engine ID
 	replacing string               // the engine ID that networkLoop is removing
 	// createdHere holds the networks that were created in this engine, even if it has since removed them.
 	createdHere map[overlay.NetworkID]bool
@@ -39,11 +39,11 @@ type duplicates struct {
 
 // engineNetworks lists the engine's networks, with the driver's mapping.
 func (f *Follower) engineNetworks(ctx context.Context) ([]Network, error) {
-	all, err := f.Client.Networks(ctx)
-	for i := range all {
-		all[i].mapsTo, _ = f.networks.NetworkOf(all[i].ID)
+	networks, err := f.Client.Networks(ctx)
+	for i := range networks {
+		networks[i].mapsTo, _ = f.networks.NetworkOf(networks[i].ID)
 	}
-	return all, err
+	return networks, err
 }
 
 // canAdopt reports whether containers on a duplicate can use the existing network instead. Docker's
@@ -53,16 +53,17 @@ func canAdopt(c Conflict, self overlay.NodeID, createdHere bool) bool {
 	if c.Engine.IPAM.Driver == Driver {
 		return true
 	}
+
 	for _, s := range c.New.Subnets {
-		have, _ := c.Existing.SubnetOf(s.Prefix.Addr())
-		if have.Prefix != s.Prefix || have.Gateway != s.Gateway || have.Range != s.Range {
+		existing, _ := c.Existing.SubnetOf(s.Prefix.Addr())
+		if existing.Prefix != s.Prefix || existing.Gateway != s.Gateway || existing.Range != s.Range {
 			return false
 		}
 	}
 	return createdHere || len(docker.OtherUsers(c.Existing.Labels, self)) == 0
 }
 
-// adopt makes a duplicate stand for the existing network, or returns the conflict if it cannot.
+// adopt maps a duplicate to the existing network, or returns the conflict if it cannot.
 func (f *Follower) adopt(ctx context.Context, c Conflict) error {
 	d := &f.duplicates
 	d.mu.Lock()
@@ -73,6 +74,7 @@ func (f *Follower) adopt(ctx context.Context, c Conflict) error {
 	if err != nil {
 		return err
 	}
+
 	inUse := slices.ContainsFunc(local, func(e overlay.Endpoint) bool { return e.NetworkID == c.New.ID })
 	if inUse || d.replacing == c.Engine.ID || !canAdopt(c, self, d.createdHere[c.Existing.ID]) {
 		return overlay.Errorf(overlay.Exists, "%w", c)
@@ -87,30 +89,34 @@ func (f *Follower) adopt(ctx context.Context, c Conflict) error {
 
 // replaceDuplicates replaces the duplicates that no container is about to adopt.
 func (f *Follower) replaceDuplicates(
-	ctx context.Context, cluster map[overlay.NetworkID]overlay.Network, engine []Network, all []Conflict,
-	problem func(error),
+	ctx context.Context, cluster map[overlay.NetworkID]overlay.Network, engine []Network, conflicts []Conflict,
+	report func(error),
 ) {
-	f.duplicates.observe(cluster, engine, all)
-	for _, c := range all {
+	f.duplicates.observe(cluster, engine, conflicts)
+	for _, c := range conflicts {
 		if f.beginReplacing(c) {
-			problem(f.replace(ctx, c))
+			report(f.replaceDuplicate(ctx, c))
 			f.duplicates.endReplacing()
 		}
 	}
 }
 
 // observe notes new duplicates and the networks that the engine has created, and forgets old ones.
-func (d *duplicates) observe(cluster map[overlay.NetworkID]overlay.Network, engine []Network, all []Conflict) {
+func (d *duplicates) observe(
+	cluster map[overlay.NetworkID]overlay.Network, engine []Network, conflicts []Conflict,
+) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
-	since := map[string]time.Time{}
-	for _, c := range all {
-		if since[c.Engine.ID] = d.since[c.Engine.ID]; since[c.Engine.ID].IsZero() {
-			since[c.Engine.ID] = time.Now()
+	firstSeen := map[string]time.Time{}
+	for _, c := range conflicts {
+		seen, ok := d.firstSeen[c.Engine.ID]
+		if !ok {
+			seen = time.Now()
 		}
+		firstSeen[c.Engine.ID] = seen
 	}
-	d.since = since
+	d.firstSeen = firstSeen
 
 	if d.createdHere == nil {
 		d.createdHere = map[overlay.NetworkID]bool{}
@@ -132,8 +138,9 @@ func (f *Follower) beginReplacing(c Conflict) bool {
 	if id, _ := f.networks.NetworkOf(c.Engine.ID); id == c.Existing.ID {
 		return false // adopted since the engine was listed
 	}
+
 	self, _ := f.networks.Self()
-	wait := adoptionWindow - time.Since(d.since[c.Engine.ID])
+	wait := adoptionWindow - time.Since(d.firstSeen[c.Engine.ID])
 	if wait > 0 && canAdopt(c, self, d.createdHere[c.Existing.ID]) {
 		time.AfterFunc(wait, f.networkLoop.changed.Send)
 		return false
@@ -148,10 +155,11 @@ func (d *duplicates) endReplacing() {
 	d.replacing = ""
 }
 
-// replace replaces a duplicate with the existing network.
-func (f *Follower) replace(ctx context.Context, c Conflict) error {
+// replaceDuplicate replaces a duplicate with the existing network.
+func (f *Follower) replaceDuplicate(ctx context.Context, c Conflict) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
+
 	f.log.Info("a network with this name and these settings already exists; using it", "network", c.Existing.Name)
 	n, err := f.updateExisting(ctx, c)
 	if err != nil {
@@ -162,21 +170,22 @@ func (f *Follower) replace(ctx context.Context, c Conflict) error {
 		return fmt.Errorf("failed to replace this host's duplicate of network %s: %w", n.Name, err)
 	}
 	f.mirrors[n.ID] = mirror{ids: append(f.mirrors[n.ID].ids, c.Engine.ID)}
-	return f.create(ctx, n)
+	return f.createMirror(ctx, n)
 }
 
 // updateExisting gives the existing network the mutable settings of its duplicate, and returns it
 // with its new labels.
 func (f *Follower) updateExisting(ctx context.Context, c Conflict) (n overlay.Network, err error) {
 	n = c.Existing
-	u, relabelled := relabel(n, c.Engine)
+	update, relabeled := relabel(n, c.Engine)
 	if takesMulticast(c.New, n) {
-		u.Multicast = overlay.MulticastChange(n.NetworkSpec, c.New.NetworkSpec)
+		update.Multicast = overlay.MulticastChange(n.NetworkSpec, c.New.NetworkSpec)
 	}
-	if !relabelled && u.Multicast == (overlay.MulticastUpdate{}) {
+
+	if !relabeled && update.Multicast == (overlay.MulticastUpdate{}) {
 		return n, nil
 	}
-	if n.Labels, err = f.networks.UpdateNetwork(ctx, n.ID, u); err != nil {
+	if n.Labels, err = f.networks.UpdateNetwork(ctx, n.ID, update); err != nil {
 		return n, fmt.Errorf("failed to update network %s: %w", n.Name, err)
 	}
 	return n, nil

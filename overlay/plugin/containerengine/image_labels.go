@@ -10,16 +10,15 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
 // ImageLabels returns the labels of an image.
 func (c *Client) ImageLabels(ctx context.Context, id string) (map[string]string, error) {
-	var r struct {
+	var image struct {
 		Config struct{ Labels map[string]string }
 	}
-	err := c.call(ctx, http.MethodGet, "/images/"+url.PathEscape(id)+"/json", nil, &r)
-	return r.Config.Labels, err
+	err := c.call(ctx, http.MethodGet, "/images/"+url.PathEscape(id)+"/json", nil, &image)
+	return image.Config.Labels, err
 }
 
 // controlLabels returns the sorted keys of the labels that configure heddle.
@@ -37,50 +36,57 @@ func controlLabels(labels map[string]string) (keys []string) {
 // heddle.* labels that its container has inherited from the image. It also returns the containers
 // for which that is known; the others are left for the next pass.
 func (f *Follower) ignoredLabels(
-	ctx context.Context, containers []Container, local []overlay.Endpoint, problem func(error),
+	ctx context.Context, containers []Container, local []overlay.Endpoint, report func(error),
 ) (ignored map[overlay.EndpointID][]string, known []Container) {
-	labelled := map[string]Container{}
+	labeled := map[string]Container{}
 	for _, c := range containers {
 		if len(controlLabels(c.Labels)) > 0 {
-			labelled[c.ID] = c
+			labeled[c.ID] = c
 		}
 	}
-	maps.DeleteFunc(f.images, func(id string, _ map[string]string) bool {
+
+	maps.DeleteFunc(f.imageLabels, func(id string, _ map[string]string) bool {
 		return !slices.ContainsFunc(containers, func(c Container) bool { return c.Image == id })
 	})
-	if len(labelled) == 0 {
+	if len(labeled) == 0 {
 		return nil, containers
 	}
+
 	ignored = map[overlay.EndpointID][]string{}
-	withPolicy, unknown := f.networksWithPolicy(), map[string]bool{}
+	hasPolicy := f.networksWithPolicy()
+	unknown := map[string]bool{} // by container ID
 	for _, e := range local {
-		c, ok := labelled[f.endpoints[e.Labels[docker.LabelEndpoint]].container]
-		if !ok || unknown[c.ID] {
+		c, ok := labeled[f.infoOf(e).container]
+		if !ok || unknown[c.ID] || !hasPolicy[e.NetworkID] {
 			continue
 		}
-		if !withPolicy[e.NetworkID] {
-			continue
-		}
+
 		keys, err := f.inheritedLabels(ctx, c)
 		switch {
 		case overlay.KindOf(err) == overlay.NotFound:
 			keys = controlLabels(c.Labels)
-			problem(fmt.Errorf("ignoring the labels %s of container %s in network %s, which has a policy, because its image is gone and may have set them; recreate the container", overlay.Several(keys), c.Name, e.NetworkName))
+			report(fmt.Errorf(
+				"ignoring the labels %s of container %s in network %s, which has a policy, because its image is gone and may have set them; recreate the container",
+				overlay.Several(keys), c.Name, e.NetworkName))
 		case err != nil:
 			unknown[c.ID] = true
-			problem(fmt.Errorf("failed to read the labels of the image of container %s: %w", c.Name, err))
+			report(fmt.Errorf("failed to read the labels of the image of container %s: %w", c.Name, err))
 		case len(keys) > 0:
-			problem(fmt.Errorf("ignoring the labels %s of container %s in network %s, which has a policy, because its image sets them; remove them from the image, and set them on the container if you need them", overlay.Several(keys), c.Name, e.NetworkName))
+			report(fmt.Errorf(
+				"ignoring the labels %s of container %s in network %s, which has a policy, because its image sets them; remove them from the image, and set them on the container if you need them",
+				overlay.Several(keys), c.Name, e.NetworkName))
 		}
 		ignored[e.ID] = keys
 	}
-	return ignored, slices.DeleteFunc(slices.Clone(containers), func(c Container) bool { return unknown[c.ID] })
+
+	known = slices.DeleteFunc(slices.Clone(containers), func(c Container) bool { return unknown[c.ID] })
+	return ignored, known
 }
 
 // inheritedLabels returns the heddle.* labels that have the same value in a container and its image.
 // The engine merges the two, so a label that the user has repeated counts as inherited too.
 func (f *Follower) inheritedLabels(ctx context.Context, c Container) ([]string, error) {
-	image, cached := f.images[c.Image]
+	image, cached := f.imageLabels[c.Image]
 	if !cached {
 		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
@@ -88,8 +94,9 @@ func (f *Follower) inheritedLabels(ctx context.Context, c Container) ([]string, 
 		if image, err = f.ImageLabels(ctx, c.Image); err != nil {
 			return nil, err
 		}
-		f.images[c.Image] = image
+		f.imageLabels[c.Image] = image
 	}
+
 	return slices.DeleteFunc(controlLabels(c.Labels), func(key string) bool {
 		value, set := image[key]
 		return !set || value != c.Labels[key]

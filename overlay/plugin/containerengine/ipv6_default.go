@@ -2,9 +2,6 @@ package containerengine
 
 import (
 	"context"
-	"net/http"
-	"net/url"
-	"strconv"
 	"strings"
 )
 
@@ -18,16 +15,17 @@ func (c *Client) DisablesIPv6ByDefault(ctx context.Context, id string) (bool, er
 	if err != nil || v.Podman {
 		return false, err
 	}
-	if minor, err := strconv.Atoi(strings.TrimPrefix(v.API, "1.")); minor >= loopbackIPv6Minor || err != nil {
+	if minor, err := v.minor(); err != nil || minor >= loopbackIPv6Minor {
 		return false, err
 	}
-	var r struct {
+
+	var details struct {
 		HostConfig struct{ Sysctls map[string]string }
 	}
-	if err := c.call(ctx, http.MethodGet, "/containers/"+url.PathEscape(id)+"/json", nil, &r); err != nil {
+	if err := c.inspectContainer(ctx, id, &details); err != nil {
 		return false, err
 	}
-	for name := range r.HostConfig.Sysctls {
+	for name := range details.HostConfig.Sysctls {
 		if strings.HasSuffix(name, "disable_ipv6") {
 			return false, nil
 		}

@@ -16,54 +16,61 @@ import (
 // which container they are for.
 
 // checkLabels reports container labels that look like endpoint options but have no effect.
-func (f *Follower) checkLabels(containers []Container, local []overlay.Endpoint, problem func(error)) {
+func (f *Follower) checkLabels(containers []Container, local []overlay.Endpoint, report func(error)) {
 	byID := map[string]Container{}
 	for _, c := range containers {
 		byID[c.ID] = c
 	}
+
 	for _, e := range local {
-		c := byID[f.endpoints[e.Labels[docker.LabelEndpoint]].container]
+		c := byID[f.infoOf(e).container]
 		for _, key := range controlLabels(c.Labels) {
-			problem(checkLabel(key, c, e))
+			report(checkLabel(key, c, e))
 		}
 	}
 }
 
+// checkLabel returns an error if a label resembles an option that the endpoint does not have.
 func checkLabel(key string, c Container, e overlay.Endpoint) error {
-	o, resembles := plugin.OptionInLabel(key)
-	switch {
-	case !resembles, key == LabelService, o.IsSet(e):
+	option, resembles := plugin.OptionInLabel(key)
+	if !resembles || key == LabelService || option.IsSet(e) {
 		return nil
-	case key == overlay.OptionTags:
-		return fmt.Errorf("the label heddle.tags of container %s has no effect in network %s, because tags never come from labels; set the endpoint's driver option heddle.tags instead", c.Name, e.NetworkName)
 	}
-	return fmt.Errorf("the label %s of container %s has no effect in network %s; set the endpoint's driver option heddle.%s instead",
-		key, c.Name, e.NetworkName, o.Key)
+
+	if key == overlay.OptionTags {
+		return fmt.Errorf(
+			"the label heddle.tags of container %s has no effect in network %s, because tags never come from labels; set the endpoint's driver option heddle.tags instead",
+			c.Name, e.NetworkName)
+	}
+	return fmt.Errorf(
+		"the label %s of container %s has no effect in network %s; set the endpoint's driver option heddle.%s instead",
+		key, c.Name, e.NetworkName, option.Key)
 }
 
 // resolveDoubleConnections handles containers that were attached manually, and that Docker has
 // connected to the same network while they were stopped. Docker's endpoint replaces the manual one
 // unless an option would be lost. In that case the connection is undone, and the error says so.
-func (f *Follower) resolveDoubleConnections(ctx context.Context, dockers []overlay.Endpoint) error {
+func (f *Follower) resolveDoubleConnections(ctx context.Context, dockerEndpoints []overlay.Endpoint) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
+
 	local, err := f.workloads.Endpoints(ctx)
 	for _, manual := range local {
 		if manual.Container.ID == "" {
 			continue
 		}
-		for _, e := range dockers {
-			id := f.endpoints[e.Labels[docker.LabelEndpoint]].container
-			if id == manual.Container.ID && e.NetworkID == manual.NetworkID {
-				err = errors.Join(err, f.keepOne(ctx, manual, e))
+		for _, e := range dockerEndpoints {
+			if f.infoOf(e).container == manual.Container.ID && e.NetworkID == manual.NetworkID {
+				err = errors.Join(err, f.resolveDoubleConnection(ctx, manual, e))
 			}
 		}
 	}
 	return err
 }
 
-func (f *Follower) keepOne(ctx context.Context, manual, dockers overlay.Endpoint) error {
-	refusal := f.workloads.Supersede(ctx, manual.ID, dockers.ID)
+// resolveDoubleConnection removes one of a container's two endpoints in a network.
+func (f *Follower) resolveDoubleConnection(ctx context.Context, manual, fromDocker overlay.Endpoint) error {
+	refusal := f.workloads.Supersede(ctx, manual.ID, fromDocker.ID)
 	if refusal == nil {
 		f.log.Info("detached a manually attached endpoint because Docker has connected the container to the same network",
 			"workload", manual.Name, "network", manual.NetworkName)
@@ -72,7 +79,7 @@ func (f *Follower) keepOne(ctx context.Context, manual, dockers overlay.Endpoint
 		return refusal
 	}
 
-	if err := f.disconnect(ctx, manual.Container.ID, dockers.Labels[docker.LabelEndpoint]); err != nil {
+	if err := f.disconnect(ctx, manual.Container.ID, fromDocker.Labels[docker.LabelEndpoint]); err != nil {
 		return fmt.Errorf("failed to undo `docker network connect`: %w; %w", err, refusal)
 	}
 	return fmt.Errorf("undid `docker network connect`: %w", refusal)
@@ -81,9 +88,9 @@ func (f *Follower) keepOne(ctx context.Context, manual, dockers overlay.Endpoint
 // disconnect disconnects a container from the network in which it has the Docker endpoint.
 func (c *Client) disconnect(ctx context.Context, container, endpoint string) error {
 	details, err := c.Container(ctx, container)
-	for _, at := range details.Networks {
-		if at.EndpointID == endpoint {
-			return c.call(ctx, http.MethodPost, "/networks/"+url.PathEscape(at.NetworkID)+"/disconnect",
+	for _, attachment := range details.Networks {
+		if attachment.EndpointID == endpoint {
+			return c.call(ctx, http.MethodPost, "/networks/"+url.PathEscape(attachment.NetworkID)+"/disconnect",
 				map[string]any{"Container": container}, nil)
 		}
 	}

@@ -12,28 +12,30 @@ import (
 // restartFailed starts the containers that the engine failed to start at boot because heddle was
 // down. The engine does not retry them.
 func (f *Follower) restartFailed(ctx context.Context) {
-	call, cancel := context.WithTimeout(ctx, callTimeout)
+	callCtx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
+
 	// Errors are ignored here, because the reconcile loops make the same calls and report them.
-	before, _ := f.workloads.Endpoints(call)
-	networks, _ := f.Client.Networks(call)
-	containers, _ := f.Containers(call)
+	endpoints, _ := f.workloads.Endpoints(callCtx)
+	networks, _ := f.Client.Networks(callCtx)
+	containers, _ := f.Containers(callCtx)
+
 	for _, c := range containers {
-		if c.Running || !slices.ContainsFunc(networks, func(n Network) bool {
-			return n.Driver == Driver && isUsedBy([]Container{c}, n)
-		}) {
+		if c.Running || !usesHeddle(c, networks) {
 			continue
 		}
 		c, err := f.inspect(ctx, c.ID)
-		if err != nil || !strings.Contains(c.Failure, Driver+".sock") &&
-			!strings.Contains(c.Failure, `plugin "`+Driver+`"`) {
+		if err != nil || !isDriverFailure(c.Failure) {
 			continue
 		}
-		if err = f.release(ctx, c, before); err == nil {
+
+		err = f.releasePreviousRun(ctx, c, endpoints)
+		if err == nil {
 			err = f.Start(ctx, c.ID)
 		}
 		if err != nil {
-			f.log.Warn("failed to start a container that the engine could not start while heddle was down; start it manually", "container", c.Name, "err", err)
+			f.log.Warn("failed to start a container that the engine could not start while heddle was down; start it manually",
+				"container", c.Name, "err", err)
 			continue
 		}
 		f.log.Info("started a container that the engine could not start while heddle was down",
@@ -41,10 +43,22 @@ func (f *Follower) restartFailed(ctx context.Context) {
 	}
 }
 
-// release removes the endpoints of a container's previous run, whose ports and addresses would
-// conflict with the next.
-func (f *Follower) release(ctx context.Context, c Container, before []overlay.Endpoint) error {
-	for _, e := range before {
+// usesHeddle reports whether a container is connected to any of the networks with heddle's driver.
+func usesHeddle(c Container, networks []Network) bool {
+	return slices.ContainsFunc(networks, func(n Network) bool {
+		return n.Driver == Driver && isUsedBy([]Container{c}, n)
+	})
+}
+
+// isDriverFailure reports whether the engine's error for a failed start mentions heddle's plugin.
+func isDriverFailure(failure string) bool {
+	return strings.Contains(failure, Driver+".sock") || strings.Contains(failure, `plugin "`+Driver+`"`)
+}
+
+// releasePreviousRun removes the endpoints of a container's previous run, whose ports and addresses
+// would conflict with the next.
+func (f *Follower) releasePreviousRun(ctx context.Context, c Container, endpoints []overlay.Endpoint) error {
+	for _, e := range endpoints {
 		if e.Name != workloadName(c) || e.Labels[docker.LabelEndpoint] == "" {
 			continue
 		}

@@ -14,11 +14,11 @@ func TestTraefikLabelsAreKeptOrMarkedIncomplete(t *testing.T) {
 	for i := range 100 {
 		given[fmt.Sprint("short", i)] = ""
 	}
-	if got := labels(given, "d1"); got[guard] != "password" || got[traefik.LabelEnable] != "true" {
+	if got := workloadLabels(given, "d1"); got[guard] != "password" || got[traefik.LabelEnable] != "true" {
 		t.Errorf("with many labels, got %v", got)
 	}
 	given[guard] = strings.Repeat("password,", 30)
-	if got := labels(given, "d1"); got[traefik.LabelEnable] != traefik.Incomplete {
+	if got := workloadLabels(given, "d1"); got[traefik.LabelEnable] != traefik.Incomplete {
 		t.Errorf("with an oversized label, got %v", got)
 	}
 }

@@ -42,8 +42,7 @@ func (c *Client) InstallSwarmPlugin(ctx context.Context, binary []byte) error {
 	var plugin struct{ Enabled bool }
 	err := c.call(ctx, http.MethodGet, "/plugins/"+swarmDriver+"/json", nil, &plugin)
 	if overlay.KindOf(err) == overlay.NotFound {
-		err = c.call(ctx, http.MethodPost, "/plugins/create?name="+swarmDriver,
-			pluginArchive(binary), nil)
+		err = c.call(ctx, http.MethodPost, "/plugins/create?name="+swarmDriver, pluginArchive(binary), nil)
 	}
 	if err != nil || plugin.Enabled {
 		return err
@@ -61,6 +60,7 @@ func pluginArchive(binary []byte) archive {
 		_ = w.WriteHeader(&tar.Header{Name: name, Mode: 0o755, Size: int64(len(data))})
 		_, _ = w.Write(data)
 	}
+
 	dir, socket := path.Split(docker.DefaultSocket)
 	add("config.json", fmt.Appendf(nil, pluginConfig, socket, dir, path.Dir(SwarmTarget)))
 	add("rootfs/"+SwarmPlugin, binary)
@@ -74,14 +74,17 @@ func pluginArchive(binary []byte) archive {
 // the names of the networks that now exist.
 func (c *Client) CreateSwarmNetwork(ctx context.Context, n overlay.Network) ([]string, error) {
 	name := strings.ReplaceAll(n.Name, ".", "-") + "-swarm" // Swarm network names cannot contain dots
-	config := requestFor(n)
-	config.Name, config.ConfigOnly, config.IPAM.Driver = name+"-config", true, swarmDriver
+
+	config := networkRequestFor(n)
+	config.Name = name + "-config"
+	config.ConfigOnly = true
+	config.IPAM.Driver = swarmDriver
 	config.Driver, config.Internal = "", false // these are set on the Swarm network
-	if err := c.createOnce(ctx, config.Name, config, func(existing Network) bool {
-		return existing.Options[docker.OptionID] == string(n.ID)
-	}); err != nil {
+	hasSameID := func(existing Network) bool { return existing.Options[docker.OptionID] == string(n.ID) }
+	if err := c.createOnce(ctx, config.Name, config, hasSameID); err != nil {
 		return nil, err
 	}
+
 	var info struct {
 		Swarm struct{ ControlAvailable bool }
 	}
@@ -89,24 +92,34 @@ func (c *Client) CreateSwarmNetwork(ctx context.Context, n overlay.Network) ([]s
 	if err != nil || !info.Swarm.ControlAvailable {
 		return []string{config.Name}, err
 	}
-	return []string{config.Name, name}, c.createOnce(ctx, name, map[string]any{
-		"Name": name, "Driver": swarmDriver, "Scope": "swarm", "Attachable": true,
-		"Internal": n.Internal, "ConfigFrom": map[string]string{"Network": config.Name},
-	}, func(existing Network) bool { return existing.Driver == swarmDriver })
+
+	request := map[string]any{
+		"Name":       name,
+		"Driver":     swarmDriver,
+		"Scope":      "swarm",
+		"Attachable": true,
+		"Internal":   n.Internal,
+		"ConfigFrom": map[string]string{"Network": config.Name},
+	}
+	hasSameDriver := func(existing Network) bool { return existing.Driver == swarmDriver }
+	return []string{config.Name, name}, c.createOnce(ctx, name, request, hasSameDriver)
 }
 
 // createOnce creates a network unless one with that name exists. An existing one must satisfy matches.
-func (c *Client) createOnce(
-	ctx context.Context, name string, request any, matches func(Network) bool,
-) error {
-	all, err := c.Networks(ctx)
-	switch i := slices.IndexFunc(all, func(n Network) bool { return n.Name == name }); {
-	case err != nil:
+func (c *Client) createOnce(ctx context.Context, name string, request any, matches func(Network) bool) error {
+	networks, err := c.Networks(ctx)
+	if err != nil {
 		return err
-	case i < 0:
+	}
+
+	i := slices.IndexFunc(networks, func(n Network) bool { return n.Name == name })
+	if i < 0 {
 		return c.call(ctx, http.MethodPost, "/networks/create", request, nil)
-	case !matches(all[i]):
-		return overlay.Errorf(overlay.Exists, "Docker network %s already exists and maps to a different network; remove it with `docker network rm %s`", name, name)
+	}
+	if !matches(networks[i]) {
+		return overlay.Errorf(overlay.Exists,
+			"Docker network %s already exists and maps to a different network; remove it with `docker network rm %s`",
+			name, name)
 	}
 	return nil
 }

@@ -14,10 +14,10 @@ const maxUsers = 8
 
 // usageUpdates returns the label changes that record which networks this host needs: those that
 // were created in its engine, and those that its containers, running or not, are connected to.
-// Only networks created through Docker are labelled, since Docker cannot remove the others.
+// Only networks created through Docker are labeled, since Docker cannot remove the others.
 func usageUpdates(
 	cluster map[overlay.NetworkID]overlay.Network, engine []Network, containers []Container,
-	self overlay.NodeID, name string,
+	self overlay.NodeID, selfName string,
 ) map[overlay.NetworkID]overlay.NetworkUpdate {
 	needed := map[overlay.NetworkID]bool{}
 	for _, e := range engine {
@@ -25,16 +25,21 @@ func usageUpdates(
 			needed[id] = true
 		}
 	}
-	key, updates := docker.UsageLabel(self), map[overlay.NetworkID]overlay.NetworkUpdate{}
+
+	key := docker.UsageLabel(self)
+	updates := map[overlay.NetworkID]overlay.NetworkUpdate{}
 	for id, n := range cluster {
-		if n.Labels[docker.LabelNetwork] == "" || n.Scope() != overlay.ScopeCluster || docker.IsUnnamed(n) {
+		isFromDocker := n.Labels[docker.LabelNetwork] != ""
+		if !isFromDocker || n.Scope() != overlay.ScopeCluster || docker.IsUnnamed(n) {
 			continue
 		}
-		switch _, recorded := n.Labels[key]; {
+
+		_, recorded := n.Labels[key]
+		switch {
 		case recorded && !needed[id]:
 			updates[id] = overlay.NetworkUpdate{DropLabels: []string{key}}
 		case !recorded && needed[id] && len(docker.OtherUsers(n.Labels, self)) < maxUsers:
-			updates[id] = overlay.NetworkUpdate{Labels: map[string]string{key: name}}
+			updates[id] = overlay.NetworkUpdate{Labels: map[string]string{key: selfName}}
 		}
 	}
 	return updates
@@ -43,7 +48,7 @@ func usageUpdates(
 // recordUsage applies usageUpdates. Failures are only logged: they are expected while no manager
 // is reachable, and the next pass tries again.
 func (f *Follower) recordUsage(ctx context.Context, _ func(error)) {
-	self, name := f.networks.Self()
+	self, selfName := f.networks.Self()
 	cluster := maps.Collect(f.networks.Networks())
 	maps.DeleteFunc(cluster, func(_ overlay.NetworkID, n overlay.Network) bool {
 		return n.Labels[docker.LabelNetwork] == ""
@@ -51,14 +56,16 @@ func (f *Follower) recordUsage(ctx context.Context, _ func(error)) {
 	if self == "" || len(cluster) == 0 {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	engine, containers, err := f.list(ctx)
+	engine, containers, err := f.listEngine(ctx)
 	if err != nil {
 		return // syncNetworks reports it
 	}
-	for id, u := range usageUpdates(cluster, engine, containers, self, name) {
-		if _, err := f.networks.UpdateNetwork(ctx, id, u); err != nil {
+
+	for id, update := range usageUpdates(cluster, engine, containers, self, selfName) {
+		if _, err := f.networks.UpdateNetwork(ctx, id, update); err != nil {
 			f.log.Debug("failed to record this host's use of a network", "network", cluster[id].Name, "err", err)
 		}
 	}
