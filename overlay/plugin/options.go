@@ -24,7 +24,8 @@ type Option struct {
 // options lists the endpoint options of all runtimes.
 var options = []Option{
 	{
-		Key: "tags", Flag: "--tag",
+		Key:   "tags",
+		Flag:  "--tag",
 		IsSet: func(e overlay.Endpoint) bool { return len(e.Tags) > 0 },
 		set: func(r *overlay.AttachRequest, _, value string) (err error) {
 			r.Tags, err = overlay.ParseTags(value)
@@ -32,7 +33,8 @@ var options = []Option{
 		},
 	},
 	{
-		Key: "service", Flag: "--service",
+		Key:   "service",
+		Flag:  "--service",
 		IsSet: func(e overlay.Endpoint) bool { return e.Service != "" },
 		set: func(r *overlay.AttachRequest, _, value string) error {
 			r.Service = value
@@ -40,7 +42,8 @@ var options = []Option{
 		},
 	},
 	{
-		Key: "rate-in", Flag: "--rate-in",
+		Key:   "rate-in",
+		Flag:  "--rate-in",
 		IsSet: func(e overlay.Endpoint) bool { return e.Bandwidth.In.Rate != 0 },
 		set: func(r *overlay.AttachRequest, key, value string) (err error) {
 			r.Bandwidth.In, err = parseLimit(key, value)
@@ -48,7 +51,8 @@ var options = []Option{
 		},
 	},
 	{
-		Key: "rate-out", Flag: "--rate-out",
+		Key:   "rate-out",
+		Flag:  "--rate-out",
 		IsSet: func(e overlay.Endpoint) bool { return e.Bandwidth.Out.Rate != 0 },
 		set: func(r *overlay.AttachRequest, key, value string) (err error) {
 			r.Bandwidth.Out, err = parseLimit(key, value)
@@ -56,7 +60,8 @@ var options = []Option{
 		},
 	},
 	{
-		Key: "allow-address", Flag: "--allow-address",
+		Key:   "allow-address",
+		Flag:  "--allow-address",
 		IsSet: func(e overlay.Endpoint) bool { return len(e.Allow.Addresses) > 0 },
 		set: func(r *overlay.AttachRequest, key, value string) (err error) {
 			r.Allow.Addresses, err = parseList(key, value, overlay.ParseAddr)
@@ -64,7 +69,8 @@ var options = []Option{
 		},
 	},
 	{
-		Key: "allow-source", Flag: "--allow-source",
+		Key:   "allow-source",
+		Flag:  "--allow-source",
 		IsSet: func(e overlay.Endpoint) bool { return len(e.Allow.Sources) > 0 },
 		set: func(r *overlay.AttachRequest, key, value string) (err error) {
 			r.Allow.Sources, err = parseList(key, value, overlay.ParsePrefix)
@@ -89,7 +95,7 @@ func Variable(key string) string {
 func SetOptions(r *overlay.AttachRequest, values map[string]string, syntax Syntax) error {
 	setBy := map[string]string{}
 	for _, key := range slices.Sorted(maps.Keys(values)) {
-		o, known := findOption(key, syntax)
+		option, known := findOption(key, syntax)
 		if !known {
 			return unknownOption(key, values[key], syntax)
 		}
@@ -97,11 +103,12 @@ func SetOptions(r *overlay.AttachRequest, values map[string]string, syntax Synta
 			continue
 		}
 
-		if other, repeated := setBy[o.Key]; repeated && values[other] != values[key] {
-			return overlay.Errorf(overlay.Invalid, "the endpoint options %s and %s are the same option with different values; remove one", other, key)
+		if other, repeated := setBy[option.Key]; repeated && values[other] != values[key] {
+			return overlay.Errorf(overlay.Invalid,
+				"the endpoint options %s and %s are the same option with different values; remove one", other, key)
 		}
-		setBy[o.Key] = key
-		if err := o.set(r, key, values[key]); err != nil {
+		setBy[option.Key] = key
+		if err := option.set(r, key, values[key]); err != nil {
 			return err
 		}
 	}
@@ -128,9 +135,11 @@ func findOption(key string, syntax Syntax) (Option, bool) {
 
 // NearestOption returns the option that key, in any syntax, is or resembles.
 func NearestOption(key string) (Option, bool) {
-	if len(key) > 64 {
+	const maxKeyLength = 64
+	if len(key) > maxKeyLength {
 		return Option{}, false
 	}
+
 	key = strings.NewReplacer("_", "-", ".", "-").Replace(strings.ToLower(key))
 	key = strings.TrimPrefix(strings.TrimLeft(key, "-"), "heddle-")
 	return findOption(spelling.Nearest(key, OptionKeys()), DriverOption)
@@ -140,15 +149,18 @@ func unknownOption(key, value string, syntax Syntax) error {
 	if o, found := NearestOption(key); found {
 		return overlay.Errorf(overlay.Invalid, "unknown endpoint option %.60q; did you mean %s?", key, syntax(o.Key))
 	}
+
 	var valid []string
 	for _, key := range OptionKeys() {
 		valid = append(valid, syntax(key))
 	}
 	if value == "" { // Podman has split a list at its commas
-		return overlay.Errorf(overlay.Invalid, "unknown endpoint option %.60q; separate the values of a list with +, or use one of %s",
+		return overlay.Errorf(overlay.Invalid,
+			"unknown endpoint option %.60q; separate the values of a list with +, or use one of %s",
 			key, strings.Join(valid, ", "))
 	}
-	return overlay.Errorf(overlay.Invalid, "unknown endpoint option %.60q; use one of %s", key, strings.Join(valid, ", "))
+	return overlay.Errorf(overlay.Invalid,
+		"unknown endpoint option %.60q; use one of %s", key, strings.Join(valid, ", "))
 }
 
 // OptionInLabel returns the option that a label with heddle's prefix names or resembles.
@@ -166,13 +178,14 @@ func parseLimit(key, value string) (*overlay.Limit, error) {
 
 // parseList parses values that are separated by commas, spaces or plus signs. Plus signs are for
 // command lines on which a comma ends the option.
-func parseList[T any](key, list string, parse func(key, value string) (T, error)) (all []T, err error) {
-	for _, word := range strings.FieldsFunc(list, func(r rune) bool { return strings.ContainsRune(", +", r) }) {
-		value, err := parse(key, word)
+func parseList[T any](key, list string, parse func(key, value string) (T, error)) (values []T, err error) {
+	isSeparator := func(r rune) bool { return strings.ContainsRune(", +", r) }
+	for _, field := range strings.FieldsFunc(list, isSeparator) {
+		value, err := parse(key, field)
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, value)
+		values = append(values, value)
 	}
-	return all, nil
+	return values, nil
 }

@@ -70,7 +70,11 @@ type Attachment struct {
 // AttachmentOf returns an endpoint's attachment. Its Network is empty if no runtime created the
 // endpoint.
 func AttachmentOf(e overlay.Endpoint) Attachment {
-	return Attachment{e.Labels[LabelNetwork], e.Labels[LabelContainer], e.Interface}
+	return Attachment{
+		Network:   e.Labels[LabelNetwork],
+		Container: e.Labels[LabelContainer],
+		IfName:    e.Interface,
+	}
 }
 
 // Attach creates the requested endpoint in r.Netns, or returns the existing one.
@@ -81,20 +85,36 @@ func (a Attachment) Attach(
 		return reply, overlay.Errorf(overlay.Invalid,
 			"invalid container namespace %.60q: not an absolute path", r.Netns)
 	}
-	r.IfName, r.PortsReserved = a.IfName, true
+	r.IfName = a.IfName
+	r.PortsReserved = true
 	r.Labels = map[string]string{LabelNetwork: a.Network, LabelContainer: a.Container}
 	if err := r.Validate(); err != nil {
 		return reply, err
 	}
+
 	local, err := n.Endpoints(ctx, true)
 	if err != nil {
 		return reply, err
 	}
+	r = a.matchExisting(r, local)
+
+	// Try the requested name first, because the daemon notices if its previous owner has just
+	// exited.
+	reply, err = n.Attach(ctx, r)
+	if overlay.KindOf(err) == overlay.Exists && a.isNameTaken(ctx, n, r.Name) {
+		return n.Attach(ctx, a.withUniqueName(r))
+	}
+	return reply, err
+}
+
+// matchExisting makes a request consistent with the endpoints that the container already has.
+func (a Attachment) matchExisting(r overlay.AttachRequest, local []overlay.Endpoint) overlay.AttachRequest {
 	for _, e := range local {
 		other := AttachmentOf(e)
 		if other.Container != a.Container || e.State == overlay.EndpointLost {
 			continue
 		}
+
 		if unique := a.withUniqueName(r); e.Name == unique.Name {
 			r = unique
 		}
@@ -103,13 +123,7 @@ func (a Attachment) Attach(
 			r.Publish = nil // runtimes pass all ports with each of a container's networks
 		}
 	}
-	// Try the requested name first, because the daemon notices if its previous owner has just
-	// exited.
-	reply, err = n.Attach(ctx, r)
-	if overlay.KindOf(err) == overlay.Exists && a.isNameTaken(ctx, n, r.Name) {
-		return n.Attach(ctx, a.withUniqueName(r))
-	}
-	return reply, err
+	return r
 }
 
 // isNameTaken reports whether another live workload of the node has the name.
@@ -142,12 +156,15 @@ func DetachFunc(ctx context.Context, n Node, match func(Attachment) bool) error 
 	if overlay.KindOf(err) == overlay.NotMember {
 		return nil
 	}
+
 	for _, e := range local {
 		if a := AttachmentOf(e); a.Network == "" || !match(a) {
 			continue
 		}
 		_, detachErr := n.Detach(ctx, overlay.DetachRequest{
-			Name: e.Name, Network: string(e.NetworkID), Grace: new(time.Duration),
+			Name:    e.Name,
+			Network: string(e.NetworkID),
+			Grace:   new(time.Duration),
 		})
 		if overlay.KindOf(detachErr) != overlay.NotFound {
 			err = errors.Join(err, detachErr)
@@ -167,15 +184,18 @@ func SetAddresses(r *overlay.AttachRequest, mac string, ips []string) error {
 		if err != nil {
 			return err
 		}
-		dst := &r.IP6
+
+		field := &r.IP6
 		if ip.Is4() {
-			dst = &r.IP
+			field = &r.IP
 		}
-		if dst.IsValid() && *dst != ip {
-			return overlay.Errorf(overlay.Invalid, "a container can have only one address per family in a network; use either %s or %s", *dst, ip)
+		if field.IsValid() && *field != ip {
+			return overlay.Errorf(overlay.Invalid,
+				"a container can have only one address per family in a network; use either %s or %s", *field, ip)
 		}
-		*dst = ip
+		*field = ip
 	}
+
 	if mac == "" {
 		return nil
 	}

@@ -14,7 +14,10 @@ type bandwidth struct {
 }
 
 func (b bandwidth) update() overlay.BandwidthUpdate {
-	return overlay.BandwidthUpdate{In: limit(b.IngressRate, b.IngressBurst), Out: limit(b.EgressRate, b.EgressBurst)}
+	return overlay.BandwidthUpdate{
+		In:  limit(b.IngressRate, b.IngressBurst),
+		Out: limit(b.EgressRate, b.EgressBurst),
+	}
 }
 
 func limit(rate, burst uint64) *overlay.Limit {

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/netip"
 	"os"
 	"slices"
 	"time"
@@ -32,9 +33,9 @@ var Versions = []string{"0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"}
 // reserved for plugins.
 const errOther = 100
 
-// call is one invocation of the plugin. It implements version.PluginInfo, because the library's
+// invocation is one run of the plugin. It implements version.PluginInfo, because the library's
 // implementation does not answer VERSION in the version that the runtime requested.
-type call struct {
+type invocation struct {
 	plugin.Process
 	conf baseConfig
 	node plugin.Node
@@ -47,25 +48,31 @@ type call struct {
 func Run(ctx context.Context, p plugin.Process) (code int) {
 	ctx, cancel := context.WithTimeout(ctx, plugin.Timeout)
 	defer cancel()
-	c := call{Process: p}
+
+	c := invocation{Process: p}
 	err := c.dispatch(ctx)
 	if err == nil {
 		return 0
 	}
+
 	// The specification requires cniVersion in errors, but types.Error lacks it.
-	_ = json.NewEncoder(p.Out).Encode(struct {
+	type errorReply struct {
 		CNIVersion string `json:"cniVersion"`
 		*types.Error
-	}{c.replyVersion(), toCNIError(err)})
+	}
+	_ = json.NewEncoder(p.Out).Encode(errorReply{CNIVersion: c.replyVersion(), Error: toCNIError(err)})
 	return 1
 }
 
-func (c *call) dispatch(ctx context.Context) error {
+func (c *invocation) dispatch(ctx context.Context) error {
 	// Check the command before reading stdin, which blocks if a user runs the binary in a terminal.
 	command := c.Env("CNI_COMMAND")
 	if !slices.Contains([]string{"ADD", "DEL", "CHECK", "GC", "STATUS", "VERSION"}, command) {
-		return errorf(types.ErrInvalidEnvironmentVariables, "unknown CNI_COMMAND %.20q; container runtimes call this plugin with ADD, DEL, CHECK, GC, STATUS or VERSION", command)
+		return errorf(types.ErrInvalidEnvironmentVariables,
+			"unknown CNI_COMMAND %.20q; container runtimes call this plugin with ADD, DEL, CHECK, GC, STATUS or VERSION",
+			command)
 	}
+
 	input, err := c.Input()
 	if err != nil {
 		return errorf(types.ErrIOFailure, "%s", err)
@@ -74,6 +81,7 @@ func (c *call) dispatch(ctx context.Context) error {
 	if err := decode(input, &c.conf); err != nil && command != "VERSION" {
 		return err
 	}
+
 	restore, err := prepareProcess(c.Env, input)
 	if err != nil {
 		return errorf(types.ErrIOFailure, "failed to prepare the request: %s", err)
@@ -89,9 +97,16 @@ func (c *call) dispatch(ctx context.Context) error {
 			return nil
 		}
 	}
-	if err := skel.PluginMainFuncsWithError(skel.CNIFuncs{
-		Add: handle(c.add), Del: handle(c.del), Check: handle(c.check), GC: handle(c.gc), Status: handle(c.status),
-	}, c, ""); err != nil {
+	handlers := skel.CNIFuncs{
+		Add:    handle(c.add),
+		Del:    handle(c.del),
+		Check:  handle(c.check),
+		GC:     handle(c.gc),
+		Status: handle(c.status),
+	}
+
+	// The result is a *types.Error, so a nil one must not be returned as an error.
+	if err := skel.PluginMainFuncsWithError(handlers, c, ""); err != nil {
 		return err
 	}
 	return nil
@@ -103,11 +118,14 @@ func prepareProcess(env func(string) string, input []byte) (restore func(), err 
 	for _, name := range []string{"CNI_COMMAND", "CNI_CONTAINERID", "CNI_NETNS", "CNI_IFNAME", "CNI_ARGS"} {
 		err = cmp.Or(err, os.Setenv(name, env(name)))
 	}
+
 	// skel requires CNI_PATH, which is optional here because heddle runs no other plugins. Its check
 	// of the namespace is disabled because it runs after the command has already taken effect.
-	if err := cmp.Or(err, os.Setenv("CNI_PATH", "unused"), os.Setenv("CNI_NETNS_OVERRIDE", "1")); err != nil {
+	err = cmp.Or(err, os.Setenv("CNI_PATH", "unused"), os.Setenv("CNI_NETNS_OVERRIDE", "1"))
+	if err != nil {
 		return nil, err
 	}
+
 	r, w, err := os.Pipe()
 	if err != nil {
 		return nil, err
@@ -116,34 +134,45 @@ func prepareProcess(env func(string) string, input []byte) (restore func(), err 
 		_, _ = w.Write(input) // fails only if skel rejects the request without reading it
 		w.Close()
 	}()
+
 	stdin := os.Stdin
 	os.Stdin = r
-	return func() { os.Stdin = stdin; r.Close() }, nil
+	return func() {
+		os.Stdin = stdin
+		r.Close()
+	}, nil
 }
 
 // replyVersion returns the requested version if it is supported, and otherwise the newest one.
-func (c *call) replyVersion() string {
+func (c *invocation) replyVersion() string {
 	if slices.Contains(Versions, c.conf.CNIVersion) {
 		return c.conf.CNIVersion
 	}
 	return Versions[len(Versions)-1]
 }
 
-var _ version.PluginInfo = (*call)(nil)
+var _ version.PluginInfo = (*invocation)(nil)
 
 // SupportedVersions returns Versions.
-func (c *call) SupportedVersions() []string { return Versions }
+func (c *invocation) SupportedVersions() []string { return Versions }
 
 // Encode writes the reply to VERSION. Like every reply it goes to c.Out, not to skel's os.Stdout.
-func (c *call) Encode(io.Writer) error {
-	return json.NewEncoder(c.Out).Encode(map[string]any{"cniVersion": c.replyVersion(), "supportedVersions": Versions})
+func (c *invocation) Encode(io.Writer) error {
+	return json.NewEncoder(c.Out).Encode(map[string]any{
+		"cniVersion":        c.replyVersion(),
+		"supportedVersions": Versions,
+	})
 }
 
-func (c *call) attachment(args *skel.CmdArgs) plugin.Attachment {
-	return plugin.Attachment{Network: "cni/" + c.conf.Name, Container: args.ContainerID, IfName: args.IfName}
+func (c *invocation) attachment(args *skel.CmdArgs) plugin.Attachment {
+	return plugin.Attachment{
+		Network:   "cni/" + c.conf.Name,
+		Container: args.ContainerID,
+		IfName:    args.IfName,
+	}
 }
 
-func (c *call) add(ctx context.Context, args *skel.CmdArgs) error {
+func (c *invocation) add(ctx context.Context, args *skel.CmdArgs) error {
 	conf, err := parseConfig(args.StdinData)
 	if err != nil {
 		return err
@@ -152,10 +181,12 @@ func (c *call) add(ctx context.Context, args *skel.CmdArgs) error {
 	if err != nil {
 		return err
 	}
+
 	reply, err := c.attachment(args).Attach(ctx, c.node, r)
 	if err != nil {
 		return err
 	}
+
 	result, err := conf.result(reply, r.Netns).GetAsVersion(conf.CNIVersion)
 	if err != nil {
 		return err
@@ -164,13 +195,13 @@ func (c *call) add(ctx context.Context, args *skel.CmdArgs) error {
 }
 
 // del does not validate the full configuration, because runtimes also call DEL after a failed ADD.
-func (c *call) del(ctx context.Context, args *skel.CmdArgs) error {
+func (c *invocation) del(ctx context.Context, args *skel.CmdArgs) error {
 	return c.attachment(args).Detach(ctx, c.node)
 }
 
 // check relies on the endpoint's state instead of inspecting the kernel. The daemon repairs the
 // kernel's configuration, and changes the state if it cannot.
-func (c *call) check(ctx context.Context, args *skel.CmdArgs) error {
+func (c *invocation) check(ctx context.Context, args *skel.CmdArgs) error {
 	conf, err := parseConfig(args.StdinData)
 	if err != nil {
 		return err
@@ -179,28 +210,32 @@ func (c *call) check(ctx context.Context, args *skel.CmdArgs) error {
 	if err != nil {
 		return err
 	}
-	a := c.attachment(args)
+
+	attachment := c.attachment(args)
 	i := slices.IndexFunc(local, func(e overlay.Endpoint) bool {
-		return plugin.AttachmentOf(e) == a
+		return plugin.AttachmentOf(e) == attachment
 	})
 	if i < 0 {
-		return errorf(types.ErrUnknownContainer, "container %s has no interface %s in network %s; restart the container", a.Container, a.IfName, conf.Network)
+		return errorf(types.ErrUnknownContainer,
+			"container %s has no interface %s in network %s; restart the container",
+			attachment.Container, attachment.IfName, conf.Network)
 	}
+
 	e := local[i]
 	if e.State != overlay.EndpointReady {
 		return errorf(errOther, "the endpoint of %s is %s; run `heddle doctor` to find the cause", e.Name, e.State)
 	}
 	for _, p := range e.Addresses() {
-		if !slices.ContainsFunc(conf.PrevResult.IPs, func(ip *types100.IPConfig) bool {
-			return ip.Address.String() == p.String()
-		}) {
+		isSame := func(ip *types100.IPConfig) bool { return ip.Address.String() == p.String() }
+		if !slices.ContainsFunc(conf.PrevResult.IPs, isSame) {
 			return errorf(errOther, "address %s of %s is missing from prevResult; restart the container", p, e.Name)
 		}
 	}
 	return nil
 }
 
-func (c *call) gc(ctx context.Context, args *skel.CmdArgs) error {
+// gc removes the network's attachments that the runtime does not list as valid.
+func (c *invocation) gc(ctx context.Context, args *skel.CmdArgs) error {
 	var conf struct {
 		Valid []types.GCAttachment `json:"cni.dev/valid-attachments"`
 		// The first edition of version 1.1.0 used this key.
@@ -209,7 +244,9 @@ func (c *call) gc(ctx context.Context, args *skel.CmdArgs) error {
 	if err := decode(args.StdinData, &conf); err != nil {
 		return err
 	}
-	network, valid := c.attachment(args).Network, map[types.GCAttachment]bool{}
+
+	network := c.attachment(args).Network
+	valid := map[types.GCAttachment]bool{}
 	for _, a := range slices.Concat(conf.Valid, conf.Former) {
 		valid[a] = true
 	}
@@ -220,14 +257,16 @@ func (c *call) gc(ctx context.Context, args *skel.CmdArgs) error {
 
 // status succeeds while the managers are unreachable, because the node can still allocate addresses
 // from its lease.
-func (c *call) status(ctx context.Context, args *skel.CmdArgs) error {
+func (c *invocation) status(ctx context.Context, args *skel.CmdArgs) error {
 	conf, err := parseConfig(args.StdinData)
 	if err != nil {
 		return err
 	}
+
 	if _, err := c.node.Endpoints(ctx, true); err != nil {
 		return errorf(types.ErrPluginNotAvailable, "%s", err)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	n, err := c.node.Network(ctx, conf.Network)
@@ -235,7 +274,9 @@ func (c *call) status(ctx context.Context, args *skel.CmdArgs) error {
 		return errorf(types.ErrPluginNotAvailable, "%s", err)
 	}
 	if family := exhaustedFamily(n); err == nil && family != "" {
-		return errorf(types.ErrPluginNotAvailable, "network %s has no free %s address; add a subnet with `heddle network update %[1]s --subnet CIDR`", n.Name, family)
+		return errorf(types.ErrPluginNotAvailable,
+			"network %s has no free %s address; add a subnet with `heddle network update %[1]s --subnet CIDR`",
+			n.Name, family)
 	}
 	return nil
 }
@@ -243,18 +284,28 @@ func (c *call) status(ctx context.Context, args *skel.CmdArgs) error {
 // exhaustedFamily returns "IPv4" or "IPv6" if all of the network's subnets of that family are full,
 // and "" otherwise. A container needs one address of each family that the network has.
 func exhaustedFamily(n overlay.NetworkRow) string {
-	for _, family := range []string{"IPv4", "IPv6"} {
-		var full, free bool
-		for _, s := range n.IPAM.Config {
-			if s.Subnet.Addr().Is4() == (family == "IPv4") && s.Addresses > 0 {
-				full, free = full || s.InUse >= s.Addresses, free || s.InUse < s.Addresses
-			}
-		}
-		if full && !free {
-			return family
-		}
+	switch {
+	case isExhausted(n, netip.Addr.Is4):
+		return "IPv4"
+	case isExhausted(n, netip.Addr.Is6):
+		return "IPv6"
 	}
 	return ""
+}
+
+// isExhausted reports whether the network has subnets of a family, and all of them are full.
+func isExhausted(n overlay.NetworkRow, inFamily func(netip.Addr) bool) bool {
+	hasFullSubnet := false
+	for _, s := range n.IPAM.Config {
+		if !inFamily(s.Subnet.Addr()) || s.Addresses == 0 {
+			continue
+		}
+		if s.InUse < s.Addresses {
+			return false
+		}
+		hasFullSubnet = true
+	}
+	return hasFullSubnet
 }
 
 func errorf(code uint, format string, args ...any) error {
@@ -266,6 +317,7 @@ func toCNIError(err error) *types.Error {
 	if e, ok := errors.AsType[*types.Error](err); ok {
 		return e
 	}
+
 	code := uint(errOther)
 	switch overlay.KindOf(err) {
 	case overlay.Invalid, overlay.NotFound:

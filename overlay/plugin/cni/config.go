@@ -62,18 +62,21 @@ func decode(input []byte, to any) error {
 }
 
 func parseConfig(input []byte) (c config, err error) {
-	var all map[string]json.RawMessage
-	if err := cmp.Or(decode(input, &all), decode(input, &c)); err != nil {
+	var fields map[string]json.RawMessage
+	if err := cmp.Or(decode(input, &fields), decode(input, &c)); err != nil {
 		return c, err
 	}
-	if c.options, err = endpointOptions(all); err != nil {
+	if c.options, err = endpointOptions(fields); err != nil {
 		return c, err
 	}
+
 	switch {
 	case c.IPAM.Type != "":
-		return c, errorf(types.ErrUnsupportedField, `unsupported "ipam" type %.60q: heddle assigns the addresses; remove it from the configuration`, c.IPAM.Type)
+		return c, errorf(types.ErrUnsupportedField,
+			`unsupported "ipam" type %.60q: heddle assigns the addresses; remove it from the configuration`, c.IPAM.Type)
 	case c.Network == "":
-		return c, errorf(types.ErrInvalidNetworkConfig, "missing \"network\" in the configuration; generate one with `heddle cni install --network NETWORK`")
+		return c, errorf(types.ErrInvalidNetworkConfig,
+			"missing \"network\" in the configuration; generate one with `heddle cni install --network NETWORK`")
 	case slices.Contains(c.PrevResult.Interfaces, nil) || slices.Contains(c.PrevResult.IPs, nil):
 		return c, errorf(types.ErrDecodingFailure, "invalid prevResult: an interface or address is null")
 	}
@@ -82,9 +85,10 @@ func parseConfig(input []byte) (c config, err error) {
 
 // endpointOptions returns the endpoint options in a configuration, and rejects unknown keys. A value
 // is a string or a list of strings.
-func endpointOptions(all map[string]json.RawMessage) (map[string]string, error) {
-	options, optionKeys := map[string]string{}, plugin.OptionKeys()
-	for _, key := range slices.Sorted(maps.Keys(all)) {
+func endpointOptions(fields map[string]json.RawMessage) (map[string]string, error) {
+	options := map[string]string{}
+	optionKeys := plugin.OptionKeys()
+	for _, key := range slices.Sorted(maps.Keys(fields)) {
 		if slices.Contains(validKeys, key) || strings.HasPrefix(key, "cni.dev/") {
 			continue
 		}
@@ -93,12 +97,13 @@ func endpointOptions(all map[string]json.RawMessage) (map[string]string, error) 
 			if o, found := plugin.NearestOption(key); found {
 				remedy = "did you mean " + o.Key + "?"
 			}
-			return nil, errorf(types.ErrUnsupportedField, "unknown configuration key %.60q: %.60s; %s", key, all[key], remedy)
+			return nil, errorf(types.ErrUnsupportedField,
+				"unknown configuration key %.60q: %.60s; %s", key, fields[key], remedy)
 		}
 
 		values := []string{""}
-		if json.Unmarshal(all[key], &values[0]) != nil {
-			if err := decode(all[key], &values); err != nil {
+		if json.Unmarshal(fields[key], &values[0]) != nil {
+			if err := decode(fields[key], &values); err != nil {
 				return nil, err
 			}
 		}
@@ -115,39 +120,47 @@ func (c config) setOptions(r *overlay.AttachRequest, args map[string]string) err
 	}
 
 	limits := c.RuntimeConfig.Bandwidth.update()
-	r.Bandwidth.In, r.Bandwidth.Out = cmp.Or(limits.In, r.Bandwidth.In), cmp.Or(limits.Out, r.Bandwidth.Out)
+	r.Bandwidth.In = cmp.Or(limits.In, r.Bandwidth.In)
+	r.Bandwidth.Out = cmp.Or(limits.Out, r.Bandwidth.Out)
 
-	own := maps.Clone(args)
-	maps.DeleteFunc(own, func(key, _ string) bool {
+	variables := maps.Clone(args)
+	maps.DeleteFunc(variables, func(key, _ string) bool {
 		return key == "HEDDLE_NAME" || !strings.HasPrefix(strings.ToUpper(key), "HEDDLE")
 	})
-	return plugin.SetOptions(r, own, plugin.Variable)
+	return plugin.SetOptions(r, variables, plugin.Variable)
 }
 
 // parseArgs parses CNI_ARGS. It accepts any key, because all plugins in a chain get the same value.
 func parseArgs(s string) (map[string]string, error) {
 	args := map[string]string{}
 	for pair := range strings.SplitSeq(s, ";") {
-		k, v, ok := strings.Cut(pair, "=")
+		key, value, ok := strings.Cut(pair, "=")
 		if !ok && pair != "" {
-			return nil, errorf(types.ErrInvalidEnvironmentVariables, "invalid CNI_ARGS entry %.60q; use KEY=VALUE;KEY=VALUE", pair)
+			return nil, errorf(types.ErrInvalidEnvironmentVariables,
+				"invalid CNI_ARGS entry %.60q; use KEY=VALUE;KEY=VALUE", pair)
 		}
-		args[k] = v
+		args[key] = value
 	}
 	return args, nil
 }
 
 // validateArgs applies heddle's rules for the variables of an ADD, which are stricter than skel's.
 func validateArgs(cmd *skel.CmdArgs) error {
+	const code = types.ErrInvalidEnvironmentVariables
+
 	id := cmd.ContainerID
-	link := overlay.AttachRequest{Name: "any", Network: "any", IfName: cmd.IfName}
-	switch {
-	case len(id) > 256 || overlay.ValidateName("container", overlay.ShortName(id)) != nil:
-		return errorf(types.ErrInvalidEnvironmentVariables, "invalid CNI_CONTAINERID %.70q; use at most 256 letters, digits, '_', '.' and '-'", id)
-	case link.Validate() != nil:
-		return errorf(types.ErrInvalidEnvironmentVariables, "invalid CNI_IFNAME %.30q; use a name such as eth0", cmd.IfName)
-	case !path.IsAbs(cmd.Netns):
-		return errorf(types.ErrInvalidEnvironmentVariables, "invalid CNI_NETNS %.60q; use an absolute path", cmd.Netns)
+	if len(id) > 256 || overlay.ValidateName("container", overlay.ShortName(id)) != nil {
+		return errorf(code, "invalid CNI_CONTAINERID %.70q; use at most 256 letters, digits, '_', '.' and '-'", id)
+	}
+
+	// Only the interface name can make this request invalid.
+	sample := overlay.AttachRequest{Name: "any", Network: "any", IfName: cmd.IfName}
+	if sample.Validate() != nil {
+		return errorf(code, "invalid CNI_IFNAME %.30q; use a name such as eth0", cmd.IfName)
+	}
+
+	if !path.IsAbs(cmd.Netns) {
+		return errorf(code, "invalid CNI_NETNS %.60q; use an absolute path", cmd.Netns)
 	}
 	return nil
 }
@@ -155,26 +168,37 @@ func validateArgs(cmd *skel.CmdArgs) error {
 // request returns the attach request for an ADD.
 func (c config) request(cmd *skel.CmdArgs) (r overlay.AttachRequest, err error) {
 	args, err := parseArgs(cmd.Args)
-	if err := cmp.Or(err, validateArgs(cmd)); err != nil {
+	if err != nil {
 		return r, err
 	}
+	if err := validateArgs(cmd); err != nil {
+		return r, err
+	}
+
 	runtime := c.RuntimeConfig
+	aliases := append(runtime.Aliases[c.Name],
+		args["NERDCTL_CNI_DHCP_HOSTNAME"], args["NOMAD_GROUP_NAME"], qualifiedPodName(args))
 	r = overlay.AttachRequest{
 		Name:    workloadName(cmd.ContainerID, args),
-		Network: c.Network, Netns: cmd.Netns,
-		Aliases: plugin.Aliases(append(runtime.Aliases[c.Name],
-			args["NERDCTL_CNI_DHCP_HOSTNAME"], args["NOMAD_GROUP_NAME"], qualifiedPodName(args))),
+		Network: c.Network,
+		Netns:   cmd.Netns,
+		Aliases: plugin.Aliases(aliases),
 	}
+
 	if err := c.setOptions(&r, args); err != nil {
 		return r, err
 	}
+
 	for _, p := range runtime.PortMappings {
 		r.Publish = append(r.Publish, overlay.Publish{
-			Addr: p.HostIP, Port: p.HostPort, Target: p.ContainerPort,
-			Proto: plugin.Protocol(p.Protocol),
+			Addr:   p.HostIP,
+			Port:   p.HostPort,
+			Target: p.ContainerPort,
+			Proto:  plugin.Protocol(p.Protocol),
 		})
 	}
 	r.Publish = overlay.Ranges(r.Publish)
+
 	ips := slices.Concat(runtime.IPs, c.Args.CNI.IPs)
 	if len(ips) == 0 && args["IP"] != "" {
 		ips = strings.Split(args["IP"], ",")
@@ -187,9 +211,9 @@ func (c config) request(cmd *skel.CmdArgs) (r overlay.AttachRequest, err error) 
 // same way as Kubernetes. Other runtimes pass only an ID, which is shortened as they display it.
 // nerdctl prefixes the ID with its containerd namespace.
 func workloadName(id string, args map[string]string) string {
-	if hex := id[strings.LastIndex(id, "-")+1:]; len(hex) == 64 &&
-		strings.Trim(hex, "0123456789abcdef") == "" {
-		id = hex[:12]
+	suffix := id[strings.LastIndex(id, "-")+1:]
+	if isFullID := len(suffix) == 64 && strings.Trim(suffix, "0123456789abcdef") == ""; isFullID {
+		id = suffix[:12]
 	}
 	return overlay.ShortName(cmp.Or(args["HEDDLE_NAME"], args["K8S_POD_NAME"], id))
 }
@@ -208,17 +232,28 @@ func qualifiedPodName(args map[string]string) string {
 // Runtimes that do not know cniVersions use 0.4.0, which all of them support from Podman 3 on. An
 // empty socket selects the default one.
 func ConfigList(n overlay.NetworkRow, socket string) []byte {
-	plugin := map[string]any{
-		"type": Type, "network": n.Name,
+	entry := map[string]any{
+		"type":    Type,
+		"network": n.Name,
 		"capabilities": map[string]bool{
-			"ips": true, "mac": true, "dns": true, "aliases": true, "portMappings": !n.Internal, "bandwidth": true,
+			"ips":          true,
+			"mac":          true,
+			"dns":          true,
+			"aliases":      true,
+			"portMappings": !n.Internal,
+			"bandwidth":    true,
 		},
 	}
 	if socket != "" {
-		plugin["socket"] = socket
+		entry["socket"] = socket
 	}
-	b, _ := json.MarshalIndent(map[string]any{ // strings and booleans cannot fail to encode
-		"cniVersion": "0.4.0", "cniVersions": Versions, "name": n.Name, "plugins": []any{plugin},
-	}, "", "  ")
+
+	list := map[string]any{
+		"cniVersion":  "0.4.0",
+		"cniVersions": Versions,
+		"name":        n.Name,
+		"plugins":     []any{entry},
+	}
+	b, _ := json.MarshalIndent(list, "", "  ") // strings and booleans cannot fail to encode
 	return append(b, '\n')
 }

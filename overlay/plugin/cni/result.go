@@ -14,33 +14,38 @@ import (
 // result adds an endpoint to the result of the previous plugins. Each DNS setting comes from the
 // first of these that has it: the runtime, the configuration, a previous plugin, heddle.
 func (c config) result(reply overlay.AttachReply, netns string) *types100.Result {
-	r, e, s := c.PrevResult, reply.Endpoint, reply.Settings
-	r.CNIVersion = types100.ImplementedSpecVersion
+	result := c.PrevResult
+	result.CNIVersion = types100.ImplementedSpecVersion
+	e, settings := reply.Endpoint, reply.Settings
+
 	link := &types100.Interface{Name: e.Interface, Sandbox: netns}
 	if !e.MAC.IsZero() {
 		link.Mac = e.MAC.String()
 	}
-	index := len(r.Interfaces)
-	r.Interfaces = append(r.Interfaces, link)
+	index := len(result.Interfaces)
+	result.Interfaces = append(result.Interfaces, link)
+
 	for _, p := range e.Addresses() {
-		gateway := s.Gateway(p.Addr()).AsSlice()
-		r.IPs = append(r.IPs, &types100.IPConfig{Interface: &index, Address: ipNet(p), Gateway: gateway})
-		if s.DefaultRoute {
-			r.Routes = append(r.Routes, &types.Route{Dst: ipNet(netip.PrefixFrom(p.Addr(), 0).Masked()), GW: gateway})
+		gateway := settings.Gateway(p.Addr()).AsSlice()
+		result.IPs = append(result.IPs, &types100.IPConfig{Interface: &index, Address: ipNet(p), Gateway: gateway})
+		if settings.DefaultRoute {
+			anywhere := netip.PrefixFrom(p.Addr(), 0).Masked()
+			result.Routes = append(result.Routes, &types.Route{Dst: ipNet(anywhere), GW: gateway})
 		}
 	}
+
 	var servers []string
-	for _, a := range s.Nameservers {
+	for _, a := range settings.Nameservers {
 		servers = append(servers, a.String())
 	}
-	runtime := c.RuntimeConfig.DNS
-	r.DNS = types.DNS{
-		Nameservers: firstNonEmpty(runtime.Servers, c.DNS.Nameservers, r.DNS.Nameservers, servers),
-		Domain:      cmp.Or(c.DNS.Domain, r.DNS.Domain),
-		Search:      firstNonEmpty(runtime.Searches, c.DNS.Search, r.DNS.Search, s.Search),
-		Options:     firstNonEmpty(runtime.Options, c.DNS.Options, r.DNS.Options),
+	runtime, previous := c.RuntimeConfig.DNS, c.PrevResult.DNS
+	result.DNS = types.DNS{
+		Nameservers: firstNonEmpty(runtime.Servers, c.DNS.Nameservers, previous.Nameservers, servers),
+		Domain:      cmp.Or(c.DNS.Domain, previous.Domain),
+		Search:      firstNonEmpty(runtime.Searches, c.DNS.Search, previous.Search, settings.Search),
+		Options:     firstNonEmpty(runtime.Options, c.DNS.Options, previous.Options),
 	}
-	return &r
+	return &result
 }
 
 func ipNet(p netip.Prefix) net.IPNet {

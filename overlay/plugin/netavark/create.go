@@ -43,9 +43,12 @@ func (r leaseRange) prefix() (netip.Prefix, error) {
 	if r == (leaseRange{}) {
 		return netip.Prefix{}, nil
 	}
+
 	for bits := r.Last.BitLen(); bits > 0; bits-- {
 		p := netip.PrefixFrom(r.Last, bits).Masked()
-		if (p.Addr() == r.First || p.Addr().Next() == r.First) && !p.Contains(r.Last.Next()) {
+		startsAtFirst := p.Addr() == r.First || p.Addr().Next() == r.First
+		endsAtLast := !p.Contains(r.Last.Next())
+		if startsAtFirst && endsAtLast {
 			return p, nil
 		}
 	}
@@ -56,29 +59,36 @@ func (r leaseRange) prefix() (netip.Prefix, error) {
 // create finds or creates the heddle network, and returns the definition for Podman to store.
 func create(ctx context.Context, p plugin.Process) (any, error) {
 	var n network
-	var reply map[string]any
-	if err := read(p, &n, &reply); err != nil {
+	var reply map[string]any // the whole request, including the fields that n lacks
+	if err := decodeRequest(p, &n, &reply); err != nil {
 		return nil, err
 	}
 	spec, err := n.spec()
 	if err != nil {
 		return nil, err
 	}
+
 	row, err := findOrCreate(ctx, p.Node(n.Options[optionSocket]), spec)
 	if err != nil {
 		return nil, err
 	}
 	if flag := n.difference(spec, row); flag != "" {
-		return nil, overlay.Errorf(overlay.Exists, "heddle network %s already exists without %s; omit that flag to use the existing network, or choose another name", row.Name, flag)
+		return nil, overlay.Errorf(overlay.Exists,
+			"heddle network %s already exists without %s; omit that flag to use the existing network, or choose another name",
+			row.Name, flag)
 	}
+
 	var subnets []subnet
 	for _, s := range row.IPAM.Config {
 		subnets = append(subnets, subnet{Subnet: s.Subnet, Gateway: s.Gateway})
 	}
 	maps.Copy(reply, map[string]any{
-		"subnets": subnets, "ipv6_enabled": row.EnableIPv6, "internal": row.Internal,
+		"subnets":      subnets,
+		"ipv6_enabled": row.EnableIPv6,
+		"internal":     row.Internal,
 		// Disable Podman's own IPAM and DNS.
-		"ipam_options": map[string]string{"driver": "none"}, "dns_enabled": false,
+		"ipam_options": map[string]string{"driver": "none"},
+		"dns_enabled":  false,
 	})
 	return reply, nil
 }
@@ -91,6 +101,7 @@ func findOrCreate(
 	if err == nil && row.Name == spec.Name {
 		return row, nil
 	}
+
 	row, err = node.CreateNetwork(ctx, spec)
 	if overlay.KindOf(err) == overlay.Exists { // another host may have just created it
 		if existing, err := node.Network(ctx, spec.Name); err == nil && existing.Name == spec.Name {
@@ -101,30 +112,37 @@ func findOrCreate(
 }
 
 // spec converts the Podman network to a heddle network specification.
-func (n network) spec() (s overlay.NetworkSpec, err error) {
-	if len(n.Routes)+len(n.Nameservers) > 0 || n.IPAM.Driver != "" && n.IPAM.Driver != "none" {
-		return s, overlay.Errorf(overlay.Unsupported, "--ipam-driver, --route and --dns are not supported: heddle configures the addresses, routes and DNS of containers; omit these flags")
+func (n network) spec() (spec overlay.NetworkSpec, err error) {
+	hasIPAMDriver := n.IPAM.Driver != "" && n.IPAM.Driver != "none"
+	if hasIPAMDriver || len(n.Routes) > 0 || len(n.Nameservers) > 0 {
+		return spec, overlay.Errorf(overlay.Unsupported,
+			"--ipam-driver, --route and --dns are not supported: heddle configures the addresses, routes and DNS of containers; omit these flags")
 	}
-	encrypted, given := n.Options["encrypted"]
-	s = overlay.NetworkSpec{
-		Name: n.Name, Driver: cmp.Or(n.Options["driver"], overlay.DriverOverlay),
-		IPv4: true, IPv6: n.IPv6, Internal: n.Internal, Labels: n.Labels,
-		Encrypted: given && encrypted != "false",
+
+	encrypted, hasEncrypted := n.Options["encrypted"]
+	spec = overlay.NetworkSpec{
+		Name:      n.Name,
+		Driver:    cmp.Or(n.Options["driver"], overlay.DriverOverlay),
+		IPv4:      true,
+		IPv6:      n.IPv6,
+		Internal:  n.Internal,
+		Labels:    n.Labels,
+		Encrypted: hasEncrypted && encrypted != "false",
 	}
-	s.Options = overlay.Plain(s.Driver, n.Options)
+	spec.Options = overlay.Plain(spec.Driver, n.Options)
 	for _, key := range []string{"driver", "encrypted", optionSocket} {
-		delete(s.Options, key)
+		delete(spec.Options, key)
 	}
-	for _, sub := range n.Subnets {
-		ipRange, err := sub.Range.prefix()
+
+	for _, s := range n.Subnets {
+		ipRange, err := s.Range.prefix()
 		if err != nil {
-			return s, err
+			return spec, err
 		}
-		s.IPv6 = s.IPv6 || sub.Subnet.Addr().Is6()
-		s.Subnets = append(s.Subnets,
-			overlay.Subnet{Prefix: sub.Subnet, Gateway: sub.Gateway, Range: ipRange})
+		spec.IPv6 = spec.IPv6 || s.Subnet.Addr().Is6()
+		spec.Subnets = append(spec.Subnets, overlay.Subnet{Prefix: s.Subnet, Gateway: s.Gateway, Range: ipRange})
 	}
-	return s, overlay.ValidateName("network", s.Name)
+	return spec, overlay.ValidateName("network", spec.Name)
 }
 
 // difference returns a flag given by the user that the existing network does not match, or "".
@@ -139,18 +157,26 @@ func (n network) difference(spec overlay.NetworkSpec, existing overlay.NetworkRo
 	case spec.IPv6 && !existing.EnableIPv6:
 		return "--ipv6"
 	}
-	for _, k := range slices.Sorted(maps.Keys(spec.Options)) {
-		if spec.Options[k] != existing.Options[k] {
-			return "-o " + k + "=" + spec.Options[k]
+
+	for _, key := range slices.Sorted(maps.Keys(spec.Options)) {
+		if spec.Options[key] != existing.Options[key] {
+			return "-o " + key + "=" + spec.Options[key]
 		}
 	}
+
 	for _, s := range spec.Subnets {
-		if !slices.ContainsFunc(existing.IPAM.Config, func(c overlay.IPAMConfigRow) bool {
-			return c.Subnet == s.Prefix && cmp.Or(s.Gateway, c.Gateway) == c.Gateway &&
-				cmp.Or(s.Range, c.IPRange) == c.IPRange
-		}) {
+		if !hasSubnet(existing, s) {
 			return "--subnet " + s.Prefix.String() + " with the requested gateway and range"
 		}
 	}
 	return ""
+}
+
+// hasSubnet reports whether a network has a subnet, with its gateway and range if those are set.
+func hasSubnet(n overlay.NetworkRow, s overlay.Subnet) bool {
+	return slices.ContainsFunc(n.IPAM.Config, func(c overlay.IPAMConfigRow) bool {
+		return c.Subnet == s.Prefix &&
+			cmp.Or(s.Gateway, c.Gateway) == c.Gateway &&
+			cmp.Or(s.Range, c.IPRange) == c.IPRange
+	})
 }

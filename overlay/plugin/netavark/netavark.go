@@ -16,9 +16,11 @@ import (
 func Run(ctx context.Context, p plugin.Process) (code int) {
 	ctx, cancel := context.WithTimeout(ctx, plugin.Timeout)
 	defer cancel()
+
 	reply, err := dispatch(ctx, p)
 	if err != nil {
-		reply, code = map[string]string{"error": err.Error()}, 1
+		reply = map[string]string{"error": err.Error()}
+		code = 1
 	}
 	if reply != nil && json.NewEncoder(p.Out).Encode(reply) != nil {
 		return 1
@@ -28,37 +30,37 @@ func Run(ctx context.Context, p plugin.Process) (code int) {
 
 func dispatch(ctx context.Context, p plugin.Process) (any, error) {
 	isCommand := func(command string, args int) bool { return len(p.Args) == 1+args && p.Args[0] == command }
-	switch uid := p.Env("_CONTAINERS_ROOTLESS_UID"); {
-	case isCommand("info", 0):
+	if isCommand("info", 0) {
 		return map[string]string{"version": p.Version, "api_version": "1.0.0"}, nil
-	case uid != "" && uid != "0":
-		return nil, overlay.Errorf(overlay.Unsupported, "rootless Podman is not supported, because heddle cannot access its namespaces; run podman as root, or attach the running container as root with `heddle attach NAME --network NETWORK --pid PID`")
+	}
+
+	if uid := p.Env("_CONTAINERS_ROOTLESS_UID"); uid != "" && uid != "0" {
+		return nil, overlay.Errorf(overlay.Unsupported,
+			"rootless Podman is not supported, because heddle cannot access its namespaces; run podman as root, or attach the running container as root with `heddle attach NAME --network NETWORK --pid PID`")
+	}
+
+	switch {
 	case isCommand("create", 0):
 		return create(ctx, p)
 	case isCommand("setup", 1):
 		return setup(ctx, p)
 	case isCommand("teardown", 1):
-		c, err := readContainer(p)
-		if err != nil {
-			return nil, err
-		}
-		return nil, c.attachment().Detach(ctx, p.Node(c.Network.Options[optionSocket]))
+		return nil, teardown(ctx, p)
 	}
 	return nil, overlay.Errorf(overlay.Invalid,
 		"invalid arguments; Podman calls this plugin with create, setup NETNS, teardown NETNS or info")
 }
 
-// read decodes the request into each of to. It ignores unknown fields, which newer versions of
-// Podman may send.
-func read(p plugin.Process, to ...any) error {
+// decodeRequest decodes the request into each target. It ignores unknown fields, which newer
+// versions of Podman may send.
+func decodeRequest(p plugin.Process, targets ...any) error {
 	b, err := p.Input()
 	if err != nil {
 		return err
 	}
-	for _, v := range to {
+	for _, v := range targets {
 		if err := json.Unmarshal(b, v); err != nil {
-			return overlay.Errorf(overlay.Invalid, "invalid request from Podman: %.200s",
-				err)
+			return overlay.Errorf(overlay.Invalid, "invalid request from Podman: %.200s", err)
 		}
 	}
 	return nil
@@ -87,36 +89,43 @@ type container struct {
 }
 
 func readContainer(p plugin.Process) (c container, err error) {
-	if err := read(p, &c); err != nil {
+	if err := decodeRequest(p, &c); err != nil {
 		return c, err
 	}
 	if c.ID == "" || c.Network.Name == "" || c.Options.IfName == "" {
-		return c, overlay.Errorf(overlay.Invalid, "invalid request from Podman: container_id, network.name and network_options.interface_name are required")
+		return c, overlay.Errorf(overlay.Invalid,
+			"invalid request from Podman: container_id, network.name and network_options.interface_name are required")
 	}
 	return c, nil
 }
 
 func (c container) attachment() plugin.Attachment {
 	return plugin.Attachment{
-		Network: "netavark/" + c.Network.Name, Container: c.ID, IfName: c.Options.IfName,
+		Network:   "netavark/" + c.Network.Name,
+		Container: c.ID,
+		IfName:    c.Options.IfName,
 	}
 }
 
 // published returns the container's published ports. It returns none for an internal network, so
 // that the container's other networks publish them.
-func (c container) published() (all []overlay.Publish) {
+func (c container) published() (ports []overlay.Publish) {
 	if c.Network.Internal {
 		return nil
 	}
+
 	for _, p := range c.Ports {
 		for proto := range strings.SplitSeq(p.Protocol, ",") {
-			all = append(all, overlay.Publish{
-				Addr: p.Addr, Port: p.Port, Target: p.Target, Count: p.Range,
-				Proto: plugin.Protocol(proto),
+			ports = append(ports, overlay.Publish{
+				Addr:   p.Addr,
+				Port:   p.Port,
+				Target: p.Target,
+				Count:  p.Range,
+				Proto:  plugin.Protocol(proto),
 			})
 		}
 	}
-	return overlay.Ranges(all)
+	return overlay.Ranges(ports)
 }
 
 func setup(ctx context.Context, p plugin.Process) (any, error) {
@@ -124,9 +133,13 @@ func setup(ctx context.Context, p plugin.Process) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	r := overlay.AttachRequest{
-		Name: overlay.ShortName(c.Name), Network: c.Network.Name, Netns: p.Args[1],
-		Aliases: plugin.Aliases(c.Options.Aliases), Publish: c.published(),
+		Name:    overlay.ShortName(c.Name),
+		Network: c.Network.Name,
+		Netns:   p.Args[1],
+		Aliases: plugin.Aliases(c.Options.Aliases),
+		Publish: c.published(),
 	}
 	if err := plugin.SetOptions(&r, c.Options.Driver, plugin.DriverOption); err != nil {
 		return nil, err
@@ -134,11 +147,20 @@ func setup(ctx context.Context, p plugin.Process) (any, error) {
 	if err := plugin.SetAddresses(&r, c.Options.MAC, c.Options.IPs); err != nil {
 		return nil, err
 	}
+
 	reply, err := c.attachment().Attach(ctx, p.Node(c.Network.Options[optionSocket]), r)
 	if err != nil {
 		return nil, err
 	}
 	return status(reply), nil
+}
+
+func teardown(ctx context.Context, p plugin.Process) error {
+	c, err := readContainer(p)
+	if err != nil {
+		return err
+	}
+	return c.attachment().Detach(ctx, p.Node(c.Network.Options[optionSocket]))
 }
 
 // status returns the reply to setup. Podman uses it for `podman inspect` and the container's
@@ -148,15 +170,17 @@ func status(reply overlay.AttachReply) any {
 		IPNet   netip.Prefix `json:"ipnet"`
 		Gateway netip.Addr   `json:"gateway,omitzero"`
 	}
-	e, s := reply.Endpoint, reply.Settings
-	var all []address
+	e, settings := reply.Endpoint, reply.Settings
+	var addresses []address
 	for _, p := range e.Addresses() {
-		all = append(all, address{p, s.Gateway(p.Addr())})
+		addresses = append(addresses, address{IPNet: p, Gateway: settings.Gateway(p.Addr())})
 	}
+
 	return map[string]any{
-		"dns_search_domains": s.Search, "dns_server_ips": s.Nameservers,
+		"dns_search_domains": settings.Search,
+		"dns_server_ips":     settings.Nameservers,
 		"interfaces": map[string]any{
-			e.Interface: map[string]any{"mac_address": e.MAC.String(), "subnets": all},
+			e.Interface: map[string]any{"mac_address": e.MAC.String(), "subnets": addresses},
 		},
 	}
 }
