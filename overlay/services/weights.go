@@ -15,14 +15,10 @@ const startSteps = 10
 // Weights returns each backend's share of the new connections from this node, in the order of
 // Backends. The default is 1,000; a backend with 0 gets none.
 func (s *Service) Weights() []int {
-	preferred := func(b Backend) bool {
-		return b.Active && (s.Policy.Prefer == overlay.PreferLocal && b.local ||
-			s.Policy.Prefer == overlay.PreferZone && b.inZone)
-	}
-	prefers := slices.ContainsFunc(s.Backends, preferred)
+	hasPreferred := slices.ContainsFunc(s.Backends, s.isPreferred)
 	weights := make([]int, len(s.Backends))
 	for i, b := range s.Backends {
-		if b.Active && (!prefers || preferred(b)) {
+		if b.Active && (!hasPreferred || s.isPreferred(b)) {
 			weight := cmp.Or(s.Policy.Weights[b.Workload], 1)
 			weights[i] = int(math.Round(100*weight)) * (startSteps - b.stepsLeft)
 		}
@@ -30,11 +26,23 @@ func (s *Service) Weights() []int {
 	return weights
 }
 
+// isPreferred reports whether b is active, and is located where the service's policy prefers.
+func (s *Service) isPreferred(b Backend) bool {
+	switch s.Policy.Prefer {
+	case overlay.PreferLocal:
+		return b.Active && b.local
+	case overlay.PreferZone:
+		return b.Active && b.inZone
+	}
+	return false
+}
+
 // slowStart returns the number of steps left in a slow start, and the time of the next one.
 func slowStart(length time.Duration, began, now time.Time) (left int, next time.Time) {
 	if length == 0 || began.IsZero() || now.IsZero() {
-		return 0, next
+		return 0, time.Time{}
 	}
+
 	step := length / (startSteps - 1)
 	done := now.Sub(began) / step
 	return int(max(0, startSteps-1-done)), began.Add((done + 1) * step)
@@ -43,7 +51,7 @@ func slowStart(length time.Duration, began, now time.Time) (left int, next time.
 // Due returns the time of the next slow start step, when Next should be called, or zero if there is
 // none.
 func (f *Finder) Due() (first time.Time) {
-	for _, t := range f.due {
+	for _, t := range f.nextStep {
 		if first.IsZero() || t.Before(first) {
 			first = t
 		}
@@ -53,25 +61,30 @@ func (f *Finder) Due() (first time.Time) {
 
 // stepSlowStarts updates the slow start progress of a service's backends.
 func (f *Finder) stepSlowStarts(index int, backends []Backend, now time.Time) {
-	delete(f.due, index)
+	delete(f.nextStep, index)
+	length := f.services[index].Policy.SlowStart
 	for i := range backends {
-		left, next := slowStart(f.found[index].Policy.SlowStart, f.ready[backends[i].Endpoint], now)
+		left, next := slowStart(length, f.readySince[backends[i].Endpoint], now)
 		backends[i].stepsLeft = left
-		if due, ok := f.due[index]; left > 0 && (!ok || next.Before(due)) {
-			f.due[index] = next
+		if left == 0 {
+			continue
+		}
+		if due, ok := f.nextStep[index]; !ok || next.Before(due) {
+			f.nextStep[index] = next
 		}
 	}
 }
 
-// noteReady records when this node first saw a backend in rotation; other nodes' clocks are not
+// noteReady records when this node first saw that a backend was active; other nodes' clocks are not
 // used. Backends in the first complete input are treated as long established.
 func (f *Finder) noteReady(b Backend, now time.Time) {
-	switch _, was := f.ready[b.Endpoint]; {
+	_, wasReady := f.readySince[b.Endpoint]
+	switch {
 	case b.Reason != "":
-		delete(f.ready, b.Endpoint)
-	case !f.settled:
-		f.ready[b.Endpoint] = time.Time{}
-	case !was:
-		f.ready[b.Endpoint] = now
+		delete(f.readySince, b.Endpoint)
+	case !f.hadAllRecords:
+		f.readySince[b.Endpoint] = time.Time{}
+	case !wasReady:
+		f.readySince[b.Endpoint] = now
 	}
 }

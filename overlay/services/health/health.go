@@ -19,13 +19,15 @@ import (
 // Checks returns an endpoint's own check and those of its services, without duplicates and with
 // defaults applied. Command checks of services are ignored, because services come from other hosts.
 func Checks(r *overlay.Record, own overlay.Health, services []overlay.Service) []overlay.Health {
-	var all []overlay.Health
+	var checks []overlay.Health
 	add := func(h overlay.Health) {
-		if h = h.DefaultHealth(); h.ValidateHealth() == nil &&
-			(h.Port != 0 || h.Kind == overlay.HealthCmd) && !slices.Contains(all, h) {
-			all = append(all, h)
+		h = h.DefaultHealth()
+		hasTarget := h.Port != 0 || h.Kind == overlay.HealthCmd
+		if hasTarget && h.ValidateHealth() == nil && !slices.Contains(checks, h) {
+			checks = append(checks, h)
 		}
 	}
+
 	for _, s := range services {
 		if s.Network != r.Network || !s.Selects(r) {
 			continue
@@ -35,26 +37,35 @@ func Checks(r *overlay.Record, own overlay.Health, services []overlay.Service) [
 			h.Proxied = expectsProxy(s, h)
 			add(h)
 		}
+
+		// The endpoint's own check defaults to the port of its first service that has one.
 		if own.Port == 0 && own.Kind != overlay.HealthCmd {
 			own.Port = s.ProbePort()
 		}
 		own.Proxied = own.Proxied || expectsProxy(s, own)
 	}
 	add(own)
-	slices.SortFunc(all, func(a, b overlay.Health) int {
-		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Port, b.Port),
-			cmp.Compare(a.Path, b.Path), cmp.Compare(a.Command, b.Command))
+
+	slices.SortFunc(checks, func(a, b overlay.Health) int {
+		return cmp.Or(
+			cmp.Compare(a.Kind, b.Kind),
+			cmp.Compare(a.Port, b.Port),
+			cmp.Compare(a.Path, b.Path),
+			cmp.Compare(a.Command, b.Command),
+		)
 	})
-	return all
+	return checks
 }
 
 // expectsProxy reports whether h checks a port on which the service's backends expect a PROXY
 // protocol header, that is, the target of a published port.
 func expectsProxy(s overlay.Service, h overlay.Health) bool {
-	return s.Policy.ProxyProtocol && h.Kind == overlay.HealthHTTP &&
-		slices.ContainsFunc(s.Follow(), func(p overlay.Publish) bool {
-			return p.Proto == "tcp" && p.Target <= h.Port && int(h.Port-p.Target) < p.Size()
-		})
+	if !s.Policy.ProxyProtocol || h.Kind != overlay.HealthHTTP {
+		return false
+	}
+	return slices.ContainsFunc(s.Follow(), func(p overlay.Publish) bool {
+		return p.Proto == "tcp" && p.Target <= h.Port && int(h.Port-p.Target) < p.Size()
+	})
 }
 
 // Target returns the address to check, preferring IPv4.
@@ -99,21 +110,19 @@ func (c *CheckState) Verdict() Verdict { return c.verdict }
 // Another cause replaces it after as many consecutive occurrences.
 func (c *CheckState) Observe(failure string) (changed bool) {
 	before := c.verdict
-	if c.repeats++; failure != c.last {
-		c.last, c.repeats = failure, 1
-	}
-	if failure != "" && c.verdict.Cause != "" && c.repeats == c.fall {
-		c.verdict.Cause = failure
-	}
-	if agrees := (failure == "") == (c.verdict.State == overlay.HealthHealthy); agrees &&
-		c.verdict.State != overlay.HealthStarting {
+	c.updateCause(failure)
+
+	passed := failure == ""
+	agrees := passed == (c.verdict.State == overlay.HealthHealthy)
+	if agrees && c.verdict.State != overlay.HealthStarting {
 		c.contradicting = 0
 		return c.verdict != before
 	}
+
 	c.contradicting++
 	switch c.verdict.State {
 	case overlay.HealthStarting:
-		if failure == "" {
+		if passed {
 			c.verdict = Verdict{State: overlay.HealthHealthy}
 		} else if c.contradicting >= c.fall && c.verdict.Cause == "" {
 			c.verdict.Cause = failure
@@ -124,13 +133,27 @@ func (c *CheckState) Observe(failure string) (changed bool) {
 		}
 	default:
 		if c.contradicting >= c.fall {
-			c.verdict = Verdict{overlay.HealthUnhealthy, failure}
+			c.verdict = Verdict{State: overlay.HealthUnhealthy, Cause: failure}
 		}
 	}
+
 	if c.verdict.State != before.State {
 		c.contradicting = 0
 	}
 	return c.verdict != before
+}
+
+// updateCause replaces the verdict's cause, if it has one, with a failure that keeps occurring.
+func (c *CheckState) updateCause(failure string) {
+	if failure != c.last {
+		c.last = failure
+		c.repeats = 0
+	}
+	c.repeats++
+
+	if failure != "" && c.verdict.Cause != "" && c.repeats == c.fall {
+		c.verdict.Cause = failure
+	}
 }
 
 // StartPeriod is how long an endpoint may fail its check before it counts as unhealthy instead of
@@ -143,17 +166,17 @@ func (c *CheckState) EndStartPeriod() (changed bool) {
 	if c.verdict.State != overlay.HealthStarting || c.verdict.Cause == "" {
 		return false
 	}
-	c.verdict.State, c.contradicting = overlay.HealthUnhealthy, 0
+	c.verdict.State = overlay.HealthUnhealthy
+	c.contradicting = 0
 	return true
 }
 
 // Combine returns the health to publish for an endpoint: the worst verdict, with the first cause for
 // it. It returns "" if there are no checks.
-func Combine(all []Verdict) string {
-	for _, worst := range []string{
-		overlay.HealthUnhealthy, overlay.HealthStarting, overlay.HealthHealthy,
-	} {
-		matches := slices.DeleteFunc(slices.Clone(all), func(v Verdict) bool { return v.State != worst })
+func Combine(verdicts []Verdict) string {
+	worstFirst := []string{overlay.HealthUnhealthy, overlay.HealthStarting, overlay.HealthHealthy}
+	for _, worst := range worstFirst {
+		matches := slices.DeleteFunc(slices.Clone(verdicts), func(v Verdict) bool { return v.State != worst })
 		if len(matches) == 0 {
 			continue
 		}
@@ -171,22 +194,23 @@ func ParseVerdict(health string) Verdict {
 	if state != overlay.HealthStarting && state != overlay.HealthUnhealthy {
 		return Verdict{State: overlay.HealthHealthy}
 	}
-	return Verdict{state, cause}
+	return Verdict{State: state, Cause: cause}
 }
 
-// maxLine is the maximum length of a cause, in bytes.
-const maxLine = 200
+// maxCauseLength is the maximum length of a cause, in bytes.
+const maxCauseLength = 200
 
 // SanitizeCause sanitizes a cause to a single line. It replaces unprintable characters with spaces, and
 // keeps only the end of a long text.
 func SanitizeCause(s string) string {
+	isBlank := func(r rune) bool { return unicode.IsSpace(r) || !unicode.IsPrint(r) }
 	s = strings.ToValidUTF8(s, " ")
-	s = strings.Join(strings.FieldsFunc(s,
-		func(r rune) bool { return unicode.IsSpace(r) || !unicode.IsPrint(r) }), " ")
-	if len(s) <= maxLine {
+	s = strings.Join(strings.FieldsFunc(s, isBlank), " ")
+	if len(s) <= maxCauseLength {
 		return s
 	}
-	s = s[len(s)-maxLine+len("…"):]
+
+	s = s[len(s)-maxCauseLength+len("…"):]
 	for !utf8.RuneStart(s[0]) {
 		s = s[1:]
 	}

@@ -109,7 +109,7 @@ func TestSanitizeCause(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := rapid.OneOf(rapid.String(), rapid.StringN(100, 400, -1), rapid.Map(rapid.SliceOf(rapid.Byte()), func(b []byte) string { return string(b) })).Draw(t, "cause")
 		l := SanitizeCause(s)
-		if len(l) > maxLine || !utf8.ValidString(l) || strings.ContainsAny(l, "\n\r\t\x1b\x00") || SanitizeCause(l) != l {
+		if len(l) > maxCauseLength || !utf8.ValidString(l) || strings.ContainsAny(l, "\n\r\t\x1b\x00") || SanitizeCause(l) != l {
 			t.Fatalf("Line returned %q (%d bytes), want one short printable line", l, len(l))
 		}
 	})

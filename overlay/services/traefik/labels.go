@@ -21,10 +21,14 @@ var optionsText string
 var optionTypes = sync.OnceValue(func() map[string]string {
 	types := map[string]string{}
 	for line := range strings.Lines(optionsText) {
-		if f := strings.Fields(line); f[0] != "#" {
-			for _, name := range f[2:] {
-				types[f[0]+"."+name] = f[1]
-			}
+		fields := strings.Fields(line)
+		if fields[0] == "#" {
+			continue
+		}
+
+		parent, typ, names := fields[0], fields[1], fields[2:]
+		for _, name := range names {
+			types[parent+"."+name] = typ
 		}
 	}
 	return types
@@ -40,107 +44,137 @@ type section = map[string]any
 var (
 	labelForm       = regexp.MustCompile(`^(?i:traefik)\.(\w+)\.(\w+)\.([\w-]+)\.(.+)$`)
 	userDefinedName = regexp.MustCompile(`^[\w-]+$`)
-	index           = regexp.MustCompile(`\[\d+\]`)
+	listIndex       = regexp.MustCompile(`\[\d+\]`)
 )
 
 // isRoute reports whether a label configures a router, service or middleware.
 func isRoute(key string) bool {
-	return slices.ContainsFunc([]string{"traefik.http.", "traefik.tcp.", "traefik.udp."},
-		func(p string) bool { return len(key) >= len(p) && strings.EqualFold(key[:len(p)], p) })
+	hasPrefix := func(prefix string) bool {
+		return len(key) >= len(prefix) && strings.EqualFold(key[:len(prefix)], prefix)
+	}
+	return hasPrefix("traefik.http.") || hasPrefix("traefik.tcp.") || hasPrefix("traefik.udp.")
 }
 
-// parse converts route labels to elements, and ignores other labels.
-func parse(labels map[string]string) (map[element]section, error) {
-	all := map[element]section{}
+// parseLabels converts route labels to elements, and ignores other labels.
+func parseLabels(labels map[string]string) (map[element]section, error) {
+	elements := map[element]section{}
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
 		if !isRoute(key) {
 			continue
 		}
-		if err := parseOne(all, key, labels[key]); err != nil {
+		if err := parseLabel(elements, key, labels[key]); err != nil {
 			return nil, fmt.Errorf("label %q: %w", key, err)
 		}
 	}
-	for _, s := range all {
+
+	for _, s := range elements {
 		makeLists(s)
 	}
-	return all, nil
+	return elements, nil
 }
 
 var errUnknown = errors.New("unknown option; if Traefik supports it, set it with Traefik's file provider")
 
-func parseOne(all map[element]section, key, text string) error {
-	m := labelForm.FindStringSubmatch(key)
-	if m == nil {
+// parseLabel adds the option that a label sets to its element.
+func parseLabel(elements map[element]section, key, text string) error {
+	match := labelForm.FindStringSubmatch(key)
+	if match == nil {
 		return errUnknown
 	}
-	e := element{strings.ToLower(m[1]), strings.ToLower(m[2]), m[3]}
-	path, typ := option(e, strings.Split(m[4], "."))
-	v, err := value(typ, text)
-	if err != nil || v == nil {
+	e := element{proto: strings.ToLower(match[1]), kind: strings.ToLower(match[2]), name: match[3]}
+	path, typ := lookupOption(e, strings.Split(match[4], "."))
+	value, err := parseValue(typ, text)
+	if err != nil || value == nil {
 		return err
 	}
-	if all[e] == nil {
-		all[e] = section{}
+
+	if elements[e] == nil {
+		elements[e] = section{}
 	}
-	in, last := subsection(all[e], path[:len(path)-1]...), path[len(path)-1]
-	switch {
-	case in == nil || in[last] != nil && typ != "section":
+	parent := subsection(elements[e], path[:len(path)-1]...)
+	name := path[len(path)-1]
+	isSet := parent[name] != nil
+	if parent == nil || isSet && typ != "section" {
 		return errors.New("another label sets the same option")
-	case in[last] == nil:
-		in[last] = v
+	}
+	if !isSet {
+		parent[name] = value
 	}
 	return nil
 }
 
-// option returns an option's path and type, or "" if it is unknown. The path is in lower case,
+// lookupOption returns an option's path and type, or "" if it is unknown. The path is in lower case,
 // except for user-defined names.
-func option(e element, parts []string) (path []string, typ string) {
-	for known := len(parts); known > 0; known-- {
-		begin := strings.ToLower(strings.Join(parts[:known], "."))
-		typ = optionTypes()[e.proto+"."+e.kind+"."+index.ReplaceAllString(begin, "[]")+
-			strings.Repeat(".*", len(parts)-known)]
+func lookupOption(e element, parts []string) (path []string, typ string) {
+	// Only the last parts can be user-defined names, which the table has as "*".
+	for fixed := len(parts); fixed > 0; fixed-- {
+		prefix := strings.ToLower(strings.Join(parts[:fixed], "."))
+		pattern := listIndex.ReplaceAllString(prefix, "[]") + strings.Repeat(".*", len(parts)-fixed)
+		typ = optionTypes()[e.proto+"."+e.kind+"."+pattern]
 		if typ != "" {
-			return append(strings.Split(begin, "."), parts[known:]...), typ
+			return append(strings.Split(prefix, "."), parts[fixed:]...), typ
 		}
-		if !userDefinedName.MatchString(parts[known-1]) {
+		if !userDefinedName.MatchString(parts[fixed-1]) {
 			break
 		}
 	}
 	return nil, ""
 }
 
-// value parses a label's value. It returns nil for a disabled section.
-func value(typ, text string) (any, error) {
-	const separator = '║' // Traefik's parser splits lists at this character
-	if strings.ContainsFunc(text, func(r rune) bool {
-		return !unicode.IsPrint(r) && r != '\n' && r != '\t' || r == separator
-	}) {
+// parseValue parses a label's value. It returns nil for a disabled section.
+func parseValue(typ, text string) (any, error) {
+	if strings.ContainsFunc(text, isUnparsable) {
 		return nil, fmt.Errorf("%q contains a character that Traefik cannot parse", text)
 	}
-	on, boolErr := strconv.ParseBool(text)
-	number, numberErr := strconv.ParseInt(text, 10, 64)
-	_, durationErr := time.ParseDuration(text)
-	switch {
-	case typ == "":
+
+	switch typ {
+	case "":
 		return nil, errUnknown
-	case typ == "list":
+
+	case "list":
 		items := strings.Split(text, ",")
 		for i := range items {
 			items[i] = strings.TrimSpace(items[i])
 		}
 		return items, nil
-	case typ == "section" && (on || text == ""):
+
+	case "bool":
+		if _, err := parseBool(text); err != nil {
+			return nil, err
+		}
+
+	case "section":
+		if text == "" {
+			return section{}, nil
+		}
+		if enabled, err := parseBool(text); err != nil || !enabled {
+			return nil, err
+		}
 		return section{}, nil
-	case (typ == "bool" || typ == "section") && boolErr != nil:
-		return nil, fmt.Errorf("%q is neither true nor false", text)
-	case typ == "section":
-		return nil, nil
-	case (typ == "number" || typ == "time") && numberErr == nil:
-		return strconv.FormatInt(number, 10), nil
-	case typ == "number", typ == "time" && durationErr != nil:
-		return nil, fmt.Errorf("%q is not a valid %s", text, typ)
+
+	case "number", "time":
+		if number, err := strconv.ParseInt(text, 10, 64); err == nil {
+			return strconv.FormatInt(number, 10), nil
+		}
+		if _, err := time.ParseDuration(text); typ == "number" || err != nil {
+			return nil, fmt.Errorf("%q is not a valid %s", text, typ)
+		}
 	}
 	return text, nil
+}
+
+func isUnparsable(r rune) bool {
+	const separator = '║' // Traefik's parser splits lists at this character
+	isText := unicode.IsPrint(r) || r == '\n' || r == '\t'
+	return !isText || r == separator
+}
+
+func parseBool(text string) (bool, error) {
+	b, err := strconv.ParseBool(text)
+	if err != nil {
+		return false, fmt.Errorf("%q is neither true nor false", text)
+	}
+	return b, nil
 }
 
 // subsection returns the section at path, creating it if necessary. It returns nil if the path
@@ -160,11 +194,11 @@ func subsection(s section, path ...string) section {
 // makeLists turns NAME[0], NAME[1] and so on into a list NAME.
 func makeLists(s section) {
 	for _, key := range slices.Sorted(maps.Keys(s)) {
-		inner, _ := s[key].(section)
-		makeLists(inner)
+		child, _ := s[key].(section)
+		makeLists(child)
 		if name, _, ok := strings.Cut(key, "["); ok {
 			list, _ := s[name].([]section)
-			s[name] = append(list, inner)
+			s[name] = append(list, child)
 			delete(s, key)
 		}
 	}

@@ -51,33 +51,13 @@ func Routes(proxy *zone.Client) (config map[string]any, problems []string) {
 // network that its label names, or else through the first network that it shares with the proxy. As
 // in Traefik's Docker provider, a label that names none of the proxy's networks is only a warning.
 func sources(proxy *zone.Client) (all []source, problems []string) {
-	seen, skipped := map[string]bool{}, map[string]string{}
+	sel := networkSelector{proxy: proxy, accepted: map[string]bool{}, skipped: map[string]string{}}
 	for _, z := range proxy.Zones() {
-		accept := func(id, name string, labels map[string]string) bool {
-			if seen[id] || !slices.ContainsFunc(slices.Collect(maps.Keys(labels)), isRoute) {
-				return false
-			}
-			in := cmp.Or(labels["traefik.swarm.network"], labels["traefik.docker.network"], z.Name)
-			known := slices.ContainsFunc(proxy.Zones(), func(z *zone.Zone) bool { return z.Name == in })
-			enabled, _ := strconv.ParseBool(labels[LabelEnable])
-			if known && in != z.Name {
-				if enabled {
-					skipped[id] = fmt.Sprintf("%s has no routes: it has no working endpoint in network %q, which its network label names", name, in)
-				}
-				return false
-			}
-			if !known && enabled {
-				problems = append(problems, fmt.Sprintf("%s has an invalid network label: the proxy is not in network %q; using network %s", name, in, z.Name))
-			}
-			seen[id] = true
-			delete(skipped, id)
-			return true
-		}
 		for _, s := range z.Services() {
-			if !accept(string(cmp.Or(s.Origin, s.ID)), "service "+s.Name, s.Labels) {
+			if !sel.accept(z, string(cmp.Or(s.Origin, s.ID)), "service "+s.Name, s.Labels) {
 				continue
 			}
-			src := source{"service", s.Name, s.Labels, s.KnownPorts(), nil, false}
+			src := source{kind: "service", name: s.Name, labels: s.Labels, ports: s.KnownPorts()}
 			for _, b := range s.Backends {
 				if b.Active {
 					src.servers = append(src.servers, b.IPs[0])
@@ -85,58 +65,128 @@ func sources(proxy *zone.Client) (all []source, problems []string) {
 			}
 			all = append(all, src)
 		}
+
 		for _, r := range proxy.HealthyRecords(z) {
-			if accept(string(r.Owner)+"/"+r.Workload, "workload "+r.Workload, r.Labels) {
-				all = append(all, source{"workload", r.Workload, r.Labels, nil, r.IPs[:1], proxy.IsLastResort(r)})
+			if !sel.accept(z, string(r.Owner)+"/"+r.Workload, "workload "+r.Workload, r.Labels) {
+				continue
 			}
+			all = append(all, source{
+				kind:       "workload",
+				name:       r.Workload,
+				labels:     r.Labels,
+				servers:    r.IPs[:1],
+				lastResort: proxy.IsLastResort(r),
+			})
 		}
 	}
-	return all, slices.AppendSeq(problems, maps.Values(skipped))
+	return all, slices.AppendSeq(sel.problems, maps.Values(sel.skipped))
+}
+
+// networkSelector selects the one network through which a proxy reaches each source.
+type networkSelector struct {
+	proxy    *zone.Client
+	accepted map[string]bool   // by source ID
+	skipped  map[string]string // the problem to report unless a later network is accepted
+	problems []string
+}
+
+// accept reports whether a source has route labels and is to be reached through z. Call it for the
+// proxy's networks in order. The name is for problems.
+func (sel *networkSelector) accept(z *zone.Zone, id, name string, labels map[string]string) bool {
+	if sel.accepted[id] || !slices.ContainsFunc(slices.Collect(maps.Keys(labels)), isRoute) {
+		return false
+	}
+
+	network := cmp.Or(labels["traefik.swarm.network"], labels["traefik.docker.network"], z.Name)
+	hasProxy := slices.ContainsFunc(sel.proxy.Zones(), func(z *zone.Zone) bool { return z.Name == network })
+	enabled, _ := strconv.ParseBool(labels[LabelEnable])
+	if hasProxy && network != z.Name {
+		if enabled {
+			sel.skipped[id] = fmt.Sprintf(
+				"%s has no routes: it has no working endpoint in network %q, which its network label names",
+				name, network)
+		}
+		return false
+	}
+	if !hasProxy && enabled {
+		sel.problems = append(sel.problems, fmt.Sprintf(
+			"%s has an invalid network label: the proxy is not in network %q; using network %s",
+			name, network, z.Name))
+	}
+
+	sel.accepted[id] = true
+	delete(sel.skipped, id)
+	return true
+}
+
+// mergedElement is an element as all sources together define it.
+type mergedElement struct {
+	options     section // as the first source defines them
+	first       source
+	conflicting bool // another source has different options
+
+	servers, lastResort []section // of a service
 }
 
 // merge combines the elements of all sources. As in Traefik, elements with the same name must be
 // equal, except that the servers of services are concatenated.
 func merge(all []source) (config section, problems []string) {
-	elements, servers := map[element]section{}, map[element][]section{}
-	lastResort := map[element][]section{}
-	first, conflicting := map[element]source{}, map[element]bool{}
+	merged := map[element]*mergedElement{}
 	for _, src := range all {
-		own, at, err := src.elements()
+		elements, servers, err := src.elements()
 		if err != nil {
-			problems = append(problems,
-				fmt.Sprintf("%s %s has no routes: %v", src.kind, src.name, err))
+			problems = append(problems, fmt.Sprintf("%s %s has no routes: %v", src.kind, src.name, err))
+			continue
 		}
-		for e, s := range own {
-			if src.lastResort {
-				lastResort[e] = append(lastResort[e], at[e]...)
-			} else {
-				servers[e] = append(servers[e], at[e]...)
+
+		for e, options := range elements {
+			m := merged[e]
+			if m == nil {
+				m = &mergedElement{options: options, first: src}
+				merged[e] = m
+			} else if !m.conflicting && !reflect.DeepEqual(options, m.options) {
+				m.conflicting = true
+				problems = append(problems, fmt.Sprintf(
+					"traefik.%s.%s.%s is omitted: %s %s and %s %s define it differently; rename one",
+					e.proto, e.kind, e.name, m.first.kind, m.first.name, src.kind, src.name))
 			}
-			if other, known := first[e]; !known {
-				elements[e], first[e] = s, src
-			} else if !conflicting[e] && !reflect.DeepEqual(s, elements[e]) {
-				conflicting[e] = true
-				problems = append(problems, fmt.Sprintf("traefik.%s.%s.%s is omitted: %s %s and %s %s define it differently; rename one", e.proto, e.kind, e.name,
-					other.kind, other.name, src.kind, src.name))
+
+			if src.lastResort {
+				m.lastResort = append(m.lastResort, servers[e]...)
+			} else {
+				m.servers = append(m.servers, servers[e]...)
 			}
 		}
 	}
+
 	config = section{}
-	for e, s := range elements {
-		if len(servers[e]) == 0 {
-			servers[e] = lastResort[e]
-		}
-		if e.kind == "services" {
-			subsection(s, "loadbalancer")["servers"] = servers[e]
-		}
-		if !conflicting[e] && (e.kind != "services" || len(servers[e]) > 0) {
-			subsection(config, e.proto, e.kind)[e.name] = s
-		} else if e.proto == "http" && e.kind == "services" { // so that Traefik responds with 503
-			subsection(config, e.proto, e.kind, e.name, "loadbalancer")["passhostheader"] = "true"
-		}
+	for e, m := range merged {
+		m.addTo(config, e)
 	}
 	slices.Sort(problems)
 	return config, problems
+}
+
+// addTo adds the element to a configuration, unless it is conflicting or is a service without
+// servers.
+func (m *mergedElement) addTo(config section, e element) {
+	isService := e.kind == "services"
+	servers := m.servers
+	if len(servers) == 0 {
+		servers = m.lastResort
+	}
+
+	if m.conflicting || isService && len(servers) == 0 {
+		if isService && e.proto == "http" { // an empty service makes Traefik respond with 503
+			subsection(config, e.proto, e.kind, e.name, "loadbalancer")["passhostheader"] = "true"
+		}
+		return
+	}
+
+	if isService {
+		subsection(m.options, "loadbalancer")["servers"] = servers
+	}
+	subsection(config, e.proto, e.kind)[e.name] = m.options
 }
 
 // elements returns a source's elements and the servers of its services. One invalid label disables
@@ -145,35 +195,40 @@ func (src source) elements() (map[element]section, map[element][]section, error)
 	if src.labels[LabelEnable] == Incomplete {
 		return nil, nil, errors.New("its labels are too long for heddle; move some options to a service, or to Traefik's file provider")
 	}
-	if on, err := strconv.ParseBool(src.labels[LabelEnable]); err != nil {
+	enabled, err := strconv.ParseBool(src.labels[LabelEnable])
+	if err != nil {
 		return nil, nil, errors.New("the label traefik.enable=true is missing")
-	} else if !on {
+	}
+	if !enabled {
 		return nil, nil, nil
 	}
-	all, err := parse(src.labels)
+
+	elements, err := parseLabels(src.labels)
 	if err != nil {
 		return nil, nil, err
 	}
-	for _, e := range sorted(all) {
-		if e.kind == "routers" && all[e]["service"] == nil {
-			if all[e]["service"], err = serviceFor(e, all); err != nil {
+
+	for _, e := range sortedElements(elements) {
+		if e.kind == "routers" && elements[e]["service"] == nil {
+			if elements[e]["service"], err = serviceFor(e, elements); err != nil {
 				return nil, nil, err
 			}
 		}
 	}
+
 	servers := map[element][]section{}
-	for _, e := range sorted(all) {
+	for _, e := range sortedElements(elements) {
 		if e.kind == "services" {
-			if servers[e], err = src.serversOf(e, subsection(all[e], "loadbalancer")); err != nil {
+			if servers[e], err = src.serversOf(e, subsection(elements[e], "loadbalancer")); err != nil {
 				return nil, nil, err
 			}
 		}
 	}
-	return all, servers, nil
+	return elements, servers, nil
 }
 
-func sorted(all map[element]section) []element {
-	return slices.SortedFunc(maps.Keys(all), func(a, b element) int {
+func sortedElements(elements map[element]section) []element {
+	return slices.SortedFunc(maps.Keys(elements), func(a, b element) int {
 		return cmp.Or(cmp.Compare(a.proto, b.proto), cmp.Compare(a.name, b.name))
 	})
 }
@@ -181,19 +236,22 @@ func sorted(all map[element]section) []element {
 // serviceFor returns the service for a router that names none: the only one, which is added if
 // necessary. An added service is named after the router, because heddle services in two networks
 // may have the same name.
-func serviceFor(router element, all map[element]section) (name string, _ error) {
-	for e := range all {
+func serviceFor(router element, elements map[element]section) (name string, _ error) {
+	for e := range elements {
 		if e.kind != "services" || e.proto != router.proto {
 			continue
 		}
 		if name != "" {
-			return "", fmt.Errorf("its labels define several services; select one with traefik.%s.routers.%s.service", router.proto, router.name)
+			return "", fmt.Errorf(
+				"its labels define several services; select one with traefik.%s.routers.%s.service",
+				router.proto, router.name)
 		}
 		name = e.name
 	}
+
 	if name == "" {
 		name = router.name
-		all[element{router.proto, "services", name}] = section{}
+		elements[element{proto: router.proto, kind: "services", name: name}] = section{}
 	}
 	return name, nil
 }
@@ -203,25 +261,32 @@ func serviceFor(router element, all map[element]section) (name string, _ error) 
 func (src source) serversOf(e element, balancer section) (servers []section, _ error) {
 	server := subsection(balancer, "server")
 	delete(balancer, "server")
-	text, _ := server["port"].(string)
+
+	portText, _ := server["port"].(string)
+	transport := strings.Replace(e.proto, "http", "tcp", 1)
 	for _, p := range src.ports {
-		if p.Proto == strings.Replace(e.proto, "http", "tcp", 1) {
-			text = cmp.Or(text, strconv.Itoa(int(p.Target)))
+		if p.Proto == transport {
+			portText = cmp.Or(portText, strconv.Itoa(int(p.Target)))
 		}
 	}
-	port, err := strconv.ParseUint(text, 10, 16)
+	port, err := strconv.ParseUint(portText, 10, 16)
 	if err != nil || port == 0 {
-		return nil, fmt.Errorf("missing or invalid port; set the label traefik.%s.services.%s.loadbalancer.server.port to a number from 1 to 65535", e.proto, e.name)
+		return nil, fmt.Errorf(
+			"missing or invalid port; set the label traefik.%s.services.%s.loadbalancer.server.port to a number from 1 to 65535",
+			e.proto, e.name)
 	}
+
 	scheme, _ := server["scheme"].(string)
 	if !slices.Contains([]string{"", "http", "https", "h2c"}, scheme) {
 		return nil, fmt.Errorf("unknown scheme %q; use http, https or h2c", scheme)
 	}
+
 	for _, ip := range src.servers {
-		if at := netip.AddrPortFrom(ip, uint16(port)).String(); e.proto == "http" {
-			servers = append(servers, section{"url": cmp.Or(scheme, "http") + "://" + at})
+		addr := netip.AddrPortFrom(ip, uint16(port)).String()
+		if e.proto == "http" {
+			servers = append(servers, section{"url": cmp.Or(scheme, "http") + "://" + addr})
 		} else {
-			servers = append(servers, section{"address": at})
+			servers = append(servers, section{"address": addr})
 		}
 	}
 	return servers, nil
