@@ -211,11 +211,16 @@ func (d *Driver) findEndpoint(
 ) (e overlay.Endpoint, exists bool, err error) {
 	endpoints, err := d.node.Endpoints(ctx)
 	for _, e := range endpoints {
-		if e.Labels[LabelEndpoint] == dockerID {
+		if hasDockerID(e, dockerID) {
 			return e, true, nil
 		}
 	}
 	return e, false, err
+}
+
+// hasDockerID reports whether Docker created e with the given endpoint ID.
+func hasDockerID(e overlay.Endpoint, dockerID string) bool {
+	return dockerID != "" && e.Labels[LabelEndpoint] == dockerID
 }
 
 // leave detaches an endpoint. It succeeds if the endpoint is not attached.

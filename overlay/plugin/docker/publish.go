@@ -33,9 +33,7 @@ func (d *Driver) publish(ctx context.Context, r endpointRequest) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	i := slices.IndexFunc(endpoints, func(e overlay.Endpoint) bool {
-		return e.Labels[LabelEndpoint] == r.EndpointID
-	})
+	i := slices.IndexFunc(endpoints, func(e overlay.Endpoint) bool { return hasDockerID(e, r.EndpointID) })
 	if i < 0 {
 		return nil, overlay.Errorf(overlay.NotFound,
 			"endpoint %.12s is not attached; start the container again", r.EndpointID)

@@ -105,3 +105,18 @@ func TestPortsWithSingleFamilyNetworks(t *testing.T) {
 		}
 	}
 }
+
+// Endpoints that Docker did not create have no Docker ID, which must not match a missing one.
+func TestMissingEndpointIDMatchesNoEndpoint(t *testing.T) {
+	const body = `{"Options":{"com.docker.network.portmap":[{"Proto":6,"Port":80,"HostPort":8080}]}}`
+	for _, method := range []string{"ProgramExternalConnectivity", "RevokeExternalConnectivity"} {
+		n := newNode()
+		ports := []overlay.Publish{{Port: 443, Target: 443, Proto: "tcp"}}
+		n.attached["e1"] = overlay.Endpoint{ID: "e1", Name: "web", Publish: ports}
+
+		post(t, newDriver(t, n), "NetworkDriver."+method, body)
+		if got := n.attached["e1"].Publish; fmt.Sprint(got) != fmt.Sprint(ports) {
+			t.Errorf("%s changed another workload's ports to %v", method, got)
+		}
+	}
+}
