@@ -16,7 +16,8 @@ func Mix(seed, v uint64) uint64 {
 func MixText[S ~string](seed uint64, s S) uint64 {
 	var word uint64
 	for i := range len(s) {
-		if word = word<<8 | uint64(s[i]); i%8 == 7 {
+		word = word<<8 | uint64(s[i])
+		if i%8 == 7 {
 			seed = Mix(seed, word)
 		}
 	}
@@ -25,12 +26,13 @@ func MixText[S ~string](seed uint64, s S) uint64 {
 
 // OwnerChecksum summarizes which of an owner's records the table holds. It does not depend on
 // whether they came from the owner or from relays.
-func (t *Table) OwnerChecksum(n overlay.NetworkID, id overlay.NodeID, seed uint64) (sum uint64) {
-	o := t.owners(n)[id]
+func (t *Table) OwnerChecksum(networkID overlay.NetworkID, ownerID overlay.NodeID, seed uint64) (sum uint64) {
+	o := t.owners(networkID)[ownerID]
 	if o == nil {
 		return 0
 	}
-	seed = Mix(MixText(seed, id), o.mark.Incarnation)
+
+	seed = Mix(MixText(seed, ownerID), o.mark.Incarnation)
 	for _, c := range o.claims {
 		sum += Mix(seed, c.Record.Number)
 	}
@@ -39,16 +41,21 @@ func (t *Table) OwnerChecksum(n overlay.NetworkID, id overlay.NodeID, seed uint6
 
 // Checksum summarizes a network for a comparison between the nodes a and b. It differs on the two
 // nodes if an exchange between them would transfer a record or advance a mark.
-func (t *Table) Checksum(n overlay.NetworkID, a, b overlay.NodeID, seed uint64) (sum uint64) {
-	for id, o := range t.owners(n) {
+func (t *Table) Checksum(networkID overlay.NetworkID, a, b overlay.NodeID, seed uint64) (sum uint64) {
+	for id, o := range t.owners(networkID) {
 		if o.newest == 0 {
 			continue
 		}
+
 		complete := min(o.upTo().Number, o.newest) // a relay cannot vouch for more
 		if id == a || id == b {
 			complete = o.mark.Number
 		}
-		sum += Mix(Mix(Mix(MixText(seed, id), o.mark.Incarnation), o.newest), complete)
+
+		hash := MixText(seed, id)
+		hash = Mix(hash, o.mark.Incarnation)
+		hash = Mix(hash, o.newest)
+		sum += Mix(hash, complete)
 	}
 	return sum
 }

@@ -62,7 +62,7 @@ func numbers(cs []*overlay.Claim) (ns []uint64) {
 
 // held returns a table's state for owner a.
 func held(t *Table) *owner {
-	_, o := t.owner(net, a)
+	_, o := t.ensureOwner(net, a)
 	return o
 }
 

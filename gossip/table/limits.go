@@ -9,10 +9,10 @@ const (
 	MaxSize    = 128 << 20 // bytes of memory, across all networks
 )
 
-// overhead is the memory that a record takes in addition to its statement, in bytes.
-const overhead = 1 << 10
+// claimOverhead is the memory that a record takes in addition to its statement, in bytes.
+const claimOverhead = 1 << 10
 
-func size(c *overlay.Claim) int { return len(c.Signed.Body) + overhead }
+func claimSize(c *overlay.Claim) int { return len(c.Signed.Body) + claimOverhead }
 
 // checkLimits returns an error if the claim would take its owner above 1/share of the limits. An
 // owner restricts itself to a share, so that peers have room for its new records while they still
@@ -23,18 +23,22 @@ func (t *Table) checkLimits(c *overlay.Claim, share int) error {
 	if o == nil || r.Incarnation > o.mark.Incarnation {
 		o = &owner{}
 	}
-	more, old := size(c), o.claims[r.Endpoint]
-	if old != nil {
-		more -= size(old)
+
+	old := o.claims[r.Endpoint]
+	if old == nil && len(o.claims) >= MaxRecords/share {
+		return overlay.Errorf(overlay.Exhausted,
+			"node %s has too many records (%d) in network %s, counting recently removed endpoints; at most %d are allowed",
+			r.Owner.Short(), len(o.claims), r.Network.Short(), MaxRecords/share)
 	}
-	switch {
-	case old == nil && len(o.claims) >= MaxRecords/share:
+
+	growth := claimSize(c)
+	if old != nil {
+		growth -= claimSize(old)
+	}
+	if growth > 0 && t.sizes[r.Owner]+growth > MaxSize/share {
 		return overlay.Errorf(overlay.Exhausted,
-			"node %s has too many records (%d) in network %s, counting recently removed endpoints; at most %d are allowed", r.Owner.Short(), len(o.claims), r.Network.Short(),
-			MaxRecords/share)
-	case more > 0 && t.sizes[r.Owner]+more > MaxSize/share:
-		return overlay.Errorf(overlay.Exhausted,
-			"the records of node %s take too much memory (%d MiB); at most %d MiB are allowed; use fewer labels", r.Owner.Short(), t.sizes[r.Owner]>>20, MaxSize/share>>20)
+			"the records of node %s take too much memory (%d MiB); at most %d MiB are allowed; use fewer labels",
+			r.Owner.Short(), t.sizes[r.Owner]>>20, MaxSize/share>>20)
 	}
 	return nil
 }

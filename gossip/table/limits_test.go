@@ -94,7 +94,7 @@ func TestSizeAccounting(t *testing.T) {
 		tb.Merge(sized(uint64(i+1), i%5, "10.0.0.1", 100*i))
 	}
 	tb.Merge(claim(b, 1, 1, 1, "10.0.0.2", 1))
-	if want := 5*overhead + 100*(15+16+17+18+19); tb.sizes[a] != want {
+	if want := 5*claimOverhead + 100*(15+16+17+18+19); tb.sizes[a] != want {
 		t.Errorf("%d bytes are held, want %d", tb.sizes[a], want)
 	}
 	tb.DropOwner(a)

@@ -21,7 +21,9 @@ type network struct {
 
 func newNetwork(sizes map[overlay.NodeID]int) *network {
 	return &network{
-		sizes: sizes, owners: map[overlay.NodeID]*owner{}, byAddr: map[netip.Addr][]*overlay.Claim{},
+		owners: map[overlay.NodeID]*owner{},
+		byAddr: map[netip.Addr][]*overlay.Claim{},
+		sizes:  sizes,
 	}
 }
 
@@ -31,7 +33,8 @@ func (n *network) reset(o *owner, incarnation uint64) {
 		n.replace(c, nil)
 	}
 	*o = owner{
-		mark: overlay.Version{Incarnation: incarnation}, ahead: map[uint64]bool{},
+		mark:   overlay.Version{Incarnation: incarnation},
+		ahead:  map[uint64]bool{},
 		claims: map[overlay.EndpointID]*overlay.Claim{},
 	}
 }
@@ -39,65 +42,72 @@ func (n *network) reset(o *owner, incarnation uint64) {
 // replace replaces an endpoint's claim with the owner's next one. Either may be nil.
 func (n *network) replace(old, next *overlay.Claim) {
 	n.account(old, next)
+
 	if old != nil {
 		n.setLive(old, false)
 		for _, ip := range old.Record.IPs {
 			n.removeClaim(ip, old)
 		}
 	}
+
 	if next != nil {
 		for _, ip := range next.Record.IPs {
 			n.addClaim(ip, next)
 		}
-		n.checkClaim(next)
+		n.updateLive(next)
 	}
 }
 
 // account updates the owner's memory usage when old is replaced by next. Either may be nil.
 func (n *network) account(old, next *overlay.Claim) {
 	if old != nil {
-		if n.sizes[old.Record.Owner] -= size(old); n.sizes[old.Record.Owner] == 0 {
-			delete(n.sizes, old.Record.Owner)
+		id := old.Record.Owner
+		n.sizes[id] -= claimSize(old)
+		if n.sizes[id] == 0 {
+			delete(n.sizes, id)
 		}
 	}
 	if next != nil {
-		n.sizes[next.Record.Owner] += size(next)
+		n.sizes[next.Record.Owner] += claimSize(next)
 	}
 }
 
 // addClaim adds a claim to an address.
 func (n *network) addClaim(ip netip.Addr, c *overlay.Claim) {
-	all := append(n.byAddr[ip], c)
-	n.byAddr[ip] = all
-	if last := len(all) - 1; last > 0 && c.Beats(*all[0], ip) {
-		all[0], all[last] = all[last], all[0]
-		n.checkClaim(all[last])
+	claims := append(n.byAddr[ip], c)
+	n.byAddr[ip] = claims
+
+	if last := len(claims) - 1; last > 0 && c.Beats(*claims[0], ip) {
+		claims[0], claims[last] = claims[last], claims[0]
+		n.updateLive(claims[last])
 	}
 }
 
 // removeClaim removes a claim to an address.
 func (n *network) removeClaim(ip netip.Addr, c *overlay.Claim) {
-	all := n.byAddr[ip]
-	i := slices.Index(all, c)
-	all = slices.Delete(all, i, i+1)
-	if len(all) == 0 {
+	claims := n.byAddr[ip]
+	i := slices.Index(claims, c)
+	claims = slices.Delete(claims, i, i+1)
+	if len(claims) == 0 {
 		delete(n.byAddr, ip)
 		return
 	}
-	n.byAddr[ip] = all
+	n.byAddr[ip] = claims
 	if i > 0 {
 		return
 	}
-	for i, rival := range all {
-		if rival.Beats(*all[0], ip) {
-			all[0], all[i] = rival, all[0]
+
+	// The winner is gone, so move the best remaining claim to the front.
+	for i, rival := range claims {
+		if rival.Beats(*claims[0], ip) {
+			claims[0], claims[i] = rival, claims[0]
 		}
 	}
-	n.checkClaim(all[0])
+	n.updateLive(claims[0])
 }
 
-// checkClaim updates whether a claim is live, which requires it to win all of its addresses.
-func (n *network) checkClaim(c *overlay.Claim) {
+// updateLive updates whether a claim is live, which requires it to win all of its addresses.
+func (n *network) updateLive(c *overlay.Claim) {
 	lost := func(ip netip.Addr) bool { return n.byAddr[ip][0] != c }
 	n.setLive(c, !c.Record.Deleted && !slices.ContainsFunc(c.Record.IPs, lost))
 }
@@ -108,6 +118,7 @@ func (n *network) setLive(c *overlay.Claim, live bool) {
 		return cmp.Or(cmp.Compare(x.Record.Endpoint, y.Record.Endpoint),
 			cmp.Compare(x.Record.Owner, y.Record.Owner))
 	})
+
 	switch {
 	case live && !wasLive:
 		n.live = slices.Insert(n.live, i, c)

@@ -1,11 +1,11 @@
 // Package table is the replicated table of endpoint records, by network and owner. It converges
 // whatever the order, loss or duplication of its input.
 //
-// Any member can relay an owner's signed records, and can withhold some. An owner's mark, the
-// version up to which no record is missing, therefore advances only on evidence from the owner: a
-// gapless sequence of its records, or its own statement that the gaps were superseded. The same
-// statement from a relay only avoids requesting those records from third nodes. The owner is still
-// asked for them.
+// Any member can relay an owner's signed records, and can withhold some. An owner's high-water mark
+// ("mark"), the version up to which no record is missing, therefore advances only on evidence from
+// the owner: a gapless sequence of its records, or its own statement that the gaps were superseded.
+// The same statement from a relay only avoids requesting those records from third nodes. The owner
+// is still asked for them.
 //
 // The package is pure, and a Table is not safe for concurrent use. Claims must be verified before
 // they are merged.
@@ -14,7 +14,6 @@ package table
 import (
 	"cmp"
 	"maps"
-	"net/netip"
 	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -54,60 +53,66 @@ type Table struct {
 
 // owner holds one node's claims in one network.
 type owner struct {
-	mark    overlay.Version                       // complete up to here, according to the owner
-	relayed uint64                                // the same, according to relays
-	newest  uint64                                // highest number seen in a signed record
-	ahead   map[uint64]bool                       // numbers held beyond the mark
-	claims  map[overlay.EndpointID]*overlay.Claim // immutable; replaced by newer ones
-	floor   uint64                                // compaction watermark
-	next    floorChange                           // a higher floor that is not in effect yet
+	mark      overlay.Version                       // complete up to here, according to the owner
+	relayed   uint64                                // the same, according to relays
+	newest    uint64                                // highest number seen in a signed record
+	ahead     map[uint64]bool                       // numbers held beyond the mark
+	claims    map[overlay.EndpointID]*overlay.Claim // immutable; replaced by newer ones
+	floor     uint64                                // compaction watermark
+	nextFloor floorChange                           // a higher floor that is not in effect yet
 }
 
 // floorChange is a floor that an owner has published, and the number of the record that carries it.
 // It takes effect only once all records up to that one are held, because republished endpoints
 // could be missing until then.
-type floorChange struct{ floor, by uint64 }
+type floorChange struct{ floor, recordNumber uint64 }
 
 // New returns an empty table.
 func New() *Table {
 	return &Table{networks: map[overlay.NetworkID]*network{}, sizes: map[overlay.NodeID]int{}}
 }
 
-func (t *Table) owner(n overlay.NetworkID, id overlay.NodeID) (*network, *owner) {
-	m := t.networks[n]
-	if m == nil {
-		m = newNetwork(t.sizes)
-		t.networks[n] = m
+// ensureOwner returns a network and one of its owners, creating them if necessary.
+func (t *Table) ensureOwner(networkID overlay.NetworkID, id overlay.NodeID) (*network, *owner) {
+	n := t.networks[networkID]
+	if n == nil {
+		n = newNetwork(t.sizes)
+		t.networks[networkID] = n
 	}
-	o := m.owners[id]
+
+	o := n.owners[id]
 	if o == nil {
 		o = &owner{}
-		m.reset(o, 0)
-		m.owners[id] = o
+		n.reset(o, 0)
+		n.owners[id] = o
 	}
-	return m, o
+	return n, o
 }
 
 // Merge adds a claim and reports whether anything changed.
 func (t *Table) Merge(c overlay.Claim) (changed bool) {
 	r := c.Record
-	n, o := t.owner(r.Network, r.Owner)
+	n, o := t.ensureOwner(r.Network, r.Owner)
 	switch {
 	case r.Incarnation < o.mark.Incarnation:
 		return false
 	case r.Incarnation > o.mark.Incarnation:
 		n.reset(o, r.Incarnation)
 	}
-	o.markHeld(r.Number)
+
+	o.markReceived(r.Number)
 	o.newest = max(o.newest, r.Number)
-	if old := o.claims[r.Endpoint]; r.Number > o.floor &&
-		(old == nil || old.Record.Version().Compare(r.Version()) < 0) {
+
+	old := o.claims[r.Endpoint]
+	isNewer := old == nil || old.Record.Version().Compare(r.Version()) < 0
+	if isNewer && r.Number > o.floor {
 		o.claims[r.Endpoint] = &c
 		n.replace(old, &c)
 		changed = true
 	}
-	if r.Floor > o.next.floor {
-		o.next = floorChange{r.Floor, r.Number}
+
+	if r.Floor > o.nextFloor.floor {
+		o.nextFloor = floorChange{floor: r.Floor, recordNumber: r.Number}
 	}
 	return n.dropBelowFloor(o) || changed
 }
@@ -115,10 +120,11 @@ func (t *Table) Merge(c overlay.Claim) (changed bool) {
 // dropBelowFloor applies a pending floor, and reports whether it dropped any claims other than
 // tombstones.
 func (n *network) dropBelowFloor(o *owner) (changed bool) {
-	if o.next.floor <= o.floor || o.mark.Number < o.next.by {
+	if o.nextFloor.floor <= o.floor || o.mark.Number < o.nextFloor.recordNumber {
 		return false
 	}
-	o.floor = o.next.floor
+
+	o.floor = o.nextFloor.floor
 	for id, c := range o.claims {
 		if c.Record.Number <= o.floor {
 			changed = changed || !c.Record.Deleted
@@ -129,11 +135,16 @@ func (n *network) dropBelowFloor(o *owner) (changed bool) {
 	return changed
 }
 
-// markHeld records that a number is held, and advances the mark up to the next gap.
-func (o *owner) markHeld(n uint64) {
-	if n > o.mark.Number && len(o.ahead) < maxAhead {
-		o.ahead[n] = true
+// markReceived records that a number has arrived, and advances the mark up to the next gap.
+func (o *owner) markReceived(number uint64) {
+	if number > o.mark.Number && len(o.ahead) < maxAhead {
+		o.ahead[number] = true
 	}
+	o.advanceMark()
+}
+
+// advanceMark moves the mark over the numbers that directly follow it.
+func (o *owner) advanceMark() {
 	for o.ahead[o.mark.Number+1] {
 		o.mark.Number++
 		delete(o.ahead, o.mark.Number)
@@ -145,76 +156,81 @@ func (o *owner) markHeld(n uint64) {
 // UpTo by itself never creates an owner or starts an incarnation; that takes a signed record. The
 // error reports a limit that was exceeded.
 func (t *Table) MergeBatch(
-	n overlay.NetworkID, from overlay.NodeID, b Batch,
+	networkID overlay.NetworkID, from overlay.NodeID, b Batch,
 ) (changed bool, err error) {
 	for _, c := range b.Claims {
-		if c.Record.Owner != b.Owner || c.Record.Network != n {
+		if c.Record.Owner != b.Owner || c.Record.Network != networkID {
 			continue
 		}
-		if full := t.checkLimits(&c, 1); full != nil {
-			err = full
+		if limitErr := t.checkLimits(&c, 1); limitErr != nil {
+			err = limitErr
 			continue
 		}
 		changed = t.Merge(c) || changed
 	}
-	o := t.owners(n)[b.Owner]
-	switch {
-	case o == nil || err != nil || b.UpTo.Incarnation != o.mark.Incarnation:
+
+	o := t.owners(networkID)[b.Owner]
+	if o == nil || err != nil || b.UpTo.Incarnation != o.mark.Incarnation {
 		return changed, err
-	case from != b.Owner:
+	}
+	if from != b.Owner {
 		o.relayed = max(o.relayed, min(b.UpTo.Number, o.newest))
 		return changed, nil
-	case b.UpTo.Number > o.mark.Number:
-		o.mark.Number = b.UpTo.Number
-		maps.DeleteFunc(o.ahead, func(n uint64, _ bool) bool { return n <= o.mark.Number })
-		o.markHeld(0)
 	}
-	return t.networks[n].dropBelowFloor(o) || changed, nil
+
+	if b.UpTo.Number > o.mark.Number {
+		o.mark.Number = b.UpTo.Number
+		maps.DeleteFunc(o.ahead, func(number uint64, _ bool) bool { return number <= o.mark.Number })
+		o.advanceMark()
+	}
+	return t.networks[networkID].dropBelowFloor(o) || changed, nil
 }
 
 // Skip records that an owner will never publish the versions in the range from..to, which must be
 // of one incarnation.
-func (t *Table) Skip(n overlay.NetworkID, id overlay.NodeID, from, to overlay.Version) {
-	m, o := t.owner(n, id)
+func (t *Table) Skip(networkID overlay.NetworkID, ownerID overlay.NodeID, from, to overlay.Version) {
+	n, o := t.ensureOwner(networkID, ownerID)
 	switch {
 	case from.Incarnation < o.mark.Incarnation:
 		return
 	case from.Incarnation > o.mark.Incarnation:
-		m.reset(o, from.Incarnation)
+		n.reset(o, from.Incarnation)
 	}
+
 	if from.Number <= o.mark.Number+1 {
-		_, _ = t.MergeBatch(n, id, Batch{Owner: id, UpTo: to})
+		_, _ = t.MergeBatch(networkID, ownerID, Batch{Owner: ownerID, UpTo: to})
 		return
 	}
 	for v := from.Number; v <= to.Number; v++ {
-		o.markHeld(v)
+		o.markReceived(v)
 	}
 }
 
 // Digest returns the digest of a network to send to the node to. The entry for that node is its
 // mark, so that it fills every gap in its own records. The other entries also count what relays
 // have vouched for.
-func (t *Table) Digest(n overlay.NetworkID, to overlay.NodeID) Digest {
-	d := Digest{}
-	for id, o := range t.owners(n) {
+func (t *Table) Digest(networkID overlay.NetworkID, to overlay.NodeID) Digest {
+	digest := Digest{}
+	for id, o := range t.owners(networkID) {
 		v := o.upTo()
 		if id == to {
 			v = o.mark
 		}
 		if v.Number > 0 {
-			d[id] = v
+			digest[id] = v
 		}
 	}
-	return d
+	return digest
 }
 
+// upTo returns the version up to which the records are complete, according to the owner or a relay.
 func (o *owner) upTo() overlay.Version {
 	return overlay.Version{Incarnation: o.mark.Incarnation, Number: max(o.mark.Number, o.relayed)}
 }
 
 // Unconfirmed returns the owners whose completeness only relays have vouched for.
-func (t *Table) Unconfirmed(n overlay.NetworkID) (ids []overlay.NodeID) {
-	for id, o := range t.owners(n) {
+func (t *Table) Unconfirmed(networkID overlay.NetworkID) (ids []overlay.NodeID) {
+	for id, o := range t.owners(networkID) {
 		if o.relayed > o.mark.Number {
 			ids = append(ids, id)
 		}
@@ -223,21 +239,22 @@ func (t *Table) Unconfirmed(n overlay.NetworkID) (ids []overlay.NodeID) {
 }
 
 // Missing returns the claims that the holder of the digest lacks, sorted by owner.
-func (t *Table) Missing(n overlay.NetworkID, theirs Digest) []Batch {
-	var out []Batch
-	owners := t.owners(n)
+func (t *Table) Missing(networkID overlay.NetworkID, theirs Digest) []Batch {
+	var batches []Batch
+	owners := t.owners(networkID)
 	for _, id := range slices.Sorted(maps.Keys(owners)) {
-		o, has := owners[id], theirs[id]
+		o, theirVersion := owners[id], theirs[id]
 		b := Batch{Owner: id, UpTo: o.upTo()}
 		var newer []*overlay.Claim // claims are large, so sort pointers and copy once
 		for _, c := range o.claims {
-			if c.Record.Version().Compare(has) > 0 {
+			if c.Record.Version().Compare(theirVersion) > 0 {
 				newer = append(newer, c)
 			}
 		}
-		if len(newer) == 0 && b.UpTo.Compare(has) <= 0 {
+		if len(newer) == 0 && b.UpTo.Compare(theirVersion) <= 0 {
 			continue
 		}
+
 		slices.SortFunc(newer, func(x, y *overlay.Claim) int { // all have the same incarnation
 			return cmp.Compare(x.Record.Number, y.Record.Number)
 		})
@@ -245,33 +262,40 @@ func (t *Table) Missing(n overlay.NetworkID, theirs Digest) []Batch {
 		for _, c := range newer {
 			b.Claims = append(b.Claims, *c)
 		}
-		out = append(out, b)
+		batches = append(batches, b)
 	}
-	return out
+	return batches
 }
 
 // Live returns a network's live endpoints, sorted by ID. An endpoint is live if it is not deleted
 // and no other claim has a more recent right to one of its addresses. The caller must not modify
 // the claims.
-func (t *Table) Live(n overlay.NetworkID) []*overlay.Claim {
-	if m := t.networks[n]; m != nil {
-		return slices.Clone(m.live)
+func (t *Table) Live(networkID overlay.NetworkID) []*overlay.Claim {
+	if n := t.networks[networkID]; n != nil {
+		return slices.Clone(n.live)
 	}
 	return nil
 }
 
 // Contested reports whether another owner claims one of c's addresses.
 func (t *Table) Contested(c overlay.Claim) bool {
-	m := t.networks[c.Record.Network]
-	return m != nil && slices.ContainsFunc(c.Record.IPs, func(ip netip.Addr) bool {
-		return slices.ContainsFunc(m.byAddr[ip],
-			func(o *overlay.Claim) bool { return o.Record.Owner != c.Record.Owner })
-	})
+	n := t.networks[c.Record.Network]
+	if n == nil {
+		return false
+	}
+
+	isRival := func(other *overlay.Claim) bool { return other.Record.Owner != c.Record.Owner }
+	for _, ip := range c.Record.IPs {
+		if slices.ContainsFunc(n.byAddr[ip], isRival) {
+			return true
+		}
+	}
+	return false
 }
 
 // Mark returns the version up to which an owner's records are complete.
-func (t *Table) Mark(n overlay.NetworkID, id overlay.NodeID) overlay.Version {
-	if o := t.owners(n)[id]; o != nil {
+func (t *Table) Mark(networkID overlay.NetworkID, ownerID overlay.NodeID) overlay.Version {
+	if o := t.owners(networkID)[ownerID]; o != nil {
 		return o.mark
 	}
 	return overlay.Version{}
@@ -279,17 +303,17 @@ func (t *Table) Mark(n overlay.NetworkID, id overlay.NodeID) overlay.Version {
 
 // UpTo returns the version up to which an owner's records are complete, according to the owner or
 // to a relay.
-func (t *Table) UpTo(n overlay.NetworkID, id overlay.NodeID) overlay.Version {
-	if o := t.owners(n)[id]; o != nil {
+func (t *Table) UpTo(networkID overlay.NetworkID, ownerID overlay.NodeID) overlay.Version {
+	if o := t.owners(networkID)[ownerID]; o != nil {
 		return o.upTo()
 	}
 	return overlay.Version{}
 }
 
 // Newest returns the highest version that an owner is known to have published.
-func (t *Table) Newest(n overlay.NetworkID, id overlay.NodeID) overlay.Version {
-	v := t.Mark(n, id)
-	if o := t.owners(n)[id]; o != nil {
+func (t *Table) Newest(networkID overlay.NetworkID, ownerID overlay.NodeID) overlay.Version {
+	v := t.Mark(networkID, ownerID)
+	if o := t.owners(networkID)[ownerID]; o != nil {
 		v.Number = max(v.Number, o.newest)
 	}
 	return v
@@ -297,24 +321,26 @@ func (t *Table) Newest(n overlay.NetworkID, id overlay.NodeID) overlay.Version {
 
 // Holds reports whether merging version v of an owner's endpoint would change nothing.
 func (t *Table) Holds(
-	n overlay.NetworkID, id overlay.NodeID, e overlay.EndpointID, v overlay.Version,
+	networkID overlay.NetworkID, ownerID overlay.NodeID, endpoint overlay.EndpointID, v overlay.Version,
 ) bool {
-	o := t.owners(n)[id]
+	o := t.owners(networkID)[ownerID]
 	if o == nil {
 		return false
 	}
-	c, ok := o.claims[e]
-	return v.Incarnation < o.mark.Incarnation ||
-		v.Incarnation == o.mark.Incarnation && v.Number <= o.floor || ok && c.Record.Version() == v
+
+	isObsolete := v.Incarnation < o.mark.Incarnation ||
+		(v.Incarnation == o.mark.Incarnation && v.Number <= o.floor)
+	c, ok := o.claims[endpoint]
+	return isObsolete || (ok && c.Record.Version() == v)
 }
 
 // DropOwner deletes a node that was removed from the cluster, and reports whether it was in the
 // table.
 func (t *Table) DropOwner(id overlay.NodeID) (changed bool) {
-	for _, m := range t.networks {
-		if o := m.owners[id]; o != nil {
-			m.reset(o, 0)
-			delete(m.owners, id)
+	for _, n := range t.networks {
+		if o := n.owners[id]; o != nil {
+			n.reset(o, 0)
+			delete(n.owners, id)
 			changed = true
 		}
 	}
@@ -322,21 +348,21 @@ func (t *Table) DropOwner(id overlay.NodeID) (changed bool) {
 }
 
 // DropNetwork deletes a network that this node no longer follows.
-func (t *Table) DropNetwork(n overlay.NetworkID) {
-	for _, o := range t.owners(n) {
+func (t *Table) DropNetwork(networkID overlay.NetworkID) {
+	for _, o := range t.owners(networkID) {
 		for _, c := range o.claims {
-			t.networks[n].account(c, nil)
+			t.networks[networkID].account(c, nil)
 		}
 	}
-	delete(t.networks, n)
+	delete(t.networks, networkID)
 }
 
 // Networks returns the sorted IDs of the networks in the table.
 func (t *Table) Networks() []overlay.NetworkID { return slices.Sorted(maps.Keys(t.networks)) }
 
-func (t *Table) owners(n overlay.NetworkID) map[overlay.NodeID]*owner {
-	if m := t.networks[n]; m != nil {
-		return m.owners
+func (t *Table) owners(networkID overlay.NetworkID) map[overlay.NodeID]*owner {
+	if n := t.networks[networkID]; n != nil {
+		return n.owners
 	}
 	return nil
 }
