@@ -17,12 +17,14 @@ func (o addressOwners) changeAddress(id overlay.NodeID, from, to netip.Addr) {
 	if from == to {
 		return
 	}
+
 	rest := slices.DeleteFunc(o[from], func(other overlay.NodeID) bool { return other == id })
 	if len(rest) > 0 {
 		o[from] = rest
 	} else {
 		delete(o, from)
 	}
+
 	if to.IsValid() {
 		o[to] = append(o[to], id)
 	}

@@ -14,23 +14,21 @@ import (
 func (n *Node) AnnounceTo(ctx context.Context, at netip.AddrPort) error {
 	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
 	defer cancel()
-	c, err := n.wire.Dial(ctx, at.String(), "")
+
+	conn, err := n.wire.Dial(ctx, at.String(), "")
 	if err != nil {
-		return overlay.Errorf(overlay.Unavailable, "failed to connect to a cluster node at %s: %w", at,
-			err)
+		return overlay.Errorf(overlay.Unavailable,
+			"failed to connect to a cluster node at %s: %w", at, err)
 	}
-	defer c.Close()
-	stop := context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Now()) })
+	defer conn.Close()
+	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) })
 	defer stop()
+
 	self := []overlay.SignedNode{n.SignedNodes()[n.Self]}
-	if err = send(c, frame{Kind: kindNodes, From: n.Self, Nodes: self}); err == nil {
-		var ack frame
-		if ack, err = receive(c); err == nil {
-			n.AddNodes(ack.Nodes) // see ackNodes
-		}
-	}
+	ack, err := sendAndReceive(conn, frame{Kind: kindNodes, From: n.Self, Nodes: self})
 	if err != nil {
 		return overlay.Errorf(overlay.Unavailable, "no response from the node at %s: %w", at, err)
 	}
+	n.AddNodes(ack.Nodes) // see ackNodes
 	return nil
 }

@@ -36,8 +36,9 @@ func (a *announcements) add(id overlay.NodeID, number uint64) (first bool) {
 func (a *announcements) take(id overlay.NodeID) uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	defer delete(a.numbers, id)
-	return a.numbers[id]
+	number := a.numbers[id]
+	delete(a.numbers, id)
+	return number
 }
 
 // awaitRecord catches up with a node after a grace period, unless that has become unnecessary.
@@ -45,13 +46,18 @@ func (n *Node) awaitRecord(id overlay.NodeID, number uint64) {
 	if !n.announced.add(id, number) {
 		return
 	}
+
 	n.life.begin(func() {
+		grace := recordGrace + rand.N(recordGrace) + 4*n.backlog.congestion.stretch(0)
 		select {
 		case <-n.life.Done():
-		case <-time.After(recordGrace + rand.N(recordGrace) + 4*n.backlog.congestion.stretch(0)):
-			if n.lacksRecord(id, n.announced.take(id)) || n.neverCaughtUp(id) {
-				n.backlog.addReachable(id)
-			}
+			return
+		case <-time.After(grace):
+		}
+
+		announced := n.announced.take(id)
+		if n.lacksRecord(id, announced) || n.neverCaughtUp(id) {
+			n.backlog.addReachable(id)
 		}
 	})
 }
@@ -62,19 +68,20 @@ func (n *Node) earlyAudience() map[overlay.NodeID]bool {
 	if len(n.initialNodes) <= largeCluster {
 		return nil
 	}
-	all := map[overlay.NodeID]bool{}
-	for id, row := range n.initialNodes {
-		if id != n.Self && row.Gossip.IsValid() {
-			all[id] = true
+
+	audience := map[overlay.NodeID]bool{}
+	for id, node := range n.initialNodes {
+		if id != n.Self && node.Gossip.IsValid() {
+			audience[id] = true
 		}
 	}
-	return all
+	return audience
 }
 
 // lacksRecord reports whether this node has no record of a node with at least the given number.
 func (n *Node) lacksRecord(id overlay.NodeID, number uint64) bool {
-	known, ok := n.Record(id)
-	return !ok || known.Number < number
+	record, ok := n.Record(id)
+	return !ok || record.Number < number
 }
 
 // neverCaughtUp reports whether a node was in the cluster when this one started, and the two have

@@ -38,31 +38,31 @@ type backlog struct {
 
 	congestion congestion
 
-	mu       sync.Mutex
-	clock    uint64 // logical time; see now
-	behind   map[overlay.NodeID]*lag
-	current  map[overlay.NodeID]uint64 // when each node was last known to be up to date
-	syncing  map[overlay.NodeID]bool   // exchange in progress after a response
-	trying   map[overlay.NodeID]bool   // exchange in progress without a response
-	returned int                       // lagging nodes that have responded since the last round
-	nextTry  time.Time                 // earliest exchange without a response, in a large cluster
+	mu                sync.Mutex
+	clock             uint64 // logical time; see now
+	behind            map[overlay.NodeID]*lag
+	current           map[overlay.NodeID]uint64 // when each node was last known to be up to date
+	syncing           map[overlay.NodeID]bool   // exchange in progress after a response
+	syncingBlindly    map[overlay.NodeID]bool   // exchange in progress without a response
+	newlyAnswered     int                       // lagging nodes that have responded since the last round
+	nextBlindExchange time.Time                 // earliest exchange without a response, in a large cluster
 }
 
 // lag is the state of a node that has missed updates. Its times are logical.
 type lag struct {
-	first, last uint64 // when it missed the first and the last update
-	pinged      uint64
-	answered    bool
+	firstMissed, lastMissed uint64
+	lastPinged              uint64
+	answered                bool
 }
 
 func newBacklog(nodes *directory) *backlog {
 	return &backlog{
-		nodes:   nodes,
-		changed: wake.New(),
-		behind:  map[overlay.NodeID]*lag{},
-		current: map[overlay.NodeID]uint64{},
-		syncing: map[overlay.NodeID]bool{},
-		trying:  map[overlay.NodeID]bool{},
+		nodes:          nodes,
+		changed:        wake.New(),
+		behind:         map[overlay.NodeID]*lag{},
+		current:        map[overlay.NodeID]uint64{},
+		syncing:        map[overlay.NodeID]bool{},
+		syncingBlindly: map[overlay.NodeID]bool{},
 	}
 }
 
@@ -86,16 +86,18 @@ func (b *backlog) markBehind(id overlay.NodeID, reachable bool) {
 	if b.nodes.isRemoved(id) {
 		return
 	}
+
 	b.clock++
 	l := b.behind[id]
 	if l == nil || reachable {
 		b.changed.Send()
 	}
 	if l == nil {
-		l = &lag{first: b.clock}
+		l = &lag{firstMissed: b.clock}
 		b.behind[id] = l
 	}
-	l.last, l.answered = b.clock, l.answered || reachable
+	l.lastMissed = b.clock
+	l.answered = l.answered || reachable
 }
 
 // markAnswered records that a node has responded, so that it can be caught up if it is lagging.
@@ -104,13 +106,13 @@ func (b *backlog) markAnswered(id overlay.NodeID) {
 	defer b.mu.Unlock()
 	if l := b.behind[id]; l != nil && !l.answered {
 		l.answered = true
-		b.returned++
+		b.newlyAnswered++
 		b.changed.Send()
 	}
 }
 
-// isSilent reports whether a node has missed an update and has not responded since.
-func (b *backlog) isSilent(id overlay.NodeID) bool {
+// isUnresponsive reports whether a node has missed an update and has not responded since.
+func (b *backlog) isUnresponsive(id overlay.NodeID) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	l := b.behind[id]
@@ -123,7 +125,7 @@ func (b *backlog) markCurrent(id overlay.NodeID, at uint64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.current[id] = max(b.current[id], at)
-	if l := b.behind[id]; l != nil && l.last < at {
+	if l := b.behind[id]; l != nil && l.lastMissed < at {
 		delete(b.behind, id)
 	}
 }
@@ -163,7 +165,11 @@ func (b *backlog) run(ctx context.Context) {
 	var reachable, blind errgroup.Group
 	reachable.SetLimit(maxCatchUps)
 	blind.SetLimit(maxBlindExchanges)
-	defer func() { _, _ = reachable.Wait(), blind.Wait() }()
+	defer func() {
+		_ = reachable.Wait() // the exchanges return no errors
+		_ = blind.Wait()
+	}()
+
 	var round <-chan time.Time // nil while no node is lagging
 	for {
 		select {
@@ -175,6 +181,7 @@ func (b *backlog) run(ctx context.Context) {
 			b.ping(b.nextPings())
 			b.exchangeBlindly(ctx, &blind)
 		}
+
 		b.exchangeWithReachable(ctx, &reachable)
 		if round == nil && !b.isEmpty() {
 			round = time.After(b.retryAfter(pingInterval))
@@ -195,23 +202,37 @@ func (b *backlog) retryAfter(d time.Duration) time.Duration {
 func (b *backlog) exchangeWithReachable(ctx context.Context, group *errgroup.Group) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	for id, l := range b.behind {
-		if l.answered && !b.syncing[id] &&
-			group.TryGo(func() error { b.catchUp(ctx, id); return nil }) {
+		if !l.answered || b.syncing[id] {
+			continue
+		}
+		if tryGo(group, func() { b.catchUp(ctx, id) }) {
 			b.syncing[id] = true
 			delete(b.behind, id) // updates missed from now on add it again
 		}
 	}
 }
 
+// tryGo runs work in the group unless the group is at its limit, and reports whether it did.
+func tryGo(group *errgroup.Group, work func()) bool {
+	return group.TryGo(func() error {
+		work()
+		return nil
+	})
+}
+
+// catchUp brings a node up to date, or returns it to the backlog.
 func (b *backlog) catchUp(ctx context.Context, id overlay.NodeID) {
 	update := b.exchange
 	if b.nodes.IsLarge() {
 		update = b.compare
 	}
+
 	if update(ctx, id) != nil {
 		b.add(id)
 	}
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	delete(b.syncing, id)
@@ -224,25 +245,29 @@ func (b *backlog) catchUp(ctx context.Context, id overlay.NodeID) {
 func (b *backlog) nextPings() (ids []overlay.NodeID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	for id, l := range b.behind {
 		if !l.answered && b.nodes.gossipAddress(id).IsValid() {
 			ids = append(ids, id)
 		}
 	}
+
+	// Put the most recently lost nodes first, and then those that have waited longest for a ping.
 	if len(ids) > largeCluster {
 		slices.SortFunc(ids, func(x, y overlay.NodeID) int {
-			return cmp.Compare(b.behind[y].first, b.behind[x].first)
+			return cmp.Compare(b.behind[y].firstMissed, b.behind[x].firstMissed)
 		})
 		slices.SortFunc(ids[pingsPerRound:], func(x, y overlay.NodeID) int {
-			return cmp.Compare(b.behind[x].pinged, b.behind[y].pinged)
+			return cmp.Compare(b.behind[x].lastPinged, b.behind[y].lastPinged)
 		})
-		ids = ids[:min(len(ids), 2*pingsPerRound+2*b.returned)]
+		ids = ids[:min(len(ids), 2*pingsPerRound+2*b.newlyAnswered)]
 	}
+
 	b.clock++
 	for _, id := range ids {
-		b.behind[id].pinged = b.clock
+		b.behind[id].lastPinged = b.clock
 	}
-	b.returned = 0
+	b.newlyAnswered = 0
 	return ids
 }
 
@@ -253,25 +278,33 @@ func (b *backlog) exchangeBlindly(ctx context.Context, group *errgroup.Group) {
 	large := b.nodes.IsLarge()
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	for id, l := range b.behind {
-		if large && time.Now().Before(b.nextTry) {
+		if large && time.Now().Before(b.nextBlindExchange) {
 			return
 		}
-		if !l.answered && !b.trying[id] && group.TryGo(func() error { b.tryExchange(ctx, id); return nil }) {
-			b.trying[id] = true
-			b.nextTry = time.Now().Add(8*b.congestion.stretch(0) + blindInterval/2 + rand.N(blindInterval))
+		if l.answered || b.syncingBlindly[id] {
+			continue
+		}
+		if tryGo(group, func() { b.blindExchange(ctx, id) }) {
+			b.syncingBlindly[id] = true
+			pause := 8*b.congestion.stretch(0) + blindInterval/2 + rand.N(blindInterval)
+			b.nextBlindExchange = time.Now().Add(pause)
 		}
 	}
 }
 
-func (b *backlog) tryExchange(ctx context.Context, id overlay.NodeID) {
+// blindExchange runs an exchange with a node that has not responded to pings.
+func (b *backlog) blindExchange(ctx context.Context, id overlay.NodeID) {
 	err := b.exchange(ctx, id)
+
 	b.mu.Lock()
-	delete(b.trying, id)
+	delete(b.syncingBlindly, id)
 	if err == nil {
-		b.nextTry = time.Time{} // the others may also be reachable only over TCP
+		b.nextBlindExchange = time.Time{} // the others may also be reachable only over TCP
 	}
 	b.mu.Unlock()
+
 	if err == nil {
 		b.markAnswered(id)
 	}

@@ -22,12 +22,13 @@ type catchUpResult struct {
 
 // join returns the catch-up in progress for a peer. If there is none, it reports true, and the
 // caller must run one and call finish.
-func (c *catchUps) join(id overlay.NodeID) (r *catchUpResult, isNew bool) {
+func (c *catchUps) join(id overlay.NodeID) (result *catchUpResult, isNew bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if r := c.running[id]; r != nil {
-		return r, false
+	if running := c.running[id]; running != nil {
+		return running, false
 	}
+
 	if c.running == nil {
 		c.running = map[overlay.NodeID]*catchUpResult{}
 	}
@@ -38,10 +39,10 @@ func (c *catchUps) join(id overlay.NodeID) (r *catchUpResult, isNew bool) {
 func (c *catchUps) finish(id overlay.NodeID, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	r := c.running[id]
+	result := c.running[id]
 	delete(c.running, id)
-	r.err = err
-	close(r.done)
+	result.err = err
+	close(result.done)
 }
 
 // catchUp ensures that this node and a peer have each other's own records from before the given
@@ -50,16 +51,23 @@ func (c *catchUps) finish(id overlay.NodeID, err error) {
 func (n *Node) catchUp(ctx context.Context, id overlay.NodeID, since uint64, leases []part) error {
 	for !n.backlog.isCurrent(id, since) {
 		if err := ctx.Err(); err != nil {
-			return overlay.Errorf(overlay.Unavailable, "timed out exchanging records with node %s: %w", id.Short(), err)
+			return overlay.Errorf(overlay.Unavailable,
+				"timed out exchanging records with node %s: %w", id.Short(), err)
 		}
-		r, isNew := n.catchUps.join(id)
-		if isNew && !n.life.begin(func() { n.catchUps.finish(id, n.compareAndRepair(id, leases)) }) {
-			n.catchUps.finish(id, n.life.Err())
+
+		result, isNew := n.catchUps.join(id)
+		if isNew {
+			started := n.life.begin(func() { n.catchUps.finish(id, n.compareAndRepair(id, leases)) })
+			if !started {
+				n.catchUps.finish(id, n.life.Err())
+			}
 		}
+
+		// A catch-up that another caller started may be too old, so check again after it.
 		select {
-		case <-r.done:
+		case <-result.done:
 			if isNew {
-				return r.err
+				return result.err
 			}
 		case <-ctx.Done():
 		}
@@ -69,36 +77,51 @@ func (n *Node) catchUp(ctx context.Context, id overlay.NodeID, since uint64, lea
 
 // compareAndRepair runs an exchange with a peer, unless their checksums match.
 func (n *Node) compareAndRepair(id overlay.NodeID, leases []part) error {
-	matches := func() (bool, error) {
-		begun := n.backlog.now()
-		same, err := n.compare(n.life, id, scopePair, leases)
-		if same {
-			n.liveness.markAnswered(id)
-			n.backlog.markCurrent(id, begun)
-		}
-		return same, err
-	}
-	if same, err := matches(); same || err != nil {
+	if same, err := n.markCurrentIfSame(id, leases); same || err != nil {
 		return err
 	}
-	waited := false
-	select {
-	case n.repairs <- struct{}{}:
-	default:
-		select {
-		case n.repairs <- struct{}{}:
-			waited = true
-		case <-n.life.Done():
-			return n.life.Err()
-		}
+
+	waited, err := n.acquireRepairSlot()
+	if err != nil {
+		return err
 	}
 	release := sync.OnceFunc(func() { <-n.repairs })
 	defer release()
+
 	if waited { // the exchanges that ran in the meantime may have relayed the peer's records
-		if same, err := matches(); same || err != nil {
+		if same, err := n.markCurrentIfSame(id, leases); same || err != nil {
 			return err
 		}
 	}
-	defer time.AfterFunc(repairSlotTimeout+n.backlog.congestion.stretch(0), release).Stop()
+
+	stalled := time.AfterFunc(repairSlotTimeout+n.backlog.congestion.stretch(0), release)
+	defer stalled.Stop()
 	return n.exchange(n.life, id, handshakeTimeout)
+}
+
+// markCurrentIfSame compares checksums with a peer, and marks it current if they match.
+func (n *Node) markCurrentIfSame(id overlay.NodeID, leases []part) (same bool, err error) {
+	begun := n.backlog.now()
+	same, err = n.compare(n.life, id, scopePair, leases)
+	if same {
+		n.liveness.markAnswered(id)
+		n.backlog.markCurrent(id, begun)
+	}
+	return same, err
+}
+
+// acquireRepairSlot takes a slot in n.repairs, and reports whether it had to wait for one.
+func (n *Node) acquireRepairSlot() (waited bool, err error) {
+	select {
+	case n.repairs <- struct{}{}:
+		return false, nil
+	default:
+	}
+
+	select {
+	case n.repairs <- struct{}{}:
+		return true, nil
+	case <-n.life.Done():
+		return false, n.life.Err()
+	}
 }

@@ -52,9 +52,10 @@ func (d *directory) batchInterval() time.Duration {
 
 // checksum summarizes what an exchange with a peer would compare. The peer computes the same value
 // if it holds the same data. It is never 0.
-func (n *Node) checksum(with overlay.NodeID, scope string, salt uint64) uint64 {
+func (n *Node) checksum(peer overlay.NodeID, scope string, salt uint64) uint64 {
 	all := scope == scopeAll
-	return (n.directory.checksum(with, all, salt) + n.records.checksum(with, all, salt)) | 1
+	sum := n.directory.checksum(peer, all, salt) + n.records.checksum(peer, all, salt)
+	return sum | 1
 }
 
 // compare reports whether a peer's checksum matches this node's. It fails if the peer does not
@@ -65,13 +66,15 @@ func (n *Node) compare(
 	if !n.gossipAddress(id).IsValid() {
 		return false, nil // an exchange can use memberlist's address
 	}
-	f := frame{V: version, Kind: kindNodes, From: n.Self, Compare: scope, Networks: leases}
-	b, _ := json.Marshal(f) // cannot fail
-	if len(b) > n.membership.maxPacket(id) {
-		f.Networks = nil
-		b, _ = json.Marshal(f)
+
+	query := frame{V: frameVersion, Kind: kindNodes, From: n.Self, Compare: scope, Networks: leases}
+	packet, _ := json.Marshal(query) // cannot fail
+	if len(packet) > n.membership.maxPacket(id) {
+		query.Networks = nil
+		packet, _ = json.Marshal(query)
 	}
-	ack, ok := n.pushes.request(ctx, id, b)
+
+	ack, ok := n.pushes.request(ctx, id, packet)
 	if !ok {
 		return false, overlay.Errorf(overlay.Unavailable, "node %s is unreachable", n.directory.name(id))
 	}
@@ -79,14 +82,15 @@ func (n *Node) compare(
 }
 
 // sendChecksum responds to a request for a checksum.
-func (n *Node) sendChecksum(f frame) {
-	if len(f.Networks) == 1 {
-		n.records.learnParticipants(f.From, f.Networks)
+func (n *Node) sendChecksum(query frame) {
+	if len(query.Networks) == 1 {
+		n.records.learnParticipants(query.From, query.Networks)
 	}
-	ack := n.ack(f)
-	ack.Sum = n.checksum(f.From, f.Compare, f.ID)
-	if b, err := json.Marshal(ack); err == nil {
-		n.membership.send(f.From, b)
+
+	ack := n.ack(query)
+	ack.Sum = n.checksum(query.From, query.Compare, query.ID)
+	if packet, err := json.Marshal(ack); err == nil {
+		n.membership.send(query.From, packet)
 	}
 }
 
@@ -98,8 +102,8 @@ type request struct {
 
 // request sends an encoded frame to a peer until it is acknowledged, and returns the
 // acknowledgement. It reports false if there is none after compareTries attempts.
-func (s *pushes) request(ctx context.Context, to overlay.NodeID, b []byte) (ack frame, ok bool) {
-	r := request{to, make(chan frame, 1)}
+func (s *pushes) request(ctx context.Context, to overlay.NodeID, packet []byte) (ack frame, ok bool) {
+	req := request{to: to, ack: make(chan frame, 1)}
 	var ids []uint64 // one for each attempt, so that a response shows how long it took
 	defer func() {
 		s.mu.Lock()
@@ -108,16 +112,15 @@ func (s *pushes) request(ctx context.Context, to overlay.NodeID, b []byte) (ack 
 			delete(s.requests, id)
 		}
 	}()
+
 	for try := 0; try < compareTries && ctx.Err() == nil; try++ {
-		s.mu.Lock()
-		s.last++
-		id := s.last
-		s.requests[id], ids = r, append(ids, id)
-		s.mu.Unlock()
+		id := s.addRequest(req)
+		ids = append(ids, id)
 		s.backlog.congestion.noteSent(id)
-		s.members.send(to, withID(b, s.peerPushID(id, to)))
+		s.members.send(to, withID(packet, s.peerPushID(id, to)))
+
 		select {
-		case ack = <-r.ack:
+		case ack = <-req.ack:
 			return ack, true
 		case <-ctx.Done():
 		case <-time.After(s.backlog.retryAfter(compareRetry) << try):
@@ -126,15 +129,25 @@ func (s *pushes) request(ctx context.Context, to overlay.NodeID, b []byte) (ack 
 	return frame{}, false
 }
 
+// addRequest registers a request under a new push ID. The caller must delete it from s.requests.
+func (s *pushes) addRequest(req request) (id uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.lastID++
+	s.requests[s.lastID] = req
+	return s.lastID
+}
+
 // respond passes an acknowledgement to the request that is waiting for it, if any.
 func (s *pushes) respond(ack frame) {
 	id := s.peerPushID(ack.ID, ack.From)
 	s.backlog.congestion.noteResponse(id)
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if r := s.requests[id]; r.to == ack.From {
+	if req := s.requests[id]; req.to == ack.From {
 		select {
-		case r.ack <- ack:
+		case req.ack <- ack:
 		default: // a duplicate
 		}
 	}

@@ -109,7 +109,7 @@ func TestAcknowledgementWithoutChecksum(t *testing.T) {
 		}
 		w.split(1)
 		time.AfterFunc(time.Millisecond, func() {
-			a.handlePacket(frame{V: version, Kind: kindAck, From: b.Self, ID: a.lastPush(b.Self)})
+			a.handlePacket(frame{V: frameVersion, Kind: kindAck, From: b.Self, ID: a.lastPush(b.Self)})
 		})
 		if same, err := a.compare(w.t.Context(), b.Self, scopePair, nil); same || err != nil {
 			t.Errorf("without a checksum: same %v, %v", same, err)

@@ -115,7 +115,7 @@ func TestDeadNodeIsProbed(t *testing.T) {
 			}
 			return nil
 		}
-		l.suspended = func(overlay.NodeID) { calls++ }
+		l.onSuspended = func(overlay.NodeID) { calls++ }
 		l.markDead(nodeB)
 		time.Sleep(time.Minute)
 		if l.isSuspended(nodeB) || calls != 0 {

@@ -16,10 +16,10 @@ const (
 // a large cluster, retries at fixed intervals add more work than the nodes can finish. The zero
 // value is ready to use.
 type congestion struct {
-	mu      sync.Mutex
-	packets [maxTimedPackets]timedPacket // the latest ones, by ID
-	mean    time.Duration                // moving average
-	at      time.Time                    // of the last response
+	mu           sync.Mutex
+	packets      [maxTimedPackets]timedPacket // the latest ones, by ID
+	mean         time.Duration                // moving average
+	lastResponse time.Time
 }
 
 type timedPacket struct {
@@ -31,20 +31,28 @@ type timedPacket struct {
 func (c *congestion) noteSent(id uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.packets[id%maxTimedPackets] = timedPacket{id, time.Now()}
+	c.packets[id%maxTimedPackets] = timedPacket{id: id, sent: time.Now()}
 }
 
 // noteResponse records a response, even if its sender is no longer waiting for it.
 func (c *congestion) noteResponse(id uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if p := c.packets[id%maxTimedPackets]; p.id == id && !p.sent.IsZero() {
-		c.mean, c.at = (7*c.current()+min(time.Since(p.sent), maxResponseTime))/8, time.Now()
+	packet := c.packets[id%maxTimedPackets]
+	if packet.id != id || packet.sent.IsZero() {
+		return
 	}
+
+	sample := min(time.Since(packet.sent), maxResponseTime)
+	c.mean = (7*c.current() + sample) / 8
+	c.lastResponse = time.Now()
 }
 
 // current returns the mean, which fades while there are no responses. The caller must hold mu.
-func (c *congestion) current() time.Duration { return c.mean >> (time.Since(c.at) / responseHalfLife) }
+func (c *congestion) current() time.Duration {
+	halvings := time.Since(c.lastResponse) / responseHalfLife
+	return c.mean >> halvings
+}
 
 // stretch returns d, or twice the recent response time if that is longer.
 func (c *congestion) stretch(d time.Duration) time.Duration {

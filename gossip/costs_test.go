@@ -93,7 +93,7 @@ func packets(t testing.TB, n int) (out [][]byte) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		b, err := json.Marshal(frame{V: version, Kind: kindPush, From: nodeA, ID: uint64(i), Networks: []part{{
+		b, err := json.Marshal(frame{V: frameVersion, Kind: kindPush, From: nodeA, ID: uint64(i), Networks: []part{{
 			Network: blue, Batches: []batch{encodeBatch(table.Batch{Owner: nodeA, Claims: []overlay.Claim{c}}, trust(t))},
 		}}})
 		if err != nil {

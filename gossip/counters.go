@@ -29,22 +29,25 @@ func (c *counters) Counters() map[string]uint64 {
 	return maps.Clone(c.counts)
 }
 
-func (c *counters) count(what string) { c.add(what, 1) }
+func (c *counters) count(outcome string) { c.add(outcome, 1) }
 
-func (c *counters) add(what string, n int) {
+func (c *counters) add(outcome string, n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.counts[what] += uint64(n)
+	c.counts[outcome] += uint64(n)
 }
 
 // refused counts a rejected message by its type and error kind. from is the sender, if known.
 // Messages that no build would send are logged as warnings.
-func (c *counters) refused(what string, from overlay.NodeID, err error) {
-	kind, level := overlay.KindOf(err), slog.LevelDebug
-	c.count(what + "s refused: " + string(kind))
-	if (kind == overlay.Exhausted || kind == overlay.Invalid) && c.refusals.allow(what+string(from)) {
+func (c *counters) refused(messageType string, from overlay.NodeID, err error) {
+	kind := overlay.KindOf(err)
+	c.count(messageType + "s refused: " + string(kind))
+
+	level := slog.LevelDebug
+	isAbnormal := kind == overlay.Exhausted || kind == overlay.Invalid
+	if isAbnormal && c.refusals.allow(messageType+string(from)) {
 		level = slog.LevelWarn
 	}
 	c.log.Log(context.Background(), level, "rejected a gossip message",
-		"what", what, "from", from, "err", err)
+		"type", messageType, "from", from, "err", err)
 }

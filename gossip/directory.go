@@ -50,13 +50,18 @@ func (e nodeEntry) digest() string { return e.signed.Record.Digest()[:16] }
 
 func newDirectory(c Config, counters *counters, revisions *revisions) *directory {
 	return &directory{
-		self: c.Self, trust: c.Trust, log: c.Log, counters: counters, revisions: revisions,
-		pathsChanged: wake.New(), targetsChanged: wake.New(),
-		superseded: make(chan uint64, 1),
-		nodes:      map[overlay.NodeID]nodeEntry{},
-		addresses:  addressOwners{},
-		removals:   map[overlay.NodeID]overlay.Signed{},
-		signatures: map[string]overlay.NodeID{},
+		self:           c.Self,
+		trust:          c.Trust,
+		log:            c.Log,
+		counters:       counters,
+		revisions:      revisions,
+		pathsChanged:   wake.New(),
+		targetsChanged: wake.New(),
+		superseded:     make(chan uint64, 1),
+		nodes:          map[overlay.NodeID]nodeEntry{},
+		addresses:      addressOwners{},
+		removals:       map[overlay.NodeID]overlay.Signed{},
+		signatures:     map[string]overlay.NodeID{},
 	}
 }
 
@@ -107,13 +112,16 @@ func (d *directory) SignedNodes() map[overlay.NodeID]overlay.SignedNode {
 func (d *directory) Conflicts() (lines []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for a, ids := range d.addresses {
+
+	for addr, ids := range d.addresses {
 		for _, other := range ids[1:] {
 			first, second := d.nameLocked(ids[0]), d.nameLocked(other)
-			lines = append(lines, fmt.Sprintf("nodes %s and %s both claim the address %s; %s claimed it first and keeps it; give %s another address, or, if %s is permanently gone, run `heddle node rm %s`; until then, the workloads on %s are unreachable",
-				first, second, a, first, second, first, first, second))
+			lines = append(lines, fmt.Sprintf(
+				"nodes %s and %s both claim the address %s; %s claimed it first and keeps it; give %s another address, or, if %s is permanently gone, run `heddle node rm %s`; until then, the workloads on %s are unreachable",
+				first, second, addr, first, second, first, first, second))
 		}
 	}
+
 	slices.Sort(lines)
 	return lines
 }
@@ -163,12 +171,12 @@ func (d *directory) expectedAddress(id overlay.NodeID) (at netip.AddrPort, found
 func (d *directory) others() map[overlay.NodeID]bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	all := map[overlay.NodeID]bool{}
+	ids := map[overlay.NodeID]bool{}
 	for id := range d.nodes {
-		all[id] = true
+		ids[id] = true
 	}
-	delete(all, d.self)
-	return all
+	delete(ids, d.self)
+	return ids
 }
 
 // Removed reports whether a signed removal of the node is known. It may arrive before the cluster
@@ -199,97 +207,118 @@ func (d *directory) dropRemoved(ids map[overlay.NodeID]bool) {
 
 // merge stores a node record if it is valid and newer. A record of this node is stored only if own
 // is set, that is, if this node has just created it.
-func (d *directory) merge(s overlay.SignedNode, own bool) error {
+func (d *directory) merge(signed overlay.SignedNode, own bool) error {
 	d.mu.Lock()
-	held := d.nodes[d.signatures[string(s.Record.Sig)]].signed
+	signer := d.signatures[string(signed.Record.Sig)]
+	duplicate := d.nodes[signer].signed.Record
 	d.mu.Unlock()
-	if sameStatement(held.Record, s.Record) {
+	if sameStatement(duplicate, signed.Record) {
 		return nil
 	}
-	r, _, err := d.trust().CheckNode(s)
+
+	record, _, err := d.trust().CheckNode(signed)
 	if err != nil {
 		d.counters.refused("node record", "", err)
 		return err
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	known := d.nodes[r.Node]
-	_, removed := d.removals[r.Node]
-	same := known.record.Number == r.Number
-	switch {
-	case removed, known.record.Number > r.Number,
-		same && bytes.Equal(known.signed.Record.Body, s.Record.Body):
-		return nil
-	case r.Node == d.self && !own:
-		select {
-		case <-d.superseded: // discard an older notification
-		default:
-		}
-		d.superseded <- r.Number
-		return nil
-	case same: // keep the first record with this number
+	stored := d.nodes[record.Node]
+	_, removed := d.removals[record.Node]
+	sameNumber := stored.record.Number == record.Number
+	isStored := sameNumber && bytes.Equal(stored.signed.Record.Body, signed.Record.Body)
+	if removed || isStored || stored.record.Number > record.Number {
 		return nil
 	}
-	d.addresses.changeAddress(r.Node, claimedAddr(known.record), claimedAddr(r))
-	d.nodes[r.Node] = nodeEntry{s, r}
-	if r.Private.IsValid() || known.record.Private.IsValid() {
-		d.targetsChanged.Send()
+
+	if record.Node == d.self && !own {
+		d.notifySuperseded(record.Number)
+		return nil
 	}
-	delete(d.signatures, string(known.signed.Record.Sig))
-	d.signatures[string(s.Record.Sig)] = r.Node
-	d.version.Add(1)
-	if a := claimedAddr(r); !d.addresses.isOwner(r.Node, a) {
-		d.log.Warn("data-path address conflict; the first node to claim it keeps it",
-			"node", d.nameLocked(r.Node), "addr", a, "held-by", d.nameLocked(d.addresses[a][0]))
+	if !sameNumber { // otherwise keep the first record with this number
+		d.replace(stored, nodeEntry{signed: signed, record: record})
 	}
-	d.revisions.markChanged()
 	return nil
 }
 
+// notifySuperseded sends a number to Superseded without blocking. The caller must hold mu.
+func (d *directory) notifySuperseded(number uint64) {
+	select {
+	case <-d.superseded: // discard an older notification
+	default:
+	}
+	d.superseded <- number
+}
+
+// replace stores a node's next record. old is zero for its first one. The caller must hold mu.
+func (d *directory) replace(old, next nodeEntry) {
+	id, addr := next.record.Node, claimedAddr(next.record)
+	d.addresses.changeAddress(id, claimedAddr(old.record), addr)
+	d.nodes[id] = next
+	if next.record.Private.IsValid() || old.record.Private.IsValid() {
+		d.targetsChanged.Send()
+	}
+	delete(d.signatures, string(old.signed.Record.Sig))
+	d.signatures[string(next.signed.Record.Sig)] = id
+	d.version.Add(1)
+
+	if !d.addresses.isOwner(id, addr) {
+		d.log.Warn("data-path address conflict; the first node to claim it keeps it",
+			"node", d.nameLocked(id), "addr", addr, "owner", d.nameLocked(d.addresses[addr][0]))
+	}
+	d.revisions.markChanged()
+}
+
 // sameStatement reports whether a stored statement exists and is identical to s.
-func sameStatement(held, s overlay.Signed) bool {
-	return held.Body != nil && held.Key == s.Key && bytes.Equal(held.Sig, s.Sig) &&
-		bytes.Equal(held.Body, s.Body)
+func sameStatement(stored, s overlay.Signed) bool {
+	return stored.Body != nil && stored.Key == s.Key && bytes.Equal(stored.Sig, s.Sig) &&
+		bytes.Equal(stored.Body, s.Body)
 }
 
 // remove applies a signed removal. It returns the node and reports whether the removal is new.
-func (d *directory) remove(s overlay.Signed) (id overlay.NodeID, fresh bool, err error) {
+func (d *directory) remove(signed overlay.Signed) (id overlay.NodeID, isNew bool, err error) {
 	d.mu.Lock()
-	id = d.signatures[string(s.Sig)]
-	held := d.removals[id]
+	id = d.signatures[string(signed.Sig)]
+	stored := d.removals[id]
 	d.mu.Unlock()
-	if sameStatement(held, s) {
+	if sameStatement(stored, signed) {
 		return id, false, nil
 	}
-	r, err := d.trust().CheckRemoval(s)
+
+	removal, err := d.trust().CheckRemoval(signed)
 	if err != nil {
 		d.counters.refused("removal", "", err)
 		return "", false, err
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	before, known := d.removals[r.Node]
-	delete(d.signatures, string(before.Sig))
-	d.signatures[string(s.Sig)] = r.Node
-	d.removals[r.Node] = s // it may have been re-signed with a newer key
-	if known {
-		return r.Node, false, nil
+	previous, alreadyRemoved := d.removals[removal.Node]
+	delete(d.signatures, string(previous.Sig))
+	d.signatures[string(signed.Sig)] = removal.Node
+	d.removals[removal.Node] = signed // it may have been re-signed with a newer key
+	if alreadyRemoved {
+		return removal.Node, false, nil
 	}
-	d.addresses.changeAddress(r.Node, claimedAddr(d.nodes[r.Node].record), netip.Addr{})
-	delete(d.signatures, string(d.nodes[r.Node].signed.Record.Sig))
-	if d.nodes[r.Node].record.Private.IsValid() {
+
+	entry := d.nodes[removal.Node]
+	d.addresses.changeAddress(removal.Node, claimedAddr(entry.record), netip.Addr{})
+	delete(d.signatures, string(entry.signed.Record.Sig))
+	if entry.record.Private.IsValid() {
 		d.targetsChanged.Send()
 	}
-	delete(d.nodes, r.Node)
+	delete(d.nodes, removal.Node)
 	d.version.Add(1)
 	d.revisions.markChanged()
-	return r.Node, true, nil
+	return removal.Node, true, nil
 }
 
-// digest adds the numbers of the known node records, and the removals, to f.
-func (d *directory) digest(f *frame) {
+// addDigest adds the numbers of the known node records, and the removals, to f.
+func (d *directory) addDigest(f *frame) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	f.NodeNumbers = map[overlay.NodeID]uint64{}
 	for id, e := range d.nodes {
 		f.NodeNumbers[id] = e.record.Number
@@ -297,6 +326,7 @@ func (d *directory) digest(f *frame) {
 	if e, ok := d.nodes[d.self]; ok {
 		f.SelfDigest = e.digest()
 	}
+
 	for _, s := range d.removals {
 		f.Removals = append(f.Removals, s)
 	}
@@ -304,13 +334,14 @@ func (d *directory) digest(f *frame) {
 
 // checksum summarizes the removals, and the records of this node and a peer. If all is set, it also
 // covers the numbers of the other records.
-func (d *directory) checksum(with overlay.NodeID, all bool, salt uint64) (sum uint64) {
+func (d *directory) checksum(peer overlay.NodeID, all bool, salt uint64) (sum uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	for id := range d.removals {
 		sum += table.MixText(salt, id)
 	}
-	for _, id := range []overlay.NodeID{d.self, with} {
+	for _, id := range []overlay.NodeID{d.self, peer} {
 		sum += table.MixText(salt, string(d.nodes[id].signed.Record.Sig))
 	}
 	if all {
@@ -321,21 +352,25 @@ func (d *directory) checksum(with overlay.NodeID, all bool, salt uint64) (sum ui
 	return sum
 }
 
-// missing returns the node records that the sender of f lacks, up to the size limit. more reports
-// whether some did not fit.
-func (d *directory) missing(f frame) (nodes []overlay.SignedNode, more bool) {
+// missing returns the node records that the sender of an ask lacks, up to the size limit. more
+// reports whether some did not fit.
+func (d *directory) missing(ask frame) (nodes []overlay.SignedNode, more bool) {
 	trust := d.trust()
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	budget := maxNodeBytes
 	for id, e := range d.nodes {
 		// The sender may have lost its own record and reused the number for a different one.
-		reused := id == f.From && f.SelfDigest != "" && f.SelfDigest != e.digest() &&
-			e.record.Number == f.NodeNumbers[id]
-		if e.record.Number <= f.NodeNumbers[id] && !reused {
+		theirNumber := ask.NodeNumbers[id]
+		reused := id == ask.From && e.record.Number == theirNumber &&
+			ask.SelfDigest != "" && ask.SelfDigest != e.digest()
+		if e.record.Number <= theirNumber && !reused {
 			continue
 		}
-		if budget -= size(e.signed.Identity) + size(e.signed.Record); budget < 0 {
+
+		budget -= wireSize(e.signed.Identity) + wireSize(e.signed.Record)
+		if budget < 0 {
 			return nodes, true
 		}
 		nodes = append(nodes, trust.CurrentNode(e.signed, id))

@@ -14,26 +14,27 @@ const echoInterval = 200 * time.Millisecond // interval between attempts
 // ping sends an empty frame to each node. The acknowledgement shows that the node is reachable.
 func (s *pushes) ping(ids []overlay.NodeID) {
 	s.mu.Lock()
-	s.last++
-	push := s.last
+	s.lastID++
+	pushID := s.lastID
 	s.mu.Unlock()
-	s.backlog.congestion.noteSent(push)
+
+	s.backlog.congestion.noteSent(pushID)
 	for _, id := range ids {
-		s.members.send(id, withID(s.emptyFrame(), s.peerPushID(push, id)))
+		s.members.send(id, withID(s.emptyFrame(), s.peerPushID(pushID, id)))
 	}
 }
 
 // emptyFrame returns an encoded frame that has no content but is still acknowledged.
 func (s *pushes) emptyFrame() []byte {
-	b, _ := json.Marshal(frame{V: version, Kind: kindNodes, From: s.self}) // cannot fail
+	b, _ := json.Marshal(frame{V: frameVersion, Kind: kindNodes, From: s.self}) // cannot fail
 	return b
 }
 
 // Echo returns nil once the node responds over UDP, or an error if it does not before ctx is done.
 func (s *pushes) Echo(ctx context.Context, to overlay.NodeID) error {
 	s.mu.Lock()
-	s.last++
-	p := &push{id: s.last, unacked: map[overlay.NodeID]bool{to: true}, done: make(chan struct{})}
+	s.lastID++
+	p := &push{id: s.lastID, unacked: map[overlay.NodeID]bool{to: true}, done: make(chan struct{})}
 	s.pending[p.id] = p
 	s.mu.Unlock()
 	defer func() {
@@ -41,6 +42,7 @@ func (s *pushes) Echo(ctx context.Context, to overlay.NodeID) error {
 		defer s.mu.Unlock()
 		delete(s.pending, p.id)
 	}()
+
 	retry := time.NewTicker(echoInterval)
 	defer retry.Stop()
 	for {
@@ -48,8 +50,7 @@ func (s *pushes) Echo(ctx context.Context, to overlay.NodeID) error {
 		select {
 		case <-p.done:
 			if s.liveness.isSuspended(to) { // the push was abandoned, not acknowledged
-				return fmt.Errorf("node %s is unreachable, and gossip considers it dead",
-					to.Short())
+				return fmt.Errorf("node %s is unreachable, and gossip considers it dead", to.Short())
 			}
 			return nil
 		case <-ctx.Done():

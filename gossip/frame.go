@@ -10,8 +10,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// version is the version of every frame (format "gossip").
-const version = 1
+// frameVersion is the version of every frame (format "gossip").
+const frameVersion = 1
 
 // Frame kinds. A packet contains one frame, and a stream a sequence of them.
 const (
@@ -45,10 +45,11 @@ type frame struct {
 	Kind string         `json:"kind"`
 	From overlay.NodeID `json:"from"`
 	// ID matches a push with its acknowledgement.
-	ID          uint64                    `json:"id,omitempty"`
-	Hello       *overlay.Hello            `json:"hello,omitempty"`
-	Networks    []part                    `json:"networks,omitempty"`
-	NodeNumbers map[overlay.NodeID]uint64 `json:"held,omitempty"` // in an ask: the known node record numbers
+	ID       uint64         `json:"id,omitempty"`
+	Hello    *overlay.Hello `json:"hello,omitempty"`
+	Networks []part         `json:"networks,omitempty"`
+	// NodeNumbers is, in an ask, the number of each node record that the sender has.
+	NodeNumbers map[overlay.NodeID]uint64 `json:"held,omitempty"`
 	// SelfDigest is, in an ask, the digest of the sender's own node record.
 	SelfDigest string               `json:"said,omitempty"`
 	Nodes      []overlay.SignedNode `json:"nodes,omitempty"`
@@ -83,6 +84,7 @@ type batch struct {
 	Records []record         `json:"records"`
 }
 
+// record is a signed endpoint record in a batch.
 type record struct {
 	overlay.Signed
 	Lease int `json:"lease"` // index into batch.Leases
@@ -91,38 +93,41 @@ type record struct {
 // encodeBatch converts claims to wire form. A lease that several claims share is sent once.
 func encodeBatch(b table.Batch, trust overlay.Trust) batch {
 	out := batch{Owner: b.Owner, UpTo: b.UpTo}
-	at := map[string]int{}
-	for n, c := range b.Claims {
-		if n > 0 && bytes.Equal(c.Lease.Sig, b.Claims[n-1].Lease.Sig) {
-			out.Records = append(out.Records, record{c.Signed, out.Records[n-1].Lease})
+	indexByDigest := map[string]int{} // into out.Leases
+	for i, c := range b.Claims {
+		if i > 0 && bytes.Equal(c.Lease.Sig, b.Claims[i-1].Lease.Sig) {
+			out.Records = append(out.Records, record{Signed: c.Signed, Lease: out.Records[i-1].Lease})
 			continue
 		}
+
 		lease := trust.CurrentLease(c.Lease, c.Record.Network, c.Record.Owner)
-		d := lease.Digest()
-		i, ok := at[d]
+		digest := lease.Digest()
+		index, ok := indexByDigest[digest]
 		if !ok {
-			i = len(out.Leases)
-			at[d] = i
+			index = len(out.Leases)
+			indexByDigest[digest] = index
 			out.Leases = append(out.Leases, lease)
 		}
-		out.Records = append(out.Records, record{c.Signed, i})
+		out.Records = append(out.Records, record{Signed: c.Signed, Lease: index})
 	}
 	return out
 }
 
-// size estimates the number of bytes that a signed statement takes in a frame.
-func size(s overlay.Signed) int { return 4*len(s.Body)/3 + 256 }
+// wireSize estimates the number of bytes that a signed statement takes in a frame.
+func wireSize(s overlay.Signed) int { return 4*len(s.Body)/3 + 256 }
 
 // truncateBatch truncates a batch to fit in *budget bytes, and subtracts its size from *budget.
-func truncateBatch(b table.Batch, budget *int) (cut table.Batch, complete bool) {
-	var lease []byte
+func truncateBatch(b table.Batch, budget *int) (truncated table.Batch, complete bool) {
+	var previousLease []byte
 	for i, c := range b.Claims {
-		need := size(c.Signed)
-		if !bytes.Equal(c.Lease.Sig, lease) {
-			need += size(c.Lease)
+		need := wireSize(c.Signed)
+		if !bytes.Equal(c.Lease.Sig, previousLease) {
+			need += wireSize(c.Lease)
 		}
-		lease = c.Lease.Sig
-		if *budget -= need; *budget >= 0 {
+		previousLease = c.Lease.Sig
+
+		*budget -= need
+		if *budget >= 0 {
 			continue
 		}
 		if i == 0 {
@@ -138,8 +143,10 @@ func decode(b []byte) (frame, error) {
 	var f frame
 	if n := bytes.Count(b, []byte(",")); n > 64+len(b)/minElementSize {
 		return f, overlay.Errorf(overlay.Exhausted,
-			"gossip frame: too many elements (%d in %d bytes); at most one per %d bytes is allowed", n, len(b), minElementSize)
+			"gossip frame: too many elements (%d in %d bytes); at most one per %d bytes is allowed",
+			n, len(b), minElementSize)
 	}
+
 	if err := json.Unmarshal(b, &f); err != nil {
 		return f, overlay.Errorf(overlay.Invalid, "gossip frame: %w", err)
 	}
@@ -154,7 +161,7 @@ func decode(b []byte) (frame, error) {
 
 // send writes a length-prefixed frame to a stream.
 func send(w io.Writer, f frame) error {
-	f.V = version
+	f.V = frameVersion
 	b, err := json.Marshal(f)
 	if err != nil {
 		return err
@@ -164,8 +171,17 @@ func send(w io.Writer, f frame) error {
 
 // sendBytes is send for a frame that is already encoded.
 func sendBytes(w io.Writer, b []byte) error {
-	_, err := w.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(b))), b...))
+	header := binary.BigEndian.AppendUint32(nil, uint32(len(b)))
+	_, err := w.Write(append(header, b...))
 	return err
+}
+
+// sendAndReceive writes a frame to a stream and reads the response.
+func sendAndReceive(conn io.ReadWriter, f frame) (frame, error) {
+	if err := send(conn, f); err != nil {
+		return frame{}, err
+	}
+	return receive(conn)
 }
 
 // receive reads a frame from a stream.
@@ -174,24 +190,26 @@ func receive(r io.Reader) (frame, error) { return receiveLimited(r, nil) }
 // receiveLimited reads a frame. If largeReads is not nil, it is a semaphore that is held while a
 // large frame is read.
 func receiveLimited(r io.Reader, largeReads chan struct{}) (frame, error) {
-	var head [4]byte
-	if _, err := io.ReadFull(r, head[:]); err != nil {
+	var header [4]byte
+	if _, err := io.ReadFull(r, header[:]); err != nil {
 		return frame{}, err
 	}
-	n := binary.BigEndian.Uint32(head[:])
-	if n > maxFrame {
+	length := binary.BigEndian.Uint32(header[:])
+	if length > maxFrame {
 		return frame{}, overlay.Errorf(overlay.Exhausted,
-			"gossip frame: too large (%d bytes); at most %d are allowed", n, maxFrame)
+			"gossip frame: too large (%d bytes); at most %d are allowed", length, maxFrame)
 	}
-	if n > largeFrame && largeReads != nil {
+
+	if length > largeFrame && largeReads != nil {
 		largeReads <- struct{}{} // the current holder is bounded by its deadline
 		defer func() { <-largeReads }()
 	}
+
 	// The buffer grows with the data received, not with the claimed length. It also doubles,
 	// whereas io.ReadAll leaves five times the size of 10,000 records as garbage.
-	var b bytes.Buffer
-	if _, err := b.ReadFrom(io.LimitReader(r, int64(n))); err != nil {
+	var body bytes.Buffer
+	if _, err := body.ReadFrom(io.LimitReader(r, int64(length))); err != nil {
 		return frame{}, err
 	}
-	return decode(b.Bytes())
+	return decode(body.Bytes())
 }

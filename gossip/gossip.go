@@ -15,7 +15,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"encoding/json"
 	"log/slog"
 	"maps"
 	"net/netip"
@@ -83,6 +82,7 @@ func New(c Config) (*Node, error) {
 	if len(c.Keys) == 0 {
 		return nil, overlay.Errorf(overlay.Internal, "failed to start gossip: no encryption keys")
 	}
+
 	t, err := listen(c)
 	if err != nil {
 		return nil, err
@@ -101,21 +101,36 @@ func New(c Config) (*Node, error) {
 // newWithoutMembership returns a node whose memberlist is not started yet.
 func newWithoutMembership(c Config, w wire) (*Node, error) {
 	n := &Node{
-		Config: c, wire: w, inbox: newInbox(), life: newLifetime(), revisions: newRevisions(),
-		counters: newCounters(c.Log), repairs: make(chan struct{}, maxRepairs),
+		Config:       c,
+		wire:         w,
+		inbox:        newInbox(),
+		life:         newLifetime(),
+		revisions:    newRevisions(),
+		counters:     newCounters(c.Log),
+		repairs:      make(chan struct{}, maxRepairs),
 		initialNodes: c.Trust().Nodes,
 	}
+
 	n.directory = newDirectory(c, n.counters, n.revisions)
 	n.revisions.interval = n.directory.batchInterval
 	n.records = newRecords(c, n.directory, n.counters, n.revisions)
 	n.journal.read(n.records.restore)
+
 	n.backlog = newBacklog(n.directory)
 	n.liveness = newLiveness(n.directory, n.revisions, n.life)
-	var err error
-	if n.membership, err = newMembership(w, n.directory, n.liveness, c.Label, c.Keys); err != nil {
+	members, err := newMembership(w, n.directory, n.liveness, c.Label, c.Keys)
+	if err != nil {
 		return nil, err
 	}
+	n.membership = members
 	n.pushes = newPushes(c, n.life, n.directory, n.records, n.liveness, n.backlog, n.membership)
+
+	n.setCallbacks()
+	return n, nil
+}
+
+// setCallbacks lets the backlog and liveness call the components that are created after them.
+func (n *Node) setCallbacks() {
 	n.backlog.ping = n.pushes.ping
 	n.backlog.exchange = func(ctx context.Context, id overlay.NodeID) error {
 		return n.exchange(ctx, id, exchangeDialTimeout)
@@ -123,36 +138,47 @@ func newWithoutMembership(c Config, w wire) (*Node, error) {
 	n.backlog.compare = func(ctx context.Context, id overlay.NodeID) error {
 		return n.catchUp(ctx, id, n.backlog.now(), n.records.syncingLease())
 	}
-	n.liveness.probe, n.liveness.noPath = n.probe, n.hasNoPath
-	n.liveness.missed = func(id overlay.NodeID) {
+
+	n.liveness.probe = n.probe
+	n.liveness.noPath = n.hasNoPath
+	n.liveness.onMissed = func(id overlay.NodeID) {
 		// memberlist's next ping of this node may be minutes away, and it is suspect until then.
 		if n.IsLarge() {
 			n.backlog.add(id)
 		}
 	}
-	n.liveness.suspended = func(id overlay.NodeID) {
+	n.liveness.onSuspended = func(id overlay.NodeID) {
 		// From now on the backlog pings it, which is cheaper and faster than dialing.
 		n.pushes.giveUp(id)
 		n.backlog.add(id)
 	}
-	return n, nil
 }
 
 func (n *Node) memberlistConfig() *memberlist.Config {
 	c := n.membership.config(n.Config)
-	c.Delegate, c.Events, c.Alive, c.Ping = delegate{n}, delegate{n}, delegate{n}, delegate{n}
+	d := delegate{n}
+	c.Delegate, c.Events, c.Alive, c.Ping = d, d, d, d
 	return c
 }
 
 // Run serves until ctx is done and then closes the port. It does not announce that it is leaving,
 // so that a restart is noticed only briefly.
 func (n *Node) Run(ctx context.Context) error {
-	g, ctx := errgroup.WithContext(ctx)
-	for _, task := range []func(context.Context){
-		n.readInbox, n.readInbox, n.serveExchanges, n.runAntiEntropy, n.backlog.run,
+	tasks := []func(context.Context){
+		n.readInbox,
+		n.readInbox, // two readers; the order of packets does not matter
+		n.serveExchanges,
+		n.runAntiEntropy,
+		n.backlog.run,
 		func(ctx context.Context) { n.journal.run(ctx, n.records) },
-	} {
-		g.Go(func() error { task(ctx); return nil })
+	}
+
+	g, ctx := errgroup.WithContext(ctx)
+	for _, task := range tasks {
+		g.Go(func() error {
+			task(ctx)
+			return nil
+		})
 	}
 	g.Go(func() error {
 		<-ctx.Done()
@@ -178,6 +204,7 @@ func (n *Node) JoinNode(ctx context.Context, id overlay.NodeID, addrs []netip.Ad
 	if err == nil || ctx.Err() != nil {
 		return err
 	}
+
 	n.liveness.markDead(id)
 	// memberlist may have found the node in the meantime. After this check, its own event clears
 	// the mark.
@@ -189,17 +216,19 @@ func (n *Node) JoinNode(ctx context.Context, id overlay.NodeID, addrs []netip.Ad
 
 // SetSelf replaces this node's record and pushes it to all members, retrying until they acknowledge
 // it.
-func (n *Node) SetSelf(s overlay.SignedNode) error {
-	_, replaces := n.Record(n.Self)
-	if err := n.directory.merge(s, true); err != nil {
+func (n *Node) SetSelf(signed overlay.SignedNode) error {
+	_, hadRecord := n.Record(n.Self)
+	if err := n.directory.merge(signed, true); err != nil {
 		return err
 	}
-	to := n.directory.others()
-	if !replaces {
-		maps.Copy(to, n.earlyAudience())
+
+	audience := n.directory.others()
+	if !hadRecord {
+		maps.Copy(audience, n.earlyAudience())
 	}
-	n.pushes.publishNodesTo(to, frame{Nodes: []overlay.SignedNode{s}})
-	if !replaces || !n.IsLarge() { // every member would relay it several times
+	n.pushes.publishNodesTo(audience, frame{Nodes: []overlay.SignedNode{signed}})
+
+	if !hadRecord || !n.IsLarge() { // every member would relay it several times
 		n.membership.update()
 	}
 	return nil
@@ -207,8 +236,8 @@ func (n *Node) SetSelf(s overlay.SignedNode) error {
 
 // ResumeSelf sets this node's record to one that it published before a restart, without pushing it.
 // A peer that lacks it finds out when the two next compare their records.
-func (n *Node) ResumeSelf(s overlay.SignedNode) error {
-	if err := n.directory.merge(s, true); err != nil {
+func (n *Node) ResumeSelf(signed overlay.SignedNode) error {
+	if err := n.directory.merge(signed, true); err != nil {
 		return err
 	}
 	n.membership.update()
@@ -221,7 +250,9 @@ func (n *Node) Introduce(ctx context.Context, to overlay.NodeID) error {
 	if err := n.exchange(ctx, to, exchangeTimeout); err != nil {
 		return err
 	}
-	rest, early := n.directory.others(), n.earlyAudience()
+
+	rest := n.directory.others()
+	early := n.earlyAudience()
 	maps.DeleteFunc(rest, func(id overlay.NodeID, _ bool) bool { return early[id] })
 	n.pushes.publishNodesTo(rest, frame{Nodes: []overlay.SignedNode{n.SignedNodes()[n.Self]}})
 	return nil
@@ -232,12 +263,16 @@ func (n *Node) AddNodes(nodes []overlay.SignedNode) { n.mergeNodes(frame{Nodes: 
 
 // AddRemoval applies a signed removal and relays it to all nodes. In a large cluster, only managers
 // relay it, because every node gets it from them at the same time.
-func (n *Node) AddRemoval(s overlay.Signed) error {
-	isNew, err := n.mergeRemoval(s)
-	if err == nil && isNew && (!n.IsLarge() || n.records.isManager()) {
-		n.pushes.publishNodes(frame{Removals: []overlay.Signed{s}})
+func (n *Node) AddRemoval(signed overlay.Signed) error {
+	isNew, err := n.mergeRemoval(signed)
+	if err != nil || !isNew {
+		return err
 	}
-	return err
+
+	if !n.IsLarge() || n.records.isManager() {
+		n.pushes.publishNodes(frame{Removals: []overlay.Signed{signed}})
+	}
+	return nil
 }
 
 // mergeNodes merges the node records and removals of a frame.
@@ -245,9 +280,10 @@ func (n *Node) mergeNodes(f frame) {
 	for _, s := range f.Removals {
 		_, _ = n.mergeRemoval(s) // errors are counted
 	}
+
 	if len(f.Nodes) >= bulkSize { // concurrent exchanges often deliver the same records
-		n.records.bulk.Lock()
-		defer n.records.bulk.Unlock()
+		n.records.bulkMu.Lock()
+		defer n.records.bulkMu.Unlock()
 	}
 	for _, s := range f.Nodes {
 		_ = n.directory.merge(s, false) // errors are counted
@@ -287,87 +323,30 @@ func (n *Node) Publish(
 // Peers returns the status of the other nodes, sorted by name. A suspect is a member that does not
 // respond to this node.
 func (n *Node) Peers() []overlay.PeerStatus {
-	var out []overlay.PeerStatus
+	var peers []overlay.PeerStatus
 	for id := range n.directory.others() {
 		if p, ok := n.PeerStatus(id); ok {
-			out = append(out, p)
+			peers = append(peers, p)
 		}
 	}
-	slices.SortFunc(out, func(x, y overlay.PeerStatus) int {
-		return cmp.Or(strings.Compare(x.Name, y.Name),
-			strings.Compare(string(x.Node), string(y.Node)))
+
+	slices.SortFunc(peers, func(x, y overlay.PeerStatus) int {
+		return cmp.Or(strings.Compare(x.Name, y.Name), strings.Compare(string(x.Node), string(y.Node)))
 	})
-	return out
+	return peers
 }
 
 // PeerStatus returns the status of another node. It reports false until that node's record arrives.
-func (n *Node) PeerStatus(id overlay.NodeID) (p overlay.PeerStatus, ok bool) {
-	r, ok := n.directory.Record(id)
+func (n *Node) PeerStatus(id overlay.NodeID) (status overlay.PeerStatus, ok bool) {
+	record, ok := n.directory.Record(id)
 	if !ok || id == n.Self {
-		return p, false
+		return status, false
 	}
-	p = overlay.PeerStatus{Node: id, Name: n.directory.name(id), Addr: overlay.DisplayAddr(r.Gossip)}
-	n.liveness.describe(&p)
-	return p, true
+
+	status = overlay.PeerStatus{Node: id, Name: n.directory.name(id), Addr: overlay.DisplayAddr(record.Gossip)}
+	n.liveness.describe(&status)
+	return status, true
 }
 
 // PeersVersion returns a number that changes when a node record or the state of a peer does.
 func (n *Node) PeersVersion() uint64 { return n.directory.version.Load() + n.liveness.version.Load() }
-
-// readInbox processes packets. Their order does not matter, so it may run in several goroutines.
-func (n *Node) readInbox(ctx context.Context) {
-	for {
-		b, ok := n.inbox.next(ctx)
-		if !ok {
-			return
-		}
-		f, err := decode(b)
-		if err != nil {
-			n.refused("frame", f.From, err)
-			continue
-		}
-		n.handlePacket(f)
-	}
-}
-
-// handlePacket processes a frame received over UDP. Any member could have sent it, whatever its
-// From field says.
-func (n *Node) handlePacket(f frame) {
-	if n.isRemovedAnywhere(f.From) {
-		n.count("frames refused: from a removed node")
-		return
-	}
-	switch f.Kind {
-	case kindAck:
-		if !n.pushes.acknowledge(f.From, f.ID) {
-			n.count("acknowledgements refused: of nothing that this node has sent to theirs")
-		}
-		n.pushes.respond(f)
-	case kindPush:
-		if !fillLeases(f.Networks, n.records.trust()) {
-			return
-		}
-		n.records.merge("", f.Networks)
-		n.whenApplied(func() { n.sendAck(f) })
-	case kindNodes:
-		n.mergeNodes(f)
-		if f.Compare != "" {
-			n.sendChecksum(f)
-		} else if f.ID != 0 {
-			n.sendAck(f)
-		}
-	default:
-		n.count("frames refused: unknown kind of packet")
-	}
-}
-
-// sendAck acknowledges a push that arrived as a packet.
-func (n *Node) sendAck(f frame) {
-	if b, err := json.Marshal(n.ack(f)); err == nil {
-		n.membership.send(f.From, b)
-	}
-}
-
-func (n *Node) ack(f frame) frame {
-	return frame{V: version, Kind: kindAck, From: n.Self, ID: f.ID}
-}

@@ -576,7 +576,7 @@ func FuzzDecode(f *testing.F) {
 	f.Add([]byte(`{"v":2,"kind":"push"}`))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fr, err := decode(b)
-		if err == nil && (fr.V != version || !overlay.ValidID(string(fr.From))) {
+		if err == nil && (fr.V != frameVersion || !overlay.ValidID(string(fr.From))) {
 			t.Errorf("decoded %+v", fr)
 		}
 	})

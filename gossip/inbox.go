@@ -13,22 +13,22 @@ const (
 
 // inbox queues received packets until they are processed.
 type inbox struct {
-	packets chan []byte
-	unread  atomic.Int64 // bytes
+	packets     chan []byte
+	queuedBytes atomic.Int64
 }
 
 func newInbox() *inbox { return &inbox{packets: make(chan []byte, inboxSize)} }
 
 // put queues a copy of the packet and reports whether there was room.
-func (i *inbox) put(b []byte) bool {
-	if i.unread.Add(int64(len(b))) <= inboxBytes {
+func (i *inbox) put(packet []byte) bool {
+	if i.queuedBytes.Add(int64(len(packet))) <= inboxBytes {
 		select {
-		case i.packets <- bytes.Clone(b):
+		case i.packets <- bytes.Clone(packet):
 			return true
 		default:
 		}
 	}
-	i.unread.Add(-int64(len(b)))
+	i.queuedBytes.Add(-int64(len(packet)))
 	return false
 }
 
@@ -38,7 +38,7 @@ func (i *inbox) next(ctx context.Context) (b []byte, ok bool) {
 	case <-ctx.Done():
 		return nil, false
 	case b := <-i.packets:
-		i.unread.Add(-int64(len(b)))
+		i.queuedBytes.Add(-int64(len(b)))
 		return b, true
 	}
 }

@@ -24,8 +24,8 @@ const (
 	journalRetry = 10 * time.Second
 )
 
-// recordJournal keeps the other nodes' endpoint records in a file, so that a restarted node knows what it
-// knew before, even if no peer responds (decision 67).
+// recordJournal keeps the other nodes' endpoint records in a file, so that a restarted node knows
+// what it knew before, even if no peer responds (decision 67).
 //
 // Each change is appended as a line of JSON. The file is never synced: it has to be current only
 // while the kernel still has the entries that were derived from it, and then the page cache has
@@ -68,6 +68,7 @@ func (j *recordJournal) add(c change) {
 	j.changed.Send()
 }
 
+// take returns the queued changes and empties the queue.
 func (j *recordJournal) take() (changes []change, outdated bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -76,31 +77,36 @@ func (j *recordJournal) take() (changes []change, outdated bool) {
 	return changes, outdated
 }
 
-// run writes the changes to r as they occur, and the last ones when ctx is done.
-func (j *recordJournal) run(ctx context.Context, r *records) {
+// run writes the changes to source as they occur, and the last ones when ctx is done.
+func (j *recordJournal) run(ctx context.Context, source *records) {
 	if j.path == "" {
 		return
 	}
 	defer j.close()
 
-	for failing := false; ; {
+	failing := false
+	for {
 		stopping := ctx.Err() != nil
-		err := j.flush(r)
+		err := j.flush(source)
 		if err != nil && !failing {
-			j.log.Warn("failed to save the other nodes' endpoints; after a restart, their names resolve only once a peer responds",
+			j.log.Warn(
+				"failed to save the other nodes' endpoints; after a restart, their names resolve only once a peer responds",
 				"err", err)
 		}
 		failing = err != nil
 
-		changed, retry := j.changed, (<-chan time.Time)(nil)
+		changed := j.changed
+		var retry <-chan time.Time
 		if failing { // an outdated file would pass for a current one
 			j.close()
 			_ = os.Remove(j.path)
-			changed, retry = nil, time.After(journalRetry)
+			changed = nil
+			retry = time.After(journalRetry)
 		}
 		if stopping {
 			return
 		}
+
 		select {
 		case <-ctx.Done():
 		case <-changed:
@@ -110,12 +116,16 @@ func (j *recordJournal) run(ctx context.Context, r *records) {
 }
 
 // flush appends the queued changes, or replaces the file with the current records.
-func (j *recordJournal) flush(r *records) error {
+func (j *recordJournal) flush(source *records) error {
 	changes, outdated := j.take()
 	if j.file != nil && !outdated && j.size <= j.limit {
-		return j.write(changes, r.trust())
+		return j.write(changes, source.trust())
 	}
+	return j.rewrite(source)
+}
 
+// rewrite replaces the file with the current records.
+func (j *recordJournal) rewrite(source *records) error {
 	j.close()
 	next := j.path + ".new"
 	defer os.Remove(next)
@@ -123,7 +133,8 @@ func (j *recordJournal) flush(r *records) error {
 	if j.file, err = os.OpenFile(next, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600); err != nil {
 		return err
 	}
-	if err := j.write(r.ofOthers(), r.trust()); err != nil {
+
+	if err := j.write(source.ofOthers(), source.trust()); err != nil {
 		return err
 	}
 	j.limit = 2*j.size + journalSlack
@@ -134,10 +145,12 @@ func (j *recordJournal) write(changes []change, trust overlay.Trust) (err error)
 	w := bufio.NewWriter(j.file)
 	lines := json.NewEncoder(w)
 	for _, c := range changes {
-		if err := lines.Encode(part{Network: c.network, Batches: []batch{encodeBatch(c.Batch, trust)}}); err != nil {
+		line := part{Network: c.network, Batches: []batch{encodeBatch(c.Batch, trust)}}
+		if err := lines.Encode(line); err != nil {
 			return err
 		}
 	}
+
 	if err := w.Flush(); err != nil {
 		return err
 	}
@@ -154,24 +167,33 @@ func (j *recordJournal) close() {
 
 // read calls restore for each batch in the file, up to the first damaged line.
 func (j *recordJournal) read(restore func(overlay.NetworkID, batch)) {
-	f, err := os.Open(j.path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return
+	err := j.readBatches(restore)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		j.log.Info("some saved endpoints of other nodes are unreadable; fetching them again",
+			"file", j.path, "err", err)
 	}
-	if err == nil {
-		defer f.Close()
-	}
+}
 
-	for lines := json.NewDecoder(f); err == nil; {
-		var p part
-		if err = lines.Decode(&p); err == nil {
-			for _, b := range p.Batches {
-				restore(p.Network, b)
-			}
-		}
+func (j *recordJournal) readBatches(restore func(overlay.NetworkID, batch)) error {
+	file, err := os.Open(j.path)
+	if err != nil {
+		return err
 	}
-	if !errors.Is(err, io.EOF) {
-		j.log.Info("some saved endpoints of other nodes are unreadable; fetching them again", "file", j.path, "err", err)
+	defer file.Close()
+
+	lines := json.NewDecoder(file)
+	for {
+		var line part
+		err := lines.Decode(&line)
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		for _, b := range line.Batches {
+			restore(line.Network, b)
+		}
 	}
 }
 
@@ -182,7 +204,7 @@ func (r *records) ofOthers() (all []change) {
 	for _, network := range r.table.Networks() {
 		for _, b := range r.table.Missing(network, nil) {
 			if b.Owner != r.self {
-				all = append(all, change{network, b})
+				all = append(all, change{network: network, Batch: b})
 			}
 		}
 	}
@@ -195,7 +217,7 @@ func (r *records) restore(network overlay.NetworkID, b batch) {
 	trust := r.trust()
 	_, participates := trust.Leases[network][r.self]
 	observes := trust.Nodes[r.self].Role == overlay.Manager && len(trust.Leases[network]) > 0
-	if b.Owner == r.self || !participates && !observes {
+	if b.Owner == r.self || (!participates && !observes) {
 		return
 	}
 

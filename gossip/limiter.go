@@ -14,8 +14,9 @@ type connLimiter[S comparable] struct {
 	sources map[S]*sourceState
 }
 
+// sourceState is shared by the open connections of one source.
 type sourceState struct {
-	n          int
+	conns      int
 	largeReads chan struct{} // semaphore of size 1 that serializes the source's large reads
 }
 
@@ -28,24 +29,27 @@ func newConnLimiter[S comparable](total, perSource int) *connLimiter[S] {
 func (l *connLimiter[S]) acquire(from S) *sourceState {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	v := l.sources[from]
-	if v == nil {
-		v = &sourceState{largeReads: make(chan struct{}, 1)}
+	state := l.sources[from]
+	if state == nil {
+		state = &sourceState{largeReads: make(chan struct{}, 1)}
 	}
-	if l.total >= l.maxTotal || v.n >= l.maxPerSource {
+	if l.total >= l.maxTotal || state.conns >= l.maxPerSource {
 		return nil
 	}
+
 	l.total++
-	v.n++
-	l.sources[from] = v
-	return v
+	state.conns++
+	l.sources[from] = state
+	return state
 }
 
 func (l *connLimiter[S]) release(from S) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.total--
-	if l.sources[from].n--; l.sources[from].n == 0 {
+	state := l.sources[from]
+	state.conns--
+	if state.conns == 0 {
 		delete(l.sources, from)
 	}
 }
@@ -68,6 +72,7 @@ func (l *logLimiter) allow(key string) bool {
 	if at, ok := l.logged[key]; ok && time.Since(at) < logInterval {
 		return false
 	}
+
 	for old, at := range l.logged {
 		if time.Since(at) >= logInterval {
 			delete(l.logged, old)
@@ -76,6 +81,7 @@ func (l *logLimiter) allow(key string) bool {
 	if len(l.logged) >= maxLogKeys {
 		return false
 	}
+
 	if l.logged == nil {
 		l.logged = map[string]time.Time{}
 	}

@@ -66,7 +66,7 @@ func TestFrameOfEmptyElementsIsRejected(t *testing.T) {
 // A frame is large enough for the biggest clusters: a node that knows 1,000 nodes and is in 10,000
 // networks, each with two other participants.
 func TestLargeClusterDigestFitsInFrame(t *testing.T) {
-	f := frame{V: version, Kind: kindAsk, From: nodeA, NodeNumbers: map[overlay.NodeID]uint64{}}
+	f := frame{V: frameVersion, Kind: kindAsk, From: nodeA, NodeNumbers: map[overlay.NodeID]uint64{}}
 	under := lease(t, nodeA)
 	for i := range 10_000 {
 		d := table.Digest{}

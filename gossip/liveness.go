@@ -3,6 +3,7 @@ package gossip
 import (
 	"context"
 	"math/rand/v2"
+	"net"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -20,34 +21,34 @@ const (
 // report any node as dead. A node that it reports dead is suspended only if it also fails this
 // node's own probe, and only until it responds. See also checkPath.
 type liveness struct {
-	nodes     *directory
-	revisions *revisions
-	life      *lifetime
-	probe     func(context.Context, overlay.NodeID) error // authenticated reachability check
-	noPath    func(context.Context, overlay.NodeID) bool  // see Node.hasNoPath
-	suspended func(overlay.NodeID)                        // called when a node is suspended
-	missed    func(overlay.NodeID)                        // called when memberlist fails to reach a node
-	slots     chan struct{}                               // limits concurrent probes
-	version   atomic.Uint64                               // counts changes that may affect a peer's state
+	nodes       *directory
+	revisions   *revisions
+	life        *lifetime
+	probe       func(context.Context, overlay.NodeID) error // authenticated reachability check
+	noPath      func(context.Context, overlay.NodeID) bool  // see Node.hasNoPath
+	onSuspended func(overlay.NodeID)                        // called when a node is suspended
+	onMissed    func(overlay.NodeID)                        // called when memberlist fails to reach a node
+	probeSlots  chan struct{}                               // limits concurrent probes
+	version     atomic.Uint64                               // counts changes that may affect a peer's state
 
-	mu         sync.Mutex
-	members    map[overlay.NodeID]bool // alive according to memberlist
-	dead       map[overlay.NodeID]bool // according to memberlist
-	suspicions map[overlay.NodeID]*suspicion
-	pings      map[overlay.NodeID]ping
-	lastPing   time.Time               // when any node last answered a memberlist ping
-	checking   map[overlay.NodeID]bool // checkPath is running
+	mu           sync.Mutex
+	members      map[overlay.NodeID]bool // alive according to memberlist
+	dead         map[overlay.NodeID]bool // according to memberlist
+	suspicions   map[overlay.NodeID]*suspicion
+	pings        map[overlay.NodeID]ping
+	lastPing     time.Time               // when any node last answered a memberlist ping
+	checkingPath map[overlay.NodeID]bool // checkPath is running
 }
 
 // suspicion is the state of a node that memberlist has reported dead, or to which there is no path.
 type suspicion struct {
-	end       context.CancelFunc // stops its probes
-	answered  time.Time          // last authenticated response
-	suspended time.Time          // when it was suspended; zero if it is not
+	stopProbes  context.CancelFunc
+	answeredAt  time.Time // last authenticated response
+	suspendedAt time.Time // when it was suspended; zero if it is not
 }
 
 // isSuspended reports whether the node is suspended. It is safe to call on a nil suspicion.
-func (d *suspicion) isSuspended() bool { return d != nil && !d.suspended.IsZero() }
+func (s *suspicion) isSuspended() bool { return s != nil && !s.suspendedAt.IsZero() }
 
 // ping is the last memberlist ping that a node answered.
 type ping struct {
@@ -58,13 +59,15 @@ type ping struct {
 
 func newLiveness(nodes *directory, revisions *revisions, life *lifetime) *liveness {
 	return &liveness{
-		nodes: nodes, revisions: revisions, life: life,
-		slots:      make(chan struct{}, maxProbes),
-		members:    map[overlay.NodeID]bool{},
-		dead:       map[overlay.NodeID]bool{},
-		suspicions: map[overlay.NodeID]*suspicion{},
-		pings:      map[overlay.NodeID]ping{},
-		checking:   map[overlay.NodeID]bool{},
+		nodes:        nodes,
+		revisions:    revisions,
+		life:         life,
+		probeSlots:   make(chan struct{}, maxProbes),
+		members:      map[overlay.NodeID]bool{},
+		dead:         map[overlay.NodeID]bool{},
+		suspicions:   map[overlay.NodeID]*suspicion{},
+		pings:        map[overlay.NodeID]ping{},
+		checkingPath: map[overlay.NodeID]bool{},
 	}
 }
 
@@ -74,13 +77,13 @@ func newLiveness(nodes *directory, revisions *revisions, life *lifetime) *livene
 func (l *liveness) Suspended() map[overlay.NodeID]time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	out := map[overlay.NodeID]time.Time{}
-	for id, d := range l.suspicions {
-		if d.isSuspended() {
-			out[id] = d.suspended
+	since := map[overlay.NodeID]time.Time{}
+	for id, s := range l.suspicions {
+		if s.isSuspended() {
+			since[id] = s.suspendedAt
 		}
 	}
-	return out
+	return since
 }
 
 // isSuspended reports whether a node is suspended.
@@ -105,10 +108,10 @@ func (l *liveness) IsMember(id overlay.NodeID) bool {
 }
 
 // setMember records whether memberlist lists a node.
-func (l *liveness) setMember(id overlay.NodeID, is bool) {
+func (l *liveness) setMember(id overlay.NodeID, isMember bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if is {
+	if isMember {
 		l.members[id] = true
 	} else {
 		delete(l.members, id)
@@ -131,14 +134,15 @@ func (l *liveness) suspect(id overlay.NodeID) *suspicion {
 	if l.nodes.isRemoved(id) || l.suspicions[id] != nil {
 		return nil
 	}
+
 	ctx, cancel := context.WithCancel(l.life)
-	d := &suspicion{end: cancel}
-	if !l.life.begin(func() { l.probeSuspect(ctx, id, d) }) {
+	s := &suspicion{stopProbes: cancel}
+	if !l.life.begin(func() { l.probeSuspect(ctx, id, s) }) {
 		cancel()
 		return nil
 	}
-	l.suspicions[id] = d
-	return d
+	l.suspicions[id] = s
+	return s
 }
 
 // markAlive records that memberlist considers a node alive. A suspended node stays suspended until
@@ -164,27 +168,29 @@ func (l *liveness) forget(id overlay.NodeID) {
 func (l *liveness) clearSuspicion(id overlay.NodeID) {
 	delete(l.dead, id)
 	l.version.Add(1)
-	d := l.suspicions[id]
-	if d == nil {
+
+	s := l.suspicions[id]
+	if s == nil {
 		return
 	}
-	d.end()
+	s.stopProbes()
 	delete(l.suspicions, id)
-	if d.isSuspended() {
+	if s.isSuspended() {
 		l.revisions.markChanged()
 	}
 }
 
 // probeSuspect probes a node until its suspicion is cleared.
-func (l *liveness) probeSuspect(ctx context.Context, id overlay.NodeID, d *suspicion) {
+func (l *liveness) probeSuspect(ctx context.Context, id overlay.NodeID, s *suspicion) {
 	for {
 		// The backlog pings a suspended node. After a partition of a large cluster, probing each one
 		// as well would overload the nodes on both sides.
 		if !l.nodes.IsLarge() || !l.isSuspended(id) {
-			l.probeOnce(ctx, id, d)
+			l.probeOnce(ctx, id, s)
 		}
-		every := l.probeInterval()
-		retry := time.NewTimer(every/2 + rand.N(every))
+
+		interval := l.probeInterval()
+		retry := time.NewTimer(interval/2 + rand.N(interval))
 		select {
 		case <-retry.C:
 		case <-ctx.Done():
@@ -206,56 +212,67 @@ func (l *liveness) probeInterval() time.Duration {
 }
 
 // probeOnce probes a node, and suspends or resumes it accordingly.
-func (l *liveness) probeOnce(ctx context.Context, id overlay.NodeID, d *suspicion) {
+func (l *liveness) probeOnce(ctx context.Context, id overlay.NodeID, s *suspicion) {
 	select {
-	case l.slots <- struct{}{}:
+	case l.probeSlots <- struct{}{}:
 	case <-ctx.Done():
 		return
 	}
+
 	begun := time.Now()
 	err := l.probe(ctx, id)
-	<-l.slots
-	switch {
-	case ctx.Err() != nil:
-	case err == nil:
+	<-l.probeSlots
+
+	if ctx.Err() != nil {
+		return
+	}
+	if err == nil {
 		l.markAnswered(id)
-	case l.suspend(id, d, begun):
-		l.suspended(id)
+		return
+	}
+	if l.suspend(id, s, begun) {
+		l.onSuspended(id)
 	}
 }
 
 // suspend suspends a node after a failed probe, unless it has responded since the probe began. It
 // reports whether the node is newly suspended.
-func (l *liveness) suspend(id overlay.NodeID, d *suspicion, begun time.Time) bool {
+func (l *liveness) suspend(id overlay.NodeID, s *suspicion, begun time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.suspicions[id] != d || d.isSuspended() || !d.answered.Before(begun) {
+	respondedSince := !s.answeredAt.Before(begun)
+	if l.suspicions[id] != s || s.isSuspended() || respondedSince {
 		return false
 	}
-	d.suspended = time.Now()
+	l.setSuspended(s, time.Now())
+	return true
+}
+
+// setSuspended suspends a node, or resumes it if at is zero. The caller must hold mu.
+func (l *liveness) setSuspended(s *suspicion, at time.Time) {
+	s.suspendedAt = at
 	l.version.Add(1)
 	l.revisions.markChanged()
-	return true
 }
 
 // markAnswered records an authenticated response from a node.
 func (l *liveness) markAnswered(id overlay.NodeID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	d := l.suspicions[id]
-	if d == nil {
+	s := l.suspicions[id]
+	if s == nil {
 		return
 	}
-	if d.answered.IsZero() {
+
+	if s.answeredAt.IsZero() {
 		l.version.Add(1)
 	}
-	d.answered = time.Now()
+	s.answeredAt = time.Now()
+
 	if !l.dead[id] {
 		l.clearSuspicion(id)
-	} else if d.isSuspended() {
-		d.suspended = time.Time{}
-		l.version.Add(1)
-		l.revisions.markChanged()
+	} else if s.isSuspended() {
+		l.setSuspended(s, time.Time{})
 	}
 }
 
@@ -282,29 +299,54 @@ func (l *liveness) noteMissed(id overlay.NodeID, missed bool) {
 	l.pings[id] = p
 }
 
-// describe fills in the reachability fields of p.
-func (l *liveness) describe(p *overlay.PeerStatus) {
+// describe fills in the reachability fields of status.
+func (l *liveness) describe(status *overlay.PeerStatus) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	last, member := l.pings[p.Node], l.members[p.Node]
-	p.LastProbe, p.RTT = last.at, last.rtt
-	if d := l.suspicions[p.Node]; d != nil {
-		p.Suspended = d.suspended
+	last := l.pings[status.Node]
+	status.LastProbe, status.RTT = last.at, last.rtt
+	s := l.suspicions[status.Node]
+	if s != nil {
+		status.Suspended = s.suspendedAt
 	}
+
+	member, dead := l.members[status.Node], l.dead[status.Node]
+	suspended := !status.Suspended.IsZero()
 	switch {
-	case member && (last.missed || !p.Suspended.IsZero()):
-		p.State = "suspect"
+	case member && (last.missed || suspended):
+		status.State = "suspect"
 	case member:
-		p.State = "alive"
-	case l.dead[p.Node] && p.Suspended.IsZero() && l.nodes.IsLarge():
+		status.State = "alive"
+	case dead && !suspended && l.nodes.IsLarge():
 		// A refutation can take longer to spread than memberlist waits for it.
-		p.State = "alive"
-		if d := l.suspicions[p.Node]; d == nil || d.answered.IsZero() {
-			p.State = "suspect"
+		status.State = "suspect"
+		if s != nil && !s.answeredAt.IsZero() {
+			status.State = "alive"
 		}
-	case l.dead[p.Node]:
-		p.State = "dead"
+	case dead:
+		status.State = "dead"
 	default:
-		p.State = "unknown"
+		status.State = "unknown"
 	}
+}
+
+// probe returns nil if the node accepts a stream, which authenticates it, and responds on it. In a
+// large cluster, acknowledging a packet is enough; only the node can know the packet's ID.
+func (n *Node) probe(ctx context.Context, id overlay.NodeID) error {
+	if n.IsLarge() {
+		timeout := probeTimeout/2 + n.trips.to(id) + 4*n.backlog.congestion.stretch(0)
+		pingCtx, cancel := context.WithTimeout(ctx, timeout)
+		_, ok := n.pushes.request(pingCtx, id, n.emptyFrame())
+		cancel()
+		if ok {
+			return nil
+		}
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout+(dialTrips+1)*n.trips.to(id))
+	defer cancel()
+	return n.withStream(ctx, id, probeTimeout, func(conn net.Conn) error {
+		_, err := sendAndReceive(conn, frame{Kind: kindNodes, From: n.Self})
+		return err
+	})
 }

@@ -25,7 +25,7 @@ func TestAnnouncedRecordIsAwaited(t *testing.T) {
 				t.Fatal(err)
 			}
 			latest, _ := owner.Record(owner.Self)
-			meta := binary.BigEndian.AppendUint64([]byte{version}, latest.Number)
+			meta := binary.BigEndian.AppendUint64([]byte{frameVersion}, latest.Number)
 			delegate{p.Node}.NotifyUpdate(&memberlist.Node{Name: string(owner.Self), Meta: meta})
 			time.Sleep(recordGrace / 2)
 			if n := w.lan.dials.Load(); n != 0 || !p.lacksRecord(owner.Self, latest.Number) {

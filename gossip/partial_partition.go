@@ -30,8 +30,8 @@ func classifyConnect(err error) error {
 }
 
 func isNoPath(err error) bool {
-	_, is := errors.AsType[noPathError](err)
-	return is
+	_, ok := errors.AsType[noPathError](err)
+	return ok
 }
 
 // hasNoPath reports whether a node's host responds neither over UDP nor over TCP.
@@ -47,17 +47,19 @@ func (n *Node) hasNoPath(ctx context.Context, id overlay.NodeID) bool {
 func (l *liveness) checkPath(id overlay.NodeID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.checking[id] || l.suspicions[id] != nil {
+	if l.checkingPath[id] || l.suspicions[id] != nil {
 		return
 	}
-	l.checking[id] = true
+
+	l.checkingPath[id] = true
 	l.life.begin(func() {
-		begun, failed := time.Now(), 0
+		begun := time.Now()
+		failed := 0
 		for failed < pathProbes && !l.isDead(id) && l.noPath(l.life, id) {
 			failed++
 		}
 		if l.endPathCheck(id, begun, failed == pathProbes) {
-			l.suspended(id)
+			l.onSuspended(id)
 		}
 	})
 }
@@ -67,17 +69,19 @@ func (l *liveness) checkPath(id overlay.NodeID) {
 func (l *liveness) endPathCheck(id overlay.NodeID, begun time.Time, failed bool) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	delete(l.checking, id)
-	if !failed || !l.pings[id].missed || !l.lastPing.After(begun) || !l.members[id] {
+	delete(l.checkingPath, id)
+
+	unreachable := failed && l.pings[id].missed
+	othersResponded := l.lastPing.After(begun)
+	if !unreachable || !othersResponded || !l.members[id] {
 		return false
 	}
-	d := l.suspect(id)
-	if d == nil {
+
+	s := l.suspect(id)
+	if s == nil {
 		return false
 	}
-	d.suspended = time.Now()
-	l.version.Add(1)
-	l.revisions.markChanged()
+	l.setSuspended(s, time.Now())
 	return true
 }
 

@@ -34,58 +34,41 @@ func (d *directory) pathTargets() map[overlay.NodeID]pathTarget {
 	if !own.Private.IsValid() && overlay.IsPublic(own.DataPath()) {
 		return nil
 	}
-	all := map[overlay.NodeID]pathTarget{}
+
+	targets := map[overlay.NodeID]pathTarget{}
 	for id, e := range d.nodes {
-		if r := e.record; r.Private.IsGlobalUnicast() && r.Private != own.Private && r.Private != own.DataPath() {
-			all[id] = pathTarget{r.Gossip, netip.AddrPortFrom(r.Private, r.Gossip.Port())}
+		r := e.record
+		isOwnAddr := r.Private == own.Private || r.Private == own.DataPath()
+		if r.Private.IsGlobalUnicast() && !isOwnAddr {
+			targets[id] = pathTarget{public: r.Gossip, private: netip.AddrPortFrom(r.Private, r.Gossip.Port())}
 		}
 	}
-	return all
+	return targets
 }
 
 // pathFinder keeps the directory's private paths current.
 type pathFinder struct {
 	nodes *directory
-	// meet returns nil if a node proves its identity at an address.
-	meet func(context.Context, overlay.NodeID, netip.AddrPort) error
-	// switched is called when a private address comes into use.
-	switched func(context.Context, overlay.NodeID, netip.AddrPort)
-	slots    chan struct{} // limits concurrent probes
+	// authenticate returns nil if a node proves its identity at an address.
+	authenticate func(context.Context, overlay.NodeID, netip.AddrPort) error
+	// onSwitched is called when a private address comes into use.
+	onSwitched func(context.Context, overlay.NodeID, netip.AddrPort)
+	slots      chan struct{} // limits concurrent probes
+}
+
+// pathWatch is a goroutine that keeps probing one target.
+type pathWatch struct {
+	target pathTarget
+	stop   func() // returns when the goroutine has exited
 }
 
 // run watches each target in a goroutine of its own until ctx is done.
 func (f pathFinder) run(ctx context.Context, save func(privatePaths)) {
-	type watch struct {
-		pathTarget
-		stop func() // returns when the goroutine has exited
-	}
-	watches := map[overlay.NodeID]watch{}
-	update := func() {
-		targets := f.nodes.pathTargets()
-		for id, w := range watches {
-			if targets[id] != w.pathTarget {
-				w.stop()
-				delete(watches, id)
-			}
-		}
-		for id := range f.nodes.PrivatePaths() {
-			if _, current := targets[id]; !current {
-				f.nodes.setPrivatePath(id, overlay.PrivatePath{})
-			}
-		}
-		for id, t := range targets {
-			if _, running := watches[id]; !running {
-				var done sync.WaitGroup
-				ctx, cancel := context.WithCancel(ctx)
-				done.Go(func() { f.watch(ctx, id, t) })
-				watches[id] = watch{t, func() { cancel(); done.Wait() }}
-			}
-		}
-	}
+	watches := map[overlay.NodeID]pathWatch{}
 	for {
 		select {
 		case <-f.nodes.targetsChanged:
-			update()
+			f.updateWatches(ctx, watches)
 		case <-f.nodes.pathsChanged:
 			save(f.nodes.PrivatePaths())
 		case <-ctx.Done():
@@ -100,22 +83,62 @@ func (f pathFinder) run(ctx context.Context, save func(privatePaths)) {
 	}
 }
 
-func (f pathFinder) watch(ctx context.Context, id overlay.NodeID, t pathTarget) {
-	for retry := minPathRetry; ; {
+// updateWatches makes the watches and the private paths match the current targets.
+func (f pathFinder) updateWatches(ctx context.Context, watches map[overlay.NodeID]pathWatch) {
+	targets := f.nodes.pathTargets()
+	for id, w := range watches {
+		if targets[id] != w.target {
+			w.stop()
+			delete(watches, id)
+		}
+	}
+
+	for id := range f.nodes.PrivatePaths() {
+		if _, current := targets[id]; !current {
+			f.nodes.setPrivatePath(id, overlay.PrivatePath{})
+		}
+	}
+
+	for id, target := range targets {
+		if _, running := watches[id]; !running {
+			watches[id] = f.startWatch(ctx, id, target)
+		}
+	}
+}
+
+func (f pathFinder) startWatch(ctx context.Context, id overlay.NodeID, target pathTarget) pathWatch {
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() { f.watch(ctx, id, target) })
+
+	stop := func() {
+		cancel()
+		running.Wait()
+	}
+	return pathWatch{target: target, stop: stop}
+}
+
+// watch probes a peer repeatedly until ctx is done.
+func (f pathFinder) watch(ctx context.Context, id overlay.NodeID, target pathTarget) {
+	retry := minPathRetry
+	for {
 		select {
 		case f.slots <- struct{}{}:
 		case <-ctx.Done():
 			return
 		}
-		changed, reachable := f.probe(ctx, id, t)
+		changed, reachable := f.probe(ctx, id, target)
 		<-f.slots
+
 		pause := pathRecheck
 		if changed {
 			retry = minPathRetry
 		}
 		if changed || !reachable {
-			pause, retry = retry, min(2*retry, maxPathRetry)
+			pause = retry
+			retry = min(2*retry, maxPathRetry)
 		}
+
 		select {
 		case <-time.After(pause):
 		case <-ctx.Done():
@@ -125,71 +148,86 @@ func (f pathFinder) watch(ctx context.Context, id overlay.NodeID, t pathTarget) 
 }
 
 // probe tries both addresses of a peer and updates its path.
-func (f pathFinder) probe(ctx context.Context, id overlay.NodeID, t pathTarget) (changed, reachable bool) {
+func (f pathFinder) probe(
+	ctx context.Context, id overlay.NodeID, target pathTarget,
+) (changed, reachable bool) {
 	attempt, cancel := context.WithTimeout(ctx, pathProbeTimeout)
 	defer cancel()
+
+	privateAddr := target.private.Addr()
 	before := f.nodes.PrivatePaths()[id]
-	if before.Addr != t.private.Addr() {
+	if before.Addr != privateAddr {
 		before = overlay.PrivatePath{}
 	}
-	now := before
-	set := func(p overlay.PrivatePath) {
-		f.nodes.setPrivatePath(id, p)
-		if p.InUse && !now.InUse {
-			f.switched(ctx, id, t.private)
+	current := before
+	setPath := func(next overlay.PrivatePath) {
+		f.nodes.setPrivatePath(id, next)
+		if next.InUse && !current.InUse {
+			f.onSwitched(ctx, id, target.private)
 		}
-		now = p
+		current = next
 	}
-	var public error
-	done := make(chan struct{})
+
+	var publicErr error
+	publicDone := make(chan struct{})
 	go func() {
-		defer close(done)
-		public = f.meet(attempt, id, t.public)
+		defer close(publicDone)
+		publicErr = f.authenticate(attempt, id, target.public)
 	}()
-	private := f.meet(attempt, id, t.private)
-	if private == nil && !before.Addr.IsValid() {
+	privateErr := f.authenticate(attempt, id, target.private)
+
+	// A peer without a path need not wait for the other probe to time out.
+	if privateErr == nil && !before.Addr.IsValid() {
 		select {
-		case <-done:
+		case <-publicDone:
 		case <-time.After(publicHeadStart):
-			set(overlay.PrivatePath{Addr: t.private.Addr(), InUse: true})
+			setPath(overlay.PrivatePath{Addr: privateAddr, InUse: true})
 		}
 	}
-	<-done
+
+	<-publicDone
 	if ctx.Err() == nil {
-		set(choosePath(before, t.private.Addr(), private, public))
+		setPath(choosePath(before, privateAddr, privateErr, publicErr))
 	}
-	return now != before, private == nil || public == nil
+	return current != before, privateErr == nil || publicErr == nil
 }
 
 // choosePath returns a peer's path, given the results of probing its private and its advertised
 // address. The advertised one is preferred, because firewalls are configured for it.
-func choosePath(before overlay.PrivatePath, addr netip.Addr, private, public error) overlay.PrivatePath {
-	_, otherIdentity := errors.AsType[*overlay.Error](private)
-	switch {
-	case private == nil:
-		return overlay.PrivatePath{Addr: addr, InUse: public != nil}
-	case public == nil || otherIdentity:
+func choosePath(
+	before overlay.PrivatePath, privateAddr netip.Addr, privateErr, publicErr error,
+) overlay.PrivatePath {
+	publicReachable := publicErr == nil
+	if privateErr == nil {
+		return overlay.PrivatePath{Addr: privateAddr, InUse: !publicReachable}
+	}
+
+	_, otherNodeResponded := errors.AsType[*overlay.Error](privateErr)
+	if publicReachable || otherNodeResponded {
 		return overlay.PrivatePath{}
 	}
-	return before // its workloads keep running while its daemon restarts
+	// Neither address responds. The peer's workloads keep running while its daemon restarts.
+	return before
 }
 
-// meetNode sends this node's record to a node at an address, so that the node probes this one too.
-// The error is an *overlay.Error only if a different identity responded.
-func (n *Node) meetNode(ctx context.Context, id overlay.NodeID, at netip.AddrPort) error {
-	c, err := n.wire.Dial(ctx, hostPort(at), id)
+// authenticateAt returns nil if a node proves its identity at an address. It also sends this node's
+// record, so that the node probes this one too. The error is an *overlay.Error only if a different
+// identity responded.
+func (n *Node) authenticateAt(ctx context.Context, id overlay.NodeID, at netip.AddrPort) error {
+	conn, err := n.wire.Dial(ctx, hostPort(at), id)
 	if err != nil {
 		return err
 	}
-	defer c.Close()
-	stop := context.AfterFunc(ctx, func() { c.Close() })
+	defer conn.Close()
+	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
-	if send(c, frame{Kind: kindNodes, From: n.Self, Nodes: []overlay.SignedNode{n.signedSelf()}}) == nil {
-		_, _ = receive(c) // the handshake was the proof
-	}
+
+	announcement := frame{Kind: kindNodes, From: n.Self, Nodes: []overlay.SignedNode{n.signedSelf()}}
+	_, _ = sendAndReceive(conn, announcement) // the handshake was the proof
 	return nil
 }
 
+// signedSelf returns this node's record in signed form.
 func (d *directory) signedSelf() overlay.SignedNode {
 	trust := d.trust()
 	d.mu.Lock()

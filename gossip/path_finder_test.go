@@ -24,8 +24,8 @@ func startSite(t *testing.T, own overlay.NodeRecord) *site {
 	s := &site{directory: newDirectory(Config{Self: own.Node}, nil, newRevisions())}
 	s.add(own)
 	f := pathFinder{
-		nodes: s.directory, meet: s.meet, slots: make(chan struct{}, maxPathProbes),
-		switched: func(context.Context, overlay.NodeID, netip.AddrPort) {},
+		nodes: s.directory, authenticate: s.meet, slots: make(chan struct{}, maxPathProbes),
+		onSwitched: func(context.Context, overlay.NodeID, netip.AddrPort) {},
 	}
 	var done sync.WaitGroup
 	done.Go(func() {

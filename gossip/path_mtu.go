@@ -33,6 +33,10 @@ const (
 	confirmStep  = 12 // in each step of the search
 	confirmSame  = 2  // before it is left as it is
 
+	ipv4HeaderSize = 20
+	ipv6HeaderSize = 40
+	udpHeaderSize  = 8
+
 	// sealOverhead is what memberlist adds to a frame, apart from the label: the label's header, the
 	// encryption's version, nonce and tag, and the message type.
 	sealOverhead = 2 + 1 + 12 + 16 + 1
@@ -45,11 +49,11 @@ type pathMTUs struct {
 	changed wake.Signal
 
 	mu    sync.Mutex
-	paths map[overlay.NodeID]*path
+	paths map[overlay.NodeID]*pathMTU
 }
 
-// path is the state of discovery for one peer.
-type path struct {
+// pathMTU is the state of discovery for one peer.
+type pathMTU struct {
 	limit   int // the path MTU if it is below ceiling, or else 0
 	ceiling int // the smaller of the two interface MTUs at the last check
 	checked time.Time
@@ -57,7 +61,7 @@ type path struct {
 }
 
 func newPathMTUs(label string) *pathMTUs {
-	return &pathMTUs{label: label, changed: wake.New(), paths: map[overlay.NodeID]*path{}}
+	return &pathMTUs{label: label, changed: wake.New(), paths: map[overlay.NodeID]*pathMTU{}}
 }
 
 // begin reports whether a check is due, and returns the current limit. If it is, the caller must
@@ -67,13 +71,16 @@ func (m *pathMTUs) begin(id overlay.NodeID, ceiling int, interval time.Duration)
 	defer m.mu.Unlock()
 	p := m.paths[id]
 	if p == nil {
-		p = &path{}
+		p = &pathMTU{}
 		m.paths[id] = p
 	}
-	if p.running || p.ceiling == ceiling && time.Since(p.checked) < interval {
+
+	isFresh := p.ceiling == ceiling && time.Since(p.checked) < interval
+	if p.running || isFresh {
 		return 0, false
 	}
-	p.running, p.ceiling = true, ceiling
+	p.running = true
+	p.ceiling = ceiling
 	return p.limit, true
 }
 
@@ -85,9 +92,13 @@ func (m *pathMTUs) end(id overlay.NodeID, mtu int) {
 	if p == nil {
 		return
 	}
-	if p.running, p.checked = false, time.Now(); mtu == 0 {
+
+	p.running = false
+	p.checked = time.Now()
+	if mtu == 0 {
 		return
 	}
+
 	if mtu == p.ceiling {
 		mtu = 0
 	}
@@ -110,23 +121,29 @@ func (m *pathMTUs) forget(id overlay.NodeID) {
 // overhead returns the difference between the sizes of an IP packet and the frame in it.
 func (m *pathMTUs) overhead(to netip.Addr) int {
 	if to.Is4() {
-		return 20 + 8 + sealOverhead + len(m.label)
+		return ipv4HeaderSize + udpHeaderSize + sealOverhead + len(m.label)
 	}
-	return 40 + 8 + sealOverhead + len(m.label)
+	return ipv6HeaderSize + udpHeaderSize + sealOverhead + len(m.label)
+}
+
+// limit returns the path MTU to a peer, or 0 if it is unknown or not below the interfaces' MTU.
+func (m *pathMTUs) limit(id overlay.NodeID) int {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if p := m.paths[id]; p != nil {
+		return p.limit
+	}
+	return 0
 }
 
 // maxPacket returns the size of the largest frame, excluding its ID, to send to a peer as a packet.
 func (m *membership) maxPacket(to overlay.NodeID) int {
-	m.mtus.mu.Lock()
-	limit := 0
-	if p := m.mtus.paths[to]; p != nil {
-		limit = p.limit
-	}
-	m.mtus.mu.Unlock()
+	limit := m.mtus.limit(to)
 	if limit == 0 {
 		return maxPushPacket
 	}
-	return min(maxPushPacket, limit-m.mtus.overhead(m.nodes.gossipAddress(to).Addr())-maxIDSize)
+	overhead := m.mtus.overhead(m.nodes.gossipAddress(to).Addr())
+	return min(maxPushPacket, limit-overhead-maxIDSize)
 }
 
 // PathMTUs returns the path MTU to each peer for which it is smaller than the MTU of both nodes'
@@ -167,11 +184,13 @@ func (n *Node) checkPathMTU(id overlay.NodeID) {
 		n.mtus.forget(id)
 		return
 	}
+
 	interval := max(recheckInterval, time.Duration(len(n.Trust().Nodes))*recheckPerNode)
 	limit, due := n.mtus.begin(id, ceiling, interval)
 	if !due {
 		return
 	}
+
 	n.life.begin(func() {
 		mtu := searchMTU(limit, ceiling, func(size, confirm int) (fits, known bool) {
 			return n.probeSize(id, size, confirm)
@@ -184,33 +203,44 @@ func (n *Node) checkPathMTU(id overlay.NodeID) {
 }
 
 // searchMTU returns the largest size up to ceiling that fits, or 0 if that cannot be determined.
-// limit is the previous result, or 0. test reports whether a size fits, and whether it could tell.
-func searchMTU(limit, ceiling int, test func(size, confirm int) (fits, known bool)) int {
-	known := true
-	fits := func(size, confirm int) (is bool) {
-		if known {
-			is, known = test(size, confirm)
+// limit is the previous result, or 0. probe reports whether a size fits, and whether it could tell.
+func searchMTU(limit, ceiling int, probe func(size, confirm int) (fits, known bool)) int {
+	conclusive := true // false once a probe could not tell; later ones are then skipped
+	fits := func(size, confirm int) (ok bool) {
+		if conclusive {
+			ok, conclusive = probe(size, confirm)
 		}
-		return is
+		return ok
 	}
+
 	mtu := ceiling
-	switch {
-	case limit > 0 && limit < ceiling && fits(limit, confirmLower) && !fits(limit+1, confirmSame):
+	wasLimited := limit > 0 && limit < ceiling
+	if wasLimited && fits(limit, confirmLower) && !fits(limit+1, confirmSame) {
 		mtu = limit
-	case !fits(ceiling, confirmLower):
-		mtu = minPathMTU
-		for tooLarge := ceiling; tooLarge-mtu > 1; {
-			if size := (mtu + tooLarge) / 2; fits(size, confirmStep) {
-				mtu = size
-			} else {
-				tooLarge = size
-			}
-		}
-		if fits(mtu+1, confirmStep) { // the path changed during the search
-			return 0
+	} else if !fits(ceiling, confirmLower) {
+		mtu = bisectMTU(ceiling, fits)
+	}
+
+	if !conclusive {
+		return 0
+	}
+	return mtu
+}
+
+// bisectMTU returns the largest size from minPathMTU that fits, given one that does not. It returns
+// 0 if the path changes during the search.
+func bisectMTU(tooLarge int, fits func(size, confirm int) bool) int {
+	mtu := minPathMTU
+	for tooLarge-mtu > 1 {
+		size := (mtu + tooLarge) / 2
+		if fits(size, confirmStep) {
+			mtu = size
+		} else {
+			tooLarge = size
 		}
 	}
-	if !known {
+
+	if fits(mtu+1, confirmStep) {
 		return 0
 	}
 	return mtu
@@ -223,17 +253,19 @@ func (n *Node) probeSize(id overlay.NodeID, size, confirm int) (fits, known bool
 	defer cancel()
 	sendProbe, probeAcks := n.pushes.padded(ctx, id, size)
 	sendControl, controlAcks := n.pushes.padded(ctx, id, minPathMTU)
+
 	sendProbe()
-	for again := time.After(2*n.trips.to(id) + 4*mtuProbeInterval); confirm > 0; {
+	resend := time.After(2*n.trips.to(id) + 4*mtuProbeInterval)
+	for confirm > 0 {
 		select {
 		case <-probeAcks:
 			return true, true
 		case <-controlAcks:
 			confirm--
-		case <-again:
+		case <-resend:
 			sendProbe()
 			sendControl()
-			again = time.After(mtuProbeInterval)
+			resend = time.After(mtuProbeInterval)
 		case <-ctx.Done():
 			return false, false
 		}
@@ -243,19 +275,20 @@ func (n *Node) probeSize(id overlay.NodeID, size, confirm int) (fits, known bool
 
 // padded returns a function that sends an unfragmented IP packet of the given size to a peer, and
 // the channel on which its acknowledgements arrive until ctx is done.
-func (s *pushes) padded(ctx context.Context, to overlay.NodeID, size int) (send func(), acks <-chan frame) {
-	r := request{to, make(chan frame, 1)}
-	s.mu.Lock()
-	s.last++
-	id := s.last
-	s.requests[id] = r
-	s.mu.Unlock()
+func (s *pushes) padded(
+	ctx context.Context, to overlay.NodeID, size int,
+) (send func(), acks <-chan frame) {
+	req := request{to: to, ack: make(chan frame, 1)}
+	id := s.addRequest(req)
 	context.AfterFunc(ctx, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		delete(s.requests, id)
 	})
-	at, b := s.nodes.gossipAddress(to), withID(s.emptyFrame(), s.peerPushID(id, to))
-	b = append(b, bytes.Repeat([]byte{' '}, max(0, size-s.members.mtus.overhead(at.Addr())-len(b)))...)
-	return func() { s.members.sendUnfragmented(at, b) }, r.ack
+
+	at := s.nodes.gossipAddress(to)
+	packet := withID(s.emptyFrame(), s.peerPushID(id, to))
+	padding := max(0, size-s.members.mtus.overhead(at.Addr())-len(packet))
+	packet = append(packet, bytes.Repeat([]byte{' '}, padding)...)
+	return func() { s.members.sendUnfragmented(at, packet) }, req.ack
 }

@@ -29,20 +29,21 @@ func (d *directory) RestorePrivatePaths(saved map[overlay.NodeID]overlay.Private
 	d.private.Store(&saved)
 }
 
-// setPrivatePath replaces a peer's path, or removes it if p is zero. An address belongs to the peer
-// that proved it last, because clouds reuse the addresses of deleted instances.
-func (d *directory) setPrivatePath(id overlay.NodeID, p overlay.PrivatePath) {
+// setPrivatePath replaces a peer's path, or removes it if path is zero. An address belongs to the
+// peer that proved it last, because clouds reuse the addresses of deleted instances.
+func (d *directory) setPrivatePath(id overlay.NodeID, path overlay.PrivatePath) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	next := privatePaths{}
-	for other, o := range d.PrivatePaths() {
-		if other != id && o.Addr != p.Addr {
-			next[other] = o
+	for other, otherPath := range d.PrivatePaths() {
+		if other != id && otherPath.Addr != path.Addr {
+			next[other] = otherPath
 		}
 	}
-	if p.Addr.IsValid() {
-		next[id] = p
+	if path.Addr.IsValid() {
+		next[id] = path
 	}
+
 	if !maps.Equal(next, d.PrivatePaths()) {
 		d.private.Store(&next)
 		d.revisions.markChanged()
@@ -53,7 +54,8 @@ func (d *directory) setPrivatePath(id overlay.NodeID, p overlay.PrivatePath) {
 // asUsed returns a record with the addresses at which this node reaches its owner. The caller must
 // hold mu.
 func (d *directory) asUsed(r overlay.NodeRecord) overlay.NodeRecord {
-	if r = d.withoutConflicts(r); !r.Private.IsValid() {
+	r = d.withoutConflicts(r)
+	if !r.Private.IsValid() {
 		return r
 	}
 	if r.Node == d.self { // a manager connects to itself too
@@ -65,23 +67,26 @@ func (d *directory) asUsed(r overlay.NodeRecord) overlay.NodeRecord {
 
 // withPrivatePath applies a peer's path to its record. The peer chooses its path to this node
 // independently, so VXLAN packets are accepted from both addresses.
-func withPrivatePath(r overlay.NodeRecord, p overlay.PrivatePath) overlay.NodeRecord {
-	if !p.Addr.IsValid() || p.Addr != r.Private {
+func withPrivatePath(r overlay.NodeRecord, path overlay.PrivatePath) overlay.NodeRecord {
+	if !path.Addr.IsValid() || path.Addr != r.Private {
 		return r
 	}
-	if public := r.Gossip.Addr(); r.DataPath() == public && public.Is4() == p.Addr.Is4() {
+
+	public := r.Gossip.Addr()
+	if r.DataPath() == public && public.Is4() == path.Addr.Is4() {
 		switch {
-		case !p.InUse:
-			r.AltSource = p.Addr
+		case !path.InUse:
+			r.AltSource = path.Addr
 		case public.Is4():
-			r.AltSource, r.DataPath4 = public, p.Addr
+			r.AltSource, r.DataPath4 = public, path.Addr
 		default:
-			r.AltSource, r.DataPath6 = public, p.Addr
+			r.AltSource, r.DataPath6 = public, path.Addr
 		}
 	}
-	if p.InUse {
-		r.Control = netip.AddrPortFrom(p.Addr, r.Control.Port())
-		r.Gossip = netip.AddrPortFrom(p.Addr, r.Gossip.Port())
+
+	if path.InUse {
+		r.Control = netip.AddrPortFrom(path.Addr, r.Control.Port())
+		r.Gossip = netip.AddrPortFrom(path.Addr, r.Gossip.Port())
 	}
 	return r
 }
@@ -113,15 +118,20 @@ func (r privateRouter) DialAddressTimeout(to memberlist.Address, timeout time.Du
 // FindPrivatePaths probes the private addresses of peers behind 1:1 NAT until ctx is done, and calls
 // save when the paths have changed. It is idle in a cluster without such peers.
 func (n *Node) FindPrivatePaths(ctx context.Context, save func(map[overlay.NodeID]overlay.PrivatePath)) {
-	f := pathFinder{
-		nodes: n.directory, meet: n.meetNode, slots: make(chan struct{}, maxPathProbes),
-		switched: func(ctx context.Context, id overlay.NodeID, at netip.AddrPort) {
-			n.Log.Info("node is unreachable at its advertised address; using its private address",
-				"node", n.directory.name(id), "addr", at.Addr())
-			if !n.IsMember(id) {
-				_ = n.Join(ctx, []netip.AddrPort{at}) // the daemon keeps seeking missing members
-			}
-		},
+	finder := pathFinder{
+		nodes:        n.directory,
+		authenticate: n.authenticateAt,
+		onSwitched:   n.joinAtPrivateAddress,
+		slots:        make(chan struct{}, maxPathProbes),
 	}
-	f.run(ctx, save)
+	finder.run(ctx, save)
+}
+
+// joinAtPrivateAddress lets memberlist find a peer whose private address has come into use.
+func (n *Node) joinAtPrivateAddress(ctx context.Context, id overlay.NodeID, at netip.AddrPort) {
+	n.Log.Info("node is unreachable at its advertised address; using its private address",
+		"node", n.directory.name(id), "addr", at.Addr())
+	if !n.IsMember(id) {
+		_ = n.Join(ctx, []netip.AddrPort{at}) // the daemon keeps seeking missing members
+	}
 }

@@ -45,14 +45,14 @@ type pushes struct {
 	secret        [32]byte      // derives the per-peer push IDs; see peerPushID
 	streams       chan struct{} // limits concurrent streams
 	firstAttempts chan struct{} // limits pushes in their first attempt
-	took          histogram.Durations
+	latencies     histogram.Durations
 
 	mu       sync.Mutex
 	pending  map[uint64]*push
 	requests map[uint64]request
 	queue    []*push // pushes not sent yet
 	draining bool
-	last     uint64 // ID of the latest push
+	lastID   uint64 // ID of the latest push
 }
 
 // push is an update that is waiting for acknowledgements.
@@ -65,27 +65,33 @@ type push struct {
 	unacked   map[overlay.NodeID]bool
 	streams   map[overlay.NodeID]bool // peers with a stream in progress or queued
 	abandoned bool                    // the caller has stopped waiting
-	done      chan struct{}           // closed when waits is empty
+	done      chan struct{}           // closed when unacked is empty
 	begun     time.Time
-	acked     time.Time            // when the last acknowledgement arrived
-	took      *histogram.Durations // records its latency; nil unless it changes endpoints
+	lastAck   time.Time
+	latencies *histogram.Durations // records its latency; nil unless it changes endpoints
 }
 
 func newPushes(
 	c Config, life *lifetime, nodes *directory, records *records, liveness *liveness,
 	backlog *backlog, members *membership,
 ) *pushes {
-	p := &pushes{
-		self: c.Self, log: c.Log, life: life, nodes: nodes, records: records, liveness: liveness,
-		backlog: backlog, members: members,
+	s := &pushes{
+		self:          c.Self,
+		log:           c.Log,
+		life:          life,
+		nodes:         nodes,
+		records:       records,
+		liveness:      liveness,
+		backlog:       backlog,
+		members:       members,
 		streams:       make(chan struct{}, maxPushStreams),
 		firstAttempts: make(chan struct{}, maxFirstAttempts),
 		pending:       map[uint64]*push{},
 		requests:      map[uint64]request{},
-		last:          rand.Uint64N(1 << 52),
+		lastID:        rand.Uint64N(1 << 52),
 	}
-	_, _ = cryptorand.Read(p.secret[:]) // never fails
-	return p
+	_, _ = cryptorand.Read(s.secret[:]) // never fails
+	return s
 }
 
 // publish pushes claims to a network's audience. See Node.Publish for when it returns.
@@ -94,15 +100,20 @@ func (s *pushes) publish(
 ) (unacked []overlay.NodeID) {
 	s.mu.Lock()
 	p := s.add(s.records.audience(network))
-	p.network, p.claims, p.begun, p.took = network, claims, time.Now(), &s.took
+	p.network = network
+	p.claims = claims
+	p.begun = time.Now()
+	p.latencies = &s.latencies
 	s.queue = append(s.queue, p)
 	idle := !s.draining
 	s.draining = true
 	s.mu.Unlock()
+
 	if idle {
 		s.life.begin(s.sendQueued) // runs until the queue is empty
 	}
 	s.awaitLivePeers(ctx, p)
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p.abandoned = true
@@ -111,7 +122,7 @@ func (s *pushes) publish(
 
 // awaitLivePeers waits until a push is acknowledged by all peers but those that seem to be down.
 func (s *pushes) awaitLivePeers(ctx context.Context, p *push) {
-	seemsLive := func(id overlay.NodeID) bool { return !s.backlog.isSilent(id) }
+	seemsLive := func(id overlay.NodeID) bool { return !s.backlog.isUnresponsive(id) }
 	for {
 		select {
 		case <-p.done:
@@ -131,41 +142,54 @@ func (s *pushes) publishNodes(f frame) { s.publishNodesTo(s.nodes.others(), f) }
 
 // publishNodesTo pushes node records and removals to the given nodes.
 func (s *pushes) publishNodesTo(nodes map[overlay.NodeID]bool, f frame) {
-	f.V, f.Kind, f.From = version, kindNodes, s.self
-	b, err := json.Marshal(f)
+	f.V = frameVersion
+	f.Kind = kindNodes
+	f.From = s.self
+	encoded, err := json.Marshal(f)
 	if err != nil {
 		return
 	}
+
 	s.mu.Lock()
 	p := s.add(nodes)
 	s.mu.Unlock()
-	s.life.begin(func() {
-		if len(b) > maxPushPacket { // try fragmented UDP first; it is cheaper than streams
-			deadline, tries := time.Now().Add(streamTimeout), 1
-			if s.nodes.IsLarge() {
-				tries = 3
-			}
-			for try := range tries {
-				s.sendPackets(p, b)
-				s.awaitRetry(p, s.backlog.retryAfter(retryMax)<<try, deadline, func() {})
-			}
+	s.life.begin(func() { s.deliverNodes(p, encoded) })
+}
+
+// deliverNodes is deliver for node records and removals. If they are too large for one packet, it
+// tries fragmented UDP first, which is cheaper than streams.
+func (s *pushes) deliverNodes(p *push, encoded []byte) {
+	if len(encoded) > maxPushPacket {
+		deadline := time.Now().Add(streamTimeout)
+		tries := 1
+		if s.nodes.IsLarge() {
+			tries = 3
 		}
-		if s.backlog.retryAfter(retryMax) > retryMax && len(b) > maxPushPacket {
-			s.end(p) // the peers are overloaded, and the backlog catches them up a few at a time
+		for try := range tries {
+			s.sendPackets(p, encoded)
+			s.awaitRetry(p, s.backlog.retryAfter(retryMax)<<try, deadline, func() {})
+		}
+
+		peersOverloaded := s.backlog.retryAfter(retryMax) > retryMax
+		if peersOverloaded {
+			s.end(p) // the backlog catches them up a few at a time
 			return
 		}
-		s.deliver(p, b, func() {})
-	})
+	}
+	s.deliver(p, encoded, func() {})
 }
 
 // add creates a push that the nodes must acknowledge, except those that are suspended. The caller
 // must hold mu.
 func (s *pushes) add(nodes map[overlay.NodeID]bool) *push {
-	s.last++
+	s.lastID++
 	p := &push{
-		id: s.last, unacked: map[overlay.NodeID]bool{}, streams: map[overlay.NodeID]bool{},
-		done: make(chan struct{}),
+		id:      s.lastID,
+		unacked: map[overlay.NodeID]bool{},
+		streams: map[overlay.NodeID]bool{},
+		done:    make(chan struct{}),
 	}
+
 	for id := range nodes {
 		if s.liveness.isSuspended(id) {
 			s.backlog.add(id) // it catches up as soon as it responds
@@ -173,6 +197,7 @@ func (s *pushes) add(nodes map[overlay.NodeID]bool) *push {
 			p.unacked[id] = true
 		}
 	}
+
 	if len(p.unacked) > 0 {
 		s.pending[p.id] = p
 	} else {
@@ -183,89 +208,103 @@ func (s *pushes) add(nodes map[overlay.NodeID]bool) *push {
 
 // sendQueued sends the queued pushes, merging them if the queue grows faster than it drains.
 func (s *pushes) sendQueued() {
+	releaseSlot := func() { <-s.firstAttempts }
 	for {
 		select {
 		case s.firstAttempts <- struct{}{}:
 		case <-s.life.Done():
 			return
 		}
+
 		s.mu.Lock()
-		p := s.next()
+		p := s.dequeue()
 		s.draining = p != nil
 		s.mu.Unlock()
 		if p == nil {
-			<-s.firstAttempts
+			releaseSlot()
 			return
 		}
+
 		trust := s.records.trust()
-		all := encodeBatch(table.Batch{Owner: s.self, Claims: p.claims}, trust)
-		p.short = shortPush(p.network, all, trust)
-		b, err := json.Marshal(pushFrame(p.network, all))
+		wireBatch := encodeBatch(table.Batch{Owner: s.self, Claims: p.claims}, trust)
+		p.short = shortPush(p.network, wireBatch, trust)
+		encoded, err := json.Marshal(pushFrame(p.network, wireBatch))
 		if err != nil {
 			s.log.Error("failed to encode a push", "network", p.network, "err", err)
 		}
-		if err != nil || len(b) > maxFrame { // exchanges deliver it in parts
+		if err != nil || len(encoded) > maxFrame { // exchanges deliver it in parts
 			s.end(p)
-			<-s.firstAttempts
+			releaseSlot()
 			continue
 		}
-		s.life.begin(func() { s.deliver(p, b, sync.OnceFunc(func() { <-s.firstAttempts })) })
+
+		s.life.begin(func() { s.deliver(p, encoded, sync.OnceFunc(releaseSlot)) })
 	}
 }
 
 func pushFrame(network overlay.NetworkID, b batch) frame {
 	return frame{
-		V: version, Kind: kindPush, From: b.Owner,
+		V:        frameVersion,
+		Kind:     kindPush,
+		From:     b.Owner,
 		Networks: []part{{Network: network, Batches: []batch{b}}},
 	}
 }
 
-// next dequeues the oldest push. If many are queued for its network, it merges them into one. The
+// dequeue removes the oldest push. If many are queued for its network, it merges them into one. The
 // caller must hold mu.
-func (s *pushes) next() *push {
+func (s *pushes) dequeue() *push {
 	if len(s.queue) == 0 {
 		return nil
 	}
-	oldest, budget := s.queue[0], maxRecordBytes
-	var same, others []*push
+
+	oldest := s.queue[0]
+	budget := maxRecordBytes
+	var mergeable, rest []*push
 	for _, p := range s.queue {
 		if p.network == oldest.network && budget > 0 {
-			same = append(same, p)
+			mergeable = append(mergeable, p)
 			for _, c := range p.claims {
-				budget -= size(c.Signed)
+				budget -= wireSize(c.Signed)
 			}
 		} else {
-			others = append(others, p)
+			rest = append(rest, p)
 		}
 	}
-	if len(same) <= mergeThreshold {
+
+	if len(mergeable) <= mergeThreshold {
 		s.queue = s.queue[1:]
 		return oldest
 	}
-	s.queue = others
-	all := s.add(s.records.audience(oldest.network))
-	all.network, all.merged = oldest.network, same
-	for _, p := range same {
-		all.claims = append(all.claims, p.claims...)
+
+	s.queue = rest
+	combined := s.add(s.records.audience(oldest.network))
+	combined.network = oldest.network
+	combined.merged = mergeable
+	for _, p := range mergeable {
+		combined.claims = append(combined.claims, p.claims...)
 	}
-	return all
+	return combined
 }
 
 // deliver retries a push until all peers have acknowledged it, or until pushTimeout has passed and
 // the rest are left to an exchange. It calls sent once the first attempt is complete or due for a
 // retry.
-func (s *pushes) deliver(p *push, b []byte, sent func()) {
+func (s *pushes) deliver(p *push, encoded []byte, sent func()) {
 	// An overloaded peer may collect changes for this much longer before it acknowledges them.
 	slack := 2 * s.nodes.batchInterval()
-	deadline, longest := time.Now().Add(pushTimeout+slack), max(retryMax, slack/4)
+	deadline := time.Now().Add(pushTimeout + slack)
+	longest := max(retryMax, slack/4)
 	defer s.end(p)
 	defer sent()
+
 	for wait := retryFirst; ; wait = min(2*wait, longest) {
 		s.skipBehind(p)
-		s.send(p, b)
+		s.send(p, encoded)
 		if !s.awaitRetry(p, s.backlog.retryAfter(wait), deadline, sent) {
 			return
 		}
+
 		// A peer that is only slow must not be sent a stream, least of all in a large cluster.
 		if !s.nodes.IsLarge() || time.Until(deadline) < pushTimeout/2 {
 			p.short = nil
@@ -288,9 +327,10 @@ func (s *pushes) awaitRetry(p *push, wait time.Duration, deadline time.Time, due
 		if !time.Now().Before(deadline) {
 			return false
 		}
+
 		due()
 		s.mu.Lock()
-		left = wait - time.Since(p.acked)
+		left = wait - time.Since(p.lastAck)
 		s.mu.Unlock()
 	}
 	return true
@@ -302,8 +342,12 @@ func (s *pushes) awaitRetry(p *push, wait time.Duration, deadline time.Time, due
 func (s *pushes) skipBehind(p *push) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	waited := func(q *push) bool { return !q.abandoned }
-	if len(p.merged) == 0 && waited(p) || slices.ContainsFunc(p.merged, waited) {
+	isAwaited := func(q *push) bool { return !q.abandoned }
+	hasCaller := isAwaited(p)
+	if len(p.merged) > 0 {
+		hasCaller = slices.ContainsFunc(p.merged, isAwaited)
+	}
+	if hasCaller {
 		return
 	}
 	s.backlog.each(p.stopWaiting)
@@ -315,15 +359,17 @@ func (s *pushes) end(p *push) {
 	defer s.mu.Unlock()
 	for _, q := range append(slices.Clip(p.merged), p) {
 		delete(s.pending, q.id)
-		if q.took != nil && len(q.unacked) > 0 {
-			q.took.AddUnfinished(time.Since(q.begun))
+		if q.latencies != nil && len(q.unacked) > 0 {
+			q.latencies.AddUnfinished(time.Since(q.begun))
 		}
 	}
+
 	for id := range p.unacked {
 		s.backlog.add(id)
 	}
 }
 
+// waiting returns the peers that have not acknowledged a push.
 func (s *pushes) waiting(p *push) []overlay.NodeID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -338,45 +384,51 @@ func (s *pushes) waitsFor(p *push, id overlay.NodeID) bool {
 
 // send makes one attempt to deliver a push to the remaining peers. It uses a packet if the push
 // fits, and otherwise at most one stream per peer.
-func (s *pushes) send(p *push, b []byte) {
+func (s *pushes) send(p *push, encoded []byte) {
 	for _, to := range s.waiting(p) {
 		if !s.members.packetAddress(to).IsValid() {
 			continue
 		}
+
 		limit := s.members.maxPacket(to)
-		if len(b) <= limit {
-			s.members.send(to, withID(b, s.peerPushID(p.id, to)))
-			continue
-		}
-		if p.short != nil && len(p.short) <= limit && s.nodes.supportsShortPushes(to) {
+		switch {
+		case len(encoded) <= limit:
+			s.members.send(to, withID(encoded, s.peerPushID(p.id, to)))
+		case p.short != nil && len(p.short) <= limit && s.nodes.supportsShortPushes(to):
 			s.members.send(to, withID(p.short, s.peerPushID(p.id, to)))
-			continue
+		default:
+			s.startStream(to, p, encoded)
 		}
-		s.mu.Lock()
-		inProgress := p.streams[to]
-		p.streams[to] = true
-		s.mu.Unlock()
-		if inProgress {
-			continue
-		}
-		s.life.begin(func() {
-			s.sendStream(to, p, b)
-			s.mu.Lock()
-			defer s.mu.Unlock()
-			delete(p.streams, to)
-		})
 	}
 }
 
+// startStream runs sendStream in the background, unless it is already running for the peer.
+func (s *pushes) startStream(to overlay.NodeID, p *push, encoded []byte) {
+	s.mu.Lock()
+	inProgress := p.streams[to]
+	p.streams[to] = true
+	s.mu.Unlock()
+	if inProgress {
+		return
+	}
+
+	s.life.begin(func() {
+		s.sendStream(to, p, encoded)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		delete(p.streams, to)
+	})
+}
+
 // sendPackets sends a push over UDP to the remaining peers whose address is known.
-func (s *pushes) sendPackets(p *push, b []byte) {
+func (s *pushes) sendPackets(p *push, encoded []byte) {
 	for _, to := range s.waiting(p) {
-		s.members.send(to, withID(b, s.peerPushID(p.id, to)))
+		s.members.send(to, withID(encoded, s.peerPushID(p.id, to)))
 	}
 }
 
 // sendStream sends a push over a stream, which also carries the acknowledgement.
-func (s *pushes) sendStream(to overlay.NodeID, p *push, b []byte) {
+func (s *pushes) sendStream(to overlay.NodeID, p *push, encoded []byte) {
 	select {
 	case s.streams <- struct{}{}:
 		defer func() { <-s.streams }()
@@ -386,14 +438,16 @@ func (s *pushes) sendStream(to overlay.NodeID, p *push, b []byte) {
 	if !s.waitsFor(p, to) {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(s.life, streamTimeout)
 	defer cancel()
-	_ = s.members.withStream(ctx, to, exchangeDialTimeout, func(c net.Conn) error { // failures are retried
+	// Errors are ignored, because deliver retries until the push is acknowledged.
+	_ = s.members.withStream(ctx, to, exchangeDialTimeout, func(conn net.Conn) error {
 		id := s.peerPushID(p.id, to)
-		if !s.waitsFor(p, to) || sendBytes(c, withID(b, id)) != nil {
+		if !s.waitsFor(p, to) || sendBytes(conn, withID(encoded, id)) != nil {
 			return nil
 		}
-		if a, err := receive(c); err == nil && a.Kind == kindAck && a.ID == id {
+		if ack, err := receive(conn); err == nil && ack.Kind == kindAck && ack.ID == id {
 			s.acknowledge(to, id)
 		}
 		return nil
@@ -408,34 +462,39 @@ func (s *pushes) peerPushID(push uint64, to overlay.NodeID) uint64 {
 }
 
 // withID inserts an ID into an encoded frame that has none.
-func withID(b []byte, id uint64) []byte {
-	out := strconv.AppendUint(append(make([]byte, 0, len(b)+32), `{"id":`...), id, 10)
-	return append(append(out, ','), b[1:]...)
+func withID(encoded []byte, id uint64) []byte {
+	out := make([]byte, 0, len(encoded)+32)
+	out = append(out, `{"id":`...)
+	out = strconv.AppendUint(out, id, 10)
+	out = append(out, ',')
+	return append(out, encoded[1:]...) // without its opening brace
 }
 
 // acknowledge records a peer's acknowledgement, and reports whether the ID is a plausible one for
 // that peer.
-func (s *pushes) acknowledge(by overlay.NodeID, ackID uint64) bool {
-	id := s.peerPushID(ackID, by)
+func (s *pushes) acknowledge(peer overlay.NodeID, ackID uint64) bool {
+	id := s.peerPushID(ackID, peer)
+
 	s.mu.Lock()
-	known := s.last-id <= ackWindow
-	if p := s.pending[id]; p != nil && known {
-		if p.unacked[by] {
-			p.acked = time.Now()
+	plausible := s.lastID-id <= ackWindow
+	if p := s.pending[id]; p != nil && plausible {
+		if p.unacked[peer] {
+			p.lastAck = time.Now()
 		}
-		p.stopWaiting(by)
+		p.stopWaiting(peer)
 	}
 	s.mu.Unlock()
-	if known {
-		s.liveness.noteMissed(by, false)
-		s.backlog.markAnswered(by)
+
+	if plausible {
+		s.liveness.noteMissed(peer, false)
+		s.backlog.markAnswered(peer)
 	}
-	return known
+	return plausible
 }
 
 // Acknowledged returns a histogram of the time from Publish until all live peers had the change in
 // their kernels. Changes that were left to an exchange count as unfinished.
-func (s *pushes) Acknowledged() histogram.Counts { return s.took.Counts() }
+func (s *pushes) Acknowledged() histogram.Counts { return s.latencies.Counts() }
 
 // giveUp stops waiting for a suspended or removed node, and adds it to the backlog if it had
 // pending pushes.
@@ -455,12 +514,13 @@ func (p *push) stopWaiting(id overlay.NodeID) {
 	if p.unacked[id] {
 		delete(p.unacked, id)
 		if len(p.unacked) == 0 {
-			if p.took != nil {
-				p.took.Add(time.Since(p.begun))
+			if p.latencies != nil {
+				p.latencies.Add(time.Since(p.begun))
 			}
 			close(p.done)
 		}
 	}
+
 	for _, q := range p.merged {
 		q.stopWaiting(id)
 	}

@@ -32,12 +32,12 @@ func isRelayed(addr string) bool {
 // relayRouter is a memberlist transport that sends packets through the relay if they need it.
 type relayRouter struct {
 	memberlist.NodeAwareTransport
-	relay Relay
-	nated bool // this node is
+	relay     Relay
+	selfNATed bool
 }
 
 func (r relayRouter) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
-	if !r.nated && !isRelayed(to.Addr) {
+	if !r.selfNATed && !isRelayed(to.Addr) {
 		return r.NodeAwareTransport.WriteToAddress(b, to)
 	}
 	if r.relay == nil {
@@ -53,10 +53,11 @@ func (t *transport) dialRelayed(ctx context.Context, addr string, node overlay.N
 	if t.relay == nil {
 		return nil, errNoRelay
 	}
+
 	if node == "" {
 		at, _ := netip.ParseAddrPort(addr) // isRelayed has parsed it
-		for id, row := range t.trust().Nodes {
-			if row.Gossip.Addr() == at.Addr() {
+		for id, listed := range t.trust().Nodes {
+			if listed.Gossip.Addr() == at.Addr() {
 				node = id
 			}
 		}
@@ -64,30 +65,32 @@ func (t *transport) dialRelayed(ctx context.Context, addr string, node overlay.N
 	return t.relay.Dial(ctx, node)
 }
 
-// ReceiveRelayed processes a packet from the relay. It does not block or keep b.
-func (n *Node) ReceiveRelayed(from overlay.NodeID, b []byte) {
+// ReceiveRelayed processes a packet from the relay. It does not block or keep the slice.
+func (n *Node) ReceiveRelayed(from overlay.NodeID, packet []byte) {
 	t, ok := n.wire.(*transport)
-	if !ok || len(b) == 0 {
+	if !ok || len(packet) == 0 {
 		return
 	}
+
 	// memberlist replies to the address and name inside a packet, so this one is only for its logs.
 	source := net.UDPAddrFromAddrPort(netip.AddrPortFrom(overlay.RelayedAddr(from), 0))
 	select {
-	case t.packets <- &memberlist.Packet{Buf: slices.Clone(b), From: source, Timestamp: time.Now()}:
+	case t.packets <- &memberlist.Packet{Buf: slices.Clone(packet), From: source, Timestamp: time.Now()}:
 	default: // memberlist is behind
 	}
 }
 
 // AcceptRelayed authenticates and serves a stream from the relay, and takes ownership of it.
-func (n *Node) AcceptRelayed(c net.Conn) {
+func (n *Node) AcceptRelayed(conn net.Conn) {
 	t, ok := n.wire.(*transport)
-	from := source(c.RemoteAddr())
+	from := sourcePrefix(conn.RemoteAddr())
 	if !ok || t.handshakes.acquire(from) == nil {
-		c.Close()
+		conn.Close()
 		return
 	}
 	defer t.handshakes.release(from)
-	t.handshake(&firstByteConn{Conn: c})
+
+	t.handshake(&firstByteConn{Conn: conn})
 }
 
 // claimedAddr returns the data-path address that a record claims, or the zero value. A NATed node

@@ -31,14 +31,14 @@ type revisions struct {
 	applied uint64       // the revision that the kernel has
 	acks    []pendingAck // acknowledgements waiting for the kernel
 
-	signaled   uint64 // the revision of the last signal
-	signaledAt time.Time
-	timed      uint64 // the oldest signaled revision that is not applied yet, or 0
-	timedAt    time.Time
-	took       time.Duration // how long the last signal took to apply
-	backoff    time.Time     // no signal is sent before this
-	delayed    *time.Timer   // sends the next signal; nil if none is due
-	due        time.Time     // when delayed fires
+	signaled      uint64 // the revision of the last signal
+	signaledAt    time.Time
+	measured      uint64 // the oldest signaled revision that is not applied yet, or 0
+	measuredSince time.Time
+	lastApplyTime time.Duration // of the last measured signal
+	backoffUntil  time.Time     // no signal is sent before this
+	delayed       *time.Timer   // sends the next signal; nil if none is due
+	delayedUntil  time.Time     // when delayed fires
 }
 
 // pendingAck is an acknowledgement to send once the kernel has applied the revision.
@@ -65,24 +65,28 @@ func (r *revisions) Revision() uint64 {
 // Applied reports that this node's kernel is up to date with a revision, which releases the pending
 // acknowledgements. A sender that has all acknowledgements therefore knows that traffic can flow.
 func (r *revisions) Applied(revision uint64) {
-	longest := r.interval()
+	maxBackoff := r.interval()
 	r.mu.Lock()
 	r.applied = max(r.applied, revision)
-	if r.timed != 0 && r.timed <= r.applied {
-		took := time.Since(r.timedAt)
-		r.backoff = time.Now().Add(min(backoffFactor*(min(took, r.took)-slowApply), longest))
-		r.timed, r.took = 0, took
+	if r.measured != 0 && r.measured <= r.applied {
+		took := time.Since(r.measuredSince)
+		excess := min(took, r.lastApplyTime) - slowApply
+		r.backoffUntil = time.Now().Add(min(backoffFactor*excess, maxBackoff))
+		r.measured = 0
+		r.lastApplyTime = took
 	}
-	var due []func()
-	r.acks = slices.DeleteFunc(r.acks, func(o pendingAck) bool {
-		if o.revision > r.applied {
+
+	var ready []func()
+	r.acks = slices.DeleteFunc(r.acks, func(ack pendingAck) bool {
+		if ack.revision > r.applied {
 			return false
 		}
-		due = append(due, o.send)
+		ready = append(ready, ack.send)
 		return true
 	})
 	r.mu.Unlock()
-	for _, send := range due {
+
+	for _, send := range ready {
 		send()
 	}
 }
@@ -90,16 +94,17 @@ func (r *revisions) Applied(revision uint64) {
 // whenApplied calls send once the kernel has applied the current revision.
 func (r *revisions) whenApplied(send func()) {
 	r.mu.Lock()
-	if r.applied < r.newest {
-		if len(r.acks) < maxPendingAcks {
-			r.acks = append(r.acks, pendingAck{r.newest, send})
-		} // otherwise the sender retries
-		r.signalAt(time.Now())
+	if r.applied >= r.newest {
 		r.mu.Unlock()
+		send()
 		return
 	}
-	r.mu.Unlock()
-	send()
+	defer r.mu.Unlock()
+
+	if len(r.acks) < maxPendingAcks { // otherwise the sender retries
+		r.acks = append(r.acks, pendingAck{revision: r.newest, send: send})
+	}
+	r.signalAt(time.Now())
 }
 
 // markChanged increments the revision and signals the change. The caller must still hold the lock
@@ -118,42 +123,52 @@ func (r *revisions) markChanged() {
 func (r *revisions) Postpone() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !time.Now().Before(r.backoff) {
+	if !time.Now().Before(r.backoffUntil) {
 		return false
 	}
+
 	r.newest++
-	r.signalAt(r.backoff)
+	r.signalAt(r.backoffUntil)
 	return true
 }
 
 // signalAt signals the changes so far at the given time or when the backoff ends, whichever is
 // later, unless an earlier signal is due. The caller must hold mu.
 func (r *revisions) signalAt(at time.Time) {
-	if at.Before(r.backoff) {
-		at = r.backoff
+	if at.Before(r.backoffUntil) {
+		at = r.backoffUntil
 	}
-	if r.signaled == r.newest || r.delayed != nil && !r.due.After(at) {
+	earlierIsDue := r.delayed != nil && !r.delayedUntil.After(at)
+	if r.signaled == r.newest || earlierIsDue {
 		return
 	}
+
 	if r.delayed != nil {
 		r.delayed.Stop()
+		r.delayed = nil
 	}
-	if r.delayed = nil; at.After(time.Now()) {
-		var t *time.Timer
-		t = time.AfterFunc(time.Until(at), func() {
-			r.mu.Lock()
-			defer r.mu.Unlock()
-			if r.delayed == t {
-				r.delayed = nil
-				r.signalAt(time.Now())
-			}
-		})
-		r.delayed, r.due = t, at
+	if at.After(time.Now()) {
+		r.delaySignal(at)
 		return
 	}
+
 	r.signaled, r.signaledAt = r.newest, time.Now()
-	if r.timed == 0 && r.applied < r.newest {
-		r.timed, r.timedAt = r.newest, r.signaledAt
+	if r.measured == 0 && r.applied < r.newest {
+		r.measured, r.measuredSince = r.newest, r.signaledAt
 	}
 	r.changed.Send()
+}
+
+// delaySignal starts the timer for the next signal. The caller must hold mu.
+func (r *revisions) delaySignal(until time.Time) {
+	var timer *time.Timer
+	timer = time.AfterFunc(time.Until(until), func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if r.delayed == timer { // otherwise it was replaced as it fired
+			r.delayed = nil
+			r.signalAt(time.Now())
+		}
+	})
+	r.delayed, r.delayedUntil = timer, until
 }

@@ -21,28 +21,28 @@ const (
 type roundTrips struct {
 	nodes *directory
 
-	mu   sync.Mutex
-	last map[overlay.NodeID]time.Duration
+	mu     sync.Mutex
+	latest map[overlay.NodeID]time.Duration
 }
 
 func newRoundTrips(nodes *directory) *roundTrips {
-	return &roundTrips{nodes: nodes, last: map[overlay.NodeID]time.Duration{}}
+	return &roundTrips{nodes: nodes, latest: map[overlay.NodeID]time.Duration{}}
 }
 
 // note records the round-trip time of a stream to or from a peer.
-func (r *roundTrips) note(id overlay.NodeID, c net.Conn) {
-	rtt := tcpconn.RoundTrip(c)
+func (r *roundTrips) note(id overlay.NodeID, conn net.Conn) {
+	rtt := tcpconn.RoundTrip(conn)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if rtt > 0 && !r.nodes.isRemoved(id) {
-		r.last[id] = min(rtt, maxRoundTrip)
+		r.latest[id] = min(rtt, maxRoundTrip)
 	}
 }
 
 // to returns the round-trip time to a peer. If it is not known yet, it returns the longest one.
 func (r *roundTrips) to(id overlay.NodeID) time.Duration {
 	r.mu.Lock()
-	rtt, known := r.last[id]
+	rtt, known := r.latest[id]
 	r.mu.Unlock()
 	if !known {
 		return r.longest()
@@ -53,7 +53,7 @@ func (r *roundTrips) to(id overlay.NodeID) time.Duration {
 func (r *roundTrips) longest() (rtt time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, d := range r.last {
+	for _, d := range r.latest {
 		rtt = max(rtt, d)
 	}
 	return rtt
@@ -63,7 +63,7 @@ func (r *roundTrips) longest() (rtt time.Duration) {
 func (r *roundTrips) forget(id overlay.NodeID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	delete(r.last, id)
+	delete(r.latest, id)
 }
 
 // RoundTrip returns the longest round-trip time to any peer, or 0 if none is known.

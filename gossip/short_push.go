@@ -23,6 +23,7 @@ func shortPush(network overlay.NetworkID, b batch, trust overlay.Trust) []byte {
 	if len(b.Records) != 1 || !bytes.Equal(b.Leases[0].Sig, sig) {
 		return nil
 	}
+
 	b.Leases = []overlay.Signed{{Sig: sig[:leaseRefSize]}}
 	packet, err := json.Marshal(pushFrame(network, b))
 	if err != nil || len(packet) > maxPushPacket {
@@ -39,11 +40,12 @@ func fillLeases(parts []part, trust overlay.Trust) bool {
 			if len(b.Leases) != 1 || len(b.Leases[0].Sig) != leaseRefSize {
 				continue
 			}
-			known := trust.Leases[p.Network][b.Owner]
-			if !bytes.HasPrefix(known.Sig, b.Leases[0].Sig) {
+
+			lease := trust.Leases[p.Network][b.Owner]
+			if !bytes.HasPrefix(lease.Sig, b.Leases[0].Sig) {
 				return false
 			}
-			b.Leases[0] = known
+			b.Leases[0] = lease
 		}
 	}
 	return true

@@ -183,7 +183,7 @@ func (p *peer) mark(of overlay.NodeID) overlay.Version {
 func (p *peer) lastPush(to overlay.NodeID) uint64 {
 	p.pushes.mu.Lock()
 	defer p.pushes.mu.Unlock()
-	return p.peerPushID(p.last, to)
+	return p.peerPushID(p.lastID, to)
 }
 
 // stop stops all nodes. It then advances virtual time, because some of memberlist's goroutines exit

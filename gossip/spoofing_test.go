@@ -44,7 +44,7 @@ func newScenario(t *testing.T) *scenario {
 
 // packet delivers a frame over UDP, where the sender is not authenticated.
 func (s *scenario) packet(f frame) {
-	f.V = version
+	f.V = frameVersion
 	b, err := json.Marshal(f)
 	if err != nil {
 		s.t.Fatal(err)

@@ -63,25 +63,25 @@ type stream struct {
 // transport implements wire. It carries memberlist's packets over UDP, and its streams and the
 // exchanges over TLS on the same port.
 type transport struct {
-	udp        *net.UDPConn
-	writing    sync.RWMutex // held exclusively while a socket option of udp is changed
-	tcp        *net.TCPListener
-	advertise  netip.AddrPort
-	server     *handshake.Queue
-	client     func(overlay.NodeID, ...string) *tls.Config
-	peer       func(tls.ConnectionState) (overlay.NodeID, error)
-	trust      func() overlay.Trust
-	relay      Relay
-	log        *slog.Logger
-	packets    chan *memberlist.Packet
-	streams    chan net.Conn
-	syncs      chan stream
-	handshakes *connLimiter[netip.Prefix]   // unauthenticated connections
-	members    *connLimiter[overlay.NodeID] // open memberlist streams
-	refusals   logLimiter
-	closed     chan struct{}
-	once       sync.Once
-	running    sync.WaitGroup
+	udp               *net.UDPConn
+	udpOptionMu       sync.RWMutex // held exclusively while a socket option of udp is changed
+	tcp               *net.TCPListener
+	advertise         netip.AddrPort
+	server            *handshake.Queue
+	client            func(overlay.NodeID, ...string) *tls.Config
+	peer              func(tls.ConnectionState) (overlay.NodeID, error)
+	trust             func() overlay.Trust
+	relay             Relay
+	log               *slog.Logger
+	packets           chan *memberlist.Packet
+	memberlistStreams chan net.Conn
+	exchanges         chan stream
+	handshakes        *connLimiter[netip.Prefix]   // unauthenticated connections
+	memberlistLimiter *connLimiter[overlay.NodeID] // open memberlist streams
+	refusals          logLimiter
+	closed            chan struct{}
+	closeOnce         sync.Once
+	running           sync.WaitGroup
 }
 
 // listen opens the TCP and UDP sockets of the gossip port.
@@ -91,6 +91,7 @@ func listen(c Config) (*transport, error) {
 	if err != nil {
 		return nil, portError("tcp", bind, err)
 	}
+
 	bind = netip.AddrPortFrom(bind.Addr(), uint16(tcp.Addr().(*net.TCPAddr).Port))
 	udp, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(bind))
 	if err != nil {
@@ -99,44 +100,56 @@ func listen(c Config) (*transport, error) {
 	}
 	// The kernel caps this. The default size works too, but drops more packets in bursts.
 	_ = udp.SetReadBuffer(2 << 20)
+
 	if advertise.Port() == 0 {
 		advertise = netip.AddrPortFrom(advertise.Addr(), bind.Port())
 	}
+
 	t := &transport{
-		udp: udp, tcp: tcp, advertise: advertise, server: handshake.NewQueue(c.Server(alpnGossip, alpnSync)),
-		client: c.Client, peer: c.Peer, trust: c.Trust, relay: c.Relay, log: c.Log,
-		packets: make(chan *memberlist.Packet, 1024), streams: make(chan net.Conn),
-		syncs:      make(chan stream),
-		handshakes: newConnLimiter[netip.Prefix](maxHandshakes, maxHandshakesPerSource),
-		members:    newConnLimiter[overlay.NodeID](maxMemberlistStreams, maxMemberlistStreamsPerPeer),
-		closed:     make(chan struct{}),
+		udp:               udp,
+		tcp:               tcp,
+		advertise:         advertise,
+		server:            handshake.NewQueue(c.Server(alpnGossip, alpnSync)),
+		client:            c.Client,
+		peer:              c.Peer,
+		trust:             c.Trust,
+		relay:             c.Relay,
+		log:               c.Log,
+		packets:           make(chan *memberlist.Packet, 1024),
+		memberlistStreams: make(chan net.Conn),
+		exchanges:         make(chan stream),
+		handshakes:        newConnLimiter[netip.Prefix](maxHandshakes, maxHandshakesPerSource),
+		memberlistLimiter: newConnLimiter[overlay.NodeID](maxMemberlistStreams, maxMemberlistStreamsPerPeer),
+		closed:            make(chan struct{}),
 	}
+
 	t.running.Go(t.readPackets)
 	t.running.Go(t.accept)
 	return t, nil
 }
 
-func portError(proto string, a netip.AddrPort, err error) error {
+func portError(proto string, addr netip.AddrPort, err error) error {
 	return overlay.Errorf(overlay.InUse,
-		"failed to listen on gossip port %d/%s: %w; stop the process that uses it (see `ss -lpn sport = :%d`), or set gossip-port", a.Port(), proto, err, a.Port())
+		"failed to listen on gossip port %d/%s: %w; stop the process that uses it (see `ss -lpn sport = :%d`), or set gossip-port",
+		addr.Port(), proto, err, addr.Port())
 }
 
+// readPackets passes UDP packets to memberlist until the socket is closed.
 func (t *transport) readPackets() {
 	buf := make([]byte, maxPacket)
 	for {
 		n, from, err := t.udp.ReadFromUDP(buf)
+		if errors.Is(err, net.ErrClosed) {
+			return
+		}
 		if err != nil {
-			if errors.Is(err, net.ErrClosed) {
-				return
-			}
 			continue // an ICMP error from an earlier send
 		}
 		if n == 0 {
 			continue
 		}
-		p := &memberlist.Packet{
-			Buf: append([]byte(nil), buf[:n]...), From: from, Timestamp: time.Now(),
-		}
+
+		p := &memberlist.Packet{Buf: append([]byte(nil), buf[:n]...), From: from, Timestamp: time.Now()}
 		select {
 		case t.packets <- p:
 		case <-t.closed:
@@ -149,7 +162,7 @@ func (t *transport) readPackets() {
 // accept runs the handshakes concurrently, so that an idle client delays no one else.
 func (t *transport) accept() {
 	for {
-		c, err := t.tcp.AcceptTCP()
+		conn, err := t.tcp.AcceptTCP()
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
@@ -157,27 +170,27 @@ func (t *transport) accept() {
 			t.log.Warn("failed to accept a gossip connection", "err", err)
 			continue
 		}
-		from := source(c.RemoteAddr())
+
+		from := sourcePrefix(conn.RemoteAddr())
 		if t.handshakes.acquire(from) == nil {
-			c.Close()
+			conn.Close()
 			if t.refusals.allow(from.String()) {
-				t.log.Warn(
-					"rejecting gossip connections: too many pending handshakes",
-					"from", from, "most", maxHandshakesPerSource, "most-of-all", maxHandshakes,
-				)
+				t.log.Warn("rejecting gossip connections: too many pending handshakes",
+					"from", from, "limit-per-source", maxHandshakesPerSource, "limit-total", maxHandshakes)
 			}
 			continue
 		}
+
 		t.running.Go(func() {
 			defer t.handshakes.release(from)
-			t.handshake(&firstByteConn{Conn: c})
+			t.handshake(&firstByteConn{Conn: conn})
 		})
 	}
 }
 
-// source returns the key by which connections are counted. One IPv6 host may have a whole /64.
-func source(a net.Addr) netip.Prefix {
-	ip := a.(*net.TCPAddr).AddrPort().Addr().Unmap()
+// sourcePrefix returns the key by which connections are counted. One IPv6 host may have a whole /64.
+func sourcePrefix(addr net.Addr) netip.Prefix {
+	ip := addr.(*net.TCPAddr).AddrPort().Addr().Unmap()
 	bits := 64
 	if ip.Is4() || overlay.IsRelayedAddr(ip) {
 		bits = ip.BitLen()
@@ -193,23 +206,26 @@ type firstByteConn struct {
 }
 
 // NetConn returns the underlying connection.
-func (o *firstByteConn) NetConn() net.Conn { return o.Conn }
+func (c *firstByteConn) NetConn() net.Conn { return c.Conn }
 
-func (o *firstByteConn) Read(b []byte) (int, error) {
-	n, err := o.Conn.Read(b)
-	if n > 0 && !o.received {
-		o.received = true
-		_ = o.SetReadDeadline(time.Time{})
+func (c *firstByteConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if n > 0 && !c.received {
+		c.received = true
+		_ = c.SetReadDeadline(time.Time{})
 	}
 	return n, err
 }
 
-func (t *transport) handshake(c net.Conn) {
+// handshake authenticates an incoming connection and passes it on, or closes it.
+func (t *transport) handshake(conn net.Conn) {
 	ctx, cancel := context.WithTimeout(context.Background(), handshakeTimeout)
 	defer cancel()
-	stop := context.AfterFunc(ctx, func() { c.Close() })
+	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
-	_ = c.SetReadDeadline(time.Now().Add(firstByteTimeout))
+	_ = conn.SetReadDeadline(time.Now().Add(firstByteTimeout))
+
+	// Shutdown must not wait for the handshake to time out.
 	go func() {
 		select {
 		case <-t.closed:
@@ -217,15 +233,18 @@ func (t *transport) handshake(c net.Conn) {
 		case <-ctx.Done():
 		}
 	}()
-	tc, err := t.server.Accept(ctx, c)
+
+	tlsConn, err := t.server.Accept(ctx, conn)
 	if err != nil {
-		journal.Refused(t.log, source(c.RemoteAddr()).Addr(), err)
-		c.Close()
+		journal.Refused(t.log, sourcePrefix(conn.RemoteAddr()).Addr(), err)
+		conn.Close()
 		return
 	}
-	peer, err := t.peer(tc.ConnectionState())
-	if err != nil || !t.dispatch(ctx, stream{tc, peer}, tc.ConnectionState().NegotiatedProtocol) {
-		c.Close()
+
+	state := tlsConn.ConnectionState()
+	peer, err := t.peer(state)
+	if err != nil || !t.dispatch(ctx, stream{Conn: tlsConn, peer: peer}, state.NegotiatedProtocol) {
+		conn.Close()
 	}
 }
 
@@ -233,21 +252,24 @@ func (t *transport) handshake(c net.Conn) {
 func (t *transport) dispatch(ctx context.Context, s stream, alpn string) (taken bool) {
 	switch alpn {
 	case alpnGossip:
-		if t.members.acquire(s.peer) == nil {
+		if t.memberlistLimiter.acquire(s.peer) == nil {
 			return false
 		}
 		m := &memberStream{
-			stream: s, left: maxMemberlistBytes, end: sync.OnceFunc(func() { t.members.release(s.peer) }),
+			stream:      s,
+			remaining:   maxMemberlistBytes,
+			releaseSlot: sync.OnceFunc(func() { t.memberlistLimiter.release(s.peer) }),
 		}
+
 		select {
-		case t.streams <- m:
+		case t.memberlistStreams <- m:
 			return true
 		case <-ctx.Done():
-			m.end()
+			m.releaseSlot()
 		}
 	case alpnSync:
 		select {
-		case t.syncs <- s:
+		case t.exchanges <- s:
 			return true
 		case <-ctx.Done():
 		}
@@ -258,21 +280,22 @@ func (t *transport) dispatch(ctx context.Context, s stream, alpn string) (taken 
 // memberStream limits how much memberlist reads from a stream, and frees its slot on Close.
 type memberStream struct {
 	stream
-	left int // bytes that may still be read
-	end  func()
+	remaining   int // bytes that may still be read
+	releaseSlot func()
 }
 
 func (m *memberStream) Read(b []byte) (int, error) {
-	if m.left == 0 {
-		return 0, overlay.Errorf(overlay.Invalid, "node %s sent a member list of more than %d bytes", m.peer.Short(), maxMemberlistBytes)
+	if m.remaining == 0 {
+		return 0, overlay.Errorf(overlay.Invalid,
+			"node %s sent a member list of more than %d bytes", m.peer.Short(), maxMemberlistBytes)
 	}
-	n, err := m.stream.Read(b[:min(len(b), m.left)])
-	m.left -= n
+	n, err := m.stream.Read(b[:min(len(b), m.remaining)])
+	m.remaining -= n
 	return n, err
 }
 
 func (m *memberStream) Close() error {
-	m.end()
+	m.releaseSlot()
 	return m.stream.Close()
 }
 
@@ -287,8 +310,8 @@ func (t *transport) WriteTo(b []byte, addr string) (time.Time, error) {
 	if err != nil {
 		return time.Time{}, fmt.Errorf("invalid gossip address %q: %w", addr, err)
 	}
-	t.writing.RLock()
-	defer t.writing.RUnlock()
+	t.udpOptionMu.RLock()
+	defer t.udpOptionMu.RUnlock()
 	_, err = t.udp.WriteToUDPAddrPort(b, to)
 	return time.Now(), err
 }
@@ -316,12 +339,13 @@ func (t *transport) dial(
 	if err != nil {
 		return nil, err
 	}
-	c := tls.Client(raw, t.client(node, alpn))
-	if err := c.HandshakeContext(ctx); err != nil {
+
+	conn := tls.Client(raw, t.client(node, alpn))
+	if err := conn.HandshakeContext(ctx); err != nil {
 		raw.Close()
 		return nil, err
 	}
-	return c, nil
+	return conn, nil
 }
 
 // connect opens a TCP connection, or a relayed stream to a NATed node. A failure of the latter does
@@ -330,25 +354,25 @@ func (t *transport) connect(ctx context.Context, addr string, node overlay.NodeI
 	if isRelayed(addr) {
 		return t.dialRelayed(ctx, addr, node)
 	}
-	c, err := tcpconn.Connect(ctx, addr)
+	conn, err := tcpconn.Connect(ctx, addr)
 	if err != nil {
 		return nil, classifyConnect(err)
 	}
-	return c, nil
+	return conn, nil
 }
 
 // Advertised implements wire.
 func (t *transport) Advertised() netip.AddrPort { return t.advertise }
 
 // Exchanges implements wire.
-func (t *transport) Exchanges() <-chan stream { return t.syncs }
+func (t *transport) Exchanges() <-chan stream { return t.exchanges }
 
 // StreamCh implements memberlist.Transport.
-func (t *transport) StreamCh() <-chan net.Conn { return t.streams }
+func (t *transport) StreamCh() <-chan net.Conn { return t.memberlistStreams }
 
 // Shutdown implements memberlist.Transport. It is harmless to repeat.
 func (t *transport) Shutdown() error {
-	t.once.Do(func() {
+	t.closeOnce.Do(func() {
 		close(t.closed)
 		t.tcp.Close()
 		t.udp.Close()

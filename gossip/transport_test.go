@@ -66,7 +66,7 @@ func TestSource(t *testing.T) {
 		"192.0.2.7": "192.0.2.7/32", "::ffff:192.0.2.7": "192.0.2.7/32", "2001:db8::1:2:3:4": "2001:db8::/64", "fe80::1%eth0": "fe80::/64",
 	} {
 		a := net.TCPAddrFromAddrPort(netip.AddrPortFrom(netip.MustParseAddr(addr), 1))
-		if got := source(a).String(); got != want {
+		if got := sourcePrefix(a).String(); got != want {
 			t.Errorf("%s counts as %s, want %s", addr, got, want)
 		}
 	}
@@ -79,7 +79,7 @@ func TestMemberlistStreamLimits(t *testing.T) {
 	local, remote := net.Pipe()
 	defer local.Close()
 	go func() { _, _ = io.Copy(remote, zeros{}) }() // exits when local is closed
-	m := &memberStream{stream: stream{local, nodeA}, left: maxMemberlistBytes, end: func() {}}
+	m := &memberStream{stream: stream{local, nodeA}, remaining: maxMemberlistBytes, releaseSlot: func() {}}
 	if n, err := io.Copy(io.Discard, m); n != maxMemberlistBytes || err == nil || !strings.Contains(err.Error(), "node "+nodeA.Short()) || !strings.Contains(err.Error(), "2097152") {
 		t.Errorf("after %d bytes: %v", n, err)
 	}
@@ -93,17 +93,17 @@ func TestMemberlistStreamLimits(t *testing.T) {
 		open = append(open, c)
 	}
 	waitUntil(t, "all are served", func() bool { // polling with acquire could take a stream's slot
-		w.members.mu.Lock()
-		defer w.members.mu.Unlock()
-		return w.members.total == maxMemberlistStreamsPerPeer
+		w.memberlistLimiter.mu.Lock()
+		defer w.memberlistLimiter.mu.Unlock()
+		return w.memberlistLimiter.total == maxMemberlistStreamsPerPeer
 	})
-	if w.members.acquire(nodeA) != nil {
+	if w.memberlistLimiter.acquire(nodeA) != nil {
 		t.Fatal("a stream beyond the limit was admitted")
 	}
 	for _, c := range open {
 		c.Close()
 	}
-	waitUntil(t, "there is room again", func() bool { return w.members.acquire(nodeA) != nil && !release(w.members, nodeA) })
+	waitUntil(t, "there is room again", func() bool { return w.memberlistLimiter.acquire(nodeA) != nil && !release(w.memberlistLimiter, nodeA) })
 }
 
 // release frees the slot that a check has taken, and returns false.

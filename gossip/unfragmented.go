@@ -14,7 +14,8 @@ const unfragmented = "unfragmented"
 
 // sendUnfragmented sends a packet that neither this host nor a router may fragment.
 func (m *membership) sendUnfragmented(at netip.AddrPort, b []byte) {
-	_ = m.list.SendToAddress(memberlist.Address{Addr: hostPort(at), Name: unfragmented}, b) // like a loss
+	to := memberlist.Address{Addr: hostPort(at), Name: unfragmented}
+	_ = m.list.SendToAddress(to, b) // an error counts as a lost packet
 }
 
 // WriteUnfragmented implements wire. It uses the gossip socket, so that the packet takes the same
@@ -28,24 +29,38 @@ func (t *transport) WriteUnfragmented(b []byte, addr string) (sent time.Time, er
 	if err != nil {
 		return sent, err
 	}
+
 	level, option, probe := unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_PROBE
 	if to.Addr().Is6() {
 		level, option, probe = unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, unix.IPV6_PMTUDISC_PROBE
 	}
-	t.writing.Lock()
-	defer t.writing.Unlock()
-	if closed := raw.Control(func(fd uintptr) {
-		var before int
-		if before, err = unix.GetsockoptInt(int(fd), level, option); err != nil {
-			return
-		}
-		if err = unix.SetsockoptInt(int(fd), level, option, probe); err != nil {
-			return
-		}
-		_, err = t.udp.WriteToUDPAddrPort(b, to)
-		_ = unix.SetsockoptInt(int(fd), level, option, before) // the same call has just succeeded
-	}); closed != nil {
-		return sent, closed
+
+	// The option applies to the whole socket, so no other packet may be sent until it is restored.
+	t.udpOptionMu.Lock()
+	defer t.udpOptionMu.Unlock()
+	controlErr := raw.Control(func(fd uintptr) {
+		err = withSocketOption(int(fd), level, option, probe, func() error {
+			_, err := t.udp.WriteToUDPAddrPort(b, to)
+			return err
+		})
+	})
+	if controlErr != nil {
+		return sent, controlErr
 	}
 	return time.Now(), err
+}
+
+// withSocketOption calls do with an integer socket option set to value, and then restores it.
+func withSocketOption(fd, level, option, value int, do func() error) error {
+	previous, err := unix.GetsockoptInt(fd, level, option)
+	if err != nil {
+		return err
+	}
+	if err := unix.SetsockoptInt(fd, level, option, value); err != nil {
+		return err
+	}
+
+	err = do()
+	_ = unix.SetsockoptInt(fd, level, option, previous) // the same call has just succeeded
+	return err
 }

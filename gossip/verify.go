@@ -30,55 +30,61 @@ type verifiedLease struct {
 }
 
 // lease is Trust.CheckLease with a cache.
-func (c *verifier) lease(trust overlay.Trust, s overlay.Signed) verifiedLease {
-	c.mu.Lock()
-	l, known := c.verified[string(s.Sig)]
-	c.mu.Unlock()
-	if known && l.signed.Key == s.Key && bytes.Equal(l.signed.Body, s.Body) &&
-		trust.Signs(s) && trust.Place == l.Place && !trust.Removed[l.Node] {
-		return l
+func (v *verifier) lease(trust overlay.Trust, signed overlay.Signed) verifiedLease {
+	v.mu.Lock()
+	lease, cached := v.verified[string(signed.Sig)]
+	v.mu.Unlock()
+	isSame := cached && lease.signed.Key == signed.Key && bytes.Equal(lease.signed.Body, signed.Body)
+	stillTrusted := isSame && trust.Signs(signed) && trust.Place == lease.Place && !trust.Removed[lease.Node]
+	if stillTrusted {
+		return lease
 	}
-	l.signed = s
-	if l.Lease, l.err = trust.CheckLease(s); l.err != nil {
-		return l
+
+	lease.signed = signed
+	lease.Lease, lease.err = trust.CheckLease(signed)
+	if lease.err != nil {
+		return lease
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.verified == nil || len(c.verified) >= leaseCacheSize {
-		c.verified = map[string]verifiedLease{}
+
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.verified == nil || len(v.verified) >= leaseCacheSize {
+		v.verified = map[string]verifiedLease{}
 	}
-	c.verified[string(s.Sig)] = l
-	return l
+	v.verified[string(signed.Sig)] = lease
+	return lease
 }
 
 // dropNetwork removes a network's leases from the cache.
-func (c *verifier) dropNetwork(id overlay.NetworkID) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	maps.DeleteFunc(c.verified, func(_ string, l verifiedLease) bool { return l.Network == id })
+func (v *verifier) dropNetwork(id overlay.NetworkID) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	maps.DeleteFunc(v.verified, func(_ string, l verifiedLease) bool { return l.Network == id })
 }
 
 // records verifies the records of a batch against their leases, on all CPUs. The claims and errors
 // are in the order of the records.
-func (c *verifier) records(trust overlay.Trust, b batch) ([]overlay.Claim, []error) {
+func (v *verifier) records(trust overlay.Trust, b batch) ([]overlay.Claim, []error) {
 	leases := map[int]verifiedLease{}
 	for i, s := range b.Leases {
-		leases[i] = c.lease(trust, s)
+		leases[i] = v.lease(trust, s)
 	}
+
 	claims, errs := make([]overlay.Claim, len(b.Records)), make([]error, len(b.Records))
 	inChunks(len(b.Records), func(i, end int) {
 		for i < end {
-			l, ok := leases[b.Records[i].Lease]
+			lease, ok := leases[b.Records[i].Lease]
 			if !ok {
-				l.err = overlay.Errorf(overlay.Invalid, "record: missing lease")
+				lease.err = overlay.Errorf(overlay.Invalid, "record: missing lease")
 			}
-			if l.err != nil {
-				errs[i] = l.err
+			if lease.err != nil {
+				errs[i] = lease.err
 				i++
 				continue
 			}
+
 			run := leadingWithSameLease(b.Records[i:end])
-			verified, failures := trust.CheckRecordsUnder(run, l.signed, l.Lease)
+			verified, failures := trust.CheckRecordsUnder(run, lease.signed, lease.Lease)
 			copy(claims[i:], verified)
 			i += copy(errs[i:], failures)
 		}
@@ -103,10 +109,14 @@ func inChunks(n int, work func(from, to int)) {
 		work(0, n)
 		return
 	}
+
 	var g errgroup.Group
 	g.SetLimit(runtime.GOMAXPROCS(0))
 	for from := 0; from < n; from += chunkSize {
-		g.Go(func() error { work(from, min(n, from+chunkSize)); return nil })
+		g.Go(func() error {
+			work(from, min(n, from+chunkSize))
+			return nil
+		})
 	}
 	_ = g.Wait()
 }

@@ -43,13 +43,13 @@ func TestCachedLeaseIsRevalidated(t *testing.T) {
 
 func TestLeasesOfDroppedNetworkLeaveTheCache(t *testing.T) {
 	r := newRecords(Config{Self: nodeA}, nil, nil, nil)
-	l := r.check.lease(trust(t), lease(t, nodeB))
+	l := r.verifier.lease(trust(t), lease(t, nodeB))
 	r.SetParticipants(map[overlay.NetworkID][]overlay.NodeID{l.Network: {nodeA, nodeB}, "other": {nodeA}}, nil)
 	r.SetParticipants(map[overlay.NetworkID][]overlay.NodeID{l.Network: {nodeA, nodeB}}, nil)
-	if len(r.check.verified) != 1 {
+	if len(r.verifier.verified) != 1 {
 		t.Fatalf("the lease of a followed network is not cached: %v", l.err)
 	}
-	if r.SetParticipants(nil, nil); len(r.check.verified) != 0 {
+	if r.SetParticipants(nil, nil); len(r.verifier.verified) != 0 {
 		t.Error("the lease is still cached after its network was dropped")
 	}
 }

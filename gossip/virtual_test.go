@@ -549,7 +549,7 @@ func TestSpoofedAcknowledgement(t *testing.T) {
 		a, spoofer, partitioned := w.peers[0], w.peers[1], w.peers[2]
 		w.lan.partition(func(from, to overlay.NodeID) bool { return from == partitioned.Self || to == partitioned.Self })
 		time.AfterFunc(10*time.Millisecond, func() {
-			a.handlePacket(frame{V: version, Kind: kindAck, From: partitioned.Self, ID: a.lastPush(spoofer.Self)})
+			a.handlePacket(frame{V: frameVersion, Kind: kindAck, From: partitioned.Self, ID: a.lastPush(spoofer.Self)})
 		})
 		if unacked := a.attach(0); !slices.Equal(unacked, []overlay.NodeID{partitioned.Self}) {
 			t.Errorf("unacknowledged by %v, want the partitioned node", unacked)

@@ -1,0 +1,143 @@
+package gossip
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+const (
+	maxSyncExchanges = 8 // concurrent exchanges in one Sync
+	addressWait      = 500 * time.Millisecond
+)
+
+// Sync exchanges digests with all participants of a network and fetches the missing records. Each
+// peer learns that this node is a participant before it responds, and pushes to it from then on.
+// Sync fails if a live peer does not respond. It also fails if no peer does, because the endpoints
+// of dead nodes would then be unknown. In a large cluster, the next attempt asks only the peers that
+// are left.
+func (n *Node) Sync(ctx context.Context, network overlay.NetworkID, lease overlay.Signed) error {
+	since := n.records.beginSync(network, lease, n.backlog.now)
+	lease = n.Trust().CurrentLease(lease, network, n.Self)
+
+	var peers []overlay.NodeID
+	audience := n.records.audience(network)
+	for id := range audience {
+		if !n.liveness.isSuspended(id) {
+			peers = append(peers, id)
+		}
+	}
+
+	leases := []part{{Network: network, Lease: &lease}}
+	answered, err := n.exchangeAll(ctx, peers, since, leases, n.isGone)
+	if err != nil {
+		return err
+	}
+	if answered == 0 && len(audience) > 0 {
+		return overlay.Errorf(overlay.Unavailable,
+			"cannot sync endpoint records: none of the %d peers is reachable", len(audience))
+	}
+
+	n.records.endSync(network)
+	return nil
+}
+
+// isGone reports whether a node is removed, or dead according to memberlist.
+func (n *Node) isGone(id overlay.NodeID) bool {
+	return n.directory.isRemoved(id) || n.liveness.isDead(id)
+}
+
+// Refresh fetches missing records from the given nodes. It fails if any of them is unreachable,
+// because that node may host endpoints that no other node knows about.
+func (n *Node) Refresh(ctx context.Context, nodes []overlay.NodeID) error {
+	peers := slices.DeleteFunc(slices.Clone(nodes), func(id overlay.NodeID) bool {
+		return id == n.Self
+	})
+	if i := slices.IndexFunc(peers, n.liveness.isSuspended); i >= 0 {
+		return overlay.Errorf(overlay.Unavailable, "node %s is unreachable", n.directory.name(peers[i]))
+	}
+
+	ignoreNone := func(overlay.NodeID) bool { return false }
+	_, err := n.exchangeAll(ctx, peers, n.backlog.now(), nil, ignoreNone)
+	return err
+}
+
+// exchangeAll exchanges with the nodes concurrently and returns how many exchanges succeeded. The
+// error is the first failure for which ignorable returned false. In a large cluster, it skips
+// the nodes that have been current since the given backlog time, and compares checksums with the
+// others first.
+func (n *Node) exchangeAll(
+	ctx context.Context, peers []overlay.NodeID, since uint64, leases []part,
+	ignorable func(overlay.NodeID) bool,
+) (answered int, err error) {
+	var g errgroup.Group // a failure does not cancel the others
+	large := n.IsLarge()
+	if large {
+		g.SetLimit(maxComparisons)
+	} else {
+		g.SetLimit(maxSyncExchanges)
+	}
+
+	var succeeded atomic.Int64
+	for _, id := range peers {
+		g.Go(func() error {
+			n.waitForRecord(ctx, id)
+			var err error
+			if large {
+				err = n.catchUpForSync(ctx, id, since, leases)
+			} else {
+				err = n.exchange(ctx, id, exchangeTimeout)
+			}
+
+			if err == nil {
+				succeeded.Add(1)
+				return nil
+			}
+			if ignorable(id) {
+				return nil
+			}
+			return err
+		})
+	}
+	err = g.Wait()
+	return int(succeeded.Load()), err
+}
+
+// catchUpForSync takes the place of an exchange when exchangeAll runs in a large cluster.
+func (n *Node) catchUpForSync(ctx context.Context, id overlay.NodeID, since uint64, leases []part) error {
+	if err := n.catchUp(ctx, id, since, leases); err != nil {
+		if ctx.Err() == nil {
+			n.backlog.add(id) // it tries a stream, in case only UDP is blocked
+		}
+		return err
+	}
+
+	if len(leases) > 0 { // matching checksums may have replaced the exchange
+		n.records.markComplete(leases[0].Network, id)
+	}
+	return nil
+}
+
+// waitForRecord waits briefly for the address of a node that has just joined.
+func (n *Node) waitForRecord(ctx context.Context, id overlay.NodeID) {
+	ctx, cancel := context.WithTimeout(ctx, addressWait)
+	defer cancel()
+	tick := time.NewTicker(addressWait / 100)
+	defer tick.Stop()
+
+	for {
+		if _, err := n.addressOf(id); err == nil {
+			return
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+	}
+}
