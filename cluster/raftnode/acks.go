@@ -46,6 +46,7 @@ func (a *acks) record(server raft.ServerID, read uint64) {
 func (a *acks) confirm(read uint64, leader raft.ServerID, servers []raft.Server) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	voters, confirmed := 0, 0
 	for _, s := range servers {
 		if s.Suffrage != raft.Voter {
@@ -66,11 +67,12 @@ type ackingTransport struct {
 }
 
 func (t ackingTransport) AppendEntries(
-	id raft.ServerID, to raft.ServerAddress, r *raft.AppendEntriesRequest, reply *raft.AppendEntriesResponse,
+	id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest,
+	reply *raft.AppendEntriesResponse,
 ) error {
 	read := t.acks.lastRead()
-	err := t.transport.AppendEntries(id, to, r, reply)
-	if err == nil && reply.Term <= r.Term {
+	err := t.transport.AppendEntries(id, to, req, reply)
+	if err == nil && reply.Term <= req.Term {
 		t.acks.record(id, read)
 	}
 	return err

@@ -17,13 +17,14 @@ func Rewrite(dir string) error { return disk.Rewrite(filepath.Join(dir, logFile)
 
 // checkStorage cleans up after an interrupted snapshot, then verifies the log and snapshots.
 func (n *Node) checkStorage() error {
-	if err := dropUnfinishedSnapshots(filepath.Join(n.Dir, "snapshots")); err != nil {
+	if err := dropUnfinishedSnapshots(filepath.Join(n.Dir, snapshotDir)); err != nil {
 		return err
 	}
-	s := n.store.store
-	err := verifyLog(s, n.snaps, n.Self)
-	if errors.Is(err, raft.ErrLogNotFound) && dropCoveredEntries(s, n.snaps) == nil {
-		err = verifyLog(s, n.snaps, n.Self)
+
+	logs := n.store.store
+	err := verifyLog(logs, n.snaps, n.Self)
+	if errors.Is(err, raft.ErrLogNotFound) && dropCoveredEntries(logs, n.snaps) == nil {
+		err = verifyLog(logs, n.snaps, n.Self)
 	}
 	return err
 }
@@ -31,11 +32,11 @@ func (n *Node) checkStorage() error {
 // dropUnfinishedSnapshots removes snapshots that were being written or deleted when the manager
 // stopped.
 func dropUnfinishedSnapshots(dir string) error {
-	all, err := os.ReadDir(dir)
-	for _, s := range all {
-		path := filepath.Join(dir, s.Name())
-		_, e := os.Stat(filepath.Join(path, "meta.json"))
-		if strings.HasSuffix(path, ".tmp") || errors.Is(e, fs.ErrNotExist) {
+	entries, err := os.ReadDir(dir)
+	for _, entry := range entries {
+		path := filepath.Join(dir, entry.Name())
+		_, statErr := os.Stat(filepath.Join(path, "meta.json"))
+		if strings.HasSuffix(path, ".tmp") || errors.Is(statErr, fs.ErrNotExist) {
 			err = errors.Join(err, os.RemoveAll(path))
 		}
 	}
@@ -45,14 +46,15 @@ func dropUnfinishedSnapshots(dir string) error {
 // dropCoveredEntries removes log entries that the newest snapshot covers. The library keeps some
 // for slow followers. If the snapshot came from the leader or a recovery was interrupted, there is
 // a gap between those entries and the ones after the snapshot.
-func dropCoveredEntries(s store, snaps raft.SnapshotStore) error {
+func dropCoveredEntries(logs store, snaps raft.SnapshotStore) error {
 	newest, _, err := newestReadableSnapshot(snaps)
 	if newest == nil {
 		return err
 	}
-	first, err := s.FirstIndex()
+
+	first, err := logs.FirstIndex()
 	if err != nil || first == 0 || first > newest.Index {
 		return err
 	}
-	return s.DeleteRange(first, newest.Index)
+	return logs.DeleteRange(first, newest.Index)
 }

@@ -31,24 +31,27 @@ type notice struct {
 }
 
 func (c *commitNotifier) AppendEntries(
-	id raft.ServerID, to raft.ServerAddress, r *raft.AppendEntriesRequest,
+	id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest,
 	reply *raft.AppendEntriesResponse,
 ) error {
-	if err := c.transport.AppendEntries(id, to, r, reply); err != nil {
+	if err := c.transport.AppendEntries(id, to, req, reply); err != nil {
 		return err
 	}
-	if !reply.Success || len(r.Entries) == 0 {
+	if !reply.Success || len(req.Entries) == 0 {
 		return nil
 	}
-	last := r.Entries[len(r.Entries)-1]
-	n := &notice{to, *r}
-	n.Entries, n.PrevLogEntry, n.PrevLogTerm = nil, last.Index, last.Term
+
+	last := req.Entries[len(req.Entries)-1]
+	next := &notice{to: to, AppendEntriesRequest: *req}
+	next.Entries = nil
+	next.PrevLogEntry, next.PrevLogTerm = last.Index, last.Term
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.pending[id] == nil {
 		time.AfterFunc(c.delay, func() { c.notify(id) })
 	}
-	c.pending[id] = n
+	c.pending[id] = next
 	return nil
 }
 
@@ -56,19 +59,23 @@ func (c *commitNotifier) AppendEntries(
 // follower's entries are committed, or this node is no longer the leader.
 func (c *commitNotifier) notify(id raft.ServerID) {
 	c.mu.Lock()
-	n := c.pending[id]
+	pending := c.pending[id]
 	c.mu.Unlock()
-	commit, leads := c.committed(n.Term)
+
+	commit, isLeader := c.committed(pending.Term)
 	// The follower's log is known to match this one only up to PrevLogEntry.
-	if commit = min(commit, n.PrevLogEntry); leads && commit > n.LeaderCommitIndex {
-		n.LeaderCommitIndex = commit
-		r := n.AppendEntriesRequest
+	commit = min(commit, pending.PrevLogEntry)
+	if isLeader && commit > pending.LeaderCommitIndex {
+		pending.LeaderCommitIndex = commit
+		req := pending.AppendEntriesRequest
 		// After a failure, the library's next message has the same effect.
-		_ = c.transport.AppendEntries(id, n.to, &r, &raft.AppendEntriesResponse{})
+		_ = c.transport.AppendEntries(id, pending.to, &req, &raft.AppendEntriesResponse{})
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.pending[id] == n && (!leads || commit == n.PrevLogEntry) {
+	finished := !isLeader || commit == pending.PrevLogEntry
+	if finished && c.pending[id] == pending {
 		delete(c.pending, id)
 		return
 	}

@@ -64,95 +64,122 @@ func (s *encryptedLog) use(do func(store) error) error {
 
 func (s *encryptedLog) GetLog(i uint64, l *raft.Log) error {
 	return s.use(func(f store) error {
-		err := f.GetLog(i, l)
-		if err == nil {
-			l.Data, err = s.lock.Unseal(l.Data)
+		if err := f.GetLog(i, l); err != nil {
+			return err
 		}
+		var err error
+		l.Data, err = s.lock.Unseal(l.Data)
 		return err
 	})
 }
 
 func (s *encryptedLog) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l}) }
 
-func (s *encryptedLog) StoreLogs(all []*raft.Log) error {
-	return s.use(func(f store) error { return f.StoreLogs(sealed(all, s.lock)) })
+func (s *encryptedLog) StoreLogs(entries []*raft.Log) error {
+	return s.use(func(f store) error { return f.StoreLogs(sealed(entries, s.lock)) })
 }
 
 // sealed returns the entries as they are stored on disk.
-func sealed(all []*raft.Log, lock *autolock.Lock) []*raft.Log {
+func sealed(entries []*raft.Log, lock *autolock.Lock) []*raft.Log {
 	if lock == nil {
-		return all
+		return entries
 	}
-	out := make([]*raft.Log, len(all))
-	for i, l := range all {
-		own := *l // the library keeps using l
-		own.Data = lock.Seal(l.Data)
-		out[i] = &own
+	result := make([]*raft.Log, len(entries))
+	for i, l := range entries {
+		entry := *l // the library keeps using l
+		entry.Data = lock.Seal(l.Data)
+		result[i] = &entry
 	}
-	return out
+	return result
 }
 
-// setLock rewrites the log into a new encrypted file, so that no plaintext remains. m is the log's
-// mark.
-func (s *encryptedLog) setLock(lock *autolock.Lock, m *mark) error {
+// setLock rewrites the log into a new encrypted file, so that no plaintext remains.
+func (s *encryptedLog) setLock(lock *autolock.Lock, guard *rollbackGuard) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	next := s.path + ".new"
-	if err := s.copyTo(next, lock); err != nil {
-		return errors.Join(err, os.Remove(next))
+
+	newPath := s.path + ".new"
+	if err := s.copyTo(newPath, lock); err != nil {
+		return errors.Join(err, os.Remove(newPath))
 	}
 	if err := s.file.Close(); err != nil {
 		return err
 	}
-	err := copyStableStore(s.path, next)
+
+	err := copyStableStore(s.path, newPath)
 	if err == nil {
-		m.clear() // the new file has lower transaction numbers
-		err = os.Rename(next, s.path)
+		guard.disable() // the new file has lower transaction numbers
+		err = os.Rename(newPath, s.path)
 	}
-	file, e := openFile(s.path)
-	if err = errors.Join(err, e); err != nil {
+
+	file, openErr := openFile(s.path)
+	if err = errors.Join(err, openErr); err != nil {
 		return err
 	}
+
 	s.file, s.lock = file, lock
-	m.set()
+	guard.update()
 	return nil
 }
 
 const copyBatchSize = 256 // entries
 
+// copyTo copies the log entries to a new file, encrypted with lock.
 func (s *encryptedLog) copyTo(path string, lock *autolock.Lock) error {
 	_ = os.Remove(path) // left by an interrupted copy
-	to, err := openFile(path)
+	dst, err := openFile(path)
 	if err != nil {
 		return err
 	}
-	first, err := s.file.FirstIndex()
-	last, e := s.file.LastIndex()
-	err = errors.Join(err, e)
-	for ; err == nil && first != 0 && first <= last; first += copyBatchSize {
-		var some []*raft.Log
-		for i := first; err == nil && i <= min(last, first+copyBatchSize-1); i++ {
-			l := &raft.Log{}
-			if err = s.file.GetLog(i, l); err == nil {
-				l.Data, err = s.lock.Unseal(l.Data)
-			}
-			some = append(some, l)
+	err = s.copyEntries(dst, lock)
+	return errors.Join(err, dst.Close())
+}
+
+func (s *encryptedLog) copyEntries(dst store, lock *autolock.Lock) error {
+	first, firstErr := s.file.FirstIndex()
+	last, lastErr := s.file.LastIndex()
+	if err := errors.Join(firstErr, lastErr); err != nil {
+		return err
+	}
+	if first == 0 { // the log is empty
+		return nil
+	}
+
+	for from := first; from <= last; from += copyBatchSize {
+		entries, err := s.readEntries(from, min(last, from+copyBatchSize-1))
+		if err != nil {
+			return err
 		}
-		if err == nil {
-			err = to.StoreLogs(sealed(some, lock))
+		if err := dst.StoreLogs(sealed(entries, lock)); err != nil {
+			return err
 		}
 	}
-	return errors.Join(err, to.Close())
+	return nil
+}
+
+// readEntries returns the decrypted entries from first to last. The caller must hold mu.
+func (s *encryptedLog) readEntries(first, last uint64) (entries []*raft.Log, err error) {
+	for i := first; i <= last; i++ {
+		entry := &raft.Log{}
+		if err := s.file.GetLog(i, entry); err != nil {
+			return nil, err
+		}
+		if entry.Data, err = s.lock.Unseal(entry.Data); err != nil {
+			return nil, err
+		}
+		entries = append(entries, entry)
+	}
+	return entries, nil
 }
 
 // copyStableStore copies the stable store, which holds the term and vote, between log files.
 func copyStableStore(from, to string) error {
-	settings := []byte("conf") // the library's bucket name
-	return withFile(from, func(old *bbolt.DB) error {
-		return withFile(to, func(next *bbolt.DB) error {
-			return old.View(func(r *bbolt.Tx) error {
-				return next.Update(func(w *bbolt.Tx) error {
-					return r.Bucket(settings).ForEach(w.Bucket(settings).Put)
+	bucket := []byte("conf") // the library's bucket name
+	return withFile(from, func(src *bbolt.DB) error {
+		return withFile(to, func(dst *bbolt.DB) error {
+			return src.View(func(srcTx *bbolt.Tx) error {
+				return dst.Update(func(dstTx *bbolt.Tx) error {
+					return srcTx.Bucket(bucket).ForEach(dstTx.Bucket(bucket).Put)
 				})
 			})
 		})
@@ -175,34 +202,42 @@ type encryptedSnapshots struct {
 	lock *autolock.Lock
 }
 
-func (s *encryptedSnapshots) locked() *autolock.Lock {
+func (s *encryptedSnapshots) currentLock() *autolock.Lock {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.lock
 }
 
+func (s *encryptedSnapshots) useLock(lock *autolock.Lock) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.lock = lock
+}
+
 func (s *encryptedSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
-	m, r, err := s.SnapshotStore.Open(id)
+	meta, r, err := s.SnapshotStore.Open(id)
 	if err != nil {
 		return nil, nil, err
 	}
-	b, err := io.ReadAll(r)
+
+	data, err := io.ReadAll(r)
 	if err = errors.Join(err, r.Close()); err == nil {
-		b, err = s.locked().Unseal(b)
+		data, err = s.currentLock().Unseal(data)
 	}
 	if err != nil {
 		return nil, nil, fmt.Errorf("failed to read snapshot %s: %w", id, err)
 	}
-	m.Size = int64(len(b)) // receivers use it to find the end
-	return m, io.NopCloser(bytes.NewReader(b)), nil
+
+	meta.Size = int64(len(data)) // receivers use it to find the end
+	return meta, io.NopCloser(bytes.NewReader(data)), nil
 }
 
 func (s *encryptedSnapshots) Create(
-	version raft.SnapshotVersion, index, term uint64, c raft.Configuration, at uint64,
+	version raft.SnapshotVersion, index, term uint64, config raft.Configuration, configIndex uint64,
 	t raft.Transport,
 ) (raft.SnapshotSink, error) {
-	sink, err := s.SnapshotStore.Create(version, index, term, c, at, t)
-	if lock := s.locked(); lock != nil && err == nil {
+	sink, err := s.SnapshotStore.Create(version, index, term, config, configIndex, t)
+	if lock := s.currentLock(); lock != nil && err == nil {
 		return &encryptingSink{SnapshotSink: sink, lock: lock}, nil
 	}
 	return sink, err
@@ -228,34 +263,38 @@ func (s *encryptingSink) Close() error {
 func (s *encryptedSnapshots) setLock(lock *autolock.Lock) error {
 	old, err := s.List()
 	if err != nil || len(old) == 0 {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.lock = lock
+		s.useLock(lock)
 		return err
 	}
-	m, r, err := s.Open(old[0].ID)
+
+	// Read it with the old lock, and write it with the new one.
+	meta, plaintext, err := s.Open(old[0].ID)
 	if err != nil {
 		return err
 	}
-	s.mu.Lock()
-	s.lock = lock
-	s.mu.Unlock()
+	s.useLock(lock)
+	if err := s.write(meta, plaintext); err != nil {
+		return err
+	}
+
+	for _, meta := range old {
+		err = errors.Join(err, os.RemoveAll(filepath.Join(s.dir, snapshotDir, meta.ID)))
+	}
+	return err
+}
+
+// write stores a new snapshot with the given metadata and contents.
+func (s *encryptedSnapshots) write(meta *raft.SnapshotMeta, contents io.Reader) error {
 	_, noTransport := raft.NewInmemTransport("")
-	sink, err := s.Create(m.Version, m.Index, m.Term, m.Configuration, m.ConfigurationIndex,
+	sink, err := s.Create(meta.Version, meta.Index, meta.Term, meta.Configuration, meta.ConfigurationIndex,
 		noTransport)
 	if err != nil {
 		return err
 	}
-	if _, err := io.Copy(sink, r); err != nil {
+	if _, err := io.Copy(sink, contents); err != nil {
 		return errors.Join(err, sink.Cancel())
 	}
-	if err := sink.Close(); err != nil {
-		return err
-	}
-	for _, m := range old {
-		err = errors.Join(err, os.RemoveAll(filepath.Join(s.dir, "snapshots", m.ID)))
-	}
-	return err
+	return sink.Close()
 }
 
 // keyLock stores the name of the lock with which the whole log and all snapshots are encrypted.
@@ -266,10 +305,11 @@ func (n *Node) SetLock(lock *autolock.Lock) error {
 	if name, err := n.store.Get(keyLock); err == nil && string(name) == lock.Name() {
 		return nil
 	}
+
 	if err := n.snaps.setLock(lock); err != nil {
 		return fmt.Errorf("failed to encrypt Raft snapshots: %w", err)
 	}
-	if err := n.log.setLock(lock, n.store.mark); err != nil {
+	if err := n.log.setLock(lock, n.store.rollback); err != nil {
 		return fmt.Errorf("failed to encrypt Raft log: %w", err)
 	}
 	return n.log.Set(keyLock, []byte(lock.Name()))

@@ -32,7 +32,7 @@ type fsm struct {
 
 	once   sync.Once
 	failed chan struct{} // closed on a fatal error
-	err    error         // valid once bad is closed
+	err    error         // valid once failed is closed
 }
 
 func newFSM(s State, appliedSignal *signal) *fsm {
@@ -58,25 +58,27 @@ func (f *fsm) hasFailed() bool {
 // applyFailure is the result of Apply after a fatal error.
 type applyFailure struct{ err error }
 
-func (f *fsm) Apply(l *raft.Log) any {
+func (f *fsm) Apply(entry *raft.Log) any {
 	if f.hasFailed() {
 		return applyFailure{f.err}
 	}
-	result, err := f.apply(l)
+
+	result, err := f.apply(entry)
 	if err != nil {
 		f.fail(err)
 		return applyFailure{err}
 	}
-	f.applied.Store(l.Index)
+
+	f.applied.Store(entry.Index)
 	f.appliedSignal.broadcast()
 	return result
 }
 
-func (f *fsm) apply(l *raft.Log) (any, error) {
+func (f *fsm) apply(entry *raft.Log) (any, error) {
 	if err := failpoint.At("write/apply"); err != nil {
 		return nil, err
 	}
-	result, err := f.state.Apply(l.Index, l.Data)
+	result, err := f.state.Apply(entry.Index, entry.Data)
 	if err != nil {
 		return nil, err
 	}
@@ -107,6 +109,7 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 // SnapshotWriter writes a captured state.
 type SnapshotWriter func(io.Writer) error
 
+// snapshot adapts a SnapshotWriter to raft.FSMSnapshot.
 type snapshot SnapshotWriter
 
 func (s snapshot) Persist(sink raft.SnapshotSink) error {

@@ -16,19 +16,19 @@ var ErrDiverged = errors.New("this manager has halted")
 const haltFile = "differs"
 
 // Halt stops a manager whose state has diverged, and keeps it from restarting.
-func (n *Node) Halt(why string) error {
-	err := os.WriteFile(filepath.Join(n.Dir, haltFile), []byte(why), 0o600)
-	n.fsm.fail(fmt.Errorf("%w: %s", ErrDiverged, why))
+func (n *Node) Halt(reason string) error {
+	err := os.WriteFile(filepath.Join(n.Dir, haltFile), []byte(reason), 0o600)
+	n.fsm.fail(fmt.Errorf("%w: %s", ErrDiverged, reason))
 	return err
 }
 
 // checkHalted returns the reason why the manager in dir has halted, or nil.
 func checkHalted(dir string) error {
-	why, err := os.ReadFile(filepath.Join(dir, haltFile))
+	reason, err := os.ReadFile(filepath.Join(dir, haltFile))
 	if err != nil {
 		return nil
 	}
-	return fmt.Errorf("%w: %s", ErrDiverged, why)
+	return fmt.Errorf("%w: %s", ErrDiverged, reason)
 }
 
 // ResetHalted deletes the log of a halted manager that has since been demoted. If it is promoted

@@ -31,8 +31,8 @@ func (n *Node) HasNoLog() bool {
 	if n.voteAfter.Load() > 0 {
 		return false
 	}
-	used, err := n.HasState()
-	return err == nil && !used
+	hasState, err := n.HasState()
+	return err == nil && !hasState
 }
 
 // LearnAfter makes a manager without a log act as a non-voter until an entry after the given one
@@ -48,16 +48,13 @@ func (n *Node) LearnAfter(entry uint64) error {
 // awaitVote waits until this manager may vote again or ctx is done.
 func (n *Node) awaitVote(ctx context.Context, r *raft.Raft) {
 	for n.voteAfter.Load() > 0 {
-		servers, last, err := n.Configured(ctx)
-		if err == nil && last >= n.voteAfter.Load() &&
-			slices.Contains(servers, Server{n.Self, true}) &&
-			failpoint.At("return/vote") == nil &&
-			n.store.store.SetUint64(keyVoteAfter, 0) == nil {
+		if n.regainVote(ctx) {
 			n.voteAfter.Store(0)
 			_ = n.applyTimeouts(r) // fails only for timeouts that would have been rejected at startup
-			n.changed.broadcast()
+			n.leaderChanged.broadcast()
 			return
 		}
+
 		select {
 		case <-ctx.Done():
 			return
@@ -66,11 +63,29 @@ func (n *Node) awaitVote(ctx context.Context, r *raft.Raft) {
 	}
 }
 
+// regainVote reports whether a late enough entry has made this manager a voter, and stores that on
+// disk if so.
+func (n *Node) regainVote(ctx context.Context) bool {
+	servers, last, err := n.Configured(ctx)
+	if err != nil || last < n.voteAfter.Load() {
+		return false
+	}
+	if !slices.Contains(servers, Server{ID: n.Self, Voter: true}) {
+		return false
+	}
+
+	if failpoint.At("return/vote") != nil {
+		return false
+	}
+	return n.store.store.SetUint64(keyVoteAfter, 0) == nil
+}
+
 // filterVotes passes on incoming RPCs, but rejects election RPCs while this manager may not vote.
 func (n *Node) filterVotes(in <-chan raft.RPC, done <-chan struct{}) <-chan raft.RPC {
 	if n.voteAfter.Load() == 0 {
 		return in
 	}
+
 	out := make(chan raft.RPC)
 	go func() {
 		for {
@@ -94,13 +109,13 @@ func (n *Node) filterVotes(in <-chan raft.RPC, done <-chan struct{}) <-chan raft
 
 // rejectElection rejects a vote, pre-vote or timeout-now request, and reports whether rpc was one.
 func rejectElection(rpc raft.RPC) bool {
-	switch r := rpc.Command.(type) {
+	switch req := rpc.Command.(type) {
 	case *raft.RequestVoteRequest:
-		rpc.Respond(&raft.RequestVoteResponse{RPCHeader: r.RPCHeader, Term: r.Term}, nil)
+		rpc.Respond(&raft.RequestVoteResponse{RPCHeader: req.RPCHeader, Term: req.Term}, nil)
 	case *raft.RequestPreVoteRequest:
-		rpc.Respond(&raft.RequestPreVoteResponse{RPCHeader: r.RPCHeader, Term: r.Term}, nil)
+		rpc.Respond(&raft.RequestPreVoteResponse{RPCHeader: req.RPCHeader, Term: req.Term}, nil)
 	case *raft.TimeoutNowRequest:
-		rpc.Respond(&raft.TimeoutNowResponse{RPCHeader: r.RPCHeader}, errNonVoter)
+		rpc.Respond(&raft.TimeoutNowResponse{RPCHeader: req.RPCHeader}, errNonVoter)
 	default:
 		return false
 	}

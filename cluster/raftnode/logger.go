@@ -9,28 +9,29 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// sink forwards the library's log at debug level. The daemon itself logs what operators need to
+// logSink forwards the library's log at debug level. The daemon itself logs what operators need to
 // know.
-type sink struct{ log *slog.Logger }
+type logSink struct{ log *slog.Logger }
 
-func (s sink) Accept(_ string, level hclog.Level, msg string, args ...any) {
-	at := slog.LevelDebug
-	if level == hclog.Trace {
-		at -= 4
+func (s logSink) Accept(_ string, raftLevel hclog.Level, msg string, args ...any) {
+	level := slog.LevelDebug
+	if raftLevel == hclog.Trace {
+		level -= 4
 	}
-	if !s.log.Enabled(context.Background(), at) {
+	if !s.log.Enabled(context.Background(), level) {
 		return
 	}
-	for i, a := range args {
-		if f, is := a.(hclog.Format); is {
-			args[i] = fmt.Sprintf(f[0].(string), f[1:]...)
+
+	for i, arg := range args {
+		if format, ok := arg.(hclog.Format); ok {
+			args[i] = fmt.Sprintf(format[0].(string), format[1:]...)
 		}
 	}
-	s.log.Log(context.Background(), at, "raft: "+msg, args...)
+	s.log.Log(context.Background(), level, "raft: "+msg, args...)
 }
 
 func newLogger(log *slog.Logger) hclog.Logger {
 	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Off})
-	l.RegisterSink(sink{log})
+	l.RegisterSink(logSink{log})
 	return l
 }

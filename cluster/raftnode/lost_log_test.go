@@ -45,7 +45,7 @@ func TestLogCorruptionIsDetected(t *testing.T) {
 	m.c.propose("second")
 	m.c.propose("the last command")
 	m.shutdown()
-	now, mark := disktest.Read(t, path), disktest.Read(t, markPath(m.dir))
+	now, mark := disktest.Read(t, path), disktest.Read(t, txFilePath(m.dir))
 	cases := append(disktest.Damages, disktest.Damage{
 		Name: "one byte flipped",
 		Do:   func(now, _, _ []byte) []byte { return disktest.Flipped(t, now, []byte("the last command")) },
@@ -53,7 +53,7 @@ func TestLogCorruptionIsDetected(t *testing.T) {
 	for _, d := range cases {
 		damaged := d.Do(now, old, disktest.Read(t, filepath.Join(other.dir, logFile)))
 		disktest.Write(t, path, damaged)
-		disktest.Write(t, markPath(m.dir), mark)
+		disktest.Write(t, txFilePath(m.dir), mark)
 		n, err := Open(m.config())
 		if err == nil {
 			if !bytes.Contains(damaged, []byte("the last command")) {
@@ -66,7 +66,7 @@ func TestLogCorruptionIsDetected(t *testing.T) {
 		t.Logf("%s: %v", d.Name, err)
 	}
 	disktest.Write(t, path, old)
-	disktest.Write(t, markPath(m.dir), mark)
+	disktest.Write(t, txFilePath(m.dir), mark)
 	if err := AcceptRollback(m.dir); err != nil {
 		t.Fatal(err)
 	}
@@ -76,7 +76,7 @@ func TestLogCorruptionIsDetected(t *testing.T) {
 		n.Close()
 	}
 	disktest.Write(t, path, now)
-	disktest.Write(t, markPath(m.dir), mark)
+	disktest.Write(t, txFilePath(m.dir), mark)
 	n, err := Open(m.config())
 	if err != nil {
 		t.Fatalf("failed to open the intact log: %v", err)
@@ -234,7 +234,7 @@ func TestLogWithoutChecksumsOpens(t *testing.T) {
 	}
 	last, _ := s.LastIndex()
 	l := raft.Log{Index: last + 1, Term: 9, Type: raft.LogNoop, Data: bytes.Repeat([]byte("x"), 10)}
-	if err := errors.Join(s.StoreLog(&l), s.Close(), os.Remove(markPath(m.dir))); err != nil {
+	if err := errors.Join(s.StoreLog(&l), s.Close(), os.Remove(txFilePath(m.dir))); err != nil {
 		t.Fatal(err)
 	}
 	n, err := Open(m.config())

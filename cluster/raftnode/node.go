@@ -53,8 +53,11 @@ type Timing struct {
 
 // DefaultTiming replaces a failed leader within 3 s, even on loaded machines.
 var DefaultTiming = Timing{
-	Heartbeat: 750 * time.Millisecond, Election: 750 * time.Millisecond,
-	Lease: 500 * time.Millisecond, Commit: 20 * time.Millisecond, Write: 10 * time.Second,
+	Heartbeat: 750 * time.Millisecond,
+	Election:  750 * time.Millisecond,
+	Lease:     500 * time.Millisecond,
+	Commit:    20 * time.Millisecond,
+	Write:     10 * time.Second,
 }
 
 const (
@@ -85,12 +88,12 @@ type Node struct {
 	fsm   *fsm
 	acks  acks
 
-	raft      atomic.Pointer[raft.Raft] // nil before Run
-	stream    atomic.Pointer[stream]
-	stopped   chan struct{} // closed when Run ends
-	changed   *signal       // broadcast when the leader changes
-	ready     atomic.Uint64 // the term in which this leader has applied all earlier entries
-	voteAfter atomic.Uint64 // the entry after which it may become a voter again, or 0; see learner.go
+	raft          atomic.Pointer[raft.Raft] // nil before Run
+	stream        atomic.Pointer[stream]
+	stopped       chan struct{} // closed when Run ends
+	leaderChanged *signal       // broadcast when the leader changes
+	readyTerm     atomic.Uint64 // the term in which this leader has applied all earlier entries
+	voteAfter     atomic.Uint64 // the entry after which it may become a voter again, or 0; see learner.go
 }
 
 // Times holds latency histograms.
@@ -105,21 +108,24 @@ func Open(c Config) (*Node, error) {
 	if c.Timing == (Timing{}) {
 		c.Timing = DefaultTiming
 	}
+
 	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
 		return nil, fmt.Errorf("failed to create Raft directory: %w", err)
 	}
 	if err := checkLogFile(c.Dir); err != nil {
 		return nil, err
 	}
+
 	path := filepath.Join(c.Dir, logFile)
-	s, err := openStore(c.Dir)
+	logs, err := openStore(c.Dir)
 	if errors.Is(err, disk.ErrDamaged) {
 		return nil, errLogLost(path, err)
 	}
 	if err != nil {
 		return nil, err
 	}
-	n, err := open(c, s)
+
+	n, err := open(c, logs)
 	if err != nil {
 		return nil, err
 	}
@@ -129,22 +135,27 @@ func Open(c Config) (*Node, error) {
 	return n, nil
 }
 
-func open(c Config, s store) (*Node, error) {
+func open(c Config, logs store) (*Node, error) {
 	snaps, err := raft.NewFileSnapshotStoreWithLogger(c.Dir, snapshotsKept, newLogger(c.Log))
 	if err != nil {
-		s.Close()
+		logs.Close()
 		return nil, fmt.Errorf("failed to open Raft snapshots: %w", err)
 	}
-	log := &encryptedLog{path: filepath.Join(c.Dir, logFile), file: s, lock: c.Lock}
-	took := &Times{}
+
+	log := &encryptedLog{path: filepath.Join(c.Dir, logFile), file: logs, lock: c.Lock}
+	times := &Times{}
 	n := &Node{
-		Config: c, Times: took, log: log,
-		store:   newGuardedStore(log, c.Timing.Write, openMark(c.Dir), &took.Writes),
-		snaps:   &encryptedSnapshots{SnapshotStore: snaps, dir: c.Dir, lock: c.Lock},
-		stopped: make(chan struct{}), changed: newSignal(),
+		Config:        c,
+		Times:         times,
+		log:           log,
+		store:         newGuardedStore(log, c.Timing.Write, openRollbackGuard(c.Dir), &times.Writes),
+		snaps:         &encryptedSnapshots{SnapshotStore: snaps, dir: c.Dir, lock: c.Lock},
+		stopped:       make(chan struct{}),
+		leaderChanged: newSignal(),
 	}
 	n.fsm = newFSM(c.State, newSignal())
-	if after, err := s.GetUint64(keyVoteAfter); err == nil {
+
+	if after, err := logs.GetUint64(keyVoteAfter); err == nil {
 		n.voteAfter.Store(after)
 	}
 	return n, nil
@@ -156,28 +167,35 @@ func (n *Node) Close() error { return n.store.Close() }
 func (n *Node) raftConfig() *raft.Config {
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(n.Self)
-	c.HeartbeatTimeout, c.ElectionTimeout = n.Timing.Heartbeat, n.Timing.Election
-	c.LeaderLeaseTimeout, c.CommitTimeout = n.Timing.Lease, idleReplication
-	c.SnapshotThreshold, c.SnapshotInterval = snapshotThreshold, snapshotInterval
-	c.TrailingLogs = trailingLogs
-	if failpoint.Enabled { // snapshot often, so that tests reach those failpoints
-		c.SnapshotInterval, c.SnapshotThreshold, c.TrailingLogs = 100*time.Millisecond, 4, 2
-	}
 	c.ShutdownOnRemove = false
 	c.NoLegacyTelemetry = true
 	c.Logger = newLogger(n.Log)
+
+	c.HeartbeatTimeout = n.Timing.Heartbeat
+	c.ElectionTimeout = n.Timing.Election
+	c.LeaderLeaseTimeout = n.Timing.Lease
+	c.CommitTimeout = idleReplication
+
+	c.SnapshotThreshold = snapshotThreshold
+	c.SnapshotInterval = snapshotInterval
+	c.TrailingLogs = trailingLogs
+	if failpoint.Enabled { // snapshot often, so that tests reach those failpoints
+		c.SnapshotThreshold = 4
+		c.SnapshotInterval = 100 * time.Millisecond
+		c.TrailingLogs = 2
+	}
 	return c
 }
 
 // Bootstrap makes this node the only manager of a new cluster. Call it once, between Open and Run.
 func (n *Node) Bootstrap(control netip.AddrPort) error {
-	one := raft.Configuration{
+	onlySelf := raft.Configuration{
 		Servers: []raft.Server{
 			{ID: raft.ServerID(n.Self), Address: serverAddress(n.Self, control.String())},
 		},
 	}
 	logs := n.store.store // bypass guardedStore: a failed write is an ordinary error here
-	if err := raft.BootstrapCluster(n.raftConfig(), logs, logs, n.snaps, nil, one); err != nil {
+	if err := raft.BootstrapCluster(n.raftConfig(), logs, logs, n.snaps, nil, onlySelf); err != nil {
 		return fmt.Errorf("failed to bootstrap Raft: %w", err)
 	}
 	return nil
@@ -185,24 +203,33 @@ func (n *Node) Bootstrap(control netip.AddrPort) error {
 
 // HasState reports whether the directory already holds a log.
 func (n *Node) HasState() (bool, error) {
-	used, err := raft.HasExistingState(n.store, n.store, n.snaps)
+	hasState, err := raft.HasExistingState(n.store, n.store, n.snaps)
 	if err != nil {
 		err = fmt.Errorf("failed to inspect Raft log: %w", err)
 	}
-	return used, err
+	return hasState, err
 }
 
 // Run runs Raft until ctx is done, then transfers leadership and stops. It returns an error if the
 // disk or the state machine fails, after which the node must not be run again.
 func (n *Node) Run(ctx context.Context) error {
 	s := &stream{
-		Listener: n.Listen(), self: n.Self, cred: n.Credentials, open: map[*streamConn]bool{},
+		Listener: n.Listen(),
+		self:     n.Self,
+		cred:     n.Credentials,
+		open:     map[*streamConn]bool{},
 	}
 	n.stream.Store(s)
-	return n.run(ctx, raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		ServerAddressProvider: addresses{n}, Logger: newLogger(n.Log), Stream: s,
-		MaxPool: 3, MaxRPCsInFlight: 1, Timeout: rpcTimeout,
-	})) // with pipelining, replication to a stalled follower never resumes
+
+	trans := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+		ServerAddressProvider: addresses{n},
+		Logger:                newLogger(n.Log),
+		Stream:                s,
+		MaxPool:               3,
+		MaxRPCsInFlight:       1, // with pipelining, replication to a stalled follower never resumes
+		Timeout:               rpcTimeout,
+	})
+	return n.run(ctx, trans)
 }
 
 // transport carries messages between managers.
@@ -215,13 +242,10 @@ type transport interface {
 
 func (n *Node) run(ctx context.Context, trans transport) error {
 	defer close(n.stopped)
-	done, stop := context.WithCancel(context.Background())
+	running, stop := context.WithCancel(context.Background())
 	defer stop()
-	notifier := &commitNotifier{
-		transport: trans, delay: n.Timing.Commit, committed: n.committedIn,
-		pending: map[raft.ServerID]*notice{},
-	}
-	r, leadership, err := n.start(stallAwareTransport{ackingTransport{notifier, &n.acks}, n.store, n.filterVotes(trans.Consumer(), done.Done())})
+
+	r, leadership, err := n.start(n.wrapTransport(trans, running.Done()))
 	if err != nil {
 		stop()
 		trans.Close()
@@ -229,37 +253,64 @@ func (n *Node) run(ctx context.Context, trans transport) error {
 		return err
 	}
 	n.raft.Store(r)
-	n.changed.broadcast()
+	n.leaderChanged.broadcast()
+
 	var background sync.WaitGroup
-	background.Go(func() { n.awaitVote(done, r) })
-	background.Go(func() { n.watch(r, leadership, done.Done()) })
-	select {
-	case <-ctx.Done():
-		n.transferLeadership(r)
-	case <-n.store.failed:
-		err = fmt.Errorf("the manager on this node stopped: %w; it restarts when the disk accepts writes again", n.store.err)
-	case <-n.fsm.failed:
-		err = fmt.Errorf("the manager on this node stopped: %w", n.fsm.err)
-	}
+	background.Go(func() { n.awaitVote(running, r) })
+	background.Go(func() { n.watchLeadership(r, leadership, running.Done()) })
+	err = n.waitForStop(ctx, r)
+
 	stop()
 	shutdown := r.Shutdown()
 	trans.Close()
 	trans.CloseStreams()
-	down := make(chan struct{})
+	closed := make(chan struct{})
 	go func() { // outlives Run only when the disk hangs
 		_ = shutdown.Error()
 		background.Wait()
 		n.store.Close()
-		close(down)
+		close(closed)
 	}()
+
 	if err != nil {
 		return err
 	}
 	select {
-	case <-down:
+	case <-closed:
 		return nil
 	case <-time.After(n.Timing.Write):
 		return overlay.Errorf(overlay.Internal, "timed out after %v waiting for Raft to stop", n.Timing.Write)
+	}
+}
+
+// waitForStop waits until the disk or the state machine fails, and returns the error. If ctx is done
+// first, it transfers leadership and returns nil.
+func (n *Node) waitForStop(ctx context.Context, r *raft.Raft) error {
+	select {
+	case <-ctx.Done():
+		n.transferLeadership(r)
+		return nil
+	case <-n.store.failed:
+		return fmt.Errorf("the manager on this node stopped: %w; it restarts when the disk accepts writes again",
+			n.store.err)
+	case <-n.fsm.failed:
+		return fmt.Errorf("the manager on this node stopped: %w", n.fsm.err)
+	}
+}
+
+// wrapTransport adds commit notices, read acknowledgements, stall detection and the vote filter to a
+// transport. The filter runs until done is closed.
+func (n *Node) wrapTransport(trans transport, done <-chan struct{}) stallAwareTransport {
+	notifier := &commitNotifier{
+		transport: trans,
+		delay:     n.Timing.Commit,
+		committed: n.committedIn,
+		pending:   map[raft.ServerID]*notice{},
+	}
+	return stallAwareTransport{
+		transport: ackingTransport{transport: notifier, acks: &n.acks},
+		disk:      n.store,
+		incoming:  n.filterVotes(trans.Consumer(), done),
 	}
 }
 
@@ -274,13 +325,14 @@ type stallAwareTransport struct {
 func (t stallAwareTransport) Consumer() <-chan raft.RPC { return t.incoming }
 
 func (t stallAwareTransport) AppendEntries(
-	id raft.ServerID, to raft.ServerAddress, r *raft.AppendEntriesRequest,
+	id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest,
 	reply *raft.AppendEntriesResponse,
 ) error {
 	if t.disk.isStalled() {
-		return fmt.Errorf("a Raft log write has been stalled for more than %v; yielding leadership", stallThreshold)
+		return fmt.Errorf("a Raft log write has been stalled for more than %v; yielding leadership",
+			stallThreshold)
 	}
-	return t.transport.AppendEntries(id, to, r, reply)
+	return t.transport.AppendEntries(id, to, req, reply)
 }
 
 // start starts the library. The returned channel reports leadership gained and lost.
@@ -293,6 +345,7 @@ func (n *Node) start(trans raft.Transport) (*raft.Raft, chan bool, error) {
 	if n.voteAfter.Load() > 0 {
 		c.HeartbeatTimeout, c.ElectionTimeout = never, never
 	}
+
 	cache, err := raft.NewLogCache(cachedLogs, n.store)
 	if err != nil {
 		return nil, nil, fmt.Errorf("failed to start Raft: %w", err)
@@ -301,6 +354,7 @@ func (n *Node) start(trans raft.Transport) (*raft.Raft, chan bool, error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("failed to start Raft: %w", err)
 	}
+
 	if n.voteAfter.Load() == 0 && n.isOnlyServer(r) {
 		// Shortening the heartbeat timeout makes the library check it immediately, so a sole voter
 		// does not wait for a leader that cannot exist.
@@ -314,41 +368,43 @@ func (n *Node) start(trans raft.Transport) (*raft.Raft, chan bool, error) {
 
 // applyTimeouts makes the library use the configured timeouts.
 func (n *Node) applyTimeouts(r *raft.Raft) error {
-	rc := r.ReloadableConfig()
-	rc.HeartbeatTimeout, rc.ElectionTimeout = n.Timing.Heartbeat, n.Timing.Election
-	return r.ReloadConfig(rc)
+	config := r.ReloadableConfig()
+	config.HeartbeatTimeout = n.Timing.Heartbeat
+	config.ElectionTimeout = n.Timing.Election
+	return r.ReloadConfig(config)
 }
 
 // isOnlyServer reports whether this node is the only server.
 func (n *Node) isOnlyServer(r *raft.Raft) bool {
-	f := r.GetConfiguration()
-	if f.Error() != nil {
+	future := r.GetConfiguration()
+	if future.Error() != nil {
 		return false
 	}
-	s := f.Configuration().Servers
-	return len(s) == 1 && s[0].ID == raft.ServerID(n.Self)
+	servers := future.Configuration().Servers
+	return len(servers) == 1 && servers[0].ID == raft.ServerID(n.Self)
 }
 
-// watch tracks leadership changes until done is closed.
-func (n *Node) watch(r *raft.Raft, leadership <-chan bool, done <-chan struct{}) {
+// watchLeadership tracks leadership changes until done is closed.
+func (n *Node) watchLeadership(r *raft.Raft, leadership <-chan bool, done <-chan struct{}) {
 	observations := make(chan raft.Observation, 16)
-	o := raft.NewObserver(observations, false, func(o *raft.Observation) bool {
+	observer := raft.NewObserver(observations, false, func(o *raft.Observation) bool {
 		_, ok := o.Data.(raft.LeaderObservation)
 		return ok
 	})
-	r.RegisterObserver(o)
-	defer r.DeregisterObserver(o)
+	r.RegisterObserver(observer)
+	defer r.DeregisterObserver(observer)
+
 	for {
 		select {
-		case leads := <-leadership:
-			if leads {
+		case isLeader := <-leadership:
+			if isLeader {
 				n.awaitBarrier(r, done)
 			}
 		case <-observations:
 		case <-done:
 			return
 		}
-		n.changed.broadcast()
+		n.leaderChanged.broadcast()
 	}
 }
 
@@ -356,9 +412,10 @@ func (n *Node) watch(r *raft.Raft, leadership <-chan bool, done <-chan struct{})
 // announced only once, sometimes before the first entry is on disk, so it retries for as long as
 // the node is the leader.
 func (n *Node) awaitBarrier(r *raft.Raft, done <-chan struct{}) {
-	for term := r.CurrentTerm(); r.State() == raft.Leader && r.CurrentTerm() == term; {
+	term := r.CurrentTerm()
+	for r.State() == raft.Leader && r.CurrentTerm() == term {
 		if r.Barrier(enqueueTimeout).Error() == nil {
-			n.ready.Store(term)
+			n.readyTerm.Store(term)
 			return
 		}
 		select {
@@ -375,6 +432,7 @@ func (n *Node) transferLeadership(r *raft.Raft) {
 	if r.State() != raft.Leader || n.isOnlyServer(r) {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
 	if err := n.await(ctx, r.LeadershipTransfer()); err != nil {

@@ -20,30 +20,32 @@ func (n *Node) Recover(control netip.AddrPort, rewrite func() (index uint64, err
 	return n.recover(n.fsm, serverAddress(n.Self, control.String()), rewrite)
 }
 
+// errReplayed aborts a recovery after the log has been applied, before anything is written.
 var errReplayed = errors.New("replayed")
 
 // Replay applies the snapshots and the whole log, committed or not, to a new State. It changes
 // nothing and may be called while the node is running.
 func (n *Node) Replay(s State) error {
-	f := newFSM(s, newSignal())
-	err := n.recover(f, "nowhere", func() (uint64, error) { return 0, errReplayed })
-	switch {
-	case f.hasFailed():
-		return f.err
-	case errors.Is(err, errReplayed):
+	replayed := newFSM(s, newSignal())
+	err := n.recover(replayed, "nowhere", func() (uint64, error) { return 0, errReplayed })
+	if replayed.hasFailed() {
+		return replayed.err
+	}
+	if errors.Is(err, errReplayed) {
 		return nil
 	}
 	return err
 }
 
-func (n *Node) recover(f *fsm, at raft.ServerAddress, rewrite func() (uint64, error)) error {
-	one := raft.Configuration{Servers: []raft.Server{{ID: raft.ServerID(n.Self), Address: at}}}
-	r := &recovery{FSM: f, SnapshotStore: n.snaps, rewrite: rewrite}
+func (n *Node) recover(machine *fsm, at raft.ServerAddress, rewrite func() (uint64, error)) error {
+	onlySelf := raft.Configuration{Servers: []raft.Server{{ID: raft.ServerID(n.Self), Address: at}}}
+	rec := &recovery{FSM: machine, SnapshotStore: n.snaps, rewrite: rewrite}
 	_, noTransport := raft.NewInmemTransport("")
 	logs := n.store.store // bypass guardedStore: a failed write is an ordinary error here
-	err := raft.RecoverCluster(n.raftConfig(), r, logs, logs, r, noTransport, one)
-	if r.err != nil { // the library does not wrap errors
-		return r.err
+
+	err := raft.RecoverCluster(n.raftConfig(), rec, logs, logs, rec, noTransport, onlySelf)
+	if rec.err != nil { // the library does not wrap errors
+		return rec.err
 	}
 	if err != nil {
 		return fmt.Errorf("failed to replay Raft log for recovery: %w", err)

@@ -17,7 +17,11 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-const logFile = "raft.db"
+// Names in a manager's Raft directory.
+const (
+	logFile     = "raft.db"
+	snapshotDir = "snapshots" // chosen by the library
+)
 
 // store is where Raft keeps its log, term and vote.
 type store interface {
@@ -41,26 +45,32 @@ func openFile(path string) (store, error) {
 // hangs. A failed write is also fatal, because nothing may be acknowledged after it.
 type guardedStore struct {
 	store
-	limit  time.Duration
-	mark   *mark // nil in some tests
-	once   sync.Once
-	failed chan struct{} // closed when a write fails or times out
-	err    error         // valid once bad is closed
+	timeout  time.Duration
+	rollback *rollbackGuard // nil in some tests
+	once     sync.Once
+	failed   chan struct{} // closed when a write fails or times out
+	err      error         // valid once failed is closed
 
-	stalled atomic.Int32 // writes in progress for longer than stallThreshold
-	took    *histogram.Durations
+	stalled   atomic.Int32 // writes in progress for longer than stallThreshold
+	latencies *histogram.Durations
 }
 
 // stallThreshold is how long a leader's write may take before it yields leadership.
 const stallThreshold = 750 * time.Millisecond
 
 func newGuardedStore(
-	s store, limit time.Duration, m *mark, took *histogram.Durations,
+	s store, timeout time.Duration, rollback *rollbackGuard, latencies *histogram.Durations,
 ) *guardedStore {
-	return &guardedStore{store: s, limit: limit, mark: m, took: took, failed: make(chan struct{})}
+	return &guardedStore{
+		store:     s,
+		timeout:   timeout,
+		rollback:  rollback,
+		latencies: latencies,
+		failed:    make(chan struct{}),
+	}
 }
 
-func (g *guardedStore) Close() error { return errors.Join(g.store.Close(), g.mark.close()) }
+func (g *guardedStore) Close() error { return errors.Join(g.store.Close(), g.rollback.close()) }
 
 func (g *guardedStore) fail(err error) {
 	g.once.Do(func() {
@@ -71,19 +81,22 @@ func (g *guardedStore) fail(err error) {
 
 // write performs one write. It cannot interrupt a hung write, but it signals the failure and never
 // reports a late write as successful.
-func (g *guardedStore) write(what string, f func() error) error {
-	timeout := time.AfterFunc(g.limit, func() {
+func (g *guardedStore) write(what string, do func() error) error {
+	deadline := time.AfterFunc(g.timeout, func() {
 		g.fail(overlay.Errorf(overlay.Internal,
-			"write to Raft log (%s) did not finish within %v", what, g.limit))
+			"write to Raft log (%s) did not finish within %v", what, g.timeout))
 	})
 	stall := time.AfterFunc(stallThreshold, func() { g.stalled.Add(1) })
+
 	begun := time.Now()
-	err := f()
-	g.took.Add(time.Since(begun))
+	err := do()
+	g.latencies.Add(time.Since(begun))
+
 	if !stall.Stop() {
 		g.stalled.Add(-1)
 	}
-	timeout.Stop()
+	deadline.Stop()
+
 	select {
 	case <-g.failed:
 		return g.err
@@ -94,7 +107,8 @@ func (g *guardedStore) write(what string, f func() error) error {
 		g.fail(err)
 		return err
 	}
-	g.mark.set()
+
+	g.rollback.update()
 	return nil
 }
 
@@ -106,11 +120,11 @@ func (g *guardedStore) StoreLog(l *raft.Log) error {
 	return g.write("log", func() error { return g.store.StoreLog(l) })
 }
 
-func (g *guardedStore) StoreLogs(l []*raft.Log) error {
-	for _, one := range l {
-		one.Extensions = checksum(one)
+func (g *guardedStore) StoreLogs(entries []*raft.Log) error {
+	for _, entry := range entries {
+		entry.Extensions = checksum(entry)
 	}
-	return g.write("log", func() error { return g.store.StoreLogs(l) })
+	return g.write("log", func() error { return g.store.StoreLogs(entries) })
 }
 
 func (g *guardedStore) DeleteRange(lo, hi uint64) error {

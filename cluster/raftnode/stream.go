@@ -17,7 +17,6 @@ import (
 )
 
 // address is a Raft address of the form NODE@HOST:PORT, which tells the dialer whose key to expect.
-
 type address struct{ text string }
 
 func (a address) Network() string { return "tcp" }
@@ -56,36 +55,38 @@ func (s *stream) forget(c *streamConn) {
 }
 
 // track registers a connection, so that it can be closed later.
-func (s *stream) track(c net.Conn, cs tls.ConnectionState) (net.Conn, error) {
+func (s *stream) track(conn net.Conn, cs tls.ConnectionState) (net.Conn, error) {
 	peer, err := s.cred.PeerSubject(cs)
 	if err != nil {
-		c.Close()
+		conn.Close()
 		return nil, err
 	}
-	out := &streamConn{c, s, peer}
+
+	tracked := &streamConn{Conn: conn, s: s, peer: peer}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
-		c.Close()
+		conn.Close()
 		return nil, net.ErrClosed
 	}
-	s.open[out] = true
-	return out, nil
+	s.open[tracked] = true
+	return tracked, nil
 }
 
 func (s *stream) Accept() (net.Conn, error) {
 	for {
-		c, err := s.Listener.Accept()
+		conn, err := s.Listener.Accept()
 		if err != nil {
 			return nil, err
 		}
-		state, ok := c.(interface{ ConnectionState() tls.ConnectionState })
+
+		tlsConn, ok := conn.(interface{ ConnectionState() tls.ConnectionState })
 		if !ok {
-			c.Close()
+			conn.Close()
 			continue
 		}
-		if out, err := s.track(c, state.ConnectionState()); err == nil {
-			return out, nil
+		if tracked, err := s.track(conn, tlsConn.ConnectionState()); err == nil {
+			return tracked, nil
 		}
 	}
 }
@@ -95,14 +96,15 @@ func (s *stream) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn, e
 	if !ok {
 		return nil, overlay.Errorf(overlay.Internal, "missing node ID in Raft address %q", to)
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	d := tls.Dialer{Config: s.cred.ForRaft(overlay.NodeID(id))}
-	c, err := d.DialContext(ctx, "tcp", hostport)
+	dialer := tls.Dialer{Config: s.cred.ForRaft(overlay.NodeID(id))}
+	conn, err := dialer.DialContext(ctx, "tcp", hostport)
 	if err != nil {
 		return nil, err
 	}
-	return s.track(c, c.(*tls.Conn).ConnectionState())
+	return s.track(conn, conn.(*tls.Conn).ConnectionState())
 }
 
 func (s *stream) Addr() net.Addr {
@@ -118,13 +120,14 @@ func (s *stream) Close() error {
 	return s.Listener.Close()
 }
 
-// drop closes the connections whose peer satisfies which.
-func (s *stream) drop(which func(pki.Subject) bool) {
+// drop closes the connections whose peer satisfies match.
+func (s *stream) drop(match func(pki.Subject) bool) {
 	s.mu.Lock()
 	open := slices.Collect(maps.Keys(s.open))
 	s.mu.Unlock()
+
 	for _, c := range open {
-		if which(c.peer) {
+		if match(c.peer) {
 			c.Close()
 		}
 	}

@@ -39,24 +39,25 @@ var keyOwner = []byte("heddle/node")
 
 // verifyLog checks for corruption that the file's structure does not reveal. The log must belong to
 // this manager, every entry must match its checksum, and the first must follow a readable snapshot.
-func verifyLog(s store, snaps raft.SnapshotStore, self overlay.NodeID) error {
-	if owner, err := s.Get(keyOwner); err != nil {
+func verifyLog(logs store, snaps raft.SnapshotStore, self overlay.NodeID) error {
+	if owner, err := logs.Get(keyOwner); err != nil {
 		// The log is new or from an older version. If this fails, the next start tries again.
-		_ = s.Set(keyOwner, []byte(self))
+		_ = logs.Set(keyOwner, []byte(self))
 	} else if overlay.NodeID(owner) != self {
 		return fmt.Errorf("it belongs to node %s", overlay.NodeID(owner).Short())
 	}
-	first, err := s.FirstIndex()
+
+	first, err := logs.FirstIndex()
 	if err != nil {
 		return err
 	}
-	last, err := s.LastIndex()
+	last, err := logs.LastIndex()
 	if err != nil {
 		return err
 	}
 	for i := first; i != 0 && i <= last; i++ {
 		var l raft.Log
-		if err := s.GetLog(i, &l); err != nil {
+		if err := logs.GetLog(i, &l); err != nil {
 			return fmt.Errorf("entry %d: %w", i, err)
 		}
 		// Entries from older versions have no checksum.
@@ -64,6 +65,7 @@ func verifyLog(s store, snaps raft.SnapshotStore, self overlay.NodeID) error {
 			return fmt.Errorf("entry %d is corrupt", i)
 		}
 	}
+
 	newest, total, err := newestReadableSnapshot(snaps)
 	switch {
 	case err != nil:
@@ -71,7 +73,8 @@ func verifyLog(s store, snaps raft.SnapshotStore, self overlay.NodeID) error {
 	case newest == nil && (first > 1 || total > 0):
 		return errors.New("no snapshot is readable")
 	case newest != nil && first > newest.Index+1:
-		return fmt.Errorf("it starts at entry %d, but the newest readable snapshot ends at %d", first, newest.Index)
+		return fmt.Errorf("it starts at entry %d, but the newest readable snapshot ends at %d",
+			first, newest.Index)
 	}
 	return nil
 }
@@ -83,10 +86,10 @@ func newestReadableSnapshot(snaps raft.SnapshotStore) (newest *raft.SnapshotMeta
 	if err != nil {
 		return nil, 0, err
 	}
-	for _, m := range all {
-		if _, r, err := snaps.Open(m.ID); err == nil { // verifies its checksum
+	for _, meta := range all {
+		if _, r, err := snaps.Open(meta.ID); err == nil { // verifies its checksum
 			r.Close()
-			return m, len(all), nil
+			return meta, len(all), nil
 		}
 	}
 	return nil, len(all), nil
@@ -98,11 +101,13 @@ func checkLogFile(dir string) error {
 	if err := checkHalted(dir); err != nil {
 		return err
 	}
+
 	path := filepath.Join(dir, logFile)
 	tx, err := disk.Tx(path)
-	if errors.Is(err, fs.ErrNotExist) || (err == nil && tx == 0) {
-		kept, _ := os.ReadDir(filepath.Join(dir, "snapshots"))
-		if len(kept) > 0 || acknowledgedTx(dir) > 0 {
+	isEmpty := errors.Is(err, fs.ErrNotExist) || (err == nil && tx == 0)
+	if isEmpty {
+		snapshots, _ := os.ReadDir(filepath.Join(dir, snapshotDir))
+		if len(snapshots) > 0 || acknowledgedTx(dir) > 0 {
 			return errLogLost(path, errors.New("the file is missing or empty"))
 		}
 		return nil
@@ -113,6 +118,7 @@ func checkLogFile(dir string) error {
 	if err != nil {
 		return err
 	}
+
 	if want := acknowledgedTx(dir); tx < want {
 		return errLogLost(path, fmt.Errorf("%w (transaction %d of %d)", ErrRolledBack, tx, want))
 	}

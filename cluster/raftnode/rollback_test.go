@@ -47,16 +47,16 @@ func TestDirectoryRollbackIsDetected(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustOpen("a new log")
-	// Older versions kept the mark in the directory, without an ID.
+	// Older versions kept the transaction number in the directory, without an ID.
 	tx, err := disk.Tx(m.dir + "/" + logFile)
 	if err != nil {
 		t.Fatal(err)
 	}
-	old := (&mark{log: m.dir + "/" + logFile}).encode(tx + 5)
-	if err := os.WriteFile(innerMarkPath(m.dir), old, 0o600); err != nil {
+	old := (&rollbackGuard{logPath: m.dir + "/" + logFile}).encode(tx + 5)
+	if err := os.WriteFile(idFilePath(m.dir), old, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := Open(m.config()); !errors.Is(err, ErrRolledBack) {
-		t.Errorf("the mark of an older version: %v", err)
+		t.Errorf("the guard file of an older version: %v", err)
 	}
 }
