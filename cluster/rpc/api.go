@@ -199,22 +199,24 @@ const joinerID overlay.NodeID = "joiner"
 // ID by which retries are recognized.
 const (
 	headerFor     = "X-Heddle-For"     // NODE ROLE of the original caller
-	headerRequest = "X-Heddle-Request" // at most 64 bytes
+	headerRequest = "X-Heddle-Request" // at most maxRequestID bytes
 )
+
+const maxRequestID = 40
 
 type requestKey struct{}
 
 type callerKey struct{}
 
 // WithCaller returns a context that carries the caller.
-func WithCaller(ctx context.Context, by Caller) context.Context {
-	return context.WithValue(ctx, callerKey{}, by)
+func WithCaller(ctx context.Context, caller Caller) context.Context {
+	return context.WithValue(ctx, callerKey{}, caller)
 }
 
 // CallerOf returns the caller in ctx, or the zero Caller.
 func CallerOf(ctx context.Context) Caller {
-	by, _ := ctx.Value(callerKey{}).(Caller)
-	return by
+	caller, _ := ctx.Value(callerKey{}).(Caller)
+	return caller
 }
 
 // WithRequest returns a context that carries the request ID.

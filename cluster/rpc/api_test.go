@@ -427,7 +427,7 @@ func TestOnlyManagersForwardRequests(t *testing.T) {
 			t.Fatal(err)
 		}
 		req.Header.Set(headerFor, string(victim)+" worker")
-		resp, err := cl.trans.RoundTrip(req)
+		resp, err := cl.transport.RoundTrip(req)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -39,27 +39,27 @@ type Manager struct {
 }
 
 // Managers returns the managers in the cluster state.
-func Managers(f *overlay.ClusterState) []Manager {
-	var out []Manager
-	for _, n := range f.Managers() {
-		out = append(out, Manager{n.ID, n.Control})
+func Managers(state *overlay.ClusterState) []Manager {
+	var managers []Manager
+	for _, n := range state.Managers() {
+		managers = append(managers, Manager{ID: n.ID, Control: n.Control})
 	}
-	return out
+	return managers
 }
 
 // Client sends requests to the managers, preferring the one that responded last. It is safe for
 // concurrent use. Only the goroutines of idle connections outlive a call; Close stops them.
 type Client struct {
-	// Where optionally returns addresses that are newer than the managers' rows. Set it before
-	// first use.
+	// Where optionally returns addresses that are newer than those in the cluster state. Set it
+	// before first use.
 	Where func(overlay.NodeID) (netip.AddrPort, bool)
 	// IsLeader optionally reports whether this node is the leader, in which case it is tried first.
 	// Set it before first use.
 	IsLeader func() bool
 
-	self  overlay.NodeID
-	trans *http.Transport
-	own   atomic.Pointer[Handler] // see SetOwn
+	self       overlay.NodeID
+	transport  *http.Transport
+	ownHandler atomic.Pointer[Handler] // see SetOwn
 
 	mu       sync.Mutex
 	managers []Manager // in order of preference
@@ -74,7 +74,7 @@ type Client struct {
 func NewClient(self overlay.NodeID, cred *pki.Credentials, managers []Manager) *Client {
 	c := &Client{self: self, waited: map[overlay.NodeID]time.Duration{}}
 	c.SetManagers(managers)
-	c.trans = newTransport(cred.ForManager, c.address)
+	c.transport = newTransport(cred.ForManager, c.address)
 	return c
 }
 
@@ -86,28 +86,29 @@ func (d RelayDialer) dialTLS(ctx context.Context, id overlay.NodeID, config *tls
 	if d == nil {
 		return nil, errors.New("the node is behind NAT, and no relay is available")
 	}
+
 	raw, err := d(ctx, id)
 	if err != nil {
 		return nil, err
 	}
-	c := tls.Client(raw, config)
-	if err := c.HandshakeContext(ctx); err != nil {
+	conn := tls.Client(raw, config)
+	if err := conn.HandshakeContext(ctx); err != nil {
 		raw.Close()
 		return nil, err
 	}
-	return c, nil
+	return conn, nil
 }
 
 // newTransport returns a pooling transport for URLs whose host is the ID of a reachable node.
 func newTransport(
-	client func(overlay.NodeID) *tls.Config, address func(overlay.NodeID) (netip.AddrPort, bool),
+	tlsConfig func(overlay.NodeID) *tls.Config, address func(overlay.NodeID) (netip.AddrPort, bool),
 ) *http.Transport {
-	return newRelayedTransport(client, address, new(RelayDialer))
+	return newRelayedTransport(tlsConfig, address, new(RelayDialer))
 }
 
 // newRelayedTransport is like newTransport, but reaches NATed nodes through *relay.
 func newRelayedTransport(
-	client func(overlay.NodeID) *tls.Config, address func(overlay.NodeID) (netip.AddrPort, bool),
+	tlsConfig func(overlay.NodeID) *tls.Config, address func(overlay.NodeID) (netip.AddrPort, bool),
 	relay *RelayDialer,
 ) *http.Transport {
 	return &http.Transport{
@@ -119,13 +120,14 @@ func newRelayedTransport(
 			if !ok {
 				return nil, errors.New("no known address for node " + id.Short())
 			}
+
 			ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 			defer cancel()
 			if overlay.IsRelayedAddr(at.Addr()) {
-				return relay.dialTLS(ctx, id, client(id))
+				return relay.dialTLS(ctx, id, tlsConfig(id))
 			}
-			d := tls.Dialer{Config: client(id)}
-			return d.DialContext(ctx, "tcp", at.String())
+			dialer := tls.Dialer{Config: tlsConfig(id)}
+			return dialer.DialContext(ctx, "tcp", at.String())
 		},
 	}
 }
@@ -136,8 +138,7 @@ func newRequest(
 	url := "https://" + string(node) + path
 	req, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(body))
 	if err != nil {
-		return nil, overlay.Errorf(overlay.Invalid,
-			"malformed request %s %s: %w", method, path, err)
+		return nil, overlay.Errorf(overlay.Invalid, "malformed request %s %s: %w", method, path, err)
 	}
 	return req, nil
 }
@@ -145,24 +146,31 @@ func newRequest(
 // SetManagers sets the list of managers, keeping the preferred one first if it is still listed.
 // Otherwise this node comes last, because a manager that has just joined does not know the leader
 // yet.
-func (c *Client) SetManagers(m []Manager) {
-	if len(m) == 0 {
+func (c *Client) SetManagers(managers []Manager) {
+	if len(managers) == 0 {
 		return // the previous managers may know the new ones
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	m = slices.Clone(m)
-	if i := slices.IndexFunc(m, func(m Manager) bool { return m.ID == c.self }); i >= 0 {
-		self := m[i]
-		m = append(slices.Delete(m, i, i+1), self)
+	managers = slices.Clone(managers)
+	if i := indexOfManager(managers, c.self); i >= 0 {
+		self := managers[i]
+		managers = append(slices.Delete(managers, i, i+1), self)
 	}
+
 	if len(c.managers) > 0 {
-		used := c.managers[0].ID
-		if i := slices.IndexFunc(m, func(m Manager) bool { return m.ID == used }); i > 0 {
-			m[0], m[i] = m[i], m[0]
+		preferred := c.managers[0].ID
+		if i := indexOfManager(managers, preferred); i > 0 {
+			managers[0], managers[i] = managers[i], managers[0]
 		}
 	}
-	c.managers = m
+	c.managers = managers
+}
+
+// indexOfManager returns the position of a manager in the list, or -1.
+func indexOfManager(managers []Manager, id overlay.NodeID) int {
+	return slices.IndexFunc(managers, func(m Manager) bool { return m.ID == id })
 }
 
 // Managers returns the managers in the order in which they are tried.
@@ -174,8 +182,8 @@ func (c *Client) Managers() []Manager {
 
 const maxCandidates = 8
 
-// Remembered returns the nodes that most recently introduced themselves as managers, whether or not the
-// cluster state lists them. They are the fallback if all known managers were replaced or the
+// Remembered returns the nodes that most recently introduced themselves as managers, whether or not
+// the cluster state lists them. They are the fallback if all known managers were replaced or the
 // cluster was restored from a backup.
 func (c *Client) Remembered() []Manager {
 	c.mu.Lock()
@@ -187,57 +195,61 @@ func (c *Client) Remembered() []Manager {
 func (c *Client) Remember(m Manager) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	others := slices.DeleteFunc(c.candidates, func(o Manager) bool { return o.ID == m.ID })
-	c.candidates = append(others[max(0, len(others)-maxCandidates+1):], m)
+	others := slices.DeleteFunc(c.candidates, func(other Manager) bool { return other.ID == m.ID })
+	excess := max(0, len(others)+1-maxCandidates) // the oldest ones make room
+	c.candidates = append(others[excess:], m)
 }
 
 // prefer moves a manager to the front of the list.
 func (c *Client) prefer(id overlay.NodeID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if i := slices.IndexFunc(c.managers, func(m Manager) bool { return m.ID == id }); i > 0 {
-		m := slices.Clone(c.managers)
-		m[0], m[i] = m[i], m[0]
-		c.managers = m
+	if i := indexOfManager(c.managers, id); i > 0 {
+		managers := slices.Clone(c.managers)
+		managers[0], managers[i] = managers[i], managers[0]
+		c.managers = managers
 	}
 }
 
 // order returns the managers to try, starting with this node if it is the leader.
 func (c *Client) order() []overlay.NodeID {
-	var out []overlay.NodeID
+	var ids []overlay.NodeID
 	for _, m := range c.Managers() {
-		out = append(out, m.ID)
+		ids = append(ids, m.ID)
 	}
-	if i := slices.Index(out, c.self); i > 0 && c.IsLeader != nil && c.IsLeader() {
-		out = slices.Insert(slices.Delete(out, i, i+1), 0, c.self)
+
+	if i := slices.Index(ids, c.self); i > 0 && c.IsLeader != nil && c.IsLeader() {
+		ids = slices.Insert(slices.Delete(ids, i, i+1), 0, c.self)
 	}
-	return out
+	return ids
 }
 
 // recordAttempt updates the time spent waiting for a manager.
-func (c *Client) recordAttempt(t *attempt) {
+func (c *Client) recordAttempt(a *attempt) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if t.err == nil || isResponse(t.err) {
-		delete(c.waited, t.manager)
+	if a.err == nil || isResponse(a.err) {
+		delete(c.waited, a.manager)
 	} else {
-		c.waited[t.manager] += time.Since(t.begun)
+		c.waited[a.manager] += time.Since(a.begun)
 	}
 }
 
 // delayFor returns how long to wait for a manager before also trying the next one.
-func (c *Client) delayFor(m overlay.NodeID) time.Duration {
+func (c *Client) delayFor(manager overlay.NodeID) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return hedgeDelay - c.waited[m]
+	return hedgeDelay - c.waited[manager]
 }
 
+// address returns a manager's control address.
 func (c *Client) address(id overlay.NodeID) (netip.AddrPort, bool) {
 	if c.Where != nil {
 		if at, ok := c.Where(id); ok {
 			return at, true
 		}
 	}
+
 	for _, m := range slices.Concat(c.Managers(), c.Remembered()) {
 		if m.ID == id {
 			return m.Control, true
@@ -248,7 +260,7 @@ func (c *Client) address(id overlay.NodeID) (netip.AddrPort, bool) {
 
 // Close closes idle connections. Call it after the credentials change too, because a connection
 // keeps the role that it was opened with.
-func (c *Client) Close() { c.trans.CloseIdleConnections() }
+func (c *Client) Close() { c.transport.CloseIdleConnections() }
 
 // callClient adapts c to calls.Client.
 func (c *Client) callClient() calls.Client { return calls.Client{Send: c.Do} }
@@ -277,8 +289,8 @@ func (c *Client) Leave(ctx context.Context) error {
 }
 
 // Release returns the addresses in a signed release to the managers.
-func (c *Client) Release(ctx context.Context, s overlay.Signed) (GrantReply, error) {
-	return release.Ask(ctx, c.callClient(), calls.To{}, s)
+func (c *Client) Release(ctx context.Context, signed overlay.Signed) (GrantReply, error) {
+	return release.Ask(ctx, c.callClient(), calls.To{}, signed)
 }
 
 // UpdateSelf changes this node's addresses.
@@ -288,13 +300,13 @@ func (c *Client) UpdateSelf(ctx context.Context, a Addresses) (overlay.Node, err
 
 // ManagerReady tells the leader that this manager is running Raft.
 func (c *Client) ManagerReady(ctx context.Context, r Ready) error {
-	_, err := ready.Ask(ctx, c.callClient(), calls.To{}, r)
+	_, err := managerReady.Ask(ctx, c.callClient(), calls.To{}, r)
 	return err
 }
 
 // ManagerLostLog tells the leader that this manager has no log. It returns the log index after
 // which the manager may become a voter again.
 func (c *Client) ManagerLostLog(ctx context.Context) (after uint64, err error) {
-	l, err := lostLog.Ask(ctx, c.callClient(), calls.To{}, calls.None{})
-	return l.After, err
+	learner, err := lostLog.Ask(ctx, c.callClient(), calls.To{}, calls.None{})
+	return learner.After, err
 }

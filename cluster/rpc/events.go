@@ -28,24 +28,24 @@ func journalRoutes(j Journals) []calls.Served {
 }
 
 // Journal returns another node's event log. Each call takes at most ReadTimeout.
-func (h *NodeClient) Journal(node overlay.NodeID) Journals {
-	return journal{calls.Client{Send: h.limitedSender(maxInspectResponse, node)}}
+func (c *NodeClient) Journal(node overlay.NodeID) Journals {
+	return remoteJournal{calls.Client{Send: c.limitedSender(maxInspectResponse, node)}}
 }
 
-type journal struct{ calls.Client }
+type remoteJournal struct{ calls.Client }
 
-func (j journal) Events(ctx context.Context, r event.Request) (event.Page, error) {
+func (j remoteJournal) Events(ctx context.Context, r event.Request) (event.Page, error) {
 	return j.ask(ctx, events, r)
 }
 
-func (j journal) ClusterEvents(ctx context.Context, r event.Request) (event.Page, error) {
+func (j remoteJournal) ClusterEvents(ctx context.Context, r event.Request) (event.Page, error) {
 	return j.ask(ctx, clusterEvents, r)
 }
 
-func (j journal) ask(
-	ctx context.Context, c *calls.Call[Journals, event.Request, event.Page], r event.Request,
+func (j remoteJournal) ask(
+	ctx context.Context, route *calls.Call[Journals, event.Request, event.Page], r event.Request,
 ) (event.Page, error) {
 	ctx, cancel := context.WithTimeout(ctx, ReadTimeout)
 	defer cancel()
-	return c.Ask(ctx, j.Client, calls.To{}, r)
+	return route.Ask(ctx, j.Client, calls.To{}, r)
 }

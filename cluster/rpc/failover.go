@@ -23,22 +23,24 @@ const hedgeDelay = 200 * time.Millisecond
 // error has kind Unavailable.
 func (c *Client) Do(ctx context.Context, method, path string, body []byte) (*http.Response, error) {
 	ctx, cancel := context.WithTimeout(ctx, RequestTimeout)
-	id := rand.Text()
+	requestID := rand.Text()
 	send := func(ctx context.Context, manager overlay.NodeID) (*http.Response, error) {
-		return c.sendTo(ctx, manager, method, path, body, id)
+		return c.sendTo(ctx, manager, method, path, body, requestID)
 	}
-	var last error
+
+	var lastErr error
 	for pause := minRetryDelay; ; pause = min(2*pause, maxRetryDelay) {
 		resp, err := c.round(ctx, send)
 		if resp != nil {
-			resp.Body = &cancelOnClose{resp.Body, cancel}
+			resp.Body = &cancelOnClose{ReadCloser: resp.Body, cancel: cancel}
 			return resp, nil
 		}
-		last = moreUseful(last, err)
+
+		lastErr = moreUseful(lastErr, err)
 		select {
 		case <-ctx.Done():
 			cancel()
-			return nil, unavailable(method, last)
+			return nil, unavailable(method, lastErr)
 		case <-time.After(pause):
 		}
 	}
@@ -69,66 +71,73 @@ type attempt struct {
 func (c *Client) round(
 	ctx context.Context, send func(context.Context, overlay.NodeID) (*http.Response, error),
 ) (*http.Response, error) {
-	var last error
+	var lastErr error
 	var pending []*attempt // oldest first
 	done := make(chan *attempt)
-	next := time.NewTimer(0)
-	defer next.Stop()
-	for rest := c.order(); len(rest)+len(pending) > 0; {
+	startNext := time.NewTimer(0)
+	defer startNext.Stop()
+
+	untried := c.order()
+	for len(untried) > 0 || len(pending) > 0 {
 		select {
-		case <-next.C:
-			if len(rest) == 0 {
+		case <-startNext.C:
+			if len(untried) == 0 {
 				continue
 			}
-			t := &attempt{manager: rest[0], begun: time.Now()}
-			rest, pending = rest[1:], append(pending, t)
-			next.Reset(c.delayFor(t.manager))
-			var own context.Context
-			own, t.cancel = context.WithCancel(ctx)
+			a := &attempt{manager: untried[0], begun: time.Now()}
+			untried = untried[1:]
+			pending = append(pending, a)
+			startNext.Reset(c.delayFor(a.manager))
+
+			var attemptCtx context.Context
+			attemptCtx, a.cancel = context.WithCancel(ctx)
 			go func() {
-				t.resp, t.err = send(own, t.manager)
-				done <- t
+				a.resp, a.err = send(attemptCtx, a.manager)
+				done <- a
 			}()
-		case t := <-done:
-			pending = slices.DeleteFunc(pending, func(o *attempt) bool { return o == t })
-			c.recordAttempt(t)
-			if t.err == nil {
-				c.prefer(t.manager)
-				c.cancelAttempts(pending, t.begun, done)
-				return t.resp, nil
+
+		case a := <-done:
+			pending = slices.DeleteFunc(pending, func(other *attempt) bool { return other == a })
+			c.recordAttempt(a)
+			if a.err == nil {
+				c.prefer(a.manager)
+				c.cancelAttempts(pending, a.begun, done)
+				return a.resp, nil
 			}
-			t.cancel()
-			last = moreUseful(last, t.err)
-			next.Reset(0)
+
+			a.cancel()
+			lastErr = moreUseful(lastErr, a.err)
+			startNext.Reset(0)
 		}
 	}
-	return nil, last
+	return nil, lastErr
 }
 
 // cancelAttempts cancels the attempts that lost. Those that started after the winner had less time,
 // so they are not counted as slow.
-func (c *Client) cancelAttempts(pending []*attempt, begun time.Time, done <-chan *attempt) {
-	for _, t := range pending {
-		t.cancel()
+func (c *Client) cancelAttempts(pending []*attempt, winnerBegun time.Time, done <-chan *attempt) {
+	for _, a := range pending {
+		a.cancel()
 	}
+
 	for range pending {
-		t := <-done
-		if t.resp != nil {
-			t.resp.Body.Close()
+		a := <-done
+		if a.resp != nil {
+			a.resp.Body.Close()
 		}
-		if t.begun.Before(begun) {
-			c.recordAttempt(t)
+		if a.begun.Before(winnerBegun) {
+			c.recordAttempt(a)
 		}
 	}
 }
 
-// moreUseful returns the more informative error: b if it is a manager's response, and otherwise the
-// earlier one.
-func moreUseful(a, b error) error {
-	if a == nil || isResponse(b) {
-		return b
+// moreUseful returns the more informative error: the later one if it is a manager's response, and
+// otherwise the earlier one.
+func moreUseful(earlier, later error) error {
+	if earlier == nil || isResponse(later) {
+		return later
 	}
-	return a
+	return earlier
 }
 
 // isResponse reports whether err is an error response from a manager.
@@ -139,14 +148,15 @@ func isResponse(err error) bool {
 
 // sendTo sends a request to one manager. An Unavailable response is returned as an error.
 func (c *Client) sendTo(
-	ctx context.Context, manager overlay.NodeID, method, path string, body []byte, id string,
+	ctx context.Context, manager overlay.NodeID, method, path string, body []byte, requestID string,
 ) (*http.Response, error) {
 	req, err := newRequest(ctx, manager, method, path, body)
 	if err != nil {
 		return nil, err
 	}
-	req.Header.Set(headerRequest, id)
+	req.Header.Set(headerRequest, requestID)
 	sendUser(req)
+
 	resp, err := c.roundTrip(manager, req)
 	if err != nil {
 		return nil, fmt.Errorf("manager %s: %w", manager.Short(), err)
@@ -160,12 +170,13 @@ func (c *Client) sendTo(
 
 // unavailable returns the error for a request that no manager could serve, with a hint.
 func unavailable(method string, cause error) error {
+	if isResponse(cause) {
+		return cause
+	}
+
 	hint := "check `heddle status`"
 	if method == http.MethodGet {
 		hint = "use --stale to show this node's cached copy"
-	}
-	if isResponse(cause) {
-		return cause
 	}
 	if cause == nil {
 		return overlay.Errorf(overlay.Unavailable, "no manager is known; %s", hint)

@@ -38,29 +38,33 @@ func Greet(
 // Greet is like the function Greet, but also reaches NATed nodes.
 func (d RelayDialer) Greet(
 	ctx context.Context, cred *pki.Credentials, node overlay.NodeID, at netip.AddrPort,
-) (g Greeting, err error) {
-	t := newRelayedTransport(cred.ForNode, func(overlay.NodeID) (netip.AddrPort, bool) { return at, true }, &d)
-	defer t.CloseIdleConnections()
+) (greeting Greeting, err error) {
+	address := func(overlay.NodeID) (netip.AddrPort, bool) { return at, true }
+	transport := newRelayedTransport(cred.ForNode, address, &d)
+	defer transport.CloseIdleConnections()
 	req, err := newRequest(ctx, node, hello.Method, hello.Path, nil)
 	if err != nil {
-		return g, err
+		return greeting, err
 	}
+
 	sent, begun := cred.Now(), time.Now()
-	resp, err := t.RoundTrip(req)
+	resp, err := transport.RoundTrip(req)
 	if err != nil {
-		return g, fmt.Errorf("failed to contact node %s: %w", node.Short(), err)
+		return greeting, fmt.Errorf("failed to contact node %s: %w", node.Short(), err)
 	}
 	defer resp.Body.Close()
 	took := time.Since(begun)
+
 	// The Date header is truncated to seconds, so add half a second.
 	if date, err := http.ParseTime(resp.Header.Get("Date")); err == nil {
-		g.Ahead = date.Add(time.Second / 2).Sub(sent.Add(took / 2))
+		greeting.Ahead = date.Add(time.Second / 2).Sub(sent.Add(took / 2))
 	}
+
 	httpjson.Bound(resp)
-	var a helloResponse
-	err = httpjson.Decode(resp, &a)
-	g.Hello, g.Run = a.Hello, a.Run
-	return g, err
+	var reply helloResponse
+	err = httpjson.Decode(resp, &reply)
+	greeting.Hello, greeting.Run = reply.Hello, reply.Run
+	return greeting, err
 }
 
 // cloneTimeout limits the search for a cloned node.
@@ -71,13 +75,14 @@ const cloneTimeout = 500 * time.Millisecond
 func FindClone(ctx context.Context, cred *pki.Credentials, at ...netip.AddrPort) (clone netip.AddrPort) {
 	ctx, cancel := context.WithTimeout(ctx, cloneTimeout)
 	defer cancel()
+
 	found := make([]netip.AddrPort, len(at))
 	var wg sync.WaitGroup
-	for i, a := range at {
+	for i, addr := range at {
 		wg.Go(func() {
-			g, err := Greet(ctx, cred, cred.Identity().Node, a)
-			if err == nil && g.Run != cred.Run() {
-				found[i] = a
+			greeting, err := Greet(ctx, cred, cred.Identity().Node, addr)
+			if err == nil && greeting.Run != cred.Run() {
+				found[i] = addr
 			}
 		})
 	}

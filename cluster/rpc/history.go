@@ -14,11 +14,13 @@ type History struct {
 	Digest string `json:"digest,omitempty"`
 }
 
-func historyOf(f *overlay.ClusterState) History { return History{since(f), f.Digest} }
+func historyOf(state *overlay.ClusterState) History {
+	return History{Entry: baseRevision(state), Digest: state.Digest}
+}
 
 // Differs reports whether two histories have different digests at the same index.
-func (h History) Differs(from History) bool {
-	return h.Entry == from.Entry && h.Digest != "" && from.Digest != "" && h.Digest != from.Digest
+func (h History) Differs(other History) bool {
+	return h.Entry == other.Entry && h.Digest != "" && other.Digest != "" && h.Digest != other.Digest
 }
 
 var history = calls.On(calls.Operator, calls.Here, "POST /v1/manager/history", // level 7
@@ -37,13 +39,13 @@ var learn = calls.On(calls.Operator, calls.Leader, "POST /v1/manager/learn", // 
 	"Merges a node's state from an earlier epoch.", calls.With(Backend.Learn)).Lengthy()
 
 // Learn asks the leader to merge a node's state from an earlier epoch.
-func (c *Client) Learn(ctx context.Context, l LateState) (revision uint64, err error) {
-	return learn.Ask(ctx, c.callClient(), calls.To{}, l)
+func (c *Client) Learn(ctx context.Context, late LateState) (revision uint64, err error) {
+	return learn.Ask(ctx, c.callClient(), calls.To{}, late)
 }
 
 // History returns another manager's history digest at a log index.
-func (h *NodeClient) History(
+func (c *NodeClient) History(
 	ctx context.Context, manager overlay.NodeID, entry uint64,
 ) (History, error) {
-	return history.Ask(ctx, calls.Client{Send: h.to(manager)}, calls.To{}, entry)
+	return history.Ask(ctx, calls.Client{Send: c.sender(manager)}, calls.To{}, entry)
 }

@@ -55,8 +55,10 @@ var (
 )
 
 // inspectionRoutes returns the routes with which nodes inspect each other.
-func inspectionRoutes(r Inspector) []calls.Served {
-	return []calls.Served{doctor.By(r), traceEnd.By(r), nodeTraffic.By(r), nodeFlows.By(r), nodePolicy.By(r)}
+func inspectionRoutes(node Inspector) []calls.Served {
+	return []calls.Served{
+		doctor.By(node), traceEnd.By(node), nodeTraffic.By(node), nodeFlows.By(node), nodePolicy.By(node),
+	}
 }
 
 const (
@@ -71,51 +73,55 @@ const (
 )
 
 // Read returns an inspector for another node. Each call takes at most ReadTimeout.
-func (h *NodeClient) Read(node overlay.NodeID) Inspector {
-	return reader{node, calls.Client{Send: h.limitedSender(maxInspectResponse, node)}}
+func (c *NodeClient) Read(node overlay.NodeID) Inspector {
+	return remoteInspector{node: node, Client: calls.Client{Send: c.limitedSender(maxInspectResponse, node)}}
 }
 
-// reader inspects another node.
-type reader struct {
+// remoteInspector inspects another node.
+type remoteInspector struct {
 	node overlay.NodeID
 	calls.Client
 }
 
-func (r reader) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
-	return read(ctx, r, doctor, calls.None{})
+func (r remoteInspector) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
+	return inspect(ctx, r, doctor, calls.None{})
 }
 
-func (r reader) Traffic(ctx context.Context) (traffic.Reading, error) {
-	return read(ctx, r, nodeTraffic, calls.None{})
+func (r remoteInspector) Traffic(ctx context.Context) (traffic.Reading, error) {
+	return inspect(ctx, r, nodeTraffic, calls.None{})
 }
 
-func (r reader) TraceEnd(
-	ctx context.Context, q tracing.EndRequest,
-) (tracing.EndReply, error) {
-	return read(ctx, r, traceEnd, q)
+func (r remoteInspector) TraceEnd(ctx context.Context, q tracing.EndRequest) (tracing.EndReply, error) {
+	return inspect(ctx, r, traceEnd, q)
 }
 
-func (r reader) Flows(ctx context.Context, q flows.Query) (flows.Report, error) {
-	return read(ctx, r, nodeFlows, q)
+func (r remoteInspector) Flows(ctx context.Context, q flows.Query) (flows.Report, error) {
+	return inspect(ctx, r, nodeFlows, q)
 }
 
-func (r reader) AwaitPolicy(ctx context.Context, q PolicyQuery) (PolicyOutcome, error) {
-	return read(ctx, r, nodePolicy, q)
+func (r remoteInspector) AwaitPolicy(ctx context.Context, q PolicyQuery) (PolicyOutcome, error) {
+	return inspect(ctx, r, nodePolicy, q)
 }
 
-// read makes a call within ReadTimeout, and translates errors for the operator.
-func read[In, Out any](
-	ctx context.Context, r reader, c *calls.Call[Inspector, In, Out], in In,
+// inspect makes a call within ReadTimeout, and translates errors for the operator.
+func inspect[In, Out any](
+	ctx context.Context, r remoteInspector, route *calls.Call[Inspector, In, Out], in In,
 ) (out Out, err error) {
 	ctx, cancel := context.WithTimeout(ctx, ReadTimeout)
 	defer cancel()
-	out, err = c.Ask(ctx, r.Client, calls.To{}, in)
-	switch {
-	case err == nil:
-	case errors.Is(err, context.DeadlineExceeded): // of the request or of the dial
-		err = overlay.Errorf(overlay.Unavailable, "node %s is unreachable", r.node.Short())
-	case overlay.KindOf(err) == overlay.NotFound || err.Error() == errNoManager.Error():
-		err = overlay.Errorf(overlay.Unsupported, "node %s runs an older version of heddle that does not support this request; upgrade it", r.node.Short())
+	out, err = route.Ask(ctx, r.Client, calls.To{}, in)
+	if err == nil {
+		return out, nil
+	}
+
+	if errors.Is(err, context.DeadlineExceeded) { // of the request or of the dial
+		return out, overlay.Errorf(overlay.Unavailable, "node %s is unreachable", r.node.Short())
+	}
+	lacksRoute := overlay.KindOf(err) == overlay.NotFound || err.Error() == errNoManager.Error()
+	if lacksRoute {
+		return out, overlay.Errorf(overlay.Unsupported,
+			"node %s runs an older version of heddle that does not support this request; upgrade it",
+			r.node.Short())
 	}
 	return out, err
 }

@@ -33,22 +33,27 @@ func (c *JoinConn) Redial(ctx context.Context) (*JoinConn, error) {
 	return DialJoin(ctx, c.at, c.token)
 }
 
-// PresentToken presents the token from another local address. The manager dials back only addresses that
-// have done so.
+// PresentToken presents the token from another local address. The manager dials back only addresses
+// that have done so.
 func (c *JoinConn) PresentToken(ctx context.Context, from netip.Addr) error {
 	ctx, cancel := context.WithTimeout(ctx, presentTimeout+presentTrips*c.RoundTrip())
 	defer cancel()
+
 	local := net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0))
-	again, err := dialJoin(ctx, c.at, c.token, &net.Dialer{LocalAddr: local})
+	conn, err := dialJoin(ctx, c.at, c.token, &net.Dialer{LocalAddr: local})
 	if err != nil {
 		return err
 	}
-	defer again.Close()
-	t, err := again.Terms(ctx)
-	if err == nil && t.Source.IsValid() && t.Source != from {
-		err = overlay.Errorf(overlay.Unavailable, "manager %s sees %s as %s", c.at, from, t.Source)
+	defer conn.Close()
+
+	settings, err := conn.Terms(ctx)
+	if err != nil {
+		return err
 	}
-	return err
+	if settings.Source.IsValid() && settings.Source != from {
+		return overlay.Errorf(overlay.Unavailable, "manager %s sees %s as %s", c.at, from, settings.Source)
+	}
+	return nil
 }
 
 const (
@@ -59,32 +64,37 @@ const (
 // RoundTrip returns the round-trip time to the manager.
 func (c *JoinConn) RoundTrip() time.Duration { return tcpconn.RoundTrip(c.conn) }
 
-func dialJoin(
-	ctx context.Context, at string, token pki.Token, from *net.Dialer,
-) (*JoinConn, error) {
+func dialJoin(ctx context.Context, at string, token pki.Token, from *net.Dialer) (*JoinConn, error) {
 	host, port, err := net.SplitHostPort(at)
 	if err != nil {
-		return nil, overlay.Errorf(overlay.Invalid,
-			"invalid manager address %q; use HOST or HOST:PORT", at)
+		return nil, overlay.Errorf(overlay.Invalid, "invalid manager address %q; use HOST or HOST:PORT", at)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, RequestTimeout)
 	defer cancel()
-	d := tls.Dialer{NetDialer: from, Config: pki.ForJoin(token.CA, time.Now)}
-	c, err := d.DialContext(ctx, "tcp", at)
-	if err == nil {
-		return &JoinConn{c.(*tls.Conn), at, token}, nil
+	dialer := tls.Dialer{NetDialer: from, Config: pki.ForJoin(token.CA, time.Now)}
+	conn, err := dialer.DialContext(ctx, "tcp", at)
+	if err != nil {
+		return nil, explainDialError(err, at, host, port)
 	}
-	if e, ok := errors.AsType[*overlay.Error](err); ok {
-		return nil, overlay.Errorf(e.Kind, "manager %s: %w", at, e)
+	return &JoinConn{conn: conn.(*tls.Conn), at: at, token: token}, nil
+}
+
+// explainDialError adds the likely cause and remedy to a failed connection to a manager.
+func explainDialError(err error, at, host, port string) error {
+	if rejection, ok := errors.AsType[*overlay.Error](err); ok {
+		return overlay.Errorf(rejection.Kind, "manager %s: %w", at, rejection)
 	}
 	if strings.Contains(err.Error(), "no application protocol") {
-		return nil, overlay.Errorf(overlay.Denied,
+		return overlay.Errorf(overlay.Denied,
 			"%s is not a manager; run `heddle node ls` in the cluster to find one", at)
 	}
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
-		return nil, overlay.Errorf(overlay.Unavailable, "cannot reach manager %s (%w); check the address, that heddle is running on %s, and that its firewall allows %s/tcp", at, op.Err, host, port)
+		return overlay.Errorf(overlay.Unavailable,
+			"cannot reach manager %s (%w); check the address, that heddle is running on %s, and that its firewall allows %s/tcp",
+			at, op.Err, host, port)
 	}
-	return nil, overlay.Errorf(overlay.Unavailable,
+	return overlay.Errorf(overlay.Unavailable,
 		"no heddle manager responded on %s (%w); check the address and port", at, err)
 }
 
@@ -107,7 +117,7 @@ func (c *JoinConn) Close() error { return c.conn.Close() }
 // Terms fetches the settings that a node needs before it joins. A connection serves only one
 // request.
 func (c *JoinConn) Terms(ctx context.Context) (t Terms, err error) {
-	t, err = terms.Ask(ctx, c.callClient(), calls.To{}, TermsRequest{c.token.Secret[:]})
+	t, err = terms.Ask(ctx, c.callClient(), calls.To{}, TermsRequest{Secret: c.token.Secret[:]})
 	if err != nil {
 		return t, err
 	}
@@ -116,20 +126,22 @@ func (c *JoinConn) Terms(ctx context.Context) (t Terms, err error) {
 
 // Join asks to join the cluster. A connection serves only one request. Retrying with the same node
 // ID and key is safe and uses the token only once. A reply with Blocked set is a refusal.
-func (c *JoinConn) Join(ctx context.Context, r JoinRequest) (JoinReply, error) {
-	r.V, r.Secret = 1, c.token.Secret[:]
-	reply, err := join.Ask(ctx, c.callClient(), calls.To{}, r)
+func (c *JoinConn) Join(ctx context.Context, req JoinRequest) (JoinReply, error) {
+	req.V = 1
+	req.Secret = c.token.Secret[:]
+	reply, err := join.Ask(ctx, c.callClient(), calls.To{}, req)
 	if err != nil {
 		return JoinReply{}, err
 	}
 	if err := overlay.CheckVersion("join", reply.V); err != nil || len(reply.Blocked) > 0 {
 		return reply, err
 	}
+
 	if !pki.IsAncestor(c.token.CA, reply.CA, reply.Former) {
 		return JoinReply{}, overlay.Errorf(overlay.Denied,
 			"manager %s returned a CA that does not match the token", c.at)
 	}
-	if reply.Node.ID != r.Node || reply.ClusterState.Place != reply.Place {
+	if reply.Node.ID != req.Node || reply.ClusterState.Place != reply.Place {
 		return JoinReply{}, overlay.Errorf(overlay.Internal,
 			"manager %s returned a reply for another node or cluster", c.at)
 	}
@@ -138,28 +150,35 @@ func (c *JoinConn) Join(ctx context.Context, r JoinRequest) (JoinReply, error) {
 
 func (c *JoinConn) callClient() calls.Client { return calls.Client{Send: c.send} }
 
+// send sends the connection's only request.
 func (c *JoinConn) send(
 	ctx context.Context, method, target string, body []byte,
 ) (resp *http.Response, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*RequestTimeout)
 	stop := context.AfterFunc(ctx, func() { c.conn.Close() })
-	end := func() { stop(); cancel() }
-	t := &http.Transport{
+	release := func() {
+		stop()
+		cancel()
+	}
+
+	transport := &http.Transport{
 		DisableKeepAlives: true,
 		DialTLSContext: func(context.Context, string, string) (net.Conn, error) {
 			return c.conn, nil
 		},
 	}
+
 	req, err := newRequest(ctx, "manager", method, target, body)
 	if err == nil {
 		sendUser(req)
-		resp, err = t.RoundTrip(req)
+		resp, err = transport.RoundTrip(req)
 	}
 	if err != nil {
-		end()
+		release()
 		return nil, overlay.Errorf(overlay.Unavailable,
 			"lost the connection to manager %s while joining (%w); run the same command again", c.at, err)
 	}
-	resp.Body = &cancelOnClose{resp.Body, end}
+
+	resp.Body = &cancelOnClose{ReadCloser: resp.Body, cancel: release}
 	return resp, nil
 }

@@ -15,7 +15,11 @@ type keyedMutex struct {
 
 // lock waits until the ID is free and takes it. An empty ID never blocks.
 func (m *keyedMutex) lock(ctx context.Context, id string) (unlock func(), err error) {
-	for id != "" {
+	if id == "" {
+		return func() {}, nil
+	}
+
+	for {
 		released := m.tryLock(id)
 		if released == nil {
 			return func() { m.unlock(id) }, nil
@@ -27,7 +31,6 @@ func (m *keyedMutex) lock(ctx context.Context, id string) (unlock func(), err er
 				"an earlier attempt of this request is still running: %w", context.Cause(ctx))
 		}
 	}
-	return func() {}, nil
 }
 
 // tryLock takes the ID and returns nil, or returns a channel that is closed when the ID is
@@ -38,6 +41,7 @@ func (m *keyedMutex) tryLock(id string) (released <-chan struct{}) {
 	if other, running := m.running[id]; running {
 		return other
 	}
+
 	if m.running == nil {
 		m.running = map[string]chan struct{}{}
 	}

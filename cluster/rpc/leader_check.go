@@ -10,10 +10,10 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// pathLed reports whether a node is connected to managers that have a leader. Any certificate of
-// the cluster grants access, because a manager being restored from a backup must not start
+// pathHasLeader reports whether a node is connected to managers that have a leader. Any certificate
+// of the cluster grants access, because a manager being restored from a backup must not start
 // alongside live ones.
-const pathLed = "/v1/led"
+const pathHasLeader = "/v1/led"
 
 // follower is a NodeBackend that watches the managers.
 type follower interface {
@@ -25,44 +25,45 @@ type follower interface {
 const managerAddrParam = "at"
 
 // withOwnAddr adds this manager's address to a path.
-func (h *NodeClient) withOwnAddr(path string) string {
-	if !h.At.IsValid() {
+func (c *NodeClient) withOwnAddr(path string) string {
+	if !c.At.IsValid() {
 		return path
 	}
-	return path + "?" + url.Values{managerAddrParam: {h.At.String()}}.Encode()
+	return path + "?" + url.Values{managerAddrParam: {c.At.String()}}.Encode()
 }
 
 // noteManager records a caller that claims to be a manager and has sent its address. The claim is
 // verified when the node connects to it.
 func (h *Handler) noteManager(r *http.Request) peer {
-	p, _ := r.Context().Value(peerKey{}).(peer)
+	p := peerOf(r)
 	at, err := netip.ParseAddrPort(r.URL.Query().Get(managerAddrParam))
-	if f, ok := h.LocalNode.(follower); ok && err == nil && p.known && p.Role == overlay.Manager {
-		f.Remember(Manager{p.Node, at})
+	claimsManager := err == nil && p.authenticated && p.Role == overlay.Manager
+	if node, ok := h.LocalNode.(follower); ok && claimsManager {
+		node.Remember(Manager{ID: p.Node, Control: at})
 	}
 	return p
 }
 
-func (h *Handler) serveLed(w http.ResponseWriter, r *http.Request) {
+func (h *Handler) serveHasLeader(w http.ResponseWriter, r *http.Request) {
 	p := h.noteManager(r)
-	f, ok := h.LocalNode.(follower)
-	httpjson.Write(w, ok && p.known && f.HasLeader(), nil)
+	node, ok := h.LocalNode.(follower)
+	httpjson.Write(w, ok && p.authenticated && node.HasLeader(), nil)
 }
 
 // HasLeader reports whether the source of the cluster state has a leader.
 func (w *Watcher) HasLeader() bool {
-	_, b := w.Source()
-	return b.HasLeader()
+	_, heartbeat := w.Source()
+	return heartbeat.HasLeader()
 }
 
-// HasLeader asks a node whether it is connected to managers that have a leader. running reports whether
-// the node responded; an older manager that lacks this request counts as running.
-func (h *NodeClient) HasLeader(ctx context.Context, node overlay.NodeID) (led, running bool) {
-	resp, err := h.to(node)(ctx, http.MethodGet, h.withOwnAddr(pathLed), nil)
+// HasLeader asks a node whether it is connected to managers that have a leader. running reports
+// whether the node responded; an older manager that lacks this request counts as running.
+func (c *NodeClient) HasLeader(ctx context.Context, node overlay.NodeID) (hasLeader, running bool) {
+	resp, err := c.sender(node)(ctx, http.MethodGet, c.withOwnAddr(pathHasLeader), nil)
 	if err != nil {
 		return false, false
 	}
 	defer resp.Body.Close()
-	err = httpjson.Decode(resp, &led)
-	return led, err == nil || overlay.KindOf(err) == overlay.NotFound
+	err = httpjson.Decode(resp, &hasLeader)
+	return hasLeader, err == nil || overlay.KindOf(err) == overlay.NotFound
 }

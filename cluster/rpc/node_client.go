@@ -19,9 +19,9 @@ type NodeClient struct {
 	// Relay optionally connects to NATed nodes. Set it before first use.
 	Relay RelayDialer
 
-	self  overlay.NodeID
-	own   NodeBackend
-	trans *http.Transport
+	self      overlay.NodeID
+	own       NodeBackend
+	transport *http.Transport
 }
 
 // NewNodeClient returns a client with a node's credentials. own serves requests to that node
@@ -30,38 +30,37 @@ func NewNodeClient(
 	cred *pki.Credentials, own NodeBackend, address func(overlay.NodeID) (netip.AddrPort, bool),
 ) *NodeClient {
 	c := &NodeClient{self: cred.Identity().Node, own: own}
-	c.trans = newRelayedTransport(cred.ForNode, address, &c.Relay)
+	c.transport = newRelayedTransport(cred.ForNode, address, &c.Relay)
 	return c
 }
 
-func (h *NodeClient) Close() { h.trans.CloseIdleConnections() }
+// Close closes idle connections.
+func (c *NodeClient) Close() { c.transport.CloseIdleConnections() }
 
 // Of returns the backend of one node.
-func (h *NodeClient) Of(node overlay.NodeID) NodeBackend {
-	if node == h.self {
-		return h.own
+func (c *NodeClient) Of(node overlay.NodeID) NodeBackend {
+	if node == c.self {
+		return c.own
 	}
-	return remote{calls.Client{Send: h.to(node)}}
+	return remoteNode{calls.Client{Send: c.sender(node)}}
 }
 
 // sendFunc sends a request.
-type sendFunc = func(
-	ctx context.Context, method, target string, body []byte,
-) (*http.Response, error)
+type sendFunc = func(ctx context.Context, method, target string, body []byte) (*http.Response, error)
 
-// to returns a function that sends requests to a node.
-func (h *NodeClient) to(node overlay.NodeID) sendFunc { return h.limitedSender(httpjson.MaxBody, node) }
+// sender returns a function that sends requests to a node.
+func (c *NodeClient) sender(node overlay.NodeID) sendFunc {
+	return c.limitedSender(httpjson.MaxBody, node)
+}
 
-// limitedSender is like to, but limits responses to limit bytes.
-func (h *NodeClient) limitedSender(limit int64, node overlay.NodeID) sendFunc {
-	return func(
-		ctx context.Context, method, target string, body []byte,
-	) (*http.Response, error) {
+// limitedSender is like sender, but limits responses to limit bytes.
+func (c *NodeClient) limitedSender(limit int64, node overlay.NodeID) sendFunc {
+	return func(ctx context.Context, method, target string, body []byte) (*http.Response, error) {
 		req, err := newRequest(ctx, node, method, target, body)
 		if err != nil {
 			return nil, err
 		}
-		resp, err := h.trans.RoundTrip(req)
+		resp, err := c.transport.RoundTrip(req)
 		if err != nil {
 			return nil, overlay.Errorf(overlay.Unavailable, "failed to contact node %s: %w", node.Short(), err)
 		}
@@ -70,29 +69,27 @@ func (h *NodeClient) limitedSender(limit int64, node overlay.NodeID) sendFunc {
 	}
 }
 
-// remote is the backend of another node.
-type remote struct{ calls.Client }
+// remoteNode is the backend of another node.
+type remoteNode struct{ calls.Client }
 
-func (n remote) Release(
-	ctx context.Context, r overlay.ReleaseRequest,
-) (overlay.ReleaseReply, error) {
+func (n remoteNode) Release(ctx context.Context, r overlay.ReleaseRequest) (overlay.ReleaseReply, error) {
 	return releaseIdle.Ask(ctx, n.Client, calls.To{}, r)
 }
 
-func (n remote) AwaitRemoval(ctx context.Context, removed overlay.NodeID) error {
-	_, err := forgot.Ask(ctx, n.Client, calls.To{}, removed)
+func (n remoteNode) AwaitRemoval(ctx context.Context, removed overlay.NodeID) error {
+	_, err := awaitRemoval.Ask(ctx, n.Client, calls.To{}, removed)
 	return err
 }
 
-func (n remote) ConfirmKeys(ctx context.Context, revision uint64) error {
-	_, err := takeKeys.Ask(ctx, n.Client, calls.To{}, revision)
+func (n remoteNode) ConfirmKeys(ctx context.Context, revision uint64) error {
+	_, err := confirmKeys.Ask(ctx, n.Client, calls.To{}, revision)
 	return err
 }
 
-func (n remote) PortsInUse(ctx context.Context, ports []overlay.Publish) ([]overlay.KeptPort, error) {
-	return keeps.Ask(ctx, n.Client, calls.To{}, ports)
+func (n remoteNode) PortsInUse(ctx context.Context, ports []overlay.Publish) ([]overlay.KeptPort, error) {
+	return portsInUse.Ask(ctx, n.Client, calls.To{}, ports)
 }
 
-func (n remote) Bypassing(ctx context.Context, e overlay.EgressIP) ([]string, error) {
+func (n remoteNode) Bypassing(ctx context.Context, e overlay.EgressIP) ([]string, error) {
 	return bypassing.Ask(ctx, n.Client, calls.To{}, e)
 }

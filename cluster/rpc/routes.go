@@ -21,8 +21,7 @@ var (
 	grant = calls.On(calls.Member, calls.Leader, "POST /v1/grant",
 		"Leases addresses of a network to the node.", calls.With(Backend.Grant))
 	renew = calls.On(calls.Member, calls.Leader, "POST /v1/renew",
-		"Issues a certificate for the node's key.",
-		calls.List(Backend.Renew))
+		"Issues a certificate for the node's key.", calls.List(Backend.Renew))
 	leave = calls.On(calls.Leaver, calls.Leader, "POST /v1/leave",
 		"Removes the node from the cluster.",
 		func(ctx context.Context, b Backend, _ calls.To, _ calls.None) (calls.None, error) {
@@ -32,9 +31,8 @@ var (
 		"Changes the node's addresses.", calls.With(Backend.UpdateSelf))
 	release = calls.On(calls.Member, calls.Leader, "POST /v1/release",
 		"Releases addresses from the node's lease.", calls.With(Backend.Release))
-	ready = calls.On(calls.Operator, calls.Leader, "POST /v1/manager-ready",
-		"Announces that a manager is running Raft.",
-		calls.Do(Backend.ManagerReady))
+	managerReady = calls.On(calls.Operator, calls.Leader, "POST /v1/manager-ready",
+		"Announces that a manager is running Raft.", calls.Do(Backend.ManagerReady))
 	lostLog = calls.On(calls.Operator, calls.Leader, "POST /v1/manager-forgot", // level 6
 		"Makes a manager that lost its log a non-voter until it catches up.",
 		calls.List(Backend.ManagerLostLog))
@@ -44,28 +42,32 @@ var (
 var (
 	hello = calls.On(calls.Member, calls.Here, "GET /v1/hello", "Returns the node's version.",
 		func(_ context.Context, h *Handler, _ calls.To, _ calls.None) (helloResponse, error) {
-			return helloResponse{h.Hello, h.Credentials.Run()}, nil
+			return helloResponse{Hello: h.Hello, Run: h.Credentials.Run()}, nil
 		})
 	releaseIdle = calls.On(calls.Operator, calls.Here, "POST /v1/holder/release",
 		"Asks the node to release idle addresses.", calls.With(NodeBackend.Release))
-	forgot = calls.On(calls.Operator, calls.Here, "POST /v1/holder/forgot",
+	awaitRemoval = calls.On(calls.Operator, calls.Here, "POST /v1/holder/forgot",
 		"Checks that the node has applied a removal.", calls.Do(NodeBackend.AwaitRemoval))
-	takeKeys = calls.On(calls.Operator, calls.Here, "POST /v1/holder/gossip-keys", // level 6
+	confirmKeys = calls.On(calls.Operator, calls.Here, "POST /v1/holder/gossip-keys", // level 6
 		"Checks that the node has the keys of a revision.", calls.Do(NodeBackend.ConfirmKeys))
-	keeps = calls.On(calls.Operator, calls.Here, "POST /v1/holder/ports", // level 6
-		"Returns those of the given ports on which local processes are listening.", calls.With(NodeBackend.PortsInUse))
+	portsInUse = calls.On(calls.Operator, calls.Here, "POST /v1/holder/ports", // level 6
+		"Returns those of the given ports on which local processes are listening.",
+		calls.With(NodeBackend.PortsInUse))
 	bypassing = calls.On(calls.Operator, calls.Here, "POST /v1/holder/bypassing",
-		"Returns the local workloads that an egress IP selects, but that route around it.", calls.With(NodeBackend.Bypassing))
+		"Returns the local workloads that an egress IP selects, but that route around it.",
+		calls.With(NodeBackend.Bypassing))
 )
 
 // managerRoutes returns the routes that managers serve. All others are rejected.
 func managerRoutes(b Backend) []calls.Served {
 	return append(calls.Of(b), join.By(b), terms.By(b), grant.By(b), renew.By(b), leave.By(b),
-		updateSelf.By(b), release.By(b), ready.By(b), lostLog.By(b), history.By(b),
-		learn.By(b))
+		updateSelf.By(b), release.By(b), managerReady.By(b), lostLog.By(b), history.By(b), learn.By(b))
 }
 
 // nodeRoutes returns the routes that every node serves to managers.
-func nodeRoutes(h NodeBackend) []calls.Served {
-	return []calls.Served{releaseIdle.By(h), forgot.By(h), takeKeys.By(h), keeps.By(h), bypassing.By(h)}
+func nodeRoutes(node NodeBackend) []calls.Served {
+	return []calls.Served{
+		releaseIdle.By(node), awaitRemoval.By(node), confirmKeys.By(node), portsInUse.By(node),
+		bypassing.By(node),
+	}
 }

@@ -53,10 +53,11 @@ func serve(ctx context.Context, l net.Listener, srv *http.Server, h *Handler) er
 		return fmt.Errorf("failed to serve the manager API: %w", err)
 	case <-ctx.Done():
 	}
+
 	h.endStreams()
-	stop, cancel := context.WithTimeout(context.Background(), time.Second)
+	shutdownCtx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	if srv.Shutdown(stop) != nil {
+	if srv.Shutdown(shutdownCtx) != nil {
 		srv.Close()
 	}
 	<-done
@@ -64,14 +65,14 @@ func serve(ctx context.Context, l net.Listener, srv *http.Server, h *Handler) er
 }
 
 // endStreams ends watch streams, so that their clients move to another manager.
-func (h *Handler) endStreams() { h.once.Do(func() { close(h.done) }) }
+func (h *Handler) endStreams() { h.endOnce.Do(func() { close(h.streamsEnded) }) }
 
 // withPeer stores a connection's authenticated peer in the context of its requests.
-func (h *Handler) withPeer(ctx context.Context, c net.Conn) context.Context {
+func (h *Handler) withPeer(ctx context.Context, conn net.Conn) context.Context {
 	p := peer{}
-	if state, ok := c.(interface{ ConnectionState() tls.ConnectionState }); ok {
-		if s, err := h.Credentials.PeerSubject(state.ConnectionState()); err == nil {
-			p = peer{s, true}
+	if tlsConn, ok := conn.(interface{ ConnectionState() tls.ConnectionState }); ok {
+		if subject, err := h.Credentials.PeerSubject(tlsConn.ConnectionState()); err == nil {
+			p = peer{Subject: subject, authenticated: true}
 		}
 	}
 	return context.WithValue(ctx, peerKey{}, p)

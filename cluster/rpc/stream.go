@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"context"
 	"encoding/json"
 	"net/http"
 	"reflect"
@@ -19,13 +20,13 @@ const (
 	lineWriteTimeout  = 10 * time.Second // for one line of a stream
 )
 
-// Every join changes every node's state. While a manager serves more than spreadAbove streams, each
+// Every join changes every node's state. While a manager serves more than largeCluster streams, each
 // of them therefore pauses after a delta with nodes or leases, so that the next one covers several
-// joins. A delta that concerns only other workers is held back for heldPauses more.
+// joins. A delta that concerns only other workers is delayed by extraPauses more.
 const (
 	pausePerStream = 2 * time.Millisecond
 	maxStreamPause = 500 * time.Millisecond // well below replicationDelay
-	heldPauses     = 3
+	extraPauses    = 3
 )
 
 // streams holds what the watch streams of one manager share. The zero value is ready to use.
@@ -34,13 +35,13 @@ type streams struct {
 	open atomic.Int64
 }
 
-// pauseAfter returns how long a stream collects changes after it has sent d.
-func (s *streams) pauseAfter(d overlay.Delta) time.Duration {
-	n := s.open.Load()
-	if n <= spreadAbove || len(d.Nodes)+len(d.Leases) == 0 {
+// pauseAfter returns how long a stream collects changes after it has sent a delta.
+func (s *streams) pauseAfter(delta overlay.Delta) time.Duration {
+	open := s.open.Load()
+	if open <= largeCluster || len(delta.Nodes)+len(delta.Leases) == 0 {
 		return 0
 	}
-	return min(time.Duration(n)*pausePerStream, maxStreamPause)
+	return min(time.Duration(open)*pausePerStream, maxStreamPause)
 }
 
 // watchLine is a line of a watch stream.
@@ -64,20 +65,24 @@ type encodedDelta struct {
 }
 
 // encode returns the line for a delta. The caller must not modify either.
-func (e *deltaEncoder) encode(d overlay.Delta) ([]byte, error) {
-	if d.Full != nil { // specific to one node, and too large to keep
-		return encodeLine(watchLine{Delta: &d})
+func (e *deltaEncoder) encode(delta overlay.Delta) ([]byte, error) {
+	if delta.Full != nil { // specific to one node, and too large to keep
+		return encodeLine(watchLine{Delta: &delta})
 	}
+
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	for _, r := range e.recent {
+	for _, cached := range e.recent {
 		// The rows share their contents with the state, so the comparison is shallow.
-		if r.line != nil && r.delta.Revision == d.Revision && reflect.DeepEqual(r.delta, d) {
-			return r.line, nil
+		sameRevision := cached.line != nil && cached.delta.Revision == delta.Revision
+		if sameRevision && reflect.DeepEqual(cached.delta, delta) {
+			return cached.line, nil
 		}
 	}
-	line, err := encodeLine(watchLine{Delta: &d})
-	e.recent[e.next], e.next = encodedDelta{d, line}, (e.next+1)%len(e.recent)
+
+	line, err := encodeLine(watchLine{Delta: &delta})
+	e.recent[e.next] = encodedDelta{delta: delta, line: line}
+	e.next = (e.next + 1) % len(e.recent)
 	return line, err
 }
 
@@ -92,81 +97,123 @@ func encodeLine(l watchLine) ([]byte, error) {
 // watch streams the cluster state that the caller may see, starting from the caller's revision,
 // with a heartbeat every second.
 func watch(
-	w http.ResponseWriter, r *http.Request, s Source, node overlay.NodeID, hello overlay.Hello,
-	all *streams, done <-chan struct{},
+	w http.ResponseWriter, r *http.Request, source Source, node overlay.NodeID, hello overlay.Hello,
+	shared *streams, done <-chan struct{},
 ) {
-	all.open.Add(1)
-	defer all.open.Add(-1)
-	rev, _ := strconv.ParseUint(r.URL.Query().Get("since"), 10, 64)
-	epoch, _ := strconv.ParseUint(r.URL.Query().Get("epoch"), 10, 64)
-	has := History{rev, r.URL.Query().Get("digest")}
-	if err := s.CheckHistory(r.Context(), node, has); err != nil {
+	shared.open.Add(1)
+	defer shared.open.Add(-1)
+
+	query := r.URL.Query()
+	revision, _ := strconv.ParseUint(query.Get("since"), 10, 64)
+	epoch, _ := strconv.ParseUint(query.Get("epoch"), 10, 64)
+	history := History{Entry: revision, Digest: query.Get("digest")}
+	if err := source.CheckHistory(r.Context(), node, history); err != nil {
 		httpjson.Write(w, nil, err)
 		return
 	}
+
 	w.Header().Set("Content-Type", "application/x-ndjson")
-	out := http.NewResponseController(w)
-	send := func(line []byte, err error) bool {
-		if err == nil {
-			_ = out.SetWriteDeadline(time.Now().Add(lineWriteTimeout))
-			_, err = w.Write(line)
-		}
-		return err == nil && out.Flush() == nil
-	}
-	if !send(encodeLine(watchLine{Hello: &hello})) {
+	s := &watchStream{w: w, source: source, node: node, shared: shared, history: history}
+	if !s.send(encodeLine(watchLine{Hello: &hello})) {
 		return
 	}
-	first := s.StateFor(node)
-	if first != nil && first.Epoch != epoch {
-		has = History{} // from a different epoch
+
+	if state := source.StateFor(node); state != nil {
+		s.place = state.Place
+		if state.Epoch != epoch {
+			s.history = History{} // the caller needs the full state
+		}
 	}
+	s.run(r.Context(), done)
+}
+
+// watchStream is the sending side of one node's watch stream.
+type watchStream struct {
+	w      http.ResponseWriter
+	source Source
+	node   overlay.NodeID
+	shared *streams
+	place  overlay.Place // the cluster and epoch when the stream began
+
+	history    History // of the state that the node has
+	pace       wake.Pace
+	delayUntil time.Time // for deltas that concern only other workers
+}
+
+// run sends deltas and heartbeats until a write fails, ctx is done or done is closed.
+func (s *watchStream) run(ctx context.Context, done <-chan struct{}) {
 	tick := time.NewTicker(heartbeatInterval)
 	defer tick.Stop()
-	place := overlay.Place{}
-	if first != nil {
-		place = first.Place
-	}
-	beat := true
-	var pace wake.Pace
-	var holdUntil time.Time
+
+	heartbeatDue := true
 	for {
-		changed := s.Changed(has.Entry)
-		if d, ok := nextSince(s, place, has, node); ok {
-			pause := all.pauseAfter(d)
-			if pause == 0 || time.Now().After(holdUntil) || !concernsOthers(d, node) {
-				if !send(all.encode(d)) {
-					return
-				}
-				has, holdUntil = History{d.Revision, d.Digest}, time.Now().Add(heldPauses*pause)
-				pace.Wait(r.Context())
-			}
-			if pause > 0 {
-				select {
-				case <-wake.Tick(pause): // streams that resume together can share the next delta
-				case <-r.Context().Done():
-				}
-			}
+		changed := s.source.Changed(s.history.Entry)
+		if !s.sendChanges(ctx) {
+			return
 		}
-		if beat {
-			b := s.Heartbeat()
-			if !send(encodeLine(watchLine{Heartbeat: &b})) {
+		if heartbeatDue {
+			heartbeat := s.source.Heartbeat()
+			if !s.send(encodeLine(watchLine{Heartbeat: &heartbeat})) {
 				return
 			}
 		}
+
 		select {
 		case <-tick.C:
-			beat = true
+			heartbeatDue = true
 		case <-changed:
 			select { // constant changes must not delay a heartbeat that is due
 			case <-tick.C:
-				beat = true
+				heartbeatDue = true
 			default:
-				beat = false
+				heartbeatDue = false
 			}
-		case <-r.Context().Done():
+		case <-ctx.Done():
 			return
 		case <-done:
 			return
 		}
 	}
+}
+
+// sendChanges sends the next delta, if there is one and it is not delayed, and then pauses if the
+// manager has many streams. It reports false if the stream has failed.
+func (s *watchStream) sendChanges(ctx context.Context) bool {
+	delta, ok := deltaSince(s.source, s.place, s.history, s.node)
+	if !ok {
+		return true
+	}
+
+	pause := s.shared.pauseAfter(delta)
+	delayed := pause > 0 && !time.Now().After(s.delayUntil) && concernsOnlyOthers(delta, s.node)
+	if !delayed {
+		if !s.send(s.shared.encode(delta)) {
+			return false
+		}
+		s.history = History{Entry: delta.Revision, Digest: delta.Digest}
+		s.delayUntil = time.Now().Add(extraPauses * pause)
+		s.pace.Wait(ctx)
+	}
+
+	if pause > 0 {
+		select {
+		case <-wake.Tick(pause): // streams that resume together can share the next delta
+		case <-ctx.Done():
+		}
+	}
+	return true
+}
+
+// send writes the result of encoding a line, and reports whether both succeeded.
+func (s *watchStream) send(line []byte, encodeErr error) bool {
+	if encodeErr != nil {
+		return false
+	}
+
+	controller := http.NewResponseController(s.w)
+	_ = controller.SetWriteDeadline(time.Now().Add(lineWriteTimeout))
+	if _, err := s.w.Write(line); err != nil {
+		return false
+	}
+	return controller.Flush() == nil
 }

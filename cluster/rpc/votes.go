@@ -17,8 +17,8 @@ var vote = calls.On(calls.Member, calls.Here, "POST /v1/address-votes", // level
 	"Votes on the node's bids for floating IPs.", calls.With(Voter.Vote))
 
 // Vote asks a manager for its votes.
-func (h *NodeClient) Vote(
+func (c *NodeClient) Vote(
 	ctx context.Context, manager overlay.NodeID, r election.Request,
 ) (election.Votes, error) {
-	return vote.Ask(ctx, calls.Client{Send: h.to(manager)}, calls.To{}, r)
+	return vote.Ask(ctx, calls.Client{Send: c.sender(manager)}, calls.To{}, r)
 }

@@ -18,25 +18,15 @@ import (
 )
 
 const (
-	sourceTimeout    = 3 * time.Second        // before leaving a silent, leaderless or lagging manager
-	saveEvery        = 100 * time.Millisecond // minimum interval between saves
-	saveShare        = 20                     // the interval is this many times the last save's duration
-	saveMax          = 5 * time.Second        // limit of that interval
-	retryMax         = 2 * time.Second        // maximum pause between rounds over the managers
-	replicationDelay = time.Second            // expected replication delay if a manager is reachable
-	lostAfter        = 10 * time.Second       // without manager contact, before the node counts as partitioned
+	sourceTimeout    = 3 * time.Second  // before leaving an unresponsive, leaderless or lagging manager
+	retryMax         = 2 * time.Second  // maximum pause between rounds over the managers
+	replicationDelay = time.Second      // expected replication delay if a manager is reachable
+	partitionedAfter = 10 * time.Second // without manager contact, before the node counts as partitioned
 )
 
-// spreadAbove is the number of nodes above which a worker starts with a random manager, so that the
+// largeCluster is the number of nodes above which a worker starts with a random manager, so that the
 // managers share the streams.
-const spreadAbove = 16
-
-// Each save writes the rows of all nodes, and each node causes changes, so the interval between
-// saves also grows with the square of their number.
-const (
-	savePerPair  = 500 * time.Microsecond
-	saveMaxLarge = 30 * time.Second
-)
+const largeCluster = 16
 
 // Store persists the latest cluster state on the node's disk.
 type Store interface {
@@ -70,40 +60,54 @@ type Watcher struct {
 	clusterState *overlay.ClusterState
 	newer        chan struct{} // closed when clusterState changes
 	local        Source
-	swap         chan struct{} // closed when local changes
+	sourceSwitch chan struct{} // closed when the source must be chosen again
 	source       overlay.NodeID
-	heard        time.Time // last contact with a source
-	beat         Heartbeat
+	lastContact  time.Time
+	heartbeat    Heartbeat
 	dirty        bool // clusterState is not saved yet
 }
 
 // NewWatcher loads the node's cached cluster state. It starts nothing.
 func NewWatcher(c WatcherConfig) (*Watcher, error) {
+	began := time.Now()
+	state, err := initialState(c)
+	if err != nil {
+		return nil, err
+	}
 	w := &Watcher{
-		WatcherConfig: c, began: time.Now(), clusterState: c.First,
-		changed: wake.New(), unsaved: wake.New(), swap: make(chan struct{}), newer: make(chan struct{}),
+		WatcherConfig: c,
+		began:         began,
+		clusterState:  state,
+		changed:       wake.New(),
+		unsaved:       wake.New(),
+		sourceSwitch:  make(chan struct{}),
+		newer:         make(chan struct{}),
 	}
-	if w.clusterState == nil {
-		f, err := c.Store.LoadClusterState()
-		if err != nil {
-			return nil, err
-		}
-		if f == nil {
-			return nil, overlay.Errorf(overlay.Internal, "this node has no saved cluster state; run `heddle leave --force` and join again")
-		}
-		w.clusterState = f
-	} else {
-		w.clusterState = markComplete(c.First)
-		if err := c.Store.SaveClusterState(w.clusterState); err != nil {
-			return nil, err
-		}
-	}
-	managers := Managers(w.clusterState)
+
+	managers := Managers(state)
 	w.Client.SetManagers(managers)
-	if len(w.clusterState.Nodes) > spreadAbove && len(managers) > 0 && w.clusterState.Nodes[c.Self].Role == overlay.Worker {
+	if isWorkerInLargeCluster(state, c.Self) && len(managers) > 0 {
 		w.Client.prefer(managers[rand.N(len(managers))].ID)
 	}
 	return w, nil
+}
+
+// initialState saves and returns the state from the join reply, or else loads the stored one.
+func initialState(c WatcherConfig) (*overlay.ClusterState, error) {
+	if c.First != nil {
+		state := markComplete(c.First)
+		return state, c.Store.SaveClusterState(state)
+	}
+
+	state, err := c.Store.LoadClusterState()
+	if err != nil {
+		return nil, err
+	}
+	if state == nil {
+		return nil, overlay.Errorf(overlay.Internal,
+			"this node has no saved cluster state; run `heddle leave --force` and join again")
+	}
+	return state, nil
 }
 
 // ClusterState returns the latest cluster state. It is never nil.
@@ -117,11 +121,11 @@ func (w *Watcher) ClusterState() *overlay.ClusterState {
 // cluster, the signal for other nodes' joins comes up to maxJoinBatch late.
 func (w *Watcher) Changed() <-chan struct{} { return w.changed }
 
-// Newer returns a channel that is closed once f is no longer the latest cluster state.
-func (w *Watcher) Newer(f *overlay.ClusterState) <-chan struct{} {
+// Newer returns a channel that is closed once state is no longer the latest cluster state.
+func (w *Watcher) Newer(state *overlay.ClusterState) <-chan struct{} {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if f == w.clusterState {
+	if state == w.clusterState {
 		return w.newer
 	}
 	closed := make(chan struct{})
@@ -129,15 +133,16 @@ func (w *Watcher) Newer(f *overlay.ClusterState) <-chan struct{} {
 	return closed
 }
 
-// Await waits until the cluster state satisfies is, or ctx is done.
-func (w *Watcher) Await(ctx context.Context, is func(*overlay.ClusterState) bool) error {
+// Await waits until the cluster state satisfies a condition, or ctx is done.
+func (w *Watcher) Await(ctx context.Context, condition func(*overlay.ClusterState) bool) error {
 	for {
 		w.mu.Lock()
-		f, newer := w.clusterState, w.newer
+		state, newer := w.clusterState, w.newer
 		w.mu.Unlock()
-		if is(f) {
+		if condition(state) {
 			return nil
 		}
+
 		select {
 		case <-newer:
 		case <-ctx.Done():
@@ -149,36 +154,38 @@ func (w *Watcher) Await(ctx context.Context, is func(*overlay.ClusterState) bool
 // Lacks waits briefly for a revision that another node has. It reports true if the revision cannot
 // arrive because no manager is reachable.
 func (w *Watcher) Lacks(revision uint64) bool {
-	there := func(f *overlay.ClusterState) bool { return f.Revision >= revision }
-	if w.lost() {
-		return !there(w.ClusterState())
+	hasRevision := func(state *overlay.ClusterState) bool { return state.Revision >= revision }
+	if w.isPartitioned() {
+		return !hasRevision(w.ClusterState())
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), replicationDelay)
 	defer cancel()
-	return w.Await(ctx, there) != nil && w.lost()
+	return w.Await(ctx, hasRevision) != nil && w.isPartitioned()
 }
 
-// lost reports whether there has been no manager contact for lostAfter.
-func (w *Watcher) lost() bool {
+// isPartitioned reports whether there has been no manager contact for partitionedAfter.
+func (w *Watcher) isPartitioned() bool {
 	last := w.LastContact()
 	if last.IsZero() {
 		last = w.began
 	}
-	return time.Since(last) > lostAfter
+	return time.Since(last) > partitionedAfter
 }
 
 // Source returns the manager being watched, or "" if none is reachable, and its last heartbeat.
 func (w *Watcher) Source() (overlay.NodeID, Heartbeat) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.source, w.beat
+	return w.source, w.heartbeat
 }
 
-// LastContact returns the time of the last manager contact, or zero if there has been none since startup.
+// LastContact returns the time of the last manager contact, or zero if there has been none since
+// startup.
 func (w *Watcher) LastContact() time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.heard
+	return w.lastContact
 }
 
 // SetLocal sets the state of this node's manager, or clears it if s is nil. It is preferred
@@ -190,248 +197,245 @@ func (w *Watcher) SetLocal(s Source) {
 		return
 	}
 	w.local = s
-	close(w.swap)
-	w.swap = make(chan struct{})
+	w.switchSource()
+}
+
+// switchSource ends the current stream, so that the source is chosen again. The caller must hold mu.
+func (w *Watcher) switchSource() {
+	close(w.sourceSwitch)
+	w.sourceSwitch = make(chan struct{})
 }
 
 // Run watches the managers until ctx is done.
 func (w *Watcher) Run(ctx context.Context) error {
 	var saver sync.WaitGroup
-	saver.Go(func() { w.save(ctx) })
+	saver.Go(func() { w.runSaver(ctx) })
 	defer saver.Wait()
-	for pause := saveEvery; ctx.Err() == nil; {
-		begin, swap := time.Now(), w.swapped()
-		if w.round(ctx, swap) {
+
+	pause := saveEvery
+	for ctx.Err() == nil {
+		begun := time.Now()
+		switched := w.nextSourceSwitch()
+		if w.round(ctx, switched) {
 			continue
 		}
-		if time.Since(begin) > 2*sourceTimeout {
+
+		if time.Since(begun) > 2*sourceTimeout {
 			pause = saveEvery
 		}
 		w.setSource("", Heartbeat{Age: -1})
 		select {
 		case <-ctx.Done():
-		case <-swap:
-		// Add jitter, so that nodes do not reconnect all at once.
-		case <-time.After(pause/2 + rand.N(pause)):
+		case <-switched:
+		case <-time.After(pause/2 + rand.N(pause)): // with jitter, so that nodes do not reconnect all at once
 		}
 		pause = min(2*pause, retryMax)
 	}
 	return nil
 }
 
-func (w *Watcher) swapped() <-chan struct{} {
+// nextSourceSwitch returns a channel that the next switchSource closes.
+func (w *Watcher) nextSourceSwitch() <-chan struct{} {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.swap
+	return w.sourceSwitch
 }
 
 // round watches each source in turn for as long as it is healthy. It reports true if a better
 // source is available immediately.
-func (w *Watcher) round(ctx context.Context, swap <-chan struct{}) bool {
-	if local := w.goodLocal(); local != nil {
-		err := w.followLocal(ctx, local, swap)
+func (w *Watcher) round(ctx context.Context, switched <-chan struct{}) bool {
+	if local := w.usableLocal(); local != nil {
+		err := w.followLocal(ctx, local, switched)
 		if ctx.Err() == nil {
 			w.Log.Debug("stopped watching the local manager", "err", err)
 		}
-		if errors.Is(err, errSwapped) {
+		if errors.Is(err, errBetterSource) {
 			return true
 		}
 	}
+
 	for _, m := range slices.Concat(w.Client.Managers(), w.Client.Remembered()) {
 		if m.ID == w.Self {
 			continue
 		}
-		err := w.follow(ctx, m.ID, swap)
+		err := w.follow(ctx, m.ID, switched)
 		if ctx.Err() != nil {
 			return false
 		}
 		w.Log.Debug("cluster state stream ended", "node", m.ID, "err", err)
-		if errors.Is(err, errSwapped) {
+		if errors.Is(err, errBetterSource) {
 			return true
 		}
 	}
 	return false
 }
 
-var errSwapped = errors.New("a better source is available")
+var errBetterSource = errors.New("a better source is available")
 
-// goodLocal returns this node's manager if it has a leader and is not behind.
-func (w *Watcher) goodLocal() Source {
+// usableLocal returns this node's manager if it has a leader and is not behind.
+func (w *Watcher) usableLocal() Source {
 	w.mu.Lock()
-	local, f := w.local, w.clusterState
+	local, state := w.local, w.clusterState
 	w.mu.Unlock()
 	if local == nil || !local.Heartbeat().HasLeader() {
 		return nil
 	}
-	select {
-	case <-local.Changed(max(f.Revision, 1) - 1): // at least as new as this node's copy
-		return local
-	default:
+
+	if !isNewerThan(local, max(state.Revision, 1)-1) { // it must be at least as new as this node's copy
 		return nil
 	}
+	return local
 }
 
 // followLocal watches this node's manager.
-func (w *Watcher) followLocal(ctx context.Context, s Source, swap <-chan struct{}) error {
+func (w *Watcher) followLocal(ctx context.Context, source Source, switched <-chan struct{}) error {
 	tick := time.NewTicker(sourceTimeout / 3)
 	defer tick.Stop()
-	health := newHealth()
+	health := newSourceHealth()
 	var pace wake.Pace
+
 	for {
-		f := w.ClusterState()
-		changed := s.Changed(since(f))
-		if d, ok := next(s, f, w.Self); ok {
-			if err := w.apply(d); err != nil {
+		state := w.ClusterState()
+		changed := source.Changed(baseRevision(state))
+		if delta, ok := nextDelta(source, state, w.Self); ok {
+			if err := w.apply(delta); err != nil {
 				return err
 			}
 			pace.Wait(ctx)
 		}
-		b := s.Heartbeat()
-		w.setSource(w.Self, b)
-		if err := health.check(b, w.ClusterState()); err != nil {
+
+		heartbeat := source.Heartbeat()
+		w.setSource(w.Self, heartbeat)
+		if err := health.check(heartbeat, w.ClusterState()); err != nil {
 			return err
 		}
+
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-swap:
-			return errSwapped
+		case <-switched:
+			return errBetterSource
 		case <-changed:
 		case <-tick.C:
 		}
 	}
 }
 
-// next returns the delta from f to the source's state, if that is newer.
-func next(s Source, f *overlay.ClusterState, self overlay.NodeID) (overlay.Delta, bool) {
-	return nextSince(s, f.Place, historyOf(f), self)
-}
+// sourceHealth tracks whether a source is usable, based on its heartbeats.
+type sourceHealth struct{ lastHealthy time.Time }
 
-// since returns the revision that deltas build on. It is 0, which requests the full state, if f was
-// stored by an older build that dropped fields it did not know.
-func since(f *overlay.ClusterState) uint64 {
-	if f.Level == 0 || f.Reads < overlay.Level {
-		return 0
-	}
-	return f.Revision
-}
-
-// markComplete returns a copy of a full state, marked as read by this build.
-func markComplete(f *overlay.ClusterState) *overlay.ClusterState {
-	own := *f
-	own.Reads = overlay.Level
-	return &own
-}
-
-// nextSince is like next for a node with the given history. A node whose history has diverged gets
-// the full state.
-func nextSince(s Source, p overlay.Place, has History, self overlay.NodeID) (overlay.Delta, bool) {
-	other := s.History(has.Entry).Differs(has)
-	if !other {
-		select {
-		case <-s.Changed(has.Entry):
-		default:
-			return overlay.Delta{}, false
-		}
-		if has.Entry > 0 {
-			if d, ok := s.Since(has.Entry, self); ok {
-				return d, true
-			}
-		}
-	}
-	f := s.StateFor(self)
-	if f == nil || (f.Place == p &&
-		(f.Revision < has.Entry || (f.Revision == has.Entry && !other))) {
-		return overlay.Delta{}, false
-	}
-	return overlay.Delta{V: 1, Revision: f.Revision, Digest: f.Digest, Full: f}, true
-}
-
-// health tracks whether a source is usable, based on its heartbeats.
-type health struct{ good time.Time }
-
-func newHealth() *health { return &health{time.Now()} }
+func newSourceHealth() *sourceHealth { return &sourceHealth{lastHealthy: time.Now()} }
 
 // HasLeader reports whether the manager is in contact with a leader.
-func (b Heartbeat) HasLeader() bool {
-	return b.Leader != "" && b.Age >= 0 && time.Duration(b.Age)*time.Millisecond < sourceTimeout
+func (h Heartbeat) HasLeader() bool {
+	return h.Leader != "" && h.Age >= 0 && time.Duration(h.Age)*time.Millisecond < sourceTimeout
 }
 
-func (h *health) check(b Heartbeat, f *overlay.ClusterState) error {
-	if b.HasLeader() && b.Commit >= f.Revision {
-		h.good = time.Now()
+// check returns an error if the source has been leaderless or behind for sourceTimeout.
+func (h *sourceHealth) check(heartbeat Heartbeat, state *overlay.ClusterState) error {
+	if heartbeat.HasLeader() && heartbeat.Commit >= state.Revision {
+		h.lastHealthy = time.Now()
 	}
-	if time.Since(h.good) < sourceTimeout {
+	if time.Since(h.lastHealthy) < sourceTimeout {
 		return nil
 	}
-	if b.HasLeader() {
+
+	if heartbeat.HasLeader() {
 		return fmt.Errorf("manager has been behind for %v", sourceTimeout)
 	}
 	return fmt.Errorf("manager has had no leader for %v", sourceTimeout)
 }
 
 // follow reads a manager's stream until it ends or the manager becomes unhealthy.
-func (w *Watcher) follow(ctx context.Context, m overlay.NodeID, swap <-chan struct{}) error {
+func (w *Watcher) follow(ctx context.Context, manager overlay.NodeID, switched <-chan struct{}) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	idle := time.AfterFunc(sourceTimeout, func() { cancel(fmt.Errorf("manager has sent nothing for %v", sourceTimeout)) })
+	idle := time.AfterFunc(sourceTimeout, func() {
+		cancel(fmt.Errorf("manager has sent nothing for %v", sourceTimeout))
+	})
 	defer idle.Stop()
+
 	stop := make(chan struct{})
-	var side sync.WaitGroup
-	side.Go(func() {
+	var canceler sync.WaitGroup
+	canceler.Go(func() {
 		select {
-		case <-swap:
-			cancel(errSwapped)
+		case <-switched:
+			cancel(errBetterSource)
 		case <-stop:
 		}
 	})
-	defer side.Wait()
+	defer canceler.Wait()
 	defer close(stop)
 
-	f := w.ClusterState()
-	target := fmt.Sprintf("%s?since=%d&epoch=%d&digest=%s", pathWatch, since(f), f.Epoch,
-		f.Digest)
-	req, err := newRequest(ctx, m, http.MethodGet, target, nil)
+	resp, err := w.requestStream(ctx, manager)
 	if err != nil {
 		return err
-	}
-	resp, err := w.Client.trans.RoundTrip(req)
-	if err != nil {
-		return reason(ctx, err)
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
 		return httpjson.Decode(resp, nil)
 	}
-	health, d := newHealth(), json.NewDecoder(resp.Body)
+
+	health := newSourceHealth()
+	lines := json.NewDecoder(resp.Body)
 	for {
-		var e watchLine
-		if err := d.Decode(&e); err != nil {
-			return reason(ctx, err)
+		var line watchLine
+		if err := lines.Decode(&line); err != nil {
+			return causeOr(ctx, err)
 		}
 		idle.Reset(sourceTimeout)
-		if e.Hello != nil && !e.Hello.Reads["facts"].Has(1) {
-			return overlay.Errorf(overlay.Unread, "manager %s uses a cluster state format that this node cannot read; upgrade heddle on this node", m.Short())
-		}
-		if e.Delta != nil {
-			if err := w.apply(*e.Delta); err != nil {
-				return err
-			}
-		}
-		if e.Heartbeat != nil {
-			w.Client.prefer(m)
-			w.setSource(m, *e.Heartbeat)
-			if err := health.check(*e.Heartbeat, w.ClusterState()); err != nil {
-				return err
-			}
-			if w.goodLocal() != nil {
-				return errSwapped
-			}
+		if err := w.handleLine(manager, line, health); err != nil {
+			return err
 		}
 	}
 }
 
-func reason(ctx context.Context, err error) error {
+// requestStream asks a manager for the changes since this node's state.
+func (w *Watcher) requestStream(ctx context.Context, manager overlay.NodeID) (*http.Response, error) {
+	state := w.ClusterState()
+	target := fmt.Sprintf("%s?since=%d&epoch=%d&digest=%s",
+		pathWatch, baseRevision(state), state.Epoch, state.Digest)
+	req, err := newRequest(ctx, manager, http.MethodGet, target, nil)
+	if err != nil {
+		return nil, err
+	}
+
+	resp, err := w.Client.transport.RoundTrip(req)
+	if err != nil {
+		return nil, causeOr(ctx, err)
+	}
+	return resp, nil
+}
+
+// handleLine processes one line of a manager's stream. An error ends the stream.
+func (w *Watcher) handleLine(manager overlay.NodeID, line watchLine, health *sourceHealth) error {
+	if line.Hello != nil && !line.Hello.Reads["facts"].Has(1) {
+		return overlay.Errorf(overlay.Unread,
+			"manager %s uses a cluster state format that this node cannot read; upgrade heddle on this node",
+			manager.Short())
+	}
+	if line.Delta != nil {
+		if err := w.apply(*line.Delta); err != nil {
+			return err
+		}
+	}
+	if line.Heartbeat == nil {
+		return nil
+	}
+
+	w.Client.prefer(manager)
+	w.setSource(manager, *line.Heartbeat)
+	if err := health.check(*line.Heartbeat, w.ClusterState()); err != nil {
+		return err
+	}
+	if w.usableLocal() != nil {
+		return errBetterSource
+	}
+	return nil
+}
+
+// causeOr returns why ctx was canceled, or else err.
+func causeOr(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); cause != nil {
 		return cause
 	}
@@ -440,105 +444,102 @@ func reason(ctx context.Context, err error) error {
 
 // apply applies a delta. The state never moves backwards, except to a new epoch. A removed node
 // receives only the removals, and keeps the rest of its state until it leaves.
-func (w *Watcher) apply(d overlay.Delta) error {
-	if err := overlay.CheckVersion("facts", d.V); err != nil {
+func (w *Watcher) apply(delta overlay.Delta) error {
+	if err := overlay.CheckVersion("facts", delta.V); err != nil {
 		return err
 	}
+
 	w.mu.Lock()
 	old := w.clusterState
-	next := d.Apply(old)
-	switch {
-	case next.Cluster != old.Cluster:
+	next := delta.Apply(old)
+	if next.Cluster != old.Cluster {
 		w.mu.Unlock()
 		return overlay.Errorf(overlay.Denied, "the manager belongs to another cluster")
-	case next.Epoch < old.Epoch || (next.Epoch == old.Epoch && next.Revision < old.Revision):
+	}
+	isOlder := next.Epoch < old.Epoch || (next.Epoch == old.Epoch && next.Revision < old.Revision)
+	if isOlder {
 		w.mu.Unlock()
 		return nil
 	}
-	if d.Full != nil && next.Removed(w.Self) {
-		next = overlay.Delta{Revision: next.Revision, Removals: next.Removals}.Apply(old)
-	}
-	if d.Full != nil {
+
+	if delta.Full != nil {
+		if next.Removed(w.Self) {
+			next = overlay.Delta{Revision: next.Revision, Removals: next.Removals}.Apply(old)
+		}
 		next = markComplete(next)
 	}
-	w.clusterState, w.dirty = next, true
+	w.setClusterState(next)
+	w.mu.Unlock()
+
+	w.announceChange(delta, old, next)
+	return nil
+}
+
+// setClusterState replaces the state and wakes those who wait for a newer one. The caller must hold
+// mu.
+func (w *Watcher) setClusterState(state *overlay.ClusterState) {
+	w.clusterState = state
+	w.dirty = true
 	close(w.newer)
 	w.newer = make(chan struct{})
-	w.mu.Unlock()
-	if d.Full != nil || len(d.Nodes)+len(d.GoneNodes) > 0 {
+}
+
+// announceChange tells the client, the saver and the reader of Changed about an applied delta.
+func (w *Watcher) announceChange(delta overlay.Delta, old, next *overlay.ClusterState) {
+	changesNodes := delta.Full != nil || len(delta.Nodes) > 0 || len(delta.GoneNodes) > 0
+	if changesNodes {
 		if managers := Managers(next); !slices.Equal(Managers(old), managers) {
 			w.Client.SetManagers(managers)
 		}
 	}
-	if onlyAddsOthers(d, old, w.Self) {
+
+	if onlyAddsOthers(delta, old, w.Self) {
 		w.changedLater.send(w.changed, min(time.Duration(len(old.Nodes))*joinBatchPerNode, maxJoinBatch))
 		w.unsavedLater.send(w.unsaved, saveMaxLarge)
-		return nil
+		return
 	}
 	w.unsaved.Send()
 	w.changed.Send()
-	return nil
 }
 
-func (w *Watcher) setSource(id overlay.NodeID, b Heartbeat) {
+func (w *Watcher) setSource(id overlay.NodeID, heartbeat Heartbeat) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.source, w.beat = id, b
+	w.source, w.heartbeat = id, heartbeat
 	if id != "" {
-		w.heard = time.Now()
+		w.lastContact = time.Now()
 	}
 }
 
-// save writes the cluster state to disk when it changes, and once more when ctx is done.
-func (w *Watcher) save(ctx context.Context) {
-	failing, next := false, time.Now()
-	for end := false; !end; {
-		select {
-		case <-ctx.Done():
-			end = true
-		case <-w.unsaved:
-			// The jitter keeps the write away from the request that caused the change.
-			select {
-			case <-ctx.Done():
-				end = true
-			case <-time.After(max(time.Until(next), rand.N(saveEvery))):
-			}
-		}
-
-		begin := time.Now()
-		err := w.Save()
-		// The whole state is written each time, so a large one must not saturate the disk.
-		state := w.ClusterState()
-		next = time.Now().Add(max(saveEvery, min(saveShare*time.Since(begin), saveMax),
-			min(time.Duration(len(state.Nodes)*len(state.Nodes))*savePerPair, saveMaxLarge)))
-
-		if err != nil && !failing {
-			w.Log.Error("failed to save cluster state; retrying", "rev", state.Revision, "err", err)
-		}
-		failing = err != nil
-	}
-}
-
-// Save returns once the current cluster state is on disk. Run calls it shortly after each change,
-// and again after a failure.
-func (w *Watcher) Save() error {
-	w.saving.Lock()
-	defer w.saving.Unlock()
-
+// Leave stops watching removed managers: those removed in a later epoch, and the current source,
+// which would not report its own removal. Gossip may deliver these removals before any manager
+// does. The caller must have verified them.
+func (w *Watcher) Leave(removals map[overlay.NodeID]overlay.Signed) {
 	w.mu.Lock()
-	state, dirty := w.clusterState, w.dirty
-	w.dirty = false
-	w.mu.Unlock()
-	if !dirty {
-		return nil
+	state := w.clusterState
+	newRemovals := map[overlay.NodeID]overlay.Signed{}
+	for id, signed := range removals {
+		var removal overlay.Removal
+		if state.Removed(id) || signed.Decode(overlay.DomainRemoval, &removal) != nil {
+			continue
+		}
+		inLaterEpoch := overlay.EpochOf(removal.Index) > overlay.EpochOf(state.Revision)
+		isRemoteSource := id == w.source && id != w.Self
+		if inLaterEpoch || isRemoteSource {
+			newRemovals[id] = signed
+		}
+	}
+	if len(newRemovals) == 0 {
+		w.mu.Unlock()
+		return
 	}
 
-	err := w.Store.SaveClusterState(state)
-	if err != nil {
-		w.mu.Lock()
-		w.dirty = true
-		w.mu.Unlock()
-		w.unsaved.Send()
-	}
-	return err
+	w.setClusterState(overlay.Delta{Revision: state.Revision, Removals: newRemovals}.Apply(state))
+	w.unsaved.Send()
+	w.switchSource()
+	w.mu.Unlock()
+
+	w.Log.Warn("managers known to this node were removed from the cluster", "managers", len(newRemovals))
+	w.Client.Close()
+	w.changed.Send()
 }

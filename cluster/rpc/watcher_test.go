@@ -297,7 +297,7 @@ func TestLacks(t *testing.T) {
 		asks(10, false, replicationDelay)
 		time.AfterFunc(replicationDelay/2, func() { _ = w.apply(overlay.Delta{V: 1, Revision: 10}) })
 		asks(10, false, replicationDelay/2)
-		time.Sleep(lostAfter)
+		time.Sleep(partitionedAfter)
 		asks(10, false, 0)
 		asks(11, true, 0)
 		w.setSource("m", Heartbeat{})

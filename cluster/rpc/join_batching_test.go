@@ -21,7 +21,7 @@ func TestJoinsAreBatched(t *testing.T) {
 		batched bool
 	}{
 		{"new worker", 50, overlay.Delta{Nodes: node(added, overlay.Worker), Leases: lease(added)}, true},
-		{"small cluster", spreadAbove, overlay.Delta{Nodes: node(added, overlay.Worker)}, false},
+		{"small cluster", largeCluster, overlay.Delta{Nodes: node(added, overlay.Worker)}, false},
 		{"new manager", 50, overlay.Delta{Nodes: node(added, overlay.Manager)}, false},
 		{"changed node", 50, overlay.Delta{Nodes: node(other, overlay.Worker)}, false},
 		{"own lease", 50, overlay.Delta{Leases: lease(self)}, false},
