@@ -20,42 +20,56 @@ type DiskLock struct {
 // readable.
 func (id Identity) Locked() bool { return len(id.Sealed) > 0 }
 
-// Under returns the identity in the form in which it is stored under d.
-func (id Identity) Under(d DiskLock) Identity {
-	if d.Lock == nil || len(id.Lock) > 0 {
+// Under returns the identity in the form in which it is stored with the given settings.
+func (id Identity) Under(settings DiskLock) Identity {
+	if settings.Lock == nil || len(id.Lock) > 0 {
 		return id
 	}
-	id.Lock, id.LockRevision = d.Lock.WrappedKey(d.Key), d.Revision
-	if d.Key == nil {
+
+	id.Lock, id.LockRevision = settings.Lock.WrappedKey(settings.Key), settings.Revision
+	if settings.Key == nil {
 		return id
 	}
-	b, _ := json.Marshal(id) // cannot fail for these types
+
+	plaintext, _ := json.Marshal(id) // cannot fail for these types
 	return Identity{
-		V: id.V, Node: id.Node, Place: id.Place, Lock: id.Lock, LockRevision: d.Revision,
-		Sealed: d.Lock.Seal(b),
+		V:            id.V,
+		Node:         id.Node,
+		Place:        id.Place,
+		Lock:         id.Lock,
+		LockRevision: settings.Revision,
+		Sealed:       settings.Lock.Seal(plaintext),
 	}
 }
 
 // Unlock reverses Under.
 func (id Identity) Unlock(key autolock.Key) (Identity, DiskLock, error) {
-	d := DiskLock{Revision: id.LockRevision}
+	settings := DiskLock{Revision: id.LockRevision}
 	if len(id.Lock) == 0 {
-		return id, d, nil
+		return id, settings, nil
 	}
 	if id.Locked() {
-		d.Key = key
+		settings.Key = key
 	}
+
 	var err error
-	if d.Lock, err = autolock.Open(id.Lock, key); err == nil && id.Locked() {
-		var b []byte
-		if b, err = d.Lock.Unseal(id.Sealed); err == nil {
-			id, err = ParseIdentity(b)
-		}
+	settings.Lock, err = autolock.Open(id.Lock, key)
+	if err == nil && id.Locked() {
+		id, err = unsealIdentity(settings.Lock, id.Sealed)
 	}
 	if err != nil {
 		return Identity{}, DiskLock{}, overlay.Errorf(overlay.KindOf(err),
 			"failed to unlock node identity: %w", err)
 	}
+
 	id.Lock, id.LockRevision = nil, 0
-	return id, d, nil
+	return id, settings, nil
+}
+
+func unsealIdentity(lock *autolock.Lock, sealed []byte) (Identity, error) {
+	plaintext, err := lock.Unseal(sealed)
+	if err != nil {
+		return Identity{}, err
+	}
+	return ParseIdentity(plaintext)
 }

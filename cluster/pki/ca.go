@@ -38,38 +38,44 @@ type Subject struct {
 }
 
 func (s Subject) uri() *url.URL {
-	q := url.Values{
-		"epoch": {strconv.FormatUint(s.Epoch, 10)}, "rev": {strconv.FormatUint(s.Revision, 10)},
+	query := url.Values{
+		"epoch": {strconv.FormatUint(s.Epoch, 10)},
+		"rev":   {strconv.FormatUint(s.Revision, 10)},
 	}
 	return &url.URL{
-		Scheme: "heddle", Host: s.Cluster, Path: "/" + string(s.Role) + "/" + string(s.Node),
-		RawQuery: q.Encode(),
+		Scheme:   "heddle",
+		Host:     s.Cluster,
+		Path:     "/" + string(s.Role) + "/" + string(s.Node),
+		RawQuery: query.Encode(),
 	}
 }
 
 // SubjectOf parses the subject of a certificate. It does not verify the signature.
 func SubjectOf(cert *x509.Certificate) (Subject, error) {
 	if len(cert.URIs) != 1 || cert.URIs[0].Scheme != "heddle" {
-		return Subject{}, overlay.Errorf(overlay.Denied,
-			"not a heddle node certificate")
+		return Subject{}, overlay.Errorf(overlay.Denied, "not a heddle node certificate")
 	}
-	u := cert.URIs[0]
-	role, node, _ := strings.Cut(strings.TrimPrefix(u.Path, "/"), "/")
-	q := u.Query()
+
+	uri := cert.URIs[0]
+	roleText, node, _ := strings.Cut(strings.TrimPrefix(uri.Path, "/"), "/")
+	role := overlay.Role(roleText)
+	query := uri.Query()
+	epoch, epochErr := strconv.ParseUint(query.Get("epoch"), 10, 64)
+	revision, revisionErr := strconv.ParseUint(query.Get("rev"), 10, 64)
+
+	validRole := role == overlay.Manager || role == overlay.Worker
+	if epochErr != nil || revisionErr != nil || uri.Host == "" || !overlay.ValidID(node) || !validRole {
+		return Subject{}, overlay.Errorf(overlay.Denied, "malformed certificate subject %q", uri)
+	}
+
 	pub, _ := cert.PublicKey.(ed25519.PublicKey)
-	s := Subject{
-		Place: overlay.Place{Cluster: u.Host}, Node: overlay.NodeID(node), Role: overlay.Role(role),
-		Key: overlay.KeyIDOf(pub),
-	}
-	var err1, err2 error
-	s.Epoch, err1 = strconv.ParseUint(q.Get("epoch"), 10, 64)
-	s.Revision, err2 = strconv.ParseUint(q.Get("rev"), 10, 64)
-	if err1 != nil || err2 != nil || s.Cluster == "" || !overlay.ValidID(node) ||
-		(s.Role != overlay.Manager && s.Role != overlay.Worker) {
-		return Subject{}, overlay.Errorf(overlay.Denied,
-			"malformed certificate subject %q", u)
-	}
-	return s, nil
+	return Subject{
+		Place:    overlay.Place{Cluster: uri.Host, Epoch: epoch},
+		Node:     overlay.NodeID(node),
+		Role:     role,
+		Revision: revision,
+		Key:      overlay.KeyIDOf(pub),
+	}, nil
 }
 
 // CA is a cluster's certificate authority.
@@ -84,18 +90,19 @@ func NewCA(cluster string, now time.Time) (CA, error) {
 	if err != nil {
 		return CA{}, fmt.Errorf("failed to generate CA key: %w", err)
 	}
-	t := template(cluster, now)
-	der, err := x509.CreateCertificate(rand.Reader, t, t, pub, key)
+
+	template := caTemplate(cluster, now)
+	der, err := x509.CreateCertificate(rand.Reader, template, template, pub, key)
 	if err != nil {
 		return CA{}, fmt.Errorf("failed to create CA certificate: %w", err)
 	}
 	return LoadCA(der, key)
 }
 
-// template returns the template for a CA certificate.
-func template(cluster string, now time.Time) *x509.Certificate {
+// caTemplate returns the template for a CA certificate.
+func caTemplate(cluster string, now time.Time) *x509.Certificate {
 	return &x509.Certificate{
-		SerialNumber:          serial(),
+		SerialNumber:          randomSerial(),
 		Subject:               pkix.Name{CommonName: "heddle " + cluster},
 		NotBefore:             now.Add(-Skew),
 		NotAfter:              now.Add(caLifetime),
@@ -112,12 +119,10 @@ func LoadCA(der []byte, key ed25519.PrivateKey) (CA, error) {
 	if err != nil {
 		return CA{}, err
 	}
-	if len(key) != ed25519.PrivateKeySize ||
-		!cert.PublicKey.(ed25519.PublicKey).Equal(key.Public()) {
-		return CA{}, overlay.Errorf(overlay.Internal,
-			"CA key does not match its certificate")
+	if len(key) != ed25519.PrivateKeySize || !cert.PublicKey.(ed25519.PublicKey).Equal(key.Public()) {
+		return CA{}, overlay.Errorf(overlay.Internal, "CA key does not match its certificate")
 	}
-	return CA{cert, key}, nil
+	return CA{Cert: cert, Key: key}, nil
 }
 
 func parseCA(der []byte) (*x509.Certificate, error) {
@@ -126,8 +131,7 @@ func parseCA(der []byte) (*x509.Certificate, error) {
 		return nil, overlay.Errorf(overlay.Denied, "failed to parse CA certificate: %w", err)
 	}
 	if _, ok := cert.PublicKey.(ed25519.PublicKey); !ok || !cert.IsCA {
-		return nil, overlay.Errorf(overlay.Denied,
-			"not a heddle CA certificate")
+		return nil, overlay.Errorf(overlay.Denied, "not a heddle CA certificate")
 	}
 	return cert, nil
 }
@@ -138,15 +142,16 @@ func (c CA) Sign(s Subject, pub ed25519.PublicKey, now time.Time) ([]byte, error
 	if len(pub) != ed25519.PublicKeySize || !overlay.ValidID(string(s.Node)) {
 		return nil, overlay.Errorf(overlay.Invalid, "cannot sign certificate: malformed node ID or key")
 	}
-	t := &x509.Certificate{
-		SerialNumber: serial(),
+
+	template := &x509.Certificate{
+		SerialNumber: randomSerial(),
 		NotBefore:    now.Add(-Skew),
 		NotAfter:     now.Add(certLifetime),
 		URIs:         []*url.URL{s.uri()},
 		KeyUsage:     x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}
-	der, err := x509.CreateCertificate(rand.Reader, t, c.Cert, pub, c.Key)
+	der, err := x509.CreateCertificate(rand.Reader, template, c.Cert, pub, c.Key)
 	if err != nil {
 		return nil, fmt.Errorf("failed to sign certificate for node %s: %w", s.Node.Short(), err)
 	}
@@ -163,9 +168,9 @@ func NeedsRenewal(cert *x509.Certificate, now time.Time) bool {
 	return now.Before(cert.NotBefore) || now.After(half)
 }
 
-// serial returns a random 127-bit serial number, which is always positive (RFC 5280, section
+// randomSerial returns a random 127-bit serial number, which is always positive (RFC 5280, section
 // 4.1.2.2).
-func serial() *big.Int {
+func randomSerial() *big.Int {
 	var b [16]byte
 	_, _ = rand.Read(b[:]) // never fails
 	b[0] &= 0x7f

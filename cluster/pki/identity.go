@@ -57,8 +57,8 @@ func (id Identity) Joined(p overlay.Place, cert, ca []byte, former ...[]byte) (I
 	return id, err
 }
 
-// checked is an identity with its certificates parsed.
-type checked struct {
+// parsedIdentity is an identity with its certificates parsed.
+type parsedIdentity struct {
 	Identity
 	leaf, ca *x509.Certificate
 	former   []*x509.Certificate // previous CAs
@@ -66,64 +66,68 @@ type checked struct {
 }
 
 // check parses the certificates and verifies that they match the node's ID, key and cluster.
-func (id Identity) check() (*checked, error) {
-	c := &checked{Identity: id}
+func (id Identity) check() (*parsedIdentity, error) {
+	parsed := &parsedIdentity{Identity: id}
 	if id.Locked() && overlay.ValidID(string(id.Node)) {
-		return c, nil
+		return parsed, nil
 	}
 	if len(id.Key) != ed25519.PrivateKeySize || !overlay.ValidID(string(id.Node)) {
 		return nil, overlay.Errorf(overlay.Internal, "node identity has no valid ID or key")
 	}
 	if !id.Member() {
-		return c, nil
+		return parsed, nil
 	}
+
 	var err error
-	if c.ca, err = parseCA(id.CA); err != nil {
+	if parsed.ca, err = parseCA(id.CA); err != nil {
 		return nil, err
 	}
-	c.former = previousCAs(c.ca, parseAll(id.Former))
-	if c.leaf, err = x509.ParseCertificate(id.Cert); err != nil {
-		return nil, overlay.Errorf(overlay.Internal, "failed to parse node certificate: %w",
-			err)
+	parsed.former = previousCAs(parsed.ca, parseAll(id.Former))
+
+	if parsed.leaf, err = x509.ParseCertificate(id.Cert); err != nil {
+		return nil, overlay.Errorf(overlay.Internal, "failed to parse node certificate: %w", err)
 	}
+
 	var pub ed25519.PublicKey
-	if c.subject, pub, err = verify(c.leaf, c.ca); err != nil {
+	if parsed.subject, pub, err = verify(parsed.leaf, parsed.ca); err != nil {
 		return nil, err
 	}
-	if c.subject.Node != id.Node || c.subject.Cluster != id.Cluster || !pub.Equal(id.Public()) {
-		return nil, overlay.Errorf(overlay.Denied,
-			"the node's certificate is for another node, key or cluster")
+	matches := parsed.subject.Node == id.Node && parsed.subject.Cluster == id.Cluster && pub.Equal(id.Public())
+	if !matches {
+		return nil, overlay.Errorf(overlay.Denied, "the node's certificate is for another node, key or cluster")
 	}
-	return c, nil
+	return parsed, nil
 }
 
 // Subject returns the subject of the node's certificate, or zero if the node is not in a cluster.
 func (id Identity) Subject() Subject {
-	c, err := id.check()
+	parsed, err := id.check()
 	if err != nil {
 		return Subject{}
 	}
-	return c.subject
+	return parsed.subject
 }
 
 // LoadIdentity reads an identity file. It returns fs.ErrNotExist if the file is missing, and
 // rejects a file that other users can access.
 func LoadIdentity(path string) (Identity, error) {
-	f, err := os.Open(path)
+	file, err := os.Open(path)
 	if err != nil {
 		return Identity{}, fmt.Errorf("failed to open node identity: %w", err)
 	}
-	defer f.Close()
-	st, err := f.Stat()
+	defer file.Close()
+
+	info, err := file.Stat()
 	if err != nil {
 		return Identity{}, fmt.Errorf("failed to open node identity: %w", err)
 	}
-	if st.Mode().Perm()&0o077 != 0 {
+	if info.Mode().Perm()&0o077 != 0 {
 		return Identity{}, overlay.Errorf(overlay.Denied,
-			"%s contains a private key but has mode %04o; run `chmod 600 %s`, and if others could have read it, run `heddle leave` and join again", path, st.Mode().Perm(),
-			path)
+			"%s contains a private key but has mode %04o; run `chmod 600 %s`, and if others could have read it, run `heddle leave` and join again",
+			path, info.Mode().Perm(), path)
 	}
-	b, err := io.ReadAll(f)
+
+	b, err := io.ReadAll(file)
 	if err != nil {
 		return Identity{}, fmt.Errorf("failed to read node identity: %w", err)
 	}
@@ -151,11 +155,11 @@ func ParseIdentity(b []byte) (id Identity, err error) {
 
 // Issued returns the start of the certificate's validity, or zero if the node is not in a cluster.
 func (id Identity) Issued() time.Time {
-	c, err := id.check()
-	if err != nil || c.leaf == nil {
+	parsed, err := id.check()
+	if err != nil || parsed.leaf == nil {
 		return time.Time{}
 	}
-	return c.leaf.NotBefore
+	return parsed.leaf.NotBefore
 }
 
 // Equal reports whether two identities are the same.

@@ -25,8 +25,8 @@ func (c CA) Next(cluster string, now time.Time) (next CA, cross []byte, err erro
 	if next, err = NewCA(cluster, now); err != nil {
 		return CA{}, nil, err
 	}
-	t := template(cluster, now)
-	cross, err = x509.CreateCertificate(rand.Reader, t, c.Cert, next.Key.Public(), c.Key)
+	template := caTemplate(cluster, now)
+	cross, err = x509.CreateCertificate(rand.Reader, template, c.Cert, next.Key.Public(), c.Key)
 	if err != nil {
 		return CA{}, nil, fmt.Errorf("failed to cross-sign the new CA: %w", err)
 	}
@@ -36,11 +36,11 @@ func (c CA) Next(cluster string, now time.Time) (next CA, cross []byte, err erro
 // Former returns the chain that links previous CAs to next, newest first. It fails unless cross
 // links ca to next.
 func Former(ca, cross, next []byte, former [][]byte) ([][]byte, error) {
-	all := append([][]byte{cross, ca}, former...)
-	if !IsAncestor(Digest(ca), next, all) || bytes.Equal(ca, next) {
+	chain := append([][]byte{cross, ca}, former...)
+	if !IsAncestor(Digest(ca), next, chain) || bytes.Equal(ca, next) {
 		return nil, overlay.Errorf(overlay.Invalid, "the new CA is not signed by the previous one")
 	}
-	return all[:min(len(all), MaxFormer)], nil
+	return chain[:min(len(chain), MaxFormer)], nil
 }
 
 // IsAncestor reports whether the CA with digest from is ca or one of its predecessors.
@@ -50,24 +50,24 @@ func IsAncestor(from [sha256.Size]byte, ca []byte, former [][]byte) bool {
 	return i >= 0 && hasKey(successors(presented[i], presented), presented[0])
 }
 
-// successors returns ca and the CAs in shown that succeed it through cross-signatures.
+// successors returns ca and the presented CAs that succeed it through cross-signatures.
 func successors(ca *x509.Certificate, presented []*x509.Certificate) []*x509.Certificate {
-	all := []*x509.Certificate{ca}
+	trusted := []*x509.Certificate{ca}
 	presented = presented[:min(len(presented), MaxFormer+1)]
-	for i := 0; i < len(all); i++ {
+	for i := 0; i < len(trusted); i++ { // trusted grows as the chain is followed
 		for _, c := range presented {
-			if c.IsCA && !hasKey(all, c) && signs(all[i], c) {
-				all = append(all, c)
+			if c.IsCA && !hasKey(trusted, c) && signs(trusted[i], c) {
+				trusted = append(trusted, c)
 			}
 		}
 	}
-	return all
+	return trusted
 }
 
-// hasKey reports whether a certificate in all has the same key as c.
-func hasKey(all []*x509.Certificate, c *x509.Certificate) bool {
-	return slices.ContainsFunc(all, func(o *x509.Certificate) bool {
-		return bytes.Equal(o.RawSubjectPublicKeyInfo, c.RawSubjectPublicKeyInfo)
+// hasKey reports whether one of certs has the same key as c.
+func hasKey(certs []*x509.Certificate, c *x509.Certificate) bool {
+	return slices.ContainsFunc(certs, func(other *x509.Certificate) bool {
+		return bytes.Equal(other.RawSubjectPublicKeyInfo, c.RawSubjectPublicKeyInfo)
 	})
 }
 
@@ -77,13 +77,13 @@ func signs(ca, cert *x509.Certificate) bool {
 }
 
 // parseAll parses CA certificates, skipping invalid ones.
-func parseAll(der [][]byte) (all []*x509.Certificate) {
+func parseAll(der [][]byte) (certs []*x509.Certificate) {
 	for _, b := range der {
 		if c, err := parseCA(b); err == nil {
-			all = append(all, c)
+			certs = append(certs, c)
 		}
 	}
-	return all
+	return certs
 }
 
 // previousCAs returns the certificates in former whose key differs from that of ca.

@@ -30,11 +30,12 @@ type Credentials struct {
 	run     string
 	revoked func(Subject) bool
 	now     func() time.Time
-	current atomic.Pointer[active]
+	current atomic.Pointer[activeIdentity]
 }
 
-type active struct {
-	*checked
+// activeIdentity is an identity with the certificate chain that handshakes present.
+type activeIdentity struct {
+	*parsedIdentity
 	cert tls.Certificate
 }
 
@@ -49,19 +50,20 @@ func NewCredentials(
 
 // Set replaces the identity.
 func (c *Credentials) Set(id Identity) error {
-	ck, err := id.check()
+	parsed, err := id.check()
 	if err != nil {
 		return err
 	}
 	if !id.Member() {
 		return overlay.Errorf(overlay.NotMember, "this node is not in a cluster")
 	}
-	c.current.Store(&active{
-		ck, tls.Certificate{
-			Certificate: append([][]byte{id.Cert, id.CA}, id.Former...),
-			PrivateKey:  id.Key, Leaf: ck.leaf,
-		},
-	})
+
+	cert := tls.Certificate{
+		Certificate: append([][]byte{id.Cert, id.CA}, id.Former...),
+		PrivateKey:  id.Key,
+		Leaf:        parsed.leaf,
+	}
+	c.current.Store(&activeIdentity{parsedIdentity: parsed, cert: cert})
 	return nil
 }
 
@@ -73,8 +75,8 @@ func (c *Credentials) Subject() Subject { return c.current.Load().subject }
 
 // Expires returns when this node's certificate and its CA expire.
 func (c *Credentials) Expires() (own, ca time.Time) {
-	now := c.current.Load()
-	return now.leaf.NotAfter, now.ca.NotAfter
+	current := c.current.Load()
+	return current.leaf.NotAfter, current.ca.NotAfter
 }
 
 // Run returns a random ID for this set of credentials. It distinguishes the node from a clone with
@@ -88,95 +90,99 @@ func (c *Credentials) Now() time.Time { return c.now() }
 func (c *Credentials) NeedsRenewal() bool { return NeedsRenewal(c.current.Load().leaf, c.now()) }
 
 // Member reports whether s is a current member of the cluster.
-func (c *Credentials) Member(s Subject) bool { return !c.revoked(s.as(false)) }
+func (c *Credentials) Member(s Subject) bool { return !c.revoked(s.asWorker()) }
 
 // Manager reports whether s is a current manager.
 func (c *Credentials) Manager(s Subject) bool { return s.Role == overlay.Manager && !c.revoked(s) }
 
-// rules are the requirements on a peer, in addition to a certificate from this cluster.
-type rules struct {
-	node    overlay.NodeID // "" accepts any node
-	manager bool
-	epoch   bool // require the same epoch
-	dates   bool
-	removed bool // accept revoked certificates; the handler must check again
+// peerRules are the requirements on a peer, in addition to a certificate from this cluster.
+type peerRules struct {
+	node         overlay.NodeID // "" accepts any node
+	manager      bool
+	sameEpoch    bool
+	checkDates   bool
+	allowRevoked bool // the handler must then check for revocation itself
 }
 
-func (c *Credentials) check(cs tls.ConnectionState, r rules) error {
-	me := c.current.Load()
-	s, err := c.PeerSubject(cs)
+// check returns an error unless the peer has a certificate of this cluster that satisfies the rules.
+func (c *Credentials) check(cs tls.ConnectionState, rules peerRules) error {
+	self := c.current.Load()
+	peer, err := c.PeerSubject(cs)
 	if err != nil {
 		return err
 	}
-	var outdated error
-	if r.dates {
-		outdated = checkDates(cs.PeerCertificates[0], c.now())
-		s.Outdated = s.Outdated || outdated != nil
+
+	var datesErr error
+	if rules.checkDates {
+		datesErr = checkDates(cs.PeerCertificates[0], c.now())
+		peer.Outdated = peer.Outdated || datesErr != nil
 	}
+	if !rules.manager {
+		peer = peer.asWorker()
+	}
+
 	switch {
-	case s.Cluster != me.Cluster:
-		return overlay.Errorf(overlay.Denied, "node %s belongs to another cluster", s.Node.Short())
-	case r.node != "" && s.Node != r.node:
+	case peer.Cluster != self.Cluster:
+		return overlay.Errorf(overlay.Denied, "node %s belongs to another cluster", peer.Node.Short())
+	case rules.node != "" && peer.Node != rules.node:
 		return overlay.Errorf(overlay.Denied, "connected to node %s, but expected node %s",
-			s.Node.Short(), r.node.Short())
-	case r.manager && s.Role != overlay.Manager:
-		return overlay.Errorf(overlay.Denied, "node %s is not a manager", s.Node.Short())
-	case r.epoch && s.Epoch != me.subject.Epoch:
-		return overlay.Errorf(overlay.Denied,
-			"node %s is in cluster epoch %d, but this node is in epoch %d", s.Node.Short(), s.Epoch,
-			me.subject.Epoch)
-	case !r.removed && c.revoked(s.as(r.manager)):
-		return cmp.Or(outdated, overlay.Errorf(overlay.Denied,
-			"the certificate of node %s is revoked", s.Node.Short()))
+			peer.Node.Short(), rules.node.Short())
+	case rules.manager && peer.Role != overlay.Manager:
+		return overlay.Errorf(overlay.Denied, "node %s is not a manager", peer.Node.Short())
+	case rules.sameEpoch && peer.Epoch != self.subject.Epoch:
+		return overlay.Errorf(overlay.Denied, "node %s is in cluster epoch %d, but this node is in epoch %d",
+			peer.Node.Short(), peer.Epoch, self.subject.Epoch)
+	case !rules.allowRevoked && c.revoked(peer):
+		return cmp.Or(datesErr,
+			overlay.Errorf(overlay.Denied, "the certificate of node %s is revoked", peer.Node.Short()))
 	}
 	return nil
 }
 
-// as returns s as a worker unless the manager role is required, because a demoted manager is still
-// a member.
-func (s Subject) as(manager bool) Subject {
-	if !manager {
-		s.Role = overlay.Worker
-	}
+// asWorker returns s for a check that does not require the manager role, because a demoted manager
+// is still a member.
+func (s Subject) asWorker() Subject {
+	s.Role = overlay.Worker
 	return s
 }
 
-func (c *Credentials) verifier(r rules) func(tls.ConnectionState) error {
+func (c *Credentials) verifier(rules peerRules) func(tls.ConnectionState) error {
 	return func(cs tls.ConnectionState) error {
 		if cs.NegotiatedProtocol == "" {
 			return overlay.Errorf(overlay.Denied, "no ALPN protocol was negotiated")
 		}
-		return c.check(cs, r)
+		return c.check(cs, rules)
 	}
 }
 
-func (c *Credentials) own() *tls.Certificate { return &c.current.Load().cert }
+func (c *Credentials) certificate() *tls.Certificate { return &c.current.Load().cert }
 
-func (c *Credentials) server(r *rules, alpns ...string) *tls.Config {
-	t := &tls.Config{
+// server returns a server configuration. If rules is nil, it requests no client certificate.
+func (c *Credentials) server(rules *peerRules, alpns ...string) *tls.Config {
+	config := &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		NextProtos:             alpns,
 		SessionTicketsDisabled: true,
 		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-			return c.own(), nil
+			return c.certificate(), nil
 		},
 	}
-	if r != nil {
-		t.ClientAuth = tls.RequireAnyClientCert
-		t.VerifyConnection = c.verifier(*r)
+	if rules != nil {
+		config.ClientAuth = tls.RequireAnyClientCert
+		config.VerifyConnection = c.verifier(*rules)
 	}
-	return t
+	return config
 }
 
-func (c *Credentials) client(r rules, alpns ...string) *tls.Config {
+func (c *Credentials) client(rules peerRules, alpns ...string) *tls.Config {
 	return &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		NextProtos:             alpns,
 		SessionTicketsDisabled: true,
 		InsecureSkipVerify:     true, // VerifyConnection applies the cluster's own rules
-		VerifyConnection:       c.verifier(r),
+		VerifyConnection:       c.verifier(rules),
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			return c.own(), nil
+			return c.certificate(), nil
 		},
 	}
 }
@@ -187,22 +193,23 @@ func (c *Credentials) client(r rules, alpns ...string) *tls.Config {
 func (c *Credentials) Control(serves func(alpn string) bool) *tls.Config {
 	configs := map[string]*tls.Config{
 		ALPNJoin: c.server(nil, ALPNJoin),
-		ALPNAPI:  c.server(&rules{removed: true}, ALPNAPI),
-		ALPNRaft: c.server(&rules{manager: true, epoch: true}, ALPNRaft),
+		ALPNAPI:  c.server(&peerRules{allowRevoked: true}, ALPNAPI),
+		ALPNRaft: c.server(&peerRules{manager: true, sameEpoch: true}, ALPNRaft),
 
 		ALPNRelay:     c.PeerServer(ALPNRelay),
 		ALPNRelayData: c.PeerServer(ALPNRelayData),
 	}
+
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
-		GetConfigForClient: func(h *tls.ClientHelloInfo) (*tls.Config, error) {
-			for _, p := range h.SupportedProtos {
-				if t := configs[p]; t != nil && serves(p) {
-					return t, nil
+		GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+			for _, alpn := range hello.SupportedProtos {
+				if config := configs[alpn]; config != nil && serves(alpn) {
+					return config, nil
 				}
 			}
 			// Fail the handshake with "no application protocol".
-			return c.server(&rules{manager: true}, "heddle-none"), nil
+			return c.server(&peerRules{manager: true}, "heddle-none"), nil
 		},
 	}
 }
@@ -210,29 +217,29 @@ func (c *Credentials) Control(serves func(alpn string) bool) *tls.Config {
 // ForManager returns the client configuration for a manager's API. If node is "", any manager is
 // accepted. Dates are checked only for managers that are not in the cluster state; see RevokedBy.
 func (c *Credentials) ForManager(node overlay.NodeID) *tls.Config {
-	return c.client(rules{node: node, manager: true, dates: true}, ALPNAPI)
+	return c.client(peerRules{node: node, manager: true, checkDates: true}, ALPNAPI)
 }
 
 // ForNode returns the client configuration for the API of a node of any role.
 func (c *Credentials) ForNode(node overlay.NodeID) *tls.Config {
-	return c.client(rules{node: node}, ALPNAPI)
+	return c.client(peerRules{node: node}, ALPNAPI)
 }
 
 // ForRaft returns the client configuration for Raft. It ignores dates, because managers whose
 // certificates all expired while they were down must form a quorum before they can renew them.
 func (c *Credentials) ForRaft(node overlay.NodeID) *tls.Config {
-	return c.client(rules{node: node, manager: true, epoch: true}, ALPNRaft)
+	return c.client(peerRules{node: node, manager: true, sameEpoch: true}, ALPNRaft)
 }
 
 // PeerServer returns the server configuration for node-to-node connections. It accepts any node
 // that has not been removed, regardless of dates. See Peer.
 func (c *Credentials) PeerServer(alpns ...string) *tls.Config {
-	return c.server(&rules{}, alpns...)
+	return c.server(&peerRules{}, alpns...)
 }
 
 // PeerClient returns the client configuration for node-to-node connections.
 func (c *Credentials) PeerClient(node overlay.NodeID, alpns ...string) *tls.Config {
-	return c.client(rules{node: node}, alpns...)
+	return c.client(peerRules{node: node}, alpns...)
 }
 
 // ForJoin returns the client configuration for a joining node. It trusts only the CA with the
@@ -243,28 +250,31 @@ func ForJoin(ca [sha256.Size]byte, now func() time.Time) *tls.Config {
 		NextProtos:         []string{ALPNJoin},
 		InsecureSkipVerify: true, // VerifyConnection verifies the peer
 		VerifyConnection: func(cs tls.ConnectionState) error {
-			i := slices.IndexFunc(cs.PeerCertificates, func(c *x509.Certificate) bool {
-				return Digest(c.Raw) == ca
-			})
-			if i < 1 {
-				return ErrOtherCluster
-			}
-			root, err := parseCA(cs.PeerCertificates[i].Raw)
-			if err != nil {
-				return err
-			}
-			known := successors(root, cs.PeerCertificates[1:])
-			s, _, err := verify(cs.PeerCertificates[0], known...)
-			if err != nil {
-				return err
-			}
-			if s.Role != overlay.Manager {
-				return overlay.Errorf(overlay.Denied, "node %s is not a manager; join through a manager",
-					s.Node.Short())
-			}
-			return checkDates(cs.PeerCertificates[0], now())
+			return verifyJoinManager(cs.PeerCertificates, ca, now)
 		},
 	}
+}
+
+// verifyJoinManager checks that a chain belongs to a manager under the CA with the given digest.
+func verifyJoinManager(chain []*x509.Certificate, ca [sha256.Size]byte, now func() time.Time) error {
+	i := slices.IndexFunc(chain, func(c *x509.Certificate) bool { return Digest(c.Raw) == ca })
+	if i < 1 { // the first certificate is the manager's own
+		return ErrOtherCluster
+	}
+	root, err := parseCA(chain[i].Raw)
+	if err != nil {
+		return err
+	}
+
+	subject, _, err := verify(chain[0], successors(root, chain[1:])...)
+	if err != nil {
+		return err
+	}
+	if subject.Role != overlay.Manager {
+		return overlay.Errorf(overlay.Denied,
+			"node %s is not a manager; join through a manager", subject.Node.Short())
+	}
+	return checkDates(chain[0], now())
 }
 
 // ErrOtherCluster means that a manager does not belong to the token's cluster.

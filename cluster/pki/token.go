@@ -24,9 +24,7 @@ const (
 	secretLen   = 26
 )
 
-var base32Lower = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(
-	base32.NoPadding,
-)
+var base32Lower = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
 // NewToken generates a token for the cluster with the given CA certificate.
 func NewToken(caDER []byte) Token {
@@ -63,23 +61,26 @@ func ParseToken(s string) (Token, error) {
 	rest, ok := strings.CutPrefix(s, strings.ToLower(tokenPrefix))
 	if !ok {
 		return t, overlay.Errorf(overlay.Invalid,
-			"invalid join token: it must start with %s; create one with `heddle token create worker` on a manager", tokenPrefix)
+			"invalid join token: it must start with %s; create one with `heddle token create worker` on a manager",
+			tokenPrefix)
 	}
+
 	ca, secret, _ := strings.Cut(rest, "-")
 	if len(ca) != caLen || len(secret) != secretLen {
 		return t, overlay.Errorf(overlay.Invalid,
-			"invalid join token: got %d characters, expected %d; check that it was copied exactly", len(s),
-			len(tokenPrefix)+caLen+1+secretLen)
+			"invalid join token: got %d characters, expected %d; check that it was copied exactly",
+			len(s), len(tokenPrefix)+caLen+1+secretLen)
 	}
-	if !decode(t.CA[:], ca) || !decode(t.Secret[:], secret) {
+
+	if !decodeBase32(t.CA[:], ca) || !decodeBase32(t.Secret[:], secret) {
 		return Token{}, overlay.Errorf(overlay.Invalid,
 			"invalid join token: it contains an invalid character; check that it was copied exactly")
 	}
 	return t, nil
 }
 
-// decode decodes exactly len(dst) bytes and rejects non-zero trailing bits.
-func decode(dst []byte, s string) bool {
+// decodeBase32 decodes exactly len(dst) bytes and rejects non-zero trailing bits.
+func decodeBase32(dst []byte, s string) bool {
 	b, err := base32Lower.DecodeString(s)
 	return err == nil && copy(dst, b) == len(dst) && base32Lower.EncodeToString(dst) == s
 }

@@ -11,15 +11,15 @@ import (
 )
 
 // verify checks that one of the given CAs has signed leaf, and returns its subject and public key.
-func verify(leaf *x509.Certificate, by ...*x509.Certificate) (Subject, ed25519.PublicKey, error) {
-	if !slices.ContainsFunc(by, func(ca *x509.Certificate) bool { return signs(ca, leaf) }) {
+func verify(leaf *x509.Certificate, cas ...*x509.Certificate) (Subject, ed25519.PublicKey, error) {
+	if !slices.ContainsFunc(cas, func(ca *x509.Certificate) bool { return signs(ca, leaf) }) {
 		return Subject{}, nil, overlay.Errorf(overlay.Denied,
 			"certificate was not signed by this cluster's CA; it belongs to another cluster")
 	}
+
 	pub, ok := leaf.PublicKey.(ed25519.PublicKey)
 	if !ok || leaf.IsCA {
-		return Subject{}, nil, overlay.Errorf(overlay.Denied,
-			"not a node certificate")
+		return Subject{}, nil, overlay.Errorf(overlay.Denied, "not a node certificate")
 	}
 	s, err := SubjectOf(leaf)
 	return s, pub, err
@@ -28,10 +28,14 @@ func verify(leaf *x509.Certificate, by ...*x509.Certificate) (Subject, ed25519.P
 // checkDates checks the validity period, allowing for Skew.
 func checkDates(leaf *x509.Certificate, now time.Time) error {
 	if now.Before(leaf.NotBefore.Add(-Skew)) {
-		return overlay.Errorf(overlay.Denied, "the manager's certificate is not valid before %s; check the clocks of this host and the manager", leaf.NotBefore.UTC().Format(time.RFC3339))
+		return overlay.Errorf(overlay.Denied,
+			"the manager's certificate is not valid before %s; check the clocks of this host and the manager",
+			leaf.NotBefore.UTC().Format(time.RFC3339))
 	}
 	if now.After(leaf.NotAfter.Add(Skew)) {
-		return overlay.Errorf(overlay.Denied, "the manager's certificate expired at %s; check the clocks of this host and the manager", leaf.NotAfter.UTC().Format(time.RFC3339))
+		return overlay.Errorf(overlay.Denied,
+			"the manager's certificate expired at %s; check the clocks of this host and the manager",
+			leaf.NotAfter.UTC().Format(time.RFC3339))
 	}
 	return nil
 }
@@ -51,19 +55,22 @@ func (c *Credentials) PeerSubject(cs tls.ConnectionState) (Subject, error) {
 	if err != nil {
 		return Subject{}, err
 	}
-	me := c.current.Load()
-	s, _, err := verify(leaf, me.ca)
-	if err == nil {
+
+	self := c.current.Load()
+	s, _, currentErr := verify(leaf, self.ca)
+	if currentErr == nil {
 		return s, nil
 	}
-	if s, _, e := verify(leaf, successors(me.ca, cs.PeerCertificates[1:])...); e == nil {
+
+	// One of the two nodes has not seen a CA rotation yet.
+	if s, _, err := verify(leaf, successors(self.ca, cs.PeerCertificates[1:])...); err == nil {
 		return s, nil
 	}
-	if s, _, e := verify(leaf, me.former...); e == nil {
+	if s, _, err := verify(leaf, self.former...); err == nil {
 		s.Outdated = true
 		return s, nil
 	}
-	return Subject{}, err
+	return Subject{}, currentErr
 }
 
 // Peer returns the peer's node ID for a verified connection.
@@ -86,25 +93,32 @@ func Peer(cs tls.ConnectionState) (overlay.NodeID, error) {
 //
 // Dates matter only in that case. A cluster whose certificates expired while it was shut down can
 // therefore start and renew them, and clock skew locks nobody out.
-func RevokedBy(clusterState func() *overlay.ClusterState, lacks func(revision uint64) bool) func(Subject) bool {
+func RevokedBy(
+	clusterState func() *overlay.ClusterState, lacks func(revision uint64) bool,
+) func(Subject) bool {
 	return func(s Subject) bool {
-		f := clusterState()
-		if f == nil || s.listedIn(f) {
+		state := clusterState()
+		if state == nil || s.listedIn(state) {
 			return false
 		}
-		row, known := f.Nodes[s.Node]
-		if f.Removed(s.Node) || s.Revision <= f.Revision ||
-			(known && overlay.KeyIDOf(row.Key) != s.Key) {
+
+		node, exists := state.Nodes[s.Node]
+		hasOtherKey := exists && overlay.KeyIDOf(node.Key) != s.Key
+		if state.Removed(s.Node) || s.Revision <= state.Revision || hasOtherKey {
 			return true
 		}
+
+		// The certificate is newer than the cluster state, which may catch up while lacks waits.
 		trusted := lacks(s.Revision) && !s.Outdated
 		return !trusted && !s.listedIn(clusterState())
 	}
 }
 
 // listedIn reports whether the cluster state lists the subject's node with its key and role.
-func (s Subject) listedIn(f *overlay.ClusterState) bool {
-	row, known := f.Nodes[s.Node]
-	return known && !f.Removed(s.Node) && overlay.KeyIDOf(row.Key) == s.Key &&
-		(s.Role == overlay.Worker || row.Role == overlay.Manager)
+func (s Subject) listedIn(state *overlay.ClusterState) bool {
+	node, exists := state.Nodes[s.Node]
+	if !exists || state.Removed(s.Node) || overlay.KeyIDOf(node.Key) != s.Key {
+		return false
+	}
+	return s.Role == overlay.Worker || node.Role == overlay.Manager
 }

@@ -128,7 +128,7 @@ var mutants = []mutant{
 	},
 	{
 		"a removed manager's certificate is accepted", "cluster/pki/verify.go",
-		[]string{"if f.Removed(s.Node) || s.Revision <= f.Revision ||", "if s.Revision == 0 ||"},
+		[]string{"if state.Removed(s.Node) || s.Revision <= state.Revision ||", "if s.Revision == 0 ||"},
 		"./cluster/pki TestRevokedBy",
 	},
 	{
