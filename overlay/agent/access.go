@@ -31,9 +31,11 @@ func (st *state) splitParticipants(n *network, all []overlay.NodeID) (admitted, 
 	if !n.def.Policy.RestrictsNodes() {
 		return all, nil
 	}
-	nodes, inside := st.Cluster.State().Nodes, st.isAdmitted(n.def)
+
+	nodes := st.Cluster.State().Nodes
+	selfAdmitted := st.isAdmitted(n.def)
 	for _, id := range all {
-		if id == st.Self || inside && n.def.Policy.AdmitsNode(nodes[id]) {
+		if id == st.Self || selfAdmitted && n.def.Policy.AdmitsNode(nodes[id]) {
 			admitted = append(admitted, id)
 		} else {
 			excluded = append(excluded, id)
@@ -61,17 +63,21 @@ func (st *state) trackAdmission(n *network) {
 func (st *state) accessWarnings() (lines []string) {
 	for _, e := range st.endpoints {
 		n := st.networks[e.Network]
-		if n == nil || !n.def.Policy.RestrictsNodes() || e.state == overlay.EndpointLost {
+		if n == nil || !n.def.Policy.RestrictsNodes() || e.isLost() {
 			continue
 		}
-		switch err := access.CheckAttach(n.def, st.self(), e.Tags); {
-		case err == nil:
-		case st.isAdmitted(n.def):
+		err := access.CheckAttach(n.def, st.self(), e.Tags)
+		if err == nil {
+			continue
+		}
+
+		if st.isAdmitted(n.def) {
 			lines = append(lines, fmt.Sprintf("a tag of workload %s is ignored: %v", e.Workload, err))
-		default:
+		} else {
 			lines = append(lines, fmt.Sprintf("workload %s is cut off from other nodes: %v", e.Workload, err))
 		}
 	}
+
 	slices.Sort(lines)
 	return lines
 }

@@ -77,36 +77,45 @@ func New(c Config) (*Agent, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	l := &loop{
-		common: &common{Config: c, planChanged: wake.New(), tableChanged: wake.New()},
-		calls:  make(chan func(*state)), stopped: make(chan struct{}),
+		common:  &common{Config: c, planChanged: wake.New(), tableChanged: wake.New()},
+		calls:   make(chan func(*state)),
+		stopped: make(chan struct{}),
 	}
 	a := &Agent{
-		loop: l, leases: leaseClient{loop: l}, records: recordPublisher{l},
-		links: pluginLinks{l},
+		loop:    l,
+		leases:  leaseClient{loop: l},
+		records: recordPublisher{loop: l},
+		links:   pluginLinks{loop: l},
 	}
+
 	a.health = &probes.Health{Probe: c.Workloads.Probe, Changed: a.healthChanged}
 	a.processes = &probes.Processes{Ended: c.Processes.Ended, OnExit: a.processEnded, Log: c.Log}
 	a.listener = sharedip.New(sharedip.Listener{
-		Points: func(ctx context.Context) (at sharedip.ListenPoints, err error) {
-			err = a.do(ctx, func(st *state) { at = st.listenPoints() })
-			return at, err
-		},
-		Changed: a.replanned.next, Listen: c.Datapath.Listen, Handle: a.takeOver, Log: c.Log,
+		Points:  a.listenPoints,
+		Changed: a.replanned.next,
+		Listen:  c.Datapath.Listen,
+		Handle:  a.applyAnnouncements,
+		Log:     c.Log,
 	})
 	a.run = newState(a, saved).run
 	return a, nil
 }
 
+// newState returns the loop's state as it was last saved.
 func newState(a *Agent, saved Saved) *state {
 	st := &state{
-		common: a.common, agent: a,
-		endpoints: endpoints{}, networks: map[overlay.NetworkID]*network{},
+		common:    a.common,
+		agent:     a,
+		endpoints: endpoints{},
+		networks:  map[overlay.NetworkID]*network{},
 		planner: planner{
 			listening: ports.Listening{},
 			conflicts: conflicts.NewReport(a.Self, &overlay.ClusterState{}),
 		},
 	}
+
 	for _, row := range saved.Endpoints {
 		e := &endpoint{Row: row, state: overlay.EndpointReady}
 		if row.LostAt != 0 {
@@ -114,28 +123,36 @@ func newState(a *Agent, saved Saved) *state {
 		}
 		st.endpoints[row.ID] = e
 	}
-	stored := map[overlay.NetworkID][]records.Statement{}
-	for id := range saved.Counters {
-		stored[id] = nil // a network can have a counter but no records
-	}
-	for _, s := range saved.Records {
-		stored[s.Network] = append(stored[s.Network], s)
-	}
-	for id, all := range stored {
-		n := st.network(id)
-		n.records = records.Load(id, saved.Counters[id], all)
-		for _, s := range n.records.All() {
-			n.addrs.MarkReleased(s.Released)
-		}
-	}
-	for _, g := range saved.Networks {
-		st.updateNetwork(g).savedRevision = g.Revision
+	st.loadRecords(saved)
+
+	for _, grant := range saved.Networks {
+		n := st.updateNetwork(grant)
+		n.savedRevision = grant.Revision
 	}
 	for id, ranges := range saved.Released {
 		st.network(id).addrs.SetReleased(ranges)
 	}
 	st.adoptLocalNetworks()
 	return st
+}
+
+// loadRecords restores this node's records in each network.
+func (st *state) loadRecords(saved Saved) {
+	byNetwork := map[overlay.NetworkID][]records.Statement{}
+	for id := range saved.Counters {
+		byNetwork[id] = nil // a network can have a counter but no records
+	}
+	for _, s := range saved.Records {
+		byNetwork[s.Network] = append(byNetwork[s.Network], s)
+	}
+
+	for id, statements := range byNetwork {
+		n := st.network(id)
+		n.records = records.Load(id, saved.Counters[id], statements)
+		for _, s := range n.records.All() {
+			n.addrs.MarkReleased(s.Released)
+		}
+	}
 }
 
 // Run runs the event loop until ctx is done. It leaves the kernel's configuration in place.
@@ -147,29 +164,45 @@ func (a *Agent) Run(ctx context.Context) error {
 	defer close(a.stopped)
 	defer cancel()
 	a.runCtx = ctx
-	for _, task := range []func(context.Context){
-		a.confirmApplied, a.maintainLeases, a.watchNamespaces, a.syncResolver, a.links.repair,
-		a.watchHostListeners, a.listener.Run,
-	} {
+
+	tasks := []func(context.Context){
+		a.confirmApplied,
+		a.maintainLeases,
+		a.watchNamespaces,
+		a.syncResolver,
+		a.links.repair,
+		a.watchHostListeners,
+		a.listener.Run,
+	}
+	for _, task := range tasks {
 		a.background(func() { task(ctx) })
 	}
+
 	a.run(ctx)
 	return nil
 }
 
-// run is the event loop.
-func (st *state) run(ctx context.Context) {
+// start resumes the work of the previous daemon and makes the first plan.
+func (st *state) start(ctx context.Context) {
 	st.republishRecords()
 	st.markLostAfterReboot()
 	st.resumeDrains()
+
 	st.applyClusterState()
 	for _, n := range st.networks {
 		n.inherited = true
 	}
 	st.awaitUnsavedRecords(ctx)
+
 	st.upgradeVMRecords()
 	st.updateAllHealthChecks()
 	st.replan()
+}
+
+// run is the event loop.
+func (st *state) run(ctx context.Context) {
+	st.start(ctx)
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -194,8 +227,13 @@ func (st *state) run(ctx context.Context) {
 // do runs f in the loop and waits for it to return. f must not retain the state.
 func (l *loop) do(ctx context.Context, f func(*state)) error {
 	done := make(chan struct{})
+	call := func(st *state) {
+		defer close(done)
+		f(st)
+	}
+
 	select {
-	case l.calls <- func(st *state) { defer close(done); f(st) }:
+	case l.calls <- call:
 		<-done
 		return nil
 	case <-l.stopped:
@@ -206,20 +244,51 @@ func (l *loop) do(ctx context.Context, f func(*state)) error {
 	}
 }
 
+// try is like do for a function that can fail.
+func (l *loop) try(ctx context.Context, f func(*state) error) error {
+	var result error
+	if err := l.do(ctx, func(st *state) { result = f(st) }); err != nil {
+		return err
+	}
+	return result
+}
+
+// retryWhileBusy is like try. If f returns the channel of a pending operation, retryWhileBusy waits
+// for that operation and runs f again. what describes the operation, as for await.
+func (l *loop) retryWhileBusy(
+	ctx context.Context, what string, f func(*state) (busy chan struct{}, err error),
+) error {
+	for {
+		var busy chan struct{}
+		err := l.try(ctx, func(st *state) (err error) {
+			busy, err = f(st)
+			return err
+		})
+		if err != nil || busy == nil {
+			return err
+		}
+
+		if err := await(ctx, busy, what); err != nil {
+			return err
+		}
+	}
+}
+
 // background runs f in a goroutine that Run waits for.
 func (l *loop) background(f func()) {
 	l.tasks.Go(f)
 }
 
 // save writes a change to disk. It must not be called from the loop.
-func (l *loop) save(c Change) error {
-	if err := l.Store.Save(c); err != nil || len(c.Delete) == 0 {
+func (l *loop) save(change Change) error {
+	if err := l.Store.Save(change); err != nil || len(change.Delete) == 0 {
 		return err
 	}
+
 	return l.do(context.Background(), func(st *state) {
-		if n := st.networks[c.Network]; n != nil {
+		if n := st.networks[change.Network]; n != nil {
 			n.pendingDeletes = slices.DeleteFunc(n.pendingDeletes, func(id overlay.EndpointID) bool {
-				return slices.Contains(c.Delete, id)
+				return slices.Contains(change.Delete, id)
 			})
 		}
 	})
@@ -258,7 +327,16 @@ func firstError(errs ...error) error {
 	return nil
 }
 
-func random[T [6]byte | [16]byte](fill func([]byte)) (b T) {
+func (c *common) newEndpointID() overlay.EndpointID {
+	return overlay.NewID[overlay.EndpointID](randomBytes[[16]byte](c.Random))
+}
+
+func (c *common) newMAC() overlay.MAC {
+	return overlay.MACFrom(randomBytes[[6]byte](c.Random))
+}
+
+// randomBytes returns an array with the bytes that fill generates.
+func randomBytes[T [6]byte | [16]byte](fill func([]byte)) (b T) {
 	s := make([]byte, len(b))
 	fill(s)
 	for i := range s {

@@ -14,24 +14,23 @@ import (
 
 // listenPoints returns the networks and shared addresses for which the node must watch ARP and
 // neighbor discovery.
+func (a *Agent) listenPoints(ctx context.Context) (points sharedip.ListenPoints, err error) {
+	err = a.do(ctx, func(st *state) { points = st.listenPoints() })
+	return points, err
+}
+
 func (st *state) listenPoints() sharedip.ListenPoints {
-	out := sharedip.ListenPoints{}
+	points := sharedip.ListenPoints{}
 	for _, e := range st.endpoints {
 		n := st.network(e.Network)
 		allowed := e.Allow.Within(n.def.Allow).Addresses
-		if len(allowed) == 0 || n.def.Driver != overlay.DriverOverlay ||
-			e.state == overlay.EndpointLost || st.isTornDown(n) {
+		if len(allowed) == 0 || n.def.Driver != overlay.DriverOverlay || !st.isPlanned(e) {
 			continue
 		}
-		point, known := out[e.Network]
-		if !known {
-			point = datapath.ListenPoint{
-				NS:   datapath.Namespace{Name: n.def.NamespaceName()}.NS(),
-				Link: plan.BridgeName, MAC: plan.GatewayMAC,
-			}
-			for _, s := range n.def.Subnets {
-				point.From = append(point.From, s.Gateway)
-			}
+
+		point, ok := points[e.Network]
+		if !ok {
+			point = newListenPoint(n.def)
 		}
 		for _, ip := range allowed {
 			if !slices.Contains(point.Addrs, ip) {
@@ -39,42 +38,55 @@ func (st *state) listenPoints() sharedip.ListenPoints {
 			}
 		}
 		slices.SortFunc(point.Addrs, netip.Addr.Compare)
-		out[e.Network] = point
+		points[e.Network] = point
 	}
-	return out
+	return points
 }
 
-// takeOver applies announcements of shared addresses, waiting for endpoints that are busy.
-func (a *Agent) takeOver(ctx context.Context, id overlay.NetworkID, announcements sharedip.Announcements) {
-	for {
-		var busy chan struct{}
-		if a.do(ctx, func(st *state) { busy = st.takeOver(id, announcements) }) != nil || busy == nil {
-			return
-		}
-		if await(ctx, busy, "a pending operation on a workload") != nil {
-			return
-		}
+// newListenPoint returns a listen point on the network's bridge, without any addresses to watch.
+func newListenPoint(def overlay.Network) datapath.ListenPoint {
+	point := datapath.ListenPoint{
+		NS:   datapath.Namespace{Name: def.NamespaceName()}.NS(),
+		Link: plan.BridgeName,
+		MAC:  plan.GatewayMAC,
 	}
+	for _, subnet := range def.Subnets {
+		point.From = append(point.From, subnet.Gateway)
+	}
+	return point
 }
 
-// takeOver republishes the local endpoints whose shared addresses change because of the
+// applyAnnouncements applies announcements of shared addresses, waiting for endpoints that are busy.
+func (a *Agent) applyAnnouncements(
+	ctx context.Context, id overlay.NetworkID, announcements sharedip.Announcements,
+) {
+	_ = a.retryWhileBusy(ctx, "a pending operation on a workload", func(st *state) (chan struct{}, error) {
+		return st.applyAnnouncements(id, announcements), nil
+	})
+}
+
+// applyAnnouncements republishes the local endpoints whose shared addresses change because of the
 // announcements. If one of them is busy, it does nothing and returns the channel to wait on.
-func (st *state) takeOver(id overlay.NetworkID, announcements sharedip.Announcements) (busy chan struct{}) {
+func (st *state) applyAnnouncements(
+	id overlay.NetworkID, announcements sharedip.Announcements,
+) (busy chan struct{}) {
 	n := st.network(id)
 	var local []plan.Endpoint
 	for _, e := range st.endpoints {
-		if e.Network == id && e.state != overlay.EndpointLost {
+		if e.Network == id && !e.isLost() {
 			local = append(local, e.planned())
 		}
 	}
-	taken := announcements.Taken(n.def, local, st.remoteClaims(n), time.Now())
-	for id := range taken {
-		if busy := st.endpoints[id].changing; busy != nil {
+
+	changes := announcements.Taken(n.def, local, st.remoteClaims(n), time.Now())
+	for endpointID := range changes {
+		if busy := st.endpoints[endpointID].changing; busy != nil {
 			return busy
 		}
 	}
-	for id, addrs := range taken {
-		e := st.endpoints[id]
+
+	for endpointID, addrs := range changes {
+		e := st.endpoints[endpointID]
 		e.SharedIPs = addrs
 		st.republishEndpoint(e)
 	}

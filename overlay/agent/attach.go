@@ -23,6 +23,7 @@ func (a *Agent) Attach(
 	ctx context.Context, r overlay.AttachRequest,
 ) (reply overlay.AttachReply, err error) {
 	defer trace.StartRegion(ctx, "attach").End()
+
 	r.Tags = overlay.SortTags(r.Tags)
 	if err := r.Validate(); err != nil {
 		return reply, err
@@ -31,16 +32,19 @@ func (a *Agent) Attach(
 	if err != nil {
 		return reply, err
 	}
+
 	httpjson.Waiting(ctx, "a manager to lease addresses of network "+r.Network)
 	id, err := a.leases.enter(ctx, r)
 	if err != nil {
 		return reply, err
 	}
+
 	if t.NS.IsVM() {
 		if err = a.migrateVM(ctx, id, &r, t, &reply); err != nil {
 			return reply, err
 		}
 	}
+
 	err = a.attachEndpoint(ctx, id, r, t, &reply)
 	if err != nil && reply.MovedFrom != "" {
 		err = overlay.Errorf(overlay.KindOf(err),
@@ -56,20 +60,20 @@ type attachOp struct {
 	e *endpoint
 	n *network
 
-	def     overlay.Network
-	owners  []datapath.Owner
-	publish []overlay.Publish
-	sandbox string   // the namespace into which a runtime will move the interface, or ""
-	notes   []string // warnings about the request's options
+	def      overlay.Network
+	owners   []datapath.Owner
+	publish  []overlay.Publish
+	sandbox  string   // the namespace into which a runtime will move the interface, or ""
+	warnings []string // warnings about the request's options
 
-	statement
-	gen         uint64
-	synced      <-chan struct{} // closed when remote records are fetched; nil if they already are
-	saved       <-chan struct{} // closed when a repeated request's changes are saved; nil if there are none
-	repeated    bool            // the request repeats an earlier attach
-	wasLost     bool            // the endpoint replaces a lost one of the same name
-	fixedIfName bool            // the request specifies the interface name
-	first       bool            // this is the network's first endpoint on the node
+	update         recordUpdate
+	gen            uint64          // the datapath generation that includes the endpoint
+	synced         <-chan struct{} // closed when remote records are fetched; nil if they already are
+	saved          <-chan struct{} // closed when a repeated request's changes are saved; nil if there are none
+	repeated       bool            // the request repeats an earlier attach
+	wasLost        bool            // the endpoint replaces a lost one of the same name
+	fixedIfName    bool            // the request specifies the interface name
+	firstInNetwork bool            // this is the network's first endpoint on the node
 }
 
 // attachEndpoint creates and activates the endpoint, and fills in reply. If another machine on the
@@ -83,6 +87,7 @@ func (a *Agent) attachEndpoint(
 		if op, err = a.createEndpoint(ctx, id, r, t); err != nil {
 			return err
 		}
+
 		httpjson.Waiting(ctx, "the kernel and the other participants")
 		if op.repeated {
 			if op.saved != nil {
@@ -91,25 +96,31 @@ func (a *Agent) attachEndpoint(
 				}
 			}
 			// The first request may have been interrupted before its record was published.
-			reply.Silent, err = a.records.publish(ctx, op.statement)
+			reply.Silent, err = a.records.publish(ctx, op.update)
 			err = firstError(a.Datapath.Wait(ctx, op.gen, op.owners...), err)
 			break
 		}
-		if reply.Silent, err = a.activate(ctx, op); err == nil {
-			reply.Warnings = append(reply.Warnings, a.warnings(op)...)
+
+		reply.Silent, err = a.activate(ctx, op)
+		if err == nil {
+			reply.Warnings = append(reply.Warnings, a.reachabilityWarnings(op)...)
 			break
 		}
+
 		a.undoAttach(op)
-		if !a.leases.noteForeign(ctx, id, op.e.IPs, err) || op.wasLost ||
-			len(requestedAddrs(r)) > 0 || tries == maxAddressTries {
+		conflict := a.leases.noteAddressConflict(ctx, id, op.e.IPs, err)
+		fixedAddrs := op.wasLost || len(requestedAddrs(r)) > 0
+		if !conflict || fixedAddrs || tries == maxAddressTries {
 			return err
 		}
 	}
-	reply.Warnings = append(reply.Warnings, op.notes...)
+
+	reply.Warnings = append(reply.Warnings, op.warnings...)
 	a.listener.Update(ctx, r.Allow.Addresses)
 	_ = a.do(context.WithoutCancel(ctx), func(st *state) {
 		n := st.network(op.e.Network)
-		reply.Endpoint, reply.UnknownService = st.apiEndpoint(op.e, n), op.e.namesUnknownService(n)
+		reply.Endpoint = st.apiEndpoint(op.e, n)
+		reply.UnknownService = op.e.namesUnknownService(n)
 		reply.Restored = st.restoredNetworks(op.e)
 	})
 	return err
@@ -122,27 +133,35 @@ func (a *Agent) createEndpoint(
 ) (op attachOp, err error) {
 	defer trace.StartRegion(ctx, "attach: plan").End()
 	r.MAC = a.leases.chooseMAC(id, r)
+
 	for {
 		var busy chan struct{}
 		err = a.leases.withAddresses(ctx, id, r, func(st *state) (err error) {
-			if busy = st.endpoints.changing(id, r.Name); busy != nil {
+			busy = st.endpoints.pendingChange(id, r.Name)
+			if busy != nil {
 				return nil
 			}
-			if op, err = st.planEndpoint(id, r, t); err == nil {
-				op.def, op.owners, op.publish = op.n.def, op.e.owners(), op.e.Publish
-				if t.Handover { // not r.Sandbox: the container's other endpoints may use another path
-					op.sandbox = t.NS.Path
-				}
-				op.notes = append(op.notes, ineffectiveOptions(op.def, r)...)
+			if op, err = st.planEndpoint(id, r, t); err != nil {
+				return err
 			}
-			return err
+
+			op.def = op.n.def
+			op.owners = op.e.owners()
+			op.publish = op.e.Publish
+			if t.Handover { // not r.Sandbox: the container's other endpoints may use another path
+				op.sandbox = t.NS.Path
+			}
+			op.warnings = append(op.warnings, ineffectiveOptions(op.def, r)...)
+			return nil
 		})
 		if err != nil {
-			a.leases.returnIdle(ctx, id)
-		}
-		if busy == nil || err != nil {
+			a.leases.releaseIdle(ctx, id)
 			return op, err
 		}
+		if busy == nil {
+			return op, nil
+		}
+
 		httpjson.Waiting(ctx, "a pending operation on "+r.Name)
 		if err := await(ctx, busy, "a pending operation on "+r.Name); err != nil {
 			return op, err
@@ -157,28 +176,33 @@ func (st *state) planEndpoint(
 ) (op attachOp, err error) {
 	n := st.network(id)
 	if n.def.ID == "" {
-		return op, overlay.Errorf(overlay.NotFound,
-			"network %s was removed during the attach",
-			r.Network)
+		return op, overlay.Errorf(overlay.NotFound, "network %s was removed during the attach", r.Network)
 	}
-	r.Publish, t.Location = n.def.Bound(r.Publish), t.In(n.def)
+
+	r.Publish = n.def.Bound(r.Publish)
+	t.Location = t.In(n.def)
 	old, err := st.checkAttach(n, r, t)
-	switch {
-	case err != nil:
+	if err != nil {
 		return op, err
-	case old != nil && old.state != overlay.EndpointLost:
+	}
+	if old != nil && !old.isLost() {
 		return st.repeatAttach(old, n, r, t)
 	}
+
 	e, err := st.allocate(n, r, t, old)
 	if err != nil {
 		return op, err
 	}
+
 	op = attachOp{
-		e: e, n: n, wasLost: old != nil, fixedIfName: r.IfName != "",
-		first: len(st.endpoints.usedAddrs(id)) == 0,
+		e:              e,
+		n:              n,
+		wasLost:        old != nil,
+		fixedIfName:    r.IfName != "",
+		firstInNetwork: len(st.endpoints.usedAddrs(id)) == 0,
 	}
 	if old != nil {
-		op.notes = st.reattachWarnings(n, &r, &old.Row, &e.Row)
+		op.warnings = st.reattachWarnings(n, &r, &old.Row, &e.Row)
 	}
 	return op, st.register(&op)
 }
@@ -187,29 +211,39 @@ func (st *state) planEndpoint(
 // also returns the existing endpoint if the request is a repeat or the endpoint was lost.
 func (st *state) checkAttach(n *network, r overlay.AttachRequest, t target) (old *endpoint, err error) {
 	check := admission.Attach{
-		AttachRequest: r, Network: &n.def, Location: t.Location, NodeName: st.Name,
-		Node: st.Cluster.State().Nodes[st.Self], Routes: t.routes, Links: t.links,
-		MACHolder: func(mac overlay.MAC) string {
-			return st.macHolder(n, r, mac)
-		},
+		AttachRequest: r,
+		Network:       &n.def,
+		Location:      t.Location,
+		NodeName:      st.Name,
+		Node:          st.self(),
+		Routes:        t.routes,
+		Links:         t.links,
+		MACHolder:     func(mac overlay.MAC) string { return st.macHolder(n, r, mac) },
 	}
+
 	for _, e := range st.endpoints {
-		if e.state != overlay.EndpointLost {
+		if !e.isLost() {
 			check.Neighbors = append(check.Neighbors, admission.Neighbor{
-				Workload: e.Workload, Network: &st.network(e.Network).def, Namespace: e.Namespace,
-				Host: e.Host, MAC: e.MAC, Tap: e.Tap.Name,
+				Workload:  e.Workload,
+				Network:   &st.network(e.Network).def,
+				Namespace: e.Namespace,
+				Host:      e.Host,
+				MAC:       e.MAC,
+				Tap:       e.Tap.Name,
 			})
 		}
 		if e.Network == n.def.ID && e.Workload == r.Name {
 			old = e
 		}
 	}
+
 	if err := firstError(st.checkDevice(n, r), check.Check()); err != nil {
 		return nil, err
 	}
-	if old == nil || old.state == overlay.EndpointLost {
-		return old, firstError(check.CheckNew(), checkRuntimeSuccessor(old, n, r))
+	if old == nil || old.isLost() {
+		return old, firstError(check.CheckNew(), checkRuntimeReplacement(old, n, r))
 	}
+
 	if option := st.differingOption(old, r, t); option != "" {
 		return nil, overlay.Errorf(overlay.Exists,
 			"workload %q is already attached to network %q (%s in %s) with a different %s; detach it first or use another name",
@@ -229,6 +263,7 @@ func (st *state) macHolder(n *network, r overlay.AttachRequest, mac overlay.MAC)
 			return ""
 		}
 	}
+
 	for _, claim := range st.remoteClaims(n) {
 		if claim.Record.MAC == mac && claim.Record.Owner != st.Self {
 			return claim.Record.Workload + " on " + st.Cluster.State().NodeName(claim.Record.Owner)
@@ -246,9 +281,18 @@ func (st *state) allocate(
 	if lost != nil {
 		previous = lost.Row
 	}
+
 	e = &endpoint{state: overlay.EndpointPending, Row: Row{
-		V: 1, ID: previous.ID, Network: n.def.ID, Workload: r.Name, Container: r.Container,
-		Namespace: t.NS, ManagedNS: t.ManagedNS, Host: t.Host, BootID: st.Boot, PID: t.session,
+		V:            1,
+		ID:           previous.ID,
+		Network:      n.def.ID,
+		Workload:     r.Name,
+		Container:    r.Container,
+		Namespace:    t.NS,
+		ManagedNS:    t.ManagedNS,
+		Host:         t.Host,
+		BootID:       st.Boot,
+		PID:          t.sessionPID,
 		PIDStartTime: t.sessionStart,
 	}}
 	e.setOptions(&r)
@@ -256,29 +300,17 @@ func (st *state) allocate(
 		e.Given = previous.Given // heddle made this request, when the container restarted
 	}
 	if lost == nil {
-		e.ID = overlay.NewID[overlay.EndpointID](random[[16]byte](st.Random))
+		e.ID = st.newEndpointID()
 	}
+
 	if e.MAC.IsZero() && !st.isMACInUse(n, r, previous.MAC) {
 		e.MAC = previous.MAC
 	}
 	if e.MAC.IsZero() && !n.def.HasNoMACs() {
-		e.MAC = overlay.MACFrom(random[[6]byte](st.Random))
+		e.MAC = st.newMAC()
 	}
-	if t.Handover { // the runtime reserved the addresses earlier
-		n.addrs.Unreserve(r.IP)
-		n.addrs.Unreserve(r.IP6)
-	}
-	st.reclaimRequested(n, r.Name, requestedAddrs(r))
-	if err := st.withReclaim(n, func(used leases.Used) (err error) {
-		requested := leases.Request{Workload: r.Name, IP: r.IP, IP6: r.IP6, Previous: previous.IPs}
-		// Docker requests no IPv6 address for a container that has IPv6 disabled.
-		requested.NoIPv6 = t.Handover && r.IP.IsValid() && !r.IP6.IsValid()
-		if r.IsDevice() {
-			st.endpoints.addDeviceAddrs(used)
-		}
-		e.IPs, err = n.addrs.Choose(n.def, requested, used, time.Now())
-		return err
-	}); err != nil {
+
+	if e.IPs, err = st.chooseAddrs(n, r, previous.IPs, t); err != nil {
 		return nil, err
 	}
 	if e.Publish, err = st.choosePorts(n, r, previous.Publish, t); err != nil {
@@ -287,37 +319,65 @@ func (st *state) allocate(
 	if r.IsDevice() {
 		e.Device = st.endpoints.newDevice(r.Device, time.Now())
 	}
-	if t.Handover {
-		e.HostIfName, e.AddressesNotKept = handoverIfName(e.ID), true
-	} else if t.NS.IsVM() {
+
+	switch {
+	case t.Handover:
+		e.HostIfName = handoverIfName(e.ID)
+		e.AddressesNotKept = true
+	case t.NS.IsVM():
 		e.IfName = r.Tap.Name
-	} else if !n.def.HasNoLinks() {
+	case !n.def.HasNoLinks():
 		e.IfName, err = st.endpoints.chooseIfName(r, t)
 	}
 	return e, err
 }
 
+// chooseAddrs allocates an endpoint's IP addresses. It prefers the requested ones, then previous.
+func (st *state) chooseAddrs(
+	n *network, r overlay.AttachRequest, previous []netip.Addr, t target,
+) (ips []netip.Addr, err error) {
+	if t.Handover { // the runtime reserved the addresses earlier
+		n.addrs.Unreserve(r.IP)
+		n.addrs.Unreserve(r.IP6)
+	}
+	st.reclaimRequested(n, r.Name, requestedAddrs(r))
+
+	requested := leases.Request{Workload: r.Name, IP: r.IP, IP6: r.IP6, Previous: previous}
+	// Docker requests no IPv6 address for a container that has IPv6 disabled.
+	requested.NoIPv6 = t.Handover && r.IP.IsValid() && !r.IP6.IsValid()
+
+	err = st.withReclaim(n, func(used leases.Used) (err error) {
+		if r.IsDevice() {
+			st.endpoints.addDeviceAddrs(used)
+		}
+		ips, err = n.addrs.Choose(n.def, requested, used, time.Now())
+		return err
+	})
+	return ips, err
+}
+
 // register signs the new endpoint's record and adds the endpoint to the plan.
 func (st *state) register(op *attachOp) (err error) {
 	e, n := op.e, op.n
-	if len(st.healthChecks(e)) > 0 {
-		e.Health, e.HealthSince = overlay.HealthStarting, time.Now().Unix()
-	}
-	if op.statement, err = st.sign(e, e.record()); err != nil {
+	st.initHealth(e)
+	if op.update, err = st.sign(e, e.record()); err != nil {
 		return err
 	}
+
 	if n.savedRevision != n.revision {
 		// The cluster state is saved asynchronously, so save the network and its leases together
 		// with the endpoint that depends on them.
-		op.change.Grant = &NetworkLeases{n.def, n.leases, n.revision}
+		op.update.change.Grant = new(n.networkLeases())
 		n.savedRevision = n.revision
 	}
+
 	e.beginChange()
 	st.endpoints[e.ID] = e
 	if !n.synced {
 		st.fetchRecords(n.def.ID)
 		op.synced = n.syncDone
 	}
+
 	st.refillLease(n)
 	op.gen = st.replan()
 	return nil
@@ -328,32 +388,46 @@ func (st *state) register(op *attachOp) (err error) {
 func (a *Agent) activate(ctx context.Context, op attachOp) (unacked []string, err error) {
 	published := make(chan error, 1)
 	go func() { // finishes before activate returns
-		saving := trace.StartRegion(ctx, "attach: save")
-		err := a.save(op.change)
-		saving.End()
-		if err == nil && op.synced != nil {
-			// Peers may send traffic as soon as they have the record. If the workload cannot
-			// resolve the sender's address yet, it retries only after a full second.
-			err = a.waitForRemoteEntries(ctx, op)
-		}
-		if err == nil {
-			pushing := trace.StartRegion(ctx, "attach: push")
-			unacked, err = a.records.publish(ctx, op.statement)
-			pushing.End()
-		}
+		var err error
+		unacked, err = a.saveAndPublish(ctx, op)
 		published <- err
 	}()
-	err = a.Datapath.Wait(ctx, op.gen, op.owners...)
-	if err = firstError(<-published, err); err == nil && op.def.HasPluginDriver() {
-		httpjson.Waiting(ctx, "driver "+op.def.Driver)
-		err = a.links.create(ctx, op.e, op.fixedIfName)
-	}
-	if err != nil {
+	datapathErr := a.Datapath.Wait(ctx, op.gen, op.owners...)
+	if err := firstError(<-published, datapathErr); err != nil {
 		return nil, err
 	}
+
+	if op.def.HasPluginDriver() {
+		httpjson.Waiting(ctx, "driver "+op.def.Driver)
+		if err := a.links.create(ctx, op.e, op.fixedIfName); err != nil {
+			return nil, err
+		}
+	}
+
 	a.enterSandboxEarly(ctx, op)
 	a.Resolver.SyncSockets()
 	return unacked, a.markReady(ctx, op)
+}
+
+// saveAndPublish saves the new endpoint and then publishes its record.
+func (a *Agent) saveAndPublish(ctx context.Context, op attachOp) (unacked []string, err error) {
+	saving := trace.StartRegion(ctx, "attach: save")
+	err = a.save(op.update.change)
+	saving.End()
+	if err != nil {
+		return nil, err
+	}
+
+	if op.synced != nil {
+		// Peers may send traffic as soon as they have the record. If the workload cannot
+		// resolve the sender's address yet, it retries only after a full second.
+		if err := a.waitForRemoteEntries(ctx, op); err != nil {
+			return nil, err
+		}
+	}
+
+	defer trace.StartRegion(ctx, "attach: push").End()
+	return a.records.publish(ctx, op.update)
 }
 
 // markReady ends an attach. If the endpoint is a backend, it waits until local workloads can use it.
@@ -365,12 +439,14 @@ func (a *Agent) markReady(ctx context.Context, op attachOp) error {
 		op.e.endChange()
 		st.watch(op.e)
 		st.updateHealthChecks(op.e)
+
 		if op.e.isExposed(st.Cluster.State()) {
 			gen = st.replan()
 			return
 		}
 		st.updateNames(st.view())
 	})
+
 	if gen != 0 {
 		_ = a.Datapath.Wait(ctx, gen, op.owners...) // the endpoint's own objects exist already
 	}
@@ -380,55 +456,58 @@ func (a *Agent) markReady(ctx context.Context, op attachOp) error {
 // waitForRemoteEntries waits until the other participants' endpoints have been fetched and
 // programmed into the kernel.
 func (a *Agent) waitForRemoteEntries(ctx context.Context, op attachOp) error {
-	select {
-	case <-op.synced:
-	case <-ctx.Done():
-		return overlay.Errorf(overlay.Unavailable, "gave up waiting for the other participants: %w",
-			ctx.Err())
+	if err := await(ctx, op.synced, "the other participants"); err != nil {
+		return err
 	}
-	var gen uint64
-	if err := a.do(ctx, func(st *state) { gen = st.replan() }); err != nil {
+
+	gen, err := a.requestPlan(ctx)
+	if err != nil {
 		return err
 	}
 	return a.Datapath.Wait(ctx, gen, op.owners...)
 }
 
-// warnings returns problems that may make the new endpoint unreachable.
-func (c *common) warnings(op attachOp) (all []string) {
-	n := op.def
+// reachabilityWarnings returns problems that may make the new endpoint unreachable.
+func (c *common) reachabilityWarnings(op attachOp) (warnings []string) {
+	def := op.def
+
 	// Only the first attach reports firewall problems; later ones would repeat them.
-	if op.first && !n.HasNoLinks() && !n.IsOnHostSegment() && !n.HasPluginDriver() {
-		all = c.Datapath.FirewallProblems(!n.Internal, dataPathPorts(n, c.Cluster.State(),
-			c.Tunnels.Tunnels())...)
+	crossesFirewall := !def.HasNoLinks() && !def.IsOnHostSegment() && !def.HasPluginDriver()
+	if op.firstInNetwork && crossesFirewall {
+		udpPorts := dataPathPorts(def, c.Cluster.State(), c.Tunnels.Tunnels())
+		warnings = c.Datapath.FirewallProblems(!def.Internal, udpPorts...)
 	}
-	for _, p := range ports.Unreachable(n, op.publish) {
-		all = append(all, ports.UnreachableWarning(n, p))
+
+	for _, p := range ports.Unreachable(def, op.publish) {
+		warnings = append(warnings, ports.UnreachableWarning(def, p))
 	}
-	return all
+	return warnings
 }
 
 // dataPathPorts returns the UDP ports on which the node receives the network's traffic.
-func dataPathPorts(n overlay.Network, f *overlay.ClusterState, t plan.Tunnels) []uint16 {
+func dataPathPorts(def overlay.Network, cluster *overlay.ClusterState, tunnels plan.Tunnels) []uint16 {
 	switch {
-	case n.Driver != overlay.DriverOverlay:
+	case def.Driver != overlay.DriverOverlay:
 		return nil
-	case !n.Encrypted:
-		return []uint16{f.Params.DataPathPort}
+	case !def.Encrypted:
+		return []uint16{cluster.Params.DataPathPort}
 	}
-	return []uint16{t.Published.Tunnels[0].Port, t.Published.Tunnels[1].Port}
+	return []uint16{tunnels.Published.Tunnels[0].Port, tunnels.Published.Tunnels[1].Port}
 }
 
 // undoAttach rolls back a failed attach.
 func (a *Agent) undoAttach(op attachOp) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	a.skipRecord(op.Statement)
+
+	a.skipRecord(op.update.Statement)
 	_ = a.do(ctx, func(st *state) {
 		op.n.savedRevision = 0 // the leases may not have been saved
 		if op.wasLost {
 			st.markLost(op.e)
 		}
 	})
+
 	if op.wasLost {
 		return
 	}

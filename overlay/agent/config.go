@@ -22,19 +22,25 @@ type ClusterStateSource interface {
 type Control interface {
 	// Grant leases addresses to this node: want more of each family, plus addrs. The network is a
 	// name, an ID or an ID prefix. A non-zero mac is passed to the network's IPAM plugin. Grant is
+
 	// safe to retry.
 	Grant(ctx context.Context, network string, want int, addrs []netip.Addr,
 		mac overlay.MAC) (NetworkLeases, error)
+
 	// Move is like Grant for the addresses of a virtual machine on another node. That node detaches
 	// the VM.
 	Move(ctx context.Context, network overlay.NetworkID, vm string,
 		addrs []netip.Addr) (NetworkLeases, error)
+
 	// AwaitNetwork waits briefly for the cluster state to include a network that was just granted.
 	AwaitNetwork(ctx context.Context, network overlay.NetworkID)
+
 	// Refill is like Grant for spare addresses. It grants none if the network is nearly full.
 	Refill(ctx context.Context, network overlay.NetworkID) (NetworkLeases, error)
+
 	// Enter makes this node a participant of a network without leasing any addresses.
 	Enter(ctx context.Context, network overlay.NetworkID) (NetworkLeases, error)
+
 	// Release returns the addresses listed in a signed overlay.Release.
 	Release(ctx context.Context, s overlay.Signed) (NetworkLeases, error)
 }
@@ -52,28 +58,41 @@ type Peers interface {
 	// is done, and lists the nodes that have not.
 	Publish(ctx context.Context, network overlay.NetworkID, records []overlay.Signed,
 		lease overlay.Signed) ([]overlay.NodeID, error)
+
 	// Skip declares that this node will publish no more records in the range of versions.
 	Skip(network overlay.NetworkID, from, to overlay.Version)
+
 	// Sync fetches the network's missing records from its participants.
 	Sync(ctx context.Context, network overlay.NetworkID, lease overlay.Signed) error
+
 	// SetParticipants sets the participants of the networks that this node tracks.
 	SetParticipants(networks map[overlay.NetworkID][]overlay.NodeID, managers []overlay.NodeID)
+
 	// Claims returns the live endpoints of a network, including the local ones.
 	Claims(overlay.NetworkID) []*overlay.Claim
+
 	// Knows reports whether Claims covers an owner's endpoints, as of some point in time.
 	Knows(network overlay.NetworkID, owner overlay.NodeID) bool
+
 	// Suspended returns the unreachable nodes and the time at which each became so.
 	Suspended() map[overlay.NodeID]time.Time
+
 	// RoundTrip returns the longest round-trip time to any peer.
 	RoundTrip() time.Duration
+
 	// PriorVersion returns the highest version of this node's records that peers held before it was
 	// passed to Publish.
 	PriorVersion(overlay.NetworkID) overlay.Version
+
+	// Nodes returns the latest node record of each node.
 	Nodes() map[overlay.NodeID]overlay.NodeRecord
+
 	// Revision identifies the current results of Claims and Nodes. Applied reports that a revision
 	// is programmed into the kernel, so that peers may rely on it.
 	Revision() uint64
 	Applied(revision uint64)
+
+	// Changed signals that the results of the other methods may have changed.
 	Changed() <-chan struct{}
 }
 
@@ -85,32 +104,44 @@ type Tunnels interface {
 
 // Datapath reconciles the kernel with a desired state and inspects the host.
 type Datapath interface {
+	// Set replaces the desired state.
 	Set(datapath.Config) (generation uint64)
+
 	// Wait returns when all of the owners' objects in that generation exist, or returns the error
 	// of the first one that cannot be created.
 	Wait(ctx context.Context, generation uint64, owners ...datapath.Owner) error
+
 	// Inode returns the inode of the namespace at path. An empty path means the host's.
 	Inode(path string) (uint64, error)
+
 	// LinkNames lists the interfaces in a namespace.
 	LinkNames(ns datapath.NS) ([]string, error)
+
 	// LinkOf returns the owner's link that is up in the namespace at path, and the namespace under
 	// a path that stays valid for its lifetime. If there is no such link yet, it returns the
 	// namespace together with the error.
 	LinkOf(path string, owner datapath.Owner) (ns datapath.NS, link string, err error)
+
 	// Routes returns the destinations of the host's routes, excluding heddle's.
 	Routes() ([]netip.Prefix, error)
+
 	// Listen reports address announcements in a network until ctx is done. It first reports a zero
 	// value, after which no announcement is missed.
 	Listen(ctx context.Context, at datapath.ListenPoint, report func(datapath.Announced)) error
+
 	// CheckAddressConflict returns an error if another machine on the link's segment uses the address.
 	CheckAddressConflict(link string, ip netip.Addr) error
+
 	// ListeningPorts returns the ports that host processes listen on. If among is not empty, it
 	// checks only those ports.
 	ListeningPorts(among ...datapath.PortForward) ([]datapath.Port, error)
+
 	// ProcessOnPort returns the name of the process that listens on a port, or "" if it is unknown.
 	ProcessOnPort(p datapath.Port) string
+
 	// Err returns the reason why an owner's objects could not be reconciled, or nil.
 	Err(datapath.Owner) error
+
 	// FirewallProblems describes host firewall rules that drop traffic to the data-path ports or, if
 	// egress is set, from workloads. Each line includes a suggested fix.
 	FirewallProblems(egress bool, ports ...uint16) []string
@@ -129,12 +160,13 @@ type Workloads interface {
 	// Probe runs one health check against an address in a namespace. It returns nil if the check
 	// passes before ctx is done.
 	Probe(ctx context.Context, ns datapath.NS, h overlay.Health, at netip.AddrPort) error
+
 	// Connected reports whether a namespace has an established TCP connection or an unread UDP
 	// packet on one of the local addresses. The error is NotFound if the namespace is gone.
 	Connected(ns datapath.NS, ips []netip.Addr) (bool, error)
 }
 
-// Config holds the agent's dependencies. All fields are required.
+// Config holds the agent's dependencies. Fields are required unless their comments say otherwise.
 type Config struct {
 	Self overlay.NodeID
 	Name string
@@ -142,14 +174,17 @@ type Config struct {
 	Boot string // kernel boot ID; namespaces from another boot are gone
 	// Underlay is the host's local data-path address if the node is behind NAT, or else zero.
 	Underlay netip.Addr
-	Cluster  ClusterStateSource
-	Control  Control
-	Peers    Peers
+
+	Cluster ClusterStateSource
+	Control Control
+	Peers   Peers
+
 	// HostAddrs optionally returns the host's own addresses, in a stable order.
 	HostAddrs func() ([]netip.Addr, error)
 	// Postpone optionally reports whether the node is overloaded. A change of the cluster state is then
 	// planned when Peers next signals a change, which it must do.
-	Postpone  func() bool
+	Postpone func() bool
+
 	Tunnels   Tunnels
 	Devices   plan.DeviceHub
 	Paths     Paths // nil if the node is not in a cluster
@@ -159,6 +194,7 @@ type Config struct {
 	Drivers   Drivers
 	Resolver  Resolver
 	Store     Store
-	Random    func([]byte) // fills the slice with random bytes
-	Log       *slog.Logger
+
+	Random func([]byte) // fills the slice with random bytes
+	Log    *slog.Logger
 }

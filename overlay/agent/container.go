@@ -14,41 +14,21 @@ import (
 // Reattach moves the endpoints of a restarted container to the namespace of its init process, pid.
 // They keep their addresses and settings. Endpoints that are already there are unchanged.
 func (a *Agent) Reattach(ctx context.Context, container overlay.ContainerRef, pid int) error {
-	path := processNS(pid)
-	existing, err := a.inNamespace(ctx, path)
+	inPlace, err := a.endpointsInNamespace(ctx, processNS(pid))
 	if err != nil {
 		return err
 	}
+
 	var requests []overlay.AttachRequest
-	for {
+	err = a.retryWhileBusy(ctx, "a pending operation on a container", func(st *state) (chan struct{}, error) {
 		var busy chan struct{}
-		if err := a.do(ctx, func(st *state) {
-			requests = nil
-			for _, e := range st.endpoints {
-				if e.Container != container || e.drain != nil ||
-					e.state != overlay.EndpointLost && e.Namespace.Path == path ||
-					slices.ContainsFunc(existing, func(r Row) bool { return r.ID == e.ID }) {
-					continue
-				}
-				if busy = e.changing; busy != nil {
-					return
-				}
-				// The container may have restarted before its old namespace was noticed to be gone.
-				if e.state != overlay.EndpointLost {
-					st.markLost(e)
-				}
-				requests = append(requests, e.request(pid))
-			}
-		}); err != nil {
-			return err
-		}
-		if busy == nil {
-			break
-		}
-		if err := await(ctx, busy, "a pending operation on a container"); err != nil {
-			return err
-		}
+		requests, busy = st.prepareReattach(container, pid, inPlace)
+		return busy, nil
+	})
+	if err != nil {
+		return err
 	}
+
 	slices.SortFunc(requests, func(x, y overlay.AttachRequest) int {
 		return cmp.Compare(x.IfName, y.IfName)
 	})
@@ -60,24 +40,56 @@ func (a *Agent) Reattach(ctx context.Context, container overlay.ContainerRef, pi
 	return nil
 }
 
-// inNamespace returns the live endpoints in the namespace at path, including those that were
-// attached under another path.
-func (l *loop) inNamespace(ctx context.Context, path string) (all []Row, err error) {
+// prepareReattach marks a container's endpoints as lost, and returns the requests that attach them in
+// the namespace of pid. It skips inPlace, the endpoints that are there already. If an endpoint is busy,
+// it returns the channel to wait on.
+func (st *state) prepareReattach(
+	container overlay.ContainerRef, pid int, inPlace []Row,
+) (requests []overlay.AttachRequest, busy chan struct{}) {
+	path := processNS(pid)
+	for _, e := range st.endpoints {
+		if e.Container != container || e.drain != nil {
+			continue
+		}
+		hasNewPath := !e.isLost() && e.Namespace.Path == path
+		if hasNewPath || slices.ContainsFunc(inPlace, func(row Row) bool { return row.ID == e.ID }) {
+			continue
+		}
+		if e.changing != nil {
+			return nil, e.changing
+		}
+
+		// The container may have restarted before its old namespace was noticed to be gone.
+		if !e.isLost() {
+			st.markLost(e)
+		}
+		requests = append(requests, e.request(pid))
+	}
+	return requests, nil
+}
+
+// endpointsInNamespace returns the live endpoints in the namespace at path, including those that
+// were attached under another path.
+func (l *loop) endpointsInNamespace(ctx context.Context, path string) (rows []Row, err error) {
 	inode, err := l.Datapath.Inode(path)
 	if err != nil {
 		return nil, nil // the namespace does not exist yet
 	}
+
 	err = l.do(ctx, func(st *state) {
 		for _, e := range st.endpoints {
-			if e.Namespace.Inode == inode && e.state != overlay.EndpointLost && e.drain == nil {
-				all = append(all, e.Row)
+			if e.Namespace.Inode == inode && !e.isLost() && e.drain == nil {
+				rows = append(rows, e.Row)
 			}
 		}
 	})
-	return slices.DeleteFunc(all, func(r Row) bool { // the kernel reuses inode numbers
-		current, err := l.Datapath.Inode(r.Namespace.Path)
+
+	// The kernel reuses inode numbers, so check that each path still leads to this namespace.
+	rows = slices.DeleteFunc(rows, func(row Row) bool {
+		current, err := l.Datapath.Inode(row.Namespace.Path)
 		return err != nil || current != inode
-	}), err
+	})
+	return rows, err
 }
 
 // shareNamespace handles a container that is attached both by its engine and manually, which use
@@ -91,7 +103,8 @@ func (a *Agent) shareNamespace(ctx context.Context, t *target, r overlay.AttachR
 	if !manual && r.Sandbox == "" && r.Netns == "" {
 		return nil
 	}
-	existing, err := a.inNamespace(ctx, t.NS.Path)
+
+	existing, err := a.endpointsInNamespace(ctx, t.NS.Path)
 	existing = slices.DeleteFunc(existing, func(e Row) bool {
 		return !manual && e.Container.ID == "" && !e.AddressesNotKept
 	})
@@ -99,26 +112,32 @@ func (a *Agent) shareNamespace(ctx context.Context, t *target, r overlay.AttachR
 		return err
 	}
 	t.NS.Path = existing[0].Namespace.Path
-	var network overlay.Network
+
+	var def overlay.Network
 	err = a.do(ctx, func(st *state) {
 		if n := st.findNetwork(r.Network); n != nil {
-			network = n.def
+			def = n.def
 		}
 	})
+
 	for _, e := range existing {
+		if e.Network != def.ID {
+			continue
+		}
+
+		existingIsManual := e.Container.ID != ""
 		switch {
-		case e.Network != network.ID:
-		case isFromRuntime(r) && e.Container.ID != "":
-			if err := checkReplaceable(&e, requestedRow(&r), &r, network.Name); err != nil {
+		case isFromRuntime(r) && existingIsManual:
+			if err := checkReplaceable(&e, requestedRow(&r), &r, def.Name); err != nil {
 				return err
 			}
 			_, err = a.Detach(ctx, overlay.DetachRequest{
 				Name: e.Workload, Network: string(e.Network), Grace: new(time.Duration),
 			})
-		case manual && e.Container.ID == "":
+		case manual && !existingIsManual:
 			return overlay.Errorf(overlay.Exists,
 				"the container is already attached to network %s as workload %s with interface %s; disconnect it first",
-				network.Name, e.Workload, e.IfName)
+				def.Name, e.Workload, e.IfName)
 		}
 	}
 	return err
@@ -144,9 +163,9 @@ func checkReplaceable(manual, engine *Row, r *overlay.AttachRequest, network str
 		manual.Workload, network, strings.Join(dropped, " "))
 }
 
-// checkRuntimeSuccessor applies checkReplaceable when Podman starts a container that it connected
+// checkRuntimeReplacement applies checkReplaceable when Podman starts a container that it connected
 // while the container was stopped. lost may be nil.
-func checkRuntimeSuccessor(lost *endpoint, n *network, r overlay.AttachRequest) error {
+func checkRuntimeReplacement(lost *endpoint, n *network, r overlay.AttachRequest) error {
 	if lost == nil || lost.Container.ID == "" || lost.Container.ID != r.Labels[plugin.LabelContainer] {
 		return nil
 	}
@@ -155,18 +174,21 @@ func checkRuntimeSuccessor(lost *endpoint, n *network, r overlay.AttachRequest) 
 
 // Supersede detaches a container's manual endpoint in favor of the one that Docker has created in the
 // same network. If that would lose an option, it changes nothing and returns an InUse error.
-func (a *Agent) Supersede(ctx context.Context, manual, docker overlay.EndpointID) (err error) {
+func (a *Agent) Supersede(ctx context.Context, manual, docker overlay.EndpointID) error {
 	var old *endpoint
-	if e := a.do(ctx, func(st *state) {
-		next := st.endpoints[docker]
-		if next == nil || st.endpoints[manual] == nil {
-			return
+	err := a.try(ctx, func(st *state) error {
+		replacement := st.endpoints[docker]
+		if replacement == nil || st.endpoints[manual] == nil {
+			return nil
 		}
 		old = st.endpoints[manual]
-		err = checkReplaceable(&old.Row, &next.Row, &overlay.AttachRequest{}, st.network(old.Network).def.Name)
-	}); e != nil || err != nil || old == nil {
-		return firstError(e, err)
+		networkName := st.network(old.Network).def.Name
+		return checkReplaceable(&old.Row, &replacement.Row, &overlay.AttachRequest{}, networkName)
+	})
+	if err != nil || old == nil {
+		return err
 	}
+
 	_, err = a.removeEndpoint(ctx, old, 0)
 	return err
 }

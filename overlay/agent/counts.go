@@ -22,19 +22,26 @@ func (l *loop) Counts(ctx context.Context) (all []Counts, err error) {
 		byState := map[overlay.NetworkID]map[overlay.EndpointState]int{}
 		limited := map[overlay.NetworkID]bool{}
 		for _, e := range st.endpoints {
-			limited[e.Network] = limited[e.Network] || e.Bandwidth != overlay.Bandwidth{}
+			if e.Bandwidth != (overlay.Bandwidth{}) {
+				limited[e.Network] = true
+			}
 			if byState[e.Network] == nil {
 				byState[e.Network] = map[overlay.EndpointState]int{}
 			}
 			byState[e.Network][st.displayState(e)]++
 		}
+
 		for id, n := range st.networks {
-			c := Counts{
-				Network: n.def, Endpoints: byState[id], Leased: n.addrs.Size(),
-				Services: n.services.current, Limited: limited[id],
+			counts := Counts{
+				Network:   n.def,
+				Endpoints: byState[id],
+				Leased:    n.addrs.Size(),
+				Limited:   limited[id],
+				Services:  n.services.current,
 			}
-			if n.def.ID != "" && (len(c.Endpoints)+len(c.Services) > 0 || c.Leased > 0) {
-				all = append(all, c)
+			inUse := len(counts.Endpoints) > 0 || len(counts.Services) > 0 || counts.Leased > 0
+			if n.def.ID != "" && inUse {
+				all = append(all, counts)
 			}
 		}
 	})

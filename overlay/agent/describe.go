@@ -4,7 +4,6 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -15,26 +14,20 @@ func (a *Agent) Describe(ctx context.Context, d overlay.Description) error {
 	if err := d.Validate(); err != nil {
 		return err
 	}
-	for {
-		var busy chan struct{}
-		var err error
-		if e := a.do(ctx, func(st *state) {
-			if busy, err = st.claimName(d); busy != nil || err != nil {
-				return
-			}
-			for id, desc := range d.Endpoints {
-				if e := st.endpoints[id]; e != nil && e.state == overlay.EndpointReady &&
-					e.drain == nil {
-					st.rename(e, d.Name, desc)
-				}
-			}
-		}); e != nil || err != nil || busy == nil {
-			return firstError(e, err)
+
+	return a.retryWhileBusy(ctx, "a pending operation on "+d.Name, func(st *state) (chan struct{}, error) {
+		if busy, err := st.claimName(d); busy != nil || err != nil {
+			return busy, err
 		}
-		if err := await(ctx, busy, "a pending operation on "+d.Name); err != nil {
-			return err
+
+		for id, desc := range d.Endpoints {
+			e := st.endpoints[id]
+			if e != nil && e.state == overlay.EndpointReady && e.drain == nil {
+				st.rename(e, d.Name, desc)
+			}
 		}
-	}
+		return nil, nil
+	})
 }
 
 // claimName checks that the name in d is free. Lost and draining endpoints do not block it. If an
@@ -42,18 +35,26 @@ func (a *Agent) Describe(ctx context.Context, d overlay.Description) error {
 func (st *state) claimName(d overlay.Description) (busy chan struct{}, err error) {
 	for id, e := range st.endpoints {
 		_, described := d.Endpoints[id]
-		switch {
-		case !described && e.Workload != d.Name, e.drain != nil:
-		case e.changing != nil:
+		affected := described || e.Workload == d.Name
+		if !affected || e.drain != nil {
+			continue
+		}
+		if e.changing != nil {
 			return e.changing, nil
-		case described, d.Container != "" && e.Container.ID == d.Container:
-		case e.state == overlay.EndpointLost && e.Container.ID == "":
-			st.dropLost(e)
-		default:
+		}
+
+		sameContainer := d.Container != "" && e.Container.ID == d.Container
+		if described || sameContainer {
+			continue
+		}
+
+		// Another workload has the name.
+		if !e.isLost() || e.Container.ID != "" {
 			return nil, overlay.Errorf(overlay.Exists,
 				"workload %s already exists on this node (in network %s); detach it or use another name",
 				d.Name, st.network(e.Network).def.Name)
 		}
+		st.dropLost(e)
 	}
 	return nil, nil
 }
@@ -63,13 +64,16 @@ func (st *state) rename(e *endpoint, name string, desc overlay.Described) {
 	if e.wasGiven(flagService) { // a driver option wins over the container's label
 		desc.Service = e.Service
 	}
-	if e.Workload == name && slices.Equal(e.Aliases, desc.Aliases) &&
-		maps.Equal(e.Labels, desc.Labels) && e.Service == desc.Service {
+	unchanged := e.Workload == name && e.Service == desc.Service &&
+		slices.Equal(e.Aliases, desc.Aliases) && maps.Equal(e.Labels, desc.Labels)
+	if unchanged {
 		return
 	}
-	e.Workload, e.Aliases, e.Labels, e.Service = name, desc.Aliases, desc.Labels, desc.Service
-	if e.Health == "" && len(st.healthChecks(e)) > 0 {
-		e.Health, e.HealthSince = overlay.HealthStarting, time.Now().Unix()
-	}
+
+	e.Workload = name
+	e.Aliases = desc.Aliases
+	e.Labels = desc.Labels
+	e.Service = desc.Service
+	st.initHealth(e)
 	st.republishEndpoint(e)
 }

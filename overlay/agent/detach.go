@@ -13,6 +13,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/probes"
 	"github.com/heddle-net/heddle/overlay/agent/records"
+	"github.com/heddle-net/heddle/overlay/plan"
 )
 
 // Detach disconnects a workload from a network, or from all networks if none is specified. A
@@ -24,6 +25,7 @@ func (a *Agent) Detach(
 	if err := r.Validate(); err != nil {
 		return reply, err
 	}
+
 	matches, err := a.endpointsOf(ctx, r.Name, r.Network)
 	if err != nil {
 		return reply, err
@@ -38,6 +40,7 @@ func (a *Agent) Detach(
 			"%s is not attached on this node; list local endpoints with `heddle endpoint ls --local`",
 			r.Name)
 	}
+
 	grace := defaultGrace
 	if r.Grace != nil {
 		grace = *r.Grace
@@ -53,9 +56,11 @@ func (a *Agent) endpointsOf(ctx context.Context, name, ref string) (matches []*e
 		var networks []*network
 		for _, e := range st.endpoints {
 			if e.Workload == name {
-				matches, networks = append(matches, e), append(networks, st.network(e.Network))
+				matches = append(matches, e)
+				networks = append(networks, st.network(e.Network))
 			}
 		}
+
 		if ref != "" {
 			n, err := findAmong(st.Cluster.State(), ref, networks)
 			matches = slices.DeleteFunc(matches, func(e *endpoint) bool {
@@ -71,12 +76,14 @@ func (a *Agent) endpointsOf(ctx context.Context, name, ref string) (matches []*e
 func (a *Agent) removeEndpoints(
 	ctx context.Context, all []*endpoint, grace time.Duration,
 ) (unacked []string, err error) {
-	perEndpoint, errs := make([][]string, len(all)), make([]error, len(all))
+	perEndpoint := make([][]string, len(all))
+	errs := make([]error, len(all))
 	var wg sync.WaitGroup
 	for i, e := range all {
 		wg.Go(func() { perEndpoint[i], errs[i] = a.removeEndpoint(ctx, e, grace) })
 	}
 	wg.Wait()
+
 	unacked = slices.Concat(perEndpoint...)
 	slices.Sort(unacked)
 	return slices.Compact(unacked), firstError(errs...)
@@ -89,37 +96,51 @@ func (a *Agent) removeEndpoint(
 	ctx context.Context, e *endpoint, grace time.Duration,
 ) ([]string, error) {
 	for {
+		var exists bool
+		var draining *drain
 		var busy chan struct{}
-		var l *drain
-		exists := false
-		if err := a.do(ctx, func(st *state) {
-			if exists = st.endpoints[e.ID] == e; !exists {
-				return
+		err := a.do(ctx, func(st *state) {
+			exists = st.endpoints.contains(e)
+			if exists {
+				draining, busy = st.beginRemoval(e, grace)
 			}
-			if l, busy = e.drain, e.changing; l != nil {
-				l.shorten(time.Now().Add(grace))
-			} else if busy == nil {
-				e.beginChange()
-				if grace != noDrain && e.state == overlay.EndpointReady &&
-					st.endpoints.hasClients(e, st.network(e.Network), st.Cluster.State()) {
-					l = st.startDrain(e, grace)
-				}
-			}
-		}); err != nil || !exists {
+		})
+		if err != nil || !exists {
 			return nil, err
 		}
-		switch {
-		case l != nil:
+
+		if draining != nil {
 			httpjson.Waiting(ctx, "the connections of "+e.Workload+" to close")
-			return l.await(ctx, e.Workload)
-		case busy == nil:
+			return draining.await(ctx, e.Workload)
+		}
+		if busy == nil {
 			httpjson.Waiting(ctx, "the other participants to remove "+e.Workload)
 			return nil, a.deleteEndpoint(ctx, e)
 		}
+
 		if err := await(ctx, busy, "a pending operation on "+e.Workload); err != nil {
 			return nil, err
 		}
 	}
+}
+
+// beginRemoval is the part of removeEndpoint that runs in the loop. It returns the drain or the pending
+// operation to wait for. If both are nil, it has called beginChange and the caller must delete e.
+func (st *state) beginRemoval(e *endpoint, grace time.Duration) (draining *drain, busy chan struct{}) {
+	if e.drain != nil {
+		e.drain.shorten(time.Now().Add(grace))
+		return e.drain, nil
+	}
+	if e.changing != nil {
+		return nil, e.changing
+	}
+
+	e.beginChange()
+	mayDrain := grace != noDrain && e.state == overlay.EndpointReady
+	if mayDrain && st.endpoints.hasClients(e, st.network(e.Network), st.Cluster.State()) {
+		return st.startDrain(e, grace), nil
+	}
+	return nil, nil
 }
 
 // deleteEndpoint deletes an endpoint from the disk, and then from the state, the kernel and the
@@ -128,55 +149,76 @@ func (a *Agent) removeEndpoint(
 func (a *Agent) deleteEndpoint(ctx context.Context, e *endpoint) error {
 	uncancelable := context.WithoutCancel(ctx) // finish even if the caller gives up
 	pluginErr := a.links.remove(uncancelable, e)
-	var tombstone statement
-	var before records.Statement
-	var err error
-	if e := a.do(uncancelable, func(st *state) {
-		before = st.network(e.Network).records.Newest(e.ID)
-		if tombstone, err = st.sign(e, overlay.Record{
-			Endpoint: e.ID, Workload: e.Workload,
-			Deleted: true,
-		}); err != nil {
+
+	var previous records.Statement
+	var tombstone recordUpdate
+	err := a.try(uncancelable, func(st *state) (err error) {
+		previous = st.network(e.Network).records.Newest(e.ID)
+		if tombstone, err = st.signDeletion(e); err != nil {
 			e.endChange()
-			return
 		}
-		c := &tombstone.change
-		c.Put, c.Delete = nil, append(c.Delete, e.ID)
-		c.Records[len(c.Records)-1].Released = e.IPs
-	}); e != nil || err != nil {
-		return firstError(e, err)
+		return err
+	})
+	if err != nil {
+		return err
 	}
+
 	saveErr := a.save(tombstone.change)
+
 	var gen uint64
-	if e := a.do(uncancelable, func(st *state) {
+	err = a.try(uncancelable, func(st *state) error {
 		defer e.endChange()
 		n := st.network(e.Network)
 		if saveErr != nil && e.state != overlay.EndpointPending {
-			n.records.Restore(before)
-			err = saveErr
+			n.records.Restore(previous)
 			st.skipRecord(tombstone.Statement)
-			return
+			return saveErr
 		}
-		st.health.Stop(e.ID)
 		if saveErr != nil { // delete the row with the next change
 			n.pendingDeletes = append(n.pendingDeletes, e.ID)
 		}
-		delete(st.endpoints, e.ID)
-		n.addrs.MarkReleased(e.IPs)
-		if e.state != overlay.EndpointPending {
-			st.logRoutineEvent(e, "detached")
-		}
-		if e.state == overlay.EndpointReady {
-			n.lingerUntil = time.Now().Add(lingerTime)
-		}
+
+		st.unregister(e, n)
 		gen = st.replan()
-	}); e != nil || err != nil {
-		return firstError(e, err)
+		return nil
+	})
+	if err != nil {
+		return err
 	}
-	_, err = a.records.publish(ctx, tombstone)
-	err = firstError(err, a.Datapath.Wait(ctx, gen, e.owners()...), pluginErr)
-	a.leases.returnIdle(uncancelable, e.Network)
-	return err
+
+	_, publishErr := a.records.publish(ctx, tombstone)
+	datapathErr := a.Datapath.Wait(ctx, gen, e.owners()...)
+	a.leases.releaseIdle(uncancelable, e.Network)
+	return firstError(publishErr, datapathErr, pluginErr)
+}
+
+// signDeletion signs an endpoint's tombstone. The resulting change deletes the endpoint's row, and
+// stores the freed addresses with the tombstone.
+func (st *state) signDeletion(e *endpoint) (recordUpdate, error) {
+	update, err := st.sign(e, e.tombstone())
+	if err != nil {
+		return update, err
+	}
+
+	change := &update.change
+	change.Put = nil
+	change.Delete = append(change.Delete, e.ID)
+	change.Records[len(change.Records)-1].Released = e.IPs
+	return update, nil
+}
+
+// unregister removes an endpoint from the state and frees its addresses.
+func (st *state) unregister(e *endpoint, n *network) {
+	st.health.Stop(e.ID)
+	delete(st.endpoints, e.ID)
+	n.addrs.MarkReleased(e.IPs)
+
+	if e.state != overlay.EndpointPending {
+		st.logRoutineEvent(e, "detached")
+	}
+	if e.state == overlay.EndpointReady {
+		n.lingerUntil = time.Now().Add(lingerTime)
+	}
 }
 
 // processEnded detaches the workloads that were tied to a process.
@@ -189,6 +231,7 @@ func (a *Agent) processEnded(ctx context.Context, p probes.Process) {
 			}
 		}
 	})
+
 	for _, e := range matches {
 		a.removeUntilDone(ctx, e)
 	}
@@ -202,30 +245,30 @@ func (a *Agent) removeUntilDone(ctx context.Context, e *endpoint) {
 		if err == nil || ctx.Err() != nil {
 			return
 		}
-		a.Log.Error("failed to detach workload; retrying", "endpoint", e.ID, "err",
-			err)
+		a.Log.Error("failed to detach workload; retrying", "endpoint", e.ID, "err", err)
 		sleep(ctx, maintenanceInterval)
 	}
 }
 
 // Endpoints returns the local endpoints, sorted by name.
 func (a *Agent) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
-	var rows []overlay.Endpoint
+	var list []overlay.Endpoint
 	err := a.do(ctx, func(st *state) {
 		for _, e := range st.endpoints {
-			rows = append(rows, st.apiEndpoint(e, st.network(e.Network)))
+			list = append(list, st.apiEndpoint(e, st.network(e.Network)))
 		}
 	})
-	slices.SortFunc(rows, func(x, y overlay.Endpoint) int {
+
+	slices.SortFunc(list, func(x, y overlay.Endpoint) int {
 		return strings.Compare(x.Name+"\x00"+x.NetworkName, y.Name+"\x00"+y.NetworkName)
 	})
-	return rows, err
+	return list, err
 }
 
 // WaitApplied waits until the kernel matches the current desired state.
 func (a *Agent) WaitApplied(ctx context.Context) error {
-	var gen uint64
-	if err := a.do(ctx, func(st *state) { gen = st.replan() }); err != nil {
+	gen, err := a.requestPlan(ctx)
+	if err != nil {
 		return err
 	}
 	return a.Datapath.Wait(ctx, gen)
@@ -234,51 +277,66 @@ func (a *Agent) WaitApplied(ctx context.Context) error {
 // DetachAll detaches all local endpoints from cluster networks, without a grace period.
 func (a *Agent) DetachAll(ctx context.Context) error {
 	var all []*endpoint
-	if err := a.do(ctx, func(st *state) {
+	err := a.do(ctx, func(st *state) {
 		for _, e := range st.endpoints {
 			if st.network(e.Network).def.Scope() != overlay.ScopeNode {
 				all = append(all, e)
 			}
 		}
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
-	_, err := a.removeEndpoints(ctx, all, noDrain)
+
+	_, err = a.removeEndpoints(ctx, all, noDrain)
 	return err
 }
 
 // apiEndpoint returns the API representation of an endpoint.
 func (c *common) apiEndpoint(e *endpoint, n *network) overlay.Endpoint {
-	r := overlay.Endpoint{
-		ID: e.ID, Name: e.Workload, Node: c.Self, NodeName: c.Name, NetworkID: e.Network,
-		NetworkName: n.def.Name, Driver: n.def.Driver, Scope: n.def.Scope(),
-		State: c.displayState(e), Namespace: e.Namespace.Path, Health: e.Health,
-		Container: e.Container, VM: e.Namespace.IsVM(), Device: e.device(),
+	info := overlay.Endpoint{
+		ID:          e.ID,
+		Name:        e.Workload,
+		Node:        c.Self,
+		NodeName:    c.Name,
+		NetworkID:   e.Network,
+		NetworkName: n.def.Name,
+		Driver:      n.def.Driver,
+		Scope:       n.def.Scope(),
+		State:       c.displayState(e),
+		Namespace:   e.Namespace.Path,
+		Health:      e.Health,
+		Container:   e.Container,
+		VM:          e.Namespace.IsVM(),
+		Device:      e.device(),
 	}
+
 	for _, o := range options {
 		if o.show != nil {
-			o.show(&r, &e.Row)
+			o.show(&info, &e.Row)
 		}
 	}
-	r.Interface, r.Tags = cmp.Or(e.IfName, e.HostIfName), c.effectiveTags(e, n)
+	info.Interface = cmp.Or(e.IfName, e.HostIfName)
+	info.Tags = c.effectiveTags(e, n)
 
 	for _, ip := range e.IPs {
-		s, _ := n.def.SubnetOf(ip)
-		if p := netip.PrefixFrom(ip, s.Prefix.Bits()); ip.Is4() {
-			r.IPv4 = p
+		subnet, _ := n.def.SubnetOf(ip)
+		prefix := netip.PrefixFrom(ip, subnet.Prefix.Bits())
+		if ip.Is4() {
+			info.IPv4 = prefix
 		} else {
-			r.IPv6 = p
+			info.IPv6 = prefix
 		}
 	}
-	return r
+	return info
 }
 
 // displayState returns the state shown to users, which is failed if one of a ready endpoint's
 // kernel objects could not be created.
 func (c *common) displayState(e *endpoint) overlay.EndpointState {
 	if e.state == overlay.EndpointReady {
-		for _, o := range e.owners() {
-			if c.Datapath.Err(o) != nil {
+		for _, owner := range e.owners() {
+			if c.Datapath.Err(owner) != nil {
 				return overlay.EndpointFailed
 			}
 		}
@@ -291,8 +349,9 @@ func (a *Agent) Network(id overlay.NetworkID) (def overlay.Network, mtu int, ok 
 	_ = a.do(context.Background(), func(st *state) {
 		for _, e := range st.endpoints {
 			if e.Network == id {
-				n, exists := st.view().Networks[id]
-				def, mtu, ok = n.Network, n.MTU, exists
+				var planned plan.Network
+				planned, ok = st.view().Networks[id]
+				def, mtu = planned.Network, planned.MTU
 				return
 			}
 		}

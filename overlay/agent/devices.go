@@ -34,51 +34,65 @@ func (e *endpoint) plannedDevice() plan.Device {
 		return plan.Device{}
 	}
 	return plan.Device{
-		Key: e.Device.PublicKey, Number: e.Device.Number, Expired: e.Device.IsExpired(time.Now()),
+		Key:     e.Device.PublicKey,
+		Number:  e.Device.Number,
+		Expired: e.Device.IsExpired(time.Now()),
 	}
 }
 
 // checkDevice rejects a device that cannot be added, and a workload that has a device's name. It
 // accepts a repeated request, so that the configuration can be printed again.
 func (st *state) checkDevice(n *network, r overlay.AttachRequest) error {
-	count := 0
+	devices := 0
 	for _, e := range st.endpoints {
-		switch {
-		case !e.isDevice():
-			if r.IsDevice() && e.Workload == r.Name {
+		sameName := e.Workload == r.Name
+		if !e.isDevice() {
+			if r.IsDevice() && sameName {
 				return overlay.Errorf(overlay.Exists,
 					"a workload named %s is attached on this node; use another name for the device", r.Name)
 			}
-		case e.Workload == r.Name && e.Network == n.def.ID && e.Device.PublicKey == r.Device.PublicKey &&
-			r.Device.Lifetime == 0:
+			continue
+		}
+
+		sameKey := e.Device.PublicKey == r.Device.PublicKey
+		isRepeat := sameName && sameKey && e.Network == n.def.ID && r.Device.Lifetime == 0
+		switch {
+		case isRepeat:
 			return nil
-		case e.Workload == r.Name:
+		case sameName:
 			return overlay.Errorf(overlay.Exists,
 				"device %s already exists in network %s; use another name, or remove it with `heddle device rm %s`",
 				r.Name, st.network(e.Network).def.Name, r.Name)
-		case e.Device.PublicKey == r.Device.PublicKey:
+		case sameKey:
 			return overlay.Errorf(overlay.Exists,
 				"device %s already has the public key %s; use a separate key for each device",
 				e.Workload, r.Device.PublicKey)
-		default:
-			count++
 		}
+		devices++
 	}
+
 	if !r.IsDevice() {
 		return nil
 	}
+	return st.checkNewDevice(n, r, devices)
+}
+
+// checkNewDevice checks a device that conflicts with no local endpoint. count is the number of devices
+// that the node already has.
+func (st *state) checkNewDevice(n *network, r overlay.AttachRequest, count int) error {
 	claims := st.remoteClaims(n) // incomplete before the node's first endpoint in the network
-	namesake := slices.IndexFunc(claims, func(c *overlay.Claim) bool {
+	sameName := slices.IndexFunc(claims, func(c *overlay.Claim) bool {
 		return c.Record.Workload == r.Name && c.Record.Owner != st.Self
 	})
+
 	switch {
 	case n.def.Driver != overlay.DriverOverlay:
 		return overlay.Errorf(overlay.Unsupported,
 			"network %s (driver %s) does not support devices; use an overlay network", n.def.Name, n.def.Driver)
-	case namesake >= 0:
+	case sameName >= 0:
 		return overlay.Errorf(overlay.Exists,
 			"the name %s is in use in network %s on node %s; use another name for the device",
-			r.Name, n.def.Name, st.Cluster.State().NodeName(claims[namesake].Record.Owner))
+			r.Name, n.def.Name, st.Cluster.State().NodeName(claims[sameName].Record.Owner))
 	case count >= overlay.MaxDevices:
 		return overlay.Errorf(overlay.Exhausted,
 			"node %s has too many devices (%d); add %s on another node", st.Name, count, r.Name)
@@ -92,6 +106,7 @@ func (all endpoints) newDevice(r overlay.DeviceRequest, now time.Time) DeviceRow
 	for _, e := range all {
 		taken[e.Device.Number] = true
 	}
+
 	d := DeviceRow{Device: overlay.Device{PublicKey: r.PublicKey}, Number: 1}
 	for taken[d.Number] {
 		d.Number++
@@ -116,23 +131,28 @@ func (all endpoints) addDeviceAddrs(used leases.Used) {
 
 // watchExpiry removes a device when it expires.
 func (st *state) watchExpiry(e *endpoint) {
-	d := e.Device.Device
-	if d.Expires.IsZero() {
+	device := e.Device.Device
+	if device.Expires.IsZero() {
 		return
 	}
+
 	st.spawn(func(a *Agent) {
-		for exists, expired := true, false; exists && !expired; {
-			sleep(a.runCtx, min(time.Until(d.Expires), expiryCheckInterval))
-			if a.do(a.runCtx, func(st *state) {
-				exists, expired = st.endpoints[e.ID] == e, d.IsExpired(time.Now())
+		exists, expired := true, false
+		for exists && !expired {
+			sleep(a.runCtx, min(time.Until(device.Expires), expiryCheckInterval))
+			err := a.do(a.runCtx, func(st *state) {
+				exists = st.endpoints.contains(e)
+				expired = device.IsExpired(time.Now())
 				if exists && expired {
 					st.Log.Info("device expired; removing it", journal.Event(st.endpointEvent(e, "expired")))
 					st.replan() // ends its access even if the removal cannot be saved
 				}
-			}) != nil {
+			})
+			if err != nil {
 				return
 			}
 		}
+
 		a.removeUntilDone(a.runCtx, e) // does nothing if it is gone
 	})
 }

@@ -34,82 +34,129 @@ type drain struct {
 	err       error
 }
 
+func newDrain() *drain {
+	return &drain{shortened: make(chan time.Time, 1), done: make(chan struct{})}
+}
+
 // shorten moves the deadline forward to end, unless it is already earlier.
-func (l *drain) shorten(end time.Time) {
+func (d *drain) shorten(end time.Time) {
 	select {
-	case other := <-l.shortened:
+	case other := <-d.shortened:
 		if other.Before(end) {
 			end = other
 		}
 	default:
 	}
-	l.shortened <- end
+	d.shortened <- end
 }
 
 // startDrain starts draining an endpoint. The caller must have called beginChange.
 func (st *state) startDrain(e *endpoint, grace time.Duration) *drain {
-	l := &drain{shortened: make(chan time.Time, 1), done: make(chan struct{})}
-	e.drain = l
-	before, end := e.Row, time.Now().Add(grace)
+	d := newDrain()
+	e.drain = d
+	oldRow := e.Row
+	end := time.Now().Add(grace)
+
 	st.health.Stop(e.ID)
-	e.Health, e.HealthSince, e.DrainDeadline = overlay.HealthLeaving, time.Now().Unix(), end.UnixMilli()
+	e.Health = overlay.HealthLeaving
+	e.HealthSince = time.Now().Unix()
+	e.DrainDeadline = end.UnixMilli()
+
 	n := st.network(e.Network)
-	previous := n.records.Newest(e.ID)
-	s, err := st.sign(e, e.record())
+	oldRecord := n.records.Newest(e.ID)
+	update, err := st.sign(e, e.record())
+
+	rollBack := func(st *state) {
+		n.records.Restore(oldRecord)
+		e.drain = nil
+		e.Health = oldRow.Health
+		e.HealthSince = oldRow.HealthSince
+		e.DrainDeadline = oldRow.DrainDeadline
+		e.endChange()
+		st.updateHealthChecks(e)
+		st.replan()
+	}
+
 	st.spawn(func(a *Agent) {
-		defer close(l.done)
+		defer close(d.done)
 		if err == nil {
-			err = a.save(s.change)
+			err = a.save(update.change)
 		}
-		if err != nil { // roll back
-			l.err = err
-			a.skipRecord(s.Statement)
-			_ = a.do(context.Background(), func(st *state) {
-				n.records.Restore(previous)
-				e.drain = nil
-				e.Health, e.HealthSince, e.DrainDeadline = before.Health, before.HealthSince, before.DrainDeadline
-				e.endChange()
-				st.updateHealthChecks(e)
-				st.replan()
-			})
+		if err != nil {
+			d.err = err
+			a.skipRecord(update.Statement)
+			_ = a.do(context.Background(), rollBack)
 			return
 		}
-		l.unacked, l.err = a.announceDrain(a.runCtx, s)
-		if err := a.finishDrain(a.runCtx, e, l, end); err != nil {
-			l.err = err
+
+		d.unacked, d.err = a.announceDrain(a.runCtx, update)
+		if err := a.finishDrain(a.runCtx, e, d, end); err != nil {
+			d.err = err
 		}
 	})
-	return l
+	return d
 }
 
 // announceDrain publishes the record of a draining endpoint and waits for peers to apply it. It
 // returns the nodes that did not acknowledge it in time.
-func (a *Agent) announceDrain(runCtx context.Context, s statement) ([]string, error) {
-	var gen uint64
-	if err := a.do(runCtx, func(st *state) { gen = st.replan() }); err != nil {
+func (a *Agent) announceDrain(runCtx context.Context, update recordUpdate) ([]string, error) {
+	gen, err := a.requestPlan(runCtx)
+	if err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithTimeout(runCtx, a.ackWait(drainAckTimeout))
 	defer cancel()
-	unacked, err := a.records.publishUntil(ctx, s)
+	unacked, err := a.records.publishUntil(ctx, update)
+
 	// Errors in individual objects are reported to their owners.
 	_ = a.Datapath.Wait(ctx, gen)
 	return unacked, err
 }
 
 // servesUDP reports whether a published port or a service forwards UDP to the endpoint.
-func (e *endpoint) servesUDP(f *overlay.ClusterState) bool {
-	published := func(p overlay.Publish) bool { return p.Proto == "udp" }
-	virtual := func(p overlay.ServicePort) bool { return p.Proto == "udp" }
-	return slices.ContainsFunc(e.Publish, published) ||
-		slices.ContainsFunc(servicesOf(f, e.Network, e), func(s overlay.Service) bool {
-			return slices.ContainsFunc(s.VirtualPorts(), virtual)
-		})
+func (e *endpoint) servesUDP(cluster *overlay.ClusterState) bool {
+	if slices.ContainsFunc(e.Publish, func(p overlay.Publish) bool { return p.Proto == "udp" }) {
+		return true
+	}
+
+	isUDP := func(p overlay.ServicePort) bool { return p.Proto == "udp" }
+	for _, service := range servicesOf(cluster, e.Network, e) {
+		if slices.ContainsFunc(service.VirtualPorts(), isUDP) {
+			return true
+		}
+	}
+	return false
 }
 
 // finishDrain waits until the endpoint has no connections or the grace period ends, then deletes
 // it. If the agent stops first, draining resumes at the next start.
-func (a *Agent) finishDrain(runCtx context.Context, e *endpoint, l *drain, end time.Time) error {
+func (a *Agent) finishDrain(runCtx context.Context, e *endpoint, d *drain, end time.Time) error {
+	a.awaitIdle(runCtx, e, probes.Grace{End: end, Shortened: d.shortened})
+
+	var exists bool
+	err := a.do(runCtx, func(st *state) {
+		exists = st.endpoints.contains(e)
+		if !exists { // its network was removed
+			e.endChange()
+		}
+	})
+	if err != nil {
+		return overlay.Errorf(overlay.Unavailable,
+			"the daemon is stopping; %s receives no new connections and will be detached after the restart",
+			e.Workload)
+	}
+	if !exists {
+		return nil
+	}
+
+	err = a.deleteEndpoint(runCtx, e)
+	_ = a.do(context.Background(), func(st *state) { e.drain = nil })
+	return err
+}
+
+// awaitIdle waits until the endpoint has no connections or the grace period ends.
+func (a *Agent) awaitIdle(runCtx context.Context, e *endpoint, grace probes.Grace) {
 	var notBefore time.Time
 	_ = a.do(runCtx, func(st *state) {
 		if e.servesUDP(st.Cluster.State()) {
@@ -119,39 +166,26 @@ func (a *Agent) finishDrain(runCtx context.Context, e *endpoint, l *drain, end t
 			notBefore = time.Now().Add(proxyRefreshTime)
 		}
 	})
-	probes.Grace{End: end, Shortened: l.shortened}.Await(runCtx, func() (bool, error) {
+
+	connected := func() (bool, error) {
 		if time.Now().Before(notBefore) || e.Namespace.IsVM() { // a VM's connections are not visible
 			return true, nil
 		}
 		return a.Workloads.Connected(e.Namespace, e.IPs)
-	}, func(err error) {
+	}
+	grace.Await(runCtx, connected, func(err error) {
 		a.Log.Warn("failed to list workload's connections; waiting for the full grace period",
 			"workload", e.Workload, "err", err)
 	})
-	exists := false
-	if a.do(runCtx, func(st *state) {
-		if exists = st.endpoints[e.ID] == e; !exists { // its network was removed
-			e.endChange()
-		}
-	}) != nil {
-		return overlay.Errorf(overlay.Unavailable,
-			"the daemon is stopping; %s receives no new connections and will be detached after the restart",
-			e.Workload)
-	}
-	if !exists {
-		return nil
-	}
-	err := a.deleteEndpoint(runCtx, e)
-	_ = a.do(context.Background(), func(st *state) { e.drain = nil })
-	return err
 }
 
 // resumeDrains resumes the drains that were in progress when the daemon stopped.
 func (st *state) resumeDrains() {
 	for _, e := range st.endpoints {
-		if e.DrainDeadline == 0 || e.state == overlay.EndpointLost {
+		if e.DrainDeadline == 0 || e.isLost() {
 			continue
 		}
+
 		end := time.UnixMilli(e.DrainDeadline)
 		if latest := time.Now().Add(overlay.MaxGrace); end.After(latest) { // the clock went backwards
 			end = latest
@@ -159,14 +193,15 @@ func (st *state) resumeDrains() {
 		if e.hasExternalNamespace() && e.BootID != st.Boot { // the namespace did not survive the reboot
 			end = time.Now()
 		}
-		l := &drain{shortened: make(chan time.Time, 1), done: make(chan struct{})}
-		e.drain = l
+
+		d := newDrain()
+		e.drain = d
 		e.beginChange()
 		st.spawn(func(a *Agent) {
-			defer close(l.done)
-			if l.err = a.finishDrain(a.runCtx, e, l, end); l.err != nil && a.runCtx.Err() == nil {
-				a.Log.Error("failed to detach drained workload; retrying", "endpoint", e.ID,
-					"err", l.err)
+			defer close(d.done)
+			d.err = a.finishDrain(a.runCtx, e, d, end)
+			if d.err != nil && a.runCtx.Err() == nil {
+				a.Log.Error("failed to detach drained workload; retrying", "endpoint", e.ID, "err", d.err)
 				a.removeUntilDone(a.runCtx, e)
 			}
 		})
@@ -175,10 +210,10 @@ func (st *state) resumeDrains() {
 
 // await waits until the endpoint is removed. It returns the nodes that did not acknowledge the
 // drain.
-func (l *drain) await(ctx context.Context, workload string) ([]string, error) {
+func (d *drain) await(ctx context.Context, workload string) ([]string, error) {
 	select {
-	case <-l.done:
-		return l.unacked, l.err
+	case <-d.done:
+		return d.unacked, d.err
 	case <-ctx.Done():
 		return nil, overlay.Errorf(overlay.Unavailable,
 			"gave up waiting for the connections of %s to close: %w; it receives no new connections and will be detached when they close or the grace period ends (use --grace 0 to detach it now)",

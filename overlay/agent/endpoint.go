@@ -28,6 +28,9 @@ func (e *endpoint) endChange() {
 	e.changing = nil
 }
 
+// isLost reports whether the endpoint's namespace is gone.
+func (e *endpoint) isLost() bool { return e.state == overlay.EndpointLost }
+
 // location returns where the endpoint's workload runs.
 func (e *endpoint) location() admission.Location {
 	return admission.Location{NS: e.Namespace, ManagedNS: e.ManagedNS, Host: e.Host}
@@ -42,20 +45,45 @@ func (e *endpoint) hasExternalNamespace() bool {
 // planned converts the endpoint to the planner's input type.
 func (e *endpoint) planned() plan.Endpoint {
 	return plan.Endpoint{
-		ID: e.ID, Network: e.Network, MAC: e.MAC, IPs: e.IPs, Allow: e.Allow, Taken: e.SharedIPs,
-		Namespace: e.Namespace, NetnsName: e.ManagedNS, Host: e.Host, IfName: e.IfName, HandoverName: e.HostIfName,
-		Priority: e.Priority, Publish: e.Publish, Detaching: e.DrainDeadline != 0, Tap: e.Tap,
-		Labels: e.Labels, Tags: e.Tags, EngineRoutes: e.AddressesNotKept, Device: e.plannedDevice(), Bandwidth: e.Bandwidth,
+		ID:           e.ID,
+		Network:      e.Network,
+		MAC:          e.MAC,
+		IPs:          e.IPs,
+		Allow:        e.Allow,
+		Taken:        e.SharedIPs,
+		Namespace:    e.Namespace,
+		NetnsName:    e.ManagedNS,
+		Host:         e.Host,
+		IfName:       e.IfName,
+		HandoverName: e.HostIfName,
+		Priority:     e.Priority,
+		Publish:      e.Publish,
+		Detaching:    e.DrainDeadline != 0,
+		Tap:          e.Tap,
+		Labels:       e.Labels,
+		Tags:         e.Tags,
+		EngineRoutes: e.AddressesNotKept,
+		Device:       e.plannedDevice(),
+		Bandwidth:    e.Bandwidth,
 	}
 }
 
 // record returns the unsigned record that describes the endpoint to other nodes.
 func (e *endpoint) record() overlay.Record {
 	r := overlay.Record{
-		Endpoint: e.ID, Workload: e.Workload, MAC: e.MAC, IPs: e.IPs,
-		Names:   append([]string{e.Workload}, e.Aliases...),
-		Service: e.Service, Labels: e.Labels, Health: e.Health, Since: e.HealthSince, Taken: e.SharedIPs,
-		VM: e.Namespace.IsVM(), Device: e.device(), Tags: e.Tags,
+		Endpoint: e.ID,
+		Workload: e.Workload,
+		MAC:      e.MAC,
+		IPs:      e.IPs,
+		Names:    append([]string{e.Workload}, e.Aliases...),
+		Service:  e.Service,
+		Labels:   e.Labels,
+		Health:   e.Health,
+		Since:    e.HealthSince,
+		Taken:    e.SharedIPs,
+		VM:       e.Namespace.IsVM(),
+		Device:   e.device(),
+		Tags:     e.Tags,
 	}
 	if r.VM {
 		e.addMigratingOptions(&r)
@@ -63,26 +91,35 @@ func (e *endpoint) record() overlay.Record {
 	return r
 }
 
+// tombstone returns the unsigned record that marks the endpoint as deleted.
+func (e *endpoint) tombstone() overlay.Record {
+	return overlay.Record{Endpoint: e.ID, Workload: e.Workload, Deleted: true}
+}
+
 // owners returns the owners of the kernel objects that the endpoint depends on.
 func (e *endpoint) owners() []datapath.Owner {
-	o := []datapath.Owner{datapath.Owner(e.Network), datapath.Owner(e.ID)}
+	owners := []datapath.Owner{datapath.Owner(e.Network), datapath.Owner(e.ID)}
 	if e.ManagedNS != "" {
-		o = append(o, plan.NamespaceOwner(e.ManagedNS))
+		owners = append(owners, plan.NamespaceOwner(e.ManagedNS))
 	}
 	if e.isDevice() {
-		o = append(o, plan.DevicesOwner)
+		owners = append(owners, plan.DevicesOwner)
 	}
 	if len(e.Publish) > 0 {
-		o = append(o, plan.PublishOwner)
+		owners = append(owners, plan.PublishOwner)
 	}
-	return o
+	return owners
 }
 
 // request returns the request that reattaches the endpoint in the namespace of pid. It omits the
 // addresses, which are kept for the workload's name.
 func (e *endpoint) request(pid int) overlay.AttachRequest {
 	r := overlay.AttachRequest{
-		Name: e.Workload, Network: string(e.Network), PID: pid, Container: e.Container, IfName: e.IfName,
+		Name:      e.Workload,
+		Network:   string(e.Network),
+		PID:       pid,
+		Container: e.Container,
+		IfName:    e.IfName,
 	}
 	for _, o := range options {
 		if !o.allocated {

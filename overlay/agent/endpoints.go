@@ -14,11 +14,14 @@ import (
 // endpoints is the set of local endpoints.
 type endpoints map[overlay.EndpointID]*endpoint
 
-// target returns the location of an attached workload, or nil if it is not attached.
-func (all endpoints) target(workload string) *target {
+// contains reports whether e has been neither removed nor replaced.
+func (all endpoints) contains(e *endpoint) bool { return all[e.ID] == e }
+
+// targetOf returns the location of an attached workload, or nil if it is not attached.
+func (all endpoints) targetOf(workload string) *target {
 	for _, e := range all {
-		if e.Workload == workload && e.state != overlay.EndpointLost && e.drain == nil {
-			return &target{Location: e.location(), session: e.PID, sessionStart: e.PIDStartTime}
+		if e.Workload == workload && !e.isLost() && e.drain == nil {
+			return &target{Location: e.location(), sessionPID: e.PID, sessionStart: e.PIDStartTime}
 		}
 	}
 	return nil
@@ -41,9 +44,9 @@ func (all endpoints) sorted() []*endpoint {
 	return out
 }
 
-// changing returns the channel of a pending operation on the workload's endpoint in a network, or
-// nil.
-func (all endpoints) changing(id overlay.NetworkID, workload string) chan struct{} {
+// pendingChange returns the channel of a pending operation on the workload's endpoint in a network,
+// or nil.
+func (all endpoints) pendingChange(id overlay.NetworkID, workload string) chan struct{} {
 	for _, e := range all {
 		if e.Network == id && e.Workload == workload && e.changing != nil {
 			return e.changing
@@ -60,10 +63,11 @@ func (all endpoints) chooseIfName(r overlay.AttachRequest, t target) (string, er
 		taken[name] = true
 	}
 	for _, e := range all {
-		if e.Namespace == t.NS && e.state != overlay.EndpointLost {
+		if e.Namespace == t.NS && !e.isLost() {
 			taken[e.IfName] = true
 		}
 	}
+
 	if r.IfName != "" {
 		if taken[r.IfName] {
 			return "", overlay.Errorf(overlay.Exists,
@@ -72,6 +76,7 @@ func (all endpoints) chooseIfName(r overlay.AttachRequest, t target) (string, er
 		}
 		return r.IfName, nil
 	}
+
 	base := "eth"
 	if t.Host || r.BesideEngine {
 		base = "heddle"
@@ -87,11 +92,11 @@ func (all endpoints) chooseIfName(r overlay.AttachRequest, t target) (string, er
 // are busy or waiting for their container to restart.
 func (all endpoints) lost(id overlay.NetworkID) (out []*endpoint) {
 	for _, e := range all {
-		if e.Network == id && e.state == overlay.EndpointLost && e.changing == nil &&
-			e.Container.ID == "" {
+		if e.Network == id && e.isLost() && e.changing == nil && e.Container.ID == "" {
 			out = append(out, e)
 		}
 	}
+
 	slices.SortFunc(out, func(x, y *endpoint) int {
 		return cmp.Or(cmp.Compare(x.LostAt, y.LostAt), cmp.Compare(x.ID, y.ID))
 	})
@@ -116,8 +121,9 @@ func (all endpoints) records(id overlay.NetworkID) (out []records.Endpoint) {
 	for _, e := range all {
 		if e.Network == id {
 			out = append(out, records.Endpoint{
-				Record: e.record(),
-				Lost:   e.state == overlay.EndpointLost, Changing: e.changing != nil,
+				Record:   e.record(),
+				Lost:     e.isLost(),
+				Changing: e.changing != nil,
 			})
 		}
 	}
@@ -126,8 +132,8 @@ func (all endpoints) records(id overlay.NetworkID) (out []records.Endpoint) {
 
 // isOnlyEndpoint reports whether e is the only live local endpoint in its network.
 func (all endpoints) isOnlyEndpoint(e *endpoint) bool {
-	for _, o := range all {
-		if o != e && o.Network == e.Network && o.state != overlay.EndpointLost {
+	for _, other := range all {
+		if other != e && other.Network == e.Network && !other.isLost() {
 			return false
 		}
 	}

@@ -12,7 +12,10 @@ import (
 // endpointEvent returns the event for an action on an endpoint.
 func (st *state) endpointEvent(e *endpoint, action string) event.Event {
 	return event.Event{
-		Kind: event.Endpoint, Action: action, ID: string(e.ID), Name: e.Workload,
+		Kind:   event.Endpoint,
+		Action: action,
+		ID:     string(e.ID),
+		Name:   e.Workload,
 		Attributes: map[string]string{
 			"network": st.network(e.Network).def.Name,
 			"addrs":   strings.Trim(fmt.Sprint(e.IPs), "[]"),

@@ -24,62 +24,73 @@ const (
 func handoverIfName(id overlay.EndpointID) string { return handoverPrefix + string(id)[:8] }
 
 // watch starts watching an endpoint's process, its expiry and, during a handover, its interface.
-//
-// The handover is complete when the interface is up in the workload's namespace. DNS and services
-// are set up earlier, as soon as the namespace exists, because the application may start right
-// after the interface comes up. If the handover times out, the workload is detached.
 func (st *state) watch(e *endpoint) {
 	if e.PID != 0 {
 		st.processes.Watch(st.runCtx, probes.Process{PID: e.PID, Started: e.PIDStartTime})
 	}
 	st.watchExpiry(e)
-	if e.HostIfName == "" {
-		return
+
+	if e.HostIfName != "" {
+		path := e.Namespace.Path
+		st.spawn(func(a *Agent) { a.watchHandover(a.runCtx, e, path) })
 	}
-	path, owner := e.Namespace.Path, datapath.Owner(e.ID)
-	st.spawn(func(a *Agent) {
-		seen := uint64(0)
-		for begin := time.Now(); ; {
-			poll := min(max(handoverMinPoll, time.Since(begin)/handoverPollDivisor), time.Second)
-			select {
-			case <-a.runCtx.Done():
-				return
-			case <-time.After(poll):
-			}
-			ns, link, err := a.Datapath.LinkOf(path, owner)
-			if ns.Inode != 0 && ns.Inode != seen {
-				path, seen = ns.Path, ns.Inode
-				_ = a.do(a.runCtx, func(st *state) { e.Namespace = ns; st.replan() })
-			}
-			if err != nil && time.Since(begin) < handoverTimeout {
-				continue
-			}
-			if err != nil {
-				a.Log.Warn("runtime did not take over the interface; detaching workload",
-					"workload", e.Workload, "namespace", path, "err", err)
-				a.removeUntilDone(a.runCtx, e)
-				return
-			}
-			if a.finishHandover(a.runCtx, e, ns, link) {
-				return
-			}
+}
+
+// watchHandover polls until the runtime has moved an endpoint's interface into the namespace at path.
+//
+// The handover is complete when the interface is up in the workload's namespace. DNS and services
+// are set up earlier, as soon as the namespace exists, because the application may start right
+// after the interface comes up. If the handover times out, the workload is detached.
+func (a *Agent) watchHandover(ctx context.Context, e *endpoint, path string) {
+	begin := time.Now()
+	var lastInode uint64
+	for {
+		interval := min(max(handoverMinPoll, time.Since(begin)/handoverPollDivisor), time.Second)
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(interval):
 		}
+
+		ns, link, err := a.Datapath.LinkOf(path, datapath.Owner(e.ID))
+		if ns.Inode != 0 && ns.Inode != lastInode {
+			path, lastInode = ns.Path, ns.Inode
+			_, _ = a.setNamespace(ctx, e, ns)
+		}
+
+		if err == nil && a.finishHandover(ctx, e, ns, link) {
+			return
+		}
+		if err != nil && time.Since(begin) >= handoverTimeout {
+			a.Log.Warn("runtime did not take over the interface; detaching workload",
+				"workload", e.Workload, "namespace", path, "err", err)
+			a.removeUntilDone(ctx, e)
+			return
+		}
+	}
+}
+
+// setNamespace sets an endpoint's namespace, and returns the datapath generation that uses it.
+func (a *Agent) setNamespace(ctx context.Context, e *endpoint, ns datapath.NS) (gen uint64, err error) {
+	err = a.do(ctx, func(st *state) {
+		e.Namespace = ns
+		gen = st.replan()
 	})
+	return gen, err
 }
 
 // enterSandboxEarly sets up DNS and services in a runtime's namespace before the attach returns, if
-// the namespace exists already. Otherwise watch does so, in a race with the application's start.
+// the namespace exists already. Otherwise watchHandover does so, racing with the application's start.
 func (a *Agent) enterSandboxEarly(ctx context.Context, op attachOp) {
 	if op.sandbox == "" {
 		return
 	}
-	ns, _, _ := a.Datapath.LinkOf(op.sandbox, datapath.Owner(op.Endpoint)) // the link is not there yet
+	ns, _, _ := a.Datapath.LinkOf(op.sandbox, datapath.Owner(op.update.Endpoint)) // the link is not there yet
 	if ns.Inode == 0 {
 		return
 	}
 
-	var gen uint64
-	if a.do(ctx, func(st *state) { op.e.Namespace = ns; gen = st.replan() }) == nil {
+	if gen, err := a.setNamespace(ctx, op.e, ns); err == nil {
 		_ = a.Datapath.Wait(ctx, gen, op.owners...) // the endpoint's own objects exist already
 	}
 }
@@ -89,24 +100,27 @@ func (a *Agent) enterSandboxEarly(ctx context.Context, op attachOp) {
 func (a *Agent) finishHandover(
 	ctx context.Context, e *endpoint, ns datapath.NS, link string,
 ) (done bool) {
-	var c Change
-	if a.do(ctx, func(st *state) {
-		if done = st.endpoints[e.ID] != e || e.state == overlay.EndpointLost ||
-			e.drain != nil; done || e.changing != nil {
+	var change Change
+	err := a.do(ctx, func(st *state) {
+		done = !st.endpoints.contains(e) || e.isLost() || e.drain != nil
+		if done || e.changing != nil {
 			return
 		}
+
 		e.beginChange()
-		e.Namespace, e.IfName, e.HostIfName = ns, link, ""
-		row := e.Row
-		c = st.network(e.Network).change()
-		c.Put = &row
+		e.Namespace = ns
+		e.IfName = link
+		e.HostIfName = ""
+		change = st.network(e.Network).changeWithRow(e.Row)
 		st.replan()
-	}) != nil || c.Put == nil {
+	})
+	if err != nil || change.Put == nil {
 		return done
 	}
-	if err := a.save(c); err != nil {
+
+	if err := a.save(change); err != nil {
 		a.Log.Error("failed to save workload's namespace; it will be looked up again at the next start",
-			"workload", c.Put.Workload, "err", err)
+			"workload", change.Put.Workload, "err", err)
 	}
 	_ = a.do(context.WithoutCancel(ctx), func(st *state) { e.endChange() })
 	return true

@@ -14,9 +14,17 @@ import (
 func (st *state) healthChecks(e *endpoint) []overlay.Health {
 	r := e.record()
 	r.Network = e.Network
-	all := &st.network(e.Network).services
-	all.update(st.Cluster.State(), e.Network)
-	return health.Checks(&r, e.Check, all.selecting(&r))
+	services := &st.network(e.Network).services
+	services.update(st.Cluster.State(), e.Network)
+	return health.Checks(&r, e.Check, services.selecting(&r))
+}
+
+// initHealth marks an endpoint as starting if checks apply to it and it has no health status yet.
+func (st *state) initHealth(e *endpoint) {
+	if e.Health == "" && len(st.healthChecks(e)) > 0 {
+		e.Health = overlay.HealthStarting
+		e.HealthSince = time.Now().Unix()
+	}
 }
 
 // healthChanged handles a change in the result of an endpoint's health checks.
@@ -39,23 +47,28 @@ func (st *state) updateAllHealthChecks() {
 // record if its health changed. It skips a busy endpoint; the pending operation calls it again when
 // it finishes.
 func (st *state) updateHealthChecks(e *endpoint) {
-	if st.endpoints[e.ID] != e || e.state != overlay.EndpointReady || e.DrainDeadline != 0 ||
-		e.changing != nil {
+	inService := st.endpoints.contains(e) && e.state == overlay.EndpointReady && e.DrainDeadline == 0
+	if !inService || e.changing != nil {
 		return
 	}
-	target := probes.Endpoint{ID: e.ID, Namespace: e.Namespace, IPs: e.IPs, Published: e.Health}
+
+	probed := probes.Endpoint{ID: e.ID, Namespace: e.Namespace, IPs: e.IPs, Published: e.Health}
 	if e.Namespace.IsVM() { // a VM is probed from its gateway
-		target.Namespace = datapath.Namespace{Name: overlay.Network{ID: e.Network}.NamespaceName()}.NS()
+		probed.Namespace = datapath.Namespace{Name: overlay.Network{ID: e.Network}.NamespaceName()}.NS()
 	}
-	if status, known := st.health.Set(st.runCtx, target, st.healthChecks(e)); known &&
-		status != e.Health {
-		// Keep the timestamp if only the reason changed.
-		if health.ParseVerdict(status).State != health.ParseVerdict(e.Health).State || e.HealthSince == 0 {
-			e.HealthSince = time.Now().Unix()
-		}
-		e.Health = status
-		st.Log.Info("workload health changed", "workload", e.Workload, "network",
-			st.network(e.Network).def.Name, "health", status)
-		st.republishEndpoint(e)
+	status, known := st.health.Set(st.runCtx, probed, st.healthChecks(e))
+	if !known || status == e.Health {
+		return
 	}
+
+	// Keep the timestamp if only the reason changed.
+	stateChanged := health.ParseVerdict(status).State != health.ParseVerdict(e.Health).State
+	if stateChanged || e.HealthSince == 0 {
+		e.HealthSince = time.Now().Unix()
+	}
+	e.Health = status
+
+	st.Log.Info("workload health changed",
+		"workload", e.Workload, "network", st.network(e.Network).def.Name, "health", status)
+	st.republishEndpoint(e)
 }

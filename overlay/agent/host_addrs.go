@@ -11,8 +11,8 @@ const hostAddrsInterval = 5 * time.Second
 
 // hostAddrs caches the host's own addresses, which a policy must not take for outside ones.
 type hostAddrs struct {
-	own     []netip.Addr
-	current bool // own was read within hostAddrsInterval, and the next read is scheduled
+	addrs   []netip.Addr
+	current bool // addrs was read within hostAddrsInterval, and the next read is scheduled
 }
 
 // hostAddrs returns the value of plan.View.HostAddrs.
@@ -23,9 +23,10 @@ func (st *state) hostAddrs() []netip.Addr {
 	if !st.planner.host.current {
 		st.readHostAddrs()
 	}
-	all := slices.Clone(st.planner.host.own)
-	for _, f := range st.Cluster.State().Floating {
-		all = append(all, f.Address)
+
+	all := slices.Clone(st.planner.host.addrs)
+	for _, floating := range st.Cluster.State().Floating {
+		all = append(all, floating.Address)
 	}
 	return all
 }
@@ -44,13 +45,17 @@ func (st *state) readHostAddrs() (changed bool) {
 	if st.HostAddrs == nil {
 		return false
 	}
-	h := &st.planner.host
-	own, err := st.HostAddrs()
+
+	cache := &st.planner.host
+	addrs, err := st.HostAddrs()
 	if err != nil {
 		st.Log.Debug("failed to list the host's addresses", "err", err)
-		own = h.own
+		addrs = cache.addrs
 	}
-	changed, h.own, h.current = !slices.Equal(own, h.own), own, true
+	changed = !slices.Equal(addrs, cache.addrs)
+	cache.addrs = addrs
+	cache.current = true
+
 	st.spawn(func(a *Agent) {
 		select {
 		case <-time.After(hostAddrsInterval):

@@ -26,24 +26,24 @@ type remoteEndpoints struct {
 // remoteEndpoints returns the input for everything that removes state from the kernel.
 func (st *state) remoteEndpoints(n *network) remoteEndpoints {
 	// Completeness is read first, so that the claims are at least as new.
-	n.awaited = slices.DeleteFunc(n.awaited, func(id overlay.NodeID) bool {
+	n.awaitedOwners = slices.DeleteFunc(n.awaitedOwners, func(id overlay.NodeID) bool {
 		return st.Peers.Knows(n.def.ID, id) || len(n.leasedTo(id)) == 0
 	})
-	owners := n.awaited
-	if n.inherited && !n.fetched {
+	owners := n.awaitedOwners
+	if n.inherited && !n.syncAttempted {
 		owners = n.addressHolders(st.Self)
 	}
 
-	r := remoteEndpoints{claims: st.remoteClaims(n), partial: !n.synced || len(owners) > 0}
+	remote := remoteEndpoints{claims: st.remoteClaims(n), partial: !n.synced || len(owners) > 0}
 	for _, id := range owners {
-		r.unknown = append(r.unknown, n.leasedTo(id)...)
+		remote.unknown = append(remote.unknown, n.leasedTo(id)...)
 	}
-	return r
+	return remote
 }
 
 // isUnsettled reports whether backends may be missing, as they are just after a start.
 func (n *network) isUnsettled() bool {
-	return (!n.fetched || len(n.awaited) > 0) && time.Since(n.created) < settleTime
+	return (!n.syncAttempted || len(n.awaitedOwners) > 0) && time.Since(n.created) < settleTime
 }
 
 // leasedTo returns the addresses in a node's lease.
@@ -52,8 +52,8 @@ func (n *network) leasedTo(id overlay.NodeID) (all []datapath.AddrRange) {
 	if n.leases[id].Decode(overlay.DomainLease, &lease) != nil {
 		return nil
 	}
-	for _, g := range lease.Grants {
-		all = append(all, datapath.AddrRange{First: g.First, Last: g.Last})
+	for _, grant := range lease.Grants {
+		all = append(all, datapath.AddrRange{First: grant.First, Last: grant.Last})
 	}
 	return all
 }
@@ -75,14 +75,16 @@ func (st *state) unknownOwners(n *network) []overlay.NodeID {
 	})
 }
 
-// noteFetched records the end of an attempt to fetch a network's records. Whoever is unknown after
-// the first stays so until its records arrive or it leaves the network.
-func (st *state) noteFetched(n *network) {
-	if n.fetched {
+// noteSyncAttempt records the end of an attempt to fetch a network's records. A participant that is
+// unknown after the first attempt stays so until its records arrive or it leaves the network.
+func (st *state) noteSyncAttempt(n *network) {
+	if n.syncAttempted {
 		return
 	}
-	n.fetched, n.awaited = true, st.unknownOwners(n)
-	for _, id := range n.awaited {
+
+	n.syncAttempted = true
+	n.awaitedOwners = st.unknownOwners(n)
+	for _, id := range n.awaitedOwners {
 		st.Log.Warn("a node's endpoints are unknown; keeping the kernel's entries for them until it responds or is removed",
 			"network", n.def.Name, "node", st.Cluster.State().NodeName(id))
 	}

@@ -16,6 +16,7 @@ const (
 	// maxAddressTries limits how many addresses an attach tries when other machines on the segment
 	// already use them.
 	maxAddressTries = 20
+	maxLeaseTries   = 3                // how often an attach requests addresses before it reports a full network
 	maxEnterBackoff = 10 * time.Second // between attempts to enter a network
 )
 
@@ -34,51 +35,51 @@ func (l *leaseClient) enter(
 	ctx context.Context, r overlay.AttachRequest,
 ) (overlay.NetworkID, error) {
 	var id overlay.NetworkID
-	if err := l.do(ctx, func(st *state) {
+	err := l.do(ctx, func(st *state) {
 		if n := st.findNetwork(r.Network); n != nil {
 			id = n.def.ID
 		}
-	}); err != nil {
+	})
+	if err != nil || id != "" {
+		return id, err
+	}
+
+	grant, err := l.Control.Grant(ctx, r.Network, 0, requestedAddrs(r), r.MAC)
+	if err != nil {
 		return "", err
 	}
-	if id == "" {
-		g, err := l.Control.Grant(ctx, r.Network, 0, requestedAddrs(r), r.MAC)
-		if err != nil {
-			return "", err
-		}
-		// Wait for the network's services, which determine the workload's health checks, and for
-		// the node labels on which the grant was based.
-		if r.Service != "" || len(r.Labels) > 0 || g.Network.Policy.RestrictsNodes() {
-			l.Control.AwaitNetwork(ctx, g.Network.ID)
-		}
-		if err := l.do(ctx, func(st *state) {
-			id = st.updateNetwork(g).def.ID
-			st.applyClusterState()
-		}); err != nil {
-			return "", err
-		}
+
+	// Wait for the network's services, which determine the workload's health checks, and for
+	// the node labels on which the grant was based.
+	if r.Service != "" || len(r.Labels) > 0 || grant.Network.Policy.RestrictsNodes() {
+		l.Control.AwaitNetwork(ctx, grant.Network.ID)
 	}
-	return id, nil
+
+	err = l.do(ctx, func(st *state) {
+		id = st.updateNetwork(grant).def.ID
+		st.applyClusterState()
+	})
+	return id, err
 }
 
-// withAddresses runs step in the loop. If step fails because the lease lacks an address, with requests more
-// addresses and retries.
+// withAddresses runs step in the loop. If step fails because the lease lacks an address, it requests
+// more addresses and retries.
 func (l *leaseClient) withAddresses(
 	ctx context.Context, id overlay.NetworkID, r overlay.AttachRequest, step func(*state) error,
 ) error {
 	if err := l.awaitDeadEndpoints(ctx, id); err != nil {
 		return err
 	}
-	defer l.lock(id)()
-	for range 3 {
+	defer l.lockIPAM(id)()
+
+	for range maxLeaseTries {
 		var refill chan struct{}
-		var err error
-		if e := l.do(ctx, func(st *state) {
-			err = step(st)
+		err := l.try(ctx, func(st *state) error {
+			err := step(st)
 			refill = st.network(id).refill
-		}); e != nil {
-			return e
-		}
+			return err
+		})
+
 		switch {
 		case errors.Is(err, leases.ErrNotLeased):
 			err = l.request(ctx, id, 0, requestedAddrs(r), r.MAC)
@@ -93,6 +94,7 @@ func (l *leaseClient) withAddresses(
 			return err
 		}
 	}
+
 	return overlay.Errorf(overlay.Exhausted,
 		"network %s has no free address for this node; add a subnet with `heddle network update %s --subnet CIDR`, or detach a workload",
 		r.Network, r.Network)
@@ -102,11 +104,11 @@ func (l *leaseClient) withAddresses(
 func (l *leaseClient) request(
 	ctx context.Context, id overlay.NetworkID, want int, addrs []netip.Addr, mac overlay.MAC,
 ) error {
-	g, err := l.Control.Grant(ctx, string(id), want, addrs, mac)
+	grant, err := l.Control.Grant(ctx, string(id), want, addrs, mac)
 	if err != nil {
 		return err
 	}
-	return l.do(ctx, func(st *state) { st.updateNetwork(g) })
+	return l.do(ctx, func(st *state) { st.updateNetwork(grant) })
 }
 
 // release marks the addresses that choose selects as released; choose runs in the loop. It returns
@@ -116,55 +118,64 @@ func (l *leaseClient) release(
 ) (*overlay.Signed, error) {
 	l.releasing.Lock()
 	defer l.releasing.Unlock()
+
 	var before, released []overlay.GrantedRange
 	var statement overlay.Release
-	var c Change
+	var change Change
 	err := l.do(ctx, func(st *state) {
-		n, known := st.networks[id]
-		if !known {
+		n, ok := st.networks[id]
+		if !ok {
 			return
 		}
+
 		before = n.addrs.Released()
 		n.addrs.Release(choose(st, n))
 		released = n.addrs.Released()
-		c = n.change()
-		c.Released = &released
+
+		change = n.change()
+		change.Released = &released
 		statement = overlay.Release{
-			V: 1, Place: st.Cluster.State().Place, Network: id, Node: st.Self,
-			Grants: released,
+			V:       1,
+			Place:   st.Cluster.State().Place,
+			Network: id,
+			Node:    st.Self,
+			Grants:  released,
 		}
 	})
 	if err != nil || len(released) == 0 {
 		return nil, err
 	}
-	s, err := overlay.Sign(overlay.DomainRelease, l.Key, statement)
+
+	signed, err := overlay.Sign(overlay.DomainRelease, l.Key, statement)
 	if err == nil {
-		err = l.save(c)
+		err = l.save(change)
 	}
 	if err != nil { // the release was never sent, so keep the addresses
 		_ = l.do(context.Background(), func(st *state) { st.network(id).addrs.SetReleased(before) })
 		return nil, err
 	}
-	return &s, nil
+	return &signed, nil
 }
 
 // shrink reduces a lease to the addresses in use plus a reserve.
 func (l *leaseClient) shrink(ctx context.Context, id overlay.NetworkID) error {
-	defer l.lock(id)()
+	defer l.lockIPAM(id)()
 	if err := l.forgetReleased(ctx, id); err != nil {
 		return err
 	}
-	s, err := l.release(ctx, id, func(st *state, n *network) []overlay.GrantedRange {
+
+	signed, err := l.release(ctx, id, func(st *state, n *network) []overlay.GrantedRange {
 		return n.addrs.Surplus(n.def, st.endpoints.usedAddrs(id))
 	})
-	if err != nil || s == nil {
+	if err != nil || signed == nil {
 		return err
 	}
-	g, err := l.Control.Release(ctx, *s)
+
+	grant, err := l.Control.Release(ctx, *signed)
 	if err != nil {
 		return err
 	}
-	if err := l.do(ctx, func(st *state) { st.updateNetwork(g) }); err != nil {
+	if err := l.do(ctx, func(st *state) { st.updateNetwork(grant) }); err != nil {
 		return err
 	}
 	return l.forgetReleased(ctx, id)
@@ -175,36 +186,40 @@ func (l *leaseClient) shrink(ctx context.Context, id overlay.NetworkID) error {
 func (l *leaseClient) forgetReleased(ctx context.Context, id overlay.NetworkID) error {
 	l.releasing.Lock()
 	defer l.releasing.Unlock()
-	var c Change
-	if err := l.do(ctx, func(st *state) {
-		n, known := st.networks[id]
-		if !known {
+
+	var change Change
+	err := l.do(ctx, func(st *state) {
+		n, ok := st.networks[id]
+		if !ok {
 			return
 		}
 		if pending, shrunk := n.addrs.PendingRelease(); shrunk {
-			c = n.change()
-			c.Grant, c.Released = &NetworkLeases{n.def, n.leases, n.revision}, &pending
+			change = n.change()
+			change.Grant = new(n.networkLeases())
+			change.Released = &pending
 		}
-	}); err != nil || c.Grant == nil {
+	})
+	if err != nil || change.Grant == nil {
 		return err
 	}
-	if err := l.save(c); err != nil {
+
+	if err := l.save(change); err != nil {
 		return err
 	}
 	return l.do(ctx, func(st *state) {
 		n := st.network(id)
-		n.addrs.SetReleased(*c.Released)
-		n.savedRevision = max(n.savedRevision, c.Grant.Revision)
+		n.addrs.SetReleased(*change.Released)
+		n.savedRevision = max(n.savedRevision, change.Grant.Revision)
 	})
 }
 
-// lock serializes address requests and releases in a network that uses an IPAM plugin, until done
-// is called. Otherwise an address requested for an attach could be released as idle before it is
-// assigned.
-func (l *leaseClient) lock(id overlay.NetworkID) (done func()) {
+// lockIPAM serializes address requests and releases in a network that uses an IPAM plugin, until
+// unlock is called. Otherwise an address requested for an attach could be released as idle before it
+// is assigned.
+func (l *leaseClient) lockIPAM(id overlay.NetworkID) (unlock func()) {
 	if n := l.pluginIPAMNetwork(id); n != nil {
-		n.remoteIPAM.Lock()
-		return n.remoteIPAM.Unlock
+		n.ipamMu.Lock()
+		return n.ipamMu.Unlock
 	}
 	return func() {}
 }
@@ -219,9 +234,9 @@ func (l *leaseClient) pluginIPAMNetwork(id overlay.NetworkID) (found *network) {
 	return found
 }
 
-// returnIdle immediately releases the idle addresses of a network that uses an IPAM plugin.
+// releaseIdle immediately releases the idle addresses of a network that uses an IPAM plugin.
 // maintainLeases retries on failure.
-func (l *leaseClient) returnIdle(ctx context.Context, id overlay.NetworkID) {
+func (l *leaseClient) releaseIdle(ctx context.Context, id overlay.NetworkID) {
 	if l.pluginIPAMNetwork(id) == nil {
 		return
 	}
@@ -237,11 +252,13 @@ func (l *leaseClient) chooseMAC(id overlay.NetworkID, r overlay.AttachRequest) (
 	if !r.MAC.IsZero() {
 		return r.MAC
 	}
+
 	_ = l.do(context.Background(), func(st *state) {
 		if n := st.networks[id]; n == nil || !n.def.HasRemoteIPAM() || n.def.HasNoMACs() {
 			return
 		}
-		mac = overlay.MACFrom(random[[6]byte](st.Random))
+
+		mac = st.newMAC()
 		for _, e := range st.endpoints {
 			if e.Network == id && e.Workload == r.Name {
 				mac = e.MAC
@@ -251,14 +268,16 @@ func (l *leaseClient) chooseMAC(id overlay.NetworkID, r overlay.AttachRequest) (
 	return mac
 }
 
-// noteForeign reports whether err means that another machine on the segment uses one of ips. If so,
-// it marks them to be avoided.
-func (l *leaseClient) noteForeign(
+// noteAddressConflict reports whether err means that another machine on the segment uses one of ips.
+// If so, it marks them to be avoided.
+func (l *leaseClient) noteAddressConflict(
 	ctx context.Context, id overlay.NetworkID, ips []netip.Addr, err error,
 ) bool {
-	return datapath.FaultOf(err) == datapath.Claimed && l.do(ctx, func(st *state) {
-		st.network(id).addrs.NoteForeign(ips, time.Now())
-	}) == nil
+	if datapath.FaultOf(err) != datapath.Claimed {
+		return false
+	}
+	note := func(st *state) { st.network(id).addrs.NoteForeign(ips, time.Now()) }
+	return l.do(ctx, note) == nil
 }
 
 // withReclaim runs a step that needs an address. While the lease is full, it drops lost endpoints
@@ -268,8 +287,11 @@ func (st *state) withReclaim(n *network, step func(leases.Used) error) error {
 		used := st.endpoints.usedAddrs(n.def.ID)
 		st.addSegmentAddresses(n, used)
 		err := step(used)
-		if !errors.Is(err, leases.ErrFull) || n.def.HasRemoteIPAM() ||
-			!st.reclaimLostAddresses(n, 1, nil) {
+		if !errors.Is(err, leases.ErrFull) || n.def.HasRemoteIPAM() {
+			return err
+		}
+
+		if dropped := st.reclaimLostAddresses(n, 1, nil); !dropped {
 			return err
 		}
 	}
@@ -280,38 +302,44 @@ func (st *state) withReclaim(n *network, step func(leases.Used) error) error {
 func (l *leaseClient) enterTransit(
 	ctx context.Context, id overlay.NetworkID, name string, n *network,
 ) {
-	wait, warned := minSyncBackoff, false
+	backoff := minSyncBackoff
+	warned := false
 	for {
-		g, err := l.Control.Enter(ctx, id)
+		grant, err := l.Control.Enter(ctx, id)
 		if err != nil && ctx.Err() == nil && !warned {
 			warned = true
 			l.Log.Warn("failed to enter the network of an ingress service or egress IP; retrying",
 				"network", name, "err", err)
 		}
+
 		done := false
-		if l.do(ctx, func(st *state) {
-			if st.networks[id] != n {
+		stopErr := l.do(ctx, func(st *state) {
+			if st.networks[id] != n { // the network was removed
 				done = true
 				return
 			}
 			if err == nil {
-				st.updateNetwork(g)
+				st.updateNetwork(grant)
 			}
+
 			def, _ := st.Cluster.State().Network(id)
-			if done = err == nil || !st.forwardsFor(id) || !st.isAdmitted(def); done {
+			done = err == nil || !st.forwardsFor(id) || !st.isAdmitted(def)
+			if done {
 				n.entering = false
 				st.applyClusterState()
 				st.replan()
 			}
-		}) != nil || done {
+		})
+		if stopErr != nil || done {
 			return
 		}
+
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(wait):
+		case <-time.After(backoff):
 		}
-		wait = min(2*wait, maxEnterBackoff)
+		backoff = min(2*backoff, maxEnterBackoff)
 	}
 }
 
@@ -322,13 +350,14 @@ func (st *state) addSegmentAddresses(n *network, used leases.Used) {
 	if !n.def.IsOnHostSegment() || n.def.Parent() == "" {
 		return
 	}
+
 	for _, e := range st.endpoints {
-		o := st.network(e.Network)
-		if o == n || !o.def.IsOnHostSegment() || o.def.Parent() != n.def.Parent() {
+		other := st.network(e.Network)
+		if other == n || !onSameSegment(n.def, other.def) {
 			continue
 		}
 		for _, ip := range e.IPs {
-			used[ip] = e.Workload + " in network " + o.def.Name
+			used[ip] = e.Workload + " in network " + other.def.Name
 		}
 	}
 }

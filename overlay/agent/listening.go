@@ -12,9 +12,9 @@ import (
 
 // servicePorts holds the ports that the services in a cluster state publish.
 type servicePorts struct {
-	source *overlay.ClusterState
-	ranges []datapath.PortForward // never modified
-	known  map[portRange]bool
+	source    *overlay.ClusterState
+	ranges    []datapath.PortForward // never modified
+	published map[portRange]bool
 }
 
 type portRange struct {
@@ -22,20 +22,25 @@ type portRange struct {
 	port, count uint16
 }
 
-// update switches to the services in f, and reports whether they publish an additional range.
-func (s *servicePorts) update(f *overlay.ClusterState) (added bool) {
-	if s.source == f {
+// update switches to the services in cluster, and reports whether they publish an additional range.
+func (s *servicePorts) update(cluster *overlay.ClusterState) (added bool) {
+	if s.source == cluster {
 		return false
 	}
-	next := servicePorts{source: f, known: map[portRange]bool{}}
-	for _, service := range f.Services.All() {
+
+	next := servicePorts{source: cluster, published: map[portRange]bool{}}
+	for _, service := range cluster.Services.All() {
 		for _, p := range service.Publish {
-			if r := (portRange{p.Proto, p.Port, p.Count}); !next.known[r] {
-				next.known[r], added = true, added || !s.known[r]
-				next.ranges = append(next.ranges, datapath.PortForward{Proto: p.Proto, Port: p.Port, Count: p.Count})
+			key := portRange{proto: p.Proto, port: p.Port, count: p.Count}
+			if next.published[key] {
+				continue
 			}
+			next.published[key] = true
+			next.ranges = append(next.ranges, datapath.PortForward{Proto: p.Proto, Port: p.Port, Count: p.Count})
+			added = added || !s.published[key]
 		}
 	}
+
 	*s = next
 	return added
 }
@@ -59,19 +64,21 @@ func (st *state) hostListeners() []datapath.Port {
 func (a *Agent) watchHostListeners(ctx context.Context) {
 	a.poll(ctx, ports.PollInterval, func() bool {
 		var ranges []datapath.PortForward
-		if a.do(ctx, func(st *state) { ranges = st.planner.published.ranges }) != nil || len(ranges) == 0 {
+		err := a.do(ctx, func(st *state) { ranges = st.planner.published.ranges })
+		if err != nil || len(ranges) == 0 {
 			return false
 		}
+
 		bound, err := a.Datapath.ListeningPorts(ranges...)
 		if err != nil {
 			a.Log.Debug("failed to list listening ports", "err", err)
 			return true
 		}
+
 		_ = a.do(ctx, func(st *state) {
-			if slices.ContainsFunc(st.planner.listening.Update(time.Now(), bound, false),
-				func(p datapath.Port) bool {
-					return isPublished(st.Cluster.State(), p)
-				}) {
+			changed := st.planner.listening.Update(time.Now(), bound, false)
+			affectsService := func(p datapath.Port) bool { return isPublished(st.Cluster.State(), p) }
+			if slices.ContainsFunc(changed, affectsService) {
 				st.replan()
 			}
 		})
@@ -80,9 +87,9 @@ func (a *Agent) watchHostListeners(ctx context.Context) {
 }
 
 // isPublished reports whether a service publishes a port that conflicts with p.
-func isPublished(f *overlay.ClusterState, p datapath.Port) bool {
+func isPublished(cluster *overlay.ClusterState, p datapath.Port) bool {
 	listener := overlay.Publish{Proto: p.Proto, Port: p.Port, Addr: p.At}
-	for _, s := range f.Services.All() {
+	for _, s := range cluster.Services.All() {
 		if slices.ContainsFunc(s.Publish, listener.Clashes) {
 			return true
 		}
@@ -101,18 +108,25 @@ func (a *Agent) HostListeners(requested []overlay.Publish) (listeners []overlay.
 	if err != nil {
 		return nil, err
 	}
+
 	seen := map[overlay.ProtoPort]bool{}
-	for _, b := range bound {
-		b = ports.Widened(b)
-		key := overlay.ProtoPort{Proto: b.Proto, Port: b.Port}
-		if seen[key] || len(listeners) == maxHostListeners || !slices.ContainsFunc(requested,
-			(overlay.Publish{Proto: b.Proto, Port: b.Port, Addr: b.At}).Clashes) {
+	for _, port := range bound {
+		port = ports.Widened(port)
+		key := overlay.ProtoPort{Proto: port.Proto, Port: port.Port}
+		if seen[key] || len(listeners) == maxHostListeners {
 			continue
 		}
+		listener := overlay.Publish{Proto: port.Proto, Port: port.Port, Addr: port.At}
+		if !slices.ContainsFunc(requested, listener.Clashes) {
+			continue
+		}
+
 		seen[key] = true
 		listeners = append(listeners, overlay.KeptPort{
-			Proto: b.Proto, Port: b.Port, At: b.At,
-			Program: a.Datapath.ProcessOnPort(datapath.Port{Proto: b.Proto, Port: b.Port}),
+			Proto:   port.Proto,
+			Port:    port.Port,
+			At:      port.At,
+			Program: a.Datapath.ProcessOnPort(datapath.Port{Proto: port.Proto, Port: port.Port}),
 		})
 	}
 	return listeners, nil

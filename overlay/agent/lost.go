@@ -18,7 +18,7 @@ const lostEndpointTTL = 10 * time.Minute // how long a lost endpoint's addresses
 // cannot be checked by inode, because the new kernel may have reused the numbers.
 func (st *state) markLostAfterReboot() {
 	for _, e := range st.endpoints {
-		if e.state != overlay.EndpointLost && e.diedInReboot(st.Boot) && e.DrainDeadline == 0 {
+		if !e.isLost() && e.diedInReboot(st.Boot) && e.DrainDeadline == 0 {
 			st.markLost(e)
 		}
 	}
@@ -39,39 +39,52 @@ func (l *loop) checkNamespaces(ctx context.Context, workload string) (external b
 	namespaces := map[overlay.EndpointID]datapath.NS{}
 	_ = l.do(ctx, func(st *state) {
 		for id, e := range st.endpoints {
-			external = external || e.hasExternalNamespace()
-			if e.state == overlay.EndpointReady && e.hasExternalNamespace() && e.HostIfName == "" &&
-				(workload == "" || e.Workload == workload) {
+			if !e.hasExternalNamespace() {
+				continue
+			}
+			external = true
+
+			selected := workload == "" || e.Workload == workload
+			awaitsHandover := e.HostIfName != ""
+			if selected && e.state == overlay.EndpointReady && !awaitsHandover {
 				namespaces[id] = e.Namespace
 			}
 		}
 	})
-	if gone := probes.Missing(namespaces, l.Datapath.Inode); len(gone) > 0 {
-		_ = l.do(ctx, func(st *state) {
-			for _, id := range gone {
-				if e := st.endpoints[id]; e != nil && e.Namespace == namespaces[id] {
-					if e.state == overlay.EndpointReady && e.drain == nil && e.changing != nil {
-						busy = e.changing
-					}
-					st.namespaceGone(e)
-				}
-			}
-		})
+
+	gone := probes.Missing(namespaces, l.Datapath.Inode)
+	if len(gone) == 0 {
+		return external, nil
 	}
+
+	_ = l.do(ctx, func(st *state) {
+		for _, id := range gone {
+			e := st.endpoints[id]
+			if e == nil || e.Namespace != namespaces[id] {
+				continue // it was removed or moved in the meantime
+			}
+			if e.state == overlay.EndpointReady && e.drain == nil && e.changing != nil {
+				busy = e.changing
+			}
+			st.namespaceGone(e)
+		}
+	})
 	return external, busy
 }
 
 // namespaceGone handles the loss of an endpoint's namespace, unless the endpoint is busy.
 func (st *state) namespaceGone(e *endpoint) {
-	switch {
-	case e.state != overlay.EndpointReady || e.changing != nil:
-	case e.AddressesNotKept: // the engine failed to detach it
-		st.Log.Info("container's namespace is gone; detaching it", "workload", e.Workload,
-			"namespace", e.Namespace.Path, "addrs", e.IPs)
-		st.spawn(func(a *Agent) { a.removeUntilDone(a.runCtx, e) })
-	default:
-		st.markLost(e)
+	if e.state != overlay.EndpointReady || e.changing != nil {
+		return
 	}
+
+	if e.AddressesNotKept { // the engine failed to detach it
+		st.Log.Info("container's namespace is gone; detaching it",
+			"workload", e.Workload, "namespace", e.Namespace.Path, "addrs", e.IPs)
+		st.spawn(func(a *Agent) { a.removeUntilDone(a.runCtx, e) })
+		return
+	}
+	st.markLost(e)
 }
 
 // markLost removes an endpoint whose namespace is gone from the kernel and from the peers, but
@@ -83,29 +96,35 @@ func (st *state) markLost(e *endpoint) {
 	if e.changing == nil {
 		e.beginChange()
 	}
-	e.state, e.LostAt = overlay.EndpointLost, time.Now().Unix()
-	e.Health, e.HealthSince = "", 0
+
+	e.state = overlay.EndpointLost
+	e.LostAt = time.Now().Unix()
+	e.Health = ""
+	e.HealthSince = 0
 	st.health.Stop(e.ID)
 	st.network(e.Network).lingerUntil = time.Now().Add(lingerTime)
 	st.replan()
-	s, err := st.sign(e, overlay.Record{Endpoint: e.ID, Workload: e.Workload, Deleted: true})
+
+	update, err := st.sign(e, e.tombstone())
 	if err != nil {
 		st.Log.Error("failed to sign tombstone of lost endpoint", "endpoint", e.ID, "err", err)
 		e.endChange()
 		return
 	}
+
 	st.spawn(func(a *Agent) {
-		if err := a.save(s.change); err != nil {
-			a.Log.Error("failed to save lost endpoint", "endpoint", s.Endpoint, "err", err)
+		if err := a.save(update.change); err != nil {
+			a.Log.Error("failed to save lost endpoint", "endpoint", update.Endpoint, "err", err)
 		}
 		if err := a.links.remove(a.runCtx, e); err != nil {
 			a.Log.Warn("failed to remove lost endpoint from its network plugin",
 				"workload", e.Workload, "err", err)
 		}
 		_ = a.do(context.Background(), func(st *state) { e.endChange() })
-		if _, err := a.records.publish(a.runCtx, s); err != nil {
+
+		if _, err := a.records.publish(a.runCtx, update); err != nil {
 			a.Log.Error("failed to publish tombstone of lost endpoint",
-				"endpoint", s.Endpoint, "err", err)
+				"endpoint", update.Endpoint, "err", err)
 		}
 	})
 }
@@ -117,9 +136,10 @@ func (st *state) dropLost(e *endpoint) {
 	delete(st.endpoints, e.ID)
 	n.addrs.MarkReleased(e.IPs)
 	n.pendingDeletes = append(n.pendingDeletes, e.ID)
-	c := n.change()
+
+	change := n.change()
 	st.spawn(func(a *Agent) {
-		if err := a.save(c); err != nil {
+		if err := a.save(change); err != nil {
 			a.Log.Error("failed to delete lost endpoint; retrying with the next change",
 				"endpoint", e.ID, "err", err)
 		}

@@ -23,32 +23,40 @@ func (a *Agent) migrateVM(
 	if err := a.awaitRecords(ctx, id); err != nil {
 		return err
 	}
+
 	var remote *overlay.Record
-	if err := a.do(ctx, func(st *state) { remote = st.remoteVM(st.network(id), r.Name) }); err != nil || remote == nil {
+	err = a.do(ctx, func(st *state) { remote = st.remoteVM(st.network(id), r.Name) })
+	if err != nil || remote == nil {
 		return err
 	}
 
-	var host hostFacts
-	if remote.Options != nil && len(remote.Options.Publish) > 0 && len(r.Publish) == 0 {
-		if host, err = a.hostFacts(); err != nil {
+	var host hostInfo
+	inheritsPorts := remote.Options != nil && len(remote.Options.Publish) > 0 && len(r.Publish) == 0
+	if inheritsPorts {
+		if host, err = a.inspectHost(); err != nil {
 			return err
 		}
 	}
+
 	var m *migration
-	if e := a.do(ctx, func(st *state) {
+	err = a.try(ctx, func(st *state) (err error) {
 		m, err = st.planMigration(st.network(id), r, t, remote, host)
-	}); e != nil || err != nil || m == nil {
-		return firstError(e, err)
+		return err
+	})
+	if err != nil || m == nil {
+		return err
 	}
 
 	httpjson.Waiting(ctx, "node "+m.from+" to detach "+r.Name)
-	g, err := a.Control.Move(ctx, id, r.Name, remote.IPs)
+	grant, err := a.Control.Move(ctx, id, r.Name, remote.IPs)
 	if err != nil {
 		return overlay.Errorf(overlay.KindOf(err), "failed to migrate %s (%s) from node %s: %w",
 			r.Name, reattachFlags(*r), m.from, err)
 	}
-	reply.MovedFrom, reply.Warnings = m.from, m.warnings
-	return a.do(ctx, func(st *state) { st.updateNetwork(g) })
+
+	reply.MovedFrom = m.from
+	reply.Warnings = m.warnings
+	return a.do(ctx, func(st *state) { st.updateNetwork(grant) })
 }
 
 // migration is a move of a virtual machine to this node that has passed all checks.
@@ -57,17 +65,19 @@ type migration struct {
 	warnings []string
 }
 
-// hostFacts determines which of a virtual machine's published ports this host can take over.
-type hostFacts struct {
+// hostInfo determines which of a virtual machine's published ports this host can take over.
+type hostInfo struct {
 	listening []datapath.Port
 	addrs     []netip.Addr
 }
 
-func (c *common) hostFacts() (h hostFacts, err error) {
-	if h.listening, err = c.Datapath.ListeningPorts(); err == nil && c.HostAddrs != nil {
-		h.addrs, err = c.HostAddrs()
+func (c *common) inspectHost() (host hostInfo, err error) {
+	host.listening, err = c.Datapath.ListeningPorts()
+	if err != nil || c.HostAddrs == nil {
+		return host, err
 	}
-	return h, err
+	host.addrs, err = c.HostAddrs()
+	return host, err
 }
 
 // awaitRecords waits for any fetch of the network's remote records to finish.
@@ -84,16 +94,17 @@ func (a *Agent) awaitRecords(ctx context.Context, id overlay.NetworkID) error {
 // already attached here. It checks the request first, so that a VM is not detached there only to be
 // rejected here.
 func (st *state) planMigration(
-	n *network, r *overlay.AttachRequest, t target, remote *overlay.Record, host hostFacts,
+	n *network, r *overlay.AttachRequest, t target, remote *overlay.Record, host hostInfo,
 ) (*migration, error) {
 	old, err := st.checkAttach(n, *r, t)
-	if err != nil || old != nil && old.state != overlay.EndpointLost {
+	if err != nil || old != nil && !old.isLost() {
 		return nil, err
 	}
+
 	m := &migration{from: st.Cluster.State().NodeName(remote.Owner)}
 	before := migratingRow(remote)
 	for _, o := range options {
-		if o.allocated && o.migration != staysBehind && o.differs(r, &before) {
+		if o.allocated && o.migration != notMigrated && o.differs(r, &before) {
 			return nil, overlay.Errorf(overlay.Exists,
 				"%s is attached on node %s with %s; omit these flags to migrate it here, or detach it there",
 				r.Name, m.from, addressFlags(&before))
@@ -103,14 +114,15 @@ func (st *state) planMigration(
 	// An option that this node cannot honor must not strand a VM that is already on its way.
 	inherited := before
 	inherited.Allow = before.Allow.Within(n.def.Allow)
-	inherited.Publish = st.portsThatFit(n, r.Name, before.Publish, host)
+	inherited.Publish = st.availablePorts(n, r.Name, before.Publish, host)
 	var unavailable []string
 	for _, o := range options {
-		if o.migration != staysBehind && !o.isGiven(r) {
+		if o.migration != notMigrated && !o.isGiven(r) {
 			o.load(r, &inherited)
 			unavailable = append(unavailable, missingFlags(o.flags(&before), o.flags(&inherited))...)
 		}
 	}
+
 	if err := firstError(r.Validate(), access.CheckAttach(n.def, st.self(), r.Tags)); err != nil {
 		return nil, err
 	}
@@ -119,25 +131,32 @@ func (st *state) planMigration(
 	}
 
 	m.warnOfLoss(r, unavailable, "it is in use, unavailable or no longer allowed here")
-	m.warnOfLoss(r, missingFlags(tapSettings(before.Tap), tapSettings(r.Tap)), "each host has its own tap options")
+	tapFlags := missingFlags(tapSettings(before.Tap), tapSettings(r.Tap))
+	m.warnOfLoss(r, tapFlags, "each host has its own tap options")
 	if remote.Options == nil {
 		m.warnOfUnknownOptions(r)
 	}
 	return m, nil
 }
 
-// portsThatFit returns those of another host's published ports that can be opened on this one.
-func (st *state) portsThatFit(n *network, vm string, all []overlay.Publish, host hostFacts) (fit []overlay.Publish) {
+// availablePorts returns those of another host's published ports that can be opened on this one.
+func (st *state) availablePorts(
+	n *network, vm string, all []overlay.Publish, host hostInfo,
+) (available []overlay.Publish) {
 	request := st.portRequest(n, overlay.AttachRequest{Name: vm}, nil, host.listening)
 	request.ProcessName = func(datapath.Port) string { return "" } // the error is not shown
+
 	for _, p := range all {
-		anyHost := !p.Addr.IsValid() || p.Addr.IsUnspecified() || p.Addr.IsLoopback()
 		request.Ports = []overlay.Publish{p}
-		if _, err := request.Choose(); err == nil && (anyHost || slices.Contains(host.addrs, p.Addr)) {
-			fit = append(fit, p)
+		if _, err := request.Choose(); err != nil {
+			continue
+		}
+		onEveryHost := !p.Addr.IsValid() || p.Addr.IsUnspecified() || p.Addr.IsLoopback()
+		if onEveryHost || slices.Contains(host.addrs, p.Addr) {
+			available = append(available, p)
 		}
 	}
-	return fit
+	return available
 }
 
 // warnOfLoss adds a warning about flags that did not follow the VM, if there are any.
@@ -157,6 +176,7 @@ func (m *migration) warnOfUnknownOptions(r *overlay.AttachRequest) {
 			unknown = append(unknown, o.flag)
 		}
 	}
+
 	if len(unknown) > 0 {
 		m.warnings = append(m.warnings, fmt.Sprintf(
 			"%s has lost any %s that it had on node %s, because an older heddle attached it there or its options were too long to pass on; if it needs them, detach it and attach it with them and %s",
@@ -164,22 +184,25 @@ func (m *migration) warnOfUnknownOptions(r *overlay.AttachRequest) {
 	}
 }
 
-// recordReserve is the room that a record needs for the fields that are added when it is signed,
+// recordHeadroom is the space that a record needs for the fields that are added when it is signed,
 // and for a later change of its health.
-const recordReserve = 2 << 10
+const recordHeadroom = 2 << 10
 
 // addMigratingOptions adds to a virtual machine's record what only its next node needs.
 func (e *endpoint) addMigratingOptions(r *overlay.Record) {
 	if e.Bandwidth != (overlay.Bandwidth{}) {
 		r.Bandwidth = new(e.Bandwidth)
 	}
+
 	r.Options = &overlay.AttachRequest{Tap: e.Tap} // the next node warns if its tap differs
 	for _, o := range options {
 		if o.migration == inRecordOptions {
 			o.load(r.Options, &e.Row)
 		}
 	}
-	if encoded, err := json.Marshal(r); err != nil || len(encoded) > overlay.MaxStatement-recordReserve {
+
+	encoded, err := json.Marshal(r)
+	if err != nil || len(encoded) > overlay.MaxStatement-recordHeadroom {
 		r.Options = nil
 	}
 }
@@ -191,8 +214,10 @@ func (st *state) upgradeVMRecords() {
 		if !e.Namespace.IsVM() || e.changing != nil || e.record().Options == nil {
 			continue
 		}
+
 		var stored overlay.Record
-		err := json.Unmarshal(st.network(e.Network).records.Newest(e.ID).Signed.Body, &stored)
+		newest := st.network(e.Network).records.Newest(e.ID)
+		err := json.Unmarshal(newest.Signed.Body, &stored)
 		if err == nil && stored.Options == nil {
 			st.republishEndpoint(e)
 		}
@@ -211,6 +236,7 @@ func migratingRow(r *overlay.Record) Row {
 	if r.Options == nil {
 		return row
 	}
+
 	row.Tap = r.Options.Tap
 	for _, o := range options {
 		if o.migration == inRecordOptions {
@@ -222,12 +248,12 @@ func migratingRow(r *overlay.Record) Row {
 
 // reattachFlags returns the command-line flags for the options of r that follow a virtual machine.
 func reattachFlags(r overlay.AttachRequest) string {
-	return commandLine(requestedRow(&r), func(o option) bool { return o.migration != staysBehind })
+	return commandLine(requestedRow(&r), func(o option) bool { return o.migration != notMigrated })
 }
 
 // addressFlags returns the command-line flags for an endpoint's MAC and IP addresses.
 func addressFlags(row *Row) string {
-	return commandLine(row, func(o option) bool { return o.allocated && o.migration != staysBehind })
+	return commandLine(row, func(o option) bool { return o.allocated && o.migration != notMigrated })
 }
 
 // migrateAway detaches a virtual machine that another node is taking over. It returns once that is
@@ -237,11 +263,12 @@ func (a *Agent) migrateAway(ctx context.Context, r overlay.ReleaseRequest) error
 		var changed chan struct{}
 		err := a.do(ctx, func(st *state) {
 			for _, e := range st.endpoints {
-				if e.Network != r.Network || e.Workload != r.Move || !e.Namespace.IsVM() ||
-					!slices.Equal(e.IPs, r.Addrs) {
+				isVM := e.Network == r.Network && e.Workload == r.Move && e.Namespace.IsVM()
+				if !isVM || !slices.Equal(e.IPs, r.Addrs) {
 					continue
 				}
-				if started = e.changing == nil; started {
+				started = e.changing == nil
+				if started {
 					st.beginMigrateAway(e)
 				}
 				changed = e.changing
@@ -250,6 +277,7 @@ func (a *Agent) migrateAway(ctx context.Context, r overlay.ReleaseRequest) error
 		if err != nil || changed == nil {
 			return err
 		}
+
 		if err := await(ctx, changed, "a pending operation on "+r.Move); err != nil {
 			return err
 		}

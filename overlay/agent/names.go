@@ -25,58 +25,76 @@ const resolverSyncInterval = time.Second
 
 // updateNames rebuilds the DNS table from a view.
 func (st *state) updateNames(v plan.View) {
-	in := st.nameInput()
-	for i := range in.Own {
-		e := &in.Own[i]
+	input := st.nameInput()
+	for i := range input.Own {
+		e := &input.Own[i]
 		e.NIC.MTU = v.Networks[e.Network].MTU
 	}
-	in.Networks = make([]zone.Network, 0, len(v.Networks))
+
+	input.Networks = make([]zone.Network, 0, len(v.Networks))
 	for _, n := range v.Networks {
 		if n.HasNoLinks() || n.HasPluginDriver() {
 			continue // these networks have no DNS server
 		}
-		in.Networks = append(in.Networks, zone.Network{
-			Network: n.Network, Claims: n.Remote,
-			Services: n.Services, Partial: n.Partial,
+		input.Networks = append(input.Networks, zone.Network{
+			Network:  n.Network,
+			Claims:   n.Remote,
+			Services: n.Services,
+			Partial:  n.Partial,
 		})
 	}
-	st.planner.table = st.planner.table.Next(in)
+
+	st.planner.table = st.planner.table.Next(input)
 	st.Resolver.SetTable(st.planner.table)
 	st.tableChanged.Send()
 }
 
 // nameInput returns the local endpoints, and the nodes whose endpoints DNS avoids.
 func (st *state) nameInput() zone.Input {
-	in := zone.Input{Self: st.Self, Excluded: map[overlay.NodeID]bool{}, Suspended: map[overlay.NodeID]bool{}}
-	for id := range st.Peers.Suspended() {
-		in.Suspended[id] = true
+	input := zone.Input{
+		Self:      st.Self,
+		Excluded:  map[overlay.NodeID]bool{},
+		Suspended: map[overlay.NodeID]bool{},
 	}
-	for id, n := range st.Cluster.State().Nodes {
-		if n.Availability == overlay.Drain {
-			in.Excluded[id] = true
+	for id := range st.Peers.Suspended() {
+		input.Suspended[id] = true
+	}
+	for id, node := range st.Cluster.State().Nodes {
+		if node.Availability == overlay.Drain {
+			input.Excluded[id] = true
 		}
 	}
-	in.Own = make([]zone.Endpoint, 0, len(st.endpoints))
+
+	input.Own = make([]zone.Endpoint, 0, len(st.endpoints))
 	for _, e := range st.endpoints.sorted() { // so that the resolver can compare tables
-		if e.state != overlay.EndpointLost && !st.isTornDown(st.network(e.Network)) {
+		if st.isPlanned(e) {
 			entry := e.nameEntry()
 			entry.Tags = st.effectiveTags(e, st.network(e.Network))
-			in.Own = append(in.Own, entry)
+			input.Own = append(input.Own, entry)
 		}
 	}
-	return in
+	return input
 }
 
 // nameEntry returns the endpoint's DNS entry. Its names resolve from when it is ready until it
 // starts draining.
 func (e *endpoint) nameEntry() zone.Endpoint {
 	return zone.Endpoint{
-		ID: e.ID, Network: e.Network, Workload: e.Workload, IPs: e.IPs, Aliases: e.Aliases,
-		Namespace: e.Namespace, ManagedNS: e.ManagedNS, EngineOwned: e.AddressesNotKept, Host: e.Host,
-		Labels: e.Labels, Health: e.Health, Device: e.isDevice(),
-		Priority: e.Priority, Published: e.state == overlay.EndpointReady &&
-			e.Health != overlay.HealthLeaving,
-		NIC: zone.NIC{Tap: e.Tap.Name, MAC: e.MAC},
+		ID:          e.ID,
+		Network:     e.Network,
+		Workload:    e.Workload,
+		IPs:         e.IPs,
+		Aliases:     e.Aliases,
+		Namespace:   e.Namespace,
+		ManagedNS:   e.ManagedNS,
+		EngineOwned: e.AddressesNotKept,
+		Host:        e.Host,
+		Labels:      e.Labels,
+		Health:      e.Health,
+		Device:      e.isDevice(),
+		Priority:    e.Priority,
+		Published:   e.state == overlay.EndpointReady && e.Health != overlay.HealthLeaving,
+		NIC:         zone.NIC{Tap: e.Tap.Name, MAC: e.MAC},
 	}
 }
 
@@ -90,7 +108,9 @@ func (a *Agent) syncResolver(ctx context.Context) {
 		case <-a.tableChanged:
 		case <-tick:
 		}
-		if tick = nil; a.Resolver.SyncSockets() {
+
+		tick = nil
+		if again := a.Resolver.SyncSockets(); again {
 			tick = wake.Tick(resolverSyncInterval)
 		}
 	}

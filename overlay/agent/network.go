@@ -20,9 +20,11 @@ import (
 
 const (
 	// lingerTime is how long a network's kernel objects outlive its last local endpoint.
-	lingerTime  = time.Minute
-	syncTimeout = 2 * time.Second // for fetching the participants' records
-	syncTrips   = 12              // round trips added to it: three exchanges in a row
+	lingerTime = time.Minute
+
+	syncTimeout    = 2 * time.Second // for fetching the participants' records
+	syncRoundTrips = 12              // round trips added to it: three exchanges in a row
+
 	// The delay before retrying a failed fetch doubles from minSyncBackoff to maxSyncBackoff.
 	minSyncBackoff = 100 * time.Millisecond
 	maxSyncBackoff = time.Second
@@ -30,39 +32,43 @@ const (
 
 // network is the node's state for a network that it participates in. It is owned by the loop.
 type network struct {
-	def           overlay.Network // zero until the cluster state or a grant defines it
+	def         overlay.Network // zero until the cluster state or a grant defines it
+	created     time.Time       // when this entry was created
+	lingerUntil time.Time       // when its kernel objects may be removed, if it has no endpoints
+	excluded    bool            // the policy does not admit this node
+
+	// Leases.
 	leases        map[overlay.NodeID]overlay.Signed
-	addrs         leases.Allocator // this node's addresses
 	revision      uint64           // revision of leases
 	savedRevision uint64           // revision on disk
-	records       *records.Log     // this node's records
-	// synced is set once the participants' records have been fetched.
-	synced   bool
-	syncing  bool          // a fetch is in progress
-	syncDone chan struct{} // closed when that fetch ends
-	// syncAnswered is closed just before that, without the loop's help.
-	syncAnswered chan struct{}
-	syncWait     time.Duration    // current backoff after a failed fetch
-	syncNext     time.Time        // earliest time for the next fetch
-	fetched      bool             // a fetch has ended, with or without success
-	inherited    bool             // an earlier daemon may have left entries in the kernel
-	awaited      []overlay.NodeID // participants whose records were unknown after the first fetch, and still are
-	// refill is closed when the refill in progress ends. It is nil if there is none.
-	refill         chan struct{}
-	refillFailed   bool                 // the last refill reached no manager
+	addrs         leases.Allocator // this node's addresses
+	refill        chan struct{}    // closed when the refill in progress ends; nil if there is none
+	refillFailed  bool             // the last refill reached no manager
+	entering      bool             // a lease is being requested for an ingress service or egress IP
+	reclaiming    bool             // addresses in use but missing from the lease are being requested
+	leaseChecked  bool             // the current lease has been compared with the addresses in use
+	ipamMu        sync.Mutex       // held while addresses are requested from or released to an IPAM plugin
+
+	// Local endpoints.
+	records        *records.Log         // this node's records
 	pendingDeletes []overlay.EndpointID // deleted endpoints whose rows may still be on disk
-	services       serviceState
-	lingerUntil    time.Time // when its kernel objects may be removed, if it has no endpoints
-	created        time.Time // when this entry was created
-	// remoteIPAM is held while addresses are requested from or released to an IPAM plugin.
-	remoteIPAM   sync.Mutex
-	entering     bool // a lease is being requested for an ingress service or egress IP
-	reclaiming   bool // addresses in use but missing from the lease are being requested
-	leaseChecked bool // the current lease has been compared with the addresses in use
-	mtu          plan.MTUTracker
-	macs         conflicts.MACs
-	claims       access.ClaimFilter
-	excluded     bool // the policy does not admit this node
+
+	// Fetching the participants' records.
+	synced        bool             // a fetch has succeeded
+	syncAttempted bool             // a fetch has ended, with or without success
+	syncing       bool             // a fetch is in progress
+	syncDone      chan struct{}    // closed when that fetch ends
+	syncAnswered  chan struct{}    // closed just before syncDone, without the loop's help
+	syncBackoff   time.Duration    // current backoff after a failed fetch
+	nextSync      time.Time        // earliest time for the next fetch
+	inherited     bool             // an earlier daemon may have left entries in the kernel
+	awaitedOwners []overlay.NodeID // participants whose records are still unknown after the first fetch
+
+	// Carried from one plan to the next.
+	services serviceState
+	mtu      plan.MTUTracker
+	macs     conflicts.MACs
+	claims   access.ClaimFilter
 }
 
 // network returns the entry for id, creating it if necessary.
@@ -78,35 +84,57 @@ func (st *state) network(id overlay.NetworkID) *network {
 // change returns a new Change for the network that includes all unsaved deletions and records.
 func (n *network) change() Change {
 	return Change{
-		Network: n.def.ID, Counter: n.records.Counter(),
-		Delete: slices.Clone(n.pendingDeletes), Records: n.records.Reissued(),
+		Network: n.def.ID,
+		Counter: n.records.Counter(),
+		Delete:  slices.Clone(n.pendingDeletes),
+		Records: n.records.Reissued(),
 	}
+}
+
+// changeWithRow is like change, and also saves an endpoint's row.
+func (n *network) changeWithRow(row Row) Change {
+	change := n.change()
+	change.Put = &row
+	return change
+}
+
+func (n *network) networkLeases() NetworkLeases {
+	return NetworkLeases{Network: n.def, Leases: n.leases, Revision: n.revision}
+}
+
+// isParticipant reports whether the node has a lease in the network.
+func (n *network) isParticipant(node overlay.NodeID) bool {
+	_, ok := n.leases[node]
+	return ok
 }
 
 // hasLeft reports whether the node participated in the network without addresses, and no longer
 // does.
-func (n *network) hasLeft(f *overlay.ClusterState, self overlay.NodeID) bool {
-	_, wasMember := n.leases[self]
-	_, isMember := f.Leases[n.def.ID][self]
-	return wasMember && !isMember && n.addrs.IsEmpty()
+func (n *network) hasLeft(cluster *overlay.ClusterState, self overlay.NodeID) bool {
+	_, stillParticipates := cluster.Leases[n.def.ID][self]
+	return n.isParticipant(self) && !stillParticipates && n.addrs.IsEmpty()
 }
 
 func (n *network) participants() []overlay.NodeID { return slices.Sorted(maps.Keys(n.leases)) }
 
 // updateNetwork applies a network's definition and leases, unless newer ones are known.
-func (st *state) updateNetwork(g NetworkLeases) *network {
-	n := st.network(g.Network.ID)
-	if g.Revision < n.revision {
+func (st *state) updateNetwork(grant NetworkLeases) *network {
+	n := st.network(grant.Network.ID)
+	if grant.Revision < n.revision {
 		return n
 	}
-	if !bytes.Equal(n.leases[st.Self].Body, g.Leases[st.Self].Body) {
+
+	if !bytes.Equal(n.leases[st.Self].Body, grant.Leases[st.Self].Body) {
 		n.leaseChecked = false
 	}
-	n.def, n.leases, n.revision = st.withLocalParent(g.Network, n.def), g.Leases, g.Revision
-	if s, ok := g.Leases[st.Self]; ok {
-		var l overlay.Lease
-		if err := s.Decode(overlay.DomainLease, &l); err == nil {
-			n.addrs.Update(l)
+	n.def = st.withLocalParent(grant.Network, n.def)
+	n.leases = grant.Leases
+	n.revision = grant.Revision
+
+	if signed, ok := grant.Leases[st.Self]; ok {
+		var lease overlay.Lease
+		if err := signed.Decode(overlay.DomainLease, &lease); err == nil {
+			n.addrs.Update(lease)
 		}
 	}
 	return n
@@ -115,44 +143,23 @@ func (st *state) updateNetwork(g NetworkLeases) *network {
 // applyClusterState applies the latest cluster state and passes each network's participants to
 // gossip.
 func (st *state) applyClusterState() {
-	f := st.Cluster.State()
-	if _, removed := f.Removals[st.Self]; removed && !st.removed {
+	cluster := st.Cluster.State()
+	if _, removed := cluster.Removals[st.Self]; removed && !st.removed {
 		st.removed = true
 		st.Log.Warn("this node was removed from the cluster; tearing down its overlay networks",
 			"node", st.Self)
 	}
-	for id, leases := range f.Leases {
-		if _, member := leases[st.Self]; member {
-			def := f.Networks.At(id)
-			st.updateNetwork(NetworkLeases{def, leases, f.Since(def)})
+
+	for id, nodeLeases := range cluster.Leases {
+		if _, participates := nodeLeases[st.Self]; participates {
+			def := cluster.Networks.At(id)
+			st.updateNetwork(NetworkLeases{Network: def, Leases: nodeLeases, Revision: cluster.Since(def)})
 		}
 	}
-	for id, n := range st.networks {
-		if n.def.ID == "" || f.Since(n.def) < n.revision {
-			continue
-		}
-		_, listed := f.Networks.Get(id)
-		if !st.reconcileLease(f, n) && (!listed || n.hasLeft(f, st.Self)) &&
-			f.Since(n.def) > n.revision {
-			st.forgetNetwork(id)
-		}
-	}
-	participants := map[overlay.NetworkID][]overlay.NodeID{}
-	for id, leases := range f.Leases { // a manager observes all networks
-		participants[id] = slices.Sorted(maps.Keys(leases))
-	}
-	for id, n := range st.networks {
-		if n.def.ID == "" {
-			continue
-		}
-		participants[id] = n.participants()
-	}
-	var managers []overlay.NodeID
-	for _, m := range f.Managers() {
-		managers = append(managers, m.ID)
-	}
-	st.Peers.SetParticipants(participants, managers)
+	st.reconcileNetworks(cluster)
+	st.setParticipants(cluster)
 	st.enterTransitNetworks()
+
 	for id, n := range st.networks { // fetching requires the participants set above
 		if n.def.ID != "" {
 			st.trackAdmission(n)
@@ -161,13 +168,51 @@ func (st *state) applyClusterState() {
 	}
 }
 
+// reconcileNetworks checks the node's lease in each network, and forgets the networks that were removed
+// or that the node has left.
+func (st *state) reconcileNetworks(cluster *overlay.ClusterState) {
+	for id, n := range st.networks {
+		if n.def.ID == "" || cluster.Since(n.def) < n.revision {
+			continue
+		}
+		if mustStay := st.reconcileLease(cluster, n); mustStay {
+			continue
+		}
+
+		_, listed := cluster.Networks.Get(id)
+		gone := !listed || n.hasLeft(cluster, st.Self)
+		if gone && cluster.Since(n.def) > n.revision {
+			st.forgetNetwork(id)
+		}
+	}
+}
+
+// setParticipants passes the managers and each network's participants to gossip.
+func (st *state) setParticipants(cluster *overlay.ClusterState) {
+	participants := map[overlay.NetworkID][]overlay.NodeID{}
+	for id, nodeLeases := range cluster.Leases { // a manager observes all networks
+		participants[id] = slices.Sorted(maps.Keys(nodeLeases))
+	}
+	for id, n := range st.networks {
+		if n.def.ID != "" {
+			participants[id] = n.participants()
+		}
+	}
+
+	var managers []overlay.NodeID
+	for _, m := range cluster.Managers() {
+		managers = append(managers, m.ID)
+	}
+	st.Peers.SetParticipants(participants, managers)
+}
+
 // Leases returns the networks in which this node has a lease. They can be newer than the cluster
 // state, because the response to a grant may arrive first.
 func (a *Agent) Leases() (all []NetworkLeases) {
 	_ = a.do(context.Background(), func(st *state) {
 		for _, n := range st.networks {
-			if _, ok := n.leases[st.Self]; ok {
-				all = append(all, NetworkLeases{n.def, n.leases, n.revision})
+			if n.isParticipant(st.Self) {
+				all = append(all, n.networkLeases())
 			}
 		}
 	})
@@ -184,6 +229,7 @@ func (st *state) forgetNetwork(id overlay.NetworkID) {
 			delete(st.endpoints, e.ID)
 		}
 	}
+
 	delete(st.networks, id)
 	st.spawn(func(a *Agent) {
 		if err := a.Store.Save(Change{Network: id, DeleteNetwork: true}); err != nil {
@@ -196,20 +242,26 @@ func (st *state) forgetNetwork(id overlay.NetworkID) {
 // succeeds. Meanwhile, unknown remote entries are left in the kernel.
 func (st *state) fetchRecords(id overlay.NetworkID) {
 	n := st.networks[id]
-	if n.synced || n.syncing || time.Now().Before(n.syncNext) {
+	if n.synced || n.syncing || time.Now().Before(n.nextSync) {
 		return
 	}
+
 	answered := make(chan struct{})
-	n.syncing, n.syncDone, n.syncAnswered = true, make(chan struct{}), answered
+	n.syncing = true
+	n.syncDone = make(chan struct{})
+	n.syncAnswered = answered
 	lease := n.leases[st.Self]
+
 	st.spawn(func(a *Agent) {
-		ctx, cancel := context.WithTimeout(a.runCtx, syncTimeout+syncTrips*a.Peers.RoundTrip())
+		ctx, cancel := context.WithTimeout(a.runCtx, syncTimeout+syncRoundTrips*a.Peers.RoundTrip())
 		defer cancel()
 		err := a.Peers.Sync(ctx, id, lease)
 		close(answered)
+
 		_ = a.do(context.Background(), func(st *state) {
-			n.syncing, n.synced = false, err == nil
-			st.noteFetched(n)
+			n.syncing = false
+			n.synced = err == nil
+			st.noteSyncAttempt(n)
 			close(n.syncDone)
 			if err != nil {
 				st.fetchRecordsLater(id, n, err)
@@ -221,16 +273,17 @@ func (st *state) fetchRecords(id overlay.NetworkID) {
 
 // fetchRecordsLater schedules a retry of a failed fetch.
 func (st *state) fetchRecordsLater(id overlay.NetworkID, n *network, err error) {
-	if n.syncWait == 0 {
+	if n.syncBackoff == 0 {
 		st.Log.Warn("failed to fetch remote endpoints; retrying", "network", id, "err", err)
 	}
-	n.syncWait = min(max(2*n.syncWait, minSyncBackoff), maxSyncBackoff)
-	n.syncNext = time.Now().Add(n.syncWait)
-	pause := time.NewTimer(n.syncWait)
+	n.syncBackoff = min(max(2*n.syncBackoff, minSyncBackoff), maxSyncBackoff)
+	n.nextSync = time.Now().Add(n.syncBackoff)
+
+	timer := time.NewTimer(n.syncBackoff)
 	st.spawn(func(a *Agent) {
-		defer pause.Stop()
+		defer timer.Stop()
 		select {
-		case <-pause.C:
+		case <-timer.C:
 		case <-a.runCtx.Done():
 			return
 		}
@@ -244,13 +297,14 @@ func (st *state) fetchRecordsLater(id overlay.NetworkID, n *network, err error) 
 
 // findNetwork finds a network by name, ID or prefix among those in which this node has a lease.
 func (st *state) findNetwork(ref string) *network {
-	var known []*network
+	var leased []*network
 	for _, n := range st.networks {
-		if _, ok := n.leases[st.Self]; ok {
-			known = append(known, n)
+		if n.isParticipant(st.Self) {
+			leased = append(leased, n)
 		}
 	}
-	n, err := findAmong(st.Cluster.State(), ref, known)
+
+	n, err := findAmong(st.Cluster.State(), ref, leased)
 	if err != nil {
 		return nil
 	}
@@ -263,20 +317,27 @@ func (st *state) refillLease(n *network) {
 	if n.refill != nil || n.excluded || !n.addrs.IsLow(n.def, st.endpoints.usedAddrs(n.def.ID)) {
 		return
 	}
+
 	done := make(chan struct{})
 	n.refill = done
-	id, size, warned := n.def.ID, n.addrs.Size(), n.refillFailed
+	id := n.def.ID
+	oldSize := n.addrs.Size()
+	warned := n.refillFailed
+
 	st.spawn(func(a *Agent) {
-		g, err := a.Control.Refill(a.runCtx, id)
+		grant, err := a.Control.Refill(a.runCtx, id)
 		if err == nil {
-			err = a.do(a.runCtx, func(st *state) { st.updateNetwork(g) })
+			err = a.do(a.runCtx, func(st *state) { st.updateNetwork(grant) })
 		}
-		if err != nil && a.runCtx.Err() == nil && overlay.KindOf(err) != overlay.Exhausted && !warned {
+		failed := err != nil && a.runCtx.Err() == nil && overlay.KindOf(err) != overlay.Exhausted
+		if failed && !warned {
 			a.Log.Warn("failed to refill lease; retrying", "network", id, "err", err)
 		}
+
 		_ = a.do(context.Background(), func(st *state) {
-			n.refill, n.refillFailed = nil, overlay.KindOf(err) == overlay.Unavailable
-			if n.addrs.Size() > size {
+			n.refill = nil
+			n.refillFailed = overlay.KindOf(err) == overlay.Unavailable
+			if n.addrs.Size() > oldSize {
 				st.refillLease(n)
 			}
 		})
@@ -287,12 +348,13 @@ func (st *state) refillLease(n *network) {
 // adoptLocalNetworks loads the node-local networks. A node gets a new identity when it leaves a
 // cluster, so records signed under the old one are reissued in a new incarnation.
 func (st *state) adoptLocalNetworks() {
-	f := st.Cluster.State()
-	for id, def := range f.Networks.All() {
+	cluster := st.Cluster.State()
+	for id, def := range cluster.Networks.All() {
 		if def.Scope() != overlay.ScopeNode {
 			continue
 		}
-		n := st.updateNetwork(NetworkLeases{def, f.Leases[id], f.Own})
+
+		n := st.updateNetwork(NetworkLeases{Network: def, Leases: cluster.Leases[id], Revision: cluster.Own})
 		if n.records.SignedByOtherNode(st.Self) {
 			n.records.Renew(n.records.Counter().Incarnation + 1)
 		}
@@ -306,7 +368,7 @@ func (st *state) isTornDown(n *network) bool {
 
 // findAmong finds a network by name, ID or ID prefix. Node-local networks take precedence. If ref
 // is the name of any other network, it is not treated as an ID prefix.
-func findAmong(f *overlay.ClusterState, ref string, among []*network) (*network, error) {
+func findAmong(cluster *overlay.ClusterState, ref string, among []*network) (*network, error) {
 	// Sort the scope "node" before "cluster".
 	slices.SortFunc(among, func(x, y *network) int {
 		return -strings.Compare(x.def.Scope(), y.def.Scope())
@@ -314,14 +376,14 @@ func findAmong(f *overlay.ClusterState, ref string, among []*network) (*network,
 	n, err := overlay.Find("network", ref, among, func(n *network) (string, string) {
 		return string(n.def.ID), n.def.Name
 	})
+
 	if err != nil || n.def.Name == ref || string(n.def.ID) == ref {
 		return n, err
 	}
-	for _, other := range f.All() {
+
+	for _, other := range cluster.All() {
 		if other.Name == ref {
-			return nil, overlay.Errorf(overlay.NotFound,
-				"this node has no endpoints in network %s",
-				ref)
+			return nil, overlay.Errorf(overlay.NotFound, "this node has no endpoints in network %s", ref)
 		}
 	}
 	return n, nil
@@ -332,12 +394,13 @@ func (c *common) withLocalParent(def, before overlay.Network) overlay.Network {
 	if len(def.Parents) == 0 {
 		return def
 	}
+
 	links, err := c.Datapath.LinkNames(datapath.NS{})
 	if err != nil {
-		c.Log.Warn("failed to list host interfaces; keeping the current parent interfaces",
-			"err", err)
+		c.Log.Warn("failed to list host interfaces; keeping the current parent interfaces", "err", err)
 		links = []string{before.Parent()}
 	}
+
 	def.Options = maps.Clone(def.Options)
 	if def.Options == nil {
 		def.Options = map[string]string{}

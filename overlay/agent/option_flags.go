@@ -76,17 +76,18 @@ func healthFlags(h overlay.Health) (flags []string) {
 		flags = flagOf[overlay.HealthKind]("--health").single(h.Kind)
 	}
 
-	h, standard := h.DefaultHealth(), overlay.Health{Kind: h.Kind}.DefaultHealth()
-	add := func(flag string, value, standard any) {
-		if value != standard {
+	h = h.DefaultHealth()
+	defaults := overlay.Health{Kind: h.Kind}.DefaultHealth()
+	add := func(flag string, value, defaultValue any) {
+		if value != defaultValue {
 			flags = append(flags, fmt.Sprint(flag, " ", value))
 		}
 	}
-	add("--health-port", h.Port, standard.Port)
-	add("--health-interval", h.Interval, standard.Interval)
-	add("--health-timeout", h.Timeout, standard.Timeout)
-	add("--health-rise", h.Rise, standard.Rise)
-	add("--health-fall", h.Fall, standard.Fall)
+	add("--health-port", h.Port, defaults.Port)
+	add("--health-interval", h.Interval, defaults.Interval)
+	add("--health-timeout", h.Timeout, defaults.Timeout)
+	add("--health-rise", h.Rise, defaults.Rise)
+	add("--health-fall", h.Fall, defaults.Fall)
 	return flags
 }
 

@@ -9,9 +9,10 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/ports"
 )
 
+// An option has three forms: in a request, in a Row, and in the API's description of an endpoint.
 type (
-	request = overlay.AttachRequest
-	shown   = overlay.Endpoint
+	request      = overlay.AttachRequest
+	endpointInfo = overlay.Endpoint
 )
 
 // option describes how one option of an attach is stored, compared, changed, inherited and shown.
@@ -40,15 +41,15 @@ type option struct {
 type accessors struct {
 	store func(*Row, *request)
 	load  func(*request, *Row)
-	show  func(*shown, *Row)  // nil if apiEndpoint derives it
-	flags func(*Row) []string // as on the command line, one for each value
+	show  func(*endpointInfo, *Row) // nil if apiEndpoint derives it
+	flags func(*Row) []string       // as on the command line, one for each value
 }
 
 // migrationMode is how an option follows a virtual machine to another node.
 type migrationMode int
 
 const (
-	staysBehind     migrationMode = iota // it describes the host
+	notMigrated     migrationMode = iota // it describes the host
 	inRecord                             // in a field of overlay.Record
 	inRecordOptions                      // in overlay.Record.Options
 )
@@ -62,88 +63,129 @@ const (
 // options lists every option of an endpoint. TestOptionsSurvive fails for a field of
 // overlay.AttachRequest that is missing here.
 var options = []option{
-	{flag: "--ifname", allocated: true, accessors: field(flagOf[string]("--ifname").single,
-		func(r *request) *string { return &r.IfName },
-		func(r *Row) *string { return &r.IfName },
-		func(e *shown) *string { return &e.Interface })},
-	{flag: "--tap", allocated: true, accessors: field(tapFlags,
-		func(r *request) *overlay.Tap { return &r.Tap },
-		func(r *Row) *overlay.Tap { return &r.Tap },
-		func(e *shown) *overlay.Tap { return &e.Tap })},
-	{flag: "--mac", allocated: true, migration: inRecord, accessors: field(flagOf[overlay.MAC]("--mac").single,
-		func(r *request) *overlay.MAC { return &r.MAC },
-		func(r *Row) *overlay.MAC { return &r.MAC },
-		func(e *shown) *overlay.MAC { return &e.MAC })},
-	{flag: "--ip", allocated: true, migration: inRecord, accessors: address("--ip", netip.Addr.Is4,
-		func(r *request) *netip.Addr { return &r.IP })},
-	{flag: "--ip6", allocated: true, migration: inRecord, accessors: address("--ip6", netip.Addr.Is6,
-		func(r *request) *netip.Addr { return &r.IP6 })},
-	{flag: "--tag", list: true, migration: inRecord, accessors: field(flagOf[string]("--tag").all,
-		func(r *request) *[]string { return &r.Tags },
-		func(r *Row) *[]string { return &r.Tags },
-		func(e *shown) *[]string { return &e.Tags })},
-	{flag: "--alias", list: true, migration: inRecord, accessors: field(flagOf[string]("--alias").all,
-		func(r *request) *[]string { return &r.Aliases },
-		func(r *Row) *[]string { return &r.Aliases },
-		func(e *shown) *[]string { return &e.Aliases })},
-	{flag: "--label", list: true, migration: inRecord, accessors: field(labelFlags,
-		func(r *request) *map[string]string { return &r.Labels },
-		func(r *Row) *map[string]string { return &r.Labels },
-		func(e *shown) *map[string]string { return &e.Labels })},
-	{flag: flagService, migration: inRecord, accessors: field(flagOf[string](flagService).single,
-		func(r *request) *string { return &r.Service },
-		func(r *Row) *string { return &r.Service },
-		func(e *shown) *string { return &e.Service })},
-	{flag: "--publish", list: true, migration: inRecordOptions, conflicts: portsConflict, accessors: field(publishFlags,
-		func(r *request) *[]overlay.Publish { return &r.Publish },
-		func(r *Row) *[]overlay.Publish { return &r.Publish },
-		func(e *shown) *[]overlay.Publish { return &e.Publish })},
-	{flag: "--health", migration: inRecordOptions, accessors: field(healthFlags,
-		func(r *request) *overlay.Health { return &r.Health },
-		func(r *Row) *overlay.Health { return &r.Check },
-		func(e *shown) *overlay.Health { return &e.HealthCheck })},
-	{flag: "--gw-priority", migration: inRecordOptions, accessors: field(flagOf[int]("--gw-priority").single,
-		func(r *request) *int { return &r.GwPriority },
-		func(r *Row) *int { return &r.Priority },
-		func(e *shown) *int { return &e.GwPriority })},
-	{flag: "--allow-address", list: true, migration: inRecordOptions, changedBy: hasAllowance, accessors: field(
-		flagOf[netip.Addr]("--allow-address").all,
-		func(r *request) *[]netip.Addr { return &r.Allow.Addresses },
-		func(r *Row) *[]netip.Addr { return &r.Allow.Addresses },
-		func(e *shown) *[]netip.Addr { return &e.Allow.Addresses })},
-	{flag: "--allow-source", list: true, migration: inRecordOptions, changedBy: hasAllowance, accessors: field(
-		flagOf[netip.Prefix]("--allow-source").all,
-		func(r *request) *[]netip.Prefix { return &r.Allow.Sources },
-		func(r *Row) *[]netip.Prefix { return &r.Allow.Sources },
-		func(e *shown) *[]netip.Prefix { return &e.Allow.Sources })},
-	limit("--rate-in",
+	{
+		flag: "--ifname", allocated: true,
+		accessors: field(flagOf[string]("--ifname").single,
+			func(r *request) *string { return &r.IfName },
+			func(r *Row) *string { return &r.IfName },
+			func(e *endpointInfo) *string { return &e.Interface }),
+	},
+	{
+		flag: "--tap", allocated: true,
+		accessors: field(tapFlags,
+			func(r *request) *overlay.Tap { return &r.Tap },
+			func(r *Row) *overlay.Tap { return &r.Tap },
+			func(e *endpointInfo) *overlay.Tap { return &e.Tap }),
+	},
+	{
+		flag: "--mac", allocated: true, migration: inRecord,
+		accessors: field(flagOf[overlay.MAC]("--mac").single,
+			func(r *request) *overlay.MAC { return &r.MAC },
+			func(r *Row) *overlay.MAC { return &r.MAC },
+			func(e *endpointInfo) *overlay.MAC { return &e.MAC }),
+	},
+	{
+		flag: "--ip", allocated: true, migration: inRecord,
+		accessors: address("--ip", netip.Addr.Is4, func(r *request) *netip.Addr { return &r.IP }),
+	},
+	{
+		flag: "--ip6", allocated: true, migration: inRecord,
+		accessors: address("--ip6", netip.Addr.Is6, func(r *request) *netip.Addr { return &r.IP6 }),
+	},
+	{
+		flag: "--tag", list: true, migration: inRecord,
+		accessors: field(flagOf[string]("--tag").all,
+			func(r *request) *[]string { return &r.Tags },
+			func(r *Row) *[]string { return &r.Tags },
+			func(e *endpointInfo) *[]string { return &e.Tags }),
+	},
+	{
+		flag: "--alias", list: true, migration: inRecord,
+		accessors: field(flagOf[string]("--alias").all,
+			func(r *request) *[]string { return &r.Aliases },
+			func(r *Row) *[]string { return &r.Aliases },
+			func(e *endpointInfo) *[]string { return &e.Aliases }),
+	},
+	{
+		flag: "--label", list: true, migration: inRecord,
+		accessors: field(labelFlags,
+			func(r *request) *map[string]string { return &r.Labels },
+			func(r *Row) *map[string]string { return &r.Labels },
+			func(e *endpointInfo) *map[string]string { return &e.Labels }),
+	},
+	{
+		flag: flagService, migration: inRecord,
+		accessors: field(flagOf[string](flagService).single,
+			func(r *request) *string { return &r.Service },
+			func(r *Row) *string { return &r.Service },
+			func(e *endpointInfo) *string { return &e.Service }),
+	},
+	{
+		flag: "--publish", list: true, migration: inRecordOptions, conflicts: portsConflict,
+		accessors: field(publishFlags,
+			func(r *request) *[]overlay.Publish { return &r.Publish },
+			func(r *Row) *[]overlay.Publish { return &r.Publish },
+			func(e *endpointInfo) *[]overlay.Publish { return &e.Publish }),
+	},
+	{
+		flag: "--health", migration: inRecordOptions,
+		accessors: field(healthFlags,
+			func(r *request) *overlay.Health { return &r.Health },
+			func(r *Row) *overlay.Health { return &r.Check },
+			func(e *endpointInfo) *overlay.Health { return &e.HealthCheck }),
+	},
+	{
+		flag: "--gw-priority", migration: inRecordOptions,
+		accessors: field(flagOf[int]("--gw-priority").single,
+			func(r *request) *int { return &r.GwPriority },
+			func(r *Row) *int { return &r.Priority },
+			func(e *endpointInfo) *int { return &e.GwPriority }),
+	},
+	{
+		flag: "--allow-address", list: true, migration: inRecordOptions, changedBy: hasAllowance,
+		accessors: field(flagOf[netip.Addr]("--allow-address").all,
+			func(r *request) *[]netip.Addr { return &r.Allow.Addresses },
+			func(r *Row) *[]netip.Addr { return &r.Allow.Addresses },
+			func(e *endpointInfo) *[]netip.Addr { return &e.Allow.Addresses }),
+	},
+	{
+		flag: "--allow-source", list: true, migration: inRecordOptions, changedBy: hasAllowance,
+		accessors: field(flagOf[netip.Prefix]("--allow-source").all,
+			func(r *request) *[]netip.Prefix { return &r.Allow.Sources },
+			func(r *Row) *[]netip.Prefix { return &r.Allow.Sources },
+			func(e *endpointInfo) *[]netip.Prefix { return &e.Allow.Sources }),
+	},
+	bandwidthOption("--rate-in",
 		func(u *overlay.BandwidthUpdate) **overlay.Limit { return &u.In },
 		func(b *overlay.Bandwidth) *overlay.Limit { return &b.In }),
-	limit("--rate-out",
+	bandwidthOption("--rate-out",
 		func(u *overlay.BandwidthUpdate) **overlay.Limit { return &u.Out },
 		func(b *overlay.Bandwidth) *overlay.Limit { return &b.Out }),
 }
 
 // field returns the accessors of an option that has the same type in all three forms.
 func field[T any](
-	flags func(T) []string, inRequest func(*request) *T, inRow func(*Row) *T, inReply func(*shown) *T,
+	flags func(T) []string, inRequest func(*request) *T, inRow func(*Row) *T, inReply func(*endpointInfo) *T,
 ) accessors {
 	return accessors{
 		store: func(row *Row, r *request) { *inRow(row) = *inRequest(r) },
 		load:  func(r *request, row *Row) { *inRequest(r) = *inRow(row) },
-		show:  func(e *shown, row *Row) { *inReply(e) = *inRow(row) },
+		show:  func(e *endpointInfo, row *Row) { *inReply(e) = *inRow(row) },
 		flags: func(row *Row) []string { return flags(*inRow(row)) },
 	}
 }
 
 // address returns the accessors of the IP address of one family.
-func address(flag flagOf[netip.Addr], isOfFamily func(netip.Addr) bool, inRequest func(*request) *netip.Addr) accessors {
+func address(
+	flag flagOf[netip.Addr], isOfFamily func(netip.Addr) bool, inRequest func(*request) *netip.Addr,
+) accessors {
 	inRow := func(row *Row) (ip netip.Addr) {
 		if i := slices.IndexFunc(row.IPs, isOfFamily); i >= 0 {
 			ip = row.IPs[i]
 		}
 		return ip
 	}
+
 	return accessors{
 		store: func(row *Row, r *request) {
 			if ip := *inRequest(r); ip.IsValid() {
@@ -155,22 +197,36 @@ func address(flag flagOf[netip.Addr], isOfFamily func(netip.Addr) bool, inReques
 	}
 }
 
-// limit returns the option for the bandwidth limit of one direction.
-func limit(
-	flag string, inUpdate func(*overlay.BandwidthUpdate) **overlay.Limit, of func(*overlay.Bandwidth) *overlay.Limit,
+// bandwidthOption returns the option for the bandwidth limit of one direction.
+func bandwidthOption(
+	flag string,
+	inUpdate func(*overlay.BandwidthUpdate) **overlay.Limit,
+	limitOf func(*overlay.Bandwidth) *overlay.Limit,
 ) option {
 	given := func(r *request) bool { return *inUpdate(&r.Bandwidth) != nil }
-	return option{flag: flag, migration: inRecord, given: given, changedBy: given, accessors: accessors{
-		store: func(row *Row, r *request) { *of(&row.Bandwidth) = *of(new(r.Bandwidth.Apply(overlay.Bandwidth{}))) },
-		load:  func(r *request, row *Row) { *inUpdate(&r.Bandwidth) = new(*of(&row.Bandwidth)) },
-		show:  func(e *shown, row *Row) { *of(&e.Bandwidth) = *of(&row.Bandwidth) },
-		flags: func(row *Row) []string { return flagOf[overlay.Rate](flag).single(of(&row.Bandwidth).Rate) },
-	}}
+	o := option{flag: flag, migration: inRecord, given: given, changedBy: given}
+
+	o.store = func(row *Row, r *request) {
+		requested := r.Bandwidth.Apply(overlay.Bandwidth{})
+		*limitOf(&row.Bandwidth) = *limitOf(&requested)
+	}
+	o.load = func(r *request, row *Row) {
+		limit := *limitOf(&row.Bandwidth)
+		*inUpdate(&r.Bandwidth) = &limit
+	}
+	o.show = func(e *endpointInfo, row *Row) {
+		*limitOf(&e.Bandwidth) = *limitOf(&row.Bandwidth)
+	}
+	o.flags = func(row *Row) []string {
+		return flagOf[overlay.Rate](flag).single(limitOf(&row.Bandwidth).Rate)
+	}
+	return o
 }
 
 func hasAllowance(r *request) bool { return !r.Allow.IsZero() }
 
-// portsConflict also reports a request that omits the ports, unless it changes a bandwidth limit.
+// portsConflict reports whether a repeated request has other ports than the endpoint. Omitting the
+// ports is a conflict too, unless the request changes a bandwidth limit.
 func portsConflict(r *request, row *Row) bool {
 	onlyLimits := len(r.Publish) == 0 && r.Bandwidth != overlay.BandwidthUpdate{}
 	return !onlyLimits && !ports.Same(r.Publish, row.Publish)
@@ -232,7 +288,8 @@ func (o option) chosenFlags(row *Row) []string {
 // a setting to which r gives a new value.
 func droppedFlags(r *request, before, after *Row) (dropped []string) {
 	for _, o := range options {
-		if replaced := !o.list && !o.allocated && o.isGiven(r); !replaced {
+		replaced := !o.list && !o.allocated && o.isGiven(r)
+		if !replaced {
 			dropped = append(dropped, missingFlags(o.chosenFlags(before), o.flags(after))...)
 		}
 	}

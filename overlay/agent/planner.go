@@ -32,18 +32,26 @@ type planVersion struct{ gen, revision uint64 }
 // replan recomputes the desired kernel state and the DNS table. It returns the datapath generation.
 func (st *state) replan() uint64 {
 	revision := st.Peers.Revision() // read first, so that the view is at least as new
-	v := st.view()
-	v.Listening = st.hostListeners() // after the view, so that it covers the view's services
-	v.Tunnels.Loopback = st.natEndpoints(v)
-	v.HostAddrs = st.hostAddrs()
-	gen := st.Datapath.Set(st.planner.builder.Build(v))
+	view := st.view()
+	view.Listening = st.hostListeners() // after the view, so that it covers the view's services
+	view.Tunnels.Loopback = st.natEndpoints(view)
+	view.HostAddrs = st.hostAddrs()
+
+	gen := st.Datapath.Set(st.planner.builder.Build(view))
 	st.replanned.send()
-	st.updateNames(v)
+	st.updateNames(view)
+
 	if revision > st.planner.latest.revision {
-		st.planner.latest = planVersion{gen, revision}
+		st.planner.latest = planVersion{gen: gen, revision: revision}
 		st.planChanged.Send()
 	}
 	return gen
+}
+
+// requestPlan runs replan from outside the loop.
+func (l *loop) requestPlan(ctx context.Context) (gen uint64, err error) {
+	err = l.do(ctx, func(st *state) { gen = st.replan() })
+	return gen, err
 }
 
 // confirmApplied reports to peers which revision of their records is programmed into the kernel.
@@ -54,80 +62,122 @@ func (a *Agent) confirmApplied(ctx context.Context) {
 			return
 		case <-a.planChanged:
 		}
-		var p planVersion
-		if a.do(ctx, func(st *state) { p = st.planner.latest }) != nil {
+
+		var latest planVersion
+		if a.do(ctx, func(st *state) { latest = st.planner.latest }) != nil {
 			return
 		}
+
 		// Errors in individual objects are reported to their owners; all other objects exist.
-		_ = a.Datapath.Wait(ctx, p.gen)
+		_ = a.Datapath.Wait(ctx, latest.gen)
 		if ctx.Err() == nil {
-			a.Peers.Applied(p.revision)
+			a.Peers.Applied(latest.revision)
 		}
 	}
 }
 
 // view returns the input for plan.Build.
 func (st *state) view() plan.View {
-	f, before := st.Cluster.State(), st.planner.conflicts
-	st.planner.conflicts = conflicts.NewReport(st.Self, f)
-	v := plan.View{
-		Self: st.Self, DataPathPort: f.Params.DataPathPort, Underlay: st.Underlay,
-		Tunnels: st.Tunnels.Tunnels(), Devices: st.Devices,
-		Nodes:    st.planner.keys.Resolve(st.planner.conflicts, st.Peers.Nodes()),
-		Numbers:  make(map[overlay.NodeID]uint32, len(f.Nodes)),
-		Networks: map[overlay.NetworkID]plan.Network{},
+	cluster := st.Cluster.State()
+	oldConflicts := st.planner.conflicts
+	st.planner.conflicts = conflicts.NewReport(st.Self, cluster)
+
+	view := plan.View{
+		Self:         st.Self,
+		DataPathPort: cluster.Params.DataPathPort,
+		Underlay:     st.Underlay,
+		Tunnels:      st.Tunnels.Tunnels(),
+		Devices:      st.Devices,
+		Nodes:        st.planner.keys.Resolve(st.planner.conflicts, st.Peers.Nodes()),
+		Numbers:      make(map[overlay.NodeID]uint32, len(cluster.Nodes)),
+		Networks:     map[overlay.NetworkID]plan.Network{},
 	}
-	v.TransitSubnet = f.Params.ActiveTransitSubnet(v.Nodes)
-	for id, node := range f.Nodes {
-		v.Numbers[id] = node.Number
+	view.TransitSubnet = cluster.Params.ActiveTransitSubnet(view.Nodes)
+	for id, node := range cluster.Nodes {
+		view.Numbers[id] = node.Number
 	}
-	v.Local = make([]plan.Endpoint, 0, len(st.endpoints))
-	local := make(map[overlay.NetworkID][]*endpoint, len(st.networks))
-	for _, e := range st.endpoints {
-		if e.state != overlay.EndpointLost && !st.isTornDown(st.network(e.Network)) {
-			planned := e.planned()
-			planned.Tags, planned.AttachedTags = st.effectiveTags(e, st.network(e.Network)), e.Tags
-			v.Local = append(v.Local, planned)
-			local[e.Network] = append(local[e.Network], e)
-		}
-	}
-	routers, ingress := plan.ReservedMACs(v.Nodes), ingressNetworks(f)
-	for id, n := range st.networks {
-		linger := (time.Now().Before(n.lingerUntil) ||
-			(ingress[id] || mayBeGateway(f, id, st.Self)) && n.carriesIngress(st.Self)) &&
-			!st.isTornDown(n)
-		if n.def.ID != "" && (len(local[id]) > 0 || linger) {
-			next := st.planNetwork(n, local[id], v, routers)
-			next.Linger, next.EgressIPs = linger, egressIPs(f, id, v.Nodes)
-			v.Networks[id] = next
-		}
-	}
-	for node, line := range st.planner.conflicts.NewSince(before) {
+
+	local := st.addLocalEndpoints(&view)
+	st.addNetworks(&view, cluster, local)
+
+	for node, line := range st.planner.conflicts.NewSince(oldConflicts) {
 		st.Log.Warn("node claims a MAC address or WireGuard key that is already in use",
-			"node", node, "dispute", line)
+			"node", node, "conflict", line)
 	}
-	return v
+	return view
+}
+
+// isPlanned reports whether a local endpoint belongs in the kernel.
+func (st *state) isPlanned(e *endpoint) bool {
+	return !e.isLost() && !st.isTornDown(st.network(e.Network))
+}
+
+// addLocalEndpoints fills in view.Local. It returns the same endpoints by network.
+func (st *state) addLocalEndpoints(view *plan.View) map[overlay.NetworkID][]*endpoint {
+	view.Local = make([]plan.Endpoint, 0, len(st.endpoints))
+	byNetwork := make(map[overlay.NetworkID][]*endpoint, len(st.networks))
+	for _, e := range st.endpoints {
+		if !st.isPlanned(e) {
+			continue
+		}
+
+		planned := e.planned()
+		planned.Tags = st.effectiveTags(e, st.network(e.Network))
+		planned.AttachedTags = e.Tags
+		view.Local = append(view.Local, planned)
+		byNetwork[e.Network] = append(byNetwork[e.Network], e)
+	}
+	return byNetwork
+}
+
+// addNetworks fills in view.Networks with the networks that have local endpoints, had one recently, or
+// need this node to forward their traffic.
+func (st *state) addNetworks(
+	view *plan.View, cluster *overlay.ClusterState, local map[overlay.NetworkID][]*endpoint,
+) {
+	reservedMACs := plan.ReservedMACs(view.Nodes)
+	hasIngress := ingressNetworks(cluster)
+
+	for id, n := range st.networks {
+		recentlyUsed := time.Now().Before(n.lingerUntil)
+		forwards := (hasIngress[id] || mayBeGateway(cluster, id, st.Self)) && n.carriesIngress(st.Self)
+		linger := (recentlyUsed || forwards) && !st.isTornDown(n)
+		needed := len(local[id]) > 0 || linger
+		if n.def.ID == "" || !needed {
+			continue
+		}
+
+		planned := st.planNetwork(n, local[id], *view, reservedMACs)
+		planned.Linger = linger
+		planned.EgressIPs = egressIPs(cluster, id, view.Nodes)
+		view.Networks[id] = planned
+	}
 }
 
 // planNetwork returns one network's part of the view.
 func (st *state) planNetwork(
-	n *network, local []*endpoint, v plan.View, routers map[overlay.MAC]string,
+	n *network, local []*endpoint, view plan.View, reservedMACs map[overlay.MAC]string,
 ) plan.Network {
 	remote := st.remoteEndpoints(n)
 	claims := remote.claims
-	next := plan.Network{
-		Network: n.def, Remote: claims, Partial: remote.partial, Unsettled: n.isUnsettled(),
+	planned := plan.Network{
+		Network:   n.def,
+		Remote:    claims,
+		Partial:   remote.partial,
+		Unsettled: n.isUnsettled(),
 	}
-	next.Participants, next.Excluded = st.splitParticipants(n, withOwners(n.participants(), claims))
+	planned.Participants, planned.Excluded = st.splitParticipants(n, withOwners(n.participants(), claims))
+
 	if n.def.Driver == overlay.DriverOverlay {
-		next.Remote = n.macs.Resolve(st.planner.conflicts, n.def, claims, routers)
+		planned.Remote = n.macs.Resolve(st.planner.conflicts, n.def, claims, reservedMACs)
 	}
-	next.MTU = n.mtu.Update(plan.MTU(next, v), time.Now())
-	next.Services = st.findBackends(n, local, next.Remote)
-	next.VIPs = n.services.vips(next.Services, remote.unknown)
-	n.services.affine = n.services.affine.Update(next.Services, v.Local, remote.unknown)
-	next.AffinityVIPs = n.services.affine
-	return next
+	planned.MTU = n.mtu.Update(plan.MTU(planned, view), time.Now())
+
+	planned.Services = st.findBackends(n, local, planned.Remote)
+	planned.VIPs = n.services.vips(planned.Services, remote.unknown)
+	n.services.affinityVIPs = n.services.affinityVIPs.Update(planned.Services, view.Local, remote.unknown)
+	planned.AffinityVIPs = n.services.affinityVIPs
+	return planned
 }
 
 // remoteClaims returns the claims that count under the network's policy, or nil if the network does
@@ -142,18 +192,19 @@ func (st *state) remoteClaims(n *network) []*overlay.Claim {
 // withOwners adds the owners of claims to the participants, because a claim and its lease may
 // arrive before the cluster state that lists the lease.
 func withOwners(participants []overlay.NodeID, claims []*overlay.Claim) []overlay.NodeID {
-	known := map[overlay.NodeID]bool{}
+	nodes := map[overlay.NodeID]bool{}
 	for _, id := range participants {
-		known[id] = true
+		nodes[id] = true
 	}
+
 	last := overlay.NodeID("")
 	for _, c := range claims {
 		if c.Record.Owner != last {
 			last = c.Record.Owner
-			known[last] = true
+			nodes[last] = true
 		}
 	}
-	return slices.Sorted(maps.Keys(known))
+	return slices.Sorted(maps.Keys(nodes))
 }
 
 // Conflicts returns a line for each node that claims MAC addresses (per network) or WireGuard keys

@@ -14,7 +14,7 @@ import (
 // Drivers calls third-party network plugins.
 type Drivers interface {
 	// Join asks the plugin to create an interface and moves it into the workload's namespace. The
-	// result has Link set, and IfName unless it was Fixed. Join cleans up after a failure.
+	// result has Link set, and IfName unless FixedName is set. Join cleans up after a failure.
 	Join(context.Context, overlay.Network, PluginLink) (PluginLink, error)
 	// Leave returns an interface to the plugin for deletion. The interface may already be gone.
 	Leave(context.Context, overlay.Network, PluginLink) error
@@ -40,12 +40,15 @@ const (
 // pluginLink describes the endpoint to its network plugin.
 func (e *endpoint) pluginLink(def overlay.Network) PluginLink {
 	link := PluginLink{
-		Endpoint: e.ID, Namespace: e.Namespace, MAC: e.MAC, IfName: e.IfName,
-		Link: e.Link,
+		Endpoint:  e.ID,
+		Namespace: e.Namespace,
+		MAC:       e.MAC,
+		IfName:    e.IfName,
+		Link:      e.Link,
 	}
 	for _, ip := range e.IPs {
-		s, _ := def.SubnetOf(ip)
-		link.Addrs = append(link.Addrs, netip.PrefixFrom(ip, s.Prefix.Bits()))
+		subnet, _ := def.SubnetOf(ip)
+		link.Addrs = append(link.Addrs, netip.PrefixFrom(ip, subnet.Prefix.Bits()))
 	}
 	return link
 }
@@ -55,47 +58,52 @@ type pluginLinks struct{ *loop }
 
 // create asks the network's plugin to create the endpoint's interface, and saves its name. The
 // caller must have called beginChange.
-func (p *pluginLinks) create(ctx context.Context, e *endpoint, fixed bool) error {
+func (p *pluginLinks) create(ctx context.Context, e *endpoint, fixedName bool) error {
 	var def overlay.Network
 	var link PluginLink
-	if err := p.do(ctx, func(st *state) {
+	err := p.do(ctx, func(st *state) {
 		def = st.network(e.Network).def
 		link = e.pluginLink(def)
-	}); err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, pluginTimeout)
-	defer cancel()
-	link.FixedName = fixed
-	link, err := p.Drivers.Join(ctx, def, link)
+	})
 	if err != nil {
 		return err
 	}
-	var c Change
-	if err = p.do(context.WithoutCancel(ctx), func(st *state) {
-		e.Link, e.IfName = link.Link, link.IfName
-		row := e.Row
-		c = st.network(e.Network).change()
-		c.Put = &row
-	}); err == nil {
-		err = p.save(c)
+
+	ctx, cancel := context.WithTimeout(ctx, pluginTimeout)
+	defer cancel()
+	link.FixedName = fixedName
+	link, err = p.Drivers.Join(ctx, def, link)
+	if err != nil {
+		return err
 	}
-	return err
+
+	var change Change
+	err = p.do(context.WithoutCancel(ctx), func(st *state) {
+		e.Link = link.Link
+		e.IfName = link.IfName
+		change = st.network(e.Network).changeWithRow(e.Row)
+	})
+	if err != nil {
+		return err
+	}
+	return p.save(change)
 }
 
 // remove returns the endpoint's interface to its plugin, if it has one.
 func (p *pluginLinks) remove(ctx context.Context, e *endpoint) error {
 	var def overlay.Network
 	var link PluginLink
-	if err := p.do(ctx, func(st *state) {
+	err := p.do(ctx, func(st *state) {
 		if e.Link != "" {
 			def = st.network(e.Network).def
 			link = e.pluginLink(def)
 			e.Link = ""
 		}
-	}); err != nil || link.Link == "" {
+	})
+	if err != nil || link.Link == "" {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, pluginTimeout)
 	defer cancel()
 	if err := p.Drivers.Leave(ctx, def, link); err != nil {
@@ -108,7 +116,7 @@ func (p *pluginLinks) remove(ctx context.Context, e *endpoint) error {
 
 // repair periodically recreates missing plugin interfaces, for example after a reboot.
 func (p *pluginLinks) repair(ctx context.Context) {
-	failed := map[*endpoint]time.Time{}
+	failedAt := map[*endpoint]time.Time{}
 	p.poll(ctx, pluginRepairInterval, func() (needed bool) {
 		candidates := map[*endpoint]PluginLink{}
 		_ = p.do(ctx, func(st *state) {
@@ -116,21 +124,28 @@ func (p *pluginLinks) repair(ctx context.Context) {
 				if !st.network(e.Network).def.HasPluginDriver() {
 					continue
 				}
-				if needed = true; e.state == overlay.EndpointReady && e.changing == nil &&
-					time.Since(failed[e]) > pluginRetryDelay {
+				needed = true
+
+				idle := e.state == overlay.EndpointReady && e.changing == nil
+				if idle && time.Since(failedAt[e]) > pluginRetryDelay {
 					candidates[e] = e.pluginLink(st.network(e.Network).def)
 				}
 			}
 		})
+
 		for e, link := range candidates {
 			links, err := p.Datapath.LinkNames(link.Namespace)
-			if err != nil || link.Link != "" && slices.Contains(links, link.IfName) {
+			if err != nil {
 				continue // a missing namespace is marked lost or recreated elsewhere
 			}
+			if link.Link != "" && slices.Contains(links, link.IfName) {
+				continue
+			}
+
 			if err := p.recreate(ctx, e); err != nil && ctx.Err() == nil {
-				failed[e] = time.Now()
-				p.Log.Warn("failed to recreate workload's interface; retrying", "workload",
-					e.Workload, "err", err)
+				failedAt[e] = time.Now()
+				p.Log.Warn("failed to recreate workload's interface; retrying",
+					"workload", e.Workload, "err", err)
 			}
 		}
 		return needed
@@ -143,17 +158,21 @@ func (p *pluginLinks) recreate(ctx context.Context, e *endpoint) error {
 	var gen uint64
 	var def overlay.Network
 	var link PluginLink
-	if err := p.do(ctx, func(st *state) {
-		if started = st.endpoints[e.ID] == e && e.changing == nil; started {
-			e.beginChange()
-			def = st.network(e.Network).def
-			link = e.pluginLink(def)
-			gen = st.replan()
+	err := p.do(ctx, func(st *state) {
+		started = st.endpoints.contains(e) && e.changing == nil
+		if !started {
+			return
 		}
-	}); err != nil || !started {
+		e.beginChange()
+		def = st.network(e.Network).def
+		link = e.pluginLink(def)
+		gen = st.replan()
+	})
+	if err != nil || !started {
 		return err
 	}
 	defer func() { _ = p.do(context.Background(), func(st *state) { e.endChange() }) }()
+
 	_ = p.Drivers.Leave(ctx, def, link) // the plugin may not know the endpoint
 	if e.ManagedNS != "" {
 		if err := p.Datapath.Wait(ctx, gen, plan.NamespaceOwner(e.ManagedNS)); err != nil {

@@ -11,9 +11,9 @@ import (
 // later one. It returns the kernel's refusal, or an error if the outcome is unknown. Both are nil if
 // the policy is installed, or if the node does not use the network.
 func (a *Agent) AwaitPolicy(
-	ctx context.Context, id overlay.NetworkID, v overlay.PolicyVersion,
+	ctx context.Context, id overlay.NetworkID, version overlay.PolicyVersion,
 ) (refusal, err error) {
-	gen, err := a.planPolicy(ctx, id, v)
+	gen, err := a.planPolicy(ctx, id, version)
 	if err != nil {
 		return nil, err
 	}
@@ -31,14 +31,16 @@ func (a *Agent) AwaitPolicy(
 // planPolicy waits for a version of a network's policy, and returns a datapath generation that
 // includes it.
 func (a *Agent) planPolicy(
-	ctx context.Context, id overlay.NetworkID, v overlay.PolicyVersion,
+	ctx context.Context, id overlay.NetworkID, version overlay.PolicyVersion,
 ) (gen uint64, err error) {
 	for {
-		replanned, behind := a.replanned.next(), false
+		replanned := a.replanned.next()
+		var behind bool
 		err := a.do(ctx, func(st *state) {
 			_, participates := st.Cluster.State().Leases[id][st.Self]
 			n := st.networks[id]
-			if behind = participates && n != nil && n.def.PolicyVersion.Index < v.Index; !behind {
+			behind = participates && n != nil && n.def.PolicyVersion.Index < version.Index
+			if !behind {
 				gen = st.replan()
 			}
 		})

@@ -31,7 +31,9 @@ func (l *loop) poll(ctx context.Context, d time.Duration, check func() (needed b
 			return
 		case <-wake.Tick(d):
 		}
-		if replanned := l.replanned.next(); !check() {
+
+		replanned := l.replanned.next() // before the check, so that no plan is missed
+		if needed := check(); !needed {
 			select {
 			case <-ctx.Done():
 			case <-replanned:

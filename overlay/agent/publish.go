@@ -14,50 +14,54 @@ func (st *state) portRequest(
 	n *network, r overlay.AttachRequest, previous []overlay.Publish, bound []datapath.Port,
 ) ports.Request {
 	return ports.Request{
-		Network: n.def, Workload: r.Name, Ports: r.Publish, Previous: previous,
-		InUse: append(st.portHolders(), ports.HostListeners(bound)...), ProcessName: st.Datapath.ProcessOnPort,
+		Network:     n.def,
+		Workload:    r.Name,
+		Ports:       r.Publish,
+		Previous:    previous,
+		InUse:       append(st.portHolders(), ports.HostListeners(bound)...),
+		ProcessName: st.Datapath.ProcessOnPort,
 	}
 }
 
 // portHolders returns the host ports that workloads and services publish.
-func (st *state) portHolders() (out []ports.Holder) {
+func (st *state) portHolders() (holders []ports.Holder) {
 	for _, e := range st.endpoints {
-		if e.state == overlay.EndpointLost {
+		if e.isLost() {
 			continue // if it returns, it gets other ports as necessary
 		}
-		n := st.network(e.Network).def
+		def := st.network(e.Network).def
 		for _, p := range e.Publish {
-			if len(ports.Unreachable(n, []overlay.Publish{p})) == 0 {
-				out = append(out, ports.Holder{
-					Publish: n.Opened(p),
+			if len(ports.Unreachable(def, []overlay.Publish{p})) == 0 {
+				holders = append(holders, ports.Holder{
+					Publish: def.Opened(p),
 					Owner:   "workload " + e.Workload,
 				})
 			}
 		}
 	}
-	f := st.Cluster.State()
-	for _, s := range f.Services.All() {
-		for _, p := range s.Publish {
-			out = append(out, ports.Holder{
-				Publish: f.Networks.At(s.Network).Opened(p),
-				Owner: fmt.Sprintf("service %s in network %s", s.Name,
-					f.Networks.At(s.Network).Name),
+
+	cluster := st.Cluster.State()
+	for _, service := range cluster.Services.All() {
+		for _, p := range service.Publish {
+			def := cluster.Networks.At(service.Network)
+			holders = append(holders, ports.Holder{
+				Publish: def.Opened(p),
+				Owner:   fmt.Sprintf("service %s in network %s", service.Name, def.Name),
 			})
 		}
 	}
-	return out
+	return holders
 }
 
 // carriesIngress reports whether the network's ingress services, if any, need it on this node.
 func (n *network) carriesIngress(self overlay.NodeID) bool {
-	_, member := n.leases[self]
-	return member && !n.def.Internal && !n.excluded
+	return n.isParticipant(self) && !n.def.Internal && !n.excluded
 }
 
 // ingressNetworks returns the networks in which a service has an ingress port.
-func ingressNetworks(f *overlay.ClusterState) map[overlay.NetworkID]bool {
+func ingressNetworks(cluster *overlay.ClusterState) map[overlay.NetworkID]bool {
 	all := map[overlay.NetworkID]bool{}
-	for _, s := range f.Services.All() {
+	for _, s := range cluster.Services.All() {
 		if s.Ingress() {
 			all[s.Network] = true
 		}
@@ -68,36 +72,47 @@ func ingressNetworks(f *overlay.ClusterState) map[overlay.NetworkID]bool {
 // enterTransitNetworks makes the node a participant of every network whose traffic it has to
 // forward: those with an ingress service, and those with an egress IP that it may be the gateway of.
 func (st *state) enterTransitNetworks() {
-	f := st.Cluster.State()
-	enter := func(def overlay.Network, known bool) {
-		if !known || def.Internal || st.removed || !st.isAdmitted(def) {
-			return
+	cluster := st.Cluster.State()
+	for _, service := range cluster.Services.All() {
+		if !service.Ingress() {
+			continue
 		}
-		if !def.Encrypted && def.Driver == overlay.DriverOverlay && f.Nodes[st.Self].NATed() { // the managers would refuse
-			return
-		}
-		n := st.network(def.ID)
-		if _, member := n.leases[st.Self]; member || n.entering {
-			return
-		}
-		n.entering = true
-		st.spawn(func(a *Agent) { a.leases.enterTransit(a.runCtx, def.ID, def.Name, n) })
-	}
-	for _, s := range f.Services.All() {
-		if s.Ingress() {
-			enter(f.Networks.Get(s.Network))
+		if def, ok := cluster.Networks.Get(service.Network); ok {
+			st.enterTransitNetwork(cluster, def)
 		}
 	}
-	for _, e := range f.EgressIPs {
-		if f.MayBeGateway(e, st.Self) {
-			enter(f.Network(e.Network))
+
+	for _, egress := range cluster.EgressIPs {
+		if !cluster.MayBeGateway(egress, st.Self) {
+			continue
+		}
+		if def, ok := cluster.Network(egress.Network); ok {
+			st.enterTransitNetwork(cluster, def)
 		}
 	}
 }
 
+// enterTransitNetwork requests a lease in the background, unless the node has one or may not have one.
+func (st *state) enterTransitNetwork(cluster *overlay.ClusterState, def overlay.Network) {
+	if def.Internal || st.removed || !st.isAdmitted(def) {
+		return
+	}
+	plainVXLAN := def.Driver == overlay.DriverOverlay && !def.Encrypted
+	if plainVXLAN && cluster.Nodes[st.Self].NATed() { // the managers would refuse
+		return
+	}
+
+	n := st.network(def.ID)
+	if n.isParticipant(st.Self) || n.entering {
+		return
+	}
+	n.entering = true
+	st.spawn(func(a *Agent) { a.leases.enterTransit(a.runCtx, def.ID, def.Name, n) })
+}
+
 // hasIngressService reports whether a service in the network has an ingress port.
-func hasIngressService(f *overlay.ClusterState, id overlay.NetworkID) bool {
-	for _, s := range f.Services.All() {
+func hasIngressService(cluster *overlay.ClusterState, id overlay.NetworkID) bool {
+	for _, s := range cluster.Services.All() {
 		if s.Network == id && s.Ingress() {
 			return true
 		}
@@ -113,56 +128,62 @@ func (a *Agent) Publish(
 	if err != nil {
 		return err
 	}
-	for {
-		var busy chan struct{}
-		var before []overlay.Publish
-		var c Change
-		var gen uint64
-		var e *endpoint
-		if err := firstError(a.do(ctx, func(st *state) {
-			if e = st.endpoints[id]; e == nil || e.state != overlay.EndpointReady {
-				err = overlay.Errorf(overlay.NotFound, "endpoint %s is not attached on this node",
-					id.Short())
-				return
-			}
-			if busy = e.changing; busy != nil {
-				return
-			}
-			n := st.network(e.Network)
-			before, e.Publish = e.Publish, nil // it may keep its own ports
-			chosen, chooseErr := st.portRequest(n, overlay.AttachRequest{Name: e.Workload, Publish: requested},
-				before, bound).Choose()
-			if err = chooseErr; err != nil {
-				e.Publish = before
-				return
-			}
-			// Only warn, because Docker serves these ports with a process of its own.
-			for _, p := range ports.Unreachable(n.def, chosen) {
-				st.Log.Warn(ports.UnreachableWarning(n.def, p), "workload", e.Workload)
-			}
-			e.beginChange()
-			e.Publish = chosen
-			row := e.Row
-			c = n.change()
-			c.Put = &row
-			gen = st.replan()
-		}), err); err != nil {
-			return err
+
+	var e *endpoint
+	var previous []overlay.Publish
+	var change Change
+	var gen uint64
+	what := "a pending operation on endpoint " + id.Short()
+	err = a.retryWhileBusy(ctx, what, func(st *state) (chan struct{}, error) {
+		e = st.endpoints[id]
+		if e == nil || e.state != overlay.EndpointReady {
+			return nil, overlay.Errorf(overlay.NotFound, "endpoint %s is not attached on this node", id.Short())
 		}
-		if busy != nil {
-			if err := await(ctx, busy, "a pending operation on endpoint "+id.Short()); err != nil {
-				return err
-			}
-			continue
+		if e.changing != nil {
+			return e.changing, nil
 		}
-		err := firstError(a.save(c), a.Datapath.Wait(ctx, gen, e.owners()...))
-		_ = a.do(context.WithoutCancel(ctx), func(st *state) {
-			if err != nil {
-				e.Publish = before
-				st.replan()
-			}
-			e.endChange()
-		})
+
+		n := st.network(e.Network)
+		previous = e.Publish
+		if err := st.replacePorts(e, n, requested, bound); err != nil {
+			return nil, err
+		}
+
+		e.beginChange()
+		change = n.changeWithRow(e.Row)
+		gen = st.replan()
+		return nil, nil
+	})
+	if err != nil {
 		return err
 	}
+
+	err = firstError(a.save(change), a.Datapath.Wait(ctx, gen, e.owners()...))
+	_ = a.do(context.WithoutCancel(ctx), func(st *state) {
+		if err != nil {
+			e.Publish = previous
+			st.replan()
+		}
+		e.endChange()
+	})
+	return err
+}
+
+// replacePorts allocates the requested ports to an endpoint. On failure, it keeps its current ones.
+func (st *state) replacePorts(e *endpoint, n *network, requested []overlay.Publish, bound []datapath.Port) error {
+	previous := e.Publish
+	e.Publish = nil // it may keep its own ports
+	r := overlay.AttachRequest{Name: e.Workload, Publish: requested}
+	chosen, err := st.portRequest(n, r, previous, bound).Choose()
+	if err != nil {
+		e.Publish = previous
+		return err
+	}
+	e.Publish = chosen
+
+	// Only warn, because Docker serves these ports with a process of its own.
+	for _, p := range ports.Unreachable(n.def, chosen) {
+		st.Log.Warn(ports.UnreachableWarning(n.def, p), "workload", e.Workload)
+	}
+	return nil
 }

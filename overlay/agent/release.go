@@ -23,6 +23,7 @@ func (a *Agent) Release(
 	if err := a.awaitDeadEndpoints(ctx, r.Network); err != nil {
 		return reply, err
 	}
+
 	reply.InUse = map[netip.Addr]string{}
 	reply.Release, err = a.leases.release(ctx, r.Network,
 		func(st *state, n *network) (ranges []overlay.GrantedRange) {
@@ -39,32 +40,40 @@ func (a *Agent) Release(
 func (a *Agent) maintainLeases(ctx context.Context) {
 	every(ctx, maintenanceInterval, func() {
 		var ids []overlay.NetworkID
-		_ = a.do(ctx, func(st *state) {
-			st.replan() // removes networks whose linger time is over
-			for id, n := range st.networks {
-				if n.def.ID != "" {
-					for _, e := range st.endpoints.lost(id) {
-						if time.Since(time.Unix(e.LostAt, 0)) >= lostEndpointTTL {
-							st.dropLost(e)
-						}
-					}
-					if n.refillFailed {
-						st.refillLease(n)
-					}
-					ids = append(ids, id)
-				}
-			}
-		})
+		_ = a.do(ctx, func(st *state) { ids = st.maintainNetworks() })
+
 		for _, id := range ids {
 			if err := a.leases.shrink(ctx, id); err != nil && ctx.Err() == nil {
 				a.Log.Warn("failed to release idle addresses; retrying", "network", id, "err", err)
 			}
 			if err := a.records.compact(ctx, id); err != nil && ctx.Err() == nil {
-				a.Log.Warn("failed to compact records; retrying",
-					"network", id, "err", err)
+				a.Log.Warn("failed to compact records; retrying", "network", id, "err", err)
 			}
 		}
 	})
+}
+
+// maintainNetworks is the part of maintainLeases that runs in the loop. It returns the networks whose
+// definitions are known.
+func (st *state) maintainNetworks() (ids []overlay.NetworkID) {
+	st.replan() // removes networks whose linger time is over
+
+	for id, n := range st.networks {
+		if n.def.ID == "" {
+			continue
+		}
+		ids = append(ids, id)
+
+		for _, e := range st.endpoints.lost(id) {
+			if time.Since(time.Unix(e.LostAt, 0)) >= lostEndpointTTL {
+				st.dropLost(e)
+			}
+		}
+		if n.refillFailed {
+			st.refillLease(n)
+		}
+	}
+	return ids
 }
 
 // ConfirmNodeRemoved returns nil once the kernel has no entries that point to a removed node. It
@@ -72,28 +81,25 @@ func (a *Agent) maintainLeases(ctx context.Context) {
 // then.
 func (a *Agent) ConfirmNodeRemoved(ctx context.Context, node overlay.NodeID) error {
 	var gen uint64
-	removed, partial := false, ""
-	if err := a.do(ctx, func(st *state) {
-		if _, removed = st.Cluster.State().Removals[node]; removed {
-			v := st.view()
-			for _, n := range v.Networks {
-				if n.Partial {
-					partial = n.Name
-				}
-			}
-			gen = st.replan()
+	err := a.try(ctx, func(st *state) error {
+		if _, removed := st.Cluster.State().Removals[node]; !removed {
+			return overlay.Errorf(overlay.Unavailable,
+				"this node has not yet received the removal of node %s", node.Short())
 		}
-	}); err != nil {
+
+		view := st.view()
+		gen = st.replan()
+		for _, n := range view.Networks {
+			if n.Partial {
+				return overlay.Errorf(overlay.Unavailable,
+					"this node has not yet fetched the remote endpoints of network %s", n.Name)
+			}
+		}
+		return nil
+	})
+	if err != nil {
 		return err
 	}
-	switch {
-	case !removed:
-		return overlay.Errorf(overlay.Unavailable,
-			"this node has not yet received the removal of node %s",
-			node.Short())
-	case partial != "":
-		return overlay.Errorf(overlay.Unavailable,
-			"this node has not yet fetched the remote endpoints of network %s", partial)
-	}
+
 	return a.Datapath.Wait(ctx, gen)
 }

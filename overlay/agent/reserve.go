@@ -20,8 +20,9 @@ func (a *Agent) Reserve(
 		if err != nil || requested.IsValid() || segment == "" || tries == maxAddressTries {
 			return ip, err // a requested address is checked when it is used
 		}
-		if err := a.Datapath.CheckAddressConflict(segment, ip); !a.leases.noteForeign(ctx, id,
-			[]netip.Addr{ip}, err) {
+
+		err = a.Datapath.CheckAddressConflict(segment, ip)
+		if conflict := a.leases.noteAddressConflict(ctx, id, []netip.Addr{ip}, err); !conflict {
 			return ip, nil
 		}
 		if err := a.Unreserve(ctx, id, ip); err != nil {
@@ -44,14 +45,16 @@ func (a *Agent) reserve(
 	if _, err := a.leases.enter(ctx, r); err != nil {
 		return ip, "", err
 	}
+
 	err = a.leases.withAddresses(ctx, id, r, func(st *state) error {
 		n := st.network(id)
 		if n.def.ID == "" {
 			return overlay.Errorf(overlay.NotFound, "network %s has been removed", id.Short())
 		}
-		if err := admission.CheckAvailability(st.Cluster.State().Nodes[st.Self], n.def); err != nil {
+		if err := admission.CheckAvailability(st.self(), n.def); err != nil {
 			return err
 		}
+
 		if requested.IsValid() { // an explicit request takes precedence over a lost endpoint
 			st.reclaimRequested(n, "", []netip.Addr{requested})
 		}
@@ -59,13 +62,15 @@ func (a *Agent) reserve(
 			ip, err = n.addrs.Reserve(n.def, v4, requested, used, time.Now())
 			return err
 		})
-		if err == nil {
-			if n.def.IsOnHostSegment() && !n.def.IsReachedByRoutes() {
-				segment = n.def.Parent()
-			}
-			st.refillLease(n)
+		if err != nil {
+			return err
 		}
-		return err
+
+		if n.def.IsOnHostSegment() && !n.def.IsReachedByRoutes() {
+			segment = n.def.Parent()
+		}
+		st.refillLease(n)
+		return nil
 	})
 	return ip, segment, err
 }

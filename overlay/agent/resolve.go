@@ -20,11 +20,11 @@ func (a *Agent) Resolve(
 	if err := r.Validate(); err != nil {
 		return reply, err
 	}
-	if e := a.do(ctx, func(st *state) {
+
+	err = a.try(ctx, func(st *state) (err error) {
 		reply.Addrs, err = st.lookUpName(r)
-	}); e != nil {
-		return reply, e
-	}
+		return err
+	})
 	return reply, err
 }
 
@@ -34,9 +34,11 @@ func (st *state) lookUpName(r overlay.ResolveRequest) ([]netip.Addr, error) {
 	if err != nil {
 		return nil, err
 	}
-	network := client.Zones()[0].Name
+
+	networkName := client.Zones()[0].Name
 	short, _ := naming.TrimDomain(strings.TrimSuffix(strings.ToLower(r.Name), "."))
 	ips, known := client.Addrs(short)
+
 	switch {
 	case len(ips) > 0:
 		slices.SortFunc(ips, netip.Addr.Compare)
@@ -44,35 +46,36 @@ func (st *state) lookUpName(r overlay.ResolveRequest) ([]netip.Addr, error) {
 	case known:
 		return nil, overlay.Errorf(overlay.Unavailable,
 			"%s has no address in network %s: no workload of that name is active; check `heddle node ls` and `heddle endpoint ls`",
-			r.Name, network)
+			r.Name, networkName)
 	case client.Partial():
 		return nil, overlay.Errorf(overlay.Unavailable,
 			"%s is not yet known in network %s: this node has not heard from the other participants since it started; try again",
-			r.Name, network)
+			r.Name, networkName)
 	}
 	return nil, overlay.Errorf(overlay.NotFound,
 		"name %s not found in network %s; list the workloads with `heddle endpoint ls --filter network=%s`",
-		r.Name, network, network)
+		r.Name, networkName, networkName)
 }
 
 // dnsClientIn returns a DNS client's view of the network with the given name, ID or ID prefix. The
 // node must participate in the network or be a manager.
 func (st *state) dnsClientIn(ref string) (*zone.Client, error) {
-	known := map[overlay.NetworkID]*network{}
+	candidates := map[overlay.NetworkID]*network{}
 	for id, n := range st.networks {
-		if _, leased := n.leases[st.Self]; leased {
-			known[id] = n
+		if n.isParticipant(st.Self) {
+			candidates[id] = n
 		}
 	}
-	f := st.Cluster.State()
-	if f.Nodes[st.Self].Role == overlay.Manager { // a manager observes all networks
-		for id, def := range f.Networks.All() {
-			if known[id] == nil {
-				known[id] = &network{def: def, synced: true}
+	cluster := st.Cluster.State()
+	if cluster.Nodes[st.Self].Role == overlay.Manager { // a manager observes all networks
+		for id, def := range cluster.Networks.All() {
+			if candidates[id] == nil {
+				candidates[id] = &network{def: def, synced: true}
 			}
 		}
 	}
-	n, err := findAmong(st.Cluster.State(), ref, slices.Collect(maps.Values(known)))
+
+	n, err := findAmong(st.Cluster.State(), ref, slices.Collect(maps.Values(candidates)))
 	if overlay.KindOf(err) == overlay.NotFound {
 		return nil, overlay.Errorf(overlay.NotFound,
 			"cannot resolve names in network %s: it has had no workload on this node; run the command on a node that has one, or on a manager",
@@ -81,15 +84,21 @@ func (st *state) dnsClientIn(ref string) (*zone.Client, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	id := n.def.ID
 	if client := st.planner.table.HostClient(id); client != nil {
 		return client, nil
 	}
+
+	// The network is not set up on this node, so build a table for this query.
 	claims := st.remoteClaims(n)
-	in := st.nameInput()
-	in.Networks = []zone.Network{{
-		Network: n.def, Claims: claims,
-		Services: st.findBackends(n, st.endpoints.in(n.def.ID), claims), Partial: !n.synced,
+	input := st.nameInput()
+	input.Networks = []zone.Network{{
+		Network:  n.def,
+		Claims:   claims,
+		Services: st.findBackends(n, st.endpoints.in(id), claims),
+		Partial:  !n.synced,
 	}}
-	return (*zone.Table)(nil).Next(in).HostClient(id), nil
+	var empty *zone.Table
+	return empty.Next(input).HostClient(id), nil
 }

@@ -15,21 +15,29 @@ func (a *Agent) RoutedEndpoints(ctx context.Context, id overlay.EndpointID) (all
 	_ = a.do(ctx, func(st *state) {
 		only := st.endpoints[id]
 		for _, e := range st.endpoints {
-			if e.state != overlay.EndpointReady || id != "" && (only == nil || e.Namespace != only.Namespace) {
+			selected := id == "" || only != nil && e.Namespace == only.Namespace
+			if !selected || e.state != overlay.EndpointReady {
 				continue
 			}
-			p := e.planned()
-			if p.Host || p.IsDevice() || p.Namespace.IsVM() || p.HandoverName != "" {
+			planned := e.planned()
+			if planned.Host || planned.IsDevice() || planned.Namespace.IsVM() || planned.HandoverName != "" {
 				continue
 			}
+
 			all = append(all, bypass.Endpoint{
-				Workload: e.Workload, Network: st.network(e.Network).def, NS: p.Namespace, IPs: p.IPs, Tags: e.Tags,
-				Limited: p.Bandwidth.Out.Rate != 0, EngineRoutes: p.EngineRoutes,
+				Workload:     e.Workload,
+				Network:      st.network(e.Network).def,
+				NS:           planned.Namespace,
+				IPs:          planned.IPs,
+				Tags:         e.Tags,
+				Limited:      planned.Bandwidth.Out.Rate != 0,
+				EngineRoutes: planned.EngineRoutes,
 			})
 		}
 	})
-	slices.SortFunc(all, func(a, b bypass.Endpoint) int {
-		return strings.Compare(a.Workload+" "+a.Network.Name, b.Workload+" "+b.Network.Name)
+
+	slices.SortFunc(all, func(x, y bypass.Endpoint) int {
+		return strings.Compare(x.Workload+" "+x.Network.Name, y.Workload+" "+y.Network.Name)
 	})
 	return all
 }

@@ -16,9 +16,10 @@ func (a *Agent) ServiceProblems(ctx context.Context) (lines []string) {
 		for _, n := range st.networks {
 			// Backends are tracked only while the network is set up on this node.
 			if st.endpoints.anyReadyIn(n.def.ID) && !n.isUnsettled() {
-				lines = append(lines, withoutBackends(n.def.Name, n.services.current)...)
+				lines = append(lines, noBackendWarnings(n.def.Name, n.services.current)...)
 			}
 		}
+
 		for _, e := range st.endpoints {
 			n := st.network(e.Network)
 			if e.state == overlay.EndpointReady && e.namesUnknownService(n) {
@@ -28,14 +29,15 @@ func (a *Agent) ServiceProblems(ctx context.Context) (lines []string) {
 			}
 		}
 	})
+
 	slices.Sort(lines)
 	return lines
 }
 
 // namesUnknownService reports whether the endpoint names a service that its network does not have.
 func (e *endpoint) namesUnknownService(n *network) bool {
-	return e.Service != "" && !slices.ContainsFunc(n.services.current,
-		func(s *services.Service) bool { return s.Name == e.Service })
+	hasName := func(s *services.Service) bool { return s.Name == e.Service }
+	return e.Service != "" && !slices.ContainsFunc(n.services.current, hasName)
 }
 
 // anyReadyIn reports whether a ready endpoint is in the network.
@@ -48,8 +50,8 @@ func (all endpoints) anyReadyIn(id overlay.NetworkID) bool {
 	return false
 }
 
-// withoutBackends returns a line for each service that has no active backend.
-func withoutBackends(network string, all []*services.Service) (lines []string) {
+// noBackendWarnings returns a line for each service that has no active backend.
+func noBackendWarnings(network string, all []*services.Service) (lines []string) {
 	for _, s := range all {
 		if !slices.ContainsFunc(s.Backends, func(b services.Backend) bool { return b.Active }) {
 			lines = append(lines, fmt.Sprintf(

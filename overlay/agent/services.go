@@ -15,26 +15,26 @@ import (
 // serviceState tracks the services of one network. Backends are recomputed incrementally for every
 // plan.
 type serviceState struct {
-	input      services.Input
-	source     *overlay.ClusterState // the cluster state that input was built from
-	finder     services.Finder
-	current    []*services.Service // the finder's latest result
-	vipSet     plan.VIPSet
-	affine     plan.AffinityVIPs
-	nextReplan time.Time // when the next replan for a slow start is due
+	input        services.Input
+	source       *overlay.ClusterState // the cluster state that input was built from
+	finder       services.Finder
+	current      []*services.Service // the finder's latest result
+	vipSet       plan.VIPSet
+	affinityVIPs plan.AffinityVIPs
+	nextReplan   time.Time // when the next replan for a slow start is due
 }
 
 // update loads the network's services from the cluster state.
-func (s *serviceState) update(f *overlay.ClusterState, id overlay.NetworkID) {
-	if s.source == f {
+func (s *serviceState) update(cluster *overlay.ClusterState, id overlay.NetworkID) {
+	if s.source == cluster {
 		return
 	}
-	s.source = f
-	all := servicesOf(f, id, nil)
+	s.source = cluster
+
+	all := servicesOf(cluster, id, nil)
 	slices.SortFunc(all, func(x, y overlay.Service) int { return cmp.Compare(x.ID, y.ID) })
-	if !slices.EqualFunc(all, s.input.Services, func(x, y overlay.Service) bool {
-		return x.ID == y.ID && x.Updated == y.Updated
-	}) {
+	sameVersion := func(x, y overlay.Service) bool { return x.ID == y.ID && x.Updated == y.Updated }
+	if !slices.EqualFunc(all, s.input.Services, sameVersion) {
 		s.input = services.Input{Services: all, Index: services.NewIndex(all)}
 	}
 }
@@ -54,9 +54,11 @@ func (s *serviceState) selecting(r *overlay.Record) (matches []overlay.Service) 
 func (s *serviceState) next(
 	records []*overlay.Record, suspended map[overlay.NodeID]time.Time,
 ) []*services.Service {
-	in := s.input
-	in.Records, in.Nodes, in.Suspended = records, s.source.Nodes, suspended
-	s.current = s.finder.Next(in)
+	input := s.input
+	input.Records = records
+	input.Nodes = s.source.Nodes
+	input.Suspended = suspended
+	s.current = s.finder.Next(input)
 	return s.current
 }
 
@@ -71,10 +73,12 @@ func (s *serviceState) vips(found []*services.Service, unknown datapath.Unknown)
 func (st *state) findBackends(
 	n *network, local []*endpoint, claims []*overlay.Claim,
 ) []*services.Service {
-	if n.services.update(st.Cluster.State(), n.def.ID); len(n.services.input.Services) == 0 {
+	n.services.update(st.Cluster.State(), n.def.ID)
+	if len(n.services.input.Services) == 0 {
 		n.services.current = nil
 		return nil
 	}
+
 	records := make([]*overlay.Record, 0, len(claims)+len(local))
 	for _, c := range claims {
 		if c.Record.Owner != st.Self {
@@ -86,35 +90,51 @@ func (st *state) findBackends(
 			records = append(records, e.backendRecord(st.Self))
 		}
 	}
-	in := &n.services.input
-	if in.Self, in.Now = st.Self, time.Now(); n.isUnsettled() {
-		in.Now = time.Time{}
+
+	input := &n.services.input
+	input.Self = st.Self
+	input.Now = time.Now()
+	if n.isUnsettled() {
+		input.Now = time.Time{}
 	}
+
 	found := n.services.next(records, st.Peers.Suspended())
-	n.services.awaitSlowStart(st)
+	n.services.scheduleSlowStart(st)
 	return found
 }
 
 // backendRecord returns the part of the endpoint's record on which its role as a backend depends.
 // The result is immutable, and is reused while it is up to date.
 func (e *endpoint) backendRecord(self overlay.NodeID) *overlay.Record {
-	if r := e.asBackend; r == nil || r.Workload != e.Workload || r.Service != e.Service ||
-		r.Health != e.Health || r.Since != e.HealthSince || !slices.Equal(r.IPs, e.IPs) ||
-		!maps.Equal(r.Labels, e.Labels) {
-		e.asBackend = &overlay.Record{
-			Network: e.Network, Owner: self, Endpoint: e.ID, Workload: e.Workload, Service: e.Service,
-			Health: e.Health, Since: e.HealthSince, IPs: e.IPs, Labels: e.Labels,
-		}
+	cached := e.asBackend
+	upToDate := cached != nil && cached.Workload == e.Workload && cached.Service == e.Service &&
+		cached.Health == e.Health && cached.Since == e.HealthSince &&
+		slices.Equal(cached.IPs, e.IPs) && maps.Equal(cached.Labels, e.Labels)
+	if upToDate {
+		return cached
+	}
+
+	e.asBackend = &overlay.Record{
+		Network:  e.Network,
+		Owner:    self,
+		Endpoint: e.ID,
+		Workload: e.Workload,
+		Service:  e.Service,
+		Health:   e.Health,
+		Since:    e.HealthSince,
+		IPs:      e.IPs,
+		Labels:   e.Labels,
 	}
 	return e.asBackend
 }
 
-// awaitSlowStart schedules a replan for when a backend's weight next increases.
-func (s *serviceState) awaitSlowStart(st *state) {
+// scheduleSlowStart schedules a replan for when a backend's weight next increases.
+func (s *serviceState) scheduleSlowStart(st *state) {
 	due := s.finder.Due()
 	if due.IsZero() || due.Equal(s.nextReplan) {
 		return
 	}
+
 	s.nextReplan = due
 	st.spawn(func(a *Agent) {
 		sleep(a.runCtx, time.Until(due))
@@ -124,12 +144,13 @@ func (s *serviceState) awaitSlowStart(st *state) {
 
 // servicesOf returns the services of a network, sorted by name. If e is not nil, it returns only
 // those that select e.
-func servicesOf(f *overlay.ClusterState, id overlay.NetworkID, e *endpoint) (matches []overlay.Service) {
+func servicesOf(cluster *overlay.ClusterState, id overlay.NetworkID, e *endpoint) (matches []overlay.Service) {
 	var r overlay.Record
 	if e != nil {
 		r = e.record()
 	}
-	for _, s := range f.Services.All() {
+
+	for _, s := range cluster.Services.All() {
 		if s.Network == id && (e == nil || s.Selects(&r)) {
 			matches = append(matches, s)
 		}
@@ -140,14 +161,16 @@ func servicesOf(f *overlay.ClusterState, id overlay.NetworkID, e *endpoint) (mat
 
 // isExposed reports whether the endpoint is reachable through a service, a published port or a
 // proxy's routes, in addition to its own name.
-func (e *endpoint) isExposed(f *overlay.ClusterState) bool {
-	return len(e.Publish) > 0 || e.Service != "" || e.Labels["traefik.enable"] == "true" ||
-		len(e.Labels) > 0 && len(servicesOf(f, e.Network, e)) > 0
+func (e *endpoint) isExposed(cluster *overlay.ClusterState) bool {
+	if len(e.Publish) > 0 || e.Service != "" || e.Labels["traefik.enable"] == "true" {
+		return true
+	}
+	return len(e.Labels) > 0 && len(servicesOf(cluster, e.Network, e)) > 0
 }
 
 // hasClients reports whether the endpoint may have inbound connections to drain. Without published
 // ports, that requires another endpoint or participant in its network.
-func (all endpoints) hasClients(e *endpoint, n *network, f *overlay.ClusterState) bool {
+func (all endpoints) hasClients(e *endpoint, n *network, cluster *overlay.ClusterState) bool {
 	alone := len(n.leases) <= 1 && all.isOnlyEndpoint(e)
-	return len(e.Publish) > 0 || !alone && e.isExposed(f)
+	return len(e.Publish) > 0 || !alone && e.isExposed(cluster)
 }

@@ -49,6 +49,7 @@ type Row struct {
 	MAC       overlay.MAC        `json:"mac"`
 	IPs       []netip.Addr       `json:"ips"`
 	Namespace datapath.NS        `json:"namespace"`
+
 	// ManagedNS is the name under /run/netns of a namespace that heddle creates and removes.
 	ManagedNS string `json:"make,omitempty"`
 	IfName    string `json:"ifname"`
@@ -58,22 +59,24 @@ type Row struct {
 	HostIfName string `json:"handed,omitempty"`
 	// AddressesNotKept is set if the container engine requests addresses again at each start, so
 	// that none are kept for the workload's name.
-	AddressesNotKept bool              `json:"guest,omitempty"`
-	Aliases          []string          `json:"aliases,omitempty"`
-	Service          string            `json:"service,omitempty"`
-	Labels           map[string]string `json:"labels,omitempty"`
-	Tags             []string          `json:"tags,omitempty"`    // sorted
-	Publish          []overlay.Publish `json:"publish,omitempty"` // with the allocated host ports
-	Allow            overlay.Allowance `json:"allow,omitzero"`
-	SharedIPs        []overlay.Taken   `json:"taken,omitempty"`
-	PID              int               `json:"pid,omitempty"` // the process whose exit detaches it
-	PIDStartTime     uint64            `json:"started,omitempty"`
-	Host             bool              `json:"host,omitempty"` // Namespace is the host's
-	// Priority is the priority of the default route through this endpoint.
-	Priority int    `json:"gwPriority,omitempty"`
-	BootID   string `json:"boot,omitempty"` // boot ID at the time of the latest attach
+	AddressesNotKept bool `json:"guest,omitempty"`
+
+	Aliases   []string          `json:"aliases,omitempty"`
+	Service   string            `json:"service,omitempty"`
+	Labels    map[string]string `json:"labels,omitempty"`
+	Tags      []string          `json:"tags,omitempty"`    // sorted
+	Publish   []overlay.Publish `json:"publish,omitempty"` // with the allocated host ports
+	Allow     overlay.Allowance `json:"allow,omitzero"`
+	SharedIPs []overlay.Taken   `json:"taken,omitempty"`
+
+	PID          int    `json:"pid,omitempty"` // the process whose exit detaches it
+	PIDStartTime uint64 `json:"started,omitempty"`
+	Host         bool   `json:"host,omitempty"`       // Namespace is the host's
+	Priority     int    `json:"gwPriority,omitempty"` // of the default route through this endpoint
+	BootID       string `json:"boot,omitempty"`       // boot ID at the time of the latest attach
 	// LostAt is when Namespace was found to be gone, in Unix seconds, or 0.
-	LostAt      int64          `json:"lost,omitempty"`
+	LostAt int64 `json:"lost,omitempty"`
+
 	Check       overlay.Health `json:"check,omitzero"`   // in addition to the checks of its services
 	Health      string         `json:"health,omitempty"` // as last published
 	HealthSince int64          `json:"since,omitempty"`  // when Health changed, in Unix seconds

@@ -23,6 +23,7 @@ func (l *loop) detectDeadEndpoints(ctx context.Context, r overlay.AttachRequest)
 	if len(requestedAddrs(r)) > 0 || !r.MAC.IsZero() || len(r.Publish) > 0 {
 		workload = ""
 	}
+
 	for {
 		// A workload that ends fails its health check, so its record may be changing right now.
 		_, busy := l.checkNamespaces(ctx, workload)
@@ -35,35 +36,34 @@ func (l *loop) detectDeadEndpoints(ctx context.Context, r overlay.AttachRequest)
 // awaitDeadEndpoints waits until the loss of dead endpoints is on disk, because their addresses
 // cannot be reassigned before that. Runtimes start containers right after the daemon has started.
 func (l *loop) awaitDeadEndpoints(ctx context.Context, id overlay.NetworkID) error {
-	for {
-		var busy chan struct{}
-		if err := l.do(ctx, func(st *state) {
-			for _, e := range st.endpoints {
-				// An endpoint that was draining holds its name and ports in every network.
-				if e.changing != nil && (e.Network == id && e.state == overlay.EndpointLost ||
-					e.drain != nil && e.diedInReboot(st.Boot)) {
-					busy = e.changing
-				}
+	return l.retryWhileBusy(ctx, "the removal of a dead endpoint", func(st *state) (chan struct{}, error) {
+		for _, e := range st.endpoints {
+			lostHere := e.Network == id && e.isLost()
+			// An endpoint that was draining holds its name and ports in every network.
+			diedDraining := e.drain != nil && e.diedInReboot(st.Boot)
+			if e.changing != nil && (lostHere || diedDraining) {
+				return e.changing, nil
 			}
-		}); err != nil || busy == nil {
-			return err
 		}
-		if err := await(ctx, busy, "the removal of a dead endpoint"); err != nil {
-			return err
-		}
-	}
+		return nil, nil
+	})
 }
 
 // reclaimRequested drops the lost endpoints that hold one of the requested addresses, in the
 // network or on its segment. It keeps the endpoint that has the requester's name and network.
 func (st *state) reclaimRequested(n *network, workload string, addrs []netip.Addr) {
+	if len(addrs) == 0 {
+		return
+	}
+
 	requested := func(ip netip.Addr) bool { return slices.Contains(addrs, ip) }
-	for id, o := range st.networks {
-		if len(addrs) == 0 || o != n && !onSameSegment(n.def, o.def) {
+	for id, other := range st.networks {
+		if other != n && !onSameSegment(n.def, other.def) {
 			continue
 		}
 		for _, e := range st.endpoints.lost(id) {
-			if (o != n || e.Workload != workload) && slices.ContainsFunc(e.IPs, requested) {
+			isRequester := other == n && e.Workload == workload
+			if !isRequester && slices.ContainsFunc(e.IPs, requested) {
 				st.dropLost(e)
 			}
 		}
@@ -72,14 +72,13 @@ func (st *state) reclaimRequested(n *network, workload string, addrs []netip.Add
 
 // onSameSegment reports whether two networks share a parent interface, and so its addresses.
 func onSameSegment(a, b overlay.Network) bool {
-	return a.IsOnHostSegment() && b.IsOnHostSegment() && a.Parent() != "" &&
-		a.Parent() == b.Parent()
+	return a.IsOnHostSegment() && b.IsOnHostSegment() && a.Parent() != "" && a.Parent() == b.Parent()
 }
 
 // isMACInUse reports whether a live endpoint of the network, on any node, has the MAC address.
 func (st *state) isMACInUse(n *network, r overlay.AttachRequest, mac overlay.MAC) bool {
 	for _, e := range st.endpoints {
-		if e.Network == n.def.ID && e.MAC == mac && e.state != overlay.EndpointLost {
+		if e.Network == n.def.ID && e.MAC == mac && !e.isLost() {
 			return true
 		}
 	}

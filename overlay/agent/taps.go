@@ -9,19 +9,20 @@ import (
 // AwaitTaps waits until the taps of this node's virtual machines exist.
 func (a *Agent) AwaitTaps(ctx context.Context) error {
 	var gen uint64
-	var vms []datapath.Owner
+	var owners []datapath.Owner
 	err := a.do(ctx, func(st *state) {
 		for _, e := range st.endpoints {
 			if e.Namespace.IsVM() {
-				vms = append(vms, datapath.Owner(e.ID))
+				owners = append(owners, datapath.Owner(e.ID))
 			}
 		}
-		if len(vms) > 0 {
+		if len(owners) > 0 {
 			gen = st.replan()
 		}
 	})
-	if err != nil || len(vms) == 0 {
+	if err != nil || len(owners) == 0 {
 		return err
 	}
-	return a.Datapath.Wait(ctx, gen, vms...)
+
+	return a.Datapath.Wait(ctx, gen, owners...)
 }

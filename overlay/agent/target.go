@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
@@ -18,7 +17,7 @@ import (
 type target struct {
 	admission.Location
 	links        []string        // interfaces in its namespace
-	session      int             // the process whose exit detaches it, or 0
+	sessionPID   int             // the process whose exit detaches it, or 0
 	sessionStart uint64          // start time of that process
 	listening    []datapath.Port // the host's listening ports, if ports are to be published
 	routes       []netip.Prefix  // the host's routes, if the host itself is to be attached
@@ -27,12 +26,12 @@ type target struct {
 // findTarget locates and inspects the request's workload, outside the loop. A workload has one
 // location, so an attach to an additional network reuses it.
 func (a *Agent) findTarget(ctx context.Context, r overlay.AttachRequest) (t target, err error) {
-	explicit := r.Host || r.PID != 0 || r.Netns != "" || r.Sandbox != "" || r.Tap.Name != ""
 	a.detectDeadEndpoints(ctx, r)
 	var current *target
-	if err := a.do(ctx, func(st *state) { current = st.endpoints.target(r.Name) }); err != nil {
+	if err := a.do(ctx, func(st *state) { current = st.endpoints.targetOf(r.Name) }); err != nil {
 		return t, err
 	}
+
 	switch {
 	case r.IsDevice(): // checkDevice rejects a name that is in use
 		t.NS = plan.DeviceNS(r.Name)
@@ -44,8 +43,33 @@ func (a *Agent) findTarget(ctx context.Context, r overlay.AttachRequest) (t targ
 		return t, overlay.Errorf(overlay.NotFound,
 			"%s is not attached on this node; attach it with `heddle attach %s --network %s`",
 			r.Name, r.Name, r.Network)
-	case current != nil && !explicit && r.Session == 0:
+	}
+
+	namesLocation := r.Host || r.PID != 0 || r.Netns != "" || r.Sandbox != "" || r.Tap.Name != ""
+	if current != nil && !namesLocation && r.Session == 0 {
 		t = *current
+	} else if t, err = requestedTarget(r); err != nil {
+		return t, err
+	}
+	if err := a.shareNamespace(ctx, &t, r); err != nil {
+		return t, err
+	}
+	if err := a.inspectTarget(&t, r); err != nil {
+		return t, err
+	}
+
+	if current != nil && (current.NS != t.NS || current.Host != t.Host) {
+		return t, overlay.Errorf(overlay.Exists,
+			"%s is already attached in %s; detach it first or use another name",
+			r.Name, current.Location)
+	}
+	return t, nil
+}
+
+// requestedTarget returns the location that a request specifies. The default is a new namespace that
+// has the workload's name.
+func requestedTarget(r overlay.AttachRequest) (t target, err error) {
+	switch {
 	case r.Tap.Name != "":
 		t.NS = datapath.VM(r.Name)
 	case r.Host:
@@ -69,51 +93,56 @@ func (a *Agent) findTarget(ctx context.Context, r overlay.AttachRequest) (t targ
 				t.NS.Path)
 		}
 	}
-	if err := a.shareNamespace(ctx, &t, r); err != nil {
-		return t, err
-	}
-	if err := a.inspectTarget(&t, r); err != nil {
-		return t, err
-	}
-	if current != nil && (current.NS != t.NS || current.Host != t.Host) {
-		return t, overlay.Errorf(overlay.Exists,
-			"%s is already attached in %s; detach it first or use another name",
-			r.Name, current.Location)
-	}
-	return t, err
+	return t, nil
 }
 
 // inspectTarget fills in the details of t that an attach needs.
 func (c *common) inspectTarget(t *target, r overlay.AttachRequest) (err error) {
-	if t.NS.IsVM() { // its tap is on the host
-		if t.links, err = c.Datapath.LinkNames(datapath.NS{}); err != nil {
-			return err
-		}
-	} else if t.ManagedNS == "" && !t.Handover {
-		if !t.Host {
-			if t.NS.Inode, err = c.Datapath.Inode(t.NS.Path); err != nil {
-				return err
-			}
-			if host, err := c.Datapath.Inode(""); err != nil || host == t.NS.Inode {
-				return cmp.Or(err, overlay.Errorf(overlay.Invalid,
-					"%s is the host's network namespace; attach the host with `heddle attach %s --network %s --host`, or specify a workload that has its own namespace",
-					t.NS.Path, r.Name, r.Network))
-			}
-		}
-		if t.links, err = c.Datapath.LinkNames(t.NS); err != nil {
-			return err
-		}
+	switch {
+	case t.NS.IsVM(): // its tap is on the host
+		t.links, err = c.Datapath.LinkNames(datapath.NS{})
+	case t.ManagedNS == "" && !t.Handover:
+		err = c.inspectNamespace(t, r)
 	}
+	if err != nil {
+		return err
+	}
+
 	if r.Session != 0 {
-		t.session = r.Session
-		t.sessionStart, err = c.Processes.Started(r.Session)
+		t.sessionPID = r.Session
+		if t.sessionStart, err = c.Processes.Started(r.Session); err != nil {
+			return err
+		}
 	}
-	if err == nil && len(r.Publish) > 0 && !r.PortsReserved {
-		t.listening, err = c.Datapath.ListeningPorts()
+	if len(r.Publish) > 0 && !r.PortsReserved {
+		if t.listening, err = c.Datapath.ListeningPorts(); err != nil {
+			return err
+		}
 	}
-	if err == nil && r.Host {
+	if r.Host {
 		t.routes, err = c.Datapath.Routes()
 	}
+	return err
+}
+
+// inspectNamespace fills in the inode and the interfaces of a namespace that must exist already.
+func (c *common) inspectNamespace(t *target, r overlay.AttachRequest) (err error) {
+	if !t.Host {
+		if t.NS.Inode, err = c.Datapath.Inode(t.NS.Path); err != nil {
+			return err
+		}
+		hostInode, err := c.Datapath.Inode("")
+		if err != nil {
+			return err
+		}
+		if t.NS.Inode == hostInode {
+			return overlay.Errorf(overlay.Invalid,
+				"%s is the host's network namespace; attach the host with `heddle attach %s --network %s --host`, or specify a workload that has its own namespace",
+				t.NS.Path, r.Name, r.Network)
+		}
+	}
+
+	t.links, err = c.Datapath.LinkNames(t.NS)
 	return err
 }
 

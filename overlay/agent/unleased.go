@@ -12,15 +12,16 @@ import (
 // node then requests the addresses that its workloads use again, and reports those that were leased
 // to another node in the meantime.
 
-// reconcileLease compares the node's lease in f, which may be missing, with the addresses in use,
-// and requests any that it lacks. It returns true if the node must stay in the network.
-func (st *state) reconcileLease(f *overlay.ClusterState, n *network) bool {
+// reconcileLease compares the node's lease in the cluster state, which may be missing, with the
+// addresses in use, and requests any that it lacks. It reports whether the node must stay in the network.
+func (st *state) reconcileLease(cluster *overlay.ClusterState, n *network) bool {
 	id := n.def.ID
-	_, leased := f.Leases[id][st.Self]
+	_, leased := cluster.Leases[id][st.Self]
 	if leased && n.leaseChecked {
 		return true
 	}
-	_, exists := f.Network(id)
+
+	_, exists := cluster.Network(id)
 	if !exists || st.removed || n.def.Scope() == overlay.ScopeNode {
 		return false
 	}
@@ -28,12 +29,15 @@ func (st *state) reconcileLease(f *overlay.ClusterState, n *network) bool {
 		n.leaseChecked = leased
 		return false
 	}
+
 	if !leased {
-		n.leases, n.revision = f.Leases[id], f.Since(n.def)
+		n.leases = cluster.Leases[id]
+		n.revision = cluster.Since(n.def)
 		n.addrs.Update(overlay.Lease{})
 	}
-	missing := st.unleased(n)
-	if n.leaseChecked = len(missing) == 0; !n.leaseChecked && !n.reclaiming {
+	missing := st.unleasedAddrs(n)
+	n.leaseChecked = len(missing) == 0
+	if len(missing) > 0 && !n.reclaiming {
 		n.reclaiming = true
 		st.spawn(func(a *Agent) { a.reclaimAddresses(n, id, missing) })
 	}
@@ -52,14 +56,16 @@ func (a *Agent) reclaimAddresses(n *network, id overlay.NetworkID, missing []net
 				"network", id, "address", ip, "err", err)
 		}
 	}
+
 	_ = a.do(a.runCtx, func(st *state) {
-		n.reclaiming, n.leaseChecked = false, !retry
+		n.reclaiming = false
+		n.leaseChecked = !retry
 		st.replan()
 	})
 }
 
-// unleased returns the addresses that local workloads use but that are not in the node's lease.
-func (st *state) unleased(n *network) (missing []netip.Addr) {
+// unleasedAddrs returns the addresses that local workloads use but that are not in the node's lease.
+func (st *state) unleasedAddrs(n *network) (missing []netip.Addr) {
 	for ip := range st.endpoints.usedAddrs(n.def.ID) {
 		if !n.addrs.Has(ip) {
 			missing = append(missing, ip)
