@@ -1,11 +1,8 @@
 package agent
 
 import (
-	"cmp"
 	"context"
-	"net/netip"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -13,7 +10,6 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/probes"
 	"github.com/heddle-net/heddle/overlay/agent/records"
-	"github.com/heddle-net/heddle/overlay/plan"
 )
 
 // Detach disconnects a workload from a network, or from all networks if none is specified. A
@@ -250,30 +246,6 @@ func (a *Agent) removeUntilDone(ctx context.Context, e *endpoint) {
 	}
 }
 
-// Endpoints returns the local endpoints, sorted by name.
-func (a *Agent) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
-	var list []overlay.Endpoint
-	err := a.do(ctx, func(st *state) {
-		for _, e := range st.endpoints {
-			list = append(list, st.apiEndpoint(e, st.network(e.Network)))
-		}
-	})
-
-	slices.SortFunc(list, func(x, y overlay.Endpoint) int {
-		return strings.Compare(x.Name+"\x00"+x.NetworkName, y.Name+"\x00"+y.NetworkName)
-	})
-	return list, err
-}
-
-// WaitApplied waits until the kernel matches the current desired state.
-func (a *Agent) WaitApplied(ctx context.Context) error {
-	gen, err := a.requestPlan(ctx)
-	if err != nil {
-		return err
-	}
-	return a.Datapath.Wait(ctx, gen)
-}
-
 // DetachAll detaches all local endpoints from cluster networks, without a grace period.
 func (a *Agent) DetachAll(ctx context.Context) error {
 	var all []*endpoint
@@ -290,71 +262,4 @@ func (a *Agent) DetachAll(ctx context.Context) error {
 
 	_, err = a.removeEndpoints(ctx, all, noDrain)
 	return err
-}
-
-// apiEndpoint returns the API representation of an endpoint.
-func (c *common) apiEndpoint(e *endpoint, n *network) overlay.Endpoint {
-	info := overlay.Endpoint{
-		ID:          e.ID,
-		Name:        e.Workload,
-		Node:        c.Self,
-		NodeName:    c.Name,
-		NetworkID:   e.Network,
-		NetworkName: n.def.Name,
-		Driver:      n.def.Driver,
-		Scope:       n.def.Scope(),
-		State:       c.displayState(e),
-		Namespace:   e.Namespace.Path,
-		Health:      e.Health,
-		Container:   e.Container,
-		VM:          e.Namespace.IsVM(),
-		Device:      e.device(),
-	}
-
-	for _, o := range options {
-		if o.show != nil {
-			o.show(&info, &e.Row)
-		}
-	}
-	info.Interface = cmp.Or(e.IfName, e.HostIfName)
-	info.Tags = c.effectiveTags(e, n)
-
-	for _, ip := range e.IPs {
-		subnet, _ := n.def.SubnetOf(ip)
-		prefix := netip.PrefixFrom(ip, subnet.Prefix.Bits())
-		if ip.Is4() {
-			info.IPv4 = prefix
-		} else {
-			info.IPv6 = prefix
-		}
-	}
-	return info
-}
-
-// displayState returns the state shown to users, which is failed if one of a ready endpoint's
-// kernel objects could not be created.
-func (c *common) displayState(e *endpoint) overlay.EndpointState {
-	if e.state == overlay.EndpointReady {
-		for _, owner := range e.owners() {
-			if c.Datapath.Err(owner) != nil {
-				return overlay.EndpointFailed
-			}
-		}
-	}
-	return e.state
-}
-
-// Network returns the definition and MTU of a network that has a local endpoint.
-func (a *Agent) Network(id overlay.NetworkID) (def overlay.Network, mtu int, ok bool) {
-	_ = a.do(context.Background(), func(st *state) {
-		for _, e := range st.endpoints {
-			if e.Network == id {
-				var planned plan.Network
-				planned, ok = st.view().Networks[id]
-				def, mtu = planned.Network, planned.MTU
-				return
-			}
-		}
-	})
-	return def, mtu, ok
 }

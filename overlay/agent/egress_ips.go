@@ -34,9 +34,3 @@ func mayBeGateway(cluster *overlay.ClusterState, id overlay.NetworkID, node over
 		return egress.Network == id && cluster.MayBeGateway(egress, node)
 	})
 }
-
-// forwardsFor reports whether an ingress service or an egress IP needs this node in a network.
-func (st *state) forwardsFor(id overlay.NetworkID) bool {
-	cluster := st.Cluster.State()
-	return hasIngressService(cluster, id) || mayBeGateway(cluster, id, st.Self)
-}

@@ -16,8 +16,7 @@ const (
 	// maxAddressTries limits how many addresses an attach tries when other machines on the segment
 	// already use them.
 	maxAddressTries = 20
-	maxLeaseTries   = 3                // how often an attach requests addresses before it reports a full network
-	maxEnterBackoff = 10 * time.Second // between attempts to enter a network
+	maxLeaseTries   = 3 // how often an attach requests addresses before it reports a full network
 )
 
 // leaseClient requests addresses from the managers and releases idle ones.
@@ -297,52 +296,6 @@ func (st *state) withReclaim(n *network, step func(leases.Used) error) error {
 	}
 }
 
-// enterTransit retries entering a network until it succeeds, or no ingress service or egress IP
-// needs it.
-func (l *leaseClient) enterTransit(
-	ctx context.Context, id overlay.NetworkID, name string, n *network,
-) {
-	backoff := minSyncBackoff
-	warned := false
-	for {
-		grant, err := l.Control.Enter(ctx, id)
-		if err != nil && ctx.Err() == nil && !warned {
-			warned = true
-			l.Log.Warn("failed to enter the network of an ingress service or egress IP; retrying",
-				"network", name, "err", err)
-		}
-
-		done := false
-		stopErr := l.do(ctx, func(st *state) {
-			if st.networks[id] != n { // the network was removed
-				done = true
-				return
-			}
-			if err == nil {
-				st.updateNetwork(grant)
-			}
-
-			def, _ := st.Cluster.State().Network(id)
-			done = err == nil || !st.forwardsFor(id) || !st.isAdmitted(def)
-			if done {
-				n.entering = false
-				st.applyClusterState()
-				st.replan()
-			}
-		})
-		if stopErr != nil || done {
-			return
-		}
-
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(backoff):
-		}
-		backoff = min(2*backoff, maxEnterBackoff)
-	}
-}
-
 // addSegmentAddresses adds to used the addresses that local workloads have in other networks on the
 // same parent interface. Addresses must be unique on a segment, and probing from the parent does
 // not detect its own subinterfaces.
@@ -360,4 +313,38 @@ func (st *state) addSegmentAddresses(n *network, used leases.Used) {
 			used[ip] = e.Workload + " in network " + other.def.Name
 		}
 	}
+}
+
+// refillLease requests more addresses in the background if the lease is low, and repeats as long as
+// the lease grows. If no manager is reachable, maintainLeases retries.
+func (st *state) refillLease(n *network) {
+	if n.refill != nil || n.excluded || !n.addrs.IsLow(n.def, st.endpoints.usedAddrs(n.def.ID)) {
+		return
+	}
+
+	done := make(chan struct{})
+	n.refill = done
+	id := n.def.ID
+	oldSize := n.addrs.Size()
+	warned := n.refillFailed
+
+	st.spawn(func(a *Agent) {
+		grant, err := a.Control.Refill(a.runCtx, id)
+		if err == nil {
+			err = a.do(a.runCtx, func(st *state) { st.updateNetwork(grant) })
+		}
+		failed := err != nil && a.runCtx.Err() == nil && overlay.KindOf(err) != overlay.Exhausted
+		if failed && !warned {
+			a.Log.Warn("failed to refill lease; retrying", "network", id, "err", err)
+		}
+
+		_ = a.do(context.Background(), func(st *state) {
+			n.refill = nil
+			n.refillFailed = overlay.KindOf(err) == overlay.Unavailable
+			if n.addrs.Size() > oldSize {
+				st.refillLease(n)
+			}
+		})
+		close(done)
+	})
 }

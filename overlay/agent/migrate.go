@@ -294,3 +294,13 @@ func (st *state) beginMigrateAway(e *endpoint) {
 		}
 	})
 }
+
+// remoteVM returns another node's record of the named virtual machine, or nil.
+func (st *state) remoteVM(n *network, name string) *overlay.Record {
+	for _, claim := range st.remoteClaims(n) {
+		if r := &claim.Record; r.VM && r.Workload == name && r.Owner != st.Self {
+			return r
+		}
+	}
+	return nil
+}

@@ -2,7 +2,6 @@ package agent
 
 import (
 	"bytes"
-	"context"
 	"maps"
 	"slices"
 	"strings"
@@ -18,17 +17,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
-const (
-	// lingerTime is how long a network's kernel objects outlive its last local endpoint.
-	lingerTime = time.Minute
-
-	syncTimeout    = 2 * time.Second // for fetching the participants' records
-	syncRoundTrips = 12              // round trips added to it: three exchanges in a row
-
-	// The delay before retrying a failed fetch doubles from minSyncBackoff to maxSyncBackoff.
-	minSyncBackoff = 100 * time.Millisecond
-	maxSyncBackoff = time.Second
-)
+// lingerTime is how long a network's kernel objects outlive its last local endpoint.
+const lingerTime = time.Minute
 
 // network is the node's state for a network that it participates in. It is owned by the loop.
 type network struct {
@@ -206,19 +196,6 @@ func (st *state) setParticipants(cluster *overlay.ClusterState) {
 	st.Peers.SetParticipants(participants, managers)
 }
 
-// Leases returns the networks in which this node has a lease. They can be newer than the cluster
-// state, because the response to a grant may arrive first.
-func (a *Agent) Leases() (all []NetworkLeases) {
-	_ = a.do(context.Background(), func(st *state) {
-		for _, n := range st.networks {
-			if n.isParticipant(st.Self) {
-				all = append(all, n.networkLeases())
-			}
-		}
-	})
-	return all
-}
-
 // forgetNetwork drops a removed network and its remaining endpoints.
 func (st *state) forgetNetwork(id overlay.NetworkID) {
 	for _, e := range st.endpoints {
@@ -238,63 +215,6 @@ func (st *state) forgetNetwork(id overlay.NetworkID) {
 	})
 }
 
-// fetchRecords fetches the other participants' records unless the node has them, retrying until it
-// succeeds. Meanwhile, unknown remote entries are left in the kernel.
-func (st *state) fetchRecords(id overlay.NetworkID) {
-	n := st.networks[id]
-	if n.synced || n.syncing || time.Now().Before(n.nextSync) {
-		return
-	}
-
-	answered := make(chan struct{})
-	n.syncing = true
-	n.syncDone = make(chan struct{})
-	n.syncAnswered = answered
-	lease := n.leases[st.Self]
-
-	st.spawn(func(a *Agent) {
-		ctx, cancel := context.WithTimeout(a.runCtx, syncTimeout+syncRoundTrips*a.Peers.RoundTrip())
-		defer cancel()
-		err := a.Peers.Sync(ctx, id, lease)
-		close(answered)
-
-		_ = a.do(context.Background(), func(st *state) {
-			n.syncing = false
-			n.synced = err == nil
-			st.noteSyncAttempt(n)
-			close(n.syncDone)
-			if err != nil {
-				st.fetchRecordsLater(id, n, err)
-			}
-			st.replan()
-		})
-	})
-}
-
-// fetchRecordsLater schedules a retry of a failed fetch.
-func (st *state) fetchRecordsLater(id overlay.NetworkID, n *network, err error) {
-	if n.syncBackoff == 0 {
-		st.Log.Warn("failed to fetch remote endpoints; retrying", "network", id, "err", err)
-	}
-	n.syncBackoff = min(max(2*n.syncBackoff, minSyncBackoff), maxSyncBackoff)
-	n.nextSync = time.Now().Add(n.syncBackoff)
-
-	timer := time.NewTimer(n.syncBackoff)
-	st.spawn(func(a *Agent) {
-		defer timer.Stop()
-		select {
-		case <-timer.C:
-		case <-a.runCtx.Done():
-			return
-		}
-		_ = a.do(a.runCtx, func(st *state) {
-			if st.networks[id] == n { // unless it has been removed
-				st.fetchRecords(id)
-			}
-		})
-	})
-}
-
 // findNetwork finds a network by name, ID or prefix among those in which this node has a lease.
 func (st *state) findNetwork(ref string) *network {
 	var leased []*network
@@ -309,40 +229,6 @@ func (st *state) findNetwork(ref string) *network {
 		return nil
 	}
 	return n
-}
-
-// refillLease requests more addresses in the background if the lease is low, and repeats as long as
-// the lease grows. If no manager is reachable, maintainLeases retries.
-func (st *state) refillLease(n *network) {
-	if n.refill != nil || n.excluded || !n.addrs.IsLow(n.def, st.endpoints.usedAddrs(n.def.ID)) {
-		return
-	}
-
-	done := make(chan struct{})
-	n.refill = done
-	id := n.def.ID
-	oldSize := n.addrs.Size()
-	warned := n.refillFailed
-
-	st.spawn(func(a *Agent) {
-		grant, err := a.Control.Refill(a.runCtx, id)
-		if err == nil {
-			err = a.do(a.runCtx, func(st *state) { st.updateNetwork(grant) })
-		}
-		failed := err != nil && a.runCtx.Err() == nil && overlay.KindOf(err) != overlay.Exhausted
-		if failed && !warned {
-			a.Log.Warn("failed to refill lease; retrying", "network", id, "err", err)
-		}
-
-		_ = a.do(context.Background(), func(st *state) {
-			n.refill = nil
-			n.refillFailed = overlay.KindOf(err) == overlay.Unavailable
-			if n.addrs.Size() > oldSize {
-				st.refillLease(n)
-			}
-		})
-		close(done)
-	})
 }
 
 // adoptLocalNetworks loads the node-local networks. A node gets a new identity when it leaves a

@@ -180,15 +180,6 @@ func (st *state) planNetwork(
 	return planned
 }
 
-// remoteClaims returns the claims that count under the network's policy, or nil if the network does
-// not span nodes. They may be incomplete, so use remoteEndpoints to decide what to remove.
-func (st *state) remoteClaims(n *network) []*overlay.Claim {
-	if !n.def.SpansNodes() || !st.isAdmitted(n.def) {
-		return nil
-	}
-	return n.claims.Apply(n.def.Policy, st.Cluster.State().Nodes, st.Peers.Claims(n.def.ID))
-}
-
 // withOwners adds the owners of claims to the participants, because a claim and its lease may
 // arrive before the cluster state that lists the lease.
 func withOwners(participants []overlay.NodeID, claims []*overlay.Claim) []overlay.NodeID {
@@ -207,22 +198,39 @@ func withOwners(participants []overlay.NodeID, claims []*overlay.Claim) []overla
 	return slices.Sorted(maps.Keys(nodes))
 }
 
-// Conflicts returns a line for each node that claims MAC addresses (per network) or WireGuard keys
-// already in use, for each local address that is no longer in this node's lease, and for each
-// workload that a policy no longer allows on this node.
-func (a *Agent) Conflicts(ctx context.Context) (lines []string) {
-	_ = a.do(ctx, func(st *state) {
-		lines = slices.Concat(st.planner.conflicts.Lines(), st.unleasedWarnings(), st.accessWarnings())
-	})
-	return lines
+// WaitApplied waits until the kernel matches the current desired state.
+func (a *Agent) WaitApplied(ctx context.Context) error {
+	gen, err := a.requestPlan(ctx)
+	if err != nil {
+		return err
+	}
+	return a.Datapath.Wait(ctx, gen)
 }
 
-// remoteVM returns another node's record of the named virtual machine, or nil.
-func (st *state) remoteVM(n *network, name string) *overlay.Record {
-	for _, claim := range st.remoteClaims(n) {
-		if r := &claim.Record; r.VM && r.Workload == name && r.Owner != st.Self {
-			return r
+// ConfirmNodeRemoved returns nil once the kernel has no entries that point to a removed node. It
+// fails while the node has not fetched a network's records, because stale entries are kept until
+// then.
+func (a *Agent) ConfirmNodeRemoved(ctx context.Context, node overlay.NodeID) error {
+	var gen uint64
+	err := a.try(ctx, func(st *state) error {
+		if _, removed := st.Cluster.State().Removals[node]; !removed {
+			return overlay.Errorf(overlay.Unavailable,
+				"this node has not yet received the removal of node %s", node.Short())
 		}
+
+		view := st.view()
+		gen = st.replan()
+		for _, n := range view.Networks {
+			if n.Partial {
+				return overlay.Errorf(overlay.Unavailable,
+					"this node has not yet fetched the remote endpoints of network %s", n.Name)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
 	}
-	return nil
+
+	return a.Datapath.Wait(ctx, gen)
 }

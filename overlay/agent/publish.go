@@ -53,73 +53,6 @@ func (st *state) portHolders() (holders []ports.Holder) {
 	return holders
 }
 
-// carriesIngress reports whether the network's ingress services, if any, need it on this node.
-func (n *network) carriesIngress(self overlay.NodeID) bool {
-	return n.isParticipant(self) && !n.def.Internal && !n.excluded
-}
-
-// ingressNetworks returns the networks in which a service has an ingress port.
-func ingressNetworks(cluster *overlay.ClusterState) map[overlay.NetworkID]bool {
-	all := map[overlay.NetworkID]bool{}
-	for _, s := range cluster.Services.All() {
-		if s.Ingress() {
-			all[s.Network] = true
-		}
-	}
-	return all
-}
-
-// enterTransitNetworks makes the node a participant of every network whose traffic it has to
-// forward: those with an ingress service, and those with an egress IP that it may be the gateway of.
-func (st *state) enterTransitNetworks() {
-	cluster := st.Cluster.State()
-	for _, service := range cluster.Services.All() {
-		if !service.Ingress() {
-			continue
-		}
-		if def, ok := cluster.Networks.Get(service.Network); ok {
-			st.enterTransitNetwork(cluster, def)
-		}
-	}
-
-	for _, egress := range cluster.EgressIPs {
-		if !cluster.MayBeGateway(egress, st.Self) {
-			continue
-		}
-		if def, ok := cluster.Network(egress.Network); ok {
-			st.enterTransitNetwork(cluster, def)
-		}
-	}
-}
-
-// enterTransitNetwork requests a lease in the background, unless the node has one or may not have one.
-func (st *state) enterTransitNetwork(cluster *overlay.ClusterState, def overlay.Network) {
-	if def.Internal || st.removed || !st.isAdmitted(def) {
-		return
-	}
-	plainVXLAN := def.Driver == overlay.DriverOverlay && !def.Encrypted
-	if plainVXLAN && cluster.Nodes[st.Self].NATed() { // the managers would refuse
-		return
-	}
-
-	n := st.network(def.ID)
-	if n.isParticipant(st.Self) || n.entering {
-		return
-	}
-	n.entering = true
-	st.spawn(func(a *Agent) { a.leases.enterTransit(a.runCtx, def.ID, def.Name, n) })
-}
-
-// hasIngressService reports whether a service in the network has an ingress port.
-func hasIngressService(cluster *overlay.ClusterState, id overlay.NetworkID) bool {
-	for _, s := range cluster.Services.All() {
-		if s.Network == id && s.Ingress() {
-			return true
-		}
-	}
-	return false
-}
-
 // Publish replaces an endpoint's published ports.
 func (a *Agent) Publish(
 	ctx context.Context, id overlay.EndpointID, requested []overlay.Publish,
@@ -186,4 +119,18 @@ func (st *state) replacePorts(e *endpoint, n *network, requested []overlay.Publi
 		st.Log.Warn(ports.UnreachableWarning(n.def, p), "workload", e.Workload)
 	}
 	return nil
+}
+
+// choosePorts allocates the ports that a request publishes, preferring previous.
+func (st *state) choosePorts(
+	n *network, r overlay.AttachRequest, previous []overlay.Publish, t target,
+) ([]overlay.Publish, error) {
+	if len(r.Publish) == 0 {
+		return nil, nil
+	}
+	requested := st.portRequest(n, r, previous, t.listening)
+	if err := requested.CheckReachable(); err != nil {
+		return nil, err
+	}
+	return requested.Choose()
 }

@@ -112,20 +112,6 @@ func (st *state) redefine(e *endpoint, n *network, r overlay.AttachRequest, t ta
 	return nil
 }
 
-// choosePorts allocates the ports that a request publishes, preferring previous.
-func (st *state) choosePorts(
-	n *network, r overlay.AttachRequest, previous []overlay.Publish, t target,
-) ([]overlay.Publish, error) {
-	if len(r.Publish) == 0 {
-		return nil, nil
-	}
-	requested := st.portRequest(n, r, previous, t.listening)
-	if err := requested.CheckReachable(); err != nil {
-		return nil, err
-	}
-	return requested.Choose()
-}
-
 // reattachWarnings describes what a workload that had ended has dropped and inherited from its
 // earlier endpoint. It also logs the former, because container runtimes show no warnings.
 func (st *state) reattachWarnings(n *network, r *overlay.AttachRequest, before, after *Row) []string {

@@ -75,31 +75,3 @@ func (st *state) maintainNetworks() (ids []overlay.NetworkID) {
 	}
 	return ids
 }
-
-// ConfirmNodeRemoved returns nil once the kernel has no entries that point to a removed node. It
-// fails while the node has not fetched a network's records, because stale entries are kept until
-// then.
-func (a *Agent) ConfirmNodeRemoved(ctx context.Context, node overlay.NodeID) error {
-	var gen uint64
-	err := a.try(ctx, func(st *state) error {
-		if _, removed := st.Cluster.State().Removals[node]; !removed {
-			return overlay.Errorf(overlay.Unavailable,
-				"this node has not yet received the removal of node %s", node.Short())
-		}
-
-		view := st.view()
-		gen = st.replan()
-		for _, n := range view.Networks {
-			if n.Partial {
-				return overlay.Errorf(overlay.Unavailable,
-					"this node has not yet fetched the remote endpoints of network %s", n.Name)
-			}
-		}
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-
-	return a.Datapath.Wait(ctx, gen)
-}

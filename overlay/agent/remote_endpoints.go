@@ -9,6 +9,15 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
+const (
+	syncTimeout    = 2 * time.Second // for fetching the participants' records
+	syncRoundTrips = 12              // round trips added to it: three exchanges in a row
+
+	// The delay before retrying a failed fetch doubles from minSyncBackoff to maxSyncBackoff.
+	minSyncBackoff = 100 * time.Millisecond
+	maxSyncBackoff = time.Second
+)
+
 // settleTime is how long published ports and egress IPs stay as they are for the sake of unknown
 // endpoints. Their tables are replaced as a whole, so waiting longer would withhold other changes.
 const settleTime = 30 * time.Second
@@ -99,4 +108,70 @@ func (st *state) awaitUnsavedRecords(ctx context.Context) {
 			_ = await(ctx, n.syncAnswered, "the other participants")
 		}
 	}
+}
+
+// remoteClaims returns the claims that count under the network's policy, or nil if the network does
+// not span nodes. They may be incomplete, so use remoteEndpoints to decide what to remove.
+func (st *state) remoteClaims(n *network) []*overlay.Claim {
+	if !n.def.SpansNodes() || !st.isAdmitted(n.def) {
+		return nil
+	}
+	return n.claims.Apply(n.def.Policy, st.Cluster.State().Nodes, st.Peers.Claims(n.def.ID))
+}
+
+// fetchRecords fetches the other participants' records unless the node has them, retrying until it
+// succeeds. Meanwhile, unknown remote entries are left in the kernel.
+func (st *state) fetchRecords(id overlay.NetworkID) {
+	n := st.networks[id]
+	if n.synced || n.syncing || time.Now().Before(n.nextSync) {
+		return
+	}
+
+	answered := make(chan struct{})
+	n.syncing = true
+	n.syncDone = make(chan struct{})
+	n.syncAnswered = answered
+	lease := n.leases[st.Self]
+
+	st.spawn(func(a *Agent) {
+		ctx, cancel := context.WithTimeout(a.runCtx, syncTimeout+syncRoundTrips*a.Peers.RoundTrip())
+		defer cancel()
+		err := a.Peers.Sync(ctx, id, lease)
+		close(answered)
+
+		_ = a.do(context.Background(), func(st *state) {
+			n.syncing = false
+			n.synced = err == nil
+			st.noteSyncAttempt(n)
+			close(n.syncDone)
+			if err != nil {
+				st.fetchRecordsLater(id, n, err)
+			}
+			st.replan()
+		})
+	})
+}
+
+// fetchRecordsLater schedules a retry of a failed fetch.
+func (st *state) fetchRecordsLater(id overlay.NetworkID, n *network, err error) {
+	if n.syncBackoff == 0 {
+		st.Log.Warn("failed to fetch remote endpoints; retrying", "network", id, "err", err)
+	}
+	n.syncBackoff = min(max(2*n.syncBackoff, minSyncBackoff), maxSyncBackoff)
+	n.nextSync = time.Now().Add(n.syncBackoff)
+
+	timer := time.NewTimer(n.syncBackoff)
+	st.spawn(func(a *Agent) {
+		defer timer.Stop()
+		select {
+		case <-timer.C:
+		case <-a.runCtx.Done():
+			return
+		}
+		_ = a.do(a.runCtx, func(st *state) {
+			if st.networks[id] == n { // unless it has been removed
+				st.fetchRecords(id)
+			}
+		})
+	})
 }
