@@ -7,7 +7,6 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/access"
 )
 
 // Location is the location of a workload.
@@ -19,22 +18,22 @@ type Location struct {
 }
 
 // String describes the location for error messages.
-func (p Location) String() string {
-	if p.Host {
+func (l Location) String() string {
+	if l.Host {
 		return "the host itself"
 	}
-	if p.NS.IsVM() {
+	if l.NS.IsVM() {
 		return "a virtual machine"
 	}
-	return p.NS.Path
+	return l.NS.Path
 }
 
 // In returns the effective location in network n. The host driver always uses the host's namespace.
-func (p Location) In(n overlay.Network) Location {
+func (l Location) In(n overlay.Network) Location {
 	if n.Driver == overlay.DriverHost {
 		return Location{Host: true}
 	}
-	return p
+	return l
 }
 
 // Neighbor is a live endpoint on this node.
@@ -67,18 +66,29 @@ type rule func(Attach) error
 
 // Check applies the rules for every attach, including a repeated one.
 func (a Attach) Check() error {
-	return a.apply(checkAccess, checkLinklessNetwork, checkExclusiveDrivers, checkParent,
-		checkDriverOptions, checkBandwidth, checkAllowance)
+	return a.apply(
+		checkAccess,
+		checkLinklessNetwork,
+		checkExclusiveDrivers,
+		checkParent,
+		checkDriverOptions,
+		checkBandwidth,
+		checkAllowance,
+	)
 }
 
 // CheckNew applies the additional rules for a new endpoint.
 func (a Attach) CheckNew() error {
-	return a.apply(checkAvailability, checkBridgePorts, checkOverlap, checkHandover, checkMAC,
-		checkHostRoutes, checkTap)
+	return a.apply(
+		checkAvailability,
+		checkBridgePorts,
+		checkOverlap,
+		checkHandover,
+		checkMAC,
+		checkHostRoutes,
+		checkTap,
+	)
 }
-
-// checkAccess rejects a node or a tag that the network's policy does not allow.
-func checkAccess(a Attach) error { return access.CheckAttach(*a.Network, a.Node, a.Tags) }
 
 func (a Attach) apply(rules ...rule) error {
 	for _, check := range rules {

@@ -6,8 +6,8 @@ import "github.com/heddle-net/heddle/overlay"
 // only in the workload's own namespace, where the workload could remove them.
 func checkBandwidth(a Attach) error {
 	n := a.Network
-	if a.Bandwidth.Apply(overlay.Bandwidth{}) == (overlay.Bandwidth{}) ||
-		n.Driver == overlay.DriverOverlay || n.Driver == overlay.DriverBridge {
+	limited := a.Bandwidth.Apply(overlay.Bandwidth{}) != overlay.Bandwidth{}
+	if !limited || hasBridge(n) {
 		return nil
 	}
 	return overlay.Errorf(overlay.Unsupported,

@@ -5,15 +5,22 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/access"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
+
+// checkAccess rejects a node or a tag that the network's policy does not allow.
+func checkAccess(a Attach) error { return access.CheckAttach(*a.Network, a.Node, a.Tags) }
 
 // checkLinklessNetwork rejects options that make no sense with the host and none drivers, which
 // create no interface.
 func checkLinklessNetwork(a Attach) error {
 	n := a.Network
+	if !n.HasNoLinks() {
+		return nil
+	}
+
 	switch {
-	case !n.HasNoLinks():
 	case len(a.Publish) > 0 && n.Driver == overlay.DriverHost:
 		return overlay.Errorf(overlay.Invalid,
 			"cannot publish ports of %s: in network %s it already uses the host's ports; omit --publish",
@@ -49,15 +56,17 @@ func checkLinklessNetwork(a Attach) error {
 func checkExclusiveDrivers(a Attach) error {
 	n := a.Network
 	for _, e := range a.Neighbors {
-		o := e.Network
-		if e.Workload != a.Name || o.ID == n.ID {
+		other := e.Network
+		if e.Workload != a.Name || other.ID == n.ID {
 			continue
 		}
-		for _, d := range []string{n.Driver, o.Driver} {
-			if d == overlay.DriverNone || d == overlay.DriverHost && !e.Host {
+
+		for _, driver := range []string{n.Driver, other.Driver} {
+			needsOtherNamespace := driver == overlay.DriverHost && !e.Host
+			if driver == overlay.DriverNone || needsOtherNamespace {
 				return overlay.Errorf(overlay.Exists,
 					"%s is attached to network %s (driver %s) and cannot also be attached to %s (driver %s); detach it first or use another name",
-					a.Name, o.Name, o.Driver, n.Name, n.Driver)
+					a.Name, other.Name, other.Driver, n.Name, n.Driver)
 			}
 		}
 	}
@@ -70,6 +79,7 @@ func checkParent(a Attach) error {
 	if len(n.Parents) == 0 || n.Parent() != "" {
 		return nil
 	}
+
 	if link := n.Parents[overlay.OtherNodes]; link != "" {
 		return overlay.Errorf(overlay.NotFound,
 			"node %s has no interface %s, the parent of network %s; set another with `heddle network update %s --parent %s=LINK`",
@@ -83,13 +93,18 @@ func checkParent(a Attach) error {
 // checkDriverOptions rejects options that node-local networks and network plugins do not support.
 func checkDriverOptions(a Attach) error {
 	n := a.Network
-	switch {
+
 	// Containers are exempt, because one description applies to all of their networks.
-	case a.Service != "" && !n.SpansNodes() && a.Container.ID == "":
+	if a.Service != "" && !n.SpansNodes() && a.Container.ID == "" {
 		return overlay.Errorf(overlay.Invalid,
 			"network %s does not support services because it does not span nodes; omit --service or use an overlay network",
 			n.Name)
-	case !n.HasPluginDriver():
+	}
+	if !n.HasPluginDriver() {
+		return nil
+	}
+
+	switch {
 	case len(a.Publish) > 0:
 		return overlay.Errorf(overlay.Invalid,
 			"cannot publish ports in network %s: external access is handled by its driver %s; omit --publish",
@@ -106,15 +121,18 @@ func checkDriverOptions(a Attach) error {
 func checkAllowance(a Attach) error {
 	n := a.Network
 	denied := a.Allow.Without(a.Allow.Within(n.Allow))
-	for _, ip := range denied.Addresses {
+
+	if len(denied.Addresses) > 0 {
+		ip := denied.Addresses[0]
 		return overlay.Errorf(overlay.Denied,
 			"network %s does not allow the additional address %s; to allow it, run `heddle network update %s --allow-address %s` on a manager",
 			n.Name, ip, n.Name, ip)
 	}
-	for _, p := range denied.Sources {
+	if len(denied.Sources) > 0 {
+		prefix := denied.Sources[0]
 		return overlay.Errorf(overlay.Denied,
 			"network %s does not allow workloads to route for %s; to allow it, run `heddle network update %s --allow-source %s` on a manager",
-			n.Name, p, n.Name, p)
+			n.Name, prefix, n.Name, prefix)
 	}
 	return nil
 }
@@ -123,8 +141,8 @@ func checkAvailability(a Attach) error { return CheckAvailability(a.Node, *a.Net
 
 // CheckAvailability rejects new endpoints in a cluster network if the node is paused or drained.
 func CheckAvailability(node overlay.Node, n overlay.Network) error {
-	if node.Availability == overlay.Active || node.Availability == "" ||
-		n.Scope() == overlay.ScopeNode {
+	active := node.Availability == overlay.Active || node.Availability == ""
+	if active || n.Scope() == overlay.ScopeNode {
 		return nil
 	}
 	return overlay.Errorf(overlay.Denied,
@@ -132,38 +150,45 @@ func CheckAvailability(node overlay.Node, n overlay.Network) error {
 		node.Name, node.Availability, node.Name)
 }
 
-// bridgePorts is the maximum number of ports on a Linux bridge.
-const bridgePorts = 1023
+// maxBridgePorts is the maximum number of ports on a Linux bridge.
+const maxBridgePorts = 1023
+
+// hasBridge reports whether the network's workloads are ports of a Linux bridge.
+func hasBridge(n *overlay.Network) bool {
+	return n.Driver == overlay.DriverOverlay || n.Driver == overlay.DriverBridge
+}
 
 // checkBridgePorts rejects a workload if the network's bridge on this node is full.
 func checkBridgePorts(a Attach) error {
-	n, free := a.Network, bridgePorts
-	switch n.Driver {
-	case overlay.DriverBridge:
-	case overlay.DriverOverlay:
-		free-- // the VXLAN device uses one
-	default:
+	n := a.Network
+	if !hasBridge(n) {
 		return nil
+	}
+
+	free := maxBridgePorts
+	if n.Driver == overlay.DriverOverlay {
+		free-- // the VXLAN device uses one
 	}
 	for _, e := range a.Neighbors {
 		if e.Network.ID == n.ID {
 			free--
 		}
 	}
+
 	if free > 0 {
 		return nil
 	}
 	return overlay.Errorf(overlay.Exhausted,
 		"node %s has too many workloads in network %s: a Linux bridge has at most %d ports; attach %s on another node or to another network",
-		a.NodeName, n.Name, bridgePorts, a.Name)
+		a.NodeName, n.Name, maxBridgePorts, a.Name)
 }
 
 // checkOverlap rejects a network whose subnets overlap those of another network of the workload,
 // because destination addresses would be ambiguous.
 func checkOverlap(a Attach) error {
 	for _, e := range a.Neighbors {
-		if e.Workload != a.Name && e.Namespace.Path != a.Location.NS.Path ||
-			e.Network.ID == a.Network.ID {
+		sameWorkload := e.Workload == a.Name || e.Namespace.Path == a.Location.NS.Path
+		if !sameWorkload || e.Network.ID == a.Network.ID {
 			continue
 		}
 		if own, other, found := a.Network.Overlap(e.Network.NetworkSpec); found {
@@ -180,8 +205,8 @@ func checkOverlap(a Attach) error {
 func checkHandover(a Attach) error {
 	if n := a.Network; a.Location.Handover && n.HasNoLinks() {
 		return overlay.Errorf(overlay.Unsupported,
-			"network %s (driver %s) has no interface for a container; use --network %s", n.Name,
-			n.Driver, n.Driver)
+			"network %s (driver %s) has no interface for a container; use --network %s",
+			n.Name, n.Driver, n.Driver)
 	}
 	return nil
 }
@@ -202,13 +227,16 @@ func checkMAC(a Attach) error {
 			"workloads in network %s share the MAC address of parent interface %s; omit --mac",
 			n.Name, n.Parent())
 	}
+
 	for _, e := range a.Neighbors {
-		if e.MAC == a.MAC && e.Network.ID == n.ID && e.Workload != a.Name && !a.Location.Handover {
+		duplicate := e.MAC == a.MAC && e.Network.ID == n.ID && e.Workload != a.Name
+		if duplicate && !a.Location.Handover {
 			return overlay.Errorf(overlay.Exists,
 				"%s already uses --mac %s in network %s; choose another",
 				e.Workload, a.MAC, n.Name)
 		}
 	}
+
 	if holder := a.MACHolder(a.MAC); holder != "" {
 		return overlay.Errorf(overlay.Exists,
 			"%s already uses --mac %s in network %s; choose another or omit it",
@@ -223,21 +251,23 @@ func checkHostRoutes(a Attach) error {
 	if !a.Host || n.IsOnHostSegment() {
 		return nil
 	}
-	for _, s := range n.Subnets {
-		if i := slices.IndexFunc(a.Routes, s.Prefix.Overlaps); i >= 0 {
+
+	for _, subnet := range n.Subnets {
+		if i := slices.IndexFunc(a.Routes, subnet.Prefix.Overlaps); i >= 0 {
 			return overlay.Errorf(overlay.Exists,
 				"cannot attach the host: its route to %s overlaps subnet %s of network %s",
-				a.Routes[i], s.Prefix, n.Name)
+				a.Routes[i], subnet.Prefix, n.Name)
 		}
+
 		for _, e := range a.Neighbors {
 			if !e.Host || e.Network.ID == n.ID {
 				continue
 			}
-			for _, o := range e.Network.Subnets {
-				if o.Prefix.Overlaps(s.Prefix) {
+			for _, other := range e.Network.Subnets {
+				if other.Prefix.Overlaps(subnet.Prefix) {
 					return overlay.Errorf(overlay.Exists,
 						"the host is attached to network %s, whose subnet %s overlaps %s of network %s; detach %s first",
-						e.Network.Name, o.Prefix, s.Prefix, n.Name, e.Workload)
+						e.Network.Name, other.Prefix, subnet.Prefix, n.Name, e.Workload)
 				}
 			}
 		}

@@ -10,15 +10,18 @@ import (
 
 // checkTap rejects a virtual machine whose tap cannot be created.
 func checkTap(a Attach) error {
-	n, name := a.Network, a.Tap.Name
-	switch {
-	case !a.Location.NS.IsVM() && name == "":
+	n := a.Network
+	name := a.Tap.Name
+	if !a.Location.NS.IsVM() && name == "" {
 		return nil
+	}
+
+	switch {
 	case name == "":
 		return overlay.Errorf(overlay.Invalid,
 			"%s is a virtual machine and needs a tap for each network; add --tap NAME",
 			a.Name)
-	case n.Driver != overlay.DriverOverlay && n.Driver != overlay.DriverBridge:
+	case !hasBridge(n):
 		return overlay.Errorf(overlay.Unsupported,
 			"network %s (driver %s) does not support taps; use an overlay or bridge network",
 			n.Name, n.Driver)
@@ -27,6 +30,7 @@ func checkTap(a Attach) error {
 			"invalid --tap %s: the prefix is reserved for heddle's interfaces; choose another name",
 			name)
 	}
+
 	for _, e := range a.Neighbors {
 		if e.Tap == name {
 			return overlay.Errorf(overlay.Exists,

@@ -33,8 +33,11 @@ type Bypass struct {
 // value if there is no route.
 type SourceFunc func(ns datapath.NS, to netip.Addr) netip.Addr
 
-// elsewhere has a documentation address of each family, to which only a default route leads.
-var elsewhere = []netip.Addr{netip.MustParseAddr("203.0.113.254"), netip.MustParseAddr("2001:db8:ffff::fffe")}
+// defaultRouteProbes has a documentation address of each family, to which only a default route leads.
+var defaultRouteProbes = []netip.Addr{
+	netip.MustParseAddr("203.0.113.254"),
+	netip.MustParseAddr("2001:db8:ffff::fffe"),
+}
 
 // Find returns the bypasses of egress IPs, policies and outbound limits.
 func Find(local []Endpoint, egressIPs []overlay.EgressIP, source SourceFunc) (all []Bypass) {
@@ -42,59 +45,93 @@ func Find(local []Endpoint, egressIPs []overlay.EgressIP, source SourceFunc) (al
 	for _, e := range local {
 		byNS[e.NS] = append(byNS[e.NS], e)
 	}
+
 	for _, e := range local {
-		if !e.Network.Internal { // which is never meant to carry outbound traffic
-			all = append(all, workload{byNS[e.NS], source}.bypasses(e, egressIPs)...)
+		if e.Network.Internal { // it is never meant to carry outbound traffic
+			continue
+		}
+		w := workload{endpoints: byNS[e.NS], source: source}
+		for _, s := range e.settings(egressIPs) {
+			if b, found := w.findBypass(e, s); found {
+				all = append(all, b)
+			}
 		}
 	}
 	return all
 }
 
+// setting is something that applies to an endpoint's outbound traffic.
+type setting struct {
+	description  string
+	egressIP     string // as in Bypass
+	destinations []netip.Addr
+	// hasEquivalent reports whether another endpoint has a setting of the same kind, so that traffic
+	// through it is no bypass. It is nil if nothing can replace the setting.
+	hasEquivalent func(Endpoint) bool
+}
+
+// settings returns the settings that the endpoint's traffic could bypass.
+func (e Endpoint) settings(egressIPs []overlay.EgressIP) (all []setting) {
+	for _, egress := range egressIPs {
+		if egress.Network == e.Network.ID && egress.Selects(e.Tags) {
+			all = append(all, setting{
+				description:  "egress IP " + egress.Name,
+				egressIP:     egress.Name,
+				destinations: destinations(egress),
+			})
+		}
+	}
+
+	if isFiltered(e) {
+		all = append(all, setting{
+			description:   "the policy",
+			destinations:  defaultRouteProbes,
+			hasEquivalent: isFiltered,
+		})
+	}
+	if e.Limited {
+		all = append(all, setting{
+			description:   "the outbound limit",
+			destinations:  defaultRouteProbes,
+			hasEquivalent: func(other Endpoint) bool { return other.Limited },
+		})
+	}
+	return all
+}
+
+// workload is the endpoints in one namespace, and a way to look up its routes.
 type workload struct {
 	endpoints []Endpoint
 	source    SourceFunc
 }
 
-func (w workload) bypasses(e Endpoint, egressIPs []overlay.EgressIP) (all []Bypass) {
-	check := func(setting, egressIP string, to []netip.Addr, hasItsOwn func(Endpoint) bool) {
-		for _, a := range to {
-			from := w.source(e.NS, a)
-			if !from.IsGlobalUnicast() || slices.Contains(e.IPs, from) {
-				continue
-			}
-			other, known := w.endpointWith(from)
-			if known && hasItsOwn(other) {
-				continue
-			}
-
-			through := "another interface (" + from.String() + ")"
-			if known {
-				through = "network " + other.Network.Name
-			}
-			all = append(all, Bypass{e.Workload, egressIP, fmt.Sprintf(
-				"workload %s bypasses %s of network %s, because its outbound traffic leaves through %s; %s",
-				e.Workload, setting, e.Network.Name, through, e.remedy())})
-			return
+// findBypass reports whether traffic to one of the setting's destinations avoids endpoint e.
+func (w workload) findBypass(e Endpoint, s setting) (b Bypass, found bool) {
+	for _, to := range s.destinations {
+		from := w.source(e.NS, to)
+		if !from.IsGlobalUnicast() || slices.Contains(e.IPs, from) {
+			continue
 		}
-	}
-
-	for _, ip := range egressIPs {
-		if ip.Network == e.Network.ID && ip.Selects(e.Tags) {
-			check("egress IP "+ip.Name, ip.Name, destinations(ip), func(Endpoint) bool { return false })
+		other, isEndpoint := w.endpointWith(from)
+		if isEndpoint && s.hasEquivalent != nil && s.hasEquivalent(other) {
+			continue
 		}
+
+		through := "another interface (" + from.String() + ")"
+		if isEndpoint {
+			through = "network " + other.Network.Name
+		}
+		message := fmt.Sprintf(
+			"workload %s bypasses %s of network %s, because its outbound traffic leaves through %s; %s",
+			e.Workload, s.description, e.Network.Name, through, e.remedy())
+		return Bypass{Workload: e.Workload, EgressIP: s.egressIP, Message: message}, true
 	}
-	if isFiltered(e) {
-		check("the policy", "", elsewhere, isFiltered)
-	}
-	if e.Limited {
-		check("the outbound limit", "", elsewhere, func(o Endpoint) bool { return o.Limited })
-	}
-	return all
+	return Bypass{}, false
 }
 
-func (w workload) endpointWith(a netip.Addr) (Endpoint, bool) {
+func (w workload) endpointWith(ip netip.Addr) (Endpoint, bool) {
 	for _, e := range w.endpoints {
-		if slices.Contains(e.IPs, a) {
+		if slices.Contains(e.IPs, ip) {
 			return e, true
 		}
 	}
@@ -104,23 +141,25 @@ func (w workload) endpointWith(a netip.Addr) (Endpoint, bool) {
 func isFiltered(e Endpoint) bool { return e.Network.Policy != nil && e.Network.Policy.Enforced() }
 
 // destinations returns an address in each of an egress IP's destinations.
-func destinations(ip overlay.EgressIP) (all []netip.Addr) {
-	if len(ip.To) == 0 {
-		return elsewhere
+func destinations(egress overlay.EgressIP) (all []netip.Addr) {
+	if len(egress.To) == 0 {
+		return defaultRouteProbes
 	}
-	for _, p := range ip.To {
-		if i := slices.IndexFunc(elsewhere, p.Contains); i >= 0 {
-			all = append(all, elsewhere[i])
+
+	for _, prefix := range egress.To {
+		if i := slices.IndexFunc(defaultRouteProbes, prefix.Contains); i >= 0 {
+			all = append(all, defaultRouteProbes[i])
 		} else {
-			all = append(all, p.Addr())
+			all = append(all, prefix.Addr())
 		}
 	}
 	return all
 }
 
 func (e Endpoint) remedy() string {
+	flag := "--gw-priority"
 	if e.EngineRoutes {
-		return "give it the highest --gw-priority (gw_priority in Compose) in " + e.Network.Name + ", or make the other network internal"
+		flag += " (gw_priority in Compose)"
 	}
-	return "give it the highest --gw-priority in " + e.Network.Name + ", or make the other network internal"
+	return fmt.Sprintf("give it the highest %s in %s, or make the other network internal", flag, e.Network.Name)
 }

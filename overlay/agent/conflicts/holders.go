@@ -12,8 +12,8 @@ import (
 type holders[K comparable] struct {
 	first     map[K]holder
 	claimants map[K][]overlay.NodeID // all claimants of values with more than one claim
-	withdrawn []conflict[K]          // claims withdrawn since the last settle
-	round     uint32                 // number of calls to settle
+	withdrawn []conflict[K]          // claims withdrawn since the last call to resolve
+	round     uint32                 // number of calls to resolve
 }
 
 // holder is the node that holds a value, and the round in which it acquired it.
@@ -35,12 +35,14 @@ func (h *holders[K]) add(value K, node overlay.NodeID) {
 		return
 	}
 	if h.first == nil {
-		h.first, h.claimants = map[K]holder{}, map[K][]overlay.NodeID{}
+		h.first = map[K]holder{}
+		h.claimants = map[K][]overlay.NodeID{}
 	}
+
 	current, held := h.first[value]
 	switch {
 	case !held:
-		h.first[value] = holder{node, h.round}
+		h.first[value] = holder{node: node, since: h.round}
 	case h.claimants[value] == nil:
 		h.claimants[value] = []overlay.NodeID{current.node, node}
 	default:
@@ -48,7 +50,7 @@ func (h *holders[K]) add(value K, node overlay.NodeID) {
 	}
 }
 
-// remove withdraws a claim. It takes effect in settle, so a node that renews the claim before then
+// remove withdraws a claim. It takes effect in resolve, so a node that renews the claim before then
 // keeps the value.
 func (h *holders[K]) remove(value K, node overlay.NodeID) {
 	var zero K
@@ -63,40 +65,49 @@ func (h *holders[K]) has(value K) bool {
 	return held
 }
 
-// resolve applies withdrawals and returns the current disputes. If claims arrive together, as after
+// resolve applies withdrawals and returns the current conflicts. If claims arrive together, as after
 // a restart, the node with the lowest number wins because it joined first.
-func (h *holders[K]) resolve(number func(overlay.NodeID) uint32) (disputes []conflict[K]) {
-	for _, w := range h.withdrawn {
-		if all := h.claimants[w.value]; len(all) > 0 {
-			i := slices.Index(all, w.later)
-			h.claimants[w.value] = slices.Delete(all, i, i+1)
-		} else {
-			delete(h.first, w.value)
-		}
-	}
-	h.withdrawn = nil
-	for value, all := range h.claimants {
-		if len(all) == 0 {
+func (h *holders[K]) resolve(number func(overlay.NodeID) uint32) (conflicts []conflict[K]) {
+	h.applyWithdrawals()
+
+	byNumber := func(a, b overlay.NodeID) int { return cmp.Compare(number(a), number(b)) }
+	for value, nodes := range h.claimants {
+		if len(nodes) == 0 {
 			delete(h.claimants, value)
 			delete(h.first, value)
 			continue
 		}
+
 		current := h.first[value]
-		if current.since == h.round || !slices.Contains(all, current.node) {
-			oldest := func(a, b overlay.NodeID) int { return cmp.Compare(number(a), number(b)) }
-			current = holder{slices.MinFunc(all, oldest), h.round}
+		arrivedTogether := current.since == h.round
+		if arrivedTogether || !slices.Contains(nodes, current.node) {
+			current = holder{node: slices.MinFunc(nodes, byNumber), since: h.round}
 			h.first[value] = current
 		}
-		if len(all) == 1 {
+		if len(nodes) == 1 {
 			delete(h.claimants, value)
 			continue
 		}
-		for i, node := range all {
-			if node != current.node && !slices.Contains(all[:i], node) {
-				disputes = append(disputes, conflict[K]{value, current.node, node})
+
+		for i, node := range nodes {
+			if node != current.node && !slices.Contains(nodes[:i], node) {
+				conflicts = append(conflicts, conflict[K]{value: value, first: current.node, later: node})
 			}
 		}
 	}
+
 	h.round++
-	return disputes
+	return conflicts
+}
+
+func (h *holders[K]) applyWithdrawals() {
+	for _, claim := range h.withdrawn {
+		if nodes := h.claimants[claim.value]; len(nodes) > 0 {
+			i := slices.Index(nodes, claim.later)
+			h.claimants[claim.value] = slices.Delete(nodes, i, i+1)
+		} else {
+			delete(h.first, claim.value)
+		}
+	}
+	h.withdrawn = nil
 }

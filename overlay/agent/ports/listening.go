@@ -19,8 +19,8 @@ const (
 type Listening map[datapath.Port]*portState
 
 type portState struct {
-	active bool
-	last   time.Time
+	active   bool
+	lastSeen time.Time
 }
 
 // Widened returns a listener on 0.0.0.0 as one on all addresses. A service yields such a port in
@@ -39,23 +39,25 @@ func (l Listening) Update(
 ) (changed []datapath.Port) {
 	for _, p := range bound {
 		p = Widened(p)
-		s := l[p]
+		state := l[p]
 		switch {
-		case s == nil:
-			s = &portState{active: immediate}
-			l[p] = s
-		case !s.active && s.last != now:
-			s.active = true
+		case state == nil:
+			state = &portState{active: immediate}
+			l[p] = state
+		case !state.active && state.lastSeen != now:
+			state.active = true
 			changed = append(changed, p)
 		}
-		s.last = now
+		state.lastSeen = now
 	}
-	for p, s := range l {
-		if s.last == now || s.active && now.Sub(s.last) < HoldTime {
+
+	for p, state := range l {
+		withinHoldTime := state.active && now.Sub(state.lastSeen) < HoldTime
+		if state.lastSeen == now || withinHoldTime {
 			continue
 		}
 		delete(l, p)
-		if s.active {
+		if state.active {
 			changed = append(changed, p)
 		}
 	}
@@ -64,14 +66,14 @@ func (l Listening) Update(
 
 // Ports returns the active ports, sorted.
 func (l Listening) Ports() (all []datapath.Port) {
-	for p, s := range l {
-		if s.active {
+	for p, state := range l {
+		if state.active {
 			all = append(all, p)
 		}
 	}
+
 	slices.SortFunc(all, func(a, b datapath.Port) int {
-		return cmp.Or(cmp.Compare(a.Port, b.Port), cmp.Compare(a.Proto, b.Proto),
-			a.At.Compare(b.At))
+		return cmp.Or(cmp.Compare(a.Port, b.Port), cmp.Compare(a.Proto, b.Proto), a.At.Compare(b.At))
 	})
 	return all
 }

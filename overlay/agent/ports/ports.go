@@ -17,14 +17,11 @@ type Holder struct {
 }
 
 // HostListeners converts the ports that host processes listen on to Holders.
-func HostListeners(bound []datapath.Port) (out []Holder) {
-	for _, b := range bound {
-		out = append(out, Holder{Publish: overlay.Publish{
-			Proto: b.Proto, Port: b.Port,
-			Addr: b.At,
-		}})
+func HostListeners(bound []datapath.Port) (holders []Holder) {
+	for _, p := range bound {
+		holders = append(holders, Holder{Publish: overlay.Publish{Proto: p.Proto, Port: p.Port, Addr: p.At}})
 	}
-	return out
+	return holders
 }
 
 // Request is a workload's request to publish ports.
@@ -44,7 +41,7 @@ func (r Request) CheckReachable() error {
 		if !p.Addr.IsUnspecified() {
 			return overlay.Errorf(overlay.Invalid,
 				"cannot publish port %d on %s because network %s has no %s; specify another host address or omit it",
-				p.Port, p.Addr, r.Network.Name, family(p.Addr))
+				p.Port, p.Addr, r.Network.Name, familyName(p.Addr))
 		}
 	}
 	return nil
@@ -52,43 +49,70 @@ func (r Request) CheckReachable() error {
 
 // Choose allocates the host ports: the requested ones, those that the workload had before, or else
 // the first free ones.
-func (r Request) Choose() (out []overlay.Publish, err error) {
+func (r Request) Choose() (chosen []overlay.Publish, err error) {
+	if err := r.checkNetwork(); err != nil {
+		return nil, err
+	}
+
+	inUse := slices.Clip(r.InUse)
+	for _, p := range overlay.Ranges(r.Ports) {
+		if p.Port, err = r.hostPort(p, inUse); err != nil {
+			return nil, err
+		}
+		chosen = append(chosen, p)
+		inUse = append(inUse, Holder{Publish: r.Network.Opened(p)})
+	}
+	return chosen, nil
+}
+
+// checkNetwork returns an error if the request has ports and its network cannot publish any.
+func (r Request) checkNetwork() error {
+	if len(r.Ports) == 0 {
+		return nil
+	}
+
 	n := r.Network
-	if len(r.Ports) > 0 && n.IsOnHostSegment() && n.Parent() != "" {
-		return nil, overlay.Errorf(overlay.Invalid,
+	if n.IsOnHostSegment() && n.Parent() != "" {
+		return overlay.Errorf(overlay.Invalid,
 			"cannot publish ports of %s: it is directly reachable on the segment of %s in network %s; omit --publish",
 			r.Workload, n.Parent(), n.Name)
 	}
-	if len(r.Ports) > 0 && n.Internal {
-		return nil, overlay.Errorf(overlay.Invalid,
+	if n.Internal {
+		return overlay.Errorf(overlay.Invalid,
 			"network %s is internal and cannot be reached from outside; attach %s to another network to publish its ports",
 			n.Name, r.Workload)
 	}
-	held := slices.Clip(r.InUse)
-	for _, p := range overlay.Ranges(r.Ports) {
-		holder := func(port uint16) *Holder {
-			at := n.Opened(p)
-			at.Port = port
-			if i := slices.IndexFunc(held, func(h Holder) bool { return h.Clashes(at) }); i >= 0 {
-				return &held[i]
-			}
-			return nil
+	return nil
+}
+
+// hostPort returns the first host port for p: the one that p specifies, or else a free one.
+func (r Request) hostPort(p overlay.Publish, inUse []Holder) (uint16, error) {
+	holderAt := func(port uint16) *Holder {
+		candidate := r.Network.Opened(p)
+		candidate.Port = port
+		if i := slices.IndexFunc(inUse, func(h Holder) bool { return h.Clashes(candidate) }); i >= 0 {
+			return &inUse[i]
 		}
-		if p.Port == 0 {
-			if p.Port = freePort(p, r.Previous, holder); p.Port == 0 {
-				return nil, overlay.Errorf(overlay.Exhausted,
-					"not enough free host ports between %d and %d to publish %s/%s of %s; specify a host port",
-					overlay.FirstDynamicPort, overlay.LastDynamicPort, overlay.PortRange(p.Target, p.Size()), p.Proto, r.Workload)
-			}
-		} else if h := holder(p.Port); h != nil {
-			return nil, overlay.Errorf(overlay.InUse,
+		return nil
+	}
+
+	if p.Port != 0 {
+		if h := holderAt(p.Port); h != nil {
+			return 0, overlay.Errorf(overlay.InUse,
 				"host port %d/%s is in use by %s; choose another port or free this one",
 				max(h.Port, p.Port), p.Proto, r.describe(*h)) // the first port of the overlap
 		}
-		out = append(out, p)
-		held = append(held, Holder{Publish: n.Opened(p)})
+		return p.Port, nil
 	}
-	return out, nil
+
+	port := freePort(p, r.Previous, holderAt)
+	if port == 0 {
+		return 0, overlay.Errorf(overlay.Exhausted,
+			"not enough free host ports between %d and %d to publish %s/%s of %s; specify a host port",
+			overlay.FirstDynamicPort, overlay.LastDynamicPort,
+			overlay.PortRange(p.Target, p.Size()), p.Proto, r.Workload)
+	}
+	return port, nil
 }
 
 // describe describes the user of a port.
@@ -106,10 +130,10 @@ func (r Request) describe(h Holder) string {
 func UnreachableWarning(n overlay.Network, p overlay.Publish) string {
 	return fmt.Sprintf(
 		"published port %s is unreachable because network %s has no %s; omit the address to publish on the families that the network has",
-		p, n.Name, family(p.Addr))
+		p, n.Name, familyName(p.Addr))
 }
 
-func family(a netip.Addr) string {
+func familyName(a netip.Addr) string {
 	if a.Is4() {
 		return "IPv4"
 	}
@@ -118,16 +142,18 @@ func family(a netip.Addr) string {
 
 // freePort returns a free host port, or the start of a free range, preferring one in previous. It
 // returns 0 if there is none.
-func freePort(p overlay.Publish, previous []overlay.Publish, holder func(port uint16) *Holder) uint16 {
-	for _, k := range previous {
-		if k.Addr == p.Addr && k.Proto == p.Proto && k.Target == p.Target && k.Size() == p.Size() &&
-			k.Port >= overlay.FirstDynamicPort && k.Last() <= overlay.LastDynamicPort &&
-			holder(k.Port) == nil {
-			return k.Port
+func freePort(p overlay.Publish, previous []overlay.Publish, holderAt func(port uint16) *Holder) uint16 {
+	for _, old := range previous {
+		sameMapping := old.Addr == p.Addr && old.Proto == p.Proto && old.Target == p.Target &&
+			old.Size() == p.Size()
+		isDynamic := old.Port >= overlay.FirstDynamicPort && old.Last() <= overlay.LastDynamicPort
+		if sameMapping && isDynamic && holderAt(old.Port) == nil {
+			return old.Port
 		}
 	}
+
 	for port := overlay.FirstDynamicPort; port+p.Size()-1 <= overlay.LastDynamicPort; port++ {
-		h := holder(uint16(port))
+		h := holderAt(uint16(port))
 		if h == nil {
 			return uint16(port)
 		}
@@ -138,24 +164,23 @@ func freePort(p overlay.Publish, previous []overlay.Publish, holder func(port ui
 
 // Same reports whether a repeated request matches the published ports. Older versions stored ranges
 // as individual ports.
-func Same(requested, have []overlay.Publish) bool {
-	return slices.EqualFunc(overlay.Singly(overlay.Ranges(requested)), overlay.Singly(have),
-		func(a, h overlay.Publish) bool {
-			if a.Port == 0 {
-				a.Port = h.Port
-			}
-			return a == h
-		})
+func Same(requested, published []overlay.Publish) bool {
+	matches := func(want, have overlay.Publish) bool {
+		if want.Port == 0 { // any host port
+			want.Port = have.Port
+		}
+		return want == have
+	}
+	return slices.EqualFunc(overlay.Singly(overlay.Ranges(requested)), overlay.Singly(published), matches)
 }
 
 // Unreachable returns the ports whose host address is of a family that the network lacks.
-func Unreachable(n overlay.Network, ports []overlay.Publish) (out []overlay.Publish) {
+func Unreachable(n overlay.Network, ports []overlay.Publish) (unreachable []overlay.Publish) {
 	for _, p := range ports {
-		if p.Addr.IsValid() && !slices.ContainsFunc(n.Subnets, func(s overlay.Subnet) bool {
-			return s.Prefix.Addr().Is4() == p.Addr.Is4()
-		}) {
-			out = append(out, p)
+		sameFamily := func(s overlay.Subnet) bool { return s.Prefix.Addr().Is4() == p.Addr.Is4() }
+		if p.Addr.IsValid() && !slices.ContainsFunc(n.Subnets, sameFamily) {
+			unreachable = append(unreachable, p)
 		}
 	}
-	return out
+	return unreachable
 }

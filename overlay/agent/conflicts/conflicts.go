@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"iter"
 	"maps"
+	"math"
 	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -27,8 +28,8 @@ type claimant struct {
 }
 
 // NewReport returns an empty report for node self.
-func NewReport(self overlay.NodeID, f *overlay.ClusterState) *Report {
-	return &Report{self, f, map[claimant]string{}}
+func NewReport(self overlay.NodeID, cluster *overlay.ClusterState) *Report {
+	return &Report{self: self, cluster: cluster, lines: map[claimant]string{}}
 }
 
 // Lines returns the lines in sorted order.
@@ -53,7 +54,7 @@ func (r *Report) number(id overlay.NodeID) uint32 {
 	if n, known := r.cluster.Nodes[id]; known {
 		return n.Number
 	}
-	return ^uint32(0)
+	return math.MaxUint32
 }
 
 // MACs tracks which node first claimed each MAC address in a network. The zero value is ready to
@@ -75,53 +76,66 @@ type macClaim struct {
 func (m *MACs) Resolve(
 	r *Report, n overlay.Network, claims []*overlay.Claim, reserved map[overlay.MAC]string,
 ) []*overlay.Claim {
-	overlay.ClaimChanges(m.claims, claims, func(old, now *overlay.Claim) {
-		if old != nil && now != nil && old.Record.MAC == now.Record.MAC &&
-			old.Record.Owner == now.Record.Owner {
-			return
-		}
-		if now != nil {
-			m.holders.add(now.Record.MAC, now.Record.Owner)
-		}
-		if old != nil {
-			m.holders.remove(old.Record.MAC, old.Record.Owner)
-		}
-	})
-	m.claims = claims
-	first := map[macClaim]overlay.NodeID{} // maps a later claim to the first claimant
-	for _, d := range m.holders.resolve(r.number) {
-		first[macClaim{d.value, d.later}] = d.first
+	m.update(claims)
+
+	firstClaimant := map[macClaim]overlay.NodeID{} // by later claim
+	for _, c := range m.holders.resolve(r.number) {
+		firstClaimant[macClaim{mac: c.value, node: c.later}] = c.first
 	}
-	conflict := len(first) > 0
+
+	hasConflict := len(firstClaimant) > 0
 	for mac := range reserved {
-		conflict = conflict || m.holders.has(mac)
+		hasConflict = hasConflict || m.holders.has(mac)
 	}
-	if !conflict {
+	if !hasConflict {
 		return claims
 	}
+
 	return slices.DeleteFunc(slices.Clone(claims), func(c *overlay.Claim) bool {
-		owner, firstNode := reserved[c.Record.MAC], first[macClaim{c.Record.MAC, c.Record.Owner}]
-		if owner == "" && firstNode == "" {
-			return false
-		}
+		record := &c.Record
+		owner := reserved[record.MAC]
 		if owner == "" {
-			owner = workloadWith(claims, macClaim{c.Record.MAC, firstNode}) + " on " + r.cluster.NodeName(firstNode)
+			node := firstClaimant[macClaim{mac: record.MAC, node: record.Owner}]
+			if node == "" {
+				return false
+			}
+			owner = workloadWith(claims, macClaim{mac: record.MAC, node: node}) + " on " + r.cluster.NodeName(node)
 		}
-		r.addMAC(n, &c.Record, owner)
-		return c.Record.Owner != r.self
+
+		r.addMAC(n, record, owner)
+		return record.Owner != r.self
 	})
 }
 
+// update applies the differences between claims and those of the previous call.
+func (m *MACs) update(claims []*overlay.Claim) {
+	overlay.ClaimChanges(m.claims, claims, func(before, after *overlay.Claim) {
+		replaced := before != nil && after != nil
+		if replaced && before.Record.MAC == after.Record.MAC && before.Record.Owner == after.Record.Owner {
+			return
+		}
+
+		if after != nil {
+			m.holders.add(after.Record.MAC, after.Record.Owner)
+		}
+		if before != nil {
+			m.holders.remove(before.Record.MAC, before.Record.Owner)
+		}
+	})
+	m.claims = claims
+}
+
 // addMAC reports a conflicting claim to a MAC address, at most once per node and network.
-func (r *Report) addMAC(n overlay.Network, c *overlay.Record, owner string) {
-	key := claimant{n.ID, c.Owner}
+func (r *Report) addMAC(n overlay.Network, record *overlay.Record, owner string) {
+	key := claimant{network: n.ID, node: record.Owner}
 	if r.lines[key] != "" {
 		return
 	}
-	node := r.cluster.NodeName(c.Owner)
+
+	node := r.cluster.NodeName(record.Owner)
 	r.lines[key] = fmt.Sprintf(
 		"%s on %s claims MAC address %s in network %s, which %s had first, so %s is unreachable; attach it again without --mac or, if the node is compromised, remove it with `heddle node rm %s`",
-		c.Workload, node, c.MAC, n.Name, owner, c.Workload, node)
+		record.Workload, node, record.MAC, n.Name, owner, record.Workload, node)
 }
 
 func workloadWith(claims []*overlay.Claim, claim macClaim) string {
@@ -145,17 +159,20 @@ func (k *Keys) Resolve(
 	r *Report, nodes map[overlay.NodeID]overlay.NodeRecord,
 ) map[overlay.NodeID]overlay.NodeRecord {
 	k.update(nodes)
-	for _, d := range k.holders.resolve(r.number) {
-		first, second := r.cluster.NodeName(d.first), r.cluster.NodeName(d.later)
-		r.lines[claimant{node: d.later}] = fmt.Sprintf(
+
+	for _, c := range k.holders.resolve(r.number) {
+		first, second := r.cluster.NodeName(c.first), r.cluster.NodeName(c.later)
+		r.lines[claimant{node: c.later}] = fmt.Sprintf(
 			"nodes %s and %s both claim WireGuard key %s; %s had it first, so %s is unreachable in encrypted networks; run `heddle key rotate` on that node or, if it is compromised, remove it with `heddle node rm %s`",
-			first, second, d.value, first, second, second)
-		if d.later == r.self {
-			d.later = d.first
+			first, second, c.value, first, second, second)
+
+		loser := c.later
+		if loser == r.self {
+			loser = c.first
 		}
-		node := nodes[d.later]
+		node := nodes[loser]
 		node.WireGuard = nil
-		nodes[d.later] = node
+		nodes[loser] = node
 	}
 	return nodes
 }
@@ -164,12 +181,14 @@ func (k *Keys) update(nodes map[overlay.NodeID]overlay.NodeRecord) {
 	if k.claimed == nil {
 		k.claimed = map[overlay.NodeID][2]overlay.WireGuardKey{}
 	}
+
 	for id, old := range k.claimed {
 		if nodes[id].WireGuard == nil {
 			k.remove(id, old)
 			delete(k.claimed, id)
 		}
 	}
+
 	for id, node := range nodes {
 		if node.WireGuard == nil {
 			continue
