@@ -30,12 +30,23 @@ func (c Control) Grant(
 	if c.inCluster(ref) {
 		return c.Cluster.Grant(ctx, ref, want, addrs, mac)
 	}
-	if o, ok := c.pluginIPAMNetwork(ref); ok {
-		return c.grantFromPlugin(o, want, addrs, mac)
+	if network, ok := c.pluginIPAMNetwork(ref); ok {
+		return c.grantFromPlugin(network, want, addrs, mac)
 	}
-	return c.grow(ref, func(o Network) ([]ipam.Range, error) {
-		return pick(o, uint64(want), addrs)
+	return c.addGrants(ref, func(network Network) ([]ipam.Range, error) {
+		return pickRanges(network, uint64(want), addrs)
 	})
+}
+
+// Move forwards the request to the cluster. In a node-local network it is the same as Grant,
+// because no other node can have the VM.
+func (c Control) Move(
+	ctx context.Context, id overlay.NetworkID, vm string, addrs []netip.Addr,
+) (agent.NetworkLeases, error) {
+	if c.inCluster(string(id)) {
+		return c.Cluster.Move(ctx, id, vm, addrs)
+	}
+	return c.Grant(ctx, string(id), 0, addrs, overlay.MAC{})
 }
 
 // AwaitNetwork waits for the cluster state. It returns immediately for a node-local network.
@@ -50,7 +61,9 @@ func (c Control) Refill(ctx context.Context, id overlay.NetworkID) (agent.Networ
 	if c.inCluster(string(id)) {
 		return c.Cluster.Refill(ctx, id)
 	}
-	return c.grow(string(id), func(o Network) ([]ipam.Range, error) { return pick(o, 0, nil) })
+	return c.addGrants(string(id), func(network Network) ([]ipam.Range, error) {
+		return pickRanges(network, 0, nil)
+	})
 }
 
 // Enter leases no addresses in a node-local network, where the node is always a participant.
@@ -58,123 +71,148 @@ func (c Control) Enter(ctx context.Context, id overlay.NetworkID) (agent.Network
 	if c.inCluster(string(id)) {
 		return c.Cluster.Enter(ctx, id)
 	}
-	return c.grow(string(id), func(Network) ([]ipam.Range, error) { return nil, nil })
+	return c.addGrants(string(id), func(Network) ([]ipam.Range, error) { return nil, nil })
 }
 
 // Release removes addresses from the lease.
-func (c Control) Release(ctx context.Context, s overlay.Signed) (agent.NetworkLeases, error) {
-	var r overlay.Release
-	if err := s.Decode(overlay.DomainRelease, &r); err != nil {
+func (c Control) Release(ctx context.Context, signed overlay.Signed) (agent.NetworkLeases, error) {
+	var release overlay.Release
+	if err := signed.Decode(overlay.DomainRelease, &release); err != nil {
 		return agent.NetworkLeases{}, err
 	}
-	if c.inCluster(string(r.Network)) {
-		return c.Cluster.Release(ctx, s)
+
+	if c.inCluster(string(release.Network)) {
+		return c.Cluster.Release(ctx, signed)
 	}
-	if o, ok := c.pluginIPAMNetwork(string(r.Network)); ok {
-		return c.releaseToPlugin(o, r.Grants)
+	if network, ok := c.pluginIPAMNetwork(string(release.Network)); ok {
+		return c.releaseToPlugin(network, release.Grants)
 	}
-	return c.drop(string(r.Network), r.Grants)
+	return c.dropGrants(string(release.Network), release.Grants)
 }
 
-// drop removes ranges from a network's grants.
-func (n *Networks) drop(ref string, ranges []overlay.GrantedRange) (agent.NetworkLeases, error) {
-	return n.change(ref, func(o *Network) (bool, error) {
-		remaining, removed := overlay.Split(o.Grants, ranges)
-		o.Grants = remaining
+// dropGrants removes ranges from a network's grants.
+func (n *Networks) dropGrants(ref string, ranges []overlay.GrantedRange) (agent.NetworkLeases, error) {
+	return n.changeGrants(ref, func(network *Network) (bool, error) {
+		remaining, removed := overlay.Split(network.Grants, ranges)
+		network.Grants = remaining
 		return len(removed) > 0, nil
 	})
 }
 
-// grow adds the ranges that pick returns to a network's grants.
-func (n *Networks) grow(
+// addGrants adds the ranges that pick returns to a network's grants.
+func (n *Networks) addGrants(
 	ref string, pick func(Network) ([]ipam.Range, error),
 ) (agent.NetworkLeases, error) {
-	return n.change(ref, func(o *Network) (bool, error) {
-		ranges, err := pick(*o)
+	return n.changeGrants(ref, func(network *Network) (bool, error) {
+		ranges, err := pick(*network)
 		for _, r := range ranges {
-			o.Grants = append(slices.Clip(o.Grants),
-				overlay.GrantedRange{First: r.First, Last: r.Last, Index: n.state.Revision + 1})
+			grant := overlay.GrantedRange{First: r.First, Last: r.Last, Index: n.state.Revision + 1}
+			network.Grants = append(slices.Clip(network.Grants), grant)
 		}
 		return len(ranges) > 0, err
 	})
 }
 
-// change modifies a network's grants and returns the resulting leases.
-func (n *Networks) change(
-	ref string, change func(*Network) (bool, error),
+// changeGrants lets modify change a network's grants, and returns the resulting leases. modify reports
+// whether it changed anything.
+func (n *Networks) changeGrants(
+	ref string, modify func(*Network) (bool, error),
 ) (agent.NetworkLeases, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	i, err := n.find(ref)
 	if err != nil {
 		return agent.NetworkLeases{}, err
 	}
-	next := n.next()
-	changed, err := change(&next.Networks[i])
+
+	next := n.nextState()
+	changed, err := modify(&next.Networks[i])
 	if err == nil && changed {
 		err = n.commit(next)
 	}
-	o := n.state.Networks[i]
+
+	current := n.state.Networks[i]
 	return agent.NetworkLeases{
-		Network: o.Network, Leases: n.clusterState.Leases[o.ID], Revision: n.state.Revision,
+		Network:  current.Network,
+		Leases:   n.clusterState.Leases[current.ID],
+		Revision: n.state.Revision,
 	}, err
 }
 
-// pick chooses new addresses to grant: addrs, plus want of each family. If want is 0, it adds a
+// pickRanges chooses new addresses to grant: addrs, plus want of each family. If want is 0, it adds a
 // default number, unless addrs is set and the network already has grants. An exhausted family is an
 // error unless addrs has an address in it.
-func pick(o Network, want uint64, addrs []netip.Addr) ([]ipam.Range, error) {
-	used, held := &ipam.Set{}, [2]uint64{}
-	for _, s := range o.Subnets {
-		for _, r := range ipam.Reserved(s).Ranges() {
-			used.Add(r)
+func pickRanges(network Network, want uint64, addrs []netip.Addr) ([]ipam.Range, error) {
+	used, granted := network.usage()
+
+	var picked []ipam.Range
+	var requestedFamily [numFamilies]bool
+	for _, ip := range addrs {
+		if err := network.checkGrantable(ip); err != nil {
+			return nil, err
+		}
+		requestedFamily[family(ip)] = true
+		if !used.Has(ip) {
+			single := ipam.Range{First: ip, Last: ip}
+			used.Add(single)
+			picked = append(picked, single)
 		}
 	}
-	for _, g := range o.Grants {
-		r := ipam.Range{First: g.First, Last: g.Last}
-		used.Add(r)
-		held[family(g.First)] += r.Len()
+	if want == 0 && len(addrs) > 0 && len(network.Grants) > 0 {
+		return picked, nil
 	}
-	var out []ipam.Range
-	requestedFamily := [2]bool{}
-	for _, a := range addrs {
-		s, in := o.SubnetOf(a)
-		switch {
-		case !in:
-			return nil, overlay.Errorf(overlay.Invalid,
-				"%s is not in a subnet of network %s; list the subnets with `heddle network inspect %s`",
-				a, o.Name, o.Name)
-		case ipam.Reserved(s).Has(a):
-			return nil, overlay.Errorf(overlay.Invalid,
-				"address %s is reserved in network %s as the gateway, an auxiliary address or the subnet's own address; choose another",
-				a, o.Name)
-		}
-		requestedFamily[family(a)] = true
-		if !used.Has(a) {
-			used.Add(ipam.Range{First: a, Last: a})
-			out = append(out, ipam.Range{First: a, Last: a})
-		}
-	}
-	if want == 0 && len(addrs) > 0 && len(o.Grants) > 0 {
-		return out, nil
-	}
-	for f := range 2 {
-		subnets := slices.DeleteFunc(slices.Clone(o.Subnets),
-			func(s overlay.Subnet) bool { return family(s.Prefix.Addr()) != f })
+
+	for f := range numFamilies {
+		subnets := subnetsOfFamily(network.Subnets, f)
 		if len(subnets) == 0 {
 			continue
 		}
-		n := want
-		if n == 0 {
-			n = ipam.GrantSize(ipam.Free(subnets, used), held[f])
+
+		count := want
+		if count == 0 {
+			count = ipam.GrantSize(ipam.Free(subnets, used), granted[f])
 		}
-		ranges := ipam.Pick(subnets, used, n)
+		ranges := ipam.Pick(subnets, used, count)
 		if len(ranges) == 0 && !requestedFamily[f] {
 			return nil, overlay.Errorf(overlay.Exhausted,
 				"subnet %s of network %s has no free address; detach workloads, or add a subnet with `heddle network update %s --subnet CIDR`",
-				subnets[0].Prefix, o.Name, o.Name)
+				subnets[0].Prefix, network.Name, network.Name)
 		}
-		out = append(out, ranges...)
+		picked = append(picked, ranges...)
 	}
-	return out, nil
+	return picked, nil
+}
+
+// usage returns the addresses that are reserved or granted, and the number granted in each family.
+func (n Network) usage() (used *ipam.Set, granted [numFamilies]uint64) {
+	used = &ipam.Set{}
+	for _, subnet := range n.Subnets {
+		for _, r := range ipam.Reserved(subnet).Ranges() {
+			used.Add(r)
+		}
+	}
+
+	for _, grant := range n.Grants {
+		r := ipam.Range{First: grant.First, Last: grant.Last}
+		used.Add(r)
+		granted[family(grant.First)] += r.Len()
+	}
+	return used, granted
+}
+
+// checkGrantable returns an error if ip is outside the network's subnets or reserved.
+func (n Network) checkGrantable(ip netip.Addr) error {
+	subnet, ok := n.SubnetOf(ip)
+	if !ok {
+		return overlay.Errorf(overlay.Invalid,
+			"%s is not in a subnet of network %s; list the subnets with `heddle network inspect %s`",
+			ip, n.Name, n.Name)
+	}
+	if ipam.Reserved(subnet).Has(ip) {
+		return overlay.Errorf(overlay.Invalid,
+			"address %s is reserved in network %s as the gateway, an auxiliary address or the subnet's own address; choose another",
+			ip, n.Name)
+	}
+	return nil
 }

@@ -20,12 +20,15 @@ type IPAM interface {
 	RequestPool(
 		s overlay.Subnet, v4 bool, options map[string]string,
 	) (pool string, subnet overlay.Subnet, err error)
+
 	// ReleasePool releases a subnet with its gateway and auxiliary addresses.
 	ReleasePool(pool string, s overlay.Subnet) error
+
 	// RequestAddress requests a specific address, or any if requested is not set. mac is the MAC
 	// address that will use it, if known.
 	RequestAddress(pool string, requested netip.Addr, mac overlay.MAC) (netip.Addr, error)
 	ReleaseAddress(pool string, a netip.Addr) error
+
 	// Replay restores a subnet and its addresses in a plugin that requires replay after a restart.
 	// It returns the current pool ID.
 	Replay(
@@ -42,44 +45,52 @@ func (n *Networks) requestPools(
 	if err != nil {
 		return spec, nil, err
 	}
+
 	specified := spec.Subnets
 	spec.Subnets = nil
 	for f, enabled := range []bool{spec.IPv4, spec.IPv6} {
-		requests := slices.DeleteFunc(slices.Clone(specified),
-			func(s overlay.Subnet) bool { return family(s.Prefix.Addr()) != f })
+		requests := subnetsOfFamily(specified, f)
 		if enabled && len(requests) == 0 {
 			requests = []overlay.Subnet{{}}
 		}
 		for _, s := range requests {
-			pool, subnet, err := n.pool(driver, spec, s, f == 0)
+			pool, subnet, err := n.requestPool(driver, spec, s, f == familyIPv4)
 			if err != nil {
-				// Report the original error.
-				_ = n.releaseAll(Network{Network: overlay.Network{NetworkSpec: spec}, Pools: pools})
+				n.abandonPools(spec, pools)
 				return spec, nil, err
 			}
-			pools, spec.Subnets = append(pools, pool), append(spec.Subnets, subnet)
+			pools = append(pools, pool)
+			spec.Subnets = append(spec.Subnets, subnet)
 		}
 	}
 	return spec, pools, nil
 }
 
+// abandonPools releases the subnets of a network that could not be created. It ignores errors, because
+// the caller reports the original one.
+func (n *Networks) abandonPools(spec overlay.NetworkSpec, pools []string) {
+	_ = n.releaseAll(Network{Network: overlay.Network{NetworkSpec: spec}, Pools: pools})
+}
+
 // maxPools limits how many conflicting subnets are requested from an IPAM plugin.
 const maxPools = 32
 
-// pool requests a subnet from the plugin. A subnet that the plugin chooses must not overlap the
-// host's routes or other networks, unless the network is on an existing segment. Conflicting
+// requestPool requests a subnet from the plugin. A subnet that the plugin chooses must not overlap
+// the host's routes or other networks, unless the network is on an existing segment. Conflicting
 // subnets are held until the end, so that the plugin does not offer them again.
-func (n *Networks) pool(
+func (n *Networks) requestPool(
 	driver IPAM, spec overlay.NetworkSpec, requested overlay.Subnet, v4 bool,
 ) (pool string, subnet overlay.Subnet, err error) {
 	routes, err := n.Routes()
 	if err != nil {
 		return "", subnet, err
 	}
+
+	onExistingSegment := spec.IsOnHostSegment() && !spec.IsReachedByRoutes()
+	mayOverlap := requested.Prefix.IsValid() || onExistingSegment
 	for range maxPools {
 		pool, subnet, err = driver.RequestPool(requested, v4, spec.IPAM.Options)
-		if err != nil || requested.Prefix.IsValid() ||
-			spec.IsOnHostSegment() && !spec.IsReachedByRoutes() || n.isFree(subnet.Prefix, routes) {
+		if err != nil || mayOverlap || n.isFree(subnet.Prefix, routes) {
 			return pool, subnet, err
 		}
 		defer driver.ReleasePool(pool, subnet) // best effort
@@ -93,73 +104,78 @@ func (n *Networks) pool(
 func (n *Networks) isFree(p netip.Prefix, routes []netip.Prefix) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	_, free := ipam.NextSubnet([]netip.Prefix{p}, p.Addr().Is4(), p.Bits(), n.used(), routes)
+	_, free := ipam.NextSubnet([]netip.Prefix{p}, p.Addr().Is4(), p.Bits(), n.usedAddrs(), routes)
 	return free
 }
 
 // releaseAll releases a network's addresses and subnets to its IPAM plugin. A missing plugin is not
 // an error.
-func (n *Networks) releaseAll(o Network) error {
-	if len(o.Pools) == 0 {
+func (n *Networks) releaseAll(network Network) error {
+	if len(network.Pools) == 0 {
 		return nil
 	}
-	driver, err := n.IPAM(o.IPAM.Driver)
+	driver, err := n.IPAM(network.IPAM.Driver)
 	if overlay.KindOf(err) == overlay.NotFound {
 		return nil
 	}
-	if err == nil {
-		_, err = releaseAddrs(driver, o, addrs(o.Grants))
+	if err != nil {
+		return err
 	}
-	for i, pool := range o.Pools {
-		if err == nil {
-			err = driver.ReleasePool(pool, o.Subnets[i])
+
+	if _, err := releaseAddrs(driver, network, addrsIn(network.Grants)); err != nil {
+		return err
+	}
+	for i, pool := range network.Pools {
+		if err := driver.ReleasePool(pool, network.Subnets[i]); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
 // releaseAddrs releases addresses until the first error, and returns those that were released.
-func releaseAddrs(driver IPAM, o Network, all []netip.Addr) (done []netip.Addr, err error) {
-	for _, a := range all {
-		i := slices.IndexFunc(o.Subnets,
-			func(s overlay.Subnet) bool { return s.Prefix.Contains(a) })
-		if err := driver.ReleaseAddress(o.Pools[i], a); err != nil {
-			return done, err
+func releaseAddrs(driver IPAM, network Network, all []netip.Addr) (released []netip.Addr, err error) {
+	for _, ip := range all {
+		i := slices.IndexFunc(network.Subnets, func(s overlay.Subnet) bool { return s.Prefix.Contains(ip) })
+		if err := driver.ReleaseAddress(network.Pools[i], ip); err != nil {
+			return released, err
 		}
-		done = append(done, a)
+		released = append(released, ip)
 	}
-	return done, nil
+	return released, nil
 }
 
-func addrs(ranges []overlay.GrantedRange) (all []netip.Addr) {
-	for _, run := range ranges {
-		for a := run.First; run.Has(a); a = a.Next() {
-			all = append(all, a)
+func addrsIn(ranges []overlay.GrantedRange) (all []netip.Addr) {
+	for _, r := range ranges {
+		for ip := r.First; r.Has(ip); ip = ip.Next() {
+			all = append(all, ip)
 		}
 	}
 	return all
 }
 
-// grants converts addresses to ranges. All ranges have the same index so that adjacent addresses
+// toGrants converts addresses to ranges. All ranges have the same index so that adjacent addresses
 // merge, because a lease holds only about a hundred ranges.
-func (o Network) grants(all []netip.Addr) (ranges []overlay.GrantedRange) {
-	var s ipam.Set
-	for _, a := range all {
-		s.Add(ipam.Range{First: a, Last: a})
+func (n Network) toGrants(all []netip.Addr) (ranges []overlay.GrantedRange) {
+	var set ipam.Set
+	for _, ip := range all {
+		set.Add(ipam.Range{First: ip, Last: ip})
 	}
-	for _, r := range s.Ranges() {
-		ranges = append(ranges, overlay.GrantedRange{First: r.First, Last: r.Last, Index: o.Created})
+
+	for _, r := range set.Ranges() {
+		ranges = append(ranges, overlay.GrantedRange{First: r.First, Last: r.Last, Index: n.Created})
 	}
 	return ranges
 }
 
 // pluginIPAMNetwork returns the network if it uses an IPAM plugin.
-func (n *Networks) pluginIPAMNetwork(ref string) (o Network, ok bool) {
+func (n *Networks) pluginIPAMNetwork(ref string) (network Network, ok bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	i, err := n.find(ref)
 	if err != nil || !n.state.Networks[i].HasRemoteIPAM() {
-		return o, false
+		return network, false
 	}
 	return n.state.Networks[i], true
 }
@@ -167,99 +183,106 @@ func (n *Networks) pluginIPAMNetwork(ref string) (o Network, ok bool) {
 // grantFromPlugin grants addresses from the network's IPAM plugin: requests, plus want of each
 // family. It does not hold mu while it calls the plugin.
 func (c Control) grantFromPlugin(
-	o Network, want int, requests []netip.Addr, mac overlay.MAC,
-) (g agent.NetworkLeases, err error) {
+	network Network, want int, requests []netip.Addr, mac overlay.MAC,
+) (agent.NetworkLeases, error) {
+	// An unspecified address stands for any address of its family.
 	for _, unspecified := range []netip.Addr{netip.IPv4Unspecified(), netip.IPv6Unspecified()} {
-		if slices.ContainsFunc(o.Subnets, func(s overlay.Subnet) bool {
-			return family(s.Prefix.Addr()) == family(unspecified)
-		}) {
+		if len(subnetsOfFamily(network.Subnets, family(unspecified))) > 0 {
 			requests = append(slices.Clip(requests), slices.Repeat([]netip.Addr{unspecified}, want)...)
 		}
 	}
-	held := addrs(o.Grants)
-	requests = slices.DeleteFunc(slices.Clone(requests),
-		func(a netip.Addr) bool { return slices.Contains(held, a) })
+
+	granted := addrsIn(network.Grants)
+	isGranted := func(ip netip.Addr) bool { return slices.Contains(granted, ip) }
+	requests = slices.DeleteFunc(slices.Clone(requests), isGranted)
 	if len(requests) == 0 {
-		return c.change(string(o.ID), func(*Network) (bool, error) { return false, nil })
+		return c.changeGrants(string(network.ID), func(*Network) (bool, error) { return false, nil })
 	}
-	driver, err := c.IPAM(o.IPAM.Driver)
+
+	driver, err := c.IPAM(network.IPAM.Driver)
 	if err != nil {
-		return g, err
+		return agent.NetworkLeases{}, err
 	}
-	var got []netip.Addr
+
+	var added []netip.Addr
 	for _, requested := range requests {
-		var a netip.Addr
-		if a, err = requestAddr(driver, o, append(held, got...), requested, mac); err != nil {
-			break
+		ip, err := requestAddr(driver, network, append(granted, added...), requested, mac)
+		if err != nil {
+			_, _ = releaseAddrs(driver, network, added) // report the original error
+			return agent.NetworkLeases{}, err
 		}
-		got = append(got, a)
+		added = append(added, ip)
 	}
-	if err == nil {
-		g, err = c.change(string(o.ID), func(o *Network) (bool, error) {
-			o.Grants = o.grants(append(addrs(o.Grants), got...))
-			return true, nil
-		})
-	}
+
+	leases, err := c.changeGrants(string(network.ID), func(current *Network) (bool, error) {
+		current.Grants = current.toGrants(append(addrsIn(current.Grants), added...))
+		return true, nil
+	})
 	if err != nil {
-		_, _ = releaseAddrs(driver, o, got) // report the original error
+		_, _ = releaseAddrs(driver, network, added) // report the original error
 	}
-	return g, err
+	return leases, err
 }
 
 // requestAddr requests an address from the plugin: the requested one, or any address of its family
 // if it is unspecified. A plugin that has lost its state may return addresses that are already
-// held; those are skipped.
+// granted; those are skipped.
 func requestAddr(
-	driver IPAM, o Network, held []netip.Addr, requested netip.Addr, mac overlay.MAC,
-) (a netip.Addr, err error) {
+	driver IPAM, network Network, granted []netip.Addr, requested netip.Addr, mac overlay.MAC,
+) (ip netip.Addr, err error) {
 	err = overlay.Errorf(overlay.Invalid,
 		"%s is not in a subnet of network %s; list the subnets with `heddle network inspect %s`",
-		requested, o.Name, o.Name)
-	for i, s := range o.Subnets {
+		requested, network.Name, network.Name)
+
+	for i, subnet := range network.Subnets {
 		exact := requested
-		if requested.IsUnspecified() && family(requested) == family(s.Prefix.Addr()) {
+		if requested.IsUnspecified() && family(requested) == family(subnet.Prefix.Addr()) {
 			exact = netip.Addr{}
-		} else if !s.Prefix.Contains(requested) {
+		} else if !subnet.Prefix.Contains(requested) {
 			continue
 		}
-		for range 1 + len(held) {
-			if a, err = driver.RequestAddress(o.Pools[i], exact, mac); err != nil ||
-				!slices.Contains(held, a) {
+
+		for range 1 + len(granted) {
+			ip, err = driver.RequestAddress(network.Pools[i], exact, mac)
+			if err != nil || !slices.Contains(granted, ip) {
 				break
 			}
 		}
-		switch {
-		case err != nil: // another subnet may have one
-			continue
-		case slices.Contains(held, a):
-			return a, overlay.Errorf(overlay.Internal,
-				"IPAM driver %s returned address %s, which is already in use in network %s; check the driver's log",
-				o.IPAM.Driver, a, o.Name)
-		case !s.Prefix.Contains(a) || exact.IsValid() && a != exact:
-			_ = driver.ReleaseAddress(o.Pools[i], a) // report the error below
-			return a, overlay.Errorf(overlay.Internal,
-				"IPAM driver %s returned address %s, which does not match the request in subnet %s of network %s; check the driver's log, or omit --ip",
-				o.IPAM.Driver, a, s.Prefix, o.Name)
+		if err != nil {
+			continue // another subnet may have one
 		}
-		return a, nil
+
+		switch {
+		case slices.Contains(granted, ip):
+			return ip, overlay.Errorf(overlay.Internal,
+				"IPAM driver %s returned address %s, which is already in use in network %s; check the driver's log",
+				network.IPAM.Driver, ip, network.Name)
+		case !subnet.Prefix.Contains(ip) || exact.IsValid() && ip != exact:
+			_ = driver.ReleaseAddress(network.Pools[i], ip) // report the error below
+			return ip, overlay.Errorf(overlay.Internal,
+				"IPAM driver %s returned address %s, which does not match the request in subnet %s of network %s; check the driver's log, or omit --ip",
+				network.IPAM.Driver, ip, subnet.Prefix, network.Name)
+		}
+		return ip, nil
 	}
-	return a, err
+	return ip, err
 }
 
 // releaseToPlugin releases addresses to the network's IPAM plugin. Those that it fails to release
 // stay granted.
-func (c Control) releaseToPlugin(o Network, ranges []overlay.GrantedRange) (agent.NetworkLeases, error) {
-	_, ranges = overlay.Split(o.Grants, ranges)
-	driver, err := c.IPAM(o.IPAM.Driver)
+func (c Control) releaseToPlugin(network Network, ranges []overlay.GrantedRange) (agent.NetworkLeases, error) {
+	_, ranges = overlay.Split(network.Grants, ranges)
+	driver, err := c.IPAM(network.IPAM.Driver)
 	if err != nil {
 		return agent.NetworkLeases{}, err
 	}
-	done, releaseErr := releaseAddrs(driver, o, addrs(ranges))
-	g, err := c.drop(string(o.ID), o.grants(done))
-	if err == nil {
-		err = releaseErr
+
+	released, releaseErr := releaseAddrs(driver, network, addrsIn(ranges))
+	leases, err := c.dropGrants(string(network.ID), network.toGrants(released))
+	if err != nil {
+		return leases, err
 	}
-	return g, err
+	return leases, releaseErr
 }
 
 // replayInterval is the delay before retrying plugins that are not yet available.
@@ -269,17 +292,24 @@ const replayInterval = 10 * time.Second
 // returns when all have been restored or ctx is done.
 func (n *Networks) Replay(ctx context.Context) {
 	replayed := map[overlay.NetworkID]bool{}
+	isDone := func(network Network) bool { return !network.HasRemoteIPAM() || replayed[network.ID] }
 	for {
 		n.mu.Lock()
-		all := slices.DeleteFunc(slices.Clone(n.state.Networks),
-			func(o Network) bool { return !o.HasRemoteIPAM() || replayed[o.ID] })
+		pending := slices.DeleteFunc(slices.Clone(n.state.Networks), isDone)
 		n.mu.Unlock()
-		for _, o := range all {
-			replayed[o.ID] = n.replay(o) == nil
+
+		failed := false
+		for _, network := range pending {
+			if err := n.replay(network); err != nil {
+				failed = true
+				continue
+			}
+			replayed[network.ID] = true
 		}
-		if !slices.ContainsFunc(all, func(o Network) bool { return !replayed[o.ID] }) {
+		if !failed {
 			return
 		}
+
 		select {
 		case <-ctx.Done():
 			return
@@ -288,29 +318,34 @@ func (n *Networks) Replay(ctx context.Context) {
 	}
 }
 
-func (n *Networks) replay(o Network) error {
-	driver, err := n.IPAM(o.IPAM.Driver)
+// replay restores one network's allocations, and saves its pool IDs if they have changed.
+func (n *Networks) replay(network Network) error {
+	driver, err := n.IPAM(network.IPAM.Driver)
 	if err != nil {
 		return err
 	}
-	pools := slices.Clone(o.Pools)
-	for i, s := range o.Subnets {
-		allocated := slices.DeleteFunc(addrs(o.Grants),
-			func(a netip.Addr) bool { return !s.Prefix.Contains(a) })
-		if pools[i], err = driver.Replay(pools[i], s, o.IPAM.Options, allocated); err != nil {
+
+	pools := slices.Clone(network.Pools)
+	for i, subnet := range network.Subnets {
+		outside := func(ip netip.Addr) bool { return !subnet.Prefix.Contains(ip) }
+		allocated := slices.DeleteFunc(addrsIn(network.Grants), outside)
+		if pools[i], err = driver.Replay(pools[i], subnet, network.IPAM.Options, allocated); err != nil {
 			return err
 		}
 	}
-	if slices.Equal(pools, o.Pools) {
+
+	if slices.Equal(pools, network.Pools) {
 		return nil
 	}
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	i, err := n.find(string(o.ID))
+	i, err := n.find(string(network.ID))
 	if err != nil {
 		return nil // the network has been removed
 	}
-	next := n.next()
+
+	next := n.nextState()
 	next.Networks[i].Pools = pools
 	return n.commit(next)
 }

@@ -33,27 +33,28 @@ func (n *Networks) storeRecords(
 ) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, s := range records {
+
+	for _, signed := range records {
 		var r overlay.Record
-		if err := s.Decode(overlay.DomainRecord, &r); err != nil {
+		if err := signed.Decode(overlay.DomainRecord, &r); err != nil {
 			return err
 		}
 		if r.Endpoint == "" {
 			continue // a compaction watermark
 		}
+
 		if n.claims[id] == nil {
 			n.claims[id] = map[overlay.EndpointID]*overlay.Claim{}
 		}
-		if old := n.claims[id][r.Endpoint]; old == nil ||
-			old.Record.Version().Compare(r.Version()) < 0 {
-			n.claims[id][r.Endpoint] = &overlay.Claim{
-				Record: r.JoinNames(), Signed: s, Lease: lease,
-			}
+		old := n.claims[id][r.Endpoint]
+		if old == nil || old.Record.Version().Compare(r.Version()) < 0 {
+			n.claims[id][r.Endpoint] = &overlay.Claim{Record: r.JoinNames(), Signed: signed, Lease: lease}
 		}
 		if r.Deleted {
 			delete(n.claims[id], r.Endpoint)
 		}
 	}
+
 	n.News.Send()
 	return nil
 }
@@ -109,24 +110,18 @@ func (NoPeers) Publish(
 ) ([]overlay.NodeID, error) {
 	return nil, nil
 }
-func (NoPeers) Skip(overlay.NetworkID, overlay.Version, overlay.Version) {}
-func (NoPeers) Sync(context.Context, overlay.NetworkID, overlay.Signed) error {
-	return nil
-}
+
+func (NoPeers) Skip(overlay.NetworkID, overlay.Version, overlay.Version)                 {}
 func (NoPeers) SetParticipants(map[overlay.NetworkID][]overlay.NodeID, []overlay.NodeID) {}
-func (NoPeers) Claims(overlay.NetworkID) []*overlay.Claim {
-	return nil
-}
+func (NoPeers) Applied(uint64)                                                           {}
 
-func (NoPeers) Knows(overlay.NetworkID, overlay.NodeID) bool { return true }
+func (NoPeers) Sync(context.Context, overlay.NetworkID, overlay.Signed) error { return nil }
+func (NoPeers) Claims(overlay.NetworkID) []*overlay.Claim                     { return nil }
+func (NoPeers) Knows(overlay.NetworkID, overlay.NodeID) bool                  { return true }
+func (NoPeers) PriorVersion(overlay.NetworkID) overlay.Version                { return overlay.Version{} }
 
-func (NoPeers) RoundTrip() time.Duration { return 0 }
-
-func (NoPeers) Suspended() map[overlay.NodeID]time.Time { return nil }
-
-func (NoPeers) PriorVersion(overlay.NetworkID) overlay.Version { return overlay.Version{} }
-
+func (NoPeers) RoundTrip() time.Duration                     { return 0 }
+func (NoPeers) Suspended() map[overlay.NodeID]time.Time      { return nil }
 func (NoPeers) Nodes() map[overlay.NodeID]overlay.NodeRecord { return nil }
 func (NoPeers) Revision() uint64                             { return 0 }
-func (NoPeers) Applied(uint64)                               {}
 func (NoPeers) Changed() <-chan struct{}                     { return nil }
