@@ -1,26 +1,24 @@
 package store
 
 import (
+	"bytes"
 	"encoding/binary"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"hash/crc32"
-	"os"
 
 	"go.etcd.io/bbolt"
-	berrors "go.etcd.io/bbolt/errors"
 
 	"github.com/heddle-net/heddle/internal/disk"
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// The sums bucket holds a checksum of each value, by bucket and key, because a flipped bit can
-// produce another valid value. keyUpTo is the last transaction that the checksums cover; older
+// checksumsBucket holds a checksum of each value, by bucket and key, because a flipped bit can
+// produce another valid value. keyLastTx is the last transaction that the checksums cover; older
 // versions of heddle do not maintain them.
 var (
 	checksumsBucket = []byte("sums")
-	keyUpTo         = []byte("up to")
+	keyLastTx       = []byte("up to")
 )
 
 func checksumKey(bucket, key []byte) []byte { return fmt.Appendf(nil, "%s/%s", bucket, key) }
@@ -29,58 +27,8 @@ func checksum(v []byte) []byte {
 	return binary.BigEndian.AppendUint32(nil, crc32.Checksum(v, crc32.MakeTable(crc32.Castagnoli)))
 }
 
-// update runs a write transaction. If the file was opened read-only, it tries to reopen it for
-// writing.
-func (s *Store) update(change func(*bbolt.Tx) error) error {
-	err := s.write(change)
-	if errors.Is(err, berrors.ErrDatabaseReadOnly) && s.reopen() == nil {
-		err = s.write(change)
-	}
-	if err == nil {
-		s.changed.Send()
-	}
-	return err
-}
-
-func (s *Store) write(change func(*bbolt.Tx) error) error {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return s.db.Update(func(tx *bbolt.Tx) error {
-		if err := change(tx); err != nil {
-			return err
-		}
-		if b := tx.Bucket(checksumsBucket); b != nil {
-			return b.Put(keyUpTo, binary.BigEndian.AppendUint64(nil, uint64(tx.ID())))
-		}
-		return nil
-	})
-}
-
-func (s *Store) view(read func(*bbolt.Tx) error) error {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return s.db.View(read)
-}
-
-// reopen reopens the file for writing, if that is now possible.
-func (s *Store) reopen() error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	f, err := os.OpenFile(s.path, os.O_RDWR, 0)
-	if err != nil {
-		return err
-	}
-	if err := errors.Join(f.Close(), s.db.Close()); err != nil {
-		return err
-	}
-	db, err := disk.Open(s.path)
-	if err == nil {
-		s.db = db
-	}
-	return err
-}
-
-func set(tx *bbolt.Tx, bucket, key, value []byte) error {
+// putRaw stores a value and its checksum.
+func putRaw(tx *bbolt.Tx, bucket, key, value []byte) error {
 	if b := tx.Bucket(checksumsBucket); b != nil {
 		if err := b.Put(checksumKey(bucket, key), checksum(value)); err != nil {
 			return err
@@ -89,6 +37,7 @@ func set(tx *bbolt.Tx, bucket, key, value []byte) error {
 	return tx.Bucket(bucket).Put(key, value)
 }
 
+// remove deletes a value and its checksum.
 func remove(tx *bbolt.Tx, bucket, key []byte) error {
 	if b := tx.Bucket(checksumsBucket); b != nil {
 		if err := b.Delete(checksumKey(bucket, key)); err != nil {
@@ -104,34 +53,40 @@ func hasChecksums(tx *bbolt.Tx) bool {
 	if b == nil {
 		return false
 	}
-	upTo := b.Get(keyUpTo)
-	return len(upTo) == 8 && binary.BigEndian.Uint64(upTo) == uint64(tx.ID())
+	lastTx := b.Get(keyLastTx)
+	return len(lastTx) == 8 && binary.BigEndian.Uint64(lastTx) == uint64(tx.ID())
 }
 
 // rebuildChecksums rebuilds the checksums if they are stale, as after an older version wrote the file.
 func (s *Store) rebuildChecksums() error {
-	var done bool
-	if err := s.view(func(tx *bbolt.Tx) error { done = hasChecksums(tx); return nil }); done {
+	var upToDate bool
+	err := s.view(func(tx *bbolt.Tx) error {
+		upToDate = hasChecksums(tx)
+		return nil
+	})
+	if upToDate {
 		return err
 	}
+
 	return s.update(func(tx *bbolt.Tx) error {
 		if tx.Bucket(checksumsBucket) != nil {
 			if err := tx.DeleteBucket(checksumsBucket); err != nil {
 				return err
 			}
 		}
-		b, err := tx.CreateBucket(checksumsBucket)
+
+		sums, err := tx.CreateBucket(checksumsBucket)
 		if err != nil {
 			return err
 		}
-		return each(tx, func(bucket, k, v []byte) error {
-			return b.Put(checksumKey(bucket, k), checksum(v))
+		return forEachValue(tx, func(bucket, k, v []byte) error {
+			return sums.Put(checksumKey(bucket, k), checksum(v))
 		})
 	})
 }
 
-// each calls visit for every value in the file.
-func each(tx *bbolt.Tx, visit func(bucket, k, v []byte) error) error {
+// forEachValue calls visit for every value in the file.
+func forEachValue(tx *bbolt.Tx, visit func(bucket, k, v []byte) error) error {
 	for _, name := range buckets {
 		b := tx.Bucket(name)
 		if b == nil {
@@ -149,17 +104,10 @@ func each(tx *bbolt.Tx, visit func(bucket, k, v []byte) error) error {
 func verify(owner overlay.NodeID) func(*bbolt.DB) error {
 	return func(db *bbolt.DB) error {
 		return db.View(func(tx *bbolt.Tx) error {
-			hasSums := hasChecksums(tx)
-			if err := each(tx, func(bucket, k, v []byte) error {
-				if hasSums && string(tx.Bucket(checksumsBucket).Get(checksumKey(bucket, k))) != string(checksum(v)) ||
-					!hasSums && !json.Valid(v) {
-					return fmt.Errorf("%w: %s %q failed its integrity check", disk.ErrDamaged,
-						bucket, k)
-				}
-				return nil
-			}); err != nil {
+			if err := verifyValues(tx); err != nil {
 				return err
 			}
+
 			if actual := ownerOf(tx); owner != "" && actual != "" && actual != owner {
 				return fmt.Errorf("%w: it belongs to node %s, but this is node %s", disk.ErrDamaged,
 					actual.Short(), owner.Short())
@@ -167,6 +115,25 @@ func verify(owner overlay.NodeID) func(*bbolt.DB) error {
 			return nil
 		})
 	}
+}
+
+// verifyValues checks each value against its checksum. If the checksums are stale, it checks only that
+// the value is valid JSON.
+func verifyValues(tx *bbolt.Tx) error {
+	useChecksums := hasChecksums(tx)
+	return forEachValue(tx, func(bucket, k, v []byte) error {
+		var intact bool
+		if useChecksums {
+			intact = bytes.Equal(tx.Bucket(checksumsBucket).Get(checksumKey(bucket, k)), checksum(v))
+		} else {
+			intact = json.Valid(v)
+		}
+
+		if !intact {
+			return fmt.Errorf("%w: %s %q failed its integrity check", disk.ErrDamaged, bucket, k)
+		}
+		return nil
+	})
 }
 
 // ownerOf returns the node whose identity is in the file, or "".
@@ -178,8 +145,8 @@ func ownerOf(tx *bbolt.Tx) overlay.NodeID {
 	return id.Node
 }
 
-// copyOwner returns the node whose identity is in the file's backup copy, or "".
-func copyOwner(path string) (owner overlay.NodeID) {
+// ownerOfBackup returns the node whose identity is in the file's backup copy, or "".
+func ownerOfBackup(path string) (owner overlay.NodeID) {
 	_ = disk.ReadCopy(path, func(tx *bbolt.Tx) error {
 		owner = ownerOf(tx)
 		return nil

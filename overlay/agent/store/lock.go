@@ -14,24 +14,14 @@ func (s *Store) UseLock(lock *autolock.Lock) { s.lock.Store(lock) }
 // SetLock is like UseLock but also re-encrypts the stored secrets. It rewrites the file so that no
 // old data remains in it.
 func (s *Store) SetLock(lock *autolock.Lock) error {
-	var name string
-	if err := s.get(keyLock, &name); err != nil || name == lock.Name() {
+	var storedName string
+	if err := s.get(keyLock, &storedName); err != nil || storedName == lock.Name() {
 		s.UseLock(lock)
 		return err
 	}
-	before := s.lock.Swap(lock)
-	err := s.update(func(tx *bbolt.Tx) error {
-		for _, key := range secrets {
-			b, err := before.Unseal(tx.Bucket(valuesBucket).Get(key))
-			if err == nil && b != nil {
-				err = set(tx, valuesBucket, key, lock.Seal(b))
-			}
-			if err != nil {
-				return err
-			}
-		}
-		return nil
-	})
+
+	previous := s.lock.Swap(lock)
+	err := s.update(func(tx *bbolt.Tx) error { return reencrypt(tx, previous, lock) })
 	if err == nil {
 		err = s.rewrite()
 	}
@@ -39,6 +29,23 @@ func (s *Store) SetLock(lock *autolock.Lock) error {
 		return overlay.Errorf(overlay.Internal, "failed to encrypt %s: %w", s.path, err)
 	}
 	return s.save(keyLock, lock.Name())
+}
+
+// reencrypt decrypts the stored secrets with one key and encrypts them with another.
+func reencrypt(tx *bbolt.Tx, from, to *autolock.Lock) error {
+	for _, key := range secrets {
+		plaintext, err := from.Unseal(tx.Bucket(valuesBucket).Get(key))
+		if err != nil {
+			return err
+		}
+		if plaintext == nil {
+			continue
+		}
+		if err := putRaw(tx, valuesBucket, key, to.Seal(plaintext)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // rewrite rewrites the file and its backup copy.
@@ -49,6 +56,7 @@ func (s *Store) rewrite() error {
 		s.db = db
 	}
 	s.mu.Unlock()
+
 	if err != nil {
 		return err
 	}

@@ -15,15 +15,15 @@ type privatePaths struct {
 }
 
 // SavePrivatePaths stores the private addresses at which peers were reached from a local address.
-func (s *Store) SavePrivatePaths(from netip.Addr, p map[overlay.NodeID]overlay.PrivatePath) error {
-	return s.save(keyPrivatePaths, privatePaths{from, p})
+func (s *Store) SavePrivatePaths(from netip.Addr, paths map[overlay.NodeID]overlay.PrivatePath) error {
+	return s.save(keyPrivatePaths, privatePaths{From: from, Peers: paths})
 }
 
 // LoadPrivatePaths returns the stored paths, unless they were found from another local address.
 func (s *Store) LoadPrivatePaths(from netip.Addr) (map[overlay.NodeID]overlay.PrivatePath, error) {
-	var p privatePaths
-	if err := s.get(keyPrivatePaths, &p); err != nil || p.From != from {
+	var stored privatePaths
+	if err := s.get(keyPrivatePaths, &stored); err != nil || stored.From != from {
 		return nil, err
 	}
-	return p.Peers, nil
+	return stored.Peers, nil
 }

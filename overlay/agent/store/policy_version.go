@@ -12,22 +12,22 @@ import (
 // ignore the policy and open the network.
 const policyVersion = 2
 
-// markClusterState returns f as it is stored.
-func markClusterState(f *overlay.ClusterState) *overlay.ClusterState {
-	if f == nil {
+// markClusterState returns the cluster state with the version under which it is stored.
+func markClusterState(cluster *overlay.ClusterState) *overlay.ClusterState {
+	if cluster == nil {
 		return nil
 	}
-	for _, n := range f.All() {
+	for _, n := range cluster.All() {
 		if n.Policy != nil {
-			marked := *f
+			marked := *cluster
 			marked.V = policyVersion
 			return &marked
 		}
 	}
-	return f
+	return cluster
 }
 
-// markLocalNetworks returns s as it is stored.
+// markLocalNetworks returns s with the version under which it is stored.
 func markLocalNetworks(s localnet.State) localnet.State {
 	if slices.ContainsFunc(s.Networks, func(n localnet.Network) bool { return n.Policy != nil }) {
 		s.V = policyVersion

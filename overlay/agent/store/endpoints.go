@@ -1,0 +1,217 @@
+package store
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"runtime"
+
+	"go.etcd.io/bbolt"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/agent"
+	"github.com/heddle-net/heddle/overlay/agent/records"
+)
+
+// Load reads the local endpoints.
+func (s *Store) Load() (agent.Saved, error) {
+	saved := agent.Saved{
+		Counters: map[overlay.NetworkID]records.Counter{},
+		Released: map[overlay.NetworkID][]overlay.GrantedRange{},
+	}
+
+	err := s.view(func(tx *bbolt.Tx) error {
+		endpointsErr := forEachJSON(tx, endpointsBucket, func(_ []byte, row agent.Row) error {
+			saved.Endpoints = append(saved.Endpoints, row)
+			return overlay.CheckVersion("disk", row.V)
+		})
+
+		var recordsErr error
+		saved.Records, recordsErr = loadStatements(tx)
+
+		countersErr := forEachJSON(tx, countersBucket, func(id []byte, counter records.Counter) error {
+			saved.Counters[overlay.NetworkID(id)] = counter
+			return nil
+		})
+		networksErr := forEachJSON(tx, networksBucket, func(_ []byte, network agent.NetworkLeases) error {
+			saved.Networks = append(saved.Networks, network)
+			return nil
+		})
+		releasedErr := forEachJSON(tx, releasedBucket, func(id []byte, ranges []overlay.GrantedRange) error {
+			saved.Released[overlay.NetworkID(id)] = ranges
+			return nil
+		})
+
+		return errors.Join(endpointsErr, recordsErr, countersErr, networksErr, releasedErr)
+	})
+	if err != nil {
+		return saved, overlay.Errorf(overlay.Internal, "failed to read the node's endpoints: %w", err)
+	}
+	return saved, nil
+}
+
+// forEachJSON decodes each value in a bucket and passes it to visit. It stops at the first error.
+func forEachJSON[T any](tx *bbolt.Tx, bucket []byte, visit func(key []byte, value T) error) error {
+	return tx.Bucket(bucket).ForEach(func(key, encoded []byte) error {
+		var value T
+		if err := json.Unmarshal(encoded, &value); err != nil {
+			return err
+		}
+		return visit(key, value)
+	})
+}
+
+// Save writes a change to the local endpoints atomically.
+func (s *Store) Save(change agent.Change) error {
+	if err := s.update(func(tx *bbolt.Tx) error { return applyChange(tx, change) }); err != nil {
+		return s.writeError("the node's endpoints", err)
+	}
+	return nil
+}
+
+func applyChange(tx *bbolt.Tx, change agent.Change) error {
+	if change.DeleteNetwork {
+		return deleteNetwork(tx, change.Network)
+	}
+
+	for _, id := range change.Delete {
+		if err := remove(tx, endpointsBucket, []byte(id)); err != nil {
+			return err
+		}
+	}
+	if change.Put != nil {
+		if err := put(tx, endpointsBucket, []byte(change.Put.ID), change.Put); err != nil {
+			return err
+		}
+	}
+
+	for _, r := range change.Records {
+		if err := putRecord(tx, r); err != nil {
+			return err
+		}
+	}
+	if change.Floor != (overlay.Version{}) {
+		if err := dropRecordsUpTo(tx, change.Network, change.Floor); err != nil {
+			return err
+		}
+	}
+
+	if change.Released != nil {
+		if err := put(tx, releasedBucket, []byte(change.Network), *change.Released); err != nil {
+			return err
+		}
+	}
+	if change.Grant != nil {
+		if err := put(tx, networksBucket, []byte(change.Network), change.Grant); err != nil {
+			return err
+		}
+	}
+	return raiseCounter(tx, change.Network, change.Counter)
+}
+
+// putRecord keeps the higher version, because concurrent changes may be saved in any order.
+func putRecord(tx *bbolt.Tx, r records.Statement) error {
+	key := []byte(string(r.Network) + string(r.Endpoint))
+	if b := tx.Bucket(recordsBucket).Get(key); b != nil {
+		var old records.Statement
+		if err := json.Unmarshal(b, &old); err != nil {
+			return err
+		}
+		if old.Version().Compare(r.Version()) > 0 {
+			return nil
+		}
+	}
+	return put(tx, recordsBucket, key, r)
+}
+
+// dropRecordsUpTo deletes a network's records up to and including version floor.
+func dropRecordsUpTo(tx *bbolt.Tx, id overlay.NetworkID, floor overlay.Version) error {
+	var drop [][]byte
+	cursor := tx.Bucket(recordsBucket).Cursor()
+	for k, b := cursor.Seek([]byte(id)); bytes.HasPrefix(k, []byte(id)); k, b = cursor.Next() {
+		var r records.Statement
+		if err := json.Unmarshal(b, &r); err != nil {
+			return err
+		}
+		if r.Version().Compare(floor) <= 0 {
+			drop = append(drop, k)
+		}
+	}
+
+	for _, k := range drop {
+		if err := remove(tx, recordsBucket, k); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// raiseCounter keeps the higher counter, because concurrent changes may be saved in any order.
+func raiseCounter(tx *bbolt.Tx, id overlay.NetworkID, counter records.Counter) error {
+	var old records.Counter
+	if b := tx.Bucket(countersBucket).Get([]byte(id)); b != nil {
+		if err := json.Unmarshal(b, &old); err != nil {
+			return err
+		}
+	}
+	if overlay.Version(old).Compare(overlay.Version(counter)) >= 0 {
+		return nil
+	}
+	return put(tx, countersBucket, []byte(id), counter)
+}
+
+// deleteNetwork deletes everything that is stored for a network. It finds the endpoints by their records.
+func deleteNetwork(tx *bbolt.Tx, id overlay.NetworkID) error {
+	for _, bucket := range [][]byte{countersBucket, networksBucket, releasedBucket} {
+		if err := remove(tx, bucket, []byte(id)); err != nil {
+			return err
+		}
+	}
+
+	var recordKeys [][]byte
+	_ = tx.Bucket(recordsBucket).ForEach(func(k, _ []byte) error {
+		if overlay.NetworkID(k[:len(id)]) == id {
+			recordKeys = append(recordKeys, k)
+		}
+		return nil
+	})
+
+	for _, key := range recordKeys {
+		if err := remove(tx, recordsBucket, key); err != nil {
+			return err
+		}
+		if err := remove(tx, endpointsBucket, key[len(id):]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// loadStatements decodes the stored records in parallel, because there may be thousands and startup
+// waits for them.
+func loadStatements(tx *bbolt.Tx) ([]records.Statement, error) {
+	var values [][]byte
+	c := tx.Bucket(recordsBucket).Cursor()
+	for k, v := c.First(); k != nil; k, v = c.Next() {
+		values = append(values, v)
+	}
+	if len(values) == 0 {
+		return nil, nil
+	}
+
+	statements := make([]records.Statement, len(values))
+	workers := runtime.GOMAXPROCS(0)
+	var group errgroup.Group
+	for worker := range workers {
+		group.Go(func() error {
+			for i := worker; i < len(values); i += workers {
+				if err := json.Unmarshal(values[i], &statements[i]); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	}
+	return statements, group.Wait()
+}
