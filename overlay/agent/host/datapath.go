@@ -28,10 +28,10 @@ type Datapath struct {
 	Log        *slog.Logger
 }
 
-func (k Datapath) Set(c datapath.Config) uint64 {
-	gen := k.Reconciler.Set(c)
-	k.Balancer.Set(c.Balancers)
-	k.FastPath.Update()
+func (d Datapath) Set(config datapath.Config) uint64 {
+	gen := d.Reconciler.Set(config)
+	d.Balancer.Set(config.Balancers)
+	d.FastPath.Update()
 	return gen
 }
 
@@ -39,49 +39,55 @@ const (
 	// balancerTimeout bounds the wait for the load balancer that a workload's first connection needs.
 	balancerTimeout = 2 * time.Second
 	// rulesTimeout bounds the wait for the rules of all namespaces. Most take a tenth of it, and one
-	// large or vanished namespace must not delay every acknowledgement.
+	// large or vanished namespace must not delay every acknowledgment.
 	rulesTimeout = 50 * time.Millisecond
 )
 
 // Wait implements agent.Datapath. It also waits for the load balancers in the owners' namespaces, or
 // in all namespaces if no owners are given. A load balancer's failure does not fail the endpoint.
-func (k Datapath) Wait(ctx context.Context, gen uint64, owners ...datapath.Owner) error {
-	if err := k.Reconciler.Wait(ctx, gen, owners...); err != nil {
+func (d Datapath) Wait(ctx context.Context, gen uint64, owners ...datapath.Owner) error {
+	if err := d.Reconciler.Wait(ctx, gen, owners...); err != nil {
 		return WithKind(err)
 	}
 
-	c := k.Reconciler.Wanted()
-	var own []datapath.NS
-	for _, l := range c.Links {
-		if !slices.Contains(owners, l.Owner) {
-			continue
-		}
-		if l.Owner == l.Peer.Owner && !l.Peer.HandedOver {
-			own = append(own, l.Peer.NS)
-		} else if l.Master != "" {
-			own = append(own, l.NS) // the gateway balances for virtual machines
-		}
-	}
-	if err := k.awaitBalancers(ctx, balancerTimeout, own); err != nil && len(own) > 0 && ctx.Err() == nil {
-		k.Log.Warn("a workload's virtual IPs are not ready; its connections to services may fail until they are",
-			"namespaces", own, "err", err)
+	desired := d.Reconciler.Wanted()
+	namespaces := balancerNamespaces(desired.Links, owners)
+	err := d.awaitBalancers(ctx, balancerTimeout, namespaces)
+	if err != nil && len(namespaces) > 0 && ctx.Err() == nil {
+		d.Log.Warn("a workload's virtual IPs are not ready; its connections to services may fail until they are",
+			"namespaces", namespaces, "err", err)
 	}
 
 	if len(owners) == 0 {
 		var all []datapath.NS
-		for _, b := range c.Balancers {
+		for _, b := range desired.Balancers {
 			all = append(all, b.NS)
 		}
-		_ = k.awaitBalancers(ctx, rulesTimeout, all) // the balancer logs lasting failures
+		_ = d.awaitBalancers(ctx, rulesTimeout, all) // the balancer logs lasting failures
 	}
 	return nil
 }
 
+// balancerNamespaces returns the namespaces in which the owners' connections are load-balanced.
+func balancerNamespaces(links []datapath.Link, owners []datapath.Owner) (namespaces []datapath.NS) {
+	for _, link := range links {
+		if !slices.Contains(owners, link.Owner) {
+			continue
+		}
+		if link.Owner == link.Peer.Owner && !link.Peer.HandedOver {
+			namespaces = append(namespaces, link.Peer.NS)
+		} else if link.Master != "" {
+			namespaces = append(namespaces, link.NS) // the gateway balances for virtual machines
+		}
+	}
+	return namespaces
+}
+
 // awaitBalancers waits for socket-level balancing, and for the rules of the given namespaces.
-func (k Datapath) awaitBalancers(ctx context.Context, timeout time.Duration, in []datapath.NS) error {
+func (d Datapath) awaitBalancers(ctx context.Context, timeout time.Duration, namespaces []datapath.NS) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	return k.Balancer.Wait(ctx, in...)
+	return d.Balancer.Wait(ctx, namespaces...)
 }
 
 // BalancerKernel adapts a Kernel to the interface that the load balancer loop uses.
@@ -93,55 +99,58 @@ func (b BalancerKernel) Watch(ctx context.Context, changed func(datapath.NS, uin
 	return b.WatchRules(ctx, changed)
 }
 
-func (k Datapath) Inode(path string) (uint64, error) {
-	i, err := k.Kernel.Inode(datapath.NS{Path: path})
-	return i, WithKind(err)
+func (d Datapath) Inode(path string) (uint64, error) {
+	inode, err := d.Kernel.Inode(datapath.NS{Path: path})
+	return inode, WithKind(err)
 }
 
-func (k Datapath) LinkNames(ns datapath.NS) ([]string, error) {
-	names, err := k.Kernel.LinkNames(ns)
+func (d Datapath) LinkNames(ns datapath.NS) ([]string, error) {
+	names, err := d.Kernel.LinkNames(ns)
 	return names, WithKind(err)
 }
 
-func (k Datapath) LinkOf(path string, owner datapath.Owner) (datapath.NS, string, error) {
-	ns, link, err := k.Kernel.LinkOf(path, owner)
+func (d Datapath) LinkOf(path string, owner datapath.Owner) (datapath.NS, string, error) {
+	ns, link, err := d.Kernel.LinkOf(path, owner)
 	return stablePath(ns), link, WithKind(err)
 }
 
-func (k Datapath) Routes() ([]netip.Prefix, error) {
-	r, err := k.Kernel.Routes()
-	return r, WithKind(err)
+func (d Datapath) Routes() ([]netip.Prefix, error) {
+	routes, err := d.Kernel.Routes()
+	return routes, WithKind(err)
 }
 
-func (k Datapath) Listen(
+func (d Datapath) Listen(
 	ctx context.Context, at datapath.ListenPoint, report func(datapath.Announced),
 ) error {
-	return k.Kernel.Listen(ctx, at, report)
+	return d.Kernel.Listen(ctx, at, report)
 }
 
-func (k Datapath) CheckAddressConflict(link string, ip netip.Addr) error {
-	return WithKind(k.Kernel.CheckAddressConflict(link, ip))
+func (d Datapath) CheckAddressConflict(link string, ip netip.Addr) error {
+	return WithKind(d.Kernel.CheckAddressConflict(link, ip))
 }
 
-func (k Datapath) ListeningPorts(among ...datapath.PortForward) ([]datapath.Port, error) {
-	p, err := k.Kernel.ListeningPorts(among...)
-	return p, WithKind(err)
+func (d Datapath) ListeningPorts(among ...datapath.PortForward) ([]datapath.Port, error) {
+	ports, err := d.Kernel.ListeningPorts(among...)
+	return ports, WithKind(err)
 }
 
-func (k Datapath) ProcessOnPort(p datapath.Port) string { return k.Kernel.ProcessOnPort(p) }
+func (d Datapath) ProcessOnPort(p datapath.Port) string { return d.Kernel.ProcessOnPort(p) }
 
-func (k Datapath) Err(o datapath.Owner) error { return WithKind(k.Reconciler.Status().Errors[o]) }
+func (d Datapath) Err(owner datapath.Owner) error {
+	return WithKind(d.Reconciler.Status().Errors[owner])
+}
 
-func (k Datapath) FirewallProblems(egress bool, ports ...uint16) []string {
-	var e datapath.Egress
+func (d Datapath) FirewallProblems(egress bool, ports ...uint16) []string {
+	var egressRules datapath.Egress
 	if egress {
-		e = plan.Egress()
+		egressRules = plan.Egress()
 	}
 	var udp []datapath.Port
 	for _, p := range ports {
 		udp = append(udp, datapath.Port{Proto: "udp", Port: p})
 	}
-	lines, err := k.Kernel.FirewallProblems(e, udp...)
+
+	lines, err := d.Kernel.FirewallProblems(egressRules, udp...)
 	if err != nil {
 		return []string{"failed to read the host's firewall: " + err.Error()}
 	}

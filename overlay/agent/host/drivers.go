@@ -30,59 +30,70 @@ const NetworkDriver = "NetworkDriver"
 
 // Create creates a network in its plugin.
 func (d Drivers) Create(ctx context.Context, n overlay.Network) error {
-	p, err := d.Find(ctx, n.Driver, NetworkDriver)
+	plugin, err := d.Find(ctx, n.Driver, NetworkDriver)
 	if err != nil {
 		return err
 	}
-	return p.CreateNetwork(ctx, n)
+	return plugin.CreateNetwork(ctx, n)
 }
 
 // Remove deletes a network from its plugin. A missing plugin is not an error.
 func (d Drivers) Remove(ctx context.Context, n overlay.Network) error {
-	p, err := d.Find(ctx, n.Driver, NetworkDriver)
+	plugin, err := d.Find(ctx, n.Driver, NetworkDriver)
 	if overlay.KindOf(err) == overlay.NotFound {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	return p.DeleteNetwork(ctx, n.ID)
+	return plugin.DeleteNetwork(ctx, n.ID)
 }
 
 // Join implements agent.Drivers.
 func (d Drivers) Join(
 	ctx context.Context, n overlay.Network, link agent.PluginLink,
 ) (agent.PluginLink, error) {
-	p, err := d.Find(ctx, n.Driver, NetworkDriver)
+	plugin, err := d.Find(ctx, n.Driver, NetworkDriver)
 	if err != nil {
 		return link, err
 	}
-	joined, err := p.Join(ctx, n.ID, docker.Endpoint{
-		ID: link.Endpoint, MAC: link.MAC, Addrs: link.Addrs, Namespace: link.Namespace.Path,
+
+	joined, err := plugin.Join(ctx, n.ID, docker.Endpoint{
+		ID:        link.Endpoint,
+		MAC:       link.MAC,
+		Addrs:     link.Addrs,
+		Namespace: link.Namespace.Path,
 	})
 	if err != nil {
 		return link, err
 	}
+
 	link.Link = joined.Link
 	if !link.FixedName && joined.Prefix != "" {
 		link.IfName, err = d.freeName(link.Namespace, joined.Prefix)
 	}
 	if err == nil {
-		config := pluginLink(link)
-		config.MAC, config.Prefixes = datapath.MAC(link.MAC), link.Addrs
-		for i, r := range joined.Routes {
-			config.Routes = append(config.Routes,
-				datapath.Route{Prefix: r.Prefix, Via: r.Via, Metric: plan.ForeignMetric + i})
-		}
-		err = WithKind(d.Kernel.TakeLink(config))
+		err = d.takeLink(link, joined)
 	}
 	if err != nil {
 		err = overlay.Errorf(overlay.KindOf(err),
 			"failed to move interface %s of driver %s into %s: %w",
 			link.Link, n.Driver, link.Namespace.Path, err)
-		_ = d.leave(context.WithoutCancel(ctx), p, n, link)
+		_ = d.leave(context.WithoutCancel(ctx), plugin, n, link)
 	}
 	return link, err
+}
+
+// takeLink moves the interface that a plugin has created into the workload's namespace, and configures it.
+func (d Drivers) takeLink(link agent.PluginLink, joined docker.Interface) error {
+	config := pluginLink(link)
+	config.MAC = datapath.MAC(link.MAC)
+	config.Prefixes = link.Addrs
+	for i, r := range joined.Routes {
+		route := datapath.Route{Prefix: r.Prefix, Via: r.Via, Metric: plan.ForeignMetric + i}
+		config.Routes = append(config.Routes, route)
+	}
+	return WithKind(d.Kernel.TakeLink(config))
 }
 
 // freeName returns the first unused interface name with the prefix in a namespace.
@@ -97,23 +108,26 @@ func (d Drivers) freeName(ns datapath.NS, prefix string) (string, error) {
 
 // Leave implements agent.Drivers.
 func (d Drivers) Leave(ctx context.Context, n overlay.Network, link agent.PluginLink) error {
-	p, err := d.Find(ctx, n.Driver, NetworkDriver)
+	plugin, err := d.Find(ctx, n.Driver, NetworkDriver)
 	if err != nil {
 		return err
 	}
-	return d.leave(ctx, p, n, link)
+	return d.leave(ctx, plugin, n, link)
 }
 
 // leave runs every cleanup step, even if an earlier one fails.
 func (d Drivers) leave(
-	ctx context.Context, p *docker.Plugin, n overlay.Network, link agent.PluginLink,
+	ctx context.Context, plugin *docker.Plugin, n overlay.Network, link agent.PluginLink,
 ) error {
-	leaveErr := p.Leave(ctx, n.ID, link.Endpoint)
+	leaveErr := plugin.Leave(ctx, n.ID, link.Endpoint)
 	var restoreErr error
 	if link.Link != "" {
 		restoreErr = WithKind(d.Kernel.ReturnLink(pluginLink(link)))
 	}
-	if err := errors.Join(restoreErr, p.DeleteEndpoint(ctx, n.ID, link.Endpoint)); err != nil {
+
+	deleteErr := plugin.DeleteEndpoint(ctx, n.ID, link.Endpoint)
+
+	if err := errors.Join(restoreErr, deleteErr); err != nil {
 		return err
 	}
 	return leaveErr

@@ -14,13 +14,15 @@ import (
 // stablePath replaces a path that reaches a namespace through another process with the path of the
 // oldest process inside it, because a container's namespace outlives its engine.
 func stablePath(ns datapath.NS) datapath.NS {
-	if ns.Inode == 0 || !strings.HasPrefix(ns.Path, "/proc/") ||
-		strings.HasSuffix(ns.Path, "/ns/net") {
+	throughOtherProcess := strings.HasPrefix(ns.Path, "/proc/") && !strings.HasSuffix(ns.Path, "/ns/net")
+	if ns.Inode == 0 || !throughOtherProcess {
 		return ns
 	}
-	all, _ := filepath.Glob("/proc/[0-9]*/ns/net") // the pattern is well-formed
-	earliest, want := uint64(0), fmt.Sprintf("net:[%d]", ns.Inode)
-	for _, path := range all {
+
+	paths, _ := filepath.Glob("/proc/[0-9]*/ns/net") // the pattern is well-formed
+	want := fmt.Sprintf("net:[%d]", ns.Inode)
+	var earliest uint64
+	for _, path := range paths {
 		if target, err := os.Readlink(path); err != nil || target != want {
 			continue
 		}
@@ -28,9 +30,11 @@ func stablePath(ns datapath.NS) datapath.NS {
 		if _, err := fmt.Sscanf(path, "/proc/%d/", &pid); err != nil {
 			continue
 		}
-		if started, err := (Processes{}).Started(pid); err == nil &&
-			(earliest == 0 || started < earliest) {
-			earliest, ns.Path = started, path
+
+		started, err := Processes{}.Started(pid)
+		if err == nil && (earliest == 0 || started < earliest) {
+			earliest = started
+			ns.Path = path
 		}
 	}
 	return ns

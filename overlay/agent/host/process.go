@@ -20,13 +20,14 @@ type Processes struct{}
 
 // Started returns the process's start time in clock ticks since boot (proc(5), stat field 22).
 func (Processes) Started(pid int) (uint64, error) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return 0, overlay.Errorf(overlay.NotFound, "process %d not found", pid)
 	}
+
 	// Field 2, the command name, is in parentheses and may contain any character.
-	fields := bytes.Fields(b[bytes.LastIndexByte(b, ')')+1:])
-	const startTime = 22 - 3
+	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
+	const startTime = 22 - 3 // fields starts at field 3
 	if len(fields) <= startTime {
 		return 0, overlay.Errorf(overlay.Internal, "/proc/%d/stat has %d fields", pid, len(fields))
 	}
@@ -48,19 +49,22 @@ func (p Processes) Ended(ctx context.Context, pid int, started uint64) error {
 	if err != nil {
 		return fmt.Errorf("failed to watch process %d: %w", pid, err)
 	}
+
 	err = unix.SetNonblock(fd, true) // PIDFD_NONBLOCK would need Linux 5.10
-	f := os.NewFile(uintptr(fd), "pidfd")
-	defer f.Close()
+	pidfd := os.NewFile(uintptr(fd), "pidfd")
+	defer pidfd.Close()
 	if err != nil {
 		return fmt.Errorf("failed to watch process %d: %w", pid, err)
 	}
+
 	// Check the start time after opening the pidfd, in case the PID was reused.
-	if now, err := p.Started(pid); err != nil || now != started {
+	if current, err := p.Started(pid); err != nil || current != started {
 		return nil
 	}
-	stop := context.AfterFunc(ctx, func() { f.Close() })
+
+	stop := context.AfterFunc(ctx, func() { pidfd.Close() })
 	defer stop()
-	return waitReadable(ctx, f)
+	return waitReadable(ctx, pidfd)
 }
 
 // waitReadable waits in the runtime's poller until f is readable, which a pidfd is once its process has
@@ -70,16 +74,18 @@ func waitReadable(ctx context.Context, f *os.File) error {
 	if err != nil {
 		return err
 	}
+
 	var pollErr error
 	err = raw.Read(func(fd uintptr) bool {
-		p := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
-		n, err := unix.Poll(p, 0)
+		fds := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
+		n, err := unix.Poll(fds, 0)
 		if err != nil && err != syscall.EINTR {
 			pollErr = err
 			return true
 		}
 		return n > 0
 	})
+
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}

@@ -29,9 +29,7 @@ func (w Workloads) Probe(
 	case overlay.HealthCmd:
 		return probe.Command(ctx, ns, h.Command)
 	}
-	return overlay.Errorf(overlay.Unsupported,
-		"health check type %q is not supported by this version",
-		h.Kind)
+	return overlay.Errorf(overlay.Unsupported, "health check type %q is not supported by this version", h.Kind)
 }
 
 func (w Workloads) Connected(ns datapath.NS, ips []netip.Addr) (bool, error) {

@@ -16,7 +16,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan/punch"
 )
 
-// receiveBuffer holds the bursts that WireGuard sends, which has no flow control.
+// receiveBuffer is large enough for the bursts of WireGuard, which has no flow control.
 const receiveBuffer = 4 << 20
 
 // link connects one WireGuard device with the same device of a peer.
@@ -32,24 +32,30 @@ type link struct {
 	seen bool // the device's endpoint has been read since the link was opened
 }
 
+// openPeer opens a link for each device, and starts forwarding what the device sends to it.
 func (p *Paths) openPeer(id overlay.NodeID, inner netip.Addr) (*peer, error) {
-	to := &peer{id: id, inner: inner}
+	remote := &peer{id: id, innerAddr: inner}
 	for device, port := range p.cfg.Ports {
 		conn, err := dialDevice(port)
 		if err != nil {
-			to.close()
+			remote.close()
 			return nil, err
 		}
-		at := conn.LocalAddr().(*net.UDPAddr).AddrPort()
-		l := &link{conn: conn, addr: netip.AddrPortFrom(at.Addr().Unmap(), at.Port()), path: punch.NewPath(randomSeed())}
-		to.links[device] = l
+
+		local := conn.LocalAddr().(*net.UDPAddr).AddrPort()
+		l := &link{
+			conn: conn,
+			addr: netip.AddrPortFrom(local.Addr().Unmap(), local.Port()),
+			path: punch.NewPath(randomSeed()),
+		}
+		remote.links[device] = l
 		p.tasks.Go(func() { p.forward(l, id, device) })
 	}
-	return to, nil
+	return remote, nil
 }
 
-func (to *peer) close() {
-	for _, l := range to.links {
+func (p *peer) close() {
+	for _, l := range p.links {
 		if l != nil {
 			l.conn.Close()
 		}
@@ -61,6 +67,7 @@ func dialDevice(port uint16) (*net.UDPConn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	// Best effort: both options only improve throughput.
 	if raw, err := conn.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) {
@@ -73,17 +80,19 @@ func dialDevice(port uint16) (*net.UDPConn, error) {
 
 // forward passes on the packets that a device sends to a link, until the link is closed.
 func (p *Paths) forward(l *link, to overlay.NodeID, device int) {
-	b, control := make([]byte, 1<<16), make([]byte, unix.CmsgSpace(4))
+	buf := make([]byte, 1<<16)
+	control := make([]byte, unix.CmsgSpace(4))
 	for {
-		n, controlLen, _, _, err := l.conn.ReadMsgUDPAddrPort(b, control)
+		n, controlLen, _, _, err := l.conn.ReadMsgUDPAddrPort(buf, control)
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
 		if err != nil || n == 0 { // ECONNREFUSED if the device did not exist when it was sent a packet
 			continue
 		}
+
 		direct := l.direct.Load()
-		for packet := range slices.Chunk(b[:n], segmentSize(control[:controlLen], n)) {
+		for packet := range slices.Chunk(buf[:n], segmentSize(control[:controlLen], n)) {
 			if direct == nil {
 				p.cfg.RelayPacket(to, device, packet)
 			} else {
@@ -93,7 +102,7 @@ func (p *Paths) forward(l *link, to overlay.NodeID, device int) {
 			}
 		}
 		if direct != nil {
-			p.check.Send()
+			p.recheck.Send()
 		}
 	}
 }
@@ -110,7 +119,7 @@ func segmentSize(control []byte, total int) int {
 
 // ReceivePacket passes a relayed WireGuard packet to a device, if the sender is a peer.
 func (p *Paths) ReceivePacket(from overlay.NodeID, device int, b []byte) {
-	if to := (*p.peers.Load())[from]; to != nil {
-		_, _ = to.links[device].conn.Write(b) // a failure is a lost packet
+	if sender := (*p.peers.Load())[from]; sender != nil {
+		_, _ = sender.links[device].conn.Write(b) // a failure is a lost packet
 	}
 }

@@ -47,36 +47,36 @@ type Config struct {
 // Paths owns this node's paths to its WireGuard peers. It is safe for concurrent use. It has no
 // goroutines or sockets unless it has a peer or is a reflector.
 type Paths struct {
-	cfg   Config
-	tasks sync.WaitGroup
-	check wake.Signal // makes followEndpoints compare the devices with the paths
+	cfg     Config
+	tasks   sync.WaitGroup
+	recheck wake.Signal // makes followEndpoints compare the devices with the paths
 
 	// These are read for each packet, without mu. The map is replaced, never modified.
 	peers atomic.Pointer[map[overlay.NodeID]*peer]
 	raw   atomic.Pointer[rawSockets] // nil while closed
 
-	mu        sync.Mutex
-	nodes     map[overlay.NodeID]overlay.NodeRecord
-	keys      map[overlay.NodeID]punch.Key
-	local     []netip.Addr
-	discovery [2]*punch.Discovery // nil unless this node is NATed and has peers
-	relays    []overlay.NodeID    // the reflectors
-	changed   time.Time           // when a path last changed
-	stopLoops context.CancelFunc  // nil while there are no peers
-	rawErr    error
-	closed    bool
+	mu         sync.Mutex
+	nodes      map[overlay.NodeID]overlay.NodeRecord
+	keys       map[overlay.NodeID]punch.Key
+	localAddrs []netip.Addr
+	discovery  [2]*punch.Discovery // nil unless this node is NATed and has peers
+	relays     []overlay.NodeID    // the reflectors
+	lastChange time.Time           // when a path last changed
+	stopLoops  context.CancelFunc  // nil while there are no peers
+	rawErr     error
+	closed     bool
 }
 
 // peer is a WireGuard peer, with a link for each device.
 type peer struct {
-	id    overlay.NodeID
-	inner netip.Addr
-	links [2]*link
+	id        overlay.NodeID
+	innerAddr netip.Addr
+	links     [2]*link
 }
 
 // New returns Paths without peers. The caller must call Close.
 func New(c Config) *Paths {
-	p := &Paths{cfg: c, check: wake.New(), keys: map[overlay.NodeID]punch.Key{}}
+	p := &Paths{cfg: c, recheck: wake.New(), keys: map[overlay.NodeID]punch.Key{}}
 	p.peers.Store(&map[overlay.NodeID]*peer{})
 	return p
 }
@@ -88,63 +88,74 @@ func (p *Paths) SetPeers(
 ) map[overlay.NodeID][2]netip.AddrPort {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	before := *p.peers.Load()
 	if p.closed || len(ids)+len(before) == 0 {
 		return nil
 	}
-	now := make(map[overlay.NodeID]*peer, len(ids))
+
+	peers := make(map[overlay.NodeID]*peer, len(ids))
 	endpoints := make(map[overlay.NodeID][2]netip.AddrPort, len(ids))
 	for _, id := range ids {
-		next := before[id]
-		if next == nil {
+		remote := before[id]
+		if remote == nil {
 			var err error
-			if next, err = p.openPeer(id, overlay.InnerAddr(nodes[id].Cluster, id)); err != nil {
-				p.cfg.Log.Error("failed to open a loopback socket for a relayed peer", "node", nodes[id].Name, "err", err)
+			remote, err = p.openPeer(id, overlay.InnerAddr(nodes[id].Cluster, id))
+			if err != nil {
+				p.cfg.Log.Error("failed to open a loopback socket for a relayed peer",
+					"node", nodes[id].Name, "err", err)
 				continue
 			}
-			p.check.Send()
+			p.recheck.Send()
 		}
-		now[id], endpoints[id] = next, [2]netip.AddrPort{next.links[0].addr, next.links[1].addr}
+		peers[id] = remote
+		endpoints[id] = [2]netip.AddrPort{remote.links[0].addr, remote.links[1].addr}
 	}
+
 	p.nodes = nodes
-	p.replacePeers(now)
+	p.replacePeers(peers)
 	return endpoints
 }
 
-// replacePeers closes the peers that are not in now. The caller must hold mu.
-func (p *Paths) replacePeers(now map[overlay.NodeID]*peer) {
-	for id, old := range *p.peers.Swap(&now) {
-		if now[id] == nil {
+// replacePeers switches to peers and closes the others. It runs the timers only while there are peers.
+// The caller must hold mu.
+func (p *Paths) replacePeers(peers map[overlay.NodeID]*peer) {
+	for id, old := range *p.peers.Swap(&peers) {
+		if peers[id] == nil {
 			old.close()
 		}
 	}
 	p.openOrCloseRaw()
+
 	switch {
-	case len(now) > 0 && p.stopLoops == nil:
+	case len(peers) > 0 && p.stopLoops == nil:
 		ctx, cancel := context.WithCancel(context.Background())
 		p.stopLoops = cancel
 		p.tasks.Go(func() { p.probe(ctx) })
 		p.tasks.Go(func() { p.followEndpoints(ctx) })
-	case len(now) == 0 && p.stopLoops != nil:
+	case len(peers) == 0 && p.stopLoops != nil:
 		p.stopLoops()
-		p.stopLoops, p.discovery, p.nodes = nil, [2]*punch.Discovery{}, nil
+		p.stopLoops = nil
+		p.discovery = [2]*punch.Discovery{}
+		p.nodes = nil
 	}
 }
 
 // StateChanged must be called when the cluster state changes. It makes this node a reflector, which
 // tells NATed nodes their outside addresses, for as long as it is a relay.
 func (p *Paths) StateChanged() {
-	f := p.cfg.State()
+	cluster := p.cfg.State()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	maps.DeleteFunc(p.keys, func(id overlay.NodeID, _ punch.Key) bool { return !isMember(f, id) })
-	p.relays = overlay.Relays(f.Nodes)
+
+	maps.DeleteFunc(p.keys, func(id overlay.NodeID, _ punch.Key) bool { return !isMember(cluster, id) })
+	p.relays = overlay.Relays(cluster.Nodes)
 	p.openOrCloseRaw()
 }
 
-func isMember(f *overlay.ClusterState, id overlay.NodeID) bool {
-	_, known := f.Nodes[id]
-	return known && !f.Removed(id)
+func isMember(cluster *overlay.ClusterState, id overlay.NodeID) bool {
+	_, known := cluster.Nodes[id]
+	return known && !cluster.Removed(id)
 }
 
 // Close closes all sockets and waits for the goroutines. Direct paths keep working without them.
@@ -160,23 +171,26 @@ func (p *Paths) Close() {
 func (p *Paths) Describe(peers []overlay.PeerStatus) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	now := time.Now()
 	for i := range peers {
-		to := (*p.peers.Load())[peers[i].Node]
-		if to == nil {
+		remote := (*p.peers.Load())[peers[i].Node]
+		if remote == nil {
 			continue
 		}
-		peers[i].Path = to.links[p.deviceInUse(to.id)].path.Status(now)
-		if p.rawErr != nil && peers[i].Path.Kind == overlay.PathRelayed {
-			peers[i].Path.Reason = p.rawErr.Error()
+
+		status := remote.links[p.deviceInUse(remote.id)].path.Status(now)
+		if p.rawErr != nil && status.Kind == overlay.PathRelayed {
+			status.Reason = p.rawErr.Error()
 		}
+		peers[i].Path = status
 	}
 }
 
 // deviceInUse returns the device that carries the traffic to a peer. The caller must hold mu.
 func (p *Paths) deviceInUse(id overlay.NodeID) (device int) {
-	for _, w := range []*overlay.WireGuard{p.nodes[p.cfg.Self].WireGuard, p.nodes[id].WireGuard} {
-		if w != nil && w.Tunnels[0].Leaving {
+	for _, wg := range []*overlay.WireGuard{p.nodes[p.cfg.Self].WireGuard, p.nodes[id].WireGuard} {
+		if wg != nil && wg.Tunnels[0].Leaving {
 			device = 1
 		}
 	}

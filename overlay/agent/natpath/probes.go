@@ -22,26 +22,32 @@ type rawSockets struct{ v4, v6 *rawudp.Conn }
 
 // send sends a datagram from a device's port. A failure is a lost packet. r may be nil.
 func (r *rawSockets) send(device int, to netip.AddrPort, ttl int, b []byte) {
-	switch {
-	case r == nil:
-	case to.Addr().Is4():
-		_ = r.v4.Send(device, to, ttl, b)
-	case r.v6 != nil:
-		_ = r.v6.Send(device, to, ttl, b)
+	if r == nil {
+		return
+	}
+
+	conn := r.v6
+	if to.Addr().Is4() {
+		conn = r.v4
+	}
+	if conn != nil {
+		_ = conn.Send(device, to, ttl, b)
 	}
 }
 
 // openOrCloseRaw keeps the raw sockets open only while they are needed. The caller must hold mu.
 func (p *Paths) openOrCloseRaw() {
-	needed := !p.closed && slices.Contains(p.relays, p.cfg.Self) || len(*p.peers.Load()) > 0
-	switch r := p.raw.Load(); {
-	case needed && r == nil:
+	isReflector := !p.closed && slices.Contains(p.relays, p.cfg.Self)
+	needed := isReflector || len(*p.peers.Load()) > 0
+
+	switch raw := p.raw.Load(); {
+	case needed && raw == nil:
 		p.openRaw()
-	case !needed && r != nil:
+	case !needed && raw != nil:
 		p.raw.Store(nil)
-		r.v4.Close()
-		if r.v6 != nil {
-			r.v6.Close()
+		raw.v4.Close()
+		if raw.v6 != nil {
+			raw.v6.Close()
 		}
 	}
 }
@@ -49,36 +55,44 @@ func (p *Paths) openOrCloseRaw() {
 func (p *Paths) openRaw() {
 	v4, err := rawudp.Listen(false, p.cfg.Ports, punch.Magic)
 	if err != nil && p.rawErr == nil {
-		p.cfg.Log.Warn("hole punching is unavailable, so traffic to and from NATed nodes stays relayed; the daemon needs CAP_NET_RAW", "err", err)
+		p.cfg.Log.Warn("hole punching is unavailable, so traffic to and from NATed nodes stays relayed; the daemon needs CAP_NET_RAW",
+			"err", err)
 	}
-	if p.rawErr = err; err != nil {
+	p.rawErr = err
+	if err != nil {
 		return
 	}
-	r := &rawSockets{v4: v4}
+
+	raw := &rawSockets{v4: v4}
 	p.tasks.Go(func() { v4.Serve(p.receive) })
-	if r.v6, err = rawudp.Listen(true, p.cfg.Ports, punch.Magic); err == nil {
-		p.tasks.Go(func() { r.v6.Serve(p.receive) })
+	if raw.v6, err = rawudp.Listen(true, p.cfg.Ports, punch.Magic); err == nil {
+		p.tasks.Go(func() { raw.v6.Serve(p.receive) })
 	}
-	p.raw.Store(r)
+	p.raw.Store(raw)
 }
 
 // probe runs the timers of all paths until ctx is done.
 func (p *Paths) probe(ctx context.Context) {
 	ticker := time.NewTicker(punch.TickInterval)
 	defer ticker.Stop()
+
 	var local []netip.Addr
-	for read := (time.Time{}); ; {
-		if time.Since(read) > localAddrsInterval {
-			read, local = time.Now(), p.cfg.LocalAddrs()
+	var lastRead time.Time
+	for {
+		if time.Since(lastRead) > localAddrsInterval {
+			lastRead = time.Now()
+			local = p.cfg.LocalAddrs()
 		}
+
 		p.mu.Lock()
 		if ctx.Err() == nil {
-			p.local = local
+			p.localAddrs = local
 			for device := range p.cfg.Ports {
 				p.tick(time.Now(), device)
 			}
 		}
 		p.mu.Unlock()
+
 		select {
 		case <-ctx.Done():
 			return
@@ -89,17 +103,19 @@ func (p *Paths) probe(ctx context.Context) {
 
 // tick advances one device's discovery and paths. The caller must hold mu.
 func (p *Paths) tick(now time.Time, device int) {
-	own, punching := p.candidates(now, device), false
-	for id, to := range *p.peers.Load() {
-		l := to.links[device]
-		l.path.Configure(now, own, advertisedAddr(p.nodes[id], device))
+	local := p.candidates(now, device)
+	punching := false
+	for id, remote := range *p.peers.Load() {
+		l := remote.links[device]
+		l.path.Configure(now, local, advertisedAddr(p.nodes[id], device))
 		p.send(id, device, l.path.Tick(now))
 		p.notePath(now, id, device, l)
 		punching = punching || l.path.Punching(now)
 	}
-	if d := p.discovery[device]; d != nil {
-		d.SetReflectors(now, p.reflectors())
-		p.send("", device, d.Tick(now, punching))
+
+	if discovery := p.discovery[device]; discovery != nil {
+		discovery.SetReflectors(now, p.reflectors())
+		p.send("", device, discovery.Tick(now, punching))
 	}
 }
 
@@ -115,17 +131,18 @@ func advertisedAddr(r overlay.NodeRecord, device int) netip.AddrPort {
 // The caller must hold mu.
 func (p *Paths) candidates(now time.Time, device int) punch.Candidates {
 	self := p.nodes[p.cfg.Self]
-	own := punch.Candidates{NAT: punch.NoNAT, Outside: advertisedAddr(self, device)}
+	candidates := punch.Candidates{NAT: punch.NoNAT, Outside: advertisedAddr(self, device)}
 	if self.NATed() {
 		if p.discovery[device] == nil {
 			p.discovery[device] = punch.NewDiscovery(now, randomSeed())
 		}
-		own.Outside, own.NAT = p.discovery[device].Outside(now)
+		candidates.Outside, candidates.NAT = p.discovery[device].Outside(now)
 	}
-	for _, a := range p.local[:min(len(p.local), punch.MaxLocal)] {
-		own.Local = append(own.Local, netip.AddrPortFrom(a, p.cfg.Ports[device]))
+
+	for _, ip := range p.localAddrs[:min(len(p.localAddrs), punch.MaxLocal)] {
+		candidates.Local = append(candidates.Local, netip.AddrPortFrom(ip, p.cfg.Ports[device]))
 	}
-	return own
+	return candidates
 }
 
 // reflectors returns both ports of each relay. Two destinations are needed to recognize symmetric
@@ -133,8 +150,8 @@ func (p *Paths) candidates(now time.Time, device int) punch.Candidates {
 func (p *Paths) reflectors() (all []punch.Reflector) {
 	for _, id := range p.relays {
 		for device := range p.cfg.Ports {
-			if at := advertisedAddr(p.nodes[id], device); at.IsValid() {
-				all = append(all, punch.Reflector{Node: id, Addr: at})
+			if addr := advertisedAddr(p.nodes[id], device); addr.IsValid() {
+				all = append(all, punch.Reflector{Node: id, Addr: addr})
 			}
 		}
 	}
@@ -145,36 +162,43 @@ func (p *Paths) reflectors() (all []punch.Reflector) {
 // mu.
 func (p *Paths) send(to overlay.NodeID, device int, packets []punch.Packet) {
 	for _, packet := range packets {
-		packet.From, packet.To, packet.Device = p.cfg.Self, cmp.Or(packet.To, to), device
+		packet.From = p.cfg.Self
+		packet.To = cmp.Or(packet.To, to)
+		packet.Device = device
 		p.transmit(device, packet)
 	}
 }
 
 // transmit sends a packet from a device's port, or through the relay. The caller must hold mu.
-func (p *Paths) transmit(port int, packet punch.Packet) {
-	switch key, ok := p.keyOf(packet.To); {
-	case !ok:
-	case packet.Dest.IsValid():
-		p.raw.Load().send(port, packet.Dest, packet.TTL, packet.Marshal(key))
-	default:
+func (p *Paths) transmit(device int, packet punch.Packet) {
+	key, ok := p.keyOf(packet.To)
+	if !ok {
+		return
+	}
+
+	if packet.Dest.IsValid() {
+		p.raw.Load().send(device, packet.Dest, packet.TTL, packet.Marshal(key))
+	} else {
 		p.cfg.RelayMessage(packet.To, packet.Marshal(key))
 	}
 }
 
 // keyOf returns the key that this node shares with another member. The caller must hold mu.
 func (p *Paths) keyOf(id overlay.NodeID) (punch.Key, bool) {
-	f := p.cfg.State()
-	if !isMember(f, id) {
+	cluster := p.cfg.State()
+	if !isMember(cluster, id) {
 		return punch.Key{}, false
 	}
-	key, cached := p.keys[id]
-	if !cached {
-		var err error
-		if key, err = punch.SharedKey(p.cfg.Key, f.Nodes[id].Key); err != nil {
-			return key, false
-		}
-		p.keys[id] = key
+
+	if key, cached := p.keys[id]; cached {
+		return key, true
 	}
+
+	key, err := punch.SharedKey(p.cfg.Key, cluster.Nodes[id].Key)
+	if err != nil {
+		return key, false
+	}
+	p.keys[id] = key
 	return key, true
 }
 
@@ -183,31 +207,34 @@ func (p *Paths) ReceiveMessage(b []byte) { p.receive(0, netip.AddrPort{}, b) }
 
 // receive handles a message that has arrived at a device's port or, if from is zero, through the
 // relay.
-func (p *Paths) receive(port int, from netip.AddrPort, b []byte) {
+func (p *Paths) receive(device int, from netip.AddrPort, b []byte) {
 	if from.Addr().IsLoopback() { // a relayed packet that only looks like a probe
 		return
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	m, err := punch.Parse(b, p.cfg.Self, p.keyOf)
+	msg, err := punch.Parse(b, p.cfg.Self, p.keyOf)
 	if err != nil {
 		return
 	}
-	to := (*p.peers.Load())[m.From]
+
+	sender := (*p.peers.Load())[msg.From]
 	// A reply through the relay tells the sender that its relayed packets would be delivered.
-	if m.Kind == punch.Ping && (from.IsValid() || to != nil) {
-		p.transmit(port, punch.Packet{Message: m.Reply(from), Dest: from})
+	if msg.Kind == punch.Ping && (from.IsValid() || sender != nil) {
+		p.transmit(device, punch.Packet{Message: msg.Reply(from), Dest: from})
 	}
-	if from.IsValid() && port != m.Device { // a reflector is probed at both ports
+	if from.IsValid() && device != msg.Device { // a reflector is probed at both ports
 		return
 	}
+
 	now := time.Now()
-	if d := p.discovery[m.Device]; d != nil {
-		d.Receive(now, m, from)
+	if discovery := p.discovery[msg.Device]; discovery != nil {
+		discovery.Receive(now, msg, from)
 	}
-	if to != nil {
-		l := to.links[m.Device]
-		p.send(m.From, m.Device, l.path.Receive(now, m, from))
-		p.notePath(now, m.From, m.Device, l)
+	if sender != nil {
+		l := sender.links[msg.Device]
+		p.send(msg.From, msg.Device, l.path.Receive(now, msg, from))
+		p.notePath(now, msg.From, msg.Device, l)
 	}
 }

@@ -54,92 +54,108 @@ type Endpoint struct {
 //
 // A new check starts from the last published health, so adding a check or restarting the daemon
 // does not deactivate a backend before a probe fails.
-func (p *Health) Set(
+func (h *Health) Set(
 	ctx context.Context, e Endpoint, wanted []overlay.Health,
 ) (status string, known bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.checks == nil {
-		p.checks, p.slots = map[overlay.EndpointID][]*check{}, make(chan struct{}, maxConcurrentProbes)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.checks == nil {
+		h.checks = map[overlay.EndpointID][]*check{}
+		h.slots = make(chan struct{}, maxConcurrentProbes)
 	}
-	before := p.checks[e.ID]
+
+	unused := h.checks[e.ID]
 	var checks []*check
-	var all []health.Verdict
-	known = true
-	for _, h := range wanted {
-		i := slices.IndexFunc(before, func(c *check) bool { return c.config == h })
+	for _, config := range wanted {
+		i := slices.IndexFunc(unused, func(c *check) bool { return c.config == config })
 		if i < 0 {
-			checks = append(checks, p.start(ctx, e, h))
-		} else {
-			checks = append(checks, before[i])
-			before = slices.Delete(before, i, i+1)
+			checks = append(checks, h.start(ctx, e, config))
+			continue
 		}
-		c := checks[len(checks)-1]
-		known = known && (c.probed || e.Published != "")
-		all = append(all, c.verdict)
+		checks = append(checks, unused[i])
+		unused = slices.Delete(unused, i, i+1)
 	}
-	for _, c := range before {
+	for _, c := range unused {
 		c.stop()
 	}
-	if p.checks[e.ID] = checks; len(checks) == 0 {
-		delete(p.checks, e.ID)
+
+	if len(checks) == 0 {
+		delete(h.checks, e.ID)
+	} else {
+		h.checks[e.ID] = checks
 	}
-	return health.Combine(all), known
+
+	var verdicts []health.Verdict
+	known = true
+	for _, c := range checks {
+		known = known && (c.probed || e.Published != "")
+		verdicts = append(verdicts, c.verdict)
+	}
+	return health.Combine(verdicts), known
 }
 
 // Stop stops the checks of an endpoint.
-func (p *Health) Stop(id overlay.EndpointID) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for _, c := range p.checks[id] {
+func (h *Health) Stop(id overlay.EndpointID) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, c := range h.checks[id] {
 		c.stop()
 	}
-	delete(p.checks, id)
+	delete(h.checks, id)
 }
 
 // Wait waits for all checks to stop.
-func (p *Health) Wait() { p.tasks.Wait() }
+func (h *Health) Wait() { h.tasks.Wait() }
 
 // start runs a check until it is stopped. The caller must hold mu.
-func (p *Health) start(ctx context.Context, e Endpoint, h overlay.Health) *check {
+func (h *Health) start(ctx context.Context, e Endpoint, config overlay.Health) *check {
 	ctx, stop := context.WithCancel(ctx)
-	c := &check{config: h, verdict: health.ParseVerdict(e.Published), stop: stop}
-	state, started := health.NewCheckState(h, c.verdict), time.Now()
-	p.tasks.Go(func() {
+	c := &check{config: config, verdict: health.ParseVerdict(e.Published), stop: stop}
+	state := health.NewCheckState(config, c.verdict)
+	started := time.Now()
+
+	h.tasks.Go(func() {
 		defer stop()
-		for reported := false; ctx.Err() == nil; {
-			failure := p.probe(ctx, e, h)
+		reported := false
+		for ctx.Err() == nil {
+			failure := h.probe(ctx, e, config)
 			if ctx.Err() != nil {
 				return
 			}
+
 			changed := state.Observe(failure)
 			if time.Since(started) >= health.StartPeriod && state.EndStartPeriod() {
 				changed = true
 			}
-			if changed || !reported && failure == "" {
+			firstSuccess := !reported && failure == ""
+			if changed || firstSuccess {
 				reported = true
-				p.mu.Lock()
-				c.verdict, c.probed = state.Verdict(), true
-				p.mu.Unlock()
-				p.Changed(ctx, e.ID)
+				h.mu.Lock()
+				c.verdict = state.Verdict()
+				c.probed = true
+				h.mu.Unlock()
+				h.Changed(ctx, e.ID)
 			}
-			sleep(ctx, h.Interval-h.Interval/20+rand.N(h.Interval/10))
+
+			jitter := rand.N(config.Interval/10) - config.Interval/20 // ±5%
+			sleep(ctx, config.Interval+jitter)
 		}
 	})
 	return c
 }
 
 // probe runs one probe and returns the reason why it failed, or "".
-func (p *Health) probe(ctx context.Context, e Endpoint, h overlay.Health) string {
+func (h *Health) probe(ctx context.Context, e Endpoint, config overlay.Health) string {
 	select {
-	case p.slots <- struct{}{}:
-		defer func() { <-p.slots }()
+	case h.slots <- struct{}{}:
+		defer func() { <-h.slots }()
 	case <-ctx.Done():
 		return ""
 	}
-	ctx, cancel := context.WithTimeout(ctx, h.Timeout)
+
+	ctx, cancel := context.WithTimeout(ctx, config.Timeout)
 	defer cancel()
-	if err := p.Probe(ctx, e.Namespace, h, health.Target(e.IPs, h)); err != nil {
+	if err := h.Probe(ctx, e.Namespace, config, health.Target(e.IPs, config)); err != nil {
 		return health.SanitizeCause(err.Error())
 	}
 	return ""

@@ -41,6 +41,7 @@ type Processes struct {
 func (w *Processes) Watch(ctx context.Context, p Process) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if w.watched[p] {
 		return
 	}
@@ -48,24 +49,32 @@ func (w *Processes) Watch(ctx context.Context, p Process) {
 		w.watched = map[Process]bool{}
 	}
 	w.watched[p] = true
+
 	w.tasks.Go(func() {
-		for {
-			err := w.Ended(ctx, p.PID, p.Started)
-			if ctx.Err() != nil {
-				return
-			}
-			if err == nil {
-				break
-			}
-			w.Log.Error("failed to watch workload's process; retrying", "pid", p.PID,
-				"err", err)
-			sleep(ctx, watchRetryDelay)
+		if exited := w.awaitExit(ctx, p); !exited {
+			return
 		}
 		w.mu.Lock()
 		delete(w.watched, p)
 		w.mu.Unlock()
 		w.OnExit(ctx, p)
 	})
+}
+
+// awaitExit waits for a process to exit. It reports false if ctx is done first.
+func (w *Processes) awaitExit(ctx context.Context, p Process) bool {
+	for {
+		err := w.Ended(ctx, p.PID, p.Started)
+		if ctx.Err() != nil {
+			return false
+		}
+		if err == nil {
+			return true
+		}
+
+		w.Log.Error("failed to watch workload's process; retrying", "pid", p.PID, "err", err)
+		sleep(ctx, watchRetryDelay)
+	}
 }
 
 // Wait waits for all watches to finish.
@@ -78,7 +87,8 @@ func Missing(
 ) (gone []overlay.EndpointID) {
 	for id, ns := range all {
 		current, err := inode(ns.Path)
-		if err == nil && current != ns.Inode || overlay.KindOf(err) == overlay.NotFound {
+		replaced := err == nil && current != ns.Inode
+		if replaced || overlay.KindOf(err) == overlay.NotFound {
 			gone = append(gone, id)
 		}
 	}
@@ -95,10 +105,13 @@ type Grace struct {
 // grace period ends or ctx is done. If connected fails otherwise, Await calls onError and waits for
 // the full grace period.
 func (g Grace) Await(ctx context.Context, connected func() (bool, error), onError func(error)) {
-	deadline, poll := time.NewTimer(time.Until(g.End)), time.NewTimer(0)
+	deadline := time.NewTimer(time.Until(g.End))
 	defer deadline.Stop()
+	poll := time.NewTimer(0)
 	defer poll.Stop()
-	wait, wasIdle := minConnPoll, false
+
+	interval := minConnPoll
+	wasIdle := false
 	for {
 		select {
 		case <-ctx.Done():
@@ -113,18 +126,25 @@ func (g Grace) Await(ctx context.Context, connected func() (bool, error), onErro
 			continue
 		case <-poll.C:
 		}
+
 		busy, err := connected()
-		switch {
-		case overlay.KindOf(err) == overlay.NotFound, err == nil && !busy && wasIdle:
+		if overlay.KindOf(err) == overlay.NotFound {
 			return
-		case err != nil:
-			onError(err)
-			continue
-		case busy:
-			wait, wasIdle = min(2*wait, maxConnPoll), false
-		default:
-			wait, wasIdle = minConnPoll, true
 		}
-		poll.Reset(wait)
+		if err != nil {
+			onError(err)
+			continue // without another poll
+		}
+		if !busy && wasIdle {
+			return
+		}
+
+		wasIdle = !busy
+		if busy {
+			interval = min(2*interval, maxConnPoll)
+		} else {
+			interval = minConnPoll
+		}
+		poll.Reset(interval)
 	}
 }

@@ -30,7 +30,7 @@ type ListenPoints map[overlay.NetworkID]datapath.ListenPoint
 type Listener struct {
 	// Points returns where to listen. An error stops the listener.
 	Points func(context.Context) (ListenPoints, error)
-	// Changed returns a channel that is closed when the result of Wanted may have changed.
+	// Changed returns a channel that is closed when the result of Points may have changed.
 	Changed func() <-chan struct{}
 	// Listen reports address announcements until ctx is done. It first reports a zero value, after
 	// which no announcement is missed.
@@ -45,13 +45,14 @@ type Listener struct {
 
 // New initializes a listener. Call Run to start it.
 func New(l Listener) *Listener {
-	l.updates, l.ended = make(chan chan struct{}), make(chan struct{})
+	l.updates = make(chan chan struct{})
+	l.ended = make(chan struct{})
 	return &l
 }
 
 // watcher is the goroutine that listens in one network.
 type watcher struct {
-	at    string
+	point string // the formatted ListenPoint, for comparison
 	stop  context.CancelFunc
 	ready chan struct{} // closed once it is listening
 }
@@ -71,6 +72,7 @@ func (l *Listener) Update(ctx context.Context, addrs []netip.Addr) {
 	if len(addrs) == 0 {
 		return
 	}
+
 	done := make(chan struct{})
 	select {
 	case l.updates <- done:
@@ -79,6 +81,7 @@ func (l *Listener) Update(ctx context.Context, addrs []netip.Addr) {
 	case <-ctx.Done():
 		return
 	}
+
 	select {
 	case <-done:
 	case <-l.ended:
@@ -89,45 +92,58 @@ func (l *Listener) Update(ctx context.Context, addrs []netip.Addr) {
 // Run listens until ctx is done.
 func (l *Listener) Run(ctx context.Context) {
 	watchers := map[overlay.NetworkID]watcher{}
-	var all sync.WaitGroup
-	defer all.Wait()
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
 	defer close(l.ended)
-	for request := (chan struct{})(nil); ; {
+
+	var request chan struct{} // from Update, or nil
+	for {
 		changed := l.Changed()
-		wanted, err := l.Points(ctx)
+		points, err := l.Points(ctx)
 		if err != nil {
 			return
 		}
-		for id, at := range wanted {
-			old, running := watchers[id]
-			if running && old.at == fmt.Sprint(at) {
-				continue
-			}
-			watchCtx, stop := context.WithCancel(ctx)
-			w := watcher{fmt.Sprint(at), stop, make(chan struct{})}
-			watchers[id] = w
-			all.Go(func() { l.listenIn(watchCtx, id, at, w.ready) })
-			if running { // overlap the two so that nothing is missed
-				w.await(ctx)
-				old.stop()
-			}
-		}
-		for id, w := range watchers {
-			if _, ok := wanted[id]; !ok {
-				w.stop()
-				delete(watchers, id)
-			}
-		}
+		l.syncWatchers(ctx, watchers, points, &tasks)
+
 		if request != nil {
 			for _, w := range watchers {
 				w.await(ctx)
 			}
 			close(request)
 		}
+
 		if len(watchers) > 0 {
 			changed = nil
 		}
 		request = l.awaitUpdate(ctx, changed)
+	}
+}
+
+// syncWatchers starts, replaces and stops watchers so that there is one for each of the points.
+func (l *Listener) syncWatchers(
+	ctx context.Context, watchers map[overlay.NetworkID]watcher, points ListenPoints, tasks *sync.WaitGroup,
+) {
+	for id, point := range points {
+		old, running := watchers[id]
+		if running && old.point == fmt.Sprint(point) {
+			continue
+		}
+
+		watchCtx, stop := context.WithCancel(ctx)
+		w := watcher{point: fmt.Sprint(point), stop: stop, ready: make(chan struct{})}
+		watchers[id] = w
+		tasks.Go(func() { l.listenIn(watchCtx, id, point, w.ready) })
+		if running { // overlap the two so that nothing is missed
+			w.await(ctx)
+			old.stop()
+		}
+	}
+
+	for id, w := range watchers {
+		if _, ok := points[id]; !ok {
+			w.stop()
+			delete(watchers, id)
+		}
 	}
 }
 
@@ -139,6 +155,7 @@ func (l *Listener) awaitUpdate(ctx context.Context, changed <-chan struct{}) cha
 		if changed == nil {
 			poll = wake.Tick(pollInterval)
 		}
+
 		select {
 		case <-changed:
 			changed = nil
@@ -159,31 +176,38 @@ func (l *Listener) listenIn(
 	announced := make(chan datapath.Announced, 64)
 	var reader sync.WaitGroup
 	defer reader.Wait()
-	reader.Go(func() { l.read(ctx, id, at, announced, sync.OnceFunc(func() { close(ready) })) })
+	markReady := sync.OnceFunc(func() { close(ready) })
+	reader.Go(func() { l.read(ctx, id, at, announced, markReady) })
+
 	lastReply := map[netip.Addr]map[overlay.MAC]time.Time{}
 	for _, ip := range at.Addrs {
 		lastReply[ip] = map[overlay.MAC]time.Time{}
 	}
-	started, tick := time.Now(), time.NewTicker(pollInterval)
+	started := time.Now()
+	unresponsive := func(ip netip.Addr, mac overlay.MAC) bool {
+		return time.Since(started) > unresponsiveAfter && time.Since(lastReply[ip][mac]) > unresponsiveAfter
+	}
+
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
-		var all []datapath.Announced
+		var batch []datapath.Announced
 		select {
-		case s := <-announced:
+		case first := <-announced:
 			time.Sleep(batchDelay)
-			for all = append(all, s); len(announced) > 0; {
-				all = append(all, <-announced)
+			batch = append(batch, first)
+			for len(announced) > 0 {
+				batch = append(batch, <-announced)
 			}
 		case <-tick.C:
 		case <-ctx.Done():
 			return
 		}
-		for _, s := range all {
-			lastReply[s.IP][overlay.MAC(s.MAC)] = time.Now()
+
+		for _, a := range batch {
+			lastReply[a.IP][overlay.MAC(a.MAC)] = time.Now()
 		}
-		l.Handle(ctx, id, Announcements{all, func(ip netip.Addr, mac overlay.MAC) bool {
-			return time.Since(started) > unresponsiveAfter && time.Since(lastReply[ip][mac]) > unresponsiveAfter
-		}})
+		l.Handle(ctx, id, Announcements{All: batch, Unresponsive: unresponsive})
 	}
 }
 
@@ -195,16 +219,17 @@ func (l *Listener) read(
 	ready func(),
 ) {
 	for ctx.Err() == nil {
-		err := l.Listen(ctx, at, func(s datapath.Announced) {
-			if s == (datapath.Announced{}) {
+		err := l.Listen(ctx, at, func(a datapath.Announced) {
+			if a == (datapath.Announced{}) {
 				ready()
 				return
 			}
 			select {
-			case announced <- s:
+			case announced <- a:
 			case <-ctx.Done():
 			}
 		})
+
 		select {
 		case <-time.After(pollInterval / 4):
 		case <-ctx.Done():

@@ -11,13 +11,10 @@ import (
 	"crypto/rand"
 	"fmt"
 	"log/slog"
-	"maps"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/datapath/kernel"
 	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/internal/wake"
@@ -52,16 +49,16 @@ type Rotator struct {
 	changed   wake.Signal // wakes the agent
 	requested wake.Signal // wakes Run for a rotation
 
-	mu        sync.Mutex
-	kind      string // WireGuard implementation, or "" if there is none
-	keys      tunnel.Keys
-	public    [2]overlay.WireGuardKey // derived from keys
-	announced [2]overlay.WireGuardKey // a new key is announced once its device has it
-	since     [2]time.Time            // when each key was announced
-	sessions  map[overlay.NodeID]tunnel.Session
-	received  map[peerKey]uint64 // bytes received at the last poll
-	rotation  tunnel.Rotation
-	renewed   chan struct{} // closed and replaced when a rotation completes
+	mu          sync.Mutex
+	kind        string // WireGuard implementation, or "" if there is none
+	keys        tunnel.Keys
+	public      [2]overlay.WireGuardKey // derived from keys
+	announced   [2]overlay.WireGuardKey // a new key is announced once its device has it
+	announcedAt [2]time.Time            // when each key was announced
+	sessions    map[overlay.NodeID]tunnel.Session
+	received    map[peerKey]uint64 // bytes received at the last poll
+	rotation    tunnel.Rotation
+	rotated     chan struct{} // closed and replaced when a rotation completes
 
 	problem string // why this host cannot encrypt; used only by Run
 }
@@ -69,10 +66,13 @@ type Rotator struct {
 // Open loads or generates this node's keys and reads the current sessions.
 func Open(c Config) (*Rotator, error) {
 	r := &Rotator{
-		cfg: c, changed: wake.New(), requested: wake.New(),
-		renewed: make(chan struct{}),
+		cfg:       c,
+		changed:   wake.New(),
+		requested: wake.New(),
+		rotated:   make(chan struct{}),
 	}
 	r.detectSupport()
+
 	keys, err := c.Store.LoadTunnelKeys()
 	switch {
 	case err != nil:
@@ -83,7 +83,9 @@ func Open(c Config) (*Rotator, error) {
 		r.use(tunnel.New(time.Now(), generateKey))
 		err = c.Store.SaveTunnelKeys(r.keys)
 	}
-	r.announced, r.since = r.public, r.keys.Created
+
+	r.announced = r.public
+	r.announcedAt = r.keys.Created
 	r.pollSessions()
 	return r, err
 }
@@ -102,11 +104,13 @@ func (r *Rotator) detectSupport() bool {
 	if r.kind != "" {
 		return false
 	}
+
 	kind, err := r.cfg.Kernel.Encryption()
 	if reason := fmt.Sprint(err); err != nil && reason != r.problem {
 		r.cfg.Log.Warn("this node cannot participate in encrypted networks", "err", err)
 		r.problem = reason
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.kind = kind
@@ -131,21 +135,23 @@ func publicKey(private [32]byte) (pub overlay.WireGuardKey) {
 
 // advertised returns the device settings to publish. The caller must hold mu.
 func (r *Rotator) advertised() overlay.WireGuard {
-	w := overlay.WireGuard{Kind: r.kind}
-	for i, k := range r.announced {
-		w.Tunnels[i] = overlay.Tunnel{
-			Key: k, Port: r.cfg.Ports[i], Leaving: r.keys.Leaving[i] || k != r.public[i],
+	wg := overlay.WireGuard{Kind: r.kind}
+	for i, key := range r.announced {
+		wg.Tunnels[i] = overlay.Tunnel{
+			Key:     key,
+			Port:    r.cfg.Ports[i],
+			Leaving: r.keys.Leaving[i] || key != r.public[i],
 		}
 	}
-	return w
+	return wg
 }
 
 // Advertised returns the device settings to publish, or nil if this node cannot encrypt.
 func (r *Rotator) Advertised() *overlay.WireGuard {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if w := r.advertised(); w.Kind != "" {
-		return &w
+	if wg := r.advertised(); wg.Kind != "" {
+		return &wg
 	}
 	return nil
 }
@@ -154,11 +160,12 @@ func (r *Rotator) Advertised() *overlay.WireGuard {
 func (r *Rotator) Tunnels() plan.Tunnels {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	p := plan.Tunnels{Published: r.advertised(), Seen: r.sessions}
+
+	tunnels := plan.Tunnels{Published: r.advertised(), Seen: r.sessions}
 	for i, k := range r.keys.Private {
-		p.Keys[i] = datapath.PrivateKey(k)
+		tunnels.Keys[i] = datapath.PrivateKey(k)
 	}
-	return p
+	return tunnels
 }
 
 // Changed signals that the result of Tunnels has changed.
@@ -170,16 +177,18 @@ func (r *Rotator) Rotate(ctx context.Context) error {
 	r.keys.Begin(time.Now())
 	r.mu.Unlock()
 	r.requested.Send()
+
 	httpjson.Waiting(ctx, "peers to switch to the other WireGuard device during key rotation")
 	for {
 		r.mu.Lock()
-		renewing, renewed := r.renewing(), r.renewed
+		rotating, rotated := r.rotating(), r.rotated
 		r.mu.Unlock()
-		if !renewing {
+		if !rotating {
 			return nil
 		}
+
 		select {
-		case <-renewed:
+		case <-rotated:
 		case <-ctx.Done():
 			return overlay.Errorf(overlay.Unavailable,
 				"gave up waiting; the key rotation continues in the background: %w", ctx.Err())
@@ -190,19 +199,23 @@ func (r *Rotator) Rotate(ctx context.Context) error {
 // Run watches the sessions and rotates keys until ctx is done.
 func (r *Rotator) Run(ctx context.Context) error {
 	var nextPoll time.Time
+	nextSupportCheck := time.Now().Add(supportInterval)
 	interval := pollInterval
-	for nextCheck := time.Now().Add(supportInterval); ; {
+	for {
 		now := time.Now()
-		if interval == pollInterval || now.After(nextPoll) || r.switching() {
+		if interval == pollInterval || now.After(nextPoll) || r.needsFastPoll() {
 			nextPoll = now.Add(pollInterval - stepInterval/2) // in time for the tick
 			r.pollSessions()
 		}
 		r.advance(time.Now())
-		if now.After(nextCheck) {
-			if nextCheck = now.Add(supportInterval - stepInterval/2); r.detectSupport() {
+
+		if now.After(nextSupportCheck) {
+			nextSupportCheck = now.Add(supportInterval - stepInterval/2)
+			if r.detectSupport() {
 				r.announceKeys()
 			}
 		}
+
 		interval = r.interval()
 		select {
 		case <-ctx.Done():
@@ -218,129 +231,43 @@ func (r *Rotator) Run(ctx context.Context) error {
 func (r *Rotator) interval() time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.renewing() || len(r.sessions) > 0 {
+	if r.rotating() || len(r.sessions) > 0 {
 		return stepInterval
 	}
 	return pollInterval
 }
 
-// renewing reports whether a key is due to be replaced or has not been announced yet. The caller
+// rotating reports whether a key is due to be replaced or has not been announced yet. The caller
 // must hold mu.
-func (r *Rotator) renewing() bool {
+func (r *Rotator) rotating() bool {
 	_, renewing := r.keys.Renewing()
 	return renewing || r.announced != r.public
 }
 
-// switching reports whether a rotation is in progress or a peer must switch devices.
-func (r *Rotator) switching() bool {
+// needsFastPoll reports whether a rotation is in progress or a peer must switch devices.
+func (r *Rotator) needsFastPoll() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.renewing() {
+	if r.rotating() {
 		return true
 	}
 	if len(r.sessions) == 0 {
 		return false
 	}
-	advertised, nodes := r.advertised(), r.cfg.Nodes()
-	for id, s := range r.sessions {
-		if w := nodes[id].WireGuard; w != nil {
-			if now, wanted := tunnel.Choose(advertised, *w, s); now != wanted || s.Device != now {
-				return true
-			}
+
+	advertised := r.advertised()
+	nodes := r.cfg.Nodes()
+	for id, session := range r.sessions {
+		remote := nodes[id].WireGuard
+		if remote == nil {
+			continue
+		}
+		current, wanted := tunnel.Choose(advertised, *remote, session)
+		if current != wanted || session.Device != current {
+			return true
 		}
 	}
 	return false
-}
-
-// pollSessions reads the sessions from the kernel. On failure it keeps the previous ones.
-func (r *Rotator) pollSessions() {
-	sessions, err := r.cfg.Kernel.Sessions(plan.TunnelsNS())
-	if err != nil {
-		r.cfg.Log.Warn("failed to read WireGuard sessions; retrying", "err", err)
-		return
-	}
-	r.mu.Lock()
-	announced := r.noteNewKeys(sessions, time.Now())
-	seen := sessionsByNode(sessions, r.advertised(), r.cfg.Nodes(), r.since, r.received, time.Now())
-	changed := !maps.EqualFunc(seen, r.sessions, tunnel.Session.Equivalent)
-	r.sessions, r.received = seen, map[peerKey]uint64{}
-	for _, s := range sessions {
-		r.received[peerKey{s.Link, s.Key}] = s.Received
-	}
-	r.mu.Unlock()
-	if changed {
-		r.changed.Send()
-	}
-	if announced {
-		r.announceKeys()
-	}
-}
-
-// noteNewKeys marks new keys as announced once their devices have them, and reports whether there
-// were any. Announcing only then ensures that a session made with the old key is not mistaken for
-// one with the new key, and that a peer's first handshake succeeds. The caller must hold mu.
-func (r *Rotator) noteNewKeys(sessions []hostinfo.Session, now time.Time) (announced bool) {
-	for i, key := range r.public {
-		old := func(s hostinfo.Session) bool {
-			device, _ := plan.DeviceIndex(s.Link)
-			return device == i && overlay.WireGuardKey(s.Own) != key
-		}
-		if r.announced[i] != key && !slices.ContainsFunc(sessions, old) {
-			r.announced[i], r.since[i], announced = key, now, true
-		}
-	}
-	if announced && !r.renewing() {
-		close(r.renewed)
-		r.renewed = make(chan struct{})
-		r.cfg.Log.Info("rotated WireGuard keys")
-	}
-	return announced
-}
-
-// peerKey identifies a peer of a device.
-type peerKey struct {
-	link string
-	key  datapath.PublicKey
-}
-
-// sessionsByNode groups the kernel's sessions by node. It ignores handshakes from before this
-// node's current key was announced. received holds the byte counters from the last poll.
-func sessionsByNode(
-	sessions []hostinfo.Session, advertised overlay.WireGuard,
-	nodes map[overlay.NodeID]overlay.NodeRecord,
-	announcedAt [2]time.Time, received map[peerKey]uint64, now time.Time,
-) map[overlay.NodeID]tunnel.Session {
-	type peer struct {
-		device int
-		key    overlay.WireGuardKey
-	}
-	owner := map[peer]overlay.NodeID{}
-	for id, r := range nodes {
-		if r.WireGuard == nil {
-			continue
-		}
-		for i, k := range r.WireGuard.Tunnels {
-			owner[peer{i, k.Key}] = id
-		}
-	}
-	out := map[overlay.NodeID]tunnel.Session{}
-	for _, s := range sessions {
-		i, ok := plan.DeviceIndex(s.Link)
-		id, known := owner[peer{i, overlay.WireGuardKey(s.Key)}]
-		if !ok || !known {
-			continue
-		}
-		p := out[id]
-		if s.Handshake.After(announcedAt[i]) && now.Sub(s.Handshake) < sessionLife {
-			p.Keys[i] = tunnel.PairOf(advertised, *nodes[id].WireGuard, i)
-		}
-		p.Received[i] = s.Received > received[peerKey{s.Link, s.Key}]
-		if s.Routed {
-			p.Routed, p.Device = true, i
-		}
-		out[id] = p
-	}
-	return out
 }
 
 // advance runs the next step of a rotation, starting one if the keys are old, and announces any
@@ -350,10 +277,9 @@ func (r *Rotator) advance(now time.Time) {
 	if err != nil {
 		r.cfg.Log.Error("failed to save new WireGuard keys; retrying", "err", err)
 	}
-	if !changed {
-		return
+	if changed {
+		r.announceKeys()
 	}
-	r.announceKeys()
 }
 
 // announceKeys notifies the agent and the other nodes of a change.
@@ -371,21 +297,24 @@ func (r *Rotator) step(now time.Time) (changed bool, err error) {
 	if r.announced != r.public {
 		return false, nil // the previous step has not finished
 	}
+
 	if _, renewing := r.keys.Renewing(); !renewing && r.keys.Due(now) {
 		r.keys.Begin(now)
 	}
-	next, late, ok := r.rotation.Step(r.keys, now, r.sessions, generateKey)
+	next, latePeers, ok := r.rotation.Step(r.keys, now, r.sessions, generateKey)
 	if !ok {
 		return false, nil
 	}
+
 	if err := r.cfg.Store.SaveTunnelKeys(next); err != nil {
 		r.rotation = tunnel.Rotation{}
 		return false, err
 	}
-	for _, id := range late {
+	for _, id := range latePeers {
 		r.cfg.Log.Warn("rotated a WireGuard key that a peer was still using; the peer will reconnect when it receives the new key",
 			"node", id)
 	}
+
 	r.use(next)
 	return true, nil
 }

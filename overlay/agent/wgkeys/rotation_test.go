@@ -19,10 +19,10 @@ func TestOldKeySessionDoesNotCountForNewKey(t *testing.T) {
 	start := time.Now()
 	r := &Rotator{
 		cfg:     Config{Ports: make([]uint16, 2), Log: slog.New(slog.DiscardHandler)},
-		renewed: make(chan struct{}),
+		rotated: make(chan struct{}),
 	}
 	r.use(tunnel.New(start, generateKey))
-	r.announced, r.since = r.public, r.keys.Created
+	r.announced, r.announcedAt = r.public, r.keys.Created
 	old := r.public[0]
 
 	peer := overlay.NodeRecord{WireGuard: &overlay.WireGuard{}}
@@ -36,7 +36,7 @@ func TestOldKeySessionDoesNotCountForNewKey(t *testing.T) {
 		}
 		r.noteNewKeys(seen, now)
 		s := sessionsByNode(seen, r.advertised(), map[overlay.NodeID]overlay.NodeRecord{"peer": peer},
-			r.since, nil, now)["peer"]
+			r.announcedAt, nil, now)["peer"]
 		return s.Keys[0] == tunnel.PairOf(r.advertised(), *peer.WireGuard, 0)
 	}
 	next := r.keys

@@ -1,0 +1,98 @@
+// Package sharedip determines which workload currently owns an address that several workloads are
+// allowed to use, such as a failover address. It learns this from their ARP and neighbor discovery
+// messages.
+package sharedip
+
+import (
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plan"
+)
+
+// Announcements is a batch of address announcements from a network's workloads, in order.
+type Announcements struct {
+	All []datapath.Announced
+	// Unresponsive reports whether a MAC address has stopped answering for an IP address.
+	Unresponsive func(netip.Addr, overlay.MAC) bool
+}
+
+// Taken returns the new shared addresses of each local endpoint that the announcements affect. An
+// unsolicited announcement takes an address over. A reply wins it only if it has no responsive
+// owner.
+func (a Announcements) Taken(
+	n overlay.Network, local []plan.Endpoint, remote []*overlay.Claim, now time.Time,
+) map[overlay.EndpointID][]overlay.Taken {
+	before := plan.AddressOwners(n, local, remote)
+	byMAC := map[overlay.MAC]plan.Endpoint{}
+	for _, e := range local {
+		byMAC[e.MAC] = e
+	}
+	owners := a.ownersAfter(n, byMAC, before, now)
+
+	changed := map[overlay.EndpointID]bool{}
+	for ip, owner := range owners {
+		if e, isLocal := byMAC[owner.MAC]; !isLocal || e.ID != owner.Endpoint {
+			continue
+		}
+
+		owner.Quiet = owner.Quiet || a.Unresponsive(ip, owner.MAC)
+		if old := before[ip]; owner.Taken != old.Taken || owner.Endpoint != old.Endpoint {
+			owners[ip] = owner
+			changed[owner.Endpoint] = true
+		}
+	}
+
+	updates := map[overlay.EndpointID][]overlay.Taken{}
+	for _, e := range local {
+		if changed[e.ID] {
+			updates[e.ID] = sharedAddrsOf(e, owners)
+		}
+	}
+	return updates
+}
+
+// sharedAddrsOf returns an endpoint's shared addresses, with new entries for those that it now owns.
+func sharedAddrsOf(e plan.Endpoint, owners map[netip.Addr]plan.AddressOwner) []overlay.Taken {
+	addrs := slices.DeleteFunc(slices.Clone(e.Taken), func(t overlay.Taken) bool {
+		return owners[t.IP].Endpoint == e.ID
+	})
+	for _, ip := range slices.SortedFunc(maps.Keys(owners), netip.Addr.Compare) {
+		if owners[ip].Endpoint == e.ID {
+			addrs = append(addrs, owners[ip].Taken)
+		}
+	}
+	return addrs
+}
+
+// ownersAfter returns the owner of each address after the announcements.
+func (a Announcements) ownersAfter(
+	n overlay.Network, byMAC map[overlay.MAC]plan.Endpoint, before map[netip.Addr]plan.AddressOwner,
+	now time.Time,
+) map[netip.Addr]plan.AddressOwner {
+	owners := maps.Clone(before)
+	for _, announced := range a.All {
+		e, isLocal := byMAC[overlay.MAC(announced.MAC)]
+		if !isLocal || !slices.Contains(e.Allow.Within(n.Allow).Addresses, announced.IP) {
+			continue
+		}
+
+		switch current := owners[announced.IP]; {
+		case current.Endpoint == e.ID:
+			current.Quiet = false
+			owners[announced.IP] = current
+		case announced.Unsolicited || current.Turn == 0 || current.Quiet:
+			turn := max(current.Turn+1, uint64(now.UnixMilli()))
+			owners[announced.IP] = plan.AddressOwner{
+				Taken:    overlay.Taken{IP: announced.IP, Turn: turn},
+				Endpoint: e.ID,
+				MAC:      e.MAC,
+			}
+		}
+	}
+	return owners
+}
