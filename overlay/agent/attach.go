@@ -203,7 +203,8 @@ func (st *state) planEndpoint(
 	if old != nil {
 		op.warnings = st.reattachWarnings(n, &r, &old.Row, &e.Row)
 	}
-	return op, st.register(&op)
+	err = st.register(&op)
+	return op, err
 }
 
 // checkAttach applies the admission rules. A workload has at most one endpoint per network, so it

@@ -106,7 +106,8 @@ func (a *Agent) shareNamespace(ctx context.Context, t *target, r overlay.AttachR
 
 	existing, err := a.endpointsInNamespace(ctx, t.NS.Path)
 	existing = slices.DeleteFunc(existing, func(e Row) bool {
-		return !manual && e.Container.ID == "" && !e.AddressesNotKept
+		isContainer := e.Container.ID != "" || e.AddressesNotKept
+		return !manual && !isContainer
 	})
 	if err != nil || len(existing) == 0 {
 		return err

@@ -153,7 +153,8 @@ func (st *state) reclaimLostAddresses(n *network, want int, addrs []netip.Addr) 
 		requested := slices.ContainsFunc(e.IPs, func(ip netip.Addr) bool {
 			return slices.Contains(addrs, ip)
 		})
-		if requested || want > 0 && len(addrs) == 0 {
+		anyWillDo := want > 0 && len(addrs) == 0
+		if requested || anyWillDo {
 			st.dropLost(e)
 			want--
 			dropped = true

@@ -11,7 +11,9 @@ import (
 type Paths interface {
 	// SetPeers sets the peers that need a path, and returns their endpoints on both devices. It keeps
 	// nodes, and does not block.
-	SetPeers(peers []overlay.NodeID, nodes map[overlay.NodeID]overlay.NodeRecord) map[overlay.NodeID][2]netip.AddrPort
+	SetPeers(
+		peers []overlay.NodeID, nodes map[overlay.NodeID]overlay.NodeRecord,
+	) map[overlay.NodeID][2]netip.AddrPort
 }
 
 // natEndpoints opens the paths that a view needs, and closes the others.

@@ -188,7 +188,7 @@ func withOwners(participants []overlay.NodeID, claims []*overlay.Claim) []overla
 		nodes[id] = true
 	}
 
-	last := overlay.NodeID("")
+	var last overlay.NodeID // saves a map access for consecutive claims of one owner
 	for _, c := range claims {
 		if c.Record.Owner != last {
 			last = c.Record.Owner

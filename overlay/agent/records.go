@@ -169,7 +169,7 @@ func (n *network) reissue(
 	change.Floor = overlay.Version{Incarnation: change.Counter.Incarnation}
 }
 
-// ackWait extends a timeout for acknowledgements by the time that the most distant peer needs.
+// ackWait extends a timeout for acknowledgments by the time that the most distant peer needs.
 func (c *common) ackWait(timeout time.Duration) time.Duration {
 	return timeout + ackRoundTrips*c.Peers.RoundTrip()
 }

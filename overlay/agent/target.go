@@ -75,7 +75,8 @@ func requestedTarget(r overlay.AttachRequest) (t target, err error) {
 	case r.Host:
 		t.Host = true
 	case r.Sandbox != "":
-		t.NS.Path, t.Handover = r.Sandbox, true
+		t.NS.Path = r.Sandbox
+		t.Handover = true
 	case r.PID != 0:
 		t.NS.Path = processNS(r.PID)
 	case isReservedNS(r.Netns):

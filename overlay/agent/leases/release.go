@@ -19,33 +19,37 @@ const (
 func headroom(n overlay.Network, inUse int) int { return max(inUse, n.Reserve()) }
 
 // idle returns a family's unused addresses, highest first, and the number in use.
-func (h *Allocator) idle(v4 bool, used Used) (idle []overlay.GrantedRange, inUse int) {
-	for _, g := range h.usable().Grants {
-		for ip := g.First; ip.Is4() == v4 && g.Has(ip); ip = ip.Next() {
-			if h.holder(ip, used) != "" {
+func (a *Allocator) idle(v4 bool, used Used) (idle []overlay.GrantedRange, inUse int) {
+	for _, grant := range a.usable().Grants {
+		for ip := grant.First; ip.Is4() == v4 && grant.Has(ip); ip = ip.Next() {
+			if a.holder(ip, used) != "" {
 				inUse++
 			} else {
-				idle = append(idle, overlay.GrantedRange{First: ip, Last: ip, Index: g.Index})
+				idle = append(idle, overlay.GrantedRange{First: ip, Last: ip, Index: grant.Index})
 			}
 		}
 	}
+
 	slices.SortFunc(idle, func(x, y overlay.GrantedRange) int { return y.First.Compare(x.First) })
 	return idle, inUse
 }
 
 // IsLow reports whether the lease needs a refill because either family is down to its headroom.
 // Networks with an IPAM plugin keep no spare addresses.
-func (h *Allocator) IsLow(n overlay.Network, used Used) bool {
-	return !n.HasRemoteIPAM() && slices.ContainsFunc(n.Subnets, func(s overlay.Subnet) bool {
-		idle, inUse := h.idle(s.Prefix.Addr().Is4(), used)
+func (a *Allocator) IsLow(n overlay.Network, used Used) bool {
+	if n.HasRemoteIPAM() {
+		return false
+	}
+	return slices.ContainsFunc(n.Subnets, func(subnet overlay.Subnet) bool {
+		idle, inUse := a.idle(subnet.Prefix.Addr().Is4(), used)
 		return len(idle) <= headroom(n, inUse)
 	})
 }
 
 // Size returns the number of usable addresses in both families.
-func (h *Allocator) Size() (n int) {
-	for _, g := range h.usable().Grants {
-		for ip := g.First; g.Has(ip); ip = ip.Next() {
+func (a *Allocator) Size() (n int) {
+	for _, grant := range a.usable().Grants {
+		for ip := grant.First; grant.Has(ip); ip = ip.Next() {
 			n++
 		}
 	}
@@ -53,35 +57,36 @@ func (h *Allocator) Size() (n int) {
 }
 
 // Shortfall returns want minus the number of idle addresses in the network's first family.
-func (h *Allocator) Shortfall(n overlay.Network, want int, used Used) int {
+func (a *Allocator) Shortfall(n overlay.Network, want int, used Used) int {
 	if len(n.Subnets) == 0 {
 		return 0
 	}
-	idle, _ := h.idle(n.Subnets[0].Prefix.Addr().Is4(), used)
+	idle, _ := a.idle(n.Subnets[0].Prefix.Addr().Is4(), used)
 	return want - len(idle)
 }
 
 // Releasable returns the idle addresses that satisfy a manager's request, and the users of any
 // requested addresses that are not idle.
-func (h *Allocator) Releasable(
+func (a *Allocator) Releasable(
 	r overlay.ReleaseRequest, used Used,
 ) (ranges []overlay.GrantedRange, inUse map[netip.Addr]string) {
 	inUse = map[netip.Addr]string{}
 	for _, v4 := range []bool{true, false} {
-		idle, _ := h.idle(v4, used)
+		idle, _ := a.idle(v4, used)
 		if len(r.Addrs) == 0 {
 			ranges = append(ranges, idle[:min(r.Want, len(idle))]...)
 			continue
 		}
-		for _, g := range idle {
-			if slices.Contains(r.Addrs, g.First) {
-				ranges = append(ranges, g)
+		for _, single := range idle {
+			if slices.Contains(r.Addrs, single.First) {
+				ranges = append(ranges, single)
 			}
 		}
 	}
+
 	for _, ip := range r.Addrs {
-		if by := h.holder(ip, used); by != "" {
-			inUse[ip] = by
+		if holder := a.holder(ip, used); holder != "" {
+			inUse[ip] = holder
 		}
 	}
 	return ranges, inUse
@@ -89,58 +94,62 @@ func (h *Allocator) Releasable(
 
 // Surplus returns the idle addresses that exceeded the reserve in both this call and the previous
 // one. With an IPAM plugin, it returns all idle addresses.
-func (h *Allocator) Surplus(n overlay.Network, used Used) (ranges []overlay.GrantedRange) {
-	for i, v4 := range []bool{true, false} {
-		idle, inUse := h.idle(v4, used)
+func (a *Allocator) Surplus(n overlay.Network, used Used) (ranges []overlay.GrantedRange) {
+	for family, v4 := range []bool{true, false} {
+		idle, inUse := a.idle(v4, used)
 		if n.HasRemoteIPAM() {
 			ranges = append(ranges, idle...)
 			continue
 		}
+
 		// Keep twice the headroom, so that a refill is not released again.
 		excess := max(0, len(idle)-Reserve-2*headroom(n, inUse))
-		if least := min(excess, h.surplus[i]); least >= minSurplus {
-			ranges = append(ranges, idle[:least]...)
-			excess -= least
+		if lasting := min(excess, a.surplus[family]); lasting >= minSurplus {
+			ranges = append(ranges, idle[:lasting]...)
+			excess -= lasting
 		}
-		h.surplus[i] = excess
+		a.surplus[family] = excess
 	}
 	return ranges
 }
 
 // Released returns the released addresses that are still in the lease.
-func (h *Allocator) Released() []overlay.GrantedRange { return h.released }
+func (a *Allocator) Released() []overlay.GrantedRange { return a.released }
 
 // SetReleased replaces the released addresses.
-func (h *Allocator) SetReleased(ranges []overlay.GrantedRange) { h.released = ranges }
+func (a *Allocator) SetReleased(ranges []overlay.GrantedRange) { a.released = ranges }
 
 // Release marks ranges as released. It skips any that would fragment the lease or the release into
 // more than MaxRanges ranges.
-func (h *Allocator) Release(ranges []overlay.GrantedRange) {
-	released := slices.Clip(h.released)
+func (a *Allocator) Release(ranges []overlay.GrantedRange) {
+	released := slices.Clip(a.released)
 	for _, r := range merge(ranges) {
 		merged := merge(append(slices.Clone(released), r))
-		remaining, _ := overlay.Split(h.lease.Grants, merged)
-		if len(merged) <= MaxRanges && (len(remaining) <= MaxRanges || len(remaining) <= len(h.lease.Grants)) {
+		remaining, _ := overlay.Split(a.lease.Grants, merged)
+		leaseFits := len(remaining) <= MaxRanges || len(remaining) <= len(a.lease.Grants)
+		if len(merged) <= MaxRanges && leaseFits {
 			released = merged
 		}
 	}
-	h.released = released
+	a.released = released
 }
 
 // PendingRelease returns the released addresses that are still in the lease. shrunk reports whether
 // the managers have removed some since they were set.
-func (h *Allocator) PendingRelease() (remaining []overlay.GrantedRange, shrunk bool) {
-	_, remaining = overlay.Split(h.lease.Grants, h.released)
-	return remaining, len(remaining) < len(h.released)
+func (a *Allocator) PendingRelease() (remaining []overlay.GrantedRange, shrunk bool) {
+	_, remaining = overlay.Split(a.lease.Grants, a.released)
+	return remaining, len(remaining) < len(a.released)
 }
 
 // merge joins adjacent ranges to keep signed messages short.
 func merge(ranges []overlay.GrantedRange) []overlay.GrantedRange {
 	slices.SortFunc(ranges, func(x, y overlay.GrantedRange) int { return x.First.Compare(y.First) })
+
 	var out []overlay.GrantedRange
 	for _, r := range ranges {
-		if i := len(out) - 1; i >= 0 && out[i].Index == r.Index && out[i].Last.Next() == r.First {
-			out[i].Last = r.Last
+		last := len(out) - 1
+		if last >= 0 && out[last].Index == r.Index && out[last].Last.Next() == r.First {
+			out[last].Last = r.Last
 			continue
 		}
 		out = append(out, r)

@@ -24,16 +24,17 @@ func (l *Log) IsBehind(remote overlay.Version) bool {
 // Renew starts an incarnation. This invalidates all earlier records, so the records of live
 // endpoints must be reissued.
 func (l *Log) Renew(incarnation uint64) {
-	l.counter, l.reissued = Counter{Incarnation: incarnation}, nil
+	l.counter = Counter{Incarnation: incarnation}
+	l.reissued = nil
 }
 
 // Begin starts an incarnation and reissues the records of live endpoints. Reissued returns them
 // until FinishReissue is called.
-func (l *Log) Begin(signer Signer, incarnation uint64, all []Endpoint) (s []Statement, err error) {
+func (l *Log) Begin(signer Signer, incarnation uint64, endpoints []Endpoint) ([]Statement, error) {
 	l.Renew(incarnation)
-	s, err = l.Reissue(signer, all)
-	l.reissued = s
-	return s, err
+	statements, err := l.Reissue(signer, endpoints)
+	l.reissued = statements
+	return statements, err
 }
 
 // FinishReissue marks the reissued records of an incarnation as saved and published.
@@ -46,9 +47,11 @@ func (l *Log) FinishReissue(incarnation uint64) {
 // SignedByOtherNode reports whether a record of this incarnation was signed under another node ID.
 func (l *Log) SignedByOtherNode(self overlay.NodeID) bool {
 	for _, s := range l.newest {
+		if s.version.Incarnation != l.counter.Incarnation {
+			continue
+		}
 		var r overlay.Record
-		if s.version.Incarnation == l.counter.Incarnation &&
-			s.Signed.Decode(overlay.DomainRecord, &r) == nil && r.Owner != self {
+		if err := s.Signed.Decode(overlay.DomainRecord, &r); err == nil && r.Owner != self {
 			return true
 		}
 	}
@@ -56,32 +59,36 @@ func (l *Log) SignedByOtherNode(self overlay.NodeID) bool {
 }
 
 // NeedsReissue reports whether a live endpoint has no record in the current incarnation.
-func (l *Log) NeedsReissue(all []Endpoint) bool { return slices.ContainsFunc(all, l.isOld) }
+func (l *Log) NeedsReissue(endpoints []Endpoint) bool {
+	return slices.ContainsFunc(endpoints, l.needsRecord)
+}
 
-func (l *Log) isOld(e Endpoint) bool {
+func (l *Log) needsRecord(e Endpoint) bool {
 	return !e.Lost && l.newest[e.Record.Endpoint].version.Incarnation != l.counter.Incarnation
 }
 
 // Reissue drops the records of earlier incarnations and signs one for each live endpoint that then
 // has none. It adds a placeholder tombstone, so that even an empty incarnation is announced.
 // Records that cannot be signed are omitted and reported in err.
-func (l *Log) Reissue(signer Signer, all []Endpoint) (s []Statement, err error) {
+func (l *Log) Reissue(signer Signer, endpoints []Endpoint) (statements []Statement, err error) {
 	maps.DeleteFunc(l.newest, func(_ overlay.EndpointID, s entry) bool {
 		return s.version.Incarnation < l.counter.Incarnation
 	})
-	next := []overlay.Record{{Endpoint: signer.NewID(), Deleted: true}}
-	for _, e := range all {
-		if l.isOld(e) {
-			next = append(next, e.Record)
+
+	unsigned := []overlay.Record{{Endpoint: signer.NewID(), Deleted: true}}
+	for _, e := range endpoints {
+		if l.needsRecord(e) {
+			unsigned = append(unsigned, e.Record)
 		}
 	}
-	for _, r := range next {
+
+	for _, r := range unsigned {
 		signed, signErr := l.Append(signer, r)
 		if signErr != nil {
 			err = errors.Join(err, signErr)
 			continue
 		}
-		s = append(s, signed)
+		statements = append(statements, signed)
 	}
-	return s, err
+	return statements, err
 }

@@ -40,7 +40,8 @@ func (s Statement) Version() overlay.Version {
 // record takes 50 times as long.
 func (s Statement) number(key string) uint64 {
 	_, rest, _ := bytes.Cut(s.Signed.Body, []byte(key))
-	n, _ := strconv.ParseUint(string(rest[:max(0, bytes.IndexAny(rest, ",}"))]), 10, 64)
+	digits := rest[:max(0, bytes.IndexAny(rest, ",}"))]
+	n, _ := strconv.ParseUint(string(digits), 10, 64)
 	return n
 }
 
@@ -69,17 +70,22 @@ type entry struct {
 	version overlay.Version
 }
 
+func newEntry(s Statement) entry { return entry{Statement: s, version: s.Version()} }
+
 // Load returns a log with the stored counter and statements.
-func Load(id overlay.NetworkID, c Counter, all []Statement) *Log {
+func Load(id overlay.NetworkID, counter Counter, statements []Statement) *Log {
 	l := &Log{
-		network: id, counter: c, atStartup: overlay.Version(c),
-		newest: make(map[overlay.EndpointID]entry, len(all)),
+		network:   id,
+		counter:   counter,
+		atStartup: overlay.Version(counter),
+		newest:    make(map[overlay.EndpointID]entry, len(statements)),
 	}
-	if c.Incarnation == 0 {
+	if counter.Incarnation == 0 {
 		l.counter.Incarnation = 1
 	}
-	for _, s := range all {
-		l.newest[s.Endpoint] = entry{s, s.Version()}
+
+	for _, s := range statements {
+		l.newest[s.Endpoint] = newEntry(s)
 	}
 	return l
 }
@@ -96,20 +102,19 @@ func (l *Log) Reissued() []Statement { return slices.Clone(l.reissued) }
 
 // All returns the latest statement of each endpoint, ordered by version.
 func (l *Log) All() (all []Statement) {
-	for _, s := range slices.SortedFunc(maps.Values(l.newest), func(x, y entry) int {
-		return x.version.Compare(y.version)
-	}) {
+	byVersion := func(x, y entry) int { return x.version.Compare(y.version) }
+	for _, s := range slices.SortedFunc(maps.Values(l.newest), byVersion) {
 		all = append(all, s.Statement)
 	}
 	return all
 }
 
 // Signed returns the signed records of the statements.
-func Signed(all []Statement) (s []overlay.Signed) {
-	for _, one := range all {
-		s = append(s, one.Signed)
+func Signed(statements []Statement) (signed []overlay.Signed) {
+	for _, s := range statements {
+		signed = append(signed, s.Signed)
 	}
-	return s
+	return signed
 }
 
 // Append signs an endpoint's next record and adds it to the log. It must be saved before it is
@@ -124,16 +129,23 @@ func (l *Log) Append(signer Signer, r overlay.Record) (Statement, error) {
 
 // sign signs a record with the next number, without adding it to the log.
 func (l *Log) sign(signer Signer, r overlay.Record) (entry, error) {
-	r.V, r.Place, r.Network, r.Owner = 1, signer.Place, l.network, signer.Self
-	r.Incarnation, r.Number, r.Lease = l.counter.Incarnation, l.counter.Number+1, signer.Lease.Digest()
-	s, err := overlay.Sign(overlay.DomainRecord, signer.Key, r.SplitNames())
+	r.V = 1
+	r.Place = signer.Place
+	r.Network = l.network
+	r.Owner = signer.Self
+	r.Incarnation = l.counter.Incarnation
+	r.Number = l.counter.Number + 1
+	r.Lease = signer.Lease.Digest()
+
+	signed, err := overlay.Sign(overlay.DomainRecord, signer.Key, r.SplitNames())
 	if err == nil {
 		l.counter.Number++
 	}
-	return entry{Statement{Network: l.network, Endpoint: r.Endpoint, Signed: s}, r.Version()}, err
+	s := Statement{Network: l.network, Endpoint: r.Endpoint, Signed: signed}
+	return entry{Statement: s, version: r.Version()}, err
 }
 
 // Restore makes before the endpoint's latest statement again, after a newer one could not be saved.
 func (l *Log) Restore(before Statement) {
-	l.newest[before.Endpoint] = entry{before, before.Version()}
+	l.newest[before.Endpoint] = newEntry(before)
 }

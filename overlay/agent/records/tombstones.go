@@ -22,34 +22,38 @@ type Compaction struct {
 
 // Compact signs a compaction if there are many tombstones. If it returns an error, the statements
 // must not be published.
-func (l *Log) Compact(signer Signer, all []Endpoint) (c Compaction, err error) {
-	floor, due := l.floor(all)
+func (l *Log) Compact(signer Signer, endpoints []Endpoint) (c Compaction, err error) {
+	watermark, due := l.watermark(endpoints)
 	if !due {
 		return c, nil
 	}
-	var next []overlay.Record
-	for _, e := range all {
-		if !e.Lost && !e.Changing && l.newest[e.Record.Endpoint].version.Compare(floor) <= 0 {
-			next = append(next, e.Record)
+
+	var unsigned []overlay.Record
+	for _, e := range endpoints {
+		invalidated := l.newest[e.Record.Endpoint].version.Compare(watermark) <= 0
+		if invalidated && !e.Lost && !e.Changing {
+			unsigned = append(unsigned, e.Record)
 		}
 	}
-	next = append(next, overlay.Record{Endpoint: signer.NewID(), Deleted: true, Floor: floor.Number})
-	for _, r := range next {
+	unsigned = append(unsigned, overlay.Record{Endpoint: signer.NewID(), Deleted: true, Floor: watermark.Number})
+
+	for _, r := range unsigned {
 		s, err := l.sign(signer, r)
 		if err != nil {
 			return c, err
 		}
-		c.Statements, c.entries = append(c.Statements, s.Statement), append(c.entries, s)
+		c.Statements = append(c.Statements, s.Statement)
+		c.entries = append(c.entries, s)
 	}
-	c.Floor = floor
+	c.Floor = watermark
 	return c, nil
 }
 
-// floor returns the watermark for a compaction, and whether one is due.
-func (l *Log) floor(all []Endpoint) (floor overlay.Version, due bool) {
+// watermark returns the watermark for a compaction, and whether one is due.
+func (l *Log) watermark(endpoints []Endpoint) (floor overlay.Version, due bool) {
 	floor = overlay.Version(l.counter)
 	live := map[overlay.EndpointID]bool{}
-	for _, e := range all {
+	for _, e := range endpoints {
 		id := e.Record.Endpoint
 		if !e.Lost {
 			live[id] = true
@@ -59,9 +63,12 @@ func (l *Log) floor(all []Endpoint) (floor overlay.Version, due bool) {
 			floor.Number = min(floor.Number, v.Number-1)
 		}
 	}
-	if len(l.newest) < 2*(KeptTombstones+len(live)) || len(l.reissued) > 0 {
+
+	manyTombstones := len(l.newest) >= 2*(KeptTombstones+len(live))
+	if !manyTombstones || len(l.reissued) > 0 {
 		return floor, false
 	}
+
 	var tombstones []overlay.Version
 	for id, s := range l.newest {
 		if !live[id] {
@@ -69,8 +76,8 @@ func (l *Log) floor(all []Endpoint) (floor overlay.Version, due bool) {
 		}
 	}
 	slices.SortFunc(tombstones, overlay.Version.Compare)
-	if last := tombstones[len(tombstones)-1-KeptTombstones]; last.Compare(floor) < 0 {
-		floor = last
+	if lastDropped := tombstones[len(tombstones)-1-KeptTombstones]; lastDropped.Compare(floor) < 0 {
+		floor = lastDropped
 	}
 	return floor, floor.Incarnation == l.counter.Incarnation && floor.Number > 0
 }
@@ -81,6 +88,7 @@ func (l *Log) Compacted(c Compaction) {
 	if l.counter.Incarnation != c.Floor.Incarnation {
 		return
 	}
+
 	for _, s := range c.entries {
 		if l.newest[s.Endpoint].version.Compare(s.version) < 0 {
 			l.newest[s.Endpoint] = s

@@ -32,40 +32,43 @@ type Allocator struct {
 	lease overlay.Lease
 	// released lists ranges of the lease that were released and must not be used.
 	released []overlay.GrantedRange
+
 	reserved map[netip.Addr]bool      // for workloads that will be attached later
 	foreign  map[netip.Addr]time.Time // when other machines on the segment were seen using them
+
 	// lastReleased is the value of clock when a workload last freed each address.
 	lastReleased map[netip.Addr]uint64
 	clock        uint64
+
 	// surplus is the number of idle addresses above the reserve, per family, at the last call to
 	// Surplus.
 	surplus [2]int
 }
 
 // Update replaces the lease. Its index may decrease if the managers were restored from a backup.
-func (h *Allocator) Update(l overlay.Lease) { h.lease = l }
+func (a *Allocator) Update(lease overlay.Lease) { a.lease = lease }
 
 // Has reports whether ip is in the lease.
-func (h *Allocator) Has(ip netip.Addr) bool {
-	_, has := h.lease.Granted(ip)
+func (a *Allocator) Has(ip netip.Addr) bool {
+	_, has := a.lease.Granted(ip)
 	return has
 }
 
 // IsEmpty reports whether the lease has no addresses.
-func (h *Allocator) IsEmpty() bool { return len(h.lease.Grants) == 0 }
+func (a *Allocator) IsEmpty() bool { return len(a.lease.Grants) == 0 }
 
 // usable returns the lease without the released addresses.
-func (h *Allocator) usable() overlay.Lease {
-	l := h.lease
-	if len(h.released) > 0 {
-		l.Grants, _ = overlay.Split(l.Grants, h.released)
+func (a *Allocator) usable() overlay.Lease {
+	lease := a.lease
+	if len(a.released) > 0 {
+		lease.Grants, _ = overlay.Split(lease.Grants, a.released)
 	}
-	return l
+	return lease
 }
 
 // holder returns the user of an address, or "" if it is idle.
-func (h *Allocator) holder(ip netip.Addr, used Used) string {
-	if h.reserved[ip] {
+func (a *Allocator) holder(ip netip.Addr, used Used) string {
+	if a.reserved[ip] {
 		return reservedFor
 	}
 	return used[ip]
@@ -73,27 +76,28 @@ func (h *Allocator) holder(ip netip.Addr, used Used) string {
 
 // MarkReleased moves freed addresses to the end of the allocation order, because neighbors may
 // still have their old MAC addresses cached.
-func (h *Allocator) MarkReleased(ips []netip.Addr) {
-	if h.lastReleased == nil {
-		h.lastReleased = map[netip.Addr]uint64{}
+func (a *Allocator) MarkReleased(ips []netip.Addr) {
+	if a.lastReleased == nil {
+		a.lastReleased = map[netip.Addr]uint64{}
 	}
-	h.clock++
+	a.clock++
 	for _, ip := range ips {
-		h.lastReleased[ip] = h.clock
+		a.lastReleased[ip] = a.clock
 	}
 }
 
 // NoteForeign records that another machine on the segment uses the addresses. They are avoided for
 // foreignAddrTTL.
-func (h *Allocator) NoteForeign(ips []netip.Addr, now time.Time) {
-	if h.foreign == nil {
-		h.foreign = map[netip.Addr]time.Time{}
+func (a *Allocator) NoteForeign(ips []netip.Addr, now time.Time) {
+	if a.foreign == nil {
+		a.foreign = map[netip.Addr]time.Time{}
 	}
-	maps.DeleteFunc(h.foreign, func(_ netip.Addr, at time.Time) bool {
+	maps.DeleteFunc(a.foreign, func(_ netip.Addr, at time.Time) bool {
 		return now.Sub(at) > foreignAddrTTL
 	})
+
 	for _, ip := range ips {
-		h.foreign[ip] = now
+		a.foreign[ip] = now
 	}
 }
 
@@ -105,27 +109,26 @@ type Request struct {
 	NoIPv6   bool         // the workload has IPv6 disabled
 }
 
-// Choose returns one address for each of the network's families: the requested one, the kept one,
+// Choose returns one address for each of the network's families: the requested one, the previous one,
 // or else the next idle one.
-func (h *Allocator) Choose(
+func (a *Allocator) Choose(
 	n overlay.Network, req Request, used Used, now time.Time,
 ) (ips []netip.Addr, err error) {
 	for _, v4 := range []bool{true, false} {
+		if !v4 && req.NoIPv6 {
+			continue
+		}
 		requested, flag := req.IP, "--ip"
 		if !v4 {
-			if req.NoIPv6 {
-				continue
-			}
 			requested, flag = req.IP6, "--ip6"
 		}
-		i := slices.IndexFunc(req.Previous, func(ip netip.Addr) bool { return ip.Is4() == v4 })
-		if i >= 0 && !requested.IsValid() {
-			if _, ok := h.usable().Granted(req.Previous[i]); ok {
-				ips = append(ips, req.Previous[i])
-				continue
-			}
+
+		if previous, ok := a.stillLeased(req.Previous, v4); ok && !requested.IsValid() {
+			ips = append(ips, previous)
+			continue
 		}
-		ip, found, err := h.pick(n, v4, requested, req.Workload, used, now)
+
+		ip, found, err := a.pick(n, v4, requested, req.Workload, used, now)
 		switch {
 		case err != nil:
 			return nil, err
@@ -140,20 +143,34 @@ func (h *Allocator) Choose(
 	return ips, nil
 }
 
+// stillLeased returns the address of one family among ips, and reports whether this node may use it.
+func (a *Allocator) stillLeased(ips []netip.Addr, v4 bool) (ip netip.Addr, ok bool) {
+	i := slices.IndexFunc(ips, func(ip netip.Addr) bool { return ip.Is4() == v4 })
+	if i < 0 {
+		return ip, false
+	}
+	_, ok = a.usable().Granted(ips[i])
+	return ips[i], ok
+}
+
 // pick returns an address from the first subnet of the family that has one. found reports whether
 // any subnet matches.
-func (h *Allocator) pick(
+func (a *Allocator) pick(
 	n overlay.Network, v4 bool, requested netip.Addr, workload string, used Used, now time.Time,
 ) (ip netip.Addr, found bool, err error) {
-	for _, s := range n.Subnets {
-		if s.Prefix.Addr().Is4() != v4 || requested.IsValid() && !s.Prefix.Contains(requested) {
+	for _, subnet := range n.Subnets {
+		if subnet.Prefix.Addr().Is4() != v4 {
 			continue
 		}
+		if requested.IsValid() && !subnet.Prefix.Contains(requested) {
+			continue
+		}
+
 		found = true
 		if requested.IsValid() {
-			ip, err = requested, h.checkAvailable(n, requested, workload, used)
+			ip, err = requested, a.checkAvailable(n, requested, workload, used)
 		} else {
-			ip, err = h.next(s, used, now)
+			ip, err = a.next(subnet, used, now)
 		}
 		if err == nil {
 			break
@@ -163,60 +180,69 @@ func (h *Allocator) pick(
 }
 
 // checkAvailable returns an error if another workload uses the address or it is not leased.
-func (h *Allocator) checkAvailable(n overlay.Network, requested netip.Addr, workload string, used Used) error {
-	if holder := h.holder(requested, used); holder != "" && holder != workload {
+func (a *Allocator) checkAvailable(n overlay.Network, requested netip.Addr, workload string, used Used) error {
+	if holder := a.holder(requested, used); holder != "" && holder != workload {
 		return overlay.Errorf(overlay.Exists,
 			"address %s in network %s is in use by %s on this node; choose another address or detach that workload",
 			requested, n.Name, holder)
 	}
-	if _, ok := h.usable().Granted(requested); !ok {
+	if _, ok := a.usable().Granted(requested); !ok {
 		return ErrNotLeased
 	}
 	return nil
 }
 
 // next returns the subnet's least recently used idle address.
-func (h *Allocator) next(s overlay.Subnet, used Used, now time.Time) (best netip.Addr, err error) {
-	for _, g := range h.usable().Grants {
-		for ip := g.First; g.Has(ip); ip = ip.Next() {
-			at, foreign := h.foreign[ip]
-			if foreign && now.Sub(at) <= foreignAddrTTL || !s.Prefix.Contains(ip) ||
-				h.holder(ip, used) != "" {
+func (a *Allocator) next(subnet overlay.Subnet, used Used, now time.Time) (best netip.Addr, err error) {
+	for _, grant := range a.usable().Grants {
+		for ip := grant.First; grant.Has(ip); ip = ip.Next() {
+			if !subnet.Prefix.Contains(ip) || a.isForeign(ip, now) {
 				continue
 			}
-			if !best.IsValid() || h.lastReleased[ip] < h.lastReleased[best] {
+			if a.holder(ip, used) != "" {
+				continue
+			}
+			if !best.IsValid() || a.lastReleased[ip] < a.lastReleased[best] {
 				best = ip
 			}
 		}
 	}
+
 	if !best.IsValid() {
 		return best, ErrFull
 	}
 	return best, nil
 }
 
+// isForeign reports whether another machine on the segment was recently seen using ip.
+func (a *Allocator) isForeign(ip netip.Addr, now time.Time) bool {
+	seen, ok := a.foreign[ip]
+	return ok && now.Sub(seen) <= foreignAddrTTL
+}
+
 // Reserve sets aside an address for a workload that will be attached later: requested if it is
 // valid, or else the next idle address of the family.
-func (h *Allocator) Reserve(
+func (a *Allocator) Reserve(
 	n overlay.Network, v4 bool, requested netip.Addr, used Used, now time.Time,
 ) (netip.Addr, error) {
-	ip, found, err := h.pick(n, v4, requested, "", used, now)
+	ip, found, err := a.pick(n, v4, requested, "", used, now)
 	if !found {
-		return ip, overlay.Errorf(overlay.Invalid, "network %s has no subnet for that address",
-			n.Name)
+		return ip, overlay.Errorf(overlay.Invalid, "network %s has no subnet for that address", n.Name)
 	}
-	if err == nil {
-		if h.reserved == nil {
-			h.reserved = map[netip.Addr]bool{}
-		}
-		h.reserved[ip] = true
+	if err != nil {
+		return ip, err
 	}
-	return ip, err
+
+	if a.reserved == nil {
+		a.reserved = map[netip.Addr]bool{}
+	}
+	a.reserved[ip] = true
+	return ip, nil
 }
 
 // Unreserve cancels a reservation and reports whether there was one.
-func (h *Allocator) Unreserve(ip netip.Addr) bool {
-	reserved := h.reserved[ip]
-	delete(h.reserved, ip)
+func (a *Allocator) Unreserve(ip netip.Addr) bool {
+	reserved := a.reserved[ip]
+	delete(a.reserved, ip)
 	return reserved
 }
