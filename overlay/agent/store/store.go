@@ -45,6 +45,20 @@ var (
 	keyLock          = []byte("lock") // name of the key that encrypts the secrets
 )
 
+// describeKey returns the name of a key's value for error messages. Keys are part of the file format, so
+// some keep names that mean nothing to a user.
+func describeKey(key []byte) string {
+	switch string(key) {
+	case string(keyClusterState):
+		return "the cluster state"
+	case string(keyLocalNetworks):
+		return "the node-local networks"
+	case string(keyNumber):
+		return "the node record's sequence number"
+	}
+	return string(key)
+}
+
 // secrets are the keys whose values are encrypted if autolock is on. The identity is already
 // encrypted.
 var secrets = [][]byte{keyClusterState, keyTunnels}
@@ -283,7 +297,7 @@ func (s *Store) save(key []byte, v any) error {
 		err = s.update(func(tx *bbolt.Tx) error { return putRaw(tx, valuesBucket, key, s.sealed(key, encoded)) })
 	}
 	if err != nil {
-		return s.writeError(string(key), err)
+		return s.writeError(describeKey(key), err)
 	}
 	return nil
 }
@@ -306,7 +320,7 @@ func (s *Store) get(key []byte, v any) error {
 		return json.Unmarshal(encoded, v)
 	})
 	if err != nil {
-		return overlay.Errorf(overlay.Internal, "failed to read %s from the node's store: %w", key, err)
+		return overlay.Errorf(overlay.Internal, "failed to read %s from the node's store: %w", describeKey(key), err)
 	}
 	return nil
 }

@@ -3,6 +3,7 @@ package store
 import (
 	"encoding/json"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -133,5 +134,21 @@ func TestClusterStateIsParsedOnce(t *testing.T) {
 	}
 	if f, err := s.LoadClusterState(); f != nil || err != nil {
 		t.Errorf("after Leave: %+v, %v", f, err)
+	}
+}
+
+func TestErrorsDescribeTheValue(t *testing.T) {
+	s := open(t, filepath.Join(t.TempDir(), "node.db"))
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+
+	err := s.SaveClusterState(&overlay.ClusterState{V: 1})
+	if want := "failed to write the cluster state"; err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("SaveClusterState: got %v, want %q", err, want)
+	}
+	_, err = s.LoadLocalNetworks()
+	if want := "failed to read the node-local networks"; err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("LoadLocalNetworks: got %v, want %q", err, want)
 	}
 }
