@@ -132,8 +132,8 @@ var mutants = []mutant{
 		"./cluster/pki TestRevokedBy",
 	},
 	{
-		"two workloads get the same address", "overlay/agent/leases/held.go",
-		[]string{"\t\t\t\th.holder(ip, used) != \"\" {", "\t\t\t\th.reserved[ip] {"},
+		"two workloads get the same address", "overlay/agent/leases/allocator.go",
+		[]string{"if a.holder(ip, used) != \"\" {", "if a.reserved[ip] {"},
 		"./overlay/agent/leases TestAllocatedAddressesAreUnique",
 	},
 	{
