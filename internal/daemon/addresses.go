@@ -4,6 +4,7 @@ package daemon
 
 import (
 	"context"
+	"net"
 	"net/netip"
 	"time"
 
@@ -14,6 +15,9 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/store"
 )
 
+// watchRetryInterval is how long to wait before subscribing again to the kernel's notifications.
+const watchRetryInterval = 10 * time.Second
+
 // watchHost keeps the node record and the advertised addresses current as the host's addresses
 // change.
 func (ms *membership) watchHost(ctx context.Context) error {
@@ -22,11 +26,12 @@ func (ms *membership) watchHost(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return nil
 		}
+
 		ms.core.log.Warn("failed to watch the host's addresses; retrying", "err", err)
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(10 * time.Second):
+		case <-time.After(watchRetryInterval):
 		}
 	}
 }
@@ -34,50 +39,59 @@ func (ms *membership) watchHost(ctx context.Context) error {
 // syncAddresses moves the node if the host's addresses have changed, and otherwise refreshes the
 // node record.
 func (ms *membership) syncAddresses() {
-	ms.change.Lock() // a change during a join is handled after it
-	defer ms.change.Unlock()
+	ms.changeMu.Lock() // a change during a join is handled after it
+	defer ms.changeMu.Unlock()
+
 	m := ms.current()
 	if m == nil {
 		return
 	}
-	at, err := ms.followAddresses(m.addrs)
-	if err == nil && at != m.addrs {
-		err = ms.move(m, at)
-	} else if err == nil {
-		err = m.record.update(0)
-	}
-	if err != nil {
+	if err := ms.applyHostAddresses(m); err != nil {
 		ms.core.log.Error("failed to apply a host address change; retrying", "err", err)
 	}
 }
 
-// followAddresses returns at, updated for the host's current addresses.
-func (ms *membership) followAddresses(at store.Addresses) (store.Addresses, error) {
-	host, err := ms.core.candidates()
+// applyHostAddresses implements syncAddresses. The caller must hold ms.changeMu.
+func (ms *membership) applyHostAddresses(m *member) error {
+	addrs, err := ms.followAddresses(m.addrs)
 	if err != nil {
-		return at, err
+		return err
 	}
-	return advertise.Follow(at, host), nil
+	if addrs != m.addrs {
+		return ms.move(m, addrs)
+	}
+	return m.record.refresh()
+}
+
+// followAddresses returns addrs, updated for the host's current addresses.
+func (ms *membership) followAddresses(addrs store.Addresses) (store.Addresses, error) {
+	candidates, err := ms.core.candidates()
+	if err != nil {
+		return addrs, err
+	}
+	return advertise.Follow(addrs, candidates), nil
 }
 
 // move switches the node to new addresses. It rebuilds the member as at daemon startup, leaving the
 // kernel state in place.
-func (ms *membership) move(m *member, at store.Addresses) error {
-	if err := ms.core.store.SaveAddresses(at); err != nil {
+func (ms *membership) move(m *member, addrs store.Addresses) error {
+	if err := ms.core.store.SaveAddresses(addrs); err != nil {
 		return err
 	}
-	if at.Advertise == m.addrs.Advertise && at.Local() == m.addrs.Local() {
+	if addrs.Advertise == m.addrs.Advertise && addrs.Local() == m.addrs.Local() {
 		return nil // only an interface name changed
 	}
-	ms.core.log.Info("host addresses changed; restarting on the new addresses", "advertise", at.Advertise,
-		"was", m.addrs.Advertise, "data-path", at.Local(), "data-path-was", m.addrs.Local())
+
+	ms.core.log.Info("host addresses changed; restarting on the new addresses",
+		"advertise", addrs.Advertise, "was", m.addrs.Advertise,
+		"data-path", addrs.Local(), "data-path-was", m.addrs.Local())
 	m.stop()
 	err := ms.startMember(m.cred.Identity())
 	if err == nil && ms.current() == nil {
 		err = ms.runStandalone()
 	}
 	if err != nil {
-		ms.core.fail("failed to move to "+at.Advertise.String(), err)
+		ms.core.fail("failed to move to "+addrs.Advertise.String(), err)
 	}
 	return nil
 }
@@ -91,16 +105,22 @@ func (m *member) register(ctx context.Context) error {
 		Control: m.advertised(m.core.cfg.ControlPort),
 		Gossip:  m.advertised(m.core.cfg.GossipPort),
 	}
-	differs := func(row overlay.Node) bool { return row.Control != current.Control || row.Gossip != current.Gossip }
+	differs := func(row overlay.Node) bool {
+		return row.Control != current.Control || row.Gossip != current.Gossip
+	}
+
 	for {
-		if row, ok := m.self(); ok && differs(row) && !m.detectDuplicate(ctx, row) {
+		row, isMember := m.self()
+		if isMember && differs(row) && !m.detectDuplicate(ctx, row) {
 			if _, err := m.client.UpdateSelf(ctx, current); err != nil && ctx.Err() == nil {
 				m.log.Warn("failed to register this node's address with the managers; retrying",
 					"addr", current.Control, "err", err)
 			}
 		}
-		_ = m.watcher.Load().Await(ctx, func(f *overlay.ClusterState) bool { // fails only if ctx is done
-			row, ok := f.Nodes[m.cred.Identity().Node]
+
+		// Await fails only if ctx is done.
+		_ = m.watcher.Load().Await(ctx, func(state *overlay.ClusterState) bool {
+			row, ok := state.Nodes[m.nodeID()]
 			return ok && differs(row)
 		})
 		select {
@@ -118,8 +138,8 @@ func (m *member) gossipedControlAddr(id overlay.NodeID) (netip.AddrPort, bool) {
 	if g == nil {
 		return netip.AddrPort{}, false
 	}
-	r, ok := g.Record(id)
-	return r.Control, ok && r.Control.IsValid()
+	record, ok := g.Record(id)
+	return record.Control, ok && record.Control.IsValid()
 }
 
 // candidates returns the host's addresses that the node could advertise.
@@ -129,4 +149,36 @@ func (c *core) candidates() (all []advertise.Candidate, err error) {
 		all = append(all, advertise.Candidate{Link: a.Link, Addr: a.Addr, Bits: a.Bits, Virtual: a.Virtual})
 	}
 	return all, host.WithKind(err)
+}
+
+// globalAddrs returns the host's global addresses, except those on heddle's own links.
+func (c *core) globalAddrs() ([]netip.Addr, error) {
+	found, err := c.kernel.GlobalAddrs()
+	all := make([]netip.Addr, len(found))
+	for i, a := range found {
+		all[i] = a.Addr
+	}
+	return all, err
+}
+
+// chooseAddresses resolves r against the host's addresses.
+func (ms *membership) chooseAddresses(r advertise.Request) (addrs store.Addresses, err error) {
+	candidates, err := ms.core.candidates()
+	if err != nil {
+		return addrs, err
+	}
+	r.Source = routeSource
+	return advertise.Choose(r, candidates)
+}
+
+// routeSource returns the source address of the host's route to an address, or the zero value.
+// Connecting a UDP socket sends no packet.
+func routeSource(to netip.Addr) netip.Addr {
+	const discardPort = 9
+	conn, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(to, discardPort)))
+	if err != nil {
+		return netip.Addr{}
+	}
+	defer conn.Close()
+	return conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
 }

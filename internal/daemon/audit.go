@@ -19,9 +19,13 @@ func (ms *membership) auditRecovery(ctx context.Context, operation string) {
 	if m == nil || m.state() == nil {
 		return
 	}
-	f := m.state()
+
+	current := m.state()
 	journal.FromLogger(ms.core.log).Add(cluster.AuditEvent(state.Change{
-		Time: time.Now(), Operation: operation, Revision: f.Revision,
-		Node: f.NodeName(m.cred.Identity().Node), User: localuser.Of(ctx),
+		Time:      time.Now(),
+		Operation: operation,
+		Revision:  current.Revision,
+		Node:      current.NodeName(m.nodeID()),
+		User:      localuser.Of(ctx),
 	}))
 }

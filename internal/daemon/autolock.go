@@ -17,7 +17,8 @@ import (
 // With autolock, the secrets on a manager's disk are encrypted, and an operator must unlock them
 // after a restart. Until then the node does not act as a member, but its workloads keep running.
 
-var errLocked = overlay.Errorf(overlay.NotMember, "this manager is locked (autolock), but its workloads keep running; run `heddle unlock`")
+var errLocked = overlay.Errorf(overlay.NotMember,
+	"this manager is locked (autolock), but its workloads keep running; run `heddle unlock`")
 
 // diskLock tracks the keys with which this node's secrets are encrypted on disk.
 type diskLock struct {
@@ -44,11 +45,13 @@ func (d *Daemon) Unlock(_ context.Context, r local.UnlockRequest) error {
 	if err != nil {
 		return err
 	}
+
 	end, err := d.membership.beginChange()
 	if err != nil {
 		return err
 	}
 	defer end()
+
 	id, reason := d.membership.exclusion()
 	if reason != errLocked {
 		return overlay.Errorf(overlay.Exists, "this node is not locked")
@@ -57,9 +60,10 @@ func (d *Daemon) Unlock(_ context.Context, r local.UnlockRequest) error {
 	if err != nil {
 		return err
 	}
-	d.core.disk.set(lock, nil)
+
+	d.core.diskLock.set(lock, nil)
 	if err := d.membership.resume(); err != nil {
-		d.core.disk.set(pki.DiskLock{}, nil)
+		d.core.diskLock.set(pki.DiskLock{}, nil)
 		d.membership.exclude(*id, errLocked)
 		return err
 	}
@@ -70,16 +74,20 @@ func (d *Daemon) Unlock(_ context.Context, r local.UnlockRequest) error {
 // locked. It returns false if it must be retried.
 func (r *role) syncAutolock() bool {
 	m := r.m
-	next, manager := pki.DiskLock{}, r.running()
+	manager := r.running()
+
+	var next pki.DiskLock
 	if row, _ := m.self(); row.Role == overlay.Manager {
 		if manager == nil {
 			return true
 		}
+		next.Key, next.Revision = manager.DiskKey()
 		// The cluster state may have come from another manager before the local one applied it.
-		if next.Key, next.Revision = manager.DiskKey(); next.Revision < m.state().Revision {
+		if next.Revision < m.state().Revision {
 			return false
 		}
 	}
+
 	if err := m.core.lockDisk(m.cred.Identity(), next, manager); err != nil {
 		m.log.Error("failed to apply the autolock setting; retrying", "err", err)
 		return false
@@ -89,18 +97,22 @@ func (r *role) syncAutolock() bool {
 
 // lockDisk re-encrypts the identity, the store and, on a manager, the Raft log for the key in next.
 func (c *core) lockDisk(id pki.Identity, next pki.DiskLock, manager *cluster.Manager) error {
-	old, encrypted := c.disk.get()
+	old, encrypted := c.diskLock.get()
+	sameKey := bytes.Equal(next.Key, old.Key)
+	if sameKey && (old.Lock == nil || manager == encrypted) {
+		return nil
+	}
+	if manager != nil && next.Revision < old.Revision {
+		return nil // the Raft log is still catching up
+	}
+
 	next.Lock = old.Lock
-	switch same := bytes.Equal(next.Key, old.Key); {
-	case same && (old.Lock == nil || manager == encrypted):
-		return nil
-	case manager != nil && next.Revision < old.Revision: // the Raft log is still catching up
-		return nil
-	case next.Lock == nil:
+	if next.Lock == nil {
 		next.Lock = autolock.New()
 	}
+
 	// Save the identity first, because it holds the data key for everything else.
-	c.disk.set(next, encrypted)
+	c.diskLock.set(next, encrypted)
 	if err := c.saveIdentity(id); err != nil {
 		return err
 	}
@@ -112,6 +124,7 @@ func (c *core) lockDisk(id pki.Identity, next pki.DiskLock, manager *cluster.Man
 			return err
 		}
 	}
-	c.disk.set(next, manager)
+
+	c.diskLock.set(next, manager)
 	return nil
 }

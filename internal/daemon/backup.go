@@ -11,25 +11,28 @@ import (
 
 // Backup returns the leader's copy of the managers' state. If the leader cannot provide it, Backup
 // falls back to the local manager's copy.
-func (r router) Backup(ctx context.Context) (b overlay.Backup, err error) {
+func (r router) Backup(ctx context.Context) (backup overlay.Backup, err error) {
 	m, err := r.d.membership.joined()
 	if err != nil {
-		return b, err
+		return backup, err
 	}
-	if row, member := m.self(); !member || row.Role != overlay.Manager {
+	if row, isMember := m.self(); !isMember || row.Role != overlay.Manager {
 		var names []string
 		for _, n := range m.state().Managers() {
 			names = append(names, n.Name)
 		}
 		slices.Sort(names)
-		return b, overlay.Errorf(overlay.Denied, "cannot back up the cluster from a worker; run `heddle backup` on a manager: %s", overlay.Several(names))
+		return backup, overlay.Errorf(overlay.Denied,
+			"cannot back up the cluster from a worker; run `heddle backup` on a manager: %s",
+			overlay.Several(names))
 	}
-	b, err = r.Client.Backup(ctx)
+
+	backup, err = r.Client.Backup(ctx)
 	switch overlay.KindOf(err) {
 	case overlay.Unavailable, overlay.NotFound: // older leaders return NotFound
 		if manager := m.role.running(); manager != nil {
 			return manager.BackupLocal()
 		}
 	}
-	return b, err
+	return backup, err
 }

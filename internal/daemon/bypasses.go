@@ -16,6 +16,7 @@ func (d *Daemon) bypasses(ctx context.Context, id overlay.EndpointID) []bypass.B
 	if err != nil {
 		return nil
 	}
+
 	var egressIPs []overlay.EgressIP
 	if m := d.membership.current(); m != nil {
 		egressIPs = m.state().EgressIPs
@@ -45,12 +46,14 @@ func (d *Daemon) egressProblems(ctx context.Context, m *member) (lines []string)
 }
 
 // Bypassing returns the local workloads that an egress IP selects, but that route around it.
-func (h nodeService) Bypassing(ctx context.Context, e overlay.EgressIP) (workloads []string, err error) {
+func (h nodeService) Bypassing(ctx context.Context, egressIP overlay.EgressIP) (workloads []string, err error) {
 	a := h.m.rpcAgent.Load()
 	if a == nil {
 		return nil, errStarting
 	}
-	for _, b := range bypass.Find(a.RoutedEndpoints(ctx, ""), []overlay.EgressIP{e}, h.m.core.kernel.SourceFor) {
+
+	found := bypass.Find(a.RoutedEndpoints(ctx, ""), []overlay.EgressIP{egressIP}, h.m.core.kernel.SourceFor)
+	for _, b := range found {
 		if b.EgressIP != "" {
 			workloads = append(workloads, b.Workload)
 		}

@@ -16,90 +16,115 @@ import (
 
 // Copy returns this node's cached view of the cluster and its node-local networks. It makes no
 // network requests.
-func (d *Daemon) Copy(context.Context) (c overlay.Copy, err error) {
+func (d *Daemon) Copy(context.Context) (overlay.Copy, error) {
 	m, err := d.membership.joined()
 	if err != nil {
-		return c, err
+		return overlay.Copy{}, err
 	}
-	f, g := m.state(), m.gossip.Load()
-	c = overlay.Copy{
-		Revision: f.Revision, Age: -1, Networks: []overlay.NetworkRow{},
-		Nodes: m.nodeRows(), Endpoints: []overlay.Endpoint{}, Services: []overlay.ServiceRow{},
+	state, g := m.state(), m.gossip.Load()
+
+	view := overlay.Copy{
+		Revision:  state.Revision,
+		Age:       -1,
+		Networks:  []overlay.NetworkRow{},
+		Nodes:     m.nodeRows(),
+		Endpoints: []overlay.Endpoint{},
+		Services:  []overlay.ServiceRow{},
 	}
-	if at := m.watcher.Load().LastContact(); !at.IsZero() {
-		c.Age = time.Since(at)
+	if contact := m.watcher.Load().LastContact(); !contact.IsZero() {
+		view.Age = time.Since(contact)
 	}
-	add := func(row overlay.NetworkRow) {
-		d.addLocalDetails(&row)
-		c.Networks = append(c.Networks, row)
-		c.Endpoints = append(c.Endpoints, row.Endpoints...)
-	}
+
 	servicesByNetwork := map[overlay.NetworkID][]overlay.Service{}
-	for _, s := range f.Services.All() {
+	for _, s := range state.Services.All() {
 		servicesByNetwork[s.Network] = append(servicesByNetwork[s.Network], s)
 	}
-	for id, k := range d.knownNetworks(m) {
+
+	addNetwork := func(row overlay.NetworkRow) {
+		d.addLocalDetails(&row)
+		view.Networks = append(view.Networks, row)
+		view.Endpoints = append(view.Endpoints, row.Endpoints...)
+	}
+	for id, n := range d.knownNetworks(m) {
 		var claims []*overlay.Claim
-		if self, _ := m.self(); self.Role == overlay.Manager || k.Network.Policy.AdmitsNode(self) {
-			claims = access.Claims(k.Network.Policy, f.Nodes, g.Claims(id))
+		if self, _ := m.self(); self.Role == overlay.Manager || n.Network.Policy.AdmitsNode(self) {
+			claims = access.Claims(n.Network.Policy, state.Nodes, g.Claims(id))
 		}
-		add(rows.Network(k.Network, f.Nodes, k.Leases, claims))
-		c.Services = append(c.Services,
-			rows.Services(k.Network, servicesByNetwork[id], f.Nodes, claims, g.Suspended())...)
+		addNetwork(rows.Network(n.Network, state.Nodes, n.Leases, claims))
+
+		services := rows.Services(n.Network, servicesByNetwork[id], state.Nodes, claims, g.Suspended())
+		view.Services = append(view.Services, services...)
 	}
 	for _, row := range d.core.localNets.Rows() {
-		add(row)
+		addNetwork(row)
 	}
-	slices.SortFunc(c.Networks, func(a, b overlay.NetworkRow) int {
+
+	slices.SortFunc(view.Networks, func(a, b overlay.NetworkRow) int {
 		return strings.Compare(a.Name, b.Name)
 	})
-	rows.Sort(c.Endpoints)
-	rows.SortServices(c.Services)
-	d.countConnections(c.Services)
-	return c, nil
+	rows.Sort(view.Endpoints)
+	rows.SortServices(view.Services)
+
+	d.countConnections(view.Services)
+	return view, nil
 }
 
 // knownNetworks returns the cluster's networks. It prefers this node's grants if they are newer
 // than the cluster state.
 func (d *Daemon) knownNetworks(m *member) map[overlay.NetworkID]agent.NetworkLeases {
-	f, known := m.state(), map[overlay.NetworkID]agent.NetworkLeases{}
-	for id, def := range f.Networks.All() {
-		known[id] = agent.NetworkLeases{Network: def, Leases: f.Leases[id], Revision: f.Revision}
+	state := m.state()
+	networks := map[overlay.NetworkID]agent.NetworkLeases{}
+	for id, def := range state.Networks.All() {
+		networks[id] = agent.NetworkLeases{Network: def, Leases: state.Leases[id], Revision: state.Revision}
 	}
+
 	for _, granted := range m.agent.Leases() {
 		id := granted.Network.ID
-		if known[id].Revision < granted.Revision && !d.core.localNets.Has(string(id)) {
-			known[id] = granted
+		if networks[id].Revision < granted.Revision && !d.core.localNets.Has(string(id)) {
+			networks[id] = granted
 		}
 	}
-	return known
+	return networks
 }
 
 // nodeRows returns the cluster's nodes as seen from this node, sorted by name.
 func (m *member) nodeRows() []overlay.NodeRow {
-	_, beat := m.watcher.Load().Source()
-	obs, all := observer{m}, []overlay.NodeRow{}
-	for id, row := range m.state().Nodes {
-		r := overlay.NodeRow{
-			ID: id, Name: row.Name, Addr: overlay.DisplayAddr(row.Control), Role: row.Role,
-			Availability: row.Availability, Number: row.Number, Labels: row.Labels,
-			Self: id == m.cred.Identity().Node,
+	_, heartbeat := m.watcher.Load().Source()
+
+	all := []overlay.NodeRow{}
+	for id, node := range m.state().Nodes {
+		row := overlay.NodeRow{
+			ID:           id,
+			Name:         node.Name,
+			Addr:         overlay.DisplayAddr(node.Control),
+			Role:         node.Role,
+			Availability: node.Availability,
+			Number:       node.Number,
+			Labels:       node.Labels,
+			Self:         id == m.nodeID(),
 		}
-		r.Status, r.Version = obs.Peer(id)
+		row.Status, row.Version = observer{m}.Peer(id)
 		if record, ok := m.gossip.Load().Record(id); ok {
-			r.Complete(record)
+			row.Complete(record)
 		}
-		if row.Role == overlay.Manager {
-			r.ManagerStatus = "Unreachable"
-			if r.Status == "ready" {
-				r.ManagerStatus = "Reachable"
-			}
-			if id == beat.Leader {
-				r.ManagerStatus = "Leader"
-			}
+		if node.Role == overlay.Manager {
+			row.ManagerStatus = managerStatus(row, heartbeat.Leader)
 		}
-		all = append(all, r)
+		all = append(all, row)
 	}
+
 	slices.SortFunc(all, func(a, b overlay.NodeRow) int { return strings.Compare(a.Name, b.Name) })
 	return all
+}
+
+// managerStatus returns the ManagerStatus for a manager's row.
+func managerStatus(row overlay.NodeRow, leader overlay.NodeID) string {
+	switch {
+	case row.ID == leader:
+		return "Leader"
+	case row.Status == "ready":
+		return "Reachable"
+	default:
+		return "Unreachable"
+	}
 }

@@ -28,7 +28,7 @@ type Daemon struct {
 	membership *membership
 	docker     *docker.Driver
 	engines    []*containerengine.Follower
-	held       heldPorts // ports published by Docker containers
+	heldPorts  heldPorts // ports published by Docker containers
 	meter      *meter.Meter
 	tasks      tasks
 
@@ -44,7 +44,8 @@ const (
 // Privileged returns an error unless the process runs as root.
 func Privileged() error {
 	if os.Geteuid() != 0 {
-		return overlay.Errorf(overlay.Denied, "the daemon must run as root to configure the kernel's networking; run it with sudo, or as the systemd unit heddle.service")
+		return overlay.Errorf(overlay.Denied,
+			"the daemon must run as root to configure the kernel's networking; run it with sudo, or as the systemd unit heddle.service")
 	}
 	return nil
 }
@@ -58,6 +59,7 @@ func Run(ctx context.Context, cfg Config, version string, log *slog.Logger) erro
 	if err := Privileged(); err != nil {
 		return err
 	}
+
 	var d Daemon
 	defer d.tasks.stop()
 	c, err := openCore(cfg, version, log, &d.tasks, d.describeNodes)
@@ -65,26 +67,30 @@ func Run(ctx context.Context, cfg Config, version string, log *slog.Logger) erro
 		return err
 	}
 	d.core = c
+
 	if d.membership, err = newMembership(c, &d, d.wakeEngines); err != nil {
 		return err
 	}
+
 	if d.docker, err = docker.New(dockerNode{&d}, c.store, log); err != nil {
 		return err
 	}
 	d.tasks.atStop(d.docker.Close)
 	d.engines = d.newEngines()
 	d.meter = meter.New(d.core.kernel, d.endpoints)
+
 	return d.run(ctx)
 }
 
 // run starts the daemon's tasks in dependency order; they stop in reverse order. The API socket is
 // created only once everything behind it works.
 func (d *Daemon) run(ctx context.Context) error {
-	d.tasks.start("kernel reconciler", d.core.loop.Run)
+	d.tasks.start("kernel reconciler", d.core.reconciler.Run)
 	d.tasks.start("fast path", d.core.fastPath.Run)
 	d.tasks.start("load balancer", d.core.balancer.Run)
 	d.tasks.start("firewall", d.watchFirewall)
 	d.tasks.start("kernel features", d.checkKernel)
+
 	d.tasks.atStop(d.membership.stop)
 	if err := d.membership.resume(); err != nil {
 		return err
@@ -98,23 +104,16 @@ func (d *Daemon) run(ctx context.Context) error {
 		d.core.localNets.Replay(ctx)
 		return nil
 	})
-	l, err := unixhttp.Listen(d.core.cfg.Socket, d.core.cfg.SocketGroup)
-	if err != nil {
+
+	if err := d.serveAPIs(); err != nil {
 		return err
 	}
-	handler := d.withDiagnostics(local.NewHandler(d))
-	if l := d.listenDocker(); l != nil {
-		d.tasks.start("Docker plugin", func(ctx context.Context) error {
-			return d.serveDocker(ctx, l)
-		})
-	}
-	d.tasks.atStop(d.followEngines())
-	d.tasks.start("local API", func(ctx context.Context) error {
-		return unixhttp.Serve(ctx, l, handler, apiGracePeriod, d.core.log)
-	})
 	d.awaitTaps(ctx)
-	d.core.log.Info("ready", "socket", d.core.cfg.Socket, "member", d.membership.current() != nil, "version", d.core.version)
+	d.core.log.Info("ready",
+		"socket", d.core.cfg.Socket, "member", d.membership.current() != nil, "version", d.core.version)
 	_, _ = sd.SdNotify(false, sd.SdNotifyReady)
+
+	var err error
 	select {
 	case <-ctx.Done():
 	case err = <-d.core.failed:
@@ -123,31 +122,53 @@ func (d *Daemon) run(ctx context.Context) error {
 	return err
 }
 
+// serveAPIs starts the Docker plugin, the container engine followers and the local API.
+func (d *Daemon) serveAPIs() error {
+	apiListener, err := unixhttp.Listen(d.core.cfg.Socket, d.core.cfg.SocketGroup)
+	if err != nil {
+		return err
+	}
+	handler := d.withDiagnostics(local.NewHandler(d))
+
+	if pluginListener := d.listenDocker(); pluginListener != nil {
+		d.tasks.start("Docker plugin", func(ctx context.Context) error {
+			return d.serveDocker(ctx, pluginListener)
+		})
+	}
+	stopEngines := d.followEngines()
+	d.tasks.atStop(stopEngines)
+
+	d.tasks.start("local API", func(ctx context.Context) error {
+		return unixhttp.Serve(ctx, apiListener, handler, apiGracePeriod, d.core.log)
+	})
+	return nil
+}
+
 // tapTimeout limits how long the daemon's readiness waits for taps.
 const tapTimeout = 10 * time.Second
 
 // awaitTaps waits for the taps that are recreated after a boot. A hypervisor that finds none creates
-// its own, which leads nowhere and blocks the name.
+// its own, which is not connected to any network and blocks the name.
 func (d *Daemon) awaitTaps(ctx context.Context) {
 	a, err := d.membership.agent()
 	if err != nil {
 		return // the node has no workloads now
 	}
 
-	wait, cancel := context.WithTimeout(ctx, tapTimeout)
+	waitCtx, cancel := context.WithTimeout(ctx, tapTimeout)
 	defer cancel()
-	if err := a.AwaitTaps(wait); err != nil && ctx.Err() == nil {
-		d.core.log.Warn("the taps of virtual machines are not ready; run `heddle doctor` before you start them", "err", err)
+	if err := a.AwaitTaps(waitCtx); err != nil && ctx.Err() == nil {
+		d.core.log.Warn("the taps of virtual machines are not ready; run `heddle doctor` before you start them",
+			"err", err)
 	}
 }
 
 // checkKernel logs the required features that the kernel lacks. They are not fatal, so that an
 // existing node keeps running with what is available.
 func (d *Daemon) checkKernel(context.Context) error {
-	for _, f := range hostinfo.Features() {
-		if f.Err != nil {
-			d.core.log.Error("required kernel feature is missing", "what", f.Name,
-				"err", f.Err)
+	for _, feature := range hostinfo.Features() {
+		if feature.Err != nil {
+			d.core.log.Error("required kernel feature is missing", "what", feature.Name, "err", feature.Err)
 		}
 	}
 	return nil
@@ -156,17 +177,18 @@ func (d *Daemon) checkKernel(context.Context) error {
 // watchFirewall triggers a resync when another process changes the firewall's chains.
 func (d *Daemon) watchFirewall(ctx context.Context) error {
 	for {
-		err := d.core.kernel.WatchChains(ctx, d.core.loop.Resync)
+		err := d.core.kernel.WatchChains(ctx, d.core.reconciler.Resync)
 		if ctx.Err() != nil {
 			return nil
 		}
+
 		d.core.log.Warn("failed to watch the host firewall; retrying, and relying on periodic resyncs until then",
 			"err", err)
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(10 * time.Second):
-			d.core.loop.Resync()
+		case <-time.After(watchRetryInterval):
+			d.core.reconciler.Resync()
 		}
 	}
 }
@@ -178,9 +200,11 @@ func (d *Daemon) listenDocker() net.Listener {
 	if d.core.cfg.DockerPlugin == "" {
 		return nil
 	}
+
 	l, err := unixhttp.Listen(d.core.cfg.DockerPlugin, "")
 	if err != nil {
-		d.core.log.Error("failed to open the Docker plugin socket; Docker containers cannot use heddle networks", "err", err)
+		d.core.log.Error("failed to open the Docker plugin socket; Docker containers cannot use heddle networks",
+			"err", err)
 		return nil
 	}
 	return l
@@ -191,8 +215,11 @@ func (d *Daemon) serveDocker(ctx context.Context, l net.Listener) error {
 	var cleanup sync.WaitGroup
 	defer cleanup.Wait()
 	cleanup.Go(func() { d.docker.RunCleanup(ctx) })
-	if err := unixhttp.ServeGracefully(ctx, l, d.docker.Handler(), dockerGracePeriod, d.core.log); err != nil {
-		d.core.log.Error("Docker plugin server failed; Docker containers can no longer attach to heddle networks", "err", err)
+
+	err := unixhttp.ServeGracefully(ctx, l, d.docker.Handler(), dockerGracePeriod, d.core.log)
+	if err != nil {
+		d.core.log.Error("Docker plugin server failed; Docker containers can no longer attach to heddle networks",
+			"err", err)
 	}
 	return nil
 }

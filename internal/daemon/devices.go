@@ -25,6 +25,7 @@ func deviceHub(nodeKey ed25519.PrivateKey, port uint16) (hub plan.DeviceHub, err
 	if err != nil {
 		return hub, fmt.Errorf("failed to derive the WireGuard key for devices: %w", err)
 	}
+
 	// WireGuard reports its key in clamped form (RFC 7748, section 5).
 	secret[0] &= 248
 	secret[31] = secret[31]&127 | 64
@@ -32,6 +33,7 @@ func deviceHub(nodeKey ed25519.PrivateKey, port uint16) (hub plan.DeviceHub, err
 	if err != nil {
 		return hub, fmt.Errorf("failed to derive the WireGuard key for devices: %w", err)
 	}
+
 	copy(hub.Key[:], secret)
 	copy(hub.PublicKey[:], key.PublicKey().Bytes())
 	hub.Port = port
@@ -39,7 +41,9 @@ func deviceHub(nodeKey ed25519.PrivateKey, port uint16) (hub plan.DeviceHub, err
 }
 
 // addDevice attaches a laptop or phone, and adds the details of its tunnel to the reply.
-func (d *Daemon) addDevice(ctx context.Context, r overlay.AttachRequest) (reply overlay.AttachReply, err error) {
+func (d *Daemon) addDevice(
+	ctx context.Context, r overlay.AttachRequest,
+) (reply overlay.AttachReply, err error) {
 	m, err := d.membership.joined()
 	if err != nil {
 		return reply, err
@@ -52,17 +56,22 @@ func (d *Daemon) addDevice(ctx context.Context, r overlay.AttachRequest) (reply 
 		return reply, overlay.Errorf(overlay.Invalid,
 			"invalid public key %s: it is this node's; use the key of the device's own interface", hub.PublicKey)
 	}
+
 	if reply, err = m.agent.Attach(ctx, r); err != nil {
 		return reply, err
 	}
-	def, _, known := m.agent.Network(reply.Endpoint.NetworkID)
-	if !known {
-		return reply, overlay.Errorf(overlay.NotFound, "device %s was removed while it was being added; add it again", r.Name)
+	def, _, ok := m.agent.Network(reply.Endpoint.NetworkID)
+	if !ok {
+		return reply, overlay.Errorf(overlay.NotFound,
+			"device %s was removed while it was being added; add it again", r.Name)
 	}
+
 	reply.Settings = settingsOf(def, reply.Endpoint)
 	reply.Settings.DefaultRoute = false
 	reply.Tunnel = &overlay.DeviceTunnel{
-		PublicKey: hub.PublicKey, Endpoint: netip.AddrPortFrom(m.addrs.Advertise, hub.Port), Internal: def.Internal,
+		PublicKey: hub.PublicKey,
+		Endpoint:  netip.AddrPortFrom(m.addrs.Advertise, hub.Port),
+		Internal:  def.Internal,
 	}
 	for _, s := range def.Subnets {
 		reply.Tunnel.Subnets = append(reply.Tunnel.Subnets, s.Prefix)
@@ -81,20 +90,24 @@ func (m *member) checkDevices() error {
 			"cannot add a device on node %s: it is behind NAT, so devices cannot connect to it; run this command on a reachable node, such as a manager",
 			self.Name)
 	}
-	if port := m.core.cfg.DevicePort; port == m.state().Params.DataPathPort ||
-		slices.Contains(m.core.cfg.WireGuardPorts(), port) || port == m.core.cfg.GossipPort {
+
+	port := m.core.cfg.DevicePort
+	isInUse := port == m.state().Params.DataPathPort || port == m.core.cfg.GossipPort ||
+		slices.Contains(m.core.cfg.WireGuardPorts(), port)
+	if isInUse {
 		return overlay.Errorf(overlay.InUse,
 			"cannot add a device: heddle already uses device-port %d for other traffic; set another in %s",
 			port, config.DefaultFile)
 	}
-	record := m.gossip.Load().Record
-	var old []overlay.Node
+
+	recordOf := m.gossip.Load().Record
+	var outdated []overlay.Node
 	for _, n := range m.state().Nodes {
-		if r, known := record(n.ID); known && r.Hello.Level() < overlay.DeviceLevel {
-			old = append(old, n)
+		if record, ok := recordOf(n.ID); ok && record.Hello.Level() < overlay.DeviceLevel {
+			outdated = append(outdated, n)
 		}
 	}
-	if behind := overlay.Behind(overlay.DeviceLevel, old, record); len(behind) > 0 {
+	if behind := overlay.Behind(overlay.DeviceLevel, outdated, recordOf); len(behind) > 0 {
 		slices.Sort(behind)
 		return overlay.Waits(addingDevice, overlay.DeviceLevel, behind)
 	}
@@ -102,17 +115,17 @@ func (m *member) checkDevices() error {
 }
 
 // devicePorts returns the UDP port for devices if any of this node's endpoints is one.
-func (d *Daemon) devicePorts(local []overlay.Endpoint) []uint16 {
-	if slices.ContainsFunc(local, func(e overlay.Endpoint) bool { return e.Device != nil }) {
+func (d *Daemon) devicePorts(endpoints []overlay.Endpoint) []uint16 {
+	if slices.ContainsFunc(endpoints, func(e overlay.Endpoint) bool { return e.Device != nil }) {
 		return []uint16{d.core.cfg.DevicePort}
 	}
 	return nil
 }
 
 // addHandshakes fills in the latest handshakes of the devices among this node's endpoints.
-func (d *Daemon) addHandshakes(all []overlay.Endpoint) {
+func (d *Daemon) addHandshakes(endpoints []overlay.Endpoint) {
 	devices := map[overlay.WireGuardKey]*overlay.Device{}
-	for _, e := range all {
+	for _, e := range endpoints {
 		if e.Device != nil {
 			devices[e.Device.PublicKey] = e.Device
 		}
@@ -120,6 +133,7 @@ func (d *Daemon) addHandshakes(all []overlay.Endpoint) {
 	if len(devices) == 0 {
 		return
 	}
+
 	sessions, _ := d.core.kernel.Sessions(plan.DevicesNS()) // the reconciler reports a broken interface
 	for _, s := range sessions {
 		if device := devices[overlay.WireGuardKey(s.Key)]; device != nil && s.Handshake.Unix() > 0 {

@@ -24,28 +24,34 @@ import (
 
 // withDiagnostics adds the metrics and debug routes to api, and starts the tasks that they need.
 func (d *Daemon) withDiagnostics(api http.Handler) http.Handler {
-	counts := metrics.New(d.metricSources)
+	collector := metrics.New(d.metricSources)
 	d.tasks.start("initial metrics scrape", func(context.Context) error {
-		counts.Begin() // in the background, so as not to delay startup
+		collector.Begin() // in the background, so as not to delay startup
 		return nil
 	})
 	d.tasks.start("goroutine dumps", d.dumpGoroutines)
 	if d.core.cfg.MetricsAddress != "" {
 		d.tasks.start("metrics", func(ctx context.Context) error {
-			return d.serveMetrics(ctx, counts.Handler())
+			return d.serveMetrics(ctx, collector.Handler())
 		})
 	}
-	m := http.NewServeMux()
-	m.Handle("/", api)
-	m.Handle("GET /metrics", counts.Handler())
-	for pattern, h := range map[string]http.HandlerFunc{
-		"GET /debug/pprof/": pprof.Index, "GET /debug/pprof/cmdline": pprof.Cmdline,
-		"GET /debug/pprof/profile": pprof.Profile, "GET /debug/pprof/symbol": pprof.Symbol,
-		"GET /debug/pprof/trace": pprof.Trace, "GET /debug/rounds": d.serveRounds,
-	} {
-		m.HandleFunc(pattern, requireRoot(h))
+
+	mux := http.NewServeMux()
+	mux.Handle("/", api)
+	mux.Handle("GET /metrics", collector.Handler())
+
+	debugRoutes := map[string]http.HandlerFunc{
+		"GET /debug/pprof/":        pprof.Index,
+		"GET /debug/pprof/cmdline": pprof.Cmdline,
+		"GET /debug/pprof/profile": pprof.Profile,
+		"GET /debug/pprof/symbol":  pprof.Symbol,
+		"GET /debug/pprof/trace":   pprof.Trace,
+		"GET /debug/rounds":        d.serveSlowestPasses,
 	}
-	return m
+	for pattern, h := range debugRoutes {
+		mux.HandleFunc(pattern, requireRoot(h))
+	}
+	return mux
 }
 
 // requireRoot rejects non-root callers, such as members of the socket group. Profiling slows the
@@ -53,8 +59,8 @@ func (d *Daemon) withDiagnostics(api http.Handler) http.Handler {
 func requireRoot(h http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if !unixhttp.ByRoot(r.Context()) {
-			httpjson.Write(w, nil, overlay.Errorf(overlay.Denied,
-				"permission denied: debug endpoints require root"))
+			err := overlay.Errorf(overlay.Denied, "permission denied: debug endpoints require root")
+			httpjson.Write(w, nil, err)
 			return
 		}
 		h(w, r)
@@ -63,29 +69,38 @@ func requireRoot(h http.HandlerFunc) http.HandlerFunc {
 
 // metricSources returns the components from which metrics are read.
 func (d *Daemon) metricSources() metrics.Node {
-	n := metrics.Node{
-		Version: d.core.version, Kernel: d.core.countingKernel(), Reconciler: d.core.loop, Resolver: d.core.resolver,
-		Connections: d.forEachFlowCount, Own: d.core.localNets.Rows(),
+	node := metrics.Node{
+		Version:       d.core.version,
+		Kernel:        d.core.countingKernel(),
+		Reconciler:    d.core.reconciler,
+		Resolver:      d.core.resolver,
+		Connections:   d.forEachFlowCount,
+		LocalNetworks: d.core.localNets.Rows(),
 	}
 	if a, err := d.membership.agent(); err == nil {
-		n.Agent, n.Self = a, a.Self
+		node.Agent = a
+		node.Self = a.Self
 	}
+
 	m := d.membership.current()
 	if m == nil {
-		return n
+		return node
 	}
-	from, _ := m.watcher.Load().Source()
-	n.Member = &metrics.Member{
-		ClusterState: m.state(), Connected: from != "", Gossip: m.withPaths(), Credentials: m.cred,
-		NodeRecord: m.gossip.Load().Record,
+	source, _ := m.watcher.Load().Source()
+	node.Member = &metrics.Member{
+		ClusterState: m.state(),
+		Connected:    source != "",
+		Gossip:       m.withPaths(),
+		Credentials:  m.cred,
+		NodeRecord:   m.gossip.Load().Record,
 	}
 	if overlay.Relays(m.state().Nodes) != nil {
-		n.Member.Relay = new(m.relay.Counters())
+		node.Member.Relay = new(m.relay.Counters())
 	}
 	if manager := m.role.running(); manager != nil {
-		n.Member.Manager = manager
+		node.Member.Manager = manager
 	}
-	return n
+	return node
 }
 
 // goroutinesFile is written next to the socket, on tmpfs, because the daemon may be blocked on the
@@ -98,15 +113,17 @@ func (d *Daemon) dumpGoroutines(ctx context.Context) error {
 	signal.Notify(signals, syscall.SIGUSR1)
 	defer signal.Stop(signals)
 	path := filepath.Join(filepath.Dir(d.core.cfg.Socket), goroutinesFile)
+
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-signals:
 		}
-		var all bytes.Buffer
-		_ = runtime.Lookup("goroutine").WriteTo(&all, 2) // writing to a buffer cannot fail
-		if err := os.WriteFile(path, all.Bytes(), 0o600); err != nil {
+
+		var dump bytes.Buffer
+		_ = runtime.Lookup("goroutine").WriteTo(&dump, 2) // writing to a buffer cannot fail
+		if err := os.WriteFile(path, dump.Bytes(), 0o600); err != nil {
 			d.core.log.Error("failed to write goroutine dump", "err", err)
 			continue
 		}
@@ -114,14 +131,15 @@ func (d *Daemon) dumpGoroutines(ctx context.Context) error {
 	}
 }
 
-// serveRounds lists the slowest reconcile passes.
-func (d *Daemon) serveRounds(w http.ResponseWriter, _ *http.Request) {
-	_, slowest := d.core.loop.Rounds()
-	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, "BEGAN\tTOOK\tREADING\tOPERATIONS\tERRORS")
-	for _, r := range slowest {
-		fmt.Fprintf(t, "%s\t%v\t%v\t%d\t%d\n", r.Began.UTC().Format(time.RFC3339Nano), r.Took,
-			r.Reading, r.Ops, r.Errors)
+// serveSlowestPasses lists the slowest reconcile passes.
+func (d *Daemon) serveSlowestPasses(w http.ResponseWriter, _ *http.Request) {
+	_, slowest := d.core.reconciler.Rounds()
+
+	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(table, "BEGAN\tTOOK\tREADING\tOPERATIONS\tERRORS")
+	for _, pass := range slowest {
+		fmt.Fprintf(table, "%s\t%v\t%v\t%d\t%d\n",
+			pass.Began.UTC().Format(time.RFC3339Nano), pass.Took, pass.Reading, pass.Ops, pass.Errors)
 	}
-	_ = t.Flush()
+	_ = table.Flush()
 }

@@ -15,35 +15,46 @@ import (
 
 // Doctor diagnoses problems on this node.
 func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
-	n := doctor.Node{
-		Version: d.core.version, DataDir: d.core.cfg.DataDir, Kernel: d.core.kernel, Reconciler: d.core.loop,
-		Balancer: d.core.balancer, Servers: d.core.servers, Zones: d.core.resolver.Zones(),
-		Engines: d.engineProblems(), FastPath: d.core.fastPath.Status(), Bypasses: d.bypassWarnings(ctx, ""), Inspect: d.inspector,
+	node := doctor.Node{
+		Version:    d.core.version,
+		DataDir:    d.core.cfg.DataDir,
+		Kernel:     d.core.kernel,
+		Reconciler: d.core.reconciler,
+		Balancer:   d.core.balancer,
+		Servers:    d.core.upstreams,
+		Zones:      d.core.resolver.Zones(),
+		Engines:    d.engineProblems(),
+		FastPath:   d.core.fastPath.Status(),
+		Bypasses:   d.bypassWarnings(ctx, ""),
+		Inspect:    d.inspector,
 	}
-	n.FreeSubnet = func(v4 bool) netip.Prefix {
-		p, _ := dockerNode{d}.Subnet(v4, 0, nil)
-		return p
+	node.FreeSubnet = func(v4 bool) netip.Prefix {
+		subnet, _ := dockerNode{d}.Subnet(v4, 0, nil)
+		return subnet
 	}
-	n.Agent, _ = d.membership.agent()
-	_, why := d.membership.exclusion()
+	node.Agent, _ = d.membership.agent()
+
+	_, exclusion := d.membership.exclusion()
 	if m := d.membership.current(); m != nil {
-		n.Cluster, n.Floating = m.doctorInput(), m.floating.Problems()
-		local, _ := m.agent.Endpoints(ctx) // fails only if the daemon is stopping
-		n.Cluster.FramePorts = append(n.Cluster.FramePorts, d.devicePorts(local)...)
-		if _, in := m.self(); !in {
-			why = errRemoved
+		node.Cluster = m.doctorInput()
+		node.Floating = m.floating.Problems()
+		endpoints, _ := m.agent.Endpoints(ctx) // fails only if the daemon is stopping
+		node.Cluster.FramePorts = append(node.Cluster.FramePorts, d.devicePorts(endpoints)...)
+		if _, isMember := m.self(); !isMember {
+			exclusion = errRemoved
 		}
 	}
-	if why != nil {
-		n.Removed = why.Error()
+	if exclusion != nil {
+		node.Removed = exclusion.Error()
 	}
-	return doctor.Examine(ctx, n), nil
+
+	return doctor.Examine(ctx, node), nil
 }
 
 // inspector returns a client for a node, which may be this one.
 func (d *Daemon) inspector(id overlay.NodeID) rpc.Inspector {
 	m := d.membership.current()
-	if m == nil || id == m.cred.Identity().Node {
+	if m == nil || id == m.nodeID() {
 		return d
 	}
 	return m.peers.Read(id)
@@ -51,16 +62,27 @@ func (d *Daemon) inspector(id overlay.NodeID) rpc.Inspector {
 
 // doctorInput returns the membership state that doctor checks.
 func (m *member) doctorInput() *doctor.Membership {
-	f, cfg := m.state(), m.core.cfg
-	from, beat := m.watcher.Load().Source()
+	state, cfg := m.state(), m.core.cfg
+	source, heartbeat := m.watcher.Load().Source()
 	return &doctor.Membership{
-		ClusterState: f, Follows: from, Leader: beat.Leader, Behind: m.managersBelow(overlay.Level),
-		ManagerErr: m.role.problem(), Halted: errors.Is(m.role.problem(), raftnode.ErrDiverged),
-		Ahead: m.nodesAhead(), Gossip: m.gossip.Load(), Credentials: m.cred,
-		Relays: m.relay.Relays(), DialNATed: m.dialNATed, Paths: m.withPaths().Peers(),
-		DataPath: m.addrs.Local(), FramePorts: m.dataPorts(),
+		ClusterState: state,
+		Follows:      source,
+		Leader:       heartbeat.Leader,
+		Behind:       m.managersBelow(overlay.Level),
+		ManagerErr:   m.role.problem(),
+		Halted:       errors.Is(m.role.problem(), raftnode.ErrDiverged),
+		Ahead:        m.nodesAhead(),
+		Gossip:       m.gossip.Load(),
+		Credentials:  m.cred,
+		Relays:       m.relay.Relays(),
+		DialNATed:    m.dialNATed,
+		Paths:        m.withPaths().Peers(),
+		DataPath:     m.addrs.Local(),
+		FramePorts:   m.dataPorts(),
 		Ports: doctor.Ports{
-			Control: cfg.ControlPort, Gossip: cfg.GossipPort, DataPath: f.Params.DataPathPort,
+			Control:   cfg.ControlPort,
+			Gossip:    cfg.GossipPort,
+			DataPath:  state.Params.DataPathPort,
 			WireGuard: cfg.WireGuardPort,
 		},
 	}

@@ -17,20 +17,24 @@ import (
 // snapshot restored next to the original. The host that responds at the node's address in the
 // cluster state keeps running. The other one is fenced, if possible before it contacts any peer.
 
-func errDuplicateIdentity(at netip.AddrPort) error {
-	return overlay.Errorf(overlay.NotMember, "this node's identity is already in use at %s; run `heddle leave --force`, then join again", at.Addr())
+func errDuplicateIdentity(clone netip.AddrPort) error {
+	return overlay.Errorf(overlay.NotMember,
+		"this node's identity is already in use at %s; run `heddle leave --force`, then join again", clone.Addr())
 }
+
+// neverRevoked is the revocation check for credentials that are used without a cluster state.
+func neverRevoked(pki.Subject) bool { return false }
 
 // checkDuplicate returns an error if another host responds with this node's identity at one of the
 // given addresses. It must be called before this node starts listening.
-func checkDuplicate(id pki.Identity, at ...netip.AddrPort) error {
-	neverRevoked := func(pki.Subject) bool { return false }
+func checkDuplicate(id pki.Identity, addrs ...netip.AddrPort) error {
 	cred, err := pki.NewCredentials(id, neverRevoked, time.Now)
 	if err != nil {
 		return nil // reported when the identity is used
 	}
-	at = slices.DeleteFunc(at, func(a netip.AddrPort) bool { return !a.IsValid() })
-	if clone := rpc.FindClone(context.Background(), cred, slices.Compact(at)...); clone.IsValid() {
+
+	addrs = slices.DeleteFunc(addrs, func(a netip.AddrPort) bool { return !a.IsValid() })
+	if clone := rpc.FindClone(context.Background(), cred, slices.Compact(addrs)...); clone.IsValid() {
 		return errDuplicateIdentity(clone)
 	}
 	return nil
@@ -43,12 +47,14 @@ func (m *member) detectDuplicate(ctx context.Context, row overlay.Node) bool {
 	if !clone.IsValid() {
 		return false
 	}
+
 	// Two clones that register concurrently each see the other's address, so check the managers'
 	// latest entry.
-	now, err := m.client.UpdateSelf(ctx, rpc.Addresses{})
-	if err == nil && now.Control != row.Control {
+	latest, err := m.client.UpdateSelf(ctx, rpc.Addresses{})
+	if err == nil && latest.Control != row.Control {
 		return true
 	}
+
 	select {
 	case m.membership.duplicate <- errDuplicateIdentity(clone):
 	default: // already being fenced
@@ -63,9 +69,9 @@ func (ms *membership) fenceDuplicates(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case reason := <-ms.duplicate:
-			ms.change.Lock()
+			ms.changeMu.Lock()
 			err := ms.fence(reason)
-			ms.change.Unlock()
+			ms.changeMu.Unlock()
 			if err != nil {
 				return err
 			}
@@ -73,7 +79,7 @@ func (ms *membership) fenceDuplicates(ctx context.Context) error {
 	}
 }
 
-// fence stops the member and removes its overlays. The caller must hold ms.change.
+// fence stops the member and removes its overlays. The caller must hold ms.changeMu.
 func (ms *membership) fence(reason error) error {
 	m := ms.current()
 	if m == nil {
@@ -82,12 +88,4 @@ func (ms *membership) fence(reason error) error {
 	m.stop()
 	ms.exclude(m.cred.Identity(), reason)
 	return ms.runStandalone()
-}
-
-// exclude records that this node cannot act as a member of its cluster, and why.
-func (ms *membership) exclude(id pki.Identity, reason error) {
-	ms.core.log.Warn(reason.Error(), "node", id.Node)
-	ms.mu.Lock()
-	defer ms.mu.Unlock()
-	ms.member, ms.excludedID, ms.excludedErr = nil, &id, reason
 }

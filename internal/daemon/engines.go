@@ -6,9 +6,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 
+	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin"
@@ -17,44 +19,47 @@ import (
 )
 
 // newEngines creates a follower for each configured container engine.
-func (d *Daemon) newEngines() (all []*containerengine.Follower) {
+func (d *Daemon) newEngines() (engines []*containerengine.Follower) {
 	node := dockerNode{d}
 	if d.core.cfg.DockerSocket != "" {
 		var networks containerengine.Networks // nil if the Docker plugin is disabled
 		if d.core.cfg.DockerPlugin != "" {
 			networks = node
 		}
-		all = append(all, containerengine.NewFollower(d.core.cfg.DockerSocket, networks, node, d.core.log))
+		engines = append(engines, containerengine.NewFollower(d.core.cfg.DockerSocket, networks, node, d.core.log))
 	}
 	if d.core.cfg.PodmanSocket != "" {
-		all = append(all, containerengine.NewFollower(d.core.cfg.PodmanSocket, nil, node, d.core.log))
+		engines = append(engines, containerengine.NewFollower(d.core.cfg.PodmanSocket, nil, node, d.core.log))
 	}
-	return all
+	return engines
 }
 
 // followEngines starts the container engine followers and returns a function that stops them.
 func (d *Daemon) followEngines() (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
-	var all sync.WaitGroup
-	for _, f := range d.engines {
-		all.Go(func() { f.Run(ctx) })
+	var running sync.WaitGroup
+	for _, engine := range d.engines {
+		running.Go(func() { engine.Run(ctx) })
 	}
-	return func() { cancel(); all.Wait() }
+	return func() {
+		cancel()
+		running.Wait()
+	}
 }
 
 // wakeEngines notifies the followers that the networks may have changed.
 func (d *Daemon) wakeEngines() {
-	for _, f := range d.engines {
-		f.Wake()
+	for _, engine := range d.engines {
+		engine.Wake()
 	}
 }
 
 // engineProblems returns the problems that the container engine followers report.
-func (d *Daemon) engineProblems() (out []string) {
-	for _, f := range d.engines {
-		out = append(out, f.Problems()...)
+func (d *Daemon) engineProblems() (problems []string) {
+	for _, engine := range d.engines {
+		problems = append(problems, engine.Problems()...)
 	}
-	return out
+	return problems
 }
 
 // resolveContainer completes r from the container that it names, using the first engine that has
@@ -70,32 +75,40 @@ func (d *Daemon) resolveContainer(ctx context.Context, r *overlay.AttachRequest)
 	if err := r.Validate(); err != nil {
 		return err
 	}
+
 	hint := "run `docker ps` or `podman ps` as root to list running containers"
 	httpjson.Waiting(ctx, "the container engines to inspect "+r.Container.ID)
-	for _, f := range d.engines {
-		c, err := f.Container(ctx, r.Container.ID)
-		switch {
-		case errors.Is(err, containerengine.ErrAbsent) && f.Socket == d.core.cfg.PodmanSocket:
+	for _, engine := range d.engines {
+		container, err := engine.Container(ctx, r.Container.ID)
+		isEngineAbsent := errors.Is(err, containerengine.ErrAbsent)
+		if isEngineAbsent && engine.Socket == d.core.cfg.PodmanSocket {
 			hint = "run `docker ps` to list Docker containers, or `systemctl enable --now podman.socket` to enable the Podman API"
-			continue
-		case errors.Is(err, containerengine.ErrAbsent), overlay.KindOf(err) == overlay.NotFound:
-			continue
-		case err != nil:
-			return err
-		case !c.Running:
-			return overlay.Errorf(overlay.NotFound,
-				"container %s is not running; start it first", c.Name)
-		case c.Mode == "host":
-			return overlay.Errorf(overlay.Invalid, "container %s uses host networking; attach the host instead with `heddle attach %s --host`", c.Name, r.Network)
 		}
-		r.Name, r.PID, r.BesideEngine = cmp.Or(r.Name, c.Name), c.PID, c.Mode != "none"
-		r.OwnName = overlay.ShortName(r.Name) != overlay.ShortName(c.Name)
-		r.Container = overlay.ContainerRef{Engine: f.Socket, ID: c.ID}
-		d.undoIPv6Default(ctx, r.Container, c.PID)
+		if isEngineAbsent || overlay.KindOf(err) == overlay.NotFound {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+
+		if !container.Running {
+			return overlay.Errorf(overlay.NotFound, "container %s is not running; start it first", container.Name)
+		}
+		if container.Mode == "host" {
+			return overlay.Errorf(overlay.Invalid,
+				"container %s uses host networking; attach the host instead with `heddle attach %s --host`",
+				container.Name, r.Network)
+		}
+
+		r.Name = cmp.Or(r.Name, container.Name)
+		r.PID = container.PID
+		r.BesideEngine = container.Mode != "none"
+		r.OwnName = overlay.ShortName(r.Name) != overlay.ShortName(container.Name)
+		r.Container = overlay.ContainerRef{Engine: engine.Socket, ID: container.ID}
+		d.undoIPv6Default(ctx, r.Container, container.PID)
 		return nil
 	}
-	return overlay.Errorf(overlay.NotFound,
-		"container %s not found on this host; %s", r.Container.ID, hint)
+	return overlay.Errorf(overlay.NotFound, "container %s not found on this host; %s", r.Container.ID, hint)
 }
 
 // resolveConnect completes a request to connect an existing workload to an additional network. If
@@ -104,58 +117,72 @@ func (d *Daemon) resolveConnect(ctx context.Context, r *overlay.AttachRequest) e
 	if err := r.Validate(); err != nil {
 		return err
 	}
-	own, _ := d.endpoints(ctx) // Attach reports any error
-	if r.Bandwidth != (overlay.BandwidthUpdate{}) && slices.ContainsFunc(own, func(e overlay.Endpoint) bool {
+
+	endpoints, _ := d.endpoints(ctx) // Attach reports any error
+	isRequested := func(e overlay.Endpoint) bool {
 		return e.Name == r.Name && string(e.NetworkID) == r.Network && e.State != overlay.EndpointLost
-	}) {
+	}
+	setsBandwidth := r.Bandwidth != overlay.BandwidthUpdate{}
+	if setsBandwidth && slices.ContainsFunc(endpoints, isRequested) {
 		return nil // it changes the limits of an existing endpoint, which the engine may own
 	}
-	for _, e := range own {
-		id := cmp.Or(e.Container.ID, e.Labels[plugin.LabelContainer])
-		if e.Labels[docker.LabelEndpoint] != "" {
-			id = e.Name
-		}
-		if e.Name != r.Name || id == "" {
+
+	for _, e := range endpoints {
+		container := containerOf(e)
+		if e.Name != r.Name || container == "" {
 			continue
 		}
+
 		r.BesideEngine = true
-		following := *r
-		following.Connect, following.Container.ID = false, id
-		err := d.resolveContainer(ctx, &following)
+		byContainer := *r
+		byContainer.Connect = false
+		byContainer.Container.ID = container
+		err := d.resolveContainer(ctx, &byContainer)
 		if overlay.KindOf(err) == overlay.NotFound {
 			return nil
 		}
-		*r = following
+		*r = byContainer
 		return err
 	}
 	return nil
 }
 
-func (n dockerNode) Release(ctx context.Context, at overlay.Endpoint) error {
-	return n.d.docker.Release(ctx, at)
+// containerOf returns the name or ID by which an engine knows an endpoint's workload, or "" if it is
+// not a container.
+func containerOf(e overlay.Endpoint) string {
+	if e.Labels[docker.LabelEndpoint] != "" {
+		return e.Name
+	}
+	return cmp.Or(e.Container.ID, e.Labels[plugin.LabelContainer])
 }
 
-func (n dockerNode) Describe(ctx context.Context, what overlay.Description) error {
-	a, err := n.d.membership.agent()
-	if err != nil {
-		return err
+// awaitEngines waits until this host's container engines have been offered a new network. One that
+// Docker itself is creating is not waited for.
+func (d *Daemon) awaitEngines(ctx context.Context, network overlay.NetworkRow) {
+	if network.Labels[docker.LabelNetwork] != "" {
+		return
 	}
-	return a.Describe(ctx, what)
+	for _, engine := range d.engines {
+		engine.Await(ctx, network.ID)
+	}
 }
 
-func (n dockerNode) Supersede(ctx context.Context, manual, docker overlay.EndpointID) error {
-	a, err := n.d.membership.agent()
-	if err != nil {
-		return err
-	}
-	return a.Supersede(ctx, manual, docker)
-}
+// undoIPv6Default lets a container of Docker before 26 use a dual-stack network that it is about to
+// be attached to. A failure is only logged: IPv4 still works, and the attach reports a container
+// that has exited.
+func (d *Daemon) undoIPv6Default(ctx context.Context, container overlay.ContainerRef, pid int) {
+	for _, engine := range d.engines {
+		if engine.Socket != container.Engine {
+			continue
+		}
 
-func (n dockerNode) Reattach(ctx context.Context, c overlay.ContainerRef, pid int) error {
-	a, err := n.d.membership.agent()
-	if err != nil {
-		return err
+		disabled, err := engine.DisablesIPv6ByDefault(ctx, container.ID)
+		if disabled {
+			ns := datapath.NS{Path: fmt.Sprintf("/proc/%d/ns/net", pid)}
+			err = d.core.kernel.EnableIPv6ByDefault(ns)
+		}
+		if err != nil && ctx.Err() == nil {
+			d.core.log.Warn("failed to enable IPv6 in a container", "container", container.ID, "err", err)
+		}
 	}
-	n.d.undoIPv6Default(ctx, c, pid)
-	return a.Reattach(ctx, c, pid)
 }

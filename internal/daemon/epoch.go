@@ -24,15 +24,18 @@ func (m *member) watchEpoch(ctx context.Context) error {
 	client := m.newNodeClient()
 	client.At = netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.ControlPort)
 	defer client.Close()
+
 	for {
-		out := m.gossip.Load().Removals()
-		if s, removed := m.pollRemoval(ctx, client); removed {
-			out[m.cred.Identity().Node] = s
+		removals := m.gossip.Load().Removals()
+		if removal, removed := m.pollRemoval(ctx, client); removed {
+			removals[m.nodeID()] = removal
 		}
-		m.watcher.Load().Leave(out)
+		m.watcher.Load().Leave(removals)
+
 		if manager := m.role.running(); manager != nil && manager.WasRolledBack() {
 			m.membership.rolledBack.Send()
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil
@@ -42,22 +45,27 @@ func (m *member) watchEpoch(ctx context.Context) error {
 }
 
 // pollRemoval asks one other node whether this node was removed. It does so only on a manager.
-func (m *member) pollRemoval(ctx context.Context, client *rpc.NodeClient) (s overlay.Signed, out bool) {
-	self := m.cred.Identity().Node
+func (m *member) pollRemoval(
+	ctx context.Context, client *rpc.NodeClient,
+) (removal overlay.Signed, removed bool) {
+	self := m.nodeID()
 	if m.role.running() == nil {
-		return s, false
+		return removal, false
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, epochCheckInterval)
 	defer cancel()
+
 	for id := range m.state().Nodes { // map order is random enough
 		if id == self {
 			continue
 		}
-		if s, out, _ = client.Removal(ctx, id); !out {
-			return s, false
+		removal, removed, _ = client.Removal(ctx, id)
+		if !removed {
+			return removal, false
 		}
-		r, err := m.trust().CheckRemoval(s)
-		return s, err == nil && r.Node == self
+		verified, err := m.trust().CheckRemoval(removal)
+		return removal, err == nil && verified.Node == self
 	}
-	return s, false
+	return removal, false
 }

@@ -12,12 +12,13 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
+// newFastPath returns the fast path's loop. It gets no programs if the fast path is disabled.
 func (c *core) newFastPath() *fastpath.Loop {
 	cfg := fastpath.Config{Dir: programsDir + "-fastpath"}
 	if c.cfg.FastPath {
 		cfg.Object = fastpath.Object()
 	}
-	return fastpath.New(c.loop, c.kernel, cfg, c.log)
+	return fastpath.New(c.reconciler, c.kernel, cfg, c.log)
 }
 
 // publishFastPath updates the node record when the fast path's status changes.
@@ -35,35 +36,39 @@ func (d *Daemon) publishFastPath(ctx context.Context) error {
 // countingKernel adds traffic that bypassed links on the fast path to their counters.
 type countingKernel struct {
 	*kernel.Kernel
-	fastPath *fastpath.Loop
-	host     func() (map[string]datapath.LinkTraffic, error) // the host's link counters
+	fastPath    *fastpath.Loop
+	hostTraffic func() (map[string]datapath.LinkTraffic, error) // the host's link counters
 }
 
 // countingKernel returns a countingKernel for one scrape. It caches the host's link counters.
 func (c *core) countingKernel() countingKernel {
-	host := sync.OnceValues(func() (map[string]datapath.LinkTraffic, error) {
+	hostTraffic := sync.OnceValues(func() (map[string]datapath.LinkTraffic, error) {
 		return c.kernel.LinkTraffic(datapath.NS{})
 	})
-	return countingKernel{c.kernel, c.fastPath, host}
+	return countingKernel{Kernel: c.kernel, fastPath: c.fastPath, hostTraffic: hostTraffic}
 }
 
+// LinkTraffic returns the counters of the links in a namespace.
 func (k countingKernel) LinkTraffic(ns datapath.NS) (map[string]datapath.LinkTraffic, error) {
 	links, err := k.Kernel.LinkTraffic(ns)
 	if err != nil {
 		return nil, err
 	}
-	carried := k.fastPath.Traffic(ns)
-	if _, isOverlay := links[plan.DeviceName]; isOverlay { // separate entries, because these counters can reset
-		links[plan.PortName("fast path")] = carried.Ports
-		links[plan.DeviceName+" fast path"] = carried.Device
+
+	bypassed := k.fastPath.Traffic(ns)
+	if _, isOverlay := links[plan.DeviceName]; isOverlay {
+		// These are separate entries, because the fast path's counters can reset.
+		links[plan.PortName("fast path")] = bypassed.Ports
+		links[plan.DeviceName+" fast path"] = bypassed.Device
 	}
-	if uplink, has := links[plan.UplinkName]; has && carried.HostEnd != "" {
-		host, err := k.host()
+
+	if uplink, ok := links[plan.UplinkName]; ok && bypassed.HostEnd != "" {
+		hostLinks, err := k.hostTraffic()
 		if err != nil {
 			return nil, err
 		}
-		end := host[carried.HostEnd]
-		uplink.ReceivedBytes, uplink.ReceivedPackets = end.SentBytes, end.SentPackets
+		hostEnd := hostLinks[bypassed.HostEnd]
+		uplink.ReceivedBytes, uplink.ReceivedPackets = hostEnd.SentBytes, hostEnd.SentPackets
 		links[plan.UplinkName] = uplink
 	}
 	return links, nil

@@ -18,17 +18,17 @@ import (
 
 var _ local.FlowReader = (*Daemon)(nil)
 
-// Flows returns this node's flows. r.Network is a network ID or empty.
-func (d *Daemon) Flows(_ context.Context, r flows.Query) (flows.Report, error) {
+// Flows returns this node's flows. query.Network is a network ID or empty.
+func (d *Daemon) Flows(_ context.Context, query flows.Query) (flows.Report, error) {
 	var self overlay.NodeID
 	if a, err := d.membership.agent(); err == nil {
 		self = a.Self
 	}
-	return d.core.flows.Read(self, r), nil
+	return d.core.flows.Read(self, query), nil
 }
 
 // AllFlows returns the flows of this node and, on a manager, of the other nodes. It needs no quorum.
-func (d *Daemon) AllFlows(ctx context.Context, r flows.Query) (flows.Report, error) {
+func (d *Daemon) AllFlows(ctx context.Context, query flows.Query) (flows.Report, error) {
 	m := d.membership.current()
 	var nodes []overlay.NodeRow
 	if m != nil {
@@ -36,104 +36,132 @@ func (d *Daemon) AllFlows(ctx context.Context, r flows.Query) (flows.Report, err
 	}
 	managers := managersAmong(nodes)
 	nodes = slices.DeleteFunc(nodes, func(n overlay.NodeRow) bool { return n.Self })
-	if r.Network != "" {
-		n, err := d.findFlowNetwork(m, r.Network)
+
+	if query.Network != "" {
+		network, err := d.findNetwork(m, query.Network)
 		if err != nil {
 			return flows.Report{}, err
 		}
-		if !n.hasPolicy && !r.Established {
-			return flows.Report{}, overlay.Errorf(overlay.NotFound, "network %s has no policy, so its flows are not logged; to log them without blocking any, apply a policy with the one line mode = \"audit\" using `heddle policy apply %[1]s FILE`", n.name)
+		if !network.hasPolicy && !query.Established {
+			return flows.Report{}, overlay.Errorf(overlay.NotFound,
+				"network %s has no policy, so its flows are not logged; to log them without blocking any, apply a policy with the one line mode = \"audit\" using `heddle policy apply %[1]s FILE`",
+				network.name)
 		}
-		r.Network = string(n.id)
-		nodes = slices.DeleteFunc(nodes, func(row overlay.NodeRow) bool { return !n.on(row.ID) })
+		query.Network = string(network.id)
+		nodes = slices.DeleteFunc(nodes, func(row overlay.NodeRow) bool { return !network.mayBeOn(row.ID) })
 	}
-	reports := make([]flows.Report, len(nodes)+1)
-	var g errgroup.Group
-	g.SetLimit(maxParallelQueries)
-	g.Go(func() (err error) {
-		reports[len(nodes)], err = d.Flows(ctx, r)
+
+	reports := make([]flows.Report, len(nodes)+1) // this node's is the last
+	var group errgroup.Group
+	group.SetLimit(maxParallelQueries)
+	group.Go(func() (err error) {
+		reports[len(nodes)], err = d.Flows(ctx, query)
 		return err
 	})
 	for i, row := range nodes {
-		missing := func(reason string) {
+		markMissing := func(reason string) {
 			reports[i] = flows.Report{Missing: []flows.Missing{{Node: row.Name, Reason: reason}}}
 		}
-		switch self, _ := m.self(); {
+
+		self, _ := m.self()
+		switch {
 		case self.Role != overlay.Manager:
-			missing("only managers can read other nodes' flows; run this command on a manager: " + managers)
+			markMissing("only managers can read other nodes' flows; run this command on a manager: " + managers)
 		case row.Status == "down":
-			missing("the node is down")
+			markMissing("the node is down")
 		default:
-			g.Go(func() (err error) {
-				if reports[i], err = m.peers.Read(row.ID).Flows(ctx, r); err != nil {
-					missing(err.Error())
+			group.Go(func() (err error) {
+				if reports[i], err = m.peers.Read(row.ID).Flows(ctx, query); err != nil {
+					markMissing(err.Error())
 				}
 				return nil
 			})
 		}
 	}
-	if err := g.Wait(); err != nil {
+
+	if err := group.Wait(); err != nil {
 		return flows.Report{}, err
 	}
+
 	// A node that is missing keeps its position.
-	return flows.Merge(r.Limit, append([]flows.Report{{Next: r.After}}, reports...)...), nil
+	unchanged := flows.Report{Next: query.After}
+	return flows.Merge(query.Limit, append([]flows.Report{unchanged}, reports...)...), nil
 }
 
-// flowNetwork is a network whose flows are requested.
-type flowNetwork struct {
+// networkSummary is what a query to several nodes needs to know about a network.
+type networkSummary struct {
 	id        overlay.NetworkID
 	name      string
 	hasPolicy bool
-	on        func(overlay.NodeID) bool // reports whether another node may have flows
+	mayBeOn   func(overlay.NodeID) bool // reports whether another node may have workloads in the network
 }
 
-// findFlowNetwork looks up a network in this node's own state. m may be nil.
-func (d *Daemon) findFlowNetwork(m *member, ref string) (flowNetwork, error) {
-	var all []flowNetwork
+// findNetwork looks up a network in this node's own state. m may be nil.
+func (d *Daemon) findNetwork(m *member, ref string) (networkSummary, error) {
+	var all []networkSummary
 	for _, row := range d.core.localNets.Rows() {
-		all = append(all, flowNetwork{row.ID, row.Name, row.Policy != overlay.PolicySummary{}, func(overlay.NodeID) bool { return false }})
+		all = append(all, networkSummary{
+			id:        row.ID,
+			name:      row.Name,
+			hasPolicy: row.Policy != overlay.PolicySummary{},
+			mayBeOn:   func(overlay.NodeID) bool { return false },
+		})
 	}
+
 	if m != nil {
-		for id, known := range d.knownNetworks(m) {
-			all = append(all, flowNetwork{id, known.Network.Name, known.Network.Policy != nil, func(node overlay.NodeID) bool {
-				_, leased := known.Leases[node]
-				return leased || !known.Network.SpansNodes()
-			}})
+		for id, n := range d.knownNetworks(m) {
+			all = append(all, networkSummary{
+				id:        id,
+				name:      n.Network.Name,
+				hasPolicy: n.Network.Policy != nil,
+				mayBeOn: func(node overlay.NodeID) bool {
+					_, hasLease := n.Leases[node]
+					return hasLease || !n.Network.SpansNodes()
+				},
+			})
 		}
 	}
-	return overlay.Find("network", ref, all, func(n flowNetwork) (id, name string) { return string(n.id), n.name })
+
+	return overlay.Find("network", ref, all,
+		func(n networkSummary) (id, name string) { return string(n.id), n.name })
 }
 
 // describeNodes returns the nodes' names and addresses, for flow logs.
 func (d *Daemon) describeNodes() monitor.Cluster {
-	c := monitor.Cluster{
-		Names: map[overlay.NodeID]string{}, Hosts: map[netip.Addr]bool{}, Uplinks: plan.UplinkPools(),
+	info := monitor.Cluster{
+		Names:   map[overlay.NodeID]string{},
+		Hosts:   map[netip.Addr]bool{},
+		Uplinks: plan.UplinkPools(),
 	}
-	if want := d.core.loop.Wanted(); want != nil {
-		for _, p := range want.Policies {
-			for _, a := range p.Hosts {
-				c.Hosts[a] = true
+	if desired := d.core.reconciler.Wanted(); desired != nil {
+		for _, policy := range desired.Policies {
+			for _, a := range policy.Hosts {
+				info.Hosts[a] = true
 			}
 		}
 	}
 	if a, err := d.membership.agent(); err == nil {
-		c.Names[a.Self] = a.Name
+		info.Names[a.Self] = a.Name
 	}
+
 	m := d.membership.current()
 	if m == nil {
-		return c
+		return info
 	}
+
 	// A dry run also needs the addresses before any network has a policy.
-	f, records := m.state(), m.gossip.Load().Nodes()
-	c.Transit = []netip.Prefix{f.Params.ActiveTransitSubnet(records), overlay.TransitSubnet6}
-	for id, n := range f.Nodes {
-		c.Names[id] = n.Name
+	state, records := m.state(), m.gossip.Load().Nodes()
+	info.Transit = []netip.Prefix{state.Params.ActiveTransitSubnet(records), overlay.TransitSubnet6}
+	for id, n := range state.Nodes {
+		info.Names[id] = n.Name
 	}
 	for _, r := range records {
-		c.Hosts[r.Control.Addr()], c.Hosts[r.DataPath4], c.Hosts[r.DataPath6] = true, true, true
+		for _, a := range []netip.Addr{r.Control.Addr(), r.DataPath4, r.DataPath6} {
+			info.Hosts[a] = true
+		}
 	}
-	for _, floating := range f.Floating {
-		c.Hosts[floating.Address] = true
+	for _, floating := range state.Floating {
+		info.Hosts[floating.Address] = true
 	}
-	return c
+	return info
 }

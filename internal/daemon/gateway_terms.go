@@ -4,7 +4,6 @@ package daemon
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"net/netip"
 	"time"
@@ -36,13 +35,12 @@ func (r *nodeRecord) followGatewayTerms(ctx context.Context) error {
 	m := r.m
 	for {
 		current := r.currentGatewayTerms()
-		next := m.state().NextGatewayTerms(m.cred.Identity().Node, current, m.floating.Active(), m.gossip.Load().Record)
+		next := m.state().NextGatewayTerms(m.nodeID(), current, m.floating.Active(), m.gossip.Load().Record)
 		if !maps.Equal(current, next) {
 			r.gatewayTerms.Store(&next)
-			if err := r.update(0); err != nil && !errors.Is(err, errRemoved) {
-				m.log.Error("failed to republish the node record", "err", err)
-			}
+			r.republish()
 		}
+
 		var recheck <-chan time.Time
 		if len(next) > 0 {
 			recheck = time.After(gatewayTermsInterval)

@@ -17,16 +17,18 @@ type heldPorts struct {
 }
 
 // set holds exactly the given ports. One that cannot be bound is skipped: it still forwards, and
-// `heddle doctor` reports a program that listens on it.
+// `heddle doctor` reports a process that listens on it.
 func (h *heldPorts) set(ports map[netip.AddrPort]bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	for port, fd := range h.fds {
 		if !ports[port] {
 			_ = unix.Close(fd)
 			delete(h.fds, port)
 		}
 	}
+
 	if h.fds == nil {
 		h.fds = map[netip.AddrPort]int{}
 	}
@@ -40,20 +42,25 @@ func (h *heldPorts) set(ports map[netip.AddrPort]bool) {
 	}
 }
 
-func bindTCP(at netip.AddrPort) (int, error) {
-	family, addr := unix.AF_INET6, unix.Sockaddr(&unix.SockaddrInet6{Addr: at.Addr().As16(), Port: int(at.Port())})
-	if at.Addr().Is4() {
-		family, addr = unix.AF_INET, &unix.SockaddrInet4{Addr: at.Addr().As4(), Port: int(at.Port())}
+// bindTCP returns a socket that is bound to addr.
+func bindTCP(addr netip.AddrPort) (int, error) {
+	family := unix.AF_INET6
+	var sockaddr unix.Sockaddr = &unix.SockaddrInet6{Addr: addr.Addr().As16(), Port: int(addr.Port())}
+	if addr.Addr().Is4() {
+		family = unix.AF_INET
+		sockaddr = &unix.SockaddrInet4{Addr: addr.Addr().As4(), Port: int(addr.Port())}
 	}
+
 	fd, err := unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return -1, err
 	}
+
 	if family == unix.AF_INET6 {
 		err = unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_V6ONLY, 1)
 	}
 	if err == nil {
-		err = unix.Bind(fd, addr)
+		err = unix.Bind(fd, sockaddr)
 	}
 	if err != nil {
 		_ = unix.Close(fd)

@@ -11,7 +11,6 @@ import (
 	"os"
 	"slices"
 	"strconv"
-	"time"
 
 	"github.com/heddle-net/heddle/cluster"
 	"github.com/heddle-net/heddle/cluster/pki"
@@ -24,28 +23,6 @@ import (
 	"github.com/heddle-net/heddle/overlay/event/changes"
 )
 
-// chooseAddresses resolves r against the host's addresses.
-func (ms *membership) chooseAddresses(r advertise.Request) (at store.Addresses, err error) {
-	host, err := ms.core.candidates()
-	if err != nil {
-		return at, err
-	}
-	r.Source = routeSource
-	return advertise.Choose(r, host)
-}
-
-// routeSource returns the source address of the host's route to an address, or the zero value.
-// Connecting a UDP socket sends no packet.
-func routeSource(to netip.Addr) netip.Addr {
-	const discardPort = 9
-	c, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(to, discardPort)))
-	if err != nil {
-		return netip.Addr{}
-	}
-	defer c.Close()
-	return c.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
-}
-
 // nodeName returns the hostname, and an error if it is not a valid node name.
 func nodeName() (string, error) {
 	name, err := os.Hostname()
@@ -56,31 +33,32 @@ func nodeName() (string, error) {
 }
 
 // hostPort adds port to a user-supplied address that has none.
-func hostPort(s string, port uint16) string {
-	if a, err := netip.ParseAddr(advertise.Unbracket(s)); err == nil {
+func hostPort(addr string, port uint16) string {
+	if a, err := netip.ParseAddr(advertise.Unbracket(addr)); err == nil {
 		return netip.AddrPortFrom(a, port).String()
 	}
-	if _, _, err := net.SplitHostPort(s); err == nil {
-		return s
+	if _, _, err := net.SplitHostPort(addr); err == nil {
+		return addr
 	}
-	return net.JoinHostPort(s, strconv.Itoa(int(port)))
+	return net.JoinHostPort(addr, strconv.Itoa(int(port)))
 }
 
 // finishJoin builds, persists and starts a member that has just entered a cluster.
-func (ms *membership) finishJoin(m *member, first *overlay.ClusterState) error {
+func (ms *membership) finishJoin(m *member, initial *overlay.ClusterState) error {
 	if err := ms.core.store.SaveAddresses(m.addrs); err != nil {
 		return err
 	}
-	if err := m.build(first); err != nil {
+	if err := m.build(initial); err != nil {
 		return err
 	}
 	if err := ms.core.saveIdentity(m.cred.Identity()); err != nil {
 		return err
 	}
+
 	ms.activate(m)
 	self, _ := m.self()
-	report(m.log, changes.Change{
-		Sentence: fmt.Sprintf("this node joined cluster %.12s as a %s", first.Cluster, self.Role),
+	logChange(m.log, changes.Change{
+		Sentence: fmt.Sprintf("this node joined cluster %.12s as a %s", initial.Cluster, self.Role),
 		Event:    changes.Member(self, "joined"),
 	})
 	return nil
@@ -99,6 +77,7 @@ func (ms *membership) Join(
 		return reply, err
 	}
 	defer func() { err = errors.Join(err, ms.resumeStandalone()) }()
+
 	token, err := pki.ParseToken(r.Token)
 	if err != nil {
 		return reply, err
@@ -107,73 +86,96 @@ func (ms *membership) Join(
 		return reply, overlay.Errorf(overlay.Invalid,
 			"no manager address given; run `heddle join HOST --token T`")
 	}
-	var last error
+
+	var dialErr error
 	for _, host := range r.Managers {
-		to := hostPort(host, ms.core.cfg.ControlPort)
-		httpjson.Waiting(ctx, "manager "+to)
-		c, err := rpc.DialJoin(ctx, to, token)
+		addr := hostPort(host, ms.core.cfg.ControlPort)
+		httpjson.Waiting(ctx, "manager "+addr)
+		conn, err := rpc.DialJoin(ctx, addr, token)
 		if err != nil {
-			last = err
+			dialErr = err
 			continue
 		}
-		t, err := fetchJoinTerms(ctx, c)
+
+		terms, err := fetchJoinTerms(ctx, conn)
 		if err != nil {
 			return reply, err
 		}
-		if c, err = rpc.DialJoin(ctx, to, token); err != nil {
+
+		// Fetching the terms has closed the connection.
+		if conn, err = rpc.DialJoin(ctx, addr, token); err != nil {
 			return reply, err
 		}
-		defer c.Close()
-		return ms.join(ctx, c, r, t)
+		defer conn.Close()
+		return ms.join(ctx, conn, r, terms)
 	}
-	return reply, last
+	return reply, dialErr
 }
 
+// join enters the cluster through the manager at the other end of conn.
 func (ms *membership) join(
-	ctx context.Context, c *rpc.JoinConn, r overlay.JoinRequest, t joinTerms,
+	ctx context.Context, conn *rpc.JoinConn, r overlay.JoinRequest, terms joinTerms,
 ) (reply overlay.MemberReply, err error) {
-	at, err := ms.chooseAddresses(advertise.Request{
-		Command: "join", Found: c.Local(), Seen: t.Source, Advertise: r.AdvertiseAddr,
-		Listen: r.ListenAddr, DataPath: r.DataPathAddr, Six: t.dataPathIPv6(),
+	addrs, err := ms.chooseAddresses(advertise.Request{
+		Command:   "join",
+		Default:   conn.Local(),
+		Seen:      terms.Source,
+		Advertise: r.AdvertiseAddr,
+		Listen:    r.ListenAddr,
+		DataPath:  r.DataPathAddr,
+		IPv6:      terms.dataPathIPv6(),
 	})
 	if err != nil {
 		return reply, err
 	}
-	id, self, err := ms.prepareNode(at, t.DataPathPort)
+	id, self, err := ms.prepareNode(addrs, terms.DataPathPort)
 	if err != nil {
 		return reply, err
 	}
-	timeout := readyTimeout + readyTrips*c.RoundTrip() // the request closes c
-	answer, warnings, err := ms.requestAdmission(ctx, c, at, t, rpc.JoinRequest{
-		V: 1, Node: self.ID, Key: self.Key, Name: self.Name, Hello: ms.core.hello(),
-		Control: self.Control, Gossip: self.Gossip,
-	}, r.AdvertiseAddr != "")
+
+	timeout := readyTimeout + readyTrips*conn.RoundTrip() // the request closes conn
+	request := rpc.JoinRequest{
+		V:       1,
+		Node:    self.ID,
+		Key:     self.Key,
+		Name:    self.Name,
+		Hello:   ms.core.hello(),
+		Control: self.Control,
+		Gossip:  self.Gossip,
+	}
+	explicit := r.AdvertiseAddr != ""
+	admission, warnings, err := ms.requestAdmission(ctx, conn, addrs, terms, request, explicit)
 	if err != nil {
 		return reply, err
 	}
-	if id, err = id.Joined(answer.Place, answer.Cert, answer.CA); err != nil {
+	if id, err = id.Joined(admission.Place, admission.Cert, admission.CA); err != nil {
 		return reply, err
 	}
-	m, err := ms.openMember(id, at, rpc.Managers(&answer.ClusterState))
+
+	m, err := ms.openMember(id, addrs, rpc.Managers(&admission.ClusterState))
 	if err != nil {
 		return reply, err
 	}
-	if answer.Node.Role == overlay.Manager {
-		err = cluster.Forget(ms.core.raftDir()) // left by an earlier membership
-	}
-	if err == nil {
-		m.serveControl(nil)
-		err = ms.finishJoin(m, &answer.ClusterState)
-	}
-	if err != nil {
+	if err := ms.startAdmitted(m, &admission); err != nil {
 		m.stop()
 		return reply, err
 	}
-	reply.Node, reply.Role, reply.Warnings = id.Node, answer.Node.Role, warnings
-	m.introduceBehindNAT(ctx, c.Remote())
-	reply.Warnings = append(reply.Warnings, ms.awaitPeers(ctx, m, timeout)...)
-	reply.Warnings = append(reply.Warnings, m.cleartextWarnings()...)
-	return reply, nil
+
+	m.introduceBehindNAT(ctx, conn.Remote())
+	warnings = append(warnings, ms.awaitPeers(ctx, m, timeout)...)
+	warnings = append(warnings, m.cleartextWarnings()...)
+	return overlay.MemberReply{Node: id.Node, Role: admission.Node.Role, Warnings: warnings}, nil
+}
+
+// startAdmitted starts a member that a manager has just admitted.
+func (ms *membership) startAdmitted(m *member, admission *rpc.JoinReply) error {
+	if admission.Node.Role == overlay.Manager {
+		if err := cluster.Forget(ms.core.raftDir()); err != nil { // left by an earlier membership
+			return err
+		}
+	}
+	m.serveControl(nil)
+	return ms.finishJoin(m, &admission.ClusterState)
 }
 
 // cleartextWarnings returns a warning if this node would reach other nodes at public addresses in
@@ -182,101 +184,25 @@ func (m *member) cleartextWarnings() []string {
 	if m.isNATed() { // it cannot use them
 		return nil
 	}
-	f := m.state()
-	public := rows.PublicPeers(m.cred.Identity().Node, f.Nodes, m.gossip.Load().Record)
+
+	state := m.state()
+	publicPeers := rows.PublicPeers(m.nodeID(), state.Nodes, m.gossip.Load().Record)
 	var names []string
-	for _, n := range f.All() {
+	for _, n := range state.All() {
 		if rows.IsCleartext(n) {
 			names = append(names, n.Name)
 		}
 	}
 	slices.Sort(names)
-	return rows.Cleartext(names, public)
-}
-
-// awaitPeers waits for contact with another node. It returns warnings about problems that may keep
-// this node from working.
-func (ms *membership) awaitPeers(ctx context.Context, m *member, timeout time.Duration) (warnings []string) {
-	httpjson.Waiting(ctx, "another node to respond")
-	if m.isNATed() && !m.awaitRelays(ctx, timeout) {
-		warnings = append(warnings,
-			fmt.Sprintf("this node → relays, %d/tcp: no response yet; run `heddle doctor` to find the cause", ms.core.cfg.ControlPort))
-	}
-	if !m.awaitReady(ctx, timeout) {
-		warnings = append(warnings,
-			fmt.Sprintf("this node → other nodes, %d/tcp and %d/udp: no response yet; open these ports on the other nodes and check `heddle status`",
-				ms.core.cfg.GossipPort, ms.core.cfg.GossipPort))
-	}
-	return slices.Concat(warnings, m.gossip.Load().Conflicts(), ms.core.localNets.NameConflicts(m.networkNames()))
-}
-
-// readyTimeout is how long a join waits for contact with another node. The join succeeds even
-// without it; `heddle status` shows which nodes are reachable.
-const readyTimeout = 5 * time.Second
-
-// readyTrips is the number of round trips to the manager that are added to readyTimeout.
-const readyTrips = 20
-
-// awaitReady waits until this node has contacted a manager and, if it is a manager itself, has
-// become a voter. It reports whether that happened. A manager is preferred because it knows every
-// node's address. After the timeout any peer is accepted, although it may only just have joined.
-func (m *member) awaitReady(ctx context.Context, timeout time.Duration) bool {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	votes := func() bool { return m.role.running() == nil || m.role.running().Voter() }
-	met, manager := false, false
-	for {
-		for _, p := range m.gossip.Load().Peers() {
-			manages := m.state().Nodes[p.Node].Role == overlay.Manager
-			if p.State == "alive" && !manager && (manages || !met) &&
-				m.gossip.Load().Introduce(ctx, p.Node) == nil {
-				if met, manager = true, manages; manager {
-					m.announceToManagers(ctx)
-				}
-			}
-		}
-		if manager && votes() {
-			return true
-		}
-		select {
-		case <-ctx.Done():
-			return met && votes()
-		case <-tick.C:
-		}
-	}
-}
-
-// announceTimeout is how long a join waits for the slowest manager.
-const announceTimeout = 250 * time.Millisecond
-
-// announceToManagers joins the gossip membership through every manager, so that each lists this
-// node as ready at once. The others would otherwise wait for a gossip round, or for their next
-// attempt to reconnect if the round missed them.
-func (m *member) announceToManagers(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, announceTimeout)
-	defer cancel()
-	g, managers := m.gossip.Load(), m.state().Managers()
-	done := make(chan error, len(managers))
-	for _, n := range managers {
-		go func() { done <- g.Join(ctx, []netip.AddrPort{n.Gossip}) }() // memberlist has its own timeout
-	}
-	for range managers {
-		select {
-		case <-done: // gossip repairs failures
-		case <-ctx.Done():
-			return
-		}
-	}
+	return rows.Cleartext(names, publicPeers)
 }
 
 // prepareNode is the common first step of init, join and restore. It checks that this node's ports
 // are free, and returns its identity and the description under which it enters the cluster.
 func (ms *membership) prepareNode(
-	at store.Addresses, dataPathPort uint16,
+	addrs store.Addresses, dataPathPort uint16,
 ) (id pki.Identity, self cluster.NewNode, err error) {
-	if err := ms.checkPorts(at, dataPathPort); err != nil {
+	if err := ms.checkPorts(addrs, dataPathPort); err != nil {
 		return id, self, err
 	}
 	name, err := nodeName()
@@ -286,5 +212,16 @@ func (ms *membership) prepareNode(
 	if id, err = ms.core.identity(); err != nil {
 		return id, self, err
 	}
-	return id, ms.core.newNode(id, name, at), nil
+	return id, ms.core.newNode(id, name, addrs), nil
+}
+
+// newNode returns the description under which this node enters a cluster.
+func (c *core) newNode(id pki.Identity, name string, addrs store.Addresses) cluster.NewNode {
+	return cluster.NewNode{
+		ID:      id.Node,
+		Key:     id.Public(),
+		Name:    name,
+		Control: netip.AddrPortFrom(addrs.Advertise, c.cfg.ControlPort),
+		Gossip:  netip.AddrPortFrom(addrs.Advertise, c.cfg.GossipPort),
+	}
 }

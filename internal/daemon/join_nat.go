@@ -16,6 +16,7 @@ import (
 // unreachableError is a join that failed because other nodes could not connect to this one.
 type unreachableError struct {
 	error
+
 	// warning explains the cause and its remedy if the node joins as a NATed node instead.
 	warning string
 }
@@ -25,51 +26,60 @@ func (e unreachableError) Unwrap() error { return e.error }
 // requestAdmission joins as a reachable node, or else as a NATed one. explicit is set if the user
 // gave an advertise address, which a NATed node would ignore.
 func (ms *membership) requestAdmission(
-	ctx context.Context, c *rpc.JoinConn, at store.Addresses, t joinTerms, r rpc.JoinRequest, explicit bool,
+	ctx context.Context, conn *rpc.JoinConn, addrs store.Addresses, terms joinTerms, r rpc.JoinRequest,
+	explicit bool,
 ) (reply rpc.JoinReply, warnings []string, err error) {
-	if warnings, err = proveAddresses(ctx, c, at, t, explicit); err == nil {
-		reply, err = ms.requestJoin(ctx, c, at, t, r)
+	warnings, err = proveAddresses(ctx, conn, addrs, terms, explicit)
+	if err == nil {
+		reply, err = ms.requestJoin(ctx, conn, addrs, terms, r)
 		// Becoming a NATed node is permanent, so one burst of loss or load must not cause it.
-		if len(reply.Blocked) > 0 && t.Relays && !explicit {
-			reply, err = ms.repeatJoin(ctx, c, at, t, r)
+		if len(reply.Blocked) > 0 && terms.Relays && !explicit {
+			reply, err = ms.repeatJoin(ctx, conn, addrs, terms, r)
 		}
 	}
-	cause, unreachable := errors.AsType[unreachableError](err)
-	switch {
-	case !unreachable:
+	cause, isUnreachable := errors.AsType[unreachableError](err)
+	if !isUnreachable {
 		return reply, warnings, err
-	case !t.Relays:
-		err = fmt.Errorf("manager %s runs a version that cannot relay for unreachable workers; upgrade heddle on all nodes to use that", c.Manager())
+	}
+
+	switch {
+	case !terms.Relays:
+		err = fmt.Errorf(
+			"manager %s runs a version that cannot relay for unreachable workers; upgrade heddle on all nodes to use that",
+			conn.Manager())
 	case explicit:
 		err = errors.New("to join as a worker that other nodes reach through relays, omit --advertise-addr")
 	default:
-		if reply, err = joinNATed(ctx, c, r); err == nil {
-			return reply, []string{cause.warning}, nil
-		}
+		reply, err = joinNATed(ctx, conn, r)
 	}
-	return reply, nil, overlay.Errorf(overlay.Denied, "%s; %w", cause.Error(), err)
+	if err != nil {
+		return reply, nil, overlay.Errorf(overlay.Denied, "%s; %w", cause.Error(), err)
+	}
+	return reply, []string{cause.warning}, nil
 }
 
 // repeatJoin is requestJoin on a new connection.
 func (ms *membership) repeatJoin(
-	ctx context.Context, c *rpc.JoinConn, at store.Addresses, t joinTerms, r rpc.JoinRequest,
+	ctx context.Context, conn *rpc.JoinConn, addrs store.Addresses, terms joinTerms, r rpc.JoinRequest,
 ) (rpc.JoinReply, error) {
-	c, err := c.Redial(ctx)
+	conn, err := conn.Redial(ctx)
 	if err != nil {
 		return rpc.JoinReply{}, err
 	}
-	defer c.Close()
-	return ms.requestJoin(ctx, c, at, t, r)
+	defer conn.Close()
+	return ms.requestJoin(ctx, conn, addrs, terms, r)
 }
 
 // joinNATed repeats a join request with this node's placeholder address.
-func joinNATed(ctx context.Context, c *rpc.JoinConn, r rpc.JoinRequest) (rpc.JoinReply, error) {
-	c, err := c.Redial(ctx)
+func joinNATed(ctx context.Context, conn *rpc.JoinConn, r rpc.JoinRequest) (rpc.JoinReply, error) {
+	conn, err := conn.Redial(ctx)
 	if err != nil {
 		return rpc.JoinReply{}, err
 	}
-	defer c.Close()
-	a := overlay.RelayedAddr(r.Node)
-	r.Control, r.Gossip = netip.AddrPortFrom(a, r.Control.Port()), netip.AddrPortFrom(a, r.Gossip.Port())
-	return c.Join(ctx, r)
+	defer conn.Close()
+
+	placeholder := overlay.RelayedAddr(r.Node)
+	r.Control = netip.AddrPortFrom(placeholder, r.Control.Port())
+	r.Gossip = netip.AddrPortFrom(placeholder, r.Gossip.Port())
+	return conn.Join(ctx, r)
 }

@@ -30,65 +30,77 @@ type probeResponder struct {
 // newProbeResponder listens on the gossip and VXLAN ports and responds with probe. It returns the
 // data-path address to be probed, which is invalid if another process already uses the VXLAN port.
 func newProbeResponder(
-	addrs store.Addresses, gossip, vxlan uint16, probe []byte,
-) (a *probeResponder, at netip.AddrPort, err error) {
-	a = &probeResponder{}
-	open := netip.AddrPortFrom(addrs.Listen, gossip).String()
-	if a.tcp, err = net.Listen("tcp", open); err != nil {
-		return nil, at, overlay.Errorf(overlay.InUse, "failed to listen on port %d/tcp: %w", gossip, err)
+	addrs store.Addresses, gossipPort, vxlanPort uint16, probe []byte,
+) (r *probeResponder, dataPath netip.AddrPort, err error) {
+	gossipAddr := netip.AddrPortFrom(addrs.Listen, gossipPort)
+	tcp, err := net.Listen("tcp", gossipAddr.String())
+	if err != nil {
+		return nil, dataPath, overlay.Errorf(overlay.InUse, "failed to listen on port %d/tcp: %w", gossipPort, err)
 	}
+	r = &probeResponder{tcp: tcp}
+
 	if addrs.Listen.IsUnspecified() && !addrs.Underlay.IsValid() {
 		// The manager accepts a reply only from the address that it probed, and a wildcard socket
 		// would use the route's source address.
-		open = netip.AddrPortFrom(addrs.Advertise, gossip).String()
+		gossipAddr = netip.AddrPortFrom(addrs.Advertise, gossipPort)
 	}
-	p, err := net.ListenPacket("udp", open)
+	gossipConn, err := net.ListenPacket("udp", gossipAddr.String())
 	if err != nil {
-		a.tcp.Close()
-		return nil, at, overlay.Errorf(overlay.InUse, "failed to listen on port %d/udp: %w", gossip, err)
+		r.close()
+		return nil, dataPath, overlay.Errorf(overlay.InUse, "failed to listen on port %d/udp: %w", gossipPort, err)
 	}
-	a.udp = append(a.udp, p)
-	switch p, err := net.ListenPacket("udp", netip.AddrPortFrom(addrs.Local(), vxlan).String()); {
-	case err == nil:
-		a.udp, at = append(a.udp, p), netip.AddrPortFrom(addrs.DataPath, vxlan)
-	case !errors.Is(err, syscall.EADDRINUSE):
-		a.close()
-		return nil, at, overlay.Errorf(overlay.InUse, "failed to listen on data-path port %d/udp at %s: %w",
-			vxlan, addrs.Local(), err)
+	r.udp = append(r.udp, gossipConn)
+
+	vxlanConn, err := net.ListenPacket("udp", netip.AddrPortFrom(addrs.Local(), vxlanPort).String())
+	if err != nil && !errors.Is(err, syscall.EADDRINUSE) {
+		r.close()
+		return nil, dataPath, overlay.Errorf(overlay.InUse,
+			"failed to listen on data-path port %d/udp at %s: %w", vxlanPort, addrs.Local(), err)
 	}
-	a.wg.Go(func() {
-		for {
-			c, err := a.tcp.Accept()
-			if err != nil {
-				return
-			}
-			_, _ = c.Write(probe)
-			c.Close()
-		}
-	})
-	for _, p := range a.udp {
-		a.wg.Go(func() {
-			buf := make([]byte, 2*len(probe))
-			for {
-				n, from, err := p.ReadFrom(buf)
-				if err != nil {
-					return
-				}
-				if string(buf[:n]) == string(probe) {
-					_, _ = p.WriteTo(probe, from)
-				}
-			}
-		})
+	if err == nil {
+		r.udp = append(r.udp, vxlanConn)
+		dataPath = netip.AddrPortFrom(addrs.DataPath, vxlanPort)
 	}
-	return a, at, nil
+
+	r.wg.Go(func() { answerTCPProbes(r.tcp, probe) })
+	for _, conn := range r.udp {
+		r.wg.Go(func() { answerUDPProbes(conn, probe) })
+	}
+	return r, dataPath, nil
 }
 
-func (a *probeResponder) close() {
-	a.tcp.Close()
-	for _, p := range a.udp {
-		p.Close()
+// answerTCPProbes writes probe to each new connection, until l is closed.
+func answerTCPProbes(l net.Listener, probe []byte) {
+	for {
+		conn, err := l.Accept()
+		if err != nil {
+			return
+		}
+		_, _ = conn.Write(probe)
+		conn.Close()
 	}
-	a.wg.Wait()
+}
+
+// answerUDPProbes echoes the datagrams that equal probe, until conn is closed.
+func answerUDPProbes(conn net.PacketConn, probe []byte) {
+	buf := make([]byte, 2*len(probe))
+	for {
+		n, from, err := conn.ReadFrom(buf)
+		if err != nil {
+			return
+		}
+		if string(buf[:n]) == string(probe) {
+			_, _ = conn.WriteTo(probe, from)
+		}
+	}
+}
+
+func (r *probeResponder) close() {
+	r.tcp.Close()
+	for _, conn := range r.udp {
+		conn.Close()
+	}
+	r.wg.Wait()
 }
 
 // joinTerms are the cluster parameters that a node needs before it joins. The earliest managers
@@ -105,33 +117,36 @@ func (t joinTerms) dataPathIPv6() *bool {
 	return &t.DataPath6
 }
 
-// fetchJoinTerms requests the terms from a manager and closes c.
-func fetchJoinTerms(ctx context.Context, c *rpc.JoinConn) (t joinTerms, err error) {
-	defer c.Close()
-	if t.Terms, err = c.Terms(ctx); overlay.KindOf(err) == overlay.NotFound {
+// fetchJoinTerms requests the terms from a manager and closes conn.
+func fetchJoinTerms(ctx context.Context, conn *rpc.JoinConn) (joinTerms, error) {
+	defer conn.Close()
+	terms, err := conn.Terms(ctx)
+	if overlay.KindOf(err) == overlay.NotFound {
 		return joinTerms{}, nil
 	}
-	return t, err
+	return joinTerms{terms}, err
 }
 
 // requestJoin sends the join request, and responds to the manager's probes while it is pending.
 func (ms *membership) requestJoin(
-	ctx context.Context, c *rpc.JoinConn, at store.Addresses, t joinTerms, r rpc.JoinRequest,
+	ctx context.Context, conn *rpc.JoinConn, addrs store.Addresses, terms joinTerms, r rpc.JoinRequest,
 ) (rpc.JoinReply, error) {
-	if t.absent() {
-		return c.Join(ctx, r)
+	if terms.absent() {
+		return conn.Join(ctx, r)
 	}
+
 	r.Probe = make([]byte, 16)
 	_, _ = rand.Read(r.Probe)
-	a, dataPath, err := newProbeResponder(at, ms.core.cfg.GossipPort, t.DataPathPort, r.Probe)
+	responder, dataPath, err := newProbeResponder(addrs, ms.core.cfg.GossipPort, terms.DataPathPort, r.Probe)
 	if err != nil {
 		return rpc.JoinReply{}, err
 	}
-	defer a.close()
+	defer responder.close()
+
 	r.DataPath = dataPath
-	reply, err := c.Join(ctx, r)
+	reply, err := conn.Join(ctx, r)
 	if err == nil && len(reply.Blocked) > 0 {
-		err = ms.errUnreachable(reply, r, t.Source.IsValid())
+		err = ms.errUnreachable(reply, r, terms.Source.IsValid())
 	}
 	return reply, err
 }
@@ -140,29 +155,33 @@ func (ms *membership) requestJoin(
 // probes addresses from which it has seen the node. It returns a warning for each address that
 // fails. A node behind NAT is unreachable unless its advertise address was given explicitly.
 func proveAddresses(
-	ctx context.Context, c *rpc.JoinConn, at store.Addresses, t joinTerms, explicit bool,
+	ctx context.Context, conn *rpc.JoinConn, addrs store.Addresses, terms joinTerms, explicit bool,
 ) (warnings []string, err error) {
-	if !t.Source.IsValid() { // older managers probe any address
+	if !terms.Source.IsValid() { // older managers probe any address
 		return nil, nil
 	}
-	if !explicit && t.Source != at.Advertise {
-		return nil, errBehindNAT(c.Manager(), t.Source, at.Advertise)
+	if !explicit && terms.Source != addrs.Advertise {
+		return nil, errBehindNAT(conn.Manager(), terms.Source, addrs.Advertise)
 	}
-	for _, a := range slices.Compact([]netip.Addr{at.Advertise, at.DataPath}) {
-		if a != t.Source && c.PresentToken(ctx, a) != nil {
-			warnings = append(warnings,
-				fmt.Sprintf("manager %s did not see this node connect from %s and could not verify that other nodes can reach that address; run `heddle doctor` to check it",
-					c.Manager(), a))
+
+	for _, a := range slices.Compact([]netip.Addr{addrs.Advertise, addrs.DataPath}) {
+		if a != terms.Source && conn.PresentToken(ctx, a) != nil {
+			warnings = append(warnings, fmt.Sprintf(
+				"manager %s did not see this node connect from %s and could not verify that other nodes can reach that address; run `heddle doctor` to check it",
+				conn.Manager(), a))
 		}
 	}
 	return warnings, nil
 }
 
+// errBehindNAT returns the error for a node that a manager sees at another address than it advertises.
 func errBehindNAT(manager string, seen, advertised netip.Addr) error {
 	return unreachableError{
-		overlay.Errorf(overlay.Denied,
-			"cannot join through NAT: this node advertises %s, but manager %s sees it at %s; for 1:1 NAT, set the external address with --advertise-addr, or put the nodes on the same network", advertised, manager, seen),
-		fmt.Sprintf("this node is behind NAT (it has the address %s, but manager %s sees it at %s), so other nodes reach it through relays, and it can use only encrypted networks; if all of heddle's ports are forwarded to it (1:1 NAT), you can run `heddle leave` and join again with --advertise-addr %[3]s",
+		error: overlay.Errorf(overlay.Denied,
+			"cannot join through NAT: this node advertises %s, but manager %s sees it at %s; for 1:1 NAT, set the external address with --advertise-addr, or put the nodes on the same network",
+			advertised, manager, seen),
+		warning: fmt.Sprintf(
+			"this node is behind NAT (it has the address %s, but manager %s sees it at %s), so other nodes reach it through relays, and it can use only encrypted networks; if all of heddle's ports are forwarded to it (1:1 NAT), you can run `heddle leave` and join again with --advertise-addr %[3]s",
 			advertised, manager, seen),
 	}
 }
@@ -170,31 +189,43 @@ func errBehindNAT(manager string, seen, advertised netip.Addr) error {
 // errUnreachable returns the error for a join that was rejected because the manager's probes
 // failed. It has a line for each blocked port, which names the firewall rule if it is on this host.
 // seen reports whether the manager saw the node at the addresses that it probed.
-func (ms *membership) errUnreachable(r rpc.JoinReply, req rpc.JoinRequest, seen bool) error {
-	advertised := req.Gossip.Addr()
-	if r.Source.IsValid() && !seen && r.Source != advertised && r.Source != req.DataPath.Addr() {
-		return errBehindNAT(r.Manager, r.Source, advertised)
+func (ms *membership) errUnreachable(reply rpc.JoinReply, request rpc.JoinRequest, seen bool) error {
+	advertised := request.Gossip.Addr()
+	isTranslated := reply.Source.IsValid() && reply.Source != advertised && reply.Source != request.DataPath.Addr()
+	if isTranslated && !seen {
+		return errBehindNAT(reply.Manager, reply.Source, advertised)
 	}
+
 	var lines []string
-	for _, b := range r.Blocked {
-		port := datapath.Port{Proto: b.Proto, Port: b.Addr.Port()}
-		line := fmt.Sprintf("%s → this node, %s %d/%s: %s", r.Manager, b.Addr.Addr(), port.Port,
-			port.Proto, b.Err)
-		rules, err := ms.core.kernel.FirewallProblems(datapath.Egress{}, port)
-		switch {
-		case err == nil && len(rules) > 0:
-			line += ": " + strings.Join(rules, "; ")
-		default:
-			if b.Err == "refused" {
-				line += " by a firewall or by another host with this address"
-			}
-			line += fmt.Sprintf(": no rule on this host appears to block it; check the firewalls between the nodes, or run `nft insert rule inet filter input %s dport %d accept`", port.Proto, port.Port)
-		}
-		lines = append(lines, line)
+	for _, blocked := range reply.Blocked {
+		port := datapath.Port{Proto: blocked.Proto, Port: blocked.Addr.Port()}
+		line := fmt.Sprintf("%s → this node, %s %d/%s: %s",
+			reply.Manager, blocked.Addr.Addr(), port.Port, port.Proto, blocked.Err)
+		lines = append(lines, line+ms.explainBlocked(port, blocked.Err == "refused"))
 	}
+
 	ports := strings.Join(lines, "\n  ")
 	return unreachableError{
-		overlay.Errorf(overlay.Denied, "failed to join: this node is unreachable from the cluster; %s", ports),
-		fmt.Sprintf("this node is unreachable from the cluster, so other nodes reach it through relays, and it can use only encrypted networks; to avoid that, open these ports, run `heddle leave` and join again:\n  %s", ports),
+		error: overlay.Errorf(overlay.Denied, "failed to join: this node is unreachable from the cluster; %s", ports),
+		warning: fmt.Sprintf(
+			"this node is unreachable from the cluster, so other nodes reach it through relays, and it can use only encrypted networks; to avoid that, open these ports, run `heddle leave` and join again:\n  %s",
+			ports),
 	}
+}
+
+// explainBlocked returns the end of the line about a blocked port: the rules on this host that
+// block it, or else where to look.
+func (ms *membership) explainBlocked(port datapath.Port, refused bool) string {
+	rules, err := ms.core.kernel.FirewallProblems(datapath.Egress{}, port)
+	if err == nil && len(rules) > 0 {
+		return ": " + strings.Join(rules, "; ")
+	}
+
+	advice := fmt.Sprintf(
+		": no rule on this host appears to block it; check the firewalls between the nodes, or run `nft insert rule inet filter input %s dport %d accept`",
+		port.Proto, port.Port)
+	if refused {
+		return " by a firewall or by another host with this address" + advice
+	}
+	return advice
 }

@@ -15,9 +15,13 @@ import (
 // applyKeys switches this node to the newest gossip keys, and renews its certificate if the CA was
 // rotated.
 func (m *member) applyKeys(ctx context.Context) error {
-	if err := m.applyGossipKeys(); err != nil || !m.hasOldCA() {
+	if err := m.applyGossipKeys(); err != nil {
 		return err
 	}
+	if !m.hasOldCA() {
+		return nil
+	}
+
 	if err := m.newCertificate(ctx); err != nil {
 		return err
 	}
@@ -37,28 +41,29 @@ func (m *member) applyGossipKeys() error {
 
 // hasOldCA reports whether this node's certificate was issued by a CA that has been rotated.
 func (m *member) hasOldCA() bool {
-	f := m.state()
-	return len(f.CA) > 0 && !bytes.Equal(f.CA, m.cred.Identity().CA)
+	state := m.state()
+	return len(state.CA) > 0 && !bytes.Equal(state.CA, m.cred.Identity().CA)
 }
 
 // overdueAfter is how late a key rotation can be before it is reported as a problem.
 const overdueAfter = time.Hour
 
 // overdueKeys returns a problem for each key whose automatic rotation is overdue.
-func (m *member) overdueKeys(keys []overlay.KeyRow) (out []string) {
+func (m *member) overdueKeys(keys []overlay.KeyRow) (problems []string) {
 	for _, k := range keys {
 		late := time.Since(k.Due)
 		if k.Due.IsZero() || late < overdueAfter {
 			continue
 		}
+
 		hint := "run `heddle key rotate` on a manager to see what is blocking it"
 		if k.Key == overlay.KeyCA {
 			hint = "run `heddle ca rotate` on a manager to see what is blocking it"
 		}
-		out = append(out, fmt.Sprintf("rotation of the cluster's %s was due on %s; %s", k.Key,
-			k.Due.Format(time.DateOnly), hint))
+		problems = append(problems,
+			fmt.Sprintf("rotation of the cluster's %s was due on %s; %s", k.Key, k.Due.Format(time.DateOnly), hint))
 	}
-	return out
+	return problems
 }
 
 const (
@@ -81,6 +86,7 @@ func (m *member) renewLoop(ctx context.Context) error {
 				m.log.Warn("renewed certificate is not currently valid because this node's clock differs from the leader's; run `heddle doctor` to find out which is wrong")
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil
@@ -93,6 +99,7 @@ func (m *member) renewLoop(ctx context.Context) error {
 func (m *member) newCertificate(ctx context.Context) error {
 	m.certMu.Lock()
 	defer m.certMu.Unlock()
+
 	id, err := m.client.Renew(ctx, m.cred.Identity())
 	if err != nil {
 		return err
@@ -103,6 +110,7 @@ func (m *member) newCertificate(ctx context.Context) error {
 	if err := m.cred.Set(id); err != nil {
 		return err
 	}
+
 	m.client.Close() // open connections use the old certificate
 	m.peers.Close()
 	return nil

@@ -27,41 +27,48 @@ func (ms *membership) Leave(ctx context.Context, force bool) error {
 		return err
 	}
 	defer end()
-	switch _, why := ms.exclusion(); {
-	case why == errLocked && !force:
-		return overlay.Errorf(overlay.NotMember, "cannot notify the other managers while this manager is locked; run `heddle unlock` first, or add --force")
-	case why != nil:
+
+	_, exclusion := ms.exclusion()
+	if exclusion == errLocked && !force {
+		return overlay.Errorf(overlay.NotMember,
+			"cannot notify the other managers while this manager is locked; run `heddle unlock` first, or add --force")
+	}
+	if exclusion != nil {
 		return ms.clean(ctx)
 	}
+
 	m, err := ms.joined()
 	if err != nil {
 		return err
 	}
-	eps, err := m.agent.Endpoints(ctx)
+	endpoints, err := m.agent.Endpoints(ctx)
 	if err != nil {
 		return err
 	}
-	eps = slices.DeleteFunc(eps, func(e overlay.Endpoint) bool {
+	endpoints = slices.DeleteFunc(endpoints, func(e overlay.Endpoint) bool {
 		return ms.core.localNets.Has(string(e.NetworkID))
 	})
-	if len(eps) > 0 && !force {
+	if len(endpoints) > 0 && !force {
 		return overlay.Errorf(overlay.InUse,
 			"cannot leave while workloads are attached (%s); detach them, or add --force",
-			workloadNames(eps))
+			workloadNames(endpoints))
 	}
-	self, member := m.self()
-	if member {
+
+	self, isMember := m.self()
+	if isMember {
 		if err := m.depart(ctx, force); err != nil {
 			return err
 		}
 	}
 	_ = m.gossip.Load().Leave(time.Second) // best effort
+
 	ms.stop()
 	if err := ms.clean(ctx); err != nil {
 		return err
 	}
-	report(ms.core.log, changes.Change{
-		Sentence: "this node left the cluster", Event: changes.Member(self, "left"),
+	logChange(ms.core.log, changes.Change{
+		Sentence: "this node left the cluster",
+		Event:    changes.Member(self, "left"),
 	})
 	return nil
 }
@@ -73,6 +80,7 @@ func (m *member) depart(ctx context.Context, force bool) error {
 	if err := m.agent.DetachAll(ctx); err != nil && !force {
 		return err
 	}
+
 	httpjson.Waiting(ctx, "the managers")
 	err := m.client.Leave(ctx)
 	if err != nil && force {
@@ -89,28 +97,39 @@ func (ms *membership) clean(ctx context.Context) error {
 	if err := os.Remove(ms.core.identityFile()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return overlay.Errorf(overlay.Internal, "failed to remove the node identity: %w", err)
 	}
+
 	ms.mu.Lock()
 	ms.excludedID, ms.excludedErr = nil, nil
 	ms.mu.Unlock()
-	ms.core.disk.set(pki.DiskLock{}, nil)
-	err := errors.Join(ms.core.store.Leave(), cluster.Forget(ms.core.raftDir()), ms.core.segment().Clear(),
+	ms.core.diskLock.set(pki.DiskLock{}, nil)
+
+	err := errors.Join(
+		ms.core.store.Leave(),
+		cluster.Forget(ms.core.raftDir()),
+		ms.core.segment().Clear(),
 		os.RemoveAll(ms.core.journalFile()),
-		disk.RemoveQuarantined(ms.core.cfg.DataDir)) // quarantined files contain keys
-	if e := ms.runStandalone(); e != nil {
-		return errors.Join(err, e)
+		disk.RemoveQuarantined(ms.core.cfg.DataDir), // quarantined files contain keys
+	)
+
+	if startErr := ms.runStandalone(); startErr != nil {
+		return errors.Join(err, startErr)
 	}
 	return errors.Join(err, ms.awaitStandalone(ctx), ms.core.fastPath.Sync(ctx))
 }
 
-func workloadNames(eps []overlay.Endpoint) string {
-	var s []string
-	for _, e := range eps {
-		s = append(s, e.Name)
+// workloadNames lists the first few workloads that have the given endpoints.
+func workloadNames(endpoints []overlay.Endpoint) string {
+	const maxNames = 5
+
+	var names []string
+	for _, e := range endpoints {
+		names = append(names, e.Name)
 	}
-	slices.Sort(s)
-	s = slices.Compact(s)
-	if len(s) > 5 {
-		s = append(s[:5], "…")
+	slices.Sort(names)
+	names = slices.Compact(names)
+
+	if len(names) > maxNames {
+		names = append(names[:maxNames], "…")
 	}
-	return strings.Join(s, ", ")
+	return strings.Join(names, ", ")
 }

@@ -13,21 +13,30 @@ import (
 // addLocalDetails adds this node's notes, devices and MTU to a network.
 func (d *Daemon) addLocalDetails(row *overlay.NetworkRow) {
 	d.addHostNotes(row)
+
 	a, err := d.membership.agent()
-	if err != nil || !slices.ContainsFunc(row.Participants, func(p overlay.ParticipantRow) bool {
-		return p.Node == a.Self
-	}) {
+	if err != nil {
+		return
+	}
+	isSelf := func(p overlay.ParticipantRow) bool { return p.Node == a.Self }
+	if !slices.ContainsFunc(row.Participants, isSelf) {
 		return
 	}
 	def, mtu, ok := a.Network(row.ID)
+	if !ok || def.HasNoLinks() || def.HasPluginDriver() {
+		return
+	}
+
+	row.MTU = mtu
 	switch {
-	case !ok || def.HasNoLinks() || def.HasPluginDriver():
 	case def.Parent() != "":
-		row.Device, row.MTU = def.Parent(), mtu
+		row.Device = def.Parent()
 	case def.IsOnHostSegment():
-		row.Namespace, row.Device, row.MTU = def.NamespaceName(), plan.SegmentName, mtu
+		row.Namespace = def.NamespaceName()
+		row.Device = plan.SegmentName
 	default:
-		row.Namespace, row.Bridge, row.MTU = def.NamespaceName(), plan.BridgeName, mtu
+		row.Namespace = def.NamespaceName()
+		row.Bridge = plan.BridgeName
 		if def.Driver == overlay.DriverOverlay {
 			row.Device = plan.DeviceName
 		}
@@ -36,23 +45,25 @@ func (d *Daemon) addLocalDetails(row *overlay.NetworkRow) {
 
 // countConnections adds this node's counters to services: connections from local workloads to each
 // backend, and --allow-from verdicts. Workloads that have just been detached are not counted.
-func (d *Daemon) countConnections(all []overlay.ServiceRow) {
-	rows := map[string]*overlay.ServiceRow{}
-	for i := range all {
-		rows[string(all[i].ID)] = &all[i]
+func (d *Daemon) countConnections(services []overlay.ServiceRow) {
+	byID := map[string]*overlay.ServiceRow{}
+	for i := range services {
+		byID[string(services[i].ID)] = &services[i]
 	}
+
 	counts, err := d.core.kernel.AllowCounts()
 	if err != nil {
 		d.core.log.Debug("failed to read source allowlist counters", "err", err)
 	}
 	for service, n := range counts {
-		if r := rows[service]; r != nil {
-			r.AllowCounts = overlay.AllowCounts(n)
+		if row := byID[service]; row != nil {
+			row.AllowCounts = overlay.AllowCounts(n)
 		}
 	}
-	selected := func(service string) bool { return rows[service] != nil }
+
+	selected := func(service string) bool { return byID[service] != nil }
 	d.countFlows(selected, func(_ string, t datapath.Traffic) {
-		backends := rows[t.Service].Backends
+		backends := byID[t.Service].Backends
 		i := slices.IndexFunc(backends, func(r overlay.BackendRow) bool {
 			return slices.Contains(r.IPs, t.Backend)
 		})
@@ -72,8 +83,8 @@ func (d *Daemon) forEachFlowCount(each func(source string, t datapath.Traffic)) 
 func (d *Daemon) countFlows(
 	selected func(service string) bool, each func(source string, t datapath.Traffic),
 ) {
-	want := d.core.loop.Wanted()
-	if want == nil {
+	desired := d.core.reconciler.Wanted()
+	if desired == nil {
 		return
 	}
 	selectedVIPs := func(all []*datapath.VIP) []*datapath.VIP {
@@ -81,27 +92,30 @@ func (d *Daemon) countFlows(
 			return !selected(v.Service)
 		})
 	}
-	served := map[string][]*datapath.VIP{}
-	for _, b := range want.Balancers {
-		for _, s := range b.Networks {
-			served[s.Network] = selectedVIPs(s.VIPs)
+
+	vipsByNetwork := map[string][]*datapath.VIP{}
+	for _, balancer := range desired.Balancers {
+		for _, s := range balancer.Networks {
+			vipsByNetwork[s.Network] = selectedVIPs(s.VIPs)
 		}
-		vips := selectedVIPs(b.VIPs())
+
+		vips := selectedVIPs(balancer.VIPs())
 		if len(vips) == 0 {
 			continue
 		}
-		traffic, err := d.core.kernel.Traffic(b.NS, vips)
+		traffic, err := d.core.kernel.Traffic(balancer.NS, vips)
 		if err != nil {
 			d.core.log.Debug("failed to read a workload's service counters",
-				"namespace", b.NS.Path, "err", err)
+				"namespace", balancer.NS.Path, "err", err)
 			continue
 		}
 		for _, t := range traffic {
-			each(b.NS.Path, t)
+			each(balancer.NS.Path, t)
 		}
 	}
-	for network, vips := range served {
-		for _, t := range d.core.sockets.Traffic(network, vips) {
+
+	for network, vips := range vipsByNetwork {
+		for _, t := range d.core.socketLB.Traffic(network, vips) {
 			each(network, t)
 		}
 	}

@@ -24,6 +24,7 @@ func (o localNetworks) Networks(context.Context) ([]overlay.NetworkRow, error) {
 	return o.d.core.localNets.Rows(), nil
 }
 
+// Network returns a node-local network with the notes about its subnets.
 func (o localNetworks) Network(_ context.Context, ref string) (overlay.NetworkRow, error) {
 	row, err := o.d.core.localNets.Row(ref)
 	if err == nil {
@@ -32,34 +33,41 @@ func (o localNetworks) Network(_ context.Context, ref string) (overlay.NetworkRo
 	return row, err
 }
 
+// CreateNetwork creates a node-local network. Outside a cluster, it starts the standalone agent.
 func (o localNetworks) CreateNetwork(
-	ctx context.Context, s overlay.NetworkSpec,
+	ctx context.Context, spec overlay.NetworkSpec,
 ) (row overlay.NetworkRow, err error) {
-	if err := s.ValidateNew(); err != nil {
+	if err := spec.ValidateNew(); err != nil {
 		return row, err
 	}
 	defer func() { o.logEvent(row, "created", err) }()
-	if s.HasPluginDriver() {
-		if _, err := o.d.core.drivers().Find(ctx, s.Driver, host.NetworkDriver); err != nil {
+
+	if spec.HasPluginDriver() {
+		if _, err := o.d.core.drivers().Find(ctx, spec.Driver, host.NetworkDriver); err != nil {
 			return row, err
 		}
 	}
-	o.d.membership.change.Lock()
-	defer o.d.membership.change.Unlock()
+
+	o.d.membership.changeMu.Lock()
+	defer o.d.membership.changeMu.Unlock()
 	if m := o.d.membership.current(); m != nil {
-		if id := m.networkNames()[s.Name]; id != "" {
-			return row, overlay.Errorf(overlay.Exists, "cluster network %q already exists (%s); choose another name for the node-local network", s.Name, id.Short())
+		if id := m.networkNames()[spec.Name]; id != "" {
+			return row, overlay.Errorf(overlay.Exists,
+				"cluster network %q already exists (%s); choose another name for the node-local network",
+				spec.Name, id.Short())
 		}
 	} else if err := o.d.membership.startStandalone(); err != nil {
 		return row, err
 	}
-	if s, err = o.d.fitToParent(s); err != nil {
+
+	if spec, err = o.d.fitToParent(spec); err != nil {
 		return row, err
 	}
-	if row, err = o.d.core.localNets.Create(s); err != nil {
+	if row, err = o.d.core.localNets.Create(spec); err != nil {
 		return row, err
 	}
-	if !s.HasPluginDriver() {
+
+	if !spec.HasPluginDriver() {
 		o.d.addHostNotes(&row)
 		o.d.addSubnetNotes(&row)
 		return row, nil
@@ -71,28 +79,28 @@ func (o localNetworks) CreateNetwork(
 }
 
 // fitToParent adapts a network to its parent interface, if it has one.
-func (d *Daemon) fitToParent(s overlay.NetworkSpec) (overlay.NetworkSpec, error) {
-	if !s.IsOnHostSegment() || s.Parent() == "" {
-		return s, nil
+func (d *Daemon) fitToParent(spec overlay.NetworkSpec) (overlay.NetworkSpec, error) {
+	if !spec.IsOnHostSegment() || spec.Parent() == "" {
+		return spec, nil
 	}
 	links, err := d.core.kernel.Links()
 	if err != nil {
-		return s, host.WithKind(err)
+		return spec, host.WithKind(err)
 	}
-	return s.On(links)
+	return spec.On(links)
 }
 
 // localSubnet picks a subnet for a node-local network that is about to be created outside a
 // cluster.
-func (d *Daemon) localSubnet(v4 bool, bits int, beside []netip.Prefix) (netip.Prefix, error) {
-	d.membership.change.Lock()
-	defer d.membership.change.Unlock()
+func (d *Daemon) localSubnet(v4 bool, bits int, avoid []netip.Prefix) (netip.Prefix, error) {
+	d.membership.changeMu.Lock()
+	defer d.membership.changeMu.Unlock()
 	if d.membership.current() == nil {
 		if err := d.membership.startStandalone(); err != nil {
 			return netip.Prefix{}, err
 		}
 	}
-	return d.core.localNets.Subnet(v4, bits, beside)
+	return d.core.localNets.Subnet(v4, bits, avoid)
 }
 
 // localNetwork returns the definition of a node-local network.
@@ -107,21 +115,25 @@ func (o localNetworks) UpdateNetwork(
 	if row, err = o.d.core.localNets.Row(ref); err != nil {
 		return row, err
 	}
-	s := o.d.localNetwork(row.ID).NetworkSpec
-	had := len(s.Subnets)
-	s.Subnets = slices.Concat(s.Subnets, u.Subnets)
+
+	spec := o.d.localNetwork(row.ID).NetworkSpec
+	existing := len(spec.Subnets)
+	spec.Subnets = slices.Concat(spec.Subnets, u.Subnets)
 	if len(u.Subnets) > 0 || len(u.Parents) > 0 {
-		if s, err = o.d.fitToParent(s.Moved(u.Parents)); err != nil {
+		if spec, err = o.d.fitToParent(spec.Moved(u.Parents)); err != nil {
 			return row, err
 		}
-		u.Subnets = s.Subnets[had:]
+		u.Subnets = spec.Subnets[existing:]
 	}
+
 	row, err = o.d.core.localNets.Update(ref, u)
-	if o.logEvent(row, "updated", err); err == nil {
-		o.d.addHostNotes(&row)
-		o.d.addSubnetNotes(&row)
+	if err != nil {
+		return row, err
 	}
-	return row, err
+	o.logEvent(row, "updated", nil)
+	o.d.addHostNotes(&row)
+	o.d.addSubnetNotes(&row)
+	return row, nil
 }
 
 // RemoveNetwork removes a network, first from its third-party driver if it has one.
@@ -130,18 +142,21 @@ func (o localNetworks) RemoveNetwork(ctx context.Context, ref string) error {
 	if err != nil {
 		return err
 	}
-	n, empty := o.d.localNetwork(row.ID), len(row.Endpoints) == 0
-	if n.HasRemoteIPAM() && empty { // the IPAM driver is not called again once the network is gone
-		_, err := o.d.core.findIPAM(n.IPAM.Driver)
+
+	def := o.d.localNetwork(row.ID)
+	isEmpty := len(row.Endpoints) == 0
+	if def.HasRemoteIPAM() && isEmpty { // the IPAM driver is not called again once the network is gone
+		_, err := o.d.core.findIPAM(def.IPAM.Driver)
 		if err != nil && overlay.KindOf(err) != overlay.NotFound {
 			return err
 		}
 	}
-	if n.HasPluginDriver() && empty {
-		if err := o.d.core.drivers().Remove(ctx, n); err != nil {
+	if def.HasPluginDriver() && isEmpty {
+		if err := o.d.core.drivers().Remove(ctx, def); err != nil {
 			return err
 		}
 	}
+
 	err = o.d.core.localNets.Remove(string(row.ID))
 	o.logEvent(row, "removed", err)
 	return err
@@ -149,12 +164,16 @@ func (o localNetworks) RemoveNetwork(ctx context.Context, ref string) error {
 
 // logEvent records an event for a node-local network if err is nil.
 func (o localNetworks) logEvent(row overlay.NetworkRow, action string, err error) {
-	if err == nil {
-		o.d.core.log.Info("node-local network "+action, journal.Event(event.Event{
-			Kind: event.Network, Action: action, ID: string(row.ID), Name: row.Name,
-			Attributes: map[string]string{"driver": row.Driver},
-		}))
+	if err != nil {
+		return
 	}
+	o.d.core.log.Info("node-local network "+action, journal.Event(event.Event{
+		Kind:       event.Network,
+		Action:     action,
+		ID:         string(row.ID),
+		Name:       row.Name,
+		Attributes: map[string]string{"driver": row.Driver},
+	}))
 }
 
 // networkNames returns the IDs of the cluster networks that this node knows, by name.
@@ -181,11 +200,11 @@ func (o localNetworks) has(ref string) bool {
 
 // ensurePredefined creates the Docker-style networks "host" and "none" on first use.
 func (d *Daemon) ensurePredefined(ctx context.Context, name string) error {
-	s := overlay.NetworkSpec{Name: name, Driver: name}
-	if !s.HasNoLinks() || d.core.localNets.Has(name) {
+	spec := overlay.NetworkSpec{Name: name, Driver: name}
+	if !spec.HasNoLinks() || d.core.localNets.Has(name) {
 		return nil
 	}
-	_, err := localNetworks{d}.CreateNetwork(ctx, s)
+	_, err := localNetworks{d}.CreateNetwork(ctx, spec)
 	if overlay.KindOf(err) == overlay.Exists {
 		return nil
 	}
@@ -197,8 +216,8 @@ func (o localNetworks) Endpoints(ctx context.Context) ([]overlay.Endpoint, error
 	if !o.d.core.localNets.Any() {
 		return []overlay.Endpoint{}, nil
 	}
-	eps, err := o.d.endpoints(ctx)
-	return slices.DeleteFunc(eps, func(e overlay.Endpoint) bool {
+	endpoints, err := o.d.endpoints(ctx)
+	return slices.DeleteFunc(endpoints, func(e overlay.Endpoint) bool {
 		return !o.d.core.localNets.Has(string(e.NetworkID))
 	}), err
 }

@@ -16,7 +16,6 @@ import (
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/gossip"
 	"github.com/heddle-net/heddle/internal/relay"
-	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
 	"github.com/heddle-net/heddle/overlay/agent/localnet"
@@ -48,13 +47,12 @@ type member struct {
 	rpcAgent   atomic.Pointer[agent.Agent] // the agent, for RPCs that may arrive before it is set
 
 	floating *floatingip.Keeper
+	record   *nodeRecord
+	tasks    tasks
 
-	record      *nodeRecord
 	trustCache  atomic.Pointer[trustCache]
 	gossipKeyMu sync.Mutex // serializes gossip key changes
-	tasks       tasks
-
-	certMu sync.Mutex // serializes certificate renewals
+	certMu      sync.Mutex // serializes certificate renewals
 }
 
 // trustCache is a Trust and the cluster state from which it was derived.
@@ -65,26 +63,38 @@ type trustCache struct {
 
 // openMember creates a member and opens its control port. It does not start any tasks.
 func (ms *membership) openMember(
-	id pki.Identity, at store.Addresses, managers []rpc.Manager,
+	id pki.Identity, addrs store.Addresses, managers []rpc.Manager,
 ) (m *member, err error) {
-	m = &member{core: ms.core, membership: ms, log: ms.core.log, addrs: at, tasks: tasks{failed: ms.core.fail}}
-	m.role, m.record = &role{m: m}, &nodeRecord{m: m, deferred: wake.New(), stateChanged: wake.New(), gatewayChanged: wake.New()}
+	m = &member{
+		core:       ms.core,
+		membership: ms,
+		log:        ms.core.log,
+		addrs:      addrs,
+		tasks:      tasks{failed: ms.core.fail},
+	}
+	m.role = &role{m: m}
+	m.record = newNodeRecord(m)
 	if m.cred, err = pki.NewCredentials(id, m.revocationCheck(), time.Now); err != nil {
 		return nil, err
 	}
-	m.port, err = control.Listen(netip.AddrPortFrom(at.Listen, ms.core.cfg.ControlPort), m.cred, ms.core.log)
+
+	m.port, err = control.Listen(netip.AddrPortFrom(addrs.Listen, ms.core.cfg.ControlPort), m.cred, ms.core.log)
 	if err != nil {
 		return nil, err
 	}
 	m.tasks.atStop(func() { _ = m.port.Close() })
+
 	m.relay = m.newRelay()
 	m.tasks.atStop(m.relay.Close)
 	m.paths = m.openPaths()
+
 	m.client = rpc.NewClient(id.Node, m.cred, managers)
-	m.client.Where, m.client.IsLeader = m.gossipedControlAddr, m.role.isLeader
+	m.client.Where = m.gossipedControlAddr
+	m.client.IsLeader = m.role.isLeader
 	m.tasks.atStop(m.client.Close)
 	m.peers = m.newNodeClient()
 	m.tasks.atStop(m.peers.Close)
+
 	m.events = newClusterEvents(m)
 	m.tasks.atStop(m.events.gatherer.Close)
 	return m, nil
@@ -94,83 +104,132 @@ func (ms *membership) openMember(
 // cluster state it checks gossiped removals, because a removed manager does not relay its own
 // removal.
 func (m *member) revocationCheck() func(pki.Subject) bool {
-	byState := pki.RevokedBy(m.state,
-		func(revision uint64) bool { return m.watcher.Load().Lacks(revision) })
+	lacksRevision := func(revision uint64) bool { return m.watcher.Load().Lacks(revision) }
+	revokedByState := pki.RevokedBy(m.state, lacksRevision)
 	return func(s pki.Subject) bool {
 		g := m.gossip.Load()
-		return g != nil && g.Removed(s.Node) || byState(s)
+		return (g != nil && g.Removed(s.Node)) || revokedByState(s)
 	}
 }
 
-// build creates the components that depend on the cluster state. It uses first, or the saved state
-// if first is nil.
-func (m *member) build(first *overlay.ClusterState) error {
+// build creates the components that depend on the cluster state. It uses initial, or the saved state
+// if initial is nil.
+func (m *member) build(initial *overlay.ClusterState) error {
 	id := m.cred.Identity()
-	w, err := rpc.NewWatcher(rpc.WatcherConfig{
-		Self: id.Node, Client: m.client, Store: m.core.store, First: first, Log: m.log,
+	watcher, err := rpc.NewWatcher(rpc.WatcherConfig{
+		Self:   id.Node,
+		Client: m.client,
+		Store:  m.core.store,
+		First:  initial,
+		Log:    m.log,
 	})
 	if err != nil {
 		return err
 	}
-	m.watcher.Store(w)
-	f := m.state()
+	m.watcher.Store(watcher)
+	state := m.state()
+
+	g, err := m.openGossip(state)
+	if err != nil {
+		return err
+	}
+
+	m.tunnels, err = wgkeys.Open(wgkeys.Config{
+		Kernel:   m.core.kernel,
+		Store:    m.core.store,
+		Ports:    m.core.cfg.WireGuardPorts(),
+		Log:      m.log,
+		Nodes:    g.Nodes,
+		Announce: m.record.refresh,
+	})
+	if err != nil {
+		return err
+	}
+
+	if err := m.restoreGossip(g, state); err != nil {
+		return err
+	}
+	if err := m.record.refresh(); err != nil {
+		return err
+	}
+
+	if standalone := m.membership.currentStandalone(); standalone != nil {
+		standalone.stop() // the new agent loads its state from the store
+	}
+	return m.buildAgent(id, state.Nodes[id.Node].Name, g)
+}
+
+// openGossip creates the member's gossip node and connects it to the relay.
+func (m *member) openGossip(state *overlay.ClusterState) (*gossip.Node, error) {
 	g, err := gossip.New(gossip.Config{
-		Self: id.Node, Label: f.Cluster, Keys: f.GossipKeys,
+		Self:      m.nodeID(),
+		Label:     state.Cluster,
+		Keys:      state.GossipKeys,
 		Bind:      netip.AddrPortFrom(m.addrs.Listen, m.core.cfg.GossipPort),
 		Advertise: m.advertised(m.core.cfg.GossipPort),
-		Server:    m.cred.PeerServer, Client: m.cred.PeerClient, Peer: pki.Peer, Trust: m.trust,
-		Relay: gossipRelay{m.relay}, Admits: m.admits, Journal: m.core.journalFile(), Hello: m.core.hello(), Log: m.log,
+		Server:    m.cred.PeerServer,
+		Client:    m.cred.PeerClient,
+		Peer:      pki.Peer,
+		Trust:     m.trust,
+		Relay:     gossipRelay{m.relay},
+		Admits:    m.admits,
+		Journal:   m.core.journalFile(),
+		Hello:     m.core.hello(),
+		Log:       m.log,
 	})
 	if err != nil {
-		return err
+		return nil, err
 	}
+
 	m.gossip.Store(g)
 	m.serveRelayed(g)
 	m.tasks.atStop(func() { _ = g.Close() }) // in case it is never started
-	m.tunnels, err = wgkeys.Open(wgkeys.Config{
-		Kernel: m.core.kernel, Store: m.core.store, Ports: m.core.cfg.WireGuardPorts(), Log: m.log,
-		Nodes: g.Nodes, Announce: func() error { return m.record.update(0) },
-	})
+	return g, nil
+}
+
+// restoreGossip loads the node records and private paths that were saved before a restart.
+func (m *member) restoreGossip(g *gossip.Node, state *overlay.ClusterState) error {
+	saved, err := m.core.store.LoadNodes()
 	if err != nil {
 		return err
 	}
-	others, err := m.core.store.LoadNodes()
-	if err != nil {
-		return err
-	}
-	own := others[id.Node]
-	delete(others, id.Node)
-	g.AddNodes(orderSavedNodes(others, f.Nodes))
-	m.record.restorePathMTU(own.Record)
-	m.record.restoreGatewayTerms(own.Record)
+	own := saved[m.nodeID()].Record
+	delete(saved, m.nodeID())
+	g.AddNodes(orderSavedNodes(saved, state.Nodes))
+	m.record.restorePathMTU(own)
+	m.record.restoreGatewayTerms(own)
+
 	paths, err := m.core.store.LoadPrivatePaths(m.addrs.Local())
 	if err != nil {
 		return err
 	}
 	g.RestorePrivatePaths(paths)
+
 	if g.IsLarge() {
-		m.record.resume(own.Record)
+		m.record.resume(own)
 	}
-	if err := m.record.update(0); err != nil {
-		return err
-	}
-	if l := m.membership.currentStandalone(); l != nil {
-		l.stop() // the new agent loads its state from the store
-	}
-	c, err := m.core.agentConfig(id, f.Nodes[id.Node].Name)
+	return nil
+}
+
+// buildAgent creates the member's agent and its floating IPs.
+func (m *member) buildAgent(id pki.Identity, name string, g *gossip.Node) error {
+	cfg, err := m.core.agentConfig(id, name)
 	if err != nil {
 		return err
 	}
-	if c.Devices, err = deviceHub(id.Key, m.core.cfg.DevicePort); err != nil {
+	if cfg.Devices, err = deviceHub(id.Key, m.core.cfg.DevicePort); err != nil {
 		return err
 	}
-	c.Underlay, c.Tunnels, c.Paths = m.addrs.Underlay, m.tunnels, m.paths
-	c.Cluster = localnet.StateSource{Networks: m.core.localNets, Cluster: m.state}
-	c.Control = localnet.Control{Networks: m.core.localNets, Cluster: managerControl{m}}
-	c.Peers = localnet.Peers{Peers: g, Own: m.core.localNets}
-	c.Postpone = g.Postpone
+	cfg.Underlay = m.addrs.Underlay
+	cfg.Tunnels = m.tunnels
+	cfg.Paths = m.paths
+	cfg.Cluster = localnet.StateSource{Networks: m.core.localNets, Cluster: m.state}
+	cfg.Control = localnet.Control{Networks: m.core.localNets, Cluster: managerControl{m}}
+	cfg.Peers = localnet.Peers{Peers: g, Own: m.core.localNets}
+	cfg.Postpone = g.Postpone
+
 	m.floating = m.newFloating()
-	m.agent, err = agent.New(c)
+	m.agent, err = agent.New(cfg)
 	m.rpcAgent.Store(m.agent)
 	return err
 }
@@ -205,6 +264,7 @@ func (m *member) run() {
 	m.tasks.start("floating IP election", m.floating.Candidate.Run)
 	m.tasks.start("floating IPs", m.floating.Run)
 	m.tasks.start("egress gateway", m.record.followGatewayTerms)
+
 	m.role.sync(context.Background())
 }
 
@@ -219,31 +279,35 @@ func (m *member) state() *overlay.ClusterState {
 	return nil
 }
 
-func (m *member) place() overlay.Place { return m.cred.Identity().Place }
+// nodeID returns this node's ID.
+func (m *member) nodeID() overlay.NodeID { return m.cred.Identity().Node }
+
+// clusterID returns the ID of this node's cluster.
+func (m *member) clusterID() string { return m.cred.Identity().Cluster }
 
 // admits reports whether the network's policy, if any, lets the node participate.
 func (m *member) admits(network overlay.NetworkID, node overlay.NodeID) bool {
-	f := m.state()
-	n, _ := f.Network(network)
-	return !n.Policy.RestrictsNodes() || n.Policy.AdmitsNode(f.Nodes[node])
+	state := m.state()
+	n, _ := state.Network(network)
+	return !n.Policy.RestrictsNodes() || n.Policy.AdmitsNode(state.Nodes[node])
 }
 
 // trust returns the Trust for the latest cluster state. The result is cached.
 func (m *member) trust() overlay.Trust {
-	f := m.state()
-	t := m.trustCache.Load()
-	if t == nil || t.state != f {
-		t = &trustCache{f, f.Trust()}
-		m.trustCache.Store(t)
+	state := m.state()
+	cached := m.trustCache.Load()
+	if cached == nil || cached.state != state {
+		cached = &trustCache{state: state, trust: state.Trust()}
+		m.trustCache.Store(cached)
 	}
-	return t.trust
+	return cached.trust
 }
 
 // self returns this node's entry in the cluster state. ok is false if the node was removed.
 func (m *member) self() (row overlay.Node, ok bool) {
-	f, id := m.state(), m.cred.Identity().Node
-	row, ok = f.Nodes[id]
-	return row, ok && !f.Removed(id)
+	state, id := m.state(), m.nodeID()
+	row, ok = state.Nodes[id]
+	return row, ok && !state.Removed(id)
 }
 
 // roleRetryInterval is how often a node retries a role or autolock change.
@@ -252,23 +316,26 @@ const roleRetryInterval = time.Second
 // watchState propagates cluster state changes to gossip, the relay, the role and the agent.
 func (m *member) watchState(ctx context.Context) error {
 	for {
-		f, g := m.state(), m.gossip.Load()
+		state, g := m.state(), m.gossip.Load()
 		if err := m.applyGossipKeys(); err != nil {
 			m.log.Error("failed to apply the gossip keys", "err", err)
 		}
-		for _, s := range f.Removals {
-			_ = g.AddRemoval(s) // gossip counts failures
+		for _, removal := range state.Removals {
+			_ = g.AddRemoval(removal) // gossip counts failures
 		}
 		m.paths.StateChanged()
-		m.relay.Update(overlay.Relays(f.Nodes))
+		m.relay.Update(overlay.Relays(state.Nodes))
+
 		var retry <-chan time.Time
 		if !m.role.sync(ctx) || !m.role.syncAutolock() {
 			retry = time.After(roleRetryInterval)
 		}
+
 		m.core.localNets.News.Send()
 		m.record.stateChanged.Send()
 		m.record.gatewayChanged.Send()
 		m.membership.onChange()
+
 		select {
 		case <-ctx.Done():
 			return nil
@@ -276,4 +343,13 @@ func (m *member) watchState(ctx context.Context) error {
 		case <-retry:
 		}
 	}
+}
+
+// controlAddr returns a node's control address, preferring its gossiped record.
+func (m *member) controlAddr(id overlay.NodeID) (netip.AddrPort, bool) {
+	if addr, ok := m.gossipedControlAddr(id); ok {
+		return addr, true
+	}
+	row, ok := m.state().Nodes[id]
+	return row.Control, ok
 }

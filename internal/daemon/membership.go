@@ -18,15 +18,15 @@ import (
 // membership tracks which cluster this node is in, if any, and owns the member or standalone agent
 // that runs accordingly. It changes on init, join and leave, and when the host's addresses change.
 type membership struct {
-	core     *core
-	readable rpc.Inspector // serves other nodes' queries
+	core      *core
+	inspector rpc.Inspector // serves other nodes' queries
 
 	onChange   func()      // called when the cluster state has changed
 	duplicate  chan error  // capacity 1; receives the error when another host has this node's identity
 	rolledBack wake.Signal // sent while this node is the only manager and other nodes are ahead of it
 
-	request sync.Mutex // held during a requested change, such as init, join or leave
-	change  sync.Mutex // held during any membership change, including a change of address
+	requestMu sync.Mutex // held during a requested change, such as init, join or leave
+	changeMu  sync.Mutex // held during any membership change, including a change of address
 
 	mu          sync.Mutex
 	member      *member          // nil outside a cluster
@@ -39,11 +39,18 @@ type membership struct {
 // any cluster.
 func newMembership(c *core, self rpc.Inspector, onChange func()) (ms *membership, err error) {
 	ms = &membership{
-		core: c, readable: self, onChange: onChange, duplicate: make(chan error, 1), rolledBack: wake.New(),
+		core:       c,
+		inspector:  self,
+		onChange:   onChange,
+		duplicate:  make(chan error, 1),
+		rolledBack: wake.New(),
 	}
 	c.localNets, err = localnet.Open(localnet.Config{
-		Store: c.store, Routes: ms.reservedPrefixes, Random: random, IPAM: c.findIPAM,
-		News: wake.New(),
+		Store:  c.store,
+		Routes: ms.reservedPrefixes,
+		Random: random,
+		IPAM:   c.findIPAM,
+		News:   wake.New(),
 	})
 	return ms, err
 }
@@ -60,34 +67,40 @@ func (ms *membership) reservedPrefixes() ([]netip.Prefix, error) {
 
 // resume restores the membership that the node had when the daemon last stopped.
 func (ms *membership) resume() error {
-	ms.mu.Lock()
-	ms.excludedID, ms.excludedErr = nil, nil
-	ms.mu.Unlock()
+	ms.clearExclusion()
+
 	id, err := ms.core.loadIdentity()
-	lock, _ := ms.core.disk.get()
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-	case err != nil:
+	hasIdentity := !errors.Is(err, fs.ErrNotExist)
+	if hasIdentity && err != nil {
 		return err
-	case id.Locked() && lock.Key == nil:
+	}
+
+	lock, _ := ms.core.diskLock.get()
+	if hasIdentity && id.Locked() && lock.Key == nil {
 		ms.exclude(id, errLocked)
 		return nil
-	case id.Member():
+	}
+	if hasIdentity && id.Member() {
 		if id, lock, err = id.Unlock(lock.Key); err != nil {
 			return err
 		}
-		ms.core.disk.set(lock, nil)
+		ms.core.diskLock.set(lock, nil)
 		ms.core.store.UseLock(lock.Lock)
 		if err := ms.startMember(id); err != nil {
 			return err
 		}
 	}
-	if _, why := ms.exclusion(); ms.current() != nil || why == errNoState {
+
+	if ms.current() != nil {
+		return nil
+	}
+	if _, reason := ms.exclusion(); reason == errNoState {
 		return nil // without cluster state, leave the workloads untouched
 	}
 	return ms.runStandalone()
 }
 
+// current returns the member, or nil outside a cluster.
 func (ms *membership) current() *member {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
@@ -99,8 +112,8 @@ func (ms *membership) joined() (*member, error) {
 	if m := ms.current(); m != nil {
 		return m, nil
 	}
-	if _, why := ms.exclusion(); why != nil {
-		return nil, why
+	if _, reason := ms.exclusion(); reason != nil {
+		return nil, reason
 	}
 	return nil, overlay.Errorf(overlay.NotMember,
 		"this node is not in a cluster; create one with `heddle init`, or join one with `heddle join HOST --token T`")
@@ -121,37 +134,43 @@ func (ms *membership) exclusion() (*pki.Identity, error) {
 	return ms.excludedID, ms.excludedErr
 }
 
+// clearExclusion forgets that this node was excluded.
+func (ms *membership) clearExclusion() {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	ms.excludedID, ms.excludedErr = nil, nil
+}
+
 // startMember starts a member from the saved state. A removed node is excluded instead, because
 // other nodes reject it: it runs no member and loses its overlays.
 func (ms *membership) startMember(id pki.Identity) error {
-	f, err := ms.core.store.LoadClusterState()
+	state, err := ms.core.store.LoadClusterState()
 	if err != nil {
 		return err
 	}
-	var why error
-	switch {
-	case f == nil:
-		why = errNoState
-	case f.Removed(id.Node):
-		why = errRemoved
-	}
-	if why != nil {
-		ms.exclude(id, why)
+	if state == nil {
+		ms.exclude(id, errNoState)
 		return nil
 	}
-	at, err := ms.core.store.LoadAddresses()
+	if state.Removed(id.Node) {
+		ms.exclude(id, errRemoved)
+		return nil
+	}
+
+	addrs, err := ms.core.store.LoadAddresses()
 	if err != nil {
 		return err
 	}
-	disk := netip.AddrPortFrom(at.Advertise, ms.core.cfg.ControlPort)
-	if why := checkDuplicate(id, disk, f.Nodes[id.Node].Control); why != nil {
-		ms.exclude(id, why)
+	savedControl := netip.AddrPortFrom(addrs.Advertise, ms.core.cfg.ControlPort)
+	if reason := checkDuplicate(id, savedControl, state.Nodes[id.Node].Control); reason != nil {
+		ms.exclude(id, reason)
 		return nil
 	}
-	if at, err = ms.followAddresses(at); err != nil {
+	if addrs, err = ms.followAddresses(addrs); err != nil {
 		return err
 	}
-	m, err := ms.openMember(id, at, nil)
+
+	m, err := ms.openMember(id, addrs, nil)
 	if err != nil {
 		return err
 	}
@@ -167,38 +186,41 @@ func (ms *membership) startMember(id pki.Identity) error {
 // activate starts a fully built member and makes it the current one.
 func (ms *membership) activate(m *member) {
 	m.run()
+
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
-	ms.member, ms.standalone = m, nil
+	ms.member = m
+	ms.standalone = nil
 }
 
 // beginChange fails if another requested membership change is in progress. Otherwise the caller
 // must call end when it is done.
 func (ms *membership) beginChange() (end func(), err error) {
-	if !ms.request.TryLock() {
+	if !ms.requestMu.TryLock() {
 		return nil, overlay.Errorf(overlay.InUse,
 			"this node is already joining or leaving a cluster; try again when that has finished")
 	}
-	ms.change.Lock()
-	return func() { ms.change.Unlock(); ms.request.Unlock() }, nil
+	ms.changeMu.Lock()
+	return func() {
+		ms.changeMu.Unlock()
+		ms.requestMu.Unlock()
+	}, nil
 }
 
-// checkNotMember returns an error if this node is in a cluster. The caller must hold ms.change.
+// checkNotMember returns an error if this node is in a cluster. The caller must hold ms.changeMu.
 func (ms *membership) checkNotMember() error {
 	if m := ms.current(); m != nil {
 		return overlay.Errorf(overlay.Exists,
-			"this node is already in cluster %.12s; run `heddle leave` first",
-			m.place().Cluster)
+			"this node is already in cluster %.12s; run `heddle leave` first", m.clusterID())
 	}
-	if _, why := ms.exclusion(); why != nil {
-		return why
-	}
-	return nil
+	_, reason := ms.exclusion()
+	return reason
 }
 
 // stop stops the member or the standalone agent and waits for it.
 func (ms *membership) stop() {
 	ms.stopStandalone()
+
 	ms.mu.Lock()
 	m := ms.member
 	ms.member = nil
@@ -206,4 +228,14 @@ func (ms *membership) stop() {
 	if m != nil {
 		m.stop()
 	}
+}
+
+// exclude records that this node cannot act as a member of its cluster, and why.
+func (ms *membership) exclude(id pki.Identity, reason error) {
+	ms.core.log.Warn(reason.Error(), "node", id.Node)
+
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	ms.member = nil
+	ms.excludedID, ms.excludedErr = &id, reason
 }

@@ -15,10 +15,15 @@ import (
 
 // openPaths connects the WireGuard devices with the relay.
 func (m *member) openPaths() *natpath.Paths {
-	id, services := m.cred.Identity(), [2]relay.Service{relay.WireGuard0, relay.WireGuard1}
+	id := m.cred.Identity()
+	services := [2]relay.Service{relay.WireGuard0, relay.WireGuard1} // by device
 	paths := natpath.New(natpath.Config{
-		Self: id.Node, Key: id.Key, Ports: [2]uint16(m.core.cfg.WireGuardPorts()), Log: m.log,
-		State: m.state, LocalAddrs: m.candidateAddrs,
+		Self:       id.Node,
+		Key:        id.Key,
+		Ports:      [2]uint16(m.core.cfg.WireGuardPorts()),
+		Log:        m.log,
+		State:      m.state,
+		LocalAddrs: m.candidateAddrs,
 		SetEndpoints: func(device int, choose func(datapath.WGPeer) netip.AddrPort) error {
 			return m.core.kernel.SetEndpoints(plan.TunnelsNS(), plan.DeviceLink(device), choose)
 		},
@@ -26,6 +31,7 @@ func (m *member) openPaths() *natpath.Paths {
 		RelayMessage: func(to overlay.NodeID, b []byte) { m.relay.Send(to, relay.Paths, b) },
 	})
 	m.tasks.atStop(paths.Close)
+
 	for device, service := range services {
 		m.relay.Receive(service, func(from overlay.NodeID, b []byte) { paths.ReceivePacket(from, device, b) })
 	}
@@ -35,7 +41,7 @@ func (m *member) openPaths() *natpath.Paths {
 
 // candidateAddrs returns the addresses that this node offers to peers for a direct path: its
 // data-path address and those of its NICs. It omits other virtual links, whose traffic may itself be
-// tunnelled through heddle.
+// tunneled through heddle.
 func (m *member) candidateAddrs() []netip.Addr {
 	all := []netip.Addr{m.addrs.Local()}
 	addrs, _ := m.core.kernel.GlobalAddrs() // read again shortly
@@ -59,4 +65,5 @@ func (p peerPaths) Peers() []overlay.PeerStatus {
 	return peers
 }
 
-func (m *member) withPaths() peerPaths { return peerPaths{m.gossip.Load(), m.paths} }
+// withPaths returns the gossip node, with paths added to its peers.
+func (m *member) withPaths() peerPaths { return peerPaths{Gossip: m.gossip.Load(), paths: m.paths} }

@@ -40,15 +40,16 @@ func (d *Daemon) Restore(ctx context.Context, r overlay.RestoreRequest) (overlay
 }
 
 // Attach connects a workload to a network.
-func (d *Daemon) Attach(
-	ctx context.Context, r overlay.AttachRequest,
-) (reply overlay.AttachReply, err error) {
+func (d *Daemon) Attach(ctx context.Context, r overlay.AttachRequest) (reply overlay.AttachReply, err error) {
 	if r.Health.Kind == overlay.HealthCmd && !unixhttp.ByRoot(ctx) {
-		return reply, overlay.Errorf(overlay.Denied, "only root may set a health command for %s, because it runs as root; attach as root, or use a tcp or http health check", r.Name)
+		return reply, overlay.Errorf(overlay.Denied,
+			"only root may set a health command for %s, because it runs as root; attach as root, or use a tcp or http health check",
+			r.Name)
 	}
 	if r.IsDevice() {
 		return d.addDevice(ctx, r)
 	}
+
 	if err := d.ensurePredefined(ctx, r.Network); err != nil {
 		return reply, err
 	}
@@ -59,11 +60,13 @@ func (d *Daemon) Attach(
 	if err != nil {
 		return reply, err
 	}
+
 	reply, err = a.Attach(ctx, r)
 	if reply.Endpoint.VM && !hostinfo.CanBalanceForVMs() {
-		reply.Warnings = append(reply.Warnings, "a virtual machine in an unprivileged container cannot connect to virtual IPs; connect to the backends by name")
+		reply.Warnings = append(reply.Warnings,
+			"a virtual machine in an unprivileged container cannot connect to virtual IPs; connect to the backends by name")
 	}
-	if def, known := (dockerNode{d}).Network(reply.Endpoint.NetworkID); known {
+	if def, ok := (dockerNode{d}).Network(reply.Endpoint.NetworkID); ok {
 		reply.Settings = settingsOf(def, reply.Endpoint)
 	}
 	if err == nil {
@@ -74,27 +77,28 @@ func (d *Daemon) Attach(
 
 // settingsOf returns an endpoint's gateways and DNS settings. They are empty for third-party
 // drivers, which choose their own.
-func settingsOf(n overlay.Network, e overlay.Endpoint) (s overlay.Settings) {
-	if n.HasNoLinks() || n.HasPluginDriver() {
+func settingsOf(network overlay.Network, e overlay.Endpoint) (s overlay.Settings) {
+	if network.HasNoLinks() || network.HasPluginDriver() {
 		return s
 	}
+
 	for _, p := range e.Addresses() {
-		if sub, ok := n.SubnetOf(p.Addr()); ok && !n.IsReachedByRoutes() {
-			s.Gateways = append(s.Gateways, sub.Gateway)
+		if subnet, ok := network.SubnetOf(p.Addr()); ok && !network.IsReachedByRoutes() {
+			s.Gateways = append(s.Gateways, subnet.Gateway)
 		}
 	}
-	s.DefaultRoute = !n.Internal && e.Namespace != "" // the host keeps its default route
-	s.Nameservers, s.Search = s.Gateways, []string{zone.Domain}
-	if n.IsOnHostSegment() {
+
+	s.DefaultRoute = !network.Internal && e.Namespace != "" // the host keeps its default route
+	s.Search = []string{zone.Domain}
+	s.Nameservers = s.Gateways
+	if network.IsOnHostSegment() {
 		s.Nameservers = []netip.Addr{zone.Loopback}
 	}
 	return s
 }
 
 // Detach disconnects a workload.
-func (d *Daemon) Detach(
-	ctx context.Context, r overlay.DetachRequest,
-) (reply overlay.DetachReply, err error) {
+func (d *Daemon) Detach(ctx context.Context, r overlay.DetachRequest) (reply overlay.DetachReply, err error) {
 	a, err := d.membership.agent()
 	if err != nil {
 		return reply, err

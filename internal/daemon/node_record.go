@@ -4,6 +4,7 @@ package daemon
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -26,6 +27,9 @@ const routesInterval = 30 * time.Second
 // maxFastPathLength limits the fast path status, in characters, so that a record fits in a packet.
 const maxFastPathLength = 100
 
+// fallbackMTU is announced if the MTU of the data-path interface has never been read.
+const fallbackMTU = 1500
+
 // nodeRecord publishes this node's signed description through gossip.
 type nodeRecord struct {
 	m            *member
@@ -42,6 +46,10 @@ type nodeRecord struct {
 	published time.Time
 }
 
+func newNodeRecord(m *member) *nodeRecord {
+	return &nodeRecord{m: m, deferred: wake.New(), stateChanged: wake.New(), gatewayChanged: wake.New()}
+}
+
 // describe builds this node's record from its current addresses and capabilities.
 func (r *nodeRecord) describe() (record overlay.NodeRecord, row overlay.Node, err error) {
 	m := r.m
@@ -49,29 +57,36 @@ func (r *nodeRecord) describe() (record overlay.NodeRecord, row overlay.Node, er
 	if !ok {
 		return record, row, errRemoved
 	}
+
 	_, mtu, err := m.core.kernel.LinkMTU(m.addrs.Local())
 	if err != nil {
-		m.log.Warn("data-path address is not assigned to any interface; overlay traffic to other nodes fails until it is restored", "addr", m.addrs.Local(), "err", err)
-		if mtu = r.last.InterfaceMTU(); mtu == 0 {
-			mtu = 1500
-		}
+		m.log.Warn("data-path address is not assigned to any interface; overlay traffic to other nodes fails until it is restored",
+			"addr", m.addrs.Local(), "err", err)
+		mtu = cmp.Or(r.last.InterfaceMTU(), fallbackMTU)
 	}
 	routes, err := m.core.kernel.Routes()
 	if err != nil {
 		return record, row, host.WithKind(err)
 	}
+
 	record = overlay.NodeRecord{
-		V: 1, Place: m.state().Place, Node: row.ID, Name: row.Name, MTU: mtu,
-		Routes: routes[:min(len(routes), overlay.MaxRoutes)],
-		Hello:  m.core.hello(), WireGuard: m.tunnels.Advertised(),
+		V:            1,
+		Place:        m.state().Place,
+		Node:         row.ID,
+		Name:         row.Name,
+		MTU:          mtu,
+		Routes:       routes[:min(len(routes), overlay.MaxRoutes)],
+		Hello:        m.core.hello(),
+		WireGuard:    m.tunnels.Advertised(),
 		FastPath:     fmt.Sprintf("%.*s", maxFastPathLength, m.core.fastPath.Status().Host),
 		Control:      m.advertised(m.core.cfg.ControlPort),
 		Gossip:       m.advertised(m.core.cfg.GossipPort),
 		Private:      m.privateAddr(),
 		GatewayTerms: r.currentGatewayTerms(),
 	}
-	if path := int(r.pathMTU.Load()); path != 0 && path < mtu {
-		record.MTU, record.LinkMTU = path, mtu
+	if pathMTU := int(r.pathMTU.Load()); pathMTU != 0 && pathMTU < mtu {
+		record.MTU = pathMTU
+		record.LinkMTU = mtu
 	}
 	if m.addrs.DataPath.Is4() {
 		record.DataPath4 = m.addrs.DataPath
@@ -85,21 +100,29 @@ func (r *nodeRecord) describe() (record overlay.NodeRecord, row overlay.Node, er
 // above. The caller must hold r.mu.
 func (r *nodeRecord) publish(record overlay.NodeRecord, row overlay.Node, above uint64) error {
 	number, err := r.m.core.store.NextNumber(max(r.number, above))
-	switch {
-	case number == 0:
+	if number == 0 {
 		return err
-	case err != nil:
+	}
+	if err != nil {
 		// The disk may be full, but peers still need this node's address. If the number is reused
 		// for a different record after a restart, they report the conflict.
 		r.m.log.Error("failed to save the node record's sequence number; publishing anyway", "err", err)
 	}
-	r.last, r.number, r.published = record, number, time.Now()
+	r.markPublished(record, number)
+
 	record.Number = number
-	s, err := overlay.Sign(overlay.DomainNodeRecord, r.m.cred.Identity().Key, record)
+	signed, err := overlay.Sign(overlay.DomainNodeRecord, r.m.cred.Identity().Key, record)
 	if err != nil {
 		return err
 	}
-	return r.m.gossip.Load().SetSelf(overlay.SignedNode{Identity: row.Identity, Record: s})
+	return r.m.gossip.Load().SetSelf(overlay.SignedNode{Identity: row.Identity, Record: signed})
+}
+
+// markPublished remembers the current record. The caller must hold r.mu.
+func (r *nodeRecord) markPublished(record overlay.NodeRecord, number uint64) {
+	r.last = record
+	r.number = number
+	r.published = time.Now()
 }
 
 // resume continues with the record that was saved before a restart, if it is the last one published
@@ -107,23 +130,30 @@ func (r *nodeRecord) publish(record overlay.NodeRecord, row overlay.Node, above 
 func (r *nodeRecord) resume(saved overlay.Signed) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	var old overlay.NodeRecord
-	last, err := r.m.core.store.LastNumber()
-	if err != nil || saved.Decode(overlay.DomainNodeRecord, &old) != nil || old.Number != last {
+
+	lastNumber, err := r.m.core.store.LastNumber()
+	if err != nil {
 		return
 	}
-	now, row, err := r.describe()
+	var old overlay.NodeRecord
+	if err := saved.Decode(overlay.DomainNodeRecord, &old); err != nil || old.Number != lastNumber {
+		return
+	}
+
+	current, row, err := r.describe()
 	if err != nil {
 		return // update reports it
 	}
-	now.Number, now.FastPath = old.Number, old.FastPath
-	if body, err := json.Marshal(now); err != nil || !bytes.Equal(body, saved.Body) {
+	current.Number, current.FastPath = old.Number, old.FastPath
+	if body, err := json.Marshal(current); err != nil || !bytes.Equal(body, saved.Body) {
 		return
 	}
-	if r.m.gossip.Load().ResumeSelf(overlay.SignedNode{Identity: row.Identity, Record: saved}) == nil {
-		now.Number = 0
-		r.last, r.number, r.published = now, last, time.Now()
+
+	if err := r.m.gossip.Load().ResumeSelf(overlay.SignedNode{Identity: row.Identity, Record: saved}); err != nil {
+		return
 	}
+	current.Number = 0
+	r.markPublished(current, lastNumber)
 }
 
 // reassert republishes the record when peers hold one for this node that it does not recognize, and
@@ -140,9 +170,7 @@ func (r *nodeRecord) reassert(ctx context.Context) error {
 			}
 		case <-due:
 			due = nil
-			if err := r.update(0); err != nil && !errors.Is(err, errRemoved) {
-				r.m.log.Error("failed to republish the node record", "err", err)
-			}
+			r.republish()
 		case number := <-r.m.gossip.Load().Superseded():
 			if err := r.update(number); err != nil {
 				r.m.log.Error("failed to republish the node record", "above", number, "err", err)
@@ -151,31 +179,50 @@ func (r *nodeRecord) reassert(ctx context.Context) error {
 	}
 }
 
-// update publishes the record if it has changed. theirs is the sequence number of an unrecognized
-// record that peers hold, or 0. If this node has not passed that number, it republishes with a
-// higher one.
-func (r *nodeRecord) update(theirs uint64) error {
+// refresh publishes the record if it has changed.
+func (r *nodeRecord) refresh() error { return r.update(0) }
+
+// republish is refresh for background tasks: it logs a failure instead of returning it.
+func (r *nodeRecord) republish() {
+	if err := r.refresh(); err != nil && !errors.Is(err, errRemoved) {
+		r.m.log.Error("failed to republish the node record", "err", err)
+	}
+}
+
+// update publishes the record if it has changed. unrecognized is the sequence number of a record
+// that peers hold and this node does not recognize, or 0. If this node has not passed that number,
+// it republishes with a higher one.
+func (r *nodeRecord) update(unrecognized uint64) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	now, row, err := r.describe()
+
+	current, row, err := r.describe()
 	if err != nil {
 		return err
 	}
-	if r.number != 0 && theirs >= r.number {
-		r.m.log.Warn("peers hold an unrecognized record for this node, so its disk was rolled back or cloned; republishing. If it was cloned, run `heddle leave --force` on the clone and join again", "theirs", theirs, "own", r.number)
-		return r.publish(now, row, theirs)
+	if r.number != 0 && unrecognized >= r.number {
+		r.m.log.Warn("peers hold an unrecognized record for this node, so its disk was rolled back or cloned; republishing. If it was cloned, run `heddle leave --force` on the clone and join again",
+			"theirs", unrecognized, "own", r.number)
+		return r.publish(current, row, unrecognized)
 	}
-	if reflect.DeepEqual(now, r.last) {
+
+	if reflect.DeepEqual(current, r.last) {
 		return nil
 	}
-	before := r.last
-	before.Routes = now.Routes
-	if r.m.gossip.Load().IsLarge() {
-		before.FastPath = now.FastPath
-	}
-	if reflect.DeepEqual(now, before) && time.Since(r.published) < routesInterval {
+	if r.isMinorChange(current) && time.Since(r.published) < routesInterval {
 		r.deferred.Send()
 		return nil
 	}
-	return r.publish(now, row, 0)
+	return r.publish(current, row, 0)
+}
+
+// isMinorChange reports whether record differs from the last one only in fields that may wait for
+// routesInterval. The caller must hold r.mu.
+func (r *nodeRecord) isMinorChange(record overlay.NodeRecord) bool {
+	last := r.last
+	last.Routes = record.Routes
+	if r.m.gossip.Load().IsLarge() {
+		last.FastPath = record.FastPath
+	}
+	return reflect.DeepEqual(record, last)
 }

@@ -3,9 +3,7 @@
 package daemon
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -17,24 +15,33 @@ const savedPathMTUTime = time.Minute
 
 // smallestPathMTU returns the smallest of the limits for those peers that share an overlay network
 // with this node, or 0 if there is none. It ignores networks whose MTU was set explicitly.
-func smallestPathMTU(limits map[overlay.NodeID]int, f *overlay.ClusterState, self overlay.NodeID) (mtu int) {
+func smallestPathMTU(limits map[overlay.NodeID]int, state *overlay.ClusterState, self overlay.NodeID) (mtu int) {
 	if len(limits) == 0 {
 		return 0
 	}
-	for id, leases := range f.Leases {
+
+	for id, leases := range state.Leases {
 		if _, participates := leases[self]; !participates {
 			continue
 		}
-		if n := f.Networks.At(id); n.Driver != overlay.DriverOverlay || n.MTU() != 0 {
+		if n := state.Networks.At(id); n.Driver != overlay.DriverOverlay || n.MTU() != 0 {
 			continue
 		}
 		for peer := range leases {
 			if limit := limits[peer]; limit > 0 {
-				mtu = min(cmp.Or(mtu, limit), limit)
+				mtu = minNonZero(mtu, limit)
 			}
 		}
 	}
 	return mtu
+}
+
+// minNonZero returns the smaller of two MTUs, where 0 means that there is no limit.
+func minNonZero(a, b int) int {
+	if a == 0 || (b != 0 && b < a) {
+		return b
+	}
+	return a
 }
 
 // restorePathMTU starts with the path MTU in the record that was saved before a restart.
@@ -53,6 +60,7 @@ func (r *nodeRecord) followPathMTU(ctx context.Context) error {
 	if saved != 0 {
 		expired = time.After(savedPathMTUTime)
 	}
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -62,18 +70,18 @@ func (r *nodeRecord) followPathMTU(ctx context.Context) error {
 		case <-g.PathMTUsChanged():
 		case <-r.stateChanged:
 		}
-		mtu := smallestPathMTU(g.PathMTUs(), m.state(), g.Self)
-		mtu = min(cmp.Or(mtu, saved), cmp.Or(saved, mtu))
+
+		mtu := minNonZero(smallestPathMTU(g.PathMTUs(), m.state(), g.Self), saved)
 		if r.pathMTU.Swap(int64(mtu)) == int64(mtu) {
 			continue
 		}
+
 		if mtu == 0 {
 			m.log.Info("the path MTU to other nodes no longer limits overlay networks")
 		} else {
-			m.log.Info("the path MTU to another node is smaller than the interface's MTU; adapting overlay networks", "mtu", mtu)
+			m.log.Info("the path MTU to another node is smaller than the interface's MTU; adapting overlay networks",
+				"mtu", mtu)
 		}
-		if err := r.update(0); err != nil && !errors.Is(err, errRemoved) {
-			m.log.Error("failed to republish the node record", "err", err)
-		}
+		r.republish()
 	}
 }

@@ -22,11 +22,11 @@ type peerKeeper struct {
 
 	complete peerView                     // the last view in which no peer was missing
 	joined   map[overlay.NodeID]time.Time // when each new node was first missing
-	nextSeek time.Time
+	nextSeek time.Time                    // no missing peer is contacted before this time
 
 	saved        map[overlay.NodeID]string // signatures of the node records on disk
 	savedVersion uint64                    // gossip's PeersVersion at the last save
-	nextSave     time.Time
+	nextSave     time.Time                 // no records are saved before this time
 }
 
 // peerView identifies what this node knows about its peers, so that periodic work whose cost grows
@@ -36,14 +36,16 @@ type peerView struct {
 	version uint64
 }
 
-func (m *member) peerView() peerView { return peerView{m.state(), m.gossip.Load().PeersVersion()} }
+func (m *member) peerView() peerView {
+	return peerView{state: m.state(), version: m.gossip.Load().PeersVersion()}
+}
 
 func newPeerKeeper(m *member) *peerKeeper {
-	c := &peerKeeper{m: m, joined: map[overlay.NodeID]time.Time{}}
+	k := &peerKeeper{m: m, joined: map[overlay.NodeID]time.Time{}}
 	for id := range m.state().Nodes {
-		c.joined[id] = time.Time{}
+		k.joined[id] = time.Time{}
 	}
-	return c
+	return k
 }
 
 const (
@@ -62,20 +64,21 @@ const (
 )
 
 // run reconnects to missing peers and saves their node records until ctx is canceled.
-func (c *peerKeeper) run(ctx context.Context) error {
+func (k *peerKeeper) run(ctx context.Context) error {
 	for {
-		c.reconnect(ctx)
-		c.discoverManagers()
-		if time.Now().After(c.nextSave) {
-			if err := c.saveRecords(); err != nil {
-				c.m.log.Warn("failed to save peer node records", "err", err)
+		k.reconnect(ctx)
+		k.discoverManagers()
+		if time.Now().After(k.nextSave) {
+			if err := k.saveRecords(); err != nil {
+				k.m.log.Warn("failed to save peer node records", "err", err)
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 			// Save once more: a node that is about to restart on a new address needs current
 			// addresses to find its peers.
-			return c.saveRecords()
+			return k.saveRecords()
 		case <-wake.Tick(reconnectInterval):
 		}
 	}
@@ -85,130 +88,141 @@ func (c *peerKeeper) run(ctx context.Context) error {
 // come first, and win if two nodes claim one address. Each record gets its identity from the
 // cluster state, because the key that signed the saved one may have been rotated out.
 func orderSavedNodes(
-	records map[overlay.NodeID]overlay.SignedNode, rows map[overlay.NodeID]overlay.Node,
+	records map[overlay.NodeID]overlay.SignedNode, nodes map[overlay.NodeID]overlay.Node,
 ) []overlay.SignedNode {
-	late := map[overlay.NodeID]int{}
-	for id, s := range records {
-		var r overlay.NodeRecord
-		if s.Record.Decode(overlay.DomainNodeRecord, &r) != nil || rows[id].Gossip.Addr() != r.DataPath() {
-			late[id] = 1
+	rank := map[overlay.NodeID]int{} // 0 if the address matches
+	for id, signed := range records {
+		var record overlay.NodeRecord
+		err := signed.Record.Decode(overlay.DomainNodeRecord, &record)
+		if err != nil || nodes[id].Gossip.Addr() != record.DataPath() {
+			rank[id] = 1
 		}
 	}
 	ids := slices.SortedFunc(maps.Keys(records), func(a, b overlay.NodeID) int {
-		return cmp.Or(late[a]-late[b], cmp.Compare(rows[a].Number, rows[b].Number))
+		return cmp.Or(rank[a]-rank[b], cmp.Compare(nodes[a].Number, nodes[b].Number))
 	})
-	out := make([]overlay.SignedNode, len(ids))
+
+	ordered := make([]overlay.SignedNode, len(ids))
 	for i, id := range ids {
-		out[i] = overlay.Trust{Nodes: rows}.CurrentNode(records[id], id)
+		ordered[i] = overlay.Trust{Nodes: nodes}.CurrentNode(records[id], id)
 	}
-	return out
+	return ordered
 }
 
 // reconnect contacts one node that is missing from the gossip membership. If no peer is alive, it
 // tries every node until one responds, managers first: otherwise nodes that join at the same time
 // could connect only to each other.
-func (c *peerKeeper) reconnect(ctx context.Context) {
-	m := c.m
-	view, g, self := m.peerView(), m.gossip.Load(), m.cred.Identity().Node
-	if view == c.complete || time.Now().Before(c.nextSeek) {
+func (k *peerKeeper) reconnect(ctx context.Context) {
+	m, g := k.m, k.m.gossip.Load()
+	view := m.peerView()
+	if view == k.complete || time.Now().Before(k.nextSeek) {
 		return
 	}
-	f := view.state
+	state, self := view.state, m.nodeID()
+
 	alive := map[overlay.NodeID]bool{}
 	for _, p := range g.Peers() {
 		if g.IsMember(p.Node) {
 			alive[p.Node] = true
 		}
 	}
-	candidates := slices.Collect(maps.Keys(f.Nodes)) // map order is random enough
-	candidates = slices.DeleteFunc(candidates, func(id overlay.NodeID) bool { return id == self || alive[id] })
-	if len(candidates) == 0 {
-		c.complete = view
+	missing := slices.Collect(maps.Keys(state.Nodes)) // map order is random enough
+	missing = slices.DeleteFunc(missing, func(id overlay.NodeID) bool { return id == self || alive[id] })
+	if len(missing) == 0 {
+		k.complete = view
 		return
 	}
-	if g.IsLarge() && len(alive) > 0 {
-		candidates = c.withoutNewNodes(candidates, f)
-		if f.Nodes[self].Role != overlay.Manager {
-			c.nextSeek = time.Now().Add(workerSeekInterval/2 + rand.N(workerSeekInterval))
+
+	isIsolated := len(alive) == 0
+	if isIsolated {
+		managersFirst(missing, state)
+	} else if g.IsLarge() {
+		missing = k.withoutNewNodes(missing, state)
+		if state.Nodes[self].Role != overlay.Manager {
+			k.nextSeek = time.Now().Add(workerSeekInterval/2 + rand.N(workerSeekInterval))
 		}
 	}
-	if len(alive) == 0 {
-		managersFirst(candidates, f)
-	}
-	for _, id := range candidates {
-		n := f.Nodes[id]
-		var at []netip.AddrPort
-		if r, ok := g.Record(id); ok { // usually newer than the cluster state
-			at = append(at, r.Gossip)
-		}
-		if !slices.Contains(at, n.Gossip) {
-			at = append(at, n.Gossip)
-		}
-		at = slices.DeleteFunc(at, func(a netip.AddrPort) bool { return !a.IsValid() })
-		err := g.JoinNode(ctx, id, at)
-		if err == nil || len(alive) > 0 || ctx.Err() != nil {
+
+	for _, id := range missing {
+		err := g.JoinNode(ctx, id, k.gossipAddrs(id, state))
+		if err == nil || !isIsolated || ctx.Err() != nil {
 			return
 		}
 		m.log.Debug("peer is unreachable", "node", id, "err", err)
 	}
 }
 
+// gossipAddrs returns the addresses at which a node may be listening, the most likely first.
+func (k *peerKeeper) gossipAddrs(id overlay.NodeID, state *overlay.ClusterState) []netip.AddrPort {
+	var addrs []netip.AddrPort
+	if record, ok := k.m.gossip.Load().Record(id); ok { // usually newer than the cluster state
+		addrs = append(addrs, record.Gossip)
+	}
+	if registered := state.Nodes[id].Gossip; !slices.Contains(addrs, registered) {
+		addrs = append(addrs, registered)
+	}
+	return slices.DeleteFunc(addrs, func(a netip.AddrPort) bool { return !a.IsValid() })
+}
+
 // withoutNewNodes removes the nodes that joined less than joinGracePeriod ago.
-func (c *peerKeeper) withoutNewNodes(nodes []overlay.NodeID, f *overlay.ClusterState) []overlay.NodeID {
-	maps.DeleteFunc(c.joined, func(id overlay.NodeID, _ time.Time) bool { return f.Removed(id) })
-	return slices.DeleteFunc(nodes, func(id overlay.NodeID) bool {
-		if _, known := c.joined[id]; !known {
-			c.joined[id] = time.Now()
+func (k *peerKeeper) withoutNewNodes(ids []overlay.NodeID, state *overlay.ClusterState) []overlay.NodeID {
+	maps.DeleteFunc(k.joined, func(id overlay.NodeID, _ time.Time) bool { return state.Removed(id) })
+	return slices.DeleteFunc(ids, func(id overlay.NodeID) bool {
+		if _, ok := k.joined[id]; !ok {
+			k.joined[id] = time.Now()
 		}
-		return time.Since(c.joined[id]) < joinGracePeriod
+		return time.Since(k.joined[id]) < joinGracePeriod
 	})
 }
 
 // managersFirst moves managers to the front, and otherwise preserves the order.
-func managersFirst(nodes []overlay.NodeID, f *overlay.ClusterState) {
-	place := func(id overlay.NodeID) int {
-		if f.Nodes[id].Role == overlay.Manager {
+func managersFirst(nodes []overlay.NodeID, state *overlay.ClusterState) {
+	rank := func(id overlay.NodeID) int {
+		if state.Nodes[id].Role == overlay.Manager {
 			return 0
 		}
 		return 1
 	}
-	slices.SortStableFunc(nodes, func(a, b overlay.NodeID) int { return place(a) - place(b) })
+	slices.SortStableFunc(nodes, func(a, b overlay.NodeID) int { return rank(a) - rank(b) })
 }
 
 // discoverManagers offers the client gossip peers that are missing from the cluster state as
 // possible managers, while no known manager is reachable. This happens when all managers were
 // replaced while the node was offline, or when the cluster was restored from a backup. The client
 // recognizes non-managers by their certificates.
-func (c *peerKeeper) discoverManagers() {
-	m := c.m
+func (k *peerKeeper) discoverManagers() {
+	m := k.m
 	if source, _ := m.watcher.Load().Source(); source != "" {
 		return
 	}
-	for id, r := range m.gossip.Load().Nodes() {
-		if _, known := m.state().Nodes[id]; !known && r.Control.IsValid() {
-			m.client.Remember(rpc.Manager{ID: id, Control: r.Control})
+	for id, record := range m.gossip.Load().Nodes() {
+		if _, isListed := m.state().Nodes[id]; !isListed && record.Control.IsValid() {
+			m.client.Remember(rpc.Manager{ID: id, Control: record.Control})
 		}
 	}
 }
 
 // saveRecords saves the node records if any has changed.
-func (c *peerKeeper) saveRecords() error {
-	g := c.m.gossip.Load()
+func (k *peerKeeper) saveRecords() error {
+	g := k.m.gossip.Load()
 	version := g.PeersVersion()
-	if version == c.savedVersion {
+	if version == k.savedVersion {
 		return nil
 	}
-	nodes, signatures := g.SignedNodes(), map[overlay.NodeID]string{}
+
+	nodes := g.SignedNodes()
+	signatures := map[overlay.NodeID]string{}
 	for id, s := range nodes {
 		signatures[id] = string(s.Record.Sig)
 	}
-	changed := !maps.Equal(signatures, c.saved)
-	c.saved, c.savedVersion = signatures, version
+	changed := !maps.Equal(signatures, k.saved)
+	k.saved, k.savedVersion = signatures, version
 	if !changed {
 		return nil
 	}
+
 	if g.IsLarge() {
-		c.nextSave = time.Now().Add(min(time.Duration(len(nodes))*saveIntervalPerNode, maxSaveInterval))
+		k.nextSave = time.Now().Add(min(time.Duration(len(nodes))*saveIntervalPerNode, maxSaveInterval))
 	}
-	return c.m.core.store.SaveNodes(nodes)
+	return k.m.core.store.SaveNodes(nodes)
 }

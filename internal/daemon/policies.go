@@ -20,26 +20,34 @@ func (r router) policiesOf(ref string) calls.Policies {
 	return r.Client
 }
 
+// Policy returns a network's policy. A stale view is read from this node's cluster state.
 func (r router) Policy(ctx context.Context, ref string) (overlay.PolicyRow, error) {
-	if m := r.d.membership.current(); m != nil && calls.ViewOf(ctx).Stale && !r.local.has(ref) {
-		var all []overlay.Network
-		for _, n := range m.state().All() {
-			all = append(all, n)
-		}
-		n, err := overlay.Find("network", ref, all, func(n overlay.Network) (id, name string) { return string(n.ID), n.Name })
-		return policy.Row(n), err
+	m := r.d.membership.current()
+	if m == nil || !calls.ViewOf(ctx).Stale || r.local.has(ref) {
+		return r.policiesOf(ref).Policy(ctx, ref)
 	}
-	return r.policiesOf(ref).Policy(ctx, ref)
+
+	var networks []overlay.Network
+	for _, n := range m.state().All() {
+		networks = append(networks, n)
+	}
+	network, err := overlay.Find("network", ref, networks,
+		func(n overlay.Network) (id, name string) { return string(n.ID), n.Name })
+	return policy.Row(network), err
 }
 
-func (r router) ApplyPolicy(ctx context.Context, ref string, in overlay.PolicyRequest) (overlay.PolicyChange, error) {
-	change, err := r.policiesOf(ref).ApplyPolicy(ctx, ref, in)
-	if err != nil || in.DryRun {
+// ApplyPolicy stores a network's policy, and waits for the nodes to install it.
+func (r router) ApplyPolicy(
+	ctx context.Context, ref string, request overlay.PolicyRequest,
+) (overlay.PolicyChange, error) {
+	change, err := r.policiesOf(ref).ApplyPolicy(ctx, ref, request)
+	if err != nil || request.DryRun {
 		return change, err
 	}
 	return r.confirmPolicy(ctx, change)
 }
 
+// RemovePolicy removes a network's policy, and waits for the nodes to follow.
 func (r router) RemovePolicy(ctx context.Context, ref string) (overlay.PolicyChange, error) {
 	change, err := r.policiesOf(ref).RemovePolicy(ctx, ref)
 	if err != nil || !change.Changed {
@@ -56,7 +64,9 @@ func (o localNetworks) Policy(_ context.Context, ref string) (overlay.PolicyRow,
 	return policy.Row(o.d.localNetwork(row.ID)), nil
 }
 
-func (o localNetworks) ApplyPolicy(ctx context.Context, ref string, r overlay.PolicyRequest) (overlay.PolicyChange, error) {
+func (o localNetworks) ApplyPolicy(
+	ctx context.Context, ref string, r overlay.PolicyRequest,
+) (overlay.PolicyChange, error) {
 	if err := calls.Unknown(ctx); err != nil { // an ignored key could widen a rule
 		return overlay.PolicyChange{}, err
 	}
@@ -70,17 +80,19 @@ func (o localNetworks) RemovePolicy(_ context.Context, ref string) (overlay.Poli
 	return o.setPolicy(ref, overlay.PolicyRequest{})
 }
 
-func (o localNetworks) setPolicy(
-	ref string, r overlay.PolicyRequest,
-) (overlay.PolicyChange, error) {
+// setPolicy reviews and stores the policy of a node-local network. A nil policy removes it.
+func (o localNetworks) setPolicy(ref string, r overlay.PolicyRequest) (overlay.PolicyChange, error) {
 	row, err := o.d.core.localNets.Row(ref)
 	if err != nil {
 		return overlay.PolicyChange{}, err
 	}
-	change, err := policy.Review(policy.Target{Network: o.d.localNetwork(row.ID), Endpoints: row.Endpoints}, r.Policy)
+
+	target := policy.Target{Network: o.d.localNetwork(row.ID), Endpoints: row.Endpoints}
+	change, err := policy.Review(target, r.Policy)
 	if err != nil || r.DryRun || !change.Changed {
 		return change, err
 	}
+
 	err = o.d.core.localNets.SetPolicy(string(row.ID), r.Policy)
 	o.logEvent(row, "updated", err)
 	return change, err

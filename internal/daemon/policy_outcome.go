@@ -16,24 +16,24 @@ import (
 )
 
 // AwaitPolicy waits until this node has tried to install a version of a policy.
-func (d *Daemon) AwaitPolicy(ctx context.Context, q rpc.PolicyQuery) (out rpc.PolicyOutcome, err error) {
+func (d *Daemon) AwaitPolicy(ctx context.Context, q rpc.PolicyQuery) (outcome rpc.PolicyOutcome, err error) {
 	a, err := d.membership.agent()
 	if err != nil {
-		return out, err
+		return outcome, err
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, rpc.ReadTimeout)
 	defer cancel()
 	refusal, err := a.AwaitPolicy(ctx, q.Network, q.Version)
 	if refusal != nil {
-		out.Refusal = strings.ReplaceAll(refusal.Error(), "\n", "; ")
+		outcome.Refusal = oneLine(refusal)
 	}
 
 	// A crash must not bring the previous policy back once this one is confirmed.
 	if m := d.membership.current(); m != nil && refusal == nil && err == nil {
 		err = m.watcher.Load().Save()
 	}
-	return out, err
+	return outcome, err
 }
 
 // confirmPolicy waits for the nodes of a network whose policy was just stored or removed. It fails
@@ -43,7 +43,8 @@ func (r router) confirmPolicy(ctx context.Context, change overlay.PolicyChange) 
 	id := string(change.NetworkID)
 	row, err := r.policiesOf(id).Policy(ctx, id)
 	if err != nil {
-		change.Warnings = append(change.Warnings, fmt.Sprintf("the change is stored, but no node has confirmed it: %v", err))
+		change.Warnings = append(change.Warnings,
+			fmt.Sprintf("the change is stored, but no node has confirmed it: %v", err))
 		return change, nil
 	}
 
@@ -61,9 +62,11 @@ func (r router) confirmPolicy(ctx context.Context, change overlay.PolicyChange) 
 
 	var warnings []string
 	for reason, nodes := range unknown {
-		warnings = append(warnings, fmt.Sprintf("%s did not confirm the change, and may still use the previous policy: %s", overlay.Several(nodes), reason))
+		warnings = append(warnings, fmt.Sprintf(
+			"%s did not confirm the change, and may still use the previous policy: %s", overlay.Several(nodes), reason))
 	}
 	slices.Sort(warnings)
+
 	if len(refusals) > 0 {
 		return change, overlay.Errorf(overlay.Unsupported,
 			"the policy change for network %s is stored, but failed on %d of %d nodes, which keep retrying; %s",
@@ -86,30 +89,31 @@ func (d *Daemon) policyOutcomes(ctx context.Context, q rpc.PolicyQuery) []nodeOu
 	name, _ := nodeName()
 	nodes := []overlay.NodeRow{{Name: name, Self: true}}
 	if m != nil {
-		n, err := d.findFlowNetwork(m, string(q.Network))
+		network, err := d.findNetwork(m, string(q.Network))
+		isKnown := err == nil
 		nodes = slices.DeleteFunc(m.nodeRows(), func(row overlay.NodeRow) bool {
-			return !row.Self && err == nil && !n.on(row.ID)
+			return !row.Self && isKnown && !network.mayBeOn(row.ID)
 		})
 	}
 
-	all := make([]nodeOutcome, len(nodes))
-	var g errgroup.Group
-	g.SetLimit(maxParallelQueries)
+	outcomes := make([]nodeOutcome, len(nodes))
+	var group errgroup.Group
+	group.SetLimit(maxParallelQueries)
 	for i, row := range nodes {
-		o := &all[i]
-		o.node = row.Name
-		g.Go(func() error {
+		outcome := &outcomes[i]
+		outcome.node = row.Name
+		group.Go(func() error {
 			switch {
 			case row.Self:
-				o.PolicyOutcome, o.err = d.AwaitPolicy(ctx, q)
+				outcome.PolicyOutcome, outcome.err = d.AwaitPolicy(ctx, q)
 			case row.Status == "down":
-				o.err = overlay.Errorf(overlay.Unavailable, "a node that is down installs it when it returns")
+				outcome.err = overlay.Errorf(overlay.Unavailable, "a node that is down installs it when it returns")
 			default:
-				o.PolicyOutcome, o.err = m.peers.Read(row.ID).AwaitPolicy(ctx, q)
+				outcome.PolicyOutcome, outcome.err = m.peers.Read(row.ID).AwaitPolicy(ctx, q)
 			}
 			return nil
 		})
 	}
-	_ = g.Wait() // errors are part of the outcomes
-	return all
+	_ = group.Wait() // errors are part of the outcomes
+	return outcomes
 }

@@ -12,24 +12,25 @@ import (
 
 // privateAddr returns the address at which nodes behind the same 1:1 NAT can reach this one, or the
 // zero value.
-func (m *member) privateAddr() (a netip.Addr) {
+func (m *member) privateAddr() netip.Addr {
 	if m.addrs.Listen.IsUnspecified() || m.addrs.Listen == m.addrs.Underlay {
-		a = m.addrs.Underlay
+		return m.addrs.Underlay
 	}
-	return a
+	return netip.Addr{}
 }
 
 // findPrivatePaths finds the peers that are reachable only at their private addresses. It saves
 // them, so that a restart does not interrupt their traffic.
 func (m *member) findPrivatePaths(ctx context.Context) error {
-	m.gossip.Load().FindPrivatePaths(ctx, func(p map[overlay.NodeID]overlay.PrivatePath) {
-		if err := m.core.store.SavePrivatePaths(m.addrs.Local(), p); err != nil {
+	m.gossip.Load().FindPrivatePaths(ctx, func(paths map[overlay.NodeID]overlay.PrivatePath) {
+		if err := m.core.store.SavePrivatePaths(m.addrs.Local(), paths); err != nil {
 			m.log.Warn("failed to save the private addresses of peers", "err", err)
 		}
 	})
 	return nil
 }
 
+// introduceTimeout limits introduceBehindNAT.
 const introduceTimeout = 3 * time.Second
 
 // introduceBehindNAT sends this node's record to the manager that admitted it, at the address that

@@ -36,28 +36,27 @@ func (ms *membership) Recover(
 			ms.auditRecovery(ctx, "recover")
 		}
 	}()
+
 	m, err := ms.joined()
 	if err != nil {
 		return reply, err
 	}
 	manager := m.role.running()
-	if row, member := m.self(); !member || row.Role != overlay.Manager {
+	if row, isMember := m.self(); !isMember || row.Role != overlay.Manager {
 		return reply, overlay.Errorf(overlay.Denied,
 			"cannot recover on a worker, which has no Raft log; run `heddle recover` on a manager")
 	}
 	if manager == nil {
 		return reply, overlay.Errorf(overlay.Unavailable,
-			"the manager on this node is not running (%v); run `heddle recover` on another manager", m.role.problem())
+			"the manager on this node is not running (%v); run `heddle recover` on another manager",
+			m.role.problem())
 	}
-	httpjson.Waiting(ctx, "the other managers")
-	quorum, cancel := context.WithTimeout(ctx, quorumTimeout)
-	_, err = calls.Client{Send: m.client.Do}.Nodes(quorum)
-	cancel()
-	if overlay.KindOf(err) != overlay.Unavailable {
-		return reply, errHasQuorum(err)
+	if err := m.checkNoQuorum(ctx); err != nil {
+		return reply, err
 	}
+
 	httpjson.Waiting(ctx, "the other nodes")
-	input := cluster.RecoveryInput{Self: m.cred.Identity().Node, Now: time.Now().Unix()}
+	input := cluster.RecoveryInput{Self: m.nodeID(), Now: time.Now().Unix()}
 	since, err := manager.LoggedRevision()
 	if err != nil {
 		return reply, err
@@ -68,72 +67,75 @@ func (ms *membership) Recover(
 	if err := m.checkNoMajority(input); err != nil {
 		return reply, err
 	}
+
 	if r.Try {
 		return manager.PlanRecovery(input)
 	}
 	return ms.forceNewCluster(ctx, m, input)
 }
 
-// errHasQuorum returns the error for recovering a cluster that has a quorum, or err if the check
-// failed.
-func errHasQuorum(err error) error {
+// checkNoQuorum returns an error if the managers have a quorum, or if the check fails.
+func (m *member) checkNoQuorum(ctx context.Context) error {
+	httpjson.Waiting(ctx, "the other managers")
+	ctx, cancel := context.WithTimeout(ctx, quorumTimeout)
+	defer cancel()
+
+	_, err := calls.Client{Send: m.client.Do}.Nodes(ctx)
+	if overlay.KindOf(err) == overlay.Unavailable {
+		return nil
+	}
 	if err != nil {
 		return err
 	}
-	return overlay.Errorf(overlay.InUse, "the managers have a quorum, so recovery is not needed; remove a lost manager with `heddle node rm`")
+	return overlay.Errorf(overlay.InUse,
+		"the managers have a quorum, so recovery is not needed; remove a lost manager with `heddle node rm`")
 }
 
 // collectState returns the state after revision since from all reachable nodes, including this one.
-func (m *member) collectState(
-	ctx context.Context, since uint64,
-) (map[overlay.NodeID]overlay.Held, error) {
-	all := m.newNodeClient()
-	defer all.Close()
-	held := cluster.CollectState(ctx, all, m.state(), since)
-	own, err := nodeService{m: m}.Held(ctx, since)
-	held[all.Self()] = own
-	return held, err
-}
+func (m *member) collectState(ctx context.Context, since uint64) (map[overlay.NodeID]overlay.Held, error) {
+	client := m.newNodeClient()
+	defer client.Close()
 
-// controlAddr returns a node's control address, preferring its gossiped record.
-func (m *member) controlAddr(id overlay.NodeID) (netip.AddrPort, bool) {
-	if at, ok := m.gossipedControlAddr(id); ok {
-		return at, true
-	}
-	row, known := m.state().Nodes[id]
-	return row.Control, known
+	states := cluster.CollectState(ctx, client, m.state(), since)
+	own, err := m.nodeService().Held(ctx, since)
+	states[client.Self()] = own
+	return states, err
 }
 
 // checkNoMajority returns an error if a majority of the managers is running, because they can still
 // regain quorum.
-func (m *member) checkNoMajority(a cluster.RecoveryInput) error {
-	var up []string
-	all := m.state().Managers()
-	for _, n := range all {
-		if a.Held[n.ID].Manager {
-			up = append(up, n.Name)
+func (m *member) checkNoMajority(input cluster.RecoveryInput) error {
+	var running []string
+	managers := m.state().Managers()
+	for _, n := range managers {
+		if input.Held[n.ID].Manager {
+			running = append(running, n.Name)
 		}
 	}
-	if len(all) == 1 || 2*len(up) <= len(all) {
+	if len(managers) == 1 || 2*len(running) <= len(managers) {
 		return nil
 	}
-	slices.Sort(up)
-	return overlay.Errorf(overlay.InUse, "managers %s are running, a majority of %d, and will regain quorum once they can reach each other; run `heddle doctor` on them to find the cause",
-		overlay.Several(up), len(all))
+
+	slices.Sort(running)
+	return overlay.Errorf(overlay.InUse,
+		"managers %s are running, a majority of %d, and will regain quorum once they can reach each other; run `heddle doctor` on them to find the cause",
+		overlay.Several(running), len(managers))
 }
 
 // forceNewCluster makes this node the only manager, in a new epoch.
 func (ms *membership) forceNewCluster(
-	ctx context.Context, m *member, a cluster.RecoveryInput,
+	ctx context.Context, m *member, input cluster.RecoveryInput,
 ) (overlay.Recovery, error) {
-	return m.restartAsSoleManager(ctx, m.cred.Identity(),
-		func(r *role) (manager *cluster.Manager, report overlay.Recovery, err error) {
-			if manager, err = r.open(); err == nil {
-				at := netip.AddrPortFrom(m.addrs.Advertise, ms.core.cfg.ControlPort)
-				report, err = manager.Recover(a, at)
-			}
-			return manager, report, err
-		})
+	begin := func(r *role) (*cluster.Manager, overlay.Recovery, error) {
+		manager, err := r.open()
+		if err != nil {
+			return manager, overlay.Recovery{}, err
+		}
+		control := netip.AddrPortFrom(m.addrs.Advertise, ms.core.cfg.ControlPort)
+		report, err := manager.Recover(input, control)
+		return manager, report, err
+	}
+	return m.restartAsSoleManager(ctx, m.cred.Identity(), begin)
 }
 
 // restartAsSoleManager rebuilds the member, as at daemon startup, with this node as the only
@@ -141,22 +143,15 @@ func (ms *membership) forceNewCluster(
 func (m *member) restartAsSoleManager(
 	ctx context.Context, id pki.Identity,
 	begin func(*role) (*cluster.Manager, overlay.Recovery, error),
-) (r overlay.Recovery, err error) {
+) (overlay.Recovery, error) {
 	ms := m.membership
-	m.stop()
-	if err := failpoint.At("recover/stopped"); err != nil {
-		ms.core.fail("recover", err)
-		return r, err
-	}
-	next, err := ms.openMember(id, m.addrs, nil)
-	if err == nil {
-		err = next.build(nil)
-	}
+	next, err := m.rebuild(id)
 	if err != nil {
 		ms.core.fail("recover", err)
-		return r, err
+		return overlay.Recovery{}, err
 	}
-	manager, r, err := begin(next.role)
+
+	manager, report, err := begin(next.role)
 	if err == nil {
 		err = failpoint.At("recover/recovered")
 	}
@@ -167,16 +162,32 @@ func (m *member) restartAsSoleManager(
 	next.serveControl(manager) // with nil, after a failure, the previous manager is reopened
 	ms.activate(next)
 	if err != nil {
-		return r, err
+		return report, err
 	}
-	ms.core.log.Warn("recovered as a single-manager cluster", "epoch", r.Epoch, "removed", r.Removed,
-		"demoted", r.Demoted, "learned", r.Learned, "lost", r.Lost,
-		"updated", r.Updated, "reverted", r.Reverted)
+
+	ms.core.log.Warn("recovered as a single-manager cluster",
+		"epoch", report.Epoch, "removed", report.Removed, "demoted", report.Demoted, "learned", report.Learned,
+		"lost", report.Lost, "updated", report.Updated, "reverted", report.Reverted)
 	if err := failpoint.At("recover/answer"); err != nil {
-		return r, err
+		return report, err
 	}
+
 	httpjson.Waiting(ctx, "this manager to become the leader")
-	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, leadershipTimeout)
 	defer cancel()
-	return r, manager.AwaitLeadership(ctx)
+	return report, manager.AwaitLeadership(ctx)
+}
+
+// rebuild stops m, and builds its successor from the saved state without starting it.
+func (m *member) rebuild(id pki.Identity) (*member, error) {
+	m.stop()
+	if err := failpoint.At("recover/stopped"); err != nil {
+		return nil, err
+	}
+
+	next, err := m.membership.openMember(id, m.addrs, nil)
+	if err != nil {
+		return nil, err
+	}
+	return next, next.build(nil)
 }

@@ -7,8 +7,6 @@ import (
 	"crypto/tls"
 	"net"
 	"net/netip"
-	"slices"
-	"time"
 
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/cluster/rpc"
@@ -21,27 +19,33 @@ import (
 // newRelay returns the member's relay node, which is idle until the cluster has a NATed node.
 func (m *member) newRelay() *relay.Node {
 	return relay.New(relay.Config{
-		Self: m.cred.Identity().Node, Listen: m.port.Listener, Dial: m.dialRelay, Peer: pki.Peer, Log: m.log,
+		Self:   m.nodeID(),
+		Listen: m.port.Listener,
+		Dial:   m.dialRelay,
+		Peer:   pki.Peer,
+		Log:    m.log,
 		Member: func(id overlay.NodeID) bool {
-			f := m.state()
-			_, listed := f.Nodes[id]
-			return listed && !f.Removed(id) && !m.gossip.Load().Removed(id)
+			state := m.state()
+			_, listed := state.Nodes[id]
+			return listed && !state.Removed(id) && !m.gossip.Load().Removed(id)
 		},
 	})
 }
 
+// dialRelay opens a TLS connection to a relay's control port.
 func (m *member) dialRelay(ctx context.Context, id overlay.NodeID, alpn string) (net.Conn, error) {
-	at, _ := m.controlAddr(id) // an unknown address fails below
-	raw, err := tcpconn.Connect(ctx, at.String())
+	addr, _ := m.controlAddr(id) // an unknown address fails below
+	raw, err := tcpconn.Connect(ctx, addr.String())
 	if err != nil {
 		return nil, err
 	}
-	c := tls.Client(raw, m.cred.PeerClient(id, alpn))
-	if err := c.HandshakeContext(ctx); err != nil {
+
+	conn := tls.Client(raw, m.cred.PeerClient(id, alpn))
+	if err := conn.HandshakeContext(ctx); err != nil {
 		raw.Close()
 		return nil, err
 	}
-	return c, nil
+	return conn, nil
 }
 
 // serveRelayed passes relayed traffic to gossip and the control port.
@@ -69,9 +73,9 @@ func (m *member) dialNATed(ctx context.Context, to overlay.NodeID) (net.Conn, er
 
 // newNodeClient returns a client for queries to other nodes. The caller must close it.
 func (m *member) newNodeClient() *rpc.NodeClient {
-	c := rpc.NewNodeClient(m.cred, nil, m.controlAddr)
-	c.Relay = m.dialNATed
-	return c
+	client := rpc.NewNodeClient(m.cred, nil, m.controlAddr)
+	client.Relay = m.dialNATed
+	return client
 }
 
 // isNATed reports whether this node has joined as a NATed node.
@@ -83,35 +87,7 @@ func (m *member) isNATed() bool {
 // advertised returns the address of one of this node's ports, as the other nodes know it.
 func (m *member) advertised(port uint16) netip.AddrPort {
 	if m.isNATed() {
-		return netip.AddrPortFrom(overlay.RelayedAddr(m.cred.Identity().Node), port)
+		return netip.AddrPortFrom(overlay.RelayedAddr(m.nodeID()), port)
 	}
 	return netip.AddrPortFrom(m.addrs.Advertise, port)
-}
-
-// relayGrace is how long a join waits for the other relays once one is connected.
-const relayGrace = 500 * time.Millisecond
-
-// awaitRelays waits until this node is connected to its relays, so that other nodes can reach it
-// when its join returns. It reports whether any relay is connected.
-func (m *member) awaitRelays(ctx context.Context, timeout time.Duration) bool {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for first := (time.Time{}); ; {
-		all := m.relay.Relays()
-		total := len(all)
-		connected := len(slices.DeleteFunc(all, func(s relay.Status) bool { return s.Err != nil }))
-		if connected > 0 && first.IsZero() {
-			first = time.Now()
-		}
-		if connected > 0 && (connected == total || time.Since(first) > relayGrace) {
-			return true
-		}
-		select {
-		case <-ctx.Done():
-			return connected > 0
-		case <-tick.C:
-		}
-	}
 }

@@ -18,13 +18,14 @@ import (
 // relocate changes this node's advertise address at the user's request, and contacts other nodes at
 // their new addresses.
 func (ms *membership) relocate(
-	ctx context.Context, ref string, u overlay.NodeUpdate,
+	ctx context.Context, ref string, update overlay.NodeUpdate,
 ) (row overlay.NodeRow, err error) {
 	end, err := ms.beginChange()
 	if err != nil {
 		return row, err
 	}
 	defer end()
+
 	m, err := ms.joined()
 	if err != nil {
 		return row, err
@@ -34,31 +35,40 @@ func (ms *membership) relocate(
 	if err != nil {
 		return row, err
 	}
-	if node.ID != m.cred.Identity().Node {
+	if node.ID != m.nodeID() {
 		return row, overlay.Errorf(overlay.Invalid,
 			"only node %s can change its own address; run this command on that node", node.Name)
 	}
-	if u.AdvertiseAddr != "" {
+
+	if update.AdvertiseAddr != "" {
 		if node.NATed() {
 			return row, overlay.Errorf(overlay.Invalid,
-				"node %s has no advertise address because it joined through relays; to give it one, run `heddle leave` and join again", node.Name)
+				"node %s has no advertise address because it joined through relays; to give it one, run `heddle leave` and join again",
+				node.Name)
 		}
-		at, err := m.withAdvertise(u.AdvertiseAddr)
-		if err == nil {
-			err = ms.move(m, at)
-		}
+		addrs, err := m.withAdvertise(update.AdvertiseAddr)
 		if err != nil {
 			return row, err
 		}
-		if m, err = ms.joined(); err != nil {
+		if err := ms.move(m, addrs); err != nil {
+			return row, err
+		}
+		if m, err = ms.joined(); err != nil { // moving replaces the member
 			return row, err
 		}
 	}
-	return overlay.NodeRow{
-		ID: node.ID, Name: node.Name, Role: node.Role, Availability: node.Availability,
-		Number: node.Number, Labels: node.Labels, Self: true,
-		Addr: overlay.DisplayAddr(m.advertised(ms.core.cfg.ControlPort)),
-	}, m.contactPeers(ctx, u.Nodes)
+
+	row = overlay.NodeRow{
+		ID:           node.ID,
+		Name:         node.Name,
+		Role:         node.Role,
+		Availability: node.Availability,
+		Number:       node.Number,
+		Labels:       node.Labels,
+		Self:         true,
+		Addr:         overlay.DisplayAddr(m.advertised(ms.core.cfg.ControlPort)),
+	}
+	return row, m.contactPeers(ctx, update.Nodes)
 }
 
 // withAdvertise returns the node's addresses with a new advertise address. Listen and data-path
@@ -66,8 +76,10 @@ func (ms *membership) relocate(
 func (m *member) withAdvertise(advertised string) (store.Addresses, error) {
 	ipv6 := m.state().Params.DataPath6
 	r := advertise.Request{
-		Command: "node update " + m.state().Nodes[m.cred.Identity().Node].Name,
-		Found:   m.addrs.Local(), Advertise: advertised, Six: &ipv6,
+		Command:   "node update " + m.state().Nodes[m.nodeID()].Name,
+		Default:   m.addrs.Local(),
+		Advertise: advertised,
+		IPv6:      &ipv6,
 	}
 	if m.addrs.Listen != m.addrs.Advertise {
 		r.Listen = m.addrs.Listen.String()
@@ -80,15 +92,16 @@ func (m *member) withAdvertise(advertised string) (store.Addresses, error) {
 
 // contactPeers contacts nodes at addresses that the cluster does not know yet. It succeeds if any
 // of them responds.
-func (m *member) contactPeers(ctx context.Context, at []netip.Addr) error {
-	errs := make([]error, len(at))
-	var all sync.WaitGroup
-	for i, a := range at {
-		all.Go(func() {
+func (m *member) contactPeers(ctx context.Context, addrs []netip.Addr) error {
+	errs := make([]error, len(addrs))
+	var wg sync.WaitGroup
+	for i, a := range addrs {
+		wg.Go(func() {
 			errs[i] = m.gossip.Load().AnnounceTo(ctx, netip.AddrPortFrom(a, m.core.cfg.GossipPort))
 		})
 	}
-	all.Wait()
+	wg.Wait()
+
 	if slices.Contains(errs, nil) {
 		return nil
 	}

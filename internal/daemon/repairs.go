@@ -17,40 +17,44 @@ import (
 // reportRepairs logs an event when kernel state that another process changed has been repaired,
 // naming the process if the kernel reports it. Repairs are batched per second.
 func (c *core) reportRepairs(ctx context.Context) error {
-	for before := map[string]uint64(nil); ; {
+	var before map[string]uint64
+	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-c.loop.Repaired():
+		case <-c.reconciler.Repaired():
 		}
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-wake.Tick(time.Second):
 		}
-		now := c.loop.Status().Drift
-		if !maps.Equal(before, now) {
+
+		after := c.reconciler.Status().Drift
+		if !maps.Equal(before, after) {
 			c.log.Info("repaired kernel state that was changed externally",
-				journal.Event(repairEvent(before, now, c.kernel.TakeChangers())))
+				journal.Event(repairEvent(before, after, c.kernel.TakeChangers())))
 		}
-		before = now
+		before = after
 	}
 }
 
 // repairEvent builds the event from the drift counters before and after the repairs.
-func repairEvent(before, now map[string]uint64, by []string) event.Event {
-	var what []string
-	for _, kind := range slices.Sorted(maps.Keys(now)) {
-		if now[kind] > before[kind] {
-			what = append(what, kind)
+func repairEvent(before, after map[string]uint64, processes []string) event.Event {
+	var kinds []string
+	for _, kind := range slices.Sorted(maps.Keys(after)) {
+		if after[kind] > before[kind] {
+			kinds = append(kinds, kind)
 		}
 	}
+
 	e := event.Event{
-		Kind: event.Kernel, Action: "repaired",
-		Attributes: map[string]string{"what": strings.Join(what, ", ")},
+		Kind:       event.Kernel,
+		Action:     "repaired",
+		Attributes: map[string]string{"what": strings.Join(kinds, ", ")},
 	}
-	if len(by) > 0 {
-		e.Attributes["by"] = strings.Join(by, ", ")
+	if len(processes) > 0 {
+		e.Attributes["by"] = strings.Join(processes, ", ")
 	}
 	return e
 }

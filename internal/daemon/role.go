@@ -32,12 +32,20 @@ type role struct {
 // config returns the configuration for this node's manager.
 func (r *role) config() cluster.Config {
 	m := r.m
-	lock, _ := m.core.disk.get()
+	lock, _ := m.core.diskLock.get()
 	return cluster.Config{
-		Lock: lock.Lock,
-		Self: m.cred.Identity().Node, Dir: m.core.raftDir(), Credentials: m.cred, Port: m.port,
-		Client: m.client, Observer: observer{m}, LocalNode: nodeService{m.membership.readable, m}, Hello: m.core.hello(),
-		Relay: m.dialNATed, Now: time.Now, Log: m.log,
+		Lock:        lock.Lock,
+		Self:        m.nodeID(),
+		Dir:         m.core.raftDir(),
+		Credentials: m.cred,
+		Port:        m.port,
+		Client:      m.client,
+		Observer:    observer{m},
+		LocalNode:   m.nodeService(),
+		Hello:       m.core.hello(),
+		Relay:       m.dialNATed,
+		Now:         time.Now,
+		Log:         m.log,
 	}
 }
 
@@ -45,68 +53,65 @@ func (r *role) config() cluster.Config {
 // cluster's only manager accepts an outdated log, because it can recover newer state from the other
 // nodes.
 func (r *role) open() (*cluster.Manager, error) {
-	m, c := r.m, r.config()
-	manager, err := cluster.Open(c)
+	m, cfg := r.m, r.config()
+	manager, err := cluster.Open(cfg)
 	if m.state() == nil || r.hasOtherManagers() {
 		return manager, err
 	}
+
 	if errors.Is(err, raftnode.ErrRolledBack) {
 		m.log.Warn("Raft log is outdated; using it because this is the only manager", "err", err)
-		if err = raftnode.AcceptRollback(c.Dir); err == nil {
-			manager, err = cluster.Open(c)
+		if err = raftnode.AcceptRollback(cfg.Dir); err == nil {
+			manager, err = cluster.Open(cfg)
 		}
 	}
+
 	if err == nil && manager.HasNoLog() {
 		err = errors.Join(raftnode.ErrLost, manager.Close())
 	}
 	if errors.Is(err, raftnode.ErrLost) {
-		return nil, fmt.Errorf("%w; this is the only manager, so there is no other copy of the Raft log; run `heddle restore FILE` with a backup, or `heddle leave --force` and create a new cluster", err)
+		return nil, fmt.Errorf(
+			"%w; this is the only manager, so there is no other copy of the Raft log; run `heddle restore FILE` with a backup, or `heddle leave --force` and create a new cluster",
+			err)
 	}
 	return manager, err
 }
 
 // hasOtherManagers reports whether the cluster has managers besides this node.
 func (r *role) hasOtherManagers() bool {
-	f := r.m.state()
-	return f != nil && slices.ContainsFunc(f.Managers(), func(n overlay.Node) bool {
-		return n.ID != r.m.cred.Identity().Node
+	state := r.m.state()
+	return state != nil && slices.ContainsFunc(state.Managers(), func(n overlay.Node) bool {
+		return n.ID != r.m.nodeID()
 	})
 }
 
 // sync switches to the role in the cluster state. It returns false if it must be retried. A removed
 // node runs as a worker.
 func (r *role) sync(ctx context.Context) bool {
-	row, ok := r.m.self()
-	if !ok {
+	row, isMember := r.m.self()
+	if !isMember {
 		row.Role = overlay.Worker
 	}
+
 	r.mu.Lock()
-	same := r.current == row.Role
+	isUnchanged := r.current == row.Role
 	manager := r.manager
 	r.mu.Unlock()
-	if same {
+	if isUnchanged {
 		if manager != nil {
 			r.m.watcher.Load().SetLocal(manager)
 		}
 		return true
 	}
-	if ok && r.m.cred.Subject().Role != row.Role {
-		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
-		defer cancel()
-		err := r.m.newCertificate(ctx)
-		if got := r.m.cred.Subject().Role; err == nil && got != row.Role {
-			err = fmt.Errorf("the node's role has since changed to %s", got)
-		}
-		if err == nil {
-			err = failpoint.At("promote/certificate")
-		}
-		if err != nil {
-			r.m.log.Warn("failed to get a certificate for the new role; retrying", "role", row.Role,
-				"err", err)
+
+	if isMember && r.m.cred.Subject().Role != row.Role {
+		if err := r.renewCertificateFor(ctx, row.Role); err != nil {
+			r.m.log.Warn("failed to get a certificate for the new role; retrying", "role", row.Role, "err", err)
 			return false
 		}
 		r.m.core.copyIdentity(r.m.cred.Identity())
 	}
+
 	if row.Role == overlay.Worker {
 		r.m.watcher.Load().SetLocal(nil)
 		if err := raftnode.ResetHalted(r.m.core.raftDir()); err != nil {
@@ -117,19 +122,40 @@ func (r *role) sync(ctx context.Context) bool {
 	return true
 }
 
+// renewCertificateFor replaces the node's certificate with one for a new role.
+func (r *role) renewCertificateFor(ctx context.Context, to overlay.Role) error {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+
+	if err := r.m.newCertificate(ctx); err != nil {
+		return err
+	}
+	if got := r.m.cred.Subject().Role; got != to {
+		return fmt.Errorf("the node's role has since changed to %s", got)
+	}
+	return failpoint.At("promote/certificate")
+}
+
 // become stops the current role and starts a new one. manager is an already open manager, or nil.
 func (r *role) become(to overlay.Role, manager *cluster.Manager) {
 	r.stop()
+
+	var openErr error
+	if to == overlay.Manager && manager == nil {
+		manager, openErr = r.open()
+	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
-	var failed error
-	if to == overlay.Manager && manager == nil {
-		manager, failed = r.open()
-	}
 	r.mu.Lock()
-	r.current, r.end = to, func() { cancel(); <-done }
+	r.current = to
+	r.end = func() {
+		cancel()
+		<-done
+	}
 	r.mu.Unlock()
-	r.setManager(manager, failed)
+	r.setManager(manager, openErr)
+
 	var l net.Listener
 	if manager == nil || manager.HasNoLog() {
 		// Listen before returning, so that no request is refused from now on.
@@ -142,20 +168,24 @@ func (r *role) become(to overlay.Role, manager *cluster.Manager) {
 }
 
 // setManager records the running manager, or the error that prevents it from running.
-func (r *role) setManager(manager *cluster.Manager, failed error) {
+func (r *role) setManager(manager *cluster.Manager, err error) {
 	r.mu.Lock()
-	known := r.err != nil && failed != nil && r.err.Error() == failed.Error()
-	r.manager, r.err = manager, failed
+	isRepeated := r.err != nil && err != nil && r.err.Error() == err.Error()
+	r.manager, r.err = manager, err
 	r.mu.Unlock()
-	if failed != nil && !known {
-		r.m.log.Error("manager failed; running as a worker and retrying", "err", failed)
+
+	if err != nil && !isRepeated {
+		r.m.log.Error("manager failed; running as a worker and retrying", "err", err)
 	}
-	switch {
-	case r.m.watcher.Load() == nil:
-	case manager != nil:
-		r.m.watcher.Load().SetLocal(manager)
-	case failed != nil:
-		r.m.watcher.Load().SetLocal(nil)
+
+	watcher := r.m.watcher.Load()
+	if watcher == nil {
+		return
+	}
+	if manager != nil {
+		watcher.SetLocal(manager)
+	} else if err != nil {
+		watcher.SetLocal(nil)
 	}
 }
 
@@ -168,12 +198,12 @@ func (r *role) running() *cluster.Manager {
 
 // isLeader reports whether this node is the Raft leader.
 func (r *role) isLeader() bool {
-	m := r.running()
-	if m == nil {
+	manager := r.running()
+	if manager == nil {
 		return false
 	}
-	_, self := m.Leader()
-	return self
+	_, isSelf := manager.Leader()
+	return isSelf
 }
 
 // problem returns the error that prevents this node's manager from running, or nil.
@@ -187,8 +217,11 @@ func (r *role) problem() error {
 func (r *role) stop() {
 	r.mu.Lock()
 	end := r.end
-	r.end, r.current, r.manager, r.err = nil, "", nil, nil
+	r.end = nil
+	r.current = ""
+	r.manager, r.err = nil, nil
 	r.mu.Unlock()
+
 	if end != nil {
 		end()
 	}

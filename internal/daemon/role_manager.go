@@ -26,9 +26,7 @@ const (
 
 // serve runs the manager and restarts it when it fails. While no manager can run, it serves the
 // worker API instead. l is the listener for that, or nil if manager can run immediately.
-func (r *role) serve(
-	ctx context.Context, to overlay.Role, manager *cluster.Manager, l net.Listener,
-) {
+func (r *role) serve(ctx context.Context, to overlay.Role, manager *cluster.Manager, l net.Listener) {
 	for pause := minRestartDelay; ; pause = min(2*pause, maxRestartDelay) {
 		if l != nil {
 			manager = r.serveWorker(ctx, to, manager, l, pause)
@@ -36,48 +34,51 @@ func (r *role) serve(
 		if manager == nil {
 			return
 		}
-		begun := time.Now()
+
+		start := time.Now()
 		err := manager.Run(ctx)
 		if ctx.Err() != nil {
 			return
 		}
-		if time.Since(begun) > time.Minute {
-			pause = minRestartDelay / 2
+
+		if time.Since(start) > time.Minute {
+			pause = minRestartDelay / 2 // the loop doubles it
 		}
 		r.setManager(nil, err)
-		manager, l = nil, r.m.port.Listener(pki.ALPNAPI)
+		manager = nil
+		l = r.m.port.Listener(pki.ALPNAPI)
 	}
 }
 
 // serveWorker serves the worker API until ctx is canceled or a manager is ready to run, and returns
 // that manager.
 func (r *role) serveWorker(
-	ctx context.Context, to overlay.Role, manager *cluster.Manager, l net.Listener,
-	pause time.Duration,
+	ctx context.Context, to overlay.Role, manager *cluster.Manager, l net.Listener, pause time.Duration,
 ) *cluster.Manager {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	var begun sync.WaitGroup
+
+	var awaiting sync.WaitGroup
 	if to == overlay.Manager {
-		begun.Go(func() {
-			if manager = r.awaitManager(ctx, manager, pause); manager != nil {
+		awaiting.Go(func() {
+			manager = r.awaitManager(ctx, manager, pause)
+			if manager != nil {
 				stop()
 			}
 		})
 	}
-	err := cluster.ServeWorker(ctx, l, r.m.cred, r.m.core.hello(), nodeService{r.m.membership.readable, r.m}, r.m.log)
+
+	err := cluster.ServeWorker(ctx, l, r.m.cred, r.m.core.hello(), r.m.nodeService(), r.m.log)
 	if err != nil && ctx.Err() == nil {
 		r.m.log.Error("failed to serve the control port", "err", err)
 	}
-	begun.Wait()
+	awaiting.Wait()
 	return manager
 }
 
 // awaitManager retries until a manager is ready to run, and returns it. It returns nil if ctx is
 // canceled.
-func (r *role) awaitManager(
-	ctx context.Context, manager *cluster.Manager, pause time.Duration,
-) *cluster.Manager {
+func (r *role) awaitManager(ctx context.Context, manager *cluster.Manager, pause time.Duration) *cluster.Manager {
 	for ctx.Err() == nil {
 		if manager != nil {
 			err := manager.Admit(ctx)
@@ -90,57 +91,67 @@ func (r *role) awaitManager(
 			_ = manager.Close() // nothing to lose yet
 			r.setManager(nil, err)
 		}
+
 		select {
 		case <-time.After(pause):
 		case <-ctx.Done():
 			return nil
 		}
+
 		pause = min(2*pause, maxRestartDelay)
 		var err error
-		if manager, err = r.reopen(ctx); ctx.Err() == nil {
+		manager, err = r.reopen(ctx)
+		if ctx.Err() == nil {
 			r.setManager(manager, err)
 		}
 	}
+
 	if manager != nil {
 		_ = manager.Close()
 	}
 	return nil
 }
 
-// reopen opens the manager if the disk is writable. It returns when ctx is canceled, even if the
-// disk hangs.
+// reopen is repairAndOpen, but returns when ctx is canceled, even if the disk hangs.
 func (r *role) reopen(ctx context.Context) (*cluster.Manager, error) {
-	type opened struct {
+	type result struct {
 		manager *cluster.Manager
 		err     error
 	}
-	done := make(chan opened, 1)
+	done := make(chan result, 1)
 	go func() { // exits when the disk responds
-		if err := disk.Writable(r.m.core.cfg.DataDir); err != nil {
-			done <- opened{nil, fmt.Errorf("disk is not writable: %w", err)}
-			return
-		}
-		if err := raftnode.Rewrite(r.m.core.raftDir()); err != nil {
-			done <- opened{nil, err}
-			return
-		}
-		manager, err := r.open()
-		if errors.Is(err, raftnode.ErrLost) && r.hasOtherManagers() {
-			manager, err = r.resetLog(ctx, err)
-		}
-		done <- opened{manager, err}
+		manager, err := r.repairAndOpen(ctx)
+		done <- result{manager: manager, err: err}
 	}()
+
 	select {
-	case o := <-done:
-		return o.manager, o.err
+	case opened := <-done:
+		return opened.manager, opened.err
 	case <-ctx.Done():
 		go func() {
-			if o := <-done; o.manager != nil {
-				_ = o.manager.Close()
+			if opened := <-done; opened.manager != nil {
+				_ = opened.manager.Close()
 			}
 		}()
 		return nil, ctx.Err()
 	}
+}
+
+// repairAndOpen opens a manager that has failed, if the disk is writable. A lost Raft log is
+// replaced if there are other managers.
+func (r *role) repairAndOpen(ctx context.Context) (*cluster.Manager, error) {
+	if err := disk.Writable(r.m.core.cfg.DataDir); err != nil {
+		return nil, fmt.Errorf("disk is not writable: %w", err)
+	}
+	if err := raftnode.Rewrite(r.m.core.raftDir()); err != nil {
+		return nil, err
+	}
+
+	manager, err := r.open()
+	if errors.Is(err, raftnode.ErrLost) && r.hasOtherManagers() {
+		return r.resetLog(ctx, err)
+	}
+	return manager, err
 }
 
 // resetLog quarantines a lost Raft log and opens the manager with an empty one. It does so only if
@@ -157,6 +168,7 @@ func (r *role) resetLog(ctx context.Context, cause error) (*cluster.Manager, err
 	if err := failpoint.At("return/demoted"); err != nil {
 		return nil, err
 	}
+
 	quarantined, err := disk.Quarantine(m.core.raftDir(), time.Now())
 	if err == nil {
 		err = failpoint.At("return/aside")
@@ -164,7 +176,8 @@ func (r *role) resetLog(ctx context.Context, cause error) (*cluster.Manager, err
 	if err != nil {
 		return nil, errors.Join(cause, err)
 	}
+
 	m.log.Error("Raft log was lost and has been quarantined; replicating it from the other managers",
-		"err", cause, "aside", quarantined)
+		"err", cause, "quarantined", quarantined)
 	return r.open()
 }

@@ -21,43 +21,46 @@ const rollbackCheckTimeout = time.Second
 // revisions than it does, which means that its disk was rolled back. If so, it starts a new epoch
 // from their state and returns the open manager. Otherwise it returns nil.
 func (m *member) recoverFromRollback() *cluster.Manager {
-	f, self := m.state(), m.cred.Identity().Node
-	if f == nil || len(f.Nodes) == 1 {
+	state, self := m.state(), m.nodeID()
+	if state == nil || len(state.Nodes) == 1 {
 		return nil
 	}
-	if all := f.Managers(); len(all) != 1 || all[0].ID != self {
+	if managers := state.Managers(); len(managers) != 1 || managers[0].ID != self {
 		return nil // other managers have the current log
 	}
-	all := m.newNodeClient()
-	defer all.Close()
+
+	client := m.newNodeClient()
+	defer client.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), rollbackCheckTimeout)
 	defer cancel()
-	held := cluster.CollectState(ctx, all, f, f.Revision)
-	ahead := false
-	for _, h := range held {
-		ahead = ahead || h.Revision > f.Revision
+	states := cluster.CollectState(ctx, client, state, state.Revision)
+	anyAhead := false
+	for _, other := range states {
+		anyAhead = anyAhead || other.Revision > state.Revision
 	}
-	if !ahead {
+	if !anyAhead {
 		return nil
 	}
-	held[self] = overlay.Held{Revision: f.Revision}
+	states[self] = overlay.Held{Revision: state.Revision}
+
 	manager, err := m.role.open()
 	if err != nil {
 		return nil // the role retries and logs the error
 	}
-	r, err := manager.Recover(cluster.RecoveryInput{
-		Self: self, Now: time.Now().Unix(), Held: held, RolledBack: true,
-	}, netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.ControlPort))
+	input := cluster.RecoveryInput{Self: self, Now: time.Now().Unix(), Held: states, RolledBack: true}
+	report, err := manager.Recover(input, netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.ControlPort))
 	if err != nil {
 		if !errors.Is(err, cluster.ErrCurrent) {
-			m.log.Error("failed to recover state from other nodes after this manager's disk was rolled back", "err", err)
+			m.log.Error("failed to recover state from other nodes after this manager's disk was rolled back",
+				"err", err)
 		}
 		_ = manager.Close()
 		return nil
 	}
+
 	m.log.Warn("this manager's disk was rolled back; recovered newer state from other nodes",
-		"epoch", r.Epoch, "learned", r.Learned, "silent", r.Silent, "lost", r.Lost,
-		"updated", r.Updated, "reverted", r.Reverted)
+		"epoch", report.Epoch, "learned", report.Learned, "unreachable", report.Silent,
+		"lost", report.Lost, "updated", report.Updated, "reverted", report.Reverted)
 	return manager
 }
 
@@ -70,12 +73,15 @@ func (d *Daemon) watchRollback(ctx context.Context) error {
 			return nil
 		case <-d.membership.rolledBack:
 		}
-		if end, err := d.membership.beginChange(); err == nil { // on failure, watchEpoch signals again
-			if m := d.membership.current(); m != nil {
-				m.recoverFromFork(ctx)
-			}
-			end()
+
+		end, err := d.membership.beginChange()
+		if err != nil {
+			continue // watchEpoch signals again
 		}
+		if m := d.membership.current(); m != nil {
+			m.recoverFromFork(ctx)
+		}
+		end()
 	}
 }
 
@@ -86,9 +92,11 @@ func (m *member) recoverFromFork(ctx context.Context) {
 		return
 	}
 	m.log.Warn("this manager's disk was rolled back and its history has diverged; recovering state from other nodes")
-	input := cluster.RecoveryInput{Self: m.cred.Identity().Node, Now: time.Now().Unix(), Forked: true}
+
+	input := cluster.RecoveryInput{Self: m.nodeID(), Now: time.Now().Unix(), Forked: true}
 	var err error
-	if input.Held, err = m.collectState(ctx, 0); err == nil {
+	input.Held, err = m.collectState(ctx, 0)
+	if err == nil {
 		_, err = m.membership.forceNewCluster(ctx, m, input)
 	}
 	if err != nil && ctx.Err() == nil {

@@ -25,21 +25,24 @@ type router struct {
 var _ calls.Cluster = router{}
 
 func (d *Daemon) router() router {
-	return router{calls.Client{Send: d.sendToManagers, Ready: d.requireLevel}, localNetworks{d}, d}
+	return router{
+		Client: calls.Client{Send: d.sendToManagers, Ready: d.requireLevel},
+		local:  localNetworks{d},
+		d:      d,
+	}
 }
 
 // sendToManagers sends a request to the managers. It rejects requests with unknown fields, as they
 // would.
-func (d *Daemon) sendToManagers(
-	ctx context.Context, method, target string, body []byte,
-) (*http.Response, error) {
+func (d *Daemon) sendToManagers(ctx context.Context, method, target string, body []byte) (*http.Response, error) {
 	m, err := d.membership.joined()
-	if err == nil {
-		err = calls.Unknown(ctx)
-	}
 	if err != nil {
 		return nil, err
 	}
+	if err := calls.Unknown(ctx); err != nil {
+		return nil, err
+	}
+
 	httpjson.Waiting(ctx, "a manager")
 	resp, err := m.client.Do(ctx, method, target, body)
 	if err != nil {
@@ -51,17 +54,18 @@ func (d *Daemon) sendToManagers(
 
 // requireLevel rejects an operation that needs a higher feature level than the cluster has, which
 // an older manager would report only as unknown.
-func (d *Daemon) requireLevel(level int, what string) error {
+func (d *Daemon) requireLevel(level int, operation string) error {
 	m, err := d.membership.joined()
 	if err != nil || m.state().Level >= level {
 		return err
 	}
+
 	if behind := m.managersBelow(level); len(behind) > 0 {
-		return overlay.Waits(what, level, behind)
+		return overlay.Waits(operation, level, behind)
 	}
 	return overlay.Errorf(overlay.Unavailable,
 		"%s requires feature level %d, which the managers are about to enable; try again shortly",
-		what, level)
+		operation, level)
 }
 
 // managersBelow returns the names of the managers that do not support a feature level.
@@ -71,8 +75,8 @@ func (m *member) managersBelow(level int) []string {
 
 // inNoCluster reports whether this node is neither in a cluster nor excluded from one.
 func (d *Daemon) inNoCluster() bool {
-	_, why := d.membership.exclusion()
-	return d.membership.current() == nil && why == nil
+	_, exclusion := d.membership.exclusion()
+	return d.membership.current() == nil && exclusion == nil
 }
 
 // backendFor returns the API that handles the network ref. Outside a cluster, that is always the
@@ -93,17 +97,20 @@ func (r router) Networks(ctx context.Context) ([]overlay.NetworkRow, error) {
 	return all, err
 }
 
+// networks is Networks without this node's details.
 func (r router) networks(ctx context.Context) ([]overlay.NetworkRow, error) {
 	view := calls.ViewOf(ctx)
 	if view.Own || r.d.inNoCluster() {
 		return r.local.Networks(ctx)
 	}
+
 	all, err := r.clusterNetworks(ctx)
 	if err != nil || view.Stale {
 		return all, err
 	}
-	own, err := r.local.Networks(ctx)
-	all = append(all, own...)
+
+	nodeLocal, err := r.local.Networks(ctx)
+	all = append(all, nodeLocal...)
 	slices.SortFunc(all, func(a, b overlay.NetworkRow) int {
 		return strings.Compare(a.Name, b.Name)
 	})
@@ -113,14 +120,16 @@ func (r router) networks(ctx context.Context) ([]overlay.NetworkRow, error) {
 // clusterNetworks returns the cluster's networks. The leader reads them directly, because an RPC to
 // itself takes twice as long with thousands of networks.
 func (r router) clusterNetworks(ctx context.Context) ([]overlay.NetworkRow, error) {
-	if m := r.d.membership.current(); m != nil && m.role.isLeader() && calls.Unknown(ctx) == nil {
-		if own := m.role.running(); own != nil && own.Verify(ctx) == nil {
-			return own.Networks(ctx)
+	m := r.d.membership.current()
+	if m != nil && m.role.isLeader() && calls.Unknown(ctx) == nil {
+		if manager := m.role.running(); manager != nil && manager.Verify(ctx) == nil {
+			return manager.Networks(ctx)
 		}
 	}
 	return r.Client.Networks(ctx)
 }
 
+// Network returns a network, with this node's details added.
 func (r router) Network(ctx context.Context, ref string) (overlay.NetworkRow, error) {
 	row, err := r.backendFor(ref).Network(ctx, ref)
 	if err == nil {
@@ -129,8 +138,9 @@ func (r router) Network(ctx context.Context, ref string) (overlay.NetworkRow, er
 	return row, err
 }
 
+// CreateNetwork creates a cluster or node-local network, and offers it to the container engines.
 func (r router) CreateNetwork(
-	ctx context.Context, s overlay.NetworkSpec,
+	ctx context.Context, spec overlay.NetworkSpec,
 ) (row overlay.NetworkRow, err error) {
 	defer func() {
 		r.d.wakeEngines()
@@ -138,32 +148,33 @@ func (r router) CreateNetwork(
 			r.d.awaitEngines(ctx, row)
 		}
 	}()
-	const join = "create one with `heddle init`, join one with `heddle join HOST --token T`"
+
+	const joinAdvice = "create one with `heddle init`, join one with `heddle join HOST --token T`"
 	switch {
-	case s.Scope() == overlay.ScopeNode:
-		return r.local.CreateNetwork(ctx, s)
-	case r.d.core.localNets.Has(s.Name):
+	case spec.Scope() == overlay.ScopeNode:
+		return r.local.CreateNetwork(ctx, spec)
+	case r.d.core.localNets.Has(spec.Name):
 		return row, overlay.Errorf(overlay.Exists,
-			"node-local network %q already exists; choose another name for the cluster network, or run `heddle network rm %s`", s.Name, s.Name)
-	case r.d.inNoCluster() && s.Shared:
+			"node-local network %q already exists; choose another name for the cluster network, or run `heddle network rm %s`",
+			spec.Name, spec.Name)
+	case r.d.inNoCluster() && spec.Shared:
 		return row, overlay.Errorf(overlay.NotMember,
-			"--scope cluster requires a cluster, but this node is not in one; %s, or omit the flag", join)
+			"--scope cluster requires a cluster, but this node is not in one; %s, or omit the flag", joinAdvice)
 	case r.d.inNoCluster():
 		return row, overlay.Errorf(overlay.NotMember,
 			"driver %s requires a cluster, but this node is not in one; %s, or use -d bridge",
-			s.Driver, join)
+			spec.Driver, joinAdvice)
 	}
-	return r.Client.CreateNetwork(ctx, s)
+	return r.Client.CreateNetwork(ctx, spec)
 }
 
-func (r router) UpdateNetwork(
-	ctx context.Context, ref string, u overlay.NetworkUpdate,
-) (overlay.NetworkRow, error) {
-	n, err := r.backendFor(ref).Network(ctx, ref)
+// UpdateNetwork makes a user's update to a network, and records it in the network's labels.
+func (r router) UpdateNetwork(ctx context.Context, ref string, u overlay.NetworkUpdate) (overlay.NetworkRow, error) {
+	row, err := r.backendFor(ref).Network(ctx, ref)
 	if err != nil {
-		return n, err
+		return row, err
 	}
-	return r.updateNetwork(ctx, ref, docker.RecordChange(n.Labels, u))
+	return r.updateNetwork(ctx, ref, docker.RecordChange(row.Labels, u))
 }
 
 // updateNetwork makes an update without recording it as a user's.
@@ -188,19 +199,21 @@ func (r router) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
 	case view.Own || r.d.inNoCluster():
 		return r.local.Endpoints(ctx)
 	}
+
 	all, err := r.Client.Endpoints(ctx)
 	if err != nil || view.Stale {
 		return all, err
 	}
-	own, err := r.d.endpoints(ctx)
+
+	local, err := r.d.endpoints(ctx)
 	if err != nil {
 		return nil, err
 	}
-	for _, e := range own {
-		at := slices.IndexFunc(all, func(known overlay.Endpoint) bool { return known.ID == e.ID })
+	for _, e := range local {
+		i := slices.IndexFunc(all, func(other overlay.Endpoint) bool { return other.ID == e.ID })
 		switch {
-		case at >= 0:
-			all[at] = e
+		case i >= 0:
+			all[i] = e
 		case r.d.core.localNets.Has(string(e.NetworkID)):
 			all = append(all, e)
 		}
@@ -217,7 +230,7 @@ func (r router) Nodes(ctx context.Context) ([]overlay.NodeRow, error) {
 	}
 	all, err := r.Client.Nodes(ctx)
 	for i := range all {
-		all[i].Self = all[i].ID == m.cred.Identity().Node
+		all[i].Self = all[i].ID == m.nodeID()
 	}
 	return all, err
 }
@@ -236,6 +249,7 @@ func (r router) UpdateNode(
 	return r.Client.UpdateNode(ctx, ref, u)
 }
 
+// Services returns the managers' list of services, with this node's counters added.
 func (r router) Services(ctx context.Context) ([]overlay.ServiceRow, error) {
 	all, err := r.Client.Services(ctx)
 	if err == nil {
@@ -244,19 +258,19 @@ func (r router) Services(ctx context.Context) ([]overlay.ServiceRow, error) {
 	return all, err
 }
 
+// Service returns a service, with this node's counters added.
 func (r router) Service(ctx context.Context, ref string) (overlay.ServiceRow, error) {
 	row, err := r.Client.Service(ctx, ref)
-	if err == nil {
-		one := []overlay.ServiceRow{row}
-		r.d.countConnections(one)
-		row = one[0]
+	if err != nil {
+		return row, err
 	}
-	return row, err
+	services := []overlay.ServiceRow{row}
+	r.d.countConnections(services)
+	return services[0], nil
 }
 
-func (r router) CreateService(
-	ctx context.Context, s overlay.ServiceRequest,
-) (row overlay.ServiceRow, err error) {
+// CreateService creates a service on a cluster network.
+func (r router) CreateService(ctx context.Context, s overlay.ServiceRequest) (row overlay.ServiceRow, err error) {
 	if r.local.has(s.Network) {
 		return row, overlay.Errorf(overlay.Unsupported,
 			"cannot create a service on node-local network %s; use a network with the overlay driver", s.Network)

@@ -20,12 +20,13 @@ type standaloneAgent struct {
 	stopped bool // stopped so that a member's agent can take over
 }
 
-// startStandalone starts the standalone agent if it is not running. The caller must hold ms.change,
+// startStandalone starts the standalone agent if it is not running. The caller must hold ms.changeMu,
 // unless the daemon is still starting.
 func (ms *membership) startStandalone() error {
 	if ms.currentStandalone() != nil {
 		return nil
 	}
+
 	id, err := ms.core.identity()
 	if err != nil {
 		return err
@@ -34,19 +35,25 @@ func (ms *membership) startStandalone() error {
 	if err != nil {
 		return err
 	}
-	c, err := ms.core.agentConfig(id, name)
+
+	cfg, err := ms.core.agentConfig(id, name)
 	if err != nil {
 		return err
 	}
-	c.Cluster, c.Control = localnet.StateSource{Networks: ms.core.localNets}, localnet.Control{Networks: ms.core.localNets}
-	c.Peers, c.Tunnels = localnet.Peers{Peers: localnet.NoPeers{}, Own: ms.core.localNets}, noTunnels{}
-	l := &standaloneAgent{tasks: tasks{failed: ms.core.fail}}
-	if l.agent, err = agent.New(c); err != nil {
+	localNets := ms.core.localNets
+	cfg.Cluster = localnet.StateSource{Networks: localNets}
+	cfg.Control = localnet.Control{Networks: localNets}
+	cfg.Peers = localnet.Peers{Peers: localnet.NoPeers{}, Own: localNets}
+	cfg.Tunnels = noTunnels{}
+
+	standalone := &standaloneAgent{tasks: tasks{failed: ms.core.fail}}
+	if standalone.agent, err = agent.New(cfg); err != nil {
 		return err
 	}
-	l.tasks.start("agent", l.agent.Run)
+	standalone.tasks.start("agent", standalone.agent.Run)
+
 	ms.mu.Lock()
-	ms.standalone = l
+	ms.standalone = standalone
 	ms.mu.Unlock()
 	return nil
 }
@@ -58,41 +65,45 @@ func (ms *membership) runStandalone() error {
 		return ms.startStandalone()
 	}
 	ms.core.resolver.Clear()
-	ms.core.loop.Set(datapath.Config{})
+	ms.core.reconciler.Set(datapath.Config{})
 	return nil
 }
 
 // awaitStandalone waits until the kernel has only the state that a standalone node needs.
 func (ms *membership) awaitStandalone(ctx context.Context) error {
-	if l := ms.currentStandalone(); l != nil {
-		return l.agent.WaitApplied(ctx)
+	if standalone := ms.currentStandalone(); standalone != nil {
+		return standalone.agent.WaitApplied(ctx)
 	}
-	return host.WithKind(ms.core.loop.Wait(ctx, ms.core.loop.Set(datapath.Config{})))
+	generation := ms.core.reconciler.Set(datapath.Config{})
+	return host.WithKind(ms.core.reconciler.Wait(ctx, generation))
 }
 
 // stopStandalone stops the standalone agent, leaving its kernel state in place.
 func (ms *membership) stopStandalone() {
-	if l := ms.currentStandalone(); l != nil {
-		l.stop()
-		ms.mu.Lock()
-		ms.standalone = nil
-		ms.mu.Unlock()
+	standalone := ms.currentStandalone()
+	if standalone == nil {
+		return
 	}
+	standalone.stop()
+
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	ms.standalone = nil
 }
 
 // resumeStandalone restarts the standalone agent if it was stopped for an init, join or restore
-// that then failed. The caller must hold ms.change.
+// that then failed. The caller must hold ms.changeMu.
 func (ms *membership) resumeStandalone() error {
-	if l := ms.currentStandalone(); l == nil || !l.stopped {
+	if standalone := ms.currentStandalone(); standalone == nil || !standalone.stopped {
 		return nil
 	}
 	ms.stopStandalone()
 	return ms.runStandalone()
 }
 
-func (l *standaloneAgent) stop() {
-	l.stopped = true
-	l.tasks.stop()
+func (s *standaloneAgent) stop() {
+	s.stopped = true
+	s.tasks.stop()
 }
 
 // currentStandalone returns the standalone agent, or nil.
@@ -105,8 +116,8 @@ func (ms *membership) currentStandalone() *standaloneAgent {
 // agent returns the standalone or the member's agent, or an error that explains why neither is
 // running.
 func (ms *membership) agent() (*agent.Agent, error) {
-	if l := ms.currentStandalone(); l != nil {
-		return l.agent, nil
+	if standalone := ms.currentStandalone(); standalone != nil {
+		return standalone.agent, nil
 	}
 	m, err := ms.joined()
 	if err != nil {

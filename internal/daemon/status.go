@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/internal/diag/doctor"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
@@ -18,109 +17,135 @@ import (
 // Status returns this node's status. It makes no network requests.
 func (d *Daemon) Status(ctx context.Context) (s overlay.Status, err error) {
 	s = overlay.Status{
-		Version: d.core.version, Managers: []overlay.ManagerStatus{}, Peers: []overlay.PeerStatus{},
-		Endpoints: []overlay.Endpoint{}, Counters: map[string]uint64{},
+		Version:   d.core.version,
+		Managers:  []overlay.ManagerStatus{},
+		Peers:     []overlay.PeerStatus{},
+		Endpoints: []overlay.Endpoint{},
+		Counters:  map[string]uint64{},
 	}
 	s.Name, _ = nodeName()
 	m := d.membership.current()
+
 	s.Problems = d.core.corruptFiles()
-	if id, why := d.membership.exclusion(); why != nil {
+	if id, reason := d.membership.exclusion(); reason != nil {
 		s.Cluster, s.Node = id.Cluster, id.Node
-		s.Problems = append([]string{why.Error()}, s.Problems...)
+		s.Problems = append([]string{reason.Error()}, s.Problems...)
 	}
-	if m == nil {
-		if l := d.membership.currentStandalone(); l != nil {
-			s.Endpoints, err = l.agent.Endpoints(ctx)
-			s.Networks = len(d.core.localNets.Rows())
-		}
-		s.Problems = append(s.Problems, d.core.kernelProblems()...)
+
+	if m != nil {
+		err = d.addMemberStatus(ctx, m, &s)
 		return s, err
 	}
-	f := m.state()
-	id := m.cred.Identity()
-	s.Member, s.Cluster, s.Node, s.Role, s.Revision = true, id.Cluster, id.Node,
-		m.cred.Subject().Role, f.Revision
-	s.Addr, s.DataPath, s.Networks = m.addrs.Advertise.String(), m.addrs.DataPath.String(), 0
+
+	if standalone := d.membership.currentStandalone(); standalone != nil {
+		s.Endpoints, err = standalone.agent.Endpoints(ctx)
+		s.Networks = len(d.core.localNets.Rows())
+	}
+	s.Problems = append(s.Problems, d.core.kernelProblems()...)
+	return s, err
+}
+
+// addMemberStatus completes the status of a node that is in a cluster.
+func (d *Daemon) addMemberStatus(ctx context.Context, m *member, s *overlay.Status) error {
+	state, id := m.state(), m.cred.Identity()
+	s.Member = true
+	s.Cluster, s.Node = id.Cluster, id.Node
+	s.Role = m.cred.Subject().Role
+	s.Addr = m.addrs.Advertise.String()
+	s.DataPath = m.addrs.DataPath.String()
 	s.FastPath = m.core.fastPath.Status().Host.String()
-	s.Level, s.ReadOnlyWorkers = f.Level, f.Params.ReadOnlyWorkers
-	row, member := m.self()
-	if member {
+	row, isMember := m.self()
+	if isMember {
 		s.Name, s.Role = row.Name, row.Role
 	}
-	s.Ports = []overlay.PortStatus{
-		{Port: d.core.cfg.ControlPort, Proto: "tcp", Use: "control"},
-		{Port: d.core.cfg.GossipPort, Proto: "tcp+udp", Use: "gossip"},
-		{Port: f.Params.DataPathPort, Proto: "udp", Use: "data path (VXLAN)"},
-	}
-	for _, p := range d.core.cfg.WireGuardPorts() {
-		s.Ports = append(s.Ports,
-			overlay.PortStatus{Port: p, Proto: "udp", Use: "encrypted networks (WireGuard)"})
-	}
-	s.Managers = m.managers(f)
-	if f.Made != (overlay.KeyTimes{}) {
-		s.Keys = f.Params.Keys(f.Made)
+
+	s.Revision = state.Revision
+	s.Level = state.Level
+	s.ReadOnlyWorkers = state.Params.ReadOnlyWorkers
+	s.Ports = d.clusterPorts(state)
+	s.Managers = m.managers(state)
+	if state.Made != (overlay.KeyTimes{}) {
+		s.Keys = state.Params.Keys(state.Made)
 	}
 	s.Peers = append(s.Peers, m.withPaths().Peers()...)
-	eps, err := m.agent.Endpoints(ctx)
+
+	endpoints, err := m.agent.Endpoints(ctx)
 	if err != nil {
-		return s, err
+		return err
 	}
-	s.Endpoints = append(s.Endpoints, eps...)
-	for _, p := range d.devicePorts(eps) {
+	s.Endpoints = append(s.Endpoints, endpoints...)
+	for _, p := range d.devicePorts(endpoints) {
 		s.Ports = append(s.Ports, overlay.PortStatus{Port: p, Proto: "udp", Use: "devices (WireGuard)"})
 	}
 	networks := map[overlay.NetworkID]bool{}
-	for _, e := range eps {
+	for _, e := range endpoints {
 		networks[e.NetworkID] = true
 	}
 	s.Networks = len(networks)
-	d.core.addCounters(m, eps, s.Counters)
-	s.Problems = append(d.problems(ctx, m, s, member), s.Problems...)
-	return s, nil
+
+	d.core.addCounters(m, endpoints, s.Counters)
+	s.Problems = append(d.problems(ctx, m, *s, isMember), s.Problems...)
+	return nil
+}
+
+// clusterPorts returns the ports that every node in a cluster uses.
+func (d *Daemon) clusterPorts(state *overlay.ClusterState) []overlay.PortStatus {
+	ports := []overlay.PortStatus{
+		{Port: d.core.cfg.ControlPort, Proto: "tcp", Use: "control"},
+		{Port: d.core.cfg.GossipPort, Proto: "tcp+udp", Use: "gossip"},
+		{Port: state.Params.DataPathPort, Proto: "udp", Use: "data path (VXLAN)"},
+	}
+	for _, p := range d.core.cfg.WireGuardPorts() {
+		ports = append(ports, overlay.PortStatus{Port: p, Proto: "udp", Use: "encrypted networks (WireGuard)"})
+	}
+	return ports
 }
 
 // managers returns the status of the managers, sorted by name.
-func (m *member) managers(f *overlay.ClusterState) []overlay.ManagerStatus {
-	from, beat := m.watcher.Load().Source()
+func (m *member) managers(state *overlay.ClusterState) []overlay.ManagerStatus {
+	source, heartbeat := m.watcher.Load().Source()
 	rows := []overlay.ManagerStatus{}
-	for _, n := range f.Managers() {
-		rows = append(rows,
-			overlay.ManagerStatus{
-				Name: n.Name, Addr: n.Control.String(), Leader: n.ID == beat.Leader,
-				Following: n.ID == from,
-			})
+	for _, n := range state.Managers() {
+		rows = append(rows, overlay.ManagerStatus{
+			Name:      n.Name,
+			Addr:      n.Control.String(),
+			Leader:    n.ID == heartbeat.Leader,
+			Following: n.ID == source,
+		})
 	}
+
 	slices.SortFunc(rows, func(a, b overlay.ManagerStatus) int {
 		return strings.Compare(a.Name, b.Name)
 	})
 	return rows
 }
 
-// addCounters adds the counters of rejected messages, dropped frames and repairs to into.
-func (c *core) addCounters(m *member, eps []overlay.Endpoint, into map[string]uint64) {
-	maps.Copy(into, m.gossip.Load().Counters())
-	for kind, n := range c.loop.Status().Drift {
-		into["drift repaired: "+kind] = n
+// addCounters adds the counts of rejected messages, dropped frames and repairs. Their names are keys
+// in the API's JSON, and must not change.
+func (c *core) addCounters(m *member, endpoints []overlay.Endpoint, counters map[string]uint64) {
+	maps.Copy(counters, m.gossip.Load().Counters())
+	for kind, n := range c.reconciler.Status().Drift {
+		counters["drift repaired: "+kind] = n
 	}
 	if received, sent, err := c.kernel.Denied(); err == nil {
-		into["frames dropped: not from a participant"] = received
-		into["frames dropped: VXLAN from a program of this host"] = sent
+		counters["frames dropped: not from a participant"] = received
+		counters["frames dropped: VXLAN from a program of this host"] = sent
 	}
-	c.addSpoofCounters(eps, into)
+	c.addSpoofCounters(endpoints, counters)
 }
 
-// addSpoofCounters adds the number of spoofed frames dropped for each workload to into.
-func (c *core) addSpoofCounters(eps []overlay.Endpoint, into map[string]uint64) {
+// addSpoofCounters adds the number of spoofed frames dropped for each workload.
+func (c *core) addSpoofCounters(endpoints []overlay.Endpoint, counters map[string]uint64) {
 	dropped := map[datapath.NS]map[string]map[datapath.SpoofKind]uint64{}
-	for _, e := range eps {
+	for _, e := range endpoints {
 		ns := datapath.Namespace{Name: overlay.Network{ID: e.NetworkID}.NamespaceName()}.NS()
-		if _, asked := dropped[ns]; !asked {
+		if _, ok := dropped[ns]; !ok {
 			dropped[ns], _ = c.kernel.Dropped(ns) // empty if the network's namespace does not exist
 		}
 		for kind, n := range dropped[ns][plan.PortName(e.ID)] {
 			if n > 0 {
-				into[fmt.Sprintf("frames dropped: forged by %s in %s (%s)", e.Name, e.NetworkName,
-					kind)] = n
+				name := fmt.Sprintf("frames dropped: forged by %s in %s (%s)", e.Name, e.NetworkName, kind)
+				counters[name] = n
 			}
 		}
 	}
@@ -135,85 +160,4 @@ func (m *member) dataPorts() []uint16 {
 		}
 	}
 	return ports
-}
-
-// conflicts describes the addresses, MACs and keys that more than one node claims.
-func (m *member) conflicts(ctx context.Context) []string {
-	return slices.Concat(m.gossip.Load().Conflicts(), m.agent.Conflicts(ctx))
-}
-
-// corruptFiles describes this node's quarantined files, each with the command to run.
-func (c *core) corruptFiles() (out []string) {
-	for _, f := range doctor.QuarantinedFiles(c.cfg.DataDir) {
-		out = append(out, fmt.Sprintf("%s: `%s`", f.Found, f.Mend))
-	}
-	return out
-}
-
-// problems returns the problems that need an operator's attention, with their remedies.
-func (d *Daemon) problems(
-	ctx context.Context, m *member, s overlay.Status, member bool,
-) (out []string) {
-	if !member {
-		return []string{errRemoved.Error()}
-	}
-	if err := m.role.problem(); err != nil {
-		out = append(out, fmt.Sprintf("the manager on this node is not running: %s",
-			strings.ReplaceAll(err.Error(), "\n", "; ")))
-	}
-	if ahead := m.nodesAhead(); len(ahead) > 0 {
-		out = append(out, fmt.Sprintf("the cluster state on %s is ahead of the managers, whose disks were rolled back; run `heddle doctor` for the fix", overlay.Several(ahead)))
-	}
-	if from, _ := m.watcher.Load().Source(); from == "" {
-		out = append(out, "no manager is reachable: networks and leases cannot be changed, but workloads keep running with their addresses")
-	}
-	for _, p := range s.Peers {
-		if p.State == "dead" {
-			out = append(out,
-				fmt.Sprintf("node %s (%s) is unreachable; run `heddle doctor` for the fix", p.Name,
-					p.Addr))
-		}
-	}
-	if behind := m.managersBelow(overlay.Level); len(behind) > 0 && m.state().Level < overlay.Level {
-		out = append(out, fmt.Sprintf("feature level %d (%s) is waiting for %s; upgrade heddle there",
-			overlay.Level, overlay.Features, strings.Join(behind, ", ")))
-	}
-	out = append(out, m.overdueKeys(s.Keys)...)
-	out = append(out, m.conflicts(ctx)...)
-	out = append(out, d.core.localNets.NameConflicts(m.networkNames())...)
-	for _, e := range s.Endpoints {
-		if e.State == overlay.EndpointLost && e.Container.ID == "" {
-			out = append(out,
-				fmt.Sprintf("the network namespace of workload %s (%s) is gone, and its addresses are kept for 10 minutes; attach it again, or run `heddle detach %s`",
-					e.Name, e.Namespace, e.Name))
-		}
-	}
-	if s.Networks > 0 {
-		ports := append(m.dataPorts(), d.devicePorts(s.Endpoints)...)
-		out = append(out, d.core.datapath().FirewallProblems(true, ports...)...)
-	}
-	out = append(out, m.agent.ServiceProblems(ctx)...)
-	out = append(out, d.engineProblems()...)
-	out = append(out, m.floating.Problems()...)
-	out = append(out, d.egressProblems(ctx, m)...)
-	out = append(out, d.core.kernelProblems()...)
-	var services []string
-	for ns, err := range d.core.balancer.Errs() {
-		services = append(services,
-			fmt.Sprintf("workloads in %s cannot reach service VIPs: %s", ns,
-				strings.ReplaceAll(err.Error(), "\n", "; ")))
-	}
-	return append(out, slices.Sorted(slices.Values(services))...)
-}
-
-// kernelProblems describes the kernel objects that the reconciler cannot write.
-func (c *core) kernelProblems() (out []string) {
-	errs := c.loop.Status().Errors
-	for _, owner := range slices.Sorted(maps.Keys(errs)) {
-		// One cause can affect many owners.
-		if line := strings.ReplaceAll(errs[owner].Error(), "\n", "; "); !slices.Contains(out, line) {
-			out = append(out, line)
-		}
-	}
-	return out
 }

@@ -2,32 +2,34 @@
 
 package daemon
 
-import (
-	"context"
-)
+import "context"
 
 // tasks is a group of goroutines that stop one at a time, in reverse start order. A task can
 // therefore depend on all tasks started before it.
 type tasks struct {
-	failed   func(what string, err error) // called when a task fails before it is stopped
+	failed   func(name string, err error) // called when a task fails before it is stopped
 	cleanups []func()
 }
 
 // start runs a task in a goroutine until stop is called.
-func (t *tasks) start(what string, run func(context.Context) error) {
+func (t *tasks) start(name string, run func(context.Context) error) {
 	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan struct{})
+	done := make(chan struct{})
 	go func() {
-		defer close(ended)
+		defer close(done)
 		if err := run(ctx); err != nil && ctx.Err() == nil {
-			t.failed(what, err)
+			t.failed(name, err)
 		}
 	}()
-	t.atStop(func() { cancel(); <-ended })
+
+	t.atStop(func() {
+		cancel()
+		<-done
+	})
 }
 
 // atStop registers a cleanup function, which stop calls in the same order as it stops tasks.
-func (t *tasks) atStop(end func()) { t.cleanups = append(t.cleanups, end) }
+func (t *tasks) atStop(cleanup func()) { t.cleanups = append(t.cleanups, cleanup) }
 
 // stop stops all tasks and waits for them.
 func (t *tasks) stop() {

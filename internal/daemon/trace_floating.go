@@ -14,12 +14,14 @@ import (
 
 // floatingRows returns any manager's view of the floating IPs. Their election needs no leader.
 func (m *member) floatingRows(ctx context.Context) ([]overlay.FloatingRow, error) {
-	return calls.Client{Send: m.client.Do}.Addresses(calls.WithView(ctx, calls.View{Stale: true}))
+	ctx = calls.WithView(ctx, calls.View{Stale: true})
+	return calls.Client{Send: m.client.Do}.Addresses(ctx)
 }
 
 // tracedFloatingIPs implements trace.FloatingIPs.
 type tracedFloatingIPs struct{ *member }
 
+// Role returns whether this node is, or recently was, the active node of a floating IP.
 func (m tracedFloatingIPs) Role(a netip.Addr) tracing.FloatingRole {
 	if slices.Contains(m.floating.Active(), a) {
 		return tracing.FloatingActive
@@ -30,11 +32,12 @@ func (m tracedFloatingIPs) Role(a netip.Addr) tracing.FloatingRole {
 	return ""
 }
 
+// Link returns the host interface on which a floating IP is served.
 func (m tracedFloatingIPs) Link(a netip.Addr) string {
-	for _, f := range m.state().Floating {
-		if f.Address == a {
-			s, _ := m.core.segment().Locate(a, f.Interface)
-			return s.Link
+	for _, floating := range m.state().Floating {
+		if floating.Address == a {
+			segment, _ := m.core.segment().Locate(a, floating.Interface)
+			return segment.Link
 		}
 	}
 	return ""

@@ -29,26 +29,28 @@ const (
 // serveMetrics serves metrics on metrics-address, and the dashboard if a token is configured. It
 // retries, because the address may be assigned after the daemon starts.
 func (d *Daemon) serveMetrics(ctx context.Context, metrics http.Handler) error {
-	m := http.NewServeMux()
-	m.Handle("GET /metrics", metrics)
+	mux := http.NewServeMux()
+	mux.Handle("GET /metrics", metrics)
 	if d.core.cfg.DashboardTokenFile != "" {
 		page, err := d.dashboard(ctx)
 		if err != nil {
 			d.core.log.Error("failed to enable the dashboard", "err", err)
 		} else {
-			m.Handle("/dashboard/", http.StripPrefix("/dashboard", page))
+			mux.Handle("/dashboard/", http.StripPrefix("/dashboard", page))
 		}
 	}
-	for logged := false; ; {
-		err := d.serveWeb(ctx, m)
+
+	logged := false
+	for {
+		err := d.serveWeb(ctx, mux)
 		if ctx.Err() != nil {
 			return nil
 		}
 		if !logged {
-			d.core.log.Error("failed to serve metrics; retrying", "address", d.core.cfg.MetricsAddress,
-				"err", err)
+			d.core.log.Error("failed to serve metrics; retrying", "address", d.core.cfg.MetricsAddress, "err", err)
 			logged = true
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil
@@ -63,22 +65,29 @@ func (d *Daemon) serveWeb(ctx context.Context, h http.Handler) error {
 	if err != nil {
 		return err
 	}
+
 	if d.core.cfg.MetricsCertificate != "" {
 		if _, err := d.certificate(nil); err != nil {
 			return errors.Join(err, l.Close())
 		}
 		l = tls.NewListener(l, &tls.Config{
-			GetCertificate: d.certificate, MinVersion: tls.VersionTLS12,
-			NextProtos: []string{"http/1.1"},
+			GetCertificate: d.certificate,
+			MinVersion:     tls.VersionTLS12,
+			NextProtos:     []string{"http/1.1"},
 		})
 	}
+
 	d.core.log.Info("serving metrics", "address", l.Addr())
-	srv := &http.Server{
-		Handler: h, ReadTimeout: webReadTimeout, WriteTimeout: webWriteTimeout,
-		IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 1 << 14,
+	server := &http.Server{
+		Handler:        h,
+		ReadTimeout:    webReadTimeout,
+		WriteTimeout:   webWriteTimeout,
+		IdleTimeout:    2 * time.Minute,
+		MaxHeaderBytes: 16 << 10,
 	}
-	defer context.AfterFunc(ctx, func() { _ = srv.Close() })()
-	return srv.Serve(l)
+	stop := context.AfterFunc(ctx, func() { _ = server.Close() })
+	defer stop()
+	return server.Serve(l)
 }
 
 // certificate loads the key pair on every TLS handshake, so that renewing it needs no restart.
@@ -91,21 +100,25 @@ func (d *Daemon) certificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 	if err != nil {
 		return nil, err
 	}
-	c, err := tls.X509KeyPair([]byte(cert), []byte(key))
-	return &c, err
+	pair, err := tls.X509KeyPair([]byte(cert), []byte(key))
+	return &pair, err
 }
 
 // dashboard returns the token-protected dashboard handler.
 func (d *Daemon) dashboard(ctx context.Context) (http.Handler, error) {
 	token, err := textfile.Read(d.core.cfg.DashboardTokenFile)
 	if err != nil {
-		return nil, overlay.Errorf(overlay.Invalid, "%w; write a token to that file, for example with `openssl rand -hex 16`, and restart heddle", err)
+		return nil, overlay.Errorf(overlay.Invalid,
+			"%w; write a token to that file, for example with `openssl rand -hex 16`, and restart heddle", err)
 	}
-	if token = strings.TrimSpace(token); len(token) < minTokenLength {
-		return nil, overlay.Errorf(overlay.Invalid, "the token in %s is too short: %d characters, need at least %d; generate one with `openssl rand -hex 16` and restart heddle",
+	token = strings.TrimSpace(token)
+	if len(token) < minTokenLength {
+		return nil, overlay.Errorf(overlay.Invalid,
+			"the token in %s is too short: %d characters, need at least %d; generate one with `openssl rand -hex 16` and restart heddle",
 			d.core.cfg.DashboardTokenFile, len(token), minTokenLength)
 	}
-	own := local.NewClient(d.core.cfg.Socket)
-	context.AfterFunc(ctx, own.Close)
-	return dashboard.NewHandler(dashboard.FromDaemon(own), dashboard.ByToken(token)), nil
+
+	client := local.NewClient(d.core.cfg.Socket)
+	context.AfterFunc(ctx, client.Close)
+	return dashboard.NewHandler(dashboard.FromDaemon(client), dashboard.ByToken(token)), nil
 }

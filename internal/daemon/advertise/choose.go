@@ -25,9 +25,9 @@ type Candidate struct {
 // Request holds the address options of a command such as init or join.
 type Request struct {
 	Command string     // the command, for error messages
-	Found   netip.Addr // default advertise address, if already known
-	Seen    netip.Addr // the address that a manager sees in place of Found, if known
-	Six     *bool      // whether the cluster's data path is IPv6; nil if unknown
+	Default netip.Addr // default advertise address, if already known
+	Seen    netip.Addr // the address that a manager sees in place of Default, if known
+	IPv6    *bool      // whether the cluster's data path is IPv6; nil if unknown
 	// Source returns the source address of the host's route to an address, or the zero value.
 	Source func(netip.Addr) netip.Addr
 
@@ -35,62 +35,70 @@ type Request struct {
 }
 
 // Choose resolves r against the host's addresses.
-func Choose(r Request, host []Candidate) (a store.Addresses, err error) {
+func Choose(r Request, host []Candidate) (addrs store.Addresses, err error) {
 	r.Advertise, r.Listen, r.DataPath = Unbracket(r.Advertise), Unbracket(r.Listen), Unbracket(r.DataPath)
-	a.Advertise = r.Found
+
 	external, _ := netip.ParseAddr(r.Advertise)
 	external = external.Unmap()
-	if a.Underlay = r.behindNAT(external, host); a.Underlay.IsValid() {
-		a.Advertise = external
-	} else if r.Advertise != "" || !r.Found.IsValid() {
-		a.Advertise, err = resolveFlag(r.Command, "--advertise-addr", r.Advertise, host)
+	addrs.Advertise = r.Default
+	addrs.Underlay = r.behindNAT(external, host)
+	if addrs.Underlay.IsValid() {
+		addrs.Advertise = external
+	} else if r.Advertise != "" || !r.Default.IsValid() {
+		addrs.Advertise, err = resolveFlag(r.Command, "--advertise-addr", r.Advertise, host)
 		if err != nil {
-			return a, err
+			return addrs, err
 		}
 	}
-	a.Listen = netip.IPv6Unspecified()
+
+	addrs.Listen = netip.IPv6Unspecified()
 	if r.Listen != "" {
-		if a.Listen, err = overlay.ParseAddr("--listen-addr", r.Listen); err != nil {
-			return a, err
+		if addrs.Listen, err = overlay.ParseAddr("--listen-addr", r.Listen); err != nil {
+			return addrs, err
 		}
 	}
-	if a.DataPath, err = r.dataPath(a.Advertise, host); err != nil {
-		return a, err
+
+	if addrs.DataPath, err = r.dataPath(addrs.Advertise, host); err != nil {
+		return addrs, err
 	}
-	if a.Underlay.IsValid() && a.DataPath != a.Advertise { // NAT applies only to the control plane
-		a.Underlay = a.DataPath
+	if addrs.Underlay.IsValid() && addrs.DataPath != addrs.Advertise { // NAT applies only to the control plane
+		addrs.Underlay = addrs.DataPath
 	}
-	return Follow(a, host), nil
+	return Follow(addrs, host), nil
 }
 
 // Unbracket removes the brackets around an IPv6 address. It returns any other text unchanged.
 func Unbracket(s string) string {
-	if len(s) > 2 && s[0] == '[' && s[len(s)-1] == ']' {
-		if a, err := netip.ParseAddr(s[1 : len(s)-1]); err == nil && a.Is6() {
-			return s[1 : len(s)-1]
-		}
+	if len(s) <= 2 || s[0] != '[' || s[len(s)-1] != ']' {
+		return s
 	}
-	return s
+	inside := s[1 : len(s)-1]
+	if a, err := netip.ParseAddr(inside); err != nil || !a.Is6() {
+		return s
+	}
+	return inside
 }
 
 // behindNAT returns the local address to which 1:1 NAT translates external. It returns the zero
 // value if external is a local address, or cannot be a translated one.
-func (r Request) behindNAT(external netip.Addr, host []Candidate) (local netip.Addr) {
+func (r Request) behindNAT(external netip.Addr, host []Candidate) netip.Addr {
 	if !external.IsGlobalUnicast() || external.Zone() != "" {
-		return local
+		return netip.Addr{}
 	}
+
 	// Hosts behind NAT sometimes have their external address on a loopback device too.
-	translated := r.Seen == external && r.Found != external
-	if c, has := find(host, external); has && (!c.Virtual || !translated) {
-		return local
+	isTranslated := r.Seen == external && r.Default != external
+	if c, isLocal := find(host, external); isLocal && (!c.Virtual || !isTranslated) {
+		return netip.Addr{}
 	}
-	if r.Found.IsValid() && r.Found.Is4() == external.Is4() {
-		return r.Found
+	if r.Default.IsValid() && r.Default.Is4() == external.Is4() {
+		return r.Default
 	}
+
 	// No manager verifies this address, and one in a connected subnet is most likely mistyped.
 	connected := func(c Candidate) bool { return netip.PrefixFrom(c.Addr, c.Bits).Contains(external) }
 	if slices.ContainsFunc(host, connected) {
-		return local
+		return netip.Addr{}
 	}
 	c, _ := find(host, r.Source(external))
 	return c.Addr
@@ -99,24 +107,31 @@ func (r Request) behindNAT(external netip.Addr, host []Candidate) (local netip.A
 // dataPath returns the data-path address of a node that advertises the given address.
 func (r Request) dataPath(advertised netip.Addr, host []Candidate) (netip.Addr, error) {
 	given, _ := netip.ParseAddr(r.DataPath)
-	if (r.DataPath == "" || given == advertised) && (r.Six == nil || advertised.Is6() == *r.Six) {
+	wantsAdvertised := r.DataPath == "" || given == advertised
+	hasRightFamily := r.IPv6 == nil || advertised.Is6() == *r.IPv6
+	if wantsAdvertised && hasRightFamily {
 		return advertised, nil
 	}
+
 	candidates := host
-	if r.Six != nil {
-		if candidates = ofFamily(host, *r.Six); len(candidates) == 0 {
+	if r.IPv6 != nil {
+		candidates = ofFamily(host, *r.IPv6)
+		if len(candidates) == 0 {
 			return netip.Addr{}, overlay.Errorf(overlay.Invalid,
-				"the cluster's data path uses %s, but this host has no global %[1]s address; assign one", familyName(*r.Six))
+				"the cluster's data path uses %s, but this host has no global %[1]s address; assign one",
+				familyName(*r.IPv6))
 		}
 	}
+
 	value := r.DataPath
-	if c, _ := find(host, advertised); value == "" && c.Virtual &&
-		slices.ContainsFunc(candidates, func(o Candidate) bool { return o.Link == c.Link }) {
-		value = c.Link // keep the data path inside the VPN
+	own, _ := find(host, advertised)
+	if value == "" && own.Virtual && len(onLink(candidates, own.Link)) > 0 {
+		value = own.Link // keep the data path inside the VPN
 	}
 	return resolveFlag(r.Command, "--data-path-addr", value, candidates)
 }
 
+// find returns the candidate with the given address.
 func find(host []Candidate, a netip.Addr) (c Candidate, ok bool) {
 	if i := slices.IndexFunc(host, func(c Candidate) bool { return c.Addr == a }); i >= 0 {
 		return host[i], true
@@ -129,70 +144,82 @@ func find(host []Candidate, a netip.Addr) (c Candidate, ok bool) {
 // candidate. command is the subcommand with its other arguments.
 func resolveFlag(command, flag, value string, all []Candidate) (netip.Addr, error) {
 	if value == "" {
-		return soleCandidate(command, flag, slices.DeleteFunc(slices.Clone(all), func(c Candidate) bool { return c.Virtual }))
+		return soleCandidate(command, flag, nonVirtual(all))
 	}
+
 	if a, err := netip.ParseAddr(value); err == nil {
-		if _, has := find(all, a.Unmap()); !has {
+		if _, ok := find(all, a.Unmap()); !ok {
 			return a, overlay.Errorf(overlay.Invalid, "invalid %s %s: not an address of this host, which has %s",
 				flag, value, formatCandidates(all))
 		}
 		return a.Unmap(), nil
 	}
-	var on []Candidate
-	for _, c := range all {
-		if c.Link == value {
-			on = append(on, c)
-		}
-	}
-	if len(on) == 0 {
+
+	onInterface := onLink(all, value)
+	if len(onInterface) == 0 {
 		return netip.Addr{}, overlay.Errorf(overlay.Invalid,
 			"invalid %s %q: not an IP address or an interface with a global address; this host has %s",
 			flag, value, formatCandidates(all))
 	}
-	return soleCandidate(command, flag, on)
+	return soleCandidate(command, flag, onInterface)
 }
 
 // soleCandidate returns the only candidate, preferring IPv4 over IPv6.
 func soleCandidate(command, flag string, all []Candidate) (netip.Addr, error) {
-	pick := slices.DeleteFunc(slices.Clone(all), func(c Candidate) bool { return !c.Addr.Is4() })
-	if len(pick) == 0 {
-		pick = all
+	preferred := filter(all, func(c Candidate) bool { return c.Addr.Is4() })
+	if len(preferred) == 0 {
+		preferred = all
 	}
-	switch len(pick) {
+
+	switch len(preferred) {
 	case 0:
 		return netip.Addr{}, overlay.Errorf(overlay.Invalid,
 			"this host has no global address on a usable interface; assign one, or specify one with %s",
 			flag)
 	case 1:
-		return pick[0].Addr, nil
+		return preferred[0].Addr, nil
 	}
-	var try []string
-	for _, c := range pick {
-		try = append(try, fmt.Sprintf("`heddle %s %s %s` (%s)", command, flag, c.Addr, c.Link))
+
+	var suggestions []string
+	for _, c := range preferred {
+		suggestions = append(suggestions, fmt.Sprintf("`heddle %s %s %s` (%s)", command, flag, c.Addr, c.Link))
 	}
 	return netip.Addr{}, overlay.Errorf(overlay.Invalid,
-		"this host has %d addresses to choose from; use one of %s", len(pick),
-		strings.Join(try, ", "))
+		"this host has %d addresses to choose from; use one of %s", len(preferred),
+		strings.Join(suggestions, ", "))
 }
 
 func formatCandidates(all []Candidate) string {
-	var s []string
+	var items []string
 	for _, c := range all {
-		s = append(s, c.Addr.String()+" ("+c.Link+")")
+		items = append(items, c.Addr.String()+" ("+c.Link+")")
 	}
-	if len(s) == 0 {
+	if len(items) == 0 {
 		return "none"
 	}
-	return strings.Join(s, ", ")
+	return strings.Join(items, ", ")
 }
 
-func ofFamily(all []Candidate, ipv6 bool) (out []Candidate) {
+// filter returns a new slice with the candidates for which keep is true.
+func filter(all []Candidate, keep func(Candidate) bool) (kept []Candidate) {
 	for _, c := range all {
-		if c.Addr.Is6() == ipv6 {
-			out = append(out, c)
+		if keep(c) {
+			kept = append(kept, c)
 		}
 	}
-	return out
+	return kept
+}
+
+func ofFamily(all []Candidate, ipv6 bool) []Candidate {
+	return filter(all, func(c Candidate) bool { return c.Addr.Is6() == ipv6 })
+}
+
+func onLink(all []Candidate, link string) []Candidate {
+	return filter(all, func(c Candidate) bool { return c.Link == link })
+}
+
+func nonVirtual(all []Candidate) []Candidate {
+	return filter(all, func(c Candidate) bool { return !c.Virtual })
 }
 
 func familyName(ipv6 bool) string {

@@ -2,52 +2,57 @@ package advertise
 
 import (
 	"net/netip"
-	"slices"
 
 	"github.com/heddle-net/heddle/overlay/agent/store"
 )
 
-// Follow returns at, updated for the host's current addresses. An address that is gone is replaced
-// by the first one of its family on the same interface, or else by the host's only address of that
-// family. The latter never moves a node to or from a virtual interface: while a VPN is down, its
-// traffic must not leave through the NIC instead.
-func Follow(at store.Addresses, host []Candidate) store.Addresses {
-	current := func(a netip.Addr, link *string, virtual *bool) netip.Addr {
-		c, ok := find(host, a)
-		if !ok {
-			if c, ok = successor(ofFamily(host, a.Is6()), *link, *virtual); !ok {
-				return a
-			}
+// Follow returns addrs, updated for the host's current addresses. An address that is gone is
+// replaced by the first one of its family on the same interface, or else by the host's only address
+// of that family. The latter never moves a node to or from a virtual interface: while a VPN is down,
+// its traffic must not leave through the NIC instead.
+func Follow(addrs store.Addresses, host []Candidate) store.Addresses {
+	// Behind NAT, the advertised address belongs to the NAT device.
+	if previous := addrs.Underlay; previous.IsValid() {
+		addrs.Underlay = followOne(host, previous, &addrs.DataLink, &addrs.DataLinkVirtual)
+		if addrs.DataPath == previous {
+			addrs.DataPath = addrs.Underlay
 		}
-		*link, *virtual = c.Link, c.Virtual
-		return c.Addr
-	}
-	if previous := at.Underlay; previous.IsValid() { // behind NAT, the advertised address belongs to the NAT device
-		at.Underlay = current(previous, &at.DataLink, &at.DataLinkVirtual)
-		if at.DataPath == previous {
-			at.DataPath = at.Underlay
+		if addrs.Listen == previous {
+			addrs.Listen = addrs.Underlay
 		}
-		if at.Listen == previous {
-			at.Listen = at.Underlay
-		}
-		return at
+		return addrs
 	}
-	previous := at.Advertise
-	at.Advertise = current(at.Advertise, &at.Link, &at.LinkVirtual)
-	at.DataPath = current(at.DataPath, &at.DataLink, &at.DataLinkVirtual)
-	if at.Listen == previous {
-		at.Listen = at.Advertise
+
+	previous := addrs.Advertise
+	addrs.Advertise = followOne(host, addrs.Advertise, &addrs.Link, &addrs.LinkVirtual)
+	addrs.DataPath = followOne(host, addrs.DataPath, &addrs.DataLink, &addrs.DataLinkVirtual)
+	if addrs.Listen == previous {
+		addrs.Listen = addrs.Advertise
 	}
-	return at
+	return addrs
 }
 
-// successor returns the candidate that replaces an address that link has lost. It modifies all.
-func successor(all []Candidate, link string, virtual bool) (c Candidate, ok bool) {
-	if i := slices.IndexFunc(all, func(c Candidate) bool { return c.Link == link }); i >= 0 {
-		return all[i], true
+// followOne returns addr, or its successor if the host has lost it. link and virtual describe the
+// interface that addr was on, and are updated.
+func followOne(host []Candidate, addr netip.Addr, link *string, virtual *bool) netip.Addr {
+	c, ok := find(host, addr)
+	if !ok {
+		c, ok = successor(ofFamily(host, addr.Is6()), *link, *virtual)
 	}
-	if all = slices.DeleteFunc(all, func(c Candidate) bool { return c.Virtual }); len(all) == 1 && !virtual {
-		return all[0], true
+	if !ok {
+		return addr
+	}
+	*link, *virtual = c.Link, c.Virtual
+	return c.Addr
+}
+
+// successor returns the candidate that replaces an address that link has lost.
+func successor(all []Candidate, link string, virtual bool) (c Candidate, ok bool) {
+	if sameLink := onLink(all, link); len(sameLink) > 0 {
+		return sameLink[0], true
+	}
+	if physical := nonVirtual(all); len(physical) == 1 && !virtual {
+		return physical[0], true
 	}
 	return c, false
 }

@@ -58,11 +58,18 @@ type Config struct {
 // Default returns the default configuration.
 func Default() Config {
 	return Config{
-		DataDir: "/var/lib/heddle", Socket: local.DefaultSocket, LogLevel: "info",
-		ControlPort: 5377, GossipPort: 5378, WireGuardPort: 5379, DevicePort: 5382,
-		DockerPlugin: docker.DefaultSocket, DockerSocket: "/run/docker.sock",
+		DataDir:       "/var/lib/heddle",
+		Socket:        local.DefaultSocket,
+		LogLevel:      "info",
+		ControlPort:   5377,
+		GossipPort:    5378,
+		WireGuardPort: 5379,
+		DevicePort:    5382,
+		DockerPlugin:  docker.DefaultSocket,
+		DockerSocket:  "/run/docker.sock",
 		PodmanSocket:  "/run/podman/podman.sock",
-		SearchDomains: true, FastPath: true,
+		SearchDomains: true,
+		FastPath:      true,
 	}
 }
 
@@ -71,6 +78,21 @@ const maxSocketPath = 107
 
 // Validate checks the configuration without accessing the system.
 func (c Config) Validate() error {
+	if err := c.validatePaths(); err != nil {
+		return err
+	}
+	if err := c.validatePorts(); err != nil {
+		return err
+	}
+	if err := c.validateMetrics(); err != nil {
+		return err
+	}
+	_, err := c.Level()
+	return err
+}
+
+// validatePaths checks the data directory and the sockets.
+func (c Config) validatePaths() error {
 	switch {
 	case !path.IsAbs(c.DataDir):
 		return overlay.Errorf(overlay.Invalid,
@@ -81,15 +103,25 @@ func (c Config) Validate() error {
 	case len(c.Socket) > maxSocketPath:
 		return overlay.Errorf(overlay.Invalid,
 			"invalid socket %.200q: the kernel limits socket paths to %d bytes", c.Socket, maxSocketPath)
-	case c.DockerPlugin != "" &&
-		(!path.IsAbs(c.DockerPlugin) || len(c.DockerPlugin) > maxSocketPath):
+	case c.DockerPlugin != "" && (!path.IsAbs(c.DockerPlugin) || len(c.DockerPlugin) > maxSocketPath):
 		return overlay.Errorf(overlay.Invalid,
-			"invalid docker-plugin %.200q: must be an absolute path of at most %d bytes, such as %s, or \"\" to disable it", c.DockerPlugin, maxSocketPath,
-			docker.DefaultSocket)
+			"invalid docker-plugin %.200q: must be an absolute path of at most %d bytes, such as %s, or \"\" to disable it",
+			c.DockerPlugin, maxSocketPath, docker.DefaultSocket)
 	case c.DockerSocket != "" && !path.IsAbs(c.DockerSocket):
-		return overlay.Errorf(overlay.Invalid, "invalid docker-socket %.200q: must be an absolute path, such as /run/docker.sock, or \"\" to disable it", c.DockerSocket)
+		return overlay.Errorf(overlay.Invalid,
+			"invalid docker-socket %.200q: must be an absolute path, such as /run/docker.sock, or \"\" to disable it",
+			c.DockerSocket)
 	case c.PodmanSocket != "" && !path.IsAbs(c.PodmanSocket):
-		return overlay.Errorf(overlay.Invalid, "invalid podman-socket %.200q: must be an absolute path, such as /run/podman/podman.sock, or \"\" to disable it", c.PodmanSocket)
+		return overlay.Errorf(overlay.Invalid,
+			"invalid podman-socket %.200q: must be an absolute path, such as /run/podman/podman.sock, or \"\" to disable it",
+			c.PodmanSocket)
+	}
+	return nil
+}
+
+// validatePorts checks the ports that nodes and devices connect to.
+func (c Config) validatePorts() error {
+	switch {
 	case c.ControlPort == 0:
 		return overlay.Errorf(overlay.Invalid,
 			"invalid control-port 0: must be between 1 and 65535 (default 5377)")
@@ -98,7 +130,8 @@ func (c Config) Validate() error {
 			"invalid gossip-port 0: must be between 1 and 65535 (default 5378)")
 	case c.WireGuardPort == 0 || c.WireGuardPort > math.MaxUint16-wireGuardStep:
 		return overlay.Errorf(overlay.Invalid,
-			"invalid wireguard-port %d: must be between 1 and 65533, because port + 2 is also used (default 5379)", c.WireGuardPort)
+			"invalid wireguard-port %d: must be between 1 and 65533, because port + 2 is also used (default 5379)",
+			c.WireGuardPort)
 	case slices.Contains(c.WireGuardPorts(), c.GossipPort):
 		return overlay.Errorf(overlay.Invalid,
 			"wireguard-port %d, which also uses %d, conflicts with gossip-port; use different ports",
@@ -110,37 +143,48 @@ func (c Config) Validate() error {
 		return overlay.Errorf(overlay.Invalid,
 			"control-port and gossip-port are both %d; use different ports", c.ControlPort)
 	}
-	if err := c.validateMetrics(); err != nil {
-		return err
-	}
-	_, err := c.Level()
-	return err
+	return nil
 }
 
 // validateMetrics checks the metrics and dashboard settings.
 func (c Config) validateMetrics() error {
-	encrypted := c.MetricsCertificate != ""
-	switch {
-	case encrypted != (c.MetricsKey != ""):
+	hasCertificate, hasKey := c.MetricsCertificate != "", c.MetricsKey != ""
+	if hasCertificate != hasKey {
+		return overlay.Errorf(overlay.Invalid, "metrics-certificate and metrics-key must be set together")
+	}
+	if c.DashboardTokenFile != "" && (!hasCertificate || c.MetricsAddress == "") {
 		return overlay.Errorf(overlay.Invalid,
-			"metrics-certificate and metrics-key must be set together")
-	case c.DashboardTokenFile != "" && (!encrypted || c.MetricsAddress == ""):
-		return overlay.Errorf(overlay.Invalid, "dashboard-token-file requires metrics-address, metrics-certificate and metrics-key, because the dashboard is only served over TLS")
-	case c.MetricsAddress == "":
+			"dashboard-token-file requires metrics-address, metrics-certificate and metrics-key, because the dashboard is only served over TLS")
+	}
+	if c.MetricsAddress == "" {
 		return nil
 	}
-	host, text, err := net.SplitHostPort(c.MetricsAddress)
-	port, portErr := strconv.ParseUint(text, 10, 16)
-	if _, hostErr := netip.ParseAddr(host); err != nil || portErr != nil || port == 0 ||
-		host != "" && hostErr != nil {
-		return overlay.Errorf(overlay.Invalid, "invalid metrics-address %.200q: must be an IP address and port, such as 127.0.0.1:5380, or :5380 for all addresses", c.MetricsAddress)
+
+	port, ok := listenPort(c.MetricsAddress)
+	if !ok {
+		return overlay.Errorf(overlay.Invalid,
+			"invalid metrics-address %.200q: must be an IP address and port, such as 127.0.0.1:5380, or :5380 for all addresses",
+			c.MetricsAddress)
 	}
-	if uint16(port) == c.ControlPort || uint16(port) == c.GossipPort {
+	if port == c.ControlPort || port == c.GossipPort {
 		return overlay.Errorf(overlay.Invalid,
 			"metrics-address %s conflicts with control-port or gossip-port; use another port, such as 5380",
 			c.MetricsAddress)
 	}
 	return nil
+}
+
+// listenPort returns the port of a listen address, and whether it has the form IP:PORT or :PORT.
+func listenPort(address string) (port uint16, ok bool) {
+	host, portText, err := net.SplitHostPort(address)
+	if err != nil {
+		return 0, false
+	}
+	if _, err := netip.ParseAddr(host); host != "" && err != nil {
+		return 0, false
+	}
+	n, err := strconv.ParseUint(portText, 10, 16)
+	return uint16(n), err == nil && n != 0
 }
 
 // wireGuardStep is the offset between the ports of the two WireGuard devices.
@@ -154,13 +198,16 @@ func (c Config) WireGuardPorts() []uint16 {
 // Level returns LogLevel, which is case-insensitive, as a slog level.
 func (c Config) Level() (slog.Level, error) {
 	levels := map[string]slog.Level{
-		"debug": slog.LevelDebug, "info": slog.LevelInfo, "warn": slog.LevelWarn,
-		"warning": slog.LevelWarn, "error": slog.LevelError,
+		"debug":   slog.LevelDebug,
+		"info":    slog.LevelInfo,
+		"warn":    slog.LevelWarn,
+		"warning": slog.LevelWarn,
+		"error":   slog.LevelError,
 	}
-	l, ok := levels[strings.ToLower(strings.TrimSpace(c.LogLevel))]
+	level, ok := levels[strings.ToLower(strings.TrimSpace(c.LogLevel))]
 	if !ok {
 		return 0, overlay.Errorf(overlay.Invalid,
 			"invalid log-level %.200q: must be debug, info, warn or error", c.LogLevel)
 	}
-	return l, nil
+	return level, nil
 }

@@ -22,7 +22,7 @@ type family struct {
 }
 
 func newFamily(kind prometheus.ValueType, name, help string, labels ...string) *family {
-	return &family{prometheus.NewDesc("heddle_"+name, help, labels, nil), kind}
+	return &family{desc: prometheus.NewDesc("heddle_"+name, help, labels, nil), kind: kind}
 }
 
 func gauge(name, help string, labels ...string) *family {
@@ -40,7 +40,8 @@ func durations(name, help string, labels ...string) *family {
 var (
 	build = gauge("build_info", "Always 1. The label is the running version of heddle.", "version")
 
-	omitted = gauge("omitted_series", "Number of series omitted because their metric has more than 1,000. Gauges omit their highest values, and counters their lowest.")
+	omitted = gauge("omitted_series",
+		"Number of series omitted because their metric has more than 1,000. Gauges omit their highest values, and counters their lowest.")
 )
 
 // scrape holds the values collected for one request.
@@ -49,6 +50,7 @@ type scrape struct {
 	histograms []prometheus.Metric
 }
 
+// series is the value of a metric for one set of labels.
 type series struct {
 	labels []string
 	value  float64
@@ -58,28 +60,30 @@ func newScrape() *scrape { return &scrape{series: map[*family]map[string]*series
 
 // add adds v to a series. Values are summed because two networks may briefly have the same name.
 func (r *scrape) add(f *family, v float64, labels ...string) {
-	all := r.series[f]
-	if all == nil {
-		all = map[string]*series{}
-		r.series[f] = all
+	byLabels := r.series[f]
+	if byLabels == nil {
+		byLabels = map[string]*series{}
+		r.series[f] = byLabels
 	}
+
 	key := strings.Join(labels, "\x00")
-	if all[key] == nil {
+	if byLabels[key] == nil {
 		for i, l := range labels {
 			labels[i] = strings.ToValidUTF8(l, "?")
 		}
-		all[key] = &series{labels: labels}
+		byLabels[key] = &series{labels: labels}
 	}
-	all[key].value += v
+	byLabels[key].value += v
 }
 
 // addHistogram adds a histogram of durations.
 func (r *scrape) addHistogram(f *family, c histogram.Counts, labels ...string) {
-	within := make(map[float64]uint64, len(c.Within))
+	buckets := make(map[float64]uint64, len(c.Within))
 	for bound, n := range c.Within {
-		within[bound.Seconds()] = n
+		buckets[bound.Seconds()] = n
 	}
-	m, err := prometheus.NewConstHistogram(f.desc, c.Count, c.Sum.Seconds(), within, labels...)
+
+	m, err := prometheus.NewConstHistogram(f.desc, c.Count, c.Sum.Seconds(), buckets, labels...)
 	if err != nil {
 		m = prometheus.NewInvalidMetric(f.desc, err)
 	}
@@ -95,21 +99,22 @@ func (r *scrape) addTime(f *family, t time.Time, labels ...string) {
 
 // send passes all series to the Prometheus registry.
 func (r *scrape) send(to chan<- prometheus.Metric) {
-	left := 0
+	numOmitted := 0
 	for f, all := range r.series {
 		shown := make([]*series, 0, len(all))
 		for _, s := range all {
 			shown = append(shown, s)
 		}
 		if len(shown) > maxSeries {
-			left += len(shown) - maxSeries
+			numOmitted += len(shown) - maxSeries
 			shown = f.mostRelevant(shown)
 		}
 		for _, s := range shown {
 			f.send(to, s)
 		}
 	}
-	omitted.send(to, &series{value: float64(left)})
+
+	omitted.send(to, &series{value: float64(numOmitted)})
 	for _, m := range r.histograms {
 		to <- m
 	}
@@ -128,6 +133,7 @@ func (f *family) mostRelevant(all []*series) []*series {
 	return all[:maxSeries]
 }
 
+// send passes one series to the Prometheus registry.
 func (f *family) send(to chan<- prometheus.Metric, s *series) {
 	m, err := prometheus.NewConstMetric(f.desc, f.kind, s.value, s.labels...)
 	if err != nil {
@@ -136,8 +142,8 @@ func (f *family) send(to chan<- prometheus.Metric, s *series) {
 	to <- m
 }
 
-// count converts a saturating count to a float, mapping the maximum to infinity.
-func count(n uint64) float64 {
+// saturated converts a saturating count to a float, mapping the maximum to infinity.
+func saturated(n uint64) float64 {
 	if n == math.MaxUint64 {
 		return math.Inf(1)
 	}

@@ -3,33 +3,50 @@ package metrics
 import "github.com/heddle-net/heddle/datapath"
 
 var (
-	nodeDropped = counter("dropped_packets", "Packets to or from the VXLAN port that this node dropped: \"stranger\" from a host that is not on the VTEP allowlist, \"program\" from a local process other than heddle.", "reason")
-	repairs     = counter("repairs", "Kernel objects that heddle restored after another process changed or removed them, by kind.", "kind")
-	unapplied   = gauge("unapplied_owners", "Number of networks, endpoints and other objects whose kernel state could not be fully applied. `heddle status` shows why.")
-	rounds      = durations("reconcile", "Duration of a reconcile pass, which compares the kernel with the desired state and corrects it.")
+	nodeDropped = counter("dropped_packets",
+		"Packets to or from the VXLAN port that this node dropped: \"stranger\" from a host that is not on the VTEP allowlist, \"program\" from a local process other than heddle.",
+		"reason")
+	repairs = counter("repairs",
+		"Kernel objects that heddle restored after another process changed or removed them, by kind.",
+		"kind")
+	unapplied = gauge("unapplied_owners",
+		"Number of networks, endpoints and other objects whose kernel state could not be fully applied. `heddle status` shows why.")
+	reconcilePasses = durations("reconcile",
+		"Duration of a reconcile pass, which compares the kernel with the desired state and corrects it.")
 )
 
 // readKernel collects the node-wide kernel and reconciler metrics.
 func (r *scrape) readKernel(n Node) {
-	if strangers, programs, err := n.Kernel.Denied(); err == nil {
-		r.add(nodeDropped, float64(strangers), "stranger")
-		r.add(nodeDropped, float64(programs), "program")
+	if fromUnknownVTEP, fromLocalProcess, err := n.Kernel.Denied(); err == nil {
+		r.add(nodeDropped, float64(fromUnknownVTEP), "stranger")
+		r.add(nodeDropped, float64(fromLocalProcess), "program")
 	}
-	s := n.Reconciler.Status()
-	for kind, times := range s.Drift {
-		r.add(repairs, float64(times), kind)
+
+	status := n.Reconciler.Status()
+	for kind, count := range status.Drift {
+		r.add(repairs, float64(count), kind)
 	}
-	r.add(unapplied, float64(len(s.Errors)))
-	took, _ := n.Reconciler.Rounds()
-	r.addHistogram(rounds, took)
+	r.add(unapplied, float64(len(status.Errors)))
+	passes, _ := n.Reconciler.Rounds()
+	r.addHistogram(reconcilePasses, passes)
 }
 
 var (
-	received        = counter("network_receive_bytes", "Bytes that a network received on this node, from local \"workloads\", other \"nodes\" or \"outside\".", "network", "side")
-	receivedPackets = counter("network_receive_packets", "Packets that a network received on this node, from local \"workloads\", other \"nodes\" or \"outside\".", "network", "side")
-	sent            = counter("network_transmit_bytes", "Bytes that a network sent on this node, to local \"workloads\", other \"nodes\" or \"outside\".", "network", "side")
-	sentPackets     = counter("network_transmit_packets", "Packets that a network sent on this node, to local \"workloads\", other \"nodes\" or \"outside\".", "network", "side")
-	networkDropped  = counter("network_dropped_packets", "Packets that a network dropped on this node: \"link\" for any drop by an interface, \"forged_…\" for spoofed packets, by what was spoofed.", "network", "reason")
+	received = counter("network_receive_bytes",
+		"Bytes that a network received on this node, from local \"workloads\", other \"nodes\" or \"outside\".",
+		"network", "side")
+	receivedPackets = counter("network_receive_packets",
+		"Packets that a network received on this node, from local \"workloads\", other \"nodes\" or \"outside\".",
+		"network", "side")
+	sent = counter("network_transmit_bytes",
+		"Bytes that a network sent on this node, to local \"workloads\", other \"nodes\" or \"outside\".",
+		"network", "side")
+	sentPackets = counter("network_transmit_packets",
+		"Packets that a network sent on this node, to local \"workloads\", other \"nodes\" or \"outside\".",
+		"network", "side")
+	networkDropped = counter("network_dropped_packets",
+		"Packets that a network dropped on this node: \"link\" for any drop by an interface, \"forged_…\" for spoofed packets, by what was spoofed.",
+		"network", "reason")
 )
 
 // readTraffic collects a network's traffic counters on this node.
@@ -39,29 +56,31 @@ func readTraffic(k Kernel, ns datapath.NS, network string, t *totals) {
 		t.keep(ns.Path)
 		return
 	}
-	for link, has := range links {
-		on := side(link)
-		if on == "" {
+
+	for link, counts := range links {
+		linkSide := side(link)
+		if linkSide == "" {
 			continue
 		}
 		add := func(f *family, n uint64, label string) {
-			t.add(source{ns.Path, link, f}, n, network, label)
+			t.add(source{location: ns.Path, name: link, family: f}, n, network, label)
 		}
-		add(received, has.ReceivedBytes, on)
-		add(receivedPackets, has.ReceivedPackets, on)
-		add(sent, has.SentBytes, on)
-		add(sentPackets, has.SentPackets, on)
-		add(networkDropped, has.Dropped, "link")
+		add(received, counts.ReceivedBytes, linkSide)
+		add(receivedPackets, counts.ReceivedPackets, linkSide)
+		add(sent, counts.SentBytes, linkSide)
+		add(sentPackets, counts.SentPackets, linkSide)
+		add(networkDropped, counts.Dropped, "link")
 	}
-	forged, err := k.Dropped(ns)
+
+	spoofed, err := k.Dropped(ns)
 	if err != nil {
 		t.keep(ns.Path)
 		return
 	}
-	for port, kinds := range forged {
+	for port, kinds := range spoofed {
 		for kind, n := range kinds {
-			t.add(source{ns.Path, port + " " + string(kind), networkDropped}, n,
-				network, "forged_"+string(kind))
+			from := source{location: ns.Path, name: port + " " + string(kind), family: networkDropped}
+			t.add(from, n, network, "forged_"+string(kind))
 		}
 	}
 }

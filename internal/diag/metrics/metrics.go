@@ -40,10 +40,10 @@ func (m *Metrics) Begin() { m.read() }
 // Handler returns a handler that serves all metrics, including those of the process and the Go
 // runtime.
 func (m *Metrics) Handler() http.Handler {
-	r := prometheus.NewRegistry()
-	r.MustRegister(collector{m}, collectors.NewGoCollector(),
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(collector{m}, collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	return promhttp.HandlerFor(r, promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes})
+	return promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes})
 }
 
 // collector adapts Metrics to prometheus.Collector.
@@ -62,13 +62,17 @@ func (m *Metrics) read() *scrape {
 	defer cancel()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	n, r := m.node(), newScrape()
+
+	n := m.node()
+	r := newScrape()
 	r.add(build, 1, n.Version)
 	r.readKernel(n)
 	r.readDNS(n)
+
 	m.totals.begin()
 	r.readNetworks(ctx, n, &m.totals)
 	m.totals.end(r)
+
 	if n.Member != nil {
 		r.readCluster(*n.Member)
 		r.readEgressIPs(n)

@@ -23,10 +23,10 @@ type Node struct {
 	Resolver   interface{ Stats() dns.Stats }
 	// Connections calls each with the connections that local workloads opened to virtual IPs, and
 	// the location of the counter.
-	Connections func(each func(place string, t datapath.Traffic))
-	Agent       Agent                // may be nil
-	Own         []overlay.NetworkRow // node-local networks
-	Member      *Member              // nil if the node is not in a cluster
+	Connections   func(each func(location string, t datapath.Traffic))
+	Agent         Agent                // may be nil
+	LocalNetworks []overlay.NetworkRow // node-local networks
+	Member        *Member              // nil if the node is not in a cluster
 }
 
 // Kernel provides the kernel's counters.

@@ -6,69 +6,76 @@ import "strings"
 // interface. A plain sum would drop when an object is removed, which Prometheus treats as a counter
 // reset. Whatever an object counts between the last scrape and its removal is lost.
 type totals struct {
-	sums map[sum]uint64
-	last map[source]counted // nil before the first scrape
-	now  map[source]counted
+	sums     map[seriesKey]uint64
+	previous map[source]sample // nil before the first scrape
+	current  map[source]sample
 }
 
-// source identifies one kernel counter. All counters of a place, such as a namespace, are read
+// source identifies one kernel counter. All counters of a location, such as a namespace, are read
 // together.
 type source struct {
-	place, name string
-	of          *family
+	location, name string
+	family         *family
 }
 
-// counted is a source's value and the series that it adds to.
-type counted struct {
-	n  uint64
-	to sum
+// sample is a source's value and the series that it adds to.
+type sample struct {
+	value  uint64
+	series seriesKey
 }
 
-// sum identifies a series.
-type sum struct {
-	of     *family
+// seriesKey identifies a series.
+type seriesKey struct {
+	family *family
 	labels string // NUL-separated
 }
 
 // begin starts a scrape.
-func (t *totals) begin() { t.now = map[source]counted{} }
+func (t *totals) begin() { t.current = map[source]sample{} }
 
-// add records a source's current value. The first scrape only sets the baseline.
-func (t *totals) add(s source, n uint64, labels ...string) {
-	to := sum{s.of, strings.Join(labels, "\x00")}
+// add records a source's current value.
+func (t *totals) add(s source, value uint64, labels ...string) {
 	if t.sums == nil {
-		t.sums = map[sum]uint64{}
+		t.sums = map[seriesKey]uint64{}
 	}
-	delta, before := n, t.last[s].n
-	switch {
-	case t.last == nil:
-		delta = 0
-	case before <= n: // otherwise the counter was reset
-		delta = n - before
-	}
-	t.sums[to] += delta
-	t.now[s] = counted{n, to}
+	key := seriesKey{family: s.family, labels: strings.Join(labels, "\x00")}
+	t.sums[key] += t.increase(s, value)
+	t.current[s] = sample{value: value, series: key}
 }
 
-// keep carries over the values of a place that could not be read, so that the next scrape does not
-// count them again.
-func (t *totals) keep(place string) {
-	for s, c := range t.last {
-		if _, read := t.now[s]; s.place == place && !read {
-			t.now[s] = c
+// increase returns how much a source has counted since the previous scrape.
+func (t *totals) increase(s source, value uint64) uint64 {
+	if t.previous == nil {
+		return 0 // the first scrape only sets the baseline
+	}
+	before := t.previous[s].value
+	if value < before {
+		return value // the counter was reset
+	}
+	return value - before
+}
+
+// keep carries over the values of a location that could not be read, so that the next scrape does
+// not count them again.
+func (t *totals) keep(location string) {
+	for s, last := range t.previous {
+		if _, wasRead := t.current[s]; s.location == location && !wasRead {
+			t.current[s] = last
 		}
 	}
 }
 
 // end finishes a scrape. It adds the sums that still have a source to r, and forgets the others.
 func (t *totals) end(r *scrape) {
-	t.last = t.now
-	live := map[sum]uint64{}
-	for _, c := range t.now {
-		live[c.to] = t.sums[c.to]
+	t.previous = t.current
+
+	live := map[seriesKey]uint64{}
+	for _, s := range t.current {
+		live[s.series] = t.sums[s.series]
 	}
 	t.sums = live
-	for to, n := range live {
-		r.add(to.of, float64(n), strings.Split(to.labels, "\x00")...)
+
+	for key, sum := range live {
+		r.add(key.family, float64(sum), strings.Split(key.labels, "\x00")...)
 	}
 }

@@ -1,0 +1,106 @@
+//go:build linux
+
+package daemon
+
+import (
+	"context"
+	"net/netip"
+
+	"github.com/heddle-net/heddle/internal/unixhttp"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plugin/docker"
+)
+
+// Attach attaches a container whose network namespace the engine is about to create.
+func (n dockerNode) Attach(ctx context.Context, r overlay.AttachRequest) (overlay.AttachReply, error) {
+	if !docker.IsSwarmRequest(ctx) {
+		r.Sandbox = unixhttp.SeenByCaller(ctx, r.Sandbox)
+	}
+	return n.d.Attach(ctx, r)
+}
+
+// Admit returns an error if containers must not start on a network.
+func (n dockerNode) Admit(ctx context.Context, id overlay.NetworkID) error {
+	for _, engine := range n.d.engines {
+		if err := engine.Admit(ctx, id); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Detach detaches a container.
+func (n dockerNode) Detach(ctx context.Context, r overlay.DetachRequest) (overlay.DetachReply, error) {
+	return n.d.Detach(ctx, r)
+}
+
+// Endpoints returns this node's endpoints.
+func (n dockerNode) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
+	return n.d.endpoints(ctx)
+}
+
+// Reserve reserves an address for a container.
+func (n dockerNode) Reserve(
+	ctx context.Context, id overlay.NetworkID, v4 bool, requested netip.Addr,
+) (netip.Addr, error) {
+	a, err := n.d.membership.agent()
+	if err != nil {
+		return netip.Addr{}, err
+	}
+	return a.Reserve(ctx, id, v4, requested)
+}
+
+// Unreserve releases an address that Reserve returned.
+func (n dockerNode) Unreserve(ctx context.Context, id overlay.NetworkID, ip netip.Addr) error {
+	a, err := n.d.membership.agent()
+	if err != nil {
+		return err
+	}
+	return a.Unreserve(ctx, id, ip)
+}
+
+// Publish forwards host ports to an endpoint.
+func (n dockerNode) Publish(ctx context.Context, id overlay.EndpointID, ports []overlay.Publish) error {
+	a, err := n.d.membership.agent()
+	if err != nil {
+		return err
+	}
+	return a.Publish(ctx, id, ports)
+}
+
+// HoldPorts prevents other processes from binding the given TCP host ports, and releases all other
+// held ports.
+func (n dockerNode) HoldPorts(ports map[netip.AddrPort]bool) { n.d.heldPorts.set(ports) }
+
+// Release cleans up after a container that exited while heddle was down.
+func (n dockerNode) Release(ctx context.Context, endpoint overlay.Endpoint) error {
+	return n.d.docker.Release(ctx, endpoint)
+}
+
+// Describe sets the name, aliases, labels and service of an attached container.
+func (n dockerNode) Describe(ctx context.Context, description overlay.Description) error {
+	a, err := n.d.membership.agent()
+	if err != nil {
+		return err
+	}
+	return a.Describe(ctx, description)
+}
+
+// Supersede detaches a container's manual endpoint in favor of the one that Docker has created.
+func (n dockerNode) Supersede(ctx context.Context, manual, byDocker overlay.EndpointID) error {
+	a, err := n.d.membership.agent()
+	if err != nil {
+		return err
+	}
+	return a.Supersede(ctx, manual, byDocker)
+}
+
+// Reattach moves the endpoints of a restarted container to its new network namespace.
+func (n dockerNode) Reattach(ctx context.Context, container overlay.ContainerRef, pid int) error {
+	a, err := n.d.membership.agent()
+	if err != nil {
+		return err
+	}
+	n.d.undoIPv6Default(ctx, container, pid)
+	return a.Reattach(ctx, container, pid)
+}
