@@ -24,6 +24,7 @@ const (
 	MaxDatagram = math.MaxUint16
 )
 
+// kind is the type of a frame.
 type kind uint8
 
 const (
@@ -47,6 +48,7 @@ func parseID(id overlay.NodeID) (raw rawID, ok bool) {
 
 func (r rawID) id() overlay.NodeID { return overlay.NewID[overlay.NodeID](r) }
 
+// frame is the unit of the protocol between a node and a relay.
 type frame struct {
 	kind    kind
 	service Service
@@ -54,10 +56,12 @@ type frame struct {
 	payload []byte // at most MaxDatagram bytes
 }
 
+// appendTo appends the encoded frame to b.
 func (f frame) appendTo(b []byte) []byte {
 	b = append(b, byte(f.kind), byte(f.service))
 	b = binary.BigEndian.AppendUint16(b, uint16(len(f.payload)))
-	return append(append(b, f.node[:]...), f.payload...)
+	b = append(b, f.node[:]...)
+	return append(b, f.payload...)
 }
 
 // frameReader parses frames. It reads nothing beyond the end of a frame.
@@ -76,6 +80,7 @@ func (r *frameReader) next() (f frame, err error) {
 	if f.kind < kindHeartbeat || f.kind > kindOpen {
 		return frame{}, fmt.Errorf("invalid relay frame: unknown kind %d", f.kind)
 	}
+
 	size := int(binary.BigEndian.Uint16(r.header[2:]))
 	r.buf = slices.Grow(r.buf[:0], size)[:size]
 	if _, err := io.ReadFull(r.r, r.buf); err != nil {

@@ -18,7 +18,7 @@ const (
 	maxRedial   = time.Second
 )
 
-var errSilent = errors.New("no response")
+var errNoResponse = errors.New("no response")
 
 // link keeps one channel to one relay connected.
 type link struct {
@@ -30,6 +30,7 @@ type link struct {
 	failure atomic.Pointer[error] // why the last attempt or session failed
 }
 
+// startLink connects to a relay in the background, until the link is stopped.
 func (n *Node) startLink(key sessionKey) *link {
 	ctx, cancel := context.WithCancel(context.Background())
 	l := &link{sessionKey: key, id: key.peer.id(), node: n, stop: cancel}
@@ -41,16 +42,13 @@ func (n *Node) startLink(key sessionKey) *link {
 func (l *link) run(ctx context.Context) {
 	for delay := minRedial; ; delay = min(2*delay, maxRedial) {
 		l.connect(ctx)
-		begun := time.Now()
-		for s := l.current.Load(); s.healthy(); {
-			select {
-			case <-time.After(s.untilStale()):
-			case <-s.done: // also when ctx is done
-			}
-		}
-		if time.Since(begun) > maxRedial {
+
+		start := time.Now()
+		l.current.Load().awaitUnhealthy() // also returns when ctx is done
+		if time.Since(start) > maxRedial {
 			delay = minRedial
 		}
+
 		select {
 		case <-time.After(delay/2 + rand.N(delay/2)):
 		case <-ctx.Done():
@@ -61,27 +59,33 @@ func (l *link) run(ctx context.Context) {
 
 // connect replaces the current session, unless that recovers first.
 func (l *link) connect(ctx context.Context) {
-	attempt, cancel := context.WithTimeout(ctx, dialTimeout)
+	dialCtx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	conn, err := l.node.cfg.Dial(attempt, l.id, alpns[l.channel])
+	conn, err := l.node.cfg.Dial(dialCtx, l.id, alpns[l.channel])
 	if err != nil {
 		l.fail(err)
 		return
 	}
+
 	old := l.current.Load()
 	if old.healthy() {
 		conn.Close() // the relay ignores a connection until its first frame
 		return
 	}
-	s, started := newSession(conn, l.sessionKey, true), make(chan struct{})
+
+	s := newSession(conn, l.sessionKey, true)
+	started := make(chan struct{})
 	l.node.tasks.Go(func() {
-		defer context.AfterFunc(ctx, s.close)()
-		l.fail(s.run(true, handlers{
+		stop := context.AfterFunc(ctx, s.close)
+		defer stop()
+		err := s.run(handlers{
 			started: func() { close(started) },
 			frame:   func(f frame) { l.node.fromRelay(s, f) },
 			stream:  func(c *yamux.Stream) { l.node.acceptStream(s, c) },
-		}))
+		})
+		l.fail(err)
 	})
+
 	select {
 	case <-started:
 		l.current.Store(s)
@@ -92,20 +96,22 @@ func (l *link) connect(ctx context.Context) {
 	}
 }
 
+// fail records why the link is down.
 func (l *link) fail(err error) {
 	l.failure.Store(&err)
 	l.node.cfg.Log.Debug("relay connection failed", "relay", l.id.Short(), "err", err)
 }
 
+// status returns the link's round-trip time, or why it does not work.
 func (l *link) status() Status {
 	s, failure := l.current.Load(), l.failure.Load()
 	switch {
-	case s.healthy() && s.heard.Load() > 0:
+	case s.healthy() && s.lastFrame.Load() > 0:
 		return Status{Relay: l.id, RTT: s.rtt}
 	case !s.isOpen() && failure != nil:
 		return Status{Relay: l.id, Err: *failure}
 	}
-	return Status{Relay: l.id, Err: errSilent}
+	return Status{Relay: l.id, Err: errNoResponse}
 }
 
 // fromRelay handles a frame that a relay has sent to this node.

@@ -34,6 +34,7 @@ const (
 	numServices = 6
 )
 
+// channel returns the channel that carries the service.
 func (s Service) channel() channel {
 	if s == WireGuard0 || s == WireGuard1 {
 		return dataChannel
@@ -74,9 +75,9 @@ type Node struct {
 }
 
 // New returns a node without relays. The caller must call Close.
-func New(c Config) *Node {
-	self, _ := parseID(c.Self)
-	return &Node{cfg: c, self: self, clients: map[sessionKey]*session{}}
+func New(cfg Config) *Node {
+	self, _ := parseID(cfg.Self)
+	return &Node{cfg: cfg, self: self, clients: map[sessionKey]*session{}}
 }
 
 // Update sets the cluster's relays, and ends the sessions of nodes that are no longer members.
@@ -86,34 +87,44 @@ func (n *Node) Update(relays []overlay.NodeID) {
 	if n.closed {
 		return
 	}
-	for ch, before := range n.links {
-		var now []*link
-		for _, id := range relays {
-			if i := slices.IndexFunc(before, func(l *link) bool { return l.id == id }); i >= 0 {
-				now = append(now, before[i])
-			} else if raw, ok := parseID(id); ok && id != n.cfg.Self {
-				now = append(now, n.startLink(sessionKey{raw, channel(ch)}))
-			}
-		}
-		for _, l := range before {
-			if !slices.Contains(now, l) {
-				l.stop()
-			}
-		}
-		n.links[ch] = now
+
+	for ch := range n.links {
+		n.links[ch] = n.updateLinks(channel(ch), relays)
 	}
-	switch serves := slices.Contains(relays, n.cfg.Self); {
-	case serves && n.server == nil:
+
+	isRelay := slices.Contains(relays, n.cfg.Self)
+	if isRelay && n.server == nil {
 		n.server = n.startServer()
-	case !serves && n.server != nil:
+	} else if !isRelay && n.server != nil {
 		n.server.stop()
 		n.server = nil
 	}
+
 	for _, s := range n.clients {
 		if !n.cfg.Member(s.id) {
 			s.close()
 		}
 	}
+}
+
+// updateLinks starts and stops a channel's links to match relays, and returns the resulting ones.
+// The caller must hold n.mu.
+func (n *Node) updateLinks(ch channel, relays []overlay.NodeID) (links []*link) {
+	previous := n.links[ch]
+	for _, id := range relays {
+		if i := slices.IndexFunc(previous, func(l *link) bool { return l.id == id }); i >= 0 {
+			links = append(links, previous[i])
+		} else if raw, ok := parseID(id); ok && id != n.cfg.Self {
+			links = append(links, n.startLink(sessionKey{peer: raw, channel: ch}))
+		}
+	}
+
+	for _, l := range previous {
+		if !slices.Contains(links, l) {
+			l.stop()
+		}
+	}
+	return links
 }
 
 // Close ends all sessions and waits for the node's goroutines.
@@ -126,7 +137,7 @@ func (n *Node) Close() {
 }
 
 // Receive sets the receiver of a service's datagrams. It is called concurrently, and must not block
-// or keep b. from is the sender as authenticated by the relay, so a compromised relay can forge it.
+// or keep b. from is the sender as authenticated by the relay, so a compromised relay can spoof it.
 func (n *Node) Receive(s Service, receiver func(from overlay.NodeID, b []byte)) {
 	n.receivers[s].Store(&receiver)
 }
@@ -138,6 +149,7 @@ func (n *Node) Send(to overlay.NodeID, service Service, b []byte) bool {
 	if !ok || len(b) > MaxDatagram {
 		return false
 	}
+
 	s, direct := n.route(raw, service.channel(), nil)
 	if s == nil {
 		n.unroutable.Add(1)
@@ -146,9 +158,10 @@ func (n *Node) Send(to overlay.NodeID, service Service, b []byte) bool {
 	if direct {
 		raw = n.self // a relay names the source
 	}
-	return n.enqueue(s, frame{kindDatagram, service, raw, b})
+	return n.enqueue(s, frame{kind: kindDatagram, service: service, node: raw, payload: b})
 }
 
+// enqueue queues a frame on a session, and counts it if it is dropped.
 func (n *Node) enqueue(s *session, f frame) bool {
 	ok := s.send(f)
 	if !ok {
@@ -157,11 +170,13 @@ func (n *Node) enqueue(s *session, f frame) bool {
 	return ok
 }
 
+// deliver passes a datagram for this node to the receiver of its service.
 func (n *Node) deliver(from overlay.NodeID, f frame) {
-	if f.service < numServices {
-		if receiver := n.receivers[f.service].Load(); receiver != nil {
-			(*receiver)(from, f.payload)
-		}
+	if f.service >= numServices {
+		return
+	}
+	if receiver := n.receivers[f.service].Load(); receiver != nil {
+		(*receiver)(from, f.payload)
 	}
 }
 
@@ -169,14 +184,14 @@ func (n *Node) deliver(from overlay.NodeID, f frame) {
 // or the destination. It reports false if no relay is connected.
 func (n *Node) Via(to overlay.NodeID, service Service) (relay overlay.NodeID, ok bool) {
 	raw, _ := parseID(to)
-	switch s, direct := n.route(raw, service.channel(), nil); {
-	case !s.healthy():
+	s, direct := n.route(raw, service.channel(), nil)
+	if !s.healthy() {
 		return "", false
-	case direct:
-		return n.cfg.Self, true
-	default:
-		return s.id, true
 	}
+	if direct {
+		return n.cfg.Self, true
+	}
+	return s.id, true
 }
 
 // Status is the state of this node's connections to one relay.
@@ -191,11 +206,11 @@ func (n *Node) Relays() (all []Status) {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	for i, l := range n.links[controlChannel] {
-		s := l.status()
-		if s.Err == nil {
-			s = n.links[dataChannel][i].status()
+		status := l.status()
+		if status.Err == nil {
+			status = n.links[dataChannel][i].status()
 		}
-		all = append(all, s)
+		all = append(all, status)
 	}
 	return all
 }
@@ -209,5 +224,5 @@ type Counters struct {
 
 // Counters returns the current counts.
 func (n *Node) Counters() Counters {
-	return Counters{n.forwarded.Load(), n.queueFull.Load(), n.unroutable.Load()}
+	return Counters{Forwarded: n.forwarded.Load(), QueueFull: n.queueFull.Load(), NoRoute: n.unroutable.Load()}
 }

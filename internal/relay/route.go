@@ -18,46 +18,61 @@ const (
 func (n *Node) route(to rawID, ch channel, skip []*session) (best *session, direct bool) {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
-	own := n.clients[sessionKey{to, ch}]
-	var lowest time.Duration
+
+	var lowestCost time.Duration
 	consider := func(s *session) {
-		if s.isOpen() && !slices.Contains(skip, s) {
-			if c := s.cost(to); best == nil || c < lowest {
-				best, lowest = s, c
-			}
+		if !s.isOpen() || slices.Contains(skip, s) {
+			return
+		}
+		if cost := s.cost(to); best == nil || cost < lowestCost {
+			best, lowestCost = s, cost
 		}
 	}
+
+	own := n.clients[sessionKey{peer: to, channel: ch}]
 	consider(own)
+
 	// Ties go to the first. The offset spreads pairs of nodes over the relays.
-	links, offset := n.links[ch], int(to[0]^n.self[0])
+	links := n.links[ch]
+	offset := int(to[0] ^ n.self[0])
 	for i := range links {
 		consider(links[(offset+i)%len(links)].current.Load())
 	}
 	return best, best != nil && best == own
 }
 
+// Costs of routes. They are durations, so that the time for which a relay is still avoided can be
+// added to them.
+const (
+	costOneHop    time.Duration = 0
+	costTwoHops   time.Duration = 1
+	costUnsettled time.Duration = 2
+	costStale                   = 2 * avoidFor
+)
+
 // cost ranks a session as a route to a node. Lower is better.
 func (s *session) cost(to rawID) time.Duration {
-	const oneHop, twoHops, unsettled, stale = 0, 1, 2, 2 * avoidFor
-	switch {
-	case s.untilStale() <= 0:
-		return stale
-	case s.peer == to:
-		return oneHop
+	if s.untilStale() <= 0 {
+		return costStale
 	}
+	if s.peer == to {
+		return costOneHop
+	}
+
 	s.mu.Lock()
 	reported, avoided := s.noRoute[to]
 	s.mu.Unlock()
 	if avoided {
 		// If every relay has reported the node, this tries them in turn.
 		if left := avoidFor - time.Since(reported); left > 0 {
-			return unsettled + left
+			return costUnsettled + left
 		}
 	}
+
 	if time.Since(s.opened) < settleTime {
-		return unsettled
+		return costUnsettled
 	}
-	return twoHops
+	return costTwoHops
 }
 
 // avoid records that the relay has no working session with a node.

@@ -24,7 +24,8 @@ const (
 	staleAfter = 1200 * time.Millisecond
 	deadAfter  = 6 * time.Second
 
-	maxQueued = 512 << 10 // bytes that may wait for one session; further frames are dropped
+	maxQueued      = 512 << 10 // bytes that may wait for one session; further frames are dropped
+	readBufferSize = 32 << 10
 )
 
 // channel identifies one of the two connections between a node and a relay. They are separate so
@@ -47,15 +48,16 @@ type sessionKey struct {
 // session is either end of an authenticated connection between a node and a relay.
 type session struct {
 	sessionKey
-	id     overlay.NodeID // of the peer
-	conn   net.Conn
-	mux    *yamux.Session // nil on the data channel
-	rtt    time.Duration
-	opened time.Time
-	heard  atomic.Int64 // when the last frame arrived, as a duration since opened
-	done   chan struct{}
-	close  func() // may be called repeatedly
-	queued wake.Signal
+	id        overlay.NodeID // of the peer
+	conn      net.Conn
+	dialed    bool           // set at the end that opened conn
+	mux       *yamux.Session // nil on the data channel
+	rtt       time.Duration
+	opened    time.Time
+	lastFrame atomic.Int64 // when the last frame arrived, as a duration since opened
+	done      chan struct{}
+	close     func() // may be called repeatedly
+	queued    wake.Signal
 
 	mu      sync.Mutex
 	queue   []byte              // encoded frames
@@ -65,22 +67,24 @@ type session struct {
 // newSession takes ownership of conn. dialed is set at the end that opened it.
 func newSession(conn net.Conn, key sessionKey, dialed bool) *session {
 	s := &session{
-		sessionKey: key, id: key.peer.id(), conn: conn, rtt: tcpconn.RoundTrip(conn), opened: time.Now(),
-		done: make(chan struct{}), queued: wake.New(), noRoute: map[rawID]time.Time{},
+		sessionKey: key,
+		id:         key.peer.id(),
+		conn:       conn,
+		dialed:     dialed,
+		rtt:        tcpconn.RoundTrip(conn),
+		opened:     time.Now(),
+		done:       make(chan struct{}),
+		queued:     wake.New(),
+		noRoute:    map[rawID]time.Time{},
 	}
 	if key.channel == controlChannel {
-		c := yamux.DefaultConfig()
-		c.EnableKeepAlive, c.LogOutput, c.StreamCloseTimeout = false, io.Discard, streamCloseTimeout
-		start := yamux.Server
-		if dialed {
-			start = yamux.Client
-		}
-		s.mux, _ = start(conn, c) // fails only if c is invalid
+		s.mux = newMux(conn, dialed)
 	}
+
 	s.close = sync.OnceFunc(func() {
 		close(s.done)
-		if c, ok := conn.(interface{ NetConn() net.Conn }); ok {
-			c.NetConn().Close() // closing TLS first would block if the peer is not reading
+		if tlsConn, ok := conn.(interface{ NetConn() net.Conn }); ok {
+			tlsConn.NetConn().Close() // closing TLS first would block if the peer is not reading
 		}
 		conn.Close()
 		if s.mux != nil {
@@ -90,8 +94,27 @@ func newSession(conn net.Conn, key sessionKey, dialed bool) *session {
 	return s
 }
 
+// newMux multiplexes streams over conn.
+func newMux(conn net.Conn, dialed bool) *yamux.Session {
+	cfg := yamux.DefaultConfig()
+	cfg.EnableKeepAlive = false
+	cfg.LogOutput = io.Discard
+	cfg.StreamCloseTimeout = streamCloseTimeout
+
+	start := yamux.Server
+	if dialed {
+		start = yamux.Client
+	}
+	mux, _ := start(conn, cfg) // fails only if cfg is invalid
+	return mux
+}
+
+// markReceived records that a frame has just arrived.
+func (s *session) markReceived() { s.lastFrame.Store(int64(time.Since(s.opened))) }
+
+// silence returns the time since the last frame arrived.
 func (s *session) silence() time.Duration {
-	return time.Since(s.opened) - time.Duration(s.heard.Load())
+	return time.Since(s.opened) - time.Duration(s.lastFrame.Load())
 }
 
 // untilStale returns how much longer the session may stay silent before it is avoided.
@@ -100,6 +123,17 @@ func (s *session) untilStale() time.Duration { return staleAfter + 2*s.rtt - s.s
 // healthy reports whether the session is open and has recently received a frame. s may be nil.
 func (s *session) healthy() bool { return s.isOpen() && s.untilStale() > 0 }
 
+// awaitUnhealthy waits until the session is stale or closed. s may be nil.
+func (s *session) awaitUnhealthy() {
+	for s.healthy() {
+		select {
+		case <-time.After(s.untilStale()):
+		case <-s.done:
+		}
+	}
+}
+
+// isOpen reports whether the session has not been closed. s may be nil.
 func (s *session) isOpen() bool {
 	if s == nil {
 		return false
@@ -135,59 +169,67 @@ type handlers struct {
 
 // run serves the session until it fails or is closed, and returns the cause. The end that dialed
 // sends the first frame.
-func (s *session) run(dialed bool, h handlers) error {
+func (s *session) run(h handlers) error {
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	defer s.close()
 	tasks.Go(s.closeWhenDead)
-	frames, err := s.frameStream(dialed)
+
+	frames, err := s.frameStream()
 	if err != nil {
 		return err
 	}
-	r := frameReader{r: bufio.NewReaderSize(frames, 32<<10)}
-	if !dialed {
-		if _, err := r.next(); err != nil { // a heartbeat
+	reader := frameReader{r: bufio.NewReaderSize(frames, readBufferSize)}
+	if !s.dialed {
+		if _, err := reader.next(); err != nil { // a heartbeat
 			return err
 		}
-		s.heard.Store(int64(time.Since(s.opened)))
+		s.markReceived()
 	}
+
 	h.started()
 	tasks.Go(func() { s.write(frames) })
 	if s.mux != nil {
-		tasks.Go(func() {
-			for {
-				stream, err := s.mux.AcceptStream()
-				if err != nil {
-					return
-				}
-				tasks.Go(func() { h.stream(stream) })
-			}
-		})
+		tasks.Go(func() { s.acceptStreams(&tasks, h.stream) })
 	}
+
 	for {
-		f, err := r.next()
+		f, err := reader.next()
 		if errors.Is(err, io.EOF) {
 			return errors.New("the connection was closed")
 		}
 		if err != nil {
 			return err
 		}
-		s.heard.Store(int64(time.Since(s.opened)))
+		s.markReceived()
 		h.frame(f)
 	}
 }
 
+// acceptStreams handles each incoming stream in a goroutine of tasks, until the session ends.
+func (s *session) acceptStreams(tasks *sync.WaitGroup, handle func(*yamux.Stream)) {
+	for {
+		stream, err := s.mux.AcceptStream()
+		if err != nil {
+			return
+		}
+		tasks.Go(func() { handle(stream) })
+	}
+}
+
 // frameStream returns the stream that carries the session's frames.
-func (s *session) frameStream(dialed bool) (io.ReadWriter, error) {
+func (s *session) frameStream() (io.ReadWriter, error) {
 	switch {
 	case s.mux == nil:
 		return s.conn, nil
-	case dialed:
+	case s.dialed:
 		return s.mux.OpenStream()
+	default:
+		return s.mux.AcceptStream()
 	}
-	return s.mux.AcceptStream()
 }
 
+// closeWhenDead closes the session once no frame has arrived for deadAfter.
 func (s *session) closeWhenDead() {
 	for left := deadAfter; left > 0; left = deadAfter - s.silence() {
 		select {
@@ -204,13 +246,16 @@ func (s *session) write(w io.Writer) {
 	defer s.close()
 	idle := time.NewTimer(heartbeatInterval)
 	defer idle.Stop()
-	for batch := (frame{kind: kindHeartbeat}).appendTo(nil); ; {
+
+	batch := frame{kind: kindHeartbeat}.appendTo(nil)
+	for {
 		if len(batch) > 0 {
 			if _, err := w.Write(batch); err != nil {
 				return
 			}
 			idle.Reset(heartbeatInterval)
 		}
+
 		select {
 		case <-s.queued:
 			s.mu.Lock()

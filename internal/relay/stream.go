@@ -37,9 +37,11 @@ func (n *Node) Accept(s Service, acceptor func(net.Conn)) { n.acceptors[s].Store
 // Dial opens a stream to a service on a NATed node.
 func (n *Node) Dial(ctx context.Context, to overlay.NodeID, service Service) (net.Conn, error) {
 	raw, _ := parseID(to)
-	for tried := []*session(nil); ctx.Err() == nil; {
+	var tried []*session
+	for ctx.Err() == nil {
 		s, direct := n.route(raw, controlChannel, tried)
-		if s == nil || len(tried) > 0 && !s.healthy() {
+		isRetry := len(tried) > 0
+		if s == nil || (isRetry && !s.healthy()) {
 			return nil, ErrNoRoute
 		}
 		if c, err := n.dialThrough(ctx, s, direct, raw, service); err == nil {
@@ -50,15 +52,20 @@ func (n *Node) Dial(ctx context.Context, to overlay.NodeID, service Service) (ne
 	return nil, ctx.Err()
 }
 
-func (n *Node) dialThrough(ctx context.Context, s *session, direct bool, to rawID, service Service) (net.Conn, error) {
+// dialThrough opens a stream over one session. direct is set if it is the destination's own.
+func (n *Node) dialThrough(
+	ctx context.Context, s *session, direct bool, to rawID, service Service,
+) (net.Conn, error) {
 	if direct {
 		c, err := s.open(openFrame(service, n.self, 0))
 		return n.newStream(c, to, s.rtt), err
 	}
+
 	c, err := s.open(openFrame(service, to, 0))
 	if err != nil {
 		return nil, err
 	}
+
 	// If the relay has died, give up as soon as its session is stale, so that another one is tried.
 	ctx, cancel := context.WithTimeout(ctx, staleAfter+2*s.rtt)
 	defer cancel()
@@ -84,14 +91,16 @@ func (s *session) open(first []byte) (*yamux.Stream, error) {
 	return c, nil
 }
 
+// openFrame returns the encoded first frame of a stream.
 func openFrame(service Service, node rawID, rtt time.Duration) []byte {
 	payload := binary.BigEndian.AppendUint32(nil, uint32(rtt.Microseconds()))
-	return frame{kindOpen, service, node, payload}.appendTo(nil)
+	return frame{kind: kindOpen, service: service, node: node, payload: payload}.appendTo(nil)
 }
 
 // readOpen reads the first frame of a stream.
 func readOpen(r io.Reader) (f frame, rtt time.Duration, err error) {
-	if f, err = (&frameReader{r: r}).next(); err != nil {
+	reader := frameReader{r: r}
+	if f, err = reader.next(); err != nil {
 		return f, 0, err
 	}
 	if f.kind != kindOpen || len(f.payload) != 4 {
@@ -113,7 +122,8 @@ func (n *Node) splice(from *session, in *yamux.Stream) {
 	if err != nil {
 		return
 	}
-	to := n.client(sessionKey{f.node, controlChannel})
+
+	to := n.client(sessionKey{peer: f.node, channel: controlChannel})
 	if !to.healthy() {
 		return
 	}
@@ -125,27 +135,37 @@ func (n *Node) splice(from *session, in *yamux.Stream) {
 	if _, err := in.Write(openFrame(f.service, f.node, to.rtt)); err != nil {
 		return
 	}
-	var both sync.WaitGroup
-	for _, pair := range [][2]*yamux.Stream{{in, out}, {out, in}} {
-		both.Go(func() {
-			_, _ = io.Copy(pair[0], pair[1]) // the endpoints see a failure as the end of the stream
-			pair[0].Close()                  // for writing
-		})
-	}
-	both.Wait()
+
+	var copies sync.WaitGroup
+	copies.Go(func() { copyStream(in, out) })
+	copies.Go(func() { copyStream(out, in) })
+	copies.Wait()
+}
+
+// copyStream copies src to dst, and then closes dst for writing.
+func copyStream(dst, src *yamux.Stream) {
+	_, _ = io.Copy(dst, src) // the endpoints see a failure as the end of the stream
+	dst.Close()
 }
 
 // acceptStream passes a stream from a relay to the acceptor of its service.
 func (n *Node) acceptStream(s *session, c *yamux.Stream) {
-	if s.mux.NumStreams() <= maxStreamsPerRelay {
-		if f, rtt, err := awaitOpen(c); err == nil && f.service < numServices {
-			if acceptor := n.acceptors[f.service].Load(); acceptor != nil {
-				(*acceptor)(n.newStream(c, f.node, s.rtt+rtt))
-				return
-			}
-		}
+	if s.mux.NumStreams() > maxStreamsPerRelay {
+		c.Close()
+		return
 	}
-	c.Close()
+	f, rtt, err := awaitOpen(c)
+	if err != nil || f.service >= numServices {
+		c.Close()
+		return
+	}
+
+	acceptor := n.acceptors[f.service].Load()
+	if acceptor == nil {
+		c.Close()
+		return
+	}
+	(*acceptor)(n.newStream(c, f.node, s.rtt+rtt))
 }
 
 // stream is a relayed connection. Its addresses are the nodes' placeholder addresses.
@@ -170,6 +190,7 @@ func addrOf(node rawID) net.Addr {
 // RoundTrip returns the round-trip time over both hops. See tcpconn.RoundTrip.
 func (s *stream) RoundTrip() time.Duration { return s.rtt }
 
+// Read reads from the stream, and returns the errors that a TCP connection would.
 func (s *stream) Read(b []byte) (int, error) {
 	if s.closed.Load() {
 		return 0, net.ErrClosed
