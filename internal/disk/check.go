@@ -19,8 +19,9 @@ const (
 	elementSize = 16 // in both branch and leaf pages
 	bucketSize  = 16 // root page 8, sequence 8
 	metaSize    = 64
-	minPage     = 1 << 9
-	maxPage     = 1 << 16
+	minPageSize = 1 << 9
+	maxPageSize = 1 << 16
+	metaPages   = 2 // at the start of the file
 
 	branchPage = 0x01
 	leafPage   = 0x02
@@ -36,50 +37,65 @@ var byteOrder = binary.NativeEndian
 
 // meta holds the fields of a meta page that the check needs.
 type meta struct {
-	pageSize       int64
-	root, high, tx uint64 // root page, high-water mark in pages, transaction ID
+	pageSize  int64
+	root      uint64 // the root page
+	pageCount uint64 // the high-water mark
+	tx        uint64 // the transaction ID
 }
 
 // newestMeta returns the valid meta page with the latest transaction, or the zero value for an
 // empty file.
-func newestMeta(f io.ReaderAt) (m meta, err error) {
+func newestMeta(f io.ReaderAt) (newest meta, err error) {
 	if _, err := f.ReadAt(make([]byte, 1), 0); errors.Is(err, io.EOF) {
-		return m, nil
+		return newest, nil
 	}
-	at := []int64{0}
-	for size := int64(minPage); size <= maxPage; size *= 2 {
-		at = append(at, size)
+
+	// The offset of the second meta page is the page size, which is not known yet.
+	offsets := []int64{0}
+	for size := int64(minPageSize); size <= maxPageSize; size *= 2 {
+		offsets = append(offsets, size)
 	}
+
 	found := false
-	for _, off := range at {
-		candidate, ok := metaAt(f, off)
-		if ok && (off == 0 || off == candidate.pageSize) && (!found || candidate.tx > m.tx) {
-			m, found = candidate, true
+	for _, offset := range offsets {
+		candidate, ok := metaAt(f, offset)
+		if !ok || (offset != 0 && offset != candidate.pageSize) {
+			continue
+		}
+		if !found || candidate.tx > newest.tx {
+			newest = candidate
+			found = true
 		}
 	}
 	if !found {
-		return m, errors.New("both meta pages are invalid")
+		return newest, errors.New("both meta pages are invalid")
 	}
-	return m, nil
+	return newest, nil
 }
 
-func metaAt(f io.ReaderAt, off int64) (m meta, ok bool) {
+// metaAt reads the meta page at an offset, and reports whether it is valid.
+func metaAt(f io.ReaderAt, offset int64) (m meta, ok bool) {
 	b := make([]byte, headerSize+metaSize)
-	if _, err := f.ReadAt(b, off); err != nil {
+	if _, err := f.ReadAt(b, offset); err != nil {
 		return m, false
 	}
 	b = b[headerSize:]
+
+	const checksumOffset = metaSize - 8
 	sum := fnv.New64a()
-	_, _ = sum.Write(b[:metaSize-8])
-	if byteOrder.Uint32(b) != magic || byteOrder.Uint32(b[4:]) != version ||
-		byteOrder.Uint64(b[metaSize-8:]) != sum.Sum64() {
+	_, _ = sum.Write(b[:checksumOffset])
+	isKnownFormat := byteOrder.Uint32(b) == magic && byteOrder.Uint32(b[4:]) == version
+	if !isKnownFormat || byteOrder.Uint64(b[checksumOffset:]) != sum.Sum64() {
 		return m, false
 	}
+
 	m = meta{
-		pageSize: int64(byteOrder.Uint32(b[8:])), root: byteOrder.Uint64(b[16:]),
-		high: byteOrder.Uint64(b[40:]), tx: byteOrder.Uint64(b[48:]),
+		pageSize:  int64(byteOrder.Uint32(b[8:])),
+		root:      byteOrder.Uint64(b[16:]),
+		pageCount: byteOrder.Uint64(b[40:]),
+		tx:        byteOrder.Uint64(b[48:]),
 	}
-	return m, m.pageSize >= minPage && m.pageSize <= maxPage
+	return m, m.pageSize >= minPageSize && m.pageSize <= maxPageSize
 }
 
 // examine walks a file of the given size and returns an error for corruption that would crash
@@ -89,18 +105,19 @@ func examine(f io.ReaderAt, size int64) error {
 	if err != nil {
 		return err
 	}
-	if int64(m.high) > size/m.pageSize {
-		return fmt.Errorf("truncated to %d bytes, expected %d pages of %d bytes", size, m.high, m.pageSize)
+	if int64(m.pageCount) > size/m.pageSize {
+		return fmt.Errorf("truncated to %d bytes, expected %d pages of %d bytes", size, m.pageCount, m.pageSize)
 	}
-	c := checker{f: f, meta: m, used: make([]bool, m.high)}
+
+	c := checker{file: f, meta: m, visited: make([]bool, m.pageCount)}
 	return c.tree(m.root, nil, nil, 0)
 }
 
 // checker walks the pages of a file.
 type checker struct {
-	f io.ReaderAt
 	meta
-	used []bool // pages already visited
+	file    io.ReaderAt
+	visited []bool // by page ID
 }
 
 // tree checks the subtree at page id, whose keys must be in [low, high). A nil bound is unlimited.
@@ -112,22 +129,24 @@ func (c *checker) tree(id uint64, low, high []byte, depth int) error {
 	if depth > maxDepth {
 		return fmt.Errorf("page %d is too deep", id)
 	}
-	elements, branch, err := parse(page)
+	elements, isBranch, err := parsePage(page)
 	if err != nil {
 		return fmt.Errorf("page %d: %w", id, err)
 	}
+
 	for i, e := range elements {
 		if bytes.Compare(e.key, low) < 0 || (high != nil && bytes.Compare(e.key, high) >= 0) {
 			return fmt.Errorf("page %d: key out of range", id)
 		}
+
 		switch {
-		case branch:
+		case isBranch:
 			end := high
 			if i+1 < len(elements) {
 				end = elements[i+1].key
 			}
 			err = c.tree(e.child, e.key, end, depth+1)
-		case e.bucket:
+		case e.isBucket:
 			err = c.bucket(e.value, depth+1)
 		}
 		if err != nil {
@@ -145,12 +164,13 @@ func (c *checker) bucket(value []byte, depth int) error {
 	if root := byteOrder.Uint64(value); root != 0 {
 		return c.tree(root, nil, nil, depth)
 	}
-	elements, branch, err := parse(value[bucketSize:])
+
+	elements, isBranch, err := parsePage(value[bucketSize:])
 	if err != nil {
 		return fmt.Errorf("inline bucket: %w", err)
 	}
 	for _, e := range elements {
-		if branch || e.bucket {
+		if isBranch || e.isBucket {
 			return errors.New("inline bucket contains a branch or a nested bucket")
 		}
 	}
@@ -159,70 +179,86 @@ func (c *checker) bucket(value []byte, depth int) error {
 
 // page reads a page and its overflow pages. Each page may be referenced only once.
 func (c *checker) page(id uint64) ([]byte, error) {
-	if id < 2 || id >= c.high {
+	if id < metaPages || id >= c.pageCount {
 		return nil, fmt.Errorf("page %d is out of range", id)
 	}
-	head := make([]byte, headerSize)
-	if _, err := c.f.ReadAt(head, int64(id)*c.pageSize); err != nil {
+
+	header := make([]byte, headerSize)
+	if _, err := c.file.ReadAt(header, int64(id)*c.pageSize); err != nil {
 		return nil, err
 	}
-	overflow := uint64(byteOrder.Uint32(head[12:]))
-	if byteOrder.Uint64(head) != id || id+overflow >= c.high {
+	overflow := uint64(byteOrder.Uint32(header[12:]))
+	if byteOrder.Uint64(header) != id || id+overflow >= c.pageCount {
 		return nil, fmt.Errorf("page %d has an invalid header", id)
 	}
+
 	for i := id; i <= id+overflow; i++ {
-		if c.used[i] {
+		if c.visited[i] {
 			return nil, fmt.Errorf("page %d is used twice", i)
 		}
-		c.used[i] = true
+		c.visited[i] = true
 	}
-	b := make([]byte, int64(1+overflow)*c.pageSize)
-	_, err := c.f.ReadAt(b, int64(id)*c.pageSize)
-	return b, err
+
+	page := make([]byte, int64(1+overflow)*c.pageSize)
+	_, err := c.file.ReadAt(page, int64(id)*c.pageSize)
+	return page, err
 }
 
 // element is a key with its value in a leaf page, or with its child page in a branch page.
 type element struct {
-	key, value []byte
-	bucket     bool
-	child      uint64
+	key      []byte
+	value    []byte
+	isBucket bool
+	child    uint64
 }
 
-// parse returns a page's elements and checks that their keys are in ascending order.
-func parse(page []byte) (out []element, branch bool, err error) {
+// parsePage returns a page's elements and checks that their keys are in ascending order.
+func parsePage(page []byte) (elements []element, isBranch bool, err error) {
 	if len(page) < headerSize {
 		return nil, false, errors.New("truncated page")
 	}
-	flags, count := byteOrder.Uint16(page[8:]), int(byteOrder.Uint16(page[10:]))
-	branch = flags == branchPage
-	if !branch && flags != leafPage {
+	flags := byteOrder.Uint16(page[8:])
+	isBranch = flags == branchPage
+	if !isBranch && flags != leafPage {
 		return nil, false, fmt.Errorf("unknown page type %#x", flags)
 	}
-	if branch && count == 0 || headerSize+count*elementSize > len(page) {
+	count := int(byteOrder.Uint16(page[10:]))
+	if (isBranch && count == 0) || headerSize+count*elementSize > len(page) {
 		return nil, false, fmt.Errorf("invalid element count %d", count)
 	}
+
 	for i := range count {
-		at := headerSize + i*elementSize
-		h := page[at : at+elementSize]
-		var e element
-		var pos, key, value uint64
-		if branch {
-			pos, key = uint64(byteOrder.Uint32(h)), uint64(byteOrder.Uint32(h[4:]))
-			e.child = byteOrder.Uint64(h[8:])
-		} else {
-			e.bucket = byteOrder.Uint32(h)&bucketLeaf != 0
-			pos, key = uint64(byteOrder.Uint32(h[4:])), uint64(byteOrder.Uint32(h[8:]))
-			value = uint64(byteOrder.Uint32(h[12:]))
-		}
-		begin := uint64(at) + pos
-		if begin+key+value > uint64(len(page)) {
+		e, ok := parseElement(page[headerSize+i*elementSize:], isBranch)
+		if !ok {
 			return nil, false, fmt.Errorf("element %d is out of bounds", i)
 		}
-		e.key, e.value = page[begin:begin+key], page[begin+key:begin+key+value]
-		if i > 0 && bytes.Compare(out[i-1].key, e.key) >= 0 {
+		if i > 0 && bytes.Compare(elements[i-1].key, e.key) >= 0 {
 			return nil, false, fmt.Errorf("element %d is out of order", i)
 		}
-		out = append(out, e)
+		elements = append(elements, e)
 	}
-	return out, branch, nil
+	return elements, isBranch, nil
+}
+
+// parseElement parses the element at the start of b, which extends to the end of the page. It
+// reports false if the key or the value does not fit.
+func parseElement(b []byte, isBranch bool) (e element, ok bool) {
+	uint32At := func(offset int) uint64 { return uint64(byteOrder.Uint32(b[offset:])) }
+
+	var keyStart, keySize, valueSize uint64
+	if isBranch {
+		keyStart, keySize = uint32At(0), uint32At(4)
+		e.child = byteOrder.Uint64(b[8:])
+	} else {
+		e.isBucket = uint32At(0)&bucketLeaf != 0
+		keyStart, keySize, valueSize = uint32At(4), uint32At(8), uint32At(12)
+	}
+
+	valueStart := keyStart + keySize
+	if valueStart+valueSize > uint64(len(b)) {
+		return e, false
+	}
+	e.key = b[keyStart:valueStart]
+	e.value = b[valueStart : valueStart+valueSize]
+	return e, true
 }

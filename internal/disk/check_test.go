@@ -139,11 +139,11 @@ func pagesInUse(t *testing.T, intact []byte) (pages []int) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := checker{f: bytes.NewReader(intact), meta: m, used: make([]bool, m.high)}
+	c := checker{file: bytes.NewReader(intact), meta: m, visited: make([]bool, m.pageCount)}
 	if err := c.tree(m.root, nil, nil, 0); err != nil {
 		t.Fatal(err)
 	}
-	for page, used := range c.used {
+	for page, used := range c.visited {
 		if used && byteOrder.Uint64(intact[page*os.Getpagesize():]) == uint64(page) {
 			pages = append(pages, page)
 		}

@@ -16,27 +16,32 @@ const copySuffix = ".copy"
 // copy, it is quarantined and replaced by the copy, and cause gives the reason. validate checks the
 // contents; if it returns ErrDamaged, the file is treated as corrupt.
 func Restore(path string, validate func(*bbolt.DB) error) (db *bbolt.DB, cause, err error) {
-	copied, _ := Tx(path + copySuffix) // 0 if there is no readable copy
-	if db, cause = openValid(path, copied, validate); !errors.Is(cause, ErrDamaged) {
-		return db, nil, cause
+	copyTx, _ := Tx(path + copySuffix) // 0 if there is no readable copy
+	db, err = openValid(path, copyTx, validate)
+	if !errors.Is(err, ErrDamaged) {
+		return db, nil, err
 	}
+	cause = err
+
 	quarantined, err := Quarantine(path, time.Now())
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		_ = NoteMissing(path, time.Now()) // the caller reports the cause in any case
-	case ReadOnly(err) && copied > 0:
-		db, err = openValid(path+copySuffix, copied, validate)
+	case ReadOnly(err) && copyTx > 0:
+		db, err = openValid(path+copySuffix, copyTx, validate)
 		return db, cause, err
 	case err != nil:
 		return nil, cause, errors.Join(cause, err)
 	default:
 		cause = fmt.Errorf("%w; quarantined as %s", cause, quarantined)
 	}
-	if copied > 0 {
+
+	if copyTx > 0 {
 		if err := restoreCopy(path); err != nil {
 			return nil, cause, fmt.Errorf("failed to restore %s from its copy: %w", path, err)
 		}
-		if db, err = openValid(path, copied, validate); !errors.Is(err, ErrDamaged) {
+		db, err = openValid(path, copyTx, validate)
+		if !errors.Is(err, ErrDamaged) {
 			return db, cause, err
 		}
 		cause = errors.Join(cause, fmt.Errorf("its copy is also unusable: %w", err))
@@ -44,19 +49,22 @@ func Restore(path string, validate func(*bbolt.DB) error) (db *bbolt.DB, cause, 
 			return nil, cause, err
 		}
 	}
-	db, err = Open(path)
+
+	db, err = Open(path) // an empty database
 	return db, cause, err
 }
 
-// openValid opens and validates a database, which must be at least as new as transaction copied.
-func openValid(path string, copied uint64, validate func(*bbolt.DB) error) (*bbolt.DB, error) {
+// openValid opens and validates a database, which must be at least as new as transaction copyTx.
+func openValid(path string, copyTx uint64, validate func(*bbolt.DB) error) (*bbolt.DB, error) {
 	tx, err := Tx(path)
-	switch {
-	case copied > 0 && (errors.Is(err, fs.ErrNotExist) || (err == nil && tx == 0)):
+	isMissingOrEmpty := errors.Is(err, fs.ErrNotExist) || (err == nil && tx == 0)
+	if isMissingOrEmpty && copyTx > 0 {
 		return nil, fmt.Errorf("%s: %w: it is missing or empty", path, ErrDamaged)
-	case err == nil && tx < copied:
+	}
+	if err == nil && tx < copyTx {
 		return nil, fmt.Errorf("%s: %w: it is older than its copy", path, ErrDamaged)
 	}
+
 	db, err := Open(path)
 	if err != nil {
 		return nil, err
@@ -67,6 +75,7 @@ func openValid(path string, copied uint64, validate func(*bbolt.DB) error) (*bbo
 	return db, nil
 }
 
+// restoreCopy replaces a database with its copy.
 func restoreCopy(path string) error {
 	from, err := os.Open(path + copySuffix)
 	if err != nil {
@@ -91,31 +100,32 @@ func Copy(db *bbolt.DB) error {
 // It removes the backup; call Copy to create a new one.
 func Compact(db *bbolt.DB) (*bbolt.DB, error) {
 	path := db.Path()
-	next := path + ".new"
-	_ = os.Remove(next) // left by an interrupted attempt
-	to, err := Open(next)
+	temporary := path + ".new"
+	_ = os.Remove(temporary) // left by an interrupted attempt
+
+	compacted, err := Open(temporary)
 	if err != nil {
 		return db, err
 	}
-	if err := errors.Join(bbolt.Compact(to, db, 0), to.Close()); err != nil {
-		return db, errors.Join(err, os.Remove(next))
+	if err := errors.Join(bbolt.Compact(compacted, db, 0), compacted.Close()); err != nil {
+		return db, errors.Join(err, os.Remove(temporary))
 	}
+
 	if err := db.Close(); err != nil {
 		return nil, err
 	}
 	// Compaction resets the transaction ID, so the old copy would appear newer.
-	if err = os.Remove(path + copySuffix); err == nil || errors.Is(err, fs.ErrNotExist) {
-		err = os.Rename(next, path)
+	err = os.Remove(path + copySuffix)
+	if err == nil || errors.Is(err, fs.ErrNotExist) {
+		err = os.Rename(temporary, path)
 	}
-	db, e := Open(path)
-	return db, errors.Join(err, e)
+	db, openErr := Open(path)
+	return db, errors.Join(err, openErr)
 }
 
 // ReadCopy calls read with a transaction on the backup of the database at path.
 func ReadCopy(path string, read func(*bbolt.Tx) error) error {
-	o := Options()
-	o.ReadOnly = true
-	db, err := bbolt.Open(path+copySuffix, 0o600, o)
+	db, err := bbolt.Open(path+copySuffix, 0o600, readOnlyOptions())
 	if err != nil {
 		return err
 	}

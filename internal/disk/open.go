@@ -25,25 +25,32 @@ const (
 // Options returns bbolt options that lock and check a file before bbolt reads it. Opening a corrupt
 // file fails with ErrDamaged.
 func Options() *bbolt.Options {
-	opened := false
-	return &bbolt.Options{
-		Timeout: lockTimeout, NoFreelistSync: true, FreelistType: bbolt.FreelistMapType,
-		OpenFile: func(path string, flag int, mode os.FileMode) (*os.File, error) {
-			f, err := os.OpenFile(path, flag, mode)
-			if err != nil || opened {
-				return f, err
-			}
-			opened = true
-			if err = lock(f); err == nil {
-				err = check(f)
-			}
-			if err != nil {
-				f.Close()
-				return nil, err
-			}
-			return f, nil
-		},
+	checked := false // bbolt opens the file again to copy it
+	openFile := func(path string, flag int, mode os.FileMode) (*os.File, error) {
+		f, err := os.OpenFile(path, flag, mode)
+		if err != nil || checked {
+			return f, err
+		}
+		checked = true
+		if err := lockAndCheck(f); err != nil {
+			f.Close()
+			return nil, err
+		}
+		return f, nil
 	}
+
+	return &bbolt.Options{
+		Timeout:        lockTimeout,
+		NoFreelistSync: true,
+		FreelistType:   bbolt.FreelistMapType,
+		OpenFile:       openFile,
+	}
+}
+
+func readOnlyOptions() *bbolt.Options {
+	options := Options()
+	options.ReadOnly = true
+	return options
 }
 
 // Open opens or creates a database. If the file is not writable, as on a read-only disk, it is
@@ -51,9 +58,7 @@ func Options() *bbolt.Options {
 func Open(path string) (*bbolt.DB, error) {
 	db, err := bbolt.Open(path, 0o600, Options())
 	if ReadOnly(err) {
-		o := Options()
-		o.ReadOnly = true
-		if db, e := bbolt.Open(path, 0o600, o); e == nil {
+		if db, err := bbolt.Open(path, 0o600, readOnlyOptions()); err == nil {
 			return db, nil
 		}
 	}
@@ -81,14 +86,16 @@ func WrapOpenError(path string, err error) error {
 // lock takes the same file lock as bbolt, because a file that another process is writing would look
 // corrupt.
 func lock(f *os.File) error {
-	for end := time.Now().Add(lockTimeout); ; time.Sleep(lockPollInterval) {
+	deadline := time.Now().Add(lockTimeout)
+	for {
 		err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 		if !errors.Is(err, syscall.EWOULDBLOCK) {
 			return err
 		}
-		if time.Now().After(end) {
+		if time.Now().After(deadline) {
 			return berrors.ErrTimeout
 		}
+		time.Sleep(lockPollInterval)
 	}
 }
 
@@ -104,6 +111,7 @@ func Tx(path string) (uint64, error) {
 	return m.tx, damaged(err)
 }
 
+// damaged wraps err, if any, in ErrDamaged.
 func damaged(err error) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrDamaged, err)
@@ -111,7 +119,11 @@ func damaged(err error) error {
 	return nil
 }
 
-func check(f *os.File) error {
+// lockAndCheck locks a database file, and returns ErrDamaged if it is corrupt.
+func lockAndCheck(f *os.File) error {
+	if err := lock(f); err != nil {
+		return err
+	}
 	st, err := f.Stat()
 	if err != nil || st.Size() == 0 {
 		return err

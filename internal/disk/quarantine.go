@@ -14,11 +14,11 @@ import (
 const (
 	corruptInfix   = ".damaged-"
 	missingInfix   = ".missing-"
-	markTimeLayout = "2006-01-02T150405Z"
+	timeLayout     = "2006-01-02T150405Z"
 	maxQuarantined = 3 // per file, so that repeated corruption cannot fill the disk
 )
 
-// Quarantined describes a corrupt file that was moved aside.
+// Quarantined describes a corrupt file that Quarantine has renamed.
 type Quarantined struct {
 	File string // the original name
 	Path string
@@ -30,7 +30,7 @@ type Quarantined struct {
 // Quarantine renames a corrupt file or directory, which frees its path without losing its contents.
 // It returns the new path.
 func Quarantine(path string, now time.Time) (string, error) {
-	to := path + corruptInfix + now.UTC().Format(markTimeLayout)
+	to := path + corruptInfix + now.UTC().Format(timeLayout)
 	if err := os.RemoveAll(to); err != nil { // from the same second
 		return "", fmt.Errorf("failed to quarantine %s: %w", path, err)
 	}
@@ -43,7 +43,8 @@ func Quarantine(path string, now time.Time) (string, error) {
 // NoteMissing records that a file was missing and had to be restored, so that ListQuarantined
 // reports it.
 func NoteMissing(path string, now time.Time) error {
-	if err := os.WriteFile(path+missingInfix+now.UTC().Format(markTimeLayout), nil, 0o600); err != nil {
+	marker := path + missingInfix + now.UTC().Format(timeLayout)
+	if err := os.WriteFile(marker, nil, 0o600); err != nil {
 		return err
 	}
 	return pruneQuarantined(path)
@@ -52,40 +53,49 @@ func NoteMissing(path string, now time.Time) error {
 // pruneQuarantined removes all but the newest quarantined versions of a file.
 func pruneQuarantined(path string) error {
 	var errs []error
-	kept := 0
-	for _, a := range ListQuarantined(filepath.Dir(path)) {
-		if a.File != filepath.Base(path) {
+	versions := 0
+	for _, q := range ListQuarantined(filepath.Dir(path)) {
+		if q.File != filepath.Base(path) {
 			continue
 		}
-		if kept++; kept > maxQuarantined {
-			errs = append(errs, os.RemoveAll(a.Path))
+		versions++
+		if versions > maxQuarantined {
+			errs = append(errs, os.RemoveAll(q.Path))
 		}
 	}
 	return errors.Join(errs...)
 }
 
 // ListQuarantined returns the quarantined files in dir, newest first.
-func ListQuarantined(dir string) (out []Quarantined) {
+func ListQuarantined(dir string) (files []Quarantined) {
 	entries, _ := os.ReadDir(dir) // treat an unreadable directory as empty
 	for _, e := range entries {
-		for _, mark := range []string{corruptInfix, missingInfix} {
-			file, when, ok := strings.Cut(e.Name(), mark)
-			if at, err := time.Parse(markTimeLayout, when); ok && err == nil {
-				out = append(out, Quarantined{file, filepath.Join(dir, e.Name()), at, mark == missingInfix})
+		for _, infix := range []string{corruptInfix, missingInfix} {
+			original, timestamp, ok := strings.Cut(e.Name(), infix)
+			when, err := time.Parse(timeLayout, timestamp)
+			if !ok || err != nil {
+				continue
 			}
+			files = append(files, Quarantined{
+				File:    original,
+				Path:    filepath.Join(dir, e.Name()),
+				When:    when,
+				Missing: infix == missingInfix,
+			})
 		}
 	}
-	slices.SortFunc(out, func(a, b Quarantined) int {
+
+	slices.SortFunc(files, func(a, b Quarantined) int {
 		return cmp.Or(b.When.Compare(a.When), strings.Compare(a.File, b.File))
 	})
-	return out
+	return files
 }
 
 // RemoveQuarantined removes all quarantined files in dir.
 func RemoveQuarantined(dir string) error {
 	var errs []error
-	for _, a := range ListQuarantined(dir) {
-		errs = append(errs, os.RemoveAll(a.Path))
+	for _, q := range ListQuarantined(dir) {
+		errs = append(errs, os.RemoveAll(q.Path))
 	}
 	return errors.Join(errs...)
 }

@@ -14,21 +14,26 @@ import (
 // with the same file would lose that data on power failure. Rewrite does nothing if the file does
 // not exist.
 func Rewrite(path string) error {
+	if err := rewrite(path); err != nil {
+		return fmt.Errorf("failed to rewrite %s: %w", path, WrapOpenError(path, err))
+	}
+	return nil
+}
+
+func rewrite(path string) error {
 	from, err := os.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	if err == nil {
-		defer from.Close()
-		err = lock(from)
-	}
-	if err == nil {
-		err = WriteFile(path, from)
-	}
 	if err != nil {
-		return fmt.Errorf("failed to rewrite %s: %w", path, WrapOpenError(path, err))
+		return err
 	}
-	return nil
+	defer from.Close()
+
+	if err := lock(from); err != nil {
+		return err
+	}
+	return WriteFile(path, from)
 }
 
 // WriteFile atomically and durably replaces a file with the contents of r. The file has mode 0600.
@@ -40,6 +45,7 @@ func WriteFile(path string, r io.Reader) error {
 	if err != nil {
 		return err
 	}
+
 	dir, err := os.Open(filepath.Dir(path))
 	if err != nil {
 		return err
@@ -49,17 +55,19 @@ func WriteFile(path string, r io.Reader) error {
 
 // replace writes a file atomically, but does not sync it.
 func replace(path string, write func(*os.File) error) error {
-	next := path + ".new"
-	_ = os.Remove(next) // left by an interrupted attempt, possibly with another mode
-	f, err := os.OpenFile(next, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	temporary := path + ".new"
+	_ = os.Remove(temporary) // left by an interrupted attempt, possibly with another mode
+	f, err := os.OpenFile(temporary, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
-	if err = errors.Join(write(f), f.Close()); err == nil {
-		err = os.Rename(next, path)
+
+	err = errors.Join(write(f), f.Close())
+	if err == nil {
+		err = os.Rename(temporary, path)
 	}
 	if err != nil {
-		_ = os.Remove(next)
+		_ = os.Remove(temporary)
 	}
 	return err
 }

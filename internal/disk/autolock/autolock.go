@@ -45,63 +45,67 @@ func ParseKey(s string) (Key, error) {
 	body, ok := strings.CutPrefix(strings.ToUpper(strings.TrimSpace(s)), keyPrefix)
 	k, err := keyEncoding.DecodeString(body)
 	if !ok || err != nil || len(k) != keySize {
-		return nil, overlay.Errorf(overlay.Invalid, "invalid unlock key: expected a key that starts with %s; run `heddle unlock-key` on a running manager to show it", keyPrefix)
+		return nil, overlay.Errorf(overlay.Invalid,
+			"invalid unlock key: expected a key that starts with %s; run `heddle unlock-key` on a running manager to show it",
+			keyPrefix)
 	}
 	return k, nil
 }
 
 // Lock encrypts with a disk's data key. A nil Lock encrypts nothing. It is safe for concurrent use.
 type Lock struct {
-	data []byte
-	aead cipher.AEAD
+	dataKey []byte
+	aead    cipher.AEAD
 }
 
 // New returns a Lock with a new data key.
 func New() *Lock { return lockOf(NewKey()) }
 
-func lockOf(data []byte) *Lock {
-	return &Lock{data, gcm(data)}
-}
+func lockOf(dataKey []byte) *Lock { return &Lock{dataKey: dataKey, aead: newGCM(dataKey)} }
 
-func gcm(key []byte) cipher.AEAD {
+// newGCM returns AES-GCM with random nonces. It panics if the key has the wrong size.
+func newGCM(key []byte) cipher.AEAD {
 	block, err := aes.NewCipher(key)
-	if err == nil {
-		var a cipher.AEAD
-		if a, err = cipher.NewGCMWithRandomNonce(block); err == nil {
-			return a
-		}
+	if err != nil {
+		panic(err)
 	}
-	panic(err) // wrong key size
+	aead, err := cipher.NewGCMWithRandomNonce(block)
+	if err != nil {
+		panic(err)
+	}
+	return aead
 }
 
 // WrappedKey returns the data key for storing on disk: encrypted with k, or in plaintext if k is
 // nil.
 func (l *Lock) WrappedKey(k Key) []byte {
 	if k == nil {
-		return l.data
+		return l.dataKey
 	}
-	return gcm(k).Seal(nil, nil, l.data, nil)
+	return newGCM(k).Seal(nil, nil, l.dataKey, nil)
 }
 
 // Open returns the Lock for a key that WrappedKey returned. If k is wrong, the error's kind is
 // Denied.
 func Open(wrapped []byte, k Key) (*Lock, error) {
-	data := wrapped
-	if len(wrapped) != keySize {
-		if k == nil {
-			return nil, overlay.Errorf(overlay.Denied, "the disk is locked")
-		}
-		var err error
-		if data, err = gcm(k).Open(nil, nil, wrapped, nil); err != nil || len(data) != keySize {
-			return nil, overlay.Errorf(overlay.Denied, "wrong unlock key for this disk; if the key was rotated while this manager was offline, use the previous key")
-		}
+	if len(wrapped) == keySize { // in plaintext
+		return lockOf(wrapped), nil
 	}
-	return lockOf(data), nil
+	if k == nil {
+		return nil, overlay.Errorf(overlay.Denied, "the disk is locked")
+	}
+
+	dataKey, err := newGCM(k).Open(nil, nil, wrapped, nil)
+	if err != nil || len(dataKey) != keySize {
+		return nil, overlay.Errorf(overlay.Denied,
+			"wrong unlock key for this disk; if the key was rotated while this manager was offline, use the previous key")
+	}
+	return lockOf(dataKey), nil
 }
 
 // Name returns a fingerprint that identifies the lock without revealing its key.
 func (l *Lock) Name() string {
-	sum := sha256.Sum256(l.data)
+	sum := sha256.Sum256(l.dataKey)
 	return hex.EncodeToString(sum[:8])
 }
 
@@ -117,7 +121,7 @@ func (l *Lock) Seal(b []byte) []byte {
 	if l == nil || len(b) == 0 {
 		return b
 	}
-	out, _ := json.Marshal(sealed{l.aead.Seal(nil, nil, b, nil)}) // cannot fail
+	out, _ := json.Marshal(sealed{Sealed: l.aead.Seal(nil, nil, b, nil)}) // cannot fail
 	return out
 }
 
@@ -129,6 +133,7 @@ func (l *Lock) Unseal(b []byte) ([]byte, error) {
 	if l == nil {
 		return nil, overlay.Errorf(overlay.Denied, "data is encrypted and the disk is locked")
 	}
+
 	var s sealed
 	err := json.Unmarshal(b, &s)
 	if err == nil {

@@ -10,33 +10,35 @@ import (
 // Damage is one kind of file corruption.
 type Damage struct {
 	Name string
-	// Do returns the corrupted contents, or nil to remove the file. now is the current contents,
-	// old is an earlier version, and other is the same file from another node.
-	Do func(now, old, other []byte) []byte
+	// Do returns the corrupted contents, or nil to remove the file. old is an earlier version, and
+	// other is the same file from another node.
+	Do func(current, old, other []byte) []byte
 }
 
 // Damages lists the kinds of corruption to test. It does not cover read-only disks.
 var Damages = []Damage{
 	{"missing", func(_, _, _ []byte) []byte { return nil }},
 	{"empty", func(_, _, _ []byte) []byte { return []byte{} }},
-	{"first half", func(now, _, _ []byte) []byte { return now[:len(now)/2] }},
-	{"second half zeros", func(now, _, _ []byte) []byte {
-		return append(bytes.Clone(now[:len(now)/2]), make([]byte, len(now)-len(now)/2)...)
+	{"first half", func(current, _, _ []byte) []byte { return current[:len(current)/2] }},
+	{"second half zeros", func(current, _, _ []byte) []byte {
+		damaged := bytes.Clone(current)
+		clear(damaged[len(damaged)/2:])
+		return damaged
 	}},
 	{"of another node", func(_, _, other []byte) []byte { return other }},
 	{"one day old", func(_, old, _ []byte) []byte { return old }},
 }
 
-// Flipped returns now with one bit flipped in every occurrence of what. All are changed because
+// Flipped returns content with one bit flipped in every occurrence of text. All are changed because
 // bbolt leaves stale copies in free pages.
-func Flipped(t testing.TB, now, what []byte) []byte {
+func Flipped(t testing.TB, content, text []byte) []byte {
 	t.Helper()
-	if !bytes.Contains(now, what) {
-		t.Fatalf("the file does not contain %q", what)
+	if !bytes.Contains(content, text) {
+		t.Fatalf("the file does not contain %q", text)
 	}
-	other := bytes.Clone(what)
-	other[len(other)/2] ^= 1
-	return bytes.ReplaceAll(now, what, other)
+	flipped := bytes.Clone(text)
+	flipped[len(flipped)/2] ^= 1
+	return bytes.ReplaceAll(content, text, flipped)
 }
 
 // Write writes b to a file, or removes the file if b is nil.

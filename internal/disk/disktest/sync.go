@@ -29,6 +29,7 @@ func Unsynced(t *testing.T, use func(dir string, fail func()) error) {
 		}
 		return
 	}
+
 	cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.count=1")
 	cmd.Env = append(os.Environ(), childDirEnv+"="+t.TempDir())
 	if out, err := cmd.CombinedOutput(); err != nil {
@@ -40,23 +41,31 @@ func Unsynced(t *testing.T, use func(dir string, fail func()) error) {
 // with EIO in this process.
 func failSyncs(t *testing.T) {
 	t.Helper()
-	const number = 0 // offset of the system call's number in struct seccomp_data
+	const (
+		numberOffset = 0 // of the system call's number in struct seccomp_data
+		loadWord     = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS
+		jumpIfEqual  = unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K
+		ret          = unix.BPF_RET | unix.BPF_K
+		fail         = unix.SECCOMP_RET_ERRNO | uint32(syscall.EIO)
+	)
 	filter := []unix.SockFilter{
-		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: number},
-		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: unix.SYS_FSYNC, Jt: 1},
-		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: unix.SYS_FDATASYNC, Jf: 1},
-		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ERRNO | uint32(syscall.EIO)},
-		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ALLOW},
+		{Code: loadWord, K: numberOffset},
+		{Code: jumpIfEqual, K: unix.SYS_FSYNC, Jt: 1},     // to fail if equal
+		{Code: jumpIfEqual, K: unix.SYS_FDATASYNC, Jf: 1}, // to allow if not
+		{Code: ret, K: fail},
+		{Code: ret, K: unix.SECCOMP_RET_ALLOW},
 	}
 	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
+
 	// TSYNC copies no_new_privs from this thread. AllThreadsSyscall would not work with -race.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
 		t.Fatal("failed to set no_new_privs:", err)
 	}
-	if _, _, e := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER,
-		unix.SECCOMP_FILTER_FLAG_TSYNC, uintptr(unsafe.Pointer(&program))); e != 0 {
-		t.Fatal("seccomp:", e)
+	_, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER,
+		unix.SECCOMP_FILTER_FLAG_TSYNC, uintptr(unsafe.Pointer(&program)))
+	if errno != 0 {
+		t.Fatal("seccomp:", errno)
 	}
 }
