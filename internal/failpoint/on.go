@@ -20,16 +20,18 @@ func At(name string) error {
 	if dir == "" {
 		return nil
 	}
+
 	point := filepath.Join(dir, strings.ReplaceAll(name, "/", "+"))
 	reached := point + ".reached"
 	if os.Rename(point, reached) != nil {
 		return nil // not set, or already triggered
 	}
-	do, err := os.ReadFile(reached)
+
+	content, err := os.ReadFile(reached)
 	if err != nil {
 		return err
 	}
-	switch what := strings.TrimSpace(string(do)); what {
+	switch action := strings.TrimSpace(string(content)); action {
 	case "end":
 		os.Exit(137) // like SIGKILL: no further writes or deferred calls
 	case "fail":
@@ -40,7 +42,7 @@ func At(name string) error {
 			_, err = os.Stat(reached)
 		}
 	default:
-		panic(fmt.Sprintf("failpoint %s: invalid action %q; use end, fail or hang", name, what))
+		panic(fmt.Sprintf("failpoint %s: invalid action %q; use end, fail or hang", name, action))
 	}
 	return nil
 }

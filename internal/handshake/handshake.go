@@ -24,14 +24,16 @@ type Queue struct {
 // NewQueue returns a queue for a server. Clients that offer one of the urgent ALPN protocols do not
 // wait.
 func NewQueue(config *tls.Config, urgent ...string) *Queue {
-	q := &Queue{config.Clone(), make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2))}
+	q := &Queue{
+		config: config.Clone(),
+		slots:  make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2)),
+	}
+
+	isUrgent := func(protocol string) bool { return slices.Contains(urgent, protocol) }
 	q.config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		if !slices.ContainsFunc(hello.SupportedProtos, func(p string) bool { return slices.Contains(urgent, p) }) {
-			select {
-			case q.slots <- struct{}{}:
-				hello.Conn.(*conn).holdsSlot.Store(true)
-			case <-hello.Context().Done():
-				return nil, hello.Context().Err()
+		if !slices.ContainsFunc(hello.SupportedProtos, isUrgent) {
+			if err := hello.Conn.(*conn).acquire(hello.Context()); err != nil {
+				return nil, err
 			}
 		}
 		if config.GetConfigForClient == nil {
@@ -51,6 +53,7 @@ func (q *Queue) Accept(ctx context.Context, c net.Conn) (*tls.Conn, error) {
 	return server, server.HandshakeContext(ctx)
 }
 
+// conn is a connection that may hold one of the queue's slots, until its next I/O.
 type conn struct {
 	net.Conn
 	slots     chan struct{}
@@ -60,6 +63,18 @@ type conn struct {
 // NetConn returns the underlying connection.
 func (c *conn) NetConn() net.Conn { return c.Conn }
 
+// acquire waits for a free slot.
+func (c *conn) acquire(ctx context.Context) error {
+	select {
+	case c.slots <- struct{}{}:
+		c.holdsSlot.Store(true)
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// release frees the connection's slot, if it holds one.
 func (c *conn) release() {
 	if c.holdsSlot.CompareAndSwap(true, false) {
 		<-c.slots

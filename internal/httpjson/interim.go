@@ -15,11 +15,12 @@ const waitingHeader = "Heddle-Waiting"
 func Interim(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get(waitingHeader) != "" {
-			r = r.WithContext(WithProgress(r.Context(), func(what string) {
+			sendInterim := func(what string) {
 				w.Header().Set(waitingHeader, what)
 				w.WriteHeader(http.StatusProcessing)
 				w.Header().Del(waitingHeader)
-			}))
+			}
+			r = r.WithContext(WithProgress(r.Context(), sendInterim))
 		}
 		h.ServeHTTP(w, r)
 	})
@@ -28,14 +29,16 @@ func Interim(h http.Handler) http.Handler {
 // AskInterim returns a request that opts in to interim responses and calls waiting with each
 // progress message.
 func AskInterim(r *http.Request, waiting func(what string)) *http.Request {
-	r = r.WithContext(httptrace.WithClientTrace(r.Context(), &httptrace.ClientTrace{
+	trace := &httptrace.ClientTrace{
 		Got1xxResponse: func(_ int, h textproto.MIMEHeader) error {
 			if what := h.Get(waitingHeader); what != "" {
 				waiting(what)
 			}
 			return nil
 		},
-	}))
+	}
+
+	r = r.WithContext(httptrace.WithClientTrace(r.Context(), trace))
 	r.Header.Set(waitingHeader, "?")
 	return r
 }

@@ -4,12 +4,10 @@ package httpjson
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"errors"
 	"io"
 	"net/http"
-	"sync"
 
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -20,7 +18,10 @@ const (
 	MaxState = 64 * MaxBody // for bodies that contain the whole cluster state
 )
 
-var status = map[overlay.Kind]int{
+// maxErrorBody is how much of an error response is read, in bytes.
+const maxErrorBody = 64 << 10
+
+var statusByKind = map[overlay.Kind]int{
 	overlay.Invalid:     http.StatusBadRequest,
 	overlay.NotFound:    http.StatusNotFound,
 	overlay.Exists:      http.StatusConflict,
@@ -51,9 +52,9 @@ func BodyWithin(limit int64, w http.ResponseWriter, r *http.Request) ([]byte, er
 // Read decodes a request body. Unknown fields are an error, so that misspellings are not silently
 // ignored.
 func Read(body []byte, v any) error {
-	d := json.NewDecoder(bytes.NewReader(body))
-	d.DisallowUnknownFields()
-	if err := d.Decode(v); err != nil {
+	dec := json.NewDecoder(bytes.NewReader(body))
+	dec.DisallowUnknownFields()
+	if err := dec.Decode(v); err != nil {
 		return overlay.Errorf(overlay.Invalid, "invalid request body: %v", err)
 	}
 	return nil
@@ -63,9 +64,9 @@ func Read(body []byte, v any) error {
 func Write(w http.ResponseWriter, v any, err error) {
 	w.Header().Set("Content-Type", "application/json")
 	if err != nil {
-		e := toError(err)
-		w.WriteHeader(status[e.Kind])
-		_ = json.NewEncoder(w).Encode(e)
+		reply := toError(err)
+		w.WriteHeader(statusByKind[reply.Kind])
+		_ = json.NewEncoder(w).Encode(reply)
 		return
 	}
 	_ = json.NewEncoder(w).Encode(v)
@@ -73,11 +74,11 @@ func Write(w http.ResponseWriter, v any, err error) {
 
 // toError converts err to its wire form. An error without a kind is a bug, and is sent as Internal.
 func toError(err error) *overlay.Error {
-	e := &overlay.Error{Kind: overlay.KindOf(err), Msg: err.Error()}
-	if _, ok := status[e.Kind]; !ok {
-		e.Kind = overlay.Internal
+	reply := &overlay.Error{Kind: overlay.KindOf(err), Msg: err.Error()}
+	if _, ok := statusByKind[reply.Kind]; !ok {
+		reply.Kind = overlay.Internal
 	}
-	return e
+	return reply
 }
 
 // Bound limits a response body to MaxBody bytes. Use it for responses from untrusted nodes; cluster
@@ -87,14 +88,9 @@ func Bound(resp *http.Response) { resp.Body = http.MaxBytesReader(nil, resp.Body
 // Decode decodes a response into v, which may be nil, or returns the error that it carries.
 func Decode(resp *http.Response, v any) error {
 	if resp.StatusCode >= 300 {
-		b, _ := io.ReadAll(io.LimitReader(resp.Body, 64<<10))
-		e := &overlay.Error{}
-		if json.Unmarshal(b, e) != nil || e.Msg == "" {
-			return overlay.Errorf(overlay.Internal,
-				"unexpected response %s: %s", resp.Status, bytes.TrimSpace(b))
-		}
-		return e
+		return decodeError(resp)
 	}
+
 	b, err := io.ReadAll(resp.Body) // read it all, so that the connection can be reused
 	if v == nil {
 		return nil
@@ -111,78 +107,12 @@ func Decode(resp *http.Response, v any) error {
 	return nil
 }
 
-// event is one line of a streamed response. A stream has any number of progress messages, then one
-// result or error.
-type event struct {
-	Waiting string          `json:"waiting,omitempty"`
-	Result  json.RawMessage `json:"result,omitempty"`
-	Error   *overlay.Error  `json:"error,omitempty"`
-}
-
-type progressKey struct{}
-
-// WithProgress returns a context in which Waiting calls p.
-func WithProgress(ctx context.Context, p func(string)) context.Context {
-	return context.WithValue(ctx, progressKey{}, p)
-}
-
-// Waiting reports what an operation is waiting for to the callback set by WithProgress, if any.
-func Waiting(ctx context.Context, what string) {
-	if p, ok := ctx.Value(progressKey{}).(func(string)); ok {
-		p(what)
+// decodeError returns the error that a failed response carries.
+func decodeError(resp *http.Response) error {
+	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxErrorBody))
+	reply := &overlay.Error{}
+	if err := json.Unmarshal(body, reply); err != nil || reply.Msg == "" {
+		return overlay.Errorf(overlay.Internal, "unexpected response %s: %s", resp.Status, bytes.TrimSpace(body))
 	}
-}
-
-// Stream runs a long operation and streams its progress, then its result or error, as lines of
-// JSON. The status code is always 200.
-func Stream(w http.ResponseWriter, r *http.Request, op func(ctx context.Context) (any, error)) {
-	w.Header().Set("Content-Type", "application/x-ndjson")
-	var mu sync.Mutex // op may report progress from several goroutines
-	enc := json.NewEncoder(w)
-	send := func(e event) {
-		mu.Lock()
-		defer mu.Unlock()
-		_ = enc.Encode(e)
-		if f, ok := w.(http.Flusher); ok {
-			f.Flush()
-		}
-	}
-	v, err := op(WithProgress(r.Context(), func(s string) { send(event{Waiting: s}) }))
-	if err != nil {
-		send(event{Error: toError(err)})
-		return
-	}
-	b, err := json.Marshal(v)
-	if err != nil {
-		send(event{Error: toError(err)})
-		return
-	}
-	send(event{Result: b})
-}
-
-// ReadStream reads a response written by Stream. It calls waiting for each progress message and
-// decodes the result into v.
-func ReadStream(resp *http.Response, waiting func(string), v any) error {
-	if resp.StatusCode >= 300 {
-		return Decode(resp, nil)
-	}
-	d := json.NewDecoder(resp.Body)
-	for {
-		var e event
-		switch err := d.Decode(&e); {
-		case err != nil:
-			return overlay.Errorf(overlay.Unavailable,
-				"lost the connection to the daemon during the response: %w; check the daemon's log", err)
-		case e.Error != nil:
-			return e.Error
-		case e.Waiting != "":
-			if waiting != nil {
-				waiting(e.Waiting)
-			}
-		case v == nil || len(e.Result) == 0:
-			return nil
-		default:
-			return json.Unmarshal(e.Result, v)
-		}
-	}
+	return reply
 }

@@ -27,7 +27,11 @@ func Annotate(cause error, format string, args ...any) error {
 	if !ok {
 		return cause
 	}
-	return &annotation{fmt.Errorf(format, args...).Error(), fmt.Errorf(original, args...).Error(), cause}
+	return &annotation{
+		current:  fmt.Errorf(format, args...).Error(),
+		original: fmt.Errorf(original, args...).Error(),
+		cause:    cause,
+	}
 }
 
 // Of returns the message of err in its original wording, including the errors that it wraps.

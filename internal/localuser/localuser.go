@@ -48,14 +48,17 @@ func Decode(text string) User {
 	return User{Name: decodeName(name), Login: decodeName(login)}
 }
 
-func decodeName(s string) string {
-	if plain, err := url.QueryUnescape(s); err == nil {
-		s = plain
+// decodeName unescapes, truncates and sanitizes a name.
+func decodeName(name string) string {
+	if unescaped, err := url.QueryUnescape(name); err == nil {
+		name = unescaped
 	}
+	name = name[:min(len(name), maxName)]
+
 	return strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) || strings.ContainsRune(",=()", r) || r == unicode.ReplacementChar {
 			return '?'
 		}
 		return r
-	}, s[:min(len(s), maxName)])
+	}, name)
 }

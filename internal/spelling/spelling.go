@@ -22,7 +22,7 @@ func Nearest(typed string, names []string) (best string) {
 // distance returns the optimal string alignment distance between a and b: the number of insertions,
 // deletions, substitutions and transpositions.
 func distance(a, b string) int {
-	d := make([][]int, len(a)+1)
+	d := make([][]int, len(a)+1) // d[i][j] is the distance between a[:i] and b[:j]
 	for i := range d {
 		d[i] = make([]int, len(b)+1)
 		for j := range d[i] {
@@ -30,12 +30,15 @@ func distance(a, b string) int {
 				d[i][j] = i + j
 				continue
 			}
+
 			cost := 1
 			if a[i-1] == b[j-1] {
 				cost = 0
 			}
 			d[i][j] = min(d[i-1][j]+1, d[i][j-1]+1, d[i-1][j-1]+cost)
-			if i > 1 && j > 1 && a[i-1] == b[j-2] && a[i-2] == b[j-1] {
+
+			isTransposed := i > 1 && j > 1 && a[i-1] == b[j-2] && a[i-2] == b[j-1]
+			if isTransposed {
 				d[i][j] = min(d[i][j], d[i-2][j-2]+1)
 			}
 		}

@@ -20,17 +20,19 @@ type Host struct {
 // Parse parses ssh://[USER@]HOST[:PORT][/SOCKET] or unix://SOCKET. option names the source of text
 // in errors.
 func Parse(option, text string) (h Host, err error) {
-	invalid := func(why string) (Host, error) {
+	invalid := func(reason string) (Host, error) {
 		return Host{}, overlay.Errorf(overlay.Invalid,
 			"invalid %s %q: %s; expected ssh://user@host or unix:///run/heddle/heddle.sock",
-			option, text, why)
+			option, text, reason)
 	}
+
 	if path, ok := strings.CutPrefix(text, "unix://"); ok {
 		if !strings.HasPrefix(path, "/") {
 			return invalid("the socket path must be absolute")
 		}
 		return Host{Socket: path}, nil
 	}
+
 	u, err := url.Parse(text)
 	switch {
 	case err != nil || u.Scheme != "ssh":
@@ -40,22 +42,27 @@ func Parse(option, text string) (h Host, err error) {
 	case u.RawQuery != "" || u.Fragment != "":
 		return invalid("a query or fragment is not allowed")
 	}
+
 	h = Host{
-		SSH: u.Hostname(), Port: u.Port(), Socket: strings.TrimSuffix(u.Path, "/"), text: text,
+		SSH:    u.Hostname(),
+		Port:   u.Port(),
+		Socket: strings.TrimSuffix(u.Path, "/"),
+		text:   text,
 	}
 	if u.User != nil {
-		if _, has := u.User.Password(); has {
-			return Host{}, overlay.Errorf(overlay.Invalid, "%s contains a password, which other users could read; omit it, and ssh will prompt for it", option)
+		if _, hasPassword := u.User.Password(); hasPassword {
+			return Host{}, overlay.Errorf(overlay.Invalid,
+				"%s contains a password, which other users could read; omit it, and ssh will prompt for it", option)
 		}
 		h.SSH = u.User.Username() + "@" + h.SSH
 	}
-	if strings.HasPrefix(h.SSH, "-") || strings.ContainsFunc(h.SSH+h.Socket, isControl) {
+	if strings.HasPrefix(h.SSH, "-") || strings.ContainsFunc(h.SSH+h.Socket, isSpaceOrControl) {
 		return invalid("missing or malformed host")
 	}
 	return h, nil
 }
 
-func isControl(r rune) bool { return r <= ' ' || r == 0x7f }
+func isSpaceOrControl(r rune) bool { return r <= ' ' || r == 0x7f }
 
 // String returns the host in the form that Parse accepts.
 func (h Host) String() string {

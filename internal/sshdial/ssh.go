@@ -27,42 +27,30 @@ const (
 // Dial starts ssh and returns once it is connected to the remote daemon. If quiet is set, ssh does
 // not prompt for passwords or host keys. Closing the connection ends ssh.
 func (h Host) Dial(ctx context.Context, quiet bool) (net.Conn, error) {
-	program, err := exec.LookPath("ssh")
+	sshPath, err := exec.LookPath("ssh")
 	if err != nil {
 		return nil, overlay.Errorf(overlay.Unsupported,
-			"cannot connect to %s without ssh; install the OpenSSH client: %w",
-			h, err)
+			"cannot connect to %s without ssh; install the OpenSSH client: %w", h, err)
 	}
-	running, end := context.WithCancel(context.WithoutCancel(ctx))
-	c := &conn{host: h, end: end}
-	c.cmd = exec.CommandContext(running, program, h.arguments(quiet)...)
-	c.cmd.Stderr = &c.stderr
-	c.cmd.WaitDelay = exitTimeout
-	var out io.Reader
-	if c.in, err = c.cmd.StdinPipe(); err == nil {
-		out, err = c.cmd.StdoutPipe()
-	}
-	if err == nil {
-		c.cmd.Cancel = c.in.Close // EOF on stdin ends both sides
-		err = c.cmd.Start()
-	}
-	if err != nil {
-		end()
+
+	sshCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	c := &conn{host: h, cancel: cancel, cmd: exec.CommandContext(sshCtx, sshPath, h.arguments(quiet)...)}
+	if err := c.start(); err != nil {
+		cancel()
 		return nil, overlay.Errorf(overlay.Unavailable, "failed to start ssh: %w", err)
 	}
-	c.wait = sync.OnceValue(c.cmd.Wait)
-	c.out = bufio.NewReader(out)
+
 	// ssh does not read its stdin while it connects, so it must be killed.
 	stop := context.AfterFunc(ctx, func() { _ = c.cmd.Process.Kill() })
 	defer stop()
-	if err = c.awaitGreeting(); err == nil {
-		return c, nil
+	if err := c.awaitGreeting(); err != nil {
+		c.Close()
+		if ctx.Err() != nil {
+			return nil, ctx.Err()
+		}
+		return nil, err
 	}
-	c.Close()
-	if ctx.Err() != nil {
-		err = ctx.Err()
-	}
-	return nil, err
+	return c, nil
 }
 
 // arguments returns the command-line arguments for ssh.
@@ -74,6 +62,7 @@ func (h Host) arguments(quiet bool) []string {
 	if h.Port != "" {
 		args = append(args, "-p", h.Port)
 	}
+
 	args = append(args, "--", h.SSH, "heddle")
 	if h.Socket != "" { // quoted for the remote shell
 		args = append(args, "--socket", "'"+strings.ReplaceAll(h.Socket, "'", `'\''`)+"'")
@@ -86,40 +75,59 @@ type conn struct {
 	host   Host
 	cmd    *exec.Cmd
 	stderr bytes.Buffer // from ssh and the remote command; read it only after wait
-	in     io.WriteCloser
-	out    *bufio.Reader
-	end    func()
+	stdin  io.WriteCloser
+	stdout *bufio.Reader
+	cancel func()       // makes ssh exit
 	wait   func() error // waits for ssh to exit
 }
 
+// start starts ssh with pipes for its stdin and stdout.
+func (c *conn) start() (err error) {
+	c.cmd.Stderr = &c.stderr
+	c.cmd.WaitDelay = exitTimeout
+	if c.stdin, err = c.cmd.StdinPipe(); err != nil {
+		return err
+	}
+	stdout, err := c.cmd.StdoutPipe()
+	if err != nil {
+		return err
+	}
+	c.stdout = bufio.NewReader(stdout)
+	c.cmd.Cancel = c.stdin.Close // EOF on stdin ends both sides
+
+	c.wait = sync.OnceValue(c.cmd.Wait)
+	return c.cmd.Start()
+}
+
+// awaitGreeting skips the remote shell's output, up to and including Greeting.
 func (c *conn) awaitGreeting() error {
-	for read := 0; read < maxBannerSize; {
-		line, err := c.out.ReadString('\n')
+	for skipped := 0; skipped < maxBannerSize; {
+		line, err := c.stdout.ReadString('\n')
 		if err != nil {
 			return c.failure()
 		}
 		if strings.TrimSpace(line) == Greeting {
 			return nil
 		}
-		read += len(line)
+		skipped += len(line)
 	}
 	return overlay.Errorf(overlay.Unavailable,
-		"unexpected output from %s instead of heddle's greeting; check what `ssh %s true` prints", c.host,
-		c.host.SSH)
+		"unexpected output from %s instead of heddle's greeting; check what `ssh %s true` prints",
+		c.host, c.host.SSH)
 }
 
 func (c *conn) Read(b []byte) (int, error) {
-	n, err := c.out.Read(b)
+	n, err := c.stdout.Read(b)
 	if err == io.EOF && c.wait() != nil {
 		err = c.failure()
 	}
 	return n, err
 }
 
-func (c *conn) Write(b []byte) (int, error) { return c.in.Write(b) }
+func (c *conn) Write(b []byte) (int, error) { return c.stdin.Write(b) }
 
 func (c *conn) Close() error {
-	c.end()
+	c.cancel()
 	_ = c.wait() // the exit status no longer matters
 	return nil
 }
@@ -130,6 +138,7 @@ func (c *conn) SetDeadline(time.Time) error      { return errors.ErrUnsupported 
 func (c *conn) SetReadDeadline(time.Time) error  { return errors.ErrUnsupported }
 func (c *conn) SetWriteDeadline(time.Time) error { return errors.ErrUnsupported }
 
+// address implements net.Addr.
 type address struct{ Host }
 
 func (address) Network() string { return "ssh" }
@@ -142,21 +151,25 @@ func (c *conn) failure() error {
 
 // Exit codes of ssh(1). Unless ssh itself fails, it exits with the code of the remote command.
 const (
-	sshFailed = 255
-	notFound  = 127
+	exitSSHFailed = 255
+	exitNotFound  = 127
 )
 
 // explain turns ssh's exit code and stderr into a one-line error that includes ssh's own message.
 func explain(h Host, code int, stderr string) error {
 	output := oneLine(stderr)
 	_, heddleErr, fromHeddle := strings.Cut("\n"+stderr, "\nheddle: ")
+
 	switch {
-	case code == sshFailed && strings.Contains(stderr, "Host key verification failed"):
-		return overlay.Errorf(overlay.Denied, "cannot verify the host key of %s; if the key is genuine, accept it by running `ssh %s`; ssh reported: %s", h, h.SSH, output)
-	case code == sshFailed:
+	case code == exitSSHFailed && strings.Contains(stderr, "Host key verification failed"):
+		return overlay.Errorf(overlay.Denied,
+			"cannot verify the host key of %s; if the key is genuine, accept it by running `ssh %s`; ssh reported: %s",
+			h, h.SSH, output)
+	case code == exitSSHFailed:
 		return overlay.Errorf(overlay.Unavailable, "failed to connect to %s: %s", h, output)
-	case code == notFound:
-		return overlay.Errorf(overlay.Unavailable, "heddle was not found in the PATH on %s; install it there; ssh reported: %s", h, output)
+	case code == exitNotFound:
+		return overlay.Errorf(overlay.Unavailable,
+			"heddle was not found in the PATH on %s; install it there; ssh reported: %s", h, output)
 	case strings.Contains(heddleErr, `no verb "dial-stdio"`):
 		return overlay.Errorf(overlay.Unsupported,
 			"the heddle version on %s does not support remote access; upgrade it", h)

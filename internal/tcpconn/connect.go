@@ -20,39 +20,45 @@ const (
 func Connect(ctx context.Context, addr string) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // cancels the remaining attempts
-	type result struct {
-		c   net.Conn
-		err error
-	}
-	results, pending := make(chan result), 0
-	try := func() {
-		pending++
-		go func() { // exits when ctx is done, at the latest
-			var d net.Dialer
-			c, err := d.DialContext(ctx, "tcp", addr)
-			select {
-			case results <- result{c, err}:
-			case <-ctx.Done():
-				if c != nil {
-					c.Close()
-				}
-			}
-		}()
-	}
-	retry := time.NewTicker(Stagger)
-	defer retry.Stop()
-	for try(); ; {
+
+	results := make(chan dialResult)
+	go attempt(ctx, addr, results)
+	pending := 1
+
+	stagger := time.NewTicker(Stagger)
+	defer stagger.Stop()
+	for {
 		select {
-		case a := <-results:
-			if pending--; a.err == nil || pending == 0 {
-				return a.c, a.err
+		case r := <-results:
+			pending--
+			if r.err == nil || pending == 0 {
+				return r.conn, r.err
 			}
-		case <-retry.C:
+		case <-stagger.C:
 			if pending < MaxAttempts {
-				try()
+				go attempt(ctx, addr, results)
+				pending++
 			}
 		case <-ctx.Done():
 			return nil, ctx.Err()
+		}
+	}
+}
+
+type dialResult struct {
+	conn net.Conn
+	err  error
+}
+
+// attempt dials once and sends the result. If ctx is done first, it discards the connection.
+func attempt(ctx context.Context, addr string, results chan<- dialResult) {
+	var d net.Dialer
+	conn, err := d.DialContext(ctx, "tcp", addr)
+	select {
+	case results <- dialResult{conn: conn, err: err}:
+	case <-ctx.Done():
+		if conn != nil {
+			conn.Close()
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// minRTT returns the shortest round-trip time that the kernel has measured, or 0.
 func minRTT(c *net.TCPConn) (rtt time.Duration) {
 	raw, err := c.SyscallConn()
 	if err != nil {
@@ -27,9 +28,10 @@ func minRTT(c *net.TCPConn) (rtt time.Duration) {
 // maxSegment is the largest TCP segment that fits into the minimum IPv6 MTU of 1280 bytes.
 const maxSegment = 1280 - 40 - 20
 
+// limitSegments is a net.ListenConfig.Control function that sets the maximum segment size.
 func limitSegments(_, _ string, c syscall.RawConn) (err error) {
-	closed := c.Control(func(fd uintptr) {
+	controlErr := c.Control(func(fd uintptr) {
 		err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG, maxSegment)
 	})
-	return cmp.Or(closed, err)
+	return cmp.Or(controlErr, err)
 }

@@ -1,4 +1,4 @@
-// Package textfile normalises the small text files that people write for heddle: secrets and the
+// Package textfile normalizes the small text files that people write for heddle: secrets and the
 // configuration. Editors and shells, especially on Windows, add bytes that the author cannot see.
 package textfile
 
@@ -27,6 +27,7 @@ func Decode(raw []byte) string {
 		}
 		text = string(utf16.Decode(units))
 	}
+
 	text = strings.ReplaceAll(strings.TrimLeft(text, bom), "\r\n", "\n")
 	if utf8.ValidString(text) {
 		text = strings.ReplaceAll(text, "\r", "\n")
@@ -35,15 +36,17 @@ func Decode(raw []byte) string {
 }
 
 // utf16Order returns the byte order of UTF-16 text, or nil for anything else. Without a byte order
-// mark, it is recognised by the zero bytes of its Latin characters.
+// mark, it is recognized by the zero bytes of its Latin characters.
 func utf16Order(raw []byte) binary.ByteOrder {
-	var zeros [2]int
+	var zeros [2]int // at even and at odd offsets
 	for i, b := range raw {
 		if b == 0 {
 			zeros[i%2]++
 		}
 	}
-	switch units := len(raw) / 2; {
+
+	units := len(raw) / 2
+	switch {
 	case bytes.HasPrefix(raw, []byte{0xff, 0xfe}):
 		return binary.LittleEndian
 	case bytes.HasPrefix(raw, []byte{0xfe, 0xff}):
@@ -80,6 +83,7 @@ func FirstLine(raw []byte) string {
 	return line
 }
 
+// firstLine is FirstLine, and also reports whether the line has ended.
 func firstLine(raw []byte) (line string, terminated bool) {
 	for line := range strings.Lines(Decode(raw)) {
 		if strings.TrimSpace(line) != "" {
@@ -95,25 +99,31 @@ const maxLine = 1 << 16
 // ReadLine returns the undecoded bytes up to the end of the first line that is not blank. It reads
 // no further, because the rest of standard input may be the answer to a prompt.
 func ReadLine(r io.Reader) (raw []byte, err error) {
-	for b := make([]byte, 1); len(raw) < maxLine; {
-		if _, err := io.ReadFull(r, b); err == io.EOF {
+	b := make([]byte, 1)
+	for len(raw) < maxLine {
+		_, err := io.ReadFull(r, b)
+		if err == io.EOF {
 			return raw, nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return nil, err
 		}
+
 		raw = append(raw, b[0])
-		if endsWithNewline(raw) {
-			if _, done := firstLine(raw); done {
-				return raw, nil
-			}
+		if !endsWithNewline(raw) {
+			continue
+		}
+		if _, terminated := firstLine(raw); terminated {
+			return raw, nil
 		}
 	}
 	return nil, errors.New("the first line is too long for a secret")
 }
 
+// endsWithNewline reports whether undecoded text, which may be UTF-16, ends with a newline.
 func endsWithNewline(raw []byte) bool {
 	n := len(raw)
-	if n == 0 || raw[n-1] != '\n' && raw[n-1] != 0 {
+	if n == 0 || (raw[n-1] != '\n' && raw[n-1] != 0) {
 		return false
 	}
 	if order := utf16Order(raw); order != nil {

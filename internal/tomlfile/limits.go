@@ -2,15 +2,17 @@ package tomlfile
 
 import "fmt"
 
-// name is the size of a key's name.
-type name struct{ parts, length int }
+// nameSize is the size of a key's name.
+type nameSize struct{ parts, length int }
 
-func (n name) plus(o name) name { return name{n.parts + o.parts, n.length + o.length} }
+func (n nameSize) plus(other nameSize) nameSize {
+	return nameSize{parts: n.parts + other.parts, length: n.length + other.length}
+}
 
 // bracket is an open list or inline table.
 type bracket struct {
 	isTable bool
-	owner   name // the key whose value it is
+	owner   nameSize // the key whose value it is
 }
 
 // scanner measures a document without building it. It must agree with the TOML library only up to
@@ -19,9 +21,9 @@ type scanner struct {
 	line     int
 	inValue  bool // otherwise in a key or a table header
 	inHeader bool
-	partial  name      // the key or header that is being read
-	table    name      // the latest header
-	key      name      // the full name of the current value
+	partial  nameSize  // the key or header that is being read
+	table    nameSize  // the latest header
+	key      nameSize  // the full name of the current value
 	open     []bracket // innermost last
 	keys     int
 }
@@ -31,7 +33,7 @@ func checkLimits(text string) error {
 	s := scanner{line: 1}
 	for token := range tokens(text) {
 		switch {
-		case isBlank(token):
+		case isBlank(token): // ignored
 		case token == "\n":
 			s.endLine()
 		case s.inValue:
@@ -41,31 +43,37 @@ func checkLimits(text string) error {
 		}
 
 		if problem := s.problem(); problem != "" {
-			return &LimitError{s.line, problem}
+			return &LimitError{Line: s.line, Message: problem}
 		}
 		s.line += lineBreaks(token)
 	}
 	return nil
 }
 
+// problem describes the limit that the document has exceeded so far, or returns "".
 func (s *scanner) problem() string {
 	switch {
 	case max(s.partial.parts, s.key.parts, len(s.open)) > MaxDepth:
-		return fmt.Sprintf("keys or lists are nested too deeply (more than %d levels); check the brackets and quotes", MaxDepth)
+		return fmt.Sprintf(
+			"keys or lists are nested too deeply (more than %d levels); check the brackets and quotes", MaxDepth)
 	case s.key.length > MaxKeyLength:
-		return fmt.Sprintf("a key or table name is too long (%d bytes with its tables); use at most %d", s.key.length, MaxKeyLength)
+		return fmt.Sprintf(
+			"a key or table name is too long (%d bytes with its tables); use at most %d", s.key.length, MaxKeyLength)
 	case s.keys > MaxKeys:
 		return fmt.Sprintf("too many keys and tables; use at most %d", MaxKeys)
 	}
 	return ""
 }
 
+// endLine ends the current statement, unless a bracket is open.
 func (s *scanner) endLine() {
 	if len(s.open) == 0 {
-		s.inValue, s.inHeader, s.partial = false, false, name{}
+		s.inValue, s.inHeader = false, false
+		s.partial = nameSize{}
 	}
 }
 
+// readKey handles a token of a key or a table header.
 func (s *scanner) readKey(token string) {
 	switch token {
 	case "[":
@@ -73,14 +81,16 @@ func (s *scanner) readKey(token string) {
 	case "]":
 		if s.inHeader {
 			s.table = s.endKey()
-			s.key, s.inHeader = s.table, false
+			s.key = s.table
+			s.inHeader = false
 		}
 	case "=":
 		parent := s.table
 		if len(s.open) > 0 {
 			parent = s.open[len(s.open)-1].owner
 		}
-		s.key, s.inValue = parent.plus(s.endKey()), true
+		s.key = parent.plus(s.endKey())
+		s.inValue = true
 	case "}": // the table is empty, or ends with a comma
 		s.closeBracket()
 	case ".":
@@ -91,13 +101,14 @@ func (s *scanner) readKey(token string) {
 }
 
 // endKey returns the key or header that was just read.
-func (s *scanner) endKey() name {
-	n := s.partial.plus(name{parts: 1})
-	s.partial = name{}
+func (s *scanner) endKey() nameSize {
+	n := s.partial.plus(nameSize{parts: 1})
+	s.partial = nameSize{}
 	s.keys += n.parts
 	return n
 }
 
+// readValue handles a token of a value.
 func (s *scanner) readValue(token string) {
 	inTable := len(s.open) > 0 && s.open[len(s.open)-1].isTable
 	inList := len(s.open) > 0 && !inTable
@@ -115,8 +126,13 @@ func (s *scanner) readValue(token string) {
 	}
 }
 
+// closeBracket returns to the value that the innermost list or inline table belongs to.
 func (s *scanner) closeBracket() {
-	if last := len(s.open) - 1; last >= 0 {
-		s.key, s.open, s.inValue = s.open[last].owner, s.open[:last], true
+	last := len(s.open) - 1
+	if last < 0 {
+		return
 	}
+	s.key = s.open[last].owner
+	s.open = s.open[:last]
+	s.inValue = true
 }

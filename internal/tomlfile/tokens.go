@@ -9,7 +9,8 @@ import (
 // yields the number of each statement's first line, and its text with the final newline.
 func Statements(text string) iter.Seq2[int, string] {
 	return func(yield func(int, string) bool) {
-		line, start, end, depth := 1, 0, 0, 0
+		line := 1
+		var start, end, depth int
 		for token := range tokens(text) {
 			end += len(token)
 			switch token {
@@ -18,14 +19,17 @@ func Statements(text string) iter.Seq2[int, string] {
 			case "]", "}":
 				depth--
 			}
-			if isLast := token == "\n" && depth <= 0 || end == len(text); !isLast {
+			endsStatement := (token == "\n" && depth <= 0) || end == len(text)
+			if !endsStatement {
 				continue
 			}
 
 			if !yield(line, text[start:end]) {
 				return
 			}
-			line, start, depth = line+lineBreaks(text[start:end]), end, 0
+			line += lineBreaks(text[start:end])
+			start = end
+			depth = 0
 		}
 	}
 }
@@ -59,18 +63,22 @@ func lineBreaks(text string) int { return strings.Count(text, "\n") }
 
 // stringLength returns the length of the string that text starts with, including its quotes.
 func stringLength(text string) int {
-	end := text[:1]
-	if triple := strings.Repeat(end, 3); strings.HasPrefix(text, triple) {
-		end = triple
+	quote := text[0]
+	delimiter := text[:1]
+	if triple := strings.Repeat(delimiter, 3); strings.HasPrefix(text, triple) {
+		delimiter = triple
 	}
-	for i := len(end); i < len(text); i++ {
+	isMultiline := len(delimiter) == 3
+
+	for i := len(delimiter); i < len(text); i++ {
 		switch {
-		case text[i] == '\\' && end[0] == '"':
-			i++
-		case text[i] == '\n' && len(end) == 1:
+		case text[i] == '\\' && quote == '"':
+			i++ // skip the escaped byte
+		case text[i] == '\n' && !isMultiline:
 			return i
-		case strings.HasPrefix(text[i:], end):
-			for i += len(end); len(end) == 3 && i < len(text) && text[i] == end[0]; {
+		case strings.HasPrefix(text[i:], delimiter):
+			i += len(delimiter)
+			for isMultiline && i < len(text) && text[i] == quote {
 				i++ // a multi-line string may end with quotes
 			}
 			return i

@@ -24,7 +24,8 @@ type callerKey struct{}
 // WithCaller returns a context that carries the peer credentials of c.
 func WithCaller(ctx context.Context, c net.Conn) context.Context {
 	peer := credentials(c)
-	return localuser.With(context.WithValue(ctx, callerKey{}, peer), sync.OnceValue(peer.user))
+	ctx = context.WithValue(ctx, callerKey{}, peer)
+	return localuser.With(ctx, sync.OnceValue(peer.user))
 }
 
 // callerOf returns the caller of a request. An unidentified caller is unprivileged.
@@ -39,20 +40,21 @@ func ByRoot(ctx context.Context) bool {
 	return c.known && c.uid == 0
 }
 
+// credentials returns the process at the other end of c, or the zero value if it is unknown.
 func credentials(c net.Conn) (peer caller) {
-	u, ok := c.(*net.UnixConn)
+	unixConn, ok := c.(*net.UnixConn)
 	if !ok {
 		return peer
 	}
-	raw, err := u.SyscallConn()
+	raw, err := unixConn.SyscallConn()
 	if err != nil {
 		return peer
 	}
+
 	_ = raw.Control(func(fd uintptr) {
-		if cred, err := unix.GetsockoptUcred(
-			int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED,
-		); err == nil {
-			peer = caller{true, cred.Uid, cred.Pid}
+		cred, err := unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
+		if err == nil {
+			peer = caller{known: true, uid: cred.Uid, pid: cred.Pid}
 		}
 	})
 	return peer

@@ -13,12 +13,12 @@ import (
 // namespace paths that it sends do not exist on the host.
 func SeenByCaller(ctx context.Context, path string) string {
 	pid := callerOf(ctx).pid
-	ours, err := os.Readlink("/proc/self/ns/mnt")
+	ownMounts, err := os.Readlink("/proc/self/ns/mnt")
 	if err != nil {
 		return path
 	}
-	if theirs, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/mnt", pid)); err != nil ||
-		theirs == ours {
+	callerMounts, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/mnt", pid))
+	if err != nil || callerMounts == ownMounts {
 		return path
 	}
 	return fmt.Sprintf("/proc/%d/root%s", pid, path)

@@ -19,11 +19,14 @@ func ServeGracefully(
 ) error {
 	requestCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
+
 	srv := newServer(h, log)
 	srv.BaseContext = func(net.Listener) context.Context { return requestCtx }
 	srv.SetKeepAlivesEnabled(false) // so that no request arrives on a closing connection
+
 	return serve(ctx, srv, l, func() {
-		defer time.AfterFunc(grace, cancel).Stop()
+		timer := time.AfterFunc(grace, cancel)
+		defer timer.Stop()
 		shutdown(srv, 2*grace)
 	})
 }
@@ -36,15 +39,20 @@ func Serve(
 	return serve(ctx, srv, l, func() { shutdown(srv, grace) })
 }
 
-// serve runs srv and calls end when ctx is canceled. It returns once end has returned or the server
-// has failed.
-func serve(ctx context.Context, srv *http.Server, l net.Listener, end func()) error {
-	ended := make(chan struct{})
-	defer context.AfterFunc(ctx, func() { defer close(ended); end() })()
+// serve runs srv and calls onCancel when ctx is canceled. It returns once onCancel has returned or
+// the server has failed.
+func serve(ctx context.Context, srv *http.Server, l net.Listener, onCancel func()) error {
+	done := make(chan struct{})
+	stop := context.AfterFunc(ctx, func() {
+		defer close(done)
+		onCancel()
+	})
+	defer stop()
+
 	if err := srv.Serve(l); !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
-	<-ended
+	<-done
 	return nil
 }
 
@@ -52,7 +60,7 @@ func serve(ctx context.Context, srv *http.Server, l net.Listener, end func()) er
 func shutdown(srv *http.Server, grace time.Duration) {
 	ctx, cancel := context.WithTimeout(context.Background(), grace)
 	defer cancel()
-	if srv.Shutdown(ctx) != nil {
+	if err := srv.Shutdown(ctx); err != nil {
 		_ = srv.Close()
 	}
 }
@@ -62,7 +70,8 @@ func shutdown(srv *http.Server, grace time.Duration) {
 // logged as errors, since the client only sees a closed connection.
 func newServer(h http.Handler, log *slog.Logger) *http.Server {
 	return &http.Server{
-		Handler: h, ConnContext: WithCaller,
-		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelError),
+		Handler:     h,
+		ConnContext: WithCaller,
+		ErrorLog:    slog.NewLogLogger(log.Handler(), slog.LevelError),
 	}
 }

@@ -25,6 +25,7 @@ func Listen(path, group string) (net.Listener, error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return nil, overlay.Errorf(overlay.Internal, "failed to create the socket directory: %w", err)
 	}
+
 	temporary := fmt.Sprintf("%s.%d", path, os.Getpid())
 	os.Remove(temporary)
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: temporary, Net: "unix"})
@@ -32,6 +33,7 @@ func Listen(path, group string) (net.Listener, error) {
 		return nil, overlay.Errorf(overlay.Internal, "failed to listen on %s: %w", path, err)
 	}
 	l.SetUnlinkOnClose(false) // the file is renamed below
+
 	if err := expose(temporary, path, group); err != nil {
 		l.Close()
 		os.Remove(temporary)
@@ -40,25 +42,32 @@ func Listen(path, group string) (net.Listener, error) {
 	return l, nil
 }
 
+// expose sets the permissions of a new socket and moves it into place.
 func expose(temporary, path, group string) error {
 	if err := os.Chmod(temporary, 0o600); err != nil {
 		return err
 	}
 	if group != "" {
-		g, err := user.LookupGroup(group)
-		if err != nil {
-			return err
-		}
-		gid, err := strconv.Atoi(g.Gid)
-		if err != nil {
-			return err
-		}
-		if err := os.Chown(temporary, 0, gid); err != nil {
-			return err
-		}
-		if err := os.Chmod(temporary, 0o660); err != nil {
+		if err := shareWithGroup(temporary, group); err != nil {
 			return err
 		}
 	}
 	return os.Rename(temporary, path)
+}
+
+// shareWithGroup gives a group read and write access to a file.
+func shareWithGroup(path, name string) error {
+	group, err := user.LookupGroup(name)
+	if err != nil {
+		return err
+	}
+	gid, err := strconv.Atoi(group.Gid)
+	if err != nil {
+		return err
+	}
+
+	if err := os.Chown(path, 0, gid); err != nil {
+		return err
+	}
+	return os.Chmod(path, 0o660)
 }

@@ -21,6 +21,7 @@ func (c caller) user() (u localuser.User) {
 	}
 	uid := strconv.FormatUint(uint64(c.uid), 10)
 	u.Name = accountName(uid)
+
 	// The kernel keeps the login UID across sudo and su.
 	login, err := os.ReadFile(fmt.Sprintf("/proc/%d/loginuid", c.pid))
 	if id := string(login); err == nil && id != uid && id != noLoginUID {

@@ -14,7 +14,7 @@ func Tick(d time.Duration) <-chan time.Time {
 
 const (
 	resyncObjects = 50 // the number of objects up to which a resync runs at its base interval
-	maxStretch    = 10
+	maxStretch    = 10 // the largest multiple of the base interval
 )
 
 // ResyncDelay returns the time until the next periodic check of a number of objects. It is base for
@@ -22,7 +22,8 @@ const (
 // constant share of the CPU. A random part of up to a fifth is subtracted, so that nodes that
 // started together do not stay in step.
 func ResyncDelay(base time.Duration, objects int) time.Duration {
-	d := base * time.Duration(min(max(objects, resyncObjects), maxStretch*resyncObjects)) / resyncObjects
+	objects = min(max(objects, resyncObjects), maxStretch*resyncObjects)
+	d := base * time.Duration(objects) / resyncObjects
 	return d - rand.N(d/5+1)
 }
 

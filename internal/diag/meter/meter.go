@@ -31,23 +31,22 @@ type Meter struct {
 
 	mu      sync.Mutex
 	last    map[overlay.EndpointID]traffic.Counters // the values at the last sample
-	minutes map[overlay.NetworkID]traffic.History
+	history map[overlay.NetworkID]traffic.History
 }
 
 // New returns a Meter for the endpoints that the given function lists.
 func New(k Kernel, endpoints func(context.Context) ([]overlay.Endpoint, error)) *Meter {
-	return &Meter{
-		kernel: k, endpoints: endpoints, minutes: map[overlay.NetworkID]traffic.History{},
-	}
+	return &Meter{kernel: k, endpoints: endpoints, history: map[overlay.NetworkID]traffic.History{}}
 }
 
 // Run samples the counters every minute until ctx is done.
 func (m *Meter) Run(ctx context.Context) error {
 	minute := time.NewTicker(time.Minute)
 	defer minute.Stop()
+
 	for {
-		if all, err := m.endpoints(ctx); err == nil {
-			m.record(all, m.count(all))
+		if endpoints, err := m.endpoints(ctx); err == nil {
+			m.record(endpoints, m.count(endpoints))
 		}
 		select {
 		case <-ctx.Done():
@@ -58,90 +57,110 @@ func (m *Meter) Run(ctx context.Context) error {
 }
 
 // record appends one minute to each network's history.
-func (m *Meter) record(all []overlay.Endpoint, now []traffic.Counters) {
+func (m *Meter) record(endpoints []overlay.Endpoint, sample []traffic.Counters) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	before := m.last
+
+	previous := m.last
 	m.last = map[overlay.EndpointID]traffic.Counters{}
-	for _, t := range now {
-		m.last[t.Endpoint] = t
+	for _, c := range sample {
+		m.last[c.Endpoint] = c
 	}
-	if before == nil {
-		return
+	if previous == nil {
+		return // the first sample is only a baseline
 	}
-	byNetwork := map[overlay.NetworkID]traffic.Counters{}
-	for _, e := range all {
-		t, previous := m.last[e.ID], before[e.ID]
-		if t.Received < previous.Received || t.Sent < previous.Sent { // the interface was recreated
-			previous = traffic.Counters{}
-		}
-		sum := byNetwork[e.NetworkID]
-		sum.Received += t.Received - previous.Received
-		sum.Sent += t.Sent - previous.Sent
-		byNetwork[e.NetworkID] = sum
-	}
-	for id := range m.minutes { // a network without workloads records zeros
+
+	byNetwork := increaseByNetwork(endpoints, previous, m.last)
+	for id := range m.history { // a network without workloads records zeros
 		if _, ok := byNetwork[id]; !ok {
 			byNetwork[id] = traffic.Counters{}
 		}
 	}
-	for id, p := range byNetwork {
-		h := m.minutes[id]
+
+	for id, increase := range byNetwork {
+		h := m.history[id]
 		h.Network = id
-		h.Received, h.Sent = appendMinute(h.Received, p.Received), appendMinute(h.Sent, p.Sent)
-		m.minutes[id] = h
+		h.Received = appendMinute(h.Received, increase.Received)
+		h.Sent = appendMinute(h.Sent, increase.Sent)
+		m.history[id] = h
 		if slices.Max(h.Received)+slices.Max(h.Sent) == 0 {
-			delete(m.minutes, id)
+			delete(m.history, id)
 		}
 	}
 }
 
-func appendMinute(previous []uint64, bytes uint64) []uint64 {
-	previous = append(previous, bytes)
-	return slices.Clone(previous[max(0, len(previous)-traffic.HistoryMinutes):])
+// increaseByNetwork returns the traffic of each network's endpoints between two samples.
+func increaseByNetwork(
+	endpoints []overlay.Endpoint, before, after map[overlay.EndpointID]traffic.Counters,
+) map[overlay.NetworkID]traffic.Counters {
+	byNetwork := map[overlay.NetworkID]traffic.Counters{}
+	for _, e := range endpoints {
+		from, to := before[e.ID], after[e.ID]
+		if to.Received < from.Received || to.Sent < from.Sent { // the interface was recreated
+			from = traffic.Counters{}
+		}
+
+		sum := byNetwork[e.NetworkID]
+		sum.Received += to.Received - from.Received
+		sum.Sent += to.Sent - from.Sent
+		byNetwork[e.NetworkID] = sum
+	}
+	return byNetwork
+}
+
+// appendMinute returns a copy of the last hour of minutes, with a new one added.
+func appendMinute(minutes []uint64, bytes uint64) []uint64 {
+	minutes = append(minutes, bytes)
+	return slices.Clone(minutes[max(0, len(minutes)-traffic.HistoryMinutes):])
 }
 
 // count reads the counters of the endpoints' interfaces, skipping those that no longer exist.
-func (m *Meter) count(all []overlay.Endpoint) (out []traffic.Counters) {
-	links := map[string]map[string]datapath.LinkTraffic{}
-	for _, e := range all {
+func (m *Meter) count(endpoints []overlay.Endpoint) (sample []traffic.Counters) {
+	links := map[string]map[string]datapath.LinkTraffic{} // by namespace and interface
+	for _, e := range endpoints {
 		if e.Interface == "" || e.State != overlay.EndpointReady {
 			continue
 		}
+
 		if e.VM {
 			e.Namespace = "" // its tap is on the host
 		}
 		if links[e.Namespace] == nil {
 			links[e.Namespace], _ = m.kernel.LinkTraffic(datapath.NS{Path: e.Namespace})
 		}
-		if t, ok := links[e.Namespace][e.Interface]; ok {
-			if e.VM { // the tap receives what the VM sends
-				t.ReceivedBytes, t.SentBytes = t.SentBytes, t.ReceivedBytes
-			}
-			out = append(out, traffic.Counters{
-				Endpoint: e.ID, Received: t.ReceivedBytes, Sent: t.SentBytes,
-			})
+		link, ok := links[e.Namespace][e.Interface]
+		if !ok {
+			continue
 		}
+
+		counters := traffic.Counters{Endpoint: e.ID, Received: link.ReceivedBytes, Sent: link.SentBytes}
+		if e.VM { // the tap receives what the VM sends
+			counters.Received, counters.Sent = counters.Sent, counters.Received
+		}
+		sample = append(sample, counters)
 	}
-	return out
+	return sample
 }
 
 // Read returns the current counters and connections, and the last hour's history.
-func (m *Meter) Read(ctx context.Context) (t traffic.Reading, err error) {
-	all, err := m.endpoints(ctx)
+func (m *Meter) Read(ctx context.Context) (reading traffic.Reading, err error) {
+	endpoints, err := m.endpoints(ctx)
 	if err != nil {
-		return t, err
+		return reading, err
 	}
-	t.At, t.Endpoints, t.Conversations = time.Now(), m.count(all), m.conversations(all)
+	reading.At = time.Now()
+	reading.Endpoints = m.count(endpoints)
+	reading.Conversations = m.conversations(endpoints)
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for _, h := range m.minutes {
-		t.History = append(t.History, h)
+	for _, h := range m.history {
+		reading.History = append(reading.History, h)
 	}
-	slices.SortFunc(t.History, func(a, b traffic.History) int {
+	slices.SortFunc(reading.History, func(a, b traffic.History) int {
 		return strings.Compare(string(a.Network), string(b.Network))
 	})
-	return t, nil
+	return reading, nil
 }
 
 // pair is a local endpoint and a remote address.
@@ -151,39 +170,44 @@ type pair struct {
 }
 
 // conversations returns the endpoints' TCP connections, summed per pair, with the busiest first.
-func (m *Meter) conversations(all []overlay.Endpoint) []traffic.Conversation {
-	at := map[string]map[netip.Addr]overlay.EndpointID{}
-	for _, e := range all {
-		if at[e.Namespace] == nil {
-			at[e.Namespace] = map[netip.Addr]overlay.EndpointID{}
+func (m *Meter) conversations(endpoints []overlay.Endpoint) []traffic.Conversation {
+	byNamespace := map[string]map[netip.Addr]overlay.EndpointID{}
+	for _, e := range endpoints {
+		if byNamespace[e.Namespace] == nil {
+			byNamespace[e.Namespace] = map[netip.Addr]overlay.EndpointID{}
 		}
-		at[e.Namespace][e.IPv4.Addr()] = e.ID
-		at[e.Namespace][e.IPv6.Addr()] = e.ID
+		byNamespace[e.Namespace][e.IPv4.Addr()] = e.ID
+		byNamespace[e.Namespace][e.IPv6.Addr()] = e.ID
 	}
-	found := map[pair]traffic.Conversation{}
-	for namespace, endpoints := range at {
+
+	sums := map[pair]traffic.Conversation{}
+	for namespace, byAddr := range byNamespace {
 		connections, _ := m.kernel.Connections(datapath.NS{Path: namespace})
 		for _, c := range connections {
-			id, ours := endpoints[c.Local.Addr()]
-			if !ours {
+			id, ok := byAddr[c.Local.Addr()]
+			if !ok {
 				continue
 			}
-			to := pair{id, c.Peer.Addr()}
-			row := found[to]
-			row.Endpoint, row.Peer = to.endpoint, to.peer
+			key := pair{endpoint: id, peer: c.Peer.Addr()}
+			row := sums[key]
+			row.Endpoint, row.Peer = key.endpoint, key.peer
 			row.Connections++
 			row.Sent += c.Sent
 			row.Received += c.Received
-			found[to] = row
+			sums[key] = row
 		}
 	}
-	out := make([]traffic.Conversation, 0, len(found))
-	for _, row := range found {
-		out = append(out, row)
+
+	rows := make([]traffic.Conversation, 0, len(sums))
+	for _, row := range sums {
+		rows = append(rows, row)
 	}
-	slices.SortFunc(out, func(a, b traffic.Conversation) int {
-		return cmp.Or(cmp.Compare(b.Sent+b.Received, a.Sent+a.Received),
-			strings.Compare(string(a.Endpoint), string(b.Endpoint)), a.Peer.Compare(b.Peer))
+	slices.SortFunc(rows, func(a, b traffic.Conversation) int {
+		return cmp.Or(
+			cmp.Compare(b.Sent+b.Received, a.Sent+a.Received),
+			strings.Compare(string(a.Endpoint), string(b.Endpoint)),
+			a.Peer.Compare(b.Peer),
+		)
 	})
-	return out[:min(len(out), traffic.MaxConversations)]
+	return rows[:min(len(rows), traffic.MaxConversations)]
 }
