@@ -17,16 +17,7 @@ func attachCmd(c *cli) *cobra.Command {
 	var quiet bool
 	cmd := &cobra.Command{
 		Use: "attach NAME --network NETWORK", Short: "Attach a workload to one or more networks",
-		Args: func(cmd *cobra.Command, args []string) error {
-			if f.req.Host && len(args) > 0 && strings.Contains(args[0], "://") {
-				return usagef(cmd, "in attach, --host attaches the host itself; to select a daemon, use -H %s",
-					args[0])
-			}
-			if len(args) == 0 && f.req.Container.ID != "" {
-				return nil // NAME defaults to the container's name
-			}
-			return oneArg("NAME")(cmd, args)
-		},
+		Args: f.checkName,
 		Long: `Attach the workload NAME to a network by adding an interface with IP addresses
 to its network namespace. When the command returns, the other nodes of the
 network know about the workload.
@@ -56,6 +47,7 @@ reboot, or if the workload's namespace is gone, the new flags replace the old.`,
   heddle attach --container web --network blue
   heddle attach vm1 --network blue --tap tap0`,
 	}
+
 	f.add(cmd)
 	tapFlags(cmd.Flags(), &f.req.Tap)
 	trimmedFlag(cmd.Flags(), &f.req.Container.ID, "container", "name|id",
@@ -64,14 +56,18 @@ reboot, or if the workload's namespace is gone, the new flags replace the old.`,
 		"attach the host itself: create the interface in the host's namespace")
 	c.target.addHostShorthand(cmd.Flags())
 	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only the endpoint ID")
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		requests, err := f.requests(c, cmd, strings.Join(args, ""))
-		if err == nil && (f.req.Netns != "" || f.req.PID != 0) {
-			err = c.target.requireLocal("attach with --netns or --pid")
-		}
 		if err != nil {
 			return err
 		}
+		if f.req.Netns != "" || f.req.PID != 0 {
+			if err := c.target.requireLocal("attach with --netns or --pid"); err != nil {
+				return err
+			}
+		}
+
 		attached, err := c.attachAll(cmd, requests)
 		for _, e := range attached {
 			if quiet {
@@ -87,13 +83,25 @@ reboot, or if the workload's namespace is gone, the new flags replace the old.`,
 
 // attachFlags holds the flags shared by attach, run and network connect.
 type attachFlags struct {
-	req       overlay.AttachRequest
-	networks  []string
-	ips, ips6 []netip.Addr
-	labels    []pair[string]
-	publish   [][]overlay.Publish
-	health    healthFlags
-	command   string // --health-cmd
+	req           overlay.AttachRequest
+	networks      []string
+	ips, ips6     []netip.Addr
+	labels        []pair[string]
+	publish       [][]overlay.Publish
+	health        healthFlags
+	healthCommand string
+}
+
+// checkName checks the argument of attach.
+func (f *attachFlags) checkName(cmd *cobra.Command, args []string) error {
+	if f.req.Host && len(args) > 0 && strings.Contains(args[0], "://") {
+		return usagef(cmd, "in attach, --host attaches the host itself; to select a daemon, use -H %s",
+			args[0])
+	}
+	if len(args) == 0 && f.req.Container.ID != "" {
+		return nil // NAME defaults to the container's name
+	}
+	return oneArg("NAME")(cmd, args)
 }
 
 func (f *attachFlags) add(cmd *cobra.Command) {
@@ -109,42 +117,53 @@ func (f *attachFlags) add(cmd *cobra.Command) {
 // addEndpointFlags adds the flags that configure a workload's endpoint.
 func (f *attachFlags) addEndpointFlags(cmd *cobra.Command) {
 	fs := cmd.Flags()
-	repeatedFlag(fs, &f.ips, "ip", "ip", "IPv4 address, at most one per network; allocated automatically if omitted",
-		trimmed(overlay.ParseAddr))
-	repeatedFlag(fs, &f.ips6, "ip6", "ip", "IPv6 address, at most one per network; allocated automatically if omitted",
-		trimmed(overlay.ParseAddr))
+	repeatedFlag(fs, &f.ips, "ip", "ip",
+		"IPv4 address, at most one per network; allocated automatically if omitted", trimmed(overlay.ParseAddr))
+	repeatedFlag(fs, &f.ips6, "ip6", "ip",
+		"IPv6 address, at most one per network; allocated automatically if omitted", trimmed(overlay.ParseAddr))
 	trimmedFlag(fs, &f.req.MAC, "mac", "mac", "MAC address of the interface (default: random)", parseMAC)
-	listFlag(fs, &f.req.Aliases, "alias", "name", "additional DNS name for the workload in the network",
-		parseAlias)
+
+	listFlag(fs, &f.req.Aliases, "alias", "name", "additional DNS name for the workload in the network", parseAlias)
 	trimmedFlag(fs, &f.req.Service, "service", "name", "add the workload to this service as a backend",
 		parseName("service"))
 	repeatedFlag(fs, &f.labels, "label", "key=value", "set a label on the endpoint", parseLabel)
 	listFlag(fs, &f.req.Tags, "tag", "name", "tag by which network policies select the workload", parseTag)
-	repeatedFlagP(fs, &f.publish, "publish", "p",
-		"port",
+
+	repeatedFlagP(fs, &f.publish, "publish", "p", "port",
 		"publish a workload port on this host, as [IP:]8080:80["+overlay.ProtocolForm+
 			"] or a range such as 8080-8082:80-82; 80 alone picks a free host port",
 		commaList(parseWorkloadPublish))
+
 	allowFlags(fs, &f.req.Allow, "",
 		"additional IP that the workload may assign itself, as keepalived does; the network must allow it",
 		"subnet that the workload may route for, as a VPN gateway does; the network must allow it")
 	bandwidthFlags(fs, &f.req.Bandwidth)
+
 	f.health.add(fs, "tcp|http:/path",
-		"health check for this workload, overriding its service's: a TCP connect, or an HTTP GET that returns 200 to 399", parseHealth)
-	valueFlag(fs, &f.command, "health-cmd", "command", "health check shell command that must exit with 0; runs as root in the workload's namespace, so only root may set it", nonEmpty)
+		"health check for this workload, overriding its service's: a TCP connect, or an HTTP GET that returns 200 to 399",
+		parseHealth)
+	valueFlag(fs, &f.healthCommand, "health-cmd", "command",
+		"health check shell command that must exit with 0; runs as root in the workload's namespace, so only root may set it",
+		nonEmpty)
+
 	trimmedFlag(fs, &f.req.IfName, "ifname", "name",
 		"name of the interface (default: the first unused of eth0, eth1, ...)", nonEmpty)
-	fs.IntVar(&f.req.GwPriority, "gw-priority", 0, "default route priority: the network with the highest `number` wins, and ties go to one with an egress IP for the workload, then to the first by name")
+	fs.IntVar(&f.req.GwPriority, "gw-priority", 0,
+		"default route priority: the network with the highest `number` wins, and ties go to one with an egress IP for the workload, then to the first by name")
+
 	addAlias(fs, "mac", "mac-address")
 	addAlias(fs, "alias", "network-alias")
 }
 
 // request returns the request for a single network.
 func (f *attachFlags) request(cmd *cobra.Command, name string) (overlay.AttachRequest, error) {
-	f.req.Name, f.req.Labels, f.req.Publish = name, toMap(f.labels),
-		overlay.Singly(slices.Concat(f.publish...))
-	f.req.Network, f.req.IP, f.req.IP6 = lastOf(f.networks), lastOf(f.ips), lastOf(f.ips6)
+	f.req.Name = name
+	f.req.Network = lastOf(f.networks)
+	f.req.IP, f.req.IP6 = lastOf(f.ips), lastOf(f.ips6)
+	f.req.Labels = toMap(f.labels)
+	f.req.Publish = overlay.Singly(slices.Concat(f.publish...))
 	f.req.Tags = overlay.SortTags(f.req.Tags)
+
 	if f.req.Network == "" {
 		return f.req, usagef(cmd, "%s requires --network; run `heddle network ls` to list networks",
 			commandName(cmd))
@@ -152,12 +171,13 @@ func (f *attachFlags) request(cmd *cobra.Command, name string) (overlay.AttachRe
 	if cmd.Flags().Changed("pid") && f.req.PID <= 0 {
 		return f.req, usagef(cmd, "invalid --pid %d: must be a positive process ID", f.req.PID)
 	}
-	if f.command != "" {
+
+	if f.healthCommand != "" {
 		if f.health.check.Kind != "" {
-			return f.req, usagef(cmd,
-				"cannot use both --health and --health-cmd")
+			return f.req, usagef(cmd, "cannot use both --health and --health-cmd")
 		}
-		f.health.check.Kind, f.health.check.Command = overlay.HealthCmd, f.command
+		f.health.check.Kind = overlay.HealthCmd
+		f.health.check.Command = f.healthCommand
 	}
 	var err error
 	if f.req.Health, err = f.health.health(cmd); err != nil {
@@ -179,13 +199,9 @@ func parseNetns(option, s string) (string, error) {
 }
 
 // attach creates an endpoint and prints warnings about anything that may make it unreachable.
-func (c *cli) attach(cmd *cobra.Command, r overlay.AttachRequest) (overlay.Endpoint, error) {
-	reply, err := c.attachWithReply(cmd, r)
-	return reply.Endpoint, err
-}
-
-func (c *cli) attachWithReply(cmd *cobra.Command, r overlay.AttachRequest) (overlay.AttachReply, error) {
+func (c *cli) attach(cmd *cobra.Command, r overlay.AttachRequest) (overlay.AttachReply, error) {
 	reply, err := send(c, cmd, (*local.Client).Attach, r)
+
 	if len(reply.Silent) == 1 {
 		c.note("warning: node %s has not acknowledged %s yet, and may be unable to reach it until it does",
 			reply.Silent[0], r.Name)
@@ -193,12 +209,11 @@ func (c *cli) attachWithReply(cmd *cobra.Command, r overlay.AttachRequest) (over
 		c.note("warning: %d nodes have not acknowledged %s yet, and may be unable to reach it until they do: %s",
 			len(reply.Silent), r.Name, overlay.Several(slices.Sorted(slices.Values(reply.Silent))))
 	}
+
 	if reply.MovedFrom != "" {
 		c.note("%s was moved here from node %s", r.Name, reply.MovedFrom)
 	}
-	for _, w := range reply.Warnings {
-		c.note("warning: %s", w)
-	}
+	c.warnEach(reply.Warnings)
 	if reply.UnknownService {
 		c.warnUnknownService(cmd, reply.Endpoint)
 	}
@@ -207,27 +222,29 @@ func (c *cli) attachWithReply(cmd *cobra.Command, r overlay.AttachRequest) (over
 
 // endpointLine returns the line that attach prints: name, addresses, interface and published ports.
 func endpointLine(e overlay.Endpoint) string {
-	s := e.Name
+	line := e.Name
 	for _, p := range []netip.Prefix{e.IPv4, e.IPv6} {
 		if p.IsValid() {
-			s += "  " + p.String()
+			line += "  " + p.String()
 		}
 	}
 	if e.Interface != "" {
-		s += "  " + e.Interface
+		line += "  " + e.Interface
 	}
+
 	switch {
 	case e.VM:
-		s += " for MAC " + e.MAC.String()
+		line += " for MAC " + e.MAC.String()
 	case e.Namespace == "":
-		s += " on this host"
+		line += " on this host"
 	default:
-		s += " in " + e.Namespace
+		line += " in " + e.Namespace
 	}
+
 	if len(e.Publish) > 0 {
-		s += "  " + formatPublished(publishRows(e.Publish))
+		line += "  " + formatPublished(publishRows(e.Publish))
 	}
-	return s
+	return line
 }
 
 func parseTag(_, s string) (string, error) { return s, overlay.ValidateTag(s) }

@@ -27,6 +27,7 @@ func (f *attachFlags) requests(
 	if err != nil {
 		return nil, err
 	}
+
 	if len(refs) == 1 {
 		if len(unique(f.ips)) > 1 {
 			c.warnRepeated("ip")
@@ -36,21 +37,25 @@ func (f *attachFlags) requests(
 		}
 		return []overlay.AttachRequest{base}, nil
 	}
+
 	for _, flag := range singleNetworkFlags {
 		if cmd.Flags().Changed(flag) {
 			return nil, usagef(cmd, "cannot use --%s with more than one --network; attach one network first, then add the others with `heddle network connect`", flag)
 		}
 	}
+
+	// A lookup needs a manager, which a plain attach does not.
 	ips := unique(slices.Concat(f.ips, f.ips6))
+	needsLookup := len(ips) > 0 || len(base.Publish) > 0 || base.Service != ""
 	rows := make([]overlay.NetworkRow, len(refs))
-	for i, ref := range refs {
-		// A lookup needs a manager, which a plain attach does not.
-		if len(ips) > 0 || len(base.Publish) > 0 || base.Service != "" {
+	if needsLookup {
+		for i, ref := range refs {
 			if rows[i], err = send(c, cmd, (*local.Client).Network, ref); err != nil {
 				return nil, err
 			}
 		}
 	}
+
 	all, err := splitByNetwork(base, refs, rows, ips)
 	return all, usage(cmd, err)
 }
@@ -65,37 +70,42 @@ func splitByNetwork(
 	gateway := slices.MinFunc(rows, func(x, y overlay.NetworkRow) int {
 		return cmp.Or(cmp.Compare(gatewayRank(x), gatewayRank(y)), cmp.Compare(x.Name, y.Name))
 	})
-	all := make([]overlay.AttachRequest, len(refs))
+
+	requests := make([]overlay.AttachRequest, len(refs))
 	for i, n := range rows {
 		r := base
-		r.Network, r.IP, r.IP6 = refs[i], netip.Addr{}, netip.Addr{}
+		r.Network = refs[i]
+		r.IP, r.IP6 = netip.Addr{}, netip.Addr{}
 		if n.ID != gateway.ID {
 			r.Publish = nil
 		}
 		if r.Service != "" && !hasServices(n) && slices.ContainsFunc(rows, hasServices) {
-			r.Service, r.Health = "", overlay.Health{}
+			r.Service = ""
+			r.Health = overlay.Health{}
 		}
-		all[i] = r
+		requests[i] = r
 	}
+
 	for _, ip := range ips {
-		i := slices.IndexFunc(rows, func(n overlay.NetworkRow) bool {
-			return slices.ContainsFunc(n.IPAM.Config, func(s overlay.IPAMConfigRow) bool {
-				return s.Subnet.Contains(ip)
-			})
-		})
+		i := slices.IndexFunc(rows, func(n overlay.NetworkRow) bool { return hasSubnetFor(n, ip) })
 		if i < 0 {
 			return nil, overlay.Errorf(overlay.Invalid, "invalid address %s: none of the networks has a subnet that contains it; `heddle network ls` lists their subnets", ip)
 		}
-		to := &all[i].IP6
+
+		field := &requests[i].IP6
 		if ip.Is4() {
-			to = &all[i].IP
+			field = &requests[i].IP
 		}
-		if to.IsValid() {
-			return nil, overlay.Errorf(overlay.Invalid, "cannot use both %s and %s in network %s; give at most one address of each family for each network", *to, ip, refs[i])
+		if field.IsValid() {
+			return nil, overlay.Errorf(overlay.Invalid, "cannot use both %s and %s in network %s; give at most one address of each family for each network", *field, ip, refs[i])
 		}
-		*to = ip
+		*field = ip
 	}
-	return all, nil
+	return requests, nil
+}
+
+func hasSubnetFor(n overlay.NetworkRow, ip netip.Addr) bool {
+	return slices.ContainsFunc(n.IPAM.Config, func(s overlay.IPAMConfigRow) bool { return s.Subnet.Contains(ip) })
 }
 
 // gatewayRank is lower for a network that is better suited to published ports.
@@ -122,18 +132,14 @@ func (c *cli) attachAll(
 			return nil, err
 		}
 	}
+
 	var reply overlay.AttachReply
 	for _, r := range requests {
-		if reply, err = c.attachWithReply(cmd, r); err == nil {
-			attached = append(attached, reply.Endpoint)
-			continue
+		if reply, err = c.attach(cmd, r); err != nil {
+			c.rollBack(cmd, newEndpoints(attached, before))
+			return nil, err
 		}
-		c.rollBack(cmd, slices.DeleteFunc(attached, func(e overlay.Endpoint) bool {
-			return slices.ContainsFunc(before, func(old overlay.Endpoint) bool {
-				return old.ID == e.ID && old.State != overlay.EndpointLost
-			})
-		}))
-		return nil, err
+		attached = append(attached, reply.Endpoint)
 	}
 
 	for _, network := range reply.Restored {
@@ -143,12 +149,22 @@ func (c *cli) attachAll(
 	return attached, nil
 }
 
+// newEndpoints removes from attached the endpoints that were already working before.
+func newEndpoints(attached, before []overlay.Endpoint) []overlay.Endpoint {
+	return slices.DeleteFunc(attached, func(e overlay.Endpoint) bool {
+		return slices.ContainsFunc(before, func(old overlay.Endpoint) bool {
+			return old.ID == e.ID && old.State != overlay.EndpointLost
+		})
+	})
+}
+
 // rollBack detaches endpoints, even if the command was interrupted.
 func (c *cli) rollBack(cmd *cobra.Command, created []overlay.Endpoint) {
 	defer cmd.SetContext(cmd.Context())
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(cmd.Context()), detachTimeout)
 	defer cancel()
 	cmd.SetContext(ctx)
+
 	for _, e := range created {
 		err := c.detach(cmd, overlay.DetachRequest{
 			Name: e.Name, Network: string(e.NetworkID), Grace: new(time.Duration),

@@ -13,7 +13,8 @@ import (
 func tapFlags(fs *pflag.FlagSet, t *overlay.Tap) {
 	trimmedFlag(fs, &t.Name, "tap", "name",
 		"attach a virtual machine: create a tap device with this name for its NIC", nonEmpty)
-	trimmedFlag(fs, &t.User, "tap-user", "name|id", "user who may open the tap device, in addition to root", parseUser)
+	trimmedFlag(fs, &t.User, "tap-user", "name|id",
+		"user who may open the tap device, in addition to root", parseUser)
 	fs.BoolVar(&t.SingleQueue, "tap-single-queue", false,
 		"create a single-queue tap device, for a hypervisor that does not use multiqueue")
 }
@@ -23,6 +24,7 @@ func parseUser(option, s string) (uint32, error) {
 	if u, err := user.Lookup(s); err == nil {
 		number = u.Uid
 	}
+
 	id, err := strconv.ParseUint(number, 10, 32)
 	if err != nil {
 		return 0, overlay.Errorf(overlay.Invalid, "invalid %s %q: no such user; give a user name or a numeric ID",

@@ -3,9 +3,7 @@ package main
 import (
 	"bytes"
 	"cmp"
-	"context"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -22,8 +20,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
-// backupRequest holds the flags of backup.
-type backupRequest struct {
+// backupFlags holds the flags of backup.
+type backupFlags struct {
 	secrets
 	recipients           []age.Recipient
 	plain, force, verify bool
@@ -31,7 +29,7 @@ type backupRequest struct {
 }
 
 func backupCmd(c *cli) *cobra.Command {
-	var r backupRequest
+	var f backupFlags
 	cmd := &cobra.Command{
 		Use: "backup FILE", Short: "Back up the cluster state to a file",
 		Args: oneArg("FILE"),
@@ -43,83 +41,113 @@ The backup is encrypted with a passphrase, or to age public keys with
 --recipient. If FILE is -, it is written to stdout. If FILE is a directory, the
 backup is created in it and named after the cluster and the time.`,
 	}
+
 	fs := cmd.Flags()
-	r.flags(fs)
-	repeatedFlag(fs, &r.recipients, "recipient", "age1...",
+	f.flags(fs)
+	repeatedFlag(fs, &f.recipients, "recipient", "age1...",
 		"encrypt to this age public key instead of using a passphrase", parseRecipient)
-	fs.BoolVar(&r.plain, "plain", false, "do not encrypt the backup; anyone who can read it can take over the cluster")
-	fs.BoolVarP(&r.force, "force", "f", false, "overwrite FILE if it exists")
-	fs.IntVar(&r.keep, "keep", 0, "if FILE is a directory, keep this `number` of the cluster's automatically named backups and delete older ones")
-	fs.BoolVar(&r.verify, "verify", false, "check an existing backup and print a summary of it; works without a daemon")
+	fs.BoolVar(&f.plain, "plain", false,
+		"do not encrypt the backup; anyone who can read it can take over the cluster")
+	fs.BoolVarP(&f.force, "force", "f", false, "overwrite FILE if it exists")
+	fs.IntVar(&f.keep, "keep", 0,
+		"if FILE is a directory, keep this `number` of the cluster's automatically named backups and delete older ones")
+	fs.BoolVar(&f.verify, "verify", false,
+		"check an existing backup and print a summary of it; works without a daemon")
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		dir, err := os.Stat(args[0])
-		inDir := err == nil && dir.IsDir()
-		switch {
-		case r.verify:
-			b, err := c.readBackup(args[0], r.secrets)
-			if err == nil {
-				c.printBackupSummary(b)
-			}
-			return err
-		case r.plain && (r.passphrase != "" || len(r.recipients) > 0):
-			return usagef(cmd, "cannot use --plain with --passphrase-file or --recipient")
-		case r.passphrase != "" && len(r.recipients) > 0:
-			return usagef(cmd, "cannot use both --passphrase-file and --recipient")
-		case r.identity != "":
-			return usagef(cmd, "--identity requires --verify; to encrypt a backup, pass the public key to --recipient")
-		case fs.Changed("keep") && (r.keep < 1 || !inDir):
-			return usagef(cmd, "--keep must be at least 1 and requires FILE to be a directory")
+		path := args[0]
+		if f.verify {
+			return c.verifyBackup(path, f.secrets)
 		}
-		return c.backUp(cmd, args[0], inDir, r)
+
+		info, err := os.Stat(path)
+		inDir := err == nil && info.IsDir()
+		if err := f.validate(cmd, inDir); err != nil {
+			return err
+		}
+		return c.backUp(cmd, path, inDir, f)
 	}
 	return cmd
 }
 
+// validate checks the flags for creating a backup.
+func (f backupFlags) validate(cmd *cobra.Command, inDir bool) error {
+	switch {
+	case f.plain && (f.passphraseFile != "" || len(f.recipients) > 0):
+		return usagef(cmd, "cannot use --plain with --passphrase-file or --recipient")
+	case f.passphraseFile != "" && len(f.recipients) > 0:
+		return usagef(cmd, "cannot use both --passphrase-file and --recipient")
+	case f.identityFile != "":
+		return usagef(cmd, "--identity requires --verify; to encrypt a backup, pass the public key to --recipient")
+	case cmd.Flags().Changed("keep") && (f.keep < 1 || !inDir):
+		return usagef(cmd, "--keep must be at least 1 and requires FILE to be a directory")
+	}
+	return nil
+}
+
+// verifyBackup reads a backup and prints a summary of it.
+func (c *cli) verifyBackup(path string, s secrets) error {
+	b, err := c.readBackup(path, s)
+	if err != nil {
+		return err
+	}
+	c.printBackupSummary(b)
+	return nil
+}
+
 // backUp writes a backup to path or, if inDir is set, to an automatically named file in it.
-func (c *cli) backUp(cmd *cobra.Command, path string, inDir bool, r backupRequest) error {
-	b, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (overlay.Backup, error) {
-		return cl.Backup(ctx)
-	})
+func (c *cli) backUp(cmd *cobra.Command, path string, inDir bool, f backupFlags) error {
+	snapshot, err := query(c, cmd, (*local.Client).Backup)
 	if err != nil {
 		return err
 	}
-	if !r.plain && len(r.recipients) == 0 {
-		text, err := c.passphrase(r.passphrase, true)
-		if err != nil {
-			return err
-		}
-		recipient, err := age.NewScryptRecipient(text)
-		if err != nil {
-			return err
-		}
-		r.recipients = []age.Recipient{recipient}
+	recipients, err := c.backupRecipients(f)
+	if err != nil {
+		return err
 	}
+
 	var file bytes.Buffer // buffered, so that a failure leaves no partial output
-	h, err := backup.Write(&file, b.State, thisVersion().Version, c.now(), r.recipients...)
+	header, err := backup.Write(&file, snapshot.State, thisVersion().Version, c.now(), recipients...)
 	if err != nil {
 		return err
 	}
-	if b.Alone {
-		c.warnNoLeader(b.Age)
+	if snapshot.Alone {
+		c.warnNoLeader(snapshot.Age)
 	}
+
 	if path == "-" {
 		_, err := file.WriteTo(c.out)
 		return err
 	}
 	if inDir {
-		path = filepath.Join(path, backupName(h))
+		path = filepath.Join(path, backupName(header))
 	}
-	if err := writeFileAtomic(path, r.force, func(w io.Writer) error {
-		_, err := w.Write(file.Bytes())
-		return err
-	}); err != nil {
+	if err := writeBytesAtomic(path, f.force, file.Bytes()); err != nil {
 		return fmt.Errorf("failed to write backup: %w", err)
 	}
-	c.printf("%s contains a backup of cluster %.12s.\n", path, h.Cluster)
-	if r.keep == 0 || b.Alone {
+	c.printf("%s contains a backup of cluster %.12s.\n", path, header.Cluster)
+
+	if f.keep == 0 || snapshot.Alone {
 		return nil // existing backups from other managers may be newer
 	}
-	return removeOldest(path, h, r.keep)
+	return removeOldest(path, header, f.keep)
+}
+
+// backupRecipients returns the keys to encrypt a backup to. By default, that is a passphrase.
+func (c *cli) backupRecipients(f backupFlags) ([]age.Recipient, error) {
+	if f.plain || len(f.recipients) > 0 {
+		return f.recipients, nil
+	}
+
+	passphrase, err := c.passphrase(f.passphraseFile, true)
+	if err != nil {
+		return nil, err
+	}
+	recipient, err := age.NewScryptRecipient(passphrase)
+	if err != nil {
+		return nil, err
+	}
+	return []age.Recipient{recipient}, nil
 }
 
 // warnNoLeader warns that a backup taken without a Raft leader may be out of date.
@@ -141,18 +169,20 @@ func backupName(h backup.Header) string {
 
 // removeOldest deletes the cluster's oldest backups so that keep of them remain, including newest.
 func removeOldest(newest string, h backup.Header, keep int) error {
-	pattern := regexp.MustCompile(fmt.Sprintf(`^heddle-%s-\d{8}T\d{6}Z\.backup$`,
-		regexp.QuoteMeta(h.Cluster[:min(12, len(h.Cluster))])))
+	cluster := regexp.QuoteMeta(shortID(h.Cluster))
+	pattern := regexp.MustCompile(`^heddle-` + cluster + `-\d{8}T\d{6}Z\.backup$`)
 	dir := filepath.Dir(newest)
-	all, err := os.ReadDir(dir) // sorted by name, and therefore by time
+	entries, err := os.ReadDir(dir) // sorted by name, and therefore by time
 	if err != nil {
 		return err
 	}
-	all = slices.DeleteFunc(all, func(e os.DirEntry) bool {
-		return !e.Type().IsRegular() || !pattern.MatchString(e.Name()) ||
-			e.Name() == filepath.Base(newest)
+
+	entries = slices.DeleteFunc(entries, func(e os.DirEntry) bool {
+		isBackup := e.Type().IsRegular() && pattern.MatchString(e.Name())
+		return !isBackup || e.Name() == filepath.Base(newest)
 	})
-	for _, old := range all[:max(0, len(all)-keep+1)] {
+	excess := max(0, len(entries)+1-keep)
+	for _, old := range entries[:excess] {
 		if err := os.Remove(filepath.Join(dir, old.Name())); err != nil {
 			return err
 		}
@@ -177,22 +207,24 @@ func (c *cli) readBackup(path string, s secrets) (b loadedBackup, err error) {
 		}
 		defer file.Close()
 		in = file
-	} else if s.passphrase == "-" {
+	} else if s.passphraseFile == "-" {
 		return b, overlay.Errorf(overlay.Invalid, "cannot read both the backup and its passphrase from stdin; use a file for one of them")
 	}
-	f, err := backup.ReadHeader(in)
+
+	archive, err := backup.ReadHeader(in)
 	if err != nil {
 		return b, fmt.Errorf("%s: %w", path, err)
 	}
-	if f.Lock == backup.Open && s != (secrets{}) {
+	if archive.Lock == backup.Open && s != (secrets{}) {
 		return b, overlay.Errorf(overlay.Denied, "%s is not encrypted, so anyone could have written it; if you trust it, omit --passphrase-file and --identity", path)
 	}
-	keys, err := s.identities(c, f.Header)
+
+	keys, err := s.identities(c, archive.Header)
 	if err != nil {
 		return b, err
 	}
-	b.Header = f.Header
-	if b.state, b.view, err = f.Snapshot(keys...); err != nil {
+	b.Header = archive.Header
+	if b.state, b.view, err = archive.Snapshot(keys...); err != nil {
 		return b, fmt.Errorf("%s: %w", path, err)
 	}
 	return b, nil
@@ -200,15 +232,15 @@ func (c *cli) readBackup(path string, s secrets) (b loadedBackup, err error) {
 
 // printBackupSummary prints a summary of a backup.
 func (c *cli) printBackupSummary(b loadedBackup) {
-	o := b.view.Overview(c.now().Unix())
+	overview := b.view.Overview(c.now().Unix())
 	c.printf("cluster    %s, epoch %d, revision %d\n", b.Cluster, b.Epoch, b.Revision)
 	c.printf("created    %s, %s, by heddle %s\n", b.Made.Format(time.RFC3339), c.since(b.Made),
 		b.Heddle)
 	c.printf("encryption %s\n", map[backup.Lock]string{
 		backup.Open: "none", backup.Passphrase: "passphrase", backup.Keys: "age keys",
 	}[b.Lock])
-	c.printf("managers   %s\n", strings.Join(o.Managers, ", "))
-	c.printf("workers    %s\n", cmp.Or(strings.Join(o.Workers, ", "), "none"))
-	c.printf("networks   %d\nservices   %d\n", o.Networks, o.Services)
-	c.printf("tokens     %d valid for joining\n", o.Tokens)
+	c.printf("managers   %s\n", strings.Join(overview.Managers, ", "))
+	c.printf("workers    %s\n", cmp.Or(strings.Join(overview.Workers, ", "), "none"))
+	c.printf("networks   %d\nservices   %d\n", overview.Networks, overview.Services)
+	c.printf("tokens     %d valid for joining\n", overview.Tokens)
 }

@@ -35,8 +35,8 @@ func formatLimit(l overlay.Limit) string {
 	return l.Rate.String()
 }
 
-func endpointUpdate(c *cli) *cobra.Command {
-	var u overlay.BandwidthUpdate
+func endpointUpdateCmd(c *cli) *cobra.Command {
+	var update overlay.BandwidthUpdate
 	var network string
 	cmd := &cobra.Command{
 		Use: "update NAME", Short: "Change the bandwidth limits of a workload on this node", Args: oneArg("NAME"),
@@ -45,23 +45,28 @@ stay open. A direction that you omit keeps its limit.`,
 		Example: `  heddle endpoint update web --rate-in 50mbit --rate-out 10mbit
   heddle endpoint update web --network blue --rate-out unlimited`,
 	}
-	bandwidthFlags(cmd.Flags(), &u)
+
+	bandwidthFlags(cmd.Flags(), &update)
 	trimmedFlag(cmd.Flags(), &network, "network", "network",
 		"change only the endpoint in this network, by name or ID (default: all of the workload's networks)", nonEmpty)
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if u == (overlay.BandwidthUpdate{}) {
+		if update == (overlay.BandwidthUpdate{}) {
 			return usagef(cmd, "endpoint update requires --rate-in or --rate-out")
 		}
+
 		var updated []overlay.Endpoint
 		err := c.onLocalWorkload(cmd, args[0], func(w naming.Workload) (err error) {
 			updated, err = callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) ([]overlay.Endpoint, error) {
-				return updateBandwidth(ctx, cl, w.Name, cmp.Or(network, string(w.Network)), u)
+				return updateBandwidth(ctx, cl, w.Name, cmp.Or(network, string(w.Network)), update)
 			})
 			return err
 		})
+
 		for _, e := range updated {
 			c.printf("%s in %s: %s\n", e.Name, e.NetworkName, e.Bandwidth)
-			if e.Labels[docker.LabelEndpoint] != "" || e.Labels[plugin.LabelContainer] != "" {
+			byRuntime := e.Labels[docker.LabelEndpoint] != "" || e.Labels[plugin.LabelContainer] != ""
+			if byRuntime {
 				c.note("warning: this change lasts until container %s restarts, because its runtime attached it to %s; to keep it, set the limits in the runtime too",
 					e.Name, e.NetworkName)
 			}
@@ -74,12 +79,34 @@ stay open. A direction that you omit keeps its limit.`,
 // updateBandwidth changes the limits of a local workload in one network, or in all if network is "".
 // It returns the endpoints that it has changed, even after an error.
 func updateBandwidth(
-	ctx context.Context, cl *local.Client, name, network string, u overlay.BandwidthUpdate,
+	ctx context.Context, cl *local.Client, name, network string, update overlay.BandwidthUpdate,
 ) (updated []overlay.Endpoint, err error) {
 	all, err := cl.Endpoints(ctx, true)
 	if err != nil {
 		return nil, err
 	}
+	targets, err := endpointsToLimit(all, name, network)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, e := range targets {
+		reply, err := cl.Attach(ctx, overlay.AttachRequest{
+			Name:      name,
+			Network:   string(e.NetworkID),
+			Connect:   true,
+			Bandwidth: update,
+		})
+		if err != nil {
+			return updated, err
+		}
+		updated = append(updated, reply.Endpoint)
+	}
+	return updated, nil
+}
+
+// endpointsToLimit returns a running workload's endpoint in one network, or in all if network is "".
+func endpointsToLimit(all []overlay.Endpoint, name, network string) ([]overlay.Endpoint, error) {
 	var own, byName, byID []overlay.Endpoint
 	for _, e := range all {
 		if e.Name != name || e.State == overlay.EndpointLost {
@@ -92,6 +119,7 @@ func updateBandwidth(
 			byID = append(byID, e)
 		}
 	}
+
 	switch {
 	case len(own) == 0:
 		return nil, overlay.Errorf(overlay.NotFound, "workload %q is not running on this node; run the command on its node, which `heddle endpoint ls` shows", name)
@@ -100,14 +128,7 @@ func updateBandwidth(
 	case len(byName) == 0 && len(byID) != 1:
 		return nil, overlay.Errorf(overlay.NotFound, "workload %s is not attached to network %q; `heddle endpoint ls --local` lists its networks", name, network)
 	case len(byName) == 0:
-		byName = byID
+		return byID, nil
 	}
-	for _, e := range byName {
-		reply, err := cl.Attach(ctx, overlay.AttachRequest{Name: name, Network: string(e.NetworkID), Connect: true, Bandwidth: u})
-		if err != nil {
-			return updated, err
-		}
-		updated = append(updated, reply.Endpoint)
-	}
-	return updated, nil
+	return byName, nil
 }

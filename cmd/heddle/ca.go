@@ -21,15 +21,17 @@ certificate when it returns.
 The command waits until every online node has a new certificate. Interrupting it
 does not cancel the rotation; run it again to resume waiting.`,
 	}
+
 	rotate.RunE = func(cmd *cobra.Command, _ []string) error {
 		change := overlay.KeyChange{CA: true}
 		rows, err := send(c, cmd, (*local.Client).ReplaceKeys, change)
-		if err == nil {
-			err = c.awaitKeys(cmd, change, rows)
-		}
 		if err != nil {
 			return err
 		}
+		if err := c.awaitKeys(cmd, change, rows); err != nil {
+			return err
+		}
+
 		c.printf("rotated the cluster CA and the node certificates\n")
 		c.printf("Existing join tokens still work; replace them with `heddle token rotate`. Take a new backup, because older ones contain the previous CA.\n")
 		return nil
@@ -42,41 +44,47 @@ const keyPollInterval = 200 * time.Millisecond
 
 // awaitKeys waits until the managers have finished a key rotation. rows is the current state of the
 // keys.
-func (c *cli) awaitKeys(
-	cmd *cobra.Command, change overlay.KeyChange, rows []overlay.KeyRow,
-) (err error) {
+func (c *cli) awaitKeys(cmd *cobra.Command, change overlay.KeyChange, rows []overlay.KeyRow) error {
 	cl, err := c.target.daemon(cmd.Context())
-	w := c.startWaiter()
-	defer w.stop()
-	for ; err == nil; rows, err = pollKeys(cmd.Context(), cl, w) {
-		i := slices.IndexFunc(rows, func(r overlay.KeyRow) bool {
-			return r.Replacing && (r.Key == overlay.KeyCA) == change.CA
-		})
+	if err != nil {
+		return err
+	}
+	progress := c.startWaiter()
+	defer progress.stop()
+
+	isRotating := func(r overlay.KeyRow) bool { return r.Replacing && (r.Key == overlay.KeyCA) == change.CA }
+	for {
+		i := slices.IndexFunc(rows, isRotating)
 		if i < 0 {
 			return nil
 		}
+
+		nodes := "all nodes"
 		if len(rows[i].Waits) > 0 {
-			w.update(overlay.Several(rows[i].Waits) + " to receive the new " + rows[i].Key)
-		} else {
-			w.update("all nodes to receive the new " + rows[i].Key)
+			nodes = overlay.Several(rows[i].Waits)
+		}
+		progress.update(nodes + " to receive the new " + rows[i].Key)
+
+		if rows, err = pollKeys(cmd.Context(), cl, progress); err != nil {
+			return err
 		}
 	}
-	return err
 }
 
 // pollKeys waits for one interval and returns the state of the keys. It retries while the managers
 // are unavailable, so that the wait survives a leader election.
-func pollKeys(ctx context.Context, cl *local.Client, w *waiter) ([]overlay.KeyRow, error) {
+func pollKeys(ctx context.Context, cl *local.Client, progress *waiter) ([]overlay.KeyRow, error) {
 	for {
 		select {
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		case <-time.After(keyPollInterval):
 		}
+
 		rows, err := cl.Keys(ctx)
 		if overlay.KindOf(err) != overlay.Unavailable {
 			return rows, err
 		}
-		w.update("the managers")
+		progress.update("the managers")
 	}
 }

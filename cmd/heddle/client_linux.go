@@ -13,7 +13,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// The client build omits the daemon's packages, whose initialisation would slow down every command.
+// The client build omits the daemon's packages, whose initialization would slow down every command.
 // When a command needs them, the client execs the full binary, which starts the command again.
 // These functions must therefore be called before anything is read from stdin or printed.
 
@@ -32,7 +32,9 @@ func execFull() error {
 	if err != nil {
 		return overlay.Errorf(overlay.Internal, "failed to locate the daemon binary: %w; check that /proc is mounted", err)
 	}
+
 	binary := filepath.Join(filepath.Dir(self), fullBinary)
-	return overlay.Errorf(overlay.Unavailable, "failed to start the daemon binary %s: %w; reinstall heddle, or copy that file too", binary,
-		syscall.Exec(binary, os.Args, os.Environ()))
+	err = syscall.Exec(binary, os.Args, os.Environ())
+	return overlay.Errorf(overlay.Unavailable,
+		"failed to start the daemon binary %s: %w; reinstall heddle, or copy that file too", binary, err)
 }

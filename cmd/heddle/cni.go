@@ -2,7 +2,6 @@ package main
 
 import (
 	"bytes"
-	"io"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -25,24 +24,23 @@ name.`,
   heddle cni install --network blue --conf-dir /opt/cni/config   # Nomad`,
 		Args: noArgs,
 	}
+
 	fs := cmd.Flags()
 	trimmedFlag(fs, &network, "network", "network", "network to configure, by name or ID (required)", nonEmpty)
 	binDir := fs.String("bin-dir", "/opt/cni/bin", "`directory` of the runtime's CNI plugins")
 	confDir := fs.String("conf-dir", "/etc/cni/net.d", "`directory` of the runtime's CNI configuration files")
 	force := fs.BoolP("force", "f", false, "overwrite an existing configuration list that differs")
+
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		n, err := c.networkToInstall(cmd, network)
 		if err != nil {
 			return err
 		}
-		host, err := c.target.selectedHost()
-		socket := ""
-		if err == nil && host.Socket != local.DefaultSocket {
-			socket, err = filepath.Abs(host.Socket)
-		}
+		socket, err := c.target.customSocket()
 		if err != nil {
 			return err
 		}
+
 		if err := c.linkPlugin(filepath.Join(*binDir, cni.Type)); err != nil {
 			return err
 		}
@@ -56,23 +54,30 @@ name.`,
 	return group("cni", "Use heddle networks with containerd, Nomad and other CNI runtimes", cmd)
 }
 
+// customSocket returns the absolute path of the daemon's socket, or "" if it is the default one.
+func (t *target) customSocket() (string, error) {
+	host, err := t.selectedHost()
+	if err != nil || host.Socket == local.DefaultSocket {
+		return "", err
+	}
+	return filepath.Abs(host.Socket)
+}
+
 var bandwidthCapability = regexp.MustCompile(` *"bandwidth": true,\n`)
 
 func writeConfigList(path string, text []byte, replace bool) error {
 	old, err := os.ReadFile(path)
-	switch {
-	case bytes.Equal(old, text):
+	if bytes.Equal(old, text) {
 		return nil
-	case bytes.Equal(old, bandwidthCapability.ReplaceAll(text, nil)): // as earlier versions wrote it
-	case err == nil && !replace:
+	}
+	fromEarlierVersion := bytes.Equal(old, bandwidthCapability.ReplaceAll(text, nil))
+	if err == nil && !replace && !fromEarlierVersion {
 		return overlay.Errorf(overlay.Exists,
 			"%s already exists with different contents; use --force to overwrite it", path)
 	}
+
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
-	return writeFileAtomic(path, true, func(w io.Writer) error {
-		_, err := w.Write(text)
-		return err
-	})
+	return writeBytesAtomic(path, true, text)
 }

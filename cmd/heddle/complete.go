@@ -23,20 +23,20 @@ const (
 // lister fetches completion candidates from the daemon.
 type lister func(context.Context, *local.Client) ([]string, error)
 
-// argumentNames is keyed by the placeholders in usage lines, and flagNames by flag name.
+// argumentListers is keyed by the placeholders in usage lines, and flagListers by flag name.
 var (
-	argumentNames = map[string]lister{
+	argumentListers = map[string]lister{
 		"NETWORK": networkNames, "NODE": nodeNames, "SERVICE": serviceNames,
 		"ENDPOINT": endpointNames, "ID": tokenIDs,
 	}
-	flagNames = map[string]lister{
+	flagListers = map[string]lister{
 		"network": networkNames, "network-add": networkNames, "network-rm": networkNames,
 		"service": serviceNames,
 	}
 )
 
-// workloadNames covers the commands whose NAME is an existing workload.
-var workloadNames = map[string]lister{
+// workloadListers covers the commands whose NAME is an existing workload.
+var workloadListers = map[string]lister{
 	"detach": localEndpointNames, "network connect": localEndpointNames,
 	"network disconnect": localEndpointNames, "resolve": endpointNames,
 }
@@ -69,20 +69,21 @@ func (t *target) registerCompletions(cmd *cobra.Command, subcommands []*cobra.Co
 	for _, sub := range subcommands {
 		t.registerCompletions(sub, sub.Commands())
 	}
+
 	takesPath := strings.Contains(cmd.Use, "FILE") || strings.Contains(cmd.Use, "CMD")
 	if !cmd.HasSubCommands() && len(cmd.ValidArgs) == 0 && !takesPath {
 		cmd.ValidArgsFunction = t.completeArgument
 	}
+
 	register := func(f *pflag.Flag) {
 		kind, _ := pflag.UnquoteUsage(f)
 		if kind == "file" || kind == "directory" || strings.HasPrefix(kind, "path") {
 			return // the shell completes paths
 		}
-		_ = cmd.RegisterFlagCompletionFunc(f.Name, func( // fails if the command has its own
-			cmd *cobra.Command, _ []string, typed string,
-		) ([]string, cobra.ShellCompDirective) {
+		complete := func(cmd *cobra.Command, _ []string, typed string) ([]string, cobra.ShellCompDirective) {
 			return withPrefix(typed, t.valuesOf(cmd, f.Name, kind))
-		})
+		}
+		_ = cmd.RegisterFlagCompletionFunc(f.Name, complete) // fails if the command has its own
 	}
 	cmd.Flags().VisitAll(register)
 	cmd.PersistentFlags().VisitAll(register)
@@ -95,34 +96,46 @@ func (t *target) valuesOf(cmd *cobra.Command, flag, kind string) []string {
 	case flag == "context":
 		return append(t.contexts.names(), defaultContext)
 	case enumerated && values == nil:
-		return slices.DeleteFunc(strings.Split(kind, "|"),
-			func(v string) bool { return v == strings.ToUpper(v) })
+		isPlaceholder := func(v string) bool { return v == strings.ToUpper(v) }
+		return slices.DeleteFunc(strings.Split(kind, "|"), isPlaceholder)
 	case enumerated:
 		return values
 	}
-	return t.names(cmd, flagNames[flag])
+	return t.names(cmd, flagListers[flag])
 }
 
 // completeArgument returns the candidates for the argument that follows args.
 func (t *target) completeArgument(
 	cmd *cobra.Command, args []string, typed string,
 ) (names []string, _ cobra.ShellCompDirective) {
-	usage, _, _ := strings.Cut(cmd.Use, " -")
-	words := strings.Fields(usage)[1:]
-	i := min(len(args), len(words)-1)
-	if i < 0 || i < len(args) && !strings.HasSuffix(words[i], "...") {
+	placeholder, ok := placeholderAt(cmd, len(args))
+	if !ok {
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
-	switch word := strings.TrimSuffix(words[i], "..."); {
-	case word != "NAME":
-		names = t.names(cmd, argumentNames[word])
+
+	switch {
+	case placeholder != "NAME":
+		names = t.names(cmd, argumentListers[placeholder])
 	case commandName(cmd) == "context use", commandName(cmd) == "context rm":
 		names = append(t.contexts.names(), defaultContext)
 	default:
-		names = t.names(cmd, workloadNames[commandName(cmd)])
+		names = t.names(cmd, workloadListers[commandName(cmd)])
 	}
+
 	names = slices.DeleteFunc(names, func(n string) bool { return slices.Contains(args, n) })
 	return withPrefix(typed, names)
+}
+
+// placeholderAt returns the word in cmd's usage line that stands for the argument at index i.
+func placeholderAt(cmd *cobra.Command, i int) (placeholder string, ok bool) {
+	line, _, _ := strings.Cut(cmd.Use, " -")
+	words := strings.Fields(line)[1:]
+	if len(words) == 0 {
+		return "", false
+	}
+
+	placeholder, repeats := strings.CutSuffix(words[min(i, len(words)-1)], "...")
+	return placeholder, i < len(words) || repeats
 }
 
 // withPrefix returns the words that start with typed, and disables file completion.
@@ -139,35 +152,43 @@ func (t *target) names(cmd *cobra.Command, list lister) []string {
 	if list == nil || err != nil {
 		return nil
 	}
+
 	timeout := completionTimeout
 	if host.SSH != "" {
 		timeout = sshCompletionTimeout
 	}
 	ctx, cancel := context.WithTimeout(cmd.Context(), max(timeout, t.minCompletionTimeout))
 	defer cancel()
+
 	t.quiet = true
 	client, err := t.daemon(ctx)
 	if err != nil {
 		return nil
 	}
+
 	cached := make(chan []string, 1)
 	if host.SSH == "" {
-		go func() {
-			cacheClient := local.NewClient(host.Socket)
-			defer cacheClient.Close()
-			cacheClient.Stale = func(overlay.Copy) {}
-			names, _ := list(ctx, cacheClient)
-			cached <- names
-		}()
+		go func() { cached <- cachedNames(ctx, host.Socket, list) }()
 	} else {
 		cached <- nil
 	}
 	names, err := list(ctx, client)
-	if cacheClient := <-cached; err != nil {
-		names = cacheClient
+	fallback := <-cached
+	if err != nil {
+		names = fallback
 	}
+
 	slices.Sort(names)
 	return slices.Compact(names)
+}
+
+// cachedNames fetches candidates from the daemon's cached state, over a connection of its own.
+func cachedNames(ctx context.Context, socket string, list lister) []string {
+	client := local.NewClient(socket)
+	defer client.Close()
+	client.Stale = func(overlay.Copy) {}
+	names, _ := list(ctx, client)
+	return names
 }
 
 // rowNames turns an API call that lists rows into a lister.
@@ -183,25 +204,20 @@ func rowNames[T any](
 	}
 }
 
-func endpointName(e overlay.Endpoint) string { return e.Name }
+// endpointLister returns a lister for the endpoints of the cluster or, if localOnly is set, of this node.
+func endpointLister(localOnly bool) lister {
+	endpoints := func(cl *local.Client, ctx context.Context) ([]overlay.Endpoint, error) {
+		return cl.Endpoints(ctx, localOnly)
+	}
+	return rowNames(endpoints, func(e overlay.Endpoint) string { return e.Name })
+}
 
 var (
-	networkNames = rowNames((*local.Client).Networks,
-		func(r overlay.NetworkRow) string { return r.Name })
-	nodeNames = rowNames((*local.Client).Nodes,
-		func(r overlay.NodeRow) string { return r.Name })
-	serviceNames = rowNames((*local.Client).Services,
-		func(r overlay.ServiceRow) string { return r.Name })
-	tokenIDs = rowNames((*local.Client).Tokens,
-		func(r overlay.TokenRow) string { return r.ID })
-	endpointNames = rowNames(func(cl *local.Client, ctx context.Context) (
-		[]overlay.Endpoint, error,
-	) {
-		return cl.Endpoints(ctx, false)
-	}, endpointName)
-	localEndpointNames = rowNames(func(cl *local.Client, ctx context.Context) (
-		[]overlay.Endpoint, error,
-	) {
-		return cl.Endpoints(ctx, true)
-	}, endpointName)
+	networkNames = rowNames((*local.Client).Networks, func(r overlay.NetworkRow) string { return r.Name })
+	nodeNames    = rowNames((*local.Client).Nodes, func(r overlay.NodeRow) string { return r.Name })
+	serviceNames = rowNames((*local.Client).Services, func(r overlay.ServiceRow) string { return r.Name })
+	tokenIDs     = rowNames((*local.Client).Tokens, func(r overlay.TokenRow) string { return r.ID })
+
+	endpointNames      = endpointLister(false)
+	localEndpointNames = endpointLister(true)
 )

@@ -17,15 +17,25 @@ type contextRow struct {
 }
 
 func contextCmd(c *cli) *cobra.Command {
-	show := &cobra.Command{Use: "show", Short: "Print the name of the current context", Args: noArgs}
-	show.RunE = func(*cobra.Command, []string) error {
+	return group("context", "Manage contexts (named connections to daemons)",
+		contextCreateCmd(c), contextLsCmd(c), contextUseCmd(c), contextShowCmd(c), contextRmCmd(c))
+}
+
+func contextShowCmd(c *cli) *cobra.Command {
+	cmd := &cobra.Command{Use: "show", Short: "Print the name of the current context", Args: noArgs}
+	cmd.RunE = func(*cobra.Command, []string) error {
 		name, err := c.target.contextInUse()
-		if err == nil {
-			c.printf("%s\n", name)
+		if err != nil {
+			return err
 		}
-		return err
+		c.printf("%s\n", name)
+		return nil
 	}
-	use := &cobra.Command{
+	return cmd
+}
+
+func contextUseCmd(c *cli) *cobra.Command {
+	cmd := &cobra.Command{
 		Use: "use NAME", Short: "Set the current context", Args: oneArg("NAME"),
 		Long: `Set the context that later commands use. The context "default" is this host's
 daemon.
@@ -33,23 +43,24 @@ daemon.
 These override the current context, in order of precedence: the flags --host,
 --socket and --context; HEDDLE_HOST and HEDDLE_SOCKET; HEDDLE_CONTEXT.`,
 	}
-	use.RunE = func(_ *cobra.Command, args []string) error {
-		err := c.target.contexts.use(args[0])
-		if err == nil {
-			c.printf("%s\n", args[0])
+
+	cmd.RunE = func(_ *cobra.Command, args []string) error {
+		if err := c.target.contexts.use(args[0]); err != nil {
+			return err
 		}
-		return err
+		c.printf("%s\n", args[0])
+		return nil
 	}
-	return group("context", "Manage contexts (named connections to daemons)",
-		contextCreate(c), contextLs(c), use, show, contextRm(c))
+	return cmd
 }
 
-func contextCreate(c *cli) *cobra.Command {
+func contextCreateCmd(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "create NAME --host URL", Short: "Create a context", Args: oneArg("NAME"),
 		Example:               "  heddle context create lab --host ssh://ada@n1.example",
 		DisableFlagsInUseLine: true,
 	}
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if c.target.host == "" {
 			return usagef(cmd, "context create requires --host, such as --host ssh://user@host")
@@ -57,25 +68,38 @@ func contextCreate(c *cli) *cobra.Command {
 		if _, err := sshdial.Parse("--host", c.target.host); err != nil {
 			return usage(cmd, err)
 		}
-		err := c.target.contexts.add(args[0], c.target.host)
-		if err == nil {
-			c.printf("%s\n", args[0])
+
+		if err := c.target.contexts.add(args[0], c.target.host); err != nil {
+			return err
 		}
-		return err
+		c.printf("%s\n", args[0])
+		return nil
 	}
 	return cmd
 }
 
-func contextLs(c *cli) *cobra.Command {
+var contextColumns = []column[contextRow]{
+	text("NAME", func(r contextRow) string {
+		if r.Current {
+			return r.Name + " *"
+		}
+		return r.Name
+	}),
+	text("HOST", func(r contextRow) string { return r.Host }),
+}
+
+func contextLsCmd(c *cli) *cobra.Command {
 	var f format
 	var quiet bool
 	cmd := &cobra.Command{
 		Use: "ls", Aliases: []string{"list"}, Short: "List contexts (* marks the current one)",
 		Args: noArgs,
 	}
+
 	valueFlag(cmd.Flags(), &f, "format", "table|json|TEMPLATE",
 		"output format: a table, a JSON array, or a Go template applied to each row", parseFormat)
 	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only context names")
+
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		rows, listErr := c.target.rows()
 		var err error
@@ -84,31 +108,24 @@ func contextLs(c *cli) *cobra.Command {
 			for _, r := range rows {
 				c.printf("%s\n", r.Name)
 			}
-		case f.json || f.tmpl != nil:
-			err = printRows(cmd, f, rows)
+		case f.isDefault():
+			err = printTable(c, rows, contextColumns, shortID)
 		default:
-			err = printTable(c, rows, []column[contextRow]{
-				text("NAME", func(r contextRow) string {
-					if r.Current {
-						return r.Name + " *"
-					}
-					return r.Name
-				}),
-				text("HOST", func(r contextRow) string { return r.Host }),
-			}, shorten)
+			err = printRows(cmd, f, rows)
 		}
 		return cmp.Or(listErr, err)
 	}
 	return cmd
 }
 
-func contextRm(c *cli) *cobra.Command {
+func contextRmCmd(c *cli) *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use: "rm NAME...", Aliases: []string{"remove"}, Short: "Remove one or more contexts",
 		Args: someArgs("NAME"),
 	}
 	cmd.Flags().BoolVarP(&force, "force", "f", false, "remove a context even if it is the current one")
+
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		for _, name := range args {
 			if err := c.target.contexts.remove(name, force); err != nil {
@@ -128,13 +145,14 @@ func (t *target) rows() (rows []contextRow, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for _, name := range append([]string{defaultContext}, t.contexts.names()...) {
 		host, hostErr := t.contextHost(name)
 		if hostErr != nil {
 			err = errors.Join(err, hostErr)
 			continue
 		}
-		rows = append(rows, contextRow{name, host.String(), inUse == name})
+		rows = append(rows, contextRow{Name: name, Host: host.String(), Current: name == inUse})
 	}
 	return rows, err
 }

@@ -3,8 +3,6 @@ package main
 import (
 	"cmp"
 	"errors"
-	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -48,10 +46,12 @@ func (dir contexts) host(name string) (sshdial.Host, error) {
 	if err != nil {
 		return sshdial.Host{}, err
 	}
+
 	text, err := textfile.Read(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return sshdial.Host{}, overlay.Errorf(overlay.NotFound, "context %s not found; run `heddle context ls` to list contexts, or `heddle context use %s` to use this host", name,
-			defaultContext)
+		return sshdial.Host{}, overlay.Errorf(overlay.NotFound,
+			"context %s not found; run `heddle context ls` to list contexts, or `heddle context use %s` to use this host",
+			name, defaultContext)
 	}
 	if err != nil {
 		return sshdial.Host{}, err
@@ -84,8 +84,11 @@ func (dir contexts) add(name, host string) error {
 	if err != nil {
 		return err
 	}
-	if err = writeLine(path, host, false); overlay.KindOf(err) == overlay.Exists {
-		return overlay.Errorf(overlay.Exists, "context %s already exists; remove it with `heddle context rm %[1]s`", name)
+
+	err = writeLine(path, host, false)
+	if overlay.KindOf(err) == overlay.Exists {
+		return overlay.Errorf(overlay.Exists,
+			"context %s already exists; remove it with `heddle context rm %[1]s`", name)
 	}
 	return err
 }
@@ -99,6 +102,7 @@ func (dir contexts) use(name string) error {
 		}
 		return err
 	}
+
 	if _, err := dir.host(name); err != nil {
 		return err
 	}
@@ -115,9 +119,11 @@ func (dir contexts) remove(name string, force bool) error {
 		_, err = dir.host(name) // returns the "not found" error
 		return err
 	}
+
 	if name == dir.current() {
 		if !force {
-			return overlay.Errorf(overlay.InUse, "context %s is in use; run `heddle context use %s` first, or use --force", name, defaultContext)
+			return overlay.Errorf(overlay.InUse,
+				"context %s is in use; run `heddle context use %s` first, or use --force", name, defaultContext)
 		}
 		if err := dir.use(defaultContext); err != nil {
 			return err
@@ -131,8 +137,5 @@ func writeLine(path, line string, replace bool) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
-	return writeFileAtomic(path, replace, func(w io.Writer) error {
-		_, err := fmt.Fprintln(w, line)
-		return err
-	})
+	return writeBytesAtomic(path, replace, []byte(line+"\n"))
 }

@@ -16,7 +16,7 @@ import (
 )
 
 func daemonCmd(c *cli) *cobra.Command {
-	var d daemonFlags
+	var flags daemonFlags
 	cmd := &cobra.Command{
 		Use: "daemon", Short: "Run the heddle daemon on this node", Args: noArgs,
 		Long: `Run the heddle daemon in the foreground. Workloads stay connected when the
@@ -27,18 +27,20 @@ socket-group, metrics-certificate, metrics-key, dashboard-token-file,
 device-port, docker-plugin, docker-socket, podman-socket, search-domains and
 fast-path. Flags override the file.`,
 	}
-	def := config.Default()
+
+	defaults := config.Default()
 	fs := cmd.Flags()
-	fs.StringVar(&d.file, "config", config.DefaultFile,
+	fs.StringVar(&flags.file, "config", config.DefaultFile,
 		"configuration `file`; the default one is optional")
-	fs.StringVar(&d.DataDir, "data-dir", def.DataDir, "`directory` that stores the node's state")
-	fs.StringVar(&d.LogLevel, "log-level", def.LogLevel, "log `level`: debug, info, warn or error")
-	fs.Uint16Var(&d.ControlPort, "control-port", def.ControlPort, "TCP `port` of the control plane")
-	fs.Uint16Var(&d.GossipPort, "gossip-port", def.GossipPort, "TCP and UDP `port` for gossip")
-	fs.Uint16Var(&d.WireGuardPort, "wireguard-port", def.WireGuardPort,
+	fs.StringVar(&flags.DataDir, "data-dir", defaults.DataDir, "`directory` that stores the node's state")
+	fs.StringVar(&flags.LogLevel, "log-level", defaults.LogLevel, "log `level`: debug, info, warn or error")
+	fs.Uint16Var(&flags.ControlPort, "control-port", defaults.ControlPort, "TCP `port` of the control plane")
+	fs.Uint16Var(&flags.GossipPort, "gossip-port", defaults.GossipPort, "TCP and UDP `port` for gossip")
+	fs.Uint16Var(&flags.WireGuardPort, "wireguard-port", defaults.WireGuardPort,
 		"UDP `port` for encrypted networks (WireGuard); port + 2 is also used")
-	fs.StringVar(&d.MetricsAddress, "metrics-address", def.MetricsAddress,
+	fs.StringVar(&flags.MetricsAddress, "metrics-address", defaults.MetricsAddress,
 		"TCP `address` and port on which to serve metrics without authentication (default: disabled)")
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if c.target.host != "" || c.target.context != "" {
 			return usagef(cmd, "cannot use --host or --context with daemon, which always runs on this host")
@@ -46,9 +48,10 @@ fast-path. Flags override the file.`,
 		if err := checkCanRunDaemon(); err != nil {
 			return err
 		}
-		d.Socket = c.target.socket
-		cfg, err := d.config(func(flag string) bool {
-			return fs.Changed(flag) || flag == "socket" && c.env("HEDDLE_SOCKET") != ""
+
+		flags.Socket = c.target.socket
+		cfg, err := flags.config(func(flag string) bool {
+			return fs.Changed(flag) || (flag == "socket" && c.env("HEDDLE_SOCKET") != "")
 		})
 		if err != nil {
 			return usage(cmd, err)
@@ -57,6 +60,7 @@ fast-path. Flags override the file.`,
 		if err != nil {
 			return usage(cmd, err)
 		}
+
 		log := slog.New(slog.NewTextHandler(c.err, &slog.HandlerOptions{Level: level}))
 		return runDaemon(cmd.Context(), cfg, log)
 	}
@@ -70,18 +74,19 @@ type daemonFlags struct {
 }
 
 // config returns the configuration from the file, overridden by the flags that were given.
-func (d daemonFlags) config(given func(flag string) bool) (config.Config, error) {
-	cfg, err := readConfig(d.file, given("config"))
+func (f daemonFlags) config(given func(flag string) bool) (config.Config, error) {
+	cfg, err := readConfig(f.file, given("config"))
 	if err != nil {
 		return cfg, err
 	}
-	override(given("socket"), &cfg.Socket, d.Socket)
-	override(given("data-dir"), &cfg.DataDir, d.DataDir)
-	override(given("log-level"), &cfg.LogLevel, d.LogLevel)
-	override(given("control-port"), &cfg.ControlPort, d.ControlPort)
-	override(given("gossip-port"), &cfg.GossipPort, d.GossipPort)
-	override(given("wireguard-port"), &cfg.WireGuardPort, d.WireGuardPort)
-	override(given("metrics-address"), &cfg.MetricsAddress, d.MetricsAddress)
+
+	override(given("socket"), &cfg.Socket, f.Socket)
+	override(given("data-dir"), &cfg.DataDir, f.DataDir)
+	override(given("log-level"), &cfg.LogLevel, f.LogLevel)
+	override(given("control-port"), &cfg.ControlPort, f.ControlPort)
+	override(given("gossip-port"), &cfg.GossipPort, f.GossipPort)
+	override(given("wireguard-port"), &cfg.WireGuardPort, f.WireGuardPort)
+	override(given("metrics-address"), &cfg.MetricsAddress, f.MetricsAddress)
 	return cfg, cfg.Validate()
 }
 
@@ -99,6 +104,7 @@ func readConfig(file string, explicit bool) (config.Config, error) {
 	if err == nil {
 		meta, err = tomlfile.Decode(text, &cfg)
 	}
+
 	switch {
 	case errors.Is(err, fs.ErrNotExist) && !explicit:
 		return cfg, nil
@@ -106,6 +112,7 @@ func readConfig(file string, explicit bool) (config.Config, error) {
 		return cfg, overlay.Errorf(overlay.Invalid, "failed to read configuration file %s: %.400s", file,
 			strings.TrimPrefix(err.Error(), "toml: "))
 	}
+
 	if extra := meta.Undecoded(); len(extra) > 0 {
 		return cfg, overlay.Errorf(overlay.Invalid,
 			"configuration file %s has an unknown key %q; valid keys are data-dir, socket, socket-group, log-level, control-port, gossip-port, wireguard-port, device-port, metrics-address, metrics-certificate, metrics-key, dashboard-token-file, docker-plugin, docker-socket, podman-socket, search-domains and fast-path",

@@ -27,19 +27,20 @@ On a manager, the dashboard shows the whole cluster. On a worker, it shows the
 networks that the node participates in. With -H, the dashboard is served locally
 and shows data from the remote daemon.`,
 	}
+
 	trimmedFlag(cmd.Flags(), &listen, "listen", "address:port",
 		"loopback `address` and port to listen on (default: 127.0.0.1 and a free port)", parseLoopbackAddr)
+
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		_, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (overlay.Status, error) {
-			return cl.Status(ctx)
-		})
-		if err != nil {
+		// Fail now, rather than in the browser, if the daemon is unreachable.
+		if _, err := query(c, cmd, (*local.Client).Status); err != nil {
 			return err
 		}
+
 		if !listen.IsValid() {
 			listen = netip.MustParseAddrPort("127.0.0.1:0")
 		}
-		l, err := net.Listen("tcp", listen.String())
+		listener, err := net.Listen("tcp", listen.String())
 		if err != nil {
 			return overlay.Errorf(overlay.Unavailable, "%w; choose another port with --listen", err)
 		}
@@ -47,11 +48,11 @@ and shows data from the remote daemon.`,
 		if err != nil {
 			return err
 		}
+
 		auth, key := dashboard.OneTime()
-		c.printf("http://%s/enter?key=%s\n", l.Addr(), key)
+		c.printf("http://%s/enter?key=%s\n", listener.Addr(), key)
 		c.note("the link works only once; press Ctrl-C to stop the dashboard")
-		return serveUntil(cmd.Context(), l,
-			dashboard.NewHandler(dashboard.FromDaemon(client), auth))
+		return serveUntil(cmd.Context(), listener, dashboard.NewHandler(dashboard.FromDaemon(client), auth))
 	}
 	return cmd
 }
@@ -67,9 +68,11 @@ func parseLoopbackAddr(option, s string) (netip.AddrPort, error) {
 
 // serveUntil serves page until ctx is done.
 func serveUntil(ctx context.Context, l net.Listener, page http.Handler) error {
-	s := http.Server{Handler: page, ReadHeaderTimeout: 10 * time.Second}
-	defer context.AfterFunc(ctx, func() { _ = s.Close() })()
-	if err := s.Serve(l); !errors.Is(err, http.ErrServerClosed) {
+	server := http.Server{Handler: page, ReadHeaderTimeout: 10 * time.Second}
+	stop := context.AfterFunc(ctx, func() { _ = server.Close() })
+	defer stop()
+
+	if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
 	return nil

@@ -25,47 +25,57 @@ A service backend is drained first. The other nodes stop sending it new
 connections, and it is detached when its last connection closes or the grace
 period ends. To cut the wait short, run detach again with a shorter --grace.`,
 	}
+
 	repeatedFlag(cmd.Flags(), &networks, "network", "network",
 		"network to detach from, by name or ID; all networks if omitted", trimmed(nonEmpty))
-	addGrace(cmd, &r.Grace)
+	addGraceFlag(cmd, &r.Grace)
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(networks) == 0 {
 			networks = []string{""}
 		}
+
 		var failures []error
 		ref := args[0]
 		for _, network := range unique(networks) {
-			failures = append(failures, c.onLocalWorkload(cmd, ref, func(w naming.Workload) error {
+			err := c.onLocalWorkload(cmd, ref, func(w naming.Workload) error {
 				ref = w.Name // an alias disappears with its endpoint
-				r.Name, r.Network = w.Name, cmp.Or(network, string(w.Network))
+				r.Name = w.Name
+				r.Network = cmp.Or(network, string(w.Network))
 				return c.detach(cmd, r)
-			}))
+			})
+			failures = append(failures, err)
 		}
-		err := errors.Join(failures...)
-		if err == nil {
-			c.printf("%s\n", r.Name)
+		if err := errors.Join(failures...); err != nil {
+			return err
 		}
-		return err
+
+		c.printf("%s\n", r.Name)
+		return nil
 	}
 	return cmd
 }
 
-func addGrace(cmd *cobra.Command, to **time.Duration) {
-	trimmedFlag(cmd.Flags(), to, "grace", "time", "how long to wait for a service backend's connections to close; 0 does not wait (default 10s)", func(option, s string) (*time.Duration, error) {
-		d, err := time.ParseDuration(s)
-		if err != nil {
-			return nil, overlay.Errorf(overlay.Invalid, "invalid %s %q: expected a duration such as 30s or 2m",
-				option, s)
-		}
-		return &d, overlay.DetachRequest{Grace: &d}.Validate()
-	})
+func addGraceFlag(cmd *cobra.Command, to **time.Duration) {
+	trimmedFlag(cmd.Flags(), to, "grace", "time",
+		"how long to wait for a service backend's connections to close; 0 does not wait (default 10s)", parseGrace)
+}
+
+func parseGrace(option, s string) (*time.Duration, error) {
+	d, err := time.ParseDuration(s)
+	if err != nil {
+		return nil, overlay.Errorf(overlay.Invalid, "invalid %s %q: expected a duration such as 30s or 2m",
+			option, s)
+	}
+	return &d, overlay.DetachRequest{Grace: &d}.Validate()
 }
 
 // detach detaches a workload and warns about nodes that may still send traffic to it.
 func (c *cli) detach(cmd *cobra.Command, r overlay.DetachRequest) error {
 	reply, err := send(c, cmd, (*local.Client).Detach, r)
 	if len(reply.Silent) == 1 {
-		c.note("warning: node %s did not acknowledge the detach of %s in time, and may have sent it new connections", reply.Silent[0], r.Name)
+		c.note("warning: node %s did not acknowledge the detach of %s in time, and may have sent it new connections",
+			reply.Silent[0], r.Name)
 	} else if len(reply.Silent) > 1 {
 		c.note("warning: %d nodes did not acknowledge the detach of %s in time, and may have sent it new connections: %s",
 			len(reply.Silent), r.Name, overlay.Several(slices.Sorted(slices.Values(reply.Silent))))

@@ -38,29 +38,39 @@ type deviceRow struct {
 	isLocal bool
 }
 
-// endpointsOfDevices returns the devices of all nodes on a manager, and otherwise or if localOnly is set,
-// those of this node.
-func endpointsOfDevices(ctx context.Context, cl *local.Client, localOnly bool) ([]overlay.Endpoint, error) {
+// fetchDevices returns the devices of all nodes. On a worker, or if localOnly is set, it returns
+// only those of this node.
+func fetchDevices(ctx context.Context, cl *local.Client, localOnly bool) ([]overlay.Endpoint, error) {
 	if !localOnly {
-		s, err := cl.Status(ctx)
+		status, err := cl.Status(ctx)
 		if err != nil {
 			return nil, err
 		}
-		localOnly = s.Role != overlay.Manager
+		localOnly = status.Role != overlay.Manager
 	}
+
 	all, err := cl.Endpoints(ctx, localOnly)
 	return slices.DeleteFunc(all, func(e overlay.Endpoint) bool { return e.Device == nil }), err
 }
 
 func listDevices(ctx context.Context, cl *local.Client, localOnly bool) (rows []deviceRow, err error) {
-	all, err := endpointsOfDevices(ctx, cl, localOnly)
+	all, err := fetchDevices(ctx, cl, localOnly)
 	for _, e := range all {
-		d := e.Device
 		rows = append(rows, deviceRow{
-			ID: e.ID, Name: e.Name, Node: e.NodeName, NodeID: e.Node, Network: e.NetworkName,
-			NetworkID: e.NetworkID, IPv4: formatPrefix(e.IPv4), IPv6: formatPrefix(e.IPv6), State: e.State,
-			PublicKey: d.PublicKey, Tags: e.Tags, Expires: d.Expires, LastHandshake: d.LastHandshake,
-			isLocal: e.Namespace != "",
+			ID:            e.ID,
+			Name:          e.Name,
+			Node:          e.NodeName,
+			NodeID:        e.Node,
+			Network:       e.NetworkName,
+			NetworkID:     e.NetworkID,
+			IPv4:          formatPrefix(e.IPv4),
+			IPv6:          formatPrefix(e.IPv6),
+			State:         e.State,
+			PublicKey:     e.Device.PublicKey,
+			Tags:          e.Tags,
+			Expires:       e.Device.Expires,
+			LastHandshake: e.Device.LastHandshake,
+			isLocal:       e.Namespace != "",
 		})
 	}
 	return rows, err
@@ -97,6 +107,7 @@ func deviceLsCmd(c *cli) *cobra.Command {
 			"tag":     func(r row, v string) bool { return slices.Contains(r.Tags, v) },
 		},
 	}
+
 	cmd := ls.command(c, func(ctx context.Context, cl *local.Client) ([]row, error) {
 		return listDevices(ctx, cl, localOnly)
 	})
@@ -125,19 +136,24 @@ func deviceRmCmd(c *cli) *cobra.Command {
 does not need a manager. When the command returns, their keys no longer work
 and their open connections carry no more traffic.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return c.callEach(cmd, args, func(ctx context.Context, cl *local.Client, ref string) error {
-				d, err := findDevice(ctx, cl, ref)
-				if err == nil {
-					_, err = cl.Detach(ctx, overlay.DetachRequest{Name: d.Name, Network: string(d.NetworkID)})
-				}
-				if err == nil {
-					c.printf("%s\n", ref)
-					c.note("note: switch the tunnel off on %s; until then, it may not resolve any names", d.Name)
-				}
-				return err
-			})
+			return c.callEach(cmd, args, c.removeDevice)
 		},
 	}
+}
+
+func (c *cli) removeDevice(ctx context.Context, cl *local.Client, ref string) error {
+	device, err := findDevice(ctx, cl, ref)
+	if err != nil {
+		return err
+	}
+	_, err = cl.Detach(ctx, overlay.DetachRequest{Name: device.Name, Network: string(device.NetworkID)})
+	if err != nil {
+		return err
+	}
+
+	c.printf("%s\n", ref)
+	c.note("note: switch the tunnel off on %s; until then, it may not resolve any names", device.Name)
+	return nil
 }
 
 // locateTimeout limits the search for a device on other nodes, which only improves an error.
@@ -145,7 +161,7 @@ const locateTimeout = 3 * time.Second
 
 // findDevice returns one of this node's devices. If it is on another node, the error names that.
 func findDevice(ctx context.Context, cl *local.Client, ref string) (overlay.Endpoint, error) {
-	own, err := endpointsOfDevices(ctx, cl, true)
+	own, err := fetchDevices(ctx, cl, true)
 	if err != nil {
 		return overlay.Endpoint{}, err
 	}
@@ -159,7 +175,7 @@ func findDevice(ctx context.Context, cl *local.Client, ref string) (overlay.Endp
 
 	ctx, cancel := context.WithTimeout(ctx, locateTimeout)
 	defer cancel()
-	all, _ := endpointsOfDevices(ctx, cl, false)
+	all, _ := fetchDevices(ctx, cl, false)
 	if remote := naming.Match(all, ref); len(remote) > 0 && remote[0].Namespace == "" {
 		d := remote[0]
 		return d, overlay.Errorf(overlay.NotFound,

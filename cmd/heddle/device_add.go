@@ -44,8 +44,10 @@ key stays on the device, and repeating the command prints the same output.`,
   heddle device add laptop --network blue --expires 30d > blue.conf
   heddle device add laptop --network blue --public-key "$(wg pubkey < private.key)"`,
 	}
+
 	fs := cmd.Flags()
-	trimmedFlag(fs, &r.Network, "network", "network", "network to add the device to, by name or ID; required", nonEmpty)
+	trimmedFlag(fs, &r.Network, "network", "network",
+		"network to add the device to, by name or ID; required", nonEmpty)
 	trimmedFlag(fs, &r.Device.PublicKey, "public-key", "key",
 		"the device's WireGuard public key (default: generate a key pair)", parsePublicKey)
 	trimmedFlag(fs, &r.Device.Lifetime, "expires", "duration",
@@ -55,11 +57,13 @@ key stays on the device, and repeating the command prints the same output.`,
 	trimmedFlag(fs, &r.IP, "ip", "ip", "IPv4 address; allocated automatically if omitted", overlay.ParseAddr)
 	trimmedFlag(fs, &r.IP6, "ip6", "ip", "IPv6 address; allocated automatically if omitted", overlay.ParseAddr)
 	listFlag(fs, &r.Tags, "tag", "name", "tag by which network policies select the device", parseTag)
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if r.Network == "" {
 			return usagef(cmd, "no network specified; add --network NETWORK")
 		}
-		r.Name, r.Tags = args[0], overlay.SortTags(r.Tags)
+		r.Name = args[0]
+		r.Tags = overlay.SortTags(r.Tags)
 		if err := overlay.ValidateName("device", r.Name); err != nil {
 			return err
 		}
@@ -70,15 +74,16 @@ key stays on the device, and repeating the command prints the same output.`,
 
 // addDevice adds a device and prints its configuration. It generates a key pair if r has no key.
 func (c *cli) addDevice(cmd *cobra.Command, r overlay.AttachRequest, server hostPort) error {
-	private := ""
+	privateKey := ""
 	if r.Device.PublicKey == (overlay.WireGuardKey{}) {
 		key, err := ecdh.X25519().GenerateKey(rand.Reader)
 		if err != nil {
 			return fmt.Errorf("failed to generate a WireGuard key: %w", err)
 		}
-		private = base64.StdEncoding.EncodeToString(key.Bytes())
+		privateKey = base64.StdEncoding.EncodeToString(key.Bytes())
 		copy(r.Device.PublicKey[:], key.PublicKey().Bytes())
 	}
+
 	reply, err := send(c, cmd, (*local.Client).Attach, r)
 	if err != nil {
 		return err
@@ -87,20 +92,20 @@ func (c *cli) addDevice(cmd *cobra.Command, r overlay.AttachRequest, server host
 		return overlay.Errorf(overlay.Unsupported,
 			"the daemon does not support devices; run `heddle detach %s`, and upgrade heddle on the node", r.Name)
 	}
-	config := deviceConfig(reply, private, server)
+
+	config := deviceConfig(reply, privateKey, server)
 	if _, err := io.WriteString(c.out, config); err != nil {
 		return fmt.Errorf("failed to write the configuration: %w; run `heddle device rm %s`, and add the device again", err, r.Name)
 	}
-	if private != "" && isTerminal(c.out) {
+	if privateKey != "" && isTerminal(c.out) {
 		code, err := terminalQR(config)
 		if err != nil {
 			c.note("warning: failed to encode the configuration as a QR code: %v", err)
 		}
 		fmt.Fprint(c.err, code)
 	}
-	for _, w := range reply.Warnings {
-		c.note("warning: %s", w)
-	}
+
+	c.warnEach(reply.Warnings)
 	if len(reply.Silent) > 0 {
 		c.note("warning: some nodes did not acknowledge device %s in time, and may not reach it yet: %s",
 			r.Name, overlay.Several(reply.Silent))
@@ -113,8 +118,8 @@ func (c *cli) addDevice(cmd *cobra.Command, r overlay.AttachRequest, server host
 }
 
 // deviceConfig returns a configuration in the format of wg-quick(8), which the WireGuard apps
-// import. private is "" if the key is only on the device.
-func deviceConfig(reply overlay.AttachReply, private string, server hostPort) string {
+// import. privateKey is "" if the key is only on the device.
+func deviceConfig(reply overlay.AttachReply, privateKey string, server hostPort) string {
 	var addrs, dns, subnets []string
 	for _, p := range reply.Endpoint.Addresses() {
 		addrs = append(addrs, netip.PrefixFrom(p.Addr(), p.Addr().BitLen()).String())
@@ -125,10 +130,13 @@ func deviceConfig(reply overlay.AttachReply, private string, server hostPort) st
 	for _, p := range reply.Tunnel.Subnets {
 		subnets = append(subnets, p.String())
 	}
-	key := "PrivateKey = " + private
-	if private == "" {
-		key = "# PrivateKey = (add the device's private key here)"
+
+	keyLine := "PrivateKey = " + privateKey
+	if privateKey == "" {
+		keyLine = "# PrivateKey = (add the device's private key here)"
 	}
+	dns = append(dns, reply.Settings.Search...) // wg-quick treats names in this line as search domains
+
 	return fmt.Sprintf(`[Interface]
 %s
 Address = %s
@@ -140,7 +148,8 @@ PublicKey = %s
 Endpoint = %s
 AllowedIPs = %s
 PersistentKeepalive = %d
-`, key, strings.Join(addrs, ", "), strings.Join(append(dns, reply.Settings.Search...), ", "), overlay.DeviceMTU,
+`,
+		keyLine, strings.Join(addrs, ", "), strings.Join(dns, ", "), overlay.DeviceMTU,
 		reply.Tunnel.PublicKey, server.or(reply.Tunnel.Endpoint), strings.Join(subnets, ", "), deviceKeepalive)
 }
 
@@ -161,6 +170,7 @@ func parseLifetime(option, s string) (time.Duration, error) {
 		n, err = strconv.ParseUint(days, 10, 16)
 		d = time.Duration(n) * 24 * time.Hour
 	}
+
 	if err != nil || d < time.Second || d > overlay.MaxDeviceLifetime {
 		return 0, overlay.Errorf(overlay.Invalid,
 			"invalid %s %q: expected a duration from 1s to 3650d, such as 8h or 30d", option, s)
@@ -179,19 +189,25 @@ func (h hostPort) or(fallback netip.AddrPort) string {
 
 // isDNSName reports whether s is a host name whose last label is not a number.
 func isDNSName(s string) bool {
-	ok, _ := regexp.MatchString(`^([A-Za-z0-9][A-Za-z0-9-]*\.)*[A-Za-z][A-Za-z0-9-]*\.?$`, s) // the pattern is valid
-	return ok && len(s) <= 253
+	const pattern = `^([A-Za-z0-9][A-Za-z0-9-]*\.)*[A-Za-z][A-Za-z0-9-]*\.?$`
+	const maxLength = 253
+	ok, _ := regexp.MatchString(pattern, s) // the pattern is valid
+	return ok && len(s) <= maxLength
 }
 
 func parseHostPort(option, s string) (h hostPort, err error) {
-	valid := true
+	validPort := true
 	if h.host, h.port, err = net.SplitHostPort(s); err == nil {
 		port, err := strconv.ParseUint(h.port, 10, 16)
-		valid = err == nil && port != 0
+		validPort = err == nil && port != 0
 	} else {
 		h = hostPort{host: strings.TrimSuffix(strings.TrimPrefix(s, "["), "]")}
 	}
-	if a, err := netip.ParseAddr(h.host); !valid || a.Zone() != "" || err != nil && !isDNSName(h.host) {
+
+	addr, err := netip.ParseAddr(h.host)
+	isAddr := err == nil && addr.Zone() == ""
+	validHost := isAddr || isDNSName(h.host)
+	if !validHost || !validPort {
 		return hostPort{}, overlay.Errorf(overlay.Invalid,
 			"invalid %s %q: expected an IP address or DNS name with an optional port, such as vpn.example.com:5382", option, s)
 	}

@@ -18,13 +18,16 @@ func dialStdioCmd(c *cli) *cobra.Command {
 		Use: "dial-stdio", Short: "Proxy stdin and stdout to the daemon's socket (internal)", Args: noArgs,
 		Hidden: true,
 	}
+
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		conn, err := local.Dial(cmd.Context(), c.target.socket)
 		if err != nil {
 			return err
 		}
 		defer conn.Close()
-		defer context.AfterFunc(cmd.Context(), func() { conn.Close() })()
+		stop := context.AfterFunc(cmd.Context(), func() { conn.Close() })
+		defer stop()
+
 		if _, err := fmt.Fprintln(c.out, sshdial.Greeting); err != nil {
 			return err
 		}

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -17,7 +16,7 @@ import (
 
 func doctorCmd(c *cli) *cobra.Command {
 	var f format
-	var verbose, all bool
+	var verbose, wholeCluster bool
 	cmd := &cobra.Command{
 		Use:   "doctor",
 		Short: "Diagnose problems on this node and suggest fixes",
@@ -35,39 +34,33 @@ sends a query to the DNS resolvers.
 The most severe findings are listed first. The exit code is 1 if there is a
 problem, and 0 if there are only warnings.`,
 	}
+
 	valueFlagP(cmd.Flags(), &f, "format", "f", "table|json|TEMPLATE",
 		"output format: a table, JSON or a Go template", parseFormat)
 	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "also show the checks that passed")
-	cmd.Flags().BoolVar(&all, "cluster", false,
+	cmd.Flags().BoolVar(&wholeCluster, "cluster", false,
 		"check every node of the cluster; run on a manager, works without quorum")
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if all {
+		if wholeCluster {
 			return c.diagnoseCluster(cmd, f, verbose)
 		}
-		d, err := callDaemon(c, cmd,
-			func(ctx context.Context, cl *local.Client) (overlay.Diagnosis, error) {
-				return cl.Doctor(ctx)
-			})
+
+		d, err := query(c, cmd, (*local.Client).Doctor)
 		if errors.Is(err, local.ErrNoDaemon) {
 			d, err = diagnoseHost(err.Error())
 		}
-		switch {
-		case err != nil:
+		if err != nil {
 			return err
-		case f.json:
-			err = printJSON(c.out, d)
-		case f.tmpl != nil:
-			err = printRows(cmd, f, []overlay.Diagnosis{d})
-		default:
-			err = c.printDiagnosis(d, verbose)
 		}
-		if err == nil && d.Count(overlay.Problem) > 0 {
-			return &exitError{
-				exitFailed, fmt.Errorf("problems found: %d; see the suggested fix below each one",
-					d.Count(overlay.Problem)),
-			}
+
+		if err := printObject(cmd, f, d, func() error { return c.printDiagnosis(d, verbose) }); err != nil {
+			return err
 		}
-		return err
+		if n := d.Count(overlay.Problem); n > 0 {
+			return failedf("problems found: %d; see the suggested fix below each one", n)
+		}
+		return nil
 	}
 	return cmd
 }
@@ -79,28 +72,36 @@ const maxDriftRows = 40
 // printDiagnosis prints the problems and warnings, then the kernel drift and, if verbose is set,
 // the checks that passed.
 func (c *cli) printDiagnosis(d overlay.Diagnosis, verbose bool) error {
-	more := ""
+	hint := ""
 	if !verbose {
-		more = "; use -v to show all"
+		hint = "; use -v to show all"
 	}
-	c.printf("%s, heddle %s: %s%s\n", d.Name, d.Version, summary(d), more)
-	good := func(f overlay.Finding) bool { return f.Verdict == overlay.Good }
-	c.printFindings(slices.DeleteFunc(slices.Clone(d.Findings), good))
+	c.printf("%s, heddle %s: %s%s\n", d.Name, d.Version, diagnosisSummary(d), hint)
+
+	var passed, failed []overlay.Finding
+	for _, f := range d.Findings {
+		if f.Verdict == overlay.Good {
+			passed = append(passed, f)
+		} else {
+			failed = append(failed, f)
+		}
+	}
+
+	c.printFindings(failed)
 	err := c.printDrift(d)
 	if verbose {
-		c.printFindings(slices.DeleteFunc(slices.Clone(d.Findings), func(f overlay.Finding) bool {
-			return !good(f)
-		}))
+		c.printFindings(passed)
 	}
 	return err
 }
 
-// summary returns the number of problems, warnings and checks.
-func summary(d overlay.Diagnosis) string {
+// diagnosisSummary returns the number of problems, warnings and checks.
+func diagnosisSummary(d overlay.Diagnosis) string {
 	checks := fmt.Sprintf("checks run: %d", len(d.Findings))
 	if d.Count(overlay.Good) == len(d.Findings) && len(d.Drift) == 0 {
 		return "no problems found; " + checks
 	}
+
 	var counts []string
 	for _, v := range []overlay.Verdict{overlay.Problem, overlay.Warning} {
 		if n := d.Count(v); n > 0 {
@@ -115,13 +116,14 @@ func (c *cli) printFindings(all []overlay.Finding) {
 	for _, f := range all {
 		width = max(width, len(terms.Check.Text(f.Name)))
 	}
+
 	for i, f := range all {
 		if i == 0 {
 			c.printf("\n")
 		}
 		verdict := printable(fmt.Sprintf("%-7s", f.Verdict))
-		if c.coloured() {
-			verdict = colourise(verdict)
+		if c.usesColor() {
+			verdict = colorize(verdict)
 		}
 		fmt.Fprint(c.out, verdict)
 		c.printf("  %-*s  %s\n", width, terms.Check.Text(f.Name), terms.Found(f.Found))
@@ -132,7 +134,8 @@ func (c *cli) printFindings(all []overlay.Finding) {
 }
 
 func (c *cli) printDrift(d overlay.Diagnosis) error {
-	err := printSection(c, "kernel state that differs from the desired state", d.Drift[:min(len(d.Drift), maxDriftRows)],
+	shown := d.Drift[:min(len(d.Drift), maxDriftRows)]
+	err := printSection(c, "kernel state that differs from the desired state", shown,
 		text("OBJECT", func(r overlay.DriftRow) string { return terms.KernelObject.Text(r.What) }),
 		text("LOCATION", func(r overlay.DriftRow) string { return r.Where }),
 		text("OBSERVED", func(r overlay.DriftRow) string { return terms.Observed.Text(r.Found) }),
@@ -140,6 +143,7 @@ func (c *cli) printDrift(d overlay.Diagnosis) error {
 	if more := len(d.Drift) - maxDriftRows; more > 0 {
 		c.printf("and %d more; use --format json to see all\n", more)
 	}
+
 	if len(d.Repaired) > 0 {
 		var kinds []string
 		for _, k := range slices.Sorted(maps.Keys(d.Repaired)) {

@@ -2,8 +2,6 @@ package main
 
 import (
 	"cmp"
-	"context"
-	"fmt"
 	"slices"
 
 	"github.com/spf13/cobra"
@@ -14,10 +12,7 @@ import (
 
 // diagnoseCluster runs doctor on all nodes and prints the nodes with the most problems first.
 func (c *cli) diagnoseCluster(cmd *cobra.Command, f format, verbose bool) error {
-	all, err := callDaemon(c, cmd,
-		func(ctx context.Context, cl *local.Client) ([]overlay.Diagnosis, error) {
-			return cl.DoctorOf(ctx, "")
-		})
+	all, err := send(c, cmd, (*local.Client).DoctorOf, "")
 	if err != nil {
 		return err
 	}
@@ -25,29 +20,44 @@ func (c *cli) diagnoseCluster(cmd *cobra.Command, f format, verbose bool) error 
 		return cmp.Or(b.Count(overlay.Problem)-a.Count(overlay.Problem),
 			b.Count(overlay.Warning)-a.Count(overlay.Warning))
 	})
+
 	switch {
 	case f.json:
 		err = printJSON(c.out, all)
 	case f.tmpl != nil:
 		err = printRows(cmd, f, all)
 	default:
-		for i, d := range all {
-			if i > 0 && len(all[i-1].Findings) > all[i-1].Count(overlay.Good) {
-				c.printf("\n")
-			}
-			if err = c.printDiagnosis(d, verbose); err != nil {
-				return err
-			}
-		}
+		err = c.printDiagnoses(all, verbose)
 	}
-	bad, problems := 0, 0
+	if err != nil {
+		return err
+	}
+
+	var problems, nodes int
 	for _, d := range all {
 		if n := d.Count(overlay.Problem); n > 0 {
-			bad, problems = bad+1, problems+n
+			problems += n
+			nodes++
 		}
 	}
-	if err == nil && bad > 0 {
-		err = &exitError{exitFailed, fmt.Errorf("problems found: %d on %d of %d nodes; see the suggested fix below each one", problems, bad, len(all))}
+	if problems > 0 {
+		return failedf("problems found: %d on %d of %d nodes; see the suggested fix below each one",
+			problems, nodes, len(all))
 	}
-	return err
+	return nil
+}
+
+// printDiagnoses prints the nodes' results, with an empty line after a node's problems or warnings.
+func (c *cli) printDiagnoses(all []overlay.Diagnosis, verbose bool) error {
+	separate := false
+	for _, d := range all {
+		if separate {
+			c.printf("\n")
+		}
+		if err := c.printDiagnosis(d, verbose); err != nil {
+			return err
+		}
+		separate = len(d.Findings) > d.Count(overlay.Good)
+	}
+	return nil
 }

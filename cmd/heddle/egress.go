@@ -13,13 +13,26 @@ import (
 )
 
 func egressCmd(c *cli) *cobra.Command {
+	inspect := inspectCmd(c, "NAME", "Show details of one or more egress IPs",
+		func(ctx context.Context, cl *local.Client, name string) ([]overlay.EgressIPRow, error) {
+			return singleRow(cl.EgressIP(ctx, name))
+		})
+	return group("egress", "Manage egress IPs, which give workloads a fixed source address",
+		egressCreateCmd(c), egressLsCmd(c), inspect, egressRmCmd(c))
+}
+
+func egressLsCmd(c *cli) *cobra.Command {
 	type row = overlay.EgressIPRow
 	name := func(r row) string { return r.Name }
 	network := func(r row) string { return r.Network }
+
 	ls := list[row]{
-		short: "List egress IPs and their gateways", id: name, fullID: true,
+		short:  "List egress IPs and their gateways",
+		id:     name,
+		fullID: true,
 		columns: []column[row]{
-			text("NAME", name), text("NETWORK", network),
+			text("NAME", name),
+			text("NETWORK", network),
 			text("ADDRESS", func(r row) string { return joinCellOr(r.Addresses, "(the gateway's)") }),
 			text("GATEWAY", func(r row) string { return strings.Join(r.Gateways, ", ") }),
 			text("TAGS", func(r row) string { return cmp.Or(strings.Join(r.Tags, ", "), "*") }),
@@ -31,14 +44,7 @@ func egressCmd(c *cli) *cobra.Command {
 		},
 		filters: map[string]matcher[row]{"name": substring(name), "network": exact(network)},
 	}
-	return group("egress", "Manage egress IPs, which give workloads a fixed source address",
-		egressCreateCmd(c),
-		ls.command(c, func(ctx context.Context, cl *local.Client) ([]row, error) { return cl.EgressIPs(ctx) }),
-		inspectCmd(c, "NAME", "Show details of one or more egress IPs",
-			func(ctx context.Context, cl *local.Client, name string) ([]row, error) {
-				return singleRow(cl.EgressIP(ctx, name))
-			}),
-		egressRemoveCmd(c))
+	return ls.command(c, func(ctx context.Context, cl *local.Client) ([]row, error) { return cl.EgressIPs(ctx) })
 }
 
 func egressCreateCmd(c *cli) *cobra.Command {
@@ -47,26 +53,31 @@ func egressCreateCmd(c *cli) *cobra.Command {
 		Use: "create NAME --network NETWORK (--address IP | --node NODE)", Args: oneArg("name"),
 		Short: "Make workloads appear outside the cluster with one source address",
 	}
+
 	fs := cmd.Flags()
 	valueFlag(fs, &r.Network, "network", "name", "overlay network of the workloads", nonEmpty)
 	listFlag(fs, &r.Addresses, "address", "IP",
-		"source address, one for each family: a floating IP, which is created if necessary, or an address of --node", overlay.ParseAddr)
-	valueFlag(fs, &r.Node, "node", "name", "use this node as the gateway instead of a floating IP, as on clouds", nonEmpty)
+		"source address, one for each family: a floating IP, which is created if necessary, or an address of --node",
+		overlay.ParseAddr)
+	valueFlag(fs, &r.Node, "node", "name",
+		"use this node as the gateway instead of a floating IP, as on clouds", nonEmpty)
 	listFlag(fs, &r.Tags, "tag", "tag", "select only workloads with one of these tags (default: all)", nonEmpty)
 	listFlag(fs, &r.To, "to", "CIDR", "select only traffic to these destinations (default: all)", parseDestination)
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if r.Name = args[0]; r.Network == "" {
+		r.Name = args[0]
+		if r.Network == "" {
 			return usagef(cmd, "--network is required")
 		}
 		if err := r.Validate(); err != nil {
 			return usagef(cmd, "%v", err)
 		}
-		row, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (overlay.EgressIPRow, error) {
-			return cl.CreateEgressIP(ctx, r)
-		})
+
+		row, err := send(c, cmd, (*local.Client).CreateEgressIP, r)
 		if err != nil {
 			return err
 		}
+
 		c.printf("%s\n", row.Name)
 		if row.Problem != "" {
 			c.note("egress IP %s drops its traffic for now: %s", row.Name, row.Problem)
@@ -88,19 +99,13 @@ func parseDestination(option, s string) (netip.Prefix, error) {
 	return overlay.ParsePrefix(option, s)
 }
 
-func egressRemoveCmd(c *cli) *cobra.Command {
+func egressRmCmd(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "rm NAME...", Aliases: []string{"remove"}, Args: someArgs("name"),
 		Short: "Remove one or more egress IPs, but not their floating IPs",
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		return c.callEach(cmd, args, func(ctx context.Context, cl *local.Client, name string) error {
-			err := cl.RemoveEgressIP(ctx, name)
-			if err == nil {
-				c.printf("%s\n", name)
-			}
-			return err
-		})
+		return c.removeEach(cmd, args, (*local.Client).RemoveEgressIP)
 	}
 	return cmd
 }

@@ -35,6 +35,15 @@ var endpointColumns = []column[endpointRow]{
 }
 
 func endpointCmd(c *cli) *cobra.Command {
+	ls := endpointLsCmd(c)
+	inspect := inspectCmd(c, "ENDPOINT", "Show details of endpoints as JSON, by ID, NAME or NODE/NAME",
+		findEndpoints)
+	addStaleFlag(ls, inspect)
+	return group("endpoint", "List, inspect and update endpoints (workloads attached to networks)",
+		ls, inspect, endpointUpdateCmd(c))
+}
+
+func endpointLsCmd(c *cli) *cobra.Command {
 	type row = endpointRow
 	var services serviceFilter
 	var localOnly bool
@@ -48,20 +57,17 @@ func endpointCmd(c *cli) *cobra.Command {
 			text("RATE OUT", func(r row) string { return r.RateOut }),
 		},
 		filters: map[string]matcher[row]{
-			"id":     prefix(func(r row) string { return string(r.ID) }),
-			"name":   substring(func(r row) string { return r.Name }),
-			"driver": exact(func(r row) string { return r.Driver }),
-			"scope":  exact(func(r row) string { return r.Scope }),
-			"label":  hasLabel(func(r row) map[string]string { return r.Labels }),
-			"tag":    func(r row, v string) bool { return slices.Contains(r.Tags, v) },
-			"network": nameOrID(func(r row) (id, name string) {
-				return string(r.NetworkID), r.Network
-			}),
-			"node": nameOrID(func(r row) (id, name string) { return string(r.NodeID), r.Node }),
+			"id":      prefix(func(r row) string { return string(r.ID) }),
+			"name":    substring(func(r row) string { return r.Name }),
+			"driver":  exact(func(r row) string { return r.Driver }),
+			"scope":   exact(func(r row) string { return r.Scope }),
+			"label":   hasLabel(func(r row) map[string]string { return r.Labels }),
+			"tag":     func(r row, v string) bool { return slices.Contains(r.Tags, v) },
+			"network": nameOrID(func(r row) (id, name string) { return string(r.NetworkID), r.Network }),
+			"node":    nameOrID(func(r row) (id, name string) { return string(r.NodeID), r.Node }),
 			"service": func(r row, v string) bool {
-				return r.Service == v || services.anyBackend(v, func(b overlay.BackendRow) bool {
-					return b.Endpoint == r.ID
-				})
+				isEndpoint := func(b overlay.BackendRow) bool { return b.Endpoint == r.ID }
+				return r.Service == v || services.anyBackend(v, isEndpoint)
 			},
 		},
 		preload: map[string]func(context.Context, *local.Client) error{
@@ -73,19 +79,16 @@ func endpointCmd(c *cli) *cobra.Command {
 			},
 		},
 	}
-	lsCmd := ls.command(c, func(ctx context.Context, cl *local.Client) ([]row, error) {
+
+	cmd := ls.command(c, func(ctx context.Context, cl *local.Client) ([]row, error) {
 		all, err := cl.Endpoints(ctx, localOnly)
 		return endpointRows(all), err
 	})
-	lsCmd.Long = `List endpoints. An endpoint is one workload's attachment to one network.
+	cmd.Long = `List endpoints. An endpoint is one workload's attachment to one network.
 Published ports and bandwidth limits are shown only on the endpoint's own node.`
-	lsCmd.Flags().BoolVar(&localOnly, "local", false,
+	cmd.Flags().BoolVar(&localOnly, "local", false,
 		"list only this node's endpoints; works without a manager")
-	inspect := inspectCmd(c, "ENDPOINT", "Show details of endpoints as JSON, by ID, NAME or NODE/NAME",
-		findEndpoints)
-	addStaleFlag(lsCmd, inspect)
-	return group("endpoint", "List, inspect and update endpoints (workloads attached to networks)", lsCmd, inspect,
-		endpointUpdate(c))
+	return cmd
 }
 
 // findEndpoints returns the endpoints that ref names. If they belong to several workloads, it also
@@ -101,11 +104,10 @@ func findEndpoints(ctx context.Context, cl *local.Client, ref string) ([]endpoin
 	}
 
 	// This command changes nothing, so it accepts an ID prefix of any length.
-	found, err := singleRow(overlay.Find("endpoint", ref, endpointRows(all), func(e endpointRow) (id, name string) {
-		return string(e.ID), e.Name
-	}))
+	key := func(e endpointRow) (id, name string) { return string(e.ID), e.Name }
+	found, err := overlay.Find("endpoint", ref, endpointRows(all), key)
 	if err != nil {
-		err = cmp.Or(listErr, err)
+		return nil, cmp.Or(listErr, err)
 	}
-	return found, err
+	return []endpointRow{found}, nil
 }

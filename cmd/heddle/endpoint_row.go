@@ -72,13 +72,20 @@ type endpointCheck struct {
 	Rise, Fall        int
 }
 
-func checkOf(h overlay.Health) *endpointCheck {
-	if h = h.DefaultHealth(); h.Kind == "" {
+func newEndpointCheck(h overlay.Health) *endpointCheck {
+	h = h.DefaultHealth()
+	if h.Kind == "" {
 		return nil
 	}
 	return &endpointCheck{
-		Kind: h.Kind, Port: h.Port, Path: h.Path, Command: h.Command,
-		Interval: h.Interval.String(), Timeout: h.Timeout.String(), Rise: h.Rise, Fall: h.Fall,
+		Kind:     h.Kind,
+		Port:     h.Port,
+		Path:     h.Path,
+		Command:  h.Command,
+		Interval: h.Interval.String(),
+		Timeout:  h.Timeout.String(),
+		Rise:     h.Rise,
+		Fall:     h.Fall,
 	}
 }
 
@@ -94,22 +101,47 @@ func unlessZero[T comparable](v T) *T {
 func endpointRows(all []overlay.Endpoint) []endpointRow {
 	rows := make([]endpointRow, len(all))
 	for i, e := range all {
-		rows[i] = endpointRow{
-			ID: e.ID, Name: e.Name, Node: e.NodeName, NodeID: e.Node, Network: e.NetworkName,
-			NetworkID: e.NetworkID, Driver: e.Driver, Scope: e.Scope,
-			IPv4: formatPrefix(e.IPv4), IPv6: formatPrefix(e.IPv6), MAC: e.MAC, State: e.State,
-			Interface: e.Interface, Namespace: e.Namespace,
-			Aliases: e.Aliases, Service: e.Service, Labels: e.Labels, Health: e.Health,
-			Publish: publishRows(e.Publish), Tags: e.Tags,
-			RateIn: formatLimit(e.Bandwidth.In), RateOut: formatLimit(e.Bandwidth.Out),
-			BurstIn: e.Bandwidth.In.Burst, BurstOut: e.Bandwidth.Out.Burst,
-			AllowAddresses: e.Allow.Addresses, AllowSources: e.Allow.Sources,
-			HealthCheck: checkOf(e.HealthCheck), GwPriority: e.GwPriority,
-			Container: unlessZero(containerRow(e.Container)), VM: e.VM, Tap: unlessZero(tapRow(e.Tap)),
-			Device: (*endpointDevice)(e.Device),
-		}
+		rows[i] = newEndpointRow(e)
 	}
 	return rows
+}
+
+func newEndpointRow(e overlay.Endpoint) endpointRow {
+	return endpointRow{
+		ID:        e.ID,
+		Name:      e.Name,
+		Node:      e.NodeName,
+		NodeID:    e.Node,
+		Network:   e.NetworkName,
+		NetworkID: e.NetworkID,
+		Driver:    e.Driver,
+		Scope:     e.Scope,
+		IPv4:      formatPrefix(e.IPv4),
+		IPv6:      formatPrefix(e.IPv6),
+		MAC:       e.MAC,
+		State:     e.State,
+		Health:    e.Health,
+		Interface: e.Interface,
+		Namespace: e.Namespace,
+		Publish:   publishRows(e.Publish),
+		Aliases:   e.Aliases,
+		Service:   e.Service,
+		Labels:    e.Labels,
+		Tags:      e.Tags,
+
+		RateIn:         formatLimit(e.Bandwidth.In),
+		RateOut:        formatLimit(e.Bandwidth.Out),
+		BurstIn:        e.Bandwidth.In.Burst,
+		BurstOut:       e.Bandwidth.Out.Burst,
+		AllowAddresses: e.Allow.Addresses,
+		AllowSources:   e.Allow.Sources,
+		HealthCheck:    newEndpointCheck(e.HealthCheck),
+		GwPriority:     e.GwPriority,
+		Container:      unlessZero(containerRow(e.Container)),
+		VM:             e.VM,
+		Tap:            unlessZero(tapRow(e.Tap)),
+		Device:         (*endpointDevice)(e.Device),
+	}
 }
 
 func formatPrefix(p netip.Prefix) string {

@@ -21,14 +21,14 @@ var eventFilters = list[event.Event]{filters: map[string]matcher[event.Event]{
 	"kind": func(e event.Event, v string) bool { return string(e.Kind) == v || isAction(e.Action, v) },
 	"name": nameOrID(func(e event.Event) (id, name string) { return e.ID, e.Name }),
 	"node": func(e event.Event, v string) bool {
-		about := e.Kind == event.Node || e.Kind == event.Leader
-		return e.Node == v || e.Attributes["node"] == v || about && eventOf(e, v)
+		namesNode := e.Kind == event.Node || e.Kind == event.Leader
+		return e.Node == v || e.Attributes["node"] == v || (namesNode && isAbout(e, v))
 	},
 	"user": func(e event.Event, v string) bool {
 		return v != "" && (e.Attributes["user"] == v || e.Attributes["login"] == v)
 	},
 	"network": func(e event.Event, v string) bool {
-		return e.Attributes["network"] == v || e.Kind == event.Network && eventOf(e, v)
+		return e.Attributes["network"] == v || (e.Kind == event.Network && isAbout(e, v))
 	},
 }}
 
@@ -37,8 +37,9 @@ func isAction(action, name string) bool {
 	return name == action || name == terms.EventAction.Text(action)
 }
 
-func eventOf(e event.Event, ref string) bool {
-	return e.Name == ref || ref != "" && strings.HasPrefix(e.ID, ref)
+// isAbout reports whether ref is the name, or a prefix of the ID, of an event's object.
+func isAbout(e event.Event, ref string) bool {
+	return e.Name == ref || (ref != "" && strings.HasPrefix(e.ID, ref))
 }
 
 func eventsCmd(c *cli) *cobra.Command {
@@ -57,6 +58,7 @@ With --since, past events are printed first. Each node keeps its last few
 thousand events until its daemon stops. If no manager is reachable, only the
 events seen by this node are shown.`,
 	}
+
 	fs := cmd.Flags()
 	parse := func(option, s string) (time.Time, error) { return parseTime(c.now(), option, s) }
 	const when = "`time`: a timestamp such as 2006-01-02T15:04:05, Unix seconds, or 10m for ten minutes ago"
@@ -70,8 +72,10 @@ events seen by this node are shown.`,
 		"output format: one JSON object per line, or a Go template", parseFormat)
 	fs.BoolVar(&r.Local, "local", false,
 		"show only the events seen by this node; works without a manager")
+
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		if r.Since = since; since.IsZero() {
+		r.Since = since
+		if since.IsZero() {
 			r.Since = c.now()
 		}
 		return c.streamEvents(cmd, r, until, func(e event.Event) error {
@@ -91,6 +95,7 @@ func parseEventFilter(option, s string) (pair[string], error) {
 	if err != nil || strings.TrimSuffix(p.key, "!") != "kind" {
 		return p, err
 	}
+
 	kinds := slices.Sorted(maps.Keys(event.Actions))
 	isNamed := func(action string) bool { return isAction(action, p.value) }
 	for _, k := range kinds {
@@ -98,7 +103,8 @@ func parseEventFilter(option, s string) (pair[string], error) {
 			return p, nil
 		}
 	}
-	return p, overlay.Errorf(overlay.Invalid, "invalid %s %q: unknown event kind; use one of %s, or an action such as joined", option, s, fmt.Sprint(kinds))
+	return p, overlay.Errorf(overlay.Invalid,
+		"invalid %s %q: unknown event kind; use one of %s, or an action such as joined", option, s, fmt.Sprint(kinds))
 }
 
 // timeLayouts are the accepted time formats in addition to full RFC 3339. They use the local time
@@ -121,6 +127,7 @@ func parseTime(now time.Time, option, s string) (time.Time, error) {
 			return t, nil
 		}
 	}
+
 	seconds, fraction, _ := strings.Cut(s, ".")
 	sec, err := strconv.ParseInt(seconds, 10, 64)
 	nano, fractionErr := strconv.ParseUint((fraction + "000000000")[:9], 10, 32)
@@ -139,14 +146,17 @@ func (c *cli) streamEvents(
 	if err != nil {
 		return err
 	}
-	var unreachable []string
-	localOnlyReason := ""
+
+	var previous event.Page
 	for {
-		start := c.now()
-		past := !until.IsZero() && !start.Before(until)
-		if r.Wait = event.MaxWait; !until.IsZero() {
-			r.Wait = max(0, min(r.Wait, until.Sub(start)))
+		r.Wait = event.MaxWait
+		ended := false
+		if !until.IsZero() {
+			left := until.Sub(c.now())
+			r.Wait = max(0, min(r.Wait, left))
+			ended = left <= 0
 		}
+
 		page, err := client.Events(ctx, r)
 		if ctx.Err() != nil { // an interrupt is the normal way to stop
 			return nil
@@ -154,17 +164,9 @@ func (c *cli) streamEvents(
 		if err != nil {
 			return err
 		}
-		if page.Lost > 0 {
-			c.note("%d events were dropped because they arrived faster than they were read", page.Lost)
-		}
-		if page.Alone != "" && localOnlyReason == "" {
-			c.note("%s; showing only the events seen by this node", page.Alone)
-		}
-		if len(page.Silent) > 0 && !slices.Equal(page.Silent, unreachable) {
-			c.note("%s: unreachable; events that happen there and that no manager sees are missing",
-				overlay.Several(page.Silent))
-		}
-		localOnlyReason, unreachable = page.Alone, page.Silent
+		c.noteMissingEvents(page, previous)
+		previous = page
+
 		page.Events = slices.DeleteFunc(page.Events, func(e event.Event) bool {
 			return !until.IsZero() && e.Time.After(until)
 		})
@@ -173,10 +175,24 @@ func (c *cli) streamEvents(
 				return err
 			}
 		}
-		if past && len(page.Events) == 0 {
+		if ended && len(page.Events) == 0 {
 			return nil
 		}
 		r.After = page.Next
+	}
+}
+
+// noteMissingEvents reports what a page lacks, unless the previous one lacked it too.
+func (c *cli) noteMissingEvents(page, previous event.Page) {
+	if page.Lost > 0 {
+		c.note("%d events were dropped because they arrived faster than they were read", page.Lost)
+	}
+	if page.Alone != "" && previous.Alone == "" {
+		c.note("%s; showing only the events seen by this node", page.Alone)
+	}
+	if len(page.Silent) > 0 && !slices.Equal(page.Silent, previous.Silent) {
+		c.note("%s: unreachable; events that happen there and that no manager sees are missing",
+			overlay.Several(page.Silent))
 	}
 }
 
@@ -184,22 +200,19 @@ func (c *cli) streamEvents(
 func (c *cli) printEvent(cmd *cobra.Command, f format, e event.Event) error {
 	switch {
 	case f.json:
-		b, err := marshal(e, "")
-		if err == nil {
-			_, err = c.out.Write(b)
-		}
-		return err
+		return printJSONLine(c.out, e)
 	case f.tmpl != nil:
 		return printRows(cmd, f, []event.Event{e})
 	}
 
 	e = terms.Event(e)
 	words := []string{string(e.Kind), e.Action}
-	if name := e.Name; name != "" {
-		words = append(words, name)
+	if e.Name != "" {
+		words = append(words, e.Name)
 	} else if e.ID != "" {
-		words = append(words, shorten(e.ID))
+		words = append(words, shortID(e.ID))
 	}
+
 	var attributes []string
 	for _, k := range slices.Sorted(maps.Keys(e.Attributes)) {
 		attributes = append(attributes, k+"="+e.Attributes[k])
@@ -207,6 +220,7 @@ func (c *cli) printEvent(cmd *cobra.Command, f format, e event.Event) error {
 	if len(attributes) > 0 {
 		words = append(words, "("+strings.Join(attributes, ", ")+")")
 	}
+
 	c.printf("%s %s %s\n", e.Time.Local().Format("2006-01-02T15:04:05.000Z07:00"), e.Node,
 		strings.Join(words, " "))
 	return nil

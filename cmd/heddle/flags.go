@@ -22,11 +22,11 @@ func (f *flagValue) String() string { return f.text }
 func (f *flagValue) Type() string   { return f.kind }
 
 func (f *flagValue) Set(s string) error {
-	err := f.set(s)
-	if err == nil {
-		f.text = s
+	if err := f.set(s); err != nil {
+		return err
 	}
-	return err
+	f.text = s
+	return nil
 }
 
 // valueFlag adds a single-value flag whose text is passed to parse unchanged. parse also receives
@@ -42,10 +42,11 @@ func valueFlagP[T any](
 	fs *pflag.FlagSet, to *T, name, letter, kind, help string,
 	parse func(option, s string) (T, error),
 ) {
-	fs.VarP(&flagValue{kind: kind, set: func(s string) (err error) {
+	set := func(s string) (err error) {
 		*to, err = parse("--"+name, s)
 		return err
-	}}, name, letter, help)
+	}
+	fs.VarP(&flagValue{kind: kind, set: set}, name, letter, help)
 }
 
 // trimmedFlag is like valueFlag but ignores white space around the value, which is common in
@@ -65,11 +66,13 @@ func trimmed[T any](parse func(option, s string) (T, error)) func(option, s stri
 func listFlag[T any](
 	fs *pflag.FlagSet, to *[]T, name, kind, help string, parse func(option, s string) (T, error),
 ) {
-	fs.Var(&flagValue{kind: kind, replacedKeys: replacedKeys(name, to), set: func(s string) error {
-		all, err := commaList(parse)("--"+name, s)
-		*to = append(*to, all...)
+	set := func(s string) error {
+		values, err := commaList(parse)("--"+name, s)
+		*to = append(*to, values...)
 		return err
-	}}, name, help+" (may be repeated)")
+	}
+	value := &flagValue{kind: kind, set: set, replacedKeys: replacedKeys(name, to)}
+	fs.Var(value, name, help+" (may be repeated)")
 }
 
 // commaList returns a parser for a comma-separated list. It trims white space from the elements.
@@ -100,11 +103,13 @@ func repeatedFlagP[T any](
 	fs *pflag.FlagSet, to *[]T, name, letter, kind, help string,
 	parse func(option, s string) (T, error),
 ) {
-	fs.VarP(&flagValue{kind: kind, replacedKeys: replacedKeys(name, to), set: func(s string) error {
+	set := func(s string) error {
 		v, err := parse("--"+name, s)
 		*to = append(*to, v)
 		return err
-	}}, name, letter, help+" (may be repeated)")
+	}
+	value := &flagValue{kind: kind, set: set, replacedKeys: replacedKeys(name, to)}
+	fs.VarP(value, name, letter, help+" (may be repeated)")
 }
 
 // addAlias makes --alias another name for an existing flag, and mentions it in the flag's help.
@@ -132,8 +137,9 @@ func parseLabel(_, s string) (pair[string], error) {
 
 // parseOption parses key=value. It also accepts Docker's `-o encrypted`, which has no value.
 func parseOption(option, s string) (pair[string], error) {
-	k, v, ok := strings.Cut(s, "=")
-	if !ok && k != encryptedOption && k != overlay.OptionMulticast || k == "" {
+	k, v, hasValue := strings.Cut(s, "=")
+	needsValue := k != encryptedOption && k != overlay.OptionMulticast
+	if k == "" || (needsValue && !hasValue) {
 		return pair[string]{}, overlay.Errorf(overlay.Invalid,
 			"invalid %s %q: expected key=value, such as mtu=1400", option, s)
 	}

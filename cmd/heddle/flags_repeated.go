@@ -34,13 +34,15 @@ func replacedFlags(fs *pflag.FlagSet, args []string) (names []string) {
 	_ = fs.ParseAll(args, func(f *pflag.Flag, value string) error { // sets no values
 		previous, seen := last[f.Name]
 		last[f.Name] = value
-		if v, ok := f.Value.(*flagValue); ok && v.replacedKeys != nil {
-			if !seen {
-				for _, key := range v.replacedKeys() {
-					names = append(names, f.Name+" "+key)
-				}
+
+		v, ok := f.Value.(*flagValue)
+		isList := ok && v.replacedKeys != nil
+		switch {
+		case isList && !seen:
+			for _, key := range v.replacedKeys() {
+				names = append(names, f.Name+" "+key)
 			}
-		} else if seen && previous != value && !slices.Contains(names, f.Name) {
+		case !isList && seen && previous != value && !slices.Contains(names, f.Name):
 			names = append(names, f.Name)
 		}
 		return nil
@@ -59,12 +61,14 @@ func replacedKeys[T any](flag string, list *[]T) func() []string {
 		if flag == "filter" {
 			return nil // filters with the same key are alternatives
 		}
+
 		last := map[string]T{}
 		for _, v := range *list {
 			entry, ok := any(v).(mapEntry)
 			if !ok {
 				return nil
 			}
+
 			key := entry.mapKey()
 			previous, seen := last[key]
 			if seen && !reflect.DeepEqual(previous, v) && !slices.Contains(keys, key) {

@@ -22,7 +22,7 @@ const (
 func flowsCmd(c *cli) *cobra.Command {
 	var f format
 	var follow bool
-	var r flows.Query
+	var q flows.Query
 	cmd := &cobra.Command{
 		Use: "flows NETWORK", Short: "List the traffic that a network's policy allowed or denied", Args: oneArg("NETWORK"),
 		Long: `List the flows of a network that has a policy, with the most recent last. A flow
@@ -37,27 +37,31 @@ had to omit.
 On a manager, the list covers all nodes. On a worker, it covers only that node.`,
 		Example: "  heddle flows blue --denied --follow",
 	}
+
 	fs := cmd.Flags()
-	fs.BoolVar(&r.Denied, "denied", false, "show only flows that were denied, or would be in enforce mode")
-	fs.BoolVar(&follow, "follow", false, "keep printing flows until interrupted; an active flow is repeated every 10 seconds")
+	fs.BoolVar(&q.Denied, "denied", false, "show only flows that were denied, or would be in enforce mode")
+	fs.BoolVar(&follow, "follow", false,
+		"keep printing flows until interrupted; an active flow is repeated every 10 seconds")
 	valueFlag(fs, &f, "format", "table|json|TEMPLATE",
 		"output format: a table, JSON or a Go template; with --follow, JSON has one object per line", parseFormat)
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
-		if r.Network, err = nonEmpty("NETWORK", args[0]); err != nil {
+		if q.Network, err = nonEmpty("NETWORK", args[0]); err != nil {
 			return err
 		}
 		if follow {
-			return c.followFlows(cmd, f, r)
+			return c.followFlows(cmd, f, q)
 		}
-		report, err := send(c, cmd, (*local.Client).Flows, r)
+
+		report, err := send(c, cmd, (*local.Client).Flows, q)
 		if err != nil {
 			return err
 		}
 		defer c.noteGaps(report, flows.Report{})
-		if f.json || f.tmpl != nil {
+		if !f.isDefault() {
 			return printRows(cmd, f, report.Flows)
 		}
-		return printTable(c, report.Flows, flowColumns, shorten)
+		return printTable(c, report.Flows, flowColumns, shortID)
 	}
 	return cmd
 }
@@ -77,12 +81,14 @@ var (
 )
 
 // noteGaps reports what a report lacks, unless the previous one lacked it too.
-func (c *cli) noteGaps(r, previous flows.Report) {
-	if r.Omitted > previous.Omitted {
-		c.note("%d log entries or flows were omitted because of the rate limit or the size of the log", r.Omitted-previous.Omitted)
+func (c *cli) noteGaps(report, previous flows.Report) {
+	if report.Omitted > previous.Omitted {
+		c.note("%d log entries or flows were omitted because of the rate limit or the size of the log",
+			report.Omitted-previous.Omitted)
 	}
+
 	byReason := map[string][]string{}
-	for _, m := range r.Missing {
+	for _, m := range report.Missing {
 		if !slices.Contains(previous.Missing, m) {
 			byReason[m.Reason] = append(byReason[m.Reason], m.Node)
 		}
@@ -93,16 +99,17 @@ func (c *cli) noteGaps(r, previous flows.Report) {
 }
 
 // followFlows prints flows as they are seen, until the command is interrupted.
-func (c *cli) followFlows(cmd *cobra.Command, f format, r flows.Query) error {
+func (c *cli) followFlows(cmd *cobra.Command, f format, q flows.Query) error {
 	ctx := cmd.Context()
 	client, err := c.target.daemon(ctx)
 	if err != nil {
 		return err
 	}
+
 	var previous flows.Report
 	printed := map[flows.Key]time.Time{}
 	for {
-		report, err := client.Flows(ctx, r)
+		report, err := client.Flows(ctx, q)
 		if ctx.Err() != nil { // an interrupt is the normal way to stop
 			return nil
 		}
@@ -110,6 +117,7 @@ func (c *cli) followFlows(cmd *cobra.Command, f format, r flows.Query) error {
 			return err
 		}
 		c.noteGaps(report, previous)
+
 		now := c.now()
 		maps.DeleteFunc(printed, func(_ flows.Key, at time.Time) bool { return now.Sub(at) >= followRepeat })
 		for _, flow := range report.Flows {
@@ -121,7 +129,9 @@ func (c *cli) followFlows(cmd *cobra.Command, f format, r flows.Query) error {
 				return err
 			}
 		}
-		previous, r.After = report, report.Next
+
+		previous = report
+		q.After = report.Next
 		select {
 		case <-ctx.Done():
 			return nil
@@ -134,14 +144,11 @@ func (c *cli) followFlows(cmd *cobra.Command, f format, r flows.Query) error {
 func (c *cli) printFlow(cmd *cobra.Command, f format, flow flows.Flow) error {
 	switch {
 	case f.json:
-		b, err := marshal(flow, "")
-		if err == nil {
-			_, err = c.out.Write(b)
-		}
-		return err
+		return printJSONLine(c.out, flow)
 	case f.tmpl != nil:
 		return printRows(cmd, f, []flows.Flow{flow})
 	}
-	c.printf("%s %-7s %s → %s, %s\n", flow.Last.Local().Format(time.RFC3339), flow.Verdict, flow.From, flow.To, flow.Service())
+	c.printf("%s %-7s %s → %s, %s\n",
+		flow.Last.Local().Format(time.RFC3339), flow.Verdict, flow.From, flow.To, flow.Service())
 	return nil
 }

@@ -21,12 +21,17 @@ type format struct {
 	tmpl *template.Template
 }
 
+// isDefault reports whether the command prints its usual text.
+func (f format) isDefault() bool { return !f.json && f.tmpl == nil }
+
 var templateFuncs = template.FuncMap{
 	"json": func(v any) (string, error) {
 		b, err := marshal(v, "")
 		return string(bytes.TrimSpace(b)), err
 	},
-	"join": strings.Join, "lower": strings.ToLower, "upper": strings.ToUpper,
+	"join":  strings.Join,
+	"lower": strings.ToLower,
+	"upper": strings.ToUpper,
 }
 
 // escapes expands tab and newline escapes in templates, as Docker does.
@@ -39,6 +44,7 @@ func parseFormat(option, s string) (f format, err error) {
 	case "json":
 		return format{json: true}, nil
 	}
+
 	f.tmpl, err = template.New("template").Funcs(templateFuncs).Parse(escapes.Replace(s))
 	if err != nil {
 		return f, overlay.Errorf(overlay.Invalid,
@@ -62,23 +68,38 @@ func marshal(v any, indent string) ([]byte, error) {
 }
 
 // printJSON prints v as indented JSON.
-func printJSON(w io.Writer, v any) error {
-	b, err := marshal(v, "    ")
-	if err == nil {
-		_, err = w.Write(b)
+func printJSON(w io.Writer, v any) error { return writeJSON(w, v, "    ") }
+
+// printJSONLine prints v as JSON on one line.
+func printJSONLine(w io.Writer, v any) error { return writeJSON(w, v, "") }
+
+func writeJSON(w io.Writer, v any, indent string) error {
+	b, err := marshal(v, indent)
+	if err != nil {
+		return err
 	}
+	_, err = w.Write(b)
 	return err
+}
+
+// printObject prints one object as JSON or with the template or, by default, calls printText.
+func printObject[T any](cmd *cobra.Command, f format, object T, printText func() error) error {
+	switch {
+	case f.json:
+		return printJSON(cmd.OutOrStdout(), object)
+	case f.tmpl != nil:
+		return printRows(cmd, f, []T{object})
+	}
+	return printText()
 }
 
 // printRows prints rows as a JSON array or with the template. If the template fails for any row, it
 // prints nothing.
 func printRows[T any](cmd *cobra.Command, f format, rows []T) error {
 	if f.tmpl == nil {
-		if rows == nil {
-			rows = []T{}
-		}
-		return printJSON(cmd.OutOrStdout(), rows)
+		return printJSON(cmd.OutOrStdout(), orEmpty(rows))
 	}
+
 	var b bytes.Buffer
 	for _, row := range rows {
 		if err := f.tmpl.Execute(&b, row); err != nil {
@@ -100,6 +121,7 @@ func templateError[T any](cmd *cobra.Command, err error) error {
 	if !ok {
 		msg = err.Error()
 	}
+
 	var names []string
 	for _, f := range reflect.VisibleFields(reflect.TypeFor[T]()) {
 		names = append(names, f.Name)

@@ -15,16 +15,19 @@ type healthFlags struct{ check overlay.Health }
 func (f *healthFlags) add(
 	fs *pflag.FlagSet, kinds, help string, parse func(option, s string) (overlay.Health, error),
 ) {
-	fs.Var(&flagValue{kind: kinds, set: func(s string) error {
+	setKind := func(s string) error {
 		h, err := parse("--health", s)
 		f.check.Kind, f.check.Path = h.Kind, h.Path
 		return err
-	}}, "health", help)
+	}
+	fs.Var(&flagValue{kind: kinds, set: setKind}, "health", help)
+
+	parsePort := func(option, s string) (uint16, error) {
+		return portArg{option: option, text: s, form: "80"}.port(s)
+	}
 	trimmedFlag(fs, &f.check.Port, "health-port", "port",
-		"port to health-check (default: the target of the service's first TCP port)",
-		func(option, s string) (uint16, error) {
-			return portArg{option, s, "80"}.port(s)
-		})
+		"port to health-check (default: the target of the service's first TCP port)", parsePort)
+
 	fs.DurationVar(&f.check.Interval, "health-interval", 0,
 		"`time` between health checks, 100ms to 1h (default 500ms)")
 	fs.DurationVar(&f.check.Timeout, "health-timeout", 0,
@@ -38,9 +41,8 @@ func (f *healthFlags) add(
 
 // health returns the health check described by the flags, or the zero value if there is none.
 func (f *healthFlags) health(cmd *cobra.Command) (overlay.Health, error) {
-	for _, name := range []string{
-		"health-port", "health-interval", "health-timeout", "health-rise", "health-fall",
-	} {
+	settings := []string{"health-port", "health-interval", "health-timeout", "health-rise", "health-fall"}
+	for _, name := range settings {
 		if f.check.Kind == "" && cmd.Flags().Changed(name) {
 			return f.check, usagef(cmd,
 				"--%s requires a health check; add --health tcp or --health http:/path", name)

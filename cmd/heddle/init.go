@@ -17,6 +17,7 @@ func initCmd(c *cli) *cobra.Command {
 running. The last line of the output is the command that joins another host to
 the cluster.`,
 	}
+
 	fs := cmd.Flags()
 	addressFlags(fs, &r.AdvertiseAddr, &r.ListenAddr, &r.DataPathAddr)
 	fs.Uint16Var(&r.DataPathPort, "data-path-port", 4789, "UDP `port` for VXLAN traffic on all nodes")
@@ -31,19 +32,20 @@ the cluster.`,
 	fs.BoolVar(&r.Autolock, "autolock", false,
 		"encrypt the managers' state at rest; each manager must be unlocked after a restart")
 	fs.BoolVarP(&quiet, "quiet", "q", false, "print only the join command")
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		reply, err := send(c, cmd, (*local.Client).Init, r)
 		if err != nil {
 			return err
 		}
-		for _, w := range reply.Warnings {
-			c.note("warning: %s", w)
-		}
+
+		c.warnEach(reply.Warnings)
 		if !quiet && reply.UnlockKey != "" {
-			c.noteUnlockKey(reply.UnlockKey)
+			c.printUnlockKey(reply.UnlockKey)
 		}
 		if !quiet {
-			c.printf("This node (%s) is now the first manager of a new cluster. To add a worker, run this command on its host:\n\n", reply.Node.Short())
+			c.printf("This node (%s) is now the first manager of a new cluster. To add a worker, run this command on its host:\n\n",
+				reply.Node.Short())
 		}
 		c.printf("%s\n", reply.Join)
 		return nil
@@ -57,6 +59,6 @@ func addressFlags(fs *pflag.FlagSet, advertise, listen, dataPath *string) {
 		"address that other nodes use to reach this node", nonEmpty)
 	trimmedFlag(fs, listen, "listen-addr", "ip",
 		"listen address for the control and gossip ports (default: all addresses)", nonEmpty)
-	trimmedFlag(fs, dataPath, "data-path-addr", "ip|interface", "address for VXLAN traffic (default: the advertised address)",
-		nonEmpty)
+	trimmedFlag(fs, dataPath, "data-path-addr", "ip|interface",
+		"address for VXLAN traffic (default: the advertised address)", nonEmpty)
 }

@@ -18,27 +18,29 @@ func inspectCmd[T any](
 	var f format
 	cmd := &cobra.Command{Use: "inspect " + what + "...", Short: short, Args: someArgs(what)}
 	valueFlagP(cmd.Flags(), &f, "format", "f", "json|TEMPLATE",
-		"output format: a JSON array, or a Go template applied to each row", func(option, s string) (format, error) {
-			if s == "table" {
-				return format{}, overlay.Errorf(overlay.Invalid,
-					"inspect does not support %s table; use json or a Go template", option)
-			}
-			return parseFormat(option, s)
-		})
+		"output format: a JSON array, or a Go template applied to each row", parseInspectFormat)
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		var rows []T
-		failed := c.callEach(cmd, args,
-			func(ctx context.Context, cl *local.Client, ref string) error {
-				found, err := find(ctx, cl, ref)
-				rows = append(rows, found...)
-				return err
-			})
+		findErr := c.callEach(cmd, args, func(ctx context.Context, cl *local.Client, ref string) error {
+			found, err := find(ctx, cl, ref)
+			rows = append(rows, found...)
+			return err
+		})
 		if err := printRows(cmd, f, rows); err != nil {
 			return err
 		}
-		return failed
+		return findErr
 	}
 	return cmd
+}
+
+func parseInspectFormat(option, s string) (format, error) {
+	if s == "table" {
+		return format{}, overlay.Errorf(overlay.Invalid,
+			"inspect does not support %s table; use json or a Go template", option)
+	}
+	return parseFormat(option, s)
 }
 
 // singleRow wraps row in a slice, unless err is set.

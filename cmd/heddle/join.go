@@ -37,24 +37,26 @@ environment variable.`,
 			return someArgs("HOST")(cmd, args)
 		},
 	}
+
 	fs := cmd.Flags()
 	fs.StringVar(&token, "token", "", "join `token`, or - to read it from stdin (env HEDDLE_TOKEN)")
 	fs.StringVar(&tokenFile, "token-file", "", "read the join token from this `file`, or - for stdin")
 	addressFlags(fs, &r.AdvertiseAddr, &r.ListenAddr, &r.DataPathAddr)
 	trimmedFlag(fs, &r.Availability, "availability", "active|pause|drain",
 		"initial availability of the node (default active)", parseAvailability)
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 		r.Managers = args
 		if r.Token, err = c.readToken(cmd, token, tokenFile); err != nil {
 			return err
 		}
+
 		reply, err := send(c, cmd, (*local.Client).Join, r)
 		if err != nil {
 			return err
 		}
-		for _, w := range reply.Warnings {
-			c.note("warning: %s", w)
-		}
+
+		c.warnEach(reply.Warnings)
 		c.printf("This node (%s) joined the cluster as a %s.\n", reply.Node.Short(), reply.Role)
 		if reply.Role == overlay.Manager {
 			c.noteTwoManagers(cmd)
@@ -82,6 +84,7 @@ func (c *cli) readToken(cmd *cobra.Command, token, file string) (string, error) 
 	case token == "":
 		token = c.env("HEDDLE_TOKEN")
 	}
+
 	if token == "" {
 		return "", usagef(cmd,
 			"join requires --token or --token-file; run `heddle token create worker` on a manager to get a token")
@@ -94,6 +97,7 @@ func (c *cli) tokenFrom(cmd *cobra.Command, name string, r io.Reader) (string, e
 	if err != nil {
 		return "", overlay.Errorf(overlay.Invalid, "failed to read the token from %s: %w", name, err)
 	}
+
 	line := strings.TrimSpace(textfile.FirstLine(raw))
 	if line == "" {
 		return "", usagef(cmd, "no token found in %s", name)

@@ -23,36 +23,40 @@ keys. Interrupting it does not cancel the rotation; run it again to resume
 waiting. The cluster also rotates these keys automatically every 90 days; see
 "heddle update --rotate-keys".`,
 	}
-	rotate.RunE = func(cmd *cobra.Command, _ []string) error {
-		s, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (overlay.Status, error) {
-			return cl.Status(ctx)
-		})
-		if err != nil {
-			return err
+	rotate.RunE = func(cmd *cobra.Command, _ []string) error { return c.rotateKeys(cmd) }
+	return group("key", "Manage node and cluster keys", rotate)
+}
+
+// rotateKeys rotates this node's WireGuard keys and, on a manager, the cluster's keys.
+func (c *cli) rotateKeys(cmd *cobra.Command) error {
+	status, err := query(c, cmd, (*local.Client).Status)
+	if err != nil {
+		return err
+	}
+
+	change := overlay.KeyChange{Keys: true}
+	clusterRotates := status.Role == overlay.Manager
+	var rows []overlay.KeyRow
+	if clusterRotates {
+		rows, err = send(c, cmd, (*local.Client).ReplaceKeys, change)
+		if err != nil { // the node's own keys can still be rotated
+			c.note("warning: failed to rotate the cluster's signing key and gossip key: %v", err)
+			clusterRotates = false
 		}
-		change, manager := overlay.KeyChange{Keys: true}, s.Role == overlay.Manager
-		var rows []overlay.KeyRow
-		if manager {
-			rows, err = send(c, cmd, (*local.Client).ReplaceKeys, change)
-			if err != nil { // the node's own keys can still be rotated
-				c.note("warning: failed to rotate the cluster's signing key and gossip key: %v", err)
-				manager = false
-			}
-		}
-		if _, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (noResult, error) {
-			return noResult{}, cl.RotateKeys(ctx)
-		}); err != nil {
-			return err
-		}
-		c.printf("rotated this node's WireGuard keys\n")
-		if !manager {
-			return nil
-		}
-		if err := c.awaitKeys(cmd, change, rows); err != nil {
-			return err
-		}
-		c.printf("rotated the cluster's signing key and gossip key\n")
+	}
+
+	err = c.perform(cmd, func(ctx context.Context, cl *local.Client) error { return cl.RotateKeys(ctx) })
+	if err != nil {
+		return err
+	}
+	c.printf("rotated this node's WireGuard keys\n")
+	if !clusterRotates {
 		return nil
 	}
-	return group("key", "Manage node and cluster keys", rotate)
+
+	if err := c.awaitKeys(cmd, change, rows); err != nil {
+		return err
+	}
+	c.printf("rotated the cluster's signing key and gossip key\n")
+	return nil
 }

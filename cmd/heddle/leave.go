@@ -18,14 +18,14 @@ workloads, can leave only with --force.`,
 	}
 	cmd.Flags().BoolVarP(&r.Force, "force", "f", false,
 		"leave even if workloads are attached, no manager is reachable, or this is the last manager")
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		_, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (noResult, error) {
-			return noResult{}, cl.Leave(ctx, r)
-		})
-		if err == nil {
-			c.printf("This node has left the cluster.\n")
+		err := c.perform(cmd, func(ctx context.Context, cl *local.Client) error { return cl.Leave(ctx, r) })
+		if err != nil {
+			return err
 		}
-		return err
+		c.printf("This node has left the cluster.\n")
+		return nil
 	}
 	return cmd
 }

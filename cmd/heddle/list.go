@@ -16,10 +16,10 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
-// column is one column of a table. cell returns a row's text, and formats IDs with id.
+// column is one column of a table. cell returns a row's text, and formats IDs with formatID.
 type column[T any] struct {
 	header string
-	cell   func(row T, id func(string) string) string
+	cell   func(row T, formatID func(string) string) string
 }
 
 // matcher reports whether a row matches a filter value.
@@ -46,7 +46,9 @@ func (l list[T]) command(
 	cmd := l.commandWithArgs(c, func(ctx context.Context, cl *local.Client, _ []string) ([]T, error) {
 		return fetch(ctx, cl)
 	})
-	cmd.Use, cmd.Aliases, cmd.Args = "ls", []string{"list"}, noArgs
+	cmd.Use = "ls"
+	cmd.Aliases = []string{"list"}
+	cmd.Args = noArgs
 	return cmd
 }
 
@@ -58,17 +60,20 @@ func (l list[T]) commandWithArgs(
 	var filters []pair[string]
 	var quiet, noTrunc bool
 	cmd := &cobra.Command{Short: l.short}
-	valueFlag(cmd.Flags(), &f, "format", "table|json|TEMPLATE",
-		"output format: a table, a JSON array, or a Go template applied to each row", parseFormat)
+
 	fs := cmd.Flags()
-	repeatedFlagP(fs, &filters, "filter", "f", "key=value", "filter by "+strings.Join(l.keys(),
-		", ")+"; a row must match one value of each key, and key!=value excludes", l.parseFilter)
+	valueFlag(fs, &f, "format", "table|json|TEMPLATE",
+		"output format: a table, a JSON array, or a Go template applied to each row", parseFormat)
+	repeatedFlagP(fs, &filters, "filter", "f", "key=value",
+		"filter by "+strings.Join(l.keys(), ", ")+"; a row must match one value of each key, and key!=value excludes",
+		l.parseFilter)
 	l.completeFilter(cmd)
 	fs.BoolVarP(&quiet, "quiet", "q", false, "print only IDs")
 	fs.BoolVar(&noTrunc, "no-trunc", false, "do not truncate IDs")
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		rows, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) ([]T, error) {
-			if err := l.prepare(ctx, cl, filters); err != nil {
+			if err := l.preloadFor(ctx, cl, filters); err != nil {
 				return nil, err
 			}
 			return fetch(ctx, cl, args)
@@ -78,26 +83,27 @@ func (l list[T]) commandWithArgs(
 		}
 		listErr := err // the list may be incomplete
 		rows = slices.DeleteFunc(rows, func(row T) bool { return !l.matches(row, filters) })
-		id := shorten
+
+		formatID := shortID
 		if noTrunc || l.fullID {
-			id = func(s string) string { return s }
+			formatID = func(id string) string { return id }
 		}
 		switch {
 		case quiet:
 			for _, row := range rows {
-				c.printf("%s\n", id(l.id(row)))
+				c.printf("%s\n", formatID(l.id(row)))
 			}
-		case f.json || f.tmpl != nil:
-			err = printRows(cmd, f, rows)
+		case f.isDefault():
+			err = printTable(c, rows, l.columnsFor(rows), formatID)
 		default:
-			err = printTable(c, rows, l.columnsFor(rows), id)
+			err = printRows(cmd, f, rows)
 		}
 		return cmp.Or(listErr, err)
 	}
 	return cmd
 }
 
-func shorten(id string) string { return id[:min(len(id), 12)] }
+func shortID(id string) string { return id[:min(len(id), 12)] }
 
 func (l list[T]) keys() []string { return slices.Sorted(maps.Keys(l.filters)) }
 
@@ -105,7 +111,7 @@ func (l list[T]) keys() []string { return slices.Sorted(maps.Keys(l.filters)) }
 func (l list[T]) columnsFor(rows []T) []column[T] {
 	columns := slices.Clip(l.columns)
 	for _, col := range l.optional {
-		if slices.ContainsFunc(rows, func(row T) bool { return col.cell(row, shorten) != "" }) {
+		if slices.ContainsFunc(rows, func(row T) bool { return col.cell(row, shortID) != "" }) {
 			columns = append(columns, col)
 		}
 	}
@@ -135,14 +141,15 @@ func (l list[T]) parseFilter(option, s string) (pair[string], error) {
 	return pair[string]{k, v}, nil
 }
 
-func (l list[T]) prepare(ctx context.Context, cl *local.Client, filters []pair[string]) error {
+// preloadFor loads the data that the given filters need.
+func (l list[T]) preloadFor(ctx context.Context, cl *local.Client, filters []pair[string]) error {
 	for key, load := range l.preload {
-		if slices.ContainsFunc(filters, func(f pair[string]) bool {
-			return strings.TrimSuffix(f.key, "!") == key
-		}) {
-			if err := load(ctx, cl); err != nil {
-				return err
-			}
+		hasKey := func(f pair[string]) bool { return strings.TrimSuffix(f.key, "!") == key }
+		if !slices.ContainsFunc(filters, hasKey) {
+			continue
+		}
+		if err := load(ctx, cl); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -161,6 +168,7 @@ func (l list[T]) matches(row T, filters []pair[string]) bool {
 		}
 		matched[f.key] = matched[f.key] || l.filters[f.key](row, f.value)
 	}
+
 	for _, ok := range matched {
 		if !ok {
 			return false
@@ -169,38 +177,46 @@ func (l list[T]) matches(row T, filters []pair[string]) bool {
 	return true
 }
 
-func printTable[T any](c *cli, rows []T, columns []column[T], id func(string) string) error {
+func printTable[T any](c *cli, rows []T, columns []column[T], formatID func(string) string) error {
 	var b bytes.Buffer // tabwriter would make one write per cell
-	t := tabwriter.NewWriter(&b, 0, 0, 3, ' ', 0)
-	colours := c.coloured()
-	line := func(cell func(column[T]) string) {
+	table := tabwriter.NewWriter(&b, 0, 0, 3, ' ', 0)
+	useColor := c.usesColor()
+	addLine := func(cellOf func(column[T]) string) {
 		var cells []string
 		for _, col := range columns {
-			text := printable(cell(col))
-			if colours && stateColumns[col.header] {
-				text = colourise(text)
+			cell := printable(cellOf(col))
+			if useColor && stateColumns[col.header] {
+				cell = colorize(cell)
 			}
-			cells = append(cells, text)
+			cells = append(cells, cell)
 		}
-		fmt.Fprintln(t, strings.Join(cells, "\t"))
+		fmt.Fprintln(table, strings.Join(cells, "\t"))
 	}
-	line(func(col column[T]) string { return col.header })
+
+	addLine(func(col column[T]) string { return col.header })
 	for _, row := range rows {
-		line(func(col column[T]) string { return col.cell(row, id) })
+		addLine(func(col column[T]) string { return col.cell(row, formatID) })
 	}
-	_ = t.Flush() // writes to a buffer cannot fail
+
+	_ = table.Flush() // writes to a buffer cannot fail
 	_, err := b.WriteTo(c.out)
 	return err
 }
 
 // text returns a column that is never truncated.
 func text[T any](header string, cell func(T) string) column[T] {
-	return column[T]{header, func(row T, _ func(string) string) string { return cell(row) }}
+	return column[T]{
+		header: header,
+		cell:   func(row T, _ func(string) string) string { return cell(row) },
+	}
 }
 
 // idColumn returns a column of IDs, which are truncated unless --no-trunc is given.
 func idColumn[T any](header string, cell func(T) string) column[T] {
-	return column[T]{header, func(row T, id func(string) string) string { return id(cell(row)) }}
+	return column[T]{
+		header: header,
+		cell:   func(row T, formatID func(string) string) string { return formatID(cell(row)) },
+	}
 }
 
 // prefix, substring and exact return matchers that compare a filter value with one field of a row.
@@ -220,8 +236,13 @@ func exact[T any](field func(T) string) matcher[T] {
 func nameOrID[T any](field func(T) (id, name string)) matcher[T] {
 	return func(row T, v string) bool {
 		id, name := field(row)
-		return name == v || v != "" && strings.HasPrefix(id, v)
+		return isNameOrID(v, id, name)
 	}
+}
+
+// isNameOrID reports whether ref is an object's name or a prefix of its ID.
+func isNameOrID(ref, id, name string) bool {
+	return ref == name || (ref != "" && strings.HasPrefix(id, ref))
 }
 
 // hasLabel matches KEY or KEY=VALUE.

@@ -14,16 +14,14 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-
-	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/local"
 )
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	config, _ := os.UserConfigDir() // fails under a service manager, which needs no contexts
+	configDir, _ := os.UserConfigDir() // fails under a service manager, which needs no contexts
 	c := &cli{in: os.Stdin, out: os.Stdout, err: os.Stderr, env: os.Getenv, now: time.Now}
-	c.target.contexts = contexts(config)
+	c.target.contexts = contexts(configDir)
+
 	code := runAs(ctx, c, os.Args[0], os.Args[1:])
 	stop()
 	os.Exit(code)
@@ -50,10 +48,12 @@ func (c *cli) run(ctx context.Context, args []string) int {
 	root.SetArgs(args)
 	c.warnAboutRepeatedFlags(root, args)
 	defer c.target.close()
+
 	err := root.ExecuteContext(ctx)
 	if err == nil {
 		return 0
 	}
+
 	code := exitFailed
 	switch e := err.(type) {
 	case *usageError:
@@ -68,6 +68,7 @@ func (c *cli) run(ctx context.Context, args []string) int {
 			err = errors.New("interrupted; the daemon will finish or roll back the operation")
 		}
 	}
+
 	c.report(err)
 	return code
 }
@@ -87,6 +88,13 @@ func (c *cli) report(err error) {
 func (c *cli) note(format string, args ...any) {
 	s := fmt.Sprintf(format, args...)
 	fmt.Fprintf(c.err, "heddle: %s\n", printable(strings.TrimSpace(s)))
+}
+
+// warnEach prints each warning on stderr.
+func (c *cli) warnEach(warnings []string) {
+	for _, warning := range warnings {
+		c.note("warning: %s", warning)
+	}
 }
 
 // printf writes to stdout, escaping control characters in its arguments. Write errors are ignored,
@@ -114,15 +122,19 @@ func (c *cli) root() *cobra.Command {
 		backupCmd(c), restoreCmd(c), recoverCmd(c))
 	addHelpGroup(root, "other", "Other Commands:",
 		daemonCmd(c), contextCmd(c), versionCmd(c), wireguardCmd(c), dialStdioCmd(c))
+
 	root.SetHelpCommandGroupID("other")
 	root.SetCompletionCommandGroupID("other")
-	root.SilenceErrors, root.SilenceUsage = true, true
+
+	root.SilenceErrors = true
+	root.SilenceUsage = true
 	root.SetIn(c.in)
 	root.SetOut(c.out)
 	root.SetErr(c.err)
 	root.SetFlagErrorFunc(flagError)
 	root.Version = thisVersion().String()
 	root.SetVersionTemplate("{{.Version}}\n")
+
 	c.target.env = c.env
 	c.target.flags(root.PersistentFlags())
 	c.target.complete(root)
@@ -152,69 +164,4 @@ func group(name, short string, subs ...*cobra.Command) *cobra.Command {
 	}
 	cmd.AddCommand(subs...)
 	return cmd
-}
-
-// callDaemon makes one API request. If the request takes longer than a second, it shows progress on
-// stderr.
-func callDaemon[T any](
-	c *cli, cmd *cobra.Command, call func(context.Context, *local.Client) (T, error),
-) (T, error) {
-	client, err := c.target.daemon(cmd.Context())
-	if err != nil {
-		var zero T
-		return zero, err
-	}
-	if stale, _ := cmd.Flags().GetBool(staleFlag); stale {
-		warned := false
-		client.Stale = func(cached overlay.Copy) {
-			if !warned { // warn once, even if there are several reads
-				c.noteStale(cached)
-			}
-			warned = true
-		}
-	}
-	w := c.startWaiter()
-	defer w.stop()
-	client.Waiting = w.update
-	return call(cmd.Context(), client)
-}
-
-// send is callDaemon for a client method that takes one argument.
-func send[In, Out any](
-	c *cli, cmd *cobra.Command, call func(*local.Client, context.Context, In) (Out, error), r In,
-) (Out, error) {
-	return callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (Out, error) {
-		return call(cl, ctx, r)
-	})
-}
-
-// noResult is the result of a request that returns nothing.
-type noResult struct{}
-
-// callEach makes a request for each argument. It reports each failure with its argument and
-// continues.
-func (c *cli) callEach(
-	cmd *cobra.Command, args []string,
-	call func(ctx context.Context, cl *local.Client, arg string) error,
-) error {
-	failed := false
-	for _, arg := range args {
-		_, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (noResult, error) {
-			return noResult{}, call(ctx, cl, arg)
-		})
-		if err == nil {
-			continue
-		}
-		if cmd.Context().Err() != nil {
-			return err
-		}
-		if failed = true; len(args) > 1 && !strings.Contains(err.Error(), arg) {
-			err = fmt.Errorf("%s: %w", arg, err)
-		}
-		c.report(err)
-	}
-	if failed {
-		return &exitError{code: exitFailed}
-	}
-	return nil
 }

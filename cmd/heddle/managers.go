@@ -1,8 +1,6 @@
 package main
 
 import (
-	"context"
-
 	"github.com/spf13/cobra"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -12,17 +10,18 @@ import (
 // noteTwoManagers warns if the cluster now has exactly two managers. Quorum is then two, so the
 // failure of either one blocks all changes.
 func (c *cli) noteTwoManagers(cmd *cobra.Command) {
-	rows, err := callDaemon(c, cmd,
-		func(ctx context.Context, cl *local.Client) ([]overlay.NodeRow, error) {
-			return cl.Nodes(ctx)
-		})
+	rows, err := query(c, cmd, (*local.Client).Nodes)
+	if err != nil {
+		return
+	}
+
 	managers := 0
 	for _, r := range rows {
 		if r.Role == overlay.Manager {
 			managers++
 		}
 	}
-	if err == nil && managers == 2 {
+	if managers == 2 {
 		c.note("warning: two managers are less reliable than one, because networks, services and nodes cannot be changed while either is down; add a third with `heddle node promote NODE` or `heddle token create manager`")
 	}
 }

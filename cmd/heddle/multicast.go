@@ -19,7 +19,8 @@ func (f *multicastFlags) add(fs *pflag.FlagSet, help string) {
 	f.fs = fs
 	fs.BoolVar(&f.enable, "multicast", false, help)
 	trimmedFlag(fs, &f.rate, "multicast-rate", "number",
-		"multicast and broadcast packets per second that each workload may send to other nodes (default "+strconv.Itoa(overlay.DefaultMulticastRate)+")",
+		"multicast and broadcast packets per second that each workload may send to other nodes (default "+
+			strconv.Itoa(overlay.DefaultMulticastRate)+")",
 		overlay.ParseMulticastRate)
 }
 

@@ -15,9 +15,26 @@ import (
 )
 
 func networkCmd(c *cli) *cobra.Command {
+	networks := networkList()
+	ls := networks.command(c, func(ctx context.Context, cl *local.Client) ([]overlay.NetworkRow, error) {
+		return cl.Networks(ctx)
+	})
+	inspect := inspectCmd(c, "NETWORK", "Show details of one or more networks as JSON",
+		func(ctx context.Context, cl *local.Client, ref string) ([]overlay.NetworkRow, error) {
+			return singleRow(cl.Network(ctx, ref))
+		})
+	addStaleFlag(ls, inspect)
+
+	return group("network", "Manage networks",
+		networkCreateCmd(c), ls, inspect, networkUpdateCmd(c),
+		networkConnectCmd(c), networkDisconnectCmd(c), networkRmCmd(c), networkPruneCmd(c, networks))
+}
+
+// networkList returns the columns and filters of networks.
+func networkList() list[overlay.NetworkRow] {
 	type row = overlay.NetworkRow
 	var services serviceFilter
-	ls := list[row]{
+	return list[row]{
 		short: "List networks",
 		id:    func(r row) string { return string(r.ID) },
 		columns: []column[row]{
@@ -31,8 +48,7 @@ func networkCmd(c *cli) *cobra.Command {
 				}
 				return strconv.FormatUint(uint64(r.VNI), 10)
 			}),
-			text("SUBNETS",
-				func(r row) string { return cmp.Or(strings.Join(subnets(r), ", "), "-") }),
+			text("SUBNETS", func(r row) string { return cmp.Or(strings.Join(subnetsOf(r), ", "), "-") }),
 			text("IN USE", formatUsage),
 		},
 		filters: map[string]matcher[row]{
@@ -43,37 +59,23 @@ func networkCmd(c *cli) *cobra.Command {
 			"scope":   exact(func(r row) string { return r.Scope }),
 			"label":   hasLabel(func(r row) map[string]string { return r.Labels }),
 			"service": func(r row, v string) bool {
-				return services.any(v, func(s overlay.ServiceRow) bool {
-					return s.NetworkID == r.ID
-				})
+				return services.any(v, func(s overlay.ServiceRow) bool { return s.NetworkID == r.ID })
 			},
 			"node": func(r row, v string) bool {
 				return slices.ContainsFunc(r.Participants, func(p overlay.ParticipantRow) bool {
-					return nameOrID(func(p overlay.ParticipantRow) (id, name string) {
-						return string(p.Node), p.Name
-					})(p, v)
+					return isNameOrID(v, string(p.Node), p.Name)
 				})
 			},
 		},
 		preload: map[string]func(context.Context, *local.Client) error{"service": services.load},
 	}
-	lsCmd := ls.command(c, func(ctx context.Context, cl *local.Client) ([]row, error) {
-		return cl.Networks(ctx)
-	})
-	inspect := inspectCmd(c, "NETWORK", "Show details of one or more networks as JSON",
-		func(ctx context.Context, cl *local.Client, ref string) ([]row, error) {
-			return singleRow(cl.Network(ctx, ref))
-		})
-	addStaleFlag(lsCmd, inspect)
-	return group("network", "Manage networks", networkCreate(c), lsCmd, inspect, networkUpdate(c),
-		networkConnect(c), networkDisconnect(c), networkRm(c), networkPrune(c, ls))
 }
 
-func subnets(r overlay.NetworkRow) (s []string) {
+func subnetsOf(r overlay.NetworkRow) (subnets []string) {
 	for _, cfg := range r.IPAM.Config {
-		s = append(s, cfg.Subnet.String())
+		subnets = append(subnets, cfg.Subnet.String())
 	}
-	return s
+	return subnets
 }
 
 // formatUsage returns the used and total number of addresses in the network's first address family.
@@ -81,24 +83,27 @@ func formatUsage(r overlay.NetworkRow) string {
 	if len(r.IPAM.Config) == 0 {
 		return "-"
 	}
-	var used, all uint64
+
+	var used, total uint64
 	for _, cfg := range r.IPAM.Config {
 		if cfg.Subnet.Addr().BitLen() == r.IPAM.Config[0].Subnet.Addr().BitLen() {
 			used += cfg.InUse
-			all = max(all, all+cfg.Addresses) // guards against overflow; such a total is not shown
+			total = max(total, total+cfg.Addresses) // guards against overflow; such a total is not shown
 		}
 	}
-	if all > 1<<32 {
+
+	if total > 1<<32 {
 		return strconv.FormatUint(used, 10)
 	}
-	return fmt.Sprintf("%d of %d", used, all)
+	return fmt.Sprintf("%d of %d", used, total)
 }
 
-func networkRm(c *cli) *cobra.Command {
+func networkRmCmd(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "rm NETWORK...", Aliases: []string{"remove"},
 		Short: "Remove one or more unused networks", Args: someArgs("NETWORK"),
 	}
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		return c.callEach(cmd, args, func(ctx context.Context, cl *local.Client, ref string) error {
 			n, _ := cl.Network(ctx, ref) // the removal reports the same errors

@@ -13,8 +13,9 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
-// createFlags holds the flags of `network create` that do not map directly to a field of the spec.
-type createFlags struct {
+// networkFlags holds the flags of `network create` and `network update` that do not map directly to a
+// field of the spec.
+type networkFlags struct {
 	subnets   []netip.Prefix
 	gateways  []netip.Addr
 	ranges    []netip.Prefix
@@ -28,15 +29,16 @@ type createFlags struct {
 	notes     []string // how ambiguous flag values were interpreted
 }
 
-func (f *createFlags) ipamFlags(fs *pflag.FlagSet, to *overlay.IPAM) {
-	fs.StringVar(&to.Driver, "ipam-driver", "", "`name` of a Docker IPAM plugin that allocates subnets and addresses; node-local networks only (default: built-in)")
+func (f *networkFlags) addIPAMFlags(fs *pflag.FlagSet, to *overlay.IPAM) {
+	fs.StringVar(&to.Driver, "ipam-driver", "",
+		"`name` of a Docker IPAM plugin that allocates subnets and addresses; node-local networks only (default: built-in)")
 	repeatedFlag(fs, &f.ipam, "ipam-opt", "key=value", "option for the IPAM plugin", parseOption)
 }
 
-func networkCreate(c *cli) *cobra.Command {
-	s := overlay.NetworkSpec{}
-	var f createFlags
-	var quiet, attachable bool
+func networkCreateCmd(c *cli) *cobra.Command {
+	spec := overlay.NetworkSpec{}
+	var f networkFlags
+	var quiet bool
 	cmd := &cobra.Command{
 		Use: "create NAME", Short: "Create a network", Args: oneArg("NAME"),
 		Long: `Create a network and print its ID.
@@ -58,36 +60,20 @@ contains it.`,
   heddle network create lan -d macvlan -o parent=eth0 --subnet 192.168.1.0/24 --gateway 192.168.1.1 --ip-range 192.168.1.192/27
   heddle network create lan -d macvlan --scope cluster --parent node1=eth0 --parent 'en*' --subnet 192.168.1.0/24`,
 	}
-	fs := cmd.Flags()
-	fs.StringVarP(&s.Driver, "driver", "d", overlay.DriverOverlay,
-		"driver `name`: overlay (cluster-wide), or bridge, macvlan, ipvlan, host, none or a Docker network plugin (node-local)")
-	fs.StringVar(&f.scope, "scope", "", "`scope` of the network: node or cluster (default: depends on the driver)")
-	f.parentFlag(fs)
-	f.addressFlags(fs)
-	allowFlags(fs, &s.Allow, "",
-		"IP in a subnet that workloads may use as an additional address, with attach --allow-address",
-		"external subnet that workloads may route for, with attach --allow-source")
-	f.ipamFlags(fs, &s.IPAM)
-	fs.BoolVar(&s.Internal, "internal", false, "create an internal network, with no route to the outside")
-	fs.BoolVar(&s.IPv4, "ipv4", true, "enable IPv4")
-	fs.BoolVar(&s.IPv6, "ipv6", false, "enable IPv6; implied by an IPv6 --subnet")
-	repeatedFlag(fs, &f.labels, "label", "key=value", "set a label on the network", parseLabel)
-	repeatedFlagP(fs, &f.options, "opt", "o", "key=value",
-		"driver option: mtu; icc=false to isolate workloads on a bridge network; parent (eth0, or eth0.10 for a VLAN), mode and flag for macvlan and ipvlan; Docker's option names also work", parseOption)
-	fs.BoolVar(&attachable, "attachable", true,
-		"ignored, for compatibility with Docker: every network is attachable")
-	fs.BoolVar(&s.Encrypted, "encrypted", false, "encrypt traffic between nodes with WireGuard")
-	f.multicast.add(fs, "carry multicast and broadcast between the nodes of an overlay network")
-	fs.BoolVarP(&quiet, "quiet", "q", false, "print only the network ID, without notes on stderr")
+
+	f.addCreateFlags(cmd.Flags(), &spec)
+	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only the network ID, without notes on stderr")
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s.Name = args[0]
-		if err := f.fill(&s); err != nil {
+		spec.Name = args[0]
+		if err := f.fill(&spec); err != nil {
 			return usage(cmd, err)
 		}
-		row, err := send(c, cmd, (*local.Client).CreateNetwork, s)
+		row, err := send(c, cmd, (*local.Client).CreateNetwork, spec)
 		if err != nil {
 			return err
 		}
+
 		c.printf("%s\n", row.ID)
 		for _, n := range slices.Concat(f.notes, row.Notes) {
 			if !quiet {
@@ -99,8 +85,34 @@ contains it.`,
 	return cmd
 }
 
-// addressFlags adds the flags that define a network's subnets.
-func (f *createFlags) addressFlags(fs *pflag.FlagSet) {
+// addCreateFlags adds the flags of `network create`. Some are stored in spec directly, and the others by
+// fill.
+func (f *networkFlags) addCreateFlags(fs *pflag.FlagSet, spec *overlay.NetworkSpec) {
+	fs.StringVarP(&spec.Driver, "driver", "d", overlay.DriverOverlay,
+		"driver `name`: overlay (cluster-wide), or bridge, macvlan, ipvlan, host, none or a Docker network plugin (node-local)")
+	fs.StringVar(&f.scope, "scope", "", "`scope` of the network: node or cluster (default: depends on the driver)")
+	repeatedFlagP(fs, &f.options, "opt", "o", "key=value",
+		"driver option: mtu; icc=false to isolate workloads on a bridge network; parent (eth0, or eth0.10 for a VLAN), mode and flag for macvlan and ipvlan; Docker's option names also work",
+		parseOption)
+	f.addParentFlag(fs)
+
+	fs.BoolVar(&spec.IPv4, "ipv4", true, "enable IPv4")
+	fs.BoolVar(&spec.IPv6, "ipv6", false, "enable IPv6; implied by an IPv6 --subnet")
+	f.addSubnetFlags(fs)
+	f.addIPAMFlags(fs, &spec.IPAM)
+	allowFlags(fs, &spec.Allow, "",
+		"IP in a subnet that workloads may use as an additional address, with attach --allow-address",
+		"external subnet that workloads may route for, with attach --allow-source")
+
+	fs.BoolVar(&spec.Internal, "internal", false, "create an internal network, with no route to the outside")
+	fs.BoolVar(&spec.Encrypted, "encrypted", false, "encrypt traffic between nodes with WireGuard")
+	f.multicast.add(fs, "carry multicast and broadcast between the nodes of an overlay network")
+	repeatedFlag(fs, &f.labels, "label", "key=value", "set a label on the network", parseLabel)
+	fs.Bool("attachable", true, "ignored, for compatibility with Docker: every network is attachable")
+}
+
+// addSubnetFlags adds the flags that define a network's subnets.
+func (f *networkFlags) addSubnetFlags(fs *pflag.FlagSet) {
 	listFlag(fs, &f.subnets, "subnet", "cidr", "IPv4 or IPv6 subnet in CIDR notation", overlay.ParsePrefix)
 	listFlag(fs, &f.gateways, "gateway", "ip",
 		"gateway for a subnet; its first address if omitted", overlay.ParseAddr)
@@ -118,22 +130,26 @@ func allowFlags(fs *pflag.FlagSet, to *overlay.Allowance, suffix, address, sourc
 }
 
 // fill completes the spec from the flags.
-func (f *createFlags) fill(s *overlay.NetworkSpec) error {
-	for _, name := range []*string{&f.scope, &s.Driver, &s.IPAM.Driver} {
-		*name = strings.TrimSpace(*name)
-	}
+func (f *networkFlags) fill(s *overlay.NetworkSpec) error {
+	f.scope = strings.TrimSpace(f.scope)
+	s.Driver = strings.TrimSpace(s.Driver)
+	s.IPAM.Driver = strings.TrimSpace(s.IPAM.Driver)
 	switch {
 	case f.scope != "" && f.scope != overlay.ScopeNode && f.scope != overlay.ScopeCluster:
 		return fmt.Errorf("invalid --scope %q: use node or cluster", f.scope)
 	case f.scope == overlay.ScopeNode && s.Driver == overlay.DriverOverlay:
 		return fmt.Errorf("an overlay network cannot have --scope node; omit --scope, or use -d bridge")
 	}
+
 	s.Shared = f.scope == overlay.ScopeCluster && s.Driver != overlay.DriverOverlay
 	s.IPv4 = s.IPv4 && !s.HasNoLinks()
-	s.Labels, s.Options, s.IPAM.Options = toMap(f.labels), toMap(f.options), toMap(f.ipam)
+	s.Labels = toMap(f.labels)
+	s.Options = toMap(f.options)
+	s.IPAM.Options = toMap(f.ipam)
 	if s.IPAM.Driver == "default" { // Docker's name for the built-in driver
 		s.IPAM.Driver = ""
 	}
+
 	if !s.HasPluginDriver() {
 		if v, ok := s.Options[encryptedOption]; ok {
 			s.Encrypted = v != "false"
@@ -141,10 +157,12 @@ func (f *createFlags) fill(s *overlay.NetworkSpec) error {
 		}
 		s.Options = overlay.Plain(s.Driver, s.Options)
 	}
+
 	if err := f.setSubnets(s); err != nil {
 		return err
 	}
 	f.setParents(s)
+
 	var err error
 	if *s, err = f.multicast.update().Apply(*s); err != nil {
 		return err
@@ -154,7 +172,7 @@ func (f *createFlags) fill(s *overlay.NetworkSpec) error {
 
 // setParents sets the parent interfaces. A node-local network stores its parent as a driver option,
 // and a cluster-scoped one in Parents, whichever of --parent and Docker's `-o parent` was used.
-func (f *createFlags) setParents(s *overlay.NetworkSpec) {
+func (f *networkFlags) setParents(s *overlay.NetworkSpec) {
 	s.Parents = toMap(f.parents)
 	fromFlag, fromOption := s.Parents[overlay.OtherNodes], s.Options[parentOption]
 	switch {
@@ -162,7 +180,8 @@ func (f *createFlags) setParents(s *overlay.NetworkSpec) {
 		if s.Options == nil {
 			s.Options = map[string]string{}
 		}
-		s.Options[parentOption], s.Parents = fromFlag, nil
+		s.Options[parentOption] = fromFlag
+		s.Parents = nil
 	case s.Shared && fromOption != "" && fromFlag == "":
 		if s.Parents == nil {
 			s.Parents = overlay.Parents{}
@@ -177,7 +196,7 @@ const (
 	encryptedOption = "encrypted" // Docker's form of --encrypted
 )
 
-func (f *createFlags) parentFlag(fs *pflag.FlagSet) {
+func (f *networkFlags) addParentFlag(fs *pflag.FlagSet) {
 	listFlag(fs, &f.parents, "parent", "[node=]interface",
 		"parent interface of a macvlan network, for one node or for all others; the latter may be a pattern such as en*", parseParent)
 }
@@ -195,52 +214,55 @@ func parseParent(option, s string) (pair[string], error) {
 }
 
 // setSubnets adds the subnets to s, with their gateways, ranges and auxiliary addresses.
-func (f *createFlags) setSubnets(s *overlay.NetworkSpec) error {
+func (f *networkFlags) setSubnets(s *overlay.NetworkSpec) error {
 	for _, p := range f.subnets {
 		s.Subnets = append(s.Subnets, overlay.Subnet{Prefix: p})
 		s.IPv6 = s.IPv6 || p.Addr().Is6()
 	}
+
 	for _, a := range f.gateways {
-		n, err := f.subnetOf(s, "--gateway", a, a)
+		subnet, err := f.subnetOf(s, "--gateway", a, a)
 		if err != nil {
 			return err
 		}
-		if n.Gateway.IsValid() {
+		if subnet.Gateway.IsValid() {
 			return fmt.Errorf("--gateway %s and %s are both in subnet %s; give only one per subnet",
-				n.Gateway, a, n.Prefix)
+				subnet.Gateway, a, subnet.Prefix)
 		}
-		n.Gateway = a
+		subnet.Gateway = a
 	}
+
 	for _, given := range f.ranges {
-		r := given.Masked()
-		if r != given {
-			f.notes = append(f.notes, fmt.Sprintf("--ip-range %s was interpreted as %s", given, r))
+		ipRange := given.Masked()
+		if ipRange != given {
+			f.notes = append(f.notes, fmt.Sprintf("--ip-range %s was interpreted as %s", given, ipRange))
 		}
-		n, err := f.subnetOf(s, "--ip-range", r, r.Addr())
+		subnet, err := f.subnetOf(s, "--ip-range", ipRange, ipRange.Addr())
 		if err != nil {
 			return err
 		}
-		if n.Range.IsValid() {
+		if subnet.Range.IsValid() {
 			return fmt.Errorf("--ip-range %s and %s are both in subnet %s; give only one per subnet",
-				n.Range, r, n.Prefix)
+				subnet.Range, ipRange, subnet.Prefix)
 		}
-		n.Range = r
+		subnet.Range = ipRange
 	}
-	for _, a := range f.aux {
-		n, err := f.subnetOf(s, "--aux-address", a.value, a.value)
+
+	for _, aux := range f.aux {
+		subnet, err := f.subnetOf(s, "--aux-address", aux.value, aux.value)
 		if err != nil {
 			return err
 		}
-		if n.Aux == nil {
-			n.Aux = map[string]netip.Addr{}
+		if subnet.Aux == nil {
+			subnet.Aux = map[string]netip.Addr{}
 		}
-		n.Aux[a.key] = a.value
+		subnet.Aux[aux.key] = aux.value
 	}
 	return nil
 }
 
 // subnetOf returns the subnet that contains a. flag and what are used in the error.
-func (f *createFlags) subnetOf(
+func (f *networkFlags) subnetOf(
 	s *overlay.NetworkSpec, flag string, what fmt.Stringer, a netip.Addr,
 ) (*overlay.Subnet, error) {
 	for i := range s.Subnets {

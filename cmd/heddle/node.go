@@ -14,43 +14,7 @@ func nodeKey(r overlay.NodeRow) (id, name string) { return string(r.ID), r.Name 
 func nodeLabels(r overlay.NodeRow) map[string]string { return r.Labels }
 
 func nodeCmd(c *cli) *cobra.Command {
-	var services serviceFilter
-	ls := list[overlay.NodeRow]{
-		short: "List the nodes in the cluster (* marks this node)",
-		id:    func(r overlay.NodeRow) string { return string(r.ID) },
-		columns: []column[overlay.NodeRow]{
-			{"ID", func(r overlay.NodeRow, id func(string) string) string {
-				if r.Self {
-					return id(string(r.ID)) + " *"
-				}
-				return id(string(r.ID))
-			}},
-			text("NAME", func(r overlay.NodeRow) string { return r.Name }),
-			text("ADDR", func(r overlay.NodeRow) string { return r.Addr }),
-			text("ROLE", func(r overlay.NodeRow) string { return string(r.Role) }),
-			text("STATUS", func(r overlay.NodeRow) string { return r.Status }),
-			text("AVAILABILITY", func(r overlay.NodeRow) string { return string(r.Availability) }),
-			text("MANAGER STATUS", func(r overlay.NodeRow) string { return r.ManagerStatus }),
-			text("VERSION", func(r overlay.NodeRow) string { return r.Version }),
-		},
-		filters: map[string]matcher[overlay.NodeRow]{
-			"id":   prefix(func(r overlay.NodeRow) string { return string(r.ID) }),
-			"name": substring(func(r overlay.NodeRow) string { return r.Name }),
-			"node": nameOrID(nodeKey),
-			"role": exact(func(r overlay.NodeRow) string { return string(r.Role) }),
-			// node.label is Docker's name for this filter.
-			"label": hasLabel(nodeLabels), "node.label": hasLabel(nodeLabels),
-			"service": func(r overlay.NodeRow, v string) bool {
-				return services.anyBackend(v, func(b overlay.BackendRow) bool {
-					return b.NodeID == r.ID
-				})
-			},
-		},
-		preload: map[string]func(context.Context, *local.Client) error{"service": services.load},
-	}
-	lsCmd := ls.command(c, func(ctx context.Context, cl *local.Client) ([]overlay.NodeRow, error) {
-		return cl.Nodes(ctx)
-	})
+	ls := nodeLsCmd(c)
 	inspect := inspectCmd(c, "NODE", "Show details of one or more nodes as JSON",
 		func(ctx context.Context, cl *local.Client, ref string) ([]overlay.NodeRow, error) {
 			all, err := cl.Nodes(ctx)
@@ -59,24 +23,65 @@ func nodeCmd(c *cli) *cobra.Command {
 			}
 			return singleRow(overlay.Find("node", ref, all, nodeKey))
 		})
-	addStaleFlag(lsCmd, inspect)
-	return group("node", "Manage nodes", lsCmd, inspect,
-		nodeRole(c, "promote", "Promote workers to managers", overlay.Manager),
-		nodeRole(c, "demote", "Demote managers to workers", overlay.Worker),
-		nodeUpdate(c), nodeRm(c))
+	addStaleFlag(ls, inspect)
+
+	return group("node", "Manage nodes", ls, inspect,
+		nodeRoleCmd(c, "promote", "Promote workers to managers", overlay.Manager),
+		nodeRoleCmd(c, "demote", "Demote managers to workers", overlay.Worker),
+		nodeUpdateCmd(c), nodeRmCmd(c))
 }
 
-func nodeRole(c *cli, name, short string, role overlay.Role) *cobra.Command {
+func nodeLsCmd(c *cli) *cobra.Command {
+	type row = overlay.NodeRow
+	var services serviceFilter
+	markedID := func(r row, formatID func(string) string) string {
+		if r.Self {
+			return formatID(string(r.ID)) + " *"
+		}
+		return formatID(string(r.ID))
+	}
+
+	ls := list[row]{
+		short: "List the nodes in the cluster (* marks this node)",
+		id:    func(r row) string { return string(r.ID) },
+		columns: []column[row]{
+			{header: "ID", cell: markedID},
+			text("NAME", func(r row) string { return r.Name }),
+			text("ADDR", func(r row) string { return r.Addr }),
+			text("ROLE", func(r row) string { return string(r.Role) }),
+			text("STATUS", func(r row) string { return r.Status }),
+			text("AVAILABILITY", func(r row) string { return string(r.Availability) }),
+			text("MANAGER STATUS", func(r row) string { return r.ManagerStatus }),
+			text("VERSION", func(r row) string { return r.Version }),
+		},
+		filters: map[string]matcher[row]{
+			"id":         prefix(func(r row) string { return string(r.ID) }),
+			"name":       substring(func(r row) string { return r.Name }),
+			"node":       nameOrID(nodeKey),
+			"role":       exact(func(r row) string { return string(r.Role) }),
+			"label":      hasLabel(nodeLabels),
+			"node.label": hasLabel(nodeLabels), // Docker's name
+			"service": func(r row, v string) bool {
+				return services.anyBackend(v, func(b overlay.BackendRow) bool { return b.NodeID == r.ID })
+			},
+		},
+		preload: map[string]func(context.Context, *local.Client) error{"service": services.load},
+	}
+	return ls.command(c, func(ctx context.Context, cl *local.Client) ([]row, error) { return cl.Nodes(ctx) })
+}
+
+func nodeRoleCmd(c *cli, name, short string, role overlay.Role) *cobra.Command {
 	cmd := &cobra.Command{Use: name + " NODE...", Short: short, Args: someArgs("NODE")}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		changed := false
 		err := c.callEach(cmd, args, func(ctx context.Context, cl *local.Client, ref string) error {
 			row, err := cl.UpdateNode(ctx, ref, overlay.NodeUpdate{Role: role})
-			if err == nil {
-				changed = true
-				c.printf("%s is now a %s\n", row.Name, row.Role)
+			if err != nil {
+				return err
 			}
-			return err
+			changed = true
+			c.printf("%s is now a %s\n", row.Name, row.Role)
+			return nil
 		})
 		if changed {
 			c.noteTwoManagers(cmd)
@@ -86,7 +91,7 @@ func nodeRole(c *cli, name, short string, role overlay.Role) *cobra.Command {
 	return cmd
 }
 
-func nodeUpdate(c *cli) *cobra.Command {
+func nodeUpdateCmd(c *cli) *cobra.Command {
 	var u overlay.NodeUpdate
 	var labels []pair[string]
 	cmd := &cobra.Command{
@@ -107,21 +112,25 @@ give some of the new addresses with --nodes.`,
 		Example: `  heddle node update n3 --label-add rack=a4 --label-rm old
   heddle node update n3 --availability drain`,
 	}
-	repeatedFlag(cmd.Flags(), &labels, "label-add", "key=value", "add or update a label", parseLabel)
-	repeatedFlag(cmd.Flags(), &u.DropLabels, "label-rm", "key", "remove a label", nonEmpty)
-	trimmedFlag(cmd.Flags(), &u.Role, "role", "manager|worker", "role of the node", parseRole)
-	trimmedFlag(cmd.Flags(), &u.Availability, "availability", "active|pause|drain",
+
+	fs := cmd.Flags()
+	repeatedFlag(fs, &labels, "label-add", "key=value", "add or update a label", parseLabel)
+	repeatedFlag(fs, &u.DropLabels, "label-rm", "key", "remove a label", nonEmpty)
+	trimmedFlag(fs, &u.Role, "role", "manager|worker", "role of the node", parseRole)
+	trimmedFlag(fs, &u.Availability, "availability", "active|pause|drain",
 		"availability of the node", parseAvailability)
-	trimmedFlag(cmd.Flags(), &u.AdvertiseAddr, "advertise-addr", "ip|interface",
+	trimmedFlag(fs, &u.AdvertiseAddr, "advertise-addr", "ip|interface",
 		"new address that other nodes use to reach this node", nonEmpty)
-	listFlag(cmd.Flags(), &u.Nodes, "nodes", "ip", "new addresses of other nodes, if all of them changed at once",
+	listFlag(fs, &u.Nodes, "nodes", "ip", "new addresses of other nodes, if all of them changed at once",
 		overlay.ParseAddr)
-	addAlias(cmd.Flags(), "label-add", "label")
+	addAlias(fs, "label-add", "label")
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		u.Labels = toMap(labels)
 		if !u.MovesNode() && !u.ChangesRow() {
 			return usagef(cmd, "node update requires at least one of --label-add, --label-rm, --availability, --role, --advertise-addr or --nodes")
 		}
+
 		row, err := callDaemon(c, cmd,
 			func(ctx context.Context, cl *local.Client) (overlay.NodeRow, error) {
 				return cl.UpdateNode(ctx, args[0], u)
@@ -129,6 +138,7 @@ give some of the new addresses with --nodes.`,
 		if err != nil {
 			return err
 		}
+
 		switch {
 		case u.Availability != "":
 			c.printf("%s has availability %s\n", row.Name, row.Availability)
@@ -145,7 +155,7 @@ give some of the new addresses with --nodes.`,
 	return cmd
 }
 
-func nodeRm(c *cli) *cobra.Command {
+func nodeRmCmd(c *cli) *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use: "rm NODE...", Aliases: []string{"remove"}, Short: "Remove one or more nodes from the cluster",
@@ -156,13 +166,10 @@ and its addresses are given to other nodes. To remove a node that is up, run
 	}
 	cmd.Flags().BoolVarP(&force, "force", "f", false,
 		"remove a node even if it is up, or if not all other nodes have learned of its removal")
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		return c.callEach(cmd, args, func(ctx context.Context, cl *local.Client, ref string) error {
-			err := cl.RemoveNode(ctx, ref, force)
-			if err == nil {
-				c.printf("%s\n", ref)
-			}
-			return err
+		return c.removeEach(cmd, args, func(cl *local.Client, ctx context.Context, ref string) error {
+			return cl.RemoveNode(ctx, ref, force)
 		})
 	}
 	return cmd

@@ -40,7 +40,11 @@ func runAs(ctx context.Context, c *cli, path string, args []string) int {
 // regardless of the user's context.
 func (c *cli) asPlugin(args []string) plugin.Process {
 	return plugin.Process{
-		Args: args, Env: c.env, In: c.in, Out: c.out, Version: thisVersion().Version,
+		Args:    args,
+		Env:     c.env,
+		In:      c.in,
+		Out:     c.out,
+		Version: thisVersion().Version,
 		Node: func(socket string) plugin.Node {
 			return local.NewClient(cmp.Or(socket, c.env("HEDDLE_SOCKET"), local.DefaultSocket))
 		},
@@ -57,20 +61,28 @@ func (c *cli) linkPlugin(path string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
-	switch old, readErr := os.Readlink(path); {
-	case old == program:
-	case readErr == nil:
-		err = cmp.Or(os.Remove(path), os.Symlink(program, path))
-	default:
-		err = os.Symlink(program, path)
-	}
+
+	err = ensureSymlink(program, path)
 	if errors.Is(err, fs.ErrExist) {
 		return overlay.Errorf(overlay.Exists, "%s exists and is not a symbolic link; remove it first", path)
 	}
-	if err == nil {
-		c.printf("%s\n", path)
+	if err != nil {
+		return err
 	}
-	return err
+	c.printf("%s\n", path)
+	return nil
+}
+
+// ensureSymlink makes path a symbolic link to target. It replaces a link, but no other file.
+func ensureSymlink(target, path string) error {
+	old, err := os.Readlink(path)
+	if err != nil {
+		return os.Symlink(target, path)
+	}
+	if old == target {
+		return nil
+	}
+	return cmp.Or(os.Remove(path), os.Symlink(target, path))
 }
 
 // networkToInstall looks up the network given with --network on this host's daemon.
@@ -82,6 +94,7 @@ func (c *cli) networkToInstall(cmd *cobra.Command, ref string) (n overlay.Networ
 	if err := c.target.requireLocal(commandName(cmd)); err != nil {
 		return n, err
 	}
+
 	n, err = send(c, cmd, (*local.Client).Network, ref)
 	if n.Driver == overlay.DriverHost || n.Driver == overlay.DriverNone {
 		return n, overlay.Errorf(overlay.Unsupported,

@@ -22,11 +22,14 @@ Plugins require Podman 4.6 or later. If your Podman uses CNI, run "heddle cni
 install" instead.`,
 		Args: noArgs,
 	}
+
 	dir := cmd.Flags().String("plugin-dir", "/usr/local/libexec/"+netavarkDir,
 		"plugin `directory`; must be one of netavark_plugin_dirs in containers.conf")
+
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if filepath.Base(*dir) != netavarkDir {
-			return usagef(cmd, "--plugin-dir must end in /%s, which is how heddle detects that it runs as a plugin", netavarkDir)
+			return usagef(cmd,
+				"--plugin-dir must end in /%s, which is how heddle detects that it runs as a plugin", netavarkDir)
 		}
 		if err := c.target.requireLocal(commandName(cmd)); err != nil {
 			return err

@@ -16,7 +16,7 @@ import (
 
 func policyCmd(c *cli) *cobra.Command {
 	return group("policy", "Manage network policies, which limit the connections of workloads",
-		policyApplyCmd(c), policyShowCmd(c), policyRemoveCmd(c), policyCheckCmd(c), policySuggestCmd(c))
+		policyApplyCmd(c), policyShowCmd(c), policyRmCmd(c), policyCheckCmd(c), policySuggestCmd(c))
 }
 
 func policyApplyCmd(c *cli) *cobra.Command {
@@ -36,40 +36,48 @@ policy. Run it on a manager, unless the network is node-local. An example:
     to = ["tag:db"]
     ports = ["5432/tcp"]`,
 	}
-	cmd.Flags().BoolVar(&r.DryRun, "dry-run", false, "check the policy, and show what would change and which live connections it would cut, without applying it")
+	cmd.Flags().BoolVar(&r.DryRun, "dry-run", false,
+		"check the policy, and show what would change and which live connections it would cut, without applying it")
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 		if r.Policy, err = c.readPolicy(args[1]); err != nil {
 			return err
 		}
-		change, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (overlay.PolicyChange, error) {
-			return cl.ApplyPolicy(ctx, args[0], r)
-		})
-		if err != nil {
-			return err
-		}
-		for _, warning := range change.Warnings {
-			c.note("warning: %s", warning)
-		}
-		if r.DryRun {
-			for _, line := range change.Diff {
-				c.printf("%s\n", line)
-			}
-		}
-		outcome := "applied"
-		switch {
-		case !change.Changed:
-			outcome = "unchanged"
-		case r.DryRun:
-			outcome = "not applied (dry run)"
-		}
-		c.printf("Policy of network %s %s: mode %s, rules: %d, tests passed: %d\n",
-			change.Network, outcome, r.Policy.Mode, len(r.Policy.Allow), len(r.Policy.Tests))
-		if r.DryRun {
-			return c.printCut(cmd, change.NetworkID, r.Policy)
-		}
-		return nil
+		return c.applyPolicy(cmd, args[0], r)
 	}
 	return cmd
+}
+
+// applyPolicy applies a policy to a network, or does a dry run, and prints the outcome.
+func (c *cli) applyPolicy(cmd *cobra.Command, network string, r overlay.PolicyRequest) error {
+	change, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (overlay.PolicyChange, error) {
+		return cl.ApplyPolicy(ctx, network, r)
+	})
+	if err != nil {
+		return err
+	}
+
+	c.warnEach(change.Warnings)
+	if r.DryRun {
+		for _, line := range change.Diff {
+			c.printf("%s\n", line)
+		}
+	}
+
+	outcome := "applied"
+	switch {
+	case !change.Changed:
+		outcome = "unchanged"
+	case r.DryRun:
+		outcome = "not applied (dry run)"
+	}
+	c.printf("Policy of network %s %s: mode %s, rules: %d, tests passed: %d\n",
+		change.Network, outcome, r.Policy.Mode, len(r.Policy.Allow), len(r.Policy.Tests))
+
+	if r.DryRun {
+		return c.printCut(cmd, change.NetworkID, r.Policy)
+	}
+	return nil
 }
 
 // readPolicy parses a file, or standard input if path is "-".
@@ -83,6 +91,7 @@ func (c *cli) readPolicy(path string) (*overlay.NetworkPolicy, error) {
 		defer f.Close()
 		in, name = f, path
 	}
+
 	raw, err := io.ReadAll(io.LimitReader(in, overlay.MaxPolicySize+1))
 	if err != nil {
 		return nil, fmt.Errorf("failed to read the policy: %w", err)
@@ -100,25 +109,24 @@ func policyShowCmd(c *cli) *cobra.Command {
 		Use: "show NETWORK", Args: oneArg("network"),
 		Short: "Print a network's policy as TOML",
 	}
-	valueFlagP(cmd.Flags(), &asJSON, "format", "f", "toml|json", "output format (default toml)",
-		func(option, s string) (bool, error) {
-			if s != "toml" && s != "json" {
-				return false, overlay.Errorf(overlay.Invalid, "invalid %s %q: use toml or json", option, s)
-			}
-			return s == "json", nil
-		})
-	cmd.Flags().BoolVar(&stale, staleFlag, false, "print the policy that this node has cached, without asking a manager")
+
+	valueFlagP(cmd.Flags(), &asJSON, "format", "f", "toml|json", "output format (default toml)", parsePolicyFormat)
+	cmd.Flags().BoolVar(&stale, staleFlag, false,
+		"print the policy that this node has cached, without asking a manager")
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		row, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (overlay.PolicyRow, error) {
 			return cl.Policy(calls.WithView(ctx, calls.View{Stale: stale}), args[0])
 		})
+
 		switch {
 		case err != nil:
 			return err
 		case asJSON:
 			return printJSON(c.out, row)
 		case row.Policy == nil:
-			return overlay.Errorf(overlay.NotFound, "network %s has no policy, so it allows all traffic; add one with `heddle policy apply`", row.Network)
+			return overlay.Errorf(overlay.NotFound,
+				"network %s has no policy, so it allows all traffic; add one with `heddle policy apply`", row.Network)
 		}
 		_, err = io.WriteString(c.out, policy.Format(row.Policy)) // it escapes control characters
 		return err
@@ -126,7 +134,14 @@ func policyShowCmd(c *cli) *cobra.Command {
 	return cmd
 }
 
-func policyRemoveCmd(c *cli) *cobra.Command {
+func parsePolicyFormat(option, s string) (isJSON bool, _ error) {
+	if s != "toml" && s != "json" {
+		return false, overlay.Errorf(overlay.Invalid, "invalid %s %q: use toml or json", option, s)
+	}
+	return s == "json", nil
+}
+
+func policyRmCmd(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "rm NETWORK...", Aliases: []string{"remove"}, Args: someArgs("network"),
 		Short: "Remove the policy of one or more networks, which allows all traffic again",
@@ -134,9 +149,7 @@ func policyRemoveCmd(c *cli) *cobra.Command {
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		return c.callEach(cmd, args, func(ctx context.Context, cl *local.Client, ref string) error {
 			change, err := cl.RemovePolicy(ctx, ref)
-			for _, warning := range change.Warnings {
-				c.note("warning: %s", warning)
-			}
+			c.warnEach(change.Warnings)
 			switch {
 			case err != nil:
 				return err

@@ -23,8 +23,11 @@ SOURCE and DEST are each one workload, tag:NAME, an IP address, host or outside.
 DEST may also be a service or an external DNS name. PORT is a number with an
 optional protocol, such as 5432 or 53/udp, or icmp.`,
 	}
-	cmd.Flags().StringVar(&network, "network", "", "`name` of the network (default: every network that has both ends)")
+
+	cmd.Flags().StringVar(&network, "network", "",
+		"`name` of the network (default: every network that has both ends)")
 	cmd.Flags().StringVar(&file, "file", "", "check against the policy in this `file` instead of the applied one")
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		q, err := policy.ParseQuery(args[0], args[1])
 		if err != nil {
@@ -36,6 +39,7 @@ optional protocol, such as 5432 or 53/udp, or icmp.`,
 				return err
 			}
 		}
+
 		answers, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) ([]policy.Answer, error) {
 			scopes, err := policyScopes(ctx, cl, network, draft)
 			if err != nil {
@@ -43,6 +47,7 @@ optional protocol, such as 5432 or 53/udp, or icmp.`,
 			}
 			return q.Check(scopes)
 		})
+
 		for _, a := range answers {
 			c.printf("%s to %s in network %s: %s\n", a.From, a.To, a.Network, a.Reason)
 			if !a.Allowed {
@@ -68,18 +73,25 @@ func policyScopes(
 	if err != nil {
 		return nil, err
 	}
+
 	var services []overlay.ServiceRow
-	var nodes map[netip.Addr]bool
+	var isNodeAddr map[netip.Addr]bool
 	for _, n := range networks {
-		if n.Scope == overlay.ScopeCluster && nodes == nil {
+		if n.Scope == overlay.ScopeCluster && isNodeAddr == nil { // only these need a manager
 			if services, err = cl.Services(ctx); err != nil {
 				return nil, err
 			}
-			if nodes, err = nodeAddresses(ctx, cl); err != nil {
+			if isNodeAddr, err = nodeAddresses(ctx, cl); err != nil {
 				return nil, err
 			}
 		}
-		s := policy.Scope{Network: n, Policy: draft, Services: services, IsNode: func(a netip.Addr) bool { return nodes[a] }}
+
+		s := policy.Scope{
+			Network:  n,
+			Policy:   draft,
+			Services: services,
+			IsNode:   func(a netip.Addr) bool { return isNodeAddr[a] },
+		}
 		if draft == nil && n.Policy.Mode != "" {
 			row, err := cl.Policy(ctx, string(n.ID))
 			if err != nil {
@@ -98,6 +110,7 @@ func nodeAddresses(ctx context.Context, cl *local.Client) (map[netip.Addr]bool, 
 	if err != nil {
 		return nil, err
 	}
+
 	addrs := map[netip.Addr]bool{}
 	for _, n := range nodes {
 		if a, err := netip.ParseAddrPort(n.Addr); err == nil {
@@ -106,6 +119,7 @@ func nodeAddresses(ctx context.Context, cl *local.Client) (map[netip.Addr]bool, 
 			addrs[a] = true
 		}
 	}
+
 	floating, err := cl.Addresses(ctx)
 	for _, f := range floating {
 		addrs[f.Address] = true

@@ -26,31 +26,33 @@ line mode = "audit" and let the application run. Review the draft: it allows
 unwanted traffic too. Warnings say where it is broader than what was observed.`,
 		Example: "  heddle policy suggest blue > blue.toml",
 	}
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		var n overlay.Network
+		var network overlay.Network
 		report, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (r flows.Report, err error) {
-			if n, err = networkWithPolicy(ctx, cl, args[0]); err != nil {
+			if network, err = networkWithPolicy(ctx, cl, args[0]); err != nil {
 				return r, err
 			}
-			return cl.Flows(ctx, flows.Query{Network: string(n.ID), Established: true})
+			return cl.Flows(ctx, flows.Query{Network: string(network.ID), Established: true})
 		})
 		if err != nil {
 			return err
 		}
-		draft, err := flows.Suggest(n, report.Flows)
+
+		draft, err := flows.Suggest(network, report.Flows)
 		if err != nil {
-			return fmt.Errorf("cannot draft a policy for network %s: %w", n.Name, err)
+			return fmt.Errorf("cannot draft a policy for network %s: %w", network.Name, err)
 		}
+
 		c.noteGaps(report, flows.Report{})
 		switch {
-		case n.Policy == nil:
-			c.note("warning: network %s has no policy, so only its established TCP connections were observed; apply a policy with mode = \"audit\" first", n.Name)
+		case network.Policy == nil:
+			c.note("warning: network %s has no policy, so only its established TCP connections were observed; apply a policy with mode = \"audit\" first", network.Name)
 		case len(report.Flows) == 0:
-			c.note("warning: no traffic was observed in network %s, so the draft adds no rules", n.Name)
+			c.note("warning: no traffic was observed in network %s, so the draft adds no rules", network.Name)
 		}
-		for _, note := range draft.Notes {
-			c.note("warning: %s", note)
-		}
+		c.warnEach(draft.Notes)
+
 		_, err = io.WriteString(c.out, policy.Format(draft.Policy)) // it escapes control characters
 		return err
 	}
@@ -63,10 +65,12 @@ func networkWithPolicy(ctx context.Context, cl *local.Client, ref string) (n ove
 	if err != nil {
 		return n, err
 	}
+
 	n.ID, n.Name = row.ID, row.Name
 	for _, s := range row.IPAM.Config {
 		n.Subnets = append(n.Subnets, overlay.Subnet{Prefix: s.Subnet, Gateway: s.Gateway})
 	}
+
 	current, err := cl.Policy(ctx, string(row.ID))
 	n.Policy = current.Policy
 	return n, err
@@ -86,11 +90,13 @@ var cutColumns = slices.Concat(flowEndColumns, []column[flows.Flow]{
 
 // printCut lists the live connections in a network that p does not allow.
 func (c *cli) printCut(cmd *cobra.Command, network overlay.NetworkID, p *overlay.NetworkPolicy) error {
-	report, err := send(c, cmd, (*local.Client).Flows, flows.Query{Network: string(network), Established: true})
+	q := flows.Query{Network: string(network), Established: true}
+	report, err := send(c, cmd, (*local.Client).Flows, q)
 	if err != nil {
 		return fmt.Errorf("the policy is valid, but its effect on live connections is unknown: %w", err)
 	}
 	c.noteGaps(report, flows.Report{})
+
 	cut := flows.Cut(p, report.Flows, c.now())
 	switch {
 	case len(cut) == 0:
@@ -101,5 +107,5 @@ func (c *cli) printCut(cmd *cobra.Command, network overlay.NetworkID, p *overlay
 	default:
 		c.printf("Live connections that the policy would cut in enforce mode:\n")
 	}
-	return printTable(c, cut, cutColumns, shorten)
+	return printTable(c, cut, cutColumns, shortID)
 }

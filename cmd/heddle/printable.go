@@ -15,10 +15,11 @@ func printable(text string) string {
 	var b strings.Builder
 	for len(text) > 0 {
 		r, size := utf8.DecodeRuneInString(text)
+		isInvalid := r == utf8.RuneError && size == 1
 		switch {
 		case r == '\n':
 			b.WriteString("; ")
-		case strconv.IsGraphic(r) && (r != utf8.RuneError || size > 1):
+		case strconv.IsGraphic(r) && !isInvalid:
 			b.WriteRune(r)
 		default:
 			quoted := strconv.Quote(text[:size])
@@ -34,9 +35,9 @@ func printable(text string) string {
 func printables(args []any) []any {
 	out := make([]any, len(args))
 	for i, a := range args {
-		_, stringer := a.(fmt.Stringer)
-		if _, isError := a.(error); isError || stringer ||
-			reflect.ValueOf(a).Kind() == reflect.String {
+		_, isStringer := a.(fmt.Stringer)
+		_, isError := a.(error)
+		if isStringer || isError || reflect.ValueOf(a).Kind() == reflect.String {
 			a = escaped{a}
 		}
 		out[i] = a

@@ -9,6 +9,14 @@ import (
 // qrMargin is the quiet zone that ISO/IEC 18004 requires around a code, in modules.
 const qrMargin = 4
 
+// qrBlocks maps whether the upper and the lower module are dark to the character that shows both.
+var qrBlocks = map[[2]bool]string{
+	{false, false}: " ",
+	{true, false}:  "▀",
+	{false, true}:  "▄",
+	{true, true}:   "█",
+}
+
 // terminalQR returns text as a QR code, with two modules in each character. It sets black on white
 // explicitly, because many scanners cannot read an inverted code.
 func terminalQR(text string) (string, error) {
@@ -16,15 +24,16 @@ func terminalQR(text string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	blocks := map[[2]bool]string{{false, false}: " ", {true, false}: "▀", {false, true}: "▄", {true, true}: "█"}
+
+	const blackOnWhite, reset = "\x1b[30;107m", "\x1b[0m"
 	var b strings.Builder
 	b.WriteString("\n")
 	for y := -qrMargin; y < code.Size()+qrMargin; y += 2 {
-		b.WriteString("\x1b[30;107m")
+		b.WriteString(blackOnWhite)
 		for x := -qrMargin; x < code.Size()+qrMargin; x++ {
-			b.WriteString(blocks[[2]bool{code.Module(x, y), code.Module(x, y+1)}]) // light outside the code
+			b.WriteString(qrBlocks[[2]bool{code.Module(x, y), code.Module(x, y+1)}]) // light outside the code
 		}
-		b.WriteString("\x1b[0m\n")
+		b.WriteString(reset + "\n")
 	}
 	return b.String(), nil
 }

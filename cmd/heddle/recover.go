@@ -35,44 +35,52 @@ Afterwards, promote two nodes with "heddle node promote". If the daemon is not
 running, a temporary one runs for the duration of the command.`,
 	}
 	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "do not prompt for confirmation")
+
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		stop, err := c.ensureDaemon(cmd)
 		if err != nil {
 			return err
 		}
 		defer stop()
-		doRecover := func(r overlay.RecoverRequest) (overlay.Recovery, error) {
-			return callDaemon(c, cmd,
-				func(ctx context.Context, cl *local.Client) (overlay.Recovery, error) {
-					return cl.Recover(ctx, r)
-				})
-		}
-		interactive := !yes
-		if interactive {
-			plan, err := doRecover(overlay.RecoverRequest{Try: true})
-			if err != nil {
-				return err
-			}
-			c.printRecovery(plan)
-			yes, err = c.confirm(
-				"Make this node the only manager? The other managers cannot return with their current state.",
-				"nothing was changed because the prompt got no answer; use --yes to skip the prompt",
-			)
-			if err != nil || !yes {
-				return err
-			}
-		}
-		result, err := doRecover(overlay.RecoverRequest{})
+
+		return c.confirmAndRecover(yes,
+			"Make this node the only manager? The other managers cannot return with their current state.",
+			func(dryRun bool) (overlay.Recovery, error) {
+				return send(c, cmd, (*local.Client).Recover, overlay.RecoverRequest{Try: dryRun})
+			})
+	}
+	return cmd
+}
+
+// confirmAndRecover makes this node the only manager by calling run, and prints the effects. Unless
+// confirmed is set, it first prints them from a dry run and asks the question.
+func (c *cli) confirmAndRecover(
+	confirmed bool, question string, run func(dryRun bool) (overlay.Recovery, error),
+) error {
+	if !confirmed {
+		plan, err := run(true)
 		if err != nil {
 			return err
 		}
-		if !interactive {
-			c.printRecovery(result)
+		c.printRecovery(plan)
+
+		yes, err := c.confirm(question,
+			"nothing was changed because the prompt got no answer; use --yes to skip the prompt")
+		if err != nil || !yes {
+			return err
 		}
-		c.printf("This node is now the only manager, in epoch %d of the cluster. Promote two more with `heddle node promote`.\n", result.Epoch)
-		return nil
 	}
-	return cmd
+
+	result, err := run(false)
+	if err != nil {
+		return err
+	}
+	if confirmed {
+		c.printRecovery(result)
+	}
+	c.printf("This node is now the only manager, in epoch %d of the cluster. Promote two more with `heddle node promote`.\n",
+		result.Epoch)
+	return nil
 }
 
 // ensureDaemon starts a temporary in-process daemon if none is running. The caller must call stop.
@@ -82,25 +90,25 @@ func (c *cli) ensureDaemon(cmd *cobra.Command) (stop func(), err error) {
 		return func() {}, err
 	}
 	c.target.socket = host.Socket
-	listening := func() bool {
-		conn, err := net.Dial("unix", c.target.socket)
-		if err == nil {
-			conn.Close()
-		}
-		return err == nil
-	}
-	if listening() {
+	if isListening(host.Socket) {
 		return func() {}, nil
 	}
+
 	if err := checkCanRunDaemon(); err != nil {
 		return nil, err
 	}
-	flags := daemonFlags{config.DefaultFile, config.Config{Socket: c.target.socket}}
+	flags := daemonFlags{file: config.DefaultFile, Config: config.Config{Socket: host.Socket}}
 	cfg, err := flags.config(func(flag string) bool { return flag == "socket" })
 	if err != nil {
 		return nil, err
 	}
-	c.note("no heddle daemon is listening on %s; starting a temporary one", c.target.socket)
+
+	c.note("no heddle daemon is listening on %s; starting a temporary one", host.Socket)
+	return c.startTemporaryDaemon(cmd, cfg)
+}
+
+// startTemporaryDaemon runs a daemon in this process, and waits until it accepts connections.
+func (c *cli) startTemporaryDaemon(cmd *cobra.Command, cfg config.Config) (stop func(), err error) {
 	log := slog.New(slog.NewTextHandler(c.err, &slog.HandlerOptions{Level: slog.LevelError}))
 	ctx, cancel := context.WithCancel(cmd.Context())
 	exited := make(chan error, 1)
@@ -112,7 +120,8 @@ func (c *cli) ensureDaemon(cmd *cobra.Command) (stop func(), err error) {
 		}
 		c.note("the temporary daemon has stopped; start heddle with `systemctl start heddle`")
 	}
-	for !listening() {
+
+	for !isListening(cfg.Socket) {
 		select {
 		case err := <-exited:
 			cancel()
@@ -123,20 +132,26 @@ func (c *cli) ensureDaemon(cmd *cobra.Command) (stop func(), err error) {
 	return stop, nil
 }
 
+func isListening(socket string) bool {
+	conn, err := net.Dial("unix", socket)
+	if err != nil {
+		return false
+	}
+	conn.Close()
+	return true
+}
+
 // printRecovery prints the effects of a recovery.
 func (c *cli) printRecovery(r overlay.Recovery) {
-	for _, row := range []struct {
-		names []string
-		what  string
-	}{
-		{r.Removed, "unreachable; removed from the cluster, including endpoints"},
-		{r.Demoted, "reachable; demoted to worker"},
-		{r.Silent, "unreachable; recently leased addresses may be leased again"},
-	} {
-		if len(row.names) > 0 {
-			c.printf("%s: %s\n", overlay.Several(row.names), row.what)
+	printNodes := func(names []string, effect string) {
+		if len(names) > 0 {
+			c.printf("%s: %s\n", overlay.Several(names), effect)
 		}
 	}
+	printNodes(r.Removed, "unreachable; removed from the cluster, including endpoints")
+	printNodes(r.Demoted, "reachable; demoted to worker")
+	printNodes(r.Silent, "unreachable; recently leased addresses may be leased again")
+
 	if l := r.Learned; l != (overlay.Learned{}) {
 		c.printf("Recovered from other nodes: nodes %d, networks %d, leases %d, services %d\n", l.Nodes,
 			l.Networks, l.Leases, l.Services)
@@ -147,14 +162,14 @@ func (c *cli) printRecovery(r overlay.Recovery) {
 	if len(r.Gone) > 0 {
 		c.printf("Already removed, according to other nodes: %s\n", strings.Join(r.Gone, ", "))
 	}
+
 	for _, s := range r.Lost {
 		c.printf("Lost: %s\n", s)
 	}
 	for _, s := range r.Reverted {
 		c.printf("Reverted: %s\n", s)
 	}
-	for _, w := range r.Warnings {
-		c.note("warning: %s", w)
-	}
+
+	c.warnEach(r.Warnings)
 	c.printf("Changes that no reachable node knows about are lost.\n")
 }

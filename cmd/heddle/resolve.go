@@ -19,12 +19,16 @@ contacting a manager.`,
 		Example:               "  heddle resolve web --network blue",
 		DisableFlagsInUseLine: true,
 	}
-	trimmedFlag(cmd.Flags(), &r.Network, "network", "network", "network to look up the name in, by name or ID (required)",
-		nonEmpty)
+
+	trimmedFlag(cmd.Flags(), &r.Network, "network", "network",
+		"network to look up the name in, by name or ID (required)", nonEmpty)
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if r.Name = args[0]; r.Network == "" {
+		r.Name = args[0]
+		if r.Network == "" {
 			return usagef(cmd, "cannot resolve %s without a network; add --network NETWORK", r.Name)
 		}
+
 		reply, err := send(c, cmd, (*local.Client).Resolve, r)
 		for _, a := range reply.Addrs {
 			c.printf("%s\n", a)

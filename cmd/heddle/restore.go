@@ -26,42 +26,30 @@ return with their current state.
 If a manager has survived, run "heddle recover" on it instead, because its state
 is newer than a backup.`,
 	}
+
 	fs := cmd.Flags()
 	s.flags(fs)
 	addressFlags(fs, &r.AdvertiseAddr, &r.ListenAddr, &r.DataPathAddr)
 	fs.BoolVarP(&yes, "yes", "y", false, "do not prompt for confirmation")
-	fs.BoolVarP(&r.Force, "force", "f", false, "restore even if managers of the cluster are still running without a leader")
+	fs.BoolVarP(&r.Force, "force", "f", false,
+		"restore even if managers of the cluster are still running without a leader")
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		b, err := c.readBackup(args[0], s)
 		if err != nil {
 			return err
 		}
-		r.State = b.state
-		interactive := !yes
-		if interactive {
+		if !yes {
 			c.printBackupSummary(b)
-			r.Try = true
-			plan, err := send(c, cmd, (*local.Client).Restore, r)
-			if err != nil {
-				return err
-			}
-			c.printRecovery(plan)
-			yes, err = c.confirm("Make this node the only manager? The old managers cannot return with their current state.",
-				"nothing was changed because the prompt got no answer; use --yes to skip the prompt")
-			if err != nil || !yes {
-				return err
-			}
-			r.Try = false
 		}
-		result, err := send(c, cmd, (*local.Client).Restore, r)
-		if err != nil {
-			return err
-		}
-		if !interactive {
-			c.printRecovery(result)
-		}
-		c.printf("This node is now the only manager, in epoch %d of the cluster. Promote two more with `heddle node promote`.\n", result.Epoch)
-		return nil
+
+		r.State = b.state
+		return c.confirmAndRecover(yes,
+			"Make this node the only manager? The old managers cannot return with their current state.",
+			func(dryRun bool) (overlay.Recovery, error) {
+				r.Try = dryRun
+				return send(c, cmd, (*local.Client).Restore, r)
+			})
 	}
 	return cmd
 }

@@ -27,7 +27,7 @@ const (
 	exitBySignal      = 128 // plus the signal number
 )
 
-const hostNetwork = "/proc/self/ns/net" // the namespace of a workload that uses the host's network
+const hostNetns = "/proc/self/ns/net" // the namespace of a workload that uses the host's network
 
 const detachTimeout = 10 * time.Second // timeout for the detach after CMD exits
 
@@ -49,10 +49,12 @@ killed it, 127 if it was not found, or 126 if it could not be started.`,
 		DisableFlagsInUseLine: true,
 		Args:                  f.checkCommand,
 	}
+
 	f.add(cmd)
 	cmd.Flags().SetInterspersed(false) // flags after CMD belong to CMD
 	trimmedFlag(cmd.Flags(), &name, "name", "name",
 		"name of the workload (default: the command's name and a number)", parseName("workload"))
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if runtime.GOOS != "linux" {
 			return notLinux("run")
@@ -60,35 +62,43 @@ killed it, 127 if it was not found, or 126 if it could not be started.`,
 		if err := c.target.requireLocal("run"); err != nil {
 			return err
 		}
+
 		if name == "" {
-			name = workloadName(args[0], os.Getpid())
+			name = defaultWorkloadName(args[0], os.Getpid())
 		}
 		f.req.Session = os.Getpid() // the daemon detaches the workload when this process exits
 		requests, err := f.requests(c, cmd, name)
 		if err != nil {
 			return err
 		}
-		program, err := exec.LookPath(args[0])
-		if err != nil {
-			return startError(args[0], err)
-		}
-		attached, err := c.attachAll(cmd, requests)
-		if err != nil {
-			return err
-		}
-		code, err := c.runIn(cmd.Context(), cmp.Or(attached[0].Namespace, hostNetwork), program, args)
-		for _, e := range attached {
-			c.detachAfter(cmd, e)
-		}
-		if err != nil {
-			return err
-		}
-		if code != 0 {
-			return &exitError{code: code}
-		}
-		return nil
+		return c.runAttached(cmd, requests, args)
 	}
 	return cmd
+}
+
+// runAttached runs the command line args as a workload that is attached for as long as it runs.
+func (c *cli) runAttached(cmd *cobra.Command, requests []overlay.AttachRequest, args []string) error {
+	program, err := exec.LookPath(args[0])
+	if err != nil {
+		return startError(args[0], err)
+	}
+	attached, err := c.attachAll(cmd, requests)
+	if err != nil {
+		return err
+	}
+
+	code, err := c.runIn(cmd.Context(), cmp.Or(attached[0].Namespace, hostNetns), program, args)
+	for _, e := range attached {
+		c.detachAfter(cmd, e)
+	}
+
+	if err != nil {
+		return err
+	}
+	if code != 0 {
+		return &exitError{code: code}
+	}
+	return nil
 }
 
 // checkCommand checks that there is a command to run, and that --network was not placed after it.
@@ -96,8 +106,8 @@ func (f *attachFlags) checkCommand(cmd *cobra.Command, args []string) error {
 	if len(args) == 0 || args[0] == "" {
 		return usagef(cmd, "run requires a command, as in heddle run --network blue ping 10.64.0.2")
 	}
-	network := func(a string) bool { return strings.HasPrefix(a, "--network") }
-	if len(f.networks) == 0 && slices.ContainsFunc(args, network) {
+	isNetworkFlag := func(a string) bool { return strings.HasPrefix(a, "--network") }
+	if len(f.networks) == 0 && slices.ContainsFunc(args, isNetworkFlag) {
 		return usagef(cmd, "--network must come before %s; use heddle run --network NETWORK %s …", args[0], args[0])
 	}
 	return nil
@@ -122,6 +132,7 @@ func startError(command string, err error) error {
 	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) {
 		code = exitNotFound
 	}
+
 	// Keep only the cause, because the wrappers repeat the name.
 	if e, ok := errors.AsType[*exec.Error](err); ok {
 		err = e.Err
@@ -129,13 +140,13 @@ func startError(command string, err error) error {
 	if e, ok := errors.AsType[*fs.PathError](err); ok {
 		err = e.Err
 	}
-	return &exitError{code, overlay.Errorf(overlay.Invalid, "cannot run %s: %w", command, err)}
+	return &exitError{code: code, err: overlay.Errorf(overlay.Invalid, "cannot run %s: %w", command, err)}
 }
 
 var invalidNameChars = regexp.MustCompile(`[^a-zA-Z0-9_.-]`)
 
-// workloadName derives a valid workload name from a command and a process ID.
-func workloadName(command string, pid int) string {
+// defaultWorkloadName derives a valid workload name from a command and a process ID.
+func defaultWorkloadName(command string, pid int) string {
 	const maxLen = 63
 	suffix := "-" + strconv.Itoa(pid)
 	base := strings.TrimLeft(invalidNameChars.ReplaceAllString(filepath.Base(command), "-"), "_.-")

@@ -14,7 +14,10 @@ import (
 // namespace at a path. It does nothing if the namespace has none.
 func mountResolvConf(namespace string) error {
 	name := filepath.Base(namespace)
-	if _, err := os.Stat(resolvmount.File(name)); errors.Is(err, fs.ErrNotExist) || namespace != netns.Run.Path(name) {
+	if namespace != netns.Run.Path(name) {
+		return nil
+	}
+	if _, err := os.Stat(resolvmount.File(name)); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	return resolvmount.Enter(name)

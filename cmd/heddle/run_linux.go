@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"sync"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -22,15 +23,20 @@ func (c *cli) runIn(ctx context.Context, path, program string, args []string) (i
 		return 0, err
 	}
 	defer ns.Close()
+
 	signals := make(chan os.Signal, 16)
-	signal.Notify(signals, unix.SIGINT, unix.SIGQUIT, unix.SIGHUP, unix.SIGTERM, unix.SIGUSR1,
-		unix.SIGUSR2)
+	signal.Notify(signals, unix.SIGINT, unix.SIGQUIT, unix.SIGHUP, unix.SIGTERM, unix.SIGUSR1, unix.SIGUSR2)
 	defer signal.Stop(signals)
 	if ctx.Err() != nil {
 		return exitBySignal + int(unix.SIGINT), nil
 	}
+
 	cmd := &exec.Cmd{
-		Path: program, Args: args, Stdin: c.in, Stdout: c.out, Stderr: c.err,
+		Path:        program,
+		Args:        args,
+		Stdin:       c.in,
+		Stdout:      c.out,
+		Stderr:      c.err,
 		SysProcAttr: &syscall.SysProcAttr{Pdeathsig: unix.SIGKILL},
 	}
 	// The thread must outlive the program, because Pdeathsig fires when the parent thread exits.
@@ -41,23 +47,28 @@ func (c *cli) runIn(ctx context.Context, path, program string, args []string) (i
 		if err := cmd.Start(); err != nil {
 			return startError(args[0], err)
 		}
-		exited, forwarderDone := make(chan struct{}), make(chan struct{})
-		go func() {
-			defer close(forwarderDone)
-			forwardSignals(signals, cmd.Process, exited)
-		}()
-		err := cmd.Wait()
-		close(exited)
-		<-forwarderDone
-		return err
+		return waitAndForward(cmd, signals)
 	})
+
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
-		if w := exit.Sys().(syscall.WaitStatus); w.Signaled() {
-			return exitBySignal + int(w.Signal()), nil
+		if status := exit.Sys().(syscall.WaitStatus); status.Signaled() {
+			return exitBySignal + int(status.Signal()), nil
 		}
 		return exit.ExitCode(), nil
 	}
 	return 0, err
+}
+
+// waitAndForward waits for cmd to exit, and forwards signals to it until then.
+func waitAndForward(cmd *exec.Cmd, signals <-chan os.Signal) error {
+	exited := make(chan struct{})
+	var forwarder sync.WaitGroup
+	forwarder.Go(func() { forwardSignals(signals, cmd.Process, exited) })
+
+	err := cmd.Wait()
+	close(exited)
+	forwarder.Wait()
+	return err
 }
 
 // forwardSignals sends p the signals that it has not already received from the terminal.
@@ -80,6 +91,7 @@ func fromTerminal(s os.Signal) bool {
 	if s != unix.SIGINT && s != unix.SIGQUIT && s != unix.SIGHUP {
 		return false
 	}
+
 	tty, err := os.Open("/dev/tty")
 	if err != nil {
 		return false // there is no controlling terminal

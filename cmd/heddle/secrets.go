@@ -24,44 +24,31 @@ import (
 // secrets holds the paths of the files that decrypt a backup. No message may include their
 // contents.
 type secrets struct {
-	passphrase string // "-" means stdin
-	identity   string // age identity file
+	passphraseFile string // "-" means stdin
+	identityFile   string // age identity file
 }
 
 func (s *secrets) flags(fs *pflag.FlagSet) {
-	fs.StringVar(&s.passphrase, "passphrase-file", "",
+	fs.StringVar(&s.passphraseFile, "passphrase-file", "",
 		"read the passphrase from the first line of this `file`, or - for stdin (default: prompt)")
-	fs.StringVar(&s.identity, "identity", "",
+	fs.StringVar(&s.identityFile, "identity", "",
 		"`file` with the age secret key for a backup that was created with --recipient")
 }
 
 // identities returns the keys to try on a backup.
 func (s secrets) identities(c *cli, h backup.Header) ([]age.Identity, error) {
-	switch lock := h.Lock; {
-	case lock == backup.Open:
+	switch h.Lock {
+	case backup.Open:
 		return nil, nil
-	case lock == backup.Keys && s.identity == "":
-		return nil, overlay.Errorf(overlay.Invalid,
-			"the backup was created with --recipient; give its secret key with --identity FILE")
-	case lock == backup.Keys:
-		raw, err := readSecretFile(s.identity)
-		if err != nil {
-			return nil, err
-		}
-		var text strings.Builder
-		for line := range strings.Lines(textfile.Decode(raw)) {
-			text.WriteString(strings.TrimSpace(line) + "\n")
-		}
-		keys, err := age.ParseIdentities(strings.NewReader(text.String()))
-		if err != nil { // err may contain part of the key
-			return nil, overlay.Errorf(overlay.Invalid, "%s does not contain an age secret key, as created by age-keygen", s.identity)
-		}
-		return keys, nil
+	case backup.Keys:
+		return readIdentities(s.identityFile)
 	}
-	text, raw, err := c.readPassphrase(s.passphrase, false)
+
+	text, raw, err := c.readPassphrase(s.passphraseFile, false)
 	if err != nil {
 		return nil, err
 	}
+
 	var keys []age.Identity
 	for _, candidate := range passphraseCandidates(text, raw, h.Level) {
 		key, err := age.NewScryptIdentity(candidate)
@@ -76,31 +63,59 @@ func (s secrets) identities(c *cli, h backup.Header) ([]age.Identity, error) {
 	return keys, nil
 }
 
+// readIdentities returns the age secret keys in the file that was given with --identity.
+func readIdentities(path string) ([]age.Identity, error) {
+	if path == "" {
+		return nil, overlay.Errorf(overlay.Invalid,
+			"the backup was created with --recipient; give its secret key with --identity FILE")
+	}
+	raw, err := readSecretFile(path)
+	if err != nil {
+		return nil, err
+	}
+
+	var lines strings.Builder
+	for line := range strings.Lines(textfile.Decode(raw)) {
+		lines.WriteString(strings.TrimSpace(line) + "\n")
+	}
+	keys, err := age.ParseIdentities(strings.NewReader(lines.String()))
+	if err != nil { // err may contain part of the key
+		return nil, overlay.Errorf(overlay.Invalid,
+			"%s does not contain an age secret key, as created by age-keygen", path)
+	}
+	return keys, nil
+}
+
 // passphraseCandidates returns the passphrases to try, most likely first. Versions before feature
 // level 10 used the bytes of the file's first line as they were. Their backups open with that file,
 // and with the typed passphrase if the file came from Notepad or PowerShell.
-func passphraseCandidates(text string, raw []byte, level int) (out []string) {
+func passphraseCandidates(text string, raw []byte, level int) (candidates []string) {
 	undecoded := func(raw []byte) string {
 		line, _, _ := strings.Cut(string(raw), "\n")
 		return strings.TrimSuffix(line, "\r")
 	}
 	all := []string{text, undecoded(raw), strings.TrimSpace(text)}
+
 	if text != "" && level < overlay.CoexistenceLevel {
 		all = append(all, "\ufeff"+text)
 		for _, end := range []string{"\r\n", ""} {
-			var file []byte
-			for _, unit := range utf16.Encode([]rune("\ufeff" + text + end)) {
-				file = binary.LittleEndian.AppendUint16(file, unit)
-			}
-			all = append(all, undecoded(file))
+			all = append(all, undecoded(encodeUTF16LE("\ufeff"+text+end)))
 		}
 	}
+
 	for _, candidate := range all {
-		if candidate != "" && !slices.Contains(out, candidate) {
-			out = append(out, candidate)
+		if candidate != "" && !slices.Contains(candidates, candidate) {
+			candidates = append(candidates, candidate)
 		}
 	}
-	return out
+	return candidates
+}
+
+func encodeUTF16LE(text string) (encoded []byte) {
+	for _, unit := range utf16.Encode([]rune(text)) {
+		encoded = binary.LittleEndian.AppendUint16(encoded, unit)
+	}
+	return encoded
 }
 
 var errEmptyPassphrase = overlay.Errorf(overlay.Invalid, "the passphrase is empty")
@@ -127,23 +142,38 @@ func (c *cli) readPassphrase(file string, isNew bool) (text string, raw []byte, 
 		raw, err = readSecretFile(file)
 		text = textfile.FirstLine(raw)
 	default:
-		if text, err = c.promptSecret("Backup passphrase: "); err == nil && isNew && text != "" {
-			var again string
-			again, err = c.promptSecret("Confirm passphrase: ")
-			if err == nil && again != text {
-				err = overlay.Errorf(overlay.Invalid, "the two passphrases differ")
-			}
-		}
-		text = strings.TrimSuffix(text, "\r")
+		text, err = c.promptPassphrase(isNew)
 	}
+	if err != nil {
+		return text, raw, err
+	}
+
 	switch {
-	case err != nil:
 	case text != strings.TrimSpace(text):
 		c.note("warning: the passphrase has leading or trailing spaces, which are part of it")
 	case isNew && !utf8.ValidString(text):
 		c.note("warning: the passphrase is not valid UTF-8, so it cannot be typed; keep a copy of the file, or save it as UTF-8")
 	}
-	return text, raw, err
+	return text, raw, nil
+}
+
+// promptPassphrase prompts for a passphrase on the terminal, twice if it is new.
+func (c *cli) promptPassphrase(isNew bool) (string, error) {
+	text, err := c.promptSecret("Backup passphrase: ")
+	if err != nil {
+		return "", err
+	}
+
+	if isNew && text != "" {
+		again, err := c.promptSecret("Confirm passphrase: ")
+		if err != nil {
+			return "", err
+		}
+		if again != text {
+			return "", overlay.Errorf(overlay.Invalid, "the two passphrases differ")
+		}
+	}
+	return strings.TrimSuffix(text, "\r"), nil
 }
 
 // terminal returns the file descriptor of stdin and reports whether it is a terminal.
@@ -175,14 +205,17 @@ func readSecretFile(path string) ([]byte, error) {
 		return nil, err
 	}
 	defer f.Close()
-	st, err := f.Stat()
+
+	info, err := f.Stat()
 	if err != nil {
 		return nil, err
 	}
-	mode := st.Mode()
-	if mode.IsRegular() && mode.Perm()&0o077 != 0 && runtime.GOOS != "windows" {
+	mode := info.Mode()
+	isShared := mode.IsRegular() && mode.Perm()&0o077 != 0
+	if isShared && runtime.GOOS != "windows" {
 		return nil, overlay.Errorf(overlay.Denied, "%s is accessible by other users (mode %04o); run `chmod 600 %[1]s`, and change the secret if they could have read it", path, mode.Perm())
 	}
+
 	const maxSize = 1 << 20
 	text, err := io.ReadAll(io.LimitReader(f, maxSize+1))
 	if err == nil && len(text) > maxSize {
@@ -196,6 +229,7 @@ func parseRecipient(option, text string) (age.Recipient, error) {
 	if strings.HasPrefix(strings.ToUpper(text), "AGE-SECRET-KEY-") {
 		return nil, overlay.Errorf(overlay.Invalid, "%s was given a secret key, which is now exposed; create a new key and pass its public key, which begins with age1", option)
 	}
+
 	all, err := age.ParseRecipients(strings.NewReader(text))
 	if err != nil {
 		return nil, overlay.Errorf(overlay.Invalid,

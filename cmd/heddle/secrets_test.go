@@ -28,7 +28,7 @@ func TestSecretFilesAreNormalised(t *testing.T) {
 				t.Errorf("passphrase %q from %s: %q, %v, %s", file, from, got, err, &warnings)
 			}
 		}
-		if got, err := (&cli{in: strings.NewReader(file)}).unlockKey(); got != secretPhrase || err != nil {
+		if got, err := (&cli{in: strings.NewReader(file)}).promptUnlockKey(); got != secretPhrase || err != nil {
 			t.Errorf("unlock key %q: %q, %v", file, got, err)
 		}
 		if got, err := (&cli{}).readToken(nil, "", s.write("token", file, 0o600)); got != secretPhrase || err != nil {

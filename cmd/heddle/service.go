@@ -16,8 +16,22 @@ import (
 )
 
 func serviceCmd(c *cli) *cobra.Command {
+	ls := serviceLsCmd(c)
+	ps := servicePsCmd(c)
+	inspect := inspectCmd(c, "SERVICE", "Show details of services as JSON, by ID, NAME or NETWORK/NAME",
+		func(ctx context.Context, cl *local.Client, ref string) ([]serviceRow, error) {
+			s, err := cl.Service(ctx, ref)
+			return singleRow(newServiceRow(s), err)
+		})
+	inspect.Args = serviceRefs(inspect.Args)
+	addStaleFlag(ls, inspect, ps)
+
+	return group("service", "Manage services (DNS and load balancing for groups of workloads)",
+		serviceCreateCmd(c), ls, inspect, ps, serviceUpdateCmd(c), serviceRmCmd(c))
+}
+
+func serviceLsCmd(c *cli) *cobra.Command {
 	type row = serviceRow
-	key := func(r row) (id, name string) { return string(r.ID), r.Name }
 	ls := list[row]{
 		short: "List services (BACKENDS shows active/total)",
 		id:    func(r row) string { return string(r.ID) },
@@ -28,25 +42,24 @@ func serviceCmd(c *cli) *cobra.Command {
 			text("MODE", func(r row) string { return string(r.Mode) }),
 			text("VIP", func(r row) string { return joinCell(r.VIPs) }),
 			text("PORTS", forwardedPorts),
-			text("BACKENDS", usedBackends),
+			text("BACKENDS", activeBackends),
 			text("PUBLISHED", func(r row) string { return formatPublished(r.Publish) }),
 		},
 		filters: map[string]matcher[row]{
-			"id":    prefix(func(r row) string { return string(r.ID) }),
-			"name":  substring(func(r row) string { return r.Name }),
-			"label": hasLabel(func(r row) map[string]string { return r.Labels }),
-			"network": nameOrID(func(r row) (id, name string) {
-				return string(r.NetworkID), r.Network
-			}),
-			"service": nameOrID(key),
+			"id":      prefix(func(r row) string { return string(r.ID) }),
+			"name":    substring(func(r row) string { return r.Name }),
+			"label":   hasLabel(func(r row) map[string]string { return r.Labels }),
+			"network": nameOrID(func(r row) (id, name string) { return string(r.NetworkID), r.Network }),
+			"service": nameOrID(func(r row) (id, name string) { return string(r.ID), r.Name }),
 			"node": func(r row, v string) bool {
 				return slices.ContainsFunc(r.Backends, func(b overlay.BackendRow) bool {
-					return nameOrID(backendNode)(b, v)
+					return isNameOrID(v, string(b.NodeID), b.Node)
 				})
 			},
 		},
 	}
-	lsCmd := ls.command(c, func(ctx context.Context, cl *local.Client) ([]row, error) {
+
+	return ls.command(c, func(ctx context.Context, cl *local.Client) ([]row, error) {
 		all, err := cl.Services(ctx)
 		rows := make([]row, len(all))
 		for i, s := range all {
@@ -54,17 +67,6 @@ func serviceCmd(c *cli) *cobra.Command {
 		}
 		return rows, err
 	})
-	inspect := inspectCmd(c, "SERVICE",
-		"Show details of services as JSON, by ID, NAME or NETWORK/NAME",
-		func(ctx context.Context, cl *local.Client, ref string) ([]row, error) {
-			s, err := cl.Service(ctx, ref)
-			return singleRow(newServiceRow(s), err)
-		})
-	inspect.Args = serviceRefs(inspect.Args)
-	ps := servicePs(c)
-	addStaleFlag(lsCmd, inspect, ps)
-	return group("service", "Manage services (DNS and load balancing for groups of workloads)",
-		serviceCreate(c), lsCmd, inspect, ps, serviceUpdate(c), serviceRm(c))
 }
 
 // serviceFilter implements `--filter service=` for lists of other objects.
@@ -79,9 +81,7 @@ func (f *serviceFilter) load(ctx context.Context, cl *local.Client) (err error) 
 // any reports whether match is true for a service with the name or ID prefix v.
 func (f *serviceFilter) any(v string, match func(overlay.ServiceRow) bool) bool {
 	return slices.ContainsFunc(f.all, func(s overlay.ServiceRow) bool {
-		return nameOrID(func(s overlay.ServiceRow) (id, name string) {
-			return string(s.ID), s.Name
-		})(s, v) && match(s)
+		return isNameOrID(v, string(s.ID), s.Name) && match(s)
 	})
 }
 
@@ -98,13 +98,7 @@ func serviceRefs(count cobra.PositionalArgs) cobra.PositionalArgs {
 			return err
 		}
 		for _, ref := range args {
-			network, name, qualified := strings.Cut(ref, "/")
-			if !qualified {
-				network, name = "", ref
-			} else if err := overlay.ValidateName("network", network); err != nil {
-				return usage(cmd, err)
-			}
-			if err := overlay.ValidateName("service", name); err != nil {
+			if err := validateServiceRef(ref); err != nil {
 				return usage(cmd, err)
 			}
 		}
@@ -112,20 +106,27 @@ func serviceRefs(count cobra.PositionalArgs) cobra.PositionalArgs {
 	}
 }
 
-func usedBackends(r serviceRow) string {
-	used := 0
-	for _, b := range r.Backends {
-		if b.Used {
-			used++
-		}
+// validateServiceRef checks a reference of the form [NETWORK/]NAME.
+func validateServiceRef(ref string) error {
+	network, name, qualified := strings.Cut(ref, "/")
+	if !qualified {
+		return overlay.ValidateName("service", ref)
 	}
-	return fmt.Sprintf("%d/%d", used, len(r.Backends))
+	return cmp.Or(overlay.ValidateName("network", network), overlay.ValidateName("service", name))
 }
 
-func backendNode(b overlay.BackendRow) (id, name string) { return string(b.NodeID), b.Node }
+func activeBackends(r serviceRow) string {
+	active := 0
+	for _, b := range r.Backends {
+		if b.Used {
+			active++
+		}
+	}
+	return fmt.Sprintf("%d/%d", active, len(r.Backends))
+}
 
-// servicePs returns the command that lists a service's backends.
-func servicePs(c *cli) *cobra.Command {
+// servicePsCmd returns the command that lists a service's backends.
+func servicePsCmd(c *cli) *cobra.Command {
 	type row = overlay.BackendRow
 	ls := list[row]{
 		short: "List the backends of a service and their state",
@@ -142,20 +143,21 @@ func servicePs(c *cli) *cobra.Command {
 				return c.since(r.Since)
 			}),
 			text("DETAIL", func(r row) string { return cmp.Or(r.Detail, "-") }),
-			text("CONNECTIONS",
-				func(r row) string { return strconv.FormatUint(r.Connections, 10) }),
+			text("CONNECTIONS", func(r row) string { return strconv.FormatUint(r.Connections, 10) }),
 		},
 		filters: map[string]matcher[row]{
 			"id":   prefix(func(r row) string { return string(r.Endpoint) }),
 			"name": substring(func(r row) string { return r.Workload }),
-			"node": nameOrID(backendNode),
+			"node": nameOrID(func(r row) (id, name string) { return string(r.NodeID), r.Node }),
 		},
 	}
+
 	cmd := ls.commandWithArgs(c, func(ctx context.Context, cl *local.Client, args []string) ([]row, error) {
 		s, err := cl.Service(ctx, args[0])
 		return s.Backends, err
 	})
-	cmd.Use, cmd.Args = "ps SERVICE", serviceRefs(oneArg("SERVICE"))
+	cmd.Use = "ps SERVICE"
+	cmd.Args = serviceRefs(oneArg("SERVICE"))
 	cmd.Long = `List the backends of a service. STATE shows whether each one receives new
 connections:
 
@@ -183,20 +185,14 @@ func backendState(r overlay.BackendRow) string {
 	return terms.BackendState.Text(r.Out)
 }
 
-func serviceRm(c *cli) *cobra.Command {
+func serviceRmCmd(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "rm SERVICE...", Aliases: []string{"remove"},
 		Short: "Remove one or more services; their backends stay attached",
 		Args:  serviceRefs(someArgs("SERVICE")),
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		return c.callEach(cmd, args, func(ctx context.Context, cl *local.Client, ref string) error {
-			err := cl.RemoveService(ctx, ref)
-			if err == nil {
-				c.printf("%s\n", ref)
-			}
-			return err
-		})
+		return c.removeEach(cmd, args, (*local.Client).RemoveService)
 	}
 	return cmd
 }

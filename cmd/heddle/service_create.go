@@ -21,49 +21,58 @@ type serviceFlags struct {
 	publish          [][]overlay.Publish
 	selector, labels []pair[string]
 	health           healthFlags
-	policy           policyFlags
+	balancing        balancingFlags
 }
 
 func (f *serviceFlags) add(fs *pflag.FlagSet) {
 	trimmedFlag(fs, &f.req.Network, "network", "network",
 		"network to create the service in, by name or ID (required)", nonEmpty)
-	repeatedFlag(fs, &f.ports, "port", "port", "port of the virtual IP, as [name:]80[:8080]["+
-		overlay.ProtocolForm+"], where 8080 is the backends' port; all ports if omitted",
+
+	repeatedFlag(fs, &f.ports, "port", "port",
+		"port of the virtual IP, as [name:]80[:8080]["+overlay.ProtocolForm+
+			"], where 8080 is the backends' port; all ports if omitted",
 		commaList(parseServicePort))
 	listFlag(fs, &f.req.VIPs, "vip", "ip",
 		"virtual IP, at most one per address family; allocated automatically if omitted", overlay.ParseAddr)
 	f.req.Mode = overlay.ModeVIP
 	trimmedFlag(fs, &f.req.Mode, "endpoint-mode", "vip|dnsrr",
-		"what the service's DNS name resolves to: a virtual IP (vip) or the backends' addresses (dnsrr) (default vip)", parseEndpointMode)
+		"what the service's DNS name resolves to: a virtual IP (vip) or the backends' addresses (dnsrr) (default vip)",
+		parseEndpointMode)
+
 	repeatedFlag(fs, &f.selector, "selector", "key=value",
 		"use the workloads that have all of these labels as backends", parseLabel)
 	f.health.add(fs, "tcp|http:/path",
 		"health check for the backends: a TCP connect, or an HTTP GET that returns 200 to 399",
 		parseHealth)
+
 	repeatedFlagP(fs, &f.publish, "publish", "p", "port",
 		"publish a port on the nodes, "+publishHelp, parseServicePublish)
-	f.policy.add(fs)
+	f.balancing.add(fs)
 	repeatedFlag(fs, &f.labels, "label", "key=value", "set a label on the service", parseLabel)
 }
 
 // request builds the request from the parsed flags.
 func (f *serviceFlags) request(cmd *cobra.Command, name string) (overlay.ServiceRequest, error) {
 	r := f.req
-	r.Name, r.Ports = name, slices.Concat(f.ports...)
+	r.Name = name
+	r.Ports = slices.Concat(f.ports...)
 	r.Publish = overlay.Singly(slices.Concat(f.publish...))
-	r.Selector, r.Labels = toMap(f.selector), toMap(f.labels)
+	r.Selector = toMap(f.selector)
+	r.Labels = toMap(f.labels)
 	if r.Network == "" {
 		return r, usagef(cmd,
 			"service create requires --network; run `heddle network ls` to list networks")
 	}
-	policy, err := f.policy.update()
+
+	balancing, err := f.balancing.update()
 	if err != nil {
 		return r, usage(cmd, err)
 	}
-	r.Policy = policy.Apply(r.Policy)
+	r.Policy = balancing.Apply(r.Policy)
 	if r.Health, err = f.health.health(cmd); err != nil {
 		return r, err
 	}
+
 	r.ServiceSpec = r.WithProbePort()
 	if err := r.Validate(); err != nil {
 		return r, usage(cmd, err)
@@ -71,7 +80,7 @@ func (f *serviceFlags) request(cmd *cobra.Command, name string) (overlay.Service
 	return r, nil
 }
 
-func serviceCreate(c *cli) *cobra.Command {
+func serviceCreateCmd(c *cli) *cobra.Command {
 	var f serviceFlags
 	var quiet bool
 	cmd := &cobra.Command{
@@ -93,8 +102,10 @@ modes preserve the client's source IP.`,
   heddle service create shop --network blue --port 80:8080 --health http:/ready
   heddle service create dns --network blue --port 53/udp --port 53/tcp --publish 53:53/udp`,
 	}
+
 	f.add(cmd.Flags())
 	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only the service ID, without notes on stderr")
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		r, err := f.request(cmd, args[0])
 		if err != nil {
@@ -104,10 +115,11 @@ modes preserve the client's source IP.`,
 		if err != nil {
 			return err
 		}
+
 		c.printf("%s\n", row.ID)
 		if !quiet {
 			c.noteService(row)
-			c.notePolicy(row, f.policy.u)
+			c.noteBalancing(row, f.balancing.given)
 		}
 		return nil
 	}
@@ -131,16 +143,23 @@ func (c *cli) noteService(s overlay.ServiceRow) {
 	if len(s.Publish) > 0 {
 		c.note("note: %s is published at %s", s.Name, formatPublished(publishRows(s.Publish)))
 	}
-	var holders []string
-	for i, k := range s.Kept { // sorted by port
-		holder := cmp.Or(k.Program, "a process") + " on node " + k.Node
+	c.warnPortsInUse(s.Kept)
+}
+
+// warnPortsInUse prints one warning for each port that host processes keep. kept is sorted by port.
+func (c *cli) warnPortsInUse(kept []overlay.KeptPort) {
+	var processes []string
+	for i, k := range kept {
+		process := cmp.Or(k.Program, "a process") + " on node " + k.Node
 		if k.At.IsValid() {
-			holder += " at " + k.At.String()
+			process += " at " + k.At.String()
 		}
-		holders = append(holders, holder)
-		if i+1 == len(s.Kept) || s.Kept[i+1].Port != k.Port || s.Kept[i+1].Proto != k.Proto {
-			c.note("warning: port %d/%s remains in use by %s", k.Port, k.Proto, overlay.Several(holders))
-			holders = nil
+		processes = append(processes, process)
+
+		lastOfPort := i+1 == len(kept) || kept[i+1].Port != k.Port || kept[i+1].Proto != k.Proto
+		if lastOfPort {
+			c.note("warning: port %d/%s remains in use by %s", k.Port, k.Proto, overlay.Several(processes))
+			processes = nil
 		}
 	}
 }

@@ -28,7 +28,7 @@ type serviceRow struct {
 	Updated   uint64
 	Backends  []overlay.BackendRow
 
-	Policy      policyRow           `json:",omitzero"`
+	Policy      balancingRow        `json:",omitzero"`
 	AllowCounts overlay.AllowCounts `json:",omitzero"`
 }
 
@@ -63,11 +63,22 @@ type healthRow struct {
 
 func newServiceRow(s overlay.ServiceRow) serviceRow {
 	r := serviceRow{
-		ID: s.ID, Name: s.Name, Network: s.Network, NetworkID: s.NetworkID, Mode: s.Mode,
-		VIPs:  orEmpty(s.VIPs),
-		Ports: make([]portRow, len(s.Ports)), Publish: publishRows(s.Publish), Selector: s.Selector,
-		Health: newHealthRow(s.Health), Policy: newPolicyRow(s.Policy), AllowCounts: s.AllowCounts,
-		Labels: s.Labels, Created: s.Created, Updated: s.Updated, Backends: orEmpty(s.Backends),
+		ID:          s.ID,
+		Name:        s.Name,
+		Network:     s.Network,
+		NetworkID:   s.NetworkID,
+		Mode:        s.Mode,
+		VIPs:        orEmpty(s.VIPs),
+		Ports:       make([]portRow, len(s.Ports)),
+		Publish:     publishRows(s.Publish),
+		Selector:    s.Selector,
+		Health:      newHealthRow(s.Health),
+		Labels:      s.Labels,
+		Created:     s.Created,
+		Updated:     s.Updated,
+		Backends:    orEmpty(s.Backends),
+		Policy:      newBalancingRow(s.Policy),
+		AllowCounts: s.AllowCounts,
 	}
 	for i, p := range s.Ports {
 		r.Ports[i] = portRow(p)
@@ -92,7 +103,14 @@ func newHealthRow(h overlay.Health) *healthRow {
 	}
 	h = h.DefaultHealth()
 	return &healthRow{
-		h.Kind, h.Port, h.Path, h.Command, h.Interval.String(), h.Timeout.String(), h.Rise, h.Fall,
+		Kind:     h.Kind,
+		Port:     h.Port,
+		Path:     h.Path,
+		Command:  h.Command,
+		Interval: h.Interval.String(),
+		Timeout:  h.Timeout.String(),
+		Rise:     h.Rise,
+		Fall:     h.Fall,
 	}
 }
 
@@ -112,6 +130,7 @@ func forwardedPorts(r serviceRow) string {
 	if len(r.Ports) == 0 {
 		return "all"
 	}
+
 	var spec overlay.ServiceSpec
 	for _, p := range r.Ports {
 		spec.Ports = append(spec.Ports, overlay.ServicePort(p))
@@ -119,6 +138,7 @@ func forwardedPorts(r serviceRow) string {
 	for _, p := range r.Publish {
 		spec.Publish = append(spec.Publish, overlay.Publish(p))
 	}
+
 	var cells []string
 	var implied []overlay.Publish // so that consecutive ports are shown as a range
 	for i, p := range spec.VirtualPorts() {
@@ -160,6 +180,7 @@ func (p publishRow) String() string {
 	case p.Addr.IsValid():
 		s = p.Addr.String() + ":" + s
 	}
+
 	s += "->" + overlay.PortRange(p.Target, size) + "/" + p.Proto
 	if p.Mode == overlay.PublishLocal {
 		s += " local"
@@ -173,12 +194,12 @@ func formatPublished(rows []publishRow) string {
 	for i, p := range rows {
 		all[i] = overlay.Publish(p)
 	}
-	all = overlay.Ranges(all)
-	rows = make([]publishRow, len(all))
-	for i, p := range all {
-		rows[i] = publishRow(p)
+
+	var ranges []publishRow
+	for _, p := range overlay.Ranges(all) {
+		ranges = append(ranges, publishRow(p))
 	}
-	return joinCell(rows)
+	return joinCell(ranges)
 }
 
 // joinCell joins values for a table cell. It returns "-" if there are none.

@@ -11,7 +11,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
-func serviceUpdate(c *cli) *cobra.Command {
+func serviceUpdateCmd(c *cli) *cobra.Command {
 	var f serviceUpdateFlags
 	cmd := &cobra.Command{
 		Use:   "update SERVICE",
@@ -35,6 +35,7 @@ allowlist. The command warns about other settings that the remaining row lacks.`
   heddle service update blue/shop --publish-add 8080:80 --health none`,
 	}
 	f.add(cmd.Flags())
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		u, err := f.update(cmd)
 		if err != nil {
@@ -47,14 +48,13 @@ allowlist. The command warns about other settings that the remaining row lacks.`
 		if err != nil {
 			return err
 		}
+
 		c.printf("%s\n", row.Name)
-		for _, w := range row.Warnings {
-			c.note("warning: %s", w)
-		}
+		c.warnEach(row.Warnings)
 		for _, network := range u.Networks {
 			c.noteNoBackends(cmd, string(network), row.Name)
 		}
-		c.notePolicy(row, u.Policy)
+		c.noteBalancing(row, u.Policy)
 		if len(u.Publish) > 0 {
 			c.noteService(overlay.ServiceRow{Name: row.Name, Publish: row.Publish, Kept: row.Kept})
 		}
@@ -66,10 +66,7 @@ allowlist. The command warns about other settings that the remaining row lacks.`
 // noteNoBackends suggests a fix if a service has no backends in a network that it was just added
 // to.
 func (c *cli) noteNoBackends(cmd *cobra.Command, network, service string) {
-	row, err := callDaemon(c, cmd,
-		func(ctx context.Context, cl *local.Client) (overlay.ServiceRow, error) {
-			return cl.Service(ctx, network+"/"+service)
-		})
+	row, err := send(c, cmd, (*local.Client).Service, network+"/"+service)
 	if err == nil && len(row.Backends) == 0 {
 		c.note("note: %s has no backends in network %s yet; run `heddle network connect %s WORKLOAD --service %s` on the hosts of its workloads",
 			service, network, network, service)
@@ -78,13 +75,13 @@ func (c *cli) noteNoBackends(cmd *cobra.Command, network, service string) {
 
 // serviceUpdateFlags are the flags of `service update`.
 type serviceUpdateFlags struct {
-	u                      overlay.ServiceUpdate
+	given                  overlay.ServiceUpdate
 	ports                  [][]overlay.ServicePort
 	publish                [][]overlay.Publish
 	dropPorts, dropPublish [][]overlay.ProtoPort
 	selector, labels       []pair[string]
 	health                 healthFlags
-	policy                 policyFlags
+	balancing              balancingFlags
 	selectNone             bool
 }
 
@@ -97,19 +94,21 @@ func (f *serviceUpdateFlags) add(fs *pflag.FlagSet) {
 		parseServicePublish)
 	repeatedFlag(fs, &f.dropPublish, "publish-rm", "port",
 		"remove a published port, as 8080["+overlay.ProtocolForm+"]", commaList(parseProtoPort))
-	listFlag(fs, &f.u.Networks, "network-add", "network",
+
+	listFlag(fs, &f.given.Networks, "network-add", "network",
 		"add the service to a network", parseNetworkRef)
-	listFlag(fs, &f.u.DropNetworks, "network-rm", "network",
+	listFlag(fs, &f.given.DropNetworks, "network-rm", "network",
 		"remove the service from a network", parseNetworkRef)
 	repeatedFlag(fs, &f.selector, "selector", "key=value",
 		"replace the selector: use the workloads that have all of these labels as backends", parseLabel)
 	fs.BoolVar(&f.selectNone, "no-selector", false,
 		"remove the selector: only workloads attached with --service are backends")
+
 	f.health.add(fs, "tcp|http:/path|none",
 		"replace the health check for the backends; none removes it", parseNewHealth)
-	f.policy.add(fs)
+	f.balancing.add(fs)
 	repeatedFlag(fs, &f.labels, "label", "key=value", "add or update a label", parseLabel)
-	repeatedFlag(fs, &f.u.DropLabels, "label-rm", "key", "remove a label", nonEmpty)
+	repeatedFlag(fs, &f.given.DropLabels, "label-rm", "key", "remove a label", nonEmpty)
 	addAlias(fs, "label", "label-add")
 }
 
@@ -120,27 +119,30 @@ func parseNetworkRef(option, s string) (overlay.NetworkID, error) {
 
 // update builds the update from the parsed flags.
 func (f *serviceUpdateFlags) update(cmd *cobra.Command) (u overlay.ServiceUpdate, err error) {
-	u = f.u
-	u.Ports, u.Publish = slices.Concat(f.ports...), overlay.Singly(slices.Concat(f.publish...))
+	u = f.given
+	u.Ports = slices.Concat(f.ports...)
+	u.Publish = overlay.Singly(slices.Concat(f.publish...))
 	u.DropPorts = overlay.SinglePorts(slices.Concat(f.dropPorts...))
 	u.DropPublish = overlay.SinglePorts(slices.Concat(f.dropPublish...))
-	u.Selector, u.Labels = toMap(f.selector), toMap(f.labels)
+	u.Selector = toMap(f.selector)
+	u.Labels = toMap(f.labels)
+
 	if f.selectNone {
 		if len(f.selector) > 0 {
-			return u, usagef(cmd,
-				"cannot use both --selector and --no-selector")
+			return u, usagef(cmd, "cannot use both --selector and --no-selector")
 		}
 		u.Selector = map[string]string{}
 	}
-	if u.Policy, err = f.policy.update(); err != nil {
+
+	if u.Policy, err = f.balancing.update(); err != nil {
 		return u, usage(cmd, err)
 	}
-	h, err := f.health.health(cmd)
+	check, err := f.health.health(cmd)
 	if err != nil {
 		return u, err
 	}
 	if cmd.Flags().Changed("health") {
-		u.Health = &h
+		u.Health = &check
 	}
 	return u, usage(cmd, u.Validate())
 }

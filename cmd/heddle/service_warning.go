@@ -19,12 +19,14 @@ const serviceLookupTimeout = 3 * time.Second
 func (c *cli) warnUnknownService(cmd *cobra.Command, e overlay.Endpoint) {
 	ctx, cancel := context.WithTimeout(cmd.Context(), serviceLookupTimeout)
 	defer cancel()
+
 	// The node may not have received a new service yet, so ask a manager. If none answers, the
 	// warning is based on the node's own state.
 	var all []overlay.ServiceRow
 	if client, err := c.target.daemon(ctx); err == nil {
 		all, _ = client.Services(ctx)
 	}
+
 	var names []string
 	for _, s := range all {
 		if s.NetworkID == e.NetworkID {
@@ -34,6 +36,7 @@ func (c *cli) warnUnknownService(cmd *cobra.Command, e overlay.Endpoint) {
 	if slices.Contains(names, e.Service) {
 		return
 	}
+
 	if suggestion := spelling.Nearest(e.Service, names); suggestion != "" {
 		c.note("warning: service %q does not exist in network %s; did you mean %q?",
 			e.Service, e.NetworkName, suggestion)

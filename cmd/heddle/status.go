@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -25,19 +24,13 @@ func statusCmd(c *cli) *cobra.Command {
 	}
 	valueFlagP(cmd.Flags(), &f, "format", "f", "json|TEMPLATE", "output format: JSON or a Go template",
 		parseFormat)
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (overlay.Status, error) {
-			return cl.Status(ctx)
-		})
-		switch {
-		case err != nil:
+		status, err := query(c, cmd, (*local.Client).Status)
+		if err != nil {
 			return err
-		case f.json:
-			return printJSON(c.out, s)
-		case f.tmpl != nil:
-			return printRows(cmd, f, []overlay.Status{s})
 		}
-		return c.printStatus(s)
+		return printObject(cmd, f, status, func() error { return c.printStatus(status) })
 	}
 	return cmd
 }
@@ -45,7 +38,7 @@ func statusCmd(c *cli) *cobra.Command {
 // printStatus prints a summary, followed by a table for each section that has rows.
 func (c *cli) printStatus(s overlay.Status) error {
 	if !s.Member && s.Cluster != "" {
-		c.printf("%s is not participating in its cluster %s\n", s.Name, shorten(s.Cluster))
+		c.printf("%s is not participating in its cluster %s\n", s.Name, shortID(s.Cluster))
 		c.printProblems(s)
 		return nil
 	}
@@ -55,45 +48,66 @@ func (c *cli) printStatus(s overlay.Status) error {
 		c.printProblems(s)
 		return printSection(c, "local endpoints", endpointRows(s.Endpoints), endpointColumns...)
 	}
+
+	c.printSummary(s)
+	c.printProblems(s)
+	return errors.Join(
+		c.printPorts(s.Ports),
+		c.printManagers(s.Managers),
+		c.printPeers(s.Peers),
+		c.printPaths(s.Peers),
+		printSection(c, "local endpoints", endpointRows(s.Endpoints), endpointColumns...),
+		c.printKeys(s.Keys),
+		c.printCounters(s.Counters))
+}
+
+func (c *cli) printSummary(s overlay.Status) {
 	c.printf("node       %s (%s), %s, %s\n", s.Name, s.Node.Short(), s.Role, s.Addr)
 	c.printf("data path  %s\n", s.DataPath)
 	if s.FastPath != "" {
 		c.printf("fast path  %s\n", terms.FastPath.Text(s.FastPath))
 	}
-	c.printf("cluster    %s, revision %d, %s\n", shorten(s.Cluster), s.Revision,
-		managerConnection(s.Managers))
+	c.printf("cluster    %s, revision %d, %s\n", shortID(s.Cluster), s.Revision, managerConnection(s.Managers))
 	if s.ReadOnlyWorkers {
 		c.printf("workers    read-only\n")
 	}
-	c.printf("local      networks: %d, endpoints: %d, heddle %s\n", s.Networks, len(s.Endpoints),
-		s.Version)
-	c.printProblems(s)
-	return errors.Join(
-		printSection(c, "ports", s.Ports,
-			text("PORT", func(p overlay.PortStatus) string {
-				return strconv.Itoa(int(p.Port)) + "/" + p.Proto
-			}),
-			text("USE", func(p overlay.PortStatus) string { return p.Use })),
-		printSection(c, "managers", s.Managers,
-			text("NAME", func(m overlay.ManagerStatus) string { return m.Name }),
-			text("ADDRESS", func(m overlay.ManagerStatus) string { return m.Addr }),
-			text("STATE", managerState)),
-		printSection(c, "peers", s.Peers,
-			text("NAME", func(p overlay.PeerStatus) string { return p.Name }),
-			text("ID", func(p overlay.PeerStatus) string { return p.Node.Short() }),
-			text("ADDRESS", func(p overlay.PeerStatus) string { return p.Addr }),
-			text("STATE", c.peerState),
-			text("LAST PROBE", func(p overlay.PeerStatus) string { return c.since(p.LastProbe) }),
-			text("RTT", func(p overlay.PeerStatus) string { return formatRTT(p.RTT) })),
-		c.printPaths(s.Peers),
-		printSection(c, "local endpoints", endpointRows(s.Endpoints), endpointColumns...),
-		printSection(c, "cluster keys", s.Keys,
-			text("KEY", func(k overlay.KeyRow) string { return k.Key }),
-			text("CREATED", func(k overlay.KeyRow) string { return c.since(k.Made) }),
-			text("NEXT ROTATION", c.nextRotation)),
-		printSection(c, "counters", slices.Sorted(maps.Keys(s.Counters)),
-			text("NAME", terms.CounterName),
-			text("COUNT", func(k string) string { return strconv.FormatUint(s.Counters[k], 10) })))
+	c.printf("local      networks: %d, endpoints: %d, heddle %s\n", s.Networks, len(s.Endpoints), s.Version)
+}
+
+func (c *cli) printPorts(ports []overlay.PortStatus) error {
+	return printSection(c, "ports", ports,
+		text("PORT", func(p overlay.PortStatus) string { return strconv.Itoa(int(p.Port)) + "/" + p.Proto }),
+		text("USE", func(p overlay.PortStatus) string { return p.Use }))
+}
+
+func (c *cli) printManagers(managers []overlay.ManagerStatus) error {
+	return printSection(c, "managers", managers,
+		text("NAME", func(m overlay.ManagerStatus) string { return m.Name }),
+		text("ADDRESS", func(m overlay.ManagerStatus) string { return m.Addr }),
+		text("STATE", managerState))
+}
+
+func (c *cli) printPeers(peers []overlay.PeerStatus) error {
+	return printSection(c, "peers", peers,
+		text("NAME", func(p overlay.PeerStatus) string { return p.Name }),
+		text("ID", func(p overlay.PeerStatus) string { return p.Node.Short() }),
+		text("ADDRESS", func(p overlay.PeerStatus) string { return p.Addr }),
+		text("STATE", c.peerState),
+		text("LAST PROBE", func(p overlay.PeerStatus) string { return c.since(p.LastProbe) }),
+		text("RTT", func(p overlay.PeerStatus) string { return formatRTT(p.RTT) }))
+}
+
+func (c *cli) printKeys(keys []overlay.KeyRow) error {
+	return printSection(c, "cluster keys", keys,
+		text("KEY", func(k overlay.KeyRow) string { return k.Key }),
+		text("CREATED", func(k overlay.KeyRow) string { return c.since(k.Made) }),
+		text("NEXT ROTATION", c.nextRotation))
+}
+
+func (c *cli) printCounters(counters map[string]uint64) error {
+	return printSection(c, "counters", slices.Sorted(maps.Keys(counters)),
+		text("NAME", terms.CounterName),
+		text("COUNT", func(name string) string { return strconv.FormatUint(counters[name], 10) }))
 }
 
 // peerState returns a peer's state, and for how long it has been unreachable.
@@ -137,7 +151,7 @@ func printSection[T any](c *cli, title string, rows []T, columns ...column[T]) e
 		return nil
 	}
 	c.printf("\n%s\n", title)
-	return printTable(c, rows, columns, shorten)
+	return printTable(c, rows, columns, shortID)
 }
 
 // managerConnection describes which manager this node receives the cluster state from.
@@ -152,31 +166,31 @@ func managerConnection(managers []overlay.ManagerStatus) string {
 
 // nextRotation describes when a key will be rotated automatically.
 func (c *cli) nextRotation(k overlay.KeyRow) string {
-	switch left := k.Due.Sub(c.now()); {
-	case k.Due.IsZero():
+	if k.Due.IsZero() {
 		return "on request"
-	case left <= 0:
-		return "now"
-	default:
-		return "in " + roughDuration(left)
 	}
+	left := k.Due.Sub(c.now())
+	if left <= 0 {
+		return "now"
+	}
+	return "in " + roughDuration(left)
 }
 
 func managerState(m overlay.ManagerStatus) string {
-	var s []string
+	var states []string
 	if m.Leader {
-		s = append(s, "leader")
+		states = append(states, "leader")
 	}
 	if m.Following {
-		s = append(s, "connected")
+		states = append(states, "connected")
 	}
 	if m.Error != "" {
-		s = append(s, m.Error)
+		states = append(states, m.Error)
 	}
-	if len(s) == 0 {
+	if len(states) == 0 {
 		return "-"
 	}
-	return strings.Join(s, ", ")
+	return strings.Join(states, ", ")
 }
 
 func formatRTT(d time.Duration) string {

@@ -17,6 +17,7 @@ func suggestCommands(cmd *cobra.Command, typed []string) (suggestions []string) 
 		}
 		return []string{sub.CommandPath()}
 	}
+
 	root := cmd.Root()
 	for _, group := range append(root.Commands(), root) {
 		for _, sub := range group.Commands() {

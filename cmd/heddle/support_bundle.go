@@ -34,6 +34,7 @@ By default, FILE is named after the host and the time. If FILE is -, the archive
 is written to stdout.`,
 	}
 	cmd.Flags().BoolVarP(&force, "force", "f", false, "overwrite FILE if it exists")
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if err := c.target.requireLocal("support-bundle"); err != nil {
 			return err
@@ -42,18 +43,21 @@ is written to stdout.`,
 		if err != nil {
 			return err
 		}
+
 		if os.Geteuid() != 0 {
 			c.note("the archive will be incomplete; run this command as root to collect everything")
 		}
-		name, _ := os.Hostname()
-		path := fmt.Sprintf("heddle-support-%s-%s.tar.gz", name, c.now().Format("20060102-150405"))
+
+		hostname, _ := os.Hostname()
+		path := fmt.Sprintf("heddle-support-%s-%s.tar.gz", hostname, c.now().Format("20060102-150405"))
 		if len(args) > 0 {
 			path = args[0]
 		}
 		write := func(w io.Writer) error {
-			return support.Write(cmd.Context(), w, c.now(),
-				append(daemonParts(client), support.Host(config.Default().DataDir)...))
+			parts := append(daemonParts(client), support.Host(config.Default().DataDir)...)
+			return support.Write(cmd.Context(), w, c.now(), parts)
 		}
+
 		if path == "-" {
 			return write(c.out)
 		}

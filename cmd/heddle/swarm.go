@@ -26,8 +26,11 @@ creates the Docker network NETWORK-swarm for services and stacks to use.`,
   docker service create --name web --network blue-swarm nginx`,
 		Args: noArgs,
 	}
-	trimmedFlag(cmd.Flags(), &network, "network", "network", "network to make available, by name or ID (required)", nonEmpty)
+
+	trimmedFlag(cmd.Flags(), &network, "network", "network",
+		"network to make available, by name or ID (required)", nonEmpty)
 	socket := cmd.Flags().String("docker-socket", "/run/docker.sock", "`path` of the Docker socket")
+
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		n, err := c.networkToInstall(cmd, network)
 		if err != nil {
@@ -37,15 +40,17 @@ creates the Docker network NETWORK-swarm for services and stacks to use.`,
 		if err != nil {
 			return err
 		}
+
 		engine := containerengine.NewClient(*socket)
 		defer engine.Close()
 		if err := engine.InstallSwarmPlugin(cmd.Context(), program); err != nil {
 			return err
 		}
-		created, err := engine.CreateSwarmNetwork(cmd.Context(), forEngine(n))
+		created, err := engine.CreateSwarmNetwork(cmd.Context(), engineNetwork(n))
 		if err != nil {
 			return err
 		}
+
 		for _, name := range created {
 			c.printf("%s\n", name)
 		}
@@ -54,10 +59,13 @@ creates the Docker network NETWORK-swarm for services and stacks to use.`,
 	return group("swarm", "Use heddle networks with Docker Swarm services", cmd)
 }
 
-// forEngine converts a network to the form that the container engine client takes.
-func forEngine(row overlay.NetworkRow) overlay.Network {
+// engineNetwork converts a network to the form that the container engine client takes.
+func engineNetwork(row overlay.NetworkRow) overlay.Network {
 	n := overlay.Network{ID: row.ID, NetworkSpec: overlay.NetworkSpec{
-		Name: row.Name, IPv4: row.EnableIPv4, IPv6: row.EnableIPv6, Internal: row.Internal,
+		Name:     row.Name,
+		IPv4:     row.EnableIPv4,
+		IPv6:     row.EnableIPv6,
+		Internal: row.Internal,
 	}}
 	for _, s := range row.IPAM.Config {
 		n.Subnets = append(n.Subnets, overlay.Subnet{Prefix: s.Subnet, Gateway: s.Gateway})
@@ -82,9 +90,12 @@ func serveSwarm(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer context.AfterFunc(ctx, func() { l.Close() })()
-	if err := http.Serve(l, docker.Forwarder(containerengine.SwarmTarget)); ctx.Err() == nil {
-		return err
+	stop := context.AfterFunc(ctx, func() { l.Close() })
+	defer stop()
+
+	err = http.Serve(l, docker.Forwarder(containerengine.SwarmTarget))
+	if ctx.Err() != nil {
+		return nil
 	}
-	return nil
+	return err
 }

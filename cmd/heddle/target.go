@@ -66,13 +66,16 @@ func (t *target) selectedHost() (sshdial.Host, error) {
 // HEDDLE_HOST (or HEDDLE_SOCKET), HEDDLE_CONTEXT, then `heddle context use`. A setting that names a
 // daemon directly selects the default context.
 func (t *target) contextInUse() (string, error) {
-	socket := t.flagSet.Changed("socket")
+	hasSocket, hasHost, hasContext := t.flagSet.Changed("socket"), t.host != "", t.context != ""
+	if (hasHost && hasContext) || (hasSocket && (hasHost || hasContext)) {
+		err := errors.New("cannot use more than one of --host, --context and --socket")
+		return "", &usageError{err: err, cmd: "heddle"}
+	}
+
 	switch {
-	case t.host != "" && t.context != "", socket && t.host+t.context != "":
-		return "", &usageError{errors.New("cannot use more than one of --host, --context and --socket"), "heddle"}
-	case t.context != "":
+	case hasContext:
 		return t.context, nil
-	case t.host != "", socket, t.env("HEDDLE_HOST") != "", t.env("HEDDLE_SOCKET") != "":
+	case hasHost, hasSocket, t.env("HEDDLE_HOST") != "", t.env("HEDDLE_SOCKET") != "":
 		return defaultContext, nil
 	}
 	return cmp.Or(t.env("HEDDLE_CONTEXT"), t.contexts.current()), nil
@@ -92,6 +95,7 @@ func (t *target) daemon(ctx context.Context) (*local.Client, error) {
 		t.client.Stale, t.client.Waiting = nil, nil
 		return t.client, nil
 	}
+
 	host, err := t.selectedHost()
 	if err != nil {
 		return nil, err
@@ -100,6 +104,7 @@ func (t *target) daemon(ctx context.Context) (*local.Client, error) {
 		t.client = local.NewClient(host.Socket)
 		return t.client, nil
 	}
+
 	conn, err := host.Dial(ctx, t.quiet)
 	if err != nil {
 		return nil, err
@@ -135,5 +140,7 @@ func (t *target) requireLocal(what string) error {
 	if err != nil || host.SSH == "" {
 		return err
 	}
-	return overlay.Errorf(overlay.Unsupported, "%s works only on the local host, but the selected daemon is %s; log in to that host, or use --context %s for this one", what, host, defaultContext)
+	return overlay.Errorf(overlay.Unsupported,
+		"%s works only on the local host, but the selected daemon is %s; log in to that host, or use --context %s for this one",
+		what, host, defaultContext)
 }

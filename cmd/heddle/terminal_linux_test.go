@@ -95,7 +95,7 @@ func TestColours(t *testing.T) {
 					t.Errorf("a terminal got %q, without %q", onTerminal, want)
 				}
 			}
-			for _, c := range []colour{plain, red, yellow, green} {
+			for _, c := range []color{plain, red, yellow, green} {
 				onTerminal = strings.ReplaceAll(onTerminal, string(c), "")
 			}
 		}

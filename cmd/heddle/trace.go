@@ -2,7 +2,6 @@ package main
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"strings"
 
@@ -45,6 +44,7 @@ respond within 5 seconds is reported as such. The exit code is 1 if either path
 has a fault.`,
 		Example: "  heddle trace web db --port 5432/tcp",
 	}
+
 	valueFlagP(cmd.Flags(), &f, "format", "f", "table|json|TEMPLATE",
 		"output format: a table, JSON or a Go template", parseFormat)
 	trimmedFlag(cmd.Flags(), &r.Port, "port", "port[/tcp|udp]",
@@ -53,68 +53,75 @@ has a fault.`,
 		"network to trace in, by name or ID, if the workloads share several", nonEmpty)
 	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false,
 		"also show the stages of a path that works")
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if r.From, r.To = args[0], args[1]; r.Port.Count > 1 || r.Port.Proto == "sctp" {
+		r.From, r.To = args[0], args[1]
+		if r.Port.Count > 1 || r.Port.Proto == "sctp" {
 			return usagef(cmd, "cannot trace --port %s; give one port, with tcp or udp", r.Port)
 		}
 		t, err := send(c, cmd, (*local.Client).Trace, r)
-		switch {
-		case err != nil:
+		if err != nil {
 			return err
-		case f.json:
-			err = printJSON(c.out, t)
-		case f.tmpl != nil:
-			err = printRows(cmd, f, []tracing.Trace{t})
-		default:
-			err = c.printTrace(t, verbose)
 		}
-		if err == nil && (t.There.Fault != nil || t.Back.Fault != nil) {
-			return &exitError{exitFailed, errors.New("the trace found a fault")}
+
+		if err := printObject(cmd, f, t, func() error { return c.printTrace(t, verbose) }); err != nil {
+			return err
 		}
-		return err
+		if t.There.Fault != nil || t.Back.Fault != nil {
+			return failedf("the trace found a fault")
+		}
+		return nil
 	}
 	return cmd
 }
 
 // printTrace prints the result for each direction, followed by the stages.
 func (c *cli) printTrace(t tracing.Trace, verbose bool) error {
-	port := "echo request"
+	probe := "echo request"
 	if t.Port.Port != 0 {
-		port = t.Port.String()
+		probe = t.Port.String()
 	}
 	if t.Network != "" {
-		port = "network " + t.Network + ", " + port
+		probe = "network " + t.Network + ", " + probe
 	}
-	c.printf("%s → %s, %s\n", traceEnd(t.From), traceEnd(t.To), port)
+	c.printf("%s → %s, %s\n", formatTraceEnd(t.From), formatTraceEnd(t.To), probe)
 	if t.Policy != "" {
 		c.printf("policy   %s\n", t.Policy)
 	}
-	directions := []struct {
-		name string
-		path tracing.Way
-	}{{"forward", t.There}, {"return", t.Back}}
-	for _, w := range directions {
-		hint := ""
-		if w.path.Fault == nil && !verbose && len(w.path.Stages) > 0 {
-			hint = passedStages(w.path.Stages)
-		}
-		c.printf("%-7s  %s%s\n", w.name, w.path.Answer, hint)
-		if s := w.path.Fault; s != nil {
-			c.printf("         %s on %s: %s\n", terms.Stage.Text(s.Name), s.Node, terms.Found(s.Found))
-			if s.Mend != "" {
-				c.printf("         → %s\n", s.Mend)
-			}
-		}
+
+	c.printPathResult("forward", t.There, verbose)
+	c.printPathResult("return", t.Back, verbose)
+
+	if err := c.printStages("forward", t.There, verbose); err != nil {
+		return err
 	}
-	for _, w := range directions {
-		if !verbose && w.path.Fault == nil {
-			continue
-		}
-		if err := printSection(c, w.name, w.path.Stages, stageColumns...); err != nil {
-			return err
-		}
+	return c.printStages("return", t.Back, verbose)
+}
+
+// printPathResult prints what became of the probe in one direction, and the fault with its fix.
+func (c *cli) printPathResult(direction string, path tracing.Way, verbose bool) {
+	hint := ""
+	if path.Fault == nil && !verbose && len(path.Stages) > 0 {
+		hint = passedStages(path.Stages)
 	}
-	return nil
+	c.printf("%-7s  %s%s\n", direction, path.Answer, hint)
+
+	fault := path.Fault
+	if fault == nil {
+		return
+	}
+	c.printf("         %s on %s: %s\n", terms.Stage.Text(fault.Name), fault.Node, terms.Found(fault.Found))
+	if fault.Mend != "" {
+		c.printf("         → %s\n", fault.Mend)
+	}
+}
+
+// printStages prints the table of a path that has a fault or, if verbose is set, of any path.
+func (c *cli) printStages(direction string, path tracing.Way, verbose bool) error {
+	if path.Fault == nil && !verbose {
+		return nil
+	}
+	return printSection(c, direction, path.Stages, stageColumns...)
 }
 
 // passedStages summarizes the stages of a path that has no fault.
@@ -125,6 +132,7 @@ func passedStages(all []tracing.Stage) string {
 			guests = append(guests, "the guest on "+s.Node)
 		}
 	}
+
 	text := fmt.Sprintf("; %d stages passed, use -v to show them", len(all)-len(guests))
 	if len(guests) > 0 {
 		text += "; cannot inspect " + strings.Join(guests, " or ")
@@ -132,7 +140,7 @@ func passedStages(all []tracing.Stage) string {
 	return text
 }
 
-func traceEnd(e tracing.End) string {
+func formatTraceEnd(e tracing.End) string {
 	name := e.Name
 	if e.Node != "" && e.Node != e.Name {
 		name += " on " + e.Node

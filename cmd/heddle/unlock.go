@@ -20,24 +20,27 @@ func unlockCmd(c *cli) *cobra.Command {
 rest). The command prompts for the unlock key, or reads it from stdin. Workloads
 on this node keep running while the manager is locked.`,
 	}
+
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		key, err := c.unlockKey()
+		key, err := c.promptUnlockKey()
 		if err != nil {
 			return err
 		}
-		_, err = callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (noResult, error) {
-			return noResult{}, cl.Unlock(ctx, local.UnlockRequest{Key: key})
+
+		err = c.perform(cmd, func(ctx context.Context, cl *local.Client) error {
+			return cl.Unlock(ctx, local.UnlockRequest{Key: key})
 		})
-		if err == nil {
-			c.printf("this manager is unlocked\n")
+		if err != nil {
+			return err
 		}
-		return err
+		c.printf("this manager is unlocked\n")
+		return nil
 	}
 	return cmd
 }
 
-// unlockKey prompts for the key on a terminal, and otherwise reads it from stdin.
-func (c *cli) unlockKey() (string, error) {
+// promptUnlockKey prompts for the key on a terminal, and otherwise reads it from stdin.
+func (c *cli) promptUnlockKey() (string, error) {
 	if _, ok := c.terminal(); ok {
 		return c.promptSecret("Unlock key: ")
 	}
@@ -57,53 +60,57 @@ func unlockKeyCmd(c *cli) *cobra.Command {
 A manager that is offline during a rotation still needs the previous key, so
 keep both keys until every manager has been online.`,
 	}
+
 	cmd.Flags().BoolVar(&rotate, "rotate", false, "rotate the unlock key")
 	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only the key")
+
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		k, err := c.readUnlockKey(cmd)
-		if err == nil && k.Key == "" {
-			err = overlay.Errorf(overlay.NotFound, "autolock is not enabled; enable it with `heddle update --autolock`")
-		}
-		if err == nil && rotate {
-			k, err = send(c, cmd, (*local.Client).ChangeUnlockKey, calls.LockRequest{})
-		}
-		switch {
-		case err != nil:
+		k, err := query(c, cmd, (*local.Client).UnlockKey)
+		if err != nil {
 			return err
-		case quiet:
+		}
+		if k.Key == "" {
+			return overlay.Errorf(overlay.NotFound, "autolock is not enabled; enable it with `heddle update --autolock`")
+		}
+
+		if rotate {
+			if k, err = send(c, cmd, (*local.Client).ChangeUnlockKey, calls.LockRequest{}); err != nil {
+				return err
+			}
+		}
+
+		if quiet {
 			c.printf("%s\n", k.Key)
-		default:
-			c.noteUnlockKey(k.Key)
+		} else {
+			c.printUnlockKey(k.Key)
 		}
 		return nil
 	}
 	return cmd
 }
 
-func (c *cli) readUnlockKey(cmd *cobra.Command) (calls.UnlockKey, error) {
-	return callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (calls.UnlockKey, error) {
-		return cl.UnlockKey(ctx)
-	})
-}
-
-// autolock enables or disables autolock. If it is already enabled, the key does not change.
-func (c *cli) autolock(cmd *cobra.Command, on bool) error {
-	k, err := c.readUnlockKey(cmd)
-	if err == nil && on != (k.Key != "") {
-		k, err = send(c, cmd, (*local.Client).ChangeUnlockKey, calls.LockRequest{Open: !on})
-	}
-	switch {
-	case err != nil:
+// setAutolock enables or disables autolock. If it is already enabled, the key does not change.
+func (c *cli) setAutolock(cmd *cobra.Command, on bool) error {
+	k, err := query(c, cmd, (*local.Client).UnlockKey)
+	if err != nil {
 		return err
-	case on:
-		c.noteUnlockKey(k.Key)
-	default:
+	}
+
+	if isOn := k.Key != ""; isOn != on {
+		if k, err = send(c, cmd, (*local.Client).ChangeUnlockKey, calls.LockRequest{Open: !on}); err != nil {
+			return err
+		}
+	}
+
+	if on {
+		c.printUnlockKey(k.Key)
+	} else {
 		c.printf("autolock is disabled\n")
 	}
 	return nil
 }
 
-// noteUnlockKey prints the unlock key with instructions for storing it.
-func (c *cli) noteUnlockKey(key string) {
+// printUnlockKey prints the unlock key with instructions for storing it.
+func (c *cli) printUnlockKey(key string) {
 	c.printf("After a manager restarts, run `heddle unlock` on it and enter this key. Store the key in a safe place outside the cluster:\n\n%s\n\n", key)
 }

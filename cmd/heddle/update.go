@@ -1,9 +1,6 @@
 package main
 
 import (
-	"net/netip"
-	"strings"
-
 	"github.com/spf13/cobra"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -12,75 +9,94 @@ import (
 
 func updateCmd(c *cli) *cobra.Command {
 	var u overlay.ClusterUpdate
+	var autolock, readOnly bool
 	cmd := &cobra.Command{Use: "update", Short: "Update cluster settings", Args: noArgs}
-	listFlag(cmd.Flags(), &u.AddPools, "default-addr-pool", "cidr",
+
+	fs := cmd.Flags()
+	listFlag(fs, &u.AddPools, "default-addr-pool", "cidr",
 		"add an address pool for network subnets", overlay.ParsePrefix)
-	trimmedFlag(cmd.Flags(), &u.Publishable, "publishable-ports", "ports",
-		"ports on which workers may publish services, such as 53,80,443,1024-65535, or none; managers may use any port", overlay.ParsePortList)
-	trimmedFlag(cmd.Flags(), &u.RotateKeys, "rotate-keys", "time",
+	addAlias(fs, "default-addr-pool", "default-addr-pool-add")
+	trimmedFlag(fs, &u.Publishable, "publishable-ports", "ports",
+		"ports on which workers may publish services, such as 53,80,443,1024-65535, or none; managers may use any port",
+		overlay.ParsePortList)
+	trimmedFlag(fs, &u.RotateKeys, "rotate-keys", "time",
 		"rotation interval of the signing and gossip keys, such as 12h, or never (initially 90d)", overlay.ParseCycle)
-	trimmedFlag(cmd.Flags(), &u.RotateCA, "rotate-ca", "time",
+	trimmedFlag(fs, &u.RotateCA, "rotate-ca", "time",
 		"rotation interval of the CA, such as 365d, or never (initially never)", overlay.ParseCycle)
-	trimmedFlag(cmd.Flags(), &u.TransitSubnet, "transit-subnet", "cidr",
+	trimmedFlag(fs, &u.TransitSubnet, "transit-subnet", "cidr",
 		"unused IPv4 subnet for the nodes' transit addresses; changing it resets connections that use one",
 		overlay.ParsePrefix)
-	addAlias(cmd.Flags(), "default-addr-pool", "default-addr-pool-add")
-	var autolock, readOnly bool
-	cmd.Flags().BoolVar(&readOnly, "read-only-workers", false,
+	fs.BoolVar(&readOnly, "read-only-workers", false,
 		"allow only managers to change networks and services; disable with --read-only-workers=false")
-	cmd.Flags().BoolVar(&autolock, "autolock", false,
+	fs.BoolVar(&autolock, "autolock", false,
 		"encrypt the managers' state at rest; disable with --autolock=false")
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		autolockChanged := cmd.Flags().Changed("autolock")
-		if autolockChanged {
-			if err := c.autolock(cmd, autolock); err != nil {
+		if fs.Changed("read-only-workers") {
+			u.ReadOnlyWorkers = &readOnly
+		}
+		if isEmptyClusterUpdate(u) && !fs.Changed("autolock") {
+			return usagef(cmd, "update requires at least one of --default-addr-pool, --publishable-ports, --rotate-keys, --rotate-ca, --transit-subnet, --read-only-workers or --autolock")
+		}
+
+		if fs.Changed("autolock") {
+			if err := c.setAutolock(cmd, autolock); err != nil {
 				return err
 			}
 		}
-		if cmd.Flags().Changed("read-only-workers") {
-			u.ReadOnlyWorkers = &readOnly
+		if isEmptyClusterUpdate(u) {
+			return nil
 		}
-		if len(u.AddPools) == 0 && u.Publishable == nil && u.RotateKeys == 0 && u.RotateCA == 0 &&
-			!u.TransitSubnet.IsValid() && u.ReadOnlyWorkers == nil {
-			if autolockChanged {
-				return nil
-			}
-			return usagef(cmd, "update requires at least one of --default-addr-pool, --publishable-ports, --rotate-keys, --rotate-ca, --transit-subnet, --read-only-workers or --autolock")
-		}
-		p, err := send(c, cmd, (*local.Client).UpdateCluster, u)
+
+		params, err := send(c, cmd, (*local.Client).UpdateCluster, u)
 		if err != nil {
 			return err
 		}
-		if len(u.AddPools) > 0 {
-			c.printf("networks get subnets from %s\n", joinPrefixes(p.Pools))
-		}
-		if u.Publishable != nil {
-			c.printf("workers may publish services on ports %s\n", p.Publishable)
-		}
-		if u.RotateKeys != 0 {
-			c.printf("the signing key and the gossip key are rotated %s\n", formatInterval(p.RotateKeys))
-		}
-		if u.RotateCA != 0 {
-			c.printf("the CA is rotated %s\n", formatInterval(p.RotateCA))
-		}
-		if u.TransitSubnet.IsValid() {
-			if p.TransitSubnet != u.TransitSubnet { // an older daemon drops the field
-				return overlay.Errorf(overlay.Unsupported, "cannot change the transit subnet: the daemon does not support it; upgrade and restart heddle")
-			}
-			c.printf("the transit subnet is %s\n", p.TransitSubnet)
-		}
-		switch {
-		case u.ReadOnlyWorkers == nil:
-		case p.ReadOnlyWorkers != readOnly: // an older daemon drops the field
-			return overlay.Errorf(overlay.Unsupported, "cannot set --read-only-workers: the daemon does not support it; upgrade and restart heddle")
-		case readOnly:
-			c.printf("only managers may change networks and services\n")
-		default:
-			c.printf("workers may change networks and services, unless a network policy restricts them\n")
-		}
-		return nil
+		return c.printUpdatedParams(u, params)
 	}
 	return cmd
+}
+
+func isEmptyClusterUpdate(u overlay.ClusterUpdate) bool {
+	return len(u.AddPools) == 0 && u.Publishable == nil && u.RotateKeys == 0 && u.RotateCA == 0 &&
+		!u.TransitSubnet.IsValid() && u.ReadOnlyWorkers == nil
+}
+
+// printUpdatedParams prints the settings that u changed. It returns an error if one of them had no
+// effect, because an older daemon drops the fields that it does not know.
+func (c *cli) printUpdatedParams(u overlay.ClusterUpdate, params overlay.Params) error {
+	if len(u.AddPools) > 0 {
+		c.printf("networks get subnets from %s\n", joinCellOr(params.Pools, ""))
+	}
+	if u.Publishable != nil {
+		c.printf("workers may publish services on ports %s\n", params.Publishable)
+	}
+	if u.RotateKeys != 0 {
+		c.printf("the signing key and the gossip key are rotated %s\n", formatInterval(params.RotateKeys))
+	}
+	if u.RotateCA != 0 {
+		c.printf("the CA is rotated %s\n", formatInterval(params.RotateCA))
+	}
+
+	if u.TransitSubnet.IsValid() {
+		if params.TransitSubnet != u.TransitSubnet {
+			return overlay.Errorf(overlay.Unsupported, "cannot change the transit subnet: the daemon does not support it; upgrade and restart heddle")
+		}
+		c.printf("the transit subnet is %s\n", params.TransitSubnet)
+	}
+
+	if u.ReadOnlyWorkers == nil {
+		return nil
+	}
+	if params.ReadOnlyWorkers != *u.ReadOnlyWorkers {
+		return overlay.Errorf(overlay.Unsupported, "cannot set --read-only-workers: the daemon does not support it; upgrade and restart heddle")
+	}
+	if params.ReadOnlyWorkers {
+		c.printf("only managers may change networks and services\n")
+	} else {
+		c.printf("workers may change networks and services, unless a network policy restricts them\n")
+	}
+	return nil
 }
 
 // formatInterval describes a rotation interval.
@@ -89,12 +105,4 @@ func formatInterval(c overlay.Cycle) string {
 		return "only on request"
 	}
 	return "every " + c.String()
-}
-
-func joinPrefixes(all []netip.Prefix) string {
-	var s []string
-	for _, p := range all {
-		s = append(s, p.String())
-	}
-	return strings.Join(s, ", ")
 }

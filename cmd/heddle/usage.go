@@ -23,6 +23,7 @@ type usageError struct {
 func (e *usageError) Error() string {
 	return strings.TrimSuffix(e.err.Error(), "\n") + "; see " + e.cmd + " --help"
 }
+
 func (e *usageError) Unwrap() error { return e.err }
 
 // usage wraps err as a usage error of cmd. It returns nil if err is nil.
@@ -30,7 +31,7 @@ func usage(cmd *cobra.Command, err error) error {
 	if err == nil {
 		return nil
 	}
-	return &usageError{err, cmd.CommandPath()}
+	return &usageError{err: err, cmd: cmd.CommandPath()}
 }
 
 func usagef(cmd *cobra.Command, format string, args ...any) error {
@@ -54,12 +55,18 @@ type exitError struct {
 
 func (e *exitError) Error() string { return e.err.Error() }
 
+// failedf returns an error for a command that ran to its end, but found a fault.
+func failedf(format string, args ...any) error {
+	return &exitError{code: exitFailed, err: fmt.Errorf(format, args...)}
+}
+
 // flagError rewrites pflag's errors as usage errors that are easier to read.
 func flagError(cmd *cobra.Command, err error) error {
 	if cmd.HasSubCommands() && cmd.Flags().NArg() > 0 {
 		// The flag belongs to a subcommand that does not exist.
 		return unknownCommand(cmd, cmd.Flags().Args())
 	}
+
 	if e, ok := errors.AsType[*pflag.ValueRequiredError](err); ok {
 		return usagef(cmd, "--%s requires a value", e.GetFlag().Name)
 	}
@@ -70,28 +77,32 @@ func flagError(cmd *cobra.Command, err error) error {
 			return usagef(cmd, "unknown flag: --%s (did you mean --%s?)", e.GetSpecifiedName(), suggestion)
 		}
 	}
-	e, ok := errors.AsType[*pflag.InvalidValueError](err)
-	if !ok {
-		return usage(cmd, err)
+	if e, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
+		return invalidValueError(cmd, e)
 	}
+	return usage(cmd, err)
+}
+
+// invalidValueError returns the usage error for a flag value that could not be parsed.
+func invalidValueError(cmd *cobra.Command, err *pflag.InvalidValueError) error {
 	if cause, ok := errors.AsType[*overlay.Error](err); ok {
 		return usage(cmd, cause)
 	}
-	f := e.GetFlag()
+
+	f, value := err.GetFlag(), err.GetValue()
 	if n, ok := errors.AsType[*strconv.NumError](err); ok {
 		switch {
 		case f.Value.Type() == "bool":
-			return usagef(cmd, "invalid --%s %q: use true or false", f.Name, e.GetValue())
+			return usagef(cmd, "invalid --%s %q: use true or false", f.Name, value)
 		case errors.Is(n, strconv.ErrRange):
-			return usagef(cmd, "invalid --%s %s: out of range", f.Name, e.GetValue())
+			return usagef(cmd, "invalid --%s %s: out of range", f.Name, value)
 		}
-		return usagef(cmd, "invalid --%s %q: expected a number", f.Name, e.GetValue())
+		return usagef(cmd, "invalid --%s %q: expected a number", f.Name, value)
 	}
 	if f.Value.Type() == "duration" {
-		return usagef(cmd, "invalid --%s %q: expected a duration such as 500ms, 90m or 24h", f.Name,
-			e.GetValue())
+		return usagef(cmd, "invalid --%s %q: expected a duration such as 500ms, 90m or 24h", f.Name, value)
 	}
-	return usagef(cmd, "invalid --%s %q: %w", f.Name, e.GetValue(), errors.Unwrap(err))
+	return usagef(cmd, "invalid --%s %q: %w", f.Name, value, errors.Unwrap(err))
 }
 
 // noArgs, oneArg, someArgs and twoArgs check the number of a command's arguments.
@@ -114,8 +125,8 @@ func oneArg(what string) cobra.PositionalArgs {
 func someArgs(what string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		for i, a := range args {
-			if args[i] = strings.TrimSpace(a); args[i] == "" {
-				// Arguments are trimmed in place, so the command sees the trimmed values.
+			args[i] = strings.TrimSpace(a) // in place, so that the command sees the trimmed values
+			if args[i] == "" {
 				return usagef(cmd, "%s: %s must not be empty", commandName(cmd), what)
 			}
 		}

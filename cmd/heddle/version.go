@@ -23,10 +23,17 @@ type versionRow struct {
 }
 
 func thisVersion() versionRow {
-	v := versionRow{version, commit, runtime.Version(), runtime.GOOS, runtime.GOARCH}
+	v := versionRow{
+		Version:   version,
+		Commit:    commit,
+		GoVersion: runtime.Version(),
+		OS:        runtime.GOOS,
+		Arch:      runtime.GOARCH,
+	}
 	if version != "" && commit != "" {
 		return v
 	}
+
 	if info, ok := debug.ReadBuildInfo(); ok {
 		v.complete(info)
 	}
@@ -44,6 +51,7 @@ func (v *versionRow) complete(info *debug.BuildInfo) {
 	if v.Version == "" {
 		v.Version = info.Main.Version
 	}
+
 	for _, s := range info.Settings {
 		if s.Key == "vcs.revision" && v.Commit == "" {
 			v.Commit = s.Value
@@ -70,16 +78,13 @@ func versionCmd(c *cli) *cobra.Command {
 	cmd := &cobra.Command{Use: "version", Short: "Show the heddle version", Args: noArgs}
 	valueFlagP(cmd.Flags(), &f, "format", "f", "json|TEMPLATE", "output format: JSON or a Go template",
 		parseFormat)
+
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		v := thisVersion()
-		switch {
-		case f.json:
-			return printJSON(c.out, v)
-		case f.tmpl != nil:
-			return printRows(cmd, f, []versionRow{v})
-		}
-		c.printf("%s\n", v)
-		return nil
+		return printObject(cmd, f, v, func() error {
+			c.printf("%s\n", v)
+			return nil
+		})
 	}
 	return cmd
 }

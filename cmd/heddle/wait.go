@@ -30,8 +30,10 @@ func (c *cli) startWaiter() *waiter {
 	case !isTerminal(c.err):
 		w.out = io.Discard
 	case c.env("TERM") == "dumb":
-		w.clear, w.end = "", "\n"
+		w.clear = ""
+		w.end = "\n"
 	}
+
 	w.timer = time.AfterFunc(progressDelay, w.begin)
 	return w
 }
@@ -48,6 +50,7 @@ func (w *waiter) begin() {
 func (w *waiter) update(what string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	what = printable(what)
 	if w.what == what {
 		return
@@ -69,6 +72,7 @@ func (w *waiter) stop() {
 	w.timer.Stop()
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	w.done = true
 	if w.visible {
 		fmt.Fprint(w.out, w.clear)
@@ -80,6 +84,6 @@ func isTerminal(w io.Writer) bool {
 	if !ok {
 		return false
 	}
-	i, err := f.Stat()
-	return err == nil && i.Mode()&os.ModeCharDevice != 0
+	info, err := f.Stat()
+	return err == nil && info.Mode()&os.ModeCharDevice != 0
 }

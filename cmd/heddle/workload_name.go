@@ -15,10 +15,11 @@ import (
 // onLocalWorkload calls do for the workload on this node that ref names. The daemon knows workloads
 // only by their exact names, so ref is looked up if it is not one.
 func (c *cli) onLocalWorkload(cmd *cobra.Command, ref string, do func(naming.Workload) error) error {
-	var asName error
+	var exactErr error
 	if overlay.ValidateName("workload", ref) == nil {
-		if asName = do(naming.Workload{Name: ref}); overlay.KindOf(asName) != overlay.NotFound {
-			return asName
+		exactErr = do(naming.Workload{Name: ref})
+		if overlay.KindOf(exactErr) != overlay.NotFound {
+			return exactErr
 		}
 	}
 
@@ -27,11 +28,11 @@ func (c *cli) onLocalWorkload(cmd *cobra.Command, ref string, do func(naming.Wor
 	})
 	switch {
 	case overlay.KindOf(err) == overlay.NotFound:
-		return cmp.Or(asName, err)
+		return cmp.Or(exactErr, err)
 	case err != nil:
 		return err
-	case w.Name == ref && asName != nil: // something else was not found
-		return asName
+	case w.Name == ref && exactErr != nil: // something else was not found
+		return exactErr
 	}
 	return do(w)
 }

@@ -32,7 +32,7 @@ func TestPolicyFlags(t *testing.T) {
 		"--allow-from ::1" + strings.Repeat(",::1", 256): "use at most 256",
 	} {
 		got, err := func() ([]byte, error) {
-			var f policyFlags
+			var f balancingFlags
 			fs := pflag.NewFlagSet("", pflag.ContinueOnError)
 			f.add(fs)
 			if err := fs.Parse(strings.Fields(line)); err != nil {

@@ -2,39 +2,39 @@ package main
 
 import "strings"
 
-// colour is a terminal escape sequence. All colours have the same length, so columns stay aligned.
-type colour string
+// color is a terminal escape sequence. All colors have the same length, so columns stay aligned.
+type color string
 
 const (
-	plain  colour = "\x1b[39m"
-	red    colour = "\x1b[31m"
-	yellow colour = "\x1b[33m"
-	green  colour = "\x1b[32m"
+	plain  color = "\x1b[39m"
+	red    color = "\x1b[31m"
+	yellow color = "\x1b[33m"
+	green  color = "\x1b[32m"
 )
 
-// colours maps the states of nodes, workloads and services to colours. Other words are plain.
-var colours = map[string]colour{
+// stateColors maps the states of nodes, workloads and services to colors. Other words are plain.
+var stateColors = map[string]color{
 	"ready": green, "healthy": green, "active": green, "alive": green, "ok": green,
 	"unknown": yellow, "starting": yellow, "leaving": yellow, "draining": yellow, "drain": yellow,
 	"pause": yellow, "suspect": yellow, "warning": yellow,
 	"down": red, "failed": red, "unhealthy": red, "unreachable": red, "problem": red,
 }
 
-// stateColumns is the set of table headers whose cells are coloured.
+// stateColumns is the set of table headers whose cells are colored.
 var stateColumns = map[string]bool{
 	"STATE": true, "STATUS": true, "MANAGER STATUS": true, "AVAILABILITY": true, "HEALTH": true,
 }
 
-// coloured reports whether stdout is a terminal that supports colours, and the user has not
+// usesColor reports whether stdout is a terminal that supports colors, and the user has not
 // disabled them (https://no-color.org).
-func (c *cli) coloured() bool {
+func (c *cli) usesColor() bool {
 	return isTerminal(c.out) && c.env("NO_COLOR") == "" && c.env("TERM") != "dumb"
 }
 
-// colourise wraps text in the colour of the state that it begins with.
-func colourise(text string) string {
+// colorize wraps text in the color of the state that it begins with.
+func colorize(text string) string {
 	state, _, _ := strings.Cut(strings.ToLower(text), " ")
-	code := colours[strings.TrimRight(state, ",:")]
+	code := stateColors[strings.TrimRight(state, ",:")]
 	if code == "" {
 		code = plain
 	}

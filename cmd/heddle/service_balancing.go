@@ -13,38 +13,43 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// policyFlags holds the policy flags shared by service create and service update.
-type policyFlags struct {
-	u       overlay.PolicyUpdate
-	weights []pair[float64]
-	from    [][]netip.Prefix
+// balancingFlags holds the load balancing flags shared by service create and service update. The API
+// calls these settings a service's policy.
+type balancingFlags struct {
+	given     overlay.PolicyUpdate
+	weights   []pair[float64]
+	allowFrom [][]netip.Prefix
 }
 
-func (f *policyFlags) add(fs *pflag.FlagSet) {
-	trimmedFlag(fs, &f.u.Prefer, "prefer", "local|zone|none", "prefer healthy backends on the same node (local) or on nodes with the same zone label (zone)",
+func (f *balancingFlags) add(fs *pflag.FlagSet) {
+	trimmedFlag(fs, &f.given.Prefer, "prefer", "local|zone|none",
+		"prefer healthy backends on the same node (local) or on nodes with the same zone label (zone)",
 		parseOrNone[overlay.Prefer])
-	trimmedFlag(fs, &f.u.Affinity, "affinity", "client|none",
+	trimmedFlag(fs, &f.given.Affinity, "affinity", "client|none",
 		"session affinity: client sends all connections from one IP to the same backend", parseOrNone[overlay.Affinity])
 	listFlag(fs, &f.weights, "weight", "workload=number",
 		"load balancing weight of a backend, from 0.01 to 100; 1 if omitted", parseWeight)
-	trimmedFlag(fs, &f.u.SlowStart, "slow-start", "duration",
+	trimmedFlag(fs, &f.given.SlowStart, "slow-start", "duration",
 		"time over which a new backend's weight ramps up from 10% to 100%", parseSlowStart)
-	listFlag(fs, &f.from, "allow-from", "cidr|any",
+
+	listFlag(fs, &f.allowFrom, "allow-from", "cidr|any",
 		"source allowlist for the published ports: an IP or subnet, or any", parseAllowFrom)
-	optionalBool(fs, &f.u.HideClient, "hide-client",
+	optionalBool(fs, &f.given.HideClient, "hide-client",
 		"do not preserve the source IP: backends on other nodes see the ingress node's transit address")
-	optionalBool(fs, &f.u.ProxyProtocol, "proxy-protocol",
+	optionalBool(fs, &f.given.ProxyProtocol, "proxy-protocol",
 		"backends expect a PROXY protocol header from an external load balancer; HTTP health checks send one too")
 }
 
-// update builds the policy update from the parsed flags.
-func (f *policyFlags) update() (overlay.PolicyUpdate, error) {
-	u := f.u
-	if u.Weights = toMap(f.weights); f.from != nil {
-		u.AllowFrom = []netip.Prefix{}
+// update builds the update from the parsed flags.
+func (f *balancingFlags) update() (overlay.PolicyUpdate, error) {
+	u := f.given
+	u.Weights = toMap(f.weights)
+
+	if f.allowFrom != nil {
+		u.AllowFrom = []netip.Prefix{} // unlike nil, an empty list removes the allowlist
 	}
-	for _, from := range f.from {
-		if from == nil && len(f.from) > 1 {
+	for _, from := range f.allowFrom {
+		if from == nil && len(f.allowFrom) > 1 {
 			return u, overlay.Errorf(overlay.Invalid,
 				"cannot combine --allow-from any with addresses or subnets")
 		}
@@ -106,8 +111,8 @@ func parseAllowFrom(option, s string) ([]netip.Prefix, error) {
 	return []netip.Prefix{p}, err
 }
 
-// policyRow is a policy whose field names match its JSON output.
-type policyRow struct {
+// balancingRow is a service's load balancing settings, with field names that match its JSON output.
+type balancingRow struct {
 	Prefer        overlay.Prefer     `json:",omitempty"`
 	Affinity      overlay.Affinity   `json:",omitempty"`
 	Weights       map[string]float64 `json:",omitempty"`
@@ -117,22 +122,30 @@ type policyRow struct {
 	ProxyProtocol bool               `json:",omitempty"`
 }
 
-func newPolicyRow(p overlay.Policy) policyRow {
-	r := policyRow{p.Prefer, p.Affinity, p.Weights, "", p.HideClient, p.AllowFrom, p.ProxyProtocol}
+func newBalancingRow(p overlay.Policy) balancingRow {
+	r := balancingRow{
+		Prefer:        p.Prefer,
+		Affinity:      p.Affinity,
+		Weights:       p.Weights,
+		HideClient:    p.HideClient,
+		AllowFrom:     p.AllowFrom,
+		ProxyProtocol: p.ProxyProtocol,
+	}
 	if p.SlowStart != 0 {
 		r.SlowStart = p.SlowStart.String()
 	}
 	return r
 }
 
-// notePolicy warns about likely mistakes in a policy that was just set.
-func (c *cli) notePolicy(s overlay.ServiceRow, set overlay.PolicyUpdate) {
+// noteBalancing warns about likely mistakes in load balancing settings that were just set.
+func (c *cli) noteBalancing(s overlay.ServiceRow, set overlay.PolicyUpdate) {
 	if !set.IsZero() && s.Policy.ProxyProtocol && len(s.Policy.AllowFrom) == 0 {
 		c.note("warning: any client of %s can spoof its address in a PROXY header; restrict access to the load balancer with --allow-from", s.Name)
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(set.Weights)) {
-		if len(s.Backends) > 0 && set.Weights[name] != 1 && !slices.ContainsFunc(s.Backends,
-			func(b overlay.BackendRow) bool { return b.Workload == name }) {
+		isBackend := slices.ContainsFunc(s.Backends, func(b overlay.BackendRow) bool { return b.Workload == name })
+		if !isBackend && len(s.Backends) > 0 && set.Weights[name] != 1 {
 			c.note("note: workload %s is not a backend of %s yet; its weight applies once it is",
 				name, s.Name)
 		}
