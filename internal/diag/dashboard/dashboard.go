@@ -44,28 +44,37 @@ type Snapshot struct {
 }
 
 // NewHandler returns a handler that serves the dashboard to authenticated browsers.
-func NewHandler(s Source, auth *Authenticator) http.Handler {
+func NewHandler(source Source, auth *Authenticator) http.Handler {
 	page, err := fs.Sub(embedded, "page")
 	if err != nil {
 		panic(err) // the directory is embedded
 	}
-	m := http.NewServeMux()
-	m.Handle("GET /", http.FileServerFS(page))
-	m.Handle("GET /live", &live{cache: snapshotCache{source: s}})
-	m.HandleFunc("GET /doctor/{node}", func(w http.ResponseWriter, r *http.Request) {
-		ctx, cancel := context.WithTimeout(r.Context(), 15*time.Second)
+
+	mux := http.NewServeMux()
+	mux.Handle("GET /", http.FileServerFS(page))
+	mux.Handle("GET /live", &live{cache: snapshotCache{source: source}})
+	mux.Handle("GET /doctor/{node}", doctorHandler(source))
+	return auth.protect(mux)
+}
+
+const doctorTimeout = 15 * time.Second
+
+// doctorHandler responds with a node's diagnosis, in standard terms.
+func doctorHandler(source Source) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithTimeout(r.Context(), doctorTimeout)
 		defer cancel()
-		d, err := s.Doctor(ctx, overlay.NodeID(r.PathValue("node")))
+		d, err := source.Doctor(ctx, overlay.NodeID(r.PathValue("node")))
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusServiceUnavailable)
 			return
 		}
+
 		for i, f := range d.Findings {
 			d.Findings[i].Name = terms.Check.Text(f.Name)
 			d.Findings[i].Found = terms.Found(f.Found)
 		}
 		w.Header().Set("Content-Type", "application/json")
 		_ = json.NewEncoder(w).Encode(d)
-	})
-	return auth.protect(m)
+	}
 }

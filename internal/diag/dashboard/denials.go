@@ -26,7 +26,14 @@ type denial struct {
 
 func (l lists) addDenials(all []flows.Flow) {
 	for _, f := range all {
-		d := denial{f.Last, f.Network, f.Verdict, f.From.String(), f.To.String(), f.Service()}
+		d := denial{
+			Last:    f.Last,
+			Network: f.Network,
+			Verdict: f.Verdict,
+			From:    f.From.String(),
+			To:      f.To.String(),
+			Port:    f.Service(),
+		}
 		l.add("denials", fmt.Sprintln(d.Network, d.Verdict, d.From, d.To, d.Port), d)
 	}
 }
@@ -37,13 +44,15 @@ func (d *daemon) denials(ctx context.Context, networks []overlay.NetworkRow) []f
 	if !slices.ContainsFunc(networks, func(n overlay.NetworkRow) bool { return n.Policy.Mode != "" }) {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, denialsTimeout)
 	defer cancel()
-	r, err := d.Flows(ctx, flows.Query{Denied: true, Limit: maxDenials})
+	report, err := d.Flows(ctx, flows.Query{Denied: true, Limit: maxDenials})
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if err == nil {
-		d.denied = r.Flows
+		d.lastDenials = report.Flows
 	}
-	return d.denied
+	return d.lastDenials
 }

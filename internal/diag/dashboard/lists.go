@@ -35,41 +35,44 @@ type (
 )
 
 // listsOf converts a snapshot to lists. Rates are computed against the previous snapshot, before.
-func listsOf(p, before Snapshot) lists {
+func listsOf(now, before Snapshot) lists {
 	l := lists{
 		"about": {}, "nodes": {}, "networks": {}, "services": {}, "endpoints": {},
 		"rates": {}, "conversations": {}, "history": {}, "events": {}, "denials": {},
 	}
 	l.add("about", "about", map[string]string{
-		"Node": p.Node, "Role": string(p.Role), "Missing": p.Missing,
+		"Node": now.Node, "Role": string(now.Role), "Missing": now.Missing,
 	})
-	for _, n := range p.Nodes {
+
+	for _, n := range now.Nodes {
 		n.FastPath = terms.FastPath.Text(n.FastPath)
-		l.add("nodes", string(n.ID), node{n, pathOf(p.Paths[n.ID]), nodeProblem(n)})
+		l.add("nodes", string(n.ID), node{NodeRow: n, Path: pathOf(now.Paths[n.ID]), Broken: nodeProblem(n)})
 	}
-	for _, n := range p.Networks {
+	for _, n := range now.Networks {
 		n.Endpoints = nil // endpoints have their own list
-		l.add("networks", string(n.ID), network{n, networkProblem(n)})
+		l.add("networks", string(n.ID), network{NetworkRow: n, Broken: networkProblem(n)})
 	}
-	for _, s := range p.Services {
+	for _, s := range now.Services {
 		l.add("services", string(s.ID), serviceOf(s))
 	}
-	for _, e := range p.Endpoints {
-		l.add("endpoints", string(e.ID), endpoint{e, endpointProblem(e)})
+	for _, e := range now.Endpoints {
+		l.add("endpoints", string(e.ID), endpoint{Endpoint: e, Broken: endpointProblem(e)})
 	}
-	for id, r := range rates(p.Traffic, before.Traffic) {
+
+	for id, r := range rates(now.Traffic, before.Traffic) {
 		l.add("rates", string(id), r)
 	}
-	for _, c := range conversations(p, before) {
+	for _, c := range conversations(now, before) {
 		l.add("conversations", c.From+" "+c.To, c)
 	}
-	for id, h := range histories(p.Traffic) {
+	for id, h := range histories(now.Traffic) {
 		l.add("history", id, h)
 	}
-	for _, e := range p.Events {
+
+	for _, e := range now.Events {
 		l.add("events", fmt.Sprint(e.Time.UnixNano(), e.Node, e.Kind, e.Action, e.ID, e.Name), terms.Event(e))
 	}
-	l.addDenials(p.Denials)
+	l.addDenials(now.Denials)
 	return l
 }
 
@@ -96,7 +99,7 @@ type change struct {
 	Gone []string                   `json:"gone,omitempty"`
 }
 
-// changes returns the updates that turn had into now. Unchanged lists are omitted.
+// changes returns the updates that turn previous into now. Unchanged lists are omitted.
 func changes(previous, now lists) map[string]change {
 	out := map[string]change{}
 	for name, rows := range now {

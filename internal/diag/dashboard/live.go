@@ -14,11 +14,11 @@ import (
 type snapshotCache struct {
 	source Source
 
-	mu    sync.Mutex
-	seen  Snapshot
-	lists lists
-	at    time.Time     // when the snapshot arrived
-	took  time.Duration // how long it took
+	mu       sync.Mutex
+	snapshot Snapshot
+	lists    lists
+	at       time.Time     // when the snapshot arrived
+	took     time.Duration // how long it took
 }
 
 // The refresh interval grows with the time that a snapshot takes.
@@ -34,20 +34,24 @@ func refreshInterval(took time.Duration) time.Duration {
 }
 
 // get returns the current lists and the time until they should be refreshed.
-func (l *snapshotCache) get(ctx context.Context) (lists, time.Duration, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if left := refreshInterval(l.took) - time.Since(l.at); left > 0 && l.lists != nil {
-		return l.lists, left, nil
+func (c *snapshotCache) get(ctx context.Context) (lists, time.Duration, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if left := refreshInterval(c.took) - time.Since(c.at); left > 0 && c.lists != nil {
+		return c.lists, left, nil
 	}
+
 	began := time.Now()
-	p, err := l.source.Snapshot(ctx)
+	snapshot, err := c.source.Snapshot(ctx)
 	if err != nil {
 		return nil, minRefresh, err
 	}
-	l.lists = listsOf(p, l.seen)
-	l.seen, l.at, l.took = p, time.Now(), time.Since(began)
-	return l.lists, refreshInterval(l.took), nil
+
+	c.lists = listsOf(snapshot, c.snapshot)
+	c.snapshot = snapshot
+	c.at = time.Now()
+	c.took = time.Since(began)
+	return c.lists, refreshInterval(c.took), nil
 }
 
 // live streams the lists, and then their changes, as server-sent events (HTML, section 9.2).
@@ -57,30 +61,39 @@ func (l *live) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "text/event-stream")
 	stream := http.NewResponseController(w) // the response never ends, so clear its deadlines
 	_ = errors.Join(stream.SetReadDeadline(time.Time{}), stream.SetWriteDeadline(time.Time{}))
-	send := func(name string, data any) error {
-		b, err := json.Marshal(data)
-		if err == nil {
-			_, err = fmt.Fprintf(w, "event: %s\ndata: %s\n\n", name, b)
-		}
-		return err
+
+	if err := sendEvent(w, "begin", nil); err != nil {
+		return
 	}
-	previous := lists{}
-	err := send("begin", nil)
-	for err == nil {
-		now, wait, failed := l.cache.get(r.Context())
-		if failed != nil {
-			err = send("trouble", failed.Error())
+	sent := lists{}
+	for {
+		now, wait, err := l.cache.get(r.Context())
+		var writeErr error
+		if err != nil {
+			writeErr = sendEvent(w, "trouble", err.Error())
 		} else {
-			err = send("changes", changes(previous, now)) // sent even if empty, as a heartbeat
-			previous = now
+			writeErr = sendEvent(w, "changes", changes(sent, now)) // even if empty, as a heartbeat
+			sent = now
 		}
-		if e := stream.Flush(); err == nil {
-			err = e
-		}
+		writeErr = errors.Join(writeErr, stream.Flush())
+
 		select {
 		case <-r.Context().Done():
 			return
 		case <-time.After(wait):
 		}
+		if writeErr != nil {
+			return
+		}
 	}
+}
+
+// sendEvent writes a server-sent event with data as JSON.
+func sendEvent(w http.ResponseWriter, name string, data any) error {
+	b, err := json.Marshal(data)
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintf(w, "event: %s\ndata: %s\n\n", name, b)
+	return err
 }

@@ -23,15 +23,22 @@ func pathOf(p overlay.PeerPath) path {
 	if p.Kind == "" {
 		return path{}
 	}
-	return path{p.Kind, p.Addr, p.Reason, p.RTT.Round(100 * time.Microsecond).String(), fmt.Sprintf("%.0f%%", 100*p.Loss)}
+	return path{
+		Kind:   p.Kind,
+		Addr:   p.Addr,
+		Reason: p.Reason,
+		RTT:    p.RTT.Round(100 * time.Microsecond).String(),
+		Loss:   fmt.Sprintf("%.0f%%", 100*p.Loss),
+	}
 }
 
 // paths returns this node's paths by peer. It makes no request unless a node is behind NAT.
 func (d *daemon) paths(ctx context.Context, nodes []overlay.NodeRow) map[overlay.NodeID]overlay.PeerPath {
-	nated := overlay.DisplayAddr(netip.AddrPortFrom(overlay.RelayedAddr(""), 0))
-	if !slices.ContainsFunc(nodes, func(n overlay.NodeRow) bool { return n.Addr == nated }) {
+	natedAddr := overlay.DisplayAddr(netip.AddrPortFrom(overlay.RelayedAddr(""), 0))
+	if !slices.ContainsFunc(nodes, func(n overlay.NodeRow) bool { return n.Addr == natedAddr }) {
 		return nil
 	}
+
 	status, _ := d.Status(ctx) // the paths are optional
 	all := map[overlay.NodeID]overlay.PeerPath{}
 	for _, p := range status.Peers {

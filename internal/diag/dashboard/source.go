@@ -3,6 +3,7 @@ package dashboard
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -23,10 +24,10 @@ const (
 type daemon struct {
 	*local.Client
 
-	mu     sync.Mutex
-	events []event.Event
-	after  string // the cursor for the next events
-	denied []flows.Flow
+	mu          sync.Mutex
+	events      []event.Event
+	cursor      string // where the next events start
+	lastDenials []flows.Flow
 }
 
 // FromDaemon returns a Source for what a node knows: the whole cluster on a manager, and otherwise
@@ -35,34 +36,44 @@ func FromDaemon(c *local.Client) Source { return &daemon{Client: c} }
 
 // Snapshot requests all parts concurrently. The cluster state is required; traffic and events are
 // optional.
-func (d *daemon) Snapshot(ctx context.Context) (p Snapshot, err error) {
+func (d *daemon) Snapshot(ctx context.Context) (s Snapshot, err error) {
 	ctx, cancel := context.WithTimeout(ctx, snapshotTimeout)
 	defer cancel()
+
 	var wg sync.WaitGroup
-	wg.Go(func() { p.Traffic, _ = d.Traffic(ctx) })
-	wg.Go(func() { p.Events = d.pollEvents(ctx) })
+	wg.Go(func() { s.Traffic, _ = d.Traffic(ctx) })
+	wg.Go(func() { s.Events = d.pollEvents(ctx) })
+
 	state, err := d.Copy(ctx)
 	if overlay.KindOf(err) == overlay.NotMember {
 		state, err = d.standalone(ctx)
 	}
-	p.Paths = d.paths(ctx, state.Nodes)
-	p.Denials = d.denials(ctx, state.Networks)
+	s.Paths = d.paths(ctx, state.Nodes)
+	s.Denials = d.denials(ctx, state.Networks)
 	wg.Wait()
-	p.Nodes, p.Networks = state.Nodes, state.Networks
-	p.Services, p.Endpoints = state.Services, state.Endpoints
+
+	s.Nodes = state.Nodes
+	s.Networks = state.Networks
+	s.Services = state.Services
+	s.Endpoints = state.Endpoints
+	s.Missing = staleWarning(state.Age)
 	for _, n := range state.Nodes {
 		if n.Self {
-			p.Node, p.Role = n.Name, n.Role
+			s.Node, s.Role = n.Name, n.Role
 		}
 	}
+	return s, err
+}
+
+// staleWarning returns a warning if the last contact with a manager was too long ago, or else "".
+func staleWarning(age time.Duration) string {
 	switch {
-	case state.Age < 0:
-		p.Missing = "No manager has been reachable since the daemon started. This page may be out of date."
-	case state.Age > staleAfter:
-		p.Missing = fmt.Sprintf("No manager has been reachable for %v. This page may be out of date.",
-			state.Age.Round(time.Second))
+	case age < 0:
+		return "No manager has been reachable since the daemon started. This page may be out of date."
+	case age > staleAfter:
+		return fmt.Sprintf("No manager has been reachable for %v. This page may be out of date.", age.Round(time.Second))
 	}
-	return p, err
+	return ""
 }
 
 // standalone returns the state of a node that is not in a cluster.
@@ -71,6 +82,7 @@ func (d *daemon) standalone(ctx context.Context) (state overlay.Copy, err error)
 	if err != nil {
 		return state, err
 	}
+
 	state.Nodes = []overlay.NodeRow{{
 		ID: "self", Name: status.Name, Status: "ready", Version: status.Version, Self: true,
 	}}
@@ -78,6 +90,7 @@ func (d *daemon) standalone(ctx context.Context) (state overlay.Copy, err error)
 	for i := range state.Endpoints {
 		state.Endpoints[i].Node = "self"
 	}
+
 	state.Networks, _ = d.Networks(ctx) // always returns an error about the missing cluster
 	return state, nil
 }
@@ -86,24 +99,27 @@ func (d *daemon) standalone(ctx context.Context) (state overlay.Copy, err error)
 func (d *daemon) pollEvents(ctx context.Context) []event.Event {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	for {
-		r := event.Request{After: d.after, Since: time.Now().Add(-time.Hour)}
-		got, err := d.Events(ctx, r)
-		if err != nil || len(got.Events) == 0 {
+		r := event.Request{After: d.cursor, Since: time.Now().Add(-time.Hour)}
+		page, err := d.Events(ctx, r)
+		if err != nil || len(page.Events) == 0 {
 			break
 		}
-		d.events = append(d.events, got.Events...)
+		d.events = append(d.events, page.Events...)
 		d.events = d.events[max(0, len(d.events)-maxEvents):]
-		d.after = got.Next
+		d.cursor = page.Next
 	}
-	return d.events[:len(d.events):len(d.events)]
+	return slices.Clip(d.events)
 }
 
 // Doctor examines a node through the local daemon. A worker can examine only itself.
 func (d *daemon) Doctor(ctx context.Context, id overlay.NodeID) (overlay.Diagnosis, error) {
-	if status, err := d.Status(ctx); err != nil || !status.Member || status.Node == id {
+	status, err := d.Status(ctx)
+	if err != nil || !status.Member || status.Node == id {
 		return d.Client.Doctor(ctx)
 	}
+
 	all, err := d.DoctorOf(ctx, string(id))
 	if err != nil {
 		return overlay.Diagnosis{}, err

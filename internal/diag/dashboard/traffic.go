@@ -2,6 +2,7 @@ package dashboard
 
 import (
 	"cmp"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -16,19 +17,27 @@ type rate struct{ Received, Sent uint64 }
 
 // rates returns the rate of each active endpoint between two readings.
 func rates(now, before []traffic.Reading) map[overlay.EndpointID]rate {
-	previous, out := byNode(before), map[overlay.EndpointID]rate{}
-	for _, t := range now {
-		was, took := previous[t.Node], t.At.Sub(previous[t.Node].At)
-		counted := map[overlay.EndpointID]traffic.Counters{}
-		for _, e := range was.Endpoints {
-			counted[e.Endpoint] = e
+	previous := byNode(before)
+	out := map[overlay.EndpointID]rate{}
+	for _, reading := range now {
+		last := previous[reading.Node]
+		elapsed := reading.At.Sub(last.At)
+		lastCounters := map[overlay.EndpointID]traffic.Counters{}
+		for _, e := range last.Endpoints {
+			lastCounters[e.Endpoint] = e
 		}
-		for _, e := range t.Endpoints {
-			if b, ok := counted[e.Endpoint]; ok {
-				r := rate{perSecond(e.Received, b.Received, took), perSecond(e.Sent, b.Sent, took)}
-				if r != (rate{}) {
-					out[e.Endpoint] = r
-				}
+
+		for _, e := range reading.Endpoints {
+			old, ok := lastCounters[e.Endpoint]
+			if !ok {
+				continue
+			}
+			r := rate{
+				Received: perSecond(e.Received, old.Received, elapsed),
+				Sent:     perSecond(e.Sent, old.Sent, elapsed),
+			}
+			if r != (rate{}) {
+				out[e.Endpoint] = r
 			}
 		}
 	}
@@ -44,11 +53,11 @@ func byNode(all []traffic.Reading) map[overlay.NodeID]traffic.Reading {
 }
 
 // perSecond returns a counter's rate, or 0 if it was reset.
-func perSecond(now, before uint64, took time.Duration) uint64 {
-	if now < before || took <= 0 {
+func perSecond(now, before uint64, elapsed time.Duration) uint64 {
+	if now < before || elapsed <= 0 {
 		return 0
 	}
-	return uint64(float64(now-before) / took.Seconds())
+	return uint64(float64(now-before) / elapsed.Seconds())
 }
 
 // conversation is one line on the map. From is an endpoint. To is an endpoint, a service or an
@@ -64,36 +73,22 @@ const maxConversations = 300
 
 // conversations returns the connected pairs, with the busiest first. If both ends report a pair,
 // the larger values are used.
-func conversations(p, before Snapshot) []conversation {
-	index := indexAddresses(p)
-	previous, found := byNode(before.Traffic), map[[2]string]conversation{}
-	for _, t := range p.Traffic {
-		was, counted := previous[t.Node], map[traffic.Conversation]traffic.Conversation{}
-		for _, c := range was.Conversations {
-			counted[pairOf(c)] = c
-		}
-		took := t.At.Sub(was.At)
-		for _, c := range t.Conversations {
-			b := counted[pairOf(c)]
-			line := conversation{
-				string(c.Endpoint), index.peerOf(c), c.Connections,
-				perSecond(c.Sent, b.Sent, took), perSecond(c.Received, b.Received, took),
-			}
-			if line.To < line.From && index.endpoints[line.To] {
-				line = conversation{line.To, line.From, line.Connections, line.Received, line.Sent}
-			}
-			key := [2]string{line.From, line.To}
-			other := found[key]
-			line.Connections = max(line.Connections, other.Connections)
-			line.Sent = max(line.Sent, other.Sent)
-			line.Received = max(line.Received, other.Received)
-			found[key] = line
+func conversations(now, before Snapshot) []conversation {
+	index := indexAddresses(now)
+	previous := byNode(before.Traffic)
+	byEnds := map[[2]string]conversation{}
+	for _, reading := range now.Traffic {
+		for _, c := range index.conversationsOn(reading, previous[reading.Node]) {
+			ends := [2]string{c.From, c.To}
+			other := byEnds[ends]
+			c.Connections = max(c.Connections, other.Connections)
+			c.Sent = max(c.Sent, other.Sent)
+			c.Received = max(c.Received, other.Received)
+			byEnds[ends] = c
 		}
 	}
-	out := make([]conversation, 0, len(found))
-	for _, c := range found {
-		out = append(out, c)
-	}
+
+	out := slices.Collect(maps.Values(byEnds))
 	slices.SortFunc(out, func(a, b conversation) int {
 		return cmp.Or(cmp.Compare(b.Sent+b.Received, a.Sent+a.Received),
 			strings.Compare(a.From, b.From), strings.Compare(a.To, b.To))
@@ -101,6 +96,34 @@ func conversations(p, before Snapshot) []conversation {
 	return out[:min(len(out), maxConversations)]
 }
 
+// conversationsOn returns the conversations that one node reports, with their rates since its last
+// reading. One between two endpoints starts at the lower ID, so that both nodes describe it alike.
+func (index addressIndex) conversationsOn(reading, last traffic.Reading) (out []conversation) {
+	elapsed := reading.At.Sub(last.At)
+	lastCounters := map[traffic.Conversation]traffic.Conversation{}
+	for _, c := range last.Conversations {
+		lastCounters[pairOf(c)] = c
+	}
+
+	for _, c := range reading.Conversations {
+		old := lastCounters[pairOf(c)]
+		line := conversation{
+			From:        string(c.Endpoint),
+			To:          index.peerOf(c),
+			Connections: c.Connections,
+			Sent:        perSecond(c.Sent, old.Sent, elapsed),
+			Received:    perSecond(c.Received, old.Received, elapsed),
+		}
+		if line.To < line.From && index.isEndpoint[line.To] {
+			line.From, line.To = line.To, line.From
+			line.Sent, line.Received = line.Received, line.Sent
+		}
+		out = append(out, line)
+	}
+	return out
+}
+
+// pairOf returns a conversation without its counters, as a map key.
 func pairOf(c traffic.Conversation) traffic.Conversation {
 	return traffic.Conversation{Endpoint: c.Endpoint, Peer: c.Peer}
 }
@@ -113,32 +136,38 @@ type scopedAddr struct {
 
 // addressIndex maps addresses to the IDs of endpoints and services.
 type addressIndex struct {
-	owner     map[scopedAddr]string
-	network   map[overlay.EndpointID]overlay.NetworkID
-	endpoints map[string]bool
+	owner      map[scopedAddr]string
+	network    map[overlay.EndpointID]overlay.NetworkID
+	isEndpoint map[string]bool
 }
 
-func indexAddresses(p Snapshot) addressIndex {
-	out := addressIndex{map[scopedAddr]string{}, map[overlay.EndpointID]overlay.NetworkID{}, map[string]bool{}}
-	for _, s := range p.Services {
+func indexAddresses(snapshot Snapshot) addressIndex {
+	index := addressIndex{
+		owner:      map[scopedAddr]string{},
+		network:    map[overlay.EndpointID]overlay.NetworkID{},
+		isEndpoint: map[string]bool{},
+	}
+
+	for _, s := range snapshot.Services {
 		for _, ip := range s.VIPs {
-			out.owner[scopedAddr{s.NetworkID, ip}] = string(s.ID)
+			index.owner[scopedAddr{s.NetworkID, ip}] = string(s.ID)
 		}
 	}
-	for _, e := range p.Endpoints {
-		out.network[e.ID], out.endpoints[string(e.ID)] = e.NetworkID, true
+	for _, e := range snapshot.Endpoints {
+		index.network[e.ID] = e.NetworkID
+		index.isEndpoint[string(e.ID)] = true
 		for _, ip := range []netip.Prefix{e.IPv4, e.IPv6} {
 			if ip.IsValid() {
-				out.owner[scopedAddr{e.NetworkID, ip.Addr()}] = string(e.ID)
+				index.owner[scopedAddr{e.NetworkID, ip.Addr()}] = string(e.ID)
 			}
 		}
 	}
-	return out
+	return index
 }
 
 // peerOf returns the ID of a conversation's remote end, or its address if it is external.
-func (p addressIndex) peerOf(c traffic.Conversation) string {
-	return cmp.Or(p.owner[scopedAddr{p.network[c.Endpoint], c.Peer}], c.Peer.String())
+func (index addressIndex) peerOf(c traffic.Conversation) string {
+	return cmp.Or(index.owner[scopedAddr{index.network[c.Endpoint], c.Peer}], c.Peer.String())
 }
 
 // history is the bytes transferred in each recent minute, oldest first.
@@ -147,11 +176,11 @@ type history struct{ Received, Sent []uint64 }
 // histories returns the history of each network and node, by ID.
 func histories(all []traffic.Reading) map[string]history {
 	out := map[string]history{}
-	for _, t := range all {
-		for _, h := range t.History {
-			for _, id := range []string{string(h.Network), string(t.Node)} {
+	for _, reading := range all {
+		for _, h := range reading.History {
+			for _, id := range []string{string(h.Network), string(reading.Node)} {
 				previous := out[id]
-				out[id] = history{sum(previous.Received, h.Received), sum(previous.Sent, h.Sent)}
+				out[id] = history{Received: sum(previous.Received, h.Received), Sent: sum(previous.Sent, h.Sent)}
 			}
 		}
 	}
