@@ -35,28 +35,35 @@ type Part struct {
 func Write(ctx context.Context, w io.Writer, now time.Time, parts []Part) error {
 	ctx, cancel := context.WithTimeout(ctx, MaxTime)
 	defer cancel()
-	read := readAll(ctx, parts)
-	counted := &counter{to: w}
-	zip := gzip.NewWriter(counted)
+	contents := readAll(ctx, parts)
+
+	compressed := &countingWriter{to: w}
+	zip := gzip.NewWriter(compressed)
 	archive := tar.NewWriter(zip)
 	for i, p := range parts {
-		text := read[i]
-		if room := MaxSize*9/10 - counted.n; len(text) > room { // assumes no compression
+		text := contents[i]
+		room := MaxSize*9/10 - compressed.n // assumes that text does not compress
+		if len(text) > room {
 			text = truncate(text, max(room, 0), p.KeepTail)
 		}
-		h := &tar.Header{
-			Name: "heddle-support/" + p.Name, Mode: 0o600, Size: int64(len(text)), ModTime: now,
+
+		header := &tar.Header{
+			Name:    "heddle-support/" + p.Name,
+			Mode:    0o600,
+			Size:    int64(len(text)),
+			ModTime: now,
 		}
-		if err := archive.WriteHeader(h); err != nil {
+		if err := archive.WriteHeader(header); err != nil {
 			return err
 		}
 		if _, err := archive.Write(text); err != nil {
 			return err
 		}
-		if err := zip.Flush(); err != nil { // brings counted.n up to date
+		if err := zip.Flush(); err != nil { // brings compressed.n up to date
 			return err
 		}
 	}
+
 	if err := archive.Close(); err != nil {
 		return err
 	}
@@ -67,15 +74,16 @@ func Write(ctx context.Context, w io.Writer, now time.Time, parts []Part) error 
 func readAll(ctx context.Context, parts []Part) [][]byte {
 	out := make([][]byte, len(parts))
 	slots := make(chan struct{}, maxConcurrent)
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
+
 	for i, p := range parts {
-		all.Go(func() {
+		wg.Go(func() {
 			slots <- struct{}{}
 			defer func() { <-slots }()
 			out[i] = redact(truncate(readWithTimeout(ctx, p), maxPart, p.KeepTail))
 		})
 	}
-	all.Wait()
+	wg.Wait()
 	return out
 }
 
@@ -90,11 +98,13 @@ func readWithTimeout(ctx context.Context, p Part) []byte {
 		}
 		done <- text
 	}()
+
 	select {
 	case text := <-done:
 		return text
 	case <-ctx.Done():
 	}
+
 	select { // give a canceled part time to return its partial output
 	case text := <-done:
 		return text
@@ -115,13 +125,13 @@ func truncate(text []byte, limit int, keepTail bool) []byte {
 	return append(text[:limit:limit], note...)
 }
 
-// counter counts the bytes written through it.
-type counter struct {
+// countingWriter counts the bytes written through it.
+type countingWriter struct {
 	to io.Writer
 	n  int
 }
 
-func (c *counter) Write(b []byte) (int, error) {
+func (c *countingWriter) Write(b []byte) (int, error) {
 	n, err := c.to.Write(b)
 	c.n += n
 	return n, err
