@@ -32,12 +32,12 @@ type Change struct {
 // does not report the initial state.
 type Tracker struct {
 	last         Snapshot
-	nodes        map[overlay.NodeID]health
+	health       map[overlay.NodeID]nodeHealth
 	leader       overlay.NodeID
 	lastLeaderAt time.Time // when there last was a leader
 	quorumLost   bool      // the loss of quorum was reported
 
-	settled bool // no node has a state that is still to be reported
+	livenessReported bool // no node has a state that is still to be reported
 }
 
 // Next returns the changes since the previous snapshot.
@@ -47,8 +47,11 @@ func (t *Tracker) Next(now Snapshot) (out []Change) {
 		out = append(out, c)
 	}
 	if t.last.ClusterState == nil {
-		t.last, t.lastLeaderAt, t.nodes = now, now.At, map[overlay.NodeID]health{}
+		t.last = now
+		t.lastLeaderAt = now.At
+		t.health = map[overlay.NodeID]nodeHealth{}
 	}
+
 	t.members(now, emit)
 	t.managers(now, emit)
 	t.liveness(now, emit)
@@ -56,23 +59,24 @@ func (t *Tracker) Next(now Snapshot) (out []Change) {
 		t.networks(now, emit)
 		t.services(now, emit)
 	}
+
 	t.last = now
 	return out
 }
 
 // diffMaps calls added for the keys only in now, removed for those only in before, and kept for the
 // rest.
-func diffMaps[K comparable, R any](before, now map[K]R, added, removed func(R), kept func(a, b R)) {
-	for k, r := range now {
+func diffMaps[K comparable, V any](before, now map[K]V, added, removed func(V), kept func(a, b V)) {
+	for k, v := range now {
 		if old, had := before[k]; had {
-			kept(old, r)
+			kept(old, v)
 		} else {
-			added(r)
+			added(v)
 		}
 	}
-	for k, r := range before {
+	for k, v := range before {
 		if _, has := now[k]; !has {
-			removed(r)
+			removed(v)
 		}
 	}
 }
