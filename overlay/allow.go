@@ -30,7 +30,7 @@ func (a Allowance) Equal(b Allowance) bool {
 
 // With returns the union of a and b, without duplicates.
 func (a Allowance) With(b Allowance) Allowance {
-	return Allowance{union(a.Addresses, b.Addresses), union(a.Sources, b.Sources)}
+	return Allowance{Addresses: union(a.Addresses, b.Addresses), Sources: union(a.Sources, b.Sources)}
 }
 
 func union[T comparable](lists ...[]T) (out []T) {
@@ -44,27 +44,27 @@ func union[T comparable](lists ...[]T) (out []T) {
 
 // Without returns a without the entries of b.
 func (a Allowance) Without(b Allowance) Allowance {
-	return Allowance{
-		slices.DeleteFunc(slices.Clone(a.Addresses),
-			func(ip netip.Addr) bool { return slices.Contains(b.Addresses, ip) }),
-		slices.DeleteFunc(slices.Clone(a.Sources),
-			func(p netip.Prefix) bool { return slices.Contains(b.Sources, p) }),
-	}
+	return Allowance{Addresses: subtract(a.Addresses, b.Addresses), Sources: subtract(a.Sources, b.Sources)}
 }
 
-// Within returns the part of a that the network allowance n permits: the addresses that n lists,
-// and the sources contained in one of n's.
-func (a Allowance) Within(n Allowance) (out Allowance) {
+// subtract returns a copy of list without the elements of drop.
+func subtract[T comparable](list, drop []T) []T {
+	return slices.DeleteFunc(slices.Clone(list), func(v T) bool { return slices.Contains(drop, v) })
+}
+
+// Within returns the part of a that a network's allowance permits: the addresses that it lists, and
+// the sources contained in one of its own.
+func (a Allowance) Within(network Allowance) (out Allowance) {
 	for _, ip := range a.Addresses {
-		if slices.Contains(n.Addresses, ip) {
+		if slices.Contains(network.Addresses, ip) {
 			out.Addresses = append(out.Addresses, ip)
 		}
 	}
-	for _, p := range a.Sources {
-		if slices.ContainsFunc(n.Sources, func(o netip.Prefix) bool {
-			return o.Bits() <= p.Bits() && o.Overlaps(p)
-		}) {
-			out.Sources = append(out.Sources, p)
+
+	for _, source := range a.Sources {
+		covers := func(p netip.Prefix) bool { return p.Bits() <= source.Bits() && p.Overlaps(source) }
+		if slices.ContainsFunc(network.Sources, covers) {
+			out.Sources = append(out.Sources, source)
 		}
 	}
 	return out
@@ -74,15 +74,18 @@ func (a Allowance) Within(n Allowance) (out Allowance) {
 func (a Allowance) Validate() error {
 	if len(a.Addresses) > MaxAllowed || len(a.Sources) > MaxAllowed {
 		return Errorf(Invalid,
-			"too many allowed addresses (%d) or sources (%d); use at most %d of each, or merge sources into larger prefixes", len(a.Addresses), len(a.Sources), MaxAllowed)
+			"too many allowed addresses (%d) or sources (%d); use at most %d of each, or merge sources into larger prefixes",
+			len(a.Addresses), len(a.Sources), MaxAllowed)
 	}
+
 	for _, ip := range a.Addresses {
-		if !ip.IsValid() || ip.Is4In6() || ip.Zone() != "" || !ip.IsGlobalUnicast() {
+		if !isUnicastAddr(ip) {
 			return Errorf(Invalid,
 				"invalid --allow-address %s; use a unicast address in one of the network's subnets",
 				ip)
 		}
 	}
+
 	for _, p := range a.Sources {
 		if !p.IsValid() || p.Addr().Is4In6() || p.Masked() != p {
 			return Errorf(Invalid, "invalid --allow-source %s; use a subnet such as 192.168.50.0/24", p)
@@ -94,7 +97,7 @@ func (a Allowance) Validate() error {
 // In validates a network's allowance against the network's subnets.
 func (a Allowance) In(subnets []Subnet) error {
 	for _, ip := range a.Addresses {
-		i := slices.IndexFunc(subnets, func(s Subnet) bool { return usable(s.Prefix, ip) })
+		i := slices.IndexFunc(subnets, func(s Subnet) bool { return isUsableAddr(s.Prefix, ip) })
 		if i < 0 {
 			return Errorf(Invalid,
 				"--allow-address %s is not a usable address in the network's subnets", ip)
@@ -106,13 +109,14 @@ func (a Allowance) In(subnets []Subnet) error {
 	return a.Validate()
 }
 
-// Taken is an allowed address that a workload has announced. If several workloads have announced
-// it, the one with the highest Turn owns it.
+// Taken records that a workload has announced one of its allowed addresses, for example with a
+// gratuitous ARP after a VRRP failover. If several workloads have announced the address, its traffic
+// goes to the one with the highest Turn.
 type Taken struct {
 	IP netip.Addr `json:"ip"`
-	// Turn is higher than every turn that the node knew at the time, and at least the Unix time in
-	// milliseconds. The later announcement therefore wins even if the two nodes were not in
-	// contact.
+	// Turn orders the announcements. It is higher than every Turn that the node knew at the time, and
+	// at least the Unix time in milliseconds. The later announcement therefore wins even if the two
+	// nodes were not in contact.
 	Turn uint64 `json:"turn"`
 	// Quiet is set if the workload no longer responds at the address. It still receives the traffic
 	// until another workload responds.

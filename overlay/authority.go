@@ -1,11 +1,5 @@
 package overlay
 
-// AuditLevel is the feature level from which Raft log entries record their author.
-const AuditLevel = 10
-
-// ReadOnlyWorkersLevel is the feature level that added [Params].ReadOnlyWorkers.
-const ReadOnlyWorkersLevel = 10
-
 // SettingReadOnlyWorkers names the operation in errors about ReadOnlyWorkersLevel.
 const SettingReadOnlyWorkers = "making workers read-only"
 

@@ -34,24 +34,42 @@ func ParseRate(option, s string) (Rate, error) {
 	if strings.EqualFold(s, unlimited) {
 		return 0, nil
 	}
-	m := ratePattern.FindStringSubmatch(s)
-	if m == nil {
-		return 0, Errorf(Invalid, "invalid %s %.40q: use a rate such as 50mbit, 500kbit or 1.5gbit, or unlimited", option, s)
+
+	match := ratePattern.FindStringSubmatch(s)
+	if match == nil {
+		return 0, Errorf(Invalid, "invalid %s %.40q: use a rate such as 50mbit, 500kbit or 1.5gbit, or unlimited",
+			option, s)
 	}
-	if m[2] == "" {
-		return 0, Errorf(Invalid, "invalid %s %.40q: the unit is missing; use kbit, mbit or gbit, as in 50mbit, or unlimited", option, s)
+	number, unit := match[1], match[2]
+	if unit == "" {
+		return 0, Errorf(Invalid,
+			"invalid %s %.40q: the unit is missing; use kbit, mbit or gbit, as in 50mbit, or unlimited", option, s)
 	}
+	size, ok := rateUnitSize(unit)
+	if !ok {
+		return 0, Errorf(Invalid,
+			"invalid %s %.40q: the unit is ambiguous or unknown; use kbit, mbit or gbit, as in 50mbit (1 MB/s is 8mbit)",
+			option, s)
+	}
+
+	n, _ := strconv.ParseFloat(number, 64) // infinite if it is too large
+	rate := math.Round(n * float64(size))
+	if rate < float64(MinRate) || rate > float64(MaxRate) {
+		return 0, Errorf(Invalid, "invalid %s %.40q: use a rate from %s to %s, or unlimited",
+			option, s, MinRate, MaxRate)
+	}
+	return Rate(rate), nil
+}
+
+// rateUnitSize returns the size of a unit such as "mbit" or "Gbit/s".
+func rateUnitSize(name string) (size Rate, ok bool) {
+	name = strings.TrimSuffix(strings.ToLower(name), "/s")
 	for _, unit := range rateUnits {
-		if strings.TrimSuffix(strings.ToLower(m[2]), "/s") != unit.name {
-			continue
+		if unit.name == name {
+			return unit.size, true
 		}
-		n, _ := strconv.ParseFloat(m[1], 64) // infinite if it is too large
-		if n = math.Round(n * float64(unit.size)); n < float64(MinRate) || n > float64(MaxRate) {
-			return 0, Errorf(Invalid, "invalid %s %.40q: use a rate from %s to %s, or unlimited", option, s, MinRate, MaxRate)
-		}
-		return Rate(n), nil
 	}
-	return 0, Errorf(Invalid, "invalid %s %.40q: the unit is ambiguous or unknown; use kbit, mbit or gbit, as in 50mbit (1 MB/s is 8mbit)", option, s)
+	return 0, false
 }
 
 // String returns the rate in a form that ParseRate accepts.
@@ -100,9 +118,11 @@ func ParseBandwidth(in, out string) (u BandwidthUpdate, err error) {
 		r, err := ParseRate(option, s)
 		return &Limit{Rate: r}, err
 	}
-	if u.In, err = parse("rate-in", in); err == nil {
-		u.Out, err = parse("rate-out", out)
+
+	if u.In, err = parse("rate-in", in); err != nil {
+		return u, err
 	}
+	u.Out, err = parse("rate-out", out)
 	return u, err
 }
 
@@ -114,13 +134,16 @@ func (u BandwidthUpdate) Apply(b Bandwidth) Bandwidth {
 // Validate checks the rates and bursts.
 func (u BandwidthUpdate) Validate() error {
 	b := u.Apply(Bandwidth{})
-	for _, l := range []Limit{b.In, b.Out} {
-		switch {
-		case l == Limit{}:
-		case l.Rate < MinRate || l.Rate > MaxRate:
-			return Errorf(Invalid, "invalid bandwidth limit of %d bits per second: use a rate from %s to %s", l.Rate, MinRate, MaxRate)
-		case l.Burst > maxBurst:
-			return Errorf(Invalid, "invalid burst of %d bytes: use at most %d", l.Burst, maxBurst)
+	for _, limit := range []Limit{b.In, b.Out} {
+		if limit == (Limit{}) {
+			continue
+		}
+		if limit.Rate < MinRate || limit.Rate > MaxRate {
+			return Errorf(Invalid, "invalid bandwidth limit of %d bits per second: use a rate from %s to %s",
+				limit.Rate, MinRate, MaxRate)
+		}
+		if limit.Burst > maxBurst {
+			return Errorf(Invalid, "invalid burst of %d bytes: use at most %d", limit.Burst, maxBurst)
 		}
 	}
 	return nil

@@ -40,18 +40,26 @@ func (n Node) Settings() NodeSettings {
 
 // NewClusterSettings extracts the settings from the cluster state.
 func NewClusterSettings(
-	p Params, floating []FloatingAddress, egress []EgressIP, nodes map[NodeID]Node,
+	params Params, floating []FloatingAddress, egress []EgressIP, nodes map[NodeID]Node,
 	networks iter.Seq2[NetworkID, Network], services iter.Seq2[ServiceID, Service],
 ) ClusterSettings {
 	s := ClusterSettings{
-		Params: p, Floating: floating, EgressIPs: egress, Nodes: map[NodeID]NodeSettings{},
-		Allow: map[NetworkID]Allowance{}, Ports: map[ServiceID][]Publish{},
+		Params:    params,
+		Floating:  floating,
+		EgressIPs: egress,
+		Nodes:     map[NodeID]NodeSettings{},
+		Allow:     map[NetworkID]Allowance{},
+		Ports:     map[ServiceID][]Publish{},
 	}
+
 	for id, n := range nodes {
-		if set := n.Settings(); set.Manager || set.Availability != "" || len(set.Labels) > 0 {
-			s.Nodes[id] = set
+		settings := n.Settings()
+		isDefault := !settings.Manager && settings.Availability == "" && len(settings.Labels) == 0
+		if !isDefault {
+			s.Nodes[id] = settings
 		}
 	}
+
 	for id, n := range networks {
 		if !n.Allow.IsZero() {
 			s.Allow[id] = n.Allow
@@ -63,13 +71,14 @@ func NewClusterSettings(
 			s.Policies[id] = n.PolicyVersion
 		}
 	}
+
 	for id, service := range services {
 		if !service.Ingress() { // not every node holds it
 			continue
 		}
-		ports := slices.DeleteFunc(slices.Clone(service.Publish), p.WorkerMayPublish)
-		if len(ports) > 0 {
-			s.Ports[id] = ports
+		managerOnly := slices.DeleteFunc(slices.Clone(service.Publish), params.WorkerMayPublish)
+		if len(managerOnly) > 0 {
+			s.Ports[id] = managerOnly
 		}
 	}
 	return s

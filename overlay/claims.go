@@ -13,7 +13,7 @@ func CompareClaims(a, b *Claim) int {
 // unchanged ones are recognized by pointer.
 func ClaimChanges(old, cur []*Claim, fn func(old, cur *Claim)) {
 	for len(old) > 0 || len(cur) > 0 {
-		order := 0
+		order := 0 // negative if old[0] comes first, positive if cur[0] does
 		switch {
 		case len(cur) == 0:
 			order = -1
@@ -22,6 +22,7 @@ func ClaimChanges(old, cur []*Claim, fn func(old, cur *Claim)) {
 		case old[0] != cur[0]:
 			order = CompareClaims(old[0], cur[0])
 		}
+
 		switch {
 		case order < 0:
 			fn(old[0], nil)

@@ -59,16 +59,16 @@ type ClusterState struct {
 
 // All returns all networks of the cluster, including those in which this node does not participate.
 // Managers below level 5 send a worker only the networks in which it does.
-func (f *ClusterState) All() iter.Seq2[NetworkID, Network] { return f.all().All() }
+func (cs *ClusterState) All() iter.Seq2[NetworkID, Network] { return cs.allNetworks().All() }
 
 // Network looks up a network among those that All returns.
-func (f *ClusterState) Network(id NetworkID) (Network, bool) { return f.all().Get(id) }
+func (cs *ClusterState) Network(id NetworkID) (Network, bool) { return cs.allNetworks().Get(id) }
 
-func (f *ClusterState) all() immutable.Map[NetworkID, Network] {
-	if f.Catalog.Len() > 0 {
-		return f.Catalog
+func (cs *ClusterState) allNetworks() immutable.Map[NetworkID, Network] {
+	if cs.Catalog.Len() > 0 {
+		return cs.Catalog
 	}
-	return f.Networks
+	return cs.Networks
 }
 
 // Delta is the difference between two cluster states. Each row replaces the row with the same key,
@@ -108,65 +108,71 @@ type LeaseRow struct {
 	Lease   Signed    `json:"lease,omitzero"`
 }
 
-// Apply returns the state that results from applying d to f. It is idempotent.
-func (d Delta) Apply(f *ClusterState) *ClusterState {
+// Apply returns the state that results from applying d to cs. It is idempotent.
+func (d Delta) Apply(cs *ClusterState) *ClusterState {
 	if d.Full != nil {
 		return d.Full
 	}
-	n := *f
-	n.Revision, n.Digest = d.Revision, d.Digest
+
+	next := *cs
+	next.Revision, next.Digest = d.Revision, d.Digest
+
 	if d.Ring != nil {
-		n.Ring = d.Ring
+		next.Ring = d.Ring
 	}
 	if d.CA != nil {
-		n.CA, n.CAKey, n.Made = d.CA, d.CAKey, d.Made
+		next.CA, next.CAKey, next.Made = d.CA, d.CAKey, d.Made
 	}
 	if d.GossipKeys != nil {
-		n.GossipKeys = d.GossipKeys
+		next.GossipKeys = d.GossipKeys
 	}
 	if d.Level != 0 {
-		n.Level = d.Level
+		next.Level = d.Level
 	}
 	if d.Floating != nil {
-		n.Floating = append([]FloatingAddress(nil), d.Floating...) // an empty list becomes nil
+		next.Floating = append([]FloatingAddress(nil), d.Floating...) // an empty list becomes nil
 	}
 	if d.EgressIPs != nil {
-		n.EgressIPs = append([]EgressIP(nil), d.EgressIPs...)
+		next.EgressIPs = append([]EgressIP(nil), d.EgressIPs...)
 	}
 	if d.Params != nil {
-		n.Params = *d.Params
+		next.Params = *d.Params
 	}
 	if d.Checkpoint.Body != nil {
-		n.Checkpoint = d.Checkpoint
+		next.Checkpoint = d.Checkpoint
 	}
-	n.Nodes = withRows(f.Nodes, d.Nodes, func(r Node) NodeID { return r.ID }, d.GoneNodes)
+
+	next.Nodes = withRows(cs.Nodes, d.Nodes, func(n Node) NodeID { return n.ID }, d.GoneNodes)
 	if len(d.Removals) > 0 {
-		n.Removals = cloneMap(f.Removals)
-		maps.Copy(n.Removals, d.Removals)
+		next.Removals = cloneMap(cs.Removals)
+		maps.Copy(next.Removals, d.Removals)
 	}
-	network := func(r Network) NetworkID { return r.ID }
-	n.Networks = f.Networks.With(d.GoneNets, immutable.ByKey(d.Networks, network))
+
+	networkID := func(n Network) NetworkID { return n.ID }
+	serviceID := func(s Service) ServiceID { return s.ID }
+	next.Networks = cs.Networks.With(d.GoneNets, immutable.ByKey(d.Networks, networkID))
 	if len(d.Leases)+len(d.GoneLeases)+len(d.GoneNets) > 0 {
-		n.Leases = d.applyLeases(f.Leases)
+		next.Leases = d.applyLeases(cs.Leases)
 	}
-	n.Catalog = f.Catalog.With(d.GoneCat, immutable.ByKey(d.Catalog, network))
-	n.Services = f.Services.With(d.GoneServs,
-		immutable.ByKey(d.Services, func(r Service) ServiceID { return r.ID }))
-	return &n
+	next.Catalog = cs.Catalog.With(d.GoneCat, immutable.ByKey(d.Catalog, networkID))
+	next.Services = cs.Services.With(d.GoneServs, immutable.ByKey(d.Services, serviceID))
+	return &next
 }
 
 // applyLeases returns old with the delta applied. A network without leases has no entry.
 func (d Delta) applyLeases(old map[NetworkID]map[NodeID]Signed) map[NetworkID]map[NodeID]Signed {
-	all := cloneMap(old)
+	leases := cloneMap(old)
 	for _, id := range d.GoneNets {
-		delete(all, id)
+		delete(leases, id)
 	}
+
 	copied := map[NetworkID]bool{} // inner maps that are already cloned
 	writable := func(id NetworkID) map[NodeID]Signed {
 		if !copied[id] {
-			all[id], copied[id] = cloneMap(all[id]), true
+			leases[id] = cloneMap(leases[id])
+			copied[id] = true
 		}
-		return all[id]
+		return leases[id]
 	}
 	for _, row := range d.Leases {
 		writable(row.Network)[row.Node] = row.Lease
@@ -174,12 +180,13 @@ func (d Delta) applyLeases(old map[NetworkID]map[NodeID]Signed) map[NetworkID]ma
 	for _, row := range d.GoneLeases {
 		delete(writable(row.Network), row.Node)
 	}
+
 	for id := range copied {
-		if len(all[id]) == 0 {
-			delete(all, id)
+		if len(leases[id]) == 0 {
+			delete(leases, id)
 		}
 	}
-	return all
+	return leases
 }
 
 // withRows returns a copy of old with the keys in gone deleted and rows inserted. It returns old
@@ -188,16 +195,18 @@ func withRows[K comparable, R any](old map[K]R, rows []R, key func(R) K, gone []
 	if len(rows)+len(gone) == 0 {
 		return old
 	}
-	all := cloneMap(old)
+
+	next := cloneMap(old)
 	for _, id := range gone {
-		delete(all, id)
+		delete(next, id)
 	}
 	for _, r := range rows {
-		all[key(r)] = r
+		next[key(r)] = r
 	}
-	return all
+	return next
 }
 
+// cloneMap is maps.Clone, except that the result is never nil.
 func cloneMap[K comparable, V any](m map[K]V) map[K]V {
 	if m == nil {
 		return map[K]V{}
@@ -207,52 +216,56 @@ func cloneMap[K comparable, V any](m map[K]V) map[K]V {
 
 // Since returns the revision that applies to network n: Own for a node-local network, and Revision
 // otherwise.
-func (f *ClusterState) Since(n Network) uint64 {
+func (cs *ClusterState) Since(n Network) uint64 {
 	if n.Scope() == ScopeNode {
-		return f.Own
+		return cs.Own
 	}
-	return f.Revision
+	return cs.Revision
 }
 
 // Trust returns the keys and membership against which this node verifies signed statements.
-func (f *ClusterState) Trust() Trust {
+func (cs *ClusterState) Trust() Trust {
 	t := Trust{
-		Place: f.Place, CA: f.CAKey, Ring: f.Ring, Removed: make(map[NodeID]bool, len(f.Removals)),
-		Nodes: f.Nodes, Leases: f.Leases,
+		Place:   cs.Place,
+		CA:      cs.CAKey,
+		Ring:    cs.Ring,
+		Removed: make(map[NodeID]bool, len(cs.Removals)),
+		Nodes:   cs.Nodes,
+		Leases:  cs.Leases,
 	}
-	for id := range f.Removals {
+	for id := range cs.Removals {
 		t.Removed[id] = true
 	}
 	return t
 }
 
 // Removed reports whether the node was removed from the cluster.
-func (f *ClusterState) Removed(id NodeID) bool {
-	_, removed := f.Removals[id]
+func (cs *ClusterState) Removed(id NodeID) bool {
+	_, removed := cs.Removals[id]
 	return removed
 }
 
 // NodeName returns the node's name, or its short ID if the node is unknown.
-func (f *ClusterState) NodeName(id NodeID) string {
-	if n, known := f.Nodes[id]; known {
+func (cs *ClusterState) NodeName(id NodeID) string {
+	if n, known := cs.Nodes[id]; known {
 		return n.Name
 	}
 	return id.Short()
 }
 
 // Participants returns the sorted IDs of the nodes that have a lease in the network.
-func (f *ClusterState) Participants(id NetworkID) []NodeID {
-	return slices.Sorted(maps.Keys(f.Leases[id]))
+func (cs *ClusterState) Participants(id NetworkID) []NodeID {
+	return slices.Sorted(maps.Keys(cs.Leases[id]))
 }
 
 // Managers returns the nodes with the manager role, sorted by ID.
-func (f *ClusterState) Managers() []Node {
-	var out []Node
-	for _, n := range f.Nodes {
+func (cs *ClusterState) Managers() []Node {
+	var managers []Node
+	for _, n := range cs.Nodes {
 		if n.Role == Manager {
-			out = append(out, n)
+			managers = append(managers, n)
 		}
 	}
-	slices.SortFunc(out, func(a, b Node) int { return cmp.Compare(a.ID, b.ID) })
-	return out
+	slices.SortFunc(managers, func(a, b Node) int { return cmp.Compare(a.ID, b.ID) })
+	return managers
 }

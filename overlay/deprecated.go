@@ -24,14 +24,15 @@ func (s ServiceSpec) ValidateTargets() error {
 	if len(s.Ports) == 0 {
 		return nil
 	}
+
 	for _, p := range s.Publish {
 		found := p.Size() > 1
 		var declared []string
-		for _, own := range s.Ports {
-			if own.Proto == p.Proto && (own.Port == p.Target || own.Target == p.Target) {
+		for _, port := range s.Ports {
+			if port.Proto == p.Proto && (port.Port == p.Target || port.Target == p.Target) {
 				found = true
 			}
-			declared = append(declared, own.String())
+			declared = append(declared, port.String())
 		}
 		if !found {
 			return Errorf(Invalid, "published port %s forwards to port %d, but service %q has only %s",

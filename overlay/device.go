@@ -7,10 +7,6 @@ import (
 	"time"
 )
 
-// DeviceLevel is the feature level that added devices. Older nodes would probe a device as if it
-// were a workload, and report a failure whenever it is offline.
-const DeviceLevel = 10
-
 const (
 	// DeviceMTU is the MTU of a device's tunnel. It is the smallest that IPv6 allows, so that it fits
 	// mobile networks.
@@ -54,19 +50,27 @@ func (r AttachRequest) IsDevice() bool { return r.Device != DeviceRequest{} }
 
 // validateDevice checks the device and rejects options that conflict with it.
 func (r AttachRequest) validateDevice() error {
-	switch life := r.Device.Lifetime; {
-	case !r.IsDevice():
+	if !r.IsDevice() {
 		return nil
-	case life != 0 && (life < time.Second || life > MaxDeviceLifetime):
-		return Errorf(Invalid, "invalid device lifetime %s: must be between 1 second and 10 years", life)
-	case r.Host || r.Connect || r.Netns != "" || r.PID != 0 || r.Session != 0 || r.Container.ID != "" ||
-		r.Tap != Tap{} || r.IfName != "" || r.GwPriority != 0:
-		return Errorf(Invalid, "cannot add device %s with a namespace, process, container, tap or interface option; omit it", r.Name)
-	case r.Service != "" || len(r.Labels) > 0 || len(r.Publish) > 0 || r.Health.Kind != "" ||
-		len(r.Allow.Addresses)+len(r.Allow.Sources) > 0:
-		return Errorf(Invalid, "cannot add device %s with a service, label, published port, health check or additional address; omit it", r.Name)
+	}
+
+	lifetime := r.Device.Lifetime
+	hasTarget := r.hasNamespaceTarget() || r.Connect || r.Session != 0 || r.Container.ID != ""
+	hasInterfaceOption := r.Tap != Tap{} || r.IfName != "" || r.GwPriority != 0
+	hasServerOption := r.Service != "" || len(r.Labels) > 0 || len(r.Publish) > 0 || r.Health.Kind != ""
+	switch {
+	case lifetime != 0 && (lifetime < time.Second || lifetime > MaxDeviceLifetime):
+		return Errorf(Invalid, "invalid device lifetime %s: must be between 1 second and 10 years", lifetime)
+	case hasTarget || hasInterfaceOption:
+		return Errorf(Invalid,
+			"cannot add device %s with a namespace, process, container, tap or interface option; omit it", r.Name)
+	case hasServerOption || !r.Allow.IsZero():
+		return Errorf(Invalid,
+			"cannot add device %s with a service, label, published port, health check or additional address; omit it",
+			r.Name)
 	case r.Bandwidth.Apply(Bandwidth{}) != Bandwidth{}:
-		return Errorf(Invalid, "cannot add device %s with bandwidth limits; limit the workloads that it connects to instead", r.Name)
+		return Errorf(Invalid,
+			"cannot add device %s with bandwidth limits; limit the workloads that it connects to instead", r.Name)
 	}
 	return r.Device.PublicKey.Validate()
 }
@@ -74,10 +78,12 @@ func (r AttachRequest) validateDevice() error {
 // Validate rejects the points of low order, such as all zeros, with which no handshake succeeds
 // (RFC 7748, section 6.1).
 func (k WireGuardKey) Validate() error {
+	// A key exchange with such a point fails, whatever the private key is.
 	private, err := ecdh.X25519().NewPrivateKey(bytes.Repeat([]byte{1}, len(k)))
 	if err != nil {
 		return err
 	}
+
 	public, err := ecdh.X25519().NewPublicKey(k[:])
 	if err == nil {
 		_, err = private.ECDH(public)

@@ -6,9 +6,6 @@ import (
 	"slices"
 )
 
-// EgressIPLevel is the feature level that added egress IPs.
-const EgressIPLevel = 10
-
 // CreatingEgressIP names the operation in errors about EgressIPLevel.
 const CreatingEgressIP = "creating an egress IP"
 
@@ -70,31 +67,43 @@ func (s EgressIPSpec) validate(fixedNode bool) error {
 	if err := ValidateName("egress IP", s.Name); err != nil {
 		return err
 	}
+
 	switch n := len(s.Addresses); {
 	case n == 0 && !fixedNode:
-		return Errorf(Invalid, "egress IP %s has no address; use --address with an unused address on the hosts' network, or --node", s.Name)
-	case n > 2 || n == 2 && s.Addresses[0].Is4() == s.Addresses[1].Is4():
-		return Errorf(Invalid, "egress IP %s has several addresses of one family; use at most one IPv4 and one IPv6 address", s.Name)
+		return Errorf(Invalid,
+			"egress IP %s has no address; use --address with an unused address on the hosts' network, or --node", s.Name)
+	case n > 2, n == 2 && s.Addresses[0].Is4() == s.Addresses[1].Is4():
+		return Errorf(Invalid,
+			"egress IP %s has several addresses of one family; use at most one IPv4 and one IPv6 address", s.Name)
 	case len(s.To) > MaxEgressDestinations:
 		return Errorf(Invalid, "too many destinations (%d); use at most %d", len(s.To), MaxEgressDestinations)
 	}
+
 	for _, a := range s.Addresses {
-		if !a.IsGlobalUnicast() || a.Is4In6() || a.Zone() != "" {
+		if !isUnicastAddr(a) {
 			return Errorf(Invalid, "invalid egress address %s: use a unicast address such as 192.168.1.50", a)
 		}
 	}
 	for _, p := range s.To {
-		if !p.IsValid() || p.Addr().Is4In6() {
-			return Errorf(Invalid, "invalid destination %s: use a subnet such as 203.0.113.0/24", p)
-		}
-		if p != p.Masked() {
-			return Errorf(Invalid, "invalid destination %s: it has host bits set; use %s", p, p.Masked())
-		}
-		if _, ok := s.Address(p.Addr().Is4()); !ok {
-			return Errorf(Invalid, "egress IP %s has no address in the family of destination %s; add one with --address", s.Name, p)
+		if err := s.validateDestination(p); err != nil {
+			return err
 		}
 	}
 	return ValidateTags(s.Tags)
+}
+
+func (s EgressIPSpec) validateDestination(p netip.Prefix) error {
+	if !p.IsValid() || p.Addr().Is4In6() {
+		return Errorf(Invalid, "invalid destination %s: use a subnet such as 203.0.113.0/24", p)
+	}
+	if p != p.Masked() {
+		return Errorf(Invalid, "invalid destination %s: it has host bits set; use %s", p, p.Masked())
+	}
+	if _, ok := s.Address(p.Addr().Is4()); !ok {
+		return Errorf(Invalid,
+			"egress IP %s has no address in the family of destination %s; add one with --address", s.Name, p)
+	}
+	return nil
 }
 
 // Address returns the source address for one family, and reports whether the egress IP serves that
@@ -120,73 +129,87 @@ func (e EgressIP) UsesFloatingIP(a netip.Addr) bool {
 }
 
 // MayBeGateway reports whether a node is a candidate for the gateway of one of the addresses.
-func (f *ClusterState) MayBeGateway(e EgressIP, id NodeID) bool {
-	n, member := f.Nodes[id]
-	return member && (e.Node == id || slices.ContainsFunc(f.Floating, func(a FloatingAddress) bool {
-		return e.UsesFloatingIP(a.Address) && a.Selects(n)
-	}))
+func (cs *ClusterState) MayBeGateway(e EgressIP, id NodeID) bool {
+	node, isMember := cs.Nodes[id]
+	if !isMember {
+		return false
+	}
+	return e.Node == id || slices.ContainsFunc(cs.Floating, func(ip FloatingAddress) bool {
+		return e.UsesFloatingIP(ip.Address) && ip.Selects(node)
+	})
 }
 
 // Gateway returns the node from which an egress IP's traffic of one family leaves, or "" if there
 // is none. For a floating IP, that is the candidate whose record has the highest term.
-func (f *ClusterState) Gateway(e EgressIP, ipv4 bool, record func(NodeID) (NodeRecord, bool)) (gateway NodeID) {
-	a, served := e.Address(ipv4)
+func (cs *ClusterState) Gateway(
+	e EgressIP, ipv4 bool, record func(NodeID) (NodeRecord, bool),
+) (gateway NodeID) {
+	addr, served := e.Address(ipv4)
 	switch {
 	case !served:
 		return ""
 	case e.Node == "":
-		gateway, _ = f.highestTerm(a, record)
+		gateway, _ = cs.highestTerm(addr, record)
 		return gateway
-	case f.MayBeGateway(e, e.Node):
+	case cs.MayBeGateway(e, e.Node):
 		return e.Node
 	}
 	return ""
 }
 
-// highestTerm returns the eligible node that has acquired a floating IP last, and its term.
-func (f *ClusterState) highestTerm(a netip.Addr, record func(NodeID) (NodeRecord, bool)) (node NodeID, term uint64) {
-	i := slices.IndexFunc(f.Floating, func(o FloatingAddress) bool { return o.Address == a })
+// highestTerm returns the eligible node that has acquired a floating IP last, and its term. The
+// lower node ID wins a tie.
+func (cs *ClusterState) highestTerm(
+	addr netip.Addr, record func(NodeID) (NodeRecord, bool),
+) (winner NodeID, highest uint64) {
+	i := slices.IndexFunc(cs.Floating, func(ip FloatingAddress) bool { return ip.Address == addr })
 	if i < 0 {
 		return "", 0
 	}
-	for id, n := range f.Nodes {
+
+	for id, node := range cs.Nodes {
 		r, _ := record(id)
-		if t := r.GatewayTerms[a]; (t > term || t == term && id < node) && f.Floating[i].Selects(n) {
-			node, term = id, t
+		term := r.GatewayTerms[addr]
+		isAhead := term > highest || (term == highest && id < winner)
+		if isAhead && cs.Floating[i].Selects(node) {
+			winner, highest = id, term
 		}
 	}
-	return node, term
+	return winner, highest
 }
 
 // NextGatewayTerms returns the GatewayTerms for a node's next record. The node takes a new highest
 // term for each address that it is the active node of. It keeps a term until another node has a
 // higher one, so that a restart without a standby interrupts nothing.
-func (f *ClusterState) NextGatewayTerms(
+func (cs *ClusterState) NextGatewayTerms(
 	self NodeID, current map[netip.Addr]uint64, active []netip.Addr, record func(NodeID) (NodeRecord, bool),
 ) map[netip.Addr]uint64 {
-	others := func(id NodeID) (NodeRecord, bool) {
+	peerRecord := func(id NodeID) (NodeRecord, bool) {
 		if id == self {
 			return NodeRecord{}, false
 		}
 		return record(id)
 	}
+
 	var next map[netip.Addr]uint64
-	for _, a := range slices.Concat(active, slices.Collect(maps.Keys(current))) {
-		if !slices.ContainsFunc(f.EgressIPs, func(e EgressIP) bool { return e.UsesFloatingIP(a) }) {
+	for _, addr := range slices.Concat(active, slices.Collect(maps.Keys(current))) {
+		if !slices.ContainsFunc(cs.EgressIPs, func(e EgressIP) bool { return e.UsesFloatingIP(addr) }) {
 			continue
 		}
-		_, highest := f.highestTerm(a, others)
-		term := current[a]
+
+		_, highest := cs.highestTerm(addr, peerRecord)
+		term := current[addr]
 		if term <= highest {
-			if !slices.Contains(active, a) {
+			if !slices.Contains(active, addr) {
 				continue
 			}
 			term = max(highest, highest+1) // does not overflow
 		}
+
 		if next == nil {
 			next = map[netip.Addr]uint64{}
 		}
-		next[a] = term
+		next[addr] = term
 	}
 	return next
 }

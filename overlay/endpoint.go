@@ -97,9 +97,9 @@ func (d Described) validate() error {
 		}
 	}
 	if len(d.Aliases) > MaxAliases {
-		return Errorf(Invalid, "too many aliases (%d); use at most %d", len(d.Aliases),
-			MaxAliases)
+		return Errorf(Invalid, "too many aliases (%d); use at most %d", len(d.Aliases), MaxAliases)
 	}
+
 	if d.Service != "" {
 		if err := ValidateName("service", d.Service); err != nil {
 			return err
@@ -276,22 +276,47 @@ func (r AttachRequest) Validate() error {
 		return Errorf(Invalid, "no network specified for workload %q; add --network NETWORK",
 			cmp.Or(r.Name, r.Container.ID))
 	}
-	if err := (Described{r.Aliases, r.Labels, r.Service}).validate(); err != nil {
+
+	described := Described{Aliases: r.Aliases, Labels: r.Labels, Service: r.Service}
+	if err := described.validate(); err != nil {
 		return err
 	}
+	return cmp.Or(
+		r.validateTarget(),
+		r.validateInterface(),
+		r.validateHealth(),
+		r.validateTap(),
+		r.validateDevice(),
+		r.Allow.Validate(),
+		r.Bandwidth.Validate(),
+		ValidateTags(r.Tags),
+		ValidatePublish(r.Publish, ""),
+	)
+}
+
+// hasNamespaceTarget reports whether the request names a network namespace: the host's, a path or a
+// process's.
+func (r AttachRequest) hasNamespaceTarget() bool { return r.Host || r.Netns != "" || r.PID != 0 }
+
+// validateTarget checks the fields that select the workload's namespace.
+func (r AttachRequest) validateTarget() error {
+	containerWithoutEngine := r.Container.ID != "" && r.Container.Engine == ""
 	switch {
 	case r.Netns != "" && r.PID != 0:
 		return Errorf(Invalid, "cannot use --netns and --pid together")
-	case r.Host && (r.Netns != "" || r.PID != 0),
-		r.Connect && (r.Host || r.Netns != "" || r.PID != 0):
-		return Errorf(Invalid,
-			"conflicting attach targets; use only one of --host, --netns and --pid")
-	case r.Container.Engine == "" && r.Container.ID != "" &&
-		(r.Host || r.Netns != "" || r.PID != 0 || r.Session != 0 || r.Connect):
-		return Errorf(Invalid,
-			"cannot use --container with --host, --netns or --pid")
+	case r.Host && (r.Netns != "" || r.PID != 0), r.Connect && r.hasNamespaceTarget():
+		return Errorf(Invalid, "conflicting attach targets; use only one of --host, --netns and --pid")
+	case containerWithoutEngine && (r.hasNamespaceTarget() || r.Session != 0 || r.Connect):
+		return Errorf(Invalid, "cannot use --container with --host, --netns or --pid")
 	case r.PID < 0:
 		return Errorf(Invalid, "invalid --pid %d: must be a process ID", r.PID)
+	}
+	return nil
+}
+
+// validateInterface checks the addresses and the name of the workload's interface.
+func (r AttachRequest) validateInterface() error {
+	switch {
 	case r.IP.IsValid() && !r.IP.Is4():
 		return Errorf(Invalid, "invalid --ip %s: not an IPv4 address; use --ip6", r.IP)
 	case r.IP6.IsValid() && !r.IP6.Is6():
@@ -299,23 +324,27 @@ func (r AttachRequest) Validate() error {
 	case !r.MAC.IsZero() && !r.MAC.IsUnicast():
 		return Errorf(Invalid,
 			"invalid --mac %s: it is a multicast address; clear the lowest bit of the first byte", r.MAC)
-	case len(r.IfName) > 15 || !validIfName(r.IfName):
+	case len(r.IfName) > maxLinkName || !validIfName(r.IfName):
 		return Errorf(Invalid, "invalid --ifname %q: use at most 15 letters, digits, '_', '.' and '-'", r.IfName)
 	}
-	if r.Health.Kind != "" {
-		if err := r.Health.ValidateHealth(); err != nil {
-			return err
-		}
-		if r.Health.Kind != HealthCmd && r.Health.Port == 0 && r.Service == "" {
-			return Errorf(Invalid, "no health check port for workload %s; add --health-port", r.Name)
-		}
-	}
-	if err := cmp.Or(r.validateTap(), r.validateDevice(), r.Allow.Validate(), r.Bandwidth.Validate(), ValidateTags(r.Tags)); err != nil {
-		return err
-	}
-	return ValidatePublish(r.Publish, "")
+	return nil
 }
 
-func validIfName(s string) bool {
-	return s == "" || (namePattern.MatchString(s) && s != "lo" && s != "all" && s != "default")
+func (r AttachRequest) validateHealth() error {
+	if r.Health.Kind == "" {
+		return nil
+	}
+	if err := r.Health.ValidateHealth(); err != nil {
+		return err
+	}
+	if r.Health.Kind != HealthCmd && r.Health.Port == 0 && r.Service == "" {
+		return Errorf(Invalid, "no health check port for workload %s; add --health-port", r.Name)
+	}
+	return nil
+}
+
+// validIfName reports whether name is empty, or well formed and not reserved by Linux.
+func validIfName(name string) bool {
+	isReserved := name == "lo" || name == "all" || name == "default"
+	return name == "" || (namePattern.MatchString(name) && !isReserved)
 }

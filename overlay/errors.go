@@ -23,8 +23,9 @@ const (
 	Unavailable Kind = "unavailable" // a required node is unreachable; a retry may succeed
 	NotMember   Kind = "not-member"  // this node is not in a cluster
 	Unsupported Kind = "unsupported" // the kernel or heddle version lacks a feature
-	Unread      Kind = "unread"      // this build cannot read the format version
-	Internal    Kind = "internal"    // a bug, or a disk or kernel failure
+	// Unread means that data is in a format version that this build cannot read. An upgrade fixes it.
+	Unread   Kind = "unread"
+	Internal Kind = "internal" // a bug, or a disk or kernel failure
 )
 
 // Error is a user-facing error. Its message is one line that names the failure, the object and the
@@ -41,7 +42,8 @@ func (e *Error) Unwrap() error { return e.Err }
 // Errorf returns an [Error] of kind k. A %w in the format preserves the cause.
 func Errorf(k Kind, format string, args ...any) error {
 	err := fmt.Errorf(format, args...)
-	return &Error{Kind: k, Msg: err.Error(), Err: legacytext.Annotate(errors.Unwrap(err), format, args...)}
+	cause := legacytext.Annotate(errors.Unwrap(err), format, args...)
+	return &Error{Kind: k, Msg: err.Error(), Err: cause}
 }
 
 // KindOf returns the kind of the first [Error] in err's chain, or Internal if there is none.

@@ -22,11 +22,13 @@ const MaxFloating = 32
 
 // Validate runs the checks that do not depend on a host.
 func (f FloatingAddress) Validate() error {
-	invalid := func(r rune) bool { return r <= ' ' || r > '~' || r == '/' || r == ':' }
-	switch a := f.Address; {
-	case !a.IsGlobalUnicast() || a.Is4In6() || a.Zone() != "":
-		return Errorf(Invalid, "invalid floating IP %s: use a free unicast address on the hosts' network, such as 192.168.1.50", a)
-	case len(f.Interface) > maxLinkName || strings.ContainsFunc(f.Interface, invalid):
+	if !isUnicastAddr(f.Address) {
+		return Errorf(Invalid,
+			"invalid floating IP %s: use a free unicast address on the hosts' network, such as 192.168.1.50", f.Address)
+	}
+
+	isForbidden := func(r rune) bool { return r <= ' ' || r > '~' || r == '/' || r == ':' }
+	if len(f.Interface) > maxLinkName || strings.ContainsFunc(f.Interface, isForbidden) {
 		return Errorf(Invalid, "invalid interface name %.40q; run `ip link` to list interfaces", f.Interface)
 	}
 	return validateLabels(f.NodeLabels)

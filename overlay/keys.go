@@ -20,9 +20,6 @@ const (
 	KeyGossip  = "gossip key"  // encrypts gossip
 )
 
-// KeysLevel is the feature level that added rotation of the CA and the signing key.
-const KeysLevel = 7
-
 // defaultKeyRotation is the default rotation interval of the signing and gossip keys. The CA is not
 // rotated by default, because that makes earlier backups less useful and join tokens refer to it.
 const defaultKeyRotation = 90 * 24 * time.Hour
@@ -42,16 +39,19 @@ func ParseCycle(option, s string) (Cycle, error) {
 	if s == "never" || s == "0" {
 		return Never, nil
 	}
+
 	d, err := time.ParseDuration(s)
 	if days, ok := strings.CutSuffix(s, "d"); ok {
 		var n uint64
 		n, err = strconv.ParseUint(days, 10, 16)
 		d = time.Duration(n) * 24 * time.Hour
 	}
-	if c := Cycle(d); err == nil && c > 0 {
-		return c, c.Validate()
+	if err != nil || d <= 0 {
+		return 0, Errorf(Invalid, "invalid %s %q: use a duration such as 90d or 12h, or never", option, s)
 	}
-	return 0, Errorf(Invalid, "invalid %s %q: use a duration such as 90d or 12h, or never", option, s)
+
+	cycle := Cycle(d)
+	return cycle, cycle.Validate()
 }
 
 // Validate rejects an interval that is too short.
@@ -92,6 +92,7 @@ func (p Params) Keys(created KeyTimes) []KeyRow {
 	if cycle == 0 {
 		cycle = Cycle(defaultKeyRotation)
 	}
+
 	row := func(key string, created int64, interval Cycle) KeyRow {
 		r := KeyRow{Key: key, Made: time.Unix(created, 0).UTC()}
 		if interval > 0 {
@@ -99,8 +100,10 @@ func (p Params) Keys(created KeyTimes) []KeyRow {
 		}
 		return r
 	}
+
 	return []KeyRow{
-		row(KeyCA, created.CA, p.RotateCA), row(KeySigning, created.Signing, cycle),
+		row(KeyCA, created.CA, p.RotateCA),
+		row(KeySigning, created.Signing, cycle),
 		row(KeyGossip, created.Gossip, cycle),
 	}
 }

@@ -5,6 +5,11 @@ import "maps"
 // MaxLabels is the maximum number of labels on one object.
 const MaxLabels = 64
 
+const (
+	maxLabelKey   = 128
+	maxLabelValue = 256
+)
+
 func validateLabels(labels map[string]string) error {
 	if len(labels) > MaxLabels {
 		return Errorf(Invalid, "too many labels (%d); use at most %d", len(labels), MaxLabels)
@@ -19,8 +24,9 @@ func validateLabels(labels map[string]string) error {
 
 // ValidateLabel checks one label.
 func ValidateLabel(key, value string) error {
-	if key == "" || len(key) > 128 || len(value) > 256 {
-		return Errorf(Invalid, "invalid label %.40q: the key must have 1 to 128 characters, and the value at most 256", key)
+	if key == "" || len(key) > maxLabelKey || len(value) > maxLabelValue {
+		return Errorf(Invalid,
+			"invalid label %.40q: the key must have 1 to 128 characters, and the value at most 256", key)
 	}
 	return nil
 }
@@ -35,6 +41,7 @@ func Relabelled(labels map[string]string, drop []string, set map[string]string) 
 		delete(labels, k)
 	}
 	maps.Copy(labels, set)
+
 	if len(labels) == 0 {
 		return nil, nil
 	}

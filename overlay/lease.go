@@ -26,6 +26,7 @@ type GrantedRange struct {
 	Index uint64     `json:"index"`
 }
 
+// Has reports whether a is in the range.
 func (g GrantedRange) Has(a netip.Addr) bool {
 	return g.First.BitLen() == a.BitLen() && g.First.Compare(a) <= 0 && a.Compare(g.Last) <= 0
 }
@@ -54,38 +55,41 @@ type Release struct {
 
 // Split divides grants into the parts outside and inside the released ranges. A range matches only
 // grants with the same index, so it does not affect an address that was granted again later.
-func Split(grants, released []GrantedRange) (left, taken []GrantedRange) {
-	for _, g := range grants {
-		rest := []GrantedRange{g}
+func Split(grants, released []GrantedRange) (outside, inside []GrantedRange) {
+	for _, grant := range grants {
+		remaining := []GrantedRange{grant}
 		for _, r := range released {
 			var next []GrantedRange
-			for _, g := range rest {
-				keep, cut := g.cut(r)
-				next, taken = append(next, keep...), append(taken, cut...)
+			for _, part := range remaining {
+				kept, removed := part.cut(r)
+				next = append(next, kept...)
+				inside = append(inside, removed...)
 			}
-			rest = next
+			remaining = next
 		}
-		left = append(left, rest...)
+		outside = append(outside, remaining...)
 	}
-	return left, taken
+	return outside, inside
 }
 
 // cut divides g into the parts outside and inside r.
-func (g GrantedRange) cut(r GrantedRange) (keep, cut []GrantedRange) {
-	if r.Index != g.Index || r.First.BitLen() != g.First.BitLen() || r.Last.Less(g.First) ||
-		g.Last.Less(r.First) {
+func (g GrantedRange) cut(r GrantedRange) (outside, inside []GrantedRange) {
+	sameGrant := r.Index == g.Index && r.First.BitLen() == g.First.BitLen()
+	disjoint := r.Last.Less(g.First) || g.Last.Less(r.First)
+	if !sameGrant || disjoint {
 		return []GrantedRange{g}, nil
 	}
-	c := g
+
+	overlap := g
 	if g.First.Less(r.First) {
-		c.First = r.First
-		keep = append(keep, GrantedRange{g.First, r.First.Prev(), g.Index})
+		overlap.First = r.First
+		outside = append(outside, GrantedRange{First: g.First, Last: r.First.Prev(), Index: g.Index})
 	}
 	if r.Last.Less(g.Last) {
-		c.Last = r.Last
-		keep = append(keep, GrantedRange{r.Last.Next(), g.Last, g.Index})
+		overlap.Last = r.Last
+		outside = append(outside, GrantedRange{First: r.Last.Next(), Last: g.Last, Index: g.Index})
 	}
-	return keep, []GrantedRange{c}
+	return outside, []GrantedRange{overlap}
 }
 
 // ReleaseRequest is the managers' request that a node release unused addresses: those in Addrs, and
@@ -104,4 +108,11 @@ type ReleaseRequest struct {
 type ReleaseReply struct {
 	Release *Signed               `json:"release,omitempty"`
 	InUse   map[netip.Addr]string `json:"inUse,omitempty"`
+}
+
+// isValid reports whether g is an ascending range of addresses of one family, without zones.
+func (g GrantedRange) isValid() bool {
+	oneFamily := g.First.IsValid() && g.First.BitLen() == g.Last.BitLen()
+	hasZone := g.First.Zone() != "" || g.Last.Zone() != ""
+	return oneFamily && !hasZone && !g.Last.Less(g.First)
 }

@@ -14,37 +14,74 @@ const Level = 10
 // full list.
 const Features = "NAT traversal, devices, network policies, multicast, egress IPs and other features"
 
-// IngressLevel is the feature level that added source IP preservation on ingress ports, service
-// policies and floating IPs.
-const IngressLevel = 9
+// The feature level that added each feature, in order.
+const (
+	NetworkUpdateLevel = 2 // updating a network
+	AddPoolLevel       = 2 // adding an address pool
 
-// CoexistenceLevel is the feature level that added the configurable transit subnet and the signed
-// checkpoints that recovery verifies.
-const CoexistenceLevel = 10
+	EncryptionLevel = 3 // encrypted networks
+
+	ServicesLevel = 4 // services
+
+	SharedNetworkLevel = 5 // cluster-scoped networks with a node-local driver
+	NetworkRenameLevel = 5 // renaming a network, or changing its parent interfaces
+	CatalogLevel       = 5 // [ClusterState].Catalog, from which workers know all networks
+
+	AllowanceLevel   = 6 // additional workload addresses; see [Allowance]
+	PortsLevel       = 6 // port ranges, SCTP, and ingress ports for one address family
+	PublishableLevel = 6 // [Params].Publishable
+
+	KeysLevel     = 7 // rotation of the CA and the signing key
+	AutolockLevel = 7 // encryption of the managers' state at rest
+
+	NodeLabelsLevel      = 8 // node labels
+	ServiceNetworksLevel = 8 // adding a service to a network, or removing it from one
+
+	IngressLevel = 9 // source IP preservation on ingress ports, service policies and floating IPs
+
+	AuditLevel           = 10 // Raft log entries that record their author
+	CoexistenceLevel     = 10 // the configurable transit subnet, and the checkpoints that recovery verifies
+	EgressIPLevel        = 10 // egress IPs
+	NetworkPolicyLevel   = 10 // network policies
+	ReadOnlyWorkersLevel = 10 // [Params].ReadOnlyWorkers
+	// DeviceLevel added devices. Older nodes would probe a device as if it were a workload, and report a
+	// failure whenever it is offline.
+	DeviceLevel = 10
+	// MulticastLevel added multicast between nodes. Every node has to support it, because an older one
+	// would not flood its workloads' frames.
+	MulticastLevel = 10
+	// NATLevel added NATed nodes: workers that other nodes cannot connect to, and reach through relays.
+	// Every node has to support it, not only the managers.
+	NATLevel = 10
+)
+
+// baseLevel is the feature level that every build supports.
+const baseLevel = 1
 
 // Level returns the highest feature level that the peer supports. The earliest builds report none
 // and are at level 1.
-func (h Hello) Level() int { return max(1, h.Reads["level"].Max) }
+func (h Hello) Level() int { return max(baseLevel, h.Reads["level"].Max) }
 
-// Behind describes, for messages, the managers that are not known to support a feature level.
+// Behind describes, for messages, those of the nodes that are not known to support a feature level.
 // record returns a node's node record.
-func Behind(level int, managers []Node, record func(NodeID) (NodeRecord, bool)) []string {
-	var out []string
-	for _, n := range managers {
-		r, known := record(n.ID)
+func Behind(level int, nodes []Node, record func(NodeID) (NodeRecord, bool)) []string {
+	var behind []string
+	for _, n := range nodes {
+		r, ok := record(n.ID)
 		switch {
-		case !known && level > 1:
-			out = append(out, n.Name+" (version unknown)")
-		case known && r.Hello.Level() < level:
-			out = append(out, fmt.Sprintf("%s (heddle %s, supports level %d)", n.Name, r.Hello.Version,
-				r.Hello.Level()))
+		case !ok && level > baseLevel:
+			behind = append(behind, n.Name+" (version unknown)")
+		case ok && r.Hello.Level() < level:
+			behind = append(behind,
+				fmt.Sprintf("%s (heddle %s, supports level %d)", n.Name, r.Hello.Version, r.Hello.Level()))
 		}
 	}
-	return out
+	return behind
 }
 
-// Waits returns the error for an operation that is blocked by nodes below a feature level.
-func Waits(what string, level int, behind []string) error {
+// Waits returns the "upgrade required" error for an operation that needs a feature level. It does not
+// block. behind lists the nodes to upgrade, as [Behind] describes them.
+func Waits(operation string, level int, behind []string) error {
 	return Errorf(Unsupported, "%s requires feature level %d; upgrade heddle on %s",
-		what, level, strings.Join(behind, ", "))
+		operation, level, strings.Join(behind, ", "))
 }

@@ -1,14 +1,8 @@
 package overlay
 
-import (
-	"maps"
-	"strconv"
-)
+import "strconv"
 
 const (
-	// MulticastLevel is the feature level that added multicast between nodes. Every node has to
-	// support it, because an older one would not flood its workloads' frames.
-	MulticastLevel = 10
 	// EnablingMulticast names the operation in errors about MulticastLevel.
 	EnablingMulticast = "multicast between nodes"
 
@@ -59,22 +53,24 @@ func (u MulticastUpdate) Apply(s NetworkSpec) (NetworkSpec, error) {
 	if s.Driver != DriverOverlay {
 		return s, s.errMulticastDriver()
 	}
-	options := map[string]string{}
-	maps.Copy(options, s.Options)
-	switch {
-	case u.Enable == nil:
-	case *u.Enable:
-		options[OptionMulticast] = "true"
-	default:
-		delete(options, OptionMulticast)
-		delete(options, OptionMulticastRate)
+
+	options := cloneMap(s.Options)
+	if u.Enable != nil {
+		if *u.Enable {
+			options[OptionMulticast] = "true"
+		} else {
+			delete(options, OptionMulticast)
+			delete(options, OptionMulticastRate)
+		}
 	}
 	if u.Rate != 0 {
 		options[OptionMulticastRate] = strconv.Itoa(u.Rate)
 	}
-	if s.Options = options; len(options) == 0 {
-		s.Options = nil
+
+	if len(options) == 0 {
+		options = nil
 	}
+	s.Options = options
 	return s, nil
 }
 
@@ -90,7 +86,9 @@ func MulticastChange(from, to NetworkSpec) (u MulticastUpdate) {
 }
 
 func (s NetworkSpec) errMulticastDriver() error {
-	return Errorf(Invalid, "cannot configure multicast for network %q: only overlay networks have that setting, and driver %s leaves multicast to its own segment; omit the setting, or use an overlay network", s.Name, s.Driver)
+	return Errorf(Invalid,
+		"cannot configure multicast for network %q: only overlay networks have that setting, and driver %s leaves multicast to its own segment; omit the setting, or use an overlay network",
+		s.Name, s.Driver)
 }
 
 // validateMulticast checks that the multicast options suit the driver and each other.
@@ -101,7 +99,9 @@ func (s NetworkSpec) validateMulticast() error {
 	case s.Driver != DriverOverlay && (enabled || limited):
 		return s.errMulticastDriver()
 	case limited && !enabled:
-		return Errorf(Invalid, "cannot set a multicast rate for network %q, which does not carry multicast; add --multicast or -o multicast", s.Name)
+		return Errorf(Invalid,
+			"cannot set a multicast rate for network %q, which does not carry multicast; add --multicast or -o multicast",
+			s.Name)
 	}
 	return nil
 }
@@ -117,7 +117,8 @@ func checkMulticast(name, v string) error {
 func ParseMulticastRate(option, s string) (int, error) {
 	n, err := strconv.Atoi(s)
 	if err != nil || n < 1 || n > MaxMulticastRate {
-		return 0, Errorf(Invalid, "invalid %s %.40q: use a number of packets per second from 1 to %d, such as %d", option, s, MaxMulticastRate, DefaultMulticastRate)
+		return 0, Errorf(Invalid, "invalid %s %.40q: use a number of packets per second from 1 to %d, such as %d",
+			option, s, MaxMulticastRate, DefaultMulticastRate)
 	}
 	return n, nil
 }
@@ -129,11 +130,16 @@ func checkMulticastRate(name, v string) error {
 
 // normalizeMulticast rewrites the option as it is stored. Like `-o encrypted`, it needs no value.
 func normalizeMulticast(options map[string]string) {
-	v, given := options[OptionMulticast]
-	switch on, err := strconv.ParseBool(v); {
-	case given && v == "", on:
+	value, given := options[OptionMulticast]
+	if !given {
+		return
+	}
+
+	on, err := strconv.ParseBool(value)
+	switch {
+	case on || value == "":
 		options[OptionMulticast] = "true"
-	case err == nil:
+	case err == nil: // a malformed value is left for validation to report
 		delete(options, OptionMulticast)
 	}
 }

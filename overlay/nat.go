@@ -7,10 +7,6 @@ import (
 	"slices"
 )
 
-// NATLevel is the feature level that added NATed nodes: workers that other nodes cannot connect to,
-// and reach through relays. Every node has to support it, not only the managers.
-const NATLevel = 10
-
 // RelayLabel is the node label that, with the value "true", makes a node a preferred relay.
 const RelayLabel = "heddle.relay"
 
@@ -23,9 +19,10 @@ var relayedPrefix = netip.MustParsePrefix("100::/64")
 // RelayedAddr returns the placeholder that a NATed node has as its control and gossip address. It
 // is unique and never changes, unlike the node's public and private addresses.
 func RelayedAddr(node NodeID) netip.Addr {
-	a, sum := relayedPrefix.Addr().As16(), sha256.Sum256([]byte(node))
-	copy(a[8:], sum[:])
-	return netip.AddrFrom16(a)
+	addr := relayedPrefix.Addr().As16()
+	sum := sha256.Sum256([]byte(node))
+	copy(addr[8:], sum[:])
+	return netip.AddrFrom16(addr)
 }
 
 // IsRelayedAddr reports whether a is the placeholder address of a NATed node.
@@ -49,29 +46,32 @@ func DisplayAddr(a netip.AddrPort) string {
 // Relays returns the nodes that relay traffic to and from NATed nodes, or nil if no node is NATed.
 // Nodes with RelayLabel come first, then managers, then the oldest reachable workers.
 func Relays(nodes map[NodeID]Node) (relays []NodeID) {
-	nated := false
+	anyNATed := false
 	for _, n := range nodes {
-		nated = nated || n.NATed()
+		anyNATed = anyNATed || n.NATed()
 	}
-	if !nated {
+	if !anyNATed {
 		return nil
 	}
+
 	for id, n := range nodes {
 		if !n.NATed() {
 			relays = append(relays, id)
 		}
 	}
-	rank := func(n Node) int {
-		switch {
-		case n.Labels[RelayLabel] == "true":
-			return 0
-		case n.Role == Manager:
-			return 1
-		}
-		return 2
-	}
 	slices.SortFunc(relays, func(a, b NodeID) int {
-		return cmp.Or(rank(nodes[a])-rank(nodes[b]), cmp.Compare(nodes[a].Number, nodes[b].Number))
+		return cmp.Or(relayRank(nodes[a])-relayRank(nodes[b]), cmp.Compare(nodes[a].Number, nodes[b].Number))
 	})
 	return relays[:min(len(relays), MaxRelays)]
+}
+
+// relayRank is lower for a node that is preferred as a relay.
+func relayRank(n Node) int {
+	switch {
+	case n.Labels[RelayLabel] == "true":
+		return 0
+	case n.Role == Manager:
+		return 1
+	}
+	return 2
 }

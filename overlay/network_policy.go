@@ -8,9 +8,6 @@ import (
 	"slices"
 )
 
-// NetworkPolicyLevel is the feature level that added network policies.
-const NetworkPolicyLevel = 10
-
 // SettingNetworkPolicy names the operation in errors about NetworkPolicyLevel.
 const SettingNetworkPolicy = "applying a network policy"
 
@@ -108,7 +105,7 @@ func (p *NetworkPolicy) AdmitsNode(n Node) bool { return p == nil || p.Nodes.Mat
 
 // MayAssign reports whether the node may give a workload the tag, in either mode. p may be nil.
 func (p *NetworkPolicy) MayAssign(n Node, tag string) bool {
-	return p == nil || p.Nodes.Matches(n) && p.Tags[tag].Matches(n)
+	return p == nil || (p.Nodes.Matches(n) && p.Tags[tag].Matches(n))
 }
 
 // Validate checks the policy's structure and limits. It does not run the tests.
@@ -117,8 +114,10 @@ func (p *NetworkPolicy) Validate() error {
 		return Errorf(Invalid, `invalid mode %.40q: use "enforce" or "audit"`, p.Mode)
 	}
 	if len(p.Allow) > MaxPolicyRules {
-		return Errorf(Invalid, "too many rules (%d); use at most %d, by listing several selectors in one rule", len(p.Allow), MaxPolicyRules)
+		return Errorf(Invalid, "too many rules (%d); use at most %d, by listing several selectors in one rule",
+			len(p.Allow), MaxPolicyRules)
 	}
+
 	if err := p.Nodes.Validate(); err != nil {
 		return err
 	}
@@ -130,20 +129,23 @@ func (p *NetworkPolicy) Validate() error {
 			return err
 		}
 	}
+
 	for i, r := range p.Allow {
 		if _, err := r.Validate(); err != nil {
 			return Errorf(Invalid, "rule %d: %w", i+1, err)
 		}
 	}
-	tests := 0
+
+	destinations := 0
 	for _, t := range p.Tests {
-		tests += max(1, len(t.Allow)+len(t.Deny))
+		destinations += max(1, len(t.Allow)+len(t.Deny))
 	}
-	if tests > MaxPolicyTests {
-		return Errorf(Invalid, "too many destinations in tests (%d); use at most %d", tests, MaxPolicyTests)
+	if destinations > MaxPolicyTests {
+		return Errorf(Invalid, "too many destinations in tests (%d); use at most %d", destinations, MaxPolicyTests)
 	}
 	if size := p.Size(); size > MaxPolicySize {
-		return Errorf(Invalid, "policy is too large (%d bytes as JSON, at most %d); use fewer rules or selectors", size, MaxPolicySize)
+		return Errorf(Invalid, "policy is too large (%d bytes as JSON, at most %d); use fewer rules or selectors",
+			size, MaxPolicySize)
 	}
 	return p.checkCombinations()
 }
@@ -153,43 +155,68 @@ const maxRuleName = 128
 // Validate checks the rule, and returns the key that an error is about.
 func (r PolicyRule) Validate() (key string, err error) {
 	if len(r.Name) > maxRuleName || slices.ContainsFunc([]rune(r.Name), isControl) {
-		return "name", Errorf(Invalid, "invalid rule name %.40q: use one line of at most %d bytes", r.Name, maxRuleName)
+		return "name", Errorf(Invalid, "invalid rule name %.40q: use one line of at most %d bytes",
+			r.Name, maxRuleName)
 	}
-	for i, list := range [][]Selector{r.From, r.To} {
-		key = [...]string{"from", "to"}[i]
-		if len(list) == 0 {
-			return key, Errorf(Invalid, `missing selectors; add %s = ["tag:NAME"], or ["*"] for every workload`, key)
-		}
-		if len(list) > MaxPolicyList {
-			return key, Errorf(Invalid, "too many selectors (%d); use at most %d, or split the rule", len(list), MaxPolicyList)
-		}
-		for _, s := range list {
-			if parsed, err := ParseSelector(s.String()); err != nil || parsed != s {
-				return key, Errorf(Invalid, "invalid selector %.80q; use tag:NAME, *, host, outside, a CIDR or dns:NAME", s.String())
-			}
-		}
+	if err := validateSelectors("from", r.From); err != nil {
+		return "from", err
 	}
-	if len(r.Ports) > MaxPolicyList {
-		return "ports", Errorf(Invalid, "too many ports (%d); use at most %d, or use ranges", len(r.Ports), MaxPolicyList)
+	if err := validateSelectors("to", r.To); err != nil {
+		return "to", err
 	}
-	for _, p := range r.Ports {
-		if parsed, err := ParsePolicyPort(p.String()); err != nil || parsed != p {
-			return "ports", Errorf(Invalid, "invalid port %.40q; use the form 5432/tcp, 8000-8100/udp or icmp", p.String())
-		}
+	if err := validatePolicyPorts(r.Ports); err != nil {
+		return "ports", err
 	}
-	isName := func(s Selector) bool { return s.Kind == SelectDNS }
+
+	isDNS := func(s Selector) bool { return s.Kind == SelectDNS }
+	hasWorkload := slices.ContainsFunc(r.From, Selector.CanMatchWorkload) ||
+		slices.ContainsFunc(r.To, Selector.CanMatchWorkload)
 	switch {
-	case slices.ContainsFunc(r.From, isName):
+	case slices.ContainsFunc(r.From, isDNS):
 		return "from", Errorf(Invalid, "a DNS name cannot be a source; use a CIDR or outside")
-	case !slices.ContainsFunc(r.From, Selector.CanMatchWorkload) && !slices.ContainsFunc(r.To, Selector.CanMatchWorkload):
-		return "to", Errorf(Invalid, "neither side of the rule is a workload, so it has no effect; use tag:NAME or * in from or to")
-	case r.Private && !slices.ContainsFunc(r.To, isName):
-		return "private", Errorf(Invalid, "private applies only to DNS names; add a dns:NAME selector to the rule, or remove private")
+	case !hasWorkload:
+		return "to", Errorf(Invalid,
+			"neither side of the rule is a workload, so it has no effect; use tag:NAME or * in from or to")
+	case r.Private && !slices.ContainsFunc(r.To, isDNS):
+		return "private", Errorf(Invalid,
+			"private applies only to DNS names; add a dns:NAME selector to the rule, or remove private")
 	}
 	return "", nil
 }
 
-func isControl(r rune) bool { return r < ' ' || 0x7f <= r && r < 0xa0 }
+// validateSelectors checks one side of a rule. key is "from" or "to".
+func validateSelectors(key string, selectors []Selector) error {
+	if len(selectors) == 0 {
+		return Errorf(Invalid, `missing selectors; add %s = ["tag:NAME"], or ["*"] for every workload`, key)
+	}
+	if len(selectors) > MaxPolicyList {
+		return Errorf(Invalid, "too many selectors (%d); use at most %d, or split the rule",
+			len(selectors), MaxPolicyList)
+	}
+
+	for _, s := range selectors {
+		if parsed, err := ParseSelector(s.String()); err != nil || parsed != s {
+			return Errorf(Invalid, "invalid selector %.80q; use tag:NAME, *, host, outside, a CIDR or dns:NAME",
+				s.String())
+		}
+	}
+	return nil
+}
+
+func validatePolicyPorts(ports []PolicyPort) error {
+	if len(ports) > MaxPolicyList {
+		return Errorf(Invalid, "too many ports (%d); use at most %d, or use ranges", len(ports), MaxPolicyList)
+	}
+	for _, p := range ports {
+		if parsed, err := ParsePolicyPort(p.String()); err != nil || parsed != p {
+			return Errorf(Invalid, "invalid port %.40q; use the form 5432/tcp, 8000-8100/udp or icmp", p.String())
+		}
+	}
+	return nil
+}
+
+// isControl reports whether r is a C0 or C1 control character, or DEL.
+func isControl(r rune) bool { return r < ' ' || (0x7f <= r && r < 0xa0) }
 
 // CheckPolicy returns an error if the network cannot enforce the policy, which may be nil.
 func (s NetworkSpec) CheckPolicy(p *NetworkPolicy) error {
@@ -197,15 +224,20 @@ func (s NetworkSpec) CheckPolicy(p *NetworkPolicy) error {
 	case p == nil:
 		return nil
 	case s.Driver != DriverOverlay && s.Driver != DriverBridge:
-		return Errorf(Unsupported, "cannot apply a policy to network %s: heddle does not forward the traffic of driver %s; use an overlay or bridge network", s.Name, s.Driver)
+		return Errorf(Unsupported,
+			"cannot apply a policy to network %s: heddle does not forward the traffic of driver %s; use an overlay or bridge network",
+			s.Name, s.Driver)
 	case s.Scope() == ScopeNode && p.RestrictsNodes():
-		return Errorf(Invalid, "cannot use nodes or [tags] in the policy of node-local network %s; remove them, or use a network with cluster scope", s.Name)
+		return Errorf(Invalid,
+			"cannot use nodes or [tags] in the policy of node-local network %s; remove them, or use a network with cluster scope",
+			s.Name)
 	}
 	return p.Validate()
 }
 
 // WithPolicy returns the network with its policy replaced at the given index. nil removes it.
 func (n Network) WithPolicy(p *NetworkPolicy, index uint64) Network {
-	n.Policy, n.PolicyVersion = p, PolicyVersion{Index: index, Digest: p.Digest()}
+	n.Policy = p
+	n.PolicyVersion = PolicyVersion{Index: index, Digest: p.Digest()}
 	return n
 }

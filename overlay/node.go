@@ -5,6 +5,7 @@ import (
 	"net/netip"
 )
 
+// Role is a node's role in the cluster. Managers replicate the cluster state, and workers receive it.
 type Role string
 
 const (
@@ -12,6 +13,7 @@ const (
 	Worker  Role = "worker"
 )
 
+// Availability is a node's availability, as set by `heddle node update --availability`.
 type Availability string
 
 const (

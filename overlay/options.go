@@ -11,51 +11,56 @@ import (
 
 // option is a driver option, as given with -o.
 type option struct {
-	docker string // Docker's name for it; empty if that is the same or does not exist
-	check  func(name, value string) error
+	dockerName string // empty if Docker's name is the same or does not exist
+	check      func(name, value string) error
 }
 
-// options lists each driver's options by their heddle names.
-var options = map[string]map[string]option{
+// driverOptions lists each driver's options by their heddle names.
+var driverOptions = map[string]map[string]option{
 	DriverOverlay: {
-		"mtu": mtuOption, OptionMulticast: {"", checkMulticast}, OptionMulticastRate: {"", checkMulticastRate},
+		"mtu":               mtuOption,
+		OptionMulticast:     {check: checkMulticast},
+		OptionMulticastRate: {check: checkMulticastRate},
 	},
 	DriverBridge: {
 		"mtu": mtuOption,
 		"icc": {
-			"com.docker.network.bridge.enable_icc",
-			oneOf("false isolates the network's workloads from each other", "true", "false"),
+			dockerName: "com.docker.network.bridge.enable_icc",
+			check:      oneOf("false isolates the network's workloads from each other", "true", "false"),
 		},
-		"masquerade": {"com.docker.network.bridge.enable_ip_masquerade", checkMasquerade},
-		"name":       {"com.docker.network.bridge.name", checkLink},
-		"host_ipv4":  {"com.docker.network.host_ipv4", checkSource},
-		"host_ipv6":  {"com.docker.network.host_ipv6", checkSource},
-		"binding":    {"com.docker.network.bridge.host_binding_ipv4", checkSource},
+		"masquerade": {dockerName: "com.docker.network.bridge.enable_ip_masquerade", check: checkMasquerade},
+		"name":       {dockerName: "com.docker.network.bridge.name", check: checkLink},
+		"host_ipv4":  {dockerName: "com.docker.network.host_ipv4", check: checkSource},
+		"host_ipv6":  {dockerName: "com.docker.network.host_ipv6", check: checkSource},
+		"binding":    {dockerName: "com.docker.network.bridge.host_binding_ipv4", check: checkSource},
 	},
 	DriverMacvlan: {
-		"mtu": mtuOption, "parent": parentOption,
+		"mtu":    mtuOption,
+		"parent": parentOption,
 		"mode": {
-			"macvlan_mode",
-			oneOf("vepa sends all traffic through the switch, and passthru dedicates the parent to one workload", "bridge", "private", "vepa",
-				"passthru"),
+			dockerName: "macvlan_mode",
+			check: oneOf("vepa sends all traffic through the switch, and passthru dedicates the parent to one workload",
+				"bridge", "private", "vepa", "passthru"),
 		},
 	},
 	DriverIPvlan: {
-		"mtu": mtuOption, "parent": parentOption,
+		"mtu":    mtuOption,
+		"parent": parentOption,
 		"mode": {
-			"ipvlan_mode",
-			oneOf("l2 puts workloads on the parent's segment, l3 routes them through this host, and l3s also applies its firewall", "l2", "l3", "l3s"),
+			dockerName: "ipvlan_mode",
+			check: oneOf("l2 puts workloads on the parent's segment, l3 routes them through this host, and l3s also applies its firewall",
+				"l2", "l3", "l3s"),
 		},
 		"flag": {
-			"ipvlan_flag",
-			oneOf("vepa sends all traffic through the switch", "bridge", "private", "vepa"),
+			dockerName: "ipvlan_flag",
+			check:      oneOf("vepa sends all traffic through the switch", "bridge", "private", "vepa"),
 		},
 	},
 }
 
 var (
-	mtuOption    = option{"com.docker.network.driver.mtu", checkMTU}
-	parentOption = option{"", checkLink}
+	mtuOption    = option{dockerName: "com.docker.network.driver.mtu", check: checkMTU}
+	parentOption = option{check: checkLink}
 )
 
 func checkMTU(_, v string) error {
@@ -69,7 +74,8 @@ func checkMTU(_, v string) error {
 func checkMasquerade(name, v string) error {
 	if v != "true" {
 		return Errorf(Invalid,
-			"unsupported option %s=%q: bridge networks may have overlapping subnets, so they are not routable from outside; use -d ipvlan -o mode=l3 to reach workloads at their own addresses", name, v)
+			"unsupported option %s=%q: bridge networks may have overlapping subnets, so they are not routable from outside; use -d ipvlan -o mode=l3 to reach workloads at their own addresses",
+			name, v)
 	}
 	return nil
 }
@@ -78,7 +84,8 @@ func checkMasquerade(name, v string) error {
 // the option's name.
 func checkSource(name, v string) error {
 	a, err := ParseAddr("option "+name, v)
-	if err != nil || name != "binding" && a.Is4() != strings.HasSuffix(name, "4") {
+	wrongFamily := name != "binding" && a.Is4() != strings.HasSuffix(name, "4")
+	if err != nil || wrongFamily {
 		return Errorf(Invalid, "invalid option %s=%q: use an IP address of the matching family", name, v)
 	}
 	return nil
@@ -92,8 +99,8 @@ func checkLink(name, v string) error {
 		return Errorf(Invalid, "invalid option %s=%q: use an interface name such as eth0", name, v)
 	case len(v) > maxLinkName:
 		return Errorf(Invalid,
-			"invalid option %s=%q: it has %d characters, and an interface name can have at most %d%s", name, v, len(v),
-			maxLinkName, shortVLANHint(v))
+			"invalid option %s=%q: it has %d characters, and an interface name can have at most %d%s",
+			name, v, len(v), maxLinkName, shortVLANHint(v))
 	}
 	return nil
 }
@@ -101,13 +108,16 @@ func checkLink(name, v string) error {
 // shortVLANHint returns a remedy for a VLAN interface whose name is too long, or "" if link does
 // not name a VLAN.
 func shortVLANHint(link string) string {
-	base, tag, ok := vlan(link)
+	base, tag, ok := parseVLAN(link)
 	if !ok {
 		return ""
 	}
-	return fmt.Sprintf("; create the VLAN with a shorter name and use that: ip link add link %s name vlan%d up type vlan id %d", base, tag, tag)
+	return fmt.Sprintf(
+		"; create the VLAN with a shorter name and use that: ip link add link %s name vlan%d up type vlan id %d",
+		base, tag, tag)
 }
 
+// oneOf returns a check that accepts only the given values. hint explains them in the error.
 func oneOf(hint string, values ...string) func(name, value string) error {
 	return func(name, v string) error {
 		if !slices.Contains(values, v) {
@@ -123,7 +133,8 @@ func joinWords(words []string, conjunction string) string {
 	if len(words) < 2 {
 		return strings.Join(words, "")
 	}
-	return strings.Join(words[:len(words)-1], ", ") + " " + conjunction + " " + words[len(words)-1]
+	last := len(words) - 1
+	return strings.Join(words[:last], ", ") + " " + conjunction + " " + words[last]
 }
 
 func (s NetworkSpec) validateOptions() error {
@@ -133,18 +144,20 @@ func (s NetworkSpec) validateOptions() error {
 	if err := s.validateMulticast(); err != nil {
 		return err
 	}
-	known := options[s.Driver]
-	names := slices.Sorted(maps.Keys(known))
+
+	supported := driverOptions[s.Driver]
+	names := slices.Sorted(maps.Keys(supported))
 	if s.Driver == DriverOverlay {
 		names = append([]string{"encrypted"}, names...) // accepted with -o, but stored as a field
 	}
-	for _, k := range slices.Sorted(maps.Keys(s.Options)) {
-		o, ok := known[k]
+
+	for _, name := range slices.Sorted(maps.Keys(s.Options)) {
+		opt, ok := supported[name]
 		if !ok {
-			return Errorf(Invalid, "unknown network option %q; the %s driver supports %s", k,
+			return Errorf(Invalid, "unknown network option %q; the %s driver supports %s", name,
 				s.Driver, joinWords(names, "and"))
 		}
-		if err := o.check(k, s.Options[k]); err != nil {
+		if err := opt.check(name, s.Options[name]); err != nil {
 			return err
 		}
 	}
@@ -157,23 +170,26 @@ func Plain(driver string, given map[string]string) map[string]string {
 	if given == nil {
 		return nil
 	}
+
 	fromDocker := map[string]string{}
-	for name, o := range options[driver] {
-		if o.docker != "" {
-			fromDocker[o.docker] = name
+	for name, opt := range driverOptions[driver] {
+		if opt.dockerName != "" {
+			fromDocker[opt.dockerName] = name
 		}
 	}
+
 	out := map[string]string{}
-	for k, v := range given {
-		name, docker := fromDocker[k]
-		if _, both := given[name]; docker && both {
+	for key, value := range given {
+		name, isDockerName := fromDocker[key]
+		if !isDockerName {
+			out[key] = value
 			continue
 		}
-		if !docker {
-			name = k
+		if _, overridden := given[name]; !overridden {
+			out[name] = value
 		}
-		out[name] = v
 	}
+
 	if driver == DriverOverlay {
 		normalizeMulticast(out)
 	}
@@ -189,17 +205,26 @@ func (s NetworkSpec) MTU() int {
 // Source returns the host address to which a bridge network's egress traffic is translated. It
 // returns the zero Addr if the host's routing chooses the address.
 func (s NetworkSpec) Source(v4 bool) netip.Addr {
-	a, _ := netip.ParseAddr(s.Options[map[bool]string{true: "host_ipv4", false: "host_ipv6"}[v4]])
+	name := "host_ipv6"
+	if v4 {
+		name = "host_ipv4"
+	}
+	a, _ := netip.ParseAddr(s.Options[name])
 	return a
 }
 
 // Opened returns p restricted to the network's address family, if the network has only one and p
 // has no host address.
 func (s NetworkSpec) Opened(p Publish) Publish {
-	if !p.Addr.IsValid() && s.IPv4 != s.IPv6 {
-		p.Addr = map[bool]netip.Addr{
-			true: netip.IPv4Unspecified(), false: netip.IPv6Unspecified(),
-		}[s.IPv4]
+	if p.Addr.IsValid() {
+		return p
+	}
+
+	switch {
+	case s.IPv4 && !s.IPv6:
+		p.Addr = netip.IPv4Unspecified()
+	case s.IPv6 && !s.IPv4:
+		p.Addr = netip.IPv6Unspecified()
 	}
 	return p
 }
@@ -211,6 +236,7 @@ func (s NetworkSpec) Bound(ports []Publish) []Publish {
 	if err != nil || binding.IsUnspecified() {
 		return ports
 	}
+
 	ports = slices.Clone(ports)
 	for i := range ports {
 		if !ports[i].Addr.IsValid() {
@@ -226,16 +252,23 @@ func (s NetworkSpec) Mingles() bool { return s.Options["icc"] != "false" }
 
 // Mode returns the macvlan or ipvlan mode.
 func (s NetworkSpec) Mode() string {
-	if m := s.Options["mode"]; m != "" {
-		return m
+	if mode := s.Options["mode"]; mode != "" {
+		return mode
 	}
-	return map[string]string{DriverMacvlan: "bridge", DriverIPvlan: "l2"}[s.Driver]
+
+	switch s.Driver {
+	case DriverMacvlan:
+		return "bridge"
+	case DriverIPvlan:
+		return "l2"
+	}
+	return ""
 }
 
 // Flag returns the ipvlan flag, which controls whether workloads can reach each other.
 func (s NetworkSpec) Flag() string {
-	if f := s.Options["flag"]; f != "" {
-		return f
+	if flag := s.Options["flag"]; flag != "" {
+		return flag
 	}
 	return "bridge"
 }
@@ -245,15 +278,18 @@ func (s NetworkSpec) Parent() string { return s.Options["parent"] }
 
 // VLAN parses a parent of the form LINK.TAG, such as eth0.10. The result applies only if no
 // interface has that name.
-func (s NetworkSpec) VLAN() (link string, tag uint16, ok bool) { return vlan(s.Parent()) }
+func (s NetworkSpec) VLAN() (link string, tag uint16, ok bool) { return parseVLAN(s.Parent()) }
 
-func vlan(name string) (link string, tag uint16, ok bool) {
-	i := strings.LastIndexByte(name, '.')
-	if i < 1 {
+func parseVLAN(name string) (link string, tag uint16, ok bool) {
+	dot := strings.LastIndexByte(name, '.')
+	if dot < 1 {
 		return "", 0, false
 	}
-	n, err := strconv.ParseUint(name[i+1:], 10, 16)
-	return name[:i], uint16(n), err == nil && n >= 1 && n <= maxVLAN && name[i+1] != '0'
+
+	link, digits := name[:dot], name[dot+1:]
+	n, err := strconv.ParseUint(digits, 10, 16)
+	ok = err == nil && 1 <= n && n <= maxVLAN && digits[0] != '0'
+	return link, uint16(n), ok
 }
 
 const maxVLAN = 4094 // IEEE 802.1Q, table 9-2

@@ -9,6 +9,7 @@ func (s NetworkSpec) Overlap(o NetworkSpec) (own, other netip.Prefix, found bool
 	if s.SharedLink(o) != "" {
 		return own, other, false
 	}
+
 	for _, a := range s.Subnets {
 		for _, b := range o.Subnets {
 			if a.Prefix.Overlaps(b.Prefix) {

@@ -15,21 +15,26 @@ type Parents map[string]string
 // OtherNodes is the key in Parents for all nodes that have no entry of their own.
 const OtherNodes = "*"
 
+// isPattern reports whether s contains a wildcard of [path.Match].
+func isPattern(s string) bool { return strings.ContainsAny(s, `*?[`) }
+
 // On returns the node's parent interface, or "" if it has none. links lists the node's interfaces.
 // The current parent is kept for as long as it matches the pattern.
 func (p Parents) On(node NodeID, links []string, current string) string {
 	link := p.forNode(string(node))
-	if !strings.ContainsAny(link, `*?[`) {
+	if !isPattern(link) {
 		return link
 	}
+
 	pattern, tag := link, ""
-	if i := strings.LastIndexByte(link, '.'); i >= 0 && !strings.ContainsAny(link[i:], `*?[`) {
+	if i := strings.LastIndexByte(link, '.'); i >= 0 && !isPattern(link[i:]) {
 		pattern, tag = link[:i], link[i:]
 	}
 	matches := slices.DeleteFunc(slices.Clone(links), func(l string) bool {
 		ok, _ := path.Match(pattern, l) // already validated
 		return !ok
 	})
+
 	switch {
 	case len(matches) == 0:
 		return ""
@@ -56,8 +61,9 @@ func (s NetworkSpec) SharedLink(o NetworkSpec) string {
 	if s.Parent() != "" && s.Parent() == o.Parent() {
 		return s.Parent()
 	}
-	for _, node := range slices.Concat(slices.Sorted(maps.Keys(s.Parents)),
-		slices.Sorted(maps.Keys(o.Parents))) {
+
+	nodes := slices.Concat(slices.Sorted(maps.Keys(s.Parents)), slices.Sorted(maps.Keys(o.Parents)))
+	for _, node := range nodes {
 		if link := s.Parents.forNode(node); link != "" && link == o.Parents.forNode(node) {
 			return link
 		}
@@ -69,12 +75,13 @@ func (p Parents) validate() error {
 	for node, link := range p {
 		_, err := path.Match(link, "")
 		if link == "" || len(link) > 64 || err != nil || strings.ContainsAny(link, "/ ") {
-			return Errorf(Invalid, "invalid parent %q: use an interface such as eth0, a VLAN such as eth0.10, or a pattern such as en*", link)
-		}
-		if node != OtherNodes && strings.ContainsAny(link, `*?[`) {
 			return Errorf(Invalid,
-				"invalid parent %s for node %s: a pattern cannot be set for one node; name the interface or omit the node", link,
-				node)
+				"invalid parent %q: use an interface such as eth0, a VLAN such as eth0.10, or a pattern such as en*", link)
+		}
+		if node != OtherNodes && isPattern(link) {
+			return Errorf(Invalid,
+				"invalid parent %s for node %s: a pattern cannot be set for one node; name the interface or omit the node",
+				link, node)
 		}
 	}
 	return nil

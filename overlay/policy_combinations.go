@@ -10,9 +10,35 @@ import (
 // of a policy, each of which takes an entry in the kernel.
 const MaxPolicyCombinations = 500_000
 
+// maxRangeWeight is the most ports that one port range counts as.
+const maxRangeWeight = 100
+
 // checkCombinations returns an error if the rules exceed MaxPolicyCombinations. A port range counts
-// as up to 100 ports, and a CIDR counts once for each of the policy's CIDRs that it contains.
+// as up to maxRangeWeight ports, and a CIDR counts once for each of the policy's CIDRs that it contains.
 func (p *NetworkPolicy) checkCombinations() error {
+	weights := p.prefixWeights()
+	weigh := func(selectors []Selector) (n int64) {
+		for _, s := range selectors {
+			n += max(1, weights[s.Prefix])
+		}
+		return min(n, MaxPolicyCombinations+1) // so that the product cannot overflow
+	}
+
+	var total int64
+	for i, r := range p.Allow {
+		total += weigh(r.From) * weigh(r.To) * weighPorts(r.Ports)
+		if total > MaxPolicyCombinations {
+			return Errorf(Invalid,
+				"rule %d: the rules have more than %d combinations of source, destination and port, where a port range counts as up to 100 ports; use shared tags or wider CIDRs in place of long lists",
+				i+1, MaxPolicyCombinations)
+		}
+	}
+	return nil
+}
+
+// prefixWeights returns, for each CIDR in the rules, how many of the CIDRs it contains, including
+// itself.
+func (p *NetworkPolicy) prefixWeights() map[netip.Prefix]int64 {
 	var prefixes []netip.Prefix
 	for _, r := range p.Allow {
 		for _, s := range slices.Concat(r.From, r.To) {
@@ -24,34 +50,30 @@ func (p *NetworkPolicy) checkCombinations() error {
 	slices.SortFunc(prefixes, func(a, b netip.Prefix) int { // each before those that it contains
 		return cmp.Or(a.Addr().Compare(b.Addr()), a.Bits()-b.Bits())
 	})
+
 	weights := map[netip.Prefix]int64{}
-	var outer []netip.Prefix
+	var enclosing []netip.Prefix // a stack, with the widest prefix at the bottom
 	for _, prefix := range slices.Compact(prefixes) {
-		for len(outer) > 0 && !outer[len(outer)-1].Contains(prefix.Addr()) {
-			outer = outer[:len(outer)-1]
+		for len(enclosing) > 0 && !enclosing[len(enclosing)-1].Contains(prefix.Addr()) {
+			enclosing = enclosing[:len(enclosing)-1]
 		}
-		outer = append(outer, prefix)
-		for _, o := range outer {
-			weights[o]++
-		}
-	}
-	weigh := func(list []Selector) (n int64) {
-		for _, s := range list {
-			n += max(1, weights[s.Prefix])
-		}
-		return min(n, MaxPolicyCombinations+1) // so that the product cannot overflow
-	}
-	var total int64
-	for i, r := range p.Allow {
-		var ports int64
-		for _, port := range r.Ports {
-			if ports++; port.First != 1 || port.Last != 65535 {
-				ports += min(int64(port.Last-port.First), 99)
-			}
-		}
-		if total += weigh(r.From) * weigh(r.To) * max(1, ports); total > MaxPolicyCombinations {
-			return Errorf(Invalid, "rule %d: the rules have more than %d combinations of source, destination and port, where a port range counts as up to 100 ports; use shared tags or wider CIDRs in place of long lists", i+1, MaxPolicyCombinations)
+		enclosing = append(enclosing, prefix)
+		for _, outer := range enclosing {
+			weights[outer]++
 		}
 	}
-	return nil
+	return weights
+}
+
+// weighPorts returns how many ports a rule counts as, which is at least one.
+func weighPorts(ports []PolicyPort) int64 {
+	var n int64
+	for _, port := range ports {
+		if port.hasAllPorts() {
+			n++
+		} else {
+			n += min(int64(port.Last-port.First)+1, maxRangeWeight)
+		}
+	}
+	return max(1, n)
 }

@@ -36,5 +36,5 @@ func (p *NetworkPolicy) Summary() PolicySummary {
 	if p == nil {
 		return PolicySummary{}
 	}
-	return PolicySummary{p.Mode, len(p.Allow)}
+	return PolicySummary{Mode: p.Mode, Rules: len(p.Allow)}
 }

@@ -3,6 +3,7 @@ package overlay
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"net/netip"
 	"regexp"
 	"slices"
@@ -56,26 +57,40 @@ func ParseSelector(text string) (Selector, error) {
 		return Selector{Kind: SelectTag, Name: tag}, ValidateTag(tag)
 	}
 	if name, ok := strings.CutPrefix(text, "dns:"); ok {
-		name = strings.TrimSuffix(strings.ToLower(name), ".")
-		if _, err := netip.ParseAddr(name); err == nil {
-			return Selector{}, Errorf(Invalid, "invalid DNS name %.80q: it is an IP address; remove the dns: prefix", name)
-		}
-		if len(name) > 253 || !dnsPattern().MatchString(name) {
-			return Selector{}, Errorf(Invalid, "invalid DNS name %.80q; use an ASCII name such as dns:api.example.com, or dns:*.example.com for all subdomains", name)
-		}
-		return Selector{Kind: SelectDNS, Name: name}, nil
+		return parseDNSSelector(name)
 	}
+	return parseCIDRSelector(text)
+}
+
+func parseDNSSelector(name string) (Selector, error) {
+	name = strings.TrimSuffix(strings.ToLower(name), ".")
+	if _, err := netip.ParseAddr(name); err == nil {
+		return Selector{}, Errorf(Invalid,
+			"invalid DNS name %.80q: it is an IP address; remove the dns: prefix", name)
+	}
+	if len(name) > maxDNSName || !dnsPattern().MatchString(name) {
+		return Selector{}, Errorf(Invalid,
+			"invalid DNS name %.80q; use an ASCII name such as dns:api.example.com, or dns:*.example.com for all subdomains",
+			name)
+	}
+	return Selector{Kind: SelectDNS, Name: name}, nil
+}
+
+// parseCIDRSelector parses text as a CIDR or an IP address, after no other kind of selector matched.
+func parseCIDRSelector(text string) (Selector, error) {
 	p, err := netip.ParsePrefix(text)
-	if a, err2 := netip.ParseAddr(text); err2 == nil && a.Zone() == "" {
+	if a, addrErr := netip.ParseAddr(text); addrErr == nil && a.Zone() == "" {
 		p, err = netip.PrefixFrom(a, a.BitLen()), nil
 	}
+
 	switch {
 	case err != nil:
 		return Selector{}, Errorf(Invalid, "invalid selector %.80q; %s", text, selectorHint(text))
 	case p.Addr().Is4In6():
 		return Selector{}, Errorf(Invalid, "invalid CIDR %s: it is an IPv4-mapped address; write it as IPv4", p)
 	case p != p.Masked():
-		return Selector{}, Errorf(Invalid, "invalid CIDR %s: it has host bits set; use %s or %s", p, p.Masked(), p.Addr())
+		return Selector{}, Errorf(Invalid, "invalid CIDR %s: it has host bits set; use %s or %s",
+			p, p.Masked(), p.Addr())
 	}
 	return Selector{Kind: SelectCIDR, Prefix: p}, nil
 }
@@ -84,6 +99,7 @@ func ParseSelector(text string) (Selector, error) {
 func selectorHint(text string) string {
 	lower := strings.ToLower(strings.TrimSpace(text))
 	_, value, _ := strings.Cut(text, ":")
+
 	var guess string
 	switch {
 	case lower == "any" || lower == "all":
@@ -134,6 +150,7 @@ func (s Selector) MatchesName(name string) bool {
 	if s.Kind != SelectDNS {
 		return false
 	}
+
 	name = strings.TrimSuffix(strings.ToLower(name), ".")
 	if suffix, wildcard := strings.CutPrefix(s.Name, "*"); wildcard {
 		// In presentation format, a dot after a backslash is part of a label.
@@ -160,18 +177,20 @@ func ParsePolicyPort(text string) (PolicyPort, error) {
 		return PolicyPort{Proto: ProtoICMP}, nil
 	}
 	if proto := strings.TrimPrefix(lower, "*/"); slices.Contains(Protocols, proto) {
-		return PolicyPort{proto, 1, 65535}, nil
+		return PolicyPort{Proto: proto, First: 1, Last: math.MaxUint16}, nil
 	}
-	invalid := func(remedy string) (PolicyPort, error) {
-		return PolicyPort{}, Errorf(Invalid, "invalid port %.40q; %s", text, remedy)
-	}
+
 	span, proto, hasProto := strings.Cut(lower, "/")
 	from, to, isRange := strings.Cut(span, "-")
 	if !isRange {
 		to = from
 	}
-	first, err := strconv.ParseUint(from, 10, 16)
-	last, err2 := strconv.ParseUint(to, 10, 16)
+	first, firstErr := strconv.ParseUint(from, 10, 16)
+	last, lastErr := strconv.ParseUint(to, 10, 16)
+
+	invalid := func(remedy string) (PolicyPort, error) {
+		return PolicyPort{}, Errorf(Invalid, "invalid port %.40q; %s", text, remedy)
+	}
 	switch {
 	case strings.Contains(lower, ProtoICMP):
 		return invalid(`use "icmp", which has no ports and covers IPv4 and IPv6`)
@@ -181,17 +200,19 @@ func ParsePolicyPort(text string) (PolicyPort, error) {
 		return invalid("put the number before the protocol, as in 5432/tcp")
 	case hasProto && !slices.Contains(Protocols, proto):
 		return invalid("the protocol must be tcp, udp or sctp")
-	case cmp.Or(err, err2) != nil || first == 0:
+	case firstErr != nil || lastErr != nil || first == 0:
 		return invalid("use a number from 1 to 65535 or a range, as in 5432/tcp or 8000-8100/udp")
 	case last < first:
 		return invalid(fmt.Sprintf("put the lower port first, as in %d-%d", last, first))
 	}
-	return PolicyPort{cmp.Or(proto, "tcp"), uint16(first), uint16(last)}, nil
+	return PolicyPort{Proto: cmp.Or(proto, "tcp"), First: uint16(first), Last: uint16(last)}, nil
 }
+
+func (p PolicyPort) hasAllPorts() bool { return p.First == 1 && p.Last == math.MaxUint16 }
 
 func (p PolicyPort) String() string {
 	switch {
-	case p == PolicyPort{Proto: ProtoICMP}, p.First == 1 && p.Last == 65535:
+	case p == PolicyPort{Proto: ProtoICMP}, p.hasAllPorts():
 		return p.Proto
 	case p.First == p.Last:
 		return fmt.Sprintf("%d/%s", p.First, p.Proto)
@@ -208,7 +229,10 @@ func (p *PolicyPort) UnmarshalText(b []byte) (err error) {
 
 // Has reports whether p includes the protocol and port. ICMP ignores the port.
 func (p PolicyPort) Has(proto string, port uint16) bool {
-	return p.Proto == proto && (proto == ProtoICMP || p.First <= port && port <= p.Last)
+	if p.Proto != proto {
+		return false
+	}
+	return proto == ProtoICMP || (p.First <= port && port <= p.Last)
 }
 
 // NodeSelector selects nodes by the labels that managers have set on them. It is "*" for all nodes,
@@ -220,14 +244,20 @@ func (s NodeSelector) Validate() error {
 	if s == "" || s == "*" {
 		return nil
 	}
+
 	seen := map[string]bool{}
 	for term := range strings.SplitSeq(string(s), ",") {
 		key, value, ok := cutNodeTerm(term)
-		if !ok || ValidateLabel(key, value) != nil || strings.HasSuffix(key, "!") || strings.HasPrefix(value, "=") {
-			return Errorf(Invalid, `invalid node selector %.80q; use "*" or node labels, as in "zone=prod" or "zone=prod,tier=data"`, string(s))
+		hasOtherOperator := strings.HasSuffix(key, "!") || strings.HasPrefix(value, "=") // != or ==
+		if !ok || ValidateLabel(key, value) != nil || hasOtherOperator {
+			return Errorf(Invalid,
+				`invalid node selector %.80q; use "*" or node labels, as in "zone=prod" or "zone=prod,tier=data"`, string(s))
 		}
+
 		if seen[key] {
-			return Errorf(Invalid, "invalid node selector %.80q: all terms must match, and it names label %q twice; give the nodes a common label", string(s), key)
+			return Errorf(Invalid,
+				"invalid node selector %.80q: all terms must match, and it names label %q twice; give the nodes a common label",
+				string(s), key)
 		}
 		seen[key] = true
 	}
@@ -240,8 +270,8 @@ func (s NodeSelector) Matches(n Node) bool {
 		return true
 	}
 	for term := range strings.SplitSeq(string(s), ",") {
-		key, value, _ := cutNodeTerm(term)
-		if has, ok := n.Labels[key]; !ok || has != value {
+		key, want, _ := cutNodeTerm(term)
+		if value, ok := n.Labels[key]; !ok || value != want {
 			return false
 		}
 	}

@@ -14,12 +14,15 @@ type PortSpan struct {
 	Last  uint16 `json:"last"`
 }
 
+// isApartFrom reports whether s starts after prev, with at least one port between them.
+func (s PortSpan) isApartFrom(prev PortSpan) bool { return int(s.First) > int(prev.Last)+1 }
+
 // PortList is a set of ports of any protocol. Its spans are sorted, and neither overlap nor touch.
 type PortList []PortSpan
 
 // DefaultPublishable is the default list of ports on which workers may publish services. Its only
 // privileged ports are those for HTTP and HTTPS.
-var DefaultPublishable = PortList{{80, 80}, {443, 443}, {1024, 65535}}
+var DefaultPublishable = PortList{{First: 80, Last: 80}, {First: 443, Last: 443}, {First: 1024, Last: 65535}}
 
 // ParsePortList parses a list such as "80, 443, 1024-65535", or "none". option names the flag in
 // errors.
@@ -27,29 +30,32 @@ func ParsePortList(option, text string) (PortList, error) {
 	if strings.TrimSpace(text) == "none" {
 		return PortList{}, nil
 	}
-	var all PortList
+
+	var spans PortList
 	for part := range strings.SplitSeq(text, ",") {
 		from, to, isRange := strings.Cut(part, "-")
 		if !isRange {
 			to = from
 		}
-		first, err := strconv.ParseUint(strings.TrimSpace(from), 10, 16)
-		last, err2 := strconv.ParseUint(strings.TrimSpace(to), 10, 16)
-		if err != nil || err2 != nil || first == 0 || last < first {
-			return nil, Errorf(Invalid, "invalid %s %q: %q is not a port or port range; use the form 80,443,1024-65535, or none", option, text, part)
+		first, firstErr := strconv.ParseUint(strings.TrimSpace(from), 10, 16)
+		last, lastErr := strconv.ParseUint(strings.TrimSpace(to), 10, 16)
+		if firstErr != nil || lastErr != nil || first == 0 || last < first {
+			return nil, Errorf(Invalid,
+				"invalid %s %q: %q is not a port or port range; use the form 80,443,1024-65535, or none", option, text, part)
 		}
-		all = append(all, PortSpan{uint16(first), uint16(last)})
+		spans = append(spans, PortSpan{First: uint16(first), Last: uint16(last)})
 	}
-	return PortList{}.With(all...), nil
+	return PortList{}.With(spans...), nil
 }
 
 // With returns the union of l and more.
 func (l PortList) With(more ...PortSpan) PortList {
 	all := slices.Concat(l, more)
 	slices.SortFunc(all, func(a, b PortSpan) int { return cmp.Compare(a.First, b.First) })
+
 	merged := PortList{}
 	for _, s := range all {
-		if i := len(merged) - 1; i >= 0 && int(s.First) <= int(merged[i].Last)+1 {
+		if i := len(merged) - 1; i >= 0 && !s.isApartFrom(merged[i]) {
 			merged[i].Last = max(merged[i].Last, s.Last)
 			continue
 		}
@@ -61,8 +67,10 @@ func (l PortList) With(more ...PortSpan) PortList {
 // Validate checks that a decoded list is well formed.
 func (l PortList) Validate() error {
 	for i, s := range l {
-		if s.First == 0 || s.Last < s.First || i > 0 && int(s.First) <= int(l[i-1].Last)+1 {
-			return Errorf(Invalid, "invalid port range %d-%d; list ports in ascending order, such as 80,443,1024-65535", s.First, s.Last)
+		outOfOrder := i > 0 && !s.isApartFrom(l[i-1])
+		if s.First == 0 || s.Last < s.First || outOfOrder {
+			return Errorf(Invalid,
+				"invalid port range %d-%d; list ports in ascending order, such as 80,443,1024-65535", s.First, s.Last)
 		}
 	}
 	return nil

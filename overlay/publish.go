@@ -63,7 +63,8 @@ func (p Publish) Part(skip, size int) Publish {
 		p.Port += uint16(skip)
 	}
 	p.Target += uint16(skip)
-	if p.Count = uint16(size); size == 1 {
+	p.Count = uint16(size)
+	if size == 1 {
 		p.Count = 0
 	}
 	return p
@@ -72,17 +73,22 @@ func (p Publish) Part(skip, size int) Publish {
 // Ranges merges consecutive ports into ranges. Ports that are yet to be allocated stay separate.
 func Ranges(ports []Publish) (out []Publish) {
 	for _, p := range ports {
-		p = p.Part(0, p.Size())
-		if n := len(out) - 1; n >= 0 && p.Port != 0 {
-			if merged := out[n].Part(0, out[n].Size()+p.Size()); merged.Part(out[n].Size(),
-				p.Size()) == p {
-				out[n] = merged
+		p = p.Part(0, p.Size()) // a Count of 1 becomes 0
+		if last := len(out) - 1; last >= 0 && p.Port != 0 {
+			if merged, ok := out[last].extend(p); ok {
+				out[last] = merged
 				continue
 			}
 		}
 		out = append(out, p)
 	}
 	return out
+}
+
+// extend returns the range of p followed by next, and reports whether next continues p.
+func (p Publish) extend(next Publish) (merged Publish, ok bool) {
+	merged = p.Part(0, p.Size()+next.Size())
+	return merged, merged.Part(p.Size(), next.Size()) == next
 }
 
 // Singly expands ranges into single ports, which builds below feature level 6 require. If the
@@ -95,6 +101,7 @@ func Singly(ports []Publish) (out []Publish) {
 	if size > maxPublish {
 		return ports
 	}
+
 	for _, p := range ports {
 		for i := range p.Size() {
 			out = append(out, p.Part(i, 1))
@@ -103,57 +110,68 @@ func Singly(ports []Publish) (out []Publish) {
 	return out
 }
 
-// PortsLevel is the feature level that added port ranges, SCTP, and ingress ports that are
-// restricted to one address family.
-const PortsLevel = 6
-
 // NewPorts reports whether a service's ports require PortsLevel, and names the operation for use in
 // errors.
 func NewPorts(declared []ServicePort, published []Publish) (operation string, required bool) {
-	required = slices.ContainsFunc(declared, func(p ServicePort) bool { return p.Proto == "sctp" }) ||
-		slices.ContainsFunc(published, func(p Publish) bool {
-			return p.Size() > 1 || p.Proto == "sctp" || p.Mode == PublishIngress && p.Addr.IsValid()
-		})
+	isSCTP := func(p ServicePort) bool { return p.Proto == "sctp" }
+	required = slices.ContainsFunc(declared, isSCTP) || slices.ContainsFunc(published, Publish.needsPortsLevel)
 	return "publishing more than 256 consecutive ports, SCTP ports, or ingress ports for one address family", required
+}
+
+func (p Publish) needsPortsLevel() bool {
+	return p.Size() > 1 || p.Proto == "sctp" || (p.Mode == PublishIngress && p.Addr.IsValid())
 }
 
 // ValidatePublish checks published ports. modes lists the permitted modes.
 func ValidatePublish(ports []Publish, modes ...PublishMode) error {
 	if len(ports) > maxPublish {
-		return Errorf(Invalid, "too many published ports (%d); use at most %d, or a range such as 8080-8480:80-480", len(ports), maxPublish)
+		return Errorf(Invalid, "too many published ports (%d); use at most %d, or a range such as 8080-8480:80-480",
+			len(ports), maxPublish)
 	}
+
 	for i, p := range ports {
-		last := p.Size() - 1
-		switch {
-		case p.Target == 0 || !slices.Contains(Protocols, p.Proto) ||
-			int(p.Target)+last > math.MaxUint16 || int(p.Port)+last > math.MaxUint16:
-			return Errorf(Invalid,
-				"invalid published port %s: use [IP:]PORT:TARGET[%s] with ports from 1 to 65535", p, ProtocolForm)
-		case !slices.Contains(modes, p.Mode):
-			return Errorf(Invalid, "unknown publish mode %q; use mode=ingress or mode=local",
-				p.Mode)
-		case p.Mode == PublishIngress && p.Addr.IsValid() && !p.Addr.IsUnspecified():
-			return Errorf(Invalid, "invalid published port %s: an ingress port is open on every node and cannot use one host's address; use mode=local", p)
+		if err := p.validate(modes); err != nil {
+			return err
 		}
-		for _, o := range ports[:i] {
-			if p.Clashes(o) {
+
+		for _, earlier := range ports[:i] {
+			if p.Clashes(earlier) {
 				return Errorf(Invalid, "port %d/%s is published twice; remove one of them",
-					max(p.Port, o.Port), p.Proto)
+					max(p.Port, earlier.Port), p.Proto)
 			}
 		}
 	}
 	return nil
 }
 
+func (p Publish) validate(modes []PublishMode) error {
+	highestPort := int(max(p.Port, p.Target)) + p.Size() - 1
+	switch {
+	case p.Target == 0 || !slices.Contains(Protocols, p.Proto) || highestPort > math.MaxUint16:
+		return Errorf(Invalid,
+			"invalid published port %s: use [IP:]PORT:TARGET[%s] with ports from 1 to 65535", p, ProtocolForm)
+	case !slices.Contains(modes, p.Mode):
+		return Errorf(Invalid, "unknown publish mode %q; use mode=ingress or mode=local", p.Mode)
+	case p.Mode == PublishIngress && p.Addr.IsValid() && !p.Addr.IsUnspecified():
+		return Errorf(Invalid,
+			"invalid published port %s: an ingress port is open on every node and cannot use one host's address; use mode=local",
+			p)
+	}
+	return nil
+}
+
 // Clashes reports whether p and o cannot be published on the same host.
 func (p Publish) Clashes(o Publish) bool {
-	return p.Port != 0 && o.Port != 0 && p.Port <= o.Last() && o.Port <= p.Last() &&
-		p.Proto == o.Proto && (p.covers(o.Addr) || o.covers(p.Addr))
+	if p.Port == 0 || o.Port == 0 || p.Proto != o.Proto {
+		return false
+	}
+	portsOverlap := p.Port <= o.Last() && o.Port <= p.Last()
+	return portsOverlap && (p.covers(o.Addr) || o.covers(p.Addr))
 }
 
 // covers reports whether p's host address is a, or is a wildcard that includes a.
 func (p Publish) covers(a netip.Addr) bool {
-	return !p.Addr.IsValid() || p.Addr == a || p.Addr.IsUnspecified() && p.Addr.Is4() == a.Is4()
+	return !p.Addr.IsValid() || p.Addr == a || (p.Addr.IsUnspecified() && p.Addr.Is4() == a.Is4())
 }
 
 // String formats p in command-line syntax.
@@ -181,31 +199,41 @@ func PortRange(first uint16, size int) string {
 // port's own target.
 func (s ServiceSpec) Follow() (out []Publish) {
 	for _, p := range s.Publish {
-		var offsets []int // offsets in the range whose targets are replaced
-		for _, declared := range s.Ports {
-			if i := int(declared.Port) - int(p.Target); declared.Proto == p.Proto && 0 <= i && i < p.Size() &&
-				!s.listens(p.Proto, declared.Port) {
-				offsets = append(offsets, i)
-			}
-		}
-		slices.Sort(offsets)
+		// Split the range around each port whose target is replaced.
 		done := 0
-		for _, i := range offsets {
-			if i > done {
-				out = append(out, p.Part(done, i-done))
+		for _, offset := range s.remappedOffsets(p) {
+			if offset > done {
+				out = append(out, p.Part(done, offset-done))
 			}
-			single := p.Part(i, 1)
-			single.Target = s.Ports[slices.IndexFunc(s.Ports, func(declared ServicePort) bool {
-				return declared.Proto == p.Proto && declared.Port == single.Target
-			})].Target
+			single := p.Part(offset, 1)
+			single.Target = s.targetOf(p.Proto, single.Target)
 			out = append(out, single)
-			done = i + 1
+			done = offset + 1
 		}
 		if done < p.Size() {
 			out = append(out, p.Part(done, p.Size()-done))
 		}
 	}
 	return out
+}
+
+// remappedOffsets returns the sorted offsets in the range p whose targets Follow replaces.
+func (s ServiceSpec) remappedOffsets(p Publish) (offsets []int) {
+	for _, declared := range s.Ports {
+		offset := int(declared.Port) - int(p.Target)
+		inRange := declared.Proto == p.Proto && 0 <= offset && offset < p.Size()
+		if inRange && !s.listens(p.Proto, declared.Port) {
+			offsets = append(offsets, offset)
+		}
+	}
+	slices.Sort(offsets)
+	return offsets
+}
+
+// targetOf returns the target of a port that the service declares.
+func (s ServiceSpec) targetOf(proto string, port uint16) uint16 {
+	i := slices.IndexFunc(s.Ports, func(p ServicePort) bool { return p.Proto == proto && p.Port == port })
+	return s.Ports[i].Target
 }
 
 // listens reports whether port is the target of one of the service's ports.

@@ -1,6 +1,7 @@
 package overlay
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 )
@@ -53,11 +54,11 @@ type Record struct {
 // moved to LongNames. Builds before feature level 6 reject such entries in Names, but ignore
 // unknown fields.
 func (r Record) SplitNames() Record {
-	long := func(name string) bool { return len(name) > maxName }
-	if slices.ContainsFunc(r.Names, long) {
-		r.LongNames = slices.DeleteFunc(slices.Clone(r.Names),
-			func(n string) bool { return !long(n) })
-		r.Names = slices.DeleteFunc(slices.Clone(r.Names), long)
+	isLong := func(name string) bool { return len(name) > maxName }
+	isShort := func(name string) bool { return !isLong(name) }
+	if slices.ContainsFunc(r.Names, isLong) {
+		r.LongNames = slices.DeleteFunc(slices.Clone(r.Names), isShort)
+		r.Names = slices.DeleteFunc(slices.Clone(r.Names), isLong)
 	}
 	return r
 }
@@ -65,7 +66,8 @@ func (r Record) SplitNames() Record {
 // JoinNames is the inverse of SplitNames.
 func (r Record) JoinNames() Record {
 	if len(r.LongNames) > 0 {
-		r.Names, r.LongNames = slices.Concat(r.Names, r.LongNames), nil
+		r.Names = slices.Concat(r.Names, r.LongNames)
+		r.LongNames = nil
 	}
 	return r
 }
@@ -76,22 +78,16 @@ type Version struct {
 	Number      uint64 `json:"n"`
 }
 
+// Compare returns -1 if v is older than w, 0 if they are equal, and +1 if v is newer.
 func (v Version) Compare(w Version) int {
-	switch {
-	case v.Incarnation != w.Incarnation:
-		if v.Incarnation < w.Incarnation {
-			return -1
-		}
-		return 1
-	case v.Number < w.Number:
-		return -1
-	case v.Number > w.Number:
-		return 1
+	if v.Incarnation != w.Incarnation {
+		return cmp.Compare(v.Incarnation, w.Incarnation)
 	}
-	return 0
+	return cmp.Compare(v.Number, w.Number)
 }
 
-func (r Record) Version() Version { return Version{r.Incarnation, r.Number} }
+// Version returns the record's position among its owner's records in the network.
+func (r Record) Version() Version { return Version{Incarnation: r.Incarnation, Number: r.Number} }
 
 // Claim is a verified record, with the data needed to relay it and to rank it against other owners'
 // claims to the same address.
@@ -111,10 +107,11 @@ func (c Claim) Beats(o Claim, a netip.Addr) bool {
 	if c.Record.Epoch != o.Record.Epoch {
 		return c.Record.Epoch > o.Record.Epoch
 	}
-	return c.granted(a) > o.granted(a)
+	return c.grantIndex(a) > o.grantIndex(a)
 }
 
-func (c Claim) granted(a netip.Addr) uint64 {
+// grantIndex returns the Raft index at which a was granted to the owner, or 0 if c does not claim it.
+func (c Claim) grantIndex(a netip.Addr) uint64 {
 	if i := slices.Index(c.Record.IPs, a); i >= 0 && i < len(c.Granted) {
 		return c.Granted[i]
 	}

@@ -30,7 +30,8 @@ type Recovery struct {
 // Learned counts the objects that were adopted from other nodes.
 type Learned struct{ Nodes, Networks, Leases, Services int }
 
-// Held is the part of a node's cached cluster state that is newer than a given revision.
+// Held is a node's report to a manager during a recovery or restore: the part of the node's cached
+// cluster state that is newer than the manager's revision.
 type Held struct {
 	Revision uint64                `json:"revision"`          // the node's latest revision
 	Manager  bool                  `json:"manager,omitempty"` // the node runs a manager
@@ -40,15 +41,17 @@ type Held struct {
 	Services map[ServiceID]Service `json:"services,omitempty"`
 	Leases   []Signed              `json:"leases,omitempty"` // of any node
 	Ring     []RingKey             `json:"ring,omitempty"`   // the keys that signed the statements
-	// Told is nil if the node's state is not newer, or does not list every network.
+	// Told is the node's inventory. It is nil if the node's state is not newer, or does not list every
+	// network.
 	Told *Told `json:"told,omitempty"`
 	// Settings and Checkpoint accompany Told. Versions before level 10 send neither.
 	Settings   *ClusterSettings `json:"settings,omitempty"`
 	Checkpoint Signed           `json:"checkpoint,omitzero"`
 }
 
-// Told lists the networks and services that existed at a revision. Any older ones that it omits
-// were removed.
+// Told is an inventory of the networks and services that existed at a revision, as one node received
+// them from the managers. A recovery uses it to detect removals: an older object that it omits was
+// removed.
 type Told struct {
 	Revision uint64             `json:"revision"`
 	Networks map[NetworkID]bool `json:"networks"` // true if Services has all of its services
@@ -56,60 +59,84 @@ type Told struct {
 	Digest   string             `json:"digest,omitempty"` // of the history up to Revision; level 10
 }
 
-// Lacks reports whether the network n, created at revision made, was removed.
-func (t *Told) Lacks(n NetworkID, made uint64) bool {
-	_, there := t.Networks[n]
-	return !there && made <= t.Revision
+// Lacks reports whether the inventory shows that a network, created at the given revision, was removed.
+func (t *Told) Lacks(id NetworkID, created uint64) bool {
+	_, listed := t.Networks[id]
+	return !listed && created <= t.Revision
 }
 
 // HeldSince returns the part of the state that is newer than revision.
-func (f *ClusterState) HeldSince(revision uint64) Held {
-	h := Held{
-		Revision: f.Revision, Ring: f.Ring,
-		Nodes: map[NodeID]Node{}, Removals: map[NodeID]Signed{},
-		Networks: map[NetworkID]Network{}, Services: map[ServiceID]Service{},
+func (cs *ClusterState) HeldSince(revision uint64) Held {
+	report := Held{
+		Revision: cs.Revision,
+		Ring:     cs.Ring,
+		Nodes:    map[NodeID]Node{},
+		Removals: map[NodeID]Signed{},
+		Networks: map[NetworkID]Network{},
+		Services: map[ServiceID]Service{},
 	}
-	for id, n := range f.Nodes {
+
+	for id, n := range cs.Nodes {
 		if n.Index > revision {
-			h.Nodes[id] = n
+			report.Nodes[id] = n
 		}
 	}
-	for id, s := range f.Removals {
-		var r Removal
-		if s.Decode(DomainRemoval, &r) == nil && r.Index > revision {
-			h.Removals[id] = s
+	for id, signed := range cs.Removals {
+		var removal Removal
+		if signed.Decode(DomainRemoval, &removal) == nil && removal.Index > revision {
+			report.Removals[id] = signed
 		}
 	}
-	told := &Told{f.Revision, map[NetworkID]bool{}, map[ServiceID]bool{}, f.Digest}
-	for id, n := range f.All() {
-		// A node has all services of a network if it is a manager or a participant.
-		told.Networks[id] = f.Catalog.Len() == 0 || len(f.Leases[id]) > 0
+
+	for id, n := range cs.All() {
 		if max(n.Created, n.PolicyVersion.Index) > revision {
-			h.Networks[id] = n
+			report.Networks[id] = n
 		}
 	}
-	for id, s := range f.Services.All() {
-		told.Services[id] = true
+	for id, s := range cs.Services.All() {
 		if max(s.Created, s.Updated) > revision {
-			h.Services[id] = s
+			report.Services[id] = s
 		}
 	}
-	for _, leases := range f.Leases {
-		h.AddLeases(leases, revision)
+	for _, leases := range cs.Leases {
+		report.AddLeases(leases, revision)
 	}
-	if f.Revision > revision && f.Level >= 5 { // from level 5, workers know all networks
-		settings := NewClusterSettings(f.Params, f.Floating, f.EgressIPs, f.Nodes, f.All(), f.Services.All())
-		h.Told, h.Settings, h.Checkpoint = told, &settings, f.Checkpoint
+
+	if cs.Revision > revision && cs.Level >= CatalogLevel {
+		settings := NewClusterSettings(cs.Params, cs.Floating, cs.EgressIPs, cs.Nodes, cs.All(), cs.Services.All())
+		report.Told = cs.inventory()
+		report.Settings = &settings
+		report.Checkpoint = cs.Checkpoint
 	}
-	return h
+	return report
+}
+
+// inventory lists the networks and services in the state.
+func (cs *ClusterState) inventory() *Told {
+	inventory := &Told{
+		Revision: cs.Revision,
+		Networks: map[NetworkID]bool{},
+		Services: map[ServiceID]bool{},
+		Digest:   cs.Digest,
+	}
+
+	isManager := cs.Catalog.Len() == 0
+	for id := range cs.All() {
+		// A node has all services of a network if it is a manager or a participant.
+		inventory.Networks[id] = isManager || len(cs.Leases[id]) > 0
+	}
+	for id := range cs.Services.All() {
+		inventory.Services[id] = true
+	}
+	return inventory
 }
 
 // AddLeases adds the leases that are newer than revision.
 func (h *Held) AddLeases(leases map[NodeID]Signed, revision uint64) {
-	for _, s := range leases {
-		var l Lease
-		if s.Decode(DomainLease, &l) == nil && l.Index > revision {
-			h.Leases = append(h.Leases, s)
+	for _, signed := range leases {
+		var lease Lease
+		if signed.Decode(DomainLease, &lease) == nil && lease.Index > revision {
+			h.Leases = append(h.Leases, signed)
 		}
 	}
 }

@@ -18,9 +18,13 @@ func (s NetworkSpec) Reserve() int {
 
 // ValidateReserve checks the value of LabelReserve, if it is set.
 func ValidateReserve(labels map[string]string) error {
-	v, ok := labels[LabelReserve]
-	if n, err := strconv.Atoi(v); ok && (err != nil || n < 0 || n > maxReserve) {
-		return Errorf(Invalid, "invalid label %s=%q: use the number of spare addresses per node, from 0 to %d", LabelReserve, v, maxReserve)
+	value, ok := labels[LabelReserve]
+	if !ok {
+		return nil
+	}
+	if n, err := strconv.Atoi(value); err != nil || n < 0 || n > maxReserve {
+		return Errorf(Invalid, "invalid label %s=%q: use the number of spare addresses per node, from 0 to %d",
+			LabelReserve, value, maxReserve)
 	}
 	return nil
 }

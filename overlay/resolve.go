@@ -16,7 +16,7 @@ type ResolveReply struct {
 // Validate runs the checks that do not depend on the network.
 func (r ResolveRequest) Validate() error {
 	switch {
-	case r.Name == "" || len(r.Name) > 254: // RFC 1035, section 2.3.4, plus a trailing dot
+	case r.Name == "" || len(r.Name) > maxDNSName+1: // RFC 1035, section 2.3.4, plus a trailing dot
 		return Errorf(Invalid, "invalid DNS name %.40q: use 1 to 253 characters", r.Name)
 	case r.Network == "":
 		return Errorf(Invalid, "no network specified for resolving %q; add --network NETWORK", r.Name)

@@ -29,74 +29,90 @@ func (s NetworkSpec) On(links HostLinks) (NetworkSpec, error) {
 	if parent == "" {
 		return s, nil
 	}
-	addrs, exists := links[parent]
-	if base, _, vlan := s.VLAN(); !exists && vlan {
-		_, exists = links[base]
-	}
-	if !exists || parent == "lo" {
-		names := slices.DeleteFunc(slices.Sorted(maps.Keys(links)),
-			func(n string) bool { return n == "lo" })
-		if i := strings.LastIndexByte(parent, '.'); i > 0 && slices.Contains(names, parent[:i]) {
-			return s, Errorf(Invalid,
-				"invalid -o parent=%s: not an interface on this host or a VLAN of %s; VLANs are named %s.1 to %s.%d", parent, parent[:i], parent[:i], parent[:i],
-				maxVLAN)
-		}
-		return s, Errorf(NotFound, "parent interface %s for network %q not found on this host; use -o parent= with %s", parent, s.Name, joinWords(names, "or"))
+	if err := s.checkParentExists(links); err != nil {
+		return s, err
 	}
 	if s.IsReachedByRoutes() || s.HasRemoteIPAM() { // an IPAM plugin knows the segment itself
 		return s, nil
 	}
+
 	s.Subnets = slices.Clone(s.Subnets)
-	for i, a := range addrs {
-		v4 := a.Addr().Is4()
-		if a.Addr().IsLinkLocalUnicast() || !v4 && !s.IPv6 || v4 && !s.IPv4 {
+	for i, prefix := range links[parent] {
+		addr := prefix.Addr()
+		usesFamily := (addr.Is4() && s.IPv4) || (!addr.Is4() && s.IPv6)
+		if addr.IsLinkLocalUnicast() || !usesFamily {
 			continue
 		}
-		if !slices.ContainsFunc(s.Subnets, func(n Subnet) bool {
-			return n.Prefix.Addr().Is4() == v4
-		}) {
+
+		sameFamily := func(subnet Subnet) bool { return subnet.Prefix.Addr().Is4() == addr.Is4() }
+		if !slices.ContainsFunc(s.Subnets, sameFamily) {
 			return s, Errorf(Invalid,
-				"network %q needs the subnet and router of the segment on %s; add --subnet %s --gateway ROUTER, and an --ip-range that nothing else allocates from", s.Name, parent, a.Masked())
+				"network %q needs the subnet and router of the segment on %s; add --subnet %s --gateway ROUTER, and an --ip-range that nothing else allocates from",
+				s.Name, parent, prefix.Masked())
 		}
-		for j, n := range s.Subnets {
-			if usable(n.Prefix, a.Addr()) && n.Gateway != a.Addr() {
-				s.Subnets[j].Aux = maps.Clone(n.Aux)
-				if s.Subnets[j].Aux == nil {
-					s.Subnets[j].Aux = map[string]netip.Addr{}
-				}
-				s.Subnets[j].Aux[fmt.Sprintf("this-host-%d", i+1)] = a.Addr()
+
+		for j, subnet := range s.Subnets {
+			if isUsableAddr(subnet.Prefix, addr) && subnet.Gateway != addr {
+				s.Subnets[j].Aux = cloneMap(subnet.Aux)
+				s.Subnets[j].Aux[fmt.Sprintf("this-host-%d", i+1)] = addr
 			}
 		}
 	}
 	return s, nil
 }
 
+// checkParentExists returns an error unless the parent is one of the links, or a VLAN of one. The
+// loopback interface cannot be a parent.
+func (s NetworkSpec) checkParentExists(links HostLinks) error {
+	parent := s.Parent()
+	_, exists := links[parent]
+	if base, _, isVLAN := s.VLAN(); !exists && isVLAN {
+		_, exists = links[base]
+	}
+	if exists && parent != "lo" {
+		return nil
+	}
+
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(links)), func(name string) bool { return name == "lo" })
+	if dot := strings.LastIndexByte(parent, '.'); dot > 0 && slices.Contains(names, parent[:dot]) {
+		base := parent[:dot]
+		return Errorf(Invalid,
+			"invalid -o parent=%s: not an interface on this host or a VLAN of %s; VLANs are named %s.1 to %s.%d",
+			parent, base, base, base, maxVLAN)
+	}
+	return Errorf(NotFound, "parent interface %s for network %q not found on this host; use -o parent= with %s",
+		parent, s.Name, joinWords(names, "or"))
+}
+
 // Moved returns the spec of a node-local network with its parent replaced by the one in to. It
 // returns s unchanged unless s has a parent and to has only a default entry.
 func (s NetworkSpec) Moved(to Parents) NetworkSpec {
-	if link := to[OtherNodes]; len(to) == 1 && link != "" && s.IsOnHostSegment() &&
-		s.Parent() != "" {
+	link := to[OtherNodes]
+	hasOnlyDefault := len(to) == 1 && link != ""
+	if hasOnlyDefault && s.IsOnHostSegment() && s.Parent() != "" {
 		s.Options = maps.Clone(s.Options)
 		s.Options["parent"] = link
 	}
 	return s
 }
 
-// Ways returns the `ip route` commands that the site's router needs to reach the workloads behind
-// this host.
-func (s NetworkSpec) Ways(links HostLinks) (all []string) {
+// Ways returns the static routes that the site's router needs to reach this host's workloads in an
+// ipvlan l3 or l3s network, as one `ip route add` command for each subnet. It returns nil for other
+// networks.
+func (s NetworkSpec) Ways(links HostLinks) (commands []string) {
 	if !s.IsReachedByRoutes() || s.Parent() == "" {
 		return nil
 	}
-	for _, n := range s.Subnets {
+
+	for _, subnet := range s.Subnets {
 		via := "AN ADDRESS OF " + s.Parent()
-		for _, a := range links[s.Parent()] {
-			if a.Addr().Is4() == n.Prefix.Addr().Is4() && !a.Addr().IsLinkLocalUnicast() {
-				via = a.Addr().String()
+		for _, p := range links[s.Parent()] {
+			if p.Addr().Is4() == subnet.Prefix.Addr().Is4() && !p.Addr().IsLinkLocalUnicast() {
+				via = p.Addr().String()
 				break
 			}
 		}
-		all = append(all, fmt.Sprintf("ip route add %s via %s", n.Prefix, via))
+		commands = append(commands, fmt.Sprintf("ip route add %s via %s", subnet.Prefix, via))
 	}
-	return all
+	return commands
 }

@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
-	"time"
 )
 
 // Service is a named group of endpoints in one network, as accepted by the managers. It only
@@ -54,69 +52,6 @@ type ServicePort struct {
 	Target uint16 `json:"target"`
 }
 
-// Health is a health check, run by the endpoint's own node. The zero value disables it, so that
-// every attached endpoint is healthy.
-type Health struct {
-	Kind     HealthKind    `json:"kind"`
-	Port     uint16        `json:"port,omitempty"` // default: the first TCP port's target
-	Path     string        `json:"path,omitempty"` // for HealthHTTP
-	Command  string        `json:"command,omitempty"`
-	Interval time.Duration `json:"interval"` // measured between the ends of checks
-	Timeout  time.Duration `json:"timeout"`
-	Rise     int           `json:"rise"` // consecutive successes to become healthy
-	Fall     int           `json:"fall"` // consecutive failures to become unhealthy
-	// Proxied makes an HTTP check start with a PROXY header. It is derived from the service's
-	// Policy.
-	Proxied bool `json:"-"`
-}
-
-// HealthKind is the type of a health check.
-type HealthKind string
-
-const (
-	HealthTCP  HealthKind = "tcp"  // the port accepts a connection
-	HealthHTTP HealthKind = "http" // a GET returns status 200 to 399
-	// HealthCmd runs a command on the endpoint's node and expects exit status 0. Services cannot
-	// use it.
-	HealthCmd HealthKind = "cmd"
-)
-
-// DefaultHealth returns h with defaults for the fields that are not set.
-func (h Health) DefaultHealth() Health {
-	if h.Kind == "" {
-		return Health{}
-	}
-	if h.Interval == 0 {
-		h.Interval = 500 * time.Millisecond
-	}
-	if h.Timeout == 0 {
-		h.Timeout = 500 * time.Millisecond
-	}
-	if h.Rise == 0 {
-		h.Rise = 1
-	}
-	if h.Fall == 0 {
-		h.Fall = 2
-	}
-	return h
-}
-
-// Health states, as published in Record.Health. An endpoint without a state is healthy.
-const (
-	HealthStarting  = "starting" // has not passed a check yet
-	HealthHealthy   = "healthy"
-	HealthUnhealthy = "unhealthy" // followed by a colon and the cause
-	// HealthLeaving means that the endpoint is being detached. It receives no new connections, but
-	// established ones continue.
-	HealthLeaving = "leaving"
-)
-
-// SplitHealth splits Record.Health into the state and its detail.
-func SplitHealth(health string) (state, detail string) {
-	state, detail, _ = strings.Cut(health, ": ")
-	return state, detail
-}
-
 const maxServicePorts = 64
 
 // Validate checks the spec. Both the client and the server call it. It does not check whether
@@ -125,44 +60,16 @@ func (s ServiceSpec) Validate() error {
 	if err := ValidateName("service", s.Name); err != nil {
 		return err
 	}
-	switch s.Mode {
-	case ModeVIP:
-	case ModeDNSRR:
-		if len(s.VIPs) > 0 {
-			return Errorf(Invalid,
-				"service %q cannot have both --endpoint-mode dnsrr and --vip; remove one of them", s.Name)
-		}
-	default:
-		return Errorf(Invalid, "unknown endpoint mode %q; use --endpoint-mode vip or dnsrr",
-			s.Mode)
+	if err := s.validateVIPs(); err != nil {
+		return err
 	}
-	for i, a := range s.VIPs {
-		if !a.IsValid() ||
-			slices.ContainsFunc(s.VIPs[:i], func(b netip.Addr) bool { return a.Is4() == b.Is4() }) {
-			return Errorf(Invalid,
-				"service %q has two virtual IPs of the same family; use --vip at most once per family", s.Name)
-		}
-	}
-	if len(s.Ports) > maxServicePorts {
-		return Errorf(Invalid, "too many ports (%d) for service %q; use at most %d", len(s.Ports),
-			s.Name, maxServicePorts)
-	}
-	for i, p := range s.Ports {
-		if err := p.validate(); err != nil {
-			return err
-		}
-		for _, o := range s.Ports[:i] {
-			if o.Proto == p.Proto && o.Port == p.Port ||
-				p.Name != "" && o.Name == p.Name && o.Proto == p.Proto {
-				return Errorf(Invalid, "ports %s and %s of service %q conflict; remove one of them", o,
-					p, s.Name)
-			}
-		}
+	if err := s.validatePorts(); err != nil {
+		return err
 	}
 	if err := s.Policy.validate(); err != nil {
 		return err
 	}
-	if err := s.Health.validate(s); err != nil {
+	if err := s.validateHealth(); err != nil {
 		return err
 	}
 	if err := ValidatePublish(s.Publish, PublishIngress, PublishLocal); err != nil {
@@ -174,6 +81,51 @@ func (s ServiceSpec) Validate() error {
 	return validateLabels(s.Labels)
 }
 
+// validateVIPs checks the endpoint mode and the virtual IPs.
+func (s ServiceSpec) validateVIPs() error {
+	if s.Mode != ModeVIP && s.Mode != ModeDNSRR {
+		return Errorf(Invalid, "unknown endpoint mode %q; use --endpoint-mode vip or dnsrr", s.Mode)
+	}
+	if s.Mode == ModeDNSRR && len(s.VIPs) > 0 {
+		return Errorf(Invalid,
+			"service %q cannot have both --endpoint-mode dnsrr and --vip; remove one of them", s.Name)
+	}
+
+	for i, vip := range s.VIPs {
+		sameFamily := func(other netip.Addr) bool { return other.Is4() == vip.Is4() }
+		if !vip.IsValid() || slices.ContainsFunc(s.VIPs[:i], sameFamily) {
+			return Errorf(Invalid,
+				"service %q has two virtual IPs of the same family; use --vip at most once per family", s.Name)
+		}
+	}
+	return nil
+}
+
+func (s ServiceSpec) validatePorts() error {
+	if len(s.Ports) > maxServicePorts {
+		return Errorf(Invalid, "too many ports (%d) for service %q; use at most %d",
+			len(s.Ports), s.Name, maxServicePorts)
+	}
+
+	for i, p := range s.Ports {
+		if err := p.validate(); err != nil {
+			return err
+		}
+		for _, earlier := range s.Ports[:i] {
+			if p.conflictsWith(earlier) {
+				return Errorf(Invalid, "ports %s and %s of service %q conflict; remove one of them", earlier, p, s.Name)
+			}
+		}
+	}
+	return nil
+}
+
+// conflictsWith reports whether two ports of one protocol have the same number or the same name.
+func (p ServicePort) conflictsWith(o ServicePort) bool {
+	sameName := p.Name != "" && p.Name == o.Name
+	return p.Proto == o.Proto && (p.Port == o.Port || sameName)
+}
+
 func (p ServicePort) validate() error {
 	if p.Name != "" {
 		if err := ValidateName("port", p.Name); err != nil {
@@ -181,7 +133,8 @@ func (p ServicePort) validate() error {
 		}
 	}
 	if p.Port == 0 || p.Target == 0 || !slices.Contains(Protocols, p.Proto) {
-		return Errorf(Invalid, "invalid port %s: use [NAME:]PORT[:TARGET][%s] with ports from 1 to 65535", p, ProtocolForm)
+		return Errorf(Invalid,
+			"invalid port %s: use [NAME:]PORT[:TARGET][%s] with ports from 1 to 65535", p, ProtocolForm)
 	}
 	return nil
 }
@@ -194,52 +147,25 @@ func (p ServicePort) String() string {
 	return s
 }
 
-func (h Health) validate(s ServiceSpec) error {
-	switch h.Kind {
+func (s ServiceSpec) validateHealth() error {
+	switch s.Health.Kind {
 	case "":
 		return nil
 	case HealthCmd:
 		return errServiceHealthCmd()
 	case HealthTCP, HealthHTTP:
-		if h.Port == 0 &&
-			!slices.ContainsFunc(s.Ports, func(p ServicePort) bool { return p.Proto == "tcp" }) {
+		hasTCPPort := slices.ContainsFunc(s.Ports, func(p ServicePort) bool { return p.Proto == "tcp" })
+		if s.Health.Port == 0 && !hasTCPPort {
 			return Errorf(Invalid,
 				"service %q has no TCP port for its health check; add --port or --health-port", s.Name)
 		}
 	}
-	return h.ValidateHealth()
+	return s.Health.ValidateHealth()
 }
 
 func errServiceHealthCmd() error {
 	return Errorf(Invalid,
 		"a service's health check cannot be a command, because it would run on other hosts; use attach --health-cmd on each host")
-}
-
-// ValidateHealth runs the checks that are common to services and endpoints.
-func (h Health) ValidateHealth() error {
-	switch h.Kind {
-	case HealthTCP, HealthCmd:
-	case HealthHTTP:
-		if !strings.HasPrefix(h.Path, "/") || len(h.Path) > 1024 ||
-			strings.ContainsAny(h.Path, " \r\n\t") {
-			return Errorf(Invalid, "invalid health check path %.40q: use http:/path", h.Path)
-		}
-	default:
-		return Errorf(Invalid, "unknown health check %q; use tcp or http:/path", h.Kind)
-	}
-	d := h.DefaultHealth()
-	switch {
-	case len(h.Command) > 4096:
-		return Errorf(Invalid, "health check command is too long (%d characters); use at most 4096",
-			len(h.Command))
-	case d.Interval < 100*time.Millisecond || d.Interval > time.Hour ||
-		d.Timeout < 10*time.Millisecond || d.Timeout > time.Minute:
-		return Errorf(Invalid, "invalid health check interval %s or timeout %s: the interval must be 100ms to 1h, and the timeout 10ms to 1m", d.Interval, d.Timeout)
-	case d.Rise < 1 || d.Rise > 100 || d.Fall < 1 || d.Fall > 100:
-		return Errorf(Invalid, "invalid health check thresholds %d and %d: each must be between 1 and 100", d.Rise,
-			d.Fall)
-	}
-	return nil
 }
 
 // Ingress reports whether the service has an ingress port.

@@ -17,15 +17,15 @@ const maxImpliedPorts = 256
 // the targets of the published ports. A service that declares no port forwards all ports, and so
 // does a protocol with more than maxImpliedPorts published targets.
 func (s ServiceSpec) VirtualPorts() []ServicePort {
-	all := slices.Clone(s.Ports)
+	ports := slices.Clone(s.Ports)
 	for _, proto := range Protocols {
 		implied := s.impliedPorts(proto)
 		if len(s.Ports) == 0 || len(implied) > maxImpliedPorts {
 			implied = []ServicePort{{Proto: proto, Port: AnyPort, Target: AnyPort}}
 		}
-		all = append(all, implied...)
+		ports = append(ports, implied...)
 	}
-	return all
+	return ports
 }
 
 // impliedPorts returns the published targets of a protocol that are not declared ports. It stops
@@ -37,8 +37,12 @@ func (s ServiceSpec) impliedPorts(proto string) (implied []ServicePort) {
 			seen[p.Port] = true
 		}
 	}
+
 	for _, p := range s.Publish {
-		for i := 0; p.Proto == proto && i < p.Size() && len(implied) <= maxImpliedPorts; i++ {
+		if p.Proto != proto {
+			continue
+		}
+		for i := 0; i < p.Size() && len(implied) <= maxImpliedPorts; i++ {
 			if port := p.Target + uint16(i); !seen[port] {
 				seen[port] = true
 				implied = append(implied, ServicePort{Proto: proto, Port: port, Target: port})
@@ -51,11 +55,11 @@ func (s ServiceSpec) impliedPorts(proto string) (implied []ServicePort) {
 // KnownPorts returns the ports on which the backends are known to listen: the declared ports, then
 // the targets of the published ports. Long ranges are truncated.
 func (s ServiceSpec) KnownPorts() []ServicePort {
-	all := slices.Clone(s.Ports)
+	ports := slices.Clone(s.Ports)
 	for _, proto := range Protocols {
-		all = append(all, s.impliedPorts(proto)...)
+		ports = append(ports, s.impliedPorts(proto)...)
 	}
-	return all
+	return ports
 }
 
 // ProbePort returns the port that the service's health checks use, or 0 if there is none.

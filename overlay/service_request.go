@@ -44,20 +44,26 @@ type ServiceUpdate struct {
 // Moves reports whether u changes the service's networks.
 func (u ServiceUpdate) Moves() bool { return len(u.Networks)+len(u.DropNetworks) > 0 }
 
+func (u ServiceUpdate) changesNothing() bool {
+	changesPorts := len(u.Ports)+len(u.DropPorts)+len(u.Publish)+len(u.DropPublish) > 0
+	changesLabels := len(u.Labels)+len(u.DropLabels) > 0
+	changesSettings := u.Selector != nil || u.Health != nil || !u.Policy.IsZero()
+	return !changesPorts && !changesLabels && !changesSettings && !u.Moves()
+}
+
 // Validate checks the update. Both the client and the server call it. Apply checks that it is
 // compatible with the service.
 func (u ServiceUpdate) Validate() error {
-	if len(u.Ports)+len(u.DropPorts)+len(u.Publish)+len(u.DropPublish)+len(u.Labels)+
-		len(u.DropLabels) == 0 && u.Selector == nil && u.Health == nil && !u.Moves() &&
-		u.Policy.IsZero() {
-		return Errorf(Invalid,
-			"the service update changes nothing; specify at least one change")
+	if u.changesNothing() {
+		return Errorf(Invalid, "the service update changes nothing; specify at least one change")
 	}
+
 	for _, p := range u.Ports {
 		if err := p.validate(); err != nil {
 			return err
 		}
 	}
+
 	if u.Health != nil && u.Health.Kind == HealthCmd {
 		return errServiceHealthCmd()
 	}
@@ -66,6 +72,7 @@ func (u ServiceUpdate) Validate() error {
 			return err
 		}
 	}
+
 	if err := ValidatePublish(u.Publish, PublishIngress, PublishLocal); err != nil {
 		return err
 	}
@@ -80,25 +87,28 @@ func (u ServiceUpdate) Validate() error {
 
 // Apply returns a validated copy of s with the update applied.
 func (u ServiceUpdate) Apply(s ServiceSpec) (ServiceSpec, error) {
-	s.Ports, s.Publish = slices.Clone(s.Ports), slices.Clone(s.Publish)
-	for _, d := range u.DropPorts {
-		n := len(s.Ports)
-		s.Ports = slices.DeleteFunc(s.Ports,
-			func(p ServicePort) bool { return ProtoPort{Proto: p.Proto, Port: p.Port} == d })
-		if len(s.Ports) == n {
-			return s, Errorf(NotFound,
-				"service %q has no port %d/%s; see `heddle service inspect %s`", s.Name,
-				d.Port, d.Proto, s.Name)
+	s.Ports = slices.Clone(s.Ports)
+	for _, drop := range u.DropPorts {
+		isDropped := func(p ServicePort) bool { return ProtoPort{Proto: p.Proto, Port: p.Port} == drop }
+		if !slices.ContainsFunc(s.Ports, isDropped) {
+			return s, Errorf(NotFound, "service %q has no port %d/%s; see `heddle service inspect %s`",
+				s.Name, drop.Port, drop.Proto, s.Name)
+		}
+		s.Ports = slices.DeleteFunc(s.Ports, isDropped)
+	}
+
+	s.Publish = slices.Clone(s.Publish)
+	for _, drop := range u.DropPublish {
+		var missing bool
+		s.Publish, missing = drop.cut(s.Publish)
+		if missing {
+			return s, Errorf(NotFound, "service %q does not publish port %s; see `heddle service inspect %s`",
+				s.Name, drop, s.Name)
 		}
 	}
-	for _, d := range u.DropPublish {
-		missing := false
-		if s.Publish, missing = d.cut(s.Publish); missing {
-			return s, Errorf(NotFound,
-				"service %q does not publish port %s; see `heddle service inspect %s`", s.Name, d, s.Name)
-		}
-	}
-	s.Ports, s.Publish = append(s.Ports, u.Ports...), append(s.Publish, u.Publish...)
+
+	s.Ports = append(s.Ports, u.Ports...)
+	s.Publish = append(s.Publish, u.Publish...)
 	s.Policy = u.Policy.Apply(s.Policy)
 	if u.Selector != nil {
 		s.Selector = u.Selector
@@ -109,6 +119,7 @@ func (u ServiceUpdate) Apply(s ServiceSpec) (ServiceSpec, error) {
 	if len(s.Selector) == 0 {
 		s.Selector = nil
 	}
+
 	var err error
 	if s.Labels, err = Relabelled(s.Labels, u.DropLabels, u.Labels); err != nil {
 		return s, err
@@ -131,26 +142,28 @@ func SinglePorts(ports []ProtoPort) (out []ProtoPort) {
 
 // cut removes p from the published ports, splitting ranges if necessary. missing reports whether
 // any port of p was not published.
-func (p ProtoPort) cut(from []Publish) (left []Publish, missing bool) {
-	first, last := int(p.Port), int(p.Port)+max(1, int(p.Count))-1
+func (p ProtoPort) cut(published []Publish) (remaining []Publish, missing bool) {
+	size := max(1, int(p.Count))
+	first, last := int(p.Port), int(p.Port)+size-1
 	found := map[int]bool{}
-	for _, have := range from {
-		begin, end := max(first, int(have.Port)), min(last, int(have.Last()))
-		if have.Proto != p.Proto || begin > end {
-			left = append(left, have)
+	for _, entry := range published {
+		begin, end := max(first, int(entry.Port)), min(last, int(entry.Last()))
+		if entry.Proto != p.Proto || begin > end {
+			remaining = append(remaining, entry)
 			continue
 		}
+
 		for port := begin; port <= end; port++ {
 			found[port] = true
 		}
-		if before := begin - int(have.Port); before > 0 {
-			left = append(left, have.Part(0, before))
+		if before := begin - int(entry.Port); before > 0 {
+			remaining = append(remaining, entry.Part(0, before))
 		}
-		if after := int(have.Last()) - end; after > 0 {
-			left = append(left, have.Part(have.Size()-after, after))
+		if after := int(entry.Last()) - end; after > 0 {
+			remaining = append(remaining, entry.Part(entry.Size()-after, after))
 		}
 	}
-	return left, len(found) <= last-first
+	return remaining, len(found) < size
 }
 
 // ServiceName holds the identifiers by which a service can be looked up.
@@ -164,18 +177,10 @@ type ServiceName struct {
 // FindService returns the service that ref names. ref is NETWORK/NAME, a NAME that only one network
 // has, an ID, or a unique ID prefix.
 func FindService[T any](ref string, all []T, name func(T) ServiceName) (T, error) {
-	var zero T
-	if network, serviceName, qualified := strings.Cut(ref, "/"); qualified {
-		for _, s := range all {
-			if n := name(s); n.Name == serviceName &&
-				(n.Network == network || string(n.NetworkID) == network) {
-				return s, nil
-			}
-		}
-		return zero, Errorf(NotFound,
-			"service %q not found in network %q; run `heddle service ls` to list services", serviceName,
-			network)
+	if network, service, qualified := strings.Cut(ref, "/"); qualified {
+		return findServiceIn(network, service, all, name)
 	}
+
 	var matches []string
 	for _, s := range all {
 		if n := name(s); n.Name == ref {
@@ -184,10 +189,27 @@ func FindService[T any](ref string, all []T, name func(T) ServiceName) (T, error
 	}
 	if len(matches) > 1 {
 		slices.Sort(matches)
-		return zero, Errorf(Invalid,
-			"ambiguous service name: %d networks have a service %q; use one of %s", len(matches), ref,
-			strings.Join(matches, ", "))
+		var zero T
+		return zero, Errorf(Invalid, "ambiguous service name: %d networks have a service %q; use one of %s",
+			len(matches), ref, strings.Join(matches, ", "))
 	}
-	return Find("service", ref, all,
-		func(s T) (string, string) { n := name(s); return string(n.ID), n.Name })
+
+	return Find("service", ref, all, func(s T) (string, string) {
+		n := name(s)
+		return string(n.ID), n.Name
+	})
+}
+
+// findServiceIn returns the named service of a network, which is given by name or ID.
+func findServiceIn[T any](network, service string, all []T, name func(T) ServiceName) (T, error) {
+	for _, s := range all {
+		n := name(s)
+		if n.Name == service && (n.Network == network || string(n.NetworkID) == network) {
+			return s, nil
+		}
+	}
+
+	var zero T
+	return zero, Errorf(NotFound, "service %q not found in network %q; run `heddle service ls` to list services",
+		service, network)
 }

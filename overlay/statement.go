@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
+	"fmt"
 )
 
 // Domain separates the kinds of signed statement, so that a signature over one kind cannot be
@@ -29,7 +30,7 @@ type Range struct {
 }
 
 func (r Range) Has(v int) bool { return r.Min <= v && v <= r.Max }
-func (r Range) String() string { return fmtRange(r.Min, r.Max) }
+func (r Range) String() string { return fmt.Sprintf("%d-%d", r.Min, r.Max) }
 
 // Hello announces a peer's version and the versions of each format that it can read.
 type Hello struct {
@@ -39,26 +40,42 @@ type Hello struct {
 
 // Reads returns the versions of each wire and disk format that this build can read.
 func Reads() map[string]Range {
-	one := Range{1, 1}
+	v1 := Range{Min: 1, Max: 1}
 	return map[string]Range{
-		string(DomainLease): one, string(DomainIdentity): one, string(DomainRemoval): one,
-		string(DomainNodeRecord): one, string(DomainRecord): one, string(DomainRelease): one,
-		string(DomainRingKey): one, string(DomainCheckpoint): one,
-		"command": one, "snapshot": one, "facts": one, "api": one, "join": one,
-		"gossip": one, "local": one, "disk": one, "backup": one, "level": {1, Level},
-		"floor": one, // Record.Floor; earlier builds relay it but ignore it
+		string(DomainLease):      v1,
+		string(DomainIdentity):   v1,
+		string(DomainRemoval):    v1,
+		string(DomainNodeRecord): v1,
+		string(DomainRecord):     v1,
+		string(DomainRelease):    v1,
+		string(DomainRingKey):    v1,
+		string(DomainCheckpoint): v1,
+
+		"command":  v1,
+		"snapshot": v1,
+		"facts":    v1, // the cluster state
+		"api":      v1,
+		"join":     v1,
+		"gossip":   v1,
+		"local":    v1,
+		"disk":     v1,
+		"backup":   v1,
+		"floor":    v1, // Record.Floor; earlier builds relay it but ignore it
+
+		"level": {Min: baseLevel, Max: Level},
 	}
 }
 
-var reads = Reads() // cached, because CheckVersion runs for every statement and command
+var readableVersions = Reads() // cached, because CheckVersion runs for every statement and command
 
 // Floors reports whether the peer honors Record.Floor.
 func (h Hello) Floors() bool { return h.Reads["floor"].Has(1) }
 
 // CheckVersion returns an error if this build cannot read version v of the format.
 func CheckVersion(format string, v int) error {
-	if r := reads[format]; !r.Has(v) {
-		return Errorf(Unread, "%s version %d is not supported (this build reads %s); upgrade heddle on this node", format, v, r)
+	if r := readableVersions[format]; !r.Has(v) {
+		return Errorf(Unread,
+			"%s version %d is not supported (this build reads %s); upgrade heddle on this node", format, v, r)
 	}
 	return nil
 }
@@ -77,6 +94,7 @@ type Signed struct {
 // KeyID is the first 8 bytes of the SHA-256 of an Ed25519 public key, in hex.
 type KeyID string
 
+// KeyIDOf returns the ID of a public key.
 func KeyIDOf(pub ed25519.PublicKey) KeyID {
 	sum := sha256.Sum256(pub)
 	return KeyID(hex.EncodeToString(sum[:8]))
@@ -100,10 +118,10 @@ func Sign(d Domain, key ed25519.PrivateKey, body any) (Signed, error) {
 		return Signed{}, Errorf(Internal, "failed to encode %s: %w", d, err)
 	}
 	if len(b) > MaxStatement {
-		return Signed{}, Errorf(Invalid,
-			"%s is too large (%d bytes, at most %d); use fewer labels or names", d, len(b),
-			MaxStatement)
+		return Signed{}, Errorf(Invalid, "%s is too large (%d bytes, at most %d); use fewer labels or names",
+			d, len(b), MaxStatement)
 	}
+
 	pub := key.Public().(ed25519.PublicKey)
 	return Signed{Key: KeyIDOf(pub), Body: b, Sig: ed25519.Sign(key, signedBytes(d, b))}, nil
 }
@@ -138,6 +156,7 @@ func (s Signed) Decode(d Domain, v any) error {
 	if err := CheckVersion(string(d), head.V); err != nil {
 		return err
 	}
+
 	if err := json.Unmarshal(s.Body, v); err != nil {
 		return Errorf(Invalid, "%s: %w", d, err)
 	}

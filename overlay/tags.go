@@ -41,7 +41,8 @@ func SortTags(tags []string) []string {
 // ParseTags parses a list of tags that are separated by commas, plus signs or white space, and
 // sorts it. Plus signs are for option syntaxes in which a comma ends the value.
 func ParseTags(list string) ([]string, error) {
-	tags := SortTags(strings.Fields(strings.NewReplacer(",", " ", "+", " ").Replace(list)))
+	fields := strings.Fields(strings.NewReplacer(",", " ", "+", " ").Replace(list))
+	tags := SortTags(fields)
 	if err := ValidateTags(tags); err != nil {
 		return nil, err
 	}

@@ -13,18 +13,23 @@ type Tap struct {
 
 // validateTap checks the tap and rejects options that conflict with it.
 func (r AttachRequest) validateTap() error {
-	switch t := r.Tap; {
-	case t == Tap{}:
-	case t.Name == "":
+	tap := r.Tap
+	if tap == (Tap{}) {
+		return nil
+	}
+
+	switch {
+	case tap.Name == "":
 		return Errorf(Invalid, "--tap-user and --tap-single-queue require a tap device; add --tap NAME")
-	case len(t.Name) > 15 || !validIfName(t.Name):
-		return Errorf(Invalid, "invalid --tap %q: use at most 15 letters, digits, '_', '.' and '-'", t.Name)
-	case t.User == math.MaxUint32:
-		return Errorf(Invalid, "invalid --tap-user %d: not a user ID", t.User)
-	case r.Host || r.Netns != "" || r.PID != 0 || r.Container.ID != "" || r.IfName != "":
+	case len(tap.Name) > maxLinkName || !validIfName(tap.Name):
+		return Errorf(Invalid, "invalid --tap %q: use at most 15 letters, digits, '_', '.' and '-'", tap.Name)
+	case tap.User == math.MaxUint32:
+		return Errorf(Invalid, "invalid --tap-user %d: not a user ID", tap.User)
+	case r.hasNamespaceTarget() || r.Container.ID != "" || r.IfName != "":
 		return Errorf(Invalid, "cannot use --tap with --host, --netns, --pid, --container or --ifname")
 	case r.Health.Kind == HealthCmd:
-		return Errorf(Invalid, "cannot run a health check command in a virtual machine; use --health instead of --health-cmd")
+		return Errorf(Invalid,
+			"cannot run a health check command in a virtual machine; use --health instead of --health-cmd")
 	}
 	return nil
 }

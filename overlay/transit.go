@@ -47,14 +47,20 @@ func TransitAddr(subnet netip.Prefix, number uint32) (netip.Addr, bool) {
 // ValidateTransitSubnet checks a transit subnet without regard to the cluster state.
 func ValidateTransitSubnet(p netip.Prefix) error {
 	if !p.Addr().Is4() || p != p.Masked() || p.Bits() < 8 || p.Bits() > 24 {
-		return Errorf(Invalid, "invalid transit subnet %s: use an IPv4 network with a prefix length from 8 to 24, such as %s", p, DefaultTransitSubnet)
+		return Errorf(Invalid,
+			"invalid transit subnet %s: use an IPv4 network with a prefix length from 8 to 24, such as %s",
+			p, DefaultTransitSubnet)
 	}
-	for _, reserved := range []string{
+
+	reservedRanges := []string{
 		"0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/4", "255.255.255.255/32",
 		EgressSubnet.String(),
-	} {
+	}
+	for _, reserved := range reservedRanges {
 		if p.Overlaps(netip.MustParsePrefix(reserved)) {
-			return Errorf(Invalid, "invalid transit subnet %s: it overlaps the reserved range %s; use another, such as %s", p, reserved, DefaultTransitSubnet)
+			return Errorf(Invalid,
+				"invalid transit subnet %s: it overlaps the reserved range %s; use another, such as %s",
+				p, reserved, DefaultTransitSubnet)
 		}
 	}
 	return nil

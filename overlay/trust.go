@@ -42,13 +42,13 @@ func CertifyRingKey(ca ed25519.PrivateKey, p Place, pub ed25519.PublicKey) (Ring
 
 // CheckRing verifies that the CA has certified every signing key for this cluster.
 func (t Trust) CheckRing() error {
-	for _, k := range t.Ring {
-		var b RingKeyBody
-		if err := k.Cert.verify(DomainRingKey, t.CA, &b); err != nil {
+	for _, key := range t.Ring {
+		var body RingKeyBody
+		if err := key.Cert.verify(DomainRingKey, t.CA, &body); err != nil {
 			return err
 		}
-		if b.Place != t.Place || !b.Public.Equal(k.Public) || KeyIDOf(k.Public) != k.ID {
-			return Errorf(Denied, "signing key %s is not certified for this cluster", k.ID)
+		if body.Place != t.Place || !body.Public.Equal(key.Public) || KeyIDOf(key.Public) != key.ID {
+			return Errorf(Denied, "signing key %s is not certified for this cluster", key.ID)
 		}
 	}
 	return nil
@@ -56,10 +56,11 @@ func (t Trust) CheckRing() error {
 
 // verifyManagerSigned verifies a statement signed by the managers, and decodes it into v.
 func (t Trust) verifyManagerSigned(d Domain, s Signed, v any) error {
-	if i := t.signer(s); i >= 0 {
-		return s.verify(d, t.Ring[i].Public, v)
+	i := t.signer(s)
+	if i < 0 {
+		return Errorf(Denied, "%s: unknown signing key %q", d, s.Key)
 	}
-	return Errorf(Denied, "%s: unknown signing key %q", d, s.Key)
+	return s.verify(d, t.Ring[i].Public, v)
 }
 
 // Signs reports whether the statement names one of the cluster's signing keys. It does not check
@@ -79,12 +80,13 @@ func (t Trust) CurrentLease(s Signed, network NetworkID, node NodeID) Signed {
 	switch {
 	case !ok || current.Key == s.Key:
 		return s
-	case t.signer(s) < 0:
+	case !t.Signs(s):
 		return current
 	}
+
 	var given, stored Lease
-	if s.Decode(DomainLease, &given) == nil && current.Decode(DomainLease, &stored) == nil &&
-		given.Index > stored.Index { // the cluster state is behind s
+	decoded := s.Decode(DomainLease, &given) == nil && current.Decode(DomainLease, &stored) == nil
+	if decoded && given.Index > stored.Index { // the cluster state is behind s
 		return s
 	}
 	return current
@@ -108,7 +110,7 @@ func (s Signed) Resigned(d Domain, key ed25519.PrivateKey) Signed {
 func (t Trust) checkCluster(d Domain, p Place) error {
 	if p != t.Place {
 		return Errorf(Denied, "%s: belongs to cluster %s epoch %d, not to this cluster (%s epoch %d)", d,
-			short(p.Cluster), p.Epoch, short(t.Cluster), t.Epoch)
+			shorten(p.Cluster), p.Epoch, shorten(t.Cluster), t.Epoch)
 	}
 	return nil
 }
@@ -156,9 +158,10 @@ func (t Trust) CheckRecordUnder(rec, lease Signed, l Lease) (Claim, error) {
 
 // CheckRecordsUnder calls CheckRecordUnder for each record. The claims and errors are in the order
 // of the records.
-func (t Trust) CheckRecordsUnder(all []Signed, lease Signed, l Lease) ([]Claim, []error) {
-	claims, errs := make([]Claim, len(all)), make([]error, len(all))
-	for i, rec := range all {
+func (t Trust) CheckRecordsUnder(records []Signed, lease Signed, l Lease) ([]Claim, []error) {
+	claims := make([]Claim, len(records))
+	errs := make([]error, len(records))
+	for i, rec := range records {
 		claims[i], errs[i] = t.CheckRecordUnder(rec, lease, l)
 	}
 	return claims, errs
@@ -182,6 +185,7 @@ func (t Trust) claim(rec, lease Signed, l Lease) (Claim, error) {
 	if err := CheckVersion(string(DomainRecord), r.V); err != nil {
 		return Claim{}, err
 	}
+
 	if err := t.checkCluster(DomainRecord, r.Place); err != nil {
 		return Claim{}, err
 	}
@@ -194,16 +198,17 @@ func (t Trust) claim(rec, lease Signed, l Lease) (Claim, error) {
 	if err := t.checkNotRemoved(DomainRecord, r.Owner); err != nil {
 		return Claim{}, err
 	}
-	c := Claim{Record: r.JoinNames(), Signed: rec, Lease: lease}
+
+	claim := Claim{Record: r.JoinNames(), Signed: rec, Lease: lease}
 	for _, ip := range r.IPs {
 		i, ok := l.Granted(ip)
 		if !ok {
 			return Claim{}, Errorf(Denied, "record: address %s is outside the lease of node %s", ip,
 				r.Owner.Short())
 		}
-		c.Granted = append(c.Granted, i)
+		claim.Granted = append(claim.Granted, i)
 	}
-	return c, nil
+	return claim, nil
 }
 
 // CheckRelease verifies a release against the key of the node that holds the lease.
@@ -218,11 +223,10 @@ func (t Trust) CheckRelease(s Signed, node NodeID, key ed25519.PublicKey) (Relea
 	if r.Node != node {
 		return Release{}, Errorf(Denied, "release: node does not match the lease")
 	}
+
 	for _, g := range r.Grants {
-		if !g.First.IsValid() || g.First.BitLen() != g.Last.BitLen() || g.Last.Less(g.First) ||
-			g.First.Zone() != "" || g.Last.Zone() != "" {
-			return Release{}, Errorf(Invalid, "release: invalid address range %s-%s", g.First,
-				g.Last)
+		if !g.isValid() {
+			return Release{}, Errorf(Invalid, "release: invalid address range %s-%s", g.First, g.Last)
 		}
 	}
 	return r, nil
@@ -238,6 +242,8 @@ const (
 )
 
 func (r Record) validate() error {
+	nameCount := len(r.Names) + len(r.LongNames)
+	validMAC := r.MAC.IsZero() || r.MAC.IsUnicast()
 	switch {
 	case !ValidID(string(r.Endpoint)) || !ValidID(string(r.Network)) || !ValidID(string(r.Owner)):
 		return Errorf(Invalid, "record: malformed ID")
@@ -245,9 +251,9 @@ func (r Record) validate() error {
 		return Errorf(Invalid, "record: missing number or incarnation")
 	case r.Floor >= r.Number:
 		return Errorf(Invalid, "record: floor is not below the record's number")
-	case r.Deleted && len(r.IPs)+len(r.Names)+len(r.LongNames) > 0:
+	case r.Deleted && (len(r.IPs) > 0 || nameCount > 0):
 		return Errorf(Invalid, "record: tombstone has addresses or names")
-	case !r.Deleted && (!r.MAC.IsZero() && !r.MAC.IsUnicast() || len(r.IPs) == 0):
+	case !r.Deleted && (!validMAC || len(r.IPs) == 0):
 		return Errorf(Invalid, "record: MAC is not unicast, or there is no address")
 	case !r.Deleted && ValidateName("workload", r.Workload) != nil:
 		return Errorf(Invalid, "record: malformed workload name")
@@ -255,14 +261,17 @@ func (r Record) validate() error {
 		return Errorf(Invalid, "record: malformed tags")
 	case len(r.Health) > maxHealth || strings.ContainsFunc(r.Health, unicode.IsControl):
 		return Errorf(Invalid, "record: malformed health")
-	case len(r.Names)+len(r.LongNames) > maxNames:
-		return Errorf(Invalid, "record: an endpoint of node %s has %d names; at most %d are allowed", r.Owner.Short(), len(r.Names)+len(r.LongNames), maxNames)
+	case nameCount > maxNames:
+		return Errorf(Invalid, "record: an endpoint of node %s has %d names; at most %d are allowed",
+			r.Owner.Short(), nameCount, maxNames)
 	}
+
 	for i, ip := range r.IPs {
 		if slices.Contains(r.IPs[:i], ip) {
 			return Errorf(Invalid, "record: duplicate address %s", ip)
 		}
 	}
+
 	for _, n := range r.Names {
 		if ValidateName("workload", n) != nil {
 			return Errorf(Invalid, "record: malformed name %.64q", n)
@@ -285,6 +294,7 @@ func (t Trust) CheckIdentity(s Signed) (Identity, error) {
 	if err := t.checkCluster(DomainIdentity, id.Place); err != nil {
 		return Identity{}, err
 	}
+
 	if len(id.Key) != ed25519.PublicKeySize || !ValidID(string(id.Node)) {
 		return Identity{}, Errorf(Invalid, "identity: malformed key or node ID")
 	}
@@ -297,6 +307,7 @@ func (t Trust) CheckNode(s SignedNode) (NodeRecord, Identity, error) {
 	if err != nil {
 		return NodeRecord{}, Identity{}, err
 	}
+
 	var r NodeRecord
 	if err := s.Record.verify(DomainNodeRecord, id.Key, &r); err != nil {
 		return NodeRecord{}, Identity{}, err
@@ -314,21 +325,20 @@ func (t Trust) CheckNode(s SignedNode) (NodeRecord, Identity, error) {
 func (r NodeRecord) validate() error {
 	switch {
 	case r.Name != "" && ValidateName("node", r.Name) != nil:
-		return Errorf(Invalid, "node record: node %s has a malformed name %.64q", r.Node.Short(),
-			r.Name)
+		return Errorf(Invalid, "node record: node %s has a malformed name %.64q", r.Node.Short(), r.Name)
 	case len(r.Routes) > MaxRoutes:
 		return Errorf(Invalid, "node record: node %s has %d routes; at most %d are allowed",
 			r.Node.Short(), len(r.Routes), MaxRoutes)
 	case len(r.Hello.Reads) > maxFormats || len(r.Hello.Version) > maxVersion:
 		return Errorf(Invalid,
-			"node record: node %s lists %d formats and a %d-byte version; the limits are %d and %d", r.Node.Short(), len(r.Hello.Reads),
-			len(r.Hello.Version), maxFormats, maxVersion)
+			"node record: node %s lists %d formats and a %d-byte version; the limits are %d and %d",
+			r.Node.Short(), len(r.Hello.Reads), len(r.Hello.Version), maxFormats, maxVersion)
 	}
+
+	broadcast := netip.AddrFrom4([4]byte{255, 255, 255, 255})
 	for _, a := range []netip.Addr{r.Gossip.Addr(), r.Control.Addr(), r.DataPath4, r.DataPath6} {
-		if a.IsMulticast() || a.IsUnspecified() ||
-			a == netip.AddrFrom4([4]byte{255, 255, 255, 255}) {
-			return Errorf(Invalid,
-				"node record: node %s advertises %s, which is not a unicast address",
+		if a.IsMulticast() || a.IsUnspecified() || a == broadcast {
+			return Errorf(Invalid, "node record: node %s advertises %s, which is not a unicast address",
 				r.Node.Short(), a)
 		}
 	}

@@ -25,9 +25,7 @@ type Tunnel struct {
 // WireGuardKey is a Curve25519 public key. It marshals as base64, as in WireGuard's tools.
 type WireGuardKey [32]byte
 
-func (k WireGuardKey) String() string {
-	return base64.StdEncoding.EncodeToString(k[:])
-}
+func (k WireGuardKey) String() string               { return base64.StdEncoding.EncodeToString(k[:]) }
 func (k WireGuardKey) MarshalText() ([]byte, error) { return []byte(k.String()), nil }
 
 func (k *WireGuardKey) UnmarshalText(b []byte) error {
@@ -43,10 +41,11 @@ func (k *WireGuardKey) UnmarshalText(b []byte) error {
 // The prefix is a ULA /48 (RFC 4193) derived from the cluster ID, and the rest comes from the node
 // ID.
 func InnerAddr(cluster string, node NodeID) netip.Addr {
-	net := sha256.Sum256([]byte("heddle wireguard\n" + cluster))
+	globalID := sha256.Sum256([]byte("heddle wireguard\n" + cluster))
 	host, _ := hex.DecodeString(string(node)) // a node ID is hexadecimal
-	a := [16]byte{0xfd}
-	copy(a[1:6], net[:])
-	copy(a[6:], host)
-	return netip.AddrFrom16(a)
+
+	addr := [16]byte{0xfd}
+	copy(addr[1:6], globalID[:])
+	copy(addr[6:], host)
+	return netip.AddrFrom16(addr)
 }

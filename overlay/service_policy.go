@@ -65,24 +65,25 @@ func (p Policy) validate() error {
 	case p.Affinity != "" && p.Affinity != AffinityClient:
 		return Errorf(Invalid, "invalid --affinity %.40q: use client or none", p.Affinity)
 	case p.Affinity != "" && (p.Prefer != "" || p.SlowStart != 0):
-		return Errorf(Invalid, "cannot use --affinity with --prefer or --slow-start, which would move clients to other backends")
+		return Errorf(Invalid,
+			"cannot use --affinity with --prefer or --slow-start, which would move clients to other backends")
 	case p.SlowStart != 0 && (p.SlowStart < time.Second || p.SlowStart > time.Hour):
 		return Errorf(Invalid, "invalid --slow-start %s: must be 0 or between 1s and 1h", p.SlowStart)
 	case len(p.Weights) > maxWeights:
-		return Errorf(Invalid, "too many weights (%d); use at most %d",
-			len(p.Weights), maxWeights)
+		return Errorf(Invalid, "too many weights (%d); use at most %d", len(p.Weights), maxWeights)
 	case len(p.AllowFrom) > maxAllowFrom:
-		return Errorf(Invalid, "too many --allow-from subnets (%d); use at most %d",
-			len(p.AllowFrom), maxAllowFrom)
+		return Errorf(Invalid, "too many --allow-from subnets (%d); use at most %d", len(p.AllowFrom), maxAllowFrom)
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(p.Weights)) {
 		if err := ValidateName("workload", name); err != nil {
 			return err
 		}
-		if w := p.Weights[name]; !(0.01 <= w && w <= 100) {
+		if w := p.Weights[name]; !(0.01 <= w && w <= 100) { // negated, so that NaN fails too
 			return Errorf(Invalid, "invalid weight %v for %s: must be between 0.01 and 100", w, name)
 		}
 	}
+
 	for _, from := range p.AllowFrom {
 		switch {
 		case !from.IsValid() || from.Addr().Is4In6():
@@ -122,15 +123,18 @@ func (u PolicyUpdate) Apply(p Policy) Policy {
 	if u.AllowFrom != nil {
 		p.AllowFrom = append([]netip.Prefix(nil), u.AllowFrom...)
 	}
-	weights := maps.Collect(maps.All(p.Weights))
+
+	weights := cloneMap(p.Weights)
 	maps.Copy(weights, u.Weights)
-	maps.DeleteFunc(weights, func(_ string, w float64) bool { return w == 1 })
-	if p.Weights = weights; len(weights) == 0 {
-		p.Weights = nil
+	maps.DeleteFunc(weights, func(_ string, w float64) bool { return w == 1 }) // the default is not stored
+	if len(weights) == 0 {
+		weights = nil
 	}
+	p.Weights = weights
 	return p
 }
 
+// setIf copies *src to *dst, unless src is nil.
 func setIf[T any](dst, src *T) {
 	if src != nil {
 		*dst = *src
