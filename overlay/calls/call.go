@@ -23,13 +23,14 @@ const (
 	Joiner   Who = "joiner"   // a joining node, on heddle-join/1 or forwarded by a manager
 )
 
-// Where selects the node that serves a call.
+// Where selects the node that serves a call. Other nodes forward the request to it.
 type Where string
 
 const (
-	Here   Where = "here"   // the node that receives the request
-	Fresh  Where = "fresh"  // the leader, from current state; any manager with View.Stale
-	Leader Where = "leader" // the leader
+	Here Where = "here" // the node that receives the request
+	// Fresh is a read that the leader serves from current state. With View.Stale, any manager serves it.
+	Fresh  Where = "fresh"
+	Leader Where = "leader" // a change, which the leader makes
 )
 
 // About is the metadata of a call, without its request and response types.
@@ -68,22 +69,23 @@ func (t To) Flag(name string) bool {
 // from calls.
 type Call[B, In, Out any] struct {
 	About
-	do    handlerFunc[B, In, Out]
-	level func(In) (level int, what string)
+	handler handlerFunc[B, In, Out]
+	level   func(In) (level int, what string)
 }
 
-// On declares a call. pattern has the form "METHOD PATH" or "METHOD PATH?NAME&NAME".
+// On declares a call: the privilege that it requires, the node that serves it, its route, a summary for
+// the API reference, and its handler. pattern has the form "METHOD PATH" or "METHOD PATH?NAME&NAME".
 func On[B, In, Out any](
-	who Who, where Where, pattern, does string, do handlerFunc[B, In, Out],
+	who Who, where Where, pattern, summary string, handler handlerFunc[B, In, Out],
 ) *Call[B, In, Out] {
-	return &Call[B, In, Out]{About: about(who, where, pattern, does), do: do}
+	return &Call[B, In, Out]{About: newAbout(who, where, pattern, summary), handler: handler}
 }
 
-func about(who Who, where Where, pattern, does string) About {
-	method, address, _ := strings.Cut(pattern, " ")
-	path, query, _ := strings.Cut(address, "?")
+func newAbout(who Who, where Where, pattern, summary string) About {
+	method, target, _ := strings.Cut(pattern, " ")
+	path, query, _ := strings.Cut(target, "?")
 	names := strings.FieldsFunc(query, func(r rune) bool { return r == '&' })
-	return About{Who: who, Where: where, Method: method, Path: path, Query: names, Does: does}
+	return About{Who: who, Where: where, Method: method, Path: path, Query: names, Does: summary}
 }
 
 // Streamed marks the call as streaming its progress.
@@ -111,14 +113,14 @@ func (c *Call[B, In, Out]) Needs(level func(In) (level int, what string)) *Call[
 	return c
 }
 
-// Ask sends the request and returns the response.
-func (c *Call[B, In, Out]) Ask(ctx context.Context, by Client, to To, in In) (out Out, err error) {
-	if c.level != nil && by.Ready != nil {
-		err = by.Ready(c.level(in))
+// Ask sends the request through client and returns the response.
+func (c *Call[B, In, Out]) Ask(ctx context.Context, client Client, to To, in In) (out Out, err error) {
+	if c.level != nil && client.Ready != nil {
+		if err := client.Ready(c.level(in)); err != nil {
+			return out, err
+		}
 	}
-	if err == nil {
-		err = by.roundTrip(ctx, &c.About, to, in, &out)
-	}
+	err = client.roundTrip(ctx, &c.About, to, in, &out)
 	return out, err
 }
 
@@ -126,9 +128,9 @@ func (c *Call[B, In, Out]) Ask(ctx context.Context, by Client, to To, in In) (ou
 func (c *Call[B, In, Out]) By(b B) Served {
 	begin := func() (any, func(context.Context, To) (any, error)) {
 		in := new(In)
-		return in, func(ctx context.Context, to To) (any, error) { return c.do(ctx, b, to, *in) }
+		return in, func(ctx context.Context, to To) (any, error) { return c.handler(ctx, b, to, *in) }
 	}
-	return Served{&c.About, *new(In), *new(Out), begin}
+	return Served{About: &c.About, In: *new(In), Out: *new(Out), begin: begin}
 }
 
 // Client sends calls over a transport.
@@ -141,29 +143,32 @@ type Client struct {
 	Waiting func(what string)
 }
 
-func (c Client) roundTrip(ctx context.Context, a *About, to To, in, out any) (err error) {
+func (c Client) roundTrip(ctx context.Context, call *About, to To, in, out any) (err error) {
 	var body []byte
 	if in != any(None{}) {
 		if body, err = json.Marshal(in); err != nil {
 			return overlay.Errorf(overlay.Internal, "failed to encode the request: %w", err)
 		}
 	}
-	target := strings.Replace(a.Path, "{ref}", url.PathEscape(to.Ref), 1)
-	if a.Where == Fresh {
+
+	target := strings.Replace(call.Path, "{ref}", url.PathEscape(to.Ref), 1)
+	if call.Where == Fresh {
 		to.Query = ViewOf(ctx).addTo(to.Query)
 	}
 	if len(to.Query) > 0 {
 		target += "?" + to.Query.Encode()
 	}
-	resp, err := c.Send(ctx, a.Method, target, body)
+
+	resp, err := c.Send(ctx, call.Method, target, body)
 	if err != nil {
 		return err
 	}
 	defer resp.Body.Close()
-	if _, none := out.(*None); none {
+
+	if _, isNone := out.(*None); isNone {
 		out = nil
 	}
-	if a.Stream {
+	if call.Stream {
 		return httpjson.ReadStream(resp, c.Waiting, out)
 	}
 	return httpjson.Decode(resp, out)
@@ -174,7 +179,7 @@ type Served struct {
 	*About
 	In, Out any // zero values of the request and response types
 	// begin returns a request to decode into, and a function that executes it.
-	begin func() (in any, do func(context.Context, To) (any, error))
+	begin func() (in any, execute func(context.Context, To) (any, error))
 }
 
 // Stale reports whether any manager may serve the request from its local state.
@@ -193,59 +198,63 @@ func (s Served) Read(
 		}
 	}
 
-	in, do := s.begin()
+	in, execute := s.begin()
 	if s.In != any(None{}) {
-		if unknown = httpjson.Read(body, in); unknown != nil {
-			if in, do = s.begin(); json.Unmarshal(body, in) != nil {
-				return nil, unknown
-			}
+		unknown = httpjson.Read(body, in)
+	}
+	if unknown != nil {
+		// Decode again, ignoring unknown fields. If that fails too, the request is malformed.
+		in, execute = s.begin()
+		if json.Unmarshal(body, in) != nil {
+			return nil, unknown
 		}
 	}
-	to := To{r.PathValue("ref"), r.URL.Query()}
+
+	to := To{Ref: r.PathValue("ref"), Query: r.URL.Query()}
 	view := parseView(to)
 	view.unknown = unknown
-	return func(ctx context.Context) (any, error) {
-		out, err := do(WithView(ctx, view), to)
+	run = func(ctx context.Context) (any, error) {
+		out, err := execute(WithView(ctx, view), to)
 		if s.Out == any(None{}) && !s.Stream {
 			out = nil
 		}
 		return out, err
-	}, unknown
+	}
+	return run, unknown
 }
 
 // handlerFunc implements a call on a backend.
 type handlerFunc[B, In, Out any] = func(context.Context, B, To, In) (Out, error)
 
-// List, Find, With, Change, Remove and Do adapt method expressions for use with On.
-
-func List[B, Out any](f func(B, context.Context) (Out, error)) handlerFunc[B, None, Out] {
-	return func(ctx context.Context, b B, _ To, _ None) (Out, error) { return f(b, ctx) }
+// List adapts, for [On], a method that takes no arguments and returns a result.
+func List[B, Out any](method func(B, context.Context) (Out, error)) handlerFunc[B, None, Out] {
+	return func(ctx context.Context, b B, _ To, _ None) (Out, error) { return method(b, ctx) }
 }
 
-func Find[B, Out any](f func(B, context.Context, string) (Out, error)) handlerFunc[B, None, Out] {
-	return func(ctx context.Context, b B, to To, _ None) (Out, error) { return f(b, ctx, to.Ref) }
+// Find adapts, for [On], a method that takes the path's {ref} and returns a result.
+func Find[B, Out any](method func(B, context.Context, string) (Out, error)) handlerFunc[B, None, Out] {
+	return func(ctx context.Context, b B, to To, _ None) (Out, error) { return method(b, ctx, to.Ref) }
 }
 
-func With[B, In, Out any](f func(B, context.Context, In) (Out, error)) handlerFunc[B, In, Out] {
-	return func(ctx context.Context, b B, _ To, in In) (Out, error) { return f(b, ctx, in) }
+// With adapts, for [On], a method that takes the request body and returns a result.
+func With[B, In, Out any](method func(B, context.Context, In) (Out, error)) handlerFunc[B, In, Out] {
+	return func(ctx context.Context, b B, _ To, in In) (Out, error) { return method(b, ctx, in) }
 }
 
+// Change adapts, for [On], a method that takes the path's {ref} and the request body, and returns a
+// result.
 func Change[B, In, Out any](
-	f func(B, context.Context, string, In) (Out, error),
+	method func(B, context.Context, string, In) (Out, error),
 ) handlerFunc[B, In, Out] {
-	return func(ctx context.Context, b B, to To, in In) (Out, error) {
-		return f(b, ctx, to.Ref, in)
-	}
+	return func(ctx context.Context, b B, to To, in In) (Out, error) { return method(b, ctx, to.Ref, in) }
 }
 
-func Remove[B any](f func(B, context.Context, string) error) handlerFunc[B, None, None] {
-	return func(ctx context.Context, b B, to To, _ None) (none None, err error) {
-		return none, f(b, ctx, to.Ref)
-	}
+// Remove adapts, for [On], a method that takes the path's {ref} and returns only an error.
+func Remove[B any](method func(B, context.Context, string) error) handlerFunc[B, None, None] {
+	return func(ctx context.Context, b B, to To, _ None) (None, error) { return None{}, method(b, ctx, to.Ref) }
 }
 
-func Do[B, In any](f func(B, context.Context, In) error) handlerFunc[B, In, None] {
-	return func(ctx context.Context, b B, _ To, in In) (none None, err error) {
-		return none, f(b, ctx, in)
-	}
+// Do adapts, for [On], a method that takes the request body and returns only an error.
+func Do[B, In any](method func(B, context.Context, In) error) handlerFunc[B, In, None] {
+	return func(ctx context.Context, b B, _ To, in In) (None, error) { return None{}, method(b, ctx, in) }
 }

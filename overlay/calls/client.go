@@ -9,16 +9,16 @@ import (
 
 var _ Cluster = Client{}
 
-var none None
+var noBody None
 
 // Networks lists the networks.
 func (c Client) Networks(ctx context.Context) ([]overlay.NetworkRow, error) {
-	return networks.Ask(ctx, c, To{}, none)
+	return listNetworks.Ask(ctx, c, To{}, noBody)
 }
 
 // Network returns the network with the given name, ID or ID prefix.
 func (c Client) Network(ctx context.Context, ref string) (overlay.NetworkRow, error) {
-	return network.Ask(ctx, c, To{Ref: ref}, none)
+	return getNetwork.Ask(ctx, c, To{Ref: ref}, noBody)
 }
 
 // CreateNetwork creates a network.
@@ -37,13 +37,13 @@ func (c Client) UpdateNetwork(
 
 // RemoveNetwork removes a network that has no endpoints.
 func (c Client) RemoveNetwork(ctx context.Context, ref string) error {
-	_, err := removeNetwork.Ask(ctx, c, To{Ref: ref}, none)
+	_, err := removeNetwork.Ask(ctx, c, To{Ref: ref}, noBody)
 	return err
 }
 
 // Endpoints lists the endpoints.
 func (c Client) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
-	return endpoints.Ask(ctx, c, To{}, none)
+	return listEndpoints.Ask(ctx, c, To{}, noBody)
 }
 
 // UpdateCluster changes the cluster's parameters and returns the new ones.
@@ -55,12 +55,12 @@ func (c Client) UpdateCluster(
 
 // Services lists the services and their backends.
 func (c Client) Services(ctx context.Context) ([]overlay.ServiceRow, error) {
-	return services.Ask(ctx, c, To{}, none)
+	return listServices.Ask(ctx, c, To{}, noBody)
 }
 
 // Service returns one service. See [overlay.FindService] for the forms of ref.
 func (c Client) Service(ctx context.Context, ref string) (overlay.ServiceRow, error) {
-	return service.Ask(ctx, c, To{Ref: ref}, none)
+	return getService.Ask(ctx, c, To{Ref: ref}, noBody)
 }
 
 // CreateService creates a service.
@@ -79,13 +79,13 @@ func (c Client) UpdateService(
 
 // RemoveService removes a service.
 func (c Client) RemoveService(ctx context.Context, ref string) error {
-	_, err := removeService.Ask(ctx, c, To{Ref: ref}, none)
+	_, err := removeService.Ask(ctx, c, To{Ref: ref}, noBody)
 	return err
 }
 
 // Nodes lists the nodes.
 func (c Client) Nodes(ctx context.Context) ([]overlay.NodeRow, error) {
-	return nodes.Ask(ctx, c, To{}, none)
+	return listNodes.Ask(ctx, c, To{}, noBody)
 }
 
 // UpdateNode changes a node's settings.
@@ -101,13 +101,13 @@ func (c Client) RemoveNode(ctx context.Context, ref string, force bool) error {
 	if force {
 		to.Query = url.Values{"force": {"1"}}
 	}
-	_, err := removeNode.Ask(ctx, c, to, none)
+	_, err := removeNode.Ask(ctx, c, to, noBody)
 	return err
 }
 
 // Tokens lists the join tokens.
 func (c Client) Tokens(ctx context.Context) ([]overlay.TokenRow, error) {
-	return tokens.Ask(ctx, c, To{}, none)
+	return listTokens.Ask(ctx, c, To{}, noBody)
 }
 
 // CreateToken creates a join token.
@@ -126,13 +126,13 @@ func (c Client) RotateTokens(
 
 // RevokeToken revokes a join token.
 func (c Client) RevokeToken(ctx context.Context, id string) error {
-	_, err := revokeToken.Ask(ctx, c, To{Ref: id}, none)
+	_, err := revokeToken.Ask(ctx, c, To{Ref: id}, noBody)
 	return err
 }
 
 // UnlockKey returns the key that unlocks managers after a restart.
 func (c Client) UnlockKey(ctx context.Context) (UnlockKey, error) {
-	return unlockKey.Ask(ctx, c, To{}, none)
+	return getUnlockKey.Ask(ctx, c, To{}, noBody)
 }
 
 // ChangeUnlockKey enables autolock with a new key, or disables it.
@@ -144,7 +144,7 @@ func (c Client) ChangeUnlockKey(
 
 // Keys lists the cluster's keys.
 func (c Client) Keys(ctx context.Context) ([]overlay.KeyRow, error) {
-	return keys.Ask(ctx, c, To{}, none)
+	return listKeys.Ask(ctx, c, To{}, noBody)
 }
 
 // ReplaceKeys starts a key rotation. It does not wait for it to finish.
@@ -154,5 +154,5 @@ func (c Client) ReplaceKeys(ctx context.Context, in overlay.KeyChange) ([]overla
 
 // Backup returns a backup of the cluster state, including the cluster's secret keys.
 func (c Client) Backup(ctx context.Context) (overlay.Backup, error) {
-	return backup.Ask(ctx, c, To{}, none)
+	return getBackup.Ask(ctx, c, To{}, noBody)
 }

@@ -20,16 +20,15 @@ type EgressIPs interface {
 
 var _ EgressIPs = Client{}
 
+// See table.go for the notation.
 var (
-	egressIPs = On(Member, Fresh, "GET /v1/egress-ips",
+	listEgressIPs = On(Member, Fresh, "GET /v1/egress-ips",
 		"List egress IPs and their gateways.", List(EgressIPs.EgressIPs))
-	egressIP = On(Member, Fresh, "GET /v1/egress-ips/{ref}",
+	getEgressIP = On(Member, Fresh, "GET /v1/egress-ips/{ref}",
 		"Inspect an egress IP.", Find(EgressIPs.EgressIP))
 	createEgressIP = On(Operator, Leader, "POST /v1/egress-ips",
 		"Create an egress IP.", With(EgressIPs.CreateEgressIP)).
-		Needs(func(overlay.EgressIPRequest) (int, string) {
-			return overlay.EgressIPLevel, overlay.CreatingEgressIP
-		})
+		Needs(needsLevel[overlay.EgressIPRequest](overlay.EgressIPLevel, overlay.CreatingEgressIP))
 	removeEgressIP = On(Operator, Leader, "DELETE /v1/egress-ips/{ref}",
 		"Remove an egress IP.", Remove(EgressIPs.RemoveEgressIP))
 )
@@ -40,17 +39,17 @@ func egressIPCalls(c Cluster) []Served {
 	if !ok && c != nil {
 		return nil
 	}
-	return []Served{egressIPs.By(e), egressIP.By(e), createEgressIP.By(e), removeEgressIP.By(e)}
+	return []Served{listEgressIPs.By(e), getEgressIP.By(e), createEgressIP.By(e), removeEgressIP.By(e)}
 }
 
 // EgressIPs lists the egress IPs.
 func (c Client) EgressIPs(ctx context.Context) ([]overlay.EgressIPRow, error) {
-	return egressIPs.Ask(ctx, c, To{}, none)
+	return listEgressIPs.Ask(ctx, c, To{}, noBody)
 }
 
 // EgressIP returns one egress IP.
 func (c Client) EgressIP(ctx context.Context, name string) (overlay.EgressIPRow, error) {
-	return egressIP.Ask(ctx, c, To{Ref: name}, none)
+	return getEgressIP.Ask(ctx, c, To{Ref: name}, noBody)
 }
 
 // CreateEgressIP creates an egress IP.
@@ -60,6 +59,6 @@ func (c Client) CreateEgressIP(ctx context.Context, r overlay.EgressIPRequest) (
 
 // RemoveEgressIP removes an egress IP.
 func (c Client) RemoveEgressIP(ctx context.Context, name string) error {
-	_, err := removeEgressIP.Ask(ctx, c, To{Ref: name}, none)
+	_, err := removeEgressIP.Ask(ctx, c, To{Ref: name}, noBody)
 	return err
 }

@@ -15,21 +15,20 @@ type Addresses interface {
 	RemoveAddress(context.Context, string) error
 }
 
+// See table.go for the notation.
 var (
-	addresses = On(Member, Fresh, "GET /v1/addresses",
+	listAddresses = On(Member, Fresh, "GET /v1/addresses",
 		"List floating IPs and their active nodes.", List(Addresses.Addresses))
 	createAddress = On(Operator, Leader, "POST /v1/addresses",
 		"Create a floating IP.", With(Addresses.CreateAddress)).
-		Needs(func(overlay.FloatingAddress) (int, string) {
-			return overlay.IngressLevel, "creating a floating IP"
-		})
+		Needs(needsLevel[overlay.FloatingAddress](overlay.IngressLevel, "creating a floating IP"))
 	removeAddress = On(Operator, Leader, "DELETE /v1/addresses/{ref}",
 		"Remove a floating IP.", Remove(Addresses.RemoveAddress))
 )
 
 // Addresses lists the floating IPs.
 func (c Client) Addresses(ctx context.Context) ([]overlay.FloatingRow, error) {
-	return addresses.Ask(ctx, c, To{}, none)
+	return listAddresses.Ask(ctx, c, To{}, noBody)
 }
 
 // CreateAddress creates a floating IP.
@@ -41,6 +40,6 @@ func (c Client) CreateAddress(
 
 // RemoveAddress removes a floating IP.
 func (c Client) RemoveAddress(ctx context.Context, address string) error {
-	_, err := removeAddress.Ask(ctx, c, To{Ref: address}, none)
+	_, err := removeAddress.Ask(ctx, c, To{Ref: address}, noBody)
 	return err
 }

@@ -16,17 +16,17 @@ type Policies interface {
 
 var _ Policies = Client{}
 
+// See table.go for the notation.
 var (
-	policy = On(Member, Fresh, "GET /v1/networks/{ref}/policy",
+	getPolicy = On(Member, Fresh, "GET /v1/networks/{ref}/policy",
 		"Get a network's policy.", Find(Policies.Policy))
 	applyPolicy = On(Operator, Leader, "PUT /v1/networks/{ref}/policy",
 		"Replace a network's policy, if it is valid and its tests pass.", Change(Policies.ApplyPolicy)).
-		Needs(func(overlay.PolicyRequest) (int, string) {
-			return overlay.NetworkPolicyLevel, overlay.SettingNetworkPolicy
-		}).Lengthy().screened(screenPolicy)
+		Needs(needsLevel[overlay.PolicyRequest](overlay.NetworkPolicyLevel, overlay.SettingNetworkPolicy)).
+		Lengthy().screened(screenPolicy)
 	removePolicy = On(Operator, Leader, "DELETE /v1/networks/{ref}/policy",
 		"Remove a network's policy, which allows all traffic again.", Find(Policies.RemovePolicy)).
-		Needs(func(None) (int, string) { return overlay.NetworkPolicyLevel, "removing a network policy" })
+		Needs(needsLevel[None](overlay.NetworkPolicyLevel, "removing a network policy"))
 )
 
 // policyCalls returns the calls of Policies, if c implements it. A nil c lists them, unbound.
@@ -35,12 +35,12 @@ func policyCalls(c Cluster) []Served {
 	if !ok && c != nil {
 		return nil
 	}
-	return []Served{policy.By(p), applyPolicy.By(p), removePolicy.By(p)}
+	return []Served{getPolicy.By(p), applyPolicy.By(p), removePolicy.By(p)}
 }
 
 // Policy returns a network's policy. The row's Policy is nil if the network has none.
 func (c Client) Policy(ctx context.Context, network string) (overlay.PolicyRow, error) {
-	return policy.Ask(ctx, c, To{Ref: network}, none)
+	return getPolicy.Ask(ctx, c, To{Ref: network}, noBody)
 }
 
 // ApplyPolicy replaces a network's policy. On error, the previous policy stays in force, unless the
@@ -53,5 +53,5 @@ func (c Client) ApplyPolicy(
 
 // RemovePolicy removes a network's policy. It succeeds if the network has none.
 func (c Client) RemovePolicy(ctx context.Context, network string) (overlay.PolicyChange, error) {
-	return removePolicy.Ask(ctx, c, To{Ref: network}, none)
+	return removePolicy.Ask(ctx, c, To{Ref: network}, noBody)
 }

@@ -14,16 +14,20 @@ func screenPolicy(body []byte) error {
 	const maxSize = overlay.MaxPolicySize * 3 / 2
 	var compact bytes.Buffer
 	if json.Compact(&compact, body) == nil && compact.Len() > maxSize {
-		return overlay.Errorf(overlay.Invalid, "policy is too large (%d bytes as JSON, at most %d); use fewer rules or selectors", compact.Len(), overlay.MaxPolicySize)
+		return overlay.Errorf(overlay.Invalid,
+			"policy is too large (%d bytes as JSON, at most %d); use fewer rules or selectors",
+			compact.Len(), overlay.MaxPolicySize)
 	}
 
+	// Empty structs count the entries without storing them.
 	var counted struct {
 		Policy struct{ Allow, Tests []struct{} }
 	}
 	_ = json.Unmarshal(body, &counted)
 	switch rules, tests := len(counted.Policy.Allow), len(counted.Policy.Tests); {
 	case rules > overlay.MaxPolicyRules:
-		return overlay.Errorf(overlay.Invalid, "too many rules (%d); use at most %d, by listing several selectors in one rule", rules, overlay.MaxPolicyRules)
+		return overlay.Errorf(overlay.Invalid,
+			"too many rules (%d); use at most %d, by listing several selectors in one rule", rules, overlay.MaxPolicyRules)
 	case tests > overlay.MaxPolicyTests:
 		return overlay.Errorf(overlay.Invalid, "too many tests (%d); use at most %d", tests, overlay.MaxPolicyTests)
 	}

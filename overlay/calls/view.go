@@ -14,7 +14,7 @@ type View struct {
 	Own   bool // only node-local networks and their endpoints
 	Local bool // only endpoints on this node
 
-	unknown error
+	unknown error // see Unknown
 }
 
 type viewKey struct{}
@@ -41,16 +41,16 @@ func parseView(to To) View {
 
 // addTo returns a copy of q with the view's parameters added.
 func (v View) addTo(q url.Values) url.Values {
-	all := url.Values{}
+	query := url.Values{}
 	if v.Stale {
-		all.Set("stale", "1")
+		query.Set("stale", "1")
 	}
 	if v.Own {
-		all.Set("scope", overlay.ScopeNode)
+		query.Set("scope", overlay.ScopeNode)
 	}
 	if v.Local {
-		all.Set("local", "1")
+		query.Set("local", "1")
 	}
-	maps.Copy(all, q)
-	return all
+	maps.Copy(query, q)
+	return query
 }

@@ -81,7 +81,7 @@ func (c *Client) Close() { c.http.CloseIdleConnections() }
 func Dial(ctx context.Context, socket string) (net.Conn, error) {
 	conn, err := httpjson.Unix(socket)(ctx, "", "")
 	if err != nil {
-		return nil, NewClient(socket).unreachable(err)
+		return nil, NewClient(socket).explainFailure(err)
 	}
 	return conn, nil
 }
@@ -97,26 +97,32 @@ func (c *Client) send(
 	if c.Waiting != nil {
 		req = httpjson.AskInterim(req, c.Waiting)
 	}
+
 	resp, err := c.http.Do(req)
 	if err != nil {
-		return nil, c.unreachable(err)
+		return nil, c.explainFailure(err)
 	}
 	return resp, nil
 }
 
-func (c *Client) unreachable(err error) error {
-	if known, ok := errors.AsType[*overlay.Error](err); ok {
-		return known
+// explainFailure turns the error of a connection to the daemon into one with a kind and a remedy.
+func (c *Client) explainFailure(err error) error {
+	if explained, ok := errors.AsType[*overlay.Error](err); ok {
+		return explained
 	}
+
 	switch {
 	case errors.Is(err, fs.ErrPermission):
 		hint := "or set socket-group in /etc/heddle/heddle.toml to a group, whose members then"
 		if group := groupOf(c.socket); group != "" {
 			hint = "or as a member of the group " + group + ", whose members"
 		}
-		return overlay.Errorf(overlay.Denied, "permission denied on the daemon's socket %s; run this command as root, %s have full control of the cluster", c.socket, hint)
+		return overlay.Errorf(overlay.Denied,
+			"permission denied on the daemon's socket %s; run this command as root, %s have full control of the cluster",
+			c.socket, hint)
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
-		return overlay.Errorf(overlay.Unavailable, "%w at %s; start it with `systemctl start heddle`, or manually with `heddle daemon`", ErrNoDaemon, c.socket)
+		return overlay.Errorf(overlay.Unavailable,
+			"%w at %s; start it with `systemctl start heddle`, or manually with `heddle daemon`", ErrNoDaemon, c.socket)
 	}
 	return overlay.Errorf(overlay.Unavailable, "request to the daemon on %s failed: %w",
 		cmp.Or(c.socket, "the remote host"), err)
@@ -210,11 +216,11 @@ func (c *Client) Traffic(ctx context.Context) ([]traffic.Reading, error) {
 
 // Copy returns the node's cached view of the cluster. It does not need a manager.
 func (c *Client) Copy(ctx context.Context) (overlay.Copy, error) {
-	all, err := copyCall.Ask(ctx, c.Client, calls.To{}, calls.None{})
+	cached, err := copyCall.Ask(ctx, c.Client, calls.To{}, calls.None{})
 	if err == nil && c.Stale != nil {
-		c.Stale(all)
+		c.Stale(cached)
 	}
-	return all, err
+	return cached, err
 }
 
 // Endpoints lists the cluster's endpoints, or only this node's if localOnly is set, which does not
@@ -245,12 +251,14 @@ func (c *Client) Networks(ctx context.Context) ([]overlay.NetworkRow, error) {
 // together with the error.
 func withLocalFallback[T any](ctx context.Context, list func(context.Context) ([]T, error)) ([]T, error) {
 	rows, err := list(ctx)
-	if k := overlay.KindOf(err); k != overlay.Unavailable && k != overlay.NotMember {
+	kind := overlay.KindOf(err)
+	if kind != overlay.Unavailable && kind != overlay.NotMember {
 		return rows, err
 	}
+
 	localRows, localErr := list(calls.WithView(ctx, calls.View{Own: true}))
 	if localErr == nil && len(localRows) > 0 {
-		err = overlay.Errorf(overlay.KindOf(err), "%w; listing node-local networks and endpoints only", err)
+		err = overlay.Errorf(kind, "%w; listing node-local networks and endpoints only", err)
 	}
 	return localRows, err
 }
@@ -260,6 +268,7 @@ func (c *Client) Network(ctx context.Context, ref string) (row overlay.NetworkRo
 	if c.Stale == nil {
 		return c.Client.Network(ctx, ref)
 	}
+
 	cached, err := c.Copy(ctx)
 	if err != nil {
 		return row, err
@@ -282,6 +291,7 @@ func (c *Client) Service(ctx context.Context, ref string) (row overlay.ServiceRo
 	if c.Stale == nil {
 		return c.Client.Service(ctx, ref)
 	}
+
 	cached, err := c.Copy(ctx)
 	if err != nil {
 		return row, err

@@ -23,7 +23,7 @@ func TestNoPermission(t *testing.T) {
 		if err := errors.Join(os.Chown(socket, 0, daemon), os.Chmod(socket, mode)); err != nil {
 			t.Fatal(err)
 		}
-		msg := NewClient(socket).unreachable(fs.ErrPermission).Error()
+		msg := NewClient(socket).explainFailure(fs.ErrPermission).Error()
 		if !strings.Contains(msg, want) || !strings.Contains(msg, "full control") {
 			t.Errorf("mode %o: %q does not contain %q", mode, msg, want)
 		}

@@ -38,13 +38,16 @@ func handleEvents(ctx context.Context, n Node, to calls.To, _ calls.None) (event
 
 // parseEventRequest decodes the query that Client.Events encodes.
 func parseEventRequest(to calls.To) (r event.Request, err error) {
-	r.After, r.Local = to.Query.Get("after"), to.Flag("local")
+	r.After = to.Query.Get("after")
+	r.Local = to.Flag("local")
+
 	if since := to.Query.Get("since"); since != "" {
 		if r.Since, err = time.Parse(time.RFC3339Nano, since); err != nil {
 			return r, overlay.Errorf(overlay.Invalid,
 				"invalid since %q: use a time such as 2006-01-02T15:04:05Z", since)
 		}
 	}
+
 	if wait := to.Query.Get("wait"); wait != "" {
 		if r.Wait, err = time.ParseDuration(wait); err != nil || r.Wait < 0 {
 			return r, overlay.Errorf(overlay.Invalid,

@@ -16,7 +16,8 @@ type FlowReader interface {
 }
 
 var flowsCall = calls.On(calls.User, calls.Here, "POST /v1/flows",
-	"List the flows that a network's policy allowed or denied on this node or, on a manager, on all nodes.", handleFlows)
+	"List the flows that a network's policy allowed or denied on this node or, on a manager, on all nodes.",
+	handleFlows)
 
 func handleFlows(ctx context.Context, n Node, _ calls.To, r flows.Query) (flows.Report, error) {
 	reader, ok := n.(FlowReader)

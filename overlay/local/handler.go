@@ -11,19 +11,17 @@ import (
 
 // NewHandler returns a handler that serves the daemon's API from n.
 func NewHandler(n Node) http.Handler {
-	m := http.NewServeMux()
-	for _, c := range slices.Concat(Of(n), calls.Of(n.Cluster())) {
-		m.HandleFunc(c.Pattern(), func(w http.ResponseWriter, r *http.Request) { serve(w, r, c) })
+	mux := http.NewServeMux()
+	for _, call := range slices.Concat(Of(n), calls.Of(n.Cluster())) {
+		mux.HandleFunc(call.Pattern(), func(w http.ResponseWriter, r *http.Request) { serve(w, r, call) })
 	}
-	m.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		httpjson.Write(w, nil, overlay.Errorf(overlay.NotFound, "unknown API endpoint %s %s; check that the client and the daemon are the same version", r.Method, r.URL.Path))
-	})
-	return httpjson.Interim(m)
+	mux.HandleFunc("/", serveUnknown)
+	return httpjson.Interim(mux)
 }
 
-func serve(w http.ResponseWriter, r *http.Request, c calls.Served) {
+func serve(w http.ResponseWriter, r *http.Request, call calls.Served) {
 	limit := int64(httpjson.MaxBody)
-	if c.Long {
+	if call.Long {
 		limit = httpjson.MaxState
 	}
 	body, err := httpjson.BodyWithin(limit, w, r)
@@ -31,17 +29,26 @@ func serve(w http.ResponseWriter, r *http.Request, c calls.Served) {
 		httpjson.Write(w, nil, err)
 		return
 	}
-	run, err := c.Read(r, body)
-	if run != nil && c.Who != calls.User { // the backend decides whether unknown fields matter
-		err = nil
-	}
-	switch {
-	case err != nil:
+
+	// An error together with run reports unknown fields. For a cluster-wide call, the backend decides
+	// whether they matter.
+	run, err := call.Read(r, body)
+	backendDecides := run != nil && call.Who != calls.User
+	if err != nil && !backendDecides {
 		httpjson.Write(w, nil, err)
-	case c.Stream:
-		httpjson.Stream(w, r, run)
-	default:
-		v, err := run(r.Context())
-		httpjson.Write(w, v, err)
+		return
 	}
+
+	if call.Stream {
+		httpjson.Stream(w, r, run)
+		return
+	}
+	result, err := run(r.Context())
+	httpjson.Write(w, result, err)
+}
+
+func serveUnknown(w http.ResponseWriter, r *http.Request) {
+	err := overlay.Errorf(overlay.NotFound,
+		"unknown API endpoint %s %s; check that the client and the daemon are the same version", r.Method, r.URL.Path)
+	httpjson.Write(w, nil, err)
 }

@@ -59,6 +59,9 @@ type UnlockRequest struct {
 	Key string `json:"key"` // as printed by `heddle unlock-key`
 }
 
+// Any user of the socket may make these calls, and the node that receives one serves it. Each entry gives
+// the route, the summary and the handler; see [calls.On]. A Streamed call reports its progress, and a
+// Lengthy one accepts a request as large as the cluster state.
 var (
 	initCall = calls.On(calls.User, calls.Here, "POST /v1/init",
 		"Create a cluster with this node as its first manager.", calls.With(Node.Init)).Streamed()
@@ -74,6 +77,7 @@ var (
 		calls.With(Node.Restore)).Streamed().Lengthy()
 	unlockCall = calls.On(calls.User, calls.Here, "POST /v1/unlock",
 		"Unlock this manager after a restart.", handleUnlock).Streamed()
+
 	statusCall = calls.On(calls.User, calls.Here, "GET /v1/status",
 		"Get this node's status without contacting a manager.", calls.List(Node.Status))
 	doctorCall = calls.On(calls.User, calls.Here, "GET /v1/doctor",
@@ -81,6 +85,7 @@ var (
 	doctorAllCall = calls.On(calls.User, calls.Here, "GET /v1/doctor/nodes?node",
 		"Run diagnostic checks on all nodes, or on one. Available only on a manager.",
 		handleDoctorAll)
+
 	attachCall = calls.On(calls.User, calls.Here, "POST /v1/attach",
 		"Attach a workload to a network and wait until its interface is up.",
 		calls.With(Node.Attach)).Streamed()
@@ -91,6 +96,7 @@ var (
 	rotateKeysCall = calls.On(calls.User, calls.Here, "POST /v1/keys/rotate",
 		"Rotate this node's WireGuard keys and wait until its peers use the new ones.",
 		handleRotateKeys).Streamed()
+
 	copyCall = calls.On(calls.User, calls.Here, "GET /v1/copy",
 		"Get this node's cached view of the cluster without contacting a manager.",
 		calls.List(Node.Copy))
@@ -111,18 +117,16 @@ func Of(n Node) []calls.Served {
 	}
 }
 
-func handleLeave(ctx context.Context, n Node, _ calls.To, r LeaveRequest) (none calls.None, err error) {
-	return none, n.Leave(ctx, r.Force)
+func handleLeave(ctx context.Context, n Node, _ calls.To, r LeaveRequest) (calls.None, error) {
+	return calls.None{}, n.Leave(ctx, r.Force)
 }
 
-func handleUnlock(
-	ctx context.Context, n Node, _ calls.To, r UnlockRequest,
-) (none calls.None, err error) {
-	return none, n.Unlock(ctx, r)
+func handleUnlock(ctx context.Context, n Node, _ calls.To, r UnlockRequest) (calls.None, error) {
+	return calls.None{}, n.Unlock(ctx, r)
 }
 
-func handleRotateKeys(ctx context.Context, n Node, _ calls.To, _ struct{}) (none calls.None, err error) {
-	return none, n.RotateKeys(ctx)
+func handleRotateKeys(ctx context.Context, n Node, _ calls.To, _ struct{}) (calls.None, error) {
+	return calls.None{}, n.RotateKeys(ctx)
 }
 
 func handleDoctor(ctx context.Context, n Node, _ calls.To, _ calls.None) (overlay.Diagnosis, error) {

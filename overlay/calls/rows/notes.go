@@ -14,17 +14,18 @@ func ShadowedRouteNote(subnet, route netip.Prefix, hosts string) string {
 	if route.Bits() < subnet.Bits() {
 		part = "part of "
 	}
-	return fmt.Sprintf("subnet %s shadows %s%s, which is routed by %s, so workloads in this network cannot reach it; choose another subnet if they need to", subnet,
-		part, route, hosts)
+	return fmt.Sprintf(
+		"subnet %s shadows %s%s, which is routed by %s, so workloads in this network cannot reach it; choose another subnet if they need to",
+		subnet, part, route, hosts)
 }
 
 // Overlaps returns a note that lists the other networks whose subnets overlap n's, if there are
 // any.
 func Overlaps(n overlay.Network, others []overlay.Network) []string {
 	var names []string
-	for _, o := range others {
-		if _, subnet, found := n.Overlap(o.NetworkSpec); found && o.ID != n.ID {
-			names = append(names, fmt.Sprintf("%s (%s)", o.Name, subnet))
+	for _, other := range others {
+		if _, subnet, found := n.Overlap(other.NetworkSpec); found && other.ID != n.ID {
+			names = append(names, fmt.Sprintf("%s (%s)", other.Name, subnet))
 		}
 	}
 	if len(names) == 0 {
@@ -36,40 +37,50 @@ func Overlaps(n overlay.Network, others []overlay.Network) []string {
 	}
 }
 
-// notes returns the driver-specific caveats of a network.
-func notes(n overlay.Network) (out []string) {
+// driverNotes returns the driver-specific caveats of a network.
+func driverNotes(n overlay.Network) (notes []string) {
 	if name := n.Options["name"]; name != "" && n.Driver == overlay.DriverBridge {
-		out = append(out,
-			fmt.Sprintf("bridge %s is named br0 and is in its own namespace, where the host's rules and routes do not apply; to see it, run: ip -n %s link", name,
-				n.NamespaceName()))
+		notes = append(notes, fmt.Sprintf(
+			"bridge %s is named br0 and is in its own namespace, where the host's rules and routes do not apply; to see it, run: ip -n %s link",
+			name, n.NamespaceName()))
 	}
+
 	parent := n.Parent()
-	switch {
-	case len(n.Parents) > 0: // the parent differs between nodes
+	if len(n.Parents) > 0 { // the parent differs between nodes
 		parent = "the parent"
-	case parent == "":
-		return out
 	}
+	if parent == "" {
+		return notes
+	}
+
+	if note := modeNote(n, parent); note != "" {
+		notes = append(notes, note)
+	}
+	return append(notes,
+		"anti-spoofing rules are in each workload's own namespace, so a workload with CAP_NET_ADMIN can remove them; nothing stops other machines on the segment from using a workload's address")
+}
+
+// modeNote returns the caveat of a macvlan mode or an ipvlan flag, or "" if it has none.
+func modeNote(n overlay.Network, parent string) string {
 	mode := n.Mode()
 	if n.Driver == overlay.DriverIPvlan {
 		mode = n.Flag()
 	}
+
 	switch mode {
 	case "bridge":
-		out = append(out,
-			fmt.Sprintf("this host and its own workloads cannot reach each other in this network until the host is attached: heddle attach this-host --network %s --host",
-				n.Name))
+		return fmt.Sprintf(
+			"this host and its own workloads cannot reach each other in this network until the host is attached: heddle attach this-host --network %s --host",
+			n.Name)
 	case "private":
-		out = append(out,
-			"workloads on this host cannot reach each other or the host in this network")
+		return "workloads on this host cannot reach each other or the host in this network"
 	case "vepa":
-		out = append(out,
-			fmt.Sprintf("workloads on this host can reach each other only if the switch connected to %s reflects their frames (hairpin mode, reflective relay)",
-				parent))
+		return fmt.Sprintf(
+			"workloads on this host can reach each other only if the switch connected to %s reflects their frames (hairpin mode, reflective relay)",
+			parent)
 	case "passthru":
-		out = append(out,
-			fmt.Sprintf("one workload takes over %s and its MAC address; the host cannot use the interface in the meantime", parent))
+		return fmt.Sprintf(
+			"one workload takes over %s and its MAC address; the host cannot use the interface in the meantime", parent)
 	}
-	return append(out,
-		"anti-spoofing rules are in each workload's own namespace, so a workload with CAP_NET_ADMIN can remove them; nothing stops other machines on the segment from using a workload's address")
+	return ""
 }

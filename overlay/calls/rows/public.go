@@ -11,14 +11,15 @@ import (
 // by name.
 func PublicPeers(
 	self overlay.NodeID, nodes map[overlay.NodeID]overlay.Node, record func(overlay.NodeID) (overlay.NodeRecord, bool),
-) (out []string) {
+) (peers []string) {
 	for id, n := range nodes {
-		if r, _ := record(id); id != self && overlay.IsPublic(r.DataPath()) {
-			out = append(out, fmt.Sprintf("%s (%s)", n.Name, r.DataPath()))
+		r, _ := record(id)
+		if id != self && overlay.IsPublic(r.DataPath()) {
+			peers = append(peers, fmt.Sprintf("%s (%s)", n.Name, r.DataPath()))
 		}
 	}
-	slices.Sort(out)
-	return out
+	slices.Sort(peers)
+	return peers
 }
 
 // IsCleartext reports whether a network sends unencrypted VXLAN between nodes.
@@ -26,10 +27,12 @@ func IsCleartext(n overlay.Network) bool { return n.Driver == overlay.DriverOver
 
 // Cleartext returns a warning that unencrypted networks reach the given PublicPeers, unless either
 // list is empty.
-func Cleartext(networks, public []string) []string {
-	if len(networks) == 0 || len(public) == 0 {
+func Cleartext(networks, publicPeers []string) []string {
+	if len(networks) == 0 || len(publicPeers) == 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf("traffic in %s is not encrypted and uses public addresses to reach %s, so anyone on the path can read or spoof it; use a network created with --encrypted",
-		overlay.Several(networks), overlay.Several(public))}
+	warning := fmt.Sprintf(
+		"traffic in %s is not encrypted and uses public addresses to reach %s, so anyone on the path can read or spoof it; use a network created with --encrypted",
+		overlay.Several(networks), overlay.Several(publicPeers))
+	return []string{warning}
 }

@@ -19,39 +19,53 @@ import (
 func Endpoints(
 	n overlay.Network, nodes map[overlay.NodeID]overlay.Node, claims []*overlay.Claim,
 ) []overlay.Endpoint {
-	out := []overlay.Endpoint{}
+	endpoints := []overlay.Endpoint{}
 	for _, c := range claims {
-		node, known := nodes[c.Record.Owner]
-		if c.Record.Deleted || !known {
-			continue
+		if owner, ok := nodes[c.Record.Owner]; ok && !c.Record.Deleted {
+			endpoints = append(endpoints, endpointRow(n, owner, &c.Record))
 		}
-		e := overlay.Endpoint{
-			ID: c.Record.Endpoint, Name: c.Record.Workload, Node: node.ID, NodeName: node.Name,
-			NetworkID: n.ID, NetworkName: n.Name, Driver: n.Driver, Scope: n.Scope(),
-			MAC: c.Record.MAC, State: overlay.EndpointReady, Service: c.Record.Service,
-			Labels: c.Record.Labels, Tags: c.Record.Tags,
-			Health: c.Record.Health, Device: c.Record.Device,
-		}
-		if len(c.Record.Names) > 1 {
-			e.Aliases = c.Record.Names[1:] // the first is the workload's name
-		}
-		for _, ip := range c.Record.IPs {
-			s, _ := n.SubnetOf(ip)
-			if p := netip.PrefixFrom(ip, s.Prefix.Bits()); ip.Is4() {
-				e.IPv4 = p
-			} else {
-				e.IPv6 = p
-			}
-		}
-		out = append(out, e)
 	}
-	Sort(out)
-	return out
+	Sort(endpoints)
+	return endpoints
+}
+
+func endpointRow(n overlay.Network, owner overlay.Node, r *overlay.Record) overlay.Endpoint {
+	e := overlay.Endpoint{
+		ID:          r.Endpoint,
+		Name:        r.Workload,
+		Node:        owner.ID,
+		NodeName:    owner.Name,
+		NetworkID:   n.ID,
+		NetworkName: n.Name,
+		Driver:      n.Driver,
+		Scope:       n.Scope(),
+		MAC:         r.MAC,
+		State:       overlay.EndpointReady,
+		Service:     r.Service,
+		Labels:      r.Labels,
+		Tags:        r.Tags,
+		Health:      r.Health,
+		Device:      r.Device,
+	}
+	if len(r.Names) > 1 {
+		e.Aliases = r.Names[1:] // the first is the workload's name
+	}
+
+	for _, ip := range r.IPs {
+		subnet, _ := n.SubnetOf(ip)
+		prefix := netip.PrefixFrom(ip, subnet.Prefix.Bits())
+		if ip.Is4() {
+			e.IPv4 = prefix
+		} else {
+			e.IPv6 = prefix
+		}
+	}
+	return e
 }
 
 // Sort sorts endpoints by node, name and network.
-func Sort(e []overlay.Endpoint) {
-	slices.SortFunc(e, func(a, b overlay.Endpoint) int {
+func Sort(endpoints []overlay.Endpoint) {
+	slices.SortFunc(endpoints, func(a, b overlay.Endpoint) int {
 		return cmp.Or(cmp.Compare(a.NodeName, b.NodeName), cmp.Compare(a.Name, b.Name),
 			cmp.Compare(a.NetworkName, b.NetworkName))
 	})
@@ -65,49 +79,87 @@ func Network(
 	if n.Driver != overlay.DriverOverlay {
 		n.VNI = 0 // allocated, but unused
 	}
-	r := overlay.NetworkRow{
-		ID: n.ID, Name: n.Name, Driver: n.Driver, Scope: n.Scope(), VNI: n.VNI, EnableIPv4: n.IPv4,
-		EnableIPv6: n.IPv6,
-		Internal:   n.Internal, Encrypted: n.Encrypted, Labels: n.Labels, Options: n.Options,
-		MTU: n.MTU(), Allow: n.Allow, Endpoints: Endpoints(n, nodes, claims),
-		Participants: []overlay.ParticipantRow{}, Notes: notes(n), Policy: n.Policy.Summary(),
-		Multicast: n.HasMulticast(), MulticastRate: n.MulticastRate(),
+	row := overlay.NetworkRow{
+		ID:            n.ID,
+		Name:          n.Name,
+		Driver:        n.Driver,
+		Scope:         n.Scope(),
+		VNI:           n.VNI,
+		IPAM:          overlay.IPAMRow{Driver: n.IPAM.Driver},
+		EnableIPv4:    n.IPv4,
+		EnableIPv6:    n.IPv6,
+		Internal:      n.Internal,
+		Encrypted:     n.Encrypted,
+		Labels:        n.Labels,
+		Options:       n.Options,
+		Parents:       parentsByName(n.Parents, nodes),
+		Participants:  []overlay.ParticipantRow{},
+		Endpoints:     Endpoints(n, nodes, claims),
+		MTU:           n.MTU(),
+		Multicast:     n.HasMulticast(),
+		MulticastRate: n.MulticastRate(),
+		Allow:         n.Allow,
+		Notes:         driverNotes(n),
+		Policy:        n.Policy.Summary(),
 	}
-	for id, link := range n.Parents {
-		if r.Parents == nil {
-			r.Parents = map[string]string{}
-		}
-		r.Parents[cmp.Or(nodes[overlay.NodeID(id)].Name, id)] = link
-	}
-	r.IPAM.Driver = n.IPAM.Driver
+
 	for _, s := range n.Subnets {
-		r.IPAM.Config = append(r.IPAM.Config, overlay.IPAMConfigRow{
-			Subnet: s.Prefix, Gateway: s.Gateway, IPRange: s.Range, AuxiliaryAddresses: s.Aux,
-			Addresses: ipam.Reserved(s).Free(ipam.Leasable(s)),
-			InUse:     inUse(r.Endpoints, s.Prefix),
+		row.IPAM.Config = append(row.IPAM.Config, overlay.IPAMConfigRow{
+			Subnet:             s.Prefix,
+			Gateway:            s.Gateway,
+			IPRange:            s.Range,
+			AuxiliaryAddresses: s.Aux,
+			Addresses:          ipam.Reserved(s).Free(ipam.Leasable(s)),
+			InUse:              countInUse(row.Endpoints, s.Prefix),
 		})
 	}
+
 	for _, id := range slices.Sorted(maps.Keys(leases)) {
-		p := overlay.ParticipantRow{Node: id, Name: nodes[id].Name}
-		var l overlay.Lease
-		_ = leases[id].Decode(overlay.DomainLease, &l) // verified on receipt
-		for i, s := range n.Subnets {
-			held := leased(l, s.Prefix)
-			r.IPAM.Config[i].Leased += held
-			if s.Prefix.Addr().BitLen() == n.Subnets[0].Prefix.Addr().BitLen() {
-				p.Leased += int(held)
-			}
-		}
-		if n.Policy.AdmitsNode(nodes[id]) {
-			r.Participants = append(r.Participants, p)
-		} else {
-			r.Notes = append(r.Notes, fmt.Sprintf("the policy excludes node %s, which participated before; %d addresses stay reserved in case it is admitted again", p.Name, p.Leased))
-		}
+		addParticipant(&row, n, id, nodes[id], leases[id])
 	}
-	return r
+	return row
 }
 
-func inUse(endpoints []overlay.Endpoint, p netip.Prefix) (n uint64) {
+// parentsByName returns parents with the IDs of known nodes replaced by their names.
+func parentsByName(parents overlay.Parents, nodes map[overlay.NodeID]overlay.Node) map[string]string {
+	if len(parents) == 0 {
+		return nil
+	}
+	byName := map[string]string{}
+	for id, link := range parents {
+		byName[cmp.Or(nodes[overlay.NodeID(id)].Name, id)] = link
+	}
+	return byName
+}
+
+// addParticipant counts a node's lease in the row's subnets, and lists the node as a participant, or in
+// a note if the policy excludes it.
+func addParticipant(
+	row *overlay.NetworkRow, n overlay.Network, id overlay.NodeID, node overlay.Node, signed overlay.Signed,
+) {
+	var lease overlay.Lease
+	_ = signed.Decode(overlay.DomainLease, &lease) // verified on receipt
+
+	participant := overlay.ParticipantRow{Node: id, Name: node.Name}
+	for i, s := range n.Subnets {
+		leased := countLeased(lease, s.Prefix)
+		row.IPAM.Config[i].Leased += leased
+		inFirstFamily := s.Prefix.Addr().BitLen() == n.Subnets[0].Prefix.Addr().BitLen()
+		if inFirstFamily {
+			participant.Leased += int(leased)
+		}
+	}
+
+	if !n.Policy.AdmitsNode(node) {
+		row.Notes = append(row.Notes, fmt.Sprintf(
+			"the policy excludes node %s, which participated before; %d addresses stay reserved in case it is admitted again",
+			participant.Name, participant.Leased))
+		return
+	}
+	row.Participants = append(row.Participants, participant)
+}
+
+func countInUse(endpoints []overlay.Endpoint, p netip.Prefix) (n uint64) {
 	for _, e := range endpoints {
 		if p.Contains(e.IPv4.Addr()) || p.Contains(e.IPv6.Addr()) {
 			n++
@@ -116,7 +168,7 @@ func inUse(endpoints []overlay.Endpoint, p netip.Prefix) (n uint64) {
 	return n
 }
 
-func leased(l overlay.Lease, p netip.Prefix) (n uint64) {
+func countLeased(l overlay.Lease, p netip.Prefix) (n uint64) {
 	for _, g := range l.Grants {
 		if p.Contains(g.First) {
 			n += ipam.Range{First: g.First, Last: g.Last}.Len()

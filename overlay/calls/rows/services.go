@@ -21,33 +21,57 @@ func Services(
 			in.Records = append(in.Records, &c.Record)
 		}
 	}
-	out := []overlay.ServiceRow{}
+
+	rows := []overlay.ServiceRow{}
 	for _, s := range new(services.Finder).Next(in) {
-		r := overlay.ServiceRow{
-			ID: s.ID, Name: s.Name, NetworkID: n.ID, Network: n.Name, Mode: s.Mode, VIPs: s.VIPs,
-			Ports: s.Ports, Publish: s.Publish, Policy: s.Policy,
-			Selector: s.Selector, Health: s.Health, Labels: s.Labels, Created: s.Created,
-			Updated: s.Updated, Backends: []overlay.BackendRow{},
-		}
-		for _, b := range s.Backends {
-			r.Backends = append(r.Backends, overlay.BackendRow{
-				Endpoint: b.Endpoint, Workload: b.Workload, Node: nodes[b.Node].Name,
-				NodeID: b.Node, IPs: b.IPs,
-				Used: b.Active, Out: string(b.Reason), Detail: b.Detail, Since: b.Since,
-			})
-		}
-		slices.SortFunc(r.Backends, func(a, b overlay.BackendRow) int {
-			return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.Workload, b.Workload))
+		rows = append(rows, overlay.ServiceRow{
+			ID:        s.ID,
+			Name:      s.Name,
+			NetworkID: n.ID,
+			Network:   n.Name,
+			Mode:      s.Mode,
+			VIPs:      s.VIPs,
+			Ports:     s.Ports,
+			Publish:   s.Publish,
+			Selector:  s.Selector,
+			Health:    s.Health,
+			Labels:    s.Labels,
+			Created:   s.Created,
+			Updated:   s.Updated,
+			Backends:  backendRows(s.Backends, nodes),
+			Policy:    s.Policy,
 		})
-		out = append(out, r)
 	}
-	SortServices(out)
-	return out
+	SortServices(rows)
+	return rows
+}
+
+// backendRows returns the rows of a service's backends, sorted by node and workload.
+func backendRows(backends []services.Backend, nodes map[overlay.NodeID]overlay.Node) []overlay.BackendRow {
+	rows := []overlay.BackendRow{}
+	for _, b := range backends {
+		rows = append(rows, overlay.BackendRow{
+			Endpoint: b.Endpoint,
+			Workload: b.Workload,
+			Node:     nodes[b.Node].Name,
+			NodeID:   b.Node,
+			IPs:      b.IPs,
+			Used:     b.Active,
+			Out:      string(b.Reason),
+			Detail:   b.Detail,
+			Since:    b.Since,
+		})
+	}
+
+	slices.SortFunc(rows, func(a, b overlay.BackendRow) int {
+		return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.Workload, b.Workload))
+	})
+	return rows
 }
 
 // SortServices sorts services by network and name.
-func SortServices(all []overlay.ServiceRow) {
-	slices.SortFunc(all, func(a, b overlay.ServiceRow) int {
+func SortServices(rows []overlay.ServiceRow) {
+	slices.SortFunc(rows, func(a, b overlay.ServiceRow) int {
 		return cmp.Or(cmp.Compare(a.Network, b.Network), cmp.Compare(a.Name, b.Name))
 	})
 }
