@@ -47,6 +47,7 @@ func CheckAttach(n overlay.Network, node overlay.Node, tags []string) error {
 	if err := CheckJoin(n, node); err != nil {
 		return err
 	}
+
 	for _, tag := range tags {
 		if !n.Policy.MayAssign(node, tag) {
 			return overlay.Errorf(overlay.Denied,
@@ -58,9 +59,9 @@ func CheckAttach(n overlay.Network, node overlay.Node, tags []string) error {
 }
 
 // labelCommand returns the command that makes the node match a selector.
-func labelCommand(node overlay.Node, s overlay.NodeSelector) string {
+func labelCommand(node overlay.Node, selector overlay.NodeSelector) string {
 	command := "heddle node update " + node.Name
-	for term := range strings.SplitSeq(string(s), ",") {
+	for term := range strings.SplitSeq(string(selector), ",") {
 		command += " --label-add " + shellQuote(strings.TrimSpace(term))
 	}
 	return command
@@ -86,13 +87,13 @@ func Tags(p *overlay.NetworkPolicy, node overlay.Node, tags []string) []string {
 }
 
 // Protected reports whether only managers may change the network and its services.
-func Protected(p overlay.Params, n overlay.Network) bool {
-	return p.ReadOnlyWorkers || n.Policy.RestrictsNodes()
+func Protected(params overlay.Params, n overlay.Network) bool {
+	return params.ReadOnlyWorkers || n.Policy.RestrictsNodes()
 }
 
 // CheckWorkerCreate returns an error if workers may not create networks.
-func CheckWorkerCreate(p overlay.Params) error {
-	if !p.ReadOnlyWorkers {
+func CheckWorkerCreate(params overlay.Params) error {
+	if !params.ReadOnlyWorkers {
 		return nil
 	}
 	return overlay.Errorf(overlay.Denied,
@@ -100,43 +101,45 @@ func CheckWorkerCreate(p overlay.Params) error {
 }
 
 // CheckWorkerChange returns an error if workers may not change the network or its services.
-func CheckWorkerChange(p overlay.Params, n overlay.Network) error {
+func CheckWorkerChange(params overlay.Params, n overlay.Network) error {
 	if n.Policy.RestrictsNodes() {
 		return overlay.Errorf(overlay.Denied,
 			"a worker cannot change network %s or its services, because its policy restricts nodes or tags; run the command on a manager",
 			n.Name)
 	}
-	return CheckWorkerCreate(p)
+	return CheckWorkerCreate(params)
 }
 
 // CheckWorkerReplace returns an error if workers may not remove or rename the network. Either would
 // let a worker put a network without a policy in its place.
-func CheckWorkerReplace(p overlay.Params, n overlay.Network) error {
-	if n.Policy != nil && !Protected(p, n) {
+func CheckWorkerReplace(params overlay.Params, n overlay.Network) error {
+	if n.Policy != nil && !Protected(params, n) {
 		return overlay.Errorf(overlay.Denied,
 			"a worker cannot remove or rename network %s, because it has a policy; run the command on a manager",
 			n.Name)
 	}
-	return CheckWorkerChange(p, n)
+	return CheckWorkerChange(params, n)
 }
 
 // IsOwnUsage reports whether a change of a network's labels only records whether the node's own Docker
 // engine uses the network. A worker may always do that, because it keeps other hosts from removing
 // the network.
 func IsOwnUsage(node overlay.NodeID, set map[string]string, drop []string) bool {
-	own := overlay.LabelUsedBy + string(node)
-	_, sets := set[own]
-	return len(set)+len(drop) == 1 && (sets || slices.Contains(drop, own))
+	label := overlay.LabelUsedBy + string(node)
+	_, isSet := set[label]
+	return len(set)+len(drop) == 1 && (isSet || slices.Contains(drop, label))
 }
 
 // CheckWorkerMove returns an error if the worker may not take a virtual machine over from another
 // node.
-func CheckWorkerMove(p overlay.Params, n overlay.Network, worker overlay.Node, vm string) error {
+func CheckWorkerMove(params overlay.Params, n overlay.Network, worker overlay.Node, vm string) error {
 	accepted := strings.FieldsFunc(worker.Labels[LabelAcceptVM+vm], func(r rune) bool { return r == ',' })
-	if !Protected(p, n) || slices.Contains(accepted, n.Name) {
+	if !Protected(params, n) || slices.Contains(accepted, n.Name) {
 		return nil
 	}
+
+	label := LabelAcceptVM + vm + "=" + strings.Join(append(accepted, n.Name), ",")
 	return overlay.Errorf(overlay.Denied,
 		"moving virtual machine %s in network %s to a worker needs a manager's approval; run `heddle node update %s --label-add %s` on a manager",
-		vm, n.Name, worker.Name, shellQuote(LabelAcceptVM+vm+"="+strings.Join(append(accepted, n.Name), ",")))
+		vm, n.Name, worker.Name, shellQuote(label))
 }

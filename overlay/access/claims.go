@@ -24,15 +24,18 @@ type ClaimFilter struct {
 func (f *ClaimFilter) Apply(
 	p *overlay.NetworkPolicy, nodes map[overlay.NodeID]overlay.Node, claims []*overlay.Claim,
 ) []*overlay.Claim {
-	before := f.trimmed
-	if f.trimmed = nil; !p.RestrictsNodes() {
+	previous := f.trimmed
+	if !p.RestrictsNodes() {
+		f.trimmed = nil
 		return claims
 	}
 	f.trimmed = map[*overlay.Claim]*overlay.Claim{}
+
 	out := make([]*overlay.Claim, 0, len(claims))
 	var owner overlay.Node
 	var admitted bool
 	for i, c := range claims {
+		// Consecutive claims often have the same owner.
 		if i == 0 || c.Record.Owner != claims[i-1].Record.Owner {
 			owner = nodes[c.Record.Owner]
 			admitted = p.AdmitsNode(owner)
@@ -40,8 +43,9 @@ func (f *ClaimFilter) Apply(
 		if !admitted {
 			continue
 		}
+
 		if tags := Tags(p, owner, c.Record.Tags); len(tags) < len(c.Record.Tags) {
-			trimmed := before[c]
+			trimmed := previous[c]
 			if trimmed == nil || !slices.Equal(trimmed.Record.Tags, tags) {
 				trimmed = new(*c)
 				trimmed.Record.Tags = tags

@@ -24,30 +24,33 @@ const minIDPrefix = 4
 // form is one way to refer to an endpoint.
 type form struct {
 	matches    func(e overlay.Endpoint, ref string) bool
-	oneNetwork bool
+	oneNetwork bool // the form selects one endpoint, not all of a workload's
 }
 
 // forms is in order of precedence. An exact name comes first, so that no alias can hide a workload.
 var forms = []form{
 	{matches: func(e overlay.Endpoint, ref string) bool { return e.Name == ref }},
 	{matches: hasIDOrAddress, oneNetwork: true},
-	{matches: func(e overlay.Endpoint, ref string) bool { return hasDNSName(e, relative(ref)) }},
+	{matches: func(e overlay.Endpoint, ref string) bool { return hasDNSName(e, relativeName(ref)) }},
 	{matches: hasNameInNetwork, oneNetwork: true},
 	{matches: hasIDPrefix, oneNetwork: true},
 }
 
 func hasIDOrAddress(e overlay.Endpoint, ref string) bool {
+	if string(e.ID) == ref {
+		return true
+	}
 	a, err := netip.ParseAddr(strings.Trim(ref, "[]"))
-	return string(e.ID) == ref || err == nil && (e.IPv4.Addr() == a || e.IPv6.Addr() == a)
+	return err == nil && (e.IPv4.Addr() == a || e.IPv6.Addr() == a)
 }
 
 func hasDNSName(e overlay.Endpoint, name string) bool {
-	is := func(s string) bool { return strings.EqualFold(s, name) }
-	return is(e.Name) || slices.ContainsFunc(e.Aliases, is)
+	isName := func(s string) bool { return strings.EqualFold(s, name) }
+	return isName(e.Name) || slices.ContainsFunc(e.Aliases, isName)
 }
 
 func hasNameInNetwork(e overlay.Endpoint, ref string) bool {
-	name, qualified := strings.CutSuffix(relative(ref), "."+strings.ToLower(e.NetworkName))
+	name, qualified := strings.CutSuffix(relativeName(ref), "."+strings.ToLower(e.NetworkName))
 	return qualified && hasDNSName(e, name)
 }
 
@@ -55,8 +58,8 @@ func hasIDPrefix(e overlay.Endpoint, ref string) bool {
 	return len(ref) >= minIDPrefix && strings.HasPrefix(string(e.ID), ref)
 }
 
-// relative returns a DNS name in lower case, without heddle's domain.
-func relative(name string) string {
+// relativeName returns a DNS name in lower case, without heddle's domain.
+func relativeName(name string) string {
 	name, _ = TrimDomain(strings.ToLower(strings.TrimSuffix(name, ".")))
 	return name
 }
@@ -68,40 +71,43 @@ func Match(all []overlay.Endpoint, ref string) []overlay.Endpoint {
 	return matches
 }
 
-func match(all []overlay.Endpoint, ref string) (matches []overlay.Endpoint, by form) {
-	node, name, onNode := strings.Cut(ref, "/")
-	if !onNode {
+// match returns the matches of the first form that has any, and that form.
+func match(all []overlay.Endpoint, ref string) (matches []overlay.Endpoint, matched form) {
+	node, name, hasNode := strings.Cut(ref, "/")
+	if !hasNode {
 		name = ref
 	}
 	if name == "" {
-		return nil, by
+		return nil, form{}
 	}
 
-	for _, by = range forms {
+	for _, f := range forms {
 		for _, e := range all {
-			if (!onNode || e.NodeName == node || string(e.Node) == node) && by.matches(e, name) {
+			isOnNode := !hasNode || e.NodeName == node || string(e.Node) == node
+			if isOnNode && f.matches(e, name) {
 				matches = append(matches, e)
 			}
 		}
 		if len(matches) > 0 {
-			break
+			return matches, f
 		}
 	}
-	return matches, by
+	return nil, form{}
 }
 
 // Find returns the only workload that ref matches.
 func Find(all []overlay.Endpoint, ref string) (Workload, error) {
-	matches, by := match(all, ref)
+	matches, matched := match(all, ref)
 	if len(matches) == 0 {
-		return Workload{}, overlay.Errorf(overlay.NotFound, "workload %.80q not found; list workloads with `heddle endpoint ls`", ref)
+		return Workload{}, overlay.Errorf(overlay.NotFound,
+			"workload %.80q not found; list workloads with `heddle endpoint ls`", ref)
 	}
 	if err := CheckUnique(ref, matches); err != nil {
 		return Workload{}, err
 	}
 
 	w := Workload{Name: matches[0].Name, Endpoints: matches}
-	if by.oneNetwork && len(matches) == 1 {
+	if matched.oneNetwork && len(matches) == 1 {
 		w.Network = matches[0].NetworkID
 	}
 	return w, nil
@@ -115,7 +121,9 @@ func CheckUnique(ref string, matches []overlay.Endpoint) error {
 		candidates = append(candidates, Label(e))
 	}
 	slices.Sort(candidates)
-	if candidates = slices.Compact(candidates); len(candidates) < 2 {
+	candidates = slices.Compact(candidates)
+
+	if len(candidates) < 2 {
 		return nil
 	}
 	return overlay.Errorf(overlay.Invalid, "ambiguous name %.80q: it matches %d workloads; use one of %s",
@@ -140,8 +148,9 @@ func IsService(s overlay.ServiceRow, ref string) bool {
 		return true
 	}
 
-	name, network := strings.ToLower(s.Name), "."+strings.ToLower(s.Network)
-	return slices.Contains([]string{name, name + network, "tasks." + name, "tasks." + name + network}, relative(ref))
+	name := strings.ToLower(s.Name)
+	qualified := name + "." + strings.ToLower(s.Network)
+	return slices.Contains([]string{name, qualified, "tasks." + name, "tasks." + qualified}, relativeName(ref))
 }
 
 // IsInternal reports whether ref is in heddle's DNS domain, and so cannot name an external host.

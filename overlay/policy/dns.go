@@ -10,10 +10,15 @@ import (
 // MayResolve reports whether the rules let a workload look up an external name. They do if a dns:
 // selector matches the name, or if the workload may connect to any outside address anyway.
 func MayResolve(p *overlay.NetworkPolicy, from Party, name string) bool {
-	matches := func(s overlay.Selector) bool {
-		return s.MatchesName(name) || s.Kind == overlay.SelectOutside || s.Kind == overlay.SelectCIDR && s.Prefix.Bits() == 0
+	if p == nil {
+		return true
 	}
-	return p == nil || slices.ContainsFunc(p.Allow, func(r overlay.PolicyRule) bool {
+
+	matches := func(s overlay.Selector) bool {
+		anyAddress := s.Kind == overlay.SelectOutside || (s.Kind == overlay.SelectCIDR && s.Prefix.Bits() == 0)
+		return anyAddress || s.MatchesName(name)
+	}
+	return slices.ContainsFunc(p.Allow, func(r overlay.PolicyRule) bool {
 		return slices.ContainsFunc(r.To, matches) && slices.ContainsFunc(r.From, from.Is)
 	})
 }
@@ -21,12 +26,13 @@ func MayResolve(p *overlay.NetworkPolicy, from Party, name string) bool {
 // NamesDNSPort reports whether a rule lists port 53/udp for traffic from a workload to something
 // other than workloads. The workload is then meant to use a DNS server of its own choice.
 func NamesDNSPort(p *overlay.NetworkPolicy, from Party) bool {
-	external := func(s overlay.Selector) bool {
+	dnsPort := overlay.PolicyPort{Proto: "udp", First: 53, Last: 53}
+	isExternal := func(s overlay.Selector) bool {
 		return s.Kind == overlay.SelectCIDR || s.Kind == overlay.SelectOutside || s.Kind == overlay.SelectHost
 	}
 	return slices.ContainsFunc(p.Allow, func(r overlay.PolicyRule) bool {
-		return slices.Contains(r.Ports, overlay.PolicyPort{Proto: "udp", First: 53, Last: 53}) &&
-			slices.ContainsFunc(r.To, external) && slices.ContainsFunc(r.From, from.Is)
+		return slices.Contains(r.Ports, dnsPort) &&
+			slices.ContainsFunc(r.To, isExternal) && slices.ContainsFunc(r.From, from.Is)
 	})
 }
 
@@ -40,16 +46,17 @@ type NameGrant struct {
 func (g NameGrant) Covers(a netip.Addr) bool { return g.Private || !IsPrivate(a) }
 
 // NameGrants returns the dns: selectors that match a name in the rules for a workload.
-func NameGrants(p *overlay.NetworkPolicy, from Party, name string) (all []NameGrant) {
+func NameGrants(p *overlay.NetworkPolicy, from Party, name string) (grants []NameGrant) {
 	for _, r := range p.Allow {
 		for _, s := range r.To {
 			if !s.MatchesName(name) {
 				continue
 			}
-			if g := (NameGrant{s.Name, r.Private}); !slices.Contains(all, g) && slices.ContainsFunc(r.From, from.Is) {
-				all = append(all, g)
+			grant := NameGrant{Pattern: s.Name, Private: r.Private}
+			if !slices.Contains(grants, grant) && slices.ContainsFunc(r.From, from.Is) {
+				grants = append(grants, grant)
 			}
 		}
 	}
-	return all
+	return grants
 }

@@ -52,7 +52,7 @@ type Verdict struct {
 // Evaluate returns the verdict of p for the flow. Everything is allowed if p is nil or neither end
 // is a workload.
 func Evaluate(p *overlay.NetworkPolicy, f Flow) Verdict {
-	if p == nil || f.From.Kind != Workload && f.To.Kind != Workload {
+	if p == nil || (f.From.Kind != Workload && f.To.Kind != Workload) {
 		return Verdict{Allowed: true}
 	}
 	for i, r := range p.Allow {
@@ -75,7 +75,7 @@ func Connects(r overlay.PolicyRule, from, to Party) bool {
 		return false
 	}
 	if !r.Private && IsPrivate(to.Addr) {
-		to.Names = nil
+		to.Names = nil // no dns: selector of this rule may match
 	}
 	return slices.ContainsFunc(r.To, to.Is)
 }
@@ -97,8 +97,8 @@ func (p Party) Is(s overlay.Selector) bool {
 		if p.Addr.IsValid() {
 			return s.Prefix.Contains(p.Addr)
 		}
-		return slices.ContainsFunc(p.Within, func(w netip.Prefix) bool {
-			return s.Prefix.Bits() <= w.Bits() && s.Prefix.Contains(w.Addr())
+		return slices.ContainsFunc(p.Within, func(within netip.Prefix) bool {
+			return s.Prefix.Bits() <= within.Bits() && s.Prefix.Contains(within.Addr())
 		})
 	}
 	return false
@@ -113,8 +113,11 @@ var nonPublic = []netip.Prefix{
 // IsPrivate reports whether a is an address that a DNS name opens only in a rule with Private set.
 func IsPrivate(a netip.Addr) bool {
 	a = a.Unmap()
-	return a.IsValid() && (a.IsPrivate() || !a.IsGlobalUnicast() ||
-		slices.ContainsFunc(nonPublic, func(p netip.Prefix) bool { return p.Contains(a) }))
+	if !a.IsValid() {
+		return false
+	}
+	return a.IsPrivate() || !a.IsGlobalUnicast() ||
+		slices.ContainsFunc(nonPublic, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
 // PartyAt returns the party that has the address, without tags or names. isNode reports whether an
@@ -145,12 +148,15 @@ func RuleName(p *overlay.NetworkPolicy, number int) string {
 func DescribeRule(r overlay.PolicyRule) string {
 	ports := "all protocols"
 	if len(r.Ports) > 0 {
-		ports = strings.Join(texts(r.Ports), ", ")
+		ports = strings.Join(toStrings(r.Ports), ", ")
 	}
 	if r.Private {
 		ports += " (private addresses too)"
 	}
-	return fmt.Sprintf("from %s to %s on %s", strings.Join(texts(r.From), ", "), strings.Join(texts(r.To), ", "), ports)
+
+	from := strings.Join(toStrings(r.From), ", ")
+	to := strings.Join(toStrings(r.To), ", ")
+	return fmt.Sprintf("from %s to %s on %s", from, to, ports)
 }
 
 // Explain returns a verdict of p as a phrase that names the deciding rule.
@@ -168,7 +174,7 @@ func Explain(p *overlay.NetworkPolicy, v Verdict) string {
 	return "would be denied: no rule allows it, but the policy is in audit mode"
 }
 
-func texts[T fmt.Stringer](list []T) []string {
+func toStrings[T fmt.Stringer](list []T) []string {
 	out := make([]string, len(list))
 	for i, v := range list {
 		out[i] = v.String()

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"unicode"
 
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -16,6 +17,7 @@ func Format(p *overlay.NetworkPolicy) string {
 	if p.Nodes != "" {
 		fmt.Fprintf(&b, "nodes = %s\n", quote(string(p.Nodes)))
 	}
+
 	if len(p.Tags) > 0 {
 		b.WriteString("\n[tags]\n")
 	}
@@ -26,11 +28,14 @@ func Format(p *overlay.NetworkPolicy) string {
 		}
 		fmt.Fprintf(&b, "%s = %s\n", key, quote(string(p.Tags[tag])))
 	}
+
 	for _, r := range p.Allow {
 		b.WriteString("\n" + FormatRule(r))
 	}
 	for _, t := range p.Tests {
-		fmt.Fprintf(&b, "\n[[test]]\nfrom = %s\n%s%s", quote(t.From), formatList("allow", t.Allow), formatList("deny", t.Deny))
+		fmt.Fprintf(&b, "\n[[test]]\nfrom = %s\n", quote(t.From))
+		b.WriteString(formatList("allow", t.Allow))
+		b.WriteString(formatList("deny", t.Deny))
 	}
 	return b.String()
 }
@@ -41,13 +46,16 @@ func FormatRule(r overlay.PolicyRule) string {
 	if r.Name != "" {
 		out += "name = " + quote(r.Name) + "\n"
 	}
-	out += formatList("from", texts(r.From)) + formatList("to", texts(r.To)) + formatList("ports", texts(r.Ports))
+	out += formatList("from", toStrings(r.From))
+	out += formatList("to", toStrings(r.To))
+	out += formatList("ports", toStrings(r.Ports))
 	if r.Private {
 		out += "private = true\n"
 	}
 	return out
 }
 
+// formatList returns the line that sets key to a list of strings, or "" if the list is empty.
 func formatList(key string, values []string) string {
 	if len(values) == 0 {
 		return ""
@@ -68,7 +76,7 @@ func quote(s string) string {
 		case r == '"' || r == '\\':
 			b.WriteByte('\\')
 			b.WriteRune(r)
-		case r < ' ' || 0x7f <= r && r < 0xa0:
+		case unicode.IsControl(r):
 			fmt.Fprintf(&b, `\u%04X`, r)
 		default:
 			b.WriteRune(r)

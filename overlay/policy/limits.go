@@ -14,14 +14,15 @@ const maxText = 4096
 
 func checkLength(what, text string) error {
 	if len(text) > maxText {
-		return overlay.Errorf(overlay.Invalid, "%s %.40q is too long (%d bytes); use at most %d", what, text, len(text), maxText)
+		return overlay.Errorf(overlay.Invalid,
+			"%s %.40q is too long (%d bytes); use at most %d", what, text, len(text), maxText)
 	}
 	return nil
 }
 
-// checkTexts applies maxText to a new policy, which may be nil. It is not part of Validate, because
+// checkLengths applies maxText to a new policy, which may be nil. It is not part of Validate, because
 // stored policies and Raft logs may predate the limit.
-func checkTexts(p *overlay.NetworkPolicy) error {
+func checkLengths(p *overlay.NetworkPolicy) error {
 	if p == nil {
 		return nil
 	}

@@ -19,48 +19,68 @@ type statement struct {
 	text string
 }
 
-// lines finds the line of each key, which the TOML library does not report for arrays of tables.
-type lines map[location]statement
+// lineIndex finds the line of each key, which the TOML library does not report for arrays of tables.
+type lineIndex map[location]statement
 
 // scanLines indexes a valid TOML document.
-func scanLines(text string) lines {
-	l := lines{}
-	var at location
-	tables := map[string]int{}
+func scanLines(text string) lineIndex {
+	index := lineIndex{}
+	var current location       // the table that the next keys belong to
+	counts := map[string]int{} // headers seen so far, by table name
 	for line, text := range tomlfile.Statements(text) {
-		s := statement{line, text}
-		switch trimmed := strings.TrimSpace(s.text); {
-		case trimmed == "" || trimmed[0] == '#':
-		case trimmed[0] == '[':
-			name, _, _ := strings.Cut(strings.TrimLeft(trimmed, "["), "]")
-			name = strings.Trim(name, " \t\"'")
-			at = location{table: name, index: tables[name]}
-			if tables[name]++; at.index == 0 {
-				first, _, _ := strings.Cut(name, ".")
-				if _, known := l[location{key: first}]; !known {
-					l[location{key: first}] = s
-				}
-			}
-			l[at] = s
-		default:
-			key, _, _ := strings.Cut(trimmed, "=")
-			if key = strings.TrimSpace(key); !strings.ContainsAny(key, `"'`) {
-				key, _, _ = strings.Cut(key, ".")
-			}
-			l[location{at.table, at.index, strings.Trim(key, " \t\"'")}] = s
+		trimmed := strings.TrimSpace(text)
+		if trimmed == "" || trimmed[0] == '#' {
+			continue
 		}
+
+		s := statement{line: line, text: text}
+		if trimmed[0] != '[' {
+			index[location{table: current.table, index: current.index, key: keyOf(trimmed)}] = s
+			continue
+		}
+
+		name := tableOf(trimmed)
+		current = location{table: name, index: counts[name]}
+		counts[name]++
+		if current.index == 0 {
+			// The first header also defines a top-level key.
+			key, _, _ := strings.Cut(name, ".")
+			if _, defined := index[location{key: key}]; !defined {
+				index[location{key: key}] = s
+			}
+		}
+		index[current] = s
 	}
-	return l
+	return index
 }
+
+// tableOf returns the name in a table header.
+func tableOf(header string) string {
+	name, _, _ := strings.Cut(strings.TrimLeft(header, "["), "]")
+	return unquote(name)
+}
+
+// keyOf returns the key of an assignment, or the first part of a dotted key without quotes.
+func keyOf(assignment string) string {
+	key, _, _ := strings.Cut(assignment, "=")
+	key = strings.TrimSpace(key)
+	if !strings.ContainsAny(key, `"'`) {
+		key, _, _ = strings.Cut(key, ".")
+	}
+	return unquote(key)
+}
+
+func unquote(name string) string { return strings.Trim(name, " \t\"'") }
 
 // find returns the line of a string value at a location, or else of the closest enclosing
 // statement.
-func (l lines) find(at location, value string) int {
+func (index lineIndex) find(at location, value string) int {
 	for _, candidate := range []location{at, {table: at.table, index: at.index}, {key: at.table}} {
-		s, ok := l[candidate]
+		s, ok := index[candidate]
 		if !ok {
 			continue
 		}
+
 		for _, q := range []string{`"`, `'`} {
 			if before, _, found := strings.Cut(s.text, q+value+q); found && value != "" {
 				return s.line + strings.Count(before, "\n")

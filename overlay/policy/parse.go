@@ -21,8 +21,11 @@ import (
 // which depend on the network; see [RunTests].
 func Parse(raw []byte) (*overlay.NetworkPolicy, error) {
 	if len(raw) > overlay.MaxPolicySize {
-		return nil, overlay.Errorf(overlay.Invalid, "policy is too large (more than %d MiB); use fewer rules, by listing several selectors in one rule", overlay.MaxPolicySize>>20)
+		return nil, overlay.Errorf(overlay.Invalid,
+			"policy is too large (more than %d MiB); use fewer rules, by listing several selectors in one rule",
+			overlay.MaxPolicySize>>20)
 	}
+
 	text := textfile.Decode(raw)
 	var doc map[string]any
 	if _, err := tomlfile.Decode(text, &doc); err != nil {
@@ -30,11 +33,14 @@ func Parse(raw []byte) (*overlay.NetworkPolicy, error) {
 	}
 
 	index := scanLines(text)
-	if s, over := index[location{table: "allow", index: overlay.MaxPolicyRules}]; over {
-		return nil, overlay.Errorf(overlay.Invalid, "line %d: too many rules; use at most %d, by listing several selectors in one rule", s.line, overlay.MaxPolicyRules)
+	if s, tooMany := index[location{table: "allow", index: overlay.MaxPolicyRules}]; tooMany {
+		return nil, overlay.Errorf(overlay.Invalid,
+			"line %d: too many rules; use at most %d, by listing several selectors in one rule",
+			s.line, overlay.MaxPolicyRules)
 	}
 	if len(doc) == 0 { // more likely a truncated file than a wish to deny everything
-		return nil, overlay.Errorf(overlay.Invalid, `policy is empty; add [[allow]] rules, or write mode = "enforce" to deny all traffic`)
+		return nil, overlay.Errorf(overlay.Invalid,
+			`policy is empty; add [[allow]] rules, or write mode = "enforce" to deny all traffic`)
 	}
 
 	ps := &parser{lines: index}
@@ -48,36 +54,39 @@ func Parse(raw []byte) (*overlay.NetworkPolicy, error) {
 	return p, nil
 }
 
+// syntaxError describes an error of the TOML decoder, with a remedy.
 func syntaxError(err error) error {
 	if limit, ok := errors.AsType[*tomlfile.LimitError](err); ok {
 		return overlay.Errorf(overlay.Invalid, "%w", limit)
 	}
-	e, ok := errors.AsType[toml.ParseError](err)
+	parseErr, ok := errors.AsType[toml.ParseError](err)
 	if !ok {
 		return overlay.Errorf(overlay.Invalid, "invalid TOML: %.200s", err.Error())
 	}
+
 	key := ""
-	if e.LastKey != "" {
-		key = fmt.Sprintf(", key %.40q", e.LastKey)
+	if parseErr.LastKey != "" {
+		key = fmt.Sprintf(", key %.40q", parseErr.LastKey)
 	}
 	remedy := `write each setting as key = "text" or key = ["text", "text"]`
-	if strings.Contains(e.Message, "already") {
+	if strings.Contains(parseErr.Message, "already") {
 		remedy = "start each rule with [[allow]] and each test with [[test]], and set each key once"
 	}
-	return overlay.Errorf(overlay.Invalid, "line %d%s: invalid TOML: %.200s; %s", e.Position.Line, key, strings.TrimSuffix(e.Message, "."), remedy)
+	return overlay.Errorf(overlay.Invalid, "line %d%s: invalid TOML: %.200s; %s",
+		parseErr.Position.Line, key, strings.TrimSuffix(parseErr.Message, "."), remedy)
 }
 
 // parser converts a decoded document. It keeps the first error.
 type parser struct {
-	lines lines
+	lines lineIndex
 	err   error
 }
 
 // table is a TOML table and its place in the document.
 type table struct {
 	*parser
-	name   string
-	index  int
+	name   string // empty at the top level
+	index  int    // position in an array of tables
 	values map[string]any
 }
 
@@ -90,6 +99,7 @@ func (ps *parser) policy(top table) *overlay.NetworkPolicy {
 			top.failf("mode", "", `invalid mode %.40q; use "enforce" or "audit"`, mode)
 		}
 	}
+
 	if v, set := top.values["tags"]; set {
 		values, ok := v.(map[string]any)
 		if !ok {
@@ -97,6 +107,7 @@ func (ps *parser) policy(top table) *overlay.NetworkPolicy {
 		}
 		p.Tags = table{parser: ps, name: "tags", values: values}.tags()
 	}
+
 	for _, t := range top.tables("allow") {
 		p.Allow = append(p.Allow, t.rule())
 	}
@@ -115,6 +126,7 @@ func (t table) tags() (tags map[string]overlay.NodeSelector) {
 			t.failf(tag, "", "a key of [tags] has no tag: prefix; did you mean %.70q?", name)
 		}
 		t.check(tag, "", overlay.ValidateTag(tag))
+
 		if tags == nil {
 			tags = map[string]overlay.NodeSelector{}
 		}
@@ -129,14 +141,17 @@ func (t table) rule() (r overlay.PolicyRule) {
 	r.From = parseList(t, "from", overlay.ParseSelector)
 	r.To = parseList(t, "to", overlay.ParseSelector)
 	r.Ports = parseList(t, "ports", overlay.ParsePolicyPort)
+
 	if _, set := t.values["ports"]; set && len(r.Ports) == 0 {
 		t.failf("ports", "", `the list is empty; add a port such as "5432/tcp", or remove the key to allow all protocols`)
 	}
 	if v, set := t.values["private"]; set {
-		if r.Private, set = v.(bool); !set {
+		var isBool bool
+		if r.Private, isBool = v.(bool); !isBool {
 			t.failf("private", "", "expected true or false, without quotes")
 		}
 	}
+
 	if t.err == nil {
 		key, err := r.Validate()
 		t.check(key, "", err)
@@ -153,17 +168,21 @@ func (t table) test() (test overlay.PolicyTest) {
 	t.check("from", "", checkLength("source", from))
 	source, err := parseSource(from)
 	t.check("from", from, err)
-	target := func(text string) (string, error) {
+
+	checkTarget := func(text string) (string, error) {
 		_, _, err := parseTarget(source, text)
 		return text, cmp.Or(checkLength("destination", text), err)
 	}
-	test = overlay.PolicyTest{From: from, Allow: parseList(t, "allow", target), Deny: parseList(t, "deny", target)}
+	test.From = from
+	test.Allow = parseList(t, "allow", checkTarget)
+	test.Deny = parseList(t, "deny", checkTarget)
 	if len(test.Allow)+len(test.Deny) == 0 {
 		t.failf("deny", "", `the test checks nothing; add allow or deny, as in deny = ["tag:web:22/tcp"]`)
 	}
 	return test
 }
 
+// failf is check with a formatted error.
 func (t table) failf(key, value, format string, args ...any) {
 	t.check(key, value, fmt.Errorf(format, args...))
 }
@@ -173,17 +192,19 @@ func (t table) check(key, value string, err error) {
 	if err == nil || t.err != nil {
 		return
 	}
-	in := ""
+
+	where := ""
 	switch t.name {
 	case "allow":
-		in = fmt.Sprintf(" of rule %d", t.index+1)
+		where = fmt.Sprintf(" of rule %d", t.index+1)
 	case "test":
-		in = fmt.Sprintf(" of test %d", t.index+1)
+		where = fmt.Sprintf(" of test %d", t.index+1)
 	case "tags":
-		in = " of [tags]"
+		where = " of [tags]"
 	}
-	line := t.lines.find(location{t.name, t.index, key}, value)
-	t.err = overlay.Errorf(overlay.Invalid, "line %d, key %.40q%s: %w", line, key, in, err)
+
+	line := t.lines.find(location{table: t.name, index: t.index, key: key}, value)
+	t.err = overlay.Errorf(overlay.Invalid, "line %d, key %.40q%s: %w", line, key, where, err)
 }
 
 // synonyms maps keys of other policy languages to the key that has their role.
@@ -194,31 +215,37 @@ var synonyms = map[string]string{
 }
 
 // allowOnly rejects all other keys.
-func (t table) allowOnly(known ...string) {
+func (t table) allowOnly(valid ...string) {
 	for _, key := range slices.Sorted(maps.Keys(t.values)) {
-		if slices.Contains(known, key) {
-			continue
+		if !slices.Contains(valid, key) {
+			t.failUnknown(key, valid)
+			return
 		}
-		guess := synonyms[key]
-		if !slices.Contains(known, guess) {
-			guess = closest(strings.ToLower(key), known)
-		}
-		switch {
-		case key == "deny" || key == "action":
-			t.failf(key, "", "unknown key; rules can only allow, and everything else is denied, so remove it")
-		case t.name != "" && (key == "mode" || key == "nodes"):
-			t.failf(key, "", "unknown key in this table; move it to the top of the file, before the first table")
-		case t.name == "" && (key == "from" || key == "to" || key == "ports"):
-			t.failf(key, "", "unknown key outside a rule; start the rule with [[allow]]")
-		case guess != "":
-			t.failf(key, "", "unknown key; did you mean %q?", guess)
-		default:
-			t.failf(key, "", "unknown key; use %s", strings.Join(known, ", "))
-		}
-		return
 	}
 }
 
+// failUnknown records the error for an unknown key, with the most likely remedy.
+func (t table) failUnknown(key string, valid []string) {
+	guess := synonyms[key]
+	if !slices.Contains(valid, guess) {
+		guess = closest(strings.ToLower(key), valid)
+	}
+
+	switch {
+	case key == "deny" || key == "action":
+		t.failf(key, "", "unknown key; rules can only allow, and everything else is denied, so remove it")
+	case t.name != "" && (key == "mode" || key == "nodes"):
+		t.failf(key, "", "unknown key in this table; move it to the top of the file, before the first table")
+	case t.name == "" && (key == "from" || key == "to" || key == "ports"):
+		t.failf(key, "", "unknown key outside a rule; start the rule with [[allow]]")
+	case guess != "":
+		t.failf(key, "", "unknown key; did you mean %q?", guess)
+	default:
+		t.failf(key, "", "unknown key; use %s", strings.Join(valid, ", "))
+	}
+}
+
+// text returns the string value of a key, and reports whether the key is set.
 func (t table) text(key string) (s string, set bool) {
 	v, set := t.values[key]
 	s, ok := v.(string)
@@ -241,22 +268,34 @@ func (t table) nodeSelector(key string) overlay.NodeSelector {
 // tables returns an array of tables, which may also be written inline.
 func (t table) tables(key string) (out []table) {
 	v, set := t.values[key]
-	list, ok := v.([]map[string]any)
-	if inline, isList := v.([]any); isList {
-		ok = true
-		for _, element := range inline {
-			values, isTable := element.(map[string]any)
-			list, ok = append(list, values), ok && isTable
-		}
-	}
+	list, ok := asTables(v)
 	if set && !ok {
 		t.failf(key, "", "expected an array of tables; start each entry with [[%s]], in double brackets", key)
 		return nil
 	}
+
 	for i, values := range list {
-		out = append(out, table{t.parser, key, i, values})
+		out = append(out, table{parser: t.parser, name: key, index: i, values: values})
 	}
 	return out
+}
+
+// asTables converts either form in which the decoder returns an array of tables.
+func asTables(v any) (tables []map[string]any, ok bool) {
+	inline, isInline := v.([]any)
+	if !isInline {
+		tables, ok = v.([]map[string]any)
+		return tables, ok
+	}
+
+	for _, element := range inline {
+		values, isTable := element.(map[string]any)
+		if !isTable {
+			return nil, false
+		}
+		tables = append(tables, values)
+	}
+	return tables, true
 }
 
 // parseList parses a list of strings. A single value needs no brackets, and a port number no quotes.
@@ -266,6 +305,7 @@ func parseList[T any](t table, key string, parse func(string) (T, error)) (out [
 	if set && !isList {
 		list = []any{v}
 	}
+
 	for _, element := range list {
 		text, ok := element.(string)
 		if number, isNumber := element.(int64); isNumber && key == "ports" {
@@ -277,43 +317,10 @@ func parseList[T any](t table, key string, parse func(string) (T, error)) (out [
 		if t.err != nil {
 			return nil
 		}
+
 		parsed, err := parse(text)
 		t.check(key, text, err)
 		out = append(out, parsed)
 	}
 	return out
-}
-
-// closest returns the candidate that word is most likely a misspelling of, or "".
-func closest(word string, candidates []string) (best string) {
-	limit := min(2, (len(word)+1)/2)
-	for _, c := range candidates {
-		if max(len(word)-len(c), len(c)-len(word)) > limit {
-			continue
-		}
-		if d := editDistance(word, c); d <= limit {
-			best, limit = c, d-1
-		}
-	}
-	return best
-}
-
-// editDistance returns the Levenshtein distance.
-func editDistance(a, b string) int {
-	row := make([]int, len(b)+1)
-	for j := range row {
-		row[j] = j
-	}
-	for i := range len(a) {
-		diagonal := row[0]
-		row[0] = i + 1
-		for j := range len(b) {
-			cost := diagonal
-			if a[i] != b[j] {
-				cost++
-			}
-			diagonal, row[j+1] = row[j+1], min(cost, row[j]+1, row[j+1]+1)
-		}
-	}
-	return row[len(b)]
 }

@@ -41,10 +41,14 @@ func ParseQuery(source, destination string) (q Query, err error) {
 	if q.port.First != q.port.Last {
 		return q, overlay.Errorf(overlay.Invalid, "cannot check the port range %s; use one port", q.port)
 	}
+
+	// An end without a colon may be the name of a workload, which only Check can look up.
 	if strings.Contains(q.from, ":") {
-		_, err = parseSource(q.from)
+		if _, err := parseSource(q.from); err != nil {
+			return q, err
+		}
 	}
-	if err == nil && strings.Contains(q.to, ":") {
+	if strings.Contains(q.to, ":") {
 		_, err = ParseSubject(q.to)
 	}
 	return q, err
@@ -60,6 +64,7 @@ type end struct {
 	named *overlay.Endpoint
 }
 
+// appendNamed appends the endpoint that e names, if any.
 func (e end) appendNamed(all []overlay.Endpoint) []overlay.Endpoint {
 	if e.named == nil {
 		return all
@@ -71,76 +76,115 @@ func (e end) appendNamed(all []overlay.Endpoint) []overlay.Endpoint {
 // selectors, networks without a policy are skipped, unless there is only one. A name must not
 // match several workloads.
 func (q Query) Check(scopes []Scope) (answers []Answer, err error) {
-	isKnown := slices.ContainsFunc(scopes, func(s Scope) bool { return len(s.destinations(q.to, q.port)) > 0 })
-	if !isKnown && strings.Contains(q.to, ".") && !strings.ContainsAny(q.to, "/:") && !naming.IsInternal(q.to) {
+	if q.isToExternalName(scopes) {
 		q.to = "dns:" + q.to
 	}
+
 	var hasSource, hasDestination bool
 	var namedSources, namedDestinations []overlay.Endpoint
 	for _, s := range scopes {
-		sources, destinations := s.ends(q.from, 0), s.destinations(q.to, q.port)
-		hasSource, hasDestination = hasSource || len(sources) > 0, hasDestination || len(destinations) > 0
+		sources := s.ends(q.from, 0)
+		destinations := s.destinations(q.to, q.port)
+		hasSource = hasSource || len(sources) > 0
+		hasDestination = hasDestination || len(destinations) > 0
+
 		for _, from := range sources {
 			for _, to := range destinations {
-				if from.Kind != Workload && to.Kind != Workload ||
-					s.Policy == nil && len(scopes) > 1 && len(from.addrs)+len(to.addrs) == 0 {
+				hasWorkload := from.Kind == Workload || to.Kind == Workload
+				onlySelectors := len(from.addrs)+len(to.addrs) == 0
+				if !hasWorkload || (onlySelectors && s.Policy == nil && len(scopes) > 1) {
 					continue
 				}
-				namedSources, namedDestinations = from.appendNamed(namedSources), to.appendNamed(namedDestinations)
-				v := Evaluate(s.Policy, flowBetween(from, to, q.port.Proto))
-				answers = append(answers, Answer{s.Network.Name, from.label, to.label, v, Explain(s.Policy, v)})
+				namedSources = from.appendNamed(namedSources)
+				namedDestinations = to.appendNamed(namedDestinations)
+				answers = append(answers, s.answer(from, to, q.port.Proto))
 			}
 		}
 	}
-	if err := cmp.Or(naming.CheckUnique(q.from, namedSources), naming.CheckUnique(q.to, namedDestinations)); err != nil {
+
+	if err := naming.CheckUnique(q.from, namedSources); err != nil {
 		return nil, err
 	}
-
-	switch {
-	case len(answers) > 0:
-		return answers, nil
-	case !hasSource:
-		return nil, overlay.Errorf(overlay.NotFound, "source %.80q not found; use a workload from `heddle endpoint ls`, tag:NAME, an IP address, host or outside", q.from)
-	case !hasDestination:
-		return nil, overlay.Errorf(overlay.NotFound, "destination %.80q not found; use a workload, a service that has backends, tag:NAME, an IP address, a DNS name, host or outside", q.to)
+	if err := naming.CheckUnique(q.to, namedDestinations); err != nil {
+		return nil, err
 	}
-	return nil, overlay.Errorf(overlay.NotFound, "no network policy applies from %.80s to %.80s; one end must be a workload, and two workloads must share a network", q.from, q.to)
+	if len(answers) == 0 {
+		return nil, q.errNoAnswer(hasSource, hasDestination)
+	}
+	return answers, nil
+}
+
+// isToExternalName reports whether the destination is a bare DNS name that no scope knows.
+func (q Query) isToExternalName(scopes []Scope) bool {
+	isKnown := slices.ContainsFunc(scopes, func(s Scope) bool { return len(s.destinations(q.to, q.port)) > 0 })
+	isDomainName := strings.Contains(q.to, ".") && !strings.ContainsAny(q.to, "/:")
+	return !isKnown && isDomainName && !naming.IsInternal(q.to)
+}
+
+// errNoAnswer explains why the query matches no pair of ends.
+func (q Query) errNoAnswer(hasSource, hasDestination bool) error {
+	switch {
+	case !hasSource:
+		return overlay.Errorf(overlay.NotFound,
+			"source %.80q not found; use a workload from `heddle endpoint ls`, tag:NAME, an IP address, host or outside",
+			q.from)
+	case !hasDestination:
+		return overlay.Errorf(overlay.NotFound,
+			"destination %.80q not found; use a workload, a service that has backends, tag:NAME, an IP address, a DNS name, host or outside",
+			q.to)
+	}
+	return overlay.Errorf(overlay.NotFound,
+		"no network policy applies from %.80s to %.80s; one end must be a workload, and two workloads must share a network",
+		q.from, q.to)
+}
+
+// answer evaluates the scope's policy for one pair of ends.
+func (s Scope) answer(from, to end, proto string) Answer {
+	verdict := Evaluate(s.Policy, flowBetween(from, to, proto))
+	return Answer{
+		Network: s.Network.Name,
+		From:    from.label,
+		To:      to.label,
+		Verdict: verdict,
+		Reason:  Explain(s.Policy, verdict),
+	}
 }
 
 // flowBetween returns the flow over IPv4, unless an end has only an IPv6 address.
 func flowBetween(from, to end, proto string) Flow {
-	only6 := func(e end) bool { return e.Addr.Is6() || len(e.addrs) == 1 && e.addrs[0].Is6() }
-	v6 := only6(from) || only6(to)
-	party := func(e end) Party {
-		if i := slices.IndexFunc(e.addrs, func(a netip.Addr) bool { return a.Is6() == v6 }); i >= 0 {
-			e.Addr = e.addrs[i]
-		}
-		return e.Party
-	}
-	return Flow{From: party(from), To: party(to), Proto: proto, Port: to.port}
+	v6 := from.hasOnlyIPv6() || to.hasOnlyIPv6()
+	return Flow{From: from.inFamily(v6), To: to.inFamily(v6), Proto: proto, Port: to.port}
 }
 
-func parseAddr(ref string) netip.Addr {
-	a, _ := netip.ParseAddr(strings.Trim(ref, "[]"))
-	return a
+func (e end) hasOnlyIPv6() bool { return e.Addr.Is6() || (len(e.addrs) == 1 && e.addrs[0].Is6()) }
+
+// inFamily returns the end's party, with its address in one family if it has one.
+func (e end) inFamily(v6 bool) Party {
+	if i := slices.IndexFunc(e.addrs, func(a netip.Addr) bool { return a.Is6() == v6 }); i >= 0 {
+		e.Addr = e.addrs[i]
+	}
+	return e.Party
 }
 
 // ends returns the workloads that ref names, or else the party that it describes.
 func (s Scope) ends(ref string, port uint16) (out []end) {
 	subject, err := ParseSubject(ref)
-	addr := parseAddr(ref)
-	if isSelector := err == nil && !addr.IsValid(); !isSelector {
+	addr, _ := netip.ParseAddr(strings.Trim(ref, "[]"))
+	isSelector := err == nil && !addr.IsValid()
+	if !isSelector {
 		for _, e := range naming.Match(s.Network.Endpoints, ref) {
-			w := workloadEnd(e, port)
-			if w.named = &e; addr.IsValid() {
-				w.addrs = []netip.Addr{addr}
+			workload := workloadEnd(e, port)
+			workload.named = &e
+			if addr.IsValid() {
+				workload.addrs = []netip.Addr{addr}
 			}
-			out = append(out, w)
+			out = append(out, workload)
 		}
 	}
 	if len(out) > 0 || err != nil {
 		return out
 	}
+
 	var n overlay.Network
 	for _, c := range s.Network.IPAM.Config {
 		n.Subnets = append(n.Subnets, overlay.Subnet{Prefix: c.Subnet, Gateway: c.Gateway})
@@ -149,39 +193,44 @@ func (s Scope) ends(ref string, port uint16) (out []end) {
 }
 
 func workloadEnd(e overlay.Endpoint, port uint16) end {
-	w := end{Party: Party{Kind: Workload, Tags: e.Tags}, label: naming.Label(e), port: port}
-	for _, p := range []netip.Prefix{e.IPv4, e.IPv6} {
-		if p.IsValid() {
-			w.addrs = append(w.addrs, p.Addr())
-		}
+	workload := end{Party: Party{Kind: Workload, Tags: e.Tags}, label: naming.Label(e), port: port}
+	for _, p := range e.Addresses() {
+		workload.addrs = append(workload.addrs, p.Addr())
 	}
-	return w
+	return workload
 }
 
 // destinations is like ends, but replaces a service with its backends and their port, which is what
 // the rules see.
 func (s Scope) destinations(ref string, port overlay.PolicyPort) (out []end) {
 	for _, service := range s.Services {
-		if service.NetworkID != s.Network.ID || !naming.IsService(service, ref) {
-			continue
-		}
-		target := port.First
-		for _, p := range service.Ports {
-			if port.Has(p.Proto, p.Port) {
-				target = cmp.Or(p.Target, p.Port)
-			}
-		}
-		for _, e := range s.Network.Endpoints {
-			if slices.ContainsFunc(service.Backends, func(b overlay.BackendRow) bool { return b.Endpoint == e.ID }) {
-				out = append(out, workloadEnd(e, target))
-			}
+		if service.NetworkID == s.Network.ID && naming.IsService(service, ref) {
+			out = append(out, s.backends(service, port)...)
 		}
 	}
 	if len(out) == 0 {
 		out = s.ends(ref, port.First)
 	}
+
 	for i, e := range out {
 		out[i].label += ":" + overlay.PolicyPort{Proto: port.Proto, First: e.port, Last: e.port}.String()
+	}
+	return out
+}
+
+// backends returns a service's backends, with the port that the service forwards port to.
+func (s Scope) backends(service overlay.ServiceRow, port overlay.PolicyPort) (out []end) {
+	target := port.First
+	for _, p := range service.Ports {
+		if port.Has(p.Proto, p.Port) {
+			target = cmp.Or(p.Target, p.Port)
+		}
+	}
+
+	for _, e := range s.Network.Endpoints {
+		if slices.ContainsFunc(service.Backends, func(b overlay.BackendRow) bool { return b.Endpoint == e.ID }) {
+			out = append(out, workloadEnd(e, target))
+		}
 	}
 	return out
 }
