@@ -36,13 +36,14 @@ func (m Map[K, V]) With(deleted []K, entries iter.Seq2[K, V]) Map[K, V] {
 		old := *m.tree // Clone writes to its receiver, which others may be reading
 		next = old.Clone()
 	}
+
 	for _, k := range deleted {
 		next.Delete(entry[K, V]{key: k})
 	}
 	for k, v := range entries {
-		next.ReplaceOrInsert(entry[K, V]{k, &v})
+		next.ReplaceOrInsert(entry[K, V]{key: k, value: &v})
 	}
-	return Map[K, V]{next}
+	return Map[K, V]{tree: next}
 }
 
 // ByKey returns an iterator over values, each paired with its key.
@@ -61,9 +62,9 @@ func (m Map[K, V]) Get(k K) (v V, ok bool) {
 	if m.tree == nil {
 		return v, false
 	}
-	r, ok := m.tree.Get(entry[K, V]{key: k})
+	e, ok := m.tree.Get(entry[K, V]{key: k})
 	if ok {
-		v = *r.value
+		v = *e.value
 	}
 	return v, ok
 }
@@ -89,7 +90,7 @@ func (m Map[K, V]) IsZero() bool { return m.Len() == 0 }
 func (m Map[K, V]) All() iter.Seq2[K, V] {
 	return func(yield func(K, V) bool) {
 		if m.tree != nil {
-			m.tree.Ascend(func(r entry[K, V]) bool { return yield(r.key, *r.value) })
+			m.tree.Ascend(func(e entry[K, V]) bool { return yield(e.key, *e.value) })
 		}
 	}
 }
@@ -99,21 +100,22 @@ func (m Map[K, V]) MarshalJSON() ([]byte, error) {
 	if m.tree == nil {
 		return []byte("null"), nil
 	}
+
 	var b bytes.Buffer
-	enc, sep := json.NewEncoder(&b), byte('{')
 	var err error
-	m.tree.Ascend(func(r entry[K, V]) bool {
-		b.WriteByte(sep)
-		sep = ','
-		if err = enc.Encode(string(r.key)); err == nil {
-			b.WriteByte(':')
-			err = enc.Encode(r.value)
+	enc := json.NewEncoder(&b)
+	b.WriteByte('{')
+	m.tree.Ascend(func(e entry[K, V]) bool {
+		if isFirst := b.Len() == 1; !isFirst {
+			b.WriteByte(',')
 		}
+		if err = enc.Encode(string(e.key)); err != nil {
+			return false
+		}
+		b.WriteByte(':')
+		err = enc.Encode(e.value)
 		return err == nil
 	})
-	if sep == '{' {
-		b.WriteByte(sep)
-	}
 	b.WriteByte('}')
 	return b.Bytes(), err
 }
@@ -121,9 +123,11 @@ func (m Map[K, V]) MarshalJSON() ([]byte, error) {
 // UnmarshalJSON decodes a JSON object.
 func (m *Map[K, V]) UnmarshalJSON(b []byte) error {
 	var entries map[K]V
-	if err := json.Unmarshal(b, &entries); err != nil || entries == nil {
+	if err := json.Unmarshal(b, &entries); err != nil {
 		return err
 	}
-	*m = Of(entries)
+	if entries != nil { // null leaves m unchanged
+		*m = Of(entries)
+	}
 	return nil
 }

@@ -16,26 +16,35 @@ func Complete(
 ) (overlay.NetworkSpec, error) {
 	spec.Subnets = slices.Clone(spec.Subnets)
 	var specified []netip.Prefix
-	has := map[bool]bool{} // keyed by whether the family is IPv4
+	var has4, has6 bool
 	for _, s := range spec.Subnets {
 		specified = append(specified, s.Prefix)
-		has[s.Prefix.Addr().Is4()] = true
+		if s.Prefix.Addr().Is4() {
+			has4 = true
+		} else {
+			has6 = true
+		}
 	}
-	spec.IPv6 = spec.IPv6 || has[false]
+	spec.IPv6 = spec.IPv6 || has6
 	if err := spec.Validate(); err != nil {
 		return spec, err
 	}
-	for _, v4 := range []bool{true, false} {
-		enabled := v4 && spec.IPv4 || !v4 && spec.IPv6
-		if !enabled || has[v4] {
+
+	families := []struct{ v4, missing bool }{
+		{v4: true, missing: spec.IPv4 && !has4},
+		{v4: false, missing: spec.IPv6 && !has6},
+	}
+	for _, family := range families {
+		if !family.missing {
 			continue
 		}
-		p, err := next(v4, specified)
+		p, err := next(family.v4, specified)
 		if err != nil {
 			return spec, err
 		}
 		spec.Subnets = append(spec.Subnets, overlay.Subnet{Prefix: p})
 	}
+
 	for i := range spec.Subnets {
 		s := &spec.Subnets[i]
 		if !s.Gateway.IsValid() {
@@ -46,6 +55,7 @@ func Complete(
 				"subnet %s has no address left for its gateway; use fewer auxiliary addresses", s.Prefix)
 		}
 	}
+
 	spec = reserveAllowed(spec)
 	if err := spec.Allow.In(spec.Subnets); err != nil {
 		return spec, err

@@ -15,14 +15,19 @@ type Range struct{ First, Last netip.Addr }
 
 // PrefixRange returns the range of addresses that p covers.
 func PrefixRange(p netip.Prefix) Range {
-	return Range{p.Masked().Addr(), overlay.LastAddr(p)}
+	return Range{First: p.Masked().Addr(), Last: overlay.LastAddr(p)}
+}
+
+// single returns the range that has only the address a.
+func single(a netip.Addr) Range {
+	return Range{First: a, Last: a}
 }
 
 // Len returns the number of addresses, capped at math.MaxUint64.
 func (r Range) Len() uint64 {
-	a, b := r.First.As16(), r.Last.As16()
-	lo, borrow := bits.Sub64(binary.BigEndian.Uint64(b[8:]), binary.BigEndian.Uint64(a[8:]), 0)
-	hi, _ := bits.Sub64(binary.BigEndian.Uint64(b[:8]), binary.BigEndian.Uint64(a[:8]), borrow)
+	first, last := r.First.As16(), r.Last.As16()
+	lo, borrow := bits.Sub64(binary.BigEndian.Uint64(last[8:]), binary.BigEndian.Uint64(first[8:]), 0)
+	hi, _ := bits.Sub64(binary.BigEndian.Uint64(last[:8]), binary.BigEndian.Uint64(first[:8]), borrow)
 	if hi > 0 || lo == math.MaxUint64 {
 		return math.MaxUint64
 	}
@@ -34,21 +39,27 @@ func (r Range) head(n uint64) Range {
 	if n >= r.Len() {
 		return r
 	}
+
+	// Add n-1 to the first address, as a 128-bit number.
 	b := r.First.As16()
 	lo, carry := bits.Add64(binary.BigEndian.Uint64(b[8:]), n-1, 0)
 	binary.BigEndian.PutUint64(b[8:], lo)
 	binary.BigEndian.PutUint64(b[:8], binary.BigEndian.Uint64(b[:8])+carry)
+
 	last := netip.AddrFrom16(b)
 	if r.First.Is4() {
 		last = last.Unmap()
 	}
-	return Range{r.First, last}
+	return Range{First: r.First, Last: last}
 }
 
 func (r Range) overlaps(o Range) bool {
 	return r.First.BitLen() == o.First.BitLen() && r.First.Compare(o.Last) <= 0 &&
 		o.First.Compare(r.Last) <= 0
 }
+
+// touches reports whether one range starts right after the other.
+func (r Range) touches(o Range) bool { return o.Last.Next() == r.First || r.Last.Next() == o.First }
 
 // Set is a set of addresses of both families. The zero value is empty. It is not safe for
 // concurrent use.
@@ -57,10 +68,10 @@ type Set struct {
 }
 
 // Clone returns an independent copy of the set.
-func (s *Set) Clone() *Set { return &Set{slices.Clone(s.ranges)} }
+func (s *Set) Clone() *Set { return &Set{ranges: slices.Clone(s.ranges)} }
 
-// after returns the index of the first range that ends at or after a.
-func (s *Set) after(a netip.Addr) int {
+// search returns the index of the first range that ends at or after a.
+func (s *Set) search(a netip.Addr) int {
 	i, _ := slices.BinarySearchFunc(s.ranges, a, func(r Range, a netip.Addr) int {
 		return r.Last.Compare(a)
 	})
@@ -69,13 +80,13 @@ func (s *Set) after(a netip.Addr) int {
 
 // Has reports whether the address is in the set.
 func (s *Set) Has(a netip.Addr) bool {
-	_, ok := s.overlap(Range{a, a})
+	_, ok := s.overlap(single(a))
 	return ok
 }
 
 // overlap returns the lowest range of the set that overlaps r.
 func (s *Set) overlap(r Range) (Range, bool) {
-	if i := s.after(r.First); i < len(s.ranges) && s.ranges[i].overlaps(r) {
+	if i := s.search(r.First); i < len(s.ranges) && s.ranges[i].overlaps(r) {
 		return s.ranges[i], true
 	}
 	return Range{}, false
@@ -84,79 +95,88 @@ func (s *Set) overlap(r Range) (Range, bool) {
 // Add adds a range to the set.
 func (s *Set) Add(r Range) {
 	from := r.First
-	if p := from.Prev(); p.IsValid() {
-		from = p // merge with a range that ends just before r
+	if prev := from.Prev(); prev.IsValid() {
+		from = prev // merge with a range that ends just before r
 	}
-	i := s.after(from)
-	j := i
-	for ; j < len(s.ranges); j++ {
-		o := s.ranges[j]
-		if !o.overlaps(r) && o.Last.Next() != r.First && r.Last.Next() != o.First {
+
+	// Widen r to cover the ranges that it overlaps or touches, and replace them with it.
+	start := s.search(from)
+	end := start
+	for ; end < len(s.ranges); end++ {
+		other := s.ranges[end]
+		if !other.overlaps(r) && !other.touches(r) {
 			break
 		}
-		if o.First.Less(r.First) {
-			r.First = o.First
+		if other.First.Less(r.First) {
+			r.First = other.First
 		}
-		if r.Last.Less(o.Last) {
-			r.Last = o.Last
+		if r.Last.Less(other.Last) {
+			r.Last = other.Last
 		}
 	}
-	s.ranges = slices.Replace(s.ranges, i, j, r)
+	s.ranges = slices.Replace(s.ranges, start, end, r)
 }
 
 // Remove removes a range from the set.
 func (s *Set) Remove(r Range) {
-	i := s.after(r.First)
-	j := i
-	var rest []Range
-	for ; j < len(s.ranges) && s.ranges[j].overlaps(r); j++ {
-		if o := s.ranges[j]; o.First.Less(r.First) {
-			rest = append(rest, Range{o.First, r.First.Prev()})
+	// Replace the ranges that overlap r with their parts outside it.
+	start := s.search(r.First)
+	end := start
+	var outside []Range
+	for ; end < len(s.ranges) && s.ranges[end].overlaps(r); end++ {
+		other := s.ranges[end]
+		if other.First.Less(r.First) {
+			outside = append(outside, Range{First: other.First, Last: r.First.Prev()})
 		}
-		if o := s.ranges[j]; r.Last.Less(o.Last) {
-			rest = append(rest, Range{r.Last.Next(), o.Last})
+		if r.Last.Less(other.Last) {
+			outside = append(outside, Range{First: r.Last.Next(), Last: other.Last})
 		}
 	}
-	s.ranges = slices.Replace(s.ranges, i, j, rest...)
+	s.ranges = slices.Replace(s.ranges, start, end, outside...)
 }
 
-// gaps calls f for each subrange of in that is not in the set, lowest first, until f returns false.
-func (s *Set) gaps(in Range, f func(Range) bool) {
-	for i := s.after(in.First); ; i++ {
-		if i == len(s.ranges) || !s.ranges[i].overlaps(in) {
-			f(in)
+// gaps calls yield for each subrange of in that is not in the set, lowest first, until yield returns
+// false.
+func (s *Set) gaps(in Range, yield func(Range) bool) {
+	for i := s.search(in.First); i < len(s.ranges) && s.ranges[i].overlaps(in); i++ {
+		used := s.ranges[i]
+		if in.First.Less(used.First) && !yield(Range{First: in.First, Last: used.First.Prev()}) {
 			return
 		}
-		o := s.ranges[i]
-		if in.First.Less(o.First) && !f(Range{in.First, o.First.Prev()}) {
+		if !used.Last.Less(in.Last) {
 			return
 		}
-		if !o.Last.Less(in.Last) {
-			return
-		}
-		in.First = o.Last.Next()
+		in.First = used.Last.Next()
 	}
+	yield(in)
 }
 
 // Free returns the number of addresses of in that are not in the set, capped at math.MaxUint64.
 func (s *Set) Free(in Range) uint64 {
 	var n uint64
 	s.gaps(in, func(r Range) bool {
-		sum, carry := bits.Add64(n, r.Len(), 0)
-		if n = sum; carry > 0 {
-			n = math.MaxUint64
-		}
+		n = addCapped(n, r.Len())
 		return n < math.MaxUint64
 	})
 	return n
 }
 
+// addCapped returns a+b, capped at math.MaxUint64.
+func addCapped(a, b uint64) uint64 {
+	sum, carry := bits.Add64(a, b, 0)
+	if carry > 0 {
+		return math.MaxUint64
+	}
+	return sum
+}
+
 // Lowest returns up to n of the lowest addresses of in that are not in the set.
 func (s *Set) Lowest(in Range, n uint64) []Range {
-	var out []Range
 	if n == 0 {
 		return nil
 	}
+
+	var out []Range
 	s.gaps(in, func(r Range) bool {
 		r = r.head(n)
 		out = append(out, r)
@@ -169,7 +189,7 @@ func (s *Set) Lowest(in Range, n uint64) []Range {
 // Highest returns the highest address of in that is not in the set.
 func (s *Set) Highest(in Range) (netip.Addr, bool) {
 	a := in.Last
-	if r, taken := s.overlap(Range{a, a}); taken {
+	if r, used := s.overlap(single(a)); used {
 		a = r.First.Prev()
 	}
 	return a, a.IsValid() && !a.Less(in.First)

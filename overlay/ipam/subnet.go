@@ -1,7 +1,6 @@
 package ipam
 
 import (
-	"math"
 	"net/netip"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -17,34 +16,35 @@ func NextSubnet(
 		if pool.Addr().Is4() != v4 || pool.Bits() > length {
 			continue
 		}
-		c := netip.PrefixFrom(pool.Masked().Addr(), length)
-		for c.IsValid() && pool.Contains(c.Addr()) {
-			last, taken := conflictEnd(c, used, avoid)
-			if !taken {
-				return c, true
+
+		candidate := netip.PrefixFrom(pool.Masked().Addr(), length)
+		for candidate.IsValid() && pool.Contains(candidate.Addr()) {
+			last, conflicts := conflictEnd(candidate, used, avoid)
+			if !conflicts {
+				return candidate, true
 			}
-			c = following(last, length)
+			candidate = prefixAfter(last, length)
 		}
 	}
 	return netip.Prefix{}, false
 }
 
-// conflictEnd returns the last address of a range that overlaps the candidate c, if there is one.
-func conflictEnd(c netip.Prefix, used *Set, avoid []netip.Prefix) (netip.Addr, bool) {
-	if r, ok := used.overlap(PrefixRange(c)); ok {
+// conflictEnd returns the last address of a range that overlaps the candidate, if there is one.
+func conflictEnd(candidate netip.Prefix, used *Set, avoid []netip.Prefix) (netip.Addr, bool) {
+	if r, ok := used.overlap(PrefixRange(candidate)); ok {
 		return r.Last, true
 	}
 	for _, p := range avoid {
-		if p.Bits() > 1 && p.Overlaps(c) {
+		if p.Bits() > 1 && p.Overlaps(candidate) {
 			return overlay.LastAddr(p), true
 		}
 	}
 	return netip.Addr{}, false
 }
 
-// following returns the first prefix of the given length that starts after a, or the zero Prefix if
+// prefixAfter returns the first prefix of the given length that starts after a, or the zero Prefix if
 // there is none.
-func following(a netip.Addr, length int) netip.Prefix {
+func prefixAfter(a netip.Addr, length int) netip.Prefix {
 	p, err := a.Prefix(length)
 	if err != nil {
 		return netip.Prefix{}
@@ -58,10 +58,11 @@ func following(a netip.Addr, length int) netip.Prefix {
 // Gateway returns the lowest usable address of the subnet that is not an auxiliary address.
 func Gateway(s overlay.Subnet) netip.Addr {
 	s.Gateway, s.Range = netip.Addr{}, netip.Prefix{}
-	for _, r := range Reserved(s).Lowest(PrefixRange(s.Prefix), 1) {
-		return r.First
+	lowest := Reserved(s).Lowest(PrefixRange(s.Prefix), 1)
+	if len(lowest) == 0 {
+		return netip.Addr{}
 	}
-	return netip.Addr{}
+	return lowest[0].First
 }
 
 // Reserved returns the addresses of the subnet that are never leased: the first one (the network
@@ -70,15 +71,15 @@ func Gateway(s overlay.Subnet) netip.Addr {
 func Reserved(s overlay.Subnet) *Set {
 	set := &Set{}
 	all := PrefixRange(s.Prefix)
-	set.Add(Range{all.First, all.First})
+	set.Add(single(all.First))
 	if all.Last.Is4() {
-		set.Add(Range{all.Last, all.Last})
+		set.Add(single(all.Last))
 	}
 	if s.Gateway.IsValid() {
-		set.Add(Range{s.Gateway, s.Gateway})
+		set.Add(single(s.Gateway))
 	}
 	for _, a := range s.Aux {
-		set.Add(Range{a, a})
+		set.Add(single(a))
 	}
 	return set
 }
@@ -94,8 +95,8 @@ func Leasable(s overlay.Subnet) Range {
 // GrantSize returns how many addresses of one family a node is granted at a time. That is an eighth
 // of the free addresses, but at least 1, and at most 8 or a quarter of what the node holds,
 // whichever is more. The quarter keeps the list of grants short on a node with many endpoints.
-func GrantSize(free, held uint64) uint64 {
-	return max(1, min(free/8, max(8, held/4)))
+func GrantSize(free, leased uint64) uint64 {
+	return max(1, min(free/8, max(8, leased/4)))
 }
 
 // Pick returns up to n of the lowest addresses that are not in used, taking the subnets in order.
@@ -115,10 +116,7 @@ func Pick(subnets []overlay.Subnet, used *Set, n uint64) []Range {
 func Free(subnets []overlay.Subnet, used *Set) uint64 {
 	var n uint64
 	for _, s := range subnets {
-		f := used.Free(Leasable(s))
-		if n += f; n < f {
-			return math.MaxUint64
-		}
+		n = addCapped(n, used.Free(Leasable(s)))
 	}
 	return n
 }

@@ -18,6 +18,7 @@ func Update(spec overlay.NetworkSpec, u overlay.NetworkUpdate) (overlay.NetworkS
 	if spec, err = u.Multicast.Apply(spec); err != nil {
 		return spec, err
 	}
+
 	if len(u.Parents) > 0 {
 		parents := maps.Clone(spec.Parents)
 		if parents == nil {
@@ -26,9 +27,10 @@ func Update(spec overlay.NetworkSpec, u overlay.NetworkUpdate) (overlay.NetworkS
 		maps.Copy(parents, u.Parents)
 		spec.Parents = parents
 	}
-	had := len(spec.Subnets)
+
+	firstNew := len(spec.Subnets)
 	spec.Subnets = append(slices.Clip(spec.Subnets), u.Subnets...)
-	for i := had; i < len(spec.Subnets); i++ {
+	for i := firstNew; i < len(spec.Subnets); i++ {
 		s := &spec.Subnets[i]
 		if s.Prefix.IsValid() && !s.Gateway.IsValid() {
 			s.Gateway = Gateway(*s)
@@ -36,10 +38,12 @@ func Update(spec overlay.NetworkSpec, u overlay.NetworkUpdate) (overlay.NetworkS
 		spec.IPv6 = spec.IPv6 || s.Prefix.Addr().Is6()
 		spec.IPv4 = spec.IPv4 || s.Prefix.Addr().Is4()
 	}
-	if !(u.Allow.IsZero() && u.Disallow.IsZero()) {
+
+	if !u.Allow.IsZero() || !u.Disallow.IsZero() {
 		spec.Allow = spec.Allow.Without(u.Disallow).With(u.Allow)
-		if spec = reserveAllowed(spec); spec.Allow.In(spec.Subnets) != nil {
-			return spec, spec.Allow.In(spec.Subnets)
+		spec = reserveAllowed(spec)
+		if err := spec.Allow.In(spec.Subnets); err != nil {
+			return spec, err
 		}
 	}
 	return spec, spec.Validate()
