@@ -8,30 +8,31 @@ import (
 )
 
 // Answer returns the page of events that r requests.
-func (j *Journal) Answer(
-	ctx context.Context, r event.Request,
-) (out event.Page, err error) {
-	var at Position
+func (j *Journal) Answer(ctx context.Context, r event.Request) (page event.Page, err error) {
+	var pos Position
 	switch {
 	case r.After != "":
-		if at, err = ParsePosition(r.After); err != nil {
-			return out, err
+		if pos, err = ParsePosition(r.After); err != nil {
+			return page, err
 		}
 	case r.Last > 0:
-		at = j.newest(r.Last)
+		pos = j.newest(r.Last)
 	}
-	out.Began = j.began
+
 	ctx, cancel := context.WithTimeout(ctx, min(r.Wait, event.MaxWait))
 	defer cancel()
+
+	// Skip batches that are entirely before r.Since.
+	page.Began = j.began
+	isTooOld := func(e event.Event) bool { return r.After == "" && e.Time.Before(r.Since) }
 	for {
-		events, next, lost := j.Read(ctx, at)
-		at = next
-		out.Next, out.Lost = at.String(), out.Lost+lost
-		out.Events = slices.DeleteFunc(events, func(e event.Event) bool {
-			return r.After == "" && e.Time.Before(r.Since)
-		})
-		if len(out.Events) > 0 || len(events) == 0 {
-			return out, nil
+		batch, next, lost := j.Read(ctx, pos)
+		pos = next
+		page.Next = pos.String()
+		page.Lost += lost
+		page.Events = slices.DeleteFunc(batch, isTooOld)
+		if len(page.Events) > 0 || len(batch) == 0 {
+			return page, nil
 		}
 	}
 }

@@ -7,8 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event"
 )
@@ -21,6 +19,9 @@ const (
 	maxConcurrent = 64                  // concurrent initial requests
 	minPerNode    = 100                 // past events fetched per node, however large the cluster
 )
+
+// localNode stands in for the ID of the Gatherer's own node.
+const localNode overlay.NodeID = ""
 
 // Source is a node whose journal is read.
 type Source struct {
@@ -45,8 +46,8 @@ type Gatherer struct {
 }
 
 // NewGatherer returns a Gatherer for a manager. The caller must close it.
-func NewGatherer(own Source, others func() map[overlay.NodeID]Source) *Gatherer {
-	g := &Gatherer{local: own, others: others}
+func NewGatherer(local Source, others func() map[overlay.NodeID]Source) *Gatherer {
+	g := &Gatherer{local: local, others: others}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	return g
 }
@@ -62,10 +63,10 @@ func (g *Gatherer) Close() {
 // gathering is one period of polling the nodes.
 type gathering struct {
 	*Gatherer
-	since time.Time // earlier events are not included
-	all   *Journal
-	ready chan struct{} // closed once the nodes have responded or timed out
-	stop  context.CancelFunc
+	since  time.Time // earlier events are not included
+	merged *Journal
+	ready  chan struct{} // closed once the nodes have responded or timed out
+	stop   context.CancelFunc
 
 	mu          sync.Mutex
 	lastRequest time.Time
@@ -82,74 +83,91 @@ func (g *Gatherer) Answer(ctx context.Context, r event.Request) (event.Page, err
 		}
 		since = at.until
 	}
-	n, err := g.gatheringSince(since, r.After == "")
+
+	run, err := g.gatheringSince(since, r.After == "")
 	if err != nil {
 		return event.Page{}, err
 	}
 	select {
-	case <-n.ready:
+	case <-run.ready:
 	case <-ctx.Done():
-		return event.Page{}, overlay.Errorf(overlay.Unavailable, "failed to collect events from the nodes: %w", ctx.Err())
+		return event.Page{}, overlay.Errorf(overlay.Unavailable,
+			"failed to collect events from the nodes: %w", ctx.Err())
 	}
-	page, err := n.all.Answer(ctx, r)
-	page.Began, page.Silent = time.Time{}, n.unreachableNames()
+
+	page, err := run.merged.Answer(ctx, r)
+	page.Began = time.Time{}
+	page.Silent = run.unreachableNames()
 	return page, err
 }
 
-// gatheringSince returns a gathering with the events since t: the running one, or a new one. A client's first
-// request does not reuse one that has unreachable nodes, because they may be back.
-func (g *Gatherer) gatheringSince(t time.Time, first bool) (*gathering, error) {
+// gatheringSince returns a gathering with the events since a time: the running one, or a new one. A
+// client's first request does not reuse one that has unreachable nodes, because they may be back.
+func (g *Gatherer) gatheringSince(since time.Time, isFirstRequest bool) (*gathering, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.ctx.Err() != nil {
 		return nil, overlay.Errorf(overlay.Unavailable, "this node is leaving its cluster")
 	}
-	if n := g.current; n != nil && !t.Before(n.since) && (!first || len(n.unreachableNames()) == 0) {
-		n.touch()
-		return n, nil
-	} else if n != nil {
-		n.stop()
+
+	if run := g.current; run != nil {
+		reachesBack := !since.Before(run.since)
+		if reachesBack && (!isFirstRequest || len(run.unreachableNames()) == 0) {
+			run.touch()
+			return run, nil
+		}
+		run.stop()
 	}
-	n := &gathering{
-		Gatherer: g, since: t, all: New(maxGathered), ready: make(chan struct{}), lastRequest: time.Now(),
+
+	ctx, cancel := context.WithCancel(g.ctx)
+	run := &gathering{
+		Gatherer:    g,
+		since:       since,
+		merged:      New(maxGathered),
+		ready:       make(chan struct{}),
+		stop:        cancel,
+		lastRequest: time.Now(),
 		unreachable: map[overlay.NodeID]string{},
 	}
-	ctx, cancel := context.WithCancel(g.ctx)
-	g.current, n.stop = n, cancel
+	g.current = run
 	g.wg.Go(func() {
 		defer cancel()
-		n.run(ctx)
+		run.poll(ctx)
 	})
-	return n, nil
+	return run, nil
 }
 
-// run polls all nodes until the gathering is idle.
-func (n *gathering) run(ctx context.Context) {
-	var readers sync.WaitGroup
-	defer readers.Wait()
+// poll reads the events of all nodes until the gathering is idle.
+func (run *gathering) poll(ctx context.Context) {
+	var followers sync.WaitGroup
+	defer followers.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	positions := n.history(ctx)
-	close(n.ready)
-	readers.Go(func() { n.follow(ctx, "", n.local, positions[""]) })
-	reading := map[overlay.NodeID]context.CancelFunc{}
+
+	histories := run.loadHistory(ctx)
+	close(run.ready)
+	followers.Go(func() { run.follow(ctx, localNode, run.local, histories[localNode].next) })
+
+	// Keep one follower for each of the other nodes, as they join and leave.
+	following := map[overlay.NodeID]context.CancelFunc{}
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	for !n.expire(n) {
-		others := n.others()
-		for id, s := range others {
-			if reading[id] == nil {
-				own, end := context.WithCancel(ctx)
-				reading[id] = end
-				readers.Go(func() { n.follow(own, id, s, positions[id]) })
+	for !run.expire(run) {
+		others := run.others()
+		for id, source := range others {
+			if following[id] == nil {
+				nodeCtx, stop := context.WithCancel(ctx)
+				following[id] = stop
+				followers.Go(func() { run.follow(nodeCtx, id, source, histories[id].next) })
 			}
 		}
-		for id, end := range reading {
+		for id, stop := range following {
 			if _, ok := others[id]; !ok {
-				end()
-				delete(reading, id)
+				stop()
+				delete(following, id)
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 			return
@@ -158,74 +176,18 @@ func (n *gathering) run(ctx context.Context) {
 	}
 }
 
-// history loads the nodes' past events in time order. It returns the position at which to continue
-// on each node.
-func (n *gathering) history(ctx context.Context) map[overlay.NodeID]string {
-	ctx, cancel := context.WithTimeout(ctx, gatherTimeout)
-	defer cancel()
-	sources := maps.Clone(n.others())
-	last := max(minPerNode, maxGathered/(len(sources)+1))
-	var mu sync.Mutex
-	began, after := map[overlay.NodeID]time.Time{}, map[overlay.NodeID]string{}
-	seen := map[overlay.NodeID][]event.Event{}
-	read := func(id overlay.NodeID, s Source) {
-		r := event.Request{Since: n.since, Last: last}
-		for {
-			page, err := s.Read(ctx, r)
-			n.noteResult(id, s, err)
-			if err != nil {
-				return
-			}
-			mu.Lock()
-			began[id], after[id], r.After = page.Began, page.Next, page.Next
-			seen[id] = append(seen[id], page.Events...)
-			mu.Unlock()
-			if len(page.Events) == 0 {
-				return
-			}
-		}
-	}
-	var group errgroup.Group
-	group.SetLimit(maxConcurrent)
-	group.Go(func() error { read("", n.local); return nil })
-	for id, s := range sources {
-		group.Go(func() error { read(id, s); return nil })
-	}
-	_ = group.Wait()
-	oldest := overlay.NodeID("") // the manager with the longest history
-	for id, s := range sources {
-		if t, answered := began[id]; s.Manager && answered && t.Before(began[oldest]) {
-			oldest = id
-		}
-	}
-	var all []event.Event
-	for id, events := range seen {
-		for _, e := range events {
-			before := id == oldest && e.Time.Before(began[""])
-			// A manager that replays its Raft log repeats changes from before its start.
-			replayed := e.Kind == event.Audit && oldest != "" && e.Time.Before(began[""])
-			if id == "" && !replayed || e.Scope == overlay.ScopeNode || before {
-				all = append(all, e)
-			}
-		}
-	}
-	slices.SortStableFunc(all, func(a, b event.Event) int { return a.Time.Compare(b.Time) })
-	for _, e := range all {
-		n.all.Add(e)
-	}
-	return after
-}
-
-// follow reads a node's new events after a position. The local node has the ID "".
-func (n *gathering) follow(ctx context.Context, id overlay.NodeID, s Source, after string) {
-	r := event.Request{Since: n.since, Last: minPerNode, After: after, Wait: event.MaxWait}
+// follow reads a node's new events after a position, until ctx is done.
+func (run *gathering) follow(ctx context.Context, id overlay.NodeID, source Source, after string) {
+	r := event.Request{Since: run.since, Last: minPerNode, After: after, Wait: event.MaxWait}
 	for {
-		page, err := s.Read(ctx, r)
+		page, err := source.Read(ctx, r)
 		if ctx.Err() != nil {
-			n.noteResult(id, s, nil)
+			run.noteResult(id, source, nil)
 			return
 		}
-		if n.noteResult(id, s, err); err != nil {
+
+		run.noteResult(id, source, err)
+		if err != nil {
 			r.Wait = 0 // a long poll would leave the node listed as unreachable after it is back
 			select {
 			case <-time.After(retryDelay):
@@ -233,53 +195,55 @@ func (n *gathering) follow(ctx context.Context, id overlay.NodeID, s Source, aft
 			}
 			continue
 		}
-		r.After, r.Wait = page.Next, event.MaxWait
-		n.all.addGap(page.Lost)
+
+		r.After = page.Next
+		r.Wait = event.MaxWait
+		run.merged.addGap(page.Lost)
 		for _, e := range page.Events {
-			if id == "" || e.Scope == overlay.ScopeNode {
-				n.all.Add(e)
+			if id == localNode || e.Scope == overlay.ScopeNode {
+				run.merged.Add(e)
 			}
 		}
 	}
 }
 
 // noteResult records whether a node is reachable.
-func (n *gathering) noteResult(id overlay.NodeID, s Source, err error) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
+func (run *gathering) noteResult(id overlay.NodeID, source Source, err error) {
+	run.mu.Lock()
+	defer run.mu.Unlock()
 	if err != nil {
-		n.unreachable[id] = s.Name
+		run.unreachable[id] = source.Name
 	} else {
-		delete(n.unreachable, id)
+		delete(run.unreachable, id)
 	}
 }
 
-// expire reports whether n has been idle for too long. If so, the next request starts a new
+// expire reports whether run has been idle for too long. If so, the next request starts a new
 // gathering.
-func (g *Gatherer) expire(n *gathering) bool {
+func (g *Gatherer) expire(run *gathering) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	expired := n.idle() > gatherIdle
-	if expired && g.current == n {
+	expired := run.idle() > gatherIdle
+	if expired && g.current == run {
 		g.current = nil
 	}
 	return expired
 }
 
-func (n *gathering) touch() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.lastRequest = time.Now()
+func (run *gathering) touch() {
+	run.mu.Lock()
+	defer run.mu.Unlock()
+	run.lastRequest = time.Now()
 }
 
-func (n *gathering) idle() time.Duration {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return time.Since(n.lastRequest)
+func (run *gathering) idle() time.Duration {
+	run.mu.Lock()
+	defer run.mu.Unlock()
+	return time.Since(run.lastRequest)
 }
 
-func (n *gathering) unreachableNames() []string {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return slices.Sorted(maps.Values(n.unreachable))
+func (run *gathering) unreachableNames() []string {
+	run.mu.Lock()
+	defer run.mu.Unlock()
+	return slices.Sorted(maps.Values(run.unreachable))
 }

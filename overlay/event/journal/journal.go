@@ -31,9 +31,9 @@ type Journal struct {
 	began time.Time
 
 	mu      sync.Mutex
-	entries []entry // event n is at index n % len(kept)
-	next    uint64  // number of the next event
-	added   chan struct{}
+	entries []entry       // event n is at index n % len(entries)
+	next    uint64        // number of the next event
+	added   chan struct{} // closed and replaced by each new entry
 }
 
 type entry struct {
@@ -44,8 +44,10 @@ type entry struct {
 // New returns a journal with the given capacity.
 func New(capacity int) *Journal {
 	return &Journal{
-		id: rand.Text()[:8], began: time.Now(), entries: make([]entry, capacity),
-		added: make(chan struct{}),
+		id:      rand.Text()[:8],
+		began:   time.Now(),
+		entries: make([]entry, capacity),
+		added:   make(chan struct{}),
 	}
 }
 
@@ -53,11 +55,11 @@ func New(capacity int) *Journal {
 func (j *Journal) Add(e event.Event) {
 	e.ID, e.Name = truncate(e.ID), truncate(e.Name)
 	if len(e.Attributes) > 0 {
-		short := make(map[string]string, len(e.Attributes))
+		truncated := make(map[string]string, len(e.Attributes))
 		for k, v := range e.Attributes {
-			short[k] = truncate(v)
+			truncated[k] = truncate(v)
 		}
-		e.Attributes = short
+		e.Attributes = truncated
 	}
 	j.add(entry{Event: e})
 }
@@ -72,7 +74,8 @@ func (j *Journal) addGap(n uint64) {
 func (j *Journal) add(e entry) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.entries[j.next%uint64(len(j.entries))] = e
+
+	*j.at(j.next) = e
 	j.next++
 	close(j.added)
 	j.added = make(chan struct{})
@@ -98,20 +101,16 @@ func (p Position) String() string {
 }
 
 // ParsePosition parses the result of Position.String.
-func ParsePosition(s string) (p Position, err error) {
-	parts := strings.Split(s, ".")
-	if len(parts) == 3 {
-		var at int64
-		if p.number, err = strconv.ParseUint(parts[1], 10, 64); err == nil {
-			at, err = strconv.ParseInt(parts[2], 10, 64)
+func ParsePosition(s string) (Position, error) {
+	if parts := strings.Split(s, "."); len(parts) == 3 {
+		number, numberErr := strconv.ParseUint(parts[1], 10, 64)
+		nanos, nanosErr := strconv.ParseInt(parts[2], 10, 64)
+		if numberErr == nil && nanosErr == nil {
+			return Position{journal: parts[0], number: number, until: time.Unix(0, nanos)}, nil
 		}
-		p.journal, p.until = parts[0], time.Unix(0, at)
 	}
-	if len(parts) != 3 || err != nil {
-		return Position{}, overlay.Errorf(overlay.Invalid,
-			"invalid event position %q; use Next from the previous response", s)
-	}
-	return p, nil
+	return Position{}, overlay.Errorf(overlay.Invalid,
+		"invalid event position %q; use Next from the previous response", s)
 }
 
 // Read returns a batch of the events after a position, oldest first, and the next position. If
@@ -124,13 +123,14 @@ func (j *Journal) Read(
 	for {
 		j.mu.Lock()
 		events, next, lost = j.read(after)
-		more := j.added
+		added := j.added
 		j.mu.Unlock()
 		if len(events) > 0 || lost > 0 {
 			return events, next, lost
 		}
+
 		select {
-		case <-more:
+		case <-added:
 		case <-ctx.Done():
 			return nil, next, lost
 		}
@@ -150,13 +150,18 @@ func (j *Journal) read(after Position) (events []event.Event, next Position, los
 			from++
 		}
 	}
-	next = Position{j.id, from, after.until}
+
+	next = Position{journal: j.id, number: from, until: after.until}
 	for ; next.number < j.next && len(events) < maxPage; next.number++ {
 		e := j.at(next.number)
-		if lost += e.missed; e.missed == 0 {
-			events, next.until = append(events, e.Event), e.Time
+		if e.missed > 0 {
+			lost += e.missed
+			continue
 		}
+		events = append(events, e.Event)
+		next.until = e.Time
 	}
+
 	if next.number == j.next {
 		next.until = time.Now()
 	}

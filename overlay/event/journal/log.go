@@ -15,20 +15,20 @@ import (
 // eventValue is the log attribute value that carries an event to the journal.
 type eventValue struct {
 	event.Event
-	quiet bool
+	routine bool // log it at debug level
 }
 
 // LogValue implements slog.LogValuer.
-func (t eventValue) LogValue() slog.Value {
-	attrs := []slog.Attr{slog.String("event", string(t.Kind)+" "+t.Action)}
-	if t.Name != "" {
-		attrs = append(attrs, slog.String("name", t.Name))
+func (e eventValue) LogValue() slog.Value {
+	attrs := []slog.Attr{slog.String("event", string(e.Kind)+" "+e.Action)}
+	if e.Name != "" {
+		attrs = append(attrs, slog.String("name", e.Name))
 	}
-	if t.ID != "" {
-		attrs = append(attrs, slog.String("id", t.ID))
+	if e.ID != "" {
+		attrs = append(attrs, slog.String("id", e.ID))
 	}
-	for _, k := range slices.Sorted(maps.Keys(t.Attributes)) {
-		attrs = append(attrs, slog.String(k, t.Attributes[k]))
+	for _, k := range slices.Sorted(maps.Keys(e.Attributes)) {
+		attrs = append(attrs, slog.String(k, e.Attributes[k]))
 	}
 	return slog.GroupValue(attrs...)
 }
@@ -38,12 +38,12 @@ func (t eventValue) LogValue() slog.Value {
 func Event(e event.Event) slog.Attr { return slog.Any("", eventValue{Event: e}) }
 
 // Routine is like Event for frequent events. It lowers the log entry to debug level.
-func Routine(e event.Event) slog.Attr { return slog.Any("", eventValue{e, true}) }
+func Routine(e event.Event) slog.Attr { return slog.Any("", eventValue{Event: e, routine: true}) }
 
 // Handler returns a handler that records events in j regardless of the log level, coalesces
 // repeated entries, and passes the rest to next.
 func (j *Journal) Handler(next slog.Handler) slog.Handler {
-	return handler{next, j, &repeats{lines: map[string]*repeated{}}, ""}
+	return handler{Handler: next, journal: j, repeats: &repeats{lines: map[string]*repeated{}}}
 }
 
 // FromLogger returns the journal that records a logger's events, or nil.
@@ -55,9 +55,9 @@ func FromLogger(log *slog.Logger) *Journal {
 // handler implements slog.Handler.
 type handler struct {
 	slog.Handler
-	journal *Journal
-	repeats *repeats
-	with    string // the logger's attributes and groups, as part of the deduplication key
+	journal   *Journal
+	repeats   *repeats
+	keyPrefix string // the logger's attributes and groups, as part of the deduplication key
 }
 
 func (h handler) Enabled(ctx context.Context, l slog.Level) bool {
@@ -66,18 +66,20 @@ func (h handler) Enabled(ctx context.Context, l slog.Level) bool {
 
 func (h handler) WithAttrs(attrs []slog.Attr) slog.Handler {
 	h.Handler = h.Handler.WithAttrs(attrs)
-	h.with += slog.GroupValue(attrs...).String()
+	h.keyPrefix += slog.GroupValue(attrs...).String()
 	return h
 }
 
 func (h handler) WithGroup(name string) slog.Handler {
 	h.Handler = h.Handler.WithGroup(name)
-	h.with += name
+	h.keyPrefix += name
 	return h
 }
 
 func (h handler) Handle(ctx context.Context, r slog.Record) error {
-	if e, ok := eventOf(r); (!ok || mayFlood(e)) && h.repeats.suppress(h, r) {
+	e, isEvent := eventOf(r)
+	mayCoalesce := !isEvent || mayFlood(e)
+	if mayCoalesce && h.repeats.suppress(h, r) {
 		return nil
 	}
 	return h.pass(ctx, r)
@@ -94,16 +96,18 @@ func (h handler) pass(ctx context.Context, r slog.Record) error {
 			e.Scope = overlay.ScopeNode
 		}
 		h.journal.Add(e.Event)
-		if e.quiet {
+		if e.routine {
 			r.Level = slog.LevelDebug
 		}
 	}
+
 	if !h.Handler.Enabled(ctx, r.Level) {
 		return nil
 	}
 	return h.Handler.Handle(ctx, r)
 }
 
+// eventOf returns the event that a log entry carries, if any.
 func eventOf(r slog.Record) (e eventValue, ok bool) {
 	r.Attrs(func(a slog.Attr) bool {
 		e, ok = a.Value.Any().(eventValue)
@@ -119,8 +123,10 @@ func Refused(log *slog.Logger, from netip.Addr, err error) {
 		log.Debug("rejected a connection", "from", from, "err", err)
 		return
 	}
+
 	log.Warn("rejected a request from another host", Event(event.Event{
-		Kind: event.Node, Action: "refused",
+		Kind:       event.Node,
+		Action:     "refused",
 		Attributes: map[string]string{"from": from.String(), "reason": err.Error()},
 	}))
 }

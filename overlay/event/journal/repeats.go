@@ -33,40 +33,49 @@ func (rs *repeats) suppress(h handler, r slog.Record) bool {
 	if r.Level < slog.LevelInfo {
 		return false
 	}
-	buf := strings.Builder{}
-	buf.WriteString(r.Message + "\x00" + h.with)
-	r.Attrs(func(a slog.Attr) bool {
-		buf.WriteString("\x00" + a.String())
-		return true
-	})
-	key := buf.String()
+	key := repeatKey(h, r)
+
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	if rs.lines[key] == nil && len(rs.lines) >= maxCounted {
 		key = r.Message
 	}
-	l := rs.lines[key]
-	if l != nil {
-		l.count, l.last = l.count+1, r.Clone()
+	if line := rs.lines[key]; line != nil {
+		line.count++
+		line.last = r.Clone()
 		return true
 	}
-	l = &repeated{wait: firstSummaryDelay}
-	rs.lines[key] = l
-	time.AfterFunc(l.wait, func() { rs.flush(h, key, l) })
+
+	line := &repeated{wait: firstSummaryDelay}
+	rs.lines[key] = line
+	time.AfterFunc(line.wait, func() { rs.flush(h, key, line) })
 	return false
 }
 
+// repeatKey returns a string that is equal for entries with the same message and attributes.
+func repeatKey(h handler, r slog.Record) string {
+	var key strings.Builder
+	key.WriteString(r.Message + "\x00" + h.keyPrefix)
+	r.Attrs(func(a slog.Attr) bool {
+		key.WriteString("\x00" + a.String())
+		return true
+	})
+	return key.String()
+}
+
 // flush logs how often an entry was repeated, or forgets it if it was not.
-func (rs *repeats) flush(h handler, key string, l *repeated) {
+func (rs *repeats) flush(h handler, key string, line *repeated) {
 	rs.mu.Lock()
-	r, count := l.last, l.count
+	r, count := line.last, line.count
 	if count == 0 {
 		delete(rs.lines, key)
 	} else {
-		l.count, l.wait = 0, min(2*l.wait, maxSummaryDelay)
-		time.AfterFunc(l.wait, func() { rs.flush(h, key, l) })
+		line.count = 0
+		line.wait = min(2*line.wait, maxSummaryDelay)
+		time.AfterFunc(line.wait, func() { rs.flush(h, key, line) })
 	}
 	rs.mu.Unlock()
+
 	if count > 0 {
 		r.AddAttrs(slog.Int("repeated", count))
 		_ = h.pass(context.Background(), r)
