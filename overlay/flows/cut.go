@@ -16,12 +16,15 @@ const LiveFor = 2 * time.Minute
 func Cut(p *overlay.NetworkPolicy, all []Flow, now time.Time) []Flow {
 	cut := map[Key]Flow{}
 	for _, f := range all {
-		live := f.Verdict == Established || f.Verdict != Denied && now.Sub(f.Last) <= LiveFor
-		if !live || f.IsAllowedBy(p) {
+		isLive := f.Verdict == Established || (f.Verdict != Denied && now.Sub(f.Last) <= LiveFor)
+		if !isLive || f.IsAllowedBy(p) {
 			continue
 		}
+
+		// List a flow once, whatever its verdicts, and prefer the established connection.
 		key := f.Key()
-		if key.verdict = ""; cut[key].Verdict != Established {
+		key.verdict = ""
+		if cut[key].Verdict != Established {
 			cut[key] = f
 		}
 	}

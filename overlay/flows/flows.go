@@ -5,6 +5,7 @@ package flows
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"time"
@@ -61,6 +62,7 @@ func (p Peer) String() string {
 	case p.Kind == policy.Host:
 		name = "host"
 	}
+
 	switch {
 	case !p.Addr.IsValid():
 		return name
@@ -98,7 +100,15 @@ type Key struct {
 // Key returns the flow's key. A workload that reuses an address gets different keys.
 func (f Flow) Key() Key {
 	return Key{
-		f.Network, f.Verdict, f.From.Addr, f.To.Addr, f.From.Name, f.To.Name, len(f.To.Names) > 0, f.Proto, f.Port,
+		network:  f.Network,
+		verdict:  f.Verdict,
+		from:     f.From.Addr,
+		to:       f.To.Addr,
+		fromName: f.From.Name,
+		toName:   f.To.Name,
+		resolved: len(f.To.Names) > 0,
+		proto:    f.Proto,
+		port:     f.Port,
 	}
 }
 
@@ -120,7 +130,8 @@ func (f Flow) IsAllowedBy(p *overlay.NetworkPolicy) bool {
 	if f.Proto == ProtoLookup {
 		return policy.MayResolve(p, f.From.Party(), f.To.Name)
 	}
-	return policy.Evaluate(p, policy.Flow{From: f.From.Party(), To: f.To.Party(), Proto: f.Proto, Port: f.Port}).Allowed
+	flow := policy.Flow{From: f.From.Party(), To: f.To.Party(), Proto: f.Proto, Port: f.Port}
+	return policy.Evaluate(p, flow).Allowed
 }
 
 // MaxFlows is the maximum number of flows in a Report.
@@ -154,42 +165,54 @@ type Missing struct{ Node, Reason string }
 // Merge joins reports, and keeps at most limit flows, or MaxFlows if limit is 0. A flow between two
 // nodes is logged by both, and is listed once.
 func Merge(limit int, reports ...Report) Report {
-	out, index := Report{Flows: []Flow{}, Next: map[overlay.NodeID]time.Time{}}, map[Key]int{}
+	merged := Report{Flows: []Flow{}, Next: map[overlay.NodeID]time.Time{}}
+	index := map[Key]int{} // position in merged.Flows
 	for _, r := range reports {
-		out.Omitted += r.Omitted
-		out.Missing = append(out.Missing, r.Missing...)
-		for node, at := range r.Next {
-			out.Next[node] = at
-		}
+		merged.Omitted += r.Omitted
+		merged.Missing = append(merged.Missing, r.Missing...)
+		maps.Copy(merged.Next, r.Next)
+
 		for _, f := range r.Flows {
-			i, known := index[f.Key()]
-			if !known {
-				index[f.Key()] = len(out.Flows)
-				out.Flows = append(out.Flows, f)
+			if i, seen := index[f.Key()]; seen {
+				merged.Flows[i] = combine(merged.Flows[i], f)
 				continue
 			}
-			other := out.Flows[i]
-			if other.Last.After(f.Last) {
-				f, other = other, f
-			}
-			if f.Count = max(f.Count, other.Count); other.First.Before(f.First) {
-				f.First = other.First
-			}
-			out.Flows[i] = f
+			index[f.Key()] = len(merged.Flows)
+			merged.Flows = append(merged.Flows, f)
 		}
 	}
-	slices.SortFunc(out.Flows, func(a, b Flow) int { return cmp.Or(a.Last.Compare(b.Last), compareEnds(a, b)) })
+	slices.SortFunc(merged.Flows, func(a, b Flow) int { return cmp.Or(a.Last.Compare(b.Last), compareEnds(a, b)) })
+
 	if limit <= 0 || limit > MaxFlows {
 		limit = MaxFlows
 	}
-	if extra := len(out.Flows) - limit; extra > 0 {
-		out.Flows, out.Omitted = out.Flows[extra:], out.Omitted+uint64(extra)
+	if extra := len(merged.Flows) - limit; extra > 0 {
+		merged.Flows = merged.Flows[extra:]
+		merged.Omitted += uint64(extra)
 	}
-	return out
+	return merged
+}
+
+// combine joins two nodes' entries for one flow. The more recent entry describes the ends.
+func combine(older, newer Flow) Flow {
+	if older.Last.After(newer.Last) {
+		older, newer = newer, older
+	}
+	newer.Count = max(newer.Count, older.Count)
+	if older.First.Before(newer.First) {
+		newer.First = older.First
+	}
+	return newer
 }
 
 func compareEnds(a, b Flow) int {
-	return cmp.Or(cmp.Compare(a.From.Name, b.From.Name), a.From.Addr.Compare(b.From.Addr),
-		cmp.Compare(a.To.Name, b.To.Name), a.To.Addr.Compare(b.To.Addr),
-		cmp.Compare(a.Proto, b.Proto), cmp.Compare(a.Port, b.Port), cmp.Compare(a.Verdict, b.Verdict))
+	return cmp.Or(
+		cmp.Compare(a.From.Name, b.From.Name),
+		a.From.Addr.Compare(b.From.Addr),
+		cmp.Compare(a.To.Name, b.To.Name),
+		a.To.Addr.Compare(b.To.Addr),
+		cmp.Compare(a.Proto, b.Proto),
+		cmp.Compare(a.Port, b.Port),
+		cmp.Compare(a.Verdict, b.Verdict),
+	)
 }

@@ -29,7 +29,7 @@ func exits(c *zone.Client) (all []exit) {
 	for i, e := range c.Endpoints {
 		j := slices.IndexFunc(c.Zones(), func(z *zone.Zone) bool { return z.ID == e.Network })
 		if z := c.Zones()[j]; !z.Internal && len(e.IPs) > 0 {
-			all = append(all, exit{&c.Endpoints[i], z})
+			all = append(all, exit{Endpoint: &c.Endpoints[i], zone: z})
 		}
 	}
 	return all
@@ -41,7 +41,16 @@ func (e exit) party(ip netip.Addr) policy.Party {
 
 // mayResolve reports whether the rules allow a lookup from any of the endpoint's addresses.
 func (e exit) mayResolve(name string) bool {
-	return slices.ContainsFunc(e.IPs, func(ip netip.Addr) bool { return policy.MayResolve(e.zone.Policy, e.party(ip), name) })
+	return slices.ContainsFunc(e.IPs, func(ip netip.Addr) bool {
+		return policy.MayResolve(e.zone.Policy, e.party(ip), name)
+	})
+}
+
+// namesDNSPort reports whether a rule lets the endpoint use a DNS server of its own choice.
+func (e exit) namesDNSPort() bool {
+	return slices.ContainsFunc(e.IPs, func(ip netip.Addr) bool {
+		return policy.NamesDNSPort(e.zone.Policy, e.party(ip))
+	})
 }
 
 // grants returns the dns: selectors that match a name for any of the endpoint's addresses.
@@ -58,11 +67,13 @@ func (e exit) grants(name string) (all []policy.NameGrant) {
 
 // clientAt returns the answers of the local endpoint that has an address, or nil.
 func (n *network) clientAt(v *view, id overlay.NetworkID, ip netip.Addr) *client {
-	if c := v.Client(id, ip); c != nil {
-		for _, e := range c.Endpoints {
-			if e.Network == id {
-				return n.clients[e.ID]
-			}
+	c := v.Client(id, ip)
+	if c == nil {
+		return nil
+	}
+	for _, e := range c.Endpoints {
+		if e.Network == id {
+			return n.clients[e.ID]
 		}
 	}
 	return nil
@@ -72,61 +83,76 @@ func (n *network) clientAt(v *view, id overlay.NetworkID, ip netip.Addr) *client
 // refuses it.
 func (m *Monitor) Admit(c *zone.Client, name string) dns.Admission {
 	all := exits(c)
-	allowed := len(all) == 0 || slices.ContainsFunc(all, func(e exit) bool {
-		if !e.zone.Policy.Enforced() || e.mayResolve(name) {
-			return true
-		}
-		n := m.network(e.Network)
-		n.mu.Lock()
-		origin := n.clients[e.ID].origin(name, time.Now())
-		n.mu.Unlock()
-		return origin != name && e.mayResolve(origin)
-	})
-	switch {
-	case !allowed:
-		return dns.Refuse
-	case len(all) == 0 || !all[0].zone.Policy.Enforced() || slices.ContainsFunc(all[0].IPs, func(ip netip.Addr) bool {
-		return policy.NamesDNSPort(all[0].zone.Policy, all[0].party(ip))
-	}):
+	if len(all) == 0 {
 		return dns.Forward
 	}
-	return dns.ForwardFromHost
+	if !slices.ContainsFunc(all, func(e exit) bool { return m.admits(e, name) }) {
+		return dns.Refuse
+	}
+
+	// A chained resolver's queries would leave by the workload's default route, where the policy drops them.
+	if first := all[0]; first.zone.Policy.Enforced() && !first.namesDNSPort() {
+		return dns.ForwardFromHost
+	}
+	return dns.Forward
+}
+
+// admits reports whether an endpoint may look up a name, or the name whose CNAME led to it.
+func (m *Monitor) admits(e exit, name string) bool {
+	if !e.zone.Policy.Enforced() || e.mayResolve(name) {
+		return true
+	}
+
+	n := m.network(e.Network)
+	n.mu.Lock()
+	origin := n.clients[e.ID].origin(name, time.Now())
+	n.mu.Unlock()
+	return origin != name && e.mayResolve(origin)
 }
 
 // Refused implements dns.Gate.
 func (m *Monitor) Refused(c *zone.Client, name string) {
 	for _, e := range exits(c) {
-		f, n := e.lookup(m.view.Load(), name, flows.Denied), m.network(e.Network)
+		f := e.lookupFlow(m.view.Load(), name, flows.Denied)
+		n := m.network(e.Network)
 		n.mu.Lock()
 		n.log.add(f, time.Now())
 		n.mu.Unlock()
 	}
 }
 
-// lookup returns the flow that stands for an endpoint's queries for a name.
-func (e exit) lookup(v *view, name string, verdict flows.Verdict) flows.Flow {
+// lookupFlow returns the flow that stands for an endpoint's queries for a name.
+func (e exit) lookupFlow(v *view, name string, verdict flows.Verdict) flows.Flow {
+	node := v.cluster().Names[v.Self()]
 	return flows.Flow{
-		Network: e.Network, Verdict: verdict, Proto: flows.ProtoLookup, To: flows.Peer{Kind: flows.DNSName, Name: name},
-		From: flows.Peer{Kind: policy.Workload, Name: e.Workload, Node: v.cluster().Names[v.Self()], Tags: e.Tags, Addr: e.IPs[0]},
+		Network: e.Network,
+		Verdict: verdict,
+		From:    flows.Peer{Kind: policy.Workload, Name: e.Workload, Node: node, Tags: e.Tags, Addr: e.IPs[0]},
+		To:      flows.Peer{Kind: flows.DNSName, Name: name},
+		Proto:   flows.ProtoLookup,
 	}
 }
 
 // Resolved implements dns.Gate. It opens the answer's addresses for the client.
-func (m *Monitor) Resolved(c *zone.Client, name string, a dns.Answer) error {
+func (m *Monitor) Resolved(c *zone.Client, name string, answer dns.Answer) error {
 	for _, e := range exits(c) {
 		if e.zone.Policy == nil {
 			continue
 		}
-		if err := m.resolved(e, name, a, time.Now()); err != nil && e.zone.Policy.Enforced() {
+		if err := m.openAnswer(e, name, answer, time.Now()); err != nil && e.zone.Policy.Enforced() {
 			return err
 		}
 	}
 	return nil
 }
 
-func (m *Monitor) resolved(e exit, name string, a dns.Answer, now time.Time) error {
-	v, n := m.view.Load(), m.network(e.Network)
-	v.cluster() // it takes the daemon's locks, so not under n.mu
+// openAnswer records an answer that one endpoint has received, and opens the addresses that its rules
+// allow.
+func (m *Monitor) openAnswer(e exit, name string, answer dns.Answer, now time.Time) error {
+	v := m.view.Load()
+	n := m.network(e.Network)
+	v.cluster() // the first call takes the daemon's locks, so it must not be under n.mu
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	c := n.clients[e.ID]
@@ -134,34 +160,41 @@ func (m *Monitor) resolved(e exit, name string, a dns.Answer, now time.Time) err
 		c = newClient(datapath.MAC(e.NIC.MAC))
 		n.clients[e.ID] = c
 	}
+
+	// A CNAME target without a rule of its own counts as the name that led to it.
 	grants := e.grants(name)
 	if origin := c.origin(name, now); len(grants) == 0 && origin != name {
-		name, grants = origin, e.grants(origin)
+		name = origin
+		grants = e.grants(origin)
 	}
+
 	// A single label that resolves is usually a container on one of Docker's own networks.
 	if !e.zone.Policy.Enforced() && strings.Contains(name, ".") && !e.mayResolve(name) {
-		n.log.add(e.lookup(v, name, flows.Audited), now)
+		n.log.add(e.lookupFlow(v, name, flows.Audited), now)
 	}
-	for target, ttl := range a.Aliases {
+	for target, ttl := range answer.Aliases {
 		c.rememberAlias(name, target, ttl, now)
 	}
+
 	var changes []datapath.ResolvedChange
-	for ip, ttl := range a.Addrs {
+	for ip, ttl := range answer.Addrs {
 		// A name never opens a node, a workload or a link-local address such as a metadata service.
 		if !ip.IsGlobalUnicast() || v.peer(e.zone, ip, overlay.MAC{}).Kind != policy.Outside {
 			continue
 		}
 		changes = append(changes, c.remember(name, ip, ttl, now)...)
-		changes = e.open(changes, grants, ip, c.addrs[ip], c.addrs[ip].names[name], now)
+		a := c.addrs[ip]
+		changes = e.appendOpen(changes, grants, ip, a, a.names[name], now)
 	}
-	if e.zone.PolicyVersion.Digest != n.opened {
-		n.opened = "" // the client's table may be older than the one that Sync used
+
+	if e.zone.PolicyVersion.Digest != n.openedFor {
+		n.openedFor = "" // the client's table may be older than the one that Sync used
 	}
-	return m.change(e.Network, n, changes)
+	return m.writeChanges(e.Network, n, changes)
 }
 
-// open appends the changes that keep an address open until the given time.
-func (e exit) open(
+// appendOpen appends the changes that keep an address open until the given time.
+func (e exit) appendOpen(
 	changes []datapath.ResolvedChange, grants []policy.NameGrant, ip netip.Addr, a *address, until, now time.Time,
 ) []datapath.ResolvedChange {
 	for _, g := range grants {
@@ -180,9 +213,9 @@ func nameID(g policy.NameGrant) uint32 {
 	return datapath.NameID(g.Pattern)
 }
 
-// change writes changes to the kernel. If that fails, the next Sync writes all addresses again. The
+// writeChanges writes changes to the kernel. If that fails, the next Sync writes all addresses again. The
 // caller holds n.mu.
-func (m *Monitor) change(id overlay.NetworkID, n *network, changes []datapath.ResolvedChange) error {
+func (m *Monitor) writeChanges(id overlay.NetworkID, n *network, changes []datapath.ResolvedChange) error {
 	if len(changes) == 0 {
 		return nil
 	}
@@ -190,7 +223,8 @@ func (m *Monitor) change(id overlay.NetworkID, n *network, changes []datapath.Re
 	if err == nil {
 		return nil
 	}
-	n.opened = ""
+
+	n.openedFor = ""
 	for _, c := range n.clients {
 		for _, a := range c.addrs {
 			for id := range a.open {
@@ -198,6 +232,7 @@ func (m *Monitor) change(id overlay.NetworkID, n *network, changes []datapath.Re
 			}
 		}
 	}
+
 	if errors.Is(err, fs.ErrNotExist) || datapath.FaultOf(err) == datapath.NoNamespace {
 		return nil // the policy is not installed yet, so nothing is dropped
 	}
@@ -209,26 +244,18 @@ func (m *Monitor) change(id overlay.NetworkID, n *network, changes []datapath.Re
 func (m *Monitor) reopen(v *view, z *zone.Zone, n *network) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	now, attached, changed := time.Now(), map[overlay.EndpointID]bool{}, n.opened != z.PolicyVersion.Digest
+	now := time.Now()
+	policyChanged := n.openedFor != z.PolicyVersion.Digest
+
 	var changes []datapath.ResolvedChange
+	attached := map[overlay.EndpointID]bool{}
 	for endpoint := range v.LocalIn(z.ID) {
-		e, c := exit{endpoint, z}, n.clients[endpoint.ID]
-		if attached[e.ID] = true; c == nil || !changed {
-			continue
-		}
-		grants := map[string][]policy.NameGrant{}
-		for ip, a := range c.addrs {
-			for name, until := range a.names {
-				if until = later(until, a.used.Add(minOpen)); !until.After(now) {
-					continue
-				}
-				if _, known := grants[name]; !known {
-					grants[name] = e.grants(name)
-				}
-				changes = e.open(changes, grants[name], ip, a, until, now)
-			}
+		attached[endpoint.ID] = true
+		if c := n.clients[endpoint.ID]; c != nil && policyChanged {
+			changes = exit{Endpoint: endpoint, zone: z}.appendReopen(changes, c, now)
 		}
 	}
+
 	for id, c := range n.clients {
 		if attached[id] {
 			continue
@@ -238,6 +265,27 @@ func (m *Monitor) reopen(v *view, z *zone.Zone, n *network) error {
 		}
 		delete(n.clients, id)
 	}
-	n.opened = z.PolicyVersion.Digest
-	return m.change(z.ID, n, changes)
+
+	n.openedFor = z.PolicyVersion.Digest
+	return m.writeChanges(z.ID, n, changes)
+}
+
+// appendReopen appends the changes that open the addresses whose answers are still valid, or that the
+// client has recently used.
+func (e exit) appendReopen(changes []datapath.ResolvedChange, c *client, now time.Time) []datapath.ResolvedChange {
+	grants := map[string][]policy.NameGrant{} // cached by name
+	for ip, a := range c.addrs {
+		for name, expires := range a.names {
+			until := later(expires, a.lastPacket.Add(minOpen))
+			if !until.After(now) {
+				continue
+			}
+
+			if _, cached := grants[name]; !cached {
+				grants[name] = e.grants(name)
+			}
+			changes = e.appendOpen(changes, grants[name], ip, a, until, now)
+		}
+	}
+	return changes
 }

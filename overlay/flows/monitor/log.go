@@ -19,13 +19,13 @@ const (
 	classAllowed = iota
 	classNotAllowed
 	classLookup
-	classes
+	numClasses
 )
 
-// log is a bounded table of flows, which evicts the least recently seen.
-type log struct {
+// flowLog is a bounded table of flows, which evicts the least recently seen.
+type flowLog struct {
 	entries map[flows.Key]*list.Element // of *flows.Flow
-	recent  [classes]list.List          // most recent first
+	recent  [numClasses]list.List       // most recent first
 	omitted uint64
 }
 
@@ -40,18 +40,24 @@ func classOf(f flows.Flow) int {
 }
 
 // add records that f was seen.
-func (l *log) add(f flows.Flow, now time.Time) {
-	f.First, f.Last, f.Count = now, now, 1
+func (l *flowLog) add(f flows.Flow, now time.Time) {
+	f.First, f.Last = now, now
+	f.Count = 1
 	recent := &l.recent[classOf(f)]
+
 	if e := l.entries[f.Key()]; e != nil {
 		old := e.Value.(*flows.Flow)
-		f.First, f.Count, f.To.Names = old.First, old.Count+1, union(f.To.Names, old.To.Names)
+		f.First = old.First
+		f.Count += old.Count
+		f.To.Names = unionNames(f.To.Names, old.To.Names)
 		*old = f
 		recent.MoveToFront(e)
 		return
 	}
+
 	if recent.Len() == maxFlows {
-		delete(l.entries, recent.Remove(recent.Back()).(*flows.Flow).Key())
+		oldest := recent.Remove(recent.Back()).(*flows.Flow)
+		delete(l.entries, oldest.Key())
 		l.omitted++
 	}
 	if l.entries == nil {
@@ -60,8 +66,8 @@ func (l *log) add(f flows.Flow, now time.Time) {
 	l.entries[f.Key()] = recent.PushFront(&f)
 }
 
-// union returns a new sorted list of the names in a and, as far as they fit, those in b.
-func union(a, b []string) []string {
+// unionNames returns a new sorted list of the names in a and, as far as they fit, those in b.
+func unionNames(a, b []string) []string {
 	a = slices.Clone(a)
 	for _, name := range b {
 		if len(a) < flows.MaxNames && !slices.Contains(a, name) {
@@ -73,16 +79,19 @@ func union(a, b []string) []string {
 }
 
 // has reports whether f was seen with any verdict.
-func (l *log) has(f flows.Flow) bool {
-	return slices.ContainsFunc([]flows.Verdict{flows.Allowed, flows.Audited, flows.Denied}, func(v flows.Verdict) bool {
-		f.Verdict = v
-		return l.entries[f.Key()] != nil
-	})
+func (l *flowLog) has(f flows.Flow) bool {
+	for _, verdict := range []flows.Verdict{flows.Allowed, flows.Audited, flows.Denied} {
+		f.Verdict = verdict
+		if l.entries[f.Key()] != nil {
+			return true
+		}
+	}
+	return false
 }
 
 // appendTo appends the flows that were seen after a time.
-func (l *log) appendTo(all []flows.Flow, after time.Time, deniedOnly bool) []flows.Flow {
-	for class := range classes {
+func (l *flowLog) appendTo(all []flows.Flow, after time.Time, deniedOnly bool) []flows.Flow {
+	for class := range numClasses {
 		if deniedOnly && class == classAllowed {
 			continue
 		}

@@ -58,7 +58,7 @@ type Monitor struct {
 	mu       sync.Mutex // guards networks, and is locked before any of them
 	networks map[overlay.NetworkID]*network
 
-	syncing   sync.Mutex // guards the following, and is locked before mu
+	syncMu    sync.Mutex // guards the following, and is locked before mu
 	readers   map[overlay.NetworkID]*reader
 	lastError string
 	reading   sync.WaitGroup
@@ -66,12 +66,12 @@ type Monitor struct {
 
 // network is the state of one network that has a policy.
 type network struct {
-	mu      sync.Mutex
-	log     log
-	clients map[overlay.EndpointID]*client
-	opened  string    // digest of the policy for which the clients' addresses are open
-	left    time.Time // when the network left this node, or zero
-	failure error     // why packets are not being logged
+	mu        sync.Mutex
+	log       flowLog
+	clients   map[overlay.EndpointID]*client
+	openedFor string    // digest of the policy for which the clients' addresses are open
+	leftAt    time.Time // when the network left this node, or zero
+	failure   error     // why packets are not being logged
 }
 
 // reader receives the log of a network.
@@ -82,7 +82,11 @@ type reader struct {
 
 // New returns a Monitor with no table.
 func New(c Config) *Monitor {
-	m := &Monitor{cfg: c, networks: map[overlay.NetworkID]*network{}, readers: map[overlay.NetworkID]*reader{}}
+	m := &Monitor{
+		cfg:      c,
+		networks: map[overlay.NetworkID]*network{},
+		readers:  map[overlay.NetworkID]*reader{},
+	}
 	m.SetTable(&zone.Table{})
 	return m
 }
@@ -109,24 +113,22 @@ func namespaceOf(id overlay.NetworkID) datapath.NS {
 // Sync starts and stops reading logs to match the latest table, and opens the addresses that a
 // changed policy allows. It reports whether it must be called again periodically.
 func (m *Monitor) Sync() (again bool) {
-	m.syncing.Lock()
-	defer m.syncing.Unlock()
+	m.syncMu.Lock()
+	defer m.syncMu.Unlock()
 	v := m.view.Load()
-	for id, r := range m.readers {
-		inode, err := netns.Inode(namespaceOf(id).Path)
-		if v.policy(id) == nil || err != nil || inode != r.inode { // the socket keeps its namespace alive
-			r.Close()
-			delete(m.readers, id)
-		}
-	}
+	m.closeStaleReaders(v)
 	m.prune(v, time.Now())
+
 	var errs error
 	for id, z := range v.Zones() {
-		if z.Policy != nil {
-			n := m.network(id)
-			again, errs = true, errors.Join(errs, m.listen(id, n), m.reopen(v, z, n))
+		if z.Policy == nil {
+			continue
 		}
+		again = true
+		n := m.network(id)
+		errs = errors.Join(errs, m.listen(id, n), m.reopen(v, z, n))
 	}
+
 	if errs == nil {
 		m.lastError = ""
 	} else if errs.Error() != m.lastError {
@@ -136,27 +138,48 @@ func (m *Monitor) Sync() (again bool) {
 	return again
 }
 
+// closeStaleReaders closes the readers of networks whose policy or namespace is gone. A reader's socket
+// would keep the namespace alive. The caller holds syncMu.
+func (m *Monitor) closeStaleReaders(v *view) {
+	for id, r := range m.readers {
+		inode, err := netns.Inode(namespaceOf(id).Path)
+		if v.policy(id) == nil || err != nil || inode != r.inode {
+			r.Close()
+			delete(m.readers, id)
+		}
+	}
+}
+
 // prune forgets the networks whose policy was removed, and those that left the node long ago.
 func (m *Monitor) prune(v *view, now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for id, n := range m.networks {
-		z := v.Zones()[id]
-		n.mu.Lock()
-		if z != nil {
-			n.left = time.Time{}
-		} else if n.left.IsZero() {
-			n.left, n.failure = now, nil
-			clear(n.clients)
-		}
-		if z != nil && z.Policy == nil || z == nil && (len(n.log.entries) == 0 || now.Sub(n.left) > retention) {
+		if keep := n.updatePresence(v.Zones()[id], now); !keep {
 			delete(m.networks, id)
 		}
-		n.mu.Unlock()
 	}
 }
 
-// listen starts reading a network's log, if its namespace exists. The caller holds syncing.
+// updatePresence records whether the network is on this node, and reports whether its state is still
+// needed. z is nil if the network is not on this node.
+func (n *network) updatePresence(z *zone.Zone, now time.Time) (keep bool) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if z != nil {
+		n.leftAt = time.Time{}
+		return z.Policy != nil
+	}
+
+	if n.leftAt.IsZero() {
+		n.leftAt = now
+		n.failure = nil
+		clear(n.clients)
+	}
+	return len(n.log.entries) > 0 && now.Sub(n.leftAt) <= retention
+}
+
+// listen starts reading a network's log, if its namespace exists. The caller holds syncMu.
 func (m *Monitor) listen(id overlay.NetworkID, n *network) (err error) {
 	if m.readers[id] != nil {
 		return nil
@@ -164,8 +187,10 @@ func (m *Monitor) listen(id overlay.NetworkID, n *network) (err error) {
 	defer func() {
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		n.failure, n.opened = err, "" // a new namespace has no addresses
+		n.failure = err
+		n.openedFor = "" // a new namespace has no addresses
 	}()
+
 	ns, err := netns.Open(namespaceOf(id).Path, 0)
 	if datapath.FaultOf(err) == datapath.NoNamespace {
 		return nil
@@ -174,6 +199,7 @@ func (m *Monitor) listen(id overlay.NetworkID, n *network) (err error) {
 		return err
 	}
 	defer ns.Close()
+
 	r := &reader{}
 	if r.inode, err = netns.InodeOf(ns); err != nil {
 		return err
@@ -182,13 +208,14 @@ func (m *Monitor) listen(id overlay.NetworkID, n *network) (err error) {
 		return err
 	}
 	m.readers[id] = r
-	m.reading.Go(func() {
-		r.Read(func(p nflog.Packet) { n.observe(m.view.Load(), id, p, time.Now()) }, func(lost uint64) {
-			n.mu.Lock()
-			defer n.mu.Unlock()
-			n.log.omitted += lost
-		})
-	})
+
+	onPacket := func(p nflog.Packet) { n.observe(m.view.Load(), id, p, time.Now()) }
+	onLoss := func(lost uint64) {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		n.log.omitted += lost
+	}
+	m.reading.Go(func() { r.Read(onPacket, onLoss) })
 	return nil
 }
 
@@ -199,31 +226,43 @@ func (m *Monitor) Close() {
 	m.reading.Wait()
 }
 
-// Read returns this node's flows. r.Network is a network ID or empty.
-func (m *Monitor) Read(self overlay.NodeID, r flows.Query) flows.Report {
-	v, now, selected := m.view.Load(), time.Now(), map[overlay.NetworkID]*network{}
+// Read returns this node's flows. q.Network is a network ID or empty.
+func (m *Monitor) Read(self overlay.NodeID, q flows.Query) flows.Report {
+	v := m.view.Load()
+	now := time.Now()
 	m.prune(v, now)
+
+	report := flows.Report{Next: map[overlay.NodeID]time.Time{self: now}}
+	for id, n := range m.selectNetworks(overlay.NetworkID(q.Network)) {
+		counters, _ := m.cfg.Kernel.PolicyCounters(namespaceOf(id)) // fails if the network has left
+
+		n.mu.Lock()
+		report.Flows = n.log.appendTo(report.Flows, q.After[self], q.Denied)
+		report.Omitted += n.log.omitted + counters.Omitted
+		failure := n.failure
+		n.mu.Unlock()
+
+		if failure != nil {
+			missing := flows.Missing{Node: v.cluster().Names[self], Reason: failure.Error()}
+			report.Missing = append(report.Missing, missing)
+		}
+	}
+
+	if z := v.Zones()[overlay.NetworkID(q.Network)]; z != nil && q.Established {
+		report.Flows = append(report.Flows, m.established(v, z, now)...)
+	}
+	return flows.Merge(q.Limit, report)
+}
+
+// selectNetworks returns the state of one network, or of all if only is empty.
+func (m *Monitor) selectNetworks(only overlay.NetworkID) map[overlay.NetworkID]*network {
 	m.mu.Lock()
+	defer m.mu.Unlock()
+	selected := map[overlay.NetworkID]*network{}
 	for id, n := range m.networks {
-		if r.Network == "" || r.Network == string(id) {
+		if only == "" || only == id {
 			selected[id] = n
 		}
 	}
-	m.mu.Unlock()
-	out := flows.Report{Next: map[overlay.NodeID]time.Time{self: now}}
-	for id, n := range selected {
-		counters, _ := m.cfg.Kernel.PolicyCounters(namespaceOf(id)) // fails if the network has left
-		n.mu.Lock()
-		out.Flows = n.log.appendTo(out.Flows, r.After[self], r.Denied)
-		out.Omitted += n.log.omitted + counters.Omitted
-		failure := n.failure
-		n.mu.Unlock()
-		if failure != nil {
-			out.Missing = append(out.Missing, flows.Missing{Node: v.cluster().Names[self], Reason: failure.Error()})
-		}
-	}
-	if z := v.Zones()[overlay.NetworkID(r.Network)]; z != nil && r.Established {
-		out.Flows = append(out.Flows, m.established(v, z, now)...)
-	}
-	return flows.Merge(r.Limit, out)
+	return selected
 }

@@ -194,7 +194,7 @@ func TestResolvedAddresses(t *testing.T) {
 		f.resolve("a.example.com", 0, one)
 		time.Sleep(minOpen)
 		f.wantOpen("a minute after the second answer", "192.0.2.1", "2001:db8::2")
-		time.Sleep(slack)
+		time.Sleep(timeoutSlack)
 		f.wantOpen("after the short TTL", "2001:db8::2")
 		time.Sleep(time.Hour)
 		f.wantOpen("after the long TTL")

@@ -33,43 +33,55 @@ func (v *view) policy(id overlay.NetworkID) *overlay.NetworkPolicy {
 // peer describes an address in a packet. Like the kernel's rules, it identifies a workload by its
 // MAC, unless that is zero or belongs to a router.
 func (v *view) peer(z *zone.Zone, a netip.Addr, mac overlay.MAC) flows.Peer {
-	r := v.MemberAt(z.ID, a, mac)
-	if r == nil && mac != (overlay.MAC{}) {
-		if r = v.memberWith(z.ID, mac); r == nil {
-			r = v.MemberAt(z.ID, a, overlay.MAC{})
-		}
-	}
+	r := v.member(z.ID, a, mac)
 	c := v.cluster()
+	isGroupMAC := mac[0]&1 != 0
 	switch {
 	case r != nil:
 		return flows.Peer{Kind: policy.Workload, Name: r.Workload, Node: c.Names[r.Owner], Tags: r.Tags, Addr: a}
-	case a.IsMulticast() || mac[0]&1 != 0:
+	case a.IsMulticast() || isGroupMAC:
 		return flows.Peer{Kind: flows.Multicast, Addr: a}
 	}
+
 	isNode := func(a netip.Addr) bool { return c.Hosts[a] || within(c.Uplinks, a) || within(c.Transit, a) }
 	return flows.Peer{Kind: policy.PartyAt(z.Network, a, isNode).Kind, Addr: a}
 }
 
-func (v *view) memberWith(id overlay.NetworkID, mac overlay.MAC) *overlay.Record {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if v.byMAC[id] == nil {
-		index := map[overlay.MAC]*overlay.Record{}
-		for r := range v.Members(id) {
-			if index[r.MAC] == nil {
-				index[r.MAC] = r
-			}
-		}
-		if v.byMAC == nil {
-			v.byMAC = map[overlay.NetworkID]map[overlay.MAC]*overlay.Record{}
-		}
-		v.byMAC[id] = index
+// member returns the workload that has both the address and the MAC, or else the MAC, or else the
+// address. It returns nil if there is none.
+func (v *view) member(id overlay.NetworkID, a netip.Addr, mac overlay.MAC) *overlay.Record {
+	if r := v.MemberAt(id, a, mac); r != nil || mac.IsZero() {
+		return r
 	}
-	return v.byMAC[id][mac]
+	if r := v.memberByMAC(id, mac); r != nil {
+		return r
+	}
+	return v.MemberAt(id, a, overlay.MAC{})
 }
 
-func within(all []netip.Prefix, a netip.Addr) bool {
-	return slices.ContainsFunc(all, func(p netip.Prefix) bool { return p.Contains(a) })
+func (v *view) memberByMAC(id overlay.NetworkID, mac overlay.MAC) *overlay.Record {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if index := v.byMAC[id]; index != nil {
+		return index[mac]
+	}
+
+	index := map[overlay.MAC]*overlay.Record{}
+	for r := range v.Members(id) {
+		if index[r.MAC] == nil {
+			index[r.MAC] = r
+		}
+	}
+
+	if v.byMAC == nil {
+		v.byMAC = map[overlay.NetworkID]map[overlay.MAC]*overlay.Record{}
+	}
+	v.byMAC[id] = index
+	return index[mac]
+}
+
+func within(prefixes []netip.Prefix, a netip.Addr) bool {
+	return slices.ContainsFunc(prefixes, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
 // isGateway reports whether a is one of the network's gateways, which no policy restricts.
