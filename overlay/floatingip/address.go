@@ -41,20 +41,20 @@ const (
 // address is the local state of a floating IP.
 type address struct {
 	overlay.FloatingAddress
-	k *Keeper
+	keeper *Keeper
 
 	gatewayErr error // why the node leaves the address to nodes that can serve its egress IPs
 
 	segment   datapath.Segment // where it was last located
 	locateErr error            // why it cannot be located now
-	located   time.Time
+	locatedAt time.Time
 
-	phase     phase
-	since     time.Time          // when the phase began
-	responder datapath.Responder // nil while idle
-	answering atomic.Bool        // the phase is holding; read by the responder
-	announced time.Time
-	vote      election.Vote
+	phase       phase
+	phaseSince  time.Time          // when the phase began
+	responder   datapath.Responder // nil while idle
+	answering   atomic.Bool        // the phase is active; read by the responder
+	announcedAt time.Time
+	vote        election.Vote
 
 	lastActive    time.Time // when last active here; zero if the kernel must not accept the address
 	wasLastActive bool      // no other node is known to have been active since
@@ -69,14 +69,16 @@ type address struct {
 type conflict datapath.MAC
 
 func (c conflict) Error() string {
-	return fmt.Sprintf("address conflict with MAC %s; remove the address from that machine, or use another address", datapath.MAC(c))
+	return fmt.Sprintf(
+		"address conflict with MAC %s; remove the address from that machine, or use another address", datapath.MAC(c))
 }
 
 // advance runs the part of a step that precedes programming the kernel.
 func (a *address) advance(self overlay.Node) {
 	a.locate()
+
 	var elected bool
-	elected, a.vote = a.k.Candidate.Elected(a.Address)
+	elected, a.vote = a.keeper.Candidate.Elected(a.Address)
 	switch reason := a.ineligible(self); {
 	case reason != "":
 		a.release(reason)
@@ -85,8 +87,10 @@ func (a *address) advance(self overlay.Node) {
 	case a.phase < acquiring:
 		a.probe()
 	}
+
 	if a.phase == idle && a.vote.OtherActive {
-		a.wasLastActive, a.lastServed = false, time.Now()
+		a.wasLastActive = false
+		a.lastServed = time.Now()
 	}
 	if time.Since(a.lastErrAt) > 2*announceEvery {
 		a.lastErr = nil
@@ -94,20 +98,22 @@ func (a *address) advance(self overlay.Node) {
 	a.finishDrain()
 }
 
+// locate finds the address's segment, at most once per locateEvery.
 func (a *address) locate() {
-	if time.Since(a.located) < locateEvery {
+	if time.Since(a.locatedAt) < locateEvery {
 		return
 	}
-	s, err := a.k.Host.Locate(a.Address, a.Interface)
-	a.located, a.locateErr = time.Now(), err
-	if err == nil && s != a.segment {
+
+	segment, err := a.keeper.Host.Locate(a.Address, a.Interface)
+	a.locatedAt = time.Now()
+	a.locateErr = err
+	if err == nil && segment != a.segment {
 		a.release("the interface changed")
-		a.segment = s
+		a.segment = segment
 	}
 }
 
-// ineligible returns why the node is not a candidate for the address, or "". A paused or draining
-// node acquires no addresses, and a draining node releases its own once another node is on standby.
+// ineligible returns why the node is not a candidate for the address, or "".
 func (a *address) ineligible(self overlay.Node) string {
 	switch {
 	case !a.Selects(self):
@@ -118,32 +124,51 @@ func (a *address) ineligible(self overlay.Node) string {
 		return a.locateErr.Error()
 	case a.phase == idle && a.lastErr != nil && time.Since(a.lastErrAt) < retryAfter:
 		return a.lastErr.Error()
-	case self.Availability == overlay.Drain && (a.vote.Standby ||
-		a.phase == idle && time.Since(a.lastActive) < retryAfter),
-		self.Availability != overlay.Active && !a.wasLastActive:
+	case a.isExcludedBy(self.Availability):
 		return "the node's availability is " + string(self.Availability)
 	}
 	return ""
 }
 
+// isExcludedBy reports whether the node's availability keeps it from serving the address. A paused or
+// draining node acquires no addresses, and a draining node releases its own once another node is on
+// standby.
+func (a *address) isExcludedBy(availability overlay.Availability) bool {
+	if availability == overlay.Active {
+		return false
+	}
+	if !a.wasLastActive {
+		return true
+	}
+	justReleased := a.phase == idle && time.Since(a.lastActive) < retryAfter
+	return availability == overlay.Drain && (a.vote.Standby || justReleased)
+}
+
 // checkGateway returns an error if the node cannot be the gateway of the egress IPs that use a
 // floating IP. It returns nil if no other node can either, so that published ports keep the address.
-func checkGateway(f *overlay.ClusterState, a overlay.FloatingAddress, self overlay.NodeID) error {
-	check := func(node overlay.Node) error {
-		for _, e := range f.EgressIPs {
-			if n, known := f.Network(e.Network); known && e.UsesFloatingIP(a.Address) {
-				if err := access.CheckGateway(n, node); err != nil {
-					return fmt.Errorf("cannot be the gateway of egress IP %s: %w", e.Name, err)
-				}
-			}
-		}
+func checkGateway(state *overlay.ClusterState, a overlay.FloatingAddress, self overlay.NodeID) error {
+	err := checkEgressIPs(state, a, state.Nodes[self])
+	if err == nil {
 		return nil
 	}
-	if err := check(f.Nodes[self]); err != nil {
-		for _, other := range f.Nodes {
-			if a.Selects(other) && check(other) == nil {
-				return err
-			}
+
+	for _, other := range state.Nodes {
+		if a.Selects(other) && checkEgressIPs(state, a, other) == nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkEgressIPs returns an error if a node cannot be the gateway of an egress IP that uses a floating IP.
+func checkEgressIPs(state *overlay.ClusterState, a overlay.FloatingAddress, node overlay.Node) error {
+	for _, e := range state.EgressIPs {
+		network, ok := state.Network(e.Network)
+		if !ok || !e.UsesFloatingIP(a.Address) {
+			continue
+		}
+		if err := access.CheckGateway(network, node); err != nil {
+			return fmt.Errorf("cannot be the gateway of egress IP %s: %w", e.Name, err)
 		}
 	}
 	return nil
@@ -153,47 +178,73 @@ func checkGateway(f *overlay.ClusterState, a overlay.FloatingAddress, self overl
 // probeTime.
 func (a *address) probe() {
 	if a.phase == idle {
-		ip := a.Address
-		r, err := a.k.Host.Respond(ip, a.segment, func() bool {
-			elected, _ := a.k.Candidate.Elected(ip)
-			return elected && a.answering.Load()
-		})
-		if err != nil {
+		if err := a.startProbing(); err != nil {
 			a.fail(err)
 			return
 		}
-		a.phase, a.since, a.responder = probing, time.Now(), r
 	}
+
 	if mac, ok := a.responder.Conflict(); ok {
 		a.wasLastActive = false
 		a.fail(conflict(mac))
-	} else if time.Since(a.since) >= probeTime {
-		a.phase, a.lastActive = acquiring, time.Now()
-	} else if err := a.responder.Probe(); err != nil {
+		return
+	}
+	if time.Since(a.phaseSince) >= probeTime {
+		a.phase = acquiring
+		a.lastActive = time.Now()
+		return
+	}
+	if err := a.responder.Probe(); err != nil {
 		a.fail(err)
 	}
+}
+
+// startProbing opens the responder, which stays silent until the node is active.
+func (a *address) startProbing() error {
+	ip := a.Address // mayAnswer runs in the responder's goroutine
+	mayAnswer := func() bool {
+		elected, _ := a.keeper.Candidate.Elected(ip)
+		return elected && a.answering.Load()
+	}
+	responder, err := a.keeper.Host.Respond(ip, a.segment, mayAnswer)
+	if err != nil {
+		return err
+	}
+
+	a.phase = probing
+	a.phaseSince = time.Now()
+	a.responder = responder
+	return nil
 }
 
 // announce advertises the address repeatedly, because some switches and routers miss the first
 // announcements. A conflict that appears later is reported, but the node keeps the address.
 func (a *address) announce() {
-	if elected, _ := a.k.Candidate.Elected(a.Address); !elected { // the votes expired meanwhile
+	if elected, _ := a.keeper.Candidate.Elected(a.Address); !elected { // the votes expired meanwhile
 		return
 	}
-	now, first := time.Now(), a.phase == acquiring
-	a.lastActive, a.lastServed, a.wasLastActive = now, now, true
-	if first {
-		a.phase, a.since, a.lastErr = active, now, nil
+
+	now := time.Now()
+	a.lastActive, a.lastServed = now, now
+	a.wasLastActive = true
+	isFirst := a.phase == acquiring
+	if isFirst {
+		a.phase = active
+		a.phaseSince = now
+		a.lastErr = nil
 		a.answering.Store(true)
 	}
-	if first || now.Sub(a.announced) >= min(a.announced.Sub(a.since), announceEvery) {
-		a.announced = now
+
+	interval := min(a.announcedAt.Sub(a.phaseSince), announceEvery) // doubles with each announcement
+	if isFirst || now.Sub(a.announcedAt) >= interval {
+		a.announcedAt = now
 		if err := cmp.Or(a.responder.Announce(), a.responder.Probe()); err != nil {
 			a.fail(err)
 			return
 		}
 	}
-	if first {
+
+	if isFirst {
 		a.logEvent("acquired floating IP", "taken", "interface", a.segment.Link)
 	}
 	if mac, ok := a.responder.Conflict(); ok {
@@ -203,13 +254,15 @@ func (a *address) announce() {
 
 // finishDrain stops accepting packets for an address that has moved, once its connections have ended.
 func (a *address) finishDrain() {
-	if a.lastActive.IsZero() || a.wasLastActive || a.phase != idle ||
-		min(time.Since(a.lastActive), time.Since(a.flowsChecked)) < drainCheckInterval {
+	isDraining := a.phase == idle && !a.lastActive.IsZero() && !a.wasLastActive
+	if !isDraining || min(time.Since(a.lastActive), time.Since(a.flowsChecked)) < drainCheckInterval {
 		return
 	}
+
 	a.flowsChecked = time.Now()
-	hasFlows, err := a.k.Host.HasFlows(a.Address)
-	if err == nil && !hasFlows || time.Since(a.lastActive) > maxDrainTime {
+	hasFlows, err := a.keeper.Host.HasFlows(a.Address)
+	drained := err == nil && !hasFlows
+	if drained || time.Since(a.lastActive) > maxDrainTime {
 		a.lastActive = time.Time{}
 	}
 }
@@ -219,11 +272,13 @@ func (a *address) release(reason string) {
 	if a.phase == idle {
 		return
 	}
+
 	if a.answering.Swap(false) {
 		a.logEvent("released floating IP", "released", "reason", reason)
 	}
 	a.responder.Close()
-	a.phase, a.responder = idle, nil
+	a.responder = nil
+	a.phase = idle
 }
 
 // fail releases the address and leaves it to other nodes for retryAfter.
@@ -234,21 +289,24 @@ func (a *address) fail(err error) {
 
 func (a *address) recordError(err error) {
 	if a.lastErr == nil || a.lastErr.Error() != err.Error() {
-		a.k.Log.Warn("failed to serve floating IP", "address", a.Address, "err", err)
+		a.keeper.Log.Warn("failed to serve floating IP", "address", a.Address, "err", err)
 	}
 	a.lastErr, a.lastErrAt = err, time.Now()
 }
 
 func (a *address) logEvent(message, action, key, value string) {
-	a.k.Log.Info(message, journal.Event(event.Event{
-		Kind: event.Address, Action: action, Name: a.Address.String(),
+	a.keeper.Log.Info(message, journal.Event(event.Event{
+		Kind:       event.Address,
+		Action:     action,
+		Name:       a.Address.String(),
 		Attributes: map[string]string{key: value},
 	}))
 }
 
+// accepts reports whether the kernel must accept the address's packets, which includes while it drains.
 func (a *address) accepts() bool { return !a.lastActive.IsZero() && a.segment.LinkAddr.IsValid() }
 
-func (a *address) inKernel() datapath.Floating {
+func (a *address) kernelConfig() datapath.Floating {
 	f := datapath.Floating{Address: a.Address, Segment: a.segment}
 	if a.phase >= acquiring {
 		f.Previous = a.vote.Previous
@@ -256,11 +314,19 @@ func (a *address) inKernel() datapath.Floating {
 	return f
 }
 
+// bid returns the node's status for the election.
 func (a *address) bid(self overlay.Node) election.Bid {
 	reason := a.ineligible(self)
-	b := election.Bid{Candidate: reason == "", Active: a.phase == active, WasLastActive: a.wasLastActive, Problem: reason}
+	b := election.Bid{
+		Candidate:     reason == "",
+		Active:        a.phase == active,
+		WasLastActive: a.wasLastActive,
+		Problem:       reason,
+	}
+
 	if a.accepts() {
-		b.LinkAddr, b.SinceActive = a.segment.LinkAddr, time.Since(a.lastActive)
+		b.LinkAddr = a.segment.LinkAddr
+		b.SinceActive = time.Since(a.lastActive)
 	}
 	if a.lastErr != nil {
 		b.Problem = a.lastErr.Error()

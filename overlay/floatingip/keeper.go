@@ -61,15 +61,18 @@ func (k *Keeper) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		wait := k.step(k.Cluster.ClusterState())
 		if len(k.addresses)+len(k.written) == 0 {
-			_ = k.Cluster.Await(ctx, func(f *overlay.ClusterState) bool { return len(k.desired(f)) > 0 })
+			hasAddresses := func(state *overlay.ClusterState) bool { return len(k.desired(state)) > 0 }
+			_ = k.Cluster.Await(ctx, hasAddresses)
 			continue
 		}
+
 		select {
 		case <-ctx.Done():
 		case <-k.Candidate.Won:
 		case <-time.After(wait):
 		}
 	}
+
 	for _, a := range k.addresses {
 		a.release("the daemon is stopping")
 	}
@@ -96,16 +99,18 @@ func (k *Keeper) Active() []netip.Addr {
 }
 
 func (k *Keeper) updateActive() {
-	var all []netip.Addr
+	var addrs []netip.Addr
 	for _, a := range k.addresses {
 		if a.phase == active {
-			all = append(all, a.Address)
+			addrs = append(addrs, a.Address)
 		}
 	}
-	if slices.Equal(all, k.Active()) {
+	if slices.Equal(addrs, k.Active()) {
 		return
 	}
-	if k.active.Store(&all); k.ActiveChanged != nil {
+
+	k.active.Store(&addrs)
+	if k.ActiveChanged != nil {
 		k.ActiveChanged()
 	}
 }
@@ -116,91 +121,108 @@ func (k *Keeper) resume() {
 	if err != nil {
 		k.Log.Warn("failed to read floating IPs from the kernel; established connections may break", "err", err)
 	}
+
 	k.syncAddresses(k.Cluster.ClusterState())
 	for _, a := range k.addresses {
 		if slices.Contains(accepted, a.Address) {
-			a.lastActive, a.wasLastActive = time.Now(), true
+			a.lastActive = time.Now()
+			a.wasLastActive = true
 		}
 	}
 }
 
-func (k *Keeper) desired(f *overlay.ClusterState) []overlay.FloatingAddress {
-	if f.Removed(k.Self) {
+func (k *Keeper) desired(state *overlay.ClusterState) []overlay.FloatingAddress {
+	if state.Removed(k.Self) {
 		return nil
 	}
-	return f.Floating
+	return state.Floating
 }
 
 // syncAddresses updates k.addresses to match the cluster state.
-func (k *Keeper) syncAddresses(f *overlay.ClusterState) {
+func (k *Keeper) syncAddresses(state *overlay.ClusterState) {
 	old := map[netip.Addr]*address{}
 	for _, a := range k.addresses {
 		old[a.Address] = a
 	}
+
 	k.addresses = nil
-	for _, def := range k.desired(f) {
-		a := old[def.Address]
+	for _, spec := range k.desired(state) {
+		a := old[spec.Address]
 		if a == nil {
-			a = &address{k: k, lastServed: time.Now()}
+			a = &address{keeper: k, lastServed: time.Now()}
 		}
-		delete(old, def.Address)
-		a.FloatingAddress = def
-		if f != k.synced {
-			a.gatewayErr = checkGateway(f, def, k.Self)
+		delete(old, spec.Address)
+		a.FloatingAddress = spec
+		if state != k.synced {
+			a.gatewayErr = checkGateway(state, spec, k.Self)
 		}
 		k.addresses = append(k.addresses, a)
 	}
+
 	for _, a := range old {
 		a.release("the address was removed")
 	}
-	k.synced = f
+	k.synced = state
 }
 
 // step runs one reconcile pass, and returns the delay until the next.
-func (k *Keeper) step(f *overlay.ClusterState) time.Duration {
-	k.syncAddresses(f)
+func (k *Keeper) step(state *overlay.ClusterState) time.Duration {
+	k.syncAddresses(state)
+	self := state.Nodes[k.Self]
+
 	var accepted []datapath.Floating
 	for _, a := range k.addresses {
-		a.advance(f.Nodes[k.Self])
+		a.advance(self)
 		if a.accepts() {
-			accepted = append(accepted, a.inKernel())
+			accepted = append(accepted, a.kernelConfig())
 		}
 	}
-	err := k.write(accepted)
-	wait, bids, problems := election.Tick, map[netip.Addr]election.Bid{}, []string{}
+	writeErr := k.write(accepted)
+
+	wait := election.Tick
+	bids := map[netip.Addr]election.Bid{}
+	problems := []string{}
 	for _, a := range k.addresses {
-		switch {
-		case a.phase == idle:
-		case a.phase == probing:
+		switch a.phase {
+		case probing:
 			wait = probeTime / 3
-		case err != nil:
-			a.fail(err)
-		default:
-			a.announce()
+		case acquiring, active:
+			if writeErr != nil {
+				a.fail(writeErr)
+			} else {
+				a.announce()
+			}
 		}
-		bids[a.Address] = a.bid(f.Nodes[k.Self])
+
+		bids[a.Address] = a.bid(self)
 		if p := a.problem(); p != "" {
 			problems = append(problems, fmt.Sprintf("floating IP %s: %s", a.Address, p))
 		}
 	}
-	k.Candidate.Bid(f, bids)
+
+	k.Candidate.Bid(state, bids)
 	k.problems.Store(&problems)
 	k.updateActive()
 	return wait
 }
 
 // write programs the kernel if the addresses have changed or repairEvery has passed.
-func (k *Keeper) write(all []datapath.Floating) error {
-	fresh := time.Since(k.writtenAt) < repairEvery || len(all) == 0 && !k.writtenAt.IsZero()
-	if fresh && slices.Equal(all, k.written) {
+func (k *Keeper) write(accepted []datapath.Floating) error {
+	hasNothingToRepair := len(accepted) == 0 && !k.writtenAt.IsZero()
+	repairDue := time.Since(k.writtenAt) >= repairEvery && !hasNothingToRepair
+	if !repairDue && slices.Equal(accepted, k.written) {
 		return nil
 	}
-	if err := k.Host.ForwardToPrevious(all); err != nil {
-		k.Log.Warn("failed to set up forwarding to the previous node; connections will break when a floating IP moves here", "err", err)
+
+	if err := k.Host.ForwardToPrevious(accepted); err != nil {
+		k.Log.Warn("failed to set up forwarding to the previous node; connections will break when a floating IP moves here",
+			"err", err)
 	}
-	if err := k.Host.Accept(all); err != nil {
+	if err := k.Host.Accept(accepted); err != nil {
 		return err
 	}
-	k.written, k.writtenAt = all, time.Now()
+
+	k.written = accepted
+	k.writtenAt = time.Now()
 	return nil
 }

@@ -26,7 +26,7 @@ type Candidate struct {
 	mu        sync.Mutex
 	managers  []overlay.NodeID
 	inFlight  map[overlay.NodeID]int // requests in flight
-	number    int64
+	number    int64                  // of the latest request
 	campaigns map[netip.Addr]*campaign
 }
 
@@ -41,48 +41,57 @@ type campaign struct {
 }
 
 // NewCandidate returns a Candidate with no bids.
-func NewCandidate(ask SendFunc) *Candidate {
+func NewCandidate(send SendFunc) *Candidate {
 	return &Candidate{
-		Won: wake.New(), send: ask, changed: wake.New(), number: time.Now().UnixNano(),
-		inFlight: map[overlay.NodeID]int{}, campaigns: map[netip.Addr]*campaign{},
+		Won:       wake.New(),
+		send:      send,
+		changed:   wake.New(),
+		inFlight:  map[overlay.NodeID]int{},
+		number:    time.Now().UnixNano(),
+		campaigns: map[netip.Addr]*campaign{},
 	}
 }
 
 // Bid sets the bids to send to the managers. Once it returns, the node is not elected for any
 // address that it is not a candidate for.
-func (c *Candidate) Bid(f *overlay.ClusterState, bids map[netip.Addr]Bid) {
+func (c *Candidate) Bid(state *overlay.ClusterState, bids map[netip.Addr]Bid) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if managers := managersOf(f); !slices.Equal(managers, c.managers) {
+	if managers := managersOf(state); !slices.Equal(managers, c.managers) {
 		c.managers = managers
-		for _, p := range c.campaigns {
-			p.dropVotes(c.number)
+		for _, camp := range c.campaigns {
+			camp.dropVotes(c.number)
 		}
 	}
+
 	maps.DeleteFunc(c.campaigns, func(a netip.Addr, _ *campaign) bool {
 		_, ok := bids[a]
 		return !ok
 	})
-	for a, b := range bids {
-		p, known := c.campaigns[a]
-		if !known {
-			p = &campaign{votes: map[overlay.NodeID]time.Time{}, after: c.number}
-			c.campaigns[a] = p
+
+	for addr, bid := range bids {
+		camp, existed := c.campaigns[addr]
+		if !existed {
+			camp = &campaign{votes: map[overlay.NodeID]time.Time{}, after: c.number}
+			c.campaigns[addr] = camp
 		}
-		if p.bid.Candidate && !b.Candidate {
-			p.dropVotes(c.number)
+		if camp.bid.Candidate && !bid.Candidate {
+			camp.dropVotes(c.number)
 		}
-		if p.bid.SinceActive = b.SinceActive; !known || p.bid != b {
-			p.bid = b
+
+		camp.bid.SinceActive = bid.SinceActive // it always changes, and needs no new request
+		if !existed || camp.bid != bid {
+			camp.bid = bid
 			c.changed.Send()
 		}
 	}
 }
 
 // dropVotes discards the current votes and those in flight.
-func (p *campaign) dropVotes(number int64) {
-	clear(p.votes)
-	p.after, p.minoritySince = number, time.Time{}
+func (camp *campaign) dropVotes(number int64) {
+	clear(camp.votes)
+	camp.after = number
+	camp.minoritySince = time.Time{}
 }
 
 // Elected reports whether the node may answer for an address right now. It also returns the
@@ -90,19 +99,20 @@ func (p *campaign) dropVotes(number int64) {
 func (c *Candidate) Elected(a netip.Addr) (bool, Vote) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	p := c.campaigns[a]
-	if p == nil || time.Since(p.response.at) > bidTTL {
+	camp := c.campaigns[a]
+	if camp == nil || time.Since(camp.response.at) > bidTTL {
 		return false, Vote{}
 	}
-	return c.elected(p), p.response.value
+	return c.hasMajority(camp), camp.response.value
 }
 
-func (c *Candidate) elected(p *campaign) bool {
+// hasMajority drops the expired votes, and reports whether the rest are a majority. The caller holds c.mu.
+func (c *Candidate) hasMajority(camp *campaign) bool {
 	now := time.Now()
-	maps.DeleteFunc(p.votes, func(_ overlay.NodeID, until time.Time) bool {
+	maps.DeleteFunc(camp.votes, func(_ overlay.NodeID, until time.Time) bool {
 		return !now.Before(until)
 	})
-	return 2*len(p.votes) > len(c.managers)
+	return 2*len(camp.votes) > len(c.managers)
 }
 
 // Run requests votes until ctx is done. It then returns all votes, so that the next node need not
@@ -111,6 +121,7 @@ func (c *Candidate) Run(ctx context.Context) error {
 	var requests sync.WaitGroup
 	reqCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
+
 	for ctx.Err() == nil {
 		var timer <-chan time.Time
 		if wait := c.requestVotes(reqCtx, &requests); wait > 0 {
@@ -122,12 +133,14 @@ func (c *Candidate) Run(ctx context.Context) error {
 		case <-c.changed:
 		}
 	}
+
 	c.mu.Lock()
-	for _, p := range c.campaigns {
-		p.bid.Candidate, p.bid.Active = false, false
-		p.dropVotes(c.number)
+	for _, camp := range c.campaigns {
+		camp.bid.Candidate, camp.bid.Active = false, false
+		camp.dropVotes(c.number)
 	}
 	c.mu.Unlock()
+
 	c.requestVotes(reqCtx, &requests)
 	defer time.AfterFunc(Tick, cancel).Stop()
 	requests.Wait()
@@ -150,31 +163,34 @@ func (c *Candidate) requestVotes(ctx context.Context, requests *sync.WaitGroup) 
 	if len(c.campaigns) == 0 {
 		return 0
 	}
-	now, wait := time.Now(), pollInterval(lastRank)
+
+	now := time.Now()
+	wait := pollInterval(lastRank)
 	r := Request{Managers: c.managers, Bids: map[netip.Addr]Bid{}}
-	for a, p := range c.campaigns {
-		r.Bids[a] = c.bidOf(p, now)
+	for addr, camp := range c.campaigns {
+		r.Bids[addr] = c.bidOf(camp, now)
 		switch {
-		case !p.minoritySince.IsZero():
+		case !camp.minoritySince.IsZero():
 			wait = Tick / 4
-		case len(p.votes) > 0:
+		case len(camp.votes) > 0:
 			wait = min(wait, Tick)
-		case p.bid.Candidate:
-			wait = min(wait, pollInterval(p.response.value.Rank))
+		case camp.bid.Candidate:
+			wait = min(wait, pollInterval(camp.response.value.Rank))
 		}
 	}
+
 	c.number++
 	r.Number = c.number
-	for _, m := range c.managers {
-		if c.inFlight[m] == maxInFlight {
+	for _, manager := range c.managers {
+		if c.inFlight[manager] == maxInFlight {
 			continue
 		}
-		c.inFlight[m]++
+		c.inFlight[manager]++
 		requests.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 			defer cancel()
-			votes, _ := c.send(ctx, m, r) // an error counts as no votes
-			c.count(m, r.Number, now, votes)
+			votes, _ := c.send(ctx, manager, r) // an error counts as no votes
+			c.countVotes(manager, r.Number, now, votes)
 		})
 	}
 	return wait
@@ -185,48 +201,55 @@ func pollInterval(rank int) time.Duration { return Tick * time.Duration(max(1, 2
 
 // bidOf returns the bid to send. If the vote is split, all nodes but the first in rank return their
 // votes quickly. The first does so after a Term, because it may be unable to reach a majority.
-func (c *Candidate) bidOf(p *campaign, now time.Time) Bid {
+func (c *Candidate) bidOf(camp *campaign, now time.Time) Bid {
 	patience := Term
-	if p.response.value.Rank > 0 {
+	if camp.response.value.Rank > 0 {
 		patience = Tick / 2
 	}
-	elected := c.elected(p)
+
+	elected := c.hasMajority(camp)
 	switch {
-	case elected || len(p.votes) == 0:
-		p.minoritySince = time.Time{}
-	case p.minoritySince.IsZero():
-		p.minoritySince = now
-	case now.Sub(p.minoritySince) >= patience:
-		p.dropVotes(c.number)
-		p.yieldUntil = now.Add(Term)
+	case elected || len(camp.votes) == 0:
+		camp.minoritySince = time.Time{}
+	case camp.minoritySince.IsZero():
+		camp.minoritySince = now
+	case now.Sub(camp.minoritySince) >= patience:
+		camp.dropVotes(c.number)
+		camp.yieldUntil = now.Add(Term)
 	}
-	b := p.bid
-	b.Yields, b.Active = now.Before(p.yieldUntil), b.Active && elected
-	return b
+
+	bid := camp.bid
+	bid.Yields = now.Before(camp.yieldUntil)
+	bid.Active = bid.Active && elected
+	return bid
 }
 
-// count records a manager's response to the request that was sent at sentAt.
-func (c *Candidate) count(manager overlay.NodeID, number int64, sentAt time.Time, votes Votes) {
+// countVotes records a manager's response to the request that was sent at sentAt.
+func (c *Candidate) countVotes(manager overlay.NodeID, number int64, sentAt time.Time, votes Votes) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.inFlight[manager]--
-	for a, v := range votes {
-		p := c.campaigns[a]
-		if p == nil || number <= p.after {
+
+	for addr, vote := range votes {
+		camp := c.campaigns[addr]
+		if camp == nil || number <= camp.after {
 			continue
 		}
-		wasElected := c.elected(p)
-		if v.Granted || !wasElected {
-			p.response = received[Vote]{v, sentAt}
+
+		wasElected := c.hasMajority(camp)
+		if vote.Granted || !wasElected {
+			camp.response = received[Vote]{value: vote, at: sentAt}
 		}
-		if until := sentAt.Add(voteValidity); v.Granted && until.After(p.votes[manager]) {
-			if len(p.votes) == 0 { // the next request may be scheduled for much later
-				p.minoritySince = time.Now()
+
+		if until := sentAt.Add(voteValidity); vote.Granted && until.After(camp.votes[manager]) {
+			if len(camp.votes) == 0 { // the next request may be scheduled for much later
+				camp.minoritySince = time.Now()
 				c.changed.Send()
 			}
-			p.votes[manager] = until
+			camp.votes[manager] = until
 		}
-		if !wasElected && c.elected(p) {
+
+		if !wasElected && c.hasMajority(camp) {
 			c.Won.Send()
 		}
 	}

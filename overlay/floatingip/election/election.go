@@ -42,8 +42,8 @@ type Bid struct {
 	Active        bool `json:"holds,omitempty"`  // it is the active node
 	WasLastActive bool `json:"last,omitempty"`   // it knows of no node that was active after it
 
-	// LinkAddr and Ago are set if the node may still have connections to the floating IP. They are its
-	// own address on the segment, and the time since it was active.
+	// LinkAddr and SinceActive are set if the node may still have connections to the floating IP. They are
+	// its own address on the segment, and the time since it was active.
 	LinkAddr    netip.Addr    `json:"own,omitzero"`
 	SinceActive time.Duration `json:"ago,omitempty"`
 
@@ -60,15 +60,15 @@ type Vote struct {
 	OtherActive bool `json:"held,omitempty"` // another node is active
 	Rank        int  `json:"rank,omitempty"` // standby nodes ahead of this one, up to lastRank
 
-	// The remaining fields are set only if Given is true.
+	// The remaining fields are set only if Granted is true.
 
 	Standby  bool       `json:"standby,omitempty"` // another node could take over
-	Previous netip.Addr `json:"former,omitzero"`   // Bid.Own of the previously active node
+	Previous netip.Addr `json:"former,omitzero"`   // Bid.LinkAddr of the previously active node
 }
 
 // managersOf returns the sorted IDs of the managers.
-func managersOf(f *overlay.ClusterState) (ids []overlay.NodeID) {
-	for id, n := range f.Nodes {
+func managersOf(state *overlay.ClusterState) (ids []overlay.NodeID) {
+	for id, n := range state.Nodes {
 		if n.Role == overlay.Manager {
 			ids = append(ids, id)
 		}
