@@ -57,8 +57,9 @@ func replayGuides(t *testing.T, match func(page string) bool) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		hosts := guide.Hosts(string(page))
-		if len(hosts) == 0 || guide.NeedsVM(string(page)) || !match(string(page)) { // e2e/vm replays those that need qemu
+		inNamespaces, inVMs := guide.Split(string(page)) // e2e/vm replays the second part
+		hosts := guide.Hosts(inNamespaces)
+		if len(hosts) == 0 || !match(string(page)) {
 			continue
 		}
 		tried++
@@ -82,9 +83,9 @@ func replayGuides(t *testing.T, match func(page string) bool) {
 				// Keep the default bridge, as readers do. Without it, Docker warns at each start.
 				run = env.startEnginesWith(env.Hosts(), func(h *lab.Host) *dockerd.Engine { return dockerd.New(h, "--bridge=") }).shell
 			}
-			got := guide.Replay(string(page), func(host, line string) string {
+			got := guide.Replay(inNamespaces, func(host, line string) string {
 				return slowPeer.ReplaceAllString(run(host, line), "")
-			})
+			}) + inVMs
 			if got == string(page) {
 				return
 			}

@@ -37,10 +37,22 @@ func Hosts(page string) []string {
 // needsModules matches commands that use VLANs or ipvlan.
 var needsModules = regexp.MustCompile(`parent=\S+\.\d|-d ipvlan`)
 
-// NeedsVM reports whether a page must run in virtual machines, because its commands need kernel
-// modules that the test machine may lack.
-func NeedsVM(page string) (must bool) {
-	Replay(page, func(_, command string) string {
+// Split divides a page into the part that runs in network namespaces and the rest, which runs in
+// virtual machines. The rest starts at the first section whose commands need kernel modules that
+// the test machine may lack. The two parts run on different hosts, so they share no state.
+func Split(page string) (inNamespaces, inVMs string) {
+	start := 0
+	for section := range strings.SplitAfterSeq(page, "\n## ") {
+		if needsVM(section) {
+			break
+		}
+		start += len(section)
+	}
+	return page[:start], page[start:]
+}
+
+func needsVM(section string) (must bool) {
+	Replay(section, func(_, command string) string {
 		must = must || needsModules.MatchString(command)
 		return ""
 	})

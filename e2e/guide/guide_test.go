@@ -40,9 +40,17 @@ func TestReplay(t *testing.T) {
 	}
 }
 
-func TestNeedsVM(t *testing.T) {
+func TestSplit(t *testing.T) {
 	vlan := strings.Replace(page, "heddle init", "heddle network create trunk -o parent=eth0.10", 1)
-	if NeedsVM(page) || !NeedsVM(vlan) || NeedsVM(strings.Replace(page, "and this, too", "heddle -d ipvlan", 1)) {
-		t.Error("NeedsVM must be true only for the page with a VLAN command")
+	for _, tt := range []struct{ name, inNamespaces, inVMs string }{
+		{"no VLAN", page + "\n## " + page, ""},
+		{"ipvlan outside a transcript", strings.Replace(page, "and this, too", "heddle -d ipvlan", 1), ""},
+		{"VLAN in the first section", "", vlan + "\n## " + page},
+		{"VLAN in a later section", page + "\n## ", vlan + "\n## " + page},
+	} {
+		inNamespaces, inVMs := Split(tt.inNamespaces + tt.inVMs)
+		if inNamespaces != tt.inNamespaces || inVMs != tt.inVMs {
+			t.Errorf("%s: Split returned %q and %q", tt.name, inNamespaces, inVMs)
+		}
 	}
 }

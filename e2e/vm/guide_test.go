@@ -14,7 +14,7 @@ import (
 
 var updateGuide = flag.Bool("update-guide", false, "update the guide's pages with the output of their commands")
 
-// TestGuide replays the pages of docs/guide that need VLANs or ipvlan on Debian's kernel.
+// TestGuide replays the sections of docs/guide that need VLANs or ipvlan on Debian's kernel.
 func TestGuide(t *testing.T) {
 	pages, err := filepath.Glob("../../docs/guide/*.md")
 	if err != nil {
@@ -26,7 +26,8 @@ func TestGuide(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !guide.NeedsVM(string(page)) {
+		inNamespaces, inVMs := guide.Split(string(page))
+		if inVMs == "" {
 			continue
 		}
 		tried++
@@ -35,7 +36,7 @@ func TestGuide(t *testing.T) {
 		for _, h := range env.Hosts() {
 			hosts[h.Name()] = h
 		}
-		got := guide.Replay(string(page), func(host, line string) string {
+		got := inNamespaces + guide.Replay(inVMs, func(host, line string) string {
 			if hosts[host] == nil {
 				t.Fatalf("%s: there is no host %s", file, host)
 			}
