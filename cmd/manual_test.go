@@ -47,6 +47,23 @@ func TestDocsLinkToExistingFiles(t *testing.T) {
 	}
 }
 
+// The README's Compose file is the one in the tutorial, which TestGuide in e2e replays.
+func TestDocsREADMEExampleIsReplayed(t *testing.T) {
+	readme, err := os.ReadFile("../README.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	tutorial, err := os.ReadFile("../docs/guide/overlay.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	example := regexp.MustCompile("(?s)```yaml\n.*?```").Find(readme)
+	if example == nil || !bytes.Contains(tutorial, example) {
+		t.Errorf("docs/guide/overlay.md does not contain the README's Compose file %q", example)
+	}
+}
+
 func checkExists(t *testing.T, page, file string) {
 	if _, err := os.Stat(file); err != nil {
 		t.Errorf("%s refers to %s, which does not exist", strings.TrimPrefix(page, "../"), strings.TrimPrefix(file, "../"))

@@ -21,7 +21,7 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// knownDifferences are the rows of docs/docker-differences.md that a container can observe on one
+// knownDifferences are the rows of docs/guide/docker.md that a container can observe on one
 // host. Each names the observations that it covers and what they must be on heddle.
 var knownDifferences = []struct{ row, observations, onHeddle string }{
 	{"MTU", "mtu eth0|sysctl ipv6/conf/eth0/mtu", "1450"},
@@ -88,14 +88,14 @@ func TestDockerDifferences(t *testing.T) {
 			t.Errorf("%s timed out", name)
 		}
 	}
-	doc, err := os.ReadFile("../docs/docker-differences.md")
+	doc, err := os.ReadFile("../docs/guide/docker.md")
 	env.must(err)
 	all := maps.Clone(onDocker)
 	maps.Copy(all, onHeddle)
 	maps.DeleteFunc(all, func(name, _ string) bool { return onDocker[name] == onHeddle[name] })
 	for _, known := range knownDifferences {
 		if !strings.Contains(string(doc), "| "+known.row+" |") {
-			t.Errorf("docs/docker-differences.md has no row %q", known.row)
+			t.Errorf("docs/guide/docker.md has no row %q", known.row)
 		}
 		names, value := regexp.MustCompile("^("+known.observations+")$"), regexp.MustCompile("^("+known.onHeddle+")$")
 		maps.DeleteFunc(all, func(name, _ string) bool { return names.MatchString(name) && value.MatchString(onHeddle[name]) })
