@@ -1,6 +1,7 @@
 package kernel
 
 import (
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
@@ -8,7 +9,17 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/datapathtest"
+	"github.com/heddle-net/heddle/datapath/fastpath"
+	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
 )
+
+// firewallProblems returns the problems of a host's firewall, one per line.
+func firewallProblems(t *testing.T, h *host, egress datapath.Egress, ports ...datapath.Port) string {
+	t.Helper()
+	problems, err := h.Host.FirewallProblems(egress, ports...)
+	must(t, err)
+	return strings.Join(ruleset.Describe(problems), "\n")
+}
 
 // Third-party rules that drop 4789/udp on eth0 are reported, and the suggested command fixes them.
 func TestRulesThatDrop(t *testing.T) {
@@ -54,9 +65,7 @@ func TestRulesThatDrop(t *testing.T) {
 			run(t, path, "nft", "-f", file)
 			defer run(t, path, "nft", "flush", "ruleset")
 			lines := func() string {
-				out, err := h.Host.FirewallProblems(datapath.Egress{}, datapath.Port{Proto: "udp", Port: 4789, At: vtep(0), Link: "eth0"})
-				must(t, err)
-				return strings.Join(out, "\n")
+				return firewallProblems(t, h, datapath.Egress{}, datapath.Port{Proto: "udp", Port: 4789, At: vtep(0), Link: "eth0"})
 			}
 			got := lines()
 			if tt.words == "" && got != "" || !strings.Contains(got, tt.words) || strings.Contains(got, "\n") {
@@ -79,9 +88,7 @@ func TestRulesThatDropICMP(t *testing.T) {
 	h := newUnderlayHosts(t, 1)[0]
 	path := hostPath(h)
 	lines := func() string {
-		out, err := h.Host.FirewallProblems(datapath.Egress{}, datapath.Port{Proto: "icmp", At: vtep(0), Link: "eth0"})
-		must(t, err)
-		return strings.Join(out, "\n")
+		return firewallProblems(t, h, datapath.Egress{}, datapath.Port{Proto: "icmp", At: vtep(0), Link: "eth0"})
 	}
 	for rules, want := range map[string]string{
 		"policy drop; udp dport 53 accept":           "the chain `inet f i` drops incoming traffic over icmp; run `nft insert rule inet f i meta l4proto icmp accept`",
@@ -103,13 +110,13 @@ func TestRulesThatDropICMP(t *testing.T) {
 
 // iptables matches are understood, and the fix for an iptables table is an iptables command.
 func TestIptablesRulesThatDrop(t *testing.T) {
-	h := newUnderlayHosts(t, 1)[0]
+	n := newNode(t)
+	n.apply(t)
+	h := n.host
 	path := hostPath(h)
 	iptables := func(rule string) { run(t, path, append([]string{"iptables-nft"}, strings.Fields(rule)...)...) }
 	lines := func() string {
-		out, err := h.Host.FirewallProblems(datapath.Egress{}, datapath.Port{Proto: "udp", Port: 4789, At: vtep(0), Link: "eth0"})
-		must(t, err)
-		return strings.Join(out, "\n")
+		return firewallProblems(t, h, datapath.Egress{}, datapath.Port{Proto: "udp", Port: 4789, At: vtep(0), Link: "eth0"})
 	}
 	for _, rule := range []string{"-P INPUT DROP", "-A INPUT -i lo -j ACCEPT", "-A INPUT -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT", "-A INPUT -p tcp --dport 22 -j ACCEPT", "-A INPUT -p udp --dport 53:500 -m comment --comment x -j ACCEPT"} {
 		iptables(rule)
@@ -124,7 +131,7 @@ func TestIptablesRulesThatDrop(t *testing.T) {
 	}
 	iptables("-I INPUT -m conntrack --ctstate NEW -p udp --dport 4789 -j DROP")
 	if got := lines(); got != "" {
-		t.Errorf("an unsupported rule was reported as a problem: %q", got)
+		t.Errorf("a rule that untracked VXLAN packets do not match was reported: %q", got)
 	}
 	iptables("-I INPUT -p udp -m udp --dport 4000:5000 -j REJECT")
 	if got := lines(); !strings.Contains(got, "a rule in the chain `ip filter INPUT` drops") {
@@ -138,9 +145,7 @@ func TestForwardObstacles(t *testing.T) {
 	path := hostPath(h)
 	ip(t, path, "route", "replace", "default", "dev", "eth0")
 	obstacles := func() string {
-		out, err := h.Host.FirewallProblems(datapathtest.Overlay{ID: "n1"}.WithEgress().Egress)
-		must(t, err)
-		return strings.Join(out, "\n")
+		return firewallProblems(t, h, datapathtest.Overlay{ID: "n1"}.WithEgress().Egress)
 	}
 	const both = "drops egress from workloads and connections to published ports;"
 	for _, tt := range []struct{ rules, want string }{
@@ -166,5 +171,62 @@ func TestForwardObstacles(t *testing.T) {
 				t.Errorf("%s: after %s: %s", tt.rules, fix, left)
 			}
 		}
+	}
+}
+
+// The diagnosis of a firewall and the decision to bypass it both agree with what it does to real
+// VXLAN packets.
+func TestFirewallEvaluationMatchesKernel(t *testing.T) {
+	t.Parallel()
+	l := newFastLab(t, fastpath.Off)
+	h := l.b.host
+	nft := func(rules string) string {
+		return "nft 'table inet other { chain c { type filter hook input priority 0; " + rules + "; }; }'"
+	}
+	const closed = "iptables-nft -P INPUT DROP; iptables-nft -A INPUT "
+	for _, tt := range []struct {
+		command string
+		passes  bool
+	}{
+		{nft("policy drop; udp dport 4789 ct state new accept"), false},
+		{nft("policy drop; ct state untracked accept"), true},
+		{nft("policy drop; ct state != established accept"), true},
+		{nft("policy drop; udp dport { 53, 4000-5000 } accept"), true},
+		{nft("policy drop; udp dport vmap { 53 : drop, 4789 : accept }"), true},
+		{nft("policy drop; udp dport != { 53, 4789 } accept"), false},
+		{nft("policy drop; iif lo accept"), false},
+		{nft("policy drop; iifname { eth1, eth2 } accept"), false},
+		{nft("policy drop; ip6 nexthdr udp accept"), false},
+		{nft("udp dport != { 53, 4789 } drop"), true},
+		{nft("udp dport vmap { 53 : accept, 4789 : drop }"), false},
+		{nft("iif eth0 udp dport 4789 drop"), false},
+		{nft("drop; udp dport 4789 accept"), false},
+		{closed + "-m state --state ESTABLISHED,RELATED -j ACCEPT", false},
+		{closed + "-m conntrack --ctstate NEW -p udp --dport 4789 -j ACCEPT", false},
+		{closed + "-m conntrack --ctstate UNTRACKED -j ACCEPT", true},
+		{closed + "-m addrtype --dst-type MULTICAST -j ACCEPT", false},
+	} {
+		run(t, hostPath(h), "sh", "-ec", tt.command)
+		timeout := shortTimeout
+		if tt.passes {
+			timeout = longTimeout
+		}
+		if got := deliversDatagram(t, l.local, l.remote, l.remote.IPv4(), 9, timeout); got != tt.passes {
+			t.Errorf("%s: a datagram arrives = %v, want %v", tt.command, got, tt.passes)
+		}
+
+		problems := firewallProblems(t, h, datapath.Egress{}, datapath.Port{Proto: "udp", Port: 4789, At: vtep(1), Link: "eth0"})
+		if (problems == "") != tt.passes {
+			t.Errorf("%s: problems = %q, although passes = %v", tt.command, problems, tt.passes)
+		}
+
+		underlay, err := h.Underlay(netip.AddrPortFrom(vtep(1), 4789))
+		must(t, err)
+		hops, err := h.Hops(underlay, []netip.Addr{vtep(0)})
+		must(t, err)
+		if obstacle := hops[vtep(0)].Obstacle; (obstacle == nil) != tt.passes {
+			t.Errorf("%s: obstacle to the bypass = %v, although passes = %v", tt.command, obstacle, tt.passes)
+		}
+		run(t, hostPath(h), "nft", "add table inet other; delete table inet other; add table ip filter; delete table ip filter")
 	}
 }

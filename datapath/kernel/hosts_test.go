@@ -16,8 +16,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/google/nftables"
-
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/datapathtest"
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
@@ -468,10 +466,13 @@ func hostRuleset(t *testing.T, h *host) []byte {
 	t.Helper()
 	f, _, err := h.Tables.Filter(nil)
 	must(t, err)
-	var gen *nftables.Gen
-	must(t, h.Tables.In(nil, func(c *nftables.Conn) (err error) {
-		gen, err = c.GetGen()
-		return err
+	c, err := inNetns(t, hostPath(h), func() (*netlink.Conn, error) { return netlink.Dial(unix.NETLINK_NETFILTER) })
+	must(t, err)
+	defer c.Close()
+	var generation uint32
+	request := netlink.Request(unix.NFNL_SUBSYS_NFTABLES<<8|unix.NFT_MSG_GETGEN, 0, netlink.Netfilter(unix.AF_UNSPEC, 0))
+	must(t, c.Get(request, func(b []byte) {
+		generation = netlink.BE32(netlink.Attribute(b[netlink.NetfilterSize:], unix.NFTA_GEN_ID))
 	}))
-	return fmt.Appendf(nil, "generation %d %v", gen.ID, f)
+	return fmt.Appendf(nil, "generation %d %v", generation, f)
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/store"
 )
@@ -218,7 +219,7 @@ func (ms *membership) errUnreachable(reply rpc.JoinReply, request rpc.JoinReques
 func (ms *membership) explainBlocked(port datapath.Port, refused bool) string {
 	rules, err := ms.core.kernel.FirewallProblems(datapath.Egress{}, port)
 	if err == nil && len(rules) > 0 {
-		return ": " + strings.Join(rules, "; ")
+		return ": " + strings.Join(ruleset.Describe(rules), "; ")
 	}
 
 	advice := fmt.Sprintf(

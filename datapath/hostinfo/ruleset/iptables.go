@@ -3,6 +3,8 @@ package ruleset
 import (
 	"encoding/binary"
 	"slices"
+
+	"golang.org/x/sys/unix"
 )
 
 // match is an iptables match extension. info is its struct from linux/netfilter/xt_NAME.h.
@@ -14,32 +16,43 @@ type match struct {
 
 // statelessMatches only read the packet. Any other match may keep state, as `recent` does.
 var statelessMatches = []string{
-	"addrtype", "cgroup", "comment", "conntrack", "devgroup", "dscp", "icmp", "iprange", "length",
+	"addrtype", "cgroup", "conntrack", "devgroup", "dscp", "icmp", "icmp6", "iprange", "length",
 	"mac", "mark", "multiport", "owner", "physdev", "pkttype", "policy", "rpfilter", "set", "state",
 	"tcp", "tos", "ttl", "udp",
 }
 
+var limitingMatches = []string{"limit", "hashlimit", "connlimit", "recent", "quota"}
+
+// decodeMatch returns the expression for an iptables match extension, or nil if it has no effect.
 func decodeMatch(m match) expression {
 	switch {
+	case m.name == "comment":
+		return nil
 	case slices.Contains(statelessMatches, m.name):
 		return m
-	case slices.Contains([]string{"limit", "hashlimit", "connlimit", "recent", "quota"}, m.name):
+	case slices.Contains(limitingMatches, m.name):
 		return limits
 	}
 	return unsupported(m.name)
 }
 
-// decodeTarget returns the expression for an iptables target extension, or nil if it has no effect.
-func decodeTarget(name string, info []byte) expression {
-	const notrack = 1 // XT_CT_NOTRACK
-	switch {
-	case name == "REJECT":
+// decodeTarget returns the action for an iptables target extension.
+func decodeTarget(name string, info []byte) action {
+	const flagNotrack = 1 // XT_CT_NOTRACK
+
+	switch name {
+	case "REJECT":
 		return drops
-	case name == "LOG" || name == "NFLOG":
+	case "LOG", "NFLOG":
 		return logs
-	case name == "NOTRACK",
-		name == "CT" && len(info) >= 2 && binary.NativeEndian.Uint16(info)&notrack != 0:
-		return nil
+	case "NFQUEUE":
+		return queues(name)
+	case "NOTRACK":
+		return untracks
+	case "CT":
+		if len(info) >= 2 && binary.NativeEndian.Uint16(info)&flagNotrack != 0 {
+			return untracks
+		}
 	}
 	return unsupported(name)
 }
@@ -47,76 +60,134 @@ func decodeTarget(name string, info []byte) expression {
 func (m match) u16(at int) uint16 { return binary.NativeEndian.Uint16(m.info[at:]) }
 func (m match) u32(at int) uint32 { return binary.NativeEndian.Uint32(m.info[at:]) }
 
-func (m match) eval(p packet, _ *registers) tristate {
-	isMatch := func(name string, revision uint32, size int) bool {
-		return m.name == name && m.revision == revision && len(m.info) >= size
-	}
+// is reports whether m is a revision of a match, with a struct of at least size bytes.
+func (m match) is(name string, revision uint32, size int) bool {
+	return m.name == name && m.revision == revision && len(m.info) >= size
+}
+
+func (m match) eval(p *packet, _ *registers) tristate {
 	switch {
-	case m.name == "comment":
-		return yes
-	case isMatch("udp", 0, 9):
+	case m.is("udp", 0, 9) && p.protocol == unix.IPPROTO_UDP:
 		return m.udp(p)
-	case isMatch("multiport", 1, 48):
+	case m.is("tcp", 0, 12) && p.protocol == unix.IPPROTO_TCP:
+		return m.tcp(p)
+	case m.is("icmp", 0, 4) && p.protocol == unix.IPPROTO_ICMP,
+		m.is("icmp6", 0, 4) && p.protocol == unix.IPPROTO_ICMPV6:
+		return m.icmp(p)
+	case m.is("multiport", 1, 48):
 		return m.multiport(p)
-	case isMatch("addrtype", 1, 8):
+	case m.is("addrtype", 1, 8):
 		return m.addrtype(p)
-	case (isMatch("conntrack", 2, 152) || isMatch("conntrack", 3, 152)) && p.at.untracked:
-		return m.conntrack()
-	case isMatch("mark", 1, 9) && !p.at.incoming:
-		return tristateOf(m.u32(0) == 0).invertedIf(m.info[8] != 0)
+	case (m.is("conntrack", 2, 152) || m.is("conntrack", 3, 152)) && p.state != stateUnknown:
+		return m.conntrack(p)
+	case m.is("mark", 1, 9) && p.unmarked:
+		const mark, inverted = 0, 8 // offsets
+		return tristateOf(m.u32(mark) == 0).invertedIf(m.info[inverted] != 0)
 	}
 	return maybe
 }
 
-func (m match) udp(p packet) tristate {
-	const invertSource, invertDestination = 1, 2
-	source := maybe
-	if m.u16(0) == 0 && m.u16(2) == 0xffff {
-		source = yes
-	}
-	destination := tristateOf(m.u16(4) <= p.Port && p.Port <= m.u16(6))
-	return min(source.invertedIf(m.info[8]&invertSource != 0),
-		destination.invertedIf(m.info[8]&invertDestination != 0))
+// Flags of the udp, tcp and addrtype matches.
+const invertSource, invertDestination = 1, 2
+
+func (m match) udp(p *packet) tristate {
+	const invertFlags = 8 // offset
+	return m.portRanges(p, m.info[invertFlags])
 }
 
-func (m match) multiport(p packet) tristate {
-	const destination, maxPorts = 1, 15            // XT_MULTIPORT_DESTINATION, XT_MULTI_PORTS
-	const ports, startsRange, inverted = 2, 32, 47 // offsets
-	if m.info[0] != destination {
+func (m match) tcp(p *packet) tristate {
+	const option, flagMask, invertFlags = 8, 9, 11 // offsets
+
+	ports := m.portRanges(p, m.info[invertFlags])
+	checksOnlyPorts := m.info[option] == 0 && m.info[flagMask] == 0 &&
+		m.info[invertFlags]&^(invertSource|invertDestination) == 0
+	if !checksOnlyPorts {
+		return min(ports, maybe)
+	}
+	return ports
+}
+
+// portRanges evaluates the two ranges with which the udp and tcp matches begin.
+func (m match) portRanges(p *packet, invertFlags byte) tristate {
+	const firstSource, lastSource, firstDestination, lastDestination = 0, 2, 4, 6 // offsets
+
+	source := maybe
+	if m.u16(firstSource) == 0 && m.u16(lastSource) == 0xffff {
+		source = yes
+	}
+	destination := p.portWithin(m.u16(firstDestination), m.u16(lastDestination))
+
+	return min(source.invertedIf(invertFlags&invertSource != 0),
+		destination.invertedIf(invertFlags&invertDestination != 0))
+}
+
+func (m match) icmp(p *packet) tristate {
+	const icmpType, firstCode, inverted = 0, 1, 3 // offsets
+
+	isAnyType := p.protocol == unix.IPPROTO_ICMP && m.info[icmpType] == 0xff
+	isEchoRequest := m.info[icmpType] == echoRequestTypes[p.protocol] && m.info[firstCode] == 0
+	return tristateOf(isAnyType || isEchoRequest).invertedIf(m.info[inverted] != 0)
+}
+
+func (m match) multiport(p *packet) tristate {
+	const kind, count, ports, startsRange, inverted = 0, 1, 2, 32, 47 // offsets
+	const byDestination, maxPorts = 1, 15                             // XT_MULTIPORT_DESTINATION, XT_MULTI_PORTS
+	if m.info[kind] != byDestination {
 		return maybe
 	}
-	listed := false
-	for i := 0; i < min(int(m.info[1]), maxPorts); i++ {
-		low := m.u16(ports + 2*i)
+
+	listed := no
+	for i := 0; i < min(int(m.info[count]), maxPorts); i++ {
+		first := m.u16(ports + 2*i)
 		if m.info[startsRange+i] != 0 {
 			i++
 		}
-		listed = listed || low <= p.Port && p.Port <= m.u16(ports+2*i)
+		last := m.u16(ports + 2*i)
+		listed = max(listed, p.portWithin(first, last))
 	}
-	return tristateOf(listed).invertedIf(m.info[inverted] != 0)
+	return listed.invertedIf(m.info[inverted] != 0)
 }
 
-func (m match) addrtype(p packet) tristate {
-	const invertSource, invertDestination = 1, 2
-	flags := m.u32(4)
-	if flags&^(invertSource|invertDestination) != 0 { // limited to an interface
-		return maybe
+func (m match) addrtype(p *packet) tristate {
+	const sourceTypes, destinationTypes, flags = 0, 2, 4 // offsets
+	if m.u32(flags)&^(invertSource|invertDestination) != 0 {
+		return maybe // limited to an interface
 	}
-	has := func(types uint16, source bool, invert uint32) tristate {
+
+	isOneOf := func(addressType uint32, types uint16, invertFlag uint32) tristate {
 		if types == 0 {
 			return yes
 		}
-		return tristateOf(types&(1<<p.addressType(source)) != 0).invertedIf(flags&invert != 0)
+		return tristateOf(types&(1<<addressType) != 0).invertedIf(m.u32(flags)&invertFlag != 0)
 	}
-	return min(has(m.u16(0), true, invertSource), has(m.u16(2), false, invertDestination))
+	return min(isOneOf(p.addressType(true), m.u16(sourceTypes), invertSource),
+		isOneOf(p.addressType(false), m.u16(destinationTypes), invertDestination))
 }
 
-// conntrack evaluates the match for an untracked packet, which only a state can match.
-func (m match) conntrack() tristate {
-	const flags, invertFlags, states = 146, 148, 150 // offsets
-	const byState, untracked = 1, 1 << 8             // XT_CONNTRACK_STATE, XT_CONNTRACK_STATE_UNTRACKED
-	if m.u16(flags)&byState == 0 {
-		return no
+func (m match) conntrack(p *packet) tristate {
+	const flags, invertFlags, states = 146, 148, 150          // offsets
+	const byState, stateAlias = 1, 1 << 13                    // XT_CONNTRACK_STATE; set by `-m state`
+	const isNew, isDNAT, isUntracked = 1 << 3, 1 << 7, 1 << 8 // XT_CONNTRACK_STATE_*
+
+	checksState := m.u16(flags)&byState != 0
+	hasState := func(bits uint16) tristate {
+		return tristateOf(m.u16(states)&bits != 0).invertedIf(m.u16(invertFlags)&byState != 0)
 	}
-	return tristateOf(m.u16(states)&untracked != 0).invertedIf(m.u16(invertFlags)&byState != 0)
+
+	// Without a connection, the kernel looks at nothing but the state.
+	if p.state == stateUntracked {
+		return min(tristateOf(checksState), hasState(isUntracked))
+	}
+
+	result := yes
+	if m.u16(flags)&^(byState|stateAlias) != 0 {
+		result = maybe
+	}
+	if !checksState {
+		return result
+	}
+	if p.dnat {
+		return min(result, hasState(isNew|isDNAT))
+	}
+	return min(result, hasState(isNew))
 }

@@ -14,39 +14,81 @@ import (
 // ErrChanging means that the rules changed during every attempt to read them.
 var ErrChanging = errors.New("the firewall rules are changing")
 
-// Read returns a consistent copy of the rules through a NETLINK_NETFILTER socket. It omits the
-// tables for which skip reports true.
+const readAttempts = 5
+
+// Read returns a consistent copy of the rules that VXLAN packets may pass, through a
+// NETLINK_NETFILTER socket. It omits the tables for which skip reports true.
 func Read(c *netlink.Conn, skip func(table string) bool) (Ruleset, error) {
-	const attempts = 5
-	for range attempts {
-		r := &reader{c: c}
+	wanted := func(b base) bool { return !skip(b.table.name) && isBypassed(b) }
+
+	for range readAttempts {
+		r := &reader{conn: c}
 		before := r.generation()
-		rules := r.ruleset(skip)
-		failed := r.err
-		r.err = nil
-		// Without base chains there was a single dump, which is consistent.
-		if failed == nil && len(rules.bases) == 0 || r.generation() == before || r.err != nil {
-			if err := cmp.Or(failed, r.err); err != nil {
-				return Ruleset{}, fmt.Errorf("failed to read the firewall rules: %w", err)
-			}
-			return rules, nil
+		bases := r.bases(wanted)
+		if r.err == nil && len(bases) == 0 {
+			return Ruleset{}, nil // there was a single dump, which is consistent
 		}
+
+		// A change also explains an error, such as a set that is gone.
+		check := &reader{conn: c}
+		if after := check.generation(); after != before && check.err == nil {
+			continue
+		}
+		if err := cmp.Or(r.err, check.err); err != nil {
+			return Ruleset{}, fmt.Errorf("failed to read the firewall rules: %w", err)
+		}
+		return Ruleset{bases: bases}, nil
 	}
 	return Ruleset{}, ErrChanging
+}
+
+// ReadFirewall is like Read for all IP traffic. Of the skipped tables, it reads the chains of
+// vxlanTable that exempt VXLAN packets from connection tracking.
+//
+// The copy may mix the states before and after a concurrent change. heddle's own changes count as
+// such, and a busy node would otherwise get no diagnosis.
+func ReadFirewall(c *netlink.Conn, skip func(table string) bool, vxlanTable string) (Firewall, error) {
+	wanted := func(b base) bool {
+		return !skip(b.table.name) || b.table.name == vxlanTable && b.precedesConntrack()
+	}
+
+	var r *reader
+	var bases []base
+	for range readAttempts {
+		r = &reader{conn: c}
+		bases = r.bases(wanted)
+		if !errors.Is(r.err, unix.ENOENT) { // otherwise, a set was deleted meanwhile
+			break
+		}
+	}
+	if r.err != nil {
+		return Firewall{}, fmt.Errorf("failed to list the nftables rules: %w", r.err)
+	}
+
+	var f Firewall
+	for _, b := range bases {
+		if skip(b.table.name) {
+			f.vxlanChains = append(f.vxlanChains, b)
+		} else {
+			f.bases = append(f.bases, b)
+		}
+	}
+	return f, nil
 }
 
 // HasBridgeChains reports whether there is a chain of the bridge family, ignoring the tables for
 // which skip reports true.
 func HasBridgeChains(c *netlink.Conn, skip func(table string) bool) (bool, error) {
-	r := &reader{c: c}
-	return slices.ContainsFunc(r.dump(request(unix.NFT_MSG_GETCHAIN, unix.NFPROTO_BRIDGE)),
-		func(o object) bool { return !skip(o.text(unix.NFTA_CHAIN_TABLE)) }), r.err
+	r := &reader{conn: c}
+	chains := r.dump(request(unix.NFT_MSG_GETCHAIN, unix.NFPROTO_BRIDGE))
+	found := slices.ContainsFunc(chains, func(o object) bool { return !skip(o.text(unix.NFTA_CHAIN_TABLE)) })
+	return found, r.err
 }
 
 // reader keeps its first error, and reads nothing after that.
 type reader struct {
-	c   *netlink.Conn
-	err error
+	conn *netlink.Conn
+	err  error
 }
 
 type object struct {
@@ -60,15 +102,15 @@ func request(typ uint16, family byte) *netlink.Message {
 
 func (r *reader) get(m *netlink.Message) (a attributes) {
 	if r.err == nil {
-		r.err = r.c.Get(m, func(b []byte) { a = b[netlink.NetfilterSize:] })
+		r.err = r.conn.Get(m, func(b []byte) { a = b[netlink.NetfilterSize:] })
 	}
 	return a
 }
 
 func (r *reader) dump(m *netlink.Message) (all []object) {
 	if r.err == nil {
-		r.err = r.c.Dump(m, func() { all = nil }, func(b []byte) {
-			all = append(all, object{b[netlink.NetfilterSize:], b[0]})
+		r.err = r.conn.Dump(m, func() { all = nil }, func(b []byte) {
+			all = append(all, object{attributes: b[netlink.NetfilterSize:], family: b[0]})
 		})
 	}
 	return all
@@ -78,55 +120,64 @@ func (r *reader) generation() uint32 {
 	return r.get(request(unix.NFT_MSG_GETGEN, unix.AF_UNSPEC)).u32(unix.NFTA_GEN_ID)
 }
 
-// families are those that see IPv4 packets. Bypassed frames still pass the bridge family.
-var families = map[byte]string{
-	unix.NFPROTO_IPV4: "ip", unix.NFPROTO_INET: "inet", unix.NFPROTO_NETDEV: "netdev",
-}
+// bases reads the wanted base chains and everything that they refer to. wanted sees each without
+// its rules.
+func (r *reader) bases(wanted func(base) bool) (all []base) {
+	type tableKey struct {
+		family byte
+		name   string
+	}
+	tables := map[tableKey]*tableReader{}
 
-func (r *reader) ruleset(skip func(string) bool) (rules Ruleset) {
-	tables := map[string]*table{}
 	for _, o := range r.dump(request(unix.NFT_MSG_GETCHAIN, unix.AF_UNSPEC)) {
-		name := o.text(unix.NFTA_CHAIN_TABLE)
-		b, applies := baseOf(o)
-		if !applies || skip(name) {
-			continue
-		}
-		key := families[o.family] + " " + name
+		key := tableKey{family: o.family, name: o.text(unix.NFTA_CHAIN_TABLE)}
 		if tables[key] == nil {
-			tables[key] = r.table(o.family, name)
+			tables[key] = newTableReader(r, key.family, key.name)
 		}
-		b.chain = tables[key].chain(o.text(unix.NFTA_CHAIN_NAME))
-		rules.bases = append(rules.bases, b)
+		t, name := tables[key], o.text(unix.NFTA_CHAIN_NAME)
+		if !t.hasChain(name) {
+			t.chains[name] = nil
+		}
+
+		if b, ok := decodeBase(o, t.table); ok && wanted(b) {
+			b.chain = t.chain(name)
+			all = append(all, b)
+		}
 	}
-	return rules
+	return all
 }
 
-// baseOf reports whether a chain is a base chain that VXLAN packets may pass. Untracked packets
-// never reach NAT chains.
-func baseOf(o object) (b base, applies bool) {
-	const nfDrop, priorityRaw = 0, -300 // heddle's notrack rules have that priority
-	hook := o.get(unix.NFTA_CHAIN_HOOK)
-	if hook == nil || families[o.family] == "" || o.text(unix.NFTA_CHAIN_TYPE) == "nat" {
+// decodeBase reports whether a chain is a base chain that filters IP packets, and returns it without
+// its rules. Untracked packets never reach NAT chains, and iptables allows no DROP in them.
+func decodeBase(o object, t *table) (b base, ok bool) {
+	attachment := o.get(unix.NFTA_CHAIN_HOOK)
+	if attachment == nil || familyNames[o.family] == "" || o.text(unix.NFTA_CHAIN_TYPE) == "nat" {
 		return b, false
 	}
-	b.drops = o.u32(unix.NFTA_CHAIN_POLICY) == nfDrop
-	b.netdev = o.family == unix.NFPROTO_NETDEV
-	switch n := hook.u32(unix.NFTA_HOOK_HOOKNUM); {
-	case b.netdev || n == nfInetIngress:
-		b.incoming, b.devices = !b.netdev || n == unix.NF_NETDEV_INGRESS, devicesOf(hook)
-	case n == unix.NF_INET_FORWARD:
-		return b, false
-	default:
-		b.incoming = n == unix.NF_INET_PRE_ROUTING || n == unix.NF_INET_LOCAL_IN
-		b.untracked = n == unix.NF_INET_LOCAL_IN || n == unix.NF_INET_POST_ROUTING ||
-			int32(hook.u32(unix.NFTA_HOOK_PRIORITY)) > priorityRaw
+
+	b = base{
+		chain:         &chain{table: t},
+		hook:          decodeHook(o.family, attachment.u32(unix.NFTA_HOOK_HOOKNUM)),
+		priority:      int32(attachment.u32(unix.NFTA_HOOK_PRIORITY)),
+		dropsByPolicy: o.u32(unix.NFTA_CHAIN_POLICY) == nfDrop,
+		devices:       decodeDevices(attachment),
 	}
 	return b, true
 }
 
-// devicesOf returns the devices of a hook, or nil if it may apply to any.
-func devicesOf(hook attributes) (names []string) {
-	for typ, name := range netlink.Attributes(hook.get(nftaHookDevs)) {
+func decodeHook(family byte, number uint32) hook {
+	switch {
+	case family == unix.NFPROTO_NETDEV && number == unix.NF_NETDEV_INGRESS, number == nfInetIngress:
+		return ingress
+	case family == unix.NFPROTO_NETDEV:
+		return egress
+	}
+	return hook(number)
+}
+
+// decodeDevices returns the devices of a hook, or nil if it may apply to any.
+func decodeDevices(attachment attributes) (names []string) {
+	for typ, name := range netlink.Attributes(attachment.get(nftaHookDevs)) {
 		if typ != nftaDeviceName { // a wildcard
 			return nil
 		}
@@ -135,96 +186,101 @@ func devicesOf(hook attributes) (names []string) {
 	return names
 }
 
-// table decodes the chains and reads the sets of one table when they are first referred to.
-type table struct {
+// tableReader reads the chains and sets of one table when they are first referred to.
+type tableReader struct {
 	*reader
-	family  byte
-	name    string
-	rules   map[string][]attributes // the expression lists of each chain
-	dynamic map[string]bool         // the sets that a rule updates
-	chains  map[string]*chain
+	*table
+	rules   map[string][]object // by chain; nil until the first chain is read
+	dynamic map[string]bool     // the sets that a rule updates
 	sets    map[string]*set
 }
 
-func (r *reader) table(family byte, name string) *table {
-	t := &table{
-		r, family, name,
-		map[string][]attributes{},
-		map[string]bool{},
-		map[string]*chain{},
-		map[string]*set{},
+func newTableReader(r *reader, family byte, name string) *tableReader {
+	return &tableReader{
+		reader:  r,
+		table:   &table{family: family, name: name, chains: map[string]*chain{}},
+		dynamic: map[string]bool{},
+		sets:    map[string]*set{},
 	}
-	for _, rule := range r.dump(request(unix.NFT_MSG_GETRULE, family).Str(unix.NFTA_RULE_TABLE, name)) {
-		in, list := rule.text(unix.NFTA_RULE_CHAIN), rule.get(unix.NFTA_RULE_EXPRESSIONS)
-		t.rules[in] = append(t.rules[in], list)
-		for _, e := range netlink.Attributes(list) {
-			if e := attributes(e); e.text(unix.NFTA_EXPR_NAME) == "dynset" {
+}
+
+// readRules dumps the rules of all chains, because any of them may update a set.
+func (t *tableReader) readRules() {
+	t.rules = map[string][]object{}
+	for _, o := range t.dump(request(unix.NFT_MSG_GETRULE, t.family).Str(unix.NFTA_RULE_TABLE, t.name)) {
+		in := o.text(unix.NFTA_RULE_CHAIN)
+		t.rules[in] = append(t.rules[in], o)
+
+		for _, b := range netlink.Attributes(o.get(unix.NFTA_RULE_EXPRESSIONS)) {
+			if e := attributes(b); e.text(unix.NFTA_EXPR_NAME) == "dynset" {
 				t.dynamic[e.get(unix.NFTA_EXPR_DATA).text(unix.NFTA_DYNSET_SET_NAME)] = true
 			}
 		}
 	}
-	return t
 }
 
-func (t *table) chain(name string) *chain {
+func (t *tableReader) chain(name string) *chain {
 	if c := t.chains[name]; c != nil {
 		return c
 	}
-	c := &chain{name: families[t.family] + " " + t.name + " " + name}
+	if t.rules == nil {
+		t.readRules()
+	}
+
+	c := &chain{table: t.table, name: name}
 	t.chains[name] = c
-	for _, list := range t.rules[name] {
-		var rule []expression
-		for _, e := range netlink.Attributes(list) {
-			a := attributes(e)
-			if e := t.decode(a.text(unix.NFTA_EXPR_NAME), a.get(unix.NFTA_EXPR_DATA)); e != nil {
-				rule = append(rule, e)
-			}
-		}
-		c.rules = append(c.rules, rule)
+	for i, o := range t.rules[name] {
+		c.rules = append(c.rules, &rule{
+			chain:       c,
+			number:      i + 1,
+			handle:      o.u64(unix.NFTA_RULE_HANDLE),
+			expressions: t.decodeExpressions(o.get(unix.NFTA_RULE_EXPRESSIONS)),
+		})
 	}
 	return c
 }
 
-// set returns a set, or nil if its elements have expressions, such as limits.
-func (t *table) set(name string) *set {
-	s, known := t.sets[name]
-	if !known {
-		s = t.readSet(name)
-		t.sets[name] = s
+func (t *tableReader) set(name string) *set {
+	if t.sets[name] == nil {
+		t.sets[name] = t.readSet(name)
 	}
-	return s
+	return t.sets[name]
 }
 
-func (t *table) readSet(name string) *set {
+func (t *tableReader) readSet(name string) *set {
 	a := t.get(request(unix.NFT_MSG_GETSET, t.family).
 		Str(unix.NFTA_SET_TABLE, t.name).Str(unix.NFTA_SET_NAME, name))
-	if a.has(nftaSetExpr) || a.has(nftaSetExprs) {
-		return nil
-	}
 	flags := a.u32(unix.NFTA_SET_FLAGS)
 	s := &set{
-		keyLen: int(a.u32(unix.NFTA_SET_KEY_LEN)), intervals: flags&unix.NFT_SET_INTERVAL != 0,
-		uncertain: flags&(unix.NFT_SET_TIMEOUT|unix.NFT_SET_EVAL) != 0 || t.dynamic[name],
+		keyLen:    int(a.u32(unix.NFTA_SET_KEY_LEN)),
+		intervals: flags&unix.NFT_SET_INTERVAL != 0,
+		stateful:  a.has(nftaSetExpr) || a.has(nftaSetExprs),
 	}
+
+	changesSilently := flags&(unix.NFT_SET_TIMEOUT|unix.NFT_SET_EVAL) != 0 || t.dynamic[name]
 	// The kernel's pipapo sets have several fields, and need no end elements.
-	const nftaDescConcat = 2
-	s.uncertain = s.uncertain || s.intervals && a.get(unix.NFTA_SET_DESC).has(nftaDescConcat)
-	for _, part := range t.dump(request(unix.NFT_MSG_GETSETELEM, t.family).
-		Str(unix.NFTA_SET_ELEM_LIST_TABLE, t.name).Str(unix.NFTA_SET_ELEM_LIST_SET, name)) {
+	isPipapo := s.intervals && a.get(unix.NFTA_SET_DESC).has(nftaDescConcat)
+	s.uncertain = changesSilently || isPipapo
+
+	parts := t.dump(request(unix.NFT_MSG_GETSETELEM, t.family).
+		Str(unix.NFTA_SET_ELEM_LIST_TABLE, t.name).Str(unix.NFTA_SET_ELEM_LIST_SET, name))
+	for _, part := range parts {
 		for _, b := range netlink.Attributes(part.get(unix.NFTA_SET_ELEM_LIST_ELEMENTS)) {
-			a := attributes(b)
-			if a.has(unix.NFTA_SET_ELEM_EXPR) || a.has(nftaElemExprs) {
-				return nil
-			}
-			flags := a.u32(unix.NFTA_SET_ELEM_FLAGS)
-			s.uncertain = s.uncertain || flags&nftElemCatchAll != 0 || a.has(nftaElemKeyEnd)
-			e := element{key: a.data(unix.NFTA_SET_ELEM_KEY), end: flags&unix.NFT_SET_ELEM_INTERVAL_END != 0}
-			if data := a.get(unix.NFTA_SET_ELEM_DATA); data.has(unix.NFTA_DATA_VERDICT) {
-				e.verdict = []action{t.verdict(data)}
-			}
-			s.elements = append(s.elements, e)
+			t.addElement(s, b)
 		}
 	}
 	slices.SortFunc(s.elements, compareElements)
 	return s
+}
+
+func (t *tableReader) addElement(s *set, a attributes) {
+	flags := a.u32(unix.NFTA_SET_ELEM_FLAGS)
+	s.stateful = s.stateful || a.has(unix.NFTA_SET_ELEM_EXPR) || a.has(nftaElemExprs)
+	s.uncertain = s.uncertain || flags&nftElemCatchAll != 0 || a.has(nftaElemKeyEnd)
+
+	e := element{key: a.data(unix.NFTA_SET_ELEM_KEY), end: flags&unix.NFT_SET_ELEM_INTERVAL_END != 0}
+	if data := a.get(unix.NFTA_SET_ELEM_DATA); data.has(unix.NFTA_DATA_VERDICT) {
+		e.verdict = []action{t.decodeVerdict(data)}
+	}
+	s.elements = append(s.elements, e)
 }

@@ -13,9 +13,9 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// newNamespace moves the test's thread, and so its child processes, to a new network namespace. The
-// returned function loads rules with a command and checks testFlow against them.
-func newNamespace(t *testing.T, command ...string) (check func(rules string) error) {
+// newNamespace moves the test's thread, and so its child processes, to a new network namespace. It
+// returns a connection to its nftables, and a function that loads rules with a command.
+func newNamespace(t *testing.T, command ...string) (c *netlink.Conn, load func(rules string)) {
 	testenv.NeedRoot(t)
 	testenv.NeedTools(t, command[0])
 	runtime.LockOSThread() // never unlocked, so that the thread ends with the test
@@ -27,13 +27,23 @@ func newNamespace(t *testing.T, command ...string) (check func(rules string) err
 		t.Fatal(err)
 	}
 	t.Cleanup(c.Close)
-	return func(rules string) error {
-		load := exec.Command(command[0], command[1:]...)
-		load.Stdin = strings.NewReader(rules + "\n")
-		if out, err := load.CombinedOutput(); err != nil {
+	return c, func(rules string) {
+		cmd := exec.Command(command[0], command[1:]...)
+		cmd.Stdin = strings.NewReader(rules + "\n")
+		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("failed to load %s: %v: %s", rules, err, out)
 		}
-		r, err := Read(c, func(table string) bool { return table == "skipped" })
+	}
+}
+
+func isSkipped(table string) bool { return table == "skipped" }
+
+// newChecker returns a function that loads rules with a command and checks testFlow against them.
+func newChecker(t *testing.T, command ...string) (check func(rules string) error) {
+	c, load := newNamespace(t, command...)
+	return func(rules string) error {
+		load(rules)
+		r, err := Read(c, isSkipped)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -42,7 +52,7 @@ func newNamespace(t *testing.T, command ...string) (check func(rules string) err
 }
 
 func TestNftablesRules(t *testing.T) {
-	check := newNamespace(t, "nft", "-f", "-")
+	check := newChecker(t, "nft", "-f", "-")
 	const objects = `
 		counter named {}
 		chain allow { accept; }
@@ -84,6 +94,12 @@ func TestNftablesRules(t *testing.T) {
 		{in("ip saddr 192.0.2.2 reject"), drop},
 		{in("ip saddr . udp dport { 192.0.2.0/24 . 4000-5000 } drop"), drop},
 		{in("udp sport vmap { 1 : accept, 2 : drop }"), drop},
+		{in("udp sport . udp dport { 1 . 53 } drop; ip saddr . udp sport { 192.0.2.3 . 1 } drop"), ""},
+		{in("udp sport . udp dport { 1 . 4789 } drop"), drop},
+		{in("udp sport { 1-9, 20 } drop"), drop},
+		{closed("udp sport { 1-9, 20 } accept"), policy},
+		{closed("udp sport . udp dport { 1 . 4789 } accept"), policy},
+		{in("notrack"), ""},
 		{in("ip saddr @banned drop"), drop},
 		{in("ip saddr @filled drop"), drop},
 		{in("meta length > 1000 drop"), drop},
@@ -118,7 +134,7 @@ func TestNftablesRules(t *testing.T) {
 }
 
 func TestIptablesRules(t *testing.T) {
-	check := newNamespace(t, "iptables-nft-restore")
+	check := newChecker(t, "iptables-nft-restore")
 	const policy, drop = "by its policy", "`ip filter INPUT` may drop 4789/udp"
 	for _, c := range [][2]string{
 		{"-p udp --dport 4789 -m comment --comment x -j ACCEPT", ""},

@@ -1,167 +1,125 @@
-// Package ruleset decides whether a host's nftables rules certainly accept a flow of VXLAN packets,
-// with no effect other than on anonymous counters. Only such a flow may bypass them.
+// Package ruleset evaluates third-party nftables rules, including those of iptables-nft, ufw and
+// firewalld. It runs them on a packet of which only some bits are known, and follows every path that
+// such a packet may take. That answers two questions:
 //
-// Read copies the rules from the kernel. Check is a pure function that runs them on a packet of
-// which only some bits are known. See docs/dev/decisions/0053-the-bypass-evaluates-the-firewall.md.
+//   - Do the rules certainly accept a flow of VXLAN packets, with no effect other than on anonymous
+//     counters? Only such a flow may bypass them. See [Ruleset].
+//   - Do they certainly drop traffic that heddle needs, and which command fixes that? See [Firewall].
+//
+// Read and ReadFirewall copy the rules from the kernel. Everything else is a pure function. See
+// docs/dev/decisions/0053-the-bypass-evaluates-the-firewall.md.
 package ruleset
 
 import (
-	"fmt"
-	"net/netip"
 	"slices"
 
 	"golang.org/x/sys/unix"
 )
 
-// Ruleset holds the third-party base chains that the host's own IPv4 traffic may pass. It is
-// immutable. The zero value has no rules.
-type Ruleset struct{ bases []base }
+// familyNames holds the families that see IP packets, as nft(8) names them.
+var familyNames = map[byte]string{
+	unix.NFPROTO_IPV4:   "ip",
+	unix.NFPROTO_IPV6:   "ip6",
+	unix.NFPROTO_INET:   "inet",
+	unix.NFPROTO_NETDEV: "netdev",
+	unix.NFPROTO_BRIDGE: "bridge",
+}
 
-// Flow is the untracked UDP traffic between this host and one peer, in both directions.
-type Flow struct {
-	Local, Peer netip.Addr // IPv4
-	Port        uint16     // the destination port in each direction
-	Link        string
-	Index       int32
+type table struct {
+	family byte
+	name   string
+	// chains has a key for every chain. The value is nil unless a base chain that was read leads to it.
+	chains map[string]*chain
+}
+
+func (t *table) hasChain(name string) bool {
+	_, ok := t.chains[name]
+	return ok
+}
+
+type chain struct {
+	table *table
+	name  string
+	rules []*rule
+}
+
+// String returns the chain's family, table and name, as in nft(8).
+func (c *chain) String() string {
+	return familyNames[c.table.family] + " " + c.table.name + " " + c.name
+}
+
+type rule struct {
+	chain       *chain
+	number      int // its position in the chain, from 1
+	handle      uint64
+	expressions []expression
 }
 
 // base is a chain that is attached to a hook.
 type base struct {
 	*chain
-	incoming  bool
-	netdev    bool     // of the netdev family
-	untracked bool     // heddle's notrack rule has run before this chain
-	drops     bool     // its policy
-	devices   []string // nil for all
+	hook          hook
+	priority      int32
+	dropsByPolicy bool
+	devices       []string // nil for all
 }
 
-type chain struct {
-	name  string // with its family and table, as in nft(8)
-	rules [][]expression
-}
-
-// Check returns nil if the rules certainly accept all packets of f. Otherwise, its error names the
-// chain that may drop, limit, log or modify some of them, or that is not understood.
-func (r Ruleset) Check(f Flow) error {
-	for _, b := range r.bases {
-		if b.devices != nil && !slices.Contains(b.devices, f.Link) {
-			continue
-		}
-		w := walk{packet: packet{f, b}, returns: map[*chain]bool{}}
-		returns, err := w.chain(b.chain)
-		if err != nil {
-			return err
-		}
-		if returns && b.drops {
-			return fmt.Errorf("firewall chain `%s` may drop %d/udp by its policy", b.name, f.Port)
-		}
-	}
-	return nil
-}
-
-// walk follows every path that a packet may take from one base chain.
-type walk struct {
-	packet
-	returns map[*chain]bool // the result for each chain that has been visited
-}
-
-// chain reports whether a packet may return from c without a verdict. No rule that it passes
-// changes the packet, so the result does not depend on the caller.
-func (w walk) chain(c *chain) (returns bool, err error) {
-	if returns, visited := w.returns[c]; visited {
-		return returns, nil
-	}
-	w.returns[c] = true // the kernel rejects loops, so this only bounds the recursion
-	defer func() { w.returns[c] = returns }()
-	for _, rule := range c.rules {
-		match, actions := w.rule(rule)
-		continues := match != yes
-		for _, a := range actions {
-			switch a.kind {
-			case noBypass:
-				return false, fmt.Errorf("firewall chain `%s` "+a.effect, c.name, w.Port)
-			case accept:
-			case next:
-				continues = true
-			case returnFromChain:
-				returns = true
-			case jump, goTo:
-				returned, err := w.chain(a.target)
-				if err != nil {
-					return false, err
-				}
-				continues = continues || returned && a.kind == jump
-				returns = returns || returned && a.kind == goTo
-			}
-		}
-		if !continues {
-			return returns, nil
-		}
-	}
-	return true, nil
-}
-
-// rule returns whether a packet reaches the first action of a rule, and the actions that may apply.
-func (p packet) rule(rule []expression) (match tristate, _ []action) {
-	var r registers
-	match = yes
-	for _, e := range rule {
-		switch e := e.(type) {
-		case action:
-			return match, []action{e}
-		case verdictMap:
-			found, actions := e.set.find(r.read(e.from, e.set.keyLen))
-			return min(match, found), actions
-		case condition:
-			if match = min(match, e.eval(p, &r)); match == no {
-				return no, nil
-			}
-		}
-	}
-	return no, nil
-}
-
-// tristate says whether something holds for none, some or all packets of a flow. The minimum of two
-// values is their conjunction.
-type tristate int
+// hook is a netfilter hook. The first five have the kernel's numbers.
+type hook int
 
 const (
-	no tristate = iota
-	maybe
-	yes
+	prerouting hook = iota
+	input
+	forward
+	output
+	postrouting
+	ingress
+	egress
 )
 
-func tristateOf(b bool) tristate {
-	if b {
-		return yes
+// direction is the way in which a packet passes the host.
+type direction int
+
+const (
+	incoming direction = iota
+	outgoing
+	forwarded
+)
+
+func (b base) direction() direction {
+	switch b.hook {
+	case ingress, prerouting, input:
+		return incoming
+	case forward:
+		return forwarded
 	}
-	return no
+	return outgoing
 }
 
-func (t tristate) invertedIf(inverted bool) tristate {
-	if inverted {
-		return yes - t
+// Priorities in the prerouting and output hooks.
+const (
+	priorityRaw       = -300 // of heddle's notrack rules
+	priorityConntrack = -200
+)
+
+// runsAfter reports whether a packet reaches b after it has passed a priority of the prerouting or
+// output hook. It reports false for chains that work on frames, whose order is not modeled.
+func (b base) runsAfter(priority int32) bool {
+	switch {
+	case b.hook == ingress || b.hook == egress || b.table.family == unix.NFPROTO_BRIDGE:
+		return false
+	case b.hook == prerouting || b.hook == output:
+		return b.priority > priority
 	}
-	return t
+	return true
 }
 
-// packet is a flow's packet in a base chain.
-type packet struct {
-	Flow
-	at base
+// seesFamily reports whether packets of an IP version pass b.
+func (b base) seesFamily(family byte) bool {
+	return b.table.family == family || b.table.family != unix.NFPROTO_IPV4 && b.table.family != unix.NFPROTO_IPV6
 }
 
-func (p packet) addresses() (source, destination netip.Addr) {
-	if p.at.incoming {
-		return p.Peer, p.Local
-	}
-	return p.Local, p.Peer
-}
-
-// addressType returns the route type of the source or destination address.
-func (p packet) addressType(source bool) uint32 {
-	if source == p.at.incoming {
-		return unix.RTN_UNICAST
-	}
-	return unix.RTN_LOCAL
+// seesDevice reports whether the packets of an interface pass b.
+func (b base) seesDevice(name string) bool {
+	return b.devices == nil || slices.Contains(b.devices, name)
 }

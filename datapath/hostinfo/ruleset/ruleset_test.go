@@ -22,6 +22,14 @@ func expect(t *testing.T, name string, err error, want string) {
 	}
 }
 
+func newChain(name string, rules [][]expression) *chain {
+	c := &chain{table: &table{family: unix.NFPROTO_IPV4, name: "t"}, name: name}
+	for _, expressions := range rules {
+		c.rules = append(c.rules, &rule{chain: c, expressions: expressions})
+	}
+	return c
+}
+
 func TestControlFlow(t *testing.T) {
 	type rule = []expression
 	always := func(a action) rule { return rule{a} }
@@ -30,10 +38,10 @@ func TestControlFlow(t *testing.T) {
 		return rule{meta{key: unix.NFT_META_L4PROTO}, compare{data: []byte{unix.IPPROTO_TCP}}, a}
 	}
 	call := func(kind actionKind, rules ...rule) action {
-		return action{kind: kind, target: &chain{"called", rules}}
+		return action{kind: kind, target: newChain("called", rules)}
 	}
 	accepts, returns := action{kind: accept}, action{kind: returnFromChain}
-	const policy = "`base` may drop 4789/udp by its policy"
+	const policy = "`ip t base` may drop 4789/udp by its policy"
 	for name, c := range map[string]struct {
 		rules []rule
 		want  string
@@ -42,21 +50,21 @@ func TestControlFlow(t *testing.T) {
 		"accept":                     {[]rule{always(accepts), always(drops)}, ""},
 		"uncertain accept":           {[]rule{sometimes(accepts)}, policy},
 		"uncertain, then certain":    {[]rule{sometimes(accepts), always(accepts)}, ""},
-		"uncertain drop":             {[]rule{sometimes(drops), always(accepts)}, "`base` may drop"},
+		"uncertain drop":             {[]rule{sometimes(drops), always(accepts)}, "`ip t base` may drop"},
 		"unrelated drop":             {[]rule{never(drops), always(accepts)}, ""},
 		"log before the conditions":  {[]rule{append(rule{logs}, never(drops)...), always(accepts)}, "may log"},
 		"return from the base chain": {[]rule{sometimes(returns), always(accepts)}, policy},
-		"continue":                   {[]rule{always(action{kind: next}), always(limits)}, "may limit"},
+		"continue":                   {[]rule{always(action{kind: nextRule}), always(limits)}, "may limit"},
 		"jump to accept":             {[]rule{always(call(jump, always(accepts)))}, ""},
 		"uncertain jump to accept":   {[]rule{sometimes(call(jump, always(accepts)))}, policy},
-		"uncertain jump to drop":     {[]rule{sometimes(call(jump, always(drops))), always(accepts)}, "`called` may drop"},
+		"uncertain jump to drop":     {[]rule{sometimes(call(jump, always(drops))), always(accepts)}, "`ip t called` may drop"},
 		"jump returns":               {[]rule{always(call(jump, always(returns), always(drops))), always(accepts)}, ""},
 		"jump may return":            {[]rule{always(call(jump, sometimes(returns), always(accepts)))}, policy},
 		"goto does not return":       {[]rule{always(call(goTo)), always(accepts)}, policy},
 		"uncertain goto":             {[]rule{sometimes(call(goTo)), always(accepts)}, policy},
 		"goto inside a jump":         {[]rule{always(call(jump, always(call(goTo)), always(drops))), always(accepts)}, ""},
 	} {
-		rules := Ruleset{[]base{{chain: &chain{"base", c.rules}, incoming: true, drops: true}}}
+		rules := Ruleset{[]base{{chain: newChain("base", c.rules), hook: input, dropsByPolicy: true}}}
 		expect(t, name, rules.Check(testFlow), c.want)
 	}
 }
@@ -85,7 +93,7 @@ func TestComparisonsOfPartlyKnownValues(t *testing.T) {
 			}
 			var r registers
 			r.load(0, value{[]byte{data}, []byte{^unknownBits}})
-			if got := (compare{0, op, []byte{with}}).eval(packet{}, &r); got != want {
+			if got := (compare{0, op, []byte{with}}).eval(&packet{}, &r); got != want {
 				t.Fatalf("operator %d, %04b with unknown bits %04b against %04b: got %d, want %d",
 					op, data, unknownBits, with, got, want)
 			}

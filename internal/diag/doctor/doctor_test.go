@@ -13,6 +13,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
+	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -161,7 +162,9 @@ func TestFindings(t *testing.T) {
 		{"systemd-resolved is gone", func(r *Readings) {
 			r.Host.Servers = []Server{{netip.MustParseAddr("127.0.0.53"), "connection refused"}}
 		}, overlay.Warning, "name servers", "systemd-resolved is not responding", "systemctl restart systemd-resolved"},
-		{"pings are dropped", func(r *Readings) { r.Kernel.EchoProblems = []string{"the chain `inet f i` drops them; run `nft y`"} }, overlay.Warning, "firewall", "need ICMP echo", "nft y"},
+		{"pings are dropped", func(r *Readings) {
+			r.Kernel.EchoProblems = []ruleset.Problem{{Chain: "inet f i", Traffic: "them", Remedy: ruleset.Remedy{Command: "nft y"}}}
+		}, overlay.Warning, "firewall", "need ICMP echo", "nft y"},
 
 		{
 			"a workload's own firewall", func(r *Readings) {
@@ -230,7 +233,9 @@ func TestFindings(t *testing.T) {
 			r.Kernel.Removals = &Removals{[]string{"filter"}, []hostinfo.InterferingProcess{{PID: 812, Command: "/usr/bin/wall", Unit: "wall.service"}}}
 		}, overlay.Problem, "other programs", "/usr/bin/wall", "systemctl stop wall.service"},
 		{"an unidentified process removes routes", func(r *Readings) { r.Kernel.Removals = &Removals{Kinds: []string{"route"}} }, overlay.Problem, "other programs", "unidentified process", "heddle doctor   # again"},
-		{"blocking firewall rule", func(r *Readings) { r.Kernel.FirewallProblems = []string{"the chain `inet f i` drops it; run `nft x`"} }, overlay.Problem, "firewall", "drops it", "nft x"},
+		{"blocking firewall rule", func(r *Readings) {
+			r.Kernel.FirewallProblems = []ruleset.Problem{{Chain: "inet f i", Traffic: "it", Remedy: ruleset.Remedy{Command: "nft x", Temporary: true}}}
+		}, overlay.Problem, "firewall", "drops it (save the ruleset", "nft x"},
 		{"a process shadowed by a published port", func(r *Readings) {
 			r.Kernel.HiddenPrograms = []PortConflict{{datapath.Port{Proto: "tcp", Port: 80}, "nginx", "a workload"}}
 		}, overlay.Warning, "published ports", "port 80/tcp forwards to a workload, so nginx, which also listens on it, is unreachable", ""},

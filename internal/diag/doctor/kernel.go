@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
 	"github.com/heddle-net/heddle/datapath/kernel"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plan"
@@ -31,9 +32,9 @@ type Kernel struct {
 	// Parents maps each parent interface to "up", "down", "no carrier", or "" if it is missing.
 	Parents map[string]string
 	// FirewallProblems lists third-party firewall rules that block heddle, each with a fix.
-	FirewallProblems []string
+	FirewallProblems []ruleset.Problem
 	FirewallErr      string
-	EchoProblems     []string // likewise, for rules that block ICMP echo requests
+	EchoProblems     []ruleset.Problem // likewise, for rules that block ICMP echo requests
 	HiddenPrograms   []PortConflict
 	// KeptByPrograms lists service ports that a process on this host keeps for itself.
 	KeptByPrograms []PortConflict
@@ -82,8 +83,8 @@ func (x kernelReader) readKernel(ports []datapath.Port) (k Kernel) {
 	if x.want.Egress != egress {
 		egress = plan.Egress()
 	}
-	lines, err := x.kernel.FirewallProblems(egress, ports...)
-	if k.FirewallProblems = lines; err != nil {
+	var err error
+	if k.FirewallProblems, err = x.kernel.FirewallProblems(egress, ports...); err != nil {
 		k.FirewallErr = err.Error()
 	}
 	for _, p := range ports[:min(1, len(ports))] {
@@ -278,17 +279,16 @@ func firewall(k Kernel) (out findings) {
 		return finding(name, overlay.Warning, "", "cannot read the host's firewall rules: %s",
 			k.FirewallErr)
 	}
-	for _, line := range k.FirewallProblems {
-		found, fix := cut(line)
-		if strings.HasPrefix(fix, "nft ") || strings.HasPrefix(fix, "ip") {
+	for _, p := range k.FirewallProblems {
+		found := p.Summary()
+		if p.Remedy.Temporary {
 			found += " (save the ruleset after the fix, or a reboot undoes it)"
 		}
-		out.add(name, overlay.Problem, fix, "%s", found)
+		out.add(name, overlay.Problem, p.Remedy.Command, "%s", found)
 	}
-	for _, line := range k.EchoProblems {
-		found, fix := cut(line)
-		out.add(name, overlay.Warning, fix, "%s; other nodes need ICMP echo to measure the path MTU",
-			found)
+	for _, p := range k.EchoProblems {
+		out.add(name, overlay.Warning, p.Remedy.Command,
+			"%s; other nodes need ICMP echo to measure the path MTU", p.Summary())
 	}
 	return out.orGood(name, "found no rule that blocks heddle")
 }

@@ -14,6 +14,3 @@ func Sizes(mtu int) []int { return sizes(mtu) }
 func FirewallFix(w UnresponsiveWorkload) string {
 	return unresponsive(Workloads{Unresponsive: []UnresponsiveWorkload{w}})[0].Mend
 }
-
-// SplitFix splits a message of the form "PROBLEM; run `COMMAND`" into the problem and the command.
-func SplitFix(line string) (found, fix string) { return cut(line) }

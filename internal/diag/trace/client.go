@@ -67,7 +67,7 @@ func (n Node) tunnelFirewall(id overlay.NetworkID) tracing.Stage {
 		r.Encrypted = z.Encrypted
 	}
 	if link, _, err := n.Kernel.LinkMTU(n.DataPath); err == nil {
-		r.FirewallProblems = n.tunnelFirewallProblems(link, r.Encrypted)
+		r.FirewallProblems, r.FirewallErr = n.tunnelFirewallProblems(link, r.Encrypted)
 	}
 	return r.hostFirewall()
 }

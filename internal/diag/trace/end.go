@@ -16,6 +16,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/fastpath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
+	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
 	"github.com/heddle-net/heddle/datapath/kernel"
 	"github.com/heddle-net/heddle/datapath/reconcile"
 	"github.com/heddle-net/heddle/internal/diag/doctor"
@@ -398,7 +399,7 @@ func (e inspector) inspectHost(ctx context.Context) {
 	if err != nil {
 		return
 	}
-	r.FirewallProblems = e.tunnelFirewallProblems(link, r.Encrypted)
+	r.FirewallProblems, r.FirewallErr = e.tunnelFirewallProblems(link, r.Encrypted)
 	if !r.Encrypted {
 		if _, inner, ok := e.Agent.Network(e.endpoint.NetworkID); ok {
 			mtu = min(mtu, inner+plan.Overhead(false, e.DataPath))
@@ -410,7 +411,7 @@ func (e inspector) inspectHost(ctx context.Context) {
 
 // tunnelFirewallProblems returns the third-party firewall rules that block the VXLAN or WireGuard
 // packets that arrive on a link.
-func (n Node) tunnelFirewallProblems(link string, encrypted bool) []string {
+func (n Node) tunnelFirewallProblems(link string, encrypted bool) ([]ruleset.Problem, error) {
 	of := n.Ports[:1] // the VXLAN port comes first, then WireGuard's
 	if encrypted {
 		of = n.Ports[1:]
@@ -420,9 +421,5 @@ func (n Node) tunnelFirewallProblems(link string, encrypted bool) []string {
 		ports = append(ports, datapath.Port{Proto: "udp", Port: p, At: n.DataPath, Link: link})
 	}
 
-	problems, err := n.Kernel.FirewallProblems(datapath.Egress{}, ports...)
-	if err != nil {
-		return []string{fmt.Sprintf("cannot read the host's firewall rules: %v", err)}
-	}
-	return problems
+	return n.Kernel.FirewallProblems(datapath.Egress{}, ports...)
 }

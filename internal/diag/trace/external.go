@@ -10,7 +10,6 @@ import (
 	"sync"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/internal/diag/doctor"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
@@ -47,7 +46,7 @@ func (r EndState) forwarding() tracing.Stage {
 	s := r.stage(hostFirewall, "workload traffic is forwarded")
 	s.Found = "found no rule that drops it"
 	if len(r.FirewallProblems) > 0 {
-		s.Found, s.Mend = doctor.SplitFix(r.FirewallProblems[0])
+		s.Found, s.Mend = r.FirewallProblems[0].Summary(), r.FirewallProblems[0].Remedy.Command
 		s.Verdict = overlay.Problem
 	}
 	return s

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/heddle-net/heddle/datapath/hostinfo"
+	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
@@ -42,7 +43,7 @@ func TestMissingReply(t *testing.T) {
 			a.Seen[7-i][0].Answer = true
 		}
 		if tt.firewall {
-			a.FirewallProblems = []string{"a chain drops it; run `nft x`"}
+			a.FirewallProblems = []ruleset.Problem{{Chain: "inet f i", Traffic: "it", Remedy: ruleset.Remedy{Command: "nft x"}}}
 		}
 
 		src, dst := replyOf(a, false, false), replyOf(b, tt.pings, true)

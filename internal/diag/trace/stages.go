@@ -12,6 +12,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/fastpath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
+	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
 	"github.com/heddle-net/heddle/internal/diag/doctor"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/tracing"
@@ -45,7 +46,8 @@ type EndState struct {
 	HostRoute        hostinfo.RouteResult // the route from that namespace
 	MTU              int                  // of the network's largest packet on the underlay, in bytes
 	Passed           []int                // the packet sizes that got a reply
-	FirewallProblems []string             // third-party firewall rules that block the traffic
+	FirewallProblems []ruleset.Problem    // third-party firewall rules that block the traffic
+	FirewallErr      error                // why FirewallProblems is unknown
 
 	// Segment is the parent interface, if the network is on the host's segment. Such a network has
 	// no bridge or tunnel.
@@ -370,7 +372,11 @@ func (r EndState) hostFirewall() tracing.Stage {
 	}
 	s.Found = "found no rule that drops it"
 	if len(r.FirewallProblems) > 0 {
-		s.Found, s.Mend = doctor.SplitFix(r.FirewallProblems[0])
+		s.Found, s.Mend = r.FirewallProblems[0].Summary(), r.FirewallProblems[0].Remedy.Command
+		s.Verdict = overlay.Problem
+	}
+	if r.FirewallErr != nil {
+		s.Found = fmt.Sprintf("cannot read the host's firewall rules: %v", r.FirewallErr)
 		s.Verdict = overlay.Problem
 	}
 	return s

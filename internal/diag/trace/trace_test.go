@@ -13,6 +13,7 @@ import (
 
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
+	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
 	"github.com/heddle-net/heddle/internal/diag/doctor"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/tracing"
@@ -78,8 +79,10 @@ func TestFaultIsLocated(t *testing.T) {
 		"a route of the host": {3, func(n, _ *EndState) {
 			n.HostRoute = hostinfo.RouteResult{Sink: "unreachable", SinkRoute: "unreachable 192.0.2.9/32"}
 		}, "underlay on n-a", "ip route del unreachable 192.0.2.9"},
-		"between the hosts":              {4, func(_, _ *EndState) {}, "underlay on n-a", ""},
-		"a firewall of the host":         {5, func(_, f *EndState) { f.FirewallProblems = []string{"a chain drops it; run `nft x`"} }, "host's firewall on n-b", "nft x"},
+		"between the hosts": {4, func(_, _ *EndState) {}, "underlay on n-a", ""},
+		"a firewall of the host": {5, func(_, f *EndState) {
+			f.FirewallProblems = []ruleset.Problem{{Chain: "inet f i", Traffic: "it", Remedy: ruleset.Remedy{Command: "nft x"}}}
+		}, "host's firewall on n-b", "nft x"},
 		"the VTEP allowlist":             {5, func(_, f *EndState) { f.Differs.Allow = "missing" }, "allow-set on n-b", ""},
 		"the destination's bridge port":  {6, func(_, f *EndState) { f.Differs.Port = "down" }, "bridge on n-b", ""},
 		"a firewall at the end":          {8, func(_, f *EndState) { f.Firewall = firewall(false) }, "own firewall on n-b", "in b nft insert rule"},
@@ -109,7 +112,9 @@ func TestProbeResultOverridesInspection(t *testing.T) {
 		change func(dst *EndState)
 		want   string
 	}{
-		"answered":                    {answered, func(f *EndState) { f.FirewallProblems = []string{"a chain drops it"} }, ""},
+		"answered": {answered, func(f *EndState) {
+			f.FirewallProblems = []ruleset.Problem{{Chain: "inet f i", Traffic: "it", Remedy: ruleset.Remedy{Command: "nft x"}}}
+		}, ""},
 		"answered by another program": {answered, func(f *EndState) { f.Port.Port = 80 }, ""},
 		"refused":                     {refused, func(f *EndState) { f.Port.Port = 80 }, "listener"},
 		"refused by a firewall": {refused, func(f *EndState) {

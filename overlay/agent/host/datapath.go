@@ -13,6 +13,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/fastpath"
+	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
 	"github.com/heddle-net/heddle/datapath/kernel"
 	"github.com/heddle-net/heddle/datapath/lb"
 	"github.com/heddle-net/heddle/datapath/reconcile"
@@ -150,9 +151,9 @@ func (d Datapath) FirewallProblems(egress bool, ports ...uint16) []string {
 		udp = append(udp, datapath.Port{Proto: "udp", Port: p})
 	}
 
-	lines, err := d.Kernel.FirewallProblems(egressRules, udp...)
+	problems, err := d.Kernel.FirewallProblems(egressRules, udp...)
 	if err != nil {
 		return []string{"failed to read the host's firewall: " + err.Error()}
 	}
-	return lines
+	return ruleset.Describe(problems)
 }

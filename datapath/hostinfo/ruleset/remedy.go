@@ -1,0 +1,185 @@
+package ruleset
+
+import (
+	"fmt"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// Remedy is a shell command that fixes a Problem.
+type Remedy struct {
+	Command   string
+	Temporary bool // a reboot undoes it, unless the ruleset is saved
+}
+
+// then returns the remedy that runs r, if it is not zero, and then next.
+func (r Remedy) then(next Remedy) Remedy {
+	if r.Command == "" || r == next {
+		return next
+	}
+	return Remedy{Command: r.Command + " && " + next.Command, Temporary: r.Temporary || next.Temporary}
+}
+
+// tool is a command that manages firewall chains. ufw and firewalld rebuild their chains at every
+// reload, so only a rule added with their own command lasts.
+type tool string
+
+const (
+	toolUFW       tool = "ufw"
+	toolFirewalld tool = "firewall-cmd"
+	toolNFT       tool = "nft"
+	toolIptables  tool = "iptables"
+	toolIP6tables tool = "ip6tables"
+)
+
+// toolOf returns the tool that manages c, which is b's chain or one that it calls.
+func toolOf(c *chain, b base) tool {
+	t := c.table
+	isIptables := t.name == "filter" && (t.family == unix.NFPROTO_IPV4 || t.family == unix.NFPROTO_IPV6) &&
+		(t.hasChain("INPUT") || t.hasChain("FORWARD") || t.hasChain("OUTPUT"))
+	hasUFW := t.hasChain("ufw-user-input") || t.hasChain("ufw6-user-input")
+
+	switch {
+	case t.name == "firewalld" || t.hasChain("INPUT_ZONES"): // its nftables or iptables backend
+		return toolFirewalld
+	case !isIptables:
+		return toolNFT
+	case hasUFW && (c == b.chain || strings.HasPrefix(c.name, "ufw")):
+		return toolUFW
+	case t.family == unix.NFPROTO_IPV6:
+		return toolIP6tables
+	}
+	return toolIptables
+}
+
+// run returns the remedy that runs the tool with the given arguments.
+func (t tool) run(format string, args ...any) Remedy {
+	return Remedy{
+		Command:   string(t) + " " + fmt.Sprintf(format, args...),
+		Temporary: t != toolUFW && t != toolFirewalld,
+	}
+}
+
+func configureFirewalld(format string, args ...any) Remedy {
+	return toolFirewalld.run("--permanent "+format, args...).then(toolFirewalld.run("--reload"))
+}
+
+// allowForwarding returns the remedy for a flow that a rule drops, or b's policy if droppedBy is
+// nil. The new rule goes as late as possible, so that it overrides nothing else.
+func allowForwarding(f forwardedFlow, b base, droppedBy *rule) Remedy {
+	c := b.chain
+	if droppedBy != nil {
+		c = droppedBy.chain
+	}
+	side := "in"
+	if f.inbound {
+		side = "out"
+	}
+
+	t := toolOf(c, b)
+	switch {
+	case t == toolUFW:
+		return t.run("route allow %s on %s+", side, f.Uplinks)
+	case t == toolFirewalld:
+		return configureFirewalld("--zone=trusted --add-interface=%s+", f.Uplinks)
+	case t == toolNFT && droppedBy == nil:
+		return t.run(`add rule %s %cifname "%s*" accept`, c, side[0], f.Uplinks)
+	case t == toolNFT:
+		return t.run(`insert rule %s position %d %cifname "%s*" accept`, c, droppedBy.handle, side[0], f.Uplinks)
+	case droppedBy == nil:
+		return t.run("-A %s -%c %s+ -j ACCEPT", c.name, side[0], f.Uplinks)
+	}
+	return t.run("-I %s %d -%c %s+ -j ACCEPT", c.name, droppedBy.number, side[0], f.Uplinks)
+}
+
+// allowPort returns the remedy that opens a port in the base chain of its packet.
+func allowPort(p Port, pkt *packet) Remedy {
+	if p.isICMP() {
+		return allowICMP(p, pkt)
+	}
+
+	b := pkt.at
+	t := toolOf(b.chain, b)
+	switch {
+	case t == toolUFW && b.direction() == outgoing:
+		return t.run("allow out %d/%s", p.Number, p.Proto)
+	case t == toolUFW:
+		return t.run("allow %d/%s", p.Number, p.Proto)
+	case t == toolFirewalld:
+		return configureFirewalld("%s--add-port=%d/%s", zoneOption(pkt), p.Number, p.Proto)
+	case t == toolNFT:
+		return t.run("insert rule %s %s dport %d accept", b.chain, p.Proto, p.Number)
+	}
+	return t.run("-I %s -p %s --dport %d -j ACCEPT", b.name, p.Proto, p.Number)
+}
+
+func allowICMP(p Port, pkt *packet) Remedy {
+	b := pkt.at
+	t := toolOf(b.chain, b)
+	switch t {
+	case toolUFW: // it has no command for ICMP
+		file := "before.rules"
+		if b.table.family == unix.NFPROTO_IPV6 {
+			file = "before6.rules"
+		}
+		return Remedy{Command: "editor /etc/ufw/" + file + " && ufw reload   # accept echo-request"}
+	case toolFirewalld:
+		return configureFirewalld("%s--add-protocol=%s", zoneOption(pkt), p.Proto)
+	case toolNFT:
+		return t.run("insert rule %s meta l4proto %s accept", b.chain, p.Proto)
+	}
+	return t.run("-I %s -p %s -j ACCEPT", b.name, p.Proto)
+}
+
+// unblockPort returns the remedy that stops r from dropping a port's packet.
+func unblockPort(p Port, pkt *packet, r *rule) Remedy {
+	t := toolOf(r.chain, pkt.at)
+	switch {
+	case t == toolUFW && strings.Contains(r.chain.name, "-user-"):
+		return t.run("status numbered   # then: ufw delete NUMBER")
+	case t == toolFirewalld && strings.HasSuffix(r.chain.name, "_deny"):
+		return t.run("%s--list-all   # then remove the rule with --permanent", zoneOption(pkt))
+	case t == toolFirewalld, t == toolUFW && r.chain != pkt.at.chain: // the tool's own default
+		return allowPort(p, pkt)
+	}
+	return toolNFT.run("delete rule %s handle %d", r.chain, r.handle)
+}
+
+// zoneChains are the chains in which the versions and backends of firewalld select a zone.
+var zoneChains = []string{"filter_INPUT_ZONES", "filter_INPUT_POLICIES", "INPUT_ZONES", "INPUT_POLICIES"}
+
+// zoneOption returns the option that selects the firewalld zone of a packet, followed by a space. If
+// the zone is unknown it returns "", which selects the default zone.
+func zoneOption(pkt *packet) string {
+	for _, name := range zoneChains {
+		c := pkt.at.table.chains[name]
+		if c == nil {
+			continue
+		}
+		for _, r := range c.rules {
+			if zone := zoneSelectedBy(r, pkt); zone != "" {
+				return "--zone=" + zone + " "
+			}
+		}
+	}
+	return ""
+}
+
+// zoneSelectedBy returns the firewalld zone to which r certainly sends a packet, or "".
+func zoneSelectedBy(r *rule, pkt *packet) string {
+	match, actions := pkt.evaluate(r)
+	if match != yes || len(actions) == 0 {
+		return ""
+	}
+	target := actions[len(actions)-1].target
+	if target == nil {
+		return ""
+	}
+
+	_, zone, _ := strings.Cut(target.name, "IN_")
+	if strings.HasPrefix(zone, "policy_") {
+		return ""
+	}
+	return zone
+}
