@@ -35,14 +35,14 @@ func (a announcements) add(from, to overlay.Endpoint, ipv6 bool, port overlay.Pr
 
 // announce tells the nodes about test packets, so that their policies do not log them. A failure
 // does not stop the trace, which reports an unreachable node itself.
-func (t Tracer) announce(ctx context.Context, known overlay.Copy, all announcements) {
+func (t Tracer) announce(ctx context.Context, view overlay.Copy, all announcements) {
 	ctx, cancel := context.WithTimeout(ctx, announceTimeout)
 	defer cancel()
 
-	anyPolicy := slices.ContainsFunc(known.Networks, func(n overlay.NetworkRow) bool { return n.Policy.Mode != "" })
+	anyPolicy := slices.ContainsFunc(view.Networks, func(n overlay.NetworkRow) bool { return n.Policy.Mode != "" })
 	var wg sync.WaitGroup
 	for node, packets := range all {
-		if !anyPolicy && node != t.Self { // outside a cluster, known has no networks
+		if !anyPolicy && node != t.Self { // outside a cluster, view has no networks
 			continue
 		}
 		for part := range slices.Chunk(packets, maxExpected) {
@@ -64,8 +64,10 @@ func (n Node) expect(packets []tracing.TestPacket) error {
 			errs = append(errs, n.expectIn(p.Network, p.To, p.Port, p.Mark))
 			continue
 		}
+
 		published := n.publishedPorts()
-		for _, b := range backendsOf(published, datapath.Port{Proto: p.Port.Proto, Port: p.Port.Port, At: p.To}) {
+		hostPort := datapath.Port{Proto: p.Port.Proto, Port: p.Port.Port, At: p.To}
+		for _, b := range backendsOf(published, hostPort) {
 			network := overlay.NetworkID(portsIn(published, b.Within).Owner)
 			port := overlay.ProtoPort{Proto: p.Port.Proto, Port: b.At.Port()}
 			errs = append(errs, n.expectIn(network, b.At.Addr(), port, p.Mark))
@@ -74,9 +76,14 @@ func (n Node) expect(packets []tracing.TestPacket) error {
 	return errors.Join(errs...)
 }
 
+// expectIn keeps one test packet out of a network's flow log, unless the network's policy excludes the
+// node that asks for it.
 func (n Node) expectIn(id overlay.NetworkID, to netip.Addr, port overlay.ProtoPort, mark uint16) error {
 	z := n.Zones[id]
-	if z == nil || z.Policy == nil || !to.IsValid() || n.Caller != nil && !z.Policy.AdmitsNode(*n.Caller) {
+	if z == nil || z.Policy == nil || !to.IsValid() {
+		return nil
+	}
+	if n.Caller != nil && !z.Policy.AdmitsNode(*n.Caller) {
 		return nil
 	}
 	return n.Kernel.ExpectProbe(namespaceOf(id), protocolOf(port), netip.AddrPortFrom(to, port.Port), mark)

@@ -8,7 +8,6 @@ import (
 	"slices"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
@@ -19,18 +18,19 @@ type EgressIP struct {
 }
 
 // egressIP returns the egress IP for traffic from the endpoint to an external address, or nil.
-func (e inspector) egressIP(want *datapath.Config, to netip.Addr) *EgressIP {
-	if want == nil {
+func (e inspector) egressIP(desired *datapath.Config, to netip.Addr) *EgressIP {
+	if desired == nil {
 		return nil
 	}
-	i := slices.IndexFunc(want.EgressIPs, func(o datapath.EgressIPs) bool { return o.NS == e.network() })
+	i := slices.IndexFunc(desired.EgressIPs, func(o datapath.EgressIPs) bool { return o.NS == e.network() })
 	if i < 0 {
 		return nil
 	}
-	rule, ok := want.EgressIPs[i].Matcher()(e.r.Local.Addr, to)
+	rule, ok := desired.EgressIPs[i].Matcher()(e.r.Local.Addr, to)
 	if !ok {
 		return nil
 	}
+
 	out := &EgressIP{EgressRule: rule}
 	for _, n := range e.Nodes {
 		if rule.Action == datapath.EgressForward && n.Number == uint32(rule.Mark) {
@@ -53,16 +53,19 @@ func (r EndState) egressIP(probe tracing.Passage) []tracing.Stage {
 	if e == nil {
 		return nil
 	}
+
 	s := r.stage("egress IP", e.Name+" has a gateway")
-	s.Found, s.Probe = fmt.Sprintf("%s, through node %s", e.Name, e.Gateway), probe
-	s.Mend = "heddle egress inspect " + e.Name
+	s.Found = fmt.Sprintf("%s, through node %s", e.Name, e.Gateway)
+	s.Probe = probe
+
+	fix := "heddle egress inspect " + e.Name
 	switch e.Action {
+	case datapath.EgressForward: // another node is the gateway, and may drop the packet
+		s.Mend = fix
 	case datapath.EgressDrop:
-		s.Found, s.Verdict = e.Name+" has no gateway, so its traffic is dropped", overlay.Problem
+		s = faulty(s, e.Name+" has no gateway, so its traffic is dropped", fix)
 	case datapath.EgressReject:
-		s.Found, s.Verdict = fmt.Sprintf("%s has no address in the family of %s, so that traffic is rejected", e.Name, r.Remote.Addr), overlay.Problem
-	case datapath.EgressTranslate:
-		s.Mend = ""
+		s = faulty(s, fmt.Sprintf("%s has no address in the family of %s, so that traffic is rejected", e.Name, r.Remote.Addr), fix)
 	}
 	return []tracing.Stage{s}
 }

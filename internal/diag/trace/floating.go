@@ -35,7 +35,7 @@ type location struct {
 	role       tracing.FloatingRole
 	problems   map[string]string // why nodes are ineligible, by name
 	managerErr error
-	unasked    int // eligible nodes that did not respond or were not asked
+	unreached  int // eligible nodes that did not respond or were not asked
 }
 
 // locateFloating sets the node of a path that leads to a floating IP, and returns the stage that
@@ -45,7 +45,9 @@ func (t Tracer) locateFloating(ctx context.Context, p *path, nodes []overlay.Nod
 	if l.node.ID == "" { // the manager may be cut off from the active node, or this node from it
 		t.askNodes(ctx, *p.floating, nodes, &l)
 	}
-	p.node, p.to.Node = l.node, l.node.Name
+	p.node = l.node
+	p.to.Node = l.node.Name
+
 	self := t.Self.Short()
 	if i := slices.IndexFunc(nodes, func(n overlay.NodeRow) bool { return n.ID == t.Self }); i >= 0 {
 		self = nodes[i].Name
@@ -56,6 +58,7 @@ func (t Tracer) locateFloating(ctx context.Context, p *path, nodes []overlay.Nod
 func (t Tracer) askManager(ctx context.Context, a netip.Addr, nodes []overlay.NodeRow) (l location) {
 	ctx, cancel := context.WithTimeout(ctx, locateTimeout)
 	defer cancel()
+
 	var rows []overlay.FloatingRow
 	rows, l.managerErr = t.FloatingRows(ctx)
 	for _, row := range rows {
@@ -75,16 +78,20 @@ func (t Tracer) askManager(ctx context.Context, a netip.Addr, nodes []overlay.No
 func (t Tracer) askNodes(ctx context.Context, f overlay.FloatingAddress, nodes []overlay.NodeRow, l *location) {
 	ctx, cancel := context.WithTimeout(ctx, locateTimeout)
 	defer cancel()
-	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n overlay.NodeRow) bool { return !f.Selects(overlay.Node{Labels: n.Labels}) })
-	l.unasked = max(0, len(nodes)-maxAskedNodes)
+
+	isIneligible := func(n overlay.NodeRow) bool { return !f.Selects(overlay.Node{Labels: n.Labels}) }
+	nodes = slices.DeleteFunc(slices.Clone(nodes), isIneligible)
+	l.unreached = max(0, len(nodes)-maxAskedNodes)
 	var pending []<-chan reply
-	for _, n := range nodes[:len(nodes)-l.unasked] {
+	for _, n := range nodes[:len(nodes)-l.unreached] {
 		pending = append(pending, t.queryEnd(ctx, n.ID, n.Name, tracing.EndRequest{Floating: f.Address}))
 	}
+
 	for i, next := range pending {
-		switch r := <-next; {
+		r := <-next
+		switch {
 		case r.err != nil:
-			l.unasked++
+			l.unreached++
 		case r.Floating == tracing.FloatingActive:
 			l.node, l.role = nodes[i], r.Floating
 			return
@@ -97,20 +104,26 @@ func (t Tracer) askNodes(ctx context.Context, f overlay.FloatingAddress, nodes [
 // stage returns the stage for the floating IP a. self is the name of the node that searched.
 func (l location) stage(a netip.Addr, self string) tracing.Stage {
 	s := tracing.Stage{
-		Name: "floating IP", Node: l.node.Name, Wanted: fmt.Sprintf("%s has an active node", a),
-		Found: l.node.Name + " is the active node", Verdict: overlay.Good,
+		Name:    "floating IP",
+		Node:    l.node.Name,
+		Wanted:  fmt.Sprintf("%s has an active node", a),
+		Found:   l.node.Name + " is the active node",
+		Verdict: overlay.Good,
 	}
 	if l.role == tracing.FloatingActive {
 		return s
 	}
-	s.Node, s.Found, s.Verdict, s.Mend = self, "no active node", overlay.Problem, "heddle address ls"
+
+	s.Node = self
+	s = faulty(s, "no active node", "heddle address ls")
 	if l.managerErr != nil {
-		if l.unasked > 0 {
-			s.Found = fmt.Sprintf("no active node found (nodes not reached: %d)", l.unasked)
+		if l.unreached > 0 {
+			s.Found = fmt.Sprintf("no active node found (nodes not reached: %d)", l.unreached)
 		}
 		s.Found += "; no manager responds, and a node needs the votes of a majority of them"
 		s.Mend = "heddle status   # to check the managers"
 	}
+
 	var problems []string
 	for _, name := range slices.Sorted(maps.Keys(l.problems)) {
 		problems = append(problems, fmt.Sprintf("%s (%s)", name, l.problems[name]))
@@ -121,6 +134,7 @@ func (l location) stage(a netip.Addr, self string) tracing.Stage {
 	case l.managerErr == nil:
 		s.Found += "; a node needs the votes of a majority of the managers"
 	}
+
 	if l.role == tracing.FloatingFormer {
 		s.Found += fmt.Sprintf("; %s was active before, and still serves clients that have cached its MAC address", l.node.Name)
 	}
@@ -128,10 +142,11 @@ func (l location) stage(a netip.Addr, self string) tracing.Stage {
 }
 
 // toFloating traces to a floating IP through its active node.
-func (t Tracer) toFloating(ctx context.Context, p path, known overlay.Copy) tracing.Trace {
-	s := t.locateFloating(ctx, &p, known.Nodes)
-	out := t.follow(ctx, p, known)
-	if prepend(&out.There, s); isProblem(s) && p.client.IsValid() {
+func (t Tracer) toFloating(ctx context.Context, p path, view overlay.Copy) tracing.Trace {
+	s := t.locateFloating(ctx, &p, view.Nodes)
+	out := t.follow(ctx, p, view)
+	prepend(&out.There, s)
+	if isProblem(s) && p.client.IsValid() {
 		out.There.Answer = "problem found"
 	}
 	return out

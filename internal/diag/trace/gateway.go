@@ -43,10 +43,11 @@ func (n Node) testBackend(ctx context.Context, b Backend, proto string) error {
 	}
 	ping := make(chan error, 1)
 	go func() { ping <- send(overlay.ProtoICMP) }()
-	switch err := send(proto); {
-	case !errors.Is(err, hostinfo.ErrNoAnswer):
+
+	if err := send(proto); !errors.Is(err, hostinfo.ErrNoAnswer) {
 		return err
-	case <-ping != nil:
+	}
+	if err := <-ping; err != nil {
 		return fmt.Errorf("%s replies neither to a datagram nor to ping", b.At)
 	}
 	return nil
@@ -71,6 +72,7 @@ func (e inspector) pingOtherGateway(ctx context.Context) string {
 			p.To, _ = overlay.TransitAddr(subnet, n.Number)
 		}
 	}
+
 	if e.r.Internal || !e.r.VTEP.IsValid() || !p.From.IsValid() || !p.To.IsValid() {
 		return ""
 	}

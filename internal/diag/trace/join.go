@@ -32,6 +32,7 @@ func joinBoth(src, dst reply) (forward, back tracing.Way) {
 	if back.Fault != nil {
 		forward = join(src, dst, true)
 	}
+
 	if back.Answer != answered {
 		return forward, back
 	}
@@ -60,13 +61,15 @@ const unexplainedLoss = "the probe reaches this stage and goes no further"
 func join(src, dst reply, reverseFails bool) (w tracing.Way) {
 	w.Answer = src.Answer
 	w.Stages = append(stagesOf(src, src.Out), stagesOf(dst, dst.In)...)
-	at := -1
-	switch {
-	case w.Answer == answered || w.Answer == refused || dst.Replied:
+
+	var at int
+	arrived := src.gotReply() || dst.Replied
+	if arrived {
 		at = markPassed(w.Stages, w.Answer == refused)
-	default:
+	} else {
 		at = markFault(w.Stages, reverseFails)
 	}
+
 	switch {
 	case src.err != nil:
 		w.Answer = "unknown"
@@ -103,17 +106,20 @@ func markPassed(all []tracing.Stage, isRefused bool) (at int) {
 		if s.Name != tapStage || s.Probe != "" { // an injected probe does not pass the tap
 			s.Probe = tracing.Arrived
 		}
-		if s.Name == hostFirewall || s.Name == listener && !isRefused {
+		if s.Name == hostFirewall || (s.Name == listener && !isRefused) {
 			s.Verdict = overlay.Good
 		}
 	}
+
 	at = slices.IndexFunc(all, isProblem)
 	if at >= 0 || !isRefused || len(all) == 0 {
 		return at
 	}
+
+	// Blame the refusal on the workload's firewall if that blocks something, or else on the last stage.
 	at = len(all) - 1
 	for i, s := range all {
-		if s.Name == ownFirewall && s.Mend != "" {
+		if s.Name == ownFirewall && hasFix(s) {
 			at = i
 		}
 	}
@@ -127,14 +133,13 @@ func stagesOf(r reply, stages []tracing.Stage) []tracing.Stage {
 	if r.err == nil {
 		return slices.Clone(stages)
 	}
+
 	s := tracing.Stage{Name: "node", Node: r.node, Wanted: "reachable", Found: r.err.Error()}
 	if overlay.KindOf(r.err) != overlay.Denied { // that error already includes its remedy
 		s.Mend = "heddle doctor   # here, to test its ports, then on " + r.node
 	}
 	return []tracing.Stage{s}
 }
-
-func isProblem(s tracing.Stage) bool { return s.Verdict == overlay.Problem }
 
 // markFault finds and marks the stage at which an unanswered probe was lost. It returns the stage's
 // index, or -1 if the opposite direction explains the loss.
@@ -143,42 +148,44 @@ func isProblem(s tracing.Stage) bool { return s.Verdict == overlay.Problem }
 // A faulty stage in that range is preferred, then a suspicious one. Failing that, a later stage on
 // the same node may be the cause, because nothing is sent to a destination that cannot be resolved.
 func markFault(all []tracing.Stage, reverseFails bool) (at int) {
-	last := 0
+	lastSeen := 0
 	for i, s := range all {
 		if s.Probe == tracing.Arrived {
-			last = i
+			lastSeen = i
 		}
 	}
-	next := last + 1
-	for next < len(all) && all[next].Probe != tracing.Missed {
-		next++
+	firstMissed := lastSeen + 1
+	for firstMissed < len(all) && all[firstMissed].Probe != tracing.Missed {
+		firstMissed++
 	}
-	between := all[last:min(next+1, len(all))]
-	later := slices.IndexFunc(all[last:], func(s tracing.Stage) bool {
-		return s.Node != all[last].Node
-	})
-	for _, try := range []struct {
-		among []tracing.Stage
+
+	between := all[lastSeen:min(firstMissed+1, len(all))]
+	nextNode := slices.IndexFunc(all[lastSeen:], func(s tracing.Stage) bool { return s.Node != all[lastSeen].Node })
+	restOfNode := all[lastSeen : lastSeen+max(0, nextNode)]
+	candidates := []struct {
+		among []tracing.Stage // starts at lastSeen
 		fits  func(tracing.Stage) bool
 	}{
-		{between, isProblem},
-		{between, func(s tracing.Stage) bool { return s.Mend != "" && s.Verdict != "" }},
-		{all[last : last+max(0, later)], isProblem},
-		{between, func(s tracing.Stage) bool { return s.Mend != "" }},
-	} {
+		{among: between, fits: isProblem},
+		{among: between, fits: isSuspicious},
+		{among: restOfNode, fits: isProblem},
+		{among: between, fits: hasFix},
+	}
+	for _, try := range candidates {
 		if i := slices.IndexFunc(try.among, try.fits); i >= 0 {
 			if try.among[i].Verdict != "" {
 				try.among[i].Verdict = overlay.Problem
 			}
-			return last + i
+			return lastSeen + i
 		}
 	}
-	if next >= len(all) && reverseFails {
+
+	if firstMissed >= len(all) && reverseFails {
 		return -1
 	}
-	all[last].Found = strings.TrimPrefix(all[last].Found+"; ", asWanted+"; ") + describeLoss(between)
-	all[last].Verdict = overlay.Problem
-	return last
+	all[lastSeen].Found = strings.TrimPrefix(all[lastSeen].Found+"; ", asWanted+"; ") + describeLoss(between)
+	all[lastSeen].Verdict = overlay.Problem
+	return lastSeen
 }
 
 // describeLoss describes an unexplained loss. between runs from the last capture point that saw the probe

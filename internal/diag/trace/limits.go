@@ -20,14 +20,18 @@ type Limits struct {
 
 // limits reads the endpoint's limits, and the counters of those that it has.
 func (e inspector) limits() Limits {
-	l, port := Limits{Bandwidth: e.endpoint.Bandwidth}, plan.PortName(e.endpoint.ID)
+	l := Limits{Bandwidth: e.endpoint.Bandwidth}
+	port := plan.PortName(e.endpoint.ID)
+
 	if l.Bandwidth != (overlay.Bandwidth{}) {
 		dropped, _ := e.Kernel.ShaperDropped(e.network())
-		l.DroppedIn, l.DroppedOut = dropped[port], dropped[plan.ShaperName(e.endpoint.ID)]
+		l.DroppedIn = dropped[port]
+		l.DroppedOut = dropped[plan.ShaperName(e.endpoint.ID)]
 	}
 	if z := e.Zones[e.endpoint.NetworkID]; z != nil && z.HasMulticast() {
 		dropped, _ := e.Kernel.MulticastDropped(e.network())
-		l.MulticastRate, l.DroppedMulticast = z.MulticastRate(), dropped[port]
+		l.MulticastRate = z.MulticastRate()
+		l.DroppedMulticast = dropped[port]
 	}
 	return l
 }
@@ -49,7 +53,8 @@ func (r EndState) multicast() []tracing.Stage {
 	}
 	s := r.object("multicast", "flooded to "+r.Peer, r.Differs.Flood)
 	if s.Verdict == overlay.Good {
-		s.Found = fmt.Sprintf("flooded to %s, up to %d packets per second; %d dropped so far", r.Peer, r.Limits.MulticastRate, r.Limits.DroppedMulticast)
+		s.Found = fmt.Sprintf("flooded to %s, up to %d packets per second; %d dropped so far",
+			r.Peer, r.Limits.MulticastRate, r.Limits.DroppedMulticast)
 	}
 	return []tracing.Stage{s}
 }

@@ -27,8 +27,13 @@ func (n Node) policyStage(id overlay.NetworkID, from, to netip.Addr, port overla
 	if p == nil {
 		return nil
 	}
+
 	s := &tracing.Stage{
-		Name: policyStageName, Node: n.Name, Wanted: "a rule allows it", Found: policy.Explain(p, verdict), Verdict: overlay.Good,
+		Name:    policyStageName,
+		Node:    n.Name,
+		Wanted:  "a rule allows it",
+		Found:   policy.Explain(p, verdict),
+		Verdict: overlay.Good,
 	}
 	if !verdict.Allowed && p.Enforced() {
 		s.Verdict = overlay.Problem
@@ -64,7 +69,8 @@ func joinUnderPolicy(src, dst reply, proto string) (forward, back tracing.Way) {
 	isReplyLost := !src.gotReply() && dst.sentReply(proto)
 	switch {
 	case !dst.isDenied():
-		if forward, back = joinBoth(src, dst); !isReplyLost || back.Fault != nil {
+		forward, back = joinBoth(src, dst)
+		if !isReplyLost || back.Fault != nil {
 			return forward, back
 		}
 	case src.gotReply():
@@ -79,8 +85,10 @@ func joinUnderPolicy(src, dst reply, proto string) (forward, back tracing.Way) {
 	if isReplyLost {
 		return join(src, dst, true), followLostReply(src, dst)
 	}
+
 	back = inspectReturn(src, dst)
-	if forward = join(src, dst, back.Fault != nil); forward.Answer == replyLost && back.Fault == nil {
+	forward = join(src, dst, back.Fault != nil)
+	if forward.Answer == replyLost && back.Fault == nil {
 		forward.Answer = ignored
 	}
 	return forward, back
@@ -89,16 +97,22 @@ func joinUnderPolicy(src, dst reply, proto string) (forward, back tracing.Way) {
 // withPolicy adds the source's policy stage to a forward path. If the policy explains why there was
 // no reply, that stage replaces the others.
 func withPolicy(w tracing.Way, src reply) tracing.Way {
-	switch {
-	case src.Policy == nil:
-	case src.isDenied() && !src.gotReply():
-		return tracing.Way{Answer: "dropped by the network's policy", Stages: []tracing.Stage{*src.Policy}, Fault: src.Policy}
-	case src.isDenied():
-		s := *src.Policy
-		s.Found, s.Mend = s.Found+", but the probe passed", "heddle doctor   # on "+s.Node+", to check that the policy is installed"
-		prepend(&w, s)
-	default:
-		prepend(&w, *src.Policy)
+	if src.Policy == nil {
+		return w
 	}
+	if src.isDenied() && !src.gotReply() {
+		return tracing.Way{
+			Answer: "dropped by the network's policy",
+			Stages: []tracing.Stage{*src.Policy},
+			Fault:  src.Policy,
+		}
+	}
+
+	s := *src.Policy
+	if src.isDenied() {
+		s.Found += ", but the probe passed"
+		s.Mend = "heddle doctor   # on " + s.Node + ", to check that the policy is installed"
+	}
+	prepend(&w, s)
 	return w
 }

@@ -33,8 +33,10 @@ func (r reply) gotReply() bool { return r.Answer == answered || r.Answer == refu
 // sentReply reports whether this end replied to the other end's probe. Replied is also set for a
 // datagram that the application ignores.
 func (r reply) sentReply(proto string) bool {
-	return r.Replied && proto != "udp" ||
-		slices.ContainsFunc(r.ReplyOut, func(s tracing.Stage) bool { return s.Probe == tracing.Arrived })
+	if r.Replied && proto != "udp" {
+		return true
+	}
+	return slices.ContainsFunc(r.ReplyOut, func(s tracing.Stage) bool { return s.Probe == tracing.Arrived })
 }
 
 // replyStages returns the stages that a reply passes from dst to src.
@@ -45,7 +47,9 @@ func replyStages(src, dst reply) []tracing.Stage {
 		}
 		return followed
 	}
-	return append(stagesOf(dst, orInspected(dst.ReplyOut, dst.Out)), stagesOf(src, orInspected(src.ReplyIn, src.In))...)
+	out := stagesOf(dst, orInspected(dst.ReplyOut, dst.Out))
+	in := stagesOf(src, orInspected(src.ReplyIn, src.In))
+	return append(out, in...)
 }
 
 func withoutProbes(stages []tracing.Stage) []tracing.Stage {
@@ -75,9 +79,11 @@ func inspectReturn(src, dst reply) tracing.Way {
 
 	at := slices.IndexFunc(w.Stages, isProblem)
 	tunnelFails := dst.Replied && dst.Tunnel == hostinfo.ErrNoAnswer.Error()
-	if underlay := slices.IndexFunc(w.Stages, isUnderlay); at < 0 && tunnelFails && underlay >= 0 {
+	underlay := slices.IndexFunc(w.Stages, isUnderlay)
+	if at < 0 && tunnelFails && underlay >= 0 {
 		at = underlay
-		w.Stages[at].Found, w.Stages[at].Verdict = describeDropBetween(dst.node, src.node), overlay.Problem
+		w.Stages[at].Found = describeDropBetween(dst.node, src.node)
+		w.Stages[at].Verdict = overlay.Problem
 	}
 	setFault(&w, at)
 

@@ -4,7 +4,7 @@
 // reports for each stage the desired state, the observed state and whether a probe got there.
 //
 // Each node inspects its own end ([Node.End]) while probes travel in both directions, and derives
-// the stages from a [Reading]. The node that started the trace joins both ends and locates the
+// the stages from an [EndState]. The node that started the trace joins both ends and locates the
 // fault. No manager is needed.
 package trace
 
@@ -29,62 +29,76 @@ type Tracer struct {
 	FloatingRows func(context.Context) ([]overlay.FloatingRow, error) // asks a manager
 }
 
-// Trace resolves both ends from known and queries their nodes. If a node does not respond, its
+// Trace resolves both ends from view and queries their nodes. If a node does not respond, its
 // stages are replaced by one that reports the error.
 func (t Tracer) Trace(
-	ctx context.Context, known overlay.Copy, r tracing.Request,
+	ctx context.Context, view overlay.Copy, r tracing.Request,
 ) (out tracing.Trace, err error) {
-	path, err := resolve(known, t.Floating, r)
+	p, err := resolve(view, t.Floating, r)
 	if err != nil {
 		return out, err
 	}
-	if path.floating != nil {
-		return namePolicy(t.toFloating(ctx, path, known)), nil
+	if p.floating != nil {
+		return namePolicy(t.toFloating(ctx, p, view)), nil
 	}
-	return namePolicy(t.follow(ctx, path, known)), nil
+	return namePolicy(t.follow(ctx, p, view)), nil
 }
 
 // follow queries the nodes on a resolved path.
-func (t Tracer) follow(ctx context.Context, path path, known overlay.Copy) (out tracing.Trace) {
-	if path.client.IsValid() {
-		return t.fromClient(ctx, path, known.Endpoints)
+func (t Tracer) follow(ctx context.Context, p path, view overlay.Copy) (out tracing.Trace) {
+	if p.client.IsValid() {
+		return t.fromClient(ctx, p, view.Endpoints)
 	}
+
 	out = tracing.Trace{
-		From: path.source(), To: path.to, Network: path.from.NetworkName, Port: path.port,
+		From: p.source(), To: p.to, Network: p.from.NetworkName, Port: p.port,
 	}
 	switch {
-	case path.external.IsValid():
-		out.There, out.Back = t.toExternal(ctx, path, known)
-	case path.target.ID != "":
-		out.There, out.Back = t.betweenEndpoints(ctx, path, known)
+	case p.external.IsValid():
+		out.There, out.Back = t.toExternal(ctx, p, view)
+	case p.target.ID != "":
+		out.There, out.Back = t.betweenEndpoints(ctx, p, view)
 	default: // a service without a backend
 		out.There.Answer, out.Back.Answer = notSent, notSent
 	}
-	if path.service != nil {
-		prepend(&out.There, *path.service)
+	if p.service != nil {
+		prepend(&out.There, *p.service)
 	}
 	return out
 }
 
 // betweenEndpoints traces between two endpoints, which may be on the same node.
-func (t Tracer) betweenEndpoints(ctx context.Context, p path, known overlay.Copy) (forward, back tracing.Way) {
+func (t Tracer) betweenEndpoints(ctx context.Context, p path, view overlay.Copy) (forward, back tracing.Way) {
 	q := tracing.EndRequest{
-		Endpoint: p.from.ID, Other: p.target.ID, Six: p.ipv6, Port: p.port, Service: p.vip,
-		Mark: newProbeMark(), OtherMark: newProbeMark(), ServiceMark: newProbeMark(),
+		Endpoint:    p.from.ID,
+		Other:       p.target.ID,
+		Six:         p.ipv6,
+		Port:        p.port,
+		Service:     p.vip,
+		Mark:        newProbeMark(),
+		OtherMark:   newProbeMark(),
+		ServiceMark: newProbeMark(),
 	}
+
 	expected := announcements{}
 	expected.add(p.from, p.target, p.ipv6, p.port, q.Mark)
 	expected.add(p.target, p.from, p.ipv6, overlay.ProtoPort{}, q.OtherMark)
 	for _, b := range p.behindVIP {
 		expected.add(p.from, b, p.ipv6, p.port, q.ServiceMark)
 	}
-	t.announce(ctx, known, expected)
+	t.announce(ctx, view, expected)
 
 	pending := t.queryEnd(ctx, p.target.Node, p.target.NodeName, tracing.EndRequest{
-		Endpoint: p.target.ID, Other: p.from.ID, Six: p.ipv6, Own: p.port,
-		Mark: q.OtherMark, OtherMark: q.Mark,
+		Endpoint:  p.target.ID,
+		Other:     p.from.ID,
+		Six:       p.ipv6,
+		Own:       p.port,
+		Mark:      q.OtherMark,
+		OtherMark: q.Mark,
 	})
-	src, dst := <-t.queryEnd(ctx, p.from.Node, p.from.NodeName, q), <-pending
+	src := <-t.queryEnd(ctx, p.from.Node, p.from.NodeName, q)
+	dst := <-pending
+
 	forward, back = joinUnderPolicy(src, dst, protocolOf(p.port))
 	forward = withPolicy(forward, src)
 	if dst.err != nil && src.gotReply() {
@@ -95,7 +109,7 @@ func (t Tracer) betweenEndpoints(ctx context.Context, p path, known overlay.Copy
 
 // toExternal traces from an endpoint to an external address. If the address belongs to a node, it
 // also queries that node about the published port.
-func (t Tracer) toExternal(ctx context.Context, p path, known overlay.Copy) (forward, back tracing.Way) {
+func (t Tracer) toExternal(ctx context.Context, p path, view overlay.Copy) (forward, back tracing.Way) {
 	packet := tracing.TestPacket{Network: p.from.NetworkID, To: p.external, Port: p.port, Mark: newProbeMark()}
 	expected := announcements{p.from.Node: {packet}}
 	toPublishedPort := p.node.ID != "" && p.port.Port != 0
@@ -103,7 +117,7 @@ func (t Tracer) toExternal(ctx context.Context, p path, known overlay.Copy) (for
 		packet.Network = ""
 		expected[p.node.ID] = append(expected[p.node.ID], packet)
 	}
-	t.announce(ctx, known, expected)
+	t.announce(ctx, view, expected)
 
 	pending := t.queryEnd(ctx, p.from.Node, p.from.NodeName, tracing.EndRequest{
 		Endpoint: p.from.ID, Outside: p.external, Six: p.ipv6, Port: p.port, Mark: packet.Mark,
@@ -114,11 +128,14 @@ func (t Tracer) toExternal(ctx context.Context, p path, known overlay.Copy) (for
 			tracing.EndRequest{Published: p.external, Own: p.port})
 	}
 	src := <-pending
+
 	dst.Replied = src.Replied
 	forward = withPolicy(join(src, dst, false), src)
 	if !src.Replied && src.Answer != answered {
 		return forward, tracing.Way{Answer: "no reply"}
 	}
+
+	// The return path is made of the source's incoming stages alone.
 	if src.Answer == refused { // a refusal also proves that the return path works
 		src.Answer = answered
 	}
@@ -130,7 +147,10 @@ const notSent = "not sent"
 
 // newProbeMark returns a random port that identifies a probe. It is above Linux's default
 // ip_local_port_range, so that it is not the port of an application's connection.
-func newProbeMark() uint16 { return uint16(61000 + rand.N(4536)) }
+func newProbeMark() uint16 {
+	const first = 61000
+	return uint16(first + rand.N(1<<16-first))
+}
 
 // reply is a node's report on its end, or the error from requesting it.
 type reply struct {
@@ -148,16 +168,17 @@ func (t Tracer) queryEnd(
 	if id != t.Self {
 		node = t.Node(id)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, rpc.ReadTimeout)
-	got, out := make(chan reply, 1), make(chan reply, 1)
+	response, out := make(chan reply, 1), make(chan reply, 1)
 	go func() {
 		end, err := node.TraceEnd(ctx, q)
-		got <- reply{end, name, err}
+		response <- reply{EndReply: end, node: name, err: err}
 	}()
 	go func() {
 		defer cancel()
 		select {
-		case r := <-got:
+		case r := <-response:
 			out <- r
 		case <-ctx.Done():
 			out <- reply{node: name, err: fmt.Errorf("no response within %v", rpc.ReadTimeout)}

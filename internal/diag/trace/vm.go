@@ -10,7 +10,6 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
-	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plan"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
@@ -29,7 +28,12 @@ func (e inspector) send(ctx context.Context, p hostinfo.Probe, port uint16) erro
 	if !e.endpoint.VM {
 		return e.host().SendProbe(ctx, e.ns(), p, port)
 	}
-	in := hostinfo.Injection{Link: plan.TapVethName(e.endpoint.ID), From: datapath.MAC(e.endpoint.MAC), To: e.r.Remote.MAC}
+
+	in := hostinfo.Injection{
+		Link: plan.TapVethName(e.endpoint.ID),
+		From: datapath.MAC(e.endpoint.MAC),
+		To:   e.r.Remote.MAC,
+	}
 	if e.r.Outside || p.To != e.r.Remote.Addr {
 		in.To = plan.GatewayMAC
 	}
@@ -45,7 +49,10 @@ func (e inspector) connect(ctx context.Context, to netip.AddrPort) error {
 // acceptsDatagram reports whether the other end's UDP probe was delivered, as far as that is known.
 // A server need not reply to a datagram that it does not understand.
 func (r EndState) acceptsDatagram() bool {
-	return r.Port.Proto == "udp" && r.captured(atWorkload, 1).Probe && (r.Local.VM || r.Listens && len(r.Firewall) == 0)
+	if r.Port.Proto != "udp" || !r.captured(atWorkload, 1).Probe {
+		return false
+	}
+	return r.Local.VM || (r.Listens && len(r.Firewall) == 0)
 }
 
 // sending returns the stages inside the workload that an outgoing packet passes.
@@ -86,14 +93,14 @@ const tapStage = "tap"
 // tap checks a virtual machine's tap device. probe is what was captured on it.
 func (r EndState) tap(probe tracing.Passage) tracing.Stage {
 	s := r.object(tapStage, r.Local.Link+" is up, and a hypervisor has it open", r.Differs.Tap)
-	switch s.Probe = probe; r.Local.State {
+	s.Probe = probe
+
+	switch r.Local.State {
 	case "up":
+		return s
 	case "no carrier":
-		s.Found, s.Verdict = "no hypervisor has "+r.Local.Link+" open", overlay.Problem
-		s.Mend = fmt.Sprintf("virsh start DOMAIN   # or however you start %s, with its NIC on %s", r.Local.Name, r.Local.Link)
-	default:
-		s.Found, s.Verdict = r.Local.Link+" is down or missing", overlay.Problem
-		s.Mend = "heddle doctor   # on " + r.Node + ", to find what keeps changing it"
+		return faulty(s, "no hypervisor has "+r.Local.Link+" open",
+			fmt.Sprintf("virsh start DOMAIN   # or however you start %s, with its NIC on %s", r.Local.Name, r.Local.Link))
 	}
-	return s
+	return faulty(s, r.Local.Link+" is down or missing", "heddle doctor   # on "+r.Node+", to find what keeps changing it")
 }
