@@ -14,9 +14,9 @@ import (
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
-// serviceAddress checks the service's virtual IP. It is faulty if the backend replies directly but
+// virtualIP checks the service's virtual IP. It is faulty if the backend replies directly but
 // not through the virtual IP.
-func (r EndState) serviceAddress() tracing.Stage {
+func (r EndState) virtualIP() tracing.Stage {
 	s := r.stage("service address", fmt.Sprintf("%s forwards to a backend", r.Service))
 	s.Found = "connection accepted"
 	if r.ServiceErr != nil {
@@ -34,9 +34,8 @@ func (r EndState) uplink(probe tracing.Passage) tracing.Stage {
 	s := r.object("uplink", r.Network+" has egress", r.Differs.Uplink)
 	s.Probe = probe
 	if r.Internal {
-		s.Found, s.Verdict = "internal networks have no egress", overlay.Problem
-		s.Mend = fmt.Sprintf("heddle attach %s --network NETWORK   # one that is not internal",
-			r.Local.Name)
+		return faulty(s, "internal networks have no egress",
+			fmt.Sprintf("heddle attach %s --network NETWORK   # one that is not internal", r.Local.Name))
 	}
 	return s
 }
@@ -53,24 +52,26 @@ func (r EndState) forwarding() tracing.Stage {
 }
 
 // leftHost reports whether the probe left the host.
-func (r EndState) leftHost() bool { return r.passage(atHost, 0) == tracing.Arrived }
+func (r EndState) leftHost() bool { return r.passage(atHost, ownProbe) == tracing.Arrived }
 
 // hostRoute checks the host's route to an external address.
 func (r EndState) hostRoute(probe tracing.Passage) tracing.Stage {
 	s := r.stage("host's route", fmt.Sprintf("to %s", r.Remote.Addr))
-	s.Found, s.Probe = "via "+r.HostRoute.Link, probe
+	s.Found = "via " + r.HostRoute.Link
+	s.Probe = probe
+
+	lostOnHost := probe == tracing.Missed && r.passage(atDevice, ownProbe) == tracing.Arrived && !r.leftHost()
 	switch {
-	case probe == tracing.Missed && r.passage(atDevice, 0) == tracing.Arrived && !r.leftHost():
-		s.Verdict = overlay.Problem
-		s.Found = fmt.Sprintf("nothing leaves through %s: either %s or the gateway to it does not respond, or a firewall rule on the host drops the packets", r.HostRoute.Link, r.Remote.Addr)
-		s.Mend = fmt.Sprintf("ip neigh show dev %s   # FAILED marks a neighbor that does not respond", r.HostRoute.Link)
+	case lostOnHost:
+		return faulty(s,
+			fmt.Sprintf("nothing leaves through %s: either %s or the gateway to it does not respond, or a firewall rule on the host drops the packets", r.HostRoute.Link, r.Remote.Addr),
+			fmt.Sprintf("ip neigh show dev %s   # FAILED marks a neighbor that does not respond", r.HostRoute.Link))
 	case r.HostRoute.Sink != "":
-		s = dropped(s, r.HostRoute, "")
+		return droppedByRoute(s, r.HostRoute, "")
+	case r.HostRoute.Link == "":
+		return faulty(s, "no route", "ip route add default via GATEWAY")
 	case r.HostRoute.Link == "lo":
 		s.Found = "the address is local to this host"
-	case r.HostRoute.Link == "":
-		s.Found, s.Verdict = "no route", overlay.Problem
-		s.Mend = "ip route add default via GATEWAY"
 	}
 	return s
 }
@@ -81,10 +82,15 @@ func (n Node) published(ctx context.Context, q tracing.EndRequest) (out tracing.
 	if q.Endpoint != "" {
 		return n.onBackendNode(ctx, q, all)
 	}
+
 	port := datapath.Port{Proto: q.Own.Proto, Port: q.Own.Port, At: q.Published}
 	p := Published{
-		Node: n.Name, Port: q.Own, Program: n.Kernel.ProcessOnPort(port), To: backendsOf(all, port),
+		Node:    n.Name,
+		Port:    q.Own,
+		Program: n.Kernel.ProcessOnPort(port),
+		To:      backendsOf(all, port),
 	}
+
 	var wg sync.WaitGroup
 	for i, b := range p.To {
 		wg.Go(func() { p.To[i].Err = n.testBackend(ctx, b, q.Own.Proto) })
@@ -98,8 +104,8 @@ func (n Node) published(ctx context.Context, q tracing.EndRequest) (out tracing.
 }
 
 func (n Node) publishedPorts() []datapath.PublishedPorts {
-	if want := n.Reconciler.Wanted(); want != nil {
-		return want.PublishedPorts
+	if desired := n.Reconciler.Wanted(); desired != nil {
+		return desired.PublishedPorts
 	}
 	return nil
 }
@@ -125,48 +131,52 @@ type Backend struct {
 
 // backendsOf follows a host port through its network's namespace to the backends. Workloads' ports
 // take precedence over services'.
-func backendsOf(all []datapath.PublishedPorts, port datapath.Port) (out []Backend) {
-	at := func(of func(datapath.PublishedPorts) []datapath.PortForward) (out []Backend) {
-		for _, host := range all {
-			if host.NS != (datapath.NS{}) {
+func backendsOf(all []datapath.PublishedPorts, port datapath.Port) []Backend {
+	ofWorkloads := func(p datapath.PublishedPorts) []datapath.PortForward { return p.Workloads.Ports }
+	ofServices := func(p datapath.PublishedPorts) []datapath.PortForward { return p.Services.Ports }
+	if backends := followForwards(all, port, ofWorkloads); len(backends) > 0 {
+		return backends
+	}
+	return followForwards(all, port, ofServices)
+}
+
+// followForwards follows a port through the two steps of forwarding: from the host to a network's
+// uplink, and from there to the backends. forwardsOf selects the port forwards of a namespace.
+func followForwards(
+	all []datapath.PublishedPorts, port datapath.Port, forwardsOf func(datapath.PublishedPorts) []datapath.PortForward,
+) (backends []Backend) {
+	host := portsIn(all, datapath.NS{})
+	for _, hop := range forwardTargets(forwardsOf(host), port) {
+		uplink := datapath.Port{Proto: port.Proto, Port: hop.At.Port(), At: hop.At.Addr()}
+		for _, network := range all {
+			if network.NS == host.NS {
 				continue
 			}
-			for _, inner := range forwardTargets(of(host), port) {
-				for _, p := range all {
-					if p.NS == host.NS {
-						continue
-					}
-					next := datapath.Port{
-						Proto: port.Proto, Port: inner.At.Port(), At: inner.At.Addr(),
-					}
-					for _, to := range forwardTargets(of(p), next) {
-						to.Within, to.uplink, to.allow = p.NS, next.At, inner.allow
-						out = append(out, to)
-					}
-				}
+			for _, b := range forwardTargets(forwardsOf(network), uplink) {
+				b.Within = network.NS
+				b.uplink = uplink.At
+				b.allow = hop.allow
+				backends = append(backends, b)
 			}
 		}
-		return out
 	}
-	if out = at(func(p datapath.PublishedPorts) []datapath.PortForward {
-		return p.Workloads.Ports
-	}); len(out) > 0 {
-		return out
-	}
-	return at(func(p datapath.PublishedPorts) []datapath.PortForward { return p.Services.Ports })
+	return backends
 }
 
 // forwardTargets returns the destinations to which the port forwards send a port's traffic.
 func forwardTargets(all []datapath.PortForward, port datapath.Port) (out []Backend) {
 	for _, f := range all {
-		if f.Proto != port.Proto || port.Port < f.Port || port.Port >= f.Port+max(1, f.Count) ||
-			f.At.IsValid() && !f.At.IsUnspecified() && f.At != port.At {
+		inRange := f.Port <= port.Port && port.Port < f.Port+max(1, f.Count)
+		onAddress := !f.At.IsValid() || f.At.IsUnspecified() || f.At == port.At
+		if f.Proto != port.Proto || !inRange || !onAddress {
 			continue
 		}
+
 		for _, b := range f.To {
 			to := netip.AddrPortFrom(b.At.Addr(), b.At.Port()+port.Port-f.Port)
-			if to.Addr().Is4() == port.At.Is4() && !b.Draining &&
-				!slices.ContainsFunc(out, func(o Backend) bool { return o.At == to }) {
+			sameFamily := to.Addr().Is4() == port.At.Is4()
+			isListed := slices.ContainsFunc(out, func(other Backend) bool { return other.At == to })
+			if sameFamily && !b.Draining && !isListed {
 				out = append(out, Backend{At: to, allow: f.Allow, snat: f.ForceSNAT})
 			}
 		}
@@ -176,30 +186,29 @@ func forwardTargets(all []datapath.PortForward, port datapath.Port) (out []Backe
 
 const backendStage = "workload"
 
+// stages returns the stage for the port and, if it forwards to any, one for its backends.
 func (p Published) stages() []tracing.Stage {
 	r := EndState{Node: p.Node}
-	s := r.stage("published port", fmt.Sprintf("%s forwards to a workload", p.Port))
-	if len(p.To) == 0 {
-		s.Found, s.Verdict = "the port is not published, and no process on the host listens on it",
-			overlay.Problem
-		s.Mend = fmt.Sprintf("heddle attach NAME --network NETWORK -p %d:PORT/%s", p.Port.Port,
-			p.Port.Proto)
-		if p.Program != "" {
-			s.Found, s.Verdict, s.Mend = p.Program+" listens on this port on the host", overlay.Good, ""
-		}
-		return []tracing.Stage{s}
+	port := r.stage("published port", fmt.Sprintf("%s forwards to a workload", p.Port))
+	switch {
+	case len(p.To) == 0 && p.Program != "":
+		port.Found = p.Program + " listens on this port on the host"
+		return []tracing.Stage{port}
+	case len(p.To) == 0:
+		fix := fmt.Sprintf("heddle attach NAME --network NETWORK -p %d:PORT/%s", p.Port.Port, p.Port.Proto)
+		return []tracing.Stage{faulty(port, "the port is not published, and no process on the host listens on it", fix)}
 	}
-	var at []string
-	dead := r.stage(backendStage, "accepts connections")
-	dead.Found = "connection accepted"
+
+	var addrs []string
+	backend := r.stage(backendStage, "accepts connections")
+	backend.Found = "connection accepted"
 	for _, b := range p.To {
-		at = append(at, b.At.String())
+		addrs = append(addrs, b.At.String())
 		if b.Err != nil {
-			dead.Found, dead.Verdict = b.Err.Error(), overlay.Problem
-			dead.Mend = fmt.Sprintf("heddle trace NAME %s   # from a workload in its network",
-				b.At.Addr())
+			backend = faulty(backend, b.Err.Error(),
+				fmt.Sprintf("heddle trace NAME %s   # from a workload in its network", b.At.Addr()))
 		}
 	}
-	s.Found = "forwards to " + overlay.Several(at)
-	return []tracing.Stage{s, dead}
+	port.Found = "forwards to " + overlay.Several(addrs)
+	return []tracing.Stage{port, backend}
 }

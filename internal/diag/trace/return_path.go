@@ -20,7 +20,10 @@ func (r EndState) forReplies() EndState {
 	seen := make(hostinfo.CaptureResults, len(r.Seen))
 	for i, at := range r.Seen {
 		if at != nil {
-			seen[i] = []hostinfo.CaptureResult{{Probe: at[1].Answer}, {Probe: at[0].Answer}}
+			seen[i] = []hostinfo.CaptureResult{
+				ownProbe:   {Probe: at[otherProbe].Answer},
+				otherProbe: {Probe: at[ownProbe].Answer},
+			}
 		}
 	}
 	r.Seen = seen

@@ -15,6 +15,13 @@ func faulty(s tracing.Stage, found, fix string) tracing.Stage {
 	return s
 }
 
+// inconclusive returns s without a verdict, with the reason why it could not be checked.
+func inconclusive(s tracing.Stage, reason string) tracing.Stage {
+	s.Verdict = ""
+	s.Found = reason
+	return s
+}
+
 func isProblem(s tracing.Stage) bool { return s.Verdict == overlay.Problem }
 
 // hasFix reports whether a stage suggests a command. A good stage does so if it may drop packets.

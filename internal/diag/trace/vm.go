@@ -49,7 +49,7 @@ func (e inspector) connect(ctx context.Context, to netip.AddrPort) error {
 // acceptsDatagram reports whether the other end's UDP probe was delivered, as far as that is known.
 // A server need not reply to a datagram that it does not understand.
 func (r EndState) acceptsDatagram() bool {
-	if r.Port.Proto != "udp" || !r.captured(atWorkload, 1).Probe {
+	if r.Port.Proto != "udp" || !r.captured(atWorkload, otherProbe).Probe {
 		return false
 	}
 	return r.Local.VM || (r.Listens && len(r.Firewall) == 0)
@@ -68,7 +68,7 @@ func (r EndState) receiving() []tracing.Stage {
 	switch {
 	case r.Local.VM:
 		s := r.guest()
-		if seen := r.captured(atWorkload, 1); seen.Probe && !seen.Answer {
+		if seen := r.captured(atWorkload, otherProbe); seen.Probe && !seen.Answer {
 			s.Found = "the probe reaches the tap, but the guest does not reply; " + notInspected
 			s.Mend = fmt.Sprintf("ip addr   # in the guest, whose NIC needs %s and the MAC address %s; then check its firewall", r.Local.Addr, r.Local.MAC)
 		}
