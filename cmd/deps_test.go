@@ -45,6 +45,7 @@ var allowedImporters = map[string][]string{
 	"github.com/vishvananda/netns":      {"datapath/linux/netns"},
 	"github.com/mdlayher/netlink":       {"datapath/linux/nft"},
 	"github.com/google/nftables":        {"datapath/linux/nft"},
+	"golang.org/x/net/bpf":              {"datapath/linux/sockfilter"},
 	"github.com/cilium/ebpf":            {"datapath/lb/socketlb", "datapath/fastpath"},
 	"golang.zx2c4.com/wireguard/wgctrl": {"datapath/wireguard", "datapath/linux/rtnl"},
 	"golang.zx2c4.com/wireguard/device": {"datapath/wireguard"},

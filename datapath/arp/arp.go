@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/sockfilter"
 )
 
 var (
@@ -80,19 +81,20 @@ func message(toMAC, fromMAC datapath.MAC, from, to [16]byte, body []byte) []byte
 	return append(append(append(b, from[:]...), to[:]...), body...)
 }
 
-// Filter is a classic BPF program that selects ARP and neighbour advertisements from Ethernet
-// frames.
-var Filter = []unix.SockFilter{
-	{Code: unix.BPF_LD | unix.BPF_H | unix.BPF_ABS, K: 12},
-	{Code: unix.BPF_JMP | unix.BPF_JEQ, K: unix.ETH_P_ARP, Jt: 5},
-	{Code: unix.BPF_JMP | unix.BPF_JEQ, K: unix.ETH_P_IPV6, Jf: 5},
-	{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: 20},
-	{Code: unix.BPF_JMP | unix.BPF_JEQ, K: unix.IPPROTO_ICMPV6, Jf: 3},
-	{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: headerSize + ipv6Size},
-	{Code: unix.BPF_JMP | unix.BPF_JEQ, K: advertisement, Jf: 1},
-	{Code: unix.BPF_RET, K: 128},
-	{Code: unix.BPF_RET},
-}
+// maxFrame is how many bytes of a frame the filters accept, which is all that Read and Reply need.
+const maxFrame = 128
+
+var (
+	etherType  = sockfilter.Uint16(12)
+	nextHeader = sockfilter.Uint8(headerSize + 6)
+	icmpType   = sockfilter.Uint8(headerSize + ipv6Size)
+)
+
+// Filter selects ARP and neighbor advertisements from Ethernet frames.
+var Filter = sockfilter.Accept(maxFrame,
+	sockfilter.All{etherType.Is(unix.ETH_P_ARP)},
+	sockfilter.All{etherType.Is(unix.ETH_P_IPV6), nextHeader.Is(unix.IPPROTO_ICMPV6), icmpType.Is(advertisement)},
+)
 
 // Read returns the address that a frame's sender claims, if any.
 func Read(b []byte) (a datapath.Announced, ok bool) {

@@ -7,19 +7,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/sockfilter"
 )
 
-// NeighborFilter is a classic BPF program that selects neighbour solicitations and advertisements
-// from IPv6 Ethernet frames.
-var NeighborFilter = []unix.SockFilter{
-	{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: 20},
-	{Code: unix.BPF_JMP | unix.BPF_JEQ, K: unix.IPPROTO_ICMPV6, Jf: 4},
-	{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: headerSize + ipv6Size},
-	{Code: unix.BPF_JMP | unix.BPF_JEQ, K: solicitation, Jt: 1},
-	{Code: unix.BPF_JMP | unix.BPF_JEQ, K: advertisement, Jf: 1},
-	{Code: unix.BPF_RET, K: 128},
-	{Code: unix.BPF_RET},
-}
+// NeighborFilter selects neighbor solicitations and advertisements from IPv6 Ethernet frames.
+var NeighborFilter = sockfilter.Accept(maxFrame,
+	sockfilter.All{nextHeader.Is(unix.IPPROTO_ICMPV6), icmpType.Is(solicitation, advertisement)},
+)
 
 // Reply returns the ARP reply or neighbour advertisement that answers frame, or nil if frame is not
 // a request for ip.

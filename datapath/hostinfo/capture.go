@@ -14,6 +14,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/afpacket"
+	"github.com/heddle-net/heddle/datapath/linux/sockfilter"
 )
 
 // Probe describes a test packet. The packet and its reply can be recognized anywhere on their path.
@@ -137,37 +138,33 @@ func (p Probe) layout() layout {
 	return l
 }
 
-// filter returns a classic BPF program that accepts packets with the protocol and mark of any
-// probe.
-func filter(wrapped int, probes []Probe) (out []unix.SockFilter) {
-	const (
-		load8  = unix.BPF_LD | unix.BPF_B | unix.BPF_ABS
-		load16 = unix.BPF_LD | unix.BPF_H | unix.BPF_ABS
-		and    = unix.BPF_ALU | unix.BPF_AND
-		equal  = unix.BPF_JMP | unix.BPF_JEQ
-	)
+// filter accepts the packets with the protocol and mark of any probe.
+func filter(wrapped int, probes []Probe) sockfilter.Program {
+	var alternatives []sockfilter.All
 	for _, p := range probes {
-		l := p.layout()
-		source := wrapped + l.head // the ports start the transport header
-		target := source + 2
-		if p.Proto == "icmp" {
-			source, target = source+4, source+4 // the identifier
-		}
-		out = append(out,
-			unix.SockFilter{Code: load8, K: uint32(wrapped)},
-			unix.SockFilter{Code: and, K: 0xf0},
-			unix.SockFilter{Code: equal, K: uint32(l.version), Jf: 7},
-			unix.SockFilter{Code: load8, K: uint32(wrapped + l.proto)},
-			unix.SockFilter{Code: equal, K: uint32(l.number), Jf: 5},
-			unix.SockFilter{Code: load16, K: uint32(source)},
-			unix.SockFilter{Code: equal, K: uint32(p.Mark), Jt: 2},
-			unix.SockFilter{Code: load16, K: uint32(target)},
-			unix.SockFilter{Code: equal, K: uint32(p.Mark), Jf: 1},
-			unix.SockFilter{Code: unix.BPF_RET, K: snapSize},
-		)
+		alternatives = append(alternatives, p.conditions(wrapped)...)
 	}
-	return append(out, unix.SockFilter{Code: unix.BPF_RET})
+	return sockfilter.Accept(snapSize, alternatives...)
 }
+
+// conditions returns the alternatives that match the probe and its reply, if their IP header is at
+// an offset.
+func (p Probe) conditions(offset int) []sockfilter.All {
+	l := p.layout()
+	version := sockfilter.Uint8(offset).Masked(0xf0).Is(uint32(l.version))
+	protocol := sockfilter.Uint8(offset + l.proto).Is(uint32(l.number))
+	markAt := func(field int) sockfilter.All {
+		return sockfilter.All{version, protocol, sockfilter.Uint16(offset + l.head + field).Is(uint32(p.Mark))}
+	}
+
+	if p.Proto == "icmp" {
+		return []sockfilter.All{markAt(echoIDOffset)}
+	}
+	return []sockfilter.All{markAt(sourcePortOffset), markAt(destinationPortOffset)}
+}
+
+// Offsets in the transport header.
+const sourcePortOffset, destinationPortOffset, echoIDOffset = 0, 2, 4
 
 // find returns the index of the probe that an IP packet belongs to, or -1, and whether it is the
 // reply.

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath/linux/sockfilter"
 )
 
 // packet returns an IP packet whose payload starts with the given bytes.
@@ -60,7 +62,7 @@ func TestFilterMatchesOnlyProbes(t *testing.T) {
 }
 
 // runFilter runs a packet through a BPF filter in the kernel, and returns what is delivered, or nil.
-func runFilter(t *testing.T, f []unix.SockFilter, packet []byte) []byte {
+func runFilter(t *testing.T, f sockfilter.Program, packet []byte) []byte {
 	t.Helper()
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -68,7 +70,7 @@ func runFilter(t *testing.T, f []unix.SockFilter, packet []byte) []byte {
 	}
 	defer unix.Close(pair[0])
 	defer unix.Close(pair[1])
-	if err := unix.SetsockoptSockFprog(pair[1], unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(f)), Filter: &f[0]}); err != nil {
+	if err := f.Attach(pair[1]); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := unix.Write(pair[0], packet); err != nil && !errors.Is(err, unix.EPERM) { // EPERM means that the filter dropped it

@@ -13,6 +13,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/arp"
+	"github.com/heddle-net/heddle/datapath/linux/sockfilter"
 )
 
 // Injection describes how to send a probe in place of a virtual machine.
@@ -98,18 +99,15 @@ func (p Probe) unreachable() (proto, typ, code byte) {
 	return unix.IPPROTO_ICMP, 3, 3
 }
 
-// replyFilter returns a classic BPF program for Ethernet frames. It accepts those with the probe's
-// mark, and all "port unreachable" messages.
-func replyFilter(p Probe) []unix.SockFilter {
+// replyFilter accepts the Ethernet frames with the probe's mark, and all "port unreachable" messages.
+func replyFilter(p Probe) sockfilter.Program {
 	l := p.layout()
 	proto, typ, code := p.unreachable()
-	return append([]unix.SockFilter{
-		{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: uint32(etherHead + l.proto)},
-		{Code: unix.BPF_JMP | unix.BPF_JEQ, K: uint32(proto), Jf: 3},
-		{Code: unix.BPF_LD | unix.BPF_H | unix.BPF_ABS, K: uint32(etherHead + l.head)},
-		{Code: unix.BPF_JMP | unix.BPF_JEQ, K: uint32(typ)<<8 | uint32(code), Jf: 1},
-		{Code: unix.BPF_RET, K: snapSize},
-	}, filter(etherHead, []Probe{p})...)
+	unreachable := sockfilter.All{
+		sockfilter.Uint8(etherHead + l.proto).Is(uint32(proto)),
+		sockfilter.Uint16(etherHead + l.head).Is(uint32(typ)<<8 | uint32(code)),
+	}
+	return sockfilter.Accept(snapSize, append([]sockfilter.All{unreachable}, p.conditions(etherHead)...)...)
 }
 
 // outcome reports whether an IP packet is a reply to the probe. The error is ECONNREFUSED if the

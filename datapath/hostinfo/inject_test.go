@@ -60,6 +60,9 @@ func TestOutcomeOfInjectedProbes(t *testing.T) {
 			return ip
 		}
 		check := func(name string, ip []byte, wantReply bool, wantErr error) {
+			if wantReply && runFilter(t, replyFilter(p), append(make([]byte, etherHead), ip...)) == nil {
+				t.Errorf("%+v: the filter drops %s", p, name)
+			}
 			if got, err := p.outcome(ip); got != wantReply || !errors.Is(err, wantErr) {
 				t.Errorf("%+v, %s: got %v, %v; want %v, %v", p, name, got, err, wantReply, wantErr)
 			}

@@ -17,6 +17,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/arp"
 	"github.com/heddle-net/heddle/datapath/linux/afpacket"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/datapath/linux/sockfilter"
 )
 
 // probeInterval is how often Listen probes for each address.
@@ -68,7 +69,7 @@ func (h *Host) Listen(
 // listenAt opens a packet socket on a link. It can send, and it receives the incoming frames that
 // pass filter.
 func listenAt(
-	resolver netns.Resolver, at datapath.ListenPoint, filter []unix.SockFilter,
+	resolver netns.Resolver, at datapath.ListenPoint, filter sockfilter.Program,
 ) (socket *os.File, err error) {
 	err = resolver.Do(at.NS, func() error {
 		link, err := net.InterfaceByName(at.Link)

@@ -4,17 +4,16 @@ import (
 	"fmt"
 	"os"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
+	"github.com/heddle-net/heddle/datapath/linux/sockfilter"
 )
 
 // ListenAtTap opens a socket that receives those frames from a virtual machine that pass filter,
 // and sends frames only to that machine. Reads fail once the tap is down or deleted. The error
 // wraps os.ErrNotExist if the owner has no such tap that is up.
 func (h *Host) ListenAtTap(
-	name string, owner datapath.Owner, filter []unix.SockFilter,
+	name string, owner datapath.Owner, filter sockfilter.Program,
 ) (*os.File, error) {
 	host, err := rtnl.Open(h.resolver.Path(datapath.NS{}), 0)
 	if err != nil {

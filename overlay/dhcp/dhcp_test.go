@@ -16,9 +16,11 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/insomniacslk/dhcp/dhcpv4"
 	"github.com/insomniacslk/dhcp/dhcpv6"
+	"golang.org/x/net/bpf"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/sockfilter"
 )
 
 var update = flag.Bool("update", false, "write testdata/answers.txt")
@@ -104,6 +106,27 @@ func TestAnswers(t *testing.T) {
 	}
 }
 
+// The filter accepts every request, and none of a guest's other traffic.
+func TestRequestFilter(t *testing.T) {
+	vm, err := bpf.NewVM(requestFilter())
+	if err != nil {
+		t.Fatal(err)
+	}
+	check := func(name string, frame []byte, want int) {
+		if got, err := vm.Run(frame); got != want || err != nil {
+			t.Errorf("%s: accepted %d bytes, %v; want %d", name, got, err, want)
+		}
+	}
+	for _, q := range requests {
+		check(q.name, q.frame, maxFrame)
+	}
+	v4, v6 := testNIC.V4.Gateway, testNIC.V6.Gateway
+	check("the DHCPv6 port over IPv4", guest.datagram(netip.AddrPortFrom(v4, 68), netip.AddrPortFrom(v4, 547), nil), 0)
+	check("the DHCP port over IPv6", guest.datagram(netip.AddrPortFrom(v6, 546), netip.AddrPortFrom(v6, 67), nil), 0)
+	check("TCP to the DHCP port", guest.frame(v4, v4, unix.IPPROTO_TCP, 16, []byte{3: serverPort4, 19: 0}), 0)
+	check("a router advertisement", testNIC.advertisement(), 0)
+}
+
 // No request gets a guest any address but its own.
 func FuzzAnswer(f *testing.F) {
 	for _, q := range requests {
@@ -135,7 +158,7 @@ func FuzzAnswer(f *testing.F) {
 // fakeTaps implements Taps with a fixed socket.
 type fakeTaps struct{ *os.File }
 
-func (o fakeTaps) ListenAtTap(string, datapath.Owner, []unix.SockFilter) (*os.File, error) {
+func (o fakeTaps) ListenAtTap(string, datapath.Owner, sockfilter.Program) (*os.File, error) {
 	return o.File, nil
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/arp"
+	"github.com/heddle-net/heddle/datapath/linux/sockfilter"
 )
 
 const (
@@ -25,22 +26,20 @@ const (
 	routerSolicitation, routerAdvertisement = 133, 134
 )
 
-// filter is a classic BPF program that accepts Ethernet frames that may be DHCP or DHCPv6 requests
-// or router solicitations.
-var filter = []unix.SockFilter{
-	0:  {Code: unix.BPF_LD | unix.BPF_H | unix.BPF_ABS, K: 12},
-	1:  {Code: unix.BPF_JMP | unix.BPF_JEQ, K: unix.ETH_P_IP, Jf: 2},
-	2:  {Code: unix.BPF_LD | unix.BPF_H | unix.BPF_ABS, K: ethernetSize + ipv4Size + 2},
-	3:  {Code: unix.BPF_JMP | unix.BPF_JEQ, K: serverPort4, Jt: 7, Jf: 8},
-	4:  {Code: unix.BPF_JMP | unix.BPF_JEQ, K: unix.ETH_P_IPV6, Jf: 7},
-	5:  {Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: ethernetSize + 6},
-	6:  {Code: unix.BPF_JMP | unix.BPF_JEQ, K: unix.IPPROTO_ICMPV6, Jt: 2},
-	7:  {Code: unix.BPF_LD | unix.BPF_H | unix.BPF_ABS, K: ethernetSize + ipv6Size + 2},
-	8:  {Code: unix.BPF_JMP | unix.BPF_JEQ, K: serverPort6, Jt: 2, Jf: 3},
-	9:  {Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: ethernetSize + ipv6Size},
-	10: {Code: unix.BPF_JMP | unix.BPF_JEQ, K: routerSolicitation, Jf: 1},
-	11: {Code: unix.BPF_RET, K: maxFrame},
-	12: {Code: unix.BPF_RET},
+// requestFilter accepts the Ethernet frames that may be DHCP or DHCPv6 requests or router
+// solicitations.
+func requestFilter() sockfilter.Program {
+	const ip, payload4, payload6 = ethernetSize, ethernetSize + ipv4Size, ethernetSize + ipv6Size // offsets
+	isIPv4, isIPv6 := sockfilter.Uint16(12).Is(unix.ETH_P_IP), sockfilter.Uint16(12).Is(unix.ETH_P_IPV6)
+	protocol4, protocol6 := sockfilter.Uint8(ip+9), sockfilter.Uint8(ip+6)
+	port4, port6 := sockfilter.Uint16(payload4+2), sockfilter.Uint16(payload6+2)
+	icmpType := sockfilter.Uint8(payload6)
+
+	return sockfilter.Accept(maxFrame,
+		sockfilter.All{isIPv4, protocol4.Is(unix.IPPROTO_UDP), port4.Is(serverPort4)},
+		sockfilter.All{isIPv6, protocol6.Is(unix.IPPROTO_UDP), port6.Is(serverPort6)},
+		sockfilter.All{isIPv6, protocol6.Is(unix.IPPROTO_ICMPV6), icmpType.Is(routerSolicitation)},
+	)
 }
 
 // packet is a UDP datagram or a router solicitation.

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/sockfilter"
 )
 
 const (
@@ -24,7 +25,7 @@ const (
 
 // Taps opens packet sockets on taps. The error wraps os.ErrNotExist if the tap does not exist yet.
 type Taps interface {
-	ListenAtTap(name string, owner datapath.Owner, filter []unix.SockFilter) (*os.File, error)
+	ListenAtTap(name string, owner datapath.Owner, filter sockfilter.Program) (*os.File, error)
 }
 
 // Server answers requests on taps. It is not safe for concurrent use.
@@ -71,7 +72,7 @@ func (s *Server) Close() {
 }
 
 func (s *Server) listen(owner datapath.Owner, c *NICConfig) error {
-	socket, err := s.taps.ListenAtTap(c.Tap, owner, filter)
+	socket, err := s.taps.ListenAtTap(c.Tap, owner, requestFilter())
 	if err != nil {
 		return err
 	}

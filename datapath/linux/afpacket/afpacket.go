@@ -8,15 +8,17 @@ import (
 
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath/linux/sockfilter"
 )
 
 // Config describes a packet socket. With the zero value, it sends on any link and receives nothing.
 type Config struct {
-	Link         int               // index of the interface to bind to
-	Protocol     uint16            // EtherType to receive, such as unix.ETH_P_ALL
-	Filter       []unix.SockFilter // classic BPF program that selects the frames to receive
-	NoHeader     bool              // strip the link-layer header
-	IncomingOnly bool              // ignore the frames that the link sends
+	Link         int                // index of the interface to bind to
+	Protocol     uint16             // EtherType to receive, such as unix.ETH_P_ALL
+	Filter       sockfilter.Program // selects the frames to receive; nil for all
+	NoHeader     bool               // strip the link-layer header
+	IncomingOnly bool               // ignore the frames that the link sends
 }
 
 // Socket opens a blocking socket and returns its file descriptor.
@@ -42,8 +44,7 @@ func (c Config) open(flags int) (int, error) {
 		return 0, fmt.Errorf("failed to open packet socket: %w", err)
 	}
 	if len(c.Filter) > 0 {
-		err = unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER,
-			&unix.SockFprog{Len: uint16(len(c.Filter)), Filter: &c.Filter[0]})
+		err = c.Filter.Attach(fd)
 	}
 	if err == nil && c.IncomingOnly {
 		err = unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_IGNORE_OUTGOING, 1)

@@ -15,6 +15,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath/linux/sockfilter"
 )
 
 const (
@@ -60,13 +62,10 @@ func (c *Conn) control(f func(fd int) error) (err error) {
 	return err
 }
 
-func configure(fd int, ipv6 bool, program []unix.SockFilter) error {
+func configure(fd int, ipv6 bool, program sockfilter.Program) error {
 	// Best effort: the socket also works with a smaller buffer.
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, bufferSize)
-	err := errors.Join(
-		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER,
-			&unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}),
-		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_BROADCAST, 0))
+	err := errors.Join(program.Attach(fd), unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_BROADCAST, 0))
 	if err == nil && ipv6 {
 		const checksumOffset = 6
 		err = unix.SetsockoptInt(fd, unix.SOL_IPV6, unix.IPV6_CHECKSUM, checksumOffset)
@@ -74,23 +73,15 @@ func configure(fd int, ipv6 bool, program []unix.SockFilter) error {
 	return err
 }
 
-// filter returns the classic BPF program. It sees the IP header only for IPv4.
-func filter(ipv6 bool, ports [2]uint16, prefix uint32) []unix.SockFilter {
-	const equal = unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K
-	udpOffset := unix.SockFilter{Code: unix.BPF_LDX | unix.BPF_B | unix.BPF_MSH}
-	if ipv6 {
-		udpOffset = unix.SockFilter{Code: unix.BPF_LDX | unix.BPF_IMM}
+// filter accepts the datagrams for two ports whose payload starts with prefix. It sees the IP header
+// only for IPv4.
+func filter(ipv6 bool, ports [2]uint16, prefix uint32) sockfilter.Program {
+	port, payload := sockfilter.Uint16(2), sockfilter.Uint32(headerSize)
+	if !ipv6 {
+		port, payload = port.AfterIPv4Header(), payload.AfterIPv4Header()
 	}
-	return []unix.SockFilter{
-		udpOffset,
-		{Code: unix.BPF_LD | unix.BPF_H | unix.BPF_IND, K: 2}, // destination port
-		{Code: equal, K: uint32(ports[0]), Jt: 1},
-		{Code: equal, K: uint32(ports[1]), Jf: 3},
-		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_IND, K: headerSize},
-		{Code: equal, K: prefix, Jf: 1},
-		{Code: unix.BPF_RET | unix.BPF_K, K: maxPacket},
-		{Code: unix.BPF_RET | unix.BPF_K},
-	}
+	return sockfilter.Accept(maxPacket,
+		sockfilter.All{port.Is(uint32(ports[0]), uint32(ports[1])), payload.Is(prefix)})
 }
 
 // Serve calls handle with each datagram and the index of its port, until the socket is closed. The
