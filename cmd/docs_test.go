@@ -10,8 +10,8 @@ import (
 
 // Every test that the security and failure-mode pages cite exists in the package that they name.
 func TestDocsCiteExistingTests(t *testing.T) {
-	for _, page := range []string{"security", "dev/failure-modes"} {
-		t.Run(page, func(t *testing.T) { checkCitedTests(t, "../docs/"+page+".md") })
+	for _, page := range []string{"security-tests", "failure-modes"} {
+		t.Run(page, func(t *testing.T) { checkCitedTests(t, "../docs/dev/"+page+".md") })
 	}
 }
 

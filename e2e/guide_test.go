@@ -29,7 +29,7 @@ func TestGuide(t *testing.T) {
 }
 
 // natGuide is the page whose last host is behind a home router.
-const natGuide = "cloud-and-home.md"
+const natGuide = "clouds-and-vpns.md"
 
 // slowPeer matches the warning that a detach prints if another node acknowledges it late, for
 // example on a busy machine.

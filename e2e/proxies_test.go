@@ -52,7 +52,7 @@ func (env testEnv) startWebProxy(h *lab.Host, name, language string, args ...str
 	env.must(err)
 	env.attach(h, name, "blue", "--label", "heddle.proxy="+name)
 	file := "/run/proxy." + language
-	env.must(os.WriteFile(h.Path(file), []byte(codeBlocks(env.t, "web-proxies.md", language)[0]), 0o600))
+	env.must(os.WriteFile(h.Path(file), []byte(codeBlocks(env.t, "ingress.md", language)[0]), 0o600))
 	log, err := os.CreateTemp(env.t.TempDir(), name)
 	env.must(err)
 	p, err := h.Start(lab.Command{
@@ -127,7 +127,7 @@ func TestWebProxiesFollowAService(t *testing.T) {
 		env.startInWorkload(on, name, probe.Args("serve", "-port", "8080", "-text", name)...)
 	}
 	env.awaitProxyBackends(traefik, "shop", "404")
-	env.sh(m, codeBlocks(t, "web-proxies.md", "sh")[1])
+	env.sh(m, codeBlocks(t, "ingress.md", "sh")[1])
 	env.heddle(m, "service", "update", "shop", "--health", "tcp", "--health-timeout", "5s")
 	env.awaitProxyBackends(traefik, "shop", "503")
 	serve(m, "web1", "blue", "--service", "shop")
