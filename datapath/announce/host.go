@@ -24,7 +24,7 @@ import (
 // Host manages floating IPs in the namespace of this process.
 type Host struct{ *nft.Tables }
 
-func open() (*rtnl.Conn, error) { return rtnl.Open(netns.Resolver{}.Path(datapath.NS{}), 0) }
+func openHost() (*rtnl.Conn, error) { return rtnl.Open(netns.Resolver{}.Path(datapath.NS{}), 0) }
 
 // Locate returns the interface on which the host can serve a: the named one or, if name is "", the
 // one whose subnet contains a. An error explains why the host cannot serve it.
@@ -33,28 +33,39 @@ func (Host) Locate(a netip.Addr, name string) (s datapath.Segment, err error) {
 		return s, errors.New("the kernel does not let an unprivileged container rewrite ARP requests, which a floating IPv4 address needs; use a privileged container or a virtual machine")
 	}
 
-	c, err := open()
+	c, err := openHost()
 	if err != nil {
 		return s, err
 	}
 	defer c.Close()
+
 	own, err := ownAddress(c, a, name)
 	if err != nil {
 		return s, err
 	}
-	l, err := c.LinkAt(own.Index)
-	switch p := own.Prefix; {
-	case err != nil:
+	link, err := c.LinkAt(own.Index)
+	if err != nil {
 		return s, err
-	case l.Ours() || l.MAC == datapath.MAC{}:
-		return s, fmt.Errorf("%s is not an Ethernet interface to other hosts", l.Name)
-	case l.State() != "up":
-		return s, fmt.Errorf("%s: %s", l.Name, l.State())
-	case a.Is4() && p.Bits() < 31 && p.Contains(a) &&
-		(a == p.Masked().Addr() || !p.Contains(a.Next())):
-		return s, fmt.Errorf("it is the first or the last address of %s", p.Masked())
 	}
-	return datapath.Segment{Link: l.Name, Index: l.Index, MAC: l.MAC, LinkAddr: own.Prefix.Addr()}, nil
+
+	switch {
+	case link.Ours() || link.MAC == datapath.MAC{}:
+		return s, fmt.Errorf("%s is not an Ethernet interface to other hosts", link.Name)
+	case link.State() != "up":
+		return s, fmt.Errorf("%s: %s", link.Name, link.State())
+	case isNetworkOrBroadcast(a, own.Prefix):
+		return s, fmt.Errorf("it is the first or the last address of %s", own.Prefix.Masked())
+	}
+	return datapath.Segment{Link: link.Name, Index: link.Index, MAC: link.MAC, LinkAddr: own.Prefix.Addr()}, nil
+}
+
+// isNetworkOrBroadcast reports whether a is the network or the broadcast address of an IPv4 subnet.
+// A /31 or /32 has neither.
+func isNetworkOrBroadcast(a netip.Addr, subnet netip.Prefix) bool {
+	if !a.Is4() || subnet.Bits() >= 31 || !subnet.Contains(a) {
+		return false
+	}
+	return a == subnet.Masked().Addr() || !subnet.Contains(a.Next())
 }
 
 // ownAddress returns the host's address in the subnet of the floating IP a. If an interface is
@@ -64,29 +75,36 @@ func ownAddress(c *rtnl.Conn, a netip.Addr, name string) (own rtnl.Addr, err err
 	if err != nil {
 		return own, err
 	}
-	same := func(o rtnl.Addr) bool { return o.Prefix.Addr() == a }
-	if slices.ContainsFunc(all, func(o rtnl.Addr) bool {
-		return same(o) && o.Flags&unix.IFA_F_DEPRECATED == 0
-	}) {
+	isPermanent := func(o rtnl.Addr) bool { // floating IPs are deprecated
+		return o.Prefix.Addr() == a && o.Flags&unix.IFA_F_DEPRECATED == 0
+	}
+	if slices.ContainsFunc(all, isPermanent) {
 		return own, errors.New("it is already one of the host's own addresses")
 	}
+
 	var named rtnl.Link
 	if name != "" {
 		if named, err = c.LinkByName(name); err != nil {
 			return own, fmt.Errorf("interface %s not found", name)
 		}
 	}
-	all = slices.DeleteFunc(all, func(o rtnl.Addr) bool {
-		return same(o) || o.Prefix.Addr().Is4() != a.Is4() || name != "" && o.Index != named.Index
+	candidates := slices.DeleteFunc(all, func(o rtnl.Addr) bool {
+		onOtherLink := name != "" && o.Index != named.Index
+		return o.Prefix.Addr() == a || o.Prefix.Addr().Is4() != a.Is4() || onOtherLink
 	})
-	at := slices.IndexFunc(all, func(o rtnl.Addr) bool { return o.Prefix.Contains(a) })
-	switch {
-	case at < 0 && name == "":
+
+	for _, candidate := range candidates {
+		if candidate.Prefix.Contains(a) {
+			return candidate, nil
+		}
+	}
+	if name == "" {
 		return own, errors.New("it is not in the subnet of any interface; choose one with --interface")
-	case len(all) == 0:
+	}
+	if len(candidates) == 0 {
 		return own, fmt.Errorf("%s has no address of that family", name)
 	}
-	return all[max(at, 0)], nil
+	return candidates[0], nil
 }
 
 // lifetime is how long the kernel keeps an address without the daemon. It is renewed halfway
@@ -95,26 +113,29 @@ const lifetime = time.Minute
 
 // Accept makes the host accept packets for exactly these floating IPs. It writes only what differs,
 // and must be called every few seconds.
-func (h Host) Accept(all []datapath.Floating) error {
-	c, err := open()
+func (h Host) Accept(wanted []datapath.Floating) error {
+	c, err := openHost()
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	left, err := c.Floating()
-	for a := range left {
-		if !slices.ContainsFunc(all, func(f datapath.Floating) bool { return f.Address == a }) {
+	remaining, err := c.Floating()
+
+	for a := range remaining {
+		if !slices.ContainsFunc(wanted, func(f datapath.Floating) bool { return f.Address == a }) {
 			err = errors.Join(err, c.DelFloating(a))
 		}
 	}
 	if err != nil {
 		return err
 	}
-	if err := h.SuppressARP(all); err != nil {
+
+	if err := h.SuppressARP(wanted); err != nil {
 		return err
 	}
-	for _, f := range all {
-		if left[f.Address] < lifetime/2 {
+
+	for _, f := range wanted {
+		if remaining[f.Address] < lifetime/2 {
 			err = errors.Join(err, c.SetFloating(f.Address, lifetime))
 		}
 	}
@@ -126,13 +147,13 @@ func (h Host) Clear() error { return errors.Join(h.Accept(nil), h.ForwardToPrevi
 
 // Accepted returns the floating IPs for which the host accepts packets.
 func (Host) Accepted() ([]netip.Addr, error) {
-	c, err := open()
+	c, err := openHost()
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
-	left, err := c.Floating()
-	return slices.Collect(maps.Keys(left)), err
+	remaining, err := c.Floating()
+	return slices.Collect(maps.Keys(remaining)), err
 }
 
 // HasFlows reports whether conntrack has a connection or UDP flow to a.
@@ -142,6 +163,7 @@ func (Host) HasFlows(a netip.Addr) (has bool, err error) {
 		return false, err
 	}
 	defer c.Close()
+
 	err = conntrack.Delete(c, datapath.NS{}, func(f conntrack.Flow) bool {
 		has = has || f.Frontend.Addr == a
 		return false // delete nothing

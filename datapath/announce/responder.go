@@ -25,16 +25,16 @@ type responder struct {
 }
 
 // Respond starts answering ARP or neighbour solicitations for a on a segment. A request is answered
-// only if may returns true.
+// only if mayReply returns true.
 func (Host) Respond(
-	a netip.Addr, on datapath.Segment, may func() bool,
+	a netip.Addr, on datapath.Segment, mayReply func() bool,
 ) (datapath.Responder, error) {
 	r := &responder{address: a, mac: on.MAC}
 	if err := r.open(on.Index); err != nil {
 		r.Close()
 		return nil, fmt.Errorf("failed to listen on %s: %w", on.Link, err)
 	}
-	r.reading.Go(func() { r.read(may) })
+	r.reading.Go(func() { r.read(mayReply) })
 	return r, nil
 }
 
@@ -42,7 +42,7 @@ func (r *responder) open(link int32) (err error) {
 	c := afpacket.Config{Link: int(link), Protocol: unix.ETH_P_ARP}
 	if r.address.Is6() {
 		c.Protocol, c.Filter = unix.ETH_P_IPV6, arp.NeighborFilter
-		if err := r.join(link); err != nil {
+		if err := r.joinSolicitedNode(link); err != nil {
 			return err
 		}
 	}
@@ -50,24 +50,26 @@ func (r *responder) open(link int32) (err error) {
 	return err
 }
 
-// join joins the address's solicited-node group (RFC 4291, section 2.7.1), so that switches forward
+// joinSolicitedNode joins the address's solicited-node group (RFC 4291, section 2.7.1), so that switches forward
 // its solicitations.
-func (r *responder) join(link int32) error {
+func (r *responder) joinSolicitedNode(link int32) error {
 	fd, err := unix.Socket(unix.AF_INET6, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return err
 	}
 	r.group = os.NewFile(uintptr(fd), "multicast socket")
+
 	a := r.address.As16()
-	return unix.SetsockoptIPv6Mreq(fd, unix.IPPROTO_IPV6, unix.IPV6_JOIN_GROUP, &unix.IPv6Mreq{
-		Multiaddr: [16]byte{0xff, 2, 11: 1, 0xff, a[13], a[14], a[15]}, Interface: uint32(link),
-	})
+	group := [16]byte{0xff, 2, 11: 1, 0xff, a[13], a[14], a[15]} // ff02::1:ffXX:XXXX
+	request := &unix.IPv6Mreq{Multiaddr: group, Interface: uint32(link)}
+	return unix.SetsockoptIPv6Mreq(fd, unix.IPPROTO_IPV6, unix.IPV6_JOIN_GROUP, request)
 }
 
 // read handles frames until the socket is closed.
-func (r *responder) read(may func() bool) {
+func (r *responder) read(mayReply func() bool) {
 	raw, closed := r.frames.SyscallConn()
-	for b := make([]byte, 128); closed == nil; {
+	b := make([]byte, 128)
+	for closed == nil {
 		var n int
 		var from unix.Sockaddr
 		closed = raw.Read(func(fd uintptr) bool {
@@ -79,10 +81,11 @@ func (r *responder) read(may func() bool) {
 		if at, ok := from.(*unix.SockaddrLinklayer); !ok || at.Pkttype == unix.PACKET_OTHERHOST {
 			continue
 		}
+
 		if a, ok := arp.Read(b[:n]); ok && a.IP == r.address && a.MAC != r.mac {
 			r.conflict.Store(&a.MAC)
 		}
-		if reply := arp.Reply(b[:n], r.address, r.mac); reply != nil && may() {
+		if reply := arp.Reply(b[:n], r.address, r.mac); reply != nil && mayReply() {
 			_ = r.send(reply) // the client retries if the reply is lost
 		}
 	}

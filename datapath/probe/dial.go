@@ -21,15 +21,16 @@ var errTimeout = errors.New("timed out")
 // dial opens a TCP connection in a namespace. It does not block a thread there, because a node runs
 // hundreds of health checks per second.
 func dial(ctx context.Context, ns datapath.NS, at netip.AddrPort) (net.Conn, error) {
-	fd, err := socket(ns, at)
+	fd, err := openSocket(ns, at)
 	if err != nil {
 		return nil, err
 	}
+
 	err = unix.Connect(fd, sockaddr(at))
-	s := os.NewFile(uintptr(fd), "tcp") // after connect, because an unconnected socket polls as writable
-	defer s.Close()                     // net.FileConn duplicates the descriptor
+	file := os.NewFile(uintptr(fd), "tcp") // after connect, because an unconnected socket polls as writable
+	defer file.Close()                     // net.FileConn duplicates the descriptor
 	if errors.Is(err, unix.EINPROGRESS) {
-		err = waitConnected(ctx, s)
+		err = waitConnected(ctx, file)
 	}
 	if err == nil && isSelfConnected(fd, at) {
 		err = unix.ECONNREFUSED
@@ -37,11 +38,12 @@ func dial(ctx context.Context, ns datapath.NS, at netip.AddrPort) (net.Conn, err
 	if err != nil {
 		return nil, fmt.Errorf("failed to connect to %s: %w", at, err)
 	}
-	return net.FileConn(s)
+
+	return net.FileConn(file)
 }
 
-// socket opens a TCP socket in a namespace, for the address family of at.
-func socket(ns datapath.NS, at netip.AddrPort) (fd int, err error) {
+// openSocket opens a TCP socket in a namespace, for the address family of at.
+func openSocket(ns datapath.NS, at netip.AddrPort) (fd int, err error) {
 	family := unix.AF_INET
 	if at.Addr().Is6() {
 		family = unix.AF_INET6
@@ -51,6 +53,7 @@ func socket(ns datapath.NS, at netip.AddrPort) (fd int, err error) {
 			unix.IPPROTO_TCP)
 		return err
 	}
+
 	if ns.Path == "" {
 		err = open()
 		return fd, err
@@ -65,31 +68,36 @@ func socket(ns datapath.NS, at netip.AddrPort) (fd int, err error) {
 }
 
 // waitConnected waits for a non-blocking connect to complete.
-func waitConnected(ctx context.Context, s *os.File) error {
-	raw, err := s.SyscallConn()
+func waitConnected(ctx context.Context, file *os.File) error {
+	raw, err := file.SyscallConn()
 	if err != nil {
 		return err
 	}
-	stop := context.AfterFunc(ctx, func() { _ = s.SetWriteDeadline(time.Unix(1, 0)) })
+	stop := context.AfterFunc(ctx, func() { _ = file.SetWriteDeadline(time.Unix(1, 0)) })
 	defer stop()
+
 	var failed error
 	err = raw.Write(func(fd uintptr) (done bool) {
-		var code int
-		if code, failed = unix.GetsockoptInt(
-			int(fd), unix.SOL_SOCKET, unix.SO_ERROR,
-		); failed == nil && code != 0 {
-			failed = unix.Errno(code)
-		}
-		if failed != nil {
+		if failed = pendingError(int(fd)); failed != nil {
 			return true
 		}
 		_, err := unix.Getpeername(int(fd))
 		return !errors.Is(err, unix.ENOTCONN) // the wake-up may be spurious
 	})
+
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		return errTimeout
 	}
 	return errors.Join(err, failed)
+}
+
+// pendingError returns and clears a socket's pending error.
+func pendingError(fd int) error {
+	code, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_ERROR)
+	if err == nil && code != 0 {
+		return unix.Errno(code)
+	}
+	return err
 }
 
 func sockaddr(at netip.AddrPort) unix.Sockaddr {

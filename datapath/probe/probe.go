@@ -41,15 +41,20 @@ func HTTP(ctx context.Context, ns datapath.NS, at netip.AddrPort, path string) e
 	})
 }
 
+// proxyLocalHeader is a PROXY protocol version 2 header: the signature, the LOCAL command, and no
+// addresses.
+const proxyLocalHeader = "\r\n\r\n\x00\r\nQUIT\n" + "\x20" + "\x00\x00\x00"
+
 // ProxiedHTTP is like HTTP, but first sends a PROXY protocol version 2 header with the LOCAL
 // command (HAProxy's proxy-protocol.txt, section 2.2).
 func ProxiedHTTP(ctx context.Context, ns datapath.NS, at netip.AddrPort, path string) error {
 	return get(ctx, at, path, func(ctx context.Context, _, _ string) (net.Conn, error) {
 		c, err := dial(ctx, ns, at)
-		if err == nil { // if this write fails, so does the request
-			_, _ = c.Write([]byte("\r\n\r\n\x00\r\nQUIT\n\x20\x00\x00\x00"))
+		if err != nil {
+			return nil, err
 		}
-		return c, err
+		_, _ = c.Write([]byte(proxyLocalHeader)) // if this write fails, so does the request
+		return c, nil
 	})
 }
 
@@ -61,32 +66,36 @@ func get(
 	if err != nil {
 		return fmt.Errorf("invalid path %q: %w", path, err)
 	}
-	r, err := http.NewRequestWithContext(ctx, http.MethodGet, u.String(), nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, u.String(), nil)
 	if err != nil {
 		return err
 	}
-	r.Header.Set("User-Agent", "heddle")
-	t := &http.Transport{
-		DialContext:       dial,
-		DisableKeepAlives: true, DisableCompression: true, MaxResponseHeaderBytes: maxHeader,
+	req.Header.Set("User-Agent", "heddle")
+
+	transport := &http.Transport{
+		DialContext:            dial,
+		DisableKeepAlives:      true,
+		DisableCompression:     true,
+		MaxResponseHeaderBytes: maxHeader,
 	}
-	defer t.CloseIdleConnections()
-	a, err := t.RoundTrip(r)
+	defer transport.CloseIdleConnections()
+	resp, err := transport.RoundTrip(req)
 	if err != nil {
 		if ctx.Err() != nil {
 			err = errTimeout
 		}
 		return err
 	}
-	defer a.Body.Close()
-	if a.StatusCode < 200 || a.StatusCode > 399 {
-		return fmt.Errorf("GET %s: %s", path, a.Status)
+	defer resp.Body.Close()
+
+	if resp.StatusCode < 200 || resp.StatusCode > 399 {
+		return fmt.Errorf("GET %s: %s", path, resp.Status)
 	}
 	return nil
 }
 
-// inside runs fn on a thread in the namespace.
-func inside(ns datapath.NS, fn func() error) error {
+// inNamespace runs fn on a thread in the namespace.
+func inNamespace(ns datapath.NS, fn func() error) error {
 	if ns.Path == "" {
 		return fn()
 	}
@@ -99,9 +108,9 @@ func inside(ns datapath.NS, fn func() error) error {
 }
 
 const (
-	shell    = "/bin/sh"
-	tailSize = 256                    // bytes of a command's output that are kept
-	pipeTime = 200 * time.Millisecond // how long to wait for output after the command exits
+	shell         = "/bin/sh"
+	tailSize      = 256                    // bytes of a command's output that are kept
+	outputTimeout = 200 * time.Millisecond // how long to wait for output after the command exits
 )
 
 // Command returns nil if a shell command run in the namespace exits with status 0 before ctx is
@@ -110,15 +119,18 @@ const (
 // output.
 func Command(ctx context.Context, ns datapath.NS, line string) error {
 	var out tail
-	c := exec.CommandContext(ctx, shell, "-c", line)
-	c.Stdout, c.Stderr, c.Dir, c.Env = &out, &out, "/", []string{"PATH=" + os.Getenv("PATH")}
+	cmd := exec.CommandContext(ctx, shell, "-c", line)
+	cmd.Stdout, cmd.Stderr = &out, &out
+	cmd.Dir = "/"
+	cmd.Env = []string{"PATH=" + os.Getenv("PATH")}
 	// Pdeathsig fires when the starting thread exits, so that thread waits for the command.
-	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: unix.SIGKILL}
-	c.Cancel = func() error { return unix.Kill(-c.Process.Pid, unix.SIGKILL) }
-	c.WaitDelay = pipeTime
-	err := inside(ns, c.Run)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: unix.SIGKILL}
+	cmd.Cancel = func() error { return unix.Kill(-cmd.Process.Pid, unix.SIGKILL) }
+	cmd.WaitDelay = outputTimeout
+
+	err := inNamespace(ns, cmd.Run)
 	switch {
-	case c.ProcessState == nil, err == nil:
+	case cmd.ProcessState == nil, err == nil:
 		return err
 	case ctx.Err() != nil:
 		return out.errorWith("timed out")

@@ -53,7 +53,7 @@ func newNamespace(t *testing.T) datapath.NS {
 func listen(t *testing.T, ns datapath.NS, at string, serve http.HandlerFunc) netip.AddrPort {
 	t.Helper()
 	var l net.Listener
-	err := inside(ns, func() (err error) { l, err = net.Listen("tcp", at); return err })
+	err := inNamespace(ns, func() (err error) { l, err = net.Listen("tcp", at); return err })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -68,7 +68,7 @@ func listen(t *testing.T, ns datapath.NS, at string, serve http.HandlerFunc) net
 // setPorts sets the ephemeral port range of a namespace.
 func setPorts(t *testing.T, ns datapath.NS, ports string) {
 	t.Helper()
-	if err := inside(ns, func() error { return os.WriteFile("/proc/sys/net/ipv4/ip_local_port_range", []byte(ports), 0) }); err != nil {
+	if err := inNamespace(ns, func() error { return os.WriteFile("/proc/sys/net/ipv4/ip_local_port_range", []byte(ports), 0) }); err != nil {
 		t.Fatal(err)
 	}
 }
