@@ -25,7 +25,7 @@ const (
 // separately. A batch crosses them as one datagram.
 type batchedLink struct {
 	tun.Device
-	file    syscall.RawConn
+	raw     syscall.RawConn
 	backlog *backlog
 }
 
@@ -35,18 +35,20 @@ func openBatched(fd int, b *backlog) (tun.Device, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	// Without offloads the kernel delivers complete packets, so the virtio header can be ignored.
 	if err := unix.IoctlSetInt(fd, unix.TUNSETOFFLOAD, 0); err != nil {
 		return nil, fmt.Errorf("failed to disable offloads: %w", err)
 	}
-	file, err := link.File().SyscallConn()
-	return batchedLink{link, file, b}, err
+
+	raw, err := link.File().SyscallConn()
+	return batchedLink{Device: link, raw: raw, backlog: b}, err
 }
 
 // Read waits for one packet, and also returns any others that are ready. offset must leave room for
 // virtioHeader.
 func (l batchedLink) Read(bufs [][]byte, sizes []int, offset int) (n int, err error) {
-	closed := l.file.Read(func(fd uintptr) (done bool) {
+	closed := l.raw.Read(func(fd uintptr) (done bool) {
 		for limit := min(len(bufs), l.backlog.room()); n < limit; n++ {
 			var size int
 			if size, err = unix.Read(int(fd), bufs[n][offset-virtioHeader:]); err != nil {
@@ -56,6 +58,7 @@ func (l batchedLink) Read(bufs [][]byte, sizes []int, offset int) (n int, err er
 		}
 		return n > 0 || err != unix.EAGAIN
 	})
+
 	switch {
 	case n > 0:
 		l.backlog.read(bufs[:n])
@@ -73,13 +76,17 @@ func (l batchedLink) Write(bufs [][]byte, offset int) (written int, err error) {
 		b = b[min(len(b), offset+vxlanOffset):]
 		return b[:min(len(b), vxlanHeader)]
 	}
+
 	for len(bufs) > 0 {
-		same := 1
-		for same < len(bufs) && bytes.Equal(header(bufs[same]), header(bufs[0])) {
-			same++
+		run := 1
+		for run < len(bufs) && bytes.Equal(header(bufs[run]), header(bufs[0])) {
+			run++
 		}
-		n, failed := l.Device.Write(bufs[:same], offset)
-		bufs, written, err = bufs[same:], written+n, cmp.Or(err, failed)
+
+		n, writeErr := l.Device.Write(bufs[:run], offset)
+		written += n
+		err = cmp.Or(err, writeErr)
+		bufs = bufs[run:]
 	}
 	return written, err
 }

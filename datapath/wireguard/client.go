@@ -78,59 +78,65 @@ func (t *Client) Configure(name string, c wgtypes.Config) error {
 func (t *Client) Do(name string, fn func() error) error {
 	done := make(chan error, 1)
 	go func() { done <- fn() }()
-	begin, used := time.Now(), time.Duration(-1)
+
+	begin := time.Now()
+	lastCPUTime := time.Duration(-1)
 	for {
 		select {
 		case err := <-done:
 			return err
 		case <-time.After(t.Idle):
 		}
+
 		waited := time.Since(begin).Round(time.Second)
-		p, found := Find(name)
-		if !found || !p.Ours(t.command, name) {
-			return fmt.Errorf("no response within %v from %s", waited, p)
+		process, found := Find(name)
+		if !found || !process.Ours(t.command, name) {
+			return fmt.Errorf("no response within %v from %s", waited, process)
 		}
-		if now := p.CPUTime(); now != used && waited < busyTimeout {
-			used = now
+		if cpuTime := process.CPUTime(); cpuTime != lastCPUTime && waited < busyTimeout {
+			lastCPUTime = cpuTime
 			continue
 		}
-		if err := p.Kill(); err != nil {
+
+		if err := process.Kill(); err != nil {
 			return err
 		}
-		return fmt.Errorf("no response within %v from %s, which has been killed: %w", waited, p, <-done)
+		return fmt.Errorf("no response within %v from %s, which has been killed: %w", waited, process, <-done)
 	}
 }
 
 // ParsePeer converts a device's peer. If it has settings that heddle never writes, Address is left
 // zero so that the peer is rewritten.
 func ParsePeer(ns datapath.NS, link string, p *wgtypes.Peer) datapath.WGPeer {
-	row := datapath.WGPeer{
+	peer := datapath.WGPeer{
 		NS: ns, Link: link, Key: datapath.PublicKey(p.PublicKey),
 		Keepalive: p.PersistentKeepaliveInterval != 0,
 	}
 	if p.Endpoint != nil {
 		at := p.Endpoint.AddrPort()
-		row.Endpoint = netip.AddrPortFrom(at.Addr().Unmap(), at.Port())
+		peer.Endpoint = netip.AddrPortFrom(at.Addr().Unmap(), at.Port())
 	}
-	unexpected := row.Keepalive && p.PersistentKeepaliveInterval != Keepalive ||
-		p.PresharedKey != wgtypes.Key{}
-	if !unexpected {
-		row.Address, row.Address6 = parseAllowedIPs(p.AllowedIPs)
+
+	otherKeepalive := peer.Keepalive && p.PersistentKeepaliveInterval != Keepalive
+	hasPresharedKey := p.PresharedKey != wgtypes.Key{}
+	if !otherKeepalive && !hasPresharedKey {
+		peer.Address, peer.Address6 = parseAllowedIPs(p.AllowedIPs)
 	}
-	return row
+	return peer
 }
 
 // parseAllowedIPs returns a peer's only address, or its IPv4 and its IPv6 address. For any other
 // list, it returns zero addresses.
-func parseAllowedIPs(all []net.IPNet) (first, second netip.Addr) {
+func parseAllowedIPs(allowedIPs []net.IPNet) (first, second netip.Addr) {
 	var addrs []netip.Addr
-	for _, allowed := range all {
+	for _, allowed := range allowedIPs {
 		a, _ := netip.AddrFromSlice(allowed.IP)
 		if ones, bits := allowed.Mask.Size(); ones != bits {
 			return first, second
 		}
 		addrs = append(addrs, a.Unmap())
 	}
+
 	slices.SortFunc(addrs, netip.Addr.Compare)
 	switch {
 	case len(addrs) == 1:
@@ -150,6 +156,7 @@ func ParseDevice(
 		p.Endpoint = netip.AddrPort{}
 		peers = append(peers, p)
 	}
+
 	return datapath.WireGuardAttr{
 		Key: datapath.PrivateKey(d.PrivateKey), Port: uint16(d.ListenPort),
 	}, peers

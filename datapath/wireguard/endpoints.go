@@ -12,19 +12,23 @@ import (
 // SetEndpoints changes the endpoints of a device's peers, and nothing else. choose gets each peer
 // with its current endpoint, and returns the new one, or the zero value to keep it.
 func (t *Client) SetEndpoints(name string, choose func(datapath.WGPeer) netip.AddrPort) error {
-	d, err := t.Device(name)
+	dev, err := t.Device(name)
 	if err != nil {
 		return err
 	}
+
 	var changes []wgtypes.PeerConfig
-	for i := range d.Peers {
-		p := ParsePeer(datapath.NS{}, name, &d.Peers[i])
+	for i := range dev.Peers {
+		p := ParsePeer(datapath.NS{}, name, &dev.Peers[i])
 		if at := choose(p); at.IsValid() && at != p.Endpoint {
 			changes = append(changes, wgtypes.PeerConfig{
-				PublicKey: d.Peers[i].PublicKey, UpdateOnly: true, Endpoint: net.UDPAddrFromAddrPort(at),
+				PublicKey:  dev.Peers[i].PublicKey,
+				UpdateOnly: true,
+				Endpoint:   net.UDPAddrFromAddrPort(at),
 			})
 		}
 	}
+
 	if len(changes) == 0 {
 		return nil
 	}

@@ -16,10 +16,11 @@ type fragmentingBind struct{ conn.Bind }
 // duplicates of any that were already sent.
 func (f fragmentingBind) Send(bufs [][]byte, to conn.Endpoint) error {
 	err := f.Bind.Send(bufs, to)
-	// Older kernels return EINVAL.
-	if len(bufs) < 2 || !errors.Is(err, unix.EMSGSIZE) && !errors.Is(err, unix.EINVAL) {
+	tooLarge := errors.Is(err, unix.EMSGSIZE) || errors.Is(err, unix.EINVAL) // EINVAL on older kernels
+	if len(bufs) < 2 || !tooLarge {
 		return err
 	}
+
 	err = nil
 	for i := range bufs {
 		err = cmp.Or(err, f.Bind.Send(bufs[i:i+1], to))

@@ -27,6 +27,7 @@ func Run(ctx context.Context, log *slog.Logger) error {
 	defer ready.Close()
 	unix.CloseOnExec(tunFD)
 	unix.CloseOnExec(readyFD)
+
 	err := runDevice(ctx, log, ready)
 	if err != nil {
 		fmt.Fprint(ready, err) // read only if the parent is still waiting
@@ -35,7 +36,7 @@ func Run(ctx context.Context, log *slog.Logger) error {
 }
 
 func runDevice(ctx context.Context, log *slog.Logger, ready *os.File) error {
-	bind := watchedBind{fragmentingBind{conn.NewDefaultBind()}, &backlog{}}
+	bind := watchedBind{Bind: fragmentingBind{conn.NewDefaultBind()}, backlog: &backlog{}}
 	link, err := openTunnel(bind.backlog)
 	if err != nil {
 		return err
@@ -45,41 +46,51 @@ func runDevice(ctx context.Context, log *slog.Logger, ready *os.File) error {
 		return err
 	}
 	log = log.With("device", name)
-	f, err := ipc.UAPIOpen(name)
+
+	control, err := ipc.UAPIOpen(name)
 	if err != nil {
 		return fmt.Errorf("failed to open the control socket of %s: %w", name, err)
 	}
-	l, err := ipc.UAPIListen(name, f)
+	listener, err := ipc.UAPIListen(name, control)
 	if err != nil {
 		return fmt.Errorf("failed to listen on the control socket of %s: %w", name, err)
 	}
-	defer l.Close()
-	dev := device.NewDevice(link, bind, &device.Logger{
-		Verbosef: device.DiscardLogf,
-		Errorf: func(format string, args ...any) {
-			// Laptops and phones are often offline or unreachable, which is not an error of this node.
-			if name != datapath.DeviceLink || !strings.Contains(format, "Failed to send") {
-				log.Error(fmt.Sprintf(format, args...))
-			}
-		},
-	})
+	defer listener.Close()
+
+	dev := device.NewDevice(link, bind, deviceLogger(log, name))
 	defer dev.Close() // release the ports before the control socket disappears
 	if err := dev.Up(); err != nil {
 		return fmt.Errorf("failed to bring up %s: %w", name, err)
 	}
-	refused := make(chan error, 1)
-	go func() { refused <- serve(l, dev, link) }()
-	if _, err := fmt.Fprint(ready, isReady); err != nil {
+
+	acceptErr := make(chan error, 1)
+	go func() { acceptErr <- serve(listener, dev, link) }()
+	if _, err := fmt.Fprint(ready, readyMessage); err != nil {
 		return fmt.Errorf("failed to report that %s is ready: %w", name, err)
 	}
 	ready.Close()
+
 	select {
 	case <-ctx.Done():
 	case <-dev.Wait():
-	case err := <-refused:
+	case err := <-acceptErr:
 		log.Error("failed to accept on the control socket", "err", err)
 	}
 	return nil
+}
+
+// deviceLogger passes the errors of wireguard-go to log.
+func deviceLogger(log *slog.Logger, name string) *device.Logger {
+	return &device.Logger{
+		Verbosef: device.DiscardLogf,
+		Errorf: func(format string, args ...any) {
+			// Laptops and phones are often offline or unreachable, which is not an error of this node.
+			if name == datapath.DeviceLink && strings.Contains(format, "Failed to send") {
+				return
+			}
+			log.Error(fmt.Sprintf(format, args...))
+		},
+	}
 }
 
 // serve handles configuration requests.
@@ -112,6 +123,7 @@ func openTunnel(b *backlog) (*tunnel, error) {
 	}
 	f := os.NewFile(uintptr(ns), "the namespace of the link")
 	defer f.Close()
+
 	t := &tunnel{events: make(chan tun.Event, 1)}
 	err = netns.Do(f, func() (err error) {
 		t.nsSocket, err = unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
@@ -142,6 +154,7 @@ func (t *tunnel) readMTU() error {
 	if err != nil {
 		return err
 	}
+
 	request, err := unix.NewIfreq(name)
 	if err == nil {
 		err = unix.IoctlIfreq(t.nsSocket, unix.SIOCGIFMTU, request)

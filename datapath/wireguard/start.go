@@ -26,14 +26,14 @@ import (
 
 // The protocol between the daemon and a userspace process.
 const (
-	tunFD   = 3 // the TUN device
-	readyFD = 4 // a pipe to which the process writes isReady or an error
-	isReady = "ready"
+	tunFD        = 3 // the TUN device
+	readyFD      = 4 // a pipe to which the process writes readyMessage or an error
+	readyMessage = "ready"
 )
 
 const (
-	readyTime = 10 * time.Second // for a process to start
-	endTime   = 2 * time.Second  // for a process to exit before it is killed
+	startTimeout = 10 * time.Second // for a process to start
+	exitTimeout  = 2 * time.Second  // for a process to exit before it is killed
 )
 
 // TUN creates a TUN device in the calling thread's namespace. The device is deleted when its last
@@ -45,6 +45,7 @@ func TUN(name string) (*os.File, error) {
 			"the kernel has no WireGuard, and /dev/net/tun cannot be opened for the userspace fallback: %w; load the module wireguard, or give the host /dev/net/tun", err)
 	}
 	f := os.NewFile(uintptr(fd), "/dev/net/tun")
+
 	request, err := unix.NewIfreq(name)
 	if err == nil {
 		request.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI | unix.IFF_VNET_HDR)
@@ -62,31 +63,37 @@ func TUN(name string) (*os.File, error) {
 // child of this one, in its own session, and is reaped as soon as it exits.
 func Start(command []string, host, ns *os.File, name string) error {
 	var tun *os.File
-	if err := netns.Do(ns, func() (err error) { tun, err = TUN(name); return err }); err != nil {
+	err := netns.Do(ns, func() (err error) {
+		tun, err = TUN(name)
+		return err
+	})
+	if err != nil {
 		return err
 	}
 	defer tun.Close()
-	r, w, err := os.Pipe()
+
+	readyReader, readyWriter, err := os.Pipe()
 	if err != nil {
 		return err
 	}
-	defer r.Close()
+	defer readyReader.Close()
+
 	cmd := &exec.Cmd{
-		Path: command[0], Args: append(slices.Clone(command), name), Dir: "/", Env: []string{},
-		Stderr:     os.Stderr,
-		ExtraFiles: []*os.File{tun, w}, SysProcAttr: &syscall.SysProcAttr{Setsid: true},
+		Path:        command[0],
+		Args:        append(slices.Clone(command), name),
+		Dir:         "/",
+		Env:         []string{},
+		Stderr:      os.Stderr,
+		ExtraFiles:  []*os.File{tun, readyWriter}, // tunFD and readyFD
+		SysProcAttr: &syscall.SysProcAttr{Setsid: true},
 	}
 	err = netns.Do(host, cmd.Start)
-	w.Close()
+	readyWriter.Close()
 	if err != nil {
 		return fmt.Errorf("failed to start %s: %w", strings.Join(cmd.Args, " "), err)
 	}
-	_ = r.SetReadDeadline(time.Now().Add(readyTime))
-	answer, err := io.ReadAll(r)
-	if err == nil && string(answer) != isReady {
-		err = errors.New(cmp.Or(string(answer), "the process exited"))
-	}
-	if err != nil {
+
+	if err := waitReady(readyReader); err != nil {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
 		return fmt.Errorf("failed to start %s: %w", strings.Join(cmd.Args, " "), err)
@@ -95,32 +102,44 @@ func Start(command []string, host, ns *os.File, name string) error {
 	return nil
 }
 
+// waitReady waits for a new process to report on its pipe that it is ready, or why it failed.
+func waitReady(pipe *os.File) error {
+	_ = pipe.SetReadDeadline(time.Now().Add(startTimeout))
+	answer, err := io.ReadAll(pipe)
+	if err == nil && string(answer) != readyMessage {
+		return errors.New(cmp.Or(string(answer), "the process exited"))
+	}
+	return err
+}
+
 // Process is a userspace WireGuard process, which heddle may or may not have started.
 type Process struct {
 	PID  int
 	args []string
 }
 
-// socket returns the path of a device's control socket (wireguard.com/xplatform).
-func socket(name string) string { return filepath.Join("/var/run/wireguard", name+".sock") }
+// socketPath returns the path of a device's control socket (wireguard.com/xplatform).
+func socketPath(name string) string { return filepath.Join("/var/run/wireguard", name+".sock") }
 
 // Find returns the process that listens on the device's control socket, if any.
 func Find(name string) (p Process, found bool) {
-	c, err := net.Dial("unix", socket(name))
+	c, err := net.Dial("unix", socketPath(name))
 	if err != nil {
 		return p, false
 	}
 	defer c.Close()
+
 	raw, err := c.(*net.UnixConn).SyscallConn()
 	if err != nil {
 		return p, false
 	}
 	_ = raw.Control(func(fd uintptr) {
-		if cred, err := unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET,
-			unix.SO_PEERCRED); err == nil {
+		cred, err := unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
+		if err == nil {
 			p.PID = int(cred.Pid)
 		}
 	})
+
 	b, _ := os.ReadFile("/proc/" + strconv.Itoa(p.PID) + "/cmdline")
 	p.args = strings.Split(strings.TrimRight(string(b), "\x00"), "\x00")
 	return p, p.PID != 0
@@ -142,17 +161,19 @@ func (p Process) CPUTime() time.Duration {
 	b, _ := os.ReadFile("/proc/" + strconv.Itoa(p.PID) + "/stat")
 	_, rest, _ := strings.Cut(string(b), ") ") // the name may have spaces
 	fields := strings.Fields(rest)
-	if len(fields) < 13 {
+
+	const utime, stime = 11, 12 // indexes in the fields after the name
+	if len(fields) <= stime {
 		return 0
 	}
-	user, _ := strconv.ParseInt(fields[11], 10, 64)
-	system, _ := strconv.ParseInt(fields[12], 10, 64)
+	user, _ := strconv.ParseInt(fields[utime], 10, 64)
+	system, _ := strconv.ParseInt(fields[stime], 10, 64)
 	return time.Duration(user+system) * 10 * time.Millisecond
 }
 
 // WaitOrKill waits for the process to exit, as it does once its device or control socket is gone, and
 // kills it after a timeout.
-func (p Process) WaitOrKill() error { return p.killAfter(endTime) }
+func (p Process) WaitOrKill() error { return p.killAfter(exitTimeout) }
 
 // Kill kills the process immediately.
 func (p Process) Kill() error { return p.killAfter(0) }
@@ -166,27 +187,31 @@ func (p Process) killAfter(timeout time.Duration) error {
 		return fmt.Errorf("failed to stop %s: %w", p, err)
 	}
 	defer unix.Close(fd)
+
 	if waitExit(fd, timeout) {
 		return nil
 	}
-	if err := unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0); err != nil &&
-		!errors.Is(err, unix.ESRCH) {
+
+	err = unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0)
+	if err != nil && !errors.Is(err, unix.ESRCH) {
 		return fmt.Errorf("failed to kill %s: %w", p, err)
 	}
-	if !waitExit(fd, endTime) {
+	if !waitExit(fd, exitTimeout) {
 		return fmt.Errorf("%s did not exit after SIGKILL", p)
 	}
+
 	if len(p.args) > 0 {
-		_ = os.Remove(socket(p.args[len(p.args)-1])) // a killed process leaves it behind
+		_ = os.Remove(socketPath(p.args[len(p.args)-1])) // a killed process leaves it behind
 	}
 	return nil
 }
 
 // waitExit reports whether a process exits within wait.
 func waitExit(pidfd int, wait time.Duration) bool {
-	for end := time.Now().Add(wait); ; {
-		n, err := unix.Poll([]unix.PollFd{{Fd: int32(pidfd), Events: unix.POLLIN}},
-			int(max(0, time.Until(end)/time.Millisecond)))
+	deadline := time.Now().Add(wait)
+	for {
+		millis := int(max(0, time.Until(deadline)/time.Millisecond))
+		n, err := unix.Poll([]unix.PollFd{{Fd: int32(pidfd), Events: unix.POLLIN}}, millis)
 		if !errors.Is(err, unix.EINTR) {
 			return n == 1
 		}
@@ -204,7 +229,8 @@ func RemoveOrphan(command []string, name string) error {
 		return datapath.Errorf(datapath.Foreign,
 			"WireGuard device %s belongs to another program, %s; stop that program", name, p)
 	}
-	if err := os.Remove(socket(name)); err != nil && !errors.Is(err, os.ErrNotExist) {
+
+	if err := os.Remove(socketPath(name)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("failed to stop %s: %w", p, err)
 	}
 	return p.WaitOrKill()
