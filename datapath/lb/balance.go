@@ -89,7 +89,7 @@ type Config struct {
 const (
 	maxQuick   = 4           // concurrent updates that fit in one transaction
 	maxBulk    = 2           // concurrent larger updates
-	chunk      = 1000        // approximate number of backends per transaction
+	chunkSize  = 1000        // approximate number of backends per transaction
 	perVIP     = 10          // the overhead of a VIP, counted in backends
 	checkEvery = time.Second // interval of checks that socket-level balancing is intact
 	// linger is how long an idle namespace stays open, because closing it costs as much as an
@@ -100,41 +100,43 @@ const (
 
 // Loop maintains the balancers of all namespaces. It is safe for concurrent use.
 type Loop struct {
-	kernel  Kernel
-	sockets Sockets
-	cfg     Config
-	log     *slog.Logger
-	quick   chan struct{} // semaphores for small and bulk updates
-	bulk    chan struct{}
-	wake    wake.Signal
-	warned  bool // a failure to terminate connections has been logged
-	work    sync.WaitGroup
+	kernel     Kernel
+	sockets    Sockets
+	cfg        Config
+	log        *slog.Logger
+	quickSlots chan struct{} // semaphores for small and bulk updates
+	bulkSlots  chan struct{}
+	wake       wake.Signal
+	warned     bool // a failure to terminate connections has been logged
+	work       sync.WaitGroup
 
-	mu       sync.Mutex
-	all      []datapath.Balancer  // desired state
-	version  uint64               // version of all
-	done     uint64               // latest version given to sockets
-	absent   map[datapath.NS]bool // namespaces that sockets did not find in that version
-	fallback error                // why TCP falls back to nftables rules, or nil
-	workers  map[datapath.NS]*worker
-	run      context.Context
-	progress chan struct{} // closed and replaced whenever a worker makes progress
+	mu            sync.Mutex
+	desired       []datapath.Balancer  // desired state
+	version       uint64               // version of desired
+	syncedVersion uint64               // latest version given to sockets
+	absent        map[datapath.NS]bool // namespaces that sockets did not find in that version
+	fallback      error                // why TCP falls back to nftables rules, or nil
+	workers       map[datapath.NS]*worker
+	runCtx        context.Context
+	progress      chan struct{} // closed and replaced whenever a worker makes progress
 }
 
 // New returns a loop that does nothing until Run is called.
 func New(k Kernel, s Sockets, cfg Config, log *slog.Logger) *Loop {
-	for v, def := range map[*time.Duration]time.Duration{
-		&cfg.Sweep: 30 * time.Second, &cfg.RetryMin: 20 * time.Millisecond,
-		&cfg.RetryMax: 30 * time.Second,
-	} {
-		if *v == 0 {
-			*v = def
-		}
-	}
+	cfg.Sweep = cmp.Or(cfg.Sweep, 30*time.Second)
+	cfg.RetryMin = cmp.Or(cfg.RetryMin, 20*time.Millisecond)
+	cfg.RetryMax = cmp.Or(cfg.RetryMax, 30*time.Second)
+
 	return &Loop{
-		kernel: k, sockets: s, cfg: cfg, log: log, quick: make(chan struct{}, maxQuick),
-		bulk: make(chan struct{}, maxBulk), wake: wake.New(),
-		workers: map[datapath.NS]*worker{}, progress: make(chan struct{}),
+		kernel:     k,
+		sockets:    s,
+		cfg:        cfg,
+		log:        log,
+		quickSlots: make(chan struct{}, maxQuick),
+		bulkSlots:  make(chan struct{}, maxBulk),
+		wake:       wake.New(),
+		workers:    map[datapath.NS]*worker{},
+		progress:   make(chan struct{}),
 	}
 }
 
@@ -143,13 +145,15 @@ func New(k Kernel, s Sockets, cfg Config, log *slog.Logger) *Loop {
 func (l *Loop) Set(all []datapath.Balancer) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	isInstalled := l.done > 0 && l.done == l.version && len(l.absent) == 0 && l.fallback == nil
-	if isInstalled && slices.EqualFunc(l.all, all, datapath.Balancer.Equal) {
+
+	isInstalled := l.syncedVersion > 0 && l.syncedVersion == l.version && len(l.absent) == 0 && l.fallback == nil
+	if isInstalled && slices.EqualFunc(l.desired, all, datapath.Balancer.Equal) {
 		return
 	}
-	l.all = all
+
+	l.desired = all
 	l.version++
-	if l.done > 0 { // it is known whether socket-level balancing works
+	if l.syncedVersion > 0 { // it is known whether socket-level balancing works
 		l.dispatch()
 	}
 	l.wake.Send()
@@ -159,28 +163,30 @@ func (l *Loop) Set(all []datapath.Balancer) {
 // are told to clean up and exit, because the namespace may have been replaced by the time it is
 // listed again. The caller holds mu.
 func (l *Loop) dispatch() {
-	wanted := make(map[datapath.NS]bool, len(l.all))
-	for _, b := range l.all {
+	wanted := make(map[datapath.NS]bool, len(l.desired))
+	for _, b := range l.desired {
 		wanted[b.NS] = true
-		k := l.workers[b.NS]
-		fresh := k == nil
-		if fresh {
-			k = newWorker(l, b.NS)
-			l.workers[b.NS] = k
+		w := l.workers[b.NS]
+		isNew := w == nil
+		if isNew {
+			w = newWorker(l, b.NS)
+			l.workers[b.NS] = w
 		}
+
 		vips := b.VIPs()
-		rest := vips
+		ruleVIPs := vips
 		if l.fallback == nil && !b.PerPacket {
-			rest = datapath.WithoutTCP(vips)
+			ruleVIPs = datapath.WithoutTCP(vips)
 		}
-		k.set(vips, rest, false)
-		if fresh { // start it only now, or it would remove the existing rules
-			l.work.Go(func() { k.loop(l.run) })
+		w.set(vips, ruleVIPs, false)
+		if isNew { // start it only now, or it would remove the existing rules
+			l.work.Go(func() { w.loop(l.runCtx) })
 		}
 	}
-	for ns, k := range l.workers {
+
+	for ns, w := range l.workers {
 		if !wanted[ns] {
-			k.set(nil, nil, true)
+			w.set(nil, nil, true)
 			l.sockets.Forget(ns)
 		}
 	}
@@ -189,11 +195,12 @@ func (l *Loop) dispatch() {
 // syncSockets updates socket-level balancing, and falls back to nftables rules if that fails.
 func (l *Loop) syncSockets() {
 	l.mu.Lock()
-	all, asked := l.all, l.version
+	all, version := l.desired, l.version
 	l.mu.Unlock()
-	if asked == 0 { // Set has not been called yet
+	if version == 0 { // Set has not been called yet
 		return
 	}
+
 	absent, err := l.sockets.Set(all)
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -202,7 +209,10 @@ func (l *Loop) syncSockets() {
 	} else if err == nil && l.fallback != nil {
 		l.log.Info("socket-level load balancing is enabled again")
 	}
-	l.done, l.fallback, l.absent = asked, err, map[datapath.NS]bool{}
+
+	l.syncedVersion = version
+	l.fallback = err
+	l.absent = map[datapath.NS]bool{}
 	for _, ns := range absent {
 		l.absent[ns] = true
 	}
@@ -214,33 +224,36 @@ func (l *Loop) syncSockets() {
 // of the first one that failed, if any. Later calls of Set do not prolong the wait.
 func (l *Loop) Wait(ctx context.Context, namespaces ...datapath.NS) error {
 	l.mu.Lock()
-	asked := l.version
+	target := l.version
 	l.mu.Unlock()
 
 	awaited := map[*worker]uint64{} // each worker's version once it has been given that Set
 	for {
 		l.mu.Lock()
-		moved, dispatched := l.progress, l.done >= asked
+		progress, dispatched := l.progress, l.syncedVersion >= target
 		busy := !dispatched
 		var failed error
 		for _, ns := range namespaces {
 			busy = busy || l.absent[ns]
-			k := l.workers[ns]
-			if k == nil || !dispatched {
+			w := l.workers[ns]
+			if w == nil || !dispatched {
 				continue
 			}
-			version, done, err := k.status()
-			if awaited[k] == 0 {
-				awaited[k] = version
+			version, done, err := w.status()
+			if awaited[w] == 0 {
+				awaited[w] = version
 			}
-			busy, failed = busy || done < awaited[k], cmp.Or(failed, err)
+			busy = busy || done < awaited[w]
+			failed = cmp.Or(failed, err)
 		}
 		l.mu.Unlock()
+
 		if !busy {
 			return failed
 		}
+
 		select {
-		case <-moved:
+		case <-progress:
 		case <-ctx.Done():
 			return fmt.Errorf("failed to wait for virtual IPs: %w", ctx.Err())
 		}
@@ -252,8 +265,8 @@ func (l *Loop) Errs() map[datapath.NS]error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	out := map[datapath.NS]error{}
-	for ns, k := range l.workers {
-		if _, _, err := k.status(); err != nil {
+	for ns, w := range l.workers {
+		if _, _, err := w.status(); err != nil {
 			out[ns] = err
 		}
 	}
@@ -273,14 +286,14 @@ func (l *Loop) wakeWaiting() {
 }
 
 // retire removes a worker and returns true, unless its namespace has been listed again.
-func (l *Loop) retire(k *worker) bool {
+func (l *Loop) retire(w *worker) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !k.unwanted() {
+	if !w.isUnlisted() {
 		return false
 	}
-	delete(l.workers, k.ns)
-	l.kernel.Forget(k.ns)
+	delete(l.workers, w.ns)
+	l.kernel.Forget(w.ns)
 	return true
 }
 
@@ -295,58 +308,65 @@ func (l *Loop) FallbackReason() error {
 func (l *Loop) Run(ctx context.Context) error {
 	defer l.sockets.Close()
 	defer l.work.Wait()
-	l.run = ctx
+	l.runCtx = ctx
+
 	l.work.Go(func() {
 		l.watch(ctx, func() error { return l.kernel.Watch(ctx, l.rulesChanged) })
 	})
 	l.work.Go(func() {
 		l.watch(ctx, func() error { return l.kernel.WatchForwarding(ctx, l.forwardingChanged) })
 	})
-	var sweep, look <-chan time.Time
-	again, wait := time.NewTimer(0), l.cfg.RetryMin
-	defer again.Stop()
+
+	var sweep, damageCheck <-chan time.Time
+	retry, retryDelay := time.NewTimer(0), l.cfg.RetryMin
+	defer retry.Stop()
 	for {
 		if n := l.countBalancers(); n > 0 || l.FallbackReason() != nil {
 			if sweep == nil {
 				sweep = time.After(wake.ResyncDelay(wake.Backstop(l.cfg.Sweep), n))
 			}
-			if look == nil {
-				look = wake.Tick(checkEvery)
+			if damageCheck == nil {
+				damageCheck = wake.Tick(checkEvery)
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-l.wake:
-			wait = l.cfg.RetryMin
-		case <-again.C:
-			wait = min(2*wait, l.cfg.RetryMax)
-		case <-look:
-			if look = nil; !l.sockets.Damaged() {
+			retryDelay = l.cfg.RetryMin
+		case <-retry.C:
+			retryDelay = min(2*retryDelay, l.cfg.RetryMax)
+		case <-damageCheck:
+			damageCheck = nil
+			if !l.sockets.Damaged() {
 				continue
 			}
 		case <-sweep:
 			sweep = nil
 			l.recheckAll()
 		}
-		if l.syncSockets(); len(l.absent) > 0 { // poll, because a namespace's creation may not be reported yet
-			again.Reset(wait)
+
+		l.syncSockets()
+		if len(l.absent) > 0 { // poll, because a namespace's creation may not be reported yet
+			retry.Reset(retryDelay)
 		}
-		l.endConnections(ctx)
+		l.closeStaleConnections(ctx)
 	}
 }
 
 func (l *Loop) countBalancers() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return len(l.all)
+	return len(l.desired)
 }
 
-// endConnections terminates connections to removed backends until there is other work.
-func (l *Loop) endConnections(ctx context.Context) {
+// closeStaleConnections terminates connections to removed backends until there is other work.
+func (l *Loop) closeStaleConnections(ctx context.Context) {
 	for more := true; more && len(l.wake) == 0 && ctx.Err() == nil; {
 		var err error
-		if more, err = l.sockets.CloseStale(); err != nil && !l.warned { // log only once, because the error would recur
+		more, err = l.sockets.CloseStale()
+		if err != nil && !l.warned { // log only once, because the error would recur
 			l.warned = true
 			l.log.Warn("failed to close connections to removed backends; they may hang until they time out",
 				"err", err)
@@ -356,12 +376,13 @@ func (l *Loop) endConnections(ctx context.Context) {
 
 func (l *Loop) recheckAll() {
 	l.mu.Lock()
-	all := maps.Clone(l.workers)
+	workers := maps.Clone(l.workers)
 	l.mu.Unlock()
-	for ns, k := range all {
+
+	for ns, w := range workers {
 		l.sockets.Forget(ns)
-		k.notify(0)
-		k.recheckForwarding()
+		w.notify(0)
+		w.recheckForwarding()
 	}
 }
 
@@ -372,10 +393,11 @@ func (l *Loop) rulesChanged(ns datapath.NS, generation uint32, lost bool) {
 		return
 	}
 	l.mu.Lock()
-	k := l.workers[ns]
+	w := l.workers[ns]
 	l.mu.Unlock()
-	if k != nil {
-		k.notify(generation)
+
+	if w != nil {
+		w.notify(generation)
 	}
 	if generation == 0 {
 		l.sockets.Forget(ns)
@@ -388,11 +410,11 @@ func (l *Loop) forwardingChanged(ns datapath.NS, lost bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if lost {
-		for _, k := range l.workers {
-			k.recheckForwarding()
+		for _, w := range l.workers {
+			w.recheckForwarding()
 		}
-	} else if k := l.workers[ns]; k != nil {
-		k.recheckForwarding()
+	} else if w := l.workers[ns]; w != nil {
+		w.recheckForwarding()
 	}
 }
 
@@ -403,6 +425,7 @@ func (l *Loop) watch(ctx context.Context, watcher func() error) {
 		if ctx.Err() != nil {
 			return
 		}
+
 		l.log.Warn("failed to watch virtual IP rules; retrying, and relying on periodic checks until then", "err", err)
 		select {
 		case <-ctx.Done():

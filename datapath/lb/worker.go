@@ -28,8 +28,8 @@ type worker struct {
 	dirty        bool   // the rules may have been changed externally
 	installedGen uint32 // generation of installed; 0 if unknown
 	pendingGen   uint32 // generation being written; 0 if none
-	// forwards is up to date
-	forwardingChecked bool
+
+	forwardingChecked bool // forwards is up to date
 
 	// The remaining fields belong to the worker's goroutine.
 	rules      Rules // nil while closed
@@ -48,7 +48,10 @@ type worker struct {
 
 func newWorker(l *Loop, ns datapath.NS) *worker {
 	return &worker{
-		Loop: l, ns: ns, wake: wake.New(), staleVIPs: map[string]*datapath.VIP{},
+		Loop:       l,
+		ns:         ns,
+		wake:       wake.New(),
+		staleVIPs:  map[string]*datapath.VIP{},
 		staleAddrs: map[netip.Addr]bool{},
 	}
 }
@@ -57,9 +60,12 @@ func newWorker(l *Loop, ns datapath.NS) *worker {
 func (k *worker) set(vips, ruleVIPs []*datapath.VIP, unlisted bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.version > 0 && unlisted == k.unlisted && slices.Equal(vips, k.want) && slices.Equal(ruleVIPs, k.ruleVIPs) {
+
+	sameVIPs := slices.Equal(vips, k.want) && slices.Equal(ruleVIPs, k.ruleVIPs)
+	if k.version > 0 && unlisted == k.unlisted && sameVIPs {
 		return
 	}
+
 	if k.unlisted && !unlisted { // the namespace may have been replaced
 		k.installedGen, k.dirty = 0, true
 	}
@@ -91,13 +97,14 @@ func (k *worker) recheckForwarding() {
 
 // checkForwarding updates forwards.
 func (k *worker) checkForwarding(ctx context.Context) error {
-	if !acquire(ctx, k.quick) {
+	if !acquireSlot(ctx, k.quickSlots) {
 		return ctx.Err()
 	}
-	defer freeSlot(k.quick)
+	defer releaseSlot(k.quickSlots)
 	if err := k.open(); err != nil { // changes are reported from here on
 		return err
 	}
+
 	k.setChecked(true) // first, so that a change during the check causes another
 	var err error
 	if k.forwards, err = k.kernel.Forwards(k.ns); err != nil {
@@ -123,26 +130,28 @@ func (k *worker) status() (version, done uint64, err error) {
 	return k.version, k.done, k.err
 }
 
-func (k *worker) unwanted() bool {
+func (k *worker) isUnlisted() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.unlisted
 }
 
 // setGenerations records the generation of installed, and the one being written.
-func (k *worker) setGenerations(known, next uint32) {
+func (k *worker) setGenerations(installed, pending uint32) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.installedGen, k.pendingGen = known, next
+	k.installedGen, k.pendingGen = installed, pending
 }
 
-const longTime = time.Hour
+// idleWait is the time until the next pass if nothing is left to do.
+const idleWait = time.Hour
 
 // loop works until ctx is done or the worker is retired.
 func (k *worker) loop(ctx context.Context) {
 	due, timer := time.Now(), time.NewTimer(0)
 	defer timer.Stop()
 	defer k.close()
+
 	for {
 		woken := false
 		select {
@@ -152,6 +161,7 @@ func (k *worker) loop(ctx context.Context) {
 			woken = true
 		case <-timer.C:
 		}
+
 		if woken || !time.Now().Before(due) {
 			wait, exit := k.pass(ctx)
 			if exit {
@@ -159,11 +169,14 @@ func (k *worker) loop(ctx context.Context) {
 			}
 			due = time.Now().Add(wait)
 		}
+
 		wait := time.Until(due)
-		if idle := time.Since(k.used); k.rules != nil && idle >= linger {
-			k.close()
-		} else if k.rules != nil {
-			wait = min(wait, linger-idle)
+		if k.rules != nil {
+			if idle := time.Since(k.used); idle >= linger {
+				k.close()
+			} else {
+				wait = min(wait, linger-idle)
+			}
 		}
 		timer.Reset(wait)
 	}
@@ -182,6 +195,7 @@ func (k *worker) pass(ctx context.Context) (wait time.Duration, exit bool) {
 	k.mu.Lock()
 	version, unlisted := k.version, k.unlisted
 	k.mu.Unlock()
+
 	var err error
 	if unlisted {
 		err = k.cleanUp(ctx)
@@ -189,33 +203,48 @@ func (k *worker) pass(ctx context.Context) (wait time.Duration, exit bool) {
 		version, err = k.sync(ctx)
 	}
 	if ctx.Err() != nil {
-		return longTime, true
+		return idleWait, true
 	}
-	if wait = longTime; err != nil {
-		wait = min(k.cfg.RetryMin<<min(k.failures, 20), k.cfg.RetryMax)
-		absent := datapath.FaultOf(err) == datapath.NoNamespace
-		if absent { // no event reports its creation, and the reconciler logs its absence
-			wait = min(wait, absentRetry)
-		}
-		if k.failures++; k.failures >= warnAfter && !absent && !k.logged {
-			k.logged = true
-			k.log.Warn("failed to update virtual IP rules; retrying", "namespace", k.ns,
-				"err", err)
-		}
+
+	wait = idleWait
+	if err != nil {
+		wait = k.recordFailure(err)
 	} else {
-		if k.logged {
-			k.log.Info("virtual IP rules are in sync again", "namespace", k.ns)
-		}
-		k.failures, k.logged = 0, false
+		k.recordSuccess()
 	}
 	k.mu.Lock()
 	if k.dirty {
 		wait = min(wait, max(0, time.Until(k.quietUntil)))
 	}
 	k.mu.Unlock()
+
 	exit = unlisted && err == nil && k.retire(k)
 	k.finish(version, err)
 	return wait, exit
+}
+
+// recordFailure counts a failed pass, logs it if it persists, and returns the delay before a retry.
+func (k *worker) recordFailure(err error) (delay time.Duration) {
+	delay = min(k.cfg.RetryMin<<min(k.failures, 20), k.cfg.RetryMax)
+	k.failures++
+	if datapath.FaultOf(err) == datapath.NoNamespace {
+		// No event reports the namespace's creation, and the reconciler logs its absence.
+		return min(delay, absentRetry)
+	}
+
+	if k.failures >= warnAfter && !k.logged {
+		k.logged = true
+		k.log.Warn("failed to update virtual IP rules; retrying", "namespace", k.ns, "err", err)
+	}
+	return delay
+}
+
+// recordSuccess ends a series of failures.
+func (k *worker) recordSuccess() {
+	if k.logged {
+		k.log.Info("virtual IP rules are in sync again", "namespace", k.ns)
+	}
+	k.failures, k.logged = 0, false
 }
 
 // finish publishes the result for a version of the desired state.
@@ -238,10 +267,11 @@ const (
 
 // cleanUp removes the rules, if the namespace still exists.
 func (k *worker) cleanUp(ctx context.Context) error {
-	if !acquire(ctx, k.quick) {
+	if !acquireSlot(ctx, k.quickSlots) {
 		return ctx.Err()
 	}
-	defer freeSlot(k.quick)
+	defer releaseSlot(k.quickSlots)
+
 	err := k.open()
 	if err == nil {
 		k.setGenerations(0, 0)
@@ -255,65 +285,82 @@ func (k *worker) cleanUp(ctx context.Context) error {
 
 // sync applies the latest desired state and returns its version.
 func (k *worker) sync(ctx context.Context) (version uint64, err error) {
-	// justChecked keeps a stream of link changes from starving the other steps.
-	for refused, justChecked := 0, false; ; {
+	conflicts := 0
+	justChecked := false // keeps a stream of link changes from starving the other steps
+	for {
 		k.mu.Lock()
-		if !k.forwardingChecked && !k.unlisted && !slices.Equal(k.want, k.ruleVIPs) && !k.hasTCPRules() &&
-			!justChecked {
-			version, justChecked = k.version, true
+		version = k.version
+		if !justChecked && k.needsForwardingCheck() {
 			k.mu.Unlock()
+			justChecked = true
 			if err := k.checkForwarding(ctx); err != nil {
 				return version, err
 			}
 			continue
 		}
 		justChecked = false
-		want, verify := k.ruleVIPs, k.dirty && !time.Now().Before(k.quietUntil)
-		version, k.dirty = k.version, k.dirty && !verify
-		known := k.installedGen != 0
+
+		verify := k.dirty && !time.Now().Before(k.quietUntil)
+		if verify {
+			k.dirty = false
+		}
+		want := k.ruleVIPs
 		if k.forwards || k.hasTCPRules() {
 			want = k.want
 		}
-		if k.unlisted {
-			k.mu.Unlock()
+		isRead, unlisted := k.installedGen != 0, k.unlisted
+		k.mu.Unlock()
+		if unlisted {
 			return version, nil
 		}
-		k.mu.Unlock()
-		var todo []datapath.VIPChange
-		if known {
+
+		var changes []datapath.VIPChange
+		if isRead {
 			want = datapath.KeepUnknown(want, k.installed)
-			todo = datapath.ChangedVIPs(k.installed, want)
-			if !verify && len(todo) == 0 {
-				k.finish(version, nil)
-				if len(k.staleVIPs) == 0 && len(k.staleAddrs) == 0 {
-					return version, nil
-				}
+			changes = datapath.ChangedVIPs(k.installed, want)
+		}
+		inSync := isRead && !verify && len(changes) == 0
+		if inSync {
+			k.finish(version, nil)
+			if !k.hasStaleFlows() {
+				return version, nil
 			}
 		}
-		now := firstChunk(todo)
-		slots := k.quick
+
 		// Terminating flows counts as bulk work, so that it does not delay rule updates elsewhere.
-		if len(now) < len(todo) || known && !verify && len(todo) == 0 {
-			slots = k.bulk
+		chunk := firstChunk(changes)
+		isLast := len(chunk) == len(changes)
+		slots := k.quickSlots
+		if !isLast || inSync {
+			slots = k.bulkSlots
 		}
-		if !acquire(ctx, slots) {
+		if !acquireSlot(ctx, slots) {
 			return version, ctx.Err()
 		}
-		err := k.step(want, now, len(now) == len(todo), verify)
-		freeSlot(slots)
-		switch {
-		case errors.Is(err, datapath.ErrOtherGeneration) && refused < maxConflicts:
-			refused++
-		case err != nil:
+		err := k.step(want, chunk, isLast, verify)
+		releaseSlot(slots)
+
+		if errors.Is(err, datapath.ErrOtherGeneration) && conflicts < maxConflicts {
+			conflicts++
+		} else if err != nil {
 			return version, err
 		}
 	}
 }
 
+// needsForwardingCheck reports whether the desired rules depend on whether the namespace forwards
+// packets, and that may have changed. The caller holds mu.
+func (k *worker) needsForwardingCheck() bool {
+	return !k.forwardingChecked && !k.unlisted && !slices.Equal(k.want, k.ruleVIPs) && !k.hasTCPRules()
+}
+
+// hasStaleFlows reports whether any flows are scheduled to be checked.
+func (k *worker) hasStaleFlows() bool { return len(k.staleVIPs) > 0 || len(k.staleAddrs) > 0 }
+
 // maxConflicts is how often a write is retried after a concurrent ruleset change.
 const maxConflicts = 5
 
-func acquire(ctx context.Context, slots chan struct{}) bool {
+func acquireSlot(ctx context.Context, slots chan struct{}) bool {
 	select {
 	case slots <- struct{}{}:
 		return true
@@ -322,32 +369,35 @@ func acquire(ctx context.Context, slots chan struct{}) bool {
 	}
 }
 
-func freeSlot(slots chan struct{}) { <-slots }
+func releaseSlot(slots chan struct{}) { <-slots }
 
 // firstChunk returns as many of the changes as fit in one transaction.
-func firstChunk(todo []datapath.VIPChange) []datapath.VIPChange {
+func firstChunk(changes []datapath.VIPChange) []datapath.VIPChange {
 	size := 0
-	for i, c := range todo {
+	for i, c := range changes {
 		if c.New != nil {
 			for _, p := range c.New.Ports {
 				size += len(p.Backends)
 			}
 		}
-		if size += perVIP; size >= chunk {
-			return todo[:i+1]
+		size += perVIP
+		if size >= chunkSize {
+			return changes[:i+1]
 		}
 	}
-	return todo
+	return changes
 }
 
+// open opens the namespace, or reopens it if it has been replaced.
 func (k *worker) open() (err error) {
 	k.used = time.Now()
 	if k.rules != nil {
-		if now, err := k.kernel.Inode(k.ns); err == nil && now == k.inode {
+		if inode, err := k.kernel.Inode(k.ns); err == nil && inode == k.inode {
 			return nil
 		}
 		k.close()
 	}
+
 	if k.rules, err = k.kernel.Open(k.ns); err != nil {
 		k.rules = nil
 		return err
@@ -367,15 +417,17 @@ func (k *worker) step(want []*datapath.VIP, changes []datapath.VIPChange, last, 
 	if err := k.open(); err != nil {
 		return err
 	}
+
 	if verify && k.installedGen != 0 {
-		now, err := k.rules.Generation()
+		generation, err := k.rules.Generation()
 		if err != nil {
 			return err
 		}
-		if now != k.installedGen {
+		if generation != k.installedGen {
 			k.setGenerations(0, 0)
 		}
 	}
+
 	switch {
 	case k.installedGen == 0:
 		return k.read(want)
@@ -391,19 +443,20 @@ func (k *worker) step(want []*datapath.VIP, changes []datapath.VIPChange, last, 
 // about them.
 func (k *worker) read(want []*datapath.VIP) error {
 	begin := time.Now()
-	s, err := k.rules.Read(want)
+	state, err := k.rules.Read(want)
 	k.quietUntil = time.Now().Add(readShare * time.Since(begin))
 	if err != nil {
 		return err
 	}
-	k.installed, k.hasBase = s.VIPs, s.Intact
-	if len(want) == 0 && s.Exists {
+
+	k.installed, k.hasBase = state.VIPs, state.Intact
+	if len(want) == 0 && state.Exists {
 		return k.remove()
 	}
 	for _, v := range want {
 		k.staleVIPs[v.Service] = v
 	}
-	k.setGenerations(s.Generation, 0)
+	k.setGenerations(state.Generation, 0)
 	return nil
 }
 
@@ -413,29 +466,34 @@ func (k *worker) remove() error {
 	if err := k.rules.Remove(); err != nil {
 		return err
 	}
+
 	k.installed, k.hasBase = nil, false
 	clear(k.staleVIPs)
 	clear(k.staleAddrs)
-	now, err := k.rules.Generation()
+	generation, err := k.rules.Generation()
 	if err == nil {
-		k.setGenerations(now, 0)
+		k.setGenerations(generation, 0)
 	}
 	return err
 }
 
+// write applies changes in one transaction. last means that they complete the update to want.
 func (k *worker) write(want []*datapath.VIP, changes []datapath.VIPChange, last bool) error {
 	k.setGenerations(k.installedGen, k.installedGen+1)
-	now, err := k.rules.Write(k.installedGen, !k.hasBase, changes)
+	generation, err := k.rules.Write(k.installedGen, !k.hasBase, changes)
 	if err != nil {
 		k.setGenerations(0, 0)
 		return err
 	}
-	k.setGenerations(now, 0)
-	if k.hasBase = true; last {
+
+	k.setGenerations(generation, 0)
+	k.hasBase = true
+	if last {
 		k.installed = want
 	} else {
 		k.installed = datapath.WithChanges(k.installed, changes)
 	}
+
 	for _, c := range changes {
 		if c.EndsFlows("tcp", "udp", "sctp") {
 			k.scheduleFlush(c)
@@ -456,10 +514,11 @@ func (k *worker) scheduleFlush(c datapath.VIPChange) {
 
 // flush terminates the flows that the installed VIPs no longer allow.
 func (k *worker) flush() error {
-	if len(k.staleVIPs) == 0 && len(k.staleAddrs) == 0 {
+	if !k.hasStaleFlows() {
 		return nil
 	}
-	var now []*datapath.VIP
+
+	var stale []*datapath.VIP
 	for _, v := range k.installed {
 		wasStale := k.staleVIPs[v.Service] != nil
 		for _, a := range v.Addrs {
@@ -467,14 +526,15 @@ func (k *worker) flush() error {
 			delete(k.staleAddrs, a)
 		}
 		if wasStale {
-			now = append(now, v)
+			stale = append(stale, v)
 		}
 	}
+
 	var gone []netip.Addr
 	for a := range k.staleAddrs {
 		gone = append(gone, a)
 	}
-	if err := k.rules.Flush(now, gone); err != nil {
+	if err := k.rules.Flush(stale, gone); err != nil {
 		return err
 	}
 	clear(k.staleVIPs)

@@ -20,8 +20,15 @@ const (
 
 // Offsets in key and slot.
 const (
-	keyNetwork, keyAddr, keyPort, keyN       = 4, 12, 28, 32
-	slotAddr, slotPort, slotCount, slotFlows = 0, 16, 20, 24
+	keyNetwork = 4
+	keyAddr    = 12
+	keyPort    = 28
+	keyN       = 32
+
+	slotAddr  = 0
+	slotPort  = 16
+	slotCount = 20
+	slotFlows = 24
 )
 
 // Stack offsets, relative to the frame pointer.
@@ -30,8 +37,8 @@ const (
 	stackKey    = -52
 )
 
-// ipv4 is the third word of an IPv4-mapped IPv6 address, in host byte order.
-var ipv4 = int64(int32(binary.NativeEndian.Uint32([]byte{0, 0, 0xff, 0xff})))
+// ipv4MappedWord is the third word of an IPv4-mapped IPv6 address, in host byte order.
+var ipv4MappedWord = int64(int32(binary.NativeEndian.Uint32([]byte{0, 0, 0xff, 0xff})))
 
 // connect returns the program that rewrites the destination of connect(2). In C:
 //
@@ -51,13 +58,15 @@ var ipv4 = int64(int32(binary.NativeEndian.Uint32([]byte{0, 0, 0xff, 0xff})))
 //	}
 //	forget(socket);
 //	return 1;
-func connect(six bool, t *tables) (insns asm.Instructions) {
-	do := func(more ...asm.Instruction) { insns = append(insns, more...) }
+func connect(ipv6 bool, t *tables) (insns asm.Instructions) {
+	emit := func(more ...asm.Instruction) { insns = append(insns, more...) }
 	lookup := func(in *ebpf.Map, key int32) {
-		do(asm.LoadMapPtr(asm.R1, in.FD()), asm.Mov.Reg(asm.R2, asm.RFP), asm.Add.Imm(asm.R2, key),
+		emit(asm.LoadMapPtr(asm.R1, in.FD()), asm.Mov.Reg(asm.R2, asm.RFP), asm.Add.Imm(asm.R2, key),
 			asm.FnMapLookupElem.Call())
 	}
-	do(
+
+	// Find the networks of the socket's namespace.
+	emit(
 		asm.Mov.Reg(asm.R6, asm.R1), // R6 holds the context throughout
 		asm.LoadMem(asm.R1, asm.R6, ctxProtocol, asm.Word),
 		asm.JNE.Imm(asm.R1, unix.IPPROTO_TCP, "allow"),
@@ -67,22 +76,24 @@ func connect(six bool, t *tables) (insns asm.Instructions) {
 		asm.StoreImm(asm.RFP, stackCookie, 64, asm.Word),
 	)
 	lookup(t.spaces, stackCookie)
-	do(
+	emit(
 		asm.JEq.Imm(asm.R0, 0, "allow"),
 		asm.Mov.Reg(asm.R7, asm.R0), // the network
 		asm.Mov.Imm(asm.R8, 0),      // i
 		asm.StoreImm(asm.RFP, stackKey, keyBits, asm.Word),
 		asm.StoreImm(asm.RFP, stackKey+keyN, 0, asm.Word),
 	)
-	do(loadAddr(six, stackKey+keyAddr)...)
-	do(
+	emit(loadAddr(ipv6, stackKey+keyAddr)...)
+
+	// Find the first network in which the address is a VIP.
+	emit(
 		asm.LoadMem(asm.R1, asm.R7, 0, asm.DWord).WithSymbol("network"),
 		asm.JEq.Imm(asm.R1, 0, "forget"),
 		asm.StoreMem(asm.RFP, stackKey+keyNetwork, asm.R1, asm.DWord),
 		asm.StoreImm(asm.RFP, stackKey+keyPort, 0, asm.Word),
 	)
 	lookup(t.slots, stackKey)
-	do(
+	emit(
 		asm.JNE.Imm(asm.R0, 0, "service"),
 		asm.Add.Imm(asm.R7, 8),
 		asm.Add.Imm(asm.R8, 1),
@@ -94,17 +105,20 @@ func connect(six bool, t *tables) (insns asm.Instructions) {
 		asm.Mov.Imm(asm.R0, 1).WithSymbol("allow"),
 		asm.Return(),
 
+		// Find the VIP's port, or else its entry for all other ports.
 		asm.LoadMem(asm.R1, asm.R6, ctxPort, asm.Word).WithSymbol("service"),
 		asm.StoreMem(asm.RFP, stackKey+keyPort, asm.R1, asm.Word),
 	)
 	lookup(t.slots, stackKey)
-	do(
+	emit(
 		asm.JNE.Imm(asm.R0, 0, "port"),
 		asm.StoreImm(asm.RFP, stackKey+keyPort, 0, asm.Word),
 	)
 	lookup(t.slots, stackKey)
-	do(
+	emit(
 		asm.JEq.Imm(asm.R0, 0, "refuse"),
+
+		// Pick a backend at random, and count the connection.
 		asm.Mov.Reg(asm.R7, asm.R0).WithSymbol("port"), // the slot
 		asm.LoadMem(asm.R8, asm.R7, slotCount, asm.Word),
 		asm.JEq.Imm(asm.R8, 0, "refuse"),
@@ -113,14 +127,16 @@ func connect(six bool, t *tables) (insns asm.Instructions) {
 		asm.StoreMem(asm.RFP, stackKey+keyN, asm.R0, asm.Word),
 	)
 	lookup(t.slots, stackKey)
-	do(
+	emit(
 		asm.JEq.Imm(asm.R0, 0, "found"), // the backend was just removed
 		asm.Mov.Reg(asm.R7, asm.R0),
 		asm.Mov.Imm(asm.R1, 1).WithSymbol("found"),
 		asm.AddAtomic.Mem(asm.R7, asm.R1, asm.DWord, slotFlows),
 	)
-	do(loadPeerStorage(t, unix.BPF_SK_STORAGE_GET_F_CREATE)...)
-	do(
+
+	// Remember the VIP for getpeername, and rewrite the destination.
+	emit(loadPeerStorage(t, unix.BPF_SK_STORAGE_GET_F_CREATE)...)
+	emit(
 		asm.JEq.Imm(asm.R0, 0, "rewrite"), // out of memory: getpeername will show the backend
 		asm.LoadMem(asm.R1, asm.RFP, stackKey+keyAddr, asm.DWord),
 		asm.StoreMem(asm.R0, slotAddr, asm.R1, asm.DWord),
@@ -130,8 +146,8 @@ func connect(six bool, t *tables) (insns asm.Instructions) {
 		asm.StoreMem(asm.R0, slotPort, asm.R1, asm.Word),
 		asm.Mov.Imm(asm.R0, 1).WithSymbol("rewrite"),
 	)
-	do(storeAddr(six, asm.R7)...)
-	do(
+	emit(storeAddr(ipv6, asm.R7)...)
+	emit(
 		asm.Ja.Label("allow"),
 
 		asm.Mov.Imm(asm.R1, -int32(unix.ECONNREFUSED)).WithSymbol("refuse"),
@@ -143,10 +159,10 @@ func connect(six bool, t *tables) (insns asm.Instructions) {
 }
 
 // getpeername returns the program that reports the VIP as a socket's peer, instead of the backend.
-func getpeername(six bool, t *tables) asm.Instructions {
+func getpeername(ipv6 bool, t *tables) asm.Instructions {
 	insns := append(asm.Instructions{asm.Mov.Reg(asm.R6, asm.R1)}, loadPeerStorage(t, 0)...)
 	insns = append(insns, asm.JEq.Imm(asm.R0, 0, "allow"))
-	insns = append(insns, storeAddr(six, asm.R0)...)
+	insns = append(insns, storeAddr(ipv6, asm.R0)...)
 	return append(insns, asm.Mov.Imm(asm.R0, 1).WithSymbol("allow"), asm.Return())
 }
 
@@ -163,12 +179,12 @@ func loadPeerStorage(t *tables, flags int32) asm.Instructions {
 
 // loadAddr copies the context's address to the stack. An IPv4 address is stored as ::ffff:a.b.c.d,
 // which is also how an IPv6 socket specifies one.
-func loadAddr(six bool, to int16) (insns asm.Instructions) {
-	if !six {
+func loadAddr(ipv6 bool, to int16) (insns asm.Instructions) {
+	if !ipv6 {
 		return asm.Instructions{
 			asm.StoreImm(asm.RFP, to, 0, asm.Word),
 			asm.StoreImm(asm.RFP, to+4, 0, asm.Word),
-			asm.StoreImm(asm.RFP, to+8, ipv4, asm.Word),
+			asm.StoreImm(asm.RFP, to+8, ipv4MappedWord, asm.Word),
 			asm.LoadMem(asm.R1, asm.R6, ctxIP4, asm.Word),
 			asm.StoreMem(asm.RFP, to+12, asm.R1, asm.Word),
 		}
@@ -182,8 +198,8 @@ func loadAddr(six bool, to int16) (insns asm.Instructions) {
 
 // storeAddr copies the address and port that a register points to into the context. If that port is
 // 0, it jumps to "allow" and leaves the context's port unchanged.
-func storeAddr(six bool, from asm.Register) (insns asm.Instructions) {
-	if six {
+func storeAddr(ipv6 bool, from asm.Register) (insns asm.Instructions) {
+	if ipv6 {
 		for i := int16(0); i < 16; i += 4 {
 			insns = append(insns, asm.LoadMem(asm.R1, from, slotAddr+i, asm.Word),
 				asm.StoreMem(asm.R6, ctxIP6+i, asm.R1, asm.Word))

@@ -34,8 +34,8 @@ type slot struct {
 // slots is the content of the slots map, without the Flows counters.
 type slots map[key]slot
 
-// port encodes a port for the programs: network byte order, padded to four bytes.
-func port(p uint16) uint32 {
+// encodePort encodes a port for the programs: network byte order, padded to four bytes.
+func encodePort(p uint16) uint32 {
 	return uint32(binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, p)))
 }
 
@@ -52,18 +52,20 @@ func (s slots) add(network [8]byte, v *datapath.VIP) {
 	for _, a := range v.Addresses() {
 		s[key{Bits: keyBits, Network: network, Addr: a.As16()}] = slot{}
 	}
+
 	for _, f := range v.Frontends() {
 		if f.Proto != "tcp" {
 			continue
 		}
 		p, _ := v.PortFor(f)
 		backends := p.BackendsFor(f)
-		k := key{Bits: keyBits, Network: network, Addr: f.Addr.As16(), Port: port(f.Port)}
+		k := key{Bits: keyBits, Network: network, Addr: f.Addr.As16(), Port: encodePort(f.Port)}
 		s[k] = slot{}
 		for i, b := range backends {
 			k.N = uint32(i)
-			s[k] = slot{Addr: b.Addr().As16(), Port: port(b.Port())}
+			s[k] = slot{Addr: b.Addr().As16(), Port: encodePort(b.Port())}
 		}
+
 		k.N = 0
 		first := s[k]
 		first.Count = uint32(len(backends))
@@ -81,9 +83,9 @@ func (s slots) installed(network [8]byte, vips []*datapath.VIP) (all []*datapath
 			}
 			found := datapath.VIPPort{Proto: p.Proto, Port: p.Port}
 			for _, a := range v.Addrs {
-				k := key{Bits: keyBits, Network: network, Addr: a.As16(), Port: port(p.Port)}
+				k := key{Bits: keyBits, Network: network, Addr: a.As16(), Port: encodePort(p.Port)}
 				for count := s[k].Count; k.N < count; k.N++ {
-					found.Backends = append(found.Backends, address(s[k].Addr, s[k].Port))
+					found.Backends = append(found.Backends, decodeAddrPort(s[k].Addr, s[k].Port))
 				}
 			}
 			ports = append(ports, found)
@@ -93,19 +95,20 @@ func (s slots) installed(network [8]byte, vips []*datapath.VIP) (all []*datapath
 	return all
 }
 
-// write updates m from prev to next, skipping unchanged entries. A port that has backends both before
+// writeSlots updates m from prev to next, skipping unchanged entries. A port that has backends both before
 // and after has one at every moment in between.
-func write(m *ebpf.Map, prev, next slots) error {
-	for _, first := range []bool{false, true} { // slot 0 goes last, because it holds the count
+func writeSlots(m *ebpf.Map, prev, next slots) error {
+	for _, slotZero := range []bool{false, true} { // slot 0 goes last, because it holds the count
 		for k, s := range next {
 			old, exists := prev[k]
-			if first != (k.N == 0) || exists && old == s {
+			unchanged := exists && old == s
+			if slotZero != (k.N == 0) || unchanged {
 				continue
 			}
 			if exists && old.Addr == s.Addr && old.Port == s.Port { // same backend: preserve its counter
-				var is slot
-				if m.Lookup(&k, &is) == nil {
-					s.Flows = is.Flows
+				var current slot
+				if m.Lookup(&k, &current) == nil {
+					s.Flows = current.Flows
 				}
 			}
 			if err := m.Put(&k, &s); err != nil {
@@ -113,6 +116,7 @@ func write(m *ebpf.Map, prev, next slots) error {
 			}
 		}
 	}
+
 	for k := range prev {
 		if _, kept := next[k]; !kept {
 			if err := m.Delete(&k); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
@@ -123,14 +127,14 @@ func write(m *ebpf.Map, prev, next slots) error {
 	return nil
 }
 
-// address decodes an address and port from the maps.
-func address(a [16]byte, p uint32) netip.AddrPort {
+// decodeAddrPort decodes an address and port from the maps.
+func decodeAddrPort(a [16]byte, p uint32) netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom16(a).Unmap(),
 		binary.BigEndian.Uint16(binary.NativeEndian.AppendUint16(nil, uint16(p))))
 }
 
-// frontOf decodes a value of the peers map.
-func frontOf(value []byte) datapath.Frontend {
-	a := address([16]byte(value), binary.NativeEndian.Uint32(value[16:]))
+// decodeFrontend decodes a value of the peers map.
+func decodeFrontend(value []byte) datapath.Frontend {
+	a := decodeAddrPort([16]byte(value), binary.NativeEndian.Uint32(value[16:]))
 	return datapath.Frontend{Addr: a.Addr(), Proto: "tcp", Port: a.Port()}
 }

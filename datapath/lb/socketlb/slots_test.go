@@ -21,7 +21,7 @@ func TestVIPSlots(t *testing.T) {
 	s.add([8]byte{7}, v)
 	got := map[string]string{}
 	for k, to := range s {
-		got[fmt.Sprintf("%d %s %d", k.Network[0], address(k.Addr, k.Port), k.N)] = fmt.Sprintf("%s %d", address(to.Addr, to.Port), to.Count)
+		got[fmt.Sprintf("%d %s %d", k.Network[0], decodeAddrPort(k.Addr, k.Port), k.N)] = fmt.Sprintf("%s %d", decodeAddrPort(to.Addr, to.Port), to.Count)
 	}
 	want := map[string]string{
 		"7 10.0.0.9:0 0": "[::]:0 0", "7 10.0.0.9:80 0": "10.0.0.1:8080 2", "7 10.0.0.9:80 1": "10.0.0.2:8080 0", "7 10.0.0.9:81 0": "[::]:0 0",

@@ -45,17 +45,20 @@ type Sockets struct {
 	cookies map[datapath.NS]uint64 // cache
 	links   []link.Link
 
-	served map[[8]byte][]*datapath.VIP // installed VIPs by network; nil if unknown
-	spaces map[cookie]space            // installed networks by namespace cookie
-	places map[datapath.NS]space
-	ending map[datapath.NS]bool // namespaces whose connections must be checked
+	served     map[[8]byte][]*datapath.VIP // installed VIPs by network; nil if unknown
+	spaces     map[cookie]space            // installed networks by namespace cookie
+	namespaces map[datapath.NS]space       // the same, by namespace
+	toCheck    map[datapath.NS]bool        // namespaces whose connections must be checked
 }
 
 // New returns a Sockets that will pin its programs and maps in dir, on a bpffs. It loads nothing
 // yet.
 func New(k Kernel, dir string) *Sockets {
 	return &Sockets{
-		kernel: k, dir: dir, cookies: map[datapath.NS]uint64{}, ending: map[datapath.NS]bool{},
+		kernel:  k,
+		dir:     dir,
+		cookies: map[datapath.NS]uint64{},
+		toCheck: map[datapath.NS]bool{},
 	}
 }
 
@@ -92,26 +95,30 @@ func (s *Sockets) Set(all []datapath.Balancer) (absent []datapath.NS, err error)
 
 func (s *Sockets) set(all []datapath.Balancer) (absent []datapath.NS, err error) {
 	served := make(map[[8]byte][]*datapath.VIP, len(s.served))
-	spaces, places := make(map[cookie]space, len(s.spaces)), make(map[datapath.NS]space, len(s.spaces))
+	spaces := make(map[cookie]space, len(s.spaces))
+	namespaces := make(map[datapath.NS]space, len(s.spaces))
 	for _, b := range all {
 		if b.PerPacket {
 			continue
 		}
-		in, n := space{}, 0
-		for _, of := range b.Networks {
-			if len(of.VIPs) == 0 {
+
+		var networkKeys space
+		n := 0
+		for _, network := range b.Networks {
+			if len(network.VIPs) == 0 {
 				continue
 			}
 			if n == maxNetworks {
 				return nil, fmt.Errorf("the workload in %s is in more than %d networks with services", b.NS, maxNetworks)
 			}
-			in[n] = networkKey(of.Network)
-			served[in[n]] = of.VIPs
+			networkKeys[n] = networkKey(network.Network)
+			served[networkKeys[n]] = network.VIPs
 			n++
 		}
 		if n == 0 {
 			continue
 		}
+
 		id, err := s.cookie(b.NS)
 		if f := datapath.FaultOf(err); f == datapath.NoNamespace || f == datapath.Replaced {
 			absent = append(absent, b.NS)
@@ -120,14 +127,17 @@ func (s *Sockets) set(all []datapath.Balancer) (absent []datapath.NS, err error)
 		if err != nil {
 			return nil, err
 		}
-		spaces[cookieOf(id)], places[b.NS] = in, in
+		spaces[cookieOf(id)] = networkKeys
+		namespaces[b.NS] = networkKeys
 	}
+
 	if len(served) == 0 {
 		return nil, s.remove()
 	}
 	if err := s.kernel.CheckClose(); err != nil { // the clients of a removed backend would hang
 		return nil, err
 	}
+
 	if !s.isIntact() {
 		s.Close()
 		t, err := openTables(s.dir)
@@ -136,7 +146,8 @@ func (s *Sockets) set(all []datapath.Balancer) (absent []datapath.NS, err error)
 		}
 		s.setTables(t)
 	}
-	if err := s.write(served, spaces, places); err != nil {
+
+	if err := s.write(served, spaces, namespaces); err != nil {
 		return nil, fmt.Errorf("failed to write the service maps: %w", err)
 	}
 	if s.links == nil {
@@ -153,53 +164,43 @@ func (s *Sockets) setTables(t *tables) {
 
 // write updates the map entries that changed.
 func (s *Sockets) write(
-	served map[[8]byte][]*datapath.VIP, spaces map[cookie]space, places map[datapath.NS]space,
+	served map[[8]byte][]*datapath.VIP, spaces map[cookie]space, namespaces map[datapath.NS]space,
 ) (err error) {
-	was, now, ends := slots{}, slots{}, map[[8]byte]bool{}
+	prev, next, endsFlows := slots{}, slots{}, map[[8]byte]bool{}
 	if s.served == nil {
-		if was, s.spaces, err = s.tables.read(); err != nil {
+		if prev, s.spaces, err = s.tables.read(); err != nil {
 			return err
 		}
 	}
 	for n, vips := range served {
 		installed := s.served[n]
 		if s.served == nil {
-			installed = was.installed(n, vips)
+			installed = prev.installed(n, vips)
 		}
 		served[n] = datapath.KeepUnknown(vips, installed)
 	}
+
 	networks := maps.Clone(served)
 	maps.Copy(networks, s.served)
 	for n := range networks {
 		for _, c := range datapath.ChangedVIPs(s.served[n], served[n]) {
-			was.add(n, c.Old)
-			now.add(n, c.New)
-			ends[n] = ends[n] || s.served == nil || c.EndsFlows("tcp")
+			prev.add(n, c.Old)
+			next.add(n, c.New)
+			endsFlows[n] = endsFlows[n] || s.served == nil || c.EndsFlows("tcp")
 		}
 	}
-	if err := write(s.tables.slots, was, now); err != nil {
+	if err := writeSlots(s.tables.slots, prev, next); err != nil {
 		return err
 	}
-	for c, in := range spaces {
-		if s.spaces[c] != in {
-			if err := s.tables.spaces.Put(c, in); err != nil {
-				return err
-			}
-		}
+	if err := s.tables.writeSpaces(s.spaces, spaces); err != nil {
+		return err
 	}
-	for c := range s.spaces {
-		if _, stays := spaces[c]; !stays {
-			if err := s.tables.spaces.Delete(c); err != nil &&
-				!errors.Is(err, ebpf.ErrKeyNotExist) {
-				return err
-			}
-		}
-	}
-	s.served, s.spaces, s.places = served, spaces, places
-	for ns, in := range places {
-		for _, n := range in {
-			if ends[n] {
-				s.ending[ns] = true
+
+	s.served, s.spaces, s.namespaces = served, spaces, namespaces
+	for ns, networkKeys := range namespaces {
+		for _, n := range networkKeys {
+			if endsFlows[n] {
+				s.toCheck[ns] = true
 			}
 		}
 	}
@@ -209,28 +210,30 @@ func (s *Sockets) write(
 // CloseStale terminates, in one namespace, the connections whose backends are neither active nor draining,
 // so that their clients do not hang. It reports whether more namespaces remain.
 func (s *Sockets) CloseStale() (more bool, err error) {
-	for ns := range s.ending {
-		delete(s.ending, ns)
-		in, there := s.places[ns]
-		if !there {
+	for ns := range s.toCheck {
+		delete(s.toCheck, ns)
+		networkKeys, ok := s.namespaces[ns]
+		if !ok {
 			continue
 		}
-		at := map[netip.Addr]*datapath.VIP{}
-		for _, n := range slices.Backward(in[:]) { // the first network takes precedence
+
+		vipAt := map[netip.Addr]*datapath.VIP{}
+		for _, n := range slices.Backward(networkKeys[:]) { // the first network takes precedence
 			for _, v := range s.served[n] {
 				for _, a := range v.Addrs {
-					at[a] = v
+					vipAt[a] = v
 				}
 			}
 		}
+
 		err = s.kernel.CloseConnections(ns, s.tables.peers.FD(),
 			func(value []byte, peer netip.AddrPort) bool {
-				front := frontOf(value)
-				return !at[front.Addr].KeepsFlow(front, peer)
+				frontend := decodeFrontend(value)
+				return !vipAt[frontend.Addr].KeepsFlow(frontend, peer)
 			})
 		break
 	}
-	return len(s.ending) > 0, err
+	return len(s.toCheck) > 0, err
 }
 
 // Traffic returns the connections that this node's workloads have made to each backend of a
@@ -246,14 +249,15 @@ func (s *Sockets) Traffic(network string, vips []*datapath.VIP) (all []datapath.
 		return nil
 	}
 	defer m.Close()
+
 	for _, v := range vips {
-		there := slots{}
-		there.add(networkKey(network), v)
-		for k := range there {
-			var is slot
-			if m.Lookup(&k, &is) == nil && is.Flows > 0 {
+		vipSlots := slots{}
+		vipSlots.add(networkKey(network), v)
+		for k := range vipSlots {
+			var current slot
+			if m.Lookup(&k, &current) == nil && current.Flows > 0 {
 				all = append(all, datapath.Traffic{
-					Service: v.Service, Backend: address(is.Addr, is.Port).Addr(), Flows: is.Flows,
+					Service: v.Service, Backend: decodeAddrPort(current.Addr, current.Port).Addr(), Flows: current.Flows,
 				})
 			}
 		}
@@ -289,7 +293,7 @@ func (s *Sockets) Close() {
 
 func (s *Sockets) remove() error {
 	s.Close()
-	clear(s.ending)
+	clear(s.toCheck)
 	if err := errors.Join(detach(s.dir), os.RemoveAll(s.dir)); err != nil {
 		return fmt.Errorf("failed to remove the socket-level load balancer: %w", err)
 	}

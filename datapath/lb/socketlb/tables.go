@@ -33,7 +33,7 @@ type cookie struct {
 }
 
 func cookieOf(id uint64) cookie {
-	return cookie{64, [8]byte(binary.NativeEndian.AppendUint64(nil, id))}
+	return cookie{Bits: 64, ID: [8]byte(binary.NativeEndian.AppendUint64(nil, id))}
 }
 
 // tables holds the maps that the programs share. Those that the daemon updates are LPM tries with
@@ -55,48 +55,51 @@ func openTables(dir string) (*tables, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
+
 	word := &btf.Int{Name: "int", Size: 4}
 	t := &tables{}
 	for _, m := range []struct {
 		to   **ebpf.Map
 		spec ebpf.MapSpec
 	}{
-		{
-			&t.spaces,
-			ebpf.MapSpec{
-				Name: "spaces", Type: ebpf.LPMTrie, KeySize: 12, ValueSize: 8 * maxNetworks,
-				MaxEntries: maxNamespaces,
-			},
-		},
-		{
-			&t.slots,
-			ebpf.MapSpec{
-				Name: "slots", Type: ebpf.LPMTrie, KeySize: 36, ValueSize: 32,
-				MaxEntries: maxSlots,
-			},
-		},
-		{
-			&t.peers,
-			ebpf.MapSpec{
-				Name: "peers", Type: ebpf.SkStorage, KeySize: 4, ValueSize: 20, Key: word,
-				Value: &btf.Array{Index: word, Type: word, Nelems: 5},
-			},
-		},
+		{to: &t.spaces, spec: ebpf.MapSpec{
+			Name: "spaces", Type: ebpf.LPMTrie, KeySize: 12, ValueSize: 8 * maxNetworks,
+			MaxEntries: maxNamespaces,
+		}},
+		{to: &t.slots, spec: ebpf.MapSpec{
+			Name: "slots", Type: ebpf.LPMTrie, KeySize: 36, ValueSize: 32,
+			MaxEntries: maxSlots,
+		}},
+		{to: &t.peers, spec: ebpf.MapSpec{
+			Name: "peers", Type: ebpf.SkStorage, KeySize: 4, ValueSize: 20,
+			Key: word, Value: &btf.Array{Index: word, Type: word, Nelems: 5},
+		}},
 	} {
-		m.spec.Flags, m.spec.Pinning = unix.BPF_F_NO_PREALLOC, ebpf.PinByName
-		created, err := ebpf.NewMapWithOptions(&m.spec, ebpf.MapOptions{PinPath: dir})
-		if errors.Is(err, ebpf.ErrMapIncompatible) { // pinned by another version
-			if err = os.Remove(filepath.Join(dir, m.spec.Name)); err == nil {
-				created, err = ebpf.NewMapWithOptions(&m.spec, ebpf.MapOptions{PinPath: dir})
-			}
-		}
+		opened, err := openPinnedMap(dir, &m.spec)
 		if err != nil {
 			t.close()
 			return nil, fmt.Errorf("failed to create map %s: %w", m.spec.Name, err)
 		}
-		*m.to = created
+		*m.to = opened
 	}
 	return t, nil
+}
+
+// openPinnedMap opens or creates a map in dir. It replaces an incompatible one, which another
+// version has pinned.
+func openPinnedMap(dir string, spec *ebpf.MapSpec) (*ebpf.Map, error) {
+	spec.Flags = unix.BPF_F_NO_PREALLOC
+	spec.Pinning = ebpf.PinByName
+	options := ebpf.MapOptions{PinPath: dir}
+	m, err := ebpf.NewMapWithOptions(spec, options)
+	if !errors.Is(err, ebpf.ErrMapIncompatible) {
+		return m, err
+	}
+
+	if err := os.Remove(filepath.Join(dir, spec.Name)); err != nil {
+		return nil, err
+	}
+	return ebpf.NewMapWithOptions(spec, options)
 }
 
 func (t *tables) close() {
@@ -109,28 +112,53 @@ func (t *tables) close() {
 
 // read returns the contents of the maps.
 func (t *tables) read() (slots, map[cookie]space, error) {
-	all, k, s := slots{}, key{}, slot{}
-	i := t.slots.Iterate()
-	for i.Next(&k, &s) {
+	all := slots{}
+	k, s := key{}, slot{}
+	slotIter := t.slots.Iterate()
+	for slotIter.Next(&k, &s) {
 		s.Flows = 0
 		all[k] = s
 	}
-	spaces, c, in := map[cookie]space{}, cookie{}, space{}
-	j := t.spaces.Iterate()
-	for j.Next(&c, &in) {
-		spaces[c] = in
+
+	spaces := map[cookie]space{}
+	c, networkKeys := cookie{}, space{}
+	spaceIter := t.spaces.Iterate()
+	for spaceIter.Next(&c, &networkKeys) {
+		spaces[c] = networkKeys
 	}
-	return all, spaces, errors.Join(i.Err(), j.Err())
+	return all, spaces, errors.Join(slotIter.Err(), spaceIter.Err())
+}
+
+// writeSpaces updates the spaces map from prev to next, skipping unchanged entries.
+func (t *tables) writeSpaces(prev, next map[cookie]space) error {
+	for c, networkKeys := range next {
+		if prev[c] == networkKeys {
+			continue
+		}
+		if err := t.spaces.Put(c, networkKeys); err != nil {
+			return err
+		}
+	}
+
+	for c := range prev {
+		if _, kept := next[c]; kept {
+			continue
+		}
+		if err := t.spaces.Delete(c); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
+			return err
+		}
+	}
+	return nil
 }
 
 const pinnedMaps = 3
 
 // hooks lists the attach points, with the names of their pins.
 var hooks = []struct {
-	name string
-	at   ebpf.AttachType
-	code func(six bool, t *tables) asm.Instructions
-	six  bool
+	name    string
+	at      ebpf.AttachType
+	program func(ipv6 bool, t *tables) asm.Instructions
+	ipv6    bool
 }{
 	{"connect4", ebpf.AttachCGroupInet4Connect, connect, false},
 	{"connect6", ebpf.AttachCGroupInet6Connect, connect, true},
@@ -148,35 +176,41 @@ func attach(t *tables, dir string) (links []link.Link, err error) {
 			links = nil
 		}
 	}()
-	root, err := cgroups()
+
+	root, err := cgroupRoot()
 	if err != nil {
 		return nil, err
 	}
+
 	for _, h := range hooks {
 		p, err := ebpf.NewProgram(&ebpf.ProgramSpec{
-			Name: "heddle_" + h.name, Type: ebpf.CGroupSockAddr, AttachType: h.at,
-			Instructions: h.code(h.six, t),
+			Name:         "heddle_" + h.name,
+			Type:         ebpf.CGroupSockAddr,
+			AttachType:   h.at,
+			Instructions: h.program(h.ipv6, t),
 		})
 		if err != nil {
 			return links, datapath.Errorf(datapath.Unsupported,
 				"failed to load the %s program, which needs Linux 6.1: %w", h.name, err)
 		}
 		defer p.Close()
+
 		pin := filepath.Join(dir, h.name)
 		l, err := link.LoadPinnedLink(pin, nil)
-		if err == nil && l.Update(p) != nil { // it was detached externally
-			l.Close()
+		if err == nil {
+			if l.Update(p) == nil {
+				links = append(links, l)
+				continue
+			}
+			l.Close() // it was detached externally
 			err = os.Remove(pin)
-		} else if err == nil {
-			links = append(links, l)
-			continue
 		}
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
 			return links, err
 		}
-		if l, err = link.AttachCgroup(link.CgroupOptions{
-			Path: root, Attach: h.at, Program: p,
-		}); err != nil {
+
+		l, err = link.AttachCgroup(link.CgroupOptions{Path: root, Attach: h.at, Program: p})
+		if err != nil {
 			return links, fmt.Errorf("failed to attach %s: %w", h.name, err)
 		}
 		links = append(links, l)
@@ -191,15 +225,16 @@ func attach(t *tables, dir string) (links []link.Link, err error) {
 // moment.
 func detach(dir string) error {
 	for _, h := range hooks {
-		l, err := link.LoadPinnedLink(filepath.Join(dir, h.name), nil)
+		pinned, err := link.LoadPinnedLink(filepath.Join(dir, h.name), nil)
 		if errors.Is(err, os.ErrNotExist) {
 			continue
 		}
 		if err != nil {
 			return err
 		}
-		err = l.Detach()
-		l.Close()
+
+		err = pinned.Detach()
+		pinned.Close()
 		if err != nil {
 			return fmt.Errorf("failed to detach %s: %w", h.name, err)
 		}
@@ -207,8 +242,8 @@ func detach(dir string) error {
 	return nil
 }
 
-// cgroups returns the root of the host's cgroup v2 hierarchy.
-func cgroups() (string, error) {
+// cgroupRoot returns the root of the host's cgroup v2 hierarchy.
+func cgroupRoot() (string, error) {
 	b, err := os.ReadFile("/proc/1/cgroup")
 	if err != nil {
 		return "", err
@@ -217,6 +252,7 @@ func cgroups() (string, error) {
 		return "", datapath.Errorf(datapath.Unsupported,
 			"cannot access the host's root cgroup; run the daemon in the host's cgroup namespace")
 	}
+
 	for _, dir := range []string{"/sys/fs/cgroup", "/sys/fs/cgroup/unified"} {
 		var fs unix.Statfs_t
 		if err := unix.Statfs(dir, &fs); err == nil && fs.Type == unix.CGROUP2_SUPER_MAGIC {
