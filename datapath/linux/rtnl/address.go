@@ -37,6 +37,7 @@ func ParseAddr(b []byte) (a Addr, ok bool) {
 	}
 	head := nl.DeserializeIfAddrmsg(b)
 	a.Index, a.Scope, a.Flags = int32(head.Index), head.Scope, uint32(head.Flags)
+
 	var ip netip.Addr
 	for t, v := range rawnl.Attributes(b[unix.SizeofIfAddrmsg:]) {
 		switch {
@@ -54,10 +55,13 @@ func ParseAddr(b []byte) (a Addr, ok bool) {
 
 // Addresses returns the addresses of all links in the namespace.
 func (h *Conn) Addresses() (all []Addr, err error) {
-	addrs, err := list(h, func(n *netlink.Handle) ([]netlink.Addr, error) { return n.AddrList(nil, netlink.FAMILY_ALL) })
+	addrs, err := list(h, func(n *netlink.Handle) ([]netlink.Addr, error) {
+		return n.AddrList(nil, netlink.FAMILY_ALL)
+	})
 	if err != nil {
 		return nil, fmt.Errorf("failed to list addresses in %s: %w", h.File.Name(), err)
 	}
+
 	for _, a := range addrs {
 		if a.IPNet == nil {
 			continue
@@ -65,8 +69,11 @@ func (h *Conn) Addresses() (all []Addr, err error) {
 		bits, _ := cmp.Or(a.Peer, a.IPNet).Mask.Size() // the library gives the prefix length to the peer
 		if ip, ok := netip.AddrFromSlice(a.IP); ok {
 			all = append(all, Addr{
-				Index: int32(a.LinkIndex), Prefix: netip.PrefixFrom(ip, bits),
-				proto: uint8(a.Protocol), Scope: uint8(a.Scope), Flags: uint32(a.Flags),
+				Index:  int32(a.LinkIndex),
+				Prefix: netip.PrefixFrom(ip, bits),
+				proto:  uint8(a.Protocol),
+				Scope:  uint8(a.Scope),
+				Flags:  uint32(a.Flags),
 			})
 		}
 	}
@@ -77,7 +84,9 @@ func (h *Conn) Addresses() (all []Addr, err error) {
 func (h *Conn) replaceAddress(link int32, p netip.Prefix, proto uint8) error {
 	return h.do(func(n *netlink.Handle) error {
 		return n.AddrReplace(device(link), &netlink.Addr{
-			IPNet: ipNet(p), Flags: unix.IFA_F_NODAD | unix.IFA_F_PERMANENT, Protocol: int(proto),
+			IPNet:     ipNet(p),
+			Flags:     unix.IFA_F_NODAD | unix.IFA_F_PERMANENT,
+			Protocol:  int(proto),
 			Broadcast: net.IPv4zero, // none; the library would otherwise derive one
 		})
 	})
@@ -91,33 +100,36 @@ func (h *Conn) removeAddress(link int32, p netip.Prefix) error {
 }
 
 func (w *Writer) setAddress(a datapath.Address) error {
-	h, i, err := w.linkIn(a.NS, a.Link)
+	h, index, err := w.linkIn(a.NS, a.Link)
 	if err != nil {
 		return err
 	}
-	if err = h.replaceAddress(i, a.Prefix, protoHeddle); err == nil {
-		err = h.ensureSubnetRoute(i, a.Prefix)
+	if err = h.replaceAddress(index, a.Prefix, protoHeddle); err == nil {
+		err = h.ensureSubnetRoute(index, a.Prefix)
 	}
-	if a.Prefix.Addr().Is6() {
-		// IPv6 has been disabled on the link since it was created.
-		if errors.Is(err, unix.EACCES) || errors.Is(err, unix.EPERM) {
-			if h.HasDisabledIPv6(a.Link) {
-				return nil
-			}
-			if werr := h.writeSysctls(a.Link, false); werr != nil {
-				return werr
-			}
-			err = h.replaceAddress(i, a.Prefix, protoHeddle)
-		}
-		if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EAFNOSUPPORT) {
-			return datapath.Errorf(datapath.Unsupported,
-				"cannot add address %s: the kernel has no IPv6 support (%w); boot without ipv6.disable=1, or use a network without IPv6", a.Prefix, err)
-		}
-		if err == nil {
-			return h.waitAddresses(a.Link)
-		}
+	if !a.Prefix.Addr().Is6() {
+		return err
 	}
-	return err
+
+	// IPv6 has been disabled on the link since it was created.
+	if errors.Is(err, unix.EACCES) || errors.Is(err, unix.EPERM) {
+		if h.HasDisabledIPv6(a.Link) {
+			return nil
+		}
+		if err := h.writeSysctls(a.Link, false); err != nil {
+			return err
+		}
+		err = h.replaceAddress(index, a.Prefix, protoHeddle)
+	}
+
+	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EAFNOSUPPORT) {
+		return datapath.Errorf(datapath.Unsupported,
+			"cannot add address %s: the kernel has no IPv6 support (%w); boot without ipv6.disable=1, or use a network without IPv6", a.Prefix, err)
+	}
+	if err != nil {
+		return err
+	}
+	return h.waitAddresses(a.Link)
 }
 
 // ensureSubnetRoute restores the route that the kernel adds for the subnet of an address, in case
@@ -126,6 +138,7 @@ func (h *Conn) ensureSubnetRoute(link int32, p netip.Prefix) error {
 	if p.IsSingleIP() {
 		return nil
 	}
+
 	r := &netlink.Route{
 		LinkIndex: int(link), Dst: ipNet(p.Masked()),
 		Protocol: unix.RTPROT_KERNEL, Scope: netlink.SCOPE_LINK,
@@ -135,6 +148,7 @@ func (h *Conn) ensureSubnetRoute(link int32, p netip.Prefix) error {
 	} else {
 		r.Priority = 256 // IP6_RT_PRIO_ADDRCONF
 	}
+
 	err := h.do(func(n *netlink.Handle) error { return n.RouteAppend(r) })
 	if errors.Is(err, unix.EEXIST) || errors.Is(err, unix.ENETDOWN) {
 		return nil
@@ -150,11 +164,12 @@ func (h *Conn) waitAddresses(name string) error {
 	if err != nil || !l.Up {
 		return err
 	}
+
 	all, err := h.Addresses()
 	for _, a := range all {
 		ip := a.Prefix.Addr()
-		if a.Index != l.Index || !ip.Is6() || ip.IsLinkLocalUnicast() ||
-			a.Flags&unix.IFA_F_NODAD == 0 {
+		isStaticIPv6 := ip.Is6() && !ip.IsLinkLocalUnicast() && a.Flags&unix.IFA_F_NODAD != 0
+		if a.Index != l.Index || !isStaticIPv6 {
 			continue
 		}
 		err := poll("local route of "+ip.String(), func() (bool, error) {
@@ -169,9 +184,9 @@ func (h *Conn) waitAddresses(name string) error {
 }
 
 func (w *Writer) delAddress(a datapath.Address) error {
-	h, i, err := w.linkIn(a.NS, a.Link)
+	h, index, err := w.linkIn(a.NS, a.Link)
 	if err != nil {
 		return IgnoreNotFound(err)
 	}
-	return h.keepingSecondaries(a.Link, func() error { return h.removeAddress(i, a.Prefix) })
+	return h.keepingSecondaries(a.Link, func() error { return h.removeAddress(index, a.Prefix) })
 }

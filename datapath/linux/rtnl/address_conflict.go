@@ -31,29 +31,32 @@ func (h *Conn) CheckAddressConflict(parent Link, ips []netip.Addr, self int32) e
 		return datapath.Errorf(datapath.Claimed,
 			"address %s is in use by this host; exclude it with --aux-address or --ip-range", own)
 	}
-	ip, by, err := h.Claimant(parent, ips)
+
+	ip, mac, err := h.Claimant(parent, ips)
 	if err != nil || !ip.IsValid() {
 		return err
 	}
-	return datapath.Errorf(datapath.Claimed, "address %s is in use by %s on the segment of %s; exclude it with --aux-address or --ip-range, or remove it from that machine", ip, by,
-		parent.Name)
+	return datapath.Errorf(datapath.Claimed,
+		"address %s is in use by %s on the segment of %s; exclude it with --aux-address or --ip-range, or remove it from that machine",
+		ip, mac, parent.Name)
 }
 
 // Claimant probes the segment of parent for ips. It returns the first one that another machine
 // uses, with that machine's MAC address, or zero values if there is none.
 func (h *Conn) Claimant(
 	parent Link, ips []netip.Addr,
-) (ip netip.Addr, by datapath.MAC, err error) {
-	ip, by, err = h.findClaimant(parent, ips)
+) (ip netip.Addr, mac datapath.MAC, err error) {
+	ip, mac, err = h.findClaimant(parent, ips)
 	if err != nil || !ip.IsValid() {
-		return ip, by, err
+		return ip, mac, err
 	}
+
 	links, err := h.Links()
-	if err != nil || slices.ContainsFunc(links, func(l Link) bool { return l.MAC == by }) {
+	if err != nil || slices.ContainsFunc(links, func(l Link) bool { return l.MAC == mac }) {
 		// A host with two links on one segment replies on each for the addresses of the other.
 		return netip.Addr{}, datapath.MAC{}, err
 	}
-	return ip, by, nil
+	return ip, mac, nil
 }
 
 // ipsOf returns the addresses that a link has or will get, except link-local ones.
@@ -65,6 +68,7 @@ func (h *Conn) ipsOf(l datapath.Link) (ips []netip.Addr, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	all, err := h.Addresses()
 	for _, a := range all {
 		if a.Index == i && !a.Prefix.Addr().IsLinkLocalUnicast() {
@@ -89,37 +93,46 @@ func (h *Conn) ownAddress(ips []netip.Addr, self int32) (ip netip.Addr, err erro
 // with the sender's MAC address.
 func (h *Conn) findClaimant(
 	parent Link, ips []netip.Addr,
-) (ip netip.Addr, by datapath.MAC, err error) {
+) (ip netip.Addr, mac datapath.MAC, err error) {
 	var fd int
 	err = netns.Do(h.File, func() (err error) {
 		fd, err = afpacket.Socket(afpacket.Config{Link: int(parent.Index), Protocol: unix.ETH_P_ALL})
 		return err
 	})
 	if err != nil {
-		return ip, by, fmt.Errorf("failed to listen on %s: %w", parent.Name, err)
+		return ip, mac, fmt.Errorf("failed to listen on %s: %w", parent.Name, err)
 	}
 	defer unix.Close(fd)
+
 	for _, ip := range ips {
-		if _, err := unix.Write(fd, arp.Request(ip, netip.Addr{}, parent.MAC)); err != nil &&
-			!errors.Is(err, unix.ENOBUFS) {
-			return ip, by, fmt.Errorf("failed to probe for %s on %s: %w", ip, parent.Name, err)
+		_, err := unix.Write(fd, arp.Request(ip, netip.Addr{}, parent.MAC))
+		if err != nil && !errors.Is(err, unix.ENOBUFS) {
+			return ip, mac, fmt.Errorf("failed to probe for %s on %s: %w", ip, parent.Name, err)
 		}
 	}
+	return awaitClaim(fd, ips)
+}
+
+// awaitClaim reads from a packet socket until a frame claims one of ips. It returns zero values if
+// none does within conflictProbeTime.
+func awaitClaim(fd int, ips []netip.Addr) (netip.Addr, datapath.MAC, error) {
 	buf := make([]byte, 128)
-	for end := time.Now().Add(conflictProbeTime); ; {
-		wait := unix.NsecToTimeval(max(time.Until(end), time.Microsecond).Nanoseconds())
+	deadline := time.Now().Add(conflictProbeTime)
+	for {
+		wait := unix.NsecToTimeval(max(time.Until(deadline), time.Microsecond).Nanoseconds())
 		if err := unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &wait); err != nil {
-			return ip, by, err
+			return netip.Addr{}, datapath.MAC{}, err
 		}
+
 		n, from, err := unix.Recvfrom(fd, buf, 0)
-		if at, _ := from.(*unix.SockaddrLinklayer); err == nil && at != nil &&
-			at.Pkttype != unix.PACKET_OUTGOING {
-			if a, ok := arp.Read(buf[:n]); ok && slices.Contains(ips, a.IP) {
-				return a.IP, a.MAC, nil
+		sender, _ := from.(*unix.SockaddrLinklayer)
+		if err == nil && sender != nil && sender.Pkttype != unix.PACKET_OUTGOING {
+			if claim, ok := arp.Read(buf[:n]); ok && slices.Contains(ips, claim.IP) {
+				return claim.IP, claim.MAC, nil
 			}
 		}
-		if !time.Now().Before(end) {
-			return netip.Addr{}, by, nil
+		if !time.Now().Before(deadline) {
+			return netip.Addr{}, datapath.MAC{}, nil
 		}
 	}
 }

@@ -28,8 +28,8 @@ var (
 	}
 )
 
-func nameOf[T comparable](of map[string]T, n T) string {
-	for name, number := range of {
+func nameOf[T comparable](names map[string]T, n T) string {
+	for name, number := range names {
 		if number == n {
 			return name
 		}
@@ -39,14 +39,15 @@ func nameOf[T comparable](of map[string]T, n T) string {
 
 // addChild creates a child. The request goes to the namespace of its parent.
 func (w *Writer) addChild(l datapath.Link) error {
-	h, err := w.in(l.NS)
+	h, err := w.connTo(l.NS)
 	if err != nil {
 		return err
 	}
-	in, parent, err := w.parentOf(l)
+	parentConn, parent, err := w.parentOf(l)
 	if err != nil {
 		return err
 	}
+
 	attrs := linkAttrs(l.Name, l.MAC, l.MTU)
 	attrs.ParentIndex = int(parent.Index)
 	var link netlink.Link
@@ -58,14 +59,15 @@ func (w *Writer) addChild(l datapath.Link) error {
 	default:
 		link = &netlink.IPVlan{LinkAttrs: attrs, Mode: ipvlanModes[c.Mode], Flag: ipvlanFlags[c.Flag]}
 	}
+
 	delete(h.index, l.Name)
-	err = h.addFrom(in, link)
+	err = h.addFrom(parentConn, link)
 	exists := errors.Is(err, unix.EEXIST) && h.hasChild(l, parent)
 	if err != nil && !exists {
-		if err = w.explainChild(l, h, in, parent, err); err != nil {
+		if err = w.explainChild(l, h, parentConn, parent, err); err != nil {
 			return err
 		}
-		if err := h.addFrom(in, link); err != nil {
+		if err := h.addFrom(parentConn, link); err != nil {
 			return err
 		}
 	}
@@ -90,10 +92,11 @@ func (h *Conn) hasChild(l datapath.Link, parent Link) bool {
 // parentOf returns the parent interface of l and its namespace.
 func (w *Writer) parentOf(l datapath.Link) (*Conn, Link, error) {
 	at := l.Child.Parent
-	h, err := w.in(at.NS)
+	h, err := w.connTo(at.NS)
 	if err != nil {
 		return nil, Link{}, err
 	}
+
 	p, err := h.LinkByName(at.Name)
 	if errors.Is(err, unix.ENODEV) {
 		return nil, p, datapath.Errorf(datapath.NoParent,
@@ -104,17 +107,18 @@ func (w *Writer) parentOf(l datapath.Link) (*Conn, Link, error) {
 
 // explainChild translates the kernel's error from creating a child into one that names the cause.
 // It returns nil if the cause was a stale link, which it has deleted.
-func (w *Writer) explainChild(l datapath.Link, h, in *Conn, parent Link, cause error) error {
-	module := map[datapath.Kind]string{datapath.VLAN: "8021q"}[l.Kind]
-	if module == "" {
-		module = string(l.Kind)
+func (w *Writer) explainChild(l datapath.Link, h, parentConn *Conn, parent Link, cause error) error {
+	module := string(l.Kind)
+	if l.Kind == datapath.VLAN {
+		module = "8021q"
 	}
+
 	switch {
 	case errors.Is(cause, unix.EOPNOTSUPP):
 		return datapath.Errorf(datapath.Unsupported,
 			"the kernel cannot create %s links: %w; load the module %s", l.Kind, cause, module)
 	case errors.Is(cause, unix.EEXIST) && l.Kind == datapath.VLAN:
-		return vlanTakenError(in, parent, l, cause)
+		return vlanTakenError(parentConn, parent, l, cause)
 	case errors.Is(cause, unix.EEXIST):
 		existing, err := h.LinkByName(l.Name)
 		if err != nil {
@@ -122,21 +126,12 @@ func (w *Writer) explainChild(l datapath.Link, h, in *Conn, parent Link, cause e
 		}
 		return nameTakenError(h, l.NS, existing, l.Owner, cause)
 	case errors.Is(cause, unix.EBUSY) && parent.Master != 0:
-		master := "a bridge or bond"
-		if links, err := in.Links(); err == nil {
-			for _, m := range links {
-				if m.Index == parent.Master {
-					master = m.Name
-				}
-			}
-		}
 		return datapath.Errorf(datapath.Taken, "interface %s is a port of %s (%w); use the latter as the parent",
-			parent.Name, master, cause)
+			parent.Name, masterName(parentConn, parent), cause)
 	case errors.Is(cause, unix.EBUSY):
 		return datapath.Errorf(datapath.Taken,
 			"interface %s has child links of another kind (%w): macvlan and ipvlan cannot share a parent; use another parent, or a separate VLAN for each", parent.Name, cause)
-	case errors.Is(cause, unix.EINVAL) && l.Kind == datapath.Macvlan &&
-		l.Child.Mode == "passthru":
+	case errors.Is(cause, unix.EINVAL) && l.Kind == datapath.Macvlan && l.Child.Mode == "passthru":
 		return datapath.Errorf(datapath.Taken,
 			"interface %s is in use by other macvlan links, but passthru mode needs exclusive use (%w); detach them, or use another parent", parent.Name, cause)
 	case errors.Is(cause, unix.EINVAL) && l.Kind == datapath.Macvlan:
@@ -146,9 +141,20 @@ func (w *Writer) explainChild(l datapath.Link, h, in *Conn, parent Link, cause e
 	return cause
 }
 
+// masterName names the master of a port, for an error message.
+func masterName(h *Conn, port Link) string {
+	links, _ := h.Links() // none after an error
+	for _, l := range links {
+		if l.Index == port.Master {
+			return l.Name
+		}
+	}
+	return "a bridge or bond"
+}
+
 // setChild updates the mutable attributes of a child.
 func (w *Writer) setChild(l datapath.Link) error {
-	h, err := w.in(l.NS)
+	h, err := w.connTo(l.NS)
 	if err != nil {
 		return err
 	}
@@ -156,6 +162,7 @@ func (w *Writer) setChild(l datapath.Link) error {
 	if err != nil {
 		return err
 	}
+
 	mac, mtu := l.MAC, l.MTU
 	if mac == (datapath.MAC{}) {
 		mac = existing.MAC
@@ -167,7 +174,8 @@ func (w *Writer) setChild(l datapath.Link) error {
 		}
 		mtu = parent.MTU
 	}
-	if err := h.change(l.Name, mac, mtu, nil); err != nil {
+
+	if err := h.changeLink(l.Name, mac, mtu, nil); err != nil {
 		return err
 	}
 	return w.prepareChild(h, l, false)
@@ -189,7 +197,7 @@ func (w *Writer) prepareChild(h *Conn, l datapath.Link, created bool) error {
 
 // upChild sets a child up and waits until it passes traffic, unless its parent has no carrier.
 func (w *Writer) upChild(h *Conn, l datapath.Link) error {
-	in, parent, err := w.parentOf(l)
+	parentConn, parent, err := w.parentOf(l)
 	if err != nil {
 		return err
 	}
@@ -198,6 +206,7 @@ func (w *Writer) upChild(h *Conn, l datapath.Link) error {
 			"parent interface %s of %s is down; run `ip link set %s up`", parent.Name, l.Name,
 			parent.Name)
 	}
+
 	existing, err := h.LinkByName(l.Name)
 	if err != nil {
 		return err
@@ -205,8 +214,11 @@ func (w *Writer) upChild(h *Conn, l datapath.Link) error {
 	if existing.Up {
 		return w.announceMAC(h, l, existing.MAC)
 	}
-	if l.InWorkload() && parent.oper == netlink.OperUp && l.Child.Parent.NS == (datapath.NS{}) &&
-		l.Child.Mode != "l3" && l.Child.Mode != "l3s" {
+
+	parentIsRunning := parent.oper == netlink.OperUp
+	parentIsOnHost := l.Child.Parent.NS == datapath.NS{}
+	isRouted := l.Child.Mode == "l3" || l.Child.Mode == "l3s"
+	if l.InWorkload() && parentIsRunning && parentIsOnHost && !isRouted {
 		ips, err := h.ipsOf(l)
 		if err != nil {
 			return err
@@ -216,14 +228,15 @@ func (w *Writer) upChild(h *Conn, l datapath.Link) error {
 			self = existing.Index
 		}
 		// Check for address conflicts before the link announces itself.
-		if err := in.CheckAddressConflict(parent, ips, self); err != nil {
+		if err := parentConn.CheckAddressConflict(parent, ips, self); err != nil {
 			return err
 		}
 	}
+
 	if !l.HandoverAddrs.IsEmpty() {
 		return nil
 	}
-	if err := h.setUp(l.Name); err != nil || parent.oper != netlink.OperUp {
+	if err := h.setUp(l.Name); err != nil || !parentIsRunning {
 		return err
 	}
 	if l.Kind != datapath.IPvlan { // the kernel never reports the operational state of an ipvlan link
@@ -238,16 +251,19 @@ func (w *Writer) upChild(h *Conn, l datapath.Link) error {
 // neighbors learn its MAC address.
 func (w *Writer) announceMAC(h *Conn, l datapath.Link, mac datapath.MAC) error {
 	ips, err := h.ipsOf(l)
+	if err != nil {
+		return err
+	}
 	for _, ip := range ips {
-		if err == nil {
-			err = w.announce(datapath.Neighbor{NS: l.NS, Link: l.Name, IP: ip, MAC: mac})
+		if err := w.announce(datapath.Neighbor{NS: l.NS, Link: l.Name, IP: ip, MAC: mac}); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
-// delOurs deletes a link if heddle created it.
-func (h *Conn) delOurs(name string) error {
+// delLinkIfOurs deletes a link if heddle created it.
+func (h *Conn) delLinkIfOurs(name string) error {
 	delete(h.index, name)
 	l, err := h.LinkByName(name)
 	if err != nil || !l.Ours() {
@@ -258,11 +274,14 @@ func (h *Conn) delOurs(name string) error {
 
 // vlanTakenError returns an error that names the existing link for a VLAN. A parent can have only one
 // link per VLAN ID.
-func vlanTakenError(in *Conn, parent Link, l datapath.Link, cause error) error {
-	links, err := in.Links()
+func vlanTakenError(parentConn *Conn, parent Link, l datapath.Link, cause error) error {
+	links, err := parentConn.Links()
+	if err != nil {
+		return cause
+	}
 	for _, existing := range links {
-		if err == nil && existing.Kind == string(datapath.VLAN) && existing.Peer == parent.Index &&
-			existing.Child.VLAN == l.Child.VLAN {
+		isSibling := existing.Kind == string(datapath.VLAN) && existing.Peer == parent.Index
+		if isSibling && existing.Child.VLAN == l.Child.VLAN {
 			return datapath.Errorf(datapath.Taken,
 				"VLAN %d on %s already exists as interface %s (%w); use that interface as the parent", l.Child.VLAN,
 				parent.Name, existing.Name, cause)

@@ -32,10 +32,10 @@ type Conn struct {
 
 	handle *netlink.Handle  // use it through do; nil after Close
 	index  map[string]int32 // cached link indexes by name
-	// packets is a packet socket, or 0 until one is needed. It stays open because closing it takes
+	// packetFD is a packet socket, or 0 until one is needed. It stays open because closing it takes
 	// the kernel about 20 ms.
-	packets int
-	tunnels *wireguard.Client // nil until needed
+	packetFD int
+	wgClient *wireguard.Client // nil until needed
 }
 
 func init() {
@@ -48,6 +48,7 @@ func Open(path string, inode uint64) (*Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	h := &Conn{File: f, index: map[string]int32{}}
 	if h.Inode, err = netns.InodeOf(f); err == nil {
 		err = netns.Visit(f, h.dial)
@@ -66,6 +67,7 @@ func (h *Conn) dial() (err error) {
 	if h.handle, err = netlink.NewHandleWithOptions(options, unix.NETLINK_ROUTE); err != nil {
 		return fmt.Errorf("failed to open netlink socket: %w", err)
 	}
+
 	if err = h.handle.SetSocketTimeout(rawnl.Timeout); err == nil {
 		h.Conn, err = rawnl.Dial(unix.NETLINK_ROUTE)
 	}
@@ -102,10 +104,10 @@ func (h *Conn) Close() {
 		h.handle = nil
 	}
 	h.Conn.Close()
-	if h.packets != 0 {
-		_ = unix.Close(h.packets)
+	if h.packetFD != 0 {
+		_ = unix.Close(h.packetFD)
 	}
-	h.tunnels.Close()
+	h.wgClient.Close()
 	h.File.Close()
 }
 
@@ -132,6 +134,7 @@ func (h *Conn) AssignNSID(other *os.File) (uint32, error) {
 	if err != nil && !errors.Is(err, unix.EEXIST) {
 		return 0, fmt.Errorf("failed to assign an ID to namespace %s: %w", other.Name(), err)
 	}
+
 	id, err := h.nsid(other)
 	if err == nil && id < 0 {
 		return 0, fmt.Errorf("namespace %s has no ID", other.Name())

@@ -17,38 +17,41 @@ const batchSize = 128
 
 // ApplyEntries applies operations on FDB and neighbor entries in batches, and returns one error for
 // each. No two operations may affect the same entry. An operation that the kernel rejects is
-// retried by calling one, which ignores the deletion of a missing entry and explains other
+// retried by calling applyOne, which ignores the deletion of a missing entry and explains other
 // failures.
-func (w *Writer) ApplyEntries(ops []datapath.Op, one func(datapath.Op) error) []error {
+func (w *Writer) ApplyEntries(ops []datapath.Op, applyOne func(datapath.Op) error) []error {
 	errs := make([]error, len(ops))
 	for done := 0; done < len(ops); {
-		done += w.applyBatch(ops[done:], errs[done:], one)
+		done += w.applyBatch(ops[done:], errs[done:], applyOne)
 	}
 	return errs
 }
 
 // applyBatch applies as many leading operations as fit in one batch, and returns their number.
-func (w *Writer) applyBatch(ops []datapath.Op, errs []error, one func(datapath.Op) error) int {
-	var at *Conn
+func (w *Writer) applyBatch(ops []datapath.Op, errs []error, applyOne func(datapath.Op) error) int {
+	var batchConn *Conn
 	var batch []*rawnl.Message
 	for _, op := range ops[:min(batchSize, len(ops))] {
 		h, typ, e, err := w.entry(op)
-		if err != nil || at != nil && h != at {
+		otherNamespace := batchConn != nil && h != batchConn
+		if err != nil || otherNamespace {
 			break
 		}
-		at, batch = h, append(batch, entryRequest(typ, &e))
+		batchConn = h
+		batch = append(batch, entryRequest(typ, &e))
 	}
 	if len(batch) < 2 {
-		errs[0] = one(ops[0])
+		errs[0] = applyOne(ops[0])
 		return 1
 	}
-	refused, err := at.DoAll(batch)
+
+	refused, err := batchConn.DoAll(batch)
 	for i := range batch {
 		switch {
 		case err != nil:
 			errs[i] = fmt.Errorf("%s: %w", ops[i], err)
 		case refused[i]:
-			errs[i] = one(ops[i])
+			errs[i] = applyOne(ops[i])
 		}
 	}
 	return len(batch)
@@ -57,22 +60,22 @@ func (w *Writer) applyBatch(ops []datapath.Op, errs []error, one func(datapath.O
 // entry returns the connection, message type and entry for an operation on a neighbor or FDB entry.
 func (w *Writer) entry(op datapath.Op) (h *Conn, typ uint16, e netlink.Neigh, err error) {
 	at := op.At()
-	h, i, err := w.linkIn(at.NS, at.Name)
+	h, index, err := w.linkIn(at.NS, at.Name)
 	switch op := op.(type) {
 	case datapath.SetNeighbor:
-		typ, e = unix.RTM_NEWNEIGH, neighborEntry(i, op.IP, op.MAC)
+		typ, e = unix.RTM_NEWNEIGH, neighborEntry(index, op.IP, op.MAC)
 	case datapath.DelNeighbor:
-		typ, e = unix.RTM_DELNEIGH, neighborEntry(i, op.IP, op.MAC)
+		typ, e = unix.RTM_DELNEIGH, neighborEntry(index, op.IP, op.MAC)
 	case datapath.SetFDB:
-		typ, e = unix.RTM_NEWNEIGH, fdbEntry(i, op.MAC, op.VTEP)
+		typ, e = unix.RTM_NEWNEIGH, fdbEntry(index, op.MAC, op.VTEP)
 		if op.IsFlood() {
-			e = floodEntry(i, op.VTEP)
+			e = floodEntry(index, op.VTEP)
 		}
 	case datapath.DelFDB:
-		typ, e = unix.RTM_DELNEIGH, fdbEntry(i, op.MAC, op.VTEP)
+		typ, e = unix.RTM_DELNEIGH, fdbEntry(index, op.MAC, op.VTEP)
 		e.IP = anyVTEP
 		if op.IsFlood() {
-			e = floodEntry(i, op.VTEP)
+			e = floodEntry(index, op.VTEP)
 		}
 	}
 	return h, typ, e, err
@@ -87,6 +90,7 @@ func entryRequest(typ uint16, e *netlink.Neigh) *rawnl.Message {
 			flags = unix.NLM_F_CREATE | unix.NLM_F_APPEND
 		}
 	}
+
 	head := netlink.Ndmsg{
 		Family: uint8(e.Family), Index: uint32(e.LinkIndex), State: uint16(e.State), Flags: uint8(e.Flags),
 	}
@@ -99,6 +103,7 @@ func (w *Writer) applyEntry(op datapath.Op) error {
 	if del, ok := op.(datapath.DelFDB); ok && del.IsFlood() && del.VTEP == datapath.IncompleteVTEP {
 		return w.delAlteredFlood(del.FDBEntry)
 	}
+
 	h, typ, e, err := w.entry(op)
 	if err != nil {
 		return err
@@ -109,6 +114,7 @@ func (w *Writer) applyEntry(op datapath.Op) error {
 	if typ == unix.RTM_NEWNEIGH {
 		return h.do(func(n *netlink.Handle) error { return n.NeighSet(&e) })
 	}
+
 	del := func(flags int) error {
 		e.Flags = flags
 		return h.do(func(n *netlink.Handle) error { return n.NeighDel(&e) })

@@ -25,10 +25,12 @@ func ParseFDB(b []byte) (r FDBRow, ok bool) {
 	if len(b) < unix.SizeofNdMsg || b[0] != unix.AF_BRIDGE {
 		return r, false
 	}
-	r.Index = int32(rawnl.U32(b[4:]))
-	state := rawnl.U16(b[8:])
-	r.Self = b[10]&unix.NTF_SELF != 0
+
+	r.Index = int32(rawnl.U32(b[ndmIndex:]))
+	state := rawnl.U16(b[ndmState:])
+	r.Self = b[ndmFlags]&unix.NTF_SELF != 0
 	r.Static = !r.Self && state&unix.NUD_NOARP != 0 && state&unix.NUD_PERMANENT == 0
+
 	altered := false
 	for t, v := range rawnl.Attributes(b[unix.SizeofNdMsg:]) {
 		switch t {
@@ -51,12 +53,11 @@ func ParseFDB(b []byte) (r FDBRow, ok bool) {
 // EachFDBRow calls each for every FDB row. It calls begin first, and again if the dump restarts.
 func (h *Conn) EachFDBRow(begin func(), each func(FDBRow)) error {
 	head := netlink.Ndmsg{Family: unix.AF_BRIDGE}
-	return h.Dump(rawnl.Request(unix.RTM_GETNEIGH, 0, head.Serialize()), begin,
-		func(b []byte) {
-			if row, ok := ParseFDB(b); ok {
-				each(row)
-			}
-		})
+	return h.Dump(rawnl.Request(unix.RTM_GETNEIGH, 0, head.Serialize()), begin, func(b []byte) {
+		if row, ok := ParseFDB(b); ok {
+			each(row)
+		}
+	})
 }
 
 // anyVTEP stands for no destination, because the netlink library always sends one. A bridge ignores
@@ -67,11 +68,16 @@ var anyVTEP = net.IPv4zero.To4()
 // bridge and the VXLAN device by one request.
 func fdbEntry(link int32, mac datapath.MAC, vtep netip.Addr) netlink.Neigh {
 	e := netlink.Neigh{
-		LinkIndex: int(link), Family: unix.AF_BRIDGE, State: unix.NUD_NOARP | unix.NUD_REACHABLE,
-		Flags: unix.NTF_MASTER, IP: anyVTEP, HardwareAddr: mac[:],
+		LinkIndex:    int(link),
+		Family:       unix.AF_BRIDGE,
+		State:        unix.NUD_NOARP | unix.NUD_REACHABLE,
+		Flags:        unix.NTF_MASTER,
+		IP:           anyVTEP,
+		HardwareAddr: mac[:],
 	}
 	if vtep.IsValid() {
-		e.Flags, e.IP = unix.NTF_MASTER|unix.NTF_SELF, vtep.AsSlice()
+		e.Flags |= unix.NTF_SELF
+		e.IP = vtep.AsSlice()
 	}
 	return e
 }

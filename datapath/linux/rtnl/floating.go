@@ -22,19 +22,20 @@ const (
 // Floating returns the floating IPs in the namespace with their remaining lifetimes.
 func (h *Conn) Floating() (map[netip.Addr]time.Duration, error) {
 	all := map[netip.Addr]time.Duration{}
-	err := h.Dump(rawnl.Request(unix.RTM_GETADDR, 0, nl.NewIfAddrmsg(unix.AF_UNSPEC).Serialize()),
-		func() { clear(all) }, func(b []byte) {
-			a, ok := ParseAddr(b)
-			if !ok || a.Index != loopbackIndex {
-				return
-			}
-			b = b[unix.SizeofIfAddrmsg:]
-			times := rawnl.Attribute(b, unix.IFA_CACHEINFO)
-			if len(times) >= unix.SizeofIfaCacheinfo &&
-				rawnl.U32(rawnl.Attribute(b, unix.IFA_RT_PRIORITY)) == floatingMetric {
-				all[a.Prefix.Addr()] = time.Duration(nl.DeserializeIfaCacheInfo(times).Valid) * time.Second
-			}
-		})
+	request := rawnl.Request(unix.RTM_GETADDR, 0, nl.NewIfAddrmsg(unix.AF_UNSPEC).Serialize())
+	err := h.Dump(request, func() { clear(all) }, func(b []byte) {
+		a, ok := ParseAddr(b)
+		if !ok || a.Index != loopbackIndex {
+			return
+		}
+
+		attrs := b[unix.SizeofIfAddrmsg:]
+		times := rawnl.Attribute(attrs, unix.IFA_CACHEINFO)
+		metric := rawnl.U32(rawnl.Attribute(attrs, unix.IFA_RT_PRIORITY))
+		if len(times) >= unix.SizeofIfaCacheinfo && metric == floatingMetric {
+			all[a.Prefix.Addr()] = time.Duration(nl.DeserializeIfaCacheInfo(times).Valid) * time.Second
+		}
+	})
 	if err != nil {
 		return nil, fmt.Errorf("failed to list floating IPs: %w", err)
 	}
@@ -44,14 +45,18 @@ func (h *Conn) Floating() (map[netip.Addr]time.Duration, error) {
 // SetFloating adds or renews a floating IP. The kernel removes it when its lifetime expires.
 func (h *Conn) SetFloating(a netip.Addr, life time.Duration) error {
 	head := nl.NewIfAddrmsg(int(Family(a)))
-	head.Index, head.Prefixlen, head.Scope = loopbackIndex, uint8(a.BitLen()), unix.RT_SCOPE_HOST
+	head.Index = loopbackIndex
+	head.Prefixlen = uint8(a.BitLen())
+	head.Scope = unix.RT_SCOPE_HOST
 	var times nl.IfaCacheInfo
 	times.Valid = uint32(life / time.Second)
-	err := h.Do(rawnl.Request(unix.RTM_NEWADDR, unix.NLM_F_CREATE|unix.NLM_F_REPLACE, head.Serialize()).
-		Bytes(unix.IFA_LOCAL, a.AsSlice()).Bytes(unix.IFA_CACHEINFO, times.Serialize()).
+
+	request := rawnl.Request(unix.RTM_NEWADDR, unix.NLM_F_CREATE|unix.NLM_F_REPLACE, head.Serialize()).
+		Bytes(unix.IFA_LOCAL, a.AsSlice()).
+		Bytes(unix.IFA_CACHEINFO, times.Serialize()).
 		U32(unix.IFA_FLAGS, unix.IFA_F_NODAD|unix.IFA_F_NOPREFIXROUTE).
-		U32(unix.IFA_RT_PRIORITY, floatingMetric))
-	if err != nil {
+		U32(unix.IFA_RT_PRIORITY, floatingMetric)
+	if err := h.Do(request); err != nil {
 		return fmt.Errorf("failed to add %s to the loopback interface: %w", a, err)
 	}
 	return h.waitAddresses("lo")

@@ -15,8 +15,12 @@ import (
 // floodEntry returns one of a VXLAN device's default destinations. The bridge has no half of it.
 func floodEntry(link int32, vtep netip.Addr) netlink.Neigh {
 	return netlink.Neigh{
-		LinkIndex: int(link), Family: unix.AF_BRIDGE, State: unix.NUD_NOARP | unix.NUD_PERMANENT,
-		Flags: unix.NTF_SELF, IP: vtep.AsSlice(), HardwareAddr: make([]byte, len(datapath.MAC{})),
+		LinkIndex:    int(link),
+		Family:       unix.AF_BRIDGE,
+		State:        unix.NUD_NOARP | unix.NUD_PERMANENT,
+		Flags:        unix.NTF_SELF,
+		IP:           vtep.AsSlice(),
+		HardwareAddr: make([]byte, len(datapath.MAC{})),
 	}
 }
 
@@ -31,6 +35,7 @@ func (w *Writer) delAlteredFlood(f datapath.FDBEntry) error {
 	if err != nil {
 		return err
 	}
+
 	var rows [][]byte
 	head := netlink.Ndmsg{Family: unix.AF_BRIDGE}
 	err = h.Dump(rawnl.Request(unix.RTM_GETNEIGH, 0, head.Serialize()), func() { rows = nil }, func(b []byte) {
@@ -38,6 +43,7 @@ func (w *Writer) delAlteredFlood(f datapath.FDBEntry) error {
 			rows = append(rows, slices.Clone(b))
 		}
 	})
+
 	for _, row := range rows {
 		err = errors.Join(err, IgnoreNotFound(h.Do(rawnl.Request(unix.RTM_DELNEIGH, 0, row))))
 	}

@@ -16,10 +16,10 @@ import (
 )
 
 const (
-	mark          = "heddle:"       // prefix of the alias of every link that heddle owns
-	skipStats     = 1 << 3          // RTEXT_FILTER_SKIP_STATS
-	addrGenNone   = 1               // IN6_ADDR_GEN_MODE_NONE
-	readyDeadline = 3 * time.Second // linkwatch may delay a carrier event by one second
+	aliasPrefix  = "heddle:"       // prefix of the alias of every link that heddle owns
+	skipStats    = 1 << 3          // RTEXT_FILTER_SKIP_STATS
+	addrGenNone  = 1               // IN6_ADDR_GEN_MODE_NONE
+	readyTimeout = 3 * time.Second // linkwatch may delay a carrier event by one second
 )
 
 // Link is a network device as the kernel reports it.
@@ -44,14 +44,14 @@ type Link struct {
 // Owner returns the owner named in the link's alias. It returns "" if the link's settings have been
 // altered, so that the reconciler rewrites the link.
 func (l *Link) Owner() datapath.Owner {
-	if o, ok := strings.CutPrefix(l.alias, mark); ok && !l.altered {
+	if o, ok := strings.CutPrefix(l.alias, aliasPrefix); ok && !l.altered {
 		return datapath.Owner(o)
 	}
 	return ""
 }
 
 // Ours reports whether heddle created the link.
-func (l *Link) Ours() bool { return strings.HasPrefix(l.alias, mark) }
+func (l *Link) Ours() bool { return strings.HasPrefix(l.alias, aliasPrefix) }
 
 // Running reports whether the link is operationally up.
 func (l *Link) Running() bool { return l.oper == netlink.OperUp }
@@ -78,15 +78,24 @@ func ParseLink(b []byte) (l Link) {
 			l = Link{}
 		}
 	}()
+
 	link, err := netlink.LinkDeserialize(nil, b)
 	if err != nil {
 		return l
 	}
 	a := link.Attrs()
 	l = Link{
-		Index: int32(a.Index), Master: int32(a.MasterIndex), Peer: int32(a.ParentIndex),
-		Up: a.Flags&net.FlagUp != 0, oper: a.OperState, Name: a.Name, alias: a.Alias, MTU: a.MTU,
-		ethernet: a.EncapType == "ether", hasNSID: a.NetNsID >= 0, nsid: a.NetNsID,
+		Index:    int32(a.Index),
+		Master:   int32(a.MasterIndex),
+		Peer:     int32(a.ParentIndex),
+		Up:       a.Flags&net.FlagUp != 0,
+		oper:     a.OperState,
+		Name:     a.Name,
+		alias:    a.Alias,
+		MTU:      a.MTU,
+		ethernet: a.EncapType == "ether",
+		hasNSID:  a.NetNsID >= 0,
+		nsid:     a.NetNsID,
 	}
 	copy(l.MAC[:], a.HardwareAddr)
 
@@ -99,9 +108,10 @@ func ParseLink(b []byte) (l Link) {
 	switch link := link.(type) {
 	case *netlink.Bridge:
 		data := rawnl.Attribute(info, unix.IFLA_INFO_DATA)
-		l.altered = l.altered || link.MulticastSnooping != nil && *link.MulticastSnooping ||
-			rawnl.U32(rawnl.Attribute(data, unix.IFLA_BR_STP_STATE)) != 0 ||
-			rawnl.U32(rawnl.Attribute(data, unix.IFLA_BR_FORWARD_DELAY)) != 0
+		snooping := link.MulticastSnooping != nil && *link.MulticastSnooping
+		stp := rawnl.U32(rawnl.Attribute(data, unix.IFLA_BR_STP_STATE)) != 0
+		delayed := rawnl.U32(rawnl.Attribute(data, unix.IFLA_BR_FORWARD_DELAY)) != 0
+		l.altered = l.altered || snooping || stp || delayed
 	case *netlink.Vxlan:
 		l.VXLAN.VNI, l.VXLAN.Port = uint32(link.VxlanId), uint16(link.Port)
 		l.VXLAN.Local, _ = netip.AddrFromSlice(link.SrcAddr)
@@ -190,6 +200,7 @@ func (h *Conn) Links() ([]Link, error) {
 	if err != nil {
 		return nil, fmt.Errorf("failed to list links in %s: %w", h.File.Name(), err)
 	}
+
 	clear(h.index)
 	for _, l := range out {
 		h.index[l.Name] = l.Index
@@ -203,6 +214,7 @@ func (h *Conn) Traffic() (map[string]datapath.LinkTraffic, error) {
 	if err != nil {
 		return nil, fmt.Errorf("failed to read link statistics: %w", err)
 	}
+
 	all := make(map[string]datapath.LinkTraffic, len(links))
 	for _, l := range links {
 		s := cmp.Or(l.Attrs().Statistics, &netlink.LinkStatistics{})

@@ -6,7 +6,69 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath"
 )
+
+// UpLink sets a link and its veth peer up, and waits until they pass traffic.
+func (w *Writer) UpLink(l datapath.Link) error {
+	h, err := w.connTo(l.NS)
+	if err != nil {
+		return err
+	}
+	if l.Child != (datapath.Child{}) {
+		return w.upChild(h, l)
+	}
+
+	if err := h.setUp(l.Name); err != nil {
+		return err
+	}
+	if l.Kind == datapath.WireGuard {
+		if err := w.upWireGuard(h, l); err != nil {
+			return err
+		}
+	}
+
+	// The bridge gains carrier with its first port, but drops locally generated packets until the
+	// kernel has processed that event.
+	if l.Kind == datapath.VXLAN && l.Master != "" {
+		if err := h.waitReady(l.Master); err != nil {
+			return err
+		}
+	}
+	if l.Kind != datapath.Veth {
+		return h.waitAddresses(l.Name)
+	}
+
+	if l.Peer.HandedOver {
+		return nil
+	}
+	peerConn, err := w.connTo(l.Peer.NS)
+	if err != nil {
+		return err
+	}
+	if err := peerConn.setUp(l.Peer.Name); err != nil {
+		return err
+	}
+
+	if err := peerConn.waitReady(l.Peer.Name); err != nil {
+		return err
+	}
+	if err := h.waitReady(l.Name); err != nil {
+		return err
+	}
+	return peerConn.waitAddresses(l.Peer.Name)
+}
+
+// waitReady waits until a link passes traffic. Setting it up is not enough, because a kernel worker
+// reports the carrier to the qdisc layer, the bridge and IPv6. Since Linux 6.8, querying the link
+// runs that work immediately.
+func (h *Conn) waitReady(name string) error {
+	return poll("carrier of "+name, func() (bool, error) {
+		l, err := h.LinkByName(name)
+		return l.oper == netlink.OperUp, err
+	})
+}
 
 // setUp sets a link up. When it returns, the link has its IPv6 addresses and their subnet routes.
 //
@@ -52,6 +114,7 @@ func (h *Conn) ensureIPv6(want []Addr) error {
 	if err != nil {
 		return err
 	}
+
 	for _, a := range want {
 		same := func(o Addr) bool { return o.Index == a.Index && o.Prefix == a.Prefix }
 		if !slices.ContainsFunc(have, same) {

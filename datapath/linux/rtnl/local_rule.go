@@ -18,6 +18,7 @@ func DeferLocalRules() error {
 		if family == unix.AF_INET6 && !hasIPv6() {
 			continue
 		}
+
 		rule := netlink.NewRule()
 		rule.Family, rule.Table, rule.Priority = family, unix.RT_TABLE_LOCAL, lateLocalPriority
 		err := netlink.RuleAdd(rule)

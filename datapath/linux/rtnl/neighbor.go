@@ -14,6 +14,13 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
+// Offsets in struct ndmsg, the header of neighbor and FDB entries.
+const (
+	ndmIndex = 4
+	ndmState = 8
+	ndmFlags = 10
+)
+
 // ParseNeighbor decodes an ARP or NDP entry, and returns it with the index of its link.
 func ParseNeighbor(b []byte) (n datapath.Neighbor, link int32, permanent, ok bool) {
 	if len(b) < unix.SizeofNdMsg || b[0] == unix.AF_BRIDGE {
@@ -27,7 +34,10 @@ func ParseNeighbor(b []byte) (n datapath.Neighbor, link int32, permanent, ok boo
 			copy(n.MAC[:], v)
 		}
 	}
-	return n, int32(rawnl.U32(b[4:])), rawnl.U16(b[8:])&unix.NUD_PERMANENT != 0, n.IP.IsValid()
+
+	link = int32(rawnl.U32(b[ndmIndex:]))
+	permanent = rawnl.U16(b[ndmState:])&unix.NUD_PERMANENT != 0
+	return n, link, permanent, n.IP.IsValid()
 }
 
 // EachNeighbor calls each for every ARP and NDP entry. It calls begin first, and again if the dump
@@ -54,23 +64,25 @@ func neighborEntry(link int32, ip netip.Addr, mac datapath.MAC) netlink.Neigh {
 // announce sends a gratuitous ARP or an unsolicited neighbor advertisement for n. On a bridge, it
 // reaches the ports that flood broadcast and multicast, which are those of local workloads.
 func (w *Writer) announce(n datapath.Neighbor) error {
-	h, i, err := w.linkIn(n.NS, n.Link)
+	h, index, err := w.linkIn(n.NS, n.Link)
 	if err != nil {
 		return err
 	}
-	if h.packets == 0 {
+
+	if h.packetFD == 0 {
 		err = netns.Do(h.File, func() (err error) {
-			h.packets, err = afpacket.Socket(afpacket.Config{})
+			h.packetFD, err = afpacket.Socket(afpacket.Config{})
 			return err
 		})
 		if err != nil {
 			return err
 		}
 	}
+
 	frame, to := arp.Announcement(n.IP, n.MAC)
-	at := &unix.SockaddrLinklayer{Ifindex: int(i), Halen: 6}
+	at := &unix.SockaddrLinklayer{Ifindex: int(index), Halen: 6}
 	copy(at.Addr[:], to[:])
-	err = unix.Sendto(h.packets, frame, 0, at)
+	err = unix.Sendto(h.packetFD, frame, 0, at)
 	if errors.Is(err, unix.ENETDOWN) || errors.Is(err, unix.ENOBUFS) { // there is no receiver
 		return nil
 	}

@@ -25,7 +25,8 @@ func (f UDPFlow) request(flags uint32) *rawnl.Message {
 	bits := uint8(f.From.BitLen())
 	head := nl.RtMsg{RtMsg: unix.RtMsg{Family: Family(f.From), Dst_len: bits, Src_len: bits, Flags: flags}}
 	m := rawnl.Request(unix.RTM_GETROUTE, 0, head.Serialize()).
-		Bytes(unix.RTA_SRC, f.From.AsSlice()).Bytes(unix.RTA_DST, f.To.Addr().AsSlice()).
+		Bytes(unix.RTA_SRC, f.From.AsSlice()).
+		Bytes(unix.RTA_DST, f.To.Addr().AsSlice()).
 		U8(unix.RTA_IP_PROTO, unix.IPPROTO_UDP).
 		Bytes(unix.RTA_DPORT, nl.BEUint16Attr(f.To.Port()))
 	if f.In != 0 {
@@ -82,12 +83,14 @@ func otherSelector(rule []byte) string {
 	if rule[tos] != 0 {
 		return "TOS"
 	}
+
 	for typ := range rawnl.Attributes(rule[unix.SizeofRtMsg:]) {
 		switch typ {
 		case unix.FRA_DST, unix.FRA_SRC, unix.FRA_IIFNAME, unix.FRA_OIFNAME, unix.FRA_FWMARK,
 			unix.FRA_FWMASK, unix.FRA_IP_PROTO, unix.FRA_DPORT_RANGE, fraDPortMask,
 			unix.FRA_PRIORITY, unix.FRA_TABLE, unix.FRA_GOTO, unix.FRA_PROTOCOL, unix.FRA_PAD,
 			unix.FRA_SUPPRESS_PREFIXLEN, unix.FRA_SUPPRESS_IFGROUP:
+			continue // a UDPFlow has it, or it is not a selector
 		case unix.FRA_SPORT_RANGE:
 			return "source port"
 		case unix.FRA_UID_RANGE:

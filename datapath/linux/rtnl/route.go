@@ -16,8 +16,8 @@ import (
 // earlier release does not keep trying to delete them from the main table.
 const protoPinned = protoHeddle + 1
 
-// route calls apply, which replaces or deletes a route, for one of heddle's routes.
-func (w *Writer) route(apply func(*netlink.Handle, *netlink.Route) error, r datapath.Route) error {
+// applyRoute calls apply, which replaces or deletes a route, for one of heddle's routes.
+func (w *Writer) applyRoute(apply func(*netlink.Handle, *netlink.Route) error, r datapath.Route) error {
 	h, i, err := w.linkIn(r.NS, r.Link)
 	if err != nil {
 		return err
@@ -32,9 +32,14 @@ func (w *Writer) route(apply func(*netlink.Handle, *netlink.Route) error, r data
 // newRoute converts a route for the netlink library. protocol identifies its owner.
 func newRoute(link int32, r datapath.Route, protocol netlink.RouteProtocol) *netlink.Route {
 	route := &netlink.Route{
-		LinkIndex: int(link), Dst: ipNet(r.Prefix), Priority: r.Metric,
-		Table: unix.RT_TABLE_MAIN, Type: unix.RTN_UNICAST, Protocol: protocol,
+		LinkIndex: int(link),
+		Dst:       ipNet(r.Prefix),
+		Priority:  r.Metric,
+		Table:     unix.RT_TABLE_MAIN,
+		Type:      unix.RTN_UNICAST,
+		Protocol:  protocol,
 	}
+
 	if r.Prefix.Addr().IsLoopback() {
 		route.Table, route.Type = unix.RT_TABLE_LOCAL, unix.RTN_LOCAL
 	}
@@ -47,6 +52,7 @@ func newRoute(link int32, r datapath.Route, protocol netlink.RouteProtocol) *net
 	if r.Link == datapath.UnreachableLink {
 		route.LinkIndex, route.Type = 0, unix.RTN_UNREACHABLE
 	}
+
 	switch {
 	case r.Via.Is6() && r.Prefix.Addr().Is4():
 		route.Via = &netlink.Via{AddrFamily: unix.AF_INET6, Addr: r.Via.AsSlice()}
@@ -84,12 +90,14 @@ func ParseRoute(b []byte) (r Route, ok bool) {
 	if len(b) < unix.SizeofRtMsg {
 		return r, false
 	}
+
 	head := nl.DeserializeRtMsg(b)
 	r.Table, r.protocol, r.Kind = uint32(head.Table), head.Protocol, head.Type
 	if head.Flags&unix.RTM_F_CLONED != 0 {
 		// A cached path MTU inherits the protocol of its route, but belongs to the kernel.
 		r.protocol = unix.RTPROT_UNSPEC
 	}
+
 	dst := netip.IPv4Unspecified()
 	if head.Family == unix.AF_INET6 {
 		dst = netip.IPv6Unspecified()
@@ -135,21 +143,22 @@ func (r *Route) Row(ns datapath.NS, link string) (row datapath.Route, ok bool) {
 	if r.Kind == unix.RTN_UNREACHABLE {
 		link = datapath.UnreachableLink
 	}
-	table := r.Table == unix.RT_TABLE_MAIN || r.Table == unix.RT_TABLE_LOCAL
-	kind := r.Kind == unix.RTN_UNICAST || r.Kind == unix.RTN_LOCAL || r.Kind == unix.RTN_UNREACHABLE
+
+	isUsualTable := r.Table == unix.RT_TABLE_MAIN || r.Table == unix.RT_TABLE_LOCAL
+	isUsualKind := r.Kind == unix.RTN_UNICAST || r.Kind == unix.RTN_LOCAL || r.Kind == unix.RTN_UNREACHABLE
 	row = datapath.Route{NS: ns, Link: link, Prefix: r.Prefix, Via: r.via, Metric: r.metric}
 	row.Mark, row.Pinned = markOf(r.Table), r.isPinned()
-	return row, r.Ours() && (table || row.Mark != 0) && kind && link != ""
+	return row, r.Ours() && (isUsualTable || row.Mark != 0) && isUsualKind && link != ""
 }
 
 // Routes returns the routes in all tables of the namespace.
 func (h *Conn) Routes() (all []Route, err error) {
-	err = h.Dump(rawnl.Request(unix.RTM_GETROUTE, 0, new(nl.RtMsg).Serialize()),
-		func() { all = all[:0] }, func(b []byte) {
-			if r, ok := ParseRoute(b); ok {
-				all = append(all, r)
-			}
-		})
+	request := rawnl.Request(unix.RTM_GETROUTE, 0, new(nl.RtMsg).Serialize())
+	err = h.Dump(request, func() { all = all[:0] }, func(b []byte) {
+		if r, ok := ParseRoute(b); ok {
+			all = append(all, r)
+		}
+	})
 	if err != nil {
 		return nil, fmt.Errorf("failed to list routes in %s: %w", h.File.Name(), err)
 	}

@@ -37,19 +37,23 @@ func ParseRootQdisc(b []byte) (q Qdisc, ok bool) {
 		return q, false
 	}
 	q.Index = head.Ifindex
+
 	options := rawnl.Attribute(attrs, nl.TCA_OPTIONS)
 	params := rawnl.Attribute(options, nl.TCA_TBF_PARMS)
-	if head.Handle != shaperHandle || rawnl.Text(rawnl.Attribute(attrs, nl.TCA_KIND)) != shaperKind ||
-		len(params) < nl.SizeofTcTbfQopt {
+	isOurs := head.Handle == shaperHandle && rawnl.Text(rawnl.Attribute(attrs, nl.TCA_KIND)) == shaperKind
+	if !isOurs || len(params) < nl.SizeofTcTbfQopt {
 		return q, true
 	}
+
 	tbf := nl.DeserializeTcTbfQopt(params)
 	q.Shaper = datapath.Shaper{Rate: uint64(tbf.Rate.Rate), Limit: tbf.Limit}
 	if rate := rawnl.Attribute(options, nl.TCA_TBF_RATE64); len(rate) == 8 {
 		q.Shaper.Rate = binary.NativeEndian.Uint64(rate)
 	}
+
 	const dropsOffset = 8 // in struct gnet_stats_queue
-	if queue := rawnl.Attribute(rawnl.Attribute(attrs, nl.TCA_STATS2), nl.TCA_STATS_QUEUE); len(queue) > dropsOffset {
+	stats := rawnl.Attribute(attrs, nl.TCA_STATS2)
+	if queue := rawnl.Attribute(stats, nl.TCA_STATS_QUEUE); len(queue) > dropsOffset {
 		q.Dropped = uint64(rawnl.U32(queue[dropsOffset:]))
 	}
 	return q, true
@@ -61,12 +65,12 @@ func (l *Link) MayHaveShaper() bool { return l.qdisc == shaperKind }
 // Shapers returns heddle's qdiscs in the namespace, by link index.
 func (h *Conn) Shapers() (map[int32]Qdisc, error) {
 	all := map[int32]Qdisc{}
-	err := h.Dump(rawnl.Request(unix.RTM_GETQDISC, 0, new(nl.TcMsg).Serialize()), func() { clear(all) },
-		func(b []byte) {
-			if q, ok := ParseRootQdisc(b); ok && q.Shaper.Rate != 0 {
-				all[q.Index] = q
-			}
-		})
+	request := rawnl.Request(unix.RTM_GETQDISC, 0, new(nl.TcMsg).Serialize())
+	err := h.Dump(request, func() { clear(all) }, func(b []byte) {
+		if q, ok := ParseRootQdisc(b); ok && q.Shaper.Rate != 0 {
+			all[q.Index] = q
+		}
+	})
 	if err != nil {
 		return nil, fmt.Errorf("failed to list qdiscs in %s: %w", h.File.Name(), err)
 	}
@@ -82,15 +86,19 @@ func (h *Conn) setShaper(name string, s datapath.Shaper) error {
 	if err != nil || s.Rate == 0 && !l.MayHaveShaper() {
 		return err
 	}
+
 	head := (&nl.TcMsg{Ifindex: l.Index, Handle: shaperHandle, Parent: netlink.HANDLE_ROOT}).Serialize()
 	if s.Rate == 0 {
-		if err := h.Do(rawnl.Request(unix.RTM_DELQDISC, 0, head)); !errors.Is(err, unix.EINVAL) {
-			return IgnoreNotFound(err)
+		err := h.Do(rawnl.Request(unix.RTM_DELQDISC, 0, head))
+		if errors.Is(err, unix.EINVAL) { // the qdisc has another handle, so it is not heddle's
+			return nil
 		}
-		return nil // the qdisc has another handle, so it is not heddle's
+		return IgnoreNotFound(err)
 	}
+
 	params := nl.TcTbfQopt{Limit: s.Limit}
-	params.Rate.Rate, params.Rate.Linklayer = uint32(min(s.Rate, math.MaxUint32)), nl.LINKLAYER_ETHERNET
+	params.Rate.Rate = uint32(min(s.Rate, math.MaxUint32))
+	params.Rate.Linklayer = nl.LINKLAYER_ETHERNET
 	m := rawnl.Request(unix.RTM_NEWQDISC, unix.NLM_F_CREATE|unix.NLM_F_REPLACE, head).Str(nl.TCA_KIND, shaperKind)
 	m.Nest(nl.TCA_OPTIONS, func() {
 		m.Bytes(nl.TCA_TBF_PARMS, params.Serialize()).U32(nl.TCA_TBF_BURST, s.Burst).

@@ -34,6 +34,7 @@ func (w *Writer) AddClsact(l datapath.Link) {
 			_ = h.addClsact(i)
 		}
 	}
+
 	switch {
 	case l.Master != "":
 		add(l.Key())
@@ -62,7 +63,8 @@ func (h *Conn) listIngress(link int32) ([]netlink.Filter, error) {
 func (h *Conn) IngressFilters(link int32) (program uint32, others []string, err error) {
 	filters, err := h.listIngress(link)
 	for _, f := range filters {
-		switch bpf, ok := f.(*netlink.BpfFilter); {
+		bpf, ok := f.(*netlink.BpfFilter)
+		switch {
 		case !ok || bpf.Priority != filterPriority:
 			others = append(others, f.Type())
 		case bpf.Handle == filterHandle:

@@ -14,29 +14,29 @@ import (
 	"github.com/heddle-net/heddle/datapath/wireguard"
 )
 
-const (
-	TunKind = "tun" // the link kind of a userspace WireGuard device
-)
+// TunKind is the link kind of a userspace WireGuard device.
+const TunKind = "tun"
 
 // WireGuard returns a client for the WireGuard devices in the namespace.
 func (h *Conn) WireGuard(command []string) (t *wireguard.Client, err error) {
-	if h.tunnels == nil {
-		h.tunnels, err = wireguard.Dial(h.File, command)
+	if h.wgClient == nil {
+		h.wgClient, err = wireguard.Dial(h.File, command)
 	}
-	return h.tunnels, err
+	return h.wgClient, err
 }
 
 // addWireGuard creates a kernel WireGuard device, or a userspace one if the kernel lacks support.
 // In both cases the UDP socket is in the host's namespace.
 func (w *Writer) addWireGuard(l datapath.Link) error {
-	h, err := w.in(l.NS)
+	h, err := w.connTo(l.NS)
 	if err != nil {
 		return err
 	}
-	host, err := w.in(datapath.NS{})
+	host, err := w.connTo(datapath.NS{})
 	if err != nil {
 		return err
 	}
+
 	delete(h.index, l.Name)
 	if !w.UserspaceWireGuard {
 		err = h.addFrom(host, &netlink.Wireguard{LinkAttrs: linkAttrs(l.Name, datapath.MAC{}, 0)})
@@ -60,35 +60,37 @@ func (w *Writer) startWireGuard(l datapath.Link, host, h *Conn) error {
 // setWireGuard updates a device. It writes only what differs, because writing the port makes a
 // userspace device rebind its socket.
 func (w *Writer) setWireGuard(l datapath.Link) error {
-	h, err := w.in(l.NS)
+	h, err := w.connTo(l.NS)
 	if err != nil {
 		return err
 	}
-	if err := h.change(l.Name, l.MAC, l.MTU, nil); err != nil {
+	if err := h.changeLink(l.Name, l.MAC, l.MTU, nil); err != nil {
 		return err
 	}
 	if err := h.writeLink(l); err != nil {
 		return err
 	}
-	t, err := h.WireGuard(w.command)
+
+	client, err := h.WireGuard(w.command)
 	if err != nil {
 		return err
 	}
-	have, err := t.Device(l.Name)
+	have, err := client.Device(l.Name)
 	if err != nil {
 		return err
 	}
-	var c wgtypes.Config
+
+	var config wgtypes.Config
 	if key := wgtypes.Key(l.WireGuard.Key); have.PrivateKey != key {
-		c.PrivateKey = &key
+		config.PrivateKey = &key
 	}
 	if port := int(l.WireGuard.Port); have.ListenPort != port {
-		c.ListenPort = &port
+		config.ListenPort = &port
 	}
-	if c.PrivateKey == nil && c.ListenPort == nil {
+	if config.PrivateKey == nil && config.ListenPort == nil {
 		return nil
 	}
-	return t.Configure(l.Name, c)
+	return client.Configure(l.Name, config)
 }
 
 // DelWireGuard deletes a device. Its UDP port is free when DelWireGuard returns.
@@ -109,22 +111,28 @@ func (w *Writer) setWGPeer(p datapath.WGPeer) error {
 	if p.Keepalive {
 		interval = wireguard.Keepalive
 	}
-	row := wgtypes.PeerConfig{
-		PublicKey: wgtypes.Key(p.Key), PresharedKey: &wgtypes.Key{},
-		PersistentKeepaliveInterval: &interval, ReplaceAllowedIPs: true,
+	peer := wgtypes.PeerConfig{
+		PublicKey:                   wgtypes.Key(p.Key),
+		PresharedKey:                &wgtypes.Key{},
+		PersistentKeepaliveInterval: &interval,
+		ReplaceAllowedIPs:           true,
 	}
 	for _, a := range []netip.Addr{p.Address, p.Address6} {
 		if a.IsValid() {
-			row.AllowedIPs = append(row.AllowedIPs, *ipNet(netip.PrefixFrom(a, a.BitLen())))
+			peer.AllowedIPs = append(peer.AllowedIPs, *ipNet(netip.PrefixFrom(a, a.BitLen())))
 		}
 	}
 	if p.Endpoint.IsValid() {
-		row.Endpoint = net.UDPAddrFromAddrPort(p.Endpoint)
+		peer.Endpoint = net.UDPAddrFromAddrPort(p.Endpoint)
 	}
-	if err := w.configurePeers(p.NS, p.Link, row); err != nil || p.Keepalive || p.Link == datapath.DeviceLink {
+
+	if err := w.configurePeers(p.NS, p.Link, peer); err != nil {
 		return err
 	}
-	return w.beginSessions(p.NS, p.Link, row.PublicKey)
+	if p.Keepalive || p.Link == datapath.DeviceLink {
+		return nil
+	}
+	return w.beginSessions(p.NS, p.Link, peer.PublicKey)
 }
 
 // beginSessions starts handshakes with peers that have no persistent keepalive. A handshake sent
@@ -133,13 +141,13 @@ func (w *Writer) setWGPeer(p datapath.WGPeer) error {
 // once.
 func (w *Writer) beginSessions(ns datapath.NS, link string, peers ...wgtypes.Key) error {
 	for _, interval := range []time.Duration{wireguard.Keepalive, 0} {
-		var rows []wgtypes.PeerConfig
+		var configs []wgtypes.PeerConfig
 		for _, key := range peers {
-			rows = append(rows, wgtypes.PeerConfig{
+			configs = append(configs, wgtypes.PeerConfig{
 				PublicKey: key, UpdateOnly: true, PersistentKeepaliveInterval: &interval,
 			})
 		}
-		if err := w.configurePeers(ns, link, rows...); err != nil {
+		if err := w.configurePeers(ns, link, configs...); err != nil {
 			return err
 		}
 	}
@@ -151,14 +159,16 @@ func (w *Writer) upWireGuard(h *Conn, l datapath.Link) error {
 	if l.Name == datapath.DeviceLink {
 		return nil // laptops and phones always start the handshake
 	}
-	t, err := h.WireGuard(w.command)
+
+	client, err := h.WireGuard(w.command)
 	if err != nil {
 		return err
 	}
-	d, err := t.Device(l.Name)
+	d, err := client.Device(l.Name)
 	if err != nil {
 		return err
 	}
+
 	var peers []wgtypes.Key
 	for _, p := range d.Peers {
 		if p.PersistentKeepaliveInterval == 0 {
@@ -175,14 +185,14 @@ func (w *Writer) delWGPeer(p datapath.WGPeer) error {
 }
 
 // configurePeers updates the given peers without affecting the sessions of others.
-func (w *Writer) configurePeers(ns datapath.NS, link string, rows ...wgtypes.PeerConfig) error {
-	h, err := w.in(ns)
+func (w *Writer) configurePeers(ns datapath.NS, link string, peers ...wgtypes.PeerConfig) error {
+	h, err := w.connTo(ns)
 	if err != nil {
 		return err
 	}
-	t, err := h.WireGuard(w.command)
+	client, err := h.WireGuard(w.command)
 	if err != nil {
 		return err
 	}
-	return t.Configure(link, wgtypes.Config{Peers: rows})
+	return client.Configure(link, wgtypes.Config{Peers: peers})
 }

@@ -24,54 +24,20 @@ func (w *Writer) AddLink(l datapath.Link) error {
 	case datapath.VLAN, datapath.Macvlan, datapath.IPvlan:
 		return w.addChild(l)
 	}
-	h, err := w.in(l.NS)
+
+	h, err := w.connTo(l.NS)
 	if err != nil {
 		return err
 	}
-	var master int32
-	if l.Master != "" {
-		if master, err = h.indexOf(l.Master); err != nil {
-			return fmt.Errorf("failed to find bridge %s: %w", l.Master, err)
-		}
+	master, err := h.masterIndex(l)
+	if err != nil {
+		return err
 	}
-	var link netlink.Link
-	var peerConn *Conn
-	in := h // the namespace that receives the request
-	switch attrs := linkAttrs(l.Name, l.MAC, l.MTU); l.Kind {
-	case datapath.Bridge:
-		link = &netlink.Bridge{LinkAttrs: attrs, MulticastSnooping: new(bool)}
-	case datapath.IFB:
-		link = &netlink.Ifb{LinkAttrs: attrs}
-	case datapath.VXLAN: // its UDP socket stays in the namespace that receives the request
-		if in, err = w.in(l.VXLAN.Underlay); err != nil {
-			return err
-		}
-		link = &netlink.Vxlan{
-			LinkAttrs: attrs, VxlanId: int(l.VXLAN.VNI), Port: int(l.VXLAN.Port), SrcAddr: l.VXLAN.Local.AsSlice(),
-		}
-	case datapath.Veth:
-		if peerConn, err = w.in(l.Peer.NS); err != nil {
-			return err
-		}
-		// A veth uses one queue. By default the kernel allocates one per CPU, and then waits for an
-		// RCU grace period to disable the others. The peer inherits these values.
-		attrs.NumTxQueues, attrs.NumRxQueues = 1, 1
-		link = &netlink.Veth{
-			LinkAttrs: attrs, PeerName: l.Peer.Name, PeerHardwareAddr: l.Peer.MAC[:],
-			PeerMTU: uint32(l.Peer.MTU), PeerTxQLen: -1, PeerNamespace: netlink.NsFd(peerConn.File.Fd()),
-		}
-	default:
-		return fmt.Errorf("unknown link kind %q", l.Kind)
+	peerConn, err := w.createLink(h, l)
+	if err != nil {
+		return err
 	}
-	delete(h.index, l.Name)
-	if err := h.addFrom(in, link); err != nil {
-		if err = w.explainAdd(l, h, peerConn, err); err != nil {
-			return err
-		}
-		if err := h.addFrom(in, link); err != nil {
-			return err
-		}
-	}
+
 	if master != 0 {
 		// LinkAdd would look for the new link in the wrong namespace, and keep it if this fails.
 		err := h.modify(l.Name, func(n *netlink.Handle, port netlink.Link) error {
@@ -81,17 +47,80 @@ func (w *Writer) AddLink(l datapath.Link) error {
 			return errors.Join(err, h.delLinkNamed(l.Name))
 		}
 	}
+
 	if peerConn != nil {
 		delete(peerConn.index, l.Peer.Name)
 		if err := peerConn.preparePeer(l.Peer, true); err != nil {
 			return err
 		}
 	}
+
 	w.AddClsact(l)
 	if err := h.writeLink(l); err != nil {
 		return err
 	}
 	return h.shapeNewLink(l)
+}
+
+// masterIndex returns the index of the bridge of which l is to be a port, or 0 if there is none.
+func (h *Conn) masterIndex(l datapath.Link) (int32, error) {
+	if l.Master == "" {
+		return 0, nil
+	}
+	index, err := h.indexOf(l.Master)
+	if err != nil {
+		return 0, fmt.Errorf("failed to find bridge %s: %w", l.Master, err)
+	}
+	return index, nil
+}
+
+// createLink creates a bridge, ifb, VXLAN or veth link in h, replacing a stale link of the same
+// name. For a veth, it returns the connection to the namespace of the peer.
+func (w *Writer) createLink(h *Conn, l datapath.Link) (peerConn *Conn, err error) {
+	var link netlink.Link
+	via := h // the namespace that receives the request
+	switch attrs := linkAttrs(l.Name, l.MAC, l.MTU); l.Kind {
+	case datapath.Bridge:
+		link = &netlink.Bridge{LinkAttrs: attrs, MulticastSnooping: new(bool)}
+	case datapath.IFB:
+		link = &netlink.Ifb{LinkAttrs: attrs}
+	case datapath.VXLAN: // its UDP socket stays in the namespace that receives the request
+		if via, err = w.connTo(l.VXLAN.Underlay); err != nil {
+			return nil, err
+		}
+		link = &netlink.Vxlan{
+			LinkAttrs: attrs,
+			VxlanId:   int(l.VXLAN.VNI),
+			Port:      int(l.VXLAN.Port),
+			SrcAddr:   l.VXLAN.Local.AsSlice(),
+		}
+	case datapath.Veth:
+		if peerConn, err = w.connTo(l.Peer.NS); err != nil {
+			return nil, err
+		}
+		// A veth uses one queue. By default the kernel allocates one per CPU, and then waits for an
+		// RCU grace period to disable the others. The peer inherits these values.
+		attrs.NumTxQueues, attrs.NumRxQueues = 1, 1
+		link = &netlink.Veth{
+			LinkAttrs:        attrs,
+			PeerName:         l.Peer.Name,
+			PeerHardwareAddr: l.Peer.MAC[:],
+			PeerMTU:          uint32(l.Peer.MTU),
+			PeerTxQLen:       -1,
+			PeerNamespace:    netlink.NsFd(peerConn.File.Fd()),
+		}
+	default:
+		return nil, fmt.Errorf("unknown link kind %q", l.Kind)
+	}
+
+	delete(h.index, l.Name)
+	if err = h.addFrom(via, link); err == nil {
+		return peerConn, nil
+	}
+	if err := w.explainAdd(l, h, peerConn, err); err != nil {
+		return nil, err
+	}
+	return peerConn, h.addFrom(via, link)
 }
 
 // linkAttrs returns the attributes of a new link. A zero MAC or MTU selects the kernel's default.
@@ -107,25 +136,28 @@ func linkAttrs(name string, mac datapath.MAC, mtu int) netlink.LinkAttrs {
 // temporaryName is the name of a link between its creation and its renaming by addFrom.
 const temporaryName = "heddle-making"
 
-// addFrom creates a link in h by sending the request to the namespace in. Before Linux 6.2, the name
+// addFrom creates a link in h by sending the request to the namespace via. Before Linux 6.2, the name
 // must also be free in that namespace; if it is not, the link is created and then renamed.
-func (h *Conn) addFrom(in *Conn, link netlink.Link) error {
+func (h *Conn) addFrom(via *Conn, link netlink.Link) error {
 	attrs, name := link.Attrs(), link.Attrs().Name
-	if in != h {
+	if via != h {
 		attrs.Namespace = netlink.NsFd(h.File.Fd())
 	}
-	add := func(as string) error {
-		attrs.Name = as
+
+	add := func(linkName string) error {
+		attrs.Name = linkName
 		defer func() { attrs.Name = name }()
-		return in.do(func(n *netlink.Handle) error { return n.LinkAdd(link) })
+		return via.do(func(n *netlink.Handle) error { return n.LinkAdd(link) })
 	}
+
 	err := add(name)
-	if in == h || !errors.Is(err, unix.EEXIST) {
+	if via == h || !errors.Is(err, unix.EEXIST) {
 		return err
 	}
-	if _, missing := h.LinkByName(name); missing == nil {
-		return err
+	if _, lookupErr := h.LinkByName(name); lookupErr == nil {
+		return err // the name is taken in h itself
 	}
+
 	if err := add(temporaryName); err != nil {
 		return err // the name was not the only conflict
 	}
@@ -146,7 +178,7 @@ func (h *Conn) modify(name string, call func(*netlink.Handle, netlink.Link) erro
 // setOwner records the owner of a link in its alias.
 func (h *Conn) setOwner(name string, owner datapath.Owner) error {
 	return h.modify(name, func(n *netlink.Handle, l netlink.Link) error {
-		return n.LinkSetAlias(l, mark+string(owner))
+		return n.LinkSetAlias(l, aliasPrefix+string(owner))
 	})
 }
 
@@ -176,6 +208,7 @@ func (w *Writer) explainAdd(l datapath.Link, h, peerConn *Conn, cause error) err
 	if !errors.Is(cause, unix.EEXIST) {
 		return cause
 	}
+
 	if existing, err := h.LinkByName(l.Name); err == nil {
 		if _, ours := netns.OwnName(l.NS); ours {
 			return cause // heddle owns the namespace, so the next read will find the link
@@ -189,7 +222,9 @@ func (w *Writer) explainAdd(l datapath.Link, h, peerConn *Conn, cause error) err
 		return nil // the kernel has just finished destroying the namespace of the old peer
 	}
 	if l.Kind == datapath.VXLAN {
-		return datapath.Errorf(datapath.Taken, "VNI %d on UDP port %d is in use by a VXLAN device that heddle does not manage (%w); remove that device", l.VXLAN.VNI, l.VXLAN.Port, cause)
+		return datapath.Errorf(datapath.Taken,
+			"VNI %d on UDP port %d is in use by a VXLAN device that heddle does not manage (%w); remove that device",
+			l.VXLAN.VNI, l.VXLAN.Port, cause)
 	}
 	return cause
 }
@@ -220,7 +255,7 @@ func (h *Conn) delLinkNamed(name string) error {
 // MarkLoopback marks the calling thread's namespace as heddle's by setting the alias of its loopback
 // interface, and brings that interface up.
 func MarkLoopback(owner datapath.Owner) error {
-	if err := netlink.LinkSetAlias(device(loopbackIndex), mark+string(owner)); err != nil {
+	if err := netlink.LinkSetAlias(device(loopbackIndex), aliasPrefix+string(owner)); err != nil {
 		return err
 	}
 	return netlink.LinkSetUp(device(loopbackIndex))
@@ -236,52 +271,62 @@ func (w *Writer) SetLink(l datapath.Link) error {
 	case datapath.VLAN, datapath.Macvlan, datapath.IPvlan:
 		return w.setChild(l)
 	}
-	h, err := w.in(l.NS)
+
+	h, err := w.connTo(l.NS)
 	if err != nil {
 		return err
 	}
-	var master int32
-	if l.Master != "" {
-		if master, err = h.indexOf(l.Master); err != nil {
-			return fmt.Errorf("failed to find bridge %s: %w", l.Master, err)
-		}
+	master, err := h.masterIndex(l)
+	if err != nil {
+		return err
 	}
-	if err := h.change(l.Name, l.MAC, l.MTU, &master); err != nil {
+
+	if err := h.changeLink(l.Name, l.MAC, l.MTU, &master); err != nil {
 		return err
 	}
 	if err := h.setShaper(l.Name, l.Shaper); err != nil {
 		return err
 	}
+
 	if l.Kind == datapath.Veth {
-		peerConn, err := w.in(l.Peer.NS)
-		if err != nil {
-			return err
-		}
-		if err := peerConn.change(l.Peer.Name, l.Peer.MAC, l.Peer.MTU, nil); err != nil {
-			return err
-		}
-		if err := peerConn.preparePeer(l.Peer, false); err != nil {
+		if err := w.setPeer(l.Peer); err != nil {
 			return err
 		}
 	}
 	if l.Kind == datapath.VXLAN {
-		// LinkModify would send every attribute, and the kernel refuses to change most of them.
-		m := linkRequest(unix.RTM_NEWLINK, 0).Str(unix.IFLA_IFNAME, l.Name)
-		m.Nest(unix.IFLA_LINKINFO, func() {
-			m.Str(unix.IFLA_INFO_KIND, "vxlan").Nest(unix.IFLA_INFO_DATA, func() {
-				vxlanLocal(m, l.VXLAN.Local)
-			})
-		})
-		if err := h.Do(m); err != nil {
+		if err := h.setVXLANLocal(l.Name, l.VXLAN.Local); err != nil {
 			return err
 		}
 	}
 	return h.writeLink(l)
 }
 
-// change sets the MAC address, MTU and, unless it is nil, the master of a link. It writes only what
+// setPeer updates the mutable attributes of a veth's peer.
+func (w *Writer) setPeer(p datapath.Peer) error {
+	h, err := w.connTo(p.NS)
+	if err != nil {
+		return err
+	}
+	if err := h.changeLink(p.Name, p.MAC, p.MTU, nil); err != nil {
+		return err
+	}
+	return h.preparePeer(p, false)
+}
+
+// setVXLANLocal sets the source address of a VXLAN device. LinkModify would send every attribute,
+// and the kernel refuses to change most of them.
+func (h *Conn) setVXLANLocal(name string, local netip.Addr) error {
+	m := linkRequest(unix.RTM_NEWLINK, 0).Str(unix.IFLA_IFNAME, name)
+	m.Nest(unix.IFLA_LINKINFO, func() {
+		m.Str(unix.IFLA_INFO_KIND, "vxlan")
+		m.Nest(unix.IFLA_INFO_DATA, func() { vxlanLocal(m, local) })
+	})
+	return h.Do(m)
+}
+
+// changeLink sets the MAC address, MTU and, unless it is nil, the master of a link. It writes only what
 // differs, because setting even the same MAC address flushes the link's neighbor entries.
-func (h *Conn) change(name string, mac datapath.MAC, mtu int, master *int32) error {
+func (h *Conn) changeLink(name string, mac datapath.MAC, mtu int, master *int32) error {
 	have, err := h.LinkByName(name)
 	link := device(have.Index)
 	if err == nil && have.MAC != mac {
@@ -301,7 +346,8 @@ func (h *Conn) change(name string, mac datapath.MAC, mtu int, master *int32) err
 // needs a request for each of the others.
 func (h *Conn) writeLink(l datapath.Link) error {
 	m := linkRequest(unix.RTM_NEWLINK, 0).Str(unix.IFLA_IFNAME, l.Name)
-	m.Str(unix.IFLA_IFALIAS, mark+string(l.Owner))
+	m.Str(unix.IFLA_IFALIAS, aliasPrefix+string(l.Owner))
+
 	m.Nest(unix.IFLA_LINKINFO, func() {
 		if l.Kind == datapath.Bridge {
 			bridgeInfo(m)
@@ -319,6 +365,7 @@ func (h *Conn) writeLink(l datapath.Link) error {
 			m.Flag(unix.IFLA_BRPORT_ISOLATED, l.Port.Isolated)
 		})
 	})
+
 	if hasIPv6() {
 		m.Nest(unix.IFLA_AF_SPEC, func() {
 			m.Nest(unix.AF_INET6, func() { m.U8(unix.IFLA_INET6_ADDR_GEN_MODE, addrGenNone) })
@@ -340,72 +387,17 @@ func (h *Conn) preparePeer(p datapath.Peer, created bool) error {
 	return h.writeSysctls(p.Name, created)
 }
 
-// UpLink sets a link and its veth peer up, and waits until they pass traffic.
-func (w *Writer) UpLink(l datapath.Link) error {
-	h, err := w.in(l.NS)
-	if err != nil {
-		return err
-	}
-	if l.Child != (datapath.Child{}) {
-		return w.upChild(h, l)
-	}
-	if err := h.setUp(l.Name); err != nil {
-		return err
-	}
-	if l.Kind == datapath.WireGuard {
-		if err := w.upWireGuard(h, l); err != nil {
-			return err
-		}
-	}
-	// The bridge gains carrier with its first port, but drops locally generated packets until the
-	// kernel has processed that event.
-	if l.Kind == datapath.VXLAN && l.Master != "" {
-		if err := h.waitReady(l.Master); err != nil {
-			return err
-		}
-	}
-	if l.Kind != datapath.Veth {
-		return h.waitAddresses(l.Name)
-	}
-	if l.Peer.HandedOver {
-		return nil
-	}
-	peerConn, err := w.in(l.Peer.NS)
-	if err != nil {
-		return err
-	}
-	if err := peerConn.setUp(l.Peer.Name); err != nil {
-		return err
-	}
-	if err := peerConn.waitReady(l.Peer.Name); err != nil {
-		return err
-	}
-	if err := h.waitReady(l.Name); err != nil {
-		return err
-	}
-	return peerConn.waitAddresses(l.Peer.Name)
-}
-
-// waitReady waits until a link passes traffic. Setting it up is not enough, because a kernel worker
-// reports the carrier to the qdisc layer, the bridge and IPv6. Since Linux 6.8, querying the link
-// runs that work immediately.
-func (h *Conn) waitReady(name string) error {
-	return poll("carrier of "+name, func() (bool, error) {
-		l, err := h.LinkByName(name)
-		return l.oper == netlink.OperUp, err
-	})
-}
-
 func (w *Writer) delLink(l datapath.Link) error {
-	h, err := w.in(l.NS)
+	h, err := w.connTo(l.NS)
 	if err != nil {
 		return IgnoreNotFound(err)
 	}
+
 	if l.Kind == datapath.WireGuard || l.Kind == TunKind {
 		return w.DelWireGuard(h, l.Name)
 	}
 	if l.Child != (datapath.Child{}) {
-		return h.delOurs(l.Name)
+		return h.delLinkIfOurs(l.Name)
 	}
 	return h.delLinkNamed(l.Name)
 }

@@ -14,27 +14,27 @@ type Writer struct {
 	// UserspaceWireGuard selects wireguard-go even if the kernel has WireGuard.
 	UserspaceWireGuard bool
 
-	in      func(datapath.NS) (*Conn, error)
+	connTo  func(datapath.NS) (*Conn, error)
 	command []string // runs a userspace WireGuard device
 }
 
-// NewWriter returns a Writer that gets its connections from in, which remains their owner. command
-// runs a userspace WireGuard device if the kernel lacks support.
-func NewWriter(in func(datapath.NS) (*Conn, error), command []string) *Writer {
-	return &Writer{in: in, command: command}
+// NewWriter returns a Writer that gets its connections from connTo, which remains their owner.
+// command runs a userspace WireGuard device if the kernel lacks support.
+func NewWriter(connTo func(datapath.NS) (*Conn, error), command []string) *Writer {
+	return &Writer{connTo: connTo, command: command}
 }
 
 // Apply applies one operation.
 func (w *Writer) Apply(op datapath.Op) error {
 	switch op := op.(type) {
 	case datapath.SetRoute:
-		return w.route((*netlink.Handle).RouteReplace, op.Route)
+		return w.applyRoute((*netlink.Handle).RouteReplace, op.Route)
 	case datapath.DelRoute:
-		return IgnoreNotFound(w.route(delRoute, op.Route))
+		return IgnoreNotFound(w.applyRoute(delRoute, op.Route))
 	case datapath.SetRule:
-		return w.rule((*netlink.Handle).RuleAdd, op.Rule)
+		return w.applyRule((*netlink.Handle).RuleAdd, op.Rule)
 	case datapath.DelRule:
-		return IgnoreNotFound(w.rule((*netlink.Handle).RuleDel, op.Rule))
+		return IgnoreNotFound(w.applyRule((*netlink.Handle).RuleDel, op.Rule))
 	case datapath.DelLink:
 		return w.delLink(op.Link)
 	case datapath.SetAddress:
@@ -57,7 +57,7 @@ func (w *Writer) Apply(op datapath.Op) error {
 
 // linkIn returns the connection to a namespace and the index of a link in it.
 func (w *Writer) linkIn(ns datapath.NS, name string) (*Conn, int32, error) {
-	h, err := w.in(ns)
+	h, err := w.connTo(ns)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -65,15 +65,17 @@ func (w *Writer) linkIn(ns datapath.NS, name string) (*Conn, int32, error) {
 	return h, i, err
 }
 
-// poll calls fn until it reports true or fails, for at most readyDeadline.
+// poll calls fn until it reports true or fails, for at most readyTimeout.
 func poll(what string, fn func() (bool, error)) error {
-	for end := time.Now().Add(readyDeadline); ; time.Sleep(100 * time.Microsecond) {
+	deadline := time.Now().Add(readyTimeout)
+	for {
 		ok, err := fn()
 		if ok || err != nil {
 			return err
 		}
-		if time.Now().After(end) {
-			return fmt.Errorf("timed out waiting for %s after %v", what, readyDeadline)
+		if time.Now().After(deadline) {
+			return fmt.Errorf("timed out waiting for %s after %v", what, readyTimeout)
 		}
+		time.Sleep(100 * time.Microsecond)
 	}
 }
