@@ -35,18 +35,19 @@ func DeleteAnyProtocol(c *netlink.Conn, ns datapath.NS, match func(Flow) bool) e
 	if err != nil || !found {
 		return err
 	}
-	var old []Flow
-	err = c.Dump(netlink.Request(subsystem|nl.IPCTNL_MSG_CT_GET, 0,
-		netlink.Netfilter(unix.AF_UNSPEC, 0)),
-		func() { old = nil }, func(m []byte) {
-			if f, ok := parseFlow(m); ok && match(f) {
-				old = append(old, f)
-			}
-		})
+
+	var matched []Flow
+	dump := netlink.Request(subsystem|nl.IPCTNL_MSG_CT_GET, 0, netlink.Netfilter(unix.AF_UNSPEC, 0))
+	err = c.Dump(dump, func() { matched = nil }, func(m []byte) {
+		if f, ok := parseFlow(m); ok && match(f) {
+			matched = append(matched, f)
+		}
+	})
 	if err != nil {
 		return fmt.Errorf("failed to list conntrack entries in %s: %w", ns, err)
 	}
-	for _, f := range old {
+
+	for _, f := range matched {
 		family := uint8(unix.NFPROTO_IPV4)
 		if f.Frontend.Addr.Is6() {
 			family = unix.NFPROTO_IPV6
@@ -64,11 +65,11 @@ func DeleteAnyProtocol(c *netlink.Conn, ns datapath.NS, match func(Flow) bool) e
 // the whole host even for an empty namespace.
 func hasFlows(c *netlink.Conn, ns datapath.NS) (found bool, err error) {
 	const stats, entries = 5, 1 // IPCTNL_MSG_CT_GET_STATS, CTA_STATS_GLOBAL_ENTRIES
-	err = c.Get(netlink.Request(subsystem|stats, 0, netlink.Netfilter(unix.AF_UNSPEC, 0)),
-		func(m []byte) {
-			found = len(m) > netlink.NetfilterSize &&
-				netlink.BE32(netlink.Attribute(m[netlink.NetfilterSize:], entries)) > 0
-		})
+	request := netlink.Request(subsystem|stats, 0, netlink.Netfilter(unix.AF_UNSPEC, 0))
+	err = c.Get(request, func(m []byte) {
+		found = len(m) > netlink.NetfilterSize &&
+			netlink.BE32(netlink.Attribute(m[netlink.NetfilterSize:], entries)) > 0
+	})
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EINVAL) {
 		return false, datapath.Errorf(datapath.Unsupported,
 			"the kernel cannot delete conntrack entries for removed backends: %w; load the module nf_conntrack_netlink", err)
@@ -91,12 +92,13 @@ func parseFlow(b []byte) (f Flow, ok bool) {
 	if len(b) < netlink.NetfilterSize {
 		return f, false
 	}
-	f.orig, f.id = netlink.Attribute(b[netlink.NetfilterSize:], nl.CTA_TUPLE_ORIG),
-		netlink.Attribute(b[netlink.NetfilterSize:], nl.CTA_ID)
+	attrs := b[netlink.NetfilterSize:]
+	f.orig = netlink.Attribute(attrs, nl.CTA_TUPLE_ORIG)
+	f.id = netlink.Attribute(attrs, nl.CTA_ID)
+
 	from, to, proto := parseTuple(f.orig)
 	f.Source = from
-	f.Backend, f.ReplyDest, _ = parseTuple(netlink.Attribute(b[netlink.NetfilterSize:],
-		nl.CTA_TUPLE_REPLY))
+	f.Backend, f.ReplyDest, _ = parseTuple(netlink.Attribute(attrs, nl.CTA_TUPLE_REPLY))
 	f.Frontend = datapath.Frontend{Addr: to.Addr(), Proto: Protocols[proto], Port: to.Port()}
 	return f, to.IsValid() && f.Backend.IsValid()
 }
@@ -117,11 +119,11 @@ func parseTuple(b []byte) (from, to netip.AddrPort, proto byte) {
 		}
 		return 0
 	}
+
 	if n := netlink.Attribute(ports, nl.CTA_PROTO_NUM); len(n) == 1 {
 		proto = n[0]
 	}
-	return netip.AddrPortFrom(addr(nl.CTA_IP_V4_SRC, nl.CTA_IP_V6_SRC),
-			port(nl.CTA_PROTO_SRC_PORT)),
-		netip.AddrPortFrom(addr(nl.CTA_IP_V4_DST, nl.CTA_IP_V6_DST), port(nl.CTA_PROTO_DST_PORT)),
-		proto
+	from = netip.AddrPortFrom(addr(nl.CTA_IP_V4_SRC, nl.CTA_IP_V6_SRC), port(nl.CTA_PROTO_SRC_PORT))
+	to = netip.AddrPortFrom(addr(nl.CTA_IP_V4_DST, nl.CTA_IP_V6_DST), port(nl.CTA_PROTO_DST_PORT))
+	return from, to, proto
 }

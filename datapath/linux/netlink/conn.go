@@ -28,7 +28,8 @@ const (
 	// Timeout is how long to wait for the reply to a request.
 	Timeout = 10 * time.Second
 
-	maxReplySize = nl.RECEIVE_BUFFER_SIZE // of one datagram, in bytes
+	maxReplySize    = nl.RECEIVE_BUFFER_SIZE // of one datagram, in bytes
+	maxDumpAttempts = 10
 )
 
 var errInterrupted = errors.New("netlink dump was interrupted by a concurrent change")
@@ -42,6 +43,7 @@ func Dial(protocol int) (*Conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("failed to open netlink socket: %w", err)
 	}
+
 	if protocol == unix.NETLINK_ROUTE { // extended acks have better error messages (Linux 4.12)
 		_ = unix.SetsockoptInt(fd, unix.SOL_NETLINK, unix.NETLINK_EXT_ACK, 1)
 	}
@@ -87,14 +89,14 @@ func (c *Conn) Get(m *Message, fn func(payload []byte)) error {
 // a concurrent change makes it restart the dump.
 func (c *Conn) Dump(m *Message, begin func(), fn func(payload []byte)) error {
 	var err error
-	for range 10 {
+	for range maxDumpAttempts {
 		c.Dumps++
 		begin()
 		if err = c.execute(m, unix.NLM_F_DUMP, fn); !errors.Is(err, errInterrupted) {
 			return err
 		}
 	}
-	return fmt.Errorf("failed after 10 attempts: %w", err)
+	return fmt.Errorf("failed after %d attempts: %w", maxDumpAttempts, err)
 }
 
 func (c *Conn) execute(m *Message, flags uint16, fn func([]byte)) error {
@@ -103,23 +105,24 @@ func (c *Conn) execute(m *Message, flags uint16, fn func([]byte)) error {
 	if err := c.Send(m.AppendTo(nil, flags, c.seq)); err != nil {
 		return err
 	}
+
 	var interrupted error
 	for {
 		replies, err := c.receive(0)
 		if err != nil {
 			return err
 		}
-		for _, a := range replies {
-			if a.Header.Seq != c.seq {
+		for _, reply := range replies {
+			if reply.Header.Seq != c.seq {
 				continue // a reply to an abandoned request
 			}
-			if a.Header.Flags&unix.NLM_F_DUMP_INTR != 0 {
+			if reply.Header.Flags&unix.NLM_F_DUMP_INTR != 0 {
 				interrupted = errInterrupted
 			}
-			if a.Header.Type == unix.NLMSG_DONE || a.Header.Type == unix.NLMSG_ERROR {
-				return cmp.Or(errorOf(a), interrupted)
+			if reply.Header.Type == unix.NLMSG_DONE || reply.Header.Type == unix.NLMSG_ERROR {
+				return cmp.Or(errorOf(reply), interrupted)
 			}
-			fn(a.Data)
+			fn(reply.Data)
 		}
 	}
 }
@@ -137,23 +140,25 @@ func (c *Conn) DoAll(all []*Message) (refused []bool, err error) {
 		}
 		b = m.AppendTo(b, flags, first+uint32(i))
 	}
+
 	c.Requests += len(all)
 	if err := c.Send(b); err != nil {
 		return nil, fmt.Errorf("failed to send %d netlink requests: %w", len(all), err)
 	}
+
 	refused = make([]bool, len(all))
 	for {
 		replies, err := c.receive(0)
 		if err != nil {
 			return nil, fmt.Errorf("failed to receive the replies to %d netlink requests: %w", len(all), err)
 		}
-		for _, a := range replies {
+		for _, reply := range replies {
 			// For a reply to an abandoned request, i is out of range.
-			i := int(a.Header.Seq - first)
-			if a.Header.Type != unix.NLMSG_ERROR || i < 0 || i >= len(all) {
+			i := int(reply.Header.Seq - first)
+			if reply.Header.Type != unix.NLMSG_ERROR || i < 0 || i >= len(all) {
 				continue
 			}
-			refused[i] = U32(a.Data) != 0
+			refused[i] = U32(reply.Data) != 0
 			if i == len(all)-1 {
 				return refused, nil
 			}
@@ -180,9 +185,11 @@ func (c *Conn) Outcome() (first error) {
 		if err != nil {
 			return fmt.Errorf("failed to receive netlink reply: %w", err)
 		}
-		for _, a := range replies {
-			if a.Header.Type == unix.NLMSG_ERROR {
-				first, noReply = cmp.Or(first, errorOf(a)), nil
+
+		for _, reply := range replies {
+			if reply.Header.Type == unix.NLMSG_ERROR {
+				first = cmp.Or(first, errorOf(reply))
+				noReply = nil
 			}
 		}
 	}
@@ -192,6 +199,7 @@ func (c *Conn) Outcome() (first error) {
 func (c *Conn) receive(flags int) ([]syscall.NetlinkMessage, error) {
 	buf := buffers.Get().(*[maxReplySize]byte)
 	defer buffers.Put(buf)
+
 	for {
 		n, from, err := unix.Recvfrom(c.fd, buf[:], flags)
 		if err != nil && err != unix.EINTR {
@@ -210,11 +218,12 @@ func errorOf(m syscall.NetlinkMessage) error {
 	if code == 0 {
 		return nil
 	}
-	head := 4 // size of the error code
+
+	headerSize := 4 // size of the error code
 	if m.Header.Type == unix.NLMSG_ERROR {
-		head = unix.SizeofNlMsgerr
+		headerSize = unix.SizeofNlMsgerr
 	}
-	if text := Attribute(m.Data[min(head, len(m.Data)):], unix.NLMSGERR_ATTR_MSG); text != nil {
+	if text := Attribute(m.Data[min(headerSize, len(m.Data)):], unix.NLMSGERR_ATTR_MSG); text != nil {
 		return fmt.Errorf("%w: %s", unix.Errno(-code), Text(text))
 	}
 	return unix.Errno(-code)

@@ -24,13 +24,14 @@ func Listen(protocol int, groups ...int) (*os.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("failed to open netlink socket for notifications: %w", err)
 	}
-	a := &unix.SockaddrNetlink{Family: unix.AF_NETLINK}
+
+	addr := &unix.SockaddrNetlink{Family: unix.AF_NETLINK}
 	for _, g := range groups {
-		a.Groups |= 1 << (g - 1)
+		addr.Groups |= 1 << (g - 1)
 	}
 	// Best effort: a smaller buffer only overflows sooner.
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, NotificationBuffer)
-	if err := unix.Bind(fd, a); err != nil {
+	if err := unix.Bind(fd, addr); err != nil {
 		unix.Close(fd)
 		return nil, fmt.Errorf("failed to subscribe to netlink notifications: %w", err)
 	}
@@ -47,15 +48,18 @@ func Receive(
 	if err != nil {
 		return err
 	}
+
 	buf, oob := make([]byte, MaxNotificationSize), make([]byte, 64)
 	for {
 		var n, oobn int
-		if closed := raw.Read(func(fd uintptr) bool {
+		closed := raw.Read(func(fd uintptr) bool {
 			n, oobn, _, _, err = unix.Recvmsg(int(fd), buf, oob, 0)
 			return err != unix.EAGAIN
-		}); closed != nil {
+		})
+		if closed != nil {
 			return closed
 		}
+
 		switch err {
 		case nil:
 			if messages, err := syscall.ParseNetlinkMessage(buf[:n]); err == nil {
@@ -63,7 +67,7 @@ func Receive(
 			}
 		case unix.ENOBUFS:
 			lost()
-		case unix.EINTR:
+		case unix.EINTR: // try again
 		default:
 			return err
 		}

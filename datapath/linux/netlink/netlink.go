@@ -18,7 +18,7 @@ type Message struct{ req nl.NetlinkRequest }
 
 // Request starts a message. body is the fixed header of the protocol family.
 func Request(typ, flags uint16, body []byte) *Message {
-	m := &Message{nl.NetlinkRequest{RawData: make([]byte, 0, 128)}}
+	m := &Message{req: nl.NetlinkRequest{RawData: make([]byte, 0, 128)}}
 	m.req.Type, m.req.Flags = typ, flags|unix.NLM_F_REQUEST
 	m.req.AddRawData(body)
 	return m
@@ -62,7 +62,8 @@ func (m *Message) Nest(typ uint16, fn func()) *Message {
 // AppendTo appends the encoded request to b, with additional flags in its struct nlmsghdr.
 func (m *Message) AppendTo(b []byte, flags uint16, seq uint32) []byte {
 	req := m.req
-	req.Flags, req.Seq = req.Flags|flags, seq
+	req.Flags |= flags
+	req.Seq = seq
 	b = append(b, req.Serialize()...)
 	return append(b, make([]byte, align(len(b))-len(b))...)
 }
@@ -70,13 +71,14 @@ func (m *Message) AppendTo(b []byte, flags uint16, seq uint32) []byte {
 // Attributes iterates over the types and values of the attributes in b. Unlike nl.ParseRouteAttr,
 // it does not allocate, and does not panic if the last attribute lacks its padding.
 func Attributes(b []byte) iter.Seq2[uint16, []byte] {
+	const typeMask = 0x3fff // without NLA_F_NESTED and NLA_F_NET_BYTEORDER
 	return func(yield func(uint16, []byte) bool) {
-		for len(b) >= 4 {
+		for len(b) >= unix.SizeofNlAttr {
 			n := int(binary.NativeEndian.Uint16(b))
-			if n < 4 || n > len(b) {
+			if n < unix.SizeofNlAttr || n > len(b) {
 				return
 			}
-			if !yield(binary.NativeEndian.Uint16(b[2:])&0x3fff, b[4:n]) {
+			if !yield(binary.NativeEndian.Uint16(b[2:])&typeMask, b[unix.SizeofNlAttr:n]) {
 				return
 			}
 			b = b[min(align(n), len(b)):]

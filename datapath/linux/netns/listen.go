@@ -28,17 +28,19 @@ func Listen(ns *os.File, proto string, at netip.AddrPort) (*os.File, error) {
 }
 
 func bindSocket(proto string, at netip.AddrPort) (fd int, err error) {
-	family, kind, address := unix.AF_INET, unix.SOCK_DGRAM, unix.Sockaddr(nil)
+	var address unix.Sockaddr
+	family, level, freebind := unix.AF_INET, unix.SOL_IP, unix.IP_FREEBIND
 	if at.Addr().Is4() {
 		address = &unix.SockaddrInet4{Addr: at.Addr().As4(), Port: int(at.Port())}
 	} else {
-		family, address = unix.AF_INET6, &unix.SockaddrInet6{
-			Addr: at.Addr().As16(), Port: int(at.Port()),
-		}
+		address = &unix.SockaddrInet6{Addr: at.Addr().As16(), Port: int(at.Port())}
+		family, level, freebind = unix.AF_INET6, unix.SOL_IPV6, unix.IPV6_FREEBIND
 	}
+	kind := unix.SOCK_DGRAM
 	if proto == "tcp" {
 		kind = unix.SOCK_STREAM
 	}
+
 	if fd, err = unix.Socket(family, kind|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0); err != nil {
 		return -1, err
 	}
@@ -47,11 +49,8 @@ func bindSocket(proto string, at netip.AddrPort) (fd int, err error) {
 			unix.Close(fd)
 		}
 	}()
-	free := [2]int{unix.SOL_IP, unix.IP_FREEBIND}
-	if family == unix.AF_INET6 {
-		free = [2]int{unix.SOL_IPV6, unix.IPV6_FREEBIND}
-	}
-	if err := unix.SetsockoptInt(fd, free[0], free[1], 1); err != nil {
+
+	if err := unix.SetsockoptInt(fd, level, freebind, 1); err != nil {
 		return -1, err
 	}
 	if kind == unix.SOCK_DGRAM {
@@ -59,6 +58,7 @@ func bindSocket(proto string, at netip.AddrPort) (fd int, err error) {
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, udpBuffer)
 		return fd, unix.Bind(fd, address)
 	}
+
 	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1); err != nil {
 		return -1, err
 	}
@@ -74,6 +74,7 @@ func OfSocket(socket *os.File) (inode uint64, err error) {
 	if err != nil {
 		return 0, err
 	}
+
 	var failed error
 	err = raw.Control(func(fd uintptr) {
 		ns, err := unix.IoctlRetInt(int(fd), unix.SIOCGSKNS)

@@ -3,7 +3,6 @@
 package netns
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -18,6 +17,10 @@ import (
 
 // Run is where `ip netns` keeps named namespaces.
 const Run Dir = "/run/netns"
+
+// currentPath is the namespace of the calling thread. /proc/self would refer to the main thread,
+// which may have been left in another namespace.
+const currentPath = "/proc/thread-self/ns/net"
 
 // Dir is a directory of named network namespaces. Each is bind-mounted on a file.
 type Dir string
@@ -35,9 +38,11 @@ func Open(path string, inode uint64) (*os.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("failed to open namespace %s: %w", path, err)
 	}
+
 	ino, err := InodeOf(f)
 	if err == nil && inode != 0 && ino != inode {
-		err = datapath.Errorf(datapath.Replaced, "namespace %s has been replaced since it was attached; detach the workload and attach it again", path)
+		err = datapath.Errorf(datapath.Replaced,
+			"namespace %s has been replaced since it was attached; detach the workload and attach it again", path)
 	}
 	if err != nil {
 		f.Close()
@@ -62,6 +67,7 @@ func Inode(path string) (uint64, error) {
 	if unix.Stat(path, &s) == nil && s.Dev == nsfs().Dev && nsfs().Ino != 0 {
 		return s.Ino, nil
 	}
+
 	f, err := Open(path, 0)
 	if err != nil {
 		return 0, err
@@ -72,7 +78,7 @@ func Inode(path string) (uint64, error) {
 
 // nsfs returns the status of a file on the file system that holds all namespaces, or zero.
 var nsfs = sync.OnceValue(func() (s unix.Stat_t) {
-	_ = unix.Stat("/proc/thread-self/ns/net", &s)
+	_ = unix.Stat(currentPath, &s)
 	return s
 })
 
@@ -86,6 +92,7 @@ func InodeOf(f *os.File) (uint64, error) {
 		return 0, datapath.Errorf(datapath.NoNamespace,
 			"%s is not a network namespace; use a path under /run/netns, or /proc/PID/ns/net", f.Name())
 	}
+
 	var s unix.Stat_t
 	if err := unix.Fstat(int(f.Fd()), &s); err != nil {
 		return 0, fmt.Errorf("failed to stat %s: %w", f.Name(), err)
@@ -112,9 +119,9 @@ func Visit(ns *os.File, fn func() error) error {
 	go func() {
 		runtime.LockOSThread()
 		restored, err := visit(ns, fn)
-		if restored {
+		if restored { // otherwise the thread exits with this goroutine
 			runtime.UnlockOSThread()
-		} // otherwise the thread exits with this goroutine
+		}
 		done <- err
 	}()
 	return <-done
@@ -122,18 +129,18 @@ func Visit(ns *os.File, fn func() error) error {
 
 // visit runs fn in a namespace and reports whether the thread is back in its original one.
 func visit(ns *os.File, fn func() error) (restored bool, err error) {
-	// /proc/self refers to the main thread, which may have been left in another namespace.
-	home, err := open("/proc/thread-self/ns/net")
+	original, err := open(currentPath)
 	if err != nil {
 		return true, fmt.Errorf("failed to open the current namespace: %w", err)
 	}
-	defer home.Close()
+	defer original.Close()
+
 	if err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err != nil {
 		return true, datapath.Errorf(faultOf(err), "failed to enter namespace %s: %w; heddle needs root",
 			ns.Name(), err)
 	}
 	err = fn()
-	return unix.Setns(int(home.Fd()), unix.CLONE_NEWNET) == nil, err
+	return unix.Setns(int(original.Fd()), unix.CLONE_NEWNET) == nil, err
 }
 
 func faultOf(err error) datapath.Fault {
@@ -186,19 +193,22 @@ func (d Dir) Make(name string, prepare func() error) error {
 		return err
 	}
 	path := d.Path(name)
-	if ok, err := mounted(path); err != nil {
+	taken, err := isMounted(path)
+	if err != nil {
 		return err
-	} else if ok {
+	}
+	if taken {
 		return fmt.Errorf("failed to create namespace %s: %w", path, os.ErrExist)
 	}
-	err := onThread(func() error {
+
+	err = onThread(func() error {
 		if err := unshare(); err != nil {
 			return err
 		}
 		if err := prepare(); err != nil {
 			return err
 		}
-		return d.mount("/proc/thread-self/ns/net", path)
+		return d.mount(currentPath, path)
 	})
 	if err != nil {
 		os.Remove(path)
@@ -221,8 +231,12 @@ func (d Dir) mount(ns, path string) error {
 // are not affected. If the name is taken, the error wraps os.ErrExist.
 func (d Dir) Name(name string, ns *os.File) error {
 	path := d.Path(name)
-	if ok, err := mounted(path); err != nil || ok {
-		return cmp.Or(err, fmt.Errorf("failed to mount namespace %s: %w", path, os.ErrExist))
+	taken, err := isMounted(path)
+	if err != nil {
+		return err
+	}
+	if taken {
+		return fmt.Errorf("failed to mount namespace %s: %w", path, os.ErrExist)
 	}
 	return d.mount(fmt.Sprintf("/proc/self/fd/%d", ns.Fd()), path)
 }
@@ -233,13 +247,14 @@ func (d Dir) share() error {
 	if err := os.MkdirAll(string(d), 0o755); err != nil {
 		return fmt.Errorf("failed to create %s: %w", d, err)
 	}
+
 	share := func() error {
 		return unix.Mount("", string(d), "none", unix.MS_SHARED|unix.MS_REC, "")
 	}
 	err := share()
 	if errors.Is(err, unix.EINVAL) { // not a mount point yet
-		if err = unix.Mount(string(d), string(d), "none", unix.MS_BIND|unix.MS_REC,
-			""); err == nil {
+		err = unix.Mount(string(d), string(d), "none", unix.MS_BIND|unix.MS_REC, "")
+		if err == nil {
 			err = share()
 		}
 	}
@@ -249,13 +264,14 @@ func (d Dir) share() error {
 	return nil
 }
 
-// mounted reports whether a namespace is mounted at path.
-func mounted(path string) (bool, error) {
+// isMounted reports whether a namespace is mounted at path.
+func isMounted(path string) (bool, error) {
 	var st unix.Statfs_t
-	switch err := unix.Statfs(path, &st); {
-	case errors.Is(err, unix.ENOENT):
+	err := unix.Statfs(path, &st)
+	if errors.Is(err, unix.ENOENT) {
 		return false, nil
-	case err != nil:
+	}
+	if err != nil {
 		return false, fmt.Errorf("failed to statfs %s: %w", path, err)
 	}
 	return st.Type == unix.NSFS_MAGIC, nil
@@ -264,8 +280,9 @@ func mounted(path string) (bool, error) {
 // Remove deletes a name if it exists. The namespace is destroyed once nothing else refers to it.
 func (d Dir) Remove(name string) error {
 	path := d.Path(name)
-	if err := unix.Unmount(path, unix.MNT_DETACH); err != nil && !errors.Is(err, unix.EINVAL) &&
-		!errors.Is(err, unix.ENOENT) {
+	err := unix.Unmount(path, unix.MNT_DETACH)
+	notMounted := errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT)
+	if err != nil && !notMounted {
 		return fmt.Errorf("failed to unmount namespace %s: %w", path, err)
 	}
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -281,16 +298,18 @@ func (d Dir) List() ([]string, error) {
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("failed to list namespaces: %w", err)
 	}
+
 	var names []string
 	for _, e := range entries {
-		switch ok, err := mounted(d.Path(e.Name())); {
-		case err != nil:
-		case ok:
+		path := d.Path(e.Name())
+		mounted, err := isMounted(path)
+		if err != nil {
+			continue
+		}
+		if mounted {
 			names = append(names, e.Name())
-		default:
-			if b, err := os.ReadFile(d.Path(e.Name())); err == nil && string(b) == mountPoint {
-				os.Remove(d.Path(e.Name()))
-			}
+		} else if b, err := os.ReadFile(path); err == nil && string(b) == mountPoint {
+			os.Remove(path)
 		}
 	}
 	return names, nil

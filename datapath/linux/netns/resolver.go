@@ -18,7 +18,7 @@ func (p Resolver) Path(ns datapath.NS) string {
 	name, named := strings.CutPrefix(ns.Path, string(Run)+"/")
 	switch {
 	case ns.Path == "" && p.Host == "":
-		return "/proc/thread-self/ns/net"
+		return currentPath
 	case ns.Path == "":
 		return p.Host
 	case named && p.Named != "":

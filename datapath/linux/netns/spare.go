@@ -14,9 +14,9 @@ const spareDelay = 15 * time.Millisecond
 // name, so it disappears with the process. The zero value has no spare yet. A Spare is not safe for
 // concurrent use.
 type Spare struct {
-	timer  *time.Timer
-	making sync.WaitGroup
-	ns     *os.File
+	timer    *time.Timer
+	creating sync.WaitGroup
+	ns       *os.File
 }
 
 // Make is like [Dir.Make] but uses the spare if there is one, and schedules its replacement.
@@ -27,6 +27,7 @@ func (s *Spare) Make(d Dir, name string, prepare func() error) error {
 		return d.Make(name, prepare)
 	}
 	defer ns.Close()
+
 	if err := d.share(); err != nil {
 		return err
 	}
@@ -45,19 +46,19 @@ func (s *Spare) Drop() {
 
 func (s *Spare) take() (ns *os.File) {
 	if s.timer != nil && s.timer.Stop() {
-		s.making.Done()
+		s.creating.Done()
 	}
-	s.making.Wait()
+	s.creating.Wait()
 	ns, s.ns = s.ns, nil
 	return ns
 }
 
 func (s *Spare) replace() {
-	s.making.Add(1)
+	s.creating.Add(1)
 	s.timer = time.AfterFunc(spareDelay, func() {
-		defer s.making.Done()
+		defer s.creating.Done()
 		_ = Temporary(func() (err error) { // the next Make hits the same error and reports it
-			s.ns, err = open("/proc/thread-self/ns/net")
+			s.ns, err = open(currentPath)
 			return err
 		})
 	})

@@ -18,7 +18,7 @@ func TestSpare(t *testing.T) {
 	defer s.Drop()
 	var prepared uint64
 	prepare := func() (err error) { prepared, err = Inode("/proc/thread-self/ns/net"); return err }
-	ready := func() *os.File { s.making.Wait(); return s.ns }
+	ready := func() *os.File { s.creating.Wait(); return s.ns }
 	if err := s.Make(d, "first", prepare); err != nil {
 		t.Fatal(err)
 	}

@@ -45,19 +45,22 @@ type Reader struct{ file *os.File }
 // Listen binds a group in a network namespace. Only one socket can be bound to a group.
 func Listen(ns *os.File, group uint16) (*Reader, error) {
 	var c *netlink.Conn
-	if err := netns.Visit(ns, func() (err error) {
+	err := netns.Visit(ns, func() (err error) {
 		c, err = netlink.Dial(unix.NETLINK_NETFILTER)
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, err
 	}
 	// Best effort: a smaller buffer only overflows sooner, which Read reports.
 	_ = unix.SetsockoptInt(c.FD(), unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, receiveBuffer)
-	err := c.Do(netlink.Request(msgConfig, 0, netlink.Netfilter(unix.AF_UNSPEC, group)).
+
+	config := netlink.Request(msgConfig, 0, netlink.Netfilter(unix.AF_UNSPEC, group)).
 		U8(configCommand, commandBind).
 		Bytes(configMode, append(binary.BigEndian.AppendUint32(nil, snapLength), copyPacket, 0)).
 		BE32(configTimeout, flushDelay).
-		Bytes(configFlags, binary.BigEndian.AppendUint16(nil, flagSequence)))
+		Bytes(configFlags, binary.BigEndian.AppendUint16(nil, flagSequence))
+	err = c.Do(config)
 	if err == nil {
 		err = unix.SetNonblock(c.FD(), true)
 	}
@@ -65,7 +68,7 @@ func Listen(ns *os.File, group uint16) (*Reader, error) {
 		c.Close()
 		return nil, fmt.Errorf("failed to bind NFLOG group %d: %w; load the module nfnetlink_log, and stop any other process that reads the group", group, err)
 	}
-	return &Reader{os.NewFile(uintptr(c.FD()), "nflog")}, nil
+	return &Reader{file: os.NewFile(uintptr(c.FD()), "nflog")}, nil
 }
 
 // Read calls handle for each logged packet until the Reader is closed. It calls lost with the
@@ -78,11 +81,13 @@ func (r *Reader) Read(handle func(Packet), lost func(n uint64)) {
 			if m.Header.Type != msgPacket {
 				continue
 			}
+
 			p, sequence, ok := parse(m.Data)
 			if gap := int32(sequence - next); gap > 0 {
 				lost(uint64(gap))
 			}
-			if next = sequence + 1; ok {
+			next = sequence + 1
+			if ok {
 				handle(p)
 			}
 		}
@@ -97,6 +102,7 @@ func parse(b []byte) (p Packet, sequence uint32, ok bool) {
 	if len(b) < netlink.NetfilterSize {
 		return p, 0, false
 	}
+
 	const ethernetHeader = 14
 	for typ, v := range netlink.Attributes(b[netlink.NetfilterSize:]) {
 		switch {

@@ -38,7 +38,8 @@ func (p *Packet) parseIP(b []byte) bool {
 	switch {
 	case len(b) >= ipv4Header && b[0]>>4 == 4:
 		size := int(b[0]&0xf) * 4
-		if size < ipv4Header || size > len(b) || binary.BigEndian.Uint16(b[6:])&0x1fff != 0 {
+		isLaterFragment := binary.BigEndian.Uint16(b[6:])&0x1fff != 0
+		if size < ipv4Header || size > len(b) || isLaterFragment {
 			return false
 		}
 		p.Src, p.Dst = netip.AddrFrom4([4]byte(b[12:])), netip.AddrFrom4([4]byte(b[16:]))
@@ -55,26 +56,32 @@ func (p *Packet) parseIP(b []byte) bool {
 // 8200, section 4).
 func skipExtensions(next uint8, b []byte) (proto uint8, rest []byte, ok bool) {
 	const unit = 8 // bytes
-	for {
-		switch next {
-		case unix.IPPROTO_HOPOPTS, unix.IPPROTO_ROUTING, unix.IPPROTO_DSTOPTS, unix.IPPROTO_FRAGMENT:
-		default:
-			return next, b, true
-		}
+	for isExtension(next) {
 		if len(b) < unit {
 			return 0, nil, false
 		}
+
 		size := (int(b[1]) + 1) * unit
 		if next == unix.IPPROTO_FRAGMENT {
-			if size = unit; binary.BigEndian.Uint16(b[2:])>>3 != 0 {
+			if offset := binary.BigEndian.Uint16(b[2:]) >> 3; offset != 0 {
 				return 0, nil, false
 			}
+			size = unit
 		}
 		if size > len(b) {
 			return 0, nil, false
 		}
 		next, b = b[0], b[size:]
 	}
+	return next, b, true
+}
+
+func isExtension(proto uint8) bool {
+	switch proto {
+	case unix.IPPROTO_HOPOPTS, unix.IPPROTO_ROUTING, unix.IPPROTO_DSTOPTS, unix.IPPROTO_FRAGMENT:
+		return true
+	}
+	return false
 }
 
 func (p *Packet) parseTransport(proto uint8, b []byte) bool {
@@ -86,21 +93,28 @@ func (p *Packet) parseTransport(proto uint8, b []byte) bool {
 		}
 		p.SrcPort, p.DstPort = binary.BigEndian.Uint16(b), binary.BigEndian.Uint16(b[2:])
 	}
+
 	switch {
 	case proto == unix.IPPROTO_TCP && len(b) > 13:
 		const syn, rst, ack = 0x02, 0x04, 0x10
-		p.Opens, p.Answers = b[13]&(syn|rst|ack) == syn, b[13]&(syn|rst|ack) == syn|ack
+		flags := b[13] & (syn | rst | ack)
+		p.Opens = flags == syn
+		p.Answers = flags == syn|ack
 	case proto == unix.IPPROTO_SCTP && len(b) > 12:
 		const init, initAck = 1, 2
-		p.Opens, p.Answers = b[12] == init, b[12] == initAck
+		chunkType := b[12]
+		p.Opens = chunkType == init
+		p.Answers = chunkType == initAck
 	case proto == unix.IPPROTO_ICMP && len(b) > 0:
 		const reply, unreachable, redirect, request, timeExceeded, parameterProblem = 0, 3, 5, 8, 11, 12
 		t := b[0]
 		p.Opens = t == request
 		p.Answers = t == reply || t == unreachable || t == redirect || t == timeExceeded || t == parameterProblem
 	case proto == unix.IPPROTO_ICMPV6 && len(b) > 0:
-		const request, reply = 128, 129 // the types below are errors
-		p.Opens, p.Answers = b[0] == request, b[0] < request || b[0] == reply
+		const request, reply = 128, 129
+		isError := b[0] < request
+		p.Opens = b[0] == request
+		p.Answers = isError || b[0] == reply
 	}
 	return true
 }

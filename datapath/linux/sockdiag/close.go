@@ -29,7 +29,8 @@ func (s Sockets) Cookie(ns datapath.NS) (id uint64, err error) {
 	if errors.Is(err, unix.ENOPROTOOPT) {
 		var u unix.Utsname
 		_ = unix.Uname(&u) // cannot fail with a valid buffer
-		return 0, fmt.Errorf("namespace cookies require Linux 5.14, but this is %s: %w", unix.ByteSliceToString(u.Release[:]), err)
+		return 0, fmt.Errorf("namespace cookies require Linux 5.14, but this is %s: %w",
+			unix.ByteSliceToString(u.Release[:]), err)
 	}
 	if err != nil {
 		return 0, fmt.Errorf("failed to get the cookie of namespace %s: %w", ns, err)
@@ -49,47 +50,62 @@ const (
 	liveStates = busyStates | 1<<netlink.TCP_SYN_SENT | 1<<netlink.TCP_FIN_WAIT2
 )
 
-// CloseConnections aborts the TCP connections in a namespace for which match reports true. sockets
+// CloseConnections aborts the TCP connections in a namespace for which match reports true. storageFD
 // is the file descriptor of an eBPF socket storage map. match is called for each socket that has a
 // value in that map, with the value and the remote address.
 func (s Sockets) CloseConnections(
-	ns datapath.NS, sockets int, match func(value []byte, peer netip.AddrPort) bool,
+	ns datapath.NS, storageFD int, match func(value []byte, peer netip.AddrPort) bool,
 ) error {
 	c, err := s.open(ns)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
+
 	for _, family := range []byte{unix.AF_INET, unix.AF_INET6} {
-		var old [][]byte
-		all := socketsOf(family, unix.IPPROTO_TCP, liveStates, 0)
-		all.Nest(inetDiagStorages|unix.NLA_F_NESTED, func() {
-			all.U32(storageOfMap, uint32(sockets))
-		})
-		err := c.Dump(all, func() { old = nil }, func(m []byte) {
-			if len(m) < inetDiagMessage {
-				return
-			}
-			for _, kept := range rawnl.Attributes(
-				rawnl.Attribute(m[inetDiagMessage:], netlink.INET_DIAG_SK_BPF_STORAGES)) {
-				if value := rawnl.Attribute(kept, storageValue); value != nil &&
-					match(value, endOf(family, m, true)) {
-					old = append(old, slices.Clone(m[inetDiagID:][:inetDiagIDSize]))
-				}
-			}
-		})
+		ids, err := matchingSockets(c, family, storageFD, match)
 		if err != nil {
 			return fmt.Errorf("failed to list connections in %s: %w", ns, err)
 		}
-		for _, id := range old {
-			body := binary.NativeEndian.AppendUint32([]byte{family, unix.IPPROTO_TCP, 0, 0},
-				liveStates)
-			// ENOENT means that the connection has already closed.
-			if err := c.Do(rawnl.Request(nl.SOCK_DESTROY, 0, append(body, id...))); err != nil &&
-				!errors.Is(err, unix.ENOENT) {
+		for _, id := range ids {
+			if err := destroySocket(c, family, id); err != nil {
 				return fmt.Errorf("failed to close a connection in %s: %w", ns, err)
 			}
 		}
 	}
 	return nil
+}
+
+// matchingSockets returns the struct inet_diag_sockid of each TCP socket that match selects.
+func matchingSockets(
+	c *rawnl.Conn, family byte, storageFD int, match func(value []byte, peer netip.AddrPort) bool,
+) (ids [][]byte, err error) {
+	request := socketsOf(family, unix.IPPROTO_TCP, liveStates, 0)
+	request.Nest(inetDiagStorages|unix.NLA_F_NESTED, func() {
+		request.U32(storageOfMap, uint32(storageFD))
+	})
+
+	err = c.Dump(request, func() { ids = nil }, func(m []byte) {
+		if len(m) < inetDiagMessage {
+			return
+		}
+		storages := rawnl.Attribute(m[inetDiagMessage:], netlink.INET_DIAG_SK_BPF_STORAGES)
+		for _, storage := range rawnl.Attributes(storages) {
+			value := rawnl.Attribute(storage, storageValue)
+			if value != nil && match(value, endOf(family, m, true)) {
+				ids = append(ids, slices.Clone(m[inetDiagID:][:inetDiagIDSize]))
+			}
+		}
+	})
+	return ids, err
+}
+
+// destroySocket aborts a TCP connection, unless it has already closed.
+func destroySocket(c *rawnl.Conn, family byte, id []byte) error {
+	body := binary.NativeEndian.AppendUint32([]byte{family, unix.IPPROTO_TCP, 0, 0}, liveStates)
+	err := c.Do(rawnl.Request(nl.SOCK_DESTROY, 0, append(body, id...)))
+	if errors.Is(err, unix.ENOENT) {
+		return nil
+	}
+	return err
 }

@@ -37,7 +37,7 @@ func New(resolver netns.Resolver) Sockets { return Sockets{resolver} }
 
 // Connected reports whether a namespace has an active TCP connection whose local address is one of
 // ips, or a UDP socket with unread packets.
-func (s Sockets) Connected(ns datapath.NS, ips []netip.Addr) (is bool, err error) {
+func (s Sockets) Connected(ns datapath.NS, ips []netip.Addr) (connected bool, err error) {
 	if len(ips) == 0 {
 		return false, nil
 	}
@@ -46,24 +46,26 @@ func (s Sockets) Connected(ns datapath.NS, ips []netip.Addr) (is bool, err error
 		return false, err
 	}
 	defer c.Close()
+
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
 		found, err := hasUnread(c, family)
 		if err != nil {
 			return false, fmt.Errorf("failed to check for unread packets in %s: %w", s.resolver.Path(ns), err)
 		}
-		is = is || found
+		connected = connected || found
+
 		for _, ip := range ips {
 			// An IPv6 socket may carry an IPv4 connection, but not the reverse.
-			if is || ip.Is6() && family == unix.AF_INET {
+			if connected || ip.Is6() && family == unix.AF_INET {
 				continue
 			}
-			if is, err = hasConnection(c, family, ip); err != nil {
+			if connected, err = hasConnection(c, family, ip); err != nil {
 				return false, fmt.Errorf("failed to list the connections of %s in %s: %w", ip,
 					s.resolver.Path(ns), err)
 			}
 		}
 	}
-	return is, nil
+	return connected, nil
 }
 
 // open opens a sock_diag socket in a namespace.
@@ -75,33 +77,33 @@ func (s Sockets) open(ns datapath.NS) (c *rawnl.Conn, err error) {
 	return c, err
 }
 
-// socketsOf returns a request for the sockets of a protocol in the given states. more is the bit
-// mask of additional attributes to report (idiag_ext).
-func socketsOf(family, protocol uint8, states uint32, more uint8) *rawnl.Message {
+// socketsOf returns a request for the sockets of a protocol in the given states. extensions is the
+// bit mask of additional attributes to report (idiag_ext).
+func socketsOf(family, protocol uint8, states uint32, extensions uint8) *rawnl.Message {
 	body := make([]byte, inetDiagRequest)
-	body[0], body[1], body[inetDiagExt] = family, protocol, more
+	body[0], body[1], body[inetDiagExt] = family, protocol, extensions
 	binary.NativeEndian.PutUint32(body[4:], states)
 	return rawnl.Request(nl.SOCK_DIAG_BY_FAMILY, 0, body)
 }
 
 // hasUnread reports whether any UDP socket has unread packets. It does not filter by address,
 // because most UDP sockets are bound to the wildcard.
-func hasUnread(c *rawnl.Conn, family uint8) (is bool, err error) {
+func hasUnread(c *rawnl.Conn, family uint8) (found bool, err error) {
 	const anyState = 1<<32 - 1
 	err = c.Dump(socketsOf(family, unix.IPPROTO_UDP, anyState, 0), func() {}, func(m []byte) {
-		is = is || len(m) >= inetDiagUnread+4 && rawnl.U32(m[inetDiagUnread:]) > 0
+		found = found || len(m) >= inetDiagUnread+4 && rawnl.U32(m[inetDiagUnread:]) > 0
 	})
 	if errors.Is(err, unix.ENOENT) { // the kernel lacks udp_diag
 		return false, nil
 	}
-	return is, err
+	return found, err
 }
 
 // hasConnection reports whether an active TCP connection has the local address ip.
-func hasConnection(c *rawnl.Conn, family uint8, ip netip.Addr) (is bool, err error) {
-	all := socketsOf(family, unix.IPPROTO_TCP, busyStates, 0).Bytes(inetDiagBytecode, localAddrFilter(ip))
-	err = c.Dump(all, func() {}, func([]byte) { is = true })
-	return is, err
+func hasConnection(c *rawnl.Conn, family uint8, ip netip.Addr) (found bool, err error) {
+	request := socketsOf(family, unix.IPPROTO_TCP, busyStates, 0).Bytes(inetDiagBytecode, localAddrFilter(ip))
+	err = c.Dump(request, func() {}, func([]byte) { found = true })
+	return found, err
 }
 
 // localAddrFilter returns inet_diag bytecode that selects sockets with the local address ip. It is
@@ -113,6 +115,7 @@ func localAddrFilter(ip netip.Addr) []byte {
 	}
 	const anyPort = 0xffffffff
 	size := 12 + ip.BitLen()/8
+
 	// On a match, jump to the end of the program, which accepts the socket.
 	b := []byte{inetDiagSource, uint8(size)}
 	b = binary.NativeEndian.AppendUint16(b, uint16(size+4)) // otherwise jump past it to reject

@@ -32,10 +32,11 @@ func (s Sockets) Connections(ns datapath.NS) (all []Connection, err error) {
 		return nil, err
 	}
 	defer c.Close()
+
 	for _, family := range []byte{unix.AF_INET, unix.AF_INET6} {
 		before := len(all)
-		m := socketsOf(family, unix.IPPROTO_TCP, 1<<netlink.TCP_ESTABLISHED, 1<<(netlink.INET_DIAG_INFO-1))
-		err := c.Dump(m, func() { all = all[:before] }, func(m []byte) {
+		request := socketsOf(family, unix.IPPROTO_TCP, 1<<netlink.TCP_ESTABLISHED, 1<<(netlink.INET_DIAG_INFO-1))
+		err := c.Dump(request, func() { all = all[:before] }, func(m []byte) {
 			if len(m) < inetDiagMessage {
 				return
 			}
@@ -44,7 +45,8 @@ func (s Sockets) Connections(ns datapath.NS) (all []Connection, err error) {
 				return
 			}
 			all = append(all, Connection{
-				Local: endOf(family, m, false), Peer: endOf(family, m, true),
+				Local:    endOf(family, m, false),
+				Peer:     endOf(family, m, true),
 				Sent:     binary.NativeEndian.Uint64(info[bytesAcked:]),
 				Received: binary.NativeEndian.Uint64(info[bytesReceived:]),
 			})
@@ -62,6 +64,7 @@ func endOf(family byte, m []byte, remote bool) netip.AddrPort {
 	if remote {
 		port, at = port[2:], at[16:]
 	}
+
 	size := 16
 	if family == unix.AF_INET {
 		size = 4

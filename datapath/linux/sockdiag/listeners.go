@@ -28,14 +28,16 @@ func Listeners(protocol uint8, first, last uint16) (all []netip.AddrPort, err er
 		return nil, err
 	}
 	defer c.Close()
+
 	states := uint32(stateListen)
 	if protocol == unix.IPPROTO_UDP {
 		states = stateUnconnected
 	}
+
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
 		before := len(all)
-		m := socketsOf(family, protocol, states, 0).Bytes(inetDiagBytecode, localPortFilter(first, last))
-		err := c.Dump(m, func() { all = all[:before] }, func(m []byte) {
+		request := socketsOf(family, protocol, states, 0).Bytes(inetDiagBytecode, localPortFilter(first, last))
+		err := c.Dump(request, func() { all = all[:before] }, func(m []byte) {
 			if len(m) < inetDiagMessage {
 				return
 			}
