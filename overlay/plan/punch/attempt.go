@@ -34,7 +34,13 @@ type attempt struct {
 }
 
 func (a *attempt) begin(now time.Time) {
-	*a = attempt{running: true, round: a.round + 1, until: now.Add(attemptTime), opened: a.opened, failures: a.failures}
+	*a = attempt{
+		running:  true,
+		round:    a.round + 1,
+		until:    now.Add(attemptTime),
+		opened:   a.opened,
+		failures: a.failures,
+	}
 }
 
 // ttl returns the TTL of the first phase. After the long pauses, it also tries values that pass two
@@ -44,16 +50,8 @@ func (a *attempt) ttl() int { return openTTL + max(0, a.failures-3)%3 }
 // punch starts, continues and ends attempts.
 func (p *Path) punch(now time.Time) []Packet {
 	a := &p.attempt
-	switch {
-	case now.Before(a.until):
-	case a.running:
-		a.running = false
-		if !p.direct.IsValid() {
-			a.until = now.Add(retryDelays[min(a.failures, len(retryDelays)-1)])
-			a.failures++
-		}
-	case !p.direct.IsValid():
-		a.begin(now)
+	if !now.Before(a.until) {
+		p.advanceAttempt(now)
 	}
 	if !a.running || now.Sub(a.offered) < offerInterval {
 		return nil
@@ -61,42 +59,75 @@ func (p *Path) punch(now time.Time) []Packet {
 	return append(p.probeCandidates(now), p.offer(now))
 }
 
+// advanceAttempt ends the attempt or the pause whose time is up.
+func (p *Path) advanceAttempt(now time.Time) {
+	a := &p.attempt
+	wasRunning := a.running
+	a.running = false
+	if p.direct.IsValid() {
+		return
+	}
+
+	if wasRunning {
+		a.until = now.Add(retryDelays[min(a.failures, len(retryDelays)-1)])
+		a.failures++
+	} else {
+		a.begin(now)
+	}
+}
+
 func (p *Path) offer(now time.Time) Packet {
 	p.attempt.offered = now
 	return Packet{Message: Message{
-		Kind: Offer, Nonce: p.attempt.round, Ack: p.attempt.peerRound,
-		NAT: p.own.NAT, Addr: p.own.Outside, Local: p.own.Local,
+		Kind:  Offer,
+		Nonce: p.attempt.round,
+		Ack:   p.attempt.peerRound,
+		NAT:   p.own.NAT,
+		Addr:  p.own.Outside,
+		Local: p.own.Local,
 	}}
 }
 
 func (p *Path) receiveOffer(now time.Time, m Message) (out []Packet) {
 	a := &p.attempt
-	isNew := m.Nonce != a.peerRound
-	if isNew && now.Sub(a.opened) < TickInterval { // the peer repeats it
-		return nil
+	if isNew := m.Nonce != a.peerRound; isNew {
+		if now.Sub(a.opened) < TickInterval { // too soon; the peer repeats its offer
+			return nil
+		}
+		out = p.openNAT(now, m)
 	}
-	offered := Candidates{NAT: m.NAT, Outside: m.Addr, Local: m.Local}
-	if isNew {
-		if !offered.sameAddrs(p.peer) {
-			a.failures = 0
-		}
-		if !a.running {
-			a.begin(now)
-		}
-		p.peer, a.peerRound, a.opened, a.until, a.cleared = offered, m.Nonce, now, now.Add(attemptTime), false
-		for _, addr := range p.candidates(now) {
-			opener := p.probes.send(now, addr, true)
-			opener.TTL = a.ttl()
-			out = append(out, opener)
-		}
-		out = append(out, p.offer(now))
-	}
+
 	p.peer.NAT = m.NAT
 	if !a.cleared && m.Ack == a.round {
 		a.cleared = true
 		out = append(out, p.probeCandidates(now)...)
 	}
 	return out
+}
+
+// openNAT returns the probes of the first phase for a new offer, and the offer that acknowledges it.
+func (p *Path) openNAT(now time.Time, m Message) (out []Packet) {
+	a := &p.attempt
+	offered := Candidates{NAT: m.NAT, Outside: m.Addr, Local: m.Local}
+	if !offered.sameAddrs(p.peer) {
+		a.failures = 0
+	}
+	if !a.running {
+		a.begin(now)
+	}
+
+	p.peer = offered
+	a.peerRound = m.Nonce
+	a.opened = now
+	a.until = now.Add(attemptTime)
+	a.cleared = false
+
+	for _, addr := range p.candidates(now) {
+		opener := p.probes.send(now, addr, true)
+		opener.TTL = a.ttl()
+		out = append(out, opener)
+	}
+	return append(out, p.offer(now))
 }
 
 // probeCandidates returns the probes of the second phase.
@@ -120,6 +151,7 @@ func (p *Path) candidates(now time.Time) []netip.AddrPort {
 		all = append(all, p.peer.Outside)
 	}
 	return slices.DeleteFunc(all, func(a netip.AddrPort) bool {
-		return !a.IsValid() || slices.Contains(p.own.Local, a) && a != p.peer.Outside || !p.wouldUse(now, a)
+		isOwn := slices.Contains(p.own.Local, a) && a != p.peer.Outside
+		return !a.IsValid() || isOwn || !p.wouldUse(now, a)
 	})
 }

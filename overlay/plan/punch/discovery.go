@@ -28,7 +28,7 @@ type Discovery struct {
 	nonce       uint64
 	reflectors  []reflection
 	started     time.Time
-	asked       time.Time
+	lastPing    time.Time
 	urgentUntil time.Time
 }
 
@@ -65,10 +65,11 @@ func (d *Discovery) Tick(now time.Time, urgent bool) (out []Packet) {
 	if urgent || now.Before(d.urgentUntil) {
 		interval = urgentInterval
 	}
-	if now.Sub(d.asked) < interval {
+	if now.Sub(d.lastPing) < interval {
 		return nil
 	}
-	d.asked = now
+
+	d.lastPing = now
 	d.nonce++
 	for _, r := range d.reflectors {
 		out = append(out, Packet{Message: Message{Kind: Ping, To: r.Node, Nonce: d.nonce}, Dest: r.Addr})
@@ -81,11 +82,14 @@ const lateRounds = 4
 
 // Receive records a reflector's answer, and ignores other messages.
 func (d *Discovery) Receive(now time.Time, m Message, from netip.AddrPort) {
-	if m.Kind != Pong || !m.Addr.IsValid() || m.Nonce > d.nonce || d.nonce-m.Nonce > lateRounds {
+	isRecent := m.Nonce <= d.nonce && d.nonce-m.Nonce <= lateRounds
+	if m.Kind != Pong || !m.Addr.IsValid() || !isRecent {
 		return
 	}
+
+	sender := Reflector{Node: m.From, Addr: from}
 	for i := range d.reflectors {
-		if r := &d.reflectors[i]; r.Reflector == (Reflector{m.From, from}) && m.Nonce > r.round {
+		if r := &d.reflectors[i]; r.Reflector == sender && m.Nonce > r.round {
 			r.outside, r.round, r.at = m.Addr, m.Nonce, now
 		}
 	}
@@ -99,22 +103,28 @@ func (d *Discovery) Outside(now time.Time) (outside netip.AddrPort, nat NAT) {
 			latest = r
 		}
 	}
+
 	switch {
 	case latest.round == 0 && now.Sub(d.started) < urgentTime:
 		return outside, Unknown
 	case latest.round == 0 || now.Sub(latest.at) > mappingLife || d.nonce-latest.round > lateRounds+1:
 		return outside, Blocked
 	}
+
 	// An answer from the previous round counts too, or else the result would depend on the order in
 	// which the answers arrive.
 	var first reflection
 	nat = Cone
 	for _, r := range d.reflectors {
-		switch {
-		case r.round+1 < latest.round:
-		case first.round == 0:
+		if r.round+1 < latest.round {
+			continue
+		}
+		if first.round == 0 {
 			first = r
-		case r.round == first.round && r.outside.Addr() == first.outside.Addr() && r.outside != first.outside:
+			continue
+		}
+		onlyPortDiffers := r.outside.Addr() == first.outside.Addr() && r.outside != first.outside
+		if r.round == first.round && onlyPortDiffers {
 			nat = Symmetric
 		}
 	}

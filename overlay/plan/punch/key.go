@@ -26,11 +26,13 @@ func SharedKey(own ed25519.PrivateKey, peer ed25519.PublicKey) (Key, error) {
 	if err != nil {
 		return Key{}, fmt.Errorf("invalid node key: %w", err)
 	}
+
 	scalar := sha512.Sum512(own.Seed()) // RFC 8032, section 5.1.5
 	private, err := ecdh.X25519().NewPrivateKey(scalar[:32])
 	if err != nil {
 		return Key{}, err
 	}
+
 	secret, err := private.ECDH(public)
 	if err != nil {
 		return Key{}, fmt.Errorf("invalid node key: %w", err)

@@ -87,13 +87,18 @@ func IsMessage(b []byte) bool { return len(b) >= 4 && binary.BigEndian.Uint32(b)
 func (m Message) Marshal(key Key) []byte {
 	b := binary.BigEndian.AppendUint32(make([]byte, 0, headerSize+macSize), Magic)
 	b = append(b, byte(m.Kind), byte(m.Device), byte(m.NAT))
-	b = appendID(appendID(b, m.From), m.To)
-	b = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, m.Nonce), m.Ack)
+	b = appendID(b, m.From)
+	b = appendID(b, m.To)
+	b = binary.BigEndian.AppendUint64(b, m.Nonce)
+	b = binary.BigEndian.AppendUint64(b, m.Ack)
+	b = appendAddr(b, m.Addr)
+
 	local := m.Local[:min(len(m.Local), MaxLocal)]
-	b = append(appendAddr(b, m.Addr), byte(len(local)))
+	b = append(b, byte(len(local)))
 	for _, a := range local {
 		b = appendAddr(b, a)
 	}
+
 	if m.Full {
 		b = append(b, make([]byte, FullSize-macSize-len(b))...)
 	}
@@ -106,13 +111,18 @@ func Parse(b []byte, self overlay.NodeID, keyOf func(overlay.NodeID) (Key, bool)
 	if len(b) < headerSize+macSize || len(b) > FullSize || !IsMessage(b) {
 		return Message{}, errMalformed
 	}
+
 	body, mac := b[:len(b)-macSize], b[len(b)-macSize:]
 	rest := body[4:]
 	next := func(n int) (field []byte) {
 		field, rest = rest[:n], rest[n:]
 		return field
 	}
-	m := Message{Kind: Kind(next(1)[0]), Device: int(next(1)[0]), NAT: NAT(next(1)[0]), Full: len(b) == FullSize}
+
+	m := Message{Full: len(b) == FullSize}
+	m.Kind = Kind(next(1)[0])
+	m.Device = int(next(1)[0])
+	m.NAT = NAT(next(1)[0])
 	m.From = overlay.NewID[overlay.NodeID]([idSize]byte(next(idSize)))
 	m.To = overlay.NewID[overlay.NodeID]([idSize]byte(next(idSize)))
 	if m.To != self || m.From == self { // two sites may use the same private addresses
@@ -121,12 +131,13 @@ func Parse(b []byte, self overlay.NodeID, keyOf func(overlay.NodeID) (Key, bool)
 	if key, ok := keyOf(m.From); !ok || !hmac.Equal(mac, key.mac(body)) {
 		return Message{}, errForged
 	}
+
 	m.Nonce = binary.BigEndian.Uint64(next(8))
 	m.Ack = binary.BigEndian.Uint64(next(8))
 	m.Addr = parseAddr(next(addrSize))
 	count := int(next(1)[0])
-	if m.Kind < Ping || m.Kind > Offer || m.Device > 1 || m.NAT > Blocked || count > MaxLocal ||
-		len(rest) < count*addrSize {
+	inRange := m.Kind >= Ping && m.Kind <= Offer && m.Device <= 1 && m.NAT <= Blocked
+	if !inRange || count > MaxLocal || len(rest) < count*addrSize {
 		return Message{}, errMalformed
 	}
 	for range count {
@@ -140,7 +151,15 @@ func Parse(b []byte, self overlay.NodeID, keyOf func(overlay.NodeID) (Key, bool)
 // Reply returns the Pong for a Ping from an address, which is zero if the Ping was relayed. It is no
 // larger than the Ping, so it cannot amplify an attack.
 func (m Message) Reply(from netip.AddrPort) Message {
-	return Message{Kind: Pong, Device: m.Device, From: m.To, To: m.From, Nonce: m.Nonce, Full: m.Full, Addr: from}
+	return Message{
+		Kind:   Pong,
+		Device: m.Device,
+		From:   m.To,
+		To:     m.From,
+		Nonce:  m.Nonce,
+		Full:   m.Full,
+		Addr:   from,
+	}
 }
 
 func appendID(b []byte, id overlay.NodeID) []byte {

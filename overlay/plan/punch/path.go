@@ -88,7 +88,9 @@ func (p *Path) Adopt(now time.Time, addr netip.AddrPort) {
 
 // use switches to a direct path, or to the relay if addr is zero.
 func (p *Path) use(now time.Time, addr netip.AddrPort) {
-	p.direct, p.heard, p.missed, p.failed = addr, now, 0, !addr.IsValid()
+	p.direct = addr
+	p.heard, p.missed = now, 0
+	p.failed = !addr.IsValid()
 	p.probes.restart(addr)
 	p.attempt.failures = 0
 }
@@ -100,8 +102,13 @@ func (p *Path) silentFor(now time.Time, d time.Duration) bool {
 
 // Punching reports whether hole punching is in progress and no direct path works yet.
 func (p *Path) Punching(now time.Time) bool {
-	return p.attempt.running && !p.direct.IsValid() ||
-		p.silentFor(now, overdueAfter) && !p.silentFor(now, slowAfter)
+	isAttempting := p.attempt.running && !p.direct.IsValid()
+	return isAttempting || p.isSuspect(now)
+}
+
+// isSuspect reports whether the direct path is overdue, but the peer is not yet presumed down.
+func (p *Path) isSuspect(now time.Time) bool {
+	return p.silentFor(now, overdueAfter) && !p.silentFor(now, slowAfter)
 }
 
 // Tick advances the timers and returns the packets to send.
@@ -109,8 +116,9 @@ func (p *Path) Tick(now time.Time) []Packet {
 	// If the peer does not answer through the relay either, its daemon may only be restarting.
 	// WireGuard then still carries the traffic on the direct path, which gets time to answer once the
 	// daemon is back.
-	if p.silentFor(now, failedAfter) && p.missed >= minMissed &&
-		p.relayHeard.After(p.heard) && now.Sub(p.relayHeard) > overdueAfter {
+	directFailed := p.silentFor(now, failedAfter) && p.missed >= minMissed
+	peerIsUp := p.relayHeard.After(p.heard) && now.Sub(p.relayHeard) > overdueAfter
+	if directFailed && peerIsUp {
 		p.use(now, netip.AddrPort{})
 		p.attempt.begin(now)
 	}
@@ -119,19 +127,21 @@ func (p *Path) Tick(now time.Time) []Packet {
 
 // monitor probes the path in use, and also the relay if the direct path is overdue.
 func (p *Path) monitor(now time.Time) (out []Packet) {
-	overdue := p.silentFor(now, overdueAfter)
 	due := func(last *time.Time, interval time.Duration) bool {
-		if now.Sub(*last) < interval && (!overdue || p.silentFor(now, slowAfter)) {
+		if now.Sub(*last) < interval && !p.isSuspect(now) {
 			return false
 		}
 		*last = now
 		return true
 	}
+
 	quiet := p.silentFor(now, quietAfter) && !p.advertised.IsValid()
 	if p.direct.IsValid() && !quiet && due(&p.lastDirect, directInterval) {
 		p.missed++
 		out = append(out, p.probes.send(now, p.direct, false))
 	}
+
+	overdue := p.silentFor(now, overdueAfter)
 	if (!p.direct.IsValid() || overdue) && due(&p.lastRelay, relayInterval) {
 		out = append(out, p.probes.send(now, netip.AddrPort{}, false))
 		if p.advertised.IsValid() && p.advertised != p.direct { // needs neither hole punching nor the relay
@@ -159,8 +169,11 @@ func (p *Path) Receive(now time.Time, m Message, from netip.AddrPort) []Packet {
 
 func (p *Path) receivePong(now time.Time, m Message, from netip.AddrPort) {
 	sent, ok := p.probes.answer(now, m.Nonce, from)
+	if !ok {
+		return
+	}
+
 	switch {
-	case !ok:
 	case !from.IsValid():
 		if !p.relayHeard.After(p.heard) {
 			p.relayHeard = sent

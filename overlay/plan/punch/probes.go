@@ -36,12 +36,14 @@ func (p *probes) restart(inUse netip.AddrPort) {
 }
 
 func (p *probes) send(now time.Time, dest netip.AddrPort, full bool) Packet {
-	old := 0
-	for old < len(p.recent) && (len(p.recent)-old >= maxProbes || now.Sub(p.recent[old].sent) > lossWindow) {
-		old++
+	expired := max(0, len(p.recent)-maxProbes+1) // make room for one more
+	for expired < len(p.recent) && now.Sub(p.recent[expired].sent) > lossWindow {
+		expired++
 	}
+	p.recent = slices.Delete(p.recent, 0, expired)
+
 	p.nonce++
-	p.recent = append(slices.Delete(p.recent, 0, old), probe{dest: dest, sent: now, measures: dest == p.inUse})
+	p.recent = append(p.recent, probe{dest: dest, sent: now, measures: dest == p.inUse})
 	return Packet{Message: Message{Kind: Ping, Nonce: p.nonce, Full: full}, Dest: dest}
 }
 
@@ -52,19 +54,24 @@ func (p *probes) answer(now time.Time, nonce uint64, from netip.AddrPort) (sent 
 	if age >= uint64(len(p.recent)) {
 		return sent, false
 	}
-	r := &p.recent[len(p.recent)-1-int(age)]
+	index := len(p.recent) - 1 - int(age)
+	r := &p.recent[index]
 	if r.answered || r.dest != from {
 		return sent, false
 	}
+
 	r.answered = true
-	switch sample := now.Sub(r.sent); {
-	case !r.measures:
-	case p.rtt == 0:
+	if !r.measures {
+		return r.sent, true
+	}
+
+	sample := now.Sub(r.sent)
+	if p.rtt == 0 {
 		p.rtt = sample
-		for i := range p.recent[:len(p.recent)-1-int(age)] { // the peer was not ready for these
+		for i := range index { // the peer was not ready for these
 			p.recent[i].measures = false
 		}
-	default:
+	} else {
 		p.rtt += (sample - p.rtt) / 8
 	}
 	return r.sent, true

@@ -9,8 +9,11 @@ import (
 // Status describes the path for operators.
 func (p *Path) Status(now time.Time) overlay.PeerPath {
 	s := overlay.PeerPath{
-		Kind: overlay.PathRelayed, Addr: p.direct, Reason: p.reason(now),
-		RTT: p.probes.rtt, Loss: p.probes.loss(now),
+		Kind:   overlay.PathRelayed,
+		Addr:   p.direct,
+		Reason: p.reason(now),
+		RTT:    p.probes.rtt,
+		Loss:   p.probes.loss(now),
 	}
 	if p.direct.IsValid() {
 		s.Kind = overlay.PathDirect

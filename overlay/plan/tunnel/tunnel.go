@@ -28,7 +28,7 @@ type Pair struct{ Self, Peer overlay.WireGuardKey }
 
 // PairOf returns the key pair of two nodes on a device.
 func PairOf(self, peer overlay.WireGuard, device int) Pair {
-	return Pair{self.Tunnels[device].Key, peer.Tunnels[device].Key}
+	return Pair{Self: self.Tunnels[device].Key, Peer: peer.Tunnels[device].Key}
 }
 
 // established reports whether a device had a session.
@@ -119,12 +119,14 @@ func (r *Rotation) Step(
 	if !renewing {
 		return k, nil, false
 	}
+
 	if r.since.IsZero() || r.device != device { // a new rotation may interrupt this one
-		*r = Rotation{device, now, now}
+		*r = Rotation{device: device, since: now, lastBusy: now}
 		k.Leaving = [2]bool{}
 		k.Leaving[device] = true
 		return k, nil, true
 	}
+
 	late = peersOn(device, sessions)
 	if len(late) > 0 {
 		r.lastBusy = now
@@ -132,10 +134,11 @@ func (r *Rotation) Step(
 	if now.Sub(r.lastBusy) < idleTime && now.Sub(r.since) < drainTimeout {
 		return k, nil, false
 	}
+
 	*r = Rotation{}
 	k.Leaving[device] = false
 	k.Private[device], k.Created[device] = generate(), now
-	if !k.Created[device].After(k.RenewBefore) {
+	if !k.Created[device].After(k.RenewBefore) { // or the new key would be replaced again
 		k.Created[device] = k.RenewBefore.Add(1)
 	}
 	return k, late, true
@@ -145,7 +148,9 @@ func (r *Rotation) Step(
 func peersOn(device int, sessions map[overlay.NodeID]Session) []overlay.NodeID {
 	var out []overlay.NodeID
 	for _, id := range slices.Sorted(maps.Keys(sessions)) {
-		if s := sessions[id]; s.Routed && s.Device == device && s.established(device) || s.Received[device] {
+		s := sessions[id]
+		sending := s.Routed && s.Device == device && s.established(device)
+		if sending || s.Received[device] {
 			out = append(out, id)
 		}
 	}
