@@ -119,8 +119,8 @@ func (h Host) Accept(wanted []datapath.Floating) error {
 		return err
 	}
 	defer c.Close()
-	remaining, err := c.Floating()
 
+	remaining, err := c.Floating()
 	for a := range remaining {
 		if !slices.ContainsFunc(wanted, func(f datapath.Floating) bool { return f.Address == a }) {
 			err = errors.Join(err, c.DelFloating(a))

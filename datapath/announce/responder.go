@@ -50,8 +50,8 @@ func (r *responder) open(link int32) (err error) {
 	return err
 }
 
-// joinSolicitedNode joins the address's solicited-node group (RFC 4291, section 2.7.1), so that switches forward
-// its solicitations.
+// joinSolicitedNode joins the address's solicited-node group (RFC 4291, section 2.7.1), so that
+// switches forward its solicitations.
 func (r *responder) joinSolicitedNode(link int32) error {
 	fd, err := unix.Socket(unix.AF_INET6, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

@@ -146,7 +146,8 @@ func (l *Loop) Set(all []datapath.Balancer) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	isInstalled := l.syncedVersion > 0 && l.syncedVersion == l.version && len(l.absent) == 0 && l.fallback == nil
+	isSynced := l.syncedVersion > 0 && l.syncedVersion == l.version
+	isInstalled := isSynced && len(l.absent) == 0 && l.fallback == nil
 	if isInstalled && slices.EqualFunc(l.desired, all, datapath.Balancer.Equal) {
 		return
 	}

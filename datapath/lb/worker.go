@@ -57,113 +57,113 @@ func newWorker(l *Loop, ns datapath.NS) *worker {
 }
 
 // set updates the desired state.
-func (k *worker) set(vips, ruleVIPs []*datapath.VIP, unlisted bool) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
+func (w *worker) set(vips, ruleVIPs []*datapath.VIP, unlisted bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
 
-	sameVIPs := slices.Equal(vips, k.want) && slices.Equal(ruleVIPs, k.ruleVIPs)
-	if k.version > 0 && unlisted == k.unlisted && sameVIPs {
+	sameVIPs := slices.Equal(vips, w.want) && slices.Equal(ruleVIPs, w.ruleVIPs)
+	if w.version > 0 && unlisted == w.unlisted && sameVIPs {
 		return
 	}
 
-	if k.unlisted && !unlisted { // the namespace may have been replaced
-		k.installedGen, k.dirty = 0, true
+	if w.unlisted && !unlisted { // the namespace may have been replaced
+		w.installedGen, w.dirty = 0, true
 	}
-	k.want, k.ruleVIPs, k.unlisted = vips, ruleVIPs, unlisted
-	k.version++
-	k.wake.Send()
+	w.want, w.ruleVIPs, w.unlisted = vips, ruleVIPs, unlisted
+	w.version++
+	w.wake.Send()
 }
 
 // notify reports a new ruleset generation, or 0 if it is unknown.
-func (k *worker) notify(generation uint32) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if generation != 0 && (generation == k.installedGen || generation == k.pendingGen) {
+func (w *worker) notify(generation uint32) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if generation != 0 && (generation == w.installedGen || generation == w.pendingGen) {
 		return // caused by this worker
 	}
-	k.dirty = true
-	k.wake.Send()
+	w.dirty = true
+	w.wake.Send()
 }
 
 // recheckForwarding notes that the namespace may have started to forward packets.
-func (k *worker) recheckForwarding() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if k.forwardingChecked {
-		k.forwardingChecked = false
-		k.wake.Send()
+func (w *worker) recheckForwarding() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.forwardingChecked {
+		w.forwardingChecked = false
+		w.wake.Send()
 	}
 }
 
 // checkForwarding updates forwards.
-func (k *worker) checkForwarding(ctx context.Context) error {
-	if !acquireSlot(ctx, k.quickSlots) {
+func (w *worker) checkForwarding(ctx context.Context) error {
+	if !acquireSlot(ctx, w.quickSlots) {
 		return ctx.Err()
 	}
-	defer releaseSlot(k.quickSlots)
-	if err := k.open(); err != nil { // changes are reported from here on
+	defer releaseSlot(w.quickSlots)
+	if err := w.open(); err != nil { // changes are reported from here on
 		return err
 	}
 
-	k.setChecked(true) // first, so that a change during the check causes another
+	w.setChecked(true) // first, so that a change during the check causes another
 	var err error
-	if k.forwards, err = k.kernel.Forwards(k.ns); err != nil {
-		k.setChecked(false)
+	if w.forwards, err = w.kernel.Forwards(w.ns); err != nil {
+		w.setChecked(false)
 	}
 	return err
 }
 
-func (k *worker) setChecked(checked bool) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.forwardingChecked = checked
+func (w *worker) setChecked(checked bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.forwardingChecked = checked
 }
 
 // hasTCPRules reports whether the namespace has rules for TCP. Connections depend on them, so they
 // stay as long as the namespace.
-func (k *worker) hasTCPRules() bool { return slices.ContainsFunc(k.installed, (*datapath.VIP).HasTCP) }
+func (w *worker) hasTCPRules() bool { return slices.ContainsFunc(w.installed, (*datapath.VIP).HasTCP) }
 
 // status returns the latest version, and the last one that was processed with its result.
-func (k *worker) status() (version, done uint64, err error) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.version, k.done, k.err
+func (w *worker) status() (version, done uint64, err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.version, w.done, w.err
 }
 
-func (k *worker) isUnlisted() bool {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.unlisted
+func (w *worker) isUnlisted() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.unlisted
 }
 
 // setGenerations records the generation of installed, and the one being written.
-func (k *worker) setGenerations(installed, pending uint32) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.installedGen, k.pendingGen = installed, pending
+func (w *worker) setGenerations(installed, pending uint32) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.installedGen, w.pendingGen = installed, pending
 }
 
 // idleWait is the time until the next pass if nothing is left to do.
 const idleWait = time.Hour
 
 // loop works until ctx is done or the worker is retired.
-func (k *worker) loop(ctx context.Context) {
+func (w *worker) loop(ctx context.Context) {
 	due, timer := time.Now(), time.NewTimer(0)
 	defer timer.Stop()
-	defer k.close()
+	defer w.close()
 
 	for {
 		woken := false
 		select {
 		case <-ctx.Done():
 			return
-		case <-k.wake:
+		case <-w.wake:
 			woken = true
 		case <-timer.C:
 		}
 
 		if woken || !time.Now().Before(due) {
-			wait, exit := k.pass(ctx)
+			wait, exit := w.pass(ctx)
 			if exit {
 				return
 			}
@@ -171,9 +171,9 @@ func (k *worker) loop(ctx context.Context) {
 		}
 
 		wait := time.Until(due)
-		if k.rules != nil {
-			if idle := time.Since(k.used); idle >= linger {
-				k.close()
+		if w.rules != nil {
+			if idle := time.Since(w.used); idle >= linger {
+				w.close()
 			} else {
 				wait = min(wait, linger-idle)
 			}
@@ -182,25 +182,25 @@ func (k *worker) loop(ctx context.Context) {
 	}
 }
 
-func (k *worker) close() {
-	if k.rules != nil {
-		k.rules.Close()
-		k.rules = nil
+func (w *worker) close() {
+	if w.rules != nil {
+		w.rules.Close()
+		w.rules = nil
 	}
 }
 
 // pass reconciles the namespace once. It returns the longest time to wait before the next pass, and
 // whether the worker should exit.
-func (k *worker) pass(ctx context.Context) (wait time.Duration, exit bool) {
-	k.mu.Lock()
-	version, unlisted := k.version, k.unlisted
-	k.mu.Unlock()
+func (w *worker) pass(ctx context.Context) (wait time.Duration, exit bool) {
+	w.mu.Lock()
+	version, unlisted := w.version, w.unlisted
+	w.mu.Unlock()
 
 	var err error
 	if unlisted {
-		err = k.cleanUp(ctx)
+		err = w.cleanUp(ctx)
 	} else {
-		version, err = k.sync(ctx)
+		version, err = w.sync(ctx)
 	}
 	if ctx.Err() != nil {
 		return idleWait, true
@@ -208,53 +208,53 @@ func (k *worker) pass(ctx context.Context) (wait time.Duration, exit bool) {
 
 	wait = idleWait
 	if err != nil {
-		wait = k.recordFailure(err)
+		wait = w.recordFailure(err)
 	} else {
-		k.recordSuccess()
+		w.recordSuccess()
 	}
-	k.mu.Lock()
-	if k.dirty {
-		wait = min(wait, max(0, time.Until(k.quietUntil)))
+	w.mu.Lock()
+	if w.dirty {
+		wait = min(wait, max(0, time.Until(w.quietUntil)))
 	}
-	k.mu.Unlock()
+	w.mu.Unlock()
 
-	exit = unlisted && err == nil && k.retire(k)
-	k.finish(version, err)
+	exit = unlisted && err == nil && w.retire(w)
+	w.finish(version, err)
 	return wait, exit
 }
 
 // recordFailure counts a failed pass, logs it if it persists, and returns the delay before a retry.
-func (k *worker) recordFailure(err error) (delay time.Duration) {
-	delay = min(k.cfg.RetryMin<<min(k.failures, 20), k.cfg.RetryMax)
-	k.failures++
+func (w *worker) recordFailure(err error) (delay time.Duration) {
+	delay = min(w.cfg.RetryMin<<min(w.failures, 20), w.cfg.RetryMax)
+	w.failures++
 	if datapath.FaultOf(err) == datapath.NoNamespace {
 		// No event reports the namespace's creation, and the reconciler logs its absence.
 		return min(delay, absentRetry)
 	}
 
-	if k.failures >= warnAfter && !k.logged {
-		k.logged = true
-		k.log.Warn("failed to update virtual IP rules; retrying", "namespace", k.ns, "err", err)
+	if w.failures >= warnAfter && !w.logged {
+		w.logged = true
+		w.log.Warn("failed to update virtual IP rules; retrying", "namespace", w.ns, "err", err)
 	}
 	return delay
 }
 
 // recordSuccess ends a series of failures.
-func (k *worker) recordSuccess() {
-	if k.logged {
-		k.log.Info("virtual IP rules are in sync again", "namespace", k.ns)
+func (w *worker) recordSuccess() {
+	if w.logged {
+		w.log.Info("virtual IP rules are in sync again", "namespace", w.ns)
 	}
-	k.failures, k.logged = 0, false
+	w.failures, w.logged = 0, false
 }
 
 // finish publishes the result for a version of the desired state.
-func (k *worker) finish(version uint64, err error) {
-	k.mu.Lock()
-	same := k.done == version && k.err == nil && err == nil
-	k.done, k.err = version, err
-	k.mu.Unlock()
+func (w *worker) finish(version uint64, err error) {
+	w.mu.Lock()
+	same := w.done == version && w.err == nil && err == nil
+	w.done, w.err = version, err
+	w.mu.Unlock()
 	if !same {
-		k.signal()
+		w.signal()
 	}
 }
 
@@ -266,16 +266,16 @@ const (
 )
 
 // cleanUp removes the rules, if the namespace still exists.
-func (k *worker) cleanUp(ctx context.Context) error {
-	if !acquireSlot(ctx, k.quickSlots) {
+func (w *worker) cleanUp(ctx context.Context) error {
+	if !acquireSlot(ctx, w.quickSlots) {
 		return ctx.Err()
 	}
-	defer releaseSlot(k.quickSlots)
+	defer releaseSlot(w.quickSlots)
 
-	err := k.open()
+	err := w.open()
 	if err == nil {
-		k.setGenerations(0, 0)
-		err = k.rules.Remove()
+		w.setGenerations(0, 0)
+		err = w.rules.Remove()
 	}
 	if datapath.FaultOf(err) != "" {
 		return nil // the namespace is gone, or heddle does not own the table
@@ -284,45 +284,45 @@ func (k *worker) cleanUp(ctx context.Context) error {
 }
 
 // sync applies the latest desired state and returns its version.
-func (k *worker) sync(ctx context.Context) (version uint64, err error) {
+func (w *worker) sync(ctx context.Context) (version uint64, err error) {
 	conflicts := 0
 	justChecked := false // keeps a stream of link changes from starving the other steps
 	for {
-		k.mu.Lock()
-		version = k.version
-		if !justChecked && k.needsForwardingCheck() {
-			k.mu.Unlock()
+		w.mu.Lock()
+		version = w.version
+		if !justChecked && w.needsForwardingCheck() {
+			w.mu.Unlock()
 			justChecked = true
-			if err := k.checkForwarding(ctx); err != nil {
+			if err := w.checkForwarding(ctx); err != nil {
 				return version, err
 			}
 			continue
 		}
 		justChecked = false
 
-		verify := k.dirty && !time.Now().Before(k.quietUntil)
+		verify := w.dirty && !time.Now().Before(w.quietUntil)
 		if verify {
-			k.dirty = false
+			w.dirty = false
 		}
-		want := k.ruleVIPs
-		if k.forwards || k.hasTCPRules() {
-			want = k.want
+		want := w.ruleVIPs
+		if w.forwards || w.hasTCPRules() {
+			want = w.want
 		}
-		isRead, unlisted := k.installedGen != 0, k.unlisted
-		k.mu.Unlock()
+		isRead, unlisted := w.installedGen != 0, w.unlisted
+		w.mu.Unlock()
 		if unlisted {
 			return version, nil
 		}
 
 		var changes []datapath.VIPChange
 		if isRead {
-			want = datapath.KeepUnknown(want, k.installed)
-			changes = datapath.ChangedVIPs(k.installed, want)
+			want = datapath.KeepUnknown(want, w.installed)
+			changes = datapath.ChangedVIPs(w.installed, want)
 		}
 		inSync := isRead && !verify && len(changes) == 0
 		if inSync {
-			k.finish(version, nil)
-			if !k.hasStaleFlows() {
+			w.finish(version, nil)
+			if !w.hasStaleFlows() {
 				return version, nil
 			}
 		}
@@ -330,14 +330,14 @@ func (k *worker) sync(ctx context.Context) (version uint64, err error) {
 		// Terminating flows counts as bulk work, so that it does not delay rule updates elsewhere.
 		chunk := firstChunk(changes)
 		isLast := len(chunk) == len(changes)
-		slots := k.quickSlots
+		slots := w.quickSlots
 		if !isLast || inSync {
-			slots = k.bulkSlots
+			slots = w.bulkSlots
 		}
 		if !acquireSlot(ctx, slots) {
 			return version, ctx.Err()
 		}
-		err := k.step(want, chunk, isLast, verify)
+		err := w.step(want, chunk, isLast, verify)
 		releaseSlot(slots)
 
 		if errors.Is(err, datapath.ErrOtherGeneration) && conflicts < maxConflicts {
@@ -350,12 +350,12 @@ func (k *worker) sync(ctx context.Context) (version uint64, err error) {
 
 // needsForwardingCheck reports whether the desired rules depend on whether the namespace forwards
 // packets, and that may have changed. The caller holds mu.
-func (k *worker) needsForwardingCheck() bool {
-	return !k.forwardingChecked && !k.unlisted && !slices.Equal(k.want, k.ruleVIPs) && !k.hasTCPRules()
+func (w *worker) needsForwardingCheck() bool {
+	return !w.forwardingChecked && !w.unlisted && !slices.Equal(w.want, w.ruleVIPs) && !w.hasTCPRules()
 }
 
 // hasStaleFlows reports whether any flows are scheduled to be checked.
-func (k *worker) hasStaleFlows() bool { return len(k.staleVIPs) > 0 || len(k.staleAddrs) > 0 }
+func (w *worker) hasStaleFlows() bool { return len(w.staleVIPs) > 0 || len(w.staleAddrs) > 0 }
 
 // maxConflicts is how often a write is retried after a concurrent ruleset change.
 const maxConflicts = 5
@@ -389,141 +389,141 @@ func firstChunk(changes []datapath.VIPChange) []datapath.VIPChange {
 }
 
 // open opens the namespace, or reopens it if it has been replaced.
-func (k *worker) open() (err error) {
-	k.used = time.Now()
-	if k.rules != nil {
-		if inode, err := k.kernel.Inode(k.ns); err == nil && inode == k.inode {
+func (w *worker) open() (err error) {
+	w.used = time.Now()
+	if w.rules != nil {
+		if inode, err := w.kernel.Inode(w.ns); err == nil && inode == w.inode {
 			return nil
 		}
-		k.close()
+		w.close()
 	}
 
-	if k.rules, err = k.kernel.Open(k.ns); err != nil {
-		k.rules = nil
+	if w.rules, err = w.kernel.Open(w.ns); err != nil {
+		w.rules = nil
 		return err
 	}
-	if inode := k.rules.Inode(); inode != k.inode { // the namespace was recreated
-		k.inode, k.forwards = inode, false
-		k.setChecked(false)
-		k.setGenerations(0, 0)
+	if inode := w.rules.Inode(); inode != w.inode { // the namespace was recreated
+		w.inode, w.forwards = inode, false
+		w.setChecked(false)
+		w.setGenerations(0, 0)
 	}
 	return nil
 }
 
 // step does one unit of work: it reads the rules, writes changes or, once there are none left,
 // terminates flows.
-func (k *worker) step(want []*datapath.VIP, changes []datapath.VIPChange, last, verify bool) error {
-	defer func() { k.used = time.Now() }()
-	if err := k.open(); err != nil {
+func (w *worker) step(want []*datapath.VIP, changes []datapath.VIPChange, last, verify bool) error {
+	defer func() { w.used = time.Now() }()
+	if err := w.open(); err != nil {
 		return err
 	}
 
-	if verify && k.installedGen != 0 {
-		generation, err := k.rules.Generation()
+	if verify && w.installedGen != 0 {
+		generation, err := w.rules.Generation()
 		if err != nil {
 			return err
 		}
-		if generation != k.installedGen {
-			k.setGenerations(0, 0)
+		if generation != w.installedGen {
+			w.setGenerations(0, 0)
 		}
 	}
 
 	switch {
-	case k.installedGen == 0:
-		return k.read(want)
+	case w.installedGen == 0:
+		return w.read(want)
 	case len(changes) > 0 && len(want) == 0:
-		return k.remove()
+		return w.remove()
 	case len(changes) > 0:
-		return k.write(want, changes, last)
+		return w.write(want, changes, last)
 	}
-	return k.flush()
+	return w.flush()
 }
 
 // read loads the observed state. It schedules all flows for checking, because nothing is known
 // about them.
-func (k *worker) read(want []*datapath.VIP) error {
+func (w *worker) read(want []*datapath.VIP) error {
 	begin := time.Now()
-	state, err := k.rules.Read(want)
-	k.quietUntil = time.Now().Add(readShare * time.Since(begin))
+	state, err := w.rules.Read(want)
+	w.quietUntil = time.Now().Add(readShare * time.Since(begin))
 	if err != nil {
 		return err
 	}
 
-	k.installed, k.hasBase = state.VIPs, state.Intact
+	w.installed, w.hasBase = state.VIPs, state.Intact
 	if len(want) == 0 && state.Exists {
-		return k.remove()
+		return w.remove()
 	}
 	for _, v := range want {
-		k.staleVIPs[v.Service] = v
+		w.staleVIPs[v.Service] = v
 	}
-	k.setGenerations(state.Generation, 0)
+	w.setGenerations(state.Generation, 0)
 	return nil
 }
 
 // remove deletes all rules when there are no VIPs, which also turns off connection tracking.
-func (k *worker) remove() error {
-	k.setGenerations(0, 0)
-	if err := k.rules.Remove(); err != nil {
+func (w *worker) remove() error {
+	w.setGenerations(0, 0)
+	if err := w.rules.Remove(); err != nil {
 		return err
 	}
 
-	k.installed, k.hasBase = nil, false
-	clear(k.staleVIPs)
-	clear(k.staleAddrs)
-	generation, err := k.rules.Generation()
+	w.installed, w.hasBase = nil, false
+	clear(w.staleVIPs)
+	clear(w.staleAddrs)
+	generation, err := w.rules.Generation()
 	if err == nil {
-		k.setGenerations(generation, 0)
+		w.setGenerations(generation, 0)
 	}
 	return err
 }
 
 // write applies changes in one transaction. last means that they complete the update to want.
-func (k *worker) write(want []*datapath.VIP, changes []datapath.VIPChange, last bool) error {
-	k.setGenerations(k.installedGen, k.installedGen+1)
-	generation, err := k.rules.Write(k.installedGen, !k.hasBase, changes)
+func (w *worker) write(want []*datapath.VIP, changes []datapath.VIPChange, last bool) error {
+	w.setGenerations(w.installedGen, w.installedGen+1)
+	generation, err := w.rules.Write(w.installedGen, !w.hasBase, changes)
 	if err != nil {
-		k.setGenerations(0, 0)
+		w.setGenerations(0, 0)
 		return err
 	}
 
-	k.setGenerations(generation, 0)
-	k.hasBase = true
+	w.setGenerations(generation, 0)
+	w.hasBase = true
 	if last {
-		k.installed = want
+		w.installed = want
 	} else {
-		k.installed = datapath.WithChanges(k.installed, changes)
+		w.installed = datapath.WithChanges(w.installed, changes)
 	}
 
 	for _, c := range changes {
 		if c.EndsFlows("tcp", "udp", "sctp") {
-			k.scheduleFlush(c)
+			w.scheduleFlush(c)
 		}
 	}
 	return nil
 }
 
-func (k *worker) scheduleFlush(c datapath.VIPChange) {
-	delete(k.staleVIPs, c.Old.Service)
+func (w *worker) scheduleFlush(c datapath.VIPChange) {
+	delete(w.staleVIPs, c.Old.Service)
 	for _, a := range c.Old.Addrs {
-		k.staleAddrs[a] = true
+		w.staleAddrs[a] = true
 	}
 	if c.New != nil {
-		k.staleVIPs[c.New.Service] = c.New
+		w.staleVIPs[c.New.Service] = c.New
 	}
 }
 
 // flush terminates the flows that the installed VIPs no longer allow.
-func (k *worker) flush() error {
-	if !k.hasStaleFlows() {
+func (w *worker) flush() error {
+	if !w.hasStaleFlows() {
 		return nil
 	}
 
 	var stale []*datapath.VIP
-	for _, v := range k.installed {
-		wasStale := k.staleVIPs[v.Service] != nil
+	for _, v := range w.installed {
+		wasStale := w.staleVIPs[v.Service] != nil
 		for _, a := range v.Addrs {
-			wasStale = wasStale || k.staleAddrs[a]
-			delete(k.staleAddrs, a)
+			wasStale = wasStale || w.staleAddrs[a]
+			delete(w.staleAddrs, a)
 		}
 		if wasStale {
 			stale = append(stale, v)
@@ -531,13 +531,13 @@ func (k *worker) flush() error {
 	}
 
 	var gone []netip.Addr
-	for a := range k.staleAddrs {
+	for a := range w.staleAddrs {
 		gone = append(gone, a)
 	}
-	if err := k.rules.Flush(stale, gone); err != nil {
+	if err := w.rules.Flush(stale, gone); err != nil {
 		return err
 	}
-	clear(k.staleVIPs)
-	clear(k.staleAddrs)
+	clear(w.staleVIPs)
+	clear(w.staleAddrs)
 	return nil
 }

@@ -95,8 +95,8 @@ func (s slots) installed(network [8]byte, vips []*datapath.VIP) (all []*datapath
 	return all
 }
 
-// writeSlots updates m from prev to next, skipping unchanged entries. A port that has backends both before
-// and after has one at every moment in between.
+// writeSlots updates m from prev to next, skipping unchanged entries. A port that has backends
+// both before and after has one at every moment in between.
 func writeSlots(m *ebpf.Map, prev, next slots) error {
 	for _, slotZero := range []bool{false, true} { // slot 0 goes last, because it holds the count
 		for k, s := range next {

@@ -257,7 +257,9 @@ func (s *Sockets) Traffic(network string, vips []*datapath.VIP) (all []datapath.
 			var current slot
 			if m.Lookup(&k, &current) == nil && current.Flows > 0 {
 				all = append(all, datapath.Traffic{
-					Service: v.Service, Backend: decodeAddrPort(current.Addr, current.Port).Addr(), Flows: current.Flows,
+					Service: v.Service,
+					Backend: decodeAddrPort(current.Addr, current.Port).Addr(),
+					Flows:   current.Flows,
 				})
 			}
 		}
