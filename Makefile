@@ -7,7 +7,7 @@ CLIENT  ?= $(PROGRAM)-client
 GO      ?= go
 RUN     ?= .
 ROUNDS  ?= 20
-NODES   ?= 200
+NODES   ?= 80
 FUZZTIME ?= 30s
 # Without -short, `make vm` repeats every kernel test under emulation.
 VMFLAGS ?= -short

@@ -39,7 +39,7 @@ func persistentClients(h *lab.Host, n int) (all []*api, closeAll func()) {
 }
 
 // distribute calls work for 0 to n-1, spreading the calls over the clients, which run concurrently.
-func distribute[C any](clients []C, n int, work func(a C, i int) error) error {
+func distribute(clients []*api, n int, work func(a *api, i int) error) error {
 	var next atomic.Int64
 	var g errgroup.Group
 	for _, a := range clients {

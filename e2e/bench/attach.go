@@ -137,28 +137,7 @@ func (b *bench) attachWarm(ctx context.Context) error {
 		Name: "`heddle attach`, including process startup", Unit: "ms",
 		Note: "interleaved with the API attaches", Targets: []target{atMost(median, 12)},
 	}, cliSamples)
-	return errors.Join(b.cliStartup(ctx), cleanup())
-}
-
-// cliStartup measures the CLI's startup time, interleaved with that of true(1).
-func (b *bench) cliStartup(ctx context.Context) error {
-	took := map[string][]float64{}
-	for range b.n {
-		for _, program := range []string{"true", clientBinary, "heddle"} {
-			ms, err := timed(func() error { return b.c.Host(5).Run(ctx, program, "version") })
-			if err != nil {
-				return err
-			}
-			took[program] = append(took[program], ms)
-		}
-	}
-	b.add(result{
-		Name: "`heddle version`, packaged binary", Unit: "ms",
-		Targets: []target{atMost(median, 5)},
-		Note:    fmt.Sprintf("`true` takes %s ms", formatNumber(medianOf(took["true"]))),
-	}, took[clientBinary])
-	b.add(result{Name: "`heddle version`, `go install` binary", Unit: "ms"}, took["heddle"])
-	return nil
+	return cleanup()
 }
 
 // convergence measures the time from an endpoint's last FDB entry on its own node to its last entry

@@ -8,42 +8,35 @@ import (
 	"time"
 )
 
-// burst measures how fast 1,000 new endpoints of one node propagate. They are attached while the
-// node's gossip is blocked, and the clock starts when it is unblocked. The managers stay reachable
-// so that the lease can grow.
+// burst measures the CPU time that other nodes need for 1,000 new endpoints of one node. They are
+// attached while the node's gossip is blocked, and the measurement starts when it is unblocked. The
+// managers stay reachable so that the lease can grow.
 func (b *bench) burst(ctx context.Context) error {
-	var known []float64
-	for round := range max(1, b.n/100) {
+	costs, err := repeat(max(1, b.n/100), func(round int) (float64, error) {
 		// Each round uses a new network, because detaching is slow and a bridge has only 1,023
 		// ports.
-		s, err := b.burstRound(ctx, fmt.Sprintf("burst-%d", round),
-			fmt.Sprintf("10.200.%d.0/20", 16*round))
-		if err != nil {
-			return err
-		}
-		known = append(known, s...)
-	}
+		return b.burstRound(ctx, fmt.Sprintf("burst-%d", round), fmt.Sprintf("10.200.%d.0/20", 16*round))
+	})
 	b.add(result{
-		Name: "1,000 new endpoints on one node → programmed on each of 10 others", Unit: "ms",
-		Targets: []target{atMost(statMax, 1000)},
-		Note:    "attached while the node's gossip is blocked; from unblocking to the last of 4,000 kernel entries; all 11 nodes share the cores",
-	}, known)
-	return nil
+		Name: "daemon CPU time per node for 1,000 new remote endpoints", Unit: "ms",
+		Note: "mean of 10 nodes; 1,000 signatures and 4,000 kernel entries each",
+	}, costs)
+	return err
 }
 
-// burstRound returns, for each other node, the milliseconds until it had all the endpoints.
-func (b *bench) burstRound(ctx context.Context, network, subnet string) (known []float64, err error) {
+// burstRound returns the mean CPU time of the other nodes, in milliseconds.
+func (b *bench) burstRound(ctx context.Context, network, subnet string) (float64, error) {
 	if _, err := b.attachOnAll(ctx, network, subnet); err != nil {
-		return nil, err
+		return 0, err
 	}
 	watchers, closeAll, err := b.watchAll(ctx, network)
 	if err != nil {
-		return nil, err
+		return 0, err
 	}
 	defer closeAll()
 	node := b.c.Host(len(b.c.Hosts()))
 	if err := node.Run(ctx, "nft", blockGossipRules); err != nil {
-		return nil, err
+		return 0, err
 	}
 	clients, closeClients := persistentClients(node, 8)
 	defer closeClients()
@@ -54,20 +47,21 @@ func (b *bench) burstRound(ctx context.Context, network, subnet string) (known [
 		return err
 	})
 	if err != nil {
-		return nil, err
+		return 0, err
 	}
-	healed := time.Now()
-	if err := node.Run(ctx, "nft", "delete table inet bench"); err != nil {
-		return nil, err
-	}
-	for _, h := range b.otherHosts(node) {
-		at, err := watchers[h].wait(ctx, 20*time.Second, macs, nil)
-		if err != nil {
-			return nil, fmt.Errorf("%s: %w", h.Name(), err)
+
+	others := b.otherHosts(node)
+	return cpuPerNode(ctx, others, func() error {
+		if err := node.Run(ctx, "nft", "delete table inet bench"); err != nil {
+			return err
 		}
-		known = append(known, ms(at.Sub(healed)))
-	}
-	return known, nil
+		for _, h := range others {
+			if _, err := watchers[h].wait(ctx, 20*time.Second, macs, nil); err != nil {
+				return fmt.Errorf("%s: %w", h.Name(), err)
+			}
+		}
+		return nil
+	})
 }
 
 // blockGossipRules drops all traffic to and from the gossip port.

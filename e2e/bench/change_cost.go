@@ -13,6 +13,10 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
+// settle is how long a CPU measurement continues after a change, to cover the work that the daemon
+// defers.
+const settle = 200 * time.Millisecond
+
 // changeCost compares the CPU time of one more backend on a dense node with that on a node of a
 // tenth of the size. It leaves the dense node in place.
 func (b *bench) changeCost(ctx context.Context) error {
@@ -43,7 +47,7 @@ func (b *bench) changeCost(ctx context.Context) error {
 		ratios = append(ratios, dense/medianOf(costs[0]))
 	}
 	b.add(result{
-		Name: "CPU time per change at ten times the size", Unit: "ratio",
+		Name: "CPU time per change at ten times the size", Unit: "ratio", Derived: true,
 		Targets: []target{atMost(median, 1.5)},
 	}, ratios)
 	return nil
@@ -52,10 +56,7 @@ func (b *bench) changeCost(ctx context.Context) error {
 // backendCost adds backends to the services of a dense node, one at a time, and removes them again.
 // It returns the daemon's mean CPU time per addition, in milliseconds.
 func backendCost(ctx context.Context, h *lab.Host) (float64, error) {
-	const (
-		backends = 10
-		settle   = 200 * time.Millisecond // covers the work that the daemon defers
-	)
+	const backends = 10
 	name := func(i int) string { return fmt.Sprint("extra", i) }
 	before, err := h.CPU()
 	for i := 0; i < backends && err == nil; i++ {
@@ -73,4 +74,34 @@ func backendCost(ctx context.Context, h *lab.Host) (float64, error) {
 		all.Go(func() error { return client(h).detach(ctx, name(i)) })
 	}
 	return ms(after-before) / backends, errors.Join(all.Wait(), sleepUntil(ctx, time.After(settle)))
+}
+
+// cpuPerNode returns the mean CPU time, in milliseconds, that the daemons of hosts spend on change.
+// Elapsed time would add up the work of all hosts, because they share the cores.
+func cpuPerNode(ctx context.Context, hosts []*lab.Host, change func() error) (float64, error) {
+	before, err := totalCPU(hosts)
+	if err != nil {
+		return 0, err
+	}
+	if err := change(); err != nil {
+		return 0, err
+	}
+	if err := sleepUntil(ctx, time.After(settle)); err != nil {
+		return 0, err
+	}
+
+	after, err := totalCPU(hosts)
+	return ms(after-before) / float64(len(hosts)), err
+}
+
+func totalCPU(hosts []*lab.Host) (time.Duration, error) {
+	var total time.Duration
+	for _, h := range hosts {
+		used, err := h.CPU()
+		if err != nil {
+			return 0, err
+		}
+		total += used
+	}
+	return total, nil
 }

@@ -68,7 +68,7 @@ func (b *bench) containerStarts(ctx context.Context, e engine) error {
 	}
 	rows := b.results[len(b.results)-4:]
 	b.add(result{
-		Name: "network share of a container start, heddle overlay relative to Docker bridge", Unit: "ratio",
+		Name: "network share of a container start, heddle overlay relative to Docker bridge", Unit: "ratio", Derived: true,
 		Note: "computed from the medians above", Targets: []target{atMost(median, 1)},
 	}, []float64{rows[0].Median / rows[2].Median})
 	return b.concurrentStarts(ctx, e)
@@ -111,7 +111,7 @@ func (b *bench) measureStarts(
 		}
 	}
 	for k, s := range kinds {
-		s.Note = fmt.Sprintf("start time minus that of an interleaved start without a network; the whole start takes %s ms", formatNumber(medianOf(total[k])))
+		s.Note = fmt.Sprintf("the whole start takes %s ms", formatNumber(medianOf(total[k])))
 		b.add(s.result, part[k])
 	}
 	return nil

@@ -11,10 +11,11 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// manyEndpoints measures how long a node takes to program a peer's 10,000 endpoints, and the cost
-// of one more. The endpoints are only records: creating that many namespaces is slow, and their
+// manyEndpoints measures the CPU time that a node needs for a peer's 10,000 endpoints, and for
+// one more. The endpoints are only records: creating that many namespaces is slow, and their
 // links would not fit on a bridge.
 func (b *bench) manyEndpoints(ctx context.Context) error {
 	const network = "crowd"
@@ -33,21 +34,21 @@ func (b *bench) manyEndpoints(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	start := time.Now()
-	if err := origin.StartDaemon(); err != nil {
+	cost, err := cpuPerNode(ctx, []*lab.Host{observer}, func() error {
+		if err := origin.StartDaemon(); err != nil {
+			return err
+		}
+		_, err := watchers[observer].wait(ctx, time.Minute, macs, nil)
 		return err
-	}
-	last, err := watchers[observer].wait(ctx, time.Minute, macs, nil)
+	})
 	if err != nil {
 		return err
 	}
 	b.add(result{
-		Name: "node with 10,000 endpoints starts → all programmed on another node", Unit: "ms",
-		Targets: []target{atMost(statMax, 1000)},
-		Note:    "until the last of 40,000 kernel entries; includes verifying 10,000 signatures; both nodes share the cores",
-	}, []float64{ms(last.Sub(start))})
-	b.add(result{Name: "10,000 endpoints: first kernel entry → last", Unit: "ms"},
-		[]float64{ms(last.Sub(watchers[observer].firstEntryAfter(start)))})
+		Name: "daemon CPU time to program 10,000 remote endpoints", Unit: "ms",
+		Note: "10,000 signatures and 40,000 kernel entries",
+	}, []float64{cost})
+
 	if err := b.measureExtraEndpoint(ctx, network, watchers[observer], watchers[origin]); err != nil {
 		return err
 	}
@@ -111,8 +112,7 @@ func (b *bench) measureExtraEndpoint(ctx context.Context, network string, remote
 		s)
 	b.add(result{
 		Name: "daemon CPU time per remote endpoint change, with 10,000 endpoints", Unit: "ms",
-		Targets: []target{atMost(statMax, 10)},
-		Note:    fmt.Sprintf("mean of %d changes", 2*len(s)),
+		Note: fmt.Sprintf("mean of %d changes", 2*len(s)),
 	}, []float64{ms(after-before) / float64(2*len(s))})
 	return nil
 }

@@ -21,6 +21,13 @@ type result struct {
 	Max     float64  `json:"max"`
 	Targets []target `json:"want,omitempty"`
 	Note    string   `json:"note,omitempty"` // the method, if the name does not make it clear
+
+	// Derived marks a result that is computed from others, which the page shows instead.
+	Derived bool `json:"derived,omitempty"`
+	// A ratio of interleaved pairs can also have the baseline's median rate, and the 95% confidence
+	// interval of its own median.
+	Baseline float64   `json:"baseline,omitempty"`
+	Interval []float64 `json:"interval,omitempty"`
 }
 
 // target is a bound on one of a row's statistics.

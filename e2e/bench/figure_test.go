@@ -5,9 +5,6 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -92,39 +89,6 @@ func TestMergeReports(t *testing.T) {
 	}
 }
 
-func TestWritePreservesSurroundingText(t *testing.T) {
-	page := filepath.Join(t.TempDir(), "page.md")
-	r := report{conditions{Version: "v1"}, []result{{Step: "disk", Name: "a", Unit: "ms", Targets: []target{atMost(median, 5)}}}}
-	if err := os.WriteFile(page, []byte("before\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := r.write(page); err == nil {
-		t.Error("a page without the markers was written")
-	}
-	if err := os.WriteFile(page, []byte("before\n"+pageBegin+"old\n"+pageEnd+"after\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	for range 2 {
-		if err := r.write(page); err != nil {
-			t.Fatal(err)
-		}
-	}
-	b, _ := os.ReadFile(page)
-	row := "| `disk` | a, ms | 0 | 0 | 0 | 0 | 0 | median ≤ 5 | **missed** |\n"
-	if got := string(b); !strings.HasPrefix(got, "before\n"+pageBegin) || !strings.HasSuffix(got, pageEnd+"after\n") || strings.Count(got, row) != 1 || strings.Contains(got, "old") {
-		t.Errorf("the page is\n%s", got)
-	}
-}
-
-func TestEarlierRowsAreKeptAndMarked(t *testing.T) {
-	old := "Measured at v1 on Linux.\n\n| step | benchmark |\n| `disk` | again |\n| `guest` | once |\n" +
-		"| `retired` | gone |\n| `machine` | (measured at v0) older |\n"
-	want := "| `guest` | (measured at v1) once |\n| `machine` | (measured at v0) older |\n"
-	if got := (report{Results: []result{{Step: "disk"}}}).earlierRows(old); got != want {
-		t.Errorf("got\n%swant\n%s", got, want)
-	}
-}
-
 func TestFailedStepDoesNotStopOthers(t *testing.T) {
 	measure := func(err error) func(*bench, context.Context) error {
 		return func(b *bench, _ context.Context) error {
@@ -145,54 +109,4 @@ func rowNames(r report) string {
 		out = append(out, f.Name)
 	}
 	return strings.Join(out, " ")
-}
-
-// The summary table must agree with the full table.
-func TestSummaryMatchesFullTable(t *testing.T) {
-	b, err := os.ReadFile("../../docs/dev/benchmarks.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, page, _ := strings.Cut(string(b), pageBegin)
-	short, long, ok := strings.Cut(page, "\n## All results\n")
-	if !ok {
-		t.Fatal("the page does not have both tables")
-	}
-	var r report
-	for line := range strings.Lines(long) {
-		if strings.HasPrefix(line, "| `") {
-			r.Results = append(r.Results, parseRow(t, line))
-		}
-	}
-	for _, h := range headlines {
-		if _, ok := r.find(h.step, h.name); !ok {
-			t.Errorf("the full table lacks %q in step %s", h.name, h.step)
-		}
-		if _, ok := r.find("swarm", h.swarm); !ok && h.swarm != "" {
-			t.Errorf("the full table lacks %q", h.swarm)
-		}
-	}
-	if want := r.summary(); !strings.HasSuffix(short, want) {
-		t.Errorf("the summary table must be\n%s", want)
-	}
-}
-
-// parseRow parses the statistics and targets of a row of the full table.
-func parseRow(t *testing.T, line string) result {
-	cells := strings.Split(line, " | ")
-	f := result{Step: strings.Trim(cells[0], "| `"), Name: cells[1], N: 1}
-	for i, to := range []*float64{&f.Min, &f.Median, &f.P99, &f.Max} {
-		if _, err := fmt.Sscan(cells[3+i], to); err != nil {
-			t.Fatalf("%s: %v", line, err)
-		}
-	}
-	for _, s := range strings.Split(cells[7], ", ") {
-		var w target
-		var sign string
-		if _, err := fmt.Sscan(s, &w.Stat, &sign, &w.Bound); err == nil {
-			w.IsLowerBound = sign == "≥"
-			f.Targets = append(f.Targets, w)
-		}
-	}
-	return f
 }

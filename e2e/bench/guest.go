@@ -186,7 +186,8 @@ func (b *bench) compareNICs(ctx context.Context, ours, plain guestPath) error {
 		}
 		b.add(result{
 			Name: "guest: " + k.name + ", relative to plain bridge", Unit: "ratio",
-			Note: fmt.Sprintf("interleaved pairs; both limited by the emulated CPU; plain bridge: %s %s", formatNumber(medianOf(r.baseline)), k.unit),
+			Baseline: medianOf(r.baseline),
+			Note:     fmt.Sprintf("interleaved pairs; both limited by the emulated CPU; plain bridge: %s %s", formatNumber(medianOf(r.baseline)), k.unit),
 		}, r.ratios())
 		b.add(result{Name: "guest: " + k.name, Unit: k.unit}, r.measured)
 	}

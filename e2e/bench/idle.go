@@ -96,10 +96,10 @@ func (b *bench) idleClusters(ctx context.Context) (err error) {
 	}
 	theirs := b.addIdle("swarm: idle worker's dockerd, 3 nodes", usage, swarmWorkers)
 	b.add(result{
-		Name: "idle worker: CPU relative to a Swarm worker's dockerd", Unit: "ratio", Targets: []target{atMost(median, 1)},
+		Name: "idle worker: CPU relative to a Swarm worker's dockerd", Unit: "ratio", Derived: true, Targets: []target{atMost(median, 1)},
 		Note: fmt.Sprintf("over the same %.0f s; one workload on each node; excludes containerd", b.idlePeriod().Seconds()),
 	}, []float64{ours.CPU / theirs.CPU})
-	b.add(result{Name: "idle worker: underlay traffic relative to a Swarm worker", Unit: "ratio"},
+	b.add(result{Name: "idle worker: underlay traffic relative to a Swarm worker", Unit: "ratio", Derived: true},
 		[]float64{ours.Bytes / max(theirs.Bytes, 1)})
 	return nil
 }
@@ -120,22 +120,15 @@ func (s *swarmLab) runOnAll(ctx context.Context, network string) error {
 	return nil
 }
 
-// hostSockets is the number of TCP sockets that other processes have open on a busy host.
-const hostSockets = 50_000
-
-// idleDense measures a dense node, and a node that serves its published ports while the host has
-// many sockets. It reuses a dense node that an earlier step has left on the first worker.
+// idleDense measures a dense node. It reuses one that an earlier step has left on the first worker.
 func (b *bench) idleDense(ctx context.Context) error {
-	dense, busy := b.c.Workers()[0], b.c.Workers()[1]
+	dense := b.c.Workers()[0]
 	if _, err := localEndpoint(ctx, client(dense), denseName(0)+"-0"); err != nil {
 		if err := b.growDense(ctx, dense, 0, denseNetworks); err != nil {
 			return err
 		}
 	}
-	if err := openSockets(busy, hostSockets); err != nil {
-		return err
-	}
-	usage, err := b.whileIdle(ctx, b.c.Workers(), nil)
+	usage, err := b.whileIdle(ctx, []*lab.Host{dense}, nil)
 	if err != nil {
 		return err
 	}
@@ -143,9 +136,5 @@ func (b *bench) idleDense(ctx context.Context) error {
 		denseNetworks*denseBackends, denseNetworks)
 	b.add(result{Name: name + ": CPU", Unit: percentOfCore, Targets: []target{atMost(median, 1)}}, []float64{usage[dense].CPU})
 	b.add(result{Name: name + ": RSS", Unit: "MiB"}, []float64{usage[dense].RSS})
-	b.add(result{
-		Name: "idle worker with 50,000 host sockets: CPU", Unit: percentOfCore, Targets: []target{atMost(median, 1)},
-		Note: fmt.Sprintf("established TCP sockets; the node serves %d published ports", denseNetworks),
-	}, []float64{usage[busy].CPU})
 	return nil
 }

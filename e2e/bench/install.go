@@ -17,7 +17,6 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
-	"github.com/heddle-net/heddle/e2e/vm"
 )
 
 // buildPackages builds this tree's release packages for this architecture into dir.
@@ -133,43 +132,4 @@ func awaitNodeReady(
 		}
 		return err
 	})
-}
-
-// installOnVM is like install, on a freshly booted Debian VM with an emulated CPU.
-func (b *bench) installOnVM(ctx context.Context) (err error) {
-	if reason := vm.Missing(); reason != "" {
-		fmt.Fprintln(os.Stderr, "skipped:", reason)
-		return nil
-	}
-	const release = "/opt/release"
-	l, err := vm.New(ctx, vm.Config{Hosts: 2, Bare: true, Files: func(root string) error {
-		return errors.Join(os.MkdirAll(root+"/usr/bin", 0o755),
-			os.Symlink("/bin/busybox", root+"/usr/bin/wget"), buildPackages(ctx, root+release))
-	}})
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, l.Close()) }()
-	manager, joiner := l.Hosts()[0], l.Hosts()[1]
-	if err := manager.Run(ctx, "sh", "-ec", "HEDDLE_RELEASES="+release+" sh "+release+
-		"/install.sh && heddle init && busybox httpd -p 8000 -h "+release); err != nil {
-		return err
-	}
-	token, err := manager.Output(ctx, "heddle", "token", "create", "worker", "-q")
-	if err != nil {
-		return err
-	}
-	took, err := timed(func() error {
-		err := joiner.Run(ctx, installLine(manager.Addr().String(), strings.TrimSpace(token))...)
-		if err != nil {
-			return err
-		}
-		return awaitNodeReady(ctx, manager.Output, joiner.Name())
-	})
-	b.add(result{
-		Name: "install command → new Debian VM ready", Unit: "s",
-		Targets: []target{atMost(median, 30)},
-		Note:    "the VM and the manager run in QEMU with emulated CPUs",
-	}, []float64{took / 1000})
-	return err
 }

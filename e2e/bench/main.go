@@ -29,7 +29,6 @@ func main() {
 	lab.Main()
 	vm.Main()
 	probe.Main()
-	socketsMain()
 	n := flag.Int("n", 100, "number of samples for cheap benchmarks; expensive ones take fewer")
 	pattern := flag.String("run", "", "run only the steps whose name matches this regexp")
 	list := flag.Bool("list", false, "list the steps and exit")
@@ -77,7 +76,7 @@ func measure(ctx context.Context, n int, pattern string, list bool, jsonFile, pa
 	if page == "" {
 		return failed
 	}
-	if missing := r.missingHeadlines(); len(missing) > 0 {
+	if missing := r.missingSteps(); len(missing) > 0 {
 		return errors.Join(failed, fmt.Errorf("cannot update %s without the results of these steps: %s",
 			page, strings.Join(missing, ", ")))
 	}
@@ -104,8 +103,8 @@ type step struct {
 	run  func(*bench, context.Context) error
 }
 
-// stages returns all benchmarks. The emulated ones are last, because they are slow and the summary
-// table does not need them, so a run can be interrupted there.
+// stages returns all benchmarks. The emulated ones are last, because they are slow and no other
+// result is compared with them, so a run can be interrupted there.
 func stages() []stage { return slices.Concat(controlStages(), trafficStages(), emulatedStages()) }
 
 // controlStages returns the control plane benchmarks.
@@ -115,8 +114,6 @@ func controlStages() []stage {
 			{"disk", (*bench).diskSync},
 			{"rss-idle", (*bench).idleMemory},
 			{"rss-50", (*bench).memoryWithEndpoints},
-			{"create", (*bench).createLatency},
-			{"creates", (*bench).createThroughput},
 			{"attach-first", (*bench).attachFirst},
 			{"attach-warm", (*bench).attachWarm},
 			{"cni", (*bench).cni},
@@ -172,8 +169,7 @@ func trafficStages() []stage {
 		}},
 		{cluster.Config{Managers: 1, Workers: 1}, []step{{"policy", (*bench).policyTraffic}}},
 		{cluster.Config{Managers: 1, Workers: 19}, []step{{"policy-change", (*bench).policyChange}}},
-		{cluster.Config{Managers: 1, Workers: 1, Spare: 1}, []step{{"ingress", (*bench).ingress}}},
-		{cluster.Config{Managers: 1, Workers: 19, Spare: 1}, []step{{"ports", (*bench).ingressPortLatency}}},
+		{cluster.Config{Managers: 1, Workers: 19, Spare: 1}, []step{{"ports", (*bench).ingressPortCost}}},
 		{cluster.Config{Managers: 3, Workers: 1, Spare: 1}, []step{{"address", (*bench).floatingFailover}}},
 		{cluster.Config{Managers: 3, Workers: 1, Spare: 1}, []step{{"egress", (*bench).egressFailover}}},
 		{cluster.Config{Managers: 1, Workers: 1}, []step{{"bandwidth", (*bench).bandwidth}}},
@@ -194,7 +190,6 @@ func emulatedStages() []stage {
 		{cluster.Config{Managers: 1, Workers: 2}, []step{{"guest", (*bench).guestTraffic}}},
 		{cluster.Config{}, []step{
 			{"wireguard", (*bench).wireguard},
-			{"machine", (*bench).installOnVM},
 			{"swarm-ingress", (*bench).swarmIngress},
 		}},
 	}

@@ -62,8 +62,10 @@ func (b *bench) natTraversal(ctx context.Context) error {
 		firstReply = append(firstReply, medianOf(samples[0]))
 	}
 	if len(firstReply) == 2 {
-		b.add(result{Name: "heddle behind NAT: first reply, relative to Nebula", Unit: "ratio", Targets: []target{atMost(median, 1)}},
-			[]float64{firstReply[0] / firstReply[1]})
+		b.add(result{
+			Name: "heddle behind NAT: first reply, relative to Nebula", Unit: "ratio",
+			Derived: true, Targets: []target{atMost(median, 1)},
+		}, []float64{firstReply[0] / firstReply[1]})
 	}
 	return nil
 }

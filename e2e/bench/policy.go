@@ -100,7 +100,7 @@ func (b *bench) policyTraffic(ctx context.Context) error {
 	return b.comparePaths(ctx, paths[0], paths[1], "with a policy: ", map[string]float64{tcp: 0.95, udp: 0.95, roundTrips: 0, newConnections: 0.9})
 }
 
-// policyChange measures how long a changed rule takes to be enforced on all nodes.
+// policyChange measures the CPU time that nodes need to enforce a changed rule.
 func (b *bench) policyChange(ctx context.Context) error {
 	const network = "changing"
 	if err := client(b.c.Host(1)).createNetwork(ctx, network, "10.194.0.0/16"); err != nil {
@@ -119,32 +119,43 @@ func (b *bench) policyChange(ctx context.Context) error {
 		defer f.close()
 		flows = append(flows, f)
 	}
-	var took [2][]float64
+	var costs [2][]float64
 	for i := range 2*max(b.n/10, 2) + 1 {
 		allowed, port := i%2 == 1, flowPort
 		if !allowed {
 			port++
 		}
-		start := time.Now()
-		if err := b.applyPolicy(ctx, network, fmt.Sprint(port, "/udp")); err != nil {
+		cost, err := cpuPerNode(ctx, b.c.Hosts(), func() error {
+			if err := b.applyPolicy(ctx, network, fmt.Sprint(port, "/udp")); err != nil {
+				return err
+			}
+			return awaitEnforcement(flows, allowed)
+		})
+		if err != nil {
 			return err
 		}
-		for waiting := slices.Clone(flows); len(waiting) > 0; time.Sleep(time.Millisecond) {
-			waiting = slices.DeleteFunc(waiting, func(f flow) bool { return f.delivers() == allowed })
-			if time.Since(start) > 30*time.Second {
-				return fmt.Errorf("%d nodes do not enforce the change", len(waiting))
-			}
-		}
 		if i > 0 { // the first creates the tables
-			took[i%2] = append(took[i%2], ms(time.Since(start)))
+			costs[i%2] = append(costs[i%2], cost)
 		}
 	}
+
 	for i, change := range []string{"removed", "added"} {
 		b.add(result{
-			Name: fmt.Sprintf("policy rule %s → enforced on %d nodes", change, len(flows)), Unit: "ms",
-			Targets: []target{atMost(median, 250)},
-			Note:    "from the start of `heddle policy apply` with 1,000 rules; all nodes share the cores",
-		}, took[i])
+			Name: "daemon CPU time per node for a policy rule " + change + ", with 1,000 rules", Unit: "ms",
+			Note: fmt.Sprintf("mean of %d nodes", len(flows)),
+		}, costs[i])
+	}
+	return nil
+}
+
+// awaitEnforcement waits until all flows deliver, or until none does if allowed is false.
+func awaitEnforcement(flows []flow, allowed bool) error {
+	start := time.Now()
+	for waiting := slices.Clone(flows); len(waiting) > 0; time.Sleep(time.Millisecond) {
+		waiting = slices.DeleteFunc(waiting, func(f flow) bool { return f.delivers() == allowed })
+		if time.Since(start) > 30*time.Second {
+			return fmt.Errorf("%d nodes do not enforce the change", len(waiting))
+		}
 	}
 	return nil
 }

@@ -13,8 +13,6 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 )
@@ -80,96 +78,8 @@ func (b *bench) awaitPort(port int, at ...netip.Addr) error {
 	})
 }
 
-// ingress compares reaching an ingress port through another node with reaching it on the backend's
-// node.
-func (b *bench) ingress(ctx context.Context) error {
-	if err := client(b.c.Host(1)).createNetwork(ctx, "ingress"); err != nil {
-		return err
-	}
-	hop, err := b.attachPair(ctx, "ingress", "front", "front")
-	if err = errors.Join(err, b.publish(ctx, "ingress", "front", flowPort)); err != nil {
-		return err
-	}
-	l, err := acceptIn(hop.to)
-	if err != nil {
-		return err
-	}
-	other, own := b.c.Host(1).Addr(), b.c.Host(2).Addr()
-	if err := errors.Join(b.awaitPort(flowPort, other, own), l.Close()); err != nil {
-		return err
-	}
-	pathVia := func(node netip.Addr) netPath {
-		return netPath{
-			from: b.externalNetns(), to: hop.to, addr: hop.addr, via: map[family]netip.Addr{ipv4: node},
-		}
-	}
-	r, err := interleave(ctx, pairs/4, func() (flow, error) { return pathVia(other).tcpStream(ipv4) },
-		func() (flow, error) { return pathVia(own).tcpStream(ipv4) })
-	if err != nil {
-		return err
-	}
-	b.recordIngressRates(tcp, "Gbit/s", 0.85, r)
-	if r, err = interleaveConnects(ctx, pathVia(other), pathVia(own)); err != nil {
-		return err
-	}
-	b.recordIngressRates("connections", "1,000/s", 0.75, r)
-	return b.compareExtraHop(ctx, pathVia(other), pathVia(own), hop)
-}
-
-func (b *bench) recordIngressRates(what, unit string, minRatio float64, r rates) {
-	name := what + " to a published port through another node"
-	b.add(result{
-		Name: name + ", relative to the backend's node", Unit: "ratio",
-		Targets: []target{atLeast(median, minRatio)},
-		Note:    "interleaved pairs; the sender's core does the work of every host on the path",
-	}, r.ratios())
-	b.add(result{Name: name, Unit: unit}, r.measured)
-}
-
-// interleaveConnects compares the connection rates of two paths to one listener.
-func interleaveConnects(ctx context.Context, through, direct netPath) (rates, error) {
-	listener, _, err := listenIn(through.to, through.addr[ipv4])
-	if err != nil {
-		return rates{}, err
-	}
-	defer unix.Close(listener)
-	pathVia := func(w netPath) func() (flow, error) {
-		return func() (flow, error) {
-			return flow{out: -1, in: -1, send: func(_, _ int) (float64, error) {
-				return connectAll(w.from, listener, sockaddr(w.via[ipv4]))
-			}}, nil
-		}
-	}
-	return interleave(ctx, pairs/4, pathVia(through), pathVia(direct))
-}
-
-// compareExtraHop compares a round trip through another node with the sum of its two parts.
-func (b *bench) compareExtraHop(ctx context.Context, through, direct, hop netPath) error {
-	var with [2]rates
-	for i, part := range []netPath{direct, hop} {
-		r, err := interleave(ctx, pairs/4, func() (flow, error) { return through.tcpRoundTrips(ipv4) },
-			func() (flow, error) { return part.tcpRoundTrips(ipv4) })
-		if err != nil {
-			return err
-		}
-		with[i] = r
-	}
-	ratios, hops, times := with[0].ratios(), with[1].ratios(), with[0].measured
-	for i := range ratios { // a ratio of rates is that part's fraction of the total time
-		ratios[i], times[i] = 1/(ratios[i]+hops[i]), 1000/times[i]
-	}
-	const name = "round-trip time to a published port through another node"
-	b.add(result{
-		Name: name + ", relative to the backend's node plus one hop", Unit: "ratio",
-		Targets: []target{atMost(median, 1)},
-		Note:    "a hop is a round trip between workloads on the two nodes",
-	}, ratios)
-	b.add(result{Name: name, Unit: "us"}, times)
-	return nil
-}
-
-// ingressPortLatency measures how soon all nodes serve a new ingress port when many exist already.
-func (b *bench) ingressPortLatency(ctx context.Context) error {
+// ingressPortCost measures the CPU time of a new ingress port when many exist already.
+func (b *bench) ingressPortCost(ctx context.Context) error {
 	const services, backends, first = 100, 10, 8000
 	manager := client(b.c.Host(1))
 	if err := manager.createNetwork(ctx, "ports", "10.214.0.0/16", "fd00:214::/64"); err != nil {
@@ -187,20 +97,21 @@ func (b *bench) ingressPortLatency(ctx context.Context) error {
 			return err
 		}
 	}
+	hosts := slices.Concat(b.c.Managers(), b.c.Workers())
 	var nodes []netip.Addr
-	for _, h := range slices.Concat(b.c.Managers(), b.c.Workers()) {
+	for _, h := range hosts {
 		nodes = append(nodes, h.Addr())
 	}
 	if err := b.awaitPort(first+services-1, nodes...); err != nil {
 		return err
 	}
-	took, err := repeat(min(services, max(5, b.n/10)), func(i int) (float64, error) {
+	costs, err := repeat(min(services, max(5, b.n/10)), func(i int) (float64, error) {
 		port := first + services + i
 		// Let the nodes finish processing the previous change.
 		if err := sleepUntil(ctx, time.After(time.Second/2)); err != nil {
 			return 0, err
 		}
-		return timed(func() error {
+		return cpuPerNode(ctx, hosts, func() error {
 			if _, err := manager.Call(ctx, http.MethodPatch, fmt.Sprint("/v1/services/s", i),
 				map[string]any{"publish": ingressPortSpec(port)}); err != nil {
 				return err
@@ -209,9 +120,9 @@ func (b *bench) ingressPortLatency(ctx context.Context) error {
 		})
 	})
 	b.add(result{
-		Name: fmt.Sprintf("port published → reachable on all %d nodes, with %d existing ports of %d backends", len(nodes), services, backends),
-		Unit: "ms", Targets: []target{atMost(median, 100)}, Note: "all nodes share the cores",
-	}, took)
+		Name: fmt.Sprintf("daemon CPU time per node for one more published port, with %d ports of %d backends", services, backends),
+		Unit: "ms", Note: fmt.Sprintf("mean of %d nodes", len(nodes)),
+	}, costs)
 	return err
 }
 

@@ -79,7 +79,7 @@ func (b *bench) repair(ctx context.Context) error {
 	}
 	b.add(result{
 		Name: "kernel state changed manually → repaired", Unit: "ms", Targets: []target{atMost(p99, 1000)},
-		Note: "cycles through FDB and neighbour entries, links, routes, tables and rules; includes the time to poll with ip, bridge and nft",
+		Note: "cycles through FDB and neighbor entries, links, routes, tables and rules; includes the time to poll with ip, bridge and nft",
 	}, s)
 	return cleanup()
 }

@@ -293,7 +293,7 @@ func (s *shopService) measureFailureDetection(ctx context.Context) error {
 		}
 	}
 	f := result{
-		Name: "backend process exits → backend inactive, default health check",
+		Name: "backend process exits → backend inactive, TCP health check at the default interval",
 		Unit: "ms", Targets: []target{atMost(statMax, 2000)},
 	}
 	s.add(f, samples)

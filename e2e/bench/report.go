@@ -3,7 +3,6 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -104,51 +103,4 @@ func (r report) merge(old report) report {
 	}
 	slices.SortStableFunc(r.Results, func(a, b result) int { return order[a.Step] - order[b.Step] })
 	return r
-}
-
-// The generated part of the page is between these markers.
-const (
-	pageBegin = "<!-- figures: written by heddle-bench -->\n"
-	pageEnd   = "<!-- end of figures -->\n"
-)
-
-// write replaces the generated part of a page with the report. Steps without results keep their
-// rows.
-func (r report) write(page string) error {
-	b, err := os.ReadFile(page)
-	if err != nil {
-		return err
-	}
-	before, rest, ok := bytes.Cut(b, []byte(pageBegin))
-	old, after, ok2 := bytes.Cut(rest, []byte(pageEnd))
-	if !ok || !ok2 {
-		return fmt.Errorf("%s lacks the markers %q and %q", page,
-			strings.TrimSpace(pageBegin), strings.TrimSpace(pageEnd))
-	}
-	return os.WriteFile(page, slices.Concat(before, []byte(pageBegin), []byte(r.markdown()),
-		[]byte(r.earlierRows(string(old))), []byte(pageEnd), after), 0o644)
-}
-
-// earlierRows returns the rows of the old table whose steps r lacks, each marked with the version
-// that it was measured at.
-func (r report) earlierRows(old string) string {
-	const mark = "(measured at "
-	var version string
-	_, _ = fmt.Sscanf(old, "Measured at %s", &version) // without this line there are no rows
-	var rows strings.Builder
-	for line := range strings.Lines(old) {
-		rest, isRow := strings.CutPrefix(line, "| `")
-		name, rest, _ := strings.Cut(rest, "` | ")
-		exists := slices.ContainsFunc(stages(), func(s stage) bool {
-			return slices.ContainsFunc(s.steps, func(s step) bool { return s.name == name })
-		})
-		if !isRow || !exists || slices.ContainsFunc(r.Results, func(f result) bool { return f.Step == name }) {
-			continue
-		}
-		if !strings.HasPrefix(rest, mark) {
-			rest = mark + version + ") " + rest
-		}
-		rows.WriteString("| `" + name + "` | " + rest)
-	}
-	return rows.String()
 }

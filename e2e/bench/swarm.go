@@ -27,7 +27,7 @@ func (b *bench) swarm(ctx context.Context) (err error) {
 	}
 	defer func() { err = errors.Join(err, s.close()) }()
 	for _, part := range []func(context.Context, *swarmLab) error{
-		b.swarmJoins, b.swarmMemory, b.swarmCreates, b.swarmAttaches, b.swarmConvergence,
+		b.swarmJoins, b.swarmMemory, b.swarmAttaches, b.swarmConvergence,
 		b.swarmTraffic, b.swarmLeader,
 	} {
 		if err := part(ctx, s); err != nil {
@@ -124,55 +124,6 @@ func (b *bench) swarmMemory(_ context.Context, s *swarmLab) error {
 	return nil
 }
 
-// swarmCreates measures network creates at the leader.
-func (b *bench) swarmCreates(ctx context.Context, s *swarmLab) error {
-	e := s.engines[s.Host(1)]
-	var ids []string
-	one, err := repeat(b.n, func(i int) (float64, error) {
-		return timed(func() error {
-			id, err := e.createOverlay(ctx, fmt.Sprintf("create-%d", i))
-			ids = append(ids, id)
-			return err
-		})
-	})
-	if err != nil {
-		return err
-	}
-	b.add(result{Name: "swarm: network create", Unit: "ms"}, one)
-	for _, id := range ids {
-		if err := e.removeOverlay(ctx, id); err != nil {
-			return err
-		}
-	}
-	const clients, each = 8, 100
-	var all []engine
-	for range clients {
-		all = append(all, s.engines[s.Host(1)])
-	}
-	many, err := repeat(3, func(round int) (float64, error) {
-		created := make([]string, each)
-		took, err := timed(func() error {
-			return distribute(all, each, func(e engine, i int) (err error) {
-				created[i], err = e.createOverlay(ctx, fmt.Sprintf("many-%d-%d", round, i))
-				return err
-			})
-		})
-		if err != nil {
-			return 0, err
-		}
-		return each / took * 1000, distribute(all, each,
-			func(e engine, i int) error { return e.removeOverlay(ctx, created[i]) })
-	})
-	if err != nil {
-		return err
-	}
-	b.add(result{
-		Name: "swarm: network creates with 8 clients", Unit: "1/s",
-		Note: fmt.Sprintf("each sample is %d creates", each),
-	}, many)
-	return nil
-}
-
 // swarmAttaches measures how much time networking adds to a container start, on a node that already
 // has an endpoint in the network and on one that has none.
 func (b *bench) swarmAttaches(ctx context.Context, s *swarmLab) error {
@@ -259,7 +210,7 @@ func (b *bench) swarmConvergence(ctx context.Context, s *swarmLab) error {
 }
 
 // swarmEntries returns the time of a MAC's second entry. Swarm writes one FDB entry and one
-// neighbour entry.
+// neighbor entry.
 func swarmEntries(ctx context.Context, w *fdbWatcher, mac string) (at time.Time, err error) {
 	err = cluster.Eventually(ctx, 5*time.Second, func(context.Context) error {
 		times := w.entryTimes(mac)

@@ -27,25 +27,6 @@ func (r report) table() string {
 	return b.String()
 }
 
-// markdown formats the report as a summary table followed by all results.
-func (r report) markdown() string {
-	var b strings.Builder
-	fmt.Fprintf(&b, "Measured at %s on Linux %s, %d cores (%s).\n\n", r.Version, r.Kernel, r.Cores,
-		r.CPU)
-	b.WriteString(r.summary())
-	b.WriteString("\n## All results\n\n")
-	b.WriteString("| step | benchmark | n | min | median | p99 | max | target | |\n|---|---|--:|--:|--:|--:|--:|---|---|\n")
-	for _, f := range r.Results {
-		name := f.Name + ", " + f.Unit
-		if f.Note != "" {
-			name += " (" + f.Note + ")"
-		}
-		fmt.Fprintf(&b, "| `%s` | %s | %d | %s | %s | %s | %s | %s | %s |\n", f.Step, name, f.N,
-			formatNumber(f.Min), formatNumber(f.Median), formatNumber(f.P99), formatNumber(f.Max), f.formatTargets(), f.markdownVerdict())
-	}
-	return b.String()
-}
-
 // formatNumber formats v with two decimals below 10, one below 100, and none otherwise.
 func formatNumber(v float64) string {
 	switch a := max(v, -v); {

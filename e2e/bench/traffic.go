@@ -20,7 +20,7 @@ func (b *bench) traffic(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return b.comparePaths(ctx, ours, baseline, "", map[string]float64{tcp: 1, udp: 1.35, roundTrips: 1.2})
+	return b.comparePaths(ctx, ours, baseline, "", map[string]float64{tcp: 1, udp: 1, roundTrips: 1})
 }
 
 // ufw is like traffic, with ufw enabled on the nodes. The baseline's hosts still have no rules.
@@ -36,7 +36,7 @@ func (b *bench) ufw(ctx context.Context) error {
 		return err
 	}
 	delete(ours.addr, ipv6)
-	return b.comparePaths(ctx, ours, baseline, "behind ufw: ", map[string]float64{tcp: 1, udp: 1.3, roundTrips: 0})
+	return b.comparePaths(ctx, ours, baseline, "behind ufw: ", map[string]float64{tcp: 1, udp: 1, roundTrips: 1})
 }
 
 // overlayAndPlainVXLAN returns a path over the fast path with host-stack bypass, and its baseline.
@@ -148,6 +148,7 @@ func (b *bench) comparePaths(
 			name := fmt.Sprintf("%s%s over %s", prefix, k.name, f)
 			ratio := result{
 				Name: name + ", relative to " + other.name, Unit: "ratio",
+				Baseline: medianOf(r.baseline), Interval: []float64{low, high},
 				Note: fmt.Sprintf("interleaved pairs; quartiles %.2f and %.2f; 95%% CI of the median %.3f to %.3f; %s: %s %s",
 					ratios[len(ratios)/4], ratios[3*len(ratios)/4], low, high,
 					other.name, formatNumber(medianOf(r.baseline)), k.unit),

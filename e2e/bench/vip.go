@@ -64,6 +64,7 @@ func (b *bench) vip(ctx context.Context) error {
 			name := fmt.Sprintf("%s over %s to a VIP", k.name, f)
 			b.add(result{
 				Name: name + ", relative to direct traffic", Unit: "ratio", Targets: []target{k.want},
+				Interval: []float64{low, high},
 				Note: fmt.Sprintf("interleaved pairs; 95%% CI of the median %.3f to %.3f",
 					low, high),
 			}, ratios)
@@ -321,7 +322,7 @@ func (b *bench) backendChanges(ctx context.Context) error {
 	for name, m := range medians {
 		b.add(result{
 			Name: "backend " + name + ": time with 1,000 services relative to 10",
-			Unit: "ratio", Targets: []target{atMost(median, 1.3)},
+			Unit: "ratio", Derived: true, Targets: []target{atMost(median, 1.3)},
 		}, []float64{m[1] / m[0]})
 	}
 	return nil

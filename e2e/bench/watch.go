@@ -16,7 +16,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// fdbWatcher records the times of the kernel's FDB and neighbour notifications in one network
+// fdbWatcher records the times of the kernel's FDB and neighbor notifications in one network
 // namespace.
 type fdbWatcher struct {
 	fd   int
@@ -134,7 +134,7 @@ func (w *fdbWatcher) entryTimes(mac string) []time.Time {
 }
 
 // A remote endpoint causes four notifications: an FDB entry each for the VXLAN device and the
-// bridge, and a neighbour entry for each of its two addresses. On removal, only the first two
+// bridge, and a neighbor entry for each of its two addresses. On removal, only the first two
 // include the MAC.
 const (
 	entriesPerEndpoint  = 4

@@ -75,6 +75,7 @@ func (b *bench) emulatedWireGuard(ctx context.Context) error {
 	b.add(result{
 		Name: "kernel WireGuard: TCP throughput over IPv4, relative to " + baseline.name,
 		Unit: "ratio", Targets: []target{atLeast(median, 0.95)},
+		Interval: []float64{low, high},
 		Note: fmt.Sprintf("in QEMU with an emulated CPU; interleaved pairs; 95%% CI of the median %.3f to %.3f; %s: %s Mbit/s",
 			low, high, baseline.name, formatNumber(1000*medianOf(r.baseline))),
 	}, r.ratios())

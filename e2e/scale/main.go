@@ -1,6 +1,6 @@
 //go:build linux
 
-// Command scale runs the scale tests of docs/sizing.md. It grows a cluster of real daemons,
+// Command scale runs the scale tests of docs/dev/benchmarks.md. It grows a cluster of real daemons,
 // disrupts it, and checks every kernel's FDB after each step. It also loads real managers with
 // lightweight workers, and runs the soak test.
 package main
@@ -36,7 +36,7 @@ type options struct {
 func main() {
 	lab.Main()
 	o := options{steps: regexp.MustCompile("")}
-	flag.IntVar(&o.nodes, "nodes", 200, "number of real daemons, including three managers; 0 skips their steps")
+	flag.IntVar(&o.nodes, "nodes", 80, "number of real daemons, including three managers; 0 skips their steps")
 	flag.IntVar(&o.workers, "workers", 1000-fleet.Managers, "number of lightweight workers in the step workers")
 	flag.DurationVar(&o.soak, "soak", 0, "instead of the steps, run a soak test of this duration on six nodes")
 	flag.Func("run", "run only the steps that match this `regexp`: idle, churn, rolling-restart, restart-all, partition, rotate-keys, workers",
