@@ -29,20 +29,17 @@ type Owner string
 // Config is the complete desired kernel state. Keys are unique, and order is insignificant unless
 // noted.
 type Config struct {
-	Namespaces     []Namespace
-	Links          []Link
-	SourceGuards   []SourceGuard
-	Policies       []Policy
-	Addresses      []Address
-	Neighbors      []Neighbor
-	FDB            []FDBEntry
-	Routes         []Route
-	Rules          []Rule
-	WGPeers        []WGPeer
-	Filters        []Filter
-	Egress         Egress
-	EgressIPs      []EgressIPs      // the host's entry comes first
-	PublishedPorts []PublishedPorts // the host's entry comes last
+	Namespaces   []Namespace
+	Links        []Link
+	SourceGuards []SourceGuard
+	Addresses    []Address
+	Neighbors    []Neighbor
+	FDB          []FDBEntry
+	Routes       []Route
+	Rules        []Rule
+	WGPeers      []WGPeer
+	Tables       []Table // see Stage for their order
+	Egress       Egress
 	// Balancers is handled by package lb. It is not part of State, and Diff ignores it.
 	Balancers []Balancer
 }

@@ -21,3 +21,13 @@ const (
 	DeviceLink   = "heddle-devices" // the WireGuard interface in the DeviceHub
 	DeviceTunnel = "tunnel"         // the link from a DeviceProxy to the DeviceHub
 )
+
+// DeviceRouting holds the rules of a DeviceProxy, which set DeviceMark.
+type DeviceRouting struct {
+	NS    NS
+	Owner Owner
+}
+
+func (r DeviceRouting) At() LinkKey   { return LinkKey{NS: r.NS} }
+func (r DeviceRouting) For() Owner    { return r.Owner }
+func (DeviceRouting) Kind() TableKind { return TableKind{"device rules", "namespace", BeforeLinks} }

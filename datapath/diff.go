@@ -43,14 +43,16 @@ func compare(have *State, want *Config, allLinks map[LinkKey]LinkState, partial 
 	for _, n := range d.oldNamespaces {
 		d.removedNS[n.NS()] = true
 	}
-	d.addFilters(false)
+	d.compareTables()
+
+	d.setTables(BeforeLinks, onHost)
 	d.addEgress()
 	d.addNamespaces()
-	d.addFilters(true)
-	d.addEgressIPs()
-	d.addPolicies()
+	d.setTables(BeforeLinks, notOnHost)
 	d.addLinks()
+	d.delTables(AfterGuards) // while the guards still set their marks
 	d.addSourceGuards()
+	d.setTables(AfterGuards, everywhere)
 	d.addAddresses()
 	d.addWGPeers()
 	d.addNeighbors()
@@ -58,10 +60,10 @@ func compare(have *State, want *Config, allLinks map[LinkKey]LinkState, partial 
 	d.upLinks()
 	d.addRoutes()
 	d.addRules()
-	d.addPublishedPorts()
+	d.setTables(AfterRoutes, everywhere)
 	d.announce()
 
-	d.delPublishedPorts()
+	d.delTables(AfterRoutes)
 	d.delAddresses()
 	d.delRules()
 	d.delRoutes()
@@ -69,12 +71,10 @@ func compare(have *State, want *Config, allLinks map[LinkKey]LinkState, partial 
 	d.delFDB()
 	d.delNeighbors()
 	d.delLinks()
-	d.delEgressIPs()
 	d.delNamespaces()
 	d.delSourceGuards()
-	d.delPolicies()
+	d.delTables(BeforeLinks)
 	d.delEgress()
-	d.delFilters()
 	return d
 }
 
@@ -97,7 +97,7 @@ type differ struct {
 	changed       []Neighbor // entries for which workloads may have cached another MAC
 	oldAddresses  []Address  // to be removed at the end
 	oldNamespaces []Namespace
-	afterGuards   []Op // to be emitted once the source guards are written
+	tables        tableChanges
 }
 
 func (d *differ) emit(op Op) { d.ops = append(d.ops, op) }

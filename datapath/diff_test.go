@@ -58,19 +58,15 @@ func drawConfig(t *rapid.T, k *datapathtest.Kernel) datapath.Config {
 		c.FDB = append(c.FDB, one.FDB...)
 		c.Routes = append(c.Routes, one.Routes...)
 		c.WGPeers = append(c.WGPeers, one.WGPeers...)
-		addFilter(&c, one.Filters[0])
+		addFilter(&c, datapathtest.Allowlist(one))
 	}
 	return c
 }
 
 func addFilter(c *datapath.Config, f datapath.Filter) {
-	for i := range c.Filters {
-		if c.Filters[i].NS == f.NS {
-			c.Filters[i].Allowed = append(c.Filters[i].Allowed, f.Allowed...)
-			return
-		}
-	}
-	c.Filters = append(c.Filters, f)
+	before, _ := datapath.TableIn[datapath.Filter](c, f.NS)
+	f.Allowed = append(before.Allowed, f.Allowed...)
+	c.PutTable(f)
 }
 
 func workload(i int) datapath.NS {
@@ -314,7 +310,6 @@ func TestDiffOfPartialConfig(t *testing.T) {
 			VNI: 1 << 23, Port: 4789, Local: netip.MustParseAddr("192.0.2.1"),
 		},
 	}
-	vtep := netip.MustParseAddr("192.0.2.2")
 	entry := func(last byte, to string) datapath.FDBEntry {
 		return datapath.FDBEntry{
 			NS: ns.NS(), Link: dev.Name, MAC: datapath.MAC{2, 0, 0, 0, 0, last},
@@ -330,18 +325,11 @@ func TestDiffOfPartialConfig(t *testing.T) {
 		n.Partial = partial
 		return &datapath.Config{
 			Namespaces: []datapath.Namespace{n}, Links: []datapath.Link{dev},
-			Filters: []datapath.Filter{
-				{
-					Port: 4789, MinVNI: 1 << 23, Partial: partial,
-					Allowed: []datapath.Allow{{netip.MustParseAddr("192.0.2.3"), 1 << 23}},
-				},
-			},
 		}
 	}
 	full := config(false)
 	full.FDB, full.Neighbors = []datapath.FDBEntry{entry(1, "192.0.2.2"), entry(2, "192.0.2.2")},
 		[]datapath.Neighbor{neighbor}
-	full.Filters[0].Allowed = append(full.Filters[0].Allowed, datapath.Allow{vtep, 1 << 23})
 	have := datapath.NewState()
 	for _, op := range datapath.Diff(have, full) {
 		have.Apply(op)
@@ -351,7 +339,7 @@ func TestDiffOfPartialConfig(t *testing.T) {
 	partial.FDB = []datapath.FDBEntry{entry(2, "192.0.2.3"), entry(3, "192.0.2.3")}
 	for _, op := range datapath.Diff(have, partial) {
 		switch op.(type) {
-		case datapath.DelFDB, datapath.DelNeighbor, datapath.DelAllow, datapath.SetNamespace:
+		case datapath.DelFDB, datapath.DelNeighbor, datapath.SetNamespace:
 			t.Errorf("a partial Config produced %v", op)
 		}
 		have.Apply(op)
@@ -363,17 +351,15 @@ func TestDiffOfPartialConfig(t *testing.T) {
 	if ops := datapath.Diff(have, partial); len(ops) > 0 {
 		t.Errorf("second Diff = %v, want no operations", ops)
 	}
-	partial.Namespaces[0].Partial, partial.Filters[0].Partial = false, false
+	partial.Namespaces[0].Partial = false
 	for _, op := range datapath.Diff(have, partial) {
 		if _, set := op.(datapath.SetNamespace); set {
 			t.Errorf("a complete Config produced %v", op)
 		}
 		have.Apply(op)
 	}
-	if len(have.FDB) != 2 || len(have.Neighbors) != 0 ||
-		len(have.Filters[datapath.NS{}].Allowed) != 1 {
-		t.Errorf("a complete Config left %v %v %v", have.FDB, have.Neighbors,
-			have.Filters[datapath.NS{}].Allowed)
+	if len(have.FDB) != 2 || len(have.Neighbors) != 0 {
+		t.Errorf("a complete Config left %v %v", have.FDB, have.Neighbors)
 	}
 }
 

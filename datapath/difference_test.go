@@ -69,17 +69,15 @@ func TestDifferences(t *testing.T) {
 			l.Up = false
 			s.Links[k] = l
 		}, []string{"link heddle-n1/vx0: down"}},
-		{"VTEP missing from the allowlist", func(s *datapath.State) {
-			clear(s.Filters[datapath.NS{}].Allowed)
-		}, []string{"filter host: 1 members missing"}},
-		{"unknown VTEP on the allowlist", func(s *datapath.State) {
-			s.Filters[datapath.NS{}].Allowed[datapath.Allow{Source: other, VNI: 1}] = true
-		}, []string{"filter host: 1 unexpected members"}},
+		{"allowlist altered", func(s *datapath.State) {
+			s.Tables[datapath.KeyOf(datapath.Filter{})] = nil
+		}, []string{"filter host: the nftables rules differ"}},
+		{"allowlist missing", func(s *datapath.State) { clear(s.Tables) }, []string{"filter host: missing"}},
 		{"settings differ", func(s *datapath.State) {
 			n := s.Namespaces["heddle-n1"]
 			n.Owner = ""
 			s.Namespaces["heddle-n1"] = n
-		}, []string{"namespace heddle-n1: mark, settings or the rules of its uplink differ"}},
+		}, []string{"namespace heddle-n1: its mark or sysctls differ"}},
 		{"missing source guard", func(s *datapath.State) {
 			clear(s.SourceGuards)
 		}, []string{"lock heddle-n1/" + guarded + ": missing"}},

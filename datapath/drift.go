@@ -5,9 +5,7 @@ package datapath
 func Drift(cached, observed *State) map[string]uint64 {
 	out := map[string]uint64{}
 	for _, o := range objects {
-		if n := o.drift(cached, observed); n > 0 {
-			out[o.name] = n
-		}
+		o.drift(cached, observed, out)
 	}
 	return out
 }

@@ -50,13 +50,11 @@ func (Egress) object() string { return "egress" }
 
 // egress is the object kind for State.Egress.
 var egress = object{
-	name:  "egress",
 	clone: func(to, from *State) { to.Egress = from.Egress },
-	drift: func(cached, observed *State) uint64 {
-		if cached.Egress == observed.Egress {
-			return 0
+	drift: func(cached, observed *State, counts map[string]uint64) {
+		if cached.Egress != observed.Egress {
+			counts[Egress{}.object()]++
 		}
-		return 1
 	},
 	lines: func(s *State) []string {
 		if s.Egress == (Egress{}) {

@@ -1,8 +1,6 @@
 package datapath
 
 import (
-	"crypto/sha256"
-	"fmt"
 	"net/netip"
 	"slices"
 )
@@ -31,18 +29,4 @@ func (c IngressNodes) equal(o IngressNodes) bool {
 		slices.EqualFunc(c.Nodes, o.Nodes, func(a, b IngressNode) bool {
 			return a.MAC == b.MAC && a.Mark == b.Mark && slices.Equal(a.Transit, b.Transit)
 		})
-}
-
-// digest returns a hash of everything that the rules for ingress nodes depend on, or "" if there
-// are no such nodes.
-func (c IngressNodes) digest() string {
-	if len(c.Nodes) == 0 {
-		return ""
-	}
-	text := fmt.Appendf(nil, "{%v %v %v %v}", c.Device, c.Self, c.Local, c.Nodes) // as in earlier releases
-	if c.Gateway {
-		text = append(text, " gateway"...)
-	}
-	sum := sha256.Sum256(text)
-	return fmt.Sprintf("%x", sum[:8])
 }

@@ -3,7 +3,6 @@ package datapath
 import (
 	"fmt"
 	"maps"
-	"net/netip"
 	"strings"
 )
 
@@ -13,34 +12,10 @@ type Namespace struct {
 	Name  string
 	Owner Owner
 
-	// Uplink is the link through which packets are forwarded and masqueraded out of the namespace.
-	// Without one, only the traffic of Guests is forwarded.
-	Uplink string
-
-	// Isolated restricts forwarding to packets that enter or leave through the uplink, so that
-	// workloads cannot reach each other through their gateway.
-	Isolated bool
-
-	// DNSAddrs lists the addresses on which the namespace serves DNS. Queries are rate-limited per
-	// workload, and bypass the connection tracking that an uplink enables.
-	DNSAddrs List[netip.Addr]
-
-	Guests Guests
+	// Forwards enables IP forwarding, for the namespace of a Gateway that forwards.
+	Forwards bool
 
 	Device DeviceRole
-
-	// TCPMTU, if not 0, limits the size of TCP packets across the namespace's bridge, by clamping the
-	// maximum segment size of new connections.
-	TCPMTU int
-
-	Multicast Multicast
-
-	// ShapedPorts lists the ports whose source guard has a Shaper. The bridge drops their frames unless
-	// they have passed through it.
-	ShapedPorts List[string]
-	// ProvenPrefix, if set, starts the names of the ports whose source guard has Proves set. The bridge
-	// drops their frames unless the guard has seen them.
-	ProvenPrefix string
 
 	// Partial means that the desired FDB and neighbour entries are still incomplete, as after a
 	// restart, so existing entries are not removed.
@@ -54,11 +29,6 @@ const WorkloadOwnerPrefix = "workload/"
 // workload: heddle only initializes them.
 func (n Namespace) IsWorkload() bool { return strings.HasPrefix(string(n.Owner), WorkloadOwnerPrefix) }
 
-// HasRules reports whether the namespace needs nftables rules of its own.
-func (n Namespace) HasRules() bool {
-	return n.Uplink != "" || !n.DNSAddrs.IsEmpty() || n.Device == DeviceProxy
-}
-
 // NS returns the identifier by which other objects refer to the namespace.
 func (n Namespace) NS() NS { return NS{Path: "/run/netns/" + n.Name} }
 
@@ -71,32 +41,11 @@ func (Namespace) object() string          { return "namespace" }
 func (n Namespace) same(o Namespace) bool { return n == o }
 func (n Namespace) line() string {
 	s := fmt.Sprintf("namespace %s owner %s", n.Name, n.Owner)
-	if n.Uplink != "" {
-		s += " uplink " + n.Uplink
-	}
-	if n.Isolated {
-		s += " isolated"
-	}
-	if !n.DNSAddrs.IsEmpty() {
-		s += " names " + n.DNSAddrs.String()
-	}
-	if !n.Guests.Addrs.IsEmpty() {
-		s += " guests " + n.Guests.Addrs.String()
+	if n.Forwards {
+		s += " forwards"
 	}
 	if n.Device != "" {
 		s += " " + string(n.Device)
-	}
-	if n.TCPMTU != 0 {
-		s += fmt.Sprint(" tcp-mtu ", n.TCPMTU)
-	}
-	if !n.ShapedPorts.IsEmpty() {
-		s += " shaped " + n.ShapedPorts.String()
-	}
-	if n.ProvenPrefix != "" {
-		s += " proven " + n.ProvenPrefix
-	}
-	if n.Multicast.IsOn() {
-		s += fmt.Sprint(" multicast ", n.Multicast.Rate)
 	}
 	return s
 }
@@ -110,7 +59,7 @@ func (o SetNamespace) apply(s *State) { s.Namespaces[o.Name] = o.Namespace }
 
 func (o SetNamespace) describeObserved(s *State) string {
 	_, exists := s.Namespaces[o.Name]
-	return describeRow(exists, false, "mark, settings or the rules of its uplink differ")
+	return describeRow(exists, false, "its mark or sysctls differ")
 }
 
 // DelNamespace removes the namespace and everything in it.
@@ -120,10 +69,7 @@ func (o DelNamespace) String() string { return "delete namespace " + o.Name }
 
 func (o DelNamespace) apply(s *State) {
 	delete(s.Namespaces, o.Name)
-	delete(s.Filters, o.NS())
-	delete(s.PublishedPorts, o.NS())
-	delete(s.EgressIPs, o.NS())
-	delete(s.Policies, o.NS())
+	maps.DeleteFunc(s.Tables, func(k TableKey, _ Table) bool { return k.NS == o.NS() })
 	delete(s.Inherited, o.NS())
 	s.dropRoutes(LinkKey{o.NS(), UnreachableLink}, false)
 	maps.DeleteFunc(s.Rules, func(k RuleKey, _ Rule) bool { return k.NS == o.NS() })
@@ -150,9 +96,7 @@ func (DelNamespace) describeObserved(*State) string { return notWanted }
 func (d *differ) addNamespaces() {
 	for _, n := range d.want.Namespaces {
 		n.Partial = false // describes the Config, so it is not part of the kernel state
-		if have, exists := d.have.Namespaces[n.Name]; exists && have != n && waitsForGuards(have, n) {
-			d.afterGuards = append(d.afterGuards, SetNamespace{n})
-		} else if have != n {
+		if d.have.Namespaces[n.Name] != n {
 			d.emit(SetNamespace{n})
 		}
 	}

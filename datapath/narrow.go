@@ -1,7 +1,6 @@
 package datapath
 
 import (
-	"maps"
 	"slices"
 )
 
@@ -37,10 +36,6 @@ func narrow(have *State, want *Config) (_ *State, _ *Config, ok bool) {
 			func(a, b SourceGuard) bool { return a.Key() == b.Key() && a.same(b) })
 		h.SourceGuards = rowsOf(h.SourceGuards, SourceGuard.Key, old, w.SourceGuards)
 	}
-	h.Filters, w.Filters = changedTables(h.Filters, last.Filters, w.Filters, Filter.equal)
-	h.PublishedPorts, w.PublishedPorts = changedTables(h.PublishedPorts, last.PublishedPorts,
-		w.PublishedPorts, PublishedPorts.Equal)
-	h.EgressIPs, w.EgressIPs = changedTables(h.EgressIPs, last.EgressIPs, w.EgressIPs, EgressIPs.equal)
 	return &h, &w, true
 }
 
@@ -100,25 +95,6 @@ func rowsOf[K comparable, R, S any](have map[K]S, key func(R) K, last, want []R)
 		}
 	}
 	return rows
-}
-
-// changedTables is like changedRows for objects of which each namespace has at most one.
-func changedTables[R interface{ At() LinkKey }, S any](
-	have map[NS]S, last, want []R, equal func(a, b R) bool,
-) (_ map[NS]S, changed []R) {
-	before := make(map[NS]*R, len(last))
-	for i := range last {
-		before[last[i].At().NS] = &last[i]
-	}
-	have = maps.Clone(have)
-	for _, r := range want {
-		if old := before[r.At().NS]; old != nil && equal(*old, r) {
-			delete(have, r.At().NS)
-		} else {
-			changed = append(changed, r)
-		}
-	}
-	return have, changed
 }
 
 func equal[T comparable](a, b T) bool { return a == b }

@@ -4,9 +4,8 @@ import "maps"
 
 // object describes a kind of kernel object, and how a State clones, compares and prints it.
 type object struct {
-	name  string // the key in Drift's result
 	clone func(to, from *State)
-	drift func(cached, observed *State) uint64 // counts the rows that differ
+	drift func(cached, observed *State, counts map[string]uint64) // adds the rows that differ
 	lines func(*State) []string
 }
 
@@ -23,11 +22,8 @@ var objects = []object{
 	rows(func(s *State) *map[RouteKey]Route { return &s.Routes }),
 	rows(func(s *State) *map[RuleKey]Rule { return &s.Rules }),
 	rows(func(s *State) *map[WGPeerKey]WGPeerState { return &s.WGPeers }),
-	rows(func(s *State) *map[NS]PolicyState { return &s.Policies }),
+	tables,
 	egress,
-	egressIPs,
-	publishedPorts,
-	filters,
 }
 
 // row is an object stored in one of State's maps.
@@ -41,10 +37,11 @@ type row[R any] interface {
 func rows[K comparable, R row[R]](of func(*State) *map[K]R) object {
 	var none R
 	return object{
-		name:  none.object(),
 		clone: func(to, from *State) { *of(to) = cloneMap(*of(from)) },
-		drift: func(cached, observed *State) uint64 {
-			return differing(*of(cached), *of(observed), R.same)
+		drift: func(cached, observed *State, counts map[string]uint64) {
+			if n := differing(*of(cached), *of(observed), R.same); n > 0 {
+				counts[none.object()] += n
+			}
 		},
 		lines: func(s *State) (out []string) {
 			for _, r := range *of(s) {

@@ -4,10 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
-	"maps"
 	"net/netip"
-	"slices"
-	"strings"
 	"time"
 )
 
@@ -55,7 +52,7 @@ type PolicyCounters struct {
 }
 
 // Policy is the firewall of a network's namespace (docs/dev/decisions/0060). It accepts the traffic
-// that one of Rules allows, and its replies. Use NewPolicy to create one. Key: NS.
+// that one of Rules allows, and its replies. Use NewPolicy to create one.
 type Policy struct {
 	PolicySpec
 	// Forwards means that the namespace routes packets, which must then be filtered too.
@@ -144,7 +141,6 @@ func NameID(pattern string) uint32 {
 
 // NewPolicy returns the policy for s, which must not be modified afterwards.
 func NewPolicy(s PolicySpec) Policy {
-	const version = 1 // increase when the nftables rules change, so that tables are rewritten
 	// With 10,000 members this runs on every attach, and package fmt would take most of its time.
 	var b []byte
 	number := func(n int) { b = binary.AppendUvarint(b, uint64(n)) }
@@ -164,7 +160,8 @@ func NewPolicy(s PolicySpec) Policy {
 			b = append(b, p.Proto, byte(p.First>>8), byte(p.First), byte(p.Last>>8), byte(p.Last))
 		}
 	}
-	p := Policy{PolicySpec: s, rules: sha256.Sum256(fmt.Appendln(b, version, s.Audit))}
+	// Earlier releases hash the same text, so an upgrade recognizes their rules as unchanged.
+	p := Policy{PolicySpec: s, rules: sha256.Sum256(fmt.Appendln(b, 1, s.Audit))}
 	b = fmt.Appendln(b[:0], p.rules, s.Uplink, s.Gateway, s.Routers, s.Transit, s.Hosts, s.Inside,
 		s.Subnets, s.Asymmetric, s.Partial)
 	for i := range s.Members {
@@ -190,68 +187,11 @@ func NewPolicy(s PolicySpec) Policy {
 // RulesDigest identifies the rules and the mode.
 func (p Policy) RulesDigest() string { return fmt.Sprintf("%x", p.rules[:8]) }
 
-// Digest identifies the whole policy. It starts with RulesDigest.
-func (p Policy) Digest() string {
-	if p.Forwards {
-		return fmt.Sprintf("%x-%x+", p.rules[:8], p.all[:12])
-	}
-	return fmt.Sprintf("%x-%x", p.rules[:8], p.all[:12])
-}
+func (p Policy) At() LinkKey   { return LinkKey{NS: p.NS} }
+func (p Policy) For() Owner    { return p.Owner }
+func (Policy) Kind() TableKind { return TableKind{"network policy", "policy", BeforeLinks} }
 
-// PolicyForwards reports whether a Digest is that of a policy with Forwards set.
-func PolicyForwards(digest string) bool { return strings.HasSuffix(digest, "+") }
-
-// At returns the key of its namespace.
-func (p Policy) At() LinkKey { return LinkKey{NS: p.NS} }
-
-// For returns the owner.
-func (p Policy) For() Owner   { return p.Owner }
-func (Policy) object() string { return "policy" }
-
-// PolicyState is an observed Policy.
-type PolicyState struct {
-	NS     NS
-	Digest string // or Altered
-}
-
-func (PolicyState) object() string            { return "policy" }
-func (p PolicyState) same(o PolicyState) bool { return p == o }
-func (p PolicyState) line() string            { return fmt.Sprintf("policy %s %s", p.NS, p.Digest) }
-
-// SetPolicy installs or updates a policy.
-type SetPolicy struct{ Policy }
-
-func (o SetPolicy) String() string {
-	return fmt.Sprintf("set network policy of %s with %d rules and %d endpoints", o.NS, len(o.Rules), len(o.Members))
-}
-
-func (o SetPolicy) apply(s *State) { s.Policies[o.NS] = PolicyState{o.NS, o.Digest()} }
-
-func (o SetPolicy) describeObserved(s *State) string {
-	_, exists := s.Policies[o.NS]
-	return describeRow(exists, false, "rules or endpoints differ")
-}
-
-// DelPolicy removes the policy of a namespace.
-type DelPolicy struct{ Policy }
-
-func (o DelPolicy) String() string               { return fmt.Sprintf("delete network policy of %s", o.NS) }
-func (o DelPolicy) apply(s *State)               { delete(s.Policies, o.NS) }
-func (DelPolicy) describeObserved(*State) string { return notWanted }
-
-// addPolicies installs missing or outdated policies. It runs before links are created.
-func (d *differ) addPolicies() {
-	for _, p := range d.want.Policies {
-		if d.have.Policies[p.NS].Digest != p.Digest() {
-			d.emit(SetPolicy{p})
-		}
-	}
-}
-
-func (d *differ) delPolicies() {
-	for _, ns := range slices.SortedFunc(maps.Keys(d.have.Policies), compareNS) {
-		if !d.removedNS[ns] && !slices.ContainsFunc(d.want.Policies, func(p Policy) bool { return p.NS == ns }) {
-			d.emit(DelPolicy{Policy{PolicySpec: PolicySpec{NS: ns}}})
-		}
-	}
+func (p Policy) equal(other Table) bool {
+	o := other.(Policy)
+	return p.Owner == o.Owner && p.Forwards == o.Forwards && p.all == o.all
 }

@@ -1,16 +1,12 @@
 package datapath
 
 import (
-	"crypto/sha256"
-	"encoding/binary"
-	"fmt"
 	"net/netip"
 	"slices"
-	"strconv"
 )
 
 // PublishedPorts holds the port forwards (DNAT) of one namespace. The host forwards published ports
-// to the networks' namespaces, which forward them to backends. Key: NS.
+// to the networks' namespaces, which forward them to backends.
 //
 // Workload and service ports are separate, so that either can change without rewriting the other.
 // If both have a port, Workloads takes precedence.
@@ -30,12 +26,15 @@ type PublishedPorts struct {
 	Partial bool
 }
 
-// At returns the key of its namespace.
-func (e PublishedPorts) At() LinkKey { return LinkKey{NS: e.NS} }
+func (e PublishedPorts) At() LinkKey   { return LinkKey{NS: e.NS} }
+func (e PublishedPorts) For() Owner    { return e.Owner }
+func (PublishedPorts) Kind() TableKind { return TableKind{"published ports", "entrance", AfterRoutes} }
 
-// For returns the owner.
-func (e PublishedPorts) For() Owner   { return e.Owner }
-func (PublishedPorts) object() string { return "entrance" }
+func (e PublishedPorts) equal(other Table) bool { return e.Equal(other.(PublishedPorts)) }
+
+func (e PublishedPorts) isEmpty() bool {
+	return e.Workloads.IsEmpty() && e.Services.IsEmpty() && len(e.Ingress.Nodes) == 0 && !e.Partial
+}
 
 // PortForwards is a set of forwarded ports.
 type PortForwards struct {
@@ -43,6 +42,9 @@ type PortForwards struct {
 	Sources  []SNAT
 	Reserved []Port // ports of local processes, which take precedence over Ports for new flows
 }
+
+// IsEmpty reports whether there is nothing to translate.
+func (p PortForwards) IsEmpty() bool { return len(p.Ports) == 0 && len(p.Sources) == 0 }
 
 // PortForward forwards a port or port range. Each address family is translated separately, and the
 // port is closed in a family that has no active backend.
@@ -97,76 +99,6 @@ type SNAT struct {
 	Source  netip.Addr
 }
 
-// PublishedPortsState holds the digests of the installed port forwards. "" means none.
-type PublishedPortsState struct{ Workloads, Services, Ingress string }
-
-// publishedPorts is the object kind for State.PublishedPorts.
-var publishedPorts = object{
-	name:  "entrance",
-	clone: func(to, from *State) { to.PublishedPorts = cloneMap(from.PublishedPorts) },
-	drift: func(cached, observed *State) uint64 {
-		return differing(cached.PublishedPorts, observed.PublishedPorts,
-			func(a, b PublishedPortsState) bool { return a == b })
-	},
-	lines: func(s *State) (out []string) {
-		for ns, e := range s.PublishedPorts {
-			out = append(out,
-				fmt.Sprintf("entrance %s workloads %s services %s", ns, e.Workloads, e.Services))
-			if e.Ingress != "" {
-				out = append(out, fmt.Sprintf("entrance %s callers %s", ns, e.Ingress))
-			}
-		}
-		return out
-	},
-}
-
-// Altered replaces the digest of port forwards that another process has modified.
-const Altered = "altered"
-
-// digest returns a hash of everything that the rules for p depend on, or "" if p is empty. It
-// matches the digest of earlier releases, so that an upgrade leaves their tables in place.
-func (e PublishedPorts) digest(p PortForwards) string {
-	if len(p.Ports) == 0 && len(p.Sources) == 0 {
-		return ""
-	}
-	// There may be thousands of ports and backends, for which fmt is too slow.
-	h := sha256.New()
-	b := fmt.Appendln(nil, e.From, e.Bridge)
-	for _, row := range p.Ports {
-		b = appendAddr(append(append(b, row.Proto...), ' '), row.At)
-		b = strconv.AppendInt(append(b, ' '), int64(row.Port), 10)
-		b = append(strconv.AppendInt(append(b, ' '), int64(len(row.To)), 10), '\n')
-		for _, to := range row.To {
-			b, _ = to.At.AppendBinary(b)
-			b = strconv.AppendBool(binary.AppendVarint(b, int64(to.Weight)), to.Draining)
-		}
-		if row.Count > 1 {
-			b = fmt.Appendln(b, row.Count)
-		}
-		if row.ForceSNAT || row.ByClient || len(row.Allow.From) > 0 {
-			b = fmt.Appendln(b, row.ForceSNAT, row.ByClient, row.Allow)
-		}
-		h.Write(b)
-		b = b[:0]
-	}
-	if e.Ingress.Device != "" {
-		b = fmt.Appendln(b, e.Ingress.Device, e.Ingress.Local)
-	}
-	if len(p.Reserved) > 0 {
-		b = fmt.Appendln(b, p.Reserved)
-	}
-	h.Write(fmt.Append(b, p.Sources))
-	return fmt.Sprintf("%x", h.Sum(nil)[:8])
-}
-
-// appendAddr appends the result of a.String.
-func appendAddr(b []byte, a netip.Addr) []byte {
-	if !a.IsValid() {
-		return append(b, a.String()...)
-	}
-	return a.AppendTo(b)
-}
-
 // Equal reports whether two namespaces have the same port forwards, in the same order.
 func (e PublishedPorts) Equal(o PublishedPorts) bool {
 	return e.NS == o.NS && e.Owner == o.Owner && e.From == o.From && e.Bridge == o.Bridge &&
@@ -177,11 +109,6 @@ func (e PublishedPorts) Equal(o PublishedPorts) bool {
 func (p PortForwards) equal(o PortForwards) bool {
 	return slices.EqualFunc(p.Ports, o.Ports, PortForward.Equal) &&
 		slices.Equal(p.Sources, o.Sources) && slices.Equal(p.Reserved, o.Reserved)
-}
-
-// State returns the state that is observed once e is installed.
-func (e PublishedPorts) State() PublishedPortsState {
-	return PublishedPortsState{e.digest(e.Workloads), e.digest(e.Services), e.Ingress.digest()}
 }
 
 // BackendsFor returns the active and draining backends of the given destination.
@@ -247,42 +174,6 @@ func (p PortForward) matches(a netip.Addr) bool {
 	return !p.At.IsValid() || p.At == a || p.At.IsUnspecified() && p.At.Is4() == a.Is4()
 }
 
-func (e PublishedPorts) String() string {
-	return fmt.Sprintf("entrance of %s with %d and %d ports", e.NS, len(e.Workloads.Ports),
-		len(e.Services.Ports))
-}
-
-// addPublishedPorts writes the port forwards that differ. It runs after their destinations have
-// been set up.
-func (d *differ) addPublishedPorts() {
-	for _, e := range d.want.PublishedPorts {
-		have, want := d.have.PublishedPorts[e.NS], e.State()
-		keepServices := e.Partial && have.Services != "" && have.Services != Altered
-		if op := (SetPublishedPorts{
-			e, have.Workloads != want.Workloads, have.Services != want.Services && !keepServices,
-			have.Ingress != want.Ingress,
-		}); op.Workload || op.Service || op.Ingress {
-			d.emit(op)
-		}
-	}
-}
-
-func (d *differ) delPublishedPorts() {
-	have := make(map[NS]NS, len(d.have.PublishedPorts))
-	for ns := range d.have.PublishedPorts {
-		have[ns] = ns
-	}
-	want := make([]NS, 0, len(d.want.PublishedPorts))
-	for _, e := range d.want.PublishedPorts {
-		want = append(want, e.NS)
-	}
-	for _, ns := range stale(have, want, func(ns NS) NS { return ns }, compareNS) {
-		if !d.removedNS[ns] {
-			d.emit(DelPublishedPorts{PublishedPorts{NS: ns}})
-		}
-	}
-}
-
 // Port is a port on which this host must be reachable.
 type Port struct {
 	Proto string // "tcp", "udp" or "sctp"
@@ -293,42 +184,3 @@ type Port struct {
 	At   netip.Addr
 	Link string
 }
-
-// SetPublishedPorts writes the selected parts: the port forwards of workloads, those of services,
-// and the rules for ingress nodes. It terminates flows to backends that are no longer listed.
-type SetPublishedPorts struct {
-	PublishedPorts
-	Workload, Service, Ingress bool
-}
-
-func (o SetPublishedPorts) String() string { return "set " + o.PublishedPorts.String() }
-
-func (o SetPublishedPorts) apply(s *State) {
-	have, want := s.PublishedPorts[o.NS], o.State()
-	if o.Workload {
-		have.Workloads = want.Workloads
-	}
-	if o.Service {
-		have.Services = want.Services
-	}
-	if o.Ingress {
-		have.Ingress = want.Ingress
-	}
-	s.PublishedPorts[o.NS] = have
-	if have == (PublishedPortsState{}) {
-		delete(s.PublishedPorts, o.NS)
-	}
-}
-
-func (o SetPublishedPorts) describeObserved(s *State) string {
-	_, exists := s.PublishedPorts[o.NS]
-	return describeRow(exists, false, "rules of published ports differ")
-}
-
-// DelPublishedPorts removes all port forwards of a namespace.
-type DelPublishedPorts struct{ PublishedPorts }
-
-func (o DelPublishedPorts) String() string { return fmt.Sprintf("delete entrance of %s", o.NS) }
-
-func (o DelPublishedPorts) apply(s *State)               { delete(s.PublishedPorts, o.NS) }
-func (DelPublishedPorts) describeObserved(*State) string { return notWanted }

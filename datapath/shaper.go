@@ -2,7 +2,6 @@ package datapath
 
 import (
 	"fmt"
-	"slices"
 )
 
 // Shaper is a token bucket filter (tc-tbf(8)) that limits what a link transmits. The zero value
@@ -42,17 +41,6 @@ func NewShaper(rate, burst uint64, mtu int) Shaper {
 func (s Shaper) Same(o Shaper) bool { return s.Rate == o.Rate && s.Limit == o.Limit }
 
 func (s Shaper) String() string { return fmt.Sprintf("rate %dbit limit %d", 8*s.Rate, s.Limit) }
-
-// waitsForGuards reports whether a change to a namespace must come after the source guards. Otherwise
-// the bridge would drop the frames of running workloads until their guards mark them.
-func waitsForGuards(have, want Namespace) bool {
-	before := have.ShapedPorts.All()
-	if have.Owner == "" { // the installed rules are unknown
-		before = nil
-	}
-	return want.ProvenPrefix != "" ||
-		slices.ContainsFunc(want.ShapedPorts.All(), func(p string) bool { return !slices.Contains(before, p) })
-}
 
 // ShaperEvent reports the shaper that a link has after a change to its root qdisc.
 type ShaperEvent struct {

@@ -36,7 +36,7 @@ type SourceGuard struct {
 	// reach the bridge. Package kernel fills in ShaperIndex.
 	Shaper      string
 	ShaperIndex int32
-	// Proves marks accepted frames, for Namespace.ProvenPrefix. A guard with a Shaper always does.
+	// Proves marks accepted frames, for GuardProof. A guard with a Shaper always does.
 	Proves bool
 }
 
@@ -120,7 +120,6 @@ func (d *differ) addSourceGuards() {
 			d.emit(SetSourceGuard{l})
 		}
 	}
-	d.ops = append(d.ops, d.afterGuards...)
 }
 
 // delSourceGuards removes stale guards. It runs after their ports are deleted.

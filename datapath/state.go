@@ -10,21 +10,18 @@ import (
 // as heddle would write it, such as a namespace with changed sysctls or half of an FDB entry, is
 // stored so that it differs from every desired row and is set again.
 type State struct {
-	Namespaces     map[string]Namespace
-	Links          map[LinkKey]LinkState
-	SourceGuards   map[LinkKey]SourceGuard
-	Policies       map[NS]PolicyState
-	Addresses      map[AddressKey]Address
-	Neighbors      map[NeighborKey]Neighbor
-	FDB            map[FDBKey]FDBEntry
-	Routes         map[RouteKey]Route
-	Rules          map[RuleKey]Rule
-	WGPeers        map[WGPeerKey]WGPeerState
-	Filters        map[NS]FilterState
-	Egress         Egress        // also zero if only partly installed
-	EgressIPs      map[NS]string // digests
-	PublishedPorts map[NS]PublishedPortsState
-	Parents        map[LinkKey]Parent // parents of desired links, except those that only heddle creates
+	Namespaces   map[string]Namespace
+	Links        map[LinkKey]LinkState
+	SourceGuards map[LinkKey]SourceGuard
+	Addresses    map[AddressKey]Address
+	Neighbors    map[NeighborKey]Neighbor
+	FDB          map[FDBKey]FDBEntry
+	Routes       map[RouteKey]Route
+	Rules        map[RuleKey]Rule
+	WGPeers      map[WGPeerKey]WGPeerState
+	Tables       map[TableKey]Table // nil for rules that match no known Table
+	Egress       Egress             // also zero if only partly installed
+	Parents      map[LinkKey]Parent // parents of desired links, except those that only heddle creates
 
 	// LastMAC holds the last MAC of each address, even if its entry is gone, because workloads may
 	// have cached it. It cannot be read from the kernel; see KeepUnreadable.

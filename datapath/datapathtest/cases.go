@@ -289,11 +289,11 @@ func drift(t *testing.T, e Env) []step {
 	drift("extra source guard", datapath.SetSourceGuard{SourceGuard: more})
 	drift("port flags", datapath.SetLink{Link: flood})
 	drift("mark", datapath.SetLink{Link: unmarked})
-	drift("allowlist",
-		datapath.DelAllow{Filter: datapath.Filter{Allowed: c.Filters[0].Allowed[:1]}})
-	drift("filter", datapath.DelFilter{})
-	drift("extra allowlist entry",
-		datapath.AddAllow{Filter: datapath.Filter{Allowed: []datapath.Allow{unknownSource}}})
+	fewer, extra := Allowlist(c), Allowlist(c)
+	fewer.Allowed, extra.Allowed = fewer.Allowed[1:], append(slices.Clone(extra.Allowed), unknownSource)
+	drift("missing allowlist entry", datapath.SetTable{Table: fewer})
+	drift("extra allowlist entry", datapath.SetTable{Table: extra})
+	drift("allowlist", Remove(Allowlist(c)))
 	drift("foreign link in a managed namespace", datapath.AddLink{Link: unknownLink})
 	drift("extra entry", datapath.SetFDB{FDBEntry: surplus})
 	drift("namespace", datapath.DelNamespace{Namespace: c.Namespaces[0]})
@@ -356,7 +356,7 @@ func twoNetworks(t *testing.T, e Env) []step {
 	both.Addresses = append(both.Addresses, one.Addresses...)
 	both.Neighbors = append(both.Neighbors, one.Neighbors...)
 	both.FDB = append(both.FDB, one.FDB...)
-	both.Filters[0].Allowed = append(both.Filters[0].Allowed, one.Filters[0].Allowed...)
+	EditTables(&both, func(f *datapath.Filter) { f.Allowed = append(f.Allowed, Allowlist(one).Allowed...) })
 	return []step{
 		{name: "one", want: first.Config()},
 		{name: "two networks with the same addresses", want: both},
@@ -378,8 +378,9 @@ func uplinks(t *testing.T, e Env) []step {
 	for i := range other.Routes {
 		other.Routes[i].Metric++
 	}
-	closed, other53 := open.Namespaces[0], open.Namespaces[0]
-	closed.Uplink, closed.DNSAddrs = "", datapath.List[netip.Addr]{}
+	closed := open.Namespaces[0]
+	closed.Forwards = false
+	other53, _ := datapath.TableIn[datapath.Gateway](&open, o.NS())
 	other53.DNSAddrs = datapath.ListOf(netip.MustParseAddr("10.64.255.253"))
 	steps := []step{
 		{name: "closed", want: o.Config()},
@@ -399,7 +400,8 @@ func uplinks(t *testing.T, e Env) []step {
 		{"the uplink", datapath.DelLink{Link: up}},
 		{"the host's part", datapath.DelEgress{}},
 		{"the namespace's part", datapath.SetNamespace{Namespace: closed}},
-		{"the DNS addresses", datapath.SetNamespace{Namespace: other53}},
+		{"the DNS addresses", datapath.SetTable{Table: other53}},
+		{"the gateway's rules", Remove(other53)},
 	} {
 		steps = append(steps, step{name: drift.name, drift: []datapath.Op{drift.op}, want: open})
 	}
@@ -448,7 +450,7 @@ func encrypted(t *testing.T, e Env) []step {
 		{"a device", datapath.DelLink{Link: c.Links[len(c.Links)-1]}},
 		{"the device with the routes", datapath.DelLink{Link: c.Links[len(c.Links)-2]}},
 		{"the private key", datapath.SetLink{Link: rekeyed.Links[len(rekeyed.Links)-1]}},
-		{"the allowlist", datapath.DelFilter{Filter: datapath.Filter{NS: Tunnels.NS()}}},
+		{"the allowlist", Remove(Allowlist(c))},
 		{"the tunnels' namespace", datapath.DelNamespace{Namespace: Tunnels}},
 	} {
 		steps = append(steps, step{name: drift.name, drift: []datapath.Op{drift.op}, want: c})

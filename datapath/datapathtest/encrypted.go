@@ -23,7 +23,7 @@ func (o Overlay) Encrypted() datapath.Config {
 	c, ns, owner := o.Config(), Tunnels.NS(), Tunnels.Owner
 	c.Namespaces = append(c.Namespaces, Tunnels)
 	c.Links[1].VXLAN.Underlay, c.Links[1].VXLAN.Port = ns, encryptedPort
-	c.Filters[0].NS, c.Filters[0].Owner, c.Filters[0].Port = ns, owner, encryptedPort
+	EditTables(&c, func(f *datapath.Filter) { f.NS, f.Owner, f.Port = ns, owner, encryptedPort })
 	for i := range 2 {
 		name := o.Tunnel(i)
 		c.Links = append(c.Links, datapath.Link{

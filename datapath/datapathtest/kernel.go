@@ -163,16 +163,15 @@ func (k *Kernel) ApplyEntries(ctx context.Context, ops []datapath.Op) (errs []er
 
 func (k *Kernel) check(op datapath.Op) error {
 	switch op := op.(type) {
-	case datapath.AddAllow, datapath.DelAllow:
-		if k.state.Filters[op.At().NS].Port == 0 {
-			return fmt.Errorf("%s: no table", op)
-		}
+	case datapath.SetTable:
+		return k.namespace(op.At().NS)
 	case datapath.AddLink:
 		return k.checkAdd(op.Link)
 	case datapath.SetLink:
 		return k.checkPort(op.Link)
 	case datapath.UpLink:
-		if op.Kind == datapath.VXLAN && k.state.Filters[op.VXLAN.Underlay].Port != op.VXLAN.Port {
+		allowlist, _ := k.state.Tables[datapath.KeyOf(datapath.Filter{NS: op.VXLAN.Underlay})].(datapath.Filter)
+		if op.Kind == datapath.VXLAN && allowlist.Port != op.VXLAN.Port {
 			return fmt.Errorf("%s: the VTEP allowlist is not loaded", op)
 		}
 		return k.checkExists(op)

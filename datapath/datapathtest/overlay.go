@@ -54,11 +54,14 @@ func (o Overlay) Config() datapath.Config {
 			{NS: ns, Link: "br0", Prefix: netip.MustParsePrefix("10.64.255.254/16"), Owner: owner},
 			{NS: ns, Link: "br0", Prefix: netip.MustParsePrefix("fd00:64::ffff/64"), Owner: owner},
 		},
-		Filters: []datapath.Filter{{Port: Port, MinVNI: MinVNI}},
 	}
+
+	allowlist := datapath.Filter{Port: Port, MinVNI: MinVNI}
 	for _, m := range o.Members {
-		c.Filters[0].Allowed = append(c.Filters[0].Allowed, datapath.Allow{Source: m, VNI: o.VNI})
+		allowlist.Allowed = append(allowlist.Allowed, datapath.Allow{Source: m, VNI: o.VNI})
 	}
+	c.PutTable(allowlist)
+
 	for _, e := range o.Endpoints {
 		e.add(&c, ns)
 	}
@@ -129,9 +132,11 @@ func (e Endpoint) add(c *datapath.Config, ns datapath.NS) {
 // WithEgress is like Config, but adds an uplink to the host and default routes through it.
 func (o Overlay) WithEgress() datapath.Config {
 	c, owner, ns := o.Config(), datapath.Owner(o.ID), o.NS()
-	c.Namespaces[0].Uplink = "up0"
-	c.Namespaces[0].DNSAddrs = datapath.ListOf(netip.MustParseAddr("10.64.255.254"),
-		netip.MustParseAddr("fd00:64::ffff"))
+	c.Namespaces[0].Forwards = true
+	c.PutTable(datapath.Gateway{
+		NS: ns, Owner: owner, Uplink: "up0",
+		DNSAddrs: datapath.ListOf(netip.MustParseAddr("10.64.255.254"), netip.MustParseAddr("fd00:64::ffff")),
+	})
 	c.Links = append(c.Links, datapath.Link{
 		NS: ns, Name: "up0", Owner: owner, Kind: datapath.Veth,
 		MAC: datapath.MAC{2, 0x64, 0xff, 0, 0, 3}, MTU: 1450,

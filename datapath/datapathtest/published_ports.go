@@ -47,7 +47,7 @@ func (o Overlay) Publish(ports ...Published) datapath.Config {
 			})
 		}
 	}
-	c.PublishedPorts = []datapath.PublishedPorts{inner, host}
+	c.Tables = append(c.Tables, inner, host)
 	return c
 }
 
@@ -70,9 +70,7 @@ func publishedPorts(t *testing.T, e Env) []step {
 	})
 	published := o.Publish(many...)
 	both := o.Publish(many...)
-	for i := range both.PublishedPorts {
-		both.PublishedPorts[i].Services = both.PublishedPorts[i].Workloads
-	}
+	EditTables(&both, func(p *datapath.PublishedPorts) { p.Services = p.Workloads })
 	steps := []step{
 		{name: "without ports", want: o.WithEgress()},
 		{name: "ports", want: published},
@@ -84,7 +82,7 @@ func publishedPorts(t *testing.T, e Env) []step {
 		steps = append(steps, step{
 			name: "without its rules",
 			drift: []datapath.Op{
-				datapath.DelPublishedPorts{PublishedPorts: datapath.PublishedPorts{NS: ns}},
+				Remove(datapath.PublishedPorts{NS: ns}),
 			}, want: both, ops: 1,
 		})
 	}

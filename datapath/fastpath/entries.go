@@ -140,9 +140,9 @@ func (v view) destinations(ports map[datapath.LinkKey]port) []entry[station, des
 // the bridge, which diverts the replies of backends.
 func (v view) guestPorts() map[datapath.LinkKey]bool {
 	balanced, ports := map[datapath.NS]bool{}, map[datapath.LinkKey]bool{}
-	for _, n := range v.want.Namespaces {
-		if !n.Guests.Addrs.IsEmpty() {
-			balanced[n.NS()] = true
+	for _, gateway := range datapath.TablesOf[datapath.Gateway](v.want) {
+		if !gateway.Guests.Addrs.IsEmpty() {
+			balanced[gateway.NS] = true
 		}
 	}
 	for _, g := range v.want.SourceGuards {

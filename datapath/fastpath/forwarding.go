@@ -51,7 +51,16 @@ func haveSameEntries(a, b *datapath.Config) bool {
 	return a != nil && b != nil && datapath.SameRows(a.Links, b.Links) &&
 		datapath.SameRows(a.FDB, b.FDB) && datapath.SameRows(a.SourceGuards, b.SourceGuards) &&
 		slices.Equal(a.Namespaces, b.Namespaces) && slices.Equal(allowedOnHost(a), allowedOnHost(b)) &&
-		slices.EqualFunc(a.Policies, b.Policies, func(p, q datapath.Policy) bool { return p.NS == q.NS })
+		slices.EqualFunc(a.Tables, b.Tables, haveSameEffect)
+}
+
+// haveSameEffect reports whether the fast path treats two tables alike. For most, it matters only
+// that they exist.
+func haveSameEffect(a, b datapath.Table) bool {
+	if gateway, ok := a.(datapath.Gateway); ok {
+		return b == datapath.Table(gateway)
+	}
+	return datapath.KeyOf(a) == datapath.KeyOf(b)
 }
 
 // use closes the current objects and starts over with o, or with none for the reason off. The

@@ -59,13 +59,13 @@ func networksOf(c *datapath.Config, before map[datapath.NS]*network) map[datapat
 			all[l.NS] = &network{ns: l.NS, vxlan: l.VXLAN, mtu: l.MTU, device: link{name: l.Name}}
 		}
 	}
-	for i := range c.Namespaces {
-		if space := &c.Namespaces[i]; space.TCPMTU != 0 && all[space.NS()] != nil {
-			all[space.NS()].clamped = true
+	for _, clamp := range datapath.TablesOf[datapath.ClampMSS](c) {
+		if n := all[clamp.NS]; n != nil {
+			n.clamped = true
 		}
 	}
-	for i := range c.Policies {
-		if n := all[c.Policies[i].NS]; n != nil {
+	for _, policy := range datapath.TablesOf[datapath.Policy](c) {
+		if n := all[policy.NS]; n != nil {
 			n.hasPolicy = true
 		}
 	}
@@ -111,12 +111,8 @@ func tunnelEnds(
 }
 
 func allowedOnHost(c *datapath.Config) []datapath.Allow {
-	for _, f := range c.Filters {
-		if f.NS == (datapath.NS{}) {
-			return f.Allowed
-		}
-	}
-	return nil
+	allowlist, _ := datapath.TableIn[datapath.Filter](c, datapath.NS{})
+	return allowlist.Allowed
 }
 
 // attached holds the indexes of a network's links whose programs are attached, and 0 for the

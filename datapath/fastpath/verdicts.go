@@ -7,6 +7,7 @@ import (
 
 	"github.com/cilium/ebpf"
 
+	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
@@ -64,8 +65,8 @@ func (w *worker) forgetStaleVerdicts() {
 		return
 	}
 	var rules strings.Builder
-	for i := range want.Policies {
-		rules.WriteString(want.Policies[i].RulesDigest())
+	for _, policy := range datapath.TablesOf[datapath.Policy](want) {
+		rules.WriteString(policy.RulesDigest())
 	}
 	if rules.String() == w.cachedRules {
 		return

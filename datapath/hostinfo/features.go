@@ -29,7 +29,7 @@ func Features() []Feature {
 		out[1].Err = tryDevice(datapath.Bridge)
 		out[2].Err = tryDevice(datapath.Veth)
 		out[3].Err = tryDevice(datapath.VXLAN)
-		out[4].Err = tryFilter()
+		out[4].Err = nft.TryAllowlist()
 		out[5].Err = rtnl.TryIPv6()
 		return nil
 	})
@@ -47,12 +47,6 @@ func tryDevice(kind datapath.Kind) error {
 			"the kernel cannot create %s devices: %w; load the module %s", kind, err, kind)
 	}
 	return nil
-}
-
-func tryFilter() error {
-	t := nft.NewTables(netns.Resolver{})
-	defer t.Close()
-	return t.SetFilter(nil, datapath.Filter{Port: 4789, MinVNI: 1 << 23})
 }
 
 // tryProcess tests for pidfd_open(2), which heddle uses to detect that a workload has exited.

@@ -84,7 +84,7 @@ func BenchmarkNetwork(b *testing.B) {
 		all.Namespaces = append(all.Namespaces, c.Namespaces...)
 		all.Links = append(all.Links, c.Links...)
 		all.Addresses = append(all.Addresses, c.Addresses...)
-		all.Filters = c.Filters
+		all.Tables = c.Tables
 		start := time.Now()
 		must(b, n.loop.Wait(b.Context(), n.loop.Set(all)))
 		took = append(took, time.Since(start))

@@ -129,9 +129,9 @@ func TestFilterIsRepaired(t *testing.T) {
 		changeRules(t, hostPath(n.host), change)
 		n.loop.Resync()
 		n.apply(t)
-		f, _, err := n.Tables.Filter(nil)
-		if err != nil || f.Port != datapathtest.Port || f.MinVNI != datapathtest.MinVNI || len(f.Allowed) != 1 {
-			t.Errorf("%s: filter %+v, %v", name, f, err)
+		c := n.o.Config()
+		if ops := n.pendingOps(t, &c); len(ops) > 0 {
+			t.Errorf("%s: operations remain: %v", name, ops)
 		}
 	}
 }

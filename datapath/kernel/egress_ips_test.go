@@ -25,7 +25,7 @@ func TestUntranslatedEgressIsDropped(t *testing.T) {
 		},
 		Pools: []netip.Prefix{netip.MustParsePrefix("247.103.255.0/24"), netip.MustParsePrefix("fd00:66::/64")},
 	}
-	must(t, h.Apply(t.Context(), datapath.SetEgressIPs{EgressIPs: e}))
+	must(t, h.Apply(t.Context(), datapath.SetTable{Table: e}))
 	for from, want := range map[string]error{
 		"247.103.255.1": nil, "247.103.255.2": unix.EPERM, "fd00:66::1": nil, "fd00:66::2": unix.EPERM,
 	} {

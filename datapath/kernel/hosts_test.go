@@ -296,7 +296,7 @@ func TestForgedFrames(t *testing.T) {
 	if _, sent, derr := b.Denied(); !errors.Is(err, unix.EPERM) || sent != 1 || derr != nil {
 		t.Errorf("VXLAN from a process on a member: got %v, want EPERM; %d counted, %v", err, sent, derr)
 	}
-	must(t, b.Apply(t.Context(), datapath.DelFilter{})) // the rest simulates a compromised member
+	must(t, b.Apply(t.Context(), datapathtest.Remove(datapath.Filter{}))) // the rest simulates a compromised member
 	send(nonMember, vni, "forged")
 	expectDenied(1)
 	send(nonMember, datapathtest.MinVNI-1, "other people's VNI")
@@ -460,12 +460,9 @@ func TestRestart(t *testing.T) {
 	}
 }
 
-// hostRuleset returns the host's VTEP allowlist and its nftables generation, which changes with
-// every transaction.
+// hostRuleset returns the host's nftables generation, which changes with every transaction.
 func hostRuleset(t *testing.T, h *host) []byte {
 	t.Helper()
-	f, _, err := h.Tables.Filter(nil)
-	must(t, err)
 	c, err := inNetns(t, hostPath(h), func() (*netlink.Conn, error) { return netlink.Dial(unix.NETLINK_NETFILTER) })
 	must(t, err)
 	defer c.Close()
@@ -474,5 +471,5 @@ func hostRuleset(t *testing.T, h *host) []byte {
 	must(t, c.Get(request, func(b []byte) {
 		generation = netlink.BE32(netlink.Attribute(b[netlink.NetfilterSize:], unix.NFTA_GEN_ID))
 	}))
-	return fmt.Appendf(nil, "generation %d %v", generation, f)
+	return fmt.Appendf(nil, "generation %d", generation)
 }

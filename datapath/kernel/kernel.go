@@ -165,27 +165,14 @@ func (k *Kernel) ApplyEntries(ctx context.Context, ops []datapath.Op) []error {
 
 func (k *Kernel) apply(op datapath.Op) error {
 	switch op := op.(type) {
-	case datapath.SetFilter, datapath.AddAllow, datapath.DelAllow:
-		return k.applyFilter(op)
-	case datapath.DelFilter:
-		return rtnl.IgnoreNotFound(k.applyFilter(op))
+	case datapath.SetTable:
+		return k.setTable(op.Table)
+	case datapath.DelTable:
+		return rtnl.IgnoreNotFound(k.delTable(op.TableKey))
 	case datapath.SetEgress:
 		return k.egress.set(op.Egress)
 	case datapath.DelEgress:
 		return k.egress.del()
-	case datapath.SetEgressIPs:
-		return k.setEgressIPs(op.EgressIPs)
-	case datapath.DelEgressIPs:
-		return rtnl.IgnoreNotFound(k.setEgressIPs(op.EgressIPs))
-	case datapath.SetPublishedPorts:
-		return k.setPublishedPorts(op)
-	case datapath.DelPublishedPorts:
-		none := datapath.PublishedPorts{NS: op.NS}
-		return rtnl.IgnoreNotFound(k.setPublishedPorts(datapath.SetPublishedPorts{
-			PublishedPorts: none, Workload: true, Service: true, Ingress: true,
-		}))
-	case datapath.SetPolicy, datapath.DelPolicy:
-		return k.applyPolicy(op)
 	case datapath.SetNamespace:
 		return k.setNamespace(op.Namespace)
 	case datapath.DelNamespace:

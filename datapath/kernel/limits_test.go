@@ -1,7 +1,6 @@
 package kernel
 
 import (
-	"net/netip"
 	"slices"
 	"testing"
 
@@ -12,13 +11,8 @@ import (
 // limited in both directions to a rate in bytes per second.
 func (n *node) limitedConfig(rate uint64) datapath.Config {
 	c, ns := n.o.Config(), n.o.NS()
-	for i := range c.Namespaces {
-		if c.Namespaces[i].NS() == ns {
-			c.Namespaces[i].Multicast = datapath.Multicast{Device: "vx0", Rate: 1000}
-			c.Namespaces[i].ShapedPorts = datapath.ListOf("e1")
-			c.Namespaces[i].DNSAddrs = datapath.ListOf(netip.MustParseAddr("10.64.255.254")) // as in every network
-		}
-	}
+	c.PutTable(datapath.Multicast{NS: ns, Owner: "n1", Device: "vx0", Rate: 1000})
+	c.PutTable(datapath.GuardProof{NS: ns, Owner: "n1", ShapedPorts: datapath.ListOf("e1")})
 	for _, i := range []int{1, 2} {
 		c.FDB = append(c.FDB, datapath.FDBEntry{NS: ns, Link: "vx0", VTEP: vtep(i), Owner: "n1"})
 	}

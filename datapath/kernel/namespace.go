@@ -39,7 +39,7 @@ func desiredSysctls(n datapath.Namespace) []sysctl.Setting {
 	if !n.IsWorkload() {
 		all = append(all, noICMPv6Limit)
 	}
-	if n.Forwards() {
+	if n.Forwards {
 		// Use loose mode regardless of the host: clients of other nodes arrive on the bridge, not
 		// on the uplink.
 		all, forward = append(all, "net/ipv4/conf/all/rp_filter=2"), "1"
@@ -93,10 +93,7 @@ func (k *Kernel) setNamespace(n datapath.Namespace) error {
 	if h.Workload = n.IsWorkload(); !h.Workload {
 		k.settings.watch(n.NS(), watchedSettings{h.File, desiredSysctls(n)})
 	}
-	if created && !n.HasRules() {
-		return nil
-	}
-	return k.Tables.SetNamespaceRules(h.File, n)
+	return nil
 }
 
 // adopt keeps one of heddle's namespaces open and subscribes to its notifications. It closes h on
@@ -258,16 +255,12 @@ func (k *Kernel) closeUnnamed(name string) {
 	}
 }
 
-// namespace returns the observed state of an open namespace. If its settings or rules are wrong,
+// namespace returns the observed state of an open namespace. If its settings are wrong,
 // the result has no owner, so that the reconciler prepares it again.
 func (k *Kernel) namespace(
 	h *rtnl.Conn, name string, lo rtnl.Link, want datapath.Namespace,
 ) (datapath.Namespace, error) {
-	n := datapath.Namespace{
-		Name: name, Owner: lo.Owner(), Uplink: want.Uplink, Isolated: want.Isolated, DNSAddrs: want.DNSAddrs,
-		Guests: want.Guests, Multicast: want.Multicast, Device: want.Device, TCPMTU: want.TCPMTU,
-		ShapedPorts: want.ShapedPorts, ProvenPrefix: want.ProvenPrefix,
-	}
+	n := datapath.Namespace{Name: name, Owner: lo.Owner(), Forwards: want.Forwards, Device: want.Device}
 	h.Workload = n.IsWorkload()
 	if !lo.Up {
 		n.Owner = ""
@@ -284,13 +277,6 @@ func (k *Kernel) namespace(
 	if holds {
 		k.settings.watch(n.NS(), watchedSettings{h.File, list})
 	} else {
-		n.Owner = ""
-	}
-	if err != nil {
-		return n, err
-	}
-	current, err := k.Tables.AreNamespaceRulesCurrent(h.File, n)
-	if !current {
 		n.Owner = ""
 	}
 	return n, err

@@ -2,7 +2,6 @@ package kernel
 
 import (
 	"fmt"
-	"os"
 
 	"golang.org/x/sys/unix"
 
@@ -79,18 +78,6 @@ func (k *Kernel) hostNamespace() (*namespace, error) {
 		k.host = n
 	}
 	return k.host, nil
-}
-
-// namespaceFile returns an open namespace in the form that nft.Tables takes: nil for the host's.
-func (k *Kernel) namespaceFile(ns datapath.NS) (*os.File, error) {
-	if ns == (datapath.NS{}) {
-		return nil, nil
-	}
-	n, err := k.openNamespace(ns)
-	if err != nil {
-		return nil, err
-	}
-	return n.File, nil
 }
 
 // nftConn returns the nftables connection of an open namespace.

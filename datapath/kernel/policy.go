@@ -8,25 +8,11 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/nft"
 )
 
-func (k *Kernel) applyPolicy(op datapath.Op) error {
-	c, err := k.openNftConn(op.At().NS)
-	if err != nil {
-		return err
-	}
-	if set, ok := op.(datapath.SetPolicy); ok {
-		return k.setPolicy(c, set.Policy)
-	}
-	if err := c.DelPolicy(); err != nil {
-		return err
-	}
-	return c.Unblock()
-}
-
 // setPolicy installs a policy. If it cannot, the network fails closed (docs/dev/decisions/0075).
 func (k *Kernel) setPolicy(c *nft.Conn, p datapath.Policy) error {
-	cause := c.SetLargePolicy(p)
+	cause := c.SetPolicy(p)
 	if cause == nil {
-		return c.Unblock()
+		return nil
 	}
 
 	blocked, _ := c.IsBlocked() // if that is unknown, only the rules decide
@@ -57,25 +43,4 @@ func (k *Kernel) stopBridges(ns datapath.NS) error {
 		}
 	}
 	return err
-}
-
-func (r *reader) readPolicy(ns datapath.NS, n *namespace) error {
-	c, err := r.k.nftConn(n)
-	if err != nil {
-		return err
-	}
-	digest, err := c.PolicyDigest()
-	if err != nil {
-		return fmt.Errorf("failed to read the network policy: %w", err)
-	}
-	switch blocked, err := c.IsBlocked(); {
-	case err != nil:
-		return err
-	case blocked:
-		digest = datapath.Altered
-	}
-	if digest != "" {
-		r.s.Policies[ns] = datapath.PolicyState{NS: ns, Digest: digest}
-	}
-	return nil
 }

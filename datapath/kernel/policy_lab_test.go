@@ -164,7 +164,10 @@ func (l *policyLab) config(node int) datapath.Config {
 	}
 	v.Networks = map[overlay.NetworkID]plan.Network{n.ID: n}
 	c := plan.Build(v)
-	c.Namespaces[0].Guests = l.guests
+	datapathtest.EditTables(&c, func(g *datapath.Gateway) {
+		g.Guests = l.guests
+		c.Namespaces[0].Forwards = g.Forwards()
+	})
 	return c
 }
 

@@ -40,8 +40,9 @@ func TestRefusedPolicyFailsClosed(t *testing.T) {
 			c := l.config(0)
 			l.network = network
 
-			c.Policies[0] = oversized(c.Policies[0])
-			err := n.loop.Wait(t.Context(), n.loop.Set(c), c.Policies[0].Owner)
+			policy := oversized(datapath.TablesOf[datapath.Policy](&c)[0])
+			c.PutTable(policy)
+			err := n.loop.Wait(t.Context(), n.loop.Set(c), policy.Owner)
 			if datapath.FaultOf(err) != datapath.Blocked {
 				t.Fatalf("got %v, want the network blocked", err)
 			}

@@ -173,15 +173,19 @@ func (n *node) publish(t *testing.T, ports ...datapathtest.Published) datapath.C
 // withOwnPorts returns c with a copy of its published ports, because a Config that was set must not
 // be modified.
 func withOwnPorts(c datapath.Config) datapath.Config {
-	c.PublishedPorts = slices.Clone(c.PublishedPorts)
-	for i := range c.PublishedPorts {
-		w := &c.PublishedPorts[i].Workloads
+	datapathtest.EditTables(&c, func(p *datapath.PublishedPorts) {
+		w := &p.Workloads
 		w.Ports = slices.Clone(w.Ports)
 		for j := range w.Ports {
 			w.Ports[j].To = slices.Clone(w.Ports[j].To)
 		}
-	}
+	})
 	return c
+}
+
+// networkPorts returns the workload ports in the network's namespace, which c shares.
+func networkPorts(c datapath.Config) []datapath.PortForward {
+	return datapath.TablesOf[datapath.PublishedPorts](&c)[0].Workloads.Ports
 }
 
 // A published port is reachable from outside, with the source IP preserved; from the host, on any
@@ -270,7 +274,7 @@ func TestPublishedRanges(t *testing.T) {
 	before, _, err := a.request()
 	must(t, err)
 	c = withOwnPorts(c)
-	c.PublishedPorts[0].Workloads.Ports[0].Count-- // changing another range must not affect this flow
+	networkPorts(c)[0].Count-- // changing another range must not affect this flow
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", "publish"))
 	if after, _, err := a.request(); err != nil || after != before {
 		t.Errorf("a flow to %s moved to %q, %v", before, after, err)
@@ -337,10 +341,10 @@ func TestHostKeepsItsPorts(t *testing.T) {
 	host := hostPath(n.host)
 	serveIdentity(t, host, "host", 8080)
 	c := n.o.Publish(datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Endpoints: []int{1}}, datapathtest.Published{Proto: "udp", Port: 8000, Target: 1, Count: 100, Endpoints: []int{1}})
-	for i := range c.PublishedPorts {
-		c.PublishedPorts[i].Services, c.PublishedPorts[i].Workloads = c.PublishedPorts[i].Workloads, datapath.PortForwards{}
-	}
-	c.PublishedPorts[1].Services.Reserved = []datapath.Port{{Proto: "tcp", Port: 8080}, {Proto: "udp", Port: 8079, At: netip.MustParseAddr("127.0.0.1")}}
+	datapathtest.EditTables(&c, func(p *datapath.PublishedPorts) { p.Services, p.Workloads = p.Workloads, datapath.PortForwards{} })
+	datapathtest.EditTable(&c, datapath.NS{}, func(p *datapath.PublishedPorts) {
+		p.Services.Reserved = []datapath.Port{{Proto: "tcp", Port: 8080}, {Proto: "udp", Port: 8079, At: netip.MustParseAddr("127.0.0.1")}}
+	})
 	set := func() { must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", "publish")) }
 	set()
 	if ops := n.pendingOps(t, &c); len(ops) != 0 {
@@ -359,7 +363,9 @@ func TestHostKeepsItsPorts(t *testing.T) {
 	answered(host, "udp", "10.99.0.1:8079", "w1")
 	answered(host, "udp", "127.0.0.1:8079", "")
 	c = withOwnPorts(c)
-	c.PublishedPorts[1].Services.Reserved = nil
+	datapathtest.EditTable(&c, datapath.NS{}, func(p *datapath.PublishedPorts) {
+		p.Services.Reserved = nil
+	})
 	set()
 	answered(client, "tcp", "10.99.0.1:8080", "w1")
 	answered(host, "udp", "127.0.0.1:8079", "w1")
@@ -411,8 +417,8 @@ func TestFlowsFollowPublishedPorts(t *testing.T) {
 	}
 
 	c = withOwnPorts(c)
-	for i := range c.PublishedPorts[0].Workloads.Ports { // drain the second backend
-		c.PublishedPorts[0].Workloads.Ports[i].To[1].Draining = true
+	for i := range networkPorts(c) { // drain the second backend
+		networkPorts(c)[i].To[1].Draining = true
 	}
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", "publish"))
 	for proto := range open {
@@ -443,9 +449,7 @@ func TestPublishedPortsAreAdopted(t *testing.T) {
 	n, client, _, _ := newPublishingNode(t)
 	port := datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Endpoints: []int{1}}
 	c := n.o.Publish(port)
-	for i := range c.PublishedPorts {
-		c.PublishedPorts[i].Services, c.PublishedPorts[i].Workloads = c.PublishedPorts[i].Workloads, datapath.PortForwards{}
-	}
+	datapathtest.EditTables(&c, func(p *datapath.PublishedPorts) { p.Services, p.Workloads = p.Workloads, datapath.PortForwards{} })
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", "publish"))
 	a, err := dialFrom(t, client, "tcp", "10.99.0.1:8080")
 	must(t, err)
@@ -460,9 +464,7 @@ func TestPublishedPortsAreAdopted(t *testing.T) {
 	t.Cleanup(again.Close)
 	n = startNode(t, again, n.o)
 	partial := n.o.Publish()
-	for i := range partial.PublishedPorts {
-		partial.PublishedPorts[i].Partial = true
-	}
+	datapathtest.EditTables(&partial, func(p *datapath.PublishedPorts) { p.Partial = true })
 	for _, c := range []datapath.Config{partial, c} {
 		must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", "publish"))
 		if after := rules(); after != before {

@@ -40,14 +40,11 @@ func (k *Kernel) Read(ctx context.Context, want *datapath.Config) (*datapath.Sta
 	if err := r.readWorkloadLinks(); err != nil {
 		return nil, err
 	}
-	if err := r.readFilters(want.Filters); err != nil {
-		return nil, err
+	if err := r.readTables(datapath.NS{}, host); err != nil {
+		return nil, fmt.Errorf("failed to read the host namespace: %w", err)
 	}
 	if r.s.Egress, err = k.egress.read(want.Egress); err != nil {
 		return nil, fmt.Errorf("failed to read the egress configuration: %w", err)
-	}
-	if err := r.readAllPublishedPorts(); err != nil {
-		return nil, err
 	}
 	r.matchStrayPeers()
 	r.tolerateDisabledIPv6(want)
@@ -110,7 +107,7 @@ func (r *reader) readOwn(name string, h *namespace) error {
 	if _, wanted := r.want.namespaces[name]; wanted && !r.want.exclusive[ns] {
 		return nil // a workload's namespace, whose interfaces are read as veth peers
 	}
-	if err := r.readPolicy(ns, h); err != nil {
+	if err := r.readTables(ns, h); err != nil {
 		return err
 	}
 	rules, err := h.RoutingRules(ns)

@@ -9,8 +9,9 @@ type desiredState struct {
 	links      map[datapath.LinkKey]*datapath.Link
 	guards     map[datapath.LinkKey]*datapath.SourceGuard
 	peers      map[datapath.LinkKey]bool
-	exclusive  map[datapath.NS]bool // namespaces with a desired link, which only heddle may use
+	exclusive  map[datapath.NS]bool // namespaces with a desired link or table, which only heddle may use
 	namespaces map[string]datapath.Namespace
+	tables     map[datapath.NS][]datapath.Table
 	addresses  map[datapath.AddressKey]bool
 	neighbors  map[datapath.NeighborKey]bool
 	resolved   map[datapath.LinkKey]bool // links with neighbour entries
@@ -23,6 +24,7 @@ func indexDesired(c *datapath.Config) desiredState {
 		peers:      map[datapath.LinkKey]bool{},
 		exclusive:  map[datapath.NS]bool{},
 		namespaces: map[string]datapath.Namespace{},
+		tables:     map[datapath.NS][]datapath.Table{},
 		addresses:  map[datapath.AddressKey]bool{},
 		neighbors:  map[datapath.NeighborKey]bool{},
 		resolved:   map[datapath.LinkKey]bool{},
@@ -37,6 +39,10 @@ func indexDesired(c *datapath.Config) desiredState {
 		if l.Kind == datapath.Veth {
 			w.peers[l.Peer.Key()] = true
 		}
+	}
+	for _, t := range c.Tables {
+		ns := t.At().NS
+		w.tables[ns], w.exclusive[ns] = append(w.tables[ns], t), true
 	}
 	for i := range c.SourceGuards {
 		w.guards[c.SourceGuards[i].Key()] = &c.SourceGuards[i]

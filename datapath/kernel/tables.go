@@ -2,39 +2,57 @@ package kernel
 
 import (
 	"errors"
+	"net/netip"
 	"slices"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/nft"
 )
 
-// applyFilter performs an operation on the VTEP allowlist of an underlay.
-func (k *Kernel) applyFilter(op datapath.Op) error {
-	ns, err := k.namespaceFile(op.At().NS)
+// setTable writes a table. A few need more than their rules, such as the deletion of conntrack entries.
+func (k *Kernel) setTable(t datapath.Table) error {
+	n, err := k.openNamespace(t.At().NS)
 	if err != nil {
 		return err
 	}
-	switch op := op.(type) {
-	case datapath.SetFilter:
-		k.recordUnderlay(op.NS)
-		return k.Tables.SetFilter(ns, op.Filter)
-	case datapath.AddAllow:
-		return k.Tables.Allow(ns, op.Filter, true)
-	case datapath.DelAllow:
-		return k.Tables.Allow(ns, op.Filter, false)
+	c, err := k.nftConn(n)
+	if err != nil {
+		return err
 	}
-	return k.Tables.DelFilter(ns)
+
+	switch t := t.(type) {
+	case datapath.Policy:
+		return k.setPolicy(c, t)
+	case datapath.PublishedPorts:
+		return c.SetPublishedPorts(t)
+	case datapath.EgressIPs:
+		return c.SetEgressIPs(t, n.prefixes)
+	case datapath.Filter:
+		k.recordUnderlay(t.NS)
+	}
+	_, err = c.SetTable(t)
+	return err
 }
 
-func (k *Kernel) setPublishedPorts(op datapath.SetPublishedPorts) error {
-	c, err := k.openNftConn(op.NS)
-	if err == nil {
-		err = c.SetPublishedPorts(op)
+func (k *Kernel) delTable(key datapath.TableKey) error {
+	if none := (datapath.EgressIPs{NS: key.NS}); key.Kind == none.Kind() { // its flows must end too
+		return k.setTable(none)
 	}
+
+	c, err := k.openNftConn(key.NS)
 	if err != nil {
 		return err
 	}
-	return c.DeleteStaleFlows(op.PublishedPorts)
+	return c.DelTable(key)
+}
+
+// prefixes returns the namespace's own addresses.
+func (n *namespace) prefixes() (all []netip.Prefix, err error) {
+	addrs, err := n.Addresses()
+	for _, a := range addrs {
+		all = append(all, a.Prefix)
+	}
+	return all, err
 }
 
 func (k *Kernel) setSourceGuard(l datapath.SourceGuard) error {

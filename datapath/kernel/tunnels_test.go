@@ -127,7 +127,9 @@ func TestRoamedPeerKeepsEndpoint(t *testing.T) {
 func TestWireGuardPeerWithoutLeaseIsDropped(t *testing.T) {
 	s := startEncrypted(t, newUnderlayHosts(t, 3))
 	c := s.config(0)
-	c.Filters[0].Allowed = slices.DeleteFunc(c.Filters[0].Allowed, func(a datapath.Allow) bool { return a.Source == tunnelAddr(2) })
+	datapathtest.EditTables(&c, func(f *datapath.Filter) {
+		f.Allowed = slices.DeleteFunc(slices.Clone(f.Allowed), func(a datapath.Allow) bool { return a.Source == tunnelAddr(2) })
+	})
 	s.apply(t, 0, c)
 	e, victim := s.endpoints[0], s.nodes[0]
 	to := listenUDP(t, e.NS.Path, netip.AddrPortFrom(e.IPv4(), testPort))

@@ -153,10 +153,45 @@ func TestBrokenNetworkNamesItsCause(t *testing.T) {
 	}
 }
 
+func isSetTable[T datapath.Table](op datapath.Op) bool {
+	set, _ := op.(datapath.SetTable)
+	_, is := set.Table.(T)
+	return is
+}
+
+// newFeature is a table that the reconciler knows nothing about.
+type newFeature struct{ ns datapath.NS }
+
+func (f newFeature) At() datapath.LinkKey   { return datapath.LinkKey{NS: f.ns} }
+func (newFeature) For() datapath.Owner      { return "feature" }
+func (newFeature) Kind() datapath.TableKind { return datapath.TableKind{Name: "new feature"} }
+
+func TestAnyEarlyTableFailsClosed(t *testing.T) {
+	for _, ns := range []datapath.NS{{}, sample().Namespaces[0].NS()} {
+		k := newKernel()
+		k.FailWith(func(op datapath.Op) error {
+			if isSetTable[newFeature](op) {
+				return datapath.Errorf(datapath.Unsupported, "no such expression")
+			}
+			return nil
+		})
+		l, _ := start(t, k)
+
+		c := sample()
+		c.PutTable(newFeature{ns})
+		if err := l.Wait(t.Context(), l.Set(c), "n1"); datapath.FaultOf(err) != datapath.Unsupported {
+			t.Errorf("without the table in %s: got %v, want its error", ns, err)
+		}
+		if strings.Contains(k.String(), "local 192.0.2.1 up") {
+			t.Errorf("the VXLAN device is up without the table in %s", ns)
+		}
+	}
+}
+
 func TestVXLANStaysDownWithoutAllowlist(t *testing.T) {
 	k := newKernel()
 	k.FailWith(func(op datapath.Op) error {
-		if _, ok := op.(datapath.SetFilter); ok {
+		if isSetTable[datapath.Filter](op) {
 			return datapath.Errorf(datapath.Unsupported, "no nf_tables")
 		}
 		return nil
@@ -176,16 +211,16 @@ func TestNoPortIsAddedWithoutEgressIPRules(t *testing.T) {
 	l, _ := start(t, k)
 	wait(t, l, l.Set(sample()), "n1")
 	k.FailWith(func(op datapath.Op) error {
-		if _, ok := op.(datapath.SetEgressIPs); ok {
+		if isSetTable[datapath.EgressIPs](op) {
 			return datapath.Errorf(datapath.Unsupported, "no fib expression")
 		}
 		return nil
 	})
 	e := datapathtest.Endpoint{N: 1, NS: workloadA}
 	c := sample(e)
-	c.EgressIPs = []datapath.EgressIPs{{
+	c.PutTable(datapath.EgressIPs{
 		NS: datapath.Namespace{Name: "heddle-n1"}.NS(), Owner: "n1", Rules: []datapath.EgressRule{{Number: 1, All: true}},
-	}}
+	})
 	if err := l.Wait(t.Context(), l.Set(c), e.Owner()); datapath.FaultOf(err) != datapath.Unsupported {
 		t.Errorf("the endpoint of a network without its rules: %v", err)
 	}

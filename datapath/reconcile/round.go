@@ -100,6 +100,7 @@ func (w *worker) takeEvents() {
 type result struct {
 	errs    map[datapath.Owner]error
 	at      map[datapath.LinkKey]error // links and namespaces that are missing because of an error
+	hostErr error                      // why the host lacks a table that protects its links
 	resync  bool                       // an operation failed for an unknown reason
 	read    bool
 	reading time.Duration // duration of the read
@@ -184,9 +185,9 @@ func (w *worker) apply(ctx context.Context, run []datapath.Op, r *result) {
 			r.ops++
 		case ctx.Err() == nil:
 			r.resync = r.resync || datapath.FaultOf(err) == ""
-			if ns := op.At().NS; datapath.FaultOf(err) == datapath.Blocked {
+			if set, ok := op.(datapath.SetTable); ok && datapath.FaultOf(err) == datapath.Blocked {
 				// Even a return to the previous policy, or to none, must now be written.
-				w.cache.Policies[ns] = datapath.PolicyState{NS: ns, Digest: datapath.Altered}
+				w.cache.Tables[datapath.KeyOf(set.Table)] = nil
 			}
 			r.fail(op, err)
 		}
@@ -214,14 +215,13 @@ func (r *result) blockedBy(op datapath.Op) error {
 			op.Child.Parent)
 	case datapath.UpLink:
 		keys = append(keys, op.Child.Parent)
-		if op.Kind != datapath.VXLAN {
-			break
+		if r.hostErr != nil && reachesHost(op.Link) {
+			return r.hostErr
 		}
-		if r.errs[""] != nil { // the VTEP allowlist is not loaded
-			return r.errs[""]
-		}
-		if u := op.VXLAN.Underlay; u != (datapath.NS{}) {
-			return r.errorIn(u)
+		if op.Kind == datapath.VXLAN && op.VXLAN.Underlay != (datapath.NS{}) {
+			if err := r.errorIn(op.VXLAN.Underlay); err != nil {
+				return err
+			}
 		}
 	}
 	for _, k := range keys {
@@ -230,6 +230,18 @@ func (r *result) blockedBy(op datapath.Op) error {
 		}
 	}
 	return nil
+}
+
+// reachesHost reports whether a link's traffic passes the rules of the host's namespace.
+func reachesHost(l datapath.Link) bool {
+	var host datapath.NS
+	switch l.Kind {
+	case datapath.VXLAN:
+		return l.VXLAN.Underlay == host
+	case datapath.Veth:
+		return l.Peer.NS == host && !l.Peer.HandedOver
+	}
+	return false
 }
 
 // errorIn returns a failure of ns or of one of its links, or nil.
@@ -247,14 +259,21 @@ func (r *result) fail(op datapath.Op, err error) {
 		r.errs[op.For()] = err
 	}
 	switch op := op.(type) {
-	case datapath.SetNamespace, datapath.AddLink, datapath.SetPolicy:
+	case datapath.SetNamespace, datapath.AddLink:
 		r.at[op.At()] = err
 	case datapath.UpLink:
 		if op.Kind == datapath.WireGuard || op.Kind == datapath.VLAN {
 			r.at[op.At()] = err
 		}
-	case datapath.SetFilter, datapath.AddAllow, datapath.SetEgressIPs:
-		if op.At().NS != (datapath.NS{}) { // a failure on the host must not block all of its links
+	case datapath.SetEgress:
+		r.hostErr = err
+	case datapath.SetTable:
+		if !op.Kind().Stage.Protects() {
+			return
+		}
+		if op.At().NS == (datapath.NS{}) { // existing links still get their routes and neighbors
+			r.hostErr = err
+		} else {
 			r.at[op.At()] = err
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/flows"
 	"github.com/heddle-net/heddle/overlay/flows/monitor"
@@ -134,7 +135,7 @@ func (d *Daemon) describeNodes() monitor.Cluster {
 		Uplinks: plan.UplinkPools(),
 	}
 	if desired := d.core.reconciler.Wanted(); desired != nil {
-		for _, policy := range desired.Policies {
+		for _, policy := range datapath.TablesOf[datapath.Policy](desired) {
 			for _, a := range policy.Hosts {
 				info.Hosts[a] = true
 			}

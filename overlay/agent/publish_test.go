@@ -36,7 +36,7 @@ func (env *fakeEnv) hostPorts() (all map[uint16]bool) {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	all = map[uint16]bool{}
-	for _, e := range env.config.PublishedPorts {
+	for _, e := range datapath.TablesOf[datapath.PublishedPorts](&env.config) {
 		if e.Owner == plan.PublishOwner {
 			for _, p := range e.Workloads.Ports {
 				all[p.Port] = all[p.Port] || !p.To[0].Draining
@@ -209,7 +209,7 @@ func TestHostProcessKeepsListeningPort(t *testing.T) {
 		kept := func() (out []datapath.Port) {
 			env.mu.Lock()
 			defer env.mu.Unlock()
-			for _, e := range env.config.PublishedPorts {
+			for _, e := range datapath.TablesOf[datapath.PublishedPorts](&env.config) {
 				out = append(out, e.Services.Reserved...)
 			}
 			return out
@@ -364,10 +364,10 @@ func TestPublishedPortsSettle(t *testing.T) {
 		partial := func() (found bool) {
 			env.mu.Lock()
 			defer env.mu.Unlock()
-			for _, e := range env.config.PublishedPorts {
+			for _, e := range datapath.TablesOf[datapath.PublishedPorts](&env.config) {
 				found = found || e.Partial
 			}
-			return found || len(env.config.PublishedPorts) == 0
+			return found || len(datapath.TablesOf[datapath.PublishedPorts](&env.config)) == 0
 		}
 		time.Sleep(settleTime / 2)
 		if !partial() {

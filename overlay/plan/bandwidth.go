@@ -1,7 +1,6 @@
 package plan
 
 import (
-	"slices"
 	"strings"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -24,8 +23,6 @@ func addOutboundShaper(c *datapath.Config, ns datapath.NS, mtu int, e Endpoint) 
 	if e.Bandwidth.Out.Rate == 0 {
 		return ""
 	}
-	i := slices.IndexFunc(c.Namespaces, func(s datapath.Namespace) bool { return s.NS() == ns })
-	c.Namespaces[i].ShapedPorts = c.Namespaces[i].ShapedPorts.With(PortName(e.ID))
 	c.Links = append(c.Links, datapath.Link{
 		NS: ns, Name: ShaperName(e.ID), Owner: datapath.Owner(e.ID), Kind: datapath.IFB,
 		MAC: portMAC(e), MTU: mtu, Shaper: shaper(e.Bandwidth.Out, mtu),

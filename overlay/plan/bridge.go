@@ -13,18 +13,16 @@ import (
 // network has all of this too.
 func addBridge(c *datapath.Config, v View, n Network, local []Endpoint) (ns datapath.NS, mtu int) {
 	owner := datapath.Owner(n.ID)
-	namespace := datapath.Namespace{
-		Name: n.NamespaceName(), Owner: owner, DNSAddrs: gateways(n),
-		Partial: n.Partial,
-	}
-	if !n.Internal {
-		namespace.Uplink, namespace.Isolated = UplinkName, !n.Mingles()
-	}
-	if n.Policy != nil { // it identifies senders by the MAC that the source guard has checked
-		namespace.ProvenPrefix = PortName("")
-	}
+	namespace := datapath.Namespace{Name: n.NamespaceName(), Owner: owner, Forwards: !n.Internal, Partial: n.Partial}
 	c.Namespaces = append(c.Namespaces, namespace)
 	ns, mtu = namespace.NS(), cmp.Or(n.MTU, MTU(n, v))
+
+	gateway := datapath.Gateway{NS: ns, Owner: owner, DNSAddrs: gateways(n)}
+	if !n.Internal {
+		gateway.Uplink, gateway.Isolated = UplinkName, !n.Mingles()
+	}
+	c.PutTable(gateway)
+
 	c.Links = append(c.Links, datapath.Link{
 		NS: ns, Name: BridgeName, Owner: owner,
 		Kind: datapath.Bridge, MAC: GatewayMAC, MTU: mtu,
@@ -41,6 +39,7 @@ func addBridge(c *datapath.Config, v View, n Network, local []Endpoint) (ns data
 	for _, e := range local {
 		addPort(c, ns, mtu, n, e)
 	}
+	addGuardProof(c, ns, n, local)
 	addSharedAddrs(c, ns, n, local)
 	return ns, mtu
 }

@@ -28,7 +28,7 @@ func TestBuildBridge(t *testing.T) {
 	}{
 		{
 			"no VXLAN device and no filter", func(*View, *Network) {}, func(c datapath.Config) bool {
-				return len(c.Filters) == 0 && !slices.ContainsFunc(c.Links, func(l datapath.Link) bool { return l.Kind == datapath.VXLAN })
+				return len(tables[datapath.Filter](c)) == 0 && !slices.ContainsFunc(c.Links, func(l datapath.Link) bool { return l.Kind == datapath.VXLAN })
 			},
 		},
 		{
@@ -37,7 +37,8 @@ func TestBuildBridge(t *testing.T) {
 		},
 		{
 			"no egress from an internal network", func(_ *View, n *Network) { n.Internal = true }, func(c datapath.Config) bool {
-				return len(c.Routes) == 0 && c.Egress == (datapath.Egress{}) && c.Namespaces[1].Uplink == ""
+				return len(c.Routes) == 0 && c.Egress == (datapath.Egress{}) && !c.Namespaces[1].Forwards &&
+					tables[datapath.Gateway](c)[0].Uplink == ""
 			},
 		},
 		{

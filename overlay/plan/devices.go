@@ -81,6 +81,7 @@ func addDevice(c *datapath.Config, e *Endpoint) {
 	link := "dev-" + string(e.ID)[:min(len(e.ID), 11)]
 	c.Namespaces = append(c.Namespaces,
 		datapath.Namespace{Name: path.Base(proxy.Path), Owner: owner, Device: datapath.DeviceProxy})
+	c.Tables = append(c.Tables, datapath.DeviceRouting{NS: proxy, Owner: owner})
 	c.Links = append(c.Links, datapath.Link{
 		NS: proxy, Name: datapath.DeviceTunnel, Owner: owner, Kind: datapath.Veth,
 		MAC: deviceProxyMAC, MTU: overlay.DeviceMTU,

@@ -74,7 +74,7 @@ func addEgressIPs(c *datapath.Config, v View, n Network, local []Endpoint) (sour
 			}
 		}
 	}
-	c.EgressIPs = append(c.EgressIPs, e)
+	c.PutTable(e)
 	return sources
 }
 
@@ -127,10 +127,10 @@ func (n Network) isEgressGateway(id overlay.NodeID) bool {
 	return slices.ContainsFunc(n.EgressIPs, func(e EgressIP) bool { return slices.Contains(e.Gateways[:], id) })
 }
 
-// joinEgressIPs returns the rules of all networks, after those of the host that they rely on.
-func joinEgressIPs(parts []*part) (all []datapath.EgressIPs) {
-	if sources := concat(parts, func(p *part) []datapath.UplinkSource { return p.egressSources }); len(sources) > 0 {
-		all = append(all, datapath.EgressIPs{Owner: egressIPOwner, Sources: sources, Pools: egressPools[:]})
+// addHostEgressIPs adds the host's translations for the egress IPs of which this node is the gateway.
+func addHostEgressIPs(c *datapath.Config, parts []*part) {
+	sources := concat(parts, func(p *part) []datapath.UplinkSource { return p.egressSources })
+	if len(sources) > 0 {
+		c.Tables = append(c.Tables, datapath.EgressIPs{Owner: egressIPOwner, Sources: sources, Pools: egressPools[:]})
 	}
-	return append(all, concat(parts, func(p *part) []datapath.EgressIPs { return p.config.EgressIPs })...)
 }

@@ -41,7 +41,7 @@ func TestEgressIPPrecedence(t *testing.T) {
 	if len(sources) != 1 || sources[0].Source != addr("192.0.2.3") {
 		t.Errorf("the host translates %v, want only the egress IP that it is the gateway of", sources)
 	}
-	match := c.EgressIPs[0].Matcher()
+	match := tables[datapath.EgressIPs](c)[0].Matcher()
 	for _, tt := range []struct {
 		from   netip.Addr
 		to     string
@@ -72,7 +72,7 @@ func TestRevokedTagEndsEgress(t *testing.T) {
 		{MAC: overlay.MAC{6}, AttachedTags: []string{"web"}},
 	})
 	var listed []datapath.MAC
-	for _, w := range c.EgressIPs[0].Workloads {
+	for _, w := range tables[datapath.EgressIPs](c)[0].Workloads {
 		listed = append(listed, w.MAC)
 	}
 	if want := []datapath.MAC{{4}, {6}}; !slices.Equal(listed, want) {

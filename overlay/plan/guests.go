@@ -26,10 +26,14 @@ func addGuestBalancers(c *datapath.Config, v View) {
 			continue
 		}
 		slices.SortFunc(guests[id], func(a, b Endpoint) int { return cmp.Compare(a.ID, b.ID) })
-		namespace.Guests.GatewayMAC = GatewayMAC
+		gateway, _ := datapath.TableIn[datapath.Gateway](c, namespace.NS())
+		gateway.Guests.GatewayMAC = GatewayMAC
 		for _, e := range guests[id] {
-			namespace.Guests.Addrs = namespace.Guests.Addrs.With(e.IPs...)
+			gateway.Guests.Addrs = gateway.Guests.Addrs.With(e.IPs...)
 		}
+		c.PutTable(gateway)
+		namespace.Forwards = true
+
 		// The guests share the rules, and so the backend that affinity picks for the first.
 		c.Balancers = append(c.Balancers, datapath.Balancer{
 			NS: namespace.NS(), PerPacket: true, Networks: v.Networks[id].appendVIPs(nil, &guests[id][0]),

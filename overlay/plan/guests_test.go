@@ -23,12 +23,13 @@ func TestBalanceForGuests(t *testing.T) {
 		"container": {datapath.NS{Path: "/run/netns/web"}, vips, false},
 	} {
 		config := datapath.Config{Namespaces: []datapath.Namespace{{Name: "blue", Owner: "blue"}}}
+		config.PutTable(datapath.Gateway{NS: config.Namespaces[0].NS()})
 		addGuestBalancers(&config, View{
 			Networks: map[overlay.NetworkID]Network{"blue": {VIPs: c.vips}},
 			Local:    []Endpoint{{Network: "blue", Namespace: c.ns, IPs: []netip.Addr{ip}}},
 		})
 		for what, got := range map[string]bool{
-			"a guest":    config.Namespaces[0].Guests.Addrs == datapath.ListOf(ip),
+			"a guest":    tables[datapath.Gateway](config)[0].Guests.Addrs == datapath.ListOf(ip) && config.Namespaces[0].Forwards,
 			"a balancer": len(config.Balancers) == 1 && config.Balancers[0].PerPacket,
 			"the VIP":    len(config.Addresses) == 1 && config.Addresses[0].Prefix.String() == "10.20.0.100/32",
 		} {

@@ -12,9 +12,8 @@ import (
 // copy, because another participant may have no VXLAN device.
 func addMulticast(c *datapath.Config, n Network) {
 	ns, owner := datapath.Namespace{Name: n.NamespaceName()}.NS(), datapath.Owner(n.ID)
-	i := slices.IndexFunc(c.Namespaces, func(s datapath.Namespace) bool { return s.NS() == ns })
-	c.Namespaces[i].Multicast = datapath.Multicast{Device: DeviceName, Rate: uint32(n.MulticastRate())}
-	i = slices.IndexFunc(c.Links, func(l datapath.Link) bool { return l.NS == ns && l.Name == DeviceName })
+	c.PutTable(datapath.Multicast{NS: ns, Owner: owner, Device: DeviceName, Rate: uint32(n.MulticastRate())})
+	i := slices.IndexFunc(c.Links, func(l datapath.Link) bool { return l.NS == ns && l.Name == DeviceName })
 	c.Links[i].Port.BroadcastFlood, c.Links[i].Port.MulticastFlood = true, true
 
 	var vteps []netip.Addr

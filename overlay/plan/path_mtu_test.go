@@ -29,9 +29,10 @@ func TestSmallPathMTU(t *testing.T) {
 		v := View{Self: "a", Nodes: map[overlay.NodeID]overlay.NodeRecord{"a": self}}
 		n := Network{Network: overlay.Network{ID: "0123456789abcdef0123456789abcdef", NetworkSpec: c.spec}}
 		n.Driver, n.Internal = overlay.DriverOverlay, true
-		config := datapath.Config{Filters: []datapath.Filter{{}}}
+		var config datapath.Config
 		addOverlay(&config, v, n, nil)
-		mtu, tcp, tunnel := MTU(n, v), config.Namespaces[0].TCPMTU, tunnelMTU(self, []Network{n})
+		clamp, _ := datapath.TableIn[datapath.ClampMSS](&config, config.Namespaces[0].NS())
+		mtu, tcp, tunnel := MTU(n, v), clamp.MTU, tunnelMTU(self, []Network{n})
 		if mtu != c.mtu || tcp != c.tcp || tunnel != c.tunnel {
 			t.Errorf("%s: the MTUs of the network, TCP and WireGuard are %d, %d and %d, want %d, %d and %d", c.name, mtu, tcp, tunnel, c.mtu, c.tcp, c.tunnel)
 		}

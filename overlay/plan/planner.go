@@ -31,11 +31,11 @@ type part struct {
 	network Network
 	local   []Endpoint // sorted by ID
 
-	// config has no workload namespaces or balancers. Its filter and egress are the network's part
-	// of the host's.
+	// config has no workload namespaces or balancers. Its egress is the network's part of the host's.
 	config        datapath.Config
 	host          datapath.PublishedPorts // the network's part of the host's ports
 	egressSources []datapath.UplinkSource // the network's part of the host's egress IPs
+	allowedVTEPs  []datapath.Allow        // the network's part of the host's VTEP allowlist
 	usesVXLAN     bool                    // the network receives VXLAN traffic from other nodes
 }
 
@@ -139,14 +139,16 @@ func newPart(v View, n Network, local []*Endpoint) *part {
 		return p
 	}
 	c := &p.config
-	c.Filters = []datapath.Filter{{}}
 	p.usesVXLAN = addNetwork(c, v, n, p.local)
+	if p.usesVXLAN && !n.Encrypted {
+		p.allowedVTEPs = v.allowedVTEPs(n)
+	}
 	for _, e := range p.local {
 		addDefaultRoutes(c, n, e)
 		addSubnetRoutes(c, n, e)
 	}
 	if !n.Internal && !n.IsOnHostSegment() {
-		c.PublishedPorts = []datapath.PublishedPorts{publishPorts(c, &p.host, v, n, p.local)}
+		c.PutTable(publishPorts(c, &p.host, v, n, p.local))
 		p.egressSources = addEgressIPs(c, v, n, p.local)
 	}
 	return p
@@ -213,9 +215,7 @@ func (p *Planner) join(v View, parts []*part) datapath.Config {
 			func(c config) []datapath.Route { return c.Routes }),
 		Rules: p.rules.join(parts, slices.Equal,
 			func(c config) []datapath.Rule { return c.Rules }),
-		EgressIPs: joinEgressIPs(parts),
-		PublishedPorts: concat(parts,
-			func(p *part) []datapath.PublishedPorts { return p.config.PublishedPorts }),
+		Tables: concat(parts, func(p *part) []datapath.Table { return p.config.Tables }),
 	}
 	filter := datapath.Filter{Port: v.DataPathPort, MinVNI: overlay.MinVNI}
 	var encrypted []Network
@@ -226,7 +226,7 @@ func (p *Planner) join(v View, parts []*part) datapath.Config {
 			continue
 		}
 		usesVXLAN = usesVXLAN || n.usesVXLAN
-		filter.Allowed = append(filter.Allowed, n.config.Filters[0].Allowed...)
+		filter.Allowed = append(filter.Allowed, n.allowedVTEPs...)
 		filter.Partial = filter.Partial || n.network.Partial
 		if n.network.Encrypted {
 			encrypted = append(encrypted, n.network)
@@ -239,16 +239,16 @@ func (p *Planner) join(v View, parts []*part) datapath.Config {
 	}
 	if len(uplinks) > 0 {
 		c.Egress = hostEgress(v, uplinks)
-		c.PublishedPorts = append(c.PublishedPorts, hostPorts(v, parts))
+		c.Tables = append(c.Tables, hostPorts(v, parts)) // after the networks that it forwards to
 	}
-	c.Filters = []datapath.Filter{filter}
+	if usesVXLAN {
+		c.Tables = append(c.Tables, filter)
+	}
+	addHostEgressIPs(&c, parts)
 	if len(encrypted) > 0 {
 		addTunnels(&c, v, encrypted)
 	}
 	addDevices(&c, v, parts)
-	if !usesVXLAN {
-		c.Filters = nil
-	}
 	return c
 }
 

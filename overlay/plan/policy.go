@@ -42,9 +42,10 @@ func (last *policies) add(c *datapath.Config, v View, parts []*part) {
 			planned = plannedPolicy{datapath.NewPolicy(policySpec(v, n, p.local, nodes)), p, nodes}
 		}
 		planned.Forwards = slices.ContainsFunc(c.Namespaces, func(s datapath.Namespace) bool {
-			return s.Name == n.NamespaceName() && s.Forwards()
+			return s.Name == n.NamespaceName() && s.Forwards
 		})
-		next[n.ID], c.Policies = planned, append(c.Policies, planned.Policy)
+		next[n.ID] = planned
+		c.Tables = append(c.Tables, planned.Policy)
 	}
 	*last = next
 }

@@ -2,6 +2,7 @@ package plan
 
 import (
 	"net/netip"
+	"reflect"
 	"slices"
 	"testing"
 
@@ -16,12 +17,15 @@ func viewWithPolicy() View {
 }
 
 func TestPolicyComesBeforeLinks(t *testing.T) {
-	if open := Build(view()); open.Policies != nil {
-		t.Errorf("a network without a policy has %+v", open.Policies)
+	if open := Build(view()); tables[datapath.Policy](open) != nil {
+		t.Errorf("a network without a policy has %+v", tables[datapath.Policy](open))
 	}
 	c := Build(viewWithPolicy())
 	ops := datapath.Diff(datapath.NewState(), &c)
-	policy := slices.IndexFunc(ops, func(op datapath.Op) bool { _, is := op.(datapath.SetPolicy); return is })
+	policy := slices.IndexFunc(ops, func(op datapath.Op) bool {
+		set, is := op.(datapath.SetTable)
+		return is && set.Kind() == datapath.Policy{}.Kind()
+	})
 	link := slices.IndexFunc(ops, func(op datapath.Op) bool { _, is := op.(datapath.AddLink); return is })
 	if policy < 0 || link < policy {
 		t.Errorf("the policy is operation %d and the first link %d", policy, link)
@@ -30,7 +34,7 @@ func TestPolicyComesBeforeLinks(t *testing.T) {
 
 func TestPlannerUpdatesPolicies(t *testing.T) {
 	var p Planner
-	last := p.Build(viewWithPolicy()).Policies[0].Digest()
+	last := tables[datapath.Policy](p.Build(viewWithPolicy()))[0]
 	var changes []func(*View)
 	for name, change := range map[string]func(*View){
 		"tags":        func(v *View) { v.Local[0].Tags = []string{"web"} },
@@ -45,9 +49,9 @@ func TestPlannerUpdatesPolicies(t *testing.T) {
 		for _, change := range changes {
 			change(&v)
 		}
-		want, got := Build(v).Policies[0].Digest(), p.Build(v).Policies[0].Digest()
-		if got != want || got == last {
-			t.Errorf("%s: the digest went from %s to %s, want %s", name, last, got, want)
+		want, got := tables[datapath.Policy](Build(v))[0], tables[datapath.Policy](p.Build(v))[0]
+		if !reflect.DeepEqual(got, want) || reflect.DeepEqual(got, last) {
+			t.Errorf("%s: the policy went from %v to %v, want %v", name, last, got, want)
 		}
 		last = got
 	}

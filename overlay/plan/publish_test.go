@@ -36,10 +36,10 @@ func formatForwards(p datapath.PortForwards) string {
 func publishedPortsOf(t *testing.T, v View) (inner, host datapath.PublishedPorts) {
 	t.Helper()
 	c := Build(v)
-	if len(c.PublishedPorts) != 2 || c.PublishedPorts[1].NS != (datapath.NS{}) {
-		t.Fatalf("published ports = %v, want the network's and then the host's", c.PublishedPorts)
+	if len(tables[datapath.PublishedPorts](c)) != 2 || tables[datapath.PublishedPorts](c)[1].NS != (datapath.NS{}) {
+		t.Fatalf("published ports = %v, want the network's and then the host's", tables[datapath.PublishedPorts](c))
 	}
-	return c.PublishedPorts[0], c.PublishedPorts[1]
+	return tables[datapath.PublishedPorts](c)[0], tables[datapath.PublishedPorts](c)[1]
 }
 
 func checkLines(t *testing.T, what, got, want string) {
@@ -85,7 +85,7 @@ func TestSNATWithoutDefaultRoute(t *testing.T) {
 	e.ID, e.Network, e.IfName, e.Priority = db, red, "eth1", 1
 	v.Local = append(v.Local, e)
 	snatOf := func(id overlay.NetworkID) string {
-		for _, e := range Build(v).PublishedPorts {
+		for _, e := range tables[datapath.PublishedPorts](Build(v)) {
 			if e.Owner == datapath.Owner(id) {
 				return formatForwards(e.Workloads)
 			}

@@ -35,6 +35,24 @@ func sourceGuard(n Network, e Endpoint, guard datapath.SourceGuard) datapath.Sou
 	return guard
 }
 
+// addGuardProof makes the bridge check that frames have passed their source guard, if a policy or a
+// bandwidth limit depends on that.
+func addGuardProof(c *datapath.Config, ns datapath.NS, n Network, local []Endpoint) {
+	proof := datapath.GuardProof{NS: ns, Owner: datapath.Owner(n.ID)}
+	if n.Policy != nil { // it identifies senders by the MAC that the source guard has checked
+		proof.Prefix = PortName("")
+	}
+	for _, e := range local {
+		if e.Bandwidth.Out.Rate != 0 {
+			proof.ShapedPorts = proof.ShapedPorts.With(PortName(e.ID))
+		}
+	}
+
+	if proof.Prefix != "" || !proof.ShapedPorts.IsEmpty() {
+		c.PutTable(proof)
+	}
+}
+
 // AddressOwner is the endpoint that currently has a shared address.
 type AddressOwner struct {
 	overlay.Taken

@@ -62,19 +62,15 @@ func addTunnels(c *datapath.Config, v View, encrypted []Network) {
 	namespace := datapath.Namespace{Name: TunnelsName, Owner: TunnelsOwner}
 	ns, self := namespace.NS(), v.Nodes[v.Self]
 	filter := datapath.Filter{NS: ns, Owner: TunnelsOwner, Port: innerPort, MinVNI: overlay.MinVNI}
-	peers := map[overlay.NodeID]bool{}
+	peers := map[overlay.NodeID]netip.Addr{}
 	for _, n := range encrypted {
 		filter.Partial = filter.Partial || n.Partial
 		filter.Revoked = append(filter.Revoked, v.revoked(n)...)
-		for _, id := range n.Participants {
-			if vtep := v.vtep(n, id); id != v.Self && vtep.IsValid() {
-				filter.Allowed = append(filter.Allowed, datapath.Allow{Source: vtep, VNI: n.VNI})
-				peers[id] = true
-			}
-		}
+		filter.Allowed = append(filter.Allowed, v.allowedVTEPs(n)...)
+		maps.Copy(peers, v.vteps(n))
 	}
 	c.Namespaces = append(c.Namespaces, namespace)
-	c.Filters = append(c.Filters, filter)
+	c.Tables = append(c.Tables, filter)
 	for i, name := range deviceNames {
 		c.Links = append(c.Links, datapath.Link{
 			NS: ns, Name: name, Owner: TunnelsOwner, Kind: datapath.WireGuard, MTU: tunnelMTU(self, encrypted),

@@ -37,8 +37,8 @@ func TestEncrypted(t *testing.T) {
 			t.Errorf("the VXLAN device is on the host's underlay: %+v", l.VXLAN)
 		}
 	}
-	if len(c.Filters) != 2 || len(c.Filters[0].Allowed) != 0 || len(c.Filters[1].Allowed) != 2 {
-		t.Errorf("filters = %+v, want an empty one for the host and one with two VTEPs for the tunnels", c.Filters)
+	if len(tables[datapath.Filter](c)) != 2 || len(tables[datapath.Filter](c)[0].Allowed) != 0 || len(tables[datapath.Filter](c)[1].Allowed) != 2 {
+		t.Errorf("filters = %+v, want an empty one for the host and one with two VTEPs for the tunnels", tables[datapath.Filter](c))
 	}
 	for _, tt := range []struct {
 		name   string

@@ -32,8 +32,7 @@ func addOverlay(c *datapath.Config, v View, n Network, local []Endpoint) {
 		if n.Encrypted { // WireGuard pads its payload to a multiple of 16 bytes
 			fits -= (fits + overhead6) % 16
 		}
-		i := slices.IndexFunc(c.Namespaces, func(s datapath.Namespace) bool { return s.NS() == ns })
-		c.Namespaces[i].TCPMTU = max(fits, minTCPMTU)
+		c.PutTable(datapath.ClampMSS{NS: ns, Owner: owner, MTU: max(fits, minTCPMTU)})
 	}
 	device := datapath.VXLANAttr{VNI: n.VNI, Port: v.DataPathPort, Local: v.underlay()}
 	if n.Encrypted {
@@ -49,9 +48,35 @@ func addOverlay(c *datapath.Config, v View, n Network, local []Endpoint) {
 	addRemoteEndpoints(c, ns, owner, v, n, local)
 }
 
-// addRemoteEndpoints adds the entries for remote endpoints, and puts their nodes on the VTEP
-// allowlist. It skips claims that conflict with a local endpoint, because the previous owner of an
-// address may still claim it.
+// vteps returns the known VTEP addresses of a network's other participants.
+func (v View) vteps(n Network) map[overlay.NodeID]netip.Addr {
+	all := map[overlay.NodeID]netip.Addr{}
+	for _, id := range n.Participants {
+		if vtep := v.vtep(n, id); id != v.Self && vtep.IsValid() {
+			all[id] = vtep
+		}
+	}
+	return all
+}
+
+// allowedVTEPs returns a network's part of the VTEP allowlist of its underlay.
+func (v View) allowedVTEPs(n Network) (all []datapath.Allow) {
+	for _, id := range n.Participants {
+		vtep := v.vtep(n, id)
+		if id == v.Self || !vtep.IsValid() {
+			continue
+		}
+
+		all = append(all, datapath.Allow{Source: vtep, VNI: n.VNI})
+		if alt := v.Nodes[id].AltSource; alt.IsValid() && !n.Encrypted {
+			all = append(all, datapath.Allow{Source: alt, VNI: n.VNI})
+		}
+	}
+	return all
+}
+
+// addRemoteEndpoints adds the entries for remote endpoints. It skips claims that conflict with a local
+// endpoint, because the previous owner of an address may still claim it.
 func addRemoteEndpoints(
 	c *datapath.Config, ns datapath.NS, owner datapath.Owner, v View, n Network, local []Endpoint,
 ) {
@@ -63,21 +88,7 @@ func addRemoteEndpoints(
 			localIPs[ip] = true
 		}
 	}
-	vteps := map[overlay.NodeID]netip.Addr{}
-	for _, id := range n.Participants {
-		vtep := v.vtep(n, id)
-		if id == v.Self || !vtep.IsValid() {
-			continue
-		}
-		vteps[id] = vtep
-		if !n.Encrypted {
-			c.Filters[0].Allowed = append(c.Filters[0].Allowed,
-				datapath.Allow{Source: vtep, VNI: n.VNI})
-			if alt := v.Nodes[id].AltSource; alt.IsValid() {
-				c.Filters[0].Allowed = append(c.Filters[0].Allowed, datapath.Allow{Source: alt, VNI: n.VNI})
-			}
-		}
-	}
+	vteps := v.vteps(n)
 	if !n.Internal {
 		addTransitRoutes(c, ns, owner, v, vteps)
 	}

@@ -2,13 +2,10 @@ package nft
 
 import (
 	"fmt"
-	"slices"
 	"syscall"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
-	"github.com/google/nftables/userdata"
-	"github.com/google/nftables/xt"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
@@ -31,45 +28,68 @@ const (
 
 var acceptKeys = []expr.MetaKey{expr.MetaKeyIIFNAME, expr.MetaKeyOIFNAME}
 
-// acceptChanges are the changes that put heddle's accept rules in place.
-type acceptChanges struct {
-	remove   []*nftables.Rule
-	appendTo []*nftables.Chain
+// acceptRuleChanges reads the iptables chains of both families, and returns the messages that put the
+// accept rules in place. If uplinks is empty, they remove the rules.
+func (c *Conn) acceptRuleChanges(uplinks string) (all []*netlink.Message, err error) {
+	for _, f := range families {
+		filter := tableID{f.proto, iptablesFilter}
+		chains := map[string]chain{}
+		for _, name := range []string{iptablesForward, dockerUser} {
+			attrs, err := c.lookUp(filter.message(unix.NFT_MSG_GETCHAIN, 0).Str(unix.NFTA_CHAIN_NAME, name))
+			if err != nil {
+				return nil, explainUnsupported(fmt.Errorf("failed to look up chain %s: %w", name, err))
+			}
+			if attrs != nil {
+				chains[name] = parseChain(attrs)
+			}
+		}
+
+		_, hasDocker := chains[dockerUser]
+		for _, ch := range chains {
+			needsRules := uplinks != "" && hasDocker && ch.hook.drops
+			changes, err := c.acceptRuleChangesIn(filter, ch.name, uplinks, needsRules)
+			if err != nil {
+				return nil, err
+			}
+			all = append(all, changes...)
+		}
+	}
+	return all, nil
 }
 
-func (a acceptChanges) isEmpty() bool { return len(a.remove) == 0 && len(a.appendTo) == 0 }
-
-// planAcceptRules reads the iptables chains of both families and returns the changes they need.
-// Without egress, all of heddle's rules are removed.
-func planAcceptRules(c *nftables.Conn, egress bool) (a acceptChanges, err error) {
-	chains, err := c.ListChains()
+// acceptRuleChangesIn returns the messages that leave a chain with heddle's rules at its end, if it
+// needs them, and otherwise without any.
+func (c *Conn) acceptRuleChangesIn(filter tableID, name, uplinks string, needsRules bool) ([]*netlink.Message, error) {
+	rules, err := c.list(filter, filter.message(unix.NFT_MSG_GETRULE, 0).Str(unix.NFTA_RULE_CHAIN, name))
 	if err != nil {
-		return a, fmt.Errorf("failed to list chains: %w", err)
+		return nil, fmt.Errorf("failed to list the rules of chain %s: %w", name, err)
 	}
-	chains = slices.DeleteFunc(chains, func(ch *nftables.Chain) bool {
-		return !isSharedChain(ch.Table.Family, ch.Table.Name, ch.Name)
-	})
-	for _, ch := range chains {
-		rules, err := c.GetRules(ch.Table, ch)
-		if err != nil {
-			return a, fmt.Errorf("failed to list the rules of chain %s: %w", ch.Name, err)
+
+	var deletions []*netlink.Message
+	atEnd := 0
+	for _, rule := range rules {
+		if comment := iptablesComment(rule); comment != acceptComment && comment != oldAcceptComment {
+			atEnd = 0
+			continue
 		}
-		ours := slices.DeleteFunc(slices.Clone(rules), func(r *nftables.Rule) bool {
-			comment := ruleComment(r)
-			return comment != acceptComment && comment != oldAcceptComment
-		})
-		hasDocker := slices.ContainsFunc(chains, func(other *nftables.Chain) bool {
-			return other.Name == dockerUser && other.Table.Family == ch.Table.Family
-		})
-		if egress && hasDocker && ch.Policy != nil && *ch.Policy == nftables.ChainPolicyDrop {
-			if len(ours) == len(acceptKeys) && slices.Equal(ours, rules[len(rules)-len(ours):]) {
-				continue
-			}
-			a.appendTo = append(a.appendTo, ch)
-		}
-		a.remove = append(a.remove, ours...)
+		atEnd++
+		deletions = append(deletions, filter.message(unix.NFT_MSG_DELRULE, 0).Str(unix.NFTA_RULE_CHAIN, name).
+			Bytes(unix.NFTA_RULE_HANDLE, netlink.Attribute(rule, unix.NFTA_RULE_HANDLE)))
 	}
-	return a, nil
+	if !needsRules {
+		return deletions, nil
+	}
+	if len(deletions) == len(acceptKeys) && atEnd == len(acceptKeys) {
+		return nil, nil
+	}
+
+	ch := chain{name: name}
+	for _, key := range acceptKeys {
+		ch.rules = append(ch.rules, acceptIf(linkIs(key, uplinks), []expr.Any{&expr.Counter{}}))
+		ch.comments = append(ch.comments, acceptComment)
+	}
+	additions, err := filter.commentedRules(ch)
+	return append(deletions, additions...), err
 }
 
 // isSharedChain reports whether a chain is one of the iptables chains that the accept rules
@@ -96,45 +116,29 @@ func AffectsAcceptRules(m syscall.NetlinkMessage) bool {
 		netlink.Text(netlink.Attribute(m.Data[netlink.NetfilterSize:], chain)))
 }
 
-// ruleComment returns a rule's comment. iptables-restore stores it as a match, not as user data.
-func ruleComment(r *nftables.Rule) string {
-	for _, e := range r.Exprs {
-		if m, ok := e.(*expr.Match); ok {
-			if comment, ok := m.Info.(*xt.Comment); ok {
-				return string(*comment)
-			}
+// iptablesComment returns a rule's comment. iptables-restore stores it as a match, not as user data.
+func iptablesComment(rule []byte) string {
+	for _, e := range netlink.Attributes(netlink.Attribute(rule, unix.NFTA_RULE_EXPRESSIONS)) {
+		isMatch := netlink.Text(netlink.Attribute(e, unix.NFTA_EXPR_NAME)) == "match"
+		match := netlink.Attribute(e, unix.NFTA_EXPR_DATA)
+		if isMatch && netlink.Text(netlink.Attribute(match, unix.NFTA_MATCH_NAME)) == "comment" {
+			return netlink.Text(netlink.Attribute(match, unix.NFTA_MATCH_INFO))
 		}
 	}
-	comment, _ := userdata.GetString(r.UserData, userdata.TypeComment)
-	return comment
+	return commentOf(rule)
 }
 
 // AcceptUplinks puts the accept rules in place for the links whose names start with uplinks.
 func (t *Tables) AcceptUplinks(uplinks string) error {
-	return t.In(nil, func(c *nftables.Conn) error { return setAcceptRules(c, uplinks) })
+	return t.onHost(func(c *Conn) error { return c.setAcceptRules(uplinks) })
 }
 
 // setAcceptRules uses one transaction, so that moving the rules loses no packet. If uplinks is
 // empty, it removes them.
-func setAcceptRules(c *nftables.Conn, uplinks string) error {
-	changes, err := planAcceptRules(c, uplinks != "")
+func (c *Conn) setAcceptRules(uplinks string) error {
+	changes, err := c.acceptRuleChanges(uplinks)
 	if err != nil {
 		return err
 	}
-	for _, r := range changes.remove {
-		if err := c.DelRule(r); err != nil {
-			return err
-		}
-	}
-	for _, ch := range changes.appendTo {
-		for _, key := range acceptKeys {
-			c.AddRule(&nftables.Rule{
-				Table: ch.Table, Chain: ch,
-				UserData: userdata.AppendString(nil, userdata.TypeComment, acceptComment),
-				Exprs: slices.Concat(linkIs(key, uplinks), []expr.Any{&expr.Counter{}},
-					verdict(expr.VerdictAccept)),
-			})
-		}
-	}
-	return c.Flush()
+	return c.transact(changes...)
 }

@@ -1,7 +1,6 @@
 package nft
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 
@@ -61,7 +60,7 @@ func (w *portForwardWriter) addAllowlists(ports []datapath.PortForward) {
 
 func (w *portForwardWriter) allowlistRules(f inetFamily, a datapath.AllowFrom) [][]expr.Any {
 	count := func(name string) expr.Any {
-		w.t.counters = append(w.t.counters, name)
+		w.t.addCounters(name)
 		return &expr.Objref{Type: unix.NFT_OBJECT_COUNTER, Name: name}
 	}
 	notAllowed := w.t.sourceInSet(f, a.From) // nil, which matches everything, if no prefix is of this family
@@ -75,26 +74,11 @@ func (w *portForwardWriter) allowlistRules(f inetFamily, a datapath.AllowFrom) [
 	}
 }
 
-// counterValues returns the packet counts of the table's named counters.
-func (t table) counterValues(c *nftables.Conn) (map[string]uint64, error) {
-	all, err := c.GetObjects(t.nft())
-	if err != nil {
-		return nil, fmt.Errorf("failed to list the counters of table %s: %w", t.name, err)
-	}
-	packets := map[string]uint64{}
-	for _, o := range all {
-		if o, ok := o.(*nftables.CounterObj); ok {
-			packets[o.Name] = o.Packets
-		}
-	}
-	return packets, nil
-}
-
 // AllowCounts returns the counters of the ports that have a source allowlist, by service.
 func (t *Tables) AllowCounts() (map[string]datapath.AllowCounts, error) {
 	all := map[string]datapath.AllowCounts{}
-	return all, t.In(nil, func(c *nftables.Conn) error {
-		packets, err := table{name: servicesTable}.counterValues(c)
+	return all, t.onHost(func(c *Conn) error {
+		packets, err := c.counters(servicesTable)
 		for name, n := range packets {
 			if service, ok := strings.CutPrefix(name, allowedCounter); ok {
 				denied := packets[deniedCounter+service]

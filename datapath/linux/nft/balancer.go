@@ -73,9 +73,9 @@ func (b *Balancer) Read(want []*datapath.VIP) (datapath.BalancerState, error) {
 		if current, err := b.c.generation(); err != nil || current != s.Generation {
 			continue
 		}
-		if t.foreign() {
+		if t.foreign {
 			return s, datapath.Errorf(datapath.Foreign,
-				"nftables table `inet %s` in %s was not created by heddle; rename it, or remove it with `nft delete table inet %s`", balancerTable, b.ns, balancerTable)
+				"nftables table `inet %s` in %s was not created by heddle; rename it, or remove it with `nft delete table inet %s`", balancerTable.name, b.ns, balancerTable.name)
 		}
 		t.compare(want, &s)
 		return s, nil
@@ -147,12 +147,12 @@ func (b *Balancer) create() (all []*netlink.Message, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if all, err = b.c.timeoutUpdate(balancerTimeouts()); err != nil {
+	if all, err = b.c.balancerTimeoutUpdate(); err != nil {
 		return nil, err
 	}
-	shared, err := sharedMessages()
+	shared, err := sharedMessages(balancerVersion())
 	if exists {
-		all = append(all, balancerMessage(unix.NFT_MSG_DELTABLE, 0))
+		all = append(all, balancerTable.message(unix.NFT_MSG_DELTABLE, 0))
 	}
 	return append(all, shared...), err
 }
@@ -166,18 +166,15 @@ func (b *Balancer) Remove() error {
 	if _, err := b.Read(nil); err != nil { // fails if the table is not heddle's
 		return err
 	}
-	if err := b.c.withLibrary(balancerTimeouts().remove); err != nil {
+	if err := b.c.remove(balancerTimeoutsTable); err != nil {
 		return err
 	}
-	return ignoreNotFound(b.c.transact(balancerMessage(unix.NFT_MSG_DELTABLE, 0)))
+	return ignoreNotFound(b.c.transact(balancerTable.message(unix.NFT_MSG_DELTABLE, 0)))
 }
 
 func (b *Balancer) tableExists() (bool, error) {
-	err := b.c.Get(balancerMessage(unix.NFT_MSG_GETTABLE, 0), func([]byte) {})
-	if errors.Is(err, unix.ENOENT) {
-		return false, nil
-	}
-	return err == nil, explainUnsupported(err)
+	attrs, err := b.c.lookUp(balancerTable.message(unix.NFT_MSG_GETTABLE, 0))
+	return attrs != nil, explainUnsupported(err)
 }
 
 // nextGeneration returns the generation after the given one. The kernel skips 0.

@@ -1,7 +1,6 @@
 package nft
 
 import (
-	"errors"
 	"net/netip"
 	"slices"
 
@@ -10,10 +9,6 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
-
-// maxElementsPerMessage keeps a list of set elements within the 64 KiB limit of a netlink
-// attribute.
-const maxElementsPerMessage = 500
 
 // changeWriter collects the changes to a balancer's sets.
 type changeWriter struct {
@@ -58,10 +53,6 @@ func (w *changeWriter) change(c datapath.VIPChange) {
 	}
 }
 
-func appendElement(to map[string][]setElement, set string, e setElement) {
-	to[set] = append(to[set], e)
-}
-
 // changeFrontend collects the changes to one frontend. before and after say whether it exists in the
 // old and the new state.
 func (w *changeWriter) changeFrontend(
@@ -97,7 +88,7 @@ func (w *changeWriter) changeFrontend(
 // messages returns the messages of the transaction, omitting chains that already exist. Deletions
 // come first, because most of them are replaced by an element with the same key.
 func (w *changeWriter) messages(
-	exists func(chain string) (bool, error),
+	exists func(name string) (bool, error),
 ) (all []*netlink.Message, err error) {
 	for name, s := range w.pickChains {
 		found, err := exists(name)
@@ -107,25 +98,21 @@ func (w *changeWriter) messages(
 		if found {
 			continue
 		}
-		all = append(all, newChain(name))
-		for _, r := range pickRules(s.family, s.backends) {
-			rule, err := newRule(name, r.exprs, r.comment)
-			if err != nil {
-				return nil, err
-			}
-			all = append(all, rule)
+
+		rules, err := balancerRuleMessages(pickRules(s.family, s.backends, balancerVersion()))
+		if err != nil {
+			return nil, err
 		}
+		all = append(all, balancerTable.chainMessage(chain{name: name}))
+		all = append(all, rules...)
 	}
-	t := table{name: balancerTable}
-	return slices.Concat(all, t.elementMessages(unix.NFT_MSG_DELSETELEM, w.deleted),
-		t.elementMessages(unix.NFT_MSG_NEWSETELEM, w.added)), nil
+
+	return slices.Concat(all, balancerTable.elementMessages(unix.NFT_MSG_DELSETELEM, w.deleted),
+		balancerTable.elementMessages(unix.NFT_MSG_NEWSETELEM, w.added)), nil
 }
 
 // hasChain reports whether the balancer's table has a chain.
 func (b *Balancer) hasChain(name string) (bool, error) {
-	err := b.c.Get(balancerMessage(unix.NFT_MSG_GETCHAIN, 0).Str(unix.NFTA_CHAIN_NAME, name), func([]byte) {})
-	if errors.Is(err, unix.ENOENT) {
-		return false, nil
-	}
-	return err == nil, explainUnsupported(err)
+	attrs, err := b.c.lookUp(balancerTable.message(unix.NFT_MSG_GETCHAIN, 0).Str(unix.NFTA_CHAIN_NAME, name))
+	return attrs != nil, explainUnsupported(err)
 }

@@ -1,26 +1,17 @@
 package nft
 
 import (
-	"errors"
-	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
 
-	"github.com/google/nftables/userdata"
-	"golang.org/x/sys/unix"
-
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
 // balancerState is the observed state of a balancer's table.
 type balancerState struct {
-	exists    bool                // the table exists
-	ours      bool                // it has a rule that heddle wrote
-	malformed bool                // it has a malformed element, or lacks a set
-	hooked    int                 // base chains with the correct hook
-	rules     map[string][]string // comments, by chain
+	*table
+	malformed bool // it has a malformed element, or lacks a set
 	frontends map[datapath.Frontend]int
 	slots     map[datapath.Frontend]map[int]netip.AddrPort
 	vips      map[netip.Addr]bool
@@ -28,112 +19,55 @@ type balancerState struct {
 
 // readBalancer reads the table, which may be missing.
 func (c *Conn) readBalancer() (*balancerState, error) {
-	t := &balancerState{
-		rules: map[string][]string{}, frontends: map[datapath.Frontend]int{},
-		slots: map[datapath.Frontend]map[int]netip.AddrPort{}, vips: map[netip.Addr]bool{},
-	}
-	err := c.Get(balancerMessage(unix.NFT_MSG_GETTABLE, 0), func([]byte) {})
-	if errors.Is(err, unix.ENOENT) {
-		return t, nil
-	}
+	installed, err := c.readTable(balancerTable)
 	if err != nil {
-		return nil, explainUnsupported(err)
-	}
-	t.exists = true
-	list := func(m *netlink.Message, handle func(b []byte)) error {
-		err := c.Dump(m, func() {}, func(b []byte) {
-			if len(b) > netlink.NetfilterSize && netlink.Text(
-				netlink.Attribute(b[netlink.NetfilterSize:],
-					unix.NFTA_TABLE_NAME)) == balancerTable {
-				handle(b[netlink.NetfilterSize:])
-			}
-		})
-		if errors.Is(err, unix.ENOENT) { // a set is missing
-			t.malformed, err = true, nil
-		}
-		return err
-	}
-	if err := list(balancerMessage(unix.NFT_MSG_GETCHAIN, 0), t.addChain); err != nil {
 		return nil, err
 	}
-	if err := list(balancerMessage(unix.NFT_MSG_GETRULE, 0), t.addRule); err != nil {
-		return nil, err
+	t := &balancerState{
+		table:     installed,
+		frontends: map[datapath.Frontend]int{},
+		slots:     map[datapath.Frontend]map[int]netip.AddrPort{},
+		vips:      map[netip.Addr]bool{},
 	}
+
 	for _, f := range families {
-		for set, add := range map[string]func(f inetFamily, key, data []byte) bool{
-			f.ports: t.addFrontend, f.backends: t.addSlot, f.vips: t.addVIP,
-		} {
-			err := list(balancerMessage(unix.NFT_MSG_GETSETELEM, 0).Str(unix.NFTA_SET_ELEM_LIST_SET, set),
-				func(b []byte) {
-					for _, e := range netlink.Attributes(
-						netlink.Attribute(b, unix.NFTA_SET_ELEM_LIST_ELEMENTS)) {
-						key := netlink.Attribute(netlink.Attribute(e, unix.NFTA_SET_ELEM_KEY),
-							unix.NFTA_DATA_VALUE)
-						t.malformed = !add(f, key, netlink.Attribute(e, unix.NFTA_SET_ELEM_DATA)) ||
-							t.malformed
-					}
-				})
-			if err != nil {
-				return nil, fmt.Errorf("failed to list set %s: %w", set, err)
+		if !t.hasSet(f.ports) || !t.hasSet(f.backends) || !t.hasSet(f.vips) {
+			t.malformed = true
+		}
+		for e := range t.elementsNotIn(nil) {
+			if !t.addElement(f, e) {
+				t.malformed = true
 			}
 		}
 	}
 	return t, nil
 }
 
-// foreign reports whether the table has rules, but none that heddle wrote.
-func (t *balancerState) foreign() bool {
-	rules := 0
-	for _, list := range t.rules {
-		rules += len(list)
-	}
-	return rules > 0 && !t.ours
-}
+// addElement decodes an element if it is in a set of the family. It reports false if it is malformed.
+func (t *balancerState) addElement(f inetFamily, e namedElement) bool {
+	key := []byte(e.key)
+	switch e.set {
+	case f.ports:
+		frontend, keyOK := parseFrontendKey(f, key)
+		backends, chainOK := parseBackendChain(f, e.chain)
+		t.frontends[frontend] = backends
+		return keyOK && chainOK
 
-func (t *balancerState) addChain(b []byte) {
-	name, hook := netlink.Text(netlink.Attribute(b, unix.NFTA_CHAIN_NAME)),
-		netlink.Attribute(b, unix.NFTA_CHAIN_HOOK)
-	t.rules[name] = nil
-	for _, h := range balancerHooks {
-		if name == h.chain && netlink.Text(netlink.Attribute(b, unix.NFTA_CHAIN_TYPE)) == "nat" &&
-			netlink.BE32(netlink.Attribute(hook, unix.NFTA_HOOK_HOOKNUM)) == h.hook &&
-			netlink.BE32(netlink.Attribute(hook, unix.NFTA_HOOK_PRIORITY)) == balancerPriority {
-			t.hooked++
+	case f.backends:
+		frontend, slot, keyOK := parseSlotKey(f, key)
+		backend, valueOK := parseBackend(f, []byte(e.data))
+		if t.slots[frontend] == nil {
+			t.slots[frontend] = map[int]netip.AddrPort{}
 		}
+		t.slots[frontend][slot] = backend
+		return keyOK && valueOK
+
+	case f.vips:
+		vip, ok := netip.AddrFromSlice(key)
+		t.vips[vip] = true
+		return ok
 	}
-}
-
-func (t *balancerState) addRule(b []byte) {
-	chain := netlink.Text(netlink.Attribute(b, unix.NFTA_RULE_CHAIN))
-	comment, _ := userdata.GetString(netlink.Attribute(b, unix.NFTA_RULE_USERDATA),
-		userdata.TypeComment)
-	t.rules[chain] = append(t.rules[chain], comment)
-	t.ours = t.ours || strings.HasPrefix(comment, "heddle ")
-}
-
-func (t *balancerState) addFrontend(f inetFamily, key, data []byte) bool {
-	verdict := netlink.Attribute(data, unix.NFTA_DATA_VERDICT)
-	frontend, ok := parseFrontendKey(f, key)
-	n, known := parseBackendChain(f, netlink.Text(netlink.Attribute(verdict, unix.NFTA_VERDICT_CHAIN)))
-	t.frontends[frontend] = n
-	return ok && known && netlink.BE32(
-		netlink.Attribute(verdict, unix.NFTA_VERDICT_CODE)) == verdictGoto
-}
-
-func (t *balancerState) addSlot(f inetFamily, key, data []byte) bool {
-	frontend, n, ok := parseSlotKey(f, key)
-	backend, known := parseBackend(f, netlink.Attribute(data, unix.NFTA_DATA_VALUE))
-	if t.slots[frontend] == nil {
-		t.slots[frontend] = map[int]netip.AddrPort{}
-	}
-	t.slots[frontend][n] = backend
-	return ok && known
-}
-
-func (t *balancerState) addVIP(_ inetFamily, key, _ []byte) bool {
-	a, ok := netip.AddrFromSlice(key)
-	t.vips[a] = true
-	return ok
+	return true
 }
 
 // compare fills in s with the installed VIPs. Anything that heddle would not have written, such as
@@ -174,26 +108,31 @@ func (t *balancerState) compare(want []*datapath.VIP, s *datapath.BalancerState)
 // all of its backends.
 func (t *balancerState) isIntact() bool {
 	want := map[string][]string{balancerChain: nil, rejectChain: nil}
-	for _, r := range sharedRules() {
+	for _, r := range sharedRules(balancerVersion()) {
 		want[r.chain] = append(want[r.chain], r.comment)
 	}
-	for chain, comments := range t.rules {
-		expected, shared := want[chain]
+	for _, ch := range t.chains {
+		expected, shared := want[ch.name]
 		if !shared {
-			expected = pickComments(chain)
+			expected = pickComments(ch.name, balancerVersion())
 		}
-		if !slices.Equal(comments, expected) {
+		if !slices.Equal(ch.comments, expected) {
 			return false
 		}
-		delete(want, chain)
+		delete(want, ch.name)
 	}
-	if len(want) > 0 || t.hooked < len(balancerHooks) || t.malformed {
+	if len(want) > 0 || t.malformed || t.dormant {
 		return false
 	}
+	for _, base := range balancerHooks {
+		if t.chain(base.name).hook != base.hook {
+			return false
+		}
+	}
+
 	backends := 0
 	for f, n := range t.frontends {
-		if _, exists := t.rules[backendChain(familyOf(f.Addr), n)]; !exists || !t.vips[f.Addr] ||
-			len(t.slots[f]) != n {
+		if t.chain(backendChain(familyOf(f.Addr), n)) == nil || !t.vips[f.Addr] || len(t.slots[f]) != n {
 			return false
 		}
 		for i := range n {

@@ -7,7 +7,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
+	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
@@ -48,24 +50,23 @@ import (
 //
 // Only the first packet of a flow traverses these rules; conntrack translates the rest. DNAT happens
 // before address resolution and the packet is routed again, so a workload can be its own backend.
+var balancerTable = inet(tableName + "-services")
+
 const (
-	balancerTable   = tableName + "-services"
 	balancerChain   = "services"
 	rejectChain     = "refuse"
 	pickChainPrefix = "spread" // prefix of the chains that pick a backend
-	// Increase balancerVersion when the rules change, so that existing tables are rewritten.
-	balancerVersion = 2
 
-	// -90 as an unsigned number. The workload's own DNAT and REDIRECT rules, at -100, take
+	// The workload's own DNAT and REDIRECT rules, at -100, take
 	// precedence, so a transparent proxy sees the virtual IP.
-	balancerPriority = 1<<32 - 90
+	balancerPriority = -90
 )
 
 // balancerHooks are the base chains: for the workload's own packets, and for those it forwards.
-var balancerHooks = []struct {
-	chain string
-	hook  uint32
-}{{"output", unix.NF_INET_LOCAL_OUT}, {"prerouting", unix.NF_INET_PRE_ROUTING}}
+var balancerHooks = []chain{
+	natChain("output", nftables.ChainHookOutput, balancerPriority),
+	natChain("prerouting", nftables.ChainHookPrerouting, balancerPriority),
+}
 
 // inetFamily holds the values that differ between IPv4 and IPv6.
 type inetFamily struct {
@@ -74,13 +75,12 @@ type inetFamily struct {
 	suffix             string // "4" or "6", a suffix for names
 	proto              byte   // NFPROTO_*
 	dstOffset, addrLen uint32 // offset and length of the destination address
-	addrTypeID         uint32 // nft's data type for an address
 	nextReg            uint32 // the first free register after an address in register 1
 }
 
 var families = [2]inetFamily{
-	{"ports4", "backends4", "vips4", "4", unix.NFPROTO_IPV4, 16, 4, 7, unix.NFT_REG32_01},
-	{"ports6", "backends6", "vips6", "6", unix.NFPROTO_IPV6, 24, 16, 8, unix.NFT_REG32_04},
+	{"ports4", "backends4", "vips4", "4", unix.NFPROTO_IPV4, 16, 4, unix.NFT_REG32_01},
+	{"ports6", "backends6", "vips6", "6", unix.NFPROTO_IPV6, 24, 16, unix.NFT_REG32_04},
 }
 
 func familyOf(a netip.Addr) inetFamily {
@@ -89,19 +89,6 @@ func familyOf(a netip.Addr) inetFamily {
 	}
 	return families[1]
 }
-
-// nft's data type numbers, the bits that each takes in a concatenated type, and kernel constants. A
-// backend's index is typed as a mark, a 32-bit number, because nft cannot list a map whose key
-// contains an integer of unspecified size.
-const (
-	typeIDProto, typeIDPort, typeIDMark = 12, 13, 19
-	typeIDBits                          = 6
-
-	setMap        = 8
-	setExpression = 17 // NFTA_SET_EXPR
-	dataVerdict   = 0xffffff00
-	verdictGoto   = 1<<32 - 4 // NFT_GOTO as an unsigned number
-)
 
 func protoNumber(proto string) byte {
 	switch proto {
@@ -178,7 +165,7 @@ func parseBackendChain(f inetFamily, chain string) (n int, ok bool) {
 
 // pickRules returns the rules of the chain that picks one of a number of backends: the first for
 // a port that has its own entry, the second for all other ports, which it does not translate.
-func pickRules(f inetFamily, backends int) []balancerRule {
+func pickRules(f inetFamily, backends int, version string) []balancerRule {
 	chain := backendChain(f, backends)
 	pick := []expr.Any{
 		&expr.Numgen{Register: f.nextReg + 2, Modulus: uint32(backends), Type: unix.NFT_NG_RANDOM},
@@ -189,7 +176,7 @@ func pickRules(f inetFamily, backends int) []balancerRule {
 	}
 	port := address
 	port.RegProtoMin, port.RegProtoMax, port.Specified = f.nextReg, f.nextReg, true
-	comments := pickComments(chain)
+	comments := pickComments(chain, version)
 	return []balancerRule{
 		{chain, slices.Concat(f.loadFrontend(), pick, []expr.Any{&port}), comments[0]},
 		{chain, slices.Concat(f.loadAnyPortFrontend(), pick, []expr.Any{&address}), comments[1]},
@@ -197,8 +184,8 @@ func pickRules(f inetFamily, backends int) []balancerRule {
 }
 
 // pickComments returns the comments of the rules that pickRules returns for a chain.
-func pickComments(chain string) []string {
-	comment := fmt.Sprintf("heddle services %d.%s", balancerVersion, chain)
+func pickComments(chain, version string) []string {
+	comment := fmt.Sprintf("heddle services %s.%s", version, chain)
 	return []string{comment, comment + " any port"}
 }
 
@@ -234,10 +221,10 @@ type balancerRule struct {
 }
 
 // sharedRules returns the rules that all VIPs have in common.
-func sharedRules() (rules []balancerRule) {
+func sharedRules(version string) (rules []balancerRule) {
 	add := func(chain string, exprs ...expr.Any) {
 		rules = append(rules, balancerRule{
-			chain, exprs, fmt.Sprintf("heddle services %d.%d", balancerVersion, len(rules)),
+			chain, exprs, fmt.Sprintf("heddle services %s.%d", version, len(rules)),
 		})
 	}
 	add(rejectChain, append(protocolIs(unix.IPPROTO_TCP),
@@ -247,7 +234,7 @@ func sharedRules() (rules []balancerRule) {
 	})
 	// Without a NAT rule the kernel tracks no connections, and untracked packets skip NAT chains.
 	for _, f := range families {
-		rules = append(rules, pickRules(f, 1)...)
+		rules = append(rules, pickRules(f, 1, version)...)
 	}
 	for _, f := range families {
 		ports := &expr.Lookup{SourceRegister: 1, IsDestRegSet: true, SetName: f.ports}
@@ -259,110 +246,53 @@ func sharedRules() (rules []balancerRule) {
 			&expr.Verdict{Kind: expr.VerdictGoto, Chain: rejectChain})...)
 	}
 	for _, h := range balancerHooks {
-		add(h.chain, &expr.Verdict{Kind: expr.VerdictJump, Chain: balancerChain})
+		add(h.name, &expr.Verdict{Kind: expr.VerdictJump, Chain: balancerChain})
 	}
 	return rules
 }
 
 func isShared(chain string) bool {
-	return slices.ContainsFunc(sharedRules(), func(r balancerRule) bool { return r.chain == chain })
+	return slices.ContainsFunc(sharedRules(""), func(r balancerRule) bool { return r.chain == chain })
 }
 
-// balancerMessage starts a message about the balancer's table. The first attribute is the table name in every
-// type of message.
-func balancerMessage(typ, flags uint16) *netlink.Message {
-	return netlink.Request(unix.NFNL_SUBSYS_NFTABLES<<8|typ, flags,
-		netlink.Netfilter(unix.NFPROTO_INET, 0)).
-		Str(unix.NFTA_TABLE_NAME, balancerTable)
-}
+// balancerVersion identifies the rules of balancers, which are the same in all of them.
+var balancerVersion = sync.OnceValue(func() string {
+	all, _ := sharedMessages("") // an error is reported when a balancer is written
+	return versionOf(digestOf(all))
+})
 
 // sharedMessages returns the messages that create the table with the sets and chains that all VIPs
 // share.
-func sharedMessages() (all []*netlink.Message, err error) {
-	all = append(all, balancerMessage(unix.NFT_MSG_NEWTABLE, unix.NLM_F_CREATE))
-	for i, f := range families {
-		key := f.addrTypeID<<(2*typeIDBits) | typeIDProto<<typeIDBits | typeIDPort
-		all = append(all,
-			newSet(f.ports, 3*i, setMap, key, f.addrLen+8).BE32(unix.NFTA_SET_DATA_TYPE, dataVerdict),
-			withCounter(newSet(f.backends, 3*i+1, setMap, key<<typeIDBits|typeIDMark, f.addrLen+12).
-				BE32(unix.NFTA_SET_DATA_TYPE, f.addrTypeID<<typeIDBits|typeIDPort).
-				BE32(unix.NFTA_SET_DATA_LEN, f.addrLen+4)),
-			newSet(f.vips, 3*i+2, 0, f.addrTypeID, f.addrLen))
+func sharedMessages(version string) (_ []*netlink.Message, err error) {
+	t := newTable(balancerTable)
+	for _, f := range families {
+		t.named[f.ports] = namedSet{key: f.addrPortKey(), data: nftables.TypeVerdict}
+		t.named[f.vips] = namedSet{key: f.addrType()}
+		// A backend's index is typed as a mark, a 32-bit number, because nft cannot list a map whose key
+		// contains an integer of unspecified size.
+		t.named[f.backends] = namedSet{
+			key:    nftables.MustConcatSetType(f.addrType(), nftables.TypeInetProto, nftables.TypeInetService, nftables.TypeMark),
+			data:   nftables.MustConcatSetType(f.addrType(), nftables.TypeInetService),
+			counts: true,
+		}
 	}
-	all = append(all, newChain(rejectChain), newChain(backendChain(families[0], 1)),
-		newChain(backendChain(families[1], 1)), newChain(balancerChain))
-	for _, h := range balancerHooks {
-		m := newChain(h.chain).Str(unix.NFTA_CHAIN_TYPE, "nat")
-		m.Nest(unix.NFTA_CHAIN_HOOK|unix.NLA_F_NESTED, func() {
-			m.BE32(unix.NFTA_HOOK_HOOKNUM, h.hook).BE32(unix.NFTA_HOOK_PRIORITY, balancerPriority)
-		})
-		all = append(all, m)
+
+	for _, name := range []string{rejectChain, backendChain(families[0], 1), backendChain(families[1], 1), balancerChain} {
+		t.addChain(name)
 	}
-	for _, r := range sharedRules() {
-		m, err := newRule(r.chain, r.exprs, r.comment)
+	t.chains = append(t.chains, balancerHooks...)
+
+	t.encodedRules, err = balancerRuleMessages(sharedRules(version))
+	return t.replacement(newTable(balancerTable)), err
+}
+
+func balancerRuleMessages(rules []balancerRule) (all []*netlink.Message, err error) {
+	for _, r := range rules {
+		m, err := balancerTable.ruleMessage(r.chain, r.exprs)
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, m)
+		all = append(all, withComment(m, r.comment))
 	}
 	return all, nil
-}
-
-func newChain(name string) *netlink.Message {
-	return balancerMessage(unix.NFT_MSG_NEWCHAIN, unix.NLM_F_CREATE).Str(unix.NFTA_CHAIN_NAME, name)
-}
-
-func newRule(chain string, exprs []expr.Any, comment string) (*netlink.Message, error) {
-	m := balancerMessage(unix.NFT_MSG_NEWRULE, unix.NLM_F_CREATE|unix.NLM_F_APPEND).
-		Str(unix.NFTA_RULE_CHAIN, chain)
-	if err := addRule(m, unix.NFPROTO_INET, exprs, comment); err != nil {
-		return nil, fmt.Errorf("failed to encode a rule of chain %s: %w", chain, err)
-	}
-	return m, nil
-}
-
-// newSet starts a message that creates a set. index must be unique within the transaction.
-func newSet(name string, index int, flags, kind, length uint32) *netlink.Message {
-	return balancerMessage(unix.NFT_MSG_NEWSET, unix.NLM_F_CREATE).Str(unix.NFTA_SET_NAME, name).
-		BE32(unix.NFTA_SET_FLAGS, flags).
-		BE32(unix.NFTA_SET_KEY_TYPE, kind).BE32(unix.NFTA_SET_KEY_LEN, length).
-		BE32(unix.NFTA_SET_ID, uint32(index+1))
-}
-
-// withCounter makes a set count the packets that match each element.
-func withCounter(m *netlink.Message) *netlink.Message {
-	m.Nest(setExpression|unix.NLA_F_NESTED, func() {
-		m.Str(unix.NFTA_EXPR_NAME, "counter")
-		m.Nest(unix.NFTA_EXPR_DATA|unix.NLA_F_NESTED, func() {})
-	})
-	return m
-}
-
-// setElement is an element of a set or a map. A map element has either data or a chain.
-type setElement struct {
-	key   []byte
-	data  []byte
-	chain string
-	end   bool // it ends an interval
-}
-
-func addElement(m *netlink.Message, e setElement) {
-	if e.end {
-		m.BE32(unix.NFTA_SET_ELEM_FLAGS, unix.NFT_SET_ELEM_INTERVAL_END)
-	}
-	m.Nest(unix.NFTA_SET_ELEM_KEY|unix.NLA_F_NESTED, func() {
-		m.Bytes(unix.NFTA_DATA_VALUE, e.key)
-	})
-	switch {
-	case e.data != nil:
-		m.Nest(unix.NFTA_SET_ELEM_DATA|unix.NLA_F_NESTED, func() {
-			m.Bytes(unix.NFTA_DATA_VALUE, e.data)
-		})
-	case e.chain != "":
-		m.Nest(unix.NFTA_SET_ELEM_DATA|unix.NLA_F_NESTED, func() {
-			m.Nest(unix.NFTA_DATA_VERDICT|unix.NLA_F_NESTED, func() {
-				m.BE32(unix.NFTA_VERDICT_CODE, verdictGoto).Str(unix.NFTA_VERDICT_CHAIN, e.chain)
-			})
-		})
-	}
 }

@@ -2,15 +2,18 @@ package nft
 
 import (
 	"encoding/binary"
-	"fmt"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath"
 )
 
-// clampRules returns the table that lowers the maximum segment size in each SYN that leaves a port
-// of the namespace's bridge, so that TCP packets do not exceed mtu. The kernel never raises the
+var clampTable = bridge(tableName + "-mss")
+
+// clampRules fills in the table that lowers the maximum segment size in each SYN that leaves a port
+// of the namespace's bridge, so that TCP packets do not exceed an MTU. The kernel never raises the
 // value. As nft would print it:
 //
 //	table bridge heddle-mss {
@@ -19,7 +22,7 @@ import (
 //			ether type ip6 tcp flags syn tcp option maxseg size set MTU-60
 //		}
 //	}
-func clampRules(mtu int) table {
+func clampRules(t *table, c datapath.ClampMSS) {
 	const flagsOffset, syn, mssOption, tcpHeader = 13, 0x02, 2, 20
 	rule := func(etherType uint16, ipHeader int) []expr.Any {
 		return []expr.Any{
@@ -30,25 +33,12 @@ func clampRules(mtu int) table {
 			&expr.Payload{DestRegister: 1, Base: atTransport, Offset: flagsOffset, Len: 1},
 			&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 1, Mask: []byte{syn}, Xor: []byte{0}},
 			&expr.Cmp{Register: 1, Data: []byte{syn}},
-			&expr.Immediate{Register: 1, Data: binary.BigEndian.AppendUint16(nil, uint16(mtu-ipHeader-tcpHeader))},
+			&expr.Immediate{Register: 1, Data: binary.BigEndian.AppendUint16(nil, uint16(c.MTU-ipHeader-tcpHeader))},
 			&expr.Exthdr{SourceRegister: 1, Op: expr.ExthdrOpTcpopt, Type: mssOption, Offset: 2, Len: 2},
 		}
 	}
-	return table{
-		name: tableName + "-mss", bridge: true, text: fmt.Sprint("1 clamp ", mtu),
-		chains: []chain{filterChain("clamp", nftables.ChainHookPostrouting, 0,
-			rule(unix.ETH_P_IP, 20), rule(unix.ETH_P_IPV6, 40))},
-	}
-}
 
-// setClampRules writes the table unless it is up to date, or removes it if mtu is 0.
-func setClampRules(c *nftables.Conn, mtu int) error {
-	t := clampRules(mtu)
-	if mtu == 0 {
-		return t.remove(c)
+	t.chains = []chain{
+		filterChain("clamp", nftables.ChainHookPostrouting, 0, rule(unix.ETH_P_IP, 20), rule(unix.ETH_P_IPV6, 40)),
 	}
-	if current, err := t.isCurrent(c); err != nil || current {
-		return err
-	}
-	return t.write(c)
 }

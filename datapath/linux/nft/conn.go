@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/google/nftables/expr"
-	"github.com/google/nftables/userdata"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -23,8 +21,13 @@ type Conn struct {
 	// guards caches the source guards as of generation guardsGeneration. It is nil before the first read.
 	guards           map[string]*GuardTable
 	guardsGeneration uint32
-	// installed holds the tables of published ports as they were last written, by name.
-	installed map[string]*elementTable
+
+	// written holds the tables that the kernel is known to implement, and installed their nftables
+	// tables as they were last written or read.
+	written   map[datapath.TableKind]datapath.Table
+	installed map[tableID]*table
+	altered   map[tableID]bool // another process has changed the table since then
+
 	// flowsMatch holds the published ports that all flows are known to match, or nil.
 	flowsMatch *datapath.PublishedPorts
 	// egressFlowsMatch is the same for egress IPs.
@@ -35,7 +38,12 @@ type Conn struct {
 
 // Open opens a connection in a namespace. Changes made through it are recognised as heddle's own.
 func (t *Tables) Open(ns *os.File) (*Conn, error) {
-	c := &Conn{ownPorts: &t.ownPorts, installed: map[string]*elementTable{}}
+	c := &Conn{
+		ownPorts:  &t.ownPorts,
+		written:   map[datapath.TableKind]datapath.Table{},
+		installed: map[tableID]*table{},
+		altered:   map[tableID]bool{},
+	}
 	err := netns.Visit(ns, func() (err error) {
 		c.Conn, err = netlink.Dial(unix.NETLINK_NETFILTER)
 		return err
@@ -75,23 +83,12 @@ func netdevMessage(typ, flags uint16) *netlink.Message {
 		netlink.Netfilter(unix.NFPROTO_NETDEV, 0))
 }
 
-// addRule adds a rule's expressions and comment to m.
-func addRule(m *netlink.Message, family byte, exprs []expr.Any, comment string) (err error) {
-	m.Nest(unix.NFTA_RULE_EXPRESSIONS|unix.NLA_F_NESTED, func() {
-		for _, e := range exprs {
-			b, merr := expr.Marshal(family, e)
-			if merr != nil {
-				err = merr
-			}
-			m.Bytes(unix.NFTA_LIST_ELEM|unix.NLA_F_NESTED, b)
-		}
-	})
-	m.Bytes(unix.NFTA_RULE_USERDATA, userdata.AppendString(nil, userdata.TypeComment, comment))
-	return err
-}
-
 // transact applies the messages atomically, unless c.inParts is set.
 func (c *Conn) transact(messages ...*netlink.Message) error {
+	if len(messages) == 0 {
+		return nil
+	}
+
 	err := c.transactAt(0, messages...)
 	if !c.inParts || !isTooLarge(err) || len(messages) == 1 {
 		return err

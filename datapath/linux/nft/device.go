@@ -10,7 +10,9 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// deviceProxyRules returns the table of a device's namespace. As nft would print it:
+var deviceTable = inet(tableName)
+
+// deviceProxyRules fills in the table of a device's namespace. As nft would print it:
 //
 //	table inet heddle {
 //		chain received { type filter hook prerouting priority mangle
@@ -20,7 +22,7 @@ import (
 //		chain sent { type route hook output priority mangle; … }  # the same, for a balancer's rejects
 //		chain forward { type filter hook forward priority -10; iifname != TUNNEL oifname != TUNNEL drop }
 //	}
-func deviceProxyRules() table {
+func deviceProxyRules(t *table, _ datapath.DeviceRouting) {
 	rules := [][]expr.Any{
 		slices.Concat(protocolIs(unix.IPPROTO_ICMPV6), []expr.Any{
 			&expr.Payload{DestRegister: 1, Base: atTransport, Len: 1},
@@ -32,13 +34,13 @@ func deviceProxyRules() table {
 		setPacketMark(datapath.DeviceMark),
 	}
 	mangle := *nftables.ChainPriorityMangle
-	return table{name: tableName, text: "1 device", chains: []chain{
+	t.chains = []chain{
 		filterChain("received", nftables.ChainHookPrerouting, mangle, rules...),
-		{"sent", nftables.ChainTypeRoute, nftables.ChainHookOutput, mangle, rules},
+		baseChain(nftables.ChainTypeRoute, "sent", nftables.ChainHookOutput, mangle, rules...),
 		// Workloads must not use the namespace as a router to each other.
 		filterChain("forward", nftables.ChainHookForward, forwardPriority, slices.Concat(
 			compareLink(expr.MetaKeyIIFNAME, ExactName(datapath.DeviceTunnel), expr.CmpOpNeq),
 			compareLink(expr.MetaKeyOIFNAME, ExactName(datapath.DeviceTunnel), expr.CmpOpNeq),
 			verdict(expr.VerdictDrop))),
-	}}
+	}
 }

@@ -1,9 +1,7 @@
 package nft
 
 import (
-	"crypto/sha256"
 	"errors"
-	"fmt"
 	"net/netip"
 	"slices"
 
@@ -44,7 +42,7 @@ import (
 //		# chain output, chain resets: see resetFilterChains
 //		# chain route, chain routed: see replyRoutingChains
 //		# chain guard, chain guard-forward, chain guard-bridges: see ForwardingGuards
-//		# set guarded-links, set ra-links: see guardedLinksSet
+//		# set guarded-links, set ra-links, set forwarding6: see guardedLinksSet
 //	}
 //	table inet heddle-localnet {
 //		chain prerouting { type filter hook prerouting priority raw
@@ -52,19 +50,24 @@ import (
 //			ip daddr 127.0.0.0/8 iifname != "lo" drop
 //		}
 //	}
+var (
+	egressTable   = inet(tableName + "-egress")
+	localnetTable = inet(tableName + "-localnet")
+)
+
 const (
-	egressTable     = "heddle-egress"
 	masqueradeChain = "postrouting"
 	forwardPriority = -10
 	ctStatusSNAT    = 1 << 4 // IPS_SRC_NAT
 	ctStatusDNAT    = 1 << 5 // IPS_DST_NAT
 )
 
-func egressRules(e datapath.Egress, g ForwardingGuards) table {
-	t := table{name: egressTable, text: egressText(e, g)}
+func egressRules(e datapath.Egress, g ForwardingGuards) *table {
+	t := newTable(egressTable)
+	t.commentText = egressComment(e, g)
+	g.record(t)
+
 	nat := t.egressNAT(e)
-	t.addLinkSet(guardedLinksSet, g.Links)
-	t.addLinkSet(raLinksSet, g.RA)
 	t.chains = slices.Concat([]chain{
 		natChain(masqueradeChain, nftables.ChainHookPostrouting, *nftables.ChainPriorityNATSource,
 			nat...),
@@ -141,25 +144,14 @@ func sourceNAT(s datapath.UplinkSource) (rule [2][]expr.Any, ok bool) {
 	return rule, true
 }
 
-// digest returns a short hash of a text that is too long for a rule comment, or "" if s is empty.
-func digest(s string) string {
-	if s == "" {
-		return ""
-	}
-	return fmt.Sprintf("-%x", sha256.Sum256([]byte(s)))[:9]
-}
-
 // localnetRules returns the table that protects the host's loopback addresses. It is separate so
 // that it can be written before route_localnet is enabled.
-func localnetRules() table {
-	return table{name: tableName + "-localnet", text: "localnet but by lo", chains: []chain{{
-		name: "prerouting", kind: nftables.ChainTypeFilter, hook: nftables.ChainHookPrerouting,
-		priority: *nftables.ChainPriorityRaw,
-		rules: [][]expr.Any{
-			slices.Concat(addrIn(loopbacks[0], 16), compareLink(expr.MetaKeyIIFNAME, ExactName("lo"),
-				expr.CmpOpNeq), verdict(expr.VerdictDrop)),
-		},
-	}}}
+func localnetRules() *table {
+	t := newTable(localnetTable)
+	t.chains = []chain{filterChain("prerouting", nftables.ChainHookPrerouting, *nftables.ChainPriorityRaw, slices.Concat(
+		destinationIn(loopbacks[0]), compareLink(expr.MetaKeyIIFNAME, ExactName("lo"), expr.CmpOpNeq),
+		verdict(expr.VerdictDrop)))}
+	return t
 }
 
 // loopbacks are the IPv4 and IPv6 loopback prefixes.
@@ -167,35 +159,39 @@ var loopbacks = [2]netip.Prefix{
 	netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128"),
 }
 
+// egressTables returns the host's tables for egress, in the order in which they are written.
+func egressTables(e datapath.Egress, g ForwardingGuards) []*table {
+	tables := []*table{localnetRules(), egressRules(e, g)}
+	if HasTimeoutPolicies() {
+		tables = append(tables, hostTimeouts(e.Uplinks))
+	}
+	return tables
+}
+
 // SetEgress writes the egress tables. Call it before enabling forwarding.
 func (t *Tables) SetEgress(e datapath.Egress, g ForwardingGuards) error {
 	return t.onHost(func(c *Conn) error {
-		if err := c.withLibrary(localnetRules().write); err != nil {
-			return err
+		for _, table := range egressTables(e, g) {
+			if _, err := c.install(table); err != nil {
+				return err
+			}
 		}
-		if err := c.withLibrary(egressRules(e, g).write); err != nil {
-			return err
-		}
-		return c.setTimeouts(hostTimeouts(e.Uplinks))
+		return nil
 	})
 }
 
 // IsEgressCurrent reports whether all egress rules are up to date, including those in iptables
 // chains.
 func (t *Tables) IsEgressCurrent(e datapath.Egress, g ForwardingGuards) (current bool, err error) {
-	tables := []table{egressRules(e, g), localnetRules()}
-	if HasTimeoutPolicies() {
-		tables = append(tables, hostTimeouts(e.Uplinks))
-	}
-
-	err = t.In(nil, func(c *nftables.Conn) error {
-		for _, t := range tables {
-			if current, err = t.isCurrent(c); err != nil || !current {
+	err = t.onHost(func(c *Conn) error {
+		for _, table := range egressTables(e, g) {
+			if installed, err := c.isInstalled(table); !installed {
 				return err
 			}
 		}
-		changes, err := planAcceptRules(c, true)
-		current = changes.isEmpty()
+
+		changes, err := c.acceptRuleChanges(e.Uplinks)
+		current = len(changes) == 0
 		return err
 	})
 	return current, err
@@ -203,10 +199,10 @@ func (t *Tables) IsEgressCurrent(e datapath.Egress, g ForwardingGuards) (current
 
 // DelEgress deletes all egress rules.
 func (t *Tables) DelEgress() error {
-	return t.In(nil, func(c *nftables.Conn) error {
-		if err := setAcceptRules(c, ""); err != nil {
+	return t.onHost(func(c *Conn) error {
+		if err := c.setAcceptRules(""); err != nil {
 			return err
 		}
-		return errors.Join(hostTimeouts("").remove(c), table{name: egressTable}.remove(c), localnetRules().remove(c))
+		return errors.Join(c.remove(hostTimeoutsTable), c.remove(egressTable), c.remove(localnetTable))
 	})
 }

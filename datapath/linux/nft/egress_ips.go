@@ -1,9 +1,11 @@
 package nft
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
@@ -51,7 +53,7 @@ import (
 //		ip saddr INNER snat ip to SOURCE
 //		ip saddr POOL drop  # a network still translates for an egress IP that has moved
 //	}
-const egressIPTable = tableName + "-egress-ips"
+var egressIPTable = inet(tableName + "-egress-ips")
 
 const (
 	// egressRejectMark marks packets to reject. Adding the number of an egress IP gives the mark of
@@ -63,12 +65,12 @@ const (
 	checkPriority     = 110 // after source NAT
 )
 
-// egressIPRules builds the table, which has no chains if it should not exist.
-func egressIPRules(e datapath.EgressIPs) *elementTable {
-	t := newElementTable(egressIPTable, e.Digest())
-	if t.digest == "" {
-		return t
+func egressIPRules(t *table, e datapath.EgressIPs) {
+	t.commentText, t.partial.basis = countedComment, egressNumbers(e.Rules)
+	if e.Partial {
+		t.partial.keepsElement = func(e namedElement) bool { return strings.HasPrefix(e.set, remoteWorkloads) }
 	}
+
 	translate := natChain("translate", nftables.ChainHookPostrouting, translatePriority)
 	for _, s := range e.Sources {
 		if rule, ok := sourceNAT(s); ok {
@@ -81,7 +83,7 @@ func egressIPRules(e datapath.EgressIPs) *elementTable {
 	}
 	if len(e.Rules) == 0 {
 		t.chains = []chain{translate}
-		return t.finish()
+		return
 	}
 	check := filterChain("check", nftables.ChainHookPostrouting, checkPriority,
 		append(linkIs(expr.MetaKeyOIFNAME, ExactName(e.Device)), setPacketMark(0)...))
@@ -113,18 +115,26 @@ func egressIPRules(e datapath.EgressIPs) *elementTable {
 			})),
 		translate, check,
 	}
-	return t.finish()
 }
 
-const knownWorkloads = "known"
+// egressNumbers returns a digest of the numbers of egress IPs, by which sets of workloads are named.
+func egressNumbers(rules []datapath.EgressRule) string {
+	numbers := map[string]uint8{}
+	for _, r := range rules {
+		numbers[r.Name] = r.Number
+	}
+	return fmt.Sprintf("%.8x", sha256.Sum256(fmt.Append(nil, numbers)))
+}
+
+const knownWorkloads, remoteWorkloads = "known", "remote"
 
 func egressLocalSet(number uint8) string { return fmt.Sprint("local-", number) }
 
 func egressRemoteSet(f inetFamily, number uint8) string {
-	return fmt.Sprint("remote", f.suffix, "-", number)
+	return fmt.Sprint(remoteWorkloads, f.suffix, "-", number)
 }
 
-func addEgressWorkloads(t *elementTable, all []datapath.EgressWorkload) {
+func addEgressWorkloads(t *table, all []datapath.EgressWorkload) {
 	macs := namedSet{key: nftables.TypeEtherAddr}
 	for _, w := range all {
 		if w.MAC != (datapath.MAC{}) {
@@ -145,7 +155,7 @@ func addEgressWorkloads(t *elementTable, all []datapath.EgressWorkload) {
 
 // localEgressRules returns the rules that select outbound packets, and mark those of local
 // workloads. They match the source MAC, which covers any additional addresses of a workload.
-func localEgressRules(t *elementTable, e datapath.EgressIPs) [][]expr.Any {
+func localEgressRules(t *table, e datapath.EgressIPs) [][]expr.Any {
 	accept := verdict(expr.VerdictAccept)
 	rules := [][]expr.Any{
 		append(compareLink(expr.MetaKeyIIFNAME, ExactName(e.Bridge), expr.CmpOpNeq), accept...),
@@ -164,7 +174,7 @@ func localEgressRules(t *elementTable, e datapath.EgressIPs) [][]expr.Any {
 		rules = append(rules, append(destinationIn(p), accept...))
 	}
 	sourceMAC := &expr.Payload{DestRegister: 1, Base: atLink, Offset: 6, Len: 6}
-	if slices.ContainsFunc(e.Rules, func(r datapath.EgressRule) bool { return !r.All }) {
+	if e.IsSelective() {
 		unknown := verdict(expr.VerdictDrop)
 		if t.hasSet(knownWorkloads) {
 			unknown = append([]expr.Any{
@@ -186,20 +196,24 @@ func localEgressRules(t *elementTable, e datapath.EgressIPs) [][]expr.Any {
 
 // remoteEgressRules returns the rules for outbound packets that other nodes have forwarded. They
 // drop all that this node is not the gateway for.
-func remoteEgressRules(t *elementTable, e datapath.EgressIPs) (rules [][]expr.Any) {
+func remoteEgressRules(t *table, e datapath.EgressIPs) (rules [][]expr.Any) {
 	drop := verdict(expr.VerdictDrop)
 	for _, p := range e.Exempt {
 		rules = append(rules, append(destinationIn(p), drop...))
 	}
 	for _, r := range e.Rules {
-		f := familyOf(r.To.Addr())
-		switch set := egressRemoteSet(f, r.Number); {
-		case r.Action != datapath.EgressTranslate:
-		case r.All:
-			rules = append(rules, append(destinationIn(r.To), egressAction(r)...))
-		case t.hasSet(set):
-			rules = append(rules, slices.Concat(destinationIn(r.To), []expr.Any{f.loadSourceAddr(), inSet(set)}, egressAction(r)))
+		if r.Action != datapath.EgressTranslate {
+			continue
 		}
+
+		match := destinationIn(r.To)
+		if !r.All { // the set exists even if it is empty, so that the rules do not depend on other nodes
+			f := familyOf(r.To.Addr())
+			set := egressRemoteSet(f, r.Number)
+			t.named[set] = namedSet{key: f.addrType()}
+			match = append(match, f.loadSourceAddr(), inSet(set))
+		}
+		rules = append(rules, append(match, egressAction(r)...))
 	}
 	return append(rules, drop)
 }
@@ -223,25 +237,31 @@ func egressMark(r datapath.EgressRule) uint32 {
 	return egressRejectMark
 }
 
-// SetEgressIPs writes the table, or deletes it if e has no rules. It then deletes the conntrack
+// SetEgressIPs is like SetTable, or like DelTable if e has no rules. It then deletes the conntrack
 // entries with another translation than e needs, which would block a flow for as long as it sends.
 // addrs returns the namespace's own addresses.
 func (c *Conn) SetEgressIPs(e datapath.EgressIPs, addrs func() ([]netip.Prefix, error)) error {
-	onHost, prev := e.NS == datapath.NS{}, c.egressFlowsMatch
+	prev := c.egressFlowsMatch
 	c.egressFlowsMatch = nil
 	if c.installed[egressIPTable] == nil { // flows may have started while the table was altered
 		prev = nil
 	}
-	if err := c.install(egressIPRules(e), onHost); err != nil {
+
+	var want datapath.Table
+	if len(e.Rules)+len(e.Sources) > 0 {
+		want = e
+	}
+	if _, err := c.setTables(datapath.KeyOf(e), want); err != nil {
 		return err
 	}
+
 	if prev == nil || !e.KeepsFlows(*prev) {
 		own, err := addrs()
 		if err != nil {
 			return err
 		}
 		stale := staleEgressFlow(e, own)
-		if onHost {
+		if e.NS == (datapath.NS{}) {
 			stale = staleHostEgressFlow(e.Sources)
 		}
 		if err := conntrack.DeleteAnyProtocol(c.Conn, e.NS, stale); err != nil {
@@ -255,7 +275,7 @@ func (c *Conn) SetEgressIPs(e datapath.EgressIPs, addrs func() ([]netip.Prefix, 
 // staleEgressFlow returns a function that reports whether an outbound flow in a network's namespace
 // has another source translation than a new one would get.
 func staleEgressFlow(e datapath.EgressIPs, own []netip.Prefix) func(conntrack.Flow) bool {
-	match := e.Matcher()
+	match, mayBeUnknown := e.Matcher(), e.MayLack()
 	connected := func(a netip.Addr) bool {
 		return slices.ContainsFunc(own, func(p netip.Prefix) bool { return p.Contains(a) })
 	}
@@ -264,7 +284,7 @@ func staleEgressFlow(e datapath.EgressIPs, own []netip.Prefix) func(conntrack.Fl
 	}
 	return func(f conntrack.Flow) bool {
 		from, to, translated := f.Source.Addr(), f.Frontend.Addr, f.ReplyDest.Addr()
-		if !connected(from) || isOwn(from) || connected(to) || connected(f.Backend.Addr()) {
+		if !connected(from) || isOwn(from) || connected(to) || connected(f.Backend.Addr()) || mayBeUnknown(from) {
 			return false
 		}
 		switch r, ok := match(from, to); {
@@ -286,6 +306,3 @@ func staleHostEgressFlow(sources []datapath.UplinkSource) func(conntrack.Flow) b
 		})
 	}
 }
-
-// EgressIPs returns the digest of the installed table, or "" if there is none.
-func (c *Conn) EgressIPs() (string, error) { return c.installedDigest(egressIPTable) }

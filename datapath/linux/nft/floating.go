@@ -1,16 +1,13 @@
 package nft
 
 import (
-	"crypto/sha256"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"net/netip"
 	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
-	"github.com/google/nftables/userdata"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -50,7 +47,7 @@ func (t *Tables) SuppressARP(all []datapath.Floating) error {
 				Offset: sender, Len: 4,
 			}))
 	}
-	return t.setFloating(nftables.TableFamilyARP,
+	return t.setFloating(unix.NFPROTO_ARP,
 		filterChain("rules", nftables.ChainHookRef(output), 0, rules...))
 }
 
@@ -64,7 +61,7 @@ func (t *Tables) ForwardToPrevious(all []datapath.Floating) (err error) {
 				rules = append(rules, forwardToPreviousRule(f.Address, f.Previous, f.Index))
 			}
 		}
-		err = errors.Join(err, t.setFloating(nftables.TableFamily(family.proto), filterChain(
+		err = errors.Join(err, t.setFloating(family.proto, filterChain(
 			"rules", nftables.ChainHookPrerouting, *nftables.ChainPriorityMangle, rules...)))
 	}
 	return err
@@ -97,38 +94,17 @@ func forwardToPreviousRule(a, previous netip.Addr, index int32) []expr.Any {
 
 // setFloating makes ch the only chain of a family's table, unless it already is. If ch has no
 // rules, the table is deleted.
-func (t *Tables) setFloating(family nftables.TableFamily, ch chain) error {
-	sum := sha256.New()
-	for _, e := range slices.Concat(ch.rules...) {
-		fmt.Fprint(sum, e)
+func (t *Tables) setFloating(family byte, ch chain) error {
+	floating := newTable(tableID{family, floatingTable})
+	if len(ch.rules) > 0 {
+		floating.chains = []chain{ch}
 	}
-	comment := userdata.AppendString(nil, userdata.TypeComment,
-		fmt.Sprintf("heddle floating %.8x", sum.Sum(nil)))
-	nt := &nftables.Table{Name: floatingTable, Family: family}
-	nc := &nftables.Chain{
-		Name: ch.name, Table: nt, Type: ch.kind, Hooknum: ch.hook, Priority: &ch.priority,
-	}
-	return t.In(nil, func(c *nftables.Conn) error {
-		installed, err := c.GetRules(nt, nc)
-		if ignoreNotFound(err) != nil {
-			return fmt.Errorf("failed to list the rules of table %s: %w", floatingTable, err)
-		}
-		if slices.EqualFunc(installed, ch.rules, func(r *nftables.Rule, _ []expr.Any) bool {
-			return slices.Equal(r.UserData, comment)
-		}) {
+
+	return t.onHost(func(c *Conn) error {
+		_, err := c.install(floating)
+		if len(ch.rules) == 0 && isUnsupported(err) {
 			return nil
 		}
-		c.DelTable(c.AddTable(nt))
-		if len(ch.rules) > 0 {
-			c.AddTable(nt)
-			c.AddChain(nc)
-		}
-		for _, exprs := range ch.rules {
-			c.AddRule(&nftables.Rule{Table: nt, Chain: nc, Exprs: exprs, UserData: comment})
-		}
-		if err := c.Flush(); err != nil {
-			return fmt.Errorf("failed to write table %s: %w", floatingTable, explainUnsupported(err))
-		}
-		return nil
+		return err
 	})
 }

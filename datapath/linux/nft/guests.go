@@ -13,8 +13,9 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
+var guestsTable = bridge(tableName + "-guests")
+
 const (
-	guestsTable = tableName + "-guests"
 	// divertedMark is the mark of the frames that the bridge diverts into the IP stack.
 	divertedMark = 0x68640003
 
@@ -90,7 +91,7 @@ func redirectsChain() chain {
 		slices.Concat(protocolIs(unix.IPPROTO_ICMPV6), payloadIs(atTransport, 0, []byte{ndRedirect}), drop))
 }
 
-// guestReplyRules returns the table that diverts replies. A backend sends them straight to the
+// guestReplyRules fills in the table that diverts replies. A backend sends them straight to the
 // guest's MAC, so the bridge would forward them untranslated. The table learns which guest uses
 // which backend, and does not depend on either, so that it is not rewritten while flows need it. It
 // matches addresses only, to include fragments and ICMP errors. As nft would print it, for one
@@ -108,8 +109,7 @@ func redirectsChain() chain {
 //				meta mark set DIVERTED meta pkttype set host ether daddr set GATEWAY
 //		}
 //	}
-func guestReplyRules(g datapath.Guests) table {
-	t := table{name: guestsTable, bridge: true, text: "1 guests " + g.GatewayMAC.String()}
+func guestReplyRules(t *table, g datapath.Guests) {
 	requests := filterChain("requests", nftables.ChainHookOutput, bridgePriority)
 	replies := filterChain("replies", nftables.ChainHookPrerouting, bridgePriority,
 		slices.Concat(protocolIs(unix.IPPROTO_ICMPV6), []expr.Any{
@@ -126,10 +126,8 @@ func guestReplyRules(g datapath.Guests) table {
 		if f.is4() {
 			etherType = unix.ETH_P_IP
 		}
-		t.sets = append(t.sets, tableSet{set: &nftables.Set{
-			Name: set, KeyType: nftables.MustConcatSetType(f.addrType(), f.addrType()),
-			Dynamic: true, HasTimeout: true, Timeout: pairTimeout, Size: maxPairs,
-		}})
+		key := nftables.MustConcatSetType(f.addrType(), f.addrType())
+		t.named[set] = namedSet{key: key, flags: dynamic, timeout: pairTimeout, size: maxPairs}
 		pair := func(first, second uint32) []expr.Any {
 			return []expr.Any{
 				&expr.Meta{Key: expr.MetaKeyPROTOCOL, Register: 1},
@@ -162,20 +160,6 @@ func guestReplyRules(g datapath.Guests) table {
 	if !HasPayloadWrites() { // only the guests' connections to virtual IPs fail
 		t.chains = []chain{requests}
 	}
-	return t
-}
-
-// setGuestReplyRules writes the table unless it is up to date, or removes it if there are no
-// guests.
-func setGuestReplyRules(c *nftables.Conn, g datapath.Guests) error {
-	t := guestReplyRules(g)
-	if g.Addrs.IsEmpty() {
-		return t.remove(c)
-	}
-	if current, err := t.isCurrent(c); err != nil || current {
-		return err
-	}
-	return t.write(c)
 }
 
 func hasPacketMark(mark uint32) []expr.Any {

@@ -37,13 +37,10 @@ import (
 //			meta mark set 0        # or the host's own rules would route the VXLAN packet by it
 //		}
 //	}
-const ingressNodesTable = tableName + "-callers"
+var ingressNodesTable = inet(tableName + "-callers")
 
-func ingressNodeRules(e datapath.PublishedPorts, digest string) *elementTable {
-	w := portForwardWriter{t: newElementTable(ingressNodesTable, digest)}
-	if digest == "" {
-		return w.t
-	}
+func ingressNodeRules(t *table, e datapath.PublishedPorts) {
+	w := portForwardWriter{t: t}
 	zone := &expr.Ct{Key: expr.CtKeyZONE, Register: 1}
 	zoned := func(op expr.CmpOp) []expr.Any {
 		return []expr.Any{zone, &expr.Cmp{Op: op, Register: 1, Data: make([]byte, 2)}}
@@ -52,7 +49,7 @@ func ingressNodeRules(e datapath.PublishedPorts, digest string) *elementTable {
 	reply := slices.Concat(zoned(expr.CmpOpNeq), directionIs(expr.CtDirReply),
 		[]expr.Any{zone, mark})
 	mangle := *nftables.ChainPriorityMangle
-	icmpErrors := chain{"errors", nftables.ChainTypeRoute, nftables.ChainHookOutput, mangle, nil}
+	icmpErrors := baseChain(nftables.ChainTypeRoute, "errors", nftables.ChainHookOutput, mangle)
 	for _, a := range e.Ingress.Self {
 		rule := slices.Concat(familyIs(familyOf(a).proto), reply)
 		if HasPayloadWrites() { // otherwise the client gets no ICMP errors from this namespace
@@ -74,7 +71,6 @@ func ingressNodeRules(e datapath.PublishedPorts, digest string) *elementTable {
 		icmpErrors,
 		filterChain("routed", nftables.ChainHookPostrouting, mangle, routed...),
 	}
-	return w.t.finish()
 }
 
 // zoneRules returns the rules that put the connections from each ingress node in their own conntrack

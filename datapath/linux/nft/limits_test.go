@@ -20,7 +20,9 @@ func TestEgressComment(t *testing.T) {
 	seen := map[string]bool{}
 	for i := range 300 {
 		g.Links = append(g.Links, fmt.Sprint("enp3s0f0.", 100+i))
-		comment := egressRules(e, g).comment(9, 99999)
+		rules := egressRules(e, g)
+		mustDo(t, rules.encode())
+		comment := rules.comments()[0]
 		if len(comment) > 253 || seen[comment] {
 			t.Fatalf("%d links: the comment is too long or not unique: %s", len(g.Links), comment)
 		}
@@ -57,23 +59,34 @@ func TestPolicyLargerThanTheSendBuffer(t *testing.T) {
 		p.Forwards = true
 		return p
 	}
-	n := newPortsNamespace(t)
+	n := newTestNamespace(t)
 	limitSendBuffer(t)
 
-	err := n.SetPolicy(withPorts(1, 20000))
+	_, err := n.SetTable(withPorts(1, 20000))
 	if !isTooLarge(err) || !strings.Contains(err.Error(), "sysctl -w net.core.wmem_max=") {
 		t.Fatalf("one transaction: got %v, want an error that names the sysctl", err)
 	}
 
 	for _, p := range []datapath.Policy{withPorts(1, 20000), withPorts(2, 20000), withPorts(1, 1)} {
-		mustDo(t, n.SetLargePolicy(p))
-		if blocked, err := n.IsBlocked(); err != nil || !blocked {
-			t.Errorf("the network was open while the policy was incomplete: %v", err)
+		generation, err := n.generation()
+		mustDo(t, err)
+		mustDo(t, n.SetPolicy(p))
+
+		n.restart()
+		if !n.has(p) {
+			t.Errorf("the policy with %d ports is incomplete, or its network is still blocked", len(p.Rules[0].Ports))
 		}
-		mustDo(t, n.Unblock())
-		// The digest is valid only if all rules and elements are installed.
-		if got, err := n.PolicyDigest(); err != nil || got != p.Digest() {
-			t.Errorf("got digest %q, %v; want %q", got, err, p.Digest())
+		if now, _ := n.generation(); now-generation <= 4 { // block, two tables, unblock
+			t.Errorf("%d transactions, so the test is ineffective", now-generation)
 		}
+	}
+
+	// The blocked table is deleted last, so a policy that fails halfway leaves it in place.
+	mustDo(t, n.Block())
+	if _, err := n.SetTable(withPorts(3, 20000)); !isTooLarge(err) {
+		t.Fatalf("got %v, want a transaction that is too large", err)
+	}
+	if blocked, err := n.IsBlocked(); err != nil || !blocked {
+		t.Errorf("the network is open although its policy is not installed: %v", err)
 	}
 }

@@ -1,8 +1,6 @@
 package nft
 
 import (
-	"encoding/binary"
-	"fmt"
 	"slices"
 	"time"
 
@@ -14,10 +12,11 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
+var multicastTable = bridge(tableName + "-multicast")
+
 const (
-	multicastTable = tableName + "-multicast"
-	sendersSet     = "senders"
-	droppedSet     = "dropped"
+	sendersSet = "senders"
+	droppedSet = "dropped"
 
 	// The sets also hold ports that were deleted, until their elements expire.
 	maxMulticastPorts = 1<<16 - 1
@@ -27,7 +26,7 @@ const (
 	listenerQuery = 130 // the first ICMPv6 type of MLD (RFC 2710)
 )
 
-// multicastRules returns the table that decides which multicast and broadcast frames a bridge floods
+// multicastRules fills in the table that decides which multicast and broadcast frames a bridge floods
 // to other nodes. The protocols that heddle answers on each node stay there, as do the frames of the
 // gateway, whose addresses are the same on all nodes. As nft would print it:
 //
@@ -46,12 +45,11 @@ const (
 //		chain output { type filter hook output priority 100; GROUP oifname DEVICE drop }
 //		chain input { type filter hook input priority 100; GROUP iifname DEVICE drop }
 //	}
-func multicastRules(m datapath.Multicast) table {
+func multicastRules(t *table, m datapath.Multicast) {
 	const priority = 100 // frames that other chains drop do not count against the limit
 	drop := func(match ...[]expr.Any) []expr.Any {
 		return append(slices.Concat(match...), verdict(expr.VerdictDrop)...)
 	}
-	etherType := func(t uint16) []expr.Any { return payloadIs(atLink, 12, bigEndian(t)) }
 	perPort := func(set string, e expr.Any) []expr.Any {
 		return []expr.Any{
 			&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: 1},
@@ -68,51 +66,34 @@ func multicastRules(m datapath.Multicast) table {
 	excess := chain{name: "excess", rules: [][]expr.Any{perPort(droppedSet, &expr.Counter{}), drop()}}
 	icmp6 := protocolIs(unix.IPPROTO_ICMPV6)
 	flood := chain{name: "flood", rules: [][]expr.Any{
-		drop(etherType(typeARP)),
+		drop(isEtherType(typeARP)),
 		drop(protocolIs(unix.IPPROTO_IGMP)),
 		drop(icmp6, icmpTypes(listenerQuery, redirect), unfragmented6()),
 		drop(icmp6, icmpTypes(listenerReport, listenerReport), unfragmented6()),
 	}}
 	for _, port := range []uint16{67, 68} {
-		flood.rules = append(flood.rules, drop(etherType(typeIPv4), udpPortIs(port), firstFragment4()))
+		flood.rules = append(flood.rules, drop(isEtherType(typeIPv4), udpPortIs(port), firstFragment4()))
 	}
 	for _, port := range []uint16{546, 547} {
-		flood.rules = append(flood.rules, drop(etherType(typeIPv6), udpPortIs(port), unfragmented6()),
-			drop(etherType(typeIPv6), udpPortIs(port), firstFragment6()))
+		flood.rules = append(flood.rules, drop(isEtherType(typeIPv6), udpPortIs(port), unfragmented6()),
+			drop(isEtherType(typeIPv6), udpPortIs(port), firstFragment6()))
 	}
 	flood.rules = append(flood.rules, append(perPort(sendersSet, &expr.Limit{
 		Type: expr.LimitTypePkts, Rate: uint64(m.Rate), Unit: expr.LimitTimeSecond, Over: true, Burst: m.Rate,
 	}), &expr.Verdict{Kind: expr.VerdictGoto, Chain: excess.name}))
 
-	ports := func(name string, timeout time.Duration) tableSet {
-		return tableSet{set: &nftables.Set{
-			Name: name, KeyType: nftables.TypeIFName, Dynamic: true, HasTimeout: true, Timeout: timeout,
-			Size: maxMulticastPorts,
-		}}
-	}
-	return table{
-		name: multicastTable, bridge: true, text: fmt.Sprint("1 multicast ", m.Device, " ", m.Rate),
-		sets: []tableSet{ports(sendersSet, senderTimeout), ports(droppedSet, droppedTimeout)},
-		chains: []chain{
-			excess, flood,
-			filterChain("forward", nftables.ChainHookForward, priority,
-				append(groupVia(expr.MetaKeyOIFNAME), &expr.Verdict{Kind: expr.VerdictGoto, Chain: flood.name})),
-			filterChain("output", nftables.ChainHookOutput, priority, drop(groupVia(expr.MetaKeyOIFNAME))),
-			filterChain("input", nftables.ChainHookInput, priority, drop(groupVia(expr.MetaKeyIIFNAME))),
-		},
-	}
-}
+	ports := namedSet{key: nftables.TypeIFName, flags: dynamic, timeout: droppedTimeout, size: maxMulticastPorts}
+	t.named[droppedSet] = ports
+	ports.timeout, ports.holdsLimits = senderTimeout, true
+	t.named[sendersSet] = ports
 
-// setMulticastRules writes the table unless it is up to date, or removes it if multicast is off.
-func setMulticastRules(c *nftables.Conn, m datapath.Multicast) error {
-	t := multicastRules(m)
-	if !m.IsOn() {
-		return t.remove(c)
+	t.chains = []chain{
+		excess, flood,
+		filterChain("forward", nftables.ChainHookForward, priority,
+			append(groupVia(expr.MetaKeyOIFNAME), &expr.Verdict{Kind: expr.VerdictGoto, Chain: flood.name})),
+		filterChain("output", nftables.ChainHookOutput, priority, drop(groupVia(expr.MetaKeyOIFNAME))),
+		filterChain("input", nftables.ChainHookInput, priority, drop(groupVia(expr.MetaKeyIIFNAME))),
 	}
-	if current, err := t.isCurrent(c); err != nil || current {
-		return err
-	}
-	return t.write(c)
 }
 
 // MulticastDropped returns how many multicast and broadcast frames of each port in a namespace
@@ -124,20 +105,11 @@ func (t *Tables) MulticastDropped(ns datapath.NS) (map[string]uint64, error) {
 		return nil, err
 	}
 	defer c.Close()
+
+	elements, err := c.listElements(multicastTable, droppedSet)
 	all := map[string]uint64{}
-	list := netlink.Request(unix.NFNL_SUBSYS_NFTABLES<<8|unix.NFT_MSG_GETSETELEM, 0, netlink.Netfilter(unix.NFPROTO_BRIDGE, 0)).
-		Str(unix.NFTA_SET_ELEM_LIST_TABLE, multicastTable).Str(unix.NFTA_SET_ELEM_LIST_SET, droppedSet)
-	err = c.Dump(list, func() { clear(all) }, func(b []byte) {
-		if len(b) <= netlink.NetfilterSize {
-			return
-		}
-		for _, e := range netlink.Attributes(netlink.Attribute(b[netlink.NetfilterSize:], unix.NFTA_SET_ELEM_LIST_ELEMENTS)) {
-			port := netlink.Text(netlink.Attribute(netlink.Attribute(e, unix.NFTA_SET_ELEM_KEY), unix.NFTA_DATA_VALUE))
-			counter := netlink.Attribute(netlink.Attribute(e, unix.NFTA_SET_ELEM_EXPR), unix.NFTA_EXPR_DATA)
-			if packets := netlink.Attribute(counter, unix.NFTA_COUNTER_PACKETS); len(packets) == 8 {
-				all[port] = binary.BigEndian.Uint64(packets)
-			}
-		}
-	})
+	for _, e := range elements {
+		all[netlink.Text(keyOf(e))] = packetsOf(e)
+	}
 	return all, ignoreNotFound(err)
 }

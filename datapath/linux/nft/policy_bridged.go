@@ -12,8 +12,6 @@ import (
 )
 
 const (
-	policyBridgedTable = tableName + "-policy"
-
 	// flowsSet holds the UDP flows that local members have started. If it is full, socketsSet holds
 	// only their MAC and source port. That bounds each member to 65,536 elements, so none can
 	// displace the flows of another.
@@ -27,7 +25,7 @@ const (
 	firstEphemeralPort = 32768
 )
 
-// bridgedPolicy returns the table that filters frames between members, without connection tracking.
+// bridgedPolicy fills in the table that filters frames between members, without connection tracking.
 // In nft's syntax, abridged, for rules between tags (nft lists the keys differently; see throughMark):
 //
 //	table bridge heddle-policy {
@@ -55,8 +53,8 @@ const (
 //	}
 //
 // Unicast is filtered in prerouting, before guestReplyRules diverts it.
-func bridgedPolicy(p *datapath.Policy, c *classes) *elementTable {
-	t := newPolicyTable(policyBridgedTable, true, p, c)
+func bridgedPolicy(empty *table, p *datapath.Policy, c *classes) {
+	t := newPolicyTable(empty, p, c)
 	t.addBridgedMembers()
 	t.addCallChains()
 	t.addGuestPorts()
@@ -109,7 +107,6 @@ func bridgedPolicy(p *datapath.Policy, c *classes) *elementTable {
 		filterChain("prerouting", nftables.ChainHookPrerouting, beforeGuests, rules...),
 		filterChain("forward", nftables.ChainHookForward, bridgePriority, slices.Concat(isGroup(),
 			inMap(&expr.Meta{Key: expr.MetaKeyOIFNAME, Register: 1}, portsSet), goTo("group"))))
-	return t.finish()
 }
 
 func (t *policyTable) addBridgedMembers() {

@@ -1,6 +1,7 @@
 package nft
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"hash/fnv"
 	"maps"
@@ -244,11 +245,9 @@ func lastAddr(p netip.Prefix) netip.Addr {
 
 func classKey(number uint32) string { return string(nativeEndian(number)) }
 
-// prefixSet returns the name of the interval map for a family. A map is replaced, not updated, if
-// the prefixes change: older kernels report overlaps with elements that the same transaction
-// deletes.
+// prefixSet returns the name of the interval map for a family.
 func (c *classes) prefixSet(f inetFamily) string {
-	return "cidrs" + f.suffix + digest(fmt.Sprint(c.prefixes))
+	return fmt.Sprintf("cidrs%s-%.4x", f.suffix, sha256.Sum256(fmt.Append(nil, c.prefixes)))
 }
 
 // maxGrants bounds the memory of a policy. Policies are limited to a quarter of it, but each
@@ -277,20 +276,20 @@ func (c *classes) countGrants(rules []datapath.PolicyRule) (n int64) {
 
 // addGrants adds the grants that this node needs to its bridge or inet table. It returns their
 // kinds, which depend only on the rules.
-func (c *classes) addGrants(t *elementTable, rules []datapath.PolicyRule) []grantKind {
+func (c *classes) addGrants(t *table, rules []datapath.PolicyRule) []grantKind {
 	sets := map[grantKind]grantSet{}
 	for _, r := range rules {
 		blocks := portBlocks(r.Ports)
-		if t.bridge {
+		if t.isBridge() {
 			blocks = append(blocks, portBlock{scope: scopeRelated})
 		}
 		for _, from := range r.From {
 			for _, to := range r.To {
 				if !isBridged(from.Kind) && !isBridged(to.Kind) ||
-					t.bridge && !(isBridged(from.Kind) && isBridged(to.Kind)) {
+					t.isBridge() && !(isBridged(from.Kind) && isBridged(to.Kind)) {
 					continue
 				}
-				pairs := c.pairs(from, to, t.bridge)
+				pairs := c.pairs(from, to, t.isBridge())
 				for _, b := range blocks {
 					kind := grantKind{from.Kind, to.Kind, b.scope}
 					s, exists := sets[kind]
@@ -339,7 +338,7 @@ type grantSet struct {
 	typ  namedSet
 }
 
-func newGrantSet(t *elementTable, kind grantKind) (s grantSet) {
+func newGrantSet(t *table, kind grantKind) (s grantSet) {
 	switch fields := kind.keyTypes(); len(fields) {
 	case 0:
 		return s
@@ -353,7 +352,7 @@ func newGrantSet(t *elementTable, kind grantKind) (s grantSet) {
 	return s
 }
 
-func (s grantSet) add(t *elementTable, pairs []string, b portBlock) {
+func (s grantSet) add(t *table, pairs []string, b portBlock) {
 	if s.name == "" {
 		return
 	}

@@ -32,7 +32,7 @@ const (
 
 // policyTable builds one of the two tables of a policy.
 type policyTable struct {
-	*elementTable
+	*table
 	*classes
 	p     *datapath.Policy
 	kinds []grantKind
@@ -40,10 +40,15 @@ type policyTable struct {
 	byAddress bool // its rules identify members by IP address instead of by MAC
 }
 
-func newPolicyTable(name string, bridge bool, p *datapath.Policy, c *classes) *policyTable {
-	t := &policyTable{elementTable: newElementTable(name, p.Digest()), classes: c, p: p, byAddress: !bridge}
-	t.bridge, t.counters = bridge, []string{policyDenied, policyAudited, policyOmitted}
-	t.kinds = c.addGrants(t.elementTable, p.Rules)
+func newPolicyTable(empty *table, p *datapath.Policy, c *classes) *policyTable {
+	t := &policyTable{table: empty, classes: c, p: p, byAddress: !empty.isBridge()}
+	t.commentText, t.partial.basis = countedComment, p.RulesDigest()
+	if p.Partial {
+		t.partial.keepsElement = func(namedElement) bool { return true }
+	}
+
+	t.addCounters(policyDenied, policyAudited, policyOmitted)
+	t.kinds = c.addGrants(t.table, p.Rules)
 	for _, f := range families {
 		set := c.prefixSet(f)
 		if elements := c.intervals(set, f.is4()); len(elements) > 0 {
@@ -58,15 +63,11 @@ func newPolicyTable(name string, bridge bool, p *datapath.Policy, c *classes) *p
 	return t
 }
 
-func (t *policyTable) addChain(name string, rules ...[]expr.Any) {
-	t.chains = append(t.chains, chain{name: name, rules: rules})
-}
-
 // dynamicSet declares a set that packets fill. Its size is a multiple of 65,536, because the kernel
 // preallocates buckets for the low 16 bits of the size.
 func (t *policyTable) dynamicSet(name string, timeout time.Duration, size uint32, fields ...nftables.SetDatatype) {
 	t.named[name] = namedSet{
-		key: nftables.MustConcatSetType(fields...), flags: unix.NFT_SET_TIMEOUT | unix.NFT_SET_EVAL,
+		key: nftables.MustConcatSetType(fields...), flags: dynamic,
 		timeout: timeout, size: size,
 	}
 }
@@ -74,7 +75,7 @@ func (t *policyTable) dynamicSet(name string, timeout time.Duration, size uint32
 // isFamily matches the packets of one IP version.
 func (t *policyTable) isFamily(f inetFamily) []expr.Any {
 	switch {
-	case !t.bridge:
+	case !t.isBridge():
 		return familyIs(f.proto)
 	case f.is4():
 		return isEtherType(typeIPv4)

@@ -50,7 +50,7 @@ func (t *policyTable) skipLogOfProbes(chain string, result []expr.Any) []expr.An
 
 		// A reply may be of any length, so it must not be able to leave the network.
 		var toMember []expr.Any
-		if !t.bridge {
+		if !t.isBridge() {
 			toMember = t.isMember(f, receiver)
 		}
 		hasPorts := protocolIsNot(f.icmp())
@@ -122,8 +122,8 @@ func (t *Tables) ExpectProbe(ns datapath.NS, proto string, to netip.AddrPort, ma
 		var all []*netlink.Message
 		for set, lifetime := range lifetimes {
 			// Before Linux 6.12, adding an existing element does not restart its timeout.
-			add := table.timedElementMessage(unix.NFT_MSG_NEWSETELEM, set+f.suffix, key, lifetime)
-			all = append(all, add, table.timedElementMessage(unix.NFT_MSG_DELSETELEM, set+f.suffix, key, 0), add)
+			add := table.elementsMessage(unix.NFT_MSG_NEWSETELEM, set+f.suffix, []setElement{{key: key, timeout: lifetime}})
+			all = append(all, add, table.elementsMessage(unix.NFT_MSG_DELSETELEM, set+f.suffix, []setElement{{key: key}}), add)
 		}
 		if err := c.transact(all...); err != nil && !errors.Is(err, unix.ENOENT) {
 			return fmt.Errorf("failed to announce a probe to the policy of %s: %w", ns, err)

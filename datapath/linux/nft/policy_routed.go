@@ -10,7 +10,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// routedPolicy returns the table that filters what a network's namespace routes: egress, published
+// routedPolicy fills in the table that filters what a network's namespace routes: egress, published
 // ports, the virtual IPs of guests, and traffic that a member sends to another through the gateway.
 // As nft would print it, abridged, for one family:
 //
@@ -32,11 +32,8 @@ import (
 // The hook runs after DNAT and before SNAT in both directions, so the rules see the real ends.
 // Connection tracking supplies only the direction. Every packet needs a grant, so removing a rule
 // stops established connections without deleting their entries.
-func routedPolicy(p *datapath.Policy, c *classes) *elementTable {
-	if !p.Forwards { // the rules would turn on connection tracking
-		return newElementTable(datapath.PolicyRoutedTable, "")
-	}
-	t := newPolicyTable(datapath.PolicyRoutedTable, false, p, c)
+func routedPolicy(empty *table, p *datapath.Policy, c *classes) {
+	t := newPolicyTable(empty, p, c)
 	t.addRoutedMembers()
 	t.addChain("pass", acceptIf())
 	t.addLogChains(datapath.PolicyAllowed)
@@ -74,7 +71,6 @@ func routedPolicy(p *datapath.Policy, c *classes) *elementTable {
 	t.addChain("reply", append(reply, jumpTo("replies"), t.refuse())...)
 	t.chains = append(t.chains,
 		filterChain("forward", nftables.ChainHookForward, forwardPriority+5, append(forward, goTo("deny"))...))
-	return t.finish()
 }
 
 func (t *policyTable) addRoutedMembers() {

@@ -14,15 +14,9 @@ import (
 // HasPayloadWrites reports whether rules may rewrite packet headers, other than by NAT. Recent
 // kernels refuse that in a user namespace, such as an unprivileged container.
 var HasPayloadWrites = sync.OnceValue(func() bool {
-	t := table{name: tableName}
-	ch := chain{name: "probe"}
-	rule, err := t.ruleMessage(ch.name,
-		[]expr.Any{&expr.Immediate{Register: 1, Data: make([]byte, 4)}, families[0].setSource()}, "")
-	if err != nil {
-		return true
-	}
-
-	refusal, _ := try(t.message(unix.NFT_MSG_NEWTABLE, unix.NLM_F_CREATE), t.chainMessage(ch), rule)
+	t := newTable(inet(tableName))
+	t.addChain("probe", []expr.Any{&expr.Immediate{Register: 1, Data: make([]byte, 4)}, families[0].setSource()})
+	refusal, _ := try(t)
 	return !errors.Is(refusal, unix.EPERM)
 })
 
@@ -39,16 +33,16 @@ func LacksTimeoutPolicies() bool {
 }
 
 var tryTimeoutPolicies = sync.OnceValues(func() (refusal, err error) {
-	all, err := hostTimeouts("probe").timeoutMessages()
-	if err != nil {
-		return nil, err
-	}
-	return try(all...)
+	return try(hostTimeouts("probe"))
 })
 
-// try applies a transaction in a temporary namespace. It returns the kernel's verdict, and an error
-// if the kernel could not be asked.
-func try(messages ...*netlink.Message) (refusal, err error) {
+// try writes a table in a temporary namespace. It returns the kernel's verdict, and an error if the
+// kernel could not be asked.
+func try(t *table) (refusal, err error) {
+	if err := t.encode(); err != nil {
+		return nil, err
+	}
+
 	err = netns.Temporary(func() error {
 		c, err := netlink.Dial(unix.NETLINK_NETFILTER)
 		if err != nil {
@@ -56,7 +50,7 @@ func try(messages ...*netlink.Message) (refusal, err error) {
 		}
 		defer c.Close()
 
-		refusal = (&Conn{Conn: c}).transact(messages...)
+		refusal = (&Conn{Conn: c}).transact(t.replacement(newTable(t.tableID))...)
 		return nil
 	})
 	return refusal, err

@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"github.com/google/nftables"
-	"github.com/google/nftables/binaryutil"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
@@ -64,36 +63,49 @@ import (
 //
 // Service ports on which a host process listens return from the chain before these rules. Only the
 // first packet of a flow traverses the rules.
-const (
-	workloadsTable = tableName + "-publish"
-	servicesTable  = tableName + "-ingress"
-	portsChain     = "ports"
-	sourcesChain   = "sources"
-	localAddress   = unix.RTN_LOCAL
+var (
+	workloadsTable = inet(tableName + "-publish")
+	servicesTable  = inet(tableName + "-ingress")
 )
 
-// portForwardTable builds one table. A table without chains should not exist. order is added to its
-// chain priorities, so the table with the lower order takes precedence. prev is the previous
-// version of the table, or nil.
-func portForwardTable(
-	e datapath.PublishedPorts, name, digest string, p datapath.PortForwards,
-	order nftables.ChainPriority, prev *elementTable,
-) *elementTable {
-	w := portForwardWriter{t: newElementTable(name, digest)}
+const (
+	portsChain   = "ports"
+	sourcesChain = "sources"
+	localAddress = unix.RTN_LOCAL
+)
+
+func renderPublishedPorts(e datapath.PublishedPorts, tables []*table, previous map[tableID]*table) error {
+	ingressNodes, workloads, services := tables[0], tables[1], tables[2]
+	for _, t := range tables {
+		t.commentText = countedComment
+	}
+	services.partial.keepsTable = e.Partial
+
+	if len(e.Ingress.Nodes) > 0 {
+		ingressNodeRules(ingressNodes, e)
+	}
+	portForwardRules(workloads, e, e.Workloads, -1, previous[workloadsTable])
+	portForwardRules(services, e, e.Services, 0, previous[servicesTable])
+	return nil
+}
+
+// portForwardRules fills in one table. order is added to its chain priorities, so the table with the
+// lower order takes precedence. prev is the previous version of the table, or nil.
+func portForwardRules(
+	t *table, e datapath.PublishedPorts, p datapath.PortForwards, order nftables.ChainPriority, prev *table,
+) {
+	if p.IsEmpty() {
+		return
+	}
+
+	w := portForwardWriter{t: t}
 	if prev != nil {
 		w.reusable = prev.groups
 	}
-	if digest == "" {
-		return w.t
+	addNATChain := func(name string, at *nftables.ChainHook, priority *nftables.ChainPriority, rules ...[]expr.Any) {
+		t.chains = append(t.chains, natChain(name, at, *priority+order, rules...))
 	}
-	addNATChain := func(name string, hook *nftables.ChainHook, priority *nftables.ChainPriority,
-		rules ...[]expr.Any,
-	) {
-		w.t.chains = append(w.t.chains, chain{
-			name: name, kind: nftables.ChainTypeNAT, hook: hook, priority: *priority + order,
-			rules: rules,
-		})
-	}
+
 	rules := append(w.reservedPortRules(p.Reserved), w.dnatRules(p.Ports)...)
 	w.t.chains = append(w.t.chains, chain{name: portsChain, rules: rules})
 	jump := []expr.Any{&expr.Verdict{Kind: expr.VerdictJump, Chain: portsChain}}
@@ -111,12 +123,11 @@ func portForwardTable(
 			w.snatSelectors(e.Ingress, e.Bridge, p.Ports)...)
 	}
 	w.addAllowlists(p.Ports)
-	return w.t.finish()
 }
 
 // portForwardWriter builds a table and its sets.
 type portForwardWriter struct {
-	t        *elementTable
+	t        *table
 	reusable map[string]*elementGroup // the groups of the table's previous version
 }
 
@@ -229,26 +240,26 @@ func (f inetFamily) addrPortKey() nftables.SetDatatype {
 
 // reservedPortRules returns the rules that exempt the ports on which local processes listen.
 func (w *portForwardWriter) reservedPortRules(ports []datapath.Port) (rules [][]expr.Any) {
-	var wildcard []nftables.SetElement
-	byFamily := map[inetFamily][]nftables.SetElement{}
+	var wildcard []setElement
+	byFamily := map[inetFamily][]setElement{}
 	for _, p := range ports {
 		key := bigEndian([]byte{protoNumber(p.Proto), 0, 0, 0}, p.Port, uint16(0))
 		if !p.At.IsValid() {
-			wildcard = append(wildcard, nftables.SetElement{Key: key})
+			wildcard = append(wildcard, setElement{key: key})
 			continue
 		}
 		f := familyOf(p.At)
-		byFamily[f] = append(byFamily[f], nftables.SetElement{Key: append(p.At.AsSlice(), key...)})
+		byFamily[f] = append(byFamily[f], setElement{key: append(p.At.AsSlice(), key...)})
 	}
 	skip := &expr.Verdict{Kind: expr.VerdictReturn}
 	if len(wildcard) > 0 {
-		rules = append(rules, append(loadProtoPort(firstRegister), w.anonymousSet(protoPortKey, wildcard),
+		rules = append(rules, append(loadProtoPort(firstRegister), w.t.addAnonymous(namedSet{key: protoPortKey}, wildcard),
 			skip))
 	}
 	for _, f := range families {
 		if len(byFamily[f]) > 0 {
 			rules = append(rules, slices.Concat(familyIs(f.proto), f.loadAddrPort(),
-				[]expr.Any{w.anonymousSet(f.addrPortKey(), byFamily[f]), skip}))
+				[]expr.Any{w.t.addAnonymous(namedSet{key: f.addrPortKey()}, byFamily[f]), skip}))
 		}
 	}
 	return rules
@@ -272,24 +283,24 @@ func (w *portForwardWriter) rangeRule(
 	if len(to) == 1 {
 		rule = append(rule, &expr.Immediate{Register: 1, Data: to[0].Addr().AsSlice()})
 	} else {
-		elements := make([]nftables.SetElement, len(to))
+		elements := make([]setElement, len(to))
 		for i, b := range to {
-			elements[i] = nftables.SetElement{
-				Key: binary.NativeEndian.AppendUint32(nil, uint32(i)), Val: b.Addr().AsSlice(),
+			elements[i] = setElement{
+				key: binary.NativeEndian.AppendUint32(nil, uint32(i)), data: b.Addr().AsSlice(),
 			}
 		}
 		rule = append(rule, f.pickBackend(picker{p.ByClient, len(to)}, 1)...)
-		rule = append(rule, w.anonymousMap(nftables.TypeInteger, f.addrType(), elements))
+		rule = append(rule, w.t.addAnonymous(namedSet{key: nftables.TypeInteger, data: f.addrType()}, elements))
 	}
 	nat := &expr.NAT{Type: expr.NATTypeDestNAT, Family: uint32(f.proto), RegAddrMin: 1}
 	if to[0].Port() != p.Port {
-		elements := make([]nftables.SetElement, max(1, p.Count))
+		elements := make([]setElement, max(1, p.Count))
 		for i := range elements {
-			elements[i] = nftables.SetElement{
-				Key: bigEndian(p.Port + uint16(i)), Val: bigEndian(to[0].Port() + uint16(i)),
+			elements[i] = setElement{
+				key: bigEndian(p.Port + uint16(i)), data: bigEndian(to[0].Port() + uint16(i)),
 			}
 		}
-		ports := w.anonymousMap(nftables.TypeInetService, nftables.TypeInetService, elements)
+		ports := w.t.addAnonymous(namedSet{key: nftables.TypeInetService, data: nftables.TypeInetService}, elements)
 		ports.SourceRegister, ports.DestRegister = f.nextReg, f.nextReg
 		rule = append(rule, loadDestPort(f.nextReg), ports)
 		nat.RegProtoMin, nat.Specified = f.nextReg, true
@@ -421,31 +432,6 @@ func (w *portForwardWriter) snatRules(uplink string, sources []datapath.SNAT) (r
 	return rules
 }
 
-// anonymousMap adds an anonymous map, and returns an expression that replaces the key in register 1 with
-// its value.
-func (w *portForwardWriter) anonymousMap(
-	key, data nftables.SetDatatype, elements []nftables.SetElement,
-) *expr.Lookup {
-	lookup := w.anonymousSet(key, elements)
-	set := w.t.sets[len(w.t.sets)-1].set
-	set.Name, set.IsMap, set.DataType = "__map%d", true, data
-	lookup.SetName, lookup.DestRegister, lookup.IsDestRegSet = set.Name, 1, true
-	return lookup
-}
-
-// anonymousSet adds an anonymous set, and returns an expression that matches if register 1 is in it.
-func (w *portForwardWriter) anonymousSet(
-	key nftables.SetDatatype, elements []nftables.SetElement,
-) *expr.Lookup {
-	set := &nftables.Set{
-		ID: uint32(len(w.t.sets) + 1), Name: "__set%d", Anonymous: true, Constant: true,
-		KeyType: key, Concatenation: len(nftables.ConcatSetTypeElements(key)) > 1,
-		KeyByteOrder: binaryutil.BigEndian,
-	}
-	w.t.sets = append(w.t.sets, tableSet{set, elements})
-	return &expr.Lookup{SourceRegister: 1, SetID: set.ID, SetName: set.Name}
-}
-
 // toLocalAddress matches packets to a local address.
 func toLocalAddress() []expr.Any {
 	return []expr.Any{
@@ -496,34 +482,28 @@ func (f inetFamily) pickBackend(p picker, register uint32) []expr.Any {
 	}
 }
 
-// SetPublishedPorts updates the tables that op selects, each in one transaction. It deletes those
-// that are empty.
-func (c *Conn) SetPublishedPorts(op datapath.SetPublishedPorts) (err error) {
-	e, want, onHost := op.PublishedPorts, op.State(), op.NS == datapath.NS{}
-	if op.Ingress {
-		err = c.install(ingressNodeRules(e, want.Ingress), onHost)
+// SetPublishedPorts is like SetTable, and then deletes the conntrack entries that no longer match the
+// published ports. Listing flows takes milliseconds, so that is skipped if ports were only added.
+func (c *Conn) SetPublishedPorts(e datapath.PublishedPorts) error {
+	prev := c.flowsMatch
+	c.flowsMatch = nil
+	changed, err := c.SetTable(e)
+	if err != nil {
+		return err
 	}
-	if op.Workload && err == nil {
-		err = c.install(portForwardTable(e, workloadsTable, want.Workloads, e.Workloads, -1,
-			c.installed[workloadsTable]), onHost)
-	}
-	if op.Service && err == nil {
-		err = c.install(portForwardTable(e, servicesTable, want.Services, e.Services, 0,
-			c.installed[servicesTable]), onHost)
-	}
-	return err
-}
 
-// DeleteStaleFlows deletes the conntrack entries that no longer match the published ports. Listing
-// flows takes milliseconds, so it is skipped if ports were only added.
-func (c *Conn) DeleteStaleFlows(e datapath.PublishedPorts) (err error) {
-	if c.flowsMatch == nil || !e.OnlyAdds(*c.flowsMatch) {
-		err = conntrack.Delete(c.Conn, e.NS, func(f conntrack.Flow) bool { return isStale(f, e) })
+	needsCheck := changed || prev != nil && prev.Partial && !e.Partial
+	if !needsCheck {
+		c.flowsMatch = prev
+		return nil
 	}
-	if c.flowsMatch = &e; err != nil {
-		c.flowsMatch = nil
+	if prev == nil || !e.OnlyAdds(*prev) {
+		if err := conntrack.Delete(c.Conn, e.NS, func(f conntrack.Flow) bool { return isStale(f, e) }); err != nil {
+			return err
+		}
 	}
-	return err
+	c.flowsMatch = &e
+	return nil
 }
 
 // isStale reports whether a flow's conntrack entry must be deleted: either its backend is no longer
@@ -537,8 +517,11 @@ func isStale(f conntrack.Flow, e datapath.PublishedPorts) bool {
 	backends := e.BackendsFor(f.Frontend.Proto, to)
 	switch {
 	case isBackendAddr(f.Backend.Addr()) && !isBackendAddr(to.Addr()): // translated
-		if e.Partial && len(backends) == 0 {
-			return false
+		if e.Partial { // a service may have more backends than are known
+			backends = datapath.PublishedPorts{Workloads: e.Workloads}.BackendsFor(f.Frontend.Proto, to)
+			if len(backends) == 0 {
+				return false
+			}
 		}
 		return !slices.ContainsFunc(backends, func(b datapath.Backend) bool {
 			return b.At == f.Backend
@@ -550,15 +533,4 @@ func isStale(f conntrack.Flow, e datapath.PublishedPorts) bool {
 			})
 	}
 	return false
-}
-
-// PublishedPorts returns the digests of the namespace's installed tables.
-func (c *Conn) PublishedPorts() (state datapath.PublishedPortsState, err error) {
-	if state.Workloads, err = c.installedDigest(workloadsTable); err == nil {
-		state.Services, err = c.installedDigest(servicesTable)
-	}
-	if err == nil {
-		state.Ingress, err = c.installedDigest(ingressNodesTable)
-	}
-	return state, err
 }

@@ -49,18 +49,5 @@ func resolvedMessage(typ uint16, k datapath.ResolvedKey, timeout time.Duration) 
 		set = datapath.PolicyResolved6
 	}
 	key := binary.NativeEndian.AppendUint32(slices.Concat(k.Client[:], []byte{0, 0}, k.Addr.AsSlice()), k.Name)
-	return table{name: datapath.PolicyRoutedTable}.timedElementMessage(typ, set, key, timeout)
-}
-
-// timedElementMessage returns the message that adds or deletes an element that expires.
-func (t table) timedElementMessage(typ uint16, set string, key []byte, timeout time.Duration) *netlink.Message {
-	m := t.message(typ, unix.NLM_F_CREATE).Str(unix.NFTA_SET_ELEM_LIST_SET, set)
-	return m.Nest(unix.NFTA_SET_ELEM_LIST_ELEMENTS|unix.NLA_F_NESTED, func() {
-		m.Nest(unix.NFTA_LIST_ELEM|unix.NLA_F_NESTED, func() {
-			addElement(m, setElement{key: key})
-			if timeout > 0 {
-				m.Bytes(unix.NFTA_SET_ELEM_TIMEOUT, binary.BigEndian.AppendUint64(nil, uint64(timeout.Milliseconds())))
-			}
-		})
-	})
+	return policyRoutedTable.elementsMessage(typ, set, []setElement{{key: key, timeout: timeout}})
 }

@@ -37,48 +37,32 @@ type ResolverRedirect struct {
 
 // RedirectResolver installs the redirect in a namespace, unless it is already there.
 func (t *Tables) RedirectResolver(ns datapath.NS, r ResolverRedirect) error {
-	return t.changeRedirect(ns, r, func(c *nftables.Conn) (bool, error) {
-		if current, err := r.table().isCurrent(c); err != nil || current {
-			return false, err
-		}
-		return true, r.table().write(c)
-	})
+	return t.setRedirect(ns, r, r.table())
 }
 
 // RemoveResolverRedirect removes the redirect for an address from a namespace.
 func (t *Tables) RemoveResolverRedirect(ns datapath.NS, from netip.AddrPort) error {
-	r := ResolverRedirect{From: from}
-	return t.changeRedirect(ns, r, func(c *nftables.Conn) (bool, error) {
-		return true, r.table().remove(c)
-	})
+	return t.setRedirect(ns, ResolverRedirect{From: from}, newTable(redirectTable))
 }
 
-// changeRedirect runs change and, if that changed anything, deletes the UDP flows that lead to
+// setRedirect installs a table and, if that changed anything, deletes the UDP flows that lead to
 // another port than r's. A client that keeps its socket, such as nginx, would never leave them.
-func (t *Tables) changeRedirect(
-	ns datapath.NS, r ResolverRedirect, change func(*nftables.Conn) (changed bool, err error),
-) error {
-	f, err := t.namespaces.Open(ns)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	var changed bool
-	err = t.In(f, func(c *nftables.Conn) (err error) {
-		changed, err = change(c)
-		return err
-	})
-	if err != nil {
-		return fmt.Errorf("failed to update the DNS redirect in %s: %w", ns, err)
-	}
-	if !changed {
-		return nil
-	}
-	c, err := t.Open(f)
+func (t *Tables) setRedirect(ns datapath.NS, r ResolverRedirect, rules *table) error {
+	c, err := t.openAt(ns)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
+	defer t.ownPorts.remember(c.id)
+
+	changed, err := c.install(rules)
+	if err != nil {
+		return fmt.Errorf("failed to update the DNS redirect in %s: %w", ns, err)
+	}
+	if !changed && len(rules.chains) > 0 {
+		return nil
+	}
+
 	frontend := datapath.Frontend{Addr: r.From.Addr(), Proto: "udp", Port: r.From.Port()}
 	err = conntrack.Delete(c.Conn, ns, func(f conntrack.Flow) bool {
 		return f.Frontend == frontend && f.Backend.Port() != r.UDP
@@ -89,7 +73,9 @@ func (t *Tables) changeRedirect(
 	return err
 }
 
-func (r ResolverRedirect) table() table {
+var redirectTable = inet(tableName + "-names")
+
+func (r ResolverRedirect) table() *table {
 	resolver, ports := r.From, map[string]uint16{"udp": r.UDP, "tcp": r.TCP}
 	family := familyOf(resolver.Addr())
 	ch := natChain("output", nftables.ChainHookOutput, *nftables.ChainPriorityNATDest-1)
@@ -113,6 +99,8 @@ func (r ResolverRedirect) table() table {
 	drain := filterChain("drain", nftables.ChainHookOutput, *nftables.ChainPriorityRaw,
 		slices.Concat(sourceIn(netip.PrefixFrom(resolver.Addr(), resolver.Addr().BitLen())),
 			protocolIs(protoNumber("udp")), payloadIs(atTransport, 0, bigEndian(resolver.Port())), []expr.Any{&expr.Notrack{}}))
-	text := fmt.Sprintf("names 2 %s udp %d tcp %d", resolver, r.UDP, r.TCP)
-	return table{name: tableName + "-names", text: text, chains: []chain{ch, drain}}
+
+	t := newTable(redirectTable)
+	t.chains = []chain{ch, drain}
+	return t
 }

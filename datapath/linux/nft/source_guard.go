@@ -1,14 +1,13 @@
 package nft
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
 
-	"github.com/google/nftables/userdata"
+	"github.com/google/nftables"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -18,44 +17,25 @@ import (
 // ErrNoEgressHook means that the kernel cannot filter the frames that leave a link.
 var ErrNoEgressHook = errors.New("the kernel lacks the nftables netdev egress hook")
 
+func guardTable(link string) tableID { return tableID{unix.NFPROTO_NETDEV, guardPrefix + link} }
+
 // SetSourceGuard writes a source guard, replacing an existing one.
 func (c *Conn) SetSourceGuard(g datapath.SourceGuard) error {
-	hook := uint32(unix.NF_NETDEV_INGRESS)
-	if g.Egress {
-		hook = unix.NF_NETDEV_EGRESS
+	all, err := guardMessages(g, guardVersion())
+	if err != nil {
+		return err
 	}
-	name := guardPrefix + g.Link
-	table := func(typ, flags uint16) *netlink.Message {
-		return netdevMessage(typ, flags).Str(unix.NFTA_TABLE_NAME, name)
-	}
-	var all []*netlink.Message
-	switch err := c.Get(table(unix.NFT_MSG_GETTABLE, 0), func([]byte) {}); {
-	case err == nil:
-		all = append(all, table(unix.NFT_MSG_DELTABLE, 0))
-	case !errors.Is(err, unix.ENOENT):
+
+	id := guardTable(g.Link)
+	installed, err := c.lookUp(id.message(unix.NFT_MSG_GETTABLE, 0))
+	if err != nil {
 		return explainGuard(err)
 	}
-	chain := netdevMessage(unix.NFT_MSG_NEWCHAIN, unix.NLM_F_CREATE).Str(unix.NFTA_CHAIN_TABLE, name).
-		Str(unix.NFTA_CHAIN_NAME, guardChain).Str(unix.NFTA_CHAIN_TYPE, "filter")
-	chain.Nest(unix.NFTA_CHAIN_HOOK|unix.NLA_F_NESTED, func() {
-		chain.BE32(unix.NFTA_HOOK_HOOKNUM, hook).BE32(unix.NFTA_HOOK_PRIORITY, 0).
-			Str(unix.NFTA_HOOK_DEV, g.Link)
-	})
-	all = append(all, table(unix.NFT_MSG_NEWTABLE, unix.NLM_F_CREATE), newSpoofedSet(name), chain)
-	rules := guardRules(g)
-	comments := guardComments(g, rules)
-	for i, comment := range comments[:len(rules)] {
-		m := netdevMessage(unix.NFT_MSG_NEWRULE, unix.NLM_F_CREATE|unix.NLM_F_APPEND).
-			Str(unix.NFTA_RULE_TABLE, name).Str(unix.NFTA_RULE_CHAIN, guardChain)
-		if err := addRule(m, unix.NFPROTO_NETDEV, rules[i].exprs(), comment); err != nil {
-			return fmt.Errorf("failed to encode rule %d: %w", i, err)
-		}
-		all = append(all, m)
+	if installed != nil {
+		all = slices.Insert(all, 0, id.message(unix.NFT_MSG_DELTABLE, 0))
 	}
-	if g.Shaper != "" || g.Proves {
-		all = append(all, acceptedMessages(name, g, comments[len(rules)])...)
-	}
-	err := c.transact(all...)
+
+	err = c.transact(all...)
 	if g.Shaper != "" && errors.Is(err, unix.ENOENT) {
 		return datapath.Errorf(datapath.Unsupported, "the kernel cannot limit outbound bandwidth: %w; load the module nft_fwd_netdev", err)
 	}
@@ -65,28 +45,22 @@ func (c *Conn) SetSourceGuard(g datapath.SourceGuard) error {
 	return explainGuard(err)
 }
 
-// newSpoofedSet returns the message that creates the set in which a source guard records spoofed
-// addresses.
-func newSpoofedSet(table string) *netlink.Message {
-	const ipv6 = 8 // nft's data type, so that it can list the set
-	set := netdevMessage(unix.NFT_MSG_NEWSET, unix.NLM_F_CREATE).Str(unix.NFTA_SET_TABLE, table).
-		Str(unix.NFTA_SET_NAME, spoofedSet).
-		BE32(unix.NFTA_SET_FLAGS, unix.NFT_SET_EVAL).BE32(unix.NFTA_SET_KEY_TYPE, ipv6).
-		BE32(unix.NFTA_SET_KEY_LEN, 16).BE32(unix.NFTA_SET_ID, 1)
-	set.Nest(unix.NFTA_SET_DESC|unix.NLA_F_NESTED, func() {
-		set.BE32(unix.NFTA_SET_DESC_SIZE, spoofedSetSize)
-	})
-	return set
+// guardMessages returns the messages that create a source guard's table.
+func guardMessages(g datapath.SourceGuard, version string) (_ []*netlink.Message, err error) {
+	t := newTable(guardTable(g.Link))
+	t.named[spoofedSet] = namedSet{key: nftables.TypeIP6Addr, flags: unix.NFT_SET_EVAL, size: spoofedSetSize}
+	t.chains = guardChains(g, version)
+	t.encodedRules, err = t.commentedRules(t.chains...)
+	return t.replacement(newTable(t.tableID)), err
 }
 
 // DelSourceGuard deletes the guard of a link.
 func (c *Conn) DelSourceGuard(link string) error {
-	return c.transact(netdevMessage(unix.NFT_MSG_DELTABLE, 0).Str(unix.NFTA_TABLE_NAME, guardPrefix+link))
+	return c.transact(guardTable(link).message(unix.NFT_MSG_DELTABLE, 0))
 }
 
 func explainGuard(err error) error {
-	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EPROTONOSUPPORT) ||
-		errors.Is(err, unix.EAFNOSUPPORT) {
+	if isUnsupported(err) {
 		return datapath.Errorf(datapath.Unsupported,
 			"the kernel lacks nftables support for the netdev family, which is needed to prevent address spoofing: %w; load the module nf_tables", err)
 	}
@@ -117,25 +91,18 @@ func (t *Tables) SpoofedAddrs(ns datapath.NS, port string) (all []netip.Addr, er
 		return nil, err
 	}
 	defer c.Close()
-	list := netdevMessage(unix.NFT_MSG_GETSETELEM, 0).Str(unix.NFTA_SET_ELEM_LIST_TABLE, guardPrefix+port).
-		Str(unix.NFTA_SET_ELEM_LIST_SET, spoofedSet)
-	err = c.Dump(list, func() { all = nil }, func(b []byte) {
-		if len(b) <= netlink.NetfilterSize {
-			return
+
+	elements, err := c.listElements(guardTable(port), spoofedSet)
+	for _, e := range elements {
+		key := keyOf(e)
+		a, ok := netip.AddrFromSlice(key)
+		if ok && !slices.ContainsFunc(key[4:], func(b byte) bool { return b != 0 }) {
+			a = netip.AddrFrom4([4]byte(key))
 		}
-		for _, e := range netlink.Attributes(
-			netlink.Attribute(b[netlink.NetfilterSize:], unix.NFTA_SET_ELEM_LIST_ELEMENTS)) {
-			key := netlink.Attribute(netlink.Attribute(e, unix.NFTA_SET_ELEM_KEY),
-				unix.NFTA_DATA_VALUE)
-			a, ok := netip.AddrFromSlice(key)
-			if ok && !slices.ContainsFunc(key[4:], func(b byte) bool { return b != 0 }) {
-				a = netip.AddrFrom4([4]byte(key))
-			}
-			if ok && !a.IsUnspecified() { // a workload without an address sends from the unspecified one
-				all = append(all, a)
-			}
+		if ok && !a.IsUnspecified() { // a workload without an address sends from the unspecified one
+			all = append(all, a)
 		}
-	})
+	}
 	slices.SortFunc(all, netip.Addr.Compare)
 	return all, err
 }
@@ -151,9 +118,11 @@ type GuardTable struct {
 // Matches reports whether the installed guard is the desired one.
 func (g *GuardTable) Matches(want datapath.SourceGuard) bool {
 	allows := want.Allows()
-	if g.matched != allows && g.device == want.Link &&
-		slices.Equal(g.comments, guardComments(want, guardRules(want))) {
-		g.matched = allows
+	if g.matched != allows && g.device == want.Link {
+		desired := table{chains: guardChains(want, guardVersion())}
+		if slices.Equal(g.comments, desired.comments()) {
+			g.matched = allows
+		}
 	}
 	return g.matched == allows
 }
@@ -226,16 +195,13 @@ func (c *Conn) readGuards() (map[string]*GuardTable, error) {
 }
 
 func (g *GuardTable) addChain(b []byte) {
-	hook := netlink.Attribute(b, unix.NFTA_CHAIN_HOOK)
-	if netlink.Text(netlink.Attribute(b, unix.NFTA_CHAIN_NAME)) == guardChain &&
-		netlink.BE32(netlink.Attribute(hook, unix.NFTA_HOOK_PRIORITY)) == 0 {
-		g.device = netlink.Text(netlink.Attribute(hook, unix.NFTA_HOOK_DEV))
+	if ch := parseChain(b); ch.name == guardChain && ch.hook.priority == 0 {
+		g.device = ch.hook.device
 	}
 }
 
 func (g *GuardTable) addRule(b []byte) {
-	comment, _ := userdata.GetString(netlink.Attribute(b, unix.NFTA_RULE_USERDATA),
-		userdata.TypeComment)
+	comment := commentOf(b)
 	g.comments = append(g.comments, comment)
 	kind := datapath.SpoofKind(comment[strings.LastIndexByte(comment, ' ')+1:])
 	if kind == "" {
@@ -243,11 +209,7 @@ func (g *GuardTable) addRule(b []byte) {
 	}
 	for _, e := range netlink.Attributes(netlink.Attribute(b, unix.NFTA_RULE_EXPRESSIONS)) {
 		if netlink.Text(netlink.Attribute(e, unix.NFTA_EXPR_NAME)) == "counter" {
-			packets := netlink.Attribute(netlink.Attribute(e, unix.NFTA_EXPR_DATA),
-				unix.NFTA_COUNTER_PACKETS)
-			if len(packets) == 8 {
-				g.dropped[kind] += binary.BigEndian.Uint64(packets)
-			}
+			g.dropped[kind] += be64(netlink.Attribute(netlink.Attribute(e, unix.NFTA_EXPR_DATA), unix.NFTA_COUNTER_PACKETS))
 		}
 	}
 }

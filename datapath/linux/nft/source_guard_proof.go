@@ -1,18 +1,10 @@
 package nft
 
 import (
-	"crypto/sha256"
-	"encoding/binary"
-	"fmt"
-	"slices"
-
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
-	"github.com/google/nftables/userdata"
-	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
 // A guard that has a shaper, or that proves itself, has a second chain with one of these rules:
@@ -30,48 +22,18 @@ const (
 	acceptedMark     = 0x68640004
 )
 
-// acceptedMessages returns the messages that add that chain to a guard's table. The nftables library
-// lacks the fwd expression.
-func acceptedMessages(table string, g datapath.SourceGuard, comment string) []*netlink.Message {
-	const nested = unix.NLA_F_NESTED
-	chain := netdevMessage(unix.NFT_MSG_NEWCHAIN, unix.NLM_F_CREATE).Str(unix.NFTA_CHAIN_TABLE, table).
-		Str(unix.NFTA_CHAIN_NAME, acceptedChain).Str(unix.NFTA_CHAIN_TYPE, "filter")
-	chain.Nest(unix.NFTA_CHAIN_HOOK|nested, func() {
-		chain.BE32(unix.NFTA_HOOK_HOOKNUM, unix.NF_NETDEV_INGRESS).BE32(unix.NFTA_HOOK_PRIORITY, acceptedPriority).
-			Str(unix.NFTA_HOOK_DEV, g.Link)
-	})
-	rule := netdevMessage(unix.NFT_MSG_NEWRULE, unix.NLM_F_CREATE|unix.NLM_F_APPEND).
-		Str(unix.NFTA_RULE_TABLE, table).Str(unix.NFTA_RULE_CHAIN, acceptedChain)
-	expression := func(name string, data func()) {
-		rule.Nest(unix.NFTA_LIST_ELEM|nested, func() {
-			rule.Str(unix.NFTA_EXPR_NAME, name).Nest(unix.NFTA_EXPR_DATA|nested, data)
-		})
-	}
+// acceptedRule returns the rule of that chain.
+func acceptedRule(g datapath.SourceGuard) []expr.Any {
 	if g.Shaper == "" {
-		// These expressions cannot fail to encode.
-		_ = addRule(rule, unix.NFPROTO_NETDEV, append(hasPacketMark(0), setPacketMark(acceptedMark)...), comment)
-		return []*netlink.Message{chain, rule}
+		return append(hasPacketMark(0), setPacketMark(acceptedMark)...)
 	}
-	load := func(value uint32) {
-		expression("immediate", func() {
-			rule.BE32(unix.NFTA_IMMEDIATE_DREG, unix.NFT_REG_1).Nest(unix.NFTA_IMMEDIATE_DATA|nested, func() {
-				rule.Bytes(unix.NFTA_DATA_VALUE, binary.NativeEndian.AppendUint32(nil, value))
-			})
-		})
-	}
-	rule.Nest(unix.NFTA_RULE_EXPRESSIONS|nested, func() {
-		load(acceptedMark)
-		expression("meta", func() { rule.BE32(unix.NFTA_META_KEY, unix.NFT_META_MARK).BE32(unix.NFTA_META_SREG, unix.NFT_REG_1) })
-		load(uint32(g.ShaperIndex))
-		expression("fwd", func() { rule.BE32(unix.NFTA_FWD_SREG_DEV, unix.NFT_REG_1) })
-	})
-	rule.Bytes(unix.NFTA_RULE_USERDATA, userdata.AppendString(nil, userdata.TypeComment, comment))
-	return []*netlink.Message{chain, rule}
+	loadShaper := &expr.Immediate{Register: 1, Data: nativeEndian(uint32(g.ShaperIndex))}
+	return append(setPacketMark(acceptedMark), loadShaper, forwardToDevice{})
 }
 
-func needsProof(n datapath.Namespace) bool { return n.ProvenPrefix != "" || !n.ShapedPorts.IsEmpty() }
+var proofTable = bridge(tableName + "-proof")
 
-// proofRules returns the table that drops the frames that have skipped their source guard and shaper.
+// proofRules fills in the table that drops the frames that have skipped their source guard and shaper.
 // The flag by which a frame skips tc and the netdev chains survives a veth, so a workload with
 // CAP_NET_ADMIN can set it with an ifb device of its own. A mark does not survive a veth, so the fast
 // path's mark is proof too. As nft would print it:
@@ -83,37 +45,23 @@ func needsProof(n datapath.Namespace) bool { return n.ProvenPrefix != "" || !n.S
 //			iifname { PORT, … } drop
 //		}
 //	}
-func proofRules(n datapath.Namespace) table {
-	const first = -400
-	t := table{name: tableName + "-proof", bridge: true, text: "1 proof " + n.ProvenPrefix}
-	rules := [][]expr.Any{slices.Concat(hasPacketMark(acceptedMark), setPacketMark(0), verdict(expr.VerdictAccept))}
-	unproven := append(linkIs(expr.MetaKeyIIFNAME, n.ProvenPrefix), &expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
-		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: binary.NativeEndian.AppendUint32(nil, datapath.VerdictWanted)})
-	if n.ProvenPrefix == "" {
-		ports := tableSet{set: &nftables.Set{ID: 1, Name: "__set%d", Anonymous: true, Constant: true, KeyType: nftables.TypeIFName}}
-		for _, port := range n.ShapedPorts.All() {
-			ports.elements = append(ports.elements, nftables.SetElement{Key: []byte(ExactName(port))})
+func proofRules(t *table, p datapath.GuardProof) {
+	unproven := append(linkIs(expr.MetaKeyIIFNAME, p.Prefix),
+		&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
+		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: nativeEndian(datapath.VerdictWanted)})
+	if p.Prefix == "" {
+		var ports []setElement
+		for _, port := range p.ShapedPorts.All() {
+			ports = append(ports, setElement{key: []byte(ExactName(port))})
 		}
-		t.sets = []tableSet{ports}
-		t.text += fmt.Sprintf("%.8x", sha256.Sum256([]byte(n.ShapedPorts.String())))
 		unproven = []expr.Any{
 			&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: 1},
-			&expr.Lookup{SourceRegister: 1, SetID: ports.set.ID, SetName: ports.set.Name},
+			t.addAnonymous(namedSet{key: nftables.TypeIFName}, ports),
 		}
 	}
-	rules = append(rules, append(unproven, verdict(expr.VerdictDrop)...))
-	t.chains = []chain{filterChain("prerouting", nftables.ChainHookPrerouting, first, rules...)}
-	return t
-}
 
-// setProofRules writes the table unless it is up to date, or removes it if it is not needed.
-func setProofRules(c *nftables.Conn, n datapath.Namespace) error {
-	t := proofRules(n)
-	if !needsProof(n) {
-		return t.remove(c)
-	}
-	if current, err := t.isCurrent(c); err != nil || current {
-		return err
-	}
-	return t.write(c)
+	const first = -400
+	t.chains = []chain{filterChain("prerouting", nftables.ChainHookPrerouting, first,
+		acceptIf(hasPacketMark(acceptedMark), setPacketMark(0)),
+		append(unproven, verdict(expr.VerdictDrop)...))}
 }

@@ -7,11 +7,14 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"sync"
 
+	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
 // Each source guard is a separate table, so that adding one takes constant time: nftables validates
@@ -36,7 +39,6 @@ const (
 	guardChain     = "ingress"
 	spoofedSet     = "strangers"
 	spoofedSetSize = 16
-	guardVersion   = 2 // increase when the rules change, so that existing guards are rewritten
 )
 
 // guardRule accepts the frames that it matches or, if it has a kind, counts and drops them.
@@ -339,16 +341,52 @@ func (r guardRule) exprs() []expr.Any {
 	return append(r.match, &expr.Counter{}, &expr.Verdict{Kind: expr.VerdictDrop})
 }
 
-// guardComments returns the comments that identify a guard's rules. A replaced rule loses its
-// comment.
-func guardComments(g datapath.SourceGuard, rules []guardRule) []string {
-	sum := sha256.Sum256(fmt.Append(nil, guardVersion, g.Allows()))
-	out := make([]string, len(rules))
-	for i, r := range rules {
-		out[i] = fmt.Sprintf("heddle lock %x.%d %s", sum[:8], i, r.kind)
+// guardChains returns the chains of a source guard. Each rule's comment ends in the kind of frames that
+// it counts, if any.
+func guardChains(g datapath.SourceGuard, version string) []chain {
+	sum := sha256.Sum256([]byte(version + g.Allows()))
+	at := hook{kind: nftables.ChainTypeFilter, number: unix.NF_NETDEV_INGRESS, device: g.Link}
+
+	checks := chain{name: guardChain, hook: at}
+	if g.Egress {
+		checks.hook.number = unix.NF_NETDEV_EGRESS
 	}
-	if g.Shaper != "" || g.Proves { // for the rule in acceptedChain
-		out = append(out, fmt.Sprintf("heddle lock %x.%s ", sum[:8], acceptedChain))
+	for i, r := range guardRules(g) {
+		checks.rules = append(checks.rules, r.exprs())
+		checks.comments = append(checks.comments, fmt.Sprintf("heddle lock %x.%d %s", sum[:8], i, r.kind))
 	}
-	return out
+	if g.Shaper == "" && !g.Proves {
+		return []chain{checks}
+	}
+
+	at.priority = acceptedPriority
+	return []chain{checks, {
+		name:     acceptedChain,
+		hook:     at,
+		rules:    [][]expr.Any{acceptedRule(g)},
+		comments: []string{fmt.Sprintf("heddle lock %x.%s ", sum[:8], acceptedChain)},
+	}}
 }
+
+// sampleGuards together have every rule that a source guard can have.
+var sampleGuards = []datapath.SourceGuard{
+	{
+		MAC:     datapath.MAC{2, 3, 4, 5, 6, 7},
+		IPs:     []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")},
+		Sources: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24"), netip.MustParsePrefix("2001:db8:1::/48")},
+		Except:  []netip.Prefix{netip.MustParsePrefix("198.51.100.0/28"), netip.MustParsePrefix("2001:db8:1::/64")},
+		Host:    true, VM: true, Shaper: "shaper", ShaperIndex: 1,
+	},
+	{Egress: true, Proves: true},
+}
+
+// guardVersion identifies the way in which source guards are turned into rules. Encoding a thousand
+// guards in order to compare them would take longer than reading them.
+var guardVersion = sync.OnceValue(func() string {
+	var all []*netlink.Message
+	for _, g := range sampleGuards {
+		messages, _ := guardMessages(g, "") // an error is reported when a guard is written
+		all = append(all, messages...)
+	}
+	return versionOf(digestOf(all))
+})

@@ -5,8 +5,8 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
 )
 
 // sourceInSet adds a set of the prefixes of one family to the table, and returns a match for sources
@@ -18,19 +18,14 @@ func (t *table) sourceInSet(f inetFamily, all []netip.Prefix) []expr.Any {
 	if len(all) == 0 {
 		return nil
 	}
-	set := &nftables.Set{
-		ID: uint32(len(t.sets) + 1), Name: "__set%d", Anonymous: true, Constant: true,
-		Interval: true, KeyType: f.addrType(),
-	}
-	t.sets = append(t.sets, tableSet{set, intervals(all)})
-	return append(familyIs(f.proto),
-		&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: f.dstOffset - f.addrLen, Len: f.addrLen},
-		&expr.Lookup{SourceRegister: 1, SetID: set.ID, SetName: set.Name})
+
+	typ := namedSet{key: f.addrType(), flags: unix.NFT_SET_INTERVAL}
+	return append(familyIs(f.proto), f.loadSourceAddr(), t.addAnonymous(typ, intervals(all)))
 }
 
 // intervals encodes prefixes of one family as the elements of an interval set: the first address of
 // each, and the address after its last. Adjacent prefixes are merged.
-func intervals(all []netip.Prefix) (out []nftables.SetElement) {
+func intervals(all []netip.Prefix) (out []setElement) {
 	slices.SortFunc(all, func(a, b netip.Prefix) int {
 		return cmp.Or(a.Addr().Compare(b.Addr()), a.Bits()-b.Bits())
 	})
@@ -41,7 +36,7 @@ func intervals(all []netip.Prefix) (out []nftables.SetElement) {
 			continue
 		}
 		if p.Addr() != end {
-			out = append(out, nftables.SetElement{Key: p.Addr().AsSlice()})
+			out = append(out, setElement{key: p.Addr().AsSlice()})
 		} else {
 			out = out[:len(out)-1]
 		}
@@ -49,7 +44,7 @@ func intervals(all []netip.Prefix) (out []nftables.SetElement) {
 		if end = addrAfter(p); !end.IsValid() { // p ends at the highest address
 			break
 		}
-		out = append(out, nftables.SetElement{Key: end.AsSlice(), IntervalEnd: true})
+		out = append(out, setElement{key: end.AsSlice(), end: true})
 	}
 	return out
 }

@@ -1,218 +1,246 @@
 package nft
 
 import (
-	"errors"
+	"crypto/sha256"
+	"encoding/hex"
 	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
-	"github.com/google/nftables/userdata"
 	"golang.org/x/sys/unix"
 
-	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// table is an nftables table that is always written as a whole. Every rule carries text in its
-// comment, which shows whether the installed table is up to date: a replaced rule loses its
-// comment.
-type table struct {
+// tableName starts the name of every table that heddle writes, and ownerMark every rule's comment.
+const (
+	tableName = "heddle"
+	ownerMark = "heddle "
+)
+
+// tableID identifies a table in a namespace.
+type tableID struct {
+	family byte // NFPROTO_*
 	name   string
-	bridge bool   // family bridge instead of inet
-	text   string // identifies everything that the rules depend on
-	chains []chain
-	sets   []tableSet // the sets and maps that the rules use
 }
 
-// tableSet is a set with its initial elements. Its Table is set when it is written.
-type tableSet struct {
-	set      *nftables.Set
-	elements []nftables.SetElement
+func inet(name string) tableID   { return tableID{unix.NFPROTO_INET, name} }
+func bridge(name string) tableID { return tableID{unix.NFPROTO_BRIDGE, name} }
+
+var familyNames = map[byte]string{
+	unix.NFPROTO_INET: "inet", unix.NFPROTO_IPV4: "ip", unix.NFPROTO_IPV6: "ip6",
+	unix.NFPROTO_ARP: "arp", unix.NFPROTO_BRIDGE: "bridge", unix.NFPROTO_NETDEV: "netdev",
 }
+
+// String returns the family and name, as nft(8) takes them.
+func (id tableID) String() string { return familyNames[id.family] + " " + id.name }
+
+// table is an nftables table, as it should be or as it was read from the kernel. Without chains, it
+// stands for a table that does not exist.
+//
+// Two tables are compared by the elements of their named sets and by the comments of their rules.
+// Each comment has a digest of all encoded rules, and a rule that another process replaces loses it.
+type table struct {
+	tableID
+	chains    []chain
+	anonymous []anonymousSet
+	named     map[string]namedSet
+	groups    map[string]*elementGroup // the named sets' elements, by the set and key of the first
+	objects   []object
+
+	partial partial
+	// commentText returns the part of a rule's comment that identifies the table's rules. nil means
+	// the digest alone. See earlier_releases.go for the tables that need more.
+	commentText func(digest string, rules int) string
+
+	encodedRules []*netlink.Message // set by encode
+
+	// These describe an installed table.
+	foreign bool // it has rules, but none that heddle wrote
+	dormant bool
+	exists  bool // also if it has no chains
+}
+
+// partial says what a table may lack while the data of other nodes is incomplete, and what an update
+// must therefore leave in place. The zero value is for a complete table.
+type partial struct {
+	// keepsElement reports whether an installed element stays although the table lacks it.
+	keepsElement func(namedElement) bool
+	// basis, if set, is a digest of the settings that the elements derive from. No element stays if the
+	// installed table has another one.
+	basis string
+	// keepsTable is for rules that depend on the missing data. An intact table is not changed at all.
+	keepsTable bool
+}
+
+func newTable(id tableID) *table {
+	return &table{tableID: id, named: map[string]namedSet{}, groups: map[string]*elementGroup{}}
+}
+
+func (t *table) isMissing() bool { return len(t.chains) == 0 && !t.exists }
+func (t *table) isBridge() bool  { return t.family == unix.NFPROTO_BRIDGE }
 
 type chain struct {
-	name     string
-	kind     nftables.ChainType
-	hook     *nftables.ChainHook // nil for a regular chain
-	priority nftables.ChainPriority
+	name string
+	hook hook // zero for a regular chain
+	// rules is empty in a table that was read from the kernel, and comments until it is encoded.
 	rules    [][]expr.Any
+	comments []string
 }
 
-// natChain and filterChain return base chains of those types.
-func natChain(
-	name string, hook *nftables.ChainHook, priority nftables.ChainPriority, rules ...[]expr.Any,
+// hook says where a base chain is attached.
+type hook struct {
+	kind     nftables.ChainType
+	number   nftables.ChainHook
+	priority nftables.ChainPriority
+	device   string // in the netdev family
+	drops    bool   // another process has set its policy to drop
+}
+
+func baseChain(
+	kind nftables.ChainType, name string, at *nftables.ChainHook, priority nftables.ChainPriority, rules ...[]expr.Any,
 ) chain {
-	return chain{name, nftables.ChainTypeNAT, hook, priority, rules}
+	return chain{name: name, hook: hook{kind: kind, number: *at, priority: priority}, rules: rules}
 }
 
-func filterChain(
-	name string, hook *nftables.ChainHook, priority nftables.ChainPriority, rules ...[]expr.Any,
-) chain {
-	return chain{name, nftables.ChainTypeFilter, hook, priority, rules}
+func natChain(name string, at *nftables.ChainHook, priority nftables.ChainPriority, rules ...[]expr.Any) chain {
+	return baseChain(nftables.ChainTypeNAT, name, at, priority, rules...)
 }
 
-func (t table) comment(chain, rule int) string {
-	return fmt.Sprintf("heddle %s %d.%d", t.text, chain, rule)
+func filterChain(name string, at *nftables.ChainHook, priority nftables.ChainPriority, rules ...[]expr.Any) chain {
+	return baseChain(nftables.ChainTypeFilter, name, at, priority, rules...)
 }
 
-func (t table) nft() *nftables.Table {
-	if t.bridge {
-		return &nftables.Table{Name: t.name, Family: nftables.TableFamilyBridge}
-	}
-	return &nftables.Table{Name: t.name, Family: nftables.TableFamilyINet}
+func (t *table) addChain(name string, rules ...[]expr.Any) {
+	t.chains = append(t.chains, chain{name: name, rules: rules})
 }
 
-// write replaces the table in one transaction.
-func (t table) write(c *nftables.Conn) error {
-	exists, err := t.exists(c)
-	if err != nil {
-		return err
+// chain returns the chain with a name, or nil.
+func (t *table) chain(name string) *chain {
+	if i := slices.IndexFunc(t.chains, func(ch chain) bool { return ch.name == name }); i >= 0 {
+		return &t.chains[i]
 	}
-	nt := t.nft()
-	if exists { // avoid a needless deletion, which delays closing the socket by about 10 ms
-		if err := t.checkOwned(c); err != nil {
-			return err
-		}
-		c.DelTable(nt)
-	}
-	c.AddTable(nt)
-	for _, s := range t.sets {
-		s.set.Table = nt
-		if err := c.AddSet(s.set, s.elements); err != nil {
-			return fmt.Errorf("failed to add a set to table %s: %w", t.name, err)
-		}
-	}
-	for i, ch := range t.chains {
-		nc := &nftables.Chain{Name: ch.name, Table: nt}
-		if ch.hook != nil {
-			nc.Type, nc.Hooknum, nc.Priority = ch.kind, ch.hook, &ch.priority
-		}
-		c.AddChain(nc)
-		for j, exprs := range ch.rules {
-			c.AddRule(&nftables.Rule{
-				Table: nt, Chain: nc, Exprs: exprs, UserData: userdata.AppendString(
-					nil, userdata.TypeComment, t.comment(i, j)),
-			})
-		}
-	}
-	return explainUnsupported(c.Flush())
+	return nil
 }
 
-// comments returns the comments of the installed rules in chain order, or nil if the chains are not
-// as expected.
-func (t table) comments(c *nftables.Conn) ([]string, error) {
-	all, err := c.ListChainsOfTableFamily(t.nft().Family)
-	if err != nil {
-		return nil, explainUnsupported(fmt.Errorf("failed to list chains: %w", err))
-	}
-	exists := map[string]*nftables.Chain{}
-	for _, ch := range all {
-		if ch.Table.Name == t.name {
-			exists[ch.Name] = ch
-		}
-	}
-	if len(exists) != len(t.chains) {
-		return nil, nil
-	}
-	out := []string{}
+// comments returns the comments of all rules.
+func (t *table) comments() (all []string) {
 	for _, ch := range t.chains {
-		installed := exists[ch.name]
-		if installed == nil || ch.hook != nil && (installed.Hooknum == nil || *installed.Hooknum != *ch.hook ||
-			installed.Priority == nil || *installed.Priority != ch.priority) {
-			return nil, nil
-		}
-		rules, err := c.GetRules(t.nft(), installed)
-		if err != nil {
-			return nil, fmt.Errorf("failed to list rules: %w", err)
-		}
-		for _, r := range rules {
-			comment, _ := userdata.GetString(r.UserData, userdata.TypeComment)
-			out = append(out, comment)
-		}
+		all = append(all, ch.comments...)
 	}
-	return out, nil
+	return all
 }
 
-// isCurrent reports whether the installed table is up to date.
-func (t table) isCurrent(c *nftables.Conn) (bool, error) {
-	got, err := t.comments(c)
-	if err != nil || got == nil {
-		return false, err
+// object is a named counter or another stateful object.
+type object struct {
+	kind    uint32 // NFT_OBJECT_*
+	name    string
+	data    func(*netlink.Message) // adds the attributes of any kind but a counter
+	packets uint64                 // of a counter that was read from the kernel
+}
+
+func (o object) isCounter() bool { return o.kind == unix.NFT_OBJECT_COUNTER }
+
+// addCounters adds named counters, whose values survive every update.
+func (t *table) addCounters(names ...string) {
+	for _, name := range names {
+		counter := object{kind: unix.NFT_OBJECT_COUNTER, name: name}
+		if _, exists := t.object(counter); !exists {
+			t.objects = append(t.objects, counter)
+		}
 	}
-	for i, ch := range t.chains {
+}
+
+// object returns the table's object with the kind and name of o.
+func (t *table) object(o object) (object, bool) {
+	for _, own := range t.objects {
+		if own.kind == o.kind && own.name == o.name {
+			return own, true
+		}
+	}
+	return object{}, false
+}
+
+// encode completes a table: it encodes the rules, and gives each the comment with their digest.
+func (t *table) encode() error {
+	var rules []*netlink.Message
+	for _, ch := range t.chains {
+		for _, exprs := range ch.rules {
+			m, err := t.ruleMessage(ch.name, exprs)
+			if err != nil {
+				return err
+			}
+			rules = append(rules, m)
+		}
+	}
+	t.encodedRules = append(t.anonymousSetMessages(), rules...)
+
+	declarations := t.declarations(newTable(t.tableID), nil)
+	text := digestOf(append(declarations, t.encodedRules...))
+	if t.partial.basis != "" {
+		text = t.partial.basis + "-" + text
+	}
+	if t.commentText != nil {
+		text = t.commentText(text, len(rules))
+	}
+
+	for i := range t.chains {
+		ch := &t.chains[i]
+		ch.comments = make([]string, len(ch.rules))
 		for j := range ch.rules {
-			if len(got) == 0 || got[0] != t.comment(i, j) {
-				return false, nil
-			}
-			got = got[1:]
+			ch.comments[j] = fmt.Sprintf("%s%s %d.%d", ownerMark, text, i, j)
+			withComment(rules[0], ch.comments[j])
+			rules = rules[1:]
 		}
 	}
-	return len(got) == 0, nil
+	return nil
 }
 
-// exists reports whether a table of this name exists, whoever created it.
-func (t table) exists(c *nftables.Conn) (bool, error) {
-	tables, err := c.ListTablesOfFamily(t.nft().Family)
-	if err != nil {
-		return false, explainUnsupported(fmt.Errorf("failed to list tables: %w", err))
+// digestOf returns a short hash of messages.
+func digestOf(messages []*netlink.Message) string {
+	h := sha256.New()
+	var b []byte
+	for _, m := range messages {
+		b = m.AppendTo(b[:0], 0, 0)
+		h.Write(b)
 	}
-	for _, o := range tables {
-		if o.Name == t.name {
-			return true, nil
-		}
-	}
-	return false, nil
+	return hex.EncodeToString(h.Sum(nil)[:8])
 }
 
-// checkOwned returns an error if the installed table has rules, but none that heddle wrote.
-func (t table) checkOwned(c *nftables.Conn) error {
-	exists, err := t.exists(c)
-	if err != nil || !exists {
-		return err
+// dropRules frees what is not needed to compare and update a table once it is installed.
+func (t *table) dropRules() {
+	t.encodedRules, t.anonymous, t.partial, t.commentText = nil, nil, partial{}, nil
+	for i := range t.chains {
+		t.chains[i].rules = nil
 	}
-	chains, err := c.ListChainsOfTableFamily(t.nft().Family)
-	if err != nil {
-		return fmt.Errorf("failed to list chains: %w", err)
-	}
-	rules := 0
-	for _, ch := range chains {
-		if ch.Table.Name != t.name {
-			continue
-		}
-		list, err := c.GetRules(t.nft(), ch)
-		if err != nil {
-			return fmt.Errorf("failed to list rules: %w", err)
-		}
-		for _, r := range list {
-			rules++
-			if comment, _ := userdata.GetString(r.UserData, userdata.TypeComment); len(
-				comment) > 7 && comment[:7] == "heddle " {
-				return nil
-			}
-		}
-	}
-	if rules == 0 {
-		return nil
-	}
-	return datapath.Errorf(datapath.Foreign, "nftables table `inet %s` was not created by heddle; rename it, or remove it with `nft delete table inet %s`", t.name, t.name)
 }
 
-// remove deletes the table if it exists. It fails if the table is not heddle's.
-func (t table) remove(c *nftables.Conn) error {
-	exists, err := t.exists(c)
-	if err != nil || !exists {
-		return err
+// equal reports whether two encoded or installed tables have the same rules and elements.
+func (t *table) equal(o *table) bool {
+	if len(t.chains) == 0 || len(o.chains) == 0 {
+		return t.isMissing() && o.isMissing()
 	}
-	if err := t.checkOwned(c); err != nil {
-		return err
-	}
-	c.DelTable(t.nft())
-	return ignoreNotFound(c.Flush())
+	return t.hasRulesOf(o) && t.checksum() == o.checksum()
 }
 
-// ignoreNotFound returns nil if err is ENOENT.
-func ignoreNotFound(err error) error {
-	if errors.Is(err, unix.ENOENT) {
-		return nil
+// hasRulesOf reports whether two tables differ at most in the elements of their named sets.
+func (t *table) hasRulesOf(o *table) bool {
+	if len(t.chains) != len(o.chains) || len(t.objects) != len(o.objects) || t.dormant != o.dormant {
+		return false
 	}
-	return err
+
+	for _, ch := range t.chains {
+		other := o.chain(ch.name)
+		if other == nil || other.hook != ch.hook || !slices.Equal(other.comments, ch.comments) {
+			return false
+		}
+	}
+	for _, own := range t.objects {
+		if _, exists := o.object(own); !exists {
+			return false
+		}
+	}
+	return maps.EqualFunc(t.named, o.named, namedSet.sameType)
 }

@@ -2,7 +2,9 @@ package nft
 
 import (
 	"encoding/binary"
+	"fmt"
 	"slices"
+	"time"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
@@ -12,135 +14,215 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
+// maxElementsPerMessage keeps a list of set elements within the 64 KiB limit of a netlink attribute.
+const maxElementsPerMessage = 500
+
+// Constants that package unix lacks.
+const (
+	setExpression = 17 // NFTA_SET_EXPR
+	dataVerdict   = 0xffffff00
+	verdictGoto   = 1<<32 - 4 // NFT_GOTO as an unsigned number
+)
+
 // message starts a message about the table. The first attribute is the table name in every type of
 // message.
-func (t table) message(typ, flags uint16) *netlink.Message {
+func (id tableID) message(typ, flags uint16) *netlink.Message {
 	return netlink.Request(unix.NFNL_SUBSYS_NFTABLES<<8|typ, flags,
-		netlink.Netfilter(t.family(), 0)).Str(unix.NFTA_TABLE_NAME, t.name)
+		netlink.Netfilter(id.family, 0)).Str(unix.NFTA_TABLE_NAME, id.name)
 }
 
-func (t table) family() byte {
-	if t.bridge {
-		return unix.NFPROTO_BRIDGE
-	}
-	return unix.NFPROTO_INET
-}
-
-// setMessage returns the message that creates an empty set. id must be unique in the transaction.
-func (t table) setMessage(name string, id, flags uint32, typ namedSet) *netlink.Message {
-	m := t.message(unix.NFT_MSG_NEWSET, unix.NLM_F_CREATE).Str(unix.NFTA_SET_NAME, name).
-		BE32(unix.NFTA_SET_ID, id).BE32(unix.NFTA_SET_KEY_TYPE, typ.key.GetNFTMagic()).
+// setMessage returns the message that creates an empty set. setID must be unique in the transaction.
+func (id tableID) setMessage(name string, setID uint32, typ namedSet) *netlink.Message {
+	m := id.message(unix.NFT_MSG_NEWSET, unix.NLM_F_CREATE).Str(unix.NFTA_SET_NAME, name).
+		BE32(unix.NFTA_SET_ID, setID).BE32(unix.NFTA_SET_KEY_TYPE, typ.key.GetNFTMagic()).
 		BE32(unix.NFTA_SET_KEY_LEN, typ.key.Bytes)
-	flags |= typ.flags
 	if typ.timeout != 0 {
 		m.Bytes(unix.NFTA_SET_TIMEOUT, binary.BigEndian.AppendUint64(nil, uint64(typ.timeout.Milliseconds())))
 	}
 	if typ.size != 0 {
 		m.Nest(unix.NFTA_SET_DESC|unix.NLA_F_NESTED, func() { m.BE32(unix.NFTA_SET_DESC_SIZE, typ.size) })
 	}
+	if typ.counts {
+		m.Nest(setExpression|unix.NLA_F_NESTED, func() {
+			m.Str(unix.NFTA_EXPR_NAME, "counter").Nest(unix.NFTA_EXPR_DATA|unix.NLA_F_NESTED, func() {})
+		})
+	}
+	if hints := typ.userData(); hints != nil {
+		m.Bytes(unix.NFTA_SET_USERDATA, hints)
+	}
+
 	switch typ.data {
 	case nftables.SetDatatype{}:
-		return m.BE32(unix.NFTA_SET_FLAGS, flags)
+		return m.BE32(unix.NFTA_SET_FLAGS, typ.flags)
 	case nftables.TypeVerdict:
 		m.BE32(unix.NFTA_SET_DATA_TYPE, dataVerdict)
 	default:
-		m.BE32(unix.NFTA_SET_DATA_TYPE, typ.data.GetNFTMagic()).
-			BE32(unix.NFTA_SET_DATA_LEN, typ.data.Bytes)
+		m.BE32(unix.NFTA_SET_DATA_TYPE, typ.data.GetNFTMagic()).BE32(unix.NFTA_SET_DATA_LEN, typ.data.Bytes)
 	}
-	return m.BE32(unix.NFTA_SET_FLAGS, flags|unix.NFT_SET_MAP)
+	return m.BE32(unix.NFTA_SET_FLAGS, typ.flags|unix.NFT_SET_MAP)
 }
 
-// anonymousSetMessages returns the messages that create an anonymous set with its elements.
-func (t table) anonymousSetMessages(s tableSet) []*netlink.Message {
-	flags := uint32(unix.NFT_SET_ANONYMOUS | unix.NFT_SET_CONSTANT)
-	if s.set.Interval {
-		flags |= unix.NFT_SET_INTERVAL
+// userData returns what only nft(8) reads of a set.
+func (s namedSet) userData() (b []byte) {
+	if s.key == nftables.TypeIFName { // otherwise nft lists the names backward
+		const hostByteOrder = 1
+		b = userdata.AppendUint32(b, userdata.NFTNL_UDATA_SET_KEYBYTEORDER, hostByteOrder)
 	}
-	m := t.setMessage(s.set.Name, s.set.ID, flags, namedSet{key: s.set.KeyType, data: s.set.DataType})
-	m.Nest(unix.NFTA_SET_DESC|unix.NLA_F_NESTED, func() {
-		m.BE32(unix.NFTA_SET_DESC_SIZE, uint32(len(s.elements)))
-	})
-	all := []*netlink.Message{m}
-	for part := range slices.Chunk(s.elements, maxElementsPerMessage) {
-		m := t.message(unix.NFT_MSG_NEWSETELEM, unix.NLM_F_CREATE).
-			Str(unix.NFTA_SET_ELEM_LIST_SET, s.set.Name).
-			BE32(unix.NFTA_SET_ELEM_LIST_SET_ID, s.set.ID)
-		all = append(all, m.Nest(unix.NFTA_SET_ELEM_LIST_ELEMENTS|unix.NLA_F_NESTED, func() {
-			for _, e := range part {
-				m.Nest(unix.NFTA_LIST_ELEM|unix.NLA_F_NESTED, func() {
-					addElement(m, setElement{key: e.Key, data: e.Val, end: e.IntervalEnd})
-				})
-			}
-		}))
+	if s.comment != "" {
+		b = userdata.AppendString(b, userdata.NFTNL_UDATA_SET_COMMENT, s.comment)
 	}
-	return all
+	return b
 }
 
-// elementMessages returns the messages that add elements to named sets or delete them, depending on
-// typ.
-func (t table) elementMessages(typ uint16, sets map[string][]setElement) (all []*netlink.Message) {
-	for set, elements := range sets {
-		for part := range slices.Chunk(elements, maxElementsPerMessage) {
-			m := t.message(typ, unix.NLM_F_CREATE).Str(unix.NFTA_SET_ELEM_LIST_SET, set)
-			all = append(all, m.Nest(unix.NFTA_SET_ELEM_LIST_ELEMENTS|unix.NLA_F_NESTED, func() {
-				for _, e := range part {
-					m.Nest(unix.NFTA_LIST_ELEM|unix.NLA_F_NESTED, func() { addElement(m, e) })
-				}
-			}))
+// anonymousSetMessages returns the messages that create the anonymous sets with their elements.
+func (t *table) anonymousSetMessages() (all []*netlink.Message) {
+	for i, s := range t.anonymous {
+		id, typ := uint32(i+1), s.typ
+		typ.flags |= unix.NFT_SET_ANONYMOUS | unix.NFT_SET_CONSTANT
+		typ.size = uint32(len(s.elements))
+		all = append(all, t.setMessage(s.name(), id, typ))
+
+		for part := range slices.Chunk(s.elements, maxElementsPerMessage) {
+			m := t.elementsMessage(unix.NFT_MSG_NEWSETELEM, s.name(), part)
+			all = append(all, m.BE32(unix.NFTA_SET_ELEM_LIST_SET_ID, id))
 		}
 	}
 	return all
 }
 
-// counterMessage starts a message about a named counter.
-func (t table) counterMessage(typ, flags uint16, name string) *netlink.Message {
-	return t.message(typ, flags).Str(unix.NFTA_OBJ_NAME, name).
-		BE32(unix.NFTA_OBJ_TYPE, unix.NFT_OBJECT_COUNTER)
+// setElement is an element in a message. A map element has either data or a chain.
+type setElement struct {
+	key, data []byte
+	chain     string
+	end       bool          // it ends an interval
+	timeout   time.Duration // 0 for the set's own
 }
 
-func (t table) newCounterMessage(name string, packets uint64) *netlink.Message {
-	m := t.counterMessage(unix.NFT_MSG_NEWOBJ, unix.NLM_F_CREATE, name)
-	return m.Nest(unix.NFTA_OBJ_DATA|unix.NLA_F_NESTED, func() {
-		m.Bytes(unix.NFTA_COUNTER_PACKETS, binary.BigEndian.AppendUint64(nil, packets))
+func (e namedElement) encoded() setElement {
+	return setElement{key: []byte(e.key), data: []byte(e.data), chain: e.chain, end: e.end}
+}
+
+func appendElement(to map[string][]setElement, set string, e setElement) {
+	to[set] = append(to[set], e)
+}
+
+// elementMessages returns the messages that add elements to named sets or delete them, depending on
+// typ.
+func (id tableID) elementMessages(typ uint16, sets map[string][]setElement) (all []*netlink.Message) {
+	for set, elements := range sets {
+		for part := range slices.Chunk(elements, maxElementsPerMessage) {
+			all = append(all, id.elementsMessage(typ, set, part))
+		}
+	}
+	return all
+}
+
+func (id tableID) elementsMessage(typ uint16, set string, elements []setElement) *netlink.Message {
+	m := id.message(typ, unix.NLM_F_CREATE).Str(unix.NFTA_SET_ELEM_LIST_SET, set)
+	return m.Nest(unix.NFTA_SET_ELEM_LIST_ELEMENTS|unix.NLA_F_NESTED, func() {
+		for _, e := range elements {
+			m.Nest(unix.NFTA_LIST_ELEM|unix.NLA_F_NESTED, func() { e.addTo(m) })
+		}
 	})
 }
 
-func (t table) chainMessage(ch chain) *netlink.Message {
-	m := t.message(unix.NFT_MSG_NEWCHAIN, unix.NLM_F_CREATE).Str(unix.NFTA_CHAIN_NAME, ch.name)
-	if ch.hook == nil {
+func (e setElement) addTo(m *netlink.Message) {
+	m.Nest(unix.NFTA_SET_ELEM_KEY|unix.NLA_F_NESTED, func() { m.Bytes(unix.NFTA_DATA_VALUE, e.key) })
+	if e.end {
+		m.BE32(unix.NFTA_SET_ELEM_FLAGS, unix.NFT_SET_ELEM_INTERVAL_END)
+	}
+	if e.timeout > 0 {
+		m.Bytes(unix.NFTA_SET_ELEM_TIMEOUT, binary.BigEndian.AppendUint64(nil, uint64(e.timeout.Milliseconds())))
+	}
+
+	switch {
+	case len(e.data) > 0:
+		m.Nest(unix.NFTA_SET_ELEM_DATA|unix.NLA_F_NESTED, func() { m.Bytes(unix.NFTA_DATA_VALUE, e.data) })
+	case e.chain != "":
+		m.Nest(unix.NFTA_SET_ELEM_DATA|unix.NLA_F_NESTED, func() {
+			m.Nest(unix.NFTA_DATA_VERDICT|unix.NLA_F_NESTED, func() {
+				m.BE32(unix.NFTA_VERDICT_CODE, verdictGoto).Str(unix.NFTA_VERDICT_CHAIN, e.chain)
+			})
+		})
+	}
+}
+
+// objectRequest starts a message about a named object.
+func (id tableID) objectRequest(typ, flags uint16, o object) *netlink.Message {
+	return id.message(typ, flags).Str(unix.NFTA_OBJ_NAME, o.name).BE32(unix.NFTA_OBJ_TYPE, o.kind)
+}
+
+// objectMessage returns the message that creates a named object.
+func (id tableID) objectMessage(o object) *netlink.Message {
+	m := id.objectRequest(unix.NFT_MSG_NEWOBJ, unix.NLM_F_CREATE, o)
+	return m.Nest(unix.NFTA_OBJ_DATA|unix.NLA_F_NESTED, func() {
+		if o.isCounter() {
+			m.Bytes(unix.NFTA_COUNTER_PACKETS, binary.BigEndian.AppendUint64(nil, o.packets))
+		} else {
+			o.data(m)
+		}
+	})
+}
+
+// chainMessage returns the message that creates an empty chain.
+func (id tableID) chainMessage(ch chain) *netlink.Message {
+	m := id.message(unix.NFT_MSG_NEWCHAIN, unix.NLM_F_CREATE).Str(unix.NFTA_CHAIN_NAME, ch.name)
+	if ch.hook == (hook{}) {
 		return m
 	}
-	m.Str(unix.NFTA_CHAIN_TYPE, string(ch.kind))
+
+	m.Str(unix.NFTA_CHAIN_TYPE, string(ch.hook.kind))
 	return m.Nest(unix.NFTA_CHAIN_HOOK|unix.NLA_F_NESTED, func() {
-		m.BE32(unix.NFTA_HOOK_HOOKNUM, uint32(*ch.hook)).
-			BE32(unix.NFTA_HOOK_PRIORITY, uint32(ch.priority))
+		m.BE32(unix.NFTA_HOOK_HOOKNUM, uint32(ch.hook.number)).BE32(unix.NFTA_HOOK_PRIORITY, uint32(ch.hook.priority))
+		if ch.hook.device != "" {
+			m.Str(unix.NFTA_HOOK_DEV, ch.hook.device)
+		}
 	})
 }
 
-func (t table) ruleMessage(
-	chain string, exprs []expr.Any, comment string,
-) (m *netlink.Message, err error) {
-	m = t.message(unix.NFT_MSG_NEWRULE, unix.NLM_F_CREATE|unix.NLM_F_APPEND).
-		Str(unix.NFTA_RULE_CHAIN, chain).
-		Bytes(unix.NFTA_RULE_USERDATA, userdata.AppendString(nil, userdata.TypeComment, comment))
+// ruleMessage returns the message that appends a rule to a chain.
+func (id tableID) ruleMessage(chain string, exprs []expr.Any) (m *netlink.Message, err error) {
+	m = id.message(unix.NFT_MSG_NEWRULE, unix.NLM_F_CREATE|unix.NLM_F_APPEND).Str(unix.NFTA_RULE_CHAIN, chain)
 	m.Nest(unix.NFTA_RULE_EXPRESSIONS|unix.NLA_F_NESTED, func() {
 		for _, e := range exprs {
 			if raw, ok := e.(rawExpr); ok {
 				m.Nest(unix.NFTA_LIST_ELEM|unix.NLA_F_NESTED, func() { raw.addTo(m) })
 				continue
 			}
+
 			var b []byte
-			if b, err = expr.Marshal(t.family(), e); err != nil {
+			if b, err = expr.Marshal(id.family, e); err != nil {
 				return
 			}
 			m.Bytes(unix.NFTA_LIST_ELEM|unix.NLA_F_NESTED, b)
 		}
 	})
-	return m, err
+	if err != nil {
+		return nil, fmt.Errorf("failed to encode a rule of chain %s in table %s: %w", chain, id.name, err)
+	}
+	return m, nil
 }
 
-// rawExpr is an expression that the nftables library cannot encode, so only Conn.install can write
-// it.
+// withComment adds a comment to a rule's message.
+func withComment(rule *netlink.Message, comment string) *netlink.Message {
+	return rule.Bytes(unix.NFTA_RULE_USERDATA, userdata.AppendString(nil, userdata.TypeComment, comment))
+}
+
+// commentedRules returns the messages that add the rules of chains that bring their own comments.
+func (id tableID) commentedRules(chains ...chain) (all []*netlink.Message, err error) {
+	for _, ch := range chains {
+		for i, exprs := range ch.rules {
+			m, err := id.ruleMessage(ch.name, exprs)
+			if err != nil {
+				return nil, err
+			}
+			all = append(all, withComment(m, ch.comments[i]))
+		}
+	}
+	return all, nil
+}
+
+// rawExpr is an expression that the nftables library cannot encode.
 type rawExpr interface{ addTo(*netlink.Message) }
 
 // setSourceIPv6 writes register 1 to the IPv6 source address and updates the transport checksum. The
@@ -164,5 +246,14 @@ func (setOriginalZone) addTo(m *netlink.Message) {
 	m.Str(unix.NFTA_EXPR_NAME, "ct").Nest(unix.NFTA_EXPR_DATA|unix.NLA_F_NESTED, func() {
 		m.BE32(unix.NFTA_CT_KEY, unix.NFT_CT_ZONE).BE32(unix.NFTA_CT_SREG, 1).
 			U8(unix.NFTA_CT_DIRECTION, expr.CtDirOriginal)
+	})
+}
+
+// forwardToDevice sends a frame out of the device whose index is in register 1.
+type forwardToDevice struct{ expr.Any }
+
+func (forwardToDevice) addTo(m *netlink.Message) {
+	m.Str(unix.NFTA_EXPR_NAME, "fwd").Nest(unix.NFTA_EXPR_DATA|unix.NLA_F_NESTED, func() {
+		m.BE32(unix.NFTA_FWD_SREG_DEV, unix.NFT_REG_1)
 	})
 }

@@ -1,19 +1,19 @@
 // Package nft reads and writes heddle's nftables tables. The file for each table shows it as nft(8)
 // would print it.
 //
-// All requests use a Conn. Most tables are encoded by github.com/google/nftables and written as a
-// whole (see table). Those that are numerous or change often, such as source guards, balancers and
-// published ports, use the library only for expressions, because it requests a reply to every rule
-// and decodes every expression to read one comment.
+// A feature's rules are a function that fills in a table; see features. One writer then compares that
+// table with the installed one and writes the difference. Source guards and balancers use the same
+// encoder but have their own readers, because they are numerous or change often.
+//
+// github.com/google/nftables supplies only types and the encoding of expressions. Its socket cannot use
+// a descriptor above 1023, and it decodes every expression to read one comment.
 package nft
 
 import (
-	"os"
 	"strings"
 	"sync"
 	"syscall"
 
-	"github.com/google/nftables"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -21,8 +21,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
-// Tables manages this node's tables. Methods that take a namespace as an *os.File, with nil for the
-// host's, must be called from one goroutine. The others are safe for concurrent use.
+// Tables opens connections to this node's tables. It is safe for concurrent use.
 type Tables struct {
 	namespaces netns.Resolver
 	ownPorts   portIDs
@@ -50,21 +49,6 @@ func (t *Tables) closeHost() {
 	}
 }
 
-// In calls fn with a connection in the namespace ns, or in the host's if ns is nil. The connection
-// is valid only until fn returns. It does not report the handles of rules that fn adds.
-func (t *Tables) In(ns *os.File, fn func(*nftables.Conn) error) error {
-	if ns != nil {
-		c, err := t.Open(ns)
-		if err != nil {
-			return err
-		}
-		defer c.Close()
-		defer t.ownPorts.remember(c.id)
-		return c.withLibrary(fn)
-	}
-	return t.onHost(func(c *Conn) error { return c.withLibrary(fn) })
-}
-
 // onHost calls fn with the host's connection, which is valid only until fn returns.
 func (t *Tables) onHost(fn func(*Conn) error) (err error) {
 	t.mu.Lock()
@@ -84,7 +68,7 @@ func (t *Tables) onHost(fn func(*Conn) error) (err error) {
 func IsOurs(table string) bool { return strings.HasPrefix(table, tableName) }
 
 // IsBalancer reports whether a table name is that of a Balancer.
-func IsBalancer(table string) bool { return table == balancerTable }
+func IsBalancer(table string) bool { return table == balancerTable.name }
 
 // IsOwnPortID reports whether a netlink port ID belongs to one of heddle's connections, and so
 // whether heddle made the change that a notification describes.

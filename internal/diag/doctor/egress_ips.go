@@ -21,7 +21,7 @@ func (x kernelReader) egressIPs(f overlay.ClusterState) (all []EgressIP) {
 	isHostAddress := hostAddresses()
 	for _, e := range f.EgressIPs {
 		out, known := EgressIP{Name: e.Name}, false
-		for _, table := range x.want.EgressIPs {
+		for _, table := range datapath.TablesOf[datapath.EgressIPs](x.want) {
 			for _, r := range table.Rules {
 				if r.Number != e.Number {
 					continue

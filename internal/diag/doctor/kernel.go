@@ -115,7 +115,7 @@ func (n Node) readDrift(ctx context.Context, x kernelReader, k *Kernel) {
 		k.NATFallbackReason = strings.ReplaceAll(err.Error(), "\n", "; ")
 	}
 	w := x.want
-	for _, f := range w.Filters {
+	for _, f := range datapath.TablesOf[datapath.Filter](w) {
 		k.Objects += len(f.Allowed)
 	}
 	k.Objects += len(w.Namespaces) + len(w.Links) + len(w.Addresses) + len(w.Neighbors) +

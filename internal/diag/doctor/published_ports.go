@@ -41,7 +41,7 @@ func (x kernelReader) programsAtPorts(f overlay.ClusterState) (conflicts, taken 
 		}
 		return found
 	}
-	for _, e := range x.want.PublishedPorts {
+	for _, e := range datapath.TablesOf[datapath.PublishedPorts](x.want) {
 		if e.NS != (datapath.NS{}) {
 			continue
 		}
@@ -74,7 +74,7 @@ func publishedAs(row datapath.PortForward) overlay.Publish {
 // publishedTwice returns the ports of local workloads that are also ingress ports. This happens if
 // a node already published them when it joined.
 func (x kernelReader) publishedTwice(f overlay.ClusterState) (conflicts []PortConflict) {
-	for _, e := range x.want.PublishedPorts {
+	for _, e := range datapath.TablesOf[datapath.PublishedPorts](x.want) {
 		for _, row := range e.Workloads.Ports {
 			p := publishedAs(row)
 			for _, s := range f.Services.All() {
@@ -103,7 +103,7 @@ func hostAddresses() func(netip.Addr) bool {
 // interfaces.
 func (x kernelReader) missingAddresses() (out []string) {
 	isHostAddress := hostAddresses()
-	for _, e := range x.want.PublishedPorts {
+	for _, e := range datapath.TablesOf[datapath.PublishedPorts](x.want) {
 		for _, row := range slices.Concat(e.Workloads.Ports, e.Services.Ports) {
 			if e.NS == (datapath.NS{}) && row.At.IsValid() && !row.At.IsUnspecified() &&
 				!row.At.IsLoopback() && !isHostAddress(row.At) {

@@ -5,7 +5,6 @@ package trace
 import (
 	"fmt"
 	"net/netip"
-	"slices"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay/tracing"
@@ -22,11 +21,11 @@ func (e inspector) egressIP(desired *datapath.Config, to netip.Addr) *EgressIP {
 	if desired == nil {
 		return nil
 	}
-	i := slices.IndexFunc(desired.EgressIPs, func(o datapath.EgressIPs) bool { return o.NS == e.network() })
-	if i < 0 {
+	rules, exists := datapath.TableIn[datapath.EgressIPs](desired, e.network())
+	if !exists {
 		return nil
 	}
-	rule, ok := desired.EgressIPs[i].Matcher()(e.r.Local.Addr, to)
+	rule, ok := rules.Matcher()(e.r.Local.Addr, to)
 	if !ok {
 		return nil
 	}

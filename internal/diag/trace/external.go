@@ -105,7 +105,7 @@ func (n Node) published(ctx context.Context, q tracing.EndRequest) (out tracing.
 
 func (n Node) publishedPorts() []datapath.PublishedPorts {
 	if desired := n.Reconciler.Wanted(); desired != nil {
-		return desired.PublishedPorts
+		return datapath.TablesOf[datapath.PublishedPorts](desired)
 	}
 	return nil
 }

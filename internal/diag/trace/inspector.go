@@ -301,7 +301,6 @@ func (e inspector) fieldFor(d datapath.Difference) *string {
 	mentions := func(words string) bool { return containsWords(d.Do, words) }
 
 	floodEntry := fmt.Sprint(datapath.MAC{}, " dst ", r.VTEP)
-	allowEntry := datapath.Allow{Source: r.VTEP, VNI: r.VNI}.String()
 	isAllowlist := d.Kind == "filter" && d.Where == r.UnderlayNS.String()
 
 	switch {
@@ -321,7 +320,7 @@ func (e inspector) fieldFor(d datapath.Difference) *string {
 		return &r.Differs.Flood
 	case isOn(plan.UplinkName), isOnHost(plan.UplinkHostName(e.endpoint.NetworkID)), d.Kind == "egress":
 		return &r.Differs.Uplink
-	case isAllowlist && (d.Found == "missing" || mentions(allowEntry)):
+	case isAllowlist:
 		return &r.Differs.Allow
 	}
 	return nil

@@ -6,52 +6,59 @@ import (
 	"net/netip"
 	"os"
 	"os/exec"
+	"reflect"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
-
-	"github.com/google/nftables"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// portsNamespace is a network namespace in which a test publishes ports.
-type portsNamespace struct {
+// testNamespace is a network namespace in which a test writes tables.
+type testNamespace struct {
 	*Conn
 	t  *testing.T
 	ns *os.File
 }
 
-func newPortsNamespace(t *testing.T) portsNamespace {
+func newTestNamespace(t *testing.T) testNamespace {
 	tables, ns := newTables(t)
 	testenv.NeedTools(t, "nft")
 	c, err := tables.Open(ns)
 	mustDo(t, err)
 	t.Cleanup(c.Close)
-	return portsNamespace{c, t, ns}
+	return testNamespace{c, t, ns}
 }
 
-func (n portsNamespace) set(e datapath.PublishedPorts) {
+func (n testNamespace) set(want datapath.Table) {
 	n.t.Helper()
-	mustDo(n.t, n.SetPublishedPorts(datapath.SetPublishedPorts{
-		PublishedPorts: e, Workload: true, Service: true, Ingress: true,
-	}))
-	if got := n.state(); got != e.State() {
-		n.t.Fatalf("installed state = %v, want %v", got, e.State())
+	_, err := n.SetTable(want)
+	mustDo(n.t, err)
+	if !n.has(want) {
+		n.t.Fatalf("the %s is not as it was written:\n%s", want.Kind().Name, n.nft("list ruleset"))
 	}
 }
 
-func (n portsNamespace) state() datapath.PublishedPortsState {
+// has reports whether the kernel's tables are observed as want.
+func (n testNamespace) has(want datapath.Table) bool {
 	n.t.Helper()
-	s, err := n.PublishedPorts()
+	observed, err := n.ReadTables(want.At().NS, []datapath.Table{want})
 	mustDo(n.t, err)
-	return s
+	got, exists := observed[want.Kind()]
+	return reflect.DeepEqual(got, want) || !exists && datapath.IsEmpty(want)
 }
 
-func (n portsNamespace) nft(args ...string) string {
+// restart forgets what the connection knows.
+func (n testNamespace) restart() {
+	clear(n.written)
+	clear(n.installed)
+	clear(n.altered)
+}
+
+func (n testNamespace) nft(args ...string) string {
 	n.t.Helper()
 	var out []byte
 	if err := netns.Do(n.ns, func() (err error) {
@@ -70,10 +77,10 @@ var (
 
 // ruleset returns the objects that nft lists, in an order that does not depend on when they were
 // created, and the first line of the table for services, which includes its handle.
-func (n portsNamespace) ruleset() (objects []string, handle string) {
+func (n testNamespace) ruleset() (objects []string, handle string) {
 	all := n.nft("-a", "list", "ruleset")
 	for _, line := range tableLine.FindAllString(all, -1) {
-		if strings.Contains(line, servicesTable) {
+		if strings.Contains(line, servicesTable.name) {
 			handle = line
 		}
 	}
@@ -173,12 +180,13 @@ func networkPorts() datapath.PublishedPorts {
 func TestUpdatesMatchRewrite(t *testing.T) {
 	for name, e := range map[string]datapath.PublishedPorts{"host": {}, "network": networkPorts()} {
 		t.Run(name, func(t *testing.T) {
-			updated, rewritten := newPortsNamespace(t), newPortsNamespace(t)
+			updated, rewritten := newTestNamespace(t), newTestNamespace(t)
 			r, handle := rand.New(rand.NewPCG(1, 2)), ""
 			for step := range 50 {
 				e = mutate(r, e)
 				updated.set(e)
-				clear(rewritten.installed)
+				rewritten.nft("flush ruleset")
+				rewritten.restart()
 				rewritten.set(e)
 				got, now := updated.ruleset()
 				if want, _ := rewritten.ruleset(); !slices.Equal(got, want) {
@@ -208,19 +216,20 @@ func balancedPorts(n int) datapath.PublishedPorts {
 
 func TestUpdateSizeIsIndependentOfTableSize(t *testing.T) {
 	size := func(ports int) (bytes int) {
-		build := func(e datapath.PublishedPorts, was *elementTable) *elementTable {
-			return portForwardTable(e, servicesTable, "digest", e.Services, 0, was)
+		build := func(e datapath.PublishedPorts, was *table) *table {
+			built := newTable(servicesTable)
+			portForwardRules(built, e, e.Services, 0, was)
+			mustDo(t, built.encode())
+			return built
 		}
 		was := build(balancedPorts(ports), nil)
-		all, err := build(balancedPorts(ports+1), was).update(was, nil)
-		mustDo(t, err)
+		all := build(balancedPorts(ports+1), was).update(was)
 		for _, m := range all {
 			bytes += len(m.AppendTo(nil, 0, 0))
 		}
 		return bytes
 	}
-	// The checksum is printed without leading zeros.
-	if few, many := size(1), size(500); many > few+4 {
+	if few, many := size(1), size(500); many > few {
 		t.Errorf("one more port takes %d bytes after 500 ports, and %d after one", many, few)
 	}
 }
@@ -228,8 +237,8 @@ func TestUpdateSizeIsIndependentOfTableSize(t *testing.T) {
 // A change by another process is detected and repaired, even if an update comes before the next
 // read.
 func TestAlteredElementsAreRepaired(t *testing.T) {
-	const table, front = "inet " + servicesTable, "10.1.0.1 . tcp . "
-	n := newPortsNamespace(t)
+	table, front := servicesTable.String(), "10.1.0.1 . tcp . "
+	n := newTestNamespace(t)
 	n.set(balancedPorts(2))
 	want, _ := n.ruleset()
 	for _, command := range []string{
@@ -243,11 +252,14 @@ func TestAlteredElementsAreRepaired(t *testing.T) {
 	} {
 		for _, updateFirst := range []bool{false, true} {
 			n.nft(command)
+			last := balancedPorts(2)
 			if updateFirst {
-				mustDo(t, n.SetPublishedPorts(datapath.SetPublishedPorts{PublishedPorts: balancedPorts(3), Service: true}))
+				last = balancedPorts(3)
+				_, err := n.SetTable(last)
+				mustDo(t, err)
 			}
-			if got := n.state().Services; got != datapath.Altered {
-				t.Errorf("after `nft %s`, digest = %q, want %q", command, got, datapath.Altered)
+			if n.has(last) {
+				t.Errorf("`nft %s` goes unnoticed", command)
 			}
 			n.set(balancedPorts(2))
 			if got, _ := n.ruleset(); !slices.Equal(got, want) {
@@ -259,37 +271,11 @@ func TestAlteredElementsAreRepaired(t *testing.T) {
 	n.set(balancedPorts(3)) // the update fails, so the table is replaced
 }
 
-// An upgrade recognises the table of an earlier release, and a downgrade finds this one intact.
-func TestTablesOfEarlierReleases(t *testing.T) {
-	n := newPortsNamespace(t)
-	n.nft(`add table inet heddle-ingress { chain ports { return comment "heddle entrance 0123abcd of 1 0.0"; }; }`)
-	if got := n.state().Services; got != "0123abcd" {
-		t.Errorf("digest = %q, want that in the comment", got)
-	}
-	n.set(balancedPorts(2))
-	var comments []string
-	mustDo(t, n.withLibrary(func(c *nftables.Conn) (err error) {
-		comments, err = n.installed[servicesTable].comments(c)
-		return err
-	}))
-	if len(comments) == 0 {
-		t.Fatal("the table has no rules")
-	}
-	for _, c := range comments {
-		var digest string
-		var total, chain, rule int
-		if _, err := fmt.Sscanf(c, "heddle entrance %s of %d %d.%d", &digest, &total, &chain,
-			&rule); err != nil || digest != elementLayout || total != len(comments) {
-			t.Errorf("earlier releases would reject the comment %q", c)
-		}
-	}
-}
-
 func TestForeignPortsTableIsKept(t *testing.T) {
-	n := newPortsNamespace(t)
+	n := newTestNamespace(t)
 	n.nft("add table inet heddle-ingress { chain mine { accept; }; }")
 	e := datapath.PublishedPorts{Services: balancedPorts(1).Services}
-	err := n.SetPublishedPorts(datapath.SetPublishedPorts{PublishedPorts: e, Service: true})
+	_, err := n.SetTable(e)
 	if datapath.FaultOf(err) != datapath.Foreign || !strings.Contains(n.nft("list ruleset"), "mine") {
 		t.Errorf("got %v, want an error about a foreign table that stays in place", err)
 	}

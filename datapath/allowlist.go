@@ -1,0 +1,41 @@
+package datapath
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+)
+
+// Filter is the VTEP allowlist of an underlay. A VXLAN packet to Port with a VNI of at least MinVNI
+// is accepted, untracked, if its outer source and VNI are in Allowed; otherwise it is dropped and
+// counted. Packets with a lower VNI are not filtered. MinVNI is a power of two.
+type Filter struct {
+	NS      NS // the host namespace, or one that heddle created
+	Owner   Owner
+	Port    uint16
+	MinVNI  uint32
+	Allowed []Allow
+
+	// Partial means that Allowed may be incomplete, so existing members are not removed.
+	Partial bool
+	// Revoked lists the members that are removed even if Partial is set, unless they are in Allowed.
+	Revoked []Allow
+}
+
+func (f Filter) At() LinkKey   { return LinkKey{NS: f.NS} }
+func (f Filter) For() Owner    { return f.Owner }
+func (Filter) Kind() TableKind { return TableKind{"VTEP allowlist", "filter", BeforeLinks} }
+
+func (f Filter) equal(other Table) bool {
+	o := other.(Filter)
+	return f.Owner == o.Owner && f.Port == o.Port && f.MinVNI == o.MinVNI && f.Partial == o.Partial &&
+		slices.Equal(f.Allowed, o.Allowed) && slices.Equal(f.Revoked, o.Revoked)
+}
+
+// Allow is one member of the VTEP allowlist.
+type Allow struct {
+	Source netip.Addr
+	VNI    uint32
+}
+
+func (a Allow) String() string { return fmt.Sprintf("%s vni %d", a.Source, a.VNI) }

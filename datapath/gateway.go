@@ -1,0 +1,44 @@
+package datapath
+
+import "net/netip"
+
+// Gateway holds the rules by which a network's namespace serves as the gateway and DNS server of its
+// workloads.
+type Gateway struct {
+	NS    NS
+	Owner Owner
+
+	// Uplink is the link through which packets are forwarded and masqueraded out of the namespace.
+	// Without one, only the traffic of Guests is forwarded.
+	Uplink string
+
+	// Isolated restricts forwarding to packets that enter or leave through the uplink, so that
+	// workloads cannot reach each other through their gateway.
+	Isolated bool
+
+	// DNSAddrs lists the addresses on which the namespace serves DNS. Queries are rate-limited per
+	// workload, and bypass the connection tracking that an uplink enables.
+	DNSAddrs List[netip.Addr]
+
+	Guests Guests
+}
+
+func (g Gateway) At() LinkKey   { return LinkKey{NS: g.NS} }
+func (g Gateway) For() Owner    { return g.Owner }
+func (Gateway) Kind() TableKind { return TableKind{"gateway rules", "namespace", BeforeLinks} }
+
+// Forwards reports whether the gateway routes packets and tracks connections. Its namespace then
+// needs [Namespace.Forwards].
+func (g Gateway) Forwards() bool { return g.Uplink != "" || !g.Guests.Addrs.IsEmpty() }
+
+// Guests are the virtual machines for which a network's namespace translates virtual IPs. The
+// namespace routes their requests to backends without changing the source address, and diverts the
+// replies from its bridge into its IP stack, where connection tracking restores the virtual IP.
+type Guests struct {
+	Addrs      List[netip.Addr]
+	GatewayMAC MAC // of the bridge
+}
+
+// GuestMark is the mark of the packets that guests send to virtual IPs, while the network's
+// namespace routes them.
+const GuestMark = 0xffff

@@ -1,0 +1,184 @@
+package nft
+
+import (
+	"encoding/binary"
+	"fmt"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/netns"
+)
+
+// The VTEP allowlist of an underlay, either the host's or the tunnel namespace, as nft would print
+// it:
+//
+//	table inet heddle {
+//		counter denied { }
+//		counter forged { }
+//		set members4 { type ipv4_addr . ipv4_addr }
+//		set members6 { type ipv6_addr . ipv4_addr }
+//		chain judge {
+//			meta nfproto ipv4 ip saddr . @th,96,32 @members4 accept
+//			meta nfproto ipv6 ip6 saddr . @th,96,32 @members6 accept
+//			counter name "denied" drop
+//		}
+//		chain leave {
+//			meta skuid >= 0 meta priority != 8 counter name "forged" drop
+//			notrack
+//		}
+//		chain prerouting { type filter hook prerouting priority raw;  OURS notrack }
+//		chain input      { type filter hook input priority raw;       OURS goto judge }
+//		chain output     { type filter hook output priority raw;      OURS goto leave }
+//	}
+//
+// where OURS is: meta l4proto udp, th dport PORT, @th,96,32 & -(MINVNI << 8) != 0. Packets are
+// checked in the input hook, after reassembly, because a first fragment that is too short to hold
+// the VNI would otherwise pass. This also leaves alone the packets that the host forwards.
+//
+// The leave chain stops local processes from sending VXLAN. Their packets have a socket owner. The
+// kernel's own VXLAN packets have none, because a workload's socket is in another namespace, unless
+// the host itself is the workload (see hostPriority).
+//
+// The VNI is loaded together with the reserved byte after it, which Linux requires to be 0, and is
+// compared with a mask. Four aligned bytes and a mask use nftables' fast paths; three bytes or an
+// ordered comparison would cost 2.5% of the packet rate. The sets declare the VNI as an IPv4
+// address, the only four-byte type in network byte order. With a type of unspecified length, such
+// as integer, nft aborts when it lists the host's rules.
+var allowlistTable = inet(tableName)
+
+const (
+	unknownVTEPCounter = "denied"
+	spoofedCounter     = "forged"
+	vniOffset          = 12 // from the UDP header; after the VXLAN flags and a reserved field
+	vniBytes           = 4  // including the reserved byte after it
+	inboundChain       = "judge"
+	outboundChain      = "leave"
+)
+
+func allowlistRules(t *table, f datapath.Filter) {
+	addAllowlistMembers(t, f)
+	t.addCounters(unknownVTEPCounter, spoofedCounter)
+
+	notrack := []expr.Any{&expr.Notrack{}}
+	t.addChain(inboundChain, acceptMember(families[0]), acceptMember(families[1]), dropAs(unknownVTEPCounter))
+	t.addChain(outboundChain, append([]expr.Any{
+		&expr.Meta{Key: expr.MetaKeySKUID, Register: 1},
+		&expr.Cmp{Op: expr.CmpOpGte, Register: 1, Data: make([]byte, 4)},
+		&expr.Meta{Key: expr.MetaKeyPRIORITY, Register: 1},
+		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: nativeEndian(hostPriority)},
+	}, dropAs(spoofedCounter)...), notrack)
+
+	ours, raw := matchVXLAN(f.Port, f.MinVNI), *nftables.ChainPriorityRaw
+	t.chains = append(t.chains,
+		filterChain("prerouting", nftables.ChainHookPrerouting, raw, slices.Concat(ours, notrack)),
+		filterChain("input", nftables.ChainHookInput, raw, slices.Concat(ours, goTo(inboundChain))),
+		filterChain("output", nftables.ChainHookOutput, raw, slices.Concat(ours, goTo(outboundChain))))
+}
+
+func addAllowlistMembers(t *table, f datapath.Filter) {
+	for _, family := range families {
+		key := nftables.MustConcatSetType(family.addrType(), nftables.TypeIPAddr)
+		t.named[membersSet+family.suffix] = namedSet{key: key, comment: allowlistComment}
+	}
+	for _, a := range f.Allowed {
+		set := membersSet + familyOf(a.Source).suffix
+		t.put(set, t.named[set], memberKey(a), nil)
+	}
+	if !f.Partial {
+		return
+	}
+
+	revoked := map[string]bool{}
+	for _, a := range f.Revoked {
+		revoked[string(memberKey(a))] = true
+	}
+	t.partial.keepsElement = func(e namedElement) bool { return !revoked[e.key] }
+}
+
+// memberKey encodes a member of the allowlist: its address, the 24-bit VNI and a reserved byte.
+func memberKey(a datapath.Allow) []byte {
+	return binary.BigEndian.AppendUint32(a.Source.AsSlice(), a.VNI<<8)
+}
+
+func dropAs(counter string) []expr.Any {
+	return []expr.Any{
+		&expr.Objref{Type: int(nftables.ObjTypeCounter), Name: counter},
+		&expr.Verdict{Kind: expr.VerdictDrop},
+	}
+}
+
+// matchVXLAN matches VXLAN packets to port with a VNI of at least minVNI, which must be a power of
+// two.
+func matchVXLAN(port uint16, minVNI uint32) []expr.Any {
+	return []expr.Any{
+		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{unix.IPPROTO_UDP}},
+		&expr.Payload{
+			DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2,
+		},
+		&expr.Cmp{
+			Op: expr.CmpOpEq, Register: 1, Data: binary.BigEndian.AppendUint16(nil, port),
+		},
+		&expr.Payload{
+			DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: vniOffset,
+			Len: vniBytes,
+		},
+		&expr.Bitwise{
+			SourceRegister: 1, DestRegister: 1, Len: vniBytes,
+			Mask: binary.BigEndian.AppendUint32(nil, -(minVNI << 8)), Xor: make([]byte, vniBytes),
+		},
+		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: make([]byte, vniBytes)},
+	}
+}
+
+// acceptMember accepts a packet whose source address and VNI are on the allowlist.
+func acceptMember(f inetFamily) []expr.Any {
+	loadVNI := &expr.Payload{DestRegister: f.nextReg, Base: atTransport, Offset: vniOffset, Len: vniBytes}
+	return acceptIf(familyIs(f.proto), []expr.Any{f.loadSourceAddr(), loadVNI, inSet(membersSet + f.suffix)})
+}
+
+// TryAllowlist writes a VTEP allowlist in the calling thread's namespace, which should be temporary, to
+// find out whether the kernel supports it.
+func TryAllowlist() error {
+	tables := NewTables(netns.Resolver{})
+	defer tables.Close()
+
+	return tables.onHost(func(c *Conn) error {
+		_, err := c.SetTable(datapath.Filter{Port: 4789, MinVNI: 1 << 23})
+		return err
+	})
+}
+
+// Denied returns how many VXLAN packets the allowlists of the host and the given underlays have
+// dropped since their tables were created: those received from unknown VTEPs, and those that local
+// processes tried to send.
+func (t *Tables) Denied(underlays ...datapath.NS) (received, sent uint64, err error) {
+	add := func(c *Conn) error {
+		packets, err := c.counters(allowlistTable)
+		received += packets[unknownVTEPCounter]
+		sent += packets[spoofedCounter]
+		return err
+	}
+	if err := t.onHost(add); err != nil {
+		return 0, 0, err
+	}
+
+	for _, ns := range underlays {
+		c, err := t.openAt(ns)
+		if datapath.FaultOf(err) == datapath.NoNamespace {
+			continue
+		}
+		if err == nil {
+			err = add(c)
+			c.Close()
+		}
+		if err != nil {
+			return received, sent, fmt.Errorf("in namespace %s: %w", ns, err)
+		}
+	}
+	return received, sent, nil
+}

@@ -1,0 +1,116 @@
+package nft
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode"
+
+	"github.com/heddle-net/heddle/datapath"
+)
+
+// This file has what an upgrade from an earlier release, or a downgrade to one, needs of comments.
+
+// allowlistComment is the comment of the sets by which earlier releases recognize the VTEP allowlist
+// as their own.
+const allowlistComment = "heddle"
+
+// countedComment is the commentText of published ports, policies and egress IPs. With it, earlier
+// releases take a table for intact, and keep it until they know all remote endpoints.
+func countedComment(digest string, rules int) string {
+	return fmt.Sprintf("entrance %s of %d", digest, rules)
+}
+
+// isIntact reports whether a table that has countedComment, from any release, has all of its rules and
+// no others.
+func isIntact(t *table) bool {
+	comments := t.comments()
+	count := fmt.Sprintf(" of %d ", len(comments))
+	isOther := func(comment string) bool { return !strings.Contains(comment, count) }
+	return len(comments) > 0 && !t.dormant && !slices.ContainsFunc(comments, isOther)
+}
+
+var basisPattern = regexp.MustCompile(` ([0-9a-f]{16})-[0-9a-f]{16}`)
+
+// basisOf returns the partial.basis that an installed table was written with, or "". Earlier releases
+// wrote that of a policy in the last rule.
+func basisOf(t *table) string {
+	for _, comment := range slices.Backward(t.comments()) {
+		if match := basisPattern.FindStringSubmatch(comment); match != nil {
+			return match[1]
+		}
+	}
+	return ""
+}
+
+// releasedRules maps the digests of the balancer's and the source guards' rules, as released, to the
+// version that earlier releases wrote in place of a digest. While the rules stay the same, an upgrade
+// leaves those tables and their counters alone. It needs no new entries.
+var releasedRules = map[string]string{"fd55dd6bce088d3e": "2", "778a3b96f14e4a35": "2"}
+
+func versionOf(digest string) string {
+	if version, released := releasedRules[digest]; released {
+		return version
+	}
+	return digest
+}
+
+// Earlier releases read the ForwardingGuards, which say what sysctls to restore, from the comments of
+// the egress table:
+//
+//	heddle egress UPLINKS/ POOL4 POOL6 VERSION guards [LINKS] ALL6 ra:[LINKS] I.J
+const (
+	raMark       = "ra:" // link names cannot contain a colon
+	sentinelMark = "+"   // follows the version
+
+	// maxEgressText leaves room for the rest of a comment in the kernel's 256 bytes of user data.
+	maxEgressText = 253 - len("heddle  9.99999")
+)
+
+// egressComment returns the commentText of the egress table. It has the names of links if they fit.
+func egressComment(e datapath.Egress, g ForwardingGuards) func(digest string, rules int) string {
+	return func(version string, _ int) string {
+		if g.Sentinel6 {
+			version += sentinelMark
+		}
+		text := func(links, ra []string) string {
+			return fmt.Sprintf("egress %s/ %s %s %s guards %s %v %s%s", e.Uplinks, e.Pool4, e.Pool6,
+				version, strings.Join(links, ","), g.All6, raMark, strings.Join(ra, ","))
+		}
+
+		full := text(g.Links, g.RA)
+		if len(full) > maxEgressText || slices.ContainsFunc(slices.Concat(g.Links, g.RA), breaksComment) {
+			return text(nil, nil)
+		}
+		return full
+	}
+}
+
+// breaksComment reports whether heddle or nft(8) would misread a comment with a link's name in it.
+func breaksComment(name string) bool {
+	return strings.ContainsFunc(name, func(r rune) bool { return r == ',' || r == '"' || unicode.IsSpace(r) })
+}
+
+// parseEgressComment returns the guards in a comment. The earliest builds wrote neither a version
+// nor raMark.
+func parseEgressComment(comment string) (g ForwardingGuards) {
+	names := func(list string) []string { return strings.FieldsFunc(list, func(r rune) bool { return r == ',' }) }
+
+	words := strings.Fields(comment)
+	at := slices.Index(words, "guards")
+	if at < 5 || len(words) < at+3 {
+		return g
+	}
+	g.Sentinel6 = strings.HasSuffix(words[at-1], sentinelMark)
+
+	words = words[at+1 : len(words)-1]
+	if ra, ok := strings.CutPrefix(words[len(words)-1], raMark); ok && len(words) > 1 {
+		g.RA, words = names(ra), words[:len(words)-1]
+	}
+	if len(words) == 2 {
+		g.Links = names(words[0])
+	}
+	g.All6 = words[len(words)-1] == "true"
+	return g
+}

@@ -1,0 +1,162 @@
+package nft
+
+import (
+	"slices"
+	"time"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath"
+)
+
+const (
+	dnsPort = 53
+
+	dnsRate          = 22000 // packets per second to port 53 from one address
+	dnsBurst         = 2200
+	dnsClientTimeout = time.Minute // after which an idle client is forgotten
+	maxDNSClients    = 4096        // a bridge has at most 1,023 ports
+)
+
+var gatewayTable = inet(tableName)
+
+func renderGateway(g datapath.Gateway, tables []*table, _ map[tableID]*table) error {
+	if !g.Guests.Addrs.IsEmpty() {
+		guestReplyRules(tables[0], g.Guests)
+	}
+	gatewayRules(tables[1], g)
+	return nil
+}
+
+// gatewayRules fills in the table of an overlay's namespace. Egress traffic is masqueraded to the
+// uplink's address, so that the host never sees overlay addresses.
+//
+// DNS queries are rate-limited per workload, so that one cannot fill the shared socket. Queries and
+// replies are untracked: two queries sent at once from one port would race to create a conntrack
+// entry, and one would be dropped. As nft would print it, for one family:
+//
+//	table inet heddle {
+//		set askers4 { type ipv4_addr; size 4096; flags dynamic,timeout; timeout 1m }
+//		chain postrouting { type nat hook postrouting priority srcnat; oifname UPLINK masquerade }
+//		chain forward { type filter hook forward priority -10
+//			oifname UPLINK ct state invalid,untracked drop
+//		}
+//		chain isolate { type filter hook forward priority -10  # only if Isolated
+//			iifname != UPLINK oifname != UPLINK drop
+//		}
+//		# chain output, chain resets: see resetFilterChains
+//		chain asked { type filter hook prerouting priority raw
+//			ip daddr GATEWAY th dport 53
+//				update @askers4 { ip saddr limit rate over 22000/second burst 2200 packets } drop
+//			ip daddr GATEWAY th dport 53 notrack
+//		}
+//		chain told { type filter hook output priority raw; ip saddr GATEWAY th sport 53 notrack }
+//	}
+//
+// With guests, it also has guestChains. Without an uplink or guests, nothing is tracked, and the
+// table has only the rate limit.
+func gatewayRules(t *table, g datapath.Gateway) {
+	uplink, drop := ExactName(g.Uplink), verdict(expr.VerdictDrop)
+	if g.Uplink != "" {
+		toUplink := linkIs(expr.MetaKeyOIFNAME, uplink)
+		t.chains = []chain{
+			natChain("postrouting", nftables.ChainHookPostrouting, *nftables.ChainPriorityNATSource,
+				slices.Concat(toUplink, []expr.Any{&expr.Masq{}})),
+			filterChain("forward", nftables.ChainHookForward, forwardPriority,
+				slices.Concat(toUplink, untracked(), drop)),
+		}
+	}
+	if g.Forwards() {
+		t.chains = append(t.chains, resetFilterChains()...)
+	}
+
+	if !g.Guests.Addrs.IsEmpty() {
+		t.chains = append(t.chains, guestChains(g.Guests)...)
+	} else if g.Uplink != "" || routesBetweenSubnets(g) { // replies to a transit address also return to the bridge
+		t.chains = append(t.chains, redirectsChain())
+	}
+
+	if g.Isolated {
+		t.chains = append(t.chains, filterChain("isolate", nftables.ChainHookForward, forwardPriority, slices.Concat(
+			compareLink(expr.MetaKeyIIFNAME, uplink, expr.CmpOpNeq),
+			compareLink(expr.MetaKeyOIFNAME, uplink, expr.CmpOpNeq), drop)))
+	}
+
+	if !g.DNSAddrs.IsEmpty() {
+		for _, f := range dnsFamilies {
+			t.named[f.set] = namedSet{
+				key: f.key, flags: dynamic, timeout: dnsClientTimeout, size: maxDNSClients, holdsLimits: true,
+			}
+		}
+		t.chains = append(t.chains, dnsChains(g)...)
+	}
+}
+
+// routesBetweenSubnets reports whether the namespace has several gateways of one family.
+func routesBetweenSubnets(g datapath.Gateway) bool {
+	seen := map[bool]bool{}
+	for _, gateway := range g.DNSAddrs.All() {
+		if seen[gateway.Is4()] {
+			return true
+		}
+		seen[gateway.Is4()] = true
+	}
+	return false
+}
+
+// dnsChains returns the chains that rate-limit each workload's DNS queries and, if the namespace
+// forwards, exempt them from connection tracking.
+func dnsChains(g datapath.Gateway) []chain {
+	raw := *nftables.ChainPriorityRaw
+	queries := filterChain("asked", nftables.ChainHookPrerouting, raw)
+	replies := filterChain("told", nftables.ChainHookOutput, raw)
+	port, notrack := bigEndian(uint16(dnsPort)), []expr.Any{&expr.Notrack{}}
+	for _, ip := range g.DNSAddrs.All() {
+		f, addr := dnsFamilies[ip.Is4()], ip.AsSlice()
+		query := slices.Concat(familyIs(f.proto), payloadIs(atNetwork, f.dstOffset, addr), payloadIs(atTransport, 2, port))
+		queries.rules = append(queries.rules, slices.Concat(query, f.rateLimit()))
+		if g.Forwards() {
+			reply := slices.Concat(familyIs(f.proto), payloadIs(atNetwork, f.srcOffset, addr),
+				payloadIs(atTransport, 0, port))
+			queries.rules = append(queries.rules, slices.Concat(query, notrack))
+			replies.rules = append(replies.rules, slices.Concat(reply, notrack))
+		}
+	}
+	if !g.Forwards() {
+		return []chain{queries}
+	}
+	return []chain{queries, replies}
+}
+
+// dnsFamily holds the address offsets of an IP family, and its set of DNS clients.
+type dnsFamily struct {
+	proto                byte
+	srcOffset, dstOffset uint32 // offsets
+	size                 uint32 // address length
+	set                  string
+	key                  nftables.SetDatatype
+}
+
+var dnsFamilies = map[bool]dnsFamily{ // true for IPv4
+	true:  {unix.NFPROTO_IPV4, 12, 16, 4, "askers4", nftables.TypeIPAddr},
+	false: {unix.NFPROTO_IPV6, 8, 24, 16, "askers6", nftables.TypeIP6Addr},
+}
+
+// rateLimit drops the packets that a source address sends above dnsRate.
+func (f dnsFamily) rateLimit() []expr.Any {
+	return []expr.Any{
+		&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: f.srcOffset, Len: f.size},
+		&expr.Dynset{
+			SrcRegKey: 1, SetName: f.set, Operation: uint32(unix.NFT_DYNSET_OP_UPDATE),
+			Exprs: []expr.Any{
+				&expr.Limit{
+					Type: expr.LimitTypePkts, Rate: dnsRate, Over: true, Unit: expr.LimitTimeSecond,
+					Burst: dnsBurst,
+				},
+			},
+		},
+		&expr.Verdict{Kind: expr.VerdictDrop},
+	}
+}
