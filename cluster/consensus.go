@@ -54,7 +54,7 @@ func stepID(ctx context.Context, step string) string {
 // alreadyApplied reports whether a step has already been applied, and returns its error. Removals
 // check this first, because a retry after a lost response would no longer find the object.
 func (c *consensus) alreadyApplied(ctx context.Context, step string) (bool, error) {
-	return c.state.Answered(stepID(ctx, step))
+	return c.state.RequestApplied(stepID(ctx, step))
 }
 
 // propose commits a command and returns its result. step distinguishes the commands of one request,
@@ -144,7 +144,7 @@ func (c *consensus) awaitRecords(ctx context.Context, nodes []overlay.Node) {
 // explainTooNew returns an error that names the managers that must be upgraded first.
 func (c *consensus) explainTooNew(tooNew *state.TooNew) error {
 	if behind := c.managersBelow(tooNew.Level); len(behind) > 0 {
-		return overlay.Waits(tooNew.Doing, tooNew.Level, behind)
+		return overlay.Waits(tooNew.Operation, tooNew.Level, behind)
 	}
 	return overlay.Errorf(overlay.Unavailable,
 		"%w, which the managers are about to enable; try again", tooNew)

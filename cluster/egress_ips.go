@@ -28,7 +28,7 @@ var _ calls.EgressIPs = (*Manager)(nil)
 
 // EgressIPs returns the egress IPs with the gateways that this manager knows of.
 func (es *egressIPs) EgressIPs(ctx context.Context) ([]overlay.EgressIPRow, error) {
-	f := es.state.Floating()
+	f := es.state.FloatingAndEgressIPs()
 	rows := make([]overlay.EgressIPRow, len(f.EgressIPs))
 	var all sync.WaitGroup
 	for i, e := range f.EgressIPs {
@@ -41,7 +41,7 @@ func (es *egressIPs) EgressIPs(ctx context.Context) ([]overlay.EgressIPRow, erro
 
 // EgressIP returns one egress IP.
 func (es *egressIPs) EgressIP(ctx context.Context, name string) (overlay.EgressIPRow, error) {
-	f := es.state.Floating()
+	f := es.state.FloatingAndEgressIPs()
 	for _, e := range f.EgressIPs {
 		if e.Name == name {
 			row := es.row(f, e)
@@ -111,7 +111,7 @@ func (es *egressIPs) CreateEgressIP(ctx context.Context, r overlay.EgressIPReque
 		return row, err
 	}
 	for {
-		row = es.row(es.state.Floating(), e)
+		row = es.row(es.state.FloatingAndEgressIPs(), e)
 		if row.Problem == "" || ctx.Err() != nil || time.Now().After(end) {
 			row.Bypassing = es.settledBypassing(ctx, e)
 			return row, nil
@@ -147,7 +147,7 @@ func (es *egressIPs) resolve(ctx context.Context, r overlay.EgressIPRequest) (e 
 func (es *egressIPs) createFloatingIPs(ctx context.Context, e overlay.EgressIP) (err error) {
 	var created []overlay.FloatingAddress
 	for _, a := range e.Addresses {
-		if err != nil || e.Node != "" || slices.ContainsFunc(es.state.Floating().Floating,
+		if err != nil || e.Node != "" || slices.ContainsFunc(es.state.FloatingAndEgressIPs().Floating,
 			func(f overlay.FloatingAddress) bool { return f.Address == a }) {
 			continue
 		}

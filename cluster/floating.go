@@ -23,12 +23,12 @@ var _ rpc.Voter = (*Manager)(nil)
 
 // Vote votes on the calling node's bids.
 func (fs *floatingIPs) Vote(ctx context.Context, r election.Request) (election.Votes, error) {
-	return fs.voter.Vote(fs.state.Floating(), rpc.CallerOf(ctx).Node, r), nil
+	return fs.voter.Vote(fs.state.FloatingAndEgressIPs(), rpc.CallerOf(ctx).Node, r), nil
 }
 
 // Addresses returns the floating IPs with the status that nodes have reported to this manager.
 func (fs *floatingIPs) Addresses(context.Context) ([]overlay.FloatingRow, error) {
-	f, rows := fs.state.Floating(), []overlay.FloatingRow{}
+	f, rows := fs.state.FloatingAndEgressIPs(), []overlay.FloatingRow{}
 	for _, a := range f.Floating {
 		rows = append(rows, fs.voter.Row(f, a))
 	}
@@ -67,7 +67,7 @@ func (fs *floatingIPs) awaitActiveNode(
 ) (overlay.FloatingRow, error) {
 	for {
 		time.Sleep(election.Tick)
-		switch row := fs.voter.Row(fs.state.Floating(), a); {
+		switch row := fs.voter.Row(fs.state.FloatingAndEgressIPs(), a); {
 		case row.Node != "" || ctx.Err() != nil || time.Now().After(end):
 			return row, nil
 		case row.InUseBy != "":

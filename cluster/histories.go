@@ -185,7 +185,7 @@ func (h *histories) WasRolledBack() bool { return h.rolledBack.Load() }
 // mergeLateNode merges state from an earlier epoch that a node holds and this history lacks,
 // because the node was unreachable during a recovery.
 func (h *histories) mergeLateNode(ctx context.Context, node overlay.NodeID, entry uint64) {
-	end, known := h.state.Ended(overlay.EpochOf(entry))
+	end, known := h.state.EpochEnd(overlay.EpochOf(entry))
 	if !known || entry <= end {
 		return
 	}

@@ -52,7 +52,7 @@ func (ks *keys) rotate(ctx context.Context) error {
 	}
 	step := v.KeyStep()
 	switch {
-	case v.GossipKeyIsKnown():
+	case v.GossipKeyIsExposed():
 		step.Next = ks.newGossipKey()
 	case step.Next == nil:
 		key := ks.due(v)
@@ -75,7 +75,7 @@ func (ks *keys) rotate(ctx context.Context) error {
 	if err == nil {
 		err = failpoint.At("rotate/next")
 	}
-	if err == nil && step.Key != "" && !ks.state.View().Replacing(step.Key) {
+	if err == nil && step.Key != "" && !ks.state.View().IsRotating(step.Key) {
 		ks.Log.Info("rotated the cluster's " + step.Key)
 	}
 	return err
@@ -200,7 +200,7 @@ func (ks *keys) Keys(context.Context) ([]overlay.KeyRow, error) {
 	defer ks.mu.Unlock()
 	for i := range rows {
 		k := &rows[i]
-		k.Replacing = v.Replacing(k.Key)
+		k.Replacing = v.IsRotating(k.Key)
 		if k.Key == step.Key && step.Since == ks.confirmations.since {
 			k.Waits = ks.confirmations.missing
 		}
@@ -219,7 +219,7 @@ func (ks *keys) ReplaceKeys(ctx context.Context, c overlay.KeyChange) ([]overlay
 		key       string
 		requested bool
 	}{{overlay.KeyCA, c.CA}, {overlay.KeySigning, c.Keys}, {overlay.KeyGossip, c.Keys}} {
-		if !k.requested || v.Replacing(k.key) {
+		if !k.requested || v.IsRotating(k.key) {
 			continue
 		}
 		next, err := ks.newKey(k.key)

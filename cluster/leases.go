@@ -77,7 +77,7 @@ func (ls *leases) Grant(
 func (ls *leases) checkSupported(ctx context.Context, node overlay.NodeID, n overlay.Network) error {
 	record, ok := ls.Observer.Record(node)
 	// A version that ignored these settings would expose traffic, so it is worth a wait to learn it.
-	if !ok && (usesEgressIPs(ls.state.Floating(), n.ID) || usesAllowFrom(ls.state.View(), n.ID)) {
+	if !ok && (usesEgressIPs(ls.state.FloatingAndEgressIPs(), n.ID) || usesAllowFrom(ls.state.View(), n.ID)) {
 		ls.awaitRecords(ctx, []overlay.Node{{ID: node}})
 		record, ok = ls.Observer.Record(node)
 	}
@@ -99,7 +99,7 @@ func (ls *leases) checkSupported(ctx context.Context, node overlay.NodeID, n ove
 	// An older node would treat SCTP as TCP.
 	case level < overlay.PortsLevel && usesSCTP(ls.state.View(), n.ID):
 		return unsupported("a service in network %s has an SCTP port", n.Name)
-	case level < overlay.EgressIPLevel && usesEgressIPs(ls.state.Floating(), n.ID):
+	case level < overlay.EgressIPLevel && usesEgressIPs(ls.state.FloatingAndEgressIPs(), n.ID):
 		return unsupported("network %s has an egress IP", n.Name)
 	case level < overlay.IngressLevel && usesAllowFrom(ls.state.View(), n.ID):
 		return unsupported("a service in network %s uses --allow-from", n.Name)

@@ -74,7 +74,7 @@ func (ps *policies) policyTarget(v *state.View, n overlay.Network) policy.Target
 		r, _ := ps.Observer.Record(id)
 		addrs[node.Control.Addr()], addrs[r.DataPath4], addrs[r.DataPath6] = true, true, true
 	}
-	for _, f := range ps.state.Floating().Floating {
+	for _, f := range ps.state.FloatingAndEgressIPs().Floating {
 		addrs[f.Address] = true
 	}
 	return policy.Target{

@@ -51,12 +51,14 @@ func (t *tables) removedBy(c Command) Object {
 
 // object returns the most specific object in r.
 func (t *tables) object(r ref) Object {
-	switch s := t.services.m[r.Service]; {
-	case s != nil:
-		return Object{string(s.ID), s.Name, t.networkName(s.Network)}
-	case r.Network != "":
-		return Object{string(r.Network), t.networkName(r.Network), t.networkName(r.Network)}
-	case r.Node != "":
+	if s := t.services.rows[r.Service]; s != nil {
+		return Object{ID: string(s.ID), Name: s.Name, Network: t.networkName(s.Network)}
+	}
+	if r.Network != "" {
+		name := t.networkName(r.Network)
+		return Object{ID: string(r.Network), Name: name, Network: name}
+	}
+	if r.Node != "" {
 		return Object{ID: string(r.Node), Name: t.nodeName(r.Node)}
 	}
 	return Object{ID: r.Token}
@@ -64,17 +66,22 @@ func (t *tables) object(r ref) Object {
 
 // nodeName returns the name of a current or removed node.
 func (t *tables) nodeName(id overlay.NodeID) string {
-	return cmp.Or(t.nodes.m[id].Name, t.members.m[id].Name, id.Short())
+	return cmp.Or(t.nodes.rows[id].Name, t.members.rows[id].Name, id.Short())
 }
 
-// change describes a command that was just applied. removed is the result of removedBy.
-func (t *tables) change(e envelope, c Command, r ref, removed Object) Change {
+// describeChange describes a command that was just applied. removed is the result of removedBy.
+func (t *tables) describeChange(e envelope, c Command, r ref, removed Object) Change {
 	object := cmp.Or(removed, t.object(r))
 	if c, ok := c.(CreateFloating); ok {
 		object = Object{Name: c.Address.String()}
 	}
+
 	return Change{
-		Time: e.By.Time, Revision: t.revision, Operation: e.Kind, User: e.By.User,
-		Node: t.nodeName(cmp.Or(e.By.Node, r.Node)), Object: object,
+		Time:      e.By.Time,
+		Revision:  t.revision,
+		Operation: e.Kind,
+		Node:      t.nodeName(cmp.Or(e.By.Node, r.Node)),
+		User:      e.By.User,
+		Object:    object,
 	}
 }

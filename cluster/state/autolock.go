@@ -2,6 +2,8 @@ package state
 
 import "github.com/heddle-net/heddle/overlay"
 
+const unlockKeySize = 32
+
 // SetUnlockKey makes the managers encrypt their data at rest, with a data key that Key unlocks. An
 // empty Key turns encryption off. Apply returns a [LockResult].
 type SetUnlockKey struct {
@@ -13,9 +15,8 @@ func (c SetUnlockKey) apply(t *tables, _ uint64) (ref, error) {
 		return ref{}, overlay.Errorf(overlay.Invalid, "invalid unlock key: expected %d bytes, got %d",
 			unlockKeySize, len(c.Key))
 	}
+
 	t.UnlockKey = c.Key
-	t.changed(key{table: tLock})
+	t.markChanged(rowKey{kind: unlockKeyRow})
 	return ref{}, nil
 }
-
-const unlockKeySize = 32

@@ -21,52 +21,64 @@ type RotateCA struct {
 }
 
 func (c RotateCA) apply(t *tables, index uint64) (ref, error) {
-	next := t.cluster
-	switch {
-	case (len(c.CA) > 0) != (t.CARotation == 0) || c.Since != t.CARotation:
+	starts := len(c.CA) > 0
+	inProgress := t.CARotation != 0
+	if starts == inProgress || c.Since != t.CARotation {
 		return ref{}, nil // stale step
-	case len(c.CA) > 0:
+	}
+
+	next := t.cluster
+	if starts {
 		if err := checkCA(c.CA, c.Key); err != nil {
 			return ref{}, err
 		}
-		next.CA, next.CAKey, next.Former, next.CARotation = c.CA, c.Key, c.Former, index
+		next.CA, next.CAKey = c.CA, c.Key
+		next.Former = c.Former
+		next.CARotation = index
 		next.Made = t.keyTimes()
 		next.Made.CA = c.Now
 		if err := next.certify(); err != nil {
 			return ref{}, err
 		}
-	default:
+	} else {
 		next.CARotation = 0
 	}
+
 	t.setCluster(next)
-	t.changed(key{table: tKeys})
+	t.markChanged(rowKey{kind: keysRow})
 	return ref{}, nil
 }
 
 // checkCA returns an error unless the certificate and the key match.
-func checkCA(der []byte, k ed25519.PrivateKey) error {
+func checkCA(der []byte, key ed25519.PrivateKey) error {
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {
 		return overlay.Errorf(overlay.Invalid, "failed to parse the CA certificate: %w", err)
 	}
-	if pub := publicOf(k); pub == nil || !pub.Equal(cert.PublicKey) {
+	if pub := publicKeyOf(key); pub == nil || !pub.Equal(cert.PublicKey) {
 		return overlay.Errorf(overlay.Invalid, "the CA key does not match the CA certificate")
 	}
 	return nil
 }
-
-// keyTimesLevel is the first feature level at which nodes receive key creation times.
-const keyTimesLevel = 7
 
 // keyTimes returns the creation times of the keys. A cluster's initial keys are as old as its CA.
 func (t *tables) keyTimes() overlay.KeyTimes {
 	if t.Made != (overlay.KeyTimes{}) || t.level < keyTimesLevel {
 		return t.Made
 	}
+
 	cert, err := x509.ParseCertificate(t.CA)
 	if err != nil {
 		return t.Made
 	}
-	at := cert.NotBefore.Add(time.Hour).Unix() // certificates are backdated by an hour
-	return overlay.KeyTimes{CA: at, Signing: at, Gossip: at}
+	created := cert.NotBefore.Add(time.Hour).Unix() // certificates are backdated by an hour
+	return overlay.KeyTimes{CA: created, Signing: created, Gossip: created}
+}
+
+// publicCAKey returns the CA's public key, or nil before the cluster is initialized.
+func (t *tables) publicCAKey() []byte {
+	if t.CAKey == nil {
+		return nil
+	}
+	return t.CAKey.Public().(ed25519.PublicKey)
 }

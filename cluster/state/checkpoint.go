@@ -2,20 +2,28 @@ package state
 
 import (
 	"crypto/ed25519"
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/json"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/access"
 )
 
-// maxCheckpointTokens keeps a checkpoint below overlay.MaxStatement.
-const maxCheckpointTokens = 256
+// These limits keep a checkpoint below overlay.MaxStatement.
+const (
+	maxCheckpointTokens   = 256
+	maxCheckpointNetworks = 64
+)
 
 // inCheckpoint reports whether a change of the row can change the checkpoint or its signature.
-func (k key) inCheckpoint() bool { return k.table != tLease && k.table != tJoined }
+func (k rowKey) inCheckpoint() bool { return k.kind != leaseRow && k.kind != joinedRow }
 
 // renewCheckpoint makes the entry being applied the checkpoint's index.
 func (t *tables) renewCheckpoint() {
 	if t.level >= overlay.CoexistenceLevel {
-		t.CheckpointIndex, t.checkpoint = t.applied, overlay.Signed{}
+		t.CheckpointIndex = t.applied
+		t.checkpoint = overlay.Signed{}
 	}
 }
 
@@ -25,40 +33,58 @@ func (t *tables) signedCheckpoint() overlay.Signed {
 	if t.CheckpointIndex == 0 || t.checkpoint.Body != nil {
 		return t.checkpoint
 	}
-	c := overlay.Checkpoint{
-		V: 1, Place: t.Place, Index: t.CheckpointIndex, Settings: t.settings().Digest(),
-		Tokens: map[string]overlay.TokenUse{}, UnlockKey: unlockKeyID(t.UnlockKey), Keys: t.Made,
+
+	checkpoint := overlay.Checkpoint{
+		V:         1,
+		Place:     t.Place,
+		Index:     t.CheckpointIndex,
+		Settings:  t.settings().Digest(),
+		Tokens:    t.usableTokens(),
+		UnlockKey: unlockKeyID(t.UnlockKey),
+		Keys:      t.Made,
 	}
-	for id, tok := range t.tokens.m {
-		if tok.Live(tok.Created) { // the state has no clock, so expired tokens are included
-			c.Tokens[id] = overlay.TokenUse{Used: tok.Used, Expires: tok.Expires}
-		}
-	}
-	if len(c.Tokens) > maxCheckpointTokens {
-		c.Tokens = nil
-	}
-	c.Protected, c.ProtectedTruncated = t.protectedDigests()
-	// Without a checkpoint, a recovery lists the changes instead of adopting them.
-	t.checkpoint, _ = t.sign(overlay.DomainCheckpoint, c)
+	checkpoint.Protected, checkpoint.ProtectedTruncated = t.protectedDigests()
+
+	// If signing fails there is no checkpoint, and a recovery lists the changes instead of adopting them.
+	t.checkpoint, _ = t.sign(overlay.DomainCheckpoint, checkpoint)
 	return t.checkpoint
 }
 
+// usableTokens returns the tokens that are neither revoked nor used up, or nil if there are too many
+// for a checkpoint. The state has no clock, so expired tokens are included.
+func (t *tables) usableTokens() map[string]overlay.TokenUse {
+	usable := map[string]overlay.TokenUse{}
+	for id, tok := range t.tokens.rows {
+		if tok.Live(tok.Created) {
+			usable[id] = overlay.TokenUse{Used: tok.Used, Expires: tok.Expires}
+		}
+	}
+	if len(usable) > maxCheckpointTokens {
+		return nil
+	}
+	return usable
+}
+
+// settings returns the part of the state that only managers may change.
 func (t *tables) settings() overlay.ClusterSettings {
 	networks := func(yield func(overlay.NetworkID, overlay.Network) bool) {
-		for id, n := range t.networks.m {
-			if (!n.def.Allow.IsZero() || n.def.PolicyVersion.Index > 0) && !yield(id, n.def) {
+		for id, n := range t.networks.rows {
+			hasSettings := !n.def.Allow.IsZero() || n.def.PolicyVersion.Index > 0
+			if hasSettings && !yield(id, n.def) {
 				return
 			}
 		}
 	}
+
 	services := func(yield func(overlay.ServiceID, overlay.Service) bool) {
-		for id, s := range t.services.m {
+		for id, s := range t.services.rows {
 			if len(s.Publish) > 0 && !yield(id, *s) {
 				return
 			}
 		}
 	}
-	return overlay.NewClusterSettings(t.Params, t.Floating, t.EgressIPs, t.nodes.m, networks, services)
+
+	return overlay.NewClusterSettings(t.Params, t.Floating, t.EgressIPs, t.nodes.rows, networks, services)
 }
 
 // unlockKeyID returns a truncated hash of the unlock key, which is random and too long to guess.
@@ -67,4 +93,41 @@ func unlockKeyID(key []byte) overlay.KeyID {
 		return ""
 	}
 	return overlay.KeyIDOf(ed25519.PublicKey(key))
+}
+
+// protectedDigests returns the digests of the networks that workers may not change (see
+// access.Protected), or truncated if there are too many.
+func (t *tables) protectedDigests() (digests map[overlay.NetworkID]overlay.NetworkDigest, truncated bool) {
+	var protected []overlay.NetworkID
+	for id, n := range t.networks.rows {
+		if access.Protected(t.Params, n.def) {
+			protected = append(protected, id)
+		}
+	}
+	if len(protected) == 0 {
+		return nil, false
+	}
+	if len(protected) > maxCheckpointNetworks {
+		return nil, true
+	}
+
+	digests = map[overlay.NetworkID]overlay.NetworkDigest{}
+	for _, id := range protected {
+		services := map[overlay.ServiceID]overlay.Service{}
+		for service := range t.pools[id].services {
+			services[service] = *t.services.rows[service]
+		}
+		digests[id] = overlay.NetworkDigest{
+			Spec:     shortDigest(t.networks.rows[id].def.NetworkSpec),
+			Services: shortDigest(services),
+		}
+	}
+	return digests, false
+}
+
+// shortDigest returns 128 bits of the SHA-256 of v as JSON.
+func shortDigest(v any) string {
+	data, _ := json.Marshal(v) // sorts maps, and no row can fail to encode
+	sum := sha256.Sum256(data)
+	return base64.RawURLEncoding.EncodeToString(sum[:16])
 }

@@ -37,39 +37,50 @@ func EncodeBy(level int, req string, c Command, by *Author) ([]byte, error) {
 		return nil, overlay.Errorf(overlay.Invalid,
 			"request ID of %d bytes is too long; use at most %d", len(req), maxRequestID)
 	}
-	k := kindOf(c)
-	level, err := k.entryLevel(c, level)
+
+	kind := kindOf(c)
+	level, err := kind.entryLevel(c, level)
 	if err != nil {
 		return nil, err
 	}
 	if level < overlay.AuditLevel {
 		by = nil
 	}
-	body, err := json.Marshal(c)
-	if err == nil {
-		body, err = json.Marshal(envelope{V: 1, Level: level, Req: req, Kind: k.name, Body: body, By: by})
-	}
+
+	entry, err := envelope{V: 1, Level: level, Req: req, Kind: kind.name, By: by}.encode(c)
 	if err != nil {
-		return nil, overlay.Errorf(overlay.Internal, "failed to encode command %s: %w", k.name, err)
+		return nil, overlay.Errorf(overlay.Internal, "failed to encode command %s: %w", kind.name, err)
 	}
-	return body, nil
+	return entry, nil
 }
 
-// fatal is an error after which a manager cannot apply the Raft log.
-type fatal struct{ err error }
+// encode returns the envelope as JSON, with c as its body.
+func (e envelope) encode(c Command) ([]byte, error) {
+	body, err := json.Marshal(c)
+	if err != nil {
+		return nil, err
+	}
+	e.Body = body
+	return json.Marshal(e)
+}
 
-func (f *fatal) Error() string { return "this manager cannot apply the Raft log: " + f.err.Error() }
-func (f *fatal) Unwrap() error { return f.err }
+// fatalError is an error after which a manager cannot apply the Raft log.
+type fatalError struct{ err error }
+
+func (f *fatalError) Error() string {
+	return "this manager cannot apply the Raft log: " + f.err.Error()
+}
+func (f *fatalError) Unwrap() error { return f.err }
 
 // Fatal reports whether an error from Apply or Restore means that this build cannot apply the Raft
 // log, in which case the manager must stop.
 func Fatal(err error) bool {
-	_, ok := errors.AsType[*fatal](err)
+	_, ok := errors.AsType[*fatalError](err)
 	return ok
 }
 
 func fatalf(format string, args ...any) error {
-	return &fatal{overlay.Errorf(overlay.Unread, format, args...)}
+	return &fatalError{overlay.Errorf(overlay.Unread, format, args...)}
 }
 
 // decode parses a Raft log entry. Any unknown command or field is a fatal error.
@@ -82,17 +93,19 @@ func decode(entry []byte) (envelope, Command, error) {
 			return e, nil, fatalf("log entry is not a command: %w", err)
 		}
 	}
+
 	if err := checkReadable("command", e.V, e.Level); err != nil {
 		return e, nil, err
 	}
 	if strictErr != nil || len(e.Req) > maxRequestID {
 		return e, nil, fatalf("failed to decode command %.32q: %v", e.Kind, strictErr)
 	}
-	k, known := kindNamed(e.Kind)
+
+	kind, known := kindNamed(e.Kind)
 	if !known {
 		return e, nil, fatalf("unknown command %.32q; upgrade heddle on this node", e.Kind)
 	}
-	c, err := k.decode(e.Body)
+	c, err := kind.decode(e.Body)
 	if err != nil {
 		return e, nil, fatalf("failed to decode command %s: %w", e.Kind, err)
 	}
@@ -100,11 +113,11 @@ func decode(entry []byte) (envelope, Command, error) {
 }
 
 // checkReadable returns a fatal error if this build does not support the version or feature level.
-func checkReadable(format string, v, level int) error {
-	if err := overlay.CheckVersion(format, v); err != nil {
-		return &fatal{err}
+func checkReadable(format string, version, level int) error {
+	if err := overlay.CheckVersion(format, version); err != nil {
+		return &fatalError{err}
 	}
-	if level < 1 || level > Level {
+	if level < firstLevel || level > Level {
 		return fatalf("%s has feature level %d, but this build supports 1 to %d; upgrade heddle on this node",
 			format, level, Level)
 	}

@@ -15,8 +15,8 @@ type Command interface {
 	apply(t *tables, index uint64) (ref, error)
 }
 
-// kind describes one type of command.
-type kind struct {
+// commandKind describes one type of command.
+type commandKind struct {
 	name      string // stored in the log; part of the "command" format
 	body      Command
 	result    func(*tables, ref) (any, error) // builds Apply's result from the current rows
@@ -26,44 +26,45 @@ type kind struct {
 
 // commands lists all command types. To add one, define its type with an apply method and add a row
 // here. Its level is [Level], which every release that adds commands or fields first raises by one.
-// Fields added to an existing command are declared by its requirements method (see [extended]).
+// Fields added to an existing command are declared by its requirements method (see [extendedCommand]).
 // Authorization happens before a command is proposed, in the RPC route tables.
-var commands = []kind{
-	{"init", Init{}, nodeResult, 1, ""},
-	{"join", Join{}, nodeResult, 1, ""},
-	{"set-role", SetRole{}, nodeResult, 1, ""},
-	{"set-availability", SetAvailability{}, nodeResult, 1, ""},
-	{"update-node", UpdateNode{}, nodeResult, 1, ""},
-	{"remove-node", RemoveNode{}, removalResult, 1, ""},
-	{"acknowledge-removal", Unfence{}, removalResult, 2, "freeing the addresses of a removed node"},
+var commands = []commandKind{
+	// name, body, result, level, operation
+	{"init", Init{}, nodeResult, firstLevel, ""},
+	{"join", Join{}, nodeResult, firstLevel, ""},
+	{"set-role", SetRole{}, nodeResult, firstLevel, ""},
+	{"set-availability", SetAvailability{}, nodeResult, firstLevel, ""},
+	{"update-node", UpdateNode{}, nodeResult, firstLevel, ""},
+	{"remove-node", RemoveNode{}, removalResult, firstLevel, ""},
+	{"acknowledge-removal", Unfence{}, removalResult, releaseLevel, "freeing the addresses of a removed node"},
 
-	{"create-token", CreateToken{}, tokenResult, 1, ""},
-	{"revoke-token", RevokeToken{}, tokenResult, 1, ""},
-	{"rotate-tokens", RotateTokens{}, tokenResult, 1, ""},
+	{"create-token", CreateToken{}, tokenResult, firstLevel, ""},
+	{"revoke-token", RevokeToken{}, tokenResult, firstLevel, ""},
+	{"rotate-tokens", RotateTokens{}, tokenResult, firstLevel, ""},
 
-	{"create-network", CreateNetwork{}, networkResult, 1, ""},
-	{"update-network", UpdateNetwork{}, networkResult, 2, "updating a network"},
-	{"remove-network", RemoveNetwork{}, removedNetwork, 1, ""},
+	{"create-network", CreateNetwork{}, networkResult, firstLevel, ""},
+	{"update-network", UpdateNetwork{}, networkResult, updateLevel, "updating a network"},
+	{"remove-network", RemoveNetwork{}, removedNetwork, firstLevel, ""},
 	{"set-policy", SetPolicy{}, networkResult, overlay.NetworkPolicyLevel, overlay.SettingNetworkPolicy},
-	{"grant", GrantLease{}, grantResult, 1, ""},
-	{"release", ReleaseAddresses{}, grantResult, 2, "releasing leased addresses"},
+	{"grant", GrantLease{}, grantResult, firstLevel, ""},
+	{"release", ReleaseAddresses{}, grantResult, releaseLevel, "releasing leased addresses"},
 
-	{"create-service", CreateService{}, serviceResult, 4, "creating or changing a service"},
-	{"update-service", UpdateService{}, serviceResult, 4, "creating or changing a service"},
-	{"remove-service", RemoveService{}, removedService, 4, "creating or changing a service"},
+	{"create-service", CreateService{}, serviceResult, servicesLevel, "creating or changing a service"},
+	{"update-service", UpdateService{}, serviceResult, servicesLevel, "creating or changing a service"},
+	{"remove-service", RemoveService{}, removedService, servicesLevel, "creating or changing a service"},
 
-	{"update-params", UpdateParams{}, paramsResult, 2, "adding an address pool"},
-	{"set-level", SetLevel{}, levelResult, 1, ""},
-	{"rotate-gossip-key", RotateGossipKey{}, keysResult, 6, "rotating the gossip key"},
-	{"rotate-signing-key", RotateSigningKey{}, keysResult, 7, "rotating the signing key"},
-	{"rotate-ca", RotateCA{}, keysResult, 7, "rotating the CA"},
+	{"update-params", UpdateParams{}, paramsResult, updateLevel, "adding an address pool"},
+	{"set-level", SetLevel{}, levelResult, firstLevel, ""},
+	{"rotate-gossip-key", RotateGossipKey{}, keysResult, GossipRotationLevel, "rotating the gossip key"},
+	{"rotate-signing-key", RotateSigningKey{}, keysResult, overlay.KeysLevel, "rotating the signing key"},
+	{"rotate-ca", RotateCA{}, keysResult, overlay.KeysLevel, "rotating the CA"},
 
-	{"learn", Learn{}, nodeResult, 7, "merging a node's state from an earlier epoch"},
+	{"learn", Learn{}, nodeResult, learnLevel, "merging a node's state from an earlier epoch"},
 
-	{"set-unlock-key", SetUnlockKey{}, lockResult, 7, "enabling autolock"},
+	{"set-unlock-key", SetUnlockKey{}, lockResult, autolockLevel, "enabling autolock"},
 
-	{"create-floating", CreateFloating{}, floatingResult, 9, "creating a floating IP"},
-	{"remove-floating", RemoveFloating{}, floatingResult, 9, "removing a floating IP"},
+	{"create-floating", CreateFloating{}, floatingResult, overlay.IngressLevel, "creating a floating IP"},
+	{"remove-floating", RemoveFloating{}, floatingResult, overlay.IngressLevel, "removing a floating IP"},
 
 	{"create-egress-ip", CreateEgressIP{}, egressIPResult, overlay.EgressIPLevel, overlay.CreatingEgressIP},
 	{"remove-egress-ip", RemoveEgressIP{}, egressIPResult, overlay.EgressIPLevel, "removing an egress IP"},
@@ -72,24 +73,23 @@ var commands = []kind{
 }
 
 // kindOf returns the command's row in commands. Every command type has one.
-func kindOf(c Command) kind {
-	of := reflect.TypeOf(c)
-	return commands[slices.IndexFunc(commands, func(k kind) bool {
-		return reflect.TypeOf(k.body) == of
-	})]
+func kindOf(c Command) commandKind {
+	typ := reflect.TypeOf(c)
+	i := slices.IndexFunc(commands, func(k commandKind) bool { return reflect.TypeOf(k.body) == typ })
+	return commands[i]
 }
 
 // kindNamed returns the command type with the given name.
-func kindNamed(name string) (kind, bool) {
-	i := slices.IndexFunc(commands, func(k kind) bool { return k.name == name })
+func kindNamed(name string) (commandKind, bool) {
+	i := slices.IndexFunc(commands, func(k commandKind) bool { return k.name == name })
 	if i < 0 {
-		return kind{}, false
+		return commandKind{}, false
 	}
 	return commands[i], true
 }
 
 // decode parses a command of this kind.
-func (k kind) decode(body []byte) (Command, error) {
+func (k commandKind) decode(body []byte) (Command, error) {
 	c := reflect.New(reflect.TypeOf(k.body))
 	if err := decodeStrict(body, c.Interface()); err != nil {
 		return nil, err

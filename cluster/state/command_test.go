@@ -285,15 +285,15 @@ func TestNodeLabels(t *testing.T) {
 
 func TestUnusableTokensArePruned(t *testing.T) {
 	w := threeNodes(t)
-	for i := range maxDeadTokens + 10 {
+	for i := range maxInvalidTokens + 10 {
 		name := "t" + strings.Repeat("x", i%7) + string(rune('a'+i%26)) + strings.Repeat("y", i/26)
 		n := token(name, overlay.Worker)
 		n.Created, n.Expires = int64(i+1), int64(i+2)
 		w.do(CreateToken{n})
 	}
 	w.do(CreateToken{token("last", overlay.Worker)})
-	if n := len(w.s.View().Tokens); n != maxDeadTokens+3 {
-		t.Errorf("%d tokens are kept, want %d", n, maxDeadTokens+3)
+	if n := len(w.s.View().Tokens); n != maxInvalidTokens+3 {
+		t.Errorf("%d tokens are kept, want %d", n, maxInvalidTokens+3)
 	}
 	w.do(join("w7", "wt"), join("w8", "last"))
 }
@@ -340,7 +340,7 @@ func TestCreateNetwork(t *testing.T) {
 func TestVNIsRotate(t *testing.T) {
 	w := threeNodes(t)
 	w.do(network4("a"), network4("b"), RemoveNetwork{netID("a")})
-	w.s.t.NextVNI = overlay.MaxVNI
+	w.s.tables.NextVNI = overlay.MaxVNI
 	for i, want := range []uint32{overlay.MaxVNI, overlay.MinVNI, overlay.MinVNI + 2} { // b has MinVNI+1
 		n := w.do(network4("n" + string(rune('0'+i)))).(NetworkResult).Network
 		if n.VNI != want {
@@ -435,7 +435,7 @@ func TestManyAddresses(t *testing.T) {
 	w := threeNodes(t)
 	c := network4("blue", "10.1.0.0/16", "fd12:3456:789a:bcde:1234:5678:9abc:0/112")
 	w.do(c)
-	for w.s.t.pools[c.ID].held[nid("w1")] == nil || count(w.s.t.pools[c.ID].held[nid("w1")], true) < 4000 {
+	for w.s.tables.pools[c.ID].grants[nid("w1")] == nil || countAddresses(w.s.tables.pools[c.ID].grants[nid("w1")], true) < 4000 {
 		w.do(GrantLease{Network: c.ID, Node: nid("w1")})
 	}
 	for i := range 1000 { // until the statement is full

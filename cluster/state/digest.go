@@ -13,33 +13,38 @@ import (
 // delta that nodes receive for each revision, so two states with the same digest at a log index
 // have published the same changes up to that index.
 
-// digestLevel is the first feature level with history digests. The first digest covers the whole
-// snapshot, including the error messages of recent requests.
-const digestLevel = 7
+// digestSize is the length of a history digest in bytes, before hex encoding.
+const digestSize = 16
 
-// nextDigest returns the digest that includes the changes of the command being applied.
+// nextDigest returns the digest that includes the changes of the command being applied. The first
+// digest covers the whole snapshot, including the error messages of recent requests.
 func (t *tables) nextDigest() string {
 	if t.level < digestLevel {
 		return ""
 	}
-	h := sha256.New()
-	to := json.NewEncoder(h) // sorts map keys; encoding a row cannot fail
+
+	hash := sha256.New()
+	encoder := json.NewEncoder(hash) // sorts map keys; encoding a row cannot fail
 	if t.digest == "" {
-		_ = to.Encode(t.file())
+		_ = encoder.Encode(t.toSnapshot())
 	} else {
-		d, changes := overlay.Delta{Revision: t.revision}, map[key]bool{}
-		for _, k := range t.changes {
-			changes[k] = true
-		}
-		w := &deltaBuilder{t: t, all: true, changes: changes, d: &d, added: map[overlay.ServiceID]bool{}}
-		for k := range changes {
-			w.row(k)
-		}
-		w.sort()
-		_, _ = io.WriteString(h, t.digest)
-		_ = to.Encode(d)
+		_, _ = io.WriteString(hash, t.digest)
+		_ = encoder.Encode(t.pendingDelta())
 	}
-	return hex.EncodeToString(h.Sum(nil)[:16])
+	return hex.EncodeToString(hash.Sum(nil)[:digestSize])
+}
+
+// pendingDelta returns the changes of the command being applied, as a manager sees them.
+func (t *tables) pendingDelta() overlay.Delta {
+	changes := map[rowKey]bool{}
+	for _, k := range t.changes {
+		changes[k] = true
+	}
+
+	delta := overlay.Delta{Revision: t.revision}
+	b := &deltaBuilder{t: t, seesAll: true, changes: changes, delta: &delta}
+	b.build()
+	return delta
 }
 
 // DigestAt returns the history digest at the given log index, or at the last applied index if that
@@ -47,6 +52,6 @@ func (t *tables) nextDigest() string {
 func (s *State) DigestAt(entry uint64) (at uint64, digest string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	at = min(entry, s.t.applied)
+	at = min(entry, s.tables.applied)
 	return at, s.journal.digestAt(at)
 }

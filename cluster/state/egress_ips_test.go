@@ -51,13 +51,13 @@ func TestRecoverAdoptsOnlyVerifiedEgressIPs(t *testing.T) {
 	for _, forged := range []bool{false, true} {
 		live, backup := clusterAndBackup(t)
 		live.do(CreateEgressIP{sampleEgressIP("blue", "out", "198.51.100.1")})
-		held, want := heldBy(live, "w1"), live.s.Floating().EgressIPs
+		held, want := heldBy(live, "w1"), live.s.FloatingAndEgressIPs().EgressIPs
 		if forged {
 			held[nid("w1")].Settings.EgressIPs = []overlay.EgressIP{sampleEgressIP("blue", "forged", "198.51.100.1")}
 			want = nil
 		}
 		r := recoverWith(t, backup, RecoveryInput{Held: held})
-		if got := backup.s.Floating().EgressIPs; !reflect.DeepEqual(got, want) {
+		if got := backup.s.FloatingAndEgressIPs().EgressIPs; !reflect.DeepEqual(got, want) {
 			t.Errorf("forged = %t: recovered %+v, want %+v", forged, got, want)
 		}
 		if forged {

@@ -15,22 +15,26 @@ func (c CreateFloating) apply(t *tables, _ uint64) (ref, error) {
 	if err := c.Validate(); err != nil {
 		return ref{}, err
 	}
-	at, ok := findFloating(t.Floating, c.Address)
-	if ok {
+
+	i, exists := findFloating(t.Floating, c.Address)
+	if exists {
 		return ref{}, overlay.Errorf(overlay.Exists,
 			"floating IP %s already exists; see `heddle address ls`", c.Address)
 	}
 	if len(t.Floating) >= overlay.MaxFloating {
-		return ref{}, overlay.Errorf(overlay.Invalid, "the cluster already has the maximum of %d floating IPs; remove one with `heddle address rm`", overlay.MaxFloating)
+		return ref{}, overlay.Errorf(overlay.Invalid,
+			"the cluster already has the maximum of %d floating IPs; remove one with `heddle address rm`",
+			overlay.MaxFloating)
 	}
-	for _, n := range t.nodes.m {
+	for _, n := range t.nodes.rows {
 		if n.Control.Addr() == c.Address {
 			return ref{}, overlay.Errorf(overlay.InUse,
 				"%s is the address of a node; choose an unused address", c.Address)
 		}
 	}
-	t.Floating = slices.Insert(slices.Clone(t.Floating), at, c.FloatingAddress)
-	t.changed(key{table: tFloating})
+
+	t.Floating = slices.Insert(slices.Clone(t.Floating), i, c.FloatingAddress)
+	t.markChanged(rowKey{kind: floatingRow})
 	return ref{}, nil
 }
 
@@ -40,7 +44,7 @@ type RemoveFloating struct {
 }
 
 func (c RemoveFloating) apply(t *tables, _ uint64) (ref, error) {
-	at, ok := findFloating(t.Floating, c.Address)
+	i, ok := findFloating(t.Floating, c.Address)
 	if !ok {
 		return ref{}, overlay.Errorf(overlay.NotFound,
 			"floating IP %s not found; see `heddle address ls`", c.Address)
@@ -48,12 +52,14 @@ func (c RemoveFloating) apply(t *tables, _ uint64) (ref, error) {
 	if err := t.checkNotEgressIP(c.Address); err != nil {
 		return ref{}, err
 	}
-	t.Floating = slices.Concat(t.Floating[:at], t.Floating[at+1:])
-	t.changed(key{table: tFloating})
+
+	t.Floating = slices.Concat(t.Floating[:i], t.Floating[i+1:])
+	t.markChanged(rowKey{kind: floatingRow})
 	return ref{}, nil
 }
 
-func findFloating(all []overlay.FloatingAddress, a netip.Addr) (at int, ok bool) {
+// findFloating returns the position that an address has, or would have, in a sorted list.
+func findFloating(all []overlay.FloatingAddress, a netip.Addr) (i int, found bool) {
 	return slices.BinarySearchFunc(all, a,
 		func(f overlay.FloatingAddress, a netip.Addr) int { return f.Address.Compare(a) })
 }
@@ -61,13 +67,19 @@ func findFloating(all []overlay.FloatingAddress, a netip.Addr) (at int, ok bool)
 // FloatingResult is the result of a change to the floating IPs.
 type FloatingResult struct{ Revision uint64 }
 
-func floatingResult(t *tables, _ ref) (any, error) { return FloatingResult{t.revision}, nil }
+func floatingResult(t *tables, _ ref) (any, error) {
+	return FloatingResult{Revision: t.revision}, nil
+}
 
-// Floating returns a cluster state that contains only the floating IPs, egress IPs and nodes.
-// Unlike View, it does not force the next network or service change to copy a table, so it can be
-// called often.
-func (s *State) Floating() *overlay.ClusterState {
+// FloatingAndEgressIPs returns a cluster state that contains only the floating IPs, the egress IPs
+// and the nodes that may serve them. Unlike View, it does not force the next network or service
+// change to copy a table, so it can be called often.
+func (s *State) FloatingAndEgressIPs() *overlay.ClusterState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return &overlay.ClusterState{Floating: s.t.Floating, EgressIPs: s.t.EgressIPs, Nodes: s.t.nodes.share()}
+	return &overlay.ClusterState{
+		Floating:  s.tables.Floating,
+		EgressIPs: s.tables.EgressIPs,
+		Nodes:     s.tables.nodes.share(),
+	}
 }

@@ -21,40 +21,38 @@ const freeBatchSize = 100
 // FreeIPv4 returns up to limit networks with the fewest free addresses, fewest first. now is in
 // Unix seconds.
 func (s *State) FreeIPv4(limit int, now int64) (all []FreeIPv4) {
-	for batch := range slices.Chunk(slices.Collect(maps.Keys(s.View().networks)), freeBatchSize) {
+	ids := slices.Collect(maps.Keys(s.View().networks))
+	for batch := range slices.Chunk(ids, freeBatchSize) {
 		all = s.appendFree(all, batch, now)
 	}
+
 	slices.SortFunc(all, func(a, b FreeIPv4) int {
 		return cmp.Or(cmp.Compare(a.Free, b.Free), cmp.Compare(a.Network, b.Network))
 	})
 	return all[:min(len(all), limit)]
 }
 
-func (s *State) appendFree(to []FreeIPv4, batch []overlay.NetworkID, now int64) []FreeIPv4 {
+func (s *State) appendFree(list []FreeIPv4, batch []overlay.NetworkID, now int64) []FreeIPv4 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for _, id := range batch {
-		n, p := s.t.networks.m[id], s.t.pools[id]
-		if n == nil || p == nil || n.def.HasRemoteIPAM() {
+		n, pool := s.tables.networks.rows[id], s.tables.pools[id]
+		if n == nil || pool == nil || n.def.HasRemoteIPAM() {
 			continue // just removed, or managed by a third-party IPAM driver
 		}
 		subnets := n.subnets(true)
 		if len(subnets) == 0 {
 			continue
 		}
-		free := ipam.Free(subnets, &p.used)
+
+		free := ipam.Free(subnets, &pool.used)
 		for _, r := range n.cooling {
 			if r.Until <= now && r.First.Is4() {
-				free += r.run().Len()
+				free += r.addrs().Len()
 			}
 		}
-		to = append(to, FreeIPv4{n.def.Name, free})
+		list = append(list, FreeIPv4{Network: n.def.Name, Free: free})
 	}
-	return to
+	return list
 }
-
-// Counts holds the number of rows in each table.
-type Counts struct{ Nodes, Networks, Services int }
-
-// Counts returns the row counts of the view.
-func (v *View) Counts() Counts { return Counts{len(v.Nodes), len(v.networks), len(v.services)} }

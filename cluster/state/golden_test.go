@@ -265,8 +265,8 @@ func FuzzRestore(f *testing.F) {
 		}
 		for i, c := range sampleLog() {
 			e, _ := Encode(Level, "", c)
-			a.Apply(a.t.applied+1, e)
-			b.Apply(b.t.applied+1, e)
+			a.Apply(a.tables.applied+1, e)
+			b.Apply(b.tables.applied+1, e)
 			if x, y := snapshot(t, a), snapshot(t, b); !bytes.Equal(x, y) {
 				t.Fatalf("after %d commands\n%s\n%s", i+1, x, y)
 			}

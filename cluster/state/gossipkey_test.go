@@ -38,15 +38,15 @@ func TestGossipKeyRotationKeepsNodesConnected(t *testing.T) {
 				}
 				return true
 			}
-			switch since := v.KeysSince(); {
-			case v.GossipKeyIsKnown():
+			switch since := v.GossipStepRevision(); {
+			case v.GossipKeyIsExposed():
 				draws++
 				w.do(RotateGossipKey{Key: seed(fmt.Sprint("key ", draws))})
 			case since > 0 && all(since):
 				w.do(RotateGossipKey{Since: since})
 			case since > 0: // a stale step has no effect
 				w.do(RotateGossipKey{Since: since - 1})
-				if now := w.s.View(); now.KeysSince() != since {
+				if now := w.s.View(); now.GossipStepRevision() != since {
 					t.Fatal("a stale step advanced the rotation")
 				}
 			}
@@ -83,7 +83,7 @@ func TestGossipKeyRotationKeepsNodesConnected(t *testing.T) {
 			if err := restored.Restore(bytes.NewReader(snapshot(t, w.s))); err != nil {
 				t.Fatal(err)
 			}
-			if a, b := restored.View(), w.s.View(); a.GossipKeyIsKnown() != b.GossipKeyIsKnown() || a.KeysSince() != b.KeysSince() {
+			if a, b := restored.View(), w.s.View(); a.GossipKeyIsExposed() != b.GossipKeyIsExposed() || a.GossipStepRevision() != b.GossipStepRevision() {
 				t.Fatal("a restored state has a different rotation status")
 			}
 		}
@@ -94,7 +94,7 @@ func TestGossipKeyRotationKeepsNodesConnected(t *testing.T) {
 			step()
 		}
 		v = w.s.View()
-		if len(v.GossipKeys) != 1 || v.KeysSince() != 0 || (removed > 0 && seen[string(v.GossipKeys[0])]) {
+		if len(v.GossipKeys) != 1 || v.GossipStepRevision() != 0 || (removed > 0 && seen[string(v.GossipKeys[0])]) {
 			t.Fatalf("after %d removals there are %d keys", removed, len(v.GossipKeys))
 		}
 	})

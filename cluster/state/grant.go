@@ -1,7 +1,6 @@
 package state
 
 import (
-	"math"
 	"net/netip"
 	"slices"
 
@@ -11,6 +10,10 @@ import (
 
 // MaxWant is the limit for GrantLease.Want and len(GrantLease.Addrs).
 const MaxWant = 1024
+
+// minFreeForSpare is the number of free addresses below which a prefetch gets none, so that the last
+// ones go to waiting endpoints.
+const minFreeForSpare = 8
 
 // GrantLease leases addresses of a network to a node, which makes the node a participant. Apply
 // returns a [GrantResult].
@@ -32,87 +35,107 @@ type GrantLease struct {
 }
 
 func (c GrantLease) requirements() []requirement {
-	return []requirement{{4, c.Bare, "joining a network without an address"}}
+	return []requirement{{servicesLevel, c.Bare, "joining a network without an address"}}
 }
 
 func (c GrantLease) apply(t *tables, index uint64) (ref, error) {
-	out := ref{Node: c.Node, Network: c.Network}
-	n, ok := t.networks.m[c.Network]
+	n, ok := t.networks.rows[c.Network]
 	if !ok {
 		return ref{}, noNetwork(c.Network)
 	}
-	node, ok := t.nodes.m[c.Node]
-	switch {
-	case !ok:
+	node, ok := t.nodes.rows[c.Node]
+	if !ok {
 		return ref{}, noNode(c.Node)
-	case node.Availability != overlay.Active && !c.Bare:
-		return ref{}, overlay.Errorf(overlay.Denied,
-			"node %s does not accept new endpoints (availability %s); run `heddle node update --availability active %s`",
-			node.Name, node.Availability, node.Name)
-	case c.Want < 0 || c.Want > MaxWant || len(c.Addrs) > MaxWant:
-		return ref{}, overlay.Errorf(overlay.Invalid, "invalid lease request: the number of addresses must be 0 to %d",
-			MaxWant)
 	}
-	p := t.pools[c.Network]
-	_, hadLease := n.leases[c.Node]
-	var picked []ipam.Range
-	if !c.Bare {
-		var err error
-		if picked, err = t.pick(c, n, p); err != nil {
-			return ref{}, err
-		}
+	if err := c.check(node); err != nil {
+		return ref{}, err
 	}
-	if len(picked) == 0 && (hadLease || !c.Bare) { // the node already has everything it requested
-		return out, nil
-	}
-	held := p.held[c.Node]
-	var grants []overlay.GrantedRange
-	for _, r := range picked {
-		grants = append(grants, overlay.GrantedRange{First: r.First, Last: r.Last, Index: index})
-	}
-	next, err := t.lease(n, node, append(slices.Clip(held), grants...), index)
+
+	pool := t.pools[c.Network]
+	picked, err := t.pickAddresses(c, n, pool)
 	if err != nil {
 		return ref{}, err
 	}
-	next.cooling = p.endCooldown(n.cooling, picked, c.Now)
-	p.hold(grants)
+	result := ref{Node: c.Node, Network: c.Network}
+	_, hadLease := n.leases[c.Node]
+	needsBareLease := c.Bare && !hadLease
+	if len(picked) == 0 && !needsBareLease { // the node already has everything it requested
+		return result, nil
+	}
+
+	var added []overlay.GrantedRange
+	for _, r := range picked {
+		added = append(added, overlay.GrantedRange{First: r.First, Last: r.Last, Index: index})
+	}
+	next, err := t.withLease(n, node, append(slices.Clip(pool.grants[c.Node]), added...), index)
+	if err != nil {
+		return ref{}, err
+	}
+
+	next.cooling = pool.endCooldown(n.cooling, picked, c.Now)
+	pool.markUsed(added)
 	t.networks.edit()[c.Network] = next
 	if !hadLease {
-		t.changed(key{table: tJoined, node: c.Node, network: c.Network})
+		t.markChanged(rowKey{kind: joinedRow, node: c.Node, network: c.Network})
 	}
 	t.addParticipant(c.Node, c.Network)
-	return out, nil
+	return result, nil
 }
 
-// lease returns a copy of the network's row with a new lease for the node.
-func (t *tables) lease(
+// check returns an error if the node accepts no endpoints or the request is too large.
+func (c GrantLease) check(node overlay.Node) error {
+	if node.Availability != overlay.Active && !c.Bare {
+		return overlay.Errorf(overlay.Denied,
+			"node %s does not accept new endpoints (availability %s); run `heddle node update --availability active %s`",
+			node.Name, node.Availability, node.Name)
+	}
+	if c.Want < 0 || c.Want > MaxWant || len(c.Addrs) > MaxWant {
+		return overlay.Errorf(overlay.Invalid,
+			"invalid lease request: the number of addresses must be 0 to %d", MaxWant)
+	}
+	return nil
+}
+
+// withLease signs a new lease for the node and records its grants. It returns a copy of the
+// network's row with that lease, which the caller must store.
+func (t *tables) withLease(
 	n *network, node overlay.Node, grants []overlay.GrantedRange, index uint64,
 ) (*network, error) {
 	lease, err := t.sign(overlay.DomainLease, overlay.Lease{
-		V: 1, Place: t.Place, Network: n.def.ID, Node: node.ID, Key: node.Key, Index: index,
-		Grants: grants,
+		V:       1,
+		Place:   t.Place,
+		Network: n.def.ID,
+		Node:    node.ID,
+		Key:     node.Key,
+		Index:   index,
+		Grants:  grants,
 	})
 	if err != nil {
 		return nil, overlay.Errorf(overlay.Exhausted,
 			"the lease of node %s in network %s has too many address ranges; detach workloads there, or use another network: %w",
 			node.Name, n.def.Name, err)
 	}
+
 	next := *n
-	next.leases = clonedWith(n.leases, node.ID, lease, true)
-	t.pools[n.def.ID].held[node.ID] = grants
-	t.changed(key{table: tLease, node: node.ID, network: n.def.ID})
+	next.leases = clonedWith(n.leases, node.ID, lease)
+	t.pools[n.def.ID].grants[node.ID] = grants
+	t.markChanged(rowKey{kind: leaseRow, node: node.ID, network: n.def.ID})
 	return &next, nil
 }
 
 func (t *tables) addParticipant(node overlay.NodeID, network overlay.NetworkID) {
-	if t.leased[node] == nil {
-		t.leased[node] = map[overlay.NetworkID]bool{}
+	if t.leasedNetworks[node] == nil {
+		t.leasedNetworks[node] = map[overlay.NetworkID]bool{}
 	}
-	t.leased[node][network] = true
+	t.leasedNetworks[node][network] = true
 }
 
-// pick chooses the address ranges for a grant without allocating them.
-func (t *tables) pick(c GrantLease, n *network, p *pool) ([]ipam.Range, error) {
+// pickAddresses chooses the address ranges for a grant without allocating them.
+func (t *tables) pickAddresses(c GrantLease, n *network, pool *networkPool) ([]ipam.Range, error) {
+	if c.Bare {
+		return nil, nil
+	}
+
 	var picked ipam.Set
 	for _, a := range c.Addrs {
 		own, err := t.checkRequested(c.Node, n, a)
@@ -123,81 +146,70 @@ func (t *tables) pick(c GrantLease, n *network, p *pool) ([]ipam.Range, error) {
 			picked.Add(ipam.Range{First: a, Last: a})
 		}
 	}
-	if _, leased := n.leases[c.Node]; leased && c.Want == 0 && len(c.Addrs) > 0 {
+	if _, hasLease := n.leases[c.Node]; hasLease && c.Want == 0 && len(c.Addrs) > 0 {
 		return picked.Ranges(), nil
 	}
+
 	for _, v4 := range []bool{true, false} {
-		subnets := n.subnets(v4)
-		if len(subnets) == 0 {
-			continue
-		}
-		used := p.usedAt(n.cooling, c.Now)
-		requested := false
-		for _, r := range picked.Ranges() {
-			used.Add(r)
-			requested = requested || r.First.Is4() == v4
-		}
-		runs := ipam.Pick(subnets, used,
-			c.want(ipam.Free(subnets, used), count(p.held[c.Node], v4)))
-		for _, r := range n.cooling { // oldest first
-			if len(runs) > 0 || requested || c.Spare {
-				break
-			}
-			used.Remove(r.run())
-			runs = ipam.Pick(subnets, used, 1)
-		}
-		if len(runs) == 0 && !requested && !c.Spare {
-			return nil, errExhausted(n.def, v4)
-		}
-		for _, r := range runs {
-			picked.Add(r)
+		if err := c.pickFree(&picked, n, pool, v4); err != nil {
+			return nil, err
 		}
 	}
 	return picked.Ranges(), nil
 }
 
-// want returns how many addresses of one family to grant.
-func (c GrantLease) want(free, held uint64) uint64 {
+// pickFree adds free addresses of one family to picked, if the network has that family.
+func (c GrantLease) pickFree(picked *ipam.Set, n *network, pool *networkPool, v4 bool) error {
+	subnets := n.subnets(v4)
+	if len(subnets) == 0 {
+		return nil
+	}
+
+	used := pool.usedAt(n.cooling, c.Now)
+	hasRequested := false
+	for _, r := range picked.Ranges() {
+		used.Add(r)
+		if r.First.Is4() == v4 {
+			hasRequested = true
+		}
+	}
+
+	size := c.grantSize(ipam.Free(subnets, used), countAddresses(pool.grants[c.Node], v4))
+	ranges := ipam.Pick(subnets, used, size)
+	if len(ranges) == 0 && !hasRequested && !c.Spare { // an endpoint is waiting for an address
+		ranges = pickCooling(subnets, used, n.cooling)
+		if len(ranges) == 0 {
+			return errExhausted(n.def, v4)
+		}
+	}
+
+	for _, r := range ranges {
+		picked.Add(r)
+	}
+	return nil
+}
+
+// pickCooling takes one address from the oldest cooldown that has one in the subnets. It modifies
+// used.
+func pickCooling(subnets []overlay.Subnet, used *ipam.Set, cooling []cooldown) []ipam.Range {
+	for _, r := range cooling {
+		used.Remove(r.addrs())
+		if ranges := ipam.Pick(subnets, used, 1); len(ranges) > 0 {
+			return ranges
+		}
+	}
+	return nil
+}
+
+// grantSize returns how many addresses of one family to grant.
+func (c GrantLease) grantSize(free, leased uint64) uint64 {
 	switch {
 	case c.Want > 0:
 		return uint64(c.Want)
-	case c.Spare && free < 8: // keep the last addresses for waiting endpoints
+	case c.Spare && free < minFreeForSpare:
 		return 0
 	}
-	return ipam.GrantSize(free, held)
-}
-
-func (r cooldown) run() ipam.Range { return ipam.Range{First: r.First, Last: r.Last} }
-
-// usedAt returns the addresses that are unavailable at now, in Unix seconds.
-func (p *pool) usedAt(cooling []cooldown, now int64) *ipam.Set {
-	used := p.used.Clone()
-	for _, r := range cooling {
-		if r.Until <= now {
-			used.Remove(r.run())
-		}
-	}
-	return used
-}
-
-// endCooldown ends the cooldowns that have expired and those of the picked addresses, and returns
-// the remaining ones. Picked addresses stay marked as used.
-func (p *pool) endCooldown(cooling []cooldown, picked []ipam.Range, now int64) []cooldown {
-	var taken ipam.Set
-	for _, r := range picked {
-		taken.Add(r)
-	}
-	var left []cooldown
-	for _, r := range cooling {
-		if r.Until <= now {
-			p.used.Remove(r.run())
-			continue
-		}
-		for _, part := range taken.Lowest(r.run(), math.MaxUint64) {
-			left = append(left, cooldown{part.First, part.Last, r.Until})
-		}
-	}
-	return left
+	return ipam.GrantSize(free, leased)
 }
 
 func errExhausted(n overlay.Network, v4 bool) error {
@@ -211,92 +223,73 @@ func errExhausted(n overlay.Network, v4 bool) error {
 }
 
 // checkRequested checks a specific address requested by a node, or by a service if node is "". own
-// reports whether the node already holds it.
+// reports whether the node's lease already contains it.
 func (t *tables) checkRequested(node overlay.NodeID, n *network, a netip.Addr) (own bool, err error) {
-	name, p := n.def.Name, t.pools[n.def.ID]
-	s, ok := n.def.SubnetOf(a)
+	name := n.def.Name
+	subnet, ok := n.def.SubnetOf(a)
 	if !ok {
 		return false, overlay.Errorf(overlay.Invalid,
 			"address %s is not in any subnet of network %s; see `heddle network inspect %s`",
 			a, name, name)
 	}
-	if ipam.Reserved(s).Has(a) {
+	if ipam.Reserved(subnet).Has(a) {
 		return false, overlay.Errorf(overlay.Invalid,
 			"address %s of network %s is reserved as the gateway, auxiliary, network or broadcast address; choose another",
 			a, name)
 	}
-	if !p.used.Has(a) {
+
+	pool := t.pools[n.def.ID]
+	if !pool.used.Has(a) {
 		return false, nil
 	}
-	if has(p.held[node], a) {
+	if grantsContain(pool.grants[node], a) {
 		return true, nil
 	}
-	if id, taken := p.vips[a]; taken {
+
+	if id, taken := pool.vips[a]; taken {
 		return false, overlay.Errorf(overlay.Exists,
 			"address %s of network %s is the virtual IP of service %s; choose another",
-			a, name, t.services.m[id].Name)
+			a, name, t.services.rows[id].Name)
 	}
-	for id, grants := range p.held { // at most one matches
-		if has(grants, a) {
-			holder := t.nodes.m[id].Name
-			return false, overlay.Errorf(overlay.Exists,
-				"address %s of network %s is leased to node %s; choose another, or run `heddle node rm %s` if that node is gone",
-				a, name, holder, holder)
-		}
+	if id, leased := ownerOf(pool.grants, a); leased {
+		owner := t.nodes.rows[id].Name
+		return false, overlay.Errorf(overlay.Exists,
+			"address %s of network %s is leased to node %s; choose another, or run `heddle node rm %s` if that node is gone",
+			a, name, owner, owner)
 	}
-	for id, grants := range n.fenced { // at most one matches
-		if has(grants, a) {
-			return false, overlay.Errorf(overlay.Exists,
-				"address %s of network %s was leased to node %s, which was removed and may still use it; choose another",
-				a, name, t.members.m[id].Name)
-		}
+	if id, fenced := ownerOf(n.fenced, a); fenced {
+		return false, overlay.Errorf(overlay.Exists,
+			"address %s of network %s was leased to node %s, which was removed and may still use it; choose another",
+			a, name, t.members.rows[id].Name)
 	}
 	return false, nil // cooling down, which an explicit request overrides
 }
 
-func has(grants []overlay.GrantedRange, a netip.Addr) bool {
-	_, ok := overlay.Lease{Grants: grants}.Granted(a)
-	return ok
-}
-
-// count returns the number of addresses of one family in grants.
-func count(grants []overlay.GrantedRange, v4 bool) (n uint64) {
-	for _, g := range grants {
-		if l := (ipam.Range{First: g.First, Last: g.Last}).Len(); g.First.Is4() == v4 &&
-			l < math.MaxUint64-n {
-			n += l
+// ownerOf returns the node whose grants contain a. There is at most one, so the order of the map
+// does not matter.
+func ownerOf(byNode map[overlay.NodeID][]overlay.GrantedRange, a netip.Addr) (overlay.NodeID, bool) {
+	for id, grants := range byNode {
+		if grantsContain(grants, a) {
+			return id, true
 		}
 	}
-	return n
+	return "", false
 }
 
 // revokeLease removes the lease of a departing node. If the node consented, its addresses start
 // their cooldown; otherwise they are fenced.
 func (t *tables) revokeLease(id overlay.NetworkID, node overlay.NodeID, consent bool, now int64) {
-	n, p := t.networks.m[id], t.pools[id]
+	n, pool := t.networks.rows[id], t.pools[id]
 	next := *n
-	next.leases = clonedWith(n.leases, node, overlay.Signed{}, false)
+	next.leases = clonedWithout(n.leases, node)
 	if consent {
-		next.cooling = p.startCooldown(n.cooling, p.held[node], now)
+		next.cooling = pool.startCooldown(n.cooling, pool.grants[node], now)
 	} else {
-		next.fenced = clonedWith(n.fenced, node, p.held[node], true)
+		next.fenced = clonedWith(n.fenced, node, pool.grants[node])
 	}
-	delete(p.held, node)
-	delete(t.leased[node], id)
-	t.networks.edit()[id] = &next
-	t.changed(key{table: tLease, node: node, network: id})
-}
 
-// startCooldown appends grants to the cooling ranges. If now is 0, as in commands at feature level
-// 1, the addresses are freed immediately.
-func (p *pool) startCooldown(cooling []cooldown, grants []overlay.GrantedRange, now int64) []cooldown {
-	cooling = slices.Clip(cooling)
-	for _, g := range grants {
-		if now == 0 {
-			p.used.Remove(ipam.Range{First: g.First, Last: g.Last})
-		} else {
-			cooling = append(cooling, cooldown{g.First, g.Last, now + cooldownSeconds})
-		}
-	}
-	return cooling
+	delete(pool.grants, node)
+	delete(t.leasedNetworks[node], id)
+	t.networks.edit()[id] = &next
+	t.markChanged(rowKey{kind: leaseRow, node: node, network: id})
 }

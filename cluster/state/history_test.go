@@ -328,7 +328,7 @@ func checkInvariants(t *rapid.T, w *harness) {
 			}
 			taken.Add(r)
 		}
-		if p := w.s.t.pools[n.ID]; fmt.Sprint(p.used.Ranges()) != fmt.Sprint(taken.Ranges()) {
+		if p := w.s.tables.pools[n.ID]; fmt.Sprint(p.used.Ranges()) != fmt.Sprint(taken.Ranges()) {
 			t.Fatalf("network %s: %v is marked as used, want %v", n.Name, p.used.Ranges(), taken.Ranges())
 		}
 	}
@@ -363,7 +363,7 @@ func checkServiceInvariants(t *rapid.T, s *State) {
 			}
 		}
 	}
-	if !reflect.DeepEqual(ports, s.t.ports) || !reflect.DeepEqual(ingress, s.t.ingress) || len(names) != len(s.t.servicesByName) {
-		t.Fatalf("lookup tables = %v, %v, %v; want %v, %v, %v", s.t.ports, s.t.ingress, s.t.servicesByName, ports, ingress, names)
+	if !reflect.DeepEqual(ports, s.tables.ports) || !reflect.DeepEqual(ingress, s.tables.ingressCount) || len(names) != len(s.tables.servicesByName) {
+		t.Fatalf("lookup tables = %v, %v, %v; want %v, %v, %v", s.tables.ports, s.tables.ingressCount, s.tables.servicesByName, ports, ingress, names)
 	}
 }

@@ -9,31 +9,31 @@ import (
 // maxJournal is the number of row changes that the journal retains.
 const maxJournal = 16384
 
-// table identifies a kind of row.
-type table uint8
+// rowKind identifies a kind of row.
+type rowKind uint8
 
 const (
-	tNode    table = iota + 1
-	tRole          // a node's role, which changes what it may see
-	tRemoval       // a node's removal
-	tNetwork
-	tLease
-	tJoined // the first lease of a node in a network
-	tKeys   // signing key ring and gossip keys
-	tToken  // not visible to nodes
-	tLock   // the unlock key; not visible to nodes
-	tParams
-	tLevel
-	tService
-	tUnpublished // an ingress service that was removed or lost its ingress ports
-	tIngress     // a network that gained its first ingress service or lost its last
-	tFloating    // all floating IPs
-	tEgressIPs   // all egress IPs
+	nodeRow    rowKind = iota + 1
+	roleRow            // a node's role, which changes what it may see
+	removalRow         // a node's removal
+	networkRow
+	leaseRow
+	joinedRow    // the first lease of a node in a network
+	keysRow      // signing key ring and gossip keys
+	tokenRow     // not visible to nodes
+	unlockKeyRow // the unlock key; not visible to nodes
+	paramsRow
+	levelRow
+	serviceRow
+	unpublishedRow // an ingress service that was removed or lost its ingress ports
+	ingressRow     // a network that gained its first ingress service or lost its last
+	floatingRow    // all floating IPs
+	egressIPsRow   // all egress IPs
 )
 
-// key identifies a changed row.
-type key struct {
-	table   table
+// rowKey identifies a changed row.
+type rowKey struct {
+	kind    rowKind
 	node    overlay.NodeID
 	network overlay.NetworkID
 	service overlay.ServiceID
@@ -41,50 +41,55 @@ type key struct {
 
 // journal holds the most recent changes, oldest first.
 type journal struct {
-	list  []entry
-	floor uint64 // changes up to this revision may be missing
-	base  string // the digest at floor
+	entries    []journalEntry
+	watermark  uint64 // changes up to this revision may be missing
+	baseDigest string // the digest at watermark
 }
 
-type entry struct {
+type journalEntry struct {
 	rev    uint64
 	digest string
-	key
+	rowKey
 }
 
-func (j *journal) add(rev uint64, digest string, keys []key) {
+func (j *journal) add(rev uint64, digest string, keys []rowKey) {
 	for _, k := range keys {
-		j.list = append(j.list, entry{rev, digest, k})
+		j.entries = append(j.entries, journalEntry{rev: rev, digest: digest, rowKey: k})
 	}
+
 	// Trim in batches to amortize the copy.
-	if drop := len(j.list) - maxJournal; drop > maxJournal/4 {
-		j.floor, j.base = j.list[drop-1].rev, j.list[drop-1].digest
-		j.list = append([]entry(nil), j.list[drop:]...)
+	if drop := len(j.entries) - maxJournal; drop > maxJournal/4 {
+		lastDropped := j.entries[drop-1]
+		j.watermark = lastDropped.rev
+		j.baseDigest = lastDropped.digest
+		j.entries = append([]journalEntry(nil), j.entries[drop:]...)
 	}
 }
 
 // since returns the rows changed after rev. It reports false if the journal does not reach back
 // that far.
-func (j *journal) since(rev uint64) (map[key]bool, bool) {
-	if rev < j.floor {
+func (j *journal) since(rev uint64) (map[rowKey]bool, bool) {
+	if rev < j.watermark {
 		return nil, false
 	}
-	out := map[key]bool{}
-	for i := len(j.list) - 1; i >= 0 && j.list[i].rev > rev; i-- {
-		out[j.list[i].key] = true
+
+	changed := map[rowKey]bool{}
+	for i := len(j.entries) - 1; i >= 0 && j.entries[i].rev > rev; i-- {
+		changed[j.entries[i].rowKey] = true
 	}
-	return out, true
+	return changed, true
 }
 
 // digestAt returns the digest of the last revision at or before index, or "" if the journal does
 // not reach back that far.
 func (j *journal) digestAt(index uint64) string {
-	if index < j.floor {
+	if index < j.watermark {
 		return ""
 	}
-	later := sort.Search(len(j.list), func(i int) bool { return j.list[i].rev > index })
+
+	later := sort.Search(len(j.entries), func(i int) bool { return j.entries[i].rev > index })
 	if later == 0 {
-		return j.base
+		return j.baseDigest
 	}
-	return j.list[later-1].digest
+	return j.entries[later-1].digest
 }

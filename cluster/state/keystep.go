@@ -13,24 +13,33 @@ type KeyStep struct {
 // KeyStep returns the next rotation step. Keys are rotated one at a time, starting with the gossip
 // key, which removed nodes know. Applying a stale or repeated step has no effect.
 func (v *View) KeyStep() KeyStep {
-	gossip := v.KeysSince()
-	switch r := v.signingRotation; {
-	case gossip > 0:
-		return KeyStep{overlay.KeyGossip, gossip, RotateGossipKey{Since: gossip}}
-	case r.Since > 0 && r.Left:
-		return KeyStep{overlay.KeySigning, 0, RotateSigningKey{Since: r.Since}}
-	case r.Since > 0:
-		return KeyStep{overlay.KeySigning, r.Since, RotateSigningKey{Since: r.Since}}
-	case v.caRotation > 0:
-		return KeyStep{overlay.KeyCA, v.caRotation, RotateCA{Since: v.caRotation}}
+	if since := v.GossipStepRevision(); since > 0 {
+		return KeyStep{Key: overlay.KeyGossip, Since: since, Next: RotateGossipKey{Since: since}}
+	}
+
+	if since := v.signingRotation.Since; since > 0 {
+		step := KeyStep{Key: overlay.KeySigning, Since: since, Next: RotateSigningKey{Since: since}}
+		if v.signingRotation.Left {
+			step.Since = 0 // the members already have the key that re-signs
+		}
+		return step
+	}
+
+	if since := v.caRotation; since > 0 {
+		return KeyStep{Key: overlay.KeyCA, Since: since, Next: RotateCA{Since: since}}
 	}
 	return KeyStep{}
 }
 
-// Replacing reports whether the given key is being rotated.
-func (v *View) Replacing(key string) bool {
-	return map[string]bool{
-		overlay.KeyCA: v.caRotation > 0, overlay.KeySigning: v.signingRotation.Since > 0,
-		overlay.KeyGossip: v.KeysSince() > 0,
-	}[key]
+// IsRotating reports whether the given key is being rotated.
+func (v *View) IsRotating(key string) bool {
+	switch key {
+	case overlay.KeyCA:
+		return v.caRotation > 0
+	case overlay.KeySigning:
+		return v.signingRotation.Since > 0
+	case overlay.KeyGossip:
+		return v.GossipStepRevision() > 0
+	}
+	return false
 }

@@ -3,10 +3,8 @@ package state
 import (
 	"bytes"
 	"maps"
-	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/ipam"
 )
 
 // Learn merges state from an earlier epoch that a node holds and this history lacks, because the
@@ -22,10 +20,11 @@ func (c Learn) requirements() []requirement {
 }
 
 func (c Learn) apply(t *tables, index uint64) (ref, error) {
-	_, next, err := c.learned(t.file(), index)
+	next, _, err := c.merge(t.toSnapshot(), index)
 	if err != nil {
 		return ref{}, err
 	}
+
 	if changes := changedRows(t, next); len(changes) > 0 {
 		*t = *next
 		t.changes = changes
@@ -33,141 +32,140 @@ func (c Learn) apply(t *tables, index uint64) (ref, error) {
 	return ref{Node: c.Node}, nil
 }
 
-// learned returns the merged state without modifying the current one.
-func (c Learn) learned(f snapshotFile, index uint64) (*merger, *tables, error) {
-	f.Applied = index
-	m := &merger{snapshotFile: &f, late: c.Node}
-	// Managers of every version must apply an entry identically.
-	m.enabled, m.unattended = f.Level >= overlay.CoexistenceLevel, true
-	m.findLateWitness(c.Node, c.Held)
-	m.learn(map[overlay.NodeID]overlay.Held{c.Node: m.missingPart(c.Held)})
-	next, err := f.tables()
-	if err != nil {
-		return nil, nil, overlay.Errorf(overlay.Invalid, "failed to adopt the state of node %s: %w",
-			c.Node.Short(), err)
+// merge returns the merged state and a description of the changes, without modifying the current
+// state.
+func (c Learn) merge(file snapshotFile, index uint64) (*tables, overlay.Recovery, error) {
+	file.Applied = index
+	m := &merger{
+		snapshotFile: &file,
+		lateNode:     c.Node,
+		unattended:   true,
+		// Managers of every version must apply an entry identically.
+		legacy: file.Level < overlay.CoexistenceLevel,
 	}
-	m.updateServices(next)
-	m.adoptServices(next)
-	m.listUnverified(next)
-	m.listRefused(next)
-	return m, next, nil
+	if !m.legacy {
+		m.examineReports(map[overlay.NodeID]overlay.Held{c.Node: c.Held}, []overlay.NodeID{c.Node})
+	}
+
+	next, err := m.merge(map[overlay.NodeID]overlay.Held{c.Node: m.missingPart(c.Held)})
+	if err != nil {
+		return nil, overlay.Recovery{}, overlay.Errorf(overlay.Invalid,
+			"failed to adopt the state of node %s: %w", c.Node.Short(), err)
+	}
+	return next, m.Recovery, nil
 }
 
 // TryLearn is a dry run of c. It returns what would be merged and whether anything would change.
 func (s *State) TryLearn(c Learn) (overlay.Recovery, bool, error) {
-	f := s.Snapshot().f
-	m, next, err := c.learned(f, f.Applied+1)
+	file := s.Snapshot().file
+	next, recovery, err := c.merge(file, file.Applied+1)
 	if err != nil {
 		return overlay.Recovery{}, false, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return m.Recovery, len(changedRows(s.t, next)) > 0, nil
+	return recovery, len(changedRows(s.tables, next)) > 0, nil
 }
 
-// Ended returns the last log index of an earlier epoch that this history includes, if it is known.
-func (s *State) Ended(epoch uint64) (entry uint64, known bool) {
+// EpochEnd returns the last log index of an earlier epoch that this history includes, if it is known.
+func (s *State) EpochEnd(epoch uint64) (index uint64, known bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	entry, known = s.t.Ends[epoch]
-	return entry, known
+	index, known = s.tables.Ends[epoch]
+	return index, known
 }
 
-// lacks reports whether the log index belongs to an earlier epoch and is missing from this history.
-func (m *merger) lacks(entry uint64) bool {
-	end, ended := m.Ends[overlay.EpochOf(entry)]
-	return ended && entry > end
+// lacksEntry reports whether the log index belongs to an earlier epoch and is missing from this
+// history.
+func (m *merger) lacksEntry(index uint64) bool {
+	end, ended := m.Ends[overlay.EpochOf(index)]
+	return ended && index > end
 }
 
-// missingPart returns the part of a node's state that is missing from this history.
-func (m *merger) missingPart(h overlay.Held) overlay.Held {
-	out := overlay.Held{
-		Revision: h.Revision, Nodes: maps.Clone(h.Nodes), Networks: maps.Clone(h.Networks),
-		Services: maps.Clone(h.Services),
+// missingPart returns the part of a node's report that is missing from this history.
+func (m *merger) missingPart(report overlay.Held) overlay.Held {
+	missing := overlay.Held{
+		Revision: report.Revision,
+		Nodes:    maps.Clone(report.Nodes),
+		Networks: maps.Clone(report.Networks),
+		Services: maps.Clone(report.Services),
 	}
-	maps.DeleteFunc(out.Nodes, func(_ overlay.NodeID, n overlay.Node) bool {
-		return !m.lacks(n.Index)
+
+	maps.DeleteFunc(missing.Nodes, func(_ overlay.NodeID, n overlay.Node) bool {
+		return !m.lacksEntry(n.Index)
 	})
-	maps.DeleteFunc(out.Networks, func(_ overlay.NetworkID, n overlay.Network) bool {
-		return !m.lacks(n.Created)
+	maps.DeleteFunc(missing.Networks, func(_ overlay.NetworkID, n overlay.Network) bool {
+		return !m.lacksEntry(n.Created)
 	})
-	maps.DeleteFunc(out.Services, func(_ overlay.ServiceID, s overlay.Service) bool {
-		_, known := m.Services[s.ID]
-		return !m.lacks(s.Created) && !(m.enabled && known && m.lacks(s.Updated))
+	maps.DeleteFunc(missing.Services, func(_ overlay.ServiceID, s overlay.Service) bool {
+		_, exists := m.Services[s.ID]
+		lacksUpdate := !m.legacy && exists && m.lacksEntry(s.Updated)
+		return !m.lacksEntry(s.Created) && !lacksUpdate
 	})
-	for _, s := range h.Leases {
-		var l overlay.Lease
-		if s.Decode(overlay.DomainLease, &l) == nil && m.lacks(l.Index) {
-			out.Leases = append(out.Leases, s)
+
+	for _, signed := range report.Leases {
+		if lease, ok := decodeLease(signed); ok && m.lacksEntry(lease.Index) {
+			missing.Leases = append(missing.Leases, signed)
 		}
 	}
-	return out
-}
-
-// mergeEarlierLease adds to a node's current lease the addresses that it held in an earlier epoch
-// and that are still free. It reports whether it added any.
-func (m *merger) mergeEarlierLease(
-	n snapshotNetwork, all map[overlay.NodeID]lease, current *lease, earlier lease,
-) bool {
-	if checkGrants(n.Network, earlier.Grants) != nil {
-		return false
-	}
-	own, taken := &ipam.Set{}, m.unleasable(n)
-	takeFree(own, current.Grants)
-	for _, l := range all {
-		takeFree(taken, l.Grants)
-	}
-	lacks := takeFree(own, earlier.Grants)
-	more := takeFree(taken, lacks)
-	if !slices.Equal(lacks, more) {
-		m.noteLostAddresses(n.Network, current.Node)
-	}
-	current.Grants = append(slices.Clip(current.Grants), more...)
-	current.signed = m.sign(*current)
-	return len(more) > 0
+	return missing
 }
 
 // changedRows returns the rows of next that are missing from t or differ from it.
-func changedRows(t, next *tables) (keys []key) {
-	for id := range next.nodes.m {
-		if _, ok := t.nodes.m[id]; !ok {
-			keys = append(keys, key{table: tNode, node: id})
+func changedRows(t, next *tables) (keys []rowKey) {
+	for id := range next.nodes.rows {
+		if _, existed := t.nodes.rows[id]; !existed {
+			keys = append(keys, rowKey{kind: nodeRow, node: id})
 		}
 	}
-	for id, s := range next.services.m {
-		old, ok := t.services.m[id]
-		if !ok || old.Updated != s.Updated {
-			keys = append(keys, key{table: tService, service: id, network: s.Network})
+	keys = append(keys, changedServiceRows(t, next)...)
+	return append(keys, changedNetworkRows(t, next)...)
+}
+
+// changedServiceRows is the part of changedRows for services.
+func changedServiceRows(t, next *tables) (keys []rowKey) {
+	for id, s := range next.services.rows {
+		old, existed := t.services.rows[id]
+		if !existed || old.Updated != s.Updated {
+			keys = append(keys, rowKey{kind: serviceRow, service: id, network: s.Network})
 		}
-		if ok && old.Ingress() && !s.Ingress() {
-			keys = append(keys, key{table: tUnpublished, service: id})
-		}
-	}
-	for id := range t.ingress {
-		if next.ingress[id] == 0 {
-			keys = append(keys, key{table: tIngress, network: id})
-		}
-	}
-	for id := range next.ingress {
-		if t.ingress[id] == 0 {
-			keys = append(keys, key{table: tIngress, network: id})
+		if existed && old.Ingress() && !s.Ingress() {
+			keys = append(keys, rowKey{kind: unpublishedRow, service: id})
 		}
 	}
-	for id, n := range next.networks.m {
-		old, ok := t.networks.m[id]
-		if !ok {
+
+	for id := range t.ingressCount {
+		if next.ingressCount[id] == 0 {
+			keys = append(keys, rowKey{kind: ingressRow, network: id})
+		}
+	}
+	for id := range next.ingressCount {
+		if t.ingressCount[id] == 0 {
+			keys = append(keys, rowKey{kind: ingressRow, network: id})
+		}
+	}
+	return keys
+}
+
+// changedNetworkRows is the part of changedRows for networks and leases.
+func changedNetworkRows(t, next *tables) (keys []rowKey) {
+	for id, n := range next.networks.rows {
+		old, existed := t.networks.rows[id]
+		if !existed {
 			old = &network{}
 		}
 		if old.def.VNI != n.def.VNI || old.def.PolicyVersion != n.def.PolicyVersion {
-			keys = append(keys, key{table: tNetwork, network: id})
+			keys = append(keys, rowKey{kind: networkRow, network: id})
 		}
+
 		for node, lease := range n.leases {
-			was, had := old.leases[node]
-			if !had {
-				keys = append(keys, key{table: tJoined, node: node, network: id})
+			oldLease, hadLease := old.leases[node]
+			if !hadLease {
+				keys = append(keys, rowKey{kind: joinedRow, node: node, network: id})
 			}
-			if !bytes.Equal(was.Body, lease.Body) {
-				keys = append(keys, key{table: tLease, node: node, network: id})
+			if !bytes.Equal(oldLease.Body, lease.Body) {
+				keys = append(keys, rowKey{kind: leaseRow, node: node, network: id})
 			}
 		}
 	}

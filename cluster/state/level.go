@@ -11,18 +11,48 @@ import (
 // managers of different versions apply the same log identically.
 const Level = overlay.Level
 
+// The feature levels that introduced each feature. Those that agents also need are in package
+// overlay.
+const (
+	firstLevel = 1
+
+	releaseLevel = 2 // releasing leased addresses, and lifting fences
+	updateLevel  = 2 // updating networks and address pools
+
+	EncryptionLevel = 3 // encrypted networks
+
+	servicesLevel = 4 // services, and leases without addresses
+
+	SharedNetworkLevel = 5 // one definition of a node-local network for all nodes, with parent interfaces
+	renameLevel        = 5 // renaming networks
+	catalogLevel       = 5 // workers see all networks
+	dropBareLevel      = 5 // nodes leave a network that they joined only for an ingress port
+
+	GossipRotationLevel = 6 // gossip key rotation, and nodes that confirm new keys
+	allowLevel          = 6 // additional addresses and sources for workloads
+	publishableLevel    = 6 // the list of ports that workers may publish
+
+	digestLevel   = 7 // history digests
+	keyTimesLevel = 7 // nodes receive key creation times
+	learnLevel    = 7 // merging the state of a node that missed a recovery
+	autolockLevel = 7 // encryption at rest
+
+	nodeLabelsLevel  = 8 // node labels
+	serviceMoveLevel = 8 // changing a service's networks
+)
+
 // TooNew is the error for a command that needs a higher feature level than the cluster has.
 type TooNew struct {
-	Level int    // required feature level
-	Doing string // the operation, for error messages
+	Level     int    // required feature level
+	Operation string // the operation, for error messages
 }
 
 func (e *TooNew) Error() string {
-	return fmt.Sprintf("%s needs feature level %d", e.Doing, e.Level)
+	return fmt.Sprintf("%s needs feature level %d", e.Operation, e.Level)
 }
 
-// extended is implemented by commands that gained fields at later feature levels.
-type extended interface{ requirements() []requirement }
+// extendedCommand is implemented by commands that gained fields at later feature levels.
+type extendedCommand interface{ requirements() []requirement }
 
 // requirement is a feature level that a command needs if it uses a certain field.
 type requirement struct {
@@ -34,20 +64,23 @@ type requirement struct {
 // entryLevel returns the level of a command's log entry in a cluster at the given feature level, or
 // a [*TooNew] error. A command that sets the level is written at the new level, so that older builds
 // reject it.
-func (k kind) entryLevel(c Command, level int) (int, error) {
+func (k commandKind) entryLevel(c Command, level int) (int, error) {
 	switch c := c.(type) {
 	case Init:
-		return max(1, c.Level), nil
+		return max(firstLevel, c.Level), nil
 	case SetLevel:
 		return c.Level, nil
 	}
-	var needs []requirement
-	if c, ok := c.(extended); ok {
-		needs = c.requirements()
+
+	var required []requirement
+	if c, ok := c.(extendedCommand); ok {
+		required = c.requirements()
 	}
-	for _, n := range append(needs, requirement{k.level, true, k.operation}) {
-		if n.applies && level < n.level {
-			return 0, &TooNew{n.level, n.operation}
+	required = append(required, requirement{level: k.level, applies: true, operation: k.operation})
+
+	for _, r := range required {
+		if r.applies && level < r.level {
+			return 0, &TooNew{Level: r.level, Operation: r.operation}
 		}
 	}
 	return level, nil
@@ -60,12 +93,12 @@ type SetLevel struct {
 }
 
 func (c SetLevel) apply(t *tables, _ uint64) (ref, error) {
-	if c.Level < 1 || c.Level > Level {
+	if c.Level < firstLevel || c.Level > Level {
 		return ref{}, overlay.Errorf(overlay.Invalid, "feature level %d is unknown", c.Level)
 	}
 	if c.Level > t.level {
 		t.level = c.Level
-		t.changed(key{table: tLevel})
+		t.markChanged(rowKey{kind: levelRow})
 	}
 	return ref{}, nil
 }

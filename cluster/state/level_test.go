@@ -65,7 +65,7 @@ func TestIntermediateLevelsGolden(t *testing.T) {
 		t.Errorf("an encrypted network at level 2: %v", err)
 	}
 	for _, c := range []Command{service("web"), UpdateService{ID: servID("web")}, RemoveService{servID("web")}} {
-		if _, err := Encode(3, "", c); !errors.As(err, &tooNew) || tooNew.Level != 4 || tooNew.Doing == "" {
+		if _, err := Encode(3, "", c); !errors.As(err, &tooNew) || tooNew.Level != 4 || tooNew.Operation == "" {
 			t.Errorf("%s at level 3: %v", kindOf(c).name, err)
 		}
 		if _, err := Encode(4, "", c); err != nil {

@@ -135,8 +135,8 @@ func TestRetry(t *testing.T) {
 	if _, err := w.tryReq("network", network4("blue")); err != nil {
 		t.Errorf("a request is remembered too long: %v", err)
 	}
-	if n := len(w.s.t.done.list); n != maxOutcomes || len(w.s.t.done.byReq) != n {
-		t.Errorf("%d requests, %d by ID", n, len(w.s.t.done.byReq))
+	if n := len(w.s.tables.outcomes.list); n != maxOutcomes || len(w.s.tables.outcomes.byReq) != n {
+		t.Errorf("%d requests, %d by ID", n, len(w.s.tables.outcomes.byReq))
 	}
 	restored := New()
 	if err := restored.Restore(bytes.NewReader(snapshot(t, w.s))); err != nil || !bytes.Equal(snapshot(t, restored), snapshot(t, w.s)) {
@@ -259,7 +259,7 @@ func TestJournalIsBounded(t *testing.T) {
 	if !ok || len(d.Nodes) != 1 {
 		t.Errorf("Since within the journal: ok = %v with %d nodes, want one node", ok, len(d.Nodes))
 	}
-	if n := len(w.s.journal.list); n > maxJournal*3/2 {
+	if n := len(w.s.journal.entries); n > maxJournal*3/2 {
 		t.Errorf("the journal has %d entries, want at most %d", n, maxJournal*3/2)
 	}
 }

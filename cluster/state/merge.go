@@ -3,6 +3,7 @@ package state
 import (
 	"bytes"
 	"cmp"
+	"crypto/ed25519"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -12,157 +13,142 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// merging is the part of a recovery that handles changes to existing objects. A change is adopted
-// if a worker could have made it through the API, if a manager reports it, or if it matches a signed
-// checkpoint. Any other change is listed as reverted. See docs/dev/decisions/0045.
-type merging struct {
-	enabled    bool // false for a Learn entry below overlay.CoexistenceLevel
-	unattended bool // no operator has asked for this recovery
-	now        int64
+// merger merges the newer state that other nodes report into a snapshot, for Recover and Learn.
+//
+// Leases and removals are signed. Unsigned new rows are accepted because a node could have created
+// them through the API anyway. A change to an existing object is adopted if a worker could have made
+// it through the API, if a manager reports it, or if it matches a signed checkpoint. Any other
+// change is listed as reverted. See docs/dev/decisions/0045.
+type merger struct {
+	*snapshotFile    // the state being changed
+	overlay.Recovery // the description of the changes, for the operator
 
-	base   uint64       // the last entry known to be in both this history and the nodes'
-	edited map[key]bool // rows that this manager may have changed after base
+	// The circumstances of the merge.
+	now        int64          // Unix seconds
+	lateNode   overlay.NodeID // in a Learn, the node that missed the recovery
+	forked     bool           // see RecoveryInput.Forked
+	unattended bool           // no operator has asked for this recovery
+	// legacy is set for a Learn entry below overlay.CoexistenceLevel, which must be applied as older
+	// builds do: it adds new objects without verifying them, and updates none.
+	legacy bool
 
-	witnesses  []witness                  // nodes that are ahead of base, newest first
-	trusted    map[overlay.NodeID]bool    // nodes that are managers according to this state
-	settings   *overlay.ClusterSettings   // the newest verified settings after base
-	checkpoint *overlay.Checkpoint        // the newest valid checkpoint, even if it is not after base
-	reshaped   map[overlay.NetworkID]bool // networks whose reserved addresses may have changed
+	// This manager's own history.
+	base      uint64          // the last entry known to be in both this history and the nodes'
+	edited    map[rowKey]bool // rows that this manager may have changed after base
+	journaled map[rowKey]bool // all rows in its journal, including removed ones
 
-	reporters        map[*overlay.Told]overlay.NodeID // the node that each summary is from
-	acceptedServices map[serviceSource]bool           // cached results of acceptsServices
-	refusedNetworks  []overlay.Network                // see listRefused
+	// Set by examineReports.
+	ahead      []nodeReport             // nodes that are ahead of base, newest first
+	trusted    map[overlay.NodeID]bool  // nodes that are managers according to this state
+	settings   *overlay.ClusterSettings // the newest verified settings after base
+	checkpoint *overlay.Checkpoint      // the newest valid checkpoint, even if it is not after base
+
+	// Set by collectSummaries.
+	summaries     []nodeSummary // of every node: only a network's participants see all its services
+	newestSummary nodeSummary
+
+	// Collected while merging.
+	removedNodes     []overlay.NodeID           // removed after the snapshot
+	updatedNetworks  map[overlay.NetworkID]bool // their reserved addresses may have changed
+	reportedServices []reportedService          // from the newest report first
+	acceptedServices map[serviceSource]bool     // cached results of acceptsServices
+	refusedNetworks  []overlay.Network          // see listRefused
 	refusedServices  []overlay.Service
 }
 
-// witness is the state that one node holds.
-type witness struct {
-	overlay.Held
-	node overlay.NodeID
+// merge merges the reports and returns the resulting tables. It fails if they are inconsistent.
+func (m *merger) merge(reports map[overlay.NodeID]overlay.Held) (*tables, error) {
+	// The snapshot shares these maps with the current state.
+	m.Nodes = maps.Clone(m.Nodes)
+	m.Members = maps.Clone(m.Members)
+	m.Services = maps.Clone(m.Services)
+
+	m.updatePolicies() // first, because a policy decides what else workers may report
+	m.collectSummaries(reports)
+	m.dropRemovedServices()
+	m.dropRemovedNetworks()
+	m.adoptSettings()
+	m.updateNetworks()
+	m.adoptNewObjects(reports)
+
+	// Services come last, because their checks for conflicts need the lookup tables.
+	t, err := m.toTables()
+	if err != nil {
+		return nil, err
+	}
+	m.updateServices(t)
+	m.adoptServices(t)
+
+	m.listUnverified(t)
+	m.listRefused(t)
+	return t, nil
 }
 
-// divergence returns the last entry that this history is known to share with the other nodes, the
-// rows that it has changed since, and the nodes that hold a later or a different history.
-func (s *State) divergence(a RecoveryInput) (base uint64, edited map[key]bool, ahead []overlay.NodeID) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	t := s.t
-	for id, h := range a.Held {
-		switch {
-		case h.Told == nil:
-		case h.Told.Revision > t.applied,
-			a.Forked && h.Told.Digest != "" && h.Told.Digest != s.journal.digestAt(h.Told.Revision):
-			ahead = append(ahead, id)
-		}
+// adoptNewObjects adopts the nodes, networks and leases that the snapshot lacks, and collects
+// removals and services for later steps. The newest report takes precedence.
+func (m *merger) adoptNewObjects(reports map[overlay.NodeID]overlay.Held) {
+	nodeNames := map[string]bool{}
+	for _, n := range m.Nodes {
+		nodeNames[n.Name] = true
 	}
-	if !a.Forked {
-		return t.applied, nil, ahead
-	}
-	// The fork itself is not recorded. A row that is identical on both sides predates it.
-	base = s.journal.floor
-	for _, id := range ahead {
-		base = max(base, t.newestShared(a.Held[id]))
-	}
-	edited, _ = s.journal.since(base)
-	return base, edited, ahead
-}
 
-// newestShared returns the highest index of a row that both this state and the node hold.
-func (t *tables) newestShared(h overlay.Held) (index uint64) {
-	for id, n := range h.Nodes {
-		if sameJSON(n, t.nodes.m[id]) {
-			index = max(index, n.Index)
-		}
+	leases := map[overlay.NetworkID]leasesByNode{}
+	for id := range m.updatedNetworks { // their leases may contain addresses that are now reserved
+		leases[id] = leasesByNode{}
 	}
-	for id := range h.Networks {
-		if own := t.networks.m[id]; own != nil {
-			index = max(index, own.def.Created)
-		}
-	}
-	for id, s := range h.Services {
-		if own := t.services.m[id]; own != nil && sameJSON(s, own) {
-			index = max(index, own.Updated)
-		} else if own != nil {
-			index = max(index, own.Created)
-		}
-	}
-	for _, s := range h.Leases {
-		var m overlay.Lease
-		if s.Decode(overlay.DomainLease, &m) != nil {
-			continue
-		}
-		if n := t.networks.m[m.Network]; n != nil && bytes.Equal(n.leases[m.Node].Body, s.Body) {
-			index = max(index, m.Index)
-		}
-	}
-	return index
-}
 
-// findWitnesses records the nodes that are ahead, and finds the newest settings that can be
-// verified.
-func (m *merger) findWitnesses(held map[overlay.NodeID]overlay.Held, ahead []overlay.NodeID) {
-	m.trusted = map[overlay.NodeID]bool{}
-	for id := range held {
-		m.trusted[id] = m.Nodes[id].Role == overlay.Manager
-	}
-	trust := overlay.Trust{Place: m.Place, Ring: m.Ring}
-	for _, h := range held {
-		for _, s := range h.Removals {
-			if r, err := trust.CheckRemoval(s); err == nil {
-				delete(m.trusted, r.Node)
-			}
-		}
-	}
-	for _, id := range ahead {
-		m.witnesses = append(m.witnesses, witness{held[id], id})
-	}
-	slices.SortFunc(m.witnesses, func(a, b witness) int {
-		return cmp.Or(cmp.Compare(b.stateRevision(), a.stateRevision()), cmp.Compare(a.node, b.node))
+	newestFirst := slices.SortedFunc(maps.Keys(reports), func(a, b overlay.NodeID) int {
+		return cmp.Or(cmp.Compare(reports[b].Revision, reports[a].Revision), cmp.Compare(a, b))
 	})
-	newest := m.base
-	for _, w := range m.witnesses {
-		c, err := trust.CheckCheckpoint(w.Checkpoint)
-		if err == nil && (m.checkpoint == nil || c.Index > m.checkpoint.Index) {
-			m.checkpoint = &c
+	for _, from := range newestFirst {
+		report := reports[from]
+		m.collectRemovals(report.Removals)
+		for _, n := range sortedValues(report.Nodes) {
+			m.adoptNode(m.verifiedNode(n, from), nodeNames)
 		}
-		switch {
-		case w.Settings == nil:
-		case err == nil && c.Settings == w.Settings.Digest():
-			if c.Index > newest {
-				m.settings, newest = w.Settings, c.Index
+		for _, n := range sortedValues(report.Networks) {
+			n = m.withVerifiedPolicy(n)
+			if m.acceptsNewNetwork(from, n) {
+				m.adoptNetwork(n)
 			}
-		case m.trusted[w.node] && w.stateRevision() > newest:
-			m.settings, newest = w.Settings, w.stateRevision()
 		}
+		m.collectServices(from, report.Services)
+		m.collectLeases(leases, report.Leases)
+	}
+
+	for _, id := range sortedKeys(leases) {
+		m.adoptLeases(id, leases[id])
 	}
 }
 
-// findLateWitness is examine for a node that returns after the recovery has finished.
-func (m *merger) findLateWitness(id overlay.NodeID, h overlay.Held) {
-	if m.enabled {
-		m.findWitnesses(map[overlay.NodeID]overlay.Held{id: h}, []overlay.NodeID{id})
-	}
+// isLate reports whether the merge is for a node that missed a recovery.
+func (m *merger) isLate() bool { return m.lateNode != "" }
+
+// trust returns the verifier for statements that this state's keys have signed.
+func (m *merger) trust() overlay.Trust { return overlay.Trust{Place: m.Place, Ring: m.Ring} }
+
+func (m *merger) signingKey() ed25519.PrivateKey { return ed25519.NewKeyFromSeed(m.Signing[0]) }
+
+// noteUpdated tells the operator that a later change to an object was adopted.
+func (m *merger) noteUpdated(object string) {
+	m.Updated = appendUnique(m.Updated, object)
 }
 
-// stateRevision returns the revision of the node's copy of the cluster state. Held.Revision may be
-// higher, because it includes leases that were granted directly.
-func (w witness) stateRevision() uint64 {
-	if w.Told != nil {
-		return w.Told.Revision
-	}
-	return w.Revision
-}
-
-func (m *merger) noteUpdated(what string) {
-	if !slices.Contains(m.Updated, what) {
-		m.Updated = append(m.Updated, what)
-	}
-}
-
+// noteReverted tells the operator that a later change was not adopted.
 func (m *merger) noteReverted(format string, args ...any) {
-	if s := fmt.Sprintf(format, args...); !slices.Contains(m.Reverted, s) {
-		m.Reverted = append(m.Reverted, s)
+	m.Reverted = appendUnique(m.Reverted, fmt.Sprintf(format, args...))
+}
+
+// noteLost tells the operator that something is invalid or conflicts with the merged state.
+func (m *merger) noteLost(format string, args ...any) {
+	m.Lost = appendUnique(m.Lost, fmt.Sprintf(format, args...))
+}
+
+func appendUnique(list []string, s string) []string {
+	if slices.Contains(list, s) {
+		return list
 	}
+	return append(list, s)
 }
 
 // sameJSON reports whether two values have the same encoding, in which an omitted empty map or
@@ -176,20 +162,23 @@ func sameJSON(a, b any) bool {
 // changedFields describes the JSON fields in which next differs from old, with their values in
 // next. It returns "" if there are none.
 func changedFields(old, next any) string {
-	fields := func(v any) map[string]json.RawMessage {
-		out := map[string]json.RawMessage{}
-		b, _ := json.Marshal(v)
-		_ = json.Unmarshal(b, &out) // callers pass structs
-		return out
-	}
-	was, is := fields(old), fields(next)
-	all := maps.Clone(was)
-	maps.Copy(all, is)
-	var out []string
-	for _, name := range slices.Sorted(maps.Keys(all)) {
-		if !bytes.Equal(was[name], is[name]) {
-			out = append(out, fmt.Sprintf("%s=%.200s", name, cmp.Or(string(is[name]), "default")))
+	before, after := jsonFields(old), jsonFields(next)
+	all := maps.Clone(before)
+	maps.Copy(all, after)
+
+	var changes []string
+	for _, name := range sortedKeys(all) {
+		if !bytes.Equal(before[name], after[name]) {
+			changes = append(changes, fmt.Sprintf("%s=%.200s", name, cmp.Or(string(after[name]), "default")))
 		}
 	}
-	return strings.Join(out, ", ")
+	return strings.Join(changes, ", ")
+}
+
+// jsonFields returns the encoded fields of a struct.
+func jsonFields(v any) map[string]json.RawMessage {
+	fields := map[string]json.RawMessage{}
+	data, _ := json.Marshal(v)
+	_ = json.Unmarshal(data, &fields)
+	return fields
 }

@@ -111,7 +111,7 @@ func TestRecoverAdoptsEveryKindOfChange(t *testing.T) {
 			a.Held = heldBy(live, "w1", "w2")
 			r := recoverWith(t, backup, a)
 			wantReverted(t, r, reverted...)
-			if got, want := asJSON(t, backup.s.t.settings()), asJSON(t, live.s.t.settings()); got != want {
+			if got, want := asJSON(t, backup.s.tables.settings()), asJSON(t, live.s.tables.settings()); got != want {
 				t.Errorf("settings are %s, want %s", got, want)
 			}
 			got, want := backup.s.View(), live.s.View()
@@ -163,15 +163,15 @@ func TestRecoverListsUnverifiedChanges(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			live, backup := clusterAndBackup(t)
-			before, old := backup.s.t.settings().Digest(), live.s.StateFor(nid("w1")).Checkpoint
+			before, old := backup.s.tables.settings().Digest(), live.s.StateFor(nid("w1")).Checkpoint
 			changeEverything(live)
 			held := heldBy(live, "w1")
 			h := held[nid("w1")]
 			c.edit(&h, old)
 			held[nid("w1")] = h
 			wantReverted(t, recoverWith(t, backup, RecoveryInput{Held: held}), slices.Concat(unverified, c.reverted)...)
-			if backup.s.t.settings().Digest() != before {
-				t.Errorf("a worker changed the settings to %s", asJSON(t, backup.s.t.settings()))
+			if backup.s.tables.settings().Digest() != before {
+				t.Errorf("a worker changed the settings to %s", asJSON(t, backup.s.tables.settings()))
 			}
 			if shop := backup.s.View().Services()[servID("shop")]; len(shop.Policy.AllowFrom) != 1 || len(shop.Publish) != 2 {
 				t.Errorf("the service is %+v", shop)

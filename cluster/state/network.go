@@ -1,7 +1,6 @@
 package state
 
 import (
-	"maps"
 	"net/netip"
 	"slices"
 
@@ -20,9 +19,9 @@ type CreateNetwork struct {
 
 func (c CreateNetwork) requirements() []requirement {
 	return []requirement{
-		{3, c.Spec.Encrypted, "creating an encrypted network"},
-		{5, c.Spec.Shared, "creating a node-local network on every node"},
-		{6, !c.Spec.Allow.IsZero(), allowOperation},
+		{EncryptionLevel, c.Spec.Encrypted, "creating an encrypted network"},
+		{SharedNetworkLevel, c.Spec.Shared, "creating a node-local network on every node"},
+		{allowLevel, !c.Spec.Allow.IsZero(), allowOperation},
 		{overlay.MulticastLevel, c.Spec.HasMulticast(), overlay.EnablingMulticast},
 	}
 }
@@ -34,57 +33,62 @@ func (c CreateNetwork) apply(t *tables, index uint64) (ref, error) {
 	if !overlay.ValidID(string(c.ID)) {
 		return ref{}, overlay.Errorf(overlay.Invalid, "invalid network ID %.32q", string(c.ID))
 	}
-	spec, err := t.complete(c)
+	spec, err := t.completeSpec(c)
 	if err != nil {
 		return ref{}, err
 	}
+
 	if other, taken := t.networksByName[spec.Name]; taken {
 		return ref{}, overlay.Errorf(overlay.Exists,
 			"network %q already exists (%s); choose another name, or remove it with `heddle network rm %s`",
 			spec.Name, other.Short(), spec.Name)
 	}
-	if _, taken := t.networks.m[c.ID]; taken {
-		return ref{}, overlay.Errorf(overlay.Exists, "network ID %s is already in use; try again",
-			c.ID.Short())
+	if _, taken := t.networks.rows[c.ID]; taken {
+		return ref{}, overlay.Errorf(overlay.Exists, "network ID %s is already in use; try again", c.ID.Short())
 	}
 	vni, ok := t.nextVNI()
 	if !ok {
 		return ref{}, overlay.Errorf(overlay.Exhausted,
-			"all %d VNIs are in use; remove unused networks",
-			overlay.MaxVNI-overlay.MinVNI+1)
+			"all %d VNIs are in use; remove unused networks", overlay.MaxVNI-overlay.MinVNI+1)
 	}
+
 	t.NextVNI = vni + 1
 	t.networks.edit()[c.ID] = &network{
 		def:    overlay.Network{ID: c.ID, NetworkSpec: spec, VNI: vni, Created: index},
 		leases: map[overlay.NodeID]overlay.Signed{},
 		fenced: map[overlay.NodeID][]overlay.GrantedRange{},
 	}
-	t.index(c.ID)
-	t.changed(key{table: tNetwork, network: c.ID})
+	t.indexNetwork(c.ID)
+	t.markChanged(rowKey{kind: networkRow, network: c.ID})
 	return ref{Network: c.ID}, nil
 }
 
-// complete validates the command's spec and returns it with subnets and gateways filled in.
-func (t *tables) complete(c CreateNetwork) (overlay.NetworkSpec, error) {
-	if c.Spec.Scope() != "cluster" {
+// completeSpec validates the command's spec and returns it with subnets and gateways filled in.
+func (t *tables) completeSpec(c CreateNetwork) (overlay.NetworkSpec, error) {
+	if c.Spec.Scope() != overlay.ScopeCluster {
 		return c.Spec, overlay.Errorf(overlay.Invalid,
 			"driver %s creates node-local networks, which managers do not store; use -d overlay",
 			c.Spec.Driver)
 	}
-	return ipam.Complete(c.Spec, func(v4 bool, beside []netip.Prefix) (netip.Prefix, error) {
-		length, name, example := t.Params.PoolBits4, "IPv4", "10.20.0.0/16"
-		if !v4 {
-			length, name, example = t.Params.PoolBits6, "IPv6", "fd00:20::/64"
-		}
-		p, ok := ipam.NextSubnet(t.Params.Pools, v4, length, &t.subnets.taken,
-			slices.Concat(beside, c.Avoid))
-		if !ok {
-			return p, overlay.Errorf(overlay.Exhausted,
-				"the address pools have no free %s subnet that avoids the nodes' routes; specify one, such as --subnet %s, or add a pool with `heddle update --default-addr-pool`",
-				name, example)
-		}
-		return p, nil
+	return ipam.Complete(c.Spec, func(v4 bool, others []netip.Prefix) (netip.Prefix, error) {
+		return t.nextSubnet(v4, slices.Concat(others, c.Avoid))
 	})
+}
+
+// nextSubnet returns a subnet of the address pools that overlaps neither a network nor avoid.
+func (t *tables) nextSubnet(v4 bool, avoid []netip.Prefix) (netip.Prefix, error) {
+	bits, family, example := t.Params.PoolBits4, "IPv4", "10.20.0.0/16"
+	if !v4 {
+		bits, family, example = t.Params.PoolBits6, "IPv6", "fd00:20::/64"
+	}
+
+	subnet, ok := ipam.NextSubnet(t.Params.Pools, v4, bits, &t.subnets.taken, avoid)
+	if !ok {
+		return subnet, overlay.Errorf(overlay.Exhausted,
+			"the address pools have no free %s subnet that avoids the nodes' routes; specify one, such as --subnet %s, or add a pool with `heddle update --default-addr-pool`",
+			family, example)
+	}
+	return subnet, nil
 }
 
 // nextVNI returns the first free VNI after the last one allocated, so that a freed VNI is reused as
@@ -103,33 +107,46 @@ func (t *tables) nextVNI() (uint32, bool) {
 	return 0, false
 }
 
-// index adds a network to the lookup tables.
-func (t *tables) index(id overlay.NetworkID) {
-	n := t.networks.m[id]
+// indexNetwork adds a network to the lookup tables.
+func (t *tables) indexNetwork(id overlay.NetworkID) {
+	n := t.networks.rows[id]
 	t.networksByName[n.def.Name] = id
 	t.vnis[n.def.VNI] = true
-	p := &pool{
-		held: map[overlay.NodeID][]overlay.GrantedRange{},
-		vips: map[netip.Addr]overlay.ServiceID{}, services: map[overlay.ServiceID]bool{},
+
+	pool := &networkPool{
+		grants:   map[overlay.NodeID][]overlay.GrantedRange{},
+		vips:     map[netip.Addr]overlay.ServiceID{},
+		services: map[overlay.ServiceID]bool{},
 	}
-	for _, s := range n.def.Subnets {
-		t.subnets.add(s.Prefix, id)
-		for _, r := range ipam.Reserved(s).Ranges() {
-			p.used.Add(r)
-		}
-	}
+	t.pools[id] = pool
+
+	t.indexSubnets(id, n.def.Subnets)
 	for _, grants := range n.fenced {
-		p.hold(grants)
+		pool.markUsed(grants)
 	}
-	for _, r := range n.cooling {
-		p.used.Add(ipam.Range{First: r.First, Last: r.Last})
+	for _, c := range n.cooling {
+		pool.used.Add(c.addrs())
 	}
-	t.pools[id] = p
 }
 
-func (p *pool) hold(grants []overlay.GrantedRange) {
-	for _, g := range grants {
-		p.used.Add(ipam.Range{First: g.First, Last: g.Last})
+// indexSubnets adds subnets of a network to the lookup tables, and marks their reserved addresses as
+// used.
+func (t *tables) indexSubnets(id overlay.NetworkID, subnets []overlay.Subnet) {
+	for _, s := range subnets {
+		t.subnets.add(s.Prefix, id)
+		for _, r := range ipam.Reserved(s).Ranges() {
+			t.pools[id].used.Add(r)
+		}
+	}
+}
+
+// unindexNetwork removes a network from the lookup tables.
+func (t *tables) unindexNetwork(n overlay.Network) {
+	delete(t.networksByName, n.Name)
+	delete(t.vnis, n.VNI)
+	delete(t.pools, n.ID)
+	for _, s := range n.Subnets {
+		t.subnets.remove(s.Prefix, n.ID)
 	}
 }
 
@@ -141,7 +158,7 @@ type RemoveNetwork struct {
 }
 
 func (c RemoveNetwork) apply(t *tables, _ uint64) (ref, error) {
-	n, ok := t.networks.m[c.ID]
+	n, ok := t.networks.rows[c.ID]
 	if !ok {
 		return ref{}, noNetwork(c.ID)
 	}
@@ -149,20 +166,18 @@ func (c RemoveNetwork) apply(t *tables, _ uint64) (ref, error) {
 		return ref{}, err
 	}
 	if name := t.egressIPOf(c.ID); name != "" {
-		return ref{}, overlay.Errorf(overlay.InUse, "network %s has egress IP %s; run `heddle egress rm %[2]s` on a manager first", n.def.Name, name)
+		return ref{}, overlay.Errorf(overlay.InUse,
+			"network %s has egress IP %s; run `heddle egress rm %[2]s` on a manager first", n.def.Name, name)
 	}
-	for _, node := range slices.Sorted(maps.Keys(n.leases)) {
-		delete(t.leased[node], c.ID)
-		t.changed(key{table: tLease, node: node, network: c.ID})
+
+	for _, node := range sortedKeys(n.leases) {
+		delete(t.leasedNetworks[node], c.ID)
+		t.markChanged(rowKey{kind: leaseRow, node: node, network: c.ID})
 	}
+
 	delete(t.networks.edit(), c.ID)
-	delete(t.networksByName, n.def.Name)
-	delete(t.vnis, n.def.VNI)
-	delete(t.pools, c.ID)
-	for _, s := range n.def.Subnets {
-		t.subnets.remove(s.Prefix, c.ID)
-	}
-	t.changed(key{table: tNetwork, network: c.ID})
+	t.unindexNetwork(n.def)
+	t.markChanged(rowKey{kind: networkRow, network: c.ID})
 	return ref{Network: c.ID}, nil
 }
 
@@ -183,15 +198,15 @@ type UpdateNetwork struct {
 
 func (c UpdateNetwork) requirements() []requirement {
 	return []requirement{
-		{5, c.Name != "", "renaming a network"},
-		{5, len(c.Parents) > 0, "setting a network's parent interfaces"},
-		{6, !c.Allow.IsZero() || !c.Disallow.IsZero(), allowOperation},
+		{renameLevel, c.Name != "", "renaming a network"},
+		{SharedNetworkLevel, len(c.Parents) > 0, "setting a network's parent interfaces"},
+		{allowLevel, !c.Allow.IsZero() || !c.Disallow.IsZero(), allowOperation},
 		{overlay.MulticastLevel, c.Multicast != overlay.MulticastUpdate{}, overlay.EnablingMulticast},
 	}
 }
 
 func (c UpdateNetwork) apply(t *tables, _ uint64) (ref, error) {
-	n, ok := t.networks.m[c.ID]
+	n, ok := t.networks.rows[c.ID]
 	if !ok {
 		return ref{}, noNetwork(c.ID)
 	}
@@ -200,36 +215,40 @@ func (c UpdateNetwork) apply(t *tables, _ uint64) (ref, error) {
 			"cannot rename network %s: network %q already exists (%s); choose another name",
 			n.def.Name, c.Name, other.Short())
 	}
+
 	spec, err := ipam.Update(n.def.NetworkSpec, overlay.NetworkUpdate{
-		Name: c.Name, Labels: c.Labels, DropLabels: c.DropLabels, Subnets: c.Subnets,
-		Parents: c.Parents, Allow: c.Allow, Disallow: c.Disallow, Multicast: c.Multicast,
+		Name:       c.Name,
+		Labels:     c.Labels,
+		DropLabels: c.DropLabels,
+		Subnets:    c.Subnets,
+		Parents:    c.Parents,
+		Allow:      c.Allow,
+		Disallow:   c.Disallow,
+		Multicast:  c.Multicast,
 	})
 	if err != nil {
 		return ref{}, err
 	}
-	kept, err := t.reserveAllowed(n, c.Allow.Addresses)
+	reserved, err := t.reserveAllowed(n, c.Allow.Addresses)
 	if err != nil {
 		return ref{}, err
 	}
+
 	next := *n
-	next.cooling = t.pools[c.ID].endCooldown(n.cooling, kept, 0)
+	next.cooling = t.pools[c.ID].endCooldown(n.cooling, reserved, 0)
 	next.def.NetworkSpec = spec
+	t.networks.edit()[c.ID] = &next
+
 	delete(t.networksByName, n.def.Name)
 	t.networksByName[spec.Name] = c.ID
-	t.networks.edit()[c.ID] = &next
-	for _, s := range spec.Subnets[len(n.def.Subnets):] {
-		t.subnets.add(s.Prefix, c.ID)
-		for _, r := range ipam.Reserved(s).Ranges() {
-			t.pools[c.ID].used.Add(r)
-		}
-	}
-	t.changed(key{table: tNetwork, network: c.ID})
+	t.indexSubnets(c.ID, spec.Subnets[len(n.def.Subnets):])
+	t.markChanged(rowKey{kind: networkRow, network: c.ID})
 	return ref{Network: c.ID}, nil
 }
 
 // reserveAllowed reserves addresses that workloads may be allowed to use, so that they are never
 // leased. It fails if one is already in use.
-func (t *tables) reserveAllowed(n *network, addrs []netip.Addr) (kept []ipam.Range, err error) {
+func (t *tables) reserveAllowed(n *network, addrs []netip.Addr) (reserved []ipam.Range, err error) {
 	for _, a := range addrs {
 		s, ok := n.def.SubnetOf(a)
 		if !ok || ipam.Reserved(s).Has(a) { // a subnet added by this update has no leases yet
@@ -238,10 +257,11 @@ func (t *tables) reserveAllowed(n *network, addrs []netip.Addr) (kept []ipam.Ran
 		if _, err := t.checkRequested("", n, a); err != nil {
 			return nil, err
 		}
-		kept = append(kept, ipam.Range{First: a, Last: a})
+		reserved = append(reserved, ipam.Range{First: a, Last: a})
 	}
-	for _, r := range kept {
+
+	for _, r := range reserved {
 		t.pools[n.def.ID].used.Add(r)
 	}
-	return kept, nil
+	return reserved, nil
 }

@@ -127,7 +127,7 @@ func TestAllowances(t *testing.T) {
 	wantErr(t, err, overlay.Invalid, "gateway")
 	_, err = w.try(allow("10.9.0.1"))
 	wantErr(t, err, overlay.Invalid, "subnets")
-	w.do(ReleaseAddresses{signedRelease("w1", overlay.GrantedRange{First: addr("10.1.0.9"), Last: addr("10.1.0.9"), Index: w.s.t.applied - 3}), now})
+	w.do(ReleaseAddresses{signedRelease("w1", overlay.GrantedRange{First: addr("10.1.0.9"), Last: addr("10.1.0.9"), Index: w.s.tables.applied - 3}), now})
 	w.do(allow("10.1.0.9", "10.1.0.2"), UpdateNetwork{ID: blue.ID, Disallow: overlay.Allowance{Addresses: []netip.Addr{addr("10.1.0.2")}}})
 	if got := w.s.View().networks[blue.ID].def.Allow; len(got.Addresses) != 1 || got.Addresses[0] != addr("10.1.0.9") || len(got.Sources) != 1 {
 		t.Errorf("allowance = %+v", got)

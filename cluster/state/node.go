@@ -4,7 +4,6 @@ import (
 	"crypto/ed25519"
 	"maps"
 	"net/netip"
-	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -18,17 +17,22 @@ type NewNode struct {
 	Gossip  netip.AddrPort    `json:"gossip"`
 }
 
+// validate returns an error if the description is malformed.
+func (n NewNode) validate() error {
+	if !overlay.ValidID(string(n.ID)) || len(n.Key) != ed25519.PublicKeySize {
+		return overlay.Errorf(overlay.Invalid, "node %.32q has a malformed ID or key", string(n.ID))
+	}
+	if !hasAddrAndPort(n.Control) || !hasAddrAndPort(n.Gossip) {
+		return overlay.Errorf(overlay.Invalid, "node %.63q has no valid advertise address", n.Name)
+	}
+	return overlay.ValidateName("node", n.Name)
+}
+
+func hasAddrAndPort(a netip.AddrPort) bool { return a.IsValid() && a.Port() != 0 }
+
 // addNode creates the row of a joining node. The caller has authorized the join.
 func (t *tables) addNode(n NewNode, role overlay.Role, token string, index uint64) error {
-	switch {
-	case !overlay.ValidID(string(n.ID)) || len(n.Key) != ed25519.PublicKeySize:
-		return overlay.Errorf(overlay.Invalid, "node %.32q has a malformed ID or key", string(n.ID))
-	case !n.Control.IsValid() || !n.Gossip.IsValid() || n.Control.Port() == 0 ||
-		n.Gossip.Port() == 0:
-		return overlay.Errorf(overlay.Invalid, "node %.63q has no valid advertise address",
-			n.Name)
-	}
-	if err := overlay.ValidateName("node", n.Name); err != nil {
+	if err := n.validate(); err != nil {
 		return err
 	}
 	if other, taken := t.nodesByName[n.Name]; taken {
@@ -36,21 +40,34 @@ func (t *tables) addNode(n NewNode, role overlay.Role, token string, index uint6
 			"a node named %q already exists (%s); rename this host with `hostnamectl set-hostname`, or run `heddle node rm %s` if the other node is gone",
 			n.Name, other.Short(), n.Name)
 	}
-	id, err := t.sign(overlay.DomainIdentity, overlay.Identity{
-		V: 1, Place: t.Place, Node: n.ID, Key: n.Key, Number: t.NextNumber,
+
+	identity, err := t.sign(overlay.DomainIdentity, overlay.Identity{
+		V:      1,
+		Place:  t.Place,
+		Node:   n.ID,
+		Key:    n.Key,
+		Number: t.NextNumber,
 	})
 	if err != nil {
 		return err
 	}
+
 	t.nodes.edit()[n.ID] = overlay.Node{
-		ID: n.ID, Name: n.Name, Key: n.Key, Number: t.NextNumber, Role: role,
+		ID:           n.ID,
+		Name:         n.Name,
+		Key:          n.Key,
+		Number:       t.NextNumber,
+		Role:         role,
 		Availability: overlay.Active,
-		Control:      n.Control, Gossip: n.Gossip, Identity: id, Index: index,
+		Control:      n.Control,
+		Gossip:       n.Gossip,
+		Identity:     identity,
+		Index:        index,
 	}
 	t.members.edit()[n.ID] = member{Name: n.Name, Token: token}
 	t.nodesByName[n.Name] = n.ID
 	t.NextNumber++
-	t.changed(key{table: tNode, node: n.ID}, key{table: tRole, node: n.ID})
+	t.markChanged(rowKey{kind: nodeRow, node: n.ID}, rowKey{kind: roleRow, node: n.ID})
 	return nil
 }
 
@@ -64,74 +81,81 @@ type Join struct {
 }
 
 func (c Join) apply(t *tables, index uint64) (ref, error) {
-	tok, known := t.tokens.m[t.tokensByHash[string(c.Token)]]
-	if !known {
+	token, ok := t.tokens.rows[t.tokensByHash[string(c.Token)]]
+	if !ok {
 		return ref{}, overlay.Errorf(overlay.Denied,
 			"unknown join token; create one with `heddle token create worker` on a manager")
 	}
-	if _, removed := t.removals.m[c.Node.ID]; removed {
+	if _, removed := t.removals.rows[c.Node.ID]; removed {
 		return ref{}, overlay.Errorf(overlay.Denied,
 			"node %s was removed from the cluster and cannot rejoin with the same identity; run `heddle leave --force` on it and join again",
 			c.Node.ID.Short())
 	}
-	row, exists := t.nodes.m[c.Node.ID]
+
+	row, exists := t.nodes.rows[c.Node.ID]
 	if exists && !row.Key.Equal(c.Node.Key) {
 		return ref{}, overlay.Errorf(overlay.Denied,
 			"node %s is in the cluster with another key; if this host was copied from that one, run `heddle leave --force` here and join again",
 			c.Node.ID.Short())
 	}
-	if exists && t.members.m[row.ID].Token == tok.ID && !tok.Revoked { // a retry, however late
+
+	isRetry := exists && t.members.rows[row.ID].Token == token.ID
+	if isRetry && !token.Revoked { // the token may have expired or been used up since
 		return ref{Node: row.ID}, nil
 	}
-	if err := tok.check(c.Now); err != nil {
+	if err := token.check(c.Now); err != nil {
 		return ref{}, err
 	}
 	if exists {
 		return ref{Node: row.ID}, nil
 	}
+
 	if err := t.checkTransitRoom(); err != nil {
 		return ref{}, err
 	}
-	if err := t.addNode(c.Node, tok.Role, tok.ID, index); err != nil {
+	if err := t.addNode(c.Node, token.Role, token.ID, index); err != nil {
 		return ref{}, err
 	}
-	tok.Used++
-	t.tokens.edit()[tok.ID] = tok
-	t.changed(key{table: tToken})
+
+	token.Used++
+	t.tokens.edit()[token.ID] = token
+	t.markChanged(rowKey{kind: tokenRow})
 	return ref{Node: c.Node.ID}, nil
 }
 
-// update applies f to a copy of a node's row and stores the result.
-func (t *tables) update(id overlay.NodeID, index uint64, f func(*overlay.Node) error) (ref, error) {
-	old, ok := t.nodes.m[id]
+// updateNode applies change to a copy of a node's row and stores the result.
+func (t *tables) updateNode(id overlay.NodeID, index uint64, change func(*overlay.Node) error) (ref, error) {
+	old, ok := t.nodes.rows[id]
 	if !ok {
 		return ref{}, noNode(id)
 	}
+
 	row := old
-	if err := f(&row); err != nil {
+	if err := change(&row); err != nil {
 		return ref{}, err
 	}
+
 	if row.Role != old.Role {
-		t.changed(key{table: tRole, node: id})
+		t.markChanged(rowKey{kind: roleRow, node: id})
 	}
-	if row.Role != old.Role || row.Availability != old.Availability ||
-		row.Control != old.Control || row.Gossip != old.Gossip ||
-		!maps.Equal(row.Labels, old.Labels) {
+	changed := row.Role != old.Role || row.Availability != old.Availability ||
+		row.Control != old.Control || row.Gossip != old.Gossip || !maps.Equal(row.Labels, old.Labels)
+	if changed {
 		row.Index = index
 		t.nodes.edit()[id] = row
-		t.changed(key{table: tNode, node: id})
+		t.markChanged(rowKey{kind: nodeRow, node: id})
 	}
 	return ref{Node: id}, nil
 }
 
-// lastManager reports whether the node is the only manager.
-func (t *tables) lastManager(id overlay.NodeID) bool {
-	for _, n := range t.nodes.m {
+// isLastManager reports whether the node is the only manager.
+func (t *tables) isLastManager(id overlay.NodeID) bool {
+	for _, n := range t.nodes.rows {
 		if n.Role == overlay.Manager && n.ID != id {
 			return false
 		}
 	}
-	return t.nodes.m[id].Role == overlay.Manager
+	return t.nodes.rows[id].Role == overlay.Manager
 }
 
 // SetRole promotes or demotes a node. The last manager cannot be demoted. Apply returns a
@@ -142,18 +166,27 @@ type SetRole struct {
 }
 
 func (c SetRole) apply(t *tables, index uint64) (ref, error) {
-	return t.update(c.Node, index, func(n *overlay.Node) error {
-		switch {
-		case c.Role != overlay.Manager && c.Role != overlay.Worker:
-			return overlay.Errorf(overlay.Invalid, "invalid role %.16q; use manager or worker",
-				string(c.Role))
-		case c.Role == overlay.Worker && t.lastManager(n.ID):
-			return overlay.Errorf(overlay.InUse,
-				"node %s is the last manager; promote another one first", n.Name)
+	return t.updateNode(c.Node, index, func(n *overlay.Node) error {
+		if err := checkRole(c.Role); err != nil {
+			return err
+		}
+		if c.Role == overlay.Worker && t.isLastManager(n.ID) {
+			return errLastManager(n.Name)
 		}
 		n.Role = c.Role
 		return nil
 	})
+}
+
+func checkRole(role overlay.Role) error {
+	if role != overlay.Manager && role != overlay.Worker {
+		return overlay.Errorf(overlay.Invalid, "invalid role %.16q; use manager or worker", string(role))
+	}
+	return nil
+}
+
+func errLastManager(name string) error {
+	return overlay.Errorf(overlay.InUse, "node %s is the last manager; promote another one first", name)
 }
 
 // SetAvailability sets a node's availability. Apply returns a [NodeResult].
@@ -163,7 +196,7 @@ type SetAvailability struct {
 }
 
 func (c SetAvailability) apply(t *tables, index uint64) (ref, error) {
-	return t.update(c.Node, index, func(n *overlay.Node) error {
+	return t.updateNode(c.Node, index, func(n *overlay.Node) error {
 		switch c.Availability {
 		case overlay.Active, overlay.Pause, overlay.Drain:
 			n.Availability = c.Availability
@@ -185,24 +218,23 @@ type UpdateNode struct {
 }
 
 func (c UpdateNode) requirements() []requirement {
-	return []requirement{{8, len(c.Labels)+len(c.DropLabels) > 0, "labelling a node"}}
+	return []requirement{{nodeLabelsLevel, len(c.Labels)+len(c.DropLabels) > 0, "labelling a node"}}
 }
 
 func (c UpdateNode) apply(t *tables, index uint64) (ref, error) {
-	return t.update(c.Node, index, func(n *overlay.Node) error {
-		for _, a := range []struct {
-			to   *netip.AddrPort
-			from netip.AddrPort
-		}{{&n.Control, c.Control}, {&n.Gossip, c.Gossip}} {
-			switch {
-			case !a.from.IsValid():
-			case a.from.Port() == 0:
-				return overlay.Errorf(overlay.Invalid, "address %s of node %s has no port", a.from,
-					n.Name)
-			default:
-				*a.to = a.from
+	return t.updateNode(c.Node, index, func(n *overlay.Node) error {
+		for _, a := range []netip.AddrPort{c.Control, c.Gossip} {
+			if a.IsValid() && a.Port() == 0 {
+				return overlay.Errorf(overlay.Invalid, "address %s of node %s has no port", a, n.Name)
 			}
 		}
+		if c.Control.IsValid() {
+			n.Control = c.Control
+		}
+		if c.Gossip.IsValid() {
+			n.Gossip = c.Gossip
+		}
+
 		var err error
 		n.Labels, err = overlay.Relabelled(n.Labels, c.DropLabels, c.Labels)
 		return err
@@ -222,33 +254,36 @@ type RemoveNode struct {
 }
 
 func (c RemoveNode) apply(t *tables, index uint64) (ref, error) {
-	if _, removed := t.removals.m[c.Node]; removed {
+	if _, removed := t.removals.rows[c.Node]; removed {
 		return ref{Node: c.Node}, nil
 	}
-	row, ok := t.nodes.m[c.Node]
-	switch {
-	case !ok:
+	row, ok := t.nodes.rows[c.Node]
+	if !ok {
 		return ref{}, noNode(c.Node)
-	case t.lastManager(c.Node):
-		return ref{}, overlay.Errorf(overlay.InUse,
-			"node %s is the last manager; promote another one first", row.Name)
 	}
-	s, err := t.sign(overlay.DomainRemoval, overlay.Removal{
-		V: 1, Place: t.Place, Node: c.Node, Index: index,
-	})
+	if t.isLastManager(c.Node) {
+		return ref{}, errLastManager(row.Name)
+	}
+
+	removal, err := t.sign(overlay.DomainRemoval, overlay.Removal{V: 1, Place: t.Place, Node: c.Node, Index: index})
 	if err != nil {
 		return ref{}, err
 	}
+
 	if !c.Consent {
-		m := t.members.m[c.Node]
-		m.Removed, m.Forced = c.Now, c.Force
-		t.members.edit()[c.Node] = m
+		former := t.members.rows[c.Node]
+		former.Removed = c.Now
+		former.Forced = c.Force
+		t.members.edit()[c.Node] = former
 	}
-	t.removals.edit()[c.Node], t.removed = s, index
+
+	t.removals.edit()[c.Node] = removal
+	t.lastRemoval = index
 	delete(t.nodes.edit(), c.Node)
 	delete(t.nodesByName, row.Name)
-	t.changed(key{table: tNode, node: c.Node}, key{table: tRemoval, node: c.Node})
-	for _, id := range slices.Sorted(maps.Keys(t.leased[c.Node])) {
+	t.markChanged(rowKey{kind: nodeRow, node: c.Node}, rowKey{kind: removalRow, node: c.Node})
+
+	for _, id := range sortedKeys(t.leasedNetworks[c.Node]) {
 		t.revokeLease(id, c.Node, c.Consent, c.Now)
 	}
 	return ref{Node: c.Node}, nil

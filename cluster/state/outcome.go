@@ -22,39 +22,44 @@ type outcome struct {
 	Error *overlay.Error `json:"error,omitempty"`
 }
 
-// outcomes is a ring buffer of the most recent outcomes. Once it is full, next is the oldest.
-type outcomes struct {
+// outcomeRing is a ring buffer of the most recent outcomes. Once it is full, next is the oldest.
+type outcomeRing struct {
 	list  []outcome
 	next  int
 	byReq map[string]int
 }
 
-func (o *outcomes) find(req string) (outcome, bool) {
-	i, ok := o.byReq[req]
+func (r *outcomeRing) find(req string) (outcome, bool) {
+	i, ok := r.byReq[req]
 	if !ok {
 		return outcome{}, false
 	}
-	return o.list[i], true
+	return r.list[i], true
 }
 
-func (o *outcomes) add(n outcome) {
-	if n.Req == "" {
+// add records an outcome, unless its request has no ID.
+func (r *outcomeRing) add(o outcome) {
+	if o.Req == "" {
 		return
 	}
-	if len(o.list) < maxOutcomes {
-		o.byReq[n.Req] = len(o.list)
-		o.list = append(o.list, n)
+	if len(r.list) < maxOutcomes {
+		r.byReq[o.Req] = len(r.list)
+		r.list = append(r.list, o)
 		return
 	}
-	delete(o.byReq, o.list[o.next].Req)
-	o.byReq[n.Req] = o.next
-	o.list[o.next] = n
-	o.next = (o.next + 1) % maxOutcomes
+
+	delete(r.byReq, r.list[r.next].Req)
+	r.byReq[o.Req] = r.next
+	r.list[r.next] = o
+	r.next = (r.next + 1) % maxOutcomes
 }
 
-// ordered returns the outcomes, oldest first.
-func (o *outcomes) ordered() []outcome {
-	return append(append(make([]outcome, 0, len(o.list)), o.list[o.next:]...), o.list[:o.next]...)
+// ordered returns the outcomes, oldest first. The result is never nil, which a snapshot would encode
+// differently.
+func (r *outcomeRing) ordered() []outcome {
+	all := make([]outcome, 0, len(r.list))
+	all = append(all, r.list[r.next:]...)
+	return append(all, r.list[:r.next]...)
 }
 
 // result builds a request's result from the current rows.
@@ -62,6 +67,6 @@ func (t *tables) result(o outcome) (any, error) {
 	if o.Error != nil {
 		return nil, o.Error
 	}
-	k, _ := kindNamed(o.Kind)
-	return k.result(t, o.ref)
+	kind, _ := kindNamed(o.Kind)
+	return kind.result(t, o.ref)
 }

@@ -8,6 +8,14 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
+const (
+	maxPools = 64
+
+	// The longest prefixes of the subnets that are allocated from a pool.
+	maxPoolBits4 = 30
+	maxPoolBits6 = 126
+)
+
 // UpdateParams changes the cluster's settings. Apply returns a [ParamsResult].
 type UpdateParams struct {
 	AddPools []netip.Prefix `json:"addPools"`
@@ -24,30 +32,21 @@ type UpdateParams struct {
 
 func (c UpdateParams) requirements() []requirement {
 	return []requirement{
-		{6, c.Publishable != nil, "listing the ports that workers may publish"},
-		{7, c.RotateKeys != 0 || c.RotateCA != 0, "rotating keys on a schedule"},
+		{publishableLevel, c.Publishable != nil, "listing the ports that workers may publish"},
+		{overlay.KeysLevel, c.RotateKeys != 0 || c.RotateCA != 0, "rotating keys on a schedule"},
 		{overlay.CoexistenceLevel, c.TransitSubnet.IsValid(), overlay.ChangingTransit},
 		{overlay.ReadOnlyWorkersLevel, c.ReadOnlyWorkers != nil, overlay.SettingReadOnlyWorkers},
 	}
 }
 
 func (c UpdateParams) apply(t *tables, _ uint64) (ref, error) {
-	next := t.cluster
-	next.Params.Pools = slices.Clip(next.Params.Pools)
-	for _, p := range c.AddPools {
-		for _, old := range next.Params.Pools {
-			if old.Overlaps(p) {
-				return ref{}, overlay.Errorf(overlay.Exists,
-					"address pool %s overlaps the existing pool %s; choose another", p, old)
-			}
-		}
-		next.Params.Pools = append(next.Params.Pools, p)
-	}
-	if err := checkPools(next.Params); err != nil {
+	params := t.Params
+	if err := addPools(&params, c.AddPools); err != nil {
 		return ref{}, err
 	}
-	next.Params.TransitSubnet = cmp.Or(c.TransitSubnet, next.Params.TransitSubnet)
-	if err := checkTransit(next.Params); err != nil {
+
+	params.TransitSubnet = cmp.Or(c.TransitSubnet, params.TransitSubnet)
+	if err := checkTransit(params); err != nil {
 		return ref{}, err
 	}
 	if c.TransitSubnet.IsValid() {
@@ -55,51 +54,73 @@ func (c UpdateParams) apply(t *tables, _ uint64) (ref, error) {
 			return ref{}, err
 		}
 	}
-	for _, err := range []error{
-		c.Publishable.Validate(), c.RotateKeys.Validate(), c.RotateCA.Validate(),
-	} {
-		if err != nil {
-			return ref{}, err
-		}
+
+	if err := cmp.Or(c.Publishable.Validate(), c.RotateKeys.Validate(), c.RotateCA.Validate()); err != nil {
+		return ref{}, err
 	}
 	if c.Publishable != nil {
-		next.Params.Publishable = c.Publishable
+		params.Publishable = c.Publishable
 	}
-	next.Params.RotateKeys = cmp.Or(c.RotateKeys, next.Params.RotateKeys)
-	next.Params.RotateCA = cmp.Or(c.RotateCA, next.Params.RotateCA)
+	params.RotateKeys = cmp.Or(c.RotateKeys, params.RotateKeys)
+	params.RotateCA = cmp.Or(c.RotateCA, params.RotateCA)
 	if c.ReadOnlyWorkers != nil {
-		next.Params.ReadOnlyWorkers = *c.ReadOnlyWorkers
+		params.ReadOnlyWorkers = *c.ReadOnlyWorkers
 	}
-	if len(c.AddPools) > 0 || c.Publishable != nil || c.RotateKeys != 0 || c.RotateCA != 0 ||
-		c.TransitSubnet.IsValid() || c.ReadOnlyWorkers != nil {
-		t.setCluster(next)
-		t.changed(key{table: tParams})
+
+	if !c.isEmpty() {
+		t.Params = params
+		t.markChanged(rowKey{kind: paramsRow})
 	}
 	return ref{}, nil
 }
 
+// isEmpty reports whether the command sets nothing.
+func (c UpdateParams) isEmpty() bool {
+	return len(c.AddPools) == 0 && c.Publishable == nil && c.RotateKeys == 0 && c.RotateCA == 0 &&
+		!c.TransitSubnet.IsValid() && c.ReadOnlyWorkers == nil
+}
+
+// addPools adds address pools to params without modifying its previous list, and checks the result.
+func addPools(params *overlay.Params, pools []netip.Prefix) error {
+	params.Pools = slices.Clip(params.Pools)
+	for _, pool := range pools {
+		if i := slices.IndexFunc(params.Pools, pool.Overlaps); i >= 0 {
+			return overlay.Errorf(overlay.Exists,
+				"address pool %s overlaps the existing pool %s; choose another", pool, params.Pools[i])
+		}
+		params.Pools = append(params.Pools, pool)
+	}
+	return checkPools(*params)
+}
+
 // checkPools returns an error if a pool cannot be divided into valid subnets.
 func checkPools(params overlay.Params) error {
-	if len(params.Pools) > 64 {
-		return overlay.Errorf(overlay.Invalid, "too many address pools (%d); use at most 64",
-			len(params.Pools))
+	if len(params.Pools) > maxPools {
+		return overlay.Errorf(overlay.Invalid, "too many address pools (%d); use at most 64", len(params.Pools))
 	}
-	for _, p := range params.Pools {
-		bits, limit := params.PoolBits4, 30
-		if p.Addr().Is6() {
-			bits, limit = params.PoolBits6, 126
+
+	for _, pool := range params.Pools {
+		bits, maxBits := params.PoolBits4, maxPoolBits4
+		if pool.Addr().Is6() {
+			bits, maxBits = params.PoolBits6, maxPoolBits6
 		}
-		if !p.IsValid() || p.Addr().Is4In6() || p != p.Masked() || bits < p.Bits() || bits > limit {
+		isCanonical := pool.IsValid() && !pool.Addr().Is4In6() && pool == pool.Masked()
+		if !isCanonical || bits < pool.Bits() || bits > maxBits {
 			return overlay.Errorf(overlay.Invalid,
 				"address pool %s cannot be divided into /%d subnets; use a mask length between the pool's and %d",
-				p, bits, limit)
+				pool, bits, maxBits)
 		}
-		first := overlay.NetworkSpec{
-			Name: "pool", Driver: overlay.DriverOverlay, IPv4: true, IPv6: true,
-			Subnets: []overlay.Subnet{{Prefix: netip.PrefixFrom(p.Addr(), bits)}},
+
+		// The pool's first subnet must be one that a network could have.
+		sample := overlay.NetworkSpec{
+			Name:    "pool",
+			Driver:  overlay.DriverOverlay,
+			IPv4:    true,
+			IPv6:    true,
+			Subnets: []overlay.Subnet{{Prefix: netip.PrefixFrom(pool.Addr(), bits)}},
 		}
-		if err := first.Validate(); err != nil {
-			return overlay.Errorf(overlay.Invalid, "address pool %s: %w", p, err)
+		if err := sample.Validate(); err != nil {
+			return overlay.Errorf(overlay.Invalid, "address pool %s: %w", pool, err)
 		}
 	}
 	return nil

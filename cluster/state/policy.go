@@ -10,18 +10,19 @@ type SetPolicy struct {
 }
 
 func (c SetPolicy) apply(t *tables, index uint64) (ref, error) {
-	n, ok := t.networks.m[c.ID]
+	n, ok := t.networks.rows[c.ID]
 	if !ok {
 		return ref{}, noNetwork(c.ID)
 	}
 	if err := n.def.CheckPolicy(c.Policy); err != nil {
 		return ref{}, err
 	}
+
 	next := *n
 	next.def = n.def.WithPolicy(c.Policy, index)
 	if next.def.PolicyVersion.Digest != n.def.PolicyVersion.Digest {
 		t.networks.edit()[c.ID] = &next
-		t.changed(key{table: tNetwork, network: c.ID})
+		t.markChanged(rowKey{kind: networkRow, network: c.ID})
 	}
 	return ref{Network: c.ID}, nil
 }

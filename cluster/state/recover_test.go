@@ -144,7 +144,7 @@ func TestLearnMergesLateNode(t *testing.T) {
 	if _, err := survivor.s.Recover(RecoveryInput{Self: nid("m1")}); err != nil {
 		t.Fatal(err)
 	}
-	if end, known := survivor.s.Ended(1); !known || end >= held.Revision {
+	if end, known := survivor.s.EpochEnd(1); !known || end >= held.Revision {
 		t.Errorf("the first epoch ended at %d, and the node is at %d", end, held.Revision)
 	}
 	survivor.index = survivor.s.View().Revision

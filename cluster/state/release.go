@@ -1,11 +1,6 @@
 package state
 
-import (
-	"maps"
-	"slices"
-
-	"github.com/heddle-net/heddle/overlay"
-)
+import "github.com/heddle-net/heddle/overlay"
 
 // ReleaseAddresses takes back addresses that a node has released. They are reusable after a
 // cooldown. Addresses that the node no longer holds are ignored. Apply returns a [GrantResult] with
@@ -16,35 +11,38 @@ type ReleaseAddresses struct {
 }
 
 func (c ReleaseAddresses) apply(t *tables, index uint64) (ref, error) {
-	var head overlay.Release
-	if err := c.Release.Decode(overlay.DomainRelease, &head); err != nil {
+	// The release names the node whose key verifies it.
+	var unverified overlay.Release
+	if err := c.Release.Decode(overlay.DomainRelease, &unverified); err != nil {
 		return ref{}, err
 	}
-	out := ref{Node: head.Node, Network: head.Network}
-	node, ok := t.nodes.m[head.Node]
+	node, ok := t.nodes.rows[unverified.Node]
 	if !ok {
-		return ref{}, noNode(head.Node)
+		return ref{}, noNode(unverified.Node)
 	}
-	r, err := overlay.Trust{Place: t.Place}.CheckRelease(c.Release, node.ID, node.Key)
+	release, err := overlay.Trust{Place: t.Place}.CheckRelease(c.Release, node.ID, node.Key)
 	if err != nil {
 		return ref{}, err
 	}
-	n, ok := t.networks.m[r.Network]
+
+	n, ok := t.networks.rows[release.Network]
 	if !ok {
-		return ref{}, noNetwork(r.Network)
+		return ref{}, noNetwork(release.Network)
 	}
-	p := t.pools[r.Network]
-	left, taken := overlay.Split(p.held[node.ID], r.Grants)
-	if len(taken) == 0 {
-		return out, nil
+	pool := t.pools[release.Network]
+	kept, released := overlay.Split(pool.grants[node.ID], release.Grants)
+	result := ref{Node: unverified.Node, Network: unverified.Network}
+	if len(released) == 0 {
+		return result, nil
 	}
-	next, err := t.lease(n, node, left, index)
+
+	next, err := t.withLease(n, node, kept, index)
 	if err != nil {
 		return ref{}, err
 	}
-	next.cooling = p.startCooldown(n.cooling, taken, c.Now)
-	t.networks.edit()[r.Network] = next
-	return out, nil
+	next.cooling = pool.startCooldown(n.cooling, released, c.Now)
+	t.networks.edit()[release.Network] = next
+	return result, nil
 }
 
 // Unfence starts the cooldown for the addresses of a node that was removed without its consent. It
@@ -56,20 +54,22 @@ type Unfence struct {
 }
 
 func (c Unfence) apply(t *tables, _ uint64) (ref, error) {
-	if _, out := t.removals.m[c.Node]; !out {
+	if _, removed := t.removals.rows[c.Node]; !removed {
 		return ref{}, overlay.Errorf(overlay.NotFound, "node %s was not removed", c.Node.Short())
 	}
-	for _, id := range slices.Sorted(maps.Keys(t.networks.m)) {
-		n := t.networks.m[id]
+
+	for _, id := range sortedKeys(t.networks.rows) {
+		n := t.networks.rows[id]
 		grants, fenced := n.fenced[c.Node]
 		if !fenced {
 			continue
 		}
+
 		next := *n
-		next.fenced = clonedWith(n.fenced, c.Node, nil, false)
+		next.fenced = clonedWithout(n.fenced, c.Node)
 		next.cooling = t.pools[id].startCooldown(n.cooling, grants, c.Now)
 		t.networks.edit()[id] = &next
-		t.changed(key{table: tRemoval, node: c.Node})
+		t.markChanged(rowKey{kind: removalRow, node: c.Node})
 	}
 	return ref{Node: c.Node}, nil
 }
@@ -89,23 +89,27 @@ func (v *View) Fences() []Fence {
 	if len(v.Removals) == 0 {
 		return nil
 	}
+
 	participants := map[overlay.NodeID]map[overlay.NodeID]bool{}
 	for _, n := range v.networks {
-		for id := range n.fenced {
-			if participants[id] == nil {
-				participants[id] = map[overlay.NodeID]bool{}
+		for removed := range n.fenced {
+			if participants[removed] == nil {
+				participants[removed] = map[overlay.NodeID]bool{}
 			}
 			for node := range n.leases {
-				participants[id][node] = true
+				participants[removed][node] = true
 			}
 		}
 	}
-	var out []Fence
-	for _, id := range slices.Sorted(maps.Keys(participants)) {
-		out = append(out, Fence{
-			id, v.members[id].Removed, v.members[id].Forced,
-			slices.Sorted(maps.Keys(participants[id])),
+
+	var fences []Fence
+	for _, id := range sortedKeys(participants) {
+		fences = append(fences, Fence{
+			Node:         id,
+			Removed:      v.members[id].Removed,
+			Forced:       v.members[id].Forced,
+			Participants: sortedKeys(participants[id]),
 		})
 	}
-	return out
+	return fences
 }

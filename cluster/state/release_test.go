@@ -12,7 +12,7 @@ import (
 // next returns the addresses that a node is granted at the given time.
 func (w *harness) next(node string, at int64, g GrantLease) (string, error) {
 	w.Helper()
-	before := w.s.t.pools[netID("blue")].held[nid(node)]
+	before := w.s.tables.pools[netID("blue")].grants[nid(node)]
 	g.Network, g.Node, g.Now = netID("blue"), nid(node), at
 	if _, err := w.try(g); err != nil {
 		return "", err

@@ -9,11 +9,11 @@ type NodeResult struct {
 }
 
 func nodeResult(t *tables, r ref) (any, error) {
-	n, ok := t.nodes.m[r.Node]
+	n, ok := t.nodes.rows[r.Node]
 	if !ok {
 		return nil, noNode(r.Node)
 	}
-	return NodeResult{n, t.revision}, nil
+	return NodeResult{Node: n, Revision: t.revision}, nil
 }
 
 // RemovalResult holds the signed removal of a node.
@@ -23,7 +23,7 @@ type RemovalResult struct {
 }
 
 func removalResult(t *tables, r ref) (any, error) {
-	return RemovalResult{t.removals.m[r.Node], t.revision}, nil
+	return RemovalResult{Removal: t.removals.rows[r.Node], Revision: t.revision}, nil
 }
 
 // TokenResult holds a join token's row.
@@ -33,11 +33,11 @@ type TokenResult struct {
 }
 
 func tokenResult(t *tables, r ref) (any, error) {
-	tok, ok := t.tokens.m[r.Token]
+	tok, ok := t.tokens.rows[r.Token]
 	if !ok {
 		return nil, noToken(r.Token)
 	}
-	return TokenResult{tok, t.revision}, nil
+	return TokenResult{Token: tok, Revision: t.revision}, nil
 }
 
 // NetworkResult holds a network's row, or only its ID if it was removed.
@@ -47,15 +47,15 @@ type NetworkResult struct {
 }
 
 func networkResult(t *tables, r ref) (any, error) {
-	n, ok := t.networks.m[r.Network]
+	n, ok := t.networks.rows[r.Network]
 	if !ok {
 		return nil, noNetwork(r.Network)
 	}
-	return NetworkResult{n.def, t.revision}, nil
+	return NetworkResult{Network: n.def, Revision: t.revision}, nil
 }
 
 func removedNetwork(t *tables, r ref) (any, error) {
-	return NetworkResult{overlay.Network{ID: r.Network}, t.revision}, nil
+	return NetworkResult{Network: overlay.Network{ID: r.Network}, Revision: t.revision}, nil
 }
 
 // ServiceResult holds a service's row, or only its ID if it was removed.
@@ -65,15 +65,15 @@ type ServiceResult struct {
 }
 
 func serviceResult(t *tables, r ref) (any, error) {
-	s, ok := t.services.m[r.Service]
+	s, ok := t.services.rows[r.Service]
 	if !ok {
 		return nil, noService(r.Service)
 	}
-	return ServiceResult{*s, t.revision}, nil
+	return ServiceResult{Service: *s, Revision: t.revision}, nil
 }
 
 func removedService(t *tables, r ref) (any, error) {
-	return ServiceResult{overlay.Service{ID: r.Service}, t.revision}, nil
+	return ServiceResult{Service: overlay.Service{ID: r.Service}, Revision: t.revision}, nil
 }
 
 // ParamsResult holds the cluster's current settings.
@@ -82,17 +82,19 @@ type ParamsResult struct {
 	Revision uint64
 }
 
-func paramsResult(t *tables, _ ref) (any, error) { return ParamsResult{t.Params, t.revision}, nil }
+func paramsResult(t *tables, _ ref) (any, error) {
+	return ParamsResult{Params: t.Params, Revision: t.revision}, nil
+}
 
 // KeysResult is the result of a key rotation step.
 type KeysResult struct{ Revision uint64 }
 
-func keysResult(t *tables, _ ref) (any, error) { return KeysResult{t.revision}, nil }
+func keysResult(t *tables, _ ref) (any, error) { return KeysResult{Revision: t.revision}, nil }
 
 // LockResult is the result of changing the unlock key.
 type LockResult struct{ Revision uint64 }
 
-func lockResult(t *tables, _ ref) (any, error) { return LockResult{t.revision}, nil }
+func lockResult(t *tables, _ ref) (any, error) { return LockResult{Revision: t.revision}, nil }
 
 // LevelResult holds the cluster's feature level.
 type LevelResult struct {
@@ -100,7 +102,9 @@ type LevelResult struct {
 	Revision uint64
 }
 
-func levelResult(t *tables, _ ref) (any, error) { return LevelResult{t.level, t.revision}, nil }
+func levelResult(t *tables, _ ref) (any, error) {
+	return LevelResult{Level: t.level, Revision: t.revision}, nil
+}
 
 // GrantResult holds everything that a node needs to participate in a network. Leases is shared and
 // must not be modified.
@@ -112,7 +116,7 @@ type GrantResult struct {
 }
 
 func grantResult(t *tables, r ref) (any, error) {
-	n, ok := t.networks.m[r.Network]
+	n, ok := t.networks.rows[r.Network]
 	if !ok {
 		return nil, noNetwork(r.Network)
 	}
@@ -121,25 +125,21 @@ func grantResult(t *tables, r ref) (any, error) {
 		return nil, overlay.Errorf(overlay.NotFound, "node %s no longer has a lease in network %s",
 			r.Node.Short(), n.def.Name)
 	}
-	return GrantResult{n.def, lease, n.leases, t.revision}, nil
+	return GrantResult{Network: n.def, Lease: lease, Leases: n.leases, Revision: t.revision}, nil
 }
 
 func noNode(id overlay.NodeID) error {
-	return overlay.Errorf(overlay.NotFound,
-		"node %s not found; see `heddle node ls`", id.Short())
+	return overlay.Errorf(overlay.NotFound, "node %s not found; see `heddle node ls`", id.Short())
 }
 
 func noNetwork(id overlay.NetworkID) error {
-	return overlay.Errorf(overlay.NotFound,
-		"network %s not found; see `heddle network ls`", id.Short())
+	return overlay.Errorf(overlay.NotFound, "network %s not found; see `heddle network ls`", id.Short())
 }
 
 func noService(id overlay.ServiceID) error {
-	return overlay.Errorf(overlay.NotFound,
-		"service %s not found; see `heddle service ls`", id.Short())
+	return overlay.Errorf(overlay.NotFound, "service %s not found; see `heddle service ls`", id.Short())
 }
 
 func noToken(id string) error {
-	return overlay.Errorf(overlay.NotFound,
-		"join token %.32q not found; see `heddle token ls`", id)
+	return overlay.Errorf(overlay.NotFound, "join token %.32q not found; see `heddle token ls`", id)
 }

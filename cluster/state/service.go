@@ -1,13 +1,12 @@
 package state
 
 import (
+	"errors"
 	"fmt"
 	"maps"
-	"net/netip"
 	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/ipam"
 )
 
 // serviceName is the unique key of a service.
@@ -15,6 +14,8 @@ type serviceName struct {
 	network overlay.NetworkID
 	name    string
 }
+
+func nameOf(s *overlay.Service) serviceName { return serviceName{network: s.Network, name: s.Name} }
 
 // CreateService creates a service. It allocates any virtual IPs and published ports that the spec
 // omits. Apply returns a [ServiceResult].
@@ -35,7 +36,7 @@ func (c CreateService) requirements() []requirement {
 }
 
 func (c CreateService) apply(t *tables, index uint64) (ref, error) {
-	s, err := c.row(t, index)
+	s, err := c.newRow(t, index)
 	if err != nil {
 		return ref{}, err
 	}
@@ -44,51 +45,41 @@ func (c CreateService) apply(t *tables, index uint64) (ref, error) {
 	return ref{Service: c.ID}, nil
 }
 
-// row validates the command and returns the new service.
-func (c CreateService) row(t *tables, index uint64) (*overlay.Service, error) {
-	n, ok := t.networks.m[c.Network]
-	switch {
-	case !overlay.ValidID(string(c.ID)):
+// newRow validates the command and returns the new service.
+func (c CreateService) newRow(t *tables, index uint64) (*overlay.Service, error) {
+	if !overlay.ValidID(string(c.ID)) {
 		return nil, overlay.Errorf(overlay.Invalid, "invalid service ID %.32q", string(c.ID))
-	case !ok:
-		return nil, noNetwork(c.Network)
-	case n.def.Driver != overlay.DriverOverlay:
-		return nil, overlay.Errorf(overlay.Invalid,
-			"network %s has driver %s, but services require an overlay network",
-			n.def.Name, n.def.Driver)
 	}
+	n, ok := t.networks.rows[c.Network]
+	if !ok {
+		return nil, noNetwork(c.Network)
+	}
+	if n.def.Driver != overlay.DriverOverlay {
+		return nil, overlay.Errorf(overlay.Invalid,
+			"network %s has driver %s, but services require an overlay network", n.def.Name, n.def.Driver)
+	}
+
 	spec := c.Spec
 	if err := spec.Validate(); err != nil {
 		return nil, err
 	}
-	if other, taken := t.servicesByName[serviceName{c.Network, spec.Name}]; taken {
+	if other, taken := t.servicesByName[serviceName{network: c.Network, name: spec.Name}]; taken {
 		return nil, overlay.Errorf(overlay.Exists,
 			"service %q already exists in network %s (%s); choose another name, or remove it with `heddle service rm %s`",
 			spec.Name, n.def.Name, other.Short(), t.qualifiedName(other))
 	}
-	if _, taken := t.services.m[c.ID]; taken {
-		return nil, overlay.Errorf(overlay.Exists, "service ID %s is already in use; try again",
-			c.ID.Short())
+	if _, taken := t.services.rows[c.ID]; taken {
+		return nil, overlay.Errorf(overlay.Exists, "service ID %s is already in use; try again", c.ID.Short())
 	}
+
 	var err error
-	if spec.VIPs, err = t.vips(n, spec, c.Now); err != nil {
+	if spec.VIPs, err = t.chooseVIPs(n, spec, c.Now); err != nil {
 		return nil, err
 	}
 	if spec.Publish, err = t.choosePorts(c.ID, spec.Publish); err != nil {
 		return nil, err
 	}
-	return &overlay.Service{
-		ID: c.ID, Network: c.Network, ServiceSpec: spec, Created: index, Updated: index,
-	}, nil
-}
-
-// endVIPCooldown ends the cooldown of a new service's addresses.
-func (t *tables) endVIPCooldown(s *overlay.Service, now int64) {
-	if n := t.networks.m[s.Network]; len(n.cooling) > 0 {
-		next := *n
-		next.cooling = t.pools[s.Network].endCooldown(n.cooling, runs(s.VIPs), now)
-		t.networks.edit()[s.Network] = &next
-	}
+	return &overlay.Service{ID: c.ID, Network: c.Network, ServiceSpec: spec, Created: index, Updated: index}, nil
 }
 
 // UpdateService changes a service's mutable settings. Apply returns a [ServiceResult].
@@ -100,25 +91,23 @@ type UpdateService struct {
 
 func (c UpdateService) requirements() []requirement {
 	operation, needed := overlay.NewPorts(c.Update.Ports, c.Update.Publish)
-	needed = needed ||
-		slices.ContainsFunc(c.Update.DropPublish, func(p overlay.ProtoPort) bool {
-			return p.Count > 1
-		})
+	dropsRange := slices.ContainsFunc(c.Update.DropPublish, func(p overlay.ProtoPort) bool { return p.Count > 1 })
 	return []requirement{
-		{overlay.PortsLevel, needed, operation},
-		{8, c.Update.Moves(), "changing a service's networks"},
+		{overlay.PortsLevel, needed || dropsRange, operation},
+		{serviceMoveLevel, c.Update.Moves(), "changing a service's networks"},
 		{overlay.IngressLevel, !c.Update.Policy.IsZero(), overlay.SettingPolicy},
 	}
 }
 
 func (c UpdateService) apply(t *tables, index uint64) (ref, error) {
-	s, ok := t.services.m[c.ID]
+	s, ok := t.services.rows[c.ID]
 	if !ok {
 		return ref{}, noService(c.ID)
 	}
 	if err := c.Update.Validate(); err != nil {
 		return ref{}, err
 	}
+
 	next := *s
 	var err error
 	if next.ServiceSpec, err = c.Update.Apply(s.ServiceSpec); err != nil {
@@ -128,6 +117,7 @@ func (c UpdateService) apply(t *tables, index uint64) (ref, error) {
 		return ref{}, err
 	}
 	next.Updated = index
+
 	if c.Update.Moves() {
 		return c.move(t, &next)
 	}
@@ -142,7 +132,7 @@ type RemoveService struct {
 }
 
 func (c RemoveService) apply(t *tables, _ uint64) (ref, error) {
-	s, ok := t.services.m[c.ID]
+	s, ok := t.services.rows[c.ID]
 	if !ok {
 		return ref{}, noService(c.ID)
 	}
@@ -157,30 +147,34 @@ func (t *tables) replaceService(old, next *overlay.Service) {
 	if row == nil {
 		row = old
 	}
-	ingress, all := t.ingress[row.Network] > 0, t.services.edit()
+	hadIngress := t.ingressCount[row.Network] > 0
+
+	services := t.services.edit()
 	if old != nil {
-		delete(all, old.ID)
+		delete(services, old.ID)
 		t.unindexService(old)
 	}
 	if next != nil {
-		all[next.ID] = next
+		services[next.ID] = next
 		t.indexService(next)
 	}
-	t.changed(key{table: tService, network: row.Network, service: row.ID})
-	if old != nil && old.Ingress() && (next == nil || !next.Ingress()) {
-		t.changed(key{table: tUnpublished, service: row.ID})
+	hasIngress := t.ingressCount[row.Network] > 0
+
+	t.markChanged(rowKey{kind: serviceRow, network: row.Network, service: row.ID})
+	if isIngress(old) && !isIngress(next) {
+		t.markChanged(rowKey{kind: unpublishedRow, service: row.ID})
 	}
-	if t.ingress[row.Network] > 0 != ingress {
-		t.changed(key{table: tIngress, network: row.Network})
+	if hasIngress != hadIngress {
+		t.markChanged(rowKey{kind: ingressRow, network: row.Network})
 	}
-	if ingress && t.ingress[row.Network] == 0 && t.level >= dropBareLevel {
+
+	if hadIngress && !hasIngress && t.level >= dropBareLevel {
 		t.dropBareLeases(row.Network)
 	}
 }
 
-// dropBareLevel is the first feature level at which nodes leave a network that they joined only for
-// an ingress port.
-const dropBareLevel = 5
+// isIngress reports whether s, which may be nil, publishes an ingress port.
+func isIngress(s *overlay.Service) bool { return s != nil && s.Ingress() }
 
 // dropBareLeases removes the participants that hold no addresses in a network. They joined it only
 // to serve an ingress port or an egress IP, so they stay while it has an egress IP.
@@ -188,260 +182,64 @@ func (t *tables) dropBareLeases(id overlay.NetworkID) {
 	if t.egressIPOf(id) != "" {
 		return
 	}
-	n, p := t.networks.m[id], t.pools[id]
+
+	n, pool := t.networks.rows[id], t.pools[id]
 	next := *n
 	next.leases = maps.Clone(n.leases)
 	for node := range n.leases {
-		if len(p.held[node]) > 0 {
+		if len(pool.grants[node]) > 0 {
 			continue
 		}
 		delete(next.leases, node)
-		delete(p.held, node)
-		delete(t.leased[node], id)
-		t.changed(key{table: tLease, node: node, network: id})
+		delete(pool.grants, node)
+		delete(t.leasedNetworks[node], id)
+		t.markChanged(rowKey{kind: leaseRow, node: node, network: id})
 	}
 	t.networks.edit()[id] = &next
 }
 
 // indexService adds a service to the lookup tables.
 func (t *tables) indexService(s *overlay.Service) {
-	t.servicesByName[serviceName{s.Network, s.Name}] = s.ID
-	p := t.pools[s.Network]
-	p.services[s.ID] = true
-	for _, r := range runs(s.VIPs) {
-		p.vips[r.First] = s.ID
-		p.used.Add(r)
-	}
-	for _, pub := range s.Publish {
-		if pub.Size() > 1 {
-			t.ranges[s.ID] = true
-			continue
-		}
-		if t.ports[protoPort(pub)] == nil {
-			t.ports[protoPort(pub)] = map[overlay.ServiceID]overlay.PublishMode{}
-		}
-		t.ports[protoPort(pub)][s.ID] = pub.Mode
-	}
-	if s.Ingress() {
-		t.ingress[s.Network]++
+	t.servicesByName[nameOf(s)] = s.ID
+	t.indexPorts(s)
+
+	pool := t.pools[s.Network]
+	pool.services[s.ID] = true
+	for _, r := range singleRanges(s.VIPs) {
+		pool.vips[r.First] = s.ID
+		pool.used.Add(r)
 	}
 }
 
 // unindexService removes a service from the lookup tables.
 func (t *tables) unindexService(s *overlay.Service) {
-	delete(t.servicesByName, serviceName{s.Network, s.Name})
-	p := t.pools[s.Network]
-	delete(p.services, s.ID)
-	for _, r := range runs(s.VIPs) {
-		delete(p.vips, r.First)
-		p.used.Remove(r)
-	}
-	delete(t.ranges, s.ID)
-	for _, pub := range s.Publish {
-		if delete(t.ports[protoPort(pub)], s.ID); len(t.ports[protoPort(pub)]) == 0 {
-			delete(t.ports, protoPort(pub))
-		}
-	}
-	if !s.Ingress() {
-		return
-	}
-	if t.ingress[s.Network]--; t.ingress[s.Network] == 0 {
-		delete(t.ingress, s.Network)
-	}
-}
+	delete(t.servicesByName, nameOf(s))
+	t.unindexPorts(s)
 
-func protoPort(p overlay.Publish) overlay.ProtoPort {
-	return overlay.ProtoPort{Proto: p.Proto, Port: p.Port}
+	pool := t.pools[s.Network]
+	delete(pool.services, s.ID)
+	for _, r := range singleRanges(s.VIPs) {
+		delete(pool.vips, r.First)
+		pool.used.Remove(r)
+	}
 }
 
 // qualifiedName returns a service's name in the form NETWORK/SERVICE.
 func (t *tables) qualifiedName(id overlay.ServiceID) string {
-	s := t.services.m[id]
-	return t.networks.m[s.Network].def.Name + "/" + s.Name
-}
-
-// vips returns the virtual IPs of a new service: the requested ones, plus the highest free address
-// of each other family that the network has. Leases are allocated from the low end.
-func (t *tables) vips(
-	n *network, spec overlay.ServiceSpec, now int64,
-) (out []netip.Addr, err error) {
-	if spec.Mode != overlay.ModeVIP {
-		return nil, nil
-	}
-	p := t.pools[n.def.ID]
-	for _, v4 := range []bool{true, false} {
-		subnets := n.subnets(v4)
-		i := slices.IndexFunc(spec.VIPs, func(a netip.Addr) bool { return a.Is4() == v4 })
-		switch {
-		case i >= 0:
-			if err := t.checkRequestedVIP(n, spec.VIPs[i], now); err != nil {
-				return nil, err
-			}
-			out = append(out, spec.VIPs[i])
-		case len(subnets) > 0:
-			a, ok := p.highestFree(subnets, n.cooling, now)
-			if !ok {
-				return nil, errExhausted(n.def, v4)
-			}
-			out = append(out, a)
-		}
-	}
-	return out, nil
-}
-
-// checkRequestedVIP returns an error if a requested virtual IP is not free.
-func (t *tables) checkRequestedVIP(n *network, a netip.Addr, now int64) error {
-	if _, err := t.checkRequested("", n, a); err != nil {
-		return err
-	}
-	for _, r := range n.cooling {
-		if left := r.Until - now; left > 0 &&
-			has([]overlay.GrantedRange{{First: r.First, Last: r.Last}}, a) {
-			return overlay.Errorf(overlay.Exists,
-				"address %s of network %s was just released by an endpoint and may still be cached; choose another, or try again in %d s",
-				a, n.def.Name, left)
-		}
-	}
-	return nil
-}
-
-// highestFree returns the highest free address of the subnets. If there is none, it takes one from
-// the oldest cooldown.
-func (p *pool) highestFree(subnets []overlay.Subnet, cooling []cooldown, now int64) (netip.Addr, bool) {
-	used := p.usedAt(cooling, now)
-	for i := -1; i < len(cooling); i++ {
-		if i >= 0 {
-			used.Remove(cooling[i].run())
-		}
-		for _, s := range subnets {
-			if a, ok := used.Highest(ipam.Leasable(s)); ok {
-				return a, true
-			}
-		}
-	}
-	return netip.Addr{}, false
-}
-
-func runs(addrs []netip.Addr) (out []ipam.Range) {
-	for _, a := range addrs {
-		out = append(out, ipam.Range{First: a, Last: a})
-	}
-	return out
-}
-
-// choosePorts checks a service's published ports for conflicts and allocates those that are
-// unspecified.
-func (t *tables) choosePorts(
-	id overlay.ServiceID, ports []overlay.Publish,
-) ([]overlay.Publish, error) {
-	ports = slices.Clone(ports)
-	for _, p := range ports {
-		if p.Port == 0 {
-			continue
-		}
-		if at, by := t.findPortConflict(id, p, false); by != "" {
-			return nil, overlay.Errorf(overlay.Exists,
-				"port %d/%s is already published by service %s; choose another port, or omit it to get a free one",
-				at, p.Proto, by)
-		}
-		if at, by := t.nodeListener(p); by != "" {
-			return nil, overlay.Errorf(overlay.Exists,
-				"cannot publish port %d/%s, on which %s; choose another port, or omit it to get a free one",
-				at, p.Proto, by)
-		}
-	}
-	for i := range ports {
-		if ports[i].Port != 0 {
-			continue
-		}
-		free, ok := t.freePort(id, ports[i], ports)
-		if !ok {
-			return nil, overlay.Errorf(overlay.Exhausted,
-				"all %s ports from %d to %d are published; specify a port outside that range",
-				ports[i].Proto, overlay.FirstDynamicPort, overlay.LastDynamicPort)
-		}
-		ports[i].Port = free
-	}
-	return ports, nil
-}
-
-// freePort returns the lowest unpublished dynamic port, or the first port of such a range.
-func (t *tables) freePort(
-	id overlay.ServiceID, p overlay.Publish, own []overlay.Publish,
-) (uint16, bool) {
-	for port := overlay.FirstDynamicPort; port+p.Size()-1 <= overlay.LastDynamicPort; port++ {
-		p.Port = uint16(port)
-		if _, by := t.findPortConflict(id, p, true); by != "" || slices.ContainsFunc(own, p.Clashes) {
-			continue
-		}
-		if _, by := t.nodeListener(p); by == "" {
-			return p.Port, true
-		}
-	}
-	return 0, false
-}
-
-// findPortConflict returns a conflicting port and the service that publishes it, or "" if there is
-// none. An ingress port is open on every node and conflicts with any other. Two node-local ports
-// conflict only on nodes that run backends of both, so they count only if includeLocal is true.
-func (t *tables) findPortConflict(
-	id overlay.ServiceID, p overlay.Publish, includeLocal bool,
-) (port uint16, service string) {
-	note := func(other overlay.ServiceID, mode overlay.PublishMode, at uint16) {
-		if other == id ||
-			!includeLocal && p.Mode != overlay.PublishIngress && mode != overlay.PublishIngress {
-			return
-		}
-		if by := t.qualifiedName(other); service == "" || by < service || by == service && at < port {
-			port, service = at, by
-		}
-	}
-	for i := range p.Size() {
-		one := protoPort(p.Part(i, 1))
-		for other, mode := range t.ports[one] {
-			note(other, mode, one.Port)
-		}
-	}
-	for other := range t.ranges {
-		for _, o := range t.services.m[other].Publish {
-			if o.Size() > 1 && o.Proto == p.Proto && o.Port <= p.Last() && p.Port <= o.Last() {
-				note(other, o.Mode, max(o.Port, p.Port))
-			}
-		}
-	}
-	return port, service
-}
-
-// nodeListener returns a port of p that the nodes themselves listen on and a description of its
-// use, or "" if there is none.
-func (t *tables) nodeListener(p overlay.Publish) (port uint16, use string) {
-	if p.Proto == "udp" && p.Has(t.Params.DataPathPort) {
-		return t.Params.DataPathPort, "nodes receive VXLAN"
-	}
-	for _, n := range t.nodes.m {
-		for _, at := range []uint16{n.Gossip.Port(), n.Control.Port()} {
-			if !p.Has(at) || at != n.Gossip.Port() && p.Proto != "tcp" {
-				continue
-			}
-			if by := fmt.Sprintf("node %s answers other nodes", n.Name); use == "" || by < use ||
-				by == use && at < port {
-				port, use = at, by
-			}
-		}
-	}
-	return port, use
+	s := t.services.rows[id]
+	return t.networks.rows[s.Network].def.Name + "/" + s.Name
 }
 
 // checkNoServices returns an error if the network has services.
 func (t *tables) checkNoServices(n *network) error {
-	all := slices.Sorted(maps.Keys(t.pools[n.def.ID].services))
-	if len(all) == 0 {
+	var names []string
+	for id := range t.pools[n.def.ID].services {
+		names = append(names, t.services.rows[id].Name)
+	}
+	if len(names) == 0 {
 		return nil
 	}
-	var names []string
-	for _, id := range all {
-		names = append(names, t.services.m[id].Name)
-	}
+
 	slices.Sort(names)
 	return overlay.Errorf(overlay.InUse,
 		"network %s still has services (%s); remove them first with `heddle service rm`",
@@ -450,25 +248,28 @@ func (t *tables) checkNoServices(n *network) error {
 
 // restoreService validates and adds a service from a snapshot.
 func (t *tables) restoreService(id overlay.ServiceID, s overlay.Service) error {
-	n, ok := t.networks.m[s.Network]
-	if _, duplicate := t.servicesByName[serviceName{s.Network, s.Name}]; duplicate || !ok || s.ID != id {
-		return fmt.Errorf("duplicate name, unknown network or mismatched ID")
+	n, hasNetwork := t.networks.rows[s.Network]
+	_, duplicate := t.servicesByName[nameOf(&s)]
+	if duplicate || !hasNetwork || s.ID != id {
+		return errors.New("duplicate name, unknown network or mismatched ID")
 	}
 	if err := s.Validate(); err != nil {
 		return err
 	}
-	p := t.pools[s.Network]
+
+	pool := t.pools[s.Network]
 	for _, a := range s.VIPs {
-		if _, in := n.def.SubnetOf(a); !in || p.used.Has(a) {
+		if _, inNetwork := n.def.SubnetOf(a); !inNetwork || pool.used.Has(a) {
 			return fmt.Errorf("virtual IP %s is outside the network or already in use", a)
 		}
 	}
-	for _, pub := range s.Publish {
-		if _, by := t.findPortConflict(id, pub, false); pub.Port == 0 || by != "" {
-			return fmt.Errorf("port %d/%s is unassigned or already in use", pub.Port, pub.Proto)
+	for _, p := range s.Publish {
+		if _, other := t.findPortConflict(id, p, false); p.Port == 0 || other != "" {
+			return fmt.Errorf("port %d/%s is unassigned or already in use", p.Port, p.Proto)
 		}
 	}
-	t.services.m[id] = &s
+
+	t.services.rows[id] = &s
 	t.indexService(&s)
 	return nil
 }

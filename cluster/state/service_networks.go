@@ -13,95 +13,119 @@ import (
 // serviceRows holds a service's rows by network. Each row has its own addresses.
 type serviceRows map[overlay.NetworkID]*overlay.Service
 
+// originOf returns the ID that all rows of a service have in common.
+func originOf(s *overlay.Service) overlay.ServiceID { return cmp.Or(s.Origin, s.ID) }
+
 // rowsOf returns the rows that have the same origin as s.
 func (t *tables) rowsOf(s *overlay.Service) serviceRows {
-	out := serviceRows{}
-	for _, o := range t.services.m {
-		if cmp.Or(o.Origin, o.ID) == cmp.Or(s.Origin, s.ID) {
-			out[o.Network] = o
+	rows := serviceRows{}
+	for _, other := range t.services.rows {
+		if originOf(other) == originOf(s) {
+			rows[other.Network] = other
 		}
 	}
-	return out
+	return rows
 }
 
 // move adds the service to networks and removes it from others. next is its row in one network,
 // with the rest of the update applied. Published ports belong to the hosts, so those of a dropped
 // network move to a remaining row, which move returns.
 func (c UpdateService) move(t *tables, next *overlay.Service) (ref, error) {
-	u := c.Update
 	old := t.rowsOf(next)
-	all := maps.Clone(old)
-	all[next.Network] = next
-	var ports []overlay.Publish
-	for _, id := range u.DropNetworks {
-		if all[id] == nil {
+	rows := maps.Clone(old)
+	rows[next.Network] = next
+
+	var movedPorts []overlay.Publish
+	for _, id := range c.Update.DropNetworks {
+		if rows[id] == nil {
 			return ref{}, overlay.Errorf(overlay.NotFound,
-				"service %q is not in network %s; see `heddle service ls`",
-				next.Name, t.networkName(id))
+				"service %q is not in network %s; see `heddle service ls`", next.Name, t.networkName(id))
 		}
-		ports = append(ports, all[id].Publish...)
-		delete(all, id)
+		movedPorts = append(movedPorts, rows[id].Publish...)
+		delete(rows, id)
 	}
-	for _, id := range u.Networks {
-		if all[id] != nil {
-			return ref{}, overlay.Errorf(overlay.Exists, "service %q is already in network %s",
-				next.Name, t.networkName(id))
+
+	for _, id := range c.Update.Networks {
+		if rows[id] != nil {
+			return ref{}, overlay.Errorf(overlay.Exists,
+				"service %q is already in network %s", next.Name, t.networkName(id))
 		}
-		spec := next.ServiceSpec
-		spec.VIPs, spec.Publish = nil, nil
-		row, err := CreateService{
-			ID: serviceRowID(next, id), Network: id, Spec: spec,
-		}.row(t, next.Updated)
+		row, err := t.copyService(next, id)
 		if err != nil {
 			return ref{}, err
 		}
-		row.Origin = cmp.Or(next.Origin, next.ID)
-		all[id] = row
+		rows[id] = row
 	}
-	if len(all) == 0 {
+	if len(rows) == 0 {
 		return ref{}, overlay.Errorf(overlay.InUse,
-			"cannot remove the last network of service %q; add one with --network-add, or remove the service with `heddle service rm`", next.Name)
+			"cannot remove the last network of service %q; add one with --network-add, or remove the service with `heddle service rm`",
+			next.Name)
 	}
-	target, err := all.inheritPorts(next, ports)
+
+	target, err := rows.inheritPorts(next, movedPorts)
 	if err != nil {
 		return ref{}, err
 	}
-	all.replace(t, old)
+	rows.replace(t, old)
 	return ref{Service: target}, nil
 }
 
-// inheritPorts gives ports to the row being updated or, if that was dropped, to the newest row.
-func (all serviceRows) inheritPorts(next *overlay.Service, ports []overlay.Publish) (overlay.ServiceID, error) {
-	to := all[next.Network]
-	if to == nil {
-		to = slices.MaxFunc(slices.Collect(maps.Values(all)), func(a, b *overlay.Service) int {
-			return cmp.Or(cmp.Compare(a.Created, b.Created), cmp.Compare(a.ID, b.ID))
-		})
+// copyService returns a row for s in another network, with new virtual IPs and no published ports.
+func (t *tables) copyService(s *overlay.Service, network overlay.NetworkID) (*overlay.Service, error) {
+	spec := s.ServiceSpec
+	spec.VIPs = nil
+	spec.Publish = nil
+
+	create := CreateService{ID: serviceRowID(s, network), Network: network, Spec: spec}
+	row, err := create.newRow(t, s.Updated)
+	if err != nil {
+		return nil, err
 	}
-	row := *to
+	row.Origin = originOf(s)
+	return row, nil
+}
+
+// inheritPorts gives ports to the row being updated or, if that was dropped, to the newest row.
+func (rows serviceRows) inheritPorts(next *overlay.Service, ports []overlay.Publish) (overlay.ServiceID, error) {
+	target := rows[next.Network]
+	if target == nil {
+		target = rows.newest()
+	}
+
+	row := *target
 	row.Publish = slices.Clone(row.Publish)
 	for _, p := range ports {
 		if !slices.ContainsFunc(row.Publish, p.Clashes) {
-			row.Publish, row.Updated = append(row.Publish, p), next.Updated
+			row.Publish = append(row.Publish, p)
+			row.Updated = next.Updated
 		}
 	}
-	all[row.Network] = &row
+
+	rows[row.Network] = &row
 	return row.ID, row.Validate()
 }
 
-// replace replaces the old rows with validated ones. Dropped rows free their ports first.
-func (next serviceRows) replace(t *tables, old serviceRows) {
-	for _, id := range slices.Sorted(maps.Keys(old)) {
-		if next[id] == nil {
+// newest returns the row that was created last.
+func (rows serviceRows) newest() *overlay.Service {
+	return slices.MaxFunc(slices.Collect(maps.Values(rows)), func(a, b *overlay.Service) int {
+		return cmp.Or(cmp.Compare(a.Created, b.Created), cmp.Compare(a.ID, b.ID))
+	})
+}
+
+// replace stores the validated rows in place of old. Dropped rows free their ports first.
+func (rows serviceRows) replace(t *tables, old serviceRows) {
+	for _, id := range sortedKeys(old) {
+		if rows[id] == nil {
 			t.replaceService(old[id], nil)
 		}
 	}
-	for _, id := range slices.Sorted(maps.Keys(next)) {
+
+	for _, id := range sortedKeys(rows) {
 		if old[id] == nil {
-			t.endVIPCooldown(next[id], 0)
+			t.endVIPCooldown(rows[id], 0)
 		}
-		if old[id] != next[id] {
-			t.replaceService(old[id], next[id])
+		if old[id] != rows[id] {
+			t.replaceService(old[id], rows[id])
 		}
 	}
 }
@@ -114,7 +138,7 @@ func serviceRowID(s *overlay.Service, network overlay.NetworkID) overlay.Service
 
 // networkName returns a network's name, or its short ID if it does not exist.
 func (t *tables) networkName(id overlay.NetworkID) string {
-	if n := t.networks.m[id]; n != nil {
+	if n := t.networks.rows[id]; n != nil {
 		return n.def.Name
 	}
 	return id.Short()

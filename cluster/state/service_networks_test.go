@@ -15,7 +15,7 @@ func TestServiceMoves(t *testing.T) {
 	w := threeNodes(t)
 	w.do(network4("blue"), network4("red"), network4("green"), service("other"), published("web", 80))
 	update := func(from, add, drop string) error {
-		_, err := w.try(UpdateService{w.s.t.servicesByName[serviceName{netID(from), "web"}], overlay.ServiceUpdate{
+		_, err := w.try(UpdateService{w.s.tables.servicesByName[serviceName{netID(from), "web"}], overlay.ServiceUpdate{
 			Networks: ids(add), DropNetworks: ids(drop),
 		}})
 		return err

@@ -190,9 +190,9 @@ func TestInvalidServiceCommandsAreRejected(t *testing.T) {
 			t.Errorf("%s: the refused command changed something", tc.name)
 		}
 	}
-	red := *w.s.t.networks.m[netID("red")]
+	red := *w.s.tables.networks.rows[netID("red")]
 	red.def.Driver = "host"
-	w.s.t.networks.edit()[netID("red")] = &red
+	w.s.tables.networks.edit()[netID("red")] = &red
 	_, err := w.try(changed(service("x"), func(c *CreateService) { c.Network = netID("red") }))
 	wantErr(t, err, overlay.Invalid, "services require an overlay network")
 }
@@ -301,7 +301,7 @@ func TestManyServicesInOneNetwork(t *testing.T) {
 	for i := range 1000 {
 		w.do(published(fmt.Sprint("s", i), 0))
 	}
-	if n := len(w.s.t.pools[netID("blue")].used.Ranges()); n > 4 {
+	if n := len(w.s.tables.pools[netID("blue")].used.Ranges()); n > 4 {
 		t.Errorf("virtual IPs are fragmented into %d ranges", n)
 	}
 	old := w.s.StateFor(nid("w1"))

@@ -1,7 +1,6 @@
 package state
 
 import (
-	"bytes"
 	"crypto/ed25519"
 	"maps"
 	"slices"
@@ -26,13 +25,17 @@ type RotateSigningKey struct {
 }
 
 func (c RotateSigningKey) apply(t *tables, index uint64) (ref, error) {
-	next, r := t.cluster, t.SigningRotation
-	switch {
-	case (len(c.Seed) > 0) != (r.Since == 0) || c.Since != r.Since:
+	rotation := t.SigningRotation
+	starts := len(c.Seed) > 0
+	inProgress := rotation.Since != 0
+	if starts == inProgress || c.Since != rotation.Since {
 		return ref{}, nil // stale step
-	case len(c.Seed) > 0:
-		same := func(k []byte) bool { return bytes.Equal(k, c.Seed) }
-		if len(c.Seed) != ed25519.SeedSize || slices.ContainsFunc(t.Signing, same) {
+	}
+
+	next := t.cluster
+	switch {
+	case starts: // add the new key
+		if len(c.Seed) != ed25519.SeedSize || containsKey(t.Signing, c.Seed) {
 			return ref{}, overlay.Errorf(overlay.Invalid,
 				"invalid signing key: expected an unused seed of %d bytes", ed25519.SeedSize)
 		}
@@ -40,15 +43,20 @@ func (c RotateSigningKey) apply(t *tables, index uint64) (ref, error) {
 		next.Made = t.keyTimes()
 		next.Made.Signing = c.Now
 		next.SigningRotation = signingRotation{}
-	case !r.Used:
+
+	case !rotation.Used: // sign with it
 		last := len(t.Signing) - 1
 		next.Signing = append([][]byte{t.Signing[last]}, t.Signing[:last]...)
 		next.SigningRotation = signingRotation{Used: true, Left: true}
-	case r.Left:
+
+	case rotation.Left: // re-sign a batch of statements
 		next.SigningRotation.Left = t.resign(resignBatchSize)
-	default:
-		next.Signing, next.SigningRotation = t.Signing[:1], signingRotation{}
+
+	default: // drop the old key
+		next.Signing = t.Signing[:1]
+		next.SigningRotation = signingRotation{}
 	}
+
 	if len(next.Signing) > 1 {
 		next.SigningRotation.Since = index
 	}
@@ -56,7 +64,7 @@ func (c RotateSigningKey) apply(t *tables, index uint64) (ref, error) {
 		return ref{}, err
 	}
 	t.setCluster(next)
-	t.changed(key{table: tKeys})
+	t.markChanged(rowKey{kind: keysRow})
 	return ref{}, nil
 }
 
@@ -68,12 +76,12 @@ const resignBatchSize = 512
 func (c *cluster) certify() error {
 	c.Ring = nil
 	for _, seed := range c.Signing {
-		k, err := overlay.CertifyRingKey(c.CAKey, c.Place,
-			ed25519.NewKeyFromSeed(seed).Public().(ed25519.PublicKey))
+		public := ed25519.NewKeyFromSeed(seed).Public().(ed25519.PublicKey)
+		certified, err := overlay.CertifyRingKey(c.CAKey, c.Place, public)
 		if err != nil {
 			return err
 		}
-		c.Ring = append(c.Ring, k)
+		c.Ring = append(c.Ring, certified)
 	}
 	return nil
 }
@@ -81,40 +89,54 @@ func (c *cluster) certify() error {
 // resign re-signs up to limit statements that an old key has signed, and reports whether more may
 // remain.
 func (t *tables) resign(limit int) (more bool) {
-	by := t.Ring[0].ID
-	old := func(s overlay.Signed) bool {
-		if s.Key != by {
-			limit--
+	currentKey := t.Ring[0].ID
+	outdated := 0
+	// inBatch counts a statement that an old key has signed, and reports whether to re-sign it now.
+	inBatch := func(s overlay.Signed) bool {
+		if s.Key == currentKey {
+			return false
 		}
-		return s.Key != by && limit >= 0
+		outdated++
+		return outdated <= limit
 	}
-	for _, id := range slices.Sorted(maps.Keys(t.removals.m)) {
-		if s := t.removals.m[id]; old(s) {
-			t.removals.edit()[id] = s.Resigned(overlay.DomainRemoval, t.signer)
-			t.changed(key{table: tRemoval, node: id})
+
+	for _, id := range sortedKeys(t.removals.rows) {
+		if removal := t.removals.rows[id]; inBatch(removal) {
+			t.removals.edit()[id] = removal.Resigned(overlay.DomainRemoval, t.signer)
+			t.markChanged(rowKey{kind: removalRow, node: id})
 		}
 	}
-	for _, id := range slices.Sorted(maps.Keys(t.nodes.m)) {
-		if row := t.nodes.m[id]; old(row.Identity) {
+
+	for _, id := range sortedKeys(t.nodes.rows) {
+		if row := t.nodes.rows[id]; inBatch(row.Identity) {
 			row.Identity = row.Identity.Resigned(overlay.DomainIdentity, t.signer)
 			t.nodes.edit()[id] = row
-			t.changed(key{table: tNode, node: id})
+			t.markChanged(rowKey{kind: nodeRow, node: id})
 		}
 	}
-	for _, id := range slices.Sorted(maps.Keys(t.networks.m)) {
-		n, leases := t.networks.m[id], map[overlay.NodeID]overlay.Signed{}
-		for _, node := range slices.Sorted(maps.Keys(n.leases)) {
-			if s := n.leases[node]; old(s) {
-				leases[node] = s.Resigned(overlay.DomainLease, t.signer)
-				t.changed(key{table: tLease, node: node, network: id})
-			}
-		}
-		if len(leases) > 0 {
-			next := *n
-			next.leases = cloneNonNil(n.leases)
-			maps.Copy(next.leases, leases)
-			t.networks.edit()[id] = &next
+
+	for _, id := range sortedKeys(t.networks.rows) {
+		t.resignLeases(id, inBatch)
+	}
+	return outdated > limit
+}
+
+// resignLeases re-signs the leases of a network that inBatch selects.
+func (t *tables) resignLeases(id overlay.NetworkID, inBatch func(overlay.Signed) bool) {
+	n := t.networks.rows[id]
+	resigned := map[overlay.NodeID]overlay.Signed{}
+	for _, node := range sortedKeys(n.leases) {
+		if lease := n.leases[node]; inBatch(lease) {
+			resigned[node] = lease.Resigned(overlay.DomainLease, t.signer)
+			t.markChanged(rowKey{kind: leaseRow, node: node, network: id})
 		}
 	}
-	return limit < 0
+	if len(resigned) == 0 {
+		return
+	}
+
+	next := *n
+	next.leases = cloneNonNil(n.leases)
+	maps.Copy(next.leases, resigned)
+	t.networks.edit()[id] = &next
 }

@@ -122,7 +122,7 @@ func TestResignInBatches(t *testing.T) {
 		return n
 	}
 	for _, want := range []int{3, 6, 8} { // of three nodes and five leases
-		more := w.s.t.resign(3)
+		more := w.s.tables.resign(3)
 		w.s.view = nil
 		if n := count(); n != want || more != (want < 8) {
 			t.Errorf("%d re-signed, more = %v; want %d", n, more, want)
@@ -152,12 +152,12 @@ func TestKeyStepsAreIdempotent(t *testing.T) {
 			v := w.s.View()
 			s := v.KeyStep()
 			if s.Next == nil {
-				if steps == 0 || v.Replacing(name) {
+				if steps == 0 || v.IsRotating(name) {
 					t.Errorf("%s: done after %d steps", name, steps)
 				}
 				break
 			}
-			if s.Key != name || !v.Replacing(name) {
+			if s.Key != name || !v.IsRotating(name) {
 				t.Fatalf("%s: the next step is of the %s", name, s.Key)
 			}
 			w.do(RotateSigningKey{Since: 1}, RotateCA{Since: 1}, begin)

@@ -3,16 +3,16 @@ package state
 import (
 	"crypto/ed25519"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
 
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/ipam"
 )
 
 // Snapshot is an immutable copy of the state. It contains the cluster's secrets.
-type Snapshot struct{ f snapshotFile }
+type Snapshot struct{ file snapshotFile }
 
 // snapshotFile is the "snapshot" format. It has the cluster's feature level, so any build that can
 // read the cluster's commands can read its snapshots. Derived data is not stored.
@@ -43,28 +43,36 @@ type snapshotNetwork struct {
 func (s *State) Snapshot() *Snapshot {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return &Snapshot{s.t.file()}
+	return &Snapshot{file: s.tables.toSnapshot()}
 }
 
-// file returns the state in snapshot form.
-func (t *tables) file() snapshotFile {
-	f := snapshotFile{
-		V: 1, Level: t.level, Applied: t.applied, Revision: t.revision, Digest: t.digest,
-		cluster: t.cluster,
-		Nodes:   t.nodes.share(), Members: t.members.share(), Removals: t.removals.share(),
-		Tokens: t.tokens.share(), Services: t.services.share(),
-		Networks: make(map[overlay.NetworkID]snapshotNetwork, len(t.networks.m)),
-		Done:     t.done.ordered(),
+// toSnapshot returns the state in snapshot form.
+func (t *tables) toSnapshot() snapshotFile {
+	networks := make(map[overlay.NetworkID]snapshotNetwork, len(t.networks.rows))
+	for id, n := range t.networks.rows {
+		networks[id] = snapshotNetwork{Network: n.def, Leases: n.leases, Fenced: n.fenced, Cooling: n.cooling}
 	}
-	for id, n := range t.networks.m {
-		f.Networks[id] = snapshotNetwork{n.def, n.leases, n.fenced, n.cooling}
+
+	return snapshotFile{
+		V:        1,
+		Level:    t.level,
+		Applied:  t.applied,
+		Revision: t.revision,
+		Digest:   t.digest,
+		cluster:  t.cluster,
+		Nodes:    t.nodes.share(),
+		Members:  t.members.share(),
+		Removals: t.removals.share(),
+		Networks: networks,
+		Tokens:   t.tokens.share(),
+		Services: t.services.share(),
+		Done:     t.outcomes.ordered(),
 	}
-	return f
 }
 
 // Write encodes the snapshot in the "snapshot" format. Equal states produce identical bytes.
 func (s *Snapshot) Write(w io.Writer) error {
-	if err := json.NewEncoder(w).Encode(s.f); err != nil {
+	if err := json.NewEncoder(w).Encode(s.file); err != nil {
 		return fmt.Errorf("failed to write snapshot: %w", err)
 	}
 	return nil
@@ -73,64 +81,66 @@ func (s *Snapshot) Write(w io.Writer) error {
 // Restore atomically replaces the state with a snapshot that Write produced. Every error except one
 // from r is [Fatal].
 func (s *State) Restore(r io.Reader) error {
-	b, err := io.ReadAll(r)
+	data, err := io.ReadAll(r)
 	if err != nil {
 		return fmt.Errorf("failed to read snapshot: %w", err)
 	}
-	var f snapshotFile
-	strictErr := decodeStrict(b, &f)
-	head := struct{ V, Level int }{f.V, f.Level}
-	if strictErr != nil { // possibly a newer version
-		if err := json.Unmarshal(b, &head); err != nil {
-			return fatalf("failed to decode snapshot: %w", err)
-		}
-	}
-	if err := checkReadable("snapshot", head.V, head.Level); err != nil {
+
+	file, err := decodeSnapshot(data)
+	if err != nil {
 		return err
 	}
-	if strictErr != nil {
-		return fatalf("failed to decode snapshot: %w", strictErr)
-	}
-	t, err := f.tables()
+	t, err := file.toTables()
 	if err != nil {
 		return fatalf("inconsistent snapshot: %w", err)
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.t, s.journal = t, journal{floor: t.revision, base: t.digest}
-	s.announce()
+
+	s.replaceTables(t)
 	return nil
 }
 
-// tables validates the rows and builds the lookup tables. Its errors can become the result of a
+// decodeSnapshot parses the "snapshot" format. An unsupported version or feature level takes
+// precedence over the unknown fields that it explains.
+func decodeSnapshot(data []byte) (*snapshotFile, error) {
+	var file snapshotFile
+	strictErr := decodeStrict(data, &file)
+	header := struct{ V, Level int }{V: file.V, Level: file.Level}
+	if strictErr != nil { // possibly a newer version
+		if err := json.Unmarshal(data, &header); err != nil {
+			return nil, fatalf("failed to decode snapshot: %w", err)
+		}
+	}
+
+	if err := checkReadable("snapshot", header.V, header.Level); err != nil {
+		return nil, err
+	}
+	if strictErr != nil {
+		return nil, fatalf("failed to decode snapshot: %w", strictErr)
+	}
+	return &file, nil
+}
+
+// toTables validates the rows and builds the lookup tables. Its errors can become the result of a
 // Learn command.
-func (f *snapshotFile) tables() (*tables, error) {
-	t := newTables()
+func (f *snapshotFile) toTables() (*tables, error) {
 	if err := f.check(); err != nil {
 		return nil, err
 	}
-	t.applied, t.revision, t.digest, t.level = f.Applied, f.Revision, f.Digest, f.Level
+
+	t := newTables()
+	t.applied = f.Applied
+	t.revision = f.Revision
+	t.digest = f.Digest
+	t.level = f.Level
 	t.setCluster(f.cluster)
-	for id, row := range f.Nodes {
-		if _, duplicate := t.nodesByName[row.Name]; duplicate || row.ID != id {
-			return nil, fmt.Errorf("node %s has a duplicate name or a mismatched ID", row.Name)
-		}
-		t.nodes.m[id], t.nodesByName[row.Name] = row, id
+
+	if err := t.restoreNodes(f); err != nil {
+		return nil, err
 	}
-	maps.Copy(t.members.m, f.Members)
-	for id, s := range f.Removals {
-		var r overlay.Removal
-		if err := s.Decode(overlay.DomainRemoval, &r); err != nil {
-			return nil, fmt.Errorf("invalid removal of node %s: %w", id.Short(), err)
-		}
-		t.removals.m[id], t.removed = s, max(t.removed, r.Index)
+	if err := t.restoreTokens(f.Tokens); err != nil {
+		return nil, err
 	}
-	for id, tok := range f.Tokens {
-		if _, duplicate := t.tokensByHash[string(tok.Hash)]; duplicate || tok.ID != id {
-			return nil, fmt.Errorf("token %s has a duplicate secret or a mismatched ID", id)
-		}
-		t.tokens.m[id], t.tokensByHash[string(tok.Hash)] = tok, id
-	}
+
 	for id, n := range f.Networks {
 		if err := t.restoreNetwork(id, n); err != nil {
 			return nil, fmt.Errorf("network %s: %w", n.Network.Name, err)
@@ -144,94 +154,143 @@ func (f *snapshotFile) tables() (*tables, error) {
 			return nil, fmt.Errorf("service %s: %w", s.Name, err)
 		}
 	}
+
 	for _, o := range f.Done {
-		t.done.add(o)
+		t.outcomes.add(o)
 	}
 	return t, nil
 }
 
+// check validates the snapshot's cluster-wide values.
 func (f *snapshotFile) check() error {
-	switch pub := publicOf(f.CAKey); {
-	case f.Revision > f.Applied:
+	if f.Revision > f.Applied {
 		return fmt.Errorf("revision %d is later than the last applied entry %d", f.Revision, f.Applied)
-	case len(f.Done) > maxOutcomes:
+	}
+	if len(f.Done) > maxOutcomes {
 		return fmt.Errorf("too many recorded requests (%d)", len(f.Done))
-	case f.Cluster == "" &&
-		len(f.Signing)+len(f.Nodes)+len(f.Removals)+len(f.Networks)+len(f.Tokens)+
-			len(f.Services) > 0:
-		return fmt.Errorf("it has objects but no cluster ID")
-	case f.Cluster != "" &&
-		(pub == nil || len(f.Signing) == 0 || !allOfLen(f.Signing, ed25519.SeedSize) ||
-			len(f.GossipKeys) == 0 || !allOfLen(f.GossipKeys, gossipKeySize)):
-		return fmt.Errorf("a key is malformed")
+	}
+
+	if f.Cluster == "" {
+		objects := len(f.Signing) + len(f.Nodes) + len(f.Removals) +
+			len(f.Networks) + len(f.Tokens) + len(f.Services)
+		if objects > 0 {
+			return errors.New("it has objects but no cluster ID")
+		}
+		return nil
+	}
+
+	hasValidKeys := publicKeyOf(f.CAKey) != nil &&
+		validKeys(f.Signing, ed25519.SeedSize) && validKeys(f.GossipKeys, GossipKeySize)
+	if !hasValidKeys {
+		return errors.New("a key is malformed")
 	}
 	return nil
 }
 
-func (t *tables) restoreNetwork(id overlay.NetworkID, f snapshotNetwork) error {
+// restoreNodes adds the current and the removed nodes of a snapshot.
+func (t *tables) restoreNodes(f *snapshotFile) error {
+	for id, row := range f.Nodes {
+		if _, duplicate := t.nodesByName[row.Name]; duplicate || row.ID != id {
+			return fmt.Errorf("node %s has a duplicate name or a mismatched ID", row.Name)
+		}
+		t.nodes.rows[id] = row
+		t.nodesByName[row.Name] = id
+	}
+	maps.Copy(t.members.rows, f.Members)
+
+	for id, signed := range f.Removals {
+		var removal overlay.Removal
+		if err := signed.Decode(overlay.DomainRemoval, &removal); err != nil {
+			return fmt.Errorf("invalid removal of node %s: %w", id.Short(), err)
+		}
+		t.removals.rows[id] = signed
+		t.lastRemoval = max(t.lastRemoval, removal.Index)
+	}
+	return nil
+}
+
+func (t *tables) restoreTokens(tokens map[string]Token) error {
+	for id, token := range tokens {
+		if _, duplicate := t.tokensByHash[string(token.Hash)]; duplicate || token.ID != id {
+			return fmt.Errorf("token %s has a duplicate secret or a mismatched ID", id)
+		}
+		t.tokens.rows[id] = token
+		t.tokensByHash[string(token.Hash)] = id
+	}
+	return nil
+}
+
+// restoreNetwork validates and adds a network with its leases. The nodes must already be restored.
+func (t *tables) restoreNetwork(id overlay.NetworkID, saved snapshotNetwork) error {
 	n := &network{
-		def: f.Network, leases: cloneNonNil(f.Leases), fenced: cloneNonNil(f.Fenced),
-		cooling: f.Cooling,
+		def:     saved.Network,
+		leases:  cloneNonNil(saved.Leases),
+		fenced:  cloneNonNil(saved.Fenced),
+		cooling: saved.Cooling,
 	}
 	if err := n.def.Validate(); err != nil {
 		return err
 	}
 	if _, duplicate := t.networksByName[n.def.Name]; duplicate || t.vnis[n.def.VNI] || n.def.ID != id {
-		return fmt.Errorf("duplicate name or VNI, or mismatched ID")
+		return errors.New("duplicate name or VNI, or mismatched ID")
 	}
+
 	for _, grants := range n.fenced {
 		if err := checkGrants(n.def, grants); err != nil {
 			return err
 		}
 	}
-	for _, r := range n.cooling {
-		if err := checkGrants(n.def, []overlay.GrantedRange{
-			{First: r.First, Last: r.Last},
-		}); err != nil {
+	for _, c := range n.cooling {
+		if err := checkGrants(n.def, c.asGrants()); err != nil {
 			return err
 		}
 	}
-	t.networks.m[id] = n
-	t.index(id)
-	p := t.pools[id]
-	for node, s := range n.leases {
-		var l overlay.Lease
-		if err := s.Decode(overlay.DomainLease, &l); err != nil {
+
+	t.networks.rows[id] = n
+	t.indexNetwork(id)
+	for node, lease := range n.leases {
+		if err := t.restoreLease(n.def, node, lease); err != nil {
 			return err
 		}
-		if _, member := t.nodes.m[node]; !member || l.Node != node || l.Network != id {
-			return fmt.Errorf("the lease of node %s names another node or network, or the node is not a member", node.Short())
-		}
-		if err := checkGrants(n.def, l.Grants); err != nil {
-			return err
-		}
-		for _, g := range l.Grants {
-			if p.used.Free(ipam.Range{
-				First: g.First, Last: g.Last,
-			}) != (ipam.Range{First: g.First, Last: g.Last}).Len() {
-				return fmt.Errorf("%s-%s is leased twice, or reserved", g.First, g.Last)
-			}
-			p.hold([]overlay.GrantedRange{g})
-		}
-		p.held[node] = l.Grants
-		t.addParticipant(node, id)
 	}
 	return nil
 }
 
+// restoreLease validates a node's lease and marks its addresses as used.
+func (t *tables) restoreLease(n overlay.Network, node overlay.NodeID, signed overlay.Signed) error {
+	var lease overlay.Lease
+	if err := signed.Decode(overlay.DomainLease, &lease); err != nil {
+		return err
+	}
+	if _, isMember := t.nodes.rows[node]; !isMember || lease.Node != node || lease.Network != n.ID {
+		return fmt.Errorf("the lease of node %s names another node or network, or the node is not a member",
+			node.Short())
+	}
+	if err := checkGrants(n, lease.Grants); err != nil {
+		return err
+	}
+
+	pool := t.pools[n.ID]
+	for _, g := range lease.Grants {
+		addrs := rangeOf(g)
+		if pool.used.Free(addrs) != addrs.Len() {
+			return fmt.Errorf("%s-%s is leased twice, or reserved", g.First, g.Last)
+		}
+		pool.used.Add(addrs)
+	}
+
+	pool.grants[node] = lease.Grants
+	t.addParticipant(node, n.ID)
+	return nil
+}
+
+// checkGrants returns an error unless each grant lies within one subnet of the network.
 func checkGrants(n overlay.Network, grants []overlay.GrantedRange) error {
 	for _, g := range grants {
-		s, ok := n.SubnetOf(g.First)
-		if !ok || !s.Prefix.Contains(g.Last) || g.Last.Less(g.First) {
+		subnet, ok := n.SubnetOf(g.First)
+		if !ok || !subnet.Prefix.Contains(g.Last) || g.Last.Less(g.First) {
 			return fmt.Errorf("%s-%s is not an address range in the network", g.First, g.Last)
 		}
 	}
 	return nil
-}
-
-// cloneNonNil returns a non-nil copy of m.
-func cloneNonNil[K comparable, V any](m map[K]V) map[K]V {
-	out := make(map[K]V, len(m))
-	maps.Copy(out, m)
-	return out
 }

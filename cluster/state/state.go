@@ -12,7 +12,7 @@ import (
 // Restore must not be called concurrently with each other. Create one with New.
 type State struct {
 	mu      sync.Mutex
-	t       *tables
+	tables  *tables
 	journal journal
 	waiting map[uint64]chan struct{} // by revision; closed when it is exceeded
 	view    *View                    // nil after a change
@@ -22,7 +22,7 @@ type State struct {
 
 // New returns an empty state.
 func New() *State {
-	return &State{t: newTables(), waiting: map[uint64]chan struct{}{}}
+	return &State{tables: newTables(), waiting: map[uint64]chan struct{}{}}
 }
 
 // Apply applies a Raft log entry. Indexes must increase from call to call. Each command documents
@@ -35,46 +35,60 @@ func New() *State {
 // A repeated request changes nothing. It gets the first attempt's error, or a result built from the
 // current rows.
 func (s *State) Apply(index uint64, entry []byte) (any, error) {
-	e, c, err := decode(entry)
+	env, command, err := decode(entry)
 	if err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	t := s.t
+
+	t := s.tables
 	if index <= t.applied {
 		return nil, fatalf("log entry %d is out of order after entry %d", index, t.applied)
 	}
 	t.applied = index
-	if o, ok := t.done.find(e.Req); ok {
-		if o.Kind != e.Kind {
+
+	if first, isRetry := t.outcomes.find(env.Req); isRetry {
+		if first.Kind != env.Kind {
 			return nil, overlay.Errorf(overlay.Invalid,
-				"request ID %s was used for a %s command and cannot be reused for %s; use a new ID", e.Req, o.Kind, e.Kind)
+				"request ID %s was used for a %s command and cannot be reused for %s; use a new ID",
+				env.Req, first.Kind, env.Kind)
 		}
-		return t.result(o)
+		return t.result(first)
 	}
-	o, removed := outcome{Req: e.Req, Kind: e.Kind}, t.removedBy(c)
-	if o.ref, err = t.apply(c, index); err != nil {
-		o.Error = &overlay.Error{Kind: overlay.KindOf(err), Msg: err.Error()}
-		if t.level < overlay.CoexistenceLevel { // record what older managers record
-			o.Error.Msg = legacytext.Of(err)
-		}
+
+	removed := t.removedBy(command)
+	done := outcome{Req: env.Req, Kind: env.Kind}
+	done.ref, err = t.apply(command, index)
+	if err != nil {
+		done.Error = t.recordedError(err)
 	}
-	t.done.add(o)
+	t.outcomes.add(done)
+
 	if len(t.changes) > 0 {
 		s.advanceRevision()
-		if e.By != nil && s.onChange != nil {
-			s.onChange(t.change(e, c, o.ref, removed))
+		if env.By != nil && s.onChange != nil {
+			s.onChange(t.describeChange(env, command, done.ref, removed))
 		}
 	}
-	return t.result(o)
+	return t.result(done)
 }
 
-// Answered reports whether a request has been applied, and returns its error.
-func (s *State) Answered(req string) (bool, error) {
+// recordedError returns the form in which the error of a rejected command is stored.
+func (t *tables) recordedError(err error) *overlay.Error {
+	recorded := &overlay.Error{Kind: overlay.KindOf(err), Msg: err.Error()}
+	if t.level < overlay.CoexistenceLevel { // record what older managers record
+		recorded.Msg = legacytext.Of(err)
+	}
+	return recorded
+}
+
+// RequestApplied reports whether a request has been applied, and returns its error.
+func (s *State) RequestApplied(req string) (bool, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	o, ok := s.t.done.find(req)
+	o, ok := s.tables.outcomes.find(req)
 	if o.Error != nil {
 		return ok, o.Error
 	}
@@ -83,20 +97,32 @@ func (s *State) Answered(req string) (bool, error) {
 
 // advanceRevision publishes the pending changes as a new revision.
 func (s *State) advanceRevision() {
-	s.t.revision = s.t.applied
-	if slices.ContainsFunc(s.t.changes, key.inCheckpoint) {
-		s.t.renewCheckpoint()
+	t := s.tables
+	t.revision = t.applied
+	if slices.ContainsFunc(t.changes, rowKey.inCheckpoint) {
+		t.renewCheckpoint()
 	}
-	s.t.digest = s.t.nextDigest()
-	s.journal.add(s.t.revision, s.t.digest, s.t.changes)
-	s.t.changes = nil
-	s.announce()
+	t.digest = t.nextDigest()
+
+	s.journal.add(t.revision, t.digest, t.changes)
+	t.changes = nil
+	s.notifyReaders()
 }
 
-func (s *State) announce() {
+// replaceTables replaces the whole state, and restarts the journal at its revision.
+func (s *State) replaceTables(t *tables) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.tables = t
+	s.journal = journal{watermark: t.revision, baseDigest: t.digest}
+	s.notifyReaders()
+}
+
+// notifyReaders drops the cached view and wakes the callers of Changed. s.mu must be held.
+func (s *State) notifyReaders() {
 	s.view = nil
 	for rev, ch := range s.waiting {
-		if rev < s.t.revision {
+		if rev < s.tables.revision {
 			close(ch)
 			delete(s.waiting, rev)
 		}
@@ -107,8 +133,8 @@ func (s *State) announce() {
 func (s *State) Changed(rev uint64) <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if rev < s.t.revision {
-		return closed
+	if rev < s.tables.revision {
+		return closedChan
 	}
 	if s.waiting[rev] == nil {
 		s.waiting[rev] = make(chan struct{})
@@ -116,41 +142,47 @@ func (s *State) Changed(rev uint64) <-chan struct{} {
 	return s.waiting[rev]
 }
 
-var closed = func() chan struct{} { c := make(chan struct{}); close(c); return c }()
+var closedChan = func() chan struct{} {
+	c := make(chan struct{})
+	close(c)
+	return c
+}()
 
 // Level returns the cluster's feature level.
 func (s *State) Level() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.t.level
+	return s.tables.level
 }
 
 // Params returns the cluster's settings.
 func (s *State) Params() overlay.Params {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.t.Params
+	return s.tables.Params
 }
 
 // NetworkWithID looks up a network by its full ID only, since another network may be named like it.
 func (s *State) NetworkWithID(id overlay.NetworkID) (overlay.Network, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if n, ok := s.t.networks.m[id]; ok {
+	if n, ok := s.tables.networks.rows[id]; ok {
 		return n.def, true
 	}
 	return overlay.Network{}, false
 }
 
 // NetworkNamed looks up a network by name or full ID in constant time.
-func (s *State) NetworkNamed(ref string) (overlay.Network, bool) {
+func (s *State) NetworkNamed(nameOrID string) (overlay.Network, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	id, ok := s.t.networksByName[ref]
+
+	id, ok := s.tables.networksByName[nameOrID]
 	if !ok {
-		id = overlay.NetworkID(ref)
+		id = overlay.NetworkID(nameOrID)
 	}
-	n, ok := s.t.networks.m[id]
+
+	n, ok := s.tables.networks.rows[id]
 	if !ok {
 		return overlay.Network{}, false
 	}
@@ -162,15 +194,7 @@ func (s *State) View() *View {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.view == nil {
-		t := s.t
-		s.view = &View{
-			Revision: t.revision, Place: t.Place, Level: t.level, Params: t.Params, CA: t.CA,
-			CAKey: t.CAKey, Ring: t.Ring, GossipKeys: t.GossipKeys, UnlockKey: t.UnlockKey,
-			Nodes: t.nodes.share(), Removals: t.removals.share(), Tokens: t.tokens.share(),
-			networks: t.networks.share(), services: t.services.share(), members: t.members.share(),
-			gossipRotation: t.GossipRotation, removed: t.removed,
-			Former: t.Former, Made: t.keyTimes(), signingRotation: t.SigningRotation, caRotation: t.CARotation,
-		}
+		s.view = s.tables.newView()
 	}
 	return s.view
 }

@@ -10,41 +10,45 @@ import (
 	"github.com/heddle-net/heddle/overlay/ipam"
 )
 
-// subnets indexes the subnets of all networks. Several networks may share a subnet. An overlap
+// subnetIndex indexes the subnets of all networks. Several networks may share a subnet. An overlap
 // search is linear in the number of subnets with longer prefixes. The zero value is empty.
-type subnets struct {
+type subnetIndex struct {
 	taken  ipam.Set // union of all subnets
-	owners map[length]map[netip.Prefix]map[overlay.NetworkID]bool
+	owners map[prefixLength]map[netip.Prefix]map[overlay.NetworkID]bool
 }
 
-// length is a prefix length in one address family.
-type length struct {
+// prefixLength is a prefix length in one address family.
+type prefixLength struct {
 	v4   bool
 	bits int
 }
 
-func lengthOf(p netip.Prefix) length { return length{p.Addr().Is4(), p.Bits()} }
+func lengthOf(p netip.Prefix) prefixLength { return prefixLength{v4: p.Addr().Is4(), bits: p.Bits()} }
 
-func (s *subnets) add(p netip.Prefix, owner overlay.NetworkID) {
+func (s *subnetIndex) add(p netip.Prefix, owner overlay.NetworkID) {
 	s.taken.Add(ipam.PrefixRange(p))
-	l := lengthOf(p)
+
+	length := lengthOf(p)
 	if s.owners == nil {
-		s.owners = map[length]map[netip.Prefix]map[overlay.NetworkID]bool{}
+		s.owners = map[prefixLength]map[netip.Prefix]map[overlay.NetworkID]bool{}
 	}
-	if s.owners[l] == nil {
-		s.owners[l] = map[netip.Prefix]map[overlay.NetworkID]bool{}
+	if s.owners[length] == nil {
+		s.owners[length] = map[netip.Prefix]map[overlay.NetworkID]bool{}
 	}
-	if s.owners[l][p] == nil {
-		s.owners[l][p] = map[overlay.NetworkID]bool{}
+	if s.owners[length][p] == nil {
+		s.owners[length][p] = map[overlay.NetworkID]bool{}
 	}
-	s.owners[l][p][owner] = true
+	s.owners[length][p][owner] = true
 }
 
-func (s *subnets) remove(p netip.Prefix, owner overlay.NetworkID) {
-	l := lengthOf(p)
-	if delete(s.owners[l][p], owner); len(s.owners[l][p]) == 0 {
-		delete(s.owners[l], p)
+func (s *subnetIndex) remove(p netip.Prefix, owner overlay.NetworkID) {
+	length := lengthOf(p)
+	delete(s.owners[length][p], owner)
+	if len(s.owners[length][p]) == 0 {
+		delete(s.owners[length], p)
 	}
+
+	// Other subnets may still cover some or all of the range.
 	s.taken.Remove(ipam.PrefixRange(p))
 	for other := range s.overlapping(p) {
 		s.taken.Add(ipam.PrefixRange(other))
@@ -52,21 +56,23 @@ func (s *subnets) remove(p netip.Prefix, owner overlay.NetworkID) {
 }
 
 // overlapping yields the subnets that overlap p, with their networks.
-func (s *subnets) overlapping(p netip.Prefix) iter.Seq2[netip.Prefix, map[overlay.NetworkID]bool] {
+func (s *subnetIndex) overlapping(p netip.Prefix) iter.Seq2[netip.Prefix, map[overlay.NetworkID]bool] {
 	return func(yield func(netip.Prefix, map[overlay.NetworkID]bool) bool) {
-		for l, all := range s.owners {
-			if l.v4 != p.Addr().Is4() {
+		for length, subnets := range s.owners {
+			if length.v4 != p.Addr().Is4() {
 				continue
 			}
-			if l.bits <= p.Bits() { // at most one of this length contains p
-				around, _ := p.Addr().Prefix(l.bits)
-				if owners, ok := all[around]; ok && !yield(around, owners) {
+
+			if length.bits <= p.Bits() { // at most one of this length contains p
+				outer, _ := p.Addr().Prefix(length.bits)
+				if owners, ok := subnets[outer]; ok && !yield(outer, owners) {
 					return
 				}
 				continue
 			}
-			for inside, owners := range all {
-				if p.Contains(inside.Addr()) && !yield(inside, owners) {
+
+			for inner, owners := range subnets {
+				if p.Contains(inner.Addr()) && !yield(inner, owners) {
 					return
 				}
 			}
@@ -78,17 +84,19 @@ func (s *subnets) overlapping(p netip.Prefix) iter.Seq2[netip.Prefix, map[overla
 func (s *State) Overlapping(n overlay.Network) (others []overlay.Network) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	found := map[overlay.NetworkID]bool{n.ID: true}
 	for _, own := range n.Subnets {
-		for _, owners := range s.t.subnets.overlapping(own.Prefix) {
+		for _, owners := range s.tables.subnets.overlapping(own.Prefix) {
 			for id := range owners {
 				if !found[id] {
 					found[id] = true
-					others = append(others, s.t.networks.m[id].def)
+					others = append(others, s.tables.networks.rows[id].def)
 				}
 			}
 		}
 	}
+
 	slices.SortFunc(others, func(a, b overlay.Network) int {
 		return strings.Compare(a.Name, b.Name)
 	})

@@ -17,7 +17,7 @@ func TestSubnets(t *testing.T) {
 		by overlay.NetworkID
 	}
 	rapid.Check(t, func(t *rapid.T) {
-		var s subnets
+		var s subnetIndex
 		all := map[owned]bool{}
 		draw := func() netip.Prefix { // of 16 addresses of each family
 			a, bits := "10.0.0.%d", 28

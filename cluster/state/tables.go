@@ -2,11 +2,8 @@ package state
 
 import (
 	"crypto/ed25519"
-	"maps"
-	"net/netip"
 
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/ipam"
 )
 
 // tables holds the rows. Rows are replaced rather than modified, so readers may keep them.
@@ -16,36 +13,36 @@ type tables struct {
 	digest   string // history digest at revision
 	level    int    // the cluster's feature level
 	cluster
-	nodes    cow[overlay.NodeID, overlay.Node]
-	removals cow[overlay.NodeID, overlay.Signed]
-	networks cow[overlay.NetworkID, *network]
-	tokens   cow[string, Token]
-	services cow[overlay.ServiceID, *overlay.Service]
-	members  cow[overlay.NodeID, member] // current and former nodes
-	done     outcomes
+	nodes    cowMap[overlay.NodeID, overlay.Node]
+	removals cowMap[overlay.NodeID, overlay.Signed]
+	networks cowMap[overlay.NetworkID, *network]
+	tokens   cowMap[string, Token]
+	services cowMap[overlay.ServiceID, *overlay.Service]
+	members  cowMap[overlay.NodeID, member] // current and former nodes
+	outcomes outcomeRing
 
 	// Lookup tables derived from the rows above.
 	signer         ed25519.PrivateKey // derived from Signing[0]
-	removed        uint64             // index of the newest removal
+	lastRemoval    uint64             // index of the newest removal
 	nodesByName    map[string]overlay.NodeID
 	tokensByHash   map[string]string // token hash to ID
 	networksByName map[string]overlay.NetworkID
 	vnis           map[uint32]bool
-	subnets        subnets
-	leased         map[overlay.NodeID]map[overlay.NetworkID]bool
-	pools          map[overlay.NetworkID]*pool
+	subnets        subnetIndex
+	leasedNetworks map[overlay.NodeID]map[overlay.NetworkID]bool // where each node has a lease
+	pools          map[overlay.NetworkID]*networkPool
 
 	servicesByName map[serviceName]overlay.ServiceID
 	// ports holds the published ports, excluding ranges.
 	ports map[overlay.ProtoPort]map[overlay.ServiceID]overlay.PublishMode
-	// ranges holds the services that publish a port range.
-	ranges map[overlay.ServiceID]bool
-	// ingress counts the ingress services per network. Zero counts are deleted.
-	ingress map[overlay.NetworkID]int
+	// rangeServices holds the services that publish a port range.
+	rangeServices map[overlay.ServiceID]bool
+	// ingressCount counts the ingress services per network. Zero counts are deleted.
+	ingressCount map[overlay.NetworkID]int
 
 	checkpoint overlay.Signed // cached; see signedCheckpoint
 
-	changes []key // made by the command being applied
+	changes []rowKey // made by the command being applied
 }
 
 // cluster holds the cluster-wide values.
@@ -97,97 +94,63 @@ type network struct {
 	cooling []cooldown // oldest first
 }
 
-// cooldown is a range of recently released addresses. It is held back while other nodes may still
-// associate them with their previous owner.
-type cooldown struct {
-	First netip.Addr `json:"first"`
-	Last  netip.Addr `json:"last"`
-	Until int64      `json:"until"` // Unix seconds
-}
-
-// cooldownSeconds is how long released addresses are held back, unless no others are left.
-const cooldownSeconds = 60
-
-// pool tracks the unavailable addresses of a network: reserved, leased, fenced, cooling down or
-// used as a virtual IP.
-type pool struct {
-	used     ipam.Set
-	held     map[overlay.NodeID][]overlay.GrantedRange
-	vips     map[netip.Addr]overlay.ServiceID
-	services map[overlay.ServiceID]bool // all services in the network
-}
-
 // subnets returns the network's subnets of one address family.
-func (n *network) subnets(v4 bool) (out []overlay.Subnet) {
+func (n *network) subnets(v4 bool) (subnets []overlay.Subnet) {
 	for _, s := range n.def.Subnets {
 		if s.Prefix.Addr().Is4() == v4 {
-			out = append(out, s)
+			subnets = append(subnets, s)
 		}
 	}
-	return out
+	return subnets
 }
 
 func newTables() *tables {
 	return &tables{
-		level:    1,
-		nodes:    newCow[overlay.NodeID, overlay.Node](),
-		removals: newCow[overlay.NodeID, overlay.Signed](),
-		networks: newCow[overlay.NetworkID, *network](), tokens: newCow[string, Token](),
-		members: newCow[overlay.NodeID, member](), done: outcomes{byReq: map[string]int{}},
-		nodesByName: map[string]overlay.NodeID{}, tokensByHash: map[string]string{},
+		level:    firstLevel,
+		nodes:    newCowMap[overlay.NodeID, overlay.Node](),
+		removals: newCowMap[overlay.NodeID, overlay.Signed](),
+		networks: newCowMap[overlay.NetworkID, *network](),
+		tokens:   newCowMap[string, Token](),
+		services: newCowMap[overlay.ServiceID, *overlay.Service](),
+		members:  newCowMap[overlay.NodeID, member](),
+		outcomes: outcomeRing{byReq: map[string]int{}},
+
+		nodesByName:    map[string]overlay.NodeID{},
+		tokensByHash:   map[string]string{},
 		networksByName: map[string]overlay.NetworkID{},
-		vnis:           map[uint32]bool{}, leased: map[overlay.NodeID]map[overlay.NetworkID]bool{},
-		pools:          map[overlay.NetworkID]*pool{},
-		services:       newCow[overlay.ServiceID, *overlay.Service](),
+		vnis:           map[uint32]bool{},
+		leasedNetworks: map[overlay.NodeID]map[overlay.NetworkID]bool{},
+		pools:          map[overlay.NetworkID]*networkPool{},
+
 		servicesByName: map[serviceName]overlay.ServiceID{},
 		ports:          map[overlay.ProtoPort]map[overlay.ServiceID]overlay.PublishMode{},
-		ranges:         map[overlay.ServiceID]bool{}, ingress: map[overlay.NetworkID]int{},
+		rangeServices:  map[overlay.ServiceID]bool{},
+		ingressCount:   map[overlay.NetworkID]int{},
 	}
 }
 
 // apply executes a command. On error, all rows are unchanged.
 func (t *tables) apply(c Command, index uint64) (ref, error) {
-	if _, first := c.(Init); !first && t.Cluster == "" {
+	if _, isInit := c.(Init); !isInit && t.Cluster == "" {
 		return ref{}, overlay.Errorf(overlay.NotMember,
 			"there is no cluster yet; create one with `heddle init`")
 	}
 	return c.apply(t, index)
 }
 
-// changed records rows that the current command has changed.
-func (t *tables) changed(k ...key) { t.changes = append(t.changes, k...) }
+// markChanged records rows that the current command has changed.
+func (t *tables) markChanged(keys ...rowKey) { t.changes = append(t.changes, keys...) }
 
 // sign signs body with the cluster's signing key.
-func (t *tables) sign(d overlay.Domain, body any) (overlay.Signed, error) {
-	return overlay.Sign(d, t.signer, body)
+func (t *tables) sign(domain overlay.Domain, body any) (overlay.Signed, error) {
+	return overlay.Sign(domain, t.signer, body)
 }
 
 // setCluster stores validated cluster-wide values.
 func (t *tables) setCluster(c cluster) {
-	t.cluster, t.signer = c, nil
+	t.cluster = c
+	t.signer = nil
 	if len(c.Signing) > 0 {
 		t.signer = ed25519.NewKeyFromSeed(c.Signing[0])
 	}
-}
-
-// cow is a copy-on-write map.
-type cow[K comparable, V any] struct {
-	m      map[K]V
-	shared bool
-}
-
-func newCow[K comparable, V any]() cow[K, V] { return cow[K, V]{m: map[K]V{}} }
-
-// share returns the map for reading. The next edit copies it.
-func (c *cow[K, V]) share() map[K]V {
-	c.shared = true
-	return c.m
-}
-
-// edit returns the map for writing.
-func (c *cow[K, V]) edit() map[K]V {
-	if c.shared {
-		c.m, c.shared = maps.Clone(c.m), false
-	}
-	return c.m
 }

@@ -1,19 +1,21 @@
 package state
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// maxDeadTokens limits the invalid tokens that are kept only to explain why they are rejected.
-const maxDeadTokens = 256
+// maxInvalidTokens limits the invalid tokens that are kept only to explain why they are rejected.
+const maxInvalidTokens = 256
 
-func unix(s int64) time.Time { return time.Unix(s, 0).UTC() }
+const maxTokenID = 64 // bytes
+
+func unixTime(s int64) time.Time { return time.Unix(s, 0).UTC() }
 
 // NewToken is a join token without its secret.
 type NewToken struct {
@@ -34,14 +36,14 @@ type Token struct {
 
 // Row returns the token as it appears in listings.
 func (t Token) Row() overlay.TokenRow {
-	r := overlay.TokenRow{ID: t.ID, Role: t.Role, Created: unix(t.Created), Uses: -1}
+	row := overlay.TokenRow{ID: t.ID, Role: t.Role, Created: unixTime(t.Created), Uses: -1}
 	if t.Expires != 0 {
-		r.Expires = unix(t.Expires)
+		row.Expires = unixTime(t.Expires)
 	}
 	if t.Uses > 0 {
-		r.Uses = max(0, t.Uses-t.Used)
+		row.Uses = max(0, t.Uses-t.Used)
 	}
-	return r
+	return row
 }
 
 // Live reports whether the token is valid at now, in Unix seconds.
@@ -51,32 +53,36 @@ func (t Token) Live(now int64) bool { return t.check(now) == nil }
 func (t Token) check(now int64) error {
 	switch {
 	case t.Revoked:
-		return overlay.Errorf(overlay.Denied, "the join token was revoked; create a new one with `heddle token create %s` on a manager", t.Role)
+		return overlay.Errorf(overlay.Denied,
+			"the join token was revoked; create a new one with `heddle token create %s` on a manager", t.Role)
 	case t.Expires != 0 && now >= t.Expires:
-		return overlay.Errorf(overlay.Denied, "the join token expired at %s; create a new one with `heddle token create %s` on a manager",
-			unix(t.Expires).Format(time.RFC3339), t.Role)
+		return overlay.Errorf(overlay.Denied,
+			"the join token expired at %s; create a new one with `heddle token create %s` on a manager",
+			unixTime(t.Expires).Format(time.RFC3339), t.Role)
 	case t.Uses != 0 && t.Used >= t.Uses:
-		return overlay.Errorf(overlay.Denied, "the join token is used up (%d of %d uses); create a new one with `heddle token create %s` on a manager",
+		return overlay.Errorf(overlay.Denied,
+			"the join token is used up (%d of %d uses); create a new one with `heddle token create %s` on a manager",
 			t.Used, t.Uses, t.Role)
 	}
 	return nil
 }
 
 func (n NewToken) validate(t *tables) error {
-	switch {
-	case n.ID == "" || len(n.ID) > 64 || len(n.Hash) != sha256.Size:
+	if n.ID == "" || len(n.ID) > maxTokenID || len(n.Hash) != sha256.Size {
 		return overlay.Errorf(overlay.Invalid, "join token %.64q has an invalid ID or hash", n.ID)
-	case n.Role != overlay.Manager && n.Role != overlay.Worker:
-		return overlay.Errorf(overlay.Invalid, "invalid role %.16q; use manager or worker",
-			string(n.Role))
-	case n.Uses < 0 || n.Expires < 0 || (n.Expires != 0 && n.Expires <= n.Created):
-		return overlay.Errorf(overlay.Invalid,
-			"join token %s could never be used; increase --ttl or --uses", n.ID)
-	case t.tokensByHash[string(n.Hash)] != "":
-		return overlay.Errorf(overlay.Exists,
-			"the secret of join token %s is already in use; try again", n.ID)
 	}
-	if _, taken := t.tokens.m[n.ID]; taken {
+	if err := checkRole(n.Role); err != nil {
+		return err
+	}
+	alreadyExpired := n.Expires < 0 || (n.Expires != 0 && n.Expires <= n.Created)
+	if n.Uses < 0 || alreadyExpired {
+		return overlay.Errorf(overlay.Invalid, "join token %s could never be used; increase --ttl or --uses", n.ID)
+	}
+
+	if t.tokensByHash[string(n.Hash)] != "" {
+		return overlay.Errorf(overlay.Exists, "the secret of join token %s is already in use; try again", n.ID)
+	}
+	if _, taken := t.tokens.rows[n.ID]; taken {
 		return overlay.Errorf(overlay.Exists, "join token %s already exists; try again", n.ID)
 	}
 	return nil
@@ -101,11 +107,11 @@ type RevokeToken struct {
 }
 
 func (c RevokeToken) apply(t *tables, _ uint64) (ref, error) {
-	tok, ok := t.tokens.m[c.ID]
+	tok, ok := t.tokens.rows[c.ID]
 	if !ok {
 		return ref{}, noToken(c.ID)
 	}
-	t.revoke(tok)
+	t.revokeToken(tok)
 	return ref{Token: c.ID}, nil
 }
 
@@ -119,43 +125,49 @@ func (c RotateTokens) apply(t *tables, _ uint64) (ref, error) {
 	if err := c.Token.validate(t); err != nil {
 		return ref{}, err
 	}
-	for _, tok := range t.tokens.m { // the order does not affect the result
+
+	for _, tok := range t.tokens.rows { // the order does not affect the result
 		if tok.Role == c.Token.Role {
-			t.revoke(tok)
+			t.revokeToken(tok)
 		}
 	}
 	t.addToken(c.Token)
 	return ref{Token: c.Token.ID}, nil
 }
 
-func (t *tables) revoke(tok Token) {
-	if !tok.Revoked {
-		tok.Revoked = true
-		t.tokens.edit()[tok.ID] = tok
-		t.changed(key{table: tToken})
+func (t *tables) revokeToken(tok Token) {
+	if tok.Revoked {
+		return
 	}
+	tok.Revoked = true
+	t.tokens.edit()[tok.ID] = tok
+	t.markChanged(rowKey{kind: tokenRow})
 }
 
 // addToken adds a validated token and prunes the oldest invalid ones.
 func (t *tables) addToken(n NewToken) {
-	all := t.tokens.edit()
-	all[n.ID] = Token{NewToken: n}
+	t.tokens.edit()[n.ID] = Token{NewToken: n}
 	t.tokensByHash[string(n.Hash)] = n.ID
-	t.changed(key{table: tToken})
-	if len(all) <= maxDeadTokens {
+	t.markChanged(rowKey{kind: tokenRow})
+	t.pruneTokens(n.Created)
+}
+
+// pruneTokens keeps only the newest maxInvalidTokens of the tokens that are invalid at now.
+func (t *tables) pruneTokens(now int64) {
+	tokens := t.tokens.edit()
+	if len(tokens) <= maxInvalidTokens {
 		return
 	}
-	dead := slices.DeleteFunc(slices.Collect(maps.Values(all)), func(tok Token) bool {
-		return tok.Live(n.Created)
+
+	invalid := slices.Collect(maps.Values(tokens))
+	invalid = slices.DeleteFunc(invalid, func(tok Token) bool { return tok.Live(now) })
+	slices.SortFunc(invalid, func(a, b Token) int {
+		return cmp.Or(cmp.Compare(a.Created, b.Created), cmp.Compare(a.ID, b.ID))
 	})
-	slices.SortFunc(dead, func(a, b Token) int {
-		if a.Created != b.Created {
-			return int(max(-1, min(1, a.Created-b.Created)))
-		}
-		return strings.Compare(a.ID, b.ID)
-	})
-	for _, tok := range dead[:max(0, len(dead)-maxDeadTokens)] {
-		delete(all, tok.ID)
+
+	excess := max(0, len(invalid)-maxInvalidTokens)
+	for _, tok := range invalid[:excess] {
+		delete(tokens, tok.ID)
 		delete(t.tokensByHash, string(tok.Hash))
 	}
 }

@@ -8,32 +8,40 @@ import (
 
 // checkTransit checks the transit subnet, if one is set, against the address pools.
 func checkTransit(params overlay.Params) error {
-	p := params.TransitSubnet
-	if p == (netip.Prefix{}) {
+	transit := params.TransitSubnet
+	if transit == (netip.Prefix{}) {
 		return nil
 	}
+
 	for _, pool := range params.Pools {
-		if pool.Overlaps(p) {
-			return overlay.Errorf(overlay.Invalid, "transit subnet %s overlaps the address pool %s; use separate ranges", p, pool)
+		if pool.Overlaps(transit) {
+			return overlay.Errorf(overlay.Invalid,
+				"transit subnet %s overlaps the address pool %s; use separate ranges", transit, pool)
 		}
 	}
-	return overlay.ValidateTransitSubnet(p)
+	return overlay.ValidateTransitSubnet(transit)
 }
 
 // checkNewTransit checks a transit subnet against the nodes and networks that exist.
-func (t *tables) checkNewTransit(p netip.Prefix) error {
-	for _, n := range sortedValues(t.nodes.m) {
-		if _, fits := overlay.TransitAddr(p, n.Number); !fits {
-			return overlay.Errorf(overlay.Invalid, "transit subnet %s is too small for node %s, which has number %d; use a larger subnet", p, n.Name, n.Number)
+func (t *tables) checkNewTransit(transit netip.Prefix) error {
+	for _, n := range sortedValues(t.nodes.rows) {
+		if _, fits := overlay.TransitAddr(transit, n.Number); !fits {
+			return overlay.Errorf(overlay.Invalid,
+				"transit subnet %s is too small for node %s, which has number %d; use a larger subnet",
+				transit, n.Name, n.Number)
 		}
-		if p.Contains(n.Control.Addr()) {
-			return overlay.Errorf(overlay.Invalid, "transit subnet %s contains %s, the address of node %s; use an unused range", p, n.Control.Addr(), n.Name)
+		if transit.Contains(n.Control.Addr()) {
+			return overlay.Errorf(overlay.Invalid,
+				"transit subnet %s contains %s, the address of node %s; use an unused range",
+				transit, n.Control.Addr(), n.Name)
 		}
 	}
-	for _, n := range sortedValues(t.networks.m) {
+
+	for _, n := range sortedValues(t.networks.rows) {
 		for _, s := range n.def.Subnets {
-			if s.Prefix.Overlaps(p) {
-				return overlay.Errorf(overlay.Invalid, "transit subnet %s overlaps %s of network %s; use an unused range", p, s.Prefix, n.def.Name)
+			if s.Prefix.Overlaps(transit) {
+				return overlay.Errorf(overlay.Invalid,
+					"transit subnet %s overlaps %s of network %s; use an unused range", transit, s.Prefix, n.def.Name)
 			}
 		}
 	}
@@ -42,12 +50,15 @@ func (t *tables) checkNewTransit(p netip.Prefix) error {
 
 // checkTransitRoom returns an error if the next node to join would have no transit address.
 func (t *tables) checkTransitRoom() error {
-	p := t.Params.TransitSubnet
-	if !p.IsValid() {
+	transit := t.Params.TransitSubnet
+	if !transit.IsValid() {
 		return nil
 	}
-	if _, fits := overlay.TransitAddr(p, t.NextNumber); !fits {
-		return overlay.Errorf(overlay.Exhausted, "transit subnet %s has no address left for another node; set a larger one with `heddle update --transit-subnet CIDR`", p)
+
+	if _, fits := overlay.TransitAddr(transit, t.NextNumber); !fits {
+		return overlay.Errorf(overlay.Exhausted,
+			"transit subnet %s has no address left for another node; set a larger one with `heddle update --transit-subnet CIDR`",
+			transit)
 	}
 	return nil
 }

@@ -28,7 +28,7 @@ func TestTransitSubnet(t *testing.T) {
 	_, err := w.try(UpdateParams{AddPools: []netip.Prefix{netip.MustParsePrefix("10.8.0.0/15")}})
 	wantErr(t, err, overlay.Invalid, "transit subnet")
 
-	w.s.t.NextNumber = 256
+	w.s.tables.NextNumber = 256
 	_, err = w.try(join("w3", "wt"))
 	wantErr(t, err, overlay.Exhausted, "--transit-subnet")
 	w.do(set("10.9.0.0/23"), join("w3", "wt"))

@@ -27,14 +27,42 @@ type View struct {
 	Removals   map[overlay.NodeID]overlay.Signed
 	Tokens     map[string]Token // by ID, including revoked and used-up tokens
 
-	networks       map[overlay.NetworkID]*network
-	services       map[overlay.ServiceID]*overlay.Service
-	members        map[overlay.NodeID]member
-	gossipRotation gossipRotation
-	removed        uint64 // index of the newest removal
+	networks    map[overlay.NetworkID]*network
+	services    map[overlay.ServiceID]*overlay.Service
+	members     map[overlay.NodeID]member
+	lastRemoval uint64 // index of the newest removal
 
+	gossipRotation  gossipRotation
 	signingRotation signingRotation
 	caRotation      uint64
+}
+
+func (t *tables) newView() *View {
+	return &View{
+		Revision:   t.revision,
+		Place:      t.Place,
+		Level:      t.level,
+		Params:     t.Params,
+		CA:         t.CA,
+		CAKey:      t.CAKey,
+		Former:     t.Former,
+		Made:       t.keyTimes(),
+		Ring:       t.Ring,
+		GossipKeys: t.GossipKeys,
+		UnlockKey:  t.UnlockKey,
+		Nodes:      t.nodes.share(),
+		Removals:   t.removals.share(),
+		Tokens:     t.tokens.share(),
+
+		networks:    t.networks.share(),
+		services:    t.services.share(),
+		members:     t.members.share(),
+		lastRemoval: t.lastRemoval,
+
+		gossipRotation:  t.GossipRotation,
+		signingRotation: t.SigningRotation,
+		caRotation:      t.CARotation,
+	}
 }
 
 // Ready reports whether the cluster has been initialized.
@@ -52,16 +80,24 @@ func (v *View) Network(id overlay.NetworkID) (overlay.Network, bool) {
 // CountNetworks returns the number of networks.
 func (v *View) CountNetworks() int { return len(v.networks) }
 
+// Counts holds the number of rows in each table.
+type Counts struct{ Nodes, Networks, Services int }
+
+// Counts returns the row counts of the view.
+func (v *View) Counts() Counts {
+	return Counts{Nodes: len(v.Nodes), Networks: len(v.networks), Services: len(v.services)}
+}
+
 // Networks returns all networks, sorted by name.
 func (v *View) Networks() []overlay.Network {
-	all := slices.SortedFunc(maps.Values(v.networks), func(a, b *network) int {
+	rows := slices.SortedFunc(maps.Values(v.networks), func(a, b *network) int {
 		return strings.Compare(a.def.Name, b.def.Name)
 	})
-	out := make([]overlay.Network, len(all))
-	for i, n := range all {
-		out[i] = n.def
+	networks := make([]overlay.Network, len(rows))
+	for i, n := range rows {
+		networks[i] = n.def
 	}
-	return out
+	return networks
 }
 
 // Services returns all services by ID. The result is shared and must not be modified.
@@ -77,11 +113,11 @@ func (v *View) Leases(id overlay.NetworkID) map[overlay.NodeID]overlay.Signed {
 
 // Managers returns the managers, sorted by ID.
 func (v *View) Managers() []overlay.Node {
-	var out []overlay.Node
-	for _, id := range slices.Sorted(maps.Keys(v.Nodes)) {
+	var managers []overlay.Node
+	for _, id := range sortedKeys(v.Nodes) {
 		if v.Nodes[id].Role == overlay.Manager {
-			out = append(out, v.Nodes[id])
+			managers = append(managers, v.Nodes[id])
 		}
 	}
-	return out
+	return managers
 }
