@@ -48,141 +48,195 @@ const (
 	ageMagic = "age-encryption.org/"
 )
 
-// Write writes a backup of a state snapshot, encrypted to the recipients if there are any.
+// Write writes a backup of a state snapshot, encrypted to the recipients if there are any. version is
+// the version of heddle.
 func Write(
-	w io.Writer, snapshot []byte, heddle string, now time.Time, to ...age.Recipient,
-) (h Header, err error) {
-	v, err := read(snapshot)
+	w io.Writer, snapshot []byte, version string, now time.Time, recipients ...age.Recipient,
+) (Header, error) {
+	view, err := loadSnapshot(snapshot)
 	if err != nil {
-		return h, err
+		return Header{}, err
 	}
-	h = Header{
-		V: 1, Heddle: heddle, Cluster: v.Cluster, Epoch: overlay.EpochOf(v.Revision),
-		Revision: v.Revision, Level: v.Level, Made: now.UTC().Truncate(time.Second), Lock: lock(to),
+	header := Header{
+		V:        1,
+		Heddle:   version,
+		Cluster:  view.Cluster,
+		Epoch:    overlay.EpochOf(view.Revision),
+		Revision: view.Revision,
+		Level:    view.Level,
+		Made:     now.UTC().Truncate(time.Second),
+		Lock:     lockFor(recipients),
 	}
-	line, err := json.Marshal(h)
+
+	text, err := json.Marshal(header)
 	if err != nil {
-		return h, err
+		return header, err
 	}
-	line = append(append([]byte(magic), line...), '\n')
+	line := fmt.Appendf(nil, "%s%s\n", magic, text)
 	if _, err := w.Write(line); err != nil {
-		return h, err
+		return header, err
 	}
-	encrypted := io.WriteCloser(nopCloser{w})
-	if len(to) > 0 {
-		if encrypted, err = age.Encrypt(w, to...); err != nil {
-			return h, fmt.Errorf("failed to encrypt backup: %w", err)
+	return header, writeBody(w, append(line, snapshot...), recipients)
+}
+
+// writeBody compresses body and, if there are recipients, encrypts it.
+func writeBody(w io.Writer, body []byte, recipients []age.Recipient) error {
+	var out io.WriteCloser = nopCloser{w}
+	if len(recipients) > 0 {
+		encrypted, err := age.Encrypt(w, recipients...)
+		if err != nil {
+			return fmt.Errorf("failed to encrypt backup: %w", err)
 		}
+		out = encrypted
 	}
-	compressed := gzip.NewWriter(encrypted)
-	_, err = compressed.Write(append(line, snapshot...))
-	return h, errors.Join(err, compressed.Close(), encrypted.Close())
+
+	compressed := gzip.NewWriter(out)
+	_, err := compressed.Write(body)
+	return errors.Join(err, compressed.Close(), out.Close())
 }
 
 type nopCloser struct{ io.Writer }
 
 func (nopCloser) Close() error { return nil }
 
-func lock(to []age.Recipient) Lock {
-	if len(to) == 0 {
+func lockFor(recipients []age.Recipient) Lock {
+	if len(recipients) == 0 {
 		return Open
 	}
-	if _, ok := to[0].(*age.ScryptRecipient); ok {
+	if _, ok := recipients[0].(*age.ScryptRecipient); ok {
 		return Passphrase
 	}
 	return Keys
 }
 
-// read loads a snapshot as a manager would.
-func read(snapshot []byte) (*state.View, error) {
+// loadSnapshot loads a snapshot as a manager would.
+func loadSnapshot(snapshot []byte) (*state.View, error) {
 	s := state.New()
 	if err := s.Restore(bytes.NewReader(snapshot)); err != nil {
 		return nil, err
 	}
-	v := s.View()
-	if !v.Ready() {
+
+	view := s.View()
+	if !view.Ready() {
 		return nil, overlay.Errorf(overlay.Unavailable,
 			"this manager has no cluster state yet; run the backup on another manager")
 	}
-	return v, nil
+	return view, nil
 }
 
 // File is a backup whose header has been read.
 type File struct {
 	Header
-	line []byte
-	rest io.Reader
+	headerLine []byte
+	body       io.Reader
 }
 
 // ReadHeader reads a backup's header, which needs no key.
 func ReadHeader(r io.Reader) (*File, error) {
-	b := bufio.NewReader(r)
-	line, err := b.ReadSlice('\n')
-	switch {
-	case bytes.HasPrefix(line, []byte(ageMagic)):
-		return nil, overlay.Errorf(overlay.Invalid, "file is encrypted with age but is not a heddle backup")
-	case !bytes.HasPrefix(line, []byte(magic)):
-		if err != nil && err != io.EOF && err != bufio.ErrBufferFull {
-			return nil, err
-		}
-		return nil, overlay.Errorf(overlay.Invalid, "file is not a heddle backup")
-	case err != nil:
-		return nil, errCorrupt(err)
-	}
-	f := &File{line: bytes.Clone(line), rest: b}
-	text := f.line[len(magic):]
-	var head struct{ V int }
-	if err := json.Unmarshal(text, &head); err != nil {
-		return nil, errCorrupt(err)
-	}
-	if err := overlay.CheckVersion("backup", head.V); err != nil {
+	buffered := bufio.NewReader(r)
+	line, err := readHeaderLine(buffered)
+	if err != nil {
 		return nil, err
 	}
-	if err := json.Unmarshal(text, &f.Header); err != nil {
-		return nil, errCorrupt(err)
+	header, err := parseHeader(line[len(magic):])
+	if err != nil {
+		return nil, err
 	}
-	if f.Level > state.Level {
-		return nil, overlay.Errorf(overlay.Unread, "backup has feature level %d, but this build supports 1 to %d; use heddle %s or newer", f.Level, state.Level, f.Heddle)
+	return &File{Header: header, headerLine: line, body: buffered}, nil
+}
+
+// readHeaderLine returns the first line of a file, if it is that of a backup.
+func readHeaderLine(r *bufio.Reader) ([]byte, error) {
+	line, err := r.ReadSlice('\n')
+	if bytes.HasPrefix(line, []byte(magic)) {
+		if err != nil {
+			return nil, errCorrupt(err)
+		}
+		return bytes.Clone(line), nil
 	}
-	return f, nil
+
+	if bytes.HasPrefix(line, []byte(ageMagic)) {
+		return nil, overlay.Errorf(overlay.Invalid, "file is encrypted with age but is not a heddle backup")
+	}
+	lacksNewline := err == io.EOF || err == bufio.ErrBufferFull
+	if err != nil && !lacksNewline {
+		return nil, err
+	}
+	return nil, overlay.Errorf(overlay.Invalid, "file is not a heddle backup")
+}
+
+// parseHeader decodes a header, and checks that this build can read the backup.
+func parseHeader(text []byte) (Header, error) {
+	// The version comes first, because another one may have different fields.
+	var version struct{ V int }
+	if err := json.Unmarshal(text, &version); err != nil {
+		return Header{}, errCorrupt(err)
+	}
+	if err := overlay.CheckVersion("backup", version.V); err != nil {
+		return Header{}, err
+	}
+
+	var header Header
+	if err := json.Unmarshal(text, &header); err != nil {
+		return Header{}, errCorrupt(err)
+	}
+	if header.Level > state.Level {
+		return Header{}, overlay.Errorf(overlay.Unread,
+			"backup has feature level %d, but this build supports 1 to %d; use heddle %s or newer",
+			header.Level, state.Level, header.Heddle)
+	}
+	return header, nil
 }
 
 func errCorrupt(err error) error {
-	return overlay.Errorf(overlay.Invalid,
-		"backup is corrupt or truncated (%w); use another backup", err)
+	return overlay.Errorf(overlay.Invalid, "backup is corrupt or truncated (%w); use another backup", err)
 }
 
 // Snapshot reads the rest of the file and checks that it holds a valid state.
 func (f *File) Snapshot(keys ...age.Identity) ([]byte, *state.View, error) {
-	r := f.rest
-	if f.Lock != Open {
-		var err error
-		r, err = age.Decrypt(r, keys...)
-		if _, mismatch := errors.AsType[*age.NoIdentityMatchError](err); mismatch {
-			if f.Lock == Passphrase {
-				return nil, nil, overlay.Errorf(overlay.Denied, "incorrect passphrase")
-			}
-			return nil, nil, overlay.Errorf(overlay.Denied, "backup was encrypted for other keys")
-		}
-		if err != nil {
-			return nil, nil, errCorrupt(err)
-		}
+	compressed, err := f.decrypt(keys)
+	if err != nil {
+		return nil, nil, err
 	}
-	compressed, err := gzip.NewReader(r)
+	body, err := decompress(compressed)
 	if err != nil {
 		return nil, nil, errCorrupt(err)
 	}
-	all, err := io.ReadAll(compressed)
-	if err != nil {
-		return nil, nil, errCorrupt(err)
-	}
-	snapshot, intact := bytes.CutPrefix(all, f.line)
+
+	snapshot, intact := bytes.CutPrefix(body, f.headerLine)
 	if !intact {
 		return nil, nil, errCorrupt(errors.New("header was modified"))
 	}
-	v, err := read(snapshot)
+	view, err := loadSnapshot(snapshot)
 	if err != nil {
 		return nil, nil, errCorrupt(err)
 	}
-	return snapshot, v, nil
+	return snapshot, view, nil
+}
+
+// decrypt returns a reader for the compressed body.
+func (f *File) decrypt(keys []age.Identity) (io.Reader, error) {
+	if f.Lock == Open {
+		return f.body, nil
+	}
+
+	r, err := age.Decrypt(f.body, keys...)
+	if _, mismatch := errors.AsType[*age.NoIdentityMatchError](err); mismatch {
+		if f.Lock == Passphrase {
+			return nil, overlay.Errorf(overlay.Denied, "incorrect passphrase")
+		}
+		return nil, overlay.Errorf(overlay.Denied, "backup was encrypted for other keys")
+	}
+	if err != nil {
+		return nil, errCorrupt(err)
+	}
+	return r, nil
+}
+
+func decompress(r io.Reader) ([]byte, error) {
+	decompressed, err := gzip.NewReader(r)
+	if err != nil {
+		return nil, err
+	}
+	return io.ReadAll(decompressed)
 }

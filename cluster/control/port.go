@@ -8,8 +8,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -26,6 +28,7 @@ const (
 	DefaultPort = 5377
 
 	handshakeTimeout = 5 * time.Second
+	acceptRetryDelay = 100 * time.Millisecond
 
 	// Limits on concurrent unauthenticated connections: handshakes and joins.
 	maxPerSource       = 64
@@ -34,31 +37,33 @@ const (
 
 // Port is the control port. Its protocols can change at run time, as the node's role does.
 type Port struct {
-	tcp *net.TCPListener
-	tls *handshake.Queue
-	log *slog.Logger
+	tcp        *net.TCPListener
+	handshakes *handshake.Queue
+	log        *slog.Logger
 
-	mu              sync.Mutex
-	serving         map[string]*listener
-	unauthenticated map[netip.Addr]int
-	total           int
-	closed          bool
-	conns           sync.WaitGroup
+	handlers sync.WaitGroup // the goroutines that Run has started
+
+	mu                   sync.Mutex
+	listeners            map[string]*listener // by ALPN protocol
+	unauthenticated      map[netip.Addr]int   // connections by source
+	totalUnauthenticated int
+	closed               bool
 }
 
 // Listen opens the port. Nothing is accepted until Run.
-func Listen(addr netip.AddrPort, c *pki.Credentials, log *slog.Logger) (*Port, error) {
+func Listen(addr netip.AddrPort, credentials *pki.Credentials, log *slog.Logger) (*Port, error) {
 	tcp, err := tcpconn.Listen(addr)
 	if errors.Is(err, syscall.EADDRINUSE) {
 		return nil, overlay.Errorf(overlay.InUse,
-			"control port %d/tcp is in use by another process; stop it (find it with `ss -ltnp sport = :%d`), or choose another port", addr.Port(),
-			addr.Port())
+			"control port %d/tcp is in use by another process; stop it (find it with `ss -ltnp sport = :%d`), or choose another port",
+			addr.Port(), addr.Port())
 	}
 	if err != nil {
 		return nil, fmt.Errorf("failed to listen on control port %s: %w", addr, err)
 	}
-	p := &Port{tcp: tcp, log: log, serving: map[string]*listener{}, unauthenticated: map[netip.Addr]int{}}
-	p.tls = handshake.NewQueue(c.Control(p.serves), pki.ALPNRaft)
+
+	p := &Port{tcp: tcp, log: log, listeners: map[string]*listener{}, unauthenticated: map[netip.Addr]int{}}
+	p.handshakes = handshake.NewQueue(credentials.Control(p.serves), pki.ALPNRaft)
 	return p, nil
 }
 
@@ -75,38 +80,42 @@ func (p *Port) Close() error { return p.tcp.Close() }
 func (p *Port) Run(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, func() { p.tcp.Close() })
 	defer stop()
-	defer p.conns.Wait()
+	defer p.handlers.Wait()
 	defer p.shutdown()
-	handshakes, cancel := context.WithCancel(ctx)
+
+	handshakeCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	for {
 		conn, err := p.tcp.AcceptTCP()
-		switch {
-		case ctx.Err() != nil: // not handshakes, which may be canceled only after the port closes
+		if ctx.Err() != nil { // not handshakeCtx, which may be canceled only after the port closes
 			return nil
-		case errors.Is(err, net.ErrClosed):
+		}
+		if errors.Is(err, net.ErrClosed) {
 			return fmt.Errorf("failed to accept on control port: %w", err)
-		case err != nil: // out of file descriptors, or an aborted connection
+		}
+		if err != nil { // out of file descriptors, or an aborted connection
 			p.log.Warn("failed to accept on control port; retrying", "err", err)
 			select {
 			case <-ctx.Done():
-			case <-time.After(100 * time.Millisecond):
+			case <-time.After(acceptRetryDelay):
 			}
 			continue
 		}
-		src := source(conn)
+
+		src := sourceAddr(conn)
 		if !p.acquire(src) {
 			conn.Close()
 			continue
 		}
-		p.conns.Go(func() { p.handshake(handshakes, conn, src) })
+		p.handlers.Go(func() { p.handshake(handshakeCtx, conn, src) })
 	}
 }
 
 // Serve authenticates and dispatches a relayed connection as if it had arrived on the port, and takes
 // ownership of it. Its remote address must be a *net.TCPAddr.
 func (p *Port) Serve(conn net.Conn) {
-	src := source(conn)
+	src := sourceAddr(conn)
 	if !p.acquire(src) {
 		conn.Close()
 		return
@@ -114,49 +123,55 @@ func (p *Port) Serve(conn net.Conn) {
 	p.handshake(context.Background(), conn, src)
 }
 
-func source(c net.Conn) netip.Addr {
+func sourceAddr(c net.Conn) netip.Addr {
 	return c.RemoteAddr().(*net.TCPAddr).AddrPort().Addr().Unmap()
 }
 
 // handshake authenticates one connection, outside the accept loop, and dispatches it.
 func (p *Port) handshake(ctx context.Context, tcp net.Conn, src netip.Addr) {
-	var once sync.Once
-	release := func() { once.Do(func() { p.release(src) }) }
-	hs, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	release := sync.OnceFunc(func() { p.release(src) })
+
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	conn, err := p.tls.Accept(hs, tcp)
+	conn, err := p.handshakes.Accept(ctx, tcp)
 	if err != nil {
 		journal.Refused(p.log, src, err)
 		tcp.Close()
 		release()
 		return
 	}
+
 	alpn := conn.ConnectionState().NegotiatedProtocol
-	out := &Conn{Conn: conn, closed: release}
 	if alpn != pki.ALPNJoin { // a join is counted until it is closed
 		release()
 	}
-	if l := p.listener(alpn); l == nil || !l.deliver(out) {
-		out.Close()
+
+	accepted := &Conn{Conn: conn, onClose: release}
+	if l := p.listener(alpn); l == nil || !l.deliver(accepted) {
+		accepted.Close()
 	}
 }
 
+// acquire counts an unauthenticated connection. It reports false if a limit has been reached.
 func (p *Port) acquire(src netip.Addr) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.total >= maxUnauthenticated || p.unauthenticated[src] >= maxPerSource {
+
+	if p.totalUnauthenticated >= maxUnauthenticated || p.unauthenticated[src] >= maxPerSource {
 		return false
 	}
-	p.total++
+	p.totalUnauthenticated++
 	p.unauthenticated[src]++
 	return true
 }
 
+// release undoes acquire.
 func (p *Port) release(src netip.Addr) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.total--
-	if p.unauthenticated[src]--; p.unauthenticated[src] == 0 {
+	p.totalUnauthenticated--
+	p.unauthenticated[src]--
+	if p.unauthenticated[src] == 0 {
 		delete(p.unauthenticated, src)
 	}
 }
@@ -166,37 +181,39 @@ func (p *Port) serves(alpn string) bool { return p.listener(alpn) != nil }
 func (p *Port) listener(alpn string) *listener {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.serving[alpn]
+	return p.listeners[alpn]
 }
 
 // Listener returns a listener for one protocol, replacing any previous one. After it is closed, the
 // protocol is refused.
 func (p *Port) Listener(alpn string) net.Listener {
 	l := &listener{port: p, alpn: alpn, conns: make(chan *Conn), done: make(chan struct{})}
+
 	p.mu.Lock()
-	old := p.serving[alpn]
-	p.serving[alpn] = l
-	closed := p.closed
+	old := p.listeners[alpn]
+	p.listeners[alpn] = l
+	portClosed := p.closed
 	p.mu.Unlock()
+
 	if old != nil {
 		old.Close()
 	}
-	if closed {
+	if portClosed {
 		l.Close()
 	}
 	return l
 }
 
+// shutdown closes the port and all its listeners.
 func (p *Port) shutdown() {
 	p.tcp.Close()
+
 	p.mu.Lock()
 	p.closed = true
-	var all []*listener
-	for _, l := range p.serving {
-		all = append(all, l)
-	}
+	listeners := slices.Collect(maps.Values(p.listeners))
 	p.mu.Unlock()
-	for _, l := range all {
+
+	for _, l := range listeners {
 		l.Close()
 	}
 }
@@ -210,6 +227,7 @@ type listener struct {
 	once  sync.Once
 }
 
+// deliver waits until Accept has taken the connection. It reports false if the listener is closed first.
 func (l *listener) deliver(c *Conn) bool {
 	select {
 	case l.conns <- c:
@@ -240,8 +258,8 @@ func (l *listener) Close() error {
 func (p *Port) unregister(l *listener) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.serving[l.alpn] == l {
-		delete(p.serving, l.alpn)
+	if p.listeners[l.alpn] == l {
+		delete(p.listeners, l.alpn)
 	}
 }
 
@@ -250,10 +268,11 @@ func (l *listener) Addr() net.Addr { return l.port.tcp.Addr() }
 // Conn is a connection that has completed its handshake. ConnectionState identifies the peer.
 type Conn struct {
 	*tls.Conn
-	closed func()
+	onClose func()
 }
 
+// Close closes the connection. A join then no longer counts against the limits.
 func (c *Conn) Close() error {
-	c.closed()
+	c.onClose()
 	return c.Conn.Close()
 }

@@ -193,7 +193,7 @@ func TestJoinsAreCounted(t *testing.T) {
 	count := func() int {
 		f.port.mu.Lock()
 		defer f.port.mu.Unlock()
-		return f.port.total
+		return f.port.totalUnauthenticated
 	}
 	if n := count(); n != 1 {
 		t.Errorf("%d connections are counted, want 1", n)
