@@ -17,18 +17,21 @@ import (
 // authorOf returns the author to store with a command. It returns nil for the lease maintenance that
 // daemons do on their own, which in a large cluster would displace all other events.
 func (c *consensus) authorOf(ctx context.Context, cmd state.Command) *state.Author {
-	by := &state.Author{
-		Node: cmp.Or(rpc.CallerOf(ctx).Node, c.Self), User: localuser.Of(ctx), Time: c.Now().UTC(),
+	author := &state.Author{
+		Node: cmp.Or(rpc.CallerOf(ctx).Node, c.Self),
+		User: localuser.Of(ctx),
+		Time: c.Now().UTC(),
 	}
+
 	switch cmd.(type) {
 	case state.Join:
-		by.Node = "" // the node is not a member yet
+		author.Node = "" // the node is not a member yet
 	case state.GrantLease, state.ReleaseAddresses:
-		if by.Name == "" {
+		if author.Name == "" {
 			return nil
 		}
 	}
-	return by
+	return author
 }
 
 // recordChanges makes each change of the state an event of this manager.
@@ -41,12 +44,22 @@ func (c *consensus) recordChanges() {
 // AuditEvent returns the event that reports a change.
 func AuditEvent(c state.Change) event.Event {
 	attributes := map[string]string{
-		"operation": c.Operation, "node": c.Node, "user": c.Name, "login": c.Login,
-		"network": c.Object.Network, "revision": strconv.FormatUint(c.Revision, 10),
+		"operation": c.Operation,
+		"node":      c.Node,
+		"user":      c.Name,
+		"login":     c.Login,
+		"network":   c.Object.Network,
+		"revision":  strconv.FormatUint(c.Revision, 10),
 	}
 	maps.DeleteFunc(attributes, func(_, value string) bool { return value == "" })
+
 	return event.Event{
-		Time: c.Time, Kind: event.Audit, Action: "committed", ID: c.Object.ID, Name: c.Object.Name,
-		Attributes: attributes, Scope: overlay.ScopeCluster,
+		Time:       c.Time,
+		Kind:       event.Audit,
+		Action:     "committed",
+		ID:         c.Object.ID,
+		Name:       c.Object.Name,
+		Attributes: attributes,
+		Scope:      overlay.ScopeCluster,
 	}
 }

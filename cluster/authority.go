@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"reflect"
 	"slices"
@@ -15,22 +14,20 @@ import (
 // authorize returns an error if the caller may not propose the command. The route tables decide
 // which requests a role may make at all; these checks depend on the state.
 func (c *consensus) authorize(ctx context.Context, cmd state.Command) error {
-	if g, ok := cmd.(state.GrantLease); ok { // the policy's nodes key applies to managers too
-		n := c.networkWithID(g.Network)
-		if err := c.checkEnforces(n, g.Node); err != nil || !n.Policy.RestrictsNodes() {
-			return err
-		}
-		return access.CheckJoin(n, c.state.View().Nodes[g.Node])
+	if grant, ok := cmd.(state.GrantLease); ok {
+		return c.authorizeGrant(grant)
 	}
-	by := rpc.CallerOf(ctx)
-	if by.Role != overlay.Worker {
+
+	caller := rpc.CallerOf(ctx)
+	if caller.Role != overlay.Worker {
 		return nil
 	}
+
 	switch cmd := cmd.(type) {
 	case state.CreateNetwork:
 		return access.CheckWorkerCreate(c.state.Params())
 	case state.UpdateNetwork:
-		return checkWorkerUpdate(c.state.Params(), c.networkWithID(cmd.ID), by.Node, cmd)
+		return checkWorkerUpdate(c.state.Params(), c.networkWithID(cmd.ID), caller.Node, cmd)
 	case state.RemoveNetwork:
 		return access.CheckWorkerReplace(c.state.Params(), c.networkWithID(cmd.ID))
 	case state.CreateService:
@@ -43,17 +40,34 @@ func (c *consensus) authorize(ctx context.Context, cmd state.Command) error {
 	return nil
 }
 
-// checkWorkerUpdate returns an error if the worker may not make the update to network n.
-func checkWorkerUpdate(p overlay.Params, n overlay.Network, worker overlay.NodeID, u state.UpdateNetwork) error {
-	// Comparing whole commands keeps fields that are added later out of the exception.
-	onlyLabels := reflect.DeepEqual(u, state.UpdateNetwork{ID: u.ID, Labels: u.Labels, DropLabels: u.DropLabels})
-	switch {
-	case onlyLabels && access.IsOwnUsage(worker, u.Labels, u.DropLabels):
-		return nil
-	case u.Name != "" && u.Name != n.Name:
-		return access.CheckWorkerReplace(p, n)
+// authorizeGrant returns an error if the network's policy excludes the node, or the node could not
+// enforce it. That applies to managers too.
+func (c *consensus) authorizeGrant(grant state.GrantLease) error {
+	n := c.networkWithID(grant.Network)
+	if err := c.checkEnforces(n, grant.Node); err != nil {
+		return err
 	}
-	return access.CheckWorkerChange(p, n)
+	if !n.Policy.RestrictsNodes() {
+		return nil
+	}
+	return access.CheckJoin(n, c.state.View().Nodes[grant.Node])
+}
+
+// checkWorkerUpdate returns an error if the worker may not make the update to network n.
+func checkWorkerUpdate(
+	params overlay.Params, n overlay.Network, worker overlay.NodeID, u state.UpdateNetwork,
+) error {
+	// Comparing whole commands keeps fields that are added later out of the exception.
+	labelUpdate := state.UpdateNetwork{ID: u.ID, Labels: u.Labels, DropLabels: u.DropLabels}
+	if reflect.DeepEqual(u, labelUpdate) && access.IsOwnUsage(worker, u.Labels, u.DropLabels) {
+		return nil
+	}
+
+	renames := u.Name != "" && u.Name != n.Name
+	if renames {
+		return access.CheckWorkerReplace(params, n)
+	}
+	return access.CheckWorkerChange(params, n)
 }
 
 // checkWorkerMayChange returns an error if the caller is a worker, and only managers may change one
@@ -72,11 +86,11 @@ func (c *consensus) checkWorkerMayChange(ctx context.Context, networks ...overla
 
 // checkMove returns an error if the caller may not take over the virtual machine, if any.
 func (c *consensus) checkMove(ctx context.Context, n overlay.Network, vm string) error {
-	by := rpc.CallerOf(ctx)
-	if vm == "" || by.Role != overlay.Worker {
+	caller := rpc.CallerOf(ctx)
+	if vm == "" || caller.Role != overlay.Worker {
 		return nil
 	}
-	return access.CheckWorkerMove(c.state.Params(), n, c.state.View().Nodes[by.Node], vm)
+	return access.CheckWorkerMove(c.state.Params(), n, c.state.View().Nodes[caller.Node], vm)
 }
 
 // networkWithID returns the network, or the zero value if it does not exist.
@@ -88,19 +102,21 @@ func (c *consensus) networkWithID(id overlay.NetworkID) overlay.Network {
 // affectedNetworks returns the networks in which an update can change a service. If the service
 // leaves a network, its published ports may move to any of its other networks.
 func (c *consensus) affectedNetworks(id overlay.ServiceID, u overlay.ServiceUpdate) []overlay.NetworkID {
-	all := c.state.View().Services()
-	s := all[id]
+	services := c.state.View().Services()
+	s := services[id]
 	if s == nil {
 		return nil
 	}
+
 	networks := append(slices.Clone(u.Networks), s.Network)
 	if len(u.DropNetworks) > 0 {
-		for _, o := range all {
-			if cmp.Or(o.Origin, o.ID) == cmp.Or(s.Origin, s.ID) {
-				networks = append(networks, o.Network)
+		for _, other := range services {
+			if isSameService(other, s) {
+				networks = append(networks, other.Network)
 			}
 		}
 	}
+
 	slices.Sort(networks)
 	return networks
 }
@@ -108,7 +124,8 @@ func (c *consensus) affectedNetworks(id overlay.ServiceID, u overlay.ServiceUpda
 // visibleClaims returns the claims that count under the network's policy. A worker that the policy
 // excludes sees none.
 func (c *consensus) visibleClaims(ctx context.Context, v *state.View, n overlay.Network) []*overlay.Claim {
-	if by := rpc.CallerOf(ctx); by.Role == overlay.Worker && !n.Policy.AdmitsNode(v.Nodes[by.Node]) {
+	caller := rpc.CallerOf(ctx)
+	if caller.Role == overlay.Worker && !n.Policy.AdmitsNode(v.Nodes[caller.Node]) {
 		return nil
 	}
 	return access.Claims(n.Policy, v.Nodes, c.Observer.Claims(n.ID))

@@ -8,38 +8,37 @@ import (
 	"github.com/heddle-net/heddle/overlay/calls"
 )
 
-// locks manages the unlock key and this manager's encryption at rest.
-type locks struct{ *voters }
+// unlockKeys manages the unlock key and this manager's encryption at rest.
+type unlockKeys struct{ *voters }
 
 // UnlockKey returns the key that unlocks a manager after a restart.
-func (ls *locks) UnlockKey(context.Context) (k calls.UnlockKey, err error) {
-	if key := autolock.Key(ls.state.View().UnlockKey); len(key) > 0 {
-		k.Key = key.Text()
+func (uk *unlockKeys) UnlockKey(context.Context) (calls.UnlockKey, error) {
+	key := autolock.Key(uk.state.View().UnlockKey)
+	if len(key) == 0 {
+		return calls.UnlockKey{}, nil
 	}
-	return k, nil
+	return calls.UnlockKey{Key: key.Text()}, nil
 }
 
 // ChangeUnlockKey enables autolock with a new key, or disables it.
-func (ls *locks) ChangeUnlockKey(
-	ctx context.Context, r calls.LockRequest,
-) (k calls.UnlockKey, err error) {
+func (uk *unlockKeys) ChangeUnlockKey(ctx context.Context, r calls.LockRequest) (calls.UnlockKey, error) {
 	var key autolock.Key
 	if !r.Open {
 		key = autolock.NewKey()
 	}
-	_, err = propose[state.LockResult](ctx, ls.consensus, "lock", state.SetUnlockKey{Key: key})
-	if err != nil {
-		return k, err
+
+	if _, err := propose[state.LockResult](ctx, uk.consensus, "lock", state.SetUnlockKey{Key: key}); err != nil {
+		return calls.UnlockKey{}, err
 	}
-	return ls.UnlockKey(ctx) // a retry gets the first attempt's key
+	return uk.UnlockKey(ctx) // a retry gets the first attempt's key
 }
 
 // DiskKey returns the current unlock key, or nil if autolock is off, and the revision it was read
 // at.
-func (ls *locks) DiskKey() (key autolock.Key, revision uint64) {
-	v := ls.state.View()
+func (uk *unlockKeys) DiskKey() (key autolock.Key, revision uint64) {
+	v := uk.state.View()
 	return v.UnlockKey, v.Revision
 }
 
 // LockDisk encrypts this manager's existing and future Raft log and snapshots.
-func (ls *locks) LockDisk(lock *autolock.Lock) error { return ls.raft.SetLock(lock) }
+func (uk *unlockKeys) LockDisk(lock *autolock.Lock) error { return uk.raft.SetLock(lock) }

@@ -32,7 +32,7 @@ func newLocalConsensus(t *testing.T) (*consensus, *fakeObserver) {
 	}
 	c.commit = func(_ context.Context, entry []byte) (any, error) {
 		index++
-		return machine{c.state}.Apply(index, entry)
+		return stateMachine{c.state}.Apply(index, entry)
 	}
 	if _, err := propose[state.NodeResult](t.Context(), c, "init", f.init); err != nil {
 		t.Fatal(err)

@@ -29,7 +29,7 @@ const (
 	// responded, the others get three times its response time in addition, up to maxExtraTime.
 	dialBackTimeout  = 1200 * time.Millisecond
 	maxExtraTime     = 2 * time.Second
-	udpRetryInterval = 150 * time.Millisecond // retry interval
+	udpRetryInterval = 150 * time.Millisecond
 	probeSize        = 16
 
 	defaultGossipPort = 5378
@@ -37,72 +37,85 @@ const (
 
 // DialBack checks that a joining node's ports are reachable. It dials nothing if the token is
 // invalid; Join reports that error.
-func (ts *tokens) DialBack(
-	ctx context.Context, r rpc.JoinRequest, source netip.Addr,
-) (rpc.JoinReply, error) {
+func (ts *tokens) DialBack(ctx context.Context, r rpc.JoinRequest, source netip.Addr) (rpc.JoinReply, error) {
 	v := ts.state.View()
-	valid := ts.presentToken(ctx, r.Secret, source) == nil
-	if valid && isRelayed(r.Control, r.Gossip) {
+	if err := ts.presentToken(ctx, r.Secret, source); err != nil {
+		return rpc.JoinReply{}, nil
+	}
+	if isRelayed(r.Control, r.Gossip) {
 		// The leader checks again, but it may run a version that does not.
 		return rpc.JoinReply{}, ts.checkNATedJoin(ctx, r)
 	}
-	if !valid || len(r.Probe) != probeSize {
+	if len(r.Probe) != probeSize {
 		return rpc.JoinReply{}, nil
 	}
-	if p := v.Params; r.DataPath.IsValid() && r.DataPath.Addr().Is6() != p.DataPath6 {
+	if r.DataPath.IsValid() && r.DataPath.Addr().Is6() != v.Params.DataPath6 {
 		return rpc.JoinReply{}, overlay.Errorf(overlay.Denied,
 			"data-path address %s is not in the cluster's address family; choose another with --data-path-addr",
 			r.DataPath.Addr())
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	begun, timeout := time.Now(), time.AfterFunc(dialBackTimeout, cancel)
-	defer timeout.Stop()
-	responded := sync.OnceFunc(func() {
-		took := time.Since(begun)
-		timeout.Reset(dialBackTimeout + min(3*took, maxExtraTime) - took)
-	})
-	ports := ts.dialable(v, r)
-	var wg sync.WaitGroup
-	for i := range ports {
-		wg.Go(func() {
-			dial := dialTCP
-			if ports[i].Proto == "udp" {
-				dial = dialUDP
-			}
-			if err := dial(ctx, ports[i].Addr, r.Probe); err != nil {
-				ports[i].Err = reasonOf(err)
-			} else {
-				responded()
-			}
-		})
-	}
-	wg.Wait()
-	reply := rpc.JoinReply{V: 1, Manager: v.Nodes[ts.Self].Name, Source: source}
-	for _, t := range ports {
-		if t.Err != "" {
-			reply.Blocked = append(reply.Blocked, t)
-		}
-	}
-	return reply, nil
+
+	blocked := findBlocked(ctx, ts.dialable(v, r), r.Probe)
+	return rpc.JoinReply{V: 1, Manager: v.Nodes[ts.Self].Name, Source: source, Blocked: blocked}, nil
 }
 
 // dialable returns the ports of a joining node that the manager may dial: heddle's own, on
 // addresses that have presented the token.
-func (ts *tokens) dialable(v *state.View, r rpc.JoinRequest) (out []rpc.Blocked) {
-	isGossipPort := r.Gossip.Port() == defaultGossipPort
+func (ts *tokens) dialable(v *state.View, r rpc.JoinRequest) (ports []rpc.Blocked) {
+	if isGossipPort(v, r.Gossip.Port()) && ts.attempts.seen(r.Secret, r.Gossip.Addr(), ts.Now()) {
+		ports = append(ports, rpc.Blocked{Proto: "tcp", Addr: r.Gossip}, rpc.Blocked{Proto: "udp", Addr: r.Gossip})
+	}
+	if r.DataPath.Port() == v.Params.DataPathPort && ts.attempts.seen(r.Secret, r.DataPath.Addr(), ts.Now()) {
+		ports = append(ports, rpc.Blocked{Proto: "udp", Addr: r.DataPath})
+	}
+	return ports
+}
+
+// isGossipPort reports whether port is the default gossip port or that of a member.
+func isGossipPort(v *state.View, port uint16) bool {
 	for _, n := range v.Nodes {
-		isGossipPort = isGossipPort || n.Gossip.Port() == r.Gossip.Port()
+		if n.Gossip.Port() == port {
+			return true
+		}
 	}
-	if isGossipPort && ts.attempts.seen(r.Secret, r.Gossip.Addr(), ts.Now()) {
-		out = append(out, rpc.Blocked{Proto: "tcp", Addr: r.Gossip},
-			rpc.Blocked{Proto: "udp", Addr: r.Gossip})
+	return port == defaultGossipPort
+}
+
+// findBlocked dials the ports concurrently, and returns those that fail, with the reason.
+func findBlocked(ctx context.Context, ports []rpc.Blocked, probe []byte) (blocked []rpc.Blocked) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	start := time.Now()
+	timeout := time.AfterFunc(dialBackTimeout, cancel)
+	defer timeout.Stop()
+	extendTimeout := sync.OnceFunc(func() {
+		elapsed := time.Since(start)
+		timeout.Reset(dialBackTimeout + min(3*elapsed, maxExtraTime) - elapsed)
+	})
+
+	var wg sync.WaitGroup
+	for i, port := range ports {
+		wg.Go(func() {
+			dial := dialTCP
+			if port.Proto == "udp" {
+				dial = dialUDP
+			}
+			if err := dial(ctx, port.Addr, probe); err != nil {
+				ports[i].Err = reasonOf(err)
+				return
+			}
+			extendTimeout()
+		})
 	}
-	if r.DataPath.Port() == v.Params.DataPathPort &&
-		ts.attempts.seen(r.Secret, r.DataPath.Addr(), ts.Now()) {
-		out = append(out, rpc.Blocked{Proto: "udp", Addr: r.DataPath})
+	wg.Wait()
+
+	for _, port := range ports {
+		if port.Err != "" {
+			blocked = append(blocked, port)
+		}
 	}
-	return out
+	return blocked
 }
 
 // reasonOf describes a dial error for the operator.
@@ -120,19 +133,21 @@ func reasonOf(err error) string {
 
 var errWrongHost = errors.New("a different host responded")
 
-func dialTCP(ctx context.Context, at netip.AddrPort, probe []byte) error {
-	c, err := tcpconn.Connect(ctx, at.String())
+// dialTCP connects to addr and expects it to send probe.
+func dialTCP(ctx context.Context, addr netip.AddrPort, probe []byte) error {
+	conn, err := tcpconn.Connect(ctx, addr.String())
 	if err != nil {
 		return err
 	}
-	defer c.Close()
-	stop := context.AfterFunc(ctx, func() { c.Close() })
+	defer conn.Close()
+	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
-	got := make([]byte, len(probe))
-	if _, err := io.ReadFull(c, got); err != nil {
+
+	reply := make([]byte, len(probe))
+	if _, err := io.ReadFull(conn, reply); err != nil {
 		return err
 	}
-	if !bytes.Equal(got, probe) {
+	if !bytes.Equal(reply, probe) {
 		return errWrongHost
 	}
 	return nil
@@ -142,37 +157,53 @@ func dialTCP(ctx context.Context, at netip.AddrPort, probe []byte) error {
 // Local packets with any other priority are dropped as possibly spoofed VXLAN.
 const hostPriority = 8
 
-func dialUDP(ctx context.Context, at netip.AddrPort, probe []byte) error {
-	d := net.Dialer{Control: func(_, _ string, c syscall.RawConn) error {
-		return c.Control(func(fd uintptr) {
-			_ = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_PRIORITY, hostPriority)
-		}) // requires root
-	}}
-	c, err := d.DialContext(ctx, "udp", at.String())
+// setHostPriority is a net.Dialer's Control function. Setting the priority requires root.
+func setHostPriority(_, _ string, c syscall.RawConn) error {
+	return c.Control(func(fd uintptr) {
+		_ = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_PRIORITY, hostPriority)
+	})
+}
+
+// dialUDP sends probe to addr until it is echoed or ctx is done.
+func dialUDP(ctx context.Context, addr netip.AddrPort, probe []byte) error {
+	dialer := net.Dialer{Control: setHostPriority}
+	conn, err := dialer.DialContext(ctx, "udp", addr.String())
 	if err != nil {
 		return err
 	}
-	defer c.Close()
-	for last := error(nil); ; {
-		if ctx.Err() != nil {
-			return errors.Join(last, ctx.Err())
+	defer conn.Close()
+
+	var lastErr error
+	for ctx.Err() == nil {
+		echoed, err := sendProbe(conn, probe)
+		if echoed {
+			return nil
 		}
-		_, err := c.Write(probe)
-		if err == nil {
-			_ = c.SetReadDeadline(time.Now().Add(udpRetryInterval))
-			got := make([]byte, 2*len(probe))
-			var n int
-			if n, err = c.Read(got); err == nil && bytes.Equal(got[:n], probe) {
-				return nil
-			}
+		if netErr, ok := errors.AsType[net.Error](err); ok && netErr.Timeout() {
+			continue
 		}
-		if t, ok := errors.AsType[net.Error](err); !ok ||
-			!t.Timeout() { // failed immediately; avoid a busy loop
-			last = err
-			select {
-			case <-time.After(udpRetryInterval):
-			case <-ctx.Done():
-			}
+
+		// It failed immediately; avoid a busy loop.
+		lastErr = err
+		select {
+		case <-time.After(udpRetryInterval):
+		case <-ctx.Done():
 		}
 	}
+	return errors.Join(lastErr, ctx.Err())
+}
+
+// sendProbe sends one datagram, and waits up to udpRetryInterval for its echo.
+func sendProbe(conn net.Conn, probe []byte) (echoed bool, err error) {
+	if _, err := conn.Write(probe); err != nil {
+		return false, err
+	}
+
+	_ = conn.SetReadDeadline(time.Now().Add(udpRetryInterval))
+	reply := make([]byte, 2*len(probe)) // so that a longer datagram is not truncated to a match
+	n, err := conn.Read(reply)
+	if err != nil {
+		return false, err
+	}
+	return bytes.Equal(reply[:n], probe), nil
 }

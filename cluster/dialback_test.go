@@ -138,7 +138,7 @@ func TestWrongTokensAreLogged(t *testing.T) {
 			t.Errorf("log = %q, want one line containing %q", &log, want)
 		}
 	}
-	refuse("others-since-the-last-line=0")
+	refuse("suppressed=0")
 	now = now.Add(refusalLogInterval)
-	refuse("others-since-the-last-line=19")
+	refuse("suppressed=19")
 }

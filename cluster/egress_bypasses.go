@@ -11,8 +11,14 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// bypassTimeout limits the wait for nodes to report workloads that bypass an egress IP.
-const bypassTimeout = time.Second
+const (
+	// bypassTimeout limits the wait for nodes to report workloads that bypass an egress IP.
+	bypassTimeout = time.Second
+
+	// settleTimeout is how long nodes get to move default routes to the network of a new egress IP.
+	settleTimeout      = 2 * time.Second
+	settlePollInterval = 100 * time.Millisecond
+)
 
 // bypassing returns, as NODE/NAME, the workloads that an egress IP selects but that route their
 // traffic through another network. Only their nodes can tell; those that do not answer are left out.
@@ -27,6 +33,7 @@ func (es *egressIPs) bypassing(ctx context.Context, e overlay.EgressIP) (workloa
 
 	ctx, cancel := context.WithTimeout(ctx, bypassTimeout)
 	defer cancel()
+
 	var g errgroup.Group
 	g.SetLimit(nodeConcurrency)
 	var mu sync.Mutex
@@ -35,7 +42,8 @@ func (es *egressIPs) bypassing(ctx context.Context, e overlay.EgressIP) (workloa
 			node := es.state.View().Nodes[id].Name
 			names, err := es.nodeClient.Of(id).Bypassing(ctx, e)
 			if err != nil { // older versions lack this request
-				es.Log.Debug("failed to check a node for workloads that bypass an egress IP", "node", node, "err", err)
+				es.Log.Debug("failed to check a node for workloads that bypass an egress IP",
+					"node", node, "err", err)
 			}
 
 			mu.Lock()
@@ -47,18 +55,19 @@ func (es *egressIPs) bypassing(ctx context.Context, e overlay.EgressIP) (workloa
 		})
 	}
 	_ = g.Wait()
+
 	slices.Sort(workloads)
 	return workloads
 }
 
-// settledBypassing is like bypassing, but gives the nodes a moment to move default routes to the
-// network of a new egress IP.
+// settledBypassing is like bypassing, but waits up to settleTimeout for the list to become empty.
 func (es *egressIPs) settledBypassing(ctx context.Context, e overlay.EgressIP) []string {
-	const patience, interval = 2 * time.Second, 100 * time.Millisecond
-	for end := time.Now().Add(patience); ; time.Sleep(interval) {
+	deadline := time.Now().Add(settleTimeout)
+	for {
 		workloads := es.bypassing(ctx, e)
-		if len(workloads) == 0 || time.Now().After(end) {
+		if len(workloads) == 0 || time.Now().After(deadline) {
 			return workloads
 		}
+		time.Sleep(settlePollInterval)
 	}
 }

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -12,16 +13,19 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
+// forcedFenceTimeout is how long the fence of a forced removal waits for the participants.
+const forcedFenceTimeout = 10 * time.Minute
+
 // fences keeps the addresses of removed nodes from being reused while other nodes may still send to
 // them.
 type fences struct {
 	*consensus
 	nodeClient *rpc.NodeClient
-	progress   map[overlay.NodeID]*fence // by removed node
+	progress   map[overlay.NodeID]*fenceProgress // by removed node
 }
 
-// fence is the leader's progress on one fence.
-type fence struct {
+// fenceProgress is the leader's progress on one fence.
+type fenceProgress struct {
 	since   time.Time               // when this leader first saw it; the removal's timestamp may be skewed
 	applied map[overlay.NodeID]bool // participants that have applied the removal
 }
@@ -29,55 +33,56 @@ type fence struct {
 // lift frees the addresses of removed nodes once every participant of their networks has applied
 // the removal, or a forced removal has timed out.
 func (fs *fences) lift(ctx context.Context) error {
-	for _, f := range fs.state.View().Fences() {
-		progress := fs.progress[f.Node]
-		if progress == nil {
-			if fs.progress == nil {
-				fs.progress = map[overlay.NodeID]*fence{}
-			}
-			progress = &fence{fs.Now(), map[overlay.NodeID]bool{}}
-			fs.progress[f.Node] = progress
-		}
-		if !(f.Forced && fs.Now().Sub(progress.since) > forcedFenceTimeout) &&
-			!fs.removalApplied(ctx, f, progress.applied) {
+	for _, fence := range fs.state.View().Fences() {
+		progress := fs.progressOf(fence.Node)
+		timedOut := fence.Forced && fs.Now().Sub(progress.since) > forcedFenceTimeout
+		if !timedOut && !fs.removalApplied(ctx, fence, progress.applied) {
 			continue
 		}
-		if _, err := propose[state.RemovalResult](ctx, fs.consensus, "", state.Unfence{
-			Node: f.Node, Now: fs.Now().Unix(),
-		}); err != nil {
+
+		unfence := state.Unfence{Node: fence.Node, Now: fs.Now().Unix()}
+		if _, err := propose[state.RemovalResult](ctx, fs.consensus, "", unfence); err != nil {
 			return err
 		}
-		delete(fs.progress, f.Node)
-		fs.Log.Info("the addresses of a removed node can be leased again", "node", f.Node)
+		delete(fs.progress, fence.Node)
+		fs.Log.Info("the addresses of a removed node can be leased again", "node", fence.Node)
 	}
 	return nil
 }
 
+// progressOf returns the progress on the fence of a removed node, and starts tracking a new one.
+func (fs *fences) progressOf(node overlay.NodeID) *fenceProgress {
+	if fs.progress == nil {
+		fs.progress = map[overlay.NodeID]*fenceProgress{}
+	}
+	if fs.progress[node] == nil {
+		fs.progress[node] = &fenceProgress{since: fs.Now(), applied: map[overlay.NodeID]bool{}}
+	}
+	return fs.progress[node]
+}
+
 // removalApplied reports whether all participants have applied the removal. It queries those that
-// are not in applied.
-func (fs *fences) removalApplied(
-	ctx context.Context, f state.Fence, applied map[overlay.NodeID]bool,
-) bool {
+// are not in applied, and adds the ones that confirm.
+func (fs *fences) removalApplied(ctx context.Context, fence state.Fence, applied map[overlay.NodeID]bool) bool {
+	pending := slices.DeleteFunc(slices.Clone(fence.Participants), func(id overlay.NodeID) bool {
+		return applied[id]
+	})
+
 	var g errgroup.Group
 	g.SetLimit(nodeConcurrency)
 	var mu sync.Mutex
-	for _, id := range f.Participants {
-		mu.Lock()
-		done := applied[id]
-		mu.Unlock()
-		if done {
-			continue
-		}
+	for _, id := range pending {
 		g.Go(func() error {
-			nodeCtx, cancel := context.WithTimeout(ctx, nodeTimeout)
+			ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 			defer cancel()
-			err := fs.nodeClient.Of(id).AwaitRemoval(nodeCtx, f.Node)
-			if err == nil {
-				mu.Lock()
-				applied[id] = true
-				mu.Unlock()
+			if err := fs.nodeClient.Of(id).AwaitRemoval(ctx, fence.Node); err != nil {
+				return err
 			}
-			return err
+
+			mu.Lock()
+			defer mu.Unlock()
+			applied[id] = true
+			return nil
 		})
 	}
 	return g.Wait() == nil

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/heddle-net/heddle/cluster/rpc"
@@ -28,11 +29,19 @@ func (fs *floatingIPs) Vote(ctx context.Context, r election.Request) (election.V
 
 // Addresses returns the floating IPs with the status that nodes have reported to this manager.
 func (fs *floatingIPs) Addresses(context.Context) ([]overlay.FloatingRow, error) {
-	f, rows := fs.state.FloatingAndEgressIPs(), []overlay.FloatingRow{}
-	for _, a := range f.Floating {
-		rows = append(rows, fs.voter.Row(f, a))
+	current := fs.state.FloatingAndEgressIPs()
+	rows := []overlay.FloatingRow{}
+	for _, floating := range current.Floating {
+		rows = append(rows, fs.voter.Row(current, floating))
 	}
 	return rows, nil
+}
+
+// exists reports whether addr is a floating IP.
+func (fs *floatingIPs) exists(addr netip.Addr) bool {
+	return slices.ContainsFunc(fs.state.FloatingAndEgressIPs().Floating, func(f overlay.FloatingAddress) bool {
+		return f.Address == addr
+	})
 }
 
 // activeNodeTimeout is how long CreateAddress waits for an active node. It is shorter than the
@@ -41,55 +50,62 @@ const activeNodeTimeout = 2 * time.Second
 
 // CreateAddress creates a floating IP. If another machine already uses the address, it is removed
 // again, because a node would otherwise take it over when that machine restarts.
-func (fs *floatingIPs) CreateAddress(
-	ctx context.Context, a overlay.FloatingAddress,
-) (row overlay.FloatingRow, err error) {
-	end := time.Now().Add(activeNodeTimeout)
-	if err := fs.addAddress(ctx, a); err != nil {
-		return row, err
+func (fs *floatingIPs) CreateAddress(ctx context.Context, f overlay.FloatingAddress) (overlay.FloatingRow, error) {
+	deadline := time.Now().Add(activeNodeTimeout)
+	if err := fs.addAddress(ctx, f); err != nil {
+		return overlay.FloatingRow{}, err
 	}
-	if row, err = fs.awaitActiveNode(ctx, a, end); err != nil {
-		err = cmp.Or(fs.RemoveAddress(ctx, a.Address.String()), err)
+
+	row, err := fs.awaitActiveNode(ctx, f, deadline)
+	if err != nil {
+		removeErr := fs.RemoveAddress(ctx, f.Address.String())
+		return row, cmp.Or(removeErr, err)
 	}
-	return row, err
+	return row, nil
 }
 
-func (fs *floatingIPs) addAddress(ctx context.Context, a overlay.FloatingAddress) error {
-	_, err := propose[state.FloatingResult](ctx, fs.consensus, addressStep("create", a.Address),
-		state.CreateFloating{FloatingAddress: a})
+func (fs *floatingIPs) addAddress(ctx context.Context, f overlay.FloatingAddress) error {
+	create := state.CreateFloating{FloatingAddress: f}
+	_, err := propose[state.FloatingResult](ctx, fs.consensus, addressStep("create", f.Address), create)
 	return err
 }
 
-// awaitActiveNode waits until end for a new floating IP to get an active node. It fails only if
-// another machine uses the address.
+// awaitActiveNode waits until the deadline for a new floating IP to get an active node. It fails only
+// if another machine uses the address.
 func (fs *floatingIPs) awaitActiveNode(
-	ctx context.Context, a overlay.FloatingAddress, end time.Time,
+	ctx context.Context, f overlay.FloatingAddress, deadline time.Time,
 ) (overlay.FloatingRow, error) {
 	for {
 		time.Sleep(election.Tick)
-		switch row := fs.voter.Row(fs.state.FloatingAndEgressIPs(), a); {
-		case row.Node != "" || ctx.Err() != nil || time.Now().After(end):
+		row := fs.voter.Row(fs.state.FloatingAndEgressIPs(), f)
+		if row.Node != "" || ctx.Err() != nil || time.Now().After(deadline) {
 			return row, nil
-		case row.InUseBy != "":
-			return row, overlay.Errorf(overlay.InUse, "%s is in use by the machine with MAC address %s; remove it there or use another address", a.Address, row.InUseBy)
+		}
+		if row.InUseBy != "" {
+			return row, overlay.Errorf(overlay.InUse,
+				"%s is in use by the machine with MAC address %s; remove it there or use another address",
+				f.Address, row.InUseBy)
 		}
 	}
 }
 
 // RemoveAddress removes a floating IP.
 func (fs *floatingIPs) RemoveAddress(ctx context.Context, ref string) error {
-	a, err := netip.ParseAddr(ref)
+	addr, err := netip.ParseAddr(ref)
 	if err != nil {
 		return overlay.Errorf(overlay.Invalid,
 			"invalid address %.60q; run `heddle address ls` to list floating IPs", ref)
 	}
-	_, err = propose[state.FloatingResult](ctx, fs.consensus, addressStep("remove", a),
-		state.RemoveFloating{Address: a})
-	if err == nil {
-		fs.voter.Forget(a)
+
+	remove := state.RemoveFloating{Address: addr}
+	if _, err := propose[state.FloatingResult](ctx, fs.consensus, addressStep("remove", addr), remove); err != nil {
+		return err
 	}
-	return err
+	fs.voter.Forget(addr)
+	return nil
 }
 
 // addressStep names a proposal within its request, which may change one address of each family.
-func addressStep(verb string, a netip.Addr) string { return fmt.Sprint(verb, " address ", a.BitLen()) }
+func addressStep(action string, addr netip.Addr) string {
+	return fmt.Sprint(action, " address ", addr.BitLen())
+}

@@ -2,25 +2,18 @@ package cluster
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"maps"
 	"math"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/heddle-net/heddle/cluster/rpc"
-	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
 )
 
 // digestCheckInterval is the interval between comparisons of the managers' history digests.
 const digestCheckInterval = 10 * time.Second
-
-// mergeTimeout limits how long a returning node waits for the cluster state while its own is
-// merged.
-const mergeTimeout = 2 * time.Second
 
 // histories detects divergence between this manager's history and those of other managers and
 // nodes.
@@ -44,14 +37,16 @@ func (h *histories) History(entry uint64) rpc.History {
 func (h *histories) watchDivergence(ctx context.Context) error {
 	tick := time.NewTicker(digestCheckInterval)
 	defer tick.Stop()
+
 	for {
-		leader := h.raft.LeaderChanged()
+		leaderChanged := h.raft.LeaderChanged()
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-leader:
+		case <-leaderChanged:
 		case <-tick.C:
 		}
+
 		if err := h.checkDivergence(ctx); err != nil {
 			h.Log.Error("failed to compare state with the other managers; retrying", "err", err)
 		}
@@ -66,37 +61,45 @@ func (h *histories) checkDivergence(ctx context.Context) error {
 		h.checkRollback(ctx)
 		return nil
 	}
+
 	own := h.History(math.MaxUint64)
 	if own.Digest == "" {
 		return nil
 	}
-	digests := h.fetchDigests(ctx, managers, own.Entry)
-	for _, s := range digests {
-		own = h.History(min(own.Entry, s.Entry))
+
+	// The first round finds the lowest index that a manager has reached, and the second compares there.
+	for _, theirs := range h.fetchDigests(ctx, managers, own.Entry) {
+		own = h.History(min(own.Entry, theirs.Entry))
 	}
-	digests = h.fetchDigests(ctx, managers, own.Entry)
+	digests := h.fetchDigests(ctx, managers, own.Entry)
 	if !outvoted(own, digests, h.raft.Leader(), len(managers)) {
 		return nil
 	}
+
 	var name string
-	for _, m := range managers {
-		if m.ID == h.Self {
-			name = m.Name
+	for _, manager := range managers {
+		if manager.ID == h.Self {
+			name = manager.Name
 		}
 	}
-	return h.raft.Halt(fmt.Sprintf("its state differs from the other managers' at Raft log entry %d; run `heddle node demote %s`, then `heddle node promote %s`, to replace it with theirs (if there is no leader, first run `heddle recover` on another manager)", own.Entry, name, name))
+	return h.raft.Halt(fmt.Sprintf(
+		"its state differs from the other managers' at Raft log entry %d; run `heddle node demote %s`, then `heddle node promote %s`, to replace it with theirs (if there is no leader, first run `heddle recover` on another manager)",
+		own.Entry, name, name))
 }
 
 // checkRollback compares the only manager with its own node's cached state, to detect a Raft log
 // that was rolled back.
 func (h *histories) checkRollback(ctx context.Context) {
-	w, ok := h.LocalNode.(rpc.StateCache)
+	cache, ok := h.LocalNode.(rpc.StateCache)
 	if !ok || h.WasRolledBack() {
 		return
 	}
-	if held, err := w.Held(ctx, math.MaxUint64); err == nil { // fails while the node is starting
-		_ = h.CheckHistory(ctx, h.Self, rpc.History{Entry: held.Revision})
+
+	cached, err := cache.Held(ctx, math.MaxUint64)
+	if err != nil {
+		return // the node is still starting
 	}
+	_ = h.CheckHistory(ctx, h.Self, rpc.History{Entry: cached.Revision})
 }
 
 // fetchDigests returns the digests of the reachable other managers at a log index.
@@ -106,18 +109,21 @@ func (h *histories) fetchDigests(
 	digests := map[overlay.NodeID]rpc.History{}
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	for _, m := range managers {
-		if m.ID == h.Self {
+	for _, manager := range managers {
+		if manager.ID == h.Self {
 			continue
 		}
 		wg.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 			defer cancel()
-			if s, err := h.nodeClient.History(ctx, m.ID, entry); err == nil {
-				mu.Lock()
-				defer mu.Unlock()
-				digests[m.ID] = s
+			history, err := h.nodeClient.History(ctx, manager.ID, entry)
+			if err != nil {
+				return
 			}
+
+			mu.Lock()
+			defer mu.Unlock()
+			digests[manager.ID] = history
 		})
 	}
 	wg.Wait()
@@ -126,16 +132,16 @@ func (h *histories) fetchDigests(
 
 // outvoted reports whether this manager is the one that diverged: a majority agrees on a different
 // digest or, with two managers, the leader has a different one.
-func outvoted(
-	own rpc.History, digests map[overlay.NodeID]rpc.History, leader overlay.NodeID, all int,
-) bool {
-	count := map[string]int{}
-	for id, s := range digests {
-		if !own.Differs(s) {
+func outvoted(own rpc.History, digests map[overlay.NodeID]rpc.History, leader overlay.NodeID, managers int) bool {
+	votes := map[string]int{}
+	for id, theirs := range digests {
+		if !own.Differs(theirs) {
 			continue
 		}
-		count[s.Digest]++
-		if 2*count[s.Digest] > all || (all == 2 && id == leader) {
+
+		votes[theirs.Digest]++
+		isMajority := 2*votes[theirs.Digest] > managers
+		if isMajority || (managers == 2 && id == leader) {
 			return true
 		}
 	}
@@ -150,8 +156,10 @@ func (h *histories) CheckHistory(ctx context.Context, node overlay.NodeID, their
 		h.mergeLateNode(ctx, node, theirs.Entry)
 		return nil // the node gets the full state
 	}
-	own, sole := h.History(theirs.Entry), len(v.Managers()) == 1
-	if sole && own.Entry < theirs.Entry { // the log may not be fully applied yet
+
+	own := h.History(theirs.Entry)
+	isSoleManager := len(v.Managers()) == 1
+	if isSoleManager && own.Entry < theirs.Entry { // the log may not be fully applied yet
 		ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 		defer cancel()
 		if err := h.AwaitLeadership(ctx); err != nil {
@@ -159,22 +167,23 @@ func (h *histories) CheckHistory(ctx context.Context, node overlay.NodeID, their
 		}
 		own = h.History(theirs.Entry)
 	}
-	switch {
-	case own.Entry == theirs.Entry && !own.Differs(theirs):
+
+	hasEntry := own.Entry == theirs.Entry
+	if hasEntry && !own.Differs(theirs) {
 		return nil
-	case sole && (own.Entry == theirs.Entry || h.raft.Stats().Last < theirs.Entry):
+	}
+	if isSoleManager && (hasEntry || h.raft.Stats().Last < theirs.Entry) {
 		h.rolledBack.Store(true)
-		return overlay.Errorf(overlay.Unavailable, "node %s has newer cluster state than this manager, which must recover it first", node.Short())
-	case own.Entry == theirs.Entry:
-		h.Log.Warn("a node's cluster state has diverged from the managers'; sending it the full state", "node", node, "revision", theirs.Entry)
-		return nil
+		return overlay.Errorf(overlay.Unavailable,
+			"node %s has newer cluster state than this manager, which must recover it first", node.Short())
 	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.ahead == nil {
-		h.ahead = map[overlay.NodeID]uint64{}
+
+	if hasEntry {
+		h.Log.Warn("a node's cluster state has diverged from the managers'; sending it the full state",
+			"node", node, "revision", theirs.Entry)
+	} else {
+		h.noteAhead(node, theirs.Entry)
 	}
-	h.ahead[node] = theirs.Entry
 	return nil
 }
 
@@ -182,66 +191,20 @@ func (h *histories) CheckHistory(ctx context.Context, node overlay.NodeID, their
 // rolled back. Recover repairs that.
 func (h *histories) WasRolledBack() bool { return h.rolledBack.Load() }
 
-// mergeLateNode merges state from an earlier epoch that a node holds and this history lacks,
-// because the node was unreachable during a recovery.
-func (h *histories) mergeLateNode(ctx context.Context, node overlay.NodeID, entry uint64) {
-	end, known := h.state.EpochEnd(overlay.EpochOf(entry))
-	if !known || entry <= end {
-		return
+// noteAhead records that a node has a revision that this manager has not applied.
+func (h *histories) noteAhead(node overlay.NodeID, revision uint64) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.ahead == nil {
+		h.ahead = map[overlay.NodeID]uint64{}
 	}
-	ctx, cancel := context.WithTimeout(ctx, mergeTimeout)
-	defer cancel()
-	held, err := h.nodeClient.Held(ctx, node, end)
-	if err == nil && held.Revision == 0 {
-		err = errors.New("its version does not report its state")
-	}
-	var revision uint64
-	if err == nil {
-		addUpdates(ctx, h.nodeClient, node, end, &held)
-		revision, err = h.Client.Learn(ctx, rpc.LateState{Node: node, Held: held})
-	}
-	if err != nil {
-		h.Log.Warn("failed to merge the state of a node that was unreachable during recovery; its addresses may be reassigned", "node", node, "err", err)
-		return
-	}
-	if revision > 0 {
-		select {
-		case <-h.state.Changed(revision - 1):
-		case <-ctx.Done():
-		}
-	}
-}
-
-// Learn implements rpc.Backend.
-func (h *histories) Learn(ctx context.Context, l rpc.LateState) (revision uint64, err error) {
-	c := state.Learn{Node: l.Node, Held: l.Held}
-	c.Held.Told = nil // a node that was away cannot prove that something was removed
-	if h.state.Level() < overlay.CoexistenceLevel {
-		c.Held.Settings, c.Held.Checkpoint = nil, overlay.Signed{}
-	}
-	r, changed, err := h.state.TryLearn(c)
-	if len(r.Reverted) > 0 {
-		h.Log.Warn("a node that was unreachable during recovery holds changes that were reverted",
-			"node", l.Node, "reverted", r.Reverted)
-	}
-	if err != nil || !changed {
-		return 0, err
-	}
-	h.Log.Warn("merging the state of a node that was unreachable during recovery", "node",
-		l.Node, "learned", r.Learned, "updated", r.Updated, "lost", r.Lost)
-	c.Held.Networks = maps.Clone(c.Held.Networks)
-	for _, n := range h.state.View().Networks() { // they were needed only for the comparison
-		if c.Held.Networks[n.ID].PolicyVersion.Index <= n.PolicyVersion.Index {
-			delete(c.Held.Networks, n.ID)
-		}
-	}
-	done, err := propose[state.NodeResult](ctx, h.consensus, "learn", c)
-	return done.Revision, err
+	h.ahead[node] = revision
 }
 
 // Ahead returns the nodes whose cluster state is still newer than this manager's log.
 func (h *histories) Ahead() (nodes []overlay.NodeID) {
 	newest := h.raft.Stats().Last
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for id, revision := range h.ahead {

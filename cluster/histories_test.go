@@ -15,10 +15,10 @@ import (
 )
 
 // divergingMachine is a faulty state machine that changes a network's name.
-type divergingMachine struct{ machine }
+type divergingMachine struct{ stateMachine }
 
 func (w divergingMachine) Apply(index uint64, entry []byte) (any, error) {
-	return w.machine.Apply(index, bytes.ReplaceAll(entry, []byte(`"blue"`), []byte(`"blur"`)))
+	return w.stateMachine.Apply(index, bytes.ReplaceAll(entry, []byte(`"blue"`), []byte(`"blur"`)))
 }
 
 // One of three managers diverges despite the same log. It is detected and halts, even across
@@ -32,7 +32,7 @@ func TestDivergedManagerHalts(t *testing.T) {
 	f.stopRole()
 	f.stopRole = nil
 	var err error
-	if f.manager, err = open(f.config(), func(s *state.State) raftnode.State { return divergingMachine{machine{s}} }); err != nil {
+	if f.manager, err = open(f.config(), func(s *state.State) raftnode.State { return divergingMachine{stateMachine{s}} }); err != nil {
 		t.Fatal(err)
 	}
 	ended := make(chan error, 1)

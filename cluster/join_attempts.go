@@ -22,10 +22,20 @@ const (
 	refusalLogInterval = 10 * time.Second // minimum interval between logged refusals
 )
 
+// tokenWithSecret returns the token that a joining node presents.
+func tokenWithSecret(secret []byte) (pki.Token, error) {
+	var token pki.Token
+	if len(secret) != len(token.Secret) {
+		return token, overlay.Errorf(overlay.Invalid, "join request has no token")
+	}
+	copy(token.Secret[:], secret)
+	return token, nil
+}
+
 // roleOf returns the role that a token grants, or "" if it is not valid.
-func (ts *tokens) roleOf(t pki.Token) overlay.Role {
+func (ts *tokens) roleOf(token pki.Token) overlay.Role {
 	for _, row := range ts.state.View().Tokens {
-		if bytes.Equal(row.Hash, t.Hash()) && row.Live(ts.Now().Unix()) {
+		if bytes.Equal(row.Hash, token.Hash()) && row.Live(ts.Now().Unix()) {
 			return row.Role
 		}
 	}
@@ -34,31 +44,40 @@ func (ts *tokens) roleOf(t pki.Token) overlay.Role {
 
 // presentToken checks a joining node's token and records its source address.
 func (ts *tokens) presentToken(ctx context.Context, secret []byte, source netip.Addr) error {
-	err := ts.checkToken(ctx, secret)
-	if err == nil {
-		ts.attempts.record(secret, source, ts.Now())
-	} else if suppressed, due := ts.attempts.refuse(ts.Now()); due {
-		ts.Log.Warn("refused a join request", "others-since-the-last-line", suppressed,
-			journal.Event(event.Event{
-				Kind: event.Node, Action: "refused",
-				Attributes: map[string]string{"from": source.String(), "reason": err.Error()},
-			}))
+	if err := ts.checkToken(ctx, secret); err != nil {
+		ts.logRefusal(source, err)
+		return err
 	}
-	return err
+	ts.attempts.record(secret, source, ts.Now())
+	return nil
+}
+
+// logRefusal logs a refused join request, at most once per refusalLogInterval.
+func (ts *tokens) logRefusal(source netip.Addr, reason error) {
+	suppressed, due := ts.attempts.refuse(ts.Now())
+	if !due {
+		return
+	}
+	ts.Log.Warn("refused a join request", "suppressed", suppressed, journal.Event(event.Event{
+		Kind:       event.Node,
+		Action:     "refused",
+		Attributes: map[string]string{"from": source.String(), "reason": reason.Error()},
+	}))
 }
 
 // checkToken returns an error unless the token is valid. It waits briefly, because a follower may
 // not have received a new token yet.
 func (ts *tokens) checkToken(ctx context.Context, secret []byte) error {
-	t := pki.Token{}
-	if copy(t.Secret[:], secret) != len(t.Secret) || len(secret) != len(t.Secret) {
-		return overlay.Errorf(overlay.Invalid, "join request has no token")
+	token, err := tokenWithSecret(secret)
+	if err != nil {
+		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, tokenWait)
 	defer cancel()
 	for ctx.Err() == nil {
 		changed := ts.state.Changed(ts.state.View().Revision)
-		if ts.roleOf(t) != "" {
+		if ts.roleOf(token) != "" {
 			return nil
 		}
 		select {
@@ -71,21 +90,26 @@ func (ts *tokens) checkToken(ctx context.Context, secret []byte) error {
 }
 
 // Terms returns the settings that a node with a valid token needs before it joins.
-func (ts *tokens) Terms(
-	ctx context.Context, r rpc.TermsRequest, source netip.Addr,
-) (rpc.Terms, error) {
+func (ts *tokens) Terms(ctx context.Context, r rpc.TermsRequest, source netip.Addr) (rpc.Terms, error) {
 	if err := ts.presentToken(ctx, r.Secret, source); err != nil {
 		return rpc.Terms{}, err
 	}
-	p := ts.state.View().Params
-	return rpc.Terms{V: 1, DataPathPort: p.DataPathPort, DataPath6: p.DataPath6, Source: source, Relays: true}, nil
+
+	params := ts.state.View().Params
+	return rpc.Terms{
+		V:            1,
+		DataPathPort: params.DataPathPort,
+		DataPath6:    params.DataPath6,
+		Source:       source,
+		Relays:       true,
+	}, nil
 }
 
 // joinAttempts records which addresses have recently presented a valid token. The zero value is
 // ready to use.
 type joinAttempts struct {
 	mu         sync.Mutex
-	at         map[joinAttempt]time.Time
+	presented  map[joinAttempt]time.Time
 	lastLogged time.Time // when a refusal was last logged
 	suppressed int       // refusals not logged since
 }
@@ -95,39 +119,49 @@ type joinAttempt struct {
 	addr  netip.Addr
 }
 
-func (g *joinAttempts) record(secret []byte, addr netip.Addr, now time.Time) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	for old, at := range g.at {
+func newJoinAttempt(secret []byte, addr netip.Addr) joinAttempt {
+	return joinAttempt{token: sha256.Sum256(secret), addr: addr}
+}
+
+// record notes that a valid token was presented from addr, and forgets expired attempts.
+func (a *joinAttempts) record(secret []byte, addr netip.Addr, now time.Time) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+
+	for old, at := range a.presented {
 		if now.Sub(at) > joinAttemptTTL {
-			delete(g.at, old)
+			delete(a.presented, old)
 		}
 	}
-	if g.at == nil {
-		g.at = map[joinAttempt]time.Time{}
+
+	if a.presented == nil {
+		a.presented = map[joinAttempt]time.Time{}
 	}
-	if len(g.at) < maxJoinAttempts {
-		g.at[joinAttempt{sha256.Sum256(secret), addr}] = now
+	if len(a.presented) < maxJoinAttempts {
+		a.presented[newJoinAttempt(secret, addr)] = now
 	}
 }
 
 // seen reports whether the token was recently presented from addr.
-func (g *joinAttempts) seen(secret []byte, addr netip.Addr, now time.Time) bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	at, ok := g.at[joinAttempt{sha256.Sum256(secret), addr}]
+func (a *joinAttempts) seen(secret []byte, addr netip.Addr, now time.Time) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	at, ok := a.presented[newJoinAttempt(secret, addr)]
 	return ok && now.Sub(at) <= joinAttemptTTL
 }
 
 // refuse counts a refusal. It reports whether to log it, and how many were suppressed since the
 // last one logged.
-func (g *joinAttempts) refuse(now time.Time) (suppressed int, due bool) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if now.Sub(g.lastLogged) < refusalLogInterval {
-		g.suppressed++
+func (a *joinAttempts) refuse(now time.Time) (suppressed int, due bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if now.Sub(a.lastLogged) < refusalLogInterval {
+		a.suppressed++
 		return 0, false
 	}
-	suppressed, g.suppressed, g.lastLogged = g.suppressed, 0, now
+
+	suppressed = a.suppressed
+	a.suppressed = 0
+	a.lastLogged = now
 	return suppressed, true
 }

@@ -21,7 +21,6 @@ import (
 )
 
 const (
-	keyLevel            = 6                // first level at which nodes confirm new keys
 	unconfirmedKeyDelay = 10 * time.Second // time allowed for older builds, which do not confirm
 	keyConfirmTimeout   = time.Minute      // how long to wait for confirmations
 )
@@ -38,8 +37,8 @@ type keys struct {
 
 // keyConfirmations tracks which members have the keys of one revision.
 type keyConfirmations struct {
-	since     uint64
-	begun     time.Time
+	revision  uint64
+	started   time.Time
 	confirmed map[overlay.NodeID]bool
 	missing   []string // names of members that did not confirm in the last round
 }
@@ -47,38 +46,52 @@ type keyConfirmations struct {
 // rotate performs at most one rotation step. The resulting state change triggers the next call.
 func (ks *keys) rotate(ctx context.Context) error {
 	v := ks.state.View()
-	if v.Level < keyLevel {
+	if v.Level < state.GossipRotationLevel {
 		return nil
 	}
+
 	step := v.KeyStep()
-	switch {
-	case v.GossipKeyIsExposed():
-		step.Next = ks.newGossipKey()
-	case step.Next == nil:
-		key := ks.due(v)
-		if key == "" {
-			return nil
-		}
-		var err error
-		if step.Next, err = ks.newKey(key); err != nil {
-			return err
-		}
-	case step.Since > 0 && !ks.confirmed(ctx, v, step):
-		return nil
+	cmd, err := ks.nextCommand(ctx, v, step)
+	if err != nil || cmd == nil {
+		return err
 	}
 	if err := failpoint.At("rotate/step"); err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, leaderTaskTimeout)
 	defer cancel()
-	_, err := propose[state.KeysResult](ctx, ks.consensus, "", step.Next)
-	if err == nil {
-		err = failpoint.At("rotate/next")
+	if _, err := propose[state.KeysResult](ctx, ks.consensus, "", cmd); err != nil {
+		return err
 	}
-	if err == nil && step.Key != "" && !ks.state.View().IsRotating(step.Key) {
+	if err := failpoint.At("rotate/next"); err != nil {
+		return err
+	}
+
+	if step.Key != "" && !ks.state.View().IsRotating(step.Key) {
 		ks.Log.Info("rotated the cluster's " + step.Key)
 	}
-	return err
+	return nil
+}
+
+// nextCommand returns the command that starts or continues a rotation, or nil if there is nothing to
+// do yet.
+func (ks *keys) nextCommand(ctx context.Context, v *state.View, step state.KeyStep) (state.Command, error) {
+	if v.GossipKeyIsExposed() {
+		return ks.newGossipKey(), nil
+	}
+
+	if step.Next != nil {
+		if step.Since > 0 && !ks.confirmed(ctx, v, step) {
+			return nil, nil
+		}
+		return step.Next, nil
+	}
+
+	if key := ks.due(v); key != "" {
+		return ks.newKey(key)
+	}
+	return nil, nil
 }
 
 // due returns a key that is due for rotation, or "". Nothing is due while a member is too old to
@@ -97,67 +110,76 @@ func (ks *keys) due(v *state.View) string {
 
 // hasOutdatedNodes reports whether any member is not known to support rotating the CA or signing key.
 func (ks *keys) hasOutdatedNodes(v *state.View) bool {
-	return len(overlay.Behind(overlay.KeysLevel, slices.Collect(maps.Values(v.Nodes)), ks.Observer.Record)) > 0
+	return len(overlay.Behind(overlay.KeysLevel, allNodes(v), ks.Observer.Record)) > 0
 }
 
 // newKey returns the command that starts the rotation of a key.
 func (ks *keys) newKey(key string) (state.Command, error) {
-	v, now := ks.state.View(), ks.Now()
 	switch key {
 	case overlay.KeyGossip:
 		return ks.newGossipKey(), nil
 	case overlay.KeySigning:
-		seed := make([]byte, ed25519.SeedSize)
-		_, _ = rand.Read(seed) // never fails
-		return state.RotateSigningKey{Seed: seed, Now: now.Unix()}, nil
+		return state.RotateSigningKey{Seed: randomBytes(ed25519.SeedSize), Now: ks.Now().Unix()}, nil
+	default:
+		return ks.newCA()
 	}
+}
+
+func (ks *keys) newGossipKey() state.Command {
+	cmd := state.RotateGossipKey{Key: randomBytes(state.GossipKeySize)}
+	if ks.state.Level() >= overlay.KeysLevel {
+		cmd.Now = ks.Now().Unix()
+	}
+	return cmd
+}
+
+func (ks *keys) newCA() (state.Command, error) {
+	v := ks.state.View()
+	now := ks.Now()
 	ca, err := pki.LoadCA(v.CA, v.CAKey)
 	if err != nil {
 		return nil, err
 	}
-	next, cross, err := ca.Next(v.Cluster, now)
+
+	next, crossCert, err := ca.Next(v.Cluster, now)
 	if err != nil {
 		return nil, err
 	}
-	former, err := pki.Former(v.CA, cross, next.Cert.Raw, v.Former)
-	return state.RotateCA{
-		CA: next.Cert.Raw, Key: next.Key, Former: former, Now: now.Unix(),
-	}, err
+	former, err := pki.Former(v.CA, crossCert, next.Cert.Raw, v.Former)
+	if err != nil {
+		return nil, err
+	}
+	return state.RotateCA{CA: next.Cert.Raw, Key: next.Key, Former: former, Now: now.Unix()}, nil
 }
 
-func (ks *keys) newGossipKey() state.Command {
-	next := state.RotateGossipKey{Key: make([]byte, 32)}
-	_, _ = rand.Read(next.Key) // never fails
-	if ks.state.Level() >= overlay.KeysLevel {
-		next.Now = ks.Now().Unix()
-	}
-	return next
+func randomBytes(n int) []byte {
+	b := make([]byte, n)
+	_, _ = rand.Read(b) // never fails
+	return b
 }
 
 // confirmed reports whether all live members have the keys that a step needs. Unreachable members
 // get them from a manager when they return.
 func (ks *keys) confirmed(ctx context.Context, v *state.View, step state.KeyStep) bool {
-	ks.mu.Lock()
-	if ks.confirmations.since != step.Since {
-		ks.confirmations = keyConfirmations{step.Since, ks.Now(), map[overlay.NodeID]bool{}, nil}
-	}
-	waited, confirmed := ks.Now().Sub(ks.confirmations.begun), maps.Clone(ks.confirmations.confirmed)
-	ks.mu.Unlock()
+	confirmed, waited := ks.confirmationsOf(step.Since)
 	suspended := ks.Observer.Suspended()
 	pending := slices.DeleteFunc(slices.Sorted(maps.Keys(v.Nodes)), func(id overlay.NodeID) bool {
 		_, down := suspended[id]
 		return down || confirmed[id]
 	})
-	var mu sync.Mutex
+
 	var missing []string
 	var g errgroup.Group
 	g.SetLimit(nodeConcurrency)
+	var mu sync.Mutex
 	for _, id := range pending {
 		g.Go(func() error {
-			has := ks.hasKeys(ctx, id, step.Since, waited)
+			hasKeys := ks.hasKeys(ctx, id, step.Since, waited)
+
 			mu.Lock()
 			defer mu.Unlock()
-			if confirmed[id] = has; !has {
+			confirmed[id] = hasKeys
+			if !hasKeys {
 				missing = append(missing, v.Nodes[id].Name)
 			}
 			return nil
@@ -165,9 +187,12 @@ func (ks *keys) confirmed(ctx context.Context, v *state.View, step state.KeyStep
 	}
 	_ = g.Wait()
 	slices.Sort(missing)
+
 	ks.mu.Lock()
-	ks.confirmations.confirmed, ks.confirmations.missing = confirmed, missing
+	ks.confirmations.confirmed = confirmed
+	ks.confirmations.missing = missing
 	ks.mu.Unlock()
+
 	if len(missing) > 0 && waited > keyConfirmTimeout && ctx.Err() == nil {
 		ks.Log.Warn("rotating the "+step.Key+" without waiting for unreachable nodes; they will get it from a manager",
 			"nodes", missing)
@@ -176,16 +201,30 @@ func (ks *keys) confirmed(ctx context.Context, v *state.View, step state.KeyStep
 	return len(missing) == 0
 }
 
+// confirmationsOf returns a copy of the set of members that have confirmed the keys of a revision,
+// and how long this leader has waited for the rest. A new revision starts over.
+func (ks *keys) confirmationsOf(revision uint64) (confirmed map[overlay.NodeID]bool, waited time.Duration) {
+	ks.mu.Lock()
+	defer ks.mu.Unlock()
+	if ks.confirmations.revision != revision {
+		ks.confirmations = keyConfirmations{
+			revision:  revision,
+			started:   ks.Now(),
+			confirmed: map[overlay.NodeID]bool{},
+		}
+	}
+	return maps.Clone(ks.confirmations.confirmed), ks.Now().Sub(ks.confirmations.started)
+}
+
 // hasKeys reports whether a node has the keys, or is down and will get them when it returns.
-func (ks *keys) hasKeys(
-	ctx context.Context, id overlay.NodeID, since uint64, waited time.Duration,
-) bool {
-	if r, known := ks.Observer.Record(id); known && r.Hello.Level() < keyLevel {
+func (ks *keys) hasKeys(ctx context.Context, id overlay.NodeID, revision uint64, waited time.Duration) bool {
+	if record, ok := ks.Observer.Record(id); ok && record.Hello.Level() < state.GossipRotationLevel {
 		return waited > unconfirmedKeyDelay
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
-	err := ks.nodeClient.Of(id).ConfirmKeys(ctx, since)
+	err := ks.nodeClient.Of(id).ConfirmKeys(ctx, revision)
 	return err == nil || errors.Is(err, syscall.ECONNREFUSED) // its daemon is not running
 }
 
@@ -195,14 +234,17 @@ func (ks *keys) Keys(context.Context) ([]overlay.KeyRow, error) {
 	if v.Level < overlay.KeysLevel { // creation times are not recorded
 		return []overlay.KeyRow{}, nil
 	}
-	step, rows := v.KeyStep(), v.Params.Keys(v.Made)
+
+	step := v.KeyStep()
+	rows := v.Params.Keys(v.Made)
+
 	ks.mu.Lock()
 	defer ks.mu.Unlock()
 	for i := range rows {
-		k := &rows[i]
-		k.Replacing = v.IsRotating(k.Key)
-		if k.Key == step.Key && step.Since == ks.confirmations.since {
-			k.Waits = ks.confirmations.missing
+		row := &rows[i]
+		row.Replacing = v.IsRotating(row.Key)
+		if row.Key == step.Key && step.Since == ks.confirmations.revision {
+			row.Waits = ks.confirmations.missing
 		}
 	}
 	return rows, nil
@@ -210,23 +252,27 @@ func (ks *keys) Keys(context.Context) ([]overlay.KeyRow, error) {
 
 // ReplaceKeys starts rotating the requested keys, unless they are already being rotated. The
 // current leader, and any later one, completes the rotation in the background.
-func (ks *keys) ReplaceKeys(ctx context.Context, c overlay.KeyChange) ([]overlay.KeyRow, error) {
+func (ks *keys) ReplaceKeys(ctx context.Context, change overlay.KeyChange) ([]overlay.KeyRow, error) {
 	if err := ks.requireOnAllNodes(ctx, overlay.KeysLevel, "rotating the cluster's keys"); err != nil {
 		return nil, err
 	}
+
 	v := ks.state.View()
-	for _, k := range []struct {
-		key       string
-		requested bool
-	}{{overlay.KeyCA, c.CA}, {overlay.KeySigning, c.Keys}, {overlay.KeyGossip, c.Keys}} {
-		if !k.requested || v.IsRotating(k.key) {
+	requested := map[string]bool{
+		overlay.KeyCA:      change.CA,
+		overlay.KeySigning: change.Keys,
+		overlay.KeyGossip:  change.Keys,
+	}
+	for _, key := range []string{overlay.KeyCA, overlay.KeySigning, overlay.KeyGossip} {
+		if !requested[key] || v.IsRotating(key) {
 			continue
 		}
-		next, err := ks.newKey(k.key)
-		if err == nil {
-			_, err = propose[state.KeysResult](ctx, ks.consensus, k.key, next)
-		}
+
+		cmd, err := ks.newKey(key)
 		if err != nil {
+			return nil, err
+		}
+		if _, err := propose[state.KeysResult](ctx, ks.consensus, key, cmd); err != nil {
 			return nil, err
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -88,7 +89,7 @@ func TestDueKeysAreRotated(t *testing.T) {
 // only for a limited time.
 func TestGossipKeyRotationTimesOutOnMembers(t *testing.T) {
 	older := overlay.Hello{Version: "0.5.0", Reads: maps.Clone(overlay.Reads())}
-	older.Reads["level"] = overlay.Range{Min: 1, Max: keyLevel - 1}
+	older.Reads["level"] = overlay.Range{Min: 1, Max: state.GossipRotationLevel - 1}
 	for _, tc := range []struct {
 		name      string
 		announced overlay.Hello

@@ -12,39 +12,45 @@ const (
 	leaderTaskTimeout  = 5 * time.Second
 )
 
+// leaderTask is a background task that the leader repeats.
+type leaderTask struct {
+	run     func(context.Context) error
+	failure string // logged if run fails
+}
+
 // runLeaderTasks runs the leader's background tasks, such as keeping the Raft configuration in line
 // with the node rows. On every manager, it also closes Raft connections whose certificates are no
 // longer valid.
 func (m *Manager) runLeaderTasks(ctx context.Context) error {
+	tasks := []leaderTask{
+		{run: m.clock.stepDownIfSkewed, failure: "failed to transfer leadership because of clock skew; retrying"},
+		{run: m.dropDemoted, failure: "failed to remove demoted managers from Raft; retrying"},
+		{run: m.levels.raise, failure: "failed to raise the cluster's feature level; retrying"},
+		{run: m.fences.lift, failure: "failed to free the addresses of removed nodes; retrying"},
+		{run: m.keys.rotate, failure: "failed to rotate the cluster's keys; retrying"},
+	}
+
 	tick := time.NewTicker(leaderTaskInterval)
 	defer tick.Stop()
-	tasks := []struct {
-		what string
-		do   func(context.Context) error
-	}{
-		{"transfer leadership because of clock skew", m.clock.stepDownIfSkewed},
-		{"remove demoted managers from Raft", m.dropDemoted},
-		{"raise the cluster's feature level", m.levels.raise},
-		{"free the addresses of removed nodes", m.fences.lift},
-		{"rotate the cluster's keys", m.keys.rotate},
-	}
 	var pace wake.Pace
 	for {
 		pace.Wait(ctx)
-		changed := m.state.Changed(m.state.View().Revision)
-		leader := m.raft.LeaderChanged()
+		stateChanged := m.state.Changed(m.state.View().Revision)
+		leaderChanged := m.raft.LeaderChanged()
+
 		m.raft.DropRevoked()
 		for _, task := range tasks {
 			if !m.raft.IsLeader() {
 				break
 			}
-			if err := task.do(ctx); err != nil && ctx.Err() == nil {
-				m.Log.Warn("failed to "+task.what+"; retrying", "err", err)
+			if err := task.run(ctx); err != nil && ctx.Err() == nil {
+				m.Log.Warn(task.failure, "err", err)
 			}
 		}
+
 		select {
-		case <-changed:
-		case <-leader:
+		case <-stateChanged:
+		case <-leaderChanged:
 		case <-tick.C:
 		case <-ctx.Done():
 			return nil

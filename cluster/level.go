@@ -2,7 +2,9 @@ package cluster
 
 import (
 	"context"
+	"slices"
 	"sync"
+	"time"
 
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
@@ -11,7 +13,7 @@ import (
 // levels raises the cluster's feature level as managers are upgraded.
 type levels struct {
 	*consensus
-	admitting sync.RWMutex // read-locked to add a manager, write-locked to raise the level
+	mu sync.RWMutex // read-locked to add a manager, write-locked to raise the level
 }
 
 // raise raises the cluster's feature level by one if all managers support the next level.
@@ -20,19 +22,20 @@ func (ls *levels) raise(ctx context.Context) error {
 	if next > state.Level {
 		return nil
 	}
-	ls.admitting.Lock()
-	defer ls.admitting.Unlock()
+
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
 	if !ls.state.View().Ready() || len(ls.managersBelow(next)) > 0 {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, leaderTaskTimeout)
 	defer cancel()
-	_, err := propose[state.LevelResult](ctx, ls.consensus, "", state.SetLevel{Level: next})
-	if err == nil {
-		ls.Log.Info("raised the cluster's feature level",
-			"level", next)
+	if _, err := propose[state.LevelResult](ctx, ls.consensus, "", state.SetLevel{Level: next}); err != nil {
+		return err
 	}
-	return err
+	ls.Log.Info("raised the cluster's feature level", "level", next)
+	return nil
 }
 
 // admit calls join to make a node a manager, if the node supports the cluster's feature level. The
@@ -40,8 +43,9 @@ func (ls *levels) raise(ctx context.Context) error {
 func (ls *levels) admit(
 	n overlay.Node, record func(overlay.NodeID) (overlay.NodeRecord, bool), join func() error,
 ) error {
-	ls.admitting.RLock()
-	defer ls.admitting.RUnlock()
+	ls.mu.RLock()
+	defer ls.mu.RUnlock()
+
 	level := ls.state.Level()
 	if behind := overlay.Behind(level, []overlay.Node{n}, record); len(behind) > 0 {
 		return overlay.Errorf(overlay.Unsupported,
@@ -49,4 +53,61 @@ func (ls *levels) admit(
 			behind[0], level)
 	}
 	return join()
+}
+
+// managersBelow returns the names of the managers that are not known to support a feature level.
+func (c *consensus) managersBelow(level int) []string {
+	return overlay.Behind(level, c.state.View().Managers(), c.Observer.Record)
+}
+
+// explainTooNew returns an error that names the managers that must be upgraded first.
+func (c *consensus) explainTooNew(tooNew *state.TooNew) error {
+	if behind := c.managersBelow(tooNew.Level); len(behind) > 0 {
+		return overlay.Waits(tooNew.Operation, tooNew.Level, behind)
+	}
+	return overlay.Errorf(overlay.Unavailable, "%w, which the managers are about to enable; try again", tooNew)
+}
+
+// requireOnAllNodes returns an error for an operation while any node, workers included, is not known
+// to support a feature level.
+func (c *consensus) requireOnAllNodes(ctx context.Context, level int, operation string) error {
+	return c.requireOn(ctx, allNodes(c.state.View()), level, operation)
+}
+
+// requireOn is like requireOnAllNodes for the given nodes.
+func (c *consensus) requireOn(ctx context.Context, nodes []overlay.Node, level int, operation string) error {
+	c.awaitRecords(ctx, nodes)
+	behind := overlay.Behind(level, nodes, c.Observer.Record)
+	if len(behind) == 0 {
+		return nil
+	}
+	slices.Sort(behind)
+	return overlay.Waits(operation, level, behind)
+}
+
+const (
+	// recordTimeout is how long a feature level check waits for the node records that it lacks.
+	recordTimeout      = 3 * time.Second
+	recordPollInterval = recordTimeout / 100
+)
+
+// awaitRecords waits briefly for the node records that gossip has not delivered yet, as happens
+// right after this manager has started or a node has joined.
+func (c *consensus) awaitRecords(ctx context.Context, nodes []overlay.Node) {
+	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
+	defer cancel()
+
+	for slices.ContainsFunc(nodes, c.lacksRecord) {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(recordPollInterval):
+		}
+	}
+}
+
+// lacksRecord reports whether gossip has not delivered the node's record.
+func (c *consensus) lacksRecord(n overlay.Node) bool {
+	_, ok := c.Observer.Record(n.ID)
+	return !ok
 }

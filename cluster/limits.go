@@ -11,10 +11,11 @@ const (
 
 // checkLimit returns an error if the limit has been reached. Concurrent requests may exceed it
 // slightly, which is harmless.
-func checkLimit(what string, have, limit int) error {
-	if have < limit {
+func checkLimit(kind string, count, limit int) error {
+	if count < limit {
 		return nil
 	}
 	return overlay.Errorf(overlay.Exhausted,
-		"the cluster has %d %ss and the limit is %d; remove some with `heddle %s rm`, or create another cluster", have, what, limit, what)
+		"the cluster has %d %ss and the limit is %d; remove some with `heddle %s rm`, or create another cluster",
+		count, kind, limit, kind)
 }

@@ -19,8 +19,11 @@ type Counts struct {
 // of Free.
 func (m *Manager) Counts(networks int) Counts {
 	return Counts{
-		Raft: m.raft.Stats(), IsLeader: m.raft.IsLeader(), State: m.state.View().Counts(),
-		Free:    m.state.FreeIPv4(networks, m.Now().Unix()),
-		Commits: m.raft.Times.Commits.Counts(), Writes: m.raft.Times.Writes.Counts(),
+		Raft:     m.raft.Stats(),
+		IsLeader: m.raft.IsLeader(),
+		State:    m.state.View().Counts(),
+		Free:     m.state.FreeIPv4(networks, m.Now().Unix()),
+		Commits:  m.raft.Times.Commits.Counts(),
+		Writes:   m.raft.Times.Writes.Counts(),
 	}
 }

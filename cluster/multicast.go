@@ -33,8 +33,9 @@ func keepMulticastRate(n overlay.NetworkSpec, u overlay.NetworkUpdate) overlay.N
 		u.Labels = labels
 	case enable && hasSaved:
 		u.DropLabels = append(slices.Clone(u.DropLabels), overlay.LabelSavedMulticastRate)
-		if rate, err := overlay.ParseMulticastRate(overlay.LabelSavedMulticastRate, saved); err == nil && u.Multicast.Rate == 0 && !hasRate {
-			u.Multicast.Rate = rate
+		savedRate, err := overlay.ParseMulticastRate(overlay.LabelSavedMulticastRate, saved)
+		if err == nil && u.Multicast.Rate == 0 && !hasRate {
+			u.Multicast.Rate = savedRate
 		}
 	}
 	return u

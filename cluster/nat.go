@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"maps"
 	"net/netip"
 	"slices"
 
@@ -11,34 +10,39 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
+// isRelayed reports whether a joining node's addresses are those of a NATed node.
 func isRelayed(control, gossip netip.AddrPort) bool {
 	return overlay.IsRelayedAddr(control.Addr()) || overlay.IsRelayedAddr(gossip.Addr())
 }
 
 // checkNATedJoin returns an error if a node may not join as a NATed node.
 func (ts *tokens) checkNATedJoin(ctx context.Context, r rpc.JoinRequest) error {
-	if own := overlay.RelayedAddr(r.Node); r.Control.Addr() != own || r.Gossip.Addr() != own {
-		return overlay.Errorf(overlay.Invalid, "invalid addresses %s and %s: a NATed node must use %s for both", r.Control, r.Gossip, own)
+	if relayed := overlay.RelayedAddr(r.Node); r.Control.Addr() != relayed || r.Gossip.Addr() != relayed {
+		return overlay.Errorf(overlay.Invalid,
+			"invalid addresses %s and %s: a NATed node must use %s for both", r.Control, r.Gossip, relayed)
 	}
+
 	var token pki.Token
 	copy(token.Secret[:], r.Secret)
 	if ts.roleOf(token) == overlay.Manager {
 		return overlay.Errorf(overlay.Denied,
 			"a manager must be reachable by the other nodes; make this host reachable, or join it with a worker token, which lets it use a relay")
 	}
-	reachable := slices.DeleteFunc(slices.Collect(maps.Values(ts.state.View().Nodes)), overlay.Node.NATed)
+
+	reachable := slices.DeleteFunc(allNodes(ts.state.View()), overlay.Node.NATed)
 	return ts.requireOn(ctx, reachable, overlay.NATLevel, "joining through a relay")
 }
 
 // guardNAT calls join, unless that would put a NATed node into one cluster with a node whose version
 // cannot reach it.
 func (ns *nodes) guardNAT(ctx context.Context, r rpc.JoinRequest, join func() error) error {
-	nated := isRelayed(r.Control, r.Gossip)
-	if !nated && r.Hello.Level() >= overlay.NATLevel {
+	isNATed := isRelayed(r.Control, r.Gossip)
+	if !isNATed && r.Hello.Level() >= overlay.NATLevel {
 		return join()
 	}
+
 	// The lock keeps the two kinds of join from passing their checks at the same time.
-	if nated {
+	if isNATed {
 		ns.natJoins.Lock()
 		defer ns.natJoins.Unlock()
 		if err := ns.tokens.checkNATedJoin(ctx, r); err != nil {
@@ -46,30 +50,43 @@ func (ns *nodes) guardNAT(ctx context.Context, r rpc.JoinRequest, join func() er
 		}
 		return join()
 	}
+
 	ns.natJoins.RLock()
 	defer ns.natJoins.RUnlock()
+	if err := ns.checkNoNATedNodes(r.Hello); err != nil {
+		return err
+	}
+	return join()
+}
+
+// checkNoNATedNodes returns the error for a joining node whose version cannot use relays, if the
+// cluster has NATed nodes.
+func (ns *nodes) checkNoNATedNodes(hello overlay.Hello) error {
 	var names []string
 	for _, n := range ns.state.View().Nodes {
 		if n.NATed() {
 			names = append(names, n.Name)
 		}
 	}
-	if len(names) > 0 {
-		slices.Sort(names)
-		return overlay.Errorf(overlay.Unsupported,
-			"cannot join: heddle %s on this host cannot reach the cluster's NATed nodes (%s); upgrade it to a version with feature level %d",
-			r.Hello.Version, overlay.Several(names), overlay.NATLevel)
+	if len(names) == 0 {
+		return nil
 	}
-	return join()
+
+	slices.Sort(names)
+	return overlay.Errorf(overlay.Unsupported,
+		"cannot join: heddle %s on this host cannot reach the cluster's NATed nodes (%s); upgrade it to a version with feature level %d",
+		hello.Version, overlay.Several(names), overlay.NATLevel)
 }
 
 // checkAddressUpdate returns an error if new addresses would turn a node into a NATed one, or the
 // reverse. Only a join checks that either is possible.
-func checkAddressUpdate(row overlay.Node, a rpc.Addresses) error {
-	for _, at := range []netip.AddrPort{a.Control, a.Gossip} {
-		if at.IsValid() && (row.NATed() || overlay.IsRelayedAddr(at.Addr())) && at.Addr() != row.Control.Addr() {
+func checkAddressUpdate(row overlay.Node, update rpc.Addresses) error {
+	for _, next := range []netip.AddrPort{update.Control, update.Gossip} {
+		moves := next.IsValid() && next.Addr() != row.Control.Addr()
+		if moves && (row.NATed() || overlay.IsRelayedAddr(next.Addr())) {
 			return overlay.Errorf(overlay.Denied,
-				"node %s cannot switch between a reachable address and relays; run `heddle leave` on it and join again", row.Name)
+				"node %s cannot switch between a reachable address and relays; run `heddle leave` on it and join again",
+				row.Name)
 		}
 	}
 	return nil
@@ -81,5 +98,6 @@ func checkPromotable(row overlay.Node) error {
 		return nil
 	}
 	return overlay.Errorf(overlay.Denied,
-		"cannot promote node %s: it is behind NAT or a firewall, and a manager must be reachable; promote another node, or make this one reachable and then run `heddle leave` on it and join again", row.Name)
+		"cannot promote node %s: it is behind NAT or a firewall, and a manager must be reachable; promote another node, or make this one reachable and then run `heddle leave` on it and join again",
+		row.Name)
 }

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"crypto/rand"
 	"fmt"
 	"maps"
 	"slices"
@@ -36,6 +35,7 @@ func (ns *networks) Network(ctx context.Context, ref string) (overlay.NetworkRow
 	if err != nil {
 		return overlay.NetworkRow{}, err
 	}
+
 	row := ns.rowWithNotes(ctx, n)
 	if !n.Encrypted && n.Driver == overlay.DriverOverlay {
 		row.Notes = append(row.Notes,
@@ -45,73 +45,83 @@ func (ns *networks) Network(ctx context.Context, ref string) (overlay.NetworkRow
 }
 
 // CreateNetwork creates a network.
-func (ns *networks) CreateNetwork(
-	ctx context.Context, s overlay.NetworkSpec,
-) (overlay.NetworkRow, error) {
-	if err := s.ValidateNew(); err != nil {
+func (ns *networks) CreateNetwork(ctx context.Context, spec overlay.NetworkSpec) (overlay.NetworkRow, error) {
+	if err := spec.ValidateNew(); err != nil {
 		return overlay.NetworkRow{}, err
 	}
 	var err error
-	if s.Parents, err = ns.resolveParents(s.Parents); err != nil {
+	if spec.Parents, err = ns.resolveParents(spec.Parents); err != nil {
 		return overlay.NetworkRow{}, err
 	}
-	if err := ns.checkSharedParent(s, ""); err != nil {
+	if err := ns.checkCreate(ctx, spec); err != nil {
 		return overlay.NetworkRow{}, err
 	}
-	if err := ns.checkTransitOverlap(s.Subnets); err != nil {
-		return overlay.NetworkRow{}, err
-	}
-	if err := ns.checkMulticastSupported(ctx, overlay.NetworkSpec{}, s); err != nil {
-		return overlay.NetworkRow{}, err
-	}
-	if err := overlay.ValidateReserve(s.Labels); err != nil {
-		return overlay.NetworkRow{}, err
-	}
-	if done, _ := ns.alreadyApplied(ctx, "network"); !done {
-		if err := checkLimit("network", ns.state.View().CountNetworks(), maxNetworks); err != nil {
-			return overlay.NetworkRow{}, err
-		}
-	}
-	var id [16]byte
-	_, _ = rand.Read(id[:]) // never fails
-	res, err := propose[state.NetworkResult](ctx, ns.consensus, "network", state.CreateNetwork{
-		ID: overlay.NewID[overlay.NetworkID](id), Spec: s, Avoid: ns.routesToAvoid(ns.state.View()),
+
+	result, err := propose[state.NetworkResult](ctx, ns.consensus, "network", state.CreateNetwork{
+		ID:    randomID[overlay.NetworkID](),
+		Spec:  spec,
+		Avoid: ns.routesToAvoid(ns.state.View()),
 	})
 	if err != nil {
 		return overlay.NetworkRow{}, err
 	}
-	row := ns.rowWithNotes(ctx, res.Network)
-	if rows.IsCleartext(res.Network) {
-		public := rows.PublicPeers(ns.Self, ns.state.View().Nodes, ns.Observer.Record)
-		row.Notes = append(row.Notes, rows.Cleartext([]string{res.Network.Name}, public)...)
+
+	row := ns.rowWithNotes(ctx, result.Network)
+	if rows.IsCleartext(result.Network) {
+		publicPeers := rows.PublicPeers(ns.Self, ns.state.View().Nodes, ns.Observer.Record)
+		row.Notes = append(row.Notes, rows.Cleartext([]string{result.Network.Name}, publicPeers)...)
 	}
 	return row, nil
+}
+
+// checkCreate makes the checks for a new network that the state machine does not make.
+func (ns *networks) checkCreate(ctx context.Context, spec overlay.NetworkSpec) error {
+	if err := ns.checkSharedParent(spec, ""); err != nil {
+		return err
+	}
+	if err := ns.checkTransitOverlap(spec.Subnets); err != nil {
+		return err
+	}
+	if err := ns.checkMulticastSupported(ctx, overlay.NetworkSpec{}, spec); err != nil {
+		return err
+	}
+	if err := overlay.ValidateReserve(spec.Labels); err != nil {
+		return err
+	}
+
+	if isRetry, _ := ns.alreadyApplied(ctx, "network"); isRetry {
+		return nil // its own network would count against the limit
+	}
+	return checkLimit("network", ns.state.View().CountNetworks(), maxNetworks)
 }
 
 // checkSharedParent returns an error if a network conflicts with another on the same parent
 // interface. The state machine does not enforce this, so concurrent requests may both pass; each
 // node's agent still assigns an address only once.
-func (ns *networks) checkSharedParent(s overlay.NetworkSpec, id overlay.NetworkID) error {
-	if !s.IsOnHostSegment() {
+func (ns *networks) checkSharedParent(spec overlay.NetworkSpec, id overlay.NetworkID) error {
+	if !spec.IsOnHostSegment() {
 		return nil
 	}
-	for _, o := range ns.state.View().Networks() {
-		if o.ID != id {
-			if err := ipam.CheckSharedParent(s, o.NetworkSpec); err != nil {
-				return err
-			}
+
+	for _, other := range ns.state.View().Networks() {
+		if other.ID == id {
+			continue
+		}
+		if err := ipam.CheckSharedParent(spec, other.NetworkSpec); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-// resolveParents replaces the node names in p with node IDs.
-func (ns *networks) resolveParents(p overlay.Parents) (overlay.Parents, error) {
-	if p == nil {
+// resolveParents replaces the node names in parents with node IDs.
+func (ns *networks) resolveParents(parents overlay.Parents) (overlay.Parents, error) {
+	if parents == nil {
 		return nil, nil
 	}
-	out := overlay.Parents{}
-	for ref, link := range p {
+
+	resolved := overlay.Parents{}
+	for ref, iface := range parents {
 		if ref != overlay.OtherNodes {
 			n, err := ns.findNode(ref)
 			if err != nil {
@@ -119,9 +129,9 @@ func (ns *networks) resolveParents(p overlay.Parents) (overlay.Parents, error) {
 			}
 			ref = string(n.ID)
 		}
-		out[ref] = link
+		resolved[ref] = iface
 	}
-	return out, nil
+	return resolved, nil
 }
 
 // UpdateNetwork changes a network's name, labels and parents, and adds subnets.
@@ -130,7 +140,8 @@ func (ns *networks) UpdateNetwork(
 ) (overlay.NetworkRow, error) {
 	// Otherwise any worker could let a workload spoof addresses in someone else's network.
 	if !u.Allow.IsZero() && rpc.CallerOf(ctx).Role != overlay.Manager {
-		return overlay.NetworkRow{}, overlay.Errorf(overlay.Denied, "a worker cannot change what a network's workloads are allowed; run the command on a manager")
+		return overlay.NetworkRow{}, overlay.Errorf(overlay.Denied,
+			"a worker cannot change what a network's workloads are allowed; run the command on a manager")
 	}
 	if err := overlay.ValidateReserve(u.Labels); err != nil {
 		return overlay.NetworkRow{}, err
@@ -138,6 +149,7 @@ func (ns *networks) UpdateNetwork(
 	if err := ns.checkTransitOverlap(u.Subnets); err != nil {
 		return overlay.NetworkRow{}, err
 	}
+
 	n, err := ns.findNetwork(ref)
 	if err != nil {
 		return overlay.NetworkRow{}, err
@@ -146,88 +158,129 @@ func (ns *networks) UpdateNetwork(
 		return overlay.NetworkRow{}, err
 	}
 	u = keepMulticastRate(n.NetworkSpec, u)
-	next, err := ipam.Update(n.NetworkSpec, u)
-	if err == nil {
-		err = ns.checkSharedParent(next, n.ID)
+	if err := ns.checkUpdate(ctx, n, u); err != nil {
+		return overlay.NetworkRow{}, err
 	}
-	if err == nil {
-		err = ns.checkMulticastSupported(ctx, n.NetworkSpec, next)
-	}
+
+	updated, err := ns.commitUpdate(ctx, n, u)
 	if err != nil {
 		return overlay.NetworkRow{}, err
 	}
-	c := state.UpdateNetwork{
-		ID: n.ID, Name: u.Name, Labels: u.Labels, DropLabels: u.DropLabels, Subnets: u.Subnets,
-		Parents: u.Parents, Allow: u.Allow, Disallow: u.Disallow, Multicast: u.Multicast,
+	return ns.rowWithNotes(ctx, updated), nil
+}
+
+// checkUpdate checks the network that would result from an update.
+func (ns *networks) checkUpdate(ctx context.Context, n overlay.Network, u overlay.NetworkUpdate) error {
+	next, err := ipam.Update(n.NetworkSpec, u)
+	if err != nil {
+		return err
 	}
-	for attempt := range maxLeaseAttempts {
-		res, err := propose[state.NetworkResult](ctx, ns.consensus, fmt.Sprint("network ", attempt), c)
+	if err := ns.checkSharedParent(next, n.ID); err != nil {
+		return err
+	}
+	return ns.checkMulticastSupported(ctx, n.NetworkSpec, next)
+}
+
+// commitUpdate proposes an update. An address that it allows may be idle in a node's lease, in which
+// case it reclaims the address and tries again.
+func (ns *networks) commitUpdate(
+	ctx context.Context, n overlay.Network, u overlay.NetworkUpdate,
+) (overlay.Network, error) {
+	cmd := state.UpdateNetwork{
+		ID:         n.ID,
+		Name:       u.Name,
+		Labels:     u.Labels,
+		DropLabels: u.DropLabels,
+		Subnets:    u.Subnets,
+		Parents:    u.Parents,
+		Allow:      u.Allow,
+		Disallow:   u.Disallow,
+		Multicast:  u.Multicast,
+	}
+
+	for attempt := 0; ; attempt++ {
+		result, err := propose[state.NetworkResult](ctx, ns.consensus, fmt.Sprint("network ", attempt), cmd)
 		if err == nil {
-			return ns.rowWithNotes(ctx, res.Network), nil
+			return result.Network, nil
 		}
-		if attempt == maxLeaseAttempts-1 || len(u.Allow.Addresses) == 0 || overlay.KindOf(err) != overlay.Exists {
-			return overlay.NetworkRow{}, err
+		addressTaken := len(u.Allow.Addresses) > 0 && overlay.KindOf(err) == overlay.Exists
+		if attempt == maxLeaseAttempts-1 || !addressTaken {
+			return overlay.Network{}, err
 		}
-		// The address may be idle in a node's lease.
-		p := leaseReclaimer{leases: ns.leases, network: n, attempt: attempt, cause: err}
-		if err := p.reclaim(ctx, "", rpc.GrantRequest{Addrs: u.Allow.Addresses}); err != nil {
-			return overlay.NetworkRow{}, err
+
+		reclaimer := leaseReclaimer{leases: ns.leases, network: n, attempt: attempt, cause: err}
+		if err := reclaimer.reclaim(ctx, "", rpc.GrantRequest{Addrs: u.Allow.Addresses}); err != nil {
+			return overlay.Network{}, err
 		}
 	}
-	return overlay.NetworkRow{}, nil
 }
 
 // UpdateCluster changes the cluster's settings.
-func (ns *networks) UpdateCluster(
-	ctx context.Context, u overlay.ClusterUpdate,
-) (overlay.Params, error) {
+func (ns *networks) UpdateCluster(ctx context.Context, u overlay.ClusterUpdate) (overlay.Params, error) {
 	if u.TransitSubnet.IsValid() {
 		if err := ns.checkTransitSupported(ctx); err != nil {
 			return overlay.Params{}, err
 		}
 	}
-	res, err := propose[state.ParamsResult](ctx, ns.consensus, "params", state.UpdateParams{
-		AddPools: u.AddPools, Publishable: u.Publishable,
-		RotateKeys: u.RotateKeys, RotateCA: u.RotateCA, TransitSubnet: u.TransitSubnet,
+
+	result, err := propose[state.ParamsResult](ctx, ns.consensus, "params", state.UpdateParams{
+		AddPools:        u.AddPools,
+		Publishable:     u.Publishable,
+		RotateKeys:      u.RotateKeys,
+		RotateCA:        u.RotateCA,
+		TransitSubnet:   u.TransitSubnet,
 		ReadOnlyWorkers: u.ReadOnlyWorkers,
 	})
-	return res.Params, err
+	return result.Params, err
 }
 
-// RemoveNetwork removes a network, unless it has endpoints. It asks the participants first, because
-// a manager that has just started or is partitioned may not know all endpoints.
+// RemoveNetwork removes a network, unless it has endpoints.
 func (ns *networks) RemoveNetwork(ctx context.Context, ref string) error {
 	if done, err := ns.alreadyApplied(ctx, "network"); done {
 		return err
 	}
+
 	n, err := ns.findNetwork(ref)
 	if err != nil {
 		return err
 	}
-	// Authorize first, because the errors below name the network's workloads.
-	if err := ns.authorize(ctx, state.RemoveNetwork{ID: n.ID}); err != nil {
+
+	// Authorize first, because the errors of checkUnused name the network's workloads.
+	remove := state.RemoveNetwork{ID: n.ID}
+	if err := ns.authorize(ctx, remove); err != nil {
 		return err
 	}
+	if err := ns.checkUnused(ctx, n); err != nil {
+		return err
+	}
+
+	_, err = propose[state.NetworkResult](ctx, ns.consensus, "network", remove)
+	return err
+}
+
+// checkUnused returns an error if a network has endpoints. It asks the participants first, because a
+// manager that has just started or is partitioned may not know all endpoints.
+func (ns *networks) checkUnused(ctx context.Context, n overlay.Network) error {
 	v := ns.state.View()
-	nodeCtx, cancel := context.WithTimeout(ctx, nodeTimeout)
+	participants := slices.Collect(maps.Keys(v.Leases(n.ID)))
+	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
-	if err := ns.Observer.Refresh(nodeCtx, slices.Collect(maps.Keys(v.Leases(n.ID)))); err != nil {
+	if err := ns.Observer.Refresh(ctx, participants); err != nil {
 		return overlay.Errorf(overlay.InUse,
 			"cannot check whether network %s has endpoints because a participant is unreachable (%w); start it, or remove it with `heddle node rm` if it is gone",
 			n.Name, err)
 	}
+
 	// This includes the workloads of nodes that the policy excludes, which would lose their interfaces.
-	if endpoints := rows.Endpoints(n, v.Nodes, ns.Observer.Claims(n.ID)); len(endpoints) > 0 {
-		var names []string
-		for _, e := range endpoints {
-			names = append(names, e.NodeName+"/"+e.Name)
-		}
-		return overlay.Errorf(overlay.InUse, "network %s is in use by %s; detach them first",
-			n.Name, overlay.Several(names))
+	var names []string
+	for _, e := range rows.Endpoints(n, v.Nodes, ns.Observer.Claims(n.ID)) {
+		names = append(names, e.NodeName+"/"+e.Name)
 	}
-	_, err = propose[state.NetworkResult](ctx, ns.consensus, "network",
-		state.RemoveNetwork{ID: n.ID})
-	return err
+	if len(names) > 0 {
+		return overlay.Errorf(overlay.InUse,
+			"network %s is in use by %s; detach them first", n.Name, overlay.Several(names))
+	}
+	return nil
 }
 
 // Endpoints returns all endpoints known to this manager, sorted by node and name.

@@ -24,51 +24,60 @@ type nodes struct {
 }
 
 // Join adds a node and issues its certificate.
-func (ns *nodes) Join(ctx context.Context, r rpc.JoinRequest) (reply rpc.JoinReply, err error) {
+func (ns *nodes) Join(ctx context.Context, r rpc.JoinRequest) (rpc.JoinReply, error) {
 	if err := overlay.CheckVersion("join", r.V); err != nil {
-		return reply, err
+		return rpc.JoinReply{}, err
 	}
-	t := pki.Token{}
-	if copy(t.Secret[:], r.Secret) != len(t.Secret) || len(r.Secret) != len(t.Secret) {
-		return reply, overlay.Errorf(overlay.Invalid, "join request has no token")
+	token, err := tokenWithSecret(r.Secret)
+	if err != nil {
+		return rpc.JoinReply{}, err
 	}
-	nodes := ns.state.View().Nodes
-	if _, exists := nodes[r.Node]; !exists {
-		if err := checkLimit("node", len(nodes), maxNodes); err != nil {
-			return reply, err
+	members := ns.state.View().Nodes
+	if _, isMember := members[r.Node]; !isMember {
+		if err := checkLimit("node", len(members), maxNodes); err != nil {
+			return rpc.JoinReply{}, err
 		}
 	}
-	var res state.NodeResult
-	add := func() (err error) {
-		res, err = propose[state.NodeResult](ctx, ns.consensus, "join", state.Join{
-			Token: t.Hash(), Now: ns.Now().Unix(),
-			Node: state.NewNode{
-				ID: r.Node, Key: r.Key, Name: r.Name, Control: r.Control, Gossip: r.Gossip,
-			},
+
+	var joined state.NodeResult
+	err = ns.guardJoin(ctx, r, ns.tokens.roleOf(token), func() (err error) {
+		joined, err = propose[state.NodeResult](ctx, ns.consensus, "join", state.Join{
+			Node:  state.NewNode{ID: r.Node, Key: r.Key, Name: r.Name, Control: r.Control, Gossip: r.Gossip},
+			Token: token.Hash(),
+			Now:   ns.Now().Unix(),
 		})
 		return err
-	}
-	join := func() error {
-		return ns.policies.admitNode(r.Name, r.Hello, func() error { return ns.guardNAT(ctx, r, add) })
-	}
-	if ns.tokens.roleOf(t) == overlay.Manager {
-		record := func(overlay.NodeID) (overlay.NodeRecord, bool) {
-			return overlay.NodeRecord{Hello: r.Hello}, true
-		}
-		err = ns.levels.admit(overlay.Node{Name: r.Name}, record, join)
-	} else {
-		err = join()
-	}
+	})
 	if err != nil {
-		return reply, err
+		return rpc.JoinReply{}, err
 	}
-	cert, err := ns.certify(res.Node, res.Revision)
+
+	cert, err := ns.certify(joined.Node, joined.Revision)
 	if err != nil {
-		return reply, err
+		return rpc.JoinReply{}, err
 	}
 	return rpc.JoinReply{
-		V: 1, Node: res.Node, Certificate: cert, ClusterState: *ns.state.StateFor(r.Node), Hello: ns.Hello,
+		V:            1,
+		Node:         joined.Node,
+		Certificate:  cert,
+		ClusterState: *ns.state.StateFor(r.Node),
+		Hello:        ns.Hello,
 	}, nil
+}
+
+// guardJoin calls join if the node's version supports what the cluster uses. The checks are nested,
+// because each holds a lock that keeps it true until join returns: first the feature level, for a
+// manager, then network policies, then NATed nodes.
+func (ns *nodes) guardJoin(ctx context.Context, r rpc.JoinRequest, role overlay.Role, join func() error) error {
+	afterPolicies := func() error { return ns.guardNAT(ctx, r, join) }
+	afterLevel := func() error { return ns.policies.admitNode(r.Name, r.Hello, afterPolicies) }
+	if role != overlay.Manager {
+		return afterLevel()
+	}
+
+	// The node has no record in gossip yet.
+	record := func(overlay.NodeID) (overlay.NodeRecord, bool) { return overlay.NodeRecord{Hello: r.Hello}, true }
+	return ns.levels.admit(overlay.Node{Name: r.Name}, record, afterLevel)
 }
 
 // certify issues a certificate for a node's row.
@@ -78,32 +87,33 @@ func (ns *nodes) certify(row overlay.Node, revision uint64) (rpc.Certificate, er
 	if err != nil {
 		return rpc.Certificate{}, err
 	}
-	der, err := ca.Sign(pki.Subject{
-		Place: v.Place, Node: row.ID, Role: row.Role, Revision: revision,
-	}, row.Key, ns.Now())
+
+	subject := pki.Subject{Place: v.Place, Node: row.ID, Role: row.Role, Revision: revision}
+	der, err := ca.Sign(subject, row.Key, ns.Now())
 	return rpc.Certificate{Place: v.Place, Cert: der, CA: v.CA, Former: v.Former}, err
 }
 
 // Renew issues a certificate for the calling node's registered key and current role.
 func (ns *nodes) Renew(ctx context.Context) (rpc.Certificate, error) {
-	v, node := ns.state.View(), rpc.CallerOf(ctx).Node
+	v := ns.state.View()
+	node := rpc.CallerOf(ctx).Node
 	row, ok := v.Nodes[node]
 	if !ok {
-		return rpc.Certificate{}, overlay.Errorf(overlay.NotFound, "node %s is not in the cluster",
-			node.Short())
+		return rpc.Certificate{}, overlay.Errorf(overlay.NotFound, "node %s is not in the cluster", node.Short())
 	}
 	return ns.certify(row, v.Revision)
 }
 
 // UpdateSelf changes the calling node's addresses.
-func (ns *nodes) UpdateSelf(ctx context.Context, a rpc.Addresses) (overlay.Node, error) {
-	if err := checkAddressUpdate(ns.state.View().Nodes[rpc.CallerOf(ctx).Node], a); err != nil {
+func (ns *nodes) UpdateSelf(ctx context.Context, addrs rpc.Addresses) (overlay.Node, error) {
+	node := rpc.CallerOf(ctx).Node
+	if err := checkAddressUpdate(ns.state.View().Nodes[node], addrs); err != nil {
 		return overlay.Node{}, err
 	}
-	res, err := propose[state.NodeResult](ctx, ns.consensus, "self", state.UpdateNode{
-		Node: rpc.CallerOf(ctx).Node, Control: a.Control, Gossip: a.Gossip,
-	})
-	return res.Node, err
+
+	update := state.UpdateNode{Node: node, Control: addrs.Control, Gossip: addrs.Gossip}
+	result, err := propose[state.NodeResult](ctx, ns.consensus, "self", update)
+	return result.Node, err
 }
 
 // Leave removes the calling node, which must have no endpoints.
@@ -112,12 +122,12 @@ func (ns *nodes) Leave(ctx context.Context) error {
 	if !ok {
 		return nil
 	}
+
 	if err := ns.voters.demote(ctx, row, "leave"); err != nil {
 		return err
 	}
-	_, err := propose[state.RemovalResult](ctx, ns.consensus, "leave", state.RemoveNode{
-		Node: row.ID, Consent: true, Now: ns.Now().Unix(),
-	})
+	remove := state.RemoveNode{Node: row.ID, Consent: true, Now: ns.Now().Unix()}
+	_, err := propose[state.RemovalResult](ctx, ns.consensus, "leave", remove)
 	return err
 }
 
@@ -126,68 +136,76 @@ func (ns *nodes) RemoveNode(ctx context.Context, ref string, force bool) error {
 	if done, err := ns.alreadyApplied(ctx, "remove"); done {
 		return err
 	}
+
 	row, err := ns.findNode(ref)
 	if err != nil {
 		return err
 	}
 	if row.ID == rpc.CallerOf(ctx).Node {
-		return overlay.Errorf(overlay.Invalid, "cannot remove node %s from itself; run `heddle leave` instead",
-			row.Name)
+		return overlay.Errorf(overlay.Invalid,
+			"cannot remove node %s from itself; run `heddle leave` instead", row.Name)
 	}
 	if status, _ := ns.Observer.Peer(row.ID); status == "ready" && !force {
 		return overlay.Errorf(overlay.InUse,
 			"node %s is up; run `heddle leave` on it, or add --force", row.Name)
 	}
+
 	if err := ns.voters.demote(ctx, row, "remove"); err != nil {
 		return err
 	}
-	_, err = propose[state.RemovalResult](ctx, ns.consensus, "remove", state.RemoveNode{
-		Node: row.ID, Force: force, Now: ns.Now().Unix(),
-	})
+	remove := state.RemoveNode{Node: row.ID, Force: force, Now: ns.Now().Unix()}
+	_, err = propose[state.RemovalResult](ctx, ns.consensus, "remove", remove)
 	return err
 }
 
 // UpdateNode changes a node's labels, availability or role.
-func (ns *nodes) UpdateNode(
-	ctx context.Context, ref string, u overlay.NodeUpdate,
-) (overlay.NodeRow, error) {
+func (ns *nodes) UpdateNode(ctx context.Context, ref string, u overlay.NodeUpdate) (overlay.NodeRow, error) {
 	row, err := ns.findNode(ref)
 	if err != nil {
 		return overlay.NodeRow{}, err
 	}
+
 	if len(u.Labels)+len(u.DropLabels) > 0 {
-		if _, err := propose[state.NodeResult](ctx, ns.consensus, "labels", state.UpdateNode{
-			Node: row.ID, Labels: u.Labels, DropLabels: u.DropLabels,
-		}); err != nil {
+		update := state.UpdateNode{Node: row.ID, Labels: u.Labels, DropLabels: u.DropLabels}
+		if _, err := propose[state.NodeResult](ctx, ns.consensus, "labels", update); err != nil {
 			return overlay.NodeRow{}, err
 		}
 	}
-	switch u.Availability {
-	case "":
-	case overlay.Active, overlay.Pause, overlay.Drain:
-		res, err := propose[state.NodeResult](ctx, ns.consensus,
-			"availability", state.SetAvailability{Node: row.ID, Availability: u.Availability})
-		if err != nil {
+	if u.Availability != "" {
+		if row, err = ns.setAvailability(ctx, row.ID, u.Availability); err != nil {
 			return overlay.NodeRow{}, err
 		}
-		row = res.Node
-	default:
-		return overlay.NodeRow{}, overlay.Errorf(overlay.Invalid,
-			"invalid availability %q; use active, pause or drain", u.Availability)
 	}
-	switch u.Role {
-	case "":
-	case overlay.Manager:
-		err = ns.promote(ctx, row)
-	case overlay.Worker:
-		err = ns.voters.demote(ctx, row, "demote")
-	default:
-		err = overlay.Errorf(overlay.Invalid, "invalid role %q; use manager or worker", u.Role)
+	if u.Role != "" {
+		if err := ns.setRole(ctx, row, u.Role); err != nil {
+			return overlay.NodeRow{}, err
+		}
 	}
-	if err != nil {
-		return overlay.NodeRow{}, err
-	}
+
 	return ns.nodeRow(ns.state.View().Nodes[row.ID], ns.voters.voterStatus()), nil
+}
+
+func (ns *nodes) setAvailability(
+	ctx context.Context, node overlay.NodeID, availability overlay.Availability,
+) (overlay.Node, error) {
+	if availability != overlay.Active && availability != overlay.Pause && availability != overlay.Drain {
+		return overlay.Node{}, overlay.Errorf(overlay.Invalid,
+			"invalid availability %q; use active, pause or drain", availability)
+	}
+
+	cmd := state.SetAvailability{Node: node, Availability: availability}
+	result, err := propose[state.NodeResult](ctx, ns.consensus, "availability", cmd)
+	return result.Node, err
+}
+
+func (ns *nodes) setRole(ctx context.Context, row overlay.Node, role overlay.Role) error {
+	switch role {
+	case overlay.Manager:
+		return ns.promote(ctx, row)
+	case overlay.Worker:
+		return ns.voters.demote(ctx, row, "demote")
+	}
+	return overlay.Errorf(overlay.Invalid, "invalid role %q; use manager or worker", role)
 }
 
 func (ns *nodes) promote(ctx context.Context, row overlay.Node) error {
@@ -195,44 +213,54 @@ func (ns *nodes) promote(ctx context.Context, row overlay.Node) error {
 		return err
 	}
 	return ns.levels.admit(row, ns.Observer.Record, func() error {
-		_, err := propose[state.NodeResult](ctx, ns.consensus, "role", state.SetRole{
-			Node: row.ID, Role: overlay.Manager,
-		})
+		cmd := state.SetRole{Node: row.ID, Role: overlay.Manager}
+		_, err := propose[state.NodeResult](ctx, ns.consensus, "role", cmd)
 		return err
 	})
 }
 
 // Nodes returns all nodes, sorted by name.
 func (ns *nodes) Nodes(context.Context) ([]overlay.NodeRow, error) {
-	votes := ns.voters.voterStatus()
+	isVoter := ns.voters.voterStatus()
 	rows := []overlay.NodeRow{}
 	for _, n := range ns.state.View().Nodes {
-		rows = append(rows, ns.nodeRow(n, votes))
+		rows = append(rows, ns.nodeRow(n, isVoter))
 	}
 	slices.SortFunc(rows, func(a, b overlay.NodeRow) int { return cmp.Compare(a.Name, b.Name) })
 	return rows, nil
 }
 
-func (ns *nodes) nodeRow(n overlay.Node, votes map[overlay.NodeID]bool) overlay.NodeRow {
-	r := overlay.NodeRow{
-		ID: n.ID, Name: n.Name, Addr: overlay.DisplayAddr(n.Control), Role: n.Role,
-		Availability: n.Availability, Number: n.Number, Labels: n.Labels,
+func (ns *nodes) nodeRow(n overlay.Node, isVoter map[overlay.NodeID]bool) overlay.NodeRow {
+	row := overlay.NodeRow{
+		ID:           n.ID,
+		Name:         n.Name,
+		Addr:         overlay.DisplayAddr(n.Control),
+		Role:         n.Role,
+		Availability: n.Availability,
+		Number:       n.Number,
+		Labels:       n.Labels,
 	}
-	r.Status, r.Version = ns.Observer.Peer(n.ID)
+
+	row.Status, row.Version = ns.Observer.Peer(n.ID)
 	if n.ID == ns.Self {
-		r.Status, r.Version = "ready", ns.Hello.Version
+		row.Status = "ready"
+		row.Version = ns.Hello.Version
 	}
 	if record, ok := ns.Observer.Record(n.ID); ok {
-		r.Complete(record)
+		row.Complete(record)
 	}
-	switch leader, _ := ns.voters.Leader(); {
-	case n.Role != overlay.Manager:
+	if n.Role != overlay.Manager {
+		return row
+	}
+
+	leader, _ := ns.voters.Leader()
+	switch {
 	case n.ID == leader:
-		r.ManagerStatus = "Leader"
-	case votes[n.ID] && r.Status == "ready":
-		r.ManagerStatus = "Reachable"
+		row.ManagerStatus = "Leader"
+	case isVoter[n.ID] && row.Status == "ready":
+		row.ManagerStatus = "Reachable"
 	default:
-		r.ManagerStatus = "Unreachable"
+		row.ManagerStatus = "Unreachable"
 	}
-	return r
+	return row
 }

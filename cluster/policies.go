@@ -17,7 +17,7 @@ import (
 // policies applies and removes network policies, and keeps out the nodes that would ignore them.
 type policies struct {
 	*consensus
-	changing sync.RWMutex // write-locked to change a policy, read-locked to add an old node
+	mu sync.RWMutex // write-locked to change a policy, read-locked to add an old node
 }
 
 var _ calls.Policies = (*Manager)(nil)
@@ -43,11 +43,13 @@ func (ps *policies) RemovePolicy(ctx context.Context, ref string) (overlay.Polic
 	return ps.setPolicy(ctx, ref, overlay.PolicyRequest{})
 }
 
+// setPolicy replaces a network's policy, or removes it if r.Policy is nil.
 func (ps *policies) setPolicy(
 	ctx context.Context, ref string, r overlay.PolicyRequest,
 ) (overlay.PolicyChange, error) {
-	ps.changing.Lock()
-	defer ps.changing.Unlock()
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+
 	n, err := ps.findNetwork(ref)
 	if err != nil {
 		return overlay.PolicyChange{}, err
@@ -55,32 +57,45 @@ func (ps *policies) setPolicy(
 	if done, err := ps.alreadyApplied(ctx, "policy"); done {
 		return overlay.PolicyChange{Network: n.Name, NetworkID: n.ID, Changed: true}, err
 	}
+
 	v := ps.state.View()
 	change, err := policy.Review(ps.policyTarget(v, n), r.Policy)
-	if err == nil && r.Policy != nil {
-		err = ps.checkPolicyFits(ctx, v, n, r.Policy)
-	}
-	if err != nil || r.DryRun {
+	if err != nil {
 		return change, err
 	}
+	if r.Policy != nil {
+		if err := ps.checkPolicyFits(ctx, v, n, r.Policy); err != nil {
+			return change, err
+		}
+	}
+	if r.DryRun {
+		return change, nil
+	}
+
 	// An unchanged policy is proposed too, because only a commit proves that this state is current.
 	_, err = propose[state.NetworkResult](ctx, ps.consensus, "policy", state.SetPolicy{ID: n.ID, Policy: r.Policy})
 	return change, err
 }
 
+// policyTarget describes the network for the review of a new policy.
 func (ps *policies) policyTarget(v *state.View, n overlay.Network) policy.Target {
-	addrs := map[netip.Addr]bool{}
+	nodeAddrs := map[netip.Addr]bool{}
 	for id, node := range v.Nodes {
-		r, _ := ps.Observer.Record(id)
-		addrs[node.Control.Addr()], addrs[r.DataPath4], addrs[r.DataPath6] = true, true, true
+		record, _ := ps.Observer.Record(id)
+		nodeAddrs[node.Control.Addr()] = true
+		nodeAddrs[record.DataPath4] = true
+		nodeAddrs[record.DataPath6] = true
 	}
-	for _, f := range ps.state.FloatingAndEgressIPs().Floating {
-		addrs[f.Address] = true
+	for _, floating := range ps.state.FloatingAndEgressIPs().Floating {
+		nodeAddrs[floating.Address] = true
 	}
+
 	return policy.Target{
-		Network: n, Nodes: v.Nodes, Endpoints: rows.Endpoints(n, v.Nodes, ps.Observer.Claims(n.ID)),
+		Network:      n,
+		Nodes:        v.Nodes,
+		Endpoints:    rows.Endpoints(n, v.Nodes, ps.Observer.Claims(n.ID)),
 		Participants: slices.Collect(maps.Keys(v.Leases(n.ID))),
-		IsNode:       func(a netip.Addr) bool { return addrs[a] },
+		IsNode:       func(a netip.Addr) bool { return nodeAddrs[a] },
 	}
 }
 
@@ -89,16 +104,15 @@ func (ps *policies) policyTarget(v *state.View, n overlay.Network) policy.Target
 func (ps *policies) checkPolicyFits(
 	ctx context.Context, v *state.View, n overlay.Network, p *overlay.NetworkPolicy,
 ) error {
-	nodes := slices.Collect(maps.Values(v.Nodes))
-	if n.Policy != nil { // nodes were checked for its first policy, and one that is away must not block a revocation
-		nodes = slices.DeleteFunc(nodes, func(node overlay.Node) bool {
-			_, known := ps.Observer.Record(node.ID)
-			return !known
-		})
+	nodes := allNodes(v)
+	if n.Policy != nil {
+		// The nodes were checked for the first policy, and an unreachable one must not block a revocation.
+		nodes = slices.DeleteFunc(nodes, ps.lacksRecord)
 	}
 	if err := ps.requireOn(ctx, nodes, overlay.NetworkPolicyLevel, overlay.SettingNetworkPolicy); err != nil {
 		return err
 	}
+
 	size := p.Size()
 	for _, other := range v.Networks() {
 		if other.ID != n.ID {
@@ -106,7 +120,9 @@ func (ps *policies) checkPolicyFits(
 		}
 	}
 	if size > overlay.MaxPoliciesSize {
-		return overlay.Errorf(overlay.Exhausted, "the cluster's policies would be too large (%d bytes as JSON, at most %d); shorten or remove some", size, overlay.MaxPoliciesSize)
+		return overlay.Errorf(overlay.Exhausted,
+			"the cluster's policies would be too large (%d bytes as JSON, at most %d); shorten or remove some",
+			size, overlay.MaxPoliciesSize)
 	}
 	return nil
 }
@@ -116,9 +132,11 @@ func (ps *policies) admitNode(name string, hello overlay.Hello, join func() erro
 	if hello.Level() >= overlay.NetworkPolicyLevel {
 		return join()
 	}
-	ps.changing.RLock()
-	defer ps.changing.RUnlock()
-	if slices.ContainsFunc(ps.state.View().Networks(), func(n overlay.Network) bool { return n.Policy != nil }) {
+
+	ps.mu.RLock()
+	defer ps.mu.RUnlock()
+	hasPolicy := func(n overlay.Network) bool { return n.Policy != nil }
+	if slices.ContainsFunc(ps.state.View().Networks(), hasPolicy) {
 		return tooOldForPolicies(name, hello)
 	}
 	return join()
@@ -130,12 +148,14 @@ func (c *consensus) checkEnforces(n overlay.Network, node overlay.NodeID) error 
 	if n.Policy == nil {
 		return nil
 	}
-	if r, known := c.Observer.Record(node); known && r.Hello.Level() < overlay.NetworkPolicyLevel {
-		return tooOldForPolicies(c.state.View().Nodes[node].Name, r.Hello)
+	if record, ok := c.Observer.Record(node); ok && record.Hello.Level() < overlay.NetworkPolicyLevel {
+		return tooOldForPolicies(c.state.View().Nodes[node].Name, record.Hello)
 	}
 	return nil
 }
 
 func tooOldForPolicies(name string, hello overlay.Hello) error {
-	return overlay.Errorf(overlay.Unsupported, "node %.63s (heddle %.40s) cannot enforce the cluster's network policies, which require feature level %d; upgrade heddle on it", name, hello.Version, overlay.NetworkPolicyLevel)
+	return overlay.Errorf(overlay.Unsupported,
+		"node %.63s (heddle %.40s) cannot enforce the cluster's network policies, which require feature level %d; upgrade heddle on it",
+		name, hello.Version, overlay.NetworkPolicyLevel)
 }

@@ -17,43 +17,46 @@ const maxAvoidedRoutes = 1024
 // routesToAvoid returns the nodes' routes that overlap the address pools. Automatic subnets must
 // not overlap them.
 func (ns *networks) routesToAvoid(v *state.View) []netip.Prefix {
-	var out []netip.Prefix
+	var routes []netip.Prefix
 	for id := range v.Nodes {
-		r, _ := ns.Observer.Record(id)
-		for _, p := range r.Routes {
-			if slices.ContainsFunc(v.Params.Pools, p.Overlaps) && !slices.Contains(out, p) {
-				out = append(out, p)
+		record, _ := ns.Observer.Record(id)
+		for _, route := range record.Routes {
+			if slices.ContainsFunc(v.Params.Pools, route.Overlaps) && !slices.Contains(routes, route) {
+				routes = append(routes, route)
 			}
 		}
 	}
+
 	// Keep the widest.
-	slices.SortFunc(out, func(a, b netip.Prefix) int { return a.Bits() - b.Bits() })
-	return out[:min(len(out), maxAvoidedRoutes)]
+	slices.SortFunc(routes, func(a, b netip.Prefix) int { return a.Bits() - b.Bits() })
+	return routes[:min(len(routes), maxAvoidedRoutes)]
 }
+
+// shadowedRoute is a node's route that a subnet overlaps.
+type shadowedRoute struct{ subnet, route netip.Prefix }
 
 // shadowedRoutes returns a warning for each node route that a subnet makes unreachable for
 // workloads.
 func (ns *networks) shadowedRoutes(v *state.View, subnets []overlay.Subnet) (notes []string) {
-	byRoute := map[[2]netip.Prefix][]string{}
+	nodeNames := map[shadowedRoute][]string{}
 	for _, id := range slices.Sorted(maps.Keys(v.Nodes)) {
-		r, _ := ns.Observer.Record(id)
+		record, _ := ns.Observer.Record(id)
 		for _, s := range subnets {
-			for _, p := range r.Routes {
-				if s.Prefix.IsValid() && p.Overlaps(s.Prefix) {
-					byRoute[[2]netip.Prefix{
-						s.Prefix, p,
-					}] = append(byRoute[[2]netip.Prefix{s.Prefix, p}], v.Nodes[id].Name)
+			for _, route := range record.Routes {
+				if s.Prefix.IsValid() && route.Overlaps(s.Prefix) {
+					shadowed := shadowedRoute{subnet: s.Prefix, route: route}
+					nodeNames[shadowed] = append(nodeNames[shadowed], v.Nodes[id].Name)
 				}
 			}
 		}
 	}
-	for k, nodes := range byRoute {
-		slices.Sort(nodes)
-		who := "node " + nodes[0]
-		if len(nodes) > 1 {
-			who += fmt.Sprintf(" and %d others", len(nodes)-1)
+
+	for shadowed, names := range nodeNames {
+		affected := "node " + slices.Min(names)
+		if len(names) > 1 {
+			affected += fmt.Sprintf(" and %d others", len(names)-1)
 		}
-		notes = append(notes, rows.ShadowedRouteNote(k[0], k[1], who))
+		notes = append(notes, rows.ShadowedRouteNote(shadowed.subnet, shadowed.route, affected))
 	}
 	slices.Sort(notes)
 	return notes

@@ -3,13 +3,8 @@ package cluster
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"maps"
 	"slices"
-	"sync"
-	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
@@ -25,22 +20,22 @@ type services struct {
 
 func (ss *services) findService(ref string) (*overlay.Service, error) {
 	v := ss.state.View()
-	return overlay.FindService(ref, slices.Collect(maps.Values(v.Services())),
-		func(s *overlay.Service) overlay.ServiceName {
-			n, _ := v.Network(s.Network)
-			return overlay.ServiceName{
-				ID: s.ID, Name: s.Name, NetworkID: s.Network, Network: n.Name,
-			}
-		})
+	services := slices.Collect(maps.Values(v.Services()))
+	return overlay.FindService(ref, services, func(s *overlay.Service) overlay.ServiceName {
+		n, _ := v.Network(s.Network)
+		return overlay.ServiceName{ID: s.ID, Name: s.Name, NetworkID: s.Network, Network: n.Name}
+	})
 }
 
 // Services returns all services, sorted by network and name.
 func (ss *services) Services(ctx context.Context) ([]overlay.ServiceRow, error) {
-	v, all := ss.state.View(), []overlay.ServiceRow{}
+	v := ss.state.View()
 	byNetwork := map[overlay.NetworkID][]overlay.Service{}
 	for _, s := range v.Services() {
 		byNetwork[s.Network] = append(byNetwork[s.Network], *s)
 	}
+
+	all := []overlay.ServiceRow{}
 	for id, services := range byNetwork {
 		all = append(all, ss.serviceRows(ctx, v, id, services)...)
 	}
@@ -58,9 +53,7 @@ func (ss *services) Service(ctx context.Context, ref string) (overlay.ServiceRow
 }
 
 // CreateService creates a service.
-func (ss *services) CreateService(
-	ctx context.Context, r overlay.ServiceRequest,
-) (overlay.ServiceRow, error) {
+func (ss *services) CreateService(ctx context.Context, r overlay.ServiceRequest) (overlay.ServiceRow, error) {
 	if err := ss.checkPublishable(ctx, r.Publish); err != nil {
 		return overlay.ServiceRow{}, err
 	}
@@ -74,6 +67,7 @@ func (ss *services) CreateService(
 	if err := ss.checkWireGuardPorts(r.Publish); err != nil {
 		return overlay.ServiceRow{}, err
 	}
+
 	var err error
 	if r.Publish, err = ss.compatiblePorts(r.Ports, r.Publish); err != nil {
 		return overlay.ServiceRow{}, err
@@ -82,39 +76,43 @@ func (ss *services) CreateService(
 	if err != nil {
 		return overlay.ServiceRow{}, err
 	}
-	if done, _ := ss.alreadyApplied(ctx, "service"); !done {
+	if isRetry, _ := ss.alreadyApplied(ctx, "service"); !isRetry {
 		if err := checkLimit("service", len(ss.state.View().Services()), maxServices); err != nil {
 			return overlay.ServiceRow{}, err
 		}
 	}
-	var id [16]byte
-	_, _ = rand.Read(id[:]) // never fails
-	res, err := propose[state.ServiceResult](ctx, ss.consensus, "service", state.CreateService{
-		ID: overlay.NewID[overlay.ServiceID](id), Network: n.ID, Spec: r.ServiceSpec,
-		Now: ss.Now().Unix(),
+
+	result, err := propose[state.ServiceResult](ctx, ss.consensus, "service", state.CreateService{
+		ID:      randomID[overlay.ServiceID](),
+		Network: n.ID,
+		Spec:    r.ServiceSpec,
+		Now:     ss.Now().Unix(),
 	})
 	if err != nil {
 		return overlay.ServiceRow{}, err
 	}
-	return ss.rowWithPortConflicts(ctx, res.Service, r.Publish), nil
+	return ss.rowWithPortConflicts(ctx, result.Service, r.Publish), nil
 }
 
 // findServiceNetwork looks up a network and checks that it supports services.
 func (ss *services) findServiceNetwork(ref string) (overlay.Network, error) {
 	n, err := ss.findNetwork(ref)
-	if err == nil && !n.SpansNodes() {
-		err = overlay.Errorf(overlay.Unsupported,
+	if err != nil {
+		return n, err
+	}
+	if !n.SpansNodes() {
+		return n, overlay.Errorf(overlay.Unsupported,
 			"network %s (driver %s) does not connect workloads across nodes; create the service in another network",
 			n.Name, n.Driver)
 	}
-	return n, err
+	return n, nil
 }
 
 // resolveUpdate returns the service that ref names, and u with network names replaced by IDs. If
 // ref is ambiguous, the first network being dropped selects the row.
-func (ss *services) resolveUpdate(ref string, u overlay.ServiceUpdate) (
-	*overlay.Service, overlay.ServiceUpdate, error,
-) {
+func (ss *services) resolveUpdate(
+	ref string, u overlay.ServiceUpdate,
+) (*overlay.Service, overlay.ServiceUpdate, error) {
 	add, drop := u.Networks, u.DropNetworks
 	u.Networks, u.DropNetworks = nil, nil
 	for _, name := range drop {
@@ -131,11 +129,14 @@ func (ss *services) resolveUpdate(ref string, u overlay.ServiceUpdate) (
 		}
 		u.Networks = append(u.Networks, n.ID)
 	}
-	if have := len(ss.state.View().Services()); len(add) > 0 {
-		if err := checkLimit("service", have+len(add)-1, maxServices); err != nil {
+
+	if len(add) > 0 {
+		// Each network adds a row, and the last one must still fit.
+		if err := checkLimit("service", len(ss.state.View().Services())+len(add)-1, maxServices); err != nil {
 			return nil, u, err
 		}
 	}
+
 	s, err := ss.findService(ref)
 	if err != nil && len(drop) > 0 {
 		if found, _ := ss.findService(string(u.DropNetworks[0]) + "/" + ref); found != nil {
@@ -161,6 +162,7 @@ func (ss *services) UpdateService(
 	if err := ss.checkWireGuardPorts(u.Publish); err != nil {
 		return overlay.ServiceRow{}, err
 	}
+
 	var err error
 	if u.Publish, err = ss.compatiblePorts(u.Ports, u.Publish); err != nil {
 		return overlay.ServiceRow{}, err
@@ -175,90 +177,44 @@ func (ss *services) UpdateService(
 		u.Health = new(next.WithProbePort().Health)
 	}
 
-	c, warnings, err := groupOf(ss.state.View(), *s).plan(u)
-	if done, _ := ss.alreadyApplied(ctx, "service"); err != nil && !done {
-		return overlay.ServiceRow{}, cmp.Or(ss.authorize(ctx, c), err)
+	cmd, warnings, err := groupOf(ss.state.View(), *s).plan(u)
+	if isRetry, _ := ss.alreadyApplied(ctx, "service"); err != nil && !isRetry {
+		// A denial takes precedence, because the error may describe the service's settings.
+		return overlay.ServiceRow{}, cmp.Or(ss.authorize(ctx, cmd), err)
 	}
-	res, err := propose[state.ServiceResult](ctx, ss.consensus, "service", c)
+	result, err := propose[state.ServiceResult](ctx, ss.consensus, "service", cmd)
 	if err != nil {
 		return overlay.ServiceRow{}, err
 	}
-	row := ss.rowWithPortConflicts(ctx, res.Service, u.Publish)
+
+	row := ss.rowWithPortConflicts(ctx, result.Service, u.Publish)
 	row.Warnings = warnings
 	return row, nil
-}
-
-// checkWireGuardPorts returns an error if a port is used by a node's WireGuard device. The state
-// machine does not know those ports.
-func (ss *services) checkWireGuardPorts(ports []overlay.Publish) error {
-	ports = slices.DeleteFunc(slices.Clone(ports), func(p overlay.Publish) bool {
-		return p.Proto != "udp"
-	})
-	if len(ports) == 0 {
-		return nil
-	}
-	for id, n := range ss.state.View().Nodes {
-		r, _ := ss.Observer.Record(id)
-		if r.WireGuard == nil {
-			continue
-		}
-		for _, w := range r.WireGuard.Tunnels {
-			if slices.ContainsFunc(ports, func(p overlay.Publish) bool { return p.Has(w.Port) }) {
-				return overlay.Errorf(overlay.Exists,
-					"port %d/udp is in use by WireGuard on node %s; choose another, or 0 for any free port",
-					w.Port, n.Name)
-			}
-		}
-	}
-	return nil
-}
-
-// compatiblePorts returns published ports in a form that all nodes support: as ranges, unless a
-// node's version predates them.
-func (ss *services) compatiblePorts(
-	own []overlay.ServicePort, published []overlay.Publish,
-) ([]overlay.Publish, error) {
-	var old []overlay.Node
-	for id, n := range ss.state.View().Nodes {
-		if record, ok := ss.Observer.Record(id); ok && record.Hello.Level() < overlay.PortsLevel {
-			old = append(old, n)
-		}
-	}
-	if len(old) == 0 && ss.state.Level() >= overlay.PortsLevel {
-		return overlay.Ranges(published), nil
-	}
-	published = overlay.Singly(published)
-	if doing, isNew := overlay.NewPorts(own, published); isNew && len(old) > 0 {
-		return nil, overlay.Waits(doing, overlay.PortsLevel,
-			overlay.Behind(overlay.PortsLevel, old, ss.Observer.Record))
-	}
-	return published, nil // the state machine rejects any other new feature
 }
 
 // checkPolicySupported returns an error if a node's version would ignore the policy and so admit
 // every client. HideClient is exempt because those versions always hide clients.
 func (ss *services) checkPolicySupported(ctx context.Context, p overlay.Policy) error {
-	if p.HideClient = false; p.IsZero() {
+	p.HideClient = false
+	if p.IsZero() {
 		return nil
 	}
 	return ss.requireOnAllNodes(ctx, overlay.IngressLevel, overlay.SettingPolicy)
 }
 
-func hasSCTP(own []overlay.ServicePort, published []overlay.Publish) bool {
-	return slices.ContainsFunc(own, func(p overlay.ServicePort) bool {
-		return p.Proto == "sctp"
-	}) ||
-		slices.ContainsFunc(published, func(p overlay.Publish) bool { return p.Proto == "sctp" })
-}
-
 // usesSCTP reports whether a service in the network has an SCTP port.
 func usesSCTP(v *state.View, id overlay.NetworkID) bool {
 	for _, s := range v.Services() {
-		if s.Network == id && hasSCTP(s.Ports, s.Publish) {
+		if s.Network == id && hasSCTP(s) {
 			return true
 		}
 	}
 	return false
+}
+
+func hasSCTP(s *overlay.Service) bool {
+	return slices.ContainsFunc(s.Ports, func(p overlay.ServicePort) bool { return p.Proto == "sctp" }) ||
+		slices.ContainsFunc(s.Publish, func(p overlay.Publish) bool { return p.Proto == "sctp" })
 }
 
 // usesAllowFrom reports whether a service in the network has a source allowlist.
@@ -271,68 +227,17 @@ func usesAllowFrom(v *state.View, id overlay.NetworkID) bool {
 	return false
 }
 
-// portCheckTimeout limits the wait for nodes to report port conflicts.
-const portCheckTimeout = time.Second
-
-// rowWithPortConflicts returns a service's row. If ports were just published, it lists those on
-// which a local process of some node is listening.
-func (ss *services) rowWithPortConflicts(
-	ctx context.Context, s overlay.Service, ports []overlay.Publish,
-) overlay.ServiceRow {
-	row := ss.serviceRow(ctx, s)
-	if len(ports) == 0 {
-		return row
-	}
-	ctx, cancel := context.WithTimeout(ctx, portCheckTimeout)
-	defer cancel()
-	var g errgroup.Group
-	g.SetLimit(nodeConcurrency)
-	var mu sync.Mutex
-	down := ss.Observer.Suspended()
-	for id, n := range ss.state.View().Nodes {
-		opened := slices.DeleteFunc(slices.Clone(s.Publish), func(p overlay.Publish) bool {
-			return p.Mode != overlay.PublishIngress &&
-				!slices.ContainsFunc(row.Backends, func(b overlay.BackendRow) bool {
-					return b.NodeID == id
-				})
-		})
-		if _, suspended := down[id]; suspended || len(opened) == 0 {
-			continue
-		}
-		g.Go(func() error {
-			conflicts, err := ss.nodeClient.Of(id).PortsInUse(ctx, opened)
-			if err != nil { // older versions lack this request
-				ss.Log.Debug("failed to check a node for port conflicts",
-					"node", n.Name, "err", err)
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			for _, k := range conflicts {
-				k.Node = n.Name
-				row.Kept = append(row.Kept, k)
-			}
-			return nil
-		})
-	}
-	_ = g.Wait()
-	slices.SortFunc(row.Kept, func(a, b overlay.KeptPort) int {
-		return cmp.Or(cmp.Compare(a.Port, b.Port), cmp.Compare(a.Proto, b.Proto),
-			cmp.Compare(a.Node, b.Node))
-	})
-	return row
-}
-
 // RemoveService removes a service. Its endpoints are not affected.
 func (ss *services) RemoveService(ctx context.Context, ref string) error {
 	if done, err := ss.alreadyApplied(ctx, "service"); done {
 		return err
 	}
+
 	s, err := ss.findService(ref)
 	if err != nil {
 		return err
 	}
-	_, err = propose[state.ServiceResult](ctx, ss.consensus, "service",
-		state.RemoveService{ID: s.ID})
+	_, err = propose[state.ServiceResult](ctx, ss.consensus, "service", state.RemoveService{ID: s.ID})
 	return err
 }
 

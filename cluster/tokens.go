@@ -3,8 +3,8 @@ package cluster
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"encoding/hex"
+	"maps"
 	"net/netip"
 	"slices"
 	"time"
@@ -19,6 +19,7 @@ import (
 const (
 	workerTokenTTL  = 24 * time.Hour
 	managerTokenTTL = time.Hour
+	tokenIDSize     = 6 // bytes
 )
 
 // tokens creates, revokes and lists join tokens, and checks those that joining nodes present.
@@ -29,12 +30,14 @@ type tokens struct {
 
 // Tokens returns the valid join tokens, newest first.
 func (ts *tokens) Tokens(context.Context) ([]overlay.TokenRow, error) {
-	rows, now := []overlay.TokenRow{}, ts.Now().Unix()
-	for _, t := range ts.state.View().Tokens {
-		if t.Live(now) {
-			rows = append(rows, t.Row())
+	now := ts.Now().Unix()
+	rows := []overlay.TokenRow{}
+	for _, token := range ts.state.View().Tokens {
+		if token.Live(now) {
+			rows = append(rows, token.Row())
 		}
 	}
+
 	slices.SortFunc(rows, func(a, b overlay.TokenRow) int {
 		return cmp.Or(b.Created.Compare(a.Created), cmp.Compare(a.ID, b.ID))
 	})
@@ -42,36 +45,39 @@ func (ts *tokens) Tokens(context.Context) ([]overlay.TokenRow, error) {
 }
 
 // CreateToken creates a join token and returns it with the join command.
-func (ts *tokens) CreateToken(
-	ctx context.Context, r overlay.TokenRequest,
-) (overlay.TokenReply, error) {
-	t, text, err := ts.newToken(ctx, r)
+func (ts *tokens) CreateToken(ctx context.Context, r overlay.TokenRequest) (overlay.TokenReply, error) {
+	token, text, err := ts.newToken(ctx, r)
 	if err != nil {
 		return overlay.TokenReply{}, err
 	}
-	return ts.tokenReply(text)(propose[state.TokenResult](ctx, ts.consensus, "token",
-		state.CreateToken{Token: t}))
+	return ts.commitToken(ctx, "token", state.CreateToken{Token: token}, text)
 }
 
 // RotateTokens creates a join token and revokes all others of the same role.
-func (ts *tokens) RotateTokens(
-	ctx context.Context, r overlay.TokenRequest,
-) (overlay.TokenReply, error) {
-	t, text, err := ts.newToken(ctx, r)
+func (ts *tokens) RotateTokens(ctx context.Context, r overlay.TokenRequest) (overlay.TokenReply, error) {
+	token, text, err := ts.newToken(ctx, r)
 	if err != nil {
 		return overlay.TokenReply{}, err
 	}
-	return ts.tokenReply(text)(propose[state.TokenResult](ctx, ts.consensus, "rotate",
-		state.RotateTokens{Token: t}))
+	return ts.commitToken(ctx, "rotate", state.RotateTokens{Token: token}, text)
+}
+
+// commitToken proposes a command that adds a token, and returns the reply with the token's text.
+func (ts *tokens) commitToken(
+	ctx context.Context, step string, cmd state.Command, text string,
+) (overlay.TokenReply, error) {
+	result, err := propose[state.TokenResult](ctx, ts.consensus, step, cmd)
+	if err != nil {
+		return overlay.TokenReply{}, err
+	}
+	addr, _ := ts.address(ts.Self)
+	return overlay.TokenReply{Row: result.Token.Row(), Token: text, Join: joinCommand(addr, text)}, nil
 }
 
 // RevokeToken revokes a join token.
 func (ts *tokens) RevokeToken(ctx context.Context, ref string) error {
-	var all []string
-	for id := range ts.state.View().Tokens {
-		all = append(all, id)
-	}
-	id, err := overlay.Find("token", ref, all, func(id string) (string, string) { return id, id })
+	ids := slices.Collect(maps.Keys(ts.state.View().Tokens))
+	id, err := overlay.Find("token", ref, ids, func(id string) (string, string) { return id, id })
 	if err != nil {
 		return err
 	}
@@ -79,70 +85,84 @@ func (ts *tokens) RevokeToken(ctx context.Context, ref string) error {
 	return err
 }
 
-// newToken generates the requested token, using its role's defaults.
+// newToken generates the requested token. It returns the part to store, and the text with the secret.
 func (ts *tokens) newToken(
 	ctx context.Context, r overlay.TokenRequest,
-) (state.NewToken, string, error) {
-	ttl, uses := workerTokenTTL, 0
+) (row state.NewToken, text string, err error) {
+	ttl, uses, err := tokenLimits(r)
+	if err != nil {
+		return state.NewToken{}, "", err
+	}
+	token, err := ts.generateToken(ctx)
+	if err != nil {
+		return state.NewToken{}, "", err
+	}
+
+	now := ts.Now()
+	row = state.NewToken{
+		ID:      hex.EncodeToString(randomBytes(tokenIDSize)),
+		Hash:    token.Hash(),
+		Role:    r.Role,
+		Created: now.Unix(),
+		Uses:    uses,
+	}
+	if ttl > 0 {
+		row.Expires = now.Add(ttl).Unix()
+	}
+	return row, token.Text(), nil
+}
+
+// generateToken returns a token with a new secret. If the request has an ID, the secret is derived
+// from it, so that a retry returns the token that the first attempt stored.
+func (ts *tokens) generateToken(ctx context.Context) (pki.Token, error) {
+	v := ts.state.View()
+	request := rpc.RequestOf(ctx)
+	if request == "" {
+		return pki.NewToken(v.CA), nil
+	}
+
+	ca, err := pki.LoadCA(v.CA, v.CAKey)
+	if err != nil {
+		return pki.Token{}, err
+	}
+	return ca.TokenOf(request), nil
+}
+
+// tokenLimits returns the requested lifetime and number of uses, or the defaults for the role. 0 means
+// unlimited.
+func tokenLimits(r overlay.TokenRequest) (ttl time.Duration, uses int, err error) {
 	switch r.Role {
 	case overlay.Worker:
+		ttl = workerTokenTTL
 	case overlay.Manager:
-		ttl, uses = managerTokenTTL, 1
+		ttl = managerTokenTTL
+		uses = 1
 	default:
-		return state.NewToken{}, "", overlay.Errorf(overlay.Invalid,
-			"invalid role %q; use worker or manager", r.Role)
+		return 0, 0, overlay.Errorf(overlay.Invalid, "invalid role %q; use worker or manager", r.Role)
 	}
+
 	if r.TTL != nil {
 		ttl = *r.TTL
 	}
 	if r.Uses != nil {
 		uses = *r.Uses
 	}
-	if ttl < 0 || (ttl > 0 && ttl < time.Second) {
-		return state.NewToken{}, "", overlay.Errorf(overlay.Invalid,
+
+	if ttl != 0 && ttl < time.Second {
+		return 0, 0, overlay.Errorf(overlay.Invalid,
 			"--ttl %v is too short; use at least 1s, or 0 for no expiry", ttl)
 	}
 	if uses < 0 {
-		return state.NewToken{}, "", overlay.Errorf(overlay.Invalid,
-			"--uses %d is negative; use 0 for unlimited uses", uses)
+		return 0, 0, overlay.Errorf(overlay.Invalid, "--uses %d is negative; use 0 for unlimited uses", uses)
 	}
-	var id [6]byte
-	_, _ = rand.Read(id[:]) // never fails
-	v, now := ts.state.View(), ts.Now()
-	tok := pki.NewToken(v.CA)
-	if request := rpc.RequestOf(ctx); request != "" {
-		ca, err := pki.LoadCA(v.CA, v.CAKey)
-		if err != nil {
-			return state.NewToken{}, "", err
-		}
-		tok = ca.TokenOf(request)
-	}
-	t := state.NewToken{
-		ID: hex.EncodeToString(id[:]), Hash: tok.Hash(), Role: r.Role, Created: now.Unix(),
-		Uses: uses,
-	}
-	if ttl > 0 {
-		t.Expires = now.Add(ttl).Unix()
-	}
-	return t, tok.Text(), nil
+	return ttl, uses, nil
 }
 
-func (ts *tokens) tokenReply(text string) func(state.TokenResult,
-	error) (overlay.TokenReply, error) {
-	return func(r state.TokenResult, err error) (overlay.TokenReply, error) {
-		if err != nil {
-			return overlay.TokenReply{}, err
-		}
-		at, _ := ts.address(ts.Self)
-		return overlay.TokenReply{Row: r.Token.Row(), Token: text, Join: JoinLine(at, text)}, nil
-	}
-}
-
-// JoinLine returns the command that joins a host to the cluster.
-func JoinLine(manager netip.AddrPort, token string) string {
-	at := manager.Addr().String()
+// joinCommand returns the command that joins a host to the cluster.
+func joinCommand(manager netip.AddrPort, token string) string {
+	addr := manager.Addr().String()
 	if manager.Port() != control.DefaultPort {
-		at = manager.String()
+		addr = manager.String()
 	}
-	return "heddle join " + at + " --token " + token
+	return "heddle join " + addr + " --token " + token
 }

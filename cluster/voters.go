@@ -30,13 +30,30 @@ func (vs *voters) Leader() (overlay.NodeID, bool)   { return vs.raft.Leader(), v
 func (vs *voters) LeaderChanged() <-chan struct{}   { return vs.raft.LeaderChanged() }
 func (vs *voters) Verify(ctx context.Context) error { return vs.raft.VerifyLeader(ctx) }
 
+// Heartbeat returns this manager's view of the leader, and the time since their last contact.
 func (vs *voters) Heartbeat() rpc.Heartbeat {
-	s := vs.raft.Stats()
-	b := rpc.Heartbeat{Leader: s.Leader, Commit: s.Commit, Age: s.Contact.Milliseconds()}
-	if s.Contact < 0 {
-		b.Age = -1
+	stats := vs.raft.Stats()
+	heartbeat := rpc.Heartbeat{Leader: stats.Leader, Commit: stats.Commit, Age: stats.Contact.Milliseconds()}
+	if stats.Contact < 0 {
+		heartbeat.Age = -1
 	}
-	return b
+	return heartbeat
+}
+
+// AwaitLeadership waits until this manager is the leader and ready to serve.
+func (vs *voters) AwaitLeadership(ctx context.Context) error {
+	for {
+		changed := vs.raft.LeaderChanged()
+		if vs.raft.IsLeader() {
+			return nil
+		}
+
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return overlay.Errorf(overlay.Unavailable, "this manager is not the leader yet: %w", context.Cause(ctx))
+		}
+	}
 }
 
 // Voter reports whether this manager is a Raft voter.
@@ -63,6 +80,7 @@ func (vs *voters) Admit(ctx context.Context) error {
 		if err == nil {
 			return vs.raft.LearnAfter(after)
 		}
+
 		if !warned {
 			warned = true
 			vs.Log.Warn("this manager has no Raft log and is waiting for the leader; retrying", "err", err)
@@ -84,13 +102,14 @@ func (vs *voters) ManagerLostLog(ctx context.Context) (rpc.Learner, error) {
 	if err != nil {
 		return rpc.Learner{}, err
 	}
+
 	if slices.Contains(servers, raftnode.Server{ID: node, Voter: true}) {
-		vs.Log.Warn("a manager has lost its Raft log; it is a non-voter until it catches up",
-			"node", node)
+		vs.Log.Warn("a manager has lost its Raft log; it is a non-voter until it catches up", "node", node)
 		if err := vs.raft.Demote(ctx, node); err != nil {
 			return rpc.Learner{}, err
 		}
 	}
+
 	if err := vs.raft.VerifyLeader(ctx); err != nil {
 		return rpc.Learner{}, err
 	}
@@ -98,23 +117,21 @@ func (vs *voters) ManagerLostLog(ctx context.Context) (rpc.Learner, error) {
 	return rpc.Learner{After: after}, err
 }
 
-// announce tells the leader that this manager is ready, whenever it is a non-voter or has no
+// announceReady tells the leader that this manager is ready, whenever it is a non-voter or has no
 // leader. A manager that was demoted while it was down still appears as a voter in its own log, but
 // no leader contacts it.
-func (vs *voters) announce(ctx context.Context) error {
+func (vs *voters) announceReady(ctx context.Context) error {
 	warned := false
 	for {
 		isVoter := vs.raft.IsVoter()
-		_, err := vs.raft.Servers()
-		if err == nil && (!isVoter || vs.raft.Leader() == "") {
-			if err = failpoint.At("promote/ready"); err == nil {
-				err = vs.Client.ManagerReady(ctx, rpc.Ready{Last: vs.raft.Stats().Last})
-			}
+		if vs.needsAnnouncement(isVoter) {
+			err := vs.sendReady(ctx)
 			if err != nil && ctx.Err() == nil && !isVoter && !warned {
 				warned = true
 				vs.Log.Warn("the leader has not accepted this manager yet; retrying", "err", err)
 			}
 		}
+
 		pause := announceInterval
 		if isVoter {
 			pause = leaderCheckInterval
@@ -127,6 +144,20 @@ func (vs *voters) announce(ctx context.Context) error {
 	}
 }
 
+func (vs *voters) needsAnnouncement(isVoter bool) bool {
+	if _, err := vs.raft.Servers(); err != nil {
+		return false // Raft is not running
+	}
+	return !isVoter || vs.raft.Leader() == ""
+}
+
+func (vs *voters) sendReady(ctx context.Context) error {
+	if err := failpoint.At("promote/ready"); err != nil {
+		return err
+	}
+	return vs.Client.ManagerReady(ctx, rpc.Ready{Last: vs.raft.Stats().Last})
+}
+
 // ManagerReady adds the calling manager as a non-voter, and makes it a voter once it has nearly
 // caught up.
 func (vs *voters) ManagerReady(ctx context.Context, r rpc.Ready) error {
@@ -135,26 +166,32 @@ func (vs *voters) ManagerReady(ctx context.Context, r rpc.Ready) error {
 	if !ok || row.Role != overlay.Manager {
 		return overlay.Errorf(overlay.Denied, "node %s is not a manager", node.Short())
 	}
+
 	servers, err := vs.raft.Servers()
 	if err != nil {
 		return err
 	}
 	i := slices.IndexFunc(servers, func(s raftnode.Server) bool { return s.ID == node })
-	switch {
-	case i < 0:
+	if i < 0 {
 		if err := failpoint.At("promote/learner"); err != nil {
 			return err
 		}
 		vs.Log.Info("adding a manager to Raft as a non-voter", "node", row.Name)
 		return vs.raft.AddLearner(ctx, node, row.Control)
-	case !servers[i].Voter && r.Last+maxVoterLag >= vs.raft.Stats().Commit:
-		if err := failpoint.At("promote/voter"); err != nil {
-			return err
-		}
-		vs.Log.Info("a manager has caught up; making it a voter", "node", row.Name)
-		return vs.raft.AddVoter(ctx, node, row.Control)
 	}
-	return nil
+
+	if servers[i].Voter {
+		return nil
+	}
+	if r.Last+maxVoterLag < vs.raft.Stats().Commit {
+		return nil // it has not caught up yet
+	}
+
+	if err := failpoint.At("promote/voter"); err != nil {
+		return err
+	}
+	vs.Log.Info("a manager has caught up; making it a voter", "node", row.Name)
+	return vs.raft.AddVoter(ctx, node, row.Control)
 }
 
 // dropDemoted removes Raft servers that are no longer managers, which an interrupted demotion
@@ -162,53 +199,56 @@ func (vs *voters) ManagerReady(ctx context.Context, r rpc.Ready) error {
 func (vs *voters) dropDemoted(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, leaderTaskTimeout)
 	defer cancel()
+
 	v := vs.state.View()
 	servers, err := vs.raft.Servers()
 	if err != nil || !v.Ready() {
 		return err
 	}
-	for _, s := range servers {
-		switch row, ok := v.Nodes[s.ID]; {
-		case ok && row.Role == overlay.Manager:
-		case s.ID == vs.Self:
+
+	for _, server := range servers {
+		if v.Nodes[server.ID].Role == overlay.Manager {
+			continue
+		}
+		if server.ID == vs.Self {
 			return vs.raft.Transfer(ctx) // the next leader removes this server
-		default:
-			if err := vs.raft.Remove(ctx, s.ID); err != nil {
-				return err
-			}
+		}
+		if err := vs.raft.Remove(ctx, server.ID); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
 // demote makes a manager a worker and removes it from Raft. A leader first transfers leadership,
-// and the next leader completes the request.
-func (vs *voters) demote(ctx context.Context, row overlay.Node, verb string) error {
+// and the next leader completes the request. step names the caller's step of the request.
+func (vs *voters) demote(ctx context.Context, row overlay.Node, step string) error {
 	if row.Role == overlay.Manager && len(vs.state.View().Managers()) == 1 {
 		return overlay.Errorf(overlay.InUse,
 			"node %s is the last manager; promote another with `heddle node promote`, or dissolve the cluster by running `heddle leave --force` on it",
 			row.Name)
 	}
+
 	servers, err := vs.raft.Servers()
 	if err != nil {
 		return err
 	}
-	isVoter := slices.ContainsFunc(servers, func(s raftnode.Server) bool { return s.ID == row.ID })
-	if isVoter && row.ID == vs.Self {
+	inRaft := slices.ContainsFunc(servers, func(s raftnode.Server) bool { return s.ID == row.ID })
+	if inRaft && row.ID == vs.Self {
 		if err := vs.raft.Transfer(ctx); err != nil {
 			return err
 		}
-		return overlay.Errorf(overlay.Unavailable, "leadership was transferred: %w",
-			raftnode.ErrNotLeader)
+		return overlay.Errorf(overlay.Unavailable, "leadership was transferred: %w", raftnode.ErrNotLeader)
 	}
-	if row.Role == overlay.Manager { // change the role first, so that the node cannot ask for its vote back
-		if _, err := propose[state.NodeResult](ctx, vs.consensus, verb+" role", state.SetRole{
-			Node: row.ID, Role: overlay.Worker,
-		}); err != nil {
+
+	// Change the role first, so that the node cannot ask for its vote back.
+	if row.Role == overlay.Manager {
+		cmd := state.SetRole{Node: row.ID, Role: overlay.Worker}
+		if _, err := propose[state.NodeResult](ctx, vs.consensus, step+" role", cmd); err != nil {
 			return err
 		}
 	}
-	if isVoter {
+	if inRaft {
 		return vs.raft.Remove(ctx, row.ID)
 	}
 	return nil
@@ -216,10 +256,10 @@ func (vs *voters) demote(ctx context.Context, row overlay.Node, verb string) err
 
 // voterStatus returns the servers in the Raft configuration and whether each is a voter.
 func (vs *voters) voterStatus() map[overlay.NodeID]bool {
-	out := map[overlay.NodeID]bool{}
+	isVoter := map[overlay.NodeID]bool{}
 	servers, _ := vs.raft.Servers()
 	for _, s := range servers {
-		out[s.ID] = s.Voter
+		isVoter[s.ID] = s.Voter
 	}
-	return out
+	return isVoter
 }

@@ -1,0 +1,160 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"math"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/heddle-net/heddle/cluster/rpc"
+	"github.com/heddle-net/heddle/cluster/state"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/ipam"
+)
+
+// leaseReclaimer asks a network's participants to release idle addresses.
+type leaseReclaimer struct {
+	leases  *leases
+	network overlay.Network
+	attempt int
+	cause   error // the error that made reclaiming necessary
+
+	mu          sync.Mutex
+	freed       bool
+	unreachable []string              // names of unreachable nodes
+	usedBy      map[netip.Addr]string // workloads that use the requested addresses
+}
+
+// reclaim returns nil once some addresses are freed, or an error that explains why none could be.
+func (lr *leaseReclaimer) reclaim(ctx context.Context, requester overlay.NodeID, r rpc.GrantRequest) error {
+	lr.usedBy = map[netip.Addr]string{}
+	request := overlay.ReleaseRequest{Network: lr.network.ID, Addrs: r.Addrs, Want: max(1, r.Want), Move: r.Move}
+
+	for batch := range slices.Chunk(lr.candidates(requester, r.Addrs), nodeConcurrency) {
+		var g errgroup.Group
+		for _, id := range batch {
+			g.Go(func() error {
+				lr.reclaimFrom(ctx, id, request)
+				return nil
+			})
+		}
+		_ = g.Wait()
+		if lr.freed {
+			return nil
+		}
+	}
+	return lr.explainFailure(r.Addrs)
+}
+
+// explainFailure returns the error for a request for which no node has released anything.
+func (lr *leaseReclaimer) explainFailure(requested []netip.Addr) error {
+	for _, addr := range requested {
+		if workload := lr.usedBy[addr]; workload != "" {
+			return overlay.Errorf(overlay.Exists,
+				"address %s of network %s is in use by %s; detach that workload or use another address",
+				addr, lr.network.Name, workload)
+		}
+	}
+	if len(lr.unreachable) == 0 {
+		return lr.cause
+	}
+
+	slices.Sort(lr.unreachable)
+	names := strings.Join(lr.unreachable, ", ")
+	if len(requested) > 0 {
+		return overlay.Errorf(overlay.Exists,
+			"%w; node %s is unreachable: wait for it, or run `heddle node rm %s` if it is gone",
+			lr.cause, names, lr.unreachable[0])
+	}
+	return overlay.Errorf(overlay.Exhausted,
+		"network %s has no free addresses, and node %s, which holds some, is unreachable; wait for it, run `heddle node rm %s` if it is gone, or add a subnet with `heddle network update %s --subnet CIDR`",
+		lr.network.Name, names, lr.unreachable[0], lr.network.Name)
+}
+
+// candidates returns the other nodes that hold any of addrs, or any addresses if addrs is empty.
+// Nodes with the most idle addresses come first.
+func (lr *leaseReclaimer) candidates(requester overlay.NodeID, addrs []netip.Addr) []overlay.NodeID {
+	idle := map[overlay.NodeID]int{}
+	for id, signed := range lr.leases.state.View().Leases(lr.network.ID) {
+		if id == requester || !lr.canRelease(id) {
+			continue
+		}
+		var lease overlay.Lease
+		if signed.Decode(overlay.DomainLease, &lease) != nil || len(lease.Grants) == 0 {
+			continue
+		}
+		if len(addrs) == 0 || grantsAny(lease, addrs) {
+			idle[id] = leaseSize(lease)
+		}
+	}
+
+	for _, claim := range lr.leases.Observer.Claims(lr.network.ID) {
+		if _, isCandidate := idle[claim.Record.Owner]; isCandidate {
+			idle[claim.Record.Owner]--
+		}
+	}
+
+	return slices.SortedFunc(maps.Keys(idle), func(a, b overlay.NodeID) int {
+		return cmp.Or(cmp.Compare(idle[b], idle[a]), cmp.Compare(a, b))
+	})
+}
+
+// canRelease reports whether a node's version can release addresses, or is not known.
+func (lr *leaseReclaimer) canRelease(node overlay.NodeID) bool {
+	record, ok := lr.leases.Observer.Record(node)
+	return !ok || record.Hello.Reads[string(overlay.DomainRelease)].Has(1)
+}
+
+func grantsAny(lease overlay.Lease, addrs []netip.Addr) bool {
+	return slices.ContainsFunc(addrs, func(a netip.Addr) bool {
+		_, ok := lease.Granted(a)
+		return ok
+	})
+}
+
+// leaseSize returns the number of addresses in a lease's first address family.
+func leaseSize(lease overlay.Lease) (size int) {
+	for _, g := range lease.Grants {
+		if g.First.BitLen() == lease.Grants[0].First.BitLen() {
+			addrs := ipam.Range{First: g.First, Last: g.Last}
+			size += int(min(addrs.Len(), math.MaxInt32))
+		}
+	}
+	return size
+}
+
+// reclaimFrom asks one node to release addresses and commits the release.
+func (lr *leaseReclaimer) reclaimFrom(ctx context.Context, id overlay.NodeID, request overlay.ReleaseRequest) {
+	ls := lr.leases
+	name := ls.state.View().Nodes[id].Name
+
+	nodeCtx, cancel := context.WithTimeout(ctx, nodeTimeout)
+	defer cancel()
+	reply, err := ls.nodeClient.Of(id).Release(nodeCtx, request)
+	if err == nil && reply.Release != nil {
+		cmd := state.ReleaseAddresses{Release: *reply.Release, Now: ls.Now().Unix()}
+		_, err = propose[state.GrantResult](ctx, ls.consensus, fmt.Sprint("release ", id.Short(), lr.attempt), cmd)
+	}
+
+	lr.mu.Lock()
+	defer lr.mu.Unlock()
+	if err != nil {
+		ls.Log.Warn("failed to reclaim addresses from a node", "node", name, "network", lr.network.Name, "err", err)
+		lr.unreachable = append(lr.unreachable, name)
+		return
+	}
+
+	if reply.Release != nil {
+		lr.freed = true
+	}
+	for addr, workload := range reply.InUse {
+		lr.usedBy[addr] = workload + " on node " + name
+	}
+}
