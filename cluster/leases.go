@@ -96,9 +96,9 @@ func (ls *leases) checkSupported(ctx context.Context, node overlay.NodeID, n ove
 // featureAbove describes a feature of the network that needs a higher feature level, or returns "".
 func (ls *leases) featureAbove(level int, n overlay.Network) string {
 	switch {
-	case level < state.EncryptionLevel && n.Encrypted:
+	case level < overlay.EncryptionLevel && n.Encrypted:
 		return fmt.Sprintf("network %s is encrypted", n.Name)
-	case level < state.SharedNetworkLevel && n.Shared:
+	case level < overlay.SharedNetworkLevel && n.Shared:
 		return fmt.Sprintf("network %s is a %s network for all nodes", n.Name, n.Driver)
 	case level < overlay.MulticastLevel && n.HasMulticast():
 		return fmt.Sprintf("network %s carries multicast", n.Name)

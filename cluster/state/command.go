@@ -43,17 +43,17 @@ var commands = []commandKind{
 	{"rotate-tokens", RotateTokens{}, tokenResult, firstLevel, ""},
 
 	{"create-network", CreateNetwork{}, networkResult, firstLevel, ""},
-	{"update-network", UpdateNetwork{}, networkResult, updateLevel, "updating a network"},
+	{"update-network", UpdateNetwork{}, networkResult, overlay.NetworkUpdateLevel, "updating a network"},
 	{"remove-network", RemoveNetwork{}, removedNetwork, firstLevel, ""},
 	{"set-policy", SetPolicy{}, networkResult, overlay.NetworkPolicyLevel, overlay.SettingNetworkPolicy},
 	{"grant", GrantLease{}, grantResult, firstLevel, ""},
 	{"release", ReleaseAddresses{}, grantResult, releaseLevel, "releasing leased addresses"},
 
-	{"create-service", CreateService{}, serviceResult, servicesLevel, "creating or changing a service"},
-	{"update-service", UpdateService{}, serviceResult, servicesLevel, "creating or changing a service"},
-	{"remove-service", RemoveService{}, removedService, servicesLevel, "creating or changing a service"},
+	{"create-service", CreateService{}, serviceResult, overlay.ServicesLevel, "creating or changing a service"},
+	{"update-service", UpdateService{}, serviceResult, overlay.ServicesLevel, "creating or changing a service"},
+	{"remove-service", RemoveService{}, removedService, overlay.ServicesLevel, "creating or changing a service"},
 
-	{"update-params", UpdateParams{}, paramsResult, updateLevel, "adding an address pool"},
+	{"update-params", UpdateParams{}, paramsResult, overlay.AddPoolLevel, "adding an address pool"},
 	{"set-level", SetLevel{}, levelResult, firstLevel, ""},
 	{"rotate-gossip-key", RotateGossipKey{}, keysResult, GossipRotationLevel, "rotating the gossip key"},
 	{"rotate-signing-key", RotateSigningKey{}, keysResult, overlay.KeysLevel, "rotating the signing key"},
@@ -61,7 +61,7 @@ var commands = []commandKind{
 
 	{"learn", Learn{}, nodeResult, learnLevel, "merging a node's state from an earlier epoch"},
 
-	{"set-unlock-key", SetUnlockKey{}, lockResult, autolockLevel, "enabling autolock"},
+	{"set-unlock-key", SetUnlockKey{}, lockResult, overlay.AutolockLevel, "enabling autolock"},
 
 	{"create-floating", CreateFloating{}, floatingResult, overlay.IngressLevel, "creating a floating IP"},
 	{"remove-floating", RemoveFloating{}, floatingResult, overlay.IngressLevel, "removing a floating IP"},

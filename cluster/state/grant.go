@@ -35,7 +35,7 @@ type GrantLease struct {
 }
 
 func (c GrantLease) requirements() []requirement {
-	return []requirement{{servicesLevel, c.Bare, "joining a network without an address"}}
+	return []requirement{{overlay.ServicesLevel, c.Bare, "joining a network without an address"}}
 }
 
 func (c GrantLease) apply(t *tables, index uint64) (ref, error) {

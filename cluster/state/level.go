@@ -11,34 +11,15 @@ import (
 // managers of different versions apply the same log identically.
 const Level = overlay.Level
 
-// The feature levels that introduced each feature. Those that agents also need are in package
-// overlay.
+// The feature levels that only managers check. The others are in package overlay.
 const (
-	firstLevel = 1
-
-	releaseLevel = 2 // releasing leased addresses, and lifting fences
-	updateLevel  = 2 // updating networks and address pools
-
-	EncryptionLevel = 3 // encrypted networks
-
-	servicesLevel = 4 // services, and leases without addresses
-
-	SharedNetworkLevel = 5 // one definition of a node-local network for all nodes, with parent interfaces
-	renameLevel        = 5 // renaming networks
-	catalogLevel       = 5 // workers see all networks
-	dropBareLevel      = 5 // nodes leave a network that they joined only for an ingress port
-
+	firstLevel          = 1
+	releaseLevel        = 2 // releasing leased addresses, and lifting fences
+	dropBareLevel       = 5 // nodes leave a network that they joined only for an ingress port
 	GossipRotationLevel = 6 // gossip key rotation, and nodes that confirm new keys
-	allowLevel          = 6 // additional addresses and sources for workloads
-	publishableLevel    = 6 // the list of ports that workers may publish
-
-	digestLevel   = 7 // history digests
-	keyTimesLevel = 7 // nodes receive key creation times
-	learnLevel    = 7 // merging the state of a node that missed a recovery
-	autolockLevel = 7 // encryption at rest
-
-	nodeLabelsLevel  = 8 // node labels
-	serviceMoveLevel = 8 // changing a service's networks
+	digestLevel         = 7 // history digests
+	keyTimesLevel       = 7 // nodes receive key creation times
+	learnLevel          = 7 // merging the state of a node that missed a recovery
 )
 
 // TooNew is the error for a command that needs a higher feature level than the cluster has.

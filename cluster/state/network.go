@@ -19,9 +19,9 @@ type CreateNetwork struct {
 
 func (c CreateNetwork) requirements() []requirement {
 	return []requirement{
-		{EncryptionLevel, c.Spec.Encrypted, "creating an encrypted network"},
-		{SharedNetworkLevel, c.Spec.Shared, "creating a node-local network on every node"},
-		{allowLevel, !c.Spec.Allow.IsZero(), allowOperation},
+		{overlay.EncryptionLevel, c.Spec.Encrypted, "creating an encrypted network"},
+		{overlay.SharedNetworkLevel, c.Spec.Shared, "creating a node-local network on every node"},
+		{overlay.AllowanceLevel, !c.Spec.Allow.IsZero(), allowOperation},
 		{overlay.MulticastLevel, c.Spec.HasMulticast(), overlay.EnablingMulticast},
 	}
 }
@@ -198,9 +198,9 @@ type UpdateNetwork struct {
 
 func (c UpdateNetwork) requirements() []requirement {
 	return []requirement{
-		{renameLevel, c.Name != "", "renaming a network"},
-		{SharedNetworkLevel, len(c.Parents) > 0, "setting a network's parent interfaces"},
-		{allowLevel, !c.Allow.IsZero() || !c.Disallow.IsZero(), allowOperation},
+		{overlay.NetworkRenameLevel, c.Name != "", "renaming a network"},
+		{overlay.NetworkRenameLevel, len(c.Parents) > 0, "setting a network's parent interfaces"},
+		{overlay.AllowanceLevel, !c.Allow.IsZero() || !c.Disallow.IsZero(), allowOperation},
 		{overlay.MulticastLevel, c.Multicast != overlay.MulticastUpdate{}, overlay.EnablingMulticast},
 	}
 }

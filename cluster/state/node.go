@@ -218,7 +218,7 @@ type UpdateNode struct {
 }
 
 func (c UpdateNode) requirements() []requirement {
-	return []requirement{{nodeLabelsLevel, len(c.Labels)+len(c.DropLabels) > 0, "labelling a node"}}
+	return []requirement{{overlay.NodeLabelsLevel, len(c.Labels)+len(c.DropLabels) > 0, "labelling a node"}}
 }
 
 func (c UpdateNode) apply(t *tables, index uint64) (ref, error) {

@@ -32,7 +32,7 @@ type UpdateParams struct {
 
 func (c UpdateParams) requirements() []requirement {
 	return []requirement{
-		{publishableLevel, c.Publishable != nil, "listing the ports that workers may publish"},
+		{overlay.PublishableLevel, c.Publishable != nil, "listing the ports that workers may publish"},
 		{overlay.KeysLevel, c.RotateKeys != 0 || c.RotateCA != 0, "rotating keys on a schedule"},
 		{overlay.CoexistenceLevel, c.TransitSubnet.IsValid(), overlay.ChangingTransit},
 		{overlay.ReadOnlyWorkersLevel, c.ReadOnlyWorkers != nil, overlay.SettingReadOnlyWorkers},

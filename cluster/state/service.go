@@ -94,7 +94,7 @@ func (c UpdateService) requirements() []requirement {
 	dropsRange := slices.ContainsFunc(c.Update.DropPublish, func(p overlay.ProtoPort) bool { return p.Count > 1 })
 	return []requirement{
 		{overlay.PortsLevel, needed || dropsRange, operation},
-		{serviceMoveLevel, c.Update.Moves(), "changing a service's networks"},
+		{overlay.ServiceNetworksLevel, c.Update.Moves(), "changing a service's networks"},
 		{overlay.IngressLevel, !c.Update.Policy.IsZero(), overlay.SettingPolicy},
 	}
 }
