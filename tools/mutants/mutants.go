@@ -53,22 +53,22 @@ var mutants = []mutant{
 	},
 	{
 		"a retried request is applied twice", "cluster/state/state.go",
-		[]string{"if o, ok := t.done.find(e.Req); ok {", "if o, ok := t.done.find(e.Req); ok && false {"},
+		[]string{"t.outcomes.find(env.Req); isRetry {", "t.outcomes.find(env.Req); isRetry && false {"},
 		"./cluster/state TestRetry",
 	},
 	{
 		"a command is applied nondeterministically", "cluster/state/grant.go",
-		[]string{"\t\"math\"\n", "\t\"math\"\n\t\"math/rand/v2\"\n", "return ipam.GrantSize(free, held)", "return ipam.GrantSize(free, held) + rand.Uint64N(2)"},
+		[]string{"\t\"net/netip\"\n", "\t\"math/rand/v2\"\n\t\"net/netip\"\n", "return ipam.GrantSize(free, leased)", "return ipam.GrantSize(free, leased) + rand.Uint64N(2)"},
 		"./cluster/state TestAnyHistory",
 	},
 	{
-		"a released address is reused immediately", "cluster/state/tables.go",
+		"a released address is reused immediately", "cluster/state/pool.go",
 		[]string{"const cooldownSeconds = 60", "const cooldownSeconds = 0"},
 		"./cluster/state TestReleasedAddressCooldown",
 	},
 	{
 		"a removed node's addresses are not fenced", "cluster/state/grant.go",
-		[]string{"next.fenced = clonedWith(n.fenced, node, p.held[node], true)", "next.cooling = p.startCooldown(n.cooling, p.held[node], 0)"},
+		[]string{"next.fenced = clonedWith(n.fenced, node, pool.grants[node])", "next.cooling = pool.startCooldown(n.cooling, pool.grants[node], 0)"},
 		"./cluster/state TestFence",
 	},
 	{
@@ -83,12 +83,12 @@ var mutants = []mutant{
 	},
 	{
 		"a snapshot omits address cooldowns", "cluster/state/snapshot.go",
-		[]string{"n.fenced, n.cooling}", "n.fenced, nil}"},
+		[]string{"Cooling: n.cooling}", "Cooling: nil}"},
 		"./cluster/state TestGolden",
 	},
 	{
 		"a delta is built from a truncated journal", "cluster/state/journal.go",
-		[]string{"if rev < j.floor {", "if false {"},
+		[]string{"if rev < j.watermark {", "if false {"},
 		"./cluster/state TestJournalIsBounded",
 	},
 	{
@@ -98,7 +98,7 @@ var mutants = []mutant{
 	},
 	{
 		"recovery ignores the nodes' state", "cluster/state/recover.go",
-		[]string{"m.resigned(a.Held)", "m.resigned(nil)"},
+		[]string{"m.resigned(input.Held)", "m.resigned(nil)"},
 		"./cluster/state TestRecover",
 	},
 	{
@@ -148,7 +148,7 @@ var mutants = []mutant{
 	},
 	{
 		"a retired signing key stays valid", "cluster/state/signingkey.go",
-		[]string{"next.Signing, next.SigningRotation = t.Signing[:1], signingRotation{}", "next.SigningRotation = signingRotation{}"},
+		[]string{"\t\tnext.Signing = t.Signing[:1]\n", ""},
 		"./cluster/state TestStatementsStayValidDuringKeyRotation",
 	},
 	{
