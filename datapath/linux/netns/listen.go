@@ -27,7 +27,7 @@ func Listen(ns *os.File, proto string, at netip.AddrPort) (*os.File, error) {
 	return os.NewFile(uintptr(fd), proto), nil
 }
 
-func bindSocket(proto string, at netip.AddrPort) (fd int, err error) {
+func bindSocket(proto string, at netip.AddrPort) (_ int, err error) {
 	var address unix.Sockaddr
 	family, level, freebind := unix.AF_INET, unix.SOL_IP, unix.IP_FREEBIND
 	if at.Addr().Is4() {
@@ -41,7 +41,8 @@ func bindSocket(proto string, at netip.AddrPort) (fd int, err error) {
 		kind = unix.SOCK_STREAM
 	}
 
-	if fd, err = unix.Socket(family, kind|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0); err != nil {
+	fd, err := unix.Socket(family, kind|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
 		return -1, err
 	}
 	defer func() {

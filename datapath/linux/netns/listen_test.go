@@ -3,6 +3,7 @@ package netns
 import (
 	"net"
 	"net/netip"
+	"os"
 	"testing"
 	"time"
 )
@@ -59,5 +60,25 @@ func TestListen(t *testing.T) {
 				t.Errorf("a second Listen on %s %s succeeded", proto, at)
 			}
 		}
+	}
+}
+
+// The DNS server retries a port that a workload has taken for as long as it is taken.
+func TestFailedBindClosesItsSocket(t *testing.T) {
+	taken, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer taken.Close()
+
+	const attempts = 200
+	before, _ := os.ReadDir("/proc/self/fd")
+	for range attempts {
+		if _, err := bindSocket("tcp", taken.Addr().(*net.TCPAddr).AddrPort()); err == nil {
+			t.Fatal("bound a port that is in use")
+		}
+	}
+	if after, _ := os.ReadDir("/proc/self/fd"); len(after) >= len(before)+attempts {
+		t.Errorf("%d descriptors are open, after %d before", len(after), len(before))
 	}
 }
