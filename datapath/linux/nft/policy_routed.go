@@ -22,9 +22,10 @@ import (
 //		chain names { ether saddr . ip daddr . NAME_ID @resolved4 ct mark set NAME_ID jump named-calls }
 //		chain forward { type filter hook forward priority -5
 //			ct state related accept
-//			ct direction reply goto reply
+//			ct direction reply goto reply  # jump replies; between members, also jump calls
 //			ether saddr @routers ip saddr TRANSIT accept  # the ingress node has filtered it
 //			jump calls; jump names
+//			BETWEEN_MEMBERS tcp flags & (syn | ack) != syn jump replies
 //			goto deny
 //		}
 //	}
@@ -49,7 +50,7 @@ func routedPolicy(empty *table, p *datapath.Policy, c *classes) {
 		append(directionIs(expr.CtDirReply), goTo("reply")...),
 		acceptIf(linkIs(expr.MetaKeyOIFNAME, uplink), fromRouter), // egress for another node's member
 	}
-	var reply [][]expr.Any
+	var reply, reversed [][]expr.Any
 	for _, transit := range p.Transit {
 		forward = append(forward, acceptIf(sourceIn(transit), fromRouter))
 		reply = append(reply, acceptIf(addrIn(transit, familyOf(transit.Addr()).dstOffset),
@@ -61,14 +62,21 @@ func routedPolicy(empty *table, p *datapath.Policy, c *classes) {
 	for _, f := range families {
 		toRemote := append(familyIs(f.proto), f.loadAddr(receiver, 1), notInSet(localSet+f.suffix))
 		reply = append(reply, acceptIf(linkIs(expr.MetaKeyIIFNAME, uplink), toRemote))
+
+		// Between members, connection tracking may have missed the start of a connection, and then
+		// takes whichever end it sees first for the caller.
+		betweenMembers := slices.Concat(familyIs(f.proto), t.isMember(f, sender), t.isMember(f, receiver))
+		reversed = append(reversed, slices.Concat(betweenMembers, jumpTo("calls")))
+		forward = append(forward, slices.Concat(betweenMembers, jumpTo("evident-replies")))
 		if p.Asymmetric {
 			forward = append(forward, slices.Concat(toRemote, t.isMember(f, sender), t.isMember(f, receiver), jumpTo("untracked")))
 		}
 	}
+	t.addChain("evident-replies", t.replyRules(goTo("replies"))...)
 	// This chain is for replies whose request this node has not routed. It passes any UDP
 	// datagram that could be one, and bridgedPolicy on the caller's node checks that it is.
 	t.addChain("untracked", append(t.replyRules(goTo("replies")), append(protocolIs(unix.IPPROTO_UDP), goTo("replies")...))...)
-	t.addChain("reply", append(reply, jumpTo("replies"), t.refuse())...)
+	t.addChain("reply", slices.Concat(reply, [][]expr.Any{jumpTo("replies")}, reversed, [][]expr.Any{t.refuse()})...)
 	t.chains = append(t.chains,
 		filterChain("forward", nftables.ChainHookForward, forwardPriority+5, append(forward, goTo("deny"))...))
 }

@@ -516,6 +516,10 @@ func isStale(f conntrack.Flow, e datapath.PublishedPorts) bool {
 	to := netip.AddrPortFrom(f.Frontend.Addr, f.Frontend.Port)
 	backends := e.BackendsFor(f.Frontend.Proto, to)
 	switch {
+	case f.HasZone && len(e.Ingress.Nodes) == 0 && !e.Partial:
+		// Without ingressNodesTable its requests no longer match it. They would start a second flow,
+		// whose source port the kernel would change to tell the two apart.
+		return true
 	case isBackendAddr(f.Backend.Addr()) && !isBackendAddr(to.Addr()): // translated
 		if e.Partial { // a service may have more backends than are known
 			backends = datapath.PublishedPorts{Workloads: e.Workloads}.BackendsFor(f.Frontend.Proto, to)
