@@ -24,14 +24,14 @@ func TestMovedAddressIsAnnounced(t *testing.T) {
 	ips := []netip.Addr{remote.IPv4(), remote.IPv6()}
 	hasNeighbor := func(mac datapath.MAC) bool {
 		for _, a := range ips {
-			if out := ip(t, n.places.Path(ns), "neigh", "show", a.String(), "dev", "eth0"); !strings.Contains(out, mac.String()) {
+			if out := ip(t, n.resolver.Path(ns), "neigh", "show", a.String(), "dev", "eth0"); !strings.Contains(out, mac.String()) {
 				return false
 			}
 		}
 		return true
 	}
 	for _, a := range ips {
-		ip(t, n.places.Path(ns), "neigh", "replace", a.String(), "dev", "eth0", "lladdr", remote.MAC().String(), "nud", "reachable")
+		ip(t, n.resolver.Path(ns), "neigh", "replace", a.String(), "dev", "eth0", "lladdr", remote.MAC().String(), "nud", "reachable")
 	}
 	detached := n.o
 	detached.Endpoints = []datapathtest.Endpoint{local}
@@ -64,7 +64,7 @@ func TestMovedAddressIsAnnounced(t *testing.T) {
 		}
 		for end := time.Now().Add(testenv.Timeout); !hasNeighbor(mac); time.Sleep(time.Millisecond) {
 			if time.Now().After(end) {
-				t.Fatalf("%s: the neighbour entries were not updated:\n%s", step.what, ip(t, n.places.Path(ns), "neigh"))
+				t.Fatalf("%s: the neighbour entries were not updated:\n%s", step.what, ip(t, n.resolver.Path(ns), "neigh"))
 			}
 		}
 		last = mac

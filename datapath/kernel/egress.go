@@ -84,6 +84,7 @@ func (g egress) plan(e datapath.Egress) (p egressPlan, err error) {
 	if err != nil {
 		return p, err
 	}
+
 	p.host = host.File
 	err = netns.Do(p.host, func() error {
 		p.forward4(links, prev)
@@ -95,10 +96,11 @@ func (g egress) plan(e datapath.Egress) (p egressPlan, err error) {
 
 // forward4 enables IPv4 forwarding on every link that has an address.
 func (p *egressPlan) forward4(links []hostLink, prev nft.ForwardingGuards) {
-	all := !noForwarding.IsSet()
-	if !all { // watched but never written: the guards are removed when it changes
+	forwardsAll := !noForwarding.IsSet()
+	if !forwardsAll { // watched but never written: the guards are removed when it changes
 		p.settings = append(p.settings, noForwarding)
 	}
+
 	for _, l := range links {
 		if l.uplink {
 			for _, s := range uplinkSysctls(l.name) {
@@ -107,7 +109,7 @@ func (p *egressPlan) forward4(links []hostLink, prev nft.ForwardingGuards) {
 			continue
 		}
 		written := (l.has4 || l.has6) && p.want(forwarding(l.name))
-		if !all && (written || slices.Contains(prev.Links, l.name)) {
+		if !forwardsAll && (written || slices.Contains(prev.Links, l.name)) {
 			p.guards.Links = append(p.guards.Links, l.name)
 		}
 	}
@@ -120,13 +122,17 @@ func (p *egressPlan) forward6(links []hostLink, prev nft.ForwardingGuards, neede
 	enable := needed && !forwardAll6.IsSetOrAbsent()
 	switch {
 	case prev.All6 && !isTakenOver6(prev):
-		p.guards.All6, p.guards.RA, p.guards.Sentinel6 = true, prev.RA, prev.Sentinel6 && !enable
+		p.guards.All6 = true
+		p.guards.RA = prev.RA
+		p.guards.Sentinel6 = prev.Sentinel6 && !enable
 	case prev.All6:
 		p.missing = append(p.missing, restoreRA(links, prev)...)
 	case enable:
-		p.guards.All6, p.guards.RA = true, linksWithAcceptRA(links, raAlways)
+		p.guards.All6 = true
+		p.guards.RA = linksWithAcceptRA(links, raAlways)
 		slices.Sort(p.guards.RA) // as it will be read back
 	}
+
 	if p.guards.All6 {
 		for _, name := range append(linksWithAcceptRA(links, raOnHosts), linksWithAcceptRA(links, raAlways)...) {
 			p.want(acceptRA(name, raAlways))
@@ -135,9 +141,11 @@ func (p *egressPlan) forward6(links []hostLink, prev nft.ForwardingGuards, neede
 			p.settings = append(p.settings, sentinel6)
 		}
 	}
+
 	if needed {
 		p.want(forwardAll6)
 	}
+
 	if p.guards.All6 && !p.guards.Sentinel6 {
 		p.missing = append(p.missing, sentinel6)
 		// A link's own setting only selects router behaviour in neighbour discovery.
@@ -211,12 +219,13 @@ func (l hostLink) isContainerBridge6() bool {
 
 // hostLinks returns the host's links, except for loopback and the links that attach the host itself
 // as a workload.
-func hostLinks(h *rtnl.Conn, uplinks string) (out []hostLink, err error) {
-	links, err := h.Links()
+func hostLinks(host *rtnl.Conn, uplinks string) (out []hostLink, err error) {
+	links, err := host.Links()
 	if err != nil {
 		return nil, err
 	}
-	addrs, err := h.Addresses()
+
+	addrs, err := host.Addresses()
 	has4, has6 := map[int32]bool{}, map[int32]bool{}
 	for _, a := range addrs {
 		if a.Scope == unix.RT_SCOPE_UNIVERSE {
@@ -224,22 +233,31 @@ func hostLinks(h *rtnl.Conn, uplinks string) (out []hostLink, err error) {
 			has6[a.Index] = has6[a.Index] || a.Prefix.Addr().Is6()
 		}
 	}
+
 	hasVeth, hasOther := map[int32]bool{}, map[int32]bool{}
 	for _, l := range links {
 		isVeth := l.Kind == string(datapath.Veth)
 		hasVeth[l.Master] = hasVeth[l.Master] || isVeth
 		hasOther[l.Master] = hasOther[l.Master] || !isVeth
 	}
+
 	for _, l := range links {
 		onlyVeths := l.Kind == string(datapath.Bridge) && hasVeth[l.Index] && !hasOther[l.Index]
 		uplink := strings.HasPrefix(l.Name, uplinks)
 		if l.Name != "lo" && (uplink || !l.Ours()) {
-			out = append(out, hostLink{l.Name, uplink, has4[l.Index], has6[l.Index], onlyVeths})
+			out = append(out, hostLink{
+				name:      l.Name,
+				uplink:    uplink,
+				has4:      has4[l.Index],
+				has6:      has6[l.Index],
+				onlyVeths: onlyVeths,
+			})
 		}
 	}
 	return out, err
 }
 
+// set writes the egress rules, and only then enables forwarding.
 func (g egress) set(e datapath.Egress) error {
 	p, err := g.plan(e)
 	if err != nil {
@@ -248,9 +266,11 @@ func (g egress) set(e datapath.Egress) error {
 	if err := g.tables.SetEgress(e, p.guards); err != nil {
 		return err
 	}
+
 	if err := netns.Do(p.host, func() error { return sysctl.Write(p.missing) }); err != nil {
 		return err
 	}
+
 	// Recorded only now, so that a crash between the writes is not mistaken for a takeover.
 	if p.guards.All6 && !p.guards.Sentinel6 {
 		p.guards.Sentinel6 = true
@@ -258,10 +278,12 @@ func (g egress) set(e datapath.Egress) error {
 			return err
 		}
 	}
+
 	g.settings.watch(datapath.NS{}, watchedSettings{p.host, p.settings})
 	return g.tables.AcceptUplinks(e.Uplinks)
 }
 
+// read returns want if its rules and settings are all in place, and otherwise a different value.
 func (g egress) read(want datapath.Egress) (e datapath.Egress, err error) {
 	if want == (datapath.Egress{}) {
 		g.settings.forget(datapath.NS{})
@@ -271,6 +293,7 @@ func (g egress) read(want datapath.Egress) (e datapath.Egress, err error) {
 		}
 		return e, ignoreUnsupported(err)
 	}
+
 	p, err := g.plan(want)
 	if err != nil {
 		return e, ignoreUnsupported(err)
@@ -308,6 +331,7 @@ func (g egress) del() error {
 	if err != nil {
 		return err
 	}
+
 	err = netns.Do(host.File, func() error {
 		var restore []sysctl.Setting
 		if noForwarding.IsSet() {

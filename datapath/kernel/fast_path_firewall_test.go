@@ -83,7 +83,7 @@ func TestHostBypassEndsWhileReconcilerIsBusy(t *testing.T) {
 	n := newFastLab(t, bestStage()).b
 	n.stopFast()
 	r := &stalledReconciler{Reconciler: n.loop, waiting: wake.New()}
-	cfg := fastpath.Config{Places: n.places, Dir: n.pins, Object: fastpath.Object()}
+	cfg := fastpath.Config{Places: n.resolver, Dir: n.pins, Object: fastpath.Object()}
 	n.fast = fastpath.New(r, n.Kernel, cfg, slog.New(slog.DiscardHandler))
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)

@@ -38,7 +38,7 @@ type fastNode struct {
 
 func (n *fastNode) startFast(t *testing.T, object []byte) {
 	t.Helper()
-	cfg := fastpath.Config{Places: n.places, Dir: n.pins, Object: object}
+	cfg := fastpath.Config{Places: n.resolver, Dir: n.pins, Object: object}
 	n.fast = fastpath.New(n.loop, n.Kernel, cfg, slog.New(slog.NewTextHandler(&n.log, nil)))
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup

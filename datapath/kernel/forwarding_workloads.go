@@ -19,11 +19,12 @@ import (
 // two interfaces that are up, besides loopback, and forwarding is enabled. The setting is not
 // enough, because a new namespace inherits it from the host. It is safe for concurrent use.
 func (k *Kernel) Forwards(ns datapath.NS) (forwards bool, err error) {
-	c, err := rtnl.Open(k.places.Path(ns), ns.Inode)
+	c, err := rtnl.Open(k.resolver.Path(ns), ns.Inode)
 	if err != nil {
 		return false, err
 	}
 	defer c.Close()
+
 	links, err := c.Links()
 	if err != nil {
 		return false, fmt.Errorf("failed to list the interfaces in %s: %w", ns, err)
@@ -38,6 +39,7 @@ func (k *Kernel) Forwards(ns datapath.NS) (forwards bool, err error) {
 	if len(up) < 2 {
 		return false, nil
 	}
+
 	settings := []string{"net/ipv6/conf/all/forwarding"}
 	for _, name := range up {
 		settings = append(settings, filepath.Join("net/ipv4/conf", name, "forwarding"))
@@ -65,6 +67,7 @@ func (k *Kernel) WatchForwarding(
 	}
 	defer context.AfterFunc(ctx, func() { s.Close() })()
 	defer s.Close()
+
 	lost := func() { changed(datapath.NS{}, true) }
 	lost() // changes from before the socket was open
 	err = netlink.Receive(s, func(_ []syscall.NetlinkMessage, oob []byte) {

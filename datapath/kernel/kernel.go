@@ -49,7 +49,7 @@ type Kernel struct {
 	*notifications
 	*foreignNamespaces
 
-	places    netns.Resolver
+	resolver  netns.Resolver
 	wireguard []string
 	links     *rtnl.Writer
 
@@ -80,12 +80,13 @@ func New(cfg Config) *Kernel {
 		program, _ := os.Executable() // a failure is reported when the command is started
 		cfg.WireGuard = []string{program, "wireguard"}
 	}
+
 	queue, tables := newNotifications(), nft.NewTables(resolver)
 	k := &Kernel{
 		Host:          hostinfo.New(resolver, tables, cfg.WireGuard),
 		Tables:        tables,
 		Sockets:       sockdiag.New(resolver),
-		places:        resolver,
+		resolver:      resolver,
 		wireguard:     cfg.WireGuard,
 		own:           map[string]*namespace{},
 		workloads:     map[datapath.NS]*namespace{},
@@ -94,11 +95,12 @@ func New(cfg Config) *Kernel {
 
 		notifications: queue,
 		foreignNamespaces: &foreignNamespaces{
-			places: resolver, queue: queue,
+			resolver: resolver, queue: queue,
 			changers: changers{tables: tables, seen: map[string]time.Time{}},
 		},
 		settings: newSettingsWatch(queue),
 	}
+
 	k.links = rtnl.NewWriter(func(ns datapath.NS) (*rtnl.Conn, error) {
 		n, err := k.openNamespace(ns)
 		if err != nil {
@@ -106,6 +108,7 @@ func New(cfg Config) *Kernel {
 		}
 		return n.Conn, nil
 	}, cfg.WireGuard)
+
 	k.egress = egress{tables, k.settings, func() (*rtnl.Conn, error) {
 		n, err := k.hostNamespace()
 		if err != nil {
@@ -121,6 +124,7 @@ func (k *Kernel) Close() {
 	k.CloseForeign()
 	k.spare.Drop()
 	k.settings.close()
+
 	for name, n := range k.own {
 		n.close()
 		delete(k.own, name)
@@ -133,6 +137,7 @@ func (k *Kernel) Close() {
 		k.names.close()
 		k.names = nil
 	}
+
 	k.Tables.Close()
 }
 
@@ -145,6 +150,7 @@ func (k *Kernel) Apply(ctx context.Context, op datapath.Op) error {
 	if trace.IsEnabled() {
 		defer trace.StartRegion(ctx, fmt.Sprintf("%T", op)).End()
 	}
+
 	err := k.apply(op)
 	if err == nil || datapath.FaultOf(err) != "" {
 		return err

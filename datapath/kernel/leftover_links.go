@@ -19,39 +19,43 @@ func (r *reader) findLeftoverLinks() {
 		return
 	}
 	k.searched = true
-	known := map[uint64]bool{k.host.Inode: true}
+
+	visited := map[uint64]bool{k.host.Inode: true}
 	for _, h := range k.own {
-		known[h.Inode] = true
+		visited[h.Inode] = true
 	}
+
 	type place struct {
 		inode uint64
 		name  string
 	}
-	wanted, handed := map[place]bool{}, map[datapath.Owner]datapath.Link{}
+	wanted, handedOver := map[place]bool{}, map[datapath.Owner]datapath.Link{}
 	for key, l := range r.want.links {
 		wanted[place{key.NS.Inode, key.Name}] = true
 		if !l.HandoverAddrs.IsEmpty() {
-			handed[l.Owner] = *l
+			handedOver[l.Owner] = *l
 		}
 	}
+
 	for _, path := range namespacePaths() {
 		inode, err := netns.Inode(path)
-		if err != nil || known[inode] {
+		if err != nil || visited[inode] {
 			continue // gone, or already searched
 		}
-		known[inode] = true
+		visited[inode] = true
 		h, err := rtnl.Open(path, inode)
 		if err != nil {
 			continue
 		}
+
 		links, _ := h.Links()
 		for _, l := range links {
-			guest := datapath.Link{Kind: datapath.Kind(l.Kind)}.InWorkload()
-			if !guest || !l.Ours() || wanted[place{inode, l.Name}] || !k.hasParentHere(h, l) {
+			inWorkload := datapath.Link{Kind: datapath.Kind(l.Kind)}.InWorkload()
+			if !inWorkload || !l.Ours() || wanted[place{inode, l.Name}] || !k.hasParentHere(h, l) {
 				continue
 			}
-			if taken, ok := handed[l.Owner()]; ok {
-				r.s.Links[taken.Key()] = datapath.LinkState{Link: taken, Up: true}
+			if taken, ok := handedOver[l.Owner()]; ok {
+				r.state.Links[taken.Key()] = datapath.LinkState{Link: taken, Up: true}
 			} else {
 				k.leftoverLinks[datapath.LinkKey{
 					NS: datapath.NS{Path: path, Inode: inode}, Name: l.Name,
@@ -65,16 +69,16 @@ func (r *reader) findLeftoverLinks() {
 // hasParentHere reports whether the parent of a link in another namespace is in the host's
 // namespace or in one of heddle's.
 func (k *Kernel) hasParentHere(h *rtnl.Conn, l rtnl.Link) bool {
-	ok := func(at *namespace) bool {
+	isParentIn := func(at *namespace) bool {
 		into, err := h.HasPeerIn(l, at.File)
 		return err == nil && into
 	}
 	for _, n := range k.own {
-		if ok(n) {
+		if isParentIn(n) {
 			return true
 		}
 	}
-	return ok(k.host)
+	return isParentIn(k.host)
 }
 
 // namespacePaths returns paths to all network namespaces that are visible to this process.

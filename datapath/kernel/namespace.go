@@ -39,6 +39,7 @@ func desiredSysctls(n datapath.Namespace) []sysctl.Setting {
 	if !n.IsWorkload() {
 		all = append(all, noICMPv6Limit)
 	}
+
 	if n.Forwards {
 		// Use loose mode regardless of the host: clients of other nodes arrive on the bridge, not
 		// on the uplink.
@@ -53,6 +54,7 @@ func desiredSysctls(n datapath.Namespace) []sysctl.Setting {
 	if forward == "1" {
 		all = append(all, keepHalfClosed)
 	}
+
 	return append(all, sysctl.Setting("net/ipv4/ip_forward="+forward),
 		sysctl.Setting("net/ipv4/conf/all/send_redirects=0"),
 		sysctl.Setting("net/ipv6/conf/all/forwarding="+forward))
@@ -64,12 +66,14 @@ func (k *Kernel) setNamespace(n datapath.Namespace) error {
 	if n.IsWorkload() {
 		repair = func() error { return rtnl.MarkLoopback(n.Owner) }
 	}
-	err := k.spare.Make(k.places.Named, n.Name, prepare)
+
+	err := k.spare.Make(k.resolver.Named, n.Name, prepare)
 	created := err == nil
 	if err != nil && !errors.Is(err, os.ErrExist) {
 		return err
 	}
-	h, err := rtnl.Open(k.places.Named.Path(n.Name), 0)
+
+	h, err := rtnl.Open(k.resolver.Named.Path(n.Name), 0)
 	if err != nil {
 		return err
 	}
@@ -87,10 +91,12 @@ func (k *Kernel) setNamespace(n datapath.Namespace) error {
 			return err
 		}
 	}
+
 	if err := k.adopt(n.Name, h); err != nil {
 		return err
 	}
-	if h.Workload = n.IsWorkload(); !h.Workload {
+	h.Workload = n.IsWorkload()
+	if !h.Workload {
 		k.settings.watch(n.NS(), watchedSettings{h.File, desiredSysctls(n)})
 	}
 	return nil
@@ -103,18 +109,22 @@ func (k *Kernel) adopt(name string, h *rtnl.Conn) error {
 		h.Close()
 		return err
 	}
-	n, err := &namespace{Conn: h}, error(nil)
-	if n.watcher, err = k.watchIn(datapath.Namespace{Name: name}.NS(), h); err != nil {
+
+	ns := datapath.Namespace{Name: name}.NS()
+	n := &namespace{Conn: h}
+	var err error
+	if n.watcher, err = k.watchIn(ns, h); err != nil {
 		n.close()
 		return err
 	}
+
 	if old := k.own[name]; old != nil {
-		k.settings.forget(datapath.Namespace{Name: name}.NS())
+		k.settings.forget(ns)
 		old.close()
 	}
 	delete(k.foreign, name)
 	k.own[name] = n
-	k.notify(datapath.Namespace{Name: name}.NS(), 0, false)
+	k.notify(ns, 0, false)
 	return nil
 }
 
@@ -141,13 +151,14 @@ func (k *Kernel) delNamespace(name string) error {
 		return nil
 	}
 	defer k.closeUnnamed(name)
-	if inode, err := netns.Inode(k.places.Named.Path(name)); err != nil || inode != h.Inode {
+	if inode, err := netns.Inode(k.resolver.Named.Path(name)); err != nil || inode != h.Inode {
 		return nil // the name was removed, or now refers to another namespace
 	}
+
 	if err := k.delTunnels(h.Conn); err != nil {
 		return err
 	}
-	return k.places.Named.Remove(name)
+	return k.resolver.Named.Remove(name)
 }
 
 // delTunnels deletes a namespace's VXLAN, WireGuard, macvlan and ipvlan devices. If it has
@@ -158,20 +169,22 @@ func (k *Kernel) delTunnels(h *rtnl.Conn) error {
 	if err != nil {
 		return err
 	}
-	underlay := false
+
+	isUnderlay := false
 	for _, l := range links {
 		switch datapath.Kind(l.Kind) {
 		case datapath.VXLAN, datapath.Macvlan, datapath.IPvlan:
 			err = h.DelLink(l)
 		case datapath.WireGuard:
-			underlay = true
+			isUnderlay = true
 			err = k.links.DelWireGuard(h, l.Name)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	if !underlay {
+
+	if !isUnderlay {
 		return nil
 	}
 	for _, other := range k.own {
@@ -184,28 +197,36 @@ func (k *Kernel) delTunnels(h *rtnl.Conn) error {
 
 func delVXLANsOver(underlay, h *rtnl.Conn) error {
 	links, err := h.Links()
+	if err != nil {
+		return err
+	}
+
 	for _, l := range links {
-		if err != nil || l.Kind != string(datapath.VXLAN) {
+		if l.Kind != string(datapath.VXLAN) {
 			continue
 		}
-		var over bool
-		if over, err = h.HasPeerIn(l, underlay.File); over {
+		isOver, err := h.HasPeerIn(l, underlay.File)
+		if isOver {
 			err = h.DelLink(l)
 		}
+		if err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
 // findNamespaces opens the namespaces that carry heddle's mark and closes those that are
 // gone or replaced.
 func (k *Kernel) findNamespaces() error {
-	names, err := k.places.Named.List()
+	names, err := k.resolver.Named.List()
 	if err != nil {
 		return err
 	}
+
 	exists := map[string]bool{}
 	for _, name := range names {
-		inode, err := netns.Inode(k.places.Named.Path(name))
+		inode, err := netns.Inode(k.resolver.Named.Path(name))
 		if err != nil {
 			continue // removed since it was listed
 		}
@@ -216,7 +237,8 @@ func (k *Kernel) findNamespaces() error {
 		if k.foreign[name] == inode {
 			continue
 		}
-		h, err := rtnl.Open(k.places.Named.Path(name), inode)
+
+		h, err := rtnl.Open(k.resolver.Named.Path(name), inode)
 		if err != nil {
 			continue
 		}
@@ -225,16 +247,18 @@ func (k *Kernel) findNamespaces() error {
 			h.Close()
 			continue
 		}
+
 		k.closeUnnamed(name)
 		if err := k.adopt(name, h); err != nil {
 			return err
 		}
 		exists[name] = true
 	}
+
 	for name, h := range k.own {
 		// Restore a deleted name. A new namespace would leave the processes in the old one without
 		// a network.
-		if !exists[name] && k.places.Named.Name(name, h.File) != nil {
+		if !exists[name] && k.resolver.Named.Name(name, h.File) != nil {
 			k.closeUnnamed(name)
 		}
 	}
@@ -255,9 +279,9 @@ func (k *Kernel) closeUnnamed(name string) {
 	}
 }
 
-// namespace returns the observed state of an open namespace. If its settings are wrong,
+// readNamespace returns the observed state of an open namespace. If its settings are wrong,
 // the result has no owner, so that the reconciler prepares it again.
-func (k *Kernel) namespace(
+func (k *Kernel) readNamespace(
 	h *rtnl.Conn, name string, lo rtnl.Link, want datapath.Namespace,
 ) (datapath.Namespace, error) {
 	n := datapath.Namespace{Name: name, Owner: lo.Owner(), Forwards: want.Forwards, Device: want.Device}
@@ -268,13 +292,14 @@ func (k *Kernel) namespace(
 	if h.Workload {
 		return n, nil
 	}
+
 	list := desiredSysctls(n)
-	holds := false
+	allSet := false
 	err := netns.Visit(h.File, func() error {
-		holds = !slices.ContainsFunc(list, func(s sysctl.Setting) bool { return !s.IsSetOrAbsent() })
+		allSet = !slices.ContainsFunc(list, func(s sysctl.Setting) bool { return !s.IsSetOrAbsent() })
 		return nil
 	})
-	if holds {
+	if allSet {
 		k.settings.watch(n.NS(), watchedSettings{h.File, list})
 	} else {
 		n.Owner = ""

@@ -43,12 +43,14 @@ func (r *notifications) add(events []datapath.Event, lost bool) {
 	if len(events) == 0 && !lost {
 		return
 	}
+
 	r.mu.Lock()
 	for _, n := range events {
 		r.events[n.Key()] = n
 	}
 	r.lost = r.lost || lost
 	r.mu.Unlock()
+
 	if lost {
 		r.overruns.Add(1)
 	}
@@ -107,14 +109,20 @@ type watcher struct {
 // watchIn starts reading the notifications of an open namespace.
 func (k *Kernel) watchIn(ns datapath.NS, h *rtnl.Conn) (*watcher, error) {
 	w := &watcher{
-		ns: ns, queue: k.notifications, tables: k.Tables, settings: k.settings,
-		links:  map[int32]rtnl.Link{},
-		closed: make(chan struct{}), file: h.File, command: k.wireguard,
+		ns:       ns,
+		queue:    k.notifications,
+		tables:   k.Tables,
+		settings: k.settings,
+		links:    map[int32]rtnl.Link{},
+		closed:   make(chan struct{}),
+		file:     h.File,
+		command:  k.wireguard,
 	}
-	shares := ns != (datapath.NS{}) && len(k.own) >= ownListeners
+
+	usesShared := ns != (datapath.NS{}) && len(k.own) >= ownListeners
 	err := netns.Visit(h.File, func() error {
 		for protocol, list := range groups {
-			if shares && protocol == unix.NETLINK_ROUTE {
+			if usesShared && protocol == unix.NETLINK_ROUTE {
 				continue
 			}
 			s, err := netlink.Listen(protocol, list...)
@@ -125,8 +133,9 @@ func (k *Kernel) watchIn(ns datapath.NS, h *rtnl.Conn) (*watcher, error) {
 		}
 		return nil
 	})
+
 	w.mu.Lock() // hold back notifications until the links are known
-	if err == nil && shares {
+	if err == nil && usesShared {
 		w.unshare, err = k.share(w)
 	}
 	if err == nil { // list after subscribing, so that no change is missed
@@ -141,6 +150,7 @@ func (k *Kernel) watchIn(ns datapath.NS, h *rtnl.Conn) (*watcher, error) {
 		w.close()
 		return nil, err
 	}
+
 	for _, s := range w.sockets {
 		w.readers.Go(func() { w.read(s) })
 	}
@@ -168,6 +178,7 @@ func (w *watcher) read(s *os.File) {
 	if err != nil {
 		return // closed
 	}
+
 	buf := make([]byte, netlink.MaxNotificationSize)
 	for lost := false; ; {
 		var n int
@@ -180,6 +191,7 @@ func (w *watcher) read(s *os.File) {
 			}
 			return err != unix.EAGAIN
 		})
+
 		switch {
 		case closed != nil:
 			return
@@ -212,6 +224,7 @@ func (w *watcher) decode(m syscall.NetlinkMessage) []datapath.Event {
 	if t := m.Header.Type; t>>8 == unix.NFNL_SUBSYS_NFTABLES {
 		return w.decodeTable(m)
 	}
+
 	b := m.Data
 	switch m.Header.Type {
 	case unix.RTM_NEWLINK, unix.RTM_DELLINK:
@@ -236,21 +249,30 @@ func (w *watcher) decode(m syscall.NetlinkMessage) []datapath.Event {
 			return []datapath.Event{datapath.RuleEvent{RuleKey: r, Gone: gone}}
 		}
 	case unix.RTM_NEWROUTE, unix.RTM_DELROUTE:
-		r, ok := rtnl.ParseRoute(b)
-		link, gone := w.links[r.Link].Name, m.Header.Type == unix.RTM_DELROUTE
-		if row, ours := r.Row(w.ns, link); ok && ours {
-			return []datapath.Event{datapath.RouteEvent{Route: row, Gone: gone}}
-		}
-		if gone && r.Connected() && r.Source.IsValid() && link != "" { // see readAddresses
-			at := netip.PrefixFrom(r.Source, r.Prefix.Bits())
-			return []datapath.Event{datapath.AddressEvent{
-				Address: datapath.Address{NS: w.ns, Link: link, Prefix: at}, Gone: true,
-			}}
-		}
-		if e, is := decodeRemoval(m); is && (link != "" || !gone) {
-			e.NS = w.ns
-			return []datapath.Event{e}
-		}
+		return w.decodeRoute(m)
+	}
+	return nil
+}
+
+func (w *watcher) decodeRoute(m syscall.NetlinkMessage) []datapath.Event {
+	r, ok := rtnl.ParseRoute(m.Data)
+	link := w.links[r.Link].Name
+	gone := m.Header.Type == unix.RTM_DELROUTE
+	if row, ours := r.Row(w.ns, link); ok && ours {
+		return []datapath.Event{datapath.RouteEvent{Route: row, Gone: gone}}
+	}
+
+	// An address counts as missing without its connected route; see readAddresses.
+	if gone && r.Connected() && r.Source.IsValid() && link != "" {
+		prefix := netip.PrefixFrom(r.Source, r.Prefix.Bits())
+		return []datapath.Event{datapath.AddressEvent{
+			Address: datapath.Address{NS: w.ns, Link: link, Prefix: prefix}, Gone: true,
+		}}
+	}
+
+	if e, isRemoval := decodeRemoval(m); isRemoval && (link != "" || !gone) {
+		e.NS = w.ns
+		return []datapath.Event{e}
 	}
 	return nil
 }
@@ -277,11 +299,13 @@ func (w *watcher) decodeLink(b []byte, gone bool) []datapath.Event {
 		l.Kind == "" && l.Name != "lo" && w.ns != (datapath.NS{}), fallbackDevices[l.Name]:
 		return nil
 	}
+
 	var events []datapath.Event
 	if old := w.links[l.Index]; old.Name != "" && old.Name != l.Name {
 		events = append(events, linkEvent(w.ns, old, true))
 	}
-	if w.links[l.Index] = l; gone {
+	w.links[l.Index] = l
+	if gone {
 		delete(w.links, l.Index)
 	}
 	if l.Kind == string(datapath.WireGuard) {
@@ -306,6 +330,7 @@ func (w *watcher) decodeAddr(b []byte, gone bool) []datapath.Event {
 	if !ok || l.Name == "" {
 		return nil
 	}
+
 	events := []datapath.Event{
 		datapath.AddressEvent{
 			Address: datapath.Address{NS: w.ns, Link: l.Name, Prefix: row.Prefix}, Gone: gone,
@@ -340,6 +365,7 @@ func (w *watcher) decodeFDB(b []byte, gone bool) []datapath.Event {
 	if e.Self && l.Kind != string(datapath.VXLAN) {
 		return nil
 	}
+
 	f := datapath.FDBEntry{NS: w.ns, Link: l.Name, MAC: e.MAC}
 	if e.Self {
 		f.VTEP = e.VTEP
@@ -350,9 +376,10 @@ func (w *watcher) decodeFDB(b []byte, gone bool) []datapath.Event {
 // decodeTable reports changes by other processes to heddle's tables and to the iptables chains
 // that it shares with them. It omits balancers, which the reconciler does not repair; see WatchRules.
 func (w *watcher) decodeTable(m syscall.NetlinkMessage) []datapath.Event {
-	shared := w.ns == (datapath.NS{}) && nft.AffectsAcceptRules(m)
 	table := nft.TableOf(m)
-	if (shared || nft.IsOurs(table) && !nft.IsBalancer(table)) && !w.tables.IsOwnPortID(m.Header.Pid) {
+	isShared := w.ns == (datapath.NS{}) && nft.AffectsAcceptRules(m)
+	isReconciled := nft.IsOurs(table) && !nft.IsBalancer(table)
+	if (isShared || isReconciled) && !w.tables.IsOwnPortID(m.Header.Pid) {
 		return []datapath.Event{datapath.TableEvent{NS: w.ns, Table: table}}
 	}
 	return nil
@@ -369,15 +396,17 @@ func (k *Kernel) watchNames() error {
 	if k.names != nil {
 		return nil
 	}
+
 	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
 	if err != nil {
-		return fmt.Errorf("failed to watch %s: %w", k.places.Named, err)
+		return fmt.Errorf("failed to watch %s: %w", k.resolver.Named, err)
 	}
-	if _, err := unix.InotifyAddWatch(fd, string(k.places.Named),
+	if _, err := unix.InotifyAddWatch(fd, string(k.resolver.Named),
 		unix.IN_DELETE|unix.IN_MOVED_FROM); err != nil {
 		unix.Close(fd)
-		return fmt.Errorf("failed to watch %s: %w", k.places.Named, err)
+		return fmt.Errorf("failed to watch %s: %w", k.resolver.Named, err)
 	}
+
 	k.names = &nameWatch{os.NewFile(uintptr(fd), "inotify"), make(chan struct{})}
 	go func(n *nameWatch) {
 		defer close(n.done)
@@ -392,17 +421,19 @@ func (n *nameWatch) close() {
 }
 
 func (n *nameWatch) read(queue *notifications) {
+	const maskOffset, lenOffset = 4, 12 // in struct inotify_event
 	buf := make([]byte, 16*(unix.SizeofInotifyEvent+unix.NAME_MAX+1))
 	for {
 		c, err := n.file.Read(buf)
 		if err != nil {
 			return // closed
 		}
+
 		var events []datapath.Event
 		lost := false
 		for b := buf[:c]; len(b) >= unix.SizeofInotifyEvent; {
-			length := int(netlink.U32(b[12:]))
-			lost = lost || netlink.U32(b[4:])&unix.IN_Q_OVERFLOW != 0
+			length := int(netlink.U32(b[lenOffset:]))
+			lost = lost || netlink.U32(b[maskOffset:])&unix.IN_Q_OVERFLOW != 0
 			if name := netlink.Text(b[unix.SizeofInotifyEvent:][:length]); name != "" {
 				events = append(events, datapath.NamespaceEvent{Name: name})
 			}

@@ -42,6 +42,7 @@ func (k *Kernel) openNamespace(ns datapath.NS) (*namespace, error) {
 	if ns.Path == "" {
 		return k.hostNamespace()
 	}
+
 	// heddle creates this namespace itself, so a missing one is not reported as a fault.
 	if name, ok := netns.OwnName(ns); ok {
 		if n := k.own[name]; n != nil {
@@ -49,10 +50,11 @@ func (k *Kernel) openNamespace(ns datapath.NS) (*namespace, error) {
 		}
 		return nil, fmt.Errorf("namespace %s not found: %w", name, unix.ENOENT)
 	}
+
 	if n := k.workloads[ns]; n != nil {
 		return n, nil
 	}
-	h, err := rtnl.Open(k.places.Path(ns), ns.Inode)
+	h, err := rtnl.Open(k.resolver.Path(ns), ns.Inode)
 	if err != nil {
 		return nil, err
 	}
@@ -62,22 +64,25 @@ func (k *Kernel) openNamespace(ns datapath.NS) (*namespace, error) {
 }
 
 func (k *Kernel) hostNamespace() (*namespace, error) {
-	if k.host == nil {
-		h, err := rtnl.Open(k.places.Path(datapath.NS{}), 0)
-		if err != nil {
-			return nil, err
-		}
-		n := &namespace{Conn: h}
-		if n.watcher, err = k.watchIn(datapath.NS{}, h); err == nil {
-			n.unwatch, err = k.watchLinks()
-		}
-		if err != nil {
-			n.close()
-			return nil, err
-		}
-		k.host = n
+	if k.host != nil {
+		return k.host, nil
 	}
-	return k.host, nil
+
+	h, err := rtnl.Open(k.resolver.Path(datapath.NS{}), 0)
+	if err != nil {
+		return nil, err
+	}
+
+	n := &namespace{Conn: h}
+	if n.watcher, err = k.watchIn(datapath.NS{}, h); err == nil {
+		n.unwatch, err = k.watchLinks()
+	}
+	if err != nil {
+		n.close()
+		return nil, err
+	}
+	k.host = n
+	return n, nil
 }
 
 // nftConn returns the nftables connection of an open namespace.

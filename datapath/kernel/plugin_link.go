@@ -19,12 +19,13 @@ func (k *Kernel) ReturnLink(g datapath.PluginLink) error {
 func (k *Kernel) withNamespaces(
 	g datapath.PluginLink, do func(host, in *rtnl.Conn, g datapath.PluginLink) error,
 ) error {
-	host, err := rtnl.Open(k.places.Path(datapath.NS{}), 0)
+	host, err := rtnl.Open(k.resolver.Path(datapath.NS{}), 0)
 	if err != nil {
 		return err
 	}
 	defer host.Close()
-	in, err := rtnl.Open(k.places.Path(g.NS), g.NS.Inode)
+
+	in, err := rtnl.Open(k.resolver.Path(g.NS), g.NS.Inode)
 	if err != nil {
 		return err
 	}

@@ -12,10 +12,14 @@ import (
 // Read returns the observed state of all of heddle's kernel objects, without changing them.
 func (k *Kernel) Read(ctx context.Context, want *datapath.Config) (*datapath.State, error) {
 	r := reader{
-		k: k, s: datapath.NewState(), want: indexDesired(want),
-		stray: map[datapath.LinkKey]rtnl.Link{}, parents: map[datapath.LinkKey]rtnl.Link{},
+		k:       k,
+		state:   datapath.NewState(),
+		want:    indexDesired(want),
+		stray:   map[datapath.LinkKey]rtnl.Link{},
+		parents: map[datapath.LinkKey]rtnl.Link{},
 	}
 	defer k.CloseForeign()
+
 	if err := k.findNamespaces(); err != nil {
 		return nil, err
 	}
@@ -30,6 +34,7 @@ func (k *Kernel) Read(ctx context.Context, want *datapath.Config) (*datapath.Sta
 			return nil, fmt.Errorf("failed to read namespace %s: %w", name, err)
 		}
 	}
+
 	host, err := k.hostNamespace()
 	if err != nil {
 		return nil, err
@@ -43,19 +48,21 @@ func (k *Kernel) Read(ctx context.Context, want *datapath.Config) (*datapath.Sta
 	if err := r.readTables(datapath.NS{}, host); err != nil {
 		return nil, fmt.Errorf("failed to read the host namespace: %w", err)
 	}
-	if r.s.Egress, err = k.egress.read(want.Egress); err != nil {
+	if r.state.Egress, err = k.egress.read(want.Egress); err != nil {
 		return nil, fmt.Errorf("failed to read the egress configuration: %w", err)
 	}
+
 	r.matchStrayPeers()
 	r.tolerateDisabledIPv6(want)
 	r.inheritOwners()
-	return r.s, nil
+	return r.state, nil
 }
 
+// reader collects the observed state during one Read.
 type reader struct {
-	k    *Kernel
-	s    *datapath.State
-	want desiredState
+	k     *Kernel
+	state *datapath.State
+	want  desiredState
 
 	stray   map[datapath.LinkKey]rtnl.Link // veths that are not desired or have the wrong peer
 	parents map[datapath.LinkKey]rtnl.Link // parents of desired links; zero if missing
@@ -63,83 +70,88 @@ type reader struct {
 
 // inheritOwners gives objects that carry no mark of their own the owner of their link.
 func (r *reader) inheritOwners() {
-	owner := make(map[datapath.LinkKey]datapath.Owner, 2*len(r.s.Links))
-	for _, n := range r.s.Namespaces {
+	owner := make(map[datapath.LinkKey]datapath.Owner, 2*len(r.state.Links))
+	for _, n := range r.state.Namespaces {
 		owner[datapath.LinkKey{NS: n.NS(), Name: datapath.UnreachableLink}] = n.Owner
 	}
-	for k, l := range r.s.Links {
+	for k, l := range r.state.Links {
 		owner[k] = l.Owner
 		owner[l.Peer.Key()] = l.Peer.Owner
 	}
-	for k, a := range r.s.Addresses {
+
+	for k, a := range r.state.Addresses {
 		a.Owner = owner[datapath.LinkKey{NS: a.NS, Name: a.Link}]
-		r.s.Addresses[k] = a
+		r.state.Addresses[k] = a
 	}
-	for k, l := range r.s.SourceGuards {
+	for k, l := range r.state.SourceGuards {
 		l.Owner = owner[k]
-		r.s.SourceGuards[k] = l
+		r.state.SourceGuards[k] = l
 	}
-	for k, n := range r.s.Neighbors {
+	for k, n := range r.state.Neighbors {
 		n.Owner = owner[datapath.LinkKey{NS: n.NS, Name: n.Link}]
-		r.s.Neighbors[k] = n
+		r.state.Neighbors[k] = n
 	}
-	for k, row := range r.s.Routes {
+	for k, row := range r.state.Routes {
 		row.Owner = owner[datapath.LinkKey{NS: row.NS, Name: row.Link}]
-		r.s.Routes[k] = row
+		r.state.Routes[k] = row
 	}
-	for k, f := range r.s.FDB {
+	for k, f := range r.state.FDB {
 		f.Owner = owner[datapath.LinkKey{NS: f.NS, Name: f.Link}]
-		r.s.FDB[k] = f
+		r.state.FDB[k] = f
 	}
 }
 
+// readOwn reads one of the namespaces that heddle created.
 func (r *reader) readOwn(name string, h *namespace) error {
 	lo, err := h.LinkByName("lo")
 	if err != nil {
 		return err
 	}
-	n, err := r.k.namespace(h.Conn, name, lo, r.want.namespaces[name])
+	n, err := r.k.readNamespace(h.Conn, name, lo, r.want.namespaces[name])
 	if err != nil {
 		return err
 	}
-	r.s.Namespaces[name] = n
+	r.state.Namespaces[name] = n
+
 	ns := n.NS()
 	if _, wanted := r.want.namespaces[name]; wanted && !r.want.exclusive[ns] {
 		return nil // a workload's namespace, whose interfaces are read as veth peers
 	}
+
 	if err := r.readTables(ns, h); err != nil {
 		return err
 	}
+
 	rules, err := h.RoutingRules(ns)
 	if err != nil {
 		return err
 	}
 	for _, k := range rules {
-		r.s.Rules[k] = datapath.Rule{RuleKey: k, Owner: n.Owner}
+		r.state.Rules[k] = datapath.Rule{RuleKey: k, Owner: n.Owner}
 	}
 	return r.readNS(ns, h, true)
 }
 
-// readNS reads one namespace. If whole is set, everything in it is heddle's; otherwise only marked
-// objects are.
-func (r *reader) readNS(ns datapath.NS, h *namespace, whole bool) error {
+// readNS reads one namespace. If exclusive is set, everything in it is heddle's; otherwise only
+// marked objects are.
+func (r *reader) readNS(ns datapath.NS, h *namespace, exclusive bool) error {
 	links, err := h.Links()
 	if err != nil {
 		return err
 	}
+
 	byIndex := map[int32]rtnl.Link{}
-	bridges := false
+	hasBridge := false
 	for _, l := range links {
 		key := datapath.LinkKey{NS: ns, Name: l.Name}
-		switch {
-		case l.Kind == "" || fallbackDevices[l.Name] || r.want.peers[key]:
-			continue
-		case !whole && !l.Ours():
+		isIgnored := l.Kind == "" || fallbackDevices[l.Name] || r.want.peers[key]
+		if isIgnored || !exclusive && !l.Ours() {
 			continue
 		}
 		byIndex[l.Index] = l
-		bridges = bridges || l.Kind == string(datapath.Bridge)
+		hasBridge = hasBridge || l.Kind == string(datapath.Bridge)
 	}
+
 	names := map[int32]string{}
 	for i, l := range byIndex {
 		names[i] = l.Name
@@ -150,13 +162,14 @@ func (r *reader) readNS(ns datapath.NS, h *namespace, whole bool) error {
 	if len(names) == 0 {
 		return nil
 	}
-	if err := r.readAddresses(ns, h.Conn, byIndex, whole); err != nil {
+
+	if err := r.readAddresses(ns, h.Conn, byIndex, exclusive); err != nil {
 		return err
 	}
-	if err := r.readNeighbors(ns, h.Conn, names, whole); err != nil {
+	if err := r.readNeighbors(ns, h.Conn, names, exclusive); err != nil {
 		return err
 	}
-	if whole {
+	if exclusive {
 		if err := r.readShapers(ns, h.Conn, links); err != nil {
 			return err
 		}
@@ -164,7 +177,8 @@ func (r *reader) readNS(ns datapath.NS, h *namespace, whole bool) error {
 			return err
 		}
 	}
-	if !bridges {
+
+	if !hasBridge {
 		return nil
 	}
 	return r.readFDB(ns, h.Conn, byIndex)
@@ -182,6 +196,7 @@ func (r *reader) readAddresses(
 	if err != nil {
 		return err
 	}
+
 	rows, err := h.Addresses()
 	for _, row := range rows {
 		link := links[row.Index]
@@ -190,7 +205,7 @@ func (r *reader) readAddresses(
 		lost := wanted && link.Up && !a.Prefix.IsSingleIP() &&
 			!connected[subnet{row.Index, a.Prefix.Masked()}]
 		if a.Link != "" && !lost && (all || row.Ours() || wanted) {
-			r.s.Addresses[a.Key()] = a
+			r.state.Addresses[a.Key()] = a
 		}
 	}
 	return err
@@ -211,7 +226,7 @@ func (r *reader) readRoutes(
 	for i := range all {
 		link := links[all[i].Link]
 		if row, ok := all[i].Row(ns, link.Name); ok {
-			r.s.Routes[row.Key()] = row
+			r.state.Routes[row.Key()] = row
 		}
 		if all[i].Connected() {
 			connected[subnet{link.Index, all[i].Prefix}] = true
@@ -225,16 +240,17 @@ func (r *reader) readNeighbors(
 	ns datapath.NS, h *rtnl.Conn, names map[int32]string, all bool,
 ) error {
 	var rows []datapath.Neighbor
-	err := h.EachNeighbor(func() { rows = rows[:0] }, func(n datapath.Neighbor, link int32,
-		permanent bool,
-	) {
-		if n.NS, n.Link = ns, names[link]; n.Link != "" && permanent &&
-			(all || r.want.neighbors[n.Key()]) {
+	restart := func() { rows = rows[:0] }
+	err := h.EachNeighbor(restart, func(n datapath.Neighbor, link int32, permanent bool) {
+		n.NS, n.Link = ns, names[link]
+		if n.Link != "" && permanent && (all || r.want.neighbors[n.Key()]) {
 			rows = append(rows, n)
 		}
 	})
+
 	for _, n := range rows {
-		r.s.Neighbors[n.Key()], r.s.LastMAC[n.Key()] = n, n.MAC
+		r.state.Neighbors[n.Key()] = n
+		r.state.LastMAC[n.Key()] = n.MAC
 	}
 	return err
 }
@@ -268,16 +284,17 @@ func (r *reader) readFDB(ns datapath.NS, h *rtnl.Conn, links map[int32]rtnl.Link
 		}
 		found[key] = e
 	})
+
 	for key, e := range found {
 		f := datapath.FDBEntry{NS: ns, Link: key.Link, MAC: key.MAC}
 		switch {
 		case e.self == 1 && e.master, key.VTEP.IsValid():
 			f.VTEP = e.vtep
 		case e.self > 0 ||
-			r.s.Links[datapath.LinkKey{NS: ns, Name: key.Link}].Kind == datapath.VXLAN:
+			r.state.Links[datapath.LinkKey{NS: ns, Name: key.Link}].Kind == datapath.VXLAN:
 			f.VTEP = datapath.IncompleteVTEP
 		}
-		r.s.FDB[key] = f
+		r.state.FDB[key] = f
 	}
 	return err
 }

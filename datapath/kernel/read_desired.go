@@ -18,7 +18,7 @@ type desiredState struct {
 }
 
 func indexDesired(c *datapath.Config) desiredState {
-	w := desiredState{
+	index := desiredState{
 		links:      map[datapath.LinkKey]*datapath.Link{},
 		guards:     map[datapath.LinkKey]*datapath.SourceGuard{},
 		peers:      map[datapath.LinkKey]bool{},
@@ -29,29 +29,32 @@ func indexDesired(c *datapath.Config) desiredState {
 		neighbors:  map[datapath.NeighborKey]bool{},
 		resolved:   map[datapath.LinkKey]bool{},
 	}
+
 	for _, n := range c.Namespaces {
-		w.namespaces[n.Name] = n
+		index.namespaces[n.Name] = n
 	}
 	for i := range c.Links {
 		l := &c.Links[i]
-		w.links[l.Key()] = l
-		w.exclusive[l.NS] = w.exclusive[l.NS] || !l.InWorkload()
+		index.links[l.Key()] = l
+		index.exclusive[l.NS] = index.exclusive[l.NS] || !l.InWorkload()
 		if l.Kind == datapath.Veth {
-			w.peers[l.Peer.Key()] = true
+			index.peers[l.Peer.Key()] = true
 		}
 	}
 	for _, t := range c.Tables {
 		ns := t.At().NS
-		w.tables[ns], w.exclusive[ns] = append(w.tables[ns], t), true
+		index.tables[ns] = append(index.tables[ns], t)
+		index.exclusive[ns] = true
 	}
 	for i := range c.SourceGuards {
-		w.guards[c.SourceGuards[i].Key()] = &c.SourceGuards[i]
+		index.guards[c.SourceGuards[i].Key()] = &c.SourceGuards[i]
 	}
 	for _, a := range c.Addresses {
-		w.addresses[a.Key()] = true
+		index.addresses[a.Key()] = true
 	}
 	for _, n := range c.Neighbors {
-		w.neighbors[n.Key()], w.resolved[datapath.LinkKey{NS: n.NS, Name: n.Link}] = true, true
+		index.neighbors[n.Key()] = true
+		index.resolved[datapath.LinkKey{NS: n.NS, Name: n.Link}] = true
 	}
-	return w
+	return index
 }

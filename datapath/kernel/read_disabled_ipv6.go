@@ -10,15 +10,17 @@ func (r *reader) tolerateDisabledIPv6(want *datapath.Config) {
 		h, err := r.k.openNamespace(at.NS)
 		return err == nil && h.HasDisabledIPv6(at.Name)
 	}
+
 	for _, a := range want.Addresses {
-		if _, exists := r.s.Addresses[a.Key()]; !exists && a.Prefix.Addr().Is6() && disabled(a.At()) {
-			r.s.Addresses[a.Key()] = a
+		if _, exists := r.state.Addresses[a.Key()]; !exists && a.Prefix.Addr().Is6() && disabled(a.At()) {
+			r.state.Addresses[a.Key()] = a
 		}
 	}
+
 	for _, route := range want.Routes {
-		_, exists := r.s.Routes[route.Key()]
+		_, exists := r.state.Routes[route.Key()]
 		if !exists && !route.WithLink && route.Prefix.Addr().Is6() && disabled(route.At()) {
-			r.s.Routes[route.Key()] = route
+			r.state.Routes[route.Key()] = route
 		}
 	}
 }

@@ -15,6 +15,7 @@ var fallbackDevices = map[string]bool{
 	"ip6tnl0": true, "ip6gre0": true, "ip_vti0": true, "ip6_vti0": true,
 }
 
+// addLink adds a link to the observed state, with the attributes of its kind.
 func (r *reader) addLink(
 	ns datapath.NS, h *rtnl.Conn, l rtnl.Link, byIndex map[int32]rtnl.Link,
 ) error {
@@ -25,6 +26,7 @@ func (r *reader) addLink(
 	if l.Master != 0 {
 		row.Port = l.Port
 	}
+
 	switch row.Kind {
 	case datapath.VLAN, datapath.Macvlan, datapath.IPvlan:
 		r.readChild(&row.Link, l)
@@ -51,7 +53,8 @@ func (r *reader) addLink(
 			r.stray[row.Key()] = l
 		}
 	}
-	r.s.Links[row.Key()] = row
+
+	r.state.Links[row.Key()] = row
 	return nil
 }
 
@@ -79,6 +82,7 @@ func (r *reader) findUnderlay(h *rtnl.Conn, l rtnl.Link, row *datapath.Link) err
 	if want := r.want.links[row.Key()]; want != nil && want.VXLAN.Underlay != (datapath.NS{}) {
 		candidates = []datapath.NS{want.VXLAN.Underlay, {}}
 	}
+
 	for _, ns := range candidates {
 		underlay, err := r.k.openNamespace(ns)
 		if err != nil {
@@ -102,6 +106,7 @@ func (r *reader) readPeer(row *datapath.LinkState, want datapath.Peer, port rtnl
 		row.Peer = want
 		return nil
 	}
+
 	h, err := r.k.openNamespace(want.NS)
 	if datapath.FaultOf(err) != "" || errors.Is(err, unix.ENOENT) {
 		return nil // recreating the link reports the cause, or creates the namespace first
@@ -109,6 +114,7 @@ func (r *reader) readPeer(row *datapath.LinkState, want datapath.Peer, port rtnl
 	if err != nil {
 		return err
 	}
+
 	peer, err := h.LinkByName(want.Name)
 	if errors.Is(err, unix.ENODEV) {
 		return nil
@@ -116,15 +122,18 @@ func (r *reader) readPeer(row *datapath.LinkState, want datapath.Peer, port rtnl
 	if err != nil {
 		return err
 	}
-	verified := peer.Ours() || peer.MAC == want.MAC
-	if peer.Kind != string(datapath.Veth) || peer.Index != port.Peer || peer.Peer != port.Index ||
-		!verified {
+
+	isOtherEnd := peer.Kind == string(datapath.Veth) && peer.Index == port.Peer && peer.Peer == port.Index
+	isOurs := peer.Ours() || peer.MAC == want.MAC
+	if !isOtherEnd || !isOurs {
 		return nil
 	}
+
 	row.Peer = datapath.Peer{
 		NS: want.NS, Name: want.Name, MAC: peer.MAC, MTU: peer.MTU, Owner: peer.Owner(),
 	}
 	row.Up = row.Up && peer.Up
+
 	err = r.readAddresses(want.NS, h.Conn, map[int32]rtnl.Link{peer.Index: peer}, false)
 	if err != nil || !r.want.resolved[want.Key()] {
 		return err
@@ -138,8 +147,9 @@ func (r *reader) matchStrayPeers() {
 	if len(r.stray) == 0 {
 		return
 	}
+
 	for key, want := range r.want.links {
-		if want.Kind != datapath.Veth || r.s.Links[key].Peer.Name != "" {
+		if want.Kind != datapath.Veth || r.state.Links[key].Peer.Name != "" {
 			continue
 		}
 		h, err := r.k.openNamespace(want.Peer.NS)
@@ -150,14 +160,15 @@ func (r *reader) matchStrayPeers() {
 		if err != nil || !peer.Ours() {
 			continue
 		}
+
 		for stray, port := range r.stray {
 			if peer.Index == port.Peer && peer.Peer == port.Index {
-				row := r.s.Links[stray]
+				row := r.state.Links[stray]
 				row.Peer = datapath.Peer{
 					NS: want.Peer.NS, Name: want.Peer.Name, MAC: peer.MAC, MTU: peer.MTU,
 					Owner: peer.Owner(),
 				}
-				r.s.Links[stray] = row
+				r.state.Links[stray] = row
 			}
 		}
 	}

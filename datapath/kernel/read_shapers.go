@@ -13,10 +13,11 @@ func (r *reader) readShapers(ns datapath.NS, h *rtnl.Conn, links []rtnl.Link) er
 	if !slices.ContainsFunc(links, func(l rtnl.Link) bool { return l.MayHaveShaper() }) {
 		return nil
 	}
+
 	qdiscs, err := h.Shapers()
 	for _, l := range links {
 		key := datapath.LinkKey{NS: ns, Name: l.Name}
-		row, known := r.s.Links[key]
+		row, known := r.state.Links[key]
 		if !known {
 			continue
 		}
@@ -24,7 +25,7 @@ func (r *reader) readShapers(ns datapath.NS, h *rtnl.Conn, links []rtnl.Link) er
 		if want := r.want.links[key]; want != nil && want.Shaper.Same(row.Shaper) {
 			row.Shaper = want.Shaper
 		}
-		r.s.Links[key] = row
+		r.state.Links[key] = row
 	}
 	return err
 }

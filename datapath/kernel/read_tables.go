@@ -16,7 +16,7 @@ func (r *reader) readTables(ns datapath.NS, n *namespace) error {
 	}
 
 	for kind, t := range observed {
-		r.s.Tables[datapath.TableKey{NS: ns, Kind: kind}] = t
+		r.state.Tables[datapath.TableKey{NS: ns, Kind: kind}] = t
 	}
 	if _, isUnderlay := observed[datapath.Filter{}.Kind()]; isUnderlay {
 		r.k.recordUnderlay(ns)
@@ -31,6 +31,7 @@ func (r *reader) readSourceGuards(ns datapath.NS, n *namespace) error {
 	if err != nil {
 		return err
 	}
+
 	guards, err := c.SourceGuards()
 	for port, have := range guards {
 		row := datapath.SourceGuard{NS: ns, Link: port}
@@ -39,7 +40,7 @@ func (r *reader) readSourceGuards(ns datapath.NS, n *namespace) error {
 				row = *want
 			}
 		}
-		r.s.SourceGuards[row.Key()] = row
+		r.state.SourceGuards[row.Key()] = row
 	}
 	return err
 }

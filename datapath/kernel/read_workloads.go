@@ -17,17 +17,19 @@ func (r *reader) readParents() error {
 		if _, known := r.parents[at]; known || at.Name == "" {
 			continue
 		}
-		var p rtnl.Link
+
+		var parent rtnl.Link
 		h, err := r.k.openNamespace(at.NS)
 		if err == nil {
-			p, err = h.LinkByName(at.Name)
+			parent, err = h.LinkByName(at.Name)
 		}
 		if err != nil && !errors.Is(err, unix.ENODEV) && !errors.Is(err, unix.ENOENT) {
 			return fmt.Errorf("failed to read link %s: %w", at.Name, err)
 		}
-		r.parents[at] = p
+
+		r.parents[at] = parent
 		if own := r.want.links[at]; own == nil || own.Kind == datapath.VLAN {
-			r.s.Parents[at] = datapath.Parent{Index: p.Index, MTU: p.MTU, MAC: p.MAC, Up: p.Up}
+			r.state.Parents[at] = datapath.Parent{Index: parent.Index, MTU: parent.MTU, MAC: parent.MAC, Up: parent.Up}
 		}
 	}
 	return nil
@@ -42,6 +44,7 @@ func (r *reader) readWorkloadLinks() error {
 			r.k.leftoverLinks[key] = true
 		}
 	}
+
 	for key := range r.k.leftoverLinks {
 		exists, err := r.readWorkloadLink(key)
 		// Recreating the link reports the cause, or creates the namespace first.
@@ -55,9 +58,10 @@ func (r *reader) readWorkloadLinks() error {
 			delete(r.k.leftoverLinks, key)
 		}
 	}
+
 	for key, want := range r.want.guards {
 		if want.Egress && r.k.noEgressHook { // this kernel cannot have the guard, so it is not drift
-			r.s.SourceGuards[key] = *want
+			r.state.SourceGuards[key] = *want
 		}
 	}
 	return nil
@@ -73,18 +77,20 @@ func (r *reader) readWorkloadLink(key datapath.LinkKey) (exists bool, err error)
 	if err := r.readSourceGuards(key.NS, h); err != nil {
 		return false, err
 	}
-	_, exists = r.s.SourceGuards[key]
+	_, exists = r.state.SourceGuards[key]
+
 	l, err := h.LinkByName(key.Name)
 	if errors.Is(err, unix.ENODEV) || err == nil && !l.Ours() {
 		return exists, nil
 	}
-	if err == nil {
-		err = r.addLink(key.NS, h.Conn, l, nil)
+	if err != nil {
+		return true, err
 	}
-	if err == nil {
-		err = r.readAddresses(key.NS, h.Conn, map[int32]rtnl.Link{l.Index: l}, false)
+
+	if err := r.addLink(key.NS, h.Conn, l, nil); err != nil {
+		return true, err
 	}
-	return true, err
+	return true, r.readAddresses(key.NS, h.Conn, map[int32]rtnl.Link{l.Index: l}, false)
 }
 
 // readChild fills in the attributes that a link derives from its parent. A link whose parent has
@@ -95,6 +101,7 @@ func (r *reader) readChild(row *datapath.Link, l rtnl.Link) {
 	if want == nil {
 		return
 	}
+
 	row.HandoverAddrs = want.HandoverAddrs
 	parent := r.parents[want.Child.Parent]
 	if parent.Index == 0 || parent.Index == l.Peer {

@@ -36,7 +36,7 @@ func TestSettingsAreRepairedAtOnce(t *testing.T) {
 	change := func(ns datapath.NS, change, watched sysctl.Setting) {
 		path := host
 		if ns.Path != "" {
-			path = n.places.Path(ns)
+			path = n.resolver.Path(ns)
 		}
 		var missing bool // in this kernel
 		mustInNetns(t, path, func() error {

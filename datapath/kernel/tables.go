@@ -55,19 +55,20 @@ func (n *namespace) prefixes() (all []netip.Prefix, err error) {
 	return all, err
 }
 
-func (k *Kernel) setSourceGuard(l datapath.SourceGuard) error {
-	n, err := k.openNamespace(l.NS)
+func (k *Kernel) setSourceGuard(guard datapath.SourceGuard) error {
+	n, err := k.openNamespace(guard.NS)
 	if err != nil {
 		return err
 	}
-	if l, err = completeGuard(n, l); err != nil {
+	if guard, err = completeGuard(n, guard); err != nil {
 		return err
 	}
+
 	c, err := k.nftConn(n)
 	if err != nil {
 		return err
 	}
-	err = c.SetSourceGuard(l)
+	err = c.SetSourceGuard(guard)
 	if errors.Is(err, nft.ErrNoEgressHook) { // this kernel cannot have the guard
 		k.noEgressHook = true
 		return nil
@@ -77,26 +78,26 @@ func (k *Kernel) setSourceGuard(l datapath.SourceGuard) error {
 
 // completeGuard fills in the index of a source guard's shaper, or the MAC of a link that inherits its
 // parent's.
-func completeGuard(n *namespace, l datapath.SourceGuard) (datapath.SourceGuard, error) {
-	if l.Shaper != "" {
-		link, err := n.LinkByName(l.Shaper)
-		l.ShaperIndex = link.Index
-		return l, err
+func completeGuard(n *namespace, guard datapath.SourceGuard) (datapath.SourceGuard, error) {
+	if guard.Shaper != "" {
+		link, err := n.LinkByName(guard.Shaper)
+		guard.ShaperIndex = link.Index
+		return guard, err
 	}
-	if l.MAC != (datapath.MAC{}) {
-		return l, nil
+	if guard.MAC != (datapath.MAC{}) {
+		return guard, nil
 	}
-	link, err := n.LinkByName(l.Link)
-	l.MAC = link.MAC
-	return l, err
+	link, err := n.LinkByName(guard.Link)
+	guard.MAC = link.MAC
+	return guard, err
 }
 
-func (k *Kernel) delSourceGuard(l datapath.SourceGuard) error {
-	c, err := k.openNftConn(l.NS)
+func (k *Kernel) delSourceGuard(guard datapath.SourceGuard) error {
+	c, err := k.openNftConn(guard.NS)
 	if err != nil {
 		return err
 	}
-	return c.DelSourceGuard(l.Link)
+	return c.DelSourceGuard(guard.Link)
 }
 
 // Denied returns the result of nft.Tables.Denied for all underlays. It is safe for concurrent use.

@@ -19,9 +19,11 @@ type Listening struct {
 // Listening checks the resources that heddle needs to receive notifications.
 func (r *notifications) Listening() (l Listening, err error) {
 	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC)
-	if l.Inotify = err; err == nil {
+	l.Inotify = err
+	if err == nil {
 		unix.Close(fd)
 	}
+
 	s, err := netlink.Listen(unix.NETLINK_ROUTE)
 	if err != nil {
 		return l, err
@@ -31,11 +33,12 @@ func (r *notifications) Listening() (l Listening, err error) {
 	if err != nil {
 		return l, err
 	}
-	var opt error
+
+	var optErr error
 	err = raw.Control(func(fd uintptr) {
-		l.Buffer, opt = unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF)
+		l.Buffer, optErr = unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF)
 	})
 	l.Buffer /= 2 // the kernel doubles the requested size
 	l.Wanted, l.Lost = netlink.NotificationBuffer, r.overruns.Load()
-	return l, errors.Join(err, opt)
+	return l, errors.Join(err, optErr)
 }

@@ -25,8 +25,8 @@ import (
 // listens to every namespace that has an ID (nsid) there. An ID does not keep its namespace alive,
 // and is released with it.
 type foreignNamespaces struct {
-	places netns.Resolver
-	queue  *notifications
+	resolver netns.Resolver
+	queue    *notifications
 	changers
 
 	mu      sync.Mutex
@@ -49,7 +49,8 @@ func (a *foreignNamespaces) addNamespace(ns datapath.NS, file *os.File, inode ui
 	if ns.Path == "" || known {
 		return nil
 	}
-	host, err := rtnl.Open(a.places.Path(datapath.NS{}), 0)
+
+	host, err := rtnl.Open(a.resolver.Path(datapath.NS{}), 0)
 	if err != nil {
 		return err
 	}
@@ -58,13 +59,15 @@ func (a *foreignNamespaces) addNamespace(ns datapath.NS, file *os.File, inode ui
 	if err != nil {
 		return err
 	}
+
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.ids == nil {
 		a.ids, a.byID = map[datapath.NS]nsid{}, map[uint32][]datapath.NS{}
 	}
 	a.dropID(ns)
-	a.ids[ns], a.byID[id] = nsid{id, inode}, append(a.byID[id], ns)
+	a.ids[ns] = nsid{id: id, inode: inode}
+	a.byID[id] = append(a.byID[id], ns)
 	return nil
 }
 
@@ -129,10 +132,12 @@ func (a *foreignNamespaces) WatchRules(
 	}
 	defer context.AfterFunc(ctx, func() { s.Close() })()
 	defer s.Close()
+
 	a.watch(changed)
 	defer a.watch(nil)
-	if err := netlink.Receive(s, a.read,
-		func() { a.notify(datapath.NS{}, 0, true) }); ctx.Err() == nil {
+	lost := func() { a.notify(datapath.NS{}, 0, true) }
+	err = netlink.Receive(s, a.read, lost)
+	if ctx.Err() == nil {
 		return fmt.Errorf("failed to watch nftables rules: %w", err)
 	}
 	return ctx.Err()
@@ -147,6 +152,7 @@ func (a *foreignNamespaces) watchLinks() (stop func(), err error) {
 	if err != nil {
 		return nil, fmt.Errorf("failed to watch links: %w", err)
 	}
+
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -167,6 +173,7 @@ func (a *foreignNamespaces) readLinks(messages []syscall.NetlinkMessage, oob []b
 		if !known || ns.Inode == 0 { // the host's and heddle's namespaces have their own watchers
 			return
 		}
+
 		if isRemoval {
 			removal.NS = ns
 			events = append(events, removal)
@@ -182,13 +189,14 @@ func (a *foreignNamespaces) readLinks(messages []syscall.NetlinkMessage, oob []b
 func (a *foreignNamespaces) listenInAllNamespaces(
 	protocol int, groups ...int,
 ) (s *os.File, err error) {
-	err = a.places.Do(datapath.NS{}, func() (err error) {
+	err = a.resolver.Do(datapath.NS{}, func() (err error) {
 		s, err = netlink.Listen(protocol, groups...)
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
+
 	raw, err := s.SyscallConn()
 	if err == nil {
 		cerr := raw.Control(func(fd uintptr) {

@@ -21,4 +21,4 @@ func (k *Kernel) OpenBalancer(ns datapath.NS) (*nft.Balancer, error) {
 }
 
 // Inode returns the inode of the namespace that is currently at the path of ns.
-func (k *Kernel) Inode(ns datapath.NS) (uint64, error) { return netns.Inode(k.places.Path(ns)) }
+func (k *Kernel) Inode(ns datapath.NS) (uint64, error) { return netns.Inode(k.resolver.Path(ns)) }

@@ -54,15 +54,17 @@ func newSettingsWatch(queue *notifications) *settingsWatch {
 
 // watch watches the settings of a namespace until forget is called. The caller keeps ownership of the
 // file.
-func (w *settingsWatch) watch(ns datapath.NS, p watchedSettings) {
+func (w *settingsWatch) watch(ns datapath.NS, next watchedSettings) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	// A notification since the caller's own check may have been ignored.
-	if !slices.Equal(w.watched[ns].settings, p.settings) {
+	if !slices.Equal(w.watched[ns].settings, next.settings) {
 		w.suspect[ns] = true
 		w.notified.Send()
 	}
-	w.watched[ns] = p
+	w.watched[ns] = next
+
 	if w.stop == nil {
 		w.stop = make(chan struct{})
 		w.done.Go(w.run)
@@ -148,6 +150,7 @@ func (w *settingsWatch) nextBatch() (batch []datapath.NS) {
 			return strings.Compare(a.Path, b.Path)
 		})
 	}
+
 	n := min(len(w.due), settingsPollBatch)
 	batch, w.due = slices.Clone(w.due[:n]), w.due[n:]
 	return batch
@@ -166,22 +169,23 @@ func (w *settingsWatch) report(all []datapath.NS) {
 
 // check reports whether all settings of a namespace are correct. If not, the namespace is no longer
 // watched until it has been repaired.
-func (w *settingsWatch) check(ns datapath.NS) (all bool) {
+func (w *settingsWatch) check(ns datapath.NS) (allSet bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	p, exists := w.watched[ns]
 	if !exists {
 		return true
 	}
+
 	err := netns.Visit(p.file, func() error {
-		all = !slices.ContainsFunc(p.settings, func(s sysctl.Setting) bool { return !s.IsSetOrAbsent() })
+		allSet = !slices.ContainsFunc(p.settings, func(s sysctl.Setting) bool { return !s.IsSetOrAbsent() })
 		return nil
 	})
 	if err != nil {
 		return true // the namespace is being removed
 	}
-	if !all {
+	if !allSet {
 		delete(w.watched, ns)
 	}
-	return all
+	return allSet
 }

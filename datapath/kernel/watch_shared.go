@@ -41,6 +41,7 @@ func (k *Kernel) share(w *watcher) (stop func(), err error) {
 			return nil, fmt.Errorf("failed to watch namespaces: %w", err)
 		}
 	}
+
 	id, err := host.AssignNSID(w.file)
 	if err != nil {
 		return nil, err
@@ -53,11 +54,17 @@ func (k *Kernel) listenShared() (*sharedListener, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	raw, _ := s.SyscallConn() // cannot fail for an open file
 	l := &sharedListener{
-		socket: s, raw: raw, queue: k.notifications, watchers: map[uint32]*watcher{},
-		buf: make([]byte, netlink.MaxNotificationSize), oob: make([]byte, unix.CmsgSpace(4)),
+		socket:   s,
+		raw:      raw,
+		queue:    k.notifications,
+		watchers: map[uint32]*watcher{},
+		buf:      make([]byte, netlink.MaxNotificationSize),
+		oob:      make([]byte, unix.CmsgSpace(4)),
 	}
+
 	l.reader.Go(func() {
 		for raw.Read(l.next) == nil { // until it is closed
 		}
@@ -72,11 +79,12 @@ func (l *sharedListener) close() {
 
 func (l *sharedListener) add(id uint32, w *watcher) (remove func()) {
 	// Drain the socket first: queued messages may be from an earlier namespace with this ID.
-	const most = 1 << 17 // more than the socket holds
+	const maxDatagrams = 1 << 17 // more than the socket holds
 	_ = l.raw.Control(func(fd uintptr) {
-		for i := 0; i < most && l.next(fd); i++ {
+		for i := 0; i < maxDatagrams && l.next(fd); i++ {
 		}
 	})
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.watchers[id] = w
@@ -94,6 +102,7 @@ func (l *sharedListener) add(id uint32, w *watcher) (remove func()) {
 func (l *sharedListener) next(fd uintptr) (more bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	n, oobn, _, _, err := unix.Recvmsg(int(fd), l.buf, l.oob, 0)
 	switch err {
 	case nil:

@@ -34,11 +34,12 @@ func (w *watcher) devices() (names []string) {
 // pollWireGuard reports the state of the WireGuard devices for as long as there are any. It reports
 // unchanged state too, because only the reconciler knows what it has repaired since.
 func (w *watcher) pollWireGuard() {
-	t, err := wireguard.Dial(w.file, w.command)
+	client, err := wireguard.Dial(w.file, w.command)
 	if err != nil { // the periodic resync covers them
 		return
 	}
-	defer t.Close()
+	defer client.Close()
+
 	for {
 		w.mu.Lock()
 		names := w.devices()
@@ -47,15 +48,17 @@ func (w *watcher) pollWireGuard() {
 		if len(names) == 0 {
 			return
 		}
+
 		var events []datapath.Event
 		for _, name := range names {
-			n := datapath.WGEvent{Link: datapath.LinkKey{NS: w.ns, Name: name}}
-			if d, err := t.Device(name); err == nil {
-				n.WireGuard, n.Peers = wireguard.ParseDevice(w.ns, d)
+			event := datapath.WGEvent{Link: datapath.LinkKey{NS: w.ns, Name: name}}
+			if d, err := client.Device(name); err == nil {
+				event.WireGuard, event.Peers = wireguard.ParseDevice(w.ns, d)
 			}
-			events = append(events, n)
+			events = append(events, event)
 		}
 		w.queue.add(events, false)
+
 		select {
 		case <-wake.Tick(w.queue.wireGuardPoll):
 		case <-w.closed:

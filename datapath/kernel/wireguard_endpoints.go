@@ -10,14 +10,15 @@ import (
 // SetEndpoints changes the endpoints of a WireGuard device's peers, outside the reconciler; see
 // datapath.WGPeer.Roams. choose returns a peer's new endpoint, or the zero value to keep it.
 func (k *Kernel) SetEndpoints(ns datapath.NS, link string, choose func(datapath.WGPeer) netip.AddrPort) error {
-	c, err := rtnl.Open(k.places.Path(ns), ns.Inode)
+	c, err := rtnl.Open(k.resolver.Path(ns), ns.Inode)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	t, err := c.WireGuard(k.wireguard)
+
+	client, err := c.WireGuard(k.wireguard)
 	if err != nil {
 		return err
 	}
-	return t.SetEndpoints(link, choose)
+	return client.SetEndpoints(link, choose)
 }
