@@ -27,6 +27,7 @@ func (l *Loop) Plan(ctx context.Context) ([]datapath.Difference, error) {
 	case <-ctx.Done():
 		return nil, fmt.Errorf("failed to wait for the reconciler: %w", ctx.Err())
 	}
+
 	select {
 	case a := <-p.answer:
 		return a.differences, a.err
@@ -50,13 +51,15 @@ func (w *worker) plan(p plan) {
 		p.answer <- planned{}
 		return
 	}
-	seen, err := w.kernel.Read(p.ctx, want)
+
+	observed, err := w.kernel.Read(p.ctx, want)
 	if err != nil {
 		p.answer <- planned{err: fmt.Errorf("failed to read kernel state: %w", err)}
 		return
 	}
+
 	if w.cache != nil {
-		seen.KeepUnreadable(w.cache)
+		observed.KeepUnreadable(w.cache)
 	}
-	p.answer <- planned{differences: datapath.Differences(seen, datapath.Diff(seen, want))}
+	p.answer <- planned{differences: datapath.Differences(observed, datapath.Diff(observed, want))}
 }

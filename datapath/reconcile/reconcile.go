@@ -48,13 +48,16 @@ type Config struct {
 
 // Validate fills in defaults and rejects invalid values.
 func (c *Config) Validate() error {
-	for _, d := range []struct {
+	settings := []struct {
 		name string
 		v    *time.Duration
 		def  time.Duration
-	}{{"Resync", &c.Resync, 30 * time.Second}, {"RetryMin", &c.RetryMin, 100 * time.Millisecond}, {
-		"RetryMax", &c.RetryMax, 30 * time.Second,
-	}} {
+	}{
+		{"Resync", &c.Resync, 30 * time.Second},
+		{"RetryMin", &c.RetryMin, 100 * time.Millisecond},
+		{"RetryMax", &c.RetryMax, 30 * time.Second},
+	}
+	for _, d := range settings {
 		if *d.v < 0 {
 			return fmt.Errorf("reconcile: invalid %s %v; use a positive duration, or 0 for %v",
 				d.name, *d.v, d.def)
@@ -63,6 +66,7 @@ func (c *Config) Validate() error {
 			*d.v = d.def
 		}
 	}
+
 	if c.RetryMin > c.RetryMax {
 		return fmt.Errorf("reconcile: RetryMin %v exceeds RetryMax %v; lower it",
 			c.RetryMin, c.RetryMax)
@@ -107,12 +111,16 @@ func New(k Kernel, cfg Config, log *slog.Logger) (*Loop, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
+
 	return &Loop{
-		kernel: k, cfg: cfg, log: log, repaired: wake.New(),
-		wake:   wake.New(),
-		plans:  make(chan plan),
-		done:   make(chan struct{}),
-		status: Status{Errors: map[datapath.Owner]error{}, Drift: map[string]uint64{}},
+		kernel:   k,
+		cfg:      cfg,
+		log:      log,
+		repaired: wake.New(),
+		wake:     wake.New(),
+		plans:    make(chan plan),
+		done:     make(chan struct{}),
+		status:   Status{Errors: map[datapath.Owner]error{}, Drift: map[string]uint64{}},
 	}, nil
 }
 
@@ -164,6 +172,7 @@ func (l *Loop) Wait(ctx context.Context, gen uint64, owners ...datapath.Owner) e
 			return err
 		}
 		l.mu.Unlock()
+
 		select {
 		case <-done:
 		case <-ctx.Done():
@@ -190,11 +199,13 @@ func (l *Loop) Run(ctx context.Context) error {
 	w := worker{Loop: l}
 	timer := time.NewTimer(l.cfg.Resync)
 	defer timer.Stop()
+
 	settle := time.NewTimer(0)
 	<-settle.C
 	defer settle.Stop()
+
 	settling, deferred := false, false
-	var worked time.Time // when the last pass ended
+	var lastPass time.Time // when the last pass ended
 	for {
 		select {
 		case <-ctx.Done():
@@ -209,7 +220,9 @@ func (l *Loop) Run(ctx context.Context) error {
 			w.plan(p)
 			continue
 		case <-settle.C:
-			if deferred = !deferred && time.Since(worked) < eventLag; deferred {
+			// The last events of a pass may still be on their way. Wait for them, but only once.
+			deferred = !deferred && time.Since(lastPass) < eventLag
+			if deferred {
 				w.takeEvents()
 				settle.Reset(eventLag)
 				continue
@@ -221,7 +234,8 @@ func (l *Loop) Run(ctx context.Context) error {
 		case <-l.wake:
 		case <-timer.C:
 		}
+
 		timer.Reset(w.round(ctx))
-		worked = time.Now()
+		lastPass = time.Now()
 	}
 }

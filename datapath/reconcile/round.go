@@ -32,6 +32,7 @@ func (w *worker) round(ctx context.Context) time.Duration {
 	if want == nil {
 		return w.cfg.Resync
 	}
+
 	begun := time.Now()
 	w.takeEvents()
 	r := w.attempt(ctx, want)
@@ -44,11 +45,13 @@ func (w *worker) round(ctx context.Context) time.Duration {
 	if ctx.Err() != nil {
 		return w.cfg.Resync
 	}
+
 	w.finish(gen, r, begun)
 	if len(r.errs) == 0 {
 		w.retry = 0
 		return max(0, time.Until(w.nextRead))
 	}
+
 	w.retry = min(max(2*w.retry, w.cfg.RetryMin), w.cfg.RetryMax)
 	if r.resync {
 		w.nextRead = time.Now().Add(w.retry)
@@ -70,11 +73,12 @@ const (
 // read.
 func (w *worker) checkEvents() bool {
 	w.takeEvents()
-	is := w.lost || len(w.unexpected) > 0
-	if w.lost, w.unexpected = false, nil; is {
+	isStale := w.lost || len(w.unexpected) > 0
+	w.lost, w.unexpected = false, nil
+	if isStale {
 		w.nextRead = time.Time{}
 	}
-	return is
+	return isStale
 }
 
 // takeEvents keeps the latest event for each object if it contradicts the cache. It must run before
@@ -85,6 +89,7 @@ func (w *worker) takeEvents() {
 	if w.cache == nil {
 		return
 	}
+
 	earlier := map[any]datapath.Event{}
 	for _, n := range w.unexpected {
 		earlier[n.Key()] = n
@@ -92,6 +97,7 @@ func (w *worker) takeEvents() {
 	for i := 0; i < len(events) && len(earlier) > 0; i++ {
 		delete(earlier, events[i].Key())
 	}
+
 	w.unexpected = datapath.UnexpectedEvents(w.cache, slices.AppendSeq(events, maps.Values(earlier)))
 	w.lost = w.lost || lost
 }
@@ -99,7 +105,7 @@ func (w *worker) takeEvents() {
 // result is the outcome of one attempt.
 type result struct {
 	errs    map[datapath.Owner]error
-	at      map[datapath.LinkKey]error // links and namespaces that are missing because of an error
+	missing map[datapath.LinkKey]error // links and namespaces that are missing because of an error
 	hostErr error                      // why the host lacks a table that protects its links
 	resync  bool                       // an operation failed for an unknown reason
 	read    bool
@@ -125,50 +131,67 @@ func (r *result) add(o result) {
 // fails, it skips the owner's remaining operations and those that depend on the missing object, and
 // continues with the rest.
 func (w *worker) attempt(ctx context.Context, want *datapath.Config) result {
-	r := result{errs: map[datapath.Owner]error{}, at: map[datapath.LinkKey]error{}}
+	r := result{errs: map[datapath.Owner]error{}, missing: map[datapath.LinkKey]error{}}
 	if w.cache == nil || !time.Now().Before(w.nextRead) {
-		begin := time.Now()
-		seen, err := w.kernel.Read(ctx, want)
-		r.reading = time.Since(begin)
-		if w.cache != nil { // the first read is unusually slow
-			w.quietUntil = time.Now().Add(readShare * r.reading)
-		}
-		if err != nil {
+		if err := w.refreshCache(ctx, want, &r); err != nil {
 			r.errs[""] = fmt.Errorf("failed to read kernel state: %w", err)
 			r.resync = true
 			return r
 		}
-		if w.cache != nil {
-			seen.KeepUnreadable(w.cache)
-			r.drift = datapath.Drift(w.cache, seen)
-		} else {
-			seen.MarkFirstRead()
-		}
-		w.cache, r.read = seen, true
-		w.nextRead = time.Now().Add(wake.ResyncDelay(wake.Backstop(w.cfg.Resync), len(want.Links)+len(want.FDB)/2))
 	}
+
 	defer w.kernel.CloseForeign()
-	for _, run := range datapath.Batches(datapath.Diff(w.cache, want)) {
-		if w.apply(ctx, run, &r); ctx.Err() != nil {
+	for _, batch := range datapath.Batches(datapath.Diff(w.cache, want)) {
+		w.apply(ctx, batch, &r)
+		if ctx.Err() != nil {
 			return r
 		}
 	}
+
 	if len(r.errs) == 0 {
 		w.cache.NoteApplied(want)
 	}
 	return r
 }
 
+// refreshCache replaces the cache with the kernel's state, records the drift in r, and schedules the
+// next read.
+func (w *worker) refreshCache(ctx context.Context, want *datapath.Config, r *result) error {
+	begin := time.Now()
+	observed, err := w.kernel.Read(ctx, want)
+	r.reading = time.Since(begin)
+	if w.cache != nil { // the first read is unusually slow
+		w.quietUntil = time.Now().Add(readShare * r.reading)
+	}
+	if err != nil {
+		return err
+	}
+
+	if w.cache != nil {
+		observed.KeepUnreadable(w.cache)
+		r.drift = datapath.Drift(w.cache, observed)
+	} else {
+		observed.MarkFirstRead()
+	}
+	w.cache = observed
+	r.read = true
+
+	size := len(want.Links) + len(want.FDB)/2
+	w.nextRead = time.Now().Add(wake.ResyncDelay(wake.Backstop(w.cfg.Resync), size))
+	return nil
+}
+
 // apply performs a batch of operations, skipping those blocked by an earlier failure.
-func (w *worker) apply(ctx context.Context, run []datapath.Op, r *result) {
+func (w *worker) apply(ctx context.Context, batch []datapath.Op, r *result) {
 	var ops []datapath.Op
-	for _, op := range run {
+	for _, op := range batch {
 		if err := r.blockedBy(op); err != nil {
 			r.fail(op, err)
 			continue
 		}
 		ops = append(ops, op)
 	}
+
 	var errs []error
 	switch len(ops) {
 	case 0:
@@ -178,6 +201,7 @@ func (w *worker) apply(ctx context.Context, run []datapath.Op, r *result) {
 	default:
 		errs = w.kernel.ApplyEntries(ctx, ops)
 	}
+
 	for i, op := range ops {
 		switch err := errs[i]; {
 		case err == nil:
@@ -206,6 +230,7 @@ func (r *result) blockedBy(op datapath.Op) error {
 	if err := r.errs[op.For()]; err != nil {
 		return err
 	}
+
 	at := op.At()
 	keys := []datapath.LinkKey{at, {NS: at.NS}}
 	switch op := op.(type) {
@@ -224,8 +249,9 @@ func (r *result) blockedBy(op datapath.Op) error {
 			}
 		}
 	}
+
 	for _, k := range keys {
-		if err := r.at[k]; err != nil {
+		if err := r.missing[k]; err != nil {
 			return err
 		}
 	}
@@ -246,7 +272,7 @@ func reachesHost(l datapath.Link) bool {
 
 // errorIn returns a failure of ns or of one of its links, or nil.
 func (r *result) errorIn(ns datapath.NS) error {
-	for k, err := range r.at {
+	for k, err := range r.missing {
 		if k.NS == ns {
 			return err
 		}
@@ -254,16 +280,17 @@ func (r *result) errorIn(ns datapath.NS) error {
 	return nil
 }
 
+// fail records the failure of op, and what it leaves missing for later operations.
 func (r *result) fail(op datapath.Op, err error) {
 	if r.errs[op.For()] == nil {
 		r.errs[op.For()] = err
 	}
 	switch op := op.(type) {
 	case datapath.SetNamespace, datapath.AddLink:
-		r.at[op.At()] = err
+		r.missing[op.At()] = err
 	case datapath.UpLink:
 		if op.Kind == datapath.WireGuard || op.Kind == datapath.VLAN {
-			r.at[op.At()] = err
+			r.missing[op.At()] = err
 		}
 	case datapath.SetEgress:
 		r.hostErr = err
@@ -274,16 +301,18 @@ func (r *result) fail(op datapath.Op, err error) {
 		if op.At().NS == (datapath.NS{}) { // existing links still get their routes and neighbors
 			r.hostErr = err
 		} else {
-			r.at[op.At()] = err
+			r.missing[op.At()] = err
 		}
 	}
 }
 
 // finish publishes the result and logs changes in the errors.
 func (l *Loop) finish(gen uint64, r result, begun time.Time) {
-	l.rounds.add(Round{begun, time.Since(begun), r.reading, r.ops, len(r.errs)})
+	l.rounds.add(Round{Began: begun, Took: time.Since(begun), Reading: r.reading, Ops: r.ops, Errors: len(r.errs)})
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	for o, err := range r.errs {
 		if old := l.status.Errors[o]; old == nil || old.Error() != err.Error() {
 			l.log.Warn("failed to reconcile kernel state; retrying", "owner", o, "err", err)
@@ -294,11 +323,13 @@ func (l *Loop) finish(gen uint64, r result, begun time.Time) {
 			l.log.Info("kernel state is in sync again", "owner", o)
 		}
 	}
+
 	if len(r.drift) > 0 {
 		l.repaired.Send()
 		l.status.Repairs = append(l.status.Repairs, time.Now())
 		l.status.Repairs = l.status.Repairs[max(0, len(l.status.Repairs)-keptRepairs):]
 	}
+
 	l.status.Applied = gen
 	l.status.Errors = r.errs
 	l.status.Ops += r.ops
@@ -308,6 +339,7 @@ func (l *Loop) finish(gen uint64, r result, begun time.Time) {
 	if r.read {
 		l.status.Read = time.Now()
 	}
+
 	close(l.done)
 	l.done = make(chan struct{})
 }

@@ -29,15 +29,16 @@ type rounds struct {
 	slowest []Round // the slowest first
 }
 
-func (r *rounds) add(one Round) {
-	r.took.Add(one.Took)
+func (r *rounds) add(round Round) {
+	r.took.Add(round.Took)
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	i, _ := slices.BinarySearchFunc(r.slowest, one, func(a, b Round) int {
+	i, _ := slices.BinarySearchFunc(r.slowest, round, func(a, b Round) int {
 		return cmp.Compare(b.Took, a.Took)
 	})
 	if i < keptRounds {
-		r.slowest = slices.Insert(r.slowest, i, one)
+		r.slowest = slices.Insert(r.slowest, i, round)
 		r.slowest = r.slowest[:min(len(r.slowest), keptRounds)]
 	}
 }
