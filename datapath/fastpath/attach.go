@@ -29,6 +29,7 @@ func (t *attacher) network(n *network, before attached, secondStage, verify bool
 		return a // the reconciler reports the cause
 	}
 	defer c.Close()
+
 	var device, port, uplink program
 	if device, a.err = t.objects.program(vxlanProgram, n.vxlan.VNI); a.err != nil {
 		return a
@@ -42,13 +43,14 @@ func (t *attacher) network(n *network, before attached, secondStage, verify bool
 		return a
 	}
 	defer uplink.Close()
-	// attach returns the link's index once it has its program, or 0. was is its previous index.
-	attach := func(c *rtnl.Conn, name string, was int32, h hook, p program) int32 {
+
+	// attach returns the link's index once it has its program, or 0. lastIndex is its previous one.
+	attach := func(c *rtnl.Conn, name string, lastIndex int32, h hook, p program) int32 {
 		l, err := c.LinkByName(name)
 		if err != nil || !l.Up || !l.Ours() {
 			return 0
 		}
-		if err := t.attach(c, l.Index, was, h, p); err != nil {
+		if err := t.attach(c, l.Index, lastIndex, h, p); err != nil {
 			if !errors.Is(err, unix.ENODEV) {
 				a.err = cmp.Or(a.err, fmt.Errorf("%s: %w", name, err))
 			}
@@ -56,18 +58,22 @@ func (t *attacher) network(n *network, before attached, secondStage, verify bool
 		}
 		return l.Index
 	}
+
 	bridged, remember, err := t.bridgePortHook(c, n)
 	if err != nil {
 		a.err = err
 		return a
 	}
 	defer remember.Close()
+
 	for _, p := range n.ports {
-		if a.ports[p] = before.ports[p]; verify || a.ports[p] == 0 {
+		a.ports[p] = before.ports[p]
+		if verify || a.ports[p] == 0 {
 			a.ports[p] = attach(c, p.name, a.ports[p], bridged, port)
 		}
 	}
 	a.device = attach(c, n.device.name, before.device, bridged, device) // last; see bridgePortHook
+
 	if n.hasUplink() && (secondStage || t.objects == nil) {
 		near := attach(c, n.uplink.name, before.uplink, tcxAndClsact, uplink)
 		far := attach(t.host, n.uplink.peer.Name, before.hostEnd, tcxAndClsact, uplink)
@@ -78,9 +84,9 @@ func (t *attacher) network(n *network, before attached, secondStage, verify bool
 	return a
 }
 
-func (t *attacher) attach(c *rtnl.Conn, link, was int32, h hook, p program) error {
+func (t *attacher) attach(c *rtnl.Conn, link, lastIndex int32, h hook, p program) error {
 	changed, err := h(c, link, p)
-	if changed && err == nil && link == was {
+	if changed && err == nil && link == lastIndex {
 		t.repairs++
 	}
 	return err
@@ -88,11 +94,12 @@ func (t *attacher) attach(c *rtnl.Conn, link, was int32, h hook, p program) erro
 
 // underlay attaches to the host's underlay interface. It refuses if another program is attached
 // there, because that program may need to see the VXLAN packets.
-func (t *attacher) underlay(u underlay, was int32) error {
+func (t *attacher) underlay(u underlay, lastIndex int32) error {
 	// This runs every few seconds, and opening the programs costs far more than listing them.
 	if ids, _ := tcxIDs(t.host, u.Index); len(ids) == 1 && ids[0] == t.objects.underlayID {
 		return nil
 	}
+
 	ours, others, err := tcxPrograms(t.host, u.Index)
 	ours.Close()
 	if len(others) > 0 {
@@ -101,20 +108,21 @@ func (t *attacher) underlay(u underlay, was int32) error {
 	if err != nil {
 		return err
 	}
+
 	p, err := t.objects.program(underlayProgram, 0)
 	if err != nil {
 		return err
 	}
 	defer p.Close()
 	t.objects.underlayID = p.id
-	return t.attach(t.host, u.Index, was, tcx, p)
+	return t.attach(t.host, u.Index, lastIndex, tcx, p)
 }
 
 // detachUnderlays detaches from all host interfaces, except the given one and heddle's own.
-func (t *attacher) detachUnderlays(but int32) error {
+func (t *attacher) detachUnderlays(except int32) error {
 	links, err := t.host.Links()
 	for _, l := range links {
-		if l.Index != but && !l.Ours() {
+		if l.Index != except && !l.Ours() {
 			_, failed := tcx(t.host, l.Index, program{})
 			err = errors.Join(err, rtnl.IgnoreNotFound(failed))
 		}

@@ -45,7 +45,12 @@ type (
 	traffic struct{ Delivered, Encapsulated, Decapsulated count }
 )
 
-const isLocal, isIsolated, hasPolicy = 1, 2, 4 // flags of a destination
+// The flags of a destination.
+const (
+	isLocal    = 1
+	isIsolated = 2
+	hasPolicy  = 4
+)
 
 // view holds the inputs from which the map entries are computed.
 type view struct {
@@ -82,19 +87,20 @@ func (v view) ports() map[datapath.LinkKey]port {
 // others is left to its guard, as is traffic from the host as a workload, which the guard must
 // mark, and traffic that it must forward to a shaper.
 func (v view) sources(ports map[datapath.LinkKey]port) (all []entry[foldedSource, source]) {
-	taken := map[foldedSource]bool{}
+	seen := map[foldedSource]bool{}
 	for _, g := range v.want.SourceGuards {
 		p, has := ports[g.Key()]
 		if !has || g.Host || g.Shaper != "" {
 			continue
 		}
+
 		for _, ip := range g.IPs {
 			s := source{VNI: v.networks[g.NS].vxlan.VNI, Port: p.index, MAC: g.MAC, IP: ip.As16()}
 			if ip.Is6() {
 				s.Is6 = 1
 			}
-			if key := s.folded(); !taken[key] {
-				taken[key] = true
+			if key := s.folded(); !seen[key] {
+				seen[key] = true
 				all = append(all, entry[foldedSource, source]{key, s})
 			}
 		}
@@ -112,15 +118,16 @@ func (s source) folded() foldedSource {
 
 // destinations returns the map entries for the FDB.
 func (v view) destinations(ports map[datapath.LinkKey]port) []entry[station, destination] {
-	all := make([]entry[station, destination], 0, len(v.want.FDB))
-	var d destination
-	var last *datapath.FDBEntry
 	bridged := v.guestPorts()
 	for i := range v.want.Links { // the programs deliver to a port's peer, past its qdisc
 		if l := &v.want.Links[i]; l.Shaper.Rate != 0 {
 			bridged[l.Key()] = true
 		}
 	}
+
+	all := make([]entry[station, destination], 0, len(v.want.FDB))
+	var d destination
+	var last *datapath.FDBEntry
 	for i := range v.want.FDB {
 		f := &v.want.FDB[i]
 		if f.IsFlood() || !f.VTEP.IsValid() && bridged[f.At()] {
@@ -129,7 +136,8 @@ func (v view) destinations(ports map[datapath.LinkKey]port) []entry[station, des
 		if last == nil || f.VTEP != last.VTEP || f.At() != last.At() { // most entries differ only by MAC
 			d, last = v.destination(f, ports), f
 		}
-		if d.Station.MAC = f.MAC; d.Link != 0 {
+		d.Station.MAC = f.MAC
+		if d.Link != 0 {
 			all = append(all, entry[station, destination]{d.Station, d})
 		}
 	}
@@ -159,6 +167,7 @@ func (v view) destination(f *datapath.FDBEntry, ports map[datapath.LinkKey]port)
 	if a == nil {
 		return d
 	}
+
 	d.Station.VNI, d.MTU = n.vxlan.VNI, clamp(n.mtu)
 	if n.hasPolicy {
 		d.Flags = hasPolicy
@@ -166,9 +175,12 @@ func (v view) destination(f *datapath.FDBEntry, ports map[datapath.LinkKey]port)
 	if v.onSecondStage(a) {
 		d.Local, d.UDPPort = n.vxlan.Local.As4(), bigEndian(n.vxlan.Port)
 	}
+
 	if !f.VTEP.IsValid() {
 		p := ports[f.At()]
-		if d.Link, d.Flags = p.index, d.Flags|isLocal; p.isolated {
+		d.Link = p.index
+		d.Flags |= isLocal
+		if p.isolated {
 			d.Flags |= isIsolated
 		}
 		if v.onSecondStage(a) {
@@ -176,13 +188,17 @@ func (v view) destination(f *datapath.FDBEntry, ports map[datapath.LinkKey]port)
 		}
 		return d
 	}
+
 	d.Link = a.device
 	if n.clamped { // a SYN must cross the bridge, so only GSO packets may bypass it
 		d.MTU = 0
 	}
 	if hop := v.underlay.hops[f.VTEP]; hop.Next.IsValid() && v.onSecondStage(a) {
-		d.Uplink, d.Underlay, d.VTEP = a.uplink, v.underlay.Index, f.VTEP.As4()
-		d.NextHop, d.PathMTU = hop.Next.As4(), clamp(hop.MTU)
+		d.Uplink = a.uplink
+		d.Underlay = v.underlay.Index
+		d.VTEP = f.VTEP.As4()
+		d.NextHop = hop.Next.As4()
+		d.PathMTU = clamp(hop.MTU)
 	}
 	return d
 }

@@ -72,8 +72,12 @@ type Loop struct {
 // New returns a loop that does nothing until Run is called.
 func New(r Reconciler, h Host, cfg Config, log *slog.Logger) *Loop {
 	l := &Loop{
-		cfg: cfg, reconciler: r, host: h, log: log,
-		syncs: make(chan chan struct{}), changed: wake.New(),
+		cfg:        cfg,
+		reconciler: r,
+		host:       h,
+		log:        log,
+		syncs:      make(chan chan struct{}),
+		changed:    wake.New(),
 	}
 	l.forwarding.use(nil, errUnused)
 	return l
@@ -104,6 +108,7 @@ func (l *Loop) Sync(ctx context.Context) error {
 func (l *Loop) Run(ctx context.Context) error {
 	expireAll(l.cfg.Dir) // until the maps have been verified
 	defer l.forwarding.close()
+
 	hostChanged := wake.New()
 	var unwatched atomic.Bool
 	var watch sync.WaitGroup
@@ -114,6 +119,7 @@ func (l *Loop) Run(ctx context.Context) error {
 			l.log.Warn("failed to watch the underlay; the fast path will detect host changes late", "err", err)
 		}
 	})
+
 	w := worker{Loop: l, hostChanged: hostChanged, underlayLink: unknownLink}
 	nextResync := func() time.Time {
 		return time.Now().Add(wake.ResyncDelay(wake.Backstop(resyncTime), len(w.cached.hops)))
@@ -125,7 +131,8 @@ func (l *Loop) Run(ctx context.Context) error {
 		case <-ctx.Done():
 		case <-ended:
 			ended = l.reconciler.RoundEnded()
-			if w.forgetStaleVerdicts(); w.sawRepair() {
+			w.forgetStaleVerdicts()
+			if w.sawRepair() {
 				w.round(ctx, everything)
 			} else if settled == nil {
 				settled = time.After(settleTime)
@@ -142,7 +149,9 @@ func (l *Loop) Run(ctx context.Context) error {
 		case <-renew:
 			renew = wake.Tick(renewEvery)
 			if time.Now().After(resync) {
-				resync, w.hostRead, w.unverified = nextResync(), false, true
+				resync = nextResync()
+				w.hostRead = false
+				w.unverified = true
 			}
 			w.hostRead = w.hostRead && !unwatched.Load()
 			w.round(ctx, periodic)

@@ -25,6 +25,7 @@ type forwarding struct {
 func (f *forwarding) follow(wanted func() *datapath.Config) view {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	v := &f.view
 	if want := wanted(); want == v.want || haveSameEntries(want, v.want) {
 		v.want = want
@@ -33,13 +34,15 @@ func (f *forwarding) follow(wanted func() *datapath.Config) view {
 		v.want, v.networks = want, networksOf(want, before)
 		for ns, a := range v.attached {
 			if n := v.networks[ns]; n != before[ns] {
-				if v.attached[ns] = a.carryOver(n); v.attached[ns] == nil {
+				v.attached[ns] = a.carryOver(n)
+				if v.attached[ns] == nil {
 					delete(v.attached, ns)
 				}
 			}
 		}
 		f.write()
 	}
+
 	copied := *v
 	copied.attached = maps.Clone(v.attached)
 	return copied
@@ -68,10 +71,12 @@ func haveSameEffect(a, b datapath.Table) bool {
 func (f *forwarding) use(o *objects, off error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if f.objects != nil {
 		expire(f.objects.maps[expiryMap])
 		f.objects.close()
 	}
+
 	f.objects, f.off = o, off
 	f.view.attached, f.view.underlay = map[datapath.NS]*attached{}, underlay{}
 	if o != nil {
@@ -119,6 +124,7 @@ func (f *forwarding) write() {
 	if f.objects == nil || f.off != nil {
 		return
 	}
+
 	ports := f.view.ports()
 	f.check(errors.Join(f.sources.set(f.view.sources(ports)), f.senders.set(f.view.senders()),
 		f.destinations.set(f.view.destinations(ports))))
@@ -142,14 +148,15 @@ func (f *forwarding) repair() int {
 	return n
 }
 
-func (f *forwarding) repairTables() (all int, err error) {
+func (f *forwarding) repairTables() (repaired int, err error) {
 	for _, repair := range []func() (int, error){
 		f.sources.repair, f.senders.repair, f.destinations.repair,
 	} {
 		n, failed := repair()
-		all, err = all+n, errors.Join(err, failed)
+		repaired += n
+		err = errors.Join(err, failed)
 	}
-	return all, err
+	return repaired, err
 }
 
 // renew activates the programs for another Lifetime, or returns the reason why they are off.

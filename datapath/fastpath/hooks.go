@@ -52,12 +52,14 @@ func tcx(c *rtnl.Conn, link int32, p program) (bool, error) {
 	if have.id == p.id {
 		return false, nil
 	}
+
 	return true, netns.Do(c.File, func() error {
 		if p.isNone() {
 			return bpflink.RawDetachProgram(bpflink.RawDetachProgramOptions{
 				Target: int(link), Program: have.Program, Attach: ebpf.AttachTCXIngress,
 			})
 		}
+
 		where := bpflink.Tail()
 		if !have.isNone() {
 			where = bpflink.ReplaceProgram(have.Program)
@@ -75,6 +77,7 @@ func clsactOrTCX(c *rtnl.Conn, link int32, p program) (bool, error) {
 	if failed == nil && !p.isNone() {
 		return changed, nil
 	}
+
 	changed, err := tcx(c, link, p)
 	if errors.Is(err, errNoTCX) {
 		err = fmt.Errorf("failed to attach tc filter (%w): an older heddle created the interface, or the modules sch_ingress and cls_bpf are missing", failed)
@@ -109,6 +112,7 @@ func tcxIDs(c *rtnl.Conn, link int32) (ids []ebpf.ProgramID, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("failed to list the interface's eBPF programs: %w", err)
 	}
+
 	for _, at := range found.Programs {
 		ids = append(ids, at.ID)
 	}
@@ -124,6 +128,7 @@ func tcxPrograms(c *rtnl.Conn, link int32) (ours program, others []string, err e
 		if err != nil {
 			continue // it was just unloaded
 		}
+
 		name := ""
 		if info, err := p.Info(); err == nil {
 			name = info.Name

@@ -42,6 +42,7 @@ func (n *network) includes(o *network) bool {
 	if !n.equalExceptPorts(o) {
 		return false
 	}
+
 	missing := o.ports
 	for _, p := range n.ports {
 		if len(missing) > 0 && missing[0] == p {
@@ -59,6 +60,7 @@ func networksOf(c *datapath.Config, before map[datapath.NS]*network) map[datapat
 			all[l.NS] = &network{ns: l.NS, vxlan: l.VXLAN, mtu: l.MTU, device: link{name: l.Name}}
 		}
 	}
+
 	for _, clamp := range datapath.TablesOf[datapath.ClampMSS](c) {
 		if n := all[clamp.NS]; n != nil {
 			n.clamped = true
@@ -69,9 +71,10 @@ func networksOf(c *datapath.Config, before map[datapath.NS]*network) map[datapat
 			n.hasPolicy = true
 		}
 	}
+
 	for i := range c.Links {
 		l := &c.Links[i]
-		veth := link{l.Name, l.Peer.Key(), l.Port.Isolated}
+		veth := link{name: l.Name, peer: l.Peer.Key(), isolated: l.Port.Isolated}
 		switch n := all[l.NS]; {
 		case n == nil || l.Kind != datapath.Veth:
 		case l.Master != "":
@@ -80,14 +83,15 @@ func networksOf(c *datapath.Config, before map[datapath.NS]*network) map[datapat
 			n.uplink = veth
 		}
 	}
+
 	for ns, n := range all {
-		switch o := before[ns]; {
-		case !n.includes(o):
+		switch old := before[ns]; {
+		case !n.includes(old):
 			n.origin = n
-		case len(n.ports) == len(o.ports) && n.mtu == o.mtu && n.clamped == o.clamped:
-			all[ns] = o
+		case len(n.ports) == len(old.ports) && n.mtu == old.mtu && n.clamped == old.clamped:
+			all[ns] = old
 		default:
-			n.origin = o.origin
+			n.origin = old.origin
 		}
 	}
 	return all
@@ -103,6 +107,7 @@ func tunnelEnds(
 			local = netip.AddrPortFrom(n.vxlan.Local, n.vxlan.Port)
 		}
 	}
+
 	for _, a := range allowedOnHost(c) {
 		nodes = append(nodes, a.Source)
 	}

@@ -57,10 +57,12 @@ func openObjects(dir string, elf []byte) (*objects, error) {
 		return nil, fmt.Errorf("%w at %s; run `mount -t bpf bpf %[2]s`",
 			errNoFS, filepath.Dir(dir))
 	}
+
 	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(elf))
 	if err != nil {
 		return nil, fmt.Errorf("failed to parse the eBPF programs: %w", err)
 	}
+
 	digest := fmt.Sprintf("%.8x", sha256.Sum256(elf))
 	o := &objects{dir: filepath.Join(dir, digest), spec: spec, maps: map[string]*ebpf.Map{}}
 	if !o.arePinned() {
@@ -68,6 +70,7 @@ func openObjects(dir string, elf []byte) (*objects, error) {
 			return nil, err
 		}
 	}
+
 	for _, name := range o.mapNames() {
 		m := spec.Maps[name].Copy()
 		m.Pinning = ebpf.PinByName
@@ -77,6 +80,7 @@ func openObjects(dir string, elf []byte) (*objects, error) {
 			return nil, loadError(err)
 		}
 	}
+
 	trial, err := o.program(portProgram, 0)
 	if err != nil {
 		o.close()
@@ -135,6 +139,7 @@ func (o *objects) program(name string, vni uint32) (p program, err error) {
 	if p.Program, err = o.load(name, vni); err != nil {
 		return p, err
 	}
+
 	info, err := p.Info()
 	if err != nil {
 		return program{}, errors.Join(err, p.Close())
@@ -148,6 +153,7 @@ func (o *objects) load(name string, vni uint32) (*ebpf.Program, error) {
 	if p, err := ebpf.LoadPinnedProgram(pin, nil); !errors.Is(err, os.ErrNotExist) {
 		return p, err
 	}
+
 	spec := o.spec.Copy()
 	spec.Programs = map[string]*ebpf.ProgramSpec{name: spec.Programs[name]}
 	if err := spec.Variables["network_vni"].Set(vni); err != nil {
@@ -158,10 +164,12 @@ func (o *objects) load(name string, vni uint32) (*ebpf.Program, error) {
 		return nil, loadError(err)
 	}
 	defer c.Close()
+
 	err = errors.Join(os.MkdirAll(filepath.Dir(pin), 0o700), c.Programs[name].Pin(pin))
 	if err != nil {
 		return nil, fmt.Errorf("failed to pin %s: %w", name, err)
 	}
+
 	// This fails harmlessly if the network already has counters.
 	_ = o.maps[trafficMap].Update(vni, []traffic{}, ebpf.UpdateNoExist)
 	return c.DetachProgram(name), nil

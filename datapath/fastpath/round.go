@@ -66,25 +66,31 @@ func (w *worker) round(ctx context.Context, s scope) {
 	if v.want == nil {
 		return
 	}
+
 	defer w.reportPath()
-	if w.load(len(v.networks) > 0); w.objects == nil && w.removed {
+	w.load(len(v.networks) > 0)
+	if w.objects == nil && w.removed {
 		return
 	}
+
 	host, err := openHost(w.cfg.Places)
 	if err != nil {
 		w.turnOff(err)
 		return
 	}
 	defer host.Close()
+
 	t := &attacher{places: w.cfg.Places, host: host, objects: w.objects}
 	if w.objects == nil {
 		w.remove(t, v)
 		return
 	}
+
 	v = w.forwarding.follow(w.reconciler.Wanted)               // load may have reset the view
 	if s == everything || time.Since(w.renewed) > Lifetime/2 { // after a stall, events may be queued
 		w.hostRead = false
 	}
+
 	u := w.syncUnderlay(t, v, s)
 	switched := u.Index != v.underlay.Index
 	for applied := w.applied(ctx); applied != nil; {
@@ -93,27 +99,33 @@ func (w *worker) round(ctx context.Context, s scope) {
 			applied = nil
 		case <-w.hostChanged: // a new firewall rule must not wait for a slow reconciler
 			w.hostRead = false
-			was := u.Index
+			lastIndex := u.Index
 			u = w.syncUnderlay(t, w.forwarding.follow(w.reconciler.Wanted), newLinks)
-			switched = switched || u.Index != was
+			switched = switched || u.Index != lastIndex
 			time.Sleep(restTime)
 		}
 	}
 	if ctx.Err() != nil {
 		return
 	}
+
 	if switched {
 		s = everything
 	}
 	start := time.Now()
-	if w.scheduleSweep(len(v.networks)); s == periodic && w.swept < w.sweepEnd && start.After(w.nextRead) {
+	w.scheduleSweep(len(v.networks))
+	isSweepDue := w.swept < w.sweepEnd && start.After(w.nextRead)
+	if s == periodic && isSweepDue {
 		s = someNetworks
 	}
-	if w.syncNetworks(t, v, s, u.Index != 0); s >= someNetworks {
+
+	w.syncNetworks(t, v, s, u.Index != 0)
+	if s >= someNetworks {
 		t.repairs += w.forwarding.repair()
 		w.nextRead = start.Add(min(readShare*time.Since(start), longestPause))
 	}
 	w.reconciler.CountDrift("fast path", t.repairs)
+
 	if err := w.forwarding.renew(); err != nil {
 		w.turnOff(err)
 	}
@@ -135,7 +147,9 @@ func (w *worker) applied(ctx context.Context) <-chan struct{} {
 // changed the kernel, because it may have recreated a link.
 func (w *worker) scheduleSweep(networks int) {
 	if ops := w.reconciler.Status().Ops; ops != w.ops || w.unverified {
-		w.ops, w.unverified, w.sweepEnd = ops, false, w.swept+networks
+		w.ops = ops
+		w.unverified = false
+		w.sweepEnd = w.swept + networks
 	}
 }
 
@@ -186,6 +200,7 @@ func (w *worker) syncNetworks(t *attacher, v view, s scope, secondStage bool) {
 	all := slices.SortedFunc(maps.Values(v.networks), func(a, b *network) int {
 		return cmp.Compare(a.vxlan.VNI, b.vxlan.VNI)
 	})
+
 	var found []*attached
 	vnis := map[uint32]bool{}
 	for i, n := range all {
@@ -196,10 +211,12 @@ func (w *worker) syncNetworks(t *attacher, v view, s scope, secondStage bool) {
 			found = append(found, t.network(n, *before, secondStage, verify))
 		}
 	}
+
 	if s == someNetworks {
 		w.swept += sweptNetworks
 	}
 	w.forwarding.setAttached(found)
+
 	if s == periodic {
 		return
 	}
@@ -214,6 +231,7 @@ func (w *worker) reportPath() {
 	if path.String() == w.reported {
 		return
 	}
+
 	w.reported = path.String()
 	w.changed.Send()
 	w.log.Debug("the fast path has changed", "path", path)

@@ -61,13 +61,16 @@ func (l *Loop) Status() Status { return l.forwarding.status() }
 func (f *forwarding) status() Status {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	s := Status{Host: Path{Off, f.off}, Networks: map[datapath.NS]Path{}}
 	if f.off == nil {
-		if s.Host = (Path{SecondStage, f.view.underlay.exceptions}); f.view.underlay.Index == 0 {
+		s.Host = Path{SecondStage, f.view.underlay.exceptions}
+		if f.view.underlay.Index == 0 {
 			s.Host = Path{FirstStage, cmp.Or(f.view.underlay.obstacle, errNotYet)}
 		}
 		s.LeftOut = f.sources.leftOut + f.destinations.leftOut + f.senders.leftOut
 	}
+
 	for ns, n := range f.view.networks {
 		s.Networks[ns] = f.view.pathOf(n, s.Host)
 	}
@@ -107,11 +110,13 @@ func (l *Loop) Traffic(ns datapath.NS) Traffic { return l.forwarding.traffic(ns)
 func (f *forwarding) traffic(ns datapath.NS) (all Traffic) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	n := f.view.networks[ns]
 	if n == nil {
 		return all
 	}
 	all.HostEnd = n.uplink.peer.Name
+
 	var byCPU []traffic
 	if f.objects != nil {
 		_ = f.objects.maps[trafficMap].Lookup(n.vxlan.VNI, &byCPU) // missing until its programs are loaded

@@ -25,12 +25,14 @@ func (t *table[K, V]) set(want []entry[K, V]) error {
 	t.leftOut = max(0, len(want)-int(t.MaxEntries()))
 	have, want := t.entries, want[:len(want)-t.leftOut]
 	t.entries = want
+
 	for len(have) > 0 && len(want) > 0 && have[0] == want[0] {
 		have, want = have[1:], want[1:]
 	}
 	for len(have) > 0 && len(want) > 0 && have[len(have)-1] == want[len(want)-1] {
 		have, want = have[:len(have)-1], want[:len(want)-1]
 	}
+
 	byKey := make(map[K]V, len(have))
 	for _, e := range have {
 		byKey[e.key] = e.value
@@ -68,6 +70,7 @@ func (t *table[K, V]) change(have map[K]V, want []entry[K, V]) (int, error) {
 			keys, values = append(keys, e.key), append(values, e.value)
 		}
 	}
+
 	for _, e := range want {
 		delete(have, e.key)
 	}
@@ -76,6 +79,7 @@ func (t *table[K, V]) change(have map[K]V, want []entry[K, V]) (int, error) {
 			return 0, fmt.Errorf("failed to delete from %s: %w", t.Map, err)
 		}
 	}
+
 	if len(keys) > 0 {
 		if _, err := t.BatchUpdate(keys, values, nil); err != nil {
 			return 0, fmt.Errorf("failed to write %s: %w", t.Map, err)

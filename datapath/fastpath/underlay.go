@@ -38,38 +38,46 @@ func (c *underlayCache) refresh(host Host, v view) bool {
 	if c.hostRead && c.want == v.want {
 		return false
 	}
+
 	local, nodes := tunnelEnds(v.want, v.networks)
-	known := c.cached.hops
+	previous := c.cached.hops
 	reread := !c.hostRead || local != c.cached.local
 	if reread {
-		known, c.failure = nil, errNoUplinks
+		previous = nil
+		c.failure = errNoUplinks
 		if local.IsValid() {
 			c.settings, c.failure = host.Underlay(local)
 		}
 	}
+
 	// heddle's own changes can disturb a read too, and they cause no notification.
-	c.hostRead, c.want = !errors.Is(c.failure, ruleset.ErrChanging), v.want
+	c.hostRead = !errors.Is(c.failure, ruleset.ErrChanging)
+	c.want = v.want
 	if c.failure != nil {
 		c.cached = underlay{local: local, obstacle: c.failure}
 		return reread
 	}
+
 	hops := make(map[netip.Addr]hostinfo.Hop, len(nodes))
 	var added []netip.Addr
 	for _, node := range nodes {
-		if hop, has := known[node]; has {
+		if hop, has := previous[node]; has {
 			hops[node] = hop
 		} else {
 			added = append(added, node)
 		}
 	}
-	if !reread && len(added) == 0 && len(hops) == len(known) {
+	if !reread && len(added) == 0 && len(hops) == len(previous) {
 		return false
 	}
+
 	found, err := host.Hops(c.settings, added)
 	if err != nil {
-		c.hostRead, c.cached = false, underlay{local: local, obstacle: err}
+		c.hostRead = false
+		c.cached = underlay{local: local, obstacle: err}
 		return true
 	}
+
 	maps.Copy(hops, found)
 	c.cached = underlay{Underlay: c.settings, local: local, hops: hops}
 	c.cached.exceptions, c.cached.obstacle = summarize(nodes, hops)
@@ -83,6 +91,7 @@ func summarize(nodes []netip.Addr, hops map[netip.Addr]hostinfo.Hop) (exceptions
 	if len(excluded) == 0 {
 		return nil, nil
 	}
+
 	first := excluded[0]
 	switch obstacle := hops[first].Obstacle; {
 	case !slices.ContainsFunc(nodes, func(n netip.Addr) bool { return hops[n].Next.IsValid() }):
@@ -100,6 +109,7 @@ func (w *worker) syncUnderlay(t *attacher, v view, s scope) underlay {
 	if !changed && s < periodic && (v.underlay.Index != 0 || v.underlay.obstacle != nil) {
 		return v.underlay
 	}
+
 	u, err := w.cached, w.cached.obstacle
 	if u.local.IsValid() {
 		err = cmp.Or(w.host.CheckLegacyTables(), err)
@@ -110,6 +120,7 @@ func (w *worker) syncUnderlay(t *attacher, v view, s scope) underlay {
 	if err != nil {
 		u = underlay{local: u.local, obstacle: err}
 	}
+
 	if changed || u.Index != v.underlay.Index || fmt.Sprint(err) != fmt.Sprint(v.underlay.obstacle) {
 		w.forwarding.setUnderlay(u)
 	}

@@ -26,6 +26,7 @@ func (t *attacher) bridgePortHook(c *rtnl.Conn, n *network) (_ hook, remember pr
 	} else if !hasEgressProgram(c, n.device.name) {
 		return clsactOrTCX, remember, nil
 	}
+
 	return func(c *rtnl.Conn, link int32, p program) (bool, error) {
 		first, err := clsactEgress(c, link, remember)
 		if err != nil && !remember.isNone() {
@@ -64,6 +65,7 @@ func (w *worker) forgetStaleVerdicts() {
 	if want == nil || w.objects == nil {
 		return
 	}
+
 	var rules strings.Builder
 	for _, policy := range datapath.TablesOf[datapath.Policy](want) {
 		rules.WriteString(policy.RulesDigest())
@@ -74,6 +76,7 @@ func (w *worker) forgetStaleVerdicts() {
 	if s := w.reconciler.Status(); s.Applied == s.Set {
 		w.cachedRules = rules.String()
 	}
+
 	const batch = 1024
 	keys, values := make([]flow, batch), make([]uint64, batch)
 	var err error
