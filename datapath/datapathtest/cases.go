@@ -68,6 +68,7 @@ func Run(t *testing.T, newEnv func(t *testing.T) Env, makes func(datapath.Kind) 
 	if makes(datapath.IPvlan) {
 		cases["shared MACs"] = sharedMACs
 	}
+
 	for name, steps := range cases {
 		t.Run(name, func(t *testing.T) {
 			e := newEnv(t)
@@ -87,6 +88,7 @@ func (s step) run(t *testing.T, e Env) {
 		}
 	}
 	e.CloseForeign()
+
 	have, err := e.Read(ctx, &s.want)
 	if err != nil {
 		t.Fatalf("%s: %v", s.name, err)
@@ -95,19 +97,20 @@ func (s step) run(t *testing.T, e Env) {
 	if s.ops > 0 && len(ops) != s.ops || s.ops < 0 && len(ops) != 0 {
 		t.Errorf("%s: %d operations, want %d: %v", s.name, len(ops), max(0, s.ops), ops)
 	}
+
 	var faults []datapath.Fault
 	failed := map[datapath.Owner]bool{}
-	for _, run := range datapath.Batches(ops) {
-		run = slices.DeleteFunc(slices.Clone(run), func(op datapath.Op) bool {
+	for _, batch := range datapath.Batches(ops) {
+		batch = slices.DeleteFunc(slices.Clone(batch), func(op datapath.Op) bool {
 			return failed[op.For()]
 		})
-		errs := e.ApplyEntries
-		if len(run) == 1 {
-			errs = func(ctx context.Context, ops []datapath.Op) []error {
+		apply := e.ApplyEntries
+		if len(batch) == 1 {
+			apply = func(ctx context.Context, ops []datapath.Op) []error {
 				return []error{e.Apply(ctx, ops[0])}
 			}
 		}
-		for i, err := range errs(ctx, run) {
+		for i, err := range apply(ctx, batch) {
 			if err == nil {
 				continue
 			}
@@ -116,10 +119,11 @@ func (s step) run(t *testing.T, e Env) {
 			}
 			t.Logf("%s: fault as expected: %v", s.name, err)
 			faults = append(faults, datapath.FaultOf(err))
-			failed[run[i].For()] = true
+			failed[batch[i].For()] = true
 		}
 	}
 	e.CloseForeign()
+
 	if !slices.Equal(faults, s.fault) {
 		t.Errorf("%s: faults %v, want %v", s.name, faults, s.fault)
 	}
@@ -182,6 +186,7 @@ func smallChanges(t *testing.T, e Env) []step {
 	fewer.Members = full.Members[:1:1]
 	one := full
 	one.Endpoints = full.Endpoints[1:]
+
 	return []step{
 		{name: "two local endpoints", want: fewer.Config()},
 		{name: "two remote endpoints, one member", want: full.Config(), ops: 7},
@@ -201,24 +206,30 @@ func replacements(t *testing.T, e Env) []step {
 			moved.FDB[i].VTEP = full.Members[0]
 		}
 	}
+
 	mtu := full.Config()
 	for i := range mtu.Links {
 		mtu.Links[i].MTU, mtu.Links[i].Peer.MTU = 1400, min(mtu.Links[i].Peer.MTU, 1400)
 	}
+
 	mac := full.Config()
 	for i := range mac.Links {
 		mac.Links[i].MAC[5] ^= 0x80
 	}
+
 	prefix := full.Config()
 	for i, p := range []string{"10.64.255.254/15", "fd00:64::ffff/60"} {
 		prefix.Addresses[i].Prefix = netip.MustParsePrefix(p)
 	}
+
 	other := full.Config()
 	for i, p := range []string{"10.64.255.253/16", "fd00:64::fffe/64"} {
 		other.Addresses[i].Prefix = netip.MustParsePrefix(p)
 	}
+
 	noGateway := full.Config()
 	noGateway.Addresses = noGateway.Addresses[1:] // IPv6 only
+
 	vni := full
 	vni.VNI++
 	swapped := full
@@ -226,6 +237,7 @@ func replacements(t *testing.T, e Env) []step {
 	swapped.Endpoints[0].NS, swapped.Endpoints[1].NS = b, a
 	renamed := full
 	renamed.ID = "n2" // needs the same VNI and veth peer names
+
 	return []step{
 		{name: "create", want: c},
 		{name: "an endpoint moves to another node", want: moved, ops: 1},
@@ -254,6 +266,7 @@ func drift(t *testing.T, e Env) []step {
 			NS: o.NS(), Name: "rogue2", MAC: datapath.MAC{2, 9, 9, 9, 9, 8}, MTU: 1450,
 		},
 	}
+
 	bridge, vx, port := c.Links[0], c.Links[1], c.Links[2]
 	flood := port
 	flood.Port.Flood = true
@@ -262,6 +275,7 @@ func drift(t *testing.T, e Env) []step {
 	more.Link = "vx0"
 	unmarked := port
 	unmarked.Owner, unmarked.Peer.Owner = "", ""
+
 	steps := []step{{name: "create", want: c}}
 	unknownSource := datapath.Allow{Source: netip.MustParseAddr("192.0.2.99"), VNI: MinVNI + 7}
 	surplus := datapath.FDBEntry{
@@ -270,6 +284,7 @@ func drift(t *testing.T, e Env) []step {
 	drift := func(name string, ops ...datapath.Op) {
 		steps = append(steps, step{name: name, drift: ops, want: c})
 	}
+
 	drift("fdb", datapath.DelFDB{FDBEntry: c.FDB[2]})
 	drift("local fdb", datapath.DelFDB{FDBEntry: c.FDB[0]})
 	drift("neighbor",
@@ -289,6 +304,7 @@ func drift(t *testing.T, e Env) []step {
 	drift("extra source guard", datapath.SetSourceGuard{SourceGuard: more})
 	drift("port flags", datapath.SetLink{Link: flood})
 	drift("mark", datapath.SetLink{Link: unmarked})
+
 	fewer, extra := Allowlist(c), Allowlist(c)
 	fewer.Allowed, extra.Allowed = fewer.Allowed[1:], append(slices.Clone(extra.Allowed), unknownSource)
 	drift("missing allowlist entry", datapath.SetTable{Table: fewer})
@@ -304,6 +320,7 @@ func foreignObjects(t *testing.T, e Env) []step {
 	a, b := e.Workload(t, "a"), e.Workload(t, "b")
 	o := sample(a, b)
 	e.Foreign(t, datapath.LinkKey{NS: a, Name: "eth0"})
+
 	without := o
 	without.Endpoints = o.Endpoints[1:]
 	missing := without
@@ -316,6 +333,7 @@ func foreignObjects(t *testing.T, e Env) []step {
 	})
 	ended := without
 	ended.Endpoints = without.Endpoints[1:]
+
 	return []step{
 		{name: "foreign link", want: o.Config(), fault: []datapath.Fault{datapath.Foreign}},
 		{name: "foreign link no longer wanted", want: without.Config(), ops: -1},
@@ -349,6 +367,7 @@ func twoNetworks(t *testing.T, e Env) []step {
 	first, second := sample(a, b), sample(c, c)
 	second.ID, second.VNI, second.Endpoints = "n2", MinVNI+2,
 		[]Endpoint{{N: 1, NS: c}, {N: 7, VTEP: second.Members[0]}}
+
 	both, one := first.Config(), second.Config()
 	both.Namespaces = append(both.Namespaces, one.Namespaces...)
 	both.Links = append(both.Links, one.Links...)
@@ -357,6 +376,7 @@ func twoNetworks(t *testing.T, e Env) []step {
 	both.Neighbors = append(both.Neighbors, one.Neighbors...)
 	both.FDB = append(both.FDB, one.FDB...)
 	EditTables(&both, func(f *datapath.Filter) { f.Allowed = append(f.Allowed, Allowlist(one).Allowed...) })
+
 	return []step{
 		{name: "one", want: first.Config()},
 		{name: "two networks with the same addresses", want: both},
@@ -374,14 +394,16 @@ func uplinks(t *testing.T, e Env) []step {
 			up = l
 		}
 	}
+
 	other := o.WithEgress()
 	for i := range other.Routes {
 		other.Routes[i].Metric++
 	}
 	closed := open.Namespaces[0]
 	closed.Forwards = false
-	other53, _ := datapath.TableIn[datapath.Gateway](&open, o.NS())
-	other53.DNSAddrs = datapath.ListOf(netip.MustParseAddr("10.64.255.253"))
+	otherDNS, _ := datapath.TableIn[datapath.Gateway](&open, o.NS())
+	otherDNS.DNSAddrs = datapath.ListOf(netip.MustParseAddr("10.64.255.253"))
+
 	steps := []step{
 		{name: "closed", want: o.Config()},
 		{name: "open", want: open},
@@ -400,8 +422,8 @@ func uplinks(t *testing.T, e Env) []step {
 		{"the uplink", datapath.DelLink{Link: up}},
 		{"the host's part", datapath.DelEgress{}},
 		{"the namespace's part", datapath.SetNamespace{Namespace: closed}},
-		{"the DNS addresses", datapath.SetTable{Table: other53}},
-		{"the gateway's rules", Remove(other53)},
+		{"the DNS addresses", datapath.SetTable{Table: otherDNS}},
+		{"the gateway's rules", Remove(otherDNS)},
 	} {
 		steps = append(steps, step{name: drift.name, drift: []datapath.Op{drift.op}, want: open})
 	}
@@ -417,6 +439,7 @@ func encrypted(t *testing.T, e Env) []step {
 		[]netip.Addr{netip.MustParseAddr("fd07::2"), netip.MustParseAddr("fd07::3")}
 	o.Endpoints[2].VTEP, o.Endpoints[3].VTEP = o.Members[0], o.Members[1]
 	c := o.Encrypted()
+
 	flipped := o.Encrypted()
 	flipped.Routes[0].Link = o.Tunnel(1)
 	rekeyed := o.Encrypted()
@@ -426,6 +449,7 @@ func encrypted(t *testing.T, e Env) []step {
 	fewer := o
 	fewer.Members = o.Members[:1]
 	plain := sample(a, b)
+
 	steps := []step{
 		{name: "create", want: c},
 		{name: "unchanged", want: c, ops: -1},

@@ -27,6 +27,7 @@ func child(c *datapath.Config, e Endpoint, parent datapath.LinkKey, mode string)
 	if e.NetnsName != "" {
 		c.Namespaces = append(c.Namespaces, datapath.Namespace{Name: e.NetnsName, Owner: owner})
 	}
+
 	l := datapath.Link{
 		NS: ns, Name: "eth0", Owner: owner, Kind: datapath.Macvlan, MAC: e.MAC(),
 		Child: datapath.Child{Parent: parent, Mode: mode},
@@ -39,12 +40,15 @@ func child(c *datapath.Config, e Endpoint, parent datapath.LinkKey, mode string)
 		NS: ns, Link: "eth0", Egress: true, MAC: l.MAC, IPs: []netip.Addr{e.IPv4(), e.IPv6()},
 		Owner: owner,
 	})
-	for _, a := range []struct {
+
+	families := []struct {
 		ip, via, all string
 		bits         int
-	}{{e.IPv4().String(), "10.64.255.254", "0.0.0.0/0", 16}, {
-		e.IPv6().String(), "fd00:64::ffff", "::/0", 64,
-	}} {
+	}{
+		{e.IPv4().String(), "10.64.255.254", "0.0.0.0/0", 16},
+		{e.IPv6().String(), "fd00:64::ffff", "::/0", 64},
+	}
+	for _, a := range families {
 		c.Addresses = append(c.Addresses, datapath.Address{
 			NS: ns, Link: "eth0", Prefix: netip.PrefixFrom(netip.MustParseAddr(a.ip), a.bits),
 			Owner: owner,
@@ -61,16 +65,19 @@ func childLinks(t *testing.T, e Env) []step {
 	a, b := e.Workload(t, "a"), e.Workload(t, "b")
 	one, two, created := Endpoint{N: 1, NS: a}, Endpoint{N: 2, NS: b}, Endpoint{N: 3, NetnsName: "web"}
 	all := OnWire("bridge", one, two, created)
+
 	host := OnWire("bridge", one, Endpoint{N: 5})
-	host.Links[1].Name, host.Addresses[2].Link, host.Addresses[3].Link = "heddle0", "heddle0",
-		"heddle0"
+	host.Links[1].Name = "heddle0"
+	host.Addresses[2].Link, host.Addresses[3].Link = "heddle0", "heddle0"
 	host.Routes, host.SourceGuards = host.Routes[:2], host.SourceGuards[:1]
+
 	small := OnWire("bridge", one, two, created)
 	small.Links[0].MTU = 1400
 	lost := OnWire("bridge", one, two)
 	child(&lost, Endpoint{N: 4, NetnsName: "lost"}, datapath.LinkKey{Name: "nowhere"}, "bridge")
 	alone := OnWire("bridge", one, two)
 	child(&alone, Endpoint{N: 4, NetnsName: "alone"}, wire, "passthru")
+
 	steps := []step{
 		{name: "create", want: all},
 		{name: "unchanged", want: all, ops: -1},
@@ -116,9 +123,13 @@ func segments(t *testing.T, e Env) []step {
 	for _, ep := range []Endpoint{{N: 1, NS: e.Workload(t, "a")}, {N: 2, NetnsName: "web"}} {
 		child(&c, ep, segment.Key(), "bridge")
 	}
+
 	less := c
-	less.Links, less.Addresses, less.Routes, less.SourceGuards = slices.Clone(c.Links[:2]),
-		c.Addresses[:2], c.Routes[:2], c.SourceGuards[:1]
+	less.Links = slices.Clone(c.Links[:2])
+	less.Addresses = c.Addresses[:2]
+	less.Routes = c.Routes[:2]
+	less.SourceGuards = c.SourceGuards[:1]
+
 	return []step{
 		{name: "create", want: c},
 		{name: "unchanged", want: c, ops: -1},
@@ -148,12 +159,14 @@ func vlanTrunks(t *testing.T, e Env) []step {
 		}
 		return c
 	}
+
 	one, two := Endpoint{N: 1, NS: e.Workload(t, "a")}, Endpoint{N: 2, NetnsName: "web"}
 	c := tagged(10, one, two)
 	both, other := tagged(10, one), tagged(20, two)
-	both.Namespaces, both.Links, both.Addresses, both.Routes = other.Namespaces,
-		append(both.Links, other.Links...), append(both.Addresses, other.Addresses...),
-		append(both.Routes, other.Routes...)
+	both.Namespaces = other.Namespaces
+	both.Links = append(both.Links, other.Links...)
+	both.Addresses = append(both.Addresses, other.Addresses...)
+	both.Routes = append(both.Routes, other.Routes...)
 	both.SourceGuards = append(both.SourceGuards, other.SourceGuards...)
 	return []step{
 		{name: "create", want: c},
@@ -185,6 +198,7 @@ func sharedMACs(t *testing.T, e Env) []step {
 		}
 		return c
 	}
+
 	c := in("l2", "bridge")
 	steps := []step{{name: "create", want: c}, {name: "unchanged", want: c, ops: -1}}
 	for _, mode := range []string{"l3", "l3s", "l2"} {

@@ -24,6 +24,7 @@ func (o Overlay) Encrypted() datapath.Config {
 	c.Namespaces = append(c.Namespaces, Tunnels)
 	c.Links[1].VXLAN.Underlay, c.Links[1].VXLAN.Port = ns, encryptedPort
 	EditTables(&c, func(f *datapath.Filter) { f.NS, f.Owner, f.Port = ns, owner, encryptedPort })
+
 	for i := range 2 {
 		name := o.Tunnel(i)
 		c.Links = append(c.Links, datapath.Link{
@@ -42,6 +43,7 @@ func (o Overlay) Encrypted() datapath.Config {
 			})
 		}
 	}
+
 	c.Addresses = append(c.Addresses, datapath.Address{
 		NS: ns, Link: o.Tunnel(0), Prefix: netip.PrefixFrom(o.Local, 128), Owner: owner,
 	})

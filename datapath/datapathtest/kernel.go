@@ -38,7 +38,8 @@ func NewKernel() *Kernel {
 func (k *Kernel) Notify(events ...datapath.Event) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.events, k.lost = append(k.events, events...), k.lost || len(events) == 0
+	k.events = append(k.events, events...)
+	k.lost = k.lost || len(events) == 0
 	k.notified.Send()
 }
 
@@ -49,7 +50,8 @@ func (k *Kernel) Notified() <-chan struct{} { return k.notified }
 func (k *Kernel) TakeNotifications() (events []datapath.Event, lost bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	events, lost, k.events, k.lost = k.events, k.lost, nil, false
+	events, lost = k.events, k.lost
+	k.events, k.lost = nil, false
 	return events, lost
 }
 
@@ -137,6 +139,7 @@ func (k *Kernel) CloseForeign() {}
 func (k *Kernel) Apply(ctx context.Context, op datapath.Op) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -148,6 +151,7 @@ func (k *Kernel) Apply(ctx context.Context, op datapath.Op) error {
 	if err := k.check(op); err != nil {
 		return err
 	}
+
 	k.state.Apply(op)
 	k.log = append(k.log, op)
 	return nil
@@ -164,7 +168,7 @@ func (k *Kernel) ApplyEntries(ctx context.Context, ops []datapath.Op) (errs []er
 func (k *Kernel) check(op datapath.Op) error {
 	switch op := op.(type) {
 	case datapath.SetTable:
-		return k.namespace(op.At().NS)
+		return k.checkNamespace(op.At().NS)
 	case datapath.AddLink:
 		return k.checkAdd(op.Link)
 	case datapath.SetLink:
@@ -190,8 +194,8 @@ func (k *Kernel) check(op datapath.Op) error {
 	return nil
 }
 
-// namespace returns an error if ns does not exist or was replaced.
-func (k *Kernel) namespace(ns datapath.NS) error {
+// checkNamespace returns an error if ns does not exist or was replaced.
+func (k *Kernel) checkNamespace(ns datapath.NS) error {
 	if ns.Path == "" {
 		return nil
 	}
@@ -200,6 +204,7 @@ func (k *Kernel) namespace(ns datapath.NS) error {
 			return nil
 		}
 	}
+
 	inode, ok := k.workloads[ns.Path]
 	switch {
 	case !ok && ns.Inode == 0 && strings.HasPrefix(ns.Path, "/run/netns/"):
@@ -214,7 +219,7 @@ func (k *Kernel) namespace(ns datapath.NS) error {
 
 // checkExists rejects an operation on a link or veth peer that does not exist.
 func (k *Kernel) checkExists(op datapath.Op) error {
-	if err := k.namespace(op.At().NS); err != nil {
+	if err := k.checkNamespace(op.At().NS); err != nil {
 		return err
 	}
 	if _, ok := k.state.Links[op.At()]; ok || k.isPeer(op.At()) ||
@@ -234,18 +239,19 @@ func (k *Kernel) isPeer(key datapath.LinkKey) bool {
 }
 
 func (k *Kernel) checkAdd(l datapath.Link) error {
-	if err := k.namespace(l.NS); err != nil {
+	if err := k.checkNamespace(l.NS); err != nil {
 		return err
 	}
-	if err := k.free(l.Key()); err != nil {
+	if err := k.checkNameFree(l.Key()); err != nil {
 		return err
 	}
+
 	switch l.Kind {
 	case datapath.Veth:
-		if err := k.namespace(l.Peer.NS); err != nil {
+		if err := k.checkNamespace(l.Peer.NS); err != nil {
 			return err
 		}
-		if err := k.free(l.Peer.Key()); err != nil {
+		if err := k.checkNameFree(l.Peer.Key()); err != nil {
 			return err
 		}
 	case datapath.VLAN, datapath.Macvlan, datapath.IPvlan:
@@ -278,7 +284,7 @@ func (k *Kernel) checkParent(l datapath.Link) error {
 	return nil
 }
 
-func (k *Kernel) free(key datapath.LinkKey) error {
+func (k *Kernel) checkNameFree(key datapath.LinkKey) error {
 	if k.foreign[key] {
 		return datapath.Errorf(datapath.Foreign, "link %s/%s is not heddle's", key.NS, key.Name)
 	}

@@ -105,6 +105,7 @@ func (e Endpoint) add(c *datapath.Config, ns datapath.NS) {
 		})
 		return
 	}
+
 	if e.NetnsName != "" {
 		c.Namespaces = append(c.Namespaces, datapath.Namespace{Name: e.NetnsName, Owner: e.Owner()})
 	}
@@ -116,6 +117,7 @@ func (e Endpoint) add(c *datapath.Config, ns datapath.NS) {
 		Master: "br0", Port: datapath.PortFlags{BroadcastFlood: true, MulticastFlood: true},
 		Peer: datapath.Peer{NS: e.NS, Name: "eth0", MAC: e.MAC(), MTU: 1450, Owner: e.Owner()},
 	})
+
 	c.Addresses = append(c.Addresses,
 		datapath.Address{
 			NS: e.NS, Link: "eth0", Prefix: netip.PrefixFrom(e.IPv4(), 16), Owner: e.Owner(),
@@ -144,6 +146,7 @@ func (o Overlay) WithEgress() datapath.Config {
 			Name: "hd-" + o.ID, MAC: datapath.MAC{2, 0x64, 0xff, 0, 0, 4}, MTU: 1450, Owner: owner,
 		},
 	})
+
 	c.Egress = datapath.Egress{
 		Uplinks: "hd-", Pool4: netip.MustParsePrefix("169.254.128.0/17"),
 		Pool6: netip.MustParsePrefix("fd68::/64"),
@@ -153,6 +156,7 @@ func (o Overlay) WithEgress() datapath.Config {
 	c.Routes = append(c.Routes, datapath.Route{
 		Link: "hd-" + o.ID, Prefix: netip.MustParsePrefix("::1/128"), Metric: 1000, Owner: owner,
 	})
+
 	for _, family := range []struct{ host, own, dst, gateway, subnet string }{
 		{"169.254.128.0/31", "169.254.128.1/31", "0.0.0.0/0", "10.64.255.254", "10.64.0.0/16"},
 		{"fd68::/127", "fd68::1/127", "::/0", "fd00:64::ffff", "fd00:64::/64"},

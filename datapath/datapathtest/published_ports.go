@@ -20,6 +20,7 @@ func (o Overlay) Publish(ports ...Published) datapath.Config {
 	host := datapath.PublishedPorts{
 		Owner: "publish", BackendPrefixes: []netip.Prefix{c.Egress.Pool4, c.Egress.Pool6},
 	}
+
 	for _, p := range ports {
 		for _, near := range []netip.Addr{
 			netip.MustParseAddr("169.254.128.1"), netip.MustParseAddr("fd68::1"),
@@ -40,6 +41,7 @@ func (o Overlay) Publish(ports ...Published) datapath.Config {
 						datapath.SNAT{Backend: ip, Source: gateway})
 				}
 			}
+
 			inner.Workloads.Ports = append(inner.Workloads.Ports, in)
 			host.Workloads.Ports = append(host.Workloads.Ports, datapath.PortForward{
 				Proto: p.Proto, At: p.At, Port: p.Port, Count: p.Count,
@@ -47,6 +49,7 @@ func (o Overlay) Publish(ports ...Published) datapath.Config {
 			})
 		}
 	}
+
 	c.Tables = append(c.Tables, inner, host)
 	return c
 }
@@ -71,6 +74,7 @@ func publishedPorts(t *testing.T, e Env) []step {
 	published := o.Publish(many...)
 	both := o.Publish(many...)
 	EditTables(&both, func(p *datapath.PublishedPorts) { p.Services = p.Workloads })
+
 	steps := []step{
 		{name: "without ports", want: o.WithEgress()},
 		{name: "ports", want: published},
