@@ -53,11 +53,13 @@ type DelAddress struct{ Address }
 func (o DelAddress) String() string { return "delete address " + o.text() }
 
 func (o DelAddress) apply(s *State) {
-	if _, ok := s.Addresses[o.Key()]; !ok || o.Prefix.Addr().Is6() {
-		delete(s.Addresses, o.Key())
+	_, existed := s.Addresses[o.Key()]
+	delete(s.Addresses, o.Key())
+	if !existed || o.Prefix.Addr().Is6() {
 		return
 	}
-	delete(s.Addresses, o.Key())
+
+	// The kernel flushes a link's IPv4 neighbors and routes with its last IPv4 address.
 	for k := range s.Addresses {
 		if k.NS == o.NS && k.Link == o.Link && k.Prefix.Addr().Is4() {
 			return
@@ -84,10 +86,11 @@ func (d *differ) addAddresses() {
 // because a link can have it only once. So must the IPv4 addresses of a link that keeps none of
 // them, because the kernel flushes the link's IPv4 neighbours with the last one.
 func (d *differ) delAddressesFirst() {
-	old := stale(d.have.Addresses, d.want.Addresses, Address.Key, compareAddresses)
-	if len(old) == 0 {
+	unwanted := stale(d.have.Addresses, d.want.Addresses, Address.Key, compareAddresses)
+	if len(unwanted) == 0 {
 		return
 	}
+
 	type slot struct {
 		link LinkKey
 		ip   netip.Addr // zero: any IPv4 address
@@ -98,7 +101,8 @@ func (d *differ) delAddressesFirst() {
 		wanted[slot{link, a.Prefix.Addr()}] = true
 		wanted[slot{link: link}] = wanted[slot{link: link}] || a.Prefix.Addr().Is4()
 	}
-	for _, a := range old {
+
+	for _, a := range unwanted {
 		link := a.At()
 		switch {
 		case !d.survives(link):

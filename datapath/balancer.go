@@ -36,6 +36,7 @@ func (b Balancer) VIPs() (out []*VIP) {
 	if len(b.Networks) == 1 {
 		return b.Networks[0].VIPs
 	}
+
 	taken := map[netip.Addr]bool{}
 	for _, s := range b.Networks {
 		for _, v := range s.VIPs {
@@ -48,6 +49,7 @@ func (b Balancer) VIPs() (out []*VIP) {
 			out = append(out, v)
 		}
 	}
+
 	slices.SortFunc(out, func(a, b *VIP) int { return strings.Compare(a.Service, b.Service) })
 	return out
 }
@@ -181,6 +183,7 @@ func (v *VIP) KeepsFlow(f Frontend, backend netip.AddrPort) bool {
 	if v != nil && v.Unknown.Has(backend.Addr()) {
 		return true
 	}
+
 	if p, ok := v.PortFor(f); ok {
 		return p.KeepsFlow(backend)
 	}
@@ -215,9 +218,11 @@ func (p VIPPort) KeepsFlow(b netip.AddrPort) bool {
 // EndsFlows reports whether the change may terminate flows of the given protocols, because it removes a
 // backend that was active, draining or unknown.
 func (c VIPChange) EndsFlows(protos ...string) bool {
-	if c.Old != nil && len(c.Old.Unknown) > 0 && (c.New == nil || !slices.Equal(c.Old.Unknown, c.New.Unknown)) {
+	hadUnknown := c.Old != nil && len(c.Old.Unknown) > 0
+	if hadUnknown && (c.New == nil || !slices.Equal(c.Old.Unknown, c.New.Unknown)) {
 		return true
 	}
+
 	for _, f := range c.Old.Frontends() {
 		if !slices.Contains(protos, f.Proto) {
 			continue
@@ -246,6 +251,7 @@ func ChangedVIPs(prev, next []*VIP) []VIPChange {
 	if len(prev) == 0 && len(next) == 0 {
 		return nil
 	}
+
 	before := make(map[string]*VIP, len(prev))
 	for _, v := range prev {
 		before[v.Service] = v
@@ -262,6 +268,7 @@ func ChangedVIPs(prev, next []*VIP) []VIPChange {
 			added = append(added, VIPChange{New: v})
 		}
 	}
+
 	for _, v := range prev {
 		if before[v.Service] == v {
 			removed = append(removed, VIPChange{Old: v})
@@ -283,6 +290,7 @@ func WithChanges(vips []*VIP, changes []VIPChange) []*VIP {
 			byService[c.New.Service] = c.New
 		}
 	}
+
 	return slices.SortedFunc(maps.Values(byService), func(a, b *VIP) int {
 		return strings.Compare(a.Service, b.Service)
 	})

@@ -18,6 +18,7 @@ func Diff(have *State, want *Config) []Op {
 			partial[n.NS()] = true
 		}
 	}
+
 	if h, w, ok := narrow(have, want); ok {
 		if d := compare(h, w, have.Links, partial); !d.changesOtherRows() {
 			return d.ops
@@ -29,7 +30,10 @@ func Diff(have *State, want *Config) []Op {
 // compare computes the operations for some or all of a node's objects.
 func compare(have *State, want *Config, allLinks map[LinkKey]LinkState, partial map[NS]bool) *differ {
 	d := &differ{
-		have: have, want: want, allLinks: allLinks, partial: partial,
+		have:       have,
+		want:       want,
+		allLinks:   allLinks,
+		partial:    partial,
 		links:      make(map[LinkKey]*Link, len(want.Links)),
 		added:      map[LinkKey]bool{},
 		moved:      map[LinkKey]bool{},
@@ -38,6 +42,7 @@ func compare(have *State, want *Config, allLinks map[LinkKey]LinkState, partial 
 		deleted:    map[LinkKey]bool{},
 		removedNS:  map[NS]bool{},
 	}
+
 	d.oldNamespaces = stale(have.Namespaces, want.Namespaces,
 		func(n Namespace) string { return n.Name }, strings.Compare)
 	for _, n := range d.oldNamespaces {
@@ -78,6 +83,7 @@ func compare(have *State, want *Config, allLinks map[LinkKey]LinkState, partial 
 	return d
 }
 
+// differ holds the state of one comparison. Its steps are in the files of the objects.
 type differ struct {
 	have       *State
 	want       *Config
@@ -133,6 +139,7 @@ func stale[K comparable, R any](
 	if found == len(have) {
 		return nil
 	}
+
 	keep := make(map[K]bool, len(want))
 	for _, w := range want {
 		keep[key(w)] = true

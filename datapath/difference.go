@@ -24,7 +24,9 @@ func Differences(have *State, ops []Op) (out []Difference) {
 			setFDB[op.Key()] = true
 		}
 	}
+
 	for _, op := range ops {
+		// Skip what another difference already implies.
 		at := op.At()
 		switch op := op.(type) {
 		case SetNamespace:
@@ -41,10 +43,12 @@ func Differences(have *State, ops []Op) (out []Difference) {
 				continue
 			}
 		}
+
 		found := op.describeObserved(have)
 		if found == "" {
 			continue
 		}
+
 		where := at.NS.String()
 		if at.Name != "" {
 			where += "/" + at.Name

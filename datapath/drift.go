@@ -10,6 +10,7 @@ func Drift(cached, observed *State) map[string]uint64 {
 	return out
 }
 
+// differing counts the keys that only one map has, or whose rows are not the same.
 func differing[K comparable, R any](a, b map[K]R, same func(a, b R) bool) uint64 {
 	var n, common uint64
 	for k, x := range a {

@@ -13,11 +13,10 @@ const (
 	NoNamespace Fault = "no-namespace" // the namespace does not exist
 	NoParent    Fault = "no-parent"    // the parent interface is missing or down
 	Replaced    Fault = "replaced"     // the path now refers to another namespace
-	// another device has the VNI, or another process the UDP port
-	Taken       Fault = "taken"
-	Claimed     Fault = "claimed"     // a machine on the segment has the address
-	Unsupported Fault = "unsupported" // the kernel lacks the feature
-	Denied      Fault = "denied"      // insufficient privileges
+	Taken       Fault = "taken"        // another device has the VNI, or another process the UDP port
+	Claimed     Fault = "claimed"      // a machine on the segment has the address
+	Unsupported Fault = "unsupported"  // the kernel lacks the feature
+	Denied      Fault = "denied"       // insufficient privileges
 	// Blocked means that a policy could not be installed, so its network's traffic is dropped instead.
 	Blocked Fault = "blocked"
 )

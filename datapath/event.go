@@ -45,6 +45,7 @@ func (b *indexedState) index() {
 	if b.owned != nil {
 		return
 	}
+
 	b.owned, b.byPeer, b.handedOver = map[NS]bool{}, map[LinkKey]LinkState{}, map[Owner]bool{}
 	for k, l := range b.Links {
 		if k.NS != (NS{}) && !l.InWorkload() {

@@ -88,16 +88,18 @@ func (DelFDB) describeObserved(*State) string { return notWanted }
 func (d *differ) addFDB() {
 	for _, f := range d.want.FDB {
 		have, ok := d.have.FDB[f.Key()]
-		switch {
-		case !ok, d.isNewLink(f.At()), d.moved[f.At()]:
+		if !ok || d.isNewLink(f.At()) || d.moved[f.At()] {
 			d.emit(SetFDB{f})
-		case have.same(f):
-		case have.VTEP == IncompleteVTEP:
-			d.emit(DelFDB{have})
-			d.emit(SetFDB{f})
-		default:
-			d.emit(SetFDB{f})
+			continue
 		}
+		if have.same(f) {
+			continue
+		}
+
+		if have.VTEP == IncompleteVTEP {
+			d.emit(DelFDB{have})
+		}
+		d.emit(SetFDB{f})
 	}
 }
 
@@ -144,15 +146,16 @@ func (n FDBEvent) matches(b *indexedState) bool {
 
 // dropFDB removes the entries on a port. If the port has only left its bridge, the halves in the
 // VXLAN device remain.
-func (s *State) dropFDB(l LinkKey, left bool) {
+func (s *State) dropFDB(l LinkKey, leftBridge bool) {
 	for k, f := range s.FDB {
-		switch {
-		case k.NS != l.NS || k.Link != l.Name:
-		case left && f.IsFlood():
-		case left && f.VTEP.IsValid():
+		isOnPort := k.NS == l.NS && k.Link == l.Name
+		if !isOnPort || leftBridge && f.IsFlood() {
+			continue
+		}
+		if leftBridge && f.VTEP.IsValid() {
 			f.VTEP = IncompleteVTEP
 			s.FDB[k] = f
-		default:
+		} else {
 			delete(s.FDB, k)
 		}
 	}

@@ -25,7 +25,8 @@ type IngressNode struct {
 }
 
 func (c IngressNodes) equal(o IngressNodes) bool {
-	return c.Device == o.Device && c.Gateway == o.Gateway && slices.Equal(c.Self, o.Self) && slices.Equal(c.Local, o.Local) &&
+	return c.Device == o.Device && c.Gateway == o.Gateway &&
+		slices.Equal(c.Self, o.Self) && slices.Equal(c.Local, o.Local) &&
 		slices.EqualFunc(c.Nodes, o.Nodes, func(a, b IngressNode) bool {
 			return a.MAC == b.MAC && a.Mark == b.Mark && slices.Equal(a.Transit, b.Transit)
 		})

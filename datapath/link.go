@@ -130,17 +130,22 @@ func (l LinkState) String() string {
 		l.Owner)
 	if l.Master != "" {
 		fmt.Fprintf(&b, " master %s", l.Master)
-		for _, f := range []struct {
+		flags := []struct {
 			on   bool
 			name string
-		}{{l.Port.Flood, "flood"}, {l.Port.BroadcastFlood, "bcast"}, {
-			l.Port.MulticastFlood, "mcast",
-		}, {l.Port.NeighborSuppress, "suppress"}} {
+		}{
+			{l.Port.Flood, "flood"},
+			{l.Port.BroadcastFlood, "bcast"},
+			{l.Port.MulticastFlood, "mcast"},
+			{l.Port.NeighborSuppress, "suppress"},
+		}
+		for _, f := range flags {
 			if f.on {
 				b.WriteString(" +" + f.name)
 			}
 		}
 	}
+
 	if l.Kind == VXLAN {
 		fmt.Fprintf(&b, " vni %d port %d local %s", l.VXLAN.VNI, l.VXLAN.Port, l.VXLAN.Local)
 		if l.VXLAN.Underlay != (NS{}) {
@@ -165,6 +170,7 @@ func (l LinkState) String() string {
 		fmt.Fprintf(&b, " peer %s/%s mac %s mtu %d owner %s", l.Peer.NS, l.Peer.Name, l.Peer.MAC,
 			l.Peer.MTU, l.Peer.Owner)
 	}
+
 	if l.Shaper.Rate != 0 {
 		fmt.Fprint(&b, " ", l.Shaper)
 	}
@@ -200,6 +206,7 @@ func (o SetLink) apply(s *State) {
 	if have.MAC != o.MAC {
 		s.dropNeighbors(o.Key(), false)
 	}
+
 	have.Link = o.Link
 	s.Links[o.Key()] = have
 }
@@ -227,6 +234,7 @@ func (o DelLink) apply(s *State) {
 	if !ok {
 		return
 	}
+
 	delete(s.Parents, o.Key()) // otherwise a deleted VLAN would later pass for an external one
 	s.dropChildren(o.Key())
 	switch have.Kind {
@@ -245,13 +253,16 @@ func (o DelLink) apply(s *State) {
 
 func (DelLink) describeObserved(*State) string { return notWanted }
 
+// kindOrder is the order in which links are created and brought up: each after those that it needs.
 var kindOrder = []Kind{WireGuard, Bridge, VXLAN, IFB, Veth, Tap, VLAN, Macvlan, IPvlan}
 
+// addLinks creates the missing links, and replaces or updates those that differ.
 func (d *differ) addLinks() {
 	for i := range d.want.Links {
 		l := &d.want.Links[i]
 		d.links[l.Key()] = l
 	}
+
 	var add, set []*Link
 	for _, kind := range kindOrder {
 		for i := range d.want.Links {
@@ -281,6 +292,7 @@ func (d *differ) addLinks() {
 			d.added[l.Key()] = true
 		}
 	}
+
 	d.freeNames(add)
 	for _, l := range add {
 		d.emit(AddLink{*l})
@@ -296,8 +308,9 @@ func mustReplace(have, want *Link) bool {
 	if h.Local.Is4() == w.Local.Is4() { // the address can change in place, but not its family
 		h.Local = w.Local
 	}
-	return have.Kind != want.Kind || h != w || have.Child != want.Child ||
-		have.Peer.Key() != want.Peer.Key() && !have.Peer.HandedOver || mustReplaceTap(have, want)
+	peerMoved := have.Peer.Key() != want.Peer.Key() && !have.Peer.HandedOver
+	return have.Kind != want.Kind || h != w || have.Child != want.Child || peerMoved ||
+		mustReplaceTap(have, want)
 }
 
 func (d *differ) deleteLink(l Link) {
@@ -313,6 +326,7 @@ func (d *differ) freeNames(add []*Link) {
 	if len(add) == 0 {
 		return
 	}
+
 	type vni struct {
 		port uint16
 		vni  uint32
@@ -327,14 +341,19 @@ func (d *differ) freeNames(add []*Link) {
 			vnis[vni{l.VXLAN.Port, l.VXLAN.VNI}] = true
 		}
 	}
+
 	var del []Link
 	for k, l := range d.have.Links {
-		if d.links[k] == nil &&
-			(names[k] || l.Kind == Veth && names[l.Peer.Key()] ||
-				l.Kind == VXLAN && vnis[vni{l.VXLAN.Port, l.VXLAN.VNI}]) {
+		if d.links[k] != nil {
+			continue
+		}
+		holdsName := names[k] || l.Kind == Veth && names[l.Peer.Key()]
+		holdsVNI := l.Kind == VXLAN && vnis[vni{l.VXLAN.Port, l.VXLAN.VNI}]
+		if holdsName || holdsVNI {
 			del = append(del, l.Link)
 		}
 	}
+
 	sortBy(del, Link.Key, compareLinks)
 	for _, l := range del {
 		d.deleteLink(l)
@@ -360,15 +379,19 @@ func (d *differ) upLinks() {
 func (d *differ) delLinks() {
 	var del []Link
 	for k, l := range d.have.Links {
+		if d.links[k] != nil || d.deleted[k] {
+			continue
+		}
+
 		// The kernel deletes a namespace's links asynchronously, some time after its name is
 		// removed. A peer in another namespace must be gone, and a parent interface free, by the
 		// time the operation returns, so such links are deleted explicitly.
-		if d.links[k] == nil && !d.deleted[k] &&
-			(!d.removedNS[k.NS] || l.InWorkload() ||
-				l.Kind == Veth && l.Peer.Name != "" && !d.removedNS[l.Peer.NS]) {
+		hasSurvivingPeer := l.Kind == Veth && l.Peer.Name != "" && !d.removedNS[l.Peer.NS]
+		if !d.removedNS[k.NS] || l.InWorkload() || hasSurvivingPeer {
 			del = append(del, l.Link)
 		}
 	}
+
 	sortBy(del, Link.Key, compareLinks)
 	for _, ports := range []bool{true, false} { // ports before their bridges
 		for _, l := range del {
@@ -398,9 +421,10 @@ func (n LinkEvent) matches(b *indexedState) bool {
 	if key.Name == "lo" { // carries its namespace's ownership mark
 		return n.matchesNamespace(b)
 	}
-	if p, is := b.Parents[key]; is && !p.matches(n) {
+	if p, isParent := b.Parents[key]; isParent && !p.matches(n) {
 		return false
 	}
+
 	have, exists := b.Links[key]
 	if !exists {
 		b.index()
@@ -419,6 +443,7 @@ func (n LinkEvent) matches(b *indexedState) bool {
 	if !have.HandoverAddrs.IsEmpty() {
 		return true
 	}
+
 	l := n.Link
 	if have.Child != (Child{}) { // inherited attributes are checked on the parent's event
 		if have.MAC == (MAC{}) {
@@ -428,6 +453,7 @@ func (n LinkEvent) matches(b *indexedState) bool {
 			l.MTU = 0
 		}
 	}
+
 	return !n.Gone && l.Kind == have.Kind && l.MAC == have.MAC && l.MTU == have.MTU &&
 		l.Owner == have.Owner && (l.Up || !have.Up || have.Peer.HandedOver)
 }

@@ -53,6 +53,7 @@ func (l List[T]) All() []T {
 	if l.IsEmpty() {
 		return nil
 	}
+
 	texts := strings.Split(l.text, ",")
 	all := make([]T, len(texts))
 	for i, s := range texts {

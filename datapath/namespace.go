@@ -68,24 +68,18 @@ type DelNamespace struct{ Namespace }
 func (o DelNamespace) String() string { return "delete namespace " + o.Name }
 
 func (o DelNamespace) apply(s *State) {
+	ns := o.NS()
 	delete(s.Namespaces, o.Name)
-	maps.DeleteFunc(s.Tables, func(k TableKey, _ Table) bool { return k.NS == o.NS() })
-	delete(s.Inherited, o.NS())
-	s.dropRoutes(LinkKey{o.NS(), UnreachableLink}, false)
-	maps.DeleteFunc(s.Rules, func(k RuleKey, _ Rule) bool { return k.NS == o.NS() })
-	for k := range s.LastMAC {
-		if k.NS == o.NS() {
-			delete(s.LastMAC, k)
-		}
-	}
-	for k := range s.SourceGuards {
-		if k.NS == o.NS() {
-			delete(s.SourceGuards, k)
-		}
-	}
+	delete(s.Inherited, ns)
+	s.dropRoutes(LinkKey{ns, UnreachableLink}, false)
+	maps.DeleteFunc(s.Tables, func(k TableKey, _ Table) bool { return k.NS == ns })
+	maps.DeleteFunc(s.Rules, func(k RuleKey, _ Rule) bool { return k.NS == ns })
+	maps.DeleteFunc(s.LastMAC, func(k NeighborKey, _ MAC) bool { return k.NS == ns })
+	maps.DeleteFunc(s.SourceGuards, func(k LinkKey, _ SourceGuard) bool { return k.NS == ns })
+
 	for _, l := range s.Links {
-		if l.NS == o.NS() || l.Kind == Veth && l.Peer.NS == o.NS() ||
-			l.Kind == VXLAN && l.VXLAN.Underlay == o.NS() {
+		dependsOnNS := l.Kind == Veth && l.Peer.NS == ns || l.Kind == VXLAN && l.VXLAN.Underlay == ns
+		if l.NS == ns || dependsOnNS {
 			DelLink{l.Link}.apply(s)
 		}
 	}

@@ -21,6 +21,7 @@ func narrow(have *State, want *Config) (_ *State, _ *Config, ok bool) {
 	if slices.ContainsFunc(before, func(n Namespace) bool { return n.Partial }) {
 		return nil, nil, false
 	}
+
 	h, w := *have, *want
 	h.Namespaces, w.Namespaces = changedRows(h.Namespaces, last.Namespaces, w.Namespaces,
 		func(n Namespace) string { return n.Name })
@@ -67,6 +68,7 @@ func changedRows[K, R comparable, S any](
 	if SameRows(last, want) {
 		return nil, nil
 	}
+
 	// Unlike withoutCommon, this copies no rows, of which there may be tens of thousands.
 	for len(last) > 0 && len(want) > 0 && last[0] == want[0] {
 		last, want = last[1:], want[1:]
@@ -86,6 +88,7 @@ func rowsOf[K comparable, R, S any](have map[K]S, key func(R) K, last, want []R)
 	if len(last) == len(have) {
 		return have
 	}
+
 	rows := make(map[K]S, len(last))
 	for _, list := range [][]R{last, want} {
 		for _, r := range list {

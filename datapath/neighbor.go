@@ -76,12 +76,15 @@ func (Announce) describeObserved(*State) string { return "" }
 func (d *differ) addNeighbors() {
 	for _, n := range d.want.Neighbors {
 		have, ok := d.have.Neighbors[n.Key()]
-		if !ok || !have.same(n) || d.neighborGone(n) {
-			d.emit(SetNeighbor{n})
-			mac, known := d.have.LastMAC[n.Key()]
-			if known && mac != n.MAC || !known && (n.Movable || d.have.Inherited[n.NS]) {
-				d.changed = append(d.changed, n)
-			}
+		if ok && have.same(n) && !d.neighborGone(n) {
+			continue
+		}
+		d.emit(SetNeighbor{n})
+
+		lastMAC, known := d.have.LastMAC[n.Key()]
+		mayBeCached := n.Movable || d.have.Inherited[n.NS]
+		if known && lastMAC != n.MAC || !known && mayBeCached {
+			d.changed = append(d.changed, n)
 		}
 	}
 }
@@ -125,7 +128,10 @@ func (n NeighborEvent) matches(b *indexedState) bool {
 	if n.Gone {
 		return !exists
 	}
-	return have.MAC == n.MAC && exists || !exists && !b.ownsNamespace(n.NS)
+	if !exists {
+		return !b.ownsNamespace(n.NS)
+	}
+	return have.MAC == n.MAC
 }
 
 // dropNeighbors removes the entries that the kernel flushes when a link's MAC changes or, with

@@ -10,8 +10,8 @@ type object struct {
 }
 
 // objects lists every kind of kernel object. Each kind has its own file with its type, key,
-// operations, part of Diff and events. Kinds that State keeps in a plain map use rows; others, such
-// as egress, define their own functions.
+// operations, part of Diff and events. Kinds that State keeps in a plain map use rows; tables and
+// egress define their own functions. All nftables features that implement Table are one kind.
 var objects = []object{
 	rows(func(s *State) *map[string]Namespace { return &s.Namespaces }),
 	rows(func(s *State) *map[LinkKey]LinkState { return &s.Links }),

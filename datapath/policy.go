@@ -107,8 +107,10 @@ type PolicyRule struct {
 
 // Selector matches one end of a connection.
 type Selector struct {
-	Kind   SelectorKind
-	Name   string       // of a tag; or a DNS name pattern, which ends in PrivateSuffix if its rule allows private addresses
+	Kind SelectorKind
+	// Name is a tag, or a DNS name pattern. A pattern ends in PrivateSuffix if its rule allows private
+	// addresses.
+	Name   string
 	Prefix netip.Prefix // for SelectPrefix; masked
 }
 
@@ -146,6 +148,7 @@ func NewPolicy(s PolicySpec) Policy {
 	number := func(n int) { b = binary.AppendUvarint(b, uint64(n)) }
 	text := func(s string) { number(len(s)); b = append(b, s...) }
 	addr := func(a netip.Addr) { b = append(a.AppendTo(b), ' ') }
+
 	for _, r := range s.Rules {
 		for _, end := range [][]Selector{r.From, r.To} {
 			number(len(end))
@@ -160,8 +163,10 @@ func NewPolicy(s PolicySpec) Policy {
 			b = append(b, p.Proto, byte(p.First>>8), byte(p.First), byte(p.Last>>8), byte(p.Last))
 		}
 	}
+
 	// Earlier releases hash the same text, so an upgrade recognizes their rules as unchanged.
 	p := Policy{PolicySpec: s, rules: sha256.Sum256(fmt.Appendln(b, 1, s.Audit))}
+
 	b = fmt.Appendln(b[:0], p.rules, s.Uplink, s.Gateway, s.Routers, s.Transit, s.Hosts, s.Inside,
 		s.Subnets, s.Asymmetric, s.Partial)
 	for i := range s.Members {

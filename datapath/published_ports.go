@@ -145,19 +145,20 @@ func (p PortForwards) onlyAdds(prev PortForwards) bool {
 		all = map[mapping]bool{}
 		for _, f := range of {
 			for _, b := range f.To {
-				w := mapping{Frontend{f.At, f.Proto, f.Port}, f.Count, b.At}
-				all[w] = f.Proto == "udp" && !b.Draining
+				m := mapping{Frontend{f.At, f.Proto, f.Port}, f.Count, b.At}
+				all[m] = f.Proto == "udp" && !b.Draining
 			}
 		}
 		return all
 	}
+
 	before, next := withoutCommon(prev.Ports, p.Ports, PortForward.Equal)
 	old := mappings(before)
-	for w, udp := range mappings(next) {
-		if udp && !old[w] {
+	for m, takesNewUDP := range mappings(next) {
+		if takesNewUDP && !old[m] {
 			return false
 		}
-		delete(old, w)
+		delete(old, m)
 	}
 	return len(old) == 0 && slices.Equal(p.Reserved, prev.Reserved)
 }

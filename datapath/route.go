@@ -104,11 +104,13 @@ func (d *differ) addRoutes() {
 			down[l.Key()], down[l.Peer.Key()] = true, true
 		}
 	}
+
 	for _, r := range d.want.Routes {
 		link := r.At()
 		have, ok := d.have.Routes[r.Key()]
-		if !ok && !r.WithLink || ok && !have.same(r) || d.isNewLink(link) || down[link] ||
-			r.Prefix.Addr().Is4() && d.flushed[link] {
+		differs := !ok && !r.WithLink || ok && !have.same(r)
+		isDropped := d.isNewLink(link) || down[link] || r.Prefix.Addr().Is4() && d.flushed[link]
+		if differs || isDropped {
 			d.emit(SetRoute{r})
 		}
 	}
@@ -116,10 +118,11 @@ func (d *differ) addRoutes() {
 
 // delRoutes removes stale routes, except those that were flushed or replaced.
 func (d *differ) delRoutes() {
-	old := stale(d.have.Routes, d.want.Routes, Route.Key, compareRoutes)
-	if len(old) == 0 {
+	unwanted := stale(d.have.Routes, d.want.Routes, Route.Key, compareRoutes)
+	if len(unwanted) == 0 {
 		return
 	}
+
 	type slot struct {
 		ns     NS
 		prefix netip.Prefix
@@ -130,12 +133,13 @@ func (d *differ) delRoutes() {
 	for _, r := range d.want.Routes {
 		taken[slot{r.NS, r.Prefix, r.Metric, r.Mark}] = true
 	}
-	for _, r := range old {
+
+	for _, r := range unwanted {
 		flushed := r.Prefix.Addr().Is4() && d.flushed[r.At()]
 		// Connections to a backend whose record has not arrived yet still need their route.
 		pending := d.partial[r.NS] && r.Mark == 0 && d.allLinks[r.At()].Kind == VXLAN
-		if d.survives(r.At()) && !flushed && !pending &&
-			!taken[slot{r.NS, r.Prefix, r.Metric, r.Mark}] {
+		replaced := taken[slot{r.NS, r.Prefix, r.Metric, r.Mark}]
+		if d.survives(r.At()) && !flushed && !pending && !replaced {
 			d.emit(DelRoute{r})
 		}
 	}

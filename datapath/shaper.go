@@ -27,6 +27,7 @@ func NewShaper(rate, burst uint64, mtu int) Shaper {
 	if rate == 0 {
 		return Shaper{}
 	}
+
 	if burst == 0 {
 		burst = rate / burstsPerSecond
 	}

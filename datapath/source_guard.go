@@ -68,11 +68,13 @@ func (l SourceGuard) For() Owner   { return l.Owner }
 func (SourceGuard) object() string { return "lock" }
 func (l SourceGuard) line() string { return "lock " + l.String() }
 func (l SourceGuard) same(o SourceGuard) bool {
-	return l.MAC == o.MAC && l.Host == o.Host && l.Egress == o.Egress && l.VM == o.VM && l.Shaper == o.Shaper &&
-		l.Proves == o.Proves &&
-		slices.Equal(l.IPs, o.IPs) &&
-		slices.Equal(l.Sources, o.Sources) && slices.Equal(l.Except, o.Except) ||
-		l.Allows() == o.Allows() // slower, but ignores the order of addresses
+	sameSettings := l.MAC == o.MAC && l.Host == o.Host && l.Egress == o.Egress && l.VM == o.VM &&
+		l.Shaper == o.Shaper && l.Proves == o.Proves
+	if sameSettings && slices.Equal(l.IPs, o.IPs) &&
+		slices.Equal(l.Sources, o.Sources) && slices.Equal(l.Except, o.Except) {
+		return true
+	}
+	return l.Allows() == o.Allows() // slower, but ignores the order of addresses
 }
 
 // LinkLocal returns the IPv6 link-local address derived from the MAC.
@@ -89,6 +91,7 @@ func (l SourceGuard) Allows() string {
 	if len(l.Sources) > 0 {
 		out += fmt.Sprintf(" and %s but %s", l.Sources, l.Except)
 	}
+
 	if l.Host {
 		out += " host"
 	}
@@ -115,8 +118,9 @@ func (l SourceGuard) String() string { return fmt.Sprintf("%s/%s %s", l.NS, l.Li
 // addSourceGuards installs missing or outdated guards. It runs before ports are brought up.
 func (d *differ) addSourceGuards() {
 	for _, l := range d.want.SourceGuards {
-		if have, ok := d.have.SourceGuards[l.Key()]; !ok || !have.same(l) || d.isNewLink(l.Key()) ||
-			l.Shaper != "" && d.isNewLink(LinkKey{l.NS, l.Shaper}) {
+		have, ok := d.have.SourceGuards[l.Key()]
+		hasNewShaper := l.Shaper != "" && d.isNewLink(LinkKey{l.NS, l.Shaper})
+		if !ok || !have.same(l) || d.isNewLink(l.Key()) || hasNewShaper {
 			d.emit(SetSourceGuard{l})
 		}
 	}

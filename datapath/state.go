@@ -48,17 +48,20 @@ func (s *State) KeepUnreadable(old *State) {
 			s.Inherited[n.NS()] = true
 		}
 	}
+
 	for k, mac := range old.LastMAC {
 		// The host's entries are on uplinks, which no workload is on. They would accumulate.
 		if _, known := s.LastMAC[k]; !known && k.NS != (NS{}) {
 			s.LastMAC[k] = mac
 		}
 	}
+
 	for k, l := range old.Links {
 		if _, exists := s.Links[k]; !l.HandoverAddrs.IsEmpty() && !exists { // the runtime has moved it
 			s.Links[k] = l
 		}
 	}
+
 	for k, endpoint := range old.WrittenEndpoints {
 		if _, exists := s.WGPeers[k]; exists {
 			s.WrittenEndpoints[k] = endpoint

@@ -26,8 +26,10 @@ func (v *VIP) WithUnknown(u Unknown) *VIP {
 	if v == nil || len(u) == 0 {
 		return v
 	}
+
 	next := NewVIP(v.Service, v.Addrs, v.Ports)
-	if next.Unknown = u; next.NoTCP != nil {
+	next.Unknown = u
+	if next.NoTCP != nil {
 		next.NoTCP.Unknown = u
 	}
 	return next
@@ -48,7 +50,8 @@ func KeepUnknown(want, installed []*VIP) []*VIP {
 		if !found || len(v.Unknown) == 0 {
 			continue
 		}
-		if all[i] = v.keepUnknown(installed[at]); all[i].Equal(installed[at]) {
+		all[i] = v.keepUnknown(installed[at])
+		if all[i].Equal(installed[at]) {
 			all[i] = installed[at]
 		}
 	}

@@ -17,6 +17,7 @@ func Weighted(backends []Backend) (list []netip.AddrPort) {
 			unit, w = w, unit%w
 		}
 	}
+
 	limit := max(256, 16*len(backends))
 	unit = max(unit, (sum+limit-1)/limit)
 	for _, b := range backends {

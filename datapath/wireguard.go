@@ -106,11 +106,13 @@ func (o SetWGPeer) apply(s *State) {
 			s.WGPeers[k] = p
 		}
 	}
+
 	p := s.WGPeers[o.ID()]
 	endpoint := p.Endpoint
 	p.WGPeer = o.WGPeer
 	if o.Endpoint.IsValid() {
-		endpoint, s.WrittenEndpoints[o.ID()] = o.Endpoint, o.Endpoint
+		endpoint = o.Endpoint
+		s.WrittenEndpoints[o.ID()] = o.Endpoint
 	}
 	p.Endpoint = endpoint
 	s.WGPeers[o.ID()] = p
@@ -139,16 +141,16 @@ func (d *differ) addWGPeers() {
 	for _, p := range d.want.WGPeers {
 		have, ok := d.have.WGPeers[p.ID()]
 		written, known := d.have.WrittenEndpoints[p.ID()]
+		hasOtherEndpoint := !p.Roams && p.Endpoint.IsValid() && have.Endpoint != p.Endpoint
+		mayOverwrite := !have.Live || known && written != p.Endpoint
+
 		switch {
-		case !ok || d.isNewLink(p.At()):
-		case !p.Roams && p.Endpoint.IsValid() && have.Endpoint != p.Endpoint &&
-			(!have.Live || known && written != p.Endpoint):
-		case have.Address != p.Address || have.Address6 != p.Address6 || have.Keepalive != p.Keepalive:
-			p.Endpoint = netip.AddrPort{}
-		default:
-			continue
+		case !ok || d.isNewLink(p.At()) || hasOtherEndpoint && mayOverwrite:
+			d.emit(SetWGPeer{p})
+		case !have.same(WGPeerState{WGPeer: p}):
+			p.Endpoint = netip.AddrPort{} // keeps the current one
+			d.emit(SetWGPeer{p})
 		}
-		d.emit(SetWGPeer{p})
 	}
 }
 
@@ -184,15 +186,16 @@ func (n WGEvent) matches(b *indexedState) bool {
 	if !exists || have.Kind != WireGuard {
 		return true // a LinkEvent covers this case
 	}
+
 	peers := 0
 	for k := range b.WGPeers {
 		if k.NS == n.Link.NS && k.Link == n.Link.Name {
 			peers++
 		}
 	}
+
 	for _, p := range n.Peers {
-		if have, exists := b.WGPeers[p.ID()]; !exists || have.Address != p.Address ||
-			have.Address6 != p.Address6 || have.Keepalive != p.Keepalive {
+		if have, exists := b.WGPeers[p.ID()]; !exists || !have.same(WGPeerState{WGPeer: p}) {
 			return false
 		}
 	}
