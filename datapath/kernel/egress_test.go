@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"net/netip"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -132,7 +133,11 @@ func TestGuardsOfEarlierVersions(t *testing.T) {
 	ip(t, path, "addr", "add", "2001:db8::1/64", "dev", "lan", "nodad")
 	e := datapathtest.Overlay{ID: "n1"}.WithEgress().Egress
 	must(t, h.egress.set(e))
-	rules := run(t, path, "nft", "list", "table", "inet", "heddle-egress")
+	listing := func() string { // sorted, because a repaired chain is listed last
+		lines := strings.Split(run(t, path, "nft", "list", "table", "inet", "heddle-egress"), "\n")
+		return strings.Join(slices.Sorted(slices.Values(lines)), "\n")
+	}
+	rules := listing()
 	for _, chain := range []string{"output", "resets"} { // earlier versions lack these
 		run(t, path, "nft", "flush", "chain", "inet", "heddle-egress", chain)
 	}
@@ -143,7 +148,7 @@ func TestGuardsOfEarlierVersions(t *testing.T) {
 		t.Errorf("the earlier version's rules count as current: %v", err)
 	}
 	must(t, h.egress.set(e))
-	if got := run(t, path, "nft", "list", "table", "inet", "heddle-egress"); got != rules || !strings.Contains(got, `iifname "lan"`) {
+	if got := listing(); got != rules || !strings.Contains(got, `iifname "lan"`) {
 		t.Errorf("got rules\n%s\nwant\n%s", got, rules)
 	}
 	must(t, h.egress.del())

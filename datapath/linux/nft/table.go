@@ -58,7 +58,7 @@ type table struct {
 	encodedRules []*netlink.Message // set by encode
 
 	// These describe an installed table.
-	foreign bool // it has rules, but none that heddle wrote
+	foreign bool // see isForeign
 	dormant bool
 	exists  bool // also if it has no chains
 }

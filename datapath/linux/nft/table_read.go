@@ -38,7 +38,8 @@ func (c *Conn) readTable(id tableID) (*table, error) {
 	return t, nil
 }
 
-// isForeign reports whether a table has rules, but nothing that heddle wrote.
+// isForeign reports whether a table has nothing that heddle wrote. A table without rules is heddle's own
+// after `nft flush table`, except for the VTEP allowlist, whose sets would still have their mark.
 func isForeign(t *table) bool {
 	for _, set := range t.named {
 		if set.comment == allowlistComment {
@@ -47,7 +48,10 @@ func isForeign(t *table) bool {
 	}
 	comments := t.comments()
 	isOwn := func(comment string) bool { return strings.HasPrefix(comment, ownerMark) }
-	return len(comments) > 0 && !slices.ContainsFunc(comments, isOwn)
+	if len(comments) == 0 {
+		return t.tableID == allowlistTable
+	}
+	return !slices.ContainsFunc(comments, isOwn)
 }
 
 func (c *Conn) readChains(t *table) error {
