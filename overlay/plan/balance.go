@@ -32,27 +32,37 @@ func (b VIPSet) WithUnknown(u datapath.Unknown) VIPSet {
 // unchanged keeps its pointer.
 func (b VIPSet) Update(current []*services.Service) VIPSet {
 	next := VIPSet{
-		services: current, perService: make([]*datapath.VIP, len(current)), client: b.client, unknown: b.unknown,
-		VIPs: make([]*datapath.VIP, 0, len(current)),
+		services:   current,
+		perService: make([]*datapath.VIP, len(current)),
+		VIPs:       make([]*datapath.VIP, 0, len(current)),
+		client:     b.client,
+		unknown:    b.unknown,
 	}
-	i := 0
-	for n, s := range current {
-		for i < len(b.services) && b.services[i].ID < s.ID {
-			i++
+
+	old := 0 // index in b.services, which advances in step with current
+	for i, s := range current {
+		for old < len(b.services) && b.services[old].ID < s.ID {
+			old++
 		}
-		var v *datapath.VIP
-		if i < len(b.services) && b.services[i].ID == s.ID {
-			v = b.perService[i]
+		var vip *datapath.VIP
+		if old < len(b.services) && b.services[old].ID == s.ID {
+			vip = b.perService[old]
 		}
-		if i == len(b.services) || b.services[i] != s {
-			if fresh := serviceVIP(s, b.client).WithUnknown(b.unknown); v == nil || fresh == nil || !v.Equal(fresh) {
-				v = fresh
+
+		serviceChanged := old == len(b.services) || b.services[old] != s
+		if serviceChanged {
+			fresh := serviceVIP(s, b.client).WithUnknown(b.unknown)
+			if vip == nil || fresh == nil || !vip.Equal(fresh) {
+				vip = fresh
 			}
 		}
-		if next.perService[n] = v; v != nil {
-			next.VIPs = append(next.VIPs, v)
+
+		next.perService[i] = vip
+		if vip != nil {
+			next.VIPs = append(next.VIPs, vip)
 		}
 	}
+
 	if slices.Equal(next.VIPs, b.VIPs) {
 		next.VIPs = b.VIPs
 	}
@@ -74,12 +84,15 @@ func (a AffinityVIPs) Update(current []*services.Service, local []Endpoint, u da
 	if len(withAffinity) == 0 {
 		return nil
 	}
+
 	next := AffinityVIPs{}
 	for _, e := range local {
-		if b := a[e.ID]; e.Network == withAffinity[0].Network && len(e.IPs) > 0 {
-			b.client = e.IPs[0]
-			next[e.ID] = b.WithUnknown(u).Update(withAffinity)
+		if e.Network != withAffinity[0].Network || len(e.IPs) == 0 {
+			continue
 		}
+		set := a[e.ID]
+		set.client = e.IPs[0]
+		next[e.ID] = set.WithUnknown(u).Update(withAffinity)
 	}
 	return next
 }
@@ -93,6 +106,7 @@ func pinBackend(client netip.Addr, all []services.Backend, weights []int) {
 				datapath.Backend{At: netip.AddrPortFrom(b.IPs[0], 0), Weight: weights[i]})
 		}
 	}
+
 	chosen := datapath.BackendOf(client, active).Addr()
 	for i, b := range all {
 		if b.IPs[0] != chosen {
@@ -106,13 +120,15 @@ func serviceVIP(s *services.Service, client netip.Addr) *datapath.VIP {
 	if s.Mode != overlay.ModeVIP || len(s.VIPs) == 0 {
 		return nil
 	}
+
 	weights := s.Weights()
 	if client.IsValid() {
 		pinBackend(client, s.Backends, weights)
 	}
+
 	var ports []datapath.VIPPort
 	for _, port := range s.VirtualPorts() {
-		p := datapath.VIPPort{Proto: port.Proto, Port: port.Port}
+		vipPort := datapath.VIPPort{Proto: port.Proto, Port: port.Port}
 		var active []datapath.Backend
 		for i, b := range s.Backends {
 			for _, ip := range b.IPs {
@@ -120,14 +136,15 @@ func serviceVIP(s *services.Service, client netip.Addr) *datapath.VIP {
 				case weights[i] > 0:
 					active = append(active, datapath.Backend{At: at, Weight: weights[i]})
 				case b.KeepsFlows(port.Proto):
-					p.Draining = append(p.Draining, at)
+					vipPort.Draining = append(vipPort.Draining, at)
 				}
 			}
 		}
-		p.Backends = datapath.Weighted(active)
-		slices.SortFunc(p.Backends, netip.AddrPort.Compare)
-		slices.SortFunc(p.Draining, netip.AddrPort.Compare)
-		ports = append(ports, p)
+
+		vipPort.Backends = datapath.Weighted(active)
+		slices.SortFunc(vipPort.Backends, netip.AddrPort.Compare)
+		slices.SortFunc(vipPort.Draining, netip.AddrPort.Compare)
+		ports = append(ports, vipPort)
 	}
 	return datapath.NewVIP(string(s.ID), s.VIPs, ports)
 }
@@ -136,19 +153,24 @@ func serviceVIP(s *services.Service, client netip.Addr) *datapath.VIP {
 // networks have the same VIP, the one with the default route wins.
 func addBalancers(c *datapath.Config, v View, workloads [][]*Endpoint) {
 	c.Balancers = slices.Grow(c.Balancers, len(workloads))
-	for _, eps := range workloads {
-		b := datapath.Balancer{NS: eps[0].Namespace}
-		for _, e := range eps {
+	for _, endpoints := range workloads {
+		b := datapath.Balancer{NS: endpoints[0].Namespace}
+		for _, e := range endpoints {
 			n, known := v.Networks[e.Network]
-			if known && !b.NS.IsVM() && (e.HandoverName == "" || b.NS.Inode != 0) {
-				b.PerPacket = b.PerPacket || e.IsDevice() || !overlay.SocketBalancing(e.Labels, n.Labels)
-				b.Networks = n.appendVIPs(b.Networks, e)
+			if !known || b.NS.IsVM() {
+				continue
 			}
+			if e.HandoverName != "" && b.NS.Inode == 0 {
+				continue // the runtime has yet to move it into a namespace
+			}
+			b.PerPacket = b.PerPacket || e.IsDevice() || !overlay.SocketBalancing(e.Labels, n.Labels)
+			b.Networks = n.appendVIPs(b.Networks, e)
 		}
 		if len(b.Networks) > 0 {
 			c.Balancers = append(c.Balancers, b)
 		}
 	}
+
 	addGuestBalancers(c, v)
 	slices.SortFunc(c.Balancers, func(a, b datapath.Balancer) int {
 		return strings.Compare(a.NS.Path, b.NS.Path)

@@ -23,6 +23,7 @@ func addOutboundShaper(c *datapath.Config, ns datapath.NS, mtu int, e Endpoint) 
 	if e.Bandwidth.Out.Rate == 0 {
 		return ""
 	}
+
 	c.Links = append(c.Links, datapath.Link{
 		NS: ns, Name: ShaperName(e.ID), Owner: datapath.Owner(e.ID), Kind: datapath.IFB,
 		MAC: portMAC(e), MTU: mtu, Shaper: shaper(e.Bandwidth.Out, mtu),

@@ -15,11 +15,13 @@ func addBridge(c *datapath.Config, v View, n Network, local []Endpoint) (ns data
 	owner := datapath.Owner(n.ID)
 	namespace := datapath.Namespace{Name: n.NamespaceName(), Owner: owner, Forwards: !n.Internal, Partial: n.Partial}
 	c.Namespaces = append(c.Namespaces, namespace)
-	ns, mtu = namespace.NS(), cmp.Or(n.MTU, MTU(n, v))
+	ns = namespace.NS()
+	mtu = cmp.Or(n.MTU, MTU(n, v))
 
 	gateway := datapath.Gateway{NS: ns, Owner: owner, DNSAddrs: gateways(n)}
 	if !n.Internal {
-		gateway.Uplink, gateway.Isolated = UplinkName, !n.Mingles()
+		gateway.Uplink = UplinkName
+		gateway.Isolated = !n.Mingles()
 	}
 	c.PutTable(gateway)
 
@@ -33,6 +35,7 @@ func addBridge(c *datapath.Config, v View, n Network, local []Endpoint) (ns data
 			Prefix: netip.PrefixFrom(s.Gateway, s.Prefix.Bits()), Owner: owner,
 		})
 	}
+
 	if !n.Internal {
 		addUplink(c, ns, mtu, n, v)
 	}
@@ -57,46 +60,55 @@ func gateways(n Network) (all datapath.List[netip.Addr]) {
 // suppression answers only for addresses behind the VXLAN device, and local endpoints must be able
 // to resolve each other.
 func addPort(c *datapath.Config, ns datapath.NS, mtu int, n Network, e Endpoint) {
-	owner, name := datapath.Owner(e.ID), PortName(e.ID)
-	peer := datapath.Peer{
-		NS: e.Namespace, Name: e.IfName, MAC: datapath.MAC(e.MAC), MTU: mtu,
-		Owner: owner,
-	}
-	vm := e.Namespace.IsVM() // its frames come from a process on the host
-	if vm {
+	owner := datapath.Owner(e.ID)
+	name := PortName(e.ID)
+	mac := datapath.MAC(e.MAC)
+	isVM := e.Namespace.IsVM() // its frames come from a process on the host
+
+	peer := datapath.Peer{NS: e.Namespace, Name: e.IfName, MAC: mac, MTU: mtu, Owner: owner}
+	if isVM {
 		peer = addTap(c, ns, e, peer)
 	}
 	if e.HandoverName != "" {
-		peer.NS, peer.Name, peer.HandedOver = datapath.NS{}, e.HandoverName, true
+		peer.NS = datapath.NS{}
+		peer.Name = e.HandoverName
+		peer.HandedOver = true
 	}
 	c.Links = append(c.Links, datapath.Link{
-		NS: ns, Name: name, Owner: owner, Kind: datapath.Veth, MAC: portMAC(e), MTU: mtu,
-		Master: BridgeName, Port: datapath.PortFlags{
-			BroadcastFlood: true, MulticastFlood: true,
-			Isolated: !n.Mingles(),
-		},
-		Peer: peer, Shaper: shaper(e.Bandwidth.In, mtu),
+		NS:     ns,
+		Name:   name,
+		Owner:  owner,
+		Kind:   datapath.Veth,
+		MAC:    portMAC(e),
+		MTU:    mtu,
+		Master: BridgeName,
+		Port:   datapath.PortFlags{BroadcastFlood: true, MulticastFlood: true, Isolated: !n.Mingles()},
+		Peer:   peer,
+		Shaper: shaper(e.Bandwidth.In, mtu),
 	})
+
+	assignsAddrs := !peer.HandedOver && !isVM
 	for _, ip := range e.IPs {
-		if s, ok := n.SubnetOf(ip); ok && !peer.HandedOver && !vm {
+		if s, ok := n.SubnetOf(ip); ok && assignsAddrs {
 			c.Addresses = append(c.Addresses, datapath.Address{
-				NS: e.Namespace, Link: e.IfName,
-				Prefix: netip.PrefixFrom(ip, s.Prefix.Bits()), Owner: owner,
+				NS: e.Namespace, Link: e.IfName, Prefix: netip.PrefixFrom(ip, s.Prefix.Bits()), Owner: owner,
 			})
 		}
 		c.Neighbors = append(c.Neighbors, datapath.Neighbor{
-			NS: ns, Link: BridgeName, IP: ip,
-			MAC: datapath.MAC(e.MAC), Owner: owner,
+			NS: ns, Link: BridgeName, IP: ip, MAC: mac, Owner: owner,
 		})
 	}
+	c.FDB = append(c.FDB, datapath.FDBEntry{NS: ns, Link: name, MAC: mac, Owner: owner})
+
 	outbound := addOutboundShaper(c, ns, mtu, e)
 	c.SourceGuards = append(c.SourceGuards, sourceGuard(n, e, datapath.SourceGuard{
-		NS: ns, Link: name,
-		MAC: datapath.MAC(e.MAC), Host: e.Host || vm, VM: vm, Owner: owner,
-		Shaper: outbound, Proves: n.Policy != nil,
+		NS:     ns,
+		Link:   name,
+		Owner:  owner,
+		MAC:    mac,
+		Host:   e.Host || isVM,
+		VM:     isVM,
+		Shaper: outbound,
+		Proves: n.Policy != nil,
 	}))
-	c.FDB = append(c.FDB, datapath.FDBEntry{
-		NS: ns, Link: name, MAC: datapath.MAC(e.MAC),
-		Owner: owner,
-	})
 }

@@ -17,6 +17,7 @@ func addParent(c *datapath.Config, v View, n Network) datapath.LinkKey {
 	if n.Parent() == "" {
 		return addSegment(c, v, n)
 	}
+
 	key := datapath.LinkKey{Name: n.Parent()}
 	if link, tag, ok := n.VLAN(); ok {
 		c.Links = append(c.Links, datapath.Link{
@@ -33,8 +34,9 @@ func addSegment(c *datapath.Config, v View, n Network) datapath.LinkKey {
 	owner := datapath.Owner(n.ID)
 	namespace := datapath.Namespace{Name: n.NamespaceName(), Owner: owner}
 	c.Namespaces = append(c.Namespaces, namespace)
-	mac, peerMAC, mtu := macFromID(string(n.ID)), macFromID(string(n.ID)), cmp.Or(n.MTU, MTU(n, v))
-	peerMAC[0] = 0xfa
+
+	mac, peerMAC := vethMACs(n.ID)
+	mtu := cmp.Or(n.MTU, MTU(n, v))
 	c.Links = append(c.Links, datapath.Link{
 		NS: namespace.NS(), Name: SegmentName, Owner: owner, Kind: datapath.Veth, MAC: mac, MTU: mtu,
 		Peer: datapath.Peer{NS: namespace.NS(), Name: "end0", MAC: peerMAC, MTU: mtu, Owner: owner},
@@ -46,14 +48,19 @@ func addSegment(c *datapath.Config, v View, n Network) datapath.LinkKey {
 // already has a subnet route through the parent, which cannot reach the parent's children. If the
 // workload is the host, it therefore gets only its own address, and host routes to the local
 // endpoints.
-func addChild(c *datapath.Config, n Network, e Endpoint, l datapath.Link, local []Endpoint) {
-	l.NS, l.Name, l.Owner, l.MTU = e.Namespace, e.IfName, datapath.Owner(e.ID), n.NetworkSpec.MTU()
+func addChild(c *datapath.Config, n Network, e Endpoint, link datapath.Link, local []Endpoint) {
+	link.Owner = datapath.Owner(e.ID)
+	link.MTU = n.NetworkSpec.MTU()
 	if e.HandoverName != "" {
-		l.NS, l.Name, l.HandoverAddrs = datapath.NS{}, e.HandoverName, datapath.ListOf(e.IPs...)
-		c.Links = append(c.Links, l)
+		link.NS, link.Name = datapath.NS{}, e.HandoverName
+		link.HandoverAddrs = datapath.ListOf(e.IPs...)
+		c.Links = append(c.Links, link)
 		return
 	}
-	c.Links = append(c.Links, l)
+
+	link.NS, link.Name = e.Namespace, e.IfName
+	c.Links = append(c.Links, link)
+
 	for _, ip := range e.IPs {
 		s, ok := n.SubnetOf(ip)
 		if !ok {
@@ -64,25 +71,29 @@ func addChild(c *datapath.Config, n Network, e Endpoint, l datapath.Link, local 
 			bits = ip.BitLen()
 		}
 		c.Addresses = append(c.Addresses, datapath.Address{
-			NS: l.NS, Link: l.Name,
-			Prefix: netip.PrefixFrom(ip, bits), Owner: l.Owner,
+			NS: link.NS, Link: link.Name, Prefix: netip.PrefixFrom(ip, bits), Owner: link.Owner,
 		})
 	}
-	if !e.Host {
-		c.SourceGuards = append(c.SourceGuards, sourceGuard(n, e, datapath.SourceGuard{
-			NS:   l.NS,
-			Link: l.Name, Egress: true, MAC: l.MAC, Owner: l.Owner,
-		}))
+
+	if e.Host {
+		addSiblingRoutes(c, e, local)
 		return
 	}
-	for _, o := range local {
-		for _, ip := range o.IPs {
-			if o.ID != e.ID {
-				c.Routes = append(c.Routes, datapath.Route{
-					Link:   l.Name,
-					Prefix: netip.PrefixFrom(ip, ip.BitLen()), Metric: routeMetric, Owner: l.Owner,
-				})
-			}
+	c.SourceGuards = append(c.SourceGuards, sourceGuard(n, e, datapath.SourceGuard{
+		NS: link.NS, Link: link.Name, Egress: true, MAC: link.MAC, Owner: link.Owner,
+	}))
+}
+
+// addSiblingRoutes adds routes from the host's own endpoint to the other local endpoints.
+func addSiblingRoutes(c *datapath.Config, host Endpoint, local []Endpoint) {
+	for _, sibling := range local {
+		if sibling.ID == host.ID {
+			continue
+		}
+		for _, ip := range sibling.IPs {
+			c.Routes = append(c.Routes, datapath.Route{
+				Link: host.IfName, Prefix: hostPrefix(ip), Metric: routeMetric, Owner: datapath.Owner(host.ID),
+			})
 		}
 	}
 }

@@ -66,6 +66,7 @@ func addDevices(c *datapath.Config, v View, parts []*part) {
 	if !found {
 		return
 	}
+
 	c.Namespaces = append(c.Namespaces,
 		datapath.Namespace{Name: DevicesName, Owner: DevicesOwner, Device: datapath.DeviceHub})
 	c.Links = append(c.Links, datapath.Link{
@@ -77,8 +78,10 @@ func addDevices(c *datapath.Config, v View, parts []*part) {
 // addDevice adds a device's namespace, its WireGuard peer and the routes between them. The hub's
 // main table is empty, so even traffic between two devices passes their ports in the network.
 func addDevice(c *datapath.Config, e *Endpoint) {
-	owner, hub, proxy := datapath.Owner(e.ID), DevicesNS(), e.Namespace
+	owner := datapath.Owner(e.ID)
+	hub, proxy := DevicesNS(), e.Namespace
 	link := "dev-" + string(e.ID)[:min(len(e.ID), 11)]
+
 	c.Namespaces = append(c.Namespaces,
 		datapath.Namespace{Name: path.Base(proxy.Path), Owner: owner, Device: datapath.DeviceProxy})
 	c.Tables = append(c.Tables, datapath.DeviceRouting{NS: proxy, Owner: owner})
@@ -87,6 +90,7 @@ func addDevice(c *datapath.Config, e *Endpoint) {
 		MAC: deviceProxyMAC, MTU: overlay.DeviceMTU,
 		Peer: datapath.Peer{NS: hub, Name: link, MAC: deviceHubMAC, MTU: overlay.DeviceMTU, Owner: owner},
 	})
+
 	peer := datapath.WGPeer{
 		NS: hub, Link: datapath.DeviceLink, Key: datapath.PublicKey(e.Device.Key), Owner: owner,
 	}
@@ -96,39 +100,52 @@ func addDevice(c *datapath.Config, e *Endpoint) {
 		} else {
 			peer.Address = ip
 		}
-		own, table := netip.PrefixFrom(ip, ip.BitLen()), e.Device.Number
-		for _, key := range []datapath.RuleKey{
-			{NS: proxy, Mark: datapath.DeviceMark},
-			{NS: hub, Mark: table, In: link},
-			{NS: hub, Mark: table, In: datapath.DeviceLink, From: ip},
-		} {
-			key.IPv6 = ip.Is6()
-			c.Rules = append(c.Rules, datapath.Rule{RuleKey: key, Owner: owner})
-		}
-		routeOverVeth(c, deviceHubMAC, datapath.Route{
-			NS: proxy, Link: datapath.DeviceTunnel, Prefix: own, Mark: datapath.DeviceMark, Owner: owner,
-		})
-		routeOverVeth(c, deviceProxyMAC, datapath.Route{
-			NS: hub, Link: link, Prefix: defaultPrefix(ip), Mark: table, Owner: owner,
-		})
-		c.Routes = append(c.Routes, datapath.Route{
-			NS: hub, Link: datapath.DeviceLink, Prefix: own, Mark: table, Metric: routeMetric, Owner: owner,
-		})
+		routeDeviceAddr(c, e, link, ip)
 	}
 	if !e.Device.Expired {
 		c.WGPeers = append(c.WGPeers, peer)
 	}
 }
 
+// routeDeviceAddr adds the rules and routes for one address of a device. link is the hub's end of
+// the veth pair to the device's namespace.
+func routeDeviceAddr(c *datapath.Config, e *Endpoint, link string, ip netip.Addr) {
+	owner := datapath.Owner(e.ID)
+	hub, proxy := DevicesNS(), e.Namespace
+	table := e.Device.Number
+
+	for _, key := range []datapath.RuleKey{
+		{NS: proxy, Mark: datapath.DeviceMark},
+		{NS: hub, Mark: table, In: link},
+		{NS: hub, Mark: table, In: datapath.DeviceLink, From: ip},
+	} {
+		key.IPv6 = ip.Is6()
+		c.Rules = append(c.Rules, datapath.Rule{RuleKey: key, Owner: owner})
+	}
+
+	routeOverVeth(c, deviceHubMAC, datapath.Route{
+		NS: proxy, Link: datapath.DeviceTunnel, Prefix: hostPrefix(ip), Mark: datapath.DeviceMark, Owner: owner,
+	})
+	routeOverVeth(c, deviceProxyMAC, datapath.Route{
+		NS: hub, Link: link, Prefix: defaultPrefix(ip), Mark: table, Owner: owner,
+	})
+	c.Routes = append(c.Routes, datapath.Route{
+		NS: hub, Link: datapath.DeviceLink, Prefix: hostPrefix(ip), Mark: table, Metric: routeMetric, Owner: owner,
+	})
+}
+
 // routeOverVeth adds a route whose next hop is the other end of its link, which has the address to.
 func routeOverVeth(c *datapath.Config, to datapath.MAC, r datapath.Route) {
-	r.Metric, r.Via = routeMetric, deviceNextHop6
+	r.Metric = routeMetric
+	r.Via = deviceNextHop6
 	if r.Prefix.Addr().Is4() {
 		r.Via = deviceNextHop4
 		onLink := r
-		onLink.Prefix, onLink.Via = netip.PrefixFrom(r.Via, r.Via.BitLen()), netip.Addr{}
+		onLink.Prefix = hostPrefix(r.Via)
+		onLink.Via = netip.Addr{}
 		c.Routes = append(c.Routes, onLink)
 	}
+
 	c.Routes = append(c.Routes, r)
 	c.Neighbors = append(c.Neighbors,
 		datapath.Neighbor{NS: r.NS, Link: r.Link, IP: r.Via, MAC: to, Owner: r.Owner})

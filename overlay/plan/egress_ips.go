@@ -29,52 +29,85 @@ var egressPools = [2]netip.Prefix{
 var egressExempt = []netip.Prefix{netip.MustParsePrefix("169.254.0.0/16"), uplinkPool6}
 
 // addEgressIPs adds the rules for a network's egress IPs, and returns the host's translations.
-func addEgressIPs(c *datapath.Config, v View, n Network, local []Endpoint) (sources []datapath.UplinkSource) {
+func addEgressIPs(c *datapath.Config, v View, n Network, local []Endpoint) []datapath.UplinkSource {
 	if len(n.EgressIPs) == 0 {
 		return nil
 	}
-	e := datapath.EgressIPs{
-		NS: datapath.Namespace{Name: n.NamespaceName()}.NS(), Owner: datapath.Owner(n.ID),
-		Bridge: BridgeName, Device: DeviceName, Uplink: UplinkName, GatewayMAC: GatewayMAC,
-		Exempt: egressExempt, Rules: v.egressRules(n),
-	}
+
 	var tagged, servedHere []EgressIP
 	for _, ip := range n.EgressIPs {
-		if len(ip.Tags) > 0 {
-			tagged = append(tagged, ip)
-			if slices.Contains(ip.Gateways[:], v.Self) {
-				servedHere = append(servedHere, ip)
-			}
+		if len(ip.Tags) == 0 {
+			continue
 		}
-		for _, a := range ip.Addresses {
-			if family := boolToInt(a.Is6()); ip.Gateways[family] == v.Self {
-				inner := nthAddr(egressPools[family], int(ip.Number))
-				sources = append(sources, datapath.UplinkSource{Inner: inner, Source: a})
-				c.Routes = append(c.Routes, datapath.Route{
-					Link: UplinkHostName(n.ID), Prefix: netip.PrefixFrom(inner, inner.BitLen()),
-					Via: uplinkInner(n)[family], Pinned: true, Metric: routeMetric, Owner: e.Owner,
-				})
-			}
+		tagged = append(tagged, ip)
+		if slices.Contains(ip.Gateways[:], v.Self) {
+			servedHere = append(servedHere, ip)
 		}
+	}
+
+	table := datapath.EgressIPs{
+		NS:         datapath.Namespace{Name: n.NamespaceName()}.NS(),
+		Owner:      datapath.Owner(n.ID),
+		Bridge:     BridgeName,
+		Device:     DeviceName,
+		Uplink:     UplinkName,
+		GatewayMAC: GatewayMAC,
+		Exempt:     egressExempt,
+		Rules:      v.egressRules(n),
 	}
 	if len(tagged) > 0 {
-		for _, w := range local {
-			selected := selecting(tagged, w.Tags)
-			if len(selected) < len(selecting(tagged, w.AttachedTags)) {
-				continue // a revoked tag must not let its traffic leave with the node's address
-			}
-			e.Workloads = append(e.Workloads, datapath.EgressWorkload{MAC: datapath.MAC(w.MAC), IPs: w.IPs, Selected: selected})
-		}
+		table.Workloads = localEgressWorkloads(tagged, local)
 	}
 	if len(servedHere) > 0 {
-		e.Partial = n.Unsettled
-		for _, claim := range n.Remote {
-			if selected := selecting(servedHere, claim.Record.Tags); len(selected) > 0 {
-				e.Workloads = append(e.Workloads, datapath.EgressWorkload{IPs: claim.Record.IPs, Selected: selected})
-			}
+		table.Partial = n.Unsettled
+		table.Workloads = append(table.Workloads, remoteEgressWorkloads(servedHere, n.Remote)...)
+	}
+	c.PutTable(table)
+
+	return routeEgressSources(c, v, n)
+}
+
+// localEgressWorkloads returns the local endpoints that may send, each with the egress IPs that
+// select it.
+func localEgressWorkloads(tagged []EgressIP, local []Endpoint) (all []datapath.EgressWorkload) {
+	for _, e := range local {
+		selected := selecting(tagged, e.Tags)
+		if len(selected) < len(selecting(tagged, e.AttachedTags)) {
+			continue // a revoked tag must not let its traffic leave with the node's address
+		}
+		all = append(all, datapath.EgressWorkload{MAC: datapath.MAC(e.MAC), IPs: e.IPs, Selected: selected})
+	}
+	return all
+}
+
+// remoteEgressWorkloads returns the remote endpoints that one of the given egress IPs selects.
+func remoteEgressWorkloads(tagged []EgressIP, remote []*overlay.Claim) (all []datapath.EgressWorkload) {
+	for _, claim := range remote {
+		if selected := selecting(tagged, claim.Record.Tags); len(selected) > 0 {
+			all = append(all, datapath.EgressWorkload{IPs: claim.Record.IPs, Selected: selected})
 		}
 	}
-	c.PutTable(e)
+	return all
+}
+
+// routeEgressSources adds the host's routes to the intermediate addresses of the egress IPs that this
+// node is the gateway of, and returns their translations.
+func routeEgressSources(c *datapath.Config, v View, n Network) (sources []datapath.UplinkSource) {
+	for _, ip := range n.EgressIPs {
+		for _, addr := range ip.Addresses {
+			family := familyIndex(addr)
+			if ip.Gateways[family] != v.Self {
+				continue
+			}
+
+			intermediate := nthAddr(egressPools[family], int(ip.Number))
+			sources = append(sources, datapath.UplinkSource{Inner: intermediate, Source: addr})
+			c.Routes = append(c.Routes, datapath.Route{
+				Link: UplinkHostName(n.ID), Prefix: hostPrefix(intermediate), Via: uplinkInner(n)[family],
+				Pinned: true, Metric: routeMetric, Owner: datapath.Owner(n.ID),
+			})
+		}
+	}
 	return sources
 }
 
@@ -95,31 +128,46 @@ func (v View) egressRules(n Network) (rules []datapath.EgressRule) {
 	for _, e := range n.EgressIPs {
 		destinations := e.To
 		if len(destinations) == 0 {
-			destinations = []netip.Prefix{defaultPrefix(netip.IPv4Unspecified()), defaultPrefix(netip.IPv6Unspecified())}
+			destinations = []netip.Prefix{
+				defaultPrefix(netip.IPv4Unspecified()), defaultPrefix(netip.IPv6Unspecified()),
+			}
 		}
 		for _, to := range destinations {
-			r := datapath.EgressRule{Name: e.Name, Number: e.Number, All: len(e.Tags) == 0, To: to}
-			family := boolToInt(to.Addr().Is6())
-			source, served := e.Address(to.Addr().Is4())
-			switch gateway := e.Gateways[family]; {
-			case !served:
-				r.Action = datapath.EgressReject
-			case gateway == v.Self:
-				r.Action = datapath.EgressTranslate
-				if source.IsValid() {
-					r.Inner = nthAddr(egressPools[family], int(e.Number))
-				}
-			case slices.Contains(n.Participants, gateway) && v.repliesViaIngress(gateway):
-				r.Action, r.Mark = datapath.EgressForward, v.mark(gateway)
-			}
-			rules = append(rules, r)
+			rules = append(rules, v.egressRule(n, e, to))
 		}
 	}
+
 	slices.SortStableFunc(rules, func(a, b datapath.EgressRule) int {
-		return cmp.Or(boolToInt(a.Action == datapath.EgressReject)-boolToInt(b.Action == datapath.EgressReject),
-			b.To.Bits()-a.To.Bits(), boolToInt(a.All)-boolToInt(b.All), cmp.Compare(a.Name, b.Name))
+		return cmp.Or(
+			boolToInt(a.Action == datapath.EgressReject)-boolToInt(b.Action == datapath.EgressReject),
+			b.To.Bits()-a.To.Bits(),
+			boolToInt(a.All)-boolToInt(b.All),
+			cmp.Compare(a.Name, b.Name),
+		)
 	})
 	return rules
+}
+
+// egressRule returns an egress IP's rule for one destination prefix.
+func (v View) egressRule(n Network, e EgressIP, to netip.Prefix) datapath.EgressRule {
+	family := familyIndex(to.Addr())
+	gateway := e.Gateways[family]
+	source, served := e.Address(to.Addr().Is4())
+
+	rule := datapath.EgressRule{Name: e.Name, Number: e.Number, All: len(e.Tags) == 0, To: to}
+	switch {
+	case !served:
+		rule.Action = datapath.EgressReject
+	case gateway == v.Self:
+		rule.Action = datapath.EgressTranslate
+		if source.IsValid() {
+			rule.Inner = nthAddr(egressPools[family], int(e.Number))
+		}
+	case slices.Contains(n.Participants, gateway) && v.repliesViaIngress(gateway):
+		rule.Action = datapath.EgressForward
+		rule.Mark = v.mark(gateway)
+	}
+	return rule
 }
 
 // isEgressGateway reports whether the node forwards other nodes' traffic out of the network.

@@ -2,7 +2,6 @@ package plan
 
 import (
 	"cmp"
-	"net/netip"
 	"slices"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -19,6 +18,7 @@ func addGuestBalancers(c *datapath.Config, v View) {
 			guests[e.Network] = append(guests[e.Network], *e)
 		}
 	}
+
 	for i := range c.Namespaces {
 		namespace := &c.Namespaces[i]
 		id := overlay.NetworkID(namespace.Owner)
@@ -26,6 +26,7 @@ func addGuestBalancers(c *datapath.Config, v View) {
 			continue
 		}
 		slices.SortFunc(guests[id], func(a, b Endpoint) int { return cmp.Compare(a.ID, b.ID) })
+
 		gateway, _ := datapath.TableIn[datapath.Gateway](c, namespace.NS())
 		gateway.Guests.GatewayMAC = GatewayMAC
 		for _, e := range guests[id] {
@@ -47,12 +48,13 @@ func addGuestBalancers(c *datapath.Config, v View) {
 func routeGuests(c *datapath.Config, ns datapath.NS, n Network) {
 	owner := datapath.Owner(n.ID)
 	for _, vip := range n.VIPs {
-		for _, a := range vip.Addrs { // so that the gateway answers ARP and neighbour solicitations
+		for _, a := range vip.Addrs { // so that the gateway answers ARP and neighbor solicitations
 			c.Addresses = append(c.Addresses, datapath.Address{
-				NS: ns, Link: BridgeName, Prefix: netip.PrefixFrom(a, a.BitLen()), Owner: owner,
+				NS: ns, Link: BridgeName, Prefix: hostPrefix(a), Owner: owner,
 			})
 		}
 	}
+
 	if !slices.ContainsFunc(n.Services, func(s *services.Service) bool { return s.Ingress() }) {
 		return
 	}

@@ -8,11 +8,11 @@ import (
 // either on the parent's segment or routed through this host, in which case the external router
 // needs a route to them.
 func addIPvlan(c *datapath.Config, v View, n Network, local []Endpoint) {
-	at := addParent(c, v, n)
+	parent := addParent(c, v, n)
 	for _, e := range local {
 		addChild(c, n, e, datapath.Link{
 			Kind:  datapath.IPvlan,
-			Child: datapath.Child{Parent: at, Mode: n.Mode(), Flag: n.Flag()},
+			Child: datapath.Child{Parent: parent, Mode: n.Mode(), Flag: n.Flag()},
 		}, local)
 	}
 }

@@ -7,11 +7,11 @@ import (
 // addMacvlan adds workloads to a segment of the host, each with its own MAC. In passthru mode, a
 // single workload takes over the parent and its MAC.
 func addMacvlan(c *datapath.Config, v View, n Network, local []Endpoint) {
-	at := addParent(c, v, n)
+	parent := addParent(c, v, n)
 	for _, e := range local {
 		addChild(c, n, e, datapath.Link{
 			Kind: datapath.Macvlan, MAC: datapath.MAC(e.MAC),
-			Child: datapath.Child{Parent: at, Mode: n.Mode()},
+			Child: datapath.Child{Parent: parent, Mode: n.Mode()},
 		}, local)
 	}
 }

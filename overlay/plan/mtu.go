@@ -27,6 +27,7 @@ func (t *MTUTracker) Update(supported int, now time.Time) int {
 	case supported > t.pending:
 		t.pending, t.since = supported, now
 	}
+
 	if t.pending != 0 && now.Sub(t.since) >= mtuIncreaseDelay {
 		*t = MTUTracker{current: t.pending}
 	}

@@ -13,21 +13,23 @@ import (
 func addMulticast(c *datapath.Config, n Network) {
 	ns, owner := datapath.Namespace{Name: n.NamespaceName()}.NS(), datapath.Owner(n.ID)
 	c.PutTable(datapath.Multicast{NS: ns, Owner: owner, Device: DeviceName, Rate: uint32(n.MulticastRate())})
-	i := slices.IndexFunc(c.Links, func(l datapath.Link) bool { return l.NS == ns && l.Name == DeviceName })
-	c.Links[i].Port.BroadcastFlood, c.Links[i].Port.MulticastFlood = true, true
+
+	device := slices.IndexFunc(c.Links, func(l datapath.Link) bool { return l.NS == ns && l.Name == DeviceName })
+	c.Links[device].Port.BroadcastFlood, c.Links[device].Port.MulticastFlood = true, true
 
 	var vteps []netip.Addr
-	for _, f := range c.FDB {
-		if f.NS != ns || f.Link != DeviceName || f.Owner == owner {
+	for _, entry := range c.FDB {
+		if entry.NS != ns || entry.Link != DeviceName || entry.Owner == owner {
 			continue
 		}
-		vteps = append(vteps, f.VTEP)
+		vteps = append(vteps, entry.VTEP)
 		if n.IPv6 { // discovery protocols reply by unicast to the sender's link-local address
 			c.Neighbors = append(c.Neighbors, datapath.Neighbor{
-				NS: ns, Link: BridgeName, IP: f.MAC.LinkLocal(), MAC: f.MAC, Owner: f.Owner,
+				NS: ns, Link: BridgeName, IP: entry.MAC.LinkLocal(), MAC: entry.MAC, Owner: entry.Owner,
 			})
 		}
 	}
+
 	slices.SortFunc(vteps, netip.Addr.Compare)
 	for _, vtep := range slices.Compact(vteps) {
 		c.FDB = append(c.FDB, datapath.FDBEntry{NS: ns, Link: DeviceName, VTEP: vtep, Owner: owner})

@@ -16,24 +16,27 @@ func (v View) NATPeers() (peers []overlay.NodeID) {
 			continue
 		}
 		for _, id := range n.Participants {
-			if r := v.Nodes[id]; id != v.Self && r.WireGuard != nil && (selfNATed || r.NATed()) {
+			peer := v.Nodes[id]
+			crossesNAT := selfNATed || peer.NATed()
+			if id != v.Self && peer.WireGuard != nil && crossesNAT {
 				peers = append(peers, id)
 			}
 		}
 	}
+
 	slices.Sort(peers)
 	return slices.Compact(peers)
 }
 
-// wgEndpoint returns the endpoint of a peer's device, and reports whether it is only the first value.
-// WireGuard never gets an unproven address across NAT, because its handshakes would interfere with
-// hole punching.
+// wgEndpoint returns the endpoint of a peer's device, and reports whether WireGuard may roam away
+// from it. WireGuard never gets an unproven address across NAT, because its handshakes would
+// interfere with hole punching.
 func (v View) wgEndpoint(id overlay.NodeID, device int) (at netip.AddrPort, roams bool) {
-	r := v.Nodes[id]
-	if r.NATed() || v.Nodes[v.Self].NATed() {
+	peer := v.Nodes[id]
+	if peer.NATed() || v.Nodes[v.Self].NATed() {
 		return v.Tunnels.Loopback[id][device], true
 	}
-	return netip.AddrPortFrom(r.DataPath(), r.WireGuard.Tunnels[device].Port), false
+	return netip.AddrPortFrom(peer.DataPath(), peer.WireGuard.Tunnels[device].Port), false
 }
 
 // hasNATedNode reports whether this node or another participant of an encrypted network is behind NAT.

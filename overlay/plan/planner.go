@@ -51,47 +51,64 @@ func Build(v View) datapath.Config {
 // must modify neither the result nor anything that v refers to, except for v.Local and v.Networks
 // themselves.
 func (p *Planner) Build(v View) datapath.Config {
-	cluster := v
-	cluster.Networks, cluster.Local, cluster.Listening, cluster.Tunnels = nil, nil, nil, Tunnels{}
-	cluster.HostAddrs = nil
-	before := p.parts
-	nodes, all := changedNodes(p.cluster, cluster)
-	if all {
-		before = nil
+	cluster := clusterView(v)
+	previous := p.parts
+	changed, sharedChanged := changedNodes(p.cluster, cluster)
+	if sharedChanged {
+		previous = nil
 	}
-	p.cluster, p.parts = cluster, make(map[overlay.NetworkID]*part, len(v.Networks))
+	p.cluster = cluster
+	p.parts = make(map[overlay.NetworkID]*part, len(v.Networks))
 
 	workloads := rankEndpoints(v)
-	pairs, byNet := uplinkPairs(v.Networks), endpointsByNetwork(v)
-	var parts []*part
+	pairs := uplinkPairs(v.Networks)
+	local := endpointsByNetwork(v)
+
 	// Use a stable order, because the result is compared with the previous one.
-	for _, id := range slices.Sorted(maps.Keys(byNet)) {
-		n, ok := v.Networks[id]
-		if !ok || n.Driver == overlay.DriverOverlay && !v.Nodes[v.Self].DataPath().IsValid() {
+	var parts []*part
+	for _, id := range slices.Sorted(maps.Keys(local)) {
+		n, known := v.Networks[id]
+		lacksVTEP := n.Driver == overlay.DriverOverlay && !v.Nodes[v.Self].DataPath().IsValid()
+		if !known || lacksVTEP {
 			continue // the cluster state for it has not arrived yet
 		}
-		n.uplink, n.transit = pairs[id], v.transitSubnet()
-		next := before[id]
-		if next == nil || !next.isFor(&n, byNet[id]) || n.involves(nodes) {
-			next = newPart(cluster, n, byNet[id])
+		n.uplink = pairs[id]
+		n.transit = v.transitSubnet()
+
+		next := previous[id]
+		if next == nil || !next.isFor(&n, local[id]) || n.involves(changed) {
+			next = newPart(cluster, n, local[id])
 		}
-		p.parts[id], parts = next, append(parts, next)
+		p.parts[id] = next
+		parts = append(parts, next)
 	}
+
 	c := p.join(v, parts)
 	addBalancers(&c, v, workloads)
 	p.policies.add(&c, v, parts)
 	return c
 }
 
+// clusterView returns v without the fields that no network's part depends on.
+func clusterView(v View) View {
+	v.Networks = nil
+	v.Local = nil
+	v.Listening = nil
+	v.Tunnels = Tunnels{}
+	v.HostAddrs = nil
+	return v
+}
+
 // changedNodes returns the other nodes that differ between two views. If all is set, the views differ
 // in something that every network depends on.
 func changedNodes(a, b View) (nodes map[overlay.NodeID]bool, all bool) {
 	nodes = map[overlay.NodeID]bool{}
-	var x, y overlay.NodeRecord
+	var before, after overlay.NodeRecord
 	for id := range a.Nodes {
-		x, y = a.Nodes[id], b.Nodes[id]
-		x.Number, x.Routes, x.FastPath = y.Number, y.Routes, y.FastPath // no part depends on these
-		if !reflect.DeepEqual(&x, &y) {
+		before, after = a.Nodes[id], b.Nodes[id]
+		// No part depends on these fields.
+		before.Number, before.Routes, before.FastPath = after.Number, after.Routes, after.FastPath
+		if !reflect.DeepEqual(&before, &after) {
 			nodes[id] = true
 		}
 	}
@@ -100,6 +117,7 @@ func changedNodes(a, b View) (nodes map[overlay.NodeID]bool, all bool) {
 			nodes[id] = true
 		}
 	}
+
 	for id, old := range a.Numbers {
 		if now, known := b.Numbers[id]; !known || now != old {
 			nodes[id] = true
@@ -110,6 +128,7 @@ func changedNodes(a, b View) (nodes map[overlay.NodeID]bool, all bool) {
 			nodes[id] = true
 		}
 	}
+
 	a.Nodes, a.Numbers, b.Nodes, b.Numbers = nil, nil, nil, nil
 	return nodes, nodes[b.Self] || !reflect.DeepEqual(a, b)
 }
@@ -119,6 +138,7 @@ func (n *Network) involves(nodes map[overlay.NodeID]bool) bool {
 	if len(nodes) == 0 {
 		return false
 	}
+
 	for _, s := range n.Services {
 		for i := range s.Backends {
 			if nodes[s.Backends[i].Node] {
@@ -138,11 +158,13 @@ func newPart(v View, n Network, local []*Endpoint) *part {
 	if !p.hasLinks() {
 		return p
 	}
+
 	c := &p.config
 	p.usesVXLAN = addNetwork(c, v, n, p.local)
 	if p.usesVXLAN && !n.Encrypted {
 		p.allowedVTEPs = v.allowedVTEPs(n)
 	}
+
 	for _, e := range p.local {
 		addDefaultRoutes(c, n, e)
 		addSubnetRoutes(c, n, e)
@@ -197,8 +219,28 @@ func (e *Endpoint) equal(o *Endpoint) bool {
 
 // join combines the networks' parts, and adds the objects that they share.
 func (p *Planner) join(v View, parts []*part) datapath.Config {
+	c := p.joinRows(v, parts)
+	addHostTables(&c, v, parts)
+	addHostEgressIPs(&c, parts)
+
+	var encrypted []Network
+	for _, part := range parts {
+		if part.hasLinks() && part.network.Encrypted {
+			encrypted = append(encrypted, part.network)
+		}
+	}
+	if len(encrypted) > 0 {
+		addTunnels(&c, v, encrypted)
+	}
+
+	addDevices(&c, v, parts)
+	return c
+}
+
+// joinRows returns a configuration with the objects of all parts.
+func (p *Planner) joinRows(v View, parts []*part) datapath.Config {
 	type config = *datapath.Config
-	c := datapath.Config{
+	return datapath.Config{
 		Namespaces: namespaces(parts, len(v.Local)),
 		Links: p.links.join(parts, slices.Equal,
 			func(c config) []datapath.Link { return c.Links }),
@@ -217,26 +259,29 @@ func (p *Planner) join(v View, parts []*part) datapath.Config {
 			func(c config) []datapath.Rule { return c.Rules }),
 		Tables: concat(parts, func(p *part) []datapath.Table { return p.config.Tables }),
 	}
+}
+
+// addHostTables adds the host's egress, published ports and VTEP allowlist, if a network needs them.
+func addHostTables(c *datapath.Config, v View, parts []*part) {
 	filter := datapath.Filter{Port: v.DataPathPort, MinVNI: overlay.MinVNI}
-	var encrypted []Network
 	var uplinks []datapath.Egress
 	usesVXLAN := false
-	for _, n := range parts {
-		if !n.hasLinks() {
+	for _, p := range parts {
+		if !p.hasLinks() {
 			continue
 		}
-		usesVXLAN = usesVXLAN || n.usesVXLAN
-		filter.Allowed = append(filter.Allowed, n.allowedVTEPs...)
-		filter.Partial = filter.Partial || n.network.Partial
-		if n.network.Encrypted {
-			encrypted = append(encrypted, n.network)
-		} else {
-			filter.Revoked = append(filter.Revoked, v.revoked(n.network)...)
+
+		usesVXLAN = usesVXLAN || p.usesVXLAN
+		filter.Allowed = append(filter.Allowed, p.allowedVTEPs...)
+		filter.Partial = filter.Partial || p.network.Partial
+		if !p.network.Encrypted {
+			filter.Revoked = append(filter.Revoked, v.revoked(p.network)...)
 		}
-		if n.config.Egress != (datapath.Egress{}) {
-			uplinks = append(uplinks, n.config.Egress)
+		if p.config.Egress != (datapath.Egress{}) {
+			uplinks = append(uplinks, p.config.Egress)
 		}
 	}
+
 	if len(uplinks) > 0 {
 		c.Egress = hostEgress(v, uplinks)
 		c.Tables = append(c.Tables, hostPorts(v, parts)) // after the networks that it forwards to
@@ -244,12 +289,6 @@ func (p *Planner) join(v View, parts []*part) datapath.Config {
 	if usesVXLAN {
 		c.Tables = append(c.Tables, filter)
 	}
-	addHostEgressIPs(&c, parts)
-	if len(encrypted) > 0 {
-		addTunnels(&c, v, encrypted)
-	}
-	addDevices(&c, v, parts)
-	return c
 }
 
 // namespaces returns the namespaces of the networks, each after those that heddle creates for its
@@ -258,6 +297,7 @@ func namespaces(parts []*part, workloads int) (all []datapath.Namespace) {
 	if len(parts) > 0 {
 		all = make([]datapath.Namespace, 0, len(parts)+workloads)
 	}
+
 	seen := make(map[string]bool, workloads)
 	for _, p := range parts {
 		for i := range p.local {
@@ -294,12 +334,12 @@ func (r *rows[R]) join(parts []*part, equal func(a, b []R) bool, of func(*datapa
 	for i, p := range parts {
 		r.lists[i] = of(&p.config)
 	}
+
+	unchanged := func(a, b []R) bool { return datapath.SameRows(a, b) || equal(a, b) }
 	switch {
 	case len(parts) == 1: // a large network is not copied
 		r.all = r.lists[0]
-	case !slices.EqualFunc(before, r.lists, func(a, b []R) bool {
-		return datapath.SameRows(a, b) || equal(a, b)
-	}):
+	case !slices.EqualFunc(before, r.lists, unchanged):
 		r.all = slices.Concat(r.lists...)
 	}
 	return slices.Clip(r.all)
@@ -316,6 +356,7 @@ func endpointsByNetwork(v View) map[overlay.NetworkID][]*Endpoint {
 	for _, local := range all {
 		slices.SortFunc(local, func(a, b *Endpoint) int { return cmp.Compare(a.ID, b.ID) })
 	}
+
 	for id := range v.Networks {
 		if _, hasEndpoints := all[id]; !hasEndpoints && v.Networks[id].Linger {
 			all[id] = nil

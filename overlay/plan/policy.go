@@ -22,28 +22,32 @@ type policies map[overlay.NetworkID]plannedPolicy
 type plannedPolicy struct {
 	datapath.Policy
 	part  *part
-	nodes []netip.Addr
+	hosts []netip.Addr
 }
 
 // add adds the policy of each network that has one. It must run after the namespaces are complete.
 func (last *policies) add(c *datapath.Config, v View, parts []*part) {
 	var next policies
-	var nodes []netip.Addr
+	var hosts []netip.Addr
 	for _, p := range parts {
 		n := &p.network
 		if n.Policy == nil || !p.hasLinks() || n.IsOnHostSegment() {
 			continue
 		}
 		if next == nil {
-			next, nodes = policies{}, v.hostAddrs()
+			next = policies{}
+			hosts = v.hostAddrs()
 		}
+
 		planned := (*last)[n.ID]
-		if planned.part != p || !slices.Equal(planned.nodes, nodes) {
-			planned = plannedPolicy{datapath.NewPolicy(policySpec(v, n, p.local, nodes)), p, nodes}
+		if planned.part != p || !slices.Equal(planned.hosts, hosts) {
+			policy := datapath.NewPolicy(policySpec(v, n, p.local, hosts))
+			planned = plannedPolicy{Policy: policy, part: p, hosts: hosts}
 		}
 		planned.Forwards = slices.ContainsFunc(c.Namespaces, func(s datapath.Namespace) bool {
 			return s.Name == n.NamespaceName() && s.Forwards
 		})
+
 		next[n.ID] = planned
 		c.Tables = append(c.Tables, planned.Policy)
 	}
@@ -56,6 +60,7 @@ func (v View) hostAddrs() []netip.Addr {
 	for _, r := range v.Nodes {
 		all = append(all, r.Control.Addr(), r.Gossip.Addr(), r.DataPath4, r.DataPath6, r.AltSource)
 	}
+
 	for i, a := range all {
 		all[i] = a.Unmap().WithZone("")
 	}
@@ -64,32 +69,41 @@ func (v View) hostAddrs() []netip.Addr {
 	return slices.Compact(all)
 }
 
-func policySpec(v View, n *Network, local []Endpoint, nodes []netip.Addr) datapath.PolicySpec {
-	s := datapath.PolicySpec{
-		NS: datapath.Namespace{Name: n.NamespaceName()}.NS(), Owner: datapath.Owner(n.ID),
-		Audit: !n.Policy.Enforced(), Rules: policyRules(n.Policy), Partial: n.Partial,
-		Uplink: UplinkName, Gateway: GatewayMAC, Routers: []datapath.MAC{GatewayMAC},
+// policySpec returns a network's policy in the terms of the data path.
+func policySpec(v View, n *Network, local []Endpoint, hosts []netip.Addr) datapath.PolicySpec {
+	spec := datapath.PolicySpec{
+		NS:      datapath.Namespace{Name: n.NamespaceName()}.NS(),
+		Owner:   datapath.Owner(n.ID),
+		Audit:   !n.Policy.Enforced(),
+		Rules:   policyRules(n.Policy),
+		Partial: n.Partial,
+		Uplink:  UplinkName,
+		Gateway: GatewayMAC,
+		Routers: []datapath.MAC{GatewayMAC},
 		Transit: []netip.Prefix{n.transit, overlay.TransitSubnet6},
 		Inside:  slices.Concat(notOutside, []netip.Prefix{n.transit}),
-		Hosts:   slices.Clone(nodes),
+		Hosts:   slices.Clone(hosts),
 	}
 	for _, inner := range uplinkInner(*n) { // the host's own connections come from the other end
-		s.Hosts = append(s.Hosts, inner.Prev())
+		spec.Hosts = append(spec.Hosts, inner.Prev())
 	}
-	var subnets [2]int
-	for _, subnet := range n.Subnets {
-		s.Inside, s.Subnets = append(s.Inside, subnet.Prefix), append(s.Subnets, subnet.Prefix)
-		subnets[boolToInt(subnet.Prefix.Addr().Is6())]++
-	}
-	s.Asymmetric = n.SpansNodes() && max(subnets[0], subnets[1]) > 1
 	for _, id := range n.Participants {
 		if id != v.Self {
-			s.Routers = append(s.Routers, routerMAC(id))
+			spec.Routers = append(spec.Routers, routerMAC(id))
 		}
 	}
+
+	var subnetsPerFamily [2]int
+	for _, subnet := range n.Subnets {
+		spec.Inside = append(spec.Inside, subnet.Prefix)
+		spec.Subnets = append(spec.Subnets, subnet.Prefix)
+		subnetsPerFamily[familyIndex(subnet.Prefix.Addr())]++
+	}
+	spec.Asymmetric = n.SpansNodes() && max(subnetsPerFamily[0], subnetsPerFamily[1]) > 1
+
 	hasVM := slices.ContainsFunc(local, func(e Endpoint) bool { return e.Namespace.IsVM() })
-	s.Members = policyMembers(n, local, s.Asymmetric || hasVM)
-	return s
+	spec.Members = policyMembers(n, local, spec.Asymmetric || hasVM)
+	return spec
 }
 
 // policyMembers returns the network's endpoints. Local ones come first, and so take precedence over
@@ -99,10 +113,11 @@ func policyMembers(n *Network, local []Endpoint, routeAll bool) []datapath.Polic
 	shared := map[overlay.EndpointID][]netip.Addr{}
 	owners := AddressOwners(n.Network, local, n.Remote)
 	for _, ip := range n.Allow.Addresses {
-		if h, exists := owners[ip]; exists {
-			shared[h.Endpoint] = append(shared[h.Endpoint], ip)
+		if owner, exists := owners[ip]; exists {
+			shared[owner.Endpoint] = append(shared[owner.Endpoint], ip)
 		}
 	}
+
 	all := make([]datapath.PolicyMember, 0, len(local)+len(n.Remote))
 	for _, e := range local {
 		addrs := slices.Concat(e.IPs, shared[e.ID])
@@ -113,6 +128,7 @@ func policyMembers(n *Network, local []Endpoint, routeAll bool) []datapath.Polic
 			MAC: datapath.MAC(e.MAC), Tags: e.Tags, Port: PortName(e.ID), VM: e.Namespace.IsVM(), Addrs: addrs,
 		})
 	}
+
 	backends := map[netip.Addr]bool{}
 	for _, s := range n.Services {
 		for _, b := range s.Backends {
@@ -122,12 +138,12 @@ func policyMembers(n *Network, local []Endpoint, routeAll bool) []datapath.Polic
 		}
 	}
 	for _, claim := range n.Remote {
-		r := &claim.Record
-		m := datapath.PolicyMember{MAC: datapath.MAC(r.MAC), Tags: r.Tags}
-		if routeAll || slices.ContainsFunc(r.IPs, func(ip netip.Addr) bool { return backends[ip] }) {
-			m.Addrs = slices.Concat(r.IPs, shared[r.Endpoint])
+		record := &claim.Record
+		member := datapath.PolicyMember{MAC: datapath.MAC(record.MAC), Tags: record.Tags}
+		if routeAll || slices.ContainsFunc(record.IPs, func(ip netip.Addr) bool { return backends[ip] }) {
+			member.Addrs = slices.Concat(record.IPs, shared[record.Endpoint])
 		}
-		all = append(all, m)
+		all = append(all, member)
 	}
 	return all
 }
@@ -135,12 +151,14 @@ func policyMembers(n *Network, local []Endpoint, routeAll bool) []datapath.Polic
 func policyRules(p *overlay.NetworkPolicy) []datapath.PolicyRule {
 	const tcp, udp, sctp = 6, 17, 132
 	protocols := map[string]uint8{"tcp": tcp, "udp": udp, "sctp": sctp, overlay.ProtoICMP: datapath.ProtoPing}
+
 	all := make([]datapath.PolicyRule, len(p.Allow))
 	for i, r := range p.Allow {
 		all[i].From, all[i].To = policySelectors(r.From, false), policySelectors(r.To, r.Private)
 		if len(r.Ports) == 0 {
 			all[i].Ports = []datapath.PortRange{{}}
 		}
+
 		for _, port := range r.Ports {
 			ports := datapath.PortRange{Proto: protocols[port.Proto], First: port.First, Last: port.Last}
 			if port.First == 1 && port.Last == 65535 {

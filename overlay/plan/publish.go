@@ -21,30 +21,26 @@ func publishPorts(
 ) datapath.PublishedPorts {
 	ns := datapath.Namespace{Name: n.NamespaceName()}.NS()
 	published := datapath.PublishedPorts{
-		NS: ns, Owner: datapath.Owner(n.ID), From: UplinkName,
-		Bridge: BridgeName, Partial: n.Unsettled,
+		NS:      ns,
+		Owner:   datapath.Owner(n.ID),
+		From:    UplinkName,
+		Bridge:  BridgeName,
+		Partial: n.Unsettled,
 	}
 	host.Partial = published.Partial
 	for _, s := range n.Subnets {
 		published.BackendPrefixes = append(published.BackendPrefixes, s.Prefix)
 	}
-	var ports []portMapping
-	for _, l := range local {
-		for _, port := range l.Publish {
-			m := portMapping{Publish: port}
-			for _, ip := range l.IPs {
-				m.addBackend(datapath.Backend{At: netip.AddrPortFrom(ip, port.Target), Draining: l.Detaching}, 1)
-			}
-			ports = append(ports, m)
-		}
-	}
+
+	ports := workloadPorts(local)
 	for _, s := range n.Services {
 		ports = append(ports, v.servicePorts(s)...)
 	}
 	assignUplinkPorts(ports)
-	innerAddr := uplinkInner(n)
+
+	innerAddrs := uplinkInner(n)
 	for _, m := range ports {
-		for _, addr := range innerAddr {
+		for _, addr := range innerAddrs {
 			if m.service {
 				m.addForwards(&host.Services, &published.Services, addr)
 			} else {
@@ -52,53 +48,74 @@ func publishPorts(
 			}
 		}
 	}
+
 	published.Workloads.Sources = gatewaySNAT(n, local)
 	published.Ingress = v.addReturnPaths(c, ns, n)
 	published.Services.Sources = v.routeRemoteBackends(c, ns, published.Owner, n, local)
 	return published
 }
 
+// workloadPorts returns the ports that local endpoints publish themselves.
+func workloadPorts(local []Endpoint) (ports []portMapping) {
+	for _, e := range local {
+		for _, port := range e.Publish {
+			m := portMapping{Publish: port}
+			for _, ip := range e.IPs {
+				m.addBackend(datapath.Backend{At: netip.AddrPortFrom(ip, port.Target), Draining: e.Detaching}, 1)
+			}
+			ports = append(ports, m)
+		}
+	}
+	return ports
+}
+
 // hostPorts returns the host's published ports. If two services with local backends publish the
 // same port, the first wins. Ports that host processes listen on are not intercepted.
 func hostPorts(v View, parts []*part) datapath.PublishedPorts {
+	host := datapath.PublishedPorts{Owner: PublishOwner, BackendPrefixes: UplinkPools()}
+	host.Workloads.Ports = concat(parts,
+		func(p *part) []datapath.PortForward { return p.host.Workloads.Ports })
+	for _, p := range parts {
+		host.Partial = host.Partial || p.host.Partial
+		host.Services.Ports = append(host.Services.Ports, p.host.Services.Ports...)
+	}
+	host.Services.Ports = deleteShadowed(host.Services.Ports)
+
+	for _, l := range v.Listening {
+		listener := overlay.Publish{Proto: l.Proto, Addr: l.At, Port: l.Port}
+		clashes := func(p datapath.PortForward) bool {
+			return listener.Clashes(overlay.Publish{Proto: p.Proto, Addr: p.At, Port: p.Port, Count: p.Count})
+		}
+		if slices.ContainsFunc(host.Services.Ports, clashes) {
+			host.Services.Reserved = append(host.Services.Reserved, l)
+		}
+	}
+	return host
+}
+
+// deleteShadowed deletes the ports that an earlier one already forwards elsewhere.
+func deleteShadowed(ports []datapath.PortForward) []datapath.PortForward {
 	type frontend struct {
 		proto       string
 		at          netip.Addr
 		port, count uint16
 	}
-	e := datapath.PublishedPorts{Owner: PublishOwner, BackendPrefixes: []netip.Prefix{uplinkPool4, uplinkPool6}}
-	e.Workloads.Ports = concat(parts,
-		func(p *part) []datapath.PortForward { return p.host.Workloads.Ports })
-	for _, p := range parts {
-		e.Partial = e.Partial || p.host.Partial
-		e.Services.Ports = append(e.Services.Ports, p.host.Services.Ports...)
-	}
-	winners := make(map[frontend]netip.AddrPort, len(e.Services.Ports))
-	e.Services.Ports = slices.DeleteFunc(e.Services.Ports, func(port datapath.PortForward) bool {
-		at, to := frontend{port.Proto, port.At, port.Port, port.Count}, port.To[0].At
-		if _, taken := winners[at]; !taken {
-			winners[at] = to
+
+	winners := make(map[frontend]netip.AddrPort, len(ports))
+	return slices.DeleteFunc(ports, func(p datapath.PortForward) bool {
+		from := frontend{proto: p.Proto, at: p.At, port: p.Port, count: p.Count}
+		to := p.To[0].At
+		if _, taken := winners[from]; !taken {
+			winners[from] = to
 		}
-		return winners[at] != to
+		return winners[from] != to
 	})
-	for _, l := range v.Listening {
-		listener := overlay.Publish{Proto: l.Proto, Addr: l.At, Port: l.Port}
-		if slices.ContainsFunc(e.Services.Ports, func(port datapath.PortForward) bool {
-			return listener.Clashes(overlay.Publish{
-				Proto: port.Proto, Addr: port.At, Port: port.Port,
-				Count: port.Count,
-			})
-		}) {
-			e.Services.Reserved = append(e.Services.Reserved, l)
-		}
-	}
-	return e
 }
 
 // portMapping is a published port with the uplink port that carries it.
 type portMapping struct {
 	overlay.Publish
-	uplinkPort uint16 // the uplink port; 0 if none is free
+	uplinkPort uint16 // 0 if none is free
 	service    bool
 	serviceID  overlay.ServiceID
 	policy     overlay.Policy
@@ -107,7 +124,7 @@ type portMapping struct {
 
 // addBackend adds a backend. expected is the likely number of backends in its address family.
 func (m *portMapping) addBackend(b datapath.Backend, expected int) {
-	to := &m.backends[boolToInt(b.At.Addr().Is6())]
+	to := &m.backends[familyIndex(b.At.Addr())]
 	if *to == nil {
 		*to = make([]datapath.Backend, 0, expected)
 	}
@@ -120,49 +137,67 @@ func (m portMapping) addForwards(host, inner *datapath.PortForwards, innerAddr n
 	if m.Addr.IsValid() && m.Addr.Is4() != innerAddr.Is4() {
 		return
 	}
-	to := m.backends[boolToInt(innerAddr.Is6())]
+	to := m.backends[familyIndex(innerAddr)]
 	if len(to) == 0 || m.uplinkPort == 0 {
 		return
 	}
-	draining := !slices.ContainsFunc(to, func(b datapath.Backend) bool { return !b.Draining })
+
 	inner.Ports = append(inner.Ports, datapath.PortForward{
-		Proto: m.Proto, At: innerAddr, Port: m.uplinkPort,
-		Count: m.Count, To: to, ForceSNAT: m.policy.HideClient, ByClient: m.policy.Affinity != "",
+		Proto:     m.Proto,
+		At:        innerAddr,
+		Port:      m.uplinkPort,
+		Count:     m.Count,
+		To:        to,
+		ForceSNAT: m.policy.HideClient,
+		ByClient:  m.policy.Affinity != "",
 	})
+
+	draining := !slices.ContainsFunc(to, func(b datapath.Backend) bool { return !b.Draining })
 	host.Ports = append(host.Ports, datapath.PortForward{
-		Proto: m.Proto, At: cmp.Or(m.Addr, unspecifiedAddr(innerAddr)), Port: m.Port, Count: m.Count,
+		Proto: m.Proto,
+		At:    cmp.Or(m.Addr, unspecifiedAddr(innerAddr)),
+		Port:  m.Port,
+		Count: m.Count,
 		To:    []datapath.Backend{{At: netip.AddrPortFrom(innerAddr, m.uplinkPort), Draining: draining}},
 		Allow: datapath.AllowFrom{Service: string(m.serviceID), From: m.policy.AllowFrom},
 	})
 }
-
-// unspecifiedAddr returns the unspecified address of a's family.
-func unspecifiedAddr(a netip.Addr) netip.Addr { return defaultPrefix(a).Addr() }
 
 // assignUplinkPorts assigns an uplink port to each published port. It is the published port itself, or a
 // hash of address and port for a port that is bound to one host address. Except for rare collisions
 // it does not depend on other ports, because established flows rely on it.
 func assignUplinkPorts(ports []portMapping) {
 	slices.SortFunc(ports, func(a, b portMapping) int {
-		return cmp.Or(boolToInt(a.Addr.IsValid())-boolToInt(b.Addr.IsValid()), b.Size()-a.Size(),
-			a.Addr.Compare(b.Addr), boolToInt(a.service)-boolToInt(b.service), cmp.Compare(a.Port,
-				b.Port), cmp.Compare(a.Proto, b.Proto))
+		return cmp.Or(
+			boolToInt(a.Addr.IsValid())-boolToInt(b.Addr.IsValid()),
+			b.Size()-a.Size(),
+			a.Addr.Compare(b.Addr),
+			boolToInt(a.service)-boolToInt(b.service),
+			cmp.Compare(a.Port, b.Port),
+			cmp.Compare(a.Proto, b.Proto),
+		)
 	})
+
 	taken := map[string]*portSet{}
 	for i := range ports { // wildcard addresses and ranges come first
 		m := &ports[i]
 		if taken[m.Proto] == nil {
 			taken[m.Proto] = &portSet{}
 		}
-		start := m.Port
-		if m.Addr.IsValid() && m.Size() == 1 {
-			h := fnv.New32a()
-			h.Write(m.Addr.AsSlice())
-			h.Write([]byte{byte(m.Port >> 8), byte(m.Port)})
-			start = uint16(h.Sum32()%65535) + 1
-		}
-		m.uplinkPort = taken[m.Proto].reserve(start, m.Size())
+		m.uplinkPort = taken[m.Proto].reserve(m.preferredUplinkPort(), m.Size())
 	}
+}
+
+// preferredUplinkPort returns where the search for a free uplink port starts.
+func (m *portMapping) preferredUplinkPort() uint16 {
+	if !m.Addr.IsValid() || m.Size() != 1 {
+		return m.Port
+	}
+
+	h := fnv.New32a()
+	h.Write(m.Addr.AsSlice())
+	h.Write([]byte{byte(m.Port >> 8), byte(m.Port)})
+	return uint16(h.Sum32()%65535) + 1
 }
 
 // portSet is a bitmap of used ports.
@@ -180,6 +215,7 @@ func (s *portSet) reserve(start uint16, size int) uint16 {
 			if port-first+1 < size {
 				continue
 			}
+
 			for taken := first; taken <= port; taken++ {
 				s[taken/64] |= 1 << (taken % 64)
 			}
@@ -194,7 +230,8 @@ func (s *portSet) reserve(start uint16, size int) uint16 {
 func gatewaySNAT(n Network, local []Endpoint) (out []datapath.SNAT) {
 	for _, e := range local {
 		for _, ip := range e.IPs {
-			if s, ok := n.SubnetOf(ip); ok && (e.Host || !e.isDefault[boolToInt(ip.Is6())]) {
+			routesElsewhere := e.Host || !e.isDefault[familyIndex(ip)]
+			if s, ok := n.SubnetOf(ip); ok && routesElsewhere {
 				out = append(out, datapath.SNAT{Backend: ip, Source: s.Gateway})
 			}
 		}

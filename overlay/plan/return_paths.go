@@ -12,44 +12,50 @@ import (
 // addReturnPaths adds the routes that take replies back to the ingress node, if the network has an
 // ingress port. Egress IPs use the same routes to and from their gateways. They depend only on the
 // cluster state, so a restarted daemon plans the same routes that are already installed.
-func (v View) addReturnPaths(c *datapath.Config, ns datapath.NS, n Network) (out datapath.IngressNodes) {
-	ingress := slices.ContainsFunc(n.Services,
-		func(s *services.Service) bool { return s.Ingress() })
-	if !ingress && len(n.EgressIPs) == 0 || v.mark(v.Self) == 0 {
-		return out
+func (v View) addReturnPaths(c *datapath.Config, ns datapath.NS, n Network) (nodes datapath.IngressNodes) {
+	hasIngressPort := slices.ContainsFunc(n.Services, (*services.Service).Ingress)
+	needed := hasIngressPort || len(n.EgressIPs) > 0
+	if !needed || v.mark(v.Self) == 0 {
+		return nodes
+	}
+
+	nodes = datapath.IngressNodes{
+		Device:  DeviceName,
+		Self:    v.transitAddrs(v.Self),
+		Local:   UplinkPools(),
+		Gateway: n.isEgressGateway(v.Self),
 	}
 	owner := datapath.Owner(n.ID)
-	out = datapath.IngressNodes{
-		Device: DeviceName, Self: v.transitAddrs(v.Self),
-		Local: []netip.Prefix{uplinkPool4, uplinkPool6}, Gateway: n.isEgressGateway(v.Self),
-	}
-	rules := func(mark uint16) {
-		for _, a := range out.Self {
+	addRules := func(mark uint16) {
+		for _, a := range nodes.Self {
 			c.Rules = append(c.Rules, datapath.Rule{
 				RuleKey: datapath.RuleKey{NS: ns, IPv6: a.Is6(), Mark: mark}, Owner: owner,
 			})
 		}
 	}
-	rules(0)
+
+	addRules(0)
 	for _, id := range n.Participants {
 		mark := v.mark(id)
 		if id == v.Self || mark == 0 {
 			continue
 		}
-		out.Nodes = append(out.Nodes,
+
+		nodes.Nodes = append(nodes.Nodes,
 			datapath.IngressNode{MAC: routerMAC(id), Mark: mark, Transit: v.transitAddrs(id)})
 		c.Neighbors = append(c.Neighbors, datapath.Neighbor{
 			NS: ns, Link: DeviceName, IP: nextHop(id), MAC: routerMAC(id), Owner: owner,
 		})
-		rules(mark)
-		for _, a := range out.Self {
+
+		addRules(mark)
+		for _, a := range nodes.Self {
 			c.Routes = append(c.Routes, datapath.Route{
 				NS: ns, Link: DeviceName, Prefix: defaultPrefix(a), Via: nextHop(id), Mark: mark,
 				Metric: routeMetric, Owner: owner,
 			})
 		}
 	}
-	return out
+	return nodes
 }
 
 // mark returns the mark for connections that enter through a node: its number, or 0 if that is too

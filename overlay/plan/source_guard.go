@@ -23,14 +23,17 @@ var notRouted = []netip.Prefix{
 func sourceGuard(n Network, e Endpoint, guard datapath.SourceGuard) datapath.SourceGuard {
 	allowed := e.Allow.Within(n.Allow)
 	guard.IPs = slices.Concat(e.IPs, allowed.Addresses)
-	if guard.Sources = allowed.Sources; len(guard.Sources) > 0 {
-		for _, s := range n.Subnets {
-			guard.Except = append(guard.Except, s.Prefix)
-		}
-		guard.Except = append(guard.Except, notRouted...)
-		if !slices.ContainsFunc(notRouted, n.transit.Overlaps) {
-			guard.Except = append(guard.Except, n.transit)
-		}
+	guard.Sources = allowed.Sources
+	if len(guard.Sources) == 0 {
+		return guard
+	}
+
+	for _, s := range n.Subnets {
+		guard.Except = append(guard.Except, s.Prefix)
+	}
+	guard.Except = append(guard.Except, notRouted...)
+	if !slices.ContainsFunc(notRouted, n.transit.Overlaps) {
+		guard.Except = append(guard.Except, n.transit)
 	}
 	return guard
 }
@@ -67,32 +70,41 @@ func AddressOwners(n overlay.Network, local []Endpoint, remote []*overlay.Claim)
 	if len(n.Allow.Addresses) == 0 {
 		return nil
 	}
-	out := map[netip.Addr]AddressOwner{}
-	add := func(h AddressOwner) {
-		current, exists := out[h.IP]
-		if slices.Contains(n.Allow.Addresses, h.IP) &&
-			(!exists || cmp.Or(cmp.Compare(h.Turn, current.Turn),
-				cmp.Compare(h.Endpoint, current.Endpoint)) > 0) {
-			out[h.IP] = h
+
+	owners := map[netip.Addr]AddressOwner{}
+	consider := func(candidate AddressOwner) {
+		if !slices.Contains(n.Allow.Addresses, candidate.IP) {
+			return
+		}
+		if current, exists := owners[candidate.IP]; !exists || candidate.supersedes(current) {
+			owners[candidate.IP] = candidate
 		}
 	}
+
 	isLocal := map[overlay.EndpointID]bool{}
 	for _, e := range local {
 		isLocal[e.ID] = true
 		for _, t := range e.Taken {
 			if slices.Contains(e.Allow.Addresses, t.IP) {
-				add(AddressOwner{t, "", e.ID, e.MAC})
+				consider(AddressOwner{Taken: t, Endpoint: e.ID, MAC: e.MAC})
 			}
 		}
 	}
-	for _, c := range remote {
-		for _, t := range c.Record.Taken {
-			if !isLocal[c.Record.Endpoint] {
-				add(AddressOwner{t, c.Record.Owner, c.Record.Endpoint, c.Record.MAC})
+
+	for _, claim := range remote {
+		r := &claim.Record
+		for _, t := range r.Taken {
+			if !isLocal[r.Endpoint] {
+				consider(AddressOwner{Taken: t, Node: r.Owner, Endpoint: r.Endpoint, MAC: r.MAC})
 			}
 		}
 	}
-	return out
+	return owners
+}
+
+// supersedes reports whether o took the address after other did. The endpoint ID breaks a tie.
+func (o AddressOwner) supersedes(other AddressOwner) bool {
+	return cmp.Or(cmp.Compare(o.Turn, other.Turn), cmp.Compare(o.Endpoint, other.Endpoint)) > 0
 }
 
 // addSharedAddrs adds a neighbor entry that points each shared address at its current holder.
@@ -100,12 +112,13 @@ func addSharedAddrs(c *datapath.Config, ns datapath.NS, n Network, local []Endpo
 	if n.Driver != overlay.DriverOverlay {
 		return // the bridge resolves it dynamically
 	}
+
 	holders := AddressOwners(n.Network, local, n.Remote)
 	for _, ip := range n.Allow.Addresses {
-		if h, exists := holders[ip]; exists {
+		if holder, exists := holders[ip]; exists {
 			c.Neighbors = append(c.Neighbors, datapath.Neighbor{
 				NS: ns, Link: BridgeName, IP: ip,
-				MAC: datapath.MAC(h.MAC), Owner: datapath.Owner(h.Endpoint), Movable: true,
+				MAC: datapath.MAC(holder.MAC), Owner: datapath.Owner(holder.Endpoint), Movable: true,
 			})
 		}
 	}

@@ -19,6 +19,7 @@ func addTap(c *datapath.Config, ns datapath.NS, e Endpoint, peer datapath.Peer) 
 		Name: e.Tap.Name, Owner: peer.Owner, Kind: datapath.Tap, MAC: portMAC(e), MTU: peer.MTU,
 		Tap: datapath.TapAttr{Redirect: peer.Name, SingleQueue: e.Tap.SingleQueue, User: e.Tap.User},
 	})
+
 	// Router advertisements must come from a link-local address (RFC 4861, section 4.2).
 	router := datapath.Address{
 		NS: ns, Link: BridgeName, Prefix: netip.PrefixFrom(GatewayMAC.LinkLocal(), 64),

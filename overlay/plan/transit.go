@@ -36,27 +36,25 @@ func addTransitRoutes(
 ) {
 	for _, a := range v.transitAddrs(v.Self) {
 		c.Addresses = append(c.Addresses, datapath.Address{
-			NS: ns, Link: BridgeName,
-			Prefix: netip.PrefixFrom(a, a.BitLen()), Owner: owner,
+			NS: ns, Link: BridgeName, Prefix: hostPrefix(a), Owner: owner,
 		})
 	}
+
 	for _, id := range slices.Sorted(maps.Keys(vteps)) {
 		addrs := v.transitAddrs(id)
 		if len(addrs) == 0 {
 			continue
 		}
+
 		c.FDB = append(c.FDB, datapath.FDBEntry{
-			NS: ns, Link: DeviceName, MAC: routerMAC(id),
-			VTEP: vteps[id], Owner: owner,
+			NS: ns, Link: DeviceName, MAC: routerMAC(id), VTEP: vteps[id], Owner: owner,
 		})
 		for _, a := range addrs {
 			c.Neighbors = append(c.Neighbors, datapath.Neighbor{
-				NS: ns, Link: BridgeName, IP: a,
-				MAC: routerMAC(id), Owner: owner,
+				NS: ns, Link: BridgeName, IP: a, MAC: routerMAC(id), Owner: owner,
 			})
 			c.Routes = append(c.Routes, datapath.Route{
-				NS: ns, Link: BridgeName,
-				Prefix: netip.PrefixFrom(a, a.BitLen()), Metric: routeMetric, Owner: owner,
+				NS: ns, Link: BridgeName, Prefix: hostPrefix(a), Metric: routeMetric, Owner: owner,
 			})
 		}
 	}
@@ -68,11 +66,13 @@ func (v View) servicePorts(s *services.Service) (ports []portMapping) {
 	if len(s.Publish) == 0 {
 		return nil
 	}
+
 	weights := s.Weights()
 	for _, p := range s.Follow() {
 		m := portMapping{Publish: p, service: true, serviceID: s.ID, policy: s.Policy}
 		for i, b := range s.Backends {
-			if !b.KeepsFlows(p.Proto) || p.Mode == overlay.PublishLocal && b.Node != v.Self {
+			outOfScope := p.Mode == overlay.PublishLocal && b.Node != v.Self
+			if outOfScope || !b.KeepsFlows(p.Proto) {
 				continue
 			}
 			for _, ip := range b.IPs {
@@ -92,7 +92,7 @@ func (v View) servicePorts(s *services.Service) (ports []portMapping) {
 // use if the client's address is not preserved.
 func (v View) routeRemoteBackends(
 	c *datapath.Config, ns datapath.NS, owner datapath.Owner, n Network, local []Endpoint,
-) (out []datapath.SNAT) {
+) (sources []datapath.SNAT) {
 	self := v.transitAddrs(v.Self)
 	seen := map[netip.Addr]bool{}
 	for _, e := range local {
@@ -100,6 +100,7 @@ func (v View) routeRemoteBackends(
 			seen[ip] = true
 		}
 	}
+
 	for _, s := range n.Services {
 		if !s.Ingress() {
 			continue
@@ -117,27 +118,21 @@ func (v View) routeRemoteBackends(
 					break
 				}
 				seen[ip] = true // add it once, even if it backs several services
-				family := boolToInt(ip.Is6())
+
+				family := familyIndex(ip)
 				route := datapath.Route{
-					NS: ns, Link: BridgeName,
-					Prefix: netip.PrefixFrom(ip, ip.BitLen()), Via: via[family], Metric: routeMetric,
-					Owner: owner,
+					NS: ns, Link: BridgeName, Prefix: hostPrefix(ip), Via: via[family],
+					Metric: routeMetric, Owner: owner,
 				}
 				if v.repliesViaIngress(b.Node) {
 					route.Link, route.Via = DeviceName, nextHop(b.Node)
 				}
 				c.Routes = append(c.Routes, route)
-				out = append(out, datapath.SNAT{Backend: ip, Source: self[family]})
+				sources = append(sources, datapath.SNAT{Backend: ip, Source: self[family]})
 			}
 		}
 	}
-	slices.SortFunc(out, func(a, b datapath.SNAT) int { return a.Backend.Compare(b.Backend) })
-	return out
-}
 
-func boolToInt(b bool) int {
-	if b {
-		return 1
-	}
-	return 0
+	slices.SortFunc(sources, func(a, b datapath.SNAT) int { return a.Backend.Compare(b.Backend) })
+	return sources
 }

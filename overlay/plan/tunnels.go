@@ -17,7 +17,7 @@ const (
 	TunnelsOwner = datapath.Owner("wireguard")
 
 	innerPort         = 5380 // UDP port of VXLAN inside WireGuard
-	tunnelRouteMetric = 1024 // metric
+	tunnelRouteMetric = 1024
 )
 
 // deviceNames differ from the names of the interfaces that attach the host as a workload.
@@ -69,8 +69,10 @@ func addTunnels(c *datapath.Config, v View, encrypted []Network) {
 		filter.Allowed = append(filter.Allowed, v.allowedVTEPs(n)...)
 		maps.Copy(peers, v.vteps(n))
 	}
+
 	c.Namespaces = append(c.Namespaces, namespace)
 	c.Tables = append(c.Tables, filter)
+
 	for i, name := range deviceNames {
 		c.Links = append(c.Links, datapath.Link{
 			NS: ns, Name: name, Owner: TunnelsOwner, Kind: datapath.WireGuard, MTU: tunnelMTU(self, encrypted),
@@ -80,10 +82,12 @@ func addTunnels(c *datapath.Config, v View, encrypted []Network) {
 			},
 		})
 	}
+
+	selfInner := overlay.InnerAddr(self.Cluster, v.Self)
 	c.Addresses = append(c.Addresses, datapath.Address{
-		NS: ns, Link: deviceNames[0], Prefix: netip.PrefixFrom(overlay.InnerAddr(self.Cluster,
-			v.Self), 128), Owner: TunnelsOwner,
+		NS: ns, Link: deviceNames[0], Prefix: netip.PrefixFrom(selfInner, 128), Owner: TunnelsOwner,
 	})
+
 	for _, id := range slices.Sorted(maps.Keys(peers)) {
 		v.addWGPeer(c, ns, id)
 	}
@@ -93,10 +97,11 @@ func addTunnels(c *datapath.Config, v View, encrypted []Network) {
 // initiates the handshake for a switch: if both did, WireGuard might drop both handshakes, and
 // wireguard-go might report a session to one side.
 func (v View) addWGPeer(c *datapath.Config, ns datapath.NS, id overlay.NodeID) {
-	r, session := v.Nodes[id], v.Tunnels.Seen[id]
-	inner := overlay.InnerAddr(r.Cluster, id)
-	device, target := tunnel.Choose(v.Tunnels.Published, *r.WireGuard, session)
-	for i, t := range r.WireGuard.Tunnels {
+	peer, session := v.Nodes[id], v.Tunnels.Seen[id]
+	inner := overlay.InnerAddr(peer.Cluster, id)
+	device, target := tunnel.Choose(v.Tunnels.Published, *peer.WireGuard, session)
+
+	for i, t := range peer.WireGuard.Tunnels {
 		endpoint, roams := v.wgEndpoint(id, i)
 		c.WGPeers = append(c.WGPeers, datapath.WGPeer{
 			NS: ns, Link: deviceNames[i], Key: datapath.PublicKey(t.Key), Owner: TunnelsOwner,
@@ -104,6 +109,7 @@ func (v View) addWGPeer(c *datapath.Config, ns datapath.NS, id overlay.NodeID) {
 			Keepalive: i == target && device != target && v.Self < id,
 		})
 	}
+
 	c.Routes = append(c.Routes, datapath.Route{
 		NS: ns, Link: deviceNames[device],
 		Prefix: netip.PrefixFrom(inner, 128), Metric: tunnelRouteMetric, Owner: TunnelsOwner,

@@ -33,6 +33,7 @@ func hostEgress(v View, uplinks []datapath.Egress) datapath.Egress {
 	for i, u := range uplinks {
 		sources[i], subnets[i] = u.Sources, u.Subnets
 	}
+
 	e := Egress()
 	e.HostLinks = hostLinks(v)
 	e.Sources, e.Subnets = datapath.ConcatLists(sources...), datapath.ConcatLists(subnets...)
@@ -58,43 +59,42 @@ func UplinkHostName(id overlay.NetworkID) string {
 
 // addUplink adds a network's egress: a veth pair to the host, and the default route over it.
 func addUplink(c *datapath.Config, ns datapath.NS, mtu int, n Network, v View) {
-	owner, hostName := datapath.Owner(n.ID), UplinkHostName(n.ID)
-	near, hostMAC := macFromID(string(n.ID)), macFromID(string(n.ID))
-	hostMAC[0] = 0xfa
+	owner := datapath.Owner(n.ID)
+	hostName := UplinkHostName(n.ID)
+	innerMAC, hostMAC := vethMACs(n.ID)
 	c.Links = append(c.Links, datapath.Link{
-		NS: ns, Name: UplinkName, Owner: owner, Kind: datapath.Veth, MAC: near, MTU: mtu,
+		NS: ns, Name: UplinkName, Owner: owner, Kind: datapath.Veth, MAC: innerMAC, MTU: mtu,
 		Peer: datapath.Peer{Name: hostName, MAC: hostMAC, MTU: mtu, Owner: owner},
 	})
-	index := n.uplink
-	for _, pool := range []netip.Prefix{uplinkPool4, uplinkPool6} {
+
+	for _, pool := range UplinkPools() {
 		bits := pool.Addr().BitLen() - 1
-		first := nthAddr(pool, 2*index)
+		hostAddr := nthAddr(pool, 2*n.uplink)
+		innerAddr := hostAddr.Next()
 		c.Addresses = append(c.Addresses,
-			datapath.Address{Link: hostName, Prefix: netip.PrefixFrom(first, bits), Owner: owner},
-			datapath.Address{
-				NS: ns, Link: UplinkName, Prefix: netip.PrefixFrom(first.Next(), bits),
-				Owner: owner,
-			})
+			datapath.Address{Link: hostName, Prefix: netip.PrefixFrom(hostAddr, bits), Owner: owner},
+			datapath.Address{NS: ns, Link: UplinkName, Prefix: netip.PrefixFrom(innerAddr, bits), Owner: owner})
+
 		// Use static entries, because IPv6 has no usable source address for neighbor discovery in
 		// the first seconds.
 		c.Neighbors = append(c.Neighbors,
-			datapath.Neighbor{Link: hostName, IP: first.Next(), MAC: near, Owner: owner},
-			datapath.Neighbor{NS: ns, Link: UplinkName, IP: first, MAC: hostMAC, Owner: owner})
+			datapath.Neighbor{Link: hostName, IP: innerAddr, MAC: innerMAC, Owner: owner},
+			datapath.Neighbor{NS: ns, Link: UplinkName, IP: hostAddr, MAC: hostMAC, Owner: owner})
+
 		c.Routes = append(c.Routes, datapath.Route{
-			NS: ns, Link: UplinkName,
-			Prefix: defaultPrefix(pool.Addr()), Via: first, Metric: routeMetric, Owner: owner,
-		}, datapath.Route{
-			Link: hostName, Prefix: netip.PrefixFrom(first.Next(), first.BitLen()), Pinned: true,
+			NS: ns, Link: UplinkName, Prefix: defaultPrefix(pool.Addr()), Via: hostAddr,
 			Metric: routeMetric, Owner: owner,
+		}, datapath.Route{
+			Link: hostName, Prefix: hostPrefix(innerAddr), Pinned: true, Metric: routeMetric, Owner: owner,
 		})
 	}
+
 	// This route lets host processes get replies from ports published on ::1. Each uplink needs its
 	// own metric.
-	c.Routes = append(c.Routes,
-		datapath.Route{
-			Link: hostName, Prefix: netip.PrefixFrom(netip.IPv6Loopback(), 128),
-			Metric: routeMetric + index, Owner: owner,
-		})
+	c.Routes = append(c.Routes, datapath.Route{
+		Link: hostName, Prefix: hostPrefix(netip.IPv6Loopback()), Metric: routeMetric + n.uplink, Owner: owner,
+	})
+
 	// Keep traffic for the network's subnets inside it, even if the bridge loses its address.
 	for _, s := range n.Subnets {
 		c.Routes = append(c.Routes, datapath.Route{
@@ -102,16 +102,22 @@ func addUplink(c *datapath.Config, ns datapath.NS, mtu int, n Network, v View) {
 			Metric: routeMetric, Owner: owner,
 		})
 	}
-	out := Egress()
-	for i, near := range uplinkInner(n) {
-		if source := n.Source(i == 0); source.IsValid() {
-			out.Sources = out.Sources.With(datapath.UplinkSource{Inner: near, Source: source})
+
+	c.Egress = networkEgress(n)
+}
+
+// networkEgress returns a network's part of the host configuration for uplinks.
+func networkEgress(n Network) datapath.Egress {
+	egress := Egress()
+	for _, inner := range uplinkInner(n) {
+		if source := n.Source(inner.Is4()); source.IsValid() {
+			egress.Sources = egress.Sources.With(datapath.UplinkSource{Inner: inner, Source: source})
 		}
 	}
 	for _, s := range n.Subnets {
-		out.Subnets = out.Subnets.With(s.Prefix.Masked())
+		egress.Subnets = egress.Subnets.With(s.Prefix.Masked())
 	}
-	c.Egress = out
+	return egress
 }
 
 // addDefaultRoutes adds an endpoint's default routes through its network's gateway.
@@ -119,6 +125,7 @@ func addDefaultRoutes(c *datapath.Config, n Network, e Endpoint) {
 	if n.Internal || e.Host || e.HandoverName != "" || e.Namespace.IsVM() || e.IsDevice() {
 		return
 	}
+
 	for _, ip := range e.IPs {
 		if s, ok := n.SubnetOf(ip); ok {
 			if n.IsReachedByRoutes() { // without neighbor resolution, a next hop is useless
@@ -147,6 +154,7 @@ func addSubnetRoutes(c *datapath.Config, n Network, e Endpoint) {
 		if n.Internal { // its gateway does not route, but all subnets share the bridge
 			own.Gateway = netip.Addr{}
 		}
+
 		for _, other := range n.Subnets {
 			if other.Prefix != own.Prefix && other.Prefix.Addr().Is4() == ip.Is4() {
 				c.Routes = append(c.Routes, datapath.Route{
@@ -156,13 +164,6 @@ func addSubnetRoutes(c *datapath.Config, n Network, e Endpoint) {
 			}
 		}
 	}
-}
-
-func defaultPrefix(a netip.Addr) netip.Prefix {
-	if a.Is4() {
-		return netip.PrefixFrom(netip.IPv4Unspecified(), 0)
-	}
-	return netip.PrefixFrom(netip.IPv6Unspecified(), 0)
 }
 
 // rankEndpoints groups the endpoints in v.Local by namespace, and sets their rank and isDefault.
@@ -176,6 +177,7 @@ func rankEndpoints(v View) (workloads [][]*Endpoint) {
 		return cmp.Or(strings.Compare(a.Namespace.Path, b.Namespace.Path),
 			cmp.Compare(a.Namespace.Inode, b.Namespace.Inode))
 	})
+
 	workloads = make([][]*Endpoint, 0, len(all))
 	for len(all) > 0 {
 		n := 1
@@ -190,38 +192,48 @@ func rankEndpoints(v View) (workloads [][]*Endpoint) {
 
 // rankWorkload orders the endpoints of one namespace by priority, then those that an egress IP
 // selects, then by network name. The first provides the effective default route.
-func rankWorkload(v View, eps []*Endpoint) {
+func rankWorkload(v View, endpoints []*Endpoint) {
 	rankOf := func(e *Endpoint) overlay.RouteRank {
 		return overlay.RouteRank{
 			Priority: e.Priority, Network: v.Networks[e.Network].Name, Endpoint: e.ID,
 		}
 	}
+
 	// An engine's own default route goes by priority and name, and published ports must agree with it.
-	engineChooses := slices.ContainsFunc(eps, func(e *Endpoint) bool { return e.EngineRoutes })
+	engineChooses := slices.ContainsFunc(endpoints, func(e *Endpoint) bool { return e.EngineRoutes })
 	selected := func(e *Endpoint) int {
-		return boolToInt(!engineChooses && len(selecting(v.Networks[e.Network].EgressIPs, e.AttachedTags)) > 0)
+		hasEgressIP := !engineChooses && len(selecting(v.Networks[e.Network].EgressIPs, e.AttachedTags)) > 0
+		return boolToInt(hasEgressIP)
 	}
-	slices.SortFunc(eps, func(a, b *Endpoint) int {
-		return cmp.Or(cmp.Compare(b.Priority, a.Priority), selected(b)-selected(a), rankOf(a).Compare(rankOf(b)))
+	slices.SortFunc(endpoints, func(a, b *Endpoint) int {
+		return cmp.Or(
+			cmp.Compare(b.Priority, a.Priority),
+			selected(b)-selected(a),
+			rankOf(a).Compare(rankOf(b)),
+		)
 	})
 
-	for i, e := range eps {
-		e.rank, e.isDefault = i, [2]bool{}
-		if slices.ContainsFunc(eps, func(o *Endpoint) bool {
-			return o.Priority > e.Priority && v.Networks[o.Network].HasPluginDriver()
-		}) {
+	for i, e := range endpoints {
+		e.rank = i
+		e.isDefault = [2]bool{}
+		outrankedByPlugin := slices.ContainsFunc(endpoints, func(other *Endpoint) bool {
+			return other.Priority > e.Priority && v.Networks[other.Network].HasPluginDriver()
+		})
+		if outrankedByPlugin { // its metric must be higher than ForeignMetric
 			e.rank += 2 * (ForeignMetric - routeMetric)
 		}
 	}
-	slices.SortFunc(eps, func(a, b *Endpoint) int { return a.rank - b.rank })
+	slices.SortFunc(endpoints, func(a, b *Endpoint) int { return a.rank - b.rank })
+
 	var taken [2]bool
-	for _, e := range eps {
+	for _, e := range endpoints {
 		if v.Networks[e.Network].Internal {
 			continue
 		}
 		for _, ip := range e.IPs {
-			if family := boolToInt(ip.Is6()); !taken[family] {
-				taken[family], e.isDefault[family] = true, true
+			if family := familyIndex(ip); !taken[family] {
+				taken[family] = true
+				e.isDefault[family] = true
 			}
 		}
 	}

@@ -2,7 +2,6 @@ package plan
 
 import (
 	"cmp"
-	"encoding/binary"
 	"net/netip"
 	"slices"
 
@@ -15,6 +14,9 @@ var (
 	uplinkPool4 = netip.MustParsePrefix("169.254.128.0/17")
 	uplinkPool6 = netip.MustParsePrefix("fd68:6564:646c:65::/64")
 )
+
+// UplinkPools returns the ranges of the addresses between a host and its networks.
+func UplinkPools() []netip.Prefix { return []netip.Prefix{uplinkPool4, uplinkPool6} }
 
 const maxUplinks = 1 << 14 // pairs in uplinkPool4
 
@@ -40,8 +42,10 @@ func uplinkPairs(networks map[overlay.NetworkID]Network) map[overlay.NetworkID]i
 			}
 			from = (from + 1) % maxUplinks
 		}
-		pairs[id], taken[from] = from, true
+		pairs[id] = from
+		taken[from] = true
 	}
+
 	type preference struct { // a Network is too large to sort on every change
 		ID   overlay.NetworkID
 		VNI  uint32
@@ -49,11 +53,12 @@ func uplinkPairs(networks map[overlay.NetworkID]Network) map[overlay.NetworkID]i
 	}
 	all := make([]preference, 0, len(networks))
 	for _, n := range networks {
-		all = append(all, preference{n.ID, n.VNI, uplinkStart(n)})
+		all = append(all, preference{ID: n.ID, VNI: n.VNI, pair: uplinkStart(n)})
 	}
 	slices.SortFunc(all, func(a, b preference) int {
 		return cmp.Or(cmp.Compare(a.VNI, b.VNI), cmp.Compare(a.ID, b.ID))
 	})
+
 	for _, n := range all {
 		assign(n.ID, n.pair, func(i int) bool { return !taken[i] })
 	}
@@ -77,8 +82,8 @@ func uplinkStart(n Network) int {
 	if n.VNI != 0 {
 		return int(n.VNI-overlay.MinVNI) % maxUplinks
 	}
-	d := macFromID(string(n.ID))
-	return (int(d[1])<<8 | int(d[2])) % maxUplinks
+	mac := macFromID(string(n.ID))
+	return (int(mac[1])<<8 | int(mac[2])) % maxUplinks
 }
 
 // uplinkInner returns the addresses of the uplink's end in the network's namespace.
@@ -87,15 +92,4 @@ func uplinkInner(n Network) (addrs [2]netip.Addr) {
 		addrs[i] = nthAddr(pool, 2*n.uplink+1)
 	}
 	return addrs
-}
-
-// nthAddr returns the nth address of a pool.
-func nthAddr(pool netip.Prefix, n int) netip.Addr {
-	b := pool.Addr().As16()
-	binary.BigEndian.PutUint32(b[12:], binary.BigEndian.Uint32(b[12:])+uint32(n))
-	a := netip.AddrFrom16(b)
-	if pool.Addr().Is4() {
-		a = a.Unmap()
-	}
-	return a
 }

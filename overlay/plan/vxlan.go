@@ -34,17 +34,25 @@ func addOverlay(c *datapath.Config, v View, n Network, local []Endpoint) {
 		}
 		c.PutTable(datapath.ClampMSS{NS: ns, Owner: owner, MTU: max(fits, minTCPMTU)})
 	}
+
 	device := datapath.VXLANAttr{VNI: n.VNI, Port: v.DataPathPort, Local: v.underlay()}
 	if n.Encrypted {
-		device.Port, device.Local, device.Underlay = innerPort, overlay.InnerAddr(
-			v.Nodes[v.Self].Cluster, v.Self), TunnelsNS()
+		device.Port = innerPort
+		device.Local = overlay.InnerAddr(v.Nodes[v.Self].Cluster, v.Self)
+		device.Underlay = TunnelsNS()
 	}
 	c.Links = append(c.Links, datapath.Link{
-		NS: ns, Name: DeviceName, Owner: owner, Kind: datapath.VXLAN, MAC: routerMAC(v.Self),
+		NS:     ns,
+		Name:   DeviceName,
+		Owner:  owner,
+		Kind:   datapath.VXLAN,
+		MAC:    routerMAC(v.Self),
 		MTU:    mtu,
-		Master: BridgeName, Port: datapath.PortFlags{NeighborSuppress: true},
-		VXLAN: device,
+		Master: BridgeName,
+		Port:   datapath.PortFlags{NeighborSuppress: true},
+		VXLAN:  device,
 	})
+
 	addRemoteEndpoints(c, ns, owner, v, n, local)
 }
 
@@ -88,29 +96,27 @@ func addRemoteEndpoints(
 			localIPs[ip] = true
 		}
 	}
+
 	vteps := v.vteps(n)
 	if !n.Internal {
 		addTransitRoutes(c, ns, owner, v, vteps)
 	}
-	claims := n.Remote
-	c.FDB, c.Neighbors = slices.Grow(c.FDB, len(claims)), slices.Grow(c.Neighbors, 2*len(claims))
-	for _, claim := range claims {
-		vtep, ok := vteps[claim.Record.Owner]
-		if !ok || localMACs[claim.Record.MAC] ||
-			slices.ContainsFunc(claim.Record.IPs, func(ip netip.Addr) bool {
-				return localIPs[ip]
-			}) {
+
+	c.FDB = slices.Grow(c.FDB, len(n.Remote))
+	c.Neighbors = slices.Grow(c.Neighbors, 2*len(n.Remote))
+	isLocal := func(ip netip.Addr) bool { return localIPs[ip] }
+	for _, claim := range n.Remote {
+		record := &claim.Record
+		vtep, known := vteps[record.Owner]
+		if !known || localMACs[record.MAC] || slices.ContainsFunc(record.IPs, isLocal) {
 			continue
 		}
-		mac, endpoint := datapath.MAC(claim.Record.MAC), datapath.Owner(claim.Record.Endpoint)
-		c.FDB = append(c.FDB, datapath.FDBEntry{
-			NS: ns, Link: DeviceName, MAC: mac, VTEP: vtep,
-			Owner: endpoint,
-		})
-		for _, ip := range claim.Record.IPs {
+
+		mac, endpoint := datapath.MAC(record.MAC), datapath.Owner(record.Endpoint)
+		c.FDB = append(c.FDB, datapath.FDBEntry{NS: ns, Link: DeviceName, MAC: mac, VTEP: vtep, Owner: endpoint})
+		for _, ip := range record.IPs {
 			c.Neighbors = append(c.Neighbors, datapath.Neighbor{
-				NS: ns, Link: BridgeName, IP: ip,
-				MAC: mac, Owner: endpoint,
+				NS: ns, Link: BridgeName, IP: ip, MAC: mac, Owner: endpoint,
 			})
 		}
 	}
@@ -141,6 +147,14 @@ func ReservedMACs(nodes map[overlay.NodeID]overlay.NodeRecord) map[overlay.MAC]s
 // portMAC returns the MAC of the bridge side of a port. The bridge does not adopt it, because its
 // own address is fixed.
 func portMAC(e Endpoint) datapath.MAC { return macFromID(string(e.ID)) }
+
+// vethMACs returns the MACs of both ends of a network's uplink or segment.
+func vethMACs(id overlay.NetworkID) (mac, peer datapath.MAC) {
+	mac = macFromID(string(id))
+	peer = mac
+	peer[0] = 0xfa
+	return mac, peer
+}
 
 // macFromID returns a MAC made of fe and the first five bytes of a hexadecimal ID. It is locally
 // administered, and higher than any workload's, since a bridge prefers the lowest.
