@@ -102,18 +102,22 @@ func isSharedChain(family nftables.TableFamily, table, chain string) bool {
 // AffectsAcceptRules reports whether a notification is about a change after which the accept rules
 // may have to be added, moved or removed.
 func AffectsAcceptRules(m syscall.NetlinkMessage) bool {
-	var chain uint16
+	var chainAttr uint16
 	switch m.Header.Type & 0xff {
 	case unix.NFT_MSG_NEWRULE, unix.NFT_MSG_DELRULE:
-		chain = unix.NFTA_RULE_CHAIN
+		chainAttr = unix.NFTA_RULE_CHAIN
 	case unix.NFT_MSG_NEWCHAIN, unix.NFT_MSG_DELCHAIN:
-		chain = unix.NFTA_CHAIN_NAME
+		chainAttr = unix.NFTA_CHAIN_NAME
 	default:
 		return false
 	}
+
 	table := TableOf(m)
-	return table != "" && isSharedChain(nftables.TableFamily(m.Data[0]), table,
-		netlink.Text(netlink.Attribute(m.Data[netlink.NetfilterSize:], chain)))
+	if table == "" {
+		return false
+	}
+	name := netlink.Text(netlink.Attribute(m.Data[netlink.NetfilterSize:], chainAttr))
+	return isSharedChain(nftables.TableFamily(m.Data[0]), table, name)
 }
 
 // iptablesComment returns a rule's comment. iptables-restore stores it as a match, not as user data.

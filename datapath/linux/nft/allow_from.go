@@ -6,7 +6,6 @@ import (
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
-	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
 )
@@ -31,27 +30,30 @@ const (
 //		ip daddr 169.254.128.1 meta l4proto tcp th dport 8080 goto from4-SERVICE
 //	}
 func (w *portForwardWriter) addAllowlists(ports []datapath.PortForward) {
-	accept := verdict(expr.VerdictAccept)
 	forward := filterChain("forward", nftables.ChainHookForward, forwardPriority,
-		slices.Concat(directionIs(expr.CtDirReply), accept), slices.Concat(isNotDNAT, accept))
+		acceptIf(directionIs(expr.CtDirReply)),
+		acceptIf(isNotDNAT))
+
 	added := map[string]bool{}
 	for _, p := range ports {
 		if len(p.Allow.From) == 0 {
 			continue
 		}
+
 		to := p.To[0].At
 		f := familyOf(to.Addr())
 		name := "from" + f.suffix + "-" + p.Allow.Service
 		if !added[name] {
 			added[name] = true
-			rules := w.allowlistRules(f, p.Allow)
-			w.t.chains = append(w.t.chains, chain{name: name, rules: rules})
+			w.t.addChain(name, w.allowlistRules(f, p.Allow)...)
 		}
-		forward.rules = append(forward.rules, slices.Concat(familyIs(f.proto),
-			payloadIs(atNetwork, f.dstOffset, to.Addr().AsSlice()), protocolIs(protoNumber(p.Proto)), []expr.Any{
-				loadDestPort(1), portInRange(to.Port(), p.Count),
-				&expr.Verdict{Kind: expr.VerdictGoto, Chain: name},
-			}))
+
+		forward.rules = append(forward.rules, slices.Concat(
+			familyIs(f.proto),
+			payloadIs(atNetwork, f.dstOffset, to.Addr().AsSlice()),
+			protocolIs(protoNumber(p.Proto)),
+			[]expr.Any{loadDestPort(1), portInRange(to.Port(), p.Count)},
+			goTo(name)))
 	}
 	if len(added) > 0 {
 		w.t.chains = append(w.t.chains, forward)
@@ -59,18 +61,17 @@ func (w *portForwardWriter) addAllowlists(ports []datapath.PortForward) {
 }
 
 func (w *portForwardWriter) allowlistRules(f inetFamily, a datapath.AllowFrom) [][]expr.Any {
-	count := func(name string) expr.Any {
-		w.t.addCounters(name)
-		return &expr.Objref{Type: unix.NFT_OBJECT_COUNTER, Name: name}
-	}
+	denied, allowed := deniedCounter+a.Service, allowedCounter+a.Service
+	w.t.addCounters(denied, allowed)
+
 	notAllowed := w.t.sourceInSet(f, a.From) // nil, which matches everything, if no prefix is of this family
 	if notAllowed != nil {
 		notAllowed[len(notAllowed)-1].(*expr.Lookup).Invert = true
 	}
+	isFirstPacket := ctBits(expr.CtKeySTATUS, ctStatusConfirmed, expr.CmpOpEq)
 	return [][]expr.Any{
-		append(notAllowed, count(deniedCounter+a.Service), &expr.Verdict{Kind: expr.VerdictDrop}),
-		append(ctBits(expr.CtKeySTATUS, ctStatusConfirmed, expr.CmpOpEq),
-			count(allowedCounter+a.Service)),
+		slices.Concat(notAllowed, dropAs(denied)),
+		slices.Concat(isFirstPacket, countAs(allowed)),
 	}
 }
 

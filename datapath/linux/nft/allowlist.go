@@ -65,12 +65,11 @@ func allowlistRules(t *table, f datapath.Filter) {
 
 	notrack := []expr.Any{&expr.Notrack{}}
 	t.addChain(inboundChain, acceptMember(families[0]), acceptMember(families[1]), dropAs(unknownVTEPCounter))
-	t.addChain(outboundChain, append([]expr.Any{
-		&expr.Meta{Key: expr.MetaKeySKUID, Register: 1},
-		&expr.Cmp{Op: expr.CmpOpGte, Register: 1, Data: make([]byte, 4)},
+	lacksHostPriority := []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyPRIORITY, Register: 1},
 		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: nativeEndian(hostPriority)},
-	}, dropAs(spoofedCounter)...), notrack)
+	}
+	t.addChain(outboundChain, slices.Concat(hasSocketOwner(), lacksHostPriority, dropAs(spoofedCounter)), notrack)
 
 	ours, raw := matchVXLAN(f.Port, f.MinVNI), *nftables.ChainPriorityRaw
 	t.chains = append(t.chains,
@@ -104,35 +103,18 @@ func memberKey(a datapath.Allow) []byte {
 	return binary.BigEndian.AppendUint32(a.Source.AsSlice(), a.VNI<<8)
 }
 
-func dropAs(counter string) []expr.Any {
-	return []expr.Any{
-		&expr.Objref{Type: int(nftables.ObjTypeCounter), Name: counter},
-		&expr.Verdict{Kind: expr.VerdictDrop},
-	}
-}
-
 // matchVXLAN matches VXLAN packets to port with a VNI of at least minVNI, which must be a power of
 // two.
 func matchVXLAN(port uint16, minVNI uint32) []expr.Any {
-	return []expr.Any{
-		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1},
-		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{unix.IPPROTO_UDP}},
-		&expr.Payload{
-			DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2,
-		},
-		&expr.Cmp{
-			Op: expr.CmpOpEq, Register: 1, Data: binary.BigEndian.AppendUint16(nil, port),
-		},
-		&expr.Payload{
-			DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: vniOffset,
-			Len: vniBytes,
-		},
+	vniIsHigh := []expr.Any{
+		&expr.Payload{DestRegister: 1, Base: atTransport, Offset: vniOffset, Len: vniBytes},
 		&expr.Bitwise{
 			SourceRegister: 1, DestRegister: 1, Len: vniBytes,
 			Mask: binary.BigEndian.AppendUint32(nil, -(minVNI << 8)), Xor: make([]byte, vniBytes),
 		},
 		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: make([]byte, vniBytes)},
 	}
+	return slices.Concat(protocolIs(unix.IPPROTO_UDP), payloadIs(atTransport, 2, bigEndian(port)), vniIsHigh)
 }
 
 // acceptMember accepts a packet whose source address and VNI are on the allowlist.

@@ -18,7 +18,7 @@ import (
 // Balancer reads and changes the load-balancing rules of one namespace. It keeps the namespace
 // alive until it is closed. It is not safe for concurrent use.
 type Balancer struct {
-	c     *Conn
+	conn  *Conn
 	ns    datapath.NS
 	file  *os.File
 	inode uint64
@@ -30,15 +30,18 @@ func (t *Tables) OpenBalancer(ns datapath.NS) (*Balancer, error) {
 	if err != nil {
 		return nil, err
 	}
-	b := &Balancer{ns: ns, file: f}
-	if b.inode, err = netns.InodeOf(f); err == nil {
-		b.c, err = t.Open(f)
-	}
+
+	inode, err := netns.InodeOf(f)
 	if err != nil {
 		f.Close()
 		return nil, err
 	}
-	return b, nil
+	conn, err := t.Open(f)
+	if err != nil {
+		f.Close()
+		return nil, err
+	}
+	return &Balancer{conn: conn, ns: ns, file: f, inode: inode}, nil
 }
 
 // Namespace returns the open namespace.
@@ -50,35 +53,37 @@ func (b *Balancer) Inode() uint64 { return b.inode }
 // Close releases the namespace. Within about 20 ms of a change, it blocks until the kernel has
 // finished cleaning up.
 func (b *Balancer) Close() {
-	b.c.Close()
+	b.conn.Close()
 	b.file.Close()
 }
 
 // Generation returns the namespace's nftables generation, which changes with every transaction.
-func (b *Balancer) Generation() (uint32, error) { return b.c.generation() }
+func (b *Balancer) Generation() (uint32, error) { return b.conn.generation() }
 
 // Read returns the installed VIPs, compared with want. It fails if the table exists but is not
 // heddle's.
 func (b *Balancer) Read(want []*datapath.VIP) (datapath.BalancerState, error) {
-	for range 10 {
-		s := datapath.BalancerState{}
+	const attempts = 10
+	for range attempts {
+		state := datapath.BalancerState{}
 		var err error
-		if s.Generation, err = b.c.generation(); err != nil {
-			return s, err
+		if state.Generation, err = b.conn.generation(); err != nil {
+			return state, err
 		}
-		t, err := b.c.readBalancer()
+		installed, err := b.conn.readBalancer()
 		if err != nil {
-			return s, fmt.Errorf("failed to read the service rules in %s: %w", b.ns, err)
+			return state, fmt.Errorf("failed to read the service rules in %s: %w", b.ns, err)
 		}
-		if current, err := b.c.generation(); err != nil || current != s.Generation {
+		if current, err := b.conn.generation(); err != nil || current != state.Generation {
 			continue
 		}
-		if t.foreign {
-			return s, datapath.Errorf(datapath.Foreign,
+
+		if installed.foreign {
+			return state, datapath.Errorf(datapath.Foreign,
 				"nftables table `inet %s` in %s was not created by heddle; rename it, or remove it with `nft delete table inet %s`", balancerTable.name, b.ns, balancerTable.name)
 		}
-		t.compare(want, &s)
-		return s, nil
+		installed.compare(want, &state)
+		return state, nil
 	}
 	return datapath.BalancerState{},
 		fmt.Errorf("failed to read the service rules in %s: another process keeps changing the ruleset", b.ns)
@@ -94,32 +99,37 @@ func (b *Balancer) Write(
 	for _, c := range changes {
 		w.change(c)
 	}
+
 	var all []*netlink.Message
-	known := b.hasChain
+	chainExists := b.hasChain
 	if recreate {
 		var err error
 		if all, err = b.create(); err != nil {
 			return 0, err
 		}
-		known = func(chain string) (bool, error) { return isShared(chain), nil }
+		chainExists = func(chain string) (bool, error) { return isShared(chain), nil }
 	}
-	more, err := w.messages(known)
+
+	more, err := w.messages(chainExists)
 	if err != nil {
 		return 0, err
 	}
-	if all = append(all, more...); len(all) == 0 {
+	all = append(all, more...)
+	if len(all) == 0 {
 		return generation, nil
 	}
-	write := func() error { return b.c.transactAt(generation, all...) }
+
+	write := func() error { return b.conn.transactAt(generation, all...) }
 	if len(changes) > maxUrgentChanges {
 		err = withLowPriority(write)
 	} else {
 		err = write()
 	}
+
 	if errors.Is(err, unix.ERESTART) {
-		return 0, fmt.Errorf("failed to write the service rules in %s: %w", b.ns,
-			datapath.ErrOtherGeneration)
-	} else if err != nil {
+		return 0, fmt.Errorf("failed to write the service rules in %s: %w", b.ns, datapath.ErrOtherGeneration)
+	}
+	if err != nil {
 		return 0, explainUnsupported(fmt.Errorf("failed to write the service rules in %s: %w", b.ns, err))
 	}
 	return nextGeneration(generation), nil
@@ -147,9 +157,10 @@ func (b *Balancer) create() (all []*netlink.Message, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if all, err = b.c.balancerTimeoutUpdate(); err != nil {
+	if all, err = b.conn.balancerTimeoutUpdate(); err != nil {
 		return nil, err
 	}
+
 	shared, err := sharedMessages(balancerVersion())
 	if exists {
 		all = append(all, balancerTable.message(unix.NFT_MSG_DELTABLE, 0))
@@ -163,26 +174,24 @@ func (b *Balancer) Remove() error {
 	if err != nil || !exists {
 		return err
 	}
+
 	if _, err := b.Read(nil); err != nil { // fails if the table is not heddle's
 		return err
 	}
-	if err := b.c.remove(balancerTimeoutsTable); err != nil {
+	if err := b.conn.remove(balancerTimeoutsTable); err != nil {
 		return err
 	}
-	return ignoreNotFound(b.c.transact(balancerTable.message(unix.NFT_MSG_DELTABLE, 0)))
+	return ignoreNotFound(b.conn.transact(balancerTable.message(unix.NFT_MSG_DELTABLE, 0)))
 }
 
 func (b *Balancer) tableExists() (bool, error) {
-	attrs, err := b.c.lookUp(balancerTable.message(unix.NFT_MSG_GETTABLE, 0))
+	attrs, err := b.conn.lookUp(balancerTable.message(unix.NFT_MSG_GETTABLE, 0))
 	return attrs != nil, explainUnsupported(err)
 }
 
 // nextGeneration returns the generation after the given one. The kernel skips 0.
 func nextGeneration(generation uint32) uint32 {
-	if generation++; generation == 0 {
-		generation = 1
-	}
-	return generation
+	return max(generation+1, 1)
 }
 
 // Flush deletes the conntrack entries of flows to the given VIPs whose backends are neither active
@@ -198,7 +207,8 @@ func (b *Balancer) Flush(current []*datapath.VIP, gone []netip.Addr) error {
 	for _, a := range gone {
 		removed[a] = byAddr[a] == nil
 	}
-	return conntrack.Delete(b.c.Conn, b.ns, func(f conntrack.Flow) bool {
+
+	return conntrack.Delete(b.conn.Conn, b.ns, func(f conntrack.Flow) bool {
 		if byAddr[f.Frontend.Addr] == nil && !removed[f.Frontend.Addr] {
 			return false
 		}

@@ -24,7 +24,9 @@ type pickSpec struct {
 
 func newChangeWriter() *changeWriter {
 	return &changeWriter{
-		map[string][]setElement{}, map[string][]setElement{}, map[string]pickSpec{},
+		deleted:    map[string][]setElement{},
+		added:      map[string][]setElement{},
+		pickChains: map[string]pickSpec{},
 	}
 }
 
@@ -37,10 +39,11 @@ func (w *changeWriter) change(c datapath.VIPChange) {
 		}
 	}
 	for _, f := range frontends {
-		prev, before := c.Old.PortFor(f)
-		next, after := c.New.PortFor(f)
-		w.changeFrontend(f, before, prev.BackendsFor(f), after, next.BackendsFor(f))
+		prev, existed := c.Old.PortFor(f)
+		next, exists := c.New.PortFor(f)
+		w.changeFrontend(f, existed, prev.BackendsFor(f), exists, next.BackendsFor(f))
 	}
+
 	for _, a := range c.Old.Addresses() {
 		if !c.New.Has(a) {
 			appendElement(w.deleted, familyOf(a).vips, setElement{key: a.AsSlice()})
@@ -53,10 +56,10 @@ func (w *changeWriter) change(c datapath.VIPChange) {
 	}
 }
 
-// changeFrontend collects the changes to one frontend. before and after say whether it exists in the
-// old and the new state.
+// changeFrontend collects the changes to one frontend. existed and exists say whether the old and the
+// new state have it.
 func (w *changeWriter) changeFrontend(
-	f datapath.Frontend, before bool, prev []netip.AddrPort, after bool, next []netip.AddrPort,
+	f datapath.Frontend, existed bool, prev []netip.AddrPort, exists bool, next []netip.AddrPort,
 ) {
 	family := familyOf(f.Addr)
 	for i := range max(len(prev), len(next)) {
@@ -70,17 +73,18 @@ func (w *changeWriter) changeFrontend(
 			appendElement(w.added, family.backends, setElement{key: slotKey(f, i), data: encodeBackend(next[i])})
 		}
 	}
-	if before && after && len(prev) == len(next) {
+
+	if existed && exists && len(prev) == len(next) {
 		return
 	}
-	if before {
+	if existed {
 		appendElement(w.deleted, family.ports, setElement{key: frontendKey(f)})
 	}
-	if after {
+	if exists {
 		chain := backendChain(family, len(next))
 		appendElement(w.added, family.ports, setElement{key: frontendKey(f), chain: chain})
 		if len(next) > 0 {
-			w.pickChains[chain] = pickSpec{family, len(next)}
+			w.pickChains[chain] = pickSpec{family: family, backends: len(next)}
 		}
 	}
 }
@@ -113,6 +117,6 @@ func (w *changeWriter) messages(
 
 // hasChain reports whether the balancer's table has a chain.
 func (b *Balancer) hasChain(name string) (bool, error) {
-	attrs, err := b.c.lookUp(balancerTable.message(unix.NFT_MSG_GETCHAIN, 0).Str(unix.NFTA_CHAIN_NAME, name))
+	attrs, err := b.conn.lookUp(balancerTable.message(unix.NFT_MSG_GETCHAIN, 0).Str(unix.NFTA_CHAIN_NAME, name))
 	return attrs != nil, explainUnsupported(err)
 }

@@ -73,29 +73,33 @@ func (t *balancerState) addElement(f inetFamily, e namedElement) bool {
 // compare fills in s with the installed VIPs. Anything that heddle would not have written, such as
 // a backend without a port, marks the whole table as damaged.
 func (t *balancerState) compare(want []*datapath.VIP, s *datapath.BalancerState) {
-	s.Exists, s.Intact = t.exists, t.isIntact()
+	s.Exists = t.exists
+	s.Intact = t.isIntact()
+
 	byAddr := map[netip.Addr][]datapath.Frontend{}
 	for f := range t.frontends {
 		byAddr[f.Addr] = append(byAddr[f.Addr], f)
 	}
+
 	for _, v := range want {
-		was, ok := t.vipAt(v.Service, v.Addrs, byAddr)
+		installed, ok := t.vipAt(v.Service, v.Addrs, byAddr)
 		s.Intact = s.Intact && ok
-		switch {
-		case !s.Intact:
-		case sameVIP(v, was):
-			s.VIPs = append(s.VIPs, v)
-		case was != nil:
-			s.VIPs = append(s.VIPs, was)
+		if s.Intact && installed != nil {
+			if sameVIP(v, installed) {
+				installed = v
+			}
+			s.VIPs = append(s.VIPs, installed)
 		}
 		for _, a := range v.Addrs {
 			delete(t.vips, a)
 		}
 	}
+
 	for a := range t.vips {
-		was, _ := t.vipAt("surplus "+a.String(), []netip.Addr{a}, byAddr)
-		s.VIPs = append(s.VIPs, was)
+		surplus, _ := t.vipAt("surplus "+a.String(), []netip.Addr{a}, byAddr)
+		s.VIPs = append(s.VIPs, surplus)
 	}
+
 	if !s.Intact {
 		s.VIPs = nil
 	}
@@ -107,10 +111,15 @@ func (t *balancerState) compare(want []*datapath.VIP, s *datapath.BalancerState)
 // isIntact reports whether all chains are as heddle writes them, and each frontend has its VIP and
 // all of its backends.
 func (t *balancerState) isIntact() bool {
+	return !t.malformed && !t.dormant && t.hasExpectedChains() && t.hasAllBackends()
+}
+
+func (t *balancerState) hasExpectedChains() bool {
 	want := map[string][]string{balancerChain: nil, rejectChain: nil}
 	for _, r := range sharedRules(balancerVersion()) {
 		want[r.chain] = append(want[r.chain], r.comment)
 	}
+
 	for _, ch := range t.chains {
 		expected, shared := want[ch.name]
 		if !shared {
@@ -121,15 +130,21 @@ func (t *balancerState) isIntact() bool {
 		}
 		delete(want, ch.name)
 	}
-	if len(want) > 0 || t.malformed || t.dormant {
+	if len(want) > 0 {
 		return false
 	}
+
 	for _, base := range balancerHooks {
 		if t.chain(base.name).hook != base.hook {
 			return false
 		}
 	}
+	return true
+}
 
+// hasAllBackends reports whether each frontend has its chain, its VIP and its backends, and there are
+// no other backends.
+func (t *balancerState) hasAllBackends() bool {
 	backends := 0
 	for f, n := range t.frontends {
 		if t.chain(backendChain(familyOf(f.Addr), n)) == nil || !t.vips[f.Addr] || len(t.slots[f]) != n {
@@ -142,6 +157,7 @@ func (t *balancerState) isIntact() bool {
 		}
 		backends += n
 	}
+
 	for _, s := range t.slots {
 		backends -= len(s)
 	}
@@ -162,6 +178,7 @@ func (t *balancerState) vipAt(
 	if len(v.Addrs) == 0 {
 		return nil, true
 	}
+
 	for _, f := range byAddr[v.Addrs[0]] {
 		v.Ports = append(v.Ports, datapath.VIPPort{Proto: f.Proto, Port: f.Port})
 	}

@@ -68,38 +68,6 @@ var balancerHooks = []chain{
 	natChain("prerouting", nftables.ChainHookPrerouting, balancerPriority),
 }
 
-// inetFamily holds the values that differ between IPv4 and IPv6.
-type inetFamily struct {
-	ports, backends, vips string // set names
-
-	suffix             string // "4" or "6", a suffix for names
-	proto              byte   // NFPROTO_*
-	dstOffset, addrLen uint32 // offset and length of the destination address
-	nextReg            uint32 // the first free register after an address in register 1
-}
-
-var families = [2]inetFamily{
-	{"ports4", "backends4", "vips4", "4", unix.NFPROTO_IPV4, 16, 4, unix.NFT_REG32_01},
-	{"ports6", "backends6", "vips6", "6", unix.NFPROTO_IPV6, 24, 16, unix.NFT_REG32_04},
-}
-
-func familyOf(a netip.Addr) inetFamily {
-	if a.Is4() {
-		return families[0]
-	}
-	return families[1]
-}
-
-func protoNumber(proto string) byte {
-	switch proto {
-	case "udp":
-		return unix.IPPROTO_UDP
-	case "sctp":
-		return unix.IPPROTO_SCTP
-	}
-	return unix.IPPROTO_TCP
-}
-
 // frontendKey encodes a frontend as a map key. Each field is padded to four bytes.
 func frontendKey(f datapath.Frontend) []byte {
 	return bigEndian(f.Addr.AsSlice(), protoNumber(f.Proto), make([]byte, 3), f.Port, uint16(0))
@@ -171,15 +139,18 @@ func pickRules(f inetFamily, backends int, version string) []balancerRule {
 		&expr.Numgen{Register: f.nextReg + 2, Modulus: uint32(backends), Type: unix.NFT_NG_RANDOM},
 		&expr.Lookup{SourceRegister: 1, DestRegister: 1, IsDestRegSet: true, SetName: f.backends},
 	}
-	address := expr.NAT{
-		Type: expr.NATTypeDestNAT, Family: uint32(f.proto), RegAddrMin: 1, RegAddrMax: 1,
-	}
-	port := address
-	port.RegProtoMin, port.RegProtoMax, port.Specified = f.nextReg, f.nextReg, true
+
+	toAddr := expr.NAT{Type: expr.NATTypeDestNAT, Family: uint32(f.proto), RegAddrMin: 1, RegAddrMax: 1}
+	toAddrPort := toAddr
+	toAddrPort.RegProtoMin, toAddrPort.RegProtoMax = f.nextReg, f.nextReg
+	toAddrPort.Specified = true
+
+	ownPort := slices.Concat(f.loadFrontend(), pick, []expr.Any{&toAddrPort})
+	anyPort := slices.Concat(f.loadAnyPortFrontend(), pick, []expr.Any{&toAddr})
 	comments := pickComments(chain, version)
 	return []balancerRule{
-		{chain, slices.Concat(f.loadFrontend(), pick, []expr.Any{&port}), comments[0]},
-		{chain, slices.Concat(f.loadAnyPortFrontend(), pick, []expr.Any{&address}), comments[1]},
+		{chain: chain, exprs: ownPort, comment: comments[0]},
+		{chain: chain, exprs: anyPort, comment: comments[1]},
 	}
 }
 
@@ -223,19 +194,21 @@ type balancerRule struct {
 // sharedRules returns the rules that all VIPs have in common.
 func sharedRules(version string) (rules []balancerRule) {
 	add := func(chain string, exprs ...expr.Any) {
-		rules = append(rules, balancerRule{
-			chain, exprs, fmt.Sprintf("heddle services %s.%d", version, len(rules)),
-		})
+		comment := fmt.Sprintf("heddle services %s.%d", version, len(rules))
+		rules = append(rules, balancerRule{chain: chain, exprs: exprs, comment: comment})
 	}
+
 	add(rejectChain, append(protocolIs(unix.IPPROTO_TCP),
 		&expr.Reject{Type: unix.NFT_REJECT_TCP_RST})...)
 	add(rejectChain, &expr.Reject{
 		Type: unix.NFT_REJECT_ICMPX_UNREACH, Code: unix.NFT_REJECT_ICMPX_PORT_UNREACH,
 	})
+
 	// Without a NAT rule the kernel tracks no connections, and untracked packets skip NAT chains.
 	for _, f := range families {
 		rules = append(rules, pickRules(f, 1, version)...)
 	}
+
 	for _, f := range families {
 		ports := &expr.Lookup{SourceRegister: 1, IsDestRegSet: true, SetName: f.ports}
 		add(balancerChain, append(f.loadFrontend(), ports)...)
@@ -245,6 +218,7 @@ func sharedRules(version string) (rules []balancerRule) {
 		add(balancerChain, append(f.loadDestAddr(), &expr.Lookup{SourceRegister: 1, SetName: f.vips},
 			&expr.Verdict{Kind: expr.VerdictGoto, Chain: rejectChain})...)
 	}
+
 	for _, h := range balancerHooks {
 		add(h.name, &expr.Verdict{Kind: expr.VerdictJump, Chain: balancerChain})
 	}

@@ -17,18 +17,21 @@ func (t *Tables) Traffic(ns datapath.NS, vips []*datapath.VIP) ([]datapath.Traff
 		return nil, err
 	}
 	defer b.Close()
+
 	type backend struct {
 		service string
 		addr    netip.Addr
 	}
-	services, all := map[netip.Addr]string{}, []datapath.Traffic{}
+	services := map[netip.Addr]string{}
 	for _, v := range vips {
 		for _, a := range v.Addrs {
 			services[a] = v.Service
 		}
 	}
+
+	all := []datapath.Traffic{}
 	for _, f := range families {
-		elements, err := b.c.listElements(balancerTable, f.backends)
+		elements, err := b.conn.listElements(balancerTable, f.backends)
 		if errors.Is(err, unix.ENOENT) { // the table does not exist yet
 			continue
 		}

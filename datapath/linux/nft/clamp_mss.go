@@ -1,7 +1,7 @@
 package nft
 
 import (
-	"encoding/binary"
+	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
@@ -23,19 +23,17 @@ var clampTable = bridge(tableName + "-mss")
 //		}
 //	}
 func clampRules(t *table, c datapath.ClampMSS) {
-	const flagsOffset, syn, mssOption, tcpHeader = 13, 0x02, 2, 20
+	const mssOption, tcpHeader = 2, 20
 	rule := func(etherType uint16, ipHeader int) []expr.Any {
-		return []expr.Any{
+		isOfType := []expr.Any{
 			&expr.Meta{Key: expr.MetaKeyPROTOCOL, Register: 1},
-			&expr.Cmp{Register: 1, Data: binary.BigEndian.AppendUint16(nil, etherType)},
-			&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1},
-			&expr.Cmp{Register: 1, Data: []byte{unix.IPPROTO_TCP}},
-			&expr.Payload{DestRegister: 1, Base: atTransport, Offset: flagsOffset, Len: 1},
-			&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 1, Mask: []byte{syn}, Xor: []byte{0}},
-			&expr.Cmp{Register: 1, Data: []byte{syn}},
-			&expr.Immediate{Register: 1, Data: binary.BigEndian.AppendUint16(nil, uint16(c.MTU-ipHeader-tcpHeader))},
+			&expr.Cmp{Register: 1, Data: bigEndian(etherType)},
+		}
+		setMSS := []expr.Any{
+			&expr.Immediate{Register: 1, Data: bigEndian(uint16(c.MTU - ipHeader - tcpHeader))},
 			&expr.Exthdr{SourceRegister: 1, Op: expr.ExthdrOpTcpopt, Type: mssOption, Offset: 2, Len: 2},
 		}
+		return slices.Concat(isOfType, hasTCPFlags(flagSYN), setMSS)
 	}
 
 	t.chains = []chain{

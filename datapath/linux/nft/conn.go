@@ -36,7 +36,7 @@ type Conn struct {
 	inParts bool
 }
 
-// Open opens a connection in a namespace. Changes made through it are recognised as heddle's own.
+// Open opens a connection in a namespace. Changes made through it are recognized as heddle's own.
 func (t *Tables) Open(ns *os.File) (*Conn, error) {
 	c := &Conn{
 		ownPorts:  &t.ownPorts,
@@ -44,6 +44,7 @@ func (t *Tables) Open(ns *os.File) (*Conn, error) {
 		installed: map[tableID]*table{},
 		altered:   map[tableID]bool{},
 	}
+
 	err := netns.Visit(ns, func() (err error) {
 		c.Conn, err = netlink.Dial(unix.NETLINK_NETFILTER)
 		return err
@@ -51,6 +52,7 @@ func (t *Tables) Open(ns *os.File) (*Conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("failed to connect to nftables: %w", err)
 	}
+
 	if c.id, err = c.PortID(); err != nil {
 		c.Conn.Close()
 		return nil, fmt.Errorf("failed to connect to nftables: %w", err)
@@ -107,11 +109,31 @@ func isTooLarge(err error) bool { return errors.Is(err, unix.EMSGSIZE) }
 // transactAt is like transact, but fails with ERESTART unless the ruleset is at the given
 // generation. A generation of 0 matches any.
 func (c *Conn) transactAt(generation uint32, messages ...*netlink.Message) error {
+	batch := encodeBatch(generation, messages)
+	err := c.Send(batch)
+	if isTooLarge(err) { // a transaction must fit in one datagram
+		growSendBuffer(c.FD(), len(batch))
+		err = c.Send(batch)
+	}
+
+	if isTooLarge(err) {
+		return datapath.Errorf(datapath.Unsupported,
+			"an nftables transaction of %d bytes exceeds the socket buffer of a user namespace: %w; outside the container, run `sysctl -w net.core.wmem_max=%[1]d`", len(batch), err)
+	}
+	if err != nil {
+		return fmt.Errorf("failed to send the nftables transaction: %w", err)
+	}
+	return c.Outcome()
+}
+
+// encodeBatch returns the datagram of a transaction. Only the last message asks for an acknowledgment.
+func encodeBatch(generation uint32, messages []*netlink.Message) []byte {
 	head := netlink.Netfilter(unix.AF_UNSPEC, unix.NFNL_SUBSYS_NFTABLES)
 	begin := netlink.Request(unix.NFNL_MSG_BATCH_BEGIN, 0, head)
 	if generation != 0 {
 		begin.BE32(unix.NFNL_BATCH_GENID, generation)
 	}
+
 	b := begin.AppendTo(nil, 0, 0)
 	for i, m := range messages {
 		flags := uint16(0)
@@ -120,20 +142,7 @@ func (c *Conn) transactAt(generation uint32, messages ...*netlink.Message) error
 		}
 		b = m.AppendTo(b, flags, 0)
 	}
-	b = netlink.Request(unix.NFNL_MSG_BATCH_END, 0, head).AppendTo(b, 0, 0)
-	err := c.Send(b)
-	if errors.Is(err, unix.EMSGSIZE) { // a transaction must fit in one datagram
-		growSendBuffer(c.FD(), len(b))
-		err = c.Send(b)
-	}
-	if errors.Is(err, unix.EMSGSIZE) {
-		return datapath.Errorf(datapath.Unsupported,
-			"an nftables transaction of %d bytes exceeds the socket buffer of a user namespace: %w; outside the container, run `sysctl -w net.core.wmem_max=%[1]d`", len(b), err)
-	}
-	if err != nil {
-		return fmt.Errorf("failed to send the nftables transaction: %w", err)
-	}
-	return c.Outcome()
+	return netlink.Request(unix.NFNL_MSG_BATCH_END, 0, head).AppendTo(b, 0, 0)
 }
 
 // growSendBuffer makes room for a datagram of size bytes. A failure shows in the next send. Tests

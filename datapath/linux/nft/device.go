@@ -1,8 +1,6 @@
 package nft
 
 import (
-	"slices"
-
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
@@ -16,7 +14,7 @@ var deviceTable = inet(tableName)
 //
 //	table inet heddle {
 //		chain received { type filter hook prerouting priority mangle
-//			icmpv6 type 133-137 accept  # neighbour discovery is for the namespace itself
+//			icmpv6 type 133-137 accept  # neighbor discovery is for the namespace itself
 //			meta mark set DEVICE_MARK
 //		}
 //		chain sent { type route hook output priority mangle; … }  # the same, for a balancer's rejects
@@ -24,23 +22,17 @@ var deviceTable = inet(tableName)
 //	}
 func deviceProxyRules(t *table, _ datapath.DeviceRouting) {
 	rules := [][]expr.Any{
-		slices.Concat(protocolIs(unix.IPPROTO_ICMPV6), []expr.Any{
-			&expr.Payload{DestRegister: 1, Base: atTransport, Len: 1},
-			&expr.Range{
-				Op: expr.CmpOpEq, Register: 1,
-				FromData: []byte{ndRouterSolicitation}, ToData: []byte{ndRedirect},
-			},
-		}, verdict(expr.VerdictAccept)),
+		acceptIf(protocolIs(unix.IPPROTO_ICMPV6), icmpTypes(ndRouterSolicitation, ndRedirect)),
 		setPacketMark(datapath.DeviceMark),
 	}
+
 	mangle := *nftables.ChainPriorityMangle
 	t.chains = []chain{
 		filterChain("received", nftables.ChainHookPrerouting, mangle, rules...),
 		baseChain(nftables.ChainTypeRoute, "sent", nftables.ChainHookOutput, mangle, rules...),
 		// Workloads must not use the namespace as a router to each other.
-		filterChain("forward", nftables.ChainHookForward, forwardPriority, slices.Concat(
+		filterChain("forward", nftables.ChainHookForward, forwardPriority, dropIf(
 			compareLink(expr.MetaKeyIIFNAME, ExactName(datapath.DeviceTunnel), expr.CmpOpNeq),
-			compareLink(expr.MetaKeyOIFNAME, ExactName(datapath.DeviceTunnel), expr.CmpOpNeq),
-			verdict(expr.VerdictDrop))),
+			compareLink(expr.MetaKeyOIFNAME, ExactName(datapath.DeviceTunnel), expr.CmpOpNeq))),
 	}
 }

@@ -34,10 +34,10 @@ import (
 //			oifname "hd-*" ct state invalid,untracked drop
 //			# networks reach each other only through published ports
 //			iifname "hd-*" oifname "hd-*" ct status != dnat drop
-//			# the same for networks that the host is attached to
-//			iifname "hd-*" oifname INSIDE drop
 //			# no other inbound connections
 //			oifname "hd-*" ct state != established,related ct status != dnat drop
+//			# networks do not reach those that the host is attached to
+//			iifname "hd-*" oifname INSIDE drop
 //		}
 //		# chain output, chain resets: see resetFilterChains
 //		# chain route, chain routed: see replyRoutingChains
@@ -76,28 +76,24 @@ func egressRules(e datapath.Egress, g ForwardingGuards) *table {
 	return t
 }
 
-// isDNAT matches connections to a published port, and isNotDNAT matches all others.
-var (
-	isDNAT    = ctBits(expr.CtKeySTATUS, ctStatusDNAT, expr.CmpOpNeq)
-	isNotDNAT = ctBits(expr.CtKeySTATUS, ctStatusDNAT, expr.CmpOpEq)
-)
-
 // egressNAT returns the SNAT and masquerade rules.
 func (t *table) egressNAT(e datapath.Egress) (rules [][]expr.Any) {
 	add := func(match ...[]expr.Any) { rules = append(rules, slices.Concat(match...)) }
 	const out = expr.MetaKeyOIFNAME
 	masquerade := []expr.Any{&expr.Masq{}}
 	toUplink, notToUplink := linkIs(out, e.Uplinks), compareLink(out, e.Uplinks, expr.CmpOpNeq)
+
 	for _, f := range families {
 		if inSubnets := t.sourceInSet(f, e.Subnets.All()); inSubnets != nil {
 			add(toUplink, inSubnets, masquerade)
 		}
 	}
 	for _, s := range e.Sources.All() {
-		if rule, ok := sourceNAT(s); ok {
-			add(rule[0], notToUplink, rule[1])
+		if match, snat, ok := sourceNAT(s); ok {
+			add(match, notToUplink, snat)
 		}
 	}
+
 	for _, pool := range []netip.Prefix{e.Pool4, e.Pool6} {
 		// The IPv4 pool is link-local, so other links may use the same addresses.
 		add(linkIs(expr.MetaKeyIIFNAME, e.Uplinks), sourceIn(pool), notToUplink, masquerade)
@@ -111,46 +107,38 @@ func (t *table) egressNAT(e datapath.Egress) (rules [][]expr.Any) {
 
 // forwardRules returns the rules of the forward chain.
 func forwardRules(e datapath.Egress) (rules [][]expr.Any) {
-	drop := func(match ...[]expr.Any) {
-		rules = append(rules, slices.Concat(append(match, verdict(expr.VerdictDrop))...))
-	}
+	drop := func(match ...[]expr.Any) { rules = append(rules, dropIf(match...)) }
 	const in, out = expr.MetaKeyIIFNAME, expr.MetaKeyOIFNAME
 	fromUplink, toUplink := linkIs(in, e.Uplinks), linkIs(out, e.Uplinks)
+
 	drop(fromUplink, untracked())
 	drop(toUplink, untracked())
 	drop(fromUplink, toUplink, isNotDNAT)
-	known := uint32(expr.CtStateBitESTABLISHED | expr.CtStateBitRELATED)
-	drop(toUplink, ctBits(expr.CtKeySTATE, known, expr.CmpOpEq), isNotDNAT)
+	established := uint32(expr.CtStateBitESTABLISHED | expr.CtStateBitRELATED)
+	drop(toUplink, ctBits(expr.CtKeySTATE, established, expr.CmpOpEq), isNotDNAT)
 	for _, name := range e.HostLinks.All() {
 		drop(fromUplink, linkIs(out, ExactName(name)))
 	}
 	return rules
 }
 
-// sourceNAT returns the match and the SNAT statement for an uplink with a fixed source address.
-func sourceNAT(s datapath.UplinkSource) (rule [2][]expr.Any, ok bool) {
-	to := s.Source
-	if s.Inner.Is4() != to.Is4() {
-		return rule, false
+// sourceNAT returns the match and the SNAT statement for an uplink with a fixed source address. It
+// reports false if the two addresses are of different families.
+func sourceNAT(s datapath.UplinkSource) (match, snat []expr.Any, ok bool) {
+	if s.Inner.Is4() != s.Source.Is4() {
+		return nil, nil, false
 	}
-	rule[0] = sourceIn(netip.PrefixFrom(s.Inner, s.Inner.BitLen()))
-	rule[1] = []expr.Any{
-		&expr.Immediate{Register: 1, Data: to.AsSlice()},
-		&expr.NAT{
-			Type: expr.NATTypeSourceNAT, Family: uint32(familyOf(to).proto), RegAddrMin: 1,
-			RegAddrMax: 1,
-		},
-	}
-	return rule, true
+	return sourceIn(netip.PrefixFrom(s.Inner, s.Inner.BitLen())), snatTo(s.Source), true
 }
 
 // localnetRules returns the table that protects the host's loopback addresses. It is separate so
 // that it can be written before route_localnet is enabled.
 func localnetRules() *table {
+	notFromLoopback := compareLink(expr.MetaKeyIIFNAME, ExactName("lo"), expr.CmpOpNeq)
+	rule := dropIf(destinationIn(loopbacks[0]), notFromLoopback)
+
 	t := newTable(localnetTable)
-	t.chains = []chain{filterChain("prerouting", nftables.ChainHookPrerouting, *nftables.ChainPriorityRaw, slices.Concat(
-		destinationIn(loopbacks[0]), compareLink(expr.MetaKeyIIFNAME, ExactName("lo"), expr.CmpOpNeq),
-		verdict(expr.VerdictDrop)))}
+	t.chains = []chain{filterChain("prerouting", nftables.ChainHookPrerouting, *nftables.ChainPriorityRaw, rule)}
 	return t
 }
 

@@ -66,55 +66,66 @@ const (
 )
 
 func egressIPRules(t *table, e datapath.EgressIPs) {
-	t.commentText, t.partial.basis = countedComment, egressNumbers(e.Rules)
+	t.commentText = countedComment
+	t.partial.basis = egressNumbers(e.Rules)
 	if e.Partial {
 		t.partial.keepsElement = func(e namedElement) bool { return strings.HasPrefix(e.set, remoteWorkloads) }
 	}
 
 	translate := natChain("translate", nftables.ChainHookPostrouting, translatePriority)
 	for _, s := range e.Sources {
-		if rule, ok := sourceNAT(s); ok {
-			translate.rules = append(translate.rules, slices.Concat(rule[0], rule[1]))
+		if match, snat, ok := sourceNAT(s); ok {
+			translate.rules = append(translate.rules, slices.Concat(match, snat))
 		}
 	}
-	drop := verdict(expr.VerdictDrop)
 	for _, pool := range e.Pools {
-		translate.rules = append(translate.rules, slices.Concat(sourceIn(pool), drop))
+		translate.rules = append(translate.rules, dropIf(sourceIn(pool)))
 	}
-	if len(e.Rules) == 0 {
+	if len(e.Rules) == 0 { // the host's table
 		t.chains = []chain{translate}
 		return
 	}
-	check := filterChain("check", nftables.ChainHookPostrouting, checkPriority,
-		append(linkIs(expr.MetaKeyOIFNAME, ExactName(e.Device)), setPacketMark(0)...))
-	toUplink := linkIs(expr.MetaKeyOIFNAME, ExactName(e.Uplink))
-	marks, inner := map[uint16]bool{}, map[netip.Addr]bool{}
-	for _, r := range e.Rules {
-		if r.Action == datapath.EgressForward && !marks[r.Mark] {
-			marks[r.Mark] = true
-			check.rules = append(check.rules, slices.Concat(toUplink, hasPacketMark(uint32(r.Mark)), drop))
-		}
-		if r.Inner.IsValid() && !inner[r.Inner] {
-			inner[r.Inner] = true
-			f := familyOf(r.Inner)
-			match := slices.Concat(familyIs(f.proto), hasPacketMark(egressMark(r)))
-			snat, _ := sourceNAT(datapath.UplinkSource{Inner: r.Inner, Source: r.Inner})
-			translate.rules = append(translate.rules, slices.Concat(match, snat[1]))
-			check.rules = append(check.rules, slices.Concat(match, []expr.Any{
-				f.loadSourceAddr(), &expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: r.Inner.AsSlice()},
-			}, drop))
-		}
-	}
+
+	translations, checks := markedEgressRules(e)
+	translate.rules = append(translate.rules, translations...)
+	reject := append(hasPacketMark(egressRejectMark), &expr.Reject{
+		Type: unix.NFT_REJECT_ICMPX_UNREACH, Code: unix.NFT_REJECT_ICMPX_ADMIN_PROHIBITED,
+	})
+
 	addEgressWorkloads(t, e.Workloads)
 	t.chains = []chain{
 		{name: "remote", rules: remoteEgressRules(t, e)},
 		filterChain("select", nftables.ChainHookPrerouting, selectPriority, localEgressRules(t, e)...),
-		filterChain("forward", nftables.ChainHookForward, forwardPriority+1,
-			append(hasPacketMark(egressRejectMark), &expr.Reject{
-				Type: unix.NFT_REJECT_ICMPX_UNREACH, Code: unix.NFT_REJECT_ICMPX_ADMIN_PROHIBITED,
-			})),
-		translate, check,
+		filterChain("forward", nftables.ChainHookForward, forwardPriority+1, reject),
+		translate,
+		filterChain("check", nftables.ChainHookPostrouting, checkPriority, checks...),
 	}
+}
+
+// markedEgressRules returns the rules that translate marked packets, and those that drop a marked
+// packet which is about to leave with the wrong source address.
+func markedEgressRules(e datapath.EgressIPs) (translations, checks [][]expr.Any) {
+	toDevice := linkIs(expr.MetaKeyOIFNAME, ExactName(e.Device))
+	toUplink := linkIs(expr.MetaKeyOIFNAME, ExactName(e.Uplink))
+	checks = append(checks, slices.Concat(toDevice, setPacketMark(0)))
+
+	seenMarks, seenAddrs := map[uint16]bool{}, map[netip.Addr]bool{}
+	for _, r := range e.Rules {
+		if r.Action == datapath.EgressForward && !seenMarks[r.Mark] {
+			seenMarks[r.Mark] = true
+			checks = append(checks, dropIf(toUplink, hasPacketMark(uint32(r.Mark))))
+		}
+		if !r.Inner.IsValid() || seenAddrs[r.Inner] {
+			continue
+		}
+		seenAddrs[r.Inner] = true
+
+		f := familyOf(r.Inner)
+		marked := slices.Concat(familyIs(f.proto), hasPacketMark(egressMark(r)))
+		translations = append(translations, slices.Concat(marked, snatTo(r.Inner)))
+		checks = append(checks, dropIf(marked, payloadIsNot(atNetwork, f.srcOffset(), r.Inner.AsSlice())))
+	}
+	return translations, checks
 }
 
 // egressNumbers returns a digest of the numbers of egress IPs, by which sets of workloads are named.
@@ -144,6 +155,7 @@ func addEgressWorkloads(t *table, all []datapath.EgressWorkload) {
 			}
 			continue
 		}
+
 		for _, number := range w.Selected {
 			for _, ip := range w.IPs {
 				f := familyOf(ip)
@@ -156,33 +168,29 @@ func addEgressWorkloads(t *table, all []datapath.EgressWorkload) {
 // localEgressRules returns the rules that select outbound packets, and mark those of local
 // workloads. They match the source MAC, which covers any additional addresses of a workload.
 func localEgressRules(t *table, e datapath.EgressIPs) [][]expr.Any {
-	accept := verdict(expr.VerdictAccept)
+	notRoutedToUplink := []expr.Any{
+		&expr.Fib{Register: 1, FlagDADDR: true, ResultOIFNAME: true},
+		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: []byte(ExactName(e.Uplink))},
+	}
 	rules := [][]expr.Any{
-		append(compareLink(expr.MetaKeyIIFNAME, ExactName(e.Bridge), expr.CmpOpNeq), accept...),
-		append(directionIs(expr.CtDirReply), accept...),
-		append([]expr.Any{
-			&expr.Fib{Register: 1, FlagDADDR: true, ResultOIFNAME: true},
-			&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: []byte(ExactName(e.Uplink))},
-		}, accept...),
-		{
-			&expr.Payload{DestRegister: 1, Base: atLink, Len: 6},
-			&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: e.GatewayMAC[:]},
-			&expr.Verdict{Kind: expr.VerdictGoto, Chain: "remote"},
-		},
+		acceptIf(compareLink(expr.MetaKeyIIFNAME, ExactName(e.Bridge), expr.CmpOpNeq)),
+		acceptIf(directionIs(expr.CtDirReply)),
+		acceptIf(notRoutedToUplink),
+		slices.Concat(payloadIsNot(atLink, 0, e.GatewayMAC[:]), goTo("remote")),
 	}
 	for _, p := range e.Exempt {
-		rules = append(rules, append(destinationIn(p), accept...))
+		rules = append(rules, acceptIf(destinationIn(p)))
 	}
+
 	sourceMAC := &expr.Payload{DestRegister: 1, Base: atLink, Offset: 6, Len: 6}
 	if e.IsSelective() {
-		unknown := verdict(expr.VerdictDrop)
+		var isUnknown []expr.Any // without known workloads, it matches every packet
 		if t.hasSet(knownWorkloads) {
-			unknown = append([]expr.Any{
-				sourceMAC, &expr.Lookup{SourceRegister: 1, SetName: knownWorkloads, Invert: true},
-			}, unknown...)
+			isUnknown = []expr.Any{sourceMAC, notInSet(knownWorkloads)}
 		}
-		rules = append(rules, unknown)
+		rules = append(rules, dropIf(isUnknown))
 	}
+
 	for _, r := range e.Rules {
 		switch set := egressLocalSet(r.Number); {
 		case r.All:
@@ -217,8 +225,6 @@ func remoteEgressRules(t *table, e datapath.EgressIPs) (rules [][]expr.Any) {
 	}
 	return append(rules, drop)
 }
-
-func destinationIn(p netip.Prefix) []expr.Any { return addrIn(p, familyOf(p.Addr()).dstOffset) }
 
 func egressAction(r datapath.EgressRule) []expr.Any {
 	if r.Action == datapath.EgressDrop {
@@ -282,11 +288,14 @@ func staleEgressFlow(e datapath.EgressIPs, own []netip.Prefix) func(conntrack.Fl
 	isOwn := func(a netip.Addr) bool {
 		return slices.ContainsFunc(own, func(p netip.Prefix) bool { return p.Addr() == a })
 	}
+
 	return func(f conntrack.Flow) bool {
 		from, to, translated := f.Source.Addr(), f.Frontend.Addr, f.ReplyDest.Addr()
-		if !connected(from) || isOwn(from) || connected(to) || connected(f.Backend.Addr()) || mayBeUnknown(from) {
+		isOutbound := connected(from) && !isOwn(from) && !connected(to) && !connected(f.Backend.Addr())
+		if !isOutbound || mayBeUnknown(from) {
 			return false
 		}
+
 		switch r, ok := match(from, to); {
 		case !ok, r.Action == datapath.EgressTranslate && !r.Inner.IsValid():
 			return !isOwn(translated) // not masqueraded

@@ -1,7 +1,6 @@
 package nft
 
 import (
-	"encoding/binary"
 	"errors"
 	"net/netip"
 	"slices"
@@ -33,22 +32,30 @@ const floatingTable = tableName + "-floating"
 // host's addresses on every link. IPv6 needs no rules, because the kernel answers only for the
 // addresses of the receiving link.
 func (t *Tables) SuppressARP(all []datapath.Floating) error {
-	const operation, sender, reply, output = 6, 14, uint16(2), 1 // RFC 826; NF_ARP_OUT
+	const (
+		operationOffset = 6 // in an ARP packet (RFC 826)
+		senderOffset    = 14
+		opReply         = uint16(2)
+		outputHook      = 1 // NF_ARP_OUT
+	)
+
 	var rules [][]expr.Any
 	for _, f := range all {
 		if !f.Address.Is4() {
 			continue
 		}
-		fromFloatingIP := payloadIs(atNetwork, sender, f.Address.AsSlice())
-		rules = append(rules,
-			slices.Concat(fromFloatingIP, payloadIs(atNetwork, operation, bigEndian(reply)), verdict(expr.VerdictDrop)),
-			append(fromFloatingIP, &expr.Immediate{Register: 1, Data: f.LinkAddr.AsSlice()}, &expr.Payload{
-				OperationType: expr.PayloadWrite, SourceRegister: 1, Base: atNetwork,
-				Offset: sender, Len: 4,
-			}))
+
+		fromFloatingIP := payloadIs(atNetwork, senderOffset, f.Address.AsSlice())
+		isReply := payloadIs(atNetwork, operationOffset, bigEndian(opReply))
+		setSender := []expr.Any{
+			&expr.Immediate{Register: 1, Data: f.LinkAddr.AsSlice()},
+			&expr.Payload{
+				OperationType: expr.PayloadWrite, SourceRegister: 1, Base: atNetwork, Offset: senderOffset, Len: 4,
+			},
+		}
+		rules = append(rules, dropIf(fromFloatingIP, isReply), slices.Concat(fromFloatingIP, setSender))
 	}
-	return t.setFloating(unix.NFPROTO_ARP,
-		filterChain("rules", nftables.ChainHookRef(output), 0, rules...))
+	return t.setFloating(unix.NFPROTO_ARP, filterChain("rules", nftables.ChainHookRef(outputHook), 0, rules...))
 }
 
 // ForwardToPrevious forwards the packets of TCP connections that began on a floating IP's previous active node
@@ -61,35 +68,33 @@ func (t *Tables) ForwardToPrevious(all []datapath.Floating) (err error) {
 				rules = append(rules, forwardToPreviousRule(f.Address, f.Previous, f.Index))
 			}
 		}
-		err = errors.Join(err, t.setFloating(family.proto, filterChain(
-			"rules", nftables.ChainHookPrerouting, *nftables.ChainPriorityMangle, rules...)))
+
+		ch := filterChain("rules", nftables.ChainHookPrerouting, *nftables.ChainPriorityMangle, rules...)
+		err = errors.Join(err, t.setFloating(family.proto, ch))
 	}
 	return err
 }
 
 func forwardToPreviousRule(a, previous netip.Addr, index int32) []expr.Any {
-	const flags, syn = 13, 2
-	hops := uint32(7) // offset of the hop limit; dup decrements it but does not stop at zero
+	hopsOffset := uint32(7) // of the hop limit; dup decrements it but does not stop at zero
 	if a.Is4() {
-		hops = 8
+		hopsOffset = 8
 	}
-	link := binary.NativeEndian.AppendUint32(nil, uint32(index))
-	return slices.Concat(payloadIs(atNetwork, familyOf(a).dstOffset, a.AsSlice()), protocolIs(unix.IPPROTO_TCP),
+	link := nativeEndian(uint32(index))
+
+	return dropIf(
+		payloadIs(atNetwork, familyOf(a).dstOffset, a.AsSlice()),
+		protocolIs(unix.IPPROTO_TCP),
 		ctBits(expr.CtKeySTATE, expr.CtStateBitNEW|expr.CtStateBitINVALID, expr.CmpOpNeq),
+		compareBits(atTransport, tcpFlagsOffset, flagSYN, expr.CmpOpEq, 0),
+		comparePayload(atNetwork, hopsOffset, expr.CmpOpGt, []byte{1}),
 		[]expr.Any{
-			&expr.Payload{DestRegister: 1, Base: atTransport, Offset: flags, Len: 1},
-			&expr.Bitwise{
-				SourceRegister: 1, DestRegister: 1, Len: 1, Mask: []byte{syn}, Xor: []byte{0},
-			},
-			&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{0}},
-			&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: hops, Len: 1},
-			&expr.Cmp{Op: expr.CmpOpGt, Register: 1, Data: []byte{1}},
 			&expr.Meta{Key: expr.MetaKeyIIF, Register: 1},
 			&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: link},
 			&expr.Immediate{Register: 1, Data: previous.AsSlice()},
 			&expr.Immediate{Register: 2, Data: link},
 			&expr.Dup{RegAddr: 1, RegDev: 2, IsRegDevSet: true},
-		}, verdict(expr.VerdictDrop))
+		})
 }
 
 // setFloating makes ch the only chain of a family's table, unless it already is. If ch has no

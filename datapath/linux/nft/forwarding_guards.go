@@ -40,7 +40,7 @@ const metaInKind, metaOutKind expr.MetaKey = 26, 27
 //		goto guard
 //	}
 //	chain guard-bridges { type filter hook postrouting priority srcnat + 10
-//		# the host's own neighbour discovery is untracked
+//		# the host's own neighbor discovery is untracked
 //		meta iifkind "bridge" meta oifkind "bridge" ct state != untracked goto guard
 //		meta nfproto ipv6 meta iifkind "bridge" ct state != untracked goto guard
 //	}
@@ -52,19 +52,21 @@ func (g ForwardingGuards) chains(uplinks string) []chain {
 	if len(g.Links) == 0 && !g.All6 {
 		return nil
 	}
+
 	accept, drop := verdict(expr.VerdictAccept), verdict(expr.VerdictDrop)
 	guard := chain{name: "guard"}
 	add := func(parts ...[]expr.Any) { guard.rules = append(guard.rules, slices.Concat(parts...)) }
+
 	add(linkIs(expr.MetaKeyIIFNAME, uplinks), accept)
 	add(linkIs(expr.MetaKeyOIFNAME, uplinks), accept)
 	for _, multicast := range []string{"224.0.0.0/4", "ff00::/8"} {
-		p := netip.MustParsePrefix(multicast)
-		add(addrIn(p, familyOf(p.Addr()).dstOffset), accept)
+		add(destinationIn(netip.MustParsePrefix(multicast)), accept)
 	}
 	add(ctBits(expr.CtKeySTATE, expr.CtStateBitESTABLISHED|expr.CtStateBitRELATED, expr.CmpOpNeq), accept)
 	for _, name := range g.Links {
 		add(familyIs(unix.NFPROTO_IPV4), linkIs(expr.MetaKeyIIFNAME, ExactName(name)), drop)
 	}
+
 	bridge := ExactName("bridge")
 	fromBridge6 := slices.Concat(familyIs(unix.NFPROTO_IPV6), linkIs(metaInKind, bridge))
 	if g.All6 {
@@ -75,7 +77,7 @@ func (g ForwardingGuards) chains(uplinks string) []chain {
 
 	bridges := slices.Concat(linkIs(metaInKind, bridge), linkIs(metaOutKind, bridge))
 	tracked := ctBits(expr.CtKeySTATE, expr.CtStateBitUNTRACKED, expr.CmpOpEq)
-	toGuard := []expr.Any{&expr.Verdict{Kind: expr.VerdictGoto, Chain: guard.name}}
+	toGuard := goTo(guard.name)
 	return []chain{
 		guard,
 		filterChain("guard-forward", nftables.ChainHookForward, forwardPriority,

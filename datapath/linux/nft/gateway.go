@@ -85,9 +85,9 @@ func gatewayRules(t *table, g datapath.Gateway) {
 	}
 
 	if !g.DNSAddrs.IsEmpty() {
-		for _, f := range dnsFamilies {
-			t.named[f.set] = namedSet{
-				key: f.key, flags: dynamic, timeout: dnsClientTimeout, size: maxDNSClients, holdsLimits: true,
+		for _, f := range families {
+			t.named[f.dnsClientsSet()] = namedSet{
+				key: f.addrType(), flags: dynamic, timeout: dnsClientTimeout, size: maxDNSClients, holdsLimits: true,
 			}
 		}
 		t.chains = append(t.chains, dnsChains(g)...)
@@ -113,43 +113,35 @@ func dnsChains(g datapath.Gateway) []chain {
 	queries := filterChain("asked", nftables.ChainHookPrerouting, raw)
 	replies := filterChain("told", nftables.ChainHookOutput, raw)
 	port, notrack := bigEndian(uint16(dnsPort)), []expr.Any{&expr.Notrack{}}
+
 	for _, ip := range g.DNSAddrs.All() {
-		f, addr := dnsFamilies[ip.Is4()], ip.AsSlice()
-		query := slices.Concat(familyIs(f.proto), payloadIs(atNetwork, f.dstOffset, addr), payloadIs(atTransport, 2, port))
-		queries.rules = append(queries.rules, slices.Concat(query, f.rateLimit()))
+		f, addr := familyOf(ip), ip.AsSlice()
+		query := slices.Concat(familyIs(f.proto), payloadIs(atNetwork, f.dstOffset, addr),
+			payloadIs(atTransport, 2, port))
+		queries.rules = append(queries.rules, slices.Concat(query, f.dnsRateLimit()))
 		if g.Forwards() {
-			reply := slices.Concat(familyIs(f.proto), payloadIs(atNetwork, f.srcOffset, addr),
+			reply := slices.Concat(familyIs(f.proto), payloadIs(atNetwork, f.srcOffset(), addr),
 				payloadIs(atTransport, 0, port))
 			queries.rules = append(queries.rules, slices.Concat(query, notrack))
 			replies.rules = append(replies.rules, slices.Concat(reply, notrack))
 		}
 	}
+
 	if !g.Forwards() {
 		return []chain{queries}
 	}
 	return []chain{queries, replies}
 }
 
-// dnsFamily holds the address offsets of an IP family, and its set of DNS clients.
-type dnsFamily struct {
-	proto                byte
-	srcOffset, dstOffset uint32 // offsets
-	size                 uint32 // address length
-	set                  string
-	key                  nftables.SetDatatype
-}
+// dnsClientsSet returns the name of the set that holds a rate limit for each source address.
+func (f inetFamily) dnsClientsSet() string { return "askers" + f.suffix }
 
-var dnsFamilies = map[bool]dnsFamily{ // true for IPv4
-	true:  {unix.NFPROTO_IPV4, 12, 16, 4, "askers4", nftables.TypeIPAddr},
-	false: {unix.NFPROTO_IPV6, 8, 24, 16, "askers6", nftables.TypeIP6Addr},
-}
-
-// rateLimit drops the packets that a source address sends above dnsRate.
-func (f dnsFamily) rateLimit() []expr.Any {
+// dnsRateLimit drops the packets that a source address sends above dnsRate.
+func (f inetFamily) dnsRateLimit() []expr.Any {
 	return []expr.Any{
-		&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: f.srcOffset, Len: f.size},
+		f.loadSourceAddr(),
 		&expr.Dynset{
-			SrcRegKey: 1, SetName: f.set, Operation: uint32(unix.NFT_DYNSET_OP_UPDATE),
+			SrcRegKey: 1, SetName: f.dnsClientsSet(), Operation: uint32(unix.NFT_DYNSET_OP_UPDATE),
 			Exprs: []expr.Any{
 				&expr.Limit{
 					Type: expr.LimitTypePkts, Rate: dnsRate, Over: true, Unit: expr.LimitTimeSecond,

@@ -39,7 +39,7 @@ import (
 //	}
 var ingressNodesTable = inet(tableName + "-callers")
 
-func ingressNodeRules(t *table, e datapath.PublishedPorts) {
+func ingressNodeRules(t *table, published datapath.PublishedPorts) {
 	w := portForwardWriter{t: t}
 	zone := &expr.Ct{Key: expr.CtKeyZONE, Register: 1}
 	zoned := func(op expr.CmpOp) []expr.Any {
@@ -48,23 +48,26 @@ func ingressNodeRules(t *table, e datapath.PublishedPorts) {
 	mark := &expr.Meta{Key: expr.MetaKeyMARK, SourceRegister: true, Register: 1}
 	reply := slices.Concat(zoned(expr.CmpOpNeq), directionIs(expr.CtDirReply),
 		[]expr.Any{zone, mark})
+
 	mangle := *nftables.ChainPriorityMangle
 	icmpErrors := baseChain(nftables.ChainTypeRoute, "errors", nftables.ChainHookOutput, mangle)
-	for _, a := range e.Ingress.Self {
+	for _, a := range published.Ingress.Self {
 		rule := slices.Concat(familyIs(familyOf(a).proto), reply)
 		if HasPayloadWrites() { // otherwise the client gets no ICMP errors from this namespace
 			rule = append(rule, rewriteSource(a)...)
 		}
 		icmpErrors.rules = append(icmpErrors.rules, rule)
 	}
-	zones := w.zoneRules(e)
-	toUplink := linkIs(expr.MetaKeyOIFNAME, ExactName(e.From))
+
+	zones := w.zoneRules(published)
+	toUplink := linkIs(expr.MetaKeyOIFNAME, ExactName(published.From))
 	routed := [][]expr.Any{append(zoned(expr.CmpOpEq), verdict(expr.VerdictAccept)...)}
-	if e.Ingress.Gateway {
+	if published.Ingress.Gateway {
 		routed = append(routed, slices.Concat(toUplink, directionIs(expr.CtDirOriginal), verdict(expr.VerdictAccept)))
 	}
 	routed = append(routed, slices.Concat(toUplink, verdict(expr.VerdictDrop)),
 		[]expr.Any{&expr.Immediate{Register: 1, Data: make([]byte, 4)}, mark})
+
 	w.t.chains = []chain{
 		filterChain("zone", nftables.ChainHookPrerouting, *nftables.ChainPriorityRaw, zones...),
 		filterChain("answers", nftables.ChainHookPrerouting, mangle, reply),
@@ -75,14 +78,15 @@ func ingressNodeRules(t *table, e datapath.PublishedPorts) {
 
 // zoneRules returns the rules that put the connections from each ingress node in their own conntrack
 // zone.
-func (w *portForwardWriter) zoneRules(e datapath.PublishedPorts) (rules [][]expr.Any) {
+func (w *portForwardWriter) zoneRules(published datapath.PublishedPorts) (rules [][]expr.Any) {
 	accept := verdict(expr.VerdictAccept)
 	rules = append(rules,
-		append(compareLink(expr.MetaKeyIIFNAME, ExactName(e.Bridge), expr.CmpOpNeq), accept...))
+		append(compareLink(expr.MetaKeyIIFNAME, ExactName(published.Bridge), expr.CmpOpNeq), accept...))
+
 	const zones, transit = "zones", "transit"
 	zoneType := nftables.TypeInteger
 	zoneType.Bytes = 2
-	for _, n := range e.Ingress.Nodes {
+	for _, n := range published.Ingress.Nodes {
 		w.t.put(zones, namedSet{key: nftables.TypeEtherAddr, data: zoneType}, n.MAC[:],
 			binary.NativeEndian.AppendUint16(nil, n.Mark))
 		for _, a := range n.Transit {
@@ -90,6 +94,7 @@ func (w *portForwardWriter) zoneRules(e datapath.PublishedPorts) (rules [][]expr
 			w.t.put(transit+f.suffix, namedSet{key: f.addrType()}, a.AsSlice(), nil)
 		}
 	}
+
 	for _, f := range families {
 		if set := transit + f.suffix; w.t.hasSet(set) {
 			rules = append(rules, slices.Concat(familyIs(f.proto),
@@ -102,11 +107,6 @@ func (w *portForwardWriter) zoneRules(e datapath.PublishedPorts) (rules [][]expr
 	})
 }
 
-// loadSourceAddr loads a packet's source address into register 1.
-func (f inetFamily) loadSourceAddr() expr.Any {
-	return &expr.Payload{DestRegister: 1, Base: atNetwork, Offset: f.dstOffset - f.addrLen, Len: f.addrLen}
-}
-
 // rewriteSource sets a packet's source address.
 func rewriteSource(a netip.Addr) []expr.Any {
 	load := &expr.Immediate{Register: 1, Data: a.AsSlice()}
@@ -116,12 +116,4 @@ func rewriteSource(a netip.Addr) []expr.Any {
 	write := familyOf(a).setSource()
 	write.CsumFlags = unix.NFT_PAYLOAD_L4CSUM_PSEUDOHDR
 	return []expr.Any{load, write}
-}
-
-// directionIs matches packets of one direction of their connection.
-func directionIs(d byte) []expr.Any {
-	return []expr.Any{
-		&expr.Ct{Key: expr.CtKeyDIRECTION, Register: 1},
-		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{d}},
-	}
 }

@@ -37,7 +37,7 @@ const (
 //		chain flood {
 //			ether type arp drop
 //			ip protocol igmp drop
-//			icmpv6 type { 130-137, 143 } drop  # MLD and neighbour discovery
+//			icmpv6 type { 130-137, 143 } drop  # MLD and neighbor discovery
 //			udp dport { 67, 68, 546, 547 } drop
 //			update @senders { iifname limit rate over RATE/second burst RATE packets } goto excess
 //		}
@@ -47,52 +47,53 @@ const (
 //	}
 func multicastRules(t *table, m datapath.Multicast) {
 	const priority = 100 // frames that other chains drop do not count against the limit
-	drop := func(match ...[]expr.Any) []expr.Any {
-		return append(slices.Concat(match...), verdict(expr.VerdictDrop)...)
-	}
-	perPort := func(set string, e expr.Any) []expr.Any {
-		return []expr.Any{
-			&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: 1},
-			&expr.Dynset{SrcRegKey: 1, SetName: set, Operation: uint32(unix.NFT_DYNSET_OP_UPDATE), Exprs: []expr.Any{e}},
-		}
-	}
-	groupVia := func(key expr.MetaKey) []expr.Any {
-		return append([]expr.Any{
-			&expr.Payload{DestRegister: 1, Base: atLink, Len: 1},
-			&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 1, Mask: []byte{1}, Xor: []byte{0}},
-			&expr.Cmp{Register: 1, Data: []byte{1}},
-		}, linkIs(key, ExactName(m.Device))...)
-	}
-	excess := chain{name: "excess", rules: [][]expr.Any{perPort(droppedSet, &expr.Counter{}), drop()}}
-	icmp6 := protocolIs(unix.IPPROTO_ICMPV6)
-	flood := chain{name: "flood", rules: [][]expr.Any{
-		drop(isEtherType(typeARP)),
-		drop(protocolIs(unix.IPPROTO_IGMP)),
-		drop(icmp6, icmpTypes(listenerQuery, redirect), unfragmented6()),
-		drop(icmp6, icmpTypes(listenerReport, listenerReport), unfragmented6()),
-	}}
-	for _, port := range []uint16{67, 68} {
-		flood.rules = append(flood.rules, drop(isEtherType(typeIPv4), udpPortIs(port), firstFragment4()))
-	}
-	for _, port := range []uint16{546, 547} {
-		flood.rules = append(flood.rules, drop(isEtherType(typeIPv6), udpPortIs(port), unfragmented6()),
-			drop(isEtherType(typeIPv6), udpPortIs(port), firstFragment6()))
-	}
-	flood.rules = append(flood.rules, append(perPort(sendersSet, &expr.Limit{
-		Type: expr.LimitTypePkts, Rate: uint64(m.Rate), Unit: expr.LimitTimeSecond, Over: true, Burst: m.Rate,
-	}), &expr.Verdict{Kind: expr.VerdictGoto, Chain: excess.name}))
 
 	ports := namedSet{key: nftables.TypeIFName, flags: dynamic, timeout: droppedTimeout, size: maxMulticastPorts}
 	t.named[droppedSet] = ports
-	ports.timeout, ports.holdsLimits = senderTimeout, true
+	ports.timeout = senderTimeout
+	ports.holdsLimits = true
 	t.named[sendersSet] = ports
 
-	t.chains = []chain{
-		excess, flood,
-		filterChain("forward", nftables.ChainHookForward, priority,
-			append(groupVia(expr.MetaKeyOIFNAME), &expr.Verdict{Kind: expr.VerdictGoto, Chain: flood.name})),
-		filterChain("output", nftables.ChainHookOutput, priority, drop(groupVia(expr.MetaKeyOIFNAME))),
-		filterChain("input", nftables.ChainHookInput, priority, drop(groupVia(expr.MetaKeyIIFNAME))),
+	overLimit := perInputPort(sendersSet, &expr.Limit{
+		Type: expr.LimitTypePkts, Rate: uint64(m.Rate), Unit: expr.LimitTimeSecond, Over: true, Burst: m.Rate,
+	})
+	t.addChain("excess", perInputPort(droppedSet, &expr.Counter{}), dropIf())
+	t.addChain("flood", append(nodeLocalProtocolRules(), slices.Concat(overLimit, goTo("excess")))...)
+
+	toDevice := slices.Concat(isGroup(), linkIs(expr.MetaKeyOIFNAME, ExactName(m.Device)))
+	fromDevice := slices.Concat(isGroup(), linkIs(expr.MetaKeyIIFNAME, ExactName(m.Device)))
+	t.chains = append(t.chains,
+		filterChain("forward", nftables.ChainHookForward, priority, slices.Concat(toDevice, goTo("flood"))),
+		filterChain("output", nftables.ChainHookOutput, priority, dropIf(toDevice)),
+		filterChain("input", nftables.ChainHookInput, priority, dropIf(fromDevice)))
+}
+
+// nodeLocalProtocolRules returns the rules that drop ARP, IGMP, MLD, neighbor discovery and DHCP.
+func nodeLocalProtocolRules() [][]expr.Any {
+	icmp6 := protocolIs(unix.IPPROTO_ICMPV6)
+	rules := [][]expr.Any{
+		dropIf(isEtherType(typeARP)),
+		dropIf(protocolIs(unix.IPPROTO_IGMP)),
+		dropIf(icmp6, icmpTypes(listenerQuery, redirect), unfragmented6()),
+		dropIf(icmp6, icmpTypes(listenerReport, listenerReport), unfragmented6()),
+	}
+
+	for _, port := range []uint16{dhcpServerPort, dhcpClientPort} {
+		rules = append(rules, dropIf(isEtherType(typeIPv4), udpPortIs(port), firstFragment4()))
+	}
+	for _, port := range []uint16{dhcp6ClientPort, dhcp6ServerPort} {
+		rules = append(rules,
+			dropIf(isEtherType(typeIPv6), udpPortIs(port), unfragmented6()),
+			dropIf(isEtherType(typeIPv6), udpPortIs(port), firstFragment6()))
+	}
+	return rules
+}
+
+// perInputPort evaluates the copy of e that a dynamic set keeps for the frame's input port.
+func perInputPort(set string, e expr.Any) []expr.Any {
+	return []expr.Any{
+		&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: 1},
+		&expr.Dynset{SrcRegKey: 1, SetName: set, Operation: uint32(unix.NFT_DYNSET_OP_UPDATE), Exprs: []expr.Any{e}},
 	}
 }
 

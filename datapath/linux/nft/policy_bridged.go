@@ -65,9 +65,21 @@ func bridgedPolicy(empty *table, p *datapath.Policy, c *classes) {
 		t.grantRules(t.kinds, receiver, sender, true, "pass"), [][]expr.Any{t.refuse()})...)
 	t.addChain("pass", acceptIf())
 	t.addDenyChain(t.auditRules()...)
+	prerouting := t.preroutingRules()
+	t.addUnicastChain()
 
+	toLocalPort := inMap(&expr.Meta{Key: expr.MetaKeyOIFNAME, Register: 1}, portsSet)
+	t.chains = append(t.chains,
+		filterChain("prerouting", nftables.ChainHookPrerouting, beforeGuests, prerouting...),
+		filterChain("forward", nftables.ChainHookForward, bridgePriority,
+			slices.Concat(isGroup(), toLocalPort, goTo("group"))))
+}
+
+// preroutingRules returns the rules that every frame passes first. It adds the chains that they need
+// for traffic between subnets.
+func (t *policyTable) preroutingRules() [][]expr.Any {
 	udp := protocolIs(unix.IPPROTO_UDP)
-	toGateway := payloadIs(atLink, 0, p.Gateway[:])
+	toGateway := payloadIs(atLink, 0, t.p.Gateway[:])
 	rules := [][]expr.Any{
 		// The replies to a guest's request to a virtual IP, or to a multicast request, come from a
 		// MAC that is not known yet.
@@ -79,21 +91,26 @@ func bridgedPolicy(empty *table, p *datapath.Policy, c *classes) {
 		acceptIf(isEtherType(typeARP)),
 	}
 	rules = slices.Concat(t.crossSubnetRules(), rules, t.splitHeaderRules())
+
 	for _, match := range laterFragments() {
 		rules = append(rules, slices.Concat(match, hasMemberMAC(sender), hasMemberMAC(receiver), goTo("related")),
 			append(match, t.refuse()...))
 	}
-	rules = append(rules,
+	return append(rules,
 		acceptIf(protocolIs(unix.IPPROTO_ICMPV6), icmpTypes(neighborSolicit, neighborAdvert)),
-		slices.Concat(hasMemberMAC(sender), hasMemberMAC(receiver), goTo("unicast")), goTo("deny"))
-	unicast := [][]expr.Any{
-		// If both directions are allowed, this keeps most replies from being logged and cached as calls.
-		append([]expr.Any{loadDestPort(1), &expr.Cmp{Op: expr.CmpOpGte, Register: 1, Data: bigEndian(uint16(firstEphemeralPort))}},
-			jumpTo("replies")...),
-	}
+		slices.Concat(hasMemberMAC(sender), hasMemberMAC(receiver), goTo("unicast")),
+		goTo("deny"))
+}
+
+// addUnicastChain adds the chain for frames from one member to another.
+func (t *policyTable) addUnicastChain() {
+	// If both directions are allowed, this keeps most replies from being logged and cached as calls.
+	toEphemeralPort := comparePayload(atTransport, 2, expr.CmpOpGte, bigEndian(uint16(firstEphemeralPort)))
+	unicast := [][]expr.Any{slices.Concat(toEphemeralPort, jumpTo("replies"))}
 	for _, f := range families {
 		unicast = append(unicast, append(f.isEcho(false), jumpTo("replies")...))
 	}
+
 	unicast = append(unicast, jumpTo("calls"), jumpTo("replies"))
 	for _, match := range [][]expr.Any{
 		append(protocolIs(unix.IPPROTO_ICMP), icmpTypes(3, 3)...),   // destination unreachable
@@ -103,17 +120,17 @@ func bridgedPolicy(empty *table, p *datapath.Policy, c *classes) {
 		unicast = append(unicast, append(match, goTo("related")...))
 	}
 	t.addChain("unicast", append(unicast, goTo("deny"))...)
-	t.chains = append(t.chains,
-		filterChain("prerouting", nftables.ChainHookPrerouting, beforeGuests, rules...),
-		filterChain("forward", nftables.ChainHookForward, bridgePriority, slices.Concat(isGroup(),
-			inMap(&expr.Meta{Key: expr.MetaKeyOIFNAME, Register: 1}, portsSet), goTo("group"))))
 }
 
 func (t *policyTable) addBridgedMembers() {
 	macs := namedSet{key: nftables.TypeEtherAddr}
 	members := namedSet{key: nftables.TypeEtherAddr, data: nftables.TypeMark}
 	ports := namedSet{key: nftables.TypeIFName, data: nftables.TypeMark}
-	t.named[membersSet], t.named[portsSet], t.named[localSet], t.named[guestsSet] = members, ports, macs, macs
+	t.named[membersSet] = members
+	t.named[portsSet] = ports
+	t.named[localSet] = macs
+	t.named[guestsSet] = macs
+
 	for i, m := range t.p.Members {
 		class := nativeEndian(t.ofMember[i].number)
 		t.put(membersSet, members, m.MAC[:], class)
@@ -132,9 +149,11 @@ func (t *policyTable) addCallChains() {
 	mac, port := nftables.TypeEtherAddr, nftables.TypeInetService
 	t.dynamicSet(flowsSet, flowTimeout, maxFlows, mac, mac, nftables.TypeInetProto, port, port)
 	t.dynamicSet(socketsSet, flowTimeout, maxSockets, mac, port)
+
 	t.addChain("remember",
 		slices.Concat(flowKey(sender, receiver), []expr.Any{updateSet(flowsSet)}, verdict(expr.VerdictReturn)),
 		append(socketKey(sender), updateSet(socketsSet)))
+
 	t.addLogChains(datapath.PolicyAllowed)
 	t.addChain("call", slices.Concat(protocolIs(unix.IPPROTO_UDP), macIn(sender, localSet), jumpTo("remember")),
 		t.skipLogOfProbes("allowed-probes", acceptIf()),
@@ -160,13 +179,14 @@ func (t *policyTable) addReplyChains() {
 // addGroupChains adds the chains that filter each copy of a multicast or broadcast frame by the
 // local port that it leaves through.
 func (t *policyTable) addGroupChains() {
-	const listenerQuery = 130
 	t.addChain("group-call", jumpTo("log-"+datapath.PolicyAllowed), acceptIf())
 	t.addChain("group-related", append(t.grantRules(t.kinds, sender, outputPort, true, "pass"), t.refuse())...)
+
 	rules := append(t.splitHeaderRules(), acceptIf(isEtherType(typeARP)))
 	for _, match := range laterFragments() {
 		rules = append(rules, slices.Concat(match, hasMemberMAC(sender), goTo("group-related")), append(match, t.refuse()...))
 	}
+
 	icmp6 := protocolIs(unix.IPPROTO_ICMPV6)
 	rules = append(rules, acceptIf(icmp6, icmpTypes(listenerQuery, neighborAdvert)),
 		acceptIf(icmp6, icmpTypes(listenerReport, listenerReport)), acceptIf(protocolIs(unix.IPPROTO_IGMP)),
@@ -203,15 +223,6 @@ func flowKey(caller, callee end) []expr.Any {
 
 func socketKey(caller end) []expr.Any {
 	return []expr.Any{loadMAC(caller, firstRegister), loadPort(caller, firstRegister+2)}
-}
-
-// isGroup matches multicast and broadcast frames.
-func isGroup() []expr.Any {
-	return []expr.Any{
-		&expr.Payload{DestRegister: 1, Base: atLink, Len: 1},
-		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 1, Mask: []byte{1}, Xor: []byte{0}},
-		&expr.Cmp{Register: 1, Data: []byte{1}},
-	}
 }
 
 // laterFragments returns a match for each IP version's fragments that have no transport header.

@@ -32,6 +32,7 @@ const (
 
 func (s scope) hasPorts() bool   { return s < scopeProtocol }
 func (s scope) portMask() uint16 { return 0xffff << (4 * s) }
+func (s scope) blockSize() int   { return 1 << (4 * s) }
 
 // grantKind identifies one set of grants.
 type grantKind struct {
@@ -93,15 +94,22 @@ func portBlocks(ranges []datapath.PortRange) (all []portBlock) {
 		case r.Last == 0:
 			all = append(all, portBlock{scope: scopeProtocol, proto: r.Proto})
 		default:
-			for port := int(r.First); port <= int(r.Last); {
-				s := scopeProtocol - 1
-				for port%(1<<(4*s)) != 0 || port+1<<(4*s)-1 > int(r.Last) {
-					s--
-				}
-				all = append(all, portBlock{s, r.Proto, uint16(port)})
-				port += 1 << (4 * s)
-			}
+			all = append(all, alignedBlocks(r)...)
 		}
+	}
+	return all
+}
+
+// alignedBlocks covers a range of ports with the largest blocks that fit.
+func alignedBlocks(r datapath.PortRange) (all []portBlock) {
+	last := int(r.Last)
+	for port := int(r.First); port <= last; {
+		s := scopeProtocol - 1
+		for port%s.blockSize() != 0 || port+s.blockSize()-1 > last {
+			s--
+		}
+		all = append(all, portBlock{scope: s, proto: r.Proto, first: uint16(port)})
+		port += s.blockSize()
 	}
 	return all
 }
@@ -129,17 +137,20 @@ func classify(p *datapath.Policy) *classes {
 			if _, known := c.bySelector[s]; known {
 				continue
 			}
-			switch c.bySelector[s] = nil; {
+
+			c.bySelector[s] = nil
+			switch {
 			case s.Kind == datapath.SelectPrefix:
 				c.prefixes = append(c.prefixes, s.Prefix)
 			case isName(s.Kind):
 				c.names = append(c.names, datapath.NameID(s.Name))
-				c.bySelector[s] = []*class{{datapath.NameID(s.Name), true, true}}
+				c.bySelector[s] = []*class{{number: datapath.NameID(s.Name), local: true, routed: true}}
 			case s.Kind != datapath.SelectTag:
 				c.bySelector[s] = []*class{{local: true, routed: true}}
 			}
 		}
 	}
+
 	c.names = slices.Compact(slices.Sorted(slices.Values(c.names)))
 	c.classifyPrefixes()
 	c.classifyMembers(p.Members)
@@ -154,6 +165,7 @@ func (c *classes) classifyPrefixes() {
 		}
 		return a.Bits() - b.Bits()
 	})
+
 	var outer []netip.Prefix
 	for i, p := range c.prefixes {
 		for len(outer) > 0 && !outer[len(outer)-1].Contains(p.Addr()) {
@@ -162,7 +174,7 @@ func (c *classes) classifyPrefixes() {
 		outer = append(outer, p)
 		for _, o := range outer {
 			s := datapath.Selector{Kind: datapath.SelectPrefix, Prefix: o}
-			c.bySelector[s] = append(c.bySelector[s], &class{uint32(i + 1), true, true})
+			c.bySelector[s] = append(c.bySelector[s], &class{number: uint32(i + 1), local: true, routed: true})
 		}
 	}
 }
@@ -178,22 +190,27 @@ func (c *classes) classifyMembers(members []datapath.PolicyMember) {
 				key = append(append(key, tag...), 0)
 			}
 		}
+
 		k := byTags[string(key)]
 		if k == nil {
 			k = &class{}
 			byTags[string(key)] = k
 		}
-		k.local, k.routed = k.local || m.Port != "", k.routed || len(m.Addrs) > 0
+		k.local = k.local || m.Port != ""
+		k.routed = k.routed || len(m.Addrs) > 0
 		c.ofMember[i] = k
 	}
+
 	taken := map[uint32]bool{}
 	for _, tags := range slices.Sorted(maps.Keys(byTags)) {
 		k, h := byTags[tags], fnv.New32a()
 		h.Write([]byte(tags))
-		for k.number = h.Sum32(); taken[k.number]; {
+		k.number = h.Sum32()
+		for taken[k.number] {
 			k.number++
 		}
 		taken[k.number] = true
+
 		for tag := range strings.SplitSeq(tags, "\x00") {
 			if s := (datapath.Selector{Name: tag}); tag != "" {
 				c.bySelector[s] = append(c.bySelector[s], k)
@@ -217,12 +234,14 @@ func (c *classes) intervals(set string, is4 bool) (all []namedElement) {
 		}
 		next = end
 	}
+
 	closeUpTo := func(a netip.Addr) {
 		for len(open) > 0 && !c.prefixes[open[len(open)-1]].Contains(a) {
 			cover(lastAddr(c.prefixes[open[len(open)-1]]).Next())
 			open = open[:len(open)-1]
 		}
 	}
+
 	for i, p := range c.prefixes {
 		if p.Addr().Is4() == is4 {
 			closeUpTo(p.Addr())
@@ -259,13 +278,15 @@ func (c *classes) countGrants(rules []datapath.PolicyRule) (n int64) {
 	count := func(list []datapath.Selector) (all, remote int64) {
 		for _, s := range list {
 			for _, k := range c.bySelector[s] {
-				if all++; !k.local {
+				all++
+				if !k.local {
 					remote++
 				}
 			}
 		}
 		return all, remote
 	}
+
 	for _, r := range rules {
 		from, remoteFrom := count(r.From)
 		to, remoteTo := count(r.To)
@@ -285,13 +306,17 @@ func (c *classes) addGrants(t *table, rules []datapath.PolicyRule) []grantKind {
 		}
 		for _, from := range r.From {
 			for _, to := range r.To {
-				if !isBridged(from.Kind) && !isBridged(to.Kind) ||
-					t.isBridge() && !(isBridged(from.Kind) && isBridged(to.Kind)) {
+				applies := isBridged(from.Kind) || isBridged(to.Kind)
+				if t.isBridge() {
+					applies = isBridged(from.Kind) && isBridged(to.Kind)
+				}
+				if !applies {
 					continue
 				}
+
 				pairs := c.pairs(from, to, t.isBridge())
 				for _, b := range blocks {
-					kind := grantKind{from.Kind, to.Kind, b.scope}
+					kind := grantKind{from: from.Kind, to: to.Kind, scope: b.scope}
 					s, exists := sets[kind]
 					if !exists {
 						s = newGrantSet(t, kind)
@@ -302,6 +327,7 @@ func (c *classes) addGrants(t *table, rules []datapath.PolicyRule) []grantKind {
 			}
 		}
 	}
+
 	return slices.SortedFunc(maps.Keys(sets), func(a, b grantKind) int {
 		return int(a.scope)<<8 + int(a.from)<<4 + int(a.to) - int(b.scope)<<8 - int(b.from)<<4 - int(b.to)
 	})
@@ -316,6 +342,7 @@ func (c *classes) pairs(from, to datapath.Selector, bridged bool) (all []string)
 		}
 		return ""
 	}
+
 	// Most classes of a large network are remote, and pairs of those need no grant.
 	local := slices.DeleteFunc(slices.Clone(c.bySelector[to]), func(k *class) bool { return !k.local })
 	for _, a := range c.bySelector[from] {

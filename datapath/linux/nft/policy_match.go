@@ -1,8 +1,6 @@
 package nft
 
 import (
-	"encoding/binary"
-	"net/netip"
 	"slices"
 	"time"
 
@@ -21,15 +19,6 @@ const (
 	policyDenied, policyAudited, policyOmitted = "denied", "audited", "omitted"
 )
 
-// end is one end of a packet.
-type end int
-
-const (
-	sender end = iota
-	receiver
-	outputPort // the receiver of a multicast or broadcast frame
-)
-
 // policyTable builds one of the two tables of a policy.
 type policyTable struct {
 	*table
@@ -42,13 +31,15 @@ type policyTable struct {
 
 func newPolicyTable(empty *table, p *datapath.Policy, c *classes) *policyTable {
 	t := &policyTable{table: empty, classes: c, p: p, byAddress: !empty.isBridge()}
-	t.commentText, t.partial.basis = countedComment, p.RulesDigest()
+	t.commentText = countedComment
+	t.partial.basis = p.RulesDigest()
 	if p.Partial {
 		t.partial.keepsElement = func(namedElement) bool { return true }
 	}
 
 	t.addCounters(policyDenied, policyAudited, policyOmitted)
 	t.kinds = c.addGrants(t.table, p.Rules)
+
 	for _, f := range families {
 		set := c.prefixSet(f)
 		if elements := c.intervals(set, f.is4()); len(elements) > 0 {
@@ -56,6 +47,7 @@ func newPolicyTable(empty *table, p *datapath.Policy, c *classes) *policyTable {
 			t.groups[set] = newGroup(elements...)
 		}
 	}
+
 	t.named[routersSet] = namedSet{key: nftables.TypeEtherAddr}
 	for _, mac := range p.Routers {
 		t.put(routersSet, t.named[routersSet], mac[:], nil)
@@ -90,12 +82,16 @@ func (t *policyTable) grantRules(kinds []grantKind, caller, callee end, related 
 		if related != (k.scope == scopeRelated) {
 			continue
 		}
-		if !t.byAddress && isMember(k.from) && isMember(k.to) && k.scope != scopePing {
+
+		isSameForBothFamilies := !t.byAddress && isMember(k.from) && isMember(k.to) && k.scope != scopePing
+		if isSameForBothFamilies {
 			rules = append(rules, append(t.matchGrant(k, inetFamily{}, caller, callee), goTo(next)...))
 			continue
 		}
+
+		needsPrefixes := k.from == datapath.SelectPrefix || k.to == datapath.SelectPrefix
 		for _, f := range families {
-			if (k.from == datapath.SelectPrefix || k.to == datapath.SelectPrefix) && !t.hasSet(t.prefixSet(f)) {
+			if needsPrefixes && !t.hasSet(t.prefixSet(f)) {
 				continue
 			}
 			rules = append(rules, slices.Concat(t.isFamily(f), t.matchGrant(k, f, caller, callee), goTo(next)))
@@ -110,6 +106,7 @@ func (t *policyTable) matchGrant(k grantKind, f inetFamily, caller, callee end) 
 		match = f.isEcho(caller == sender)
 	}
 	match = slices.Concat(match, t.matchKind(k.from, f, caller), t.matchKind(k.to, f, callee))
+
 	register := uint32(firstRegister)
 	var mapped []uint32
 	for i, kind := range []datapath.SelectorKind{k.from, k.to} {
@@ -122,6 +119,7 @@ func (t *policyTable) matchGrant(k grantKind, f inetFamily, caller, callee end) 
 		}
 	}
 	match = append(match, throughMark(mapped)...)
+
 	if k.scope <= scopeProtocol {
 		match = append(match, &expr.Meta{Key: expr.MetaKeyL4PROTO, Register: register})
 	}
@@ -133,6 +131,7 @@ func (t *policyTable) matchGrant(k grantKind, f inetFamily, caller, callee end) 
 			match = append(match, mask)
 		}
 	}
+
 	if t.hasSet(k.set()) {
 		match = append(match, inSet(k.set()))
 	}
@@ -190,13 +189,10 @@ func (t *policyTable) loadClass(kind datapath.SelectorKind, f inetFamily, e end,
 // replyRules returns the rules that go to a chain for packets that cannot open a connection. UDP has
 // no such packets.
 func (t *policyTable) replyRules(next []expr.Any) (rules [][]expr.Any) {
-	const tcpFlags, syn, ack, sctpChunkType, sctpInit = 13, 0x02, 0x10, 12, 1
+	const sctpChunkType, sctpInit = 12, 1
+	notBareSYN := compareBits(atTransport, tcpFlagsOffset, flagSYN|flagACK, expr.CmpOpNeq, flagSYN)
 	rules = [][]expr.Any{
-		slices.Concat(protocolIs(unix.IPPROTO_TCP), []expr.Any{
-			&expr.Payload{DestRegister: 1, Base: atTransport, Offset: tcpFlags, Len: 1},
-			&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 1, Mask: []byte{syn | ack}, Xor: []byte{0}},
-			&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: []byte{syn}},
-		}, next),
+		slices.Concat(protocolIs(unix.IPPROTO_TCP), notBareSYN, next),
 		slices.Concat(protocolIs(unix.IPPROTO_SCTP), payloadIsNot(atTransport, sctpChunkType, []byte{sctpInit}), next),
 	}
 	for _, f := range families {
@@ -215,14 +211,19 @@ func (t *policyTable) addLogChains(prefix string) {
 		&expr.Log{Key: keys, Group: datapath.PolicyLogGroup, Snaplen: datapath.PolicyLogBytes, Data: []byte(prefix)},
 		&expr.Verdict{Kind: expr.VerdictReturn},
 	}, countAs(policyOmitted))
+
 	var rules [][]expr.Any
 	for _, f := range families {
-		set, second := "logged-"+prefix+f.suffix, f.nextReg
-		rest := 2*second - firstRegister
+		set, receiverReg := "logged-"+prefix+f.suffix, f.nextReg
+		protoReg := 2*receiverReg - firstRegister
 		t.dynamicSet(set, time.Second, 1<<16, f.addrType(), f.addrType(), nftables.TypeInetProto, nftables.TypeInetService)
-		key := append([]expr.Any{f.loadAddr(sender, 1), f.loadAddr(receiver, second)}, loadProtoPort(rest)...)
-		withoutPort := append(slices.Clone(key),
-			&expr.Bitwise{SourceRegister: rest + 1, DestRegister: rest + 1, Len: 2, Mask: make([]byte, 2), Xor: make([]byte, 2)})
+
+		key := append([]expr.Any{f.loadAddr(sender, 1), f.loadAddr(receiver, receiverReg)}, loadProtoPort(protoReg)...)
+		withoutPort := append(slices.Clone(key), &expr.Bitwise{
+			SourceRegister: protoReg + 1, DestRegister: protoReg + 1, Len: 2,
+			Mask: make([]byte, 2), Xor: make([]byte, 2),
+		})
+
 		icmp := protocolIs(f.icmp()) // has a checksum in place of a port
 		for _, match := range [][2][]expr.Any{{icmp, withoutPort}, {protocolIsNot(f.icmp()), key}} {
 			packet := slices.Concat(t.isFamily(f), match[0], match[1])
@@ -240,6 +241,7 @@ func (t *policyTable) addDenyChain(first ...[]expr.Any) {
 	if !t.p.Audit {
 		prefix, counter, first = datapath.PolicyDenied, policyDenied, nil
 	}
+
 	t.addLogChains(prefix)
 	first = slices.Insert(first, 0, t.skipLogOfProbes("denied-probes", t.refuse()))
 	t.addChain("deny", append(first, countAs(counter), jumpTo("log-"+prefix), t.refuse())...)
@@ -253,34 +255,6 @@ func (t *policyTable) refuse() []expr.Any {
 	return verdict(expr.VerdictDrop)
 }
 
-func goTo(chain string) []expr.Any {
-	return []expr.Any{&expr.Verdict{Kind: expr.VerdictGoto, Chain: chain}}
-}
-
-func jumpTo(chain string) []expr.Any {
-	return []expr.Any{&expr.Verdict{Kind: expr.VerdictJump, Chain: chain}}
-}
-
-func acceptIf(match ...[]expr.Any) []expr.Any {
-	return append(slices.Concat(match...), verdict(expr.VerdictAccept)...)
-}
-
-func countAs(counter string) []expr.Any {
-	return []expr.Any{&expr.Objref{Type: int(nftables.ObjTypeCounter), Name: counter}}
-}
-
-func notInSet(name string) expr.Any {
-	return &expr.Lookup{SourceRegister: 1, SetName: name, Invert: true}
-}
-
-// updateSet adds the key in register 1 to a dynamic set, or renews it. If the set is full, the rest
-// of the rule is skipped.
-func updateSet(name string) expr.Any {
-	return &expr.Dynset{SrcRegKey: 1, SetName: name, Operation: uint32(unix.NFT_DYNSET_OP_UPDATE)}
-}
-
-func isEtherType(t uint16) []expr.Any { return payloadIs(atLink, 12, bigEndian(t)) }
-
 func macIn(e end, set string) []expr.Any { return []expr.Any{loadMAC(e, 1), inSet(set)} }
 
 func hasMemberMAC(e end) []expr.Any { return inMap(loadMAC(e, 1), membersSet) }
@@ -290,54 +264,3 @@ func hasMemberMAC(e end) []expr.Any { return inMap(loadMAC(e, 1), membersSet) }
 func inMap(load expr.Any, name string) []expr.Any {
 	return append([]expr.Any{load, fromMap(name)}, throughMark([]uint32{firstRegister})...)
 }
-
-func loadMAC(e end, register uint32) expr.Any {
-	load := &expr.Payload{DestRegister: register, Base: atLink, Len: 6}
-	if e == sender {
-		load.Offset = 6
-	}
-	return load
-}
-
-func loadPort(e end, register uint32) expr.Any {
-	if e == sender {
-		return &expr.Payload{DestRegister: register, Base: atTransport, Len: 2}
-	}
-	return loadDestPort(register)
-}
-
-func (f inetFamily) loadAddr(e end, register uint32) expr.Any {
-	load := &expr.Payload{DestRegister: register, Base: atNetwork, Offset: f.dstOffset, Len: f.addrLen}
-	if e == sender {
-		load.Offset -= f.addrLen
-	}
-	return load
-}
-
-// notIn matches if the address of one end is in none of the prefixes.
-func (f inetFamily) notIn(e end, prefixes []netip.Prefix) (match []expr.Any) {
-	for _, p := range prefixes {
-		if p.Addr().Is4() == f.is4() {
-			match = append(append(match, f.loadAddr(e, 1)), inPrefix(p, expr.CmpOpNeq)...)
-		}
-	}
-	return match
-}
-
-func (f inetFamily) icmp() byte {
-	if f.is4() {
-		return unix.IPPROTO_ICMP
-	}
-	return unix.IPPROTO_ICMPV6
-}
-
-// isEcho matches echo requests, or echo replies.
-func (f inetFamily) isEcho(request bool) []expr.Any {
-	types := map[bool]byte{true: 128, false: 129}
-	if f.is4() {
-		types = map[bool]byte{true: 8, false: 0}
-	}
-	return append(protocolIs(f.icmp()), payloadIs(atTransport, 0, []byte{types[request]})...)
-}
-
-func nativeEndian(n uint32) []byte { return binary.NativeEndian.AppendUint32(nil, n) }

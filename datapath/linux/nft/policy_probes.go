@@ -33,7 +33,6 @@ const (
 // skipLogOfProbes adds a chain that gives announced probes a verdict, and returns the rule that
 // jumps to it. That rule must come before those that log, count or cache a packet.
 func (t *policyTable) skipLogOfProbes(chain string, result []expr.Any) []expr.Any {
-	const syn, rst, ack = 0x02, 0x04, 0x10
 	small := []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyLEN, Register: 1},
 		&expr.Byteorder{SourceRegister: 1, DestRegister: 1, Op: expr.ByteorderHton, Len: 4, Size: 4},
@@ -59,8 +58,8 @@ func (t *policyTable) skipLogOfProbes(chain string, result []expr.Any) []expr.An
 			{hasPorts, f.probeKey(sender, receiver), {inSet(probes)}, toMember},
 			{f.isEcho(true), small, f.echoKey(receiver), {inSet(probes)}},
 			{f.isEcho(false), small, f.echoKey(sender), {inSet(probes)}},
-			{hasTCPFlags(rst), small, f.probeKey(receiver, sender), {inSet(halfOpen)}},
-			{hasTCPFlags(syn | ack), small, f.probeKey(sender, receiver), {inSet(halfOpen)}},
+			{hasTCPFlags(flagRST), small, f.probeKey(receiver, sender), {inSet(halfOpen)}},
+			{hasTCPFlags(flagSYN | flagACK), small, f.probeKey(sender, receiver), {inSet(halfOpen)}},
 		} {
 			rules = append(rules, slices.Concat(t.isFamily(f), slices.Concat(match...), result))
 		}
@@ -84,14 +83,6 @@ func (f inetFamily) echoKey(callee end) []expr.Any {
 		f.loadAddr(callee, 1), &expr.Meta{Key: expr.MetaKeyL4PROTO, Register: f.nextReg},
 		identifier(f.nextReg + 1), identifier(f.nextReg + 2),
 	}
-}
-
-// hasTCPFlags matches TCP segments that have all of the flags.
-func hasTCPFlags(flags byte) []expr.Any {
-	return append(protocolIs(unix.IPPROTO_TCP),
-		&expr.Payload{DestRegister: 1, Base: atTransport, Offset: 13, Len: 1},
-		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 1, Mask: []byte{flags}, Xor: []byte{0}},
-		&expr.Cmp{Register: 1, Data: []byte{flags}})
 }
 
 // ExpectProbe keeps a probe and its replies out of the log and the counters of a namespace's policy
@@ -122,8 +113,10 @@ func (t *Tables) ExpectProbe(ns datapath.NS, proto string, to netip.AddrPort, ma
 		var all []*netlink.Message
 		for set, lifetime := range lifetimes {
 			// Before Linux 6.12, adding an existing element does not restart its timeout.
-			add := table.elementsMessage(unix.NFT_MSG_NEWSETELEM, set+f.suffix, []setElement{{key: key, timeout: lifetime}})
-			all = append(all, add, table.elementsMessage(unix.NFT_MSG_DELSETELEM, set+f.suffix, []setElement{{key: key}}), add)
+			name := set + f.suffix
+			add := table.elementsMessage(unix.NFT_MSG_NEWSETELEM, name, []setElement{{key: key, timeout: lifetime}})
+			del := table.elementsMessage(unix.NFT_MSG_DELSETELEM, name, []setElement{{key: key}})
+			all = append(all, add, del, add)
 		}
 		if err := c.transact(all...); err != nil && !errors.Is(err, unix.ENOENT) {
 			return fmt.Errorf("failed to announce a probe to the policy of %s: %w", ns, err)

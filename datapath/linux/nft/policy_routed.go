@@ -43,19 +43,25 @@ func routedPolicy(empty *table, p *datapath.Policy, c *classes) {
 	t.addChain("replies", t.grantRules(t.kinds, receiver, sender, false, "pass")...)
 	t.addNameChains()
 	t.addDenyChain()
+	t.addForwardChains()
+}
 
-	uplink, fromRouter := ExactName(p.Uplink), macIn(sender, routersSet)
+// addForwardChains adds the base chain of the routed table, and the chains that it uses for replies.
+func (t *policyTable) addForwardChains() {
+	uplink, fromRouter := ExactName(t.p.Uplink), macIn(sender, routersSet)
 	forward := [][]expr.Any{
 		acceptIf(ctBits(expr.CtKeySTATE, expr.CtStateBitRELATED, expr.CmpOpNeq)),
 		append(directionIs(expr.CtDirReply), goTo("reply")...),
 		acceptIf(linkIs(expr.MetaKeyOIFNAME, uplink), fromRouter), // egress for another node's member
 	}
+
 	var reply, reversed [][]expr.Any
-	for _, transit := range p.Transit {
+	for _, transit := range t.p.Transit {
 		forward = append(forward, acceptIf(sourceIn(transit), fromRouter))
-		reply = append(reply, acceptIf(addrIn(transit, familyOf(transit.Addr()).dstOffset),
+		reply = append(reply, acceptIf(destinationIn(transit),
 			compareLink(expr.MetaKeyOIFNAME, uplink, expr.CmpOpNeq)))
 	}
+
 	forward = append(forward, jumpTo("calls"), jumpTo("names"),
 		// The bridge also diverts the replies to a guest's direct connections.
 		append(hasPacketMark(divertedMark), jumpTo("untracked")...))
@@ -68,14 +74,17 @@ func routedPolicy(empty *table, p *datapath.Policy, c *classes) {
 		betweenMembers := slices.Concat(familyIs(f.proto), t.isMember(f, sender), t.isMember(f, receiver))
 		reversed = append(reversed, slices.Concat(betweenMembers, jumpTo("calls")))
 		forward = append(forward, slices.Concat(betweenMembers, jumpTo("evident-replies")))
-		if p.Asymmetric {
-			forward = append(forward, slices.Concat(toRemote, t.isMember(f, sender), t.isMember(f, receiver), jumpTo("untracked")))
+		if t.p.Asymmetric {
+			toRemoteMember := slices.Concat(toRemote, t.isMember(f, sender), t.isMember(f, receiver))
+			forward = append(forward, slices.Concat(toRemoteMember, jumpTo("untracked")))
 		}
 	}
 	t.addChain("evident-replies", t.replyRules(goTo("replies"))...)
+
 	// This chain is for replies whose request this node has not routed. It passes any UDP
 	// datagram that could be one, and bridgedPolicy on the caller's node checks that it is.
-	t.addChain("untracked", append(t.replyRules(goTo("replies")), append(protocolIs(unix.IPPROTO_UDP), goTo("replies")...))...)
+	anyUDP := slices.Concat(protocolIs(unix.IPPROTO_UDP), goTo("replies"))
+	t.addChain("untracked", append(t.replyRules(goTo("replies")), anyUDP)...)
 	t.addChain("reply", slices.Concat(reply, [][]expr.Any{jumpTo("replies")}, reversed, [][]expr.Any{t.refuse()})...)
 	t.chains = append(t.chains,
 		filterChain("forward", nftables.ChainHookForward, forwardPriority+5, append(forward, goTo("deny"))...))
@@ -86,6 +95,7 @@ func (t *policyTable) addRoutedMembers() {
 		addrs := namedSet{key: f.addrType()}
 		t.named[hostsSet+f.suffix], t.named[localSet+f.suffix] = addrs, addrs
 	}
+
 	put := func(set string, key, data []byte) { t.put(set, t.named[set], key, data) }
 	for _, a := range t.p.Hosts {
 		put(hostsSet+familyOf(a).suffix, a.AsSlice(), nil)
@@ -123,6 +133,7 @@ func (t *policyTable) addNameChains() {
 			key:   nftables.MustConcatSetType(nftables.TypeEtherAddr, f.addrType(), nftables.TypeMark),
 			flags: unix.NFT_SET_TIMEOUT, size: datapath.PolicyResolvedMax,
 		}
+
 		last := f.nextReg + 2
 		for _, id := range t.names {
 			rules = append(rules, slices.Concat(familyIs(f.proto), []expr.Any{
@@ -136,6 +147,7 @@ func (t *policyTable) addNameChains() {
 			}, jumpTo("named-calls")))
 		}
 	}
+
 	named := slices.DeleteFunc(slices.Clone(t.kinds), func(k grantKind) bool { return !isName(k.to) })
 	t.addChain("named-calls", t.grantRules(named, sender, receiver, false, "call")...)
 	t.addChain("names", rules...)

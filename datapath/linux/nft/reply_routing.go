@@ -1,7 +1,6 @@
 package nft
 
 import (
-	"encoding/binary"
 	"net/netip"
 	"slices"
 
@@ -36,13 +35,16 @@ func replyRoutingChains(e datapath.Egress) []chain {
 	// Restore the source before any firewall sees it: Tailscale, for one, drops forwarded packets
 	// that come from the host's own VPN address.
 	routed := filterChain("routed", nftables.ChainHookForward, *nftables.ChainPriorityRaw)
+
 	for _, pool := range []netip.Prefix{e.Pool4, e.Pool6} {
 		f := familyOf(pool.Addr())
-		keys := map[bool][2]expr.CtKey{
-			true: {expr.CtKeySRCIP, expr.CtKeyDSTIP}, false: {expr.CtKeySRCIP6, expr.CtKeyDSTIP6},
-		}[f.is4()]
-		backend := &expr.Ct{Key: keys[0], Register: 1, Direction: expr.CtDirReply}
-		publishedAddr := &expr.Ct{Key: keys[1], Register: 1, Direction: expr.CtDirOriginal}
+		srcKey, dstKey := expr.CtKeySRCIP6, expr.CtKeyDSTIP6
+		if f.is4() {
+			srcKey, dstKey = expr.CtKeySRCIP, expr.CtKeyDSTIP
+		}
+		backend := &expr.Ct{Key: srcKey, Register: 1, Direction: expr.CtDirReply}
+		publishedAddr := &expr.Ct{Key: dstKey, Register: 1, Direction: expr.CtDirOriginal}
+
 		reply := slices.Concat(linkIs(expr.MetaKeyIIFNAME, e.Uplinks), familyIs(f.proto),
 			directionIs(expr.CtDirReply), []expr.Any{backend}, inPrefix(pool, expr.CmpOpEq))
 		outside := append([]expr.Any{
@@ -54,28 +56,4 @@ func replyRoutingChains(e datapath.Egress) []chain {
 			slices.Concat(reply, []expr.Any{backend, f.setSource()}))
 	}
 	return []chain{route, routed}
-}
-
-// setSource writes register 1 to the source address.
-func (f inetFamily) setSource() *expr.Payload {
-	const checksum = 10 // offset in the IPv4 header; IPv6 has no header checksum
-	w := &expr.Payload{
-		OperationType: expr.PayloadWrite, SourceRegister: 1, Base: atNetwork,
-		Offset: f.dstOffset - f.addrLen, Len: f.addrLen,
-	}
-	if f.is4() {
-		w.CsumType, w.CsumOffset = expr.CsumTypeInet, checksum
-	}
-	return w
-}
-
-// notLocal matches packets that are not addressed to a local address.
-func notLocal() []expr.Any {
-	return []expr.Any{
-		&expr.Fib{Register: 1, ResultADDRTYPE: true, FlagDADDR: true},
-		&expr.Cmp{
-			Op: expr.CmpOpNeq, Register: 1, Data: binary.NativeEndian.AppendUint32(
-				nil, localAddress),
-		},
-	}
 }

@@ -21,18 +21,19 @@ func (t *Tables) ChangeResolved(ns datapath.NS, changes []datapath.ResolvedChang
 	}
 	defer c.Close()
 	defer t.ownPorts.remember(c.id)
+
 	const perTransaction = 64 // if all are rejected, the errors must fit into the socket's buffer
 	for part := range slices.Chunk(changes, perTransaction) {
 		var all []*netlink.Message
-		for _, e := range part {
+		for _, change := range part {
 			// Deleting a missing element fails, so each is added first. Before Linux 6.12, adding an
 			// existing element does not restart its timeout.
-			add := resolvedMessage(unix.NFT_MSG_NEWSETELEM, e.ResolvedKey, max(e.Timeout, time.Second))
+			add := resolvedMessage(unix.NFT_MSG_NEWSETELEM, change.ResolvedKey, max(change.Timeout, time.Second))
 			all = append(all, add)
-			if e.Renew || e.Timeout == 0 {
-				all = append(all, resolvedMessage(unix.NFT_MSG_DELSETELEM, e.ResolvedKey, 0))
+			if change.Renew || change.Timeout == 0 {
+				all = append(all, resolvedMessage(unix.NFT_MSG_DELSETELEM, change.ResolvedKey, 0))
 			}
-			if e.Renew && e.Timeout != 0 {
+			if change.Renew && change.Timeout != 0 {
 				all = append(all, add)
 			}
 		}

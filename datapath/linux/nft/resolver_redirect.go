@@ -1,13 +1,13 @@
 package nft
 
 import (
-	"encoding/binary"
 	"fmt"
 	"net/netip"
 	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/conntrack"
@@ -76,31 +76,33 @@ func (t *Tables) setRedirect(ns datapath.NS, r ResolverRedirect, rules *table) e
 var redirectTable = inet(tableName + "-names")
 
 func (r ResolverRedirect) table() *table {
-	resolver, ports := r.From, map[string]uint16{"udp": r.UDP, "tcp": r.TCP}
-	family := familyOf(resolver.Addr())
-	ch := natChain("output", nftables.ChainHookOutput, *nftables.ChainPriorityNATDest-1)
-	for _, p := range []string{"udp", "tcp"} {
-		ch.rules = append(ch.rules,
-			slices.Concat(familyIs(family.proto), payloadIs(atNetwork, family.dstOffset, resolver.Addr().AsSlice()),
-				protocolIs(protoNumber(p)), payloadIs(atTransport, 2, bigEndian(resolver.Port())), []expr.Any{
-					&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
-					&expr.Cmp{
-						Op: expr.CmpOpNeq, Register: 1, Data: binary.NativeEndian.AppendUint32(
-							nil, EngineMark),
-					},
-					&expr.Immediate{Register: 1, Data: resolver.Addr().AsSlice()},
-					&expr.Immediate{Register: 2, Data: bigEndian(ports[p])},
-					&expr.NAT{
-						Type: expr.NATTypeDestNAT, Family: uint32(family.proto), RegAddrMin: 1,
-						RegProtoMin: 2, Specified: true,
-					},
-				}))
+	addr, port := r.From.Addr(), bigEndian(r.From.Port())
+	f := familyOf(addr)
+	redirectTo := func(proto byte, target uint16) []expr.Any {
+		return slices.Concat(
+			familyIs(f.proto), payloadIs(atNetwork, f.dstOffset, addr.AsSlice()),
+			protocolIs(proto), payloadIs(atTransport, 2, port),
+			[]expr.Any{
+				&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
+				&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: nativeEndian(EngineMark)},
+				&expr.Immediate{Register: 1, Data: addr.AsSlice()},
+				&expr.Immediate{Register: 2, Data: bigEndian(target)},
+				&expr.NAT{
+					Type: expr.NATTypeDestNAT, Family: uint32(f.proto), RegAddrMin: 1, RegProtoMin: 2, Specified: true,
+				},
+			})
 	}
-	drain := filterChain("drain", nftables.ChainHookOutput, *nftables.ChainPriorityRaw,
-		slices.Concat(sourceIn(netip.PrefixFrom(resolver.Addr(), resolver.Addr().BitLen())),
-			protocolIs(protoNumber("udp")), payloadIs(atTransport, 0, bigEndian(resolver.Port())), []expr.Any{&expr.Notrack{}}))
+
+	drain := slices.Concat(
+		sourceIn(netip.PrefixFrom(addr, addr.BitLen())),
+		protocolIs(unix.IPPROTO_UDP), payloadIs(atTransport, 0, port),
+		[]expr.Any{&expr.Notrack{}})
 
 	t := newTable(redirectTable)
-	t.chains = []chain{ch, drain}
+	t.chains = []chain{
+		natChain("output", nftables.ChainHookOutput, *nftables.ChainPriorityNATDest-1,
+			redirectTo(unix.IPPROTO_UDP, r.UDP), redirectTo(unix.IPPROTO_TCP, r.TCP)),
+		filterChain("drain", nftables.ChainHookOutput, *nftables.ChainPriorityRaw, drain),
+	}
 	return t
 }

@@ -75,12 +75,13 @@ func (t *Tables) Dropped(ns datapath.NS) (map[string]map[datapath.SpoofKind]uint
 		return nil, err
 	}
 	defer c.Close()
+
 	guards, err := c.readGuards()
-	out := map[string]map[datapath.SpoofKind]uint64{}
+	dropped := map[string]map[datapath.SpoofKind]uint64{}
 	for port, g := range guards {
-		out[port] = g.dropped
+		dropped[port] = g.dropped
 	}
-	return out, err
+	return dropped, err
 }
 
 // SpoofedAddrs returns the first few addresses that a port's workload has spoofed since its guard was
@@ -96,10 +97,13 @@ func (t *Tables) SpoofedAddrs(ns datapath.NS, port string) (all []netip.Addr, er
 	for _, e := range elements {
 		key := keyOf(e)
 		a, ok := netip.AddrFromSlice(key)
-		if ok && !slices.ContainsFunc(key[4:], func(b byte) bool { return b != 0 }) {
+		if !ok {
+			continue
+		}
+		if isIPv4 := !slices.ContainsFunc(key[4:], func(b byte) bool { return b != 0 }); isIPv4 {
 			a = netip.AddrFrom4([4]byte(key))
 		}
-		if ok && !a.IsUnspecified() { // a workload without an address sends from the unspecified one
+		if !a.IsUnspecified() { // a workload without an address sends from the unspecified one
 			all = append(all, a)
 		}
 	}
@@ -183,15 +187,21 @@ func (c *Conn) readGuards() (map[string]*GuardTable, error) {
 		}
 		return nil
 	}
-	err := list(unix.NFT_MSG_GETTABLE, func(*GuardTable) {}, func(*GuardTable, []byte) {})
-	if err == nil {
-		err = list(unix.NFT_MSG_GETCHAIN, func(g *GuardTable) { g.device = "" }, (*GuardTable).addChain)
+
+	if err := list(unix.NFT_MSG_GETTABLE, func(*GuardTable) {}, func(*GuardTable, []byte) {}); err != nil {
+		return all, err
 	}
-	if err == nil {
-		err = list(unix.NFT_MSG_GETRULE, func(g *GuardTable) { g.comments = nil; clear(g.dropped) },
-			(*GuardTable).addRule)
+	if err := list(unix.NFT_MSG_GETCHAIN, (*GuardTable).resetChain, (*GuardTable).addChain); err != nil {
+		return all, err
 	}
-	return all, err
+	return all, list(unix.NFT_MSG_GETRULE, (*GuardTable).resetRules, (*GuardTable).addRule)
+}
+
+func (g *GuardTable) resetChain() { g.device = "" }
+
+func (g *GuardTable) resetRules() {
+	g.comments = nil
+	clear(g.dropped)
 }
 
 func (g *GuardTable) addChain(b []byte) {
@@ -207,6 +217,7 @@ func (g *GuardTable) addRule(b []byte) {
 	if kind == "" {
 		return
 	}
+
 	for _, e := range netlink.Attributes(netlink.Attribute(b, unix.NFTA_RULE_EXPRESSIONS)) {
 		if netlink.Text(netlink.Attribute(e, unix.NFTA_EXPR_NAME)) == "counter" {
 			g.dropped[kind] += be64(netlink.Attribute(netlink.Attribute(e, unix.NFTA_EXPR_DATA), unix.NFTA_COUNTER_PACKETS))

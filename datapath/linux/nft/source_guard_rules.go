@@ -2,7 +2,6 @@ package nft
 
 import (
 	"crypto/sha256"
-	"encoding/binary"
 	"fmt"
 	"net"
 	"net/netip"
@@ -54,21 +53,13 @@ type guardRule struct {
 // 0.
 const hostPriority = 8
 
-// EtherTypes, and ICMPv6 types from RFC 4861 and RFC 3810.
-const (
-	typeIPv4, typeARP, typeIPv6 = 0x0800, 0x0806, 0x86dd
-	typeVLAN, typeOuterVLAN     = 0x8100, 0x88a8
-
-	routerSolicit, routerAdvert, neighborSolicit, neighborAdvert, redirect, listenerReport = 133,
-		134, 135, 136, 137, 143
-)
-
 func guardRules(g datapath.SourceGuard) (rules []guardRule) {
 	add := func(kind datapath.SpoofKind, match ...[]expr.Any) {
 		rules = append(rules, guardRule{kind: kind, match: slices.Concat(match...)})
 	}
 	const accept datapath.SpoofKind = ""
 	frame := func(etherType uint16) []expr.Any { return payloadIs(atLink, 6, bigEndian(g.MAC[:], etherType)) }
+
 	var ip4, ip6 []netip.Addr
 	for _, ip := range g.IPs {
 		if ip.Is4() {
@@ -83,24 +74,27 @@ func guardRules(g datapath.SourceGuard) (rules []guardRule) {
 	}
 	if g.Host {
 		rules = append(rules, guardRule{continues: true, match: []expr.Any{
-			&expr.Immediate{Register: 1, Data: binary.NativeEndian.AppendUint32(nil, hostPriority)},
+			&expr.Immediate{Register: 1, Data: nativeEndian(hostPriority)},
 			&expr.Meta{Key: expr.MetaKeyPRIORITY, SourceRegister: true, Register: 1},
 		}})
 	}
-	add(datapath.SpoofedDHCP, udpPortIs(68), payloadIs(atLink, 12, bigEndian(uint16(typeIPv4))), firstFragment4())
+
+	add(datapath.SpoofedDHCP, udpPortIs(dhcpClientPort), isEtherType(typeIPv4), firstFragment4())
 	for _, ip := range ip4 {
 		add(accept, frame(typeIPv4), payloadIs(atNetwork, 12, ip.AsSlice()))
 	}
-	add(datapath.SpoofedDHCP, udpPortIs(546), unfragmented6())
-	add(datapath.SpoofedDHCP, udpPortIs(546), firstFragment6())
+	add(datapath.SpoofedDHCP, udpPortIs(dhcp6ClientPort), unfragmented6())
+	add(datapath.SpoofedDHCP, udpPortIs(dhcp6ClientPort), firstFragment6())
 	for _, ip := range ip6 {
 		add(accept, frame(typeIPv6), protocolIsNot(unix.IPPROTO_ICMPV6), source6Is(ip))
 	}
+
 	for _, ip := range ip4 {
 		add(accept, frame(typeARP), payloadIs(atNetwork, 8, bigEndian(g.MAC[:], ip.AsSlice())))
 		// An ARP probe for an address that is not in use yet (RFC 5227).
 		add(accept, frame(typeARP), payloadIs(atNetwork, 6, bigEndian(uint16(1), g.MAC[:], make([]byte, 4))))
 	}
+
 	for _, s := range routedSources(g, 4, 12) {
 		add(accept, frame(typeIPv4), s)
 	}
@@ -108,23 +102,26 @@ func guardRules(g datapath.SourceGuard) (rules []guardRule) {
 	for _, s := range routedSources(g, 4, 14) {
 		add(accept, frame(typeARP), payloadIs(atNetwork, 6, bigEndian(uint16(1), g.MAC[:])), s)
 	}
-	add(datapath.SpoofedVLAN, payloadIs(atLink, 12, bigEndian(uint16(typeVLAN))))
-	add(datapath.SpoofedVLAN, payloadIs(atLink, 12, bigEndian(uint16(typeOuterVLAN))))
+
+	// Of the remaining frames, only IPv6 from the correct MAC can still be accepted.
+	add(datapath.SpoofedVLAN, isEtherType(typeVLAN))
+	add(datapath.SpoofedVLAN, isEtherType(typeOuterVLAN))
 	add(datapath.SpoofedMAC, payloadIsNot(atLink, 6, g.MAC[:]))
-	rules = append(rules, recordSpoofed(payloadIs(atLink, 12, bigEndian(uint16(typeARP))), atNetwork, 14, 4))
-	add(datapath.SpoofedARP, payloadIs(atLink, 12, bigEndian(uint16(typeARP))))
-	rules = append(rules, recordSpoofed(payloadIs(atLink, 12, bigEndian(uint16(typeIPv4))), atNetwork, 12, 4))
-	add(datapath.SpoofedIP, payloadIs(atLink, 12, bigEndian(uint16(typeIPv4))))
+	rules = append(rules, recordSpoofed(isEtherType(typeARP), atNetwork, 14, 4))
+	add(datapath.SpoofedARP, isEtherType(typeARP))
+	rules = append(rules, recordSpoofed(isEtherType(typeIPv4), atNetwork, 12, 4))
+	add(datapath.SpoofedIP, isEtherType(typeIPv4))
 	add(datapath.SpoofedOther, payloadIsNot(atLink, 12, bigEndian(uint16(typeIPv6))))
 	return append(rules, guardRules6(g.MAC, append(ip6, g.MAC.LinkLocal()), routedSources(g, 6, 8))...)
 }
 
-// The rate limit for a virtual machine's ARP frames, and separately for its neighbour discovery.
+// The rate limit for a virtual machine's ARP frames, and separately for its neighbor discovery.
 const resolveRate, resolveBurst = 200, 1000 // frames per second, and burst size
 
 // vmRules returns the rules that come first for a virtual machine.
 func vmRules(mac datapath.MAC) []guardRule {
-	dropSilently := func(etherType uint16, match ...[]expr.Any) guardRule { // heddle answers these, so the drop is not counted
+	// heddle answers these frames, so the drop is not counted.
+	dropSilently := func(etherType uint16, match ...[]expr.Any) guardRule {
 		return guardRule{continues: true, match: slices.Concat(slices.Concat(match...),
 			payloadIs(atLink, 6, bigEndian(mac[:], etherType)), verdict(expr.VerdictDrop))}
 	}
@@ -134,12 +131,13 @@ func vmRules(mac datapath.MAC) []guardRule {
 			Burst: resolveBurst,
 		})}
 	}
+
 	icmp := protocolIs(unix.IPPROTO_ICMPV6)
 	return []guardRule{
-		dropSilently(typeIPv4, udpPortIs(67), firstFragment4()),
-		dropSilently(typeIPv6, udpPortIs(547), unfragmented6()),
+		dropSilently(typeIPv4, udpPortIs(dhcpServerPort), firstFragment4()),
+		dropSilently(typeIPv6, udpPortIs(dhcp6ServerPort), unfragmented6()),
 		dropSilently(typeIPv6, icmp, icmpTypes(routerSolicit, routerSolicit), unfragmented6()),
-		rateLimited(payloadIs(atLink, 12, bigEndian(uint16(typeARP)))),
+		rateLimited(isEtherType(typeARP)),
 		rateLimited(icmp, icmpTypes(neighborSolicit, neighborAdvert)),
 	}
 }
@@ -192,11 +190,13 @@ func guardRules6(mac datapath.MAC, own []netip.Addr, routed [][]expr.Any) (rules
 	}
 	rules = append(rules, recordSpoofed(protocolIsNot(unix.IPPROTO_ICMPV6), atNetwork, 8, 16))
 	add(datapath.SpoofedIP, protocolIsNot(unix.IPPROTO_ICMPV6))
+
 	add(datapath.SpoofedRA, message(routerAdvert))
 	add(datapath.SpoofedRA, message(redirect))
 	for _, ip := range own { // duplicate address detection, whose options receivers ignore
 		add(accept, message(neighborSolicit), source6Is(unspecified), payloadIs(atTransport, 8, ip.AsSlice()))
 	}
+
 	for _, m := range []struct {
 		first, last byte
 		bare        uint16 // length without options
@@ -211,11 +211,13 @@ func guardRules6(mac datapath.MAC, own []netip.Addr, routed [][]expr.Any) (rules
 		add(datapath.SpoofedND, icmpTypes(m.first, m.last), payloadIs(atNetwork, 4, length(withOption)),
 			payloadIsNot(atTransport, uint32(m.bare)+2, mac[:]))
 	}
+
 	for _, ip := range own {
 		add(accept, message(neighborAdvert), source6Is(ip), payloadIs(atTransport, 8, ip.AsSlice()))
 	}
 	rules = append(rules, recordSpoofed(message(neighborAdvert), atTransport, 8, 16))
 	add(datapath.SpoofedND, message(neighborAdvert))
+
 	// MLD reports are sent before the first address is usable (RFC 3590).
 	add(accept, message(listenerReport), source6Is(unspecified))
 	for _, ip := range own {
@@ -244,91 +246,7 @@ func recordSpoofed(match []expr.Any, base expr.PayloadBase, offset, size uint32)
 	)}
 }
 
-const (
-	atLink      = expr.PayloadBaseLLHeader
-	atNetwork   = expr.PayloadBaseNetworkHeader
-	atTransport = expr.PayloadBaseTransportHeader
-)
-
-// bigEndian concatenates numbers and bytes in network byte order.
-func bigEndian(parts ...any) (out []byte) {
-	for _, p := range parts {
-		out, _ = binary.Append(out, binary.BigEndian, p)
-	}
-	return out
-}
-
-func payloadIs(base expr.PayloadBase, offset uint32, data []byte) []expr.Any {
-	return comparePayload(base, offset, expr.CmpOpEq, data)
-}
-
-func payloadIsNot(base expr.PayloadBase, offset uint32, data []byte) []expr.Any {
-	return comparePayload(base, offset, expr.CmpOpNeq, data)
-}
-
-func comparePayload(base expr.PayloadBase, offset uint32, op expr.CmpOp, data []byte) []expr.Any {
-	return []expr.Any{
-		&expr.Payload{DestRegister: 1, Base: base, Offset: offset, Len: uint32(len(data))},
-		&expr.Cmp{Op: op, Register: 1, Data: data},
-	}
-}
-
-// icmpTypes matches a range of ICMPv6 types.
-func icmpTypes(first, last byte) []expr.Any {
-	return []expr.Any{
-		&expr.Payload{DestRegister: 1, Base: atTransport, Len: 1},
-		&expr.Range{Op: expr.CmpOpEq, Register: 1, FromData: []byte{first}, ToData: []byte{last}},
-	}
-}
-
-// udpPortIs matches UDP packets to a port. A non-first fragment may match by accident.
-func udpPortIs(port uint16) []expr.Any {
-	return append(payloadIs(atTransport, 2, bigEndian(port)), protocolIs(unix.IPPROTO_UDP)...)
-}
-
-// firstFragment4 matches IPv4 packets with a fragment offset of 0.
-func firstFragment4() []expr.Any {
-	return []expr.Any{
-		&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: 6, Len: 2}, mask16(0x1fff),
-		&expr.Cmp{Register: 1, Data: make([]byte, 2)},
-	}
-}
-
-// firstFragment6 matches the first fragment of an IPv6 packet, and unfragmented6 matches a packet
-// without a fragment header.
-func firstFragment6() []expr.Any {
-	return []expr.Any{
-		&expr.Exthdr{DestRegister: 1, Type: unix.IPPROTO_FRAGMENT, Offset: 2, Len: 2}, mask16(0xfff8),
-		&expr.Cmp{Register: 1, Data: make([]byte, 2)},
-	}
-}
-
-func unfragmented6() []expr.Any {
-	return []expr.Any{
-		&expr.Exthdr{
-			DestRegister: 1, Type: unix.IPPROTO_FRAGMENT, Len: 1, Flags: unix.NFT_EXTHDR_F_PRESENT,
-		}, &expr.Cmp{Register: 1, Data: []byte{0}},
-	}
-}
-
-func mask16(mask uint16) *expr.Bitwise {
-	return &expr.Bitwise{
-		SourceRegister: 1, DestRegister: 1, Len: 2, Mask: bigEndian(mask), Xor: make([]byte, 2),
-	}
-}
-
 func source6Is(ip netip.Addr) []expr.Any { return payloadIs(atNetwork, 8, ip.AsSlice()) }
-
-func protocolIs(proto byte) []expr.Any { return compareProtocol(expr.CmpOpEq, proto) }
-
-func protocolIsNot(proto byte) []expr.Any { return compareProtocol(expr.CmpOpNeq, proto) }
-
-func compareProtocol(op expr.CmpOp, proto byte) []expr.Any {
-	return []expr.Any{
-		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1},
-		&expr.Cmp{Op: op, Register: 1, Data: []byte{proto}},
-	}
-}
 
 // exprs returns the rule's expressions, including its counter and verdict.
 func (r guardRule) exprs() []expr.Any {

@@ -29,6 +29,7 @@ func intervals(all []netip.Prefix) (out []setElement) {
 	slices.SortFunc(all, func(a, b netip.Prefix) int {
 		return cmp.Or(a.Addr().Compare(b.Addr()), a.Bits()-b.Bits())
 	})
+
 	var last netip.Prefix
 	var end netip.Addr
 	for _, p := range all {
@@ -41,20 +42,11 @@ func intervals(all []netip.Prefix) (out []setElement) {
 			out = out[:len(out)-1]
 		}
 		last = p
-		if end = addrAfter(p); !end.IsValid() { // p ends at the highest address
+		end = lastAddr(p).Next()
+		if !end.IsValid() { // p ends at the highest address
 			break
 		}
 		out = append(out, setElement{key: end.AsSlice(), end: true})
 	}
 	return out
-}
-
-// addrAfter returns the first address after a prefix.
-func addrAfter(p netip.Prefix) netip.Addr {
-	b := p.Addr().AsSlice()
-	for i := p.Bits(); i < len(b)*8; i++ {
-		b[i/8] |= 0x80 >> (i % 8)
-	}
-	last, _ := netip.AddrFromSlice(b)
-	return last.Next()
 }
