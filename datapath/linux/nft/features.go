@@ -79,7 +79,9 @@ func (c *Conn) SetTable(want datapath.Table) (changed bool, err error) {
 
 // DelTable deletes the nftables tables of one kind.
 func (c *Conn) DelTable(key datapath.TableKey) error {
-	c.flowsMatch = nil
+	if key.Kind == (datapath.PublishedPorts{}).Kind() {
+		c.flowsMatch = nil
+	}
 	_, err := c.setTables(key, nil)
 	return err
 }
@@ -148,7 +150,7 @@ func (c *Conn) reconcile(t *table, ns datapath.NS) (changed bool, err error) {
 	return changed, nil
 }
 
-// merge is like t.over, but keeps nothing of a table that another process is known to have changed.
+// merge is like t.over, but does not keep a whole table that another process is known to have changed.
 func (c *Conn) merge(t, prev *table) *table {
 	if c.altered[t.tableID] && t.partial.keepsTable {
 		return t

@@ -1,7 +1,6 @@
 package nft
 
 import (
-	"encoding/binary"
 	"net/netip"
 	"slices"
 	"time"
@@ -159,19 +158,5 @@ func guestReplyRules(t *table, g datapath.Guests) {
 	t.chains = []chain{requests, replies}
 	if !HasPayloadWrites() { // only the guests' connections to virtual IPs fail
 		t.chains = []chain{requests}
-	}
-}
-
-func hasPacketMark(mark uint32) []expr.Any {
-	return []expr.Any{
-		&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
-		&expr.Cmp{Register: 1, Data: binary.NativeEndian.AppendUint32(nil, mark)},
-	}
-}
-
-func setPacketMark(mark uint32) []expr.Any {
-	return []expr.Any{
-		&expr.Immediate{Register: 1, Data: binary.NativeEndian.AppendUint32(nil, mark)},
-		&expr.Meta{Key: expr.MetaKeyMARK, SourceRegister: true, Register: 1},
 	}
 }

@@ -288,3 +288,10 @@ func notInSet(name string) expr.Any {
 func fromMap(name string) expr.Any {
 	return &expr.Lookup{SourceRegister: 1, DestRegister: 1, IsDestRegSet: true, SetName: name}
 }
+
+func hasPacketMark(mark uint32) []expr.Any {
+	return []expr.Any{
+		&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
+		&expr.Cmp{Register: 1, Data: nativeEndian(mark)},
+	}
+}

@@ -18,12 +18,11 @@ func (c *Conn) SetPublishedPorts(published datapath.PublishedPorts) error {
 		return err
 	}
 
-	needsCheck := changed || prev != nil && prev.Partial && !published.Partial
-	if !needsCheck {
-		c.flowsMatch = prev
+	// Flows can be stale although no rule has changed, as when a draining backend is removed.
+	neverHadPorts := prev == nil && datapath.IsEmpty(e)
+	if !changed && (e.Partial || neverHadPorts) {
 		return nil
 	}
-
 	if prev == nil || !published.OnlyAdds(*prev) {
 		stale := func(f conntrack.Flow) bool { return isStale(f, published) }
 		if err := conntrack.Delete(c.Conn, published.NS, stale); err != nil {

@@ -47,3 +47,10 @@ func snatTo(a netip.Addr) []expr.Any {
 		&expr.NAT{Type: expr.NATTypeSourceNAT, Family: uint32(familyOf(a).proto), RegAddrMin: 1, RegAddrMax: 1},
 	}
 }
+
+func setPacketMark(mark uint32) []expr.Any {
+	return []expr.Any{
+		&expr.Immediate{Register: 1, Data: nativeEndian(mark)},
+		&expr.Meta{Key: expr.MetaKeyMARK, SourceRegister: true, Register: 1},
+	}
+}
