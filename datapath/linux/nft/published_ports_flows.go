@@ -19,8 +19,8 @@ func (c *Conn) SetPublishedPorts(published datapath.PublishedPorts) error {
 	}
 
 	// Flows can be stale although no rule has changed, as when a draining backend is removed.
-	neverHadPorts := prev == nil && datapath.IsEmpty(e)
-	if !changed && (e.Partial || neverHadPorts) {
+	neverHadPorts := prev == nil && datapath.IsEmpty(published)
+	if !changed && (published.Partial || neverHadPorts) {
 		return nil
 	}
 	if prev == nil || !published.OnlyAdds(*prev) {
