@@ -3,46 +3,55 @@ package arp
 import (
 	"encoding/binary"
 	"net/netip"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/linux/sockfilter"
 )
 
-// NeighborFilter selects neighbor solicitations and advertisements from IPv6 Ethernet frames.
-var NeighborFilter = sockfilter.Accept(maxFrame,
-	sockfilter.All{nextHeader.Is(unix.IPPROTO_ICMPV6), icmpType.Is(solicitation, advertisement)},
-)
-
-// Reply returns the ARP reply or neighbour advertisement that answers frame, or nil if frame is not
+// Reply returns the ARP reply or neighbor advertisement that answers frame, or nil if frame is not
 // a request for ip.
 func Reply(frame []byte, ip netip.Addr, mac datapath.MAC) []byte {
-	if len(frame) < headerSize {
+	if len(frame) < ethernetSize {
 		return nil
 	}
-	requester, b := datapath.MAC(frame[6:12]), frame[headerSize:]
-	switch binary.BigEndian.Uint16(frame[12:]) {
+
+	requester, packet := datapath.MAC(frame[sourceMACAt:]), frame[ethernetSize:]
+	switch binary.BigEndian.Uint16(frame[etherTypeAt:]) {
 	case unix.ETH_P_ARP:
-		if len(b) < 28 || b[7] != 1 || netip.AddrFrom4([4]byte(b[24:])) != ip ||
-			netip.AddrFrom4([4]byte(b[14:])) == ip {
-			return nil
-		}
-		out := append(ethernet(requester, mac, unix.ETH_P_ARP), 0, 1, 8, 0, 6, 4, 0, 2) // a reply
-		return append(append(append(out, mac[:]...), ip.AsSlice()...), b[8:18]...)
-	case unix.ETH_P_IPV6: // RFC 4861, sections 7.1.1 and 7.2.4
-		if len(b) < ipv6Size+24 || b[6] != unix.IPPROTO_ICMPV6 || b[7] != 255 ||
-			b[ipv6Size] != solicitation || netip.AddrFrom16([16]byte(b[ipv6Size+8:])) != ip {
-			return nil
-		}
-		from := [16]byte(b[8:])
-		if from == [16]byte{} {
-			out, _ := Announcement(ip, mac)
-			return out
-		}
-		const solicitedOverride = 0x60
-		body := append([]byte{advertisement, 0, 0, 0, solicitedOverride, 0, 0, 0}, ip.AsSlice()...)
-		return message(requester, mac, ip.As16(), from, append(append(body, 2, 1), mac[:]...))
+		return replyToARP(packet, requester, ip, mac)
+	case unix.ETH_P_IPV6:
+		return replyToNDP(packet, requester, ip, mac)
 	}
 	return nil
+}
+
+func replyToARP(packet []byte, requester datapath.MAC, ip netip.Addr, mac datapath.MAC) []byte {
+	if len(packet) < arpSize || packet[arpOperationAt] != arpRequest {
+		return nil
+	}
+	isGratuitous := ipv4At(packet, arpSenderIPAt) == ip
+	if ipv4At(packet, arpTargetIPAt) != ip || isGratuitous {
+		return nil
+	}
+
+	senderMACAndIP := packet[arpSenderMACAt : arpSenderIPAt+4]
+	return slices.Concat(ethernetHeader(requester, mac, unix.ETH_P_ARP), arpHeader(arpReply),
+		mac[:], ip.AsSlice(), senderMACAndIP)
+}
+
+// replyToNDP follows RFC 4861, sections 7.1.1 and 7.2.4.
+func replyToNDP(packet []byte, requester datapath.MAC, ip netip.Addr, mac datapath.MAC) []byte {
+	message, ok := ndpMessage(packet, solicitation)
+	if !ok || packet[hopLimitAt] != ndpHopLimit || ipv6At(message, ndpTargetAt) != ip {
+		return nil
+	}
+
+	from := ipv6At(packet, sourceIPAt)
+	if from == netip.IPv6Unspecified() { // a duplicate address probe
+		frame, _ := Announcement(ip, mac)
+		return frame
+	}
+	return ndpFrame(requester, mac, ip.As16(), from.As16(), ndpAdvertisement(ip, mac, flagSolicited|flagOverride))
 }
