@@ -33,7 +33,7 @@ func Open(c Config) (*os.File, error) {
 	return os.NewFile(uintptr(fd), "packet socket"), nil
 }
 
-// open binds the socket last, so that it receives nothing before its filter is attached.
+// open opens and configures a socket with additional flags of socket(2).
 func (c Config) open(flags int) (int, error) {
 	typ := unix.SOCK_RAW
 	if c.NoHeader {
@@ -43,17 +43,28 @@ func (c Config) open(flags int) (int, error) {
 	if err != nil {
 		return 0, fmt.Errorf("failed to open packet socket: %w", err)
 	}
-	if len(c.Filter) > 0 {
-		err = c.Filter.Attach(fd)
-	}
-	if err == nil && c.IncomingOnly {
-		err = unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_IGNORE_OUTGOING, 1)
-	}
-	if err == nil && c.Protocol != 0 {
-		err = unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: nl.Swap16(c.Protocol), Ifindex: c.Link})
-	}
-	if err != nil {
+
+	if err := c.configure(fd); err != nil {
 		return 0, errors.Join(err, unix.Close(fd))
 	}
 	return fd, nil
+}
+
+// configure binds the socket last, so that it receives nothing before its filter is attached.
+func (c Config) configure(fd int) error {
+	if len(c.Filter) > 0 {
+		if err := c.Filter.Attach(fd); err != nil {
+			return err
+		}
+	}
+	if c.IncomingOnly {
+		if err := unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_IGNORE_OUTGOING, 1); err != nil {
+			return err
+		}
+	}
+
+	if c.Protocol == 0 {
+		return nil
+	}
+	return unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: nl.Swap16(c.Protocol), Ifindex: c.Link})
 }

@@ -19,9 +19,17 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/sockfilter"
 )
 
+// The layout of a UDP header.
 const (
-	headerSize = 8
-	maxPacket  = 2048 // longer datagrams are not received
+	sourcePortAt      = 0
+	destinationPortAt = 2
+	lengthAt          = 4
+	checksumAt        = 6
+	headerSize        = 8
+)
+
+const (
+	maxPacket = 2048 // longer datagrams are not received
 	// bufferSize leaves room for datagrams that wait for the ARP reply of a host that does not exist.
 	bufferSize = 4 << 20
 )
@@ -44,6 +52,7 @@ func Listen(ipv6 bool, ports [2]uint16, prefix uint32) (*Conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("failed to open a raw socket: %w", err)
 	}
+
 	c := &Conn{conn: conn, ports: ports}
 	if c.raw, err = conn.SyscallConn(); err == nil {
 		err = c.control(func(fd int) error { return configure(fd, ipv6, filter(ipv6, ports, prefix)) })
@@ -65,10 +74,10 @@ func (c *Conn) control(f func(fd int) error) (err error) {
 func configure(fd int, ipv6 bool, program sockfilter.Program) error {
 	// Best effort: the socket also works with a smaller buffer.
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, bufferSize)
+
 	err := errors.Join(program.Attach(fd), unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_BROADCAST, 0))
 	if err == nil && ipv6 {
-		const checksumOffset = 6
-		err = unix.SetsockoptInt(fd, unix.SOL_IPV6, unix.IPV6_CHECKSUM, checksumOffset)
+		err = unix.SetsockoptInt(fd, unix.SOL_IPV6, unix.IPV6_CHECKSUM, checksumAt)
 	}
 	return err
 }
@@ -76,7 +85,7 @@ func configure(fd int, ipv6 bool, program sockfilter.Program) error {
 // filter accepts the datagrams for two ports whose payload starts with prefix. It sees the IP header
 // only for IPv4.
 func filter(ipv6 bool, ports [2]uint16, prefix uint32) sockfilter.Program {
-	port, payload := sockfilter.Uint16(2), sockfilter.Uint32(headerSize)
+	port, payload := sockfilter.Uint16(destinationPortAt), sockfilter.Uint32(headerSize)
 	if !ipv6 {
 		port, payload = port.AfterIPv4Header(), payload.AfterIPv4Header()
 	}
@@ -87,19 +96,24 @@ func filter(ipv6 bool, ports [2]uint16, prefix uint32) sockfilter.Program {
 // Serve calls handle with each datagram and the index of its port, until the socket is closed. The
 // payload is valid only during the call, and IPv4 checksums are not verified.
 func (c *Conn) Serve(handle func(port int, from netip.AddrPort, payload []byte)) {
-	for b := make([]byte, maxPacket); ; {
+	b := make([]byte, maxPacket)
+	for {
 		n, from, err := c.conn.ReadFromIP(b)
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
-		if err != nil || n < headerSize || int(binary.BigEndian.Uint16(b[4:])) != n {
+		isComplete := n >= headerSize && int(binary.BigEndian.Uint16(b[lengthAt:])) == n
+		if err != nil || !isComplete {
 			continue
 		}
-		ip, _ := netip.AddrFromSlice(from.IP)
-		// Other packets may have arrived before the filter was attached.
-		if port := slices.Index(c.ports[:], binary.BigEndian.Uint16(b[2:])); port >= 0 {
-			handle(port, netip.AddrPortFrom(ip.Unmap(), binary.BigEndian.Uint16(b)), b[headerSize:n])
+
+		port := slices.Index(c.ports[:], binary.BigEndian.Uint16(b[destinationPortAt:]))
+		if port < 0 {
+			continue // it arrived before the filter was attached
 		}
+
+		ip, _ := netip.AddrFromSlice(from.IP)
+		handle(port, netip.AddrPortFrom(ip.Unmap(), binary.BigEndian.Uint16(b[sourcePortAt:])), b[headerSize:n])
 	}
 }
 
@@ -109,26 +123,38 @@ func (c *Conn) Serve(handle func(port int, from netip.AddrPort, payload []byte))
 // An IPv4 datagram has no checksum, which also keeps the receiver's GRO from appending it to the
 // owner's datagrams, where the filter would miss it.
 func (c *Conn) Send(port int, to netip.AddrPort, ttl int, payload []byte) error {
-	b := make([]byte, headerSize, headerSize+len(payload))
-	binary.BigEndian.PutUint16(b, c.ports[port])
-	binary.BigEndian.PutUint16(b[2:], to.Port())
-	binary.BigEndian.PutUint16(b[4:], uint16(headerSize+len(payload)))
+	datagram := make([]byte, headerSize, headerSize+len(payload))
+	binary.BigEndian.PutUint16(datagram[sourcePortAt:], c.ports[port])
+	binary.BigEndian.PutUint16(datagram[destinationPortAt:], to.Port())
+	binary.BigEndian.PutUint16(datagram[lengthAt:], uint16(headerSize+len(payload)))
+	datagram = append(datagram, payload...)
+
 	var addr unix.Sockaddr = &unix.SockaddrInet6{Addr: to.Addr().As16()}
-	level, option := int32(unix.SOL_IPV6), int32(unix.IPV6_HOPLIMIT)
 	if to.Addr().Is4() {
-		addr, level, option = &unix.SockaddrInet4{Addr: to.Addr().As4()}, unix.SOL_IP, unix.IP_TTL
+		addr = &unix.SockaddrInet4{Addr: to.Addr().As4()}
 	}
-	var control []byte
+	var oob []byte
 	if ttl != 0 {
-		control = make([]byte, unix.CmsgSpace(4))
-		h := (*unix.Cmsghdr)(unsafe.Pointer(&control[0]))
-		h.Level, h.Type = level, option
-		h.SetLen(unix.CmsgLen(4))
-		binary.NativeEndian.PutUint32(control[unix.CmsgLen(0):], uint32(ttl))
+		oob = ttlMessage(to.Addr(), ttl)
 	}
-	return c.control(func(fd int) error {
-		return unix.Sendmsg(fd, append(b, payload...), control, addr, unix.MSG_DONTWAIT)
-	})
+
+	return c.control(func(fd int) error { return unix.Sendmsg(fd, datagram, oob, addr, unix.MSG_DONTWAIT) })
+}
+
+// ttlMessage returns the control message that sets the TTL or hop limit of a packet to an address.
+func ttlMessage(to netip.Addr, ttl int) []byte {
+	const size = 4 // of a C int
+	message := make([]byte, unix.CmsgSpace(size))
+
+	header := (*unix.Cmsghdr)(unsafe.Pointer(&message[0]))
+	header.Level, header.Type = unix.SOL_IPV6, unix.IPV6_HOPLIMIT
+	if to.Is4() {
+		header.Level, header.Type = unix.SOL_IP, unix.IP_TTL
+	}
+	header.SetLen(unix.CmsgLen(size))
+
+	binary.NativeEndian.PutUint32(message[unix.CmsgLen(0):], uint32(ttl))
+	return message
 }
 
 // Close closes the socket, which makes Serve return.
