@@ -41,16 +41,18 @@ type Family struct {
 // answer returns the reply to a frame from the guest, or nil.
 func (c *NICConfig) answer(frame []byte) []byte {
 	p, ok := parse(frame)
+	if !ok || p.mac != c.MAC {
+		return nil
+	}
+
+	servesIPv4 := p.from.Is4() && c.V4.Address.IsValid()
+	servesIPv6 := !p.from.Is4() && c.V6.Address.IsValid()
 	switch {
-	case !ok || p.mac != c.MAC:
-	case p.from.Is4():
-		if c.V4.Address.IsValid() && p.port == serverPort4 {
-			return c.answer4(p.body)
-		}
-	case !c.V6.Address.IsValid():
-	case p.port == serverPort6:
+	case servesIPv4 && p.port == serverPort4:
+		return c.answer4(p.body)
+	case servesIPv6 && p.port == serverPort6:
 		return c.answer6(p.from, p.body)
-	case p.solicitsRouter:
+	case servesIPv6 && p.solicitsRouter:
 		return c.advertisement()
 	}
 	return nil

@@ -26,14 +26,30 @@ const (
 	routerSolicitation, routerAdvertisement = 133, 134
 )
 
+// Offsets of fields in their headers.
+const (
+	sourceMACAt, etherTypeAt                      = 6, 12
+	protocol4At, checksum4At, source4At           = 9, 10, 12
+	protocol6At, source6At                        = 6, 8
+	destinationPortAt, udpLengthAt, udpChecksumAt = 2, 4, 6
+	icmpChecksumAt                                = 2
+)
+
+// ipv4WithoutOptions is the first byte of such a header: its version and length.
+const ipv4WithoutOptions = 0x45
+
 // requestFilter accepts the Ethernet frames that may be DHCP or DHCPv6 requests or router
 // solicitations.
 func requestFilter() sockfilter.Program {
-	const ip, payload4, payload6 = ethernetSize, ethernetSize + ipv4Size, ethernetSize + ipv6Size // offsets
-	isIPv4, isIPv6 := sockfilter.Uint16(12).Is(unix.ETH_P_IP), sockfilter.Uint16(12).Is(unix.ETH_P_IPV6)
-	protocol4, protocol6 := sockfilter.Uint8(ip+9), sockfilter.Uint8(ip+6)
-	port4, port6 := sockfilter.Uint16(payload4+2), sockfilter.Uint16(payload6+2)
-	icmpType := sockfilter.Uint8(payload6)
+	var (
+		etherType = sockfilter.Uint16(etherTypeAt)
+		protocol4 = sockfilter.Uint8(ethernetSize + protocol4At)
+		protocol6 = sockfilter.Uint8(ethernetSize + protocol6At)
+		port4     = sockfilter.Uint16(ethernetSize + ipv4Size + destinationPortAt)
+		port6     = sockfilter.Uint16(ethernetSize + ipv6Size + destinationPortAt)
+		icmpType  = sockfilter.Uint8(ethernetSize + ipv6Size)
+	)
+	isIPv4, isIPv6 := etherType.Is(unix.ETH_P_IP), etherType.Is(unix.ETH_P_IPV6)
 
 	return sockfilter.Accept(maxFrame,
 		sockfilter.All{isIPv4, protocol4.Is(unix.IPPROTO_UDP), port4.Is(serverPort4)},
@@ -57,21 +73,30 @@ func parse(frame []byte) (p packet, ok bool) {
 	if len(frame) < ethernetSize+ipv6Size+udpSize {
 		return p, false
 	}
-	p.mac = datapath.MAC(frame[6:])
+	p.mac = datapath.MAC(frame[sourceMACAt:])
+
 	var proto byte
-	b := frame[ethernetSize:]
-	switch t := binary.BigEndian.Uint16(frame[12:]); {
-	case t == unix.ETH_P_IP && b[0] == 0x45:
-		proto, p.from, b = b[9], netip.AddrFrom4([4]byte(b[12:])), b[ipv4Size:]
-	case t == unix.ETH_P_IPV6:
-		proto, p.from, b = b[6], netip.AddrFrom16([16]byte(b[8:])), b[ipv6Size:]
-		p.solicitsRouter = proto == unix.IPPROTO_ICMPV6 && b[0] == routerSolicitation
+	var payload []byte
+	etherType, ip := binary.BigEndian.Uint16(frame[etherTypeAt:]), frame[ethernetSize:]
+	switch {
+	case etherType == unix.ETH_P_IP && ip[0] == ipv4WithoutOptions:
+		p.from = netip.AddrFrom4([4]byte(ip[source4At:]))
+		proto, payload = ip[protocol4At], ip[ipv4Size:]
+	case etherType == unix.ETH_P_IPV6:
+		p.from = netip.AddrFrom16([16]byte(ip[source6At:]))
+		proto, payload = ip[protocol6At], ip[ipv6Size:]
+		p.solicitsRouter = proto == unix.IPPROTO_ICMPV6 && payload[0] == routerSolicitation
 	}
-	size := int(binary.BigEndian.Uint16(b[4:]))
-	if proto != unix.IPPROTO_UDP || size < udpSize || size > len(b) {
+	if proto != unix.IPPROTO_UDP {
 		return p, p.solicitsRouter
 	}
-	p.port, p.body = binary.BigEndian.Uint16(b[2:]), b[udpSize:size]
+
+	size := int(binary.BigEndian.Uint16(payload[udpLengthAt:]))
+	if size < udpSize || size > len(payload) {
+		return p, false
+	}
+	p.port = binary.BigEndian.Uint16(payload[destinationPortAt:])
+	p.body = payload[udpSize:size]
 	return p, true
 }
 
@@ -85,21 +110,26 @@ func bigEndian(parts ...any) (b []byte) {
 
 // datagram returns a UDP frame from the gateway to the NIC.
 func (c *NICConfig) datagram(from, to netip.AddrPort, body []byte) []byte {
-	return c.frame(from.Addr(), to.Addr(), unix.IPPROTO_UDP, 6,
-		bigEndian(from.Port(), to.Port(), uint16(udpSize+len(body)), uint16(0), body))
+	udp := bigEndian(from.Port(), to.Port(), uint16(udpSize+len(body)), uint16(0), body)
+	return c.frame(from.Addr(), to.Addr(), unix.IPPROTO_UDP, udpChecksumAt, udp)
 }
 
 // frame returns an IP frame from the gateway to the NIC. It writes the transport checksum into body
 // at offset checksumAt.
 func (c *NICConfig) frame(from, to netip.Addr, proto byte, checksumAt int, body []byte) []byte {
-	addrs, size := slices.Concat(from.AsSlice(), to.AsSlice()), uint16(len(body))
-	sum := arp.Checksum(bigEndian(addrs, uint16(proto), size, body, make([]byte, size%2)))
-	binary.BigEndian.PutUint16(body[checksumAt:], cmp.Or(sum, 0xffff))
+	addrs := slices.Concat(from.AsSlice(), to.AsSlice())
+	size := uint16(len(body))
+
+	padding := make([]byte, size%2)
+	sum := arp.Checksum(bigEndian(addrs, uint16(proto), size, body, padding))
+	binary.BigEndian.PutUint16(body[checksumAt:], cmp.Or(sum, 0xffff)) // in UDP, 0 means no checksum
+
 	if from.Is6() {
-		return bigEndian(c.MAC, c.GatewayMAC, uint16(unix.ETH_P_IPV6), uint32(6<<28), size,
-			[]byte{proto, hopLimit}, addrs, body)
+		header := bigEndian(uint32(6<<28), size, []byte{proto, hopLimit}, addrs)
+		return bigEndian(c.MAC, c.GatewayMAC, uint16(unix.ETH_P_IPV6), header, body)
 	}
-	header := bigEndian(uint16(0x4500), ipv4Size+size, uint32(0), []byte{hopLimit, proto, 0, 0}, addrs)
-	binary.BigEndian.PutUint16(header[10:], arp.Checksum(header))
+
+	header := bigEndian([]byte{ipv4WithoutOptions, 0}, ipv4Size+size, uint32(0), []byte{hopLimit, proto, 0, 0}, addrs)
+	binary.BigEndian.PutUint16(header[checksum4At:], arp.Checksum(header))
 	return bigEndian(c.MAC, c.GatewayMAC, uint16(unix.ETH_P_IP), header, body)
 }

@@ -17,9 +17,10 @@ import (
 )
 
 const (
-	// After each request, a tap's reader sleeps for pauseFactor times the processing time, and at
-	// least minPause. A flood therefore fills only that tap's socket.
+	// After each request, a tap's reader sleeps for pauseFactor times the processing time, within
+	// these bounds. A flood therefore fills only that tap's socket.
 	minPause    = 5 * time.Millisecond
+	maxPause    = time.Second
 	pauseFactor = 20
 )
 
@@ -39,12 +40,12 @@ type Server struct {
 type port struct {
 	socket     *os.File
 	nic        atomic.Pointer[NICConfig]
-	ended      atomic.Bool
-	advertised time.Time
+	ended      atomic.Bool // the socket has failed or is closed
+	advertised time.Time   // when the last unsolicited router advertisement was sent
 }
 
 // NewServer returns a server with no NICs.
-func NewServer(t Taps) *Server { return &Server{taps: t, ports: map[datapath.Owner]*port{}} }
+func NewServer(taps Taps) *Server { return &Server{taps: taps, ports: map[datapath.Owner]*port{}} }
 
 // Reconcile sets the NICs to serve, by endpoint. Call it periodically: it also reopens the sockets
 // of recreated taps and repeats router advertisements.
@@ -55,10 +56,13 @@ func (s *Server) Reconcile(nics map[datapath.Owner]*NICConfig) (errs error) {
 			delete(s.ports, owner)
 		}
 	}
-	for owner, c := range nics {
+
+	for owner, nic := range nics {
 		if p := s.ports[owner]; p != nil {
-			p.set(c)
-		} else if err := s.listen(owner, c); !errors.Is(err, os.ErrNotExist) {
+			p.set(nic)
+			continue
+		}
+		if err := s.listen(owner, nic); !errors.Is(err, os.ErrNotExist) {
 			errs = errors.Join(errs, err)
 		}
 	}
@@ -71,13 +75,14 @@ func (s *Server) Close() {
 	s.serving.Wait()
 }
 
-func (s *Server) listen(owner datapath.Owner, c *NICConfig) error {
-	socket, err := s.taps.ListenAtTap(c.Tap, owner, requestFilter())
+func (s *Server) listen(owner datapath.Owner, nic *NICConfig) error {
+	socket, err := s.taps.ListenAtTap(nic.Tap, owner, requestFilter())
 	if err != nil {
 		return err
 	}
+
 	p := &port{socket: socket}
-	p.set(c)
+	p.set(nic)
 	s.ports[owner] = p
 	s.serving.Go(p.serve)
 	return nil
@@ -85,39 +90,45 @@ func (s *Server) listen(owner datapath.Owner, c *NICConfig) error {
 
 // set updates the port's configuration, and sends a router advertisement if it has changed or one
 // is due.
-func (p *port) set(c *NICConfig) {
-	changed := !reflect.DeepEqual(p.nic.Swap(c), c)
-	if c.V6.Address.IsValid() && (changed || time.Since(p.advertised) >= renewTime) {
+func (p *port) set(nic *NICConfig) {
+	changed := !reflect.DeepEqual(p.nic.Swap(nic), nic)
+	if nic.V6.Address.IsValid() && (changed || time.Since(p.advertised) >= renewTime) {
 		p.advertised = time.Now()
-		p.send(c.advertisement())
+		p.send(nic.advertisement())
 	}
 }
 
+// serve answers requests until a read fails, and then closes the socket.
 func (p *port) serve() {
 	defer p.socket.Close()
 	defer p.ended.Store(true)
-	for b := make([]byte, maxFrame); ; {
-		n, err := p.socket.Read(b)
+
+	frame := make([]byte, maxFrame)
+	for {
+		n, err := p.socket.Read(frame)
 		if err != nil {
 			return
 		}
+
 		start := time.Now()
-		if reply := p.nic.Load().answer(b[:n]); reply != nil {
+		if reply := p.nic.Load().answer(frame[:n]); reply != nil {
 			p.send(reply)
 		}
-		time.Sleep(min(max(minPause, pauseFactor*time.Since(start)), time.Second))
+		time.Sleep(min(max(minPause, pauseFactor*time.Since(start)), maxPause))
 	}
 }
 
 // send writes a frame without blocking. If the guest is not reading, the frame is dropped and the
 // guest retries.
 func (p *port) send(frame []byte) {
-	if raw, err := p.socket.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) {
-			// The write consumes the socket's pending error, so the reader will not see it.
-			if _, err := unix.Write(int(fd), frame); err == unix.ENETDOWN || err == unix.ENXIO {
-				p.ended.Store(true)
-			}
-		})
+	raw, err := p.socket.SyscallConn()
+	if err != nil {
+		return
 	}
+	_ = raw.Control(func(fd uintptr) {
+		// The write consumes the socket's pending error, so the reader will not see it.
+		if _, err := unix.Write(int(fd), frame); err == unix.ENETDOWN || err == unix.ENXIO {
+			p.ended.Store(true)
+		}
+	})
 }

@@ -11,37 +11,41 @@ import (
 
 // answer4 returns the reply to a DHCP message, or nil (RFC 2131, section 4.3).
 func (c *NICConfig) answer4(message []byte) []byte {
-	q, err := dhcpv4.FromBytes(message)
-	if err != nil || q.OpCode != dhcpv4.OpcodeBootRequest {
+	request, err := dhcpv4.FromBytes(message)
+	if err != nil || request.OpCode != dhcpv4.OpcodeBootRequest {
 		return nil
 	}
-	kind := c.replyType4(q)
-	r, err := dhcpv4.NewReplyFromRequest(q, dhcpv4.WithMessageType(kind),
+
+	kind := c.replyType4(request)
+	reply, err := dhcpv4.NewReplyFromRequest(request, dhcpv4.WithMessageType(kind),
 		dhcpv4.WithOption(dhcpv4.OptServerIdentifier(c.V4.Gateway.AsSlice())))
 	if err != nil || kind == dhcpv4.MessageTypeNone {
 		return nil
 	}
-	to := c.V4.Address.Addr()
 	if kind != dhcpv4.MessageTypeNak {
-		c.fill4(r, q)
+		c.fill4(reply, request)
 	}
-	if kind == dhcpv4.MessageTypeNak || q.IsBroadcast() && q.ClientIPAddr.IsUnspecified() {
+
+	to := c.V4.Address.Addr()
+	needsBroadcast := request.IsBroadcast() && request.ClientIPAddr.IsUnspecified()
+	if kind == dhcpv4.MessageTypeNak || needsBroadcast {
 		to = netip.AddrFrom4([4]byte{255, 255, 255, 255})
 	}
 	return c.datagram(netip.AddrPortFrom(c.V4.Gateway, serverPort4),
-		netip.AddrPortFrom(to, clientPort4), r.ToBytes())
+		netip.AddrPortFrom(to, clientPort4), reply.ToBytes())
 }
 
-func (c *NICConfig) replyType4(q *dhcpv4.DHCPv4) dhcpv4.MessageType {
-	switch q.MessageType() {
+// replyType4 returns the type of the reply, or MessageTypeNone if the request gets none.
+func (c *NICConfig) replyType4(request *dhcpv4.DHCPv4) dhcpv4.MessageType {
+	switch request.MessageType() {
 	case dhcpv4.MessageTypeDiscover:
 		return dhcpv4.MessageTypeOffer
 	case dhcpv4.MessageTypeInform:
 		return dhcpv4.MessageTypeAck
 	case dhcpv4.MessageTypeRequest:
-		requested := q.RequestedIPAddress()
+		requested := request.RequestedIPAddress()
 		if requested == nil {
-			requested = q.ClientIPAddr
+			requested = request.ClientIPAddr
 		}
 		if requested.Equal(c.V4.Address.Addr().AsSlice()) {
 			return dhcpv4.MessageTypeAck
@@ -52,21 +56,22 @@ func (c *NICConfig) replyType4(q *dhcpv4.DHCPv4) dhcpv4.MessageType {
 }
 
 // fill4 adds the NIC's settings to a reply.
-func (c *NICConfig) fill4(r, q *dhcpv4.DHCPv4) {
-	r.ClientIPAddr = q.ClientIPAddr
-	r.UpdateOption(dhcpv4.OptSubnetMask(net.CIDRMask(c.V4.Address.Bits(), 32)))
-	r.UpdateOption(dhcpv4.OptGeneric(dhcpv4.OptionInterfaceMTU, bigEndian(uint16(c.MTU))))
-	r.UpdateOption(dhcpv4.OptHostName(c.Hostname))
-	r.UpdateOption(dhcpv4.OptDNS(c.V4.Gateway.AsSlice()))
-	r.UpdateOption(dhcpv4.OptDomainName(c.Search[0]))
-	dhcpv4.WithDomainSearchList(c.Search...)(r)
+func (c *NICConfig) fill4(reply, request *dhcpv4.DHCPv4) {
+	reply.ClientIPAddr = request.ClientIPAddr
+	reply.UpdateOption(dhcpv4.OptSubnetMask(net.CIDRMask(c.V4.Address.Bits(), 32)))
+	reply.UpdateOption(dhcpv4.OptGeneric(dhcpv4.OptionInterfaceMTU, bigEndian(uint16(c.MTU))))
+	reply.UpdateOption(dhcpv4.OptHostName(c.Hostname))
+	reply.UpdateOption(dhcpv4.OptDNS(c.V4.Gateway.AsSlice()))
+	reply.UpdateOption(dhcpv4.OptDomainName(c.Search[0]))
+	dhcpv4.WithDomainSearchList(c.Search...)(reply)
 	if c.V4.Default {
-		r.UpdateOption(dhcpv4.OptRouter(c.V4.Gateway.AsSlice()))
+		reply.UpdateOption(dhcpv4.OptRouter(c.V4.Gateway.AsSlice()))
 	}
-	if q.MessageType() != dhcpv4.MessageTypeInform {
-		r.YourIPAddr = c.V4.Address.Addr().AsSlice()
-		r.UpdateOption(dhcpv4.OptIPAddressLeaseTime(leaseTime))
-		r.UpdateOption(dhcpv4.OptRenewTimeValue(renewTime))
-		r.UpdateOption(dhcpv4.OptRebindingTimeValue(rebindTime))
+
+	if request.MessageType() != dhcpv4.MessageTypeInform {
+		reply.YourIPAddr = c.V4.Address.Addr().AsSlice()
+		reply.UpdateOption(dhcpv4.OptIPAddressLeaseTime(leaseTime))
+		reply.UpdateOption(dhcpv4.OptRenewTimeValue(renewTime))
+		reply.UpdateOption(dhcpv4.OptRebindingTimeValue(rebindTime))
 	}
 }
