@@ -1,6 +1,7 @@
 package hostinfo
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -27,61 +28,64 @@ type HostAddr struct {
 // GlobalAddrs returns the host's global addresses, sorted by link and address. It omits those on
 // heddle's own links.
 func (h *Host) GlobalAddrs() ([]HostAddr, error) {
-	links, addrs, err := h.hostAddrs()
+	links, addrs, err := h.linksAndAddrs()
 	if err != nil {
 		return nil, err
 	}
-	out := slices.DeleteFunc(addrs, func(a HostAddr) bool {
-		l := linkNamed(links, a.Link)
-		return !a.Addr.IsGlobalUnicast() || l.Index == 0 || l.Ours()
+
+	addrs = slices.DeleteFunc(addrs, func(a HostAddr) bool {
+		link := linkNamed(links, a.Link)
+		return !a.Addr.IsGlobalUnicast() || link.Index == 0 || link.Ours()
 	})
-	for i, a := range out {
-		out[i].Virtual = !isExternal(links, a.Link)
+	for i, a := range addrs {
+		addrs[i].Virtual = !isExternal(links, a.Link)
 	}
-	slices.SortFunc(out, func(a, b HostAddr) int {
-		if c := strings.Compare(a.Link, b.Link); c != 0 {
-			return c
-		}
-		return a.Addr.Compare(b.Addr)
+
+	slices.SortFunc(addrs, func(a, b HostAddr) int {
+		return cmp.Or(strings.Compare(a.Link, b.Link), a.Addr.Compare(b.Addr))
 	})
-	return out, nil
+	return addrs, nil
 }
 
 // LinkMTU returns the name and MTU of the link that carries the traffic of a local address. That is
 // the link that has the address, unless it is a loopback or dummy device. Packets from those may
 // leave through any NIC, so the one with the smallest MTU is returned.
 func (h *Host) LinkMTU(addr netip.Addr) (name string, mtu int, err error) {
-	links, addrs, err := h.hostAddrs()
+	links, addrs, err := h.linksAndAddrs()
 	if err != nil {
 		return "", 0, err
 	}
-	at, err := findAddr(addrs, addr)
-	if err != nil || at.Link != "lo" && linkNamed(links, at.Link).Kind != "dummy" {
-		return at.Link, at.MTU, err
+	found, err := findAddr(addrs, addr)
+	if err != nil {
+		return "", 0, err
 	}
+	if found.Link != "lo" && linkNamed(links, found.Link).Kind != "dummy" {
+		return found.Link, found.MTU, nil
+	}
+
 	nics := slices.DeleteFunc(addrs, func(a HostAddr) bool {
-		l := linkNamed(links, a.Link)
-		return l.Master != 0 || l.State() != "up" || !isExternal(links, a.Link)
+		link := linkNamed(links, a.Link)
+		return link.Master != 0 || link.State() != "up" || !isExternal(links, a.Link)
 	})
 	if len(nics) > 0 {
-		at = slices.MinFunc(nics, func(a, b HostAddr) int { return a.MTU - b.MTU })
+		found = slices.MinFunc(nics, func(a, b HostAddr) int { return a.MTU - b.MTU })
 	}
-	return at.Link, at.MTU, nil
+	return found.Link, found.MTU, nil
 }
 
 // LinkWith returns the name of the link that has an address.
 func (h *Host) LinkWith(addr netip.Addr) (string, error) {
-	_, addrs, err := h.hostAddrs()
+	_, addrs, err := h.linksAndAddrs()
 	if err != nil {
 		return "", err
 	}
-	at, err := findAddr(addrs, addr)
-	return at.Link, err
+	found, err := findAddr(addrs, addr)
+	return found.Link, err
 }
 
 // IsVPN reports whether a link is a tun, tap or WireGuard device.
 func (h *Host) IsVPN(name string) bool {
-	links, _, _ := h.hostAddrs()
+	links, _, _ := h.linksAndAddrs()
 	kind := linkNamed(links, name).Kind // rtnl reports a tun device as WireGuard
 	return kind == string(datapath.WireGuard) || kind == string(datapath.Tap)
 }
@@ -106,30 +110,32 @@ func linkNamed(links []rtnl.Link, name string) (l rtnl.Link) {
 // isExternal reports whether a link may reach other hosts: a physical device, a device stacked on
 // one, or a bridge that has one as a port.
 func isExternal(links []rtnl.Link, name string) bool {
-	l := linkNamed(links, name)
-	if l.Index == 0 || l.Ours() || name == "lo" || strings.HasPrefix(name, "docker") {
+	link := linkNamed(links, name)
+	if link.Index == 0 || link.Ours() || name == "lo" || strings.HasPrefix(name, "docker") {
 		return false
 	}
-	physical := func(kind string) bool {
-		return slices.Contains([]string{"", "vlan", "bond", "team", "macvlan", "ipvlan"}, kind)
-	}
-	switch {
-	case l.Kind == "bridge":
-		return slices.ContainsFunc(links, func(p rtnl.Link) bool {
-			return p.Master == l.Index && physical(p.Kind)
+
+	if link.Kind == "bridge" {
+		return slices.ContainsFunc(links, func(port rtnl.Link) bool {
+			return port.Master == link.Index && isPhysical(port)
 		})
-	default:
-		return physical(l.Kind) || l.Kind == "veth" || l.Kind == "netkit"
 	}
+	return isPhysical(link) || link.Kind == "veth" || link.Kind == "netkit"
 }
 
-// hostAddrs returns the host's links and its stable, usable addresses.
-func (h *Host) hostAddrs() (links []rtnl.Link, addrs []HostAddr, err error) {
+// isPhysical reports whether a link is a NIC, which has no kind, or is stacked on one.
+func isPhysical(link rtnl.Link) bool {
+	return slices.Contains([]string{"", "vlan", "bond", "team", "macvlan", "ipvlan"}, link.Kind)
+}
+
+// linksAndAddrs returns the host's links and its stable, usable addresses.
+func (h *Host) linksAndAddrs() (links []rtnl.Link, addrs []HostAddr, err error) {
 	c, err := h.open(datapath.NS{})
 	if err != nil {
 		return nil, nil, err
 	}
 	defer c.Close()
+
 	if links, err = c.Links(); err != nil {
 		return nil, nil, err
 	}
@@ -137,14 +143,17 @@ func (h *Host) hostAddrs() (links []rtnl.Link, addrs []HostAddr, err error) {
 	for _, l := range links {
 		byIndex[l.Index] = l
 	}
+
 	all, err := c.Addresses()
 	for _, a := range all {
-		const unusable = unix.IFA_F_DEPRECATED | unix.IFA_F_DADFAILED
-		ip, l := a.Prefix.Addr(), byIndex[a.Index]
-		if temporary := ip.Is6() && a.Flags&unix.IFA_F_TEMPORARY != 0; a.Flags&unusable == 0 &&
-			!temporary {
-			addrs = append(addrs, HostAddr{Addr: ip, Link: l.Name, MTU: l.MTU, Bits: a.Prefix.Bits()})
+		ip := a.Prefix.Addr()
+		isUnusable := a.Flags&(unix.IFA_F_DEPRECATED|unix.IFA_F_DADFAILED) != 0
+		isTemporary := ip.Is6() && a.Flags&unix.IFA_F_TEMPORARY != 0
+		if isUnusable || isTemporary {
+			continue
 		}
+		link := byIndex[a.Index]
+		addrs = append(addrs, HostAddr{Addr: ip, Link: link.Name, MTU: link.MTU, Bits: a.Prefix.Bits()})
 	}
 	return links, addrs, err
 }
@@ -158,31 +167,34 @@ func (h *Host) CheckAddressConflict(name string, ip netip.Addr) error {
 		return err
 	}
 	defer c.Close()
-	at, err := c.LinkByName(name)
-	if errors.Is(err, unix.ENODEV) || err == nil && !at.Running() {
+
+	link, err := c.LinkByName(name)
+	if errors.Is(err, unix.ENODEV) || err == nil && !link.Running() {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	return c.CheckAddressConflict(at, []netip.Addr{ip}, 0)
+	return c.CheckAddressConflict(link, []netip.Addr{ip}, 0)
 }
 
 // Claimant returns the MAC address of another machine that uses ip on the segment of the named
 // link, or the zero value.
-func (h *Host) Claimant(name string, ip netip.Addr) (by datapath.MAC, err error) {
+func (h *Host) Claimant(name string, ip netip.Addr) (mac datapath.MAC, err error) {
 	c, err := h.open(datapath.NS{})
 	if err != nil {
-		return by, err
+		return mac, err
 	}
 	defer c.Close()
-	at, err := c.LinkByName(name)
+
+	link, err := c.LinkByName(name)
 	if err != nil {
-		return by, err
+		return mac, err
 	}
-	if ethernet, err := c.IsEthernet(at.Index); !ethernet { // a tunnel has no ARP or NDP
-		return by, err
+	if ethernet, err := c.IsEthernet(link.Index); !ethernet { // a tunnel has no ARP or NDP
+		return mac, err
 	}
-	_, by, err = c.Claimant(at, []netip.Addr{ip})
-	return by, err
+
+	_, mac, err = c.Claimant(link, []netip.Addr{ip})
+	return mac, err
 }

@@ -20,8 +20,9 @@ type BlackholeRoute struct {
 }
 
 var blackholeKinds = map[byte]string{
-	unix.RTN_BLACKHOLE: "blackhole", unix.RTN_UNREACHABLE: "unreachable",
-	unix.RTN_PROHIBIT: "prohibit",
+	unix.RTN_BLACKHOLE:   "blackhole",
+	unix.RTN_UNREACHABLE: "unreachable",
+	unix.RTN_PROHIBIT:    "prohibit",
 }
 
 // blackholeKind returns the type of the route or rule that dropped a route lookup, or "". The kernel
@@ -41,12 +42,14 @@ func blackholeKind(r rtnl.Route, err error) string {
 // blackholeRoute returns the most specific route of a type that covers an address, in ip-route(8)
 // syntax, or "" if there is none.
 func blackholeRoute(routes []rtnl.Route, kind string, a netip.Addr) (route string) {
-	bits := -1
+	longest := -1
 	for _, r := range routes {
-		if blackholeKinds[r.Kind] != kind || !r.Prefix.Contains(a) || r.Prefix.Bits() <= bits {
+		if blackholeKinds[r.Kind] != kind || !r.Prefix.Contains(a) || r.Prefix.Bits() <= longest {
 			continue
 		}
-		bits, route = r.Prefix.Bits(), fmt.Sprint(kind, " ", r.Prefix)
+
+		longest = r.Prefix.Bits()
+		route = fmt.Sprint(kind, " ", r.Prefix)
 		if r.Table != unix.RT_TABLE_MAIN {
 			route += fmt.Sprint(" table ", r.Table)
 		}
@@ -56,12 +59,13 @@ func blackholeRoute(routes []rtnl.Route, kind string, a netip.Addr) (route strin
 
 // BlackholeRoutes returns the third-party routes in a namespace that drop packets to any of the
 // given prefixes. A route appears once for each prefix that it affects.
-func (h *Host) BlackholeRoutes(ns datapath.NS, to ...netip.Prefix) (out []BlackholeRoute, err error) {
+func (h *Host) BlackholeRoutes(ns datapath.NS, to ...netip.Prefix) (found []BlackholeRoute, err error) {
 	c, err := h.open(ns)
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
+
 	routes, err := c.Routes()
 	for _, r := range routes {
 		kind := blackholeKinds[r.Kind]
@@ -69,12 +73,12 @@ func (h *Host) BlackholeRoutes(ns datapath.NS, to ...netip.Prefix) (out []Blackh
 			continue
 		}
 		for _, p := range to {
-			if r.Prefix.Overlaps(p) && drops(c, narrower(r.Prefix, p)) {
-				out = append(out, BlackholeRoute{Kind: kind, Prefix: r.Prefix, Table: r.Table, To: p})
+			if r.Prefix.Overlaps(p) && isUnroutable(c, narrower(r.Prefix, p)) {
+				found = append(found, BlackholeRoute{Kind: kind, Prefix: r.Prefix, Table: r.Table, To: p})
 			}
 		}
 	}
-	return out, err
+	return found, err
 }
 
 func narrower(a, b netip.Prefix) netip.Prefix {
@@ -84,9 +88,9 @@ func narrower(a, b netip.Prefix) netip.Prefix {
 	return b
 }
 
-// drops reports whether the route lookup fails for any of the first three addresses of a prefix. It
-// tries three because one may be a broadcast address and one a local address.
-func drops(c *rtnl.Conn, p netip.Prefix) bool {
+// isUnroutable reports whether the route lookup fails for any of the first three addresses of a
+// prefix. It tries three because one may be a broadcast address and one a local address.
+func isUnroutable(c *rtnl.Conn, p netip.Prefix) bool {
 	a := p.Masked().Addr()
 	for range 3 {
 		if r, err := c.RouteTo(a); err != nil || blackholeKinds[r.Kind] != "" {

@@ -2,13 +2,11 @@ package hostinfo
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"net"
 	"net/netip"
 	"os"
 	"sync"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -34,10 +32,7 @@ type CapturePoint struct {
 // VXLANOverhead returns the size of the headers that precede the inner IP packet in a VXLAN packet
 // to an address: IP, UDP, VXLAN and Ethernet (RFC 7348, section 5).
 func VXLANOverhead(to netip.Addr) int {
-	if to.Is6() {
-		return 40 + 8 + 8 + 14
-	}
-	return 20 + 8 + 8 + 14
+	return familyOf(to).headerSize + udpSize + vxlanSize + ethernetSize
 }
 
 // CaptureResult records whether a probe and its reply were seen at a capture point.
@@ -51,95 +46,101 @@ type CaptureResults [][]CaptureResult
 // true. It calls ready once all captures have started. Other packets are discarded in the kernel by
 // a short BPF filter.
 func (t Tracer) Watch(
-	ctx context.Context, at []CapturePoint, probes []Probe, ready func(), enough func(CaptureResults) bool,
+	ctx context.Context, points []CapturePoint, probes []Probe, ready func(), enough func(CaptureResults) bool,
 ) CaptureResults {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	var mu sync.Mutex
-	seen := make(CaptureResults, len(at))
+
+	var mu sync.Mutex // guards seen
+	seen := make(CaptureResults, len(points))
+	record := func(point, probe int, isReply bool) {
+		mu.Lock()
+		defer mu.Unlock()
+		if isReply {
+			seen[point][probe].Answer = true
+		} else {
+			seen[point][probe].Probe = true
+		}
+		if enough(seen) {
+			cancel()
+		}
+	}
+
 	var wg sync.WaitGroup
 	mu.Lock() // the other end's probe may arrive while later captures are still being added
-	for i, l := range at {
-		socket, err := t.watchAt(l, probes)
+	for i, point := range points {
+		socket, err := t.openCapture(point, probes)
 		if err != nil {
 			continue
 		}
 		seen[i] = make([]CaptureResult, len(probes))
 		wg.Go(func() {
 			defer socket.Close()
-			defer context.AfterFunc(ctx, func() { _ = socket.SetReadDeadline(time.Unix(1, 0)) })()
-			for b := make([]byte, snapSize); ; {
-				n, err := socket.Read(b)
-				if err != nil && !errors.Is(err, unix.ENETDOWN) { // the link may come up again
-					return
+			readPackets(ctx, socket, func(packet []byte) {
+				if probe, isReply := findProbe(packet[min(len(packet), point.Wrapped):], probes); probe >= 0 {
+					record(i, probe, isReply)
 				}
-				p, reply := find(b[min(n, l.Wrapped):n], probes)
-				if p < 0 {
-					continue
-				}
-				mu.Lock()
-				if reply {
-					seen[i][p].Answer = true
-				} else {
-					seen[i][p].Probe = true
-				}
-				if enough(seen) {
-					cancel()
-				}
-				mu.Unlock()
-			}
+			})
 		})
 	}
 	mu.Unlock()
+
 	ready()
 	<-ctx.Done()
 	wg.Wait()
 	return seen
 }
 
+// readPackets calls handle with each packet from a socket until ctx is done or a read fails.
+func readPackets(ctx context.Context, socket *os.File, handle func(packet []byte)) {
+	stop := context.AfterFunc(ctx, func() { _ = socket.SetReadDeadline(longAgo) })
+	defer stop()
+
+	buf := make([]byte, snapSize)
+	for {
+		n, err := socket.Read(buf)
+		if err != nil && !errors.Is(err, unix.ENETDOWN) { // the link may come up again
+			return
+		}
+		handle(buf[:n])
+	}
+}
+
 const snapSize = 256 // bytes captured per packet
 
-// watchAt opens a socket that receives a link's possible probes, without their link-layer header.
-func (t Tracer) watchAt(at CapturePoint, probes []Probe) (socket *os.File, err error) {
+// openCapture opens a socket that receives a link's possible probes, without their link-layer header.
+func (t Tracer) openCapture(at CapturePoint, probes []Probe) (socket *os.File, err error) {
 	err = t.resolver.Do(at.NS, func() error {
 		link, err := net.InterfaceByName(at.Link)
 		if err != nil {
 			return err
 		}
 		socket, err = afpacket.Open(afpacket.Config{
-			Link: link.Index, Protocol: unix.ETH_P_ALL, Filter: filter(at.Wrapped, probes), NoHeader: true,
+			Link:     link.Index,
+			Protocol: unix.ETH_P_ALL,
+			Filter:   probeFilter(at.Wrapped, probes),
+			NoHeader: true,
 		})
 		return err
 	})
 	return socket, err
 }
 
-// layout describes the fields of an IP packet that identify a probe.
-type layout struct {
-	version, number byte // IP version in the high nibble, and protocol number
-	proto, head     int  // offset of the protocol number, and header length
-	request, reply  byte // ICMP echo types
-}
+func (p Probe) family() ipFamily { return familyOf(p.To) }
 
-func (p Probe) layout() layout {
-	l := layout{version: 0x40, proto: 9, head: 20, number: unix.IPPROTO_ICMP, request: 8}
-	if p.To.Is6() {
-		l = layout{
-			version: 0x60, number: unix.IPPROTO_ICMPV6, proto: 6, head: 40, request: 128,
-			reply: 129,
-		}
-	}
+// protocol returns the probe's IP protocol number.
+func (p Probe) protocol() byte {
 	switch p.Proto {
 	case "tcp":
-		l.number = unix.IPPROTO_TCP
+		return unix.IPPROTO_TCP
 	case "udp":
-		l.number = unix.IPPROTO_UDP
+		return unix.IPPROTO_UDP
 	}
-	return l
+	return p.family().icmp
 }
 
-// filter accepts the packets with the protocol and mark of any probe.
-func filter(wrapped int, probes []Probe) sockfilter.Program {
+// probeFilter accepts the packets with the protocol and mark of any probe.
+func probeFilter(wrapped int, probes []Probe) sockfilter.Program {
 	var alternatives []sockfilter.All
 	for _, p := range probes {
 		alternatives = append(alternatives, p.conditions(wrapped)...)
@@ -150,49 +151,54 @@ func filter(wrapped int, probes []Probe) sockfilter.Program {
 // conditions returns the alternatives that match the probe and its reply, if their IP header is at
 // an offset.
 func (p Probe) conditions(offset int) []sockfilter.All {
-	l := p.layout()
-	version := sockfilter.Uint8(offset).Masked(0xf0).Is(uint32(l.version))
-	protocol := sockfilter.Uint8(offset + l.proto).Is(uint32(l.number))
+	family := p.family()
+	version := sockfilter.Uint8(offset).Masked(0xf0).Is(uint32(family.version))
+	protocol := sockfilter.Uint8(offset + family.protocolAt).Is(uint32(p.protocol()))
 	markAt := func(field int) sockfilter.All {
-		return sockfilter.All{version, protocol, sockfilter.Uint16(offset + l.head + field).Is(uint32(p.Mark))}
+		mark := sockfilter.Uint16(offset + family.headerSize + field).Is(uint32(p.Mark))
+		return sockfilter.All{version, protocol, mark}
 	}
 
 	if p.Proto == "icmp" {
-		return []sockfilter.All{markAt(echoIDOffset)}
+		return []sockfilter.All{markAt(echoIDAt)}
 	}
-	return []sockfilter.All{markAt(sourcePortOffset), markAt(destinationPortOffset)}
+	return []sockfilter.All{markAt(sourcePortAt), markAt(destinationPortAt)}
 }
 
-// Offsets in the transport header.
-const sourcePortOffset, destinationPortOffset, echoIDOffset = 0, 2, 4
-
-// find returns the index of the probe that an IP packet belongs to, or -1, and whether it is the
-// reply.
-func find(ip []byte, probes []Probe) (i int, reply bool) {
+// findProbe returns the index of the probe that an IP packet belongs to, or -1, and whether it is
+// the reply.
+func findProbe(packet []byte, probes []Probe) (index int, isReply bool) {
 	for i, p := range probes {
-		l := p.layout()
-		if len(ip) < l.head+8 || ip[0]&0xf0 != l.version || ip[l.proto] != l.number {
-			continue
-		}
-		from, to := netip.AddrFrom4([4]byte(ip[12:])), netip.AddrFrom4([4]byte(ip[16:]))
-		if p.To.Is6() {
-			from, to = netip.AddrFrom16([16]byte(ip[8:])), netip.AddrFrom16([16]byte(ip[24:]))
-		}
-		switch request, reply := p.marks(l, ip[l.head:]); {
-		case request && (from == p.From || to == p.To):
-			return i, false
-		case reply && (from == p.To || to == p.From):
-			return i, true
+		if isRequest, isReply := p.matches(packet); isRequest || isReply {
+			return i, !isRequest
 		}
 	}
 	return -1, false
 }
 
-// marks reports whether the transport header b has the mark of the probe or of its reply.
-func (p Probe) marks(l layout, b []byte) (request, reply bool) {
-	if p.Proto == "icmp" {
-		own := binary.BigEndian.Uint16(b[4:]) == p.Mark
-		return own && b[0] == l.request, own && b[0] == l.reply
+// matches reports whether an IP packet may be the probe, and whether it may be its reply.
+func (p Probe) matches(packet []byte) (isRequest, isReply bool) {
+	const markedBytes = 8 // of the transport header; an ICMP error quotes at least these
+	family := p.family()
+	if len(packet) < family.headerSize+markedBytes {
+		return false, false
 	}
-	return binary.BigEndian.Uint16(b) == p.Mark, binary.BigEndian.Uint16(b[2:]) == p.Mark
+	if packet[0]&0xf0 != family.version || packet[family.protocolAt] != p.protocol() {
+		return false, false
+	}
+
+	from, to := family.addresses(packet)
+	markedAsRequest, markedAsReply := p.marks(packet[family.headerSize:])
+	isRequest = markedAsRequest && (from == p.From || to == p.To)
+	isReply = markedAsReply && (from == p.To || to == p.From)
+	return isRequest, isReply
+}
+
+// marks reports whether a transport header has the mark of the probe or of its reply.
+func (p Probe) marks(header []byte) (request, reply bool) {
+	if p.Proto == "icmp" {
+		hasID, typ := echoID(header) == p.Mark, header[0]
+		return hasID && typ == p.family().echoRequest, hasID && typ == p.family().echoReply
+	}
+	return sourcePort(header) == p.Mark, destinationPort(header) == p.Mark
 }

@@ -23,7 +23,7 @@ func packet(from, to string, proto byte, carried ...byte) []byte {
 	return append(append(append(head, a.AsSlice()...), b.AsSlice()...), append(carried, make([]byte, 12)...)...)
 }
 
-// The BPF filter and find accept only probes and their replies, and identify each correctly.
+// The BPF filter and findProbe accept only probes and their replies, and identify each correctly.
 func TestFilterMatchesOnlyProbes(t *testing.T) {
 	v4, v6 := [2]string{"10.0.0.2", "10.0.0.9"}, [2]string{"fd00::2", "fd00::9"}
 	probe := func(ends [2]string, proto string, mark uint16) Probe {
@@ -49,10 +49,10 @@ func TestFilterMatchesOnlyProbes(t *testing.T) {
 		"same port between other hosts": {packet("fd00::5", "fd00::6", 17, append(port(50001), port(53)...)...), -1, false},
 	} {
 		for _, wrapped := range []int{0, VXLANOverhead(probes[0].To), VXLANOverhead(probes[2].To)} {
-			got := runFilter(t, filter(wrapped, probes), append(bytes.Repeat([]byte{0x45}, wrapped), tt.packet...))
+			got := runFilter(t, probeFilter(wrapped, probes), append(bytes.Repeat([]byte{0x45}, wrapped), tt.packet...))
 			i, reply := -1, false
 			if got != nil {
-				i, reply = find(got[wrapped:], probes)
+				i, reply = findProbe(got[wrapped:], probes)
 			}
 			if i != tt.probe || reply != tt.reply {
 				t.Errorf("%s after %d bytes of encapsulation: got probe %d, reply %v; want %d, %v", name, wrapped, i, reply, tt.probe, tt.reply)

@@ -16,10 +16,8 @@ import (
 	"github.com/heddle-net/heddle/datapath/arp"
 )
 
-const (
-	echoHead     = 8 // size of the ICMP echo header (RFC 792, RFC 4443)
-	echoInterval = 200 * time.Millisecond
-)
+// resendInterval is how long a test packet may go unanswered before it is sent again.
+const resendInterval = 200 * time.Millisecond
 
 // ProbeMTU returns those packet sizes, in bytes including the IP header, that reach an address
 // unfragmented. It sends echo requests with fragmentation disabled until all are answered or ctx is
@@ -34,6 +32,7 @@ func (h *Host) ProbeMTU(ctx context.Context, to netip.Addr, sizes []int) (passed
 		return nil, fmt.Errorf("failed to open a socket for echo requests to %s: %w", to, err)
 	}
 	defer c.Close()
+
 	if err := disableFragmentation(c, to); err != nil {
 		return nil, err
 	}
@@ -59,75 +58,88 @@ func dialIP(network string, from, to netip.Addr) (*net.IPConn, error) {
 
 func randomID() uint16 { return uint16(rand.N(1 << 16)) }
 
+// getsEchoReply sends echo requests until one is answered or ctx is done.
+func getsEchoReply(ctx context.Context, c *net.IPConn, to netip.Addr, id uint16) bool {
+	const size = 84 // as in ping(8)
+	return len(sendEchoes(ctx, c, to, id, []int{size})) > 0
+}
+
 // sendEchoes sends echo requests of each size until all are answered or ctx is done. It returns the
-// answered sizes in order.
+// answered sizes in order. A request's sequence number is the index of its size.
 func sendEchoes(
 	ctx context.Context, c *net.IPConn, to netip.Addr, id uint16, sizes []int,
 ) (passed []int) {
-	request, reply, head := byte(8), byte(0), 20
-	if to.Is6() {
-		request, reply, head = 128, 129, 40
-	}
+	family := familyOf(to)
+
 	send := func() {
 		for i, size := range sizes {
 			if slices.Contains(passed, size) {
 				continue
 			}
-			m := make([]byte, max(size-head, echoHead))
-			m[0] = request
-			binary.BigEndian.PutUint16(m[4:], id)
-			binary.BigEndian.PutUint16(m[6:], uint16(i))
+			request := family.echoMessage(id, uint16(i), size-family.headerSize)
 			if to.Is4() { // the kernel computes ICMPv6 checksums
-				binary.BigEndian.PutUint16(m[2:],
-					arp.Checksum(append(slices.Clip(m), make([]byte, len(m)%2)...)))
+				padded := append(slices.Clip(request), make([]byte, len(request)%2)...)
+				binary.BigEndian.PutUint16(request[icmpChecksumAt:], arp.Checksum(padded))
 			}
-			_, _ = c.Write(m) // a packet above the link's MTU counts as unanswered
+			_, _ = c.Write(request) // a packet above the link's MTU counts as unanswered
 		}
 	}
-	exchange(ctx, c, send, func(b []byte) bool {
-		if len(b) >= echoHead && b[0] == reply && binary.BigEndian.Uint16(b[4:]) == id {
-			if i := int(binary.BigEndian.Uint16(b[6:])); i < len(sizes) &&
-				!slices.Contains(passed, sizes[i]) {
+	receive := func(reply []byte) (done bool) {
+		if len(reply) >= icmpSize && reply[0] == family.echoReply && echoID(reply) == id {
+			i := int(binary.BigEndian.Uint16(reply[echoSequenceAt:]))
+			if i < len(sizes) && !slices.Contains(passed, sizes[i]) {
 				passed = append(passed, sizes[i])
 			}
 		}
 		return len(passed) == len(sizes)
-	})
+	}
+
+	exchange(ctx, c, send, receive)
 	slices.Sort(passed)
 	return passed
 }
 
-// exchange calls send periodically and passes each reply, without its IPv4 header, to enough, until
+// exchange calls send periodically and passes each reply, without its IPv4 header, to receive, until
 // that reports true or ctx is done. After a read error other than a timeout it passes an empty
 // reply. It returns the last such error.
 func exchange(
-	ctx context.Context, c net.Conn, send func(), enough func(b []byte) bool,
-) (last error) {
-	stop := context.AfterFunc(ctx, func() { _ = c.SetReadDeadline(time.Unix(1, 0)) })
+	ctx context.Context, c net.Conn, send func(), receive func(reply []byte) (done bool),
+) (lastErr error) {
+	stop := context.AfterFunc(ctx, func() { _ = c.SetReadDeadline(longAgo) })
 	defer stop()
-	_, raw := c.(*net.IPConn)
+
 	buf := make([]byte, 1<<16)
 	for ctx.Err() == nil {
 		send()
-		_ = c.SetReadDeadline(time.Now().Add(echoInterval))
+		_ = c.SetReadDeadline(time.Now().Add(resendInterval))
+
 		for ctx.Err() == nil {
 			n, err := c.Read(buf)
-			if t, ok := err.(net.Error); ok && t.Timeout() {
+			if netErr, ok := err.(net.Error); ok && netErr.Timeout() {
 				break
 			}
 			if err != nil {
-				last = err // an ICMP error for an earlier packet
+				lastErr = err // an ICMP error for an earlier packet
 			}
-			b := buf[:n]
-			if raw && n > 0 && b[0]>>4 == 4 && c.RemoteAddr().(*net.IPAddr).IP.To4() != nil {
-				b = b[min(n, int(b[0]&0xf)*4):]
-			}
-			if enough(b) {
-				return last
+			if receive(withoutIPv4Header(c, buf[:n])) {
+				return lastErr
 			}
 		}
 	}
-	return last
+	return lastErr
+}
+
+// longAgo is a deadline that interrupts a read at once.
+var longAgo = time.Unix(1, 0)
+
+// withoutIPv4Header removes the header that a raw IPv4 socket includes in what it reads.
+func withoutIPv4Header(c net.Conn, packet []byte) []byte {
+	_, isRaw := c.(*net.IPConn)
+	if !isRaw || len(packet) == 0 || packet[0]>>4 != 4 || c.RemoteAddr().(*net.IPAddr).IP.To4() == nil {
+		return packet
+	}
+	headerSize := int(packet[0]&0xf) * 4
+	return packet[min(len(packet), headerSize):]
 }
 
 // disableFragmentation makes a socket send unfragmented packets regardless of the cached path MTU.
@@ -136,18 +148,21 @@ func disableFragmentation(c *net.IPConn, to netip.Addr) error {
 	if err != nil {
 		return err
 	}
-	var opt error
+
+	var optionErr error
 	err = raw.Control(func(fd uintptr) {
 		if to.Is4() {
-			opt = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_MTU_DISCOVER,
-				unix.IP_PMTUDISC_PROBE)
+			optionErr = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_PROBE)
 		} else {
-			opt = unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER,
+			optionErr = unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER,
 				unix.IPV6_PMTUDISC_PROBE)
 		}
 	})
-	if err == nil && opt != nil {
-		err = fmt.Errorf("failed to disable fragmentation of echo requests: %w", opt)
+	if err != nil {
+		return err
 	}
-	return err
+	if optionErr != nil {
+		return fmt.Errorf("failed to disable fragmentation of echo requests: %w", optionErr)
+	}
+	return nil
 }

@@ -11,28 +11,30 @@ import (
 	"github.com/heddle-net/heddle/datapath/wireguard"
 )
 
+// The implementations of WireGuard.
 const (
-	viaKernel  = "kernel"
-	viaProcess = "wireguard-go"
+	kernelWireGuard    = "kernel"
+	userspaceWireGuard = "wireguard-go"
 )
 
 // Encryption returns the WireGuard implementation that this host can use, "kernel" or
 // "wireguard-go", or an error that says what is missing. It tests them in a temporary namespace.
 func (*Host) Encryption() (kind string, err error) {
 	err = netns.Temporary(func() error {
-		kind = viaKernel
-		if err = rtnl.TryLink(datapath.WireGuard); !errors.Is(err, unix.EOPNOTSUPP) {
+		kind = kernelWireGuard
+		if err := rtnl.TryLink(datapath.WireGuard); !errors.Is(err, unix.EOPNOTSUPP) {
 			return err
 		}
-		kind = viaProcess
-		f, err := wireguard.TUN("t-wg")
+
+		kind = userspaceWireGuard
+		tun, err := wireguard.TUN("t-wg")
 		if err != nil {
 			return err
 		}
-		return f.Close()
+		return tun.Close()
 	})
 	if err != nil {
-		kind = ""
+		return "", err
 	}
-	return kind, err
+	return kind, nil
 }

@@ -1,6 +1,7 @@
 package hostinfo
 
 import (
+	"cmp"
 	"os"
 
 	"golang.org/x/sys/unix"
@@ -19,26 +20,36 @@ type Feature struct {
 
 // Features tests for the required kernel features in a temporary namespace.
 func Features() []Feature {
-	before := []Feature{{"release", tryRelease()}, {"ends of processes", tryProcess()}}
-	names := []string{"network namespaces", "bridge", "veth", "VXLAN", "nf_tables", "IPv6"}
-	out := make([]Feature, len(names))
-	for i := range out {
-		out[i].Name = names[i]
+	features := []Feature{
+		{Name: "release", Err: tryRelease()},
+		{Name: "ends of processes", Err: tryPidfd()},
 	}
-	err := netns.Temporary(func() error {
-		out[1].Err = tryDevice(datapath.Bridge)
-		out[2].Err = tryDevice(datapath.Veth)
-		out[3].Err = tryDevice(datapath.VXLAN)
-		out[4].Err = nft.TryAllowlist()
-		out[5].Err = rtnl.TryIPv6()
+
+	errs := make([]error, len(networkFeatures))
+	nsErr := netns.Temporary(func() error {
+		for i, f := range networkFeatures {
+			errs[i] = f.try()
+		}
 		return nil
 	})
-	if err != nil {
-		for i := range out {
-			out[i].Err = err
-		}
+
+	features = append(features, Feature{Name: "network namespaces", Err: nsErr})
+	for i, f := range networkFeatures {
+		features = append(features, Feature{Name: f.name, Err: cmp.Or(nsErr, errs[i])})
 	}
-	return append(before, out...)
+	return features
+}
+
+// networkFeatures are tested in the calling thread's namespace, which they modify.
+var networkFeatures = []struct {
+	name string
+	try  func() error
+}{
+	{"bridge", func() error { return tryDevice(datapath.Bridge) }},
+	{"veth", func() error { return tryDevice(datapath.Veth) }},
+	{"VXLAN", func() error { return tryDevice(datapath.VXLAN) }},
+	{"nf_tables", nft.TryAllowlist},
+	{"IPv6", rtnl.TryIPv6},
 }
 
 func tryDevice(kind datapath.Kind) error {
@@ -49,8 +60,8 @@ func tryDevice(kind datapath.Kind) error {
 	return nil
 }
 
-// tryProcess tests for pidfd_open(2), which heddle uses to detect that a workload has exited.
-func tryProcess() error {
+// tryPidfd tests for pidfd_open(2), which heddle uses to detect that a workload has exited.
+func tryPidfd() error {
 	fd, err := unix.PidfdOpen(os.Getpid(), 0)
 	if err != nil {
 		return datapath.Errorf(datapath.Unsupported,

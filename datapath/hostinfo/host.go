@@ -17,9 +17,9 @@ type Host struct {
 	wireguard []string // command that runs a userspace WireGuard device
 }
 
-// New returns a Host that reads nftables through tables.
+// New returns a Host. It uses tables to recognize heddle's own changes to nftables.
 func New(resolver netns.Resolver, tables *nft.Tables, wireguard []string) *Host {
-	return &Host{resolver, tables, wireguard}
+	return &Host{resolver: resolver, tables: tables, wireguard: wireguard}
 }
 
 // open returns a new connection to a namespace, so that concurrent callers do not share one.

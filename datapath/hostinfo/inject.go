@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"syscall"
 	"time"
@@ -22,35 +21,35 @@ type Injection struct {
 	From, To datapath.MAC
 }
 
-const (
-	etherHead              = 14
-	tcpSYN, tcpRST, tcpACK = 0x02, 0x04, 0x10
-)
-
 // InjectProbe is like SendProbe for a sender that has no namespace. The machine also receives the
 // reply. It has no socket for it, so it resets a TCP connection that was accepted.
 func (t Tracer) InjectProbe(ctx context.Context, in Injection, p Probe, port uint16) error {
 	if p.From.BitLen() != p.To.BitLen() {
 		return fmt.Errorf("cannot send a probe to %s: the virtual machine has no address in that family", p.To)
 	}
+
 	socket, err := listenAt(t.resolver, datapath.ListenPoint{Link: in.Link}, replyFilter(p))
 	if err != nil {
 		return fmt.Errorf("failed to send a probe on %s: %w", in.Link, err)
 	}
 	defer socket.Close()
-	defer context.AfterFunc(ctx, func() { socket.Close() })()
+	stop := context.AfterFunc(ctx, func() { socket.Close() })
+	defer stop()
+
 	frame := p.frame(in, port)
-	for b := make([]byte, snapSize); ctx.Err() == nil; {
+	buf := make([]byte, snapSize)
+	for ctx.Err() == nil {
 		if _, err := socket.Write(frame); err != nil && ctx.Err() == nil {
 			return fmt.Errorf("failed to send a probe on %s: %w", in.Link, err)
 		}
-		_ = socket.SetReadDeadline(time.Now().Add(echoInterval))
+
+		_ = socket.SetReadDeadline(time.Now().Add(resendInterval))
 		for {
-			n, err := socket.Read(b)
+			n, err := socket.Read(buf)
 			if err != nil {
 				break
 			}
-			if isReply, err := p.outcome(b[min(n, etherHead):n]); isReply {
+			if isReply, err := p.outcome(buf[min(n, ethernetSize):n]); isReply {
 				return err
 			}
 		}
@@ -60,75 +59,100 @@ func (t Tracer) InjectProbe(ctx context.Context, in Injection, p Probe, port uin
 
 // frame returns the probe as an Ethernet frame. port is ignored for ICMP.
 func (p Probe) frame(in Injection, port uint16) []byte {
-	l, be := p.layout(), binary.BigEndian
-	b, sumAt := be.AppendUint16(be.AppendUint16(nil, p.Mark), port), 6
+	etherType := uint16(unix.ETH_P_IPV6)
+	if p.To.Is4() {
+		etherType = unix.ETH_P_IP
+	}
+	payload := p.payload(port)
+	return slices.Concat(in.To[:], in.From[:], binary.BigEndian.AppendUint16(nil, etherType),
+		p.ipHeader(len(payload)), payload)
+}
+
+// payload returns what follows the probe's IP header.
+func (p Probe) payload(port uint16) []byte {
+	var b []byte
+	var checksumAt int
 	switch p.Proto {
 	case "tcp":
-		b, sumAt = be.AppendUint32(b, rand.Uint32()), 16
-		b = append(b, 0, 0, 0, 0, 5<<4, tcpSYN, 4, 0, 0, 0, 0, 0) // no options, and a window of 1024
+		b, checksumAt = synSegment(p.Mark, port), tcpChecksumAt
 	case "udp":
-		b = append(append(b, 0, byte(8+len(probeText)), 0, 0), probeText...)
+		b, checksumAt = udpDatagram(p.Mark, port, probeText), udpChecksumAt
 	default:
-		b, sumAt = append(be.AppendUint16([]byte{l.request, 0, 0, 0}, p.Mark), 0, 0), 2
+		b, checksumAt = p.family().echoMessage(p.Mark, 0, icmpSize), icmpChecksumAt
 	}
-	sum := arp.TransportChecksum(p.From, p.To, l.number, b)
-	if l.number == unix.IPPROTO_ICMP { // it has no pseudo-header
+
+	sum := arp.TransportChecksum(p.From, p.To, p.protocol(), b)
+	if p.protocol() == unix.IPPROTO_ICMP { // it has no pseudo-header
 		sum = arp.Checksum(b)
 	}
 	if sum == 0 && p.Proto == "udp" { // zero means that there is no checksum (RFC 768)
 		sum = 0xffff
 	}
-	be.PutUint16(b[sumAt:], sum)
-
-	const hops, dontFragment = 64, 0x40
-	etherType, addrs := uint16(unix.ETH_P_IPV6), append(p.From.AsSlice(), p.To.AsSlice()...)
-	ip := append([]byte{l.version, 0, 0, 0, 0, byte(len(b)), l.number, hops}, addrs...)
-	if p.To.Is4() {
-		etherType = unix.ETH_P_IP
-		ip = append([]byte{l.version | 5, 0, 0, byte(l.head + len(b)), 0, 0, dontFragment, 0, hops, l.number, 0, 0}, addrs...)
-		be.PutUint16(ip[10:], arp.Checksum(ip))
-	}
-	return slices.Concat(in.To[:], in.From[:], be.AppendUint16(nil, etherType), ip, b)
+	binary.BigEndian.PutUint16(b[checksumAt:], sum)
+	return b
 }
 
-// unreachable returns ICMP's protocol number, and its type and code for "port unreachable".
-func (p Probe) unreachable() (proto, typ, code byte) {
-	if p.To.Is6() {
-		return unix.IPPROTO_ICMPV6, 1, 4
+// ipHeader returns the probe's IP header. The packet must be shorter than 256 bytes.
+func (p Probe) ipHeader(payloadSize int) []byte {
+	const hops, dontFragment, checksumAt = 64, 0x40, 10
+	addrs := slices.Concat(p.From.AsSlice(), p.To.AsSlice())
+	if !p.To.Is4() {
+		return append([]byte{ipv6.version, 0, 0, 0, 0, byte(payloadSize), p.protocol(), hops}, addrs...)
 	}
-	return unix.IPPROTO_ICMP, 3, 3
+
+	headerWords, size := byte(ipv4.headerSize/4), byte(ipv4.headerSize+payloadSize)
+	header := []byte{ipv4.version | headerWords, 0, 0, size, 0, 0, dontFragment, 0, hops, p.protocol(), 0, 0}
+	header = append(header, addrs...)
+	binary.BigEndian.PutUint16(header[checksumAt:], arp.Checksum(header))
+	return header
 }
 
 // replyFilter accepts the Ethernet frames with the probe's mark, and all "port unreachable" messages.
 func replyFilter(p Probe) sockfilter.Program {
-	l := p.layout()
-	proto, typ, code := p.unreachable()
+	family := p.family()
+	icmpAt := ethernetSize + family.headerSize
 	unreachable := sockfilter.All{
-		sockfilter.Uint8(etherHead + l.proto).Is(uint32(proto)),
-		sockfilter.Uint16(etherHead + l.head).Is(uint32(typ)<<8 | uint32(code)),
+		sockfilter.Uint8(ethernetSize + family.protocolAt).Is(uint32(family.icmp)),
+		sockfilter.Uint16(icmpAt).Is(uint32(family.unreachableType)<<8 | uint32(family.unreachableCode)),
 	}
-	return sockfilter.Accept(snapSize, append([]sockfilter.All{unreachable}, p.conditions(etherHead)...)...)
+	return sockfilter.Accept(snapSize, append([]sockfilter.All{unreachable}, p.conditions(ethernetSize)...)...)
 }
 
 // outcome reports whether an IP packet is a reply to the probe. The error is ECONNREFUSED if the
 // reply says that the port is closed.
-func (p Probe) outcome(ip []byte) (isReply bool, err error) {
-	const flagsAt = 13
-	l := p.layout()
-	proto, typ, code := p.unreachable()
-	if len(ip) >= l.head+8 && ip[l.proto] == proto && ip[l.head] == typ && ip[l.head+1] == code {
-		if i, reply := find(ip[l.head+8:], []Probe{p}); i == 0 && !reply { // it quotes the probe
-			return true, syscall.ECONNREFUSED
-		}
-	}
-	if _, isReply = find(ip, []Probe{p}); !isReply || p.Proto != "tcp" {
-		return isReply, nil
-	}
-	switch {
-	case len(ip) <= l.head+flagsAt:
-		return false, nil
-	case ip[l.head+flagsAt]&tcpRST != 0:
+func (p Probe) outcome(packet []byte) (isReply bool, err error) {
+	if quotesProbe, _ := p.matches(p.family().undeliveredPacket(packet)); quotesProbe {
 		return true, syscall.ECONNREFUSED
 	}
-	return ip[l.head+flagsAt]&(tcpSYN|tcpACK) == tcpSYN|tcpACK, nil
+
+	isRequest, isReply := p.matches(packet)
+	if isRequest || !isReply {
+		return false, nil
+	}
+	if p.Proto != "tcp" {
+		return true, nil
+	}
+
+	segment := packet[p.family().headerSize:]
+	if len(segment) <= tcpFlagsAt {
+		return false, nil
+	}
+	flags := segment[tcpFlagsAt]
+	if flags&tcpRST != 0 {
+		return true, syscall.ECONNREFUSED
+	}
+	return flags&(tcpSYN|tcpACK) == tcpSYN|tcpACK, nil
+}
+
+// undeliveredPacket returns the packet that a "port unreachable" message quotes, or nil if packet is
+// something else.
+func (f ipFamily) undeliveredPacket(packet []byte) []byte {
+	if len(packet) < f.headerSize+icmpSize || packet[f.protocolAt] != f.icmp {
+		return nil
+	}
+	message := packet[f.headerSize:]
+	if message[0] != f.unreachableType || message[1] != f.unreachableCode {
+		return nil
+	}
+	return message[icmpSize:]
 }

@@ -15,22 +15,24 @@ func (h *Host) ShaperDropped(ns datapath.NS) (map[string]uint64, error) {
 		return nil, err
 	}
 	defer c.Close()
+
 	links, err := c.Links()
 	if err != nil {
 		return nil, err
 	}
 	qdiscs, err := c.Shapers()
-	all := map[string]uint64{}
+
+	dropped := map[string]uint64{}
 	for _, l := range links {
 		if q, shaped := qdiscs[l.Index]; shaped {
-			all[l.Name] = q.Dropped
+			dropped[l.Name] = q.Dropped
 		}
 	}
-	return all, err
+	return dropped, err
 }
 
 // MulticastSent returns about how many multicast and broadcast packets a namespace has sent, without
-// those of neighbour discovery and MLD. The kernel counts IPv4 only for the whole namespace, and IPv6
+// those of neighbor discovery and MLD. The kernel counts IPv4 only for the whole namespace, and IPv6
 // for the given link.
 func (h *Host) MulticastSent(ns datapath.NS, link string) (ipv4, ipv6 uint64, err error) {
 	var netstat, snmp6 []byte
@@ -42,7 +44,8 @@ func (h *Host) MulticastSent(ns datapath.NS, link string) (ipv4, ipv6 uint64, er
 	return groupPackets4(string(netstat)), groupPackets6(string(snmp6)), err
 }
 
-// groupPackets4 evaluates /proc/net/netstat, in which a line of names precedes each line of values.
+// groupPackets4 returns the multicast and broadcast packets sent according to /proc/net/netstat, in
+// which a line of names precedes each line of values.
 func groupPackets4(netstat string) (sent uint64) {
 	var names []string
 	for line := range strings.Lines(netstat) {
@@ -53,6 +56,7 @@ func groupPackets4(netstat string) (sent uint64) {
 			names = strings.Fields(line)
 			continue
 		}
+
 		for i, value := range strings.Fields(line) {
 			if i < len(names) && (names[i] == "OutMcastPkts" || names[i] == "OutBcastPkts") {
 				n, _ := strconv.ParseUint(value, 10, 64)
@@ -63,18 +67,20 @@ func groupPackets4(netstat string) (sent uint64) {
 	return sent
 }
 
-// groupPackets6 evaluates a file in /proc/net/dev_snmp6. Some neighbour discovery is unicast, so the
-// result may be too low.
+// groupPackets6 returns the multicast packets sent according to a file in /proc/net/dev_snmp6, less
+// control traffic. Some neighbor discovery is unicast, so the result may be too low.
 func groupPackets6(snmp6 string) uint64 {
 	var all, control uint64
 	for line := range strings.Lines(snmp6) {
 		name, value, _ := strings.Cut(strings.Join(strings.Fields(line), " "), " ")
 		n, _ := strconv.ParseUint(value, 10, 64)
+
 		switch name {
 		case "Ip6OutMcastPkts":
 			all = n
 		case "Icmp6OutGroupMembResponses", "Icmp6OutGroupMembReductions", "Icmp6OutMLDv2Reports",
-			"Icmp6OutRouterSolicits", "Icmp6OutNeighborSolicits", "Icmp6OutNeighborAdvertisements", "Ip6OutDiscards":
+			"Icmp6OutRouterSolicits", "Icmp6OutNeighborSolicits", "Icmp6OutNeighborAdvertisements",
+			"Ip6OutDiscards":
 			control += n
 		}
 	}

@@ -17,23 +17,27 @@ func (h *Host) Links() (map[string][]netip.Prefix, error) {
 		return nil, err
 	}
 	defer c.Close()
+
 	links, err := c.Links()
 	if err != nil {
 		return nil, err
 	}
-	all, names := map[string][]netip.Prefix{}, map[int32]string{}
+	prefixes := map[string][]netip.Prefix{}
+	names := map[int32]string{}
 	for _, l := range links {
 		if !l.Ours() || l.Kind == string(datapath.VLAN) {
-			all[l.Name], names[l.Index] = nil, l.Name
+			prefixes[l.Name] = nil // it is listed even without an address
+			names[l.Index] = l.Name
 		}
 	}
+
 	addrs, err := c.Addresses()
 	for _, a := range addrs {
 		if name := names[a.Index]; name != "" {
-			all[name] = append(all[name], a.Prefix)
+			prefixes[name] = append(prefixes[name], a.Prefix)
 		}
 	}
-	return all, err
+	return prefixes, err
 }
 
 // LinkNames returns the names of all links in a namespace.
@@ -43,6 +47,7 @@ func (h *Host) LinkNames(ns datapath.NS) ([]string, error) {
 		return nil, err
 	}
 	defer c.Close()
+
 	links, err := c.Links()
 	names := make([]string, 0, len(links))
 	for _, l := range links {
@@ -58,6 +63,7 @@ func (h *Host) LinkStates() (map[string]string, error) {
 		return nil, err
 	}
 	defer c.Close()
+
 	links, err := c.Links()
 	states := make(map[string]string, len(links))
 	for _, l := range links {
@@ -76,6 +82,7 @@ func (h *Host) LinkOf(path string, owner datapath.Owner) (ns datapath.NS, link s
 	}
 	defer c.Close()
 	ns.Inode = c.Inode
+
 	links, err := c.Links()
 	for _, l := range links {
 		if l.Owner() == owner && l.Up {
@@ -89,18 +96,19 @@ func (h *Host) LinkOf(path string, owner datapath.Owner) (ns datapath.NS, link s
 // Settings reads files under /proc/sys in a namespace. It omits those that the kernel does not
 // have.
 func (h *Host) Settings(ns datapath.NS, paths ...string) (map[string]string, error) {
-	out := map[string]string{}
+	values := map[string]string{}
 	err := h.resolver.Do(ns, func() error {
-		for _, p := range paths {
-			value, err := sysctl.Read(p)
-			if err != nil && !errors.Is(err, os.ErrNotExist) {
+		for _, path := range paths {
+			value, err := sysctl.Read(path)
+			if errors.Is(err, os.ErrNotExist) {
+				continue
+			}
+			if err != nil {
 				return err
 			}
-			if err == nil {
-				out[p] = value
-			}
+			values[path] = value
 		}
 		return nil
 	})
-	return out, err
+	return values, err
 }

@@ -33,37 +33,44 @@ func (h *Host) Listen(
 	if err != nil {
 		return fmt.Errorf("failed to listen for ARP and NDP on %s/%s: %w", at.NS, at.Link, err)
 	}
-	defer context.AfterFunc(ctx, func() { socket.Close() })()
+	stop := context.AfterFunc(ctx, func() { socket.Close() })
+	defer stop()
 	defer socket.Close()
 	report(datapath.Announced{})
-	next := time.Time{}
-	for b := make([]byte, 128); ctx.Err() == nil; {
-		if now := time.Now(); now.After(next) {
-			next = now.Add(probeInterval)
-			for _, ip := range at.Addrs {
-				own := slices.IndexFunc(at.From, func(a netip.Addr) bool {
-					return a.Is4() == ip.Is4()
-				})
-				if own >= 0 {
-					_, _ = socket.Write(arp.Request(ip, at.From[own], at.MAC)) // retried at the next interval
-				}
-			}
-			if err := socket.SetReadDeadline(next); err != nil {
+
+	var nextProbe time.Time
+	frame := make([]byte, 128)
+	for ctx.Err() == nil {
+		if now := time.Now(); now.After(nextProbe) {
+			nextProbe = now.Add(probeInterval)
+			probeAddrs(socket, at)
+			if err := socket.SetReadDeadline(nextProbe); err != nil {
 				return err
 			}
 		}
-		n, err := socket.Read(b)
+
+		n, err := socket.Read(frame)
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			continue
 		}
 		if err != nil {
 			return cmp.Or(ctx.Err(), err)
 		}
-		if a, ok := arp.Read(b[:n]); ok && slices.Contains(at.Addrs, a.IP) {
-			report(a)
+		if claim, ok := arp.Read(frame[:n]); ok && slices.Contains(at.Addrs, claim.IP) {
+			report(claim)
 		}
 	}
 	return ctx.Err()
+}
+
+// probeAddrs sends a request for each address for which there is a source of the same family.
+func probeAddrs(socket *os.File, at datapath.ListenPoint) {
+	for _, ip := range at.Addrs {
+		source := slices.IndexFunc(at.From, func(a netip.Addr) bool { return a.Is4() == ip.Is4() })
+		if source >= 0 {
+			_, _ = socket.Write(arp.Request(ip, at.From[source], at.MAC)) // retried at the next interval
+		}
+	}
 }
 
 // listenAt opens a packet socket on a link. It can send, and it receives the incoming frames that
@@ -77,7 +84,10 @@ func listenAt(
 			return err
 		}
 		socket, err = afpacket.Open(afpacket.Config{
-			Link: link.Index, Protocol: unix.ETH_P_ALL, Filter: filter, IncomingOnly: true,
+			Link:         link.Index,
+			Protocol:     unix.ETH_P_ALL,
+			Filter:       filter,
+			IncomingOnly: true,
 		})
 		return err
 	})

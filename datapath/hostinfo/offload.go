@@ -18,70 +18,89 @@ type Offload struct {
 	Fixed bool // cannot be changed
 }
 
-// Commands and structures of SIOCETHTOOL (linux/ethtool.h).
+// Constants of linux/ethtool.h that package unix lacks.
 const (
-	ethtoolStrings    = 0x1b
-	ethtoolSetInfo    = 0x37
-	ethtoolFeatures   = 0x3a
-	ethtoolSet        = 4 // ETH_SS_FEATURES
-	ethtoolNameLength = 32
-	featureWords      = 4 // available, requested, active, never changed
+	featureStringSet = 4  // ETH_SS_FEATURES
+	featureNameSize  = 32 // ETH_GSTRING_LEN
 )
 
 // Offloads returns the offload features of a host device by their ethtool(8) names.
-func (h *Host) Offloads(link string) (out map[string]Offload, err error) {
+func (h *Host) Offloads(link string) (offloads map[string]Offload, err error) {
 	err = h.resolver.Do(datapath.NS{}, func() error {
 		names, err := featureNames(link)
 		if err != nil {
 			return err
 		}
-		blocks := (len(names) + 31) / 32
-		b := make([]byte, 8+blocks*featureWords*4)
-		binary.NativeEndian.PutUint32(b, ethtoolFeatures)
-		binary.NativeEndian.PutUint32(b[4:], uint32(blocks))
-		if err := ethtool(link, b); err != nil {
-			return err
-		}
-		out = map[string]Offload{}
-		for i, name := range names {
-			words := b[8+i/32*featureWords*4:]
-			has := func(word int) bool { return netlink.U32(words[word*4:])&(1<<(i%32)) != 0 }
-			out[name] = Offload{On: has(2), Fixed: !has(0) || has(3)}
-		}
-		return nil
+		offloads, err = featureStates(link, names)
+		return err
 	})
-	return out, err
+	return offloads, err
+}
+
+// featureStates returns the state of each feature of a device, given the names of all.
+func featureStates(link string, names []string) (map[string]Offload, error) {
+	// A struct ethtool_gfeatures has the command, a count, and a block of four bitmaps for every 32
+	// features.
+	const headerSize, blockSize, featuresPerBlock = 8, 16, 32
+	const availableAt, activeAt, neverChangedAt = 0, 8, 12
+
+	blocks := (len(names) + featuresPerBlock - 1) / featuresPerBlock
+	command := make([]byte, headerSize+blocks*blockSize)
+	binary.NativeEndian.PutUint32(command, unix.ETHTOOL_GFEATURES)
+	binary.NativeEndian.PutUint32(command[4:], uint32(blocks))
+	if err := ethtool(link, command); err != nil {
+		return nil, err
+	}
+
+	offloads := map[string]Offload{}
+	for i, name := range names {
+		block := command[headerSize+i/featuresPerBlock*blockSize:]
+		isSet := func(bitmapAt int) bool { return netlink.U32(block[bitmapAt:])&(1<<(i%featuresPerBlock)) != 0 }
+		offloads[name] = Offload{On: isSet(activeAt), Fixed: !isSet(availableAt) || isSet(neverChangedAt)}
+	}
+	return offloads, nil
 }
 
 func featureNames(link string) ([]string, error) {
-	info := make([]byte, 4+4+8+4)
-	binary.NativeEndian.PutUint32(info, ethtoolSetInfo)
-	binary.NativeEndian.PutUint64(info[8:], 1<<ethtoolSet)
-	if err := ethtool(link, info); err != nil {
+	count, err := featureCount(link)
+	if err != nil {
 		return nil, err
 	}
-	count := int(netlink.U32(info[16:]))
-	b := make([]byte, 12+count*ethtoolNameLength)
-	binary.NativeEndian.PutUint32(b, ethtoolStrings)
-	binary.NativeEndian.PutUint32(b[4:], ethtoolSet)
-	binary.NativeEndian.PutUint32(b[8:], uint32(count))
-	if err := ethtool(link, b); err != nil {
+
+	const headerSize = 12 // of struct ethtool_gstrings: the command, the string set and the count
+	command := make([]byte, headerSize+count*featureNameSize)
+	binary.NativeEndian.PutUint32(command, unix.ETHTOOL_GSTRINGS)
+	binary.NativeEndian.PutUint32(command[4:], featureStringSet)
+	binary.NativeEndian.PutUint32(command[8:], uint32(count))
+	if err := ethtool(link, command); err != nil {
 		return nil, err
 	}
+
 	names := make([]string, count)
 	for i := range names {
-		names[i] = netlink.Text(b[12+i*ethtoolNameLength:][:ethtoolNameLength])
+		names[i] = netlink.Text(command[headerSize+i*featureNameSize:][:featureNameSize])
 	}
 	return names, nil
 }
 
+func featureCount(link string) (int, error) {
+	const setMaskAt, countAt = 8, 16 // in struct ethtool_sset_info
+	command := make([]byte, countAt+4)
+	binary.NativeEndian.PutUint32(command, unix.ETHTOOL_GSSET_INFO)
+	binary.NativeEndian.PutUint64(command[setMaskAt:], 1<<featureStringSet)
+
+	err := ethtool(link, command)
+	return int(netlink.U32(command[countAt:])), err
+}
+
 // ethtool runs one SIOCETHTOOL command on a device in the calling thread's namespace.
 func ethtool(link string, command []byte) error {
-	s, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return fmt.Errorf("failed to open a socket for ethtool: %w", err)
 	}
-	defer unix.Close(s)
+	defer unix.Close(fd)
+
 	var req struct { // struct ifreq
 		name [unix.IFNAMSIZ]byte
 		data unsafe.Pointer
@@ -89,7 +108,8 @@ func ethtool(link string, command []byte) error {
 	}
 	copy(req.name[:unix.IFNAMSIZ-1], link)
 	req.data = unsafe.Pointer(&command[0])
-	_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(s), unix.SIOCETHTOOL,
+
+	_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), unix.SIOCETHTOOL,
 		uintptr(unsafe.Pointer(&req)))
 	runtime.KeepAlive(command)
 	if errno != 0 {

@@ -8,7 +8,6 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/netip"
-	"slices"
 	"sync"
 	"syscall"
 
@@ -33,100 +32,108 @@ const discardPort = 9 // rarely has a listener
 // answered or ctx is done.
 func (h *Host) CheckOffload(
 	ctx context.Context, ns datapath.NS, from, to netip.Addr,
-) (f OffloadResult, err error) {
-	family := map[bool]string{true: "4", false: "6"}[to.Is4()]
-	var echo, rawUDP, rawTCP *net.IPConn
-	var udp *net.UDPConn
-	err = h.resolver.Do(ns, func() (err error) {
-		open := func(c **net.IPConn, network string) {
-			if err == nil {
-				*c, err = dialIP(network, from, to)
-			}
-		}
-		open(&rawUDP, "ip"+family+":udp")
-		open(&rawTCP, "ip"+family+":tcp")
-		if err == nil {
-			echo, err = dialEcho(from, to)
-		}
-		if err == nil {
-			udp, err = net.DialUDP("udp"+family,
-				net.UDPAddrFromAddrPort(netip.AddrPortFrom(from, 0)),
-				net.UDPAddrFromAddrPort(netip.AddrPortFrom(to, discardPort)))
-		}
-		return err
-	})
-	for _, c := range []*net.IPConn{echo, rawUDP, rawTCP} {
-		if c != nil {
-			defer c.Close()
-		}
+) (result OffloadResult, err error) {
+	var sockets offloadSockets
+	defer sockets.close()
+	if err := h.resolver.Do(ns, func() error { return sockets.open(from, to) }); err != nil {
+		return result, fmt.Errorf("failed to open sockets for test packets from %s to %s: %w", from, to, err)
 	}
-	if err != nil {
-		return f, fmt.Errorf("failed to open sockets for test packets from %s to %s: %w", from, to, err)
-	}
-	defer udp.Close()
+
 	var wg sync.WaitGroup
-	wg.Go(func() { f.Echo = len(sendEchoes(ctx, echo, to, randomID(), []int{84})) > 0 })
-	wg.Go(func() { f.UDP = getsDatagramReply(ctx, udp, []byte("heddle doctor")) })
-	wg.Go(func() { f.SummedUDP = getsDatagramReply(ctx, rawUDP, checksummedUDP(from, to)) })
-	wg.Go(func() { f.SummedTCP = getsSYNReply(ctx, rawTCP, from, to) })
-	wg.Go(func() { f.TCP = h.connects(ctx, ns, from, to) })
+	wg.Go(func() { result.Echo = getsEchoReply(ctx, sockets.echo, to, randomID()) })
+	wg.Go(func() { result.UDP = getsDatagramReply(ctx, sockets.udp, []byte("heddle doctor")) })
+	wg.Go(func() { result.SummedUDP = getsDatagramReply(ctx, sockets.rawUDP, checksummedUDP(from, to)) })
+	wg.Go(func() { result.SummedTCP = getsSYNReply(ctx, sockets.rawTCP, from, to) })
+	wg.Go(func() { result.TCP = h.connects(ctx, ns, from, to) })
 	wg.Wait()
-	return f, nil
+	return result, nil
+}
+
+// offloadSockets are the sockets that send the test packets.
+type offloadSockets struct {
+	echo, rawUDP, rawTCP *net.IPConn
+	udp                  *net.UDPConn
+}
+
+// open opens the sockets in the calling thread's namespace. Call close even if it fails.
+func (s *offloadSockets) open(from, to netip.Addr) (err error) {
+	family := "6"
+	if to.Is4() {
+		family = "4"
+	}
+
+	if s.rawUDP, err = dialIP("ip"+family+":udp", from, to); err != nil {
+		return err
+	}
+	if s.rawTCP, err = dialIP("ip"+family+":tcp", from, to); err != nil {
+		return err
+	}
+	if s.echo, err = dialEcho(from, to); err != nil {
+		return err
+	}
+	s.udp, err = net.DialUDP("udp"+family,
+		net.UDPAddrFromAddrPort(netip.AddrPortFrom(from, 0)),
+		net.UDPAddrFromAddrPort(netip.AddrPortFrom(to, discardPort)))
+	return err
+}
+
+func (s *offloadSockets) close() {
+	for _, c := range []*net.IPConn{s.echo, s.rawUDP, s.rawTCP} {
+		if c != nil {
+			c.Close()
+		}
+	}
+	if s.udp != nil {
+		s.udp.Close()
+	}
 }
 
 // connects reports whether a TCP connection attempt is accepted or refused.
-func (h *Host) connects(ctx context.Context, ns datapath.NS, from, to netip.Addr) (yes bool) {
-	d := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0))}
+func (h *Host) connects(ctx context.Context, ns datapath.NS, from, to netip.Addr) (answered bool) {
+	dialer := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0))}
 	_ = h.resolver.Do(ns, func() error {
-		c, err := d.DialContext(ctx, "tcp", netip.AddrPortFrom(to, discardPort).String())
+		c, err := dialer.DialContext(ctx, "tcp", netip.AddrPortFrom(to, discardPort).String())
 		if err == nil {
 			c.Close()
 		}
-		yes = err == nil || errors.Is(err, syscall.ECONNREFUSED)
+		answered = err == nil || errors.Is(err, syscall.ECONNREFUSED)
 		return nil
 	})
-	return yes
+	return answered
 }
 
 // getsDatagramReply reports whether a datagram gets a reply, including "port unreachable".
-func getsDatagramReply(ctx context.Context, c net.Conn, b []byte) (yes bool) {
-	err := exchange(ctx, c, func() { _, _ = c.Write(b) }, func(got []byte) bool {
-		yes = len(got) > 0
+func getsDatagramReply(ctx context.Context, c net.Conn, datagram []byte) (answered bool) {
+	err := exchange(ctx, c, func() { _, _ = c.Write(datagram) }, func(reply []byte) bool {
+		answered = len(reply) > 0
 		return true
 	})
-	return yes || errors.Is(err, syscall.ECONNREFUSED)
+	return answered || errors.Is(err, syscall.ECONNREFUSED)
 }
 
 // getsSYNReply reports whether the peer's kernel answers a raw TCP SYN. The local kernel has no
 // socket for the connection, so it resets it.
-func getsSYNReply(ctx context.Context, c *net.IPConn, from, to netip.Addr) (yes bool) {
-	b := checksummedSYN(from, to)
-	exchange(ctx, c, func() { _, _ = c.Write(b) }, func(got []byte) bool {
-		yes = len(got) >= 4 && slices.Equal(got[:2], b[2:4]) && slices.Equal(got[2:4], b[:2])
-		return yes
+func getsSYNReply(ctx context.Context, c *net.IPConn, from, to netip.Addr) (answered bool) {
+	syn := checksummedSYN(from, to)
+	exchange(ctx, c, func() { _, _ = c.Write(syn) }, func(reply []byte) bool {
+		answered = len(reply) >= 4 && sourcePort(reply) == destinationPort(syn) &&
+			destinationPort(reply) == sourcePort(syn)
+		return answered
 	})
-	return yes
+	return answered
 }
 
 // checksummedUDP returns a UDP datagram (RFC 768) to the discard port, with its checksum.
 func checksummedUDP(from, to netip.Addr) []byte {
-	b := append(make([]byte, 8), "heddle doctor."...)
-	binary.BigEndian.PutUint16(b, randomPort())
-	binary.BigEndian.PutUint16(b[2:], discardPort)
-	binary.BigEndian.PutUint16(b[4:], uint16(len(b)))
-	binary.BigEndian.PutUint16(b[6:], arp.TransportChecksum(from, to, unix.IPPROTO_UDP, b))
+	b := udpDatagram(randomPort(), discardPort, "heddle doctor.")
+	binary.BigEndian.PutUint16(b[udpChecksumAt:], arp.TransportChecksum(from, to, unix.IPPROTO_UDP, b))
 	return b
 }
 
 // checksummedSYN returns a TCP SYN (RFC 9293) to the discard port, with its checksum.
 func checksummedSYN(from, to netip.Addr) []byte {
-	b := make([]byte, 20)
-	binary.BigEndian.PutUint16(b, randomPort())
-	binary.BigEndian.PutUint16(b[2:], discardPort)
-	binary.BigEndian.PutUint32(b[4:], rand.Uint32())
-	b[12], b[13] = 5<<4, 0x02 // data offset in words; SYN flag
-	binary.BigEndian.PutUint16(b[14:], 1024)
-	binary.BigEndian.PutUint16(b[16:], arp.TransportChecksum(from, to, unix.IPPROTO_TCP, b))
+	b := synSegment(randomPort(), discardPort)
+	binary.BigEndian.PutUint16(b[tcpChecksumAt:], arp.TransportChecksum(from, to, unix.IPPROTO_TCP, b))
 	return b
 }
 

@@ -20,27 +20,33 @@ type Overlap struct {
 
 // Overlaps returns the host's addresses and its unicast routes, in any table, that overlap a range.
 // It leaves out heddle's own, and routes as wide as a VPN's split default route.
-func (h *Host) Overlaps(with netip.Prefix) (out []Overlap, err error) {
+func (h *Host) Overlaps(with netip.Prefix) (overlaps []Overlap, err error) {
 	c, err := h.open(datapath.NS{})
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
+
 	links, err := c.Links()
 	if err != nil {
 		return nil, err
 	}
-	names, ours := map[int32]string{}, map[int32]bool{}
+	names := map[int32]string{}
+	isOurs := map[int32]bool{}
 	for _, l := range links {
-		names[l.Index], ours[l.Index] = l.Name, l.Ours()
+		names[l.Index] = l.Name
+		isOurs[l.Index] = l.Ours()
 	}
+
 	routes, err := c.Routes()
 	for _, r := range routes {
 		local := r.Kind == unix.RTN_LOCAL
-		if (local || r.Kind == unix.RTN_UNICAST) && !r.Ours() && !ours[r.Link] &&
-			r.Prefix.Bits() >= minSubnetBits && r.Prefix.Overlaps(with) {
-			out = append(out, Overlap{r.Prefix, local, names[r.Link], r.Table})
+		if !local && r.Kind != unix.RTN_UNICAST || r.Ours() || isOurs[r.Link] {
+			continue
+		}
+		if r.Prefix.Bits() >= minSubnetBits && r.Prefix.Overlaps(with) {
+			overlaps = append(overlaps, Overlap{Prefix: r.Prefix, Local: local, Link: names[r.Link], Table: r.Table})
 		}
 	}
-	return out, err
+	return overlaps, err
 }

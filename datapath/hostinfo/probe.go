@@ -25,26 +25,14 @@ const probeText = "heddle trace"
 func (t Tracer) SendProbe(ctx context.Context, ns datapath.NS, p Probe, port uint16) error {
 	from, to := netip.AddrPortFrom(p.From, p.Mark), netip.AddrPortFrom(p.To, port)
 	if p.Proto == "tcp" {
-		d := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(from)}
-		return t.resolver.Do(ns, func() error {
-			c, err := d.DialContext(ctx, "tcp", to.String())
-			if err == nil {
-				// A reset ends the connection at once, whenever the server would have closed it.
-				_ = c.(*net.TCPConn).SetLinger(0)
-				return c.Close()
-			}
-			if ctx.Err() != nil {
-				err = ErrNoAnswer
-			}
-			return err
-		})
+		return t.resolver.Do(ns, func() error { return probeTCP(ctx, from, to) })
 	}
+
 	var echo *net.IPConn
 	var udp *net.UDPConn
 	err := t.resolver.Do(ns, func() (err error) {
 		if p.Proto == "udp" {
-			udp, err = net.DialUDP("udp", net.UDPAddrFromAddrPort(from),
-				net.UDPAddrFromAddrPort(to))
+			udp, err = net.DialUDP("udp", net.UDPAddrFromAddrPort(from), net.UDPAddrFromAddrPort(to))
 		} else {
 			echo, err = dialEcho(p.From, p.To)
 		}
@@ -53,15 +41,41 @@ func (t Tracer) SendProbe(ctx context.Context, ns datapath.NS, p Probe, port uin
 	if err != nil {
 		return fmt.Errorf("failed to send a probe from %s to %s: %w", p.From, to, err)
 	}
-	answered := false
+
 	if udp != nil {
 		defer udp.Close()
-		err = exchange(ctx, udp, func() { _, _ = udp.Write([]byte(probeText)) },
-			func(got []byte) bool { answered = len(got) > 0; return true })
-	} else {
-		defer echo.Close()
-		answered = len(sendEchoes(ctx, echo, p.To, p.Mark, []int{84})) > 0
+		return probeUDP(ctx, udp)
 	}
+	defer echo.Close()
+	if !getsEchoReply(ctx, echo, p.To, p.Mark) {
+		return ErrNoAnswer
+	}
+	return nil
+}
+
+// probeTCP connects from the calling thread's namespace.
+func probeTCP(ctx context.Context, from, to netip.AddrPort) error {
+	dialer := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(from)}
+	c, err := dialer.DialContext(ctx, "tcp", to.String())
+	if err != nil {
+		if ctx.Err() != nil {
+			return ErrNoAnswer
+		}
+		return err
+	}
+
+	// A reset ends the connection at once, whenever the server would have closed it.
+	_ = c.(*net.TCPConn).SetLinger(0)
+	return c.Close()
+}
+
+func probeUDP(ctx context.Context, c *net.UDPConn) error {
+	answered := false
+	err := exchange(ctx, c, func() { _, _ = c.Write([]byte(probeText)) }, func(reply []byte) bool {
+		answered = len(reply) > 0
+		return true
+	})
+
 	switch {
 	case answered:
 		return nil
@@ -80,28 +94,31 @@ type RouteResult struct {
 }
 
 // LookupRoute looks up the route to an address in a namespace.
-func (t Tracer) LookupRoute(ns datapath.NS, a netip.Addr) (w RouteResult, err error) {
+func (t Tracer) LookupRoute(ns datapath.NS, addr netip.Addr) (result RouteResult, err error) {
 	c, err := t.open(ns)
 	if err != nil {
-		return w, err
+		return result, err
 	}
 	defer c.Close()
-	r, err := c.RouteTo(a)
-	if w.Sink = blackholeKind(r, err); w.Sink != "" && a.IsValid() {
+
+	route, err := c.RouteTo(addr)
+	result.Sink = blackholeKind(route, err)
+	if result.Sink != "" && addr.IsValid() {
 		routes, err := c.Routes()
-		w.SinkRoute = blackholeRoute(routes, w.Sink, a)
-		return w, err
+		result.SinkRoute = blackholeRoute(routes, result.Sink, addr)
+		return result, err
 	}
 	if err != nil {
-		return RouteResult{}, fmt.Errorf("failed to look up the route to %s: %w", a, err)
+		return RouteResult{}, fmt.Errorf("failed to look up the route to %s: %w", addr, err)
 	}
+
 	links, err := c.Links()
 	for _, l := range links {
-		if l.Index == r.Link {
-			w.Link = l.Name
+		if l.Index == route.Link {
+			result.Link = l.Name
 		}
 	}
-	return w, err
+	return result, err
 }
 
 // LinkState returns "up", "down" or "no carrier", or "" if the link does not exist.
@@ -111,6 +128,7 @@ func (t Tracer) LinkState(ns datapath.NS, name string) (string, error) {
 		return "", err
 	}
 	defer c.Close()
+
 	links, err := c.Links()
 	for _, l := range links {
 		if l.Name == name {
@@ -121,14 +139,16 @@ func (t Tracer) LinkState(ns datapath.NS, name string) (string, error) {
 }
 
 // Listens reports whether a process in a namespace listens on a port and address.
-func (t Tracer) Listens(ns datapath.NS, at datapath.Port) (yes bool, err error) {
+func (t Tracer) Listens(ns datapath.NS, at datapath.Port) (found bool, err error) {
 	err = t.resolver.Do(ns, func() error {
 		eachSocket(at.Proto, func(s socket) bool {
-			yes = yes ||
-				s.listening && s.at.Port == at.Port && (!s.at.At.IsValid() || s.at.At == at.At)
-			return !yes && (s.listening || at.Proto != "tcp")
+			coversAddr := !s.local.At.IsValid() || s.local.At == at.At
+			if s.listening && s.local.Port == at.Port && coversAddr {
+				found = true
+			}
+			return !found && (s.listening || at.Proto != "tcp") // listening TCP sockets come first
 		})
 		return nil
 	})
-	return yes, err
+	return found, err
 }

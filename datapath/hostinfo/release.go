@@ -13,14 +13,14 @@ type version struct{ major, minor int }
 
 var (
 	// minVersion is the oldest supported version.
-	minVersion = version{5, 10}
+	minVersion = version{major: 5, minor: 10}
 	// scrubVersion is the first version with commit c43272299488, "bpf: Scrub packet on
 	// bpf_redirect_peer". Some stable kernels have a backport, which the number does not reveal.
-	scrubVersion = version{6, 15}
+	scrubVersion = version{major: 6, minor: 15}
 )
 
-func (v version) atLeast(o version) bool {
-	return v.major > o.major || v.major == o.major && v.minor >= o.minor
+func (v version) atLeast(other version) bool {
+	return v.major > other.major || v.major == other.major && v.minor >= other.minor
 }
 
 // parseRelease parses a release string from uname(2), such as "6.1.0-37-amd64".
@@ -62,7 +62,7 @@ func checkRelease(release string) error {
 func OlderThan(major, minor int) (release string, older bool) {
 	release, _ = kernelRelease()
 	v, ok := parseRelease(release)
-	return release, ok && !v.atLeast(version{major, minor})
+	return release, ok && !v.atLeast(version{major: major, minor: minor})
 }
 
 // ScrubsRedirects reports whether the running kernel is known to reset a packet's conntrack state in

@@ -1,6 +1,7 @@
 package hostinfo
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -22,42 +23,39 @@ func (h *Host) Routes() ([]netip.Prefix, error) {
 		return nil, err
 	}
 	defer c.Close()
+
 	links, err := c.Links()
 	if err != nil {
 		return nil, err
 	}
-	ours := map[int32]bool{}
+	isOurs := map[int32]bool{}
 	for _, l := range links {
-		ours[l.Index] = l.Ours()
+		isOurs[l.Index] = l.Ours()
 	}
-	var all []netip.Prefix
+
+	var destinations []netip.Prefix
 	routes, err := c.Routes()
 	for _, r := range routes {
 		dst := r.Prefix.Addr()
-		if r.Table == unix.RT_TABLE_MAIN && r.Kind == unix.RTN_UNICAST && !ours[r.Link] &&
-			r.Prefix.Bits() >= minSubnetBits &&
-			!dst.IsLinkLocalUnicast() && !dst.IsMulticast() {
-			all = append(all, r.Prefix.Masked())
+		isSubnet := r.Prefix.Bits() >= minSubnetBits && !dst.IsLinkLocalUnicast() && !dst.IsMulticast()
+		if isSubnet && r.Table == unix.RT_TABLE_MAIN && r.Kind == unix.RTN_UNICAST && !isOurs[r.Link] {
+			destinations = append(destinations, r.Prefix.Masked())
 		}
 	}
-	return widest(all), err
+	return widest(destinations), err
 }
 
 // widest sorts prefixes by length and address, and omits those contained in another.
-func widest(all []netip.Prefix) []netip.Prefix {
-	slices.SortFunc(all, func(a, b netip.Prefix) int {
-		if a.Bits() != b.Bits() {
-			return a.Bits() - b.Bits()
-		}
-		return a.Addr().Compare(b.Addr())
+func widest(prefixes []netip.Prefix) (kept []netip.Prefix) {
+	slices.SortFunc(prefixes, func(a, b netip.Prefix) int {
+		return cmp.Or(a.Bits()-b.Bits(), a.Addr().Compare(b.Addr()))
 	})
-	var out []netip.Prefix
-	for _, p := range all {
-		if !slices.ContainsFunc(out, func(o netip.Prefix) bool { return o.Overlaps(p) }) {
-			out = append(out, p)
+	for _, p := range prefixes {
+		if !slices.ContainsFunc(kept, p.Overlaps) {
+			kept = append(kept, p)
 		}
 	}
-	return out
+	return kept
 }
 
 // Path is the host's route to an address.
@@ -67,21 +65,23 @@ type Path struct {
 }
 
 // PathTo looks up the host's route to an address.
-func (h *Host) PathTo(a netip.Addr) (p Path, err error) {
+func (h *Host) PathTo(addr netip.Addr) (path Path, err error) {
 	c, err := h.open(datapath.NS{})
 	if err != nil {
-		return p, err
+		return path, err
 	}
 	defer c.Close()
-	r, err := c.RouteTo(a)
+
+	route, err := c.RouteTo(addr)
 	if err != nil {
-		return p, fmt.Errorf("failed to look up the route to %s: %w", a, err)
+		return path, fmt.Errorf("failed to look up the route to %s: %w", addr, err)
 	}
+
 	links, err := c.Links()
 	for _, l := range links {
-		if l.Index == r.Link {
-			p = Path{Link: l.Name, MTU: r.MTU}
+		if l.Index == route.Link {
+			path = Path{Link: l.Name, MTU: route.MTU}
 		}
 	}
-	return p, err
+	return path, err
 }

@@ -33,8 +33,8 @@ func (h *Host) Sessions(ns datapath.NS) ([]Session, error) {
 	return h.sessionsIn(c)
 }
 
-func (h *Host) sessionsIn(c *rtnl.Conn) (out []Session, err error) {
-	t, err := c.WireGuard(h.wireguard)
+func (h *Host) sessionsIn(c *rtnl.Conn) (sessions []Session, err error) {
+	client, err := c.WireGuard(h.wireguard)
 	if err != nil {
 		return nil, err
 	}
@@ -42,25 +42,30 @@ func (h *Host) sessionsIn(c *rtnl.Conn) (out []Session, err error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, l := range links {
-		if l.Kind != string(datapath.WireGuard) || !l.Ours() {
+
+	for _, link := range links {
+		if link.Kind != string(datapath.WireGuard) || !link.Ours() {
 			continue
 		}
-		d, err := t.Device(l.Name)
+		device, err := client.Device(link.Name)
 		if err != nil {
 			return nil, err
 		}
-		for i := range d.Peers {
-			p := &d.Peers[i]
+
+		for i := range device.Peers {
+			peer := &device.Peers[i]
 			// The lookup fails if the address is unreachable.
-			route, _ := c.RouteTo(wireguard.ParsePeer(datapath.NS{}, l.Name, p).Address)
-			out = append(out, Session{
-				Link: l.Name, Own: datapath.PublicKey(d.PublicKey),
-				Key: datapath.PublicKey(p.PublicKey), Handshake: p.LastHandshakeTime,
-				Received: uint64(p.ReceiveBytes), Sent: uint64(p.TransmitBytes),
-				Routed: route.Link == l.Index,
+			route, _ := c.RouteTo(wireguard.ParsePeer(datapath.NS{}, link.Name, peer).Address)
+			sessions = append(sessions, Session{
+				Link:      link.Name,
+				Own:       datapath.PublicKey(device.PublicKey),
+				Key:       datapath.PublicKey(peer.PublicKey),
+				Handshake: peer.LastHandshakeTime,
+				Received:  uint64(peer.ReceiveBytes),
+				Sent:      uint64(peer.TransmitBytes),
+				Routed:    route.Link == link.Index,
 			})
 		}
 	}
-	return out, nil
+	return sessions, nil
 }

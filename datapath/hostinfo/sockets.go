@@ -15,19 +15,17 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
 // ProcessOnPort describes the process that has a host port open, such as "dnsmasq (PID 812)". It
 // returns "" if it finds none.
 func (h *Host) ProcessOnPort(p datapath.Port) string {
-	f, err := h.resolver.Open(datapath.NS{})
-	if err != nil {
-		return ""
-	}
-	defer f.Close()
 	var sockets []string
-	if err := netns.Do(f, func() error { sockets = socketsAt(p); return nil }); err != nil {
+	err := h.resolver.Do(datapath.NS{}, func() error {
+		sockets = socketsAt(p)
+		return nil
+	})
+	if err != nil {
 		return ""
 	}
 	return processWith(sockets)
@@ -35,7 +33,7 @@ func (h *Host) ProcessOnPort(p datapath.Port) string {
 
 // UDPPortUser describes the process or VXLAN device that uses a UDP port, for error messages.
 func (h *Host) UDPPortUser(port uint16) string {
-	return cmp.Or(h.ProcessOnPort(datapath.Port{Proto: "udp", Port: port}), h.deviceAt(port),
+	return cmp.Or(h.ProcessOnPort(datapath.Port{Proto: "udp", Port: port}), h.vxlanDeviceOnPort(port),
 		"an unknown process or device")
 }
 
@@ -43,7 +41,7 @@ func (h *Host) UDPPortUser(port uint16) string {
 // their links in /proc/PID/fd.
 func socketsAt(p datapath.Port) (inodes []string) {
 	eachSocket(p.Proto, func(s socket) bool {
-		if s.at.Port == p.Port && (p.Proto == "udp" || s.listening) {
+		if s.local.Port == p.Port && (p.Proto == "udp" || s.listening) {
 			inodes = append(inodes, "socket:["+s.inode+"]")
 		}
 		return true
@@ -53,7 +51,7 @@ func socketsAt(p datapath.Port) (inodes []string) {
 
 // socket is an entry in a socket table under /proc/net. A wildcard address is the zero Addr.
 type socket struct {
-	at        datapath.Port
+	local     datapath.Port
 	listening bool // listening or, for UDP, unconnected
 	inode     string
 	ipv4      bool // an AF_INET socket for TCP or UDP
@@ -66,32 +64,42 @@ var listenState = map[string]string{"tcp": "0A", "udp": "07", "sctp": "10"}
 // eachSocket calls fn for the sockets in the calling thread's namespace. If fn returns false, it
 // skips to the next address family.
 func eachSocket(proto string, fn func(socket) bool) {
-	files, read := []string{proto, proto + "6"}, inetSockets
+	files, parse := []string{proto, proto + "6"}, inetSockets
 	if proto == "sctp" {
-		files, read = []string{"sctp/eps"}, sctpSockets
+		files, parse = []string{"sctp/eps"}, sctpSockets
 	}
+
 	for _, name := range files {
 		if file, err := os.Open("/proc/thread-self/net/" + name); err == nil {
-			read(proto, file, fn)
+			parse(proto, file, fn)
 			file.Close()
 		}
 	}
 }
 
+// inetSockets parses a table of TCP or UDP sockets.
 func inetSockets(proto string, r io.Reader, fn func(socket) bool) {
 	const local, state, inode = 1, 3, 9 // column numbers
-	for s := bufio.NewScanner(r); s.Scan(); {
-		fields := strings.Fields(s.Text())
+
+	lines := bufio.NewScanner(r)
+	for lines.Scan() {
+		fields := strings.Fields(lines.Text())
 		if len(fields) <= inode {
 			continue
 		}
-		addr, number, _ := strings.Cut(fields[local], ":")
-		port, err := strconv.ParseUint(number, 16, 16)
+		hexAddr, hexPort, _ := strings.Cut(fields[local], ":")
+		port, err := strconv.ParseUint(hexPort, 16, 16)
 		if err != nil {
 			continue
 		}
-		at := datapath.Port{Proto: proto, Port: uint16(port), At: boundTo(addr)}
-		if !fn(socket{at, fields[state] == listenState[proto], fields[inode], len(addr) == hex.EncodedLen(4)}) {
+
+		s := socket{
+			local:     datapath.Port{Proto: proto, Port: uint16(port), At: parseHexAddr(hexAddr)},
+			listening: fields[state] == listenState[proto],
+			inode:     fields[inode],
+			ipv4:      len(hexAddr) == hex.EncodedLen(4),
+		}
+		if !fn(s) {
 			return
 		}
 	}
@@ -99,45 +107,56 @@ func inetSockets(proto string, r io.Reader, fn func(socket) bool) {
 
 // sctpSockets parses SCTP endpoints, each of which may have several addresses.
 func sctpSockets(proto string, r io.Reader, fn func(socket) bool) {
-	const state, port, inode, addrs = 3, 5, 7, 8 // column numbers
-	for s := bufio.NewScanner(r); s.Scan(); {
-		fields := strings.Fields(s.Text())
+	const state, localPort, inode, addrs = 3, 5, 7, 8 // column numbers
+
+	lines := bufio.NewScanner(r)
+	for lines.Scan() {
+		fields := strings.Fields(lines.Text())
 		if len(fields) <= addrs {
 			continue
 		}
-		number, err := strconv.ParseUint(fields[port], 10, 16)
+		port, err := strconv.ParseUint(fields[localPort], 10, 16)
+		if err != nil {
+			continue
+		}
+
 		for _, text := range fields[addrs:] {
-			a, bad := netip.ParseAddr(text)
-			if err != nil || bad != nil {
+			addr, err := netip.ParseAddr(text)
+			if err != nil {
 				continue
 			}
-			if a = a.Unmap(); a.IsUnspecified() {
-				a = netip.Addr{}
+			s := socket{
+				local:     datapath.Port{Proto: proto, Port: uint16(port), At: boundAddr(addr)},
+				listening: fields[state] == listenState[proto],
+				inode:     fields[inode],
 			}
-			if !fn(socket{
-				datapath.Port{Proto: proto, Port: uint16(number), At: a},
-				fields[state] == listenState[proto], fields[inode], false,
-			}) {
+			if !fn(s) {
 				return
 			}
 		}
 	}
 }
 
-// boundTo parses an address printed as hexadecimal 32-bit words in host byte order.
-func boundTo(s string) netip.Addr {
+// parseHexAddr parses a socket's address, printed as hexadecimal 32-bit words in host byte order.
+func parseHexAddr(s string) netip.Addr {
 	words, err := hex.DecodeString(s)
 	if err != nil || len(words)%4 != 0 {
 		return netip.Addr{}
 	}
+
 	for i := 0; i < len(words); i += 4 {
 		binary.NativeEndian.PutUint32(words[i:], binary.BigEndian.Uint32(words[i:]))
 	}
-	a, _ := netip.AddrFromSlice(words)
-	if a = a.Unmap(); a.IsUnspecified() {
+	addr, _ := netip.AddrFromSlice(words)
+	return boundAddr(addr)
+}
+
+// boundAddr returns the address to which a socket is restricted, or the zero Addr for a wildcard.
+func boundAddr(addr netip.Addr) netip.Addr {
+	if addr = addr.Unmap(); addr.IsUnspecified() {
 		return netip.Addr{}
 	}
-	return a
+	return addr
 }
 
 // processWith describes the first process that has one of the sockets open.
@@ -145,9 +164,10 @@ func processWith(sockets []string) string {
 	if len(sockets) == 0 {
 		return ""
 	}
+
 	fds, _ := filepath.Glob("/proc/[0-9]*/fd/*")
 	for _, fd := range fds {
-		if to, err := os.Readlink(fd); err == nil && slices.Contains(sockets, to) {
+		if target, err := os.Readlink(fd); err == nil && slices.Contains(sockets, target) {
 			dir := filepath.Dir(filepath.Dir(fd))
 			comm, _ := os.ReadFile(filepath.Join(dir, "comm"))
 			return fmt.Sprintf("%s (PID %s)", strings.TrimSpace(string(comm)), filepath.Base(dir))
@@ -156,13 +176,15 @@ func processWith(sockets []string) string {
 	return ""
 }
 
-// deviceAt describes a third-party VXLAN device that uses a port. No process owns its socket.
-func (h *Host) deviceAt(port uint16) string {
+// vxlanDeviceOnPort describes a third-party VXLAN device that uses a port. No process owns its
+// socket.
+func (h *Host) vxlanDeviceOnPort(port uint16) string {
 	c, err := h.open(datapath.NS{})
 	if err != nil {
 		return ""
 	}
 	defer c.Close()
+
 	links, err := c.Links()
 	if err != nil {
 		return ""

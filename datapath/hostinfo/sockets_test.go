@@ -29,7 +29,7 @@ func TestParseProcNetSockets(t *testing.T) {
 	} {
 		var got []string
 		tt.read(tt.proto, strings.NewReader(tt.text), func(s socket) bool {
-			got = append(got, fmt.Sprint(s.at.At, " ", s.at.Port, " ", s.listening, " ", s.inode))
+			got = append(got, fmt.Sprint(s.local.At, " ", s.local.Port, " ", s.listening, " ", s.inode))
 			return true
 		})
 		if ok := strings.Join(got, ", "); ok != tt.want {

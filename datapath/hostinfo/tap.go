@@ -15,11 +15,12 @@ import (
 func (h *Host) ListenAtTap(
 	name string, owner datapath.Owner, filter sockfilter.Program,
 ) (*os.File, error) {
-	host, err := rtnl.Open(h.resolver.Path(datapath.NS{}), 0)
+	host, err := h.open(datapath.NS{})
 	if err != nil {
 		return nil, err
 	}
 	defer host.Close()
+
 	tap, err := host.LinkByName(name)
 	if rtnl.IgnoreNotFound(err) == nil && (tap.Owner() != owner || !tap.Up) {
 		err = os.ErrNotExist

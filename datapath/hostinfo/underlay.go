@@ -43,46 +43,56 @@ type Hop struct {
 
 // Underlay reads the settings for VXLAN packets from and to a local address. If they keep the
 // packets of all nodes from bypassing the host's IP stack, it returns an error that says why.
-func (h *Host) Underlay(local netip.AddrPort) (u Underlay, err error) {
+func (h *Host) Underlay(local netip.AddrPort) (Underlay, error) {
 	if !local.Addr().Is4() {
-		return u, errors.New("the underlay is IPv6")
+		return Underlay{}, errors.New("the underlay is IPv6")
 	}
 	name, _, err := h.LinkMTU(local.Addr())
 	if err != nil {
-		return u, err
+		return Underlay{}, err
 	}
+
 	c, err := h.open(datapath.NS{})
 	if err != nil {
-		return u, err
+		return Underlay{}, err
 	}
 	defer c.Close()
 	link, err := c.LinkByName(name)
 	if err != nil {
-		return u, err
+		return Underlay{}, err
 	}
+
 	routing, err := c.PolicyRouting()
 	if routing.Selector != "" {
-		return u, fmt.Errorf("a routing rule (`ip rule`) selects by %s", routing.Selector)
+		return Underlay{}, fmt.Errorf("a routing rule (`ip rule`) selects by %s", routing.Selector)
 	}
 	if err := cmp.Or(err, checkLink(c, link), checkXFRM(c)); err != nil {
-		return u, err
+		return Underlay{}, err
 	}
-	u = Underlay{Link: name, Index: link.Index, local: local, mtu: link.MTU, policyRouted: routing.Custom}
-	err = netns.Visit(c.File, func() error {
-		tables, err := rawnl.Dial(unix.NETLINK_NETFILTER)
-		if err != nil {
-			return err
-		}
-		defer tables.Close()
-		if link.Kind == "bridge" && !ScrubsRedirects() {
-			if err := checkBridgeFilters(tables, name); err != nil {
-				return err
-			}
-		}
-		u.firewall, err = ruleset.Read(tables, nft.IsOurs)
+
+	u := Underlay{Link: name, Index: link.Index, local: local, mtu: link.MTU, policyRouted: routing.Custom}
+	err = netns.Visit(c.File, func() (err error) {
+		u.firewall, err = readBypassedRules(link)
 		return err
 	})
 	return u, err
+}
+
+// readBypassedRules returns the firewall rules that the fast path would bypass on a link. The calling
+// thread must be in the host's namespace.
+func readBypassedRules(link rtnl.Link) (ruleset.Ruleset, error) {
+	tables, err := rawnl.Dial(unix.NETLINK_NETFILTER)
+	if err != nil {
+		return ruleset.Ruleset{}, err
+	}
+	defer tables.Close()
+
+	if link.Kind == "bridge" && !ScrubsRedirects() {
+		if err := checkBridgeFilters(tables, link.Name); err != nil {
+			return ruleset.Ruleset{}, err
+		}
+	}
+	return ruleset.Read(tables, nft.IsOurs)
 }
 
 // Hops returns the next hop toward each node.
@@ -92,6 +102,7 @@ func (h *Host) Hops(u Underlay, nodes []netip.Addr) (map[netip.Addr]Hop, error) 
 		return nil, err
 	}
 	defer c.Close()
+
 	hops := make(map[netip.Addr]Hop, len(nodes))
 	for _, node := range nodes {
 		hops[node] = u.hop(c, node)
@@ -103,34 +114,39 @@ func (u Underlay) hop(c *rtnl.Conn, node netip.Addr) Hop {
 	if !node.Is4() {
 		return Hop{}
 	}
+
 	local, port := u.local.Addr(), u.local.Port()
-	out := rtnl.UDPFlow{From: local, To: netip.AddrPortFrom(node, port)}
-	r, err := c.RouteOf(out)
-	if err != nil || r.Kind != unix.RTN_UNICAST {
+	outgoing := rtnl.UDPFlow{From: local, To: netip.AddrPortFrom(node, port)}
+	route, err := c.RouteOf(outgoing)
+	if err != nil || route.Kind != unix.RTN_UNICAST {
 		return Hop{}
 	}
-	if plain, _ := c.HasPlainRoute(out); !plain || r.Link != u.Index {
+	if plain, _ := c.HasPlainRoute(outgoing); !plain || route.Link != u.Index {
 		return Hop{Obstacle: fmt.Errorf("the route to %s does not have exactly one next hop on %s", node, u.Link)}
 	}
+
 	if u.policyRouted {
-		in, err := c.RouteOf(rtnl.UDPFlow{From: node, To: u.local, In: u.Index})
-		if err != nil || in.Kind != unix.RTN_LOCAL {
+		incoming, err := c.RouteOf(rtnl.UDPFlow{From: node, To: u.local, In: u.Index})
+		if err != nil || incoming.Kind != unix.RTN_LOCAL {
 			return Hop{Obstacle: fmt.Errorf("a routing rule (`ip rule`) diverts packets from %s", node)}
 		}
 	}
+
 	flow := ruleset.Flow{Local: local, Peer: node, Port: port, Link: u.Link, Index: u.Index}
 	if err := u.firewall.Check(flow); err != nil {
 		return Hop{Obstacle: err}
 	}
-	return Hop{Next: r.NextHop(node), MTU: min(cmp.Or(r.MTU, u.mtu), u.mtu)}
+	return Hop{Next: route.NextHop(node), MTU: min(cmp.Or(route.MTU, u.mtu), u.mtu)}
 }
 
 // checkLink returns an error unless l is a plain Ethernet link or a bridge, without tc filters.
 func checkLink(c *rtnl.Conn, l rtnl.Link) error {
 	ethernet, err := c.IsEthernet(l.Index)
-	if !ethernet || !slices.Contains([]string{"", "veth", "vlan", "bond", "macvlan", "bridge"}, l.Kind) {
+	isPlain := slices.Contains([]string{"", "veth", "vlan", "bond", "macvlan", "bridge"}, l.Kind)
+	if !ethernet || !isPlain {
 		return cmp.Or(err, fmt.Errorf("%s is not a plain Ethernet link", l.Name))
 	}
+
 	_, others, err := c.IngressFilters(l.Index)
 	if len(others) > 0 {
 		return fmt.Errorf("%s has an ingress tc filter (%s)", l.Name, others[0])
@@ -143,7 +159,8 @@ func checkLink(c *rtnl.Conn, l rtnl.Link) error {
 // thread must be in the host's namespace.
 func checkBridgeFilters(tables *rawnl.Conn, bridge string) error {
 	filtered, err := ruleset.HasBridgeChains(tables, nft.IsOurs)
-	if _, absent := os.Stat("/proc/sys/net/bridge"); filtered || absent == nil {
+	_, statErr := os.Stat("/proc/sys/net/bridge")
+	if hasBrNetfilter := statErr == nil; filtered || hasBrNetfilter {
 		return fmt.Errorf("%s is a bridge with br_netfilter or bridge rules, which requires Linux 6.15", bridge)
 	}
 	return err
@@ -152,6 +169,7 @@ func checkBridgeFilters(tables *rawnl.Conn, bridge string) error {
 // xfrmGroupPolicy is XFRMNLGRP_POLICY from linux/xfrm.h.
 const xfrmGroupPolicy = 4
 
+// checkXFRM returns an error if the host has IPsec policies.
 func checkXFRM(host *rtnl.Conn) error {
 	var policies []netlink.XfrmPolicy
 	err := netns.Visit(host.File, func() (err error) {
@@ -185,28 +203,32 @@ func (h *Host) CheckLegacyTables() error {
 // WatchUnderlay calls changed whenever the result of Underlay or Hops may have changed, until ctx
 // is done. The kernel sends no notification when it learns a path MTU.
 func (h *Host) WatchUnderlay(ctx context.Context, changed func()) error {
-	all := func(syscall.NetlinkMessage) bool { return true }
-	others := func(m syscall.NetlinkMessage) bool {
-		const end = unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_NEWGEN // ends each transaction
-		return m.Header.Type != end && !nft.IsOurs(nft.TableOf(m))
+	routingGroups := []int{
+		unix.RTNLGRP_LINK, unix.RTNLGRP_TC, unix.RTNLGRP_IPV4_ROUTE, unix.RTNLGRP_IPV4_RULE, unix.RTNLGRP_NEXTHOP,
 	}
-	notOurLink := func(m syscall.NetlinkMessage) bool {
-		if m.Header.Type != unix.RTM_NEWLINK && m.Header.Type != unix.RTM_DELLINK {
-			return true
-		}
-		l := rtnl.ParseLink(m.Data)
-		return !l.Ours()
+	subscriptions := []subscription{
+		{protocol: unix.NETLINK_NETFILTER, relevant: changesForeignTable, groups: []int{unix.NFNLGRP_NFTABLES}},
+		{protocol: unix.NETLINK_XFRM, relevant: anyMessage, groups: []int{xfrmGroupPolicy}},
+		{protocol: unix.NETLINK_ROUTE, relevant: isNotAboutOurLink, groups: routingGroups},
 	}
+
 	g, ctx := errgroup.WithContext(ctx)
-	for _, w := range []subscription{
-		{protocol: unix.NETLINK_NETFILTER, relevant: others, groups: []int{unix.NFNLGRP_NFTABLES}},
-		{protocol: unix.NETLINK_XFRM, relevant: all, groups: []int{xfrmGroupPolicy}},
-		{protocol: unix.NETLINK_ROUTE, relevant: notOurLink, groups: []int{
-			unix.RTNLGRP_LINK, unix.RTNLGRP_TC, unix.RTNLGRP_IPV4_ROUTE, unix.RTNLGRP_IPV4_RULE,
-			unix.RTNLGRP_NEXTHOP,
-		}},
-	} {
-		g.Go(func() error { return unlessUnsupported(h.watch(ctx, w, changed)) })
+	for _, sub := range subscriptions {
+		g.Go(func() error { return unlessUnsupported(h.watch(ctx, sub, changed)) })
 	}
 	return g.Wait()
+}
+
+// changesForeignTable reports whether m is about an nftables table that is not heddle's.
+func changesForeignTable(m syscall.NetlinkMessage) bool {
+	const endOfTransaction = unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_NEWGEN
+	return m.Header.Type != endOfTransaction && !nft.IsOurs(nft.TableOf(m))
+}
+
+func isNotAboutOurLink(m syscall.NetlinkMessage) bool {
+	if m.Header.Type != unix.RTM_NEWLINK && m.Header.Type != unix.RTM_DELLINK {
+		return true
+	}
+	link := rtnl.ParseLink(m.Data)
+	return !link.Ours()
 }
