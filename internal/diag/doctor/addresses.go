@@ -31,119 +31,139 @@ type PrimaryConflict struct {
 
 // Overlap is a subnet on one of the host's interfaces that overlaps a network used on this node.
 type Overlap struct {
-	Addr     netip.Prefix // the host's address
-	Link     string
-	External bool // other hosts may be reachable through the interface
-	Network  string
-	Subnet   netip.Prefix
-	Self     string       // the host's workload name in the network, or "" if it is not attached
-	Next     netip.Prefix // a free subnet, or the zero value
+	Addr         netip.Prefix // the host's address
+	Link         string
+	External     bool // other hosts may be reachable through the interface
+	Network      string
+	Subnet       netip.Prefix
+	HostWorkload string       // the host's workload name in the network, or "" if it is not attached
+	FreeSubnet   netip.Prefix // a free subnet, or the zero value
 }
 
 // overlaps returns the host's subnets that overlap a network, which makes routing ambiguous.
-func (l workloadReader) overlaps() (out []Overlap) {
+func (wr workloadReader) overlaps() (all []Overlap) {
 	links, _ := net.Interfaces()
-	outside, _ := l.kernel.GlobalAddrs()
+	globalAddrs, _ := wr.kernel.GlobalAddrs()
+
 	for _, link := range links {
-		if slices.ContainsFunc(l.want.Addresses, func(w datapath.Address) bool {
-			return w.NS == (datapath.NS{}) && w.Link == link.Name
-		}) {
-			continue // heddle manages this interface
+		isOurs := slices.ContainsFunc(wr.desired.Addresses, func(a datapath.Address) bool {
+			return a.NS == (datapath.NS{}) && a.Link == link.Name
+		})
+		if isOurs {
+			continue
 		}
+
 		addrs, _ := link.Addrs()
-		for _, a := range addrs {
-			p, err := netip.ParsePrefix(a.String())
-			if err != nil || p.IsSingleIP() {
+		for _, addr := range addrs {
+			prefix, err := netip.ParsePrefix(addr.String())
+			if err != nil || prefix.IsSingleIP() {
 				continue
 			}
-			o := Overlap{Addr: p, Link: link.Name}
-			o.External = slices.ContainsFunc(outside, func(h hostinfo.HostAddr) bool {
-				return h.Addr == p.Addr() && !h.Virtual
+			isExternal := slices.ContainsFunc(globalAddrs, func(a hostinfo.HostAddr) bool {
+				return a.Addr == prefix.Addr() && !a.Virtual
 			})
-			out = append(out, l.overlapping(o)...)
+			all = append(all, wr.overlapping(Overlap{Addr: prefix, Link: link.Name, External: isExternal})...)
 		}
 	}
-	return out
+	return all
 }
 
 // overlapping returns a copy of o for each network that overlaps o.Addr. Networks in which a
 // workload has that exact address are left to duplicateAddresses.
-func (l workloadReader) overlapping(o Overlap) (out []Overlap) {
-	for id, z := range l.zones {
-		i := slices.IndexFunc(z.Subnets, func(s overlay.Subnet) bool {
-			return s.Prefix.Overlaps(o.Addr)
-		})
+func (wr workloadReader) overlapping(o Overlap) (all []Overlap) {
+	for id, z := range wr.zones {
+		i := slices.IndexFunc(z.Subnets, func(s overlay.Subnet) bool { return s.Prefix.Overlaps(o.Addr) })
 		if i < 0 || z.IsOnHostSegment() || z.Holder(o.Addr.Addr()) != nil {
 			continue
 		}
-		o.Network, o.Subnet, o.Self = z.Name, z.Subnets[i].Prefix, ""
-		for _, e := range l.endpoints {
+
+		o.Network, o.Subnet = z.Name, z.Subnets[i].Prefix
+		o.HostWorkload = ""
+		for _, e := range wr.endpoints {
 			if e.NetworkID == id && e.Namespace == "" {
-				o.Self = e.Name
+				o.HostWorkload = e.Name
 			}
 		}
-		if o.Self != "" || !z.Internal {
-			o.Next = l.next(o.Addr.Addr().Is4())
-			out = append(out, o)
+
+		if o.HostWorkload != "" || !z.Internal {
+			o.FreeSubnet = wr.freeSubnet(o.Addr.Addr().Is4())
+			all = append(all, o)
 		}
 	}
-	return out
+	return all
 }
 
 func overlaps(w Workloads) (out findings) {
 	const name = "subnets"
 	for _, o := range w.Overlaps {
 		switch {
-		case o.Self == "":
-			next := "CIDR"
-			if o.Next.IsValid() {
-				next = o.Next.String()
-			}
-			out.add(name, overlay.Warning, "heddle network create NAME --subnet "+next+
-				"   # then attach the workloads to the new network",
-				"the host's subnet %s on %s overlaps network %s (%s): its workloads cannot reach hosts behind that interface", o.Addr.Masked(), o.Link, o.Network, o.Subnet)
+		case o.HostWorkload == "":
+			out.add(name, overlay.Warning,
+				fmt.Sprintf("heddle network create NAME --subnet %s   # then attach the workloads to the new network",
+					subnetArgument(o.FreeSubnet)),
+				"the host's subnet %s on %s overlaps network %s (%s): its workloads cannot reach hosts behind that interface",
+				o.Addr.Masked(), o.Link, o.Network, o.Subnet)
 		case o.External:
-			out.add(name, overlay.Problem, "heddle detach "+o.Self,
-				"the host's subnet %[1]s on %[2]s overlaps network %[4]s (%[5]s), to which the host is attached as %[3]s: the host can reach only one of them", o.Addr.Masked(), o.Link, o.Self, o.Network, o.Subnet)
+			out.add(name, overlay.Problem, "heddle detach "+o.HostWorkload,
+				"the host's subnet %s on %s overlaps network %s (%s), to which the host is attached as %s: the host can reach only one of them",
+				o.Addr.Masked(), o.Link, o.Network, o.Subnet, o.HostWorkload)
 		default:
 			out.add(name, overlay.Problem, fmt.Sprintf("ip addr del %s dev %s", o.Addr, o.Link),
-				"the host's subnet %s on %s overlaps network %s (%s), to which the host is attached: its traffic to workloads leaves through the wrong interface", o.Addr.Masked(), o.Link, o.Network, o.Subnet)
+				"the host's subnet %s on %s overlaps network %s (%s), to which the host is attached: its traffic to workloads leaves through the wrong interface",
+				o.Addr.Masked(), o.Link, o.Network, o.Subnet)
 		}
 	}
 	return out
 }
 
+// subnetArgument returns a free subnet for a suggested command, or a placeholder if none was found.
+func subnetArgument(free netip.Prefix) string {
+	if !free.IsValid() {
+		return "CIDR"
+	}
+	return free.String()
+}
+
+func prefixesOf(subnets []overlay.Subnet) (prefixes []netip.Prefix) {
+	for _, s := range subnets {
+		prefixes = append(prefixes, s.Prefix)
+	}
+	return prefixes
+}
+
 // duplicateAddresses returns the host's addresses that a workload also uses, except those that
 // heddle assigned to the host. The first address of an interface counts as its primary address.
-func (l workloadReader) duplicateAddresses() (secondary []DuplicateAddress, primary []PrimaryConflict) {
+func (wr workloadReader) duplicateAddresses() (secondary []DuplicateAddress, primary []PrimaryConflict) {
 	links, err := net.Interfaces()
 	if err != nil {
 		return nil, nil
 	}
+
 	for _, link := range links {
 		addrs, _ := link.Addrs()
-		for i, a := range addrs {
-			p, err := netip.ParsePrefix(a.String())
-			if err != nil || slices.ContainsFunc(l.want.Addresses, func(w datapath.Address) bool {
-				return w.NS == (datapath.NS{}) && w.Link == link.Name && w.Prefix == p
-			}) {
+		for i, addr := range addrs {
+			prefix, err := netip.ParsePrefix(addr.String())
+			if err != nil || wr.isAssignedToHost(link.Name, prefix) {
 				continue
 			}
-			for _, z := range l.zones {
-				r := z.Holder(p.Addr())
-				if r == nil || r.Owner == l.self && l.onHost(r.Endpoint) {
+
+			for _, z := range wr.zones {
+				holder := z.Holder(prefix.Addr())
+				if holder == nil || holder.Owner == wr.self && wr.isHostEndpoint(holder.Endpoint) {
 					continue
 				}
-				t := DuplicateAddress{
-					Addr: p, Link: link.Name,
-					Workload: r.Workload + " on " + l.name(r.Owner) + " in network " + z.Name,
+
+				duplicate := DuplicateAddress{
+					Addr:     prefix,
+					Link:     link.Name,
+					Workload: holder.Workload + " on " + wr.nodeName(holder.Owner) + " in network " + z.Name,
 				}
 				switch {
 				case i > 0:
-					secondary = append(secondary, t)
+					secondary = append(secondary, duplicate)
 				// A network that the host cannot reach may reuse the site's subnet.
-				case z.IsOnHostSegment() || l.hostIn(z.ID):
-					primary = append(primary, PrimaryConflict{DuplicateAddress: t, Name: r.Workload})
+				case z.IsOnHostSegment() || wr.isHostAttached(z.ID):
+					primary = append(primary, PrimaryConflict{DuplicateAddress: duplicate, Name: holder.Workload})
 				}
 			}
 		}
@@ -151,30 +171,37 @@ func (l workloadReader) duplicateAddresses() (secondary []DuplicateAddress, prim
 	return secondary, primary
 }
 
-// onHost reports whether a local endpoint is the host itself.
-func (l workloadReader) onHost(id overlay.EndpointID) bool {
-	return slices.ContainsFunc(l.endpoints, func(e overlay.Endpoint) bool {
+// isAssignedToHost reports whether heddle gives an address to one of the host's interfaces.
+func (kr kernelReader) isAssignedToHost(link string, prefix netip.Prefix) bool {
+	return slices.ContainsFunc(kr.desired.Addresses, func(a datapath.Address) bool {
+		return a.NS == (datapath.NS{}) && a.Link == link && a.Prefix == prefix
+	})
+}
+
+// isHostEndpoint reports whether a local endpoint is the host itself.
+func (wr workloadReader) isHostEndpoint(id overlay.EndpointID) bool {
+	return slices.ContainsFunc(wr.endpoints, func(e overlay.Endpoint) bool {
 		return e.ID == id && e.Namespace == ""
 	})
 }
 
-// hostIn reports whether the host itself is attached to a network.
-func (l workloadReader) hostIn(id overlay.NetworkID) bool {
-	return slices.ContainsFunc(l.endpoints, func(e overlay.Endpoint) bool {
+// isHostAttached reports whether the host itself is attached to a network.
+func (wr workloadReader) isHostAttached(id overlay.NetworkID) bool {
+	return slices.ContainsFunc(wr.endpoints, func(e overlay.Endpoint) bool {
 		return e.NetworkID == id && e.Namespace == ""
 	})
 }
 
 func duplicateAddresses(w Workloads) (out findings) {
 	const name = "workloads' addresses"
-	for _, t := range w.DuplicateAddresses {
-		out.add(name, overlay.Problem, fmt.Sprintf("ip addr del %s dev %s", t.Addr, t.Link),
-			"this host has %s on %s, which is also the address of %s: traffic from the host does not reach that workload", t.Addr.Addr(), t.Link, t.Workload)
+	for _, d := range w.DuplicateAddresses {
+		out.add(name, overlay.Problem, fmt.Sprintf("ip addr del %s dev %s", d.Addr, d.Link),
+			"this host has %s on %s, which is also the address of %s: traffic from the host does not reach that workload",
+			d.Addr.Addr(), d.Link, d.Workload)
 	}
-	for _, c := range w.Clashes { // removing the primary address could cut the host off
+	for _, c := range w.PrimaryConflicts { // removing the primary address could cut the host off
 		out.add(name, overlay.Problem,
-			fmt.Sprintf("heddle detach %s   # where it runs, and attach it again with another --ip",
-				c.Name),
+			fmt.Sprintf("heddle detach %s   # where it runs, and attach it again with another --ip", c.Name),
 			"%s uses %s, which is this host's own address on %s", c.Workload, c.Addr.Addr(), c.Link)
 	}
 	return out.orGood(name, "no conflicts with the host's addresses")
@@ -182,42 +209,44 @@ func duplicateAddresses(w Workloads) (out findings) {
 
 // Network describes one address family of a network that local workloads are attached to.
 type Network struct {
-	Name    string
-	Subnets []netip.Prefix
-	Free    uint64
-	Next    netip.Prefix // a free subnet that could be added, or the zero value
-	Outside bool         // the subnets belong to the site, so none can be added
+	Name          string
+	Subnets       []netip.Prefix
+	Free          uint64
+	FreeSubnet    netip.Prefix // a free subnet that could be added, or the zero value
+	OnHostSegment bool         // the subnets belong to the site, so none can be added
 }
 
 // networks returns the networks of local workloads, with one entry per address family.
-func (l workloadReader) networks() (out []Network) {
-	for id, z := range l.zones {
-		if !slices.ContainsFunc(l.endpoints, func(e overlay.Endpoint) bool {
-			return e.NetworkID == id
-		}) {
+func (wr workloadReader) networks() (all []Network) {
+	for id, z := range wr.zones {
+		isUsed := slices.ContainsFunc(wr.endpoints, func(e overlay.Endpoint) bool { return e.NetworkID == id })
+		if !isUsed || z.HasRemoteIPAM() {
 			continue
 		}
+
 		for _, v4 := range []bool{true, false} {
 			subnets := slices.DeleteFunc(slices.Clone(z.Subnets), func(s overlay.Subnet) bool {
 				return s.Prefix.Addr().Is4() != v4
 			})
-			if len(subnets) == 0 || z.HasRemoteIPAM() {
+			if len(subnets) == 0 {
 				continue
 			}
+
 			n := Network{
-				Name: z.Name, Free: freeIn(subnets, z.Taken()), Outside: z.IsOnHostSegment(),
+				Name:          z.Name,
+				Subnets:       prefixesOf(subnets),
+				Free:          freeIn(subnets, z.Taken()),
+				OnHostSegment: z.IsOnHostSegment(),
 			}
-			for _, s := range subnets {
-				n.Subnets = append(n.Subnets, s.Prefix)
+			if n.Free == 0 && !n.OnHostSegment {
+				n.FreeSubnet = wr.freeSubnet(v4)
 			}
-			if n.Free == 0 && !z.IsOnHostSegment() {
-				n.Next = l.next(v4)
-			}
-			out = append(out, n)
+			all = append(all, n)
 		}
 	}
-	slices.SortFunc(out, func(a, b Network) int { return strings.Compare(a.Name, b.Name) })
-	return out
+
+	slices.SortFunc(all, func(a, b Network) int { return strings.Compare(a.Name, b.Name) })
+	return all
 }
 
 // freeIn returns the largest number of addresses that any one of the subnets has left for
@@ -236,24 +265,20 @@ func freeIn(subnets []overlay.Subnet, taken []netip.Addr) uint64 {
 
 func subnets(w Workloads) (out findings) {
 	const name = "subnets"
+	if len(w.Networks) == 0 {
+		return nil
+	}
+
 	for _, n := range w.Networks {
 		if n.Free > 0 {
 			continue
 		}
-		next := "CIDR"
-		if n.Next.IsValid() {
-			next = n.Next.String()
-		}
-		fix := fmt.Sprintf("heddle network update %s --subnet %s", n.Name, next)
-		if n.Outside {
+		fix := fmt.Sprintf("heddle network update %s --subnet %s", n.Name, subnetArgument(n.FreeSubnet))
+		if n.OnHostSegment {
 			fix = "heddle detach NAME   # of a workload that is no longer needed"
 		}
-		out.add(name, overlay.Problem, fix,
-			"network %s has no free address in %s: no more workloads can be attached", n.Name,
-			overlay.Several(texts(n.Subnets)))
-	}
-	if len(w.Networks) == 0 {
-		return nil
+		out.add(name, overlay.Problem, fix, "network %s has no free address in %s: no more workloads can be attached",
+			n.Name, overlay.Several(texts(n.Subnets)))
 	}
 	return out.orGood(name, "all networks used on this node have free addresses")
 }

@@ -11,27 +11,30 @@ import (
 
 // cleartextNetworks returns a warning for each unencrypted network that this node shares with a
 // peer at a public address.
-func (m *Membership) cleartextNetworks() (out []string) {
-	f, self := m.ClusterState, m.Credentials.Identity().Node
-	for _, n := range f.Networks.All() {
-		if _, joined := f.Leases[n.ID][self]; !joined || !rows.IsCleartext(n) {
+func (m *Membership) cleartextNetworks() (warnings []string) {
+	state := m.ClusterState
+	self := m.Credentials.Identity().Node
+	for _, n := range state.Networks.All() {
+		if _, joined := state.Leases[n.ID][self]; !joined || !rows.IsCleartext(n) {
 			continue
 		}
+
 		participants := map[overlay.NodeID]overlay.Node{}
-		for id := range f.Leases[n.ID] {
-			participants[id] = f.Nodes[id]
+		for id := range state.Leases[n.ID] {
+			participants[id] = state.Nodes[id]
 		}
 		public := rows.PublicPeers(self, participants, m.Gossip.Record)
-		out = append(out, rows.Cleartext([]string{n.Name}, public)...)
+		warnings = append(warnings, rows.Cleartext([]string{n.Name}, public)...)
 	}
-	slices.Sort(out)
-	return out
+
+	slices.Sort(warnings)
+	return warnings
 }
 
 func cleartext(r Readings) (out findings) {
 	for _, warning := range r.Cleartext {
-		out.add("public addresses", overlay.Warning, "heddle network create NAME --encrypted   # then attach the workloads to the new network",
-			"%s", warning)
+		out.add("public addresses", overlay.Warning,
+			"heddle network create NAME --encrypted   # then attach the workloads to the new network", "%s", warning)
 	}
 	return out
 }

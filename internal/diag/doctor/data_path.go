@@ -13,10 +13,10 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Frames is the result of probing a remote workload or gateway from a local one over the data path.
-// The Summed probes have their checksums computed by the kernel; the others use checksum offload if
-// available.
-type Frames struct {
+// DataPathProbe is the result of probing a remote workload or gateway from a local one over the data
+// path. The Summed probes have their checksums computed by the kernel; the others use checksum
+// offload if available.
+type DataPathProbe struct {
 	From, To             string
 	Echo                 bool
 	TCP, UDP             bool
@@ -33,28 +33,33 @@ const maxProbedWorkloads = 3
 // Probes between workloads cover more of the path, but a policy would drop or log them. The gateways
 // are exempt from policies, so they stand in if no pair of workloads can be probed.
 func (m *Membership) probeDataPath(
-	ctx context.Context, x kernelReader, peer overlay.Node, eps []overlay.Endpoint, encrypted bool,
-) *Frames {
-	pairs, shared := m.probeTargets(peer, eps, encrypted)
+	ctx context.Context, kr kernelReader, peer overlay.Node, endpoints []overlay.Endpoint, encrypted bool,
+) *DataPathProbe {
+	pairs, shared := m.probeTargets(peer, endpoints, encrypted)
 
-	var gateways *Frames
+	var gateways *DataPathProbe
 	var wg sync.WaitGroup
 	if shared != nil {
-		wg.Go(func() { gateways = m.probeGateway(ctx, x, *shared, peer) })
+		wg.Go(func() { gateways = m.probeGateway(ctx, kr, *shared, peer) })
 	}
-	results := make([]*Frames, len(pairs))
+	results := make([]*DataPathProbe, len(pairs))
 	for i, p := range pairs {
 		wg.Go(func() {
-			results[i] = x.probe(ctx, datapath.NS{Path: p.from.Namespace}, source(p.from, p.addr), p.addr, p.from.Name, p.to)
+			ns := datapath.NS{Path: p.from.Namespace}
+			results[i] = kr.probe(ctx, ns, sourceFor(p.from, p.addr), p.addr, p.from.Name, p.to)
 		})
 	}
 	wg.Wait()
 
-	results = slices.DeleteFunc(results, func(f *Frames) bool { return f == nil })
+	results = slices.DeleteFunc(results, func(r *DataPathProbe) bool { return r == nil })
 	if len(results) == 0 {
 		return gateways
 	}
-	best := results[max(0, slices.IndexFunc(results, func(f *Frames) bool { return f.Echo || f.TCP || f.UDP }))]
+
+	best := results[0]
+	if i := slices.IndexFunc(results, func(r *DataPathProbe) bool { return r.Echo || r.TCP || r.UDP }); i >= 0 {
+		best = results[i]
+	}
 	best.TransitReplies = gateways != nil && gateways.Echo
 	return best
 }
@@ -69,9 +74,9 @@ type workloadPair struct {
 // probeTargets returns the workloads to probe on a peer, and a network in which both nodes have a
 // transit address, or nil.
 func (m *Membership) probeTargets(
-	peer overlay.Node, eps []overlay.Endpoint, encrypted bool,
+	peer overlay.Node, endpoints []overlay.Endpoint, encrypted bool,
 ) (pairs []workloadPair, shared *overlay.Network) {
-	for _, from := range eps {
+	for _, from := range endpoints {
 		n := m.ClusterState.Networks.At(from.NetworkID)
 		admitsBoth := n.Policy.AdmitsNode(peer) && n.Policy.AdmitsNode(m.self())
 		if from.State != overlay.EndpointReady || n.Encrypted != encrypted || !admitsBoth {
@@ -79,9 +84,9 @@ func (m *Membership) probeTargets(
 		}
 
 		hasTransit := n.Driver == overlay.DriverOverlay && !n.Internal
-		for _, c := range m.Gossip.Claims(from.NetworkID) {
-			r := &c.Record
-			if r.Owner != peer.ID || r.Deleted {
+		for _, claim := range m.Gossip.Claims(from.NetworkID) {
+			record := &claim.Record
+			if record.Owner != peer.ID || record.Deleted {
 				continue
 			}
 			if shared == nil && hasTransit {
@@ -90,9 +95,10 @@ func (m *Membership) probeTargets(
 			if n.Policy != nil || !canSendProbes(from) || len(pairs) == maxProbedWorkloads {
 				break
 			}
-			mayBeOff := r.VM || r.Device != nil
-			if to := sameFamily(from, r.IPs); to.IsValid() && !mayBeOff {
-				pairs = append(pairs, workloadPair{from, r.Workload, to})
+
+			mayBeOff := record.VM || record.Device != nil
+			if to := sameFamily(from, record.IPs); to.IsValid() && !mayBeOff {
+				pairs = append(pairs, workloadPair{from: from, to: record.Workload, addr: to})
 			}
 		}
 	}
@@ -107,8 +113,8 @@ func canSendProbes(e overlay.Endpoint) bool {
 // probeGateway probes a peer's transit address in a network from this node's. The result does not
 // depend on any workload or policy.
 func (m *Membership) probeGateway(
-	ctx context.Context, x kernelReader, n overlay.Network, peer overlay.Node,
-) *Frames {
+	ctx context.Context, kr kernelReader, n overlay.Network, peer overlay.Node,
+) *DataPathProbe {
 	subnet := overlay.TransitSubnet6
 	if n.Subnets[0].Prefix.Addr().Is4() {
 		subnet = m.transitSubnet()
@@ -120,133 +126,148 @@ func (m *Membership) probeGateway(
 	}
 
 	ns := datapath.Namespace{Name: n.NamespaceName()}.NS()
-	return x.probe(ctx, ns, from, to, "the gateway of network "+n.Name, "the gateway")
+	return kr.probe(ctx, ns, from, to, "the gateway of network "+n.Name, "the gateway")
 }
 
 // probe sends each kind of packet from a namespace. It returns nil if they cannot be sent.
-func (x kernelReader) probe(
+func (kr kernelReader) probe(
 	ctx context.Context, ns datapath.NS, from, to netip.Addr, fromName, toName string,
-) *Frames {
-	got, err := x.kernel.CheckOffload(ctx, ns, from, to)
+) *DataPathProbe {
+	replies, err := kr.kernel.CheckOffload(ctx, ns, from, to)
 	if err != nil {
 		return nil
 	}
-	return &Frames{
-		From: fromName, To: toName, Echo: got.Echo, TCP: got.TCP, UDP: got.UDP,
-		SummedTCP: got.SummedTCP, SummedUDP: got.SummedUDP,
+	return &DataPathProbe{
+		From:      fromName,
+		To:        toName,
+		Echo:      replies.Echo,
+		TCP:       replies.TCP,
+		UDP:       replies.UDP,
+		SummedTCP: replies.SummedTCP,
+		SummedUDP: replies.SummedUDP,
 	}
 }
 
 // sameFamily returns the first address in to whose family e also has.
 func sameFamily(e overlay.Endpoint, to []netip.Addr) netip.Addr {
 	for _, a := range to {
-		if source(e, a).IsValid() {
+		if sourceFor(e, a).IsValid() {
 			return a
 		}
 	}
 	return netip.Addr{}
 }
 
-func source(e overlay.Endpoint, to netip.Addr) netip.Addr {
+// sourceFor returns e's address in the family of to, which may be invalid.
+func sourceFor(e overlay.Endpoint, to netip.Addr) netip.Addr {
 	if to.Is4() {
 		return e.IPv4.Addr()
 	}
 	return e.IPv6.Addr()
 }
 
-// without returns c without the results of probes sent from unresponsive local workloads, which
-// prove nothing about the peer.
-func (c Cluster) without(w *Workloads) Cluster {
+// withoutProbesFrom returns c without the results of probes sent from unresponsive local workloads,
+// which prove nothing about the peer.
+func (c Cluster) withoutProbesFrom(w *Workloads) Cluster {
 	if w == nil {
 		return c
 	}
-	unresponsive := func(f *Frames) bool {
-		return f != nil && slices.ContainsFunc(w.Unresponsive, func(s UnresponsiveWorkload) bool {
-			return s.Name == f.From
-		})
-	}
+
 	c.Peers = slices.Clone(c.Peers)
 	for i := range c.Peers {
 		p := &c.Peers[i]
-		if unresponsive(p.Frames) {
-			p.Frames = nil
+		if p.VXLAN != nil && isListed(w.Unresponsive, p.VXLAN.From) {
+			p.VXLAN = nil
 		}
-		if unresponsive(p.Encrypted) {
-			p.Encrypted = nil
+		if p.WireGuard != nil && isListed(w.Unresponsive, p.WireGuard.From) {
+			p.WireGuard = nil
 		}
 	}
 	return c
 }
 
-func (f Frames) any() bool { return f.Echo || f.TCP || f.UDP || f.SummedTCP || f.SummedUDP }
+func (p DataPathProbe) anyReply() bool { return p.Echo || p.TCP || p.UDP || p.SummedTCP || p.SummedUDP }
 
 func dataPath(c Cluster) findings {
-	out := frames(c, c.Ports.DataPath, "VXLAN", func(p Peer) *Frames { return p.Frames })
+	out := tunnelPort(c, c.Ports.DataPath, "VXLAN", func(p Peer) *DataPathProbe { return p.VXLAN })
 	return out.orGood(fmt.Sprintf("port %d/udp", c.Ports.DataPath),
 		"VXLAN was not tested: no local workload shares an unencrypted network with a workload on another node, other than internal networks with a policy")
 }
 
 // wireGuard reports nothing if no workloads share an encrypted network across nodes.
 func wireGuard(c Cluster) findings {
-	return frames(c, c.Ports.WireGuard, "WireGuard", func(p Peer) *Frames { return p.Encrypted })
+	return tunnelPort(c, c.Ports.WireGuard, "WireGuard", func(p Peer) *DataPathProbe { return p.WireGuard })
 }
 
-func frames(c Cluster, at uint16, carrier string, of func(Peer) *Frames) (out findings) {
-	name := fmt.Sprintf("port %d/udp", at)
+// tunnelPort checks the UDP port of a protocol, given each peer's probe through it.
+func tunnelPort(c Cluster, number uint16, protocol string, probeOf func(Peer) *DataPathProbe) (out findings) {
+	name := fmt.Sprintf("port %d/udp", number)
 	var reachable []string
 	for _, p := range c.Peers {
-		switch f := of(p); {
-		case p.unreachable() || f == nil:
-		case f.any():
+		probe := probeOf(p)
+		if p.unreachable() || probe == nil {
+			continue
+		}
+
+		switch {
+		case probe.anyReply():
 			reachable = append(reachable, p.Name)
-		case f.TransitReplies:
+		case probe.TransitReplies:
 			out.add("workloads", overlay.Problem,
-				fmt.Sprintf("heddle doctor   # on %s, to check %s", p.Name, f.To),
-				"%s on %s does not respond to %s, although the network works in both directions", f.To, p.Name, f.From)
+				fmt.Sprintf("heddle doctor   # on %s, to check %s", p.Name, probe.To),
+				"%s on %s does not respond to %s, although the network works in both directions",
+				probe.To, p.Name, probe.From)
 		default:
-			out.add(name, overlay.Problem,
-				doctorOnPeer(p),
-				"%s gets no ICMP, TCP or UDP reply from %s on %s: %s is blocked in at least one direction", f.From, f.To, p.Name, carrier)
+			out.add(name, overlay.Problem, doctorOnPeer(p),
+				"%s gets no ICMP, TCP or UDP reply from %s on %s: %s is blocked in at least one direction",
+				probe.From, probe.To, p.Name, protocol)
 		}
 	}
-	if len(out) == 0 && len(reachable) == 0 {
-		return nil
+
+	if len(reachable) == 0 {
+		return out
 	}
-	return out.orGood(name, "%s: workloads on %s are reachable", carrier,
-		overlay.Several(reachable))
+	return out.orGood(name, "%s: workloads on %s are reachable", protocol, overlay.Several(reachable))
 }
 
 // checksums reports NICs that drop or corrupt VXLAN packets when the inner checksum is offloaded.
 func checksums(c Cluster) (out findings) {
-	var reachable []string
+	const name = "checksums"
+	var working []string
 	for _, p := range c.Peers {
-		f := p.Frames
-		if p.unreachable() || f == nil || !f.any() {
+		probe := p.VXLAN
+		if p.unreachable() || probe == nil {
 			continue
 		}
-		var bad string
-		switch {
-		case f.SummedTCP && !f.TCP && f.SummedUDP && !f.UDP:
-			bad = "TCP and UDP traffic"
-		case f.SummedTCP && !f.TCP:
-			bad = "TCP traffic"
-		case f.SummedUDP && !f.UDP:
-			bad = "UDP traffic"
-		default:
-			if f.TCP || f.UDP {
-				reachable = append(reachable, p.Name)
-			}
-			continue
+
+		if lost := probe.lostWithOffload(); lost != "" {
+			out.add(name, overlay.Problem,
+				fmt.Sprintf("ethtool -K %s tx-checksum-ip-generic off   # here; if that does not help, on %s",
+					c.Link.Name, p.Name),
+				"%s from %s to %s on %s is lost with checksum offload inside VXLAN, but arrives if the kernel computes the checksum",
+				lost, probe.From, probe.To, p.Name)
+		} else if probe.TCP || probe.UDP {
+			working = append(working, p.Name)
 		}
-		out.add("checksums", overlay.Problem,
-			fmt.Sprintf(
-				"ethtool -K %s tx-checksum-ip-generic off   # here; if that does not help, on %s",
-				c.Link.Name, p.Name),
-			"%s from %s to %s on %s is lost with checksum offload inside VXLAN, but arrives if the kernel computes the checksum", bad, f.From, f.To, p.Name)
 	}
-	if len(out) == 0 && len(reachable) == 0 {
-		return nil
+
+	if len(working) == 0 {
+		return out
 	}
-	return out.orGood("checksums", "checksum offload inside VXLAN works with %s",
-		overlay.Several(reachable))
+	return out.orGood(name, "checksum offload inside VXLAN works with %s", overlay.Several(working))
+}
+
+// lostWithOffload describes the traffic that arrives only without checksum offload, or returns "".
+func (p DataPathProbe) lostWithOffload() string {
+	tcp := p.SummedTCP && !p.TCP
+	udp := p.SummedUDP && !p.UDP
+	switch {
+	case tcp && udp:
+		return "TCP and UDP traffic"
+	case tcp:
+		return "TCP traffic"
+	case udp:
+		return "UDP traffic"
+	}
+	return ""
 }

@@ -23,85 +23,70 @@ import (
 //
 // To add a check, list it here and add its data to Host, Kernel, Cluster or Workloads.
 func Findings(r Readings) []overlay.Finding {
-	host := []func(Host) findings{
-		features, encryption, freeSpace, quarantinedFiles, inotify, notifications, nameServers,
-		networkd, networkManager, legacyTables,
-	}
-	kernel := []func(Kernel) findings{
-		kernelState, removals, lostNotifications, bridgeFilter, parents, neighbors, flows,
-		firewall, publishedPorts, egressIPs, connections,
-	}
-	cluster := []func(Cluster) findings{
-		managers, level, certificate, addresses, disputes, peerRoutes, relays, paths, peers, transit,
-		controlPort, gossipPort, gossipPackets, dataPath, wireGuard,
-		checksums, packetSizes, linkMTUs, offloads, reversePath, clocks,
-	}
-	workloads := []func(Workloads) findings{
-		workloadRoutes, unresponsive, duplicateAddresses, overlaps, forged, subnets, backends,
-		multicast, bandwidth, resolvConfs,
-	}
 	out := daemon(r)
-	for _, check := range host {
-		out = append(out, check(r.Host)...)
-	}
+	out = append(out, runChecks(r.Host,
+		features, encryption, freeSpace, quarantinedFiles, inotify, netlinkBuffer, upstreamResolvers,
+		networkd, networkManager, legacyTables)...)
 	if r.Kernel != nil {
-		for _, check := range kernel {
-			out = append(out, check(*r.Kernel)...)
-		}
+		out = append(out, runChecks(*r.Kernel,
+			kernelState, removals, lostNotifications, bridgeFilter, parents, neighbors, conntrack,
+			firewall, publishedPorts, egressIPs, loadBalancing)...)
 	}
 	if r.Cluster != nil {
-		c := r.Cluster.without(r.Workloads)
-		for _, check := range cluster {
-			out = append(out, check(c)...)
-		}
+		out = append(out, runChecks(r.Cluster.withoutProbesFrom(r.Workloads),
+			managers, featureLevel, certificate, dataPathAddress, duplicateIdentifiers, peerRoutes, relays,
+			paths, peers, transit, controlPort, gossipTCP, gossipUDP, dataPath, wireGuard,
+			checksums, pathMTUs, linkMTUs, offloads, reversePath, clocks)...)
 	}
 	if r.Workloads != nil {
-		for _, check := range workloads {
-			out = append(out, check(*r.Workloads)...)
-		}
+		out = append(out, runChecks(*r.Workloads,
+			workloadRoutes, unresponsive, duplicateAddresses, overlaps, spoofing, subnets, backends,
+			multicast, bandwidth, resolvConfs)...)
 	}
 	out = append(out, fastPath(r.FastPath)...)
-	out = append(out, engines(r)...)
-	out = append(out, floating(r)...)
-	out = append(out, bypasses(r)...)
-	out = append(out, cleartext(r)...)
+	out = append(out, runChecks(r, engines, floatingIPs, defaultRoutes, cleartext)...)
+
 	rank := map[overlay.Verdict]int{overlay.Problem: 0, overlay.Warning: 1, overlay.Good: 2}
-	slices.SortStableFunc(out, func(a, b overlay.Finding) int {
-		return rank[a.Verdict] - rank[b.Verdict]
-	})
+	slices.SortStableFunc(out, func(a, b overlay.Finding) int { return rank[a.Verdict] - rank[b.Verdict] })
+	return out
+}
+
+func runChecks[T any](data T, checks ...func(T) findings) (out findings) {
+	for _, check := range checks {
+		out = append(out, check(data)...)
+	}
 	return out
 }
 
 func engines(r Readings) (out findings) {
-	for _, p := range r.Engines {
-		out.add("container engine", overlay.Problem, "", "%s", p)
+	for _, problem := range r.Engines {
+		out.add("container engine", overlay.Problem, "", "%s", problem)
 	}
 	return out
 }
 
-func floating(r Readings) (out findings) {
-	for _, p := range r.Floating {
-		out.add("floating address", overlay.Problem, "heddle address ls", "%s", p)
+func floatingIPs(r Readings) (out findings) {
+	for _, problem := range r.FloatingIPs {
+		out.add("floating address", overlay.Problem, "heddle address ls", "%s", problem)
 	}
 	return out
 }
 
-func bypasses(r Readings) (out findings) {
-	for _, line := range r.Bypasses {
-		out.add("default routes", overlay.Warning, "", "%s", line)
+func defaultRoutes(r Readings) (out findings) {
+	for _, warning := range r.Bypasses {
+		out.add("default routes", overlay.Warning, "", "%s", warning)
 	}
 	return out
 }
 
 // Drift returns the differences between the desired and the observed kernel state.
 func Drift(k *Kernel) []overlay.DriftRow {
-	rows := []overlay.DriftRow{}
-	if k != nil {
-		for _, d := range k.Differences {
-			rows = append(rows, overlay.DriftRow{
-				What: d.Kind, Where: d.Where, Found: d.Found, Do: d.Do,
-			})
-		}
+	rows := []overlay.DriftRow{} // encoded as a list even if it is empty
+	if k == nil {
+		return rows
+	}
+	for _, d := range k.Differences {
+		rows = append(rows, overlay.DriftRow{What: d.Kind, Where: d.Where, Found: d.Found, Do: d.Do})
 	}
 	return rows
 }
@@ -111,9 +96,7 @@ type findings []overlay.Finding
 
 // add appends a finding. fix is the command to suggest, or "".
 func (f *findings) add(name string, v overlay.Verdict, fix, format string, args ...any) {
-	*f = append(*f, overlay.Finding{
-		Name: name, Verdict: v, Mend: fix, Found: fmt.Sprintf(format, args...),
-	})
+	*f = append(*f, overlay.Finding{Name: name, Verdict: v, Mend: fix, Found: fmt.Sprintf(format, args...)})
 }
 
 // finding returns a result with a single finding.
@@ -130,22 +113,23 @@ func (f findings) orGood(name, format string, args ...any) findings {
 	return finding(name, overlay.Good, "", format, args...)
 }
 
-// cut splits a message of the form "PROBLEM; run `COMMAND`" into the problem and the command.
-func cut(line string) (found, fix string) {
+// splitFix splits a message of the form "PROBLEM; run `COMMAND`" into the problem and the command.
+func splitFix(line string) (found, fix string) {
 	found, fix, _ = strings.Cut(line, "; run `")
 	return found, strings.TrimSuffix(fix, "`")
 }
 
 func daemon(r Readings) findings {
 	switch {
-	case r.Daemon != "" && r.Process != 0:
+	case r.DaemonErr != "" && r.DaemonPID != 0:
+		cause, _, _ := strings.Cut(r.DaemonErr, ";") // without its advice to start the daemon
 		return finding("daemon", overlay.Problem,
 			"systemctl restart heddle   # or pass its socket with --socket",
 			"%s, but a daemon is running as process %d: it may be starting, stopping, hung or using another socket",
-			strings.SplitN(r.Daemon, ";", 2)[0], r.Process)
-	case r.Daemon != "":
+			cause, r.DaemonPID)
+	case r.DaemonErr != "":
 		return finding("daemon", overlay.Problem, "systemctl enable --now heddle",
-			"%s; only the host was checked", r.Daemon)
+			"%s; only the host was checked", r.DaemonErr)
 	case r.Removed != "":
 		return finding("daemon", overlay.Problem, "heddle leave --force", "%s", r.Removed)
 	case r.Cluster == nil:
@@ -157,14 +141,14 @@ func daemon(r Readings) findings {
 
 // Readings is the input of all checks. Errors from collecting it are stored as text.
 type Readings struct {
-	Host    Host
-	Daemon  string // why the daemon is unreachable, or ""
-	Process int    // the PID of a daemon that is running but unreachable, or 0
+	Host      Host
+	DaemonErr string // why the daemon is unreachable, or ""
+	DaemonPID int    // the PID of a daemon that is running but unreachable, or 0
 	// Removed is the message to show if this node was removed from its cluster.
-	Removed  string
-	Floating []string // problems with floating IPs
-	Bypasses []string // settings that workloads route around
-	Engines  []string // problems with the host's container engines
+	Removed     string
+	FloatingIPs []string // problems with floating IPs
+	Bypasses    []string // settings that workloads route around
+	Engines     []string // problems with the host's container engines
 	// Cleartext has a warning for each unencrypted network that spans public addresses.
 	Cleartext []string
 
@@ -174,9 +158,13 @@ type Readings struct {
 	Cluster   *Cluster   // nil if the node is not in a cluster
 }
 
-func texts[T fmt.Stringer](all []T) (out []string) {
-	for _, a := range all {
-		out = append(out, a.String())
+// oneLine joins the lines of an error message.
+func oneLine(message string) string { return strings.ReplaceAll(message, "\n", "; ") }
+
+// texts returns the String of each value.
+func texts[T fmt.Stringer](values []T) (out []string) {
+	for _, v := range values {
+		out = append(out, v.String())
 	}
 	return out
 }

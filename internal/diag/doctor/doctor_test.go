@@ -23,24 +23,24 @@ func healthy() Readings {
 	return Readings{
 		Host: Host{
 			Features: []Feature{{Name: "VXLAN"}, {Name: "nf_tables"}}, DataDir: "/var/lib/heddle", Free: 10 << 30, Size: 20 << 30,
-			Encryption: "kernel", Buffer: 4 << 20, BufferWant: 4 << 20, Links: []string{"hd-b1"},
-			Servers: []Server{{At: at("192.0.2.53")}, {At: at("192.0.2.54")}},
+			Encryption: "kernel", NetlinkBuffer: 4 << 20, WantedNetlinkBuffer: 4 << 20, Links: []string{"hd-b1"},
+			Resolvers: []Resolver{{Addr: at("192.0.2.53")}, {Addr: at("192.0.2.54")}},
 		},
-		Kernel: &Kernel{Objects: 12, Overlays: 1, Parents: map[string]string{"eth0": "up"}, Neighbors: []Neighbors{{Limit: 1024, InUse: 5, Potential: 8}, {Six: true, Limit: 1024}}},
+		Kernel: &Kernel{Objects: 12, Overlays: 1, Parents: map[string]string{"eth0": "up"}, Neighbors: []Neighbors{{Limit: 1024, InUse: 5, Potential: 8}, {IPv6: true, Limit: 1024}}},
 		Workloads: &Workloads{
 			Probed:   1,
 			Networks: []Network{{Name: "blue", Subnets: []netip.Prefix{netip.MustParsePrefix("10.61.0.0/24")}, Free: 250}},
-			Services: []Service{{Name: "shop", Network: "blue", Used: 1, Out: []Backend{{Workload: "old", Node: "n2", Reason: "unhealthy"}}}},
+			Services: []Service{{Name: "shop", Network: "blue", Working: 1, Failing: []Backend{{Workload: "old", Node: "n2", Reason: "unhealthy"}}}},
 		},
 		Cluster: &Cluster{
-			Follows: "n1", Leader: "n1", Managers: []string{"n1"}, Revision: 7, Level: overlay.Level, Expires: time.Time{}.Add(60 * 24 * time.Hour), Ports: Ports{5377, 5378, 4789, 5379},
+			ConnectedTo: "n1", Leader: "n1", Managers: []string{"n1"}, Revision: 7, Level: overlay.Level, Expires: time.Time{}.Add(60 * 24 * time.Hour), Ports: Ports{5377, 5378, 4789, 5379},
 			Link: Link{Name: "eth0", Addr: at("192.0.2.1"), MTU: 1500, Offloads: map[string]Offload{"tx-udp_tnl-segmentation": {On: true}, "tx-udp_tnl-csum-segmentation": {On: true}}},
 			Peers: []Peer{{
-				Name: "n2", Record: overlay.NodeRecord{MTU: 1500, Control: netip.MustParseAddrPort("192.0.2.2:5377"), Gossip: netip.MustParseAddrPort("192.0.2.2:5378"), DataPath4: at("192.0.2.2")}, Full: 1500, PassedSizes: []int{1400, 1500},
-				Way:    ReturnPath{Of: "n2", Addr: at("192.0.2.2"), In: "eth0", Back: "eth0"},
-				Frames: &Frames{From: "web", To: "db", Echo: true, TCP: true, UDP: true, SummedTCP: true, SummedUDP: true},
+				Name: "n2", Record: overlay.NodeRecord{MTU: 1500, Control: netip.MustParseAddrPort("192.0.2.2:5377"), Gossip: netip.MustParseAddrPort("192.0.2.2:5378"), DataPath4: at("192.0.2.2")}, LinkMTU: 1500, PassedSizes: []int{1400, 1500},
+				ReturnPath: ReturnPath{Sender: "n2", Addr: at("192.0.2.2"), In: "eth0", Out: "eth0"},
+				VXLAN:      &DataPathProbe{From: "web", To: "db", Echo: true, TCP: true, UDP: true, SummedTCP: true, SummedUDP: true},
 			}},
-			Uplinks: []ReturnPath{{Of: "a network's workloads", Addr: at("169.254.128.1"), In: "hd-b1", Back: "hd-b1"}},
+			Uplinks: []ReturnPath{{Sender: "a network's workloads", Addr: at("169.254.128.1"), In: "hd-b1", Out: "hd-b1"}},
 		},
 	}
 }
@@ -59,7 +59,7 @@ func TestHealthyNodeHasNoProblems(t *testing.T) {
 // makeUnreachable makes the peer unreachable on all ports.
 func makeUnreachable(r *Readings, err, state string) {
 	p := &r.Cluster.Peers[0]
-	p.Control, p.Gossip, p.Packets, p.State = err, err, err, state
+	p.ControlErr, p.GossipTCPErr, p.GossipUDPErr, p.State = err, err, err, state
 }
 
 func TestFindingsAreSortedBySeverity(t *testing.T) {
@@ -104,8 +104,8 @@ func TestFixesWithoutQuorum(t *testing.T) {
 // overlapping returns a host subnet that overlaps network blue.
 func overlapping(self string, leadsOut bool) Overlap {
 	return Overlap{
-		Addr: netip.MustParsePrefix("10.61.0.9/25"), Link: "lan", External: leadsOut, Network: "blue", Self: self,
-		Subnet: netip.MustParsePrefix("10.61.0.0/24"), Next: netip.MustParsePrefix("10.64.3.0/24"),
+		Addr: netip.MustParsePrefix("10.61.0.9/25"), Link: "lan", External: leadsOut, Network: "blue", HostWorkload: self,
+		Subnet: netip.MustParsePrefix("10.61.0.0/24"), FreeSubnet: netip.MustParsePrefix("10.64.3.0/24"),
 	}
 }
 
@@ -122,45 +122,45 @@ func TestFindings(t *testing.T) {
 		found   string
 		fix     string
 	}{
-		{"no daemon", func(r *Readings) { *r = Readings{Host: r.Host, Daemon: "no heddle daemon answers on /s"} }, overlay.Problem, "daemon", "no heddle daemon", "systemctl enable --now heddle"},
-		{"an unresponsive daemon", func(r *Readings) { *r = Readings{Host: r.Host, Daemon: "no daemon on /s; start it", Process: 8} }, overlay.Problem, "daemon", "no daemon on /s, but a daemon is running as process 8", "systemctl restart heddle"},
+		{"no daemon", func(r *Readings) { *r = Readings{Host: r.Host, DaemonErr: "no heddle daemon answers on /s"} }, overlay.Problem, "daemon", "no heddle daemon", "systemctl enable --now heddle"},
+		{"an unresponsive daemon", func(r *Readings) { *r = Readings{Host: r.Host, DaemonErr: "no daemon on /s; start it", DaemonPID: 8} }, overlay.Problem, "daemon", "no daemon on /s, but a daemon is running as process 8", "systemctl restart heddle"},
 		{"a removed node", func(r *Readings) { r.Cluster, r.Removed = nil, "this node was removed" }, overlay.Problem, "daemon", "was removed", "leave --force"},
 		{"a kernel without VXLAN", func(r *Readings) { r.Host.Features[0].Err = "load the module vxlan" }, overlay.Problem, "kernel", "VXLAN: load", ""},
 		{"no WireGuard at all", func(r *Readings) { r.Host.Encryption, r.Host.EncryptionErr = "", "no TUN" }, overlay.Warning, "encryption", "encrypted networks are unavailable: no TUN", "modprobe wireguard"},
 		{"a full disk", func(r *Readings) { r.Host.Free = 3 << 20 }, overlay.Problem, "disk", "3 MiB", "df"},
-		{"a disk that a log has filled", func(r *Readings) { r.Host.Free, r.Host.Log = 0, LargeFile{"/var/log/app.log", 3 << 30} }, overlay.Problem, "disk", "0 MiB", "truncate -s 0 /var/log/app.log   # the largest log on that disk (3072 MiB)"},
+		{"a disk that a log has filled", func(r *Readings) { r.Host.Free, r.Host.LargestLog = 0, LargeFile{"/var/log/app.log", 3 << 30} }, overlay.Problem, "disk", "0 MiB", "truncate -s 0 /var/log/app.log   # the largest log on that disk (3072 MiB)"},
 		{"a disk that fills up", func(r *Readings) { r.Host.Free = 300 << 20 }, overlay.Warning, "disk", "300 MiB", "df"},
 		{"unreadable disk", func(r *Readings) { r.Host.Size = 0 }, overlay.Warning, "disk", "cannot read", ""},
-		{"inotify limit reached", func(r *Readings) { r.Host.Inotify = "too many open files" }, overlay.Problem, "inotify", "too many", "max_user_instances"},
-		{"a small buffer", func(r *Readings) { r.Host.Buffer = 106496 }, overlay.Warning, "netlink buffer", "104 KiB", "net.core.rmem_max=4194304"},
-		{"floating IP without an active node", func(r *Readings) { r.Floating = []string{"no node holds it"} }, overlay.Problem, "floating address", "no node", "heddle address ls"},
+		{"inotify limit reached", func(r *Readings) { r.Host.InotifyErr = "too many open files" }, overlay.Problem, "inotify", "too many", "max_user_instances"},
+		{"a small buffer", func(r *Readings) { r.Host.NetlinkBuffer = 106496 }, overlay.Warning, "netlink buffer", "104 KiB", "net.core.rmem_max=4194304"},
+		{"floating IP without an active node", func(r *Readings) { r.FloatingIPs = []string{"no node holds it"} }, overlay.Problem, "floating address", "no node", "heddle address ls"},
 		{"network unusable by Docker", func(r *Readings) { r.Engines = []string{"network app can't be used"} }, overlay.Problem, "container engine", "network app", ""},
-		{"legacy rules", func(r *Readings) { r.Host.Legacy = []string{"ip filter"} }, overlay.Warning, "iptables-legacy", "ip filter", "iptables-legacy-save"},
+		{"legacy rules", func(r *Readings) { r.Host.LegacyTables = []string{"ip filter"} }, overlay.Warning, "iptables-legacy", "ip filter", "iptables-legacy-save"},
 
 		{"networkd matches all", func(r *Readings) {
-			r.Host.Networkd = Manager{true, []File{ini("/etc/systemd/network/50-all.network", "[Match]\nName=*\n[Network]\nDHCP=yes\n")}}
+			r.Host.Networkd = LinkManager{true, []File{ini("/etc/systemd/network/50-all.network", "[Match]\nName=*\n[Network]\nDHCP=yes\n")}}
 		}, overlay.Problem, "systemd-networkd", "50-all.network also matches", "00-heddle.network"},
 		{"networkd matches all but some", func(r *Readings) {
-			r.Host.Networkd = Manager{true, []File{ini("/a/1.network", "[Match]\nName=!eth0 lo\nType=ether\n")}}
+			r.Host.Networkd = LinkManager{true, []File{ini("/a/1.network", "[Match]\nName=!eth0 lo\nType=ether\n")}}
 		}, overlay.Problem, "systemd-networkd", "1.network also matches", "00-heddle.network"},
 		{"NetworkManager without our file", func(r *Readings) {
-			r.Host.NetworkManager = Manager{true, []File{ini("/a", "[keyfile]\nunmanaged-devices=interface-name:docker0\n")}}
+			r.Host.NetworkManager = LinkManager{true, []File{ini("/a", "[keyfile]\nunmanaged-devices=interface-name:docker0\n")}}
 		}, overlay.Warning, "NetworkManager", "not marked as unmanaged", "[device-heddle]"},
 		{"a later file resets unmanaged-devices", func(r *Readings) {
-			r.Host.NetworkManager = Manager{true, []File{ini("/a", "[keyfile]\nunmanaged-devices+=interface-name:hd-*;interface-name:heddle*\n"), ini("/b", "[keyfile]\nunmanaged-devices=none\n")}}
+			r.Host.NetworkManager = LinkManager{true, []File{ini("/a", "[keyfile]\nunmanaged-devices+=interface-name:hd-*;interface-name:heddle*\n"), ini("/b", "[keyfile]\nunmanaged-devices=none\n")}}
 		}, overlay.Warning, "NetworkManager", "not marked as unmanaged", "[device-heddle]"},
 		{"a later file manages all", func(r *Readings) {
-			r.Host.NetworkManager = Manager{true, []File{ini("/a", "[device-heddle]\nmatch-device=interface-name:hd-*;interface-name:heddle*\nmanaged=0\n"), ini("/b", "[device]\nmanaged=1\n")}}
+			r.Host.NetworkManager = LinkManager{true, []File{ini("/a", "[device-heddle]\nmatch-device=interface-name:hd-*;interface-name:heddle*\nmanaged=0\n"), ini("/b", "[device]\nmanaged=1\n")}}
 		}, overlay.Warning, "NetworkManager", "not marked as unmanaged", "[device-heddle]"},
 		{"custom interface name", func(r *Readings) {
 			r.Host.Links = []string{"lan7"}
-			r.Host.NetworkManager = Manager{true, []File{ini("/a", "[keyfile]\nunmanaged-devices=interface-name:hd-*,interface-name:heddle*\n")}}
+			r.Host.NetworkManager = LinkManager{true, []File{ini("/a", "[keyfile]\nunmanaged-devices=interface-name:hd-*,interface-name:heddle*\n")}}
 		}, overlay.Warning, "NetworkManager", "lan7", "interface-name:lan7"},
 
-		{"one of two resolvers is down", func(r *Readings) { r.Host.Servers[0].Err = "no answer" }, overlay.Warning, "name servers", "192.0.2.53 in /etc/resolv.conf is not working (no answer): workloads resolve external names slowly", `sed -i '/nameserver.*192\.0\.2\.53\b/d' /etc/resolv.conf`},
-		{"the only resolver is down", func(r *Readings) { r.Host.Servers = []Server{{netip.MustParseAddr("192.0.2.53"), "no answer"}} }, overlay.Warning, "name servers", "cannot resolve external names", "echo nameserver ADDRESS > /etc/resolv.conf"},
+		{"one of two resolvers is down", func(r *Readings) { r.Host.Resolvers[0].Err = "no answer" }, overlay.Warning, "name servers", "192.0.2.53 in /etc/resolv.conf is not working (no answer): workloads resolve external names slowly", `sed -i '/nameserver.*192\.0\.2\.53\b/d' /etc/resolv.conf`},
+		{"the only resolver is down", func(r *Readings) { r.Host.Resolvers = []Resolver{{netip.MustParseAddr("192.0.2.53"), "no answer"}} }, overlay.Warning, "name servers", "cannot resolve external names", "echo nameserver ADDRESS > /etc/resolv.conf"},
 		{"systemd-resolved is gone", func(r *Readings) {
-			r.Host.Servers = []Server{{netip.MustParseAddr("127.0.0.53"), "connection refused"}}
+			r.Host.Resolvers = []Resolver{{netip.MustParseAddr("127.0.0.53"), "connection refused"}}
 		}, overlay.Warning, "name servers", "systemd-resolved is not responding", "systemctl restart systemd-resolved"},
 		{"pings are dropped", func(r *Readings) {
 			r.Kernel.EchoProblems = []ruleset.Problem{{Chain: "inet f i", Traffic: "them", Remedy: ruleset.Remedy{Command: "nft y"}}}
@@ -174,7 +174,7 @@ func TestFindings(t *testing.T) {
 		},
 		{"probes from an unresponsive workload are ignored", func(r *Readings) {
 			r.Workloads.Unresponsive = []UnresponsiveWorkload{{Name: "web", Enter: "x ", Firewall: []RefusingChain{{"inet f in", false}}}}
-			*r.Cluster.Peers[0].Frames = Frames{From: "web", To: "db", TransitReplies: true}
+			*r.Cluster.Peers[0].VXLAN = DataPathProbe{From: "web", To: "db", TransitReplies: true}
 		}, overlay.Problem, "workloads", "web does not respond", ""},
 		{"unresponsive workload without a known cause", func(r *Readings) {
 			r.Workloads.Unresponsive = []UnresponsiveWorkload{{Name: "web", Enter: "ip netns exec web "}}
@@ -188,18 +188,18 @@ func TestFindings(t *testing.T) {
 		{
 			"a workload with addresses that are not its own", func(r *Readings) {
 				r.Workloads.Spoofing = []Spoofing{{
-					Workload: "lb", Network: "blue", Subnets: []netip.Prefix{netip.MustParsePrefix("10.61.0.0/24")}, Frames: 7,
+					Workload: "lb", Network: "blue", Subnets: []netip.Prefix{netip.MustParsePrefix("10.61.0.0/24")}, IPFrames: 7,
 					Addrs: []netip.Addr{netip.MustParseAddr("10.61.0.50"), netip.MustParseAddr("192.168.50.7"), netip.MustParseAddr("192.168.50.9")}, Allow: overlay.Allowance{Addresses: []netip.Addr{netip.MustParseAddr("10.61.0.49")}},
 				}}
 			}, overlay.Warning, "source guard", "lb in network blue sends from addresses that are not assigned to it (10.61.0.50, 192.168.50.7, 192.168.50.9): 7 frames were dropped",
 			"heddle network update blue --allow-address 10.61.0.50 --allow-source 192.168.50.0/24 && heddle attach lb --network blue --allow-address 10.61.0.49,10.61.0.50 --allow-source 192.168.50.0/24",
 		},
-		{"a workload with another MAC", func(r *Readings) { r.Workloads.Spoofing = []Spoofing{{Workload: "vm", Network: "blue", MACs: 3}} }, overlay.Warning, "source guard", "a MAC address that is not assigned to it: 3 frames", ""},
+		{"a workload with another MAC", func(r *Readings) { r.Workloads.Spoofing = []Spoofing{{Workload: "vm", Network: "blue", MACFrames: 3}} }, overlay.Warning, "source guard", "a MAC address that is not assigned to it: 3 frames", ""},
 		{"subnet overlaps the host's", func(r *Readings) { r.Workloads.Overlaps = []Overlap{overlapping("", false)} }, overlay.Warning, "subnets", "10.61.0.0/25 on lan overlaps network blue (10.61.0.0/24): its workloads cannot reach", "heddle network create NAME --subnet 10.64.3.0/24"},
 		{"subnet overlaps that of an attached host", func(r *Readings) { r.Workloads.Overlaps = []Overlap{overlapping("self", false)} }, overlay.Problem, "subnets", "leaves through the wrong interface", "ip addr del 10.61.0.9/25 dev lan"},
 		{"the site's subnet, and a host in the network", func(r *Readings) { r.Workloads.Overlaps = []Overlap{overlapping("self", true)} }, overlay.Problem, "subnets", "attached as self: the host can reach only one of them", "heddle detach self"},
 		{"a full subnet", func(r *Readings) {
-			r.Workloads.Networks[0].Free, r.Workloads.Networks[0].Next = 0, netip.MustParsePrefix("10.64.3.0/24")
+			r.Workloads.Networks[0].Free, r.Workloads.Networks[0].FreeSubnet = 0, netip.MustParsePrefix("10.64.3.0/24")
 		}, overlay.Problem, "subnets", "network blue has no free address in 10.61.0.0/24", "heddle network update blue --subnet 10.64.3.0/24"},
 		{"a full subnet, and no other", func(r *Readings) { r.Workloads.Networks[0].Free = 0 }, overlay.Problem, "subnets", "no free address", "--subnet CIDR"},
 		{"a service whose backend is dead", func(r *Readings) {
@@ -208,8 +208,8 @@ func TestFindings(t *testing.T) {
 		{"a backend that does not accept connections", func(r *Readings) {
 			r.Workloads.Services[0] = Service{"shop", "blue", 0, []Backend{{"web", "n1", "ip netns exec web ", overlay.ProtoPort{Proto: "tcp", Port: 80}, "", "no answer"}}}
 		}, overlay.Problem, "services", "web on n1 does not accept connections (no answer)", "ip netns exec web PROGRAM"},
-		{"a service whose backends are elsewhere", func(r *Readings) { r.Workloads.Services[0].Used = 0 }, overlay.Problem, "services", "old on n2 is unhealthy", "heddle doctor   # on n2"},
-		{"a service whose node drains", func(r *Readings) { s := &r.Workloads.Services[0]; s.Used, s.Out[0].Reason = 0, "draining" }, overlay.Problem, "services", "old on n2 is draining", "heddle node update --availability active n2"},
+		{"a service whose backends are elsewhere", func(r *Readings) { r.Workloads.Services[0].Working = 0 }, overlay.Problem, "services", "old on n2 is unhealthy", "heddle doctor   # on n2"},
+		{"a service whose node drains", func(r *Readings) { s := &r.Workloads.Services[0]; s.Working, s.Failing[0].Reason = 0, "draining" }, overlay.Problem, "services", "old on n2 is draining", "heddle node update --availability active n2"},
 		{"service without backends", func(r *Readings) { r.Workloads.Services[0] = Service{Name: "shop", Network: "blue"} }, overlay.Warning, "services", "has no backends", "heddle attach NAME --network blue --service shop"},
 
 		{"drift", func(r *Readings) { r.Kernel.Differences = []datapath.Difference{{Kind: "fdb"}} }, overlay.Warning, "kernel state", "1 objects", ""},
@@ -218,14 +218,18 @@ func TestFindings(t *testing.T) {
 			r.Kernel.Errors = map[datapath.Owner]string{"e1": "link eth0 in namespace web is not heddle's; rename it"}
 		}, overlay.Problem, "kernel state", "is not heddle's", ""},
 		{"unreadable kernel state", func(r *Readings) { r.Kernel.Err = "read the kernel's state: no" }, overlay.Problem, "kernel state", "read the kernel", ""},
-		{"bridged frames are filtered", func(r *Readings) { r.Kernel.Filtered = []string{"heddle-b1 net/bridge/bridge-nf-call-iptables"} }, overlay.Warning, "bridge-nf", "heddle-b1", "ip netns exec heddle-b1 sysctl -w net.bridge.bridge-nf-call-iptables=0"},
+		{"bridged frames are filtered", func(r *Readings) {
+			r.Kernel.BridgeFilters = []BridgeFilter{{"heddle-b1", "net/bridge/bridge-nf-call-iptables"}}
+		}, overlay.Warning, "bridge-nf", "heddle-b1", "ip netns exec heddle-b1 sysctl -w net.bridge.bridge-nf-call-iptables=0"},
 		{"parent interface is down", func(r *Readings) { r.Kernel.Parents["eth1"] = "down" }, overlay.Problem, "segments", "parent interface eth1 is down", "ip link set eth1 up"},
 		{"parent interface has no carrier", func(r *Readings) { r.Kernel.Parents["eth1"] = "no carrier" }, overlay.Problem, "segments", "eth1 has no carrier", ""},
 		{"parent interface was renamed", func(r *Readings) { r.Kernel.Parents["eth1"] = "" }, overlay.Warning, "segments", "eth1 does not exist", "--parent LINK"},
 		{"a full neighbour table", func(r *Readings) { r.Kernel.Neighbors[0].InUse = 1000 }, overlay.Problem, "neighbours IPv4", "1000 of 1024", "net.ipv4.neigh.default.gc_thresh3=2048"},
 		{"a neighbour table that may fill up", func(r *Readings) { r.Kernel.Neighbors[1].Potential = 3000 }, overlay.Warning, "neighbours IPv6", "up to 3000 more", "net.ipv6.neigh.default.gc_thresh3=8192"},
-		{"a full conntrack table", func(r *Readings) { r.Kernel.Flows = []Flows{{"this host", 990, 1000}} }, overlay.Problem, "conntrack", "this host tracks 990 connections, and the limit is 1000", "sysctl -w net.netfilter.nf_conntrack_max=2000"},
-		{"many connections", func(r *Readings) { r.Kernel.Flows = []Flows{{"this host", 5, 1000}, {"heddle-b1", 850, 1000}} }, overlay.Warning, "conntrack", "heddle-b1 tracks 850", "nf_conntrack_max=2000"},
+		{"a full conntrack table", func(r *Readings) { r.Kernel.Conntrack = []ConntrackUsage{{"this host", 990, 1000}} }, overlay.Problem, "conntrack", "this host tracks 990 connections, and the limit is 1000", "sysctl -w net.netfilter.nf_conntrack_max=2000"},
+		{"many connections", func(r *Readings) {
+			r.Kernel.Conntrack = []ConntrackUsage{{"this host", 5, 1000}, {"heddle-b1", 850, 1000}}
+		}, overlay.Warning, "conntrack", "heddle-b1 tracks 850", "nf_conntrack_max=2000"},
 		{"a program that removes our rules", func(r *Readings) {
 			r.Kernel.Removals = &Removals{[]string{"filter"}, []hostinfo.InterferingProcess{{PID: 812, Command: "sh /opt/clean"}}}
 		}, overlay.Problem, "other programs", "`sh /opt/clean` (process 812) keeps removing heddle's kernel objects (filter)", "kill 812"},
@@ -237,10 +241,10 @@ func TestFindings(t *testing.T) {
 			r.Kernel.FirewallProblems = []ruleset.Problem{{Chain: "inet f i", Traffic: "it", Remedy: ruleset.Remedy{Command: "nft x", Temporary: true}}}
 		}, overlay.Problem, "firewall", "drops it (save the ruleset", "nft x"},
 		{"a process shadowed by a published port", func(r *Readings) {
-			r.Kernel.HiddenPrograms = []PortConflict{{datapath.Port{Proto: "tcp", Port: 80}, "nginx", "a workload"}}
+			r.Kernel.ShadowedProcesses = []PortConflict{{datapath.Port{Proto: "tcp", Port: 80}, "nginx", "a workload"}}
 		}, overlay.Warning, "published ports", "port 80/tcp forwards to a workload, so nginx, which also listens on it, is unreachable", ""},
 		{"a process on a service's port", func(r *Readings) {
-			r.Kernel.KeptByPrograms = []PortConflict{{datapath.Port{Proto: "tcp", Port: 22}, "sshd (PID 812)", "service web in network blue"}}
+			r.Kernel.TakenByProcesses = []PortConflict{{datapath.Port{Proto: "tcp", Port: 22}, "sshd (PID 812)", "service web in network blue"}}
 		}, overlay.Warning, "published ports", "port 22/tcp of service web in network blue is in use by sshd (PID 812) on this node", ""},
 		{"a published port at another host's address", func(r *Readings) { r.Kernel.MissingAddresses = []string{"10.9.9.9:80/tcp"} }, overlay.Warning, "published ports", "10.9.9.9:80/tcp is unreachable", ""},
 		{"a port of a service that a workload had before", func(r *Readings) {
@@ -250,16 +254,16 @@ func TestFindings(t *testing.T) {
 		{"unreadable firewall rules", func(r *Readings) { r.Kernel.FirewallErr = "no" }, overlay.Warning, "firewall", "cannot read", ""},
 
 		{"no manager", func(r *Readings) { r.Cluster.Leader = "" }, overlay.Problem, "managers", "no leader, although all managers are reachable (n1)", "heddle doctor   # on n1"},
-		{"a diverged manager", func(r *Readings) { r.Cluster.Role, r.Cluster.Halted, r.Cluster.Self = "halted", true, "n2" }, overlay.Problem, "managers", "halted", "heddle node demote n2 && heddle node promote n2"},
+		{"a diverged manager", func(r *Readings) { r.Cluster.ManagerErr, r.Cluster.Halted, r.Cluster.Self = "halted", true, "n2" }, overlay.Problem, "managers", "halted", "heddle node demote n2 && heddle node promote n2"},
 		{"managers restored from an old snapshot", func(r *Readings) { r.Cluster.Ahead = []string{"w1"} }, overlay.Problem, "managers", "on w1 is newer", "heddle recover"},
-		{"a manager that does not run", func(r *Readings) { r.Cluster.Role = "disk" }, overlay.Problem, "managers", "disk", "restart"},
+		{"a manager that does not run", func(r *Readings) { r.Cluster.ManagerErr = "disk" }, overlay.Problem, "managers", "disk", "restart"},
 		{"managers of an older build", func(r *Readings) { r.Cluster.Level, r.Cluster.Behind = 1, []string{"n3"} }, overlay.Warning, "feature level", "upgrade of n3", "sh dist/install.sh   # on n3"},
 		{"certificate expires in weeks", func(r *Readings) { r.Cluster.Expires = time.Time{}.Add(20 * 24 * time.Hour) }, overlay.Warning, "certificate", "expires on 0001-01-21, and renewal has been failing", "journalctl -u heddle"},
 		{"certificate expires now", func(r *Readings) { r.Cluster.Expires = time.Time{} }, overlay.Problem, "certificate", "renewal has been failing", "journalctl -u heddle"},
 		{"another machine has the address", func(r *Readings) { r.Cluster.Link.Claimant = "02:00:00:00:00:09" }, overlay.Problem, "data-path address", "another machine on the segment of eth0 also uses 192.0.2.1", "ip addr del 192.0.2.1 dev LINK   # on the machine whose link has the MAC 02:00:00:00:00:09"},
 		{"no address", func(r *Readings) { r.Cluster.Link.Err = "no link has it" }, overlay.Problem, "data-path address", "no link has it", "ip addr add 192.0.2.1"},
-		{"two workloads with one MAC", func(r *Readings) { r.Cluster.Duplicates = []string{"evil on n3"} }, overlay.Problem, "MACs and keys", "evil on n3", ""},
-		{"two nodes at an address", func(r *Readings) { r.Cluster.Conflicts = []string{"n2 and n3"} }, overlay.Problem, "data-path address", "n2 and n3", ""},
+		{"two workloads with one MAC", func(r *Readings) { r.Cluster.DuplicateIdentifiers = []string{"evil on n3"} }, overlay.Problem, "MACs and keys", "evil on n3", ""},
+		{"two nodes at an address", func(r *Readings) { r.Cluster.AddressConflicts = []string{"n2 and n3"} }, overlay.Problem, "data-path address", "n2 and n3", ""},
 		{"a node is gone", func(r *Readings) { makeUnreachable(r, timeout, "dead") }, overlay.Problem, "peers", "n2 is unreachable on all ports", "heddle doctor   # on n2"},
 		{"peer's daemon is stopped", func(r *Readings) { makeUnreachable(r, "connect: connection refused", "dead") }, overlay.Problem, "peers", "n2 is unreachable on all ports", "systemctl start heddle   # on n2"},
 		{"peer rejects only this node", func(r *Readings) { makeUnreachable(r, "connect: connection refused", "alive") }, overlay.Problem, "peers", "n2 is unreachable on all ports", "heddle doctor   # on n2"},
@@ -273,33 +277,35 @@ func TestFindings(t *testing.T) {
 			makeUnreachable(r, "connect: invalid argument", "dead")
 			r.Cluster.Peers[0].DroppingRoutes = []DroppingRoute{{"this host", "n2", "", "blackhole", netip.MustParsePrefix("192.0.2.2/32"), 254}}
 		}, overlay.Problem, "routes", "the route `blackhole 192.0.2.2/32` drops traffic from this host to n2", "ip route del blackhole 192.0.2.2/32"},
-		{"unresponsive remote workload", func(r *Readings) { *r.Cluster.Peers[0].Frames = Frames{From: "web", To: "db", TransitReplies: true} }, overlay.Problem, "workloads", "db on n2 does not respond", "heddle doctor   # on n2, to check db"},
-		{"no control port", func(r *Readings) { r.Cluster.Peers[0].Control = timeout }, overlay.Problem, "port 5377/tcp", "cannot reach n2", "heddle doctor   # on n2"},
-		{"no gossip streams", func(r *Readings) { r.Cluster.Peers[0].Gossip = timeout }, overlay.Problem, "port 5378/tcp", "cannot reach n2", "heddle doctor   # on n2"},
-		{"no gossip packets", func(r *Readings) { r.Cluster.Peers[0].Packets = timeout }, overlay.Problem, "port 5378/udp", "cannot reach n2", "heddle doctor   # on n2"},
-		{"no VXLAN", func(r *Readings) { *r.Cluster.Peers[0].Frames = Frames{From: "web", To: "db"} }, overlay.Problem, "port 4789/udp", "web gets no ICMP, TCP or UDP reply from db on n2", "heddle doctor   # on n2"},
-		{"no WireGuard between two", func(r *Readings) { r.Cluster.Peers[0].Encrypted = &Frames{From: "web", To: "db"} }, overlay.Problem, "port 5379/udp", "WireGuard is blocked", "heddle doctor   # on n2"},
-		{"TCP checksums are corrupt", func(r *Readings) { r.Cluster.Peers[0].Frames.TCP = false }, overlay.Problem, "checksums", "TCP traffic from web to db on n2", "ethtool -K eth0 tx-checksum-ip-generic off"},
-		{"TCP and UDP checksums are corrupt", func(r *Readings) { f := r.Cluster.Peers[0].Frames; f.TCP, f.UDP = false, false }, overlay.Problem, "checksums", "TCP and UDP traffic", "ethtool"},
+		{"unresponsive remote workload", func(r *Readings) {
+			*r.Cluster.Peers[0].VXLAN = DataPathProbe{From: "web", To: "db", TransitReplies: true}
+		}, overlay.Problem, "workloads", "db on n2 does not respond", "heddle doctor   # on n2, to check db"},
+		{"no control port", func(r *Readings) { r.Cluster.Peers[0].ControlErr = timeout }, overlay.Problem, "port 5377/tcp", "cannot reach n2", "heddle doctor   # on n2"},
+		{"no gossip streams", func(r *Readings) { r.Cluster.Peers[0].GossipTCPErr = timeout }, overlay.Problem, "port 5378/tcp", "cannot reach n2", "heddle doctor   # on n2"},
+		{"no gossip packets", func(r *Readings) { r.Cluster.Peers[0].GossipUDPErr = timeout }, overlay.Problem, "port 5378/udp", "cannot reach n2", "heddle doctor   # on n2"},
+		{"no VXLAN", func(r *Readings) { *r.Cluster.Peers[0].VXLAN = DataPathProbe{From: "web", To: "db"} }, overlay.Problem, "port 4789/udp", "web gets no ICMP, TCP or UDP reply from db on n2", "heddle doctor   # on n2"},
+		{"no WireGuard between two", func(r *Readings) { r.Cluster.Peers[0].WireGuard = &DataPathProbe{From: "web", To: "db"} }, overlay.Problem, "port 5379/udp", "WireGuard is blocked", "heddle doctor   # on n2"},
+		{"TCP checksums are corrupt", func(r *Readings) { r.Cluster.Peers[0].VXLAN.TCP = false }, overlay.Problem, "checksums", "TCP traffic from web to db on n2", "ethtool -K eth0 tx-checksum-ip-generic off"},
+		{"TCP and UDP checksums are corrupt", func(r *Readings) { f := r.Cluster.Peers[0].VXLAN; f.TCP, f.UDP = false, false }, overlay.Problem, "checksums", "TCP and UDP traffic", "ethtool"},
 		{"a smaller path", func(r *Readings) { r.Cluster.Peers[0].PassedSizes = []int{576, 1400} }, overlay.Problem, "path MTU", "of 1400 bytes reach n2 and return, but packets of 1500", "ip link set eth0 mtu 1400"},
 		{"a fixed MTU exceeds the path", func(r *Readings) {
 			p := &r.Cluster.Peers[0]
-			p.PassedSizes, p.PathMTU, p.Networks = nil, 1400, []SharedNetwork{{Name: "blue", Needs: 1500, Fixed: true}}
+			p.PassedSizes, p.PathMTU, p.Networks = nil, 1400, []SharedNetwork{{Name: "blue", MinMTU: 1500, HasFixedMTU: true}}
 		}, overlay.Problem, "path MTU", "is 1400, but the mtu option of network blue needs 1500", "ip link set eth0 mtu 1400"},
 		{"encryption does not fit the path", func(r *Readings) {
 			p := &r.Cluster.Peers[0]
-			p.PassedSizes, p.PathMTU, p.Networks = []int{1400}, 1400, []SharedNetwork{{Name: "blue", Needs: 1410, Encrypted: true}}
+			p.PassedSizes, p.PathMTU, p.Networks = []int{1400}, 1400, []SharedNetwork{{Name: "blue", MinMTU: 1410, Encrypted: true}}
 		}, overlay.Warning, "path MTU", "network blue needs 1410", ""},
 		{"no echoes", func(r *Readings) { r.Cluster.Peers[0].PassedSizes = nil }, overlay.Warning, "path MTU", "does not reply to ping", "heddle doctor   # on n2"},
 		{"peer's MTU is too small", func(r *Readings) { r.Cluster.Peers[0].Record.MTU = 100 }, overlay.Problem, "link MTU", "100 on n2, but networks need 1280", "mtu 1500   # on n2"},
 		{"local MTU is too small", func(r *Readings) { r.Cluster.Link.MTU = 1000; r.Cluster.Peers[0].Record.MTU = 1000 }, overlay.Problem, "link MTU", "1000 on eth0, but networks need 1280", "ip link set eth0 mtu 1500"},
 		{"an offload is off", func(r *Readings) { r.Cluster.Link.Offloads["tx-udp_tnl-csum-segmentation"] = Offload{} }, overlay.Warning, "offloads", "off on eth0", "ethtool -K eth0 tx-udp_tnl-csum-segmentation on"},
-		{"strict rp_filter with asymmetric routing", func(r *Readings) { w := &r.Cluster.Peers[0].Way; w.Strict, w.Back = true, "tun0" }, overlay.Problem, "rp_filter", "n2 (192.0.2.2) are routed through tun0", "net.ipv4.conf.eth0.rp_filter=2"},
-		{"strict rp_filter on an uplink", func(r *Readings) { w := &r.Cluster.Uplinks[0]; w.Strict, w.Back = true, "tun0" }, overlay.Problem, "rp_filter", "strict on hd-b1", "net.ipv4.conf.hd-b1.rp_filter=2"},
-		{"clocks far apart", func(r *Readings) { r.Cluster.Peers[0].Ahead = -2 * time.Hour }, overlay.Problem, "clock", "2h0m0s apart", "timedatectl"},
+		{"strict rp_filter with asymmetric routing", func(r *Readings) { w := &r.Cluster.Peers[0].ReturnPath; w.Strict, w.Out = true, "tun0" }, overlay.Problem, "rp_filter", "n2 (192.0.2.2) are routed through tun0", "net.ipv4.conf.eth0.rp_filter=2"},
+		{"strict rp_filter on an uplink", func(r *Readings) { w := &r.Cluster.Uplinks[0]; w.Strict, w.Out = true, "tun0" }, overlay.Problem, "rp_filter", "strict on hd-b1", "net.ipv4.conf.hd-b1.rp_filter=2"},
+		{"clocks far apart", func(r *Readings) { r.Cluster.Peers[0].ClockAhead = -2 * time.Hour }, overlay.Problem, "clock", "2h0m0s apart", "timedatectl"},
 		{"this node's clock is off", func(r *Readings) { clocksAhead(r, 2*time.Hour, 2*time.Hour) }, overlay.Problem, "clock", "this node's clock differs from the majority of nodes by 2h0m0s", "timedatectl set-ntp true"},
 		{"another node's clock is off", func(r *Readings) { clocksAhead(r, 2*time.Hour, 0) }, overlay.Problem, "clock", "clock of n2 differs from the other nodes by 2h0m0s", "timedatectl set-ntp true   # on n2"},
-		{"clocks somewhat apart", func(r *Readings) { r.Cluster.Peers[0].Ahead = 10 * time.Minute }, overlay.Warning, "clock", "10m0s apart", "timedatectl"},
+		{"clocks somewhat apart", func(r *Readings) { r.Cluster.Peers[0].ClockAhead = 10 * time.Minute }, overlay.Warning, "clock", "10m0s apart", "timedatectl"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			r := healthy()
@@ -321,7 +327,7 @@ func clocksAhead(r *Readings, ahead ...time.Duration) {
 	template := r.Cluster.Peers[0]
 	r.Cluster.Peers = nil
 	for i, d := range ahead {
-		template.Name, template.Ahead = fmt.Sprintf("n%d", i+2), d
+		template.Name, template.ClockAhead = fmt.Sprintf("n%d", i+2), d
 		r.Cluster.Peers = append(r.Cluster.Peers, template)
 	}
 }
@@ -329,47 +335,47 @@ func clocksAhead(r *Readings, ahead ...time.Duration) {
 // Unusual but harmless conditions produce no warnings.
 func TestHarmlessConditions(t *testing.T) {
 	for name, change := range map[string]func(*Readings){
-		"a host without name servers":       func(r *Readings) { r.Host.Servers = nil },
+		"a host without name servers":       func(r *Readings) { r.Host.Resolvers = nil },
 		"single node":                       func(r *Readings) { r.Cluster.Peers = nil },
 		"smaller MTU on the peer":           func(r *Readings) { r.Cluster.Peers[0].Record.MTU = 1400 },
 		"networks have adapted to the path": func(r *Readings) { p := &r.Cluster.Peers[0]; p.PassedSizes, p.PathMTU = []int{1400}, 1400 },
 		"a VPN with the minimum MTU": func(r *Readings) {
 			p := &r.Cluster.Peers[0]
-			r.Cluster.Link.MTU, p.Record.MTU, p.Full, p.PassedSizes = 1280, 1280, 1280, []int{1280}
-			p.Networks = []SharedNetwork{{Name: "blue", Needs: 1330}}
+			r.Cluster.Link.MTU, p.Record.MTU, p.LinkMTU, p.PassedSizes = 1280, 1280, 1280, []int{1280}
+			p.Networks = []SharedNetwork{{Name: "blue", MinMTU: 1330}}
 		},
 		"larger MTU on the peer":                  func(r *Readings) { r.Cluster.Peers[0].Record.MTU = 9000 },
 		"in no cluster":                           func(r *Readings) { r.Cluster = nil },
 		"wireguard-go":                            func(r *Readings) { r.Host.Encryption = "wireguard-go" },
-		"strict rp_filter with symmetric routing": func(r *Readings) { r.Cluster.Peers[0].Way.Strict = true },
-		"loose rp_filter with asymmetric routing": func(r *Readings) { r.Cluster.Peers[0].Way.Back = "tun0" },
+		"strict rp_filter with symmetric routing": func(r *Readings) { r.Cluster.Peers[0].ReturnPath.Strict = true },
+		"loose rp_filter with asymmetric routing": func(r *Readings) { r.Cluster.Peers[0].ReturnPath.Out = "tun0" },
 		"unsupported offload":                     func(r *Readings) { r.Cluster.Link.Offloads["tx-udp_tnl-segmentation"] = Offload{Fixed: true} },
 		"NIC without offload information":         func(r *Readings) { r.Cluster.Link.Offloads = nil },
-		"no workloads in common":                  func(r *Readings) { r.Cluster.Peers[0].Frames = nil },
-		"a workload that replies only to TCP":     func(r *Readings) { *r.Cluster.Peers[0].Frames = Frames{TCP: true, SummedTCP: true} },
-		"a workload that replies only to ping":    func(r *Readings) { *r.Cluster.Peers[0].Frames = Frames{Echo: true} },
-		"an encrypted network":                    func(r *Readings) { p := &r.Cluster.Peers[0]; p.Encrypted = p.Frames },
+		"no workloads in common":                  func(r *Readings) { r.Cluster.Peers[0].VXLAN = nil },
+		"a workload that replies only to TCP":     func(r *Readings) { *r.Cluster.Peers[0].VXLAN = DataPathProbe{TCP: true, SummedTCP: true} },
+		"a workload that replies only to ping":    func(r *Readings) { *r.Cluster.Peers[0].VXLAN = DataPathProbe{Echo: true} },
+		"an encrypted network":                    func(r *Readings) { p := &r.Cluster.Peers[0]; p.WireGuard = p.VXLAN },
 		"notifications were lost":                 func(r *Readings) { r.Kernel.LostNotifications = 3 },
 		"networkd with our file": func(r *Readings) {
-			r.Host.Networkd = Manager{true, []File{ini("/x/00-heddle.network", "# ours\n[Match]\nName=hd-* heddle*\n\n[Link]\nUnmanaged=yes\n"), ini("/x/50-all.network", "[Match]\nName=*\n")}}
+			r.Host.Networkd = LinkManager{true, []File{ini("/x/00-heddle.network", "# ours\n[Match]\nName=hd-* heddle*\n\n[Link]\nUnmanaged=yes\n"), ini("/x/50-all.network", "[Match]\nName=*\n")}}
 		},
 		"networkd with unrelated files": func(r *Readings) {
-			r.Host.Networkd = Manager{true, []File{
+			r.Host.Networkd = LinkManager{true, []File{
 				ini("/x/10-eth.network", "[Match]\nName=eth* en*\n"), ini("/x/20-mac.network", "[Match]\nMACAddress=02:00:00:00:00:01\n"),
 				ini("/x/80-ve.network", "[Match]\nKind=veth\nName=ve-*\n"), ini("/x/89.network", "[Match]\nType=ether\nKind=!*\n"), ini("/x/90.network", "[Network]\nDHCP=yes\n"),
 			}}
 		},
 		"NetworkManager with our file": func(r *Readings) {
-			r.Host.NetworkManager = Manager{true, []File{ini("/a", "[keyfile]\nunmanaged-devices=interface-name:docker0\n"), ini("/b", "[keyfile]\nunmanaged-devices+=interface-name:hd-*;interface-name:heddle*\n")}}
+			r.Host.NetworkManager = LinkManager{true, []File{ini("/a", "[keyfile]\nunmanaged-devices=interface-name:docker0\n"), ini("/b", "[keyfile]\nunmanaged-devices+=interface-name:hd-*;interface-name:heddle*\n")}}
 		},
 		"NetworkManager by kind of device": func(r *Readings) {
-			r.Host.NetworkManager = Manager{true, []File{ini("/a", "[device-veth]\nmatch-device=type:veth\nmanaged=0\n")}}
+			r.Host.NetworkManager = LinkManager{true, []File{ini("/a", "[device-veth]\nmatch-device=type:veth\nmanaged=0\n")}}
 		},
 		"NetworkManager with an except: section": func(r *Readings) {
-			r.Host.NetworkManager = Manager{true, []File{ini("/a", "[device]\nmanaged=1\n[device-x]\nmatch-device=except:interface-name:eth*\nmanaged=0\n")}}
+			r.Host.NetworkManager = LinkManager{true, []File{ini("/a", "[device]\nmanaged=1\n[device-x]\nmatch-device=except:interface-name:eth*\nmanaged=0\n")}}
 		},
 		"NetworkManager with one link": func(r *Readings) {
-			r.Host.NetworkManager = Manager{true, []File{ini("/a", "[main]\n[keyfile]\nunmanaged-devices=*,except:interface-name:eth0\n")}}
+			r.Host.NetworkManager = LinkManager{true, []File{ini("/a", "[main]\n[keyfile]\nunmanaged-devices=*,except:interface-name:eth0\n")}}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -387,8 +393,8 @@ func TestHarmlessConditions(t *testing.T) {
 // The configuration files in deploy/ pass the checks.
 func TestShippedConfigurationPasses(t *testing.T) {
 	r := healthy()
-	r.Host.Networkd = Manager{true, []File{installed(t, "systemd/00-heddle.network"), ini("/x/50-all.network", "[Match]\nName=*\n")}}
-	r.Host.NetworkManager = Manager{true, []File{installed(t, "NetworkManager/heddle.conf")}}
+	r.Host.Networkd = LinkManager{true, []File{installed(t, "systemd/00-heddle.network"), ini("/x/50-all.network", "[Match]\nName=*\n")}}
+	r.Host.NetworkManager = LinkManager{true, []File{installed(t, "NetworkManager/heddle.conf")}}
 	for _, f := range Findings(r) {
 		if f.Verdict != overlay.Good {
 			t.Errorf("unexpected finding %+v", f)
@@ -426,7 +432,7 @@ func TestRepeatedRepairs(t *testing.T) {
 		{"every 15 s", at(44*time.Second, 29*time.Second, 14*time.Second), true},
 		{"long ago, and now", at(time.Hour, 2*time.Minute, time.Second), false},
 	} {
-		if got := repeated(tt.repairs, now); got != tt.want {
+		if got := isOngoing(tt.repairs, now); got != tt.want {
 			t.Errorf("%s: repeated = %t, want %t", tt.name, got, tt.want)
 		}
 	}

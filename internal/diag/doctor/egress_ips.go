@@ -17,26 +17,39 @@ type EgressIP struct {
 }
 
 // egressIPs returns the egress IPs that this node has rules for.
-func (x kernelReader) egressIPs(f overlay.ClusterState) (all []EgressIP) {
+func (kr kernelReader) egressIPs(state overlay.ClusterState) (all []EgressIP) {
 	isHostAddress := hostAddresses()
-	for _, e := range f.EgressIPs {
-		out, known := EgressIP{Name: e.Name}, false
-		for _, table := range datapath.TablesOf[datapath.EgressIPs](x.want) {
-			for _, r := range table.Rules {
-				if r.Number != e.Number {
-					continue
-				}
-				known, out.NoGateway = true, out.NoGateway || r.Action == datapath.EgressDrop
-				if a, _ := e.Address(r.To.Addr().Is4()); r.Inner.IsValid() && e.Node != "" && !isHostAddress(a) {
-					out.Missing = a
-				}
+	for _, e := range state.EgressIPs {
+		rules := kr.egressRules(e)
+		if len(rules) == 0 {
+			continue
+		}
+
+		status := EgressIP{Name: e.Name}
+		for _, r := range rules {
+			if r.Action == datapath.EgressDrop {
+				status.NoGateway = true
+			}
+			isFixedGateway := r.Inner.IsValid() && e.Node != ""
+			if addr, _ := e.Address(r.To.Addr().Is4()); isFixedGateway && !isHostAddress(addr) {
+				status.Missing = addr
 			}
 		}
-		if known {
-			all = append(all, out)
-		}
+		all = append(all, status)
 	}
 	return all
+}
+
+// egressRules returns the desired rules of an egress IP in all of this node's networks.
+func (kr kernelReader) egressRules(e overlay.EgressIP) (rules []datapath.EgressRule) {
+	for _, table := range datapath.TablesOf[datapath.EgressIPs](kr.desired) {
+		for _, r := range table.Rules {
+			if r.Number == e.Number {
+				rules = append(rules, r)
+			}
+		}
+	}
+	return rules
 }
 
 func egressIPs(k Kernel) (out findings) {
@@ -44,12 +57,16 @@ func egressIPs(k Kernel) (out findings) {
 	if len(k.EgressIPs) == 0 {
 		return nil
 	}
+
 	for _, e := range k.EgressIPs {
 		if e.NoGateway {
-			out.add(name, overlay.Problem, "heddle egress inspect "+e.Name, "egress IP %s has no gateway, so its traffic is dropped", e.Name)
+			out.add(name, overlay.Problem, "heddle egress inspect "+e.Name,
+				"egress IP %s has no gateway, so its traffic is dropped", e.Name)
 		}
 		if e.Missing.IsValid() {
-			out.add(name, overlay.Problem, "", "this node is the gateway of egress IP %s, but no interface has the address %s; behind a cloud's NAT, use the private address that maps to it", e.Name, e.Missing)
+			out.add(name, overlay.Problem, "",
+				"this node is the gateway of egress IP %s, but no interface has the address %s; behind a cloud's NAT, use the private address that maps to it",
+				e.Name, e.Missing)
 		}
 	}
 	return out.orGood(name, "each has a gateway")

@@ -41,10 +41,10 @@ type Node struct {
 	Servers    *dns.Servers                     // the host's upstream resolvers
 	Zones      map[overlay.NetworkID]*zone.Zone // the networks of local workloads
 	Agent      *agent.Agent                     // nil while the node has no networks
-	Bypasses   []string                         // see Readings
-	Floating   []string                         // see Readings
-	Engines    []string                         // see Readings
-	Removed    string                           // see Readings
+	Bypasses   []string                         // settings that workloads route around
+	Floating   []string                         // problems with floating IPs
+	Engines    []string                         // problems with the host's container engines
+	Removed    string                           // why this node is no longer in its cluster, or ""
 	// FreeSubnet returns an unused subnet, or the zero value if there is none.
 	FreeSubnet func(v4 bool) netip.Prefix
 	// Inspect returns a client for a node, which may be this one.
@@ -57,10 +57,10 @@ type Membership struct {
 	ClusterState *overlay.ClusterState
 	Follows      overlay.NodeID // the manager that this node gets the cluster state from, or ""
 	Leader       overlay.NodeID // the Raft leader, or ""
-	Behind       []string       // see Cluster
+	Behind       []string       // nodes that do not support this version's feature level
 	ManagerErr   error          // why this node's manager is not running, or nil
-	Halted       bool           // see Cluster
-	Ahead        []string       // see Cluster
+	Halted       bool           // the manager halted because its state diverged from the others'
+	Ahead        []string       // nodes whose cluster state is newer than the managers'
 	Gossip       *gossip.Node
 	Relays       []relay.Status
 	Paths        []overlay.PeerStatus
@@ -82,58 +82,81 @@ const examineTimeout = 10 * time.Second
 func Examine(ctx context.Context, n Node) overlay.Diagnosis {
 	ctx, cancel := context.WithTimeout(ctx, examineTimeout)
 	defer cancel()
-	x := kernelReader{n.Kernel, n.Reconciler.Wanted()}
-	if x.want == nil {
-		x.want = &datapath.Config{}
+	r := n.read(ctx)
+
+	name, _ := os.Hostname()
+	if n.Cluster != nil && n.Removed == "" {
+		name = n.Cluster.self().Name
+	}
+	return overlay.Diagnosis{
+		Name:     name,
+		Version:  n.Version,
+		Member:   n.Cluster != nil,
+		Drift:    Drift(r.Kernel),
+		Repaired: n.Reconciler.Status().Drift,
+		Findings: Findings(r),
+	}
+}
+
+// read collects the input of all checks.
+func (n Node) read(ctx context.Context) Readings {
+	kr := kernelReader{kernel: n.Kernel, desired: n.Reconciler.Wanted()}
+	if kr.desired == nil {
+		kr.desired = &datapath.Config{}
+	}
+	var state overlay.ClusterState
+	if n.Cluster != nil {
+		state = *n.Cluster.ClusterState
 	}
 	r := Readings{
-		Removed: n.Removed, Engines: n.Engines, Floating: n.Floating, Bypasses: n.Bypasses, FastPath: &n.FastPath,
+		Removed:     n.Removed,
+		Engines:     n.Engines,
+		FloatingIPs: n.Floating,
+		Bypasses:    n.Bypasses,
+		FastPath:    &n.FastPath,
 	}
-	name, _ := os.Hostname()
-	var ports []datapath.Port
-	var f overlay.ClusterState
-	if n.Cluster != nil {
-		f = *n.Cluster.ClusterState
-	}
-	var wg sync.WaitGroup // steps that wait run concurrently
-	var gone *Removals
-	wg.Go(func() { gone = x.removals(ctx, n.Reconciler) })
-	wg.Go(func() { r.Workloads = n.readWorkloads(ctx, x, f) })
+
+	// Steps that wait run concurrently.
+	var wg sync.WaitGroup
+	var removals *Removals
+	wg.Go(func() { removals = kr.removals(ctx, n.Reconciler) })
+	wg.Go(func() { r.Workloads = n.readWorkloads(ctx, kr, state) })
 	wg.Go(func() { r.Host = readHost(ctx, n.Kernel, n.DataDir, n.Servers) })
+
+	var ports []datapath.Port
 	if m := n.Cluster; m != nil {
-		if n.Removed == "" {
-			name = m.self().Name
-		}
-		c := n.readCluster(ctx, m, x)
-		r.Cluster, r.Cleartext = &c, m.cleartextNetworks()
-		ports = []datapath.Port{
-			{Proto: "tcp", Port: c.Ports.Control},
-			{Proto: "tcp", Port: c.Ports.Gossip},
-			{Proto: "udp", Port: c.Ports.Gossip},
-		}
-		for _, port := range m.FramePorts {
-			ports = append(ports, datapath.Port{Proto: "udp", Port: port})
-		}
-		if m.self().NATed() { // it needs no open port
-			ports = nil
-		}
-		for i := range ports {
-			ports[i].At, ports[i].Link = c.Link.Addr, c.Link.Name
-		}
+		cluster := n.readCluster(ctx, m, kr)
+		r.Cluster = &cluster
+		r.Cleartext = m.cleartextNetworks()
+		ports = m.requiredPorts(cluster.Link)
 	}
-	k := x.readKernel(ports)
-	k.HiddenPrograms, k.KeptByPrograms = x.programsAtPorts(f)
-	k.PublishedTwice, k.MissingAddresses = x.publishedTwice(f), x.missingAddresses()
-	k.EgressIPs = x.egressIPs(f)
-	n.readDrift(ctx, x, &k)
-	r.Kernel = &k
+	r.Kernel = kr.readKernel(state, ports)
+	n.readDrift(ctx, kr, r.Kernel)
+
 	wg.Wait()
-	k.Removals = gone
-	r.Host.Links = x.hostLinks()
-	return overlay.Diagnosis{
-		Name: name, Version: n.Version, Member: n.Cluster != nil,
-		Drift: Drift(r.Kernel), Repaired: n.Reconciler.Status().Drift, Findings: Findings(r),
+	r.Kernel.Removals = removals
+	r.Host.Links = kr.hostLinks()
+	return r
+}
+
+// requiredPorts returns the ports on which other nodes must reach this one through a link.
+func (m *Membership) requiredPorts(link Link) []datapath.Port {
+	if m.self().NATed() { // it needs no open port
+		return nil
 	}
+
+	ports := []datapath.Port{
+		{Proto: "tcp", Port: m.Ports.Control},
+		{Proto: "tcp", Port: m.Ports.Gossip},
+		{Proto: "udp", Port: m.Ports.Gossip},
+	}
+	for _, port := range m.FramePorts {
+		ports = append(ports, datapath.Port{Proto: "udp", Port: port})
+	}
+	for i := range ports {
+		ports[i].At, ports[i].Link = link.Addr, link.Name
+	}
+	return ports
 }
 
 // ExamineHost checks only the host. It is used if the daemon is unreachable; why gives the reason.
@@ -142,36 +165,36 @@ func ExamineHost(version, dataDir, why string) (overlay.Diagnosis, error) {
 		return overlay.Diagnosis{}, overlay.Errorf(overlay.Denied,
 			"%s; run this command as root to check the host without the daemon", why)
 	}
+
 	k := kernel.New(kernel.Config{})
 	defer k.Close()
-	name, _ := os.Hostname()
 	r := Readings{
-		Host: readHost(context.Background(), k, dataDir, dns.NewServers()), Daemon: why,
-		Process: daemonProcess(),
+		Host:      readHost(context.Background(), k, dataDir, dns.NewServers()),
+		DaemonErr: why,
+		DaemonPID: daemonProcess(),
 	}
-	return overlay.Diagnosis{
-		Name: name, Version: version, Drift: Drift(nil),
-		Findings: Findings(r),
-	}, nil
+
+	name, _ := os.Hostname()
+	return overlay.Diagnosis{Name: name, Version: version, Drift: Drift(nil), Findings: Findings(r)}, nil
 }
 
 // daemonProcess returns the PID of a process that was started as `heddle daemon`, or 0.
 func daemonProcess() int {
 	files, _ := filepath.Glob("/proc/[0-9]*/cmdline")
-	for _, f := range files {
-		b, _ := os.ReadFile(f)
-		args := strings.Split(string(b), "\x00")
+	for _, file := range files {
+		cmdline, _ := os.ReadFile(file)
+		args := strings.Split(string(cmdline), "\x00")
 		if filepath.Base(args[0]) == "heddle" && slices.Contains(args[1:], "daemon") {
-			pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(f)))
+			pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(file)))
 			return pid
 		}
 	}
 	return 0
 }
 
-// reason returns the cause of a network error without the operation and address, which the finding
-// already names.
-func reason(err error) string {
+// causeOf returns the cause of a network error without the operation and address, which the
+// finding already names.
+func causeOf(err error) string {
 	var op *net.OpError
 	switch {
 	case err == nil:

@@ -12,24 +12,26 @@ import (
 
 // fastPath reports which forwarding path is in use, and why. Every path delivers all packets, so
 // the worst verdict is a warning.
-func fastPath(s *fastpath.Status) (out findings) {
+func fastPath(status *fastpath.Status) (out findings) {
 	const name = "fast path"
-	if s == nil {
+	if status == nil {
 		return nil
 	}
-	faults := map[string]bool{}
-	for _, p := range s.Networks {
-		if p.IsFault() {
-			faults[p.Reason.Error()] = true
+
+	faults := map[string]bool{} // networks often share a reason
+	for _, path := range status.Networks {
+		if path.IsFault() {
+			faults[path.Reason.Error()] = true
 		}
 	}
-	for _, why := range slices.Sorted(maps.Keys(faults)) {
-		found, fix := cut(why)
+	for _, reason := range slices.Sorted(maps.Keys(faults)) {
+		found, fix := splitFix(reason)
 		out.add(name, overlay.Warning, fix, "packets go through the bridge, which is slower: %s", found)
 	}
-	if s.LeftOut > 0 {
+
+	if status.LeftOut > 0 {
 		out.add(name, overlay.Warning, "",
-			"the eBPF maps are full: packets for %d entries go through the bridge, which is slower", s.LeftOut)
+			"the eBPF maps are full: packets for %d entries go through the bridge, which is slower", status.LeftOut)
 	}
-	return out.orGood(name, "%s", s.Host)
+	return out.orGood(name, "%s", status.Host)
 }

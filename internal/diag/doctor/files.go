@@ -21,15 +21,21 @@ var fileDescriptions = map[string]string{
 // warning remains until the operator deletes the quarantined file.
 func QuarantinedFiles(dataDir string) []overlay.Finding {
 	var out findings
-	for _, a := range disk.ListQuarantined(dataDir) {
-		if what, known := fileDescriptions[a.File]; known && a.Missing {
-			out.add("files", overlay.Warning, "rm "+a.Path,
+	for _, q := range disk.ListQuarantined(dataDir) {
+		description, ok := fileDescriptions[q.File]
+		if !ok {
+			continue
+		}
+
+		when := q.When.Format(time.RFC3339)
+		if q.Missing {
+			out.add("files", overlay.Warning, "rm "+q.Path,
 				"%s was missing and was restored from this node's own copy at %s. Find out what deleted it, then remove this notice",
-				a.File, a.When.Format(time.RFC3339))
-		} else if known {
-			out.add("files", overlay.Warning, "rm -r "+a.Path,
+				q.File, when)
+		} else {
+			out.add("files", overlay.Warning, "rm -r "+q.Path,
 				"%s was corrupt and was quarantined at %s: %s. Delete the quarantined file when it is no longer needed",
-				a.File, a.When.Format(time.RFC3339), what)
+				q.File, when, description)
 		}
 	}
 	return out

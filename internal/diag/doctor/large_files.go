@@ -27,36 +27,43 @@ var shellSafe = regexp.MustCompile(`^[\w/.:@,+=-]+$`)
 
 // largestLog returns the largest file under dirs that is on the same file system as dataDir. It
 // stops searching after searchTimeout.
-func largestLog(dataDir string, dirs ...string) (big LargeFile) {
-	var at syscall.Stat_t
-	if syscall.Stat(dataDir, &at) != nil {
-		return big
+func largestLog(dataDir string, dirs ...string) (largest LargeFile) {
+	const blockSize = 512 // the unit of st_blocks
+	var data syscall.Stat_t
+	if syscall.Stat(dataDir, &data) != nil {
+		return largest
 	}
-	end := time.Now().Add(searchTimeout)
-	for _, dir := range dirs {
-		_ = filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
-			if time.Now().After(end) {
-				return fs.SkipAll
-			}
-			if err != nil || !e.Type().IsRegular() || !shellSafe.MatchString(path) {
-				return nil
-			}
-			var st syscall.Stat_t
-			if syscall.Lstat(path, &st) == nil && st.Dev == at.Dev &&
-				uint64(st.Blocks)*512 > big.Size {
-				big = LargeFile{path, uint64(st.Blocks) * 512}
-			}
+
+	deadline := time.Now().Add(searchTimeout)
+	visit := func(path string, entry fs.DirEntry, err error) error {
+		if time.Now().After(deadline) {
+			return fs.SkipAll
+		}
+		if err != nil || !entry.Type().IsRegular() || !shellSafe.MatchString(path) {
 			return nil
-		})
+		}
+
+		var file syscall.Stat_t
+		if syscall.Lstat(path, &file) != nil || file.Dev != data.Dev {
+			return nil
+		}
+		if size := uint64(file.Blocks) * blockSize; size > largest.Size {
+			largest = LargeFile{Path: path, Size: size}
+		}
+		return nil
 	}
-	return big
+
+	for _, dir := range dirs {
+		_ = filepath.WalkDir(dir, visit)
+	}
+	return largest
 }
 
 // freeSpaceCommand returns the command to suggest when the disk is full.
 func (h Host) freeSpaceCommand() string {
-	if h.Log.Size < minLogSize {
+	if h.LargestLog.Size < minLogSize {
 		return "df -h " + h.DataDir
 	}
 	return fmt.Sprintf("truncate -s 0 %s   # the largest log on that disk (%d MiB), if it is not needed",
-		h.Log.Path, h.Log.Size>>20)
+		h.LargestLog.Path, h.LargestLog.Size>>20)
 }

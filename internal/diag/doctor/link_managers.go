@@ -14,8 +14,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Manager is another service that manages network interfaces.
-type Manager struct {
+// LinkManager is another service that manages network interfaces.
+type LinkManager struct {
 	Running bool
 	Files   []File // its configuration files, in the order in which it reads them
 }
@@ -23,44 +23,65 @@ type Manager struct {
 // File is a configuration file.
 type File struct{ Path, Text string }
 
+// readLinkManagers returns the state and configuration of systemd-networkd and NetworkManager.
+func readLinkManagers() (networkd, networkManager LinkManager) {
+	running := processNames()
+
+	networkd = LinkManager{
+		Running: running["systemd-network"], // the kernel truncates process names to 15 bytes
+		Files: readFiles(".network", "/lib/systemd/network", "/usr/lib/systemd/network",
+			"/usr/local/lib/systemd/network", "/run/systemd/network", "/etc/systemd/network"),
+	}
+	slices.SortFunc(networkd.Files, func(a, b File) int {
+		return strings.Compare(filepath.Base(a.Path), filepath.Base(b.Path))
+	})
+
+	networkManager = LinkManager{
+		Running: running["NetworkManager"],
+		Files: readFiles(".conf", "/usr/lib/NetworkManager/conf.d", "/run/NetworkManager/conf.d",
+			"/etc/NetworkManager", "/etc/NetworkManager/conf.d"),
+	}
+	return networkd, networkManager
+}
+
 // readFiles reads the files with a suffix from dirs. A file overrides one of the same name in an
 // earlier directory, so an empty file or a link to /dev/null masks it.
-func readFiles(suffix string, dirs ...string) (out []File) {
+func readFiles(suffix string, dirs ...string) (files []File) {
 	for _, dir := range dirs {
-		files, _ := filepath.Glob(dir + "/*" + suffix)
-		for _, f := range files {
-			b, err := os.ReadFile(f)
+		paths, _ := filepath.Glob(dir + "/*" + suffix)
+		for _, file := range paths {
+			text, err := os.ReadFile(file)
 			if err != nil {
 				continue
 			}
-			out = slices.DeleteFunc(out, func(old File) bool {
-				return filepath.Base(old.Path) == filepath.Base(f)
+			files = slices.DeleteFunc(files, func(old File) bool {
+				return filepath.Base(old.Path) == filepath.Base(file)
 			})
-			out = append(out, File{Path: f, Text: string(b)})
+			files = append(files, File{Path: file, Text: string(text)})
 		}
 	}
-	return out
+	return files
 }
 
 // processNames returns the names of the running processes, as truncated by the kernel.
 func processNames() map[string]bool {
-	out := map[string]bool{}
+	names := map[string]bool{}
 	files, _ := filepath.Glob("/proc/[0-9]*/comm")
-	for _, f := range files {
-		if b, err := os.ReadFile(f); err == nil {
-			out[strings.TrimSpace(string(b))] = true
+	for _, file := range files {
+		if name, err := os.ReadFile(file); err == nil {
+			names[strings.TrimSpace(string(name))] = true
 		}
 	}
-	return out
+	return names
 }
 
-// patterns returns the globs that match heddle's interfaces, plus link if it has a custom name.
-func patterns(link string) []string {
-	p := []string{"hd-*", "heddle*"}
-	if !slices.ContainsFunc(p, func(g string) bool { return glob(g, link) }) {
-		p = append(p, link)
+// linkPatterns returns the globs that match heddle's interfaces, plus link if it has a custom name.
+func linkPatterns(link string) []string {
+	patterns := []string{"hd-*", "heddle*"}
+	if !slices.ContainsFunc(patterns, func(pattern string) bool { return glob(pattern, link) }) {
+		patterns = append(patterns, link)
 	}
-	return p
+	return patterns
 }
 
 // ownLinks returns the names of heddle's interfaces on the host, plus a sample name for each
@@ -72,29 +93,29 @@ func networkd(h Host) findings {
 	if !h.Networkd.Running {
 		return finding(name, overlay.Good, "", "not running")
 	}
+
 	var unmanagedIn []string
 	for _, link := range h.ownLinks() {
-		for _, f := range h.Networkd.Files {
-			s := parse(f.Text)
-			if !s.matches(link) {
-				continue
-			}
-			if isTrue(s.last("Link", "Unmanaged")) {
-				unmanagedIn = append(unmanagedIn, path.Base(f.Path))
-			} else {
-				return finding(name, overlay.Problem,
-					fmt.Sprintf(
-						`printf '[Match]\nName=%s\n\n[Link]\nUnmanaged=yes\n' `+
-							`> /etc/systemd/network/00-heddle.network && networkctl reload`,
-						strings.Join(patterns(link), " ")),
-					"%s also matches heddle's interfaces, such as %s: networkd would overwrite their addresses and routes", f.Path, link)
-			}
-			break // the first matching file applies
+		// The first matching file applies.
+		i := slices.IndexFunc(h.Networkd.Files, func(f File) bool { return parseINI(f.Text).matches(link) })
+		if i < 0 {
+			continue
 		}
+
+		file := h.Networkd.Files[i]
+		if !isTrue(parseINI(file.Text).last("Link", "Unmanaged")) {
+			fix := fmt.Sprintf(`printf '[Match]\nName=%s\n\n[Link]\nUnmanaged=yes\n' `+
+				`> /etc/systemd/network/00-heddle.network && networkctl reload`,
+				strings.Join(linkPatterns(link), " "))
+			return finding(name, overlay.Problem, fix,
+				"%s also matches heddle's interfaces, such as %s: networkd would overwrite their addresses and routes",
+				file.Path, link)
+		}
+		unmanagedIn = append(unmanagedIn, path.Base(file.Path))
 	}
+
 	if len(unmanagedIn) == 0 {
-		return finding(name, overlay.Good, "",
-			"no .network file matches heddle's interfaces")
+		return finding(name, overlay.Good, "", "no .network file matches heddle's interfaces")
 	}
 	return finding(name, overlay.Good, "", "heddle's interfaces are marked as unmanaged in %s",
 		overlay.Several(slices.Compact(unmanagedIn)))
@@ -103,27 +124,34 @@ func networkd(h Host) findings {
 // matches reports whether the [Match] section of a .network file matches a veth with the given name
 // (systemd.network(5)). A section that is empty or has an unknown key matches nothing.
 func (s settings) matches(link string) bool {
-	found := false
+	properties := map[string]string{
+		"Name": link, "OriginalName": link, "Type": "ether", "Kind": "veth", "Driver": "veth",
+	}
+
+	hasConditions := false
 	for _, e := range s {
 		if e.section != "Match" {
 			continue
 		}
-		found = true
-		words := strings.Fields(e.value)
-		negated := len(words) > 0 && strings.HasPrefix(words[0], "!")
-		if negated {
-			words[0] = words[0][1:]
-		}
-		of, known := map[string]string{
-			"Name": link, "OriginalName": link, "Type": "ether", "Kind": "veth", "Driver": "veth",
-		}[e.key]
-		if !known || len(words) > 0 && slices.ContainsFunc(words, func(w string) bool {
-			return glob(w, of)
-		}) == negated {
+		hasConditions = true
+		if property, ok := properties[e.key]; !ok || !globListMatches(e.value, property) {
 			return false
 		}
 	}
-	return found
+	return hasConditions
+}
+
+// globListMatches reports whether s matches a list of globs, which a leading "!" inverts. An empty
+// list matches everything.
+func globListMatches(list, s string) bool {
+	patterns := strings.Fields(list)
+	if len(patterns) == 0 {
+		return true
+	}
+
+	var inverted bool
+	patterns[0], inverted = strings.CutPrefix(patterns[0], "!")
+	return slices.ContainsFunc(patterns, func(pattern string) bool { return glob(pattern, s) }) != inverted
 }
 
 func networkManager(h Host) findings {
@@ -131,15 +159,17 @@ func networkManager(h Host) findings {
 	if !h.NetworkManager.Running {
 		return finding(name, overlay.Good, "", "not running")
 	}
+
 	for _, link := range h.ownLinks() {
-		if !isUnmanaged(h.NetworkManager.Files, link) {
-			return finding(name, overlay.Warning,
-				fmt.Sprintf(
-					`printf '[device-heddle]\nmatch-device=interface-name:%s\nmanaged=0\n' `+
-						`> /etc/NetworkManager/conf.d/heddle.conf && nmcli general reload`,
-					strings.Join(patterns(link), ";interface-name:")),
-				"heddle's interfaces, such as %s, are not marked as unmanaged: NetworkManager may assign addresses to them", link)
+		if isUnmanaged(h.NetworkManager.Files, link) {
+			continue
 		}
+		fix := fmt.Sprintf(`printf '[device-heddle]\nmatch-device=interface-name:%s\nmanaged=0\n' `+
+			`> /etc/NetworkManager/conf.d/heddle.conf && nmcli general reload`,
+			strings.Join(linkPatterns(link), ";interface-name:"))
+		return finding(name, overlay.Warning, fix,
+			"heddle's interfaces, such as %s, are not marked as unmanaged: NetworkManager may assign addresses to them",
+			link)
 	}
 	return finding(name, overlay.Good, "", "heddle's interfaces are marked as unmanaged")
 }
@@ -150,111 +180,85 @@ func isUnmanaged(files []File, link string) bool {
 	var unmanaged []string
 	managed := ""
 	for _, f := range files {
-		s := parse(f.Text)
+		s := parseINI(f.Text)
 		for _, e := range s {
-			switch {
-			case e.section != "keyfile" && e.section != "main":
-			case e.key == "unmanaged-devices":
-				unmanaged = specs(e.value)
-			case e.key == "unmanaged-devices+":
-				unmanaged = append(unmanaged, specs(e.value)...)
+			if e.section != "keyfile" && e.section != "main" {
+				continue
+			}
+			switch e.key {
+			case "unmanaged-devices":
+				unmanaged = splitDeviceList(e.value)
+			case "unmanaged-devices+":
+				unmanaged = append(unmanaged, splitDeviceList(e.value)...)
 			}
 		}
 		managed = cmp.Or(s.managed(link), managed) // a later file takes precedence
 	}
-	return specMatches(unmanaged, link) || managed != "" && !isTrue(managed)
+
+	return deviceListMatches(unmanaged, link) || managed != "" && !isTrue(managed)
 }
 
 // managed returns the "managed" value that a file's [device…] sections set for link, or "". The
 // first matching section wins, and the plain [device] section comes last.
-func (s settings) managed(link string) (last string) {
+func (s settings) managed(link string) (fallback string) {
 	for _, e := range s {
 		if !strings.HasPrefix(e.section, "device") || e.key != "managed" {
 			continue
 		}
-		if of := s.last(e.section, "match-device"); of != "" && !specMatches(specs(of), link) {
+		devices := s.last(e.section, "match-device")
+		if devices != "" && !deviceListMatches(splitDeviceList(devices), link) {
 			continue
 		}
+
 		if e.section != "device" {
 			return e.value
 		}
-		last = e.value
+		fallback = e.value
 	}
-	return last
+	return fallback
 }
 
-func specs(list string) []string {
+func splitDeviceList(list string) []string {
 	return strings.FieldsFunc(list, func(r rune) bool { return r == ';' || r == ',' })
 }
 
-// specMatches reports whether a device list (NetworkManager.conf(5)) matches a veth with the given
-// name.
-func specMatches(specs []string, link string) bool {
-	matches := len(specs) > 0 // a list of only exceptions matches all other devices
+// deviceListMatches reports whether a device list (NetworkManager.conf(5)) matches a veth with the
+// given name.
+func deviceListMatches(specs []string, link string) bool {
+	matches, onlyExceptions := false, true
 	for _, spec := range specs {
-		matches = matches && strings.HasPrefix(strings.TrimSpace(spec), "except:")
-	}
-	for _, spec := range specs {
-		spec, except := strings.CutPrefix(strings.TrimSpace(spec), "except:")
-		kind, of, _ := strings.Cut(spec, ":")
-		hit := false
-		switch kind {
-		case "*", link:
-			hit = true
-		case "interface-name":
-			hit = glob(strings.TrimPrefix(of, "~"), link)
-			if exact, is := strings.CutPrefix(of, "="); is {
-				hit = exact == link
-			}
-		case "type", "driver":
-			hit = of == "veth"
+		spec, isException := strings.CutPrefix(strings.TrimSpace(spec), "except:")
+		onlyExceptions = onlyExceptions && isException
+		if !deviceSpecMatches(spec, link) {
+			continue
 		}
-		if hit && except {
+		if isException {
 			return false
 		}
-		matches = matches || hit
+		matches = true
 	}
-	return matches
+
+	// A list of only exceptions matches all other devices.
+	return matches || onlyExceptions && len(specs) > 0
+}
+
+func deviceSpecMatches(spec, link string) bool {
+	kind, value, _ := strings.Cut(spec, ":")
+	switch kind {
+	case "*", link:
+		return true
+	case "interface-name":
+		if name, isExact := strings.CutPrefix(value, "="); isExact {
+			return name == link
+		}
+		return glob(strings.TrimPrefix(value, "~"), link)
+	case "type", "driver":
+		return value == "veth"
+	}
+	return false
 }
 
 func glob(pattern, s string) bool {
 	ok, err := path.Match(pattern, s)
 	return ok && err == nil
-}
-
-func isTrue(value string) bool {
-	return slices.Contains([]string{"1", "yes", "true", "on", "y", "t"}, strings.ToLower(value))
-}
-
-// settings is a parsed INI file.
-type settings []setting
-
-type setting struct{ section, key, value string }
-
-func parse(text string) (s settings) {
-	section := ""
-	for line := range strings.Lines(text) {
-		line = strings.TrimSpace(line)
-		switch {
-		case line == "" || line[0] == '#' || line[0] == ';':
-		case line[0] == '[':
-			section = strings.Trim(line, "[]")
-		default:
-			k, v, _ := strings.Cut(line, "=")
-			s = append(s, setting{
-				section, strings.TrimSpace(k), strings.Trim(strings.TrimSpace(v), `"`),
-			})
-		}
-	}
-	return s
-}
-
-// last returns the last value of a key in a section.
-func (s settings) last(section, key string) (value string) {
-	for _, e := range s {
-		if e.section == section && e.key == key {
-			value = e.value
-		}
-	}
-	return value
 }

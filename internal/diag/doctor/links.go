@@ -31,75 +31,77 @@ type Offload struct{ On, Fixed bool }
 // ReturnPath compares the interface on which a sender's packets arrive with the one that replies
 // take.
 type ReturnPath struct {
-	Of     string // the sender's name
+	Sender string // the sender's name
 	Addr   netip.Addr
 	In     string // the incoming interface
-	Back   string // the interface that replies take, or "" if unknown
+	Out    string // the interface that replies take, or "" if unknown
 	Strict bool   // rp_filter is in strict mode on In
 }
 
-func (x kernelReader) readLink(addr netip.Addr) Link {
-	l := Link{Addr: addr}
+func (kr kernelReader) readLink(addr netip.Addr) Link {
+	link := Link{Addr: addr}
 	var err error
-	if l.Name, l.MTU, err = x.kernel.LinkMTU(addr); err != nil {
-		l.Err = err.Error()
-		return l
+	if link.Name, link.MTU, err = kr.kernel.LinkMTU(addr); err != nil {
+		link.Err = err.Error()
+		return link
 	}
-	l.Strict = addr.Is4() && x.strict(l.Name)
-	if by, err := x.kernel.Claimant(l.Name, addr); err == nil && by != (datapath.MAC{}) {
-		l.Claimant = by.String()
+
+	link.Strict = addr.Is4() && kr.isStrictRPFilter(link.Name)
+	if mac, err := kr.kernel.Claimant(link.Name, addr); err == nil && mac != (datapath.MAC{}) {
+		link.Claimant = mac.String()
 	}
+
 	// A VPN segments packets in software anyway.
-	if all, err := x.kernel.Offloads(l.Name); err == nil && !x.kernel.IsVPN(l.Name) {
-		l.Offloads = map[string]Offload{}
-		for name, o := range all {
-			l.Offloads[name] = Offload(o)
+	if offloads, err := kr.kernel.Offloads(link.Name); err == nil && !kr.kernel.IsVPN(link.Name) {
+		link.Offloads = map[string]Offload{}
+		for name, offload := range offloads {
+			link.Offloads[name] = Offload(offload)
 		}
 	}
-	return l
+	return link
 }
 
-// strict reports whether rp_filter is in strict mode (1) on an interface. The kernel uses the
-// higher of the interface's value and that of "all"; 2 is loose mode.
-func (x kernelReader) strict(link string) bool {
+// isStrictRPFilter reports whether rp_filter is in strict mode (1) on an interface. The kernel
+// uses the higher of the interface's value and that of "all"; 2 is loose mode.
+func (kr kernelReader) isStrictRPFilter(link string) bool {
 	all, own := "net/ipv4/conf/all/rp_filter", "net/ipv4/conf/"+link+"/rp_filter"
-	s, err := x.kernel.Settings(datapath.NS{}, all, own)
-	return err == nil && max(s[all], s[own]) == "1"
+	values, err := kr.kernel.Settings(datapath.NS{}, all, own)
+	return err == nil && max(values[all], values[own]) == "1"
 }
 
-func (x kernelReader) returnPath(of string, addr netip.Addr, in string) ReturnPath {
-	w := ReturnPath{Of: of, Addr: addr, In: in}
-	if p, err := x.kernel.PathTo(addr); err == nil {
-		w.Back = p.Link
+func (kr kernelReader) returnPath(sender string, addr netip.Addr, in string) ReturnPath {
+	path := ReturnPath{Sender: sender, Addr: addr, In: in}
+	if route, err := kr.kernel.PathTo(addr); err == nil {
+		path.Out = route.Link
 	}
-	w.Strict = addr.Is4() && x.strict(in)
-	return w
+	path.Strict = addr.Is4() && kr.isStrictRPFilter(in)
+	return path
 }
 
 // uplinks maps the host side of each uplink to the source address of the packets that arrive on it.
-func (x kernelReader) uplinks() map[string]datapath.Address {
-	out := map[string]datapath.Address{}
-	for _, l := range x.want.Links {
-		if l.Kind != datapath.Veth || l.Peer.NS != (datapath.NS{}) ||
-			!strings.HasPrefix(l.Peer.Name, plan.UplinkPrefix) {
+func (kr kernelReader) uplinks() map[string]datapath.Address {
+	sources := map[string]datapath.Address{}
+	for _, l := range kr.desired.Links {
+		endsOnHost := l.Kind == datapath.Veth && l.Peer.NS == (datapath.NS{})
+		if !endsOnHost || !strings.HasPrefix(l.Peer.Name, plan.UplinkPrefix) {
 			continue
 		}
-		for _, a := range x.want.Addresses {
+		for _, a := range kr.desired.Addresses {
 			if a.NS == l.NS && a.Link == l.Name && a.Prefix.Addr().Is4() {
-				out[l.Peer.Name] = a
+				sources[l.Peer.Name] = a
 			}
 		}
 	}
-	return out
+	return sources
 }
 
-// sizes returns the common MTUs below full, followed by full.
-func sizes(full int) []int {
-	all := []int{
+// Sizes returns the packet sizes with which to probe a path: the common MTUs below mtu, and mtu.
+func Sizes(mtu int) []int {
+	common := []int{
 		576, 1280, 1300, 1350, 1380, 1400, 1420, 1430, 1440, 1450, 1460, 1472, 1480, 1492, 1500,
 		4352, 8000, 8900, 8950,
 	}
-	return append(slices.DeleteFunc(all, func(s int) bool { return s >= full }), full)
+	return append(slices.DeleteFunc(common, func(size int) bool { return size >= mtu }), mtu)
 }
 
 // offloads checks segmentation offload for tunnels, which makes TCP inside VXLAN three times as
@@ -109,39 +111,43 @@ func offloads(c Cluster) (out findings) {
 	if c.Link.Offloads == nil {
 		return nil
 	}
+
 	for _, feature := range []string{"tx-udp_tnl-segmentation", "tx-udp_tnl-csum-segmentation"} {
-		switch o, known := c.Link.Offloads[feature]; {
-		case !known || o.On:
-		case o.Fixed:
+		offload, ok := c.Link.Offloads[feature]
+		if !ok || offload.On {
+			continue
+		}
+		if offload.Fixed {
 			out.add(name, overlay.Good, "", "%s does not support %s: TCP inside VXLAN uses more CPU",
 				c.Link.Name, feature)
-		default:
+		} else {
 			out.add(name, overlay.Warning, fmt.Sprintf("ethtool -K %s %s on", c.Link.Name, feature),
-				"%s is off on %s: TCP inside VXLAN may lose two thirds of its throughput", feature,
-				c.Link.Name)
+				"%s is off on %s: TCP inside VXLAN may lose two thirds of its throughput", feature, c.Link.Name)
 		}
 	}
 	return out.orGood(name, "%s offloads segmentation for VXLAN", c.Link.Name)
 }
 
+// reversePath reports the packets that strict rp_filter drops because routing is asymmetric.
 func reversePath(c Cluster) (out findings) {
+	const name = "rp_filter"
 	paths := slices.Clone(c.Uplinks)
 	for _, p := range c.Peers {
-		paths = append(paths, p.Way)
+		paths = append(paths, p.ReturnPath)
 	}
-	strict := false
-	for _, w := range paths {
-		strict = strict || w.Strict
-		if w.Strict && w.Back != "" && w.Back != w.In {
-			out.add("rp_filter", overlay.Problem,
-				fmt.Sprintf("sysctl -w net.ipv4.conf.%s.rp_filter=2", w.In),
-				"strict on %s, but replies to %s (%s) are routed through %s: the incoming packets are dropped", w.In, w.Of, w.Addr, w.Back)
+
+	paths = slices.DeleteFunc(paths, func(p ReturnPath) bool { return !p.Strict })
+	if len(paths) == 0 {
+		return finding(name, overlay.Good, "", "not strict on %s and the uplinks",
+			cmp.Or(c.Link.Name, "the data-path interface"))
+	}
+
+	for _, p := range paths {
+		if p.Out != "" && p.Out != p.In {
+			out.add(name, overlay.Problem, fmt.Sprintf("sysctl -w net.ipv4.conf.%s.rp_filter=2", p.In),
+				"strict on %s, but replies to %s (%s) are routed through %s: the incoming packets are dropped",
+				p.In, p.Sender, p.Addr, p.Out)
 		}
 	}
-	if strict {
-		return out.orGood("rp_filter",
-			"strict, and routing is symmetric")
-	}
-	return out.orGood("rp_filter", "not strict on %s and the uplinks",
-		cmp.Or(c.Link.Name, "the data-path interface"))
+	return out.orGood(name, "strict, and routing is symmetric")
 }

@@ -17,33 +17,45 @@ const minLinkMTU = 1280
 
 // SharedNetwork is an overlay network in which this node and a peer participate.
 type SharedNetwork struct {
-	Name      string
-	Needs     int  // the smallest underlay MTU that avoids fragmentation
-	Fixed     bool // its MTU was set explicitly
-	Encrypted bool
+	Name        string
+	MinMTU      int  // the smallest underlay MTU that avoids fragmentation
+	HasFixedMTU bool // its MTU was set explicitly
+	Encrypted   bool
 }
 
 // sharedNetworks returns the overlays that this node shares with a peer, sorted by name.
-func (m *Membership) sharedNetworks(peer overlay.NodeID, at netip.Addr) (all []SharedNetwork) {
+func (m *Membership) sharedNetworks(peer overlay.NodeID, peerAddr netip.Addr) (shared []SharedNetwork) {
 	self := m.self().ID
 	for id, leases := range m.ClusterState.Leases {
 		_, here := leases[self]
 		_, there := leases[peer]
-		if n := m.ClusterState.Networks.At(id); here && there && n.Driver == overlay.DriverOverlay {
-			all = append(all, SharedNetwork{n.Name, plan.MinUnderlayMTU(n.NetworkSpec, at), n.MTU() != 0, n.Encrypted})
+		n := m.ClusterState.Networks.At(id)
+		if !here || !there || n.Driver != overlay.DriverOverlay {
+			continue
 		}
+
+		shared = append(shared, SharedNetwork{
+			Name:        n.Name,
+			MinMTU:      plan.MinUnderlayMTU(n.NetworkSpec, peerAddr),
+			HasFixedMTU: n.MTU() != 0,
+			Encrypted:   n.Encrypted,
+		})
 	}
-	slices.SortFunc(all, func(a, b SharedNetwork) int { return strings.Compare(a.Name, b.Name) })
-	return all
+
+	slices.SortFunc(shared, func(a, b SharedNetwork) int { return strings.Compare(a.Name, b.Name) })
+	return shared
 }
 
-func packetSizes(c Cluster) (out findings) {
+func pathMTUs(c Cluster) (out findings) {
 	const name = "path MTU"
 	var fullSize []string
 	for _, p := range c.Peers {
+		if p.unreachable() || p.LinkMTU == 0 {
+			continue
+		}
+
 		switch {
-		case p.unreachable() || p.Full == 0:
-		case slices.Contains(p.PassedSizes, p.Full):
+		case slices.Contains(p.PassedSizes, p.LinkMTU):
 			fullSize = append(fullSize, p.Name)
 			out = append(out, c.smallLinks(name, p)...)
 		case p.PathMTU > 0:
@@ -54,33 +66,39 @@ func packetSizes(c Cluster) (out findings) {
 			out.add(name, overlay.Warning, doctorOnPeer(p),
 				"%s (%s) does not reply to ping, so the path MTU is unknown", p.Name, p.Record.DataPath())
 		default:
-			most := slices.Max(p.PassedSizes)
-			out.add(name, overlay.Problem, c.lowerMTU(p, most),
-				"packets of %d bytes reach %s and return, but packets of %d bytes, which both interfaces allow, do not: large packets are dropped", most, p.Name, p.Full)
+			largest := slices.Max(p.PassedSizes)
+			out.add(name, overlay.Problem, c.lowerMTU(p, largest),
+				"packets of %d bytes reach %s and return, but packets of %d bytes, which both interfaces allow, do not: large packets are dropped",
+				largest, p.Name, p.LinkMTU)
 		}
 	}
-	if len(out) == 0 && len(fullSize) == 0 {
-		return nil
+
+	if len(fullSize) == 0 {
+		return out
 	}
 	return out.orGood(name, "full-size packets reach %s", overlay.Several(fullSize))
 }
 
 // lowerMTU returns the fix that makes both hosts fragment what does not fit the path between them.
 func (c Cluster) lowerMTU(p Peer, mtu int) string {
-	return fmt.Sprintf("ip link set %s mtu %d   # here, and on %s for its interface; or raise the MTU of the network in between", c.Link.Name, mtu, p.Name)
+	return fmt.Sprintf("ip link set %s mtu %d   # here, and on %s for its interface; or raise the MTU of the network in between",
+		c.Link.Name, mtu, p.Name)
 }
 
 // smallPath describes a path whose MTU the daemon has found to be smaller than the interfaces'.
 func (c Cluster) smallPath(name string, p Peer) (out findings) {
 	for _, n := range p.Networks {
-		switch {
-		case n.Needs <= p.PathMTU:
-		case n.Fixed:
+		if n.MinMTU <= p.PathMTU {
+			continue
+		}
+		if n.HasFixedMTU {
 			out.add(name, overlay.Problem, c.lowerMTU(p, p.PathMTU),
-				"the path MTU to %s is %d, but the mtu option of network %s needs %d: large packets are dropped or fragmented", p.Name, p.PathMTU, n.Name, n.Needs)
-		default:
+				"the path MTU to %s is %d, but the mtu option of network %s needs %d: large packets are dropped or fragmented",
+				p.Name, p.PathMTU, n.Name, n.MinMTU)
+		} else {
 			out.add(name, overlay.Warning, "",
-				"the path MTU to %s is %d, but network %s needs %d: TCP uses smaller segments, and the largest packets of other protocols may be dropped", p.Name, p.PathMTU, n.Name, n.Needs)
+				"the path MTU to %s is %d, but network %s needs %d: TCP uses smaller segments, and the largest packets of other protocols may be dropped",
+				p.Name, p.PathMTU, n.Name, n.MinMTU)
 		}
 	}
 	return out.orGood(name, "the path MTU to %s is %d, and overlay networks adapt to it", p.Name, p.PathMTU)
@@ -90,14 +108,17 @@ func (c Cluster) smallPath(name string, p Peer) (out findings) {
 // Linux fragments them, except for VXLAN over IPv6.
 func (c Cluster) smallLinks(name string, p Peer) (out findings) {
 	for _, n := range p.Networks {
-		switch {
-		case n.Needs <= p.Full:
-		case n.Encrypted || !c.Link.Addr.Is6():
+		if n.MinMTU <= p.LinkMTU {
+			continue
+		}
+		if n.Encrypted || !c.Link.Addr.Is6() {
 			out.add(name, overlay.Good, "",
-				"the MTU to %s is %d, and network %s needs %d: its largest packets are fragmented", p.Name, p.Full, n.Name, n.Needs)
-		default:
+				"the MTU to %s is %d, and network %s needs %d: its largest packets are fragmented",
+				p.Name, p.LinkMTU, n.Name, n.MinMTU)
+		} else {
 			out.add(name, overlay.Warning, "",
-				"the MTU to %s is %d, but network %s needs %d, and VXLAN over IPv6 cannot be fragmented: large UDP packets may be dropped; an encrypted network does not have this limit", p.Name, p.Full, n.Name, n.Needs)
+				"the MTU to %s is %d, but network %s needs %d, and VXLAN over IPv6 cannot be fragmented: large UDP packets may be dropped; an encrypted network does not have this limit",
+				p.Name, p.LinkMTU, n.Name, n.MinMTU)
 		}
 	}
 	return out
@@ -105,22 +126,27 @@ func (c Cluster) smallLinks(name string, p Peer) (out findings) {
 
 func linkMTUs(c Cluster) (out findings) {
 	const name = "link MTU"
+	const tooSmall = "the MTU is %d on %s, but networks need %d: their largest packets are fragmented or dropped"
 	if c.Link.MTU == 0 {
 		return nil
 	}
-	const small = "the MTU is %d on %s, but networks need %d: their largest packets are fragmented or dropped"
+
 	if c.Link.MTU < minLinkMTU {
 		out.add(name, overlay.Problem, fmt.Sprintf("ip link set %s mtu 1500", c.Link.Name),
-			small, c.Link.MTU, c.Link.Name, minLinkMTU)
+			tooSmall, c.Link.MTU, c.Link.Name, minLinkMTU)
 	}
+
 	for _, p := range c.Peers {
-		switch theirs := p.Record.InterfaceMTU(); {
-		case theirs == 0 || theirs == c.Link.MTU:
-		case theirs < minLinkMTU:
-			out.add(name, overlay.Problem, "ip link set LINK mtu 1500   # on "+p.Name, small, theirs, p.Name, minLinkMTU)
-		default:
-			out.add(name, overlay.Good, "",
-				"%d here and %d on %s: networks that span both nodes use the smaller MTU", c.Link.MTU, theirs, p.Name)
+		peerMTU := p.Record.InterfaceMTU()
+		if peerMTU == 0 || peerMTU == c.Link.MTU {
+			continue
+		}
+		if peerMTU < minLinkMTU {
+			out.add(name, overlay.Problem, "ip link set LINK mtu 1500   # on "+p.Name,
+				tooSmall, peerMTU, p.Name, minLinkMTU)
+		} else {
+			out.add(name, overlay.Good, "", "%d here and %d on %s: networks that span both nodes use the smaller MTU",
+				c.Link.MTU, peerMTU, p.Name)
 		}
 	}
 	return out.orGood(name, "%d here and on all other nodes", c.Link.MTU)

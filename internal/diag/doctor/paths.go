@@ -16,16 +16,19 @@ const highLoss = 0.25
 // slower but works, so it is not a problem.
 func paths(c Cluster) (out findings) {
 	for _, peer := range c.Paths {
-		p := peer.Path
-		if p.Kind == "" {
+		path := peer.Path
+		if path.Kind == "" {
 			continue
 		}
-		found := fmt.Sprintf("%s: %s", peer.Name, p.Kind)
-		if p.Addr.IsValid() {
-			found += fmt.Sprintf(" to %s", p.Addr)
+
+		found := fmt.Sprintf("%s: %s", peer.Name, path.Kind)
+		if path.Addr.IsValid() {
+			found += fmt.Sprintf(" to %s", path.Addr)
 		}
-		found += fmt.Sprintf(" (%s), round trip %v, %.0f%% loss", p.Reason, p.RTT.Round(100*time.Microsecond), 100*p.Loss)
-		if p.Loss < highLoss {
+		found += fmt.Sprintf(" (%s), round trip %v, %.0f%% loss",
+			path.Reason, path.RTT.Round(100*time.Microsecond), 100*path.Loss)
+
+		if path.Loss < highLoss {
 			out.add("paths", overlay.Good, "", "%s", found)
 		} else {
 			out.add("paths", overlay.Warning,

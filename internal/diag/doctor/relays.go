@@ -21,31 +21,34 @@ func (m *Membership) readRelays() (all []Relay) {
 		all = append(all, Relay{Name: self.Name})
 	}
 	for _, s := range m.Relays {
-		all = append(all, Relay{nodes[s.Relay].Name, reason(s.Err)})
+		all = append(all, Relay{Name: nodes[s.Relay].Name, Err: causeOf(s.Err)})
 	}
 	return all
 }
 
 func relays(c Cluster) (out findings) {
 	const name = "relays"
+	if len(c.Relays) == 0 {
+		return nil
+	}
+
 	var working []string
 	for _, r := range c.Relays {
 		if r.Err == "" {
 			working = append(working, r.Name)
 		}
 	}
-	level := overlay.Warning
+
+	verdict := overlay.Warning
 	if len(working) == 0 {
-		level = overlay.Problem
+		verdict = overlay.Problem
 	}
 	for _, r := range c.Relays {
 		if r.Err != "" {
-			out.add(name, level, "heddle doctor   # on "+r.Name+", to see whether heddle is stopped or its firewall blocks this node",
+			out.add(name, verdict,
+				"heddle doctor   # on "+r.Name+", to see whether heddle is stopped or its firewall blocks this node",
 				"cannot connect to the control port of %s, a relay for NATed nodes: %s", r.Name, r.Err)
 		}
-	}
-	if len(c.Relays) == 0 {
-		return nil
 	}
 	return out.orGood(name, "NATed nodes are reached through %s", overlay.Several(working))
 }
@@ -55,5 +58,5 @@ func relays(c Cluster) (out findings) {
 func natedPeerDown(p Peer) findings {
 	return finding("peers", overlay.Problem,
 		"heddle doctor   # on "+p.Name+", to see whether heddle is stopped or cannot reach the relays",
-		"%s is behind NAT and does not respond through any relay: %s", p.Name, p.Control)
+		"%s is behind NAT and does not respond through any relay: %s", p.Name, p.ControlErr)
 }

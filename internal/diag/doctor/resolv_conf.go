@@ -21,10 +21,12 @@ type LostResolvConf struct {
 }
 
 func resolvConfs(w Workloads) (out findings) {
-	for _, l := range w.LostResolvConfs {
+	for _, lost := range w.LostResolvConfs {
 		out.add("resolv.conf", overlay.Warning,
-			fmt.Sprintf("nsenter -m -t %d mount --bind %s /etc/resolv.conf   # or restart the process", l.PID, resolvmount.File(l.Workload)),
-			"process %d of %s reads the host's resolv.conf, so it cannot resolve other workloads", l.PID, l.Workload)
+			fmt.Sprintf("nsenter -m -t %d mount --bind %s /etc/resolv.conf   # or restart the process",
+				lost.PID, resolvmount.File(lost.Workload)),
+			"process %d of %s reads the host's resolv.conf, so it cannot resolve other workloads",
+			lost.PID, lost.Workload)
 	}
 	return out
 }
@@ -32,17 +34,19 @@ func resolvConfs(w Workloads) (out findings) {
 // mountTime is how long a starting process, or the daemon, may take to mount a resolv.conf.
 const mountTime = 500 * time.Millisecond
 
-func (l workloadReader) lostResolvConfs(ctx context.Context) []LostResolvConf {
+// lostResolvConfs returns the processes that read the host's resolv.conf for longer than mountTime.
+func (wr workloadReader) lostResolvConfs(ctx context.Context) []LostResolvConf {
 	var namespaces []string
-	for _, e := range l.endpoints {
+	for _, e := range wr.endpoints {
 		if name, named := strings.CutPrefix(e.Namespace, string(netns.Run)+"/"); named {
 			namespaces = append(namespaces, name)
 		}
 	}
+
 	find := func() (all []LostResolvConf) {
 		for _, e := range resolvmount.Find(namespaces) {
 			if e.ResolvConf {
-				all = append(all, LostResolvConf{e.Namespace, e.PID})
+				all = append(all, LostResolvConf{Workload: e.Namespace, PID: e.PID})
 			}
 		}
 		return all

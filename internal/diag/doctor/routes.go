@@ -13,59 +13,63 @@ import (
 
 // DroppingRoute is a route that drops traffic from the host or from a local workload.
 type DroppingRoute struct {
-	Of, To string // descriptions of the sender and the destination
-	Enter  string // see UnresponsiveWorkload; "" for the host
-	Kind   string // the route type, as in ip-route(8)
-	Prefix netip.Prefix
-	Table  uint32
+	From, To string // descriptions of the sender and the destination
+	Enter    string // see UnresponsiveWorkload; "" for the host
+	Kind     string // the route type, as in ip-route(8)
+	Prefix   netip.Prefix
+	Table    uint32
 }
 
 // findDroppingRoutes records the host's routes that drop traffic to each peer. It reads the routing
 // table only once, because it may be large.
-func (x kernelReader) findDroppingRoutes(peers []Peer) {
-	var to []netip.Prefix
-	of := map[netip.Prefix]int{}
+func (kr kernelReader) findDroppingRoutes(peers []Peer) {
+	var destinations []netip.Prefix
+	peerAt := map[netip.Prefix]*Peer{}
 	for i, p := range peers {
-		for _, a := range []netip.Addr{p.Record.Control.Addr(), p.Record.DataPath()} {
-			if at := netip.PrefixFrom(a, a.BitLen()); a.IsValid() && !overlay.IsRelayedAddr(a) && !slices.Contains(to, at) {
-				to, of[at] = append(to, at), i
+		for _, addr := range []netip.Addr{p.Record.Control.Addr(), p.Record.DataPath()} {
+			to := netip.PrefixFrom(addr, addr.BitLen())
+			if addr.IsValid() && !overlay.IsRelayedAddr(addr) && peerAt[to] == nil {
+				destinations = append(destinations, to)
+				peerAt[to] = &peers[i]
 			}
 		}
 	}
-	all, _ := x.kernel.BlackholeRoutes(datapath.NS{}, to...)
-	for _, s := range all {
-		p := &peers[of[s.To]]
+
+	blackholes, _ := kr.kernel.BlackholeRoutes(datapath.NS{}, destinations...)
+	for _, r := range blackholes {
+		p := peerAt[r.To]
 		p.DroppingRoutes = append(p.DroppingRoutes, DroppingRoute{
-			Of: "this host", To: p.Name, Kind: s.Kind, Prefix: s.Prefix, Table: s.Table,
+			From: "this host", To: p.Name, Kind: r.Kind, Prefix: r.Prefix, Table: r.Table,
 		})
 	}
 }
 
 // droppingRoutes returns the routes that drop a local workload's traffic to its own network. That
 // includes the host's routes if the host is attached.
-func (l workloadReader) droppingRoutes() (out []DroppingRoute) {
-	for _, e := range l.endpoints {
-		z := l.zones[e.NetworkID]
+func (wr workloadReader) droppingRoutes() (all []DroppingRoute) {
+	for _, e := range wr.endpoints {
+		z := wr.zones[e.NetworkID]
 		if e.State != overlay.EndpointReady || z == nil {
 			continue
 		}
-		var to []netip.Prefix
-		for _, s := range z.Subnets {
-			to = append(to, s.Prefix)
-		}
+
 		// A namespace that no longer exists has no routes.
-		all, _ := l.kernel.BlackholeRoutes(datapath.NS{Path: e.Namespace}, to...)
-		for _, s := range all {
+		blackholes, _ := wr.kernel.BlackholeRoutes(datapath.NS{Path: e.Namespace}, prefixesOf(z.Subnets)...)
+		for _, r := range blackholes {
 			route := DroppingRoute{
-				Of: e.Name, To: "network " + z.Name, Enter: enter(e.Namespace), Kind: s.Kind,
-				Prefix: s.Prefix, Table: s.Table,
+				From:   e.Name,
+				To:     "network " + z.Name,
+				Enter:  Enter(e.Namespace),
+				Kind:   r.Kind,
+				Prefix: r.Prefix,
+				Table:  r.Table,
 			}
-			if !slices.Contains(out, route) { // one route may cover several subnets
-				out = append(out, route)
+			if !slices.Contains(all, route) { // one route may cover several subnets
+				all = append(all, route)
 			}
 		}
 	}
-	return out
+	return all
 }
 
 // peerRoutes reports the host's routes that drop traffic to other nodes.
@@ -83,17 +87,18 @@ func workloadRoutes(w Workloads) findings {
 
 // routes returns a finding for each dropping route.
 func routes(all []DroppingRoute) (out findings) {
-	for _, s := range all {
+	for _, r := range all {
 		ip, table := "ip", ""
-		if s.Prefix.Addr().Is6() {
+		if r.Prefix.Addr().Is6() {
 			ip = "ip -6"
 		}
-		if s.Table != mainTable {
-			table = fmt.Sprintf(" table %d", s.Table)
+		if r.Table != mainTable {
+			table = fmt.Sprintf(" table %d", r.Table)
 		}
-		route := fmt.Sprintf("%s %s%s", s.Kind, s.Prefix, table)
-		out.add("routes", overlay.Problem, s.Enter+ip+" route del "+route,
-			"the route `%s` drops traffic from %s to %s", route, s.Of, s.To)
+
+		route := fmt.Sprintf("%s %s%s", r.Kind, r.Prefix, table)
+		out.add("routes", overlay.Problem, r.Enter+ip+" route del "+route,
+			"the route `%s` drops traffic from %s to %s", route, r.From, r.To)
 	}
 	return out
 }

@@ -22,8 +22,8 @@ import (
 // Service is a service in a network that local workloads are attached to.
 type Service struct {
 	Name, Network string
-	Used          int // active backends that did not fail a probe
-	Out           []Backend
+	Working       int // active backends that did not fail a probe
+	Failing       []Backend
 }
 
 // Backend is a backend that receives no new connections.
@@ -33,43 +33,49 @@ type Backend struct {
 	Port           overlay.ProtoPort
 	// Reason is why the backend is inactive, as in package services. It is "" if the backend is
 	// active but does not accept connections.
-	Reason string
+	Reason services.Reason
 	Detail string
 }
 
 // services returns the services in the networks of local workloads. Each is probed from a
 // responsive local workload, if there is one, or from the gateways if the network has a policy.
-func (l workloadReader) services(
-	ctx context.Context, unresponsive []UnresponsiveWorkload,
-) (out []Service) {
+func (wr workloadReader) services(ctx context.Context, unresponsive []UnresponsiveWorkload) (all []Service) {
 	ctx, cancel := context.WithTimeout(ctx, servicesTimeout)
 	defer cancel()
-	var mu sync.Mutex
+
+	var mu sync.Mutex // guards all
 	var wg sync.WaitGroup
 	slots := make(chan struct{}, probeConcurrency)
-	for _, z := range l.zones {
-		connect := l.connector(z, unresponsive)
+	for _, z := range wr.zones {
+		connect := wr.connector(z, unresponsive)
 		for _, s := range z.Services() {
 			wg.Go(func() {
 				slots <- struct{}{}
 				defer func() { <-slots }()
-				row := Service{Name: s.Name, Network: z.Name}
-				for _, b := range l.backends(ctx, s, connect) {
-					if b.Reason == "" && b.Detail == "" {
-						row.Used++
-					} else {
-						row.Out = append(row.Out, b)
-					}
-				}
+				service := newService(s.Name, z.Name, wr.backends(ctx, s, connect))
+
 				mu.Lock()
 				defer mu.Unlock()
-				out = append(out, row)
+				all = append(all, service)
 			})
 		}
 	}
 	wg.Wait()
-	slices.SortFunc(out, func(a, b Service) int { return strings.Compare(a.Name, b.Name) })
-	return out
+
+	slices.SortFunc(all, func(a, b Service) int { return strings.Compare(a.Name, b.Name) })
+	return all
+}
+
+func newService(name, network string, backends []Backend) Service {
+	s := Service{Name: name, Network: network}
+	for _, b := range backends {
+		if b.Reason == "" && b.Detail == "" {
+			s.Working++
+		} else {
+			s.Failing = append(s.Failing, b)
+		}
+	}
+	return s
 }
 
 // servicesTimeout bounds the probes of all services. It allows for a request to a backend's node,
@@ -81,20 +87,19 @@ const servicesTimeout = 3 * time.Second
 type connectFunc func(context.Context, services.Backend, overlay.ProtoPort) string
 
 // connector returns how to test the backends in a network, or nil if there is no way.
-func (l workloadReader) connector(z *zone.Zone, unresponsive []UnresponsiveWorkload) connectFunc {
+func (wr workloadReader) connector(z *zone.Zone, unresponsive []UnresponsiveWorkload) connectFunc {
 	if z.Policy != nil {
-		return l.connectFromGateway
+		return wr.connectFromGateway
 	}
 
-	for _, e := range l.endpoints {
-		isUnresponsive := slices.ContainsFunc(unresponsive, func(s UnresponsiveWorkload) bool { return s.Name == e.Name })
-		if e.NetworkID != z.ID || !canSendProbes(e) || isUnresponsive {
+	for _, e := range wr.endpoints {
+		if e.NetworkID != z.ID || !canSendProbes(e) || isListed(unresponsive, e.Name) {
 			continue
 		}
 		return func(ctx context.Context, b services.Backend, port overlay.ProtoPort) string {
 			ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 			defer cancel()
-			return reason(probe.TCP(ctx, datapath.NS{Path: e.Namespace}, netip.AddrPortFrom(b.IPs[0], port.Port)))
+			return causeOf(probe.TCP(ctx, datapath.NS{Path: e.Namespace}, netip.AddrPortFrom(b.IPs[0], port.Port)))
 		}
 	}
 	return nil
@@ -102,8 +107,8 @@ func (l workloadReader) connector(z *zone.Zone, unresponsive []UnresponsiveWorkl
 
 // connectFromGateway asks a backend's node to connect to it, which a policy neither denies nor logs.
 // Other checks report a node that does not respond.
-func (l workloadReader) connectFromGateway(ctx context.Context, b services.Backend, port overlay.ProtoPort) string {
-	reply, err := l.inspect(b.Node).TraceEnd(ctx, tracing.EndRequest{Backend: b.Endpoint, Own: port})
+func (wr workloadReader) connectFromGateway(ctx context.Context, b services.Backend, port overlay.ProtoPort) string {
+	reply, err := wr.inspect(b.Node).TraceEnd(ctx, tracing.EndRequest{Backend: b.Endpoint, Own: port})
 	if err != nil || reply.Answer == tracing.Answered {
 		return ""
 	}
@@ -112,72 +117,80 @@ func (l workloadReader) connectFromGateway(ctx context.Context, b services.Backe
 
 // backends returns a service's backends. Unless connect is nil, it tests the active ones among the
 // first maxProbedBackends.
-func (l workloadReader) backends(ctx context.Context, s *services.Service, connect connectFunc) []Backend {
+func (wr workloadReader) backends(ctx context.Context, s *services.Service, connect connectFunc) []Backend {
 	port := probePort(s)
-	out := make([]Backend, len(s.Backends))
+	canProbe := connect != nil && port.Port != 0
+
+	all := make([]Backend, len(s.Backends))
 	var wg sync.WaitGroup
 	for i, b := range s.Backends {
-		out[i] = Backend{
-			Workload: b.Workload, Node: l.name(b.Node), Enter: l.enter(b.Endpoint), Port: port,
-			Reason: string(b.Reason),
+		all[i] = Backend{
+			Workload: b.Workload,
+			Node:     wr.nodeName(b.Node),
+			Enter:    wr.enter(b.Endpoint),
+			Port:     port,
+			Reason:   b.Reason,
 		}
-		switch {
-		case !b.Active:
-			out[i].Detail = b.Detail
-		case connect != nil && port.Port != 0 && len(b.IPs) > 0 && i < maxProbedBackends:
+		if !b.Active {
+			all[i].Detail = b.Detail
+			continue
+		}
+
+		if canProbe && len(b.IPs) > 0 && i < maxProbedBackends {
 			wg.Go(func() {
-				if why := connect(ctx, b, port); ctx.Err() == nil { // otherwise it had too little time
-					out[i].Detail = why
+				if cause := connect(ctx, b, port); ctx.Err() == nil { // otherwise it had too little time
+					all[i].Detail = cause
 				}
 			})
 		}
 	}
 	wg.Wait()
-	return out
+	return all
 }
 
 // probePort returns the TCP port on which a service's backends should accept connections, or the
 // zero value if there is none.
-func probePort(s *services.Service) (at overlay.ProtoPort) {
+func probePort(s *services.Service) overlay.ProtoPort {
 	for _, p := range s.KnownPorts() {
 		if p.Proto == "tcp" {
 			return overlay.ProtoPort{Proto: p.Proto, Port: p.Target}
 		}
 	}
-	return at
+	return overlay.ProtoPort{}
 }
 
 // backends reports services that have no working backend.
 func backends(w Workloads) (out findings) {
 	const name = "services"
+	if len(w.Services) == 0 {
+		return nil
+	}
+
 	for _, s := range w.Services {
-		if s.Used > 0 {
+		if s.Working > 0 {
 			continue
 		}
-		if len(s.Out) == 0 {
+		if len(s.Failing) == 0 {
 			out.add(name, overlay.Warning, s.attachCommand(),
 				"service %s in network %s has no backends", s.Name, s.Network)
 			continue
 		}
-		var why []string
-		for _, b := range s.Out {
-			text := fmt.Sprintf("%s on %s is %s", b.Workload, b.Node, b.Reason)
-			if b.Reason == "" {
-				text = fmt.Sprintf("%s on %s does not accept connections", b.Workload, b.Node)
-			}
-			if b.Detail != "" {
-				text += " (" + b.Detail + ")"
-			}
-			why = append(why, text)
-		}
-		out.add(name, overlay.Problem, s.fix(),
-			"service %s in network %s has no working backend: %s", s.Name, s.Network,
-			strings.Join(why, "; "))
-	}
-	if len(w.Services) == 0 {
-		return nil
+		out.add(name, overlay.Problem, s.fix(), "service %s in network %s has no working backend: %s",
+			s.Name, s.Network, strings.Join(texts(s.Failing), "; "))
 	}
 	return out.orGood(name, "every service has a working backend")
+}
+
+// String says why the backend receives no new connections.
+func (b Backend) String() string {
+	text := fmt.Sprintf("%s on %s is %s", b.Workload, b.Node, b.Reason)
+	if b.Reason == "" {
+		text = fmt.Sprintf("%s on %s does not accept connections", b.Workload, b.Node)
+	}
+	if b.Detail != "" {
+		text += " (" + b.Detail + ")"
+	}
+	return text
 }
 
 // attachCommand returns the command that adds a backend to the service.
@@ -187,17 +200,19 @@ func (s Service) attachCommand() string {
 
 // fix returns the command that restores the service's first inactive backend.
 func (s Service) fix() string {
-	switch b := s.Out[0]; {
-	case b.Reason == "draining":
+	b := s.Failing[0]
+	switch b.Reason {
+	case services.Draining:
 		return "heddle node update --availability active " + b.Node
-	case b.Reason == "suspended":
+	case services.Suspended:
 		return "heddle doctor   # on " + b.Node + ", which the other nodes cannot reach"
-	case b.Reason == "leaving":
+	case services.Leaving:
 		return s.attachCommand()
-	case b.Enter == "":
-		return "heddle doctor   # on " + b.Node + ", to check " + b.Workload
-	default:
-		return fmt.Sprintf("%sPROGRAM   # start the server that should listen on port %d/%s", b.Enter, b.Port.Port,
-			b.Port.Proto)
 	}
+
+	if b.Enter == "" {
+		return "heddle doctor   # on " + b.Node + ", to check " + b.Workload
+	}
+	return fmt.Sprintf("%sPROGRAM   # start the server that should listen on port %d/%s",
+		b.Enter, b.Port.Port, b.Port.Proto)
 }

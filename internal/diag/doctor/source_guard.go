@@ -18,51 +18,49 @@ type Spoofing struct {
 	Workload, Network string
 	Subnets           []netip.Prefix // the network's subnets
 	Allow             overlay.Allowance
-	Frames            uint64       // frames with a spoofed IP address
+	IPFrames          uint64       // frames with a spoofed IP address
 	Addrs             []netip.Addr // the first few of those addresses
-	MACs              uint64       // frames with a spoofed MAC address
+	MACFrames         uint64       // frames with a spoofed MAC address
 	NICMAC            overlay.MAC  // the MAC address that a VM's NIC must use; zero for other workloads
 }
 
-// forged returns the local workloads that have sent spoofed frames. It omits addresses that belong
+// spoofing returns the local workloads that have sent spoofed frames. It omits addresses that belong
 // to another workload or a gateway, because no option can allow those.
-func (l workloadReader) forged() (out []Spoofing) {
-	for _, e := range l.endpoints {
+func (wr workloadReader) spoofing() (all []Spoofing) {
+	for _, e := range wr.endpoints {
 		ns, port := guardedLink(e)
-		all, _ := l.kernel.Dropped(ns) // empty if the network's namespace does not exist
-		dropped := all[port]
-		f := Spoofing{
-			Workload: e.Name, Network: e.NetworkName, Allow: e.Allow,
-			MACs: dropped[datapath.SpoofedMAC],
+		droppedByPort, _ := wr.kernel.Dropped(ns) // empty if the network's namespace does not exist
+		dropped := droppedByPort[port]
+
+		s := Spoofing{
+			Workload:  e.Name,
+			Network:   e.NetworkName,
+			Allow:     e.Allow,
+			IPFrames:  dropped[datapath.SpoofedIP] + dropped[datapath.SpoofedARP] + dropped[datapath.SpoofedND],
+			MACFrames: dropped[datapath.SpoofedMAC],
 		}
-		if e.VM {
-			f.NICMAC = e.MAC
-		}
-		f.Frames = dropped[datapath.SpoofedIP] + dropped[datapath.SpoofedARP] +
-			dropped[datapath.SpoofedND]
-		if f.Frames+f.MACs == 0 {
+		if s.IPFrames+s.MACFrames == 0 {
 			continue
 		}
-		f.Addrs, _ = l.kernel.SpoofedAddrs(ns, port)
-		f.Addrs = slices.DeleteFunc(f.Addrs, func(a netip.Addr) bool {
-			return a.IsLinkLocalUnicast() || l.inUse(a)
-		})
-		if z := l.zones[e.NetworkID]; z != nil {
-			for _, s := range z.Subnets {
-				f.Subnets = append(f.Subnets, s.Prefix)
-			}
+
+		if e.VM {
+			s.NICMAC = e.MAC
 		}
-		out = append(out, f)
+		if z := wr.zones[e.NetworkID]; z != nil {
+			s.Subnets = prefixesOf(z.Subnets)
+		}
+		s.Addrs, _ = wr.kernel.SpoofedAddrs(ns, port)
+		s.Addrs = slices.DeleteFunc(s.Addrs, func(a netip.Addr) bool { return a.IsLinkLocalUnicast() || wr.inUse(a) })
+		all = append(all, s)
 	}
-	return out
+	return all
 }
 
 // inUse reports whether a workload or a gateway in a local network has the address.
-func (l workloadReader) inUse(a netip.Addr) bool {
-	for _, z := range l.zones {
-		if z.Holder(a) != nil || slices.ContainsFunc(z.Subnets, func(s overlay.Subnet) bool {
-			return s.Gateway == a
-		}) {
+func (wr workloadReader) inUse(a netip.Addr) bool {
+	for _, z := range wr.zones {
+		isGateway := slices.ContainsFunc(z.Subnets, func(s overlay.Subnet) bool { return s.Gateway == a })
+		if isGateway || z.Holder(a) != nil {
 			return true
 		}
 	}
@@ -74,24 +72,28 @@ func guardedLink(e overlay.Endpoint) (datapath.NS, string) {
 	if e.Driver == overlay.DriverMacvlan || e.Driver == overlay.DriverIPvlan {
 		return datapath.NS{Path: e.Namespace}, e.Interface
 	}
-	return datapath.Namespace{Name: overlay.Network{ID: e.NetworkID}.NamespaceName()}.NS(),
-		plan.PortName(e.ID)
+	network := overlay.Network{ID: e.NetworkID}
+	return datapath.Namespace{Name: network.NamespaceName()}.NS(), plan.PortName(e.ID)
 }
 
-// forged reports dropped spoofed frames, with the options that would allow them.
-func forged(w Workloads) (out findings) {
+// spoofing reports dropped spoofed frames, with the options that would allow them.
+func spoofing(w Workloads) (out findings) {
 	const name = "source guard"
-	for _, f := range w.Spoofing {
-		if f.Frames > 0 && len(f.Addrs) > 0 {
-			out.add(name, overlay.Warning, f.fix(), "%s in network %s sends from addresses that are not assigned to it (%s): %d frames were dropped; allow the addresses if this is intended",
-				f.Workload, f.Network, overlay.Several(texts(f.Addrs)), f.Frames)
+	for _, s := range w.Spoofing {
+		if s.IPFrames > 0 && len(s.Addrs) > 0 {
+			out.add(name, overlay.Warning, s.fix(),
+				"%s in network %s sends from addresses that are not assigned to it (%s): %d frames were dropped; allow the addresses if this is intended",
+				s.Workload, s.Network, overlay.Several(texts(s.Addrs)), s.IPFrames)
 		}
-		if f.MACs > 0 && !f.NICMAC.IsZero() {
-			out.add(name, overlay.Warning, "", "%s in network %s sends from a MAC address that is not assigned to it: %d frames were dropped; set its NIC's MAC address to %s",
-				f.Workload, f.Network, f.MACs, f.NICMAC)
-		} else if f.MACs > 0 {
-			out.add(name, overlay.Warning, "", "%s in network %s sends from a MAC address that is not assigned to it: %d frames were dropped; anything bridged behind it must be attached separately",
-				f.Workload, f.Network, f.MACs)
+
+		if s.MACFrames > 0 {
+			advice := "anything bridged behind it must be attached separately"
+			if !s.NICMAC.IsZero() {
+				advice = fmt.Sprintf("set its NIC's MAC address to %s", s.NICMAC)
+			}
+			out.add(name, overlay.Warning, "",
+				"%s in network %s sends from a MAC address that is not assigned to it: %d frames were dropped; %s",
+				s.Workload, s.Network, s.MACFrames, advice)
 		}
 	}
 	return out.orGood(name, "no spoofed frames from local workloads")
@@ -100,10 +102,10 @@ func forged(w Workloads) (out findings) {
 // fix returns the commands that allow the dropped addresses. Addresses in the network's subnets are
 // allowed individually. For others, the workload is probably a router, so their /24 or /64 is
 // allowed.
-func (f Spoofing) fix() string {
+func (s Spoofing) fix() string {
 	var allow overlay.Allowance
-	for _, a := range f.Addrs {
-		if slices.ContainsFunc(f.Subnets, func(p netip.Prefix) bool { return p.Contains(a) }) {
+	for _, a := range s.Addrs {
+		if slices.ContainsFunc(s.Subnets, func(p netip.Prefix) bool { return p.Contains(a) }) {
 			allow.Addresses = append(allow.Addresses, a)
 			continue
 		}
@@ -113,11 +115,14 @@ func (f Spoofing) fix() string {
 		}
 		allow.Sources = append(allow.Sources, netip.PrefixFrom(a, bits).Masked())
 	}
-	return fmt.Sprintf("heddle network update %s%s && heddle attach %s --network %s%s", f.Network,
-		flags(overlay.Allowance{}.With(allow)), f.Workload, f.Network, flags(f.Allow.With(allow)))
+
+	return fmt.Sprintf("heddle network update %s%s && heddle attach %s --network %s%s",
+		s.Network, allowFlags(overlay.Allowance{}.With(allow)),
+		s.Workload, s.Network, allowFlags(s.Allow.With(allow)))
 }
 
-func flags(a overlay.Allowance) (s string) {
+// allowFlags returns the flags that grant an allowance, each preceded by a space.
+func allowFlags(a overlay.Allowance) (s string) {
 	if len(a.Addresses) > 0 {
 		s = " --allow-address " + strings.Join(texts(a.Addresses), ",")
 	}

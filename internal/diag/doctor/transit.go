@@ -26,23 +26,25 @@ func (m *Membership) transitSubnet() netip.Prefix {
 	return m.ClusterState.Params.ActiveTransitSubnet(m.Gossip.Nodes())
 }
 
-func (m *Membership) readTransit(x kernelReader) Transit {
+func (m *Membership) readTransit(kr kernelReader) Transit {
 	t := Transit{Configured: m.ClusterState.Params.TransitSubnet, Active: m.transitSubnet()}
 	for _, id := range slices.Sorted(maps.Keys(m.ClusterState.Nodes)) {
 		n := m.ClusterState.Nodes[id]
-		if a, fits := overlay.TransitAddr(t.Active, n.Number); fits {
-			t.Addrs = append(t.Addrs, a)
+		if addr, fits := overlay.TransitAddr(t.Active, n.Number); fits {
+			t.Addrs = append(t.Addrs, addr)
 		}
-		if r, known := m.Gossip.Record(id); known && r.Hello.Level() < overlay.CoexistenceLevel {
+		if record, ok := m.Gossip.Record(id); ok && record.Hello.Level() < overlay.CoexistenceLevel {
 			t.Outdated = append(t.Outdated, n.Name)
 		}
 	}
-	if t.Overlaps, _ = x.kernel.Overlaps(t.Active); len(t.Overlaps) == 0 {
+
+	t.Overlaps, _ = kr.kernel.Overlaps(t.Active)
+	if len(t.Overlaps) == 0 {
 		return t
 	}
-	for _, p := range []netip.Prefix{overlay.DefaultTransitSubnet, netip.MustParsePrefix("246.104.0.0/16")} {
-		if used, err := x.kernel.Overlaps(p); err == nil && len(used) == 0 {
-			t.Free = p
+	for _, candidate := range []netip.Prefix{overlay.DefaultTransitSubnet, netip.MustParsePrefix("246.104.0.0/16")} {
+		if used, err := kr.kernel.Overlaps(candidate); err == nil && len(used) == 0 {
+			t.Free = candidate
 			break
 		}
 	}
@@ -55,48 +57,62 @@ func transit(c Cluster) (out findings) {
 	if !t.Active.IsValid() {
 		return nil
 	}
-	fix := "heddle update --transit-subnet CIDR"
-	if t.Free.IsValid() {
-		fix = "heddle update --transit-subnet " + t.Free.String()
-	}
-	fix += "   # on a manager"
-	if len(t.Outdated) > 0 {
-		fix += ", after upgrading " + overlay.Several(t.Outdated)
-	}
-	if t.Configured.IsValid() && t.Configured != t.Active {
-		fix = upgrade + "   # on " + overlay.Several(t.Outdated)
-		out.add(name, overlay.Warning, fix,
+
+	if t.awaitsUpgrade() {
+		out.add(name, overlay.Warning, t.fix(),
 			"the cluster uses %s instead of %s, because the version on %s supports no other",
 			t.Active, t.Configured, overlay.Several(t.Outdated))
 	}
+
 	var colliding, future []string
 	for _, o := range t.Overlaps {
-		what := fmt.Sprintf("the route to %s", o.Prefix)
-		if o.Local {
-			what = "the address " + o.Prefix.Addr().String()
-		}
-		if o.Link != "" {
-			what += " on " + o.Link
-		}
-		if !o.Local && o.Table != mainTable {
-			what += fmt.Sprintf(" in table %d", o.Table)
-		}
 		if slices.ContainsFunc(t.Addrs, o.Prefix.Contains) {
-			colliding = append(colliding, what)
+			colliding = append(colliding, describeOverlap(o))
 		} else {
-			future = append(future, what)
+			future = append(future, describeOverlap(o))
 		}
 	}
+
 	// A warning, because a route that covers a transit address need not lead to a host that has it.
 	switch {
 	case len(colliding) > 0:
-		out.add(name, overlay.Warning, fix,
+		out.add(name, overlay.Warning, t.fix(),
 			"the nodes' transit addresses in %s collide with %s: a machine with such an address cannot use published ports, and workloads cannot reach it",
 			t.Active, overlay.Several(colliding))
 	case len(future) > 0:
-		out.add(name, overlay.Warning, fix,
+		out.add(name, overlay.Warning, t.fix(),
 			"%s overlaps %s, which will collide with a transit address as more nodes join",
 			t.Active, overlay.Several(future))
 	}
 	return out.orGood(name, "%s overlaps no address or route of this host", t.Active)
+}
+
+// awaitsUpgrade reports whether outdated nodes keep the cluster from using the configured subnet.
+func (t Transit) awaitsUpgrade() bool { return t.Configured.IsValid() && t.Configured != t.Active }
+
+// fix returns the command that makes the cluster use another transit subnet.
+func (t Transit) fix() string {
+	if t.awaitsUpgrade() {
+		return upgradeCommand + "   # on " + overlay.Several(t.Outdated)
+	}
+
+	fix := "heddle update --transit-subnet " + subnetArgument(t.Free) + "   # on a manager"
+	if len(t.Outdated) > 0 {
+		fix += ", after upgrading " + overlay.Several(t.Outdated)
+	}
+	return fix
+}
+
+func describeOverlap(o hostinfo.Overlap) string {
+	text := fmt.Sprintf("the route to %s", o.Prefix)
+	if o.Local {
+		text = "the address " + o.Prefix.Addr().String()
+	}
+	if o.Link != "" {
+		text += " on " + o.Link
+	}
+	if !o.Local && o.Table != mainTable {
+		text += fmt.Sprintf(" in table %d", o.Table)
+	}
+	return text
 }

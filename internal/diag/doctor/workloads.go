@@ -28,7 +28,7 @@ type Workloads struct {
 	Spoofing           []Spoofing
 	Multicast          []MulticastUse
 	Limited            []LimitedWorkload
-	Clashes            []PrimaryConflict
+	PrimaryConflicts   []PrimaryConflict
 	Overlaps           []Overlap
 	LostResolvConfs    []LostResolvConf
 	Networks           []Network
@@ -53,33 +53,57 @@ type RefusingChain struct {
 // network.
 func unresponsive(w Workloads) (out findings) {
 	const name = "workloads"
-	for _, s := range w.Unresponsive {
-		if len(s.Firewall) == 0 {
-			out.add(name, overlay.Warning, s.Enter+"iptables-legacy-save",
-				"%s does not respond, even to its own host, and no nftables rule explains it; check its legacy iptables rules", s.Name)
+	for _, u := range w.Unresponsive {
+		if len(u.Firewall) == 0 {
+			out.add(name, overlay.Warning, FirewallFix(u),
+				"%s does not respond, even to its own host, and no nftables rule explains it; check its legacy iptables rules",
+				u.Name)
 			continue
 		}
-		var chains, fix []string
-		for _, r := range s.Firewall {
-			chains = append(chains, "`"+r.Chain+"`")
-			for _, p := range s.Subnets {
-				if seesFamily(r.Chain, p) {
-					fix = append(fix, s.Enter+"nft insert rule "+r.Chain+" "+matchPeer(p, r.Out)+
-						" accept")
-				}
-			}
+
+		var chains []string
+		for _, c := range u.Firewall {
+			chains = append(chains, "`"+c.Chain+"`")
 		}
-		out.add(name, overlay.Problem, strings.Join(fix, " && "),
+		out.add(name, overlay.Problem, FirewallFix(u),
 			"%s does not respond, even to its own host: it has its own firewall rules in %s",
-			s.Name, overlay.Several(chains))
+			u.Name, overlay.Several(chains))
 	}
 	return out.orGood(name, "all tested workloads respond to their own host (%d)", w.Probed)
 }
 
+// FirewallFix returns the command that opens a workload's own firewall to its network or, if it has
+// no such nftables chains, the one that shows its legacy rules.
+func FirewallFix(w UnresponsiveWorkload) string {
+	if len(w.Firewall) == 0 {
+		return w.Enter + "iptables-legacy-save"
+	}
+
+	var commands []string
+	for _, c := range w.Firewall {
+		for _, subnet := range w.Subnets {
+			if seesFamily(c.Chain, subnet) {
+				commands = append(commands,
+					fmt.Sprintf("%snft insert rule %s %s accept", w.Enter, c.Chain, matchPeer(subnet, c.Out)))
+			}
+		}
+	}
+	return strings.Join(commands, " && ")
+}
+
+func isListed(workloads []UnresponsiveWorkload, name string) bool {
+	return slices.ContainsFunc(workloads, func(w UnresponsiveWorkload) bool { return w.Name == name })
+}
+
 // seesFamily reports whether a chain sees packets of the subnet's address family.
-func seesFamily(chain string, p netip.Prefix) bool {
-	return !strings.HasPrefix(chain, "ip ") && !strings.HasPrefix(chain, "ip6 ") ||
-		strings.HasPrefix(chain, "ip6 ") == p.Addr().Is6()
+func seesFamily(chain string, subnet netip.Prefix) bool {
+	switch {
+	case strings.HasPrefix(chain, "ip "):
+		return !subnet.Addr().Is6()
+	case strings.HasPrefix(chain, "ip6 "):
+		return subnet.Addr().Is6()
+	}
+	return true
 }
 
 // matchPeer returns the nftables expression that matches packets whose remote address is in p.
@@ -105,34 +129,47 @@ const (
 // workloadReader collects the data about local workloads and their networks.
 type workloadReader struct {
 	kernelReader
-	endpoints []overlay.Endpoint
-	zones     map[overlay.NetworkID]*zone.Zone
-	nodes     map[overlay.NodeID]overlay.Node
-	self      overlay.NodeID
-	next      func(v4 bool) netip.Prefix // returns a free subnet
-	inspect   func(overlay.NodeID) rpc.Inspector
+	endpoints  []overlay.Endpoint
+	zones      map[overlay.NetworkID]*zone.Zone
+	nodes      map[overlay.NodeID]overlay.Node
+	self       overlay.NodeID
+	freeSubnet func(v4 bool) netip.Prefix // returns a free subnet
+	inspect    func(overlay.NodeID) rpc.Inspector
 }
 
-// readWorkloads collects the data about local workloads. f is empty if the node is not in a
+// readWorkloads collects the data about local workloads. state is empty if the node is not in a
 // cluster.
-func (n Node) readWorkloads(ctx context.Context, x kernelReader, f overlay.ClusterState) *Workloads {
-	l := workloadReader{kernelReader: x, zones: n.Zones, nodes: f.Nodes, next: n.FreeSubnet, inspect: n.Inspect}
-	if n.Agent != nil {
-		l.self = n.Agent.Self
-		l.endpoints, _ = n.Agent.Endpoints(ctx)
+func (n Node) readWorkloads(ctx context.Context, kr kernelReader, state overlay.ClusterState) *Workloads {
+	wr := workloadReader{
+		kernelReader: kr,
+		zones:        n.Zones,
+		nodes:        state.Nodes,
+		freeSubnet:   n.FreeSubnet,
+		inspect:      n.Inspect,
 	}
-	w := &Workloads{DroppingRoutes: l.droppingRoutes(), Networks: l.networks()}
-	w.DuplicateAddresses, w.Clashes = l.duplicateAddresses()
-	w.Spoofing, w.Overlaps = l.forged(), l.overlaps()
-	w.LostResolvConfs = l.lostResolvConfs(ctx)
-	w.Multicast, w.Limited = l.multicastUse(), l.limited()
-	w.Probed, w.Unresponsive = l.unresponsive(ctx)
-	w.Services = l.services(ctx, w.Unresponsive)
+	if n.Agent != nil {
+		wr.self = n.Agent.Self
+		wr.endpoints, _ = n.Agent.Endpoints(ctx)
+	}
+
+	w := &Workloads{
+		DroppingRoutes:  wr.droppingRoutes(),
+		Networks:        wr.networks(),
+		Spoofing:        wr.spoofing(),
+		Overlaps:        wr.overlaps(),
+		LostResolvConfs: wr.lostResolvConfs(ctx),
+		Multicast:       wr.multicastUse(),
+		Limited:         wr.limited(),
+	}
+	w.DuplicateAddresses, w.PrimaryConflicts = wr.duplicateAddresses()
+
+	w.Probed, w.Unresponsive = wr.unresponsive(ctx)
+	w.Services = wr.services(ctx, w.Unresponsive)
 	return w
 }
 
-// enter returns the command prefix that enters the network namespace at a path, or "" for the host.
-func enter(namespace string) string {
+// Enter returns the command prefix that enters the network namespace at a path, or "" for the host.
+func Enter(namespace string) string {
 	if name, named := strings.CutPrefix(namespace, string(netns.Run)+"/"); named {
 		return "ip netns exec " + name + " "
 	}
@@ -143,17 +180,17 @@ func enter(namespace string) string {
 }
 
 // enter returns the command prefix for a local endpoint's namespace, or "" if it is not local.
-func (l workloadReader) enter(id overlay.EndpointID) string {
-	for _, e := range l.endpoints {
+func (wr workloadReader) enter(id overlay.EndpointID) string {
+	for _, e := range wr.endpoints {
 		if e.ID == id {
-			return enter(e.Namespace)
+			return Enter(e.Namespace)
 		}
 	}
 	return ""
 }
 
-func (l workloadReader) name(id overlay.NodeID) string {
-	if n, known := l.nodes[id]; known {
+func (wr workloadReader) nodeName(id overlay.NodeID) string {
+	if n, ok := wr.nodes[id]; ok {
 		return n.Name
 	}
 	return "this host"
@@ -161,58 +198,63 @@ func (l workloadReader) name(id overlay.NodeID) string {
 
 // unresponsive probes each local workload from its network's namespace, and inspects those that do
 // not reply.
-func (l workloadReader) unresponsive(ctx context.Context) (probed int, out []UnresponsiveWorkload) {
+func (wr workloadReader) unresponsive(ctx context.Context) (probed int, silent []UnresponsiveWorkload) {
 	ctx, cancel := context.WithTimeout(ctx, workloadsTimeout)
 	defer cancel()
-	var mu sync.Mutex
+
+	var mu sync.Mutex // guards the results
 	var wg sync.WaitGroup
 	slots := make(chan struct{}, probeConcurrency)
-	for _, e := range l.endpoints {
-		z := l.zones[e.NetworkID]
+	for _, e := range wr.endpoints {
+		z := wr.zones[e.NetworkID]
 		if !canSendProbes(e) || z == nil || z.IsOnHostSegment() {
 			continue
 		}
 		wg.Go(func() {
 			slots <- struct{}{}
 			defer func() { <-slots }()
-			to := cmp.Or(e.IPv4, e.IPv6).Addr()
-			subnet, inside := z.SubnetOf(to)
-			if !inside {
+			replies, ok := wr.probeFromGateway(ctx, e, z)
+			if !ok {
 				return
 			}
-			own, cancel := context.WithTimeout(ctx, probeTimeout)
-			defer cancel()
-			got, err := l.kernel.CheckOffload(own, datapath.Namespace{Name: z.NamespaceName()}.NS(),
-				subnet.Gateway, to)
-			if err != nil || ctx.Err() != nil { // a probe that was cut short proves nothing
-				return
-			}
+
 			mu.Lock()
 			defer mu.Unlock()
-			if probed++; !got.Echo && !got.TCP && !got.UDP {
-				out = append(out, l.describeUnresponsive(e, z))
+			probed++
+			if !replies {
+				silent = append(silent, wr.describeUnresponsive(e, z))
 			}
 		})
 	}
 	wg.Wait()
-	slices.SortFunc(out, func(a, b UnresponsiveWorkload) int {
-		return strings.Compare(a.Name, b.Name)
-	})
-	return probed, out
+
+	slices.SortFunc(silent, func(a, b UnresponsiveWorkload) int { return strings.Compare(a.Name, b.Name) })
+	return probed, silent
+}
+
+// probeFromGateway reports whether a local workload replies to its gateway. ok is false if the probe
+// could not be sent or was cut short, which proves nothing.
+func (wr workloadReader) probeFromGateway(ctx context.Context, e overlay.Endpoint, z *zone.Zone) (replies, ok bool) {
+	to := cmp.Or(e.IPv4, e.IPv6).Addr()
+	subnet, ok := z.SubnetOf(to)
+	if !ok {
+		return false, false
+	}
+
+	probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	ns := datapath.Namespace{Name: z.NamespaceName()}.NS()
+	result, err := wr.kernel.CheckOffload(probeCtx, ns, subnet.Gateway, to)
+	return result.Echo || result.TCP || result.UDP, err == nil && ctx.Err() == nil
 }
 
 // describeUnresponsive describes a workload that does not reply, including the firewall chains that
 // may be the cause.
-func (l workloadReader) describeUnresponsive(
-	e overlay.Endpoint, z *zone.Zone,
-) UnresponsiveWorkload {
-	s := UnresponsiveWorkload{Name: e.Name, Enter: enter(e.Namespace)}
-	for _, n := range z.Subnets {
-		s.Subnets = append(s.Subnets, n.Prefix)
-	}
-	chains, _ := l.kernel.DroppingChains(datapath.NS{Path: e.Namespace})
+func (wr workloadReader) describeUnresponsive(e overlay.Endpoint, z *zone.Zone) UnresponsiveWorkload {
+	w := UnresponsiveWorkload{Name: e.Name, Enter: Enter(e.Namespace), Subnets: prefixesOf(z.Subnets)}
+	chains, _ := wr.kernel.DroppingChains(datapath.NS{Path: e.Namespace})
 	for _, c := range chains {
-		s.Firewall = append(s.Firewall, RefusingChain(c))
+		w.Firewall = append(w.Firewall, RefusingChain(c))
 	}
-	return s
+	return w
 }

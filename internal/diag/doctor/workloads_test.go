@@ -14,8 +14,8 @@ import (
 func TestFixesAreNotDestructive(t *testing.T) {
 	at := netip.MustParsePrefix("192.0.2.1/24")
 	r := healthy()
-	r.Workloads.Clashes = []PrimaryConflict{{DuplicateAddress{at, "eth0", "db on n2 in network lan"}, "db"}}
-	r.Workloads.Networks = []Network{{Name: "lan", Subnets: []netip.Prefix{at}, Outside: true}}
+	r.Workloads.PrimaryConflicts = []PrimaryConflict{{DuplicateAddress{at, "eth0", "db on n2 in network lan"}, "db"}}
+	r.Workloads.Networks = []Network{{Name: "lan", Subnets: []netip.Prefix{at}, OnHostSegment: true}}
 	fixes := map[string]string{}
 	for _, f := range Findings(r) {
 		if f.Verdict != overlay.Good {

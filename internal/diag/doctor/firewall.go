@@ -1,0 +1,52 @@
+//go:build linux
+
+package doctor
+
+import (
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plan"
+)
+
+// readFirewall records in k what blocks the ports, ICMP echo requests, or traffic that the host
+// forwards for workloads.
+func (kr kernelReader) readFirewall(ports []datapath.Port, k *Kernel) {
+	var egress datapath.Egress
+	if kr.desired.Egress != (datapath.Egress{}) {
+		egress = plan.Egress()
+	}
+	var err error
+	if k.FirewallProblems, err = kr.kernel.FirewallProblems(egress, ports...); err != nil {
+		k.FirewallErr = err.Error()
+	}
+	if len(ports) == 0 {
+		return
+	}
+
+	echo := datapath.Port{Proto: "icmp", At: ports[0].At, Link: ports[0].Link}
+	if echo.At.Is6() {
+		echo.Proto = "ipv6-icmp"
+	}
+	k.EchoProblems, _ = kr.kernel.FirewallProblems(datapath.Egress{}, echo) // a failure was recorded above
+}
+
+func firewall(k Kernel) (out findings) {
+	const name = "firewall"
+	if k.FirewallErr != "" {
+		return finding(name, overlay.Warning, "", "cannot read the host's firewall rules: %s",
+			k.FirewallErr)
+	}
+
+	for _, p := range k.FirewallProblems {
+		found := p.Summary()
+		if p.Remedy.Temporary {
+			found += " (save the ruleset after the fix, or a reboot undoes it)"
+		}
+		out.add(name, overlay.Problem, p.Remedy.Command, "%s", found)
+	}
+	for _, p := range k.EchoProblems {
+		out.add(name, overlay.Warning, p.Remedy.Command,
+			"%s; other nodes need ICMP echo to measure the path MTU", p.Summary())
+	}
+	return out.orGood(name, "found no rule that blocks heddle")
+}
