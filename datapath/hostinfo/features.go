@@ -2,6 +2,7 @@ package hostinfo
 
 import (
 	"cmp"
+	"fmt"
 	"os"
 
 	"golang.org/x/sys/unix"
@@ -21,8 +22,8 @@ type Feature struct {
 // Features tests for the required kernel features in a temporary namespace.
 func Features() []Feature {
 	features := []Feature{
-		{Name: "release", Err: tryRelease()},
-		{Name: "ends of processes", Err: tryPidfd()},
+		{Name: fmt.Sprintf("Linux %d.%d features", minVersion.major, minVersion.minor), Err: tryRelease()},
+		{Name: "pidfd", Err: tryPidfd()},
 	}
 
 	errs := make([]error, len(networkFeatures))

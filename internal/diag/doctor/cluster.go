@@ -188,12 +188,12 @@ func certificate(c Cluster) findings {
 func dataPathAddress(c Cluster) (out findings) {
 	const name = "data-path address"
 	if c.Link.Err != "" {
-		out = finding(name, overlay.Problem, fmt.Sprintf("ip addr add %s dev LINK", c.Link.Addr),
+		out = finding(name, overlay.Problem, fmt.Sprintf("ip addr add %s dev INTERFACE", c.Link.Addr),
 			"%s: overlay traffic cannot reach other nodes", c.Link.Err)
 	}
 	if c.Link.Claimant != "" {
 		out.add(name, overlay.Problem,
-			fmt.Sprintf("ip addr del %s dev LINK   # on the machine whose link has the MAC %s",
+			fmt.Sprintf("ip addr del %s dev INTERFACE   # on the machine whose interface has the MAC address %s",
 				c.Link.Addr, c.Link.Claimant),
 			"another machine on the segment of %s also uses %s: it receives some of this node's traffic",
 			c.Link.Name, c.Link.Addr)

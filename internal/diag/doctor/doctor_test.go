@@ -223,7 +223,7 @@ func TestFindings(t *testing.T) {
 		}, overlay.Warning, "bridge-nf", "heddle-b1", "ip netns exec heddle-b1 sysctl -w net.bridge.bridge-nf-call-iptables=0"},
 		{"parent interface is down", func(r *Readings) { r.Kernel.Parents["eth1"] = "down" }, overlay.Problem, "segments", "parent interface eth1 is down", "ip link set eth1 up"},
 		{"parent interface has no carrier", func(r *Readings) { r.Kernel.Parents["eth1"] = "no carrier" }, overlay.Problem, "segments", "eth1 has no carrier", ""},
-		{"parent interface was renamed", func(r *Readings) { r.Kernel.Parents["eth1"] = "" }, overlay.Warning, "segments", "eth1 does not exist", "--parent LINK"},
+		{"parent interface was renamed", func(r *Readings) { r.Kernel.Parents["eth1"] = "" }, overlay.Warning, "segments", "eth1 does not exist", "--parent INTERFACE"},
 		{"a full neighbour table", func(r *Readings) { r.Kernel.Neighbors[0].InUse = 1000 }, overlay.Problem, "neighbours IPv4", "1000 of 1024", "net.ipv4.neigh.default.gc_thresh3=2048"},
 		{"a neighbour table that may fill up", func(r *Readings) { r.Kernel.Neighbors[1].Potential = 3000 }, overlay.Warning, "neighbours IPv6", "up to 3000 more", "net.ipv6.neigh.default.gc_thresh3=8192"},
 		{"a full conntrack table", func(r *Readings) { r.Kernel.Conntrack = []ConntrackUsage{{"this host", 990, 1000}} }, overlay.Problem, "conntrack", "this host tracks 990 connections, and the limit is 1000", "sysctl -w net.netfilter.nf_conntrack_max=2000"},
@@ -232,11 +232,15 @@ func TestFindings(t *testing.T) {
 		}, overlay.Warning, "conntrack", "heddle-b1 tracks 850", "nf_conntrack_max=2000"},
 		{"a program that removes our rules", func(r *Readings) {
 			r.Kernel.Removals = &Removals{[]string{"filter"}, []hostinfo.InterferingProcess{{PID: 812, Command: "sh /opt/clean"}}}
-		}, overlay.Problem, "other programs", "`sh /opt/clean` (process 812) keeps removing heddle's kernel objects (filter)", "kill 812"},
+		}, overlay.Problem, "other programs", "`sh /opt/clean` (process 812) keeps removing heddle's kernel objects (VTEP allowlist)", "kill 812"},
 		{"a service that removes our rules", func(r *Readings) {
 			r.Kernel.Removals = &Removals{[]string{"filter"}, []hostinfo.InterferingProcess{{PID: 812, Command: "/usr/bin/wall", Unit: "wall.service"}}}
 		}, overlay.Problem, "other programs", "/usr/bin/wall", "systemctl stop wall.service"},
 		{"an unidentified process removes routes", func(r *Readings) { r.Kernel.Removals = &Removals{Kinds: []string{"route"}} }, overlay.Problem, "other programs", "unidentified process", "heddle doctor   # again"},
+		{"a backend's node is unreachable", func(r *Readings) {
+			s := &r.Workloads.Services[0]
+			s.Working, s.Failing[0].Reason = 0, "suspended"
+		}, overlay.Problem, "services", "old on n2 is unreachable", "heddle doctor   # on n2"},
 		{"blocking firewall rule", func(r *Readings) {
 			r.Kernel.FirewallProblems = []ruleset.Problem{{Chain: "inet f i", Traffic: "it", Remedy: ruleset.Remedy{Command: "nft x", Temporary: true}}}
 		}, overlay.Problem, "firewall", "drops it (save the ruleset", "nft x"},
@@ -260,7 +264,7 @@ func TestFindings(t *testing.T) {
 		{"managers of an older build", func(r *Readings) { r.Cluster.Level, r.Cluster.Behind = 1, []string{"n3"} }, overlay.Warning, "feature level", "upgrade of n3", "sh dist/install.sh   # on n3"},
 		{"certificate expires in weeks", func(r *Readings) { r.Cluster.Expires = time.Time{}.Add(20 * 24 * time.Hour) }, overlay.Warning, "certificate", "expires on 0001-01-21, and renewal has been failing", "journalctl -u heddle"},
 		{"certificate expires now", func(r *Readings) { r.Cluster.Expires = time.Time{} }, overlay.Problem, "certificate", "renewal has been failing", "journalctl -u heddle"},
-		{"another machine has the address", func(r *Readings) { r.Cluster.Link.Claimant = "02:00:00:00:00:09" }, overlay.Problem, "data-path address", "another machine on the segment of eth0 also uses 192.0.2.1", "ip addr del 192.0.2.1 dev LINK   # on the machine whose link has the MAC 02:00:00:00:00:09"},
+		{"another machine has the address", func(r *Readings) { r.Cluster.Link.Claimant = "02:00:00:00:00:09" }, overlay.Problem, "data-path address", "another machine on the segment of eth0 also uses 192.0.2.1", "ip addr del 192.0.2.1 dev INTERFACE   # on the machine whose interface has the MAC address 02:00:00:00:00:09"},
 		{"no address", func(r *Readings) { r.Cluster.Link.Err = "no link has it" }, overlay.Problem, "data-path address", "no link has it", "ip addr add 192.0.2.1"},
 		{"two workloads with one MAC", func(r *Readings) { r.Cluster.DuplicateIdentifiers = []string{"evil on n3"} }, overlay.Problem, "MACs and keys", "evil on n3", ""},
 		{"two nodes at an address", func(r *Readings) { r.Cluster.AddressConflicts = []string{"n2 and n3"} }, overlay.Problem, "data-path address", "n2 and n3", ""},

@@ -142,7 +142,7 @@ func linkMTUs(c Cluster) (out findings) {
 			continue
 		}
 		if peerMTU < minLinkMTU {
-			out.add(name, overlay.Problem, "ip link set LINK mtu 1500   # on "+p.Name,
+			out.add(name, overlay.Problem, "ip link set INTERFACE mtu 1500   # on "+p.Name,
 				tooSmall, peerMTU, p.Name, minLinkMTU)
 		} else {
 			out.add(name, overlay.Good, "", "%d here and %d on %s: networks that span both nodes use the smaller MTU",

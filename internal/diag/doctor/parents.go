@@ -48,7 +48,7 @@ func parents(k Kernel) (out findings) {
 			if len(k.Errors) > 0 { // kernelState already reports it
 				continue
 			}
-			out.add(name, overlay.Warning, "heddle network update NETWORK --parent LINK",
+			out.add(name, overlay.Warning, "heddle network update NETWORK --parent INTERFACE",
 				"parent interface %s does not exist: if it was renamed, attached workloads keep working, but no new ones can be attached", link)
 		case "down":
 			out.add(name, overlay.Problem, "ip link set "+link+" up",

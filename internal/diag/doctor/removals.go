@@ -13,6 +13,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/datapath/reconcile"
+	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -93,7 +94,12 @@ func removals(k Kernel) (out findings) {
 		return nil
 	}
 
-	kinds := overlay.Several(k.Removals.Kinds)
+	var names []string
+	for _, kind := range k.Removals.Kinds {
+		names = append(names, terms.KernelObject.Text(kind))
+	}
+	kinds := overlay.Several(names)
+
 	for _, process := range k.Removals.Processes {
 		fix := fmt.Sprintf("kill %d", process.PID)
 		if process.Unit != "" {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/probe"
+	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/services"
@@ -183,7 +184,7 @@ func backends(w Workloads) (out findings) {
 
 // String says why the backend receives no new connections.
 func (b Backend) String() string {
-	text := fmt.Sprintf("%s on %s is %s", b.Workload, b.Node, b.Reason)
+	text := fmt.Sprintf("%s on %s is %s", b.Workload, b.Node, terms.BackendState.Text(string(b.Reason)))
 	if b.Reason == "" {
 		text = fmt.Sprintf("%s on %s does not accept connections", b.Workload, b.Node)
 	}
