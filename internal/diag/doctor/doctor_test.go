@@ -306,6 +306,7 @@ func TestFindings(t *testing.T) {
 		{"an offload is off", func(r *Readings) { r.Cluster.Link.Offloads["tx-udp_tnl-csum-segmentation"] = Offload{} }, overlay.Warning, "offloads", "off on eth0", "ethtool -K eth0 tx-udp_tnl-csum-segmentation on"},
 		{"strict rp_filter with asymmetric routing", func(r *Readings) { w := &r.Cluster.Peers[0].ReturnPath; w.Strict, w.Out = true, "tun0" }, overlay.Problem, "rp_filter", "n2 (192.0.2.2) are routed through tun0", "net.ipv4.conf.eth0.rp_filter=2"},
 		{"strict rp_filter on an uplink", func(r *Readings) { w := &r.Cluster.Uplinks[0]; w.Strict, w.Out = true, "tun0" }, overlay.Problem, "rp_filter", "strict on hd-b1", "net.ipv4.conf.hd-b1.rp_filter=2"},
+		{"strict rp_filter on a VLAN", func(r *Readings) { w := &r.Cluster.Peers[0].ReturnPath; w.Strict, w.In = true, "eth0.100" }, overlay.Problem, "rp_filter", "strict on eth0.100", "net.ipv4.conf.eth0/100.rp_filter=2"},
 		{"clocks far apart", func(r *Readings) { r.Cluster.Peers[0].ClockAhead = -2 * time.Hour }, overlay.Problem, "clock", "2h0m0s apart", "timedatectl"},
 		{"this node's clock is off", func(r *Readings) { clocksAhead(r, 2*time.Hour, 2*time.Hour) }, overlay.Problem, "clock", "this node's clock differs from the majority of nodes by 2h0m0s", "timedatectl set-ntp true"},
 		{"another node's clock is off", func(r *Readings) { clocksAhead(r, 2*time.Hour, 0) }, overlay.Problem, "clock", "clock of n2 differs from the other nodes by 2h0m0s", "timedatectl set-ntp true   # on n2"},

@@ -144,7 +144,8 @@ func reversePath(c Cluster) (out findings) {
 
 	for _, p := range paths {
 		if p.Out != "" && p.Out != p.In {
-			out.add(name, overlay.Problem, fmt.Sprintf("sysctl -w net.ipv4.conf.%s.rp_filter=2", p.In),
+			key := strings.ReplaceAll(p.In, ".", "/") // as sysctl(8) spells a name such as eth0.100
+			out.add(name, overlay.Problem, fmt.Sprintf("sysctl -w net.ipv4.conf.%s.rp_filter=2", key),
 				"strict on %s, but replies to %s (%s) are routed through %s: the incoming packets are dropped",
 				p.In, p.Sender, p.Addr, p.Out)
 		}
