@@ -68,7 +68,7 @@ func TestDivergedManagerHalts(t *testing.T) {
 	f.runManager()
 	eventually(t, "the others' state", func() bool {
 		_, ok := f.manager.state.NetworkNamed("blue")
-		return ok && f.manager.Voter()
+		return ok && f.manager.IsVoter()
 	})
 }
 

@@ -32,7 +32,7 @@ func TestManagerWithLostLogIsNonVoter(t *testing.T) {
 		t.Errorf("%d managers have a vote, want 2", n)
 	}
 	f.runManager()
-	eventually(t, "vote again", f.manager.Voter)
+	eventually(t, "vote again", f.manager.IsVoter)
 	if n := countVoters(l); n != 3 {
 		t.Errorf("%d managers have a vote, want 3", n)
 	}

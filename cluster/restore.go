@@ -78,8 +78,8 @@ func (b *ParsedBackup) Manager(id pki.Identity, revision uint64, now time.Time) 
 	return id.Joined(b.Place, cert, b.CA, b.Former...)
 }
 
-// Try is a dry run of Restore. It also returns the first revision of the new epoch.
-func (b *ParsedBackup) Try(
+// PlanRestore is a dry run of Restore. It also returns the first revision of the new epoch.
+func (b *ParsedBackup) PlanRestore(
 	self NewNode, input RecoveryInput,
 ) (recovery overlay.Recovery, revision uint64, err error) {
 	s := state.New()

@@ -47,7 +47,7 @@ func TestRestore(t *testing.T) {
 	probe.Close()
 	self := NewNode{ID: h.id.Node, Key: h.id.Public(), Name: h.name, Control: at, Gossip: netip.AddrPortFrom(at.Addr(), 5378)}
 	a := RecoveryInput{Self: self.ID, Now: time.Now().Unix(), Held: map[overlay.NodeID]overlay.Held{self.ID: {Revision: saved.Revision}}}
-	_, revision, err := saved.Try(self, a)
+	_, revision, err := saved.PlanRestore(self, a)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -56,8 +56,8 @@ func (vs *voters) AwaitLeadership(ctx context.Context) error {
 	}
 }
 
-// Voter reports whether this manager is a Raft voter.
-func (vs *voters) Voter() bool { return vs.raft.IsVoter() }
+// IsVoter reports whether this manager is a Raft voter.
+func (vs *voters) IsVoter() bool { return vs.raft.IsVoter() }
 
 // HasNoLog reports whether this manager has no log. If so, call Admit before Run.
 func (vs *voters) HasNoLog() bool { return vs.raft.HasNoLog() }

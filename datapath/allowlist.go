@@ -6,10 +6,10 @@ import (
 	"slices"
 )
 
-// Filter is the VTEP allowlist of an underlay. A VXLAN packet to Port with a VNI of at least MinVNI
+// Allowlist is the VTEP allowlist of an underlay. A VXLAN packet to Port with a VNI of at least MinVNI
 // is accepted, untracked, if its outer source and VNI are in Allowed; otherwise it is dropped and
 // counted. Packets with a lower VNI are not filtered. MinVNI is a power of two.
-type Filter struct {
+type Allowlist struct {
 	NS      NS // the host namespace, or one that heddle created
 	Owner   Owner
 	Port    uint16
@@ -22,12 +22,12 @@ type Filter struct {
 	Revoked []Allow
 }
 
-func (f Filter) At() LinkKey   { return LinkKey{NS: f.NS} }
-func (f Filter) For() Owner    { return f.Owner }
-func (Filter) Kind() TableKind { return TableKind{"VTEP allowlist", "filter", BeforeLinks} }
+func (f Allowlist) At() LinkKey   { return LinkKey{NS: f.NS} }
+func (f Allowlist) For() Owner    { return f.Owner }
+func (Allowlist) Kind() TableKind { return TableKind{"VTEP allowlist", "filter", BeforeLinks} }
 
-func (f Filter) equal(other Table) bool {
-	o := other.(Filter)
+func (f Allowlist) equal(other Table) bool {
+	o := other.(Allowlist)
 	return f.Owner == o.Owner && f.Port == o.Port && f.MinVNI == o.MinVNI && f.Partial == o.Partial &&
 		slices.Equal(f.Allowed, o.Allowed) && slices.Equal(f.Revoked, o.Revoked)
 }

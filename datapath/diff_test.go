@@ -63,8 +63,8 @@ func drawConfig(t *rapid.T, k *datapathtest.Kernel) datapath.Config {
 	return c
 }
 
-func addFilter(c *datapath.Config, f datapath.Filter) {
-	before, _ := datapath.TableIn[datapath.Filter](c, f.NS)
+func addFilter(c *datapath.Config, f datapath.Allowlist) {
+	before, _ := datapath.TableIn[datapath.Allowlist](c, f.NS)
 	f.Allowed = append(before.Allowed, f.Allowed...)
 	c.PutTable(f)
 }

@@ -70,7 +70,7 @@ func TestDifferences(t *testing.T) {
 			s.Links[k] = l
 		}, []string{"link heddle-n1/vx0: down"}},
 		{"allowlist altered", func(s *datapath.State) {
-			s.Tables[datapath.KeyOf(datapath.Filter{})] = nil
+			s.Tables[datapath.KeyOf(datapath.Allowlist{})] = nil
 		}, []string{"filter host: the nftables rules differ"}},
 		{"allowlist missing", func(s *datapath.State) { clear(s.Tables) }, []string{"filter host: missing"}},
 		{"settings differ", func(s *datapath.State) {

@@ -10,7 +10,7 @@ import (
 
 // The tables that compare themselves by hand notice a change to any field.
 func TestLargeTablesCompareEveryField(t *testing.T) {
-	checkFields(t, func(f Filter) Table { return f })
+	checkFields(t, func(f Allowlist) Table { return f })
 	checkFields(t, func(p PublishedPorts) Table { return p })
 	checkFields(t, func(s PolicySpec) Table { return NewPolicy(s) })
 }
@@ -78,7 +78,7 @@ func TestTablesAreWrittenInStages(t *testing.T) {
 			Namespaces:   []Namespace{network},
 			Links:        []Link{{NS: ns, Name: "e1", Kind: Veth}},
 			SourceGuards: []SourceGuard{{NS: ns, Link: "e1", Shaper: fmt.Sprint(shaped)}},
-			Tables:       []Table{PublishedPorts{NS: ns, Workloads: ports}, Multicast{NS: ns}, Filter{}},
+			Tables:       []Table{PublishedPorts{NS: ns, Workloads: ports}, Multicast{NS: ns}, Allowlist{}},
 		}
 		if len(shaped) > 0 {
 			c.PutTable(GuardProof{NS: ns, ShapedPorts: ListOf(shaped...)})

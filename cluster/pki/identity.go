@@ -138,17 +138,17 @@ func LoadIdentity(path string) (Identity, error) {
 	return id, nil
 }
 
-// ParseIdentity parses the contents of an identity file. It returns disk.ErrDamaged if they are
+// ParseIdentity parses the contents of an identity file. It returns disk.ErrCorrupt if they are
 // corrupt.
 func ParseIdentity(b []byte) (id Identity, err error) {
 	if err := json.Unmarshal(b, &id); err != nil {
-		return Identity{}, fmt.Errorf("%w and cannot be parsed: %w", disk.ErrDamaged, err)
+		return Identity{}, fmt.Errorf("%w and cannot be parsed: %w", disk.ErrCorrupt, err)
 	}
 	if err := overlay.CheckVersion("disk", id.V); err != nil {
 		return Identity{}, err
 	}
 	if _, err := id.check(); err != nil {
-		return Identity{}, fmt.Errorf("%w: %w", disk.ErrDamaged, err)
+		return Identity{}, fmt.Errorf("%w: %w", disk.ErrCorrupt, err)
 	}
 	return id, nil
 }

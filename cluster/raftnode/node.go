@@ -118,7 +118,7 @@ func Open(c Config) (*Node, error) {
 
 	path := filepath.Join(c.Dir, logFile)
 	logs, err := openStore(c.Dir)
-	if errors.Is(err, disk.ErrDamaged) {
+	if errors.Is(err, disk.ErrCorrupt) {
 		return nil, errLogLost(path, err)
 	}
 	if err != nil {

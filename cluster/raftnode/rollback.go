@@ -60,7 +60,7 @@ func openRollbackGuard(dir string) *rollbackGuard {
 	}
 	g.update()
 
-	if tx, err := disk.Tx(g.logPath); err == nil && !hasIDFile {
+	if tx, err := disk.LatestTxID(g.logPath); err == nil && !hasIDFile {
 		_ = os.WriteFile(g.idPath, g.encode(tx), 0o600) // on failure, the transaction file is ignored
 	}
 	return g
@@ -78,7 +78,7 @@ func (g *rollbackGuard) update() {
 	if g == nil {
 		return
 	}
-	if tx, err := disk.Tx(g.logPath); err == nil {
+	if tx, err := disk.LatestTxID(g.logPath); err == nil {
 		_, _ = g.txFile.WriteAt(g.encode(tx), 0) // on failure, the number is merely older
 	}
 }

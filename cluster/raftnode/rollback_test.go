@@ -48,7 +48,7 @@ func TestDirectoryRollbackIsDetected(t *testing.T) {
 	}
 	mustOpen("a new log")
 	// Older versions kept the transaction number in the directory, without an ID.
-	tx, err := disk.Tx(m.dir + "/" + logFile)
+	tx, err := disk.LatestTxID(m.dir + "/" + logFile)
 	if err != nil {
 		t.Fatal(err)
 	}

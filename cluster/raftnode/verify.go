@@ -103,7 +103,7 @@ func checkLogFile(dir string) error {
 	}
 
 	path := filepath.Join(dir, logFile)
-	tx, err := disk.Tx(path)
+	tx, err := disk.LatestTxID(path)
 	isEmpty := errors.Is(err, fs.ErrNotExist) || (err == nil && tx == 0)
 	if isEmpty {
 		snapshots, _ := os.ReadDir(filepath.Join(dir, snapshotDir))
@@ -112,7 +112,7 @@ func checkLogFile(dir string) error {
 		}
 		return nil
 	}
-	if errors.Is(err, disk.ErrDamaged) {
+	if errors.Is(err, disk.ErrCorrupt) {
 		return errLogLost(path, err)
 	}
 	if err != nil {

@@ -60,7 +60,7 @@ func (d RelayDialer) Greet(
 		greeting.Ahead = date.Add(time.Second / 2).Sub(sent.Add(took / 2))
 	}
 
-	httpjson.Bound(resp)
+	httpjson.LimitResponse(resp)
 	var reply helloResponse
 	err = httpjson.Decode(resp, &reply)
 	greeting.Hello, greeting.Run = reply.Hello, reply.Run

@@ -375,7 +375,7 @@ func twoNetworks(t *testing.T, e Env) []step {
 	both.Addresses = append(both.Addresses, one.Addresses...)
 	both.Neighbors = append(both.Neighbors, one.Neighbors...)
 	both.FDB = append(both.FDB, one.FDB...)
-	EditTables(&both, func(f *datapath.Filter) { f.Allowed = append(f.Allowed, Allowlist(one).Allowed...) })
+	EditTables(&both, func(f *datapath.Allowlist) { f.Allowed = append(f.Allowed, Allowlist(one).Allowed...) })
 
 	return []step{
 		{name: "one", want: first.Config()},

@@ -23,7 +23,7 @@ func (o Overlay) Encrypted() datapath.Config {
 	c, ns, owner := o.Config(), Tunnels.NS(), Tunnels.Owner
 	c.Namespaces = append(c.Namespaces, Tunnels)
 	c.Links[1].VXLAN.Underlay, c.Links[1].VXLAN.Port = ns, encryptedPort
-	EditTables(&c, func(f *datapath.Filter) { f.NS, f.Owner, f.Port = ns, owner, encryptedPort })
+	EditTables(&c, func(f *datapath.Allowlist) { f.NS, f.Owner, f.Port = ns, owner, encryptedPort })
 
 	for i := range 2 {
 		name := o.Tunnel(i)

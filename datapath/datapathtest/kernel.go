@@ -174,7 +174,7 @@ func (k *Kernel) check(op datapath.Op) error {
 	case datapath.SetLink:
 		return k.checkPort(op.Link)
 	case datapath.UpLink:
-		allowlist, _ := k.state.Tables[datapath.KeyOf(datapath.Filter{NS: op.VXLAN.Underlay})].(datapath.Filter)
+		allowlist, _ := k.state.Tables[datapath.KeyOf(datapath.Allowlist{NS: op.VXLAN.Underlay})].(datapath.Allowlist)
 		if op.Kind == datapath.VXLAN && allowlist.Port != op.VXLAN.Port {
 			return fmt.Errorf("%s: the VTEP allowlist is not loaded", op)
 		}

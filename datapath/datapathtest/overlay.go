@@ -56,7 +56,7 @@ func (o Overlay) Config() datapath.Config {
 		},
 	}
 
-	allowlist := datapath.Filter{Port: Port, MinVNI: MinVNI}
+	allowlist := datapath.Allowlist{Port: Port, MinVNI: MinVNI}
 	for _, m := range o.Members {
 		allowlist.Allowed = append(allowlist.Allowed, datapath.Allow{Source: m, VNI: o.VNI})
 	}

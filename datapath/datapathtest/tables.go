@@ -28,7 +28,9 @@ func EditTable[T datapath.Table](c *datapath.Config, ns datapath.NS, edit func(*
 }
 
 // Allowlist returns the first VTEP allowlist of c, which must have one.
-func Allowlist(c datapath.Config) datapath.Filter { return datapath.TablesOf[datapath.Filter](&c)[0] }
+func Allowlist(c datapath.Config) datapath.Allowlist {
+	return datapath.TablesOf[datapath.Allowlist](&c)[0]
+}
 
 // Remove returns the operation that removes a table.
 func Remove(t datapath.Table) datapath.Op { return datapath.DelTable{TableKey: datapath.KeyOf(t)} }

@@ -116,7 +116,7 @@ func tunnelEnds(
 }
 
 func allowedOnHost(c *datapath.Config) []datapath.Allow {
-	allowlist, _ := datapath.TableIn[datapath.Filter](c, datapath.NS{})
+	allowlist, _ := datapath.TableIn[datapath.Allowlist](c, datapath.NS{})
 	return allowlist.Allowed
 }
 

@@ -285,7 +285,7 @@ func TestFastPathFollowsDesiredState(t *testing.T) {
 		change   func(*datapath.Config)
 	}{
 		{"an address", l.local, l.remote, func(c *datapath.Config) { c.SourceGuards[0].IPs = []netip.Addr{l.local.IPv6()} }},
-		{"a member", l.remote, l.local, func(c *datapath.Config) { datapathtest.EditTables(c, func(f *datapath.Filter) { f.Allowed = nil }) }},
+		{"a member", l.remote, l.local, func(c *datapath.Config) { datapathtest.EditTables(c, func(f *datapath.Allowlist) { f.Allowed = nil }) }},
 		{"an FDB entry", l.local, l.remote, func(c *datapath.Config) { c.FDB = c.FDB[:2] }},
 		{"an FDB entry's VTEP", l.local, l.remote, func(c *datapath.Config) { c.FDB[2].VTEP = vtep(2) }},
 		{"traffic between ports", l.local, l.local2, func(c *datapath.Config) { c.Links[2].Port.Isolated, c.Links[3].Port.Isolated = true, true }},

@@ -296,7 +296,7 @@ func TestForgedFrames(t *testing.T) {
 	if _, sent, derr := b.Denied(); !errors.Is(err, unix.EPERM) || sent != 1 || derr != nil {
 		t.Errorf("VXLAN from a process on a member: got %v, want EPERM; %d counted, %v", err, sent, derr)
 	}
-	must(t, b.Apply(t.Context(), datapathtest.Remove(datapath.Filter{}))) // the rest simulates a compromised member
+	must(t, b.Apply(t.Context(), datapathtest.Remove(datapath.Allowlist{}))) // the rest simulates a compromised member
 	send(nonMember, vni, "forged")
 	expectDenied(1)
 	send(nonMember, datapathtest.MinVNI-1, "other people's VNI")

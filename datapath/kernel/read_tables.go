@@ -18,7 +18,7 @@ func (r *reader) readTables(ns datapath.NS, n *namespace) error {
 	for kind, t := range observed {
 		r.state.Tables[datapath.TableKey{NS: ns, Kind: kind}] = t
 	}
-	if _, isUnderlay := observed[datapath.Filter{}.Kind()]; isUnderlay {
+	if _, isUnderlay := observed[datapath.Allowlist{}.Kind()]; isUnderlay {
 		r.k.recordUnderlay(ns)
 	}
 	return nil

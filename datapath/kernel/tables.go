@@ -27,7 +27,7 @@ func (k *Kernel) setTable(t datapath.Table) error {
 		return c.SetPublishedPorts(t)
 	case datapath.EgressIPs:
 		return c.SetEgressIPs(t, n.prefixes)
-	case datapath.Filter:
+	case datapath.Allowlist:
 		k.recordUnderlay(t.NS)
 	}
 	_, err = c.SetTable(t)

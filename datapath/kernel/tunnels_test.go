@@ -127,7 +127,7 @@ func TestRoamedPeerKeepsEndpoint(t *testing.T) {
 func TestWireGuardPeerWithoutLeaseIsDropped(t *testing.T) {
 	s := startEncrypted(t, newUnderlayHosts(t, 3))
 	c := s.config(0)
-	datapathtest.EditTables(&c, func(f *datapath.Filter) {
+	datapathtest.EditTables(&c, func(f *datapath.Allowlist) {
 		f.Allowed = slices.DeleteFunc(slices.Clone(f.Allowed), func(a datapath.Allow) bool { return a.Source == tunnelAddr(2) })
 	})
 	s.apply(t, 0, c)

@@ -191,7 +191,7 @@ func TestAnyEarlyTableFailsClosed(t *testing.T) {
 func TestVXLANStaysDownWithoutAllowlist(t *testing.T) {
 	k := newKernel()
 	k.FailWith(func(op datapath.Op) error {
-		if isSetTable[datapath.Filter](op) {
+		if isSetTable[datapath.Allowlist](op) {
 			return datapath.Errorf(datapath.Unsupported, "no nf_tables")
 		}
 		return nil

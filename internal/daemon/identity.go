@@ -54,7 +54,7 @@ func (c *core) copyIdentity(id pki.Identity) {
 func (c *core) loadIdentity() (pki.Identity, error) {
 	path := c.identityFile()
 	id, err := pki.LoadIdentity(path)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, disk.ErrDamaged) {
+	if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, disk.ErrCorrupt) {
 		return id, err
 	}
 
@@ -68,14 +68,14 @@ func (c *core) loadIdentity() (pki.Identity, error) {
 			return id, nil
 		}
 		err = fmt.Errorf("%s: %w: it belongs to another node or is older than the copy in node.db (node %s)",
-			path, disk.ErrDamaged, id.Node.Short())
+			path, disk.ErrCorrupt, id.Node.Short())
 	}
 
-	if errors.Is(err, disk.ErrDamaged) {
+	if errors.Is(err, disk.ErrCorrupt) {
 		quarantined, moveErr := disk.Quarantine(path, time.Now())
 		c.log.Error("identity file is corrupt and was quarantined",
 			"err", err, "quarantined", quarantined, "has-copy", haveBackup)
-		if moveErr != nil && !disk.ReadOnly(moveErr) {
+		if moveErr != nil && !disk.IsReadOnly(moveErr) {
 			return id, errors.Join(err, moveErr)
 		}
 	}

@@ -49,7 +49,7 @@ func (m *member) awaitReady(ctx context.Context, timeout time.Duration) bool {
 	tick := time.NewTicker(joinPollInterval)
 	defer tick.Stop()
 
-	isWorkerOrVoter := func() bool { return m.role.running() == nil || m.role.running().Voter() }
+	isWorkerOrVoter := func() bool { return m.role.running() == nil || m.role.running().IsVoter() }
 	var metPeer, metManager bool
 	for {
 		for _, peer := range m.gossip.Load().Peers() {

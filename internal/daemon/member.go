@@ -225,7 +225,7 @@ func (m *member) buildAgent(id pki.Identity, name string, g *gossip.Node) error 
 	cfg.Paths = m.paths
 	cfg.Cluster = localnet.StateSource{Networks: m.core.localNets, Cluster: m.state}
 	cfg.Control = localnet.Control{Networks: m.core.localNets, Cluster: managerControl{m}}
-	cfg.Peers = localnet.Peers{Peers: g, Own: m.core.localNets}
+	cfg.Peers = localnet.Peers{Peers: g, Local: m.core.localNets}
 	cfg.Postpone = g.Postpone
 
 	m.floating = m.newFloating()
@@ -331,7 +331,7 @@ func (m *member) watchState(ctx context.Context) error {
 			retry = time.After(roleRetryInterval)
 		}
 
-		m.core.localNets.News.Send()
+		m.core.localNets.Updates.Send()
 		m.record.stateChanged.Send()
 		m.record.gatewayChanged.Send()
 		m.membership.onChange()

@@ -46,11 +46,11 @@ func newMembership(c *core, self rpc.Inspector, onChange func()) (ms *membership
 		rolledBack: wake.New(),
 	}
 	c.localNets, err = localnet.Open(localnet.Config{
-		Store:  c.store,
-		Routes: ms.reservedPrefixes,
-		Random: random,
-		IPAM:   c.findIPAM,
-		News:   wake.New(),
+		Store:   c.store,
+		Routes:  ms.reservedPrefixes,
+		Random:  random,
+		IPAM:    c.findIPAM,
+		Updates: wake.New(),
 	})
 	return ms, err
 }

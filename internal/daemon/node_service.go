@@ -82,7 +82,7 @@ func (h nodeService) Held(_ context.Context, since uint64) (overlay.Held, error)
 	cached := h.m.state().HeldSince(since)
 	// A non-voter does not count toward quorum.
 	manager := h.m.role.running()
-	cached.Manager = manager != nil && manager.Voter()
+	cached.Manager = manager != nil && manager.IsVoter()
 
 	for _, n := range a.Leases() { // grants may be newer than the cluster state
 		if n.Network.Scope() == overlay.ScopeNode {

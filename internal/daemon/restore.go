@@ -106,7 +106,7 @@ type restoration struct {
 func (r *restoration) plan(id pki.Identity) (overlay.Recovery, pki.Identity, error) {
 	r.input.Self = id.Node
 	r.input.Now = time.Now().Unix()
-	report, revision, err := r.backup.Try(r.self, r.input)
+	report, revision, err := r.backup.PlanRestore(r.self, r.input)
 	if err != nil {
 		return report, id, err
 	}

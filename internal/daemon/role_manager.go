@@ -140,7 +140,7 @@ func (r *role) reopen(ctx context.Context) (*cluster.Manager, error) {
 // repairAndOpen opens a manager that has failed, if the disk is writable. A lost Raft log is
 // replaced if there are other managers.
 func (r *role) repairAndOpen(ctx context.Context) (*cluster.Manager, error) {
-	if err := disk.Writable(r.m.core.cfg.DataDir); err != nil {
+	if err := disk.CheckWritable(r.m.core.cfg.DataDir); err != nil {
 		return nil, fmt.Errorf("disk is not writable: %w", err)
 	}
 	if err := raftnode.Rewrite(r.m.core.raftDir()); err != nil {

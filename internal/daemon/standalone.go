@@ -43,7 +43,7 @@ func (ms *membership) startStandalone() error {
 	localNets := ms.core.localNets
 	cfg.Cluster = localnet.StateSource{Networks: localNets}
 	cfg.Control = localnet.Control{Networks: localNets}
-	cfg.Peers = localnet.Peers{Peers: localnet.NoPeers{}, Own: localNets}
+	cfg.Peers = localnet.Peers{Peers: localnet.NoPeers{}, Local: localNets}
 	cfg.Tunnels = noTunnels{}
 
 	standalone := &standaloneAgent{tasks: tasks{failed: ms.core.fail}}

@@ -9,8 +9,8 @@ import (
 	"io"
 )
 
-// ErrDamaged means that a file is corrupt.
-var ErrDamaged = errors.New("file is corrupt")
+// ErrCorrupt means that a file is corrupt.
+var ErrCorrupt = errors.New("file is corrupt")
 
 // The file format, from bbolt's internal/common. A page has a header, then elements, then keys and
 // values. Integers are in native byte order.

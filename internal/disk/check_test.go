@@ -43,7 +43,7 @@ func sample(t *testing.T) []byte {
 	if err := db.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if tx, err := Tx(path); err != nil || tx < 20 {
+	if tx, err := LatestTxID(path); err != nil || tx < 20 {
 		t.Errorf("Tx = %d, %v; want at least 20", tx, err)
 	}
 	b, err := os.ReadFile(path)
@@ -87,11 +87,11 @@ func TestCorruptFileReturnsError(t *testing.T) {
 	}{
 		"intact":      {intact, nil},
 		"empty":       {nil, nil},
-		"first half":  {intact[:len(intact)/2], ErrDamaged},
-		"one byte":    {intact[:1], ErrDamaged},
-		"second half": {changed(func(b []byte) []byte { clear(b[len(b)/2:]); return b }), ErrDamaged},
-		"first pages": {changed(func(b []byte) []byte { clear(b[:2*os.Getpagesize()]); return b }), ErrDamaged},
-		"text":        {bytes.Repeat([]byte("text"), 10000), ErrDamaged},
+		"first half":  {intact[:len(intact)/2], ErrCorrupt},
+		"one byte":    {intact[:1], ErrCorrupt},
+		"second half": {changed(func(b []byte) []byte { clear(b[len(b)/2:]); return b }), ErrCorrupt},
+		"first pages": {changed(func(b []byte) []byte { clear(b[:2*os.Getpagesize()]); return b }), ErrCorrupt},
+		"text":        {bytes.Repeat([]byte("text"), 10000), ErrCorrupt},
 	}
 	path := filepath.Join(t.TempDir(), "file.db")
 	try := func(name string, b []byte) error {
@@ -99,7 +99,7 @@ func TestCorruptFileReturnsError(t *testing.T) {
 			t.Fatal(err)
 		}
 		err := readAndWrite(path)
-		if err != nil && !errors.Is(err, ErrDamaged) {
+		if err != nil && !errors.Is(err, ErrCorrupt) {
 			t.Errorf("%s: %v", name, err)
 		}
 		return err

@@ -12,13 +12,13 @@ import (
 
 const copySuffix = ".copy"
 
-// Restore opens a database that Copy backs up. If the file is corrupt, missing or older than its
+// OpenOrRestore opens a database that Copy backs up. If the file is corrupt, missing or older than its
 // copy, it is quarantined and replaced by the copy, and cause gives the reason. validate checks the
-// contents; if it returns ErrDamaged, the file is treated as corrupt.
-func Restore(path string, validate func(*bbolt.DB) error) (db *bbolt.DB, cause, err error) {
-	copyTx, _ := Tx(path + copySuffix) // 0 if there is no readable copy
+// contents; if it returns ErrCorrupt, the file is treated as corrupt.
+func OpenOrRestore(path string, validate func(*bbolt.DB) error) (db *bbolt.DB, cause, err error) {
+	copyTx, _ := LatestTxID(path + copySuffix) // 0 if there is no readable copy
 	db, err = openValid(path, copyTx, validate)
-	if !errors.Is(err, ErrDamaged) {
+	if !errors.Is(err, ErrCorrupt) {
 		return db, nil, err
 	}
 	cause = err
@@ -27,7 +27,7 @@ func Restore(path string, validate func(*bbolt.DB) error) (db *bbolt.DB, cause, 
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		_ = NoteMissing(path, time.Now()) // the caller reports the cause in any case
-	case ReadOnly(err) && copyTx > 0:
+	case IsReadOnly(err) && copyTx > 0:
 		db, err = openValid(path+copySuffix, copyTx, validate)
 		return db, cause, err
 	case err != nil:
@@ -41,7 +41,7 @@ func Restore(path string, validate func(*bbolt.DB) error) (db *bbolt.DB, cause, 
 			return nil, cause, fmt.Errorf("failed to restore %s from its copy: %w", path, err)
 		}
 		db, err = openValid(path, copyTx, validate)
-		if !errors.Is(err, ErrDamaged) {
+		if !errors.Is(err, ErrCorrupt) {
 			return db, cause, err
 		}
 		cause = errors.Join(cause, fmt.Errorf("its copy is also unusable: %w", err))
@@ -56,13 +56,13 @@ func Restore(path string, validate func(*bbolt.DB) error) (db *bbolt.DB, cause, 
 
 // openValid opens and validates a database, which must be at least as new as transaction copyTx.
 func openValid(path string, copyTx uint64, validate func(*bbolt.DB) error) (*bbolt.DB, error) {
-	tx, err := Tx(path)
+	tx, err := LatestTxID(path)
 	isMissingOrEmpty := errors.Is(err, fs.ErrNotExist) || (err == nil && tx == 0)
 	if isMissingOrEmpty && copyTx > 0 {
-		return nil, fmt.Errorf("%s: %w: it is missing or empty", path, ErrDamaged)
+		return nil, fmt.Errorf("%s: %w: it is missing or empty", path, ErrCorrupt)
 	}
 	if err == nil && tx < copyTx {
-		return nil, fmt.Errorf("%s: %w: it is older than its copy", path, ErrDamaged)
+		return nil, fmt.Errorf("%s: %w: it is older than its copy", path, ErrCorrupt)
 	}
 
 	db, err := Open(path)

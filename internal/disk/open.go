@@ -23,7 +23,7 @@ const (
 )
 
 // Options returns bbolt options that lock and check a file before bbolt reads it. Opening a corrupt
-// file fails with ErrDamaged.
+// file fails with ErrCorrupt.
 func Options() *bbolt.Options {
 	checked := false // bbolt opens the file again to copy it
 	openFile := func(path string, flag int, mode os.FileMode) (*os.File, error) {
@@ -57,7 +57,7 @@ func readOnlyOptions() *bbolt.Options {
 // opened read-only and writes fail.
 func Open(path string) (*bbolt.DB, error) {
 	db, err := bbolt.Open(path, 0o600, Options())
-	if ReadOnly(err) {
+	if IsReadOnly(err) {
 		if db, err := bbolt.Open(path, 0o600, readOnlyOptions()); err == nil {
 			return db, nil
 		}
@@ -65,8 +65,8 @@ func Open(path string) (*bbolt.DB, error) {
 	return db, WrapOpenError(path, err)
 }
 
-// ReadOnly reports whether err means that a disk or file is not writable.
-func ReadOnly(err error) bool {
+// IsReadOnly reports whether err means that a disk or file is not writable.
+func IsReadOnly(err error) bool {
 	return errors.Is(err, syscall.EROFS) || errors.Is(err, fs.ErrPermission)
 }
 
@@ -99,9 +99,9 @@ func lock(f *os.File) error {
 	}
 }
 
-// Tx returns the ID of the newest transaction in a database, or 0 for an empty file. IDs only
+// LatestTxID returns the ID of the newest transaction in a database, or 0 for an empty file. IDs only
 // increase.
-func Tx(path string) (uint64, error) {
+func LatestTxID(path string) (uint64, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return 0, err
@@ -111,15 +111,15 @@ func Tx(path string) (uint64, error) {
 	return m.tx, damaged(err)
 }
 
-// damaged wraps err, if any, in ErrDamaged.
+// damaged wraps err, if any, in ErrCorrupt.
 func damaged(err error) error {
 	if err != nil {
-		return fmt.Errorf("%w: %w", ErrDamaged, err)
+		return fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
 	return nil
 }
 
-// lockAndCheck locks a database file, and returns ErrDamaged if it is corrupt.
+// lockAndCheck locks a database file, and returns ErrCorrupt if it is corrupt.
 func lockAndCheck(f *os.File) error {
 	if err := lock(f); err != nil {
 		return err

@@ -103,9 +103,9 @@ func RemoveQuarantined(dir string) error {
 // minFreeSpace is how many bytes a directory must accept to count as writable.
 const minFreeSpace = 1 << 20
 
-// Writable checks that dir is writable and has some free space. It blocks for as long as the disk
+// CheckWritable checks that dir is writable and has some free space. It blocks for as long as the disk
 // hangs.
-func Writable(dir string) error {
+func CheckWritable(dir string) error {
 	f, err := os.CreateTemp(dir, ".room-")
 	if err != nil {
 		return err

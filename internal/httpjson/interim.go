@@ -26,9 +26,9 @@ func Interim(h http.Handler) http.Handler {
 	})
 }
 
-// AskInterim returns a request that opts in to interim responses and calls waiting with each
+// RequestInterim returns a request that opts in to interim responses and calls waiting with each
 // progress message.
-func AskInterim(r *http.Request, waiting func(what string)) *http.Request {
+func RequestInterim(r *http.Request, waiting func(what string)) *http.Request {
 	trace := &httptrace.ClientTrace{
 		Got1xxResponse: func(_ int, h textproto.MIMEHeader) error {
 			if what := h.Get(waitingHeader); what != "" {

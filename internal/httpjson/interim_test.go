@@ -31,7 +31,7 @@ func TestInterim(t *testing.T) {
 			t.Fatal(err)
 		}
 		if path == "/progress" {
-			r = AskInterim(r, func(what string) { progress <- what })
+			r = RequestInterim(r, func(what string) { progress <- what })
 		}
 		resp, err := s.Client().Do(r)
 		if err != nil {

@@ -81,9 +81,9 @@ func toError(err error) *overlay.Error {
 	return reply
 }
 
-// Bound limits a response body to MaxBody bytes. Use it for responses from untrusted nodes; cluster
+// LimitResponse limits a response body to MaxBody bytes. Use it for responses from untrusted nodes; cluster
 // state from managers can be larger.
-func Bound(resp *http.Response) { resp.Body = http.MaxBytesReader(nil, resp.Body, MaxBody) }
+func LimitResponse(resp *http.Response) { resp.Body = http.MaxBytesReader(nil, resp.Body, MaxBody) }
 
 // Decode decodes a response into v, which may be nil, or returns the error that it carries.
 func Decode(resp *http.Response, v any) error {

@@ -23,7 +23,7 @@ func TestBound(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	Bound(resp)
+	LimitResponse(resp)
 	var all []string
 	if err := Decode(resp, &all); overlay.KindOf(err) != overlay.Exhausted || !strings.Contains(err.Error(), "1048576 bytes") {
 		t.Errorf("Decode = %v, want an error that names the size limit", err)

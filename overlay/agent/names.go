@@ -26,8 +26,8 @@ const resolverSyncInterval = time.Second
 // updateNames rebuilds the DNS table from a view.
 func (st *state) updateNames(v plan.View) {
 	input := st.nameInput()
-	for i := range input.Own {
-		e := &input.Own[i]
+	for i := range input.Local {
+		e := &input.Local[i]
 		e.NIC.MTU = v.Networks[e.Network].MTU
 	}
 
@@ -65,12 +65,12 @@ func (st *state) nameInput() zone.Input {
 		}
 	}
 
-	input.Own = make([]zone.Endpoint, 0, len(st.endpoints))
+	input.Local = make([]zone.Endpoint, 0, len(st.endpoints))
 	for _, e := range st.endpoints.sorted() { // so that the resolver can compare tables
 		if st.isPlanned(e) {
 			entry := e.nameEntry()
 			entry.Tags = st.effectiveTags(e, st.network(e.Network))
-			input.Own = append(input.Own, entry)
+			input.Local = append(input.Local, entry)
 		}
 	}
 	return input

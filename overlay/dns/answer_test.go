@@ -49,7 +49,7 @@ func input() zone.Input {
 		}}, Backends: []services.Backend{{Workload: "w1", IPs: ips("10.1.0.21"), Active: true}, {Workload: "w2", IPs: ips("10.1.0.22")}}},
 		{Service: overlay.Service{ServiceSpec: overlay.ServiceSpec{Name: "many", Mode: overlay.ModeDNSRR}}, Backends: many},
 	}
-	return zone.Input{Self: "a1", Networks: []zone.Network{b, w}, Own: []zone.Endpoint{
+	return zone.Input{Self: "a1", Networks: []zone.Network{b, w}, Local: []zone.Endpoint{
 		localEndpoint("1", blue, "here", "10.1.0.5", "fd00::5"), localEndpoint("2", blue, "four", "10.1.0.6"), localEndpoint("5", blue, "api.v2", "10.1.0.8"), localEndpoint("3", private, "isolated", "10.3.0.5"),
 		{ID: "4", Network: blue, Workload: "host", IPs: ips("10.1.0.7"), Host: true, Published: true},
 	}}

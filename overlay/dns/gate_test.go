@@ -80,7 +80,7 @@ func TestGate(t *testing.T) {
 			if !c.noPolicy {
 				n.Policy = &overlay.NetworkPolicy{Mode: overlay.PolicyEnforce}
 			}
-			client := clientOf(zone.Input{Networks: []zone.Network{n}, Own: []zone.Endpoint{localEndpoint("1", blue, "one", "10.0.0.2")}}, blue, "10.0.0.2")
+			client := clientOf(zone.Input{Networks: []zone.Network{n}, Local: []zone.Endpoint{localEndpoint("1", blue, "one", "10.0.0.2")}}, blue, "10.0.0.2")
 			raw, err := new(msg.Msg).SetQuestion(c.query, msg.TypeA).Pack()
 			if err != nil {
 				t.Fatal(err)
@@ -104,7 +104,7 @@ func TestDevicesBypassGate(t *testing.T) {
 	n.Policy = &overlay.NetworkPolicy{Mode: overlay.PolicyEnforce}
 	laptop := localEndpoint("1", blue, "laptop", "10.0.0.2")
 	laptop.Device = true
-	client := clientOf(zone.Input{Networks: []zone.Network{n}, Own: []zone.Endpoint{laptop}}, blue, "10.0.0.2")
+	client := clientOf(zone.Input{Networks: []zone.Network{n}, Local: []zone.Endpoint{laptop}}, blue, "10.0.0.2")
 
 	raw, err := new(msg.Msg).SetQuestion("a.test.", msg.TypeA).Pack()
 	if err != nil {

@@ -61,7 +61,7 @@ func newTestServer(t *testing.T, upstreams ...msg.HandlerFunc) *testServer {
 	b := networkOf(blue, "blue", "127.0.0.0/24", false)
 	one, two := localEndpoint("1", blue, "one", "127.0.0.11"), localEndpoint("2", blue, "two", "127.0.0.12")
 	one.Namespace, two.Namespace = datapath.NS{Path: "one"}, datapath.NS{Path: "two"}
-	ts.server.SetTable((*zone.Table)(nil).Next(zone.Input{Self: "a1", Networks: []zone.Network{b}, Own: []zone.Endpoint{one, two}}))
+	ts.server.SetTable((*zone.Table)(nil).Next(zone.Input{Self: "a1", Networks: []zone.Network{b}, Local: []zone.Endpoint{one, two}}))
 	c, tcp := listen(t, "127.0.0.1", 0)
 	ts.at = c.LocalAddr().String()
 	var serving sync.WaitGroup

@@ -95,7 +95,7 @@ func (c *Client) send(
 		return nil, overlay.Errorf(overlay.Internal, "%w", err)
 	}
 	if c.Waiting != nil {
-		req = httpjson.AskInterim(req, c.Waiting)
+		req = httpjson.RequestInterim(req, c.Waiting)
 	}
 
 	resp, err := c.http.Do(req)

@@ -28,7 +28,7 @@ func TestBuildBridge(t *testing.T) {
 	}{
 		{
 			"no VXLAN device and no filter", func(*View, *Network) {}, func(c datapath.Config) bool {
-				return len(tables[datapath.Filter](c)) == 0 && !slices.ContainsFunc(c.Links, func(l datapath.Link) bool { return l.Kind == datapath.VXLAN })
+				return len(tables[datapath.Allowlist](c)) == 0 && !slices.ContainsFunc(c.Links, func(l datapath.Link) bool { return l.Kind == datapath.VXLAN })
 			},
 		},
 		{

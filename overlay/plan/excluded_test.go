@@ -11,7 +11,7 @@ import (
 // Exactly the allowlist entries that a node had as a participant are revoked once it is excluded.
 func TestExcludedNodeIsRevoked(t *testing.T) {
 	entries := func(v View) (allowed, revoked []datapath.Allow) {
-		for _, f := range tables[datapath.Filter](Build(v)) {
+		for _, f := range tables[datapath.Allowlist](Build(v)) {
 			allowed, revoked = append(allowed, f.Allowed...), append(revoked, f.Revoked...)
 		}
 		return allowed, revoked

@@ -95,7 +95,7 @@ func formatConfig(c datapath.Config) string {
 	for _, f := range c.FDB {
 		add("fdb %s %s %s vtep=%s owner=%.4s", f.NS.Path, f.Link, f.MAC, f.VTEP, f.Owner)
 	}
-	for _, f := range tables[datapath.Filter](c) {
+	for _, f := range tables[datapath.Allowlist](c) {
 		add("filter %s port=%d min=%d", f.NS, f.Port, f.MinVNI)
 		for _, a := range f.Allowed {
 			add("allow %s %s vni=%d", f.NS, a.Source, a.VNI)
@@ -151,7 +151,7 @@ func TestBuild(t *testing.T) {
 		{
 			"no entry for an owner without a node record", func(v *View) { delete(v.Nodes, nodeB) },
 			func(c datapath.Config) bool {
-				return len(c.Neighbors) == 2+4 && len(tables[datapath.Filter](c)[0].Allowed) == 1
+				return len(c.Neighbors) == 2+4 && len(tables[datapath.Allowlist](c)[0].Allowed) == 1
 			},
 		},
 		{
@@ -165,7 +165,7 @@ func TestBuild(t *testing.T) {
 		{
 			"only participants are on the VTEP allowlist", func(v *View) { v.with(blue, func(n *Network) { n.Participants = []overlay.NodeID{nodeA, nodeC} }) },
 			func(c datapath.Config) bool {
-				return len(tables[datapath.Filter](c)[0].Allowed) == 1 && tables[datapath.Filter](c)[0].Allowed[0].Source.String() == "192.0.2.3"
+				return len(tables[datapath.Allowlist](c)[0].Allowed) == 1 && tables[datapath.Allowlist](c)[0].Allowed[0].Source.String() == "192.0.2.3"
 			},
 		},
 		{
@@ -175,8 +175,8 @@ func TestBuild(t *testing.T) {
 				v.Nodes[nodeB] = r
 			},
 			func(c datapath.Config) bool {
-				return len(tables[datapath.Filter](c)[0].Allowed) == 3 &&
-					slices.ContainsFunc(tables[datapath.Filter](c)[0].Allowed, func(a datapath.Allow) bool { return a.Source.String() == "10.0.0.2" })
+				return len(tables[datapath.Allowlist](c)[0].Allowed) == 3 &&
+					slices.ContainsFunc(tables[datapath.Allowlist](c)[0].Allowed, func(a datapath.Allow) bool { return a.Source.String() == "10.0.0.2" })
 			},
 		},
 		{

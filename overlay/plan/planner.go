@@ -263,7 +263,7 @@ func (p *Planner) joinRows(v View, parts []*part) datapath.Config {
 
 // addHostTables adds the host's egress, published ports and VTEP allowlist, if a network needs them.
 func addHostTables(c *datapath.Config, v View, parts []*part) {
-	filter := datapath.Filter{Port: v.DataPathPort, MinVNI: overlay.MinVNI}
+	filter := datapath.Allowlist{Port: v.DataPathPort, MinVNI: overlay.MinVNI}
 	var uplinks []datapath.Egress
 	usesVXLAN := false
 	for _, p := range parts {

@@ -61,7 +61,7 @@ func (v View) vtep(n Network, id overlay.NodeID) netip.Addr {
 func addTunnels(c *datapath.Config, v View, encrypted []Network) {
 	namespace := datapath.Namespace{Name: TunnelsName, Owner: TunnelsOwner}
 	ns, self := namespace.NS(), v.Nodes[v.Self]
-	filter := datapath.Filter{NS: ns, Owner: TunnelsOwner, Port: innerPort, MinVNI: overlay.MinVNI}
+	filter := datapath.Allowlist{NS: ns, Owner: TunnelsOwner, Port: innerPort, MinVNI: overlay.MinVNI}
 	peers := map[overlay.NodeID]netip.Addr{}
 	for _, n := range encrypted {
 		filter.Partial = filter.Partial || n.Partial

@@ -37,8 +37,8 @@ func TestEncrypted(t *testing.T) {
 			t.Errorf("the VXLAN device is on the host's underlay: %+v", l.VXLAN)
 		}
 	}
-	if len(tables[datapath.Filter](c)) != 2 || len(tables[datapath.Filter](c)[0].Allowed) != 0 || len(tables[datapath.Filter](c)[1].Allowed) != 2 {
-		t.Errorf("filters = %+v, want an empty one for the host and one with two VTEPs for the tunnels", tables[datapath.Filter](c))
+	if len(tables[datapath.Allowlist](c)) != 2 || len(tables[datapath.Allowlist](c)[0].Allowed) != 0 || len(tables[datapath.Allowlist](c)[1].Allowed) != 2 {
+		t.Errorf("filters = %+v, want an empty one for the host and one with two VTEPs for the tunnels", tables[datapath.Allowlist](c))
 	}
 	for _, tt := range []struct {
 		name   string

@@ -59,7 +59,7 @@ const (
 	outboundChain      = "leave"
 )
 
-func allowlistRules(t *table, f datapath.Filter) {
+func allowlistRules(t *table, f datapath.Allowlist) {
 	addAllowlistMembers(t, f)
 	t.addCounters(unknownVTEPCounter, spoofedCounter)
 
@@ -78,7 +78,7 @@ func allowlistRules(t *table, f datapath.Filter) {
 		filterChain("output", nftables.ChainHookOutput, raw, slices.Concat(ours, goTo(outboundChain))))
 }
 
-func addAllowlistMembers(t *table, f datapath.Filter) {
+func addAllowlistMembers(t *table, f datapath.Allowlist) {
 	for _, family := range families {
 		key := nftables.MustConcatSetType(family.addrType(), nftables.TypeIPAddr)
 		t.named[membersSet+family.suffix] = namedSet{key: key, comment: allowlistComment}
@@ -130,7 +130,7 @@ func TryAllowlist() error {
 	defer tables.Close()
 
 	return tables.onHost(func(c *Conn) error {
-		_, err := c.SetTable(datapath.Filter{Port: 4789, MinVNI: 1 << 23})
+		_, err := c.SetTable(datapath.Allowlist{Port: 4789, MinVNI: 1 << 23})
 		return err
 	})
 }

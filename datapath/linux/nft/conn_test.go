@@ -49,7 +49,7 @@ func TestDescriptorsAbove1024(t *testing.T) {
 // The transaction exceeds the default send buffer, and the dump takes several datagrams.
 func TestLargeTransaction(t *testing.T) {
 	n := newTestNamespace(t)
-	f := datapath.Filter{Port: 4789, MinVNI: 1 << 23}
+	f := datapath.Allowlist{Port: 4789, MinVNI: 1 << 23}
 	for i := range uint32(20_000) {
 		f.Allowed = append(f.Allowed, datapath.Allow{Source: netip.MustParseAddr("192.0.2.1"), VNI: f.MinVNI + i})
 	}

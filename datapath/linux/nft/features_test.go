@@ -51,8 +51,8 @@ func sampleEgressIPs(remote int, partial bool) datapath.EgressIPs {
 	return e
 }
 
-func sampleAllowlist(members ...int) datapath.Filter {
-	f := datapath.Filter{NS: network, Port: 4789, MinVNI: 1 << 23}
+func sampleAllowlist(members ...int) datapath.Allowlist {
+	f := datapath.Allowlist{NS: network, Port: 4789, MinVNI: 1 << 23}
 	for _, m := range members {
 		f.Allowed = append(f.Allowed, datapath.Allow{Source: testAddr(m%2 == 0, 1, m), VNI: f.MinVNI})
 	}

@@ -73,7 +73,7 @@ func (wr workloadReader) overlaps() (all []Overlap) {
 func (wr workloadReader) overlapping(o Overlap) (all []Overlap) {
 	for id, z := range wr.zones {
 		i := slices.IndexFunc(z.Subnets, func(s overlay.Subnet) bool { return s.Prefix.Overlaps(o.Addr) })
-		if i < 0 || z.IsOnHostSegment() || z.Holder(o.Addr.Addr()) != nil {
+		if i < 0 || z.IsOnHostSegment() || z.RecordAt(o.Addr.Addr()) != nil {
 			continue
 		}
 
@@ -148,7 +148,7 @@ func (wr workloadReader) duplicateAddresses() (secondary []DuplicateAddress, pri
 			}
 
 			for _, z := range wr.zones {
-				holder := z.Holder(prefix.Addr())
+				holder := z.RecordAt(prefix.Addr())
 				if holder == nil || holder.Owner == wr.self && wr.isHostEndpoint(holder.Endpoint) {
 					continue
 				}
@@ -235,7 +235,7 @@ func (wr workloadReader) networks() (all []Network) {
 			n := Network{
 				Name:          z.Name,
 				Subnets:       prefixesOf(subnets),
-				Free:          freeIn(subnets, z.Taken()),
+				Free:          freeIn(subnets, z.UsedAddrs()),
 				OnHostSegment: z.IsOnHostSegment(),
 			}
 			if n.Free == 0 && !n.OnHostSegment {

@@ -113,7 +113,7 @@ func (n Node) readDrift(ctx context.Context, kr kernelReader, k *Kernel) {
 	}
 
 	desired := kr.desired
-	for _, f := range datapath.TablesOf[datapath.Filter](desired) {
+	for _, f := range datapath.TablesOf[datapath.Allowlist](desired) {
 		k.Objects += len(f.Allowed)
 	}
 	k.Objects += len(desired.Namespaces) + len(desired.Links) + len(desired.Addresses) + len(desired.Neighbors) +

@@ -60,7 +60,7 @@ func (wr workloadReader) spoofing() (all []Spoofing) {
 func (wr workloadReader) inUse(a netip.Addr) bool {
 	for _, z := range wr.zones {
 		isGateway := slices.ContainsFunc(z.Subnets, func(s overlay.Subnet) bool { return s.Gateway == a })
-		if isGateway || z.Holder(a) != nil {
+		if isGateway || z.RecordAt(a) != nil {
 			return true
 		}
 	}

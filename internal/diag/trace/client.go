@@ -265,7 +265,7 @@ func (n Node) onBackendNode(
 
 // isRemote reports whether an address belongs to an endpoint on another node.
 func isRemote(z *zone.Zone, a netip.Addr, self overlay.NodeID) bool {
-	holder := z.Holder(a)
+	holder := z.RecordAt(a)
 	return holder != nil && holder.Owner != self
 }
 

@@ -43,11 +43,11 @@ type Store interface {
 
 // Config holds the dependencies of Networks. All fields are required.
 type Config struct {
-	Store  Store
-	Routes func() ([]netip.Prefix, error)  // returns the destinations of the host's routes
-	Random func([]byte)                    // fills the slice with random bytes
-	IPAM   func(name string) (IPAM, error) // looks up an IPAM plugin
-	News   wake.Signal                     // signaled when networks or their endpoints change
+	Store   Store
+	Routes  func() ([]netip.Prefix, error)  // returns the destinations of the host's routes
+	Random  func([]byte)                    // fills the slice with random bytes
+	IPAM    func(name string) (IPAM, error) // looks up an IPAM plugin
+	Updates wake.Signal                     // signaled when networks or their endpoints change
 }
 
 // Self is the node's signing identity. It is different in each cluster.
@@ -301,6 +301,6 @@ func (n *Networks) commit(next State) error {
 
 	n.state = next
 	n.clusterState = cluster
-	n.News.Send()
+	n.Updates.Send()
 	return nil
 }

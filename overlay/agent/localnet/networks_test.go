@@ -26,7 +26,7 @@ func open(t *testing.T, d *memStore, routes ...string) *Networks {
 	t.Helper()
 	calls := byte(0)
 	n, err := Open(Config{
-		Store: d, News: wake.New(),
+		Store: d, Updates: wake.New(),
 		Routes: func() (all []netip.Prefix, _ error) {
 			for _, r := range routes {
 				all = append(all, netip.MustParsePrefix(r))

@@ -15,17 +15,17 @@ import (
 // everything else to the cluster.
 type Peers struct {
 	agent.Peers // the cluster's, or NoPeers
-	Own         *Networks
+	Local       *Networks
 }
 
 // Publish stores the records of a node-local network, keeping each endpoint's highest version.
 func (p Peers) Publish(
 	ctx context.Context, id overlay.NetworkID, records []overlay.Signed, lease overlay.Signed,
 ) ([]overlay.NodeID, error) {
-	if !p.Own.Has(string(id)) {
+	if !p.Local.Has(string(id)) {
 		return p.Peers.Publish(ctx, id, records, lease)
 	}
-	return nil, p.Own.storeRecords(id, records, lease)
+	return nil, p.Local.storeRecords(id, records, lease)
 }
 
 func (n *Networks) storeRecords(
@@ -55,16 +55,16 @@ func (n *Networks) storeRecords(
 		}
 	}
 
-	n.News.Send()
+	n.Updates.Send()
 	return nil
 }
 
 // Claims returns the endpoints of a network. Those of a node-local network are sorted by ID.
 func (p Peers) Claims(id overlay.NetworkID) []*overlay.Claim {
-	if !p.Own.Has(string(id)) {
+	if !p.Local.Has(string(id)) {
 		return p.Peers.Claims(id)
 	}
-	return p.Own.claimsOf(id)
+	return p.Local.claimsOf(id)
 }
 
 func (n *Networks) claimsOf(id overlay.NetworkID) []*overlay.Claim {
@@ -80,21 +80,21 @@ func (p Peers) SetParticipants(
 	networks map[overlay.NetworkID][]overlay.NodeID, managers []overlay.NodeID,
 ) {
 	maps.DeleteFunc(networks, func(id overlay.NetworkID, _ []overlay.NodeID) bool {
-		return p.Own.Has(string(id))
+		return p.Local.Has(string(id))
 	})
 	p.Peers.SetParticipants(networks, managers)
 }
 
 // Skip forwards skipped versions for cluster networks only.
 func (p Peers) Skip(id overlay.NetworkID, from, to overlay.Version) {
-	if !p.Own.Has(string(id)) {
+	if !p.Local.Has(string(id)) {
 		p.Peers.Skip(id, from, to)
 	}
 }
 
 // Sync fetches the records of a cluster network. A node-local network has none to fetch.
 func (p Peers) Sync(ctx context.Context, id overlay.NetworkID, lease overlay.Signed) error {
-	if p.Own.Has(string(id)) {
+	if p.Local.Has(string(id)) {
 		return nil
 	}
 	return p.Peers.Sync(ctx, id, lease)

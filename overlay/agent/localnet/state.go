@@ -55,7 +55,7 @@ func (n *Networks) merge(clusterState func() *overlay.ClusterState) *overlay.Clu
 }
 
 // Changed signals that the state has changed.
-func (s StateSource) Changed() <-chan struct{} { return s.News }
+func (s StateSource) Changed() <-chan struct{} { return s.Updates }
 
 // union returns the entries of a and b without modifying either.
 func union[K comparable, V any](a, b map[K]V) map[K]V {

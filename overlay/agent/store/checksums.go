@@ -109,7 +109,7 @@ func verify(owner overlay.NodeID) func(*bbolt.DB) error {
 			}
 
 			if actual := ownerOf(tx); owner != "" && actual != "" && actual != owner {
-				return fmt.Errorf("%w: it belongs to node %s, but this is node %s", disk.ErrDamaged,
+				return fmt.Errorf("%w: it belongs to node %s, but this is node %s", disk.ErrCorrupt,
 					actual.Short(), owner.Short())
 			}
 			return nil
@@ -130,7 +130,7 @@ func verifyValues(tx *bbolt.Tx) error {
 		}
 
 		if !intact {
-			return fmt.Errorf("%w: %s %q failed its integrity check", disk.ErrDamaged, bucket, k)
+			return fmt.Errorf("%w: %s %q failed its integrity check", disk.ErrCorrupt, bucket, k)
 		}
 		return nil
 	})

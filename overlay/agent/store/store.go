@@ -99,7 +99,7 @@ func Open(path string, owner overlay.NodeID) (*Store, error) {
 	if owner != backupOwner {
 		owner = "" // the identity file may be the one that is wrong
 	}
-	db, replaced, err := disk.Restore(path, verify(owner))
+	db, replaced, err := disk.OpenOrRestore(path, verify(owner))
 	if err != nil {
 		return nil, err
 	}

@@ -31,13 +31,13 @@ func tableOf(workloads ...string) *zone.Table {
 		}},
 	}}}}
 	for i, w := range workloads {
-		in.Own = append(in.Own, zone.Endpoint{
+		in.Local = append(in.Local, zone.Endpoint{
 			ID: overlay.EndpointID(w), Network: "b0", Workload: w,
 			IPs: []netip.Addr{netip.AddrFrom4([4]byte{10, 1, 0, byte(i + 2)})}, ManagedNS: w,
 			Namespace: datapath.NS{Path: w},
 		})
 	}
-	in.Own = append(in.Own, zone.Endpoint{
+	in.Local = append(in.Local, zone.Endpoint{
 		ID: "external", Network: "b0", Workload: "external",
 		IPs: []netip.Addr{netip.MustParseAddr("10.1.0.99")}, Namespace: datapath.NS{Path: "external"},
 	})
@@ -145,7 +145,7 @@ func TestInternalWorkloadOmitsHostSearchDomains(t *testing.T) {
 				},
 			},
 		},
-		Own: []zone.Endpoint{
+		Local: []zone.Endpoint{
 			{
 				ID: "1", Network: "c0", Workload: "isolated",
 				IPs: []netip.Addr{netip.MustParseAddr("10.3.0.2")}, ManagedNS: "isolated",

@@ -196,16 +196,16 @@ func (c *Client) Names(ip netip.Addr) (names []string, isLocal bool) {
 // Services returns the network's services with their backends.
 func (z *Zone) Services() []*services.Service { return z.services }
 
-// Holder returns the record that has ip, or nil.
-func (z *Zone) Holder(ip netip.Addr) *overlay.Record {
+// RecordAt returns the record that has ip, or nil.
+func (z *Zone) RecordAt(ip netip.Addr) *overlay.Record {
 	for r := range z.recordsAt(ip) {
 		return r
 	}
 	return nil
 }
 
-// Taken returns the addresses of the network's workloads and services.
-func (z *Zone) Taken() (all []netip.Addr) {
+// UsedAddrs returns the addresses of the network's workloads and services.
+func (z *Zone) UsedAddrs() (all []netip.Addr) {
 	for _, c := range z.claims {
 		all = append(all, c.Record.IPs...)
 	}

@@ -74,7 +74,7 @@ func testInput() Input {
 	r.Claims = []*overlay.Claim{claim("17", "b2", "both", ips("10.2.0.15")), claim("18", "b2", "redhost", ips("10.2.0.16")), claim("19", "b2", "dead", ips("10.2.0.17"))}
 	return Input{
 		Self: self, Networks: []Network{r, b}, Excluded: map[overlay.NodeID]bool{"d4": true},
-		Own: []Endpoint{localEndpoint("91", red, "here", "10.2.0.5"), localEndpoint("92", blue, "here", "10.1.0.5", "fd00::5"), localEndpoint("93", red, "redOnly", "10.2.0.6")},
+		Local: []Endpoint{localEndpoint("91", red, "here", "10.2.0.5"), localEndpoint("92", blue, "here", "10.1.0.5", "fd00::5"), localEndpoint("93", red, "redOnly", "10.2.0.6")},
 	}
 }
 
@@ -165,7 +165,7 @@ func TestUnknownSourcesHaveNoClient(t *testing.T) {
 
 func TestZonesFollowDefaultRouteOrder(t *testing.T) {
 	in := testInput()
-	in.Own[0].Priority = 1 // red
+	in.Local[0].Priority = 1 // red
 	in.Networks[0].Internal = true
 	if got := (*Table)(nil).Next(in).Client(blue, netip.MustParseAddr("10.1.0.5")).Zones()[0].Name; got != "blue" {
 		t.Errorf("the first zone is the internal network %s", got)
@@ -195,14 +195,14 @@ func TestRecordOfAndUsedAddrs(t *testing.T) {
 	z := (*Table)(nil).Next(testInput()).Zones()[blue]
 	for ip, want := range map[string]string{"10.1.0.9": "remote", "10.1.0.5": "here", "10.1.0.77": ""} {
 		got := ""
-		if r := z.Holder(netip.MustParseAddr(ip)); r != nil {
+		if r := z.RecordAt(netip.MustParseAddr(ip)); r != nil {
 			got = r.Workload
 		}
-		if taken := slices.Contains(z.Taken(), netip.MustParseAddr(ip)); got != want || taken != (want != "") {
+		if taken := slices.Contains(z.UsedAddrs(), netip.MustParseAddr(ip)); got != want || taken != (want != "") {
 			t.Errorf("%s: workload %q, taken %v; want %q", ip, got, taken, want)
 		}
 	}
-	if !slices.Contains(z.Taken(), z.Services()[0].VIPs[0]) {
+	if !slices.Contains(z.UsedAddrs(), z.Services()[0].VIPs[0]) {
 		t.Error("a service's VIP is not reported as taken")
 	}
 }
@@ -248,9 +248,9 @@ func TestIncrementalUpdateMatchesRebuild(t *testing.T) {
 				}
 				claims[id+owner] = c
 			}
-			in := Input{Self: self, Own: []Endpoint{localEndpoint("92", blue, "here", "10.1.0.5")}, Networks: []Network{network(blue, "blue", "10.1.0.0/24")}}
+			in := Input{Self: self, Local: []Endpoint{localEndpoint("92", blue, "here", "10.1.0.5")}, Networks: []Network{network(blue, "blue", "10.1.0.0/24")}}
 			if rapid.Bool().Draw(t, "another") {
-				in.Own = append(in.Own, localEndpoint("93", blue, rapid.SampledFrom(workloads).Draw(t, "stale"), "10.1.0.6"))
+				in.Local = append(in.Local, localEndpoint("93", blue, rapid.SampledFrom(workloads).Draw(t, "stale"), "10.1.0.6"))
 			}
 			for _, c := range claims {
 				in.Networks[0].Claims = append(in.Networks[0].Claims, c)
@@ -290,7 +290,7 @@ func dumpLookups(t *Table) string {
 
 // BenchmarkNext measures an update of one record among 10,000.
 func BenchmarkNext(b *testing.B) {
-	in := Input{Self: self, Own: []Endpoint{localEndpoint("92", blue, "here", "10.1.0.5")}, Networks: []Network{network(blue, "blue", "10.0.0.0/8")}}
+	in := Input{Self: self, Local: []Endpoint{localEndpoint("92", blue, "here", "10.1.0.5")}, Networks: []Network{network(blue, "blue", "10.0.0.0/8")}}
 	for i := range 10000 {
 		ip := netip.AddrFrom4([4]byte{10, 2, byte(i >> 8), byte(i)})
 		in.Networks[0].Claims = append(in.Networks[0].Claims, claim(fmt.Sprintf("%05d", i), "b2", fmt.Sprintf("w%d", i), []netip.Addr{ip}))
@@ -313,7 +313,7 @@ func TestResolverAddresses(t *testing.T) {
 	in.Networks[1].Driver, in.Networks[1].Options = overlay.DriverMacvlan, map[string]string{"parent": "eth0"} // blue
 	lone, host := localEndpoint("94", blue, "lone", "10.1.0.7"), localEndpoint("95", blue, "host", "10.1.0.8")
 	host.Host = true
-	in.Own = append(in.Own, lone, host)
+	in.Local = append(in.Local, lone, host)
 	table := (*Table)(nil).Next(in)
 	for _, tt := range []struct {
 		at       string

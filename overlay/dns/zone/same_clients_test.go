@@ -11,7 +11,7 @@ func TestHasSameClients(t *testing.T) {
 	table := func(change func(*Network, *Endpoint)) *Table {
 		n, e := Network{Network: overlay.Network{ID: "n"}}, Endpoint{ID: "e", Network: "n"}
 		change(&n, &e)
-		return new(Table).Next(Input{Networks: []Network{n}, Own: []Endpoint{e}})
+		return new(Table).Next(Input{Networks: []Network{n}, Local: []Endpoint{e}})
 	}
 	before := table(func(*Network, *Endpoint) {})
 	for name, c := range map[string]struct {

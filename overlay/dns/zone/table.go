@@ -26,7 +26,7 @@ const Domain = naming.Domain
 type Input struct {
 	Self     overlay.NodeID
 	Networks []Network
-	Own      []Endpoint
+	Local    []Endpoint
 	// Excluded holds the nodes whose endpoints are omitted from DNS because they are draining.
 	Excluded map[overlay.NodeID]bool
 	// Suspended holds the nodes whose daemons do not respond. Their endpoints are the last resort.
@@ -99,14 +99,14 @@ func (t *Table) Next(in Input) *Table {
 	next := &Table{
 		self:      in.Self,
 		zones:     make(map[overlay.NetworkID]*Zone, len(in.Networks)),
-		local:     in.Own,
+		local:     in.Local,
 		excluded:  in.Excluded,
 		suspended: in.Suspended,
 	}
 
 	published := make(map[overlay.NetworkID][]*Endpoint, len(in.Networks))
-	for i := range in.Own {
-		if e := &in.Own[i]; e.Published {
+	for i := range in.Local {
+		if e := &in.Local[i]; e.Published {
 			published[e.Network] = append(published[e.Network], e)
 		}
 	}

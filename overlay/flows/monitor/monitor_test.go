@@ -98,7 +98,7 @@ func (f *fixture) apply(text string, web overlay.EndpointID) {
 		Networks: []zone.Network{{Network: n, Claims: []*overlay.Claim{{Record: overlay.Record{
 			Endpoint: "e9", Owner: "b", Workload: "db", MAC: dbMAC, IPs: []netip.Addr{dbAddr}, Tags: []string{"db"},
 		}}}}},
-		Own: []zone.Endpoint{{
+		Local: []zone.Endpoint{{
 			ID: web, Network: blue, Workload: "web", IPs: []netip.Addr{webAddr}, Tags: []string{"web"},
 			Namespace: datapath.NS{Path: "web"}, NIC: zone.NIC{MAC: webMAC},
 		}},

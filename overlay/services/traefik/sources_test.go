@@ -33,7 +33,7 @@ func TestNetworkLabel(t *testing.T) {
 				}}}
 			}
 			in.Networks = append(in.Networks, n)
-			in.Own = append(in.Own, zone.Endpoint{
+			in.Local = append(in.Local, zone.Endpoint{
 				ID: overlay.EndpointID("proxy" + name), Network: n.ID, Workload: "proxy", Namespace: proxy,
 				IPs: []netip.Addr{gateway.Next()},
 			})
