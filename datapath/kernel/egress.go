@@ -3,9 +3,6 @@ package kernel
 import (
 	"os"
 	"slices"
-	"strings"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
@@ -17,21 +14,34 @@ import (
 // Values of accept_ra. A host that forwards IPv6 accepts router advertisements only with raAlways;
 // without it, the host's own addresses and default route would expire.
 const (
-	raOnHosts = "1"
-	raAlways  = "2"
+	raNever            = "0"
+	raUnlessForwarding = "1"
+	raAlways           = "2"
 )
 
 // Writing forwardAll6 also sets the default for new links, even if forwarding was already enabled.
 // heddle resets that default, so that sentinel6 holds until another process enables forwarding
 // (docs/dev/decisions/0038).
 const (
-	forwardAll6  sysctl.Setting = "net/ipv6/conf/all/forwarding=1"
-	sentinel6    sysctl.Setting = "net/ipv6/conf/default/forwarding=0"
-	noForwarding sysctl.Setting = "net/ipv4/conf/all/forwarding=0"
+	forwardAll6 sysctl.Setting = "net/ipv6/conf/all/forwarding=1"
+	sentinel6   sysctl.Setting = "net/ipv6/conf/default/forwarding=0"
 )
 
+// noForwardAll4 holds unless another process has enabled IPv4 forwarding for the whole host.
+const noForwardAll4 sysctl.Setting = "net/ipv4/conf/all/forwarding=0"
+
+// ipv4Conf returns an IPv4 setting of a link.
+func ipv4Conf(link, name, value string) sysctl.Setting {
+	return sysctl.Setting("net/ipv4/conf/" + link + "/" + name + "=" + value)
+}
+
+// ipv6Conf returns an IPv6 setting of a link.
+func ipv6Conf(link, name, value string) sysctl.Setting {
+	return sysctl.Setting("net/ipv6/conf/" + link + "/" + name + "=" + value)
+}
+
 func acceptRA(link, value string) sysctl.Setting {
-	return sysctl.Setting("net/ipv6/conf/" + link + "/accept_ra=" + value)
+	return ipv6Conf(link, "accept_ra", value)
 }
 
 // linksWithAcceptRA returns the names of the host's links whose accept_ra is value. The result may
@@ -49,7 +59,7 @@ func linksWithAcceptRA(links []hostLink, value string) (names []string) {
 type egress struct {
 	tables   *nft.Tables
 	settings *settingsWatch
-	host     func() (*rtnl.Conn, error) // the host's namespace, which stays open
+	openHost func() (*rtnl.Conn, error) // the host's namespace, which stays open
 }
 
 // egressPlan is the configuration that egress needs, given the host's current state.
@@ -60,8 +70,8 @@ type egressPlan struct {
 	missing  []sysctl.Setting // the settings to write, in order
 }
 
-// want adds a setting and reports whether it has to be written.
-func (p *egressPlan) want(s sysctl.Setting) bool {
+// require adds a setting and reports whether it has to be written.
+func (p *egressPlan) require(s sysctl.Setting) bool {
 	p.settings = append(p.settings, s)
 	if s.IsSetOrAbsent() {
 		return false
@@ -71,16 +81,16 @@ func (p *egressPlan) want(s sysctl.Setting) bool {
 }
 
 // plan inspects the host. Existing forwarding guards are kept for as long as they are needed.
-func (g egress) plan(e datapath.Egress) (p egressPlan, err error) {
-	prev, _, err := g.tables.ForwardingGuards()
+func (e egress) plan(want datapath.Egress) (p egressPlan, err error) {
+	prev, _, err := e.tables.ForwardingGuards()
 	if err != nil {
 		return p, err
 	}
-	host, err := g.host()
+	host, err := e.openHost()
 	if err != nil {
 		return p, err
 	}
-	links, err := hostLinks(host, e.Uplinks)
+	links, err := hostLinks(host, want.Uplinks)
 	if err != nil {
 		return p, err
 	}
@@ -88,7 +98,7 @@ func (g egress) plan(e datapath.Egress) (p egressPlan, err error) {
 	p.host = host.File
 	err = netns.Do(p.host, func() error {
 		p.forward4(links, prev)
-		p.forward6(links, prev, e.HasIPv6())
+		p.forward6(links, prev, want.HasIPv6())
 		return nil
 	})
 	return p, err
@@ -96,63 +106,82 @@ func (g egress) plan(e datapath.Egress) (p egressPlan, err error) {
 
 // forward4 enables IPv4 forwarding on every link that has an address.
 func (p *egressPlan) forward4(links []hostLink, prev nft.ForwardingGuards) {
-	forwardsAll := !noForwarding.IsSet()
-	if !forwardsAll { // watched but never written: the guards are removed when it changes
-		p.settings = append(p.settings, noForwarding)
+	needsGuards := noForwardAll4.IsSet()
+	if needsGuards {
+		// Watched but never written: the guards are removed when it changes.
+		p.settings = append(p.settings, noForwardAll4)
 	}
 
-	for _, l := range links {
-		if l.uplink {
-			for _, s := range uplinkSysctls(l.name) {
-				p.want(s)
+	for _, link := range links {
+		if link.isUplink {
+			for _, s := range uplinkSysctls(link.name) {
+				p.require(s)
 			}
 			continue
 		}
-		written := (l.has4 || l.has6) && p.want(forwarding(l.name))
-		if !forwardsAll && (written || slices.Contains(prev.Links, l.name)) {
-			p.guards.Links = append(p.guards.Links, l.name)
+
+		enabledByHeddle := slices.Contains(prev.Links, link.name)
+		if link.hasIPv4 || link.hasIPv6 {
+			if mustWrite := p.require(forwarding(link.name)); mustWrite {
+				enabledByHeddle = true
+			}
+		}
+		if needsGuards && enabledByHeddle {
+			p.guards.Links = append(p.guards.Links, link.name)
 		}
 	}
 	slices.Sort(p.guards.Links)
 }
 
 // forward6 enables IPv6 forwarding if both a network and the host have IPv6.
-func (p *egressPlan) forward6(links []hostLink, prev nft.ForwardingGuards, needed bool) {
-	needed = needed && slices.ContainsFunc(links, func(l hostLink) bool { return l.has6 && !l.uplink })
-	enable := needed && !forwardAll6.IsSetOrAbsent()
+func (p *egressPlan) forward6(links []hostLink, prev nft.ForwardingGuards, networkHasIPv6 bool) {
+	hostHasIPv6 := slices.ContainsFunc(links, func(l hostLink) bool { return l.hasIPv6 && !l.isUplink })
+	needed := networkHasIPv6 && hostHasIPv6
+	mustEnable := needed && !forwardAll6.IsSetOrAbsent()
+
 	switch {
-	case prev.All6 && !isTakenOver6(prev):
+	case prev.All6 && !isTakenOver6(prev): // heddle enabled it, and keeps guarding it
 		p.guards.All6 = true
 		p.guards.RA = prev.RA
-		p.guards.Sentinel6 = prev.Sentinel6 && !enable
-	case prev.All6:
+		p.guards.Sentinel6 = prev.Sentinel6 && !mustEnable
+	case prev.All6: // another process has taken it over
 		p.missing = append(p.missing, restoreRA(links, prev)...)
-	case enable:
+	case mustEnable:
 		p.guards.All6 = true
 		p.guards.RA = linksWithAcceptRA(links, raAlways)
 		slices.Sort(p.guards.RA) // as it will be read back
 	}
 
 	if p.guards.All6 {
-		for _, name := range append(linksWithAcceptRA(links, raOnHosts), linksWithAcceptRA(links, raAlways)...) {
-			p.want(acceptRA(name, raAlways))
-		}
-		if enable || forwardAll6.IsSet() {
+		p.keepAcceptingRA(links)
+		if mustEnable || forwardAll6.IsSet() {
 			p.settings = append(p.settings, sentinel6)
 		}
 	}
-
 	if needed {
-		p.want(forwardAll6)
+		p.require(forwardAll6)
 	}
-
 	if p.guards.All6 && !p.guards.Sentinel6 {
-		p.missing = append(p.missing, sentinel6)
-		// A link's own setting only selects router behaviour in neighbour discovery.
-		for _, l := range links {
-			if asHost := sysctl.Setting("net/ipv6/conf/" + l.name + "/forwarding=0"); asHost.IsSet() {
-				p.missing = append(p.missing, asHost)
-			}
+		p.placeSentinel6(links)
+	}
+}
+
+// keepAcceptingRA makes the links that accept router advertisements do so while the host forwards.
+func (p *egressPlan) keepAcceptingRA(links []hostLink) {
+	names := linksWithAcceptRA(links, raUnlessForwarding)
+	names = append(names, linksWithAcceptRA(links, raAlways)...)
+	for _, name := range names {
+		p.require(acceptRA(name, raAlways))
+	}
+}
+
+// placeSentinel6 writes sentinel6, and restores the links' own settings that forwardAll6 overwrites.
+// Those only select router behavior in neighbor discovery.
+func (p *egressPlan) placeSentinel6(links []hostLink) {
+	p.missing = append(p.missing, sentinel6)
+	for _, link := range links {
+		if asHost := ipv6Conf(link.name, "forwarding", "0"); asHost.IsSet() {
+			p.missing = append(p.missing, asHost)
 		}
 	}
 }
@@ -166,7 +195,7 @@ func isTakenOver6(prev nft.ForwardingGuards) bool {
 func restoreRA(links []hostLink, prev nft.ForwardingGuards) (restore []sysctl.Setting) {
 	for _, name := range linksWithAcceptRA(links, raAlways) {
 		if !slices.Contains(prev.RA, name) {
-			restore = append(restore, acceptRA(name, raOnHosts))
+			restore = append(restore, acceptRA(name, raUnlessForwarding))
 		}
 	}
 	return restore
@@ -174,7 +203,7 @@ func restoreRA(links []hostLink, prev nft.ForwardingGuards) (restore []sysctl.Se
 
 // forwarding returns the setting that forwards IPv4 packets arriving on link.
 func forwarding(link string) sysctl.Setting {
-	return sysctl.Setting("net/ipv4/conf/" + link + "/forwarding=1")
+	return ipv4Conf(link, "forwarding", "1")
 }
 
 // uplinkSysctls returns the settings for the host's end of an uplink. They forward its traffic, and
@@ -185,127 +214,81 @@ func forwarding(link string) sysctl.Setting {
 // because replies carry the host's address while they are routed; see replyRoutingChains in package
 // nft.
 func uplinkSysctls(link string) []sysctl.Setting {
-	setting := func(name, value string) sysctl.Setting {
-		return sysctl.Setting("net/ipv4/conf/" + link + "/" + name + "=" + value)
-	}
 	return []sysctl.Setting{
-		forwarding(link), setting("route_localnet", "1"), setting("accept_local", "1"), setting("rp_filter", "2"),
+		forwarding(link),
+		ipv4Conf(link, "route_localnet", "1"),
+		ipv4Conf(link, "accept_local", "1"),
+		ipv4Conf(link, "rp_filter", "2"),
 	}
 }
 
 // prepareUplink sets up the host's end of an uplink.
-func (g egress) prepareUplink(link string) error {
-	list := uplinkSysctls(link)
-	host, err := g.host()
+func (e egress) prepareUplink(link string) error {
+	host, err := e.openHost()
 	if err != nil {
 		return err
 	}
-	defer g.settings.add(datapath.NS{}, list...)
-	return netns.Do(host.File, func() error { return sysctl.Write(list) })
-}
 
-// hostLink is a link of the host.
-type hostLink struct {
-	name               string
-	uplink, has4, has6 bool // has4 and has6 refer to global addresses
-	onlyVeths          bool // it is a bridge with ports, which are all veths
-}
-
-// isContainerBridge6 reports whether the host is the IPv6 gateway of containers on l. netavark and
-// the CNI bridge plugin disable accept_ra on the bridges that they create.
-func (l hostLink) isContainerBridge6() bool {
-	return l.onlyVeths && l.has6 && acceptRA(l.name, "0").IsSet()
-}
-
-// hostLinks returns the host's links, except for loopback and the links that attach the host itself
-// as a workload.
-func hostLinks(host *rtnl.Conn, uplinks string) (out []hostLink, err error) {
-	links, err := host.Links()
-	if err != nil {
-		return nil, err
-	}
-
-	addrs, err := host.Addresses()
-	has4, has6 := map[int32]bool{}, map[int32]bool{}
-	for _, a := range addrs {
-		if a.Scope == unix.RT_SCOPE_UNIVERSE {
-			has4[a.Index] = has4[a.Index] || a.Prefix.Addr().Is4()
-			has6[a.Index] = has6[a.Index] || a.Prefix.Addr().Is6()
-		}
-	}
-
-	hasVeth, hasOther := map[int32]bool{}, map[int32]bool{}
-	for _, l := range links {
-		isVeth := l.Kind == string(datapath.Veth)
-		hasVeth[l.Master] = hasVeth[l.Master] || isVeth
-		hasOther[l.Master] = hasOther[l.Master] || !isVeth
-	}
-
-	for _, l := range links {
-		onlyVeths := l.Kind == string(datapath.Bridge) && hasVeth[l.Index] && !hasOther[l.Index]
-		uplink := strings.HasPrefix(l.Name, uplinks)
-		if l.Name != "lo" && (uplink || !l.Ours()) {
-			out = append(out, hostLink{
-				name:      l.Name,
-				uplink:    uplink,
-				has4:      has4[l.Index],
-				has6:      has6[l.Index],
-				onlyVeths: onlyVeths,
-			})
-		}
-	}
-	return out, err
+	settings := uplinkSysctls(link)
+	defer e.settings.add(hostNS, settings...)
+	return netns.Do(host.File, func() error { return sysctl.Write(settings) })
 }
 
 // set writes the egress rules, and only then enables forwarding.
-func (g egress) set(e datapath.Egress) error {
-	p, err := g.plan(e)
+func (e egress) set(want datapath.Egress) error {
+	plan, err := e.plan(want)
 	if err != nil {
 		return err
 	}
-	if err := g.tables.SetEgress(e, p.guards); err != nil {
+
+	if err := e.tables.SetEgress(want, plan.guards); err != nil {
 		return err
 	}
-
-	if err := netns.Do(p.host, func() error { return sysctl.Write(p.missing) }); err != nil {
+	if err := netns.Do(plan.host, func() error { return sysctl.Write(plan.missing) }); err != nil {
 		return err
 	}
 
 	// Recorded only now, so that a crash between the writes is not mistaken for a takeover.
-	if p.guards.All6 && !p.guards.Sentinel6 {
-		p.guards.Sentinel6 = true
-		if err := g.tables.SetEgress(e, p.guards); err != nil {
+	if plan.guards.All6 && !plan.guards.Sentinel6 {
+		plan.guards.Sentinel6 = true
+		if err := e.tables.SetEgress(want, plan.guards); err != nil {
 			return err
 		}
 	}
 
-	g.settings.watch(datapath.NS{}, watchedSettings{p.host, p.settings})
-	return g.tables.AcceptUplinks(e.Uplinks)
+	e.settings.watch(hostNS, watchedSettings{file: plan.host, settings: plan.settings})
+	return e.tables.AcceptUplinks(want.Uplinks)
 }
 
 // read returns want if its rules and settings are all in place, and otherwise a different value.
-func (g egress) read(want datapath.Egress) (e datapath.Egress, err error) {
-	if want == (datapath.Egress{}) {
-		g.settings.forget(datapath.NS{})
-		_, exists, err := g.tables.ForwardingGuards()
+func (e egress) read(want datapath.Egress) (datapath.Egress, error) {
+	var none datapath.Egress
+	if want == none {
+		e.settings.forget(hostNS)
+		_, exists, err := e.tables.ForwardingGuards()
 		if exists {
-			e.Uplinks = "unwanted"
+			return datapath.Egress{Uplinks: "unwanted"}, ignoreUnsupported(err)
 		}
-		return e, ignoreUnsupported(err)
+		return none, ignoreUnsupported(err)
 	}
 
-	p, err := g.plan(want)
+	plan, err := e.plan(want)
 	if err != nil {
-		return e, ignoreUnsupported(err)
+		return none, ignoreUnsupported(err)
 	}
-	current, err := g.tables.IsEgressCurrent(want, p.guards)
-	if err == nil && len(p.missing) == 0 {
-		g.settings.watch(datapath.NS{}, watchedSettings{p.host, p.settings})
-		if current {
-			e = want
-		}
+	hasRules, err := e.tables.IsEgressCurrent(want, plan.guards)
+	if err != nil {
+		return none, ignoreUnsupported(err)
 	}
-	return e, ignoreUnsupported(err)
+	if len(plan.missing) > 0 {
+		return none, nil
+	}
+
+	e.settings.watch(hostNS, watchedSettings{file: plan.host, settings: plan.settings})
+	if !hasRules {
+		return none, nil
+	}
+	return want, nil
 }
 
 // ignoreUnsupported returns nil if err says that the kernel lacks a feature. That is not a failure
@@ -318,8 +301,8 @@ func ignoreUnsupported(err error) error {
 }
 
 // del undoes set, including the forwarding that heddle enabled.
-func (g egress) del() error {
-	host, err := g.host()
+func (e egress) del() error {
+	host, err := e.openHost()
 	if err != nil {
 		return err
 	}
@@ -327,29 +310,33 @@ func (g egress) del() error {
 	if err != nil {
 		return err
 	}
-	prev, _, err := g.tables.ForwardingGuards()
+	prev, _, err := e.tables.ForwardingGuards()
 	if err != nil {
 		return err
 	}
 
-	err = netns.Do(host.File, func() error {
-		var restore []sysctl.Setting
-		if noForwarding.IsSet() {
-			for _, name := range prev.Links {
-				restore = append(restore, sysctl.Setting("net/ipv4/conf/"+name+"/forwarding=0"))
-			}
-		}
-		// A container engine that found forwarding enabled relies on it, and would have enabled it.
-		if prev.All6 && !slices.ContainsFunc(links, hostLink.isContainerBridge6) {
-			if !isTakenOver6(prev) {
-				restore = append(restore, "net/ipv6/conf/all/forwarding=0")
-			}
-			restore = append(restore, restoreRA(links, prev)...)
-		}
-		return sysctl.Write(restore)
-	})
+	err = netns.Do(host.File, func() error { return sysctl.Write(restoreForwarding(links, prev)) })
 	if err != nil {
 		return err
 	}
-	return g.tables.DelEgress()
+	return e.tables.DelEgress()
+}
+
+// restoreForwarding returns the settings that disable the forwarding that heddle enabled. It must run
+// in the host's namespace.
+func restoreForwarding(links []hostLink, prev nft.ForwardingGuards) (restore []sysctl.Setting) {
+	if noForwardAll4.IsSet() {
+		for _, name := range prev.Links {
+			restore = append(restore, ipv4Conf(name, "forwarding", "0"))
+		}
+	}
+
+	// A container engine that found forwarding enabled relies on it, and would have enabled it.
+	if !prev.All6 || slices.ContainsFunc(links, hostLink.isContainerBridge6) {
+		return restore
+	}
+	if !isTakenOver6(prev) {
+		restore = append(restore, "net/ipv6/conf/all/forwarding=0")
+	}
+	return append(restore, restoreRA(links, prev)...)
 }

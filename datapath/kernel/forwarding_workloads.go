@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -19,16 +20,17 @@ import (
 // two interfaces that are up, besides loopback, and forwarding is enabled. The setting is not
 // enough, because a new namespace inherits it from the host. It is safe for concurrent use.
 func (k *Kernel) Forwards(ns datapath.NS) (forwards bool, err error) {
-	c, err := rtnl.Open(k.resolver.Path(ns), ns.Inode)
+	conn, err := rtnl.Open(k.resolver.Path(ns), ns.Inode)
 	if err != nil {
 		return false, err
 	}
-	defer c.Close()
+	defer conn.Close()
 
-	links, err := c.Links()
+	links, err := conn.Links()
 	if err != nil {
 		return false, fmt.Errorf("failed to list the interfaces in %s: %w", ns, err)
 	}
+
 	const loopbackIndex = 1
 	var up []string
 	for _, l := range links {
@@ -44,14 +46,17 @@ func (k *Kernel) Forwards(ns datapath.NS) (forwards bool, err error) {
 	for _, name := range up {
 		settings = append(settings, filepath.Join("net/ipv4/conf", name, "forwarding"))
 	}
-	err = netns.Visit(c.File, func() error {
-		for _, s := range settings {
-			value, err := sysctl.Read(s) // missing if the family is disabled
-			forwards = forwards || err == nil && value != "0"
-		}
+	err = netns.Visit(conn.File, func() error {
+		forwards = slices.ContainsFunc(settings, isEnabled)
 		return nil
 	})
 	return forwards, err
+}
+
+// isEnabled reports whether a sysctl is not 0. It is missing if its address family is disabled.
+func isEnabled(path string) bool {
+	value, err := sysctl.Read(path)
+	return err == nil && value != "0"
 }
 
 // WatchForwarding calls changed when the result of Forwards may have changed for a namespace that
@@ -60,21 +65,23 @@ func (k *Kernel) Forwards(ns datapath.NS) (forwards bool, err error) {
 func (k *Kernel) WatchForwarding(
 	ctx context.Context, changed func(ns datapath.NS, lost bool),
 ) error {
-	s, err := k.listenInAllNamespaces(unix.NETLINK_ROUTE, unix.RTNLGRP_LINK,
+	socket, err := k.listenInAllNamespaces(unix.NETLINK_ROUTE, unix.RTNLGRP_LINK,
 		unix.RTNLGRP_IPV4_NETCONF, unix.RTNLGRP_IPV6_NETCONF)
 	if err != nil {
 		return fmt.Errorf("failed to watch forwarding settings: %w", err)
 	}
-	defer context.AfterFunc(ctx, func() { s.Close() })()
-	defer s.Close()
+	defer context.AfterFunc(ctx, func() { socket.Close() })()
+	defer socket.Close()
 
-	lost := func() { changed(datapath.NS{}, true) }
-	lost() // changes from before the socket was open
-	err = netlink.Receive(s, func(_ []syscall.NetlinkMessage, oob []byte) {
-		if ns, known := k.originOf(oob); known {
+	onLoss := func() { changed(datapath.NS{}, true) }
+	onMessages := func(_ []syscall.NetlinkMessage, oob []byte) {
+		if ns, ok := k.originOf(oob); ok {
 			changed(ns, false)
 		}
-	}, lost)
+	}
+
+	onLoss() // changes from before the socket was open
+	err = netlink.Receive(socket, onMessages, onLoss)
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}

@@ -2,7 +2,7 @@
 // kernel objects, applies operations to them, and reports changes.
 //
 // The encoding of each kind of object is in another package: rtnl for links, addresses, routes,
-// neighbours and FDB entries, and nft for nftables. Package hostinfo inspects the host.
+// neighbors and FDB entries, and nft for nftables. Package hostinfo inspects the host.
 //
 // A namespace in which the desired state has a link belongs exclusively to heddle, so unknown
 // objects in it are reported and then removed. In other namespaces, an object is reported only if
@@ -29,6 +29,9 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/sockdiag"
 )
 
+// hostNS refers to the host's network namespace.
+var hostNS datapath.NS
+
 // Config locates the node's namespaces. The zero value uses the daemon's own.
 type Config struct {
 	Host  string    // path of the namespace that datapath.NS{} refers to; "" for the daemon's
@@ -49,9 +52,9 @@ type Kernel struct {
 	*notifications
 	*foreignNamespaces
 
-	resolver  netns.Resolver
-	wireguard []string
-	links     *rtnl.Writer
+	resolver         netns.Resolver
+	wireGuardCommand []string
+	links            *rtnl.Writer
 
 	host      *namespace
 	spare     netns.Spare
@@ -63,8 +66,8 @@ type Kernel struct {
 
 	// leftoverLinks are heddle's links in workload namespaces, which a read would otherwise miss
 	// once they are no longer desired.
-	leftoverLinks map[datapath.LinkKey]bool
-	searched      bool // findLeftoverLinks has run
+	leftoverLinks     map[datapath.LinkKey]bool
+	searchedLeftovers bool // findLeftoverLinks has run
 	// underlays are the namespaces other than the host's that have a VTEP allowlist.
 	underlays atomic.Pointer[[]datapath.NS]
 
@@ -81,41 +84,34 @@ func New(cfg Config) *Kernel {
 		cfg.WireGuard = []string{program, "wireguard"}
 	}
 
-	queue, tables := newNotifications(), nft.NewTables(resolver)
+	queue := newNotifications()
+	tables := nft.NewTables(resolver)
 	k := &Kernel{
-		Host:          hostinfo.New(resolver, tables, cfg.WireGuard),
-		Tables:        tables,
-		Sockets:       sockdiag.New(resolver),
-		resolver:      resolver,
-		wireguard:     cfg.WireGuard,
-		own:           map[string]*namespace{},
-		workloads:     map[datapath.NS]*namespace{},
-		foreign:       map[string]uint64{},
-		leftoverLinks: map[datapath.LinkKey]bool{},
+		Host:             hostinfo.New(resolver, tables, cfg.WireGuard),
+		Tables:           tables,
+		Sockets:          sockdiag.New(resolver),
+		resolver:         resolver,
+		wireGuardCommand: cfg.WireGuard,
+		own:              map[string]*namespace{},
+		workloads:        map[datapath.NS]*namespace{},
+		foreign:          map[string]uint64{},
+		leftoverLinks:    map[datapath.LinkKey]bool{},
 
 		notifications: queue,
 		foreignNamespaces: &foreignNamespaces{
-			resolver: resolver, queue: queue,
+			resolver: resolver,
+			queue:    queue,
 			changers: changers{tables: tables, seen: map[string]time.Time{}},
 		},
 		settings: newSettingsWatch(queue),
 	}
 
-	k.links = rtnl.NewWriter(func(ns datapath.NS) (*rtnl.Conn, error) {
-		n, err := k.openNamespace(ns)
-		if err != nil {
-			return nil, err
-		}
-		return n.Conn, nil
-	}, cfg.WireGuard)
-
-	k.egress = egress{tables, k.settings, func() (*rtnl.Conn, error) {
-		n, err := k.hostNamespace()
-		if err != nil {
-			return nil, err
-		}
-		return n.Conn, nil
-	}}
+	k.links = rtnl.NewWriter(k.openConn, cfg.WireGuard)
+	k.egress = egress{
+		tables:   tables,
+		settings: k.settings,
+		openHost: func() (*rtnl.Conn, error) { return k.openConn(hostNS) },
+	}
 	return k
 }
 
@@ -156,13 +152,13 @@ func (k *Kernel) Apply(ctx context.Context, op datapath.Op) error {
 		return err
 	}
 	if errors.Is(err, unix.EPERM) {
-		return datapath.Errorf(datapath.Denied, "failed to %s: %w; run heddle as root (CAP_NET_ADMIN)", op,
-			err)
+		return datapath.Errorf(datapath.Denied,
+			"failed to %s: %w; run heddle as root (CAP_NET_ADMIN)", op, err)
 	}
 	return fmt.Errorf("failed to %s: %w", op, err)
 }
 
-// ApplyEntries performs a batch of operations on FDB and neighbour entries, each on a different
+// ApplyEntries performs a batch of operations on FDB and neighbor entries, each on a different
 // entry. It returns one error for each operation, as Apply would.
 func (k *Kernel) ApplyEntries(ctx context.Context, ops []datapath.Op) []error {
 	defer trace.StartRegion(ctx, "datapath entries").End()

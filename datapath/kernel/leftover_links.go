@@ -12,83 +12,102 @@ import (
 
 // findLeftoverLinks searches, once, every network namespace that a process or a mount keeps alive
 // for links left by an earlier daemon. It skips the links of a daemon that runs in another host
-// namespace, which it recognises by their parents.
+// namespace, which it recognizes by their parents.
 func (r *reader) findLeftoverLinks() {
-	k := r.k
-	if k.searched {
+	if r.k.searchedLeftovers {
 		return
 	}
-	k.searched = true
+	r.k.searchedLeftovers = true
 
-	visited := map[uint64]bool{k.host.Inode: true}
-	for _, h := range k.own {
-		visited[h.Inode] = true
+	search := leftoverSearch{
+		reader:     r,
+		desired:    map[linkByInode]bool{},
+		handedOver: map[datapath.Owner]datapath.Link{},
 	}
-
-	type place struct {
-		inode uint64
-		name  string
-	}
-	wanted, handedOver := map[place]bool{}, map[datapath.Owner]datapath.Link{}
-	for key, l := range r.want.links {
-		wanted[place{key.NS.Inode, key.Name}] = true
-		if !l.HandoverAddrs.IsEmpty() {
-			handedOver[l.Owner] = *l
+	for key, link := range r.want.links {
+		search.desired[linkByInode{inode: key.NS.Inode, name: key.Name}] = true
+		if !link.HandoverAddrs.IsEmpty() {
+			search.handedOver[link.Owner] = *link
 		}
 	}
 
+	visited := map[uint64]bool{r.k.host.Inode: true}
+	for _, n := range r.k.own {
+		visited[n.Inode] = true
+	}
 	for _, path := range namespacePaths() {
 		inode, err := netns.Inode(path)
 		if err != nil || visited[inode] {
 			continue // gone, or already searched
 		}
 		visited[inode] = true
-		h, err := rtnl.Open(path, inode)
-		if err != nil {
+		search.visit(datapath.NS{Path: path, Inode: inode})
+	}
+}
+
+// leftoverSearch holds the desired links that findLeftoverLinks compares its findings with.
+type leftoverSearch struct {
+	*reader
+	desired    map[linkByInode]bool
+	handedOver map[datapath.Owner]datapath.Link // links that a container engine moves itself
+}
+
+// linkByInode identifies a link regardless of the path to its namespace.
+type linkByInode struct {
+	inode uint64
+	name  string
+}
+
+// visit records the leftover links of one namespace, if it can be read.
+func (s leftoverSearch) visit(ns datapath.NS) {
+	conn, err := rtnl.Open(ns.Path, ns.Inode)
+	if err != nil {
+		return
+	}
+	defer conn.Close()
+
+	links, _ := conn.Links()
+	for _, link := range links {
+		isWorkloadKind := datapath.Link{Kind: datapath.Kind(link.Kind)}.InWorkload()
+		isDesired := s.desired[linkByInode{inode: ns.Inode, name: link.Name}]
+		if !isWorkloadKind || !link.Ours() || isDesired || !s.k.hasParentHere(conn, link) {
 			continue
 		}
 
-		links, _ := h.Links()
-		for _, l := range links {
-			inWorkload := datapath.Link{Kind: datapath.Kind(l.Kind)}.InWorkload()
-			if !inWorkload || !l.Ours() || wanted[place{inode, l.Name}] || !k.hasParentHere(h, l) {
-				continue
-			}
-			if taken, ok := handedOver[l.Owner()]; ok {
-				r.state.Links[taken.Key()] = datapath.LinkState{Link: taken, Up: true}
-			} else {
-				k.leftoverLinks[datapath.LinkKey{
-					NS: datapath.NS{Path: path, Inode: inode}, Name: l.Name,
-				}] = true
-			}
+		if want, ok := s.handedOver[link.Owner()]; ok {
+			s.state.Links[want.Key()] = datapath.LinkState{Link: want, Up: true}
+		} else {
+			s.k.leftoverLinks[datapath.LinkKey{NS: ns, Name: link.Name}] = true
 		}
-		h.Close()
 	}
 }
 
 // hasParentHere reports whether the parent of a link in another namespace is in the host's
 // namespace or in one of heddle's.
-func (k *Kernel) hasParentHere(h *rtnl.Conn, l rtnl.Link) bool {
-	isParentIn := func(at *namespace) bool {
-		into, err := h.HasPeerIn(l, at.File)
-		return err == nil && into
+func (k *Kernel) hasParentHere(conn *rtnl.Conn, link rtnl.Link) bool {
+	hasParentIn := func(n *namespace) bool {
+		found, err := conn.HasPeerIn(link, n.File)
+		return err == nil && found
 	}
+
 	for _, n := range k.own {
-		if isParentIn(n) {
+		if hasParentIn(n) {
 			return true
 		}
 	}
-	return isParentIn(k.host)
+	return hasParentIn(k.host)
 }
 
 // namespacePaths returns paths to all network namespaces that are visible to this process.
 func namespacePaths() []string {
 	paths, _ := filepath.Glob("/proc/[0-9]*/ns/net")
+
+	const root, mountPoint = 3, 4 // fields of a line; see proc_pid_mountinfo(5)
 	mounts, _ := os.ReadFile("/proc/thread-self/mountinfo")
-	const root, point = 3, 4 // fields of a line (proc_pid_mountinfo(5))
 	for line := range strings.Lines(string(mounts)) {
-		if f := strings.Fields(line); len(f) > point && strings.HasPrefix(f[root], "net:[") {
-			paths = append(paths, f[point])
+		fields := strings.Fields(line)
+		if len(fields) > mountPoint && strings.HasPrefix(fields[root], "net:[") {
+			paths = append(paths, fields[mountPoint])
 		}
 	}
 	return paths

@@ -30,91 +30,104 @@ var namespaceSysctls = []sysctl.Setting{
 // global ICMP limit still applies.
 const noICMPv6Limit sysctl.Setting = "net/ipv6/icmp/ratelimit=0"
 
-var keepHalfClosed = sysctl.Setting(fmt.Sprint("net/netfilter/nf_conntrack_tcp_timeout_close_wait=", nft.HalfClosedSeconds))
+// keepHalfClosed sets how long conntrack remembers a TCP connection that only one side has closed.
+var keepHalfClosed = sysctl.Setting(
+	fmt.Sprint("net/netfilter/nf_conntrack_tcp_timeout_close_wait=", nft.HalfClosedSeconds))
 
-// desiredSysctls returns the sysctls of a namespace. It forwards if it has an uplink or guests, or
-// serves devices. It sends no ICMP redirects, because workloads must keep using their gateway.
-func desiredSysctls(n datapath.Namespace) []sysctl.Setting {
-	all, forward := slices.Clip(namespaceSysctls), "0"
-	if !n.IsWorkload() {
-		all = append(all, noICMPv6Limit)
+// noRedirects disables ICMP redirects, because workloads must keep using their gateway.
+const noRedirects sysctl.Setting = "net/ipv4/conf/all/send_redirects=0"
+
+// desiredSysctls returns the sysctls of a namespace, in the order in which they are written. It
+// forwards if it has an uplink or guests, or serves devices.
+func desiredSysctls(want datapath.Namespace) []sysctl.Setting {
+	settings := slices.Clip(namespaceSysctls)
+	if !want.IsWorkload() {
+		settings = append(settings, noICMPv6Limit)
 	}
 
-	if n.Forwards {
+	if want.Forwards {
 		// Use loose mode regardless of the host: clients of other nodes arrive on the bridge, not
 		// on the uplink.
-		all, forward = append(all, "net/ipv4/conf/all/rp_filter=2"), "1"
+		settings = append(settings, "net/ipv4/conf/all/rp_filter=2")
 	}
-	if n.Device != "" {
+	servesDevices := want.Device != ""
+	if servesDevices {
 		// A device's packets arrive on links without addresses, and from an address that its proxy has
 		// too. WireGuard and the source guard check their source.
-		all, forward = append(all, "net/ipv4/conf/all/rp_filter=0", "net/ipv4/conf/default/rp_filter=0",
-			"net/ipv4/conf/all/accept_local=1"), "1"
-	}
-	if forward == "1" {
-		all = append(all, keepHalfClosed)
+		settings = append(settings,
+			"net/ipv4/conf/all/rp_filter=0",
+			"net/ipv4/conf/default/rp_filter=0",
+			"net/ipv4/conf/all/accept_local=1")
 	}
 
-	return append(all, sysctl.Setting("net/ipv4/ip_forward="+forward),
-		sysctl.Setting("net/ipv4/conf/all/send_redirects=0"),
-		sysctl.Setting("net/ipv6/conf/all/forwarding="+forward))
+	if want.Forwards || servesDevices {
+		settings = append(settings, keepHalfClosed)
+		return append(settings, "net/ipv4/ip_forward=1", noRedirects, "net/ipv6/conf/all/forwarding=1")
+	}
+	return append(settings, "net/ipv4/ip_forward=0", noRedirects, "net/ipv6/conf/all/forwarding=0")
 }
 
-func (k *Kernel) setNamespace(n datapath.Namespace) error {
-	prepare := func() error { return prepareNamespace(n) }
-	repair := prepare
-	if n.IsWorkload() {
-		repair = func() error { return rtnl.MarkLoopback(n.Owner) }
-	}
-
-	err := k.spare.Make(k.resolver.Named, n.Name, prepare)
-	created := err == nil
-	if err != nil && !errors.Is(err, os.ErrExist) {
+// setNamespace creates one of heddle's namespaces, or repairs it if it exists, and keeps it open.
+func (k *Kernel) setNamespace(want datapath.Namespace) error {
+	err := k.spare.Make(k.resolver.Named, want.Name, func() error { return prepareNamespace(want) })
+	existed := errors.Is(err, os.ErrExist)
+	if err != nil && !existed {
 		return err
 	}
 
-	h, err := rtnl.Open(k.resolver.Named.Path(n.Name), 0)
+	conn, err := rtnl.Open(k.resolver.Named.Path(want.Name), 0)
 	if err != nil {
 		return err
 	}
-	if !created {
-		lo, err := h.LinkByName("lo")
-		if err == nil && !lo.Ours() {
-			err = datapath.Errorf(datapath.Foreign,
-				"namespace %s already exists and was not created by heddle; remove it with `ip netns del %s`, or choose another name", n.Name, n.Name)
-		}
-		if err == nil {
-			err = netns.Do(h.File, repair)
-		}
-		if err != nil {
-			h.Close()
+	if existed {
+		if err := repairNamespace(conn, want); err != nil {
+			conn.Close()
 			return err
 		}
 	}
 
-	if err := k.adopt(n.Name, h); err != nil {
+	if err := k.adopt(want.Name, conn); err != nil {
 		return err
 	}
-	h.Workload = n.IsWorkload()
-	if !h.Workload {
-		k.settings.watch(n.NS(), watchedSettings{h.File, desiredSysctls(n)})
+	conn.Workload = want.IsWorkload()
+	if !conn.Workload {
+		k.settings.watch(want.NS(), watchedSettings{file: conn.File, settings: desiredSysctls(want)})
 	}
 	return nil
 }
 
-// adopt keeps one of heddle's namespaces open and subscribes to its notifications. It closes h on
-// failure.
-func (k *Kernel) adopt(name string, h *rtnl.Conn) error {
-	if err := k.watchNames(); err != nil {
-		h.Close()
+// repairNamespace prepares an existing namespace again, provided that heddle created it. It leaves
+// the sysctls of a workload alone.
+func repairNamespace(conn *rtnl.Conn, want datapath.Namespace) error {
+	lo, err := conn.LinkByName("lo")
+	if err != nil {
 		return err
 	}
+	if !lo.Ours() {
+		return datapath.Errorf(datapath.Foreign,
+			"namespace %s already exists and was not created by heddle; remove it with `ip netns del %s`, or choose another name",
+			want.Name, want.Name)
+	}
 
+	return netns.Do(conn.File, func() error {
+		if want.IsWorkload() {
+			return rtnl.MarkLoopback(want.Owner)
+		}
+		return prepareNamespace(want)
+	})
+}
+
+// adopt keeps one of heddle's namespaces open and subscribes to its notifications. It closes conn on
+// failure.
+func (k *Kernel) adopt(name string, conn *rtnl.Conn) error {
+	if err := k.watchNames(); err != nil {
+		conn.Close()
+		return err
+	}
 	ns := datapath.Namespace{Name: name}.NS()
-	n := &namespace{Conn: h}
-	var err error
-	if n.watcher, err = k.watchIn(ns, h); err != nil {
-		n.close()
+	w, err := k.watchIn(ns, conn)
+	if err != nil {
+		conn.Close()
 		return err
 	}
 
@@ -123,39 +136,40 @@ func (k *Kernel) adopt(name string, h *rtnl.Conn) error {
 		old.close()
 	}
 	delete(k.foreign, name)
-	k.own[name] = n
+	k.own[name] = &namespace{Conn: conn, watcher: w}
 	k.notify(ns, 0, false)
 	return nil
 }
 
 // prepareNamespace configures the calling thread's namespace and then marks it as heddle's, using
 // the alias of its loopback interface.
-func prepareNamespace(n datapath.Namespace) error {
-	if err := sysctl.Write(desiredSysctls(n)); err != nil {
+func prepareNamespace(want datapath.Namespace) error {
+	if err := sysctl.Write(desiredSysctls(want)); err != nil {
 		return err
 	}
-	if n.Device == datapath.DeviceProxy {
+	if want.Device == datapath.DeviceProxy {
 		if err := rtnl.DeferLocalRules(); err != nil {
 			return err
 		}
 	}
-	return rtnl.MarkLoopback(n.Owner)
+	return rtnl.MarkLoopback(want.Owner)
 }
 
 // delNamespace removes one of heddle's namespaces. It first deletes the VXLAN, WireGuard, macvlan
 // and ipvlan devices: the kernel destroys a namespace asynchronously, and until then they would
 // hold their VNIs, ports and parents.
 func (k *Kernel) delNamespace(name string) error {
-	h := k.own[name]
-	if h == nil {
+	n := k.own[name]
+	if n == nil {
 		return nil
 	}
 	defer k.closeUnnamed(name)
-	if inode, err := netns.Inode(k.resolver.Named.Path(name)); err != nil || inode != h.Inode {
+
+	if inode, err := netns.Inode(k.resolver.Named.Path(name)); err != nil || inode != n.Inode {
 		return nil // the name was removed, or now refers to another namespace
 	}
 
-	if err := k.delTunnels(h.Conn); err != nil {
+	if err := k.delTunnels(n.Conn); err != nil {
 		return err
 	}
 	return k.resolver.Named.Remove(name)
@@ -164,8 +178,8 @@ func (k *Kernel) delNamespace(name string) error {
 // delTunnels deletes a namespace's VXLAN, WireGuard, macvlan and ipvlan devices. If it has
 // WireGuard devices, the VXLAN devices of other namespaces that use it as their underlay are
 // deleted too. A userspace WireGuard process would otherwise keep the namespace alive.
-func (k *Kernel) delTunnels(h *rtnl.Conn) error {
-	links, err := h.Links()
+func (k *Kernel) delTunnels(conn *rtnl.Conn) error {
+	links, err := conn.Links()
 	if err != nil {
 		return err
 	}
@@ -174,10 +188,10 @@ func (k *Kernel) delTunnels(h *rtnl.Conn) error {
 	for _, l := range links {
 		switch datapath.Kind(l.Kind) {
 		case datapath.VXLAN, datapath.Macvlan, datapath.IPvlan:
-			err = h.DelLink(l)
+			err = conn.DelLink(l)
 		case datapath.WireGuard:
 			isUnderlay = true
-			err = k.links.DelWireGuard(h, l.Name)
+			err = k.links.DelWireGuard(conn, l.Name)
 		}
 		if err != nil {
 			return err
@@ -188,15 +202,16 @@ func (k *Kernel) delTunnels(h *rtnl.Conn) error {
 		return nil
 	}
 	for _, other := range k.own {
-		if err := delVXLANsOver(h, other.Conn); err != nil {
+		if err := delVXLANsOver(conn, other.Conn); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func delVXLANsOver(underlay, h *rtnl.Conn) error {
-	links, err := h.Links()
+// delVXLANsOver deletes the VXLAN devices in conn's namespace that have the given underlay.
+func delVXLANsOver(underlay, conn *rtnl.Conn) error {
+	links, err := conn.Links()
 	if err != nil {
 		return err
 	}
@@ -205,9 +220,9 @@ func delVXLANsOver(underlay, h *rtnl.Conn) error {
 		if l.Kind != string(datapath.VXLAN) {
 			continue
 		}
-		isOver, err := h.HasPeerIn(l, underlay.File)
+		isOver, err := conn.HasPeerIn(l, underlay.File)
 		if isOver {
-			err = h.DelLink(l)
+			err = conn.DelLink(l)
 		}
 		if err != nil {
 			return err
@@ -224,54 +239,63 @@ func (k *Kernel) findNamespaces() error {
 		return err
 	}
 
-	exists := map[string]bool{}
+	hasName := map[string]bool{}
 	for _, name := range names {
-		inode, err := netns.Inode(k.resolver.Named.Path(name))
+		isOurs, err := k.adoptIfOurs(name)
 		if err != nil {
-			continue // removed since it was listed
-		}
-		if h := k.own[name]; h != nil && h.Inode == inode {
-			exists[name] = true
-			continue
-		}
-		if k.foreign[name] == inode {
-			continue
-		}
-
-		h, err := rtnl.Open(k.resolver.Named.Path(name), inode)
-		if err != nil {
-			continue
-		}
-		if lo, err := h.LinkByName("lo"); err != nil || !lo.Ours() {
-			k.foreign[name] = inode
-			h.Close()
-			continue
-		}
-
-		k.closeUnnamed(name)
-		if err := k.adopt(name, h); err != nil {
 			return err
 		}
-		exists[name] = true
+		hasName[name] = isOurs
 	}
 
-	for name, h := range k.own {
+	for name, n := range k.own {
+		if hasName[name] {
+			continue
+		}
 		// Restore a deleted name. A new namespace would leave the processes in the old one without
 		// a network.
-		if !exists[name] && k.resolver.Named.Name(name, h.File) != nil {
+		if err := k.resolver.Named.Name(name, n.File); err != nil {
 			k.closeUnnamed(name)
 		}
 	}
 	return nil
 }
 
+// adoptIfOurs reports whether the namespace that now has a name is heddle's, and if so keeps it open.
+func (k *Kernel) adoptIfOurs(name string) (isOurs bool, err error) {
+	path := k.resolver.Named.Path(name)
+	inode, err := netns.Inode(path)
+	if err != nil {
+		return false, nil // removed since it was listed
+	}
+	if n := k.own[name]; n != nil && n.Inode == inode {
+		return true, nil
+	}
+	if k.foreign[name] == inode {
+		return false, nil
+	}
+
+	conn, err := rtnl.Open(path, inode)
+	if err != nil {
+		return false, nil // the next read tries again
+	}
+	if lo, err := conn.LinkByName("lo"); err != nil || !lo.Ours() {
+		k.foreign[name] = inode
+		conn.Close()
+		return false, nil
+	}
+
+	k.closeUnnamed(name) // the namespace that had this name before, if any
+	return true, k.adopt(name, conn)
+}
+
 // closeUnnamed closes a namespace that has lost its name. It deletes the tunnel devices, which would
 // hold their VNIs and ports for as long as the namespace exists.
 func (k *Kernel) closeUnnamed(name string) {
-	if h := k.own[name]; h != nil {
-		_ = k.delTunnels(h.Conn) // best effort: the namespace cannot be found again
+	if n := k.own[name]; n != nil {
+		_ = k.delTunnels(n.Conn) // best effort: the namespace cannot be found again
 		k.settings.forget(datapath.Namespace{Name: name}.NS())
-		h.close()
+		n.close()
 		delete(k.own, name)
 	}
 	if len(k.own) == 0 {
@@ -282,27 +306,28 @@ func (k *Kernel) closeUnnamed(name string) {
 // readNamespace returns the observed state of an open namespace. If its settings are wrong,
 // the result has no owner, so that the reconciler prepares it again.
 func (k *Kernel) readNamespace(
-	h *rtnl.Conn, name string, lo rtnl.Link, want datapath.Namespace,
+	conn *rtnl.Conn, name string, lo rtnl.Link, want datapath.Namespace,
 ) (datapath.Namespace, error) {
-	n := datapath.Namespace{Name: name, Owner: lo.Owner(), Forwards: want.Forwards, Device: want.Device}
-	h.Workload = n.IsWorkload()
-	if !lo.Up {
-		n.Owner = ""
+	observed := datapath.Namespace{
+		Name:     name,
+		Owner:    lo.Owner(),
+		Forwards: want.Forwards,
+		Device:   want.Device,
 	}
-	if h.Workload {
-		return n, nil
+	conn.Workload = observed.IsWorkload()
+	if !lo.Up {
+		observed.Owner = ""
+	}
+	if conn.Workload {
+		return observed, nil
 	}
 
-	list := desiredSysctls(n)
-	allSet := false
-	err := netns.Visit(h.File, func() error {
-		allSet = !slices.ContainsFunc(list, func(s sysctl.Setting) bool { return !s.IsSetOrAbsent() })
-		return nil
-	})
+	sysctls := watchedSettings{file: conn.File, settings: desiredSysctls(observed)}
+	allSet, err := sysctls.allSet()
 	if allSet {
-		k.settings.watch(n.NS(), watchedSettings{h.File, list})
+		k.settings.watch(observed.NS(), sysctls)
 	} else {
-		n.Owner = ""
+		observed.Owner = ""
 	}
-	return n, err
+	return observed, err
 }

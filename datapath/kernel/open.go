@@ -54,35 +54,46 @@ func (k *Kernel) openNamespace(ns datapath.NS) (*namespace, error) {
 	if n := k.workloads[ns]; n != nil {
 		return n, nil
 	}
-	h, err := rtnl.Open(k.resolver.Path(ns), ns.Inode)
+	conn, err := rtnl.Open(k.resolver.Path(ns), ns.Inode)
 	if err != nil {
 		return nil, err
 	}
-	h.Workload = true
-	k.workloads[ns] = &namespace{Conn: h}
+	conn.Workload = true
+	k.workloads[ns] = &namespace{Conn: conn}
 	return k.workloads[ns], nil
 }
 
+// openConn opens a namespace and returns its rtnetlink connection.
+func (k *Kernel) openConn(ns datapath.NS) (*rtnl.Conn, error) {
+	n, err := k.openNamespace(ns)
+	if err != nil {
+		return nil, err
+	}
+	return n.Conn, nil
+}
+
+// hostNamespace returns the host's namespace, which it opens and starts to watch on first use.
 func (k *Kernel) hostNamespace() (*namespace, error) {
 	if k.host != nil {
 		return k.host, nil
 	}
 
-	h, err := rtnl.Open(k.resolver.Path(datapath.NS{}), 0)
+	conn, err := rtnl.Open(k.resolver.Path(hostNS), 0)
 	if err != nil {
+		return nil, err
+	}
+	host := &namespace{Conn: conn}
+	if host.watcher, err = k.watchIn(hostNS, conn); err != nil {
+		host.close()
+		return nil, err
+	}
+	if host.unwatch, err = k.watchLinks(); err != nil {
+		host.close()
 		return nil, err
 	}
 
-	n := &namespace{Conn: h}
-	if n.watcher, err = k.watchIn(datapath.NS{}, h); err == nil {
-		n.unwatch, err = k.watchLinks()
-	}
-	if err != nil {
-		n.close()
-		return nil, err
-	}
-	k.host = n
-	return n, nil
+	k.host = host
+	return host, nil
 }
 
 // nftConn returns the nftables connection of an open namespace.
@@ -105,8 +116,8 @@ func (k *Kernel) openNftConn(ns datapath.NS) (*nft.Conn, error) {
 // CloseForeign closes the namespaces that heddle did not create, so that it does not keep them
 // alive. Call it after each reconcile pass.
 func (k *Kernel) CloseForeign() {
-	for ns, h := range k.workloads {
-		h.close()
+	for ns, n := range k.workloads {
+		n.close()
 		delete(k.workloads, ns)
 	}
 }

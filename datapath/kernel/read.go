@@ -26,11 +26,11 @@ func (k *Kernel) Read(ctx context.Context, want *datapath.Config) (*datapath.Sta
 	if err := r.readParents(); err != nil {
 		return nil, err
 	}
-	for name, h := range k.own {
+	for name, n := range k.own {
 		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
-		if err := r.readOwn(name, h); err != nil {
+		if err := r.readOwn(name, n); err != nil {
 			return nil, fmt.Errorf("failed to read namespace %s: %w", name, err)
 		}
 	}
@@ -39,13 +39,13 @@ func (k *Kernel) Read(ctx context.Context, want *datapath.Config) (*datapath.Sta
 	if err != nil {
 		return nil, err
 	}
-	if err := r.readNS(datapath.NS{}, host, false); err != nil {
+	if err := r.readNS(hostNS, host, false); err != nil {
 		return nil, fmt.Errorf("failed to read the host namespace: %w", err)
 	}
 	if err := r.readWorkloadLinks(); err != nil {
 		return nil, err
 	}
-	if err := r.readTables(datapath.NS{}, host); err != nil {
+	if err := r.readTables(hostNS, host); err != nil {
 		return nil, fmt.Errorf("failed to read the host namespace: %w", err)
 	}
 	if r.state.Egress, err = k.egress.read(want.Egress); err != nil {
@@ -74,106 +74,97 @@ func (r *reader) inheritOwners() {
 	for _, n := range r.state.Namespaces {
 		owner[datapath.LinkKey{NS: n.NS(), Name: datapath.UnreachableLink}] = n.Owner
 	}
-	for k, l := range r.state.Links {
-		owner[k] = l.Owner
-		owner[l.Peer.Key()] = l.Peer.Owner
+	for key, link := range r.state.Links {
+		owner[key] = link.Owner
+		owner[link.Peer.Key()] = link.Peer.Owner
 	}
 
-	for k, a := range r.state.Addresses {
-		a.Owner = owner[datapath.LinkKey{NS: a.NS, Name: a.Link}]
-		r.state.Addresses[k] = a
+	for key, addr := range r.state.Addresses {
+		addr.Owner = owner[datapath.LinkKey{NS: addr.NS, Name: addr.Link}]
+		r.state.Addresses[key] = addr
 	}
-	for k, l := range r.state.SourceGuards {
-		l.Owner = owner[k]
-		r.state.SourceGuards[k] = l
+	for key, guard := range r.state.SourceGuards {
+		guard.Owner = owner[key]
+		r.state.SourceGuards[key] = guard
 	}
-	for k, n := range r.state.Neighbors {
-		n.Owner = owner[datapath.LinkKey{NS: n.NS, Name: n.Link}]
-		r.state.Neighbors[k] = n
+	for key, neighbor := range r.state.Neighbors {
+		neighbor.Owner = owner[datapath.LinkKey{NS: neighbor.NS, Name: neighbor.Link}]
+		r.state.Neighbors[key] = neighbor
 	}
-	for k, row := range r.state.Routes {
-		row.Owner = owner[datapath.LinkKey{NS: row.NS, Name: row.Link}]
-		r.state.Routes[k] = row
+	for key, route := range r.state.Routes {
+		route.Owner = owner[datapath.LinkKey{NS: route.NS, Name: route.Link}]
+		r.state.Routes[key] = route
 	}
-	for k, f := range r.state.FDB {
-		f.Owner = owner[datapath.LinkKey{NS: f.NS, Name: f.Link}]
-		r.state.FDB[k] = f
+	for key, entry := range r.state.FDB {
+		entry.Owner = owner[datapath.LinkKey{NS: entry.NS, Name: entry.Link}]
+		r.state.FDB[key] = entry
 	}
 }
 
 // readOwn reads one of the namespaces that heddle created.
-func (r *reader) readOwn(name string, h *namespace) error {
-	lo, err := h.LinkByName("lo")
+func (r *reader) readOwn(name string, n *namespace) error {
+	lo, err := n.LinkByName("lo")
 	if err != nil {
 		return err
 	}
-	n, err := r.k.readNamespace(h.Conn, name, lo, r.want.namespaces[name])
+	observed, err := r.k.readNamespace(n.Conn, name, lo, r.want.namespaces[name])
 	if err != nil {
 		return err
 	}
-	r.state.Namespaces[name] = n
+	r.state.Namespaces[name] = observed
 
-	ns := n.NS()
+	ns := observed.NS()
 	if _, wanted := r.want.namespaces[name]; wanted && !r.want.exclusive[ns] {
 		return nil // a workload's namespace, whose interfaces are read as veth peers
 	}
 
-	if err := r.readTables(ns, h); err != nil {
+	if err := r.readTables(ns, n); err != nil {
 		return err
 	}
 
-	rules, err := h.RoutingRules(ns)
+	rules, err := n.RoutingRules(ns)
 	if err != nil {
 		return err
 	}
-	for _, k := range rules {
-		r.state.Rules[k] = datapath.Rule{RuleKey: k, Owner: n.Owner}
+	for _, key := range rules {
+		r.state.Rules[key] = datapath.Rule{RuleKey: key, Owner: observed.Owner}
 	}
-	return r.readNS(ns, h, true)
+	return r.readNS(ns, n, true)
 }
 
 // readNS reads one namespace. If exclusive is set, everything in it is heddle's; otherwise only
 // marked objects are.
-func (r *reader) readNS(ns datapath.NS, h *namespace, exclusive bool) error {
-	links, err := h.Links()
+func (r *reader) readNS(ns datapath.NS, n *namespace, exclusive bool) error {
+	all, err := n.Links()
 	if err != nil {
 		return err
 	}
-
-	byIndex := map[int32]rtnl.Link{}
-	hasBridge := false
-	for _, l := range links {
-		key := datapath.LinkKey{NS: ns, Name: l.Name}
-		isIgnored := l.Kind == "" || fallbackDevices[l.Name] || r.want.peers[key]
-		if isIgnored || !exclusive && !l.Ours() {
-			continue
-		}
-		byIndex[l.Index] = l
-		hasBridge = hasBridge || l.Kind == string(datapath.Bridge)
-	}
-
-	names := map[int32]string{}
-	for i, l := range byIndex {
-		names[i] = l.Name
-		if err := r.addLink(ns, h.Conn, l, byIndex); err != nil {
-			return err
-		}
-	}
-	if len(names) == 0 {
+	links := r.selectLinks(ns, all, exclusive)
+	if len(links) == 0 {
 		return nil
 	}
 
-	if err := r.readAddresses(ns, h.Conn, byIndex, exclusive); err != nil {
+	names := map[int32]string{}
+	hasBridge := false
+	for index, link := range links {
+		names[index] = link.Name
+		hasBridge = hasBridge || link.Kind == string(datapath.Bridge)
+		if err := r.addLink(ns, n.Conn, link, links); err != nil {
+			return err
+		}
+	}
+
+	if err := r.readAddresses(ns, n.Conn, links, exclusive); err != nil {
 		return err
 	}
-	if err := r.readNeighbors(ns, h.Conn, names, exclusive); err != nil {
+	if err := r.readNeighbors(ns, n.Conn, names, exclusive); err != nil {
 		return err
 	}
 	if exclusive {
-		if err := r.readShapers(ns, h.Conn, links); err != nil {
+		if err := r.readShapers(ns, n.Conn, all); err != nil {
 			return err
 		}
-		if err := r.readSourceGuards(ns, h); err != nil {
+		if err := r.readSourceGuards(ns, n); err != nil {
 			return err
 		}
 	}
@@ -181,76 +172,105 @@ func (r *reader) readNS(ns datapath.NS, h *namespace, exclusive bool) error {
 	if !hasBridge {
 		return nil
 	}
-	return r.readFDB(ns, h.Conn, byIndex)
+	return r.readFDB(ns, n.Conn, links)
 }
 
-// readAddresses reads the addresses of links, and heddle's routes through them. Unless all is set,
-// it reads only the addresses that are desired or that heddle added.
+// selectLinks returns the links that readNS reports, by index. The peers of desired veths are not
+// among them, because they are read with their other end.
+func (r *reader) selectLinks(ns datapath.NS, all []rtnl.Link, exclusive bool) map[int32]rtnl.Link {
+	selected := map[int32]rtnl.Link{}
+	for _, link := range all {
+		isBuiltIn := link.Kind == "" || fallbackDevices[link.Name]
+		isPeer := r.want.peers[datapath.LinkKey{NS: ns, Name: link.Name}]
+		if isBuiltIn || isPeer {
+			continue
+		}
+		if exclusive || link.Ours() {
+			selected[link.Index] = link
+		}
+	}
+	return selected
+}
+
+// readAddresses reads the addresses of links, and heddle's routes through them. Unless exclusive is
+// set, it reads only the addresses that are desired or that heddle added.
 //
 // A desired address counts as missing if its connected route is gone, because its subnet is then
 // unreachable.
 func (r *reader) readAddresses(
-	ns datapath.NS, h *rtnl.Conn, links map[int32]rtnl.Link, all bool,
+	ns datapath.NS, conn *rtnl.Conn, links map[int32]rtnl.Link, exclusive bool,
 ) error {
-	connected, err := r.readRoutes(ns, h, links)
+	connected, err := r.readRoutes(ns, conn, links)
 	if err != nil {
 		return err
 	}
 
-	rows, err := h.Addresses()
+	rows, err := conn.Addresses()
 	for _, row := range rows {
 		link := links[row.Index]
-		a := datapath.Address{NS: ns, Link: link.Name, Prefix: row.Prefix}
-		wanted := r.want.addresses[a.Key()]
-		lost := wanted && link.Up && !a.Prefix.IsSingleIP() &&
-			!connected[subnet{row.Index, a.Prefix.Masked()}]
-		if a.Link != "" && !lost && (all || row.Ours() || wanted) {
-			r.state.Addresses[a.Key()] = a
+		if link.Name == "" {
+			continue
+		}
+		addr := datapath.Address{NS: ns, Link: link.Name, Prefix: row.Prefix}
+		isDesired := r.want.addresses[addr.Key()]
+
+		needsRoute := isDesired && link.Up && !addr.Prefix.IsSingleIP()
+		if needsRoute && !connected[connectedRoute{link: row.Index, prefix: addr.Prefix.Masked()}] {
+			continue
+		}
+		if exclusive || row.Ours() || isDesired {
+			r.state.Addresses[addr.Key()] = addr
 		}
 	}
 	return err
 }
 
-// subnet identifies a connected route.
-type subnet struct {
+// connectedRoute is the route that the kernel adds for the subnet of an address.
+type connectedRoute struct {
 	link   int32
 	prefix netip.Prefix
 }
 
 // readRoutes reads heddle's routes through links, and returns their connected routes.
 func (r *reader) readRoutes(
-	ns datapath.NS, h *rtnl.Conn, links map[int32]rtnl.Link,
-) (connected map[subnet]bool, err error) {
-	all, err := h.Routes()
-	connected = map[subnet]bool{}
-	for i := range all {
-		link := links[all[i].Link]
-		if row, ok := all[i].Row(ns, link.Name); ok {
+	ns datapath.NS, conn *rtnl.Conn, links map[int32]rtnl.Link,
+) (connected map[connectedRoute]bool, err error) {
+	routes, err := conn.Routes()
+	connected = map[connectedRoute]bool{}
+	for i := range routes {
+		route := &routes[i]
+		link := links[route.Link]
+		if row, ours := route.Row(ns, link.Name); ours {
 			r.state.Routes[row.Key()] = row
 		}
-		if all[i].Connected() {
-			connected[subnet{link.Index, all[i].Prefix}] = true
+		if route.Connected() {
+			connected[connectedRoute{link: link.Index, prefix: route.Prefix}] = true
 		}
 	}
 	return connected, err
 }
 
-// readNeighbors reads permanent neighbour entries: all of them, or only the desired ones.
+// readNeighbors reads the permanent neighbor entries of links. Unless exclusive is set, it reads only
+// the desired ones.
 func (r *reader) readNeighbors(
-	ns datapath.NS, h *rtnl.Conn, names map[int32]string, all bool,
+	ns datapath.NS, conn *rtnl.Conn, linkNames map[int32]string, exclusive bool,
 ) error {
-	var rows []datapath.Neighbor
-	restart := func() { rows = rows[:0] }
-	err := h.EachNeighbor(restart, func(n datapath.Neighbor, link int32, permanent bool) {
-		n.NS, n.Link = ns, names[link]
-		if n.Link != "" && permanent && (all || r.want.neighbors[n.Key()]) {
-			rows = append(rows, n)
+	var found []datapath.Neighbor
+	restart := func() { found = found[:0] }
+	err := conn.EachNeighbor(restart, func(neighbor datapath.Neighbor, link int32, permanent bool) {
+		neighbor.NS = ns
+		neighbor.Link = linkNames[link]
+		if neighbor.Link == "" || !permanent {
+			return
+		}
+		if exclusive || r.want.neighbors[neighbor.Key()] {
+			found = append(found, neighbor)
 		}
 	})
 
-	for _, n := range rows {
-		r.state.Neighbors[n.Key()] = n
-		r.state.LastMAC[n.Key()] = n.MAC
+	for _, neighbor := range found {
+		r.state.Neighbors[neighbor.Key()] = neighbor
+		r.state.LastMAC[neighbor.Key()] = neighbor.MAC
 	}
 	return err
 }
@@ -258,43 +278,54 @@ func (r *reader) readNeighbors(
 // fdbParts are the two parts of a remote FDB entry: the bridge's (master) and the VXLAN device's
 // (self).
 type fdbParts struct {
-	master bool
-	self   int // number of destinations
-	vtep   netip.Addr
+	hasMaster    bool
+	destinations int // of the VXLAN device's part
+	vtep         netip.Addr
 }
 
 // readFDB reads the static entries of bridges and the entries of VXLAN devices, and joins them.
-func (r *reader) readFDB(ns datapath.NS, h *rtnl.Conn, links map[int32]rtnl.Link) error {
+func (r *reader) readFDB(ns datapath.NS, conn *rtnl.Conn, links map[int32]rtnl.Link) error {
 	found := map[datapath.FDBKey]fdbParts{}
-	err := h.EachFDBRow(func() { clear(found) }, func(row rtnl.FDBRow) {
-		l, known := links[row.Index]
-		if !known {
+	restart := func() { clear(found) }
+	err := conn.EachFDBRow(restart, func(row rtnl.FDBRow) {
+		link, ok := links[row.Index]
+		if !ok {
 			return
 		}
-		key := datapath.FDBEntry{NS: ns, Link: l.Name, MAC: row.MAC, VTEP: row.VTEP}.Key()
-		e := found[key]
+
+		key := datapath.FDBEntry{NS: ns, Link: link.Name, MAC: row.MAC, VTEP: row.VTEP}.Key()
+		parts := found[key]
 		switch {
-		case row.Self && l.Kind == string(datapath.VXLAN):
-			e.self++
-			e.vtep = row.VTEP
+		case row.Self && link.Kind == string(datapath.VXLAN):
+			parts.destinations++
+			parts.vtep = row.VTEP
 		case row.Static:
-			e.master = true
+			parts.hasMaster = true
 		default:
 			return // the bridge's own addresses and other kernel entries
 		}
-		found[key] = e
+		found[key] = parts
 	})
 
-	for key, e := range found {
-		f := datapath.FDBEntry{NS: ns, Link: key.Link, MAC: key.MAC}
-		switch {
-		case e.self == 1 && e.master, key.VTEP.IsValid():
-			f.VTEP = e.vtep
-		case e.self > 0 ||
-			r.state.Links[datapath.LinkKey{NS: ns, Name: key.Link}].Kind == datapath.VXLAN:
-			f.VTEP = datapath.IncompleteVTEP
-		}
-		r.state.FDB[key] = f
+	for key, parts := range found {
+		r.state.FDB[key] = r.joinFDB(ns, key, parts)
 	}
 	return err
+}
+
+// joinFDB returns the entry that consists of parts. A remote entry that lacks a part, or has too many
+// destinations, gets datapath.IncompleteVTEP.
+func (r *reader) joinFDB(ns datapath.NS, key datapath.FDBKey, parts fdbParts) datapath.FDBEntry {
+	entry := datapath.FDBEntry{NS: ns, Link: key.Link, MAC: key.MAC}
+	isComplete := parts.destinations == 1 && parts.hasMaster
+	if isComplete || key.VTEP.IsValid() {
+		entry.VTEP = parts.vtep
+		return entry
+	}
+
+	isOnVXLAN := r.state.Links[datapath.LinkKey{NS: ns, Name: key.Link}].Kind == datapath.VXLAN
+	if parts.destinations > 0 || isOnVXLAN {
+		entry.VTEP = datapath.IncompleteVTEP
+	}
+	return entry
 }

@@ -6,21 +6,25 @@ import "github.com/heddle-net/heddle/datapath"
 // workload has IPv6 disabled there. They are neither drift nor an error, and the first read after
 // the workload enables IPv6 restores them.
 func (r *reader) tolerateDisabledIPv6(want *datapath.Config) {
-	disabled := func(at datapath.LinkKey) bool {
-		h, err := r.k.openNamespace(at.NS)
-		return err == nil && h.HasDisabledIPv6(at.Name)
-	}
-
-	for _, a := range want.Addresses {
-		if _, exists := r.state.Addresses[a.Key()]; !exists && a.Prefix.Addr().Is6() && disabled(a.At()) {
-			r.state.Addresses[a.Key()] = a
+	for _, addr := range want.Addresses {
+		_, exists := r.state.Addresses[addr.Key()]
+		if !exists && addr.Prefix.Addr().Is6() && r.hasDisabledIPv6(addr.At()) {
+			r.state.Addresses[addr.Key()] = addr
 		}
 	}
 
 	for _, route := range want.Routes {
 		_, exists := r.state.Routes[route.Key()]
-		if !exists && !route.WithLink && route.Prefix.Addr().Is6() && disabled(route.At()) {
+		if exists || route.WithLink {
+			continue
+		}
+		if route.Prefix.Addr().Is6() && r.hasDisabledIPv6(route.At()) {
 			r.state.Routes[route.Key()] = route
 		}
 	}
+}
+
+func (r *reader) hasDisabledIPv6(link datapath.LinkKey) bool {
+	n, err := r.k.openNamespace(link.NS)
+	return err == nil && n.HasDisabledIPv6(link.Name)
 }

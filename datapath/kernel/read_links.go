@@ -15,42 +15,61 @@ var fallbackDevices = map[string]bool{
 	"ip6tnl0": true, "ip6gre0": true, "ip_vti0": true, "ip6_vti0": true,
 }
 
+// observedLink returns the attributes that links of all kinds have.
+func observedLink(ns datapath.NS, link rtnl.Link) datapath.Link {
+	return datapath.Link{
+		NS:    ns,
+		Name:  link.Name,
+		Owner: link.Owner(),
+		Kind:  datapath.Kind(link.Kind),
+		MAC:   link.MAC,
+		MTU:   link.MTU,
+	}
+}
+
+// observedPeer returns the attributes of peer, which has the namespace and name of want.
+func observedPeer(want datapath.Peer, peer rtnl.Link) datapath.Peer {
+	return datapath.Peer{NS: want.NS, Name: want.Name, MAC: peer.MAC, MTU: peer.MTU, Owner: peer.Owner()}
+}
+
+// arePeers reports whether two links name each other as their peer.
+func arePeers(a, b rtnl.Link) bool { return a.Index == b.Peer && a.Peer == b.Index }
+
 // addLink adds a link to the observed state, with the attributes of its kind.
 func (r *reader) addLink(
-	ns datapath.NS, h *rtnl.Conn, l rtnl.Link, byIndex map[int32]rtnl.Link,
+	ns datapath.NS, conn *rtnl.Conn, link rtnl.Link, byIndex map[int32]rtnl.Link,
 ) error {
-	row := datapath.LinkState{Up: l.Up, Link: datapath.Link{
-		NS: ns, Name: l.Name, Owner: l.Owner(), Kind: datapath.Kind(l.Kind), MAC: l.MAC, MTU: l.MTU,
-		Master: byIndex[l.Master].Name, VXLAN: l.VXLAN,
-	}}
-	if l.Master != 0 {
-		row.Port = l.Port
+	row := datapath.LinkState{Link: observedLink(ns, link), Up: link.Up}
+	row.Master = byIndex[link.Master].Name
+	row.VXLAN = link.VXLAN
+	if link.Master != 0 {
+		row.Port = link.Port
 	}
 
 	switch row.Kind {
 	case datapath.VLAN, datapath.Macvlan, datapath.IPvlan:
-		r.readChild(&row.Link, l)
+		r.readChild(&row.Link, link)
 		row.Up = row.Up || !row.HandoverAddrs.IsEmpty()
 	case datapath.VXLAN:
-		if err := r.findUnderlay(h, l, &row.Link); err != nil {
+		if err := r.findUnderlay(conn, link, &row.Link); err != nil {
 			return err
 		}
 	case datapath.WireGuard:
-		if err := r.readWireGuard(h, &row); err != nil {
+		if err := r.readWireGuard(conn, &row); err != nil {
 			return err
 		}
 	case datapath.Tap:
-		if err := r.readTap(h, l, &row.Link); err != nil {
+		if err := r.readTap(conn, link, &row.Link); err != nil {
 			return err
 		}
 	case datapath.Veth:
 		if want := r.want.links[row.Key()]; want != nil && want.Kind == datapath.Veth {
-			if err := r.readPeer(&row, want.Peer, l); err != nil {
+			if err := r.readPeer(&row, want.Peer, link); err != nil {
 				return err
 			}
 		}
 		if row.Peer.Name == "" {
-			r.stray[row.Key()] = l
+			r.stray[row.Key()] = link
 		}
 	}
 
@@ -59,14 +78,15 @@ func (r *reader) addLink(
 }
 
 // readTap fills in a tap's attributes, including its veth if it redirects to the desired one.
-func (r *reader) readTap(h *rtnl.Conn, l rtnl.Link, row *datapath.Link) error {
-	row.Tap = l.Tap
+func (r *reader) readTap(conn *rtnl.Conn, link rtnl.Link, row *datapath.Link) error {
+	row.Tap = link.Tap
 	want := r.want.links[row.Key()]
 	if want == nil || want.Kind != datapath.Tap {
 		return nil
 	}
-	joined, err := h.RedirectsBothWays(l, want.Tap.Redirect)
-	if joined {
+
+	redirects, err := conn.RedirectsBothWays(link, want.Tap.Redirect)
+	if redirects {
 		row.Tap.Redirect = want.Tap.Redirect
 	}
 	return err
@@ -76,11 +96,11 @@ func (r *reader) readTap(h *rtnl.Conn, l rtnl.Link, row *datapath.Link) error {
 var unknownUnderlay = datapath.NS{Path: "elsewhere"}
 
 // findUnderlay fills in the namespace that a VXLAN device uses as its underlay.
-func (r *reader) findUnderlay(h *rtnl.Conn, l rtnl.Link, row *datapath.Link) error {
+func (r *reader) findUnderlay(conn *rtnl.Conn, link rtnl.Link, row *datapath.Link) error {
 	row.VXLAN.Underlay = unknownUnderlay
-	candidates := []datapath.NS{{}}
-	if want := r.want.links[row.Key()]; want != nil && want.VXLAN.Underlay != (datapath.NS{}) {
-		candidates = []datapath.NS{want.VXLAN.Underlay, {}}
+	candidates := []datapath.NS{hostNS}
+	if want := r.want.links[row.Key()]; want != nil && want.VXLAN.Underlay != hostNS {
+		candidates = []datapath.NS{want.VXLAN.Underlay, hostNS}
 	}
 
 	for _, ns := range candidates {
@@ -88,7 +108,7 @@ func (r *reader) findUnderlay(h *rtnl.Conn, l rtnl.Link, row *datapath.Link) err
 		if err != nil {
 			continue // the underlay is gone
 		}
-		isOver, err := h.HasPeerIn(l, underlay.File)
+		isOver, err := conn.HasPeerIn(link, underlay.File)
 		if err != nil {
 			return err
 		}
@@ -107,7 +127,7 @@ func (r *reader) readPeer(row *datapath.LinkState, want datapath.Peer, port rtnl
 		return nil
 	}
 
-	h, err := r.k.openNamespace(want.NS)
+	n, err := r.k.openNamespace(want.NS)
 	if datapath.FaultOf(err) != "" || errors.Is(err, unix.ENOENT) {
 		return nil // recreating the link reports the cause, or creates the namespace first
 	}
@@ -115,7 +135,7 @@ func (r *reader) readPeer(row *datapath.LinkState, want datapath.Peer, port rtnl
 		return err
 	}
 
-	peer, err := h.LinkByName(want.Name)
+	peer, err := n.LinkByName(want.Name)
 	if errors.Is(err, unix.ENODEV) {
 		return nil
 	}
@@ -123,22 +143,22 @@ func (r *reader) readPeer(row *datapath.LinkState, want datapath.Peer, port rtnl
 		return err
 	}
 
-	isOtherEnd := peer.Kind == string(datapath.Veth) && peer.Index == port.Peer && peer.Peer == port.Index
+	isOtherEnd := peer.Kind == string(datapath.Veth) && arePeers(peer, port)
 	isOurs := peer.Ours() || peer.MAC == want.MAC
 	if !isOtherEnd || !isOurs {
 		return nil
 	}
 
-	row.Peer = datapath.Peer{
-		NS: want.NS, Name: want.Name, MAC: peer.MAC, MTU: peer.MTU, Owner: peer.Owner(),
-	}
+	row.Peer = observedPeer(want, peer)
 	row.Up = row.Up && peer.Up
 
-	err = r.readAddresses(want.NS, h.Conn, map[int32]rtnl.Link{peer.Index: peer}, false)
-	if err != nil || !r.want.resolved[want.Key()] {
+	if err := r.readAddresses(want.NS, n.Conn, map[int32]rtnl.Link{peer.Index: peer}, false); err != nil {
 		return err
 	}
-	return r.readNeighbors(want.NS, h.Conn, map[int32]string{peer.Index: peer.Name}, false)
+	if !r.want.hasNeighbors[want.Key()] {
+		return nil
+	}
+	return r.readNeighbors(want.NS, n.Conn, map[int32]string{peer.Index: peer.Name}, false)
 }
 
 // matchStrayPeers finds stray veths whose peer occupies the name of a desired interface, so that
@@ -152,23 +172,20 @@ func (r *reader) matchStrayPeers() {
 		if want.Kind != datapath.Veth || r.state.Links[key].Peer.Name != "" {
 			continue
 		}
-		h, err := r.k.openNamespace(want.Peer.NS)
+		n, err := r.k.openNamespace(want.Peer.NS)
 		if err != nil {
 			continue // creating the link reports the cause
 		}
-		peer, err := h.LinkByName(want.Peer.Name)
+		peer, err := n.LinkByName(want.Peer.Name)
 		if err != nil || !peer.Ours() {
 			continue
 		}
 
-		for stray, port := range r.stray {
-			if peer.Index == port.Peer && peer.Peer == port.Index {
-				row := r.state.Links[stray]
-				row.Peer = datapath.Peer{
-					NS: want.Peer.NS, Name: want.Peer.Name, MAC: peer.MAC, MTU: peer.MTU,
-					Owner: peer.Owner(),
-				}
-				r.state.Links[stray] = row
+		for strayKey, port := range r.stray {
+			if arePeers(peer, port) {
+				row := r.state.Links[strayKey]
+				row.Peer = observedPeer(want.Peer, peer)
+				r.state.Links[strayKey] = row
 			}
 		}
 	}

@@ -13,8 +13,8 @@ const rejectAfterTime = 180 * time.Second
 
 // readWireGuard fills in a WireGuard device and reads its peers. A device whose process does not
 // respond is reported as a plain tun device, so that it is recreated.
-func (r *reader) readWireGuard(h *rtnl.Conn, row *datapath.LinkState) error {
-	client, err := h.WireGuard(r.k.wireguard)
+func (r *reader) readWireGuard(conn *rtnl.Conn, row *datapath.LinkState) error {
+	client, err := conn.WireGuard(r.k.wireGuardCommand)
 	if err != nil {
 		return err
 	}
@@ -25,13 +25,16 @@ func (r *reader) readWireGuard(h *rtnl.Conn, row *datapath.LinkState) error {
 	}
 
 	row.WireGuard = datapath.WireGuardAttr{
-		Key: datapath.PrivateKey(device.PrivateKey), Port: uint16(device.ListenPort),
+		Key:  datapath.PrivateKey(device.PrivateKey),
+		Port: uint16(device.ListenPort),
 	}
+
 	for i := range device.Peers {
-		p := datapath.WGPeerState{WGPeer: wireguard.ParsePeer(row.NS, row.Name, &device.Peers[i])}
-		p.Owner = row.Owner
-		p.Live = time.Since(device.Peers[i].LastHandshakeTime) < rejectAfterTime
-		r.state.WGPeers[p.ID()] = p
+		peer := &device.Peers[i]
+		state := datapath.WGPeerState{WGPeer: wireguard.ParsePeer(row.NS, row.Name, peer)}
+		state.Owner = row.Owner
+		state.Live = time.Since(peer.LastHandshakeTime) < rejectAfterTime
+		r.state.WGPeers[state.ID()] = state
 	}
 	return nil
 }

@@ -13,26 +13,37 @@ import (
 // readParents reads the parents of the desired links. It must run before the links are read.
 func (r *reader) readParents() error {
 	for _, want := range r.want.links {
-		at := want.Child.Parent
-		if _, known := r.parents[at]; known || at.Name == "" {
+		key := want.Child.Parent
+		if _, isRead := r.parents[key]; isRead || key.Name == "" {
 			continue
 		}
 
-		var parent rtnl.Link
-		h, err := r.k.openNamespace(at.NS)
-		if err == nil {
-			parent, err = h.LinkByName(at.Name)
+		parent, err := r.k.linkByKey(key)
+		isMissing := errors.Is(err, unix.ENODEV) || errors.Is(err, unix.ENOENT)
+		if err != nil && !isMissing {
+			return fmt.Errorf("failed to read link %s: %w", key.Name, err)
 		}
-		if err != nil && !errors.Is(err, unix.ENODEV) && !errors.Is(err, unix.ENOENT) {
-			return fmt.Errorf("failed to read link %s: %w", at.Name, err)
-		}
+		r.parents[key] = parent
 
-		r.parents[at] = parent
-		if own := r.want.links[at]; own == nil || own.Kind == datapath.VLAN {
-			r.state.Parents[at] = datapath.Parent{Index: parent.Index, MTU: parent.MTU, MAC: parent.MAC, Up: parent.Up}
+		if wantParent := r.want.links[key]; wantParent == nil || wantParent.Kind == datapath.VLAN {
+			r.state.Parents[key] = datapath.Parent{
+				Index: parent.Index,
+				MTU:   parent.MTU,
+				MAC:   parent.MAC,
+				Up:    parent.Up,
+			}
 		}
 	}
 	return nil
+}
+
+// linkByKey opens a link's namespace and looks the link up.
+func (k *Kernel) linkByKey(key datapath.LinkKey) (rtnl.Link, error) {
+	n, err := k.openNamespace(key.NS)
+	if err != nil {
+		return rtnl.Link{}, err
+	}
+	return n.LinkByName(key.Name)
 }
 
 // readWorkloadLinks reads heddle's links in workload namespaces.
@@ -40,21 +51,19 @@ func (r *reader) readWorkloadLinks() error {
 	r.findLeftoverLinks()
 	for key, want := range r.want.links {
 		// readNS has already read the links in the host's namespace.
-		if want.InWorkload() && key.NS != (datapath.NS{}) {
+		if want.InWorkload() && key.NS != hostNS {
 			r.k.leftoverLinks[key] = true
 		}
 	}
 
 	for key := range r.k.leftoverLinks {
 		exists, err := r.readWorkloadLink(key)
-		// Recreating the link reports the cause, or creates the namespace first.
-		if datapath.FaultOf(err) != "" || errors.Is(err, unix.ENOENT) {
-			exists, err = false, nil
-		}
-		if err != nil {
+		isUnavailable := datapath.FaultOf(err) != "" || errors.Is(err, unix.ENOENT)
+		if err != nil && !isUnavailable {
 			return fmt.Errorf("failed to read link %s in %s: %w", key.Name, key.NS, err)
 		}
-		if !exists {
+		// If it is unavailable, recreating the link reports the cause, or creates the namespace first.
+		if isUnavailable || !exists {
 			delete(r.k.leftoverLinks, key)
 		}
 	}
@@ -70,33 +79,36 @@ func (r *reader) readWorkloadLinks() error {
 // readWorkloadLink reads one of heddle's links in a workload's namespace, and reports whether the
 // link or its source guard exists.
 func (r *reader) readWorkloadLink(key datapath.LinkKey) (exists bool, err error) {
-	h, err := r.k.openNamespace(key.NS)
+	n, err := r.k.openNamespace(key.NS)
 	if err != nil {
 		return false, err
 	}
-	if err := r.readSourceGuards(key.NS, h); err != nil {
+	if err := r.readSourceGuards(key.NS, n); err != nil {
 		return false, err
 	}
-	_, exists = r.state.SourceGuards[key]
+	_, hasGuard := r.state.SourceGuards[key]
 
-	l, err := h.LinkByName(key.Name)
-	if errors.Is(err, unix.ENODEV) || err == nil && !l.Ours() {
-		return exists, nil
+	link, err := n.LinkByName(key.Name)
+	if errors.Is(err, unix.ENODEV) {
+		return hasGuard, nil
 	}
 	if err != nil {
 		return true, err
 	}
+	if !link.Ours() {
+		return hasGuard, nil
+	}
 
-	if err := r.addLink(key.NS, h.Conn, l, nil); err != nil {
+	if err := r.addLink(key.NS, n.Conn, link, nil); err != nil {
 		return true, err
 	}
-	return true, r.readAddresses(key.NS, h.Conn, map[int32]rtnl.Link{l.Index: l}, false)
+	return true, r.readAddresses(key.NS, n.Conn, map[int32]rtnl.Link{link.Index: link}, false)
 }
 
 // readChild fills in the attributes that a link derives from its parent. A link whose parent has
 // been renamed is reported with the desired parent.
-func (r *reader) readChild(row *datapath.Link, l rtnl.Link) {
-	row.Child = l.Child
+func (r *reader) readChild(row *datapath.Link, link rtnl.Link) {
+	row.Child = link.Child
 	want := r.want.links[row.Key()]
 	if want == nil {
 		return
@@ -104,13 +116,16 @@ func (r *reader) readChild(row *datapath.Link, l rtnl.Link) {
 
 	row.HandoverAddrs = want.HandoverAddrs
 	parent := r.parents[want.Child.Parent]
-	if parent.Index == 0 || parent.Index == l.Peer {
+	isParentMissing := parent.Index == 0
+	if isParentMissing || parent.Index == link.Peer {
 		row.Child.Parent = want.Child.Parent
 	}
+
+	// A desired MAC or MTU of zero leaves the value to the kernel.
 	if want.MAC == (datapath.MAC{}) {
 		row.MAC = datapath.MAC{}
 	}
-	if want.MTU == 0 && (parent.Index == 0 || parent.MTU == l.MTU) {
+	if want.MTU == 0 && (isParentMissing || parent.MTU == link.MTU) {
 		row.MTU = 0
 	}
 }

@@ -31,6 +31,7 @@ const changeAge = 5 * time.Second
 func (c *changers) TakeChangers() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	maps.DeleteFunc(c.seen, func(_ string, at time.Time) bool { return time.Since(at) > changeAge })
 	names := slices.Sorted(maps.Keys(c.seen))
 	clear(c.seen)
@@ -42,6 +43,7 @@ func (c *changers) TakeChangers() []string {
 func (c *changers) note(m syscall.NetlinkMessage) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	port := m.Header.Pid
 	switch {
 	case nft.IsOurs(nft.TableOf(m)) && !c.tables.IsOwnPortID(port):

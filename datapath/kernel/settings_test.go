@@ -59,7 +59,7 @@ func TestSettingsAreRepairedAtOnce(t *testing.T) {
 	}
 	for ns, p := range resolver {
 		for _, s := range p.settings {
-			if s == noForwarding || s == sentinel6 {
+			if s == noForwardAll4 || s == sentinel6 {
 				continue // the administrator may change these
 			}
 			_, value := s.Cut()

@@ -15,35 +15,36 @@ func (k *Kernel) setTable(t datapath.Table) error {
 	if err != nil {
 		return err
 	}
-	c, err := k.nftConn(n)
+	conn, err := k.nftConn(n)
 	if err != nil {
 		return err
 	}
 
 	switch t := t.(type) {
 	case datapath.Policy:
-		return k.setPolicy(c, t)
+		return k.setPolicy(conn, t)
 	case datapath.PublishedPorts:
-		return c.SetPublishedPorts(t)
+		return conn.SetPublishedPorts(t)
 	case datapath.EgressIPs:
-		return c.SetEgressIPs(t, n.prefixes)
+		return conn.SetEgressIPs(t, n.prefixes)
 	case datapath.Allowlist:
 		k.recordUnderlay(t.NS)
 	}
-	_, err = c.SetTable(t)
+	_, err = conn.SetTable(t)
 	return err
 }
 
 func (k *Kernel) delTable(key datapath.TableKey) error {
-	if none := (datapath.EgressIPs{NS: key.NS}); key.Kind == none.Kind() { // its flows must end too
-		return k.setTable(none)
+	// The flows of egress IPs must end too, which writing an empty table does.
+	if empty := (datapath.EgressIPs{NS: key.NS}); key.Kind == empty.Kind() {
+		return k.setTable(empty)
 	}
 
-	c, err := k.openNftConn(key.NS)
+	conn, err := k.openNftConn(key.NS)
 	if err != nil {
 		return err
 	}
-	return c.DelTable(key)
+	return conn.DelTable(key)
 }
 
 // prefixes returns the namespace's own addresses.
@@ -64,11 +65,11 @@ func (k *Kernel) setSourceGuard(guard datapath.SourceGuard) error {
 		return err
 	}
 
-	c, err := k.nftConn(n)
+	conn, err := k.nftConn(n)
 	if err != nil {
 		return err
 	}
-	err = c.SetSourceGuard(guard)
+	err = conn.SetSourceGuard(guard)
 	if errors.Is(err, nft.ErrNoEgressHook) { // this kernel cannot have the guard
 		k.noEgressHook = true
 		return nil
@@ -84,6 +85,7 @@ func completeGuard(n *namespace, guard datapath.SourceGuard) (datapath.SourceGua
 		guard.ShaperIndex = link.Index
 		return guard, err
 	}
+
 	if guard.MAC != (datapath.MAC{}) {
 		return guard, nil
 	}
@@ -93,29 +95,29 @@ func completeGuard(n *namespace, guard datapath.SourceGuard) (datapath.SourceGua
 }
 
 func (k *Kernel) delSourceGuard(guard datapath.SourceGuard) error {
-	c, err := k.openNftConn(guard.NS)
+	conn, err := k.openNftConn(guard.NS)
 	if err != nil {
 		return err
 	}
-	return c.DelSourceGuard(guard.Link)
+	return conn.DelSourceGuard(guard.Link)
 }
 
 // Denied returns the result of nft.Tables.Denied for all underlays. It is safe for concurrent use.
 func (k *Kernel) Denied() (received, sent uint64, err error) {
-	if all := k.underlays.Load(); all != nil {
-		return k.Tables.Denied(*all...)
+	if underlays := k.underlays.Load(); underlays != nil {
+		return k.Tables.Denied(*underlays...)
 	}
 	return k.Tables.Denied()
 }
 
 // recordUnderlay records a namespace with a VTEP allowlist, for Denied.
 func (k *Kernel) recordUnderlay(ns datapath.NS) {
-	var all []datapath.NS
-	if known := k.underlays.Load(); known != nil {
-		all = *known
+	var underlays []datapath.NS
+	if stored := k.underlays.Load(); stored != nil {
+		underlays = *stored
 	}
-	if ns != (datapath.NS{}) && !slices.Contains(all, ns) {
-		all = append(slices.Clone(all), ns)
-		k.underlays.Store(&all)
+	if ns != hostNS && !slices.Contains(underlays, ns) {
+		underlays = append(slices.Clone(underlays), ns)
+		k.underlays.Store(&underlays)
 	}
 }

@@ -322,7 +322,7 @@ func TestSlowWireGuardProcessIsNotKilled(t *testing.T) {
 	f, err := netns.Open(n.dir.Path(datapathtest.Tunnels.Name), 0)
 	must(t, err)
 	defer f.Close()
-	tun, err := wireguard.Dial(f, n.wireguard)
+	tun, err := wireguard.Dial(f, n.wireGuardCommand)
 	must(t, err)
 	defer tun.Close()
 	tun.Idle = 500 * time.Millisecond

@@ -17,28 +17,29 @@ type Listening struct {
 }
 
 // Listening checks the resources that heddle needs to receive notifications.
-func (r *notifications) Listening() (l Listening, err error) {
-	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC)
-	l.Inotify = err
-	if err == nil {
+func (q *notifications) Listening() (limits Listening, err error) {
+	if fd, err := unix.InotifyInit1(unix.IN_CLOEXEC); err != nil {
+		limits.Inotify = err
+	} else {
 		unix.Close(fd)
 	}
 
-	s, err := netlink.Listen(unix.NETLINK_ROUTE)
+	socket, err := netlink.Listen(unix.NETLINK_ROUTE)
 	if err != nil {
-		return l, err
+		return limits, err
 	}
-	defer s.Close()
-	raw, err := s.SyscallConn()
+	defer socket.Close()
+	raw, err := socket.SyscallConn()
 	if err != nil {
-		return l, err
+		return limits, err
 	}
 
 	var optErr error
 	err = raw.Control(func(fd uintptr) {
-		l.Buffer, optErr = unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF)
+		limits.Buffer, optErr = unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF)
 	})
-	l.Buffer /= 2 // the kernel doubles the requested size
-	l.Wanted, l.Lost = netlink.NotificationBuffer, r.overruns.Load()
-	return l, errors.Join(err, optErr)
+	limits.Buffer /= 2 // the kernel doubles the requested size
+	limits.Wanted = netlink.NotificationBuffer
+	limits.Lost = q.overruns.Load()
+	return limits, errors.Join(err, optErr)
 }

@@ -42,15 +42,15 @@ type nsid struct {
 }
 
 // addNamespace assigns a namespace an ID in the host's namespace, unless it has one.
-func (a *foreignNamespaces) addNamespace(ns datapath.NS, file *os.File, inode uint64) error {
-	a.mu.Lock()
-	known := a.ids[ns].inode == inode
-	a.mu.Unlock()
-	if ns.Path == "" || known {
+func (f *foreignNamespaces) addNamespace(ns datapath.NS, file *os.File, inode uint64) error {
+	f.mu.Lock()
+	hasID := f.ids[ns].inode == inode
+	f.mu.Unlock()
+	if ns.Path == "" || hasID {
 		return nil
 	}
 
-	host, err := rtnl.Open(a.resolver.Path(datapath.NS{}), 0)
+	host, err := rtnl.Open(f.resolver.Path(hostNS), 0)
 	if err != nil {
 		return err
 	}
@@ -60,39 +60,40 @@ func (a *foreignNamespaces) addNamespace(ns datapath.NS, file *os.File, inode ui
 		return err
 	}
 
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.ids == nil {
-		a.ids, a.byID = map[datapath.NS]nsid{}, map[uint32][]datapath.NS{}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.ids == nil {
+		f.ids = map[datapath.NS]nsid{}
+		f.byID = map[uint32][]datapath.NS{}
 	}
-	a.dropID(ns)
-	a.ids[ns] = nsid{id: id, inode: inode}
-	a.byID[id] = append(a.byID[id], ns)
+	f.dropID(ns)
+	f.ids[ns] = nsid{id: id, inode: inode}
+	f.byID[id] = append(f.byID[id], ns)
 	return nil
 }
 
 // notify calls the WatchRules callback, if there is one.
-func (a *foreignNamespaces) notify(ns datapath.NS, generation uint32, lost bool) {
-	a.mu.Lock()
-	changed := a.changed
-	a.mu.Unlock()
+func (f *foreignNamespaces) notify(ns datapath.NS, generation uint32, lost bool) {
+	f.mu.Lock()
+	changed := f.changed
+	f.mu.Unlock()
 	if changed != nil {
 		changed(ns, generation, lost)
 	}
 }
 
-func (a *foreignNamespaces) watch(changed func(ns datapath.NS, generation uint32, lost bool)) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.changed = changed
+func (f *foreignNamespaces) setCallback(changed func(ns datapath.NS, generation uint32, lost bool)) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.changed = changed
 }
 
 // find returns the namespace with the given ID. It prefers the newest, because the kernel reuses the
 // IDs of deleted namespaces.
-func (a *foreignNamespaces) find(id uint32) (datapath.NS, bool) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if all := a.byID[id]; len(all) > 0 {
+func (f *foreignNamespaces) find(id uint32) (datapath.NS, bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if all := f.byID[id]; len(all) > 0 {
 		return all[len(all)-1], true
 	}
 	return datapath.NS{}, false
@@ -100,22 +101,23 @@ func (a *foreignNamespaces) find(id uint32) (datapath.NS, bool) {
 
 // ForgetRules stops reporting changes in a namespace that no longer needs a balancer. It is safe
 // for concurrent use.
-func (a *foreignNamespaces) ForgetRules(ns datapath.NS) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.dropID(ns)
+func (f *foreignNamespaces) ForgetRules(ns datapath.NS) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.dropID(ns)
 }
 
 // dropID forgets a namespace's ID. The caller holds mu.
-func (a *foreignNamespaces) dropID(ns datapath.NS) {
-	n, known := a.ids[ns]
-	if !known {
+func (f *foreignNamespaces) dropID(ns datapath.NS) {
+	entry, ok := f.ids[ns]
+	if !ok {
 		return
 	}
-	delete(a.ids, ns)
-	a.byID[n.id] = slices.DeleteFunc(a.byID[n.id], func(o datapath.NS) bool { return o == ns })
-	if len(a.byID[n.id]) == 0 {
-		delete(a.byID, n.id)
+
+	delete(f.ids, ns)
+	f.byID[entry.id] = slices.DeleteFunc(f.byID[entry.id], func(other datapath.NS) bool { return other == ns })
+	if len(f.byID[entry.id]) == 0 {
+		delete(f.byID, entry.id)
 	}
 }
 
@@ -123,30 +125,31 @@ func (a *foreignNamespaces) dropID(ns datapath.NS) {
 // opened, until ctx ends. It passes the new generation, or 0 if heddle has just created the
 // namespace. If lost is set, notifications were lost and the other arguments have no meaning. Only
 // one call may run at a time.
-func (a *foreignNamespaces) WatchRules(
+func (f *foreignNamespaces) WatchRules(
 	ctx context.Context, changed func(ns datapath.NS, generation uint32, lost bool),
 ) error {
-	s, err := a.listenInAllNamespaces(unix.NETLINK_NETFILTER, unix.NFNLGRP_NFTABLES)
+	socket, err := f.listenInAllNamespaces(unix.NETLINK_NETFILTER, unix.NFNLGRP_NFTABLES)
 	if err != nil {
 		return fmt.Errorf("failed to watch nftables rules: %w", err)
 	}
-	defer context.AfterFunc(ctx, func() { s.Close() })()
-	defer s.Close()
+	defer context.AfterFunc(ctx, func() { socket.Close() })()
+	defer socket.Close()
 
-	a.watch(changed)
-	defer a.watch(nil)
-	lost := func() { a.notify(datapath.NS{}, 0, true) }
-	err = netlink.Receive(s, a.read, lost)
-	if ctx.Err() == nil {
-		return fmt.Errorf("failed to watch nftables rules: %w", err)
+	f.setCallback(changed)
+	defer f.setCallback(nil)
+
+	onLoss := func() { f.notify(datapath.NS{}, 0, true) }
+	err = netlink.Receive(socket, f.readRules, onLoss)
+	if ctx.Err() != nil {
+		return ctx.Err()
 	}
-	return ctx.Err()
+	return fmt.Errorf("failed to watch nftables rules: %w", err)
 }
 
 // watchLinks reports changes to links in foreign namespaces, and the removal of their addresses and
 // routes, until stop is called.
-func (a *foreignNamespaces) watchLinks() (stop func(), err error) {
-	s, err := a.listenInAllNamespaces(unix.NETLINK_ROUTE, unix.RTNLGRP_LINK,
+func (f *foreignNamespaces) watchLinks() (stop func(), err error) {
+	socket, err := f.listenInAllNamespaces(unix.NETLINK_ROUTE, unix.RTNLGRP_LINK,
 		unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV6_IFADDR,
 		unix.RTNLGRP_IPV4_ROUTE, unix.RTNLGRP_IPV6_ROUTE)
 	if err != nil {
@@ -157,86 +160,105 @@ func (a *foreignNamespaces) watchLinks() (stop func(), err error) {
 	go func() {
 		defer close(done)
 		// Receive returns when the socket is closed.
-		_ = netlink.Receive(s, a.readLinks, func() { a.queue.add(nil, true) })
+		_ = netlink.Receive(socket, f.readLinks, func() { f.queue.add(nil, true) })
 	}()
-	return func() { s.Close(); <-done }, nil
+
+	stop = func() {
+		socket.Close()
+		<-done
+	}
+	return stop, nil
 }
 
-func (a *foreignNamespaces) readLinks(messages []syscall.NetlinkMessage, oob []byte) {
+// readLinks queues the link changes and removals in a datagram from a foreign namespace.
+func (f *foreignNamespaces) readLinks(messages []syscall.NetlinkMessage, oob []byte) {
 	var events []datapath.Event
 	for _, m := range messages {
 		removal, isRemoval := decodeRemoval(m)
-		if !isRemoval && m.Header.Type != unix.RTM_NEWLINK && m.Header.Type != unix.RTM_DELLINK {
+		isLink := m.Header.Type == unix.RTM_NEWLINK || m.Header.Type == unix.RTM_DELLINK
+		if !isRemoval && !isLink {
 			continue
 		}
-		ns, known := a.originOf(oob)
-		if !known || ns.Inode == 0 { // the host's and heddle's namespaces have their own watchers
+		ns, ok := f.originOf(oob)
+		if !ok || ns.Inode == 0 { // the host's and heddle's namespaces have their own watchers
 			return
 		}
 
 		if isRemoval {
 			removal.NS = ns
 			events = append(events, removal)
-		} else if l := rtnl.ParseLink(m.Data); l.Kind != "" && m.Data[0] != unix.AF_BRIDGE {
-			events = append(events, linkEvent(ns, l, m.Header.Type == unix.RTM_DELLINK))
+			continue
+		}
+		link := rtnl.ParseLink(m.Data)
+		if link.Kind != "" && !isBridgeFamily(m.Data) {
+			events = append(events, linkEvent(ns, link, m.Header.Type == unix.RTM_DELLINK))
 		}
 	}
-	a.queue.add(events, false)
+	f.queue.add(events, false)
 }
 
 // listenInAllNamespaces opens a socket in the host's namespace that receives notifications from
 // every namespace that has an ID there.
-func (a *foreignNamespaces) listenInAllNamespaces(
+func (f *foreignNamespaces) listenInAllNamespaces(
 	protocol int, groups ...int,
-) (s *os.File, err error) {
-	err = a.resolver.Do(datapath.NS{}, func() (err error) {
-		s, err = netlink.Listen(protocol, groups...)
+) (socket *os.File, err error) {
+	err = f.resolver.Do(hostNS, func() (err error) {
+		socket, err = netlink.Listen(protocol, groups...)
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
 
-	raw, err := s.SyscallConn()
-	if err == nil {
-		cerr := raw.Control(func(fd uintptr) {
-			err = unix.SetsockoptInt(int(fd), unix.SOL_NETLINK, unix.NETLINK_LISTEN_ALL_NSID, 1)
-		})
-		err = errors.Join(cerr, err)
-	}
-	if err != nil {
-		s.Close()
+	if err := setListenAllNSID(socket); err != nil {
+		socket.Close()
 		return nil, fmt.Errorf("failed to listen in all namespaces: %w", err)
 	}
-	return s, nil
+	return socket, nil
 }
 
-// read reports the namespaces whose rules have a new generation.
-func (a *foreignNamespaces) read(messages []syscall.NetlinkMessage, oob []byte) {
+func setListenAllNSID(socket *os.File) error {
+	raw, err := socket.SyscallConn()
+	if err != nil {
+		return err
+	}
+
+	var optErr error
+	err = raw.Control(func(fd uintptr) {
+		optErr = unix.SetsockoptInt(int(fd), unix.SOL_NETLINK, unix.NETLINK_LISTEN_ALL_NSID, 1)
+	})
+	return errors.Join(err, optErr)
+}
+
+// readRules reports the namespaces whose rules have a new generation.
+func (f *foreignNamespaces) readRules(messages []syscall.NetlinkMessage, oob []byte) {
 	for _, m := range messages {
-		a.changers.note(m)
+		f.changers.note(m)
 		generation := nft.GenerationOf(m)
-		if ns, known := a.originOf(oob); known && generation != 0 {
-			a.notify(ns, generation, false)
+		if ns, ok := f.originOf(oob); ok && generation != 0 {
+			f.notify(ns, generation, false)
 		}
 	}
 }
 
 // originOf returns the namespace that a notification came from. One without an ID came from the
 // host's.
-func (a *foreignNamespaces) originOf(oob []byte) (ns datapath.NS, known bool) {
-	if id, has := nsidOf(oob); has {
-		return a.find(id)
+func (f *foreignNamespaces) originOf(oob []byte) (ns datapath.NS, ok bool) {
+	if id, hasID := nsidOf(oob); hasID {
+		return f.find(id)
 	}
-	return ns, true
+	return hostNS, true
 }
 
+// nsidSize is the size of a namespace ID in a control message.
+const nsidSize = 4
+
 // nsidOf returns the namespace ID in a notification's control messages.
-func nsidOf(oob []byte) (id uint32, has bool) {
+func nsidOf(oob []byte) (id uint32, ok bool) {
 	control, _ := syscall.ParseSocketControlMessage(oob) // the kernel's messages are well-formed
 	for _, c := range control {
-		if c.Header.Level == unix.SOL_NETLINK && c.Header.Type == unix.NETLINK_LISTEN_ALL_NSID &&
-			len(c.Data) >= 4 {
+		isNSID := c.Header.Level == unix.SOL_NETLINK && c.Header.Type == unix.NETLINK_LISTEN_ALL_NSID
+		if isNSID && len(c.Data) >= nsidSize {
 			return binary.NativeEndian.Uint32(c.Data), true
 		}
 	}

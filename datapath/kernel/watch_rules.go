@@ -9,15 +9,15 @@ import (
 // OpenBalancer opens the balancer of a namespace, and makes WatchRules report changes there from
 // now on. It is safe for concurrent use.
 func (k *Kernel) OpenBalancer(ns datapath.NS) (*nft.Balancer, error) {
-	b, err := k.Tables.OpenBalancer(ns)
+	balancer, err := k.Tables.OpenBalancer(ns)
 	if err != nil {
 		return nil, err
 	}
-	if err := k.addNamespace(ns, b.Namespace(), b.Inode()); err != nil {
-		b.Close()
+	if err := k.addNamespace(ns, balancer.Namespace(), balancer.Inode()); err != nil {
+		balancer.Close()
 		return nil, err
 	}
-	return b, nil
+	return balancer, nil
 }
 
 // Inode returns the inode of the namespace that is currently at the path of ns.

@@ -45,10 +45,23 @@ type watchedSettings struct {
 	settings []sysctl.Setting
 }
 
+// allSet reports whether every setting has its value, or does not exist in this kernel.
+func (w watchedSettings) allSet() (allSet bool, err error) {
+	isWrong := func(s sysctl.Setting) bool { return !s.IsSetOrAbsent() }
+	err = netns.Visit(w.file, func() error {
+		allSet = !slices.ContainsFunc(w.settings, isWrong)
+		return nil
+	})
+	return allSet, err
+}
+
 func newSettingsWatch(queue *notifications) *settingsWatch {
 	return &settingsWatch{
-		queue: queue, interval: settingsPollInterval, notified: wake.New(),
-		watched: map[datapath.NS]watchedSettings{}, suspect: map[datapath.NS]bool{},
+		queue:    queue,
+		interval: settingsPollInterval,
+		notified: wake.New(),
+		watched:  map[datapath.NS]watchedSettings{},
+		suspect:  map[datapath.NS]bool{},
 	}
 }
 
@@ -75,9 +88,9 @@ func (w *settingsWatch) watch(ns datapath.NS, next watchedSettings) {
 func (w *settingsWatch) add(ns datapath.NS, more ...sysctl.Setting) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if p, exists := w.watched[ns]; exists {
-		p.settings = append(slices.Clip(p.settings), more...)
-		w.watched[ns] = p
+	if watched, exists := w.watched[ns]; exists {
+		watched.settings = append(slices.Clip(watched.settings), more...)
+		w.watched[ns] = watched
 	}
 }
 
@@ -91,8 +104,8 @@ func (w *settingsWatch) forget(ns datapath.NS) {
 func (w *settingsWatch) lacks(ns datapath.NS, s sysctl.Setting) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	p, exists := w.watched[ns]
-	return exists && !slices.Contains(p.settings, s)
+	watched, exists := w.watched[ns]
+	return exists && !slices.Contains(watched.settings, s)
 }
 
 func (w *settingsWatch) close() {
@@ -114,8 +127,9 @@ func (w *settingsWatch) recheck(ns datapath.NS) {
 }
 
 func (w *settingsWatch) run() {
-	var settled <-chan time.Time
-	for poll := wake.Tick(w.interval); ; {
+	var settled <-chan time.Time // nil unless a notification is waiting
+	poll := wake.Tick(w.interval)
+	for {
 		select {
 		case <-w.stop:
 			return
@@ -136,15 +150,19 @@ func (w *settingsWatch) run() {
 func (w *settingsWatch) takeSuspects() []datapath.NS {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	defer clear(w.suspect)
-	return slices.Collect(maps.Keys(w.suspect))
+
+	suspects := slices.Collect(maps.Keys(w.suspect))
+	clear(w.suspect)
+	return suspects
 }
 
 // nextBatch returns the namespaces to poll, so that each has its turn.
-func (w *settingsWatch) nextBatch() (batch []datapath.NS) {
+func (w *settingsWatch) nextBatch() []datapath.NS {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.due = slices.DeleteFunc(w.due, func(ns datapath.NS) bool { return w.watched[ns].settings == nil })
+
+	isForgotten := func(ns datapath.NS) bool { return w.watched[ns].settings == nil }
+	w.due = slices.DeleteFunc(w.due, isForgotten)
 	if len(w.due) == 0 {
 		w.due = slices.SortedFunc(maps.Keys(w.watched), func(a, b datapath.NS) int {
 			return strings.Compare(a.Path, b.Path)
@@ -152,14 +170,15 @@ func (w *settingsWatch) nextBatch() (batch []datapath.NS) {
 	}
 
 	n := min(len(w.due), settingsPollBatch)
-	batch, w.due = slices.Clone(w.due[:n]), w.due[n:]
+	batch := slices.Clone(w.due[:n])
+	w.due = w.due[n:]
 	return batch
 }
 
 // report queues one event for each of the namespaces in which a setting has changed.
-func (w *settingsWatch) report(all []datapath.NS) {
+func (w *settingsWatch) report(namespaces []datapath.NS) {
 	var events []datapath.Event
-	for _, ns := range all {
+	for _, ns := range namespaces {
 		if !w.check(ns) {
 			events = append(events, datapath.SysctlEvent{NS: ns})
 		}
@@ -169,18 +188,15 @@ func (w *settingsWatch) report(all []datapath.NS) {
 
 // check reports whether all settings of a namespace are correct. If not, the namespace is no longer
 // watched until it has been repaired.
-func (w *settingsWatch) check(ns datapath.NS) (allSet bool) {
+func (w *settingsWatch) check(ns datapath.NS) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	p, exists := w.watched[ns]
+	watched, exists := w.watched[ns]
 	if !exists {
 		return true
 	}
 
-	err := netns.Visit(p.file, func() error {
-		allSet = !slices.ContainsFunc(p.settings, func(s sysctl.Setting) bool { return !s.IsSetOrAbsent() })
-		return nil
-	})
+	allSet, err := watched.allSet()
 	if err != nil {
 		return true // the namespace is being removed
 	}

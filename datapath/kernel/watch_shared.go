@@ -50,23 +50,26 @@ func (k *Kernel) share(w *watcher) (stop func(), err error) {
 }
 
 func (k *Kernel) listenShared() (*sharedListener, error) {
-	s, err := k.listenInAllNamespaces(unix.NETLINK_ROUTE, groups[unix.NETLINK_ROUTE]...)
+	socket, err := k.listenInAllNamespaces(unix.NETLINK_ROUTE, multicastGroups[unix.NETLINK_ROUTE]...)
 	if err != nil {
 		return nil, err
 	}
 
-	raw, _ := s.SyscallConn() // cannot fail for an open file
+	raw, _ := socket.SyscallConn() // cannot fail for an open file
 	l := &sharedListener{
-		socket:   s,
+		socket:   socket,
 		raw:      raw,
 		queue:    k.notifications,
 		watchers: map[uint32]*watcher{},
 		buf:      make([]byte, netlink.MaxNotificationSize),
-		oob:      make([]byte, unix.CmsgSpace(4)),
+		oob:      make([]byte, unix.CmsgSpace(nsidSize)),
 	}
 
 	l.reader.Go(func() {
-		for raw.Read(l.next) == nil { // until it is closed
+		for {
+			if err := raw.Read(l.next); err != nil {
+				return // closed
+			}
 		}
 	})
 	return l, nil
@@ -77,11 +80,15 @@ func (l *sharedListener) close() {
 	l.reader.Wait()
 }
 
+// add passes the notifications of the namespace with the given ID to w until remove is called.
 func (l *sharedListener) add(id uint32, w *watcher) (remove func()) {
 	// Drain the socket first: queued messages may be from an earlier namespace with this ID.
 	const maxDatagrams = 1 << 17 // more than the socket holds
 	_ = l.raw.Control(func(fd uintptr) {
-		for i := 0; i < maxDatagrams && l.next(fd); i++ {
+		for range maxDatagrams {
+			if more := l.next(fd); !more {
+				return
+			}
 		}
 	})
 
@@ -106,7 +113,7 @@ func (l *sharedListener) next(fd uintptr) (more bool) {
 	n, oobn, _, _, err := unix.Recvmsg(int(fd), l.buf, l.oob, 0)
 	switch err {
 	case nil:
-		if id, has := nsidOf(l.oob[:oobn]); has && l.watchers[id] != nil {
+		if id, ok := nsidOf(l.oob[:oobn]); ok && l.watchers[id] != nil {
 			messages, err := syscall.ParseNetlinkMessage(l.buf[:n])
 			l.lost = l.lost || err != nil
 			l.watchers[id].dispatch(messages)
@@ -114,7 +121,8 @@ func (l *sharedListener) next(fd uintptr) (more bool) {
 	case unix.ENOBUFS:
 		l.lost = true
 	case unix.EINTR:
-	default:
+		return true
+	default: // the socket is drained
 		l.queue.add(nil, l.lost)
 		l.lost = false
 		return false

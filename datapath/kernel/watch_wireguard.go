@@ -15,14 +15,14 @@ const wireGuardPollInterval = 10 * time.Second
 // startPollingWireGuard starts polling the namespace's WireGuard devices, if it has any. w.mu must
 // be held.
 func (w *watcher) startPollingWireGuard() {
-	if !w.polling && len(w.devices()) > 0 {
+	if !w.polling && len(w.wireGuardDevices()) > 0 {
 		w.polling = true
 		w.readers.Go(w.pollWireGuard)
 	}
 }
 
-// devices returns the names of the WireGuard devices. w.mu must be held.
-func (w *watcher) devices() (names []string) {
+// wireGuardDevices returns the names of the WireGuard devices. w.mu must be held.
+func (w *watcher) wireGuardDevices() (names []string) {
 	for _, l := range w.links {
 		if l.Kind == string(datapath.WireGuard) {
 			names = append(names, l.Name)
@@ -34,7 +34,7 @@ func (w *watcher) devices() (names []string) {
 // pollWireGuard reports the state of the WireGuard devices for as long as there are any. It reports
 // unchanged state too, because only the reconciler knows what it has repaired since.
 func (w *watcher) pollWireGuard() {
-	client, err := wireguard.Dial(w.file, w.command)
+	client, err := wireguard.Dial(w.file, w.wireGuardCommand)
 	if err != nil { // the periodic resync covers them
 		return
 	}
@@ -42,7 +42,7 @@ func (w *watcher) pollWireGuard() {
 
 	for {
 		w.mu.Lock()
-		names := w.devices()
+		names := w.wireGuardDevices()
 		w.polling = len(names) > 0
 		w.mu.Unlock()
 		if len(names) == 0 {
@@ -52,8 +52,8 @@ func (w *watcher) pollWireGuard() {
 		var events []datapath.Event
 		for _, name := range names {
 			event := datapath.WGEvent{Link: datapath.LinkKey{NS: w.ns, Name: name}}
-			if d, err := client.Device(name); err == nil {
-				event.WireGuard, event.Peers = wireguard.ParseDevice(w.ns, d)
+			if device, err := client.Device(name); err == nil {
+				event.WireGuard, event.Peers = wireguard.ParseDevice(w.ns, device)
 			}
 			events = append(events, event)
 		}

@@ -9,14 +9,16 @@ import (
 
 // SetEndpoints changes the endpoints of a WireGuard device's peers, outside the reconciler; see
 // datapath.WGPeer.Roams. choose returns a peer's new endpoint, or the zero value to keep it.
-func (k *Kernel) SetEndpoints(ns datapath.NS, link string, choose func(datapath.WGPeer) netip.AddrPort) error {
-	c, err := rtnl.Open(k.resolver.Path(ns), ns.Inode)
+func (k *Kernel) SetEndpoints(
+	ns datapath.NS, link string, choose func(datapath.WGPeer) netip.AddrPort,
+) error {
+	conn, err := rtnl.Open(k.resolver.Path(ns), ns.Inode)
 	if err != nil {
 		return err
 	}
-	defer c.Close()
+	defer conn.Close()
 
-	client, err := c.WireGuard(k.wireguard)
+	client, err := conn.WireGuard(k.wireGuardCommand)
 	if err != nil {
 		return err
 	}
