@@ -25,20 +25,20 @@ type Flow struct {
 	Index       int32
 }
 
-// Check returns nil if the rules certainly accept all packets of f. Otherwise, its error names the
+// Check returns nil if the rules certainly accept all packets of flow. Otherwise, its error names the
 // chain that may drop, limit, log or modify some of them, or that is not understood.
-func (r Ruleset) Check(f Flow) error {
+func (r Ruleset) Check(flow Flow) error {
 	for _, b := range r.bases {
-		if !b.seesDevice(f.Link) {
+		if !b.seesDevice(flow.Link) {
 			continue
 		}
 
-		o := follow(b, f.packetAt(b).evaluate)
-		if o.effect != "" {
-			return fmt.Errorf("firewall chain `%s` may %s %d/udp", o.effectIn, o.effect, f.Port)
+		result := follow(b, flow.packetAt(b).evaluate)
+		if result.effect != "" {
+			return fmt.Errorf("firewall chain `%s` may %s %d/udp", result.effectIn, result.effect, flow.Port)
 		}
-		if o.returns && b.dropsByPolicy {
-			return fmt.Errorf("firewall chain `%s` may drop %d/udp by its policy", b.chain, f.Port)
+		if result.returns && b.dropsByPolicy {
+			return fmt.Errorf("firewall chain `%s` may drop %d/udp by its policy", b.chain, flow.Port)
 		}
 	}
 	return nil

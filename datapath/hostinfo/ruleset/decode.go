@@ -58,13 +58,14 @@ const (
 // decodeExpressions decodes the expressions of a rule.
 func (t *tableReader) decodeExpressions(list attributes) (all []expression) {
 	var previous expression
-	for _, b := range netlink.Attributes(list) {
-		name, a := attributes(b).text(unix.NFTA_EXPR_NAME), attributes(b).get(unix.NFTA_EXPR_DATA)
-		if name == "lookup" && t.set(a.text(unix.NFTA_LOOKUP_SET)).stateful {
+	for _, item := range netlink.Attributes(list) {
+		name := attributes(item).text(unix.NFTA_EXPR_NAME)
+		data := attributes(item).get(unix.NFTA_EXPR_DATA)
+		if name == "lookup" && t.set(data.text(unix.NFTA_LOOKUP_SET)).stateful {
 			all = append(all, usesStatefulSet)
 		}
 
-		e := t.decode(name, a)
+		e := t.decode(name, data)
 		if comparesWithLoopback(previous, e) {
 			e = onLoopback{}
 		}
@@ -81,16 +82,19 @@ func comparesWithLoopback(first, second expression) bool {
 	const loopbackIndex = 1 // in every namespace
 
 	load, isMeta := first.(meta)
-	with, isCompare := second.(compare)
-	if !isMeta || !isCompare || with.from != load.to || with.op != unix.NFT_CMP_EQ {
+	comparison, isCompare := second.(compare)
+	if !isMeta || !isCompare {
+		return false
+	}
+	if comparison.from != load.to || comparison.op != unix.NFT_CMP_EQ {
 		return false
 	}
 
 	switch load.key {
 	case unix.NFT_META_IIF, unix.NFT_META_OIF:
-		return netlink.U32(with.data) == loopbackIndex
+		return netlink.U32(comparison.data) == loopbackIndex
 	case unix.NFT_META_IIFNAME, unix.NFT_META_OIFNAME:
-		return strings.HasPrefix(string(with.data), "lo\x00")
+		return strings.HasPrefix(string(comparison.data), "lo\x00")
 	}
 	return false
 }
@@ -184,7 +188,8 @@ func decodeConntrack(a attributes) expression {
 }
 
 func decodeFIB(a attributes) expression {
-	to, flags := a.register(unix.NFTA_FIB_DREG), a.u32(unix.NFTA_FIB_FLAGS)
+	to := a.register(unix.NFTA_FIB_DREG)
+	flags := a.u32(unix.NFTA_FIB_FLAGS)
 	byAddressOnly := flags == unix.NFTA_FIB_F_SADDR || flags == unix.NFTA_FIB_F_DADDR
 	if a.u32(unix.NFTA_FIB_RESULT) != unix.NFT_FIB_RESULT_ADDRTYPE || !byAddressOnly {
 		return opaque{to: to}
@@ -215,11 +220,14 @@ func (t *tableReader) decodeImmediate(a attributes) expression {
 }
 
 func (t *tableReader) decodeLookup(a attributes) expression {
-	from, s := a.register(unix.NFTA_LOOKUP_SREG), t.set(a.text(unix.NFTA_LOOKUP_SET))
-	switch {
-	case !a.has(unix.NFTA_LOOKUP_DREG):
-		return lookup{from: from, set: s, inverted: a.u32(unix.NFTA_LOOKUP_FLAGS)&unix.NFT_LOOKUP_F_INV != 0}
-	case a.u32(unix.NFTA_LOOKUP_DREG) == unix.NFT_REG_VERDICT:
+	from := a.register(unix.NFTA_LOOKUP_SREG)
+	s := t.set(a.text(unix.NFTA_LOOKUP_SET))
+
+	if isMap := a.has(unix.NFTA_LOOKUP_DREG); !isMap {
+		inverted := a.u32(unix.NFTA_LOOKUP_FLAGS)&unix.NFT_LOOKUP_F_INV != 0
+		return lookup{from: from, set: s, inverted: inverted}
+	}
+	if a.u32(unix.NFTA_LOOKUP_DREG) == unix.NFT_REG_VERDICT {
 		return verdictMap{from: from, set: s}
 	}
 	return opaque{to: a.register(unix.NFTA_LOOKUP_DREG)}
@@ -227,8 +235,8 @@ func (t *tableReader) decodeLookup(a attributes) expression {
 
 // decodeVerdict decodes a struct nft_data that holds a verdict.
 func (t *tableReader) decodeVerdict(data attributes) action {
-	v := data.get(unix.NFTA_DATA_VERDICT)
-	switch int32(v.u32(unix.NFTA_VERDICT_CODE)) {
+	verdict := data.get(unix.NFTA_DATA_VERDICT)
+	switch int32(verdict.u32(unix.NFTA_VERDICT_CODE)) {
 	case nfDrop:
 		return drops
 	case nfAccept:
@@ -238,9 +246,9 @@ func (t *tableReader) decodeVerdict(data attributes) action {
 	case unix.NFT_RETURN:
 		return action{kind: returnFromChain}
 	case unix.NFT_JUMP:
-		return action{kind: jump, target: t.chain(v.text(unix.NFTA_VERDICT_CHAIN))}
+		return action{kind: jump, target: t.chain(verdict.text(unix.NFTA_VERDICT_CHAIN))}
 	case unix.NFT_GOTO:
-		return action{kind: goTo, target: t.chain(v.text(unix.NFTA_VERDICT_CHAIN))}
+		return action{kind: goTo, target: t.chain(verdict.text(unix.NFTA_VERDICT_CHAIN))}
 	}
 	return queues("verdict") // the only other verdict that a rule can have
 }

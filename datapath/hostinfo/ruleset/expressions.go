@@ -21,6 +21,7 @@ type opaque struct{ to int }
 
 func (e opaque) eval(_ *packet, r *registers) tristate { return r.loadOpaque(e.to) }
 
+// immediate loads a constant.
 type immediate struct {
 	to   int
 	data []byte
@@ -28,6 +29,7 @@ type immediate struct {
 
 func (e immediate) eval(_ *packet, r *registers) tristate { return r.load(e.to, exact(e.data)) }
 
+// payload loads bytes from one of the packet's headers.
 type payload struct {
 	to           int
 	header       uint32
@@ -50,6 +52,7 @@ func (e payload) eval(p *packet, r *registers) tristate {
 	return r.load(e.to, value{data: header.data[e.offset:end], known: header.known[e.offset:end]})
 }
 
+// meta loads a property of the packet, such as its interface or its mark.
 type meta struct {
 	to  int
 	key uint32
@@ -100,6 +103,7 @@ type onLoopback struct{}
 
 func (onLoopback) eval(*packet, *registers) tristate { return no }
 
+// conntrack loads a property of the packet's connection.
 type conntrack struct {
 	to  int
 	key uint32
@@ -141,6 +145,7 @@ func (e addressType) eval(p *packet, r *registers) tristate {
 	return r.load(e.to, exact32(p.addressType(e.ofSource)))
 }
 
+// bitwise computes from&mask ^ xor.
 type bitwise struct {
 	from, to  int
 	mask, xor []byte // of equal length
@@ -157,6 +162,7 @@ func (e bitwise) eval(_ *packet, r *registers) tristate {
 	return r.load(e.to, v.followedBy(unknown(paddingAfter(len(e.mask)))))
 }
 
+// compare compares a register with a constant.
 type compare struct {
 	from int
 	op   uint32
@@ -178,6 +184,7 @@ func (e compare) eval(_ *packet, r *registers) tristate {
 	return maybe
 }
 
+// interval tests whether a register is in a closed interval.
 type interval struct {
 	from      int
 	low, high []byte
@@ -188,6 +195,7 @@ func (e interval) eval(_ *packet, r *registers) tristate {
 	return r.read(e.from, len(e.low)).within(e.low, e.high).invertedIf(e.inverted)
 }
 
+// lookup tests whether a register is in a set.
 type lookup struct {
 	from     int
 	set      *set
@@ -199,6 +207,7 @@ func (e lookup) eval(_ *packet, r *registers) tristate {
 	return found.invertedIf(e.inverted)
 }
 
+// verdictMap applies the verdict that a map holds for a register.
 type verdictMap struct {
 	from int
 	set  *set

@@ -79,7 +79,10 @@ type DroppingChain struct {
 // sorted by name.
 func (f Firewall) DroppingChains() (chains []DroppingChain) {
 	for _, b := range f.bases {
-		if b.hook != forward && (b.dropsByPolicy || follow(b, evaluateAny).drops) {
+		if b.hook == forward {
+			continue
+		}
+		if b.dropsByPolicy || follow(b, evaluateAny).drops {
 			chains = append(chains, DroppingChain{Chain: b.chain.String(), Out: b.direction() == outgoing})
 		}
 	}

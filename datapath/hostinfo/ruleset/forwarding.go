@@ -32,9 +32,10 @@ func (f Forwarding) problems(b base) []Problem {
 	var remedy Remedy
 	for _, inbound := range []bool{false, true} {
 		flow := forwardedFlow{Forwarding: f, inbound: inbound}
-		if o := follow(b, flow.evaluatorAt(b)); !o.mayPass(b) {
+		result := follow(b, flow.evaluatorAt(b))
+		if !result.mayPass(b) {
 			traffic = append(traffic, flow.describe())
-			remedy = remedy.then(allowForwarding(flow, b, o.droppedBy))
+			remedy = remedy.then(allowForwarding(flow, b, result.droppedBy))
 		}
 	}
 
@@ -68,13 +69,21 @@ func (f forwardedFlow) evaluatorAt(b base) ruleFunc {
 // packetAt returns the flow's first packet. A chain that sees both IP versions gets IPv4, because
 // many hosts have no IPv6.
 func (f forwardedFlow) packetAt(b base) *packet {
-	p := &packet{at: b, family: unix.NFPROTO_IPV4, protocol: unix.IPPROTO_TCP, anyPort: true, state: stateNew}
+	p := &packet{
+		at:       b,
+		family:   unix.NFPROTO_IPV4,
+		protocol: unix.IPPROTO_TCP,
+		anyPort:  true,
+		state:    stateNew,
+	}
 	pool := f.Pool4
 	if b.table.family == unix.NFPROTO_IPV6 {
-		p.family, pool = unix.NFPROTO_IPV6, f.Pool6
+		p.family = unix.NFPROTO_IPV6
+		pool = f.Pool6
 	}
 
-	uplink, outside := linkWithPrefix(f.Uplinks), exactLink(f.Outside.Name, f.Outside.Index)
+	uplink := linkWithPrefix(f.Uplinks)
+	outside := exactLink(f.Outside.Name, f.Outside.Index)
 	if f.inbound {
 		p.in, p.out = outside, uplink
 		p.destination = pool.Addr().Next()
@@ -89,7 +98,7 @@ func (f forwardedFlow) packetAt(b base) *packet {
 // comparesWith reports whether r compares something with a string that starts with prefix.
 func (r *rule) comparesWith(prefix string) bool {
 	return slices.ContainsFunc(r.expressions, func(e expression) bool {
-		with, ok := e.(compare)
-		return ok && strings.HasPrefix(string(with.data), prefix)
+		comparison, ok := e.(compare)
+		return ok && strings.HasPrefix(string(comparison.data), prefix)
 	})
 }

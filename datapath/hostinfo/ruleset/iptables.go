@@ -65,26 +65,43 @@ func (m match) is(name string, revision uint32, size int) bool {
 	return m.name == name && m.revision == revision && len(m.info) >= size
 }
 
+// The sizes that the structs of matches must have, up to the last field that is read.
+const (
+	udpInfoSize       = 9
+	tcpInfoSize       = 12
+	icmpInfoSize      = 4
+	multiportInfoSize = 48
+	addrtypeInfoSize  = 8
+	conntrackInfoSize = 152
+	markInfoSize      = 9
+)
+
 func (m match) eval(p *packet, _ *registers) tristate {
 	switch {
-	case m.is("udp", 0, 9) && p.protocol == unix.IPPROTO_UDP:
+	case m.is("udp", 0, udpInfoSize) && p.protocol == unix.IPPROTO_UDP:
 		return m.udp(p)
-	case m.is("tcp", 0, 12) && p.protocol == unix.IPPROTO_TCP:
+	case m.is("tcp", 0, tcpInfoSize) && p.protocol == unix.IPPROTO_TCP:
 		return m.tcp(p)
-	case m.is("icmp", 0, 4) && p.protocol == unix.IPPROTO_ICMP,
-		m.is("icmp6", 0, 4) && p.protocol == unix.IPPROTO_ICMPV6:
+	case m.is("icmp", 0, icmpInfoSize) && p.protocol == unix.IPPROTO_ICMP,
+		m.is("icmp6", 0, icmpInfoSize) && p.protocol == unix.IPPROTO_ICMPV6:
 		return m.icmp(p)
-	case m.is("multiport", 1, 48):
+	case m.is("multiport", 1, multiportInfoSize):
 		return m.multiport(p)
-	case m.is("addrtype", 1, 8):
+	case m.is("addrtype", 1, addrtypeInfoSize):
 		return m.addrtype(p)
-	case (m.is("conntrack", 2, 152) || m.is("conntrack", 3, 152)) && p.state != stateUnknown:
+	case m.is("conntrack", 2, conntrackInfoSize) && p.state != stateUnknown,
+		m.is("conntrack", 3, conntrackInfoSize) && p.state != stateUnknown:
 		return m.conntrack(p)
-	case m.is("mark", 1, 9) && p.unmarked:
-		const mark, inverted = 0, 8 // offsets
-		return tristateOf(m.u32(mark) == 0).invertedIf(m.info[inverted] != 0)
+	case m.is("mark", 1, markInfoSize) && p.unmarked:
+		return m.zeroMark()
 	}
 	return maybe
+}
+
+// zeroMark evaluates the mark match for a packet whose mark is 0.
+func (m match) zeroMark() tristate {
+	const mark, inverted = 0, 8 // offsets
+	return tristateOf(m.u32(mark) == 0).invertedIf(m.info[inverted] != 0)
 }
 
 // Flags of the udp, tcp and addrtype matches.

@@ -79,20 +79,22 @@ func (p *packet) etherType() uint16 {
 // networkHeader returns the IPv4 header (RFC 791) or the IPv6 header (RFC 8200).
 func (p *packet) networkHeader() value {
 	if p.family == unix.NFPROTO_IPV6 {
-		header := unknown(40)
+		const size, nextHeader, source, destination = 40, 6, 8, 24
+		header := unknown(size)
 		header.data[0], header.known[0] = 0x60, 0xf0 // version
-		header.set(6, p.protocol)
-		header.set(8, p.source.AsSlice()...)
-		header.set(24, p.destination.AsSlice()...)
+		header.set(nextHeader, p.protocol)
+		header.set(source, p.source.AsSlice()...)
+		header.set(destination, p.destination.AsSlice()...)
 		return header
 	}
 
-	header := unknown(20)
+	const size, protocol, source, destination = 20, 9, 12, 16
+	header := unknown(size)
 	header.set(0, 0x45)                           // version and header length
 	header.known[6], header.known[7] = 0x3f, 0xff // "more fragments" and the fragment offset are 0
-	header.set(9, p.protocol)
-	header.set(12, p.source.AsSlice()...)
-	header.set(16, p.destination.AsSlice()...)
+	header.set(protocol, p.protocol)
+	header.set(source, p.source.AsSlice()...)
+	header.set(destination, p.destination.AsSlice()...)
 	return header
 }
 
@@ -122,8 +124,11 @@ func (p *packet) transportHeader() value {
 
 // addressType returns the route type of the source or destination address.
 func (p *packet) addressType(ofSource bool) uint32 {
-	direction := p.at.direction()
-	if ofSource && direction == outgoing || !ofSource && direction == incoming {
+	localDirection := incoming // in which this address is the host's
+	if ofSource {
+		localDirection = outgoing
+	}
+	if p.at.direction() == localDirection {
 		return unix.RTN_LOCAL
 	}
 	return unix.RTN_UNICAST

@@ -105,8 +105,11 @@ func (f Firewall) portProblems(b base, port Port) (problems []Problem) {
 // possibleStates returns the conntrack states that the first packet to a port may have.
 func (f Firewall) possibleStates(port Port, family byte, d direction) []connState {
 	mayUntrack := func(b base) bool {
-		return b.precedesConntrack() && b.direction() == d && port.reaches(b, family) &&
-			follow(b, port.packetAt(b, family, stateUnknown).evaluate).untracks
+		if !b.precedesConntrack() || b.direction() != d || !port.reaches(b, family) {
+			return false
+		}
+		pkt := port.packetAt(b, family, stateUnknown)
+		return follow(b, pkt.evaluate).untracks
 	}
 
 	switch {
@@ -127,7 +130,8 @@ func (b base) precedesConntrack() bool {
 // problemsOf returns each rule that must be deleted for pkt to pass its base chain, and then the
 // chain itself if it still accepts none.
 func (p Port) problemsOf(pkt *packet) (problems []Problem) {
-	b, traffic := pkt.at, p.describe(pkt.at.direction())
+	b := pkt.at
+	traffic := p.describe(b.direction())
 	deleted := map[*rule]bool{}
 	evaluate := func(r *rule) (tristate, []action) {
 		if deleted[r] {
@@ -137,24 +141,29 @@ func (p Port) problemsOf(pkt *packet) (problems []Problem) {
 	}
 
 	for {
-		o := follow(b, evaluate)
-		if o.mayPass(b) {
+		result := follow(b, evaluate)
+		if result.mayPass(b) {
 			return problems
 		}
 
 		// A catch-all rule in a base chain serves as its policy, so it must stay.
-		r := o.droppedBy
-		if r == nil || r.chain == b.chain && r.isUnconditional() {
-			return append(problems, Problem{Chain: b.chain.String(), Traffic: traffic, Remedy: allowPort(p, pkt)})
+		culprit := result.droppedBy
+		isPolicy := culprit == nil || (culprit.chain == b.chain && culprit.isUnconditional())
+		if isPolicy {
+			return append(problems, Problem{
+				Chain:   b.chain.String(),
+				Traffic: traffic,
+				Remedy:  allowPort(p, pkt),
+			})
 		}
 
 		problems = append(problems, Problem{
-			Chain:   r.chain.String(),
-			Rule:    r.handle,
+			Chain:   culprit.chain.String(),
+			Rule:    culprit.handle,
 			Traffic: traffic,
-			Remedy:  unblockPort(p, pkt, r),
+			Remedy:  unblockPort(p, pkt, culprit),
 		})
-		deleted[r] = true
+		deleted[culprit] = true
 	}
 }
 

@@ -49,7 +49,8 @@ func Read(c *netlink.Conn, skip func(table string) bool) (Ruleset, error) {
 // such, and a busy node would otherwise get no diagnosis.
 func ReadFirewall(c *netlink.Conn, skip func(table string) bool, vxlanTable string) (Firewall, error) {
 	wanted := func(b base) bool {
-		return !skip(b.table.name) || b.table.name == vxlanTable && b.precedesConntrack()
+		mayUntrackVXLAN := b.table.name == vxlanTable && b.precedesConntrack()
+		return !skip(b.table.name) || mayUntrackVXLAN
 	}
 
 	var r *reader
@@ -81,8 +82,8 @@ func ReadFirewall(c *netlink.Conn, skip func(table string) bool, vxlanTable stri
 func HasBridgeChains(c *netlink.Conn, skip func(table string) bool) (bool, error) {
 	r := &reader{conn: c}
 	chains := r.dump(request(unix.NFT_MSG_GETCHAIN, unix.NFPROTO_BRIDGE))
-	found := slices.ContainsFunc(chains, func(o object) bool { return !skip(o.text(unix.NFTA_CHAIN_TABLE)) })
-	return found, r.err
+	isThirdParty := func(chain object) bool { return !skip(chain.text(unix.NFTA_CHAIN_TABLE)) }
+	return slices.ContainsFunc(chains, isThirdParty), r.err
 }
 
 // reader keeps its first error, and reads nothing after that.
@@ -91,6 +92,7 @@ type reader struct {
 	err  error
 }
 
+// object is a chain, a rule or a part of a set in a dump.
 type object struct {
 	attributes
 	family byte
@@ -129,17 +131,18 @@ func (r *reader) bases(wanted func(base) bool) (all []base) {
 	}
 	tables := map[tableKey]*tableReader{}
 
-	for _, o := range r.dump(request(unix.NFT_MSG_GETCHAIN, unix.AF_UNSPEC)) {
-		key := tableKey{family: o.family, name: o.text(unix.NFTA_CHAIN_TABLE)}
+	for _, obj := range r.dump(request(unix.NFT_MSG_GETCHAIN, unix.AF_UNSPEC)) {
+		key := tableKey{family: obj.family, name: obj.text(unix.NFTA_CHAIN_TABLE)}
 		if tables[key] == nil {
 			tables[key] = newTableReader(r, key.family, key.name)
 		}
-		t, name := tables[key], o.text(unix.NFTA_CHAIN_NAME)
+		t := tables[key]
+		name := obj.text(unix.NFTA_CHAIN_NAME)
 		if !t.hasChain(name) {
-			t.chains[name] = nil
+			t.chains[name] = nil // it exists, but has not been read
 		}
 
-		if b, ok := decodeBase(o, t.table); ok && wanted(b) {
+		if b, ok := decodeBase(obj, t.table); ok && wanted(b) {
 			b.chain = t.chain(name)
 			all = append(all, b)
 		}
@@ -149,17 +152,17 @@ func (r *reader) bases(wanted func(base) bool) (all []base) {
 
 // decodeBase reports whether a chain is a base chain that filters IP packets, and returns it without
 // its rules. Untracked packets never reach NAT chains, and iptables allows no DROP in them.
-func decodeBase(o object, t *table) (b base, ok bool) {
-	attachment := o.get(unix.NFTA_CHAIN_HOOK)
-	if attachment == nil || familyNames[o.family] == "" || o.text(unix.NFTA_CHAIN_TYPE) == "nat" {
+func decodeBase(obj object, t *table) (b base, ok bool) {
+	attachment := obj.get(unix.NFTA_CHAIN_HOOK)
+	if attachment == nil || familyNames[obj.family] == "" || obj.text(unix.NFTA_CHAIN_TYPE) == "nat" {
 		return b, false
 	}
 
 	b = base{
 		chain:         &chain{table: t},
-		hook:          decodeHook(o.family, attachment.u32(unix.NFTA_HOOK_HOOKNUM)),
+		hook:          decodeHook(obj.family, attachment.u32(unix.NFTA_HOOK_HOOKNUM)),
 		priority:      int32(attachment.u32(unix.NFTA_HOOK_PRIORITY)),
-		dropsByPolicy: o.u32(unix.NFTA_CHAIN_POLICY) == nfDrop,
+		dropsByPolicy: obj.u32(unix.NFTA_CHAIN_POLICY) == nfDrop,
 		devices:       decodeDevices(attachment),
 	}
 	return b, true
@@ -207,13 +210,15 @@ func newTableReader(r *reader, family byte, name string) *tableReader {
 // readRules dumps the rules of all chains, because any of them may update a set.
 func (t *tableReader) readRules() {
 	t.rules = map[string][]object{}
-	for _, o := range t.dump(request(unix.NFT_MSG_GETRULE, t.family).Str(unix.NFTA_RULE_TABLE, t.name)) {
-		in := o.text(unix.NFTA_RULE_CHAIN)
-		t.rules[in] = append(t.rules[in], o)
+	for _, obj := range t.dump(request(unix.NFT_MSG_GETRULE, t.family).Str(unix.NFTA_RULE_TABLE, t.name)) {
+		chainName := obj.text(unix.NFTA_RULE_CHAIN)
+		t.rules[chainName] = append(t.rules[chainName], obj)
 
-		for _, b := range netlink.Attributes(o.get(unix.NFTA_RULE_EXPRESSIONS)) {
-			if e := attributes(b); e.text(unix.NFTA_EXPR_NAME) == "dynset" {
-				t.dynamic[e.get(unix.NFTA_EXPR_DATA).text(unix.NFTA_DYNSET_SET_NAME)] = true
+		for _, item := range netlink.Attributes(obj.get(unix.NFTA_RULE_EXPRESSIONS)) {
+			expr := attributes(item)
+			if expr.text(unix.NFTA_EXPR_NAME) == "dynset" {
+				setName := expr.get(unix.NFTA_EXPR_DATA).text(unix.NFTA_DYNSET_SET_NAME)
+				t.dynamic[setName] = true
 			}
 		}
 	}
@@ -229,12 +234,12 @@ func (t *tableReader) chain(name string) *chain {
 
 	c := &chain{table: t.table, name: name}
 	t.chains[name] = c
-	for i, o := range t.rules[name] {
+	for i, obj := range t.rules[name] {
 		c.rules = append(c.rules, &rule{
 			chain:       c,
 			number:      i + 1,
-			handle:      o.u64(unix.NFTA_RULE_HANDLE),
-			expressions: t.decodeExpressions(o.get(unix.NFTA_RULE_EXPRESSIONS)),
+			handle:      obj.u64(unix.NFTA_RULE_HANDLE),
+			expressions: t.decodeExpressions(obj.get(unix.NFTA_RULE_EXPRESSIONS)),
 		})
 	}
 	return c
@@ -265,8 +270,8 @@ func (t *tableReader) readSet(name string) *set {
 	parts := t.dump(request(unix.NFT_MSG_GETSETELEM, t.family).
 		Str(unix.NFTA_SET_ELEM_LIST_TABLE, t.name).Str(unix.NFTA_SET_ELEM_LIST_SET, name))
 	for _, part := range parts {
-		for _, b := range netlink.Attributes(part.get(unix.NFTA_SET_ELEM_LIST_ELEMENTS)) {
-			t.addElement(s, b)
+		for _, item := range netlink.Attributes(part.get(unix.NFTA_SET_ELEM_LIST_ELEMENTS)) {
+			t.addElement(s, item)
 		}
 	}
 	slices.SortFunc(s.elements, compareElements)

@@ -36,8 +36,9 @@ const (
 // toolOf returns the tool that manages c, which is b's chain or one that it calls.
 func toolOf(c *chain, b base) tool {
 	t := c.table
-	isIptables := t.name == "filter" && (t.family == unix.NFPROTO_IPV4 || t.family == unix.NFPROTO_IPV6) &&
-		(t.hasChain("INPUT") || t.hasChain("FORWARD") || t.hasChain("OUTPUT"))
+	isIP := t.family == unix.NFPROTO_IPV4 || t.family == unix.NFPROTO_IPV6
+	hasBuiltInChain := t.hasChain("INPUT") || t.hasChain("FORWARD") || t.hasChain("OUTPUT")
+	isIptables := t.name == "filter" && isIP && hasBuiltInChain
 	hasUFW := t.hasChain("ufw-user-input") || t.hasChain("ufw6-user-input")
 
 	switch {
@@ -72,25 +73,25 @@ func allowForwarding(f forwardedFlow, b base, droppedBy *rule) Remedy {
 	if droppedBy != nil {
 		c = droppedBy.chain
 	}
-	side := "in"
+	ufwSide, nftKey, iptablesFlag := "in", "iifname", "-i"
 	if f.inbound {
-		side = "out"
+		ufwSide, nftKey, iptablesFlag = "out", "oifname", "-o"
 	}
 
 	t := toolOf(c, b)
 	switch {
 	case t == toolUFW:
-		return t.run("route allow %s on %s+", side, f.Uplinks)
+		return t.run("route allow %s on %s+", ufwSide, f.Uplinks)
 	case t == toolFirewalld:
 		return configureFirewalld("--zone=trusted --add-interface=%s+", f.Uplinks)
 	case t == toolNFT && droppedBy == nil:
-		return t.run(`add rule %s %cifname "%s*" accept`, c, side[0], f.Uplinks)
+		return t.run(`add rule %s %s "%s*" accept`, c, nftKey, f.Uplinks)
 	case t == toolNFT:
-		return t.run(`insert rule %s position %d %cifname "%s*" accept`, c, droppedBy.handle, side[0], f.Uplinks)
+		return t.run(`insert rule %s position %d %s "%s*" accept`, c, droppedBy.handle, nftKey, f.Uplinks)
 	case droppedBy == nil:
-		return t.run("-A %s -%c %s+ -j ACCEPT", c.name, side[0], f.Uplinks)
+		return t.run("-A %s %s %s+ -j ACCEPT", c.name, iptablesFlag, f.Uplinks)
 	}
-	return t.run("-I %s %d -%c %s+ -j ACCEPT", c.name, droppedBy.number, side[0], f.Uplinks)
+	return t.run("-I %s %d %s %s+ -j ACCEPT", c.name, droppedBy.number, iptablesFlag, f.Uplinks)
 }
 
 // allowPort returns the remedy that opens a port in the base chain of its packet.

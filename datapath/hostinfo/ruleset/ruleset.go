@@ -116,7 +116,8 @@ func (b base) runsAfter(priority int32) bool {
 
 // seesFamily reports whether packets of an IP version pass b.
 func (b base) seesFamily(family byte) bool {
-	return b.table.family == family || b.table.family != unix.NFPROTO_IPV4 && b.table.family != unix.NFPROTO_IPV6
+	hasOneVersion := b.table.family == unix.NFPROTO_IPV4 || b.table.family == unix.NFPROTO_IPV6
+	return !hasOneVersion || b.table.family == family
 }
 
 // seesDevice reports whether the packets of an interface pass b.

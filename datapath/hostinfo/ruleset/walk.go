@@ -18,7 +18,7 @@ type outcome struct {
 }
 
 // mayPass reports whether some packets may pass b, given that o is the outcome of its chain.
-func (o outcome) mayPass(b base) bool { return o.accepts || o.returns && !b.dropsByPolicy }
+func (o outcome) mayPass(b base) bool { return o.accepts || (o.returns && !b.dropsByPolicy) }
 
 // addEffect records an effect unless there is an earlier one.
 func (o *outcome) addEffect(effect string, in *chain) {
@@ -52,7 +52,8 @@ func (w walk) chain(c *chain) outcome {
 	var o outcome
 	reachesEnd := true
 	for _, r := range c.rules {
-		if reachesEnd = w.rule(r, &o); !reachesEnd {
+		if continues := w.rule(r, &o); !continues {
+			reachesEnd = false
 			break
 		}
 	}
@@ -87,8 +88,12 @@ func (w walk) rule(r *rule, o *outcome) (continues bool) {
 		case jump, goTo:
 			called := w.chain(a.target)
 			o.addCalled(called)
-			continues = continues || called.returns && a.kind == jump
-			o.returns = o.returns || called.returns && a.kind == goTo
+			if called.returns && a.kind == jump {
+				continues = true
+			}
+			if called.returns && a.kind == goTo {
+				o.returns = true
+			}
 		}
 	}
 	return continues
@@ -110,7 +115,8 @@ func (p *packet) evaluate(r *rule) (match tristate, actions []action) {
 	for _, e := range r.expressions {
 		switch e := e.(type) {
 		case condition:
-			if match = min(match, e.eval(p, &regs)); match == no {
+			match = min(match, e.eval(p, &regs))
+			if match == no {
 				return no, actions
 			}
 		case verdictMap:
