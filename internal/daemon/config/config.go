@@ -29,21 +29,25 @@ type Config struct {
 	LogLevel    string `toml:"log-level"`    // debug, info, warn or error
 	ControlPort uint16 `toml:"control-port"` // TCP, for the control API and Raft
 	GossipPort  uint16 `toml:"gossip-port"`  // TCP and UDP
+
 	// WireGuardPort is the UDP port for encrypted networks. This port + 2 is also used.
 	WireGuardPort uint16 `toml:"wireguard-port"`
 	// DevicePort is the UDP port to which laptops and phones connect. It is open only while the node
 	// has a device.
 	DevicePort uint16 `toml:"device-port"`
+
 	// DockerPlugin is the absolute path of the Docker plugin socket, or "" to disable the plugin.
 	DockerPlugin string `toml:"docker-plugin"`
 	// DockerSocket is the API socket of the Docker engine in which heddle's networks appear, or "".
 	DockerSocket string `toml:"docker-socket"`
 	// PodmanSocket is the API socket of the Podman service whose containers can be attached, or "".
 	PodmanSocket string `toml:"podman-socket"`
+
 	// SearchDomains applies the host's DNS search domains to workloads' queries.
 	SearchDomains bool `toml:"search-domains"`
 	// FastPath enables the eBPF fast path for overlay traffic, if the kernel supports it.
 	FastPath bool `toml:"fast-path"`
+
 	// MetricsAddress is the TCP address, such as "10.0.0.5:5380", on which metrics are served
 	// without authentication, or "".
 	MetricsAddress string `toml:"metrics-address"`
@@ -93,25 +97,33 @@ func (c Config) Validate() error {
 
 // validatePaths checks the data directory and the sockets.
 func (c Config) validatePaths() error {
-	switch {
-	case !path.IsAbs(c.DataDir):
+	if !path.IsAbs(c.DataDir) {
 		return overlay.Errorf(overlay.Invalid,
 			"invalid data-dir %.200q: must be an absolute path, such as /var/lib/heddle", c.DataDir)
-	case !path.IsAbs(c.Socket):
-		return overlay.Errorf(overlay.Invalid, "invalid socket %.200q: must be an absolute path, such as %s",
-			c.Socket, local.DefaultSocket)
-	case len(c.Socket) > maxSocketPath:
+	}
+
+	if !path.IsAbs(c.Socket) {
+		return overlay.Errorf(overlay.Invalid,
+			"invalid socket %.200q: must be an absolute path, such as %s", c.Socket, local.DefaultSocket)
+	}
+	if len(c.Socket) > maxSocketPath {
 		return overlay.Errorf(overlay.Invalid,
 			"invalid socket %.200q: the kernel limits socket paths to %d bytes", c.Socket, maxSocketPath)
-	case c.DockerPlugin != "" && (!path.IsAbs(c.DockerPlugin) || len(c.DockerPlugin) > maxSocketPath):
+	}
+
+	// The sockets for container engines are optional.
+	isValidPlugin := path.IsAbs(c.DockerPlugin) && len(c.DockerPlugin) <= maxSocketPath
+	if c.DockerPlugin != "" && !isValidPlugin {
 		return overlay.Errorf(overlay.Invalid,
 			"invalid docker-plugin %.200q: must be an absolute path of at most %d bytes, such as %s, or \"\" to disable it",
 			c.DockerPlugin, maxSocketPath, docker.DefaultSocket)
-	case c.DockerSocket != "" && !path.IsAbs(c.DockerSocket):
+	}
+	if c.DockerSocket != "" && !path.IsAbs(c.DockerSocket) {
 		return overlay.Errorf(overlay.Invalid,
 			"invalid docker-socket %.200q: must be an absolute path, such as /run/docker.sock, or \"\" to disable it",
 			c.DockerSocket)
-	case c.PodmanSocket != "" && !path.IsAbs(c.PodmanSocket):
+	}
+	if c.PodmanSocket != "" && !path.IsAbs(c.PodmanSocket) {
 		return overlay.Errorf(overlay.Invalid,
 			"invalid podman-socket %.200q: must be an absolute path, such as /run/podman/podman.sock, or \"\" to disable it",
 			c.PodmanSocket)
@@ -121,25 +133,31 @@ func (c Config) validatePaths() error {
 
 // validatePorts checks the ports that nodes and devices connect to.
 func (c Config) validatePorts() error {
-	switch {
-	case c.ControlPort == 0:
+	if c.ControlPort == 0 {
 		return overlay.Errorf(overlay.Invalid,
 			"invalid control-port 0: must be between 1 and 65535 (default 5377)")
-	case c.GossipPort == 0:
+	}
+	if c.GossipPort == 0 {
 		return overlay.Errorf(overlay.Invalid,
 			"invalid gossip-port 0: must be between 1 and 65535 (default 5378)")
-	case c.WireGuardPort == 0 || c.WireGuardPort > math.MaxUint16-wireGuardStep:
+	}
+
+	if c.WireGuardPort == 0 || c.WireGuardPort > math.MaxUint16-wireGuardStep {
 		return overlay.Errorf(overlay.Invalid,
 			"invalid wireguard-port %d: must be between 1 and 65533, because port + 2 is also used (default 5379)",
 			c.WireGuardPort)
-	case slices.Contains(c.WireGuardPorts(), c.GossipPort):
+	}
+	if slices.Contains(c.WireGuardPorts(), c.GossipPort) {
 		return overlay.Errorf(overlay.Invalid,
 			"wireguard-port %d, which also uses %d, conflicts with gossip-port; use different ports",
 			c.WireGuardPort, c.WireGuardPort+wireGuardStep)
-	case c.DevicePort == 0:
+	}
+
+	if c.DevicePort == 0 {
 		return overlay.Errorf(overlay.Invalid,
 			"invalid device-port 0: must be between 1 and 65535 (default 5382)")
-	case c.ControlPort == c.GossipPort:
+	}
+	if c.ControlPort == c.GossipPort {
 		return overlay.Errorf(overlay.Invalid,
 			"control-port and gossip-port are both %d; use different ports", c.ControlPort)
 	}
@@ -148,11 +166,14 @@ func (c Config) validatePorts() error {
 
 // validateMetrics checks the metrics and dashboard settings.
 func (c Config) validateMetrics() error {
-	hasCertificate, hasKey := c.MetricsCertificate != "", c.MetricsKey != ""
+	hasCertificate := c.MetricsCertificate != ""
+	hasKey := c.MetricsKey != ""
 	if hasCertificate != hasKey {
 		return overlay.Errorf(overlay.Invalid, "metrics-certificate and metrics-key must be set together")
 	}
-	if c.DashboardTokenFile != "" && (!hasCertificate || c.MetricsAddress == "") {
+
+	servesTLS := hasCertificate && c.MetricsAddress != ""
+	if c.DashboardTokenFile != "" && !servesTLS {
 		return overlay.Errorf(overlay.Invalid,
 			"dashboard-token-file requires metrics-address, metrics-certificate and metrics-key, because the dashboard is only served over TLS")
 	}
@@ -180,11 +201,17 @@ func listenPort(address string) (port uint16, ok bool) {
 	if err != nil {
 		return 0, false
 	}
-	if _, err := netip.ParseAddr(host); host != "" && err != nil {
+	if host != "" {
+		if _, err := netip.ParseAddr(host); err != nil {
+			return 0, false
+		}
+	}
+
+	number, err := strconv.ParseUint(portText, 10, 16)
+	if err != nil || number == 0 {
 		return 0, false
 	}
-	n, err := strconv.ParseUint(portText, 10, 16)
-	return uint16(n), err == nil && n != 0
+	return uint16(number), true
 }
 
 // wireGuardStep is the offset between the ports of the two WireGuard devices.
@@ -195,16 +222,17 @@ func (c Config) WireGuardPorts() []uint16 {
 	return []uint16{c.WireGuardPort, c.WireGuardPort + wireGuardStep}
 }
 
+var logLevels = map[string]slog.Level{
+	"debug":   slog.LevelDebug,
+	"info":    slog.LevelInfo,
+	"warn":    slog.LevelWarn,
+	"warning": slog.LevelWarn,
+	"error":   slog.LevelError,
+}
+
 // Level returns LogLevel, which is case-insensitive, as a slog level.
 func (c Config) Level() (slog.Level, error) {
-	levels := map[string]slog.Level{
-		"debug":   slog.LevelDebug,
-		"info":    slog.LevelInfo,
-		"warn":    slog.LevelWarn,
-		"warning": slog.LevelWarn,
-		"error":   slog.LevelError,
-	}
-	level, ok := levels[strings.ToLower(strings.TrimSpace(c.LogLevel))]
+	level, ok := logLevels[strings.ToLower(strings.TrimSpace(c.LogLevel))]
 	if !ok {
 		return 0, overlay.Errorf(overlay.Invalid,
 			"invalid log-level %.200q: must be debug, info, warn or error", c.LogLevel)
