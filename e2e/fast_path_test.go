@@ -46,10 +46,12 @@ func TestFastPathStages(t *testing.T) {
 		})
 		awaitBypass(port, stage != "off", 5*time.Second)
 		awaitBypass("vxlan0", stage == "second stage", 5*time.Second)
-		for command, output := range map[string]string{"doctor": fmt.Sprint(env.doctor(b)), "trace": env.heddle(b, "trace", "-v", "db", "web")} {
-			if !strings.Contains(output, reason) {
-				t.Errorf("the output of %s does not contain %q:\n%s", command, reason, output)
-			}
+		if output := fmt.Sprint(env.doctor(b)); !strings.Contains(output, reason) {
+			t.Errorf("the findings of doctor do not contain %q:\n%s", reason, output)
+		}
+		printed := strings.ReplaceAll(reason, "second stage", "host-stack bypass") // JSON has the released name
+		if output := env.heddle(b, "trace", "-v", "db", "web"); !strings.Contains(output, printed) {
+			t.Errorf("the output of trace does not contain %q:\n%s", printed, output)
 		}
 	}
 	must := func(err error) {
