@@ -73,4 +73,6 @@ func TestTablesSurviveUpgradeAndDowngrade(t *testing.T) {
 	switchTo(func() { h.Install(old) })
 	env.awaitShell(h, nft+"list table bridge heddle-policy | grep 'entrance elements' && nft list table inet heddle | grep 'heddle port'")
 	env.sh(h, isDenied)
+
+	switchTo(func() { env.installThisBuild(h) })
 }
