@@ -96,7 +96,7 @@ func TestAllManagersDown(t *testing.T) {
 	}
 	env.waitFor(testenv.Timeout, "a considers b dead", func(ctx context.Context) error {
 		out, err := env.Do(ctx, a, "status")
-		if err == nil && !regexp.MustCompile(b.Name()+" .* dead").MatchString(out) {
+		if err == nil && !regexp.MustCompile(b.Name()+" .* down").MatchString(out) {
 			err = fmt.Errorf("got status %s", out)
 		}
 		return err
