@@ -35,6 +35,8 @@ type memoryStore struct {
 	f  *overlay.ClusterState
 }
 
+func (*memoryStore) JournalClusterChange(_, _ *overlay.ClusterState, _ overlay.Delta) {}
+
 func (m *memoryStore) LoadClusterState() (*overlay.ClusterState, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

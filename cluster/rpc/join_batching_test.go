@@ -38,7 +38,7 @@ func TestJoinsAreBatched(t *testing.T) {
 					f.Nodes[nodeID(i)] = overlay.Node{ID: nodeID(i), Role: overlay.Worker}
 				}
 				w := &Watcher{
-					WatcherConfig: WatcherConfig{Self: self, Client: NewClient("", nil, nil)},
+					WatcherConfig: WatcherConfig{Self: self, Client: NewClient("", nil, nil), Store: &disk{}},
 					changed:       wake.New(), unsaved: wake.New(), newer: make(chan struct{}), clusterState: f,
 				}
 				c.delta.V, c.delta.Revision = 1, 1

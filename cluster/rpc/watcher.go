@@ -33,6 +33,9 @@ type Store interface {
 	// LoadClusterState returns the saved cluster state, or nil if there is none.
 	LoadClusterState() (*overlay.ClusterState, error)
 	SaveClusterState(*overlay.ClusterState) error
+	// JournalClusterChange makes a change survive a crash of the process until the state is saved. It
+	// is called before anything can act on the change, and must not wait for the disk.
+	JournalClusterChange(old, next *overlay.ClusterState, change overlay.Delta)
 }
 
 // WatcherConfig configures a Watcher. All fields except First are required.
@@ -54,7 +57,8 @@ type Watcher struct {
 
 	changedLater, unsavedLater delayedSignal // for the joins of other nodes
 
-	saving sync.Mutex // keeps an older state from overwriting a newer one
+	changing sync.Mutex // held from reading clusterState to replacing it
+	saving   sync.Mutex // keeps an older state from overwriting a newer one
 
 	mu           sync.Mutex
 	clusterState *overlay.ClusterState
@@ -449,16 +453,15 @@ func (w *Watcher) apply(delta overlay.Delta) error {
 		return err
 	}
 
-	w.mu.Lock()
-	old := w.clusterState
+	w.changing.Lock()
+	defer w.changing.Unlock()
+	old := w.ClusterState()
 	next := delta.Apply(old)
 	if next.Cluster != old.Cluster {
-		w.mu.Unlock()
 		return overlay.Errorf(overlay.Denied, "the manager belongs to another cluster")
 	}
 	isOlder := next.Epoch < old.Epoch || (next.Epoch == old.Epoch && next.Revision < old.Revision)
 	if isOlder {
-		w.mu.Unlock()
 		return nil
 	}
 
@@ -467,18 +470,21 @@ func (w *Watcher) apply(delta overlay.Delta) error {
 			next = overlay.Delta{Revision: next.Revision, Removals: next.Removals}.Apply(old)
 		}
 		next = markComplete(next)
+		delta.Full = next
 	}
-	w.setClusterState(next)
-	w.mu.Unlock()
-
+	w.setClusterState(old, next, delta)
 	w.announceChange(delta, old, next)
 	return nil
 }
 
 // setClusterState replaces the state and wakes those who wait for a newer one. The caller must hold
-// mu.
-func (w *Watcher) setClusterState(state *overlay.ClusterState) {
-	w.clusterState = state
+// changing.
+func (w *Watcher) setClusterState(old, next *overlay.ClusterState, change overlay.Delta) {
+	w.Store.JournalClusterChange(old, next, change)
+
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.clusterState = next
 	w.dirty = true
 	close(w.newer)
 	w.newer = make(chan struct{})
@@ -515,8 +521,9 @@ func (w *Watcher) setSource(id overlay.NodeID, heartbeat Heartbeat) {
 // which would not report its own removal. Gossip may deliver these removals before any manager
 // does. The caller must have verified them.
 func (w *Watcher) Leave(removals map[overlay.NodeID]overlay.Signed) {
-	w.mu.Lock()
-	state := w.clusterState
+	w.changing.Lock()
+	state := w.ClusterState()
+	source, _ := w.Source()
 	newRemovals := map[overlay.NodeID]overlay.Signed{}
 	for id, signed := range removals {
 		var removal overlay.Removal
@@ -524,18 +531,22 @@ func (w *Watcher) Leave(removals map[overlay.NodeID]overlay.Signed) {
 			continue
 		}
 		inLaterEpoch := overlay.EpochOf(removal.Index) > overlay.EpochOf(state.Revision)
-		isRemoteSource := id == w.source && id != w.Self
+		isRemoteSource := id == source && id != w.Self
 		if inLaterEpoch || isRemoteSource {
 			newRemovals[id] = signed
 		}
 	}
 	if len(newRemovals) == 0 {
-		w.mu.Unlock()
+		w.changing.Unlock()
 		return
 	}
 
-	w.setClusterState(overlay.Delta{Revision: state.Revision, Removals: newRemovals}.Apply(state))
+	change := overlay.Delta{Revision: state.Revision, Removals: newRemovals}
+	w.setClusterState(state, change.Apply(state), change)
+	w.changing.Unlock()
 	w.unsaved.Send()
+
+	w.mu.Lock()
 	w.switchSource()
 	w.mu.Unlock()
 

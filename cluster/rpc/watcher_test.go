@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -18,6 +19,14 @@ import (
 type disk struct {
 	mu sync.Mutex
 	f  *overlay.ClusterState
+
+	journaled func(old, next *overlay.ClusterState, change overlay.Delta) // may be nil
+}
+
+func (d *disk) JournalClusterChange(old, next *overlay.ClusterState, change overlay.Delta) {
+	if d.journaled != nil {
+		d.journaled(old, next, change)
+	}
 }
 
 func (d *disk) LoadClusterState() (*overlay.ClusterState, error) {
@@ -102,6 +111,35 @@ func TestWatchAndResume(t *testing.T) {
 	eventually(t, "the full state", func() bool { return w.ClusterState().Nodes[nodeID(1)].Name == "a2" && len(w.ClusterState().Nodes) == 3 })
 }
 
+// Whatever acts on a state can rely on getting it again after a crash.
+func TestChangeIsJournaledBeforeItIsVisible(t *testing.T) {
+	first := &overlay.ClusterState{V: 1, Level: 1, Place: place, Revision: 3}
+	d := &disk{}
+	w, err := NewWatcher(WatcherConfig{Client: NewClient("", nil, nil), Store: d, First: first, Log: quiet})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	replayed := d.f
+	d.journaled = func(old, _ *overlay.ClusterState, change overlay.Delta) {
+		if w.ClusterState() != old {
+			t.Errorf("revision %d was visible before it was journaled", change.Revision)
+		}
+		replayed = change.Apply(replayed)
+	}
+	for _, delta := range []overlay.Delta{
+		{V: 1, Revision: 4, Nodes: []overlay.Node{{ID: nodeID(1), Name: "a"}}},
+		{V: 1, Revision: 9, Full: &overlay.ClusterState{V: 1, Level: 1, Place: place, Revision: 9}},
+	} {
+		if err := w.apply(delta); err != nil {
+			t.Fatal(err)
+		}
+		if got := w.ClusterState(); !reflect.DeepEqual(replayed, got) {
+			t.Errorf("the journal gives %+v, want %+v", replayed, got)
+		}
+	}
+}
+
 // Without a manager the stored state is used, and a manager that starts later is found.
 func TestWatchFromDisk(t *testing.T) {
 	c := newCluster(t)
@@ -171,8 +209,9 @@ func TestWatchLocal(t *testing.T) {
 	eventually(t, "state from the remote manager again", func() bool { return w.ClusterState().Revision == 8 })
 }
 
-// idle returns a watcher that is not running and has no store.
+// idle returns a watcher that is not running.
 func idle(c WatcherConfig, clusterState *overlay.ClusterState) *Watcher {
+	c.Store = &disk{}
 	return &Watcher{WatcherConfig: c, changed: make(chan struct{}, 1), newer: make(chan struct{}), clusterState: clusterState}
 }
 

@@ -29,7 +29,7 @@ func (d *Daemon) AwaitPolicy(ctx context.Context, q rpc.PolicyQuery) (outcome rp
 		outcome.Refusal = oneLine(refusal)
 	}
 
-	// A crash must not bring the previous policy back once this one is confirmed.
+	// A power failure must not bring the previous policy back once this one is confirmed.
 	if m := d.membership.current(); m != nil && refusal == nil && err == nil {
 		err = m.watcher.Load().Save()
 	}

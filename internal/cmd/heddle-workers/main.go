@@ -147,3 +147,5 @@ type noStore struct{}
 
 func (noStore) LoadClusterState() (*overlay.ClusterState, error) { return nil, errors.ErrUnsupported }
 func (noStore) SaveClusterState(*overlay.ClusterState) error     { return nil }
+
+func (noStore) JournalClusterChange(_, _ *overlay.ClusterState, _ overlay.Delta) {}

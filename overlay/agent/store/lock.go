@@ -1,6 +1,8 @@
 package store
 
 import (
+	"errors"
+
 	"go.etcd.io/bbolt"
 
 	"github.com/heddle-net/heddle/internal/disk"
@@ -23,7 +25,7 @@ func (s *Store) SetLock(lock *autolock.Lock) error {
 	previous := s.lock.Swap(lock)
 	err := s.update(func(tx *bbolt.Tx) error { return reencrypt(tx, previous, lock) })
 	if err == nil {
-		err = s.rewrite()
+		err = errors.Join(s.rewrite(), s.journal.reencrypt(lock))
 	}
 	if err != nil {
 		return overlay.Errorf(overlay.Internal, "failed to encrypt %s: %w", s.path, err)

@@ -73,7 +73,7 @@ const idLen = 32 // length of any ID; see overlay.ValidID
 // version is the version of the file's layout (format "disk").
 const version = 1
 
-// Store is an open database file. It is safe for concurrent use, and every write is on disk when it
+// Store is an open database file. It is safe for concurrent use, and every save is on disk when it
 // returns. The store maintains a backup copy, which replaces the file if that is corrupt.
 type Store struct {
 	// Replaced is the reason why Open restored the file from its backup copy, or nil.
@@ -82,6 +82,7 @@ type Store struct {
 	path         string
 	lock         atomic.Pointer[autolock.Lock]
 	clusterState atomic.Pointer[overlay.ClusterState] // caches the stored cluster state
+	journal      journal
 
 	mu sync.RWMutex // held to replace db
 	db *bbolt.DB
@@ -107,6 +108,7 @@ func Open(path string, owner overlay.NodeID) (*Store, error) {
 	s := &Store{
 		Replaced:   replaced,
 		path:       path,
+		journal:    journal{path: path + journalSuffix},
 		db:         db,
 		changed:    wake.New(),
 		stop:       make(chan struct{}),
@@ -254,6 +256,9 @@ func (s *Store) Leave() error {
 			retain(tx, releasedBucket, keepNetwork),
 		)
 	})
+	if err == nil {
+		err = s.journal.clear()
+	}
 	if err != nil {
 		return overlay.Errorf(overlay.Internal, "failed to clear the node's store: %w", err)
 	}

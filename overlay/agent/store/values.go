@@ -25,10 +25,12 @@ func (s *Store) SaveClusterState(cluster *overlay.ClusterState) error {
 		return err
 	}
 	s.clusterState.Store(cluster)
+
+	_ = s.journal.keepAfter(versionOf(cluster), s.lock.Load()) // a replay skips any saved change that remains
 	return nil
 }
 
-// LoadClusterState returns the stored cluster state, or nil.
+// LoadClusterState returns the stored cluster state with the changes in the journal, or nil.
 func (s *Store) LoadClusterState() (*overlay.ClusterState, error) {
 	if cached := s.clusterState.Load(); cached != nil {
 		return cached, nil
@@ -43,6 +45,8 @@ func (s *Store) LoadClusterState() (*overlay.ClusterState, error) {
 	if err := overlay.CheckVersion("facts", cluster.V); err != nil {
 		return nil, err
 	}
+
+	cluster = s.journal.replay(cluster, s.lock.Load())
 	s.clusterState.Store(cluster)
 	return cluster, nil
 }
