@@ -322,8 +322,9 @@ func TestMulticastApplications(t *testing.T) {
 		}
 	}
 
+	// One at a time: if keepalived removes its address while avahi is announcing it, avahi can take its
+	// own packets for a name conflict.
 	t.Run("keepalived", func(t *testing.T) {
-		t.Parallel()
 		env := testEnv{env.Cluster, t, env.finalChecks}
 		keepalived := func(w subscriber, priority int) (*lab.Process, func(string)) {
 			return start(env, w, fmt.Sprintf("global_defs {\nrouter_id test\nvrrp_version 3\n}\nvrrp_instance web {\ninterface eth0\nvirtual_router_id 7\nadvert_int 0.3\npriority %d\nvirtual_ipaddress {\n%s\n}\n}", priority, shared),
@@ -352,7 +353,6 @@ func TestMulticastApplications(t *testing.T) {
 		awaitOwner(all[0], all[1])
 	})
 	t.Run("avahi", func(t *testing.T) {
-		t.Parallel()
 		env := testEnv{env.Cluster, t, env.finalChecks}
 		for i, name := range []string{"twin.local", "twin-2.local"} { // one of them finds the name taken
 			_, await := start(env, all[i], "[server]\nenable-dbus=no\nhost-name=twin", "avahi-daemon", "--no-drop-root", "--no-chroot", "--no-rlimits")
