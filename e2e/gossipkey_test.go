@@ -19,6 +19,9 @@ func TestNodeRemovalRotatesGossipKey(t *testing.T) {
 	t.Parallel() // mostly idle
 	env := startCluster(t, cluster.Config{Managers: 1, Workers: 3})
 	m, survivor, removed, offline := env.Host(1), env.Host(2), env.Host(3), env.Host(4)
+	for _, h := range []*lab.Host{m, survivor} {
+		env.awaitPeerState(h, offline, "alive") // or the news of its join could pass for its return
+	}
 	if err := offline.StopDaemon(); err != nil {
 		t.Fatal(err)
 	}
@@ -39,7 +42,9 @@ func TestNodeRemovalRotatesGossipKey(t *testing.T) {
 		return nil
 	})
 	t.Logf("rotation took %v", time.Since(start).Round(time.Millisecond))
-	env.awaitPeerState(survivor, offline, "dead") // it was alive until recently
+	for _, h := range []*lab.Host{m, survivor} {
+		env.awaitPeerState(h, offline, "dead") // it was alive until recently
+	}
 
 	env.sh(offline, `nft 'add table inet silent; add chain inet silent out { type filter hook output priority 0; }; add rule inet silent out tcp dport 5377 drop'`)
 	if err := offline.StartDaemon(); err != nil {
