@@ -1,10 +1,11 @@
 package rpc
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
-	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -134,10 +135,20 @@ func TestChangeIsJournaledBeforeItIsVisible(t *testing.T) {
 		if err := w.apply(delta); err != nil {
 			t.Fatal(err)
 		}
-		if got := w.ClusterState(); !reflect.DeepEqual(replayed, got) {
+		if got := w.ClusterState(); !sameJSON(t, replayed, got) {
 			t.Errorf("the journal gives %+v, want %+v", replayed, got)
 		}
 	}
+}
+
+func sameJSON(t *testing.T, a, b any) bool {
+	t.Helper()
+	textA, errA := json.Marshal(a)
+	textB, errB := json.Marshal(b)
+	if err := errors.Join(errA, errB); err != nil {
+		t.Fatal(err)
+	}
+	return bytes.Equal(textA, textB)
 }
 
 // Without a manager the stored state is used, and a manager that starts later is found.
