@@ -27,7 +27,7 @@ const probeTimeout = 1500 * time.Millisecond
 // process keeps changing.
 const compareTimeout = 2500 * time.Millisecond
 
-// gracePeriod is how long to keep waiting for the other end's probe once ours has a reply, which
+// gracePeriod is how long to keep waiting for the other end's ping once our probe has a reply, which
 // already proves that both directions work.
 const gracePeriod = 300 * time.Millisecond
 
@@ -221,11 +221,16 @@ func (e inspector) probe(ctx context.Context, out *tracing.EndReply) {
 		other.Proto = e.q.Own.Proto
 	}
 
+	// A reply to this end's ping says nothing about a port. The other end's first probe may have come
+	// before the capture began, so its retransmission must be awaited.
+	awaitsPortProbe := e.q.Own.Port != 0
+
 	var sender sync.WaitGroup
 	startSending := func() {
 		sender.Go(func() {
 			out.Answer = probeResult(e.send(ctx, own, e.q.Port.Port))
-			if out.Answer == answered || out.Answer == refused {
+			gotReply := out.Answer == answered || out.Answer == refused
+			if gotReply && !awaitsPortProbe {
 				time.AfterFunc(gracePeriod, cancel)
 			}
 		})
