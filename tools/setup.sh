@@ -93,7 +93,9 @@ need /usr/include/bpf/bpf_helpers.h libbpf-dev
 need nebula nebula
 need caddy caddy
 need haproxy haproxy
+need ansible-playbook ansible-core
 install_missing
+install_without_service nginx nginx.service
 install_without_service keepalived keepalived.service
 install_without_service avahi-daemon avahi-daemon.service avahi-daemon.socket
 ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || install_without_service postgresql postgresql.service
