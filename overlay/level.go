@@ -8,11 +8,11 @@ import (
 // Level is the highest feature level that this build supports. The cluster's level rises once all
 // managers support the next one. A feature is stored, and requested from other nodes, only after
 // the cluster has reached its level.
-const Level = 10
+const Level = 11
 
 // Features summarizes, for messages, what this build's level adds. docs/guide/upgrading.md has the
 // full list.
-const Features = "NAT traversal, devices, network policies, multicast, egress IPs and other features"
+const Features = "policy selectors with several tags or with exclusions"
 
 // The feature level that added each feature, in order.
 const (

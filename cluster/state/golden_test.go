@@ -160,10 +160,10 @@ func TestGolden(t *testing.T) {
 	if len(kinds) != len(commands) {
 		t.Errorf("sampleLog has only %d kinds of command", len(kinds))
 	}
-	golden(t, "commands-level10.jsonl", log.Bytes())
-	golden(t, "snapshot-level10.json", snapshot(t, s))
-	golden(t, "facts-level10.json", stateJSON(t, s.StateFor(nid("w1"))))
-	if got := snapshot(t, replay(t, "commands-level10.jsonl")); !bytes.Equal(got, snapshot(t, s)) {
+	golden(t, "commands-level11.jsonl", log.Bytes())
+	golden(t, "snapshot-level11.json", snapshot(t, s))
+	golden(t, "facts-level11.json", stateJSON(t, s.StateFor(nid("w1"))))
+	if got := snapshot(t, replay(t, "commands-level11.jsonl")); !bytes.Equal(got, snapshot(t, s)) {
 		t.Errorf("replaying the golden log gives %s", got)
 	}
 }
