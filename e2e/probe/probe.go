@@ -16,6 +16,8 @@ const Command = "probe"
 var probes = map[string]func(args []string) error{
 	"serve":      serve,
 	"fetch":      fetch,
+	"requests":   requests,
+	"download":   download,
 	"ping":       ping,
 	"reach":      reach,
 	"forge":      forge,
