@@ -44,6 +44,17 @@ func (ts *tokens) Tokens(context.Context) ([]overlay.TokenRow, error) {
 	return rows, nil
 }
 
+// TokenRole returns the role of the token with the given hash, in hex, even if it is no longer valid.
+func (ts *tokens) TokenRole(_ context.Context, hash string) (overlay.Role, error) {
+	for _, token := range ts.state.View().Tokens {
+		if hex.EncodeToString(token.Hash) == hash {
+			return token.Role, nil
+		}
+	}
+	return "", overlay.Errorf(overlay.NotFound,
+		"join token not found; create a new one with `heddle token create` on a manager")
+}
+
 // CreateToken creates a join token and returns it with the join command.
 func (ts *tokens) CreateToken(ctx context.Context, r overlay.TokenRequest) (overlay.TokenReply, error) {
 	token, text, err := ts.newToken(ctx, r)

@@ -18,6 +18,8 @@ type InitRequest struct {
 	Autolock       bool           `json:"autolock,omitempty"`       // encrypt manager state at rest
 	// TransitSubnet holds the nodes' IPv4 transit addresses. The default is 247.104.0.0/16.
 	TransitSubnet netip.Prefix `json:"transitSubnet,omitzero"`
+	// IfNotExists accepts a node that is already a manager of a cluster with these settings.
+	IfNotExists bool `json:"ifNotExists,omitempty"`
 }
 
 // JoinRequest joins this node to a cluster.
@@ -28,6 +30,8 @@ type JoinRequest struct {
 	ListenAddr    string       `json:"listenAddr,omitempty"`
 	DataPathAddr  string       `json:"dataPathAddr,omitempty"`
 	Availability  Availability `json:"availability,omitempty"`
+	// IfNotExists accepts a node that is already in the token's cluster, and has the token's role.
+	IfNotExists bool `json:"ifNotExists,omitempty"`
 }
 
 // MemberReply is the response to an init or join request.
@@ -37,6 +41,8 @@ type MemberReply struct {
 	Join string `json:"join,omitempty"` // after init: the command to run on other hosts
 	// UnlockKey unlocks the managers after a restart. It is set if init enabled autolock.
 	UnlockKey string `json:"unlockKey,omitempty"`
+	// Existed is set if a request with IfNotExists changed nothing.
+	Existed bool `json:"existed,omitempty"`
 
 	Warnings []string `json:"warnings,omitempty"` // remaining problems, each with a remedy
 }

@@ -75,6 +75,8 @@ type NetworkRow struct {
 type IPAMRow struct {
 	Driver string `json:",omitempty"` // the IPAM plugin, if any
 	Config []IPAMConfigRow
+	// Options are the IPAM plugin's options.
+	Options map[string]string `json:",omitempty"`
 }
 
 // IPAMConfigRow describes one subnet of a network, and how much of it is used.

@@ -40,6 +40,9 @@ type Backend interface {
 	// token. If no port is blocked, the request proceeds to Join.
 	Terms(ctx context.Context, r TermsRequest, source netip.Addr) (Terms, error)
 	DialBack(ctx context.Context, r JoinRequest, source netip.Addr) (JoinReply, error)
+	// TokenRole returns the role of the join token with the given hash, in hex, even if the token is
+	// no longer valid.
+	TokenRole(ctx context.Context, hash string) (overlay.Role, error)
 	// The following methods act on the calling node.
 
 	Grant(context.Context, GrantRequest) (GrantReply, error)

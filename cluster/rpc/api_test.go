@@ -142,6 +142,10 @@ func (s *fakeBackend) ReplaceKeys(context.Context, overlay.KeyChange) ([]overlay
 	return nil, nil
 }
 
+func (s *fakeBackend) TokenRole(context.Context, string) (overlay.Role, error) {
+	return overlay.Worker, nil
+}
+
 func (s *fakeBackend) RotateTokens(context.Context, overlay.TokenRequest) (r overlay.TokenReply, _ error) {
 	return r, nil
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
+	"encoding/hex"
 	"errors"
 	"net"
 	"net/http"
@@ -296,6 +297,11 @@ func (c *Client) Release(ctx context.Context, signed overlay.Signed) (GrantReply
 // UpdateSelf changes this node's addresses.
 func (c *Client) UpdateSelf(ctx context.Context, a Addresses) (overlay.Node, error) {
 	return updateSelf.Ask(ctx, c.callClient(), calls.To{}, a)
+}
+
+// TokenRole returns the role of a join token, even if it is no longer valid. Only its hash is sent.
+func (c *Client) TokenRole(ctx context.Context, token pki.Token) (overlay.Role, error) {
+	return tokenRole.Ask(ctx, c.callClient(), calls.To{Ref: hex.EncodeToString(token.Hash())}, calls.None{})
 }
 
 // ManagerReady tells the leader that this manager is running Raft.

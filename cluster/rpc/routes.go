@@ -18,6 +18,8 @@ var (
 		func(ctx context.Context, b Backend, _ calls.To, r TermsRequest) (Terms, error) {
 			return b.Terms(ctx, r, CallerOf(ctx).From)
 		})
+	tokenRole = calls.On(calls.Member, calls.Fresh, "GET /v1/token-roles/{ref}",
+		"Returns the role of the join token that has the given hash.", calls.Find(Backend.TokenRole))
 	grant = calls.On(calls.Member, calls.Leader, "POST /v1/grant",
 		"Leases addresses of a network to the node.", calls.With(Backend.Grant))
 	renew = calls.On(calls.Member, calls.Leader, "POST /v1/renew",
@@ -60,7 +62,7 @@ var (
 
 // managerRoutes returns the routes that managers serve. All others are rejected.
 func managerRoutes(b Backend) []calls.Served {
-	return append(calls.Of(b), join.By(b), terms.By(b), grant.By(b), renew.By(b), leave.By(b),
+	return append(calls.Of(b), join.By(b), terms.By(b), tokenRole.By(b), grant.By(b), renew.By(b), leave.By(b),
 		updateSelf.By(b), release.By(b), managerReady.By(b), lostLog.By(b), history.By(b), learn.By(b))
 }
 

@@ -15,8 +15,29 @@ import (
 )
 
 func addressCmd(c *cli) *cobra.Command {
+	inspect := inspectCmd(c, "ADDRESS", "Show details of one or more floating IPs as JSON",
+		func(ctx context.Context, cl *local.Client, ref string) ([]overlay.FloatingRow, error) {
+			addr, err := overlay.ParseAddr("address", ref)
+			if err != nil {
+				return nil, err
+			}
+			return singleRow(findFloatingIP(ctx, cl, addr))
+		})
 	return group("address", "Manage floating IPs, which fail over between nodes",
-		addressCreateCmd(c), addressLsCmd(c), addressRmCmd(c))
+		addressCreateCmd(c), addressLsCmd(c), inspect, addressRmCmd(c))
+}
+
+func findFloatingIP(ctx context.Context, cl *local.Client, addr netip.Addr) (overlay.FloatingRow, error) {
+	all, err := cl.Addresses(ctx)
+	if err != nil {
+		return overlay.FloatingRow{}, err
+	}
+
+	row, err := firstMatch(all, func(r overlay.FloatingRow) bool { return r.Address == addr })
+	if err != nil {
+		err = overlay.Errorf(overlay.NotFound, "floating IP %s not found; see `heddle address ls`", addr)
+	}
+	return row, err
 }
 
 func addressLsCmd(c *cli) *cobra.Command {
@@ -65,6 +86,7 @@ func addressCreateCmd(c *cli) *cobra.Command {
 		"`name` of the host interface that serves the IP (default: the one whose subnet contains it)")
 	repeatedFlag(cmd.Flags(), &labels, "node-label", "key=value",
 		"use only nodes that have all of these labels", parseLabel)
+	addIfNotExists(cmd, "floating IP")
 
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 		if floating.Address, err = netip.ParseAddr(args[0]); err != nil {
@@ -75,7 +97,7 @@ func addressCreateCmd(c *cli) *cobra.Command {
 			return usagef(cmd, "%v", err)
 		}
 
-		row, err := send(c, cmd, (*local.Client).CreateAddress, floating)
+		row, _, err := floatingIPCreation(floating).run(c, cmd)
 		if err != nil {
 			return err
 		}

@@ -55,6 +55,7 @@ reboot, or if the workload's namespace is gone, the new flags replace the old.`,
 	cmd.Flags().BoolVar(&f.req.Host, "host", false,
 		"attach the host itself: create the interface in the host's namespace")
 	c.target.addHostShorthand(cmd.Flags())
+	addAlias(cmd.Flags(), "host", "host-netns")
 	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only the endpoint ID")
 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {

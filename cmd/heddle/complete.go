@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
+	"github.com/heddle-net/heddle/overlay/naming"
 )
 
 // Timeouts for fetching names during shell completion. A delay of 50 ms is noticeable, and starting
@@ -27,7 +29,9 @@ type lister func(context.Context, *local.Client) ([]string, error)
 var (
 	argumentListers = map[string]lister{
 		"NETWORK": networkNames, "NODE": nodeNames, "SERVICE": serviceNames,
-		"ENDPOINT": endpointNames, "ID": tokenIDs,
+		"ENDPOINT": endpointNames, "ID": tokenIDs, "DEVICE": deviceNames,
+		"FROM": workloadRefs, "TO": combined(workloadRefs, serviceNames, nodeNames),
+		"SOURCE": policySubjects, destinationAndPort: combined(policySubjects, serviceNames),
 	}
 	flagListers = map[string]lister{
 		"network": networkNames, "network-add": networkNames, "network-rm": networkNames,
@@ -35,10 +39,15 @@ var (
 	}
 )
 
-// workloadListers covers the commands whose NAME is an existing workload.
-var workloadListers = map[string]lister{
+// destinationAndPort is the placeholder whose candidates end in a colon, after which the user adds a port.
+const destinationAndPort = "DEST:PORT"
+
+// commandListers covers the commands whose NAME or ADDRESS is that of an existing object.
+var commandListers = map[string]lister{
 	"detach": localEndpointNames, "network connect": localEndpointNames,
 	"network disconnect": localEndpointNames, "resolve": endpointNames,
+	"egress inspect": egressIPNames, "egress rm": egressIPNames,
+	"address inspect": floatingIPs, "address rm": floatingIPs,
 }
 
 // flagValues lists the values of enumerated flags. If an entry is nil, the values come from the
@@ -70,8 +79,8 @@ func (t *target) registerCompletions(cmd *cobra.Command, subcommands []*cobra.Co
 		t.registerCompletions(sub, sub.Commands())
 	}
 
-	takesPath := strings.Contains(cmd.Use, "FILE") || strings.Contains(cmd.Use, "CMD")
-	if !cmd.HasSubCommands() && len(cmd.ValidArgs) == 0 && !takesPath {
+	takesCommand := strings.Contains(cmd.Use, "CMD")
+	if !cmd.HasSubCommands() && len(cmd.ValidArgs) == 0 && !takesCommand {
 		cmd.ValidArgsFunction = t.completeArgument
 	}
 
@@ -114,14 +123,23 @@ func (t *target) completeArgument(
 	}
 
 	switch {
-	case placeholder != "NAME":
+	case strings.Contains(placeholder, "FILE"):
+		return nil, cobra.ShellCompDirectiveDefault // the shell completes paths
+	case placeholder != "NAME" && placeholder != "ADDRESS":
 		names = t.names(cmd, argumentListers[placeholder])
 	case commandName(cmd) == "context use", commandName(cmd) == "context rm":
 		names = append(t.contexts.names(), defaultContext)
 	default:
-		names = t.names(cmd, workloadListers[commandName(cmd)])
+		names = t.names(cmd, commandListers[commandName(cmd)])
 	}
 
+	if placeholder == destinationAndPort {
+		names, directive := withPrefix(typed, names)
+		for i := range names {
+			names[i] += ":"
+		}
+		return names, directive | cobra.ShellCompDirectiveNoSpace
+	}
 	names = slices.DeleteFunc(names, func(n string) bool { return slices.Contains(args, n) })
 	return withPrefix(typed, names)
 }
@@ -212,11 +230,68 @@ func endpointLister(localOnly bool) lister {
 	return rowNames(endpoints, func(e overlay.Endpoint) string { return e.Name })
 }
 
+// workloadRefs lists the cluster's workloads. Those that share a name are listed as NODE/NAME.
+func workloadRefs(ctx context.Context, cl *local.Client) ([]string, error) {
+	all, err := cl.Endpoints(ctx, false)
+	return unambiguousNames(all), err
+}
+
+func unambiguousNames(all []overlay.Endpoint) (names []string) {
+	nodeOf := map[string]overlay.NodeID{}
+	isShared := map[string]bool{}
+	for _, e := range all {
+		if node, seen := nodeOf[e.Name]; seen && node != e.Node {
+			isShared[e.Name] = true
+		}
+		nodeOf[e.Name] = e.Node
+	}
+
+	for _, e := range all {
+		if isShared[e.Name] {
+			names = append(names, naming.Label(e))
+		} else {
+			names = append(names, e.Name)
+		}
+	}
+	return names
+}
+
+// policySubjects lists the possible ends of a connection in `policy check`.
+func policySubjects(ctx context.Context, cl *local.Client) ([]string, error) {
+	all, err := cl.Endpoints(ctx, false)
+	names := append(unambiguousNames(all), "host", "outside")
+	for _, e := range all {
+		for _, tag := range e.Tags {
+			names = append(names, "tag:"+tag)
+		}
+	}
+	return names, err
+}
+
+func deviceNames(ctx context.Context, cl *local.Client) ([]string, error) {
+	devices, err := fetchDevices(ctx, cl, false)
+	return unambiguousNames(devices), err
+}
+
+// combined returns a lister for the candidates of several others.
+func combined(listers ...lister) lister {
+	return func(ctx context.Context, cl *local.Client) (all []string, err error) {
+		for _, list := range listers {
+			names, listErr := list(ctx, cl)
+			all, err = append(all, names...), cmp.Or(err, listErr)
+		}
+		return all, err
+	}
+}
+
 var (
 	networkNames = rowNames((*local.Client).Networks, func(r overlay.NetworkRow) string { return r.Name })
 	nodeNames    = rowNames((*local.Client).Nodes, func(r overlay.NodeRow) string { return r.Name })
 	serviceNames = rowNames((*local.Client).Services, func(r overlay.ServiceRow) string { return r.Name })
 	tokenIDs     = rowNames((*local.Client).Tokens, func(r overlay.TokenRow) string { return r.ID })
+
+	egressIPNames = rowNames((*local.Client).EgressIPs, func(r overlay.EgressIPRow) string { return r.Name })
+	floatingIPs   = rowNames((*local.Client).Addresses, func(r overlay.FloatingRow) string { return r.Address.String() })
 
 	endpointNames      = endpointLister(false)
 	localEndpointNames = endpointLister(true)

@@ -31,11 +31,19 @@ func TestCompletion(t *testing.T) {
 		{"node ls --format ", "table json"},
 		{"context use ", "default"},
 		{"network pru", "prune"},
+		{"trace ", "alpha/web beta/web db"},
+		{"trace db ", "alpha alpha/web beta beta/web dns gamma shop"},
+		{"policy check ", "alpha/web beta/web db host outside"},
+		{"policy check host d", "db: dns:"},
+		{"policy apply ", "blue red"},
+		{"address inspect 1", "192.168.100.150"},
+		{"address create ", ""},
+		{"egress rm ", "cloud partner"},
 	}
 	complete := func(env map[string]string, line string) (string, string) {
 		args := append([]string{"__completeNoDesc"}, strings.Split(line, " ")...)
 		code, stdout, _ := d.exec(t.Context(), "", env, args...)
-		words, directive, _ := strings.Cut(stdout, ":")
+		words, directive, _ := strings.Cut("\n"+stdout, "\n:")
 		if code != 0 {
 			t.Errorf("%s: exit %d", line, code)
 		}
@@ -56,7 +64,9 @@ func TestCompletion(t *testing.T) {
 	if got, directive := complete(noDaemon, "network rm "); got != "" || directive != noFiles {
 		t.Errorf("without a daemon: got %q, directive %s", got, directive)
 	}
-	if _, directive := complete(nil, "restore "); directive != files {
-		t.Errorf("restore does not complete file names: directive %s", directive)
+	for _, line := range []string{"restore ", "support-bundle ", "policy apply blue "} {
+		if _, directive := complete(nil, line); directive != files {
+			t.Errorf("%q does not complete file names: directive %s", line, directive)
+		}
 	}
 }

@@ -6,7 +6,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/heddle-net/heddle/internal/mismatch"
 	"github.com/heddle-net/heddle/internal/sshdial"
+	"github.com/heddle-net/heddle/overlay"
 )
 
 // contextRow is a named daemon.
@@ -60,22 +62,44 @@ func contextCreateCmd(c *cli) *cobra.Command {
 		Example:               "  heddle context create lab --host ssh://ada@n1.example",
 		DisableFlagsInUseLine: true,
 	}
+	addIfNotExists(cmd, "context")
 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if c.target.host == "" {
 			return usagef(cmd, "context create requires --host, such as --host ssh://user@host")
 		}
-		if _, err := sshdial.Parse("--host", c.target.host); err != nil {
+		host, err := sshdial.Parse("--host", c.target.host)
+		if err != nil {
 			return usage(cmd, err)
 		}
 
-		if err := c.target.contexts.add(args[0], c.target.host); err != nil {
+		err = c.target.contexts.add(args[0], c.target.host)
+		if overlay.KindOf(err) == overlay.Exists && ifNotExists(cmd) {
+			err = c.matchContext(args[0], host)
+		}
+		if err != nil {
 			return err
 		}
 		c.printf("%s\n", args[0])
 		return nil
 	}
 	return cmd
+}
+
+// matchContext returns an error unless an existing context has the given host.
+func (c *cli) matchContext(name string, want sshdial.Host) error {
+	have, err := c.target.contexts.host(name)
+	if err != nil {
+		return err
+	}
+
+	var differences mismatch.List
+	mismatch.Value(&differences, "--host", have.String(), want.String())
+	if err := differences.Err("context "+name, "remove it with `heddle context rm "+name+"`"); err != nil {
+		return err
+	}
+	c.noteUnchanged("context " + name)
+	return nil
 }
 
 var contextColumns = []column[contextRow]{
@@ -96,7 +120,7 @@ func contextLsCmd(c *cli) *cobra.Command {
 		Args: noArgs,
 	}
 
-	valueFlag(cmd.Flags(), &f, "format", "table|json|TEMPLATE",
+	valueFlagP(cmd.Flags(), &f, "format", "f", "table|json|TEMPLATE",
 		"output format: a table, a JSON array, or a Go template applied to each row", parseFormat)
 	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only context names")
 

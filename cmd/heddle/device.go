@@ -15,8 +15,9 @@ import (
 )
 
 func deviceCmd(c *cli) *cobra.Command {
+	inspect := inspectCmd(c, "DEVICE", "Show details of one or more devices as JSON", inspectDevice)
 	return group("device", "Manage laptops and phones that connect with WireGuard",
-		deviceAddCmd(c), deviceLsCmd(c), deviceRmCmd(c))
+		deviceAddCmd(c), deviceLsCmd(c), inspect, deviceRmCmd(c))
 }
 
 // deviceRow is a device whose field names match its JSON output.
@@ -53,9 +54,23 @@ func fetchDevices(ctx context.Context, cl *local.Client, localOnly bool) ([]over
 	return slices.DeleteFunc(all, func(e overlay.Endpoint) bool { return e.Device == nil }), err
 }
 
-func listDevices(ctx context.Context, cl *local.Client, localOnly bool) (rows []deviceRow, err error) {
+func listDevices(ctx context.Context, cl *local.Client, localOnly bool) ([]deviceRow, error) {
 	all, err := fetchDevices(ctx, cl, localOnly)
-	for _, e := range all {
+	return deviceRows(all), err
+}
+
+// inspectDevice returns the device that ref names, among those that `device ls` lists.
+func inspectDevice(ctx context.Context, cl *local.Client, ref string) ([]deviceRow, error) {
+	all, err := fetchDevices(ctx, cl, false) // on an error, the list may be incomplete
+	if matches := naming.Match(all, ref); len(matches) > 0 {
+		return deviceRows(matches), naming.CheckUnique(ref, matches)
+	}
+	return nil, cmp.Or(err, overlay.Errorf(overlay.NotFound,
+		"device %q not found; run `heddle device ls` on a manager to list all devices", ref))
+}
+
+func deviceRows(devices []overlay.Endpoint) (rows []deviceRow) {
+	for _, e := range devices {
 		rows = append(rows, deviceRow{
 			ID:            e.ID,
 			Name:          e.Name,
@@ -73,7 +88,7 @@ func listDevices(ctx context.Context, cl *local.Client, localOnly bool) (rows []
 			isLocal:       e.Namespace != "",
 		})
 	}
-	return rows, err
+	return rows
 }
 
 func deviceLsCmd(c *cli) *cobra.Command {

@@ -28,7 +28,7 @@ func deviceAddCmd(c *cli) *cobra.Command {
 	var r overlay.AttachRequest
 	var server hostPort
 	cmd := &cobra.Command{
-		Use: "add NAME --network NETWORK", Args: oneArg("NAME"),
+		Use: "add NAME --network NETWORK", Aliases: []string{"create"}, Args: oneArg("NAME"),
 		Short: "Add a laptop or phone to a network, and print its WireGuard configuration",
 		Long: `Add a laptop or phone to an overlay network, and print a configuration for the
 WireGuard app or wg-quick. The device connects to this node, by default on
@@ -39,7 +39,10 @@ mobile apps follows on stderr.
 
 This command generates the device's private key and does not store or send it,
 so the configuration cannot be printed again. With --public-key, the private
-key stays on the device, and repeating the command prints the same output.`,
+key stays on the device, and repeating the command prints the same output.
+
+If --if-not-exists finds the device, the configuration is printed only with
+--public-key and without --expires. "device create" is an alias of this command.`,
 		Example: `  heddle device add phone --network blue
   heddle device add laptop --network blue --expires 30d > blue.conf
   heddle device add laptop --network blue --public-key "$(wg pubkey < private.key)"`,
@@ -57,6 +60,7 @@ key stays on the device, and repeating the command prints the same output.`,
 	trimmedFlag(fs, &r.IP, "ip", "ip", "IPv4 address; allocated automatically if omitted", overlay.ParseAddr)
 	trimmedFlag(fs, &r.IP6, "ip6", "ip", "IPv6 address; allocated automatically if omitted", overlay.ParseAddr)
 	listFlag(fs, &r.Tags, "tag", "name", "tag by which network policies select the device", parseTag)
+	addIfNotExists(cmd, "device")
 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if r.Network == "" {
@@ -74,19 +78,28 @@ key stays on the device, and repeating the command prints the same output.`,
 
 // addDevice adds a device and prints its configuration. It generates a key pair if r has no key.
 func (c *cli) addDevice(cmd *cobra.Command, r overlay.AttachRequest, server hostPort) error {
-	privateKey := ""
-	if r.Device.PublicKey == (overlay.WireGuardKey{}) {
+	publicKey, privateKey := r.Device.PublicKey, ""
+	if publicKey == (overlay.WireGuardKey{}) {
 		key, err := ecdh.X25519().GenerateKey(rand.Reader)
 		if err != nil {
 			return fmt.Errorf("failed to generate a WireGuard key: %w", err)
 		}
 		privateKey = base64.StdEncoding.EncodeToString(key.Bytes())
-		copy(r.Device.PublicKey[:], key.PublicKey().Bytes())
+		copy(publicKey[:], key.PublicKey().Bytes())
 	}
 
-	reply, err := send(c, cmd, (*local.Client).Attach, r)
+	reply, created, err := deviceCreation(r, publicKey, c.now()).run(c, cmd)
 	if err != nil {
 		return err
+	}
+	if !created {
+		// Only a repeated attach returns the configuration, and the daemon refuses any other.
+		if isRepeatable := privateKey == "" && r.Device.Lifetime == 0; !isRepeatable {
+			return nil
+		}
+		if reply, err = send(c, cmd, (*local.Client).Attach, r); err != nil {
+			return err
+		}
 	}
 	if reply.Tunnel == nil {
 		return overlay.Errorf(overlay.Unsupported,

@@ -63,6 +63,7 @@ func egressCreateCmd(c *cli) *cobra.Command {
 		"use this node as the gateway instead of a floating IP, as on clouds", nonEmpty)
 	listFlag(fs, &r.Tags, "tag", "tag", "select only workloads with one of these tags (default: all)", nonEmpty)
 	listFlag(fs, &r.To, "to", "CIDR", "select only traffic to these destinations (default: all)", parseDestination)
+	addIfNotExists(cmd, "egress IP")
 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		r.Name = args[0]
@@ -73,7 +74,7 @@ func egressCreateCmd(c *cli) *cobra.Command {
 			return usagef(cmd, "%v", err)
 		}
 
-		row, err := send(c, cmd, (*local.Client).CreateEgressIP, r)
+		row, _, err := egressIPCreation(r).run(c, cmd)
 		if err != nil {
 			return err
 		}

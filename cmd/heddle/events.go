@@ -70,6 +70,7 @@ events seen by this node are shown.`,
 	eventFilters.completeFilter(cmd)
 	valueFlag(fs, &f, "format", "json|TEMPLATE",
 		"output format: one JSON object per line, or a Go template", parseFormat)
+	acceptFormatAsFilter(fs)
 	fs.BoolVar(&r.Local, "local", false,
 		"show only the events seen by this node; works without a manager")
 

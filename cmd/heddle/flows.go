@@ -42,7 +42,7 @@ On a manager, the list covers all nodes. On a worker, it covers only that node.`
 	fs.BoolVar(&q.Denied, "denied", false, "show only flows that were denied, or would be in enforce mode")
 	fs.BoolVar(&follow, "follow", false,
 		"keep printing flows until interrupted; an active flow is repeated every 10 seconds")
-	valueFlag(fs, &f, "format", "table|json|TEMPLATE",
+	valueFlagP(fs, &f, "format", "f", "table|json|TEMPLATE",
 		"output format: a table, JSON or a Go template; with --follow, JSON has one object per line", parseFormat)
 
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {

@@ -10,6 +10,7 @@ import (
 	"text/template"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -55,6 +56,21 @@ func parseFormat(option, s string) (f format, err error) {
 			"invalid %s %q: expected table, json or a Go template such as '{{.ID}}'", option, s)
 	}
 	return f, nil
+}
+
+// acceptFormatAsFilter makes -f set the format in a command where it is short for --filter, if its
+// value can only be a format. -f is short for --format in the commands without filters.
+func acceptFormatAsFilter(fs *pflag.FlagSet) {
+	filter := fs.Lookup("filter").Value.(*flagValue)
+	addFilter := filter.set
+	filter.set = func(s string) error {
+		key, _, _ := strings.Cut(s, "=")
+		if s == "json" || s == "table" || strings.Contains(key, "{{") {
+			return fs.Lookup("format").Value.Set(s)
+		}
+		return addFilter(s)
+	}
+	fs.Lookup("format").Usage += " (alias -f)"
 }
 
 // marshal encodes v as JSON without HTML escaping.

@@ -15,7 +15,10 @@ func initCmd(c *cli) *cobra.Command {
 		Use: "init", Short: "Create a cluster with this node as its first manager", Args: noArgs,
 		Long: `Create a cluster with this node as its first manager. The daemon must be
 running. The last line of the output is the command that joins another host to
-the cluster.`,
+the cluster.
+
+With --if-not-exists, the command also succeeds if this node is already a
+manager of a cluster with these settings. It then prints no join command.`,
 	}
 
 	fs := cmd.Flags()
@@ -32,11 +35,18 @@ the cluster.`,
 	fs.BoolVar(&r.Autolock, "autolock", false,
 		"encrypt the managers' state at rest; each manager must be unlocked after a restart")
 	fs.BoolVarP(&quiet, "quiet", "q", false, "print only the join command")
+	addIfNotExists(cmd, "cluster")
 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		r.IfNotExists = ifNotExists(cmd)
 		reply, err := send(c, cmd, (*local.Client).Init, r)
 		if err != nil {
 			return err
+		}
+
+		if reply.Existed {
+			c.noteMember(reply)
+			return nil
 		}
 
 		c.warnEach(reply.Warnings)

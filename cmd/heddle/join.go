@@ -27,7 +27,10 @@ use only encrypted networks. A manager must be reachable.
 
 Other users of this host can see --token in the process list. To keep the token
 private, use --token-file FILE, --token-file - (stdin) or the HEDDLE_TOKEN
-environment variable.`,
+environment variable.
+
+With --if-not-exists, the command also succeeds if this node is already in the
+token's cluster and has its role. The token may have expired or been used up.`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			for _, a := range args {
 				if strings.HasPrefix(a, "HDL1-") {
@@ -44,6 +47,8 @@ environment variable.`,
 	addressFlags(fs, &r.AdvertiseAddr, &r.ListenAddr, &r.DataPathAddr)
 	trimmedFlag(fs, &r.Availability, "availability", "active|pause|drain",
 		"initial availability of the node (default active)", parseAvailability)
+	fs.BoolVar(&r.IfNotExists, ifNotExistsFlag, false,
+		"succeed without a change if this node is already in the token's cluster, with its role")
 
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 		r.Managers = args
@@ -54,6 +59,11 @@ environment variable.`,
 		reply, err := send(c, cmd, (*local.Client).Join, r)
 		if err != nil {
 			return err
+		}
+
+		if reply.Existed {
+			c.noteMember(reply)
+			return nil
 		}
 
 		c.warnEach(reply.Warnings)

@@ -67,6 +67,7 @@ func (l list[T]) commandWithArgs(
 	repeatedFlagP(fs, &filters, "filter", "f", "key=value",
 		"filter by "+strings.Join(l.keys(), ", ")+"; a row must match one value of each key, and key!=value excludes",
 		l.parseFilter)
+	acceptFormatAsFilter(fs)
 	l.completeFilter(cmd)
 	fs.BoolVarP(&quiet, "quiet", "q", false, "print only IDs")
 	fs.BoolVar(&noTrunc, "no-trunc", false, "do not truncate IDs")

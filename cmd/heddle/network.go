@@ -51,6 +51,15 @@ func networkList() list[overlay.NetworkRow] {
 			text("SUBNETS", func(r row) string { return cmp.Or(strings.Join(subnetsOf(r), ", "), "-") }),
 			text("IN USE", formatUsage),
 		},
+		optional: []column[row]{
+			text("ENCRYPTED", func(r row) string {
+				if r.Encrypted {
+					return "yes"
+				}
+				return ""
+			}),
+			text("POLICY", func(r row) string { return string(r.Policy.Mode) }),
+		},
 		filters: map[string]matcher[row]{
 			"id":      prefix(func(r row) string { return string(r.ID) }),
 			"name":    substring(func(r row) string { return r.Name }),

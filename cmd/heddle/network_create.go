@@ -10,7 +10,6 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/local"
 )
 
 // networkFlags holds the flags of `network create` and `network update` that do not map directly to a
@@ -63,20 +62,21 @@ contains it.`,
 
 	f.addCreateFlags(cmd.Flags(), &spec)
 	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only the network ID, without notes on stderr")
+	addIfNotExists(cmd, "network")
 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		spec.Name = args[0]
 		if err := f.fill(&spec); err != nil {
 			return usage(cmd, err)
 		}
-		row, err := send(c, cmd, (*local.Client).CreateNetwork, spec)
+		row, created, err := networkCreation(spec).run(c, cmd)
 		if err != nil {
 			return err
 		}
 
 		c.printf("%s\n", row.ID)
 		for _, n := range slices.Concat(f.notes, row.Notes) {
-			if !quiet {
+			if created && !quiet {
 				c.note("note: %s", n)
 			}
 		}

@@ -8,7 +8,6 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/local"
 )
 
 const publishHelp = "as 8080:80[" + overlay.ProtocolForm +
@@ -105,19 +104,20 @@ modes preserve the client's source IP.`,
 
 	f.add(cmd.Flags())
 	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only the service ID, without notes on stderr")
+	addIfNotExists(cmd, "service")
 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		r, err := f.request(cmd, args[0])
 		if err != nil {
 			return err
 		}
-		row, err := send(c, cmd, (*local.Client).CreateService, r)
+		row, created, err := serviceCreation(r).run(c, cmd)
 		if err != nil {
 			return err
 		}
 
 		c.printf("%s\n", row.ID)
-		if !quiet {
+		if created && !quiet {
 			c.noteService(row)
 			c.noteBalancing(row, f.balancing.given)
 		}

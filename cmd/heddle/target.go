@@ -42,8 +42,8 @@ func (t *target) flags(fs *pflag.FlagSet) {
 
 // addHostShorthand adds -H to a command whose own --host flag hides the global one.
 func (t *target) addHostShorthand(fs *pflag.FlagSet) {
-	fs.StringVarP(&t.host, "daemon-host", "H", "", "`url` of the daemon to connect to")
-	fs.Lookup("daemon-host").Hidden = true
+	fs.StringVarP(&t.host, "daemon-host", "H", "",
+		"`url` of the daemon to connect to, like --host in other commands")
 }
 
 // selectedHost returns the address of the selected daemon.

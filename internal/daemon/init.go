@@ -33,6 +33,9 @@ func (ms *membership) Init(
 		return reply, err
 	}
 	defer end()
+	if m := ms.current(); m != nil && r.IfNotExists {
+		return m.matchInit(r)
+	}
 	if err := ms.checkNotMember(); err != nil {
 		return reply, err
 	}

@@ -73,6 +73,9 @@ func (ms *membership) Join(
 		return reply, err
 	}
 	defer end()
+	if m := ms.current(); m != nil && r.IfNotExists {
+		return m.matchJoin(ctx, r)
+	}
 	if err := ms.checkNotMember(); err != nil {
 		return reply, err
 	}
@@ -107,7 +110,10 @@ func (ms *membership) Join(
 			return reply, err
 		}
 		defer conn.Close()
-		return ms.join(ctx, conn, r, terms)
+		if reply, err = ms.join(ctx, conn, r, terms); err == nil {
+			ms.rememberToken(token, reply.Role)
+		}
+		return reply, err
 	}
 	return reply, dialErr
 }

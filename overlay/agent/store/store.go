@@ -42,6 +42,7 @@ var (
 	keyLocalNetworks = []byte("own")
 	keyDocker        = []byte("docker")
 	keyIdentity      = []byte("identity")
+	keyJoinToken     = []byte("join-token")
 	keyLock          = []byte("lock") // name of the key that encrypts the secrets
 )
 

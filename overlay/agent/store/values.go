@@ -144,3 +144,18 @@ func (s *Store) LoadAddresses() (a Addresses, err error) {
 	err = s.get(keyAddresses, &a)
 	return a, err
 }
+
+// JoinToken describes the token with which the node joined, without its secret.
+type JoinToken struct {
+	Digest string       `json:"digest"`
+	Role   overlay.Role `json:"role"`
+}
+
+// SaveJoinToken stores the description of the node's join token.
+func (s *Store) SaveJoinToken(t JoinToken) error { return s.save(keyJoinToken, t) }
+
+// LoadJoinToken returns the description of the node's join token, or the zero value.
+func (s *Store) LoadJoinToken() (t JoinToken, err error) {
+	err = s.get(keyJoinToken, &t)
+	return t, err
+}

@@ -85,7 +85,7 @@ func Network(
 		Driver:        n.Driver,
 		Scope:         n.Scope(),
 		VNI:           n.VNI,
-		IPAM:          overlay.IPAMRow{Driver: n.IPAM.Driver},
+		IPAM:          overlay.IPAMRow{Driver: n.IPAM.Driver, Options: n.IPAM.Options},
 		EnableIPv4:    n.IPv4,
 		EnableIPv6:    n.IPv6,
 		Internal:      n.Internal,

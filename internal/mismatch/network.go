@@ -1,0 +1,75 @@
+package mismatch
+
+import (
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// Network compares a network with a spec whose parents are keyed by node name.
+func Network(have overlay.NetworkRow, want overlay.NetworkSpec) (l List) {
+	Value(&l, "--driver", have.Driver, want.Driver)
+	Value(&l, "--scope", have.Scope, want.Scope())
+	Value(&l, "--ipv4", have.EnableIPv4, want.IPv4)
+	Value(&l, "--ipv6", have.EnableIPv6, want.IPv6)
+	Value(&l, "--internal", have.Internal, want.Internal)
+	Value(&l, "--encrypted", have.Encrypted, want.Encrypted)
+	l.subnets(have.IPAM.Config, want.Subnets)
+
+	Map(&l, "--opt", have.Options, want.Options)
+	Map(&l, "--parent", have.Parents, want.Parents)
+	Value(&l, "--ipam-driver", have.IPAM.Driver, want.IPAM.Driver)
+	Map(&l, "--ipam-opt", have.IPAM.Options, want.IPAM.Options)
+	Set(&l, "--allow-address", have.Allow.Addresses, want.Allow.Addresses)
+	Set(&l, "--allow-source", have.Allow.Sources, want.Allow.Sources)
+	l.labels(have.Labels, want.Labels)
+	return l
+}
+
+// subnets compares the subnets of the address families for which want has any.
+func (l *List) subnets(have []overlay.IPAMConfigRow, want []overlay.Subnet) {
+	var havePrefixes, wantPrefixes []netip.Prefix
+	requested := map[netip.Prefix]overlay.Subnet{}
+	for _, s := range want {
+		wantPrefixes = append(wantPrefixes, s.Prefix)
+		requested[s.Prefix] = s
+	}
+
+	for _, h := range have {
+		sameFamily := func(p netip.Prefix) bool { return p.Addr().Is4() == h.Subnet.Addr().Is4() }
+		if slices.ContainsFunc(wantPrefixes, sameFamily) {
+			havePrefixes = append(havePrefixes, h.Subnet)
+		}
+
+		if w, ok := requested[h.Subnet]; ok {
+			IfGiven(l, "--gateway", h.Gateway, w.Gateway)
+			Value(l, "--ip-range", h.IPRange, w.Range)
+			Map(l, "--aux-address", withoutAdded(h.AuxiliaryAddresses, w.Aux, addedAuxAddresses), w.Aux)
+		}
+	}
+	Set(l, "--subnet", havePrefixes, wantPrefixes)
+}
+
+func (l *List) labels(have, want map[string]string) {
+	Map(l, "--label", withoutAdded(have, want, addedLabels), want)
+}
+
+// Prefixes of the keys that heddle adds to an object by itself.
+var (
+	addedAuxAddresses = []string{"this-host-", "allowed-"}
+	addedLabels       = []string{"docker.", overlay.LabelSavedMulticastRate}
+)
+
+// withoutAdded returns have without the keys that start with one of the prefixes and are not in want.
+func withoutAdded[T any](have, want map[string]T, prefixes []string) map[string]T {
+	have = maps.Clone(have)
+	maps.DeleteFunc(have, func(key string, _ T) bool {
+		_, isRequested := want[key]
+		isAdded := slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(key, p) })
+		return isAdded && !isRequested
+	})
+	return have
+}
