@@ -125,7 +125,8 @@ func checkFields[Request any](t *testing.T, compare func(Request) List) {
 	check(t, typ.Name(), compare(*new(Request)), "")
 
 	for _, field := range reflect.VisibleFields(typ) {
-		if isKey := field.Name == "Name" || field.Name == "Address"; isKey || field.Anonymous {
+		hasNoFlag := field.Name == "Name" || field.Name == "Address" || field.Name == "Owner"
+		if hasNoFlag || field.Anonymous {
 			continue
 		}
 		var r Request
