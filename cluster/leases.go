@@ -9,6 +9,8 @@ import (
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/access"
+	"github.com/heddle-net/heddle/overlay/ipam"
+	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
 // maxLeaseAttempts limits the retries after reclaiming addresses, which another node may take first.
@@ -49,6 +51,7 @@ func (ls *leases) Grant(ctx context.Context, r rpc.GrantRequest) (rpc.GrantReply
 		if err == nil {
 			return grantReply(result), nil
 		}
+		err = ls.explainFullRange(n, err)
 		if attempt == maxLeaseAttempts-1 || !shouldReclaim(r, err) {
 			return rpc.GrantReply{}, err
 		}
@@ -58,6 +61,27 @@ func (ls *leases) Grant(ctx context.Context, r rpc.GrantRequest) (rpc.GrantReply
 			return rpc.GrantReply{}, err
 		}
 	}
+}
+
+// explainFullRange replaces the error for a network without free addresses if the cause is its IP
+// range. The state's own error cannot say so, because every version must record the same text.
+func (ls *leases) explainFullRange(n overlay.Network, err error) error {
+	if overlay.KindOf(err) != overlay.Exhausted {
+		return err
+	}
+	subnet, ok := ls.state.FullRange(n.ID)
+	if !ok {
+		return err
+	}
+
+	if n.Labels[docker.LabelNetwork] != "" && subnet.Range == ipam.UpperHalf(subnet.Prefix) {
+		return overlay.Errorf(overlay.Exhausted,
+			"network %s has no address left in its IP range %s: unless a network uses heddle's IPAM driver, Docker keeps the rest of subnet %s for the host that created it; recreate the network with `ipam: {driver: heddle}` in Compose or `--ipam-driver heddle`, or add a subnet with `heddle network update %s --subnet CIDR`",
+			n.Name, subnet.Range, subnet.Prefix, n.Name)
+	}
+	return overlay.Errorf(overlay.Exhausted,
+		"network %s has no address left in its IP range %s, and the rest of subnet %s is assigned only with --ip; recreate the network with a larger --ip-range, or add a subnet with `heddle network update %s --subnet CIDR`",
+		n.Name, subnet.Range, subnet.Prefix, n.Name)
 }
 
 // shouldReclaim reports whether a grant that an endpoint is waiting for has failed because the

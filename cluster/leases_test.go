@@ -296,3 +296,31 @@ func TestFencesAreLifted(t *testing.T) {
 		})
 	}
 }
+
+// If only the IP range is full, the error does not claim that all addresses are leased.
+func TestFullRangeIsExplained(t *testing.T) {
+	a, tok := newCluster(t)
+	b := join(t, a, "n2", tok.Token)
+	for _, tc := range []struct{ name, label, ipRange, want string }{
+		{"compose", "docker.network", "10.9.0.8/29", "IP range 10.9.0.8/29: unless a network uses heddle's IPAM driver"},
+		{"ranged", "team", "10.9.0.8/29", "a larger --ip-range"},
+		{"whole", "docker.network", "10.9.0.0/28", "all are leased"},
+	} {
+		subnet := overlay.Subnet{Prefix: netip.MustParsePrefix("10.9.0.0/28"), Range: netip.MustParsePrefix(tc.ipRange)}
+		spec := overlay.NetworkSpec{
+			Name: tc.name, Driver: overlay.DriverOverlay, IPv4: true,
+			Subnets: []overlay.Subnet{subnet}, Labels: map[string]string{tc.label: "x"},
+		}
+		if err := a.do("POST", "/v1/networks", spec, nil); err != nil {
+			t.Fatal(err)
+		}
+
+		all := rpc.GrantRequest{Network: tc.name, Want: 16}
+		if _, err := b.client.Grant(ctx(t), all); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := b.client.Grant(ctx(t), all); err == nil || !strings.Contains(err.Error(), tc.want) {
+			t.Errorf("%s: got %v, want an error containing %q", tc.name, err, tc.want)
+		}
+	}
+}

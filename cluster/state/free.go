@@ -56,3 +56,22 @@ func (s *State) appendFree(list []FreeIPv4, batch []overlay.NetworkID, now int64
 	}
 	return list
 }
+
+// FullRange returns a subnet of the network that has free addresses only outside its IP range, if
+// no other subnet of that family has any inside.
+func (s *State) FullRange(id overlay.NetworkID) (overlay.Subnet, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	n, pool := s.tables.networks.rows[id], s.tables.pools[id]
+	if n == nil || pool == nil || n.def.HasRemoteIPAM() {
+		return overlay.Subnet{}, false
+	}
+	for _, subnet := range n.def.Subnets {
+		familyIsFull := ipam.Free(n.subnets(subnet.Prefix.Addr().Is4()), &pool.used) == 0
+		if familyIsFull && pool.used.Free(ipam.PrefixRange(subnet.Prefix)) > 0 {
+			return subnet, true
+		}
+	}
+	return overlay.Subnet{}, false
+}

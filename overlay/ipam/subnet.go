@@ -92,6 +92,11 @@ func Leasable(s overlay.Subnet) Range {
 	return PrefixRange(s.Prefix)
 }
 
+// UpperHalf returns the upper half of a prefix.
+func UpperHalf(p netip.Prefix) netip.Prefix {
+	return netip.PrefixFrom(PrefixRange(p).Last, p.Bits()+1).Masked()
+}
+
 // GrantSize returns how many addresses of one family a node is granted at a time. That is an eighth
 // of the free addresses, but at least 1, and at most 8 or a quarter of what the node holds,
 // whichever is more. The quarter keeps the list of grants short on a node with many endpoints.

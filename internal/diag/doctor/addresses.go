@@ -3,6 +3,7 @@
 package doctor
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"net/netip"
@@ -210,7 +211,7 @@ func duplicateAddresses(w Workloads) (out findings) {
 // Network describes one address family of a network that local workloads are attached to.
 type Network struct {
 	Name          string
-	Subnets       []netip.Prefix
+	Subnets       []netip.Prefix // or their IP ranges
 	Free          uint64
 	FreeSubnet    netip.Prefix // a free subnet that could be added, or the zero value
 	OnHostSegment bool         // the subnets belong to the site, so none can be added
@@ -234,7 +235,7 @@ func (wr workloadReader) networks() (all []Network) {
 
 			n := Network{
 				Name:          z.Name,
-				Subnets:       prefixesOf(subnets),
+				Subnets:       rangesOf(subnets),
 				Free:          freeIn(subnets, z.UsedAddrs()),
 				OnHostSegment: z.IsOnHostSegment(),
 			}
@@ -247,6 +248,14 @@ func (wr workloadReader) networks() (all []Network) {
 
 	slices.SortFunc(all, func(a, b Network) int { return strings.Compare(a.Name, b.Name) })
 	return all
+}
+
+// rangesOf returns the part of each subnet from which heddle assigns addresses.
+func rangesOf(subnets []overlay.Subnet) (ranges []netip.Prefix) {
+	for _, s := range subnets {
+		ranges = append(ranges, cmp.Or(s.Range, s.Prefix))
+	}
+	return ranges
 }
 
 // freeIn returns the largest number of addresses that any one of the subnets has left for
