@@ -75,7 +75,6 @@ func Run(ctx context.Context, cfg Config, version string, log *slog.Logger) erro
 	if d.docker, err = docker.New(dockerNode{&d}, c.store, log); err != nil {
 		return err
 	}
-	d.tasks.atStop(d.docker.Close)
 	d.engines = d.newEngines()
 	d.meter = meter.New(d.core.kernel, d.endpoints)
 

@@ -50,6 +50,15 @@ func (n dockerNode) Reserve(
 	return a.Reserve(ctx, id, v4, requested)
 }
 
+// Reuse reserves an address that a container had before, if it is still free.
+func (n dockerNode) Reuse(ctx context.Context, id overlay.NetworkID, ip netip.Addr) (bool, error) {
+	a, err := n.d.membership.agent()
+	if err != nil {
+		return false, err
+	}
+	return a.Reuse(ctx, id, ip)
+}
+
 // Unreserve releases an address that Reserve returned.
 func (n dockerNode) Unreserve(ctx context.Context, id overlay.NetworkID, ip netip.Addr) error {
 	a, err := n.d.membership.agent()

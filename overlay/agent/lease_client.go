@@ -164,7 +164,7 @@ func (l *leaseClient) shrink(ctx context.Context, id overlay.NetworkID) error {
 	}
 
 	signed, err := l.release(ctx, id, func(st *state, n *network) []overlay.GrantedRange {
-		return n.addrs.Surplus(n.def, st.endpoints.usedAddrs(id))
+		return n.addrs.Surplus(n.def, st.endpoints.usedAddrs(id), time.Now())
 	})
 	if err != nil || signed == nil {
 		return err

@@ -75,11 +75,48 @@ func (a *Agent) reserve(
 	return ip, segment, err
 }
 
-// Unreserve cancels a reservation. It has no effect on an endpoint that uses the address.
+// Reuse reserves an address that a workload had before, and reports whether it was still free. Unlike
+// Reserve, it takes nothing from a lost endpoint or another node, and does not wait for a manager
+// when the lease can supply another address.
+func (a *Agent) Reuse(ctx context.Context, id overlay.NetworkID, ip netip.Addr) (bool, error) {
+	var mayBeFree bool
+	err := a.do(ctx, func(st *state) {
+		n := st.networks[id]
+		hasNoSpares := n == nil || n.def.ID == "" || n.def.HasRemoteIPAM()
+		mayBeFree = hasNoSpares || n.addrs.IsIdle(ip, st.endpoints.usedAddrs(id), time.Now())
+	})
+	if err != nil || !mayBeFree {
+		return false, err
+	}
+
+	_, segment, err := a.reserve(ctx, id, ip.Is4(), ip)
+	if kind := overlay.KindOf(err); kind == overlay.Denied || kind == overlay.Unavailable {
+		return false, err // any other address would fail too
+	}
+	if err != nil {
+		return false, ctx.Err()
+	}
+
+	if segment != "" {
+		err := a.Datapath.CheckAddressConflict(segment, ip)
+		if conflict := a.leases.noteAddressConflict(ctx, id, []netip.Addr{ip}, err); conflict {
+			return false, a.Unreserve(ctx, id, ip)
+		}
+	}
+	return true, nil
+}
+
+// Unreserve cancels a reservation. It has no effect on an endpoint that uses the address. The address
+// stays in the lease for a while, because a stopped container may start again.
 func (a *Agent) Unreserve(ctx context.Context, id overlay.NetworkID, ip netip.Addr) error {
 	return a.do(ctx, func(st *state) {
-		if n := st.networks[id]; n != nil && n.addrs.Unreserve(ip) {
+		n := st.networks[id]
+		if n == nil {
+			return
+		}
+		if n.addrs.Unreserve(ip) {
 			n.addrs.MarkReleased([]netip.Addr{ip})
 		}
+		n.addrs.Retain(ip, time.Now())
 	})
 }

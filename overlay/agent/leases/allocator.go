@@ -35,6 +35,7 @@ type Allocator struct {
 
 	reserved map[netip.Addr]bool      // for workloads that will be attached later
 	foreign  map[netip.Addr]time.Time // when other machines on the segment were seen using them
+	retained map[netip.Addr]time.Time // when Retain was called
 
 	// lastReleased is the value of clock when a workload last freed each address.
 	lastReleased map[netip.Addr]uint64
@@ -72,6 +73,12 @@ func (a *Allocator) holder(ip netip.Addr, used Used) string {
 		return reservedFor
 	}
 	return used[ip]
+}
+
+// IsIdle reports whether ip is in the lease and can be assigned.
+func (a *Allocator) IsIdle(ip netip.Addr, used Used, now time.Time) bool {
+	_, leased := a.usable().Granted(ip)
+	return leased && a.holder(ip, used) == "" && !a.isForeign(ip, now)
 }
 
 // MarkReleased moves freed addresses to the end of the allocation order, because neighbors may

@@ -160,8 +160,31 @@ func TestSurplus(t *testing.T) {
 	h := &Allocator{}
 	h.Update(overlay.Lease{Grants: []overlay.GrantedRange{addrRange("10.1.0.2", "10.1.0.31")}})
 	for i, want := range []int{0, 30 - Reserve} {
-		if got := h.Surplus(blue, nil); len(got) != want {
+		if got := h.Surplus(blue, nil, time.Now()); len(got) != want {
 			t.Errorf("call %d: %d surplus addresses, want %d", i, len(got), want)
 		}
+	}
+}
+
+// The addresses of stopped containers stay in the lease, unless another node needs them.
+func TestRetainedAddressesAreNoSurplus(t *testing.T) {
+	h, now := &Allocator{}, time.Now()
+	h.Update(overlay.Lease{Grants: []overlay.GrantedRange{addrRange("10.1.0.2", "10.1.0.31")}})
+	for i := range byte(20) {
+		h.Retain(netip.AddrFrom4([4]byte{10, 1, 0, 2 + i}), now)
+	}
+
+	h.Surplus(blue, nil, now)
+	if got := h.Surplus(blue, nil, now.Add(RetainTime)); len(got) != 10 || got[9].First.String() != "10.1.0.22" {
+		t.Errorf("surplus = %v, want 10.1.0.31 down to 10.1.0.22", got)
+	}
+	if got, _ := h.Releasable(overlay.ReleaseRequest{Want: 30}, nil); len(got) != 30 {
+		t.Errorf("a manager can reclaim %d addresses, want 30", len(got))
+	}
+
+	later := now.Add(2 * RetainTime)
+	h.Surplus(blue, nil, later)
+	if got := h.Surplus(blue, nil, later); len(got) != 30-Reserve {
+		t.Errorf("%d surplus addresses after RetainTime, want %d", len(got), 30-Reserve)
 	}
 }

@@ -1,8 +1,10 @@
 package leases
 
 import (
+	"maps"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -12,6 +14,9 @@ const (
 	MaxRanges = 96 // maximum ranges in a lease or release, so that it fits in a signed message
 
 	minSurplus = 4 // smallest surplus worth releasing
+
+	// RetainTime is how long the address of a stopped container is not released as surplus.
+	RetainTime = time.Hour
 )
 
 // headroom returns how many more workloads the node must be able to attach without a manager: as
@@ -92,9 +97,21 @@ func (a *Allocator) Releasable(
 	return ranges, inUse
 }
 
+// Retain keeps an address out of the surplus for RetainTime. It can still be assigned, or released at
+// a manager's request.
+func (a *Allocator) Retain(ip netip.Addr, now time.Time) {
+	if a.retained == nil {
+		a.retained = map[netip.Addr]time.Time{}
+	}
+	a.retained[ip] = now
+}
+
 // Surplus returns the idle addresses that exceeded the reserve in both this call and the previous
 // one. With an IPAM plugin, it returns all idle addresses.
-func (a *Allocator) Surplus(n overlay.Network, used Used) (ranges []overlay.GrantedRange) {
+func (a *Allocator) Surplus(n overlay.Network, used Used, now time.Time) (ranges []overlay.GrantedRange) {
+	maps.DeleteFunc(a.retained, func(_ netip.Addr, at time.Time) bool { return now.Sub(at) > RetainTime })
+	isRetained := func(r overlay.GrantedRange) bool { return !a.retained[r.First].IsZero() }
+
 	for family, v4 := range []bool{true, false} {
 		idle, inUse := a.idle(v4, used)
 		if n.HasRemoteIPAM() {
@@ -104,6 +121,8 @@ func (a *Allocator) Surplus(n overlay.Network, used Used) (ranges []overlay.Gran
 
 		// Keep twice the headroom, so that a refill is not released again.
 		excess := max(0, len(idle)-Reserve-2*headroom(n, inUse))
+		idle = slices.DeleteFunc(idle, isRetained)
+		excess = min(excess, len(idle))
 		if lasting := min(excess, a.surplus[family]); lasting >= minSurplus {
 			ranges = append(ranges, idle[:lasting]...)
 			excess -= lasting

@@ -1,6 +1,7 @@
 package docker
 
 import (
+	"cmp"
 	"context"
 	"net/netip"
 	"slices"
@@ -9,23 +10,34 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
+// The engine does not say which container an address is for. A stop is a release, and a start is a
+// request, so the order in which released addresses are reused decides who keeps its address. See
+// decision 18.
+
 const (
-	// reuseWindow is how long a released address is preferred for the next container. The engine
-	// does not say which container an address is for, and a restart is a release followed by a
-	// request. When a host boots, all addresses are released before the first container starts.
-	reuseWindow = time.Minute
+	// batchGap is the longest pause between two releases of one batch. It allows for containers that
+	// are slow to stop.
+	batchGap    = 5 * time.Minute
 	maxReleased = 1024
 	maxStatic   = 256 // per network
 )
 
-// ReleasedAddress is an address that a container recently released.
+// ReleasedAddress is an address that a container has released.
 type ReleasedAddress struct {
 	Network overlay.NetworkID `json:"network"`
 	Addr    netip.Addr        `json:"addr"`
-	At      time.Time         `json:"-"`
+	// Batch is the same for containers that stopped together, and higher for later ones.
+	Batch int `json:"batch,omitempty"`
 }
 
-// reserve reserves the address that a container requests, or else the most recently released one.
+// reuseOrder sorts the latest batch first, so that a restarted container keeps its address although
+// lower ones are free. Within a batch, the lowest address is first, as on Docker's bridge, so that
+// containers keep their addresses if they always start in the same order.
+func reuseOrder(a, b ReleasedAddress) int {
+	return cmp.Or(cmp.Compare(b.Batch, a.Batch), a.Addr.Compare(b.Addr))
+}
+
+// reserve reserves the address that a container requests, or else a released one, or else any.
 func (d *Driver) reserve(
 	ctx context.Context, network overlay.NetworkID, subnet overlay.Subnet, requested netip.Addr,
 ) (netip.Addr, error) {
@@ -38,15 +50,17 @@ func (d *Driver) reserve(
 		return addr, err
 	}
 
-	for {
-		released := d.takeReleased(network, subnet.Prefix)
-		if !released.IsValid() {
-			return d.reserveAny(ctx, network, v4)
+	for _, addr := range d.reusable(network, v4) {
+		reserved, err := d.node.Reuse(ctx, network, addr)
+		if err != nil {
+			return netip.Addr{}, err
 		}
-		if addr, err := d.node.Reserve(ctx, network, v4, released); err == nil {
+		d.forgetReleased(network, addr)
+		if reserved {
 			return addr, nil
 		}
 	}
+	return d.reserveAny(ctx, network, v4)
 }
 
 // reserveAny reserves a free address. Another container's static address is used only if no other
@@ -96,39 +110,58 @@ func (d *Driver) isStatic(network overlay.NetworkID, addr netip.Addr) bool {
 	return slices.Contains(d.state.Static[network], addr)
 }
 
-// queueForReuse keeps a released address for the next container that starts.
+// queueForReuse keeps a released address for a container that starts later, even after a reboot.
 func (d *Driver) queueForReuse(network overlay.NetworkID, addr netip.Addr) {
-	if d.isStatic(network, addr) {
-		return
-	}
+	err := d.updateState(func(s *State) {
+		batch := 0
+		if len(s.Released) > 0 {
+			batch = s.Released[len(s.Released)-1].Batch
+		}
+		if time.Since(d.lastRelease) > batchGap {
+			batch++
+		}
+		d.lastRelease = time.Now()
 
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if len(d.released) == maxReleased {
-		d.released = d.released[1:]
+		released := append(without(s.Released, network, addr), ReleasedAddress{network, addr, batch})
+		s.Released = released[max(0, len(released)-maxReleased):]
+	})
+	if err != nil {
+		d.log.Warn("failed to save released address; its container may get another when it starts again",
+			"address", addr, "err", err)
 	}
-	d.released = append(d.released, ReleasedAddress{Network: network, Addr: addr, At: time.Now()})
 }
 
-// takeReleased removes and returns the most recently released address in a subnet, or the zero
-// address.
-func (d *Driver) takeReleased(network overlay.NetworkID, subnet netip.Prefix) netip.Addr {
+// endBatch makes the next release start a new batch.
+func (d *Driver) endBatch() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.lastRelease = time.Time{}
+}
+
+// reusable returns a network's released addresses of one family in reuseOrder, except static ones.
+func (d *Driver) reusable(network overlay.NetworkID, v4 bool) (addrs []netip.Addr) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
-	d.expireReleased()
-	for i, r := range slices.Backward(d.released) {
-		if r.Network == network && subnet.Contains(r.Addr) {
-			d.released = slices.Delete(d.released, i, i+1)
-			return r.Addr
+	for _, r := range slices.SortedFunc(slices.Values(d.state.Released), reuseOrder) {
+		if r.Network == network && r.Addr.Is4() == v4 && !slices.Contains(d.state.Static[network], r.Addr) {
+			addrs = append(addrs, r.Addr)
 		}
 	}
-	return netip.Addr{}
+	return addrs
 }
 
-// expireReleased forgets addresses that were released more than reuseWindow ago. The caller holds
-// mu.
-func (d *Driver) expireReleased() {
-	d.released = slices.DeleteFunc(d.released,
-		func(r ReleasedAddress) bool { return time.Since(r.At) > reuseWindow })
+// forgetReleased forgets a released address that is in use again. The change is saved with the next
+// one, because Node.Reuse rejects a stale entry.
+func (d *Driver) forgetReleased(network overlay.NetworkID, addr netip.Addr) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.state.Released = without(d.state.Released, network, addr)
+}
+
+// without returns a copy of released that lacks an address.
+func without(released []ReleasedAddress, network overlay.NetworkID, addr netip.Addr) []ReleasedAddress {
+	return slices.DeleteFunc(slices.Clone(released), func(r ReleasedAddress) bool {
+		return r.Network == network && r.Addr == addr
+	})
 }

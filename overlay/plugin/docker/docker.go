@@ -10,7 +10,6 @@ import (
 	"context"
 	"log/slog"
 	"net/netip"
-	"slices"
 	"sync"
 	"time"
 
@@ -70,6 +69,8 @@ type Node interface {
 	// Reserve reserves the requested address, or any if requested is zero, until Unreserve is called
 	// or a container is attached with it.
 	Reserve(ctx context.Context, n overlay.NetworkID, v4 bool, requested netip.Addr) (netip.Addr, error)
+	// Reuse reserves an address that a container had before, and reports whether it was still free.
+	Reuse(ctx context.Context, n overlay.NetworkID, a netip.Addr) (bool, error)
 	Unreserve(ctx context.Context, n overlay.NetworkID, a netip.Addr) error
 	Attach(context.Context, overlay.AttachRequest) (overlay.AttachReply, error)
 	Detach(context.Context, overlay.DetachRequest) (overlay.DetachReply, error)
@@ -93,7 +94,8 @@ type Driver struct {
 	state     State
 	pools     map[string]pool     // pools whose network does not exist yet
 	endpoints map[string]endpoint // created endpoints, by Docker endpoint ID
-	released  []ReleasedAddress
+
+	lastRelease time.Time // of the current batch of released addresses; zero if it has ended
 }
 
 // New returns a driver with the state loaded from store.
@@ -101,9 +103,6 @@ func New(node Node, store Store, log *slog.Logger) (*Driver, error) {
 	state, err := store.LoadDocker()
 	if err != nil {
 		return nil, err
-	}
-	for i := range state.Released {
-		state.Released[i].At = time.Now() // the host's downtime does not count
 	}
 
 	return &Driver{
@@ -113,23 +112,5 @@ func New(node Node, store Store, log *slog.Logger) (*Driver, error) {
 		state:     state,
 		pools:     map[string]pool{},
 		endpoints: map[string]endpoint{},
-		released:  state.Released,
 	}, nil
-}
-
-// Close saves the recently released addresses. A host that shuts down stops its containers first,
-// and they should get the same addresses after the reboot.
-func (d *Driver) Close() {
-	d.mu.Lock()
-	d.expireReleased()
-	nothingToSave := len(d.released)+len(d.state.Released) == 0
-	d.mu.Unlock()
-	if nothingToSave {
-		return
-	}
-
-	err := d.updateState(func(s *State) { s.Released = slices.Clone(d.released) })
-	if err != nil {
-		d.log.Warn("failed to save released addresses; restarted containers may swap addresses", "err", err)
-	}
 }

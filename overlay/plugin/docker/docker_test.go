@@ -14,7 +14,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -31,6 +30,7 @@ type fakeNode struct {
 	state     State
 	down      error // returned by calls that need a manager
 	createErr error // returned by CreateNetwork after it has succeeded
+	reuseErr  error // returned by Reuse
 	last      int   // the last endpoint ID assigned
 	calls     []string
 }
@@ -124,6 +124,14 @@ func (n *fakeNode) Reserve(_ context.Context, id overlay.NetworkID, v4 bool, req
 		}
 	}
 	return requested, overlay.Errorf(overlay.NotFound, "no such subnet")
+}
+
+func (n *fakeNode) Reuse(_ context.Context, _ overlay.NetworkID, a netip.Addr) (bool, error) {
+	if n.reuseErr != nil || n.used[a] {
+		return false, n.reuseErr
+	}
+	n.used[a] = true
+	return true, nil
 }
 
 func (n *fakeNode) Unreserve(_ context.Context, _ overlay.NetworkID, a netip.Addr) error {
@@ -463,31 +471,6 @@ func TestAllowAddressOptions(t *testing.T) {
 	t.Errorf("no endpoint has the allowed addresses: %+v", n.attached)
 }
 
-// A restarted container gets its previous address, although the engine does not say which container
-// a request is for.
-func TestReleasedAddressIsReused(t *testing.T) {
-	after := func(pause time.Duration) string {
-		_, d := driverWithNetwork(t)
-		_, _ = post(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`)
-		_, _ = post(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`)
-		_, _ = post(t, d, "IpamDriver.ReleaseAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"10.9.0.2"}`)
-		_, _ = post(t, d, "IpamDriver.ReleaseAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"10.9.0.3"}`)
-		for i := range d.released {
-			d.released[i].At = d.released[i].At.Add(-pause)
-		}
-		_, reply := post(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`)
-		return reply
-	}
-	for _, pause := range []time.Duration{0, 30 * time.Second} { // a container restart and a host reboot
-		if reply := after(pause); !strings.Contains(reply, "10.9.0.3/24") {
-			t.Errorf("%s later: %s", pause, reply)
-		}
-	}
-	if reply := after(reuseWindow + time.Second); !strings.Contains(reply, "10.9.0.2/24") {
-		t.Errorf("after the reuse window: got %s, want 10.9.0.2/24", reply)
-	}
-}
-
 // An address that the engine could not release while heddle was down is still reused at the
 // container's next start.
 func TestReleaseKeepsAddressForReuse(t *testing.T) {
@@ -500,25 +483,6 @@ func TestReleaseKeepsAddressForReuse(t *testing.T) {
 	}
 	if _, reply := post(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`); !strings.Contains(reply, at.String()) {
 		t.Errorf("the next container got %s, want the released address", reply)
-	}
-}
-
-// A container keeps its address when the host shuts down and boots again.
-func TestReleasedAddressSurvivesRestart(t *testing.T) {
-	n, d := driverWithNetwork(t)
-	for _, step := range [][2]string{{"RequestAddress", ""}, {"RequestAddress", ""}, {"ReleaseAddress", "10.9.0.3"}} {
-		if code, reply := post(t, d, "IpamDriver."+step[0], `{"PoolID":"a1/10.9.0.0/24","Address":"`+step[1]+`"}`); code != 200 {
-			t.Fatal(reply)
-		}
-	}
-	d.Close()
-	n.used = map[netip.Addr]bool{}
-	d, err := New(n, n, d.log)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, reply := post(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`); !strings.Contains(reply, "10.9.0.3/24") {
-		t.Errorf("got %s, want the previous address 10.9.0.3", reply)
 	}
 }
 
@@ -553,7 +517,6 @@ func TestStaticAddressIsSetAside(t *testing.T) {
 		if code, reply := post(t, d, "IpamDriver.ReleaseAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"`+second+`"}`); code != 200 {
 			t.Fatal(reply)
 		}
-		d.released = nil
 		var err error
 		if d, err = New(n, n, d.log); err != nil {
 			t.Fatal(err)

@@ -15,6 +15,7 @@ import (
 func (d *Driver) Handler() http.Handler {
 	mux := http.NewServeMux()
 	handleStatic(mux)
+	mux.HandleFunc("POST /Plugin.Activate", d.activate)
 	handle(d, mux, "NetworkDriver.CreateNetwork", d.createNetwork)
 	handle(d, mux, "NetworkDriver.DeleteNetwork", d.deleteNetwork)
 	handle(d, mux, "NetworkDriver.CreateEndpoint", d.admitAndCreateEndpoint)
@@ -30,13 +31,22 @@ func (d *Driver) Handler() http.Handler {
 	return mux
 }
 
+// activate is the first call of an engine that has started. After a crash, the engine goes on to
+// release the addresses of the containers that were running, which form a batch of their own.
+func (d *Driver) activate(w http.ResponseWriter, _ *http.Request) {
+	d.endBatch()
+	writeReply(w, map[string][]string{"Implements": {"NetworkDriver", "IpamDriver"}})
+}
+
+func writeReply(w http.ResponseWriter, reply any) {
+	w.Header().Set("Content-Type", mediaType)
+	_ = json.NewEncoder(w).Encode(reply) // fails only if the client has disconnected
+}
+
 // handleStatic registers the methods whose response does not depend on the request. Most of them
 // are called without a body.
 func handleStatic(mux *http.ServeMux) {
 	replies := map[string]any{
-		"Plugin.Activate": map[string][]string{
-			"Implements": {"NetworkDriver", "IpamDriver"},
-		},
 		"NetworkDriver.GetCapabilities": map[string]string{
 			"Scope": "local", "ConnectivityScope": "global",
 		},
@@ -53,10 +63,7 @@ func handleStatic(mux *http.ServeMux) {
 	}
 
 	for method, reply := range replies {
-		mux.HandleFunc("POST /"+method, func(w http.ResponseWriter, _ *http.Request) {
-			w.Header().Set("Content-Type", mediaType)
-			_ = json.NewEncoder(w).Encode(reply) // fails only if the client has disconnected
-		})
+		mux.HandleFunc("POST /"+method, func(w http.ResponseWriter, _ *http.Request) { writeReply(w, reply) })
 	}
 }
 

@@ -251,8 +251,7 @@ const engineAddressSpace = "LocalDefault"
 // upper half. That driver assigns the lowest free addresses and is unaware of other hosts.
 func upperHalf(p netip.Prefix, gateway string) overlay.Subnet {
 	gatewayCIDR, _ := netip.ParsePrefix(gateway) // a zero gateway selects the default
-	upper := netip.PrefixFrom(ipam.PrefixRange(p).Last, p.Bits()+1).Masked()
-	return overlay.Subnet{Prefix: p, Gateway: gatewayCIDR.Addr(), Range: upper}
+	return overlay.Subnet{Prefix: p, Gateway: gatewayCIDR.Addr(), Range: ipam.UpperHalf(p)}
 }
 
 // NetworkOf returns the heddle network that a Docker network maps to.
@@ -305,6 +304,7 @@ func (d *Driver) deleteNetwork(ctx context.Context, r deleteNetworkRequest) (any
 			return
 		}
 		maps.DeleteFunc(s.Pools, func(_ string, n overlay.NetworkID) bool { return n == id })
+		s.Released = slices.DeleteFunc(s.Released, func(r ReleasedAddress) bool { return r.Network == id })
 		for _, n := range stale {
 			delete(s.Static, n)
 		}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
+	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -18,8 +19,7 @@ type State struct {
 	// Static lists the static addresses that containers have requested, oldest first. The engine
 	// requests them again each time a container starts.
 	Static map[overlay.NetworkID][]netip.Addr `json:"named,omitempty"`
-	// Released lists the addresses that were released shortly before the daemon stopped, oldest
-	// first.
+	// Released lists the addresses that containers have released, oldest first.
 	Released []ReleasedAddress `json:"returned,omitempty"`
 }
 
@@ -40,6 +40,7 @@ func (d *Driver) updateState(modify func(*State)) error {
 		Pools:    map[string]overlay.NetworkID{},
 		Pending:  map[string]PendingNetwork{},
 		Static:   map[overlay.NetworkID][]netip.Addr{},
+		Released: slices.Clone(d.state.Released),
 	}
 	maps.Copy(next.Networks, d.state.Networks)
 	maps.Copy(next.Pools, d.state.Pools)
