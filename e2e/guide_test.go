@@ -136,8 +136,8 @@ func (env dockerEnv) shell(host, line string) string {
 	out := env.testEnv.shell(host, line)
 	if strings.HasPrefix(line, "docker run -d ") || strings.HasPrefix(line, "docker network connect ") {
 		env.waitFor(testenv.Timeout, "the endpoints on "+host+" have their containers' names", func(ctx context.Context) error {
-			names, err := env.Do(ctx, h, "endpoint", "ls", "--local", "--format", "{{.Name}}")
-			if err == nil && strings.Contains(names, "docker-") {
+			names, err := env.Do(ctx, h, "endpoint", "ls", "--local", "--format", "{{.Name}} {{.Health}}")
+			if err == nil && (strings.Contains(names, "docker-") || strings.Contains(names, "not known yet")) {
 				err = fmt.Errorf("got endpoints %q", strings.Fields(names))
 			}
 			return err

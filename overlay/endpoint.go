@@ -143,6 +143,8 @@ type AttachRequest struct {
 	BesideEngine bool `json:"-"`
 	// OwnName is set if Name is not the name of Container.
 	OwnName bool `json:"-"`
+	// ContainerHealth is the health of the container according to its engine, as in Endpoint.Health.
+	ContainerHealth string `json:"-"`
 	// Netns is the path of a network namespace. If the request has no target, the workload's
 	// current namespace is used, or else /run/netns/NAME is created.
 	Netns string `json:"netns,omitempty"`

@@ -58,8 +58,8 @@ const (
 	HealthStarting  = "starting" // has not passed a check yet
 	HealthHealthy   = "healthy"
 	HealthUnhealthy = "unhealthy" // followed by a colon and the cause
-	// HealthLeaving means that the endpoint is being detached. It receives no new connections, but
-	// established ones continue.
+	// HealthLeaving means that the endpoint is being detached or, if a detail follows, that its
+	// container is stopping. It receives no new connections, but established ones continue.
 	HealthLeaving = "leaving"
 )
 

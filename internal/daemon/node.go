@@ -61,7 +61,9 @@ func (d *Daemon) Attach(ctx context.Context, r overlay.AttachRequest) (reply ove
 		return reply, err
 	}
 
+	d.expectContainerHealth(&r)
 	reply, err = a.Attach(ctx, r)
+	d.containerAttached(r)
 	if reply.Endpoint.VM && !hostinfo.CanBalanceForVMs() {
 		reply.Warnings = append(reply.Warnings,
 			"a virtual machine in an unprivileged container cannot connect to virtual IPs; connect to the backends by name")

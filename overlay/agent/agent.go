@@ -23,6 +23,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/probes"
 	"github.com/heddle-net/heddle/overlay/agent/records"
 	"github.com/heddle-net/heddle/overlay/agent/sharedip"
+	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
 // Agent manages the endpoints of one node. Its methods are safe for concurrent use, because they
@@ -110,6 +111,9 @@ func newState(a *Agent, saved Saved) *state {
 		if row.LostAt != 0 {
 			e.state = overlay.EndpointLost
 		}
+		if row.Lifecycle == (health.Lifecycle{}) { // the row may be from an older build
+			e.CheckedHealth = row.Health
+		}
 		st.endpoints[row.ID] = e
 	}
 	st.loadRecords(saved)
@@ -176,6 +180,7 @@ func (st *state) start(ctx context.Context) {
 	st.republishRecords()
 	st.markLostAfterReboot()
 	st.resumeDrains()
+	st.resumeStops()
 
 	st.applyClusterState()
 	for _, n := range st.networks {

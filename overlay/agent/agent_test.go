@@ -83,6 +83,7 @@ type fakeEnv struct {
 	probed           map[string]int    // number of probes by namespace path
 	resolverDelay    time.Duration     // how long Resolver.SyncSockets takes
 	table            *zone.Table       // the resolver's current table
+	unsent           func() int
 	connected        func(path string) (bool, error)
 	usedOnSegment    []netip.Addr // used by other machines on the segment
 	claims           []*overlay.Claim

@@ -12,6 +12,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/admission"
 	"github.com/heddle-net/heddle/overlay/agent/leases"
 	"github.com/heddle-net/heddle/overlay/plan"
+	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
 // Attach connects a workload to a network.
@@ -294,6 +295,7 @@ func (st *state) allocate(
 		BootID:       st.Boot,
 		PID:          t.sessionPID,
 		PIDStartTime: t.sessionStart,
+		Lifecycle:    health.Lifecycle{Health: r.ContainerHealth},
 	}}
 	e.setOptions(&r)
 	if r.Container.ID != "" && r.Container == previous.Container {

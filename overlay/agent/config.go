@@ -164,6 +164,10 @@ type Workloads interface {
 	// Connected reports whether a namespace has an established TCP connection or an unread UDP
 	// packet on one of the local addresses. The error is NotFound if the namespace is gone.
 	Connected(ns datapath.NS, ips []netip.Addr) (bool, error)
+
+	// Unsent returns the number of bytes that closed TCP connections on the local addresses have yet
+	// to deliver, or 0 if a process still has a connection open.
+	Unsent(ns datapath.NS, ips []netip.Addr) (int, error)
 }
 
 // Config holds the agent's dependencies. Fields are required unless their comments say otherwise.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin"
+	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
 // Reattach moves the endpoints of a restarted container to the namespace of its init process, pid.
@@ -63,7 +64,9 @@ func (st *state) prepareReattach(
 		if !e.isLost() {
 			st.markLost(e)
 		}
-		requests = append(requests, e.request(pid))
+		r := e.request(pid)
+		r.ContainerHealth = health.ContainerUnknown
+		requests = append(requests, r)
 	}
 	return requests, nil
 }

@@ -41,6 +41,11 @@ func (a *Agent) Detach(
 	if r.Grace != nil {
 		grace = *r.Grace
 	}
+	if grace == 0 { // as runtimes request when a container has exited
+		for _, e := range matches {
+			a.awaitUnsent(ctx, e.ID)
+		}
+	}
 	reply.Silent, err = a.removeEndpoints(ctx, matches, grace)
 	return reply, err
 }

@@ -29,6 +29,7 @@ func (st *state) watch(e *endpoint) {
 		st.processes.Watch(st.runCtx, probes.Process{PID: e.PID, Started: e.PIDStartTime})
 	}
 	st.watchExpiry(e)
+	st.expireUnknownHealth(e)
 
 	if e.HostIfName != "" {
 		path := e.Namespace.Path
@@ -122,6 +123,6 @@ func (a *Agent) finishHandover(
 		a.Log.Error("failed to save workload's namespace; it will be looked up again at the next start",
 			"workload", change.Put.Workload, "err", err)
 	}
-	_ = a.do(context.WithoutCancel(ctx), func(st *state) { e.endChange() })
+	_ = a.do(context.WithoutCancel(ctx), func(st *state) { st.finishChange(e) })
 	return true
 }

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -19,12 +20,36 @@ func (st *state) healthChecks(e *endpoint) []overlay.Health {
 	return health.Checks(&r, e.Check, services.selecting(&r))
 }
 
-// initHealth marks an endpoint as starting if checks apply to it and it has no health status yet.
+// initHealth sets the health of an endpoint that is about to be published. It is starting if checks
+// apply to it and have no result yet.
 func (st *state) initHealth(e *endpoint) {
-	if e.Health == "" && len(st.healthChecks(e)) > 0 {
-		e.Health = overlay.HealthStarting
+	if e.CheckedHealth == "" && len(st.healthChecks(e)) > 0 {
+		e.CheckedHealth = overlay.HealthStarting
+	}
+	st.combineHealth(e)
+}
+
+// combineHealth derives an endpoint's health from its checks and its container's lifecycle, and reports
+// whether it has changed.
+func (st *state) combineHealth(e *endpoint) (changed bool) {
+	status := e.CheckedHealth
+	if st.followsLifecycle(e) {
+		status = e.Lifecycle.Combine(status)
+	}
+	if status == e.Health {
+		return false
+	}
+
+	// Keep the timestamp if only the reason changed.
+	stateOf := func(status string) string {
+		state, _ := overlay.SplitHealth(status)
+		return cmp.Or(state, overlay.HealthHealthy)
+	}
+	if stateOf(status) != stateOf(e.Health) || e.HealthSince == 0 {
 		e.HealthSince = time.Now().Unix()
 	}
+	e.Health = status
+	return true
 }
 
 // healthChanged handles a change in the result of an endpoint's health checks.
@@ -34,6 +59,13 @@ func (a *Agent) healthChanged(ctx context.Context, id overlay.EndpointID) {
 			st.updateHealthChecks(e)
 		}
 	})
+}
+
+// finishChange ends an operation on an endpoint that stays attached, and applies the changes of its
+// health that had to wait for it.
+func (st *state) finishChange(e *endpoint) {
+	e.endChange()
+	st.updateHealthChecks(e)
 }
 
 // updateAllHealthChecks updates the checks of every endpoint, for example after a service changed.
@@ -52,23 +84,21 @@ func (st *state) updateHealthChecks(e *endpoint) {
 		return
 	}
 
-	probed := probes.Endpoint{ID: e.ID, Namespace: e.Namespace, IPs: e.IPs, Published: e.Health}
+	probed := probes.Endpoint{ID: e.ID, Namespace: e.Namespace, IPs: e.IPs, Published: e.CheckedHealth}
 	if e.Namespace.IsVM() { // a VM is probed from its gateway
 		probed.Namespace = datapath.Namespace{Name: overlay.Network{ID: e.Network}.NamespaceName()}.NS()
 	}
-	status, known := st.health.Set(st.runCtx, probed, st.healthChecks(e))
-	if !known || status == e.Health {
+	if status, known := st.health.Set(st.runCtx, probed, st.healthChecks(e)); known {
+		e.CheckedHealth = status
+	}
+
+	wasUnknown := e.Health == health.ContainerUnknown
+	if !st.combineHealth(e) {
 		return
 	}
-
-	// Keep the timestamp if only the reason changed.
-	stateChanged := health.ParseVerdict(status).State != health.ParseVerdict(e.Health).State
-	if stateChanged || e.HealthSince == 0 {
-		e.HealthSince = time.Now().Unix()
+	if !wasUnknown { // that change is part of every container's start
+		st.Log.Info("workload health changed",
+			"workload", e.Workload, "network", st.network(e.Network).def.Name, "health", e.Health)
 	}
-	e.Health = status
-
-	st.Log.Info("workload health changed",
-		"workload", e.Workload, "network", st.network(e.Network).def.Name, "health", status)
 	st.republishEndpoint(e)
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/probes"
 	"github.com/heddle-net/heddle/overlay/event/journal"
+	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
 const lostEndpointTTL = 10 * time.Minute // how long a lost endpoint's addresses are kept
@@ -101,6 +102,7 @@ func (st *state) markLost(e *endpoint) {
 	e.LostAt = time.Now().Unix()
 	e.Health = ""
 	e.HealthSince = 0
+	e.CheckedHealth, e.Lifecycle = "", health.Lifecycle{}
 	st.health.Stop(e.ID)
 	st.network(e.Network).lingerUntil = time.Now().Add(lingerTime)
 	st.replan()

@@ -18,19 +18,20 @@ import (
 
 // notOptions lists the fields of a request that are not options of the endpoint, with the reason.
 var notOptions = map[string]string{
-	"Name":          "identifies the endpoint",
-	"Network":       "identifies the endpoint",
-	"Netns":         "locates the workload, anew for each attach",
-	"PID":           "locates the workload, anew for each attach",
-	"Host":          "locates the workload, anew for each attach",
-	"Sandbox":       "locates the workload, anew for each attach",
-	"Connect":       "locates the workload, anew for each attach",
-	"Container":     "locates the workload; the container stage follows it",
-	"Session":       "names a process, whose exit ends the endpoint",
-	"BesideEngine":  "only selects the default of IfName",
-	"OwnName":       "describes Name; TestStoppedContainerKeepsItsOptions covers it",
-	"PortsReserved": "only skips a check of this request",
-	"Device":        "excludes nearly all options, and a device neither restarts nor migrates",
+	"Name":            "identifies the endpoint",
+	"Network":         "identifies the endpoint",
+	"Netns":           "locates the workload, anew for each attach",
+	"PID":             "locates the workload, anew for each attach",
+	"Host":            "locates the workload, anew for each attach",
+	"Sandbox":         "locates the workload, anew for each attach",
+	"Connect":         "locates the workload, anew for each attach",
+	"Container":       "locates the workload; the container stage follows it",
+	"Session":         "names a process, whose exit ends the endpoint",
+	"BesideEngine":    "only selects the default of IfName",
+	"OwnName":         "describes Name; TestStoppedContainerKeepsItsOptions covers it",
+	"PortsReserved":   "only skips a check of this request",
+	"ContainerHealth": "is a state, which the engine reports anew for each run",
+	"Device":          "excludes nearly all options, and a device neither restarts nor migrates",
 }
 
 // notFollowed lists the stages that an option does not apply to, with the reason.

@@ -171,7 +171,7 @@ func (p *pluginLinks) recreate(ctx context.Context, e *endpoint) error {
 	if err != nil || !started {
 		return err
 	}
-	defer func() { _ = p.do(context.Background(), func(st *state) { e.endChange() }) }()
+	defer func() { _ = p.do(context.Background(), func(st *state) { st.finishChange(e) }) }()
 
 	_ = p.Drivers.Leave(ctx, def, link) // the plugin may not know the endpoint
 	if e.ManagedNS != "" {

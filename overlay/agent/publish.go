@@ -57,6 +57,9 @@ func (st *state) portHolders() (holders []ports.Holder) {
 func (a *Agent) Publish(
 	ctx context.Context, id overlay.EndpointID, requested []overlay.Publish,
 ) error {
+	if len(requested) == 0 { // Docker removes an exited container's ports before it detaches it
+		a.awaitUnsent(ctx, id)
+	}
 	bound, err := a.Datapath.ListeningPorts()
 	if err != nil {
 		return err
@@ -97,7 +100,7 @@ func (a *Agent) Publish(
 			e.Publish = previous
 			st.replan()
 		}
-		e.endChange()
+		st.finishChange(e)
 	})
 	return err
 }

@@ -72,10 +72,7 @@ func (st *state) republishEndpoint(e *endpoint) {
 		if err := a.save(update.change); err != nil {
 			a.Log.Error("failed to save endpoint", "endpoint", update.Endpoint, "err", err)
 		}
-		_ = a.do(context.Background(), func(st *state) {
-			e.endChange()
-			st.updateHealthChecks(e)
-		})
+		_ = a.do(context.Background(), func(st *state) { st.finishChange(e) })
 
 		if _, err := a.records.publish(a.runCtx, update); err != nil {
 			a.Log.Error("failed to republish endpoint record", "endpoint", update.Endpoint, "err", err)

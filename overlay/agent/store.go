@@ -6,6 +6,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/records"
+	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
 // Store persists the local endpoints.
@@ -80,6 +81,10 @@ type Row struct {
 	Check       overlay.Health `json:"check,omitzero"`   // in addition to the checks of its services
 	Health      string         `json:"health,omitempty"` // as last published
 	HealthSince int64          `json:"since,omitempty"`  // when Health changed, in Unix seconds
+	// Health combines CheckedHealth, the result of heddle's checks, with what the container's engine
+	// has reported. Older builds stored only Health.
+	CheckedHealth string           `json:"checked,omitempty"`
+	Lifecycle     health.Lifecycle `json:"lifecycle,omitzero"`
 	// DrainDeadline is the end of the grace period in Unix milliseconds, or 0 if it is not draining.
 	DrainDeadline int64 `json:"leaving,omitempty"`
 

@@ -5,10 +5,12 @@
 package services
 
 import (
+	"fmt"
 	"net/netip"
 	"slices"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -29,6 +31,21 @@ type Input struct {
 type Service struct {
 	overlay.Service
 	Backends []Backend // sorted by endpoint ID
+}
+
+// Inactive says for each backend that receives no new connections why that is so.
+func (s *Service) Inactive(nodeName func(overlay.NodeID) string) (reasons []string) {
+	for _, b := range s.Backends {
+		if b.Active {
+			continue
+		}
+		text := fmt.Sprintf("%s on %s is %s", b.Workload, nodeName(b.Node), terms.BackendState.Text(string(b.Reason)))
+		if b.Detail != "" {
+			text += " (" + b.Detail + ")"
+		}
+		reasons = append(reasons, text)
+	}
+	return reasons
 }
 
 // Backend is an endpoint that belongs to a service.
@@ -53,7 +70,7 @@ type Reason string
 const (
 	Starting  Reason = "starting"  // its health checks have not passed yet
 	Unhealthy Reason = "unhealthy" // its health checks fail
-	Leaving   Reason = "leaving"   // it is being detached; established connections continue
+	Leaving   Reason = "leaving"   // it is being detached or stopped; established connections continue
 	Draining  Reason = "draining"  // its node is draining; established connections continue
 	Suspended Reason = "suspended" // its node is unreachable
 )

@@ -17,6 +17,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/services"
+	"github.com/heddle-net/heddle/overlay/services/health"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
@@ -160,7 +161,7 @@ func probePort(s *services.Service) overlay.ProtoPort {
 	return overlay.ProtoPort{}
 }
 
-// backends reports services that have no working backend.
+// backends reports services that have no working backend, and the unhealthy containers of others.
 func backends(w Workloads) (out findings) {
 	const name = "services"
 	if len(w.Services) == 0 {
@@ -169,6 +170,12 @@ func backends(w Workloads) (out findings) {
 
 	for _, s := range w.Services {
 		if s.Working > 0 {
+			for _, b := range s.Failing {
+				if b.isUnhealthyContainer() {
+					out.add(name, overlay.Warning, b.inspectCommand(),
+						"service %s in network %s does not use a backend: %s", s.Name, s.Network, b)
+				}
+			}
 			continue
 		}
 		if len(s.Failing) == 0 {
@@ -194,6 +201,15 @@ func (b Backend) String() string {
 	return text
 }
 
+func (b Backend) isUnhealthyContainer() bool {
+	return b.Reason == services.Unhealthy && health.IsFromEngine(b.Detail)
+}
+
+// inspectCommand returns the command that shows a container's state and its last health checks.
+func (b Backend) inspectCommand() string {
+	return fmt.Sprintf("docker inspect --format '{{json .State}}' %s   # on %s, or the same with podman", b.Workload, b.Node)
+}
+
 // attachCommand returns the command that adds a backend to the service.
 func (s Service) attachCommand() string {
 	return fmt.Sprintf("heddle attach NAME --network %s --service %s", s.Network, s.Name)
@@ -211,6 +227,9 @@ func (s Service) fix() string {
 		return s.attachCommand()
 	}
 
+	if health.IsFromEngine(b.Detail) {
+		return b.inspectCommand()
+	}
 	if b.Enter == "" {
 		return "heddle doctor   # on " + b.Node + ", to check " + b.Workload
 	}

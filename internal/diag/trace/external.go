@@ -91,6 +91,8 @@ func (n Node) published(ctx context.Context, q tracing.EndRequest) (out tracing.
 		To:      backendsOf(all, port),
 	}
 
+	p.Service, p.Inactive = n.inactiveBackends(q.Own)
+
 	var wg sync.WaitGroup
 	for i, b := range p.To {
 		wg.Go(func() { p.To[i].Err = n.testBackend(ctx, b, q.Own.Proto) })
@@ -101,6 +103,24 @@ func (n Node) published(ctx context.Context, q tracing.EndRequest) (out tracing.
 		return n.onIngressNode(ctx, q, p, all)
 	}
 	return tracing.EndReply{In: p.stages()}
+}
+
+// inactiveBackends returns the service that publishes a port, as NETWORK/NAME, and the reasons why its
+// backends are inactive.
+func (n Node) inactiveBackends(port overlay.ProtoPort) (service string, reasons []string) {
+	hasPort := func(p overlay.Publish) bool {
+		return p.Proto == port.Proto && p.Port <= port.Port && int(port.Port-p.Port) < p.Size()
+	}
+	nodeName := func(id overlay.NodeID) string { return n.Nodes[id].Name }
+
+	for _, z := range n.Zones {
+		for _, s := range z.Services() {
+			if slices.ContainsFunc(s.Publish, hasPort) {
+				return z.Name + "/" + s.Name, s.Inactive(nodeName)
+			}
+		}
+	}
+	return "", nil
 }
 
 func (n Node) publishedPorts() []datapath.PublishedPorts {
@@ -116,6 +136,9 @@ type Published struct {
 	Port    overlay.ProtoPort
 	Program string // the host process that listens on the port, or ""
 	To      []Backend
+
+	Service  string   // the service that publishes the port, or ""
+	Inactive []string // why backends of that service are not in To
 }
 
 // Backend is a workload behind a published port, addressed from its network's namespace.
@@ -194,6 +217,9 @@ func (p Published) stages() []tracing.Stage {
 	case len(p.To) == 0 && p.Program != "":
 		port.Found = p.Program + " listens on this port on the host"
 		return []tracing.Stage{port}
+	case len(p.To) == 0 && len(p.Inactive) > 0:
+		found := "no active backend: " + overlay.Several(p.Inactive)
+		return []tracing.Stage{faulty(port, found, "heddle service ps "+p.Service)}
 	case len(p.To) == 0:
 		fix := fmt.Sprintf("heddle attach NAME --network NETWORK -p %d:PORT/%s", p.Port.Port, p.Port.Proto)
 		return []tracing.Stage{faulty(port, "the port is not published, and no process on the host listens on it", fix)}

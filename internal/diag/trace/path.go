@@ -217,7 +217,7 @@ func (p *path) chooseBackend(from overlay.Endpoint, s overlay.ServiceRow, all []
 			p.port = overlay.ProtoPort{Proto: port.Proto, Port: port.Target}
 			p.setVIP(s, port, all)
 		}
-		stage.Found = fmt.Sprintf("%s on %s, one of %d", b.Workload, b.Node, len(s.Backends))
+		stage.Found = fmt.Sprintf("%s on %s, one of %d", b.Workload, b.Node, len(s.Backends)) + unusedBackends(s)
 		return nil
 	}
 
@@ -253,6 +253,20 @@ func backendsInOrder(s overlay.ServiceRow, source overlay.EndpointID) []overlay.
 		return s.Backends
 	}
 	return slices.Concat(s.Backends[:i], s.Backends[i+1:], s.Backends[i:i+1])
+}
+
+// unusedBackends returns a clause that says why backends of a service are inactive, or "" if none is.
+func unusedBackends(s overlay.ServiceRow) string {
+	var inactive []string
+	for _, b := range s.Backends {
+		if !b.Used {
+			inactive = append(inactive, describeInactive(b))
+		}
+	}
+	if len(inactive) == 0 {
+		return ""
+	}
+	return "; " + overlay.Several(inactive)
 }
 
 func describeInactive(b overlay.BackendRow) string {

@@ -36,3 +36,8 @@ func (w Workloads) Connected(ns datapath.NS, ips []netip.Addr) (bool, error) {
 	connected, err := w.Kernel.Connected(ns, ips)
 	return connected, WithKind(err)
 }
+
+func (w Workloads) Unsent(ns datapath.NS, ips []netip.Addr) (int, error) {
+	unsent, err := w.Kernel.Unsent(ns, ips)
+	return unsent, WithKind(err)
+}

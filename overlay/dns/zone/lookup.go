@@ -83,8 +83,8 @@ func (c *Client) search(name string, try func(z *Zone, name string) (found bool)
 // without Domain. A known name may have no addresses.
 //
 // A service resolves to its VIPs, or else to its active backends; "tasks.SERVICE" always resolves
-// to the backends. Other names match workload names and aliases. Workloads on suspended nodes are
-// omitted only if the name has others, because they may well be running.
+// to the backends. Other names match workload names and aliases. Workloads on suspended nodes, and
+// containers that are not ready or are stopping, are omitted only if the name has better ones.
 func (c *Client) Addrs(name string) (ips []netip.Addr, known bool) {
 	c.search(name, func(z *Zone, name string) bool {
 		var exists bool
@@ -122,7 +122,7 @@ func (c *Client) addrsInZone(z *Zone, name string) (ips []netip.Addr, known bool
 		if usesVIP(s) {
 			return slices.Clone(s.VIPs), true
 		}
-		return activeAddrs(s), true
+		return backendAddrs(s), true
 	}
 
 	if ips, known := c.workloadAddrs(z, name); known {
@@ -131,7 +131,7 @@ func (c *Client) addrsInZone(z *Zone, name string) (ips []netip.Addr, known bool
 
 	if base, ok := strings.CutPrefix(name, "tasks."); ok {
 		if s := z.service(base); s != nil {
-			return activeAddrs(s), true
+			return backendAddrs(s), true
 		}
 	}
 	return nil, false
@@ -139,33 +139,32 @@ func (c *Client) addrsInZone(z *Zone, name string) (ips []netip.Addr, known bool
 
 // workloadAddrs returns the addresses of the workloads in z that have a name or alias.
 func (c *Client) workloadAddrs(z *Zone, name string) (ips []netip.Addr, known bool) {
-	var lastResort []netip.Addr
+	var best answer
 	for r := range z.recordsNamed(name) {
 		known = true
 		if c.table.excluded[r.Owner] {
 			continue
 		}
+		rank := engineRank(overlay.SplitHealth(r.Health))
 		if c.table.suspended[r.Owner] {
-			lastResort = append(lastResort, r.IPs...)
-		} else {
-			ips = append(ips, r.IPs...)
+			rank = max(rank, rankSuspended)
 		}
+		best.add(rank, r.IPs)
 	}
-
-	if len(ips) == 0 {
-		return lastResort, known
-	}
-	return ips, known
+	return best.ips, known
 }
 
-// activeAddrs returns the addresses of a service's active backends.
-func activeAddrs(s *services.Service) (ips []netip.Addr) {
+// backendAddrs returns the addresses of a service's active backends or, if there are none, of the
+// containers that are not ready or are stopping.
+func backendAddrs(s *services.Service) []netip.Addr {
+	var best answer
 	for _, b := range s.Backends {
-		if b.Active {
-			ips = append(ips, b.IPs...)
+		rank := engineRank(string(b.Reason), b.Detail)
+		if b.Active || rank != rankReady && b.Reason != services.Draining {
+			best.add(rank, b.IPs)
 		}
 	}
-	return ips
+	return best.ips
 }
 
 // Names returns the fully qualified names of ip, without the trailing dot. isLocal reports whether

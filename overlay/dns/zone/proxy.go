@@ -38,7 +38,7 @@ func (c *Client) IsLastResort(r *overlay.Record) bool { return c.table.suspended
 func (c *Client) HealthyRecords(z *Zone) (all []*overlay.Record) {
 	for _, e := range z.local {
 		r := e.record(c.table.self)
-		r.Labels, r.Health = e.Labels, e.Health
+		r.Labels = e.Labels
 		all = append(all, r)
 	}
 	for _, claim := range z.claims {

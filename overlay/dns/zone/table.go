@@ -131,7 +131,7 @@ func (t *Table) HasSameClients(other *Table) bool {
 }
 
 func isSameClient(a, b Endpoint) bool {
-	return a.hasSameRecord(&b) &&
+	return a.hasSameNames(&b) &&
 		a.Network == b.Network &&
 		a.Namespace == b.Namespace &&
 		a.ManagedNS == b.ManagedNS &&

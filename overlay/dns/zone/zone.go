@@ -208,10 +208,10 @@ func (z *Zone) recordsAt(ip netip.Addr) iter.Seq[*overlay.Record] {
 	return z.addrs.find(key, hashOf(key[:]))
 }
 
-// isResolvable reports whether r belongs in DNS: it is neither detaching nor deleted.
+// isResolvable reports whether r belongs in DNS: it is neither detaching nor deleted. The health of a
+// container that is only stopping has a detail.
 func isResolvable(r *overlay.Record) bool {
-	state, _ := overlay.SplitHealth(r.Health)
-	return state != overlay.HealthLeaving && !r.Deleted
+	return r.Health != overlay.HealthLeaving && !r.Deleted
 }
 
 // record returns the part of the endpoint's record that DNS answers are built from.
@@ -222,10 +222,15 @@ func (e *Endpoint) record(self overlay.NodeID) *overlay.Record {
 		Workload: e.Workload,
 		IPs:      e.IPs,
 		Names:    e.Aliases,
+		Health:   e.Health,
 	}
 }
 
 func (e *Endpoint) hasSameRecord(other *Endpoint) bool {
+	return e.hasSameNames(other) && e.Health == other.Health
+}
+
+func (e *Endpoint) hasSameNames(other *Endpoint) bool {
 	return e.ID == other.ID && e.Workload == other.Workload && slices.Equal(e.IPs, other.IPs) &&
 		slices.Equal(e.Aliases, other.Aliases)
 }

@@ -70,28 +70,38 @@ func (c *Client) Version(ctx context.Context) (Version, error) {
 	return v, nil
 }
 
-// Watch calls changed once at the start, and then whenever a network or container is created,
-// removed, connected, disconnected, started, stopped or renamed, or its health changes. The action
-// is the engine's name for the event. Watch returns when the engine stops or ctx is done.
-func (c *Client) Watch(ctx context.Context, changed func(action string)) error {
+// Event is a change to one of the engine's networks or containers.
+type Event struct {
+	Action string
+	Actor  struct {
+		ID         string
+		Attributes map[string]string
+	}
+	HealthStatus string // set only by Podman; Docker appends it to Action
+}
+
+// Watch calls changed once at the start with the zero Event, and then whenever a network or container
+// is created, removed, connected, disconnected, started, signaled, paused, stopped or renamed, or its
+// health changes. It returns when the engine stops or ctx is done.
+func (c *Client) Watch(ctx context.Context, changed func(Event)) error {
 	filter := `{"type":["network","container"],"event":` +
 		`["create","connect","disconnect","destroy","remove","rename","start","die",` +
-		`"health_status"]}`
+		`"kill","pause","unpause","health_status"]}`
 	resp, err := c.do(ctx, http.MethodGet, "/events?filters="+url.QueryEscape(filter), nil)
 	if err != nil {
 		return err
 	}
 	defer resp.Body.Close()
 
-	changed("")
+	changed(Event{})
 	dec := json.NewDecoder(resp.Body)
 	for {
-		var event struct{ Action string }
+		var event Event
 		if err := dec.Decode(&event); err != nil {
 			return overlay.Errorf(overlay.Unavailable,
 				"the event stream of the container engine at %s ended: %w", c.Socket, err)
 		}
-		changed(event.Action)
+		changed(event)
 	}
 }
 

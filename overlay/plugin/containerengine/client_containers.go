@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+	"time"
 
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
@@ -25,6 +26,12 @@ type Container struct {
 	Failure  string
 	Labels   map[string]string
 	Networks []NetworkAttachment
+
+	// Health is as in health.Lifecycle, if the container is running. Podman's list does not have it.
+	Health string
+	// StopSignal and StopTimeout are set only by Client.Container.
+	StopSignal  int
+	StopTimeout time.Duration
 }
 
 // NetworkAttachment is a container's connection to one of the engine's networks.
@@ -74,6 +81,7 @@ func (c *Client) Containers(ctx context.Context) ([]Container, error) {
 			Image:     row.ImageID,
 			Running:   row.State == "running" || row.State == "paused",
 			Unhealthy: isStarting || strings.HasSuffix(row.Status, "(unhealthy)"),
+			Health:    healthOf(row.State, listedHealth(row.Status)),
 			Labels:    row.Labels,
 			Networks:  row.NetworkSettings.attachments(),
 		})
@@ -102,8 +110,13 @@ func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
 			Running       bool
 			Pid           int
 			Status, Error string
+			Health        struct{ Status string }
 		}
-		Config     struct{ Labels map[string]string }
+		Config struct {
+			Labels      map[string]string
+			StopSignal  string
+			StopTimeout *int
+		}
 		HostConfig struct {
 			NetworkMode   string
 			DNS           []string `json:"Dns"`
@@ -122,6 +135,10 @@ func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
 		DNS:      details.HostConfig.DNS,
 		Labels:   details.Config.Labels,
 		Networks: details.NetworkSettings.attachments(),
+
+		Health:      healthOf(details.State.Status, details.State.Health.Status),
+		StopSignal:  stopSignal(details.Config.StopSignal),
+		StopTimeout: stopTimeout(details.Config.StopTimeout),
 	}
 	restart := details.HostConfig.RestartPolicy.Name
 	if details.State.Status == "exited" && restart != "" && restart != "no" {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
+	"github.com/heddle-net/heddle/overlay/services/health"
 	"github.com/heddle-net/heddle/overlay/services/traefik"
 )
 
@@ -123,12 +124,13 @@ func workloadLabels(containerLabels map[string]string, endpoint string) map[stri
 
 // The ranks of labels. If not all fit, those of a lower rank take precedence.
 const (
-	rankProxy = iota // a proxy depends on the label
+	rankProxy = iota // the label changes how traffic is routed
 	rankOther
 )
 
 func labelRank(key string) int {
-	if strings.HasPrefix(strings.ToLower(key), "traefik.") || key == overlay.LabelSocketBalancing {
+	isOptOut := key == overlay.LabelSocketBalancing || key == health.LabelLifecycle
+	if strings.HasPrefix(strings.ToLower(key), "traefik.") || isOptOut {
 		return rankProxy
 	}
 	return rankOther

@@ -59,6 +59,10 @@ type Workloads interface {
 	// Release detaches the endpoint of a container that exited while heddle was down, and keeps its
 	// addresses for its next start.
 	Release(context.Context, overlay.Endpoint) error
+	// SetContainerHealth sets the Container.Health of running containers, by endpoint.
+	SetContainerHealth(context.Context, map[overlay.EndpointID]string) error
+	// SetContainerStopping stops new connections to a container that should exit within the timeout.
+	SetContainerStopping(ctx context.Context, endpoints []overlay.EndpointID, timeout time.Duration) error
 }
 
 // Follower synchronizes one container engine with heddle whenever the engine is running.
@@ -77,6 +81,9 @@ type Follower struct {
 	lastDestroy atomic.Pointer[time.Time] // when the engine last reported a removal
 	pass        atomic.Pointer[syncPass]
 	duplicates  duplicates
+
+	lifecycles    lifecycles
+	followsPodman atomic.Bool // the engine is running, and is Podman
 
 	mirrors     map[overlay.NetworkID]mirror // owned by networkLoop
 	endpoints   map[string]endpointInfo      // by Docker endpoint ID; owned by workloadLoop
@@ -218,8 +225,15 @@ func (f *Follower) follow(ctx context.Context) error {
 	defer loops.Wait()
 	defer cancel()
 
+	f.followsPodman.Store(v.Podman)
+	defer f.followsPodman.Store(false)
+
 	f.startLoops(ctx, &loops, v)
-	err = f.Watch(ctx, f.handleEvent)
+	err = f.Watch(ctx, func(event Event) {
+		if needsPass := f.handleLifecycleEvent(ctx, event); needsPass {
+			f.handleEvent(event.Action)
+		}
+	})
 	f.log.Debug("stopped watching the container engine", "err", err)
 	return nil
 }
@@ -236,7 +250,11 @@ func (f *Follower) startLoops(ctx context.Context, loops *sync.WaitGroup, v Vers
 	}
 
 	if f.networks == nil || v.Podman { // Podman does not support Docker's remote drivers
-		loops.Go(func() { f.runLoop(ctx, f.workloadLoop, f.syncManual) })
+		syncWorkloads := func(ctx context.Context, report func(error)) {
+			f.syncManual(ctx, report)
+			f.syncLifecycles(ctx, report)
+		}
+		loops.Go(func() { f.runLoop(ctx, f.workloadLoop, syncWorkloads) })
 		return
 	}
 
@@ -246,6 +264,7 @@ func (f *Follower) startLoops(ctx context.Context, loops *sync.WaitGroup, v Vers
 	syncWorkloads := func(ctx context.Context, report func(error)) {
 		f.syncManual(ctx, report)
 		f.syncNames(ctx, report)
+		f.syncLifecycles(ctx, report)
 	}
 	loops.Go(func() { f.runLoop(ctx, f.networkLoop, syncNetworks) })
 	loops.Go(func() { f.runLoop(ctx, f.usageLoop, f.recordUsage) })
