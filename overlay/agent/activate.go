@@ -77,7 +77,7 @@ func (a *Agent) markReady(ctx context.Context, op attachOp) error {
 	var gen uint64
 	err := a.do(context.WithoutCancel(ctx), func(st *state) {
 		op.e.state = overlay.EndpointReady
-		st.logRoutineEvent(op.e, "attached")
+		st.logAttached(op.e)
 		op.e.endChange()
 		st.watch(op.e)
 		st.updateHealthChecks(op.e)

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"errors"
@@ -41,6 +42,8 @@ var (
 
 // fakeEnv is an in-memory fake of all the agent's dependencies. It is safe for concurrent use.
 type fakeEnv struct {
+	log *slog.Logger // nil discards the log
+
 	mu               sync.Mutex
 	cluster          *overlay.ClusterState
 	clusterCh        chan struct{}
@@ -471,7 +474,7 @@ func startWithStore(t testing.TB, env *fakeEnv, store Store) (a *Agent, stop fun
 		Random: func(b []byte) {
 			env.randomCalls++
 			b[0], b[1], b[len(b)-1] = byte(env.randomCalls), byte(env.randomCalls>>8), byte(env.randomCalls>>16)
-		}, Log: slog.New(slog.NewTextHandler(io.Discard, nil)),
+		}, Log: cmp.Or(env.log, slog.New(slog.NewTextHandler(io.Discard, nil))),
 	})
 	if err != nil {
 		t.Fatal(err)

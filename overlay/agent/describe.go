@@ -71,6 +71,7 @@ func (st *state) rename(e *endpoint, name string, desc overlay.Described) {
 	}
 
 	e.Workload = name
+	st.logDelayedAttach(e)
 	e.Aliases = desc.Aliases
 	e.Labels = desc.Labels
 	e.Service = desc.Service

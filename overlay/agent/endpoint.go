@@ -17,6 +17,8 @@ type endpoint struct {
 	// changing is closed when the pending operation finishes: an attach, a detach, the endpoint's
 	// loss or a record update. It is nil if there is none.
 	changing chan struct{}
+
+	attachUnlogged bool // see logAttached
 }
 
 // beginChange starts an operation that other operations on the endpoint must wait for.

@@ -92,6 +92,7 @@ func (st *state) namespaceGone(e *endpoint) {
 // keeps its addresses for a workload of the same name. It also ends any change that the caller has
 // begun.
 func (st *state) markLost(e *endpoint) {
+	st.logDelayedAttach(e)
 	st.Log.Warn("workload's namespace is gone; keeping its addresses for a workload of the same name",
 		"namespace", e.Namespace.Path, "for", lostEndpointTTL, journal.Event(st.endpointEvent(e, "lost")))
 	if e.changing == nil {
