@@ -48,6 +48,7 @@ func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
 		node.Removed = exclusion.Error()
 	}
 
+	defer d.meter.IgnoreProbes()()
 	return doctor.Examine(ctx, node), nil
 }
 

@@ -65,6 +65,7 @@ func (d *Daemon) TraceEnd(ctx context.Context, r tracing.EndRequest) (reply trac
 		}
 	}
 
+	defer d.meter.IgnoreProbes()()
 	node := trace.Node{
 		Name:       a.Name,
 		Kernel:     d.core.kernel,

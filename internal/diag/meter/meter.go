@@ -1,6 +1,6 @@
 //go:build linux
 
-// Package meter samples the traffic counters and TCP connections of a node's workloads.
+// Package meter samples the traffic counters and the connections of a node's workloads.
 package meter
 
 import (
@@ -13,7 +13,9 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/datapath/linux/sockdiag"
+	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
@@ -22,12 +24,16 @@ import (
 type Kernel interface {
 	LinkTraffic(datapath.NS) (map[string]datapath.LinkTraffic, error)
 	Connections(datapath.NS) ([]sockdiag.Connection, error)
+	ServerPorts(datapath.NS) (map[uint16]bool, error)
+	SampleFlows(ns datapath.NS, link string) (hostinfo.Sampler, error)
 }
 
 // Meter keeps one hour of traffic history. It is safe for concurrent use.
 type Meter struct {
 	kernel    Kernel
 	endpoints func(context.Context) ([]overlay.Endpoint, error) // returns the local endpoints
+	sampling  sampling
+	wasRead   wake.Signal // starts the timer of the sampling
 
 	mu      sync.Mutex
 	last    map[overlay.EndpointID]traffic.Counters // the values at the last sample
@@ -36,23 +42,44 @@ type Meter struct {
 
 // New returns a Meter for the endpoints that the given function lists.
 func New(k Kernel, endpoints func(context.Context) ([]overlay.Endpoint, error)) *Meter {
-	return &Meter{kernel: k, endpoints: endpoints, history: map[overlay.NetworkID]traffic.History{}}
+	return &Meter{
+		kernel:    k,
+		endpoints: endpoints,
+		sampling:  sampling{kernel: k},
+		wasRead:   wake.New(),
+		history:   map[overlay.NetworkID]traffic.History{},
+	}
 }
 
-// Run samples the counters every minute until ctx is done.
+// Run samples the counters every minute, and the edges while they are read, until ctx is done.
 func (m *Meter) Run(ctx context.Context) error {
 	minute := time.NewTicker(time.Minute)
 	defer minute.Stop()
+	defer func() { m.sampling.tick(nil, time.Now()) }() // closes the samplers
 
+	m.recordMinute(ctx)
+	var nextSample <-chan time.Time // nil while nothing is sampled
 	for {
-		if endpoints, err := m.endpoints(ctx); err == nil {
-			m.record(endpoints, m.count(endpoints))
-		}
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-minute.C:
+			m.recordMinute(ctx)
+		case <-m.wasRead:
+			nextSample = time.After(sampleInterval)
+		case now := <-nextSample:
+			nextSample = nil
+			endpoints, _ := m.endpoints(ctx) // none if the agent has stopped
+			if m.sampling.tick(endpoints, now) {
+				nextSample = time.After(sampleInterval)
+			}
 		}
+	}
+}
+
+func (m *Meter) recordMinute(ctx context.Context) {
+	if endpoints, err := m.endpoints(ctx); err == nil {
+		m.record(endpoints, m.count(endpoints))
 	}
 }
 
@@ -116,24 +143,22 @@ func appendMinute(minutes []uint64, bytes uint64) []uint64 {
 
 // count reads the counters of the endpoints' interfaces, skipping those that no longer exist.
 func (m *Meter) count(endpoints []overlay.Endpoint) (sample []traffic.Counters) {
-	links := map[string]map[string]datapath.LinkTraffic{} // by namespace and interface
+	links := map[datapath.NS]map[string]datapath.LinkTraffic{} // by namespace and interface
 	for _, e := range endpoints {
-		if e.Interface == "" || e.State != overlay.EndpointReady {
-			continue
-		}
-
-		if e.VM {
-			e.Namespace = "" // its tap is on the host
-		}
-		if links[e.Namespace] == nil {
-			links[e.Namespace], _ = m.kernel.LinkTraffic(datapath.NS{Path: e.Namespace})
-		}
-		link, ok := links[e.Namespace][e.Interface]
+		l, ok := linkOf(e)
 		if !ok {
 			continue
 		}
 
-		counters := traffic.Counters{Endpoint: e.ID, Received: link.ReceivedBytes, Sent: link.SentBytes}
+		if links[l.ns] == nil {
+			links[l.ns], _ = m.kernel.LinkTraffic(l.ns)
+		}
+		totals, ok := links[l.ns][l.name]
+		if !ok {
+			continue
+		}
+
+		counters := traffic.Counters{Endpoint: e.ID, Received: totals.ReceivedBytes, Sent: totals.SentBytes}
 		if e.VM { // the tap receives what the VM sends
 			counters.Received, counters.Sent = counters.Sent, counters.Received
 		}
@@ -142,7 +167,8 @@ func (m *Meter) count(endpoints []overlay.Endpoint) (sample []traffic.Counters) 
 	return sample
 }
 
-// Read returns the current counters and connections, and the last hour's history.
+// Read returns the current counters and connections, and the last hour's history. It also starts
+// or prolongs the sampling of new connections.
 func (m *Meter) Read(ctx context.Context) (reading traffic.Reading, err error) {
 	endpoints, err := m.endpoints(ctx)
 	if err != nil {
@@ -150,7 +176,12 @@ func (m *Meter) Read(ctx context.Context) (reading traffic.Reading, err error) {
 	}
 	reading.At = time.Now()
 	reading.Endpoints = m.count(endpoints)
-	reading.Conversations = m.conversations(endpoints)
+	reading.Published = publishedPorts(endpoints)
+
+	open := m.connections(endpoints)
+	reading.Conversations = conversations(open)
+	m.sampling.read(&reading, endpoints, open)
+	m.wasRead.Send()
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -163,14 +194,24 @@ func (m *Meter) Read(ctx context.Context) (reading traffic.Reading, err error) {
 	return reading, nil
 }
 
-// pair is a local endpoint and a remote address.
-type pair struct {
-	endpoint overlay.EndpointID
-	peer     netip.Addr
+func publishedPorts(endpoints []overlay.Endpoint) map[overlay.EndpointID][]overlay.Publish {
+	ports := map[overlay.EndpointID][]overlay.Publish{}
+	for _, e := range endpoints {
+		if len(e.Publish) > 0 {
+			ports[e.ID] = overlay.Ranges(e.Publish)
+		}
+	}
+	return ports
 }
 
-// conversations returns the endpoints' TCP connections, summed per pair, with the busiest first.
-func (m *Meter) conversations(endpoints []overlay.Endpoint) []traffic.Conversation {
+// connection is an established TCP connection of a local endpoint.
+type connection struct {
+	sockdiag.Connection
+	inbound bool // the endpoint is the server
+}
+
+// connections returns the established TCP connections of each endpoint.
+func (m *Meter) connections(endpoints []overlay.Endpoint) map[overlay.EndpointID][]connection {
 	byNamespace := map[string]map[netip.Addr]overlay.EndpointID{}
 	for _, e := range endpoints {
 		if byNamespace[e.Namespace] == nil {
@@ -180,14 +221,47 @@ func (m *Meter) conversations(endpoints []overlay.Endpoint) []traffic.Conversati
 		byNamespace[e.Namespace][e.IPv6.Addr()] = e.ID
 	}
 
-	sums := map[pair]traffic.Conversation{}
+	open := map[overlay.EndpointID][]connection{}
 	for namespace, byAddr := range byNamespace {
-		connections, _ := m.kernel.Connections(datapath.NS{Path: namespace})
-		for _, c := range connections {
-			id, ok := byAddr[c.Local.Addr()]
-			if !ok {
-				continue
+		ns := datapath.NS{Path: namespace}
+		all, _ := m.kernel.Connections(ns)
+		if len(all) == 0 {
+			continue
+		}
+		listening, err := m.kernel.ServerPorts(ns)
+		if err != nil {
+			continue
+		}
+
+		for _, c := range all {
+			if id, ok := byAddr[c.Local.Addr()]; ok {
+				open[id] = append(open[id], connection{c, isInbound(c, listening)})
 			}
+		}
+	}
+	return open
+}
+
+// firstEphemeralPort is the start of Linux's default ip_local_port_range.
+const firstEphemeralPort = 32768
+
+// isInbound reports whether the local end of a connection is the server. A server that is shutting
+// down has closed its listener, but is still recognized by its port.
+func isInbound(c sockdiag.Connection, listening map[uint16]bool) bool {
+	return listening[c.Local.Port()] || (c.Local.Port() < firstEphemeralPort && c.Peer.Port() >= firstEphemeralPort)
+}
+
+// pair is a local endpoint and a remote address.
+type pair struct {
+	endpoint overlay.EndpointID
+	peer     netip.Addr
+}
+
+// conversations sums up the connections of each pair, and returns the busiest first.
+func conversations(open map[overlay.EndpointID][]connection) []traffic.Conversation {
+	sums := map[pair]traffic.Conversation{}
+	for id, connections := range open {
+		for _, c := range connections {
 			key := pair{endpoint: id, peer: c.Peer.Addr()}
 			row := sums[key]
 			row.Endpoint, row.Peer = key.endpoint, key.peer

@@ -4,6 +4,7 @@ package meter
 
 import (
 	"context"
+	"errors"
 	"net/netip"
 	"reflect"
 	"testing"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/datapath/linux/sockdiag"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/traffic"
@@ -35,6 +37,14 @@ func (k fakeKernel) Connections(datapath.NS) ([]sockdiag.Connection, error) {
 		{Local: at("10.0.0.2:80"), Peer: at("198.51.100.7:5555"), Sent: 100},
 		{Local: at("127.0.0.1:80"), Peer: at("127.0.0.1:5555"), Sent: 100},
 	}, nil
+}
+
+func (fakeKernel) ServerPorts(datapath.NS) (map[uint16]bool, error) {
+	return map[uint16]bool{80: true}, nil
+}
+
+func (fakeKernel) SampleFlows(datapath.NS, string) (hostinfo.Sampler, error) {
+	return nil, errors.ErrUnsupported
 }
 
 func web(context.Context) ([]overlay.Endpoint, error) {
