@@ -19,9 +19,9 @@ func dashboardCmd(c *cli) *cobra.Command {
 	var listen netip.AddrPort
 	cmd := &cobra.Command{
 		Use: "dashboard", Short: "Serve a web dashboard of the cluster", Args: noArgs,
-		Long: `Serve a read-only web dashboard on this machine until interrupted. It shows
-nodes, workloads, networks, services, traffic and problems. The printed link
-works only once.
+		Long: `Serve a read-only web dashboard on this machine until interrupted. It shows a
+service map with ports, rates and policy verdicts, the workloads on each node,
+problems and events. The printed link works only once.
 
 On a manager, the dashboard shows the whole cluster. On a worker, it shows the
 networks that the node participates in. With -H, the dashboard is served locally

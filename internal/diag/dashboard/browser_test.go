@@ -18,6 +18,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event"
 	"github.com/heddle-net/heddle/overlay/flows"
+	"github.com/heddle-net/heddle/overlay/policy"
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
 
@@ -34,7 +35,7 @@ type fakeCluster struct {
 }
 
 func (t fakeCluster) Snapshot(context.Context) (p Snapshot, _ error) {
-	p.Node, p.Role = "host-0", overlay.Manager
+	p.At, p.Node, p.Role = time.Now(), "host-0", overlay.Manager
 	for k := range t.networks {
 		p.Networks = append(p.Networks, overlay.NetworkRow{
 			ID: overlay.NetworkID(fmt.Sprint("net", k)), Name: fmt.Sprint("net-", k), Driver: markup,
@@ -52,6 +53,7 @@ func (t fakeCluster) Snapshot(context.Context) (p Snapshot, _ error) {
 			p.Endpoints = append(p.Endpoints, t.endpoint(n, w))
 		}
 	}
+	p.Networks[0].Policy.Mode = overlay.PolicyEnforce
 	p.Nodes[1].Status = "down"
 	p.Endpoints[2].State = overlay.EndpointFailed
 	p.Endpoints[3].Name = markup
@@ -59,10 +61,11 @@ func (t fakeCluster) Snapshot(context.Context) (p Snapshot, _ error) {
 		ID: "shop", Name: "shop", NetworkID: "net0", Network: "net-0", Labels: p.Networks[0].Labels,
 		Backends: []overlay.BackendRow{{Endpoint: "e0-0", Workload: markup, Out: "unhealthy"}},
 	}}
-	p.Events = []event.Event{{Time: t.began, Node: "host-0", Kind: "node", Action: "dead", Name: markup}}
+	p.Events = []event.Event{{Time: t.began, Node: "host-0", Kind: "node", Action: "dead", Name: markup, Scope: "cluster"}}
 	p.Denials = []flows.Flow{{
-		Network: "net0", Verdict: flows.Denied, From: flows.Peer{Name: "web"}, To: flows.Peer{Name: markup},
-		Proto: "tcp", Port: 22, Last: t.began,
+		Network: "net0", Verdict: flows.Denied, Proto: "tcp", Port: 22, Last: t.began,
+		From: flows.Peer{Kind: policy.Workload, Name: "work-0-0", Node: "host-0"},
+		To:   flows.Peer{Kind: policy.Workload, Name: markup, Node: "host-0"},
 	}}
 	return p, nil
 }
@@ -86,6 +89,9 @@ func (t fakeCluster) traffic(n int) traffic.Reading {
 		Node: overlay.NodeID(fmt.Sprint("node", n)), At: time.Now(),
 		Conversations: []traffic.Conversation{{
 			Endpoint: t.endpoint(n, 0).ID, Peer: next.IPv4.Addr(), Connections: 1, Sent: sent,
+		}},
+		Edges: []traffic.Edge{{
+			Endpoint: t.endpoint(n, 0).ID, Peer: next.IPv4.Addr(), Proto: "tcp", Port: 80, Started: sent / 1000,
 		}},
 		History: []traffic.History{{Network: "net0", Sent: []uint64{1, 5}, Received: []uint64{0, 2}}},
 	}
@@ -115,7 +121,7 @@ func open(t *testing.T, s Source) (browser context.Context) {
 	t.Cleanup(cancel)
 	ctx, cancel = chromedp.NewContext(ctx)
 	t.Cleanup(cancel)
-	if err := chromedp.Do(ctx, chromedp.EmulateViewport(1400, 1000),
+	if err := chromedp.Do(ctx, chromedp.EmulateViewport(1440, 1000),
 		chromedp.Navigate(server.URL+"/enter?key="+key)); err != nil {
 		t.Fatalf("failed to open the page in Chromium: %v", err)
 	}
@@ -176,54 +182,133 @@ const linesAvoidLabels = `(() => {
 	});
 })()`
 
+// mapIsLegible is true if no arrow passes through a box, and no port or rate is cut off.
+const mapIsLegible = `[...document.querySelectorAll('.graph')].every((graph) => {
+	const boxes = [...graph.querySelectorAll('.box')].map((e) => (
+		{ x: parseFloat(e.style.left), y: parseFloat(e.style.top), w: parseFloat(e.style.width), h: parseFloat(e.style.height) }));
+	return [...graph.querySelectorAll('path')].every((path) => {
+		for (let at = 0, end = path.getTotalLength(); at < end; at += 20) {
+			const p = path.getPointAtLength(at);
+			if (boxes.some((b) => p.x > b.x + 1 && p.x < b.x + b.w - 1 && p.y > b.y && p.y < b.y + b.h)) return false;
+		}
+		return true;
+	});
+}) && [...document.querySelectorAll('.port span')].every((e) => e.scrollWidth <= e.clientWidth)`
+
+func click(t *testing.T, browser context.Context, selector string) {
+	t.Helper()
+	waitForJS(t, browser, fmt.Sprintf("(document.querySelector(%q).click(), true)", selector))
+}
+
+func resize(t *testing.T, browser context.Context, width, height int64) {
+	t.Helper()
+	if err := chromedp.Do(browser, chromedp.EmulateViewport(width, height)); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// checkPureModules runs the tests in testdata/page_test.js.
+func checkPureModules(t *testing.T, browser context.Context) {
+	t.Helper()
+	script, err := os.ReadFile("testdata/page_test.js")
+	if err != nil {
+		t.Fatal(err)
+	}
+	call := string(script) + "failures(new URL('.', location).href)"
+	failures, err := chromedp.Run(browser, chromedp.Evaluate[[]string](call, chromedp.EvalAwaitPromise))
+	if err != nil || len(failures) > 0 {
+		t.Errorf("%v\n%s", err, strings.Join(failures, "\n"))
+	}
+}
+
 func TestDashboardInBrowser(t *testing.T) {
 	browser := open(t, fakeCluster{time.Now(), 5, 3, 6})
 	for _, expr := range []string{
 		shows("#summary", "5 nodes, 3 networks, 1 service, 30 endpoints: 3 problems"),
 		shows("#broken", "host-1 is unreachable"),
 		shows("#broken", "shop has no active backend: "+markup),
-		shows("#events", "down "+markup),
-		shows("#denials", "net-0: denied web → "+markup+", 22/tcp"),
-		"document.querySelectorAll('.workload').length === 30",
-		"document.querySelectorAll('#lines path').length === 5", // one per conversation
+		shows("#events", "node "+markup+" is down"),
+		shows("#broken", "work-0-2 on host-0 could not be configured"),
+		shows("#denials", "net-0: denied work-0-0 → "+markup+", 22/tcp"),
+		shows(`#networks a[href="#networks/net0"]`, "policy"),
+		shows(`#networks a[href="#networks/net1"]`, "encrypted"),
+		"document.querySelectorAll('#networks .badge').length === 2",
+		"document.querySelectorAll('#map .edge').length === 6", // a ring, and the denial
+		shows(`.box[data-group="name:net0/work-1"]`, "2 replicas"),
+		shows(`.box[data-group="name:net0/work-1"] .port`, "80/tcp"),
+		shows(`.box[data-group="name:net0/work-1"] .port`, "conn/s"),
+		shows(".box:has(.denied)", markup),
+		shows(".box .denied", "22/tcpdenied"),
 	} {
 		waitForJS(t, browser, expr)
 	}
-	waitForJS(t, browser, "document.querySelectorAll('#networks .encrypted').length === 1")
-	waitForJS(t, browser, shows(`#networks a[href="#networks/net1"]`, "encrypted"))
+	screenshot(t, browser, "map")
+	checkPureModules(t, browser)
+
+	click(t, browser, `.box[data-group="service:shop"]`)
+	waitForJS(t, browser, shows("#details", "Outgoing"+markup+" 22/tcp denied"))
+	press(t, browser, "\x1b")
+	waitForJS(t, browser, "document.getElementById('details').hidden")
+
+	click(t, browser, "nav [value=hosts]")
+	waitForJS(t, browser, "document.querySelectorAll('.workload').length === 30")
+	waitForJS(t, browser, "document.querySelectorAll('#lines path').length === 5") // one per conversation
 	waitForJS(t, browser, linesAvoidLabels)
-	screenshot(t, browser, "all")
+	screenshot(t, browser, "hosts")
 
 	// Search for a workload, open it, follow the link to its node, and close the details.
 	press(t, browser, "/\bwork-2-4") // the simulated "/" is also typed, so delete it
 	waitForJS(t, browser, "document.querySelectorAll('.lit').length === 1")
 	press(t, browser, "\r")
 	waitForJS(t, browser, shows("#details h2", "work-2-4"))
-	waitForJS(t, browser, shows("#details", "app"+markup))
-	if err := chromedp.Do(browser, chromedp.Click(chromedp.CSS(`#details a[href="#nodes/node2"]`))); err != nil {
-		t.Fatal(err)
-	}
+	waitForJS(t, browser, shows("#details", "app="+markup))
+	click(t, browser, `#details a[href="#nodes/node2"]`)
 	waitForJS(t, browser, shows(".doctor", markup+"timedatectl set-ntp true"))
 	screenshot(t, browser, "node")
 	press(t, browser, "\x1b")
 	waitForJS(t, browser, "document.getElementById('details').hidden")
 
 	// On a phone, the page does not scroll horizontally.
-	if err := chromedp.Do(browser, chromedp.EmulateViewport(390, 800)); err != nil {
-		t.Fatal(err)
-	}
+	resize(t, browser, 390, 800)
 	waitForJS(t, browser, "document.documentElement.scrollWidth <= 390")
 	screenshot(t, browser, "phone")
 	waitForJS(t, browser, "document.title !== 'run' && document.images.length === 0")
+}
 
-	if *pictures != "" {
-		screenshotForGuide(t)
+// With 50 services on 100 nodes, the map is legible without scrolling sideways.
+func TestDashboardWithManyServices(t *testing.T) {
+	browser := open(t, company{fakeCluster{began: time.Now()}})
+	const fits = `document.documentElement.scrollWidth <= innerWidth &&
+		[...document.querySelectorAll('.part')].every((e) => e.scrollWidth <= e.clientWidth)`
+	for _, expr := range []string{
+		"document.querySelectorAll('.box.service').length === 50",
+		shows(`.box[data-group="service:edge"]`, "8000→443/tcp"),
+		shows(`.box[data-group="service:wiki-db"]`, "B/s"),
+		mapIsLegible, fits,
+	} {
+		waitForJS(t, browser, expr)
 	}
+	screenshot(t, browser, "map")
+
+	// A selection leaves only the service and its neighbors.
+	click(t, browser, `.box[data-group="service:catalog"]`)
+	waitForJS(t, browser, "document.querySelectorAll('.box').length === 6")
+	waitForJS(t, browser, shows("#details", "HTTP GET /readyevery 500 ms, timeout 500 ms"))
+	screenshot(t, browser, "service")
+	press(t, browser, "\x1b")
+
+	resize(t, browser, 390, 800)
+	waitForJS(t, browser, "document.querySelectorAll('.list .box.service').length === 45")
+	waitForJS(t, browser, shows(`.box[data-group="service:edge"]`, "→ storefront 3000/tcp"))
+	waitForJS(t, browser, fits)
+	screenshot(t, browser, "phone")
 }
 
 func TestDashboardWithLargeCluster(t *testing.T) {
 	browser := open(t, fakeCluster{time.Now(), 200, 12, 25})
 	began := time.Now()
+	waitForJS(t, browser, shows("#map .note", "too large"))
+	click(t, browser, "nav [value=hosts]")
 	waitForJS(t, browser, "document.querySelectorAll('.workload').length === 5000")
 	took, err := chromedp.Run(browser, chromedp.Evaluate[float64](`(() => {
 		const began = performance.now();

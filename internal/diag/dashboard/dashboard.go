@@ -1,5 +1,5 @@
-// Package dashboard serves a read-only web page with a live map of the cluster: nodes and their
-// workloads, networks, services, connections and problems.
+// Package dashboard serves a read-only web page with a live service map of the cluster, a view by
+// host, and the cluster's problems and events.
 package dashboard
 
 import (
@@ -30,6 +30,7 @@ type Source interface {
 
 // Snapshot is the state of the cluster at one moment.
 type Snapshot struct {
+	At        time.Time
 	Node      string // the name of the reporting node
 	Role      overlay.Role
 	Missing   string // a warning about missing or stale data, or ""
@@ -40,6 +41,7 @@ type Snapshot struct {
 	Endpoints []overlay.Endpoint
 	Traffic   []traffic.Reading // one for each node that responded
 	Events    []event.Event     // recent events, oldest first
+	Flows     []flows.Flow      // recent flows in the networks that have a policy
 	Denials   []flows.Flow      // recent flows that no rule of a policy allows
 }
 

@@ -3,6 +3,7 @@ package dashboard
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/heddle-net/heddle/internal/terms"
@@ -30,6 +31,7 @@ type (
 	}
 	endpoint struct {
 		overlay.Endpoint
+		Group  string // its box on the service map
 		Broken string `json:",omitempty"`
 	}
 )
@@ -38,7 +40,7 @@ type (
 func listsOf(now, before Snapshot) lists {
 	l := lists{
 		"about": {}, "nodes": {}, "networks": {}, "services": {}, "endpoints": {},
-		"rates": {}, "conversations": {}, "history": {}, "events": {}, "denials": {},
+		"rates": {}, "conversations": {}, "history": {}, "events": {}, "denials": {}, "groups": {}, "edges": {},
 	}
 	l.add("about", "about", map[string]string{
 		"Node": now.Node, "Role": string(now.Role), "Missing": now.Missing,
@@ -55,14 +57,22 @@ func listsOf(now, before Snapshot) lists {
 	for _, s := range now.Services {
 		l.add("services", string(s.ID), serviceOf(s))
 	}
+
+	g := graphOf(now, before)
+	l.addGraph(g)
+	published := map[overlay.EndpointID][]overlay.Publish{}
+	for _, reading := range now.Traffic {
+		maps.Copy(published, reading.Published)
+	}
 	for _, e := range now.Endpoints {
-		l.add("endpoints", string(e.ID), endpoint{Endpoint: e, Broken: endpointProblem(e)})
+		e.Publish = published[e.ID]
+		l.add("endpoints", string(e.ID), endpoint{Endpoint: e, Group: g.ofEndpoint[e.ID], Broken: endpointProblem(e)})
 	}
 
 	for id, r := range rates(now.Traffic, before.Traffic) {
 		l.add("rates", string(id), r)
 	}
-	for _, c := range conversations(now, before) {
+	for _, c := range conversations(now, before, g) {
 		l.add("conversations", c.From+" "+c.To, c)
 	}
 	for id, h := range histories(now.Traffic) {
@@ -79,6 +89,7 @@ func listsOf(now, before Snapshot) lists {
 func serviceOf(s overlay.ServiceRow) service {
 	row := service{ServiceRow: s, Balancing: s.Policy, Broken: serviceProblem(s)}
 	row.Policy = overlay.Policy{}
+	row.Health = s.Health.DefaultHealth()
 
 	row.Backends = slices.Clone(s.Backends)
 	for i, b := range row.Backends {

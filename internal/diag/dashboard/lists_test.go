@@ -29,7 +29,7 @@ func TestProblemDescriptions(t *testing.T) {
 		{endpointProblem(overlay.Endpoint{State: overlay.EndpointReady, Health: "healthy"}), ""},
 		{
 			endpointProblem(overlay.Endpoint{Health: "unhealthy: connection refused"}),
-			"unhealthy: connection refused",
+			"is unhealthy: connection refused",
 		},
 		{endpointProblem(overlay.Endpoint{State: overlay.EndpointLost}), "has lost its network namespace"},
 		{serviceProblem(overlay.ServiceRow{}), "has no backends"},
@@ -40,9 +40,9 @@ func TestProblemDescriptions(t *testing.T) {
 		},
 		{
 			serviceProblem(overlay.ServiceRow{Backends: []overlay.BackendRow{
-				{Workload: "a", Out: "unhealthy"}, {Workload: "b", Out: "draining"},
+				{Workload: "a", Node: "n1", Out: "unhealthy"}, {Workload: "b", Out: "draining"},
 			}}),
-			"has no active backend: a is unhealthy, b is draining",
+			"has no active backend: a on n1 is unhealthy, b is draining",
 		},
 		{
 			networkProblem(overlay.NetworkRow{IPAM: overlay.IPAMRow{Config: []overlay.IPAMConfigRow{

@@ -32,7 +32,7 @@ func serviceProblem(s overlay.ServiceRow) string {
 		if b.Used {
 			return ""
 		}
-		why = append(why, b.Workload+" is "+terms.BackendState.Text(b.Out))
+		why = append(why, workloadOn(b)+" is "+terms.BackendState.Text(b.Out))
 	}
 	if len(why) == 0 {
 		return "has no backends"
@@ -43,6 +43,14 @@ func serviceProblem(s overlay.ServiceRow) string {
 	return "has no active backend: " + strings.Join(why, ", ")
 }
 
+// workloadOn names a backend with its node, because replicas on different nodes often share a name.
+func workloadOn(b overlay.BackendRow) string {
+	if b.Node == "" {
+		return b.Workload
+	}
+	return b.Workload + " on " + b.Node
+}
+
 func endpointProblem(e overlay.Endpoint) string {
 	switch {
 	case e.State == overlay.EndpointLost:
@@ -50,7 +58,7 @@ func endpointProblem(e overlay.Endpoint) string {
 	case e.State == overlay.EndpointFailed:
 		return "could not be configured in its node's kernel"
 	case strings.HasPrefix(e.Health, overlay.HealthUnhealthy):
-		return e.Health
+		return "is " + e.Health
 	}
 	return ""
 }

@@ -24,10 +24,13 @@ const (
 type daemon struct {
 	*local.Client
 
-	mu          sync.Mutex
-	events      []event.Event
-	cursor      string // where the next events start
-	lastDenials []flows.Flow
+	mu     sync.Mutex
+	events []event.Event
+	cursor string // where the next events start
+
+	flowsMu sync.Mutex
+	log     flows.Report
+	denials []flows.Flow
 }
 
 // FromDaemon returns a Source for what a node knows: the whole cluster on a manager, and otherwise
@@ -49,9 +52,10 @@ func (d *daemon) Snapshot(ctx context.Context) (s Snapshot, err error) {
 		state, err = d.standalone(ctx)
 	}
 	s.Paths = d.paths(ctx, state.Nodes)
-	s.Denials = d.denials(ctx, state.Networks)
+	s.Flows, s.Denials = d.pollFlows(ctx, state.Networks)
 	wg.Wait()
 
+	s.At = time.Now()
 	s.Nodes = state.Nodes
 	s.Networks = state.Networks
 	s.Services = state.Services

@@ -60,25 +60,25 @@ func perSecond(now, before uint64, elapsed time.Duration) uint64 {
 	return uint64(float64(now-before) / elapsed.Seconds())
 }
 
-// conversation is one line on the map. From is an endpoint. To is an endpoint, a service or an
+// conversation is one line in the view by host. From is an endpoint. To is an endpoint, a service or an
 // external address.
 type conversation struct {
 	From, To       string
 	Connections    int
-	Sent, Received uint64 // bytes per second, as seen by From
+	Sent, Received uint64  // bytes per second, as seen by From
+	Started        float64 `json:",omitempty"` // TCP connections and UDP packets per second
 }
 
-// maxConversations limits the number of lines on the map.
+// maxConversations limits the number of lines in the view by host.
 const maxConversations = 300
 
 // conversations returns the connected pairs, with the busiest first. If both ends report a pair,
 // the larger values are used.
-func conversations(now, before Snapshot) []conversation {
-	index := indexAddresses(now)
+func conversations(now, before Snapshot, g graph) []conversation {
 	previous := byNode(before.Traffic)
 	byEnds := map[[2]string]conversation{}
 	for _, reading := range now.Traffic {
-		for _, c := range index.conversationsOn(reading, previous[reading.Node]) {
+		for _, c := range g.conversationsOn(reading, previous[reading.Node]) {
 			ends := [2]string{c.From, c.To}
 			other := byEnds[ends]
 			c.Connections = max(c.Connections, other.Connections)
@@ -88,9 +88,18 @@ func conversations(now, before Snapshot) []conversation {
 		}
 	}
 
+	for _, f := range g.measured {
+		if ends, ok := g.lineOf(f.flowEnds); ok && f.Started > 0 {
+			c := byEnds[ends]
+			c.From, c.To = ends[0], ends[1]
+			c.Started += f.Started
+			byEnds[ends] = c
+		}
+	}
+
 	out := slices.Collect(maps.Values(byEnds))
 	slices.SortFunc(out, func(a, b conversation) int {
-		return cmp.Or(cmp.Compare(b.Sent+b.Received, a.Sent+a.Received),
+		return cmp.Or(cmp.Compare(b.Sent+b.Received, a.Sent+a.Received), cmp.Compare(b.Started, a.Started),
 			strings.Compare(a.From, b.From), strings.Compare(a.To, b.To))
 	})
 	return out[:min(len(out), maxConversations)]
@@ -121,6 +130,15 @@ func (index addressIndex) conversationsOn(reading, last traffic.Reading) (out []
 		out = append(out, line)
 	}
 	return out
+}
+
+// lineOf returns the ends of a flow's conversation, and reports whether it has one.
+func (index addressIndex) lineOf(f flowEnds) (ends [2]string, ok bool) {
+	from, to := f.client, f.server
+	if from == "" || (to < from && index.isEndpoint[to]) {
+		from, to = to, from
+	}
+	return [2]string{from, cmp.Or(to, f.outside.String())}, to != "" || f.outside.IsValid()
 }
 
 // pairOf returns a conversation without its counters, as a map key.

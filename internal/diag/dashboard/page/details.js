@@ -1,11 +1,11 @@
-// The details panel: an object's fields and connections, and a node's `heddle doctor` findings.
+// The details panel: an object's connections, replicas and settings, and a node's `heddle doctor` findings.
 
-import { bytes, find, lists, siblings } from './model.js';
+import { find, lists, siblings } from './model.js';
 import { element, link, redraw, shape } from './element.js';
+import { facts } from './facts.js';
+import * as text from './text.js';
 
-const maxItems = 50; // per nested list
-const kinds = { nodes: 'node', networks: 'network', services: 'service', endpoints: 'workload' };
-const backendLabels = { Used: 'Active', Out: 'State' }; // shown instead of these JSON names
+const maxItems = 50; // per list
 const findings = new Map(); // node ID → findings, or null while doctor runs
 
 // drawDetails shows the selected object. It calls again when more data has arrived.
@@ -14,44 +14,107 @@ export function drawDetails(selected, again) {
   panel.hidden = !selected;
   if (!selected) return;
   const { list, row } = selected;
-  const rows = list === 'endpoints' ? siblings(row) : [row];
+  const { kind, problems = [row.Broken], sections } = panels[list](row, again);
   redraw(panel, ...[
     element('a', { href: '#', className: 'close', title: 'Close (Esc)' }, '×'),
-    element('h2', {}, element('small', {}, kinds[list]), ' ', row.Name),
-    ...rows.filter((r) => r.Broken).map((r) => element('p', { className: 'broken' }, r.Broken)),
-    history(row.ID),
-    connections(rows),
-    ...rows.map(fields),
-    list === 'nodes' ? doctor(row, again) : null,
-    list === 'endpoints' ? null
-      : element('p', {}, element('code', {}, `heddle ${kinds[list]} inspect ${row.Name}`)),
+    element('h2', {}, element('small', {}, kind), ' ', row.Name),
+    ...problems.filter(Boolean).map((why) => element('p', { className: 'broken' }, `${row.Name} ${why}`)),
+    ...sections,
   ].filter(Boolean));
 }
 
-// fields lists a row's non-empty fields, under their JSON names.
-function fields(row) {
-  const out = element('dl');
-  const isBackend = typeof row.Used === 'boolean';
-  for (const [name, value] of Object.entries(row)) {
-    if (name === 'Broken' || isEmpty(value)) continue;
-    const label = (isBackend && backendLabels[name]) || name;
-    out.append(element('dt', {}, label), element('dd', {}, name === 'ID' ? value : render(value)));
-  }
-  return out;
+const panels = {
+  nodes: (node, again) => ({
+    kind: 'node',
+    sections: [history(node.ID), table(facts('nodes', node)), doctor(node, again), command(`node inspect ${node.Name}`)],
+  }),
+  networks: (network) => ({
+    kind: 'network',
+    sections: [history(network.ID), table(facts('networks', network)), command(`network inspect ${network.Name}`)],
+  }),
+  services: (service) => panels.groups([...lists.groups.values()].find((g) => g.Service === service.ID)),
+  groups: (group) => {
+    const service = lists.services.get(group.Service);
+    return {
+      kind: { service: 'service', device: 'device', workloads: 'workloads' }[group.Kind] ?? 'outside',
+      sections: [
+        edges('Incoming', group, 'To', 'From'),
+        edges('Outgoing', group, 'From', 'To'),
+        service ? items('Backends', service.Backends ?? [], backend) : replicas(group),
+        table(service ? facts('services', service) : facts('groups', group)),
+        service && command(`service inspect ${service.Network}/${service.Name}`),
+      ],
+    };
+  },
+  endpoints: (endpoint) => {
+    const all = siblings(endpoint);
+    return {
+      kind: endpoint.Device ? 'device' : 'workload',
+      problems: all.map((e) => e.Broken),
+      sections: [
+        table(facts('workloads', endpoint)),
+        ...all.map((e) => table(facts('endpoints', e))),
+        connections(all),
+        command(`endpoint inspect ${endpoint.Node}/${endpoint.Name}`),
+      ],
+    };
+  },
+};
+
+const command = (line) => element('code', {}, `heddle ${line}`);
+
+// limited returns list items for the first values, and one that counts the rest.
+function limited(values, draw) {
+  const rest = values.length - maxItems;
+  return [...values.slice(0, maxItems).map((v) => element('li', {}, ...[draw(v)].flat())),
+    rest > 0 ? element('li', {}, `and ${rest} more`) : null];
 }
 
-const isEmpty = (v) => v === null || v === '' || v === false
-  || (typeof v === 'object' && Object.keys(v).length === 0);
+function items(title, values, draw) {
+  if (!values.length) return null;
+  return element('section', {}, element('h3', {}, title), element('ul', { className: 'items' }, ...limited(values, draw)));
+}
 
-function render(value) {
-  if (Array.isArray(value)) {
-    const items = value.slice(0, maxItems).map((v) => element('li', {}, render(v)));
-    if (value.length > maxItems) items.push(element('li', {}, `and ${value.length - maxItems} more`));
-    return element('ul', {}, ...items);
-  }
-  if (typeof value === 'object') return fields(value);
-  const known = typeof value === 'string' ? find(value) : null;
-  return known ? link(known.list, known.row) : String(value);
+function table(pairs) {
+  if (!pairs.length) return null;
+  const value = (v) => (v.list ? reference(v.list, v.id) : v);
+  return element('dl', {}, ...pairs.flatMap(([label, values]) => [
+    element('dt', {}, label), element('dd', {}, element('ul', {}, ...limited(values, value)))]));
+}
+
+// reference links to an object, if it is known.
+function reference(list, id, name = id) {
+  const row = lists[list].get(id);
+  return row ? link(list, row) : name;
+}
+
+// edges lists the edges that have a group at their own end, by the name of their other end.
+function edges(title, group, own, other) {
+  const name = (e) => `${lists.groups.get(e[other]).Name} ${e.Port}`;
+  const all = [...lists.edges.values()].filter((e) => e[own] === group.ID);
+  return items(title, all.sort((a, b) => name(a).localeCompare(name(b))), (e) => [
+    reference('groups', e[other]), ` ${text.port([e])} `,
+    element('span', { className: e.Verdict ?? '' }, text.verdictText(e)),
+    element('small', {}, text.rates([e]).join(', ')),
+    e.Addresses ? element('small', {}, `addresses include ${e.Addresses.join(', ')}`) : null,
+  ]);
+}
+
+const backend = (b) => [
+  reference('endpoints', b.Endpoint, b.Workload), ' on ', reference('nodes', b.NodeID, b.Node), ' ',
+  element('span', { className: b.Used ? 'healthy' : 'broken' }, b.Used ? 'active' : b.Out),
+  element('small', {}, [...(b.IPs ?? []), b.Detail].filter(Boolean).join(', ')),
+];
+
+function replicas(group) {
+  const members = [...lists.endpoints.values()].filter((e) => e.Group === group.ID);
+  const workloads = new Map(members.map((e) => [`${e.Node} ${e.Name}`, e]));
+  const sorted = [...workloads].sort(([a], [b]) => a.localeCompare(b, undefined, { numeric: true }));
+  return items(group.Kind === 'device' ? 'Connects through' : 'Replicas', sorted, ([, e]) => [
+    link('endpoints', e), ' on ', reference('nodes', e.NodeID, e.Node), ' ',
+    element('span', { className: 'broken' }, siblings(e).map((s) => s.Broken).find(Boolean)),
+    element('small', {}, siblings(e).flatMap((s) => [s.IPv4, s.IPv6]).filter(Boolean).join(', ')),
+  ]);
 }
 
 // history draws the traffic of the last hour.
@@ -64,25 +127,24 @@ function history(id) {
   const svg = shape('svg', { viewBox: '0 0 60 20', preserveAspectRatio: 'none', class: 'history' });
   svg.append(shape('polyline', { points }));
   return element('figure', {}, svg,
-    element('figcaption', {}, `Last hour, peak ${bytes(top / 60)}/s`));
+    element('figcaption', {}, `Last hour, peak ${text.bytes(top / 60)}/s`));
 }
 
-// connections lists the endpoints' TCP connections, by peer.
-function connections(rows) {
-  const own = new Set(rows.map((r) => r.ID));
-  const items = [];
-  for (const c of lists.conversations.values()) {
-    if (!own.has(c.From) && !own.has(c.To)) continue;
-    const out = own.has(c.From);
-    const other = find(out ? c.To : c.From);
-    const [sent, received] = out ? [c.Sent, c.Received] : [c.Received, c.Sent];
-    items.push(element('li', {}, other ? link(other.list, other.row) : c.To,
-      ` ${c.Connections} connection${c.Connections === 1 ? '' : 's'}, ↑ ${bytes(sent)}/s ↓ ${bytes(received)}/s`,
-      other ? element('code', {}, `heddle trace ${rows[0].Name} ${other.row.Name}`) : null));
-  }
-  return items.length
-    ? element('section', {}, element('h3', {}, 'Connections'), element('ul', {}, ...items.slice(0, maxItems)))
-    : null;
+// connections lists a workload's traffic, by peer.
+function connections(endpoints) {
+  const own = new Set(endpoints.map((e) => e.ID));
+  const all = [...lists.conversations.values()].filter((c) => own.has(c.From) || own.has(c.To));
+  const name = (row) => (row.NodeID ? `${row.Node}/${row.Name}` : row.Name);
+  return items('Connections', all, (c) => {
+    const isFrom = own.has(c.From);
+    const other = find(isFrom ? c.To : c.From);
+    const [sent, received] = isFrom ? [c.Sent, c.Received] : [c.Received, c.Sent];
+    const figures = [c.Started && text.perSecond(c.Started, 'connections or UDP packets'),
+      c.Connections && `${c.Connections} open, sends ${text.bytes(sent)}/s, receives ${text.bytes(received)}/s`];
+    return [other ? link(other.list, other.row) : c.To, other?.row.NodeID ? ` on ${other.row.Node}` : null,
+      element('small', {}, figures.filter(Boolean).join(', ')),
+      other ? command(`trace ${name(endpoints[0])} ${name(other.row)}`) : null];
+  });
 }
 
 // doctor shows a node's problems. The checks run when the panel opens and when the button is pressed.

@@ -1,14 +1,18 @@
-// Connection lines. A wider line carries more traffic. Lines run through the gaps between labels
-// and between node cards, so that they never cover text.
+// The lines of the view by host. A wider line carries more traffic. Lines run through the gaps
+// between labels and between node cards, so that they never cover text.
 
 import { lists } from './model.js';
-import { shape } from './element.js';
-import { anchors, coloured } from './map.js';
+import { colored, shape } from './element.js';
+import { anchors } from './hosts.js';
 
 const maxLines = 80;
+const maxUnselected = 20; // more lines than these appear only for a selection or a search
 const lane = 6; // pixels from a label's bottom edge to the middle of the gap below it
 const gutter = 9; // pixels from a card's edge to the middle of the gap beside it
 const cornerRadius = 6;
+
+// traffic estimates the bytes per second, counting a kilobyte for each short connection.
+const traffic = (c) => c.Sent + c.Received + 1000 * (c.Started ?? 0);
 
 // drawLines draws the connections of the given endpoints, or all active ones if ids is null.
 export function drawLines(ids) {
@@ -27,20 +31,21 @@ export function drawLines(ids) {
     return { x: r.left + r.width / 2, y: r.bottom, card: card && box(card) };
   };
   const shown = [...lists.conversations.values()]
-    .filter((c) => (ids ? ids.has(c.From) || ids.has(c.To) : c.Sent + c.Received > 0))
-    .sort((a, b) => b.Sent + b.Received - a.Sent - a.Received).slice(0, maxLines)
+    .filter((c) => (ids ? ids.has(c.From) || ids.has(c.To) : traffic(c) > 0))
+    .sort((a, b) => traffic(b) - traffic(a)).slice(0, maxLines)
     .sort((a, b) => (a.From + a.To).localeCompare(b.From + b.To)); // keeps each line's offset stable
+  if (!ids && shown.length > maxUnselected) shown.length = 0;
   svg.replaceChildren(...shown.flatMap((c, i) => {
     const ends = [end(c.From), end(c.To)];
     if (ends.includes(null)) return [];
-    const rate = c.Sent + c.Received;
+    const rate = traffic(c);
     const line = shape('g');
     line.append(shape('path', {
       d: rounded(route(...ends, ((i % 3) - 1) * 4)),
       'stroke-width': 1 + Math.log10(1 + rate / 1000),
       class: rate ? '' : 'idle',
     }), ...ends.map((e) => shape('circle', { cx: e.x, cy: e.y, r: 3 })));
-    return [coloured(line, lists.endpoints.get(c.From)?.NetworkID ?? '')];
+    return [colored(line, lists.endpoints.get(c.From)?.NetworkID ?? '')];
   }));
 }
 

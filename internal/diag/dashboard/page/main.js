@@ -1,15 +1,19 @@
 // The entry point: it receives updates from the server and redraws what changed.
 
-import { apply, broken, find, forget, highlighted, lists } from './model.js';
+import { apply, broken, find, forget, highlighted, highlightedGroups, lists, siblings } from './model.js';
 import { element, link } from './element.js';
-import { drawNetworks, drawNodes, drawServices, highlight, moveFocus } from './map.js';
+import { drawMap } from './map.js';
+import { drawNetworks } from './networks.js';
+import { drawNodes, drawServices, highlight, moveFocus } from './hosts.js';
 import { drawLines } from './lines.js';
 import { drawDetails, forgetFindings } from './details.js';
+import { count, sentence } from './text.js';
 
 const search = document.getElementById('search');
 const changed = new Set(); // lists to redraw
 const touched = new Set(); // nodes whose workloads changed
 let scheduled = false;
+let view = new URLSearchParams(location.search).get('view') === 'hosts' ? 'hosts' : 'map';
 
 function draw(...names) {
   for (const name of names) changed.add(name);
@@ -21,21 +25,35 @@ function draw(...names) {
   });
 }
 
+const any = (...names) => names.some((n) => changed.has(n));
+
 function drawNow() {
-  const any = (...names) => names.some((n) => changed.has(n));
-  if (any('nodes', 'endpoints')) drawNodes(touched);
   if (any('networks', 'endpoints', 'rates')) drawNetworks();
-  if (any('services')) drawServices();
   if (any('events')) drawEvents();
   if (any('denials', 'networks')) drawDenials();
   if (any('about', 'nodes', 'networks', 'services', 'endpoints')) drawSummary();
   const selected = selection();
-  const ids = highlighted(selected, search.value.trim());
-  if (any('nodes', 'endpoints', 'services', 'selection')) highlight(ids);
-  drawDetails(selected, () => draw('selection'));
-  drawLines(ids);
+  drawDetails(selected, () => draw('selection')); // first, because the panel narrows the view
+
+  for (const button of document.querySelectorAll('nav button')) {
+    button.setAttribute('aria-pressed', button.value === view);
+    document.getElementById(`${button.value}-view`).hidden = button.value !== view;
+  }
+  if (view === 'hosts') drawHosts(selected);
+  else if (any('groups', 'edges', 'endpoints', 'about', 'selection', 'view')) {
+    drawMap(highlightedGroups(selected, search.value.trim()));
+  }
   changed.clear();
+}
+
+function drawHosts(selected) {
+  if (any('nodes', 'endpoints', 'view')) drawNodes(touched);
   touched.clear();
+  if (any('services', 'view')) drawServices();
+  const ids = highlighted(selected, search.value.trim());
+  if (any('nodes', 'endpoints', 'services', 'selection', 'view')) highlight(ids);
+  const isWorkload = selected?.list === 'endpoints' && !search.value.trim(); // ids then includes its peers
+  drawLines(isWorkload ? new Set(siblings(selected.row).map((e) => e.ID)) : ids);
 }
 
 // selection returns the object that the URL's fragment names, such as #nodes/ID.
@@ -49,19 +67,17 @@ function drawSummary() {
   const about = lists.about.get('about') ?? {};
   const bad = broken();
   const part = about.Role === 'worker' ? `Visible from worker ${about.Node}: ` : '';
-  const count = (list, one) => `${lists[list].size} ${one}${lists[list].size === 1 ? '' : 's'}`;
+  const sizes = ['node', 'network', 'service', 'endpoint'].map((one) => count(lists[`${one}s`].size, one));
   const health = bad.length
-    ? element('strong', { className: 'broken' }, `${bad.length} problem${bad.length === 1 ? '' : 's'}`)
+    ? element('strong', { className: 'broken' }, count(bad.length, 'problem'))
     : element('strong', { className: 'healthy' }, 'no problems');
-  document.getElementById('summary').replaceChildren(`${part}${[count('nodes', 'node'),
-    count('networks', 'network'), count('services', 'service'), count('endpoints', 'endpoint'),
-  ].join(', ')}: `, health);
+  document.getElementById('summary').replaceChildren(`${part}${sizes.join(', ')}: `, health);
   document.title = bad.length ? `(${bad.length}) heddle` : 'heddle';
   showError(about.Missing ?? '');
   const section = document.getElementById('broken');
   section.hidden = !bad.length;
   section.lastElementChild.replaceChildren(...bad.slice(0, 50).map(({ list, row }) => (
-    element('li', {}, link(list, row), ` ${row.Broken}`))));
+    element('li', {}, link(list, row), list === 'endpoints' ? ` on ${row.Node}` : null, ` ${row.Broken}`))));
 }
 
 function showError(text) {
@@ -74,7 +90,7 @@ function drawEvents() {
   const rows = [...lists.events].sort(([a], [b]) => (a < b ? 1 : -1)).slice(0, 100);
   document.getElementById('events').replaceChildren(...rows.map(([, e]) => (
     element('li', {}, element('time', { dateTime: e.Time }, new Date(e.Time).toLocaleTimeString()),
-      ` ${formatEvent(e)}`))));
+      ` ${sentence(e)}`))));
 }
 
 function drawDenials() {
@@ -86,15 +102,11 @@ function drawDenials() {
       ` ${lists.networks.get(d.Network)?.Name ?? d.Network}: ${d.Verdict} ${d.From} → ${d.To}, ${d.Port}`))));
 }
 
-// formatEvent formats an event like `heddle events`.
-function formatEvent(event) {
-  const more = Object.entries(event.Attributes ?? {}).map(([k, v]) => `${k}=${v}`).join(', ');
-  return [event.Node, event.Kind, event.Action, event.Name ?? event.ID, more && `(${more})`]
-    .filter(Boolean).join(' ');
-}
-
 const node = new EventSource('live');
-node.addEventListener('begin', forget);
+node.addEventListener('begin', () => {
+  forget();
+  for (const name of Object.keys(lists)) changed.add(name); // an empty list is not sent again
+});
 node.addEventListener('changes', (event) => {
   const changes = JSON.parse(event.data);
   for (const id of apply(changes)) touched.add(id);
@@ -104,15 +116,25 @@ node.addEventListener('changes', (event) => {
 node.addEventListener('trouble', (event) => showError(JSON.parse(event.data)));
 node.onerror = () => showError('Lost the connection to the node. Retrying…');
 
+document.querySelector('nav').addEventListener('click', (event) => {
+  view = event.target.value ?? view;
+  history.replaceState(null, '', `${location.pathname}${view === 'map' ? '' : `?view=${view}`}${location.hash}`);
+  draw('view');
+});
 addEventListener('hashchange', () => {
   search.value = '';
   forgetFindings();
   draw('selection');
 });
 addEventListener('resize', () => draw('selection'));
+new ResizeObserver(() => draw()).observe(document.getElementById('hosts-view')); // its lines follow the cards
 search.addEventListener('input', () => draw('selection'));
 addEventListener('keydown', (event) => {
-  if (event.key === 'Escape') location.hash = '';
+  if (event.key === 'Escape') {
+    location.hash = '';
+    search.value = '';
+    draw('selection');
+  }
   if (event.key === '/' && event.target !== search) {
     search.focus();
     event.preventDefault();

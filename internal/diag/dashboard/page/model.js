@@ -1,7 +1,7 @@
 // The page's data: the rows that the server sends, by ID, and queries over them.
 
 const names = ['about', 'nodes', 'networks', 'services', 'endpoints', 'rates', 'conversations',
-  'history', 'events', 'denials'];
+  'history', 'events', 'denials', 'groups', 'edges'];
 export const lists = Object.fromEntries(names.map((name) => [name, new Map()]));
 
 const onNode = new Map(); // node ID → endpoints by ID
@@ -81,28 +81,36 @@ export function highlighted(selected, words) {
   switch (list) {
     case 'nodes': return new Set(all.filter((e) => e.NodeID === row.ID).map((e) => e.ID));
     case 'networks': return new Set(all.filter((e) => e.NetworkID === row.ID).map((e) => e.ID));
+    case 'groups': return new Set(all.filter((e) => e.Group === row.ID).map((e) => e.ID));
     case 'services': return new Set((row.Backends ?? []).map((b) => b.Endpoint));
   }
   const own = new Set(siblings(row).map((e) => e.ID));
-  for (const c of lists.conversations.values()) {
-    if (own.has(c.From)) own.add(c.To);
-    else if (own.has(c.To)) own.add(c.From);
+  const lines = [...lists.conversations.values()].filter((c) => own.has(c.From) || own.has(c.To));
+  return new Set([...own, ...lines.flatMap((c) => [c.From, c.To])]);
+}
+
+// highlightedGroups is like highlighted, for the groups of the service map.
+export function highlightedGroups(selected, words) {
+  const groups = [...lists.groups.values()];
+  const withEndpoints = (ids, isWanted) => new Set([
+    ...groups.filter(isWanted).map((g) => g.ID), ...[...ids].map((id) => lists.endpoints.get(id).Group)]);
+  if (words) return withEndpoints(highlighted(null, words), (g) => hasWords([g.Name], words));
+  if (!selected) return null;
+
+  const { list, row } = selected;
+  switch (list) {
+    case 'groups': return new Set([row.ID]);
+    case 'endpoints': return new Set([row.Group]);
+    case 'services': return withEndpoints([], (g) => g.Service === row.ID);
+    case 'networks': return withEndpoints([], (g) => g.Networks?.includes(row.ID));
+    default: return withEndpoints(highlighted(selected, ''), () => false);
   }
-  return own;
 }
 
-function matching(words) {
-  const wanted = words.toLowerCase().split(/\s+/);
-  return [...lists.endpoints.values()].filter((e) => {
-    const text = [e.Name, e.Node, e.Network, e.IPv4, e.IPv6, e.MAC, e.Service, ...(e.Aliases ?? []),
-      ...Object.entries(e.Labels ?? {}).flat()].join(' ').toLowerCase();
-    return wanted.every((w) => text.includes(w));
-  });
+function hasWords(fields, words) {
+  const text = fields.join(' ').toLowerCase();
+  return words.toLowerCase().split(/\s+/).every((w) => text.includes(w));
 }
 
-// bytes formats a byte count.
-export function bytes(n) {
-  let unit = 0;
-  for (; n >= 1000 && unit < 4; unit++) n /= 1000;
-  return `${n < 10 && unit ? n.toFixed(1) : Math.round(n)} ${['B', 'kB', 'MB', 'GB', 'TB'][unit]}`;
-}
+const matching = (words) => [...lists.endpoints.values()].filter((e) => hasWords([e.Name, e.Node, e.Network,
+  e.IPv4, e.IPv6, e.MAC, e.Service, ...(e.Aliases ?? []), ...Object.entries(e.Labels ?? {}).flat()], words));
