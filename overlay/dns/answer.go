@@ -136,6 +136,11 @@ func (q *query) resolve(client *zone.Client) (*msg.Msg, outcome) {
 	}
 
 	name := canonical(q.Question[0].Name)
+	if strings.HasSuffix(name, "."+LoopDomain) { // a probe must not go round the loop
+		r.Rcode = msg.RcodeNameError
+		return r, replied
+	}
+
 	short, inDomain := naming.TrimDomain(name)
 	known := q.fill(r, client, short)
 	if inDomain && len(r.Answer) == 0 && q.mustContinueSearch(client, short) {

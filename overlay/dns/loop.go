@@ -8,14 +8,14 @@ import (
 	"time"
 
 	msg "github.com/miekg/dns"
-
-	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
 // LoopDomain is reserved for detecting forwarding loops. Each upstream resolver is periodically
 // queried for a random name in it. If that query arrives here, the upstream forwards back to
 // heddle, for example because it runs in a workload.
-const LoopDomain = "loop." + zone.Domain
+//
+// It is outside heddle's domain, which the host's resolver may send here without causing a loop.
+const LoopDomain = "heddle-loop.internal"
 
 const (
 	tokenBytes    = 16
