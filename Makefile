@@ -43,7 +43,7 @@ PARTLY_RACED  = $(call matching,'^//go:build .*!race|testing\.Short')
 
 # The groups of tests in e2e/vm. A test that is in none of them belongs to vm-shared.
 VM_SEPARATE := TestDebianGuest|TestGuide|TestNodeLocalDrivers
-VM_SYSTEMD  := TestAttachedSystemdUnit|TestConnectivityUnderSystemd|TestContainerIsIsolated|TestContainersAfterReboot|TestFirewalld.*|TestNetworkd.*|TestPackageLifecycle|TestUnit.*
+VM_SYSTEMD  := TestAttachedSystemdUnit|TestConnectivityUnderSystemd|TestContainerIsIsolated|TestContainersAfterReboot|TestFirewalld.*|TestHostDNS|TestNetworkd.*|TestPackageLifecycle|TestUnit.*
 VM_RELEASE  := TestDaemonInContainer
 
 .PHONY: help build generate check test test-all test-extended test-release race fuzz e2e slow vm mutants soak soak-leaks scale sim demo demo-shell bench figures

@@ -53,6 +53,7 @@ var allowedImporters = map[string][]string{
 	"golang.zx2c4.com/wireguard/ipc":    {"datapath/wireguard"},
 	"golang.zx2c4.com/wireguard/tun":    {"datapath/wireguard"},
 	"github.com/insomniacslk/dhcp":      {"overlay/dhcp"},
+	"github.com/godbus/dbus":            {"overlay/dns/hostdns"},
 	"github.com/spf13/cobra":            {"cmd"},
 	"github.com/prometheus":             {"internal/diag/metrics"},
 

@@ -36,6 +36,10 @@ type Endpoint struct {
 	// VM is set for a virtual machine, and only on the endpoint's own node. Interface is then the
 	// tap device, and Namespace is "vm:NAME".
 	VM bool `json:"VM,omitempty"`
+	// Host is set if the workload is its node's host.
+	Host bool `json:"Host,omitempty"`
+	// DNS is as requested. It is set only on the endpoint's own node.
+	DNS bool `json:"DNS,omitempty"`
 	// Device is set for a laptop or phone. Namespace then only forwards its packets.
 	Device *Device `json:"Device,omitempty"`
 	// Bandwidth is set only on the endpoint's own node.
@@ -123,8 +127,8 @@ const (
 )
 
 // AttachRequest attaches a workload to a network. Repeating a request for the same workload and
-// network returns the existing endpoint if every field that is set, except Allow and Bandwidth,
-// matches it. Otherwise the request fails. The first request after a reboot, unless it sets Connect,
+// network returns the existing endpoint if every field that is set, except Allow, Bandwidth and
+// DNS, matches it. Otherwise the request fails. The first request after a reboot, unless it sets Connect,
 // replaces all options except the addresses and the interface.
 type AttachRequest struct {
 	Name    string            `json:"name"`
@@ -152,6 +156,9 @@ type AttachRequest struct {
 	// Session is the PID of a process whose exit detaches the workload, or 0 for none.
 	Session int  `json:"session,omitempty"`
 	Host    bool `json:"host,omitempty"` // attach the host itself
+	// DNS makes heddle's names resolve on the host, through systemd-resolved. It requires Host. A
+	// repeated request can add it.
+	DNS bool `json:"dns,omitempty"`
 	// Connect uses the workload's current namespace. The workload must already be attached.
 	Connect bool `json:"connect,omitempty"`
 	// Sandbox is the path of a namespace that does not exist yet. Its creator moves the interface
@@ -310,6 +317,8 @@ func (r AttachRequest) validateTarget() error {
 		return Errorf(Invalid, "conflicting attach targets; use only one of --host, --netns and --pid")
 	case containerWithoutEngine && (r.hasNamespaceTarget() || r.Session != 0 || r.Connect):
 		return Errorf(Invalid, "cannot use --container with --host, --netns or --pid")
+	case r.DNS && !r.Host:
+		return Errorf(Invalid, "cannot use --dns without --host: it makes workloads' names resolve on the host")
 	case r.PID < 0:
 		return Errorf(Invalid, "invalid --pid %d: must be a process ID", r.PID)
 	}

@@ -33,6 +33,8 @@ type Record struct {
 	Since int64   `json:"since,omitempty"`
 	Taken []Taken `json:"taken,omitempty"` // announced allowed addresses, outside the lease
 	VM    bool    `json:"vm,omitempty"`    // a virtual machine, which may migrate
+	// Host is set if the workload is the owner's host. Older builds omit it, and relay but ignore it.
+	Host bool `json:"host,omitempty"`
 	// Tags are as the owner assigned them. Builds before feature level 10 relay but ignore them.
 	Tags []string `json:"tags,omitempty"`
 	// Device is set for a laptop or phone, which may be offline.

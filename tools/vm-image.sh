@@ -4,7 +4,8 @@
 # unpacked; nothing is installed on the host.
 set -eu
 
-packages='linux-image-amd64 systemd systemd-sysv udev dbus kmod iproute2 iputils-ping nftables firewalld docker.io netbase busybox-static xz-utils'
+# systemd-resolved stays disabled until a test starts it.
+packages='linux-image-amd64 systemd systemd-sysv systemd-resolved udev dbus kmod iproute2 iputils-ping nftables firewalld docker.io netbase busybox-static xz-utils'
 early='virtio_pci virtio_blk virtio_console ext4 overlay' # modules that the initramfs loads
 
 say() { echo "vm-image: $*" >&2; }

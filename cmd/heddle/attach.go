@@ -44,6 +44,7 @@ reboot, or if the workload's namespace is gone, the new flags replace the old.`,
 		Example: `  heddle attach web --network blue
   heddle attach db --network blue --pid 4711 --ip 10.64.0.7
   heddle attach proxy --network front --network back
+  heddle attach this-host --network blue --host --dns
   heddle attach --container web --network blue
   heddle attach vm1 --network blue --tap tap0`,
 	}
@@ -56,6 +57,8 @@ reboot, or if the workload's namespace is gone, the new flags replace the old.`,
 		"attach the host itself: create the interface in the host's namespace")
 	c.target.addHostShorthand(cmd.Flags())
 	addAlias(cmd.Flags(), "host", "host-netns")
+	cmd.Flags().BoolVar(&f.req.DNS, "dns", false,
+		"with --host, make names in heddle.internal resolve on the host, through systemd-resolved")
 	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only the endpoint ID")
 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -98,6 +101,9 @@ func (f *attachFlags) checkName(cmd *cobra.Command, args []string) error {
 	if f.req.Host && len(args) > 0 && strings.Contains(args[0], "://") {
 		return usagef(cmd, "in attach, --host attaches the host itself; to select a daemon, use -H %s",
 			args[0])
+	}
+	if f.req.DNS && len(args) > 1 {
+		return usagef(cmd, "--dns takes no server address: with --host, it makes workloads' names resolve on the host")
 	}
 	if len(args) == 0 && f.req.Container.ID != "" {
 		return nil // NAME defaults to the container's name
@@ -213,6 +219,9 @@ func (c *cli) attach(cmd *cobra.Command, r overlay.AttachRequest) (overlay.Attac
 
 	if reply.MovedFrom != "" {
 		c.note("%s was moved here from node %s", r.Name, reply.MovedFrom)
+	}
+	if err == nil && r.DNS && !reply.Endpoint.DNS {
+		c.note("warning: the daemon is too old for --dns and has ignored it; upgrade it and run this command again")
 	}
 	c.warnEach(reply.Warnings)
 	if reply.UnknownService {

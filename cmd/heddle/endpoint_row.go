@@ -31,6 +31,7 @@ type endpointRow struct {
 	Service   string            `json:",omitempty"`
 	Labels    map[string]string `json:",omitempty"`
 	Tags      []string          `json:",omitempty"`
+	Host      bool              `json:",omitempty"` // the workload is its node's host
 	// RateIn and RateOut are the bandwidth limits. They are set only on the endpoint's own node.
 	RateIn  string `json:",omitempty"`
 	RateOut string `json:",omitempty"`
@@ -41,6 +42,7 @@ type endpointRow struct {
 	AllowSources   []netip.Prefix  `json:",omitempty"`
 	HealthCheck    *endpointCheck  `json:",omitempty"`
 	GwPriority     int             `json:",omitempty"`
+	DNS            bool            `json:",omitempty"`
 	Container      *containerRow   `json:",omitempty"` // the container that --container follows
 	VM             bool            `json:",omitempty"`
 	Tap            *tapRow         `json:",omitempty"`
@@ -128,6 +130,7 @@ func newEndpointRow(e overlay.Endpoint) endpointRow {
 		Service:   e.Service,
 		Labels:    e.Labels,
 		Tags:      e.Tags,
+		Host:      e.Host,
 
 		RateIn:         formatLimit(e.Bandwidth.In),
 		RateOut:        formatLimit(e.Bandwidth.Out),
@@ -137,6 +140,7 @@ func newEndpointRow(e overlay.Endpoint) endpointRow {
 		AllowSources:   e.Allow.Sources,
 		HealthCheck:    newEndpointCheck(e.HealthCheck),
 		GwPriority:     e.GwPriority,
+		DNS:            e.DNS,
 		Container:      unlessZero(containerRow(e.Container)),
 		VM:             e.VM,
 		Tap:            unlessZero(tapRow(e.Tap)),

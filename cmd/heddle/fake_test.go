@@ -228,7 +228,7 @@ func (d *fakeDaemon) Attach(_ context.Context, r overlay.AttachRequest) (overlay
 	e.Name, e.Namespace, e.Interface = r.Name, "/run/netns/"+r.Name, "eth0"
 	switch {
 	case r.Host:
-		e.Namespace, e.Interface = "", "heddle0"
+		e.Namespace, e.Interface, e.DNS = "", "heddle0", r.DNS
 	case r.Netns != "":
 		e.Namespace = r.Netns
 	case r.PID != 0:

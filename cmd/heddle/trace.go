@@ -25,7 +25,8 @@ each stage of the path: its desired state, its observed state in the kernel, and
 whether the probe arrived. The first stage that fails is reported with its
 likely cause and a fix.
 
-Name a replica as NODE/NAME. DNS names, IDs and addresses work too.
+Name a replica as NODE/NAME. DNS names, IDs and addresses work too. If a host is
+attached to a network, FROM can be its node's name.
 
 TO can also be a service, a node with a published port, a floating IP, or an
 external address. FROM can be the address of an external client, if TO is a node

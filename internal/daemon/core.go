@@ -22,6 +22,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/localnet"
 	"github.com/heddle-net/heddle/overlay/agent/store"
 	"github.com/heddle-net/heddle/overlay/dns"
+	"github.com/heddle-net/heddle/overlay/dns/hostdns"
 	"github.com/heddle-net/heddle/overlay/dns/resolver"
 	"github.com/heddle-net/heddle/overlay/flows/monitor"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
@@ -45,6 +46,7 @@ type core struct {
 
 	upstreams *dns.Servers // the host's upstream resolvers
 	resolver  *resolver.Resolver
+	hostDNS   *hostdns.Keeper
 	flows     *monitor.Monitor
 
 	localNets *localnet.Networks // node-local networks
@@ -91,11 +93,13 @@ func openCore(
 
 	c.flows = monitor.New(monitor.Config{Kernel: c.kernel, Cluster: describeNodes, Log: log})
 	t.atStop(c.flows.Close)
+	c.hostDNS = hostdns.NewKeeper(c.kernel.WatchHost, log)
 	c.resolver = resolver.New(resolver.Config{
 		Kernel:   c.kernel,
 		Servers:  c.upstreams,
 		Search:   cfg.SearchDomains,
 		Store:    inherited,
+		HostDNS:  c.hostDNS,
 		Log:      log,
 		Policies: c.flows,
 	})

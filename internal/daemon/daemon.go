@@ -88,6 +88,7 @@ func (d *Daemon) run(ctx context.Context) error {
 	d.tasks.start("fast path", d.core.fastPath.Run)
 	d.tasks.start("load balancer", d.core.balancer.Run)
 	d.tasks.start("firewall", d.watchFirewall)
+	d.tasks.start("host DNS", d.core.hostDNS.Run)
 	d.tasks.start("kernel features", d.checkKernel)
 
 	d.tasks.atStop(d.membership.stop)
@@ -108,6 +109,7 @@ func (d *Daemon) run(ctx context.Context) error {
 		return err
 	}
 	d.awaitTaps(ctx)
+	d.awaitHostDNS(ctx)
 	d.core.log.Info("ready",
 		"socket", d.core.cfg.Socket, "member", d.membership.current() != nil, "version", d.core.version)
 	_, _ = sd.SdNotify(false, sd.SdNotifyReady)

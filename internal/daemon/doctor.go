@@ -22,6 +22,7 @@ func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
 		Reconciler: d.core.reconciler,
 		Balancer:   d.core.balancer,
 		Servers:    d.core.upstreams,
+		HostDNS:    d.core.hostDNS,
 		Zones:      d.core.resolver.Zones(),
 		Engines:    d.engineProblems(),
 		FastPath:   d.core.fastPath.Status(),

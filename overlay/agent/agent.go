@@ -189,6 +189,7 @@ func (st *state) start(ctx context.Context) {
 	st.awaitUnsavedRecords(ctx)
 
 	st.upgradeVMRecords()
+	st.upgradeHostRecords()
 	st.updateAllHealthChecks()
 	st.replan()
 }

@@ -152,6 +152,7 @@ func (a *Agent) createEndpoint(
 				op.sandbox = t.NS.Path
 			}
 			op.warnings = append(op.warnings, ineffectiveOptions(op.def, r)...)
+			op.warnings = append(op.warnings, op.e.hostSelectorWarning(op.def)...)
 			return nil
 		})
 		if err != nil {

@@ -84,6 +84,7 @@ func (e *endpoint) record() overlay.Record {
 		Since:    e.HealthSince,
 		Taken:    e.SharedIPs,
 		VM:       e.Namespace.IsVM(),
+		Host:     e.Host,
 		Device:   e.device(),
 		Tags:     e.Tags,
 	}

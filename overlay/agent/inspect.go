@@ -42,6 +42,7 @@ func (c *common) apiEndpoint(e *endpoint, n *network) overlay.Endpoint {
 		Health:      e.Health,
 		Container:   e.Container,
 		VM:          e.Namespace.IsVM(),
+		Host:        e.Host,
 		Device:      e.device(),
 	}
 

@@ -79,7 +79,7 @@ func (st *state) nameInput() zone.Input {
 // nameEntry returns the endpoint's DNS entry. Its names resolve from when it is ready until it
 // starts draining.
 func (e *endpoint) nameEntry() zone.Endpoint {
-	return zone.Endpoint{
+	entry := zone.Endpoint{
 		ID:          e.ID,
 		Network:     e.Network,
 		Workload:    e.Workload,
@@ -96,6 +96,10 @@ func (e *endpoint) nameEntry() zone.Endpoint {
 		Published:   e.state == overlay.EndpointReady && e.Health != overlay.HealthLeaving,
 		NIC:         zone.NIC{Tap: e.Tap.Name, MAC: e.MAC},
 	}
+	if e.DNS {
+		entry.HostDNSLink = e.IfName
+	}
+	return entry
 }
 
 // syncResolver keeps the resolver's sockets in sync with the networks.

@@ -32,6 +32,16 @@ func (f flagOf[T]) all(values []T) (flags []string) {
 	return flags
 }
 
+// switchFlag returns the formatter of a flag that takes no value.
+func switchFlag(name string) func(bool) []string {
+	return func(on bool) []string {
+		if !on {
+			return nil
+		}
+		return []string{name}
+	}
+}
+
 func shellQuote(s string) string {
 	if !strings.ContainsAny(s, " \t\n\"'`$&|;<>()*?#\\") {
 		return s

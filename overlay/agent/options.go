@@ -155,6 +155,13 @@ var options = []option{
 			func(r *Row) *[]netip.Prefix { return &r.Allow.Sources },
 			func(e *endpointInfo) *[]netip.Prefix { return &e.Allow.Sources }),
 	},
+	{
+		flag: "--dns", changedBy: func(r *request) bool { return r.DNS },
+		accessors: field(switchFlag("--dns"),
+			func(r *request) *bool { return &r.DNS },
+			func(r *Row) *bool { return &r.DNS },
+			func(e *endpointInfo) *bool { return &e.DNS }),
+	},
 	bandwidthOption("--rate-in",
 		func(u *overlay.BandwidthUpdate) **overlay.Limit { return &u.In },
 		func(b *overlay.Bandwidth) *overlay.Limit { return &b.In }),

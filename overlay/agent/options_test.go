@@ -38,6 +38,9 @@ var notOptions = map[string]string{
 var notFollowed = map[[2]string]string{
 	{"IfName", "migration"}:   "a virtual machine has no interface in a namespace",
 	{"Tap", "migration"}:      "a tap belongs to its host; TestMigrationWarnsOfWhatItLoses covers it",
+	{"DNS", "migration"}:      "it is an option of the host",
+	{"DNS", "container"}:      "it is an option of the host",
+	{"DNS", "lost namespace"}: "it is an option of the host",
 	{"Tap", "container"}:      "a container has no tap",
 	{"Tap", "lost namespace"}: "a virtual machine has no namespace",
 }
@@ -46,7 +49,7 @@ var notFollowed = map[[2]string]string{
 var everyOption = overlay.AttachRequest{
 	IP: netip.MustParseAddr("10.20.0.4"), IP6: netip.MustParseAddr("fd00:20::4"), MAC: overlay.MAC{2, 5: 7},
 	Aliases: []string{"shop"}, Service: "store", Labels: map[string]string{"tier": "front"}, IfName: "net7",
-	Tags: []string{"admin"}, Tap: overlay.Tap{Name: "tap7", User: 7, SingleQueue: true}, GwPriority: 7,
+	Tags: []string{"admin"}, Tap: overlay.Tap{Name: "tap7", User: 7, SingleQueue: true}, GwPriority: 7, DNS: true,
 	Publish: []overlay.Publish{{Port: 8080, Target: 80, Proto: "tcp"}},
 	Allow:   overlay.Allowance{Addresses: []netip.Addr{shared}, Sources: []netip.Prefix{routedSubnet}},
 	Health: overlay.Health{
@@ -60,7 +63,7 @@ func optionsShown(e overlay.Endpoint) overlay.AttachRequest {
 	return overlay.AttachRequest{
 		IP: e.IPv4.Addr(), IP6: e.IPv6.Addr(), MAC: e.MAC, Aliases: e.Aliases, Service: e.Service, Labels: e.Labels,
 		IfName: e.Interface, Tags: e.Tags, Tap: e.Tap, GwPriority: e.GwPriority, Publish: e.Publish, Allow: e.Allow,
-		Health: e.HealthCheck, Bandwidth: overlay.BandwidthUpdate{In: &e.Bandwidth.In, Out: &e.Bandwidth.Out},
+		DNS: e.DNS, Health: e.HealthCheck, Bandwidth: overlay.BandwidthUpdate{In: &e.Bandwidth.In, Out: &e.Bandwidth.Out},
 	}
 }
 
@@ -223,6 +226,7 @@ func TestOptionsSurvive(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					r := job()
 					f.of(&r).Set(f.of(&everyOption))
+					r.Host = r.DNS
 					checkStage(t, f, stage, stage.run(t, newEnvWithAllowance(), r))
 				})
 			})
@@ -280,7 +284,7 @@ func TestAttachAfterRebootReplacesOptionsOnce(t *testing.T) {
 
 func TestMigrationWarnsOfWhatItLoses(t *testing.T) {
 	vm := everyOption
-	vm.Name, vm.Network, vm.IfName = "job", "blue", ""
+	vm.Name, vm.Network, vm.IfName, vm.DNS = "job", "blue", "", false
 	vm.Publish = []overlay.Publish{
 		{Port: 8080, Target: 80, Proto: "tcp"},
 		{Port: 2222, Target: 22, Proto: "tcp"},
@@ -341,7 +345,7 @@ func TestEngineCannotDropOptions(t *testing.T) {
 		"docker": {Name: "docker-1", Network: "blue", Sandbox: "/sandbox"},
 		"podman": {Name: "job", Network: "blue", Netns: "/sandbox", Labels: map[string]string{plugin.LabelContainer: "c1"}},
 	}
-	for _, f := range slices.DeleteFunc(optionFields(), func(f requestField) bool { return f == "Tap" }) {
+	for _, f := range slices.DeleteFunc(optionFields(), func(f requestField) bool { return f == "Tap" || f == "DNS" }) {
 		for engine, connect := range engines {
 			t.Run(string(f)+"/"+engine, func(t *testing.T) {
 				env, r := newEnvWithAllowance(), job()

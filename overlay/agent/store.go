@@ -73,6 +73,7 @@ type Row struct {
 	PID          int    `json:"pid,omitempty"` // the process whose exit detaches it
 	PIDStartTime uint64 `json:"started,omitempty"`
 	Host         bool   `json:"host,omitempty"`       // Namespace is the host's
+	DNS          bool   `json:"dns,omitempty"`        // the host's resolver is to query this network
 	Priority     int    `json:"gwPriority,omitempty"` // of the default route through this endpoint
 	BootID       string `json:"boot,omitempty"`       // boot ID at the time of the latest attach
 	// LostAt is when Namespace was found to be gone, in Unix seconds, or 0.

@@ -62,6 +62,10 @@ type end struct {
 	port  uint16
 	// named is the endpoint that the query names. It is nil for the backends of a service.
 	named *overlay.Endpoint
+	// attachedHost is the endpoint's ID if the workload is an attached host. isImplied is set if the
+	// query says only "host".
+	attachedHost overlay.EndpointID
+	isImplied    bool
 }
 
 // appendNamed appends the endpoint that e names, if any.
@@ -93,6 +97,9 @@ func (q Query) Check(scopes []Scope) (answers []Answer, err error) {
 				hasWorkload := from.Kind == Workload || to.Kind == Workload
 				onlySelectors := len(from.addrs)+len(to.addrs) == 0
 				if !hasWorkload || (onlySelectors && s.Policy == nil && len(scopes) > 1) {
+					continue
+				}
+				if from.isIrrelevantTo(to) || to.isIrrelevantTo(from) {
 					continue
 				}
 				namedSources = from.appendNamed(namedSources)
@@ -141,12 +148,20 @@ func (q Query) errNoAnswer(hasSource, hasDestination bool) error {
 // answer evaluates the scope's policy for one pair of ends.
 func (s Scope) answer(from, to end, proto string) Answer {
 	verdict := Evaluate(s.Policy, flowBetween(from, to, proto))
+	reason := Explain(s.Policy, verdict)
+	switch {
+	case s.Policy != nil && from.attachedHost != "" && to.Kind != Workload:
+		verdict, reason = Verdict{Allowed: true}, reasonOwnRoute
+	case !verdict.Allowed && (from.attachedHost != "" || to.attachedHost != "") && UsesHost(s.Policy):
+		reason += "; " + AttachedHostHint
+	}
+
 	return Answer{
 		Network: s.Network.Name,
 		From:    from.label,
 		To:      to.label,
 		Verdict: verdict,
-		Reason:  Explain(s.Policy, verdict),
+		Reason:  reason,
 	}
 }
 
@@ -189,11 +204,18 @@ func (s Scope) ends(ref string, port uint16) (out []end) {
 	for _, c := range s.Network.IPAM.Config {
 		n.Subnets = append(n.Subnets, overlay.Subnet{Prefix: c.Subnet, Gateway: c.Gateway})
 	}
-	return []end{{Party: subject.Party(n, s.IsNode), label: ref, port: port}}
+	out = []end{{Party: subject.Party(n, s.IsNode), label: ref, port: port}}
+	if ref == string(overlay.SelectHost) && s.Policy != nil {
+		out = append(out, s.attachedHosts(port)...)
+	}
+	return out
 }
 
 func workloadEnd(e overlay.Endpoint, port uint16) end {
 	workload := end{Party: Party{Kind: Workload, Tags: e.Tags}, label: naming.Label(e), port: port}
+	if e.Host {
+		workload.attachedHost = e.ID
+	}
 	for _, p := range e.Addresses() {
 		workload.addrs = append(workload.addrs, p.Addr())
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath/fastpath"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/dns/hostdns"
 )
 
 // Findings runs all checks and returns their findings, sorted by severity and then in the order
@@ -44,7 +45,7 @@ func Findings(r Readings) []overlay.Finding {
 			multicast, bandwidth, resolvConfs)...)
 	}
 	out = append(out, fastPath(r.FastPath)...)
-	out = append(out, runChecks(r, engines, floatingIPs, defaultRoutes, cleartext)...)
+	out = append(out, runChecks(r, engines, floatingIPs, defaultRoutes, cleartext, hostDNS)...)
 
 	rank := map[overlay.Verdict]int{overlay.Problem: 0, overlay.Warning: 1, overlay.Good: 2}
 	slices.SortStableFunc(out, func(a, b overlay.Finding) int { return rank[a.Verdict] - rank[b.Verdict] })
@@ -151,6 +152,8 @@ type Readings struct {
 	Engines     []string // problems with the host's container engines
 	// Cleartext has a warning for each unencrypted network that spans public addresses.
 	Cleartext []string
+	// HostDNS has a result for each network to which the host is attached with --dns.
+	HostDNS []hostdns.Result
 
 	Kernel    *Kernel // nil without a daemon, like the fields below
 	FastPath  *fastpath.Status

@@ -15,6 +15,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/dns/hostdns"
 )
 
 // healthy returns the readings of a healthy node with one peer.
@@ -159,6 +160,9 @@ func TestFindings(t *testing.T) {
 
 		{"one of two resolvers is down", func(r *Readings) { r.Host.Resolvers[0].Err = "no answer" }, overlay.Warning, "name servers", "192.0.2.53 in /etc/resolv.conf is not working (no answer): workloads resolve external names slowly", `sed -i '/nameserver.*192\.0\.2\.53\b/d' /etc/resolv.conf`},
 		{"the only resolver is down", func(r *Readings) { r.Host.Resolvers = []Resolver{{netip.MustParseAddr("192.0.2.53"), "no answer"}} }, overlay.Warning, "name servers", "cannot resolve external names", "echo nameserver ADDRESS > /etc/resolv.conf"},
+		{"names do not resolve on the host", func(r *Readings) {
+			r.HostDNS = []hostdns.Result{{Verdict: overlay.Good}, {Verdict: overlay.Warning, Problem: "me does not resolve", Fix: "resolvectl"}}
+		}, overlay.Warning, "host DNS", "me does not resolve", "resolvectl"},
 		{"systemd-resolved is gone", func(r *Readings) {
 			r.Host.Resolvers = []Resolver{{netip.MustParseAddr("127.0.0.53"), "connection refused"}}
 		}, overlay.Warning, "name servers", "systemd-resolved is not responding", "systemctl restart systemd-resolved"},

@@ -27,6 +27,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
 	"github.com/heddle-net/heddle/overlay/dns"
+	"github.com/heddle-net/heddle/overlay/dns/hostdns"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
@@ -38,7 +39,8 @@ type Node struct {
 	Reconciler *reconcile.Loop
 	FastPath   fastpath.Status
 	Balancer   *lb.Loop
-	Servers    *dns.Servers                     // the host's upstream resolvers
+	Servers    *dns.Servers // the host's upstream resolvers
+	HostDNS    *hostdns.Keeper
 	Zones      map[overlay.NetworkID]*zone.Zone // the networks of local workloads
 	Agent      *agent.Agent                     // nil while the node has no networks
 	Bypasses   []string                         // settings that workloads route around
@@ -122,6 +124,7 @@ func (n Node) read(ctx context.Context) Readings {
 	wg.Go(func() { removals = kr.removals(ctx, n.Reconciler) })
 	wg.Go(func() { r.Workloads = n.readWorkloads(ctx, kr, state) })
 	wg.Go(func() { r.Host = readHost(ctx, n.Kernel, n.DataDir, n.Servers) })
+	wg.Go(func() { r.HostDNS = n.HostDNS.Check(ctx, n.Servers) })
 
 	var ports []datapath.Port
 	if m := n.Cluster; m != nil {

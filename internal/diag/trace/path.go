@@ -50,6 +50,9 @@ func resolve(view overlay.Copy, floating []overlay.FloatingAddress, r tracing.Re
 
 	from := naming.Match(inNetwork(view.Endpoints, r.Network), r.From)
 	if len(from) == 0 {
+		from = attachedHosts(inNetwork(view.Endpoints, r.Network), r.From)
+	}
+	if len(from) == 0 {
 		p.client, _ = netip.ParseAddr(r.From)
 		if p.client.IsValid() {
 			err := p.setIngress(view.Nodes, floating, r.To)
@@ -75,9 +78,24 @@ func resolve(view overlay.Copy, floating []overlay.FloatingAddress, r tracing.Re
 	if !p.external.IsValid() {
 		return p, overlay.Errorf(overlay.NotFound, "%s is not a node, or a workload or service in a network of %s; for an external host, use its IP address", r.To, r.From)
 	}
+	isInSubnet := p.from.IPv4.Contains(p.external) || p.from.IPv6.Contains(p.external)
+	if p.from.Host && !isInSubnet {
+		return p, overlay.Errorf(overlay.Unsupported, "cannot trace from %s to %s: an attached host reaches that address by its own routes, not through network %s; use ping or traceroute on %s", r.From, r.To, p.from.NetworkName, p.from.NodeName)
+	}
 	p.to.Addr = p.external
 	p.ipv6 = p.external.Is6()
 	return p, nil
+}
+
+// attachedHosts returns the host's own endpoints on the node that ref names, or on all nodes if ref is
+// "host".
+func attachedHosts(all []overlay.Endpoint, ref string) (out []overlay.Endpoint) {
+	for _, e := range all {
+		if e.Host && (ref == e.NodeName || ref == string(overlay.SelectHost)) {
+			out = append(out, e)
+		}
+	}
+	return out
 }
 
 // setInternal sets the ends to one of the endpoints in from, and to a workload or service in its

@@ -37,9 +37,21 @@ func (n Node) policyStage(id overlay.NetworkID, from, to netip.Addr, port overla
 	}
 	if !verdict.Allowed && p.Enforced() {
 		s.Verdict = overlay.Problem
+		if policy.UsesHost(p) && (n.isAttachedHost(id, from) || n.isAttachedHost(id, to)) {
+			s.Found += "; " + policy.AttachedHostHint
+		}
 		s.Mend = fmt.Sprintf("heddle policy show %s   # add a rule, and apply the result with `heddle policy apply`", n.Zones[id].Name)
 	}
 	return s
+}
+
+func (n Node) isAttachedHost(id overlay.NetworkID, ip netip.Addr) bool {
+	z := n.Zones[id]
+	if z == nil {
+		return false
+	}
+	record := z.RecordAt(ip)
+	return record != nil && record.Host
 }
 
 // protocolOf returns the protocol of the probe to a port.

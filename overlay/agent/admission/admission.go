@@ -72,6 +72,7 @@ func (a Attach) Check() error {
 		checkExclusiveDrivers,
 		checkParent,
 		checkDriverOptions,
+		checkHostDNS,
 		checkBandwidth,
 		checkAllowance,
 	)

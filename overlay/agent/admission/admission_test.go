@@ -64,6 +64,8 @@ func TestRules(t *testing.T) {
 			"driver none as a second network", none,
 			func(a *Attach) { a.Neighbors = []Neighbor{neighbor(blue)} }, "cannot also be attached to none (driver none)",
 		},
+		{"host DNS in an overlay network", blue, func(a *Attach) { a.DNS = true }, ""},
+		{"host DNS with driver host", host, func(a *Attach) { a.DNS = true }, "omit --dns"},
 		{"missing parent", macvlan, func(*Attach) {}, "node node-a has no interface eth7"},
 		{
 			"service in a node-local network", network(overlay.DriverBridge, "own", "10.4.0.0/24"),

@@ -117,6 +117,16 @@ func checkDriverOptions(a Attach) error {
 	return nil
 }
 
+// checkHostDNS rejects --dns in a network that has no DNS server on its gateway.
+func checkHostDNS(a Attach) error {
+	if n := a.Network; a.DNS && !hasBridge(n) {
+		return overlay.Errorf(overlay.Unsupported,
+			"cannot use --dns in network %s: driver %s has no DNS server for the host; omit --dns, or use an overlay or bridge network",
+			n.Name, n.Driver)
+	}
+	return nil
+}
+
 // checkAllowance rejects additional addresses and sources that the network does not allow.
 func checkAllowance(a Attach) error {
 	n := a.Network

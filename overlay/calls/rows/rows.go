@@ -45,6 +45,7 @@ func endpointRow(n overlay.Network, owner overlay.Node, r *overlay.Record) overl
 		Labels:      r.Labels,
 		Tags:        r.Tags,
 		Health:      r.Health,
+		Host:        r.Host,
 		Device:      r.Device,
 	}
 	if len(r.Names) > 1 {

@@ -20,6 +20,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dhcp"
 	"github.com/heddle-net/heddle/overlay/dns"
+	"github.com/heddle-net/heddle/overlay/dns/hostdns"
 	"github.com/heddle-net/heddle/overlay/dns/resolvmount"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
@@ -56,6 +57,7 @@ type Config struct {
 	Servers *dns.Servers // the host's upstream resolvers
 	Search  bool         // give workloads the host's search domains
 	Store   *FDStore
+	HostDNS *hostdns.Keeper
 	Log     *slog.Logger
 
 	Policies Policies // may be nil
@@ -95,6 +97,7 @@ func (r *Resolver) SetTable(t *zone.Table) {
 	if r.cfg.Policies != nil {
 		r.cfg.Policies.SetTable(t)
 	}
+	r.cfg.HostDNS.SetLinks(t.HostLinks())
 	r.server.SetTable(t)
 	r.table.Store(t)
 }

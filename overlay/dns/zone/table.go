@@ -61,6 +61,8 @@ type Endpoint struct {
 	Device      bool // a laptop or phone, of which only the network's own traffic passes this node
 	Priority    int  // as in plan.Endpoint
 	NIC         NIC
+	// HostDNSLink is the interface of a host that is attached with --dns, and otherwise "".
+	HostDNSLink string
 }
 
 // NIC holds the additional settings that DHCP needs for a virtual machine.

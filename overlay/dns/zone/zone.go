@@ -223,6 +223,7 @@ func (e *Endpoint) record(self overlay.NodeID) *overlay.Record {
 		IPs:      e.IPs,
 		Names:    e.Aliases,
 		Health:   e.Health,
+		Host:     e.Host,
 	}
 }
 
