@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"reflect"
 	"slices"
@@ -25,7 +26,7 @@ func (c *consensus) authorize(ctx context.Context, cmd state.Command) error {
 
 	switch cmd := cmd.(type) {
 	case state.CreateNetwork:
-		return access.CheckWorkerCreate(c.state.Params())
+		return cmp.Or(access.CheckWorkerCreate(c.state.Params()), access.CheckWorkerLabels(cmd.Spec.Labels))
 	case state.UpdateNetwork:
 		return checkWorkerUpdate(c.state.Params(), c.networkWithID(cmd.ID), caller.Node, cmd)
 	case state.RemoveNetwork:
@@ -61,6 +62,10 @@ func checkWorkerUpdate(
 	labelUpdate := state.UpdateNetwork{ID: u.ID, Labels: u.Labels, DropLabels: u.DropLabels}
 	if reflect.DeepEqual(u, labelUpdate) && access.IsOwnUsage(worker, u.Labels, u.DropLabels) {
 		return nil
+	}
+
+	if err := access.CheckWorkerLabels(u.Labels); err != nil {
+		return err
 	}
 
 	renames := u.Name != "" && u.Name != n.Name

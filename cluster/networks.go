@@ -46,6 +46,13 @@ func (ns *networks) Network(ctx context.Context, ref string) (overlay.NetworkRow
 
 // CreateNetwork creates a network.
 func (ns *networks) CreateNetwork(ctx context.Context, spec overlay.NetworkSpec) (overlay.NetworkRow, error) {
+	return ns.createNetwork(ctx, spec, nil)
+}
+
+// createNetwork creates a network with a policy, which is nil or has been checked.
+func (ns *networks) createNetwork(
+	ctx context.Context, spec overlay.NetworkSpec, policy *overlay.NetworkPolicy,
+) (overlay.NetworkRow, error) {
 	if err := spec.ValidateNew(); err != nil {
 		return overlay.NetworkRow{}, err
 	}
@@ -58,9 +65,10 @@ func (ns *networks) CreateNetwork(ctx context.Context, spec overlay.NetworkSpec)
 	}
 
 	result, err := propose[state.NetworkResult](ctx, ns.consensus, "network", state.CreateNetwork{
-		ID:    randomID[overlay.NetworkID](),
-		Spec:  spec,
-		Avoid: ns.routesToAvoid(ns.state.View()),
+		ID:     randomID[overlay.NetworkID](),
+		Spec:   spec,
+		Avoid:  ns.routesToAvoid(ns.state.View()),
+		Policy: policy,
 	})
 	if err != nil {
 		return overlay.NetworkRow{}, err

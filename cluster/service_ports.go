@@ -11,6 +11,7 @@ import (
 
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/access"
 )
 
 // checkPublishable returns an error if a worker publishes ports outside the cluster's allowlist,
@@ -19,24 +20,7 @@ func (ss *services) checkPublishable(ctx context.Context, ports []overlay.Publis
 	if rpc.CallerOf(ctx).Role == overlay.Manager {
 		return nil
 	}
-
-	allowed := ss.state.View().Params.Publishable
-	if allowed == nil {
-		allowed = overlay.DefaultPublishable
-	}
-
-	for _, p := range ports {
-		span := overlay.PortSpan{First: p.Port, Last: p.Last()}
-		if p.Port == 0 {
-			span = overlay.PortSpan{First: overlay.FirstDynamicPort, Last: overlay.LastDynamicPort}
-		}
-		if !allowed.Has(span) {
-			return overlay.Errorf(overlay.Denied,
-				"workers may publish only ports %s, not %s; run the command on a manager, or allow the port there with `heddle update --publishable-ports %s`",
-				allowed, overlay.PortList{span}, allowed.With(span))
-		}
-	}
-	return nil
+	return access.CheckWorkerPublish(ss.state.View().Params, ports)
 }
 
 // checkWireGuardPorts returns an error if a port is used by a node's WireGuard device. The state

@@ -1,6 +1,7 @@
 package overlay
 
 import (
+	"cmp"
 	"maps"
 	"net/netip"
 	"slices"
@@ -26,6 +27,8 @@ type EgressIPSpec struct {
 	Addresses []netip.Addr   `json:"addresses,omitempty"`
 	Tags      []string       `json:"tags,omitempty"` // selects workloads with any of them; empty selects all
 	To        []netip.Prefix `json:"to,omitempty"`   // the destinations; empty means all
+	// Owner is set if `heddle apply` created the egress IP; see [LabelOwner]. Level 11.
+	Owner string `json:"owner,omitempty"`
 }
 
 // EgressIPRequest creates an egress IP. Network and Node are names, IDs or ID prefixes.
@@ -89,7 +92,7 @@ func (s EgressIPSpec) validate(fixedNode bool) error {
 			return err
 		}
 	}
-	return ValidateTags(s.Tags)
+	return cmp.Or(ValidateTags(s.Tags), validateOwner(s.Owner))
 }
 
 func (s EgressIPSpec) validateDestination(p netip.Prefix) error {

@@ -1,6 +1,7 @@
 package overlay
 
 import (
+	"cmp"
 	"net/netip"
 	"strings"
 )
@@ -14,6 +15,8 @@ type FloatingAddress struct {
 	Interface string `json:"interface,omitempty"`
 	// NodeLabels restricts the address to nodes that have all of these labels.
 	NodeLabels map[string]string `json:"nodeLabels,omitempty"`
+	// Owner is set if `heddle apply` created the address; see [LabelOwner]. Level 11.
+	Owner string `json:"owner,omitempty"`
 }
 
 // MaxFloating is the maximum number of floating IPs in a cluster. Each one is voted on ten times a
@@ -31,7 +34,7 @@ func (f FloatingAddress) Validate() error {
 	if len(f.Interface) > maxLinkName || strings.ContainsFunc(f.Interface, isForbidden) {
 		return Errorf(Invalid, "invalid interface name %.40q; run `ip link` to list interfaces", f.Interface)
 	}
-	return validateLabels(f.NodeLabels)
+	return cmp.Or(validateLabels(f.NodeLabels), validateOwner(f.Owner))
 }
 
 // Selects reports whether the node has the labels required to serve the address.

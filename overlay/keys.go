@@ -20,9 +20,9 @@ const (
 	KeyGossip  = "gossip key"  // encrypts gossip
 )
 
-// defaultKeyRotation is the default rotation interval of the signing and gossip keys. The CA is not
+// DefaultKeyRotation is the default rotation interval of the signing and gossip keys. The CA is not
 // rotated by default, because that makes earlier backups less useful and join tokens refer to it.
-const defaultKeyRotation = 90 * 24 * time.Hour
+const DefaultKeyRotation = Cycle(90 * 24 * time.Hour)
 
 // Cycle is the interval of automatic key rotation. Zero selects the default.
 type Cycle time.Duration
@@ -90,7 +90,7 @@ type KeyRow struct {
 func (p Params) Keys(created KeyTimes) []KeyRow {
 	cycle := p.RotateKeys
 	if cycle == 0 {
-		cycle = Cycle(defaultKeyRotation)
+		cycle = DefaultKeyRotation
 	}
 
 	row := func(key string, created int64, interval Cycle) KeyRow {

@@ -53,6 +53,10 @@ const (
 	// NATLevel added NATed nodes: workers that other nodes cannot connect to, and reach through relays.
 	// Every node has to support it, not only the managers.
 	NATLevel = 10
+
+	// ApplyLevel added [Definitions], networks that are created with a policy, and the owners of floating
+	// IPs and egress IPs.
+	ApplyLevel = 11
 )
 
 // baseLevel is the feature level that every build supports.

@@ -15,6 +15,8 @@ type CreateNetwork struct {
 	Spec overlay.NetworkSpec `json:"spec"`
 	// Avoid lists prefixes that nodes have routes for. Automatic subnets do not overlap them.
 	Avoid []netip.Prefix `json:"avoid,omitempty"`
+	// Policy is the network's first policy, if any. The caller runs its tests. Level 11.
+	Policy *overlay.NetworkPolicy `json:"policy,omitempty"`
 }
 
 func (c CreateNetwork) requirements() []requirement {
@@ -23,6 +25,7 @@ func (c CreateNetwork) requirements() []requirement {
 		{overlay.SharedNetworkLevel, c.Spec.Shared, "creating a node-local network on every node"},
 		{overlay.AllowanceLevel, !c.Spec.Allow.IsZero(), allowOperation},
 		{overlay.MulticastLevel, c.Spec.HasMulticast(), overlay.EnablingMulticast},
+		{overlay.ApplyLevel, c.Policy != nil, overlay.CreatingWithPolicy},
 	}
 }
 
@@ -35,6 +38,9 @@ func (c CreateNetwork) apply(t *tables, index uint64) (ref, error) {
 	}
 	spec, err := t.completeSpec(c)
 	if err != nil {
+		return ref{}, err
+	}
+	if err := spec.CheckPolicy(c.Policy); err != nil {
 		return ref{}, err
 	}
 
@@ -52,9 +58,14 @@ func (c CreateNetwork) apply(t *tables, index uint64) (ref, error) {
 			"all %d VNIs are in use; remove unused networks", overlay.MaxVNI-overlay.MinVNI+1)
 	}
 
+	def := overlay.Network{ID: c.ID, NetworkSpec: spec, VNI: vni, Created: index}
+	if c.Policy != nil {
+		def = def.WithPolicy(c.Policy, index)
+	}
+
 	t.NextVNI = vni + 1
 	t.networks.edit()[c.ID] = &network{
-		def:    overlay.Network{ID: c.ID, NetworkSpec: spec, VNI: vni, Created: index},
+		def:    def,
 		leases: map[overlay.NodeID]overlay.Signed{},
 		fenced: map[overlay.NodeID][]overlay.GrantedRange{},
 	}

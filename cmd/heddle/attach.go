@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/heddle-net/heddle/internal/portspec"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 )
@@ -139,7 +140,7 @@ func (f *attachFlags) addEndpointFlags(cmd *cobra.Command) {
 	repeatedFlagP(fs, &f.publish, "publish", "p", "port",
 		"publish a workload port on this host, as [IP:]8080:80["+overlay.ProtocolForm+
 			"] or a range such as 8080-8082:80-82; 80 alone picks a free host port",
-		commaList(parseWorkloadPublish))
+		commaList(portspec.WorkloadPublish))
 
 	allowFlags(fs, &f.req.Allow, "",
 		"additional IP that the workload may assign itself, as keepalived does; the network must allow it",

@@ -26,7 +26,7 @@ func TestDocs(t *testing.T) {
 		"  In commands that remove or overwrite something, it is short for `--force`.\n" +
 		"- `heddle completion SHELL` prints a script for [tab completion](installing.md#shell-completion).\n" +
 		"- Flags for addresses and subnets accept comma-separated lists.\n" +
-		"- The exit code is 0 on success, 1 on failure and 2 for an invalid command line. `run` exits with its command's code.\n- Every error is one line on stderr.\n")
+		"- The exit code is 0 on success, 1 on failure and 2 for an invalid command line. `run` exits with its command's code,\n  and `apply --dry-run` with 3 if it would change something.\n- Every error is one line on stderr.\n")
 	root := (&cli{env: func(string) string { return "" }}).root()
 	flags(&b, "Global flags:", root.PersistentFlags())
 	document(&b, root)
@@ -89,7 +89,7 @@ func TestCommands(t *testing.T) {
 		}
 	}
 	walk((&cli{env: func(string) string { return "" }}).root())
-	want := strings.Split("address create,address inspect,address ls,address rm,attach,backup,ca rotate,cni install,context create,context ls,context rm,context show,context use,daemon,dashboard,detach,device add,device inspect,device ls,device rm,dial-stdio,doctor,egress create,egress inspect,egress ls,egress rm,endpoint inspect,endpoint ls,endpoint update,events,flows,init,join,key rotate,leave,network connect,network create,network disconnect,network inspect,network ls,network prune,network rm,network update,node demote,node inspect,node ls,node promote,node rm,node update,podman install,policy apply,policy check,policy rm,policy show,policy suggest,recover,resolve,restore,run,service create,service inspect,service ls,service ps,service rm,service update,status,support-bundle,swarm install,token create,token ls,token revoke,token rotate,trace,unlock,unlock-key,update,version,wireguard", ",")
+	want := strings.Split("address create,address inspect,address ls,address rm,apply,attach,backup,ca rotate,cni install,context create,context ls,context rm,context show,context use,daemon,dashboard,detach,device add,device inspect,device ls,device rm,dial-stdio,doctor,egress create,egress inspect,egress ls,egress rm,endpoint inspect,endpoint ls,endpoint update,events,export,flows,init,join,key rotate,leave,network connect,network create,network disconnect,network inspect,network ls,network prune,network rm,network update,node demote,node inspect,node ls,node promote,node rm,node update,podman install,policy apply,policy check,policy rm,policy show,policy suggest,recover,resolve,restore,run,service create,service inspect,service ls,service ps,service rm,service update,status,support-bundle,swarm install,token create,token ls,token revoke,token rotate,trace,unlock,unlock-key,update,version,wireguard", ",")
 	if !slices.Equal(got, want) {
 		t.Errorf("got  %q\nwant %q", got, want)
 	}

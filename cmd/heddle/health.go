@@ -6,6 +6,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/heddle-net/heddle/internal/portspec"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -22,11 +23,8 @@ func (f *healthFlags) add(
 	}
 	fs.Var(&flagValue{kind: kinds, set: setKind}, "health", help)
 
-	parsePort := func(option, s string) (uint16, error) {
-		return portArg{option: option, text: s, form: "80"}.port(s)
-	}
 	trimmedFlag(fs, &f.check.Port, "health-port", "port",
-		"port to health-check (default: the target of the service's first TCP port)", parsePort)
+		"port to health-check (default: the target of the service's first TCP port)", portspec.Port)
 
 	fs.DurationVar(&f.check.Interval, "health-interval", 0,
 		"`time` between health checks, 100ms to 1h (default 500ms)")

@@ -40,6 +40,7 @@ type cli struct {
 const (
 	exitFailed = 1
 	exitUsage  = 2
+	exitDrift  = 3 // `apply --dry-run` found changes to make
 )
 
 // run executes one command line and returns the exit code.
@@ -106,7 +107,7 @@ func (c *cli) printf(format string, args ...any) {
 func (c *cli) root() *cobra.Command {
 	root := group("heddle", "Multi-host networking for containers, VMs and processes on Linux")
 	addHelpGroup(root, "cluster", "Cluster Commands:",
-		initCmd(c), joinCmd(c), leaveCmd(c), nodeCmd(c), tokenCmd(c), updateCmd(c))
+		initCmd(c), joinCmd(c), leaveCmd(c), nodeCmd(c), tokenCmd(c), updateCmd(c), applyCmd(c), exportCmd(c))
 	addHelpGroup(root, "network", "Network Commands:",
 		networkCmd(c), serviceCmd(c), addressCmd(c), egressCmd(c), policyCmd(c))
 	addHelpGroup(root, "workload", "Workload Commands:",

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/heddle-net/heddle/internal/portspec"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -19,8 +20,8 @@ func FuzzPublish(f *testing.F) {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {
-		checkPublish(t, s, parseServicePublish, overlay.PublishIngress, overlay.PublishLocal)
-		checkPublish(t, s, commaList(parseWorkloadPublish), "")
+		checkPublish(t, s, portspec.ServicePublish, overlay.PublishIngress, overlay.PublishLocal)
+		checkPublish(t, s, commaList(portspec.WorkloadPublish), "")
 	})
 }
 
@@ -62,7 +63,7 @@ func TestPublishSyntaxVariants(t *testing.T) {
 		"30000-39999:30000-39999/udp":      "30000-39999:30000-39999/udp",
 		"192.0.2.1:9000-9001:80-81,53/udp": "192.0.2.1:9000-9001:80-81/tcp 0:53/udp",
 	} {
-		for _, parse := range []func(option, s string) ([]overlay.Publish, error){commaList(parseWorkloadPublish), parseServicePublish} {
+		for _, parse := range []func(option, s string) ([]overlay.Publish, error){commaList(portspec.WorkloadPublish), portspec.ServicePublish} {
 			all, err := parse("-p", s)
 			got := make([]string, len(all))
 			for i, p := range all {
@@ -86,7 +87,7 @@ func FuzzServicePort(f *testing.F) {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {
-		p, err := parseServicePort("--port", s)
+		p, err := portspec.ServicePort("--port", s)
 		if err != nil {
 			checkParseError(t, s, err)
 			return
@@ -95,10 +96,10 @@ func FuzzServicePort(f *testing.F) {
 		if err := spec.Validate(); err != nil {
 			t.Fatalf("%q is %+v: %v", s, p, err)
 		}
-		if again, err := parseServicePort("--port", p.String()); err != nil || again != p {
+		if again, err := portspec.ServicePort("--port", p.String()); err != nil || again != p {
 			t.Fatalf("%q parsed to %v, which parsed to %v, %v", s, p, again, err)
 		}
-		if again, err := parseServicePort("--port", portRow(p).String()); err != nil || again != p {
+		if again, err := portspec.ServicePort("--port", portRow(p).String()); err != nil || again != p {
 			t.Fatalf("%q is shown as %v, which parsed to %v, %v", s, portRow(p), again, err)
 		}
 	})
@@ -109,13 +110,13 @@ func FuzzProtoPorts(f *testing.F) {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {
-		all, err := commaList(parseProtoPort)("--port-rm", s)
+		all, err := commaList(portspec.ProtoPort)("--port-rm", s)
 		if err != nil {
 			checkParseError(t, s, err)
 			return
 		}
 		for _, p := range all {
-			if again, err := parseProtoPort("--port-rm", p.String()); p.Port == 0 || err != nil || again != p {
+			if again, err := portspec.ProtoPort("--port-rm", p.String()); p.Port == 0 || err != nil || again != p {
 				t.Fatalf("%q parsed to %v, which parsed to %v, %v", s, p, again, err)
 			}
 		}

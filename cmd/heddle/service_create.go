@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/heddle-net/heddle/internal/portspec"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -30,7 +31,7 @@ func (f *serviceFlags) add(fs *pflag.FlagSet) {
 	repeatedFlag(fs, &f.ports, "port", "port",
 		"port of the virtual IP, as [name:]80[:8080]["+overlay.ProtocolForm+
 			"], where 8080 is the backends' port; all ports if omitted",
-		commaList(parseServicePort))
+		commaList(portspec.ServicePort))
 	listFlag(fs, &f.req.VIPs, "vip", "ip",
 		"virtual IP, at most one per address family; allocated automatically if omitted", overlay.ParseAddr)
 	f.req.Mode = overlay.ModeVIP
@@ -45,7 +46,7 @@ func (f *serviceFlags) add(fs *pflag.FlagSet) {
 		parseHealth)
 
 	repeatedFlagP(fs, &f.publish, "publish", "p", "port",
-		"publish a port on the nodes, "+publishHelp, parseServicePublish)
+		"publish a port on the nodes, "+publishHelp, portspec.ServicePublish)
 	f.balancing.add(fs)
 	repeatedFlag(fs, &f.labels, "label", "key=value", "set a label on the service", parseLabel)
 }

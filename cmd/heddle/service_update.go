@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/heddle-net/heddle/internal/portspec"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 )
@@ -87,13 +88,13 @@ type serviceUpdateFlags struct {
 
 func (f *serviceUpdateFlags) add(fs *pflag.FlagSet) {
 	repeatedFlag(fs, &f.ports, "port-add", "port",
-		"add a port to the virtual IP, as [name:]80[:8080]["+overlay.ProtocolForm+"]", commaList(parseServicePort))
+		"add a port to the virtual IP, as [name:]80[:8080]["+overlay.ProtocolForm+"]", commaList(portspec.ServicePort))
 	repeatedFlag(fs, &f.dropPorts, "port-rm", "port",
-		"remove a port from the virtual IP, as 80["+overlay.ProtocolForm+"]", commaList(parseProtoPort))
+		"remove a port from the virtual IP, as 80["+overlay.ProtocolForm+"]", commaList(portspec.ProtoPort))
 	repeatedFlag(fs, &f.publish, "publish-add", "port", "add a published port, "+publishHelp,
-		parseServicePublish)
+		portspec.ServicePublish)
 	repeatedFlag(fs, &f.dropPublish, "publish-rm", "port",
-		"remove a published port, as 8080["+overlay.ProtocolForm+"]", commaList(parseProtoPort))
+		"remove a published port, as 8080["+overlay.ProtocolForm+"]", commaList(portspec.ProtoPort))
 
 	listFlag(fs, &f.given.Networks, "network-add", "network",
 		"add the service to a network", parseNetworkRef)

@@ -145,8 +145,10 @@ func TestDaemonOverSSH(t *testing.T) {
 		return d.exec(t.Context(), "", map[string]string{"HEDDLE_SOCKET": ""}, strings.Fields(line)...)
 	}
 
+	h.write(t, "cluster.toml", "[[network]]\nname = 'one'\n[[network]]\nname = 'two'\n", 0o600)
 	for _, line := range []string{
 		"network rm red nosuch", "attach web --network blue", "endpoint ls --filter service=shop",
+		"apply " + h.path("cluster.toml"), "export",
 	} {
 		wantCode, wantOut, wantErr := d.exec(t.Context(), "", nil, strings.Fields(line)...)
 		want := d.takeRequests()

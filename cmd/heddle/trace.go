@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/heddle-net/heddle/internal/portspec"
 	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay/local"
 	"github.com/heddle-net/heddle/overlay/tracing"
@@ -49,7 +50,7 @@ has a fault.`,
 	valueFlagP(cmd.Flags(), &f, "format", "f", "table|json|TEMPLATE",
 		"output format: a table, JSON or a Go template", parseFormat)
 	trimmedFlag(cmd.Flags(), &r.Port, "port", "port[/tcp|udp]",
-		"destination port to test (default: send an ICMP echo request)", parseProtoPort)
+		"destination port to test (default: send an ICMP echo request)", portspec.ProtoPort)
 	trimmedFlag(cmd.Flags(), &r.Network, "network", "network",
 		"network to trace in, by name or ID, if the workloads share several", nonEmpty)
 	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false,

@@ -139,8 +139,21 @@ func (r router) Network(ctx context.Context, ref string) (overlay.NetworkRow, er
 }
 
 // CreateNetwork creates a cluster or node-local network, and offers it to the container engines.
-func (r router) CreateNetwork(
-	ctx context.Context, spec overlay.NetworkSpec,
+func (r router) CreateNetwork(ctx context.Context, spec overlay.NetworkSpec) (overlay.NetworkRow, error) {
+	return r.createNetwork(ctx, spec, nil)
+}
+
+// CreateNetworkWithPolicy is like CreateNetwork for a cluster network with a policy.
+func (r router) CreateNetworkWithPolicy(ctx context.Context, n overlay.NetworkWithPolicy) (overlay.NetworkRow, error) {
+	if n.Policy == nil || n.Spec.Scope() == overlay.ScopeNode {
+		return r.Client.CreateNetworkWithPolicy(ctx, n) // the managers explain the refusal
+	}
+	return r.createNetwork(ctx, n.Spec, n.Policy)
+}
+
+// createNetwork creates a network. policy must be nil for a node-local one.
+func (r router) createNetwork(
+	ctx context.Context, spec overlay.NetworkSpec, policy *overlay.NetworkPolicy,
 ) (row overlay.NetworkRow, err error) {
 	defer func() {
 		r.d.wakeEngines()
@@ -164,6 +177,8 @@ func (r router) CreateNetwork(
 		return row, overlay.Errorf(overlay.NotMember,
 			"driver %s requires a cluster, but this node is not in one; %s, or use -d bridge",
 			spec.Driver, joinAdvice)
+	case policy != nil:
+		return r.Client.CreateNetworkWithPolicy(ctx, overlay.NetworkWithPolicy{Spec: spec, Policy: policy})
 	}
 	return r.Client.CreateNetwork(ctx, spec)
 }

@@ -121,6 +121,37 @@ func CheckWorkerReplace(params overlay.Params, n overlay.Network) error {
 	return CheckWorkerChange(params, n)
 }
 
+// CheckWorkerPublish returns an error if a worker may not publish a service on one of the ports.
+func CheckWorkerPublish(params overlay.Params, ports []overlay.Publish) error {
+	allowed := params.Publishable
+	if allowed == nil {
+		allowed = overlay.DefaultPublishable
+	}
+
+	for _, p := range ports {
+		span := overlay.PortSpan{First: p.Port, Last: p.Last()}
+		if p.Port == 0 {
+			span = overlay.PortSpan{First: overlay.FirstDynamicPort, Last: overlay.LastDynamicPort}
+		}
+		if !allowed.Has(span) {
+			return overlay.Errorf(overlay.Denied,
+				"workers may publish only ports %s, not %s; run the command on a manager, or allow the port there with `heddle update --publishable-ports %s`",
+				allowed, overlay.PortList{span}, allowed.With(span))
+		}
+	}
+	return nil
+}
+
+// CheckWorkerLabels returns an error if a worker may not set the labels on a network. With
+// [overlay.LabelPolicyOwner], it could make a manager's `heddle apply --prune` remove a policy.
+func CheckWorkerLabels(labels map[string]string) error {
+	if _, set := labels[overlay.LabelPolicyOwner]; !set {
+		return nil
+	}
+	return overlay.Errorf(overlay.Denied,
+		"a worker cannot set the label %s; omit it, or run the command on a manager", overlay.LabelPolicyOwner)
+}
+
 // IsOwnUsage reports whether a change of a network's labels only records whether the node's own Docker
 // engine uses the network. A worker may always do that, because it keeps other hosts from removing
 // the network.

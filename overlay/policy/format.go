@@ -5,8 +5,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"unicode"
 
+	"github.com/heddle-net/heddle/internal/tomlfile"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -67,21 +67,4 @@ func formatList(key string, values []string) string {
 	return key + " = [" + strings.Join(quoted, ", ") + "]\n"
 }
 
-// quote returns s as a TOML basic string, which lacks some of Go's escapes.
-func quote(s string) string {
-	var b strings.Builder
-	b.WriteByte('"')
-	for _, r := range s {
-		switch {
-		case r == '"' || r == '\\':
-			b.WriteByte('\\')
-			b.WriteRune(r)
-		case unicode.IsControl(r):
-			fmt.Fprintf(&b, `\u%04X`, r)
-		default:
-			b.WriteRune(r)
-		}
-	}
-	b.WriteByte('"')
-	return b.String()
-}
+func quote(s string) string { return tomlfile.Quote(s) }

@@ -32,8 +32,9 @@ func RecordChange(labels map[string]string, u overlay.NetworkUpdate) overlay.Net
 		return u
 	}
 
+	isUsers := func(key string) bool { return !overlay.IsOwnerLabel(key) }
 	isChanged := map[string]bool{
-		ChangedLabels:    len(u.Labels) > 0,
+		ChangedLabels:    slices.ContainsFunc(slices.Collect(maps.Keys(u.Labels)), isUsers),
 		ChangedMulticast: u.Multicast != overlay.MulticastUpdate{},
 		ChangedParents:   len(u.Parents) > 0,
 		ChangedSubnets:   len(u.Subnets) > 0,

@@ -24,7 +24,7 @@ func OtherUsers(labels map[string]string, self overlay.NodeID) map[overlay.NodeI
 
 // IsBookkeeping reports whether heddle, rather than the user, sets a network label.
 func IsBookkeeping(key string) bool {
-	return strings.HasPrefix(key, overlay.LabelUsedBy) || slices.Contains([]string{
+	return strings.HasPrefix(key, overlay.LabelUsedBy) || overlay.IsOwnerLabel(key) || slices.Contains([]string{
 		LabelNetwork, LabelAutoSubnets, LabelIgnoredOptions, LabelInterfacePrefix, LabelChanged,
 		overlay.LabelSavedMulticastRate,
 	}, key)

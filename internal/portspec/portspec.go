@@ -1,4 +1,6 @@
-package main
+// Package portspec parses the ports in flags and in the files of `heddle apply`. Each parser takes
+// the name of the flag or key, for error messages.
+package portspec
 
 import (
 	"net/netip"
@@ -84,8 +86,13 @@ func (a portArg) protocol(text string) (string, error) {
 	return "", a.errorf("unsupported protocol %q; use tcp, udp or sctp", text)
 }
 
-// parseServicePort parses a --port value. The first field is a name only if it contains a letter.
-func parseServicePort(option, text string) (p overlay.ServicePort, err error) {
+// Port parses a port number.
+func Port(option, text string) (uint16, error) {
+	return portArg{option: option, text: text, form: "80"}.port(text)
+}
+
+// ServicePort parses a --port value. The first field is a name only if it contains a letter.
+func ServicePort(option, text string) (p overlay.ServicePort, err error) {
 	arg := portArg{option: option, text: text, form: servicePortForm}
 	rest, proto, err := arg.cutProtocol(text)
 	if err != nil {
@@ -119,8 +126,8 @@ func hasLetter(s string) bool {
 	return strings.ContainsFunc(s, func(r rune) bool { return ('a' <= r && r <= 'z') || ('A' <= r && r <= 'Z') })
 }
 
-// parseProtoPort parses a port or port range with an optional protocol.
-func parseProtoPort(option, text string) (p overlay.ProtoPort, err error) {
+// ProtoPort parses a port or port range with an optional protocol.
+func ProtoPort(option, text string) (p overlay.ProtoPort, err error) {
 	arg := portArg{option: option, text: text, form: protoPortForm}
 	rest, proto, err := arg.cutProtocol(text)
 	if err != nil {
@@ -130,23 +137,28 @@ func parseProtoPort(option, text string) (p overlay.ProtoPort, err error) {
 	return overlay.ProtoPort{Proto: proto, Port: r.first, Count: r.count()}, err
 }
 
-// parseWorkloadPublish parses a workload's --publish value, in Docker's short syntax.
-func parseWorkloadPublish(option, text string) (overlay.Publish, error) {
+// WorkloadPublish parses a workload's --publish value, in Docker's short syntax.
+func WorkloadPublish(option, text string) (overlay.Publish, error) {
 	return portArg{option: option, text: text, form: publishForm}.publish("")
 }
 
-// parseServicePublish parses a service's --publish value, in Docker's short syntax (ingress mode)
+// ServicePublish parses a service's --publish value, in Docker's short syntax (ingress mode)
 // or its long syntax.
-func parseServicePublish(option, text string) ([]overlay.Publish, error) {
+func ServicePublish(option, text string) ([]overlay.Publish, error) {
 	if strings.Contains(text, "=") {
 		p, err := portArg{option: option, text: text, form: publishLongForm}.publishLong()
 		return []overlay.Publish{p}, err
 	}
 
-	parseShort := func(option, text string) (overlay.Publish, error) {
-		return portArg{option: option, text: text, form: publishForm}.publish(overlay.PublishIngress)
+	var all []overlay.Publish
+	for part := range strings.SplitSeq(text, ",") {
+		p, err := portArg{option: option, text: strings.TrimSpace(part), form: publishForm}.publish(overlay.PublishIngress)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, p)
 	}
-	return commaList(parseShort)(option, text)
+	return all, nil
 }
 
 // publish parses the short syntax.

@@ -1,0 +1,13 @@
+package rpc
+
+import (
+	"context"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+func (s *fakeBackend) Definitions(context.Context) (d overlay.Definitions, _ error) { return d, nil }
+
+func (s *fakeBackend) CreateNetworkWithPolicy(context.Context, overlay.NetworkWithPolicy) (r overlay.NetworkRow, _ error) {
+	return r, nil
+}

@@ -1,0 +1,177 @@
+//go:build linux
+
+package e2e
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/lab"
+)
+
+const shopDefinitions = `
+[cluster]
+publishable-ports = "1024-65535"
+
+[[network]]
+name = "shop"
+multicast = true
+
+[[policy]]
+network = "shop"
+
+[[policy.allow]]
+from = "tag:client"
+to = "tag:web"
+
+[[service]]
+name = "web"
+network = "shop"
+publish = ["8080:80", 81]
+health = "tcp"
+allow-from = "192.168.77.0/24"
+
+[[egress]]
+name = "partner"
+network = "shop"
+address = "192.168.77.200"
+tag = "billing"
+`
+
+// applyCluster has a manager, a worker, and a host for a second cluster.
+type applyCluster struct {
+	testEnv
+	manager, worker, other *lab.Host
+}
+
+func TestApply(t *testing.T) {
+	t.Parallel()
+	env := startHosts(t, cluster.Config{Managers: 1, Workers: 2})
+	c := applyCluster{env, env.Host(1), env.Host(2), env.Host(3)}
+	env.heddle(c.manager, "init", "--advertise-addr", c.manager.Addr().String())
+	env.markModified(c.worker)
+	env.heddle(c.worker, "join", c.manager.Addr().String(), "--token", env.heddle(c.manager, "token", "create", "worker", "-q"))
+
+	for _, step := range []struct {
+		name string
+		run  func(applyCluster)
+	}{
+		{"create", applyCluster.checkCreate},
+		{"drift", applyCluster.checkDrift},
+		{"worker", applyCluster.checkWorker},
+		{"failed change", applyCluster.checkFailedChange},
+		{"export", applyCluster.checkExport},
+		{"prune", applyCluster.checkPrune},
+	} {
+		if !t.Run(step.name, func(t *testing.T) { c.t = t; step.run(c) }) {
+			return
+		}
+	}
+}
+
+// applyArgs saves a file on a host, and returns the arguments that apply it.
+func (c applyCluster) applyArgs(h *lab.Host, text string, flags ...string) []string {
+	c.t.Helper()
+	c.writeFile(h, "/run/cluster.toml", text)
+	return append([]string{"apply", "/run/cluster.toml"}, flags...)
+}
+
+// apply applies a file, and checks the number of changes and that a second run makes none.
+func (c applyCluster) apply(h *lab.Host, text string, changes int, flags ...string) {
+	c.t.Helper()
+	args := c.applyArgs(h, text, flags...)
+	if out := c.heddle(h, args...); !strings.HasSuffix(out, fmt.Sprint("Changes applied: ", changes)) {
+		c.t.Fatalf("want %d changes, got:\n%s", changes, out)
+	}
+	if out := c.heddle(h, args...); out != "No changes." {
+		c.t.Fatalf("the second run printed:\n%s", out)
+	}
+}
+
+func (c applyCluster) checkCreate() {
+	c.apply(c.manager, shopDefinitions, 6)
+
+	web := c.attach(c.manager, "web1", "shop", "--tag", "web")
+	c.attach(c.worker, "client", "shop", "--tag", "client")
+	c.attach(c.worker, "stranger", "shop")
+	c.checkReachable(c.worker, "client", web)
+	if c.ping(c.worker, "stranger", web.IPv4.Addr()) == nil {
+		c.t.Error("the policy is not enforced")
+	}
+
+	// The policy needed no change of its own.
+	audit := c.heddle(c.manager, "events", "--since", "1h", "--until", "0s", "--filter", "kind=audit")
+	if !strings.Contains(audit, "create-network") || !strings.Contains(audit, "create-service") || strings.Contains(audit, "set-policy") {
+		c.t.Errorf("got the audit trail:\n%s", audit)
+	}
+}
+
+func (c applyCluster) checkDrift() {
+	c.heddle(c.manager, "service", "update", "web", "--allow-from", "any")
+	c.heddle(c.manager, "network", "update", "shop", "--multicast-rate", "7")
+	c.heddle(c.manager, "network", "update", "shop", "--multicast=false")
+	c.heddle(c.manager, "policy", "rm", "shop")
+
+	args := c.applyArgs(c.worker, shopDefinitions, "--dry-run", "--format", "json")
+	out := c.stdout(c.worker, "heddle "+strings.Join(args, " ")+"; test $? = 3")
+	var result struct {
+		Changed bool
+		Changes []struct{ Action, Kind, Name string }
+	}
+	c.must(json.Unmarshal([]byte(out), &result))
+	if got := fmt.Sprint(result); got != "{true [{update network shop} {create policy shop} {update service shop/web}]}" {
+		c.t.Errorf("got %s", got)
+	}
+	c.apply(c.manager, shopDefinitions, 3)
+}
+
+func (c applyCluster) checkWorker() {
+	const file = "owner = 'team'\n[[network]]\nname = 'team'\n[[service]]\nname = 'app'\nnetwork = 'team'\n"
+	c.heddleFails(c.worker, 1, []string{"service team/app", "workers may publish only"}, c.applyArgs(c.worker, file+"publish = '80:80'")...)
+	c.heddleFails(c.worker, 1, []string{"not found"}, "network", "inspect", "team")
+	c.heddleFails(c.worker, 1, []string{"cannot set the label"}, "network", "update", "shop", "--label", "heddle.owner.policy=team")
+
+	c.apply(c.worker, file, 2)
+	c.apply(c.worker, "owner = 'team'", 2, "--prune")
+}
+
+// A change that only the cluster can refuse stops the run, and the next run continues.
+func (c applyCluster) checkFailedChange() {
+	file := fmt.Sprintf("owner = 'edge'\n[[node]]\nname = '%s'\nlabel = 'edge=yes'\n", c.worker.Name())
+	inUse := fmt.Sprintf("[[address]]\naddress = '%s'\n", c.other.Addr())
+	c.heddleFails(c.manager, 1, []string{"failed to create floating IP", "in use", "1 of 2 changes"}, c.applyArgs(c.manager, file+inUse)...)
+
+	c.apply(c.manager, file+"[[address]]\naddress = '192.168.77.201'\n", 1)
+	c.apply(c.manager, "owner = 'edge'", 2, "--prune")
+}
+
+func (c applyCluster) checkExport() {
+	exported := c.heddle(c.worker, "export")
+	c.heddle(c.manager, c.applyArgs(c.manager, exported, "--dry-run", "--prune")...)
+
+	// Both clusters are on one segment, so they cannot share a floating IP.
+	exported = strings.ReplaceAll(exported, "192.168.77.200", "192.168.77.202")
+	c.heddle(c.other, "init", "--advertise-addr", c.other.Addr().String())
+	c.apply(c.other, exported, 6)
+
+	_, want, _ := strings.Cut(exported, "transit-subnet") // each cluster has its own IPv6 pool
+	if _, got, _ := strings.Cut(c.heddle(c.other, "export"), "transit-subnet"); got != want {
+		c.t.Errorf("the new cluster has:\n%s\nwant:\n%s", got, want)
+	}
+}
+
+func (c applyCluster) checkPrune() {
+	c.heddle(c.manager, "network", "create", "manual")
+	c.heddle(c.manager, "attach", "db", "--network", "shop")
+	c.heddleFails(c.manager, 1, []string{"cannot prune network shop", "in use by"}, c.applyArgs(c.manager, "[cluster]", "--prune")...)
+	c.heddle(c.manager, "service", "inspect", "web")
+
+	c.heddle(c.manager, "detach", "db")
+	c.apply(c.manager, "[cluster]", 4, "--prune")
+	if left := c.heddle(c.manager, "export"); strings.Count(left, "[[") != 1 || !strings.Contains(left, "manual") {
+		c.t.Errorf("after pruning, the cluster has:\n%s", left)
+	}
+}

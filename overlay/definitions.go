@@ -1,0 +1,64 @@
+package overlay
+
+import (
+	"net/netip"
+	"strings"
+)
+
+// Definitions is what operators have defined in a cluster, at one revision. It contains no secrets.
+type Definitions struct {
+	Params    Params            `json:"params"`
+	Nodes     []NodeDefinition  `json:"nodes,omitempty"`    // sorted by name
+	Networks  []Network         `json:"networks,omitempty"` // with their policies; sorted by name
+	Services  []Service         `json:"services,omitempty"` // sorted by network ID and name
+	Floating  []FloatingAddress `json:"floating,omitempty"`
+	EgressIPs []EgressIP        `json:"egressIPs,omitempty"`
+}
+
+// NodeDefinition is the part of a node that definitions set or depend on.
+type NodeDefinition struct {
+	ID     NodeID            `json:"id"`
+	Name   string            `json:"name"`
+	Labels map[string]string `json:"labels,omitempty"`
+	// Addrs has the advertised address, and the data-path addresses if they are known.
+	Addrs       []netip.Addr `json:"addrs"`
+	ControlPort uint16       `json:"controlPort"`
+	GossipPort  uint16       `json:"gossipPort"`
+}
+
+// NetworkWithPolicy creates a cluster network that has a policy from the start.
+type NetworkWithPolicy struct {
+	Spec   NetworkSpec    `json:"spec"`
+	Policy *NetworkPolicy `json:"policy"`
+}
+
+// The labels in which `heddle apply` records what it has created. An owner is a name for one set of
+// files.
+const (
+	// LabelOwner holds the owner of a network or service.
+	LabelOwner = "heddle.owner"
+	// LabelPolicyOwner holds the owner and the digest of a network's policy, separated by a space.
+	// Only managers may set it.
+	LabelPolicyOwner = LabelOwner + ".policy"
+	// LabelOwnedKeys, followed by an owner, lists the keys of that owner's labels on a node.
+	LabelOwnedKeys = LabelOwner + ".labels."
+)
+
+// IsOwnerLabel reports whether `heddle apply` maintains a label.
+func IsOwnerLabel(key string) bool {
+	return key == LabelOwner || strings.HasPrefix(key, LabelOwner+".")
+}
+
+// Names of operations in errors about ApplyLevel.
+const (
+	CreatingWithPolicy = "creating a network together with its policy"
+	RecordingOwner     = "recording the owner of a floating IP or egress IP"
+)
+
+// validateOwner checks an optional owner.
+func validateOwner(owner string) error {
+	if owner == "" {
+		return nil
+	}
+	return ValidateName("owner", owner)
+}

@@ -1,0 +1,196 @@
+package manifest
+
+import (
+	"context"
+	"maps"
+	"net/netip"
+	"path/filepath"
+	"strings"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/policy"
+)
+
+// networkPolicy is a [[policy]] table. Package policy reads, compares and writes all of its keys
+// except these.
+type networkPolicy struct {
+	network string
+	file    string
+	policy  *overlay.NetworkPolicy
+}
+
+var policyKind = kind[networkPolicy]{
+	table: "policy", noun: "policy of network", limit: 10_000, identity: []string{"network"},
+	keys: []key[networkPolicy]{
+		valueKey("network", text, func(p *networkPolicy) *string { return &p.network }, parseName("network")),
+		valueKey("file", text, func(p *networkPolicy) *string { return &p.file }, parseText),
+	},
+	remedies: map[string]string{"name": `did you mean "network"?`},
+}
+
+// isOwnKey reports whether a key of a [[policy]] table belongs to this package, misspelled or not.
+func isOwnKey(key string) bool {
+	return policyKind.remedies[key] != "" || suggest(key, []string{"network", "file"}, "") != ""
+}
+
+func (p *parser) parsePolicy(t table) (networkPolicy, error) {
+	own, embedded := t, maps.Clone(t.values)
+	own.values = maps.Clone(t.values)
+	maps.DeleteFunc(own.values, func(key string, _ any) bool { return !isOwnKey(key) })
+	maps.DeleteFunc(embedded, func(key string, _ any) bool { return isOwnKey(key) })
+
+	np, err := policyKind.parse(own)
+	switch {
+	case err != nil:
+		return np, err
+	case np.file != "" && len(embedded) > 0:
+		return np, t.errorf(sortedKeys(embedded)[0], "cannot be combined with the key file; move it to that file")
+	case np.file != "":
+		np.policy, err = p.parsePolicyFile(t, policyPath(t.path, np.file))
+		return np, err
+	case len(embedded) == 0:
+		return np, t.errorf("", `it is empty; add [[policy.allow]] rules or the key file, or write mode = "enforce" to deny all traffic`)
+	}
+
+	if np.policy, err = policy.ParseTable(embedded, t.nested.String(), t.line); err != nil {
+		return np, overlay.Errorf(overlay.Invalid, "%s: %s", t.path, nestHeaders.Replace(err.Error()))
+	}
+	return np, nil
+}
+
+// nestHeaders adapts the headers in an error about a policy file.
+var nestHeaders = strings.NewReplacer("[[allow]]", "[[policy.allow]]", "[[test]]", "[[policy.test]]", "[tags]", "[policy.tags]")
+
+func (p *parser) parsePolicyFile(t table, path string) (*overlay.NetworkPolicy, error) {
+	raw, err := p.load(path)
+	if err != nil {
+		return nil, t.errorf("file", "%w", err)
+	}
+	parsed, err := policy.Parse(raw)
+	if err != nil {
+		return nil, overlay.Errorf(overlay.Invalid, "%s: %w", path, err)
+	}
+	return parsed, nil
+}
+
+// policyPath resolves the path of a policy file, which is relative to the file that names it.
+func policyPath(from, file string) string {
+	if filepath.IsAbs(file) {
+		return filepath.Clean(file)
+	}
+	return filepath.Join(filepath.Dir(from), file)
+}
+
+// policyFiles returns the paths of the other files that the documents name as policies.
+func policyFiles(docs []document) map[string]bool {
+	paths := map[string]bool{}
+	for _, doc := range docs {
+		tables, _ := asTables(doc.values[policyKind.table])
+		for _, values := range tables {
+			if file, ok := values["file"].(string); ok {
+				paths[policyPath(doc.path, strings.TrimSpace(file))] = true
+			}
+		}
+	}
+
+	for _, doc := range docs {
+		if _, declares := doc.values[policyKind.table]; declares { // no policy file has that key
+			delete(paths, filepath.Clean(doc.path))
+		}
+	}
+	return paths
+}
+
+// policyRecord returns the value of overlay.LabelPolicyOwner. With the digest in it, a policy that was
+// replaced manually is not pruned.
+func (p *planner) policyRecord(np *overlay.NetworkPolicy) string { return p.owner + " " + np.Digest() }
+
+func (p *planner) ownsPolicy(n overlay.Network) bool {
+	return n.Policy != nil && n.Labels[overlay.LabelPolicyOwner] == p.policyRecord(n.Policy)
+}
+
+// planPolicies checks the policies that change, and sets those of existing networks.
+func (p *planner) planPolicies() {
+	for _, name := range sortedKeys(p.policies) {
+		d := p.policies[name]
+		spec, err := p.networkOf(d.table, name)
+		have, exists := p.current.networks[name]
+		if p.add(err) || have.Policy.Digest() == d.value.policy.Digest() {
+			continue
+		}
+
+		if !p.add(p.checkPolicy(d, spec)) && exists {
+			p.setPolicy(d, have)
+		}
+	}
+}
+
+// checkPolicy runs the checks and tests that the managers will run.
+func (p *planner) checkPolicy(d declaration[networkPolicy], spec network) error {
+	if err := spec.CheckPolicy(d.value.policy); err != nil {
+		return d.errorf("network", "%w", err)
+	}
+
+	isNode := func(a netip.Addr) bool {
+		_, isFloating := p.current.addresses[a.String()]
+		return p.current.nodeAddrs[a] || isFloating
+	}
+	if err := policy.RunTests(d.value.policy, overlay.Network{NetworkSpec: spec}, isNode); err != nil {
+		if d.value.file != "" {
+			return d.errorf("file", "%w", err)
+		}
+		return d.errorf("test", "%w", err)
+	}
+	return nil
+}
+
+func (p *planner) setPolicy(d declaration[networkPolicy], have overlay.Network) {
+	want := d.value.policy
+	action, diff := Update, policy.Diff(have.Policy, want)
+	owner, _, _ := strings.Cut(have.Labels[overlay.LabelPolicyOwner], " ")
+	if have.Policy == nil {
+		action, owner = Create, p.owner
+	}
+	p.warnIfForeign(d.table, owner)
+
+	record := overlay.NetworkUpdate{Labels: map[string]string{overlay.LabelPolicyOwner: p.policyRecord(want)}}
+	p.schedule(policyKind.change(action, have.Name, diff, step{
+		denial: errManagersOnly,
+		run: func(ctx context.Context, api API) ([]string, error) {
+			// The record goes first. After an interruption the policy then still differs, and the next run
+			// repeats both.
+			if owner == p.owner {
+				if _, err := api.UpdateNetwork(ctx, string(have.ID), record); err != nil {
+					return nil, err
+				}
+			}
+			change, err := api.ApplyPolicy(ctx, string(have.ID), overlay.PolicyRequest{Policy: want})
+			return change.Warnings, err
+		},
+	}))
+}
+
+// prunePolicies removes the policies of networks that stay.
+func (p *planner) prunePolicies() {
+	for _, name := range sortedKeys(p.current.networks) {
+		n := p.current.networks[name]
+		if p.policies.has(name) || p.prunesNetwork(n) || !p.ownsPolicy(n) {
+			continue
+		}
+
+		if p.prune {
+			p.warnf("without its policy, network %s allows all traffic", name)
+		}
+		p.scheduleRemoval(policyKind.change(Remove, name, nil, step{
+			denial: errManagersOnly,
+			run: func(ctx context.Context, api API) ([]string, error) {
+				change, err := api.RemovePolicy(ctx, string(n.ID))
+				if err != nil {
+					return nil, err
+				}
+				_, err = api.UpdateNetwork(ctx, string(n.ID), overlay.NetworkUpdate{DropLabels: []string{overlay.LabelPolicyOwner}})
+				return change.Warnings, err
+			},
+		}))
+	}
+}
