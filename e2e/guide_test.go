@@ -107,6 +107,7 @@ func replayGuides(t *testing.T, match func(page string) bool) {
 func (env testEnv) saveGuideFiles(h *lab.Host, page string) {
 	env.t.Helper()
 	for path, text := range guide.Files(page) {
+		env.markModified(h)
 		if err := h.Run(env.t.Context(), "sh", "-c", `mkdir -p "${1%/*}" && printf %s "$2" > "$1"`, "sh", path, text); err != nil {
 			env.t.Fatal(err)
 		}
