@@ -141,12 +141,14 @@ func (f *snapshotFile) toTables() (*tables, error) {
 		return nil, err
 	}
 
-	for id, n := range f.Networks {
+	for _, id := range sortedKeys(f.Networks) {
+		n := f.Networks[id]
 		if err := t.restoreNetwork(id, n); err != nil {
 			return nil, fmt.Errorf("network %s: %w", n.Network.Name, err)
 		}
 	}
-	for id, s := range f.Services {
+	for _, id := range sortedKeys(f.Services) {
+		s := f.Services[id]
 		if s == nil {
 			return nil, fmt.Errorf("service %s is empty", id)
 		}
@@ -189,7 +191,8 @@ func (f *snapshotFile) check() error {
 
 // restoreNodes adds the current and the removed nodes of a snapshot.
 func (t *tables) restoreNodes(f *snapshotFile) error {
-	for id, row := range f.Nodes {
+	for _, id := range sortedKeys(f.Nodes) {
+		row := f.Nodes[id]
 		if _, duplicate := t.nodesByName[row.Name]; duplicate || row.ID != id {
 			return fmt.Errorf("node %s has a duplicate name or a mismatched ID", row.Name)
 		}
@@ -198,7 +201,8 @@ func (t *tables) restoreNodes(f *snapshotFile) error {
 	}
 	maps.Copy(t.members.rows, f.Members)
 
-	for id, signed := range f.Removals {
+	for _, id := range sortedKeys(f.Removals) {
+		signed := f.Removals[id]
 		var removal overlay.Removal
 		if err := signed.Decode(overlay.DomainRemoval, &removal); err != nil {
 			return fmt.Errorf("invalid removal of node %s: %w", id.Short(), err)
@@ -210,7 +214,8 @@ func (t *tables) restoreNodes(f *snapshotFile) error {
 }
 
 func (t *tables) restoreTokens(tokens map[string]Token) error {
-	for id, token := range tokens {
+	for _, id := range sortedKeys(tokens) {
+		token := tokens[id]
 		if _, duplicate := t.tokensByHash[string(token.Hash)]; duplicate || token.ID != id {
 			return fmt.Errorf("token %s has a duplicate secret or a mismatched ID", id)
 		}
@@ -235,7 +240,7 @@ func (t *tables) restoreNetwork(id overlay.NetworkID, saved snapshotNetwork) err
 		return errors.New("duplicate name or VNI, or mismatched ID")
 	}
 
-	for _, grants := range n.fenced {
+	for _, grants := range sortedValues(n.fenced) {
 		if err := checkGrants(n.def, grants); err != nil {
 			return err
 		}
@@ -248,8 +253,8 @@ func (t *tables) restoreNetwork(id overlay.NetworkID, saved snapshotNetwork) err
 
 	t.networks.rows[id] = n
 	t.indexNetwork(id)
-	for node, lease := range n.leases {
-		if err := t.restoreLease(n.def, node, lease); err != nil {
+	for _, node := range sortedKeys(n.leases) {
+		if err := t.restoreLease(n.def, node, n.leases[node]); err != nil {
 			return err
 		}
 	}
