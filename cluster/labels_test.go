@@ -32,3 +32,20 @@ func TestNodeLabels(t *testing.T) {
 		t.Errorf("a label that is too long: %v; availability = %s", err, now)
 	}
 }
+
+func TestInvalidNodeUpdateChangesNothing(t *testing.T) {
+	a, _ := newCluster(t)
+	labels := map[string]string{"rack": "a4"}
+	for _, u := range []overlay.NodeUpdate{
+		{Labels: labels, Availability: "asleep"},
+		{Labels: labels, Availability: overlay.Pause, Role: "king"},
+	} {
+		if err := a.do("PATCH", "/v1/nodes/n1", u, nil); overlay.KindOf(err) != overlay.Invalid {
+			t.Errorf("%+v: got %v, want kind Invalid", u, err)
+		}
+		var all []overlay.NodeRow
+		if err := a.do("GET", "/v1/nodes", nil, &all); err != nil || len(all[0].Labels) > 0 || all[0].Availability != overlay.Active {
+			t.Errorf("%+v left the nodes as %+v, %v", u, all, err)
+		}
+	}
+}

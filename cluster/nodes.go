@@ -164,6 +164,9 @@ func (ns *nodes) UpdateNode(ctx context.Context, ref string, u overlay.NodeUpdat
 	if err != nil {
 		return overlay.NodeRow{}, err
 	}
+	if err := checkNodeUpdate(u); err != nil {
+		return overlay.NodeRow{}, err
+	}
 
 	if len(u.Labels)+len(u.DropLabels) > 0 {
 		update := state.UpdateNode{Node: row.ID, Labels: u.Labels, DropLabels: u.DropLabels}
@@ -188,24 +191,28 @@ func (ns *nodes) UpdateNode(ctx context.Context, ref string, u overlay.NodeUpdat
 func (ns *nodes) setAvailability(
 	ctx context.Context, node overlay.NodeID, availability overlay.Availability,
 ) (overlay.Node, error) {
-	if availability != overlay.Active && availability != overlay.Pause && availability != overlay.Drain {
-		return overlay.Node{}, overlay.Errorf(overlay.Invalid,
-			"invalid availability %q; use active, pause or drain", availability)
-	}
-
 	cmd := state.SetAvailability{Node: node, Availability: availability}
 	result, err := propose[state.NodeResult](ctx, ns.consensus, "availability", cmd)
 	return result.Node, err
 }
 
 func (ns *nodes) setRole(ctx context.Context, row overlay.Node, role overlay.Role) error {
-	switch role {
-	case overlay.Manager:
+	if role == overlay.Manager {
 		return ns.promote(ctx, row)
-	case overlay.Worker:
-		return ns.voters.demote(ctx, row, "demote")
 	}
-	return overlay.Errorf(overlay.Invalid, "invalid role %q; use manager or worker", role)
+	return ns.voters.demote(ctx, row, "demote")
+}
+
+// checkNodeUpdate rejects an unknown role or availability. An update takes several commands, so this
+// must happen before the first.
+func checkNodeUpdate(u overlay.NodeUpdate) error {
+	if !slices.Contains([]overlay.Availability{"", overlay.Active, overlay.Pause, overlay.Drain}, u.Availability) {
+		return overlay.Errorf(overlay.Invalid, "invalid availability %q; use active, pause or drain", u.Availability)
+	}
+	if !slices.Contains([]overlay.Role{"", overlay.Manager, overlay.Worker}, u.Role) {
+		return overlay.Errorf(overlay.Invalid, "invalid role %q; use manager or worker", u.Role)
+	}
+	return nil
 }
 
 func (ns *nodes) promote(ctx context.Context, row overlay.Node) error {
