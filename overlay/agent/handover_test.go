@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"errors"
 	"net/netip"
 	"strings"
 	"testing"
@@ -153,4 +154,25 @@ func TestPublishLater(t *testing.T) {
 	if err := a.Publish(t.Context(), "e9", nil); overlay.KindOf(err) != overlay.NotFound {
 		t.Errorf("unknown endpoint: got %v", err)
 	}
+}
+
+// Ports that the kernel rejects do not come back when the daemon restarts.
+func TestRejectedPortsAreNotSaved(t *testing.T) {
+	env := newFakeEnv()
+	a, _ := start(t, env)
+	e := attach(t, a, "web")
+	if err := a.Publish(t.Context(), e.ID, []overlay.Publish{tcpPort("", 8080, 80)}); err != nil {
+		t.Fatal(err)
+	}
+
+	rejected := errors.New("rejected")
+	env.set(func() { env.linkErrs = map[datapath.Owner]error{datapath.Owner(e.Interface): rejected} })
+	if err := a.Publish(t.Context(), e.ID, []overlay.Publish{tcpPort("", 9090, 80)}); !errors.Is(err, rejected) {
+		t.Fatalf("got %v, want the kernel's error", err)
+	}
+	env.set(func() {
+		if got := env.saved.Endpoints[0].Publish; len(got) != 1 || got[0] != tcpPort("", 8080, 80) {
+			t.Errorf("saved ports = %v, want only 8080", got)
+		}
+	})
 }

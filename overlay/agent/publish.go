@@ -95,14 +95,28 @@ func (a *Agent) Publish(
 	}
 
 	err = firstError(a.save(change), a.Datapath.Wait(ctx, gen, e.owners()...))
-	_ = a.do(context.WithoutCancel(ctx), func(st *state) {
-		if err != nil {
-			e.Publish = previous
-			st.replan()
-		}
-		st.finishChange(e)
-	})
+	if err != nil {
+		a.restorePorts(e, previous)
+	}
+	_ = a.do(context.WithoutCancel(ctx), func(st *state) { st.finishChange(e) })
 	return err
+}
+
+// restorePorts undoes a failed Publish, also on disk, so that a restart does not publish the rejected
+// ports.
+func (a *Agent) restorePorts(e *endpoint, previous []overlay.Publish) {
+	var change Change
+	err := a.do(context.Background(), func(st *state) {
+		e.Publish = previous
+		change = st.network(e.Network).changeWithRow(e.Row)
+		st.replan()
+	})
+	if err != nil {
+		return // the agent has stopped
+	}
+	if err := a.save(change); err != nil {
+		a.Log.Error("failed to save an endpoint's previous ports", "endpoint", change.Put.ID, "err", err)
+	}
 }
 
 // replacePorts allocates the requested ports to an endpoint. On failure, it keeps its current ones.
