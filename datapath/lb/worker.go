@@ -3,6 +3,7 @@ package lb
 import (
 	"context"
 	"errors"
+	"maps"
 	"net/netip"
 	"slices"
 	"sync"
@@ -519,22 +520,19 @@ func (w *worker) flush() error {
 	}
 
 	var stale []*datapath.VIP
+	gone := maps.Clone(w.staleAddrs) // a failed flush is retried with the original
 	for _, v := range w.installed {
 		wasStale := w.staleVIPs[v.Service] != nil
 		for _, a := range v.Addrs {
 			wasStale = wasStale || w.staleAddrs[a]
-			delete(w.staleAddrs, a)
+			delete(gone, a)
 		}
 		if wasStale {
 			stale = append(stale, v)
 		}
 	}
 
-	var gone []netip.Addr
-	for a := range w.staleAddrs {
-		gone = append(gone, a)
-	}
-	if err := w.rules.Flush(stale, gone); err != nil {
+	if err := w.rules.Flush(stale, slices.Collect(maps.Keys(gone))); err != nil {
 		return err
 	}
 	clear(w.staleVIPs)

@@ -1,0 +1,30 @@
+package lb
+
+import (
+	"errors"
+	"net/netip"
+	"slices"
+	"testing"
+
+	"github.com/heddle-net/heddle/datapath"
+)
+
+// failingFlush is a namespace in which flows cannot be terminated.
+type failingFlush struct{ Rules }
+
+func (failingFlush) Flush([]*datapath.VIP, []netip.Addr) error { return errors.New("broken") }
+
+// The flows to an address that has moved to another service are still checked after a failed flush.
+func TestFailedFlushIsRepeated(t *testing.T) {
+	ns, moved := newFakeKernel(a).namespaces[a], vip(1, 1)
+	w := &worker{installed: []*datapath.VIP{moved}, staleAddrs: map[netip.Addr]bool{moved.Addrs[0]: true}}
+
+	w.rules = failingFlush{ns}
+	if err := w.flush(); err == nil {
+		t.Fatal("the failure was not reported")
+	}
+	w.rules = ns
+	if err := w.flush(); err != nil || len(ns.flushed) != 1 || !slices.Equal(ns.flushed[0], w.installed) {
+		t.Errorf("the retry flushed %v, %v; want %v", ns.flushed, err, w.installed)
+	}
+}
