@@ -34,11 +34,8 @@ func (w *watcher) wireGuardDevices() (names []string) {
 // pollWireGuard reports the state of the WireGuard devices for as long as there are any. It reports
 // unchanged state too, because only the reconciler knows what it has repaired since.
 func (w *watcher) pollWireGuard() {
-	client, err := wireguard.Dial(w.file, w.wireGuardCommand)
-	if err != nil { // the periodic resync covers them
-		return
-	}
-	defer client.Close()
+	var client *wireguard.Client
+	defer func() { client.Close() }()
 
 	for {
 		w.mu.Lock()
@@ -49,15 +46,12 @@ func (w *watcher) pollWireGuard() {
 			return
 		}
 
-		var events []datapath.Event
-		for _, name := range names {
-			event := datapath.WGEvent{Link: datapath.LinkKey{NS: w.ns, Name: name}}
-			if device, err := client.Device(name); err == nil {
-				event.WireGuard, event.Peers = wireguard.ParseDevice(w.ns, device)
-			}
-			events = append(events, event)
+		if client == nil {
+			client, _ = wireguard.Dial(w.file, w.wireGuardCommand) // on failure, the next poll tries again
 		}
-		w.queue.add(events, false)
+		if client != nil {
+			w.reportWireGuard(client, names)
+		}
 
 		select {
 		case <-wake.Tick(w.queue.wireGuardPoll):
@@ -65,4 +59,17 @@ func (w *watcher) pollWireGuard() {
 			return
 		}
 	}
+}
+
+// reportWireGuard queues an event with the state of each device.
+func (w *watcher) reportWireGuard(client *wireguard.Client, names []string) {
+	var events []datapath.Event
+	for _, name := range names {
+		event := datapath.WGEvent{Link: datapath.LinkKey{NS: w.ns, Name: name}}
+		if device, err := client.Device(name); err == nil {
+			event.WireGuard, event.Peers = wireguard.ParseDevice(w.ns, device)
+		}
+		events = append(events, event)
+	}
+	w.queue.add(events, false)
 }
