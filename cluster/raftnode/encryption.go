@@ -111,15 +111,19 @@ func (s *encryptedLog) setLock(lock *autolock.Lock, guard *rollbackGuard) error 
 		guard.disable() // the new file has lower transaction numbers
 		err = os.Rename(newPath, s.path)
 	}
-
-	file, openErr := openFile(s.path)
-	if err = errors.Join(err, openErr); err != nil {
-		return err
+	if err == nil {
+		s.lock = lock
+	} else {
+		_ = os.Remove(newPath) // the old file stays in use
 	}
 
-	s.file, s.lock = file, lock
+	file, openErr := openFile(s.path)
+	if openErr != nil {
+		return errors.Join(err, openErr)
+	}
+	s.file = file
 	guard.update()
-	return nil
+	return err
 }
 
 const copyBatchSize = 256 // entries

@@ -2,11 +2,14 @@ package raftnode
 
 import (
 	"bytes"
+	"errors"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
 	"testing"
+
+	"github.com/hashicorp/raft"
 
 	"github.com/heddle-net/heddle/internal/disk/autolock"
 )
@@ -66,4 +69,39 @@ func TestSetLockEncryptsLogAndSnapshots(t *testing.T) {
 	want := []string{secret, secret + "'s successor", "last"}
 	m.wait("all entries", func() bool { return slices.Equal(m.state.all(), want) })
 	g.expectCommands(want)
+}
+
+// corruptsCopy is a log file that overwrites its encrypted copy when it is closed.
+type corruptsCopy struct {
+	store
+	path string
+}
+
+func (s corruptsCopy) Close() error {
+	return errors.Join(s.store.Close(), os.WriteFile(s.path+".new", []byte("corrupt"), 0o600))
+}
+
+// If the encrypted file cannot replace the old one, that stays usable for another attempt.
+func TestFailedSetLockKeepsTheLog(t *testing.T) {
+	path := filepath.Join(t.TempDir(), logFile)
+	file, err := openFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	log := &encryptedLog{path: path, file: corruptsCopy{file, path}}
+	defer func() { log.file.Close() }()
+	if err := log.StoreLog(&raft.Log{Index: 1, Data: []byte("entry")}); err != nil {
+		t.Fatal(err)
+	}
+
+	lock := autolock.New()
+	for _, wantFailure := range []bool{true, false} {
+		if err := log.setLock(lock, nil); (err != nil) != wantFailure {
+			t.Fatalf("setLock returned %v; want failure = %t", err, wantFailure)
+		}
+		var entry raft.Log
+		if err := log.GetLog(1, &entry); err != nil || string(entry.Data) != "entry" {
+			t.Fatalf("after failure = %t: read %q, %v", wantFailure, entry.Data, err)
+		}
+	}
 }
