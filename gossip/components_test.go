@@ -165,3 +165,16 @@ func TestPushWaitsForAllPeers(t *testing.T) {
 		}
 	})
 }
+
+func TestForgetDropsPings(t *testing.T) {
+	l := newLiveness(directoryOf(t, nodeA, nodeB), newRevisions(), nil)
+	l.notePing(nodeB, time.Millisecond)
+	l.nodes.removals[nodeB] = overlay.Signed{}
+	l.forget(nodeB)
+
+	l.notePing(nodeB, time.Millisecond)
+	l.noteMissed(nodeB, true)
+	if len(l.pings) > 0 {
+		t.Errorf("a removed node still has pings: %v", l.pings)
+	}
+}

@@ -162,6 +162,7 @@ func (l *liveness) forget(id overlay.NodeID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.clearSuspicion(id)
+	delete(l.pings, id)
 }
 
 // clearSuspicion stops probing a node that is alive or removed. The caller must hold mu.
@@ -278,6 +279,10 @@ func (l *liveness) markAnswered(id overlay.NodeID) {
 
 // notePing records that a node has answered a memberlist ping.
 func (l *liveness) notePing(id overlay.NodeID, rtt time.Duration) {
+	if l.nodes.isRemoved(id) { // a ping that was in progress must not undo forget
+		return
+	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.pings[id].missed {
@@ -289,6 +294,10 @@ func (l *liveness) notePing(id overlay.NodeID, rtt time.Duration) {
 
 // noteMissed records whether the last attempt to reach a node failed.
 func (l *liveness) noteMissed(id overlay.NodeID, missed bool) {
+	if l.nodes.isRemoved(id) {
+		return
+	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	p := l.pings[id]
