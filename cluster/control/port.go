@@ -89,6 +89,9 @@ func (p *Port) Run(ctx context.Context) error {
 	for {
 		conn, err := p.tcp.AcceptTCP()
 		if ctx.Err() != nil { // not handshakeCtx, which may be canceled only after the port closes
+			if err == nil {
+				conn.Close()
+			}
 			return nil
 		}
 		if errors.Is(err, net.ErrClosed) {

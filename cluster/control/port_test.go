@@ -212,3 +212,29 @@ func TestPortInUse(t *testing.T) {
 		t.Errorf("Listen on a used port = %v, want in use", err)
 	}
 }
+
+// canceledLate is a context that is canceled after a connection is accepted, but before the port closes.
+type canceledLate struct{ context.Context }
+
+func (canceledLate) Err() error { return context.Canceled }
+
+func TestRunClosesLastConnection(t *testing.T) {
+	p, err := Listen(netip.MustParseAddrPort("127.0.0.1:0"), nil, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.tcp.Close()
+	conn, err := net.Dial("tcp", p.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+
+	if err := p.Run(canceledLate{context.Background()}); err != nil {
+		t.Fatal(err)
+	}
+	_ = conn.SetReadDeadline(time.Now().Add(10 * time.Second))
+	if _, err := conn.Read(make([]byte, 1)); err != io.EOF {
+		t.Errorf("read returned %v, want EOF", err)
+	}
+}
