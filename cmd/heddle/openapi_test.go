@@ -61,6 +61,7 @@ var parameters = map[string]string{
 	"node":    "name or ID of the node; all nodes if omitted",
 	"since":   "return events from this time on; from the oldest stored event if omitted",
 	"after":   "the Next cursor of the previous response",
+	"last":    "start with this many of the newest events; ignored with after",
 	"wait":    "how long to wait for the first event; at most 3s",
 }
 

@@ -3,6 +3,7 @@ package local
 import (
 	"context"
 	"net/url"
+	"strconv"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -21,6 +22,9 @@ func (c *Client) Events(ctx context.Context, r event.Request) (event.Page, error
 	}
 	if r.Wait != 0 {
 		q.Set("wait", r.Wait.String())
+	}
+	if r.Last != 0 {
+		q.Set("last", strconv.Itoa(r.Last))
 	}
 	if r.Local {
 		q.Set("local", "1")
@@ -52,6 +56,12 @@ func parseEventRequest(to calls.To) (r event.Request, err error) {
 		if r.Wait, err = time.ParseDuration(wait); err != nil || r.Wait < 0 {
 			return r, overlay.Errorf(overlay.Invalid,
 				"invalid wait %q: use a duration such as 3s", wait)
+		}
+	}
+
+	if last := to.Query.Get("last"); last != "" {
+		if r.Last, err = strconv.Atoi(last); err != nil || r.Last < 0 {
+			return r, overlay.Errorf(overlay.Invalid, "invalid last %q: use a number of events such as 100", last)
 		}
 	}
 	return r, nil

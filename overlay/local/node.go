@@ -100,7 +100,7 @@ var (
 	copyCall = calls.On(calls.User, calls.Here, "GET /v1/copy",
 		"Get this node's cached view of the cluster without contacting a manager.",
 		calls.List(Node.Copy))
-	eventsCall = calls.On(calls.User, calls.Here, "GET /v1/events?since&after&wait&local",
+	eventsCall = calls.On(calls.User, calls.Here, "GET /v1/events?since&after&wait&local&last",
 		"List cluster events, oldest first.", handleEvents)
 	trafficCall = calls.On(calls.User, calls.Here, "GET /v1/traffic",
 		"Get traffic statistics for this node's workloads or, on a manager, for all nodes.",
