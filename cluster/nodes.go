@@ -116,6 +116,13 @@ func (ns *nodes) UpdateSelf(ctx context.Context, addrs rpc.Addresses) (overlay.N
 	return result.Node, err
 }
 
+// SetOwnAvailability drains or activates the calling node.
+func (ns *nodes) SetOwnAvailability(ctx context.Context, r overlay.AvailabilityRequest) (overlay.Node, error) {
+	cmd := state.SetOwnAvailability{Node: rpc.CallerOf(ctx).Node, Availability: r.Availability}
+	result, err := propose[state.NodeResult](ctx, ns.consensus, "availability", cmd)
+	return result.Node, err
+}
+
 // Leave removes the calling node, which must have no endpoints.
 func (ns *nodes) Leave(ctx context.Context) error {
 	row, ok := ns.state.View().Nodes[rpc.CallerOf(ctx).Node]
@@ -266,6 +273,8 @@ func (ns *nodes) nodeRow(n overlay.Node, isVoter map[overlay.NodeID]bool) overla
 		row.ManagerStatus = "Leader"
 	case isVoter[n.ID] && row.Status == "ready":
 		row.ManagerStatus = "Reachable"
+	case !isVoter[n.ID] && row.Status != "down":
+		row.ManagerStatus = "Joining"
 	default:
 		row.ManagerStatus = "Unreachable"
 	}

@@ -104,7 +104,8 @@ func TestPackageScripts(t *testing.T) {
 		"postinstall 2":               {[]string{"systemctl"}, "", "systemctl try-restart heddle.service", "enable"},
 		"preremove remove":            {debian, "apt-get purge heddle", "systemctl disable --now heddle.service", "leave"},
 		"preremove 0":                 {[]string{"systemctl"}, "heddle node rm", "systemctl disable --now heddle.service", "leave"},
-		"preremove upgrade 0.2.0":     {debian, "", "", "disable"},
+		"preremove 0.1.0-r0":          {[]string{"systemctl"}, "Docker", "heddle docker uninstall --force\nsystemctl disable", "leave"},
+		"preremove upgrade 0.2.0":     {debian, "", "", "heddle"},
 		"preremove 1":                 {[]string{"systemctl"}, "", "", "disable"},
 		"postremove remove":           {debian, "", "daemon-reload", "heddle"},
 	} {
@@ -224,7 +225,7 @@ func TestPurgeRemovesEverything(t *testing.T) {
 	}
 	at := 0
 	for _, step := range []string{
-		"program daemon", "program detach --grace 0s web", "program detach --grace 0s db",
+		"program daemon", "program docker uninstall --force", "program detach --grace 0s web", "program detach --grace 0s db",
 		"program leave --force", "program network prune --force",
 	} {
 		i := strings.Index(commands[at:], step+"\n")

@@ -37,6 +37,8 @@ type Node struct {
 	Index        uint64         `json:"index"`    // Raft index of the last change
 	// Labels are set by operators. Level 8.
 	Labels map[string]string `json:"labels,omitempty"`
+	// SelfDrained is set if the node has drained itself, and may therefore activate itself. Level 11.
+	SelfDrained bool `json:"selfDrained,omitempty"`
 }
 
 // Identity permanently binds a node ID to a key and number. It is signed with the cluster's signing

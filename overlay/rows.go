@@ -16,7 +16,7 @@ type NodeRow struct {
 	Role          Role
 	Status        string // "ready", "down" or "unknown", according to the responding manager
 	Availability  Availability
-	ManagerStatus string // "Leader", "Reachable", "Unreachable", or empty for a worker
+	ManagerStatus string // "Leader", "Reachable", "Joining" (not a voter yet), "Unreachable", or empty for a worker
 	Version       string
 	Number        uint32
 	// Encryption is the WireGuard implementation: "kernel" or "wireguard-go".

@@ -49,6 +49,8 @@ type Backend interface {
 	Renew(context.Context) (Certificate, error)
 	Leave(context.Context) error
 	UpdateSelf(context.Context, Addresses) (overlay.Node, error)
+	// SetOwnAvailability drains or activates the caller. It ignores the request's node.
+	SetOwnAvailability(context.Context, overlay.AvailabilityRequest) (overlay.Node, error)
 	// Release takes back the addresses listed in a signed release.
 	Release(context.Context, overlay.Signed) (GrantReply, error)
 	ManagerReady(context.Context, Ready) error

@@ -304,6 +304,11 @@ func (c *Client) TokenRole(ctx context.Context, token pki.Token) (overlay.Role, 
 	return tokenRole.Ask(ctx, c.callClient(), calls.To{Ref: hex.EncodeToString(token.Hash())}, calls.None{})
 }
 
+// SetOwnAvailability drains or activates this node.
+func (c *Client) SetOwnAvailability(ctx context.Context, a overlay.Availability) (overlay.Node, error) {
+	return ownAvailability.Ask(ctx, c.callClient(), calls.To{}, overlay.AvailabilityRequest{Availability: a})
+}
+
 // ManagerReady tells the leader that this manager is running Raft.
 func (c *Client) ManagerReady(ctx context.Context, r Ready) error {
 	_, err := managerReady.Ask(ctx, c.callClient(), calls.To{}, r)

@@ -26,6 +26,8 @@ type Inspector interface {
 	Flows(context.Context, flows.Query) (flows.Report, error)
 	// AwaitPolicy waits until the node has tried to install a policy.
 	AwaitPolicy(context.Context, PolicyQuery) (PolicyOutcome, error)
+	// Maintenance returns the progress of the node's drain or activation.
+	Maintenance(context.Context) (overlay.Maintenance, error)
 }
 
 // PolicyQuery names a version of a network's policy, which may be its removal.
@@ -52,12 +54,15 @@ var (
 		"Returns the node's flow logs.", calls.With(Inspector.Flows))
 	nodePolicy = calls.On(calls.Operator, calls.Here, "POST /v1/node/policy", // older nodes lack it
 		"Waits until the node has tried to install a policy.", calls.With(Inspector.AwaitPolicy))
+	nodeMaintenance = calls.On(calls.Operator, calls.Here, "GET /v1/node/maintenance", // level 11
+		"Returns the progress of the node's drain or activation.", calls.List(Inspector.Maintenance))
 )
 
 // inspectionRoutes returns the routes with which nodes inspect each other.
 func inspectionRoutes(node Inspector) []calls.Served {
 	return []calls.Served{
 		doctor.By(node), traceEnd.By(node), nodeTraffic.By(node), nodeFlows.By(node), nodePolicy.By(node),
+		nodeMaintenance.By(node),
 	}
 }
 
@@ -101,6 +106,10 @@ func (r remoteInspector) Flows(ctx context.Context, q flows.Query) (flows.Report
 
 func (r remoteInspector) AwaitPolicy(ctx context.Context, q PolicyQuery) (PolicyOutcome, error) {
 	return inspect(ctx, r, nodePolicy, q)
+}
+
+func (r remoteInspector) Maintenance(ctx context.Context) (overlay.Maintenance, error) {
+	return inspect(ctx, r, nodeMaintenance, calls.None{})
 }
 
 // inspect makes a call within ReadTimeout, and translates errors for the operator.

@@ -31,6 +31,8 @@ var (
 		})
 	updateSelf = calls.On(calls.Member, calls.Leader, "PATCH /v1/self",
 		"Changes the node's addresses.", calls.With(Backend.UpdateSelf))
+	ownAvailability = calls.On(calls.Member, calls.Leader, "POST /v1/self/availability", // level 11
+		"Drains the node, or undoes its own drain.", calls.With(Backend.SetOwnAvailability))
 	release = calls.On(calls.Member, calls.Leader, "POST /v1/release",
 		"Releases addresses from the node's lease.", calls.With(Backend.Release))
 	managerReady = calls.On(calls.Operator, calls.Leader, "POST /v1/manager-ready",
@@ -63,7 +65,8 @@ var (
 // managerRoutes returns the routes that managers serve. All others are rejected.
 func managerRoutes(b Backend) []calls.Served {
 	return append(calls.Of(b), join.By(b), terms.By(b), tokenRole.By(b), grant.By(b), renew.By(b), leave.By(b),
-		updateSelf.By(b), release.By(b), managerReady.By(b), lostLog.By(b), history.By(b), learn.By(b))
+		updateSelf.By(b), release.By(b), managerReady.By(b), lostLog.By(b), history.By(b), learn.By(b),
+		ownAvailability.By(b))
 }
 
 // nodeRoutes returns the routes that every node serves to managers.

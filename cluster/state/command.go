@@ -34,6 +34,7 @@ var commands = []commandKind{
 	{"join", Join{}, nodeResult, firstLevel, ""},
 	{"set-role", SetRole{}, nodeResult, firstLevel, ""},
 	{"set-availability", SetAvailability{}, nodeResult, firstLevel, ""},
+	{"set-own-availability", SetOwnAvailability{}, nodeResult, overlay.OwnAvailabilityLevel, overlay.SettingOwnAvailability},
 	{"update-node", UpdateNode{}, nodeResult, firstLevel, ""},
 	{"remove-node", RemoveNode{}, removalResult, firstLevel, ""},
 	{"acknowledge-removal", Unfence{}, removalResult, releaseLevel, "freeing the addresses of a removed node"},

@@ -127,6 +127,7 @@ func sampleLog() []Command {
 		CreateEgressIP{sampleEgressIP("green", "out", "192.0.2.50")},
 		CreateEgressIP{sampleEgressIP("green", "old", "192.0.2.51")},
 		RemoveEgressIP{"old"},
+		SetOwnAvailability{nid("w1"), overlay.Drain},
 		RemoveNetwork{netID("red")}, // refused
 	}
 }

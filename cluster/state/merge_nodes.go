@@ -87,6 +87,7 @@ func (m *merger) removedSince(id overlay.NodeID) bool {
 // from the cluster, so roles change only if an operator has asked for the recovery.
 func (m *merger) withSettings(n overlay.Node, settings overlay.NodeSettings) overlay.Node {
 	n.Availability = cmp.Or(settings.Availability, overlay.Active)
+	n.SelfDrained = false // checkpoints do not say who drained it
 	n.Labels = settings.Labels
 	if m.unattended {
 		return n

@@ -138,7 +138,7 @@ func (t *tables) updateNode(id overlay.NodeID, index uint64, change func(*overla
 	if row.Role != old.Role {
 		t.markChanged(rowKey{kind: roleRow, node: id})
 	}
-	changed := row.Role != old.Role || row.Availability != old.Availability ||
+	changed := row.Role != old.Role || row.Availability != old.Availability || row.SelfDrained != old.SelfDrained ||
 		row.Control != old.Control || row.Gossip != old.Gossip || !maps.Equal(row.Labels, old.Labels)
 	if changed {
 		row.Index = index
@@ -199,7 +199,7 @@ func (c SetAvailability) apply(t *tables, index uint64) (ref, error) {
 	return t.updateNode(c.Node, index, func(n *overlay.Node) error {
 		switch c.Availability {
 		case overlay.Active, overlay.Pause, overlay.Drain:
-			n.Availability = c.Availability
+			n.Availability, n.SelfDrained = c.Availability, false
 			return nil
 		}
 		return overlay.Errorf(overlay.Invalid,

@@ -16,7 +16,7 @@ const (
 var stateColors = map[string]color{
 	"ready": green, "healthy": green, "active": green, "alive": green, "ok": green,
 	"unknown": yellow, "starting": yellow, "leaving": yellow, "draining": yellow, "drain": yellow,
-	"pause": yellow, "suspect": yellow, "warning": yellow,
+	"pause": yellow, "joining": yellow, "suspect": yellow, "warning": yellow,
 	"down": red, "failed": red, "unhealthy": red, "unreachable": red, "problem": red,
 }
 

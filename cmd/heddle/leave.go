@@ -2,9 +2,11 @@ package main
 
 import (
 	"context"
+	"slices"
 
 	"github.com/spf13/cobra"
 
+	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
@@ -14,18 +16,37 @@ func leaveCmd(c *cli) *cobra.Command {
 		Use: "leave", Short: "Leave the cluster", Args: noArgs,
 		Long: `Remove this node from its cluster, release its address leases and tear down its
 networks. A manager is demoted first. The last manager, or a node with attached
-workloads, can leave only with --force.`,
+workloads, can leave only with --force.
+
+The cluster's networks are also removed from Docker on this host. Containers that
+still use one are disconnected from it, and keep running.`,
 	}
 	cmd.Flags().BoolVarP(&r.Force, "force", "f", false,
 		"leave even if workloads are attached, no manager is reachable, or this is the last manager")
 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		before, _ := query(c, cmd, (*local.Client).Copy) // fails on a node that was removed
 		err := c.perform(cmd, func(ctx context.Context, cl *local.Client) error { return cl.Leave(ctx, r) })
 		if err != nil {
 			return err
 		}
 		c.printf("This node has left the cluster.\n")
+
+		c.removeDockerNetworks(cmd)
+		c.noteTwoManagersAmong(slices.DeleteFunc(before.Nodes, func(n overlay.NodeRow) bool { return n.Self }))
 		return nil
 	}
 	return cmd
+}
+
+// removeDockerNetworks removes the networks of the former cluster from Docker. A failure is only a
+// warning, because the node has left.
+func (c *cli) removeDockerNetworks(cmd *cobra.Command) {
+	done, err := send(c, cmd, (*local.Client).CleanUpDocker, overlay.DockerCleanupRequest{Force: true})
+	c.warnEach(done.Warnings)
+
+	isOlderDaemon := overlay.KindOf(err) == overlay.NotFound
+	if err != nil && !isOlderDaemon {
+		c.note("warning: Docker may still have the cluster's networks: %v", err)
+	}
 }

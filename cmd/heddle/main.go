@@ -113,7 +113,7 @@ func (c *cli) root() *cobra.Command {
 	addHelpGroup(root, "workload", "Workload Commands:",
 		attachCmd(c), detachCmd(c), runCmd(c), endpointCmd(c), deviceCmd(c))
 	addHelpGroup(root, "runtime", "Container Runtime Commands:",
-		cniCmd(c), podmanCmd(c), swarmCmd(c))
+		cniCmd(c), dockerCmd(c), podmanCmd(c), swarmCmd(c))
 	addHelpGroup(root, "troubleshooting", "Monitoring and Troubleshooting Commands:",
 		statusCmd(c), doctorCmd(c), traceCmd(c), flowsCmd(c), resolveCmd(c), eventsCmd(c), dashboardCmd(c),
 		supportBundleCmd(c))

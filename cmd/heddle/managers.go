@@ -11,10 +11,12 @@ import (
 // failure of either one blocks all changes.
 func (c *cli) noteTwoManagers(cmd *cobra.Command) {
 	rows, err := query(c, cmd, (*local.Client).Nodes)
-	if err != nil {
-		return
+	if err == nil {
+		c.noteTwoManagersAmong(rows)
 	}
+}
 
+func (c *cli) noteTwoManagersAmong(rows []overlay.NodeRow) {
 	managers := 0
 	for _, r := range rows {
 		if r.Role == overlay.Manager {

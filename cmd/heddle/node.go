@@ -28,7 +28,7 @@ func nodeCmd(c *cli) *cobra.Command {
 	return group("node", "Manage nodes", ls, inspect,
 		nodeRoleCmd(c, "promote", "Promote workers to managers", overlay.Manager),
 		nodeRoleCmd(c, "demote", "Demote managers to workers", overlay.Worker),
-		nodeUpdateCmd(c), nodeRmCmd(c))
+		nodeDrainCmd(c), nodeActivateCmd(c), nodeUpdateCmd(c), nodeRmCmd(c))
 }
 
 func nodeLsCmd(c *cli) *cobra.Command {
@@ -103,7 +103,8 @@ Use labels to select nodes, as in "heddle node ls --filter label=rack=a4".
 
 With --availability pause, no new workloads can be attached on the node. With
 drain, its endpoints are also removed from DNS and from load balancing. Neither
-detaches running workloads.
+detaches running workloads. To also wait for the effect, use "heddle node drain"
+and "heddle node activate".
 
 A node detects changes to its host's addresses automatically. If it cannot, for
 example behind NAT, run this command on that node with --advertise-addr. If all
@@ -168,9 +169,16 @@ and its addresses are given to other nodes. To remove a node that is up, run
 		"remove a node even if it is up, or if not all other nodes have learned of its removal")
 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		return c.removeEach(cmd, args, func(cl *local.Client, ctx context.Context, ref string) error {
-			return cl.RemoveNode(ctx, ref, force)
+		removed := false
+		err := c.removeEach(cmd, args, func(cl *local.Client, ctx context.Context, ref string) error {
+			err := cl.RemoveNode(ctx, ref, force)
+			removed = removed || err == nil
+			return err
 		})
+		if removed {
+			c.noteTwoManagers(cmd)
+		}
+		return err
 	}
 	return cmd
 }

@@ -14,6 +14,7 @@ clean() {
 		kill -0 "$daemon" 2>/dev/null || return 0 # the daemon cannot run here, so there is nothing to clean up
 		sleep 0.2
 	done
+	"$program" docker uninstall --force >/dev/null || true
 	for workload in $("$program" status --format '{{range .Endpoints}}{{.Name}} {{end}}'); do
 		"$program" detach --grace 0s "$workload" >/dev/null || true
 	done

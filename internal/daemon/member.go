@@ -48,6 +48,7 @@ type member struct {
 
 	floating *floatingip.Keeper
 	record   *nodeRecord
+	drained  drainClock
 	tasks    tasks
 
 	trustCache  atomic.Pointer[trustCache]
@@ -324,7 +325,10 @@ func (m *member) watchState(ctx context.Context) error {
 			_ = g.AddRemoval(removal) // gossip counts failures
 		}
 		m.paths.StateChanged()
-		m.relay.Update(overlay.Relays(state.Nodes))
+		relays := overlay.Relays(state.Nodes)
+		m.relay.Update(relays)
+		m.relay.SetDrained(drainedRelays(relays, state.Nodes))
+		m.drained.observe(state.Nodes[m.nodeID()].Availability)
 
 		var retry <-chan time.Time
 		if !m.role.sync(ctx) || !m.role.syncAutolock() {

@@ -71,6 +71,7 @@ type Node struct {
 	links   [len(alpns)][]*link // by channel, in the order of the relays
 	server  *server             // nil unless this node is a relay
 	clients map[sessionKey]*session
+	drained []overlay.NodeID // relays that are the last resort
 	closed  bool
 }
 
@@ -105,6 +106,14 @@ func (n *Node) Update(relays []overlay.NodeID) {
 			s.close()
 		}
 	}
+}
+
+// SetDrained sets the relays that may be about to stop. They carry traffic for other nodes only if no
+// other relay works.
+func (n *Node) SetDrained(relays []overlay.NodeID) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.drained = relays
 }
 
 // updateLinks starts and stops a channel's links to match relays, and returns the resulting ones.

@@ -284,6 +284,27 @@ func TestFailover(t *testing.T) {
 	}
 }
 
+func TestDrainedRelayIsTheLastResort(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		drained, _ := c.nodes[home].Via(office, WireGuard0)
+		c.nodes[home].SetDrained([]overlay.NodeID{drained})
+		other, _ := c.nodes[home].Via(office, WireGuard0)
+		if other == drained || !c.delivers(home, office, WireGuard0) {
+			t.Fatalf("traffic uses relay %s after %s was drained, or is lost", other, drained)
+		}
+		if via, _ := c.nodes[home].Via(drained, WireGuard0); via != drained {
+			t.Errorf("traffic for the drained relay itself uses %s", via)
+		}
+
+		c.cut(home, other, true)
+		time.Sleep(time.Minute)
+		if !c.delivers(home, office, WireGuard0) {
+			t.Error("the drained relay is not used although no other works")
+		}
+	})
+}
+
 func TestRemovedNodeIsRefused(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		c := newTestCluster(t)

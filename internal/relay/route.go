@@ -24,7 +24,11 @@ func (n *Node) route(to rawID, ch channel, skip []*session) (best *session, dire
 		if !s.isOpen() || slices.Contains(skip, s) {
 			return
 		}
-		if cost := s.cost(to); best == nil || cost < lowestCost {
+		cost := s.cost(to)
+		if s.peer != to && slices.Contains(n.drained, s.id) {
+			cost = max(cost, costDrained)
+		}
+		if best == nil || cost < lowestCost {
 			best, lowestCost = s, cost
 		}
 	}
@@ -47,6 +51,7 @@ const (
 	costOneHop    time.Duration = 0
 	costTwoHops   time.Duration = 1
 	costUnsettled time.Duration = 2
+	costDrained   time.Duration = 3
 	costStale                   = 2 * avoidFor
 )
 

@@ -243,6 +243,7 @@ func (st *state) checkAttach(n *network, r overlay.AttachRequest, t target) (old
 		return nil, err
 	}
 	if old == nil || old.isLost() {
+		check.Returning = old != nil && old.Container.ID != "" && old.Container == r.Container
 		return old, firstError(check.CheckNew(), checkRuntimeReplacement(old, n, r))
 	}
 

@@ -62,25 +62,26 @@ func TestAttachWaitsForResolver(t *testing.T) {
 	})
 }
 
-// A drained node's workloads are omitted from DNS but can still send queries.
-func TestDrainedNodeIsOmittedFromDNS(t *testing.T) {
-	env := newFakeEnv()
-	a, _ := start(t, env)
-	attach(t, a, "first")
-	env.mu.Lock()
-	f := *env.cluster
-	f.Revision++
-	f.Nodes = map[overlay.NodeID]overlay.Node{self: {ID: self, Name: "node-a", Availability: overlay.Drain}, other: f.Nodes[other]}
-	env.cluster = &f
-	env.mu.Unlock()
-	env.clusterCh <- struct{}{}
-	_, err := a.Resolve(t.Context(), overlay.ResolveRequest{Name: "first", Network: "blue"})
-	for overlay.KindOf(err) != overlay.Unavailable || err == nil { // until the loop has seen the new state
-		_, err = a.Resolve(t.Context(), overlay.ResolveRequest{Name: "first", Network: "blue"})
-	}
-	if got := env.lookup("first"); got != "[] true" || !strings.Contains(err.Error(), "is active") {
-		t.Errorf("lookup of first = %s, Resolve error %v; want a known name with no address", got, err)
-	}
+// A drained node's workloads are in DNS only if their name has no other address.
+func TestDrainedNodeKeepsItsLastAnswers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		env := newFakeEnv()
+		a, stop := start(t, env)
+		defer stop()
+		attach(t, a, "first")
+		before := env.lookup("first")
+		env.set(func() {
+			f := *env.cluster
+			f.Revision++
+			f.Nodes = map[overlay.NodeID]overlay.Node{self: {ID: self, Name: "node-a", Availability: overlay.Drain}, other: f.Nodes[other]}
+			env.cluster = &f
+		})
+		env.clusterCh <- struct{}{}
+		synctest.Wait()
+		if got := env.lookup("first"); got != before || got == "[] true" {
+			t.Errorf("lookup of first = %s, want %s", got, before)
+		}
+	})
 }
 
 func TestResolve(t *testing.T) {

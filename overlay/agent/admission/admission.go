@@ -53,6 +53,7 @@ type Attach struct {
 	Location  Location
 	NodeName  string
 	Node      overlay.Node
+	Returning bool           // a restarted container gets its lost endpoint back
 	Neighbors []Neighbor     // includes the workload's endpoints in other networks
 	Routes    []netip.Prefix // the host's routes, if the host itself is to be attached
 	Links     []string       // the host's interfaces, if a tap is to be created

@@ -147,7 +147,12 @@ func checkAllowance(a Attach) error {
 	return nil
 }
 
-func checkAvailability(a Attach) error { return CheckAvailability(a.Node, *a.Network) }
+func checkAvailability(a Attach) error {
+	if a.Returning { // its endpoint is not new, and would expire during a long drain
+		return nil
+	}
+	return CheckAvailability(a.Node, *a.Network)
+}
 
 // CheckAvailability rejects new endpoints in a cluster network if the node is paused or drained.
 func CheckAvailability(node overlay.Node, n overlay.Network) error {

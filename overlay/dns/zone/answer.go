@@ -15,6 +15,7 @@ const (
 	rankSuspended      // its node does not respond, but it may well be running
 	rankNotReady       // its engine reports that it is starting or unhealthy
 	rankStopping       // its engine has told it to stop
+	rankDrained        // its node is drained
 )
 
 // engineRank returns the rank that follows from a workload's health. heddle's own checks do not count.

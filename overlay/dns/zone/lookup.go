@@ -83,8 +83,8 @@ func (c *Client) search(name string, try func(z *Zone, name string) (found bool)
 // without Domain. A known name may have no addresses.
 //
 // A service resolves to its VIPs, or else to its active backends; "tasks.SERVICE" always resolves
-// to the backends. Other names match workload names and aliases. Workloads on suspended nodes, and
-// containers that are not ready or are stopping, are omitted only if the name has better ones.
+// to the backends. Other names match workload names and aliases. Workloads on suspended or drained nodes,
+// and containers that are not ready or are stopping, are omitted only if the name has better ones.
 func (c *Client) Addrs(name string) (ips []netip.Addr, known bool) {
 	c.search(name, func(z *Zone, name string) bool {
 		var exists bool
@@ -142,12 +142,12 @@ func (c *Client) workloadAddrs(z *Zone, name string) (ips []netip.Addr, known bo
 	var best answer
 	for r := range z.recordsNamed(name) {
 		known = true
-		if c.table.excluded[r.Owner] {
-			continue
-		}
 		rank := engineRank(overlay.SplitHealth(r.Health))
 		if c.table.suspended[r.Owner] {
 			rank = max(rank, rankSuspended)
+		}
+		if c.table.excluded[r.Owner] {
+			rank = rankDrained
 		}
 		best.add(rank, r.IPs)
 	}
@@ -155,12 +155,15 @@ func (c *Client) workloadAddrs(z *Zone, name string) (ips []netip.Addr, known bo
 }
 
 // backendAddrs returns the addresses of a service's active backends or, if there are none, of the
-// containers that are not ready or are stopping.
+// containers that are not ready or are stopping, or else of the backends on drained nodes.
 func backendAddrs(s *services.Service) []netip.Addr {
 	var best answer
 	for _, b := range s.Backends {
 		rank := engineRank(string(b.Reason), b.Detail)
-		if b.Active || rank != rankReady && b.Reason != services.Draining {
+		if b.Reason == services.Draining {
+			rank = rankDrained
+		}
+		if b.Active || rank != rankReady {
 			best.add(rank, b.IPs)
 		}
 	}

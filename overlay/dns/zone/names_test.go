@@ -60,6 +60,7 @@ func testInput() Input {
 		claim("05", "d4", "dead", ips("10.1.0.13")),
 		claim("06", "b2", "left", ips("10.1.0.14")),
 		claim("07", "b2", "both", ips("10.1.0.15")),
+		claim("08", "d4", "dup", ips("10.1.0.16")),
 	}
 	b.Claims[5].Record.Health = overlay.HealthLeaving
 	b.Services = []*services.Service{
@@ -106,9 +107,9 @@ func TestForwardLookup(t *testing.T) {
 		{"itself", "here", "10.1.0.5 fd00::5", true, here},
 		{"itself in the other network", "here.red", "10.2.0.5", true, here},
 		{"a stale claim of this node", "stale", "", false, here},
-		{"two workloads with one name", "dup", "10.1.0.11 10.1.0.12", true, here},
-		{"on an excluded node", "dead", "10.2.0.17", true, here},
-		{"the same in its network", "dead.blue", "", true, here},
+		{"two workloads with one name, and a third on a drained node", "dup", "10.1.0.11 10.1.0.12", true, here},
+		{"only on a drained node", "dead", "10.1.0.13", true, here},
+		{"the same in its network", "dead.blue", "10.1.0.13", true, here},
 		{"a workload that is detaching", "left", "", false, here},
 		{"in both networks", "both", "10.1.0.15", true, here},
 		{"in both networks, for a client in one", "both", "10.2.0.15", true, redOnly},

@@ -27,7 +27,7 @@ type Input struct {
 	Self     overlay.NodeID
 	Networks []Network
 	Local    []Endpoint
-	// Excluded holds the nodes whose endpoints are omitted from DNS because they are draining.
+	// Excluded holds the drained nodes. Their endpoints are omitted if a name has others.
 	Excluded map[overlay.NodeID]bool
 	// Suspended holds the nodes whose daemons do not respond. Their endpoints are the last resort.
 	Suspended map[overlay.NodeID]bool

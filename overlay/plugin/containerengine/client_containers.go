@@ -22,7 +22,8 @@ type Container struct {
 	Mode      string // network mode, such as "host" or "none"; set only by Client.Container
 	// DNS lists the servers given with --dns. Only Client.Container sets it.
 	DNS []string
-	// Failure is the error from the last start of an exited container that has a restart policy.
+	// Failure is the error from the last start of a stopped container that has a restart policy. One
+	// that has never run counts only if Compose created it, because it may replace one that was running.
 	Failure  string
 	Labels   map[string]string
 	Networks []NetworkAttachment
@@ -141,7 +142,9 @@ func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
 		StopTimeout: stopTimeout(details.Config.StopTimeout),
 	}
 	restart := details.HostConfig.RestartPolicy.Name
-	if details.State.Status == "exited" && restart != "" && restart != "no" {
+	isFromCompose := details.Config.Labels["com.docker.compose.service"] != ""
+	shouldRun := details.State.Status == "exited" || details.State.Status == "created" && isFromCompose
+	if shouldRun && restart != "" && restart != "no" {
 		container.Failure = details.State.Error
 	}
 	return container, err

@@ -45,6 +45,8 @@ type Networks interface {
 	UpdateNetwork(context.Context, overlay.NetworkID, overlay.NetworkUpdate) (map[string]string, error)
 	// Self returns this node's ID and name, which are empty outside a cluster.
 	Self() (overlay.NodeID, string)
+	// Availability returns this node's availability, which is active outside a cluster.
+	Availability() overlay.Availability
 }
 
 // Workloads provides access to this node's workloads.
@@ -76,6 +78,7 @@ type Follower struct {
 	networkLoop  *syncLoop
 	workloadLoop *syncLoop
 	usageLoop    *syncLoop
+	restartLoop  *syncLoop
 	stateChanged wake.Signal // the cluster state has changed
 
 	lastDestroy atomic.Pointer[time.Time] // when the engine last reported a removal
@@ -84,6 +87,11 @@ type Follower struct {
 
 	lifecycles    lifecycles
 	followsPodman atomic.Bool // the engine is running, and is Podman
+
+	restartFailures sync.Map // IDs of the containers that heddle failed to restart
+
+	networksMu sync.Mutex // held while the engine's networks are changed
+	withdrawn  bool       // the engine must not get networks any more; guarded by networksMu
 
 	mirrors     map[overlay.NetworkID]mirror // owned by networkLoop
 	endpoints   map[string]endpointInfo      // by Docker endpoint ID; owned by workloadLoop
@@ -101,6 +109,7 @@ func NewFollower(socket string, networks Networks, workloads Workloads, log *slo
 		networkLoop:  newSyncLoop(),
 		workloadLoop: newSyncLoop(),
 		usageLoop:    newSyncLoop(),
+		restartLoop:  newSyncLoop(),
 		stateChanged: wake.New(),
 		mirrors:      map[overlay.NetworkID]mirror{},
 		endpoints:    map[string]endpointInfo{},
@@ -126,6 +135,9 @@ func (f *Follower) watchNetworks(ctx context.Context) {
 		if !maps.Equal(previous.policies, current.policies) {
 			f.workloadLoop.changed.Send()
 		}
+		if previous.availability != current.availability {
+			f.restartLoop.changed.Send()
+		}
 		previous = current
 
 		select {
@@ -141,6 +153,8 @@ type networkSummary struct {
 	names    map[overlay.NetworkID]string
 	users    map[overlay.NetworkID]int // number of hosts that use a network created through Docker
 	policies map[overlay.NetworkID]overlay.PolicyVersion
+
+	availability overlay.Availability // of this node
 }
 
 func (f *Follower) summarizeNetworks() networkSummary {
@@ -148,6 +162,8 @@ func (f *Follower) summarizeNetworks() networkSummary {
 		names:    map[overlay.NetworkID]string{},
 		users:    map[overlay.NetworkID]int{},
 		policies: map[overlay.NetworkID]overlay.PolicyVersion{},
+
+		availability: f.networks.Availability(),
 	}
 	for id, n := range f.networks.Networks() {
 		s.names[id] = n.Name
@@ -163,7 +179,7 @@ func (f *Follower) summarizeNetworks() networkSummary {
 
 // Problems returns the current synchronization problems, one line each.
 func (f *Follower) Problems() []string {
-	return slices.Concat(f.networkLoop.currentProblems(), f.workloadLoop.currentProblems())
+	return slices.Concat(f.networkLoop.currentProblems(), f.workloadLoop.currentProblems(), f.restartLoop.currentProblems())
 }
 
 // Run follows the engine until ctx is done. It keeps reconnecting if the engine is absent or stops.
@@ -184,6 +200,7 @@ func (f *Follower) Run(ctx context.Context) {
 		failedBefore = failed
 		f.setProblems(f.networkLoop, problems)
 		f.setProblems(f.workloadLoop, nil)
+		f.setProblems(f.restartLoop, nil)
 
 		if errors.Is(err, ErrAbsent) {
 			f.awaitSocket(ctx)
@@ -259,6 +276,12 @@ func (f *Follower) startLoops(ctx context.Context, loops *sync.WaitGroup, v Vers
 	}
 
 	syncNetworks := func(ctx context.Context, report func(error)) {
+		f.networksMu.Lock()
+		defer f.networksMu.Unlock()
+		if f.withdrawn {
+			report(errWithdrawn)
+			return
+		}
 		f.syncNetworks(ctx, minor >= ipv6OnlyMinor, report)
 	}
 	syncWorkloads := func(ctx context.Context, report func(error)) {
@@ -269,7 +292,7 @@ func (f *Follower) startLoops(ctx context.Context, loops *sync.WaitGroup, v Vers
 	loops.Go(func() { f.runLoop(ctx, f.networkLoop, syncNetworks) })
 	loops.Go(func() { f.runLoop(ctx, f.usageLoop, f.recordUsage) })
 	loops.Go(func() { f.watchNetworks(ctx) })
-	loops.Go(func() { f.restartFailed(ctx) })
+	loops.Go(func() { f.runLoop(ctx, f.restartLoop, f.restartStranded) })
 	loops.Go(func() { f.runLoop(ctx, f.workloadLoop, syncWorkloads) })
 }
 
@@ -288,6 +311,12 @@ func (f *Follower) handleEvent(action string) {
 		f.usageLoop.changed.Send()
 	}
 	f.workloadLoop.changed.Send()
+
+	// An active node strands no containers, so events need not cause an inspection of all stopped ones.
+	isDrainedOrPaused := f.networks != nil && f.networks.Availability() != overlay.Active
+	if isDrainedOrPaused || len(f.restartLoop.currentProblems()) > 0 {
+		f.restartLoop.changed.Send()
+	}
 }
 
 func (f *Follower) versionWithTimeout(ctx context.Context) (Version, error) {

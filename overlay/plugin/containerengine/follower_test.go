@@ -134,6 +134,7 @@ type fakeNode struct {
 	endpoints     []overlay.Endpoint
 	reattachedPID int
 	detached      []string
+	availability  overlay.Availability
 }
 
 func (h *fakeNode) Networks() iter.Seq2[overlay.NetworkID, overlay.Network] {
@@ -375,7 +376,7 @@ func TestRestartFailedContainers(t *testing.T) {
 	defer d.serve(t, socket)()
 	f := NewFollower(socket, h, h, slog.New(slog.DiscardHandler))
 	defer f.Close()
-	f.restartFailed(t.Context())
+	f.restartStranded(t.Context(), func(error) {})
 	var started []string
 	for id, c := range d.containers {
 		if c["Is"] == "running" {

@@ -1,0 +1,23 @@
+package kernel
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/heddle-net/heddle/datapath/linux/conntrack"
+)
+
+// ForwardedConnections returns the number of open TCP connections to one of the floating IPs, or to
+// a port that the host forwards into one of the uplink prefixes.
+func (k *Kernel) ForwardedConnections(floating []netip.Addr, uplinks []netip.Prefix) (int, error) {
+	isUplink := func(a netip.Addr) bool {
+		return slices.ContainsFunc(uplinks, func(p netip.Prefix) bool { return p.Contains(a) })
+	}
+	return conntrack.CountOpen(func(f conntrack.Flow) bool {
+		if isUplink(f.Source.Addr()) {
+			return false // from a local workload, which stops with the host
+		}
+		isPublished := isUplink(f.Backend.Addr()) && !isUplink(f.Frontend.Addr)
+		return isPublished || slices.Contains(floating, f.Frontend.Addr)
+	})
+}

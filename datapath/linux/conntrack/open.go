@@ -1,0 +1,74 @@
+package conntrack
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/vishvananda/netlink/nl"
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath/linux/netlink"
+	"github.com/heddle-net/heddle/datapath/linux/sysctl"
+)
+
+// abandonedAfter is the silence after which a connection no longer counts as open. The entry of a
+// client that has vanished stays for five days.
+const abandonedAfter = 5 * time.Minute
+
+// CountOpen returns the number of open TCP connections in the host's namespace for which match
+// reports true.
+func CountOpen(match func(Flow) bool) (n int, err error) {
+	c, err := netlink.Dial(unix.NETLINK_NETFILTER)
+	if err != nil {
+		return 0, err
+	}
+	defer c.Close()
+
+	limits := tcpTimeouts{established: readTimeout("established"), unacknowledged: readTimeout("unacknowledged")}
+	dump := netlink.Request(subsystem|nl.IPCTNL_MSG_CT_GET, 0, netlink.Netfilter(unix.AF_UNSPEC, 0))
+	err = c.Dump(dump, func() { n = 0 }, func(m []byte) {
+		f, ok := parseFlow(m)
+		if ok && f.Frontend.Proto == "tcp" && match(f) && limits.isOpen(parseTCP(m)) {
+			n++
+		}
+	})
+	if err != nil {
+		return 0, fmt.Errorf("failed to list the host's conntrack entries: %w", err)
+	}
+	return n, nil
+}
+
+// parseTCP returns the state of a TCP entry, and the time until it expires.
+func parseTCP(m []byte) (state uint8, expiresIn time.Duration) {
+	attrs := m[netlink.NetfilterSize:]
+	info := netlink.Attribute(netlink.Attribute(attrs, nl.CTA_PROTOINFO), nl.CTA_PROTOINFO_TCP)
+	if v := netlink.Attribute(info, nl.CTA_PROTOINFO_TCP_STATE); len(v) == 1 {
+		state = v[0]
+	}
+	return state, time.Duration(netlink.BE32(netlink.Attribute(attrs, nl.CTA_TIMEOUT))) * time.Second
+}
+
+// tcpTimeouts are the lifetimes that a packet gives to an established connection's entry.
+type tcpTimeouts struct{ established, unacknowledged time.Duration }
+
+// readTimeout returns one of the kernel's TCP timeouts, or 0 if it is unknown.
+func readTimeout(name string) time.Duration {
+	text, _ := sysctl.Read("net/netfilter/nf_conntrack_tcp_timeout_" + name)
+	seconds, _ := strconv.Atoi(strings.TrimSpace(text))
+	return time.Duration(seconds) * time.Second
+}
+
+// isOpen reports whether a connection may still carry a request or its response. That includes one
+// that only one side has closed.
+func (t tcpTimeouts) isOpen(state uint8, expiresIn time.Duration) bool {
+	switch state {
+	case nl.TCP_CONNTRACK_FIN_WAIT, nl.TCP_CONNTRACK_CLOSE_WAIT:
+		return true
+	case nl.TCP_CONNTRACK_ESTABLISHED:
+		isSending := expiresIn <= t.unacknowledged
+		return isSending || t.established-expiresIn < abandonedAfter
+	}
+	return false
+}

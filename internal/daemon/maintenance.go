@@ -1,0 +1,225 @@
+//go:build linux
+
+package daemon
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/local"
+	"github.com/heddle-net/heddle/overlay/maintenance"
+	"github.com/heddle-net/heddle/overlay/plan"
+)
+
+var _ local.Maintainer = (*Daemon)(nil)
+
+// SetAvailability drains or activates a node.
+func (d *Daemon) SetAvailability(ctx context.Context, r overlay.AvailabilityRequest) (overlay.NodeRow, error) {
+	if r.Availability != overlay.Drain && r.Availability != overlay.Active {
+		return overlay.NodeRow{}, overlay.Errorf(overlay.Invalid,
+			"invalid availability %.16q; use drain or active", string(r.Availability))
+	}
+	m, err := d.membership.joined()
+	if err != nil {
+		return overlay.NodeRow{}, err
+	}
+	node, err := m.maintainedNode(r.Node)
+	if err != nil {
+		return node, err
+	}
+
+	if !node.Self || node.Role == overlay.Manager {
+		return d.router().UpdateNode(ctx, string(node.ID), overlay.NodeUpdate{Availability: r.Availability})
+	}
+	if err := d.requireLevel(overlay.OwnAvailabilityLevel, overlay.SettingOwnAvailability); err != nil {
+		return node, err
+	}
+	updated, err := m.client.SetOwnAvailability(ctx, r.Availability)
+	node.Availability = updated.Availability
+	return node, err
+}
+
+// maintainedNode returns the node that ref names, or this one if ref is empty. Only a manager may
+// name another node.
+func (m *member) maintainedNode(ref string) (overlay.NodeRow, error) {
+	self, isMember := m.self()
+	if !isMember {
+		return overlay.NodeRow{}, errRemoved
+	}
+
+	nodes := m.nodeRows()
+	node, err := overlay.Find("node", cmp.Or(ref, string(self.ID)), nodes,
+		func(r overlay.NodeRow) (id, name string) { return string(r.ID), r.Name })
+	if err == nil && !node.Self && self.Role != overlay.Manager {
+		err = overlay.Errorf(overlay.Denied,
+			"%s is a worker, and can drain or activate only itself; run this command on %s, or on a manager: %s",
+			self.Name, node.Name, managersAmong(nodes))
+	}
+	return node, err
+}
+
+// MaintenanceOf returns the progress of the drain or activation of the node that ref names.
+func (d *Daemon) MaintenanceOf(ctx context.Context, ref string) (overlay.Maintenance, error) {
+	m, err := d.membership.joined()
+	if err != nil {
+		return overlay.Maintenance{}, err
+	}
+	node, err := m.maintainedNode(ref)
+	if err != nil {
+		return overlay.Maintenance{}, err
+	}
+	return d.inspector(node.ID).Maintenance(ctx)
+}
+
+// Maintenance returns the progress of this node's drain or activation.
+func (d *Daemon) Maintenance(ctx context.Context) (progress overlay.Maintenance, err error) {
+	m := d.membership.current()
+	if m == nil {
+		return progress, errStarting
+	}
+	self, _ := m.self()
+	progress.Availability = self.Availability
+
+	// Ask the engines first: a container that they no longer wait for has its endpoints.
+	if self.Availability == overlay.Active {
+		for _, engine := range d.engines {
+			pending, warnings := engine.Starting(ctx)
+			progress.Pending = append(progress.Pending, pending...)
+			progress.Warnings = append(progress.Warnings, warnings...)
+		}
+	}
+
+	node, err := m.maintenanceView(ctx)
+	if err != nil {
+		return progress, err
+	}
+	if self.Availability != overlay.Drain {
+		progress.Pending = append(progress.Pending, node.Activation()...)
+		return progress, nil
+	}
+
+	load, err := m.load(node.Endpoints)
+	progress = node.Drain(load)
+	if err != nil {
+		progress.Warnings = append(progress.Warnings,
+			fmt.Sprintf("connections through published ports are not waited for: %s", oneLine(err)))
+	}
+	return progress, nil
+}
+
+// maintenanceView returns this node's view of its workloads and their replicas.
+func (m *member) maintenanceView(ctx context.Context) (maintenance.Node, error) {
+	endpoints, err := m.agent.Endpoints(ctx)
+	g := m.gossip.Load()
+	node := maintenance.Node{Self: m.nodeID(), Cluster: m.state(), Down: g.Down(), Endpoints: endpoints}
+
+	for id, z := range m.core.resolver.Zones() {
+		if z.Scope() == overlay.ScopeCluster {
+			node.Networks = append(node.Networks, maintenance.Network{
+				ID: id, Name: z.Name, Services: z.Services(), Claims: g.Claims(id), Partial: z.Partial,
+			})
+		}
+	}
+	slices.SortFunc(node.Networks, func(a, b maintenance.Network) int { return cmp.Compare(a.Name, b.Name) })
+	return node, err
+}
+
+// load returns the traffic that depends on this node. After an error, only Forwarded is missing.
+func (m *member) load(endpoints []overlay.Endpoint) (load maintenance.Load, err error) {
+	load = maintenance.Load{
+		DrainedFor:  m.drained.elapsed(),
+		FloatingIPs: m.floating.Active(),
+		Inbound:     m.core.inboundConnections(endpoints),
+	}
+
+	var floating []netip.Addr
+	for _, f := range m.state().Floating {
+		floating = append(floating, f.Address)
+	}
+	load.Forwarded, err = m.core.kernel.ForwardedConnections(floating, plan.UplinkPools())
+	return load, err
+}
+
+// inboundConnections counts, by workload, the TCP connections that the endpoints have accepted from
+// other hosts. Connections that workloads have opened, such as those of a database pool, never end
+// because of a drain.
+func (c *core) inboundConnections(endpoints []overlay.Endpoint) map[string]int {
+	workloads := map[string]string{} // by namespace
+	addrs := map[string][]netip.Addr{}
+	isLocal := map[netip.Addr]bool{}
+	for _, e := range endpoints {
+		if e.VM || e.Device != nil || e.Scope != overlay.ScopeCluster {
+			continue // the sockets are not visible, or other hosts cannot connect
+		}
+		workloads[e.Namespace] = e.Name
+		for _, p := range e.Addresses() {
+			addrs[e.Namespace] = append(addrs[e.Namespace], p.Addr())
+			isLocal[p.Addr()] = true
+		}
+	}
+
+	counts := map[string]int{}
+	for path, workload := range workloads {
+		// These fail if the workload has exited, which has ended its connections.
+		listening, _ := c.kernel.ServerPorts(datapath.NS{Path: path})
+		connections, _ := c.kernel.Connections(datapath.NS{Path: path})
+		for _, conn := range connections {
+			isAccepted := listening[conn.Local.Port()] && slices.Contains(addrs[path], conn.Local.Addr())
+			if isAccepted && !isLocal[conn.Peer.Addr()] {
+				counts[workload]++
+			}
+		}
+	}
+	return counts
+}
+
+// drainClock measures for how long this node has known that it is drained.
+type drainClock struct{ since atomic.Pointer[time.Time] }
+
+func (c *drainClock) observe(availability overlay.Availability) {
+	if availability == overlay.Drain {
+		c.since.CompareAndSwap(nil, new(time.Now()))
+	} else {
+		c.since.Store(nil)
+	}
+}
+
+func (c *drainClock) elapsed() time.Duration {
+	if since := c.since.Load(); since != nil {
+		return time.Since(*since)
+	}
+	return 0
+}
+
+// drainedRelays returns the relays that may be about to stop.
+func drainedRelays(relays []overlay.NodeID, nodes map[overlay.NodeID]overlay.Node) []overlay.NodeID {
+	return slices.DeleteFunc(slices.Clone(relays), func(id overlay.NodeID) bool {
+		return nodes[id].Availability != overlay.Drain
+	})
+}
+
+// Availability returns this node's availability. Outside a cluster, it is active.
+func (n dockerNode) Availability() overlay.Availability {
+	var self overlay.Node
+	if m := n.d.membership.current(); m != nil {
+		self, _ = m.self()
+	}
+	return cmp.Or(self.Availability, overlay.Active)
+}
+
+// CleanUpDocker removes heddle's networks from this host's Docker engine.
+func (d *Daemon) CleanUpDocker(ctx context.Context, r overlay.DockerCleanupRequest) (overlay.DockerCleanup, error) {
+	for _, engine := range d.engines {
+		if engine.Socket == d.core.cfg.DockerSocket {
+			return engine.CleanUp(ctx, r)
+		}
+	}
+	return overlay.DockerCleanup{}, nil
+}

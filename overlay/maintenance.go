@@ -1,0 +1,36 @@
+package overlay
+
+const (
+	// OwnAvailabilityLevel is the feature level that lets a worker drain and activate itself.
+	OwnAvailabilityLevel = 11
+	// SettingOwnAvailability names the operation in errors about OwnAvailabilityLevel.
+	SettingOwnAvailability = "draining or activating a worker from the worker itself"
+)
+
+// AvailabilityRequest drains or activates a node.
+type AvailabilityRequest struct {
+	Node         string       `json:"node,omitempty"` // name, ID or ID prefix; empty for this node
+	Availability Availability `json:"availability"`   // Drain or Active
+}
+
+// Maintenance is the progress of a node's drain or activation. That is complete when the node
+// reports the requested availability and nothing is pending.
+type Maintenance struct {
+	Availability Availability `json:"availability"`       // as the node itself knows it
+	Pending      []string     `json:"pending,omitempty"`  // what to wait for, such as "2 connections to web"
+	Warnings     []string     `json:"warnings,omitempty"` // what waiting does not resolve
+}
+
+// DockerCleanupRequest removes heddle's networks from this host's Docker engine.
+type DockerCleanupRequest struct {
+	// All includes the networks that still exist in heddle. They return when the daemon restarts.
+	All bool `json:"all,omitempty"`
+	// Force disconnects running containers. Without it, they make the request fail.
+	Force bool `json:"force,omitempty"`
+}
+
+// DockerCleanup is the result of a DockerCleanupRequest.
+type DockerCleanup struct {
+	Removed  []string `json:"removed,omitempty"`  // names of the networks
+	Warnings []string `json:"warnings,omitempty"` // the containers that have lost a network
+}

@@ -1,0 +1,47 @@
+package containerengine
+
+import (
+	"cmp"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plugin/docker"
+)
+
+func (h *fakeNode) Availability() overlay.Availability {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return cmp.Or(h.availability, overlay.Active)
+}
+
+// A container that a paused node has refused is reported until the node is active, and then started.
+func TestRefusedContainersStartOnActivation(t *testing.T) {
+	const refusal = "remote: node n1 does not accept new endpoints (availability pause)"
+	in := map[string]any{"Networks": map[string]any{"blue": map[string]string{"NetworkID": "id-blue"}}}
+	d := &fakeEngine{api: "1.41", events: make(chan string), containers: map[string]map[string]any{
+		"web":  {"Name": "web", "Is": "exited", "In": in, "Error": refusal, "Restart": "always"},
+		"job":  {"Name": "job", "Is": "exited", "In": in, "Error": refusal, "Restart": "no"},
+		"idle": {"Name": "idle", "Is": "exited", "In": in, "Restart": "always"},
+	}}
+	d.networks = map[string]map[string]any{"id-blue": {"Id": "id-blue", "Name": "blue", "Driver": Driver, "Options": map[string]any{docker.OptionID: blue}}}
+	h := &fakeNode{availability: overlay.Pause, cluster: map[overlay.NetworkID]overlay.Network{blue: ipv4Network(blue, "blue", "10.1.0.0/24")}}
+	socket := filepath.Join(t.TempDir(), "docker.sock")
+	defer d.serve(t, socket)()
+	f := follow(t, socket, h)
+
+	eventually(t, h, d, "a problem", func() bool {
+		return strings.Contains(strings.Join(f.Problems(), ""), "availability is pause (web)")
+	})
+	if pending, _ := f.Starting(t.Context()); strings.Join(pending, ", ") != "container web to start" {
+		t.Errorf("Starting = %q, want only web", pending)
+	}
+
+	h.mu.Lock()
+	h.availability = overlay.Active
+	h.mu.Unlock()
+	f.Wake()
+	eventually(t, h, d, "the restart", func() bool { return d.containers["web"]["Is"] == "running" && len(f.Problems()) == 0 })
+	eventually(t, h, d, "no other start", func() bool { return d.containers["job"]["Is"] == "exited" && d.containers["idle"]["Is"] == "exited" })
+}
