@@ -151,9 +151,9 @@ func (env deployEnv) awaitServedBy(path httpPath, backends ...string) {
 
 // startDownloads starts a request on each path that stays in progress until the returned function is
 // called, which checks that it completes.
-func (env deployEnv) startDownloads(paths ...httpPath) (finish func()) {
+func (env testEnv) startDownloads(paths ...httpPath) (finish func()) {
 	env.t.Helper()
-	downloads := httpLoad{env: env.testEnv}
+	downloads := httpLoad{env: env}
 	for _, path := range paths {
 		path.url += "/large"
 		downloads.clients = append(downloads.clients, env.startHTTPClient(path, "download"))
@@ -289,8 +289,8 @@ func (env deployEnv) changeStates() {
 	env.awaitBackend("first", containerPaused)
 }
 
-// A container of Podman is a backend only while it is healthy.
-func TestPodmanHealth(t *testing.T) {
+// A container of Podman is a backend only while it is healthy, and its last response arrives.
+func TestPodmanLifecycle(t *testing.T) {
 	t.Parallel()
 	env := startCluster(t, cluster.Config{Managers: 1})
 	h := env.Host(1)
@@ -314,5 +314,15 @@ func TestPodmanHealth(t *testing.T) {
 	env.awaitBackend("new", containerStarting)
 	env.sh(h, "podman exec new touch /ready && podman healthcheck run new")
 	env.awaitBackend("new", containerActive)
+
+	// This server exits as soon as it has written its only response.
+	env.writeFile(h, "/run/root/respond", `#!/bin/sh
+		while read -r line && [ ${#line} -gt 1 ]; do :; done
+		printf 'HTTP/1.0 200 OK\r\nContent-Length: 500000\r\n\r\n'; head -c 500000 /dev/zero`)
+	env.sh(h, "podman run -d --name once --network shop -v /run/root/respond:/respond busybox nc -l -p 80 -e /respond")
+	env.awaitPrints(h, "podman exec once netstat -ltn", ":80")
+	env.attach(h, "client", "shop")
+	finish := env.startDownloads(httpPath{h, "client", "http://once"})
+	finish()
 	env.sh(h, "podman rm -af -t 0")
 }

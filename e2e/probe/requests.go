@@ -77,7 +77,8 @@ func download(args []string) error {
 		}
 		return conn, conn.(*net.TCPConn).SetReadBuffer(64 << 10)
 	}
-	resp, err := (&http.Client{Transport: &http.Transport{DialContext: dial}}).Get(args[0])
+	client := http.Client{Transport: &http.Transport{DialContext: dial, ResponseHeaderTimeout: responseTimeout}}
+	resp, err := client.Get(args[0])
 	if err != nil {
 		return err
 	}

@@ -213,6 +213,9 @@ func TestFindings(t *testing.T) {
 			r.Workloads.Services[0] = Service{"shop", "blue", 0, []Backend{{"web", "n1", "ip netns exec web ", overlay.ProtoPort{Proto: "tcp", Port: 80}, "", "no answer"}}}
 		}, overlay.Problem, "services", "web on n1 does not accept connections (no answer)", "ip netns exec web PROGRAM"},
 		{"a service whose backends are elsewhere", func(r *Readings) { r.Workloads.Services[0].Working = 0 }, overlay.Problem, "services", "old on n2 is unhealthy", "heddle doctor   # on n2"},
+		{"an unhealthy container beside a working one", func(r *Readings) {
+			r.Workloads.Services[0].Failing[0].Detail = "container fails its health check"
+		}, overlay.Warning, "services", "does not use a backend: old on n2 is unhealthy (container fails its health check)", "docker inspect"},
 		{"a service whose node drains", func(r *Readings) { s := &r.Workloads.Services[0]; s.Working, s.Failing[0].Reason = 0, "draining" }, overlay.Problem, "services", "old on n2 is draining", "heddle node update --availability active n2"},
 		{"service without backends", func(r *Readings) { r.Workloads.Services[0] = Service{Name: "shop", Network: "blue"} }, overlay.Warning, "services", "has no backends", "heddle attach NAME --network blue --service shop"},
 
