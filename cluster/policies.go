@@ -105,11 +105,12 @@ func (ps *policies) checkPolicyFits(
 	ctx context.Context, v *state.View, n overlay.Network, p *overlay.NetworkPolicy,
 ) error {
 	nodes := allNodes(v)
-	if n.Policy != nil {
-		// The nodes were checked for the first policy, and an unreachable one must not block a revocation.
+	level, operation := p.Level()
+	if levelOf(n) >= level {
+		// The nodes were checked for an earlier policy, and an unreachable one must not block a revocation.
 		nodes = slices.DeleteFunc(nodes, ps.lacksRecord)
 	}
-	if err := ps.requireOn(ctx, nodes, overlay.NetworkPolicyLevel, overlay.SettingNetworkPolicy); err != nil {
+	if err := ps.requireOn(ctx, nodes, level, operation); err != nil {
 		return err
 	}
 
@@ -129,15 +130,18 @@ func (ps *policies) checkPolicyFits(
 
 // admitNode calls join, unless the joining node would ignore a network's policy.
 func (ps *policies) admitNode(name string, hello overlay.Hello, join func() error) error {
-	if hello.Level() >= overlay.NetworkPolicyLevel {
+	if hello.Level() >= overlay.ConditionsLevel {
 		return join()
 	}
 
 	ps.mu.RLock()
 	defer ps.mu.RUnlock()
-	hasPolicy := func(n overlay.Network) bool { return n.Policy != nil }
-	if slices.ContainsFunc(ps.state.View().Networks(), hasPolicy) {
-		return tooOldForPolicies(name, hello)
+	required := 0
+	for _, n := range ps.state.View().Networks() {
+		required = max(required, levelOf(n))
+	}
+	if hello.Level() < required {
+		return tooOldForPolicies(name, hello, required)
 	}
 	return join()
 }
@@ -145,17 +149,27 @@ func (ps *policies) admitNode(name string, hello overlay.Hello, join func() erro
 // checkEnforces returns an error if the network has a policy that the node would ignore. That
 // happens if the node was downgraded before the policy reached it.
 func (c *consensus) checkEnforces(n overlay.Network, node overlay.NodeID) error {
-	if n.Policy == nil {
+	record, ok := c.Observer.Record(node)
+	if !ok || record.Hello.Level() >= overlay.ConditionsLevel {
 		return nil
 	}
-	if record, ok := c.Observer.Record(node); ok && record.Hello.Level() < overlay.NetworkPolicyLevel {
-		return tooOldForPolicies(c.state.View().Nodes[node].Name, record.Hello)
+	if level := levelOf(n); record.Hello.Level() < level {
+		return tooOldForPolicies(c.state.View().Nodes[node].Name, record.Hello, level)
 	}
 	return nil
 }
 
-func tooOldForPolicies(name string, hello overlay.Hello) error {
+// levelOf returns the feature level that a network's policy needs on every node, or 0 if it has none.
+func levelOf(n overlay.Network) int {
+	if n.Policy == nil {
+		return 0
+	}
+	level, _ := n.Policy.Level()
+	return level
+}
+
+func tooOldForPolicies(name string, hello overlay.Hello, level int) error {
 	return overlay.Errorf(overlay.Unsupported,
 		"node %.63s (heddle %.40s) cannot enforce the cluster's network policies, which require feature level %d; upgrade heddle on it",
-		name, hello.Version, overlay.NetworkPolicyLevel)
+		name, hello.Version, level)
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 )
 
@@ -111,7 +112,8 @@ type Selector struct {
 	// Name is a tag, or a DNS name pattern. A pattern ends in PrivateSuffix if its rule allows private
 	// addresses.
 	Name   string
-	Prefix netip.Prefix // for SelectPrefix; masked
+	Prefix netip.Prefix       // if Kind.HasPrefix; masked
+	Except List[netip.Prefix] // the parts of Prefix that do not match; masked
 }
 
 // SelectorKind is the type of a Selector.
@@ -124,7 +126,15 @@ const (
 	SelectHost                 // routed traffic only
 	SelectOutside              // routed traffic only
 	SelectName                 // the outside addresses that the client has resolved; only in To
+
+	SelectHostPrefix    // the addresses in the prefix that SelectHost matches
+	SelectOutsidePrefix // the addresses in the prefix that SelectOutside matches
 )
+
+// HasPrefix reports whether selectors of the kind match by Prefix and Except.
+func (k SelectorKind) HasPrefix() bool {
+	return k == SelectPrefix || k == SelectHostPrefix || k == SelectOutsidePrefix
+}
 
 // ProtoPing is the Proto of a PortRange that matches ICMP and ICMPv6 echo requests.
 const ProtoPing = 1
@@ -155,7 +165,11 @@ func NewPolicy(s PolicySpec) Policy {
 			for _, sel := range end {
 				number(int(sel.Kind))
 				text(sel.Name)
-				b = append(sel.Prefix.AppendTo(b), ' ')
+				b = sel.Prefix.AppendTo(b)
+				if !sel.Except.IsEmpty() {
+					b = append(append(b, '!'), sel.Except.String()...)
+				}
+				b = append(b, ' ')
 			}
 		}
 		number(len(r.Ports))
@@ -191,6 +205,23 @@ func NewPolicy(s PolicySpec) Policy {
 
 // RulesDigest identifies the rules and the mode.
 func (p Policy) RulesDigest() string { return fmt.Sprintf("%x", p.rules[:8]) }
+
+// Supersedes reports whether p may deny a connection between members that previous allowed, because the
+// rules or the tags of a member differ.
+func (p Policy) Supersedes(previous Policy) bool {
+	if p.rules != previous.rules || p.all == previous.all {
+		return p.rules != previous.rules
+	}
+
+	tags := make(map[MAC][]string, len(previous.Members))
+	for _, m := range slices.Backward(previous.Members) { // the first with a MAC takes precedence
+		tags[m.MAC] = m.Tags
+	}
+	return slices.ContainsFunc(p.Members, func(m PolicyMember) bool {
+		before, existed := tags[m.MAC]
+		return existed && !slices.Equal(before, m.Tags)
+	})
+}
 
 func (p Policy) At() LinkKey   { return LinkKey{NS: p.NS} }
 func (p Policy) For() Owner    { return p.Owner }

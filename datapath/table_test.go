@@ -41,7 +41,7 @@ func checkFields[S any](t *testing.T, toTable func(S) Table) {
 // fillLeaves gives each slice one element, and sets the leaves for which set returns true.
 func fillLeaves(v reflect.Value, path string, set func(path string) bool) {
 	addr := netip.MustParseAddr("192.0.2.1")
-	for _, leaf := range []any{addr, netip.PrefixFrom(addr, 32), netip.AddrPortFrom(addr, 1), MAC{2}} {
+	for _, leaf := range []any{addr, netip.PrefixFrom(addr, 32), netip.AddrPortFrom(addr, 1), MAC{2}, ListOf(netip.PrefixFrom(addr, 32))} {
 		if v.Type() == reflect.TypeOf(leaf) {
 			if set(path) {
 				v.Set(reflect.ValueOf(leaf))

@@ -90,15 +90,18 @@ func (env testEnv) checkNothingLogged(network string, hosts ...*lab.Host) {
 	}
 }
 
-// A policy that denies everything is not a fault, and does not hide one.
+// A policy that denies all traffic between workloads is not a fault, and does not hide one.
 func TestDoctorUnderPolicy(t *testing.T) {
 	t.Parallel()
 	c := startTiers(t)
-	for _, policy := range []string{auditAll, denyAll} {
+	const onlyHostToDB = "[[allow]]\nfrom = 'host'\nto = 'tag:db'\nports = '8080/udp'\n"
+	for _, policy := range []string{auditAll, onlyHostToDB} {
 		c.applyPolicy("blue", policy, c.a, c.b)
 		c.awaitHealthy(c.a, "under "+policy)
 		c.awaitHealthy(c.b, "under "+policy)
 	}
+	c.applyPolicy("blue", denyAll, c.a, c.b)
+	c.awaitFinding(c.a, "network policy", "warning", "cuts off backends of service store")
 	c.awaitFinding(c.a, "port 4789/udp", "ok", "n2 are reachable")
 
 	undo := c.dropVXLAN(c.b)

@@ -30,6 +30,8 @@ type Endpoint struct {
 	Labels      map[string]string `json:"Labels,omitempty"`
 	// Tags omits those that the network's policy does not allow the endpoint's node to assign.
 	Tags []string `json:"Tags,omitempty"`
+	// IgnoredTags are those that Tags omits. They grant nothing, but still count for an exclusion.
+	IgnoredTags []string `json:"IgnoredTags,omitempty"`
 	// Allow lists additional addresses that it may use. It is set only on the endpoint's own node.
 	Allow     Allowance    `json:"Allow,omitzero"`
 	Container ContainerRef `json:"Container,omitzero"` // set only on its own node

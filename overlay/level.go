@@ -57,6 +57,10 @@ const (
 	// ApplyLevel added [Definitions], networks that are created with a policy, and the owners of floating
 	// IPs and egress IPs.
 	ApplyLevel = 11
+
+	// ConditionsLevel added policy selectors with several tags or with exclusions. Every node has to
+	// support it, because an older one cannot decode a cluster state that has them.
+	ConditionsLevel = 11
 )
 
 // baseLevel is the feature level that every build supports.

@@ -143,6 +143,11 @@ func (p *NetworkPolicy) Validate() error {
 	if destinations > MaxPolicyTests {
 		return Errorf(Invalid, "too many destinations in tests (%d); use at most %d", destinations, MaxPolicyTests)
 	}
+	if n := p.countConditions(); n > MaxPolicyConditions {
+		return Errorf(Invalid,
+			"too many conditions in selectors (%d); use at most %d, by listing several selectors in one rule",
+			n, MaxPolicyConditions)
+	}
 	if size := p.Size(); size > MaxPolicySize {
 		return Errorf(Invalid, "policy is too large (%d bytes as JSON, at most %d); use fewer rules or selectors",
 			size, MaxPolicySize)

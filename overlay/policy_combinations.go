@@ -15,11 +15,15 @@ const maxRangeWeight = 100
 
 // checkCombinations returns an error if the rules exceed MaxPolicyCombinations. A port range counts
 // as up to maxRangeWeight ports, and a CIDR counts once for each of the policy's CIDRs that it contains.
+// With an exclusion, outside and host count as a CIDR that contains all others.
 func (p *NetworkPolicy) checkCombinations() error {
 	weights := p.prefixWeights()
 	weigh := func(selectors []Selector) (n int64) {
 		for _, s := range selectors {
 			n += max(1, weights[s.Prefix])
+			if s.HasConditions() && (s.Kind == SelectOutside || s.Kind == SelectHost) {
+				n += int64(len(weights))
+			}
 		}
 		return min(n, MaxPolicyCombinations+1) // so that the product cannot overflow
 	}
@@ -40,10 +44,13 @@ func (p *NetworkPolicy) checkCombinations() error {
 // itself.
 func (p *NetworkPolicy) prefixWeights() map[netip.Prefix]int64 {
 	var prefixes []netip.Prefix
-	for _, r := range p.Allow {
-		for _, s := range slices.Concat(r.From, r.To) {
-			if s.Kind == SelectCIDR {
-				prefixes = append(prefixes, s.Prefix)
+	for s := range p.Selectors() {
+		if s.Kind == SelectCIDR {
+			prefixes = append(prefixes, s.Prefix)
+		}
+		for c := range s.Conditions() {
+			if c.Term.Kind == SelectCIDR {
+				prefixes = append(prefixes, c.Term.Prefix)
 			}
 		}
 	}

@@ -34,12 +34,16 @@ const (
 )
 
 // Selector matches one end of a connection. It is encoded as a string: "*", "tag:web", "host",
-// "outside", "192.0.2.0/24" or "dns:*.example.com".
+// "outside", "192.0.2.0/24" or "dns:*.example.com". Conditions may follow that first term, as in
+// "tag:web,tag:prod,!tag:canary" or "outside,!192.168.0.0/16". The fields describe only the first term;
+// see [Selector.Conditions].
 type Selector struct {
 	Kind SelectorKind
 	// Name is the tag, or the DNS name in lower case without a final dot, which may start with "*.".
 	Name   string
 	Prefix netip.Prefix // for SelectCIDR
+
+	conditions string // in canonical form; a string keeps Selector comparable
 }
 
 // dnsPattern is compiled on first use, because that would add a millisecond to every command.
@@ -49,6 +53,23 @@ var dnsPattern = sync.OnceValue(func() *regexp.Regexp {
 
 // ParseSelector parses a selector. An IP address is a CIDR that contains only that address.
 func ParseSelector(text string) (Selector, error) {
+	if strings.HasPrefix(text, "!") {
+		return Selector{}, errLeadingExclusion(text)
+	}
+	first, conditions, hasConditions := strings.Cut(text, ",")
+	if !hasConditions {
+		return parseTerm(text)
+	}
+
+	s, err := parseTerm(strings.TrimSpace(first))
+	if err != nil {
+		return Selector{}, err
+	}
+	return parseConditions(s, conditions)
+}
+
+// parseTerm parses a selector without conditions.
+func parseTerm(text string) (Selector, error) {
 	switch kind := SelectorKind(text); kind {
 	case SelectAny, SelectHost, SelectOutside:
 		return Selector{Kind: kind}, nil
@@ -123,6 +144,13 @@ func selectorHint(text string) string {
 }
 
 func (s Selector) String() string {
+	if s.HasConditions() {
+		return s.firstTerm() + "," + s.conditions
+	}
+	return s.firstTerm()
+}
+
+func (s Selector) firstTerm() string {
 	switch s.Kind {
 	case SelectTag, SelectDNS:
 		return string(s.Kind) + ":" + s.Name

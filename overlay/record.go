@@ -37,6 +37,8 @@ type Record struct {
 	Host bool `json:"host,omitempty"`
 	// Tags are as the owner assigned them. Builds before feature level 10 relay but ignore them.
 	Tags []string `json:"tags,omitempty"`
+	// IgnoredTags is not transmitted. A receiver moves those Tags here that the owner may not assign.
+	IgnoredTags []string `json:"-"`
 	// Device is set for a laptop or phone, which may be offline.
 	Device *Device `json:"device,omitempty"`
 	// Bandwidth is set for a virtual machine with limits, so that they follow it when it migrates.

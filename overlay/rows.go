@@ -151,6 +151,8 @@ type BackendRow struct {
 	Out    string    `json:",omitempty"`
 	Detail string    `json:",omitempty"` // details reported by the backend's node
 	Since  time.Time `json:",omitzero"`  // when Out, or an active backend's health, last changed
+	// CutOff is set if the network's policy allows no client to reach the backend on the service's ports.
+	CutOff bool `json:",omitempty"`
 
 	// Connections counts the connections and UDP flows that workloads on the responding node have
 	// opened to this backend through the virtual IP, since its rule there was last written. It

@@ -1,18 +1,13 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"strings"
 
-	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
-	"github.com/heddle-net/heddle/overlay/naming"
-	"github.com/heddle-net/heddle/overlay/plugin"
-	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
 func bandwidthFlags(fs *pflag.FlagSet, to *overlay.BandwidthUpdate) {
@@ -33,47 +28,6 @@ func formatLimit(l overlay.Limit) string {
 		return ""
 	}
 	return l.Rate.String()
-}
-
-func endpointUpdateCmd(c *cli) *cobra.Command {
-	var update overlay.BandwidthUpdate
-	var network string
-	cmd := &cobra.Command{
-		Use: "update NAME", Short: "Change the bandwidth limits of a workload on this node", Args: oneArg("NAME"),
-		Long: `Change the bandwidth limits of a running workload on this node. Its connections
-stay open. A direction that you omit keeps its limit.`,
-		Example: `  heddle endpoint update web --rate-in 50mbit --rate-out 10mbit
-  heddle endpoint update web --network blue --rate-out unlimited`,
-	}
-
-	bandwidthFlags(cmd.Flags(), &update)
-	trimmedFlag(cmd.Flags(), &network, "network", "network",
-		"change only the endpoint in this network, by name or ID (default: all of the workload's networks)", nonEmpty)
-
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if update == (overlay.BandwidthUpdate{}) {
-			return usagef(cmd, "endpoint update requires --rate-in or --rate-out")
-		}
-
-		var updated []overlay.Endpoint
-		err := c.onLocalWorkload(cmd, args[0], func(w naming.Workload) (err error) {
-			updated, err = callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) ([]overlay.Endpoint, error) {
-				return updateBandwidth(ctx, cl, w.Name, cmp.Or(network, string(w.Network)), update)
-			})
-			return err
-		})
-
-		for _, e := range updated {
-			c.printf("%s in %s: %s\n", e.Name, e.NetworkName, e.Bandwidth)
-			byRuntime := e.Labels[docker.LabelEndpoint] != "" || e.Labels[plugin.LabelContainer] != ""
-			if byRuntime {
-				c.note("warning: this change lasts until container %s restarts, because its runtime attached it to %s; to keep it, set the limits in the runtime too",
-					e.Name, e.NetworkName)
-			}
-		}
-		return err
-	}
-	return cmd
 }
 
 // updateBandwidth changes the limits of a local workload in one network, or in all if network is "".

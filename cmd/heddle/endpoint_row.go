@@ -32,6 +32,8 @@ type endpointRow struct {
 	Labels    map[string]string `json:",omitempty"`
 	Tags      []string          `json:",omitempty"`
 	Host      bool              `json:",omitempty"` // the workload is its node's host
+	// IgnoredTags are those that the policy does not let the endpoint's node assign.
+	IgnoredTags []string `json:",omitempty"`
 	// RateIn and RateOut are the bandwidth limits. They are set only on the endpoint's own node.
 	RateIn  string `json:",omitempty"`
 	RateOut string `json:",omitempty"`
@@ -132,6 +134,7 @@ func newEndpointRow(e overlay.Endpoint) endpointRow {
 		Tags:      e.Tags,
 		Host:      e.Host,
 
+		IgnoredTags:    e.IgnoredTags,
 		RateIn:         formatLimit(e.Bandwidth.In),
 		RateOut:        formatLimit(e.Bandwidth.Out),
 		BurstIn:        e.Bandwidth.In.Burst,

@@ -22,6 +22,7 @@ const (
 func flowsCmd(c *cli) *cobra.Command {
 	var f format
 	var follow bool
+	var since time.Time
 	var q flows.Query
 	cmd := &cobra.Command{
 		Use: "flows NETWORK", Short: "List the traffic that a network's policy allowed or denied", Args: oneArg("NETWORK"),
@@ -35,11 +36,15 @@ node keeps its most recent flows until its daemon stops, and reports how many it
 had to omit.
 
 On a manager, the list covers all nodes. On a worker, it covers only that node.`,
-		Example: "  heddle flows blue --denied --follow",
+		Example: `  heddle flows blue --denied --follow
+  heddle flows blue --since 10m`,
 	}
 
 	fs := cmd.Flags()
-	fs.BoolVar(&q.Denied, "denied", false, "show only flows that were denied, or would be in enforce mode")
+	fs.BoolVar(&q.Denied, "denied", false, "show only flows that were denied, or that the current rules would deny in enforce mode")
+	trimmedFlag(fs, &since, "since", "time",
+		"show only flows last seen since this `time`: a timestamp such as 2006-01-02T15:04:05, Unix seconds, or 10m for ten minutes ago",
+		func(option, s string) (time.Time, error) { return parseTime(c.now(), option, s) })
 	fs.BoolVar(&follow, "follow", false,
 		"keep printing flows until interrupted; an active flow is repeated every 10 seconds")
 	valueFlagP(fs, &f, "format", "f", "table|json|TEMPLATE",
@@ -50,7 +55,7 @@ On a manager, the list covers all nodes. On a worker, it covers only that node.`
 			return err
 		}
 		if follow {
-			return c.followFlows(cmd, f, q)
+			return c.followFlows(cmd, f, q, since)
 		}
 
 		report, err := send(c, cmd, (*local.Client).Flows, q)
@@ -58,6 +63,7 @@ On a manager, the list covers all nodes. On a worker, it covers only that node.`
 			return err
 		}
 		defer c.noteGaps(report, flows.Report{})
+		report.Flows = seenSince(report.Flows, since)
 		if !f.isDefault() {
 			return printRows(cmd, f, report.Flows)
 		}
@@ -80,6 +86,11 @@ var (
 	})
 )
 
+// seenSince deletes the flows that were last seen before a time.
+func seenSince(all []flows.Flow, since time.Time) []flows.Flow {
+	return slices.DeleteFunc(all, func(f flows.Flow) bool { return f.Last.Before(since) })
+}
+
 // noteGaps reports what a report lacks, unless the previous one lacked it too.
 func (c *cli) noteGaps(report, previous flows.Report) {
 	if report.Omitted > previous.Omitted {
@@ -99,7 +110,7 @@ func (c *cli) noteGaps(report, previous flows.Report) {
 }
 
 // followFlows prints flows as they are seen, until the command is interrupted.
-func (c *cli) followFlows(cmd *cobra.Command, f format, q flows.Query) error {
+func (c *cli) followFlows(cmd *cobra.Command, f format, q flows.Query, since time.Time) error {
 	ctx := cmd.Context()
 	client, err := c.target.daemon(ctx)
 	if err != nil {
@@ -120,7 +131,7 @@ func (c *cli) followFlows(cmd *cobra.Command, f format, q flows.Query) error {
 
 		now := c.now()
 		maps.DeleteFunc(printed, func(_ flows.Key, at time.Time) bool { return now.Sub(at) >= followRepeat })
-		for _, flow := range report.Flows {
+		for _, flow := range seenSince(report.Flows, since) {
 			if _, recent := printed[flow.Key()]; recent {
 				continue
 			}

@@ -61,3 +61,13 @@ func TestFlowsFollow(t *testing.T) {
 		t.Errorf("exit %d, stdout %q, stderr %q, requests %q", code, stdout, stderr, requests)
 	}
 }
+
+func TestFlowsSince(t *testing.T) {
+	d := startFake(t)
+	for since, want := range map[time.Time]string{epoch: "514\n0\n", epoch.Add(time.Second): ""} {
+		code, stdout, _ := d.exec(t.Context(), "", nil, "flows", "blue", "--since", since.Format(time.RFC3339), "--format", "{{.Port}}")
+		if code != 0 || stdout != want {
+			t.Errorf("since %s: exit %d, stdout %q, want %q", since, code, stdout, want)
+		}
+	}
+}

@@ -16,7 +16,7 @@ import (
 
 func policyCmd(c *cli) *cobra.Command {
 	return group("policy", "Manage network policies, which limit the connections of workloads",
-		policyApplyCmd(c), policyShowCmd(c), policyRmCmd(c), policyCheckCmd(c), policySuggestCmd(c))
+		policyApplyCmd(c), policyLsCmd(c), policyShowCmd(c), policyRmCmd(c), policyCheckCmd(c), policySuggestCmd(c))
 }
 
 func policyApplyCmd(c *cli) *cobra.Command {

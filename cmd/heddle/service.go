@@ -142,7 +142,7 @@ func servicePsCmd(c *cli) *cobra.Command {
 				}
 				return c.since(r.Since)
 			}),
-			text("DETAIL", func(r row) string { return cmp.Or(r.Detail, "-") }),
+			text("DETAIL", backendDetail),
 			text("CONNECTIONS", func(r row) string { return strconv.FormatUint(r.Connections, 10) }),
 		},
 		filters: map[string]matcher[row]{
@@ -183,6 +183,17 @@ func backendState(r overlay.BackendRow) string {
 		return terms.BackendState.Text(r.Out) + ", active"
 	}
 	return terms.BackendState.Text(r.Out)
+}
+
+func backendDetail(r overlay.BackendRow) string {
+	const cutOff = "cut off: no rule of the network's policy allows a client to reach it"
+	switch {
+	case !r.CutOff:
+		return cmp.Or(r.Detail, "-")
+	case r.Detail == "":
+		return cutOff
+	}
+	return r.Detail + "; " + cutOff
 }
 
 func serviceRmCmd(c *cli) *cobra.Command {

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/internal/wake"
 )
 
@@ -45,8 +46,9 @@ type worker struct {
 	nextTry          time.Time
 	nextRead         time.Time // of programs and maps
 	lastRepair       time.Time // by the reconciler
-	cachedRules      string    // the policies' rules that all cached verdicts are known to follow
 	reported, warned string    // the host's last reported Path, and its last logged fault
+
+	cachedPolicies []datapath.Policy // those that all cached verdicts are known to follow
 }
 
 // sawRepair reports whether the reconciler has repaired drift since the last call, in which case

@@ -3,7 +3,7 @@ package fastpath
 import (
 	"errors"
 	"fmt"
-	"strings"
+	"slices"
 
 	"github.com/cilium/ebpf"
 
@@ -58,23 +58,22 @@ func clsactEgress(c *rtnl.Conn, link int32, p program) (bool, error) {
 	return true, c.SetEgressFilter(link, p.FD())
 }
 
-// forgetStaleVerdicts empties the cache after the reconciler has changed the rules of a policy, so
-// that the change takes effect before the verdicts expire.
+// forgetStaleVerdicts empties the cache after the reconciler has changed the rules of a policy or
+// the tags of a member, so that the change takes effect before the verdicts expire.
 func (w *worker) forgetStaleVerdicts() {
 	want := w.reconciler.Wanted()
 	if want == nil || w.objects == nil {
 		return
 	}
 
-	var rules strings.Builder
-	for _, policy := range datapath.TablesOf[datapath.Policy](want) {
-		rules.WriteString(policy.RulesDigest())
-	}
-	if rules.String() == w.cachedRules {
+	policies := datapath.TablesOf[datapath.Policy](want)
+	keepsVerdicts := func(p, cached datapath.Policy) bool { return !p.Supersedes(cached) }
+	if slices.EqualFunc(policies, w.cachedPolicies, keepsVerdicts) {
+		w.cachedPolicies = policies
 		return
 	}
 	if s := w.reconciler.Status(); s.Applied == s.Set {
-		w.cachedRules = rules.String()
+		w.cachedPolicies = policies
 	}
 
 	const batch = 1024

@@ -34,6 +34,7 @@ type party struct {
 	node     int
 	endpoint plan.Endpoint
 	tags     []string
+	ignored  []string // tags that its node may not assign
 
 	noIngress bool // it backs no ingress port
 }
@@ -144,10 +145,11 @@ func (l *policyLab) config(node int) datapath.Config {
 	n := plan.Network{Network: l.network, Participants: policyNodes[:]}
 	for i, w := range l.workloads {
 		e, owner := w.endpoint, policyNodes[w.node]
-		if e.Tags = w.tags; w.node == node {
+		e.Tags, e.AttachedTags = w.tags, slices.Concat(w.tags, w.ignored)
+		if w.node == node {
 			v.Local = append(v.Local, e)
 		} else {
-			n.Remote = append(n.Remote, &overlay.Claim{Record: overlay.Record{Owner: owner, Endpoint: e.ID, MAC: e.MAC, IPs: e.IPs, Tags: e.Tags}})
+			n.Remote = append(n.Remote, &overlay.Claim{Record: overlay.Record{Owner: owner, Endpoint: e.ID, MAC: e.MAC, IPs: e.IPs, Tags: e.Tags, IgnoredTags: w.ignored}})
 		}
 		if w.noIngress {
 			continue
@@ -188,7 +190,8 @@ func (l *policyLab) apply(t *testing.T, p *overlay.NetworkPolicy) {
 	}
 }
 
-// allow returns a policy from rules of the form "FROM,… TO,… [PORT,…]".
+// allow returns a policy from rules of the form "FROM,… TO,… [PORT,…]". Within a selector, "+"
+// stands for the comma.
 func allow(t *testing.T, rules ...string) *overlay.NetworkPolicy {
 	t.Helper()
 	p := &overlay.NetworkPolicy{Mode: overlay.PolicyEnforce}
@@ -202,7 +205,7 @@ func allow(t *testing.T, rules ...string) *overlay.NetworkPolicy {
 					r.Ports = append(r.Ports, port)
 					continue
 				}
-				s, err := overlay.ParseSelector(word)
+				s, err := overlay.ParseSelector(strings.ReplaceAll(word, "+", ","))
 				must(t, err)
 				end := [...]*[]overlay.Selector{&r.From, &r.To}[i]
 				*end = append(*end, s)

@@ -24,19 +24,30 @@ type peer struct {
 	kind string
 	tags []string
 	addr netip.Addr
+
+	ignored []string // tags that only exclusions see
 }
 
 // referenceAllows evaluates the text of rules. It shares no code with the product.
 func referenceAllows(rules []string, from, to peer, proto string, port uint16) bool {
+	matches := func(term string, p peer) bool {
+		if prefix, err := netip.ParsePrefix(term); err == nil {
+			return prefix.Contains(p.addr)
+		}
+		if tag, isTag := strings.CutPrefix(term, "tag:"); isTag {
+			return slices.Contains(p.tags, tag)
+		}
+		return term == p.kind || term == "*" && p.kind == "workload"
+	}
 	selects := func(list string, p peer) bool {
-		return slices.ContainsFunc(strings.Split(list, ","), func(s string) bool {
-			if prefix, err := netip.ParsePrefix(s); err == nil {
-				return prefix.Contains(p.addr)
+		fails := func(term string) bool {
+			if excluded, ok := strings.CutPrefix(term, "!"); ok {
+				return matches(excluded, p) || matches(excluded, peer{tags: p.ignored})
 			}
-			if tag, isTag := strings.CutPrefix(s, "tag:"); isTag {
-				return slices.Contains(p.tags, tag)
-			}
-			return s == p.kind || s == "*" && p.kind == "workload"
+			return !matches(term, p)
+		}
+		return slices.ContainsFunc(strings.Split(list, ","), func(selector string) bool {
+			return !slices.ContainsFunc(strings.Split(selector, "+"), fails)
 		})
 	}
 	covers := func(s string) bool {
@@ -62,14 +73,26 @@ func randomRules(r *rand.Rand, l *policyLab) (rules []string) {
 		}
 		return item()
 	}
-	member := func() string { return pick(r, []string{"tag:a", "tag:b", "tag:c", "tag:a", "tag:unused", "*"}) }
+	member := func() string {
+		return pick(r, []string{
+			"tag:a", "tag:b", "tag:c", "tag:a", "tag:unused", "*",
+			"tag:a+tag:b", "tag:b+!tag:c", "*+!tag:a", "*+!tag:b+!tag:d", "tag:c+tag:d+!tag:a",
+		})
+	}
+	around := func(a netip.Addr, hostBits ...int) string {
+		return netip.PrefixFrom(a, a.BitLen()-pick(r, hostBits)).Masked().String()
+	}
 	selector := func() string {
-		switch r.IntN(6) {
-		case 0, 1:
-			a := pick(r, pick(r, append(slices.Clone(l.workloads), l.outside, l.hosts[0])).addrs[:])
-			return netip.PrefixFrom(a, a.BitLen()-pick(r, []int{0, 1, 2, 8, a.BitLen()})).Masked().String()
+		a := pick(r, pick(r, append(slices.Clone(l.workloads), l.outside, l.hosts[0])).addrs[:])
+		switch r.IntN(8) {
+		case 0:
+			return around(a, 0, 1, 2, 8, a.BitLen())
+		case 1:
+			return around(a, 2, 8, a.BitLen()) + "+!" + around(a, 0, 1)
 		case 2:
 			return pick(r, []string{"outside", "outside", "host", "host", "169.254.7.0/24"})
+		case 3:
+			return pick(r, []string{"outside", "host"}) + "+!" + around(pick(r, pick(r, []*party{l.outside, l.hosts[0]}).addrs[:]), 0, 0, 1, 8)
 		}
 		return member()
 	}
@@ -122,10 +145,10 @@ func randomAttempt(t *testing.T, r *rand.Rand, l *policyLab, rules []string) att
 	if via.IsValid() {
 		a.to = via
 	}
-	ends := [2]peer{{from.kind, from.tags, from.addrs[family]}, {to.kind, to.tags, to.addrs[family]}}
+	ends := [2]peer{{from.kind, from.tags, from.addrs[family], from.ignored}, {to.kind, to.tags, to.addrs[family], to.ignored}}
 	a.want = referenceAllows(rules, ends[0], ends[1], proto, port)
 	asParty := func(p peer) policy.Party {
-		return policy.Party{Kind: policy.PartyKind(p.kind), Tags: p.tags, Addr: p.addr}
+		return policy.Party{Kind: policy.PartyKind(p.kind), Tags: p.tags, IgnoredTags: p.ignored, Addr: p.addr}
 	}
 	if v := policy.Evaluate(l.network.Policy, policy.Flow{From: asParty(ends[0]), To: asParty(ends[1]), Proto: proto, Port: port}); v.Allowed != a.want {
 		t.Errorf("%s: policy.Evaluate returns %+v, but the reference %v", a, v, a.want)
@@ -156,6 +179,10 @@ func testPolicyMatchesReference(t *testing.T, subnets int) {
 		for round := range *policyRounds {
 			for _, w := range l.workloads {
 				w.tags = slices.DeleteFunc([]string{"a", "b", "c", "d"}, func(string) bool { return r.IntN(5) < 3 })
+				w.ignored = nil
+				if len(w.tags) > 0 && r.IntN(4) == 0 {
+					w.ignored, w.tags = w.tags[:1], w.tags[1:]
+				}
 			}
 			l.workloads[0].tags = append(l.workloads[0].tags, "control")
 			// Between subnets, the path to a workload depends on whether it backs an ingress port.

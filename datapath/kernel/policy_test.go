@@ -59,6 +59,8 @@ func TestPolicy(t *testing.T) {
 			{"SCTP", l.testSCTP},
 			{"broadcast", l.testBroadcast},
 			{"revocation", l.testRevocation},
+			{"changed tags", l.testChangedTags},
+			{"exclusions", l.testExclusions},
 			{"names", l.testNames},
 			{"audit", l.testAudit},
 			{"unknown MAC", l.testUnknownMAC},
@@ -217,6 +219,41 @@ func (l threeTiers) testRevocation(t *testing.T) {
 	if open := stillEcho(shortTimeout); len(open) > 0 {
 		t.Errorf("these connections outlived their rules: %v", open)
 	}
+}
+
+// Cached verdicts would outlast the wait for the echoes.
+func (l threeTiers) testChangedTags(t *testing.T) {
+	defer func() { l.web.tags, l.web2.tags = []string{"web"}, []string{"web"} }()
+	p := allow(t, "tag:web+!tag:canary tag:db", "tag:web+!tag:canary outside")
+	l.apply(t, p)
+	stillEcho := holdOpen(t, slices.Concat(l.control(), try(l.web2, l.db, true, 5432, "tcp", "udp"), try(l.web, l.outside, true, 80, "tcp", "udp")))
+	stillEcho(longTimeout)
+
+	l.web.tags, l.web2.tags = []string{"canary", "web"}, nil
+	l.apply(t, p)
+	if open := stillEcho(shortTimeout); len(open) > 0 {
+		t.Errorf("these connections outlived their tags: %v", open)
+	}
+}
+
+func (l threeTiers) testExclusions(t *testing.T) {
+	defer func() { l.change = nil }()
+	only6 := "outside+!" + l.outside.addrs[0].String()
+	l.apply(t, allow(t, "*+!tag:web tag:db", "tag:web "+only6, only6+" tag:db", "tag:web host+!"+l.hosts[1].addrs[0].String()))
+	out, in := try(l.web, l.outside, true, 80, "udp"), try(l.outside, l.hosts[0], true, firstIngress+1, "udp")
+	toHost := try(l.web, l.hosts[1], true, 80, "udp")
+	out[0].want, in[0].want, toHost[0].want = false, false, false
+	check(t, out, in, toHost, try(l.web, l.hosts[0], true, 80, "udp"), try(l.web, l.linkLocal, false, 80, "udp"),
+		try(l.other, l.db, true, 5432, "udp"), try(l.web, l.db, false, 5432, "udp"))
+
+	// The database's node has no record of the other node's workloads, so it cannot rule out their tags.
+	l.change = func(node int, n *plan.Network) {
+		if node == l.db.node {
+			n.Partial, n.Unsettled, n.Remote = true, true, nil
+		}
+	}
+	l.apply(t, allow(t, "*+!tag:guest tag:db"))
+	check(t, try(l.other2, l.db, true, 5432, "udp"), try(l.other, l.db, false, 5432, "udp"))
 }
 
 // holdOpen establishes connections, and returns a function that lists those that still work.

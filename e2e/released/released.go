@@ -10,3 +10,6 @@ const (
 
 // Level9 is the last release without network policies, egress IPs, devices and NATed nodes.
 const Level9 = "70a99a4426e9b68d84ed04ff94dc8e83bf4bf8a2"
+
+// Level10 is the last release without conditions in the selectors of network policies.
+const Level10 = "d15435efb4a08dbfcd1a32076795cb9bc53b6682"

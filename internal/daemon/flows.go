@@ -43,7 +43,7 @@ func (d *Daemon) AllFlows(ctx context.Context, query flows.Query) (flows.Report,
 		if err != nil {
 			return flows.Report{}, err
 		}
-		if !network.hasPolicy && !query.Established {
+		if network.policy == nil && !query.Established {
 			return flows.Report{}, overlay.Errorf(overlay.NotFound,
 				"network %s has no policy, so its flows are not logged; to log them without blocking any, apply a policy with the one line mode = \"audit\" using `heddle policy apply %[1]s FILE`",
 				network.name)
@@ -84,37 +84,60 @@ func (d *Daemon) AllFlows(ctx context.Context, query flows.Query) (flows.Report,
 		return flows.Report{}, err
 	}
 
+	if query.Denied {
+		d.dropAllowedAudits(m, reports)
+	}
+
 	// A node that is missing keeps its position.
 	unchanged := flows.Report{Next: query.After}
 	return flows.Merge(query.Limit, append([]flows.Report{unchanged}, reports...)...), nil
 }
 
+// dropAllowedAudits deletes the audited flows that their network's current rules allow. m may be nil.
+func (d *Daemon) dropAllowedAudits(m *member, reports []flows.Report) {
+	policies := map[overlay.NetworkID]*overlay.NetworkPolicy{}
+	for _, n := range d.networkSummaries(m) {
+		policies[n.id] = n.policy
+	}
+
+	for i := range reports {
+		reports[i].Flows = slices.DeleteFunc(reports[i].Flows, func(f flows.Flow) bool {
+			return f.Verdict == flows.Audited && f.IsAllowedBy(policies[f.Network])
+		})
+	}
+}
+
 // networkSummary is what a query to several nodes needs to know about a network.
 type networkSummary struct {
-	id        overlay.NetworkID
-	name      string
-	hasPolicy bool
-	mayBeOn   func(overlay.NodeID) bool // reports whether another node may have workloads in the network
+	id      overlay.NetworkID
+	name    string
+	policy  *overlay.NetworkPolicy    // nil if it has none
+	mayBeOn func(overlay.NodeID) bool // reports whether another node may have workloads in the network
 }
 
 // findNetwork looks up a network in this node's own state. m may be nil.
 func (d *Daemon) findNetwork(m *member, ref string) (networkSummary, error) {
-	var all []networkSummary
+	return overlay.Find("network", ref, d.networkSummaries(m),
+		func(n networkSummary) (id, name string) { return string(n.id), n.name })
+}
+
+// networkSummaries returns the networks in this node's own state. m may be nil.
+func (d *Daemon) networkSummaries(m *member) (all []networkSummary) {
 	for _, row := range d.core.localNets.Rows() {
 		all = append(all, networkSummary{
-			id:        row.ID,
-			name:      row.Name,
-			hasPolicy: row.Policy != overlay.PolicySummary{},
-			mayBeOn:   func(overlay.NodeID) bool { return false },
+			id:      row.ID,
+			name:    row.Name,
+			policy:  d.localNetwork(row.ID).Policy,
+			mayBeOn: func(overlay.NodeID) bool { return false },
 		})
 	}
 
 	if m != nil {
 		for id, n := range d.knownNetworks(m) {
 			all = append(all, networkSummary{
-				id:        id,
-				name:      n.Network.Name,
-				hasPolicy: n.Network.Policy != nil,
+				id:     id,
+				name:   n.Network.Name,
+				policy: n.Network.Policy,
 				mayBeOn: func(node overlay.NodeID) bool {
 					_, hasLease := n.Leases[node]
 					return hasLease || !n.Network.SpansNodes()
@@ -122,9 +145,7 @@ func (d *Daemon) findNetwork(m *member, ref string) (networkSummary, error) {
 			})
 		}
 	}
-
-	return overlay.Find("network", ref, all,
-		func(n networkSummary) (id, name string) { return string(n.id), n.name })
+	return all
 }
 
 // describeNodes returns the nodes' names and addresses, for flow logs.

@@ -4,6 +4,7 @@ package daemon
 
 import (
 	"context"
+	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
@@ -96,4 +97,26 @@ func (o localNetworks) setPolicy(ref string, r overlay.PolicyRequest) (overlay.P
 	err = o.d.core.localNets.SetPolicy(string(row.ID), r.Policy)
 	o.logEvent(row, "updated", err)
 	return change, err
+}
+
+// tooOldForPolicies describes the nodes that cannot decode the cluster's policies, because they were
+// downgraded before one with conditions reached them.
+func (m *member) tooOldForPolicies() []string {
+	state, records := m.state(), m.gossip.Load()
+	var old []overlay.Node
+	for id, n := range state.Nodes {
+		if r, known := records.Record(id); known && r.Hello.Level() < overlay.ConditionsLevel {
+			old = append(old, n)
+		}
+	}
+	if len(old) == 0 {
+		return nil
+	}
+
+	for _, n := range state.All() {
+		if n.Policy.HasConditions() {
+			return slices.Sorted(slices.Values(overlay.Behind(overlay.ConditionsLevel, old, records.Record)))
+		}
+	}
+	return nil
 }

@@ -32,6 +32,7 @@ func (d *Daemon) problems(ctx context.Context, m *member, s overlay.Status, isMe
 	return slices.Concat(
 		problems,
 		m.agent.ServiceProblems(ctx),
+		d.policyWarnings(ctx),
 		d.engineProblems(),
 		m.floating.Problems(),
 		d.egressProblems(ctx, m),
@@ -64,6 +65,10 @@ func (m *member) clusterProblems(peers []overlay.PeerStatus) (problems []string)
 	if behind := m.managersBelow(overlay.Level); len(behind) > 0 && m.state().Level < overlay.Level {
 		addf("feature level %d (%s) is waiting for %s; upgrade heddle there",
 			overlay.Level, overlay.Features, strings.Join(behind, ", "))
+	}
+	if behind := m.tooOldForPolicies(); len(behind) > 0 {
+		addf("%s cannot read a policy that has several tags or exclusions in a selector, and so follows no change to the cluster; upgrade heddle there",
+			overlay.Several(behind))
 	}
 	return problems
 }

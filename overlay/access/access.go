@@ -86,6 +86,14 @@ func Tags(p *overlay.NetworkPolicy, node overlay.Node, tags []string) []string {
 	return slices.DeleteFunc(slices.Clone(tags), denied)
 }
 
+// IgnoredTags returns those of the tags that are not among the effective ones, or nil.
+func IgnoredTags(tags, effective []string) []string {
+	if len(tags) <= len(effective) {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(tags), func(tag string) bool { return slices.Contains(effective, tag) })
+}
+
 // Protected reports whether only managers may change the network and its services.
 func Protected(params overlay.Params, n overlay.Network) bool {
 	return params.ReadOnlyWorkers || n.Policy.RestrictsNodes()

@@ -49,6 +49,7 @@ func (f *ClaimFilter) Apply(
 			if trimmed == nil || !slices.Equal(trimmed.Record.Tags, tags) {
 				trimmed = new(*c)
 				trimmed.Record.Tags = tags
+				trimmed.Record.IgnoredTags = IgnoredTags(c.Record.Tags, tags)
 			}
 			f.trimmed[c] = trimmed
 			c = trimmed

@@ -247,7 +247,13 @@ func (st *state) checkAttach(n *network, r overlay.AttachRequest, t target) (old
 		return old, firstError(check.CheckNew(), checkRuntimeReplacement(old, n, r))
 	}
 
-	if option := st.differingOption(old, r, t); option != "" {
+	option := st.differingOption(old, r, t)
+	if option == flagTag {
+		return nil, overlay.Errorf(overlay.Exists,
+			"workload %q is already attached to network %q with a different --tag; change its tags with `heddle endpoint update %[1]s --tag-add TAG --tag-rm TAG`, or use another name",
+			r.Name, n.def.Name)
+	}
+	if option != "" {
 		return nil, overlay.Errorf(overlay.Exists,
 			"workload %q is already attached to network %q (%s in %s) with a different %s; detach it first or use another name",
 			r.Name, n.def.Name, old.IfName, old.location(), option)

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/access"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
@@ -53,6 +54,7 @@ func (c *common) apiEndpoint(e *endpoint, n *network) overlay.Endpoint {
 	}
 	info.Interface = cmp.Or(e.IfName, e.HostIfName)
 	info.Tags = c.effectiveTags(e, n)
+	info.IgnoredTags = access.IgnoredTags(e.Tags, info.Tags)
 
 	for _, ip := range e.IPs {
 		subnet, _ := n.def.SubnetOf(ip)

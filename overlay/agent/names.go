@@ -6,6 +6,7 @@ import (
 
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/access"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
@@ -70,6 +71,7 @@ func (st *state) nameInput() zone.Input {
 		if st.isPlanned(e) {
 			entry := e.nameEntry()
 			entry.Tags = st.effectiveTags(e, st.network(e.Network))
+			entry.IgnoredTags = access.IgnoredTags(e.Tags, entry.Tags)
 			input.Local = append(input.Local, entry)
 		}
 	}

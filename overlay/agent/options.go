@@ -56,6 +56,7 @@ const (
 
 const (
 	flagService = "--service"
+	flagTag     = "--tag"
 	// givenName is in Row.Given if a container's workload does not have the container's name.
 	givenName = "NAME"
 )
@@ -93,8 +94,8 @@ var options = []option{
 		accessors: address("--ip6", netip.Addr.Is6, func(r *request) *netip.Addr { return &r.IP6 }),
 	},
 	{
-		flag: "--tag", list: true, migration: inRecord,
-		accessors: field(flagOf[string]("--tag").all,
+		flag: flagTag, list: true, migration: inRecord,
+		accessors: field(flagOf[string](flagTag).all,
 			func(r *request) *[]string { return &r.Tags },
 			func(r *Row) *[]string { return &r.Tags },
 			func(e *endpointInfo) *[]string { return &e.Tags }),

@@ -91,6 +91,10 @@ type Row struct {
 
 	Bandwidth overlay.Bandwidth `json:"bandwidth,omitzero"`
 
+	// RuntimeTags are the tags that a container runtime assigned. It is nil unless Tags differs, and may
+	// be empty.
+	RuntimeTags []string `json:"runtimeTags,omitzero"`
+
 	// Given names the options that the request specified, as opposed to those that heddle chose or
 	// learned from the container engine. Older builds did not store it.
 	Given []string `json:"given,omitempty"`

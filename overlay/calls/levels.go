@@ -83,3 +83,5 @@ func updateNodeLevel(u overlay.NodeUpdate) (level int, operation string) {
 	}
 	return anyLevel, ""
 }
+
+func applyPolicyLevel(r overlay.PolicyRequest) (level int, operation string) { return r.Policy.Level() }

@@ -22,7 +22,7 @@ var (
 		"Get a network's policy.", Find(Policies.Policy))
 	applyPolicy = On(Operator, Leader, "PUT /v1/networks/{ref}/policy",
 		"Replace a network's policy, if it is valid and its tests pass.", Change(Policies.ApplyPolicy)).
-		Needs(needsLevel[overlay.PolicyRequest](overlay.NetworkPolicyLevel, overlay.SettingNetworkPolicy)).
+		Needs(applyPolicyLevel).
 		Lengthy().screened(screenPolicy)
 	removePolicy = On(Operator, Leader, "DELETE /v1/networks/{ref}/policy",
 		"Remove a network's policy, which allows all traffic again.", Find(Policies.RemovePolicy)).

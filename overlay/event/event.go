@@ -16,8 +16,8 @@ const (
 	Backend  Kind = "backend" // a service's backend became active or inactive
 	Address  Kind = "address" // a floating IP
 	Kernel   Kind = "kernel"  // kernel objects that heddle manages
-	// Audit is a change to the cluster state. Its attributes name the "operation", and the "node" and
-	// "user" that requested it.
+	// Audit is a change to the cluster state, or to a workload's tags. Its attributes name the
+	// "operation", and the "node" and "user" that requested it.
 	Audit Kind = "audit"
 )
 

@@ -37,20 +37,26 @@ const ProtoLookup = "lookup"
 // MaxNames is the maximum number of DNS names of a Peer.
 const MaxNames = 8
 
-// Peer is one end of a flow, as it was when the flow was last seen.
+// Peer is one end of a flow, as it was when the flow was last seen. A workload that still exists has
+// its current tags.
 type Peer struct {
 	Kind policy.PartyKind
 	Name string     `json:",omitempty"` // of a workload, or the name in a DNS query
 	Node string     `json:",omitempty"` // of a workload
 	Tags []string   `json:",omitempty"`
 	Addr netip.Addr `json:",omitzero"`
+	// IgnoredTags are those that the workload's node may not assign.
+	IgnoredTags []string `json:",omitempty"`
 	// Names are the DNS names from which the source resolved Addr, sorted.
 	Names []string `json:",omitempty"`
 }
 
 // Party returns the peer as the policy evaluator sees it.
 func (p Peer) Party() policy.Party {
-	return policy.Party{Kind: p.Kind, Tags: p.Tags, Addr: p.Addr, Names: p.Names}
+	return policy.Party{
+		Kind: p.Kind, Tags: p.Tags, IgnoredTags: p.IgnoredTags, Addr: p.Addr, Names: p.Names,
+		TagsUnknown: p.Name == "", // the node had no record for the address
+	}
 }
 
 // String returns the peer's name and address.
@@ -141,7 +147,7 @@ const MaxFlows = 20000
 type Query struct {
 	// Network is a name, ID or ID prefix. Empty selects all networks that have a policy.
 	Network string `json:"network,omitempty"`
-	Denied  bool   `json:"denied,omitempty"` // only denied and audited flows
+	Denied  bool   `json:"denied,omitempty"` // only denied flows, and audited ones that no rule allows
 	// Established adds the workloads' TCP connections. It works for networks without a policy too.
 	Established bool `json:"established,omitempty"`
 	// After is the Next of an earlier report. It selects the flows that were seen since.

@@ -113,7 +113,7 @@ func Of(n Node) []calls.Served {
 		initCall.By(n), joinCall.By(n), leaveCall.By(n), recoverCall.By(n), restoreCall.By(n),
 		unlockCall.By(n), statusCall.By(n), doctorCall.By(n), doctorAllCall.By(n),
 		attachCall.By(n), detachCall.By(n), resolveCall.By(n), rotateKeysCall.By(n), copyCall.By(n),
-		eventsCall.By(n), traceCall.By(n), trafficCall.By(n), flowsCall.By(n),
+		eventsCall.By(n), traceCall.By(n), trafficCall.By(n), flowsCall.By(n), tagsCall.By(n),
 		availabilityCall.By(n), maintenanceCall.By(n), dockerCleanupCall.By(n),
 	}
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/access"
 )
 
 // notOutside are the ranges that the selector "outside" excludes in every network. Cloud metadata
@@ -118,14 +119,16 @@ func policyMembers(n *Network, local []Endpoint, routeAll bool) []datapath.Polic
 		}
 	}
 
+	derived := newDerivedTags(n.Policy)
 	all := make([]datapath.PolicyMember, 0, len(local)+len(n.Remote))
 	for _, e := range local {
 		addrs := slices.Concat(e.IPs, shared[e.ID])
 		if n.Driver != overlay.DriverOverlay { // a bridge network does not track the current owner
 			addrs = append(addrs, e.Allow.Within(n.Allow).Addresses...)
 		}
+		tags := derived.addTo(e.Tags, access.IgnoredTags(e.AttachedTags, e.Tags))
 		all = append(all, datapath.PolicyMember{
-			MAC: datapath.MAC(e.MAC), Tags: e.Tags, Port: PortName(e.ID), VM: e.Namespace.IsVM(), Addrs: addrs,
+			MAC: datapath.MAC(e.MAC), Tags: tags, Port: PortName(e.ID), VM: e.Namespace.IsVM(), Addrs: addrs,
 		})
 	}
 
@@ -139,7 +142,7 @@ func policyMembers(n *Network, local []Endpoint, routeAll bool) []datapath.Polic
 	}
 	for _, claim := range n.Remote {
 		record := &claim.Record
-		member := datapath.PolicyMember{MAC: datapath.MAC(record.MAC), Tags: record.Tags}
+		member := datapath.PolicyMember{MAC: datapath.MAC(record.MAC), Tags: derived.addTo(record.Tags, record.IgnoredTags)}
 		if routeAll || slices.ContainsFunc(record.IPs, func(ip netip.Addr) bool { return backends[ip] }) {
 			member.Addrs = slices.Concat(record.IPs, shared[record.Endpoint])
 		}
@@ -180,6 +183,11 @@ var selectorKinds = map[overlay.SelectorKind]datapath.SelectorKind{
 
 func policySelectors(list []overlay.Selector, private bool) (all []datapath.Selector) {
 	for _, s := range list {
+		if s.HasConditions() {
+			all = append(all, narrowedSelectors(s)...)
+			continue
+		}
+
 		kind, known := selectorKinds[s.Kind]
 		if kind == datapath.SelectName && private {
 			s.Name += datapath.PrivateSuffix

@@ -13,8 +13,8 @@ import (
 const maxFailures = 5
 
 // RunTests returns an error that describes the failed tests of p in the network. An allow entry
-// passes if every port in its range is allowed, and a deny entry if none is. In a deny entry, "*"
-// stands for a workload with any tags. isNode is as for [PartyAt].
+// passes if every port in its range is allowed, and a deny entry if none is. In both, "*" stands
+// for a workload with any tags. isNode is as for [PartyAt].
 func RunTests(p *overlay.NetworkPolicy, n overlay.Network, isNode func(netip.Addr) bool) error {
 	var failures []string
 	for i, test := range p.Tests {
@@ -58,6 +58,8 @@ func runTest(
 		case from.Kind != Workload && to.Kind != Workload:
 			problem = "cannot be tested, because neither is a workload of the network"
 		case i < len(test.Allow):
+			from.TagsUnknown = source[0].Kind == overlay.SelectAny
+			to.TagsUnknown = target[0].Kind == overlay.SelectAny
 			problem = expectAllowed(p, from, to, port)
 		default:
 			from.anyTags = source[0].Kind == overlay.SelectAny

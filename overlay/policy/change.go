@@ -40,7 +40,7 @@ func Review(t Target, next *overlay.NetworkPolicy) (overlay.PolicyChange, error)
 	if err := RunTests(next, n, t.IsNode); err != nil {
 		return overlay.PolicyChange{}, err
 	}
-	change.Warnings = slices.Concat(t.tagWarnings(next), t.nodeWarnings(next), t.ruleWarnings(next))
+	change.Warnings = slices.Concat(t.tagWarnings(next), t.nodeWarnings(next), t.ruleWarnings(next), t.conditionWarnings(next))
 	return change, nil
 }
 

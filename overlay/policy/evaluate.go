@@ -26,12 +26,17 @@ type Party struct {
 	Kind PartyKind
 	Tags []string   // of a workload; only those that its node may assign
 	Addr netip.Addr // zero if unknown
+	// IgnoredTags are those that the workload's node may not assign. They count only for exclusions.
+	IgnoredTags []string
+	// TagsUnknown is set if the workload may have other tags, so that it matches no selector that
+	// excludes one.
+	TagsUnknown bool
 	// Within is used if Addr is unknown. A CIDR matches if it contains one of these prefixes.
 	Within []netip.Prefix
 	// Names are the DNS names from which the source resolved an outside destination.
 	Names []string
 
-	anyTags bool // the workload matches every tag
+	anyTags bool // the workload has whichever tags a selector asks for
 }
 
 // Flow is a new connection, or the first packet of a UDP or ICMP exchange.
@@ -82,6 +87,43 @@ func Connects(r overlay.PolicyRule, from, to Party) bool {
 
 // Is reports whether the selector matches the party.
 func (p Party) Is(s overlay.Selector) bool {
+	if !p.matchesTerm(s) {
+		return false
+	}
+	if !s.HasConditions() {
+		return true
+	}
+	if p.Addr.IsValid() || len(p.Within) <= 1 {
+		return p.meetsConditions(s)
+	}
+
+	// All terms must hold for the same prefix.
+	for i := range p.Within {
+		narrowed := p
+		narrowed.Within = p.Within[i : i+1]
+		if narrowed.Is(s) {
+			return true
+		}
+	}
+	return false
+}
+
+func (p Party) meetsConditions(s overlay.Selector) bool {
+	for c := range s.Conditions() {
+		holds := p.matchesTerm(c.Term) != c.Excluded
+		if c.Excluded && c.Term.Kind == overlay.SelectTag {
+			mayHaveTag := p.TagsUnknown || slices.Contains(p.IgnoredTags, c.Term.Name)
+			holds = p.anyTags || (holds && !mayHaveTag)
+		}
+		if !holds {
+			return false
+		}
+	}
+	return true
+}
+
+// matchesTerm reports whether the selector's first term matches the party.
+func (p Party) matchesTerm(s overlay.Selector) bool {
 	switch s.Kind {
 	case overlay.SelectAny:
 		return p.Kind == Workload
@@ -104,20 +146,11 @@ func (p Party) Is(s overlay.Selector) bool {
 	return false
 }
 
-var nonPublic = []netip.Prefix{
-	netip.MustParsePrefix("0.0.0.0/8"),
-	netip.MustParsePrefix("100.64.0.0/10"), // RFC 6598
-	netip.MustParsePrefix("240.0.0.0/4"),
-}
+var thisNetwork = netip.MustParsePrefix("0.0.0.0/8") // RFC 791
 
 // IsPrivate reports whether a is an address that a DNS name opens only in a rule with Private set.
 func IsPrivate(a netip.Addr) bool {
-	a = a.Unmap()
-	if !a.IsValid() {
-		return false
-	}
-	return a.IsPrivate() || !a.IsGlobalUnicast() ||
-		slices.ContainsFunc(nonPublic, func(p netip.Prefix) bool { return p.Contains(a) })
+	return a.IsValid() && (!overlay.IsPublic(a) || thisNetwork.Contains(a.Unmap()))
 }
 
 // PartyAt returns the party that has the address, without tags or names. isNode reports whether an
@@ -154,9 +187,16 @@ func DescribeRule(r overlay.PolicyRule) string {
 		ports += " (private addresses too)"
 	}
 
-	from := strings.Join(toStrings(r.From), ", ")
-	to := strings.Join(toStrings(r.To), ", ")
-	return fmt.Sprintf("from %s to %s on %s", from, to, ports)
+	return fmt.Sprintf("from %s to %s on %s", describeSelectors(r.From), describeSelectors(r.To), ports)
+}
+
+// describeSelectors returns one side of a rule. Commas would be ambiguous next to conditions.
+func describeSelectors(list []overlay.Selector) string {
+	separator := ", "
+	if slices.ContainsFunc(list, overlay.Selector.HasConditions) {
+		separator = " or "
+	}
+	return strings.Join(toStrings(list), separator)
 }
 
 // Explain returns a verdict of p as a phrase that names the deciding rule.

@@ -212,7 +212,7 @@ func (s Scope) ends(ref string, port uint16) (out []end) {
 }
 
 func workloadEnd(e overlay.Endpoint, port uint16) end {
-	workload := end{Party: Party{Kind: Workload, Tags: e.Tags}, label: naming.Label(e), port: port}
+	workload := end{Party: Party{Kind: Workload, Tags: e.Tags, IgnoredTags: e.IgnoredTags}, label: naming.Label(e), port: port}
 	if e.Host {
 		workload.attachedHost = e.ID
 	}

@@ -19,6 +19,11 @@ func ParseSubject(text string) (subject Subject, err error) {
 		text = strings.TrimSuffix(inner, "]")
 	}
 
+	if strings.Contains(text, "!") {
+		return nil, overlay.Errorf(overlay.Invalid,
+			"cannot check the exclusion in %.80q; use one address, or list all tags of one workload, as in tag:web,tag:eu", text)
+	}
+
 	isList := strings.Contains(text, ",")
 	for part := range strings.SplitSeq(text, ",") {
 		s, err := overlay.ParseSelector(strings.TrimSpace(part))

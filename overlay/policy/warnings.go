@@ -9,17 +9,20 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// usedTags returns the tags that the rules name, sorted.
-func usedTags(p *overlay.NetworkPolicy) []string {
-	used := map[string]bool{}
-	for _, r := range p.Allow {
-		for _, s := range slices.Concat(r.From, r.To) {
-			if s.Kind == overlay.SelectTag {
-				used[s.Name] = true
+// usedTags returns the tags that the rules name. A tag's value is false if they only exclude it.
+func usedTags(p *overlay.NetworkPolicy) map[string]bool {
+	grants := map[string]bool{}
+	for s := range p.Selectors() {
+		if s.Kind == overlay.SelectTag {
+			grants[s.Name] = true
+		}
+		for c := range s.Conditions() {
+			if c.Term.Kind == overlay.SelectTag {
+				grants[c.Term.Name] = grants[c.Term.Name] || !c.Excluded
 			}
 		}
 	}
-	return slices.Sorted(maps.Keys(used))
+	return grants
 }
 
 // maxTagWarnings limits the unused tags that get a warning of their own.
@@ -39,11 +42,12 @@ func (t Target) tagWarnings(p *overlay.NetworkPolicy) []string {
 	}
 
 	var unassigned, unlisted []string
-	for _, tag := range usedTags(p) {
+	grants := usedTags(p)
+	for _, tag := range slices.Sorted(maps.Keys(grants)) {
 		if !assigned[tag] {
 			unassigned = append(unassigned, tag)
 		}
-		if len(p.Tags) > 0 && p.Tags[tag] == "" {
+		if grants[tag] && len(p.Tags) > 0 && p.Tags[tag] == "" {
 			unlisted = append(unlisted, tag)
 		}
 	}
@@ -128,6 +132,57 @@ func (t Target) ruleWarnings(p *overlay.NetworkPolicy) (warnings []string) {
 	}
 	if len(p.Allow) == 0 && p.Enforced() {
 		warnings = append(warnings, "the policy has no [[allow]] rule, so it denies all traffic")
+	}
+	return warnings
+}
+
+// conditionWarnings warns about selectors that seem to mistake a comma for "or", and about those that
+// exclude addresses of only one of the network's two IP versions.
+func (t Target) conditionWarnings(p *overlay.NetworkPolicy) (warnings []string) {
+	workloads := map[string]Party{} // one for each combination of tags
+	for _, e := range t.Endpoints {
+		workloads[strings.Join(e.Tags, ",")] = Party{Kind: Workload, Tags: e.Tags}
+	}
+	hasMatch := func(s overlay.Selector) bool {
+		for _, w := range workloads {
+			if w.Is(s) {
+				return true
+			}
+		}
+		return false
+	}
+
+	var unmatched, oneVersion []string
+	seen := map[overlay.Selector]bool{}
+	for s := range p.Selectors() {
+		if !s.HasConditions() || seen[s] {
+			continue
+		}
+		seen[s] = true
+
+		var requiresTags, excludes4, excludes6 bool
+		for c := range s.Conditions() {
+			requiresTags = requiresTags || !c.Excluded
+			excludes4 = excludes4 || c.Term.Prefix.Addr().Is4()
+			excludes6 = excludes6 || c.Term.Prefix.Addr().Is6()
+		}
+		if requiresTags && !hasMatch(s) {
+			unmatched = append(unmatched, fmt.Sprintf("%.80q", s))
+		}
+		if isDualStack := t.Network.IPv4 && t.Network.IPv6; isDualStack && s.Kind != overlay.SelectCIDR && excludes4 != excludes6 {
+			oneVersion = append(oneVersion, fmt.Sprintf("%.80q", s))
+		}
+	}
+
+	if len(unmatched) > 0 {
+		warnings = append(warnings, fmt.Sprintf(
+			"no workload matches all terms of %s; to allow any one of several tags, list them as separate strings",
+			overlay.Several(unmatched)))
+	}
+	if len(oneVersion) > 0 {
+		warnings = append(warnings, fmt.Sprintf(
+			"network %s has IPv4 and IPv6, but only one of them has exclusions in %s; exclude the same hosts in the other",
+			t.Network.Name, overlay.Several(oneVersion)))
 	}
 	return warnings
 }

@@ -40,7 +40,7 @@ type grantKind struct {
 	scope    scope
 }
 
-var selectorNames = [...]string{"tag", "any", "cidr", "host", "outside", "name"}
+var selectorNames = [...]string{"tag", "any", "cidr", "host", "outside", "name", "hostcidr", "outsidecidr"}
 
 func (k grantKind) set() string {
 	scopes := [...]string{"port", "ports16", "ports256", "ports4096", "protocol", "ping", "all", "related"}
@@ -57,7 +57,7 @@ func isBridged(k datapath.SelectorKind) bool { return isMember(k) || k == datapa
 
 // hasClass reports whether selectors of a kind contribute to the key of a grant.
 func hasClass(k datapath.SelectorKind) bool {
-	return k == datapath.SelectTag || k == datapath.SelectPrefix || isName(k)
+	return k == datapath.SelectTag || k.HasPrefix() || isName(k)
 }
 
 // keyTypes returns the fields of the set's key. Without any, the kind needs no set.
@@ -132,6 +132,7 @@ type classes struct {
 
 func classify(p *datapath.Policy) *classes {
 	c := &classes{bySelector: map[datapath.Selector][]*class{}}
+	var narrowed []datapath.Selector
 	for _, r := range p.Rules {
 		for _, s := range slices.Concat(r.From, r.To) {
 			if _, known := c.bySelector[s]; known {
@@ -140,8 +141,11 @@ func classify(p *datapath.Policy) *classes {
 
 			c.bySelector[s] = nil
 			switch {
-			case s.Kind == datapath.SelectPrefix:
+			case s.Kind == datapath.SelectPrefix && s.Except.IsEmpty():
 				c.prefixes = append(c.prefixes, s.Prefix)
+			case s.Kind.HasPrefix():
+				c.prefixes = append(append(c.prefixes, s.Prefix), s.Except.All()...)
+				narrowed = append(narrowed, s)
 			case isName(s.Kind):
 				c.names = append(c.names, datapath.NameID(s.Name))
 				c.bySelector[s] = []*class{{number: datapath.NameID(s.Name), local: true, routed: true}}
@@ -153,6 +157,9 @@ func classify(p *datapath.Policy) *classes {
 
 	c.names = slices.Compact(slices.Sorted(slices.Values(c.names)))
 	c.classifyPrefixes()
+	for _, s := range narrowed {
+		c.bySelector[s] = c.remainingClasses(s)
+	}
 	c.classifyMembers(p.Members)
 	return c
 }
@@ -165,6 +172,7 @@ func (c *classes) classifyPrefixes() {
 		}
 		return a.Bits() - b.Bits()
 	})
+	c.prefixes = slices.Compact(c.prefixes)
 
 	var outer []netip.Prefix
 	for i, p := range c.prefixes {
@@ -177,6 +185,17 @@ func (c *classes) classifyPrefixes() {
 			c.bySelector[s] = append(c.bySelector[s], &class{number: uint32(i + 1), local: true, routed: true})
 		}
 	}
+}
+
+// remainingClasses returns the classes within a selector's prefix that are not within one of its
+// exceptions. Each exception is a class itself, so no class lies partly within one.
+func (c *classes) remainingClasses(s datapath.Selector) []*class {
+	except := s.Except.All()
+	within := c.bySelector[datapath.Selector{Kind: datapath.SelectPrefix, Prefix: s.Prefix}]
+	return slices.DeleteFunc(slices.Clone(within), func(k *class) bool {
+		p := c.prefixes[k.number-1]
+		return slices.ContainsFunc(except, func(e netip.Prefix) bool { return e.Bits() <= p.Bits() && e.Contains(p.Addr()) })
+	})
 }
 
 func (c *classes) classifyMembers(members []datapath.PolicyMember) {

@@ -89,7 +89,7 @@ func (t *policyTable) grantRules(kinds []grantKind, caller, callee end, related 
 			continue
 		}
 
-		needsPrefixes := k.from == datapath.SelectPrefix || k.to == datapath.SelectPrefix
+		needsPrefixes := k.from.HasPrefix() || k.to.HasPrefix()
 		for _, f := range families {
 			if needsPrefixes && !t.hasSet(t.prefixSet(f)) {
 				continue
@@ -158,9 +158,9 @@ func (t *policyTable) matchKind(kind datapath.SelectorKind, f inetFamily, e end)
 	switch {
 	case kind == datapath.SelectMember && t.byAddress: // the bridge has already checked both MACs
 		return t.isMember(f, e)
-	case kind == datapath.SelectHost:
+	case kind == datapath.SelectHost || kind == datapath.SelectHostPrefix:
 		return []expr.Any{f.loadAddr(e, 1), inSet(hostsSet + f.suffix)}
-	case kind == datapath.SelectOutside || isName(kind):
+	case kind == datapath.SelectOutside || kind == datapath.SelectOutsidePrefix || isName(kind):
 		return append([]expr.Any{f.loadAddr(e, 1), notInSet(hostsSet + f.suffix)}, f.notIn(e, t.p.Inside)...)
 	}
 	return nil
@@ -176,7 +176,7 @@ func (t *policyTable) loadClass(kind datapath.SelectorKind, f inetFamily, e end,
 	switch {
 	case isName(kind):
 		return []expr.Any{&expr.Ct{Key: expr.CtKeyMARK, Register: register}}
-	case kind == datapath.SelectPrefix:
+	case kind.HasPrefix():
 		set = t.prefixSet(f)
 	case e == outputPort:
 		key, set = &expr.Meta{Key: expr.MetaKeyOIFNAME, Register: register}, portsSet

@@ -45,7 +45,7 @@ func Findings(r Readings) []overlay.Finding {
 			multicast, bandwidth, resolvConfs)...)
 	}
 	out = append(out, fastPath(r.FastPath)...)
-	out = append(out, runChecks(r, engines, floatingIPs, defaultRoutes, cleartext, hostDNS)...)
+	out = append(out, runChecks(r, engines, floatingIPs, defaultRoutes, policies, cleartext, hostDNS)...)
 
 	rank := map[overlay.Verdict]int{overlay.Problem: 0, overlay.Warning: 1, overlay.Good: 2}
 	slices.SortStableFunc(out, func(a, b overlay.Finding) int { return rank[a.Verdict] - rank[b.Verdict] })
@@ -76,6 +76,13 @@ func floatingIPs(r Readings) (out findings) {
 func defaultRoutes(r Readings) (out findings) {
 	for _, warning := range r.Bypasses {
 		out.add("default routes", overlay.Warning, "", "%s", warning)
+	}
+	return out
+}
+
+func policies(r Readings) (out findings) {
+	for _, warning := range r.Policies {
+		out.add("network policy", overlay.Warning, "", "%s", warning)
 	}
 	return out
 }
@@ -149,6 +156,7 @@ type Readings struct {
 	Removed     string
 	FloatingIPs []string // problems with floating IPs
 	Bypasses    []string // settings that workloads route around
+	Policies    []string // backends that a policy cuts off, and tags that a restart resets
 	Engines     []string // problems with the host's container engines
 	// Cleartext has a warning for each unencrypted network that spans public addresses.
 	Cleartext []string

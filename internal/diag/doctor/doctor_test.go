@@ -268,6 +268,7 @@ func TestFindings(t *testing.T) {
 		{"a diverged manager", func(r *Readings) { r.Cluster.ManagerErr, r.Cluster.Halted, r.Cluster.Self = "halted", true, "n2" }, overlay.Problem, "managers", "halted", "heddle node demote n2 && heddle node promote n2"},
 		{"managers restored from an old snapshot", func(r *Readings) { r.Cluster.Ahead = []string{"w1"} }, overlay.Problem, "managers", "on w1 is newer", "heddle recover"},
 		{"a manager that does not run", func(r *Readings) { r.Cluster.ManagerErr = "disk" }, overlay.Problem, "managers", "disk", "restart"},
+		{"a backend that the policy cuts off", func(r *Readings) { r.Policies = []string{"the policy cuts off n2/db"} }, overlay.Warning, "network policy", "cuts off n2/db", ""},
 		{"managers of an older build", func(r *Readings) { r.Cluster.Level, r.Cluster.Behind = 1, []string{"n3"} }, overlay.Warning, "feature level", "upgrade of n3", "sh dist/install.sh   # on n3"},
 		{"certificate expires in weeks", func(r *Readings) { r.Cluster.Expires = time.Time{}.Add(20 * 24 * time.Hour) }, overlay.Warning, "certificate", "expires on 0001-01-21, and renewal has been failing", "journalctl -u heddle"},
 		{"certificate expires now", func(r *Readings) { r.Cluster.Expires = time.Time{} }, overlay.Problem, "certificate", "renewal has been failing", "journalctl -u heddle"},

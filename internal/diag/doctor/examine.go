@@ -117,6 +117,9 @@ func (n Node) read(ctx context.Context) Readings {
 		Bypasses:    n.Bypasses,
 		FastPath:    &n.FastPath,
 	}
+	if n.Agent != nil {
+		r.Policies = n.Agent.PolicyWarnings(ctx)
+	}
 
 	// Steps that wait run concurrently.
 	var wg sync.WaitGroup

@@ -34,8 +34,8 @@ func (s *Store) Load() (agent.Saved, error) {
 			saved.Counters[overlay.NetworkID(id)] = counter
 			return nil
 		})
-		networksErr := forEachJSON(tx, networksBucket, func(_ []byte, network agent.NetworkLeases) error {
-			saved.Networks = append(saved.Networks, network)
+		networksErr := forEachJSON(tx, networksBucket, func(_ []byte, grant storedGrant) error {
+			saved.Networks = append(saved.Networks, grant.decode())
 			return nil
 		})
 		releasedErr := forEachJSON(tx, releasedBucket, func(id []byte, ranges []overlay.GrantedRange) error {
@@ -103,7 +103,7 @@ func applyChange(tx *bbolt.Tx, change agent.Change) error {
 		}
 	}
 	if change.Grant != nil {
-		if err := put(tx, networksBucket, []byte(change.Network), change.Grant); err != nil {
+		if err := put(tx, networksBucket, []byte(change.Network), encodeGrant(*change.Grant)); err != nil {
 			return err
 		}
 	}

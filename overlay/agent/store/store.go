@@ -29,7 +29,7 @@ var (
 	endpointsBucket = []byte("endpoints") // endpoint ID → agent.Row
 	recordsBucket   = []byte("records")   // network ID + endpoint ID → records.Statement
 	countersBucket  = []byte("counters")  // network ID → records.Counter
-	networksBucket  = []byte("networks")  // network ID → agent.NetworkLeases
+	networksBucket  = []byte("networks")  // network ID → storedGrant
 	releasedBucket  = []byte("barred")    // network ID → released []overlay.GrantedRange
 	valuesBucket    = []byte("single")
 

@@ -36,8 +36,8 @@ func (s *Store) LoadClusterState() (*overlay.ClusterState, error) {
 		return cached, nil
 	}
 
-	var cluster *overlay.ClusterState
-	if err := s.get(keyClusterState, &cluster); err != nil || cluster == nil {
+	cluster, err := getMarked[*overlay.ClusterState](s, keyClusterState)
+	if err != nil || cluster == nil {
 		return nil, err
 	}
 
@@ -95,7 +95,7 @@ func (s *Store) SaveLocalNetworks(state localnet.State) error {
 
 // LoadLocalNetworks returns the stored node-local networks.
 func (s *Store) LoadLocalNetworks() (state localnet.State, err error) {
-	if err := s.get(keyLocalNetworks, &state); err != nil || state.V == 0 {
+	if state, err = getMarked[localnet.State](s, keyLocalNetworks); err != nil || state.V == 0 {
 		return state, err
 	}
 	state.V = unmarked(state.V)

@@ -44,6 +44,7 @@ func endpointRow(n overlay.Network, owner overlay.Node, r *overlay.Record) overl
 		Service:     r.Service,
 		Labels:      r.Labels,
 		Tags:        r.Tags,
+		IgnoredTags: r.IgnoredTags,
 		Health:      r.Health,
 		Host:        r.Host,
 		Device:      r.Device,

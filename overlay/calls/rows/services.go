@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/policy"
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
@@ -22,6 +23,7 @@ func Services(
 		}
 	}
 
+	cutOff := cutOffBackends(n.Policy, in.Records)
 	rows := []overlay.ServiceRow{}
 	for _, s := range new(services.Finder).Next(in) {
 		rows = append(rows, overlay.ServiceRow{
@@ -38,7 +40,7 @@ func Services(
 			Labels:    s.Labels,
 			Created:   s.Created,
 			Updated:   s.Updated,
-			Backends:  backendRows(s.Backends, nodes),
+			Backends:  backendRows(s, nodes, cutOff),
 			Policy:    s.Policy,
 		})
 	}
@@ -46,10 +48,27 @@ func Services(
 	return rows
 }
 
+// cutOffFunc reports whether a network's policy allows no client to reach a backend of a service.
+type cutOffFunc func(overlay.EndpointID, overlay.ServiceSpec) bool
+
+func cutOffBackends(p *overlay.NetworkPolicy, records []*overlay.Record) cutOffFunc {
+	byID := map[overlay.EndpointID]*overlay.Record{}
+	if p.Enforced() {
+		for _, r := range records {
+			byID[r.Endpoint] = r
+		}
+	}
+
+	destinations := policy.DestinationsOf(p)
+	return func(id overlay.EndpointID, s overlay.ServiceSpec) bool {
+		return byID[id] != nil && destinations.CutsOff(byID[id], s)
+	}
+}
+
 // backendRows returns the rows of a service's backends, sorted by node and workload.
-func backendRows(backends []services.Backend, nodes map[overlay.NodeID]overlay.Node) []overlay.BackendRow {
+func backendRows(s *services.Service, nodes map[overlay.NodeID]overlay.Node, cutOff cutOffFunc) []overlay.BackendRow {
 	rows := []overlay.BackendRow{}
-	for _, b := range backends {
+	for _, b := range s.Backends {
 		rows = append(rows, overlay.BackendRow{
 			Endpoint: b.Endpoint,
 			Workload: b.Workload,
@@ -60,6 +79,7 @@ func backendRows(backends []services.Backend, nodes map[overlay.NodeID]overlay.N
 			Out:      string(b.Reason),
 			Detail:   b.Detail,
 			Since:    b.Since,
+			CutOff:   cutOff(b.Endpoint, s.ServiceSpec),
 		})
 	}
 

@@ -69,6 +69,6 @@ func (z *Zone) IsVIP(ip netip.Addr) bool {
 // memberRecord is like record, but adds the MAC address and the tags.
 func (e *Endpoint) memberRecord(self overlay.NodeID) *overlay.Record {
 	r := e.record(self)
-	r.MAC, r.Tags = e.NIC.MAC, e.Tags
+	r.MAC, r.Tags, r.IgnoredTags = e.NIC.MAC, e.Tags, e.IgnoredTags
 	return r
 }

@@ -63,6 +63,7 @@ type Endpoint struct {
 	NIC         NIC
 	// HostDNSLink is the interface of a host that is attached with --dns, and otherwise "".
 	HostDNSLink string
+	IgnoredTags []string // those that Tags omits
 }
 
 // NIC holds the additional settings that DHCP needs for a virtual machine.
@@ -141,6 +142,7 @@ func isSameClient(a, b Endpoint) bool {
 		a.Host == b.Host &&
 		a.Priority == b.Priority &&
 		a.NIC == b.NIC &&
+		slices.Equal(a.Tags, b.Tags) && slices.Equal(a.IgnoredTags, b.IgnoredTags) &&
 		maps.Equal(a.Labels, b.Labels)
 }
 

@@ -29,6 +29,8 @@ type client struct {
 	mac     datapath.MAC
 	addrs   map[netip.Addr]*address
 	aliases map[string]alias // by CNAME target
+
+	openedFor []string // the tags for which its addresses are open
 }
 
 // address is a resolved address. It is kept after its answers expire, to name the connections that

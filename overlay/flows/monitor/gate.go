@@ -36,7 +36,7 @@ func exits(c *zone.Client) (all []exit) {
 }
 
 func (e exit) party(ip netip.Addr) policy.Party {
-	return policy.Party{Kind: policy.Workload, Tags: e.Tags, Addr: ip}
+	return policy.Party{Kind: policy.Workload, Tags: e.Tags, IgnoredTags: e.IgnoredTags, Addr: ip}
 }
 
 // mayResolve reports whether the rules allow a lookup from any of the endpoint's addresses.
@@ -127,7 +127,7 @@ func (e exit) lookupFlow(v *view, name string, verdict flows.Verdict) flows.Flow
 	return flows.Flow{
 		Network: e.Network,
 		Verdict: verdict,
-		From:    flows.Peer{Kind: policy.Workload, Name: e.Workload, Node: node, Tags: e.Tags, Addr: e.IPs[0]},
+		From:    flows.Peer{Kind: policy.Workload, Name: e.Workload, Node: node, Tags: e.Tags, IgnoredTags: e.IgnoredTags, Addr: e.IPs[0]},
 		To:      flows.Peer{Kind: flows.DNSName, Name: name},
 		Proto:   flows.ProtoLookup,
 	}
@@ -158,6 +158,7 @@ func (m *Monitor) openAnswer(e exit, name string, answer dns.Answer, now time.Ti
 	c := n.clients[e.ID]
 	if c == nil {
 		c = newClient(datapath.MAC(e.NIC.MAC))
+		c.openedFor = e.Tags
 		n.clients[e.ID] = c
 	}
 
@@ -239,8 +240,9 @@ func (m *Monitor) writeChanges(id overlay.NetworkID, n *network, changes []datap
 	return err
 }
 
-// reopen forgets the answers of detached endpoints. After a policy change, it opens the addresses
-// that workloads may have cached or are still using, because they will not resolve them again.
+// reopen forgets the answers of detached endpoints. After a change of the policy or of tags, it opens
+// the addresses that workloads may have cached or are still using, because they will not resolve
+// them again.
 func (m *Monitor) reopen(v *view, z *zone.Zone, n *network) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -251,7 +253,8 @@ func (m *Monitor) reopen(v *view, z *zone.Zone, n *network) error {
 	attached := map[overlay.EndpointID]bool{}
 	for endpoint := range v.LocalIn(z.ID) {
 		attached[endpoint.ID] = true
-		if c := n.clients[endpoint.ID]; c != nil && policyChanged {
+		if c := n.clients[endpoint.ID]; c != nil && (policyChanged || !slices.Equal(c.openedFor, endpoint.Tags)) {
+			c.openedFor = endpoint.Tags
 			changes = exit{Endpoint: endpoint, zone: z}.appendReopen(changes, c, now)
 		}
 	}

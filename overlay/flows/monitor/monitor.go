@@ -248,6 +248,12 @@ func (m *Monitor) Read(self overlay.NodeID, q flows.Query) flows.Report {
 		}
 	}
 
+	for i := range report.Flows {
+		f := &report.Flows[i]
+		v.updateTags(f.Network, &f.From)
+		v.updateTags(f.Network, &f.To)
+	}
+
 	if z := v.Zones()[overlay.NetworkID(q.Network)]; z != nil && q.Established {
 		report.Flows = append(report.Flows, m.established(v, z, now)...)
 	}

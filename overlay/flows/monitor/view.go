@@ -38,13 +38,27 @@ func (v *view) peer(z *zone.Zone, a netip.Addr, mac overlay.MAC) flows.Peer {
 	isGroupMAC := mac[0]&1 != 0
 	switch {
 	case r != nil:
-		return flows.Peer{Kind: policy.Workload, Name: r.Workload, Node: c.Names[r.Owner], Tags: r.Tags, Addr: a}
+		return flows.Peer{
+			Kind: policy.Workload, Name: r.Workload, Node: c.Names[r.Owner], Tags: r.Tags, IgnoredTags: r.IgnoredTags, Addr: a,
+		}
 	case a.IsMulticast() || isGroupMAC:
 		return flows.Peer{Kind: flows.Multicast, Addr: a}
 	}
 
 	isNode := func(a netip.Addr) bool { return c.Hosts[a] || within(c.Uplinks, a) || within(c.Transit, a) }
 	return flows.Peer{Kind: policy.PartyAt(z.Network, a, isNode).Kind, Addr: a}
+}
+
+// updateTags gives a logged workload its current tags, if it still exists. Drafts and dry runs would
+// otherwise judge it by tags that it no longer has.
+func (v *view) updateTags(id overlay.NetworkID, p *flows.Peer) {
+	if p.Kind != policy.Workload || v.Zones()[id] == nil {
+		return
+	}
+	r := v.MemberAt(id, p.Addr, overlay.MAC{})
+	if r != nil && r.Workload == p.Name && v.cluster().Names[r.Owner] == p.Node {
+		p.Tags, p.IgnoredTags = r.Tags, r.IgnoredTags
+	}
 }
 
 // member returns the workload that has both the address and the MAC, or else the MAC, or else the

@@ -49,6 +49,6 @@ func (f *Follower) checkDNSServers(containers []Container, local []overlay.Endpo
 // hasDNSRule reports whether a rule of the policy names the DNS port for one of e's addresses.
 func hasDNSRule(p *overlay.NetworkPolicy, e overlay.Endpoint) bool {
 	return slices.ContainsFunc(e.Addresses(), func(a netip.Prefix) bool {
-		return policy.NamesDNSPort(p, policy.Party{Kind: policy.Workload, Tags: e.Tags, Addr: a.Addr()})
+		return policy.NamesDNSPort(p, policy.Party{Kind: policy.Workload, Tags: e.Tags, IgnoredTags: e.IgnoredTags, Addr: a.Addr()})
 	})
 }

@@ -1,0 +1,62 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
+	"github.com/heddle-net/heddle/overlay/policy"
+)
+
+// PolicyWarnings returns a line for each service in this node's networks that has backends which the
+// policy cuts off, and for each local container whose changed tags end with its next restart.
+func (a *Agent) PolicyWarnings(ctx context.Context) (lines []string) {
+	var table *zone.Table
+	_ = a.do(ctx, func(st *state) {
+		table = st.planner.table
+		for _, e := range st.endpoints {
+			lines = append(lines, st.runtimeTagWarnings(e)...)
+		}
+	})
+
+	if table != nil {
+		for _, z := range table.Zones() {
+			lines = append(lines, cutOffWarnings(table, z, a.Cluster.State().NodeName)...)
+		}
+	}
+	slices.Sort(lines)
+	return lines
+}
+
+// cutOffWarnings returns a line for each service of a network with backends that no client may reach.
+func cutOffWarnings(table *zone.Table, z *zone.Zone, nodeName func(overlay.NodeID) string) (lines []string) {
+	if !z.Policy.Enforced() || len(z.Services()) == 0 {
+		return nil
+	}
+
+	destinations := policy.DestinationsOf(z.Policy)
+	members := map[overlay.EndpointID]*overlay.Record{}
+	for r := range table.Members(z.ID) {
+		members[r.Endpoint] = r
+	}
+
+	for _, s := range z.Services() {
+		var cutOff []string
+		for _, b := range s.Backends {
+			if r := members[b.Endpoint]; r != nil && destinations.CutsOff(r, s.ServiceSpec) {
+				cutOff = append(cutOff, nodeName(b.Node)+"/"+b.Workload)
+			}
+		}
+		if len(cutOff) == 0 {
+			continue
+		}
+
+		slices.Sort(cutOff)
+		lines = append(lines, fmt.Sprintf(
+			"the policy of network %s cuts off backends of service %s, because no rule allows a client to reach them on its ports: %s; add a rule, or add a tag with `heddle endpoint update NAME --tag-add TAG`",
+			z.Name, s.Name, overlay.Several(cutOff)))
+	}
+	return lines
+}

@@ -1,0 +1,84 @@
+package agent
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plugin"
+)
+
+func TestUpdateTags(t *testing.T) {
+	env := newFakeEnv()
+	a, stop := start(t, env)
+	r := job()
+	r.Tags = []string{"canary", "web"}
+	before := attachReply(t, a, r).Endpoint
+
+	var tooMany []string
+	for i := range overlay.MaxTags - 1 {
+		tooMany = append(tooMany, fmt.Sprint("t", i))
+	}
+	for want, bad := range map[string]overlay.TagRequest{
+		"too many tags (33)":     {Name: "job", Add: tooMany},
+		"both add and remove":    {Name: "job", Add: []string{"a"}, Remove: []string{"a"}},
+		"no tags specified":      {Name: "job"},
+		"invalid tag":            {Name: "job", Add: []string{"a,b"}},
+		"not running on this":    {Name: "other", Add: []string{"a"}},
+		"not running in network": {Name: "job", Network: "red", Add: []string{"a"}},
+	} {
+		if _, err := a.UpdateTags(t.Context(), bad); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%+v: got %v, want %q", bad, err, want)
+		}
+	}
+
+	// A change that cannot be saved applies, and repeating it saves it.
+	change, want := overlay.TagRequest{Name: "job", Add: []string{"prod"}, Remove: []string{"canary"}}, []string{"prod", "web"}
+	env.set(func() { env.saveErr = errors.New("disk full") })
+	if _, err := a.UpdateTags(t.Context(), change); err == nil || !strings.Contains(err.Error(), "lost if the daemon restarts") {
+		t.Errorf("on a full disk, got %v", err)
+	}
+	env.set(func() {
+		env.saveErr = nil
+		if got := record(t, env.published[len(env.published)-1]).Tags; !slices.Equal(got, want) {
+			t.Errorf("other nodes see the tags %q", got)
+		}
+	})
+	reply, err := a.UpdateTags(t.Context(), change)
+	if err != nil || !slices.Equal(reply.Warnings, []string{"job has no tag canary to remove"}) {
+		t.Errorf("the repeated request returned %+v, %v", reply, err)
+	}
+
+	stop()
+	a, _ = restartFromDisk(t, env, "b1")
+	all, err := a.Endpoints(t.Context())
+	if err != nil || all[0].ID != before.ID || all[0].IPv4 != before.IPv4 || !slices.Equal(all[0].Tags, want) {
+		t.Errorf("after a restart, got %+v, %v", all, err)
+	}
+}
+
+func TestChangedTagsOfRuntimeAreReported(t *testing.T) {
+	env := newFakeEnv()
+	a, stop := start(t, env)
+	r := job()
+	r.Labels = map[string]string{plugin.LabelContainer: "c0ffee"}
+	attachReply(t, a, r)
+
+	reply, err := a.UpdateTags(t.Context(), overlay.TagRequest{Name: "job", Add: []string{"db", "web"}})
+	if err != nil || len(reply.Warnings) != 1 || !strings.Contains(reply.Warnings[0], "heddle.tags=db+web") {
+		t.Fatalf("got %+v, %v", reply, err)
+	}
+	stop()
+	a, _ = restartFromDisk(t, env, "b1")
+	if got := a.PolicyWarnings(t.Context()); !slices.Equal(got, reply.Warnings) {
+		t.Errorf("after a restart of the daemon, the warnings are %q", got)
+	}
+
+	reply, err = a.UpdateTags(t.Context(), overlay.TagRequest{Name: "job", Remove: []string{"db", "web"}})
+	if got := append(reply.Warnings, a.PolicyWarnings(t.Context())...); err != nil || len(got) > 0 {
+		t.Errorf("with the runtime's tags again, got %q, %v", got, err)
+	}
+}
