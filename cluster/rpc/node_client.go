@@ -60,6 +60,10 @@ func (c *NodeClient) limitedSender(limit int64, node overlay.NodeID) sendFunc {
 		if err != nil {
 			return nil, err
 		}
+		// After a host's reboot, its idle connections look open until they are used. Every request to a
+		// node can be repeated, so let the transport send it again on a new one. The header is not sent.
+		req.Header["Idempotency-Key"] = nil
+
 		resp, err := c.transport.RoundTrip(req)
 		if err != nil {
 			return nil, overlay.Errorf(overlay.Unavailable, "failed to contact node %s: %w", node.Short(), err)

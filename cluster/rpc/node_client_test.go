@@ -2,9 +2,13 @@ package rpc
 
 import (
 	"context"
+	"crypto/tls"
+	"net"
 	"net/netip"
 	"strings"
 	"sync"
+	"sync/atomic"
+	"syscall"
 	"testing"
 
 	"github.com/heddle-net/heddle/cluster/control"
@@ -44,5 +48,43 @@ func TestOversizedResponseIsRejected(t *testing.T) {
 	defer asks.Close()
 	if _, err := asks.Of(cred.Identity().Node).Release(t.Context(), overlay.ReleaseRequest{}); overlay.KindOf(err) != overlay.Exhausted {
 		t.Errorf("Release = %v, want kind exhausted", err)
+	}
+}
+
+// rebootedConn is a connection whose peer forgets it when rebooted is set, and resets it when it is
+// next used.
+type rebootedConn struct {
+	net.Conn
+	rebooted *atomic.Bool
+}
+
+func (c rebootedConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if c.rebooted.Swap(false) {
+		return 0, syscall.ECONNRESET
+	}
+	return n, err
+}
+
+func TestRequestSucceedsAfterNodeRebooted(t *testing.T) {
+	c := newCluster(t)
+	manager, node := c.node(overlay.Manager), c.node(overlay.Worker)
+	id := node.Identity().Node
+	address := serveHandler(t, HandlerConfig{Credentials: node, LocalNode: fakeNode{}, Address: c.address})
+	client := NewNodeClient(manager, nil, address)
+	defer client.Close()
+
+	var rebooted atomic.Bool
+	client.transport.DialTLSContext = func(ctx context.Context, _, _ string) (net.Conn, error) {
+		at, _ := address(id)
+		conn, err := (&tls.Dialer{Config: manager.ForNode(id)}).DialContext(ctx, "tcp", at.String())
+		return rebootedConn{Conn: conn, rebooted: &rebooted}, err
+	}
+
+	for _, when := range []string{"before", "after"} {
+		if _, err := client.Of(id).Release(t.Context(), overlay.ReleaseRequest{}); err != nil {
+			t.Errorf("%s the reboot: %v", when, err)
+		}
+		rebooted.Store(true)
 	}
 }
