@@ -52,6 +52,8 @@ func (k *fakeNode) PortsInUse(
 	return kept, nil
 }
 
+func (*fakeNode) ConfirmUnlockKey(context.Context, uint64) error { return nil }
+
 func (k *fakeNode) ConfirmKeys(ctx context.Context, revision uint64) error {
 	k.mu.Lock()
 	k.keyRequests++

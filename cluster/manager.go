@@ -131,7 +131,7 @@ func newManager(c *consensus, raft *raftnode.Node) *Manager {
 	m.nodes = &nodes{consensus: c, voters: m.voters, tokens: m.tokens, levels: m.levels, policies: m.policies}
 	m.networks = &networks{consensus: c, leases: m.leases}
 	m.egressIPs = &egressIPs{consensus: c, floating: m.floatingIPs, nodeClient: nodeClient}
-	m.unlockKeys = &unlockKeys{voters: m.voters}
+	m.unlockKeys = &unlockKeys{voters: m.voters, nodeClient: nodeClient}
 	m.histories = &histories{voters: m.voters, nodeClient: nodeClient}
 	m.clock = &clockMonitor{voters: m.voters}
 	return m

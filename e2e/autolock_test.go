@@ -73,17 +73,33 @@ func TestAutolock(t *testing.T) {
 		t.Errorf("the unlock key is unchanged or differs between managers: %s", next)
 	}
 	env.heddle(a, "update", "--autolock=false")
-	env.waitFor(testenv.Timeout, "the state is decrypted", func(ctx context.Context) error {
-		identity, err := os.ReadFile(b.Path(stateDir + "/identity.json"))
-		if err == nil && strings.Contains(string(identity), "sealed") {
-			err = errors.New("still encrypted")
-		}
-		return err
-	})
 	if err := errors.Join(b.KillDaemon(), b.StartDaemon()); err != nil {
 		t.Fatal(err)
 	}
 	env.heddle(b, "network", "ls")
+}
+
+// When autolock is turned off, each manager either restarts without the key or is named in a warning.
+func TestDisablingAutolockNamesLockedManagers(t *testing.T) {
+	t.Parallel()
+	env := startCluster(t, cluster.Config{Managers: 3})
+	a, online, offline := env.Host(1), env.Host(2), env.Host(3)
+	if out := env.shell(a.Name(), "heddle update --autolock 2>&1"); strings.Contains(out, "warning") {
+		t.Errorf("all managers are online, but: %s", out)
+	}
+	if err := offline.StopDaemon(); err != nil {
+		t.Fatal(err)
+	}
+
+	out := env.shell(a.Name(), "heddle update --autolock=false 2>&1")
+	if !strings.Contains(out, "warning: n3 did not confirm the change") {
+		t.Errorf("no warning names the offline manager alone: %s", out)
+	}
+	if err := errors.Join(online.KillDaemon(), online.StartDaemon(), offline.StartDaemon()); err != nil {
+		t.Fatal(err)
+	}
+	env.heddle(online, "network", "ls")
+	env.heddleFails(offline, 1, []string{"locked"}, "node", "ls")
 }
 
 // unlockKey extracts the unlock key from a command's output.

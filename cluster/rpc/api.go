@@ -70,6 +70,9 @@ type NodeBackend interface {
 	// ConfirmKeys returns nil once this node uses the keys of the given revision or a later one:
 	// the gossip key and, from feature level 7, a certificate from the current CA.
 	ConfirmKeys(ctx context.Context, revision uint64) error
+	// ConfirmUnlockKey returns nil once this manager's disk follows the autolock setting of the given
+	// revision or a later one.
+	ConfirmUnlockKey(ctx context.Context, revision uint64) error
 	// PortsInUse returns those of the given ports on which local processes are listening.
 	PortsInUse(context.Context, []overlay.Publish) ([]overlay.KeptPort, error)
 	// Bypassing returns the local workloads that an egress IP selects, but that route around it.

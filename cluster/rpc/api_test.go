@@ -348,6 +348,7 @@ func (fakeNode) Release(context.Context, overlay.ReleaseRequest) (r overlay.Rele
 	return r, nil
 }
 func (fakeNode) AwaitRemoval(context.Context, overlay.NodeID) error { return nil }
+func (fakeNode) ConfirmUnlockKey(context.Context, uint64) error     { return nil }
 func (fakeNode) ConfirmKeys(context.Context, uint64) error          { return nil }
 func (fakeNode) Bypassing(context.Context, overlay.EgressIP) ([]string, error) {
 	return nil, nil

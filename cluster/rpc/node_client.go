@@ -90,6 +90,11 @@ func (n remoteNode) ConfirmKeys(ctx context.Context, revision uint64) error {
 	return err
 }
 
+func (n remoteNode) ConfirmUnlockKey(ctx context.Context, revision uint64) error {
+	_, err := confirmUnlockKey.Ask(ctx, n.Client, calls.To{}, revision)
+	return err
+}
+
 func (n remoteNode) PortsInUse(ctx context.Context, ports []overlay.Publish) ([]overlay.KeptPort, error) {
 	return portsInUse.Ask(ctx, n.Client, calls.To{}, ports)
 }

@@ -54,6 +54,9 @@ var (
 		"Checks that the node has applied a removal.", calls.Do(NodeBackend.AwaitRemoval))
 	confirmKeys = calls.On(calls.Operator, calls.Here, "POST /v1/holder/gossip-keys", // level 6
 		"Checks that the node has the keys of a revision.", calls.Do(NodeBackend.ConfirmKeys))
+	confirmUnlockKey = calls.On(calls.Operator, calls.Here, "POST /v1/holder/unlock-key",
+		"Checks that the manager's disk follows the autolock setting of a revision.",
+		calls.Do(NodeBackend.ConfirmUnlockKey))
 	portsInUse = calls.On(calls.Operator, calls.Here, "POST /v1/holder/ports", // level 6
 		"Returns those of the given ports on which local processes are listening.",
 		calls.With(NodeBackend.PortsInUse))
@@ -72,7 +75,8 @@ func managerRoutes(b Backend) []calls.Served {
 // nodeRoutes returns the routes that every node serves to managers.
 func nodeRoutes(node NodeBackend) []calls.Served {
 	return []calls.Served{
-		releaseIdle.By(node), awaitRemoval.By(node), confirmKeys.By(node), portsInUse.By(node),
+		releaseIdle.By(node), awaitRemoval.By(node), confirmKeys.By(node), confirmUnlockKey.By(node),
+		portsInUse.By(node),
 		bypassing.By(node),
 	}
 }

@@ -74,7 +74,7 @@ keep both keys until every manager has been online.`,
 		}
 
 		if rotate {
-			if k, err = send(c, cmd, (*local.Client).ChangeUnlockKey, calls.LockRequest{}); err != nil {
+			if k, err = c.changeUnlockKey(cmd, calls.LockRequest{}); err != nil {
 				return err
 			}
 		}
@@ -97,7 +97,7 @@ func (c *cli) setAutolock(cmd *cobra.Command, on bool) error {
 	}
 
 	if isOn := k.Key != ""; isOn != on {
-		if k, err = send(c, cmd, (*local.Client).ChangeUnlockKey, calls.LockRequest{Open: !on}); err != nil {
+		if k, err = c.changeUnlockKey(cmd, calls.LockRequest{Open: !on}); err != nil {
 			return err
 		}
 	}
@@ -108,6 +108,15 @@ func (c *cli) setAutolock(cmd *cobra.Command, on bool) error {
 		c.printf("autolock is disabled\n")
 	}
 	return nil
+}
+
+// changeUnlockKey sends a change, and warns about the managers that have not applied it.
+func (c *cli) changeUnlockKey(cmd *cobra.Command, r calls.LockRequest) (calls.UnlockKey, error) {
+	k, err := send(c, cmd, (*local.Client).ChangeUnlockKey, r)
+	if k.Warning != "" {
+		c.note("warning: %s", k.Warning)
+	}
+	return k, err
 }
 
 // printUnlockKey prints the unlock key with instructions for storing it.

@@ -3,6 +3,7 @@
 package robustness
 
 import (
+	"context"
 	"strings"
 
 	"github.com/heddle-net/heddle/e2e/robustness/model"
@@ -78,4 +79,14 @@ func restartWithAutolock(b *testbed, c *model.Cluster) {
 	b.startDaemon(manager)
 	b.sh(manager, "echo "+key+" | heddle unlock")
 	b.manage(c, "update", "--autolock=false")
+
+	// The model has no locked managers, so heed the warning and let them catch up.
+	if !strings.Contains(b.warnings, "did not confirm the change") {
+		return
+	}
+	for _, name := range c.Managers() {
+		b.await(name+" needs no unlock key", func(ctx context.Context) error {
+			return b.host(name).Run(ctx, "sh", "-c", `! grep -q '"sealed"' /var/lib/heddle/identity.json`)
+		})
+	}
 }

@@ -22,6 +22,8 @@ var errLocked = overlay.Errorf(overlay.NotMember,
 
 // diskLock tracks the keys with which this node's secrets are encrypted on disk.
 type diskLock struct {
+	applying sync.Mutex // held from reading the cluster's setting until the disk follows it
+
 	mu      sync.Mutex
 	current pki.DiskLock
 	manager *cluster.Manager // whose Raft log is also encrypted with current; nil until it is
@@ -70,10 +72,33 @@ func (d *Daemon) Unlock(_ context.Context, r local.UnlockRequest) error {
 	return nil
 }
 
+// ConfirmUnlockKey returns nil once this manager's disk follows the autolock setting of a revision.
+func (h nodeService) ConfirmUnlockKey(ctx context.Context, revision uint64) error {
+	manager := h.m.role.running()
+	if manager == nil || h.m.watcher.Load() == nil {
+		return errStarting
+	}
+
+	for {
+		_, applied := manager.DiskKey()
+		if applied >= revision && h.m.role.syncAutolock() {
+			return nil
+		}
+
+		select {
+		case <-manager.Changed(applied):
+		case <-ctx.Done():
+			return overlay.Errorf(overlay.Unavailable, "this manager has not applied the autolock setting yet: %w", ctx.Err())
+		}
+	}
+}
+
 // syncAutolock applies the cluster's autolock setting to this node's disk. A worker's disk is never
 // locked. It returns false if it must be retried.
 func (r *role) syncAutolock() bool {
 	m := r.m
+	m.core.diskLock.applying.Lock()
+	defer m.core.diskLock.applying.Unlock()
 	manager := r.running()
 
 	var next pki.DiskLock

@@ -60,6 +60,8 @@ type Cluster interface {
 // UnlockKey is the key that unlocks managers after a restart.
 type UnlockKey struct {
 	Key string `json:"key"` // empty if autolock is disabled
+	// Warning is set after a change that some managers have not applied to their disks yet.
+	Warning string `json:"warning,omitempty"`
 }
 
 // LockRequest changes the autolock setting.
