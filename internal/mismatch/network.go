@@ -60,7 +60,7 @@ func (l *List) labels(have, want map[string]string) {
 // Prefixes of the keys that heddle adds to an object by itself.
 var (
 	addedAuxAddresses = []string{"this-host-", "allowed-"}
-	addedLabels       = []string{"docker.", "heddle.owner", overlay.LabelSavedMulticastRate}
+	addedLabels       = []string{"docker.", overlay.LabelOwner, overlay.LabelSavedMulticastRate}
 )
 
 // withoutAdded returns have without the keys that start with one of the prefixes and are not in want.
