@@ -32,6 +32,9 @@ func (ns *nodes) Join(ctx context.Context, r rpc.JoinRequest) (rpc.JoinReply, er
 	if err != nil {
 		return rpc.JoinReply{}, err
 	}
+	if err := checkNodeUpdate(overlay.NodeUpdate{Availability: r.Availability}); err != nil {
+		return rpc.JoinReply{}, err
+	}
 	members := ns.state.View().Nodes
 	if _, isMember := members[r.Node]; !isMember {
 		if err := checkLimit("node", len(members), maxNodes); err != nil {
@@ -50,6 +53,13 @@ func (ns *nodes) Join(ctx context.Context, r rpc.JoinRequest) (rpc.JoinReply, er
 	})
 	if err != nil {
 		return rpc.JoinReply{}, err
+	}
+
+	// A repeated join must not undo a drain.
+	if joined.Node.Availability == overlay.Active && cmp.Or(r.Availability, overlay.Active) != overlay.Active {
+		if joined.Node, err = ns.setAvailability(ctx, r.Node, r.Availability); err != nil {
+			return rpc.JoinReply{}, err
+		}
 	}
 
 	cert, err := ns.certify(joined.Node, joined.Revision)

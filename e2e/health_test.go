@@ -232,3 +232,14 @@ func TestDrainedNodeRejectsAttach(t *testing.T) {
 	})
 	env.heddle(h, "detach", "new")
 }
+
+func TestNodeJoinsDrained(t *testing.T) {
+	t.Parallel()
+	env := startCluster(t, cluster.Config{Managers: 1, Spare: 1})
+	m, h := env.Host(1), env.Host(2)
+	env.heddle(m, "network", "create", "blue")
+	token := env.heddle(m, "token", "create", "worker", "-q")
+
+	env.heddle(h, "join", m.Addr().String(), "--token", token, "--availability", "drain")
+	env.heddleFails(h, 1, []string{"n2", "drain"}, "attach", "new", "--network", "blue")
+}

@@ -148,6 +148,8 @@ func (ms *membership) join(
 		Hello:   ms.core.hello(),
 		Control: self.Control,
 		Gossip:  self.Gossip,
+
+		Availability: r.Availability,
 	}
 	explicit := r.AdvertiseAddr != ""
 	admission, warnings, err := ms.requestAdmission(ctx, conn, addrs, terms, request, explicit)
@@ -170,6 +172,11 @@ func (ms *membership) join(
 	m.introduceBehindNAT(ctx, conn.Remote())
 	warnings = append(warnings, ms.awaitPeers(ctx, m, timeout)...)
 	warnings = append(warnings, m.cleartextWarnings()...)
+	if got := admission.Node.Availability; r.Availability != "" && got != r.Availability {
+		warnings = append(warnings, fmt.Sprintf(
+			"this node's availability is %s, because the manager did not apply --availability; run `heddle node update %s --availability %s` on a manager",
+			got, self.Name, r.Availability))
+	}
 	return overlay.MemberReply{Node: id.Node, Role: admission.Node.Role, Warnings: warnings}, nil
 }
 
