@@ -12,7 +12,7 @@ const Level = 11
 
 // Features summarizes, for messages, what this build's level adds. docs/guide/upgrading.md has the
 // full list.
-const Features = "policy selectors with several tags or with exclusions"
+const Features = "heddle apply, and policy selectors with several tags or with exclusions"
 
 // The feature level that added each feature, in order.
 const (
