@@ -47,7 +47,7 @@ func TestDocsLinkToExistingFiles(t *testing.T) {
 	}
 }
 
-// The README's Compose file is the one in the tutorial, which TestGuide in e2e replays.
+// The README's Compose file is the one in the overlay guide, which TestGuide in e2e replays.
 func TestDocsREADMEExampleIsReplayed(t *testing.T) {
 	readme, err := os.ReadFile("../README.md")
 	if err != nil {
@@ -61,6 +61,29 @@ func TestDocsREADMEExampleIsReplayed(t *testing.T) {
 	example := regexp.MustCompile("(?s)```yaml\n.*?```").Find(readme)
 	if example == nil || !bytes.Contains(tutorial, example) {
 		t.Errorf("docs/guide/overlay.md does not contain the README's Compose file %q", example)
+	}
+}
+
+// The tutorial, which TestTutorial in e2e replays, shows every file of the example unchanged.
+func TestDocsTutorialShowsExampleFiles(t *testing.T) {
+	tutorial, err := os.ReadFile("../docs/guide/tutorial.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	files, _ := filepath.Glob("../deploy/examples/shop/*")
+	if shown := bytes.Count(tutorial, []byte(" (on every host)\n")); shown == 0 || shown != len(files) {
+		t.Errorf("the tutorial shows %d files, and the example has %q", shown, files)
+	}
+
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		block := "# /etc/shop/" + filepath.Base(file) + " (on every host)\n" + string(text) + "```\n"
+		if !bytes.Contains(tutorial, []byte(block)) {
+			t.Errorf("docs/guide/tutorial.md differs from %s", strings.TrimPrefix(file, "../"))
+		}
 	}
 }
 

@@ -59,7 +59,7 @@ func replayGuides(t *testing.T, match func(page string) bool) {
 		}
 		inNamespaces, inVMs := guide.Split(string(page)) // e2e/vm replays the second part
 		hosts := guide.Hosts(inNamespaces)
-		if len(hosts) == 0 || !match(string(page)) {
+		if len(hosts) == 0 || !match(string(page)) || file == tutorialPage { // see TestTutorial
 			continue
 		}
 		tried++
@@ -86,21 +86,28 @@ func replayGuides(t *testing.T, match func(page string) bool) {
 			got := guide.Replay(inNamespaces, func(host, line string) string {
 				return slowPeer.ReplaceAllString(run(host, line), "")
 			}) + inVMs
-			if got == string(page) {
-				return
-			}
-			if *updateGuide {
-				if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
-					t.Fatal(err)
-				}
-				return
-			}
-			t.Errorf("the output of the commands in %s differs (update it with go test ./e2e -run TestGuide -update-guide):\n%s", file, guide.Diff(string(page), got))
+			checkGuide(t, file, string(page), got)
 		})
 	}
 	if tried == 0 {
 		t.Error("no page matched")
 	}
+}
+
+// checkGuide compares a page with its replay, or updates its file.
+func checkGuide(t *testing.T, file, page, got string) {
+	t.Helper()
+	if got == page {
+		return
+	}
+	if *updateGuide {
+		if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
+			t.Fatal(err)
+		}
+		return
+	}
+	test, _, _ := strings.Cut(t.Name(), "/")
+	t.Errorf("the output of the commands in %s differs (update it with go test ./e2e -run %s -update-guide):\n%s", file, test, guide.Diff(page, got))
 }
 
 // saveGuideFiles writes the files that a page shows to the host.

@@ -118,6 +118,14 @@ func (env maintenanceEnv) checkRunning(h *lab.Host, want string) {
 	}
 }
 
+// cyclePower simulates a power failure of a host, and starts heddle and Docker again.
+func (env dockerEnv) cyclePower(h *lab.Host) {
+	env.t.Helper()
+	env.must(errors.Join(h.KillDaemon(), env.engines[h].Halt(env.t.Context())))
+	env.simulateReboot(h)
+	env.must(errors.Join(h.StartDaemon(), env.engines[h].Start(env.t.Context())))
+}
+
 // checkRollingReboot drains, reboots and activates both hosts under load. One of them has the
 // floating IP at first, and the other has it when its turn comes.
 func (env maintenanceEnv) checkRollingReboot() {
@@ -139,9 +147,7 @@ func (env maintenanceEnv) checkRollingReboot() {
 			env.t.Fatal("want a drain without warnings")
 		}
 
-		env.must(errors.Join(h.KillDaemon(), env.engines[h].Halt(env.t.Context())))
-		env.simulateReboot(h)
-		env.must(errors.Join(h.StartDaemon(), env.engines[h].Start(env.t.Context())))
+		env.cyclePower(h)
 		env.awaitOutput(h, "shop-web-1); to start them, run `heddle node activate "+h.Name()+"`", "status")
 
 		env.expect(env.manager, "node activate "+h.Name(), "exit 0")

@@ -25,6 +25,15 @@ to = ["tag:db"]
 ports = ["5432/tcp"]
 `
 
+// needPostgres returns the directory of PostgreSQL's programs, which the test requires.
+func needPostgres(t *testing.T) string {
+	t.Helper()
+	installed, _ := filepath.Glob("/usr/lib/postgresql/*/bin/postgres")
+	server := append(installed, "postgres")[0]
+	testenv.NeedTools(t, server)
+	return filepath.Dir(server)
+}
+
 // postgresEnv runs PostgreSQL's programs in workloads.
 type postgresEnv struct {
 	testEnv
@@ -71,6 +80,12 @@ type sqlSession struct {
 
 func (env postgresEnv) openSession(h *lab.Host, workload, server string) *sqlSession {
 	env.t.Helper()
+	return env.startSession(h, env.command(workload, "exec psql -XAtq -v ON_ERROR_STOP=1 -h "+server)...)
+}
+
+// startSession runs a command that starts psql.
+func (env testEnv) startSession(h *lab.Host, psql ...string) *sqlSession {
+	env.t.Helper()
 	stdin, in, err := os.Pipe()
 	env.must(err)
 	defer stdin.Close()
@@ -79,7 +94,6 @@ func (env postgresEnv) openSession(h *lab.Host, workload, server string) *sqlSes
 	defer stdout.Close()
 	env.t.Cleanup(func() { in.Close(); out.Close() })
 
-	psql := env.command(workload, "exec psql -XAtq -v ON_ERROR_STOP=1 -h "+server)
 	if _, err := h.Start(lab.Command{Args: psql, Stdin: stdin, Stdout: stdout, Stderr: stdout}); err != nil {
 		env.t.Fatal(err)
 	}
@@ -103,11 +117,10 @@ func (s *sqlSession) query(sql string) string {
 func TestPostgresKeepsSessions(t *testing.T) {
 	t.Parallel()
 	needRoot(t)
-	installed, _ := filepath.Glob("/usr/lib/postgresql/*/bin/postgres")
-	server := append(installed, "postgres")[0]
-	testenv.NeedTools(t, "setpriv", server)
+	testenv.NeedTools(t, "setpriv")
+	bin := needPostgres(t)
 	old := filepath.Dir(buildCommit(t, released.Commit))
-	env := postgresEnv{startCluster(t, cluster.Config{Managers: 1, Workers: 2, Lab: lab.Config{Bin: old}}), filepath.Dir(server)}
+	env := postgresEnv{startCluster(t, cluster.Config{Managers: 1, Workers: 2, Lab: lab.Config{Bin: old}}), bin}
 	app, primary, standby := env.Host(1), env.Host(2), env.Host(3)
 
 	env.heddle(app, "network", "create", "net", "--encrypted")
