@@ -131,7 +131,7 @@ func (e PublishedPorts) BackendsFor(proto string, to netip.AddrPort) (backends [
 // OnlyAdds reports whether e differs from prev, but only in ways that cannot terminate a flow:
 // additional ports or backends other than for UDP, or a different distribution of new flows.
 func (e PublishedPorts) OnlyAdds(prev PublishedPorts) bool {
-	return !prev.Partial && !e.Partial && !e.Equal(prev) && len(e.Ingress.Nodes) >= len(prev.Ingress.Nodes) &&
+	return !prev.Partial && !e.Partial && !e.Equal(prev) &&
 		e.Workloads.onlyAdds(prev.Workloads) && e.Services.onlyAdds(prev.Services)
 }
 

@@ -19,7 +19,6 @@ type Flow struct {
 	Backend   netip.AddrPort    // reply source: the destination after DNAT
 	Source    netip.AddrPort    // original source
 	ReplyDest netip.AddrPort    // reply destination: the source after SNAT
-	HasZone   bool              // its original direction has a zone of its own
 	orig      []byte            // encoded CTA_TUPLE_ORIG
 	id        []byte
 }
@@ -98,9 +97,7 @@ func parseFlow(b []byte) (f Flow, ok bool) {
 	f.id = netlink.Attribute(attrs, nl.CTA_ID)
 
 	from, to, proto := parseTuple(f.orig)
-	const tupleZone = 3 // CTA_TUPLE_ZONE
 	f.Source = from
-	f.HasZone = netlink.Attribute(f.orig, tupleZone) != nil
 	f.Backend, f.ReplyDest, _ = parseTuple(netlink.Attribute(attrs, nl.CTA_TUPLE_REPLY))
 	f.Frontend = datapath.Frontend{Addr: to.Addr(), Proto: Protocols[proto], Port: to.Port()}
 	return f, to.IsValid() && f.Backend.IsValid()

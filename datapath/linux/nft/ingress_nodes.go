@@ -21,6 +21,7 @@ import (
 //		chain zone { type filter hook prerouting priority raw
 //			iifname != "br0" accept
 //			ip saddr @transit4 accept
+//			ip daddr SUBNET ip saddr { SUBNETS } accept
 //			ct original zone set ether saddr map @zones
 //		}
 //		chain answers { type filter hook prerouting priority mangle
@@ -101,6 +102,14 @@ func (w *portForwardWriter) zoneRules(published datapath.PublishedPorts) (rules 
 				[]expr.Any{f.loadSourceAddr(), inSet(set)}, accept))
 		}
 	}
+
+	// Connections between subnets arrive from a router too, and outlive this table. With a zone, they
+	// would get a second conntrack entry when it is removed, and the kernel would change their port.
+	for _, subnet := range published.BackendPrefixes {
+		fromMember := w.t.sourceInSet(familyOf(subnet.Addr()), published.BackendPrefixes)
+		rules = append(rules, acceptIf(destinationIn(subnet), fromMember))
+	}
+
 	return append(rules, []expr.Any{
 		&expr.Payload{DestRegister: 1, Base: atLink, Offset: 6, Len: 6}, fromMap(zones),
 		setOriginalZone{},

@@ -44,10 +44,6 @@ func isStale(flow conntrack.Flow, published datapath.PublishedPorts) bool {
 	backends := published.BackendsFor(flow.Frontend.Proto, to)
 
 	switch {
-	case flow.HasZone && len(published.Ingress.Nodes) == 0 && !published.Partial:
-		// Without ingressNodesTable its requests no longer match it. They would start a second flow,
-		// whose source port the kernel would change to tell the two apart.
-		return true
 	case isBackendAddr(flow.Backend.Addr()) && !isBackendAddr(to.Addr()): // translated
 		if published.Partial { // a service may have more backends than are known
 			backends = datapath.PublishedPorts{Workloads: published.Workloads}.BackendsFor(flow.Frontend.Proto, to)
