@@ -4,6 +4,8 @@ package robustness
 
 import (
 	"context"
+	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/heddle-net/heddle/e2e/robustness/model"
@@ -34,7 +36,10 @@ var chores = map[string]chore{
 		"cni install --network blue --force --bin-dir /run/cni/bin --conf-dir /run/cni/conf",
 		"podman install --plugin-dir /run/netavark",
 	),
-	"autolock": restartWithAutolock,
+	"autolock":      restartWithAutolock,
+	"export":        applyExport,
+	"if-not-exists": repeatSetUp,
+	"attach-host":   attachHost,
 }
 
 func onManager(commands ...string) chore {
@@ -47,11 +52,12 @@ func onManager(commands ...string) chore {
 
 func inspectEverything(b *testbed, c *model.Cluster) {
 	onManager("version", "status", "node ls", "node inspect n5", "network ls", "network inspect blue", "endpoint ls",
-		"service ls", "egress ls", "device ls", "address ls", "context ls", "context show", "events --since 10m --until 0s")(b, c)
+		"service ls", "egress ls", "device ls", "address ls", "policy ls", "context ls", "context show",
+		"events --since 10m --until 0s")(b, c)
 
 	for _, name := range c.Running() {
 		w := c.Workloads[name]
-		if len(w.Endpoints) == 1 && w.Kind != model.Replica && !c.Hosts[w.Host].Drained {
+		if len(w.Endpoints) == 1 && w.Kind != model.Replica {
 			b.manage(c, "endpoint", "inspect", w.Host+"/"+name)
 			b.heddle(w.Host, "resolve", name, "--network", w.Networks()[0])
 		}
@@ -67,6 +73,37 @@ func inspectEverything(b *testbed, c *model.Cluster) {
 			b.manage(c, "egress", "inspect", "partner")
 		}
 	}
+}
+
+// applyExport requires that the cluster matches its own export.
+func applyExport(b *testbed, c *model.Cluster) {
+	const path = "/run/export.toml"
+	b.writeFile(c.HealthyManagers()[0], path, b.manage(c, "export")+"\n")
+	b.manage(c, "apply", "--dry-run", path)
+	if out := b.manage(c, "apply", path); out != "No changes." {
+		b.must(fmt.Errorf("applying the export printed %q", out))
+	}
+}
+
+// repeatSetUp runs a provisioning script on a cluster that already exists.
+func repeatSetUp(b *testbed, c *model.Cluster) {
+	manager := c.HealthyManagers()[0]
+	b.heddle(manager, "init", "--if-not-exists")
+	b.heddle(model.NATedNode, "join", b.addr(manager), "--if-not-exists", "--token", b.manage(c, "token", "create", "worker", "-q"))
+
+	for range 2 {
+		onManager("network create again --if-not-exists", "service create again --network again --if-not-exists")(b, c)
+	}
+	b.refuse(manager, "encrypted", "heddle", "network", "create", "again", "--encrypted", "--if-not-exists")
+	onManager("service rm again", "network rm again")(b, c)
+}
+
+// attachHost attaches a node itself, for as long as it takes to look up its name.
+func attachHost(b *testbed, c *model.Cluster) {
+	host := model.Nodes[slices.IndexFunc(model.Nodes, func(name string) bool { return !c.Hosts[name].Drained })]
+	b.heddle(host, "attach", "this-host", "--network", model.Blue, "--host", "--dns")
+	b.heddle(host, "resolve", "this-host", "--network", model.Blue)
+	b.heddle(host, "detach", "this-host", "--grace", "0s")
 }
 
 // restartWithAutolock turns autolock on, restarts and unlocks a manager, and turns it off again.

@@ -15,6 +15,9 @@ import (
 // downtime is longer than gossip and the managers need to declare a node down.
 const downtime = 12 * time.Second
 
+// neededLevel is the feature level of the newest feature that an event uses.
+const neededLevel = 11
+
 const backupFile = "/var/lib/heddle/cluster.backup" // on the disk that survives a reboot
 
 var hostActions = map[string]action{
@@ -22,12 +25,7 @@ var hostActions = map[string]action{
 		b.stopDaemon(s.Host, s.Value)
 		b.startDaemon(s.Host)
 	},
-	"upgrade": func(b *testbed, _ *model.Cluster, s model.Step) {
-		b.stopDaemon(s.Host, "term")
-		b.note(s.Host, "make install")
-		b.host(s.Host).Install(b.binary)
-		b.startDaemon(s.Host)
-	},
+	"upgrade": upgrade,
 	"stop": func(b *testbed, _ *model.Cluster, s model.Step) {
 		b.stopDaemon(s.Host, s.Value)
 	},
@@ -47,13 +45,9 @@ var hostActions = map[string]action{
 		case <-b.ctx.Done():
 		}
 	},
-	"repair": repair,
-	"drain": func(b *testbed, c *model.Cluster, s model.Step) {
-		b.manage(c, "node", "update", s.Host, "--availability", "drain")
-	},
-	"activate": func(b *testbed, c *model.Cluster, s model.Step) {
-		b.manage(c, "node", "update", s.Host, "--availability", "active")
-	},
+	"repair":   repair,
+	"drain":    drain,
+	"activate": activate,
 	"promote": func(b *testbed, c *model.Cluster, s model.Step) {
 		b.manage(c, "node", "promote", s.Host)
 	},
@@ -96,6 +90,53 @@ var hostActions = map[string]action{
 		}
 		b.join(s.Host, c.Managers()[0], false)
 	},
+}
+
+// upgrade installs this build. After the last node, it waits until the new features can be used.
+func upgrade(b *testbed, c *model.Cluster, s model.Step) {
+	b.stopDaemon(s.Host, "term")
+	b.note(s.Host, "make install")
+	b.host(s.Host).Install(b.binary)
+	b.startDaemon(s.Host)
+
+	if _, after := c.Apply(s); !after.Upgraded() {
+		return
+	}
+	const sameVersions = `test "$(heddle node ls --format '{{.Version}}' | sort -u | wc -l)" = 1`
+	b.await("the managers know of the upgrade", func(ctx context.Context) error {
+		script := fmt.Sprintf(`%s && test "$(heddle status --format '{{.Level}}')" -ge %d`, sameVersions, neededLevel)
+		return b.host(c.Managers()[0]).Run(ctx, "sh", "-c", script)
+	})
+}
+
+// drain does not wait for open connections, because the monitor keeps them to see that they survive.
+func drain(b *testbed, c *model.Cluster, s model.Step) {
+	switch s.Value {
+	case "itself":
+		b.heddle(s.Host, "node", "drain", "--timeout", "0")
+	case "manager":
+		b.manage(c, "node", "drain", s.Host, "--timeout", "0")
+	default:
+		b.manage(c, "node", "update", s.Host, "--availability", "drain")
+	}
+	b.awaitClusterState(c)
+	b.awaitBackends(c, s)
+}
+
+func activate(b *testbed, c *model.Cluster, s model.Step) {
+	if s.Value == "update" {
+		b.manage(c, "node", "update", s.Host, "--availability", "active")
+		return
+	}
+
+	// The command waits for health checks, but a container that starts listens only after the step.
+	timeout := settleTimeout
+	for _, w := range c.Workloads {
+		if w.Host == s.Host && (w.Stranded || !w.IsReady()) {
+			timeout = 0
+		}
+	}
+	b.manage(c, "node", "activate", s.Host, "--timeout", timeout.String())
 }
 
 // partition cuts a node off from the other nodes. The outside host still reaches it.

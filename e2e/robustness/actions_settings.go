@@ -3,6 +3,7 @@
 package robustness
 
 import (
+	"fmt"
 	"strings"
 
 	"github.com/heddle-net/heddle/e2e/robustness/model"
@@ -18,6 +19,11 @@ var settingActions = map[string]action{
 		b.writeFile(c.HealthyManagers()[0], "/run/policy.toml", model.Policy(s.Value).File())
 		b.manage(c, "policy", "apply", s.Network, "/run/policy.toml")
 	},
+	"declare-policy": func(b *testbed, c *model.Cluster, s model.Step) {
+		b.writeFile(c.HealthyManagers()[0], "/run/policy.toml", model.Policy(s.Value).File())
+		b.declare(c, fmt.Sprintf("[[policy]]\nnetwork = %q\nfile = 'policy.toml'\n", s.Network))
+	},
+	"declare-service": declareService,
 	"policy-rm": func(b *testbed, c *model.Cluster, s model.Step) {
 		b.manage(c, "policy", "rm", s.Network)
 	},
@@ -73,6 +79,27 @@ var settingActions = map[string]action{
 		chores[s.Value](b, c)
 	},
 	"check": func(*testbed, *model.Cluster, model.Step) {}, // the run checks once the step has settled
+}
+
+// declare applies a file, after which the cluster must match it.
+func (b *testbed) declare(c *model.Cluster, file string) {
+	const path = "/run/cluster.toml"
+	b.writeFile(c.HealthyManagers()[0], path, file)
+	b.manage(c, "apply", path)
+	b.manage(c, "apply", "--dry-run", path)
+}
+
+// declareService also undoes the service's tunings, because the file omits them.
+func declareService(b *testbed, c *model.Cluster, s model.Step) {
+	service := c.Services[s.Service]
+	file := fmt.Sprintf("[[service]]\nname = %q\nnetwork = %q\npublish = '%s:80'\n", s.Service, s.Network, service.Port)
+	if service.TCPOnly {
+		file += "port = '80'\n"
+	}
+	if s.Value == model.Customer {
+		file += fmt.Sprintf("allow-from = %q\n", b.addr(outsideHost))
+	}
+	b.declare(c, file)
 }
 
 var serviceTunings = map[string]string{

@@ -3,6 +3,7 @@
 package robustness
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -45,20 +46,7 @@ var workloadActions = map[string]action{
 	},
 	"device-add": addDevice,
 	"docker-run": func(b *testbed, _ *model.Cluster, s model.Step) {
-		b.awaitDockerNetwork(s.Host, s.Network)
-		network := "name=" + s.Network
-		for _, option := range driverOptions(s.Options) {
-			network += ",driver-opt=" + option
-		}
-
-		flags := []string{"--network", network}
-		if s.Service != "" {
-			flags = append(flags, "--label", "heddle.service="+s.Service)
-		}
-		if s.Port != "" {
-			flags = append(flags, "-p", s.Port+":80")
-		}
-		b.runContainer(s, flags...)
+		b.runInNetwork(s, "--restart", cmp.Or(s.Value, "no"))
 	},
 	"attach-container": func(b *testbed, _ *model.Cluster, s model.Step) {
 		// Docker connects no further networks to a container that has none.
@@ -81,6 +69,10 @@ var workloadActions = map[string]action{
 		w := c.Workloads[s.Name]
 		for _, network := range w.Networks() {
 			b.awaitDockerNetwork(w.Host, network)
+		}
+		if c.Hosts[w.Host].Drained {
+			b.refuse(w.Host, "does not accept new endpoints", "docker", "restart", s.Name)
+			return
 		}
 		b.docker(w.Host, "restart", containerOf(c, s.Name))
 	},
@@ -107,6 +99,13 @@ var workloadActions = map[string]action{
 			rate = "unlimited"
 		}
 		b.heddle(c.Workloads[s.Name].Host, "endpoint", "update", s.Name, "--network", s.Network, "--rate-out", rate)
+	},
+	"retag": func(b *testbed, c *model.Cluster, s model.Step) {
+		w, flag := c.Workloads[s.Name], "--tag-add"
+		if w.Endpoints[s.Network].HasTag(s.Tag) {
+			flag = "--tag-rm"
+		}
+		b.heddle(w.Host, "endpoint", "update", s.Name, "--network", s.Network, flag, s.Tag)
 	},
 }
 
@@ -196,9 +195,27 @@ func (b *testbed) awaitDockerNetwork(host, network string) {
 	})
 }
 
+// runInNetwork runs a container that Docker connects to the step's network.
+func (b *testbed) runInNetwork(s model.Step, flags ...string) {
+	b.awaitDockerNetwork(s.Host, s.Network)
+	network := "name=" + s.Network
+	for _, option := range driverOptions(s.Options) {
+		network += ",driver-opt=" + option
+	}
+
+	flags = append(flags, "--network", network)
+	if s.Service != "" {
+		flags = append(flags, "--label", "heddle.service="+s.Service)
+	}
+	if s.Port != "" {
+		flags = append(flags, "-p", s.Port+":80")
+	}
+	b.runContainer(s, flags...)
+}
+
 func (b *testbed) runContainer(s model.Step, flags ...string) {
-	args := append([]string{"run", "--detach", "--name", s.Name, "--stop-signal", "KILL"}, flags...)
-	b.docker(s.Host, append(args, dockerd.Busybox, "sleep", "100000")...)
+	args := append([]string{"run", "--detach", "--name", s.Name, "--stop-timeout", "3600"}, flags...)
+	b.docker(s.Host, append(args, dockerd.Busybox, "sh", "-c", containerScript)...)
 }
 
 // replicaName is the name of Compose's container on every host.

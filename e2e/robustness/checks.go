@@ -26,6 +26,7 @@ const tracesPerCheck = 8
 // healthy cluster. The monitor has just confirmed that real packets behave as expected.
 func (r *run) checkSettled(expected model.Expectations) {
 	r.checkMulticast()
+	r.checkPolicyList()
 	r.checkLimits(expected)
 	r.checkDoctor()
 	r.checkAmbiguousName()
@@ -52,6 +53,15 @@ func (r *run) checkMulticast() {
 		got := r.bed.manage(r.state, "network", "inspect", name, "--format", "{{.Multicast}} {{.MulticastRate}}")
 		if want := "true " + cmp.Or(n.MulticastRate, "1000"); got != want {
 			r.report(settings, "multicast and its rate in %s are %q, want %q", name, got, want)
+		}
+	}
+}
+
+func (r *run) checkPolicyList() {
+	for _, name := range []string{model.Blue, model.Green} {
+		isListed := r.bed.manage(r.state, "policy", "ls", "--quiet", "--filter", "network="+name) != ""
+		if policy := r.state.Networks[name].Policy; isListed != (policy != "") {
+			r.report(diagnostics, "the policy of %s is %q, but `policy ls` has listed=%t", name, policy, isListed)
 		}
 	}
 }
@@ -122,13 +132,21 @@ func (r *run) checkDoctor() {
 	}
 }
 
-// isExpected reports whether a finding is true: the user has left a service without backends.
+// isExpected reports whether a finding is true: the user has left a container unhealthy or
+// stranded, or a service without backends.
 func (r *run) isExpected(f cluster.Finding) bool {
+	for name, w := range r.state.Workloads {
+		isUnhealthy := w.Health == model.Failing && strings.Contains(f.Found, "container "+name+" fails its health check")
+		isStranded := w.Stranded && strings.Contains(f.Found, name) && strings.Contains(f.Found, "availability is drain")
+		if isUnhealthy || isStranded {
+			return true
+		}
+	}
+
 	for name, s := range r.state.Services {
 		for _, network := range s.Networks {
-			isActive := func(backend string) bool { return !r.state.Hosts[r.state.Workloads[backend].Host].Drained }
 			isAbout := strings.Contains(f.Found, name) && strings.Contains(f.Found, network)
-			if isAbout && !slices.ContainsFunc(r.state.Backends(name, network), isActive) {
+			if isAbout && !slices.ContainsFunc(r.state.Backends(name, network), r.state.InService) {
 				return true
 			}
 		}
@@ -194,7 +212,7 @@ func (r *run) checkFlowLog() {
 		if n.Policy == "" || !r.state.Exists(name) {
 			continue
 		}
-		for line := range strings.Lines(r.bed.manage(r.state, "flows", name)) {
+		for line := range strings.Lines(r.bed.manage(r.state, "flows", name, "--since", "1h")) {
 			words := strings.Fields(line)
 			if slices.ContainsFunc([]string{"9/tcp", "9/udp", "icmp"}, func(port string) bool { return slices.Contains(words, port) }) {
 				r.report(diagnostics, "the flow log of %s has a probe: %s", name, strings.Join(words, " "))

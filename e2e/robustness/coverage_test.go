@@ -5,6 +5,7 @@ package robustness
 import (
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/heddle-net/heddle/e2e/robustness/model"
@@ -19,24 +20,59 @@ func TestEveryEventHasAnAction(t *testing.T) {
 	}
 }
 
-// A change to the model gives each seed another plan. CI must still meet every feature and fault.
+// A change to the model gives each seed another plan. CI must still meet every feature and fault, and
+// the operations of every day.
 func TestFixedSeedsCoverEverything(t *testing.T) {
-	faults := []string{"restart", "stop", "downtime", "power-off", "upgrade", "partition", "stop-managers", "key-rotate", "restore"}
-	uncovered := func(seeds ...uint64) []string {
-		missing := slices.Clone(faults)
-		for _, f := range model.AllFeatures() {
-			missing = append(missing, string(f))
-		}
-		for _, seed := range seeds {
-			plan := model.Generate(seed)
-			missing = slices.DeleteFunc(missing, func(name string) bool {
-				return plan.Features.Has(model.Feature(name)) || slices.ContainsFunc(plan.Steps, func(s model.Step) bool { return s.Event == name })
-			})
-		}
-		return missing
+	missing := mustCover()
+	for _, seed := range fixedSeeds {
+		covered := coveredBy(model.Generate(seed))
+		missing = slices.DeleteFunc(missing, func(name string) bool { return covered[name] })
 	}
-
-	if missing := uncovered(fixedSeeds...); len(missing) > 0 {
+	if len(missing) > 0 {
 		t.Errorf("the seeds %v lack %v; choose others for fixedSeeds", fixedSeeds, missing)
 	}
+}
+
+const (
+	strandedContainer = "a container that waits for its host's activation"
+	exclusion         = "a policy with an exclusion"
+)
+
+func mustCover() []string {
+	all := []string{
+		"restart", "stop", "downtime", "power-off", "upgrade", "partition", "stop-managers", "key-rotate", "restore",
+		"drain", "activate", strandedContainer, "deploy", "health", "stop-signal", "retag", exclusion,
+		"declare-policy", "declare-service", "export", "if-not-exists", "attach-host",
+	}
+	for _, f := range model.AllFeatures() {
+		all = append(all, string(f))
+	}
+	return all
+}
+
+// coveredBy returns a plan's features, events, chores and notable states.
+func coveredBy(plan model.Plan) map[string]bool {
+	covered := map[string]bool{}
+	for _, f := range plan.Features {
+		covered[string(f)] = true
+	}
+
+	c := model.New(plan.Features)
+	for _, s := range plan.Steps {
+		covered[s.Event] = true
+		if s.Event == "chores" {
+			covered[s.Value] = true
+		}
+
+		_, c = c.Apply(s)
+		if policy := c.Networks[s.Network].Policy; policy.Enforced() && strings.Contains(string(policy), "!") {
+			covered[exclusion] = true
+		}
+		for _, w := range c.Workloads {
+			if h := c.Hosts[w.Host]; w.Stranded && h.Drained && h.Fault == model.Healthy {
+				covered[strandedContainer] = true
+			}
+		}
+	}
+	return covered
 }

@@ -30,7 +30,7 @@ var (
 )
 
 // fixedSeeds run in CI. TestFixedSeedsCoverEverything keeps them useful.
-var fixedSeeds = []uint64{27, 139, 241, 304}
+var fixedSeeds = []uint64{31, 425, 673, 1359}
 
 func TestMain(m *testing.M) {
 	lab.Main()

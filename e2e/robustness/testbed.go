@@ -209,6 +209,17 @@ func (b *testbed) run(host string, args ...string) string {
 	return stdout
 }
 
+// refuse runs a command that must fail, and give a reason.
+func (b *testbed) refuse(host, reason string, args ...string) {
+	b.note(host, "! %s", quote(args))
+	b.do(func() error {
+		if _, stderr, err := b.attempt(host, args...); err == nil || !strings.Contains(stderr, reason) {
+			return fmt.Errorf("%s: %s should fail with %q, but printed %q", host, quote(args), reason, stderr)
+		}
+		return nil
+	})
+}
+
 func (b *testbed) heddle(host string, args ...string) string {
 	return b.run(host, append([]string{"heddle"}, args...)...)
 }

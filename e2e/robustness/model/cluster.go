@@ -99,15 +99,33 @@ type Workload struct {
 	Endpoints map[string]Options // by network
 	// BypassesEgress is set once a command has warned that its egress IP does not apply.
 	BypassesEgress bool
+
+	// The lifecycle of a container.
+	HasRestartPolicy bool
+	Stranded         bool // it is stopped, and starts as soon as its host is up and active
+	Health           Health
+	Stopping         bool // it was sent its stop signal, and still runs
 }
+
+// Health is the result of a container's health check, or "" if it has none.
+type Health string
+
+const (
+	Passing Health = "passing"
+	Failing Health = "failing"
+)
 
 // Options are the settings of an endpoint. Empty means not set.
 type Options struct {
-	Tag     string
+	Tag     string // several are joined with "+"
 	Service string
 	Rate    string // outbound limit
 	Port    string // published on its host
 	IP      string // in the second subnet
+
+	// A container's tags return to dockerTag when it stops, if they were changed.
+	retagged  bool
+	dockerTag string
 }
 
 // Service is a virtual IP in one or two networks.
@@ -192,6 +210,15 @@ func (c *Cluster) Backends(service, network string) []string {
 	return names(c.Workloads, func(w Workload) bool { return c.runs(w) && w.Endpoints[network].Service == service })
 }
 
+// InService reports whether a running workload gets new connections from its services.
+func (c *Cluster) InService(workload string) bool {
+	w := c.Workloads[workload]
+	return w.IsReady() && !c.Hosts[w.Host].Drained
+}
+
+// IsReady reports whether nothing in a workload's own lifecycle keeps it out of its services.
+func (w Workload) IsReady() bool { return w.Health != Failing && !w.Stopping }
+
 // Impaired returns the hosts that have a fault.
 func (c *Cluster) Impaired() []string {
 	return names(c.Hosts, func(h Host) bool { return h.Fault != Healthy })
@@ -207,6 +234,10 @@ func (c *Cluster) HealthyManagers() []string {
 
 // HasQuorum reports whether the cluster state can change.
 func (c *Cluster) HasQuorum() bool { return 2*len(c.HealthyManagers()) > len(c.Managers()) }
+
+func (c *Cluster) hasDrainedHost() bool {
+	return len(names(c.Hosts, func(h Host) bool { return h.Drained })) > 0
+}
 
 // Upgraded reports whether all nodes run this build.
 func (c *Cluster) Upgraded() bool {

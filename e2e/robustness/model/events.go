@@ -26,7 +26,7 @@ type event struct {
 	apply     func(*Cluster, Step) // nil means that nothing may change
 }
 
-var events = slices.Concat(workloadEvents, settingEvents, hostEvents)
+var events = slices.Concat(workloadEvents, deploymentEvents, settingEvents, hostEvents)
 
 // Events returns the names of all events.
 func Events() []string {
@@ -78,6 +78,7 @@ func (c *Cluster) Apply(s Step) (during, after *Cluster) {
 	if e.apply != nil {
 		e.apply(after, s)
 	}
+	after.startStranded()
 
 	if len(after.Impaired()) == 0 {
 		after.beforeFault = nil

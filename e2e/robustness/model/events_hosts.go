@@ -38,13 +38,13 @@ var hostEvents = []event{
 	},
 	{
 		name: "power-off", weight: 4, takes: []string{"host"}, then: []string{"repair"},
-		allowed: func(c *Cluster, s Step) bool { return !c.Hosts[s.Host].Drained },
 		apply: func(c *Cluster, s Step) {
 			edit(c.Hosts, s.Host, func(h *Host) { h.Fault = PoweredOff })
+			stopDocker(c, s)
 			for _, name := range names(c.Workloads, func(w Workload) bool { return w.Host == s.Host }) {
 				edit(c.Workloads, name, func(w *Workload) {
 					w.Rebooted = true
-					w.Stopped = w.Kind.InDocker() || w.Kind == OwnNamespace // heddle restores the others
+					w.Stopped = w.Stopped || w.Kind == OwnNamespace // heddle restores the others
 				})
 			}
 		},
@@ -69,12 +69,14 @@ var hostEvents = []event{
 		},
 	},
 	{
-		name: "drain", weight: 1, takes: []string{"host"}, then: []string{"activate"},
-		allowed: func(c *Cluster, _ Step) bool { return len(names(c.Hosts, func(h Host) bool { return h.Drained })) == 0 },
+		// The value says who runs `node drain`, or that a manager runs `node update`.
+		name: "drain", weight: 5, takes: []string{"host"}, value: oneOf("itself", "manager", "update"),
+		then:    []string{"power-off", "power-off", "dockerd-restart", "docker-restart", "activate"},
+		allowed: func(c *Cluster, _ Step) bool { return !c.hasDrainedHost() },
 		apply:   editHost(func(h *Host) { h.Drained = true }),
 	},
 	{
-		name: "activate", weight: 15, takes: []string{"host"},
+		name: "activate", weight: 15, takes: []string{"host"}, value: oneOf("manager", "manager", "update"),
 		allowed: func(c *Cluster, s Step) bool { return c.Hosts[s.Host].Drained },
 		apply:   editHost(func(h *Host) { h.Drained = false }),
 	},
@@ -94,14 +96,14 @@ var hostEvents = []event{
 	{name: "ca-rotate", weight: 1, apply: outdateBackup},
 	{
 		name: "backup", weight: 3, withRelease: true,
-		allowed: func(c *Cluster, _ Step) bool { return len(c.Managers()) == 1 && !c.hasBackup },
+		allowed: func(c *Cluster, _ Step) bool { return len(c.Managers()) == 1 && !c.hasBackup && !c.hasDrainedHost() },
 		apply:   func(c *Cluster, _ Step) { c.hasBackup = true },
 	},
 	{
 		// The only manager loses its Raft log. The nodes know what has changed since the backup,
 		// except for objects that none of them uses.
 		name: "restore", weight: 6,
-		allowed: func(c *Cluster, _ Step) bool { return c.hasBackup && c.allInUse() },
+		allowed: func(c *Cluster, _ Step) bool { return c.hasBackup && c.allInUse() && !c.hasDrainedHost() },
 		apply:   outdateBackup,
 	},
 	{

@@ -9,8 +9,16 @@ var settingEvents = []event{
 	{
 		name: "policy-apply", weight: 7, needs: Features{Policies}, takes: []string{"network"}, value: drawPolicy,
 		then: []string{"compose-down", "check"}, duringFault: true, withRelease: true,
-		allowed: func(c *Cluster, _ Step) bool { return c.HasQuorum() },
-		apply:   editNetwork(func(n *Network, s Step) { n.Policy = Policy(s.Value) }),
+		allowed: func(c *Cluster, s Step) bool {
+			isSupported := c.Upgraded() || !Policy(s.Value).hasConditions()
+			return c.HasQuorum() && isSupported
+		},
+		apply: setPolicy,
+	},
+	{
+		// The events that start with "declare" use `heddle apply`.
+		name: "declare-policy", weight: 4, needs: Features{Policies}, takes: []string{"network"}, value: drawPolicy,
+		then: []string{"retag", "check"}, apply: setPolicy,
 	},
 	{
 		name: "policy-rm", weight: 1, takes: []string{"network"},
@@ -84,7 +92,15 @@ var settingEvents = []event{
 			networks := c.Services[s.Service].Networks
 			return len(networks) > 0 && networks[0] == s.Network
 		},
-		apply: editService(func(service *Service, s Step) { service.Allowlist = s.Value == Customer }),
+		apply: setAllowlist,
+	},
+	{
+		name: "declare-service", weight: 3, needs: Features{Ingress}, takes: []string{"service", "network"},
+		value: oneOf(Customer, Customer, "any"),
+		allowed: func(c *Cluster, s Step) bool {
+			return slices.Equal(c.Services[s.Service].Networks, []string{s.Network})
+		},
+		apply: setAllowlist,
 	},
 	{
 		// None of these settings may be noticed by a client.
@@ -111,12 +127,20 @@ var settingEvents = []event{
 			service.Networks = slices.DeleteFunc(slices.Clone(service.Networks), func(n string) bool { return n == s.Network })
 		}),
 	},
-	{name: "chores", weight: 5, value: oneOf(Chores...)},
+	{name: "chores", weight: 8, value: oneOf(Chores...)},
 	{name: "check", weight: 6},
 }
 
 // Chores names the groups of everyday commands that must not affect any traffic.
-var Chores = []string{"inspect", "diagnose", "labels", "tokens", "scratch-network", "floating-ip", "plugins", "autolock"}
+var Chores = []string{
+	"inspect", "diagnose", "labels", "tokens", "scratch-network", "floating-ip", "plugins", "autolock",
+	"export", "if-not-exists", "attach-host",
+}
+
+var (
+	setPolicy    = editNetwork(func(n *Network, s Step) { n.Policy = Policy(s.Value) })
+	setAllowlist = editService(func(service *Service, s Step) { service.Allowlist = s.Value == Customer })
+)
 
 // hasMembers reports whether any workload, running or not, was attached as a service's backend.
 func (c *Cluster) hasMembers(service, network string) bool {

@@ -56,9 +56,14 @@ var workloadEvents = []event{
 		apply:       addWorkload(Device),
 	},
 	{
+		// The value is the restart policy.
 		name: "docker-run", weight: 5, takes: []string{"new", "host", "network", "tag", "service", "rate", "port"},
-		then: []string{"connect", "docker-restart"}, withRelease: true,
-		allowed: canAttachContainer, apply: addWorkload(Container),
+		value: oneOf("no", "unless-stopped", "unless-stopped"), then: []string{"connect", "docker-restart", "drain"}, withRelease: true,
+		allowed: canAttachContainer,
+		apply: func(c *Cluster, s Step) {
+			addWorkload(Container)(c, s)
+			edit(c.Workloads, s.Name, func(w *Workload) { w.HasRestartPolicy = s.Value == "unless-stopped" })
+		},
 	},
 	{
 		name: "attach-container", weight: 3, takes: attachArguments, then: []string{"docker-connect-attached", "docker-restart"},
@@ -86,19 +91,20 @@ var workloadEvents = []event{
 		apply: stopWorkload,
 	},
 	{
+		// On a drained host the command fails, and the container starts after the activation.
 		name: "docker-restart", weight: 6, takes: []string{"name"},
-		allowed:   func(c *Cluster, s Step) bool { return c.canRestart(c.Workloads[s.Name]) },
+		allowed: func(c *Cluster, s Step) bool {
+			return c.canRestart(c.Workloads[s.Name]) || c.Workloads[s.Name].HasRestartPolicy
+		},
 		interrupt: stopWorkload,
-		apply:     func(c *Cluster, s Step) { edit(c.Workloads, s.Name, func(w *Workload) { w.Stopped = false }) },
+		apply: func(c *Cluster, s Step) {
+			stopWorkload(c, s)
+			edit(c.Workloads, s.Name, func(w *Workload) { w.Stranded = true })
+		},
 	},
 	{
 		name: "dockerd-restart", weight: 1, takes: []string{"host"}, then: []string{"docker-restart"},
-		allowed: hasDocker,
-		apply: func(c *Cluster, s Step) {
-			for _, name := range names(c.Workloads, func(w Workload) bool { return w.Host == s.Host && w.Kind.InDocker() }) {
-				stopWorkload(c, Step{Name: name})
-			}
-		},
+		allowed: hasDocker, interrupt: stopDocker, apply: stopDocker,
 	},
 	{
 		name: "docker-prune", weight: 2, takes: []string{"host"}, then: []string{"compose-up"},
@@ -169,6 +175,29 @@ var workloadEvents = []event{
 			edit(c.Workloads[s.Name].Endpoints, s.Network, func(o *Options) { o.Rate = s.Rate })
 		},
 	},
+	{
+		// It removes the tag if the endpoint has it, and else adds it. Compose's container is left
+		// out, because the model does not know whether `compose up` restarts it.
+		name: "retag", weight: 7, takes: []string{"name", "network", "tag"}, then: []string{"retag", "docker-restart", "check"},
+		allowed: func(c *Cluster, s Step) bool {
+			w := c.Workloads[s.Name]
+			return s.Tag != "" && w.Kind != Replica && !w.Stopped && w.in(s.Network)
+		},
+		interrupt: func(c *Cluster, s Step) { // as with connect
+			if len(c.Workloads[s.Name].Endpoints) > 1 {
+				c.WaiveEgress(s.Name)
+			}
+		},
+		apply: func(c *Cluster, s Step) {
+			w := c.Workloads[s.Name]
+			edit(w.Endpoints, s.Network, func(o *Options) {
+				if w.Kind == Container && !o.retagged {
+					o.retagged, o.dockerTag = true, o.Tag
+				}
+				o.Tag = toggleTag(o.Tag, s.Tag)
+			})
+		},
+	},
 }
 
 // ReplicaOn returns the model's name for Compose's container on a host. In the cluster, all of
@@ -216,7 +245,29 @@ func addWorkload(kind Kind) func(*Cluster, Step) {
 }
 
 func stopWorkload(c *Cluster, s Step) {
-	edit(c.Workloads, s.Name, func(w *Workload) { w.Stopped = true })
+	edit(c.Workloads, s.Name, func(w *Workload) { w.Stopped, w.Stopping = true, false })
+
+	endpoints := c.Workloads[s.Name].Endpoints
+	for _, network := range names(endpoints, func(o Options) bool { return o.retagged }) {
+		edit(endpoints, network, func(o *Options) { o.Tag, o.retagged, o.dockerTag = o.dockerTag, false, "" })
+	}
+}
+
+// stopDocker stops a host's running containers. Docker takes a stop signal for a manual stop, after
+// which the restart policy does not apply.
+func stopDocker(c *Cluster, s Step) {
+	for _, name := range names(c.Workloads, func(w Workload) bool { return w.Host == s.Host && w.Kind.InDocker() && !w.Stopped }) {
+		edit(c.Workloads, name, func(w *Workload) { w.Stranded = w.HasRestartPolicy && !w.Stopping })
+		stopWorkload(c, Step{Name: name})
+	}
+}
+
+func (c *Cluster) startStranded() {
+	for _, name := range names(c.Workloads, func(w Workload) bool { return w.Stranded }) {
+		if h := c.Hosts[c.Workloads[name].Host]; h.Fault != PoweredOff && !h.Drained {
+			edit(c.Workloads, name, func(w *Workload) { w.Stopped, w.Stranded = false, false })
+		}
+	}
 }
 
 func removeReplica(c *Cluster, s Step) { delete(c.Workloads, ReplicaOn(s.Host)) }

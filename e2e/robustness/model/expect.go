@@ -89,6 +89,15 @@ func (e Expectation) Meet(o Expectation) Expectation {
 			both.Intact[receiver] = way
 		}
 	}
+
+	// No connection fails while a backend that works enters or leaves its service.
+	mayFail := slices.ContainsFunc(both.Allowed, func(receiver string) bool {
+		_, isIntact := both.Intact[receiver]
+		return !isIntact
+	})
+	if !mayFail && e.Source == o.Source {
+		both.Promise = min(e.Promise, o.Promise)
+	}
 	return both
 }
 
@@ -171,20 +180,26 @@ type receiver struct {
 	mayReceive  bool // some policy on the way allows it
 	mustReceive bool // all of them do, and the underlay works
 	way         string
+	isOut       bool // it keeps its open connections, but gets no new ones
 }
 
 // expect combines the receivers among which a path is balanced. It always works if each one does.
 func expect(receivers ...receiver) Expectation {
 	e := Expectation{Intact: map[string]string{}}
+	mayFail := false
 	for _, r := range receivers {
-		if r.mayReceive {
-			e.Allowed = append(e.Allowed, r.name)
-		}
 		if r.mustReceive {
 			e.Intact[r.name] = r.way
 		}
+		if r.isOut {
+			continue
+		}
+		if r.mayReceive {
+			e.Allowed = append(e.Allowed, r.name)
+		}
+		mayFail = mayFail || !r.mustReceive
 	}
-	if len(receivers) > 0 && len(e.Intact) == len(receivers) {
+	if len(e.Allowed) > 0 && !mayFail {
 		e.Promise = Always
 	}
 	return e
@@ -209,8 +224,8 @@ func (c *Cluster) expectInNetwork(all Expectations, from, network string) {
 		for _, port := range ports {
 			all[Path{Route: Direct, From: from, To: to, Network: network, Port: port}] = expect(c.peer(from, to, network, port))
 		}
-		host := c.Workloads[to].Host
-		isListed := c.connected(c.Workloads[from].Host, host) && !c.Hosts[host].Drained
+		// A name keeps its last answer, even if the workload is out of service.
+		isListed := c.connected(c.Workloads[from].Host, c.Workloads[to].Host)
 		all[Path{Route: Lookup, From: from, To: to, Network: network}] = c.expectLookup(from, to, isListed)
 	}
 
@@ -242,21 +257,16 @@ func (c *Cluster) expectLookup(from, name string, isListed bool) Expectation {
 // because other nodes cannot know at once that they are gone.
 func (c *Cluster) expectBalanced(service, network string, reach func(backend string) receiver) Expectation {
 	var receivers []receiver
-	hasActive := false
 	for _, name := range names(c.Workloads, func(w Workload) bool { return w.Endpoints[network].Service == service }) {
 		w := c.Workloads[name]
 		if w.Stopped && c.Hosts[w.Host].Fault != PoweredOff {
 			continue
 		}
-		receivers = append(receivers, reach(name))
-		hasActive = hasActive || !c.Hosts[w.Host].Drained
+		r := reach(name)
+		r.isOut = !c.InService(name)
+		receivers = append(receivers, r)
 	}
-
-	e := expect(receivers...)
-	if !hasActive {
-		e.Promise = NoPromise
-	}
-	return e
+	return expect(receivers...)
 }
 
 // crossesPolicies says whether traffic between a workload and Outside passes the policy of some,
@@ -273,7 +283,7 @@ func (c *Cluster) crossesPolicies(w Workload, passes func(p Policy, tag string) 
 // EgressGateway returns the gateway of the egress IP that selects a workload, or "".
 func (c *Cluster) EgressGateway(workload string) string {
 	for network, e := range c.Workloads[workload].Endpoints {
-		if egress := c.Networks[network].Egress; egress.Gateway != "" && (egress.Tag == "" || egress.Tag == e.Tag) {
+		if egress := c.Networks[network].Egress; egress.Gateway != "" && (egress.Tag == "" || e.HasTag(egress.Tag)) {
 			return egress.Gateway
 		}
 	}
@@ -286,7 +296,7 @@ func (c *Cluster) defaultRoute(workload string) string {
 	if len(networks) == 1 {
 		return networks[0]
 	}
-	return fmt.Sprint(networks, c.Networks[Blue].Egress, c.Networks[Green].Egress)
+	return fmt.Sprint(networks, c.Networks[Blue].Egress, c.Networks[Green].Egress, c.EgressGateway(workload))
 }
 
 func (c *Cluster) expectOutbound(all Expectations, from string) {
@@ -303,7 +313,7 @@ func (c *Cluster) expectOutbound(all Expectations, from string) {
 
 	for _, port := range ports {
 		may, must := c.crossesPolicies(w, func(p Policy, tag string) bool { return p.passes(tag, Outside, port) })
-		e := expect(receiver{Outside, may, must && hasGateway, c.defaultRoute(from) + gateway})
+		e := expect(receiver{name: Outside, mayReceive: may, mustReceive: must && hasGateway, way: c.defaultRoute(from) + gateway})
 		if !w.BypassesEgress {
 			e.Source = gateway
 		}
@@ -318,7 +328,7 @@ func (c *Cluster) expectOutbound(all Expectations, from string) {
 func (c *Cluster) behindPort(node, name string) receiver {
 	w := c.Workloads[name]
 	may, must := c.crossesPolicies(w, func(p Policy, tag string) bool { return p.passes(Outside, tag, TCP) })
-	return receiver{name, may, must && c.runs(w) && c.connected(node, w.Host), c.defaultRoute(name)}
+	return receiver{name: name, mayReceive: may, mustReceive: must && c.runs(w) && c.connected(node, w.Host), way: c.defaultRoute(name)}
 }
 
 func (c *Cluster) expectWorkloadPorts(all Expectations, name string) {

@@ -67,8 +67,11 @@ func (g *generator) followUp() bool {
 	if len(e.then) == 0 || g.r.IntN(100) >= 60 {
 		return false
 	}
-	if last.Event == "compose-up" {
+	switch last.Event {
+	case "compose-up":
 		last.Network = Shop
+	case "health": // a deployment continues with any container
+		last.Name = ""
 	}
 	next := pick(g.r, e.then...)
 	return g.add(next, last) || g.add(next, Step{Name: last.Name, Options: last.Options})

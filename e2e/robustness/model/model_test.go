@@ -74,6 +74,12 @@ func TestExpectations(t *testing.T) {
 		attach name=near host=n1 network=blue tag=db service=api
 		attach name=far host=n2 network=blue service=api
 	`
+	const deploy = "deploy name=new host=n4 network=blue service=api\n"
+	const rebootWhileDrained = `docker-run name=new host=n4 network=blue service=api value=unless-stopped
+		drain host=n4
+		power-off host=n4
+		repair
+	`
 	direct := Path{Route: Direct, From: "client", To: "far", Network: Blue, Port: TCP}
 	virtual := Path{Route: VirtualIP, From: "client", To: "api", Network: Blue, Port: TCP}
 	lookup := Path{Route: Lookup, From: "client", To: "far", Network: Blue}
@@ -94,6 +100,20 @@ func TestExpectations(t *testing.T) {
 		{"policy-apply network=blue value=enforce,web>*:90/udp", direct, NoPromise, "", ""},
 		{"policy-apply network=blue value=enforce,web>db", virtual, NoPromise, "near", ""},
 		{"policy-apply network=blue value=enforce,*>*", outbound, NoPromise, "", ""},
+		{"policy-apply network=blue value=enforce,*!web>*", direct, NoPromise, "", ""},
+		{"policy-apply network=blue value=enforce,web+db>*", direct, NoPromise, "", ""},
+		{"policy-apply network=blue value=enforce,web+db>*\nretag name=client network=blue tag=db", direct, Always, "far", ""},
+		{"policy-apply network=blue value=enforce,web>*\nretag name=client network=blue tag=web", direct, NoPromise, "", ""},
+		{"policy-apply network=blue value=enforce,web>outside!lan", outbound, NoPromise, "", ""},
+		{"policy-apply network=blue value=enforce,web>outside!elsewhere", outbound, Always, Outside, ""},
+		{"drain host=n2", virtual, Always, "near", ""},
+		{"drain host=n2", lookup, Always, "far", ""},
+		{"drain host=n2\npower-off host=n2", virtual, Always, "near", ""},
+		{deploy, virtual, Always, "far near", ""},
+		{deploy + "health name=new value=passing", virtual, Always, "far near new", ""},
+		{deploy + "health name=new value=passing\nstop-signal name=new", virtual, Always, "far near", ""},
+		{rebootWhileDrained, virtual, Always, "far near", ""},
+		{rebootWhileDrained + "activate host=n4", virtual, Always, "far near new", ""},
 		{"stop host=n2", lookup, Always, "far", ""},
 		{"stop host=n1", lookup, NoPromise, "far", ""},
 		{"stop host=n1", direct, Always, "far", ""},
@@ -115,6 +135,28 @@ func TestExpectations(t *testing.T) {
 		got, ok := cluster.Expectations()[c.path]
 		if !ok || got.Promise != c.promise || strings.Join(got.Allowed, " ") != c.allowed || got.Source != c.source {
 			t.Errorf("after %q, %s: got %+v, want promise %d to %q from %q", c.steps, c.path, got, c.promise, c.allowed, c.source)
+		}
+	}
+}
+
+// A service must work in the middle of a change only if all backends that may be chosen do.
+func TestMeetKeepsPromise(t *testing.T) {
+	serving := func(name string) receiver { return receiver{name: name, mayReceive: true, mustReceive: true} }
+	out := serving("b")
+	out.isOut = true
+	one, two, drained := expect(serving("a")), expect(serving("a"), serving("b")), expect(serving("a"), out)
+
+	for name, c := range map[string]struct {
+		got  Expectation
+		want Promise
+	}{
+		"a backend is drained":          {two.Meet(drained), Always},
+		"a drained backend is removed":  {drained.Meet(one), Always},
+		"an active backend is removed":  {two.Meet(one), NoPromise},
+		"the last backend is activated": {expect(out).Meet(expect(serving("b"))), NoPromise},
+	} {
+		if c.got.Promise != c.want {
+			t.Errorf("%s: got %+v, want promise %d", name, c.got, c.want)
 		}
 	}
 }
