@@ -44,7 +44,8 @@ import (
 //		}
 //		chain sources { oifname != "uplink" snat ip to ip daddr map @sources4 }
 //		chain postrouting { type nat hook postrouting priority srcnat - 1
-//			iifname "br0" oifname "vxlan0" accept  # between subnets
+//			iifname "br0" ip saddr SUBNET accept  # between subnets
+//			iifname "br0" oifname "vxlan0" accept
 //			ip saddr LOCAL goto sources
 //			meta l4proto tcp ct original proto-dst @masqueraded4-tcp goto sources
 //			oifname "vxlan0" ct status dnat accept  # source IP preserved
@@ -112,7 +113,7 @@ func portForwardRules(
 	if len(forwards.Sources) > 0 {
 		t.addChain(sourcesChain, w.snatRules(published.From, forwards.Sources)...)
 		addNATChain("postrouting", nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource,
-			w.snatSelectors(published.Ingress, published.Bridge, forwards.Ports)...)
+			w.snatSelectors(published, forwards.Ports)...)
 	}
 	w.addAllowlists(forwards.Ports)
 }

@@ -13,17 +13,25 @@ import (
 // snatSelectors returns the rules that send a flow to the SNAT chain unless its source IP is
 // preserved.
 func (w *portForwardWriter) snatSelectors(
-	ingress datapath.IngressNodes, bridge string, ports []datapath.PortForward,
+	published datapath.PublishedPorts, ports []datapath.PortForward,
 ) (rules [][]expr.Any) {
-	toSNAT := &expr.Verdict{Kind: expr.VerdictGoto, Chain: sourcesChain}
-	if ingress.Device == "" {
-		return [][]expr.Any{{toSNAT}}
+	// A workload in another subnet is not a client of a published port, although it may take the same
+	// route. If it were translated, its connections would break when that route changes.
+	fromBridge := linkIs(expr.MetaKeyIIFNAME, ExactName(published.Bridge))
+	for _, subnet := range published.BackendPrefixes {
+		rules = append(rules, acceptIf(fromBridge, sourceIn(subnet)))
 	}
 
-	// A workload in another subnet takes the same route to a backend as an ingress port does. Behind
-	// the transit address, the backend's node would take it for a client that is already filtered.
+	ingress := published.Ingress
+	toSNAT := &expr.Verdict{Kind: expr.VerdictGoto, Chain: sourcesChain}
+	if ingress.Device == "" {
+		return append(rules, []expr.Any{toSNAT})
+	}
+
+	// Neither is a workload that uses an address outside the subnets. Behind the transit address, the
+	// backend's node would take it for a client that is already filtered.
 	toDevice := linkIs(expr.MetaKeyOIFNAME, ExactName(ingress.Device))
-	rules = append(rules, acceptIf(linkIs(expr.MetaKeyIIFNAME, ExactName(bridge)), toDevice))
+	rules = append(rules, acceptIf(fromBridge, toDevice))
 	for _, p := range ingress.Local {
 		rules = append(rules, append(sourceIn(p), toSNAT))
 	}
