@@ -25,7 +25,7 @@ still use one are disconnected from it, and keep running.`,
 		"leave even if workloads are attached, no manager is reachable, or this is the last manager")
 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		before, _ := query(c, cmd, (*local.Client).Copy) // fails on a node that was removed
+		others := c.otherNodes(cmd)
 		err := c.perform(cmd, func(ctx context.Context, cl *local.Client) error { return cl.Leave(ctx, r) })
 		if err != nil {
 			return err
@@ -33,10 +33,23 @@ still use one are disconnected from it, and keep running.`,
 		c.printf("This node has left the cluster.\n")
 
 		c.removeDockerNetworks(cmd)
-		c.noteTwoManagersAmong(slices.DeleteFunc(before.Nodes, func(n overlay.NodeRow) bool { return n.Self }))
+		c.noteTwoManagersAmong(others)
 		return nil
 	}
 	return cmd
+}
+
+// otherNodes returns the other members of the cluster according to its managers. It returns none on a node
+// that is cut off or was removed, whose own list may be outdated.
+func (c *cli) otherNodes(cmd *cobra.Command) []overlay.NodeRow {
+	cached, _ := query(c, cmd, (*local.Client).Copy)
+	hasLeader := slices.ContainsFunc(cached.Nodes, func(n overlay.NodeRow) bool { return n.ManagerStatus == "Leader" })
+	if !hasLeader {
+		return nil // the query would only time out
+	}
+
+	nodes, _ := query(c, cmd, (*local.Client).Nodes)
+	return slices.DeleteFunc(nodes, func(n overlay.NodeRow) bool { return n.Self })
 }
 
 // removeDockerNetworks removes the networks of the former cluster from Docker. A failure is only a
