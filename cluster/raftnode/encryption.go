@@ -252,11 +252,18 @@ type encryptingSink struct {
 	raft.SnapshotSink
 	lock  *autolock.Lock
 	plain bytes.Buffer
+
+	closed bool // the library closes a sink again after Persist has closed it
 }
 
 func (s *encryptingSink) Write(b []byte) (int, error) { return s.plain.Write(b) }
 
 func (s *encryptingSink) Close() error {
+	if s.closed {
+		return nil
+	}
+	s.closed = true
+
 	if _, err := s.SnapshotSink.Write(s.lock.Seal(s.plain.Bytes())); err != nil {
 		return errors.Join(err, s.Cancel())
 	}
