@@ -134,6 +134,8 @@ type Service struct {
 	TCPOnly   bool     // declares its port, so that the virtual IP forwards nothing else
 	Port      string   // published on all nodes
 	Allowlist bool
+	// SecondAllowlist is Allowlist in the second network, where it matters once the port moves there.
+	SecondAllowlist bool
 }
 
 // New returns the cluster with which a run starts.

@@ -115,7 +115,10 @@ var settingEvents = []event{
 			networks := c.Services[s.Service].Networks
 			return len(networks) == 1 && networks[0] != s.Network && s.Network != Shop
 		},
-		apply: editService(func(service *Service, s Step) { service.Networks = []string{service.Networks[0], s.Network} }),
+		apply: editService(func(service *Service, s Step) {
+			service.Networks = []string{service.Networks[0], s.Network}
+			service.SecondAllowlist = service.Allowlist
+		}),
 	},
 	{
 		name: "service-network-rm", weight: 4, takes: []string{"service", "network"}, then: []string{"attach"},
@@ -124,6 +127,9 @@ var settingEvents = []event{
 			return len(networks) == 2 && slices.Contains(networks, s.Network)
 		},
 		apply: editService(func(service *Service, s Step) {
+			if movesPort := service.Networks[0] == s.Network; movesPort {
+				service.Allowlist = service.Allowlist || service.SecondAllowlist
+			}
 			service.Networks = slices.DeleteFunc(slices.Clone(service.Networks), func(n string) bool { return n == s.Network })
 		}),
 	},
