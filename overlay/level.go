@@ -61,6 +61,10 @@ const (
 	// ConditionsLevel added policy selectors with several tags or with exclusions. Every node has to
 	// support it, because an older one cannot decode a cluster state that has them.
 	ConditionsLevel = 11
+
+	// RoutesLevel added routes that two nodes choose together. It applies to each pair of nodes that
+	// supports it, whatever the cluster's level is.
+	RoutesLevel = 11
 )
 
 // baseLevel is the feature level that every build supports.

@@ -74,8 +74,14 @@ type NodeRecord struct {
 	DataPath6 netip.Addr     `json:"data6,omitzero"`
 	// Private is the local address of a node behind 1:1 NAT. Several nodes may have the same one.
 	Private netip.Addr `json:"private,omitzero"`
+	// Host is the DNS name at which the node is reached, if it advertises one. Its other addresses may
+	// then be outdated.
+	Host string `json:"host,omitempty"`
+	// Addrs lists further addresses at which the node listens, at most MaxAddrs of them. A peer uses
+	// one only after the node has proven its identity there.
+	Addrs []netip.Addr `json:"addrs,omitempty"`
 	// AltSource is a second address from which this node accepts the peer's VXLAN packets. It is not
-	// part of the signed record, and is set only for a peer with a PrivatePath.
+	// part of the signed record, and is set only for a peer that has proven a second address.
 	AltSource netip.Addr `json:"-"`
 	// MTU is the MTU of the interface that has the data-path address, or the path MTU to another node
 	// if that is smaller. In that case, LinkMTU is the interface's.
@@ -94,6 +100,9 @@ type NodeRecord struct {
 
 // MaxRoutes is the maximum number of routes in a node record.
 const MaxRoutes = 64
+
+// MaxAddrs is the maximum number of further addresses in a node record.
+const MaxAddrs = 4
 
 // DataPath returns the node's VTEP address, preferring IPv4.
 func (r NodeRecord) DataPath() netip.Addr {

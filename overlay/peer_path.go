@@ -13,11 +13,15 @@ const (
 	PathRelayed PathKind = "relayed"
 )
 
-// PeerPath describes the path of encrypted traffic to a peer, if either node is behind NAT.
+// PeerPath describes the path of gossip and encrypted traffic to a peer.
 type PeerPath struct {
 	Kind   PathKind
-	Addr   netip.AddrPort `json:",omitzero"`  // the peer's WireGuard endpoint, if the path is direct
+	Addr   netip.AddrPort `json:",omitzero"`  // where the packets are sent, if the path is direct
 	Reason string         `json:",omitempty"` // why this path is used
 	RTT    time.Duration  // smoothed round-trip time; 0 if no probe has been answered
 	Loss   float64        // the fraction of recent probes that got no reply, from 0 to 1
+	// Relay is the name of the node that carries a relayed path. It can be either end of the path.
+	Relay string `json:",omitempty"`
+	// EncryptedOnly is set if the path does not carry unencrypted networks.
+	EncryptedOnly bool `json:",omitempty"`
 }

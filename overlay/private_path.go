@@ -6,7 +6,7 @@ import (
 )
 
 // PrivatePath is the private address of a peer behind 1:1 NAT, at which the peer has proven its
-// identity to this node.
+// identity to this node. Versions below feature level 11 store it.
 type PrivatePath struct {
 	Addr netip.Addr `json:"addr"`
 	// InUse is set if traffic is sent to Addr, because the peer's advertised address is unreachable.

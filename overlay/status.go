@@ -54,7 +54,7 @@ type PeerStatus struct {
 	Suspended time.Time     `json:",omitzero"`
 	LastProbe time.Time     `json:",omitzero"`
 	RTT       time.Duration // round-trip time of the last probe
-	// Path is set if this node or the peer is behind NAT, and they share an encrypted network.
+	// Path is set unless the two nodes reach each other at their advertise addresses.
 	Path PeerPath `json:",omitzero"`
 }
 

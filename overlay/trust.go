@@ -322,6 +322,9 @@ func (t Trust) CheckNode(s SignedNode) (NodeRecord, Identity, error) {
 	return r, id, r.validate()
 }
 
+// maxHostLength is the length of the longest DNS name, in bytes (RFC 1035, section 2.3.4).
+const maxHostLength = 253
+
 func (r NodeRecord) validate() error {
 	switch {
 	case r.Name != "" && ValidateName("node", r.Name) != nil:
@@ -329,6 +332,10 @@ func (r NodeRecord) validate() error {
 	case len(r.Routes) > MaxRoutes:
 		return Errorf(Invalid, "node record: node %s has %d routes; at most %d are allowed",
 			r.Node.Short(), len(r.Routes), MaxRoutes)
+	case len(r.Addrs) > MaxAddrs || len(r.Host) > maxHostLength:
+		return Errorf(Invalid,
+			"node record: node %s has %d further addresses and a %d-byte host name; the limits are %d and %d",
+			r.Node.Short(), len(r.Addrs), len(r.Host), MaxAddrs, maxHostLength)
 	case len(r.Hello.Reads) > maxFormats || len(r.Hello.Version) > maxVersion:
 		return Errorf(Invalid,
 			"node record: node %s lists %d formats and a %d-byte version; the limits are %d and %d",
