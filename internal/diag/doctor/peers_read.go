@@ -45,7 +45,9 @@ const (
 	// maxPeers limits how many nodes of a large cluster are probed.
 	maxPeers        = 64
 	peerConcurrency = 16              // peers probed concurrently
-	peerTimeout     = 2 * time.Second // for each probe of a peer
+	peerTimeout     = 2 * time.Second // for each probe of a nearby peer
+	// probeRoundTrips covers the longest probe: TCP, TLS and a request, with one round trip to spare.
+	probeRoundTrips = 4
 )
 
 // peersToProbe returns the nodes to probe, sorted by name. If there are too many, it prefers those
@@ -79,12 +81,21 @@ func (m *Membership) readPeers(ctx context.Context, kr kernelReader, link Link, 
 	ids := m.peersToProbe(endpoints)
 	peers := make([]Peer, len(ids))
 
+	roundTrips := map[string]time.Duration{}
+	for _, p := range m.Gossip.Peers() {
+		roundTrips[p.Name] = p.RTT
+	}
+
 	var wg sync.WaitGroup
 	slots := make(chan struct{}, peerConcurrency)
 	for i, id := range ids {
 		wg.Go(func() {
 			slots <- struct{}{}
 			defer func() { <-slots }()
+
+			rtt := roundTrips[m.ClusterState.Nodes[id].Name]
+			ctx, cancel := context.WithTimeout(ctx, peerTimeout+probeRoundTrips*rtt)
+			defer cancel()
 			peers[i] = m.readPeer(ctx, kr, id, link, endpoints)
 		})
 	}
@@ -101,13 +112,10 @@ func (m *Membership) readPeers(ctx context.Context, kr kernelReader, link Link, 
 	return peers
 }
 
-// readPeer runs all probes of one node concurrently.
+// readPeer runs all probes of one node concurrently, until ctx is done.
 func (m *Membership) readPeer(
 	ctx context.Context, kr kernelReader, id overlay.NodeID, link Link, endpoints []overlay.Endpoint,
 ) Peer {
-	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
-	defer cancel()
-
 	node := m.ClusterState.Nodes[id]
 	record, ok := m.Gossip.Record(id)
 	if !ok {
