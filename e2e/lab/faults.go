@@ -5,7 +5,6 @@ package lab
 import (
 	"errors"
 	"fmt"
-	"net/netip"
 	"os/exec"
 	"strings"
 )
@@ -69,34 +68,27 @@ func (l *Lab) Heal() error {
 	return err
 }
 
-// Cut disconnects the host from the switch, so that its interface loses carrier.
-func (l *Lab) Cut(h *Host) error { return ipBatch(l.sw, "link set "+h.port()+" down\n") }
+// Cut disconnects the host from the switch or its router, so that its interface loses carrier. The
+// hosts behind a router that is cut still reach each other.
+func (l *Lab) Cut(h *Host) error { return l.upstreamOf(h, "link set "+h.port()+" down\n") }
 
 // Join reconnects a host after Cut.
-func (l *Lab) Join(h *Host) error { return ipBatch(l.sw, "link set "+h.port()+" up\n") }
+func (l *Lab) Join(h *Host) error { return l.upstreamOf(h, "link set "+h.port()+" up\n") }
+
+// upstreamOf runs ip(8) commands in the namespace that has the host's port.
+func (l *Lab) upstreamOf(h *Host, lines string) error {
+	if router, _ := h.site(); router != nil {
+		return router.ip(lines)
+	}
+	return ipBatch(l.sw, lines)
+}
 
 // SetMTU changes the MTU of the host's underlay interface and of its switch port.
 func (l *Lab) SetMTU(h *Host, mtu int) error {
-	if err := ipBatch(l.sw, fmt.Sprintf("link set %s mtu %d\n", h.port(), mtu)); err != nil {
+	if err := l.upstreamOf(h, fmt.Sprintf("link set %s mtu %d\n", h.port(), mtu)); err != nil {
 		return err
 	}
 	return h.ip(fmt.Sprintf("link set eth0 mtu %d\n", mtu))
-}
-
-// SetAddr replaces the host's underlay address by another of the switch's subnet,
-// 192.168.77.0/24.
-func (l *Lab) SetAddr(h *Host, a netip.Addr) error { return h.setAddr(a) }
-
-func (h *Host) setAddr(a netip.Addr) error {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	to := netip.PrefixFrom(a, h.addr.Bits())
-	err := h.ip(fmt.Sprintf("addr del %s dev eth0\naddr add %s dev eth0\nroute replace default via %s\n", h.addr, to, addr4(254).Addr()))
-	if err != nil {
-		return fmt.Errorf("lab: failed to change the address of %s: %w", h.Name(), err)
-	}
-	h.addr = to
-	return nil
 }
 
 func (l *Lab) fault(change func(*faults)) error {

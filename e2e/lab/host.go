@@ -28,20 +28,25 @@ type Host struct {
 	up   chan struct{} // closed when the host is ready or gone
 	gone chan struct{} // closed when the init process has exited
 
-	mu     sync.Mutex // guards the fields below
-	addr   netip.Prefix
-	router *Host // set if the host is in a cloud
-	fail   error // why the host is not up
-	lastID int
-	procs  map[int]*Process
-	daemon *Process
-	heddle string // overrides the heddle binary in PATH, if set
+	mu       sync.Mutex // guards the fields below
+	addr     netip.Prefix
+	families Families
+	router   *Host        // set if the host is behind one
+	nat      *translation // set if the host is a router
+	fail     error        // why the host is not up
+	lastID   int
+	procs    map[int]*Process
+	daemon   *Process
+	heddle   string // overrides the heddle binary in PATH, if set
 }
 
 func newHost(l *Lab, n int, cfg Config) (*Host, error) {
 	h := &Host{
 		lab: l, n: n, addr: addr4(n), up: make(chan struct{}), gone: make(chan struct{}),
-		procs: map[int]*Process{},
+		families: IPv4Only, procs: map[int]*Process{},
+	}
+	if cfg.IPv6 {
+		h.families = DualStack
 	}
 	dir := filepath.Join(l.dir, h.Name())
 	if err := os.MkdirAll(dir+"/data", 0o700); err != nil {
@@ -55,7 +60,7 @@ func newHost(l *Lab, n int, cfg Config) (*Host, error) {
 	if cfg.Bin != "" {
 		path = cfg.Bin + ":" + path
 	}
-	h.cfg = setup{Name: h.Name(), Data: dir + "/data", Hosts: hosts, Path: path, Env: cfg.Env}
+	h.cfg = setup{Name: h.Name(), Data: dir + "/data", Hosts: hosts, Resolver: addr4(254).Addr(), Path: path, Env: cfg.Env}
 	h.cmd = exec.Command("/proc/self/exe", initArg)
 	h.cmd.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: unix.CLONE_NEWNET | unix.CLONE_NEWNS | unix.CLONE_NEWPID | unix.CLONE_NEWUTS |
@@ -161,7 +166,7 @@ func (h *Host) Addr() netip.Addr {
 	return h.addr.Addr()
 }
 
-// Addr6 returns the host's IPv6 address on the underlay, which is configured if Config.IPv6 is set.
+// Addr6 returns the host's IPv6 address on the underlay, if Config.IPv6 or SetFamilies enables it.
 func (h *Host) Addr6() netip.Addr { return addr6(h.n).Addr() }
 
 // Path returns the path at which this process can access a file of the host.

@@ -298,8 +298,8 @@ func makeHost(cfg setup) error {
 	}
 	for file, text := range map[string]string{
 		"/etc/hostname": cfg.Name + "\n", "/etc/hosts": cfg.Hosts,
-		// The switch refuses queries. With a loopback address Docker would use public resolvers.
-		"/etc/resolv.conf":                             "nameserver " + addr4(254).Addr().String() + "\n",
+		// The resolver is the switch. With a loopback address Docker would use public resolvers.
+		"/etc/resolv.conf":                             resolvConf(cfg.Resolver),
 		"/proc/sys/net/ipv6/conf/all/disable_ipv6":     "0",
 		"/proc/sys/net/ipv6/conf/default/disable_ipv6": "0",
 	} {

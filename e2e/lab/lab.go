@@ -74,6 +74,7 @@ type Lab struct {
 	sw    *os.File      // the switch's network namespace
 	close func()        // stops the goroutine that owns the hosts' parent thread
 	ended chan struct{} // closed when that goroutine has exited
+	names nameServer
 
 	mu     sync.Mutex // guards faults
 	faults faults
@@ -171,6 +172,7 @@ func (l *Lab) Close() error {
 	if started {
 		<-l.ended
 	}
+	l.names.close()
 	if l.sw != nil {
 		l.sw.Close()
 	}
@@ -207,12 +209,8 @@ func (l *Lab) wire(cfg Config) error {
 		return fmt.Errorf("failed to configure the switch: %w", err)
 	}
 	for _, h := range l.hosts {
-		s := fmt.Sprintf("link set lo up\naddr add %s dev eth0\nlink set eth0 up\nroute add default via %s\n", addr4(h.n), addr4(254).Addr())
-		if cfg.IPv6 {
-			s += fmt.Sprintf("addr add %s dev eth0 nodad\n", addr6(h.n))
-		}
-		if err := h.ip(s); err != nil {
-			return fmt.Errorf("failed to configure the network of %s: %w", h.Name(), err)
+		if err := h.configureNIC(); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -13,7 +13,7 @@ import (
 // gone, and only /var/lib/heddle remains. The returned function boots it again, with the same
 // addresses and without a daemon. The new Host replaces h, so do not call Hosts meanwhile.
 //
-// It supports IPv4 underlays, on the switch or behind NAT.
+// The host may be on the switch or behind a router, but may not be a router.
 func (l *Lab) PowerOff(h *Host) (powerOn func(context.Context) (*Host, error), err error) {
 	var nic *net.Interface
 	if err := InNetNS(h.nsPath(), func() (err error) {
@@ -43,7 +43,7 @@ func (l *Lab) boot(ctx context.Context, old *Host, nic *net.Interface) (*Host, e
 	if err != nil {
 		return nil, err
 	}
-	h.cfg, h.addr, h.router, h.heddle = old.cfg, old.addr, old.router, old.heddle
+	h.cfg, h.addr, h.families, h.router, h.heddle = old.cfg, old.addr, old.families, old.router, old.heddle
 	l.hosts[h.n-1] = h
 
 	// The init process dies with the thread that starts it, so that thread outlives the lab.
@@ -73,18 +73,15 @@ func (l *Lab) boot(ctx context.Context, old *Host, nic *net.Interface) (*Host, e
 
 // plugIn connects a new host to the switch or to its router, with an interface like nic.
 func (l *Lab) plugIn(h *Host, nic *net.Interface) error {
-	upstream, bridge := func(lines string) error { return ipBatch(l.sw, lines) }, "br0"
-	if h.router != nil {
-		upstream, bridge = h.router.ip, "lan"
+	bridge := "br0"
+	if h.BehindRouter() {
+		bridge = "lan"
 	}
-	if err := upstream(fmt.Sprintf("link add %[1]s mtu %[2]d type veth peer name eth0 address %[3]s mtu %[2]d netns %[4]s\nlink set %[1]s master %[5]s up\n",
+	if err := l.upstreamOf(h, fmt.Sprintf("link add %[1]s mtu %[2]d type veth peer name eth0 address %[3]s mtu %[2]d netns %[4]s\nlink set %[1]s master %[5]s up\n",
 		h.port(), nic.MTU, nic.HardwareAddr, h.nsPath(), bridge)); err != nil {
 		return err
 	}
-
-	gateway := h.addr.Addr().As4()
-	gateway[3] = 254
-	return h.ip(fmt.Sprintf("link set lo up\naddr add %s dev eth0\nlink set eth0 up\nroute add default via %s\n", h.addr, net.IP(gateway[:])))
+	return h.configureNIC()
 }
 
 // InSwitch runs fn on a thread in the switch's network namespace, where it can see every frame.

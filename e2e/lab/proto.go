@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"time"
 
@@ -18,11 +19,12 @@ import (
 // host exits when either end closes.
 
 type setup struct {
-	Name  string   `json:"name"`
-	Data  string   `json:"data"`  // directory that becomes /var/lib/heddle
-	Hosts string   `json:"hosts"` // content of /etc/hosts
-	Path  string   `json:"path"`  // PATH
-	Env   []string `json:"env"`   // further environment variables
+	Name     string     `json:"name"`
+	Data     string     `json:"data"`     // directory that becomes /var/lib/heddle
+	Hosts    string     `json:"hosts"`    // content of /etc/hosts
+	Resolver netip.Addr `json:"resolver"` // the name server in /etc/resolv.conf
+	Path     string     `json:"path"`     // PATH
+	Env      []string   `json:"env"`      // further environment variables
 }
 
 // request starts a process, whose standard input, output and error are attached as descriptors, or

@@ -81,7 +81,7 @@ func (r *Router) addRoutes(ipv6 bool) error {
 	s := fmt.Sprintf("link set %s mtu 65535 txqueuelen 10000 up\n", routerLink) +
 		fmt.Sprintf("route add default dev %s table 100\nrule add iif br0 table 100\n", routerLink)
 	if ipv6 {
-		s += fmt.Sprintf("addr add %s dev br0 nodad\nroute add ::/0 dev %s table 100\n", addr6(254), routerLink)
+		s += fmt.Sprintf("addr replace %s dev br0 nodad\nroute add ::/0 dev %s table 100\n", addr6(254), routerLink)
 	}
 	err := ipBatch(r.lab.sw, s)
 	if err == nil && ipv6 {
