@@ -135,7 +135,7 @@ mutants: need-go ## check that the tests catch deliberately injected bugs; RUN=R
 	bin/mutants '$(RUN)'
 
 robustness: build setup-all ## run random events and faults against a model: a new seed, SEED=n, seeds for MINUTES=m, or PLAN=file (root)
-	$(GO) test -count=1 -v -timeout 0 -run '^TestRobustness$$' ./e2e/robustness -shrink 10m $(ROBUSTFLAGS) \
+	$(GO) test -count=1 -v -timeout 0 -run '^(TestRobustness|TestUnderlays)$$' ./e2e/robustness -shrink 10m $(ROBUSTFLAGS) \
 		$(if $(PLAN),-plan '$(abspath $(PLAN))',-seed $(or $(SEED),$(shell shuf -i 1-1000000000 -n 1)) -minutes $(or $(MINUTES),0))
 
 robustness-ci: build setup-all reporter

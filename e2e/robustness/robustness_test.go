@@ -5,6 +5,7 @@ package robustness
 import (
 	"flag"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -48,25 +49,34 @@ func TestRobustness(t *testing.T) {
 		t.Skip(err)
 	}
 
-	switch {
-	case *planFile != "":
+	if *planFile != "" {
 		testPlan(t, readPlan(t, *planFile))
+		return
+	}
+	forEachSeed(t, fixedSeeds, func(t *testing.T, seed uint64) {
+		plan := model.Generate(seed)
+		isFixed := *firstSeed == 0 && *minutes == 0
+		if isFixed && !plan.Features.Has(model.Load) { // that one already fills two cores
+			t.Parallel()
+		}
+		testPlan(t, plan)
+	})
+}
+
+// forEachSeed runs a subtest for each seed that the flags select, or else for the fixed ones.
+func forEachSeed(t *testing.T, fixed []uint64, test func(*testing.T, uint64)) {
+	run := func(seed uint64) { t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { test(t, seed) }) }
+	switch {
 	case *minutes > 0:
 		end := time.Now().Add(time.Duration(*minutes) * time.Minute)
 		for seed := *firstSeed; time.Now().Before(end); seed++ {
-			t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { testPlan(t, model.Generate(seed)) })
+			run(seed)
 		}
 	case *firstSeed != 0:
-		t.Run(fmt.Sprint("seed=", *firstSeed), func(t *testing.T) { testPlan(t, model.Generate(*firstSeed)) })
+		run(*firstSeed)
 	default:
-		for _, seed := range fixedSeeds {
-			t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-				plan := model.Generate(seed)
-				if !plan.Features.Has(model.Load) { // that one already fills two cores
-					t.Parallel()
-				}
-				testPlan(t, plan)
-			})
+		for _, seed := range fixed {
+			run(seed)
 		}
 	}
 }
@@ -116,13 +126,13 @@ func reportViolations(t *testing.T, plan model.Plan, violations []violation) {
 }
 
 func reportLogs(t *testing.T, logs map[string]string) {
-	for _, node := range model.Nodes {
+	for _, node := range slices.Sorted(maps.Keys(logs)) {
 		if *logDir == "" {
 			lines := strings.Split(strings.TrimSpace(logs[node]), "\n")
 			t.Logf("%s: end of the daemon's log:\n%s", node, strings.Join(lines[max(0, len(lines)-15):], "\n"))
 			continue
 		}
-		file := filepath.Join(*logDir, filepath.Base(t.Name())+"-"+node+".log")
+		file := filepath.Join(*logDir, strings.ReplaceAll(t.Name(), "/", "-")+"-"+node+".log")
 		if err := os.WriteFile(file, []byte(logs[node]), 0o644); err != nil {
 			t.Error(err)
 		}

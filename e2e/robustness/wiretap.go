@@ -69,12 +69,20 @@ func (w *wiretap) read(external map[netip.Addr]bool, onLeak func(from, to netip.
 		}
 
 		w.payloads.Add(1)
-		from, to := netip.AddrFrom4([4]byte(packet[12:])), netip.AddrFrom4([4]byte(packet[16:]))
+		from, to := addrsOf(packet)
 		if isSecret && !external[from] && !external[to] {
 			onLeak(from, to)
 			return
 		}
 	}
+}
+
+// addrsOf returns the source and destination of an IP packet.
+func addrsOf(packet []byte) (from, to netip.Addr) {
+	if version := packet[0] >> 4; version == 6 {
+		return netip.AddrFrom16([16]byte(packet[8:])), netip.AddrFrom16([16]byte(packet[24:]))
+	}
+	return netip.AddrFrom4([4]byte(packet[12:])), netip.AddrFrom4([4]byte(packet[16:]))
 }
 
 func (w *wiretap) close() {
