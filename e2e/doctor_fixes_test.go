@@ -28,7 +28,7 @@ type doctorScenario struct {
 	setup        func(env testEnv) // runs before inject, or instead of it
 	wantFinding  string            // expected substring of the finding
 	traceArgs    string            // arguments for heddle trace; empty if no packets are lost
-	wantTrace    string            // expected substring of the trace
+	wantTrace    string            // regular expression for a part of the trace
 	placeholder  string            // WORD=TEXT: value for a placeholder in the suggested command
 	cleanup      string            // cleanup command for what the fix does not undo
 	teardown     func(env testEnv) // runs after cleanup
@@ -132,8 +132,8 @@ func (env testEnv) runDoctorScenario(f doctorScenario) (diagnosed, fixed bool) {
 func (env testEnv) checkTraceFindsFault(f doctorScenario) {
 	env.t.Helper()
 	out, err := env.Do(env.t.Context(), f.host, append([]string{"trace"}, strings.Fields(f.traceArgs)...)...)
-	if err == nil || !strings.Contains(out, f.wantTrace) {
-		env.t.Errorf("output of trace %s does not contain %q: %v\n%s", f.traceArgs, f.wantTrace, err, out)
+	if err == nil || !regexp.MustCompile(f.wantTrace).MatchString(out) {
+		env.t.Errorf("output of trace %s does not match %q: %v\n%s", f.traceArgs, f.wantTrace, err, out)
 	}
 }
 

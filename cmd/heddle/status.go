@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -119,21 +120,27 @@ func (c *cli) peerState(p overlay.PeerStatus) string {
 	return state + ", unreachable for " + roughDuration(max(c.now().Sub(p.Suspended), 0))
 }
 
-// printPaths prints the paths of the encrypted traffic that crosses NAT, if there is any.
+// printPaths prints the paths to the peers that are not reached at their advertise addresses.
 func (c *cli) printPaths(peers []overlay.PeerStatus) error {
-	peers = slices.DeleteFunc(slices.Clone(peers), func(p overlay.PeerStatus) bool { return p.Path.Kind == "" })
-	return printSection(c, "paths", peers,
-		text("PEER", func(p overlay.PeerStatus) string { return p.Name }),
-		text("PATH", func(p overlay.PeerStatus) string { return string(p.Path.Kind) }),
-		text("ENDPOINT", func(p overlay.PeerStatus) string {
-			if !p.Path.Addr.IsValid() {
-				return "-"
-			}
-			return p.Path.Addr.String()
-		}),
-		text("RTT", func(p overlay.PeerStatus) string { return formatRTT(p.Path.RTT) }),
-		text("LOSS", func(p overlay.PeerStatus) string { return fmt.Sprintf("%.0f%%", 100*p.Path.Loss) }),
-		text("REASON", func(p overlay.PeerStatus) string { return p.Path.Reason }))
+	type row struct {
+		peer string
+		terms.Path
+	}
+	var rows []row
+	for _, p := range peers {
+		if p.Path.Kind != "" {
+			rows = append(rows, row{p.Name, terms.PathOf(p.Path)})
+		}
+	}
+
+	return printSection(c, "paths", rows,
+		text("PEER", func(r row) string { return r.peer }),
+		text("PATH", func(r row) string { return string(r.Kind) }),
+		text("ENDPOINT", func(r row) string { return r.Endpoint }),
+		text("RTT", func(r row) string { return r.RTT }),
+		text("LOSS", func(r row) string { return r.Loss }),
+		text("REASON", func(r row) string { return r.Reason }),
+		text("LIMIT", func(r row) string { return cmp.Or(r.Limit, "-") }))
 }
 
 func (c *cli) printProblems(s overlay.Status) {

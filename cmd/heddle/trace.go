@@ -90,6 +90,9 @@ func (c *cli) printTrace(t tracing.Trace, verbose bool) error {
 	if t.Policy != "" {
 		c.printf("policy   %s\n", t.Policy)
 	}
+	if t.Path.Kind != "" {
+		c.printf("path     %s\n", terms.PathOf(t.Path))
+	}
 
 	c.printPathResult("forward", t.There, verbose)
 	c.printPathResult("return", t.Back, verbose)

@@ -18,6 +18,7 @@ import (
 
 	"github.com/heddle-net/heddle/internal/diag/metrics"
 	"github.com/heddle-net/heddle/internal/httpjson"
+	"github.com/heddle-net/heddle/internal/relay"
 	"github.com/heddle-net/heddle/internal/unixhttp"
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -94,8 +95,8 @@ func (d *Daemon) metricSources() metrics.Node {
 		Credentials:  m.cred,
 		NodeRecord:   m.gossip.Load().Record,
 	}
-	if overlay.Relays(m.state().Nodes) != nil {
-		node.Member.Relay = new(m.relay.Counters())
+	if counters := m.relay.Counters(); counters != (relay.Counters{}) || overlay.Relays(m.state().Nodes) != nil {
+		node.Member.Relay = &counters
 	}
 	if manager := m.role.running(); manager != nil {
 		node.Member.Manager = manager

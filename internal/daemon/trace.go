@@ -88,6 +88,7 @@ func (d *Daemon) TraceEnd(ctx context.Context, r tracing.EndRequest) (reply trac
 // addTraceInput adds what a trace needs to know about the cluster to node.
 func (m *member) addTraceInput(ctx context.Context, node *trace.Node, state *overlay.ClusterState) {
 	node.Nodes = state.Nodes
+	node.Peers = m.withPaths().Peers
 	node.Claims = func(id overlay.NetworkID) []*overlay.Claim {
 		network, _ := state.Network(id)
 		return access.Claims(network.Policy, state.Nodes, m.gossip.Load().Claims(id))

@@ -25,6 +25,9 @@ type Trace struct {
 	Back     Way               // the return path
 	// Policy names the rule that decides the forward path, if the network has a policy.
 	Policy string `json:",omitempty"`
+	// Path is the path from the source's node to the destination's, unless they reach each other at
+	// their advertise addresses.
+	Path overlay.PeerPath `json:",omitzero"`
 }
 
 // End is the source or destination of a trace.
@@ -129,6 +132,8 @@ type EndReply struct {
 	// Tunnel is the result of an echo request from this node's gateway to that of the other node. It
 	// is sent only if the policy denies this node's test packet.
 	Tunnel string `json:",omitempty"`
+	// Path is this node's path to the other end's node, as in Trace.
+	Path overlay.PeerPath `json:",omitzero"`
 }
 
 // Led describes how an ingress node forwards a client's packets from a published port to one

@@ -17,8 +17,8 @@ type lists map[string]map[string]json.RawMessage
 type (
 	node struct {
 		overlay.NodeRow
-		Path   path   `json:",omitzero"`
-		Broken string `json:",omitempty"`
+		Path   terms.Path `json:",omitzero"`
+		Broken string     `json:",omitempty"`
 	}
 	network struct {
 		overlay.NetworkRow
@@ -48,7 +48,7 @@ func listsOf(now, before Snapshot) lists {
 
 	for _, n := range now.Nodes {
 		n.FastPath = terms.FastPath.Text(n.FastPath)
-		l.add("nodes", string(n.ID), node{NodeRow: n, Path: pathOf(now.Paths[n.ID]), Broken: nodeProblem(n)})
+		l.add("nodes", string(n.ID), node{NodeRow: n, Path: terms.PathOf(now.Paths[n.ID]), Broken: nodeProblem(n)})
 	}
 	for _, n := range now.Networks {
 		n.Endpoints = nil // endpoints have their own list

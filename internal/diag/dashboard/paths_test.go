@@ -12,10 +12,10 @@ func TestNodeRowsHavePaths(t *testing.T) {
 	nodes := listsOf(Snapshot{
 		Nodes: []overlay.NodeRow{{ID: "home"}, {ID: "cloud"}},
 		Paths: map[overlay.NodeID]overlay.PeerPath{
-			"home": {Kind: overlay.PathRelayed, Reason: "the direct path failed", RTT: 80 * time.Millisecond, Loss: 0.02},
+			"home": {Kind: overlay.PathRelayed, Relay: "cloud", Reason: "the direct path failed", RTT: 80 * time.Millisecond, Loss: 0.02},
 		},
 	}, Snapshot{})["nodes"]
-	const want = `"Path":{"Kind":"relayed","Reason":"the direct path failed","RTT":"80ms","Loss":"2%"}`
+	const want = `"Path":{"Kind":"relayed","Via":"through cloud","Reason":"the direct path failed","RTT":"80ms","Loss":"2%"}`
 	if row := string(nodes["home"]); !strings.Contains(row, want) {
 		t.Errorf("row = %s, want %s in it", row, want)
 	}

@@ -37,8 +37,8 @@ type daemon struct {
 // the networks that the node participates in.
 func FromDaemon(c *local.Client) Source { return &daemon{Client: c} }
 
-// Snapshot requests all parts concurrently. The cluster state is required; traffic and events are
-// optional.
+// Snapshot requests all parts concurrently. The cluster state is required; traffic, events and
+// paths are optional.
 func (d *daemon) Snapshot(ctx context.Context) (s Snapshot, err error) {
 	ctx, cancel := context.WithTimeout(ctx, snapshotTimeout)
 	defer cancel()
@@ -46,12 +46,12 @@ func (d *daemon) Snapshot(ctx context.Context) (s Snapshot, err error) {
 	var wg sync.WaitGroup
 	wg.Go(func() { s.Traffic, _ = d.Traffic(ctx) })
 	wg.Go(func() { s.Events = d.pollEvents(ctx) })
+	wg.Go(func() { s.Paths = d.paths(ctx) })
 
 	state, err := d.Copy(ctx)
 	if overlay.KindOf(err) == overlay.NotMember {
 		state, err = d.standalone(ctx)
 	}
-	s.Paths = d.paths(ctx, state.Nodes)
 	s.Flows, s.Denials = d.pollFlows(ctx, state.Networks)
 	wg.Wait()
 

@@ -61,7 +61,7 @@ func (n Node) readCluster(ctx context.Context, m *Membership, kr kernelReader) C
 		Now:                  m.Credentials.Now(),
 		Expires:              m.expires(),
 		Ports:                m.Ports,
-		Relays:               m.readRelays(),
+		Relays:               m.readRelays(kr),
 		Paths:                m.Paths,
 		Link:                 kr.readLink(m.DataPath),
 		Transit:              m.readTransit(kr),
@@ -121,7 +121,7 @@ func (c Cluster) quorum(name string) findings {
 	var missing []string
 	fix := "" // that of the first manager that has one, extended to the others that need the same
 	for _, p := range c.Peers {
-		if !slices.Contains(c.Managers, p.Name) || p.ControlErr == "" {
+		if !slices.Contains(c.Managers, p.Name) || p.controlPortErr() == "" {
 			continue
 		}
 		missing = append(missing, p.Name)

@@ -189,7 +189,12 @@ func (c Cluster) withoutProbesFrom(w *Workloads) Cluster {
 func (p DataPathProbe) anyReply() bool { return p.Echo || p.TCP || p.UDP || p.SummedTCP || p.SummedUDP }
 
 func dataPath(c Cluster) findings {
-	out := tunnelPort(c, c.Ports.DataPath, "VXLAN", func(p Peer) *DataPathProbe { return p.VXLAN })
+	out := tunnelPort(c, c.Ports.DataPath, "VXLAN", func(p Peer) *DataPathProbe {
+		if p.usesFallback() && p.Path.EncryptedOnly { // peers reports it
+			return nil
+		}
+		return p.VXLAN
+	})
 	return out.orGood(fmt.Sprintf("port %d/udp", c.Ports.DataPath),
 		"VXLAN was not tested: no local workload shares an unencrypted network with a workload on another node, other than internal networks with a policy")
 }

@@ -50,7 +50,8 @@ func pathMTUs(c Cluster) (out findings) {
 	const name = "path MTU"
 	var fullSize []string
 	for _, p := range c.Peers {
-		if p.unreachable() || p.LinkMTU == 0 {
+		addrUnused := p.Path.Kind == overlay.PathRelayed || p.usesFallback()
+		if p.unreachable() || p.LinkMTU == 0 || addrUnused {
 			continue
 		}
 

@@ -4,31 +4,25 @@ package doctor
 
 import (
 	"fmt"
-	"time"
+	"slices"
 
+	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
 )
 
 // highLoss is the probe loss from which a path gets a warning.
 const highLoss = 0.25
 
-// paths describes the path to each WireGuard peer that is reached through NAT. A relayed path is
-// slower but works, so it is not a problem.
+// paths describes each path other than the direct one to a peer's advertise address. A relayed path
+// is normal behind NAT, so it is not a problem.
 func paths(c Cluster) (out findings) {
 	for _, peer := range c.Paths {
-		path := peer.Path
-		if path.Kind == "" {
+		if peer.Path.Kind == "" || c.hasFallbackTo(peer.Name) { // peers reports the latter
 			continue
 		}
 
-		found := fmt.Sprintf("%s: %s", peer.Name, path.Kind)
-		if path.Addr.IsValid() {
-			found += fmt.Sprintf(" to %s", path.Addr)
-		}
-		found += fmt.Sprintf(" (%s), round trip %v, %.0f%% loss",
-			path.Reason, path.RTT.Round(100*time.Microsecond), 100*path.Loss)
-
-		if path.Loss < highLoss {
+		found := fmt.Sprintf("%s: %s", peer.Name, terms.PathOf(peer.Path))
+		if peer.Path.Loss < highLoss {
 			out.add("paths", overlay.Good, "", "%s", found)
 		} else {
 			out.add("paths", overlay.Warning,
@@ -36,4 +30,66 @@ func paths(c Cluster) (out findings) {
 		}
 	}
 	return out
+}
+
+// isIndirect reports whether gossip does not use the peer's address.
+func (p Peer) isIndirect() bool { return p.Path.Kind == overlay.PathRelayed || p.Path.EncryptedOnly }
+
+// usesFallback reports whether the peer responds on an indirect path, although the two nodes should
+// have a direct one.
+func (p Peer) usesFallback() bool {
+	if p.ControlErr != "" || !p.isIndirect() {
+		return false
+	}
+	return !p.EitherNATed || p.allPortsBlocked()
+}
+
+// allPortsBlocked reports whether no port responds at the address of a peer with an indirect path.
+// The pair then gets one finding instead of one per port.
+func (p Peer) allPortsBlocked() bool {
+	udpFails := p.GossipUDPErr != "" || p.EitherNATed // across NAT, that probe takes the indirect path
+	return p.DirectErr != "" && p.GossipTCPErr != "" && udpFails
+}
+
+func (c Cluster) hasFallbackTo(name string) bool {
+	return slices.ContainsFunc(c.Peers, func(p Peer) bool { return p.Name == name && p.usesFallback() })
+}
+
+// fallback returns the finding for a peer that usesFallback.
+func (c Cluster) fallback(p Peer) findings {
+	found := DescribeFallback(c.Self, p.Name, p.Path)
+	bothManagers := slices.Contains(c.Managers, c.Self) && slices.Contains(c.Managers, p.Name)
+	if bothManagers && p.DirectErr != "" {
+		found += "; both are managers, and Raft does not use relays"
+	}
+
+	var unencrypted []string
+	for _, n := range p.Networks {
+		if !n.Encrypted {
+			unencrypted = append(unencrypted, n.Name)
+		}
+	}
+	if len(unencrypted) == 0 || !p.Path.EncryptedOnly {
+		return finding("peers", overlay.Warning, FallbackFix(p.Name), "%s", found)
+	}
+	return finding("peers", overlay.Problem, FallbackFix(p.Name), "%s; %s", found, DescribeUnencrypted(unencrypted...))
+}
+
+// DescribeFallback describes a pair of nodes that has an indirect path.
+func DescribeFallback(self, peer string, path overlay.PeerPath) string {
+	if path.Kind == overlay.PathDirect {
+		return fmt.Sprintf("the path between %s and %s is limited to WireGuard: %s", self, peer, terms.PathOf(path))
+	}
+	return fmt.Sprintf("no direct path between %s and %s: %s", self, peer, terms.PathOf(path))
+}
+
+// DescribeUnencrypted names the unencrypted networks that an indirect path breaks, and the remedy.
+func DescribeUnencrypted(networks ...string) string {
+	return fmt.Sprintf("unencrypted networks (%s) do not work between them: repair the path, or move the workloads to a network created with --encrypted",
+		overlay.Several(networks))
+}
+
+// FallbackFix returns the fix for an indirect path to a peer.
+func FallbackFix(peer string) string {
+	return fmt.Sprintf("heddle doctor   # on %s, to find a rule that blocks the direct path; if there is none, check the routes and firewalls in between", peer)
 }

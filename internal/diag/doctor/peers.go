@@ -3,6 +3,7 @@
 package doctor
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -14,6 +15,10 @@ import (
 func (p Peer) unreachable() bool {
 	return p.ControlErr != "" && p.GossipTCPErr != "" && p.GossipUDPErr != ""
 }
+
+// controlPortErr returns why the peer's control port is unreachable, or "". An indirect path does not
+// count unless the peer is NATed.
+func (p Peer) controlPortErr() string { return cmp.Or(p.DirectErr, p.ControlErr) }
 
 // refuses reports whether the peer's host refuses connections to the control port.
 func (p Peer) refuses() bool { return strings.HasSuffix(p.ControlErr, "refused") }
@@ -51,12 +56,13 @@ func peers(c Cluster) (out findings) {
 	isolated := len(reachable) == 0
 
 	for _, p := range c.Peers {
-		if !p.unreachable() || len(p.DroppingRoutes) > 0 { // peerRoutes reports the latter
-			continue
-		}
-		if p.Record.NATed() {
+		switch {
+		case len(p.DroppingRoutes) > 0: // peerRoutes reports them
+		case p.usesFallback():
+			out = append(out, c.fallback(p)...)
+		case p.unreachable() && p.Record.NATed():
 			out = append(out, natedPeerDown(p)...)
-		} else {
+		case p.unreachable():
 			out = append(out, c.peerDown(p, isolated)...)
 		}
 	}
@@ -98,13 +104,13 @@ func (c Cluster) peerDown(p Peer, isolated bool) findings {
 	return finding("peers", overlay.Problem, fix, "%s", found)
 }
 
-// peerPort checks one port on every peer that is not completely unreachable. errOf returns why the
-// port is unreachable, or "".
+// peerPort checks one port on every peer on which some port responds. errOf returns why the port is
+// unreachable, or "".
 func peerPort(c Cluster, number uint16, proto, use string, errOf func(Peer) string) (out findings) {
 	name := fmt.Sprintf("port %d/%s", number, proto)
 	var reachable []string
 	for _, p := range c.Peers {
-		if p.unreachable() {
+		if p.unreachable() || (p.usesFallback() && p.allPortsBlocked()) {
 			continue
 		}
 		if cause := errOf(p); cause != "" {
@@ -127,7 +133,7 @@ func doctorOnPeer(p Peer) string {
 }
 
 func controlPort(c Cluster) findings {
-	return peerPort(c, c.Ports.Control, "tcp", "control port", func(p Peer) string { return p.ControlErr })
+	return peerPort(c, c.Ports.Control, "tcp", "control port", Peer.controlPortErr)
 }
 
 func gossipTCP(c Cluster) findings {

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -23,10 +24,13 @@ type Peer struct {
 	// State is the peer's state in gossip: "alive", "suspect", "dead" or "unknown". Other nodes may
 	// reach a peer that this one cannot.
 	State          string
+	Path           overlay.PeerPath
+	EitherNATed    bool            // the peer or this node is behind NAT
 	DroppingRoutes []DroppingRoute // local routes that drop traffic to the peer
 	ReturnPath     ReturnPath
 
-	ControlErr   string
+	ControlErr   string // on the path in use
+	DirectErr    string // of the control port at the peer's address; probed only if the path is indirect
 	GossipTCPErr string
 	GossipUDPErr string
 	ClockAhead   time.Duration // valid if ControlErr is ""
@@ -81,9 +85,9 @@ func (m *Membership) readPeers(ctx context.Context, kr kernelReader, link Link, 
 	ids := m.peersToProbe(endpoints)
 	peers := make([]Peer, len(ids))
 
-	roundTrips := map[string]time.Duration{}
-	for _, p := range m.Gossip.Peers() {
-		roundTrips[p.Name] = p.RTT
+	statuses := map[overlay.NodeID]overlay.PeerStatus{}
+	for _, p := range m.Paths {
+		statuses[p.Node] = p
 	}
 
 	var wg sync.WaitGroup
@@ -93,10 +97,10 @@ func (m *Membership) readPeers(ctx context.Context, kr kernelReader, link Link, 
 			slots <- struct{}{}
 			defer func() { <-slots }()
 
-			rtt := roundTrips[m.ClusterState.Nodes[id].Name]
+			rtt := max(statuses[id].RTT, statuses[id].Path.RTT)
 			ctx, cancel := context.WithTimeout(ctx, peerTimeout+probeRoundTrips*rtt)
 			defer cancel()
-			peers[i] = m.readPeer(ctx, kr, id, link, endpoints)
+			peers[i] = m.readPeer(ctx, kr, id, statuses[id].Path, link, endpoints)
 		})
 	}
 	wg.Wait()
@@ -114,14 +118,21 @@ func (m *Membership) readPeers(ctx context.Context, kr kernelReader, link Link, 
 
 // readPeer runs all probes of one node concurrently, until ctx is done.
 func (m *Membership) readPeer(
-	ctx context.Context, kr kernelReader, id overlay.NodeID, link Link, endpoints []overlay.Endpoint,
+	ctx context.Context, kr kernelReader, id overlay.NodeID, path overlay.PeerPath, link Link,
+	endpoints []overlay.Endpoint,
 ) Peer {
 	node := m.ClusterState.Nodes[id]
 	record, ok := m.Gossip.Record(id)
 	if !ok {
 		record = overlay.NodeRecord{Control: node.Control, Gossip: node.Gossip}
 	}
-	p := Peer{Name: node.Name, Record: record}
+	p := Peer{
+		Name:        node.Name,
+		Record:      record,
+		Path:        path,
+		EitherNATed: node.NATed() || m.self().NATed(),
+		Networks:    m.sharedNetworks(id, record.DataPath()),
+	}
 
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -131,13 +142,19 @@ func (m *Membership) readPeer(
 	if !node.NATed() {
 		wg.Go(func() { p.GossipTCPErr = causeOf(tryTCP(ctx, record.Gossip)) })
 	}
+	if !node.NATed() && p.isIndirect() {
+		wg.Go(func() {
+			_, err := rpc.Greet(ctx, m.Credentials, id, record.Control)
+			p.DirectErr = causeOf(err)
+		})
+	}
 	wg.Go(func() { p.GossipUDPErr = causeOf(m.Gossip.Echo(ctx, id)) })
 
-	if addr := record.DataPath(); addr.IsValid() && link.Err == "" {
+	if addr := record.DataPath(); addr.IsValid() && link.Err == "" && !node.NATed() {
+		// Also checked on an indirect path, because a strict rp_filter may be the reason for it.
 		p.ReturnPath = kr.returnPath(node.Name, addr, link.Name)
 		p.LinkMTU = min(link.MTU, cmp.Or(p.Record.InterfaceMTU(), link.MTU))
 		p.PathMTU = m.Gossip.PathMTUs()[id]
-		p.Networks = m.sharedNetworks(id, addr)
 		wg.Go(func() {
 			var err error
 			if p.PassedSizes, err = kr.kernel.ProbeMTU(ctx, addr, Sizes(p.LinkMTU)); err != nil {

@@ -52,7 +52,7 @@ func nodeWithAllFeatures() Node {
 	f := large()
 	f.networks[0].Network.Driver = overlay.DriverOverlay
 	f.networks[0].Network.Options = map[string]string{overlay.OptionMulticast: "true"}
-	f.peers[0].Path = overlay.PeerPath{Kind: overlay.PathRelayed, Reason: "the direct path failed", RTT: time.Millisecond}
+	f.peers[0].Path = overlay.PeerPath{Kind: overlay.PathRelayed, Relay: "n3", Reason: "the direct path failed", RTT: time.Millisecond}
 	n := f.node()
 	n.Member.Relay = &relay.Counters{}
 	n.Member.ClusterState.EgressIPs = []overlay.EgressIP{{EgressIPSpec: overlay.EgressIPSpec{Name: "partner"}}}

@@ -16,6 +16,7 @@ func TestPathMetrics(t *testing.T) {
 	}
 	f.peers = append(f.peers, overlay.PeerStatus{Name: "home", State: "alive", Path: overlay.PeerPath{
 		Kind: overlay.PathRelayed, Reason: "the direct path failed", RTT: 80 * time.Millisecond, Loss: 0.25,
+		Relay: "cloud", EncryptedOnly: true,
 	}})
 	node := func() Node {
 		n := f.node()
@@ -26,6 +27,8 @@ func TestPathMetrics(t *testing.T) {
 		`heddle_peer_path_info{path="relayed",peer="home",reason="the direct path failed"} 1`,
 		`heddle_peer_path_round_trip_seconds{peer="home"} 0.08`,
 		`heddle_peer_path_loss_ratio{peer="home"} 0.25`,
+		`heddle_peer_path_relay_info{peer="home",relay="cloud"} 1`,
+		`heddle_peer_path_encrypted_only{peer="home"} 1`,
 		`heddle_relay_forwarded_packets_total 7`,
 		`heddle_relay_dropped_packets_total{reason="queue_full"} 2`,
 		`heddle_relay_dropped_packets_total{reason="no_route"} 1`,

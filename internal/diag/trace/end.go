@@ -34,6 +34,7 @@ type Node struct {
 	Caller   *overlay.Node // the worker that sent the request, or nil
 	Transit  netip.Prefix  // holds the nodes' IPv4 transit addresses
 	Floating FloatingIPs
+	Peers    func() []overlay.PeerStatus // with their paths
 	Claims   func(overlay.NetworkID) []*overlay.Claim
 	DataPath netip.Addr // this node's data-path address
 	Ports    []uint16   // the UDP ports on which overlay traffic arrives
@@ -106,8 +107,22 @@ func (n Node) initialState(e overlay.Endpoint, local []overlay.Endpoint, q traci
 		r.Remote.Addr = q.Outside
 	} else {
 		r.Remote, r.Peer = n.otherEnd(local, e.NetworkID, q)
+		r.Path = n.pathTo(r.Peer)
 	}
 	return r
+}
+
+// pathTo returns this node's path to the node with the given name.
+func (n Node) pathTo(name string) overlay.PeerPath {
+	if n.Peers == nil {
+		return overlay.PeerPath{}
+	}
+	for _, p := range n.Peers() {
+		if p.Name == name {
+			return p.Path
+		}
+	}
+	return overlay.PeerPath{}
 }
 
 // otherEnd returns the other end and the name of its node, as far as this node knows them.

@@ -93,6 +93,9 @@ func (e inspector) inspect(ctx context.Context) (out tracing.EndReply) {
 	wg.Wait()
 
 	r.Answer = out.Answer
+	if r.Segment == "" { // a network on the host's segment does not use the nodes' path
+		out.Path = r.Path
+	}
 	out.Replied = r.sawReply() || r.acceptsDatagram()
 	out.Out, out.In = r.out(), r.in()
 	if !r.Outside {

@@ -240,10 +240,13 @@ func (r EndState) underlay() tracing.Stage {
 	link := r.HostRoute.Link
 
 	switch {
-	case !r.VTEP.IsValid():
-		return faulty(s, "the data-path address of "+r.Peer+" is unknown", "heddle doctor   # on "+r.Peer)
 	case r.HostRoute.Sink != "":
 		return droppedByRoute(s, r.HostRoute, "")
+	case r.Path.EncryptedOnly && !r.Encrypted:
+		found := doctor.DescribeFallback(r.Node, r.Peer, r.Path) + "; " + doctor.DescribeUnencrypted(r.Network)
+		return faulty(s, found, doctor.FallbackFix(r.Peer))
+	case !r.VTEP.IsValid():
+		return faulty(s, "the data-path address of "+r.Peer+" is unknown", "heddle doctor   # on "+r.Peer)
 	case link == "":
 		return faulty(s, "no route", "")
 	case r.Encrypted:

@@ -37,6 +37,7 @@ type EndState struct {
 	// the address is unknown. The next fields describe the path to it.
 	VTEP             netip.Addr
 	VNI              uint32
+	Path             overlay.PeerPath // zero if the other node is reached at its advertise address
 	Encrypted        bool
 	UnderlayNS       datapath.NS          // the namespace that sends the VXLAN packets
 	HostRoute        hostinfo.RouteResult // the route from that namespace

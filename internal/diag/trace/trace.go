@@ -57,7 +57,7 @@ func (t Tracer) follow(ctx context.Context, p path, view overlay.Copy) (out trac
 	case p.external.IsValid():
 		out.There, out.Back = t.toExternal(ctx, p, view)
 	case p.target.ID != "":
-		out.There, out.Back = t.betweenEndpoints(ctx, p, view)
+		out.There, out.Back, out.Path = t.betweenEndpoints(ctx, p, view)
 	default: // a service without a backend
 		out.There.Answer, out.Back.Answer = notSent, notSent
 	}
@@ -67,8 +67,11 @@ func (t Tracer) follow(ctx context.Context, p path, view overlay.Copy) (out trac
 	return out
 }
 
-// betweenEndpoints traces between two endpoints, which may be on the same node.
-func (t Tracer) betweenEndpoints(ctx context.Context, p path, view overlay.Copy) (forward, back tracing.Way) {
+// betweenEndpoints traces between two endpoints, which may be on the same node. It also returns the
+// path from the source's node to the destination's.
+func (t Tracer) betweenEndpoints(
+	ctx context.Context, p path, view overlay.Copy,
+) (forward, back tracing.Way, between overlay.PeerPath) {
 	q := tracing.EndRequest{
 		Endpoint:    p.from.ID,
 		Other:       p.target.ID,
@@ -104,7 +107,7 @@ func (t Tracer) betweenEndpoints(ctx context.Context, p path, view overlay.Copy)
 	if dst.err != nil && src.gotReply() {
 		back.Answer = "replies arrive"
 	}
-	return forward, back
+	return forward, back, src.Path
 }
 
 // toExternal traces from an endpoint to an external address. If the address belongs to a node, it

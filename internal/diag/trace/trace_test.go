@@ -57,6 +57,7 @@ func replyOf(r EndState, reached, replies bool) reply {
 
 // Each fault is attributed to the right stage, with its fix.
 func TestFaultIsLocated(t *testing.T) {
+	relayed := overlay.PeerPath{Kind: overlay.PathRelayed, Relay: "n-c", EncryptedOnly: true}
 	firewall := func(out bool) []doctor.RefusingChain {
 		return []doctor.RefusingChain{{Chain: "inet own chain", Out: out}}
 	}
@@ -79,7 +80,10 @@ func TestFaultIsLocated(t *testing.T) {
 		"a route of the host": {3, func(n, _ *EndState) {
 			n.HostRoute = hostinfo.RouteResult{Sink: "unreachable", SinkRoute: "unreachable 192.0.2.9/32"}
 		}, "underlay on n-a", "ip route del unreachable 192.0.2.9"},
-		"between the hosts": {4, func(_, _ *EndState) {}, "underlay on n-a", ""},
+		"between the hosts":             {4, func(_, _ *EndState) {}, "underlay on n-a", ""},
+		"unencrypted on a relayed path": {4, func(n, _ *EndState) { n.Path = relayed }, "underlay on n-a", "on n-b, to find a rule that blocks the direct path"},
+		"no common address family":      {2, func(n, _ *EndState) { n.Path, n.VTEP = relayed, netip.Addr{} }, "underlay on n-a", "blocks the direct path"},
+		"encrypted on a relayed path":   {8, func(n, _ *EndState) { n.Path, n.Encrypted = relayed, true }, "", ""},
 		"a firewall of the host": {5, func(_, f *EndState) {
 			f.FirewallProblems = []ruleset.Problem{{Chain: "inet f i", Traffic: "it", Remedy: ruleset.Remedy{Command: "nft x"}}}
 		}, "host's firewall on n-b", "nft x"},
