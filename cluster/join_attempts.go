@@ -102,6 +102,7 @@ func (ts *tokens) Terms(ctx context.Context, r rpc.TermsRequest, source netip.Ad
 		DataPath6:    params.DataPath6,
 		Source:       source,
 		Relays:       true,
+		AnyFamily:    true,
 	}, nil
 }
 

@@ -48,6 +48,7 @@ type Config struct {
 	Observer    Observer
 	LocalNode   rpc.NodeBackend // this node
 	Hello       overlay.Hello
+	Host        string // the DNS name that this node advertises, if any
 	Now         func() time.Time
 	Log         *slog.Logger
 }

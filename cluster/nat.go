@@ -98,6 +98,6 @@ func checkPromotable(row overlay.Node) error {
 		return nil
 	}
 	return overlay.Errorf(overlay.Denied,
-		"cannot promote node %s: it is behind NAT or a firewall, and a manager must be reachable; promote another node, or make this one reachable and then run `heddle leave` on it and join again",
+		"cannot promote node %s: it is behind NAT or a firewall, or lacks the cluster's address family, and a manager must be reachable; promote another node, or make this one reachable and then run `heddle leave` on it and join again",
 		row.Name)
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/calls/rows"
 )
 
 // nodes adds, updates and removes nodes.
@@ -246,12 +247,12 @@ func (ns *nodes) promote(ctx context.Context, row overlay.Node) error {
 // Nodes returns all nodes, sorted by name.
 func (ns *nodes) Nodes(context.Context) ([]overlay.NodeRow, error) {
 	isVoter := ns.voters.voterStatus()
-	rows := []overlay.NodeRow{}
+	all := []overlay.NodeRow{}
 	for _, n := range ns.state.View().Nodes {
-		rows = append(rows, ns.nodeRow(n, isVoter))
+		all = append(all, ns.nodeRow(n, isVoter))
 	}
-	slices.SortFunc(rows, func(a, b overlay.NodeRow) int { return cmp.Compare(a.Name, b.Name) })
-	return rows, nil
+	slices.SortFunc(all, func(a, b overlay.NodeRow) int { return cmp.Compare(a.Name, b.Name) })
+	return all, nil
 }
 
 func (ns *nodes) nodeRow(n overlay.Node, isVoter map[overlay.NodeID]bool) overlay.NodeRow {
@@ -272,6 +273,7 @@ func (ns *nodes) nodeRow(n overlay.Node, isVoter map[overlay.NodeID]bool) overla
 	}
 	if record, ok := ns.Observer.Record(n.ID); ok {
 		row.Complete(record)
+		row.Addr = rows.NodeAddr(n, record, ns.state.View().Params)
 	}
 	if n.Role != overlay.Manager {
 		return row

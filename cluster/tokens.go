@@ -5,8 +5,10 @@ import (
 	"context"
 	"encoding/hex"
 	"maps"
+	"net"
 	"net/netip"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/heddle-net/heddle/cluster/control"
@@ -82,7 +84,7 @@ func (ts *tokens) commitToken(
 		return overlay.TokenReply{}, err
 	}
 	addr, _ := ts.address(ts.Self)
-	return overlay.TokenReply{Row: result.Token.Row(), Token: text, Join: joinCommand(addr, text)}, nil
+	return overlay.TokenReply{Row: result.Token.Row(), Token: text, Join: joinCommand(ts.Host, addr, text)}, nil
 }
 
 // RevokeToken revokes a join token.
@@ -169,11 +171,12 @@ func tokenLimits(r overlay.TokenRequest) (ttl time.Duration, uses int, err error
 	return ttl, uses, nil
 }
 
-// joinCommand returns the command that joins a host to the cluster.
-func joinCommand(manager netip.AddrPort, token string) string {
-	addr := manager.Addr().String()
+// joinCommand returns the command that joins a host to the cluster. name is the DNS name that the
+// manager advertises, or "".
+func joinCommand(name string, manager netip.AddrPort, token string) string {
+	addr := cmp.Or(name, manager.Addr().String())
 	if manager.Port() != control.DefaultPort {
-		addr = manager.String()
+		addr = net.JoinHostPort(addr, strconv.Itoa(int(manager.Port())))
 	}
 	return "heddle join " + addr + " --token " + token
 }

@@ -58,7 +58,12 @@ func TestDataPathUsesOtherAddressFamily(t *testing.T) {
 	}
 	env.heddleFails(noIPv6, 1, []string{"not an address of this host|IPv6"}, "join", m.Addr().String(), "--token", token, "--data-path-addr", noIPv6.Addr().String())
 	env.sh(noIPv6, "ip -6 addr flush dev eth0 scope global")
-	env.heddleFails(noIPv6, 1, []string{"IPv6", "no global IPv6 address"}, "join", m.Addr().String(), "--token", token)
+	managerToken := env.heddle(m, "token", "create", "manager", "-q")
+	env.heddleFails(noIPv6, 1, []string{"no global IPv6 address", "assign one", "worker token"}, "join", m.Addr().String(), "--token", managerToken)
+	if warning := env.heddleStderr(noIPv6, "join", m.Addr().String(), "--token", token); !strings.Contains(warning, "only encrypted networks") {
+		t.Errorf("join warned %q", warning)
+	}
+	env.awaitNodesAt(m, m.Addr().String(), a.Addr().String(), noIPv6.Addr().String())
 }
 
 // runInNetwork runs a shell command in a network's namespace.

@@ -41,6 +41,8 @@ type DeviceTunnel struct {
 	PublicKey WireGuardKey   `json:"publicKey"`
 	Endpoint  netip.AddrPort `json:"endpoint"`
 	Subnets   []netip.Prefix `json:"subnets"`
+	// Host is the DNS name that the node advertises, if any. It takes the place of Endpoint's address.
+	Host string `json:"host,omitempty"`
 	// Internal is set if the network's DNS server does not resolve external names.
 	Internal bool `json:"internal,omitempty"`
 }

@@ -8,7 +8,7 @@ import (
 // InitRequest creates a cluster with this node as its first manager. Without an advertise address,
 // the only global address of a physical device is used. If there are several, the error lists them.
 type InitRequest struct {
-	AdvertiseAddr string `json:"advertiseAddr,omitempty"` // IP address or interface
+	AdvertiseAddr string `json:"advertiseAddr,omitempty"` // IP address, interface or DNS name
 	ListenAddr    string `json:"listenAddr,omitempty"`    // IP address; default: all
 	// DataPathAddr is an IP address or interface. It defaults to the advertise address.
 	DataPathAddr   string         `json:"dataPathAddr,omitempty"`

@@ -26,11 +26,16 @@ type NodeRow struct {
 	// FastPath is "second stage", or else "first stage" or "off" followed by a colon and the
 	// reason. If some nodes are limited to the first stage, "second stage: except" names them.
 	FastPath string `json:",omitempty"`
+	// Host is the DNS name that the node advertises, if any. The address in Addr may then be outdated.
+	Host string `json:",omitempty"`
 }
 
 // Complete fills in the fields that come from the node record.
 func (r *NodeRow) Complete(record NodeRecord) {
 	r.FastPath = record.FastPath
+	if IsHostName(record.Host) {
+		r.Host = record.Host
+	}
 	if record.WireGuard != nil {
 		r.Encryption = record.WireGuard.Kind
 	}

@@ -40,11 +40,13 @@ type NodeUpdate struct {
 
 	// The remaining fields apply only to the node that receives the request.
 
-	// AdvertiseAddr is the IP address or interface at which other nodes reach this one.
+	// AdvertiseAddr is the IP address, interface or DNS name at which other nodes reach this one.
 	AdvertiseAddr string `json:"advertiseAddr,omitempty"`
 	// Nodes lists new addresses of other nodes, for when all addresses have changed and the nodes
 	// cannot find each other.
 	Nodes []netip.Addr `json:"nodes,omitempty"`
+	// NodeHosts is like Nodes, for DNS names.
+	NodeHosts []string `json:"nodeHosts,omitempty"`
 }
 
 // ChangesRow reports whether u changes the node's entry in the cluster state.
@@ -53,4 +55,6 @@ func (u NodeUpdate) ChangesRow() bool {
 }
 
 // MovesNode reports whether u changes node addresses.
-func (u NodeUpdate) MovesNode() bool { return u.AdvertiseAddr != "" || len(u.Nodes) > 0 }
+func (u NodeUpdate) MovesNode() bool {
+	return u.AdvertiseAddr != "" || len(u.Nodes)+len(u.NodeHosts) > 0
+}

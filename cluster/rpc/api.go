@@ -138,6 +138,8 @@ type Terms struct {
 	Source netip.Addr `json:"source,omitzero"`
 	// Relays is set if the manager's version supports NATed nodes.
 	Relays bool `json:"relays,omitempty"`
+	// AnyFamily is set if a NATed node needs no address in the data path's family. Level 11.
+	AnyFamily bool `json:"anyFamily,omitempty"`
 }
 
 // Blocked is a port of a joining node that the manager could not reach.

@@ -25,12 +25,23 @@ type JoinConn struct {
 
 // DialJoin connects to a manager at HOST:PORT and verifies that it belongs to the token's cluster.
 func DialJoin(ctx context.Context, at string, token pki.Token) (*JoinConn, error) {
-	return dialJoin(ctx, at, token, &net.Dialer{})
+	return dialJoin(ctx, "tcp", at, token, &net.Dialer{})
 }
 
-// Redial opens another connection to the same manager.
+// Redial opens another connection to the same manager. It keeps the address family, so that the
+// manager sees the same source address.
 func (c *JoinConn) Redial(ctx context.Context) (*JoinConn, error) {
-	return DialJoin(ctx, c.at, c.token)
+	return c.RedialOver(ctx, c.Remote().Is6())
+}
+
+// RedialOver is Redial over IPv6 or IPv4. To change the family, the manager must have been given by a
+// name that has addresses in both.
+func (c *JoinConn) RedialOver(ctx context.Context, ipv6 bool) (*JoinConn, error) {
+	network := "tcp4"
+	if ipv6 {
+		network = "tcp6"
+	}
+	return dialJoin(ctx, network, c.at, c.token, &net.Dialer{})
 }
 
 // PresentToken presents the token from another local address. The manager dials back only addresses
@@ -40,7 +51,7 @@ func (c *JoinConn) PresentToken(ctx context.Context, from netip.Addr) error {
 	defer cancel()
 
 	local := net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0))
-	conn, err := dialJoin(ctx, c.at, c.token, &net.Dialer{LocalAddr: local})
+	conn, err := dialJoin(ctx, "tcp", c.at, c.token, &net.Dialer{LocalAddr: local})
 	if err != nil {
 		return err
 	}
@@ -64,7 +75,7 @@ const (
 // RoundTrip returns the round-trip time to the manager.
 func (c *JoinConn) RoundTrip() time.Duration { return tcpconn.RoundTrip(c.conn) }
 
-func dialJoin(ctx context.Context, at string, token pki.Token, from *net.Dialer) (*JoinConn, error) {
+func dialJoin(ctx context.Context, network, at string, token pki.Token, from *net.Dialer) (*JoinConn, error) {
 	host, port, err := net.SplitHostPort(at)
 	if err != nil {
 		return nil, overlay.Errorf(overlay.Invalid, "invalid manager address %q; use HOST or HOST:PORT", at)
@@ -73,7 +84,7 @@ func dialJoin(ctx context.Context, at string, token pki.Token, from *net.Dialer)
 	ctx, cancel := context.WithTimeout(ctx, RequestTimeout)
 	defer cancel()
 	dialer := tls.Dialer{NetDialer: from, Config: pki.ForJoin(token.CA, time.Now)}
-	conn, err := dialer.DialContext(ctx, "tcp", at)
+	conn, err := dialer.DialContext(ctx, network, at)
 	if err != nil {
 		return nil, explainDialError(err, at, host, port)
 	}

@@ -9,7 +9,6 @@ import (
 	"io"
 	"net"
 	"net/netip"
-	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -163,7 +162,7 @@ AllowedIPs = %s
 PersistentKeepalive = %d
 `,
 		keyLine, strings.Join(addrs, ", "), strings.Join(dns, ", "), overlay.DeviceMTU,
-		reply.Tunnel.PublicKey, server.or(reply.Tunnel.Endpoint), strings.Join(subnets, ", "), deviceKeepalive)
+		reply.Tunnel.PublicKey, server.or(reply.Tunnel), strings.Join(subnets, ", "), deviceKeepalive)
 }
 
 // parsePublicKey does not quote a malformed value, which may be a mistyped private key.
@@ -194,18 +193,10 @@ func parseLifetime(option, s string) (time.Duration, error) {
 // hostPort is an address or DNS name with a port. Either may be "".
 type hostPort struct{ host, port string }
 
-// or returns h as text, with its missing parts taken from fallback.
-func (h hostPort) or(fallback netip.AddrPort) string {
-	return net.JoinHostPort(cmp.Or(h.host, fallback.Addr().String()),
-		cmp.Or(h.port, strconv.Itoa(int(fallback.Port()))))
-}
-
-// isDNSName reports whether s is a host name whose last label is not a number.
-func isDNSName(s string) bool {
-	const pattern = `^([A-Za-z0-9][A-Za-z0-9-]*\.)*[A-Za-z][A-Za-z0-9-]*\.?$`
-	const maxLength = 253
-	ok, _ := regexp.MatchString(pattern, s) // the pattern is valid
-	return ok && len(s) <= maxLength
+// or returns h as text, with its missing parts taken from the node's end of the tunnel.
+func (h hostPort) or(node *overlay.DeviceTunnel) string {
+	return net.JoinHostPort(cmp.Or(h.host, node.Host, node.Endpoint.Addr().String()),
+		cmp.Or(h.port, strconv.Itoa(int(node.Endpoint.Port()))))
 }
 
 func parseHostPort(option, s string) (h hostPort, err error) {
@@ -219,7 +210,7 @@ func parseHostPort(option, s string) (h hostPort, err error) {
 
 	addr, err := netip.ParseAddr(h.host)
 	isAddr := err == nil && addr.Zone() == ""
-	validHost := isAddr || isDNSName(h.host)
+	validHost := isAddr || overlay.IsHostName(h.host)
 	if !validHost || !validPort {
 		return hostPort{}, overlay.Errorf(overlay.Invalid,
 			"invalid %s %q: expected an IP address or DNS name with an optional port, such as vpn.example.com:5382", option, s)

@@ -99,7 +99,7 @@ var deviceEndpoints = map[string]string{
 func TestParseHostPort(t *testing.T) {
 	for text, want := range deviceEndpoints {
 		h, err := parseHostPort("--endpoint", text)
-		if got := h.or(deviceReply.Tunnel.Endpoint); (err == nil) != (want != "") || err == nil && got != want {
+		if got := h.or(deviceReply.Tunnel); (err == nil) != (want != "") || err == nil && got != want {
 			t.Errorf("%q: got %q, %v; want %q", text, got, err, want)
 		}
 	}
@@ -112,7 +112,7 @@ func FuzzParseHostPort(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, text string) {
 		h, err := parseHostPort("--endpoint", text)
-		if got := h.or(deviceReply.Tunnel.Endpoint); err == nil && strings.ContainsAny(got, "\r\n\t #=") {
+		if got := h.or(deviceReply.Tunnel); err == nil && strings.ContainsAny(got, "\r\n\t #=") {
 			t.Errorf("%q was accepted as %q", text, got)
 		}
 	})

@@ -65,8 +65,8 @@ manager of a cluster with these settings. It then prints no join command.`,
 
 // addressFlags adds the address flags shared by init, join and restore.
 func addressFlags(fs *pflag.FlagSet, advertise, listen, dataPath *string) {
-	trimmedFlag(fs, advertise, "advertise-addr", "ip|interface",
-		"address that other nodes use to reach this node", nonEmpty)
+	trimmedFlag(fs, advertise, "advertise-addr", "ip|interface|name",
+		"address or DNS name that other nodes use to reach this node", nonEmpty)
 	trimmedFlag(fs, listen, "listen-addr", "ip",
 		"listen address for the control and gossip ports (default: all addresses)", nonEmpty)
 	trimmedFlag(fs, dataPath, "data-path-addr", "ip|interface",

@@ -23,7 +23,8 @@ or a manager.
 
 A worker that the manager cannot connect to, because it is behind NAT or a
 firewall, joins as a NATed node. Other nodes reach it through relays, and it can
-use only encrypted networks. A manager must be reachable.
+use only encrypted networks. So does a worker that has no address in the family
+of the cluster's data path, IPv4 or IPv6. A manager must be reachable.
 
 Other users of this host can see --token in the process list. To keep the token
 private, use --token-file FILE, --token-file - (stdin) or the HEDDLE_TOKEN

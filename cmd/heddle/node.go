@@ -2,6 +2,8 @@ package main
 
 import (
 	"context"
+	"fmt"
+	"net/netip"
 
 	"github.com/spf13/cobra"
 
@@ -47,7 +49,7 @@ func nodeLsCmd(c *cli) *cobra.Command {
 		columns: []column[row]{
 			{header: "ID", cell: markedID},
 			text("NAME", func(r row) string { return r.Name }),
-			text("ADDR", func(r row) string { return r.Addr }),
+			text("ADDR", advertisedAddr),
 			text("ROLE", func(r row) string { return string(r.Role) }),
 			text("STATUS", func(r row) string { return r.Status }),
 			text("AVAILABILITY", func(r row) string { return string(r.Availability) }),
@@ -94,6 +96,7 @@ func nodeRoleCmd(c *cli, name, short string, role overlay.Role) *cobra.Command {
 func nodeUpdateCmd(c *cli) *cobra.Command {
 	var u overlay.NodeUpdate
 	var labels []pair[string]
+	var hosts []string
 	cmd := &cobra.Command{
 		Use: "update NODE", Short: "Update a node's labels, role, availability or address",
 		Args: oneArg("NODE"),
@@ -109,7 +112,7 @@ and "heddle node activate".
 A node detects changes to its host's addresses automatically. If it cannot, for
 example behind NAT, run this command on that node with --advertise-addr. If all
 nodes changed address at once and cannot find each other, run it on any node and
-give some of the new addresses with --nodes.`,
+give some of the new addresses or DNS names with --nodes.`,
 		Example: `  heddle node update n3 --label-add rack=a4 --label-rm old
   heddle node update n3 --availability drain`,
 	}
@@ -120,14 +123,15 @@ give some of the new addresses with --nodes.`,
 	trimmedFlag(fs, &u.Role, "role", "manager|worker", "role of the node", parseRole)
 	trimmedFlag(fs, &u.Availability, "availability", "active|pause|drain",
 		"availability of the node", parseAvailability)
-	trimmedFlag(fs, &u.AdvertiseAddr, "advertise-addr", "ip|interface",
-		"new address that other nodes use to reach this node", nonEmpty)
-	listFlag(fs, &u.Nodes, "nodes", "ip", "new addresses of other nodes, if all of them changed at once",
-		overlay.ParseAddr)
+	trimmedFlag(fs, &u.AdvertiseAddr, "advertise-addr", "ip|interface|name",
+		"new address or DNS name that other nodes use to reach this node", nonEmpty)
+	listFlag(fs, &hosts, "nodes", "ip|name", "new addresses or DNS names of other nodes, if all of them changed at once",
+		parseHost)
 	addAlias(fs, "label-add", "label")
 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		u.Labels = toMap(labels)
+		u.Nodes, u.NodeHosts = splitHosts(hosts)
 		if !u.MovesNode() && !u.ChangesRow() {
 			return usagef(cmd, "node update requires at least one of --label-add, --label-rm, --availability, --role, --advertise-addr or --nodes")
 		}
@@ -144,7 +148,7 @@ give some of the new addresses with --nodes.`,
 		case u.Availability != "":
 			c.printf("%s has availability %s\n", row.Name, row.Availability)
 		case u.MovesNode():
-			c.printf("%s now advertises %s\n", row.Name, row.Addr)
+			c.printf("%s now advertises %s\n", row.Name, advertisedAddr(row))
 		default:
 			c.printf("%s\n", row.Name)
 		}
@@ -154,6 +158,36 @@ give some of the new addresses with --nodes.`,
 		return nil
 	}
 	return cmd
+}
+
+// advertisedAddr returns the address of a node's control port, by name if the node advertises one.
+func advertisedAddr(row overlay.NodeRow) string {
+	addr, err := netip.ParseAddrPort(row.Addr)
+	if err != nil || row.Host == "" {
+		return row.Addr
+	}
+	return fmt.Sprintf("%s:%d", row.Host, addr.Port())
+}
+
+// parseHost accepts an IP address or a DNS name.
+func parseHost(option, s string) (string, error) {
+	if _, err := overlay.ParseAddr(option, s); err != nil && !overlay.IsHostName(s) {
+		return "", overlay.Errorf(overlay.Invalid,
+			"invalid %s %q: use an IP address such as 10.20.0.5 or fd00:20::5, or a DNS name", option, s)
+	}
+	return s, nil
+}
+
+// splitHosts separates IP addresses from DNS names.
+func splitHosts(hosts []string) (addrs []netip.Addr, names []string) {
+	for _, host := range hosts {
+		if a, err := netip.ParseAddr(host); err == nil {
+			addrs = append(addrs, a.Unmap())
+		} else {
+			names = append(names, host)
+		}
+	}
+	return addrs, names
 }
 
 func nodeRmCmd(c *cli) *cobra.Command {

@@ -78,7 +78,7 @@ func (ms *membership) move(m *member, addrs store.Addresses) error {
 	if err := ms.core.store.SaveAddresses(addrs); err != nil {
 		return err
 	}
-	if addrs.Advertise == m.addrs.Advertise && addrs.Local() == m.addrs.Local() {
+	if addrs.Advertise == m.addrs.Advertise && addrs.Local() == m.addrs.Local() && addrs.Host == m.addrs.Host {
 		return nil // only an interface name changed
 	}
 
@@ -162,13 +162,41 @@ func (c *core) globalAddrs() ([]netip.Addr, error) {
 }
 
 // chooseAddresses resolves r against the host's addresses.
-func (ms *membership) chooseAddresses(r advertise.Request) (addrs store.Addresses, err error) {
+func (ms *membership) chooseAddresses(
+	ctx context.Context, r advertise.Request,
+) (addrs store.Addresses, err error) {
 	candidates, err := ms.core.candidates()
 	if err != nil {
 		return addrs, err
 	}
 	r.Source = routeSource
-	return advertise.Choose(r, candidates)
+
+	if !overlay.IsHostName(r.Advertise) || isInterface(r.Advertise) {
+		return advertise.Choose(r, candidates)
+	}
+	lookup := func(name string) ([]netip.Addr, error) { return lookupHost(ctx, name) }
+	return advertise.ChooseByName(r, candidates, lookup)
+}
+
+// isInterface reports whether the host has an interface of that name, even one without an address.
+func isInterface(name string) bool {
+	_, err := net.InterfaceByName(name)
+	return err == nil
+}
+
+// lookupTimeout lets the resolver try a second server after the first has timed out.
+const lookupTimeout = 8 * time.Second
+
+// lookupHost returns the addresses of a DNS name, or the address that host is.
+func lookupHost(ctx context.Context, host string) ([]netip.Addr, error) {
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+
+	addrs, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	for i, a := range addrs {
+		addrs[i] = a.Unmap()
+	}
+	return addrs, err
 }
 
 // routeSource returns the source address of the host's route to an address, or the zero value.

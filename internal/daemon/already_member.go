@@ -124,7 +124,11 @@ func addressMismatches(have store.Addresses, advertised, listen, dataPath string
 		mismatch.Value(&l, flag, addr, wantAddr.Unmap())
 	}
 
-	compare("--advertise-addr", have.Advertise, have.Link, advertised)
+	if have.Host != "" && overlay.IsHostName(advertised) {
+		mismatch.Value(&l, "--advertise-addr", have.Host, advertise.CanonicalName(advertised))
+	} else {
+		compare("--advertise-addr", have.Advertise, have.Link, advertised)
+	}
 	compare("--listen-addr", have.Listen, have.Listen.String(), listen)
 	compare("--data-path-addr", have.DataPath, have.DataLink, dataPath)
 	return l

@@ -106,6 +106,7 @@ func (m *member) nodeRows() []overlay.NodeRow {
 		row.Status, row.Version = observer{m}.Peer(id)
 		if record, ok := m.gossip.Load().Record(id); ok {
 			row.Complete(record)
+			row.Addr = rows.NodeAddr(node, record, m.state().Params)
 		}
 		if node.Role == overlay.Manager {
 			row.ManagerStatus = managerStatus(row, heartbeat.Leader)

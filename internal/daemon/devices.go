@@ -71,6 +71,7 @@ func (d *Daemon) addDevice(
 	reply.Tunnel = &overlay.DeviceTunnel{
 		PublicKey: hub.PublicKey,
 		Endpoint:  netip.AddrPortFrom(m.addrs.Advertise, hub.Port),
+		Host:      m.addrs.Host,
 		Internal:  def.Internal,
 	}
 	for _, s := range def.Subnets {
@@ -87,7 +88,7 @@ const addingDevice = "adding a device"
 func (m *member) checkDevices() error {
 	if self, _ := m.self(); self.NATed() {
 		return overlay.Errorf(overlay.Unsupported,
-			"cannot add a device on node %s: it is behind NAT, so devices cannot connect to it; run this command on a reachable node, such as a manager",
+			"cannot add a device on node %s: it is behind NAT or a firewall, or lacks the cluster's address family, so devices cannot connect to it; run this command on a reachable node, such as a manager",
 			self.Name)
 	}
 

@@ -45,7 +45,7 @@ func (ms *membership) Init(
 	if err != nil {
 		return reply, err
 	}
-	addrs, err := ms.chooseAddresses(advertise.Request{
+	addrs, err := ms.chooseAddresses(ctx, advertise.Request{
 		Command:   "init",
 		Advertise: r.AdvertiseAddr,
 		Listen:    r.ListenAddr,

@@ -104,9 +104,10 @@ func (ms *membership) Join(
 		if err != nil {
 			return reply, err
 		}
+		conn, terms = preferDataPathFamily(ctx, conn, terms)
 
 		// Fetching the terms has closed the connection.
-		if conn, err = rpc.DialJoin(ctx, addr, token); err != nil {
+		if conn, err = conn.Redial(ctx); err != nil {
 			return reply, err
 		}
 		defer conn.Close()
@@ -122,7 +123,7 @@ func (ms *membership) Join(
 func (ms *membership) join(
 	ctx context.Context, conn *rpc.JoinConn, r overlay.JoinRequest, terms joinTerms,
 ) (reply overlay.MemberReply, err error) {
-	addrs, err := ms.chooseAddresses(advertise.Request{
+	addrs, err := ms.chooseAddresses(ctx, advertise.Request{
 		Command:   "join",
 		Default:   conn.Local(),
 		Seen:      terms.Source,
@@ -130,6 +131,7 @@ func (ms *membership) join(
 		Listen:    r.ListenAddr,
 		DataPath:  r.DataPathAddr,
 		IPv6:      terms.dataPathIPv6(),
+		AnyFamily: terms.AnyFamily,
 	})
 	if err != nil {
 		return reply, err

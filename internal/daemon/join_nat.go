@@ -9,6 +9,7 @@ import (
 	"net/netip"
 
 	"github.com/heddle-net/heddle/cluster/rpc"
+	"github.com/heddle-net/heddle/internal/daemon/advertise"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/store"
 )
@@ -29,6 +30,10 @@ func (ms *membership) requestAdmission(
 	ctx context.Context, conn *rpc.JoinConn, addrs store.Addresses, terms joinTerms, r rpc.JoinRequest,
 	explicit bool,
 ) (reply rpc.JoinReply, warnings []string, err error) {
+	if terms.isOtherFamily(addrs.DataPath) {
+		return joinFromOtherFamily(ctx, conn, terms, r)
+	}
+
 	warnings, err = proveAddresses(ctx, conn, addrs, terms, explicit)
 	if err == nil {
 		reply, err = ms.requestJoin(ctx, conn, addrs, terms, r)
@@ -56,6 +61,22 @@ func (ms *membership) requestAdmission(
 		return reply, nil, overlay.Errorf(overlay.Denied, "%s; %w", cause.Error(), err)
 	}
 	return reply, []string{cause.warning}, nil
+}
+
+// joinFromOtherFamily joins a host that has no address in the data path's family. VXLAN cannot reach
+// it, so it becomes a NATed node.
+func joinFromOtherFamily(
+	ctx context.Context, conn *rpc.JoinConn, terms joinTerms, r rpc.JoinRequest,
+) (reply rpc.JoinReply, warnings []string, err error) {
+	family := advertise.FamilyName(terms.DataPath6)
+	if reply, err = joinNATed(ctx, conn, r); err != nil {
+		return reply, nil, overlay.Errorf(overlay.KindOf(err),
+			"the cluster's data path uses %s, but this host has no global %[1]s address, so it is unreachable until you assign one; %w",
+			family, err)
+	}
+	return reply, []string{fmt.Sprintf(
+		"the cluster's data path uses %s, but this host has no global %[1]s address, so nodes without %s reach it through relays, and it can use only encrypted networks; to avoid that, assign an %[1]s address, run `heddle leave` and join again",
+		family, advertise.FamilyName(!terms.DataPath6))}, nil
 }
 
 // repeatJoin is requestJoin on a new connection.

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/datapath"
@@ -118,6 +119,9 @@ func (t joinTerms) dataPathIPv6() *bool {
 	return &t.DataPath6
 }
 
+// isOtherFamily reports whether a is known not to be in the data path's address family.
+func (t joinTerms) isOtherFamily(a netip.Addr) bool { return !t.absent() && a.Is6() != t.DataPath6 }
+
 // fetchJoinTerms requests the terms from a manager and closes conn.
 func fetchJoinTerms(ctx context.Context, conn *rpc.JoinConn) (joinTerms, error) {
 	defer conn.Close()
@@ -126,6 +130,30 @@ func fetchJoinTerms(ctx context.Context, conn *rpc.JoinConn) (joinTerms, error) 
 		return joinTerms{}, nil
 	}
 	return joinTerms{terms}, err
+}
+
+// otherFamilyTimeout limits the attempt of preferDataPathFamily.
+const otherFamilyTimeout = 5 * time.Second
+
+// preferDataPathFamily switches to the data path's address family if the manager's name also works
+// in it. The join then tests the address that this node's workloads will use, which may be behind
+// NAT although the other one is not. Both connections are closed.
+func preferDataPathFamily(ctx context.Context, conn *rpc.JoinConn, terms joinTerms) (*rpc.JoinConn, joinTerms) {
+	if !terms.isOtherFamily(conn.Remote()) {
+		return conn, terms
+	}
+	ctx, cancel := context.WithTimeout(ctx, otherFamilyTimeout)
+	defer cancel()
+
+	preferred, err := conn.RedialOver(ctx, terms.DataPath6)
+	if err != nil {
+		return conn, terms
+	}
+	preferredTerms, err := fetchJoinTerms(ctx, preferred)
+	if err != nil {
+		return conn, terms
+	}
+	return preferred, preferredTerms
 }
 
 // requestJoin sends the join request, and responds to the manager's probes while it is pending.

@@ -15,13 +15,15 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/daemon/advertise"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/host"
 )
 
-// routesInterval is the minimum time between two records that differ only in their routes or, in a
-// large cluster, in the fast path's status, which changes several times at each start.
+// routesInterval is the minimum time between two records that differ only in their routes, in their
+// further addresses or, in a large cluster, in the fast path's status, which changes several times
+// at each start.
 const routesInterval = 30 * time.Second
 
 // maxFastPathLength limits the fast path status, in characters, so that a record fits in a packet.
@@ -68,6 +70,10 @@ func (r *nodeRecord) describe() (record overlay.NodeRecord, row overlay.Node, er
 	if err != nil {
 		return record, row, host.WithKind(err)
 	}
+	candidates, err := m.core.candidates()
+	if err != nil {
+		return record, row, err
+	}
 
 	record = overlay.NodeRecord{
 		V:            1,
@@ -82,6 +88,8 @@ func (r *nodeRecord) describe() (record overlay.NodeRecord, row overlay.Node, er
 		Control:      m.advertised(m.core.cfg.ControlPort),
 		Gossip:       m.advertised(m.core.cfg.GossipPort),
 		Private:      m.privateAddr(),
+		Host:         m.addrs.Host,
+		Addrs:        advertise.Further(m.addrs, candidates, row.NATed()),
 		GatewayTerms: r.currentGatewayTerms(),
 	}
 	if pathMTU := int(r.pathMTU.Load()); pathMTU != 0 && pathMTU < mtu {
@@ -220,7 +228,7 @@ func (r *nodeRecord) update(unrecognized uint64) error {
 // routesInterval. The caller must hold r.mu.
 func (r *nodeRecord) isMinorChange(record overlay.NodeRecord) bool {
 	last := r.last
-	last.Routes = record.Routes
+	last.Routes, last.Addrs = record.Routes, record.Addrs
 	if r.m.gossip.Load().IsLarge() {
 		last.FastPath = record.FastPath
 	}

@@ -46,7 +46,7 @@ func (ms *membership) relocate(
 				"node %s has no advertise address because it joined through relays; to give it one, run `heddle leave` and join again",
 				node.Name)
 		}
-		addrs, err := m.withAdvertise(update.AdvertiseAddr)
+		addrs, err := m.withAdvertise(ctx, update.AdvertiseAddr)
 		if err != nil {
 			return row, err
 		}
@@ -67,13 +67,19 @@ func (ms *membership) relocate(
 		Labels:       node.Labels,
 		Self:         true,
 		Addr:         overlay.DisplayAddr(m.advertised(ms.core.cfg.ControlPort)),
+		Host:         m.addrs.Host,
 	}
-	return row, m.contactPeers(ctx, update.Nodes)
+
+	hosts := slices.Clone(update.NodeHosts)
+	for _, a := range update.Nodes {
+		hosts = append(hosts, a.String())
+	}
+	return row, anySucceeds(hosts, func(host string) error { return m.contactHost(ctx, host) })
 }
 
 // withAdvertise returns the node's addresses with a new advertise address. Listen and data-path
 // addresses that were set separately at init or join are kept.
-func (m *member) withAdvertise(advertised string) (store.Addresses, error) {
+func (m *member) withAdvertise(ctx context.Context, advertised string) (store.Addresses, error) {
 	ipv6 := m.state().Params.DataPath6
 	r := advertise.Request{
 		Command:   "node update " + m.state().Nodes[m.nodeID()].Name,
@@ -87,18 +93,33 @@ func (m *member) withAdvertise(advertised string) (store.Addresses, error) {
 	if m.addrs.DataPath != m.addrs.Advertise {
 		r.DataPath = m.addrs.DataPath.String()
 	}
-	return m.membership.chooseAddresses(r)
+	return m.membership.chooseAddresses(ctx, r)
+}
+
+// contactHost contacts a node at an address or DNS name that the cluster does not know yet.
+func (m *member) contactHost(ctx context.Context, host string) error {
+	addrs, err := lookupHost(ctx, host)
+	if err != nil {
+		return overlay.Errorf(overlay.Unavailable,
+			"failed to resolve %q (%w); check the name, or give the node's IP address", host, err)
+	}
+	return m.contactPeers(ctx, addrs)
 }
 
 // contactPeers contacts nodes at addresses that the cluster does not know yet. It succeeds if any
 // of them responds.
 func (m *member) contactPeers(ctx context.Context, addrs []netip.Addr) error {
-	errs := make([]error, len(addrs))
+	return anySucceeds(addrs, func(a netip.Addr) error {
+		return m.gossip.Load().AnnounceTo(ctx, netip.AddrPortFrom(a, m.core.cfg.GossipPort))
+	})
+}
+
+// anySucceeds calls try for all items concurrently. It returns the first error if every call fails.
+func anySucceeds[T any](items []T, try func(T) error) error {
+	errs := make([]error, len(items))
 	var wg sync.WaitGroup
-	for i, a := range addrs {
-		wg.Go(func() {
-			errs[i] = m.gossip.Load().AnnounceTo(ctx, netip.AddrPortFrom(a, m.core.cfg.GossipPort))
-		})
+	for i, item := range items {
+		wg.Go(func() { errs[i] = try(item) })
 	}
 	wg.Wait()
 

@@ -53,7 +53,7 @@ func (ms *membership) Restore(
 func (ms *membership) restoreAsNewNode(
 	ctx context.Context, backup *cluster.ParsedBackup, r overlay.RestoreRequest,
 ) (reply overlay.Recovery, err error) {
-	addrs, err := ms.chooseAddresses(advertise.Request{
+	addrs, err := ms.chooseAddresses(ctx, advertise.Request{
 		Command:   "restore FILE",
 		Advertise: r.AdvertiseAddr,
 		Listen:    r.ListenAddr,

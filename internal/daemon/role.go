@@ -43,6 +43,7 @@ func (r *role) config() cluster.Config {
 		Observer:    observer{m},
 		LocalNode:   m.nodeService(),
 		Hello:       m.core.hello(),
+		Host:        m.addrs.Host,
 		Relay:       m.dialNATed,
 		Now:         time.Now,
 		Log:         m.log,

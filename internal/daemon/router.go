@@ -256,7 +256,7 @@ func (r router) UpdateNode(
 ) (row overlay.NodeRow, err error) {
 	if u.MovesNode() {
 		row, err = r.d.membership.relocate(ctx, ref, u)
-		u.AdvertiseAddr, u.Nodes = "", nil
+		u.AdvertiseAddr, u.Nodes, u.NodeHosts = "", nil, nil
 		if err != nil || !u.ChangesRow() {
 			return row, err
 		}

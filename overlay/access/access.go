@@ -32,7 +32,7 @@ func CheckEncrypted(n overlay.Network, node overlay.Node) error {
 		return nil
 	}
 	return overlay.Errorf(overlay.Denied,
-		"cannot use network %s on node %s: the node is behind NAT or a firewall, and the network is not encrypted; use a network created with `heddle network create --encrypted NAME`",
+		"cannot use network %s on node %s: the node is behind NAT or a firewall, or lacks the cluster's address family, and the network is not encrypted; use a network created with `heddle network create --encrypted NAME`",
 		n.Name, node.Name)
 }
 

@@ -28,6 +28,8 @@ type Request struct {
 	Default netip.Addr // default advertise address, if already known
 	Seen    netip.Addr // the address that a manager sees in place of Default, if known
 	IPv6    *bool      // whether the cluster's data path is IPv6; nil if unknown
+	// AnyFamily lets a host without an address in that family use its advertise address instead.
+	AnyFamily bool
 	// Source returns the source address of the host's route to an address, or the zero value.
 	Source func(netip.Addr) netip.Addr
 
@@ -116,17 +118,21 @@ func (r Request) dataPath(advertised netip.Addr, host []Candidate) (netip.Addr, 
 	candidates := host
 	if r.IPv6 != nil {
 		candidates = ofFamily(host, *r.IPv6)
-		if len(candidates) == 0 {
-			return netip.Addr{}, overlay.Errorf(overlay.Invalid,
-				"the cluster's data path uses %s, but this host has no global %[1]s address; assign one",
-				familyName(*r.IPv6))
-		}
 	}
-
 	value := r.DataPath
-	own, _ := find(host, advertised)
+	own, isLocal := find(host, advertised)
 	if value == "" && own.Virtual && len(onLink(candidates, own.Link)) > 0 {
 		value = own.Link // keep the data path inside the VPN
+	}
+
+	// An address on a virtual bridge, such as Docker's, does not give the host that family.
+	if r.AnyFamily && isLocal && value == "" && len(nonVirtual(candidates)) == 0 {
+		return advertised, nil
+	}
+	if r.IPv6 != nil && len(candidates) == 0 {
+		return netip.Addr{}, overlay.Errorf(overlay.Invalid,
+			"the cluster's data path uses %s, but this host has no global %[1]s address; assign one",
+			FamilyName(*r.IPv6))
 	}
 	return resolveFlag(r.Command, "--data-path-addr", value, candidates)
 }
@@ -222,7 +228,8 @@ func nonVirtual(all []Candidate) []Candidate {
 	return filter(all, func(c Candidate) bool { return !c.Virtual })
 }
 
-func familyName(ipv6 bool) string {
+// FamilyName returns "IPv6" or "IPv4".
+func FamilyName(ipv6 bool) string {
 	if ipv6 {
 		return "IPv6"
 	}

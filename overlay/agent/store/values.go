@@ -118,6 +118,8 @@ type Addresses struct {
 	Advertise netip.Addr `json:"advertise"` // advertised for control traffic and gossip
 	Listen    netip.Addr `json:"listen"`    // bind address
 	DataPath  netip.Addr `json:"dataPath"`  // advertised VTEP
+	// Host is the DNS name that resolved to Advertise when the user gave it, if any.
+	Host string `json:"host,omitempty"`
 	// Underlay is the local address that corresponds to DataPath behind 1:1 NAT.
 	Underlay netip.Addr `json:"underlay,omitzero"`
 	// Link and DataLink are the interfaces that last had the Advertise and Local addresses.
