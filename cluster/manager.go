@@ -44,7 +44,7 @@ type Config struct {
 	Credentials *pki.Credentials
 	Port        *control.Port
 	Client      *rpc.Client // this node's client, for requests to the leader
-	Relay       rpc.RelayDialer
+	Dial        rpc.Dialer
 	Observer    Observer
 	LocalNode   rpc.NodeBackend // this node
 	Hello       overlay.Hello
@@ -112,7 +112,7 @@ func open(c Config, adapt func(*state.State) raftnode.State) (*Manager, error) {
 // newManager creates the manager's components and connects them.
 func newManager(c *consensus, raft *raftnode.Node) *Manager {
 	nodeClient := rpc.NewNodeClient(c.Credentials, c.LocalNode, c.address)
-	nodeClient.Relay = c.Relay
+	nodeClient.Dial = c.Dial
 
 	m := &Manager{
 		consensus:   c,
@@ -173,6 +173,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		LocalNode:   m.LocalNode,
 		Backend:     m,
 		Address:     m.address,
+		Dial:        m.Dial,
 	})
 	defer handler.Close()
 	defer m.nodeClient.Close()

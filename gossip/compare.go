@@ -123,19 +123,26 @@ func (s *pushes) request(ctx context.Context, to overlay.NodeID, packet []byte) 
 		case ack = <-req.ack:
 			return ack, true
 		case <-ctx.Done():
-		case <-time.After(s.backlog.retryAfter(compareRetry) << try):
+		case <-time.After(s.backlog.retryAfter(compareRetry)<<try + s.members.trips.to(to)/2):
 		}
 	}
 	return frame{}, false
 }
 
-// addRequest registers a request under a new push ID. The caller must delete it from s.requests.
+// addRequest registers a request under a new push ID. The caller must drop it.
 func (s *pushes) addRequest(req request) (id uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.lastID++
 	s.requests[s.lastID] = req
 	return s.lastID
+}
+
+// dropRequest undoes addRequest.
+func (s *pushes) dropRequest(id uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.requests, id)
 }
 
 // respond passes an acknowledgement to the request that is waiting for it, if any.

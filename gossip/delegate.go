@@ -42,6 +42,7 @@ func (d delegate) NotifyJoin(m *memberlist.Node) {
 	}
 	d.n.liveness.setMember(id, true)
 	d.n.liveness.markAlive(id)
+	d.n.doubt(id, newsIfWatched)
 
 	// Managers do not wait, and a node that has just joined gets all records from one of them.
 	nodes := d.n.Trust().Nodes
@@ -122,6 +123,7 @@ func recordNumber(meta []byte) uint64 {
 // NotifyPingComplete implements memberlist.PingDelegate.
 func (d delegate) NotifyPingComplete(m *memberlist.Node, rtt time.Duration, _ []byte) {
 	d.n.liveness.notePing(overlay.NodeID(m.Name), rtt)
+	d.n.trips.notePing(overlay.NodeID(m.Name), rtt)
 	d.n.checkPathMTU(overlay.NodeID(m.Name))
 }
 

@@ -14,9 +14,10 @@ import (
 	"github.com/heddle-net/heddle/gossip/table"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/route"
 )
 
-// directory holds the node records and removals.
+// directory holds the node records and removals, and the routes to the nodes.
 type directory struct {
 	self       overlay.NodeID
 	trust      func() overlay.Trust
@@ -26,9 +27,9 @@ type directory struct {
 	superseded chan uint64
 	version    atomic.Uint64 // counts changes to the node records
 
-	private        atomic.Pointer[privatePaths] // written with mu held
-	pathsChanged   wake.Signal                  // sent when private changes
-	targetsChanged wake.Signal                  // sent when the record of a node behind NAT changes
+	confined      bool
+	doubt         func(overlay.NodeID, doubts) // has a route checked; may be called with mu held
+	routesChanged wake.Signal
 
 	mu        sync.Mutex
 	nodes     map[overlay.NodeID]nodeEntry
@@ -37,6 +38,9 @@ type directory struct {
 	// signatures maps the signatures of the stored records and removals to their nodes, so that
 	// duplicates are not verified again.
 	signatures map[string]overlay.NodeID
+	routes     map[overlay.NodeID]route.Route // those that differ from the assumed one
+	hints      map[overlay.NodeID]string      // see route.Saved
+	epochs     map[overlay.NodeID]addressEpoch
 }
 
 // nodeEntry is a verified node record.
@@ -50,18 +54,22 @@ func (e nodeEntry) digest() string { return e.signed.Record.Digest()[:16] }
 
 func newDirectory(c Config, counters *counters, revisions *revisions) *directory {
 	return &directory{
-		self:           c.Self,
-		trust:          c.Trust,
-		log:            c.Log,
-		counters:       counters,
-		revisions:      revisions,
-		pathsChanged:   wake.New(),
-		targetsChanged: wake.New(),
-		superseded:     make(chan uint64, 1),
-		nodes:          map[overlay.NodeID]nodeEntry{},
-		addresses:      addressOwners{},
-		removals:       map[overlay.NodeID]overlay.Signed{},
-		signatures:     map[string]overlay.NodeID{},
+		self:          c.Self,
+		trust:         c.Trust,
+		log:           c.Log,
+		counters:      counters,
+		revisions:     revisions,
+		confined:      c.Confined,
+		doubt:         func(overlay.NodeID, doubts) {},
+		routesChanged: wake.New(),
+		routes:        map[overlay.NodeID]route.Route{},
+		hints:         map[overlay.NodeID]string{},
+		epochs:        map[overlay.NodeID]addressEpoch{},
+		superseded:    make(chan uint64, 1),
+		nodes:         map[overlay.NodeID]nodeEntry{},
+		addresses:     addressOwners{},
+		removals:      map[overlay.NodeID]overlay.Signed{},
+		signatures:    map[string]overlay.NodeID{},
 	}
 }
 
@@ -77,7 +85,7 @@ func (d *directory) Removals() map[overlay.NodeID]overlay.Signed {
 }
 
 // Nodes returns the latest node records. It omits the data-path address of a NATed peer and one that
-// another node claimed first, and substitutes the private addresses that are in use.
+// another node claimed first, and substitutes the addresses that routes use.
 func (d *directory) Nodes() map[overlay.NodeID]overlay.NodeRecord {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -106,6 +114,14 @@ func (d *directory) SignedNodes() map[overlay.NodeID]overlay.SignedNode {
 		result[id] = trust.CurrentNode(e.signed, id)
 	}
 	return result
+}
+
+// signedSelf returns this node's record in signed form.
+func (d *directory) signedSelf() overlay.SignedNode {
+	trust := d.trust()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return trust.CurrentNode(d.nodes[d.self].signed, d.self)
 }
 
 // Conflicts returns a message for each data-path address that several nodes claim.
@@ -153,7 +169,7 @@ func (d *directory) nameLocked(id overlay.NodeID) string {
 func (d *directory) gossipAddress(id overlay.NodeID) netip.AddrPort {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return withPrivatePath(d.nodes[id].record, d.PrivatePaths()[id]).Gossip
+	return d.asUsed(d.nodes[id].record).Gossip
 }
 
 // expectedAddress returns a node's gossip address from its record, or else from the cluster state.
@@ -256,9 +272,7 @@ func (d *directory) replace(old, next nodeEntry) {
 	id, addr := next.record.Node, claimedAddr(next.record)
 	d.addresses.changeAddress(id, claimedAddr(old.record), addr)
 	d.nodes[id] = next
-	if next.record.Private.IsValid() || old.record.Private.IsValid() {
-		d.targetsChanged.Send()
-	}
+	d.reviewRoutes(old.record, next.record)
 	delete(d.signatures, string(old.signed.Record.Sig))
 	d.signatures[string(next.signed.Record.Sig)] = id
 	d.version.Add(1)
@@ -305,9 +319,7 @@ func (d *directory) remove(signed overlay.Signed) (id overlay.NodeID, isNew bool
 	entry := d.nodes[removal.Node]
 	d.addresses.changeAddress(removal.Node, claimedAddr(entry.record), netip.Addr{})
 	delete(d.signatures, string(entry.signed.Record.Sig))
-	if entry.record.Private.IsValid() {
-		d.targetsChanged.Send()
-	}
+	d.forgetRoute(removal.Node)
 	delete(d.nodes, removal.Node)
 	d.version.Add(1)
 	d.revisions.markChanged()

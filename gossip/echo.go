@@ -9,7 +9,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-const echoInterval = 200 * time.Millisecond // interval between attempts
+const echoTimeout = 2 * time.Second // for one series of packets
 
 // ping sends an empty frame to each node. The acknowledgement shows that the node is reachable.
 func (s *pushes) ping(ids []overlay.NodeID) {
@@ -30,32 +30,26 @@ func (s *pushes) emptyFrame() []byte {
 	return b
 }
 
-// Echo returns nil once the node responds over UDP, or an error if it does not before ctx is done.
-func (s *pushes) Echo(ctx context.Context, to overlay.NodeID) error {
-	s.mu.Lock()
-	s.lastID++
-	p := &push{id: s.lastID, unacked: map[overlay.NodeID]bool{to: true}, done: make(chan struct{})}
-	s.pending[p.id] = p
-	s.mu.Unlock()
-	defer func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		delete(s.pending, p.id)
-	}()
-
-	retry := time.NewTicker(echoInterval)
-	defer retry.Stop()
-	for {
-		s.sendPackets(p, s.emptyFrame())
-		select {
-		case <-p.done:
-			if s.liveness.isSuspended(to) { // the push was abandoned, not acknowledged
-				return fmt.Errorf("node %s is unreachable, and gossip considers it dead", to.Short())
-			}
-			return nil
-		case <-ctx.Done():
-			return fmt.Errorf("node %s does not respond over UDP: %w", to.Short(), ctx.Err())
-		case <-retry.C:
-		}
+// Echo returns nil once the node responds over UDP, or an error if it does not before ctx is done. It
+// tests the direct path unless either node is NATed.
+func (n *Node) Echo(ctx context.Context, to overlay.NodeID) error {
+	pair := n.pair(to)
+	probe := frame{Way: byDirect}
+	if pair.HasNAT() {
+		probe.Way = byRoute
+	} else if !pair.HasAddress() {
+		return fmt.Errorf("node %s does not respond at any of its addresses", to.Short())
 	}
+
+	for ctx.Err() == nil {
+		begun := time.Now()
+		if _, ok := n.ask(ctx, probe, to, echoTimeout+2*n.trips.to(to)); ok {
+			return nil
+		}
+		if n.liveness.isSuspended(to) {
+			return fmt.Errorf("node %s is unreachable, and gossip considers it dead", to.Short())
+		}
+		sleep(ctx, echoTimeout-time.Since(begun)) // the node's address may not be known yet
+	}
+	return fmt.Errorf("node %s does not respond over UDP: %w", to.Short(), ctx.Err())
 }

@@ -61,6 +61,10 @@ type frame struct {
 	// returns it in Sum, salted with ID.
 	Compare string `json:"compare,omitempty"`
 	Sum     uint64 `json:"sum,omitempty"`
+	// Way marks a route probe or its acknowledgement. If Through is set, that node passes it on to To.
+	Way     way            `json:"way,omitempty"`
+	Through overlay.NodeID `json:"through,omitempty"`
+	To      overlay.NodeID `json:"to,omitempty"`
 }
 
 // part is the section of a frame about one network.

@@ -27,7 +27,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Config configures a Node. All fields except Relay, Admits and Journal are required.
+// Config configures a Node. The fields from Detour to Journal are optional.
 type Config struct {
 	Self      overlay.NodeID
 	Bind      netip.AddrPort // port 0 selects a free port
@@ -39,14 +39,22 @@ type Config struct {
 	// Peer returns the authenticated node of a TLS connection.
 	Peer  func(tls.ConnectionState) (overlay.NodeID, error)
 	Trust func() overlay.Trust // returns the current value
-	Relay Relay
+
+	Detour Detour
+	// ProveControl returns nil if a node proves its identity on its control port at an address.
+	ProveControl func(context.Context, overlay.NodeID, netip.AddrPort) error
+	// Resolve looks up the addresses of a name. The default is the host's resolver.
+	Resolve func(ctx context.Context, network, host string) ([]netip.Addr, error)
+	// Confined keeps the node from trying its peers' addresses on other interfaces.
+	Confined bool
 	// Admits reports whether a leaseholder may receive a network's records. If nil, all may. It must
 	// not block.
 	Admits func(overlay.NetworkID, overlay.NodeID) bool
 	// Journal is the file that keeps the other nodes' endpoint records across restarts.
 	Journal string
-	Hello   overlay.Hello
-	Log     *slog.Logger
+
+	Hello overlay.Hello
+	Log   *slog.Logger
 }
 
 // Node is the local gossip node. It is safe for concurrent use.
@@ -64,6 +72,7 @@ type Node struct {
 	*revisions  // which changes the kernel has applied
 	*counters   // incoming messages by outcome
 
+	watches *routeWatches // probes the routes that are in doubt
 	backlog *backlog      // peers that have missed updates
 	repairs chan struct{} // limits exchanges after a checksum mismatch
 	// initialNodes holds the nodes that were in the cluster when this one started. Later ones
@@ -111,14 +120,16 @@ func newWithoutMembership(c Config, w wire) (*Node, error) {
 		initialNodes: c.Trust().Nodes,
 	}
 
+	n.watches = newRouteWatches(n)
 	n.directory = newDirectory(c, n.counters, n.revisions)
+	n.directory.doubt = n.watches.doubt
 	n.revisions.interval = n.directory.batchInterval
 	n.records = newRecords(c, n.directory, n.counters, n.revisions)
 	n.journal.read(n.records.restore)
 
 	n.backlog = newBacklog(n.directory)
 	n.liveness = newLiveness(n.directory, n.revisions, n.life)
-	members, err := newMembership(w, n.directory, n.liveness, c.Label, c.Keys)
+	members, err := newMembership(c, w, n.directory, n.liveness)
 	if err != nil {
 		return nil, err
 	}
@@ -140,7 +151,7 @@ func (n *Node) setCallbacks() {
 	}
 
 	n.liveness.probe = n.probe
-	n.liveness.noPath = n.hasNoPath
+	n.membership.onLatePing = n.checkLatePing
 	n.liveness.onMissed = func(id overlay.NodeID) {
 		// memberlist's next ping of this node may be minutes away, and it is suspect until then.
 		if n.IsLarge() {
@@ -173,6 +184,7 @@ func (n *Node) Run(ctx context.Context) error {
 		func(ctx context.Context) { n.journal.run(ctx, n.records) },
 	}
 
+	close(n.watches.started)
 	g, ctx := errgroup.WithContext(ctx)
 	for _, task := range tasks {
 		g.Go(func() error {
@@ -200,7 +212,15 @@ func (n *Node) Close() error {
 // JoinNode contacts a node that memberlist does not know, at the first of addrs that responds. If
 // none does, the node counts as dead until memberlist reports it alive.
 func (n *Node) JoinNode(ctx context.Context, id overlay.NodeID, addrs []netip.AddrPort) error {
-	err := n.Join(ctx, addrs)
+	var err error
+	for _, at := range addrs {
+		if ctx.Err() != nil || at == n.Advertised() {
+			continue
+		}
+		if err = n.joinAt(id, at); err == nil {
+			break
+		}
+	}
 	if err == nil || ctx.Err() != nil {
 		return err
 	}
@@ -345,6 +365,13 @@ func (n *Node) PeerStatus(id overlay.NodeID) (status overlay.PeerStatus, ok bool
 
 	status = overlay.PeerStatus{Node: id, Name: n.directory.name(id), Addr: overlay.DisplayAddr(record.Gossip)}
 	n.liveness.describe(&status)
+
+	if status.Path = n.pair(id).Describe(); status.Path.Kind != "" {
+		status.Path.RTT = status.RTT
+		if status.State == "dead" || !status.Suspended.IsZero() {
+			status.Path.Reason, status.Path.Loss = "no reply, directly or through the relay", 1
+		}
+	}
 	return status, true
 }
 

@@ -13,6 +13,7 @@ import (
 	"os"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -214,6 +215,12 @@ func (h *host) Dial(ctx context.Context, addr string, node overlay.NodeID) (net.
 func (h *host) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
+	return h.DialMember(ctx, addr, "")
+}
+
+func (h *host) Inject(p *memberlist.Packet) { h.arrive(p) }
+
+func (h *host) DialMember(ctx context.Context, addr string, _ overlay.NodeID) (net.Conn, error) {
 	local, remote, to, err := h.connect(ctx, addr)
 	if err != nil {
 		return nil, err
@@ -244,7 +251,7 @@ func (h *host) connect(ctx context.Context, addr string) (local, remote net.Conn
 		return nil, nil, nil, classifyConnect(err)
 	}
 	if to = h.lan.host(addr); to == nil {
-		return nil, nil, nil, errors.New("connection refused")
+		return nil, nil, nil, syscall.ECONNREFUSED
 	}
 	select {
 	case to.slots <- struct{}{}:

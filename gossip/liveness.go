@@ -19,25 +19,23 @@ const (
 
 // liveness decides which nodes are suspended. memberlist is only a hint, because any member can
 // report any node as dead. A node that it reports dead is suspended only if it also fails this
-// node's own probe, and only until it responds. See also checkPath.
+// node's own probe, and only until it responds. See also suspendMember.
 type liveness struct {
 	nodes       *directory
 	revisions   *revisions
 	life        *lifetime
 	probe       func(context.Context, overlay.NodeID) error // authenticated reachability check
-	noPath      func(context.Context, overlay.NodeID) bool  // see Node.hasNoPath
 	onSuspended func(overlay.NodeID)                        // called when a node is suspended
 	onMissed    func(overlay.NodeID)                        // called when memberlist fails to reach a node
 	probeSlots  chan struct{}                               // limits concurrent probes
 	version     atomic.Uint64                               // counts changes that may affect a peer's state
 
-	mu           sync.Mutex
-	members      map[overlay.NodeID]bool // alive according to memberlist
-	dead         map[overlay.NodeID]bool // according to memberlist
-	suspicions   map[overlay.NodeID]*suspicion
-	pings        map[overlay.NodeID]ping
-	lastPing     time.Time               // when any node last answered a memberlist ping
-	checkingPath map[overlay.NodeID]bool // checkPath is running
+	mu         sync.Mutex
+	members    map[overlay.NodeID]bool // alive according to memberlist
+	dead       map[overlay.NodeID]bool // according to memberlist
+	suspicions map[overlay.NodeID]*suspicion
+	pings      map[overlay.NodeID]ping
+	lastPing   time.Time // when any node last answered a memberlist ping
 }
 
 // suspicion is the state of a node that memberlist has reported dead, or to which there is no path.
@@ -59,15 +57,14 @@ type ping struct {
 
 func newLiveness(nodes *directory, revisions *revisions, life *lifetime) *liveness {
 	return &liveness{
-		nodes:        nodes,
-		revisions:    revisions,
-		life:         life,
-		probeSlots:   make(chan struct{}, maxProbes),
-		members:      map[overlay.NodeID]bool{},
-		dead:         map[overlay.NodeID]bool{},
-		suspicions:   map[overlay.NodeID]*suspicion{},
-		pings:        map[overlay.NodeID]ping{},
-		checkingPath: map[overlay.NodeID]bool{},
+		nodes:      nodes,
+		revisions:  revisions,
+		life:       life,
+		probeSlots: make(chan struct{}, maxProbes),
+		members:    map[overlay.NodeID]bool{},
+		dead:       map[overlay.NodeID]bool{},
+		suspicions: map[overlay.NodeID]*suspicion{},
+		pings:      map[overlay.NodeID]ping{},
 	}
 }
 
@@ -306,6 +303,19 @@ func (l *liveness) noteMissed(id overlay.NodeID, missed bool) {
 	}
 	p.missed = missed
 	l.pings[id] = p
+}
+
+// noteMissedSince records a failed attempt to reach a node, and reports whether it did. It does not if
+// the node has answered a ping since the attempt began.
+func (l *liveness) noteMissedSince(id overlay.NodeID, begun time.Time) bool {
+	l.mu.Lock()
+	answered := l.pings[id].at.After(begun)
+	l.mu.Unlock()
+
+	if !answered {
+		l.noteMissed(id, true)
+	}
+	return !answered
 }
 
 // describe fills in the reachability fields of status.

@@ -23,12 +23,15 @@ type membership struct {
 	mtus     *pathMTUs
 	list     *memberlist.Memberlist // nil until start
 	keys     *memberlist.Keyring
+	detour   Detour // may be nil
+
+	onLatePing func(id overlay.NodeID, dialed <-chan error) // see Node.checkLatePing
 }
 
 func newMembership(
-	w wire, nodes *directory, liveness *liveness, label string, keys [][]byte,
+	c Config, w wire, nodes *directory, liveness *liveness,
 ) (*membership, error) {
-	ring, err := memberlist.NewKeyring(nil, keys[0])
+	ring, err := memberlist.NewKeyring(nil, c.Keys[0])
 	if err != nil {
 		return nil, fmt.Errorf("failed to create the gossip keyring: %w", err)
 	}
@@ -39,9 +42,10 @@ func newMembership(
 		wire:     w,
 		keys:     ring,
 		trips:    newRoundTrips(nodes),
-		mtus:     newPathMTUs(label),
+		mtus:     newPathMTUs(c.Label),
+		detour:   c.Detour,
 	}
-	return m, m.SetKeys(keys)
+	return m, m.SetKeys(c.Keys)
 }
 
 // config returns the memberlist configuration, without its delegates.
@@ -54,16 +58,11 @@ func (m *membership) config(c Config) *memberlist.Config {
 	advertised := m.Advertised()
 	conf.AdvertiseAddr, conf.AdvertisePort = advertised.Addr().String(), int(advertised.Port())
 	conf.BindPort = conf.AdvertisePort
-	observed := dialObserver{wire: m.wire, liveness: m.liveness, trips: m.trips}
-	conf.Transport = relayRouter{
-		NodeAwareTransport: privateRouter{NodeAwareTransport: observed, nodes: m.nodes},
-		relay:              c.Relay,
-		selfNATed:          overlay.IsRelayedAddr(advertised.Addr()),
-	}
+	conf.Transport = router{wire: m.wire, members: m}
 
 	// A node that returns at a new address is authenticated by its record.
 	conf.DeadNodeReclaimTime = time.Second
-	conf.TCPTimeout = 2 * time.Second
+	conf.TCPTimeout = memberlistTCPTimeout
 	conf.EnableCompression = false
 	// Leave room for IPv6, UDP, and a checksum of 5 bytes that memberlist does not count.
 	conf.UDPBufferSize = minPathMTU - ipv6HeaderSize - udpHeaderSize - 5
@@ -116,6 +115,12 @@ func (m *membership) Join(ctx context.Context, addrs []netip.AddrPort) error {
 		}
 	}
 	return lastErr
+}
+
+// joinAt joins through one node, by its route or else at an address.
+func (m *membership) joinAt(id overlay.NodeID, at netip.AddrPort) error {
+	_, err := m.list.Join([]string{string(id) + "/" + hostPort(at)})
+	return err
 }
 
 // Leave announces that this node is leaving permanently.
@@ -188,7 +193,7 @@ func (m *membership) withStream(
 
 	dialCtx, cancel := context.WithTimeout(ctx, dialTimeout+dialTrips*m.trips.to(peer))
 	defer cancel()
-	conn, err := m.wire.Dial(dialCtx, at, peer)
+	conn, err := m.dialGossip(dialCtx, peer, at, m.wire.Dial)
 	if err != nil {
 		return overlay.Errorf(overlay.Unavailable,
 			"failed to connect to the gossip port of node %s at %s: %w", peer.Short(), at, err)
@@ -199,42 +204,4 @@ func (m *membership) withStream(
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
 	return fn(conn)
-}
-
-// dialObserver is a memberlist transport that records failed dials. memberlist does not expose
-// which nodes it suspects, but before it suspects one, it tries a stream after the UDP ping has
-// failed.
-type dialObserver struct {
-	wire
-	liveness *liveness
-	trips    *roundTrips
-}
-
-var _ memberlist.NodeAwareTransport = dialObserver{}
-
-func (o dialObserver) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
-	if to.Name == unfragmented {
-		return o.WriteUnfragmented(b, to.Addr)
-	}
-	return o.WriteTo(b, to.Addr)
-}
-
-func (o dialObserver) DialAddressTimeout(to memberlist.Address, timeout time.Duration) (net.Conn, error) {
-	conn, err := o.DialTimeout(to.Addr, timeout)
-	id := overlay.NodeID(to.Name)
-	if id == "" {
-		return conn, err
-	}
-
-	o.liveness.noteMissed(id, err != nil)
-	if err == nil {
-		o.trips.note(id, conn)
-		return conn, nil
-	}
-
-	o.liveness.onMissed(id)
-	if isNoPath(err) {
-		o.liveness.checkPath(id)
-	}
-	return conn, err
 }

@@ -1,7 +1,6 @@
 package gossip
 
 import (
-	"context"
 	"errors"
 	"syscall"
 	"time"
@@ -9,11 +8,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// If only the path between two nodes fails, memberlist reaches each through a third node and never
-// declares it dead. Each of the two therefore checks the path itself and suspends the other.
-
-// pathProbes is the number of consecutive probes, of one to two seconds each, that must fail.
-const pathProbes = 3
+// If two nodes have no route to each other, memberlist may still reach each through a third node, and
+// never declares it dead. Each of the two therefore suspends the other; see routeCheck.
 
 // noPathError is a connection attempt to which the other host did not respond. Its kernel completes
 // or refuses a TCP handshake even if the daemon is overloaded or restarting.
@@ -34,44 +30,13 @@ func isNoPath(err error) bool {
 	return ok
 }
 
-// hasNoPath reports whether a node's host responds neither over UDP nor over TCP.
-func (n *Node) hasNoPath(ctx context.Context, id overlay.NodeID) bool {
-	if _, ok := n.pushes.request(ctx, id, n.emptyFrame()); ok {
-		return false
-	}
-	return isNoPath(n.probe(ctx, id)) && ctx.Err() == nil
-}
-
-// checkPath starts probing a member that memberlist could not reach directly, and suspends it if all
-// probes fail.
-func (l *liveness) checkPath(id overlay.NodeID) {
+// suspendMember suspends a member that has failed all probes since begun, and reports whether it did.
+// Some other node must have responded meanwhile, or else this node may be the one that is overloaded.
+func (l *liveness) suspendMember(id overlay.NodeID, begun time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.checkingPath[id] || l.suspicions[id] != nil {
-		return
-	}
 
-	l.checkingPath[id] = true
-	l.life.begin(func() {
-		begun := time.Now()
-		failed := 0
-		for failed < pathProbes && !l.isDead(id) && l.noPath(l.life, id) {
-			failed++
-		}
-		if l.endPathCheck(id, begun, failed == pathProbes) {
-			l.onSuspended(id)
-		}
-	})
-}
-
-// endPathCheck suspends a node whose probes have all failed, and reports whether it did. Some other
-// node must have responded meanwhile, or else this node may be the one that is overloaded.
-func (l *liveness) endPathCheck(id overlay.NodeID, begun time.Time, failed bool) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	delete(l.checkingPath, id)
-
-	unreachable := failed && l.pings[id].missed
+	unreachable := l.pings[id].missed
 	othersResponded := l.lastPing.After(begun)
 	if !unreachable || !othersResponded || !l.members[id] {
 		return false

@@ -59,7 +59,7 @@ func TestPathCheckToleratesLossAndOverload(t *testing.T) {
 			revision := a.Revision()
 			for range 300 {
 				a.noteMissed(b.Self, true)
-				a.checkPath(b.Self)
+				a.doubt(b.Self, noConnection)
 				time.Sleep(time.Second)
 				a.notePing(w.all[2], time.Millisecond)
 			}

@@ -166,6 +166,9 @@ func (n *Node) PathMTUsChanged() <-chan struct{} { return n.mtus.changed }
 // mtuCeiling returns the largest packet that the interfaces of this node and a peer allow. It
 // returns 0 if gossip may take another path between them than the workloads' traffic.
 func (n *Node) mtuCeiling(id overlay.NodeID) int {
+	if !n.pair(id).IsDirect() {
+		return 0
+	}
 	ceiling := maxPathMTU
 	for _, node := range []overlay.NodeID{n.Self, id} {
 		r, ok := n.Record(node)
@@ -280,11 +283,7 @@ func (s *pushes) padded(
 ) (send func(), acks <-chan frame) {
 	req := request{to: to, ack: make(chan frame, 1)}
 	id := s.addRequest(req)
-	context.AfterFunc(ctx, func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		delete(s.requests, id)
-	})
+	context.AfterFunc(ctx, func() { s.dropRequest(id) })
 
 	at := s.nodes.gossipAddress(to)
 	packet := withID(s.emptyFrame(), s.peerPushID(id, to))

@@ -158,6 +158,11 @@ func (n *Node) handlePacket(f frame) {
 		return
 	}
 
+	if f.Way != byRoute {
+		n.handleProbe(f)
+		return
+	}
+
 	switch f.Kind {
 	case kindAck:
 		if !n.pushes.acknowledge(f.From, f.ID) {

@@ -17,12 +17,13 @@ import (
 // sim is a cluster in virtual time. Its nodes share one lan and all participate in the network
 // blue.
 type sim struct {
-	journals map[int]string // by node; most nodes have none
-	t        testing.TB
-	lan      *lan
-	trust    overlay.Trust
-	all      []overlay.NodeID
-	peers    []*peer
+	journals  map[int]string            // by node; most nodes have none
+	configure func(*Config, *host) wire // optionally adapts each node
+	t         testing.TB
+	lan       *lan
+	trust     overlay.Trust
+	all       []overlay.NodeID
+	peers     []*peer
 }
 
 // peer is a node of a sim. It applies every change immediately.
@@ -79,12 +80,16 @@ func (w *sim) make(i int) *peer {
 	w.t.Helper()
 	id, at := nodeID(i), gossipAddrOf(i)
 	p := &peer{sim: w, host: w.lan.join(id, at), marks: map[overlay.NodeID]uint64{}, watch: map[overlay.NodeID]func(){}}
-	var err error
-	p.Node, err = newWithoutMembership(Config{
+	config := Config{
 		Self: id, Label: "c1", Keys: [][]byte{make([]byte, 32)}, Journal: w.journals[i],
 		Trust: func() overlay.Trust { return w.trust }, Hello: overlay.Hello{Version: "test", Reads: overlay.Reads()}, Log: slog.New(slog.DiscardHandler),
-	}, p.host)
-	if err != nil {
+	}
+	var transport wire = p.host
+	if w.configure != nil {
+		transport = w.configure(&config, p.host)
+	}
+	var err error
+	if p.Node, err = newWithoutMembership(config, transport); err != nil {
 		w.t.Fatal(err)
 	}
 	p.lease = mustSign(w.t, overlay.DomainLease, signingKey, overlay.Lease{

@@ -50,6 +50,10 @@ type wire interface {
 	Advertised() netip.AddrPort
 	// Dial opens a stream to a node. It fails unless the peer authenticates as that node.
 	Dial(ctx context.Context, addr string, node overlay.NodeID) (net.Conn, error)
+	// DialMember is like Dial, for one of memberlist's streams.
+	DialMember(ctx context.Context, addr string, node overlay.NodeID) (net.Conn, error)
+	// Inject passes memberlist a packet that has arrived by other means. It does not block.
+	Inject(*memberlist.Packet)
 	// Exchanges returns the incoming streams.
 	Exchanges() <-chan stream
 }
@@ -71,7 +75,7 @@ type transport struct {
 	client            func(overlay.NodeID, ...string) *tls.Config
 	peer              func(tls.ConnectionState) (overlay.NodeID, error)
 	trust             func() overlay.Trust
-	relay             Relay
+	detour            Detour
 	log               *slog.Logger
 	packets           chan *memberlist.Packet
 	memberlistStreams chan net.Conn
@@ -113,7 +117,7 @@ func listen(c Config) (*transport, error) {
 		client:            c.Client,
 		peer:              c.Peer,
 		trust:             c.Trust,
-		relay:             c.Relay,
+		detour:            c.Detour,
 		log:               c.Log,
 		packets:           make(chan *memberlist.Packet, 1024),
 		memberlistStreams: make(chan net.Conn),
@@ -323,7 +327,12 @@ func (t *transport) PacketCh() <-chan *memberlist.Packet { return t.packets }
 func (t *transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	return t.dial(ctx, addr, "", alpnGossip)
+	return t.DialMember(ctx, addr, "")
+}
+
+// DialMember implements wire.
+func (t *transport) DialMember(ctx context.Context, addr string, node overlay.NodeID) (net.Conn, error) {
+	return t.dial(ctx, addr, node, alpnGossip)
 }
 
 // Dial implements wire.
@@ -348,11 +357,11 @@ func (t *transport) dial(
 	return conn, nil
 }
 
-// connect opens a TCP connection, or a relayed stream to a NATed node. A failure of the latter does
+// connect opens a TCP connection, or takes a detour to a placeholder address. A failure of the latter does
 // not show that there is no path, because a daemon that restarts loses its relay sessions too.
 func (t *transport) connect(ctx context.Context, addr string, node overlay.NodeID) (net.Conn, error) {
 	if isRelayed(addr) {
-		return t.dialRelayed(ctx, addr, node)
+		return t.dialDetour(ctx, addr, node)
 	}
 	conn, err := tcpconn.Connect(ctx, addr)
 	if err != nil {

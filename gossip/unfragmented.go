@@ -8,13 +8,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// unfragmented takes the place of the recipient's name, which is the only thing that memberlist
-// passes to its transport along with a packet and its address.
-const unfragmented = "unfragmented"
-
 // sendUnfragmented sends a packet that neither this host nor a router may fragment.
 func (m *membership) sendUnfragmented(at netip.AddrPort, b []byte) {
-	to := memberlist.Address{Addr: hostPort(at), Name: unfragmented}
+	to := memberlist.Address{Addr: hostPort(at), Name: nameUnfragmented}
 	_ = m.list.SendToAddress(to, b) // an error counts as a lost packet
 }
 

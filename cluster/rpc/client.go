@@ -54,6 +54,8 @@ type Client struct {
 	// Where optionally returns addresses that are newer than those in the cluster state. Set it
 	// before first use.
 	Where func(overlay.NodeID) (netip.AddrPort, bool)
+	// Dial optionally connects by other routes than the address. Set it before first use.
+	Dial Dialer
 	// IsLeader optionally reports whether this node is the leader, in which case it is tried first.
 	// Set it before first use.
 	IsLeader func() bool
@@ -75,20 +77,21 @@ type Client struct {
 func NewClient(self overlay.NodeID, cred *pki.Credentials, managers []Manager) *Client {
 	c := &Client{self: self, waited: map[overlay.NodeID]time.Duration{}}
 	c.SetManagers(managers)
-	c.transport = newTransport(cred.ForManager, c.address)
+	c.transport = newTransport(cred.ForManager, c.address, &c.Dial)
 	return c
 }
 
-// RelayDialer opens an unauthenticated stream to the control port of a NATed node.
-type RelayDialer func(context.Context, overlay.NodeID) (net.Conn, error)
+// Dialer opens an unauthenticated stream to a node's control port, which was last known to be at an
+// address. A nil Dialer connects to that address.
+type Dialer func(context.Context, overlay.NodeID, netip.AddrPort) (net.Conn, error)
 
-// dialTLS opens a stream and authenticates the node at its other end. d may be nil.
-func (d RelayDialer) dialTLS(ctx context.Context, id overlay.NodeID, config *tls.Config) (net.Conn, error) {
+// dialTLS opens a stream and authenticates the node at its other end.
+func (d Dialer) dialTLS(ctx context.Context, id overlay.NodeID, at netip.AddrPort, config *tls.Config) (net.Conn, error) {
 	if d == nil {
-		return nil, errors.New("the node is behind NAT, and no relay is available")
+		d = dialAddress
 	}
 
-	raw, err := d(ctx, id)
+	raw, err := d(ctx, id, at)
 	if err != nil {
 		return nil, err
 	}
@@ -100,17 +103,17 @@ func (d RelayDialer) dialTLS(ctx context.Context, id overlay.NodeID, config *tls
 	return conn, nil
 }
 
-// newTransport returns a pooling transport for URLs whose host is the ID of a reachable node.
-func newTransport(
-	tlsConfig func(overlay.NodeID) *tls.Config, address func(overlay.NodeID) (netip.AddrPort, bool),
-) *http.Transport {
-	return newRelayedTransport(tlsConfig, address, new(RelayDialer))
+func dialAddress(ctx context.Context, _ overlay.NodeID, at netip.AddrPort) (net.Conn, error) {
+	if overlay.IsRelayedAddr(at.Addr()) {
+		return nil, errors.New("the node is behind NAT, and no relay is available")
+	}
+	return new(net.Dialer).DialContext(ctx, "tcp", at.String())
 }
 
-// newRelayedTransport is like newTransport, but reaches NATed nodes through *relay.
-func newRelayedTransport(
-	tlsConfig func(overlay.NodeID) *tls.Config, address func(overlay.NodeID) (netip.AddrPort, bool),
-	relay *RelayDialer,
+// newTransport returns a pooling transport for URLs whose host is the ID of a node. It connects with
+// *dial.
+func newTransport(
+	tlsConfig func(overlay.NodeID) *tls.Config, address func(overlay.NodeID) (netip.AddrPort, bool), dial *Dialer,
 ) *http.Transport {
 	return &http.Transport{
 		MaxIdleConnsPerHost: maxIdleConns,
@@ -124,11 +127,7 @@ func newRelayedTransport(
 
 			ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 			defer cancel()
-			if overlay.IsRelayedAddr(at.Addr()) {
-				return relay.dialTLS(ctx, id, tlsConfig(id))
-			}
-			dialer := tls.Dialer{Config: tlsConfig(id)}
-			return dialer.DialContext(ctx, "tcp", at.String())
+			return dial.dialTLS(ctx, id, at, tlsConfig(id))
 		},
 	}
 }

@@ -37,6 +37,7 @@ type HandlerConfig struct {
 	Backend     Backend // nil on a worker
 	// Address returns a manager's address, for forwarding. It is unused without Backend.
 	Address func(overlay.NodeID) (netip.AddrPort, bool)
+	Dial    Dialer // likewise; may be nil
 }
 
 // Handler serves members and, on heddle-join/1, joining nodes.
@@ -66,7 +67,7 @@ func NewHandler(c HandlerConfig) *Handler {
 		return h
 	}
 
-	h.leaderTransport = newTransport(c.Credentials.ForManager, c.Address)
+	h.leaderTransport = newTransport(c.Credentials.ForManager, c.Address, &h.Dial)
 	h.addManagerRoutes()
 	return h
 }

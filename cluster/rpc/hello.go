@@ -32,15 +32,15 @@ type helloResponse struct {
 func Greet(
 	ctx context.Context, cred *pki.Credentials, node overlay.NodeID, at netip.AddrPort,
 ) (Greeting, error) {
-	return RelayDialer(nil).Greet(ctx, cred, node, at)
+	return Dialer(nil).Greet(ctx, cred, node, at)
 }
 
-// Greet is like the function Greet, but also reaches NATed nodes.
-func (d RelayDialer) Greet(
+// Greet is like the function Greet, but connects with d.
+func (d Dialer) Greet(
 	ctx context.Context, cred *pki.Credentials, node overlay.NodeID, at netip.AddrPort,
 ) (greeting Greeting, err error) {
 	address := func(overlay.NodeID) (netip.AddrPort, bool) { return at, true }
-	transport := newRelayedTransport(cred.ForNode, address, &d)
+	transport := newTransport(cred.ForNode, address, &d)
 	defer transport.CloseIdleConnections()
 	req, err := newRequest(ctx, node, hello.Method, hello.Path, nil)
 	if err != nil {

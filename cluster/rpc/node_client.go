@@ -16,8 +16,8 @@ import (
 type NodeClient struct {
 	// At is this manager's control address, if set. It is sent to nodes, which may not know it.
 	At netip.AddrPort
-	// Relay optionally connects to NATed nodes. Set it before first use.
-	Relay RelayDialer
+	// Dial optionally connects by other routes than the address. Set it before first use.
+	Dial Dialer
 
 	self      overlay.NodeID
 	own       NodeBackend
@@ -30,7 +30,7 @@ func NewNodeClient(
 	cred *pki.Credentials, own NodeBackend, address func(overlay.NodeID) (netip.AddrPort, bool),
 ) *NodeClient {
 	c := &NodeClient{self: cred.Identity().Node, own: own}
-	c.transport = newRelayedTransport(cred.ForNode, address, &c.Relay)
+	c.transport = newTransport(cred.ForNode, address, &c.Dial)
 	return c
 }
 

@@ -14,12 +14,12 @@ func TestGreetThroughRelay(t *testing.T) {
 	c := newCluster(t)
 	nated, other := c.serve(overlay.Worker, nil), c.serve(overlay.Worker, nil)
 	id := nated.cred.Identity().Node
-	greet := func(d RelayDialer) error {
+	greet := func(d Dialer) error {
 		_, err := d.Greet(t.Context(), c.node(overlay.Worker), id, netip.AddrPortFrom(overlay.RelayedAddr(id), 5377))
 		return err
 	}
-	relayTo := func(at netip.AddrPort) RelayDialer {
-		return func(ctx context.Context, _ overlay.NodeID) (net.Conn, error) {
+	relayTo := func(at netip.AddrPort) Dialer {
+		return func(ctx context.Context, _ overlay.NodeID, _ netip.AddrPort) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "tcp", at.String())
 		}
 	}

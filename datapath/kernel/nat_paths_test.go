@@ -84,7 +84,7 @@ func startRelayed(t *testing.T) *relayedLab {
 		s.apply(t, i, c)
 		mustInNetns(t, hostPath(n.host), func() error { // the sockets are opened in this namespace
 			s.paths[i].StateChanged()
-			s.loopback[i] = s.paths[i].SetPeers(s.ids[1-i:2-i], records)[s.ids[1-i]][0]
+			s.loopback[i] = s.paths[i].SetPeers(s.ids[1-i:2-i], records, nil)[s.ids[1-i]][0]
 			return nil
 		})
 	}

@@ -2,6 +2,7 @@ package kernel
 
 import (
 	"net/netip"
+	"os"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
@@ -24,3 +25,6 @@ func (k *Kernel) SetEndpoints(
 	}
 	return client.SetEndpoints(link, choose)
 }
+
+// OpenNamespace opens a namespace, so that the caller can create sockets in it.
+func (k *Kernel) OpenNamespace(ns datapath.NS) (*os.File, error) { return k.resolver.Open(ns) }

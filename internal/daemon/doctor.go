@@ -77,7 +77,7 @@ func (m *member) doctorInput() *doctor.Membership {
 		Gossip:       m.gossip.Load(),
 		Credentials:  m.cred,
 		Relays:       m.relay.Relays(),
-		DialNATed:    m.dialNATed,
+		Dial:         m.dialControl,
 		Paths:        m.withPaths().Peers(),
 		DataPath:     m.addrs.Local(),
 		FramePorts:   m.dataPorts(),

@@ -18,6 +18,7 @@ import (
 	"github.com/heddle-net/heddle/internal/relay"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
+	"github.com/heddle-net/heddle/overlay/agent/inband"
 	"github.com/heddle-net/heddle/overlay/agent/localnet"
 	"github.com/heddle-net/heddle/overlay/agent/natpath"
 	"github.com/heddle-net/heddle/overlay/agent/store"
@@ -35,6 +36,7 @@ type member struct {
 	cred       *pki.Credentials
 	port       *control.Port
 	relay      *relay.Node
+	inband     *inband.Carrier
 	client     *rpc.Client
 	peers      *rpc.NodeClient // client for queries to other nodes
 	events     *clusterEvents
@@ -53,6 +55,7 @@ type member struct {
 
 	trustCache  atomic.Pointer[trustCache]
 	gossipKeyMu sync.Mutex // serializes gossip key changes
+	relaysMu    sync.Mutex // serializes changes of the relays
 	certMu      sync.Mutex // serializes certificate renewals
 }
 
@@ -87,10 +90,12 @@ func (ms *membership) openMember(
 
 	m.relay = m.newRelay()
 	m.tasks.atStop(m.relay.Close)
+	m.inband = m.newInband()
 	m.paths = m.openPaths()
 
 	m.client = rpc.NewClient(id.Node, m.cred, managers)
 	m.client.Where = m.gossipedControlAddr
+	m.client.Dial = m.dialControl
 	m.client.IsLeader = m.role.isLeader
 	m.tasks.atStop(m.client.Close)
 	m.peers = m.newNodeClient()
@@ -163,20 +168,22 @@ func (m *member) build(initial *overlay.ClusterState) error {
 // openGossip creates the member's gossip node and connects it to the relay.
 func (m *member) openGossip(state *overlay.ClusterState) (*gossip.Node, error) {
 	g, err := gossip.New(gossip.Config{
-		Self:      m.nodeID(),
-		Label:     state.Cluster,
-		Keys:      state.GossipKeys,
-		Bind:      netip.AddrPortFrom(m.addrs.Listen, m.core.cfg.GossipPort),
-		Advertise: m.advertised(m.core.cfg.GossipPort),
-		Server:    m.cred.PeerServer,
-		Client:    m.cred.PeerClient,
-		Peer:      pki.Peer,
-		Trust:     m.trust,
-		Relay:     gossipRelay{m.relay},
-		Admits:    m.admits,
-		Journal:   m.core.journalFile(),
-		Hello:     m.core.hello(),
-		Log:       m.log,
+		Self:         m.nodeID(),
+		Label:        state.Cluster,
+		Keys:         state.GossipKeys,
+		Bind:         netip.AddrPortFrom(m.addrs.Listen, m.core.cfg.GossipPort),
+		Advertise:    m.advertised(m.core.cfg.GossipPort),
+		Server:       m.cred.PeerServer,
+		Client:       m.cred.PeerClient,
+		Peer:         pki.Peer,
+		Trust:        m.trust,
+		Detour:       detour{m},
+		ProveControl: m.proveControl,
+		Confined:     m.addrs.LinkVirtual,
+		Admits:       m.admits,
+		Journal:      m.core.journalFile(),
+		Hello:        m.core.hello(),
+		Log:          m.log,
 	})
 	if err != nil {
 		return nil, err
@@ -188,7 +195,7 @@ func (m *member) openGossip(state *overlay.ClusterState) (*gossip.Node, error) {
 	return g, nil
 }
 
-// restoreGossip loads the node records and private paths that were saved before a restart.
+// restoreGossip loads the node records and routes that were saved before a restart.
 func (m *member) restoreGossip(g *gossip.Node, state *overlay.ClusterState) error {
 	saved, err := m.core.store.LoadNodes()
 	if err != nil {
@@ -200,11 +207,11 @@ func (m *member) restoreGossip(g *gossip.Node, state *overlay.ClusterState) erro
 	m.record.restorePathMTU(own)
 	m.record.restoreGatewayTerms(own)
 
-	paths, err := m.core.store.LoadPrivatePaths(m.addrs.Local())
+	routes, err := m.core.store.LoadRoutes(m.addrs.Local())
 	if err != nil {
 		return err
 	}
-	g.RestorePrivatePaths(paths)
+	g.RestoreRoutes(routes)
 
 	if g.IsLarge() {
 		m.record.resume(own)
@@ -256,7 +263,7 @@ func (m *member) run() {
 	m.tasks.start("state changes", m.watchState)
 	m.tasks.start("events", (&reporter{m: m}).run)
 	m.tasks.start("peer reconnection", newPeerKeeper(m).run)
-	m.tasks.start("private paths", m.findPrivatePaths)
+	m.tasks.start("routes", m.followRoutes)
 	m.tasks.start("epoch", m.watchEpoch)
 	m.tasks.start("certificate", m.renewLoop)
 	m.tasks.start("address", m.register)
@@ -325,9 +332,7 @@ func (m *member) watchState(ctx context.Context) error {
 			_ = g.AddRemoval(removal) // gossip counts failures
 		}
 		m.paths.StateChanged()
-		relays := overlay.Relays(state.Nodes)
-		m.relay.Update(relays)
-		m.relay.SetDrained(drainedRelays(relays, state.Nodes))
+		m.updateRelays()
 		m.drained.observe(state.Nodes[m.nodeID()].Availability)
 
 		var retry <-chan time.Time

@@ -24,6 +24,7 @@ func (m *member) openPaths() *natpath.Paths {
 		Log:        m.log,
 		State:      m.state,
 		LocalAddrs: m.candidateAddrs,
+		Inband:     m.inband.Run,
 		SetEndpoints: func(device int, choose func(datapath.WGPeer) netip.AddrPort) error {
 			return m.core.kernel.SetEndpoints(plan.TunnelsNS(), plan.DeviceLink(device), choose)
 		},
@@ -56,14 +57,21 @@ func (m *member) candidateAddrs() []netip.Addr {
 // peerPaths is a gossip node whose list of peers includes their paths.
 type peerPaths struct {
 	metrics.Gossip
-	paths *natpath.Paths
+	m *member
 }
 
 func (p peerPaths) Peers() []overlay.PeerStatus {
 	peers := p.Gossip.Peers()
-	p.paths.Describe(peers)
+	p.m.paths.Describe(peers)
+
+	state := p.m.state()
+	for i, peer := range peers {
+		if id, ok := p.m.relay.Via(peer.Node, relay.Gossip); ok && peer.Path.Kind == overlay.PathRelayed {
+			peers[i].Path.Relay = state.NodeName(id)
+		}
+	}
 	return peers
 }
 
 // withPaths returns the gossip node, with paths added to its peers.
-func (m *member) withPaths() peerPaths { return peerPaths{Gossip: m.gossip.Load(), paths: m.paths} }
+func (m *member) withPaths() peerPaths { return peerPaths{Gossip: m.gossip.Load(), m: m} }

@@ -7,16 +7,16 @@ import (
 	"crypto/tls"
 	"net"
 	"net/netip"
+	"slices"
 
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/gossip"
 	"github.com/heddle-net/heddle/internal/relay"
-	"github.com/heddle-net/heddle/internal/tcpconn"
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// newRelay returns the member's relay node, which is idle until the cluster has a NATed node.
+// newRelay returns the member's relay node, which is idle until some route needs a relay.
 func (m *member) newRelay() *relay.Node {
 	return relay.New(relay.Config{
 		Self:   m.nodeID(),
@@ -35,7 +35,7 @@ func (m *member) newRelay() *relay.Node {
 // dialRelay opens a TLS connection to a relay's control port.
 func (m *member) dialRelay(ctx context.Context, id overlay.NodeID, alpn string) (net.Conn, error) {
 	addr, _ := m.controlAddr(id) // an unknown address fails below
-	raw, err := tcpconn.Connect(ctx, addr.String())
+	raw, err := m.gossip.Load().DialRelay(ctx, id, addr)
 	if err != nil {
 		return nil, err
 	}
@@ -50,31 +50,31 @@ func (m *member) dialRelay(ctx context.Context, id overlay.NodeID, alpn string) 
 
 // serveRelayed passes relayed traffic to gossip and the control port.
 func (m *member) serveRelayed(g *gossip.Node) {
-	m.relay.Receive(relay.Gossip, g.ReceiveRelayed)
-	if m.isNATed() {
-		m.relay.Accept(relay.Gossip, g.AcceptRelayed)
-		m.relay.Accept(relay.Control, m.port.Serve)
+	m.relay.Receive(relay.Gossip, g.ReceiveDetoured)
+	m.relay.Accept(relay.Gossip, g.AcceptDetoured)
+	m.relay.Accept(relay.Control, m.port.Serve)
+}
+
+// updateRelays connects to the relays for NATed nodes, and to those that routes have chosen.
+func (m *member) updateRelays() {
+	m.relaysMu.Lock()
+	defer m.relaysMu.Unlock()
+
+	nodes := m.state().Nodes
+	relays := overlay.Relays(nodes)
+	for _, id := range m.gossip.Load().ChosenRelays() {
+		if _, isMember := nodes[id]; isMember && !slices.Contains(relays, id) {
+			relays = append(relays, id)
+		}
 	}
-}
-
-// gossipRelay implements gossip.Relay.
-type gossipRelay struct{ node *relay.Node }
-
-func (r gossipRelay) Send(to overlay.NodeID, packet []byte) { r.node.Send(to, relay.Gossip, packet) }
-
-func (r gossipRelay) Dial(ctx context.Context, to overlay.NodeID) (net.Conn, error) {
-	return r.node.Dial(ctx, to, relay.Gossip)
-}
-
-// dialNATed opens a stream to the control port of a NATed node.
-func (m *member) dialNATed(ctx context.Context, to overlay.NodeID) (net.Conn, error) {
-	return m.relay.Dial(ctx, to, relay.Control)
+	m.relay.Update(relays)
+	m.relay.SetDrained(drainedRelays(relays, nodes))
 }
 
 // newNodeClient returns a client for queries to other nodes. The caller must close it.
 func (m *member) newNodeClient() *rpc.NodeClient {
 	client := rpc.NewNodeClient(m.cred, nil, m.controlAddr)
-	client.Relay = m.dialNATed
+	client.Dial = m.dialControl
 	return client
 }
 

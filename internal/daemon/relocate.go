@@ -110,7 +110,8 @@ func (m *member) contactHost(ctx context.Context, host string) error {
 // of them responds.
 func (m *member) contactPeers(ctx context.Context, addrs []netip.Addr) error {
 	return anySucceeds(addrs, func(a netip.Addr) error {
-		return m.gossip.Load().AnnounceTo(ctx, netip.AddrPortFrom(a, m.core.cfg.GossipPort))
+		_, err := m.gossip.Load().AnnounceTo(ctx, netip.AddrPortFrom(a, m.core.cfg.GossipPort))
+		return err
 	})
 }
 

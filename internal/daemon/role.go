@@ -44,7 +44,7 @@ func (r *role) config() cluster.Config {
 		LocalNode:   m.nodeService(),
 		Hello:       m.core.hello(),
 		Host:        m.addrs.Host,
-		Relay:       m.dialNATed,
+		Dial:        m.dialControl,
 		Now:         time.Now,
 		Log:         m.log,
 	}

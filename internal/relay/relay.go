@@ -1,10 +1,9 @@
-// Package relay connects NATed nodes, which accept no incoming connections, with the rest of the
-// cluster.
+// Package relay connects nodes that cannot reach each other, such as NATed ones.
 //
-// While a cluster has a NATed node, every node keeps two mutually authenticated TLS connections to
-// each relay (see overlay.Relays). A relay forwards datagrams and splices streams between those
-// connections. The destination is a node ID and a service, never an IP address, and the source is
-// the node in the sender's certificate. See docs/dev/decisions/0056.
+// Any node can be a relay. A node keeps two mutually authenticated TLS connections to each relay that
+// it uses. A relay forwards datagrams and splices streams between those connections. The destination
+// is a node ID and a service, never an IP address, and the source is the node in the sender's
+// certificate. See docs/dev/decisions/0056.
 package relay
 
 import (
@@ -56,8 +55,8 @@ type Config struct {
 	Log    *slog.Logger
 }
 
-// Node is this node's client of the relays and, if it is one of them, its relay server. It is safe
-// for concurrent use. It has no goroutines or sockets while there are no relays.
+// Node is this node's client of the relays and its own relay server. It is safe for concurrent use.
+// It has no timers or sockets while no node uses a relay.
 type Node struct {
 	cfg       Config
 	self      rawID
@@ -69,7 +68,7 @@ type Node struct {
 
 	mu      sync.RWMutex
 	links   [len(alpns)][]*link // by channel, in the order of the relays
-	server  *server             // nil unless this node is a relay
+	server  *server             // nil until the first Update
 	clients map[sessionKey]*session
 	drained []overlay.NodeID // relays that are the last resort
 	closed  bool
@@ -81,7 +80,7 @@ func New(cfg Config) *Node {
 	return &Node{cfg: cfg, self: self, clients: map[sessionKey]*session{}}
 }
 
-// Update sets the cluster's relays, and ends the sessions of nodes that are no longer members.
+// Update sets the relays that this node connects to, and ends the sessions of nodes that are no longer members.
 func (n *Node) Update(relays []overlay.NodeID) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -93,12 +92,8 @@ func (n *Node) Update(relays []overlay.NodeID) {
 		n.links[ch] = n.updateLinks(channel(ch), relays)
 	}
 
-	isRelay := slices.Contains(relays, n.cfg.Self)
-	if isRelay && n.server == nil {
+	if n.server == nil {
 		n.server = n.startServer()
-	} else if !isRelay && n.server != nil {
-		n.server.stop()
-		n.server = nil
 	}
 
 	for _, s := range n.clients {
@@ -140,6 +135,9 @@ func (n *Node) updateLinks(ch channel, relays []overlay.NodeID) (links []*link) 
 func (n *Node) Close() {
 	n.Update(nil)
 	n.mu.Lock()
+	if !n.closed {
+		n.server.stop()
+	}
 	n.closed = true
 	n.mu.Unlock()
 	n.tasks.Wait()

@@ -19,17 +19,17 @@ func (n *Node) route(to rawID, ch channel, skip []*session) (best *session, dire
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 
-	var lowestCost time.Duration
+	var lowest cost
 	consider := func(s *session) {
 		if !s.isOpen() || slices.Contains(skip, s) {
 			return
 		}
-		cost := s.cost(to)
+		c := s.cost(to)
 		if s.peer != to && slices.Contains(n.drained, s.id) {
-			cost = max(cost, costDrained)
+			c.class = max(c.class, drained)
 		}
-		if best == nil || cost < lowestCost {
-			best, lowestCost = s, cost
+		if best == nil || c.isBelow(lowest) {
+			best, lowest = s, c
 		}
 	}
 
@@ -45,39 +45,50 @@ func (n *Node) route(to rawID, ch channel, skip []*session) (best *session, dire
 	return best, best != nil && best == own
 }
 
-// Costs of routes. They are durations, so that the time for which a relay is still avoided can be
-// added to them.
+// class ranks a session as a route to a node. Lower is better.
+type class int
+
 const (
-	costOneHop    time.Duration = 0
-	costTwoHops   time.Duration = 1
-	costUnsettled time.Duration = 2
-	costDrained   time.Duration = 3
-	costStale                   = 2 * avoidFor
+	oneHop class = iota
+	twoHops
+	unsettled
+	reportedEarlier // the destination may never connect to this relay
+	drained
+	reportedRecently
+	stale
 )
 
-// cost ranks a session as a route to a node. Lower is better.
-func (s *session) cost(to rawID) time.Duration {
+// cost orders routes by class, and then by when the relay has reported the destination unreachable.
+// If every relay has, that tries them in turn, and stays with the one that works.
+type cost struct {
+	class    class
+	reported time.Time
+}
+
+func (c cost) isBelow(other cost) bool {
+	return c.class < other.class || c.class == other.class && c.reported.Before(other.reported)
+}
+
+func (s *session) cost(to rawID) cost {
 	if s.untilStale() <= 0 {
-		return costStale
+		return cost{class: stale}
 	}
 	if s.peer == to {
-		return costOneHop
+		return cost{class: oneHop}
 	}
 
 	s.mu.Lock()
-	reported, avoided := s.noRoute[to]
+	reported, wasReported := s.noRoute[to]
 	s.mu.Unlock()
-	if avoided {
-		// If every relay has reported the node, this tries them in turn.
-		if left := avoidFor - time.Since(reported); left > 0 {
-			return costUnsettled + left
-		}
+	switch {
+	case wasReported && time.Since(reported) < avoidFor:
+		return cost{class: reportedRecently, reported: reported}
+	case wasReported:
+		return cost{class: reportedEarlier, reported: reported}
+	case time.Since(s.opened) < settleTime:
+		return cost{class: unsettled}
 	}
-
-	if time.Since(s.opened) < settleTime {
-		return costUnsettled
-	}
-	return costTwoHops
+	return cost{class: twoHops}
 }
 
 // avoid records that the relay has no working session with a node.

@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/yamux"
 )
 
-// server accepts the sessions of other nodes while this node is a relay.
+// server accepts the sessions of the nodes that use this one as a relay.
 type server struct {
 	stop func()
 }

@@ -34,7 +34,7 @@ var ErrNoRoute = errors.New("the node is not connected to any reachable relay")
 // concurrently, and may block. Streams are not authenticated end to end; run TLS inside them.
 func (n *Node) Accept(s Service, acceptor func(net.Conn)) { n.acceptors[s].Store(&acceptor) }
 
-// Dial opens a stream to a service on a NATed node.
+// Dial opens a stream to a service on another node.
 func (n *Node) Dial(ctx context.Context, to overlay.NodeID, service Service) (net.Conn, error) {
 	raw, _ := parseID(to)
 	var tried []*session

@@ -24,6 +24,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/immutable"
 	"github.com/heddle-net/heddle/overlay/plan"
+	"github.com/heddle-net/heddle/overlay/route"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -265,6 +266,8 @@ func (env *fakeEnv) Knows(overlay.NetworkID, overlay.NodeID) bool {
 	defer env.mu.Unlock()
 	return env.syncErr == nil
 }
+
+func (env *fakeEnv) PeerRoutes() map[overlay.NodeID]route.Use { return nil }
 
 func (env *fakeEnv) RoundTrip() time.Duration { return 0 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plan"
+	"github.com/heddle-net/heddle/overlay/route"
 )
 
 // ClusterStateSource provides the latest cluster state and signals when it changes.
@@ -76,6 +77,9 @@ type Peers interface {
 
 	// Suspended returns the unreachable nodes and the time at which each became so.
 	Suspended() map[overlay.NodeID]time.Time
+
+	// PeerRoutes returns the routes to other nodes that differ from the assumed ones.
+	PeerRoutes() map[overlay.NodeID]route.Use
 
 	// RoundTrip returns the longest round-trip time to any peer.
 	RoundTrip() time.Duration

@@ -38,10 +38,11 @@ func (st *state) updateNames(v plan.View) {
 			continue // these networks have no DNS server
 		}
 		input.Networks = append(input.Networks, zone.Network{
-			Network:  n.Network,
-			Claims:   n.Remote,
-			Services: n.Services,
-			Partial:  n.Partial,
+			Network:   n.Network,
+			Claims:    n.Remote,
+			Services:  n.Services,
+			Partial:   n.Partial,
+			Unreached: st.unreachedIn(n.Network),
 		})
 	}
 

@@ -1,18 +1,21 @@
 package agent
 
 import (
+	"maps"
 	"net/netip"
+	"time"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plan"
+	"github.com/heddle-net/heddle/overlay/route"
 )
 
 // Paths carries the WireGuard traffic that crosses NAT.
 type Paths interface {
 	// SetPeers sets the peers that need a path, and returns their endpoints on both devices. It keeps
-	// nodes, and does not block.
+	// nodes and routes, and does not block.
 	SetPeers(
-		peers []overlay.NodeID, nodes map[overlay.NodeID]overlay.NodeRecord,
+		peers []overlay.NodeID, nodes map[overlay.NodeID]overlay.NodeRecord, routes map[overlay.NodeID]route.Use,
 	) map[overlay.NodeID][2]netip.AddrPort
 }
 
@@ -21,5 +24,30 @@ func (st *state) natEndpoints(v plan.View) map[overlay.NodeID][2]netip.AddrPort 
 	if st.Paths == nil {
 		return nil
 	}
-	return st.Paths.SetPeers(v.NATPeers(), v.Nodes)
+	return st.Paths.SetPeers(v.NATPeers(), v.Nodes, v.Routes)
+}
+
+// unreachedIn returns the nodes that a network cannot reach, even if they respond to gossip.
+func (st *state) unreachedIn(n overlay.Network) (nodes map[overlay.NodeID]bool) {
+	if n.Driver != overlay.DriverOverlay || n.Encrypted || len(st.planner.routes) == 0 {
+		return nil
+	}
+
+	nodes = map[overlay.NodeID]bool{}
+	for id, use := range st.planner.routes {
+		if use.EncryptedOnly {
+			nodes[id] = true
+		}
+	}
+	return nodes
+}
+
+// suspendedIn returns the nodes whose backends are the last resort in a network.
+func (st *state) suspendedIn(n overlay.Network) map[overlay.NodeID]time.Time {
+	all := map[overlay.NodeID]time.Time{}
+	for id := range st.unreachedIn(n) {
+		all[id] = time.Time{}
+	}
+	maps.Copy(all, st.Peers.Suspended())
+	return all
 }

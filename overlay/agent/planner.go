@@ -11,6 +11,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/ports"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/plan"
+	"github.com/heddle-net/heddle/overlay/route"
 )
 
 // planner holds what the loop carries from one plan to the next.
@@ -18,6 +19,7 @@ type planner struct {
 	latest    planVersion
 	builder   plan.Planner
 	table     *zone.Table
+	routes    map[overlay.NodeID]route.Use // of the latest view
 	keys      conflicts.Keys
 	conflicts *conflicts.Report // found in the latest view
 	listening ports.Listening
@@ -81,8 +83,10 @@ func (st *state) view() plan.View {
 	cluster := st.Cluster.State()
 	oldConflicts := st.planner.conflicts
 	st.planner.conflicts = conflicts.NewReport(st.Self, cluster)
+	st.planner.routes = st.Peers.PeerRoutes()
 
 	view := plan.View{
+		Routes:       st.planner.routes,
 		Self:         st.Self,
 		DataPathPort: cluster.Params.DataPathPort,
 		Underlay:     st.Underlay,

@@ -98,7 +98,7 @@ func (st *state) findBackends(
 		input.Now = time.Time{}
 	}
 
-	found := n.services.next(records, st.Peers.Suspended())
+	found := n.services.next(records, st.suspendedIn(n.def))
 	n.services.scheduleSlowStart(st)
 	return found
 }

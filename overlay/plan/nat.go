@@ -1,24 +1,21 @@
 package plan
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// NATPeers returns the WireGuard peers that are reached through NAT, because they or this node are
-// behind it. They need an entry in Tunnels.Loopback.
+// NATPeers returns the WireGuard peers whose endpoints are found by probing. They need an entry in Tunnels.Loopback.
 func (v View) NATPeers() (peers []overlay.NodeID) {
-	selfNATed := v.Nodes[v.Self].NATed()
 	for _, n := range v.Networks {
 		if !n.Encrypted {
 			continue
 		}
 		for _, id := range n.Participants {
-			peer := v.Nodes[id]
-			crossesNAT := selfNATed || peer.NATed()
-			if id != v.Self && peer.WireGuard != nil && crossesNAT {
+			if id != v.Self && v.Nodes[id].WireGuard != nil && v.needsPath(id) {
 				peers = append(peers, id)
 			}
 		}
@@ -28,15 +25,20 @@ func (v View) NATPeers() (peers []overlay.NodeID) {
 	return slices.Compact(peers)
 }
 
+// needsPath reports whether a peer or this node is NATed, or the route between them is indirect.
+func (v View) needsPath(id overlay.NodeID) bool {
+	return v.Nodes[id].NATed() || v.Nodes[v.Self].NATed() || v.Routes[id].Indirect
+}
+
 // wgEndpoint returns the endpoint of a peer's device, and reports whether WireGuard may roam away
 // from it. WireGuard never gets an unproven address across NAT, because its handshakes would
 // interfere with hole punching.
 func (v View) wgEndpoint(id overlay.NodeID, device int) (at netip.AddrPort, roams bool) {
 	peer := v.Nodes[id]
-	if peer.NATed() || v.Nodes[v.Self].NATed() {
+	if v.needsPath(id) {
 		return v.Tunnels.Loopback[id][device], true
 	}
-	return netip.AddrPortFrom(peer.DataPath(), peer.WireGuard.Tunnels[device].Port), false
+	return netip.AddrPortFrom(cmp.Or(v.Routes[id].Tunnel, peer.DataPath()), peer.WireGuard.Tunnels[device].Port), false
 }
 
 // hasNATedNode reports whether this node or another participant of an encrypted network is behind NAT.

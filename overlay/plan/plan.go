@@ -9,6 +9,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/route"
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
@@ -22,6 +23,8 @@ type View struct {
 	// Nodes holds the node records, including this node's.
 	Nodes   map[overlay.NodeID]overlay.NodeRecord
 	Numbers map[overlay.NodeID]uint32 // nodes' numbers in the cluster
+	// Routes holds the routes to other nodes that differ from the assumed ones.
+	Routes map[overlay.NodeID]route.Use
 	// TransitSubnet holds the nodes' IPv4 transit addresses; unset is overlay.LegacyTransitSubnet.
 	TransitSubnet netip.Prefix
 	Tunnels       Tunnels

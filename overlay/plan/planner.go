@@ -94,6 +94,7 @@ func clusterView(v View) View {
 	v.Networks = nil
 	v.Local = nil
 	v.Listening = nil
+	v.Routes = nil
 	v.Tunnels = Tunnels{}
 	v.HostAddrs = nil
 	return v

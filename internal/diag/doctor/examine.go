@@ -66,7 +66,7 @@ type Membership struct {
 	Gossip       *gossip.Node
 	Relays       []relay.Status
 	Paths        []overlay.PeerStatus
-	DialNATed    rpc.RelayDialer
+	Dial         rpc.Dialer
 	Credentials  *pki.Credentials
 	DataPath     netip.Addr // this node's data-path address
 	Ports        Ports

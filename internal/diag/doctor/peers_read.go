@@ -136,7 +136,7 @@ func (m *Membership) readPeer(
 
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		greeting, err := m.DialNATed.Greet(ctx, m.Credentials, id, record.Control)
+		greeting, err := m.Dial.Greet(ctx, m.Credentials, id, record.Control)
 		p.ControlErr, p.ClockAhead = causeOf(err), greeting.Ahead
 	})
 	if !node.NATed() {

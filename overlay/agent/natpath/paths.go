@@ -1,7 +1,7 @@
 //go:build linux
 
-// Package natpath carries WireGuard traffic between two nodes if either is behind NAT. The rules are
-// in overlay/plan/punch; this package owns the sockets.
+// Package natpath carries WireGuard traffic between two nodes if either is NATed, or their route is
+// indirect. The rules are in overlay/plan/punch; this package owns the sockets.
 //
 // WireGuard itself is unchanged, so the kernel and wireguard-go work alike. A relayed peer's endpoint
 // is a loopback socket that passes packets to and from the relay. A raw socket sends probes from the
@@ -23,10 +23,12 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/agent/inband"
 	"github.com/heddle-net/heddle/overlay/plan/punch"
+	"github.com/heddle-net/heddle/overlay/route"
 )
 
-// Config holds the dependencies of Paths. All fields are required.
+// Config holds the dependencies of Paths. All fields but Inband are required.
 type Config struct {
 	Self  overlay.NodeID
 	Key   ed25519.PrivateKey
@@ -42,6 +44,9 @@ type Config struct {
 	// RelayPacket and RelayMessage send through the relay. They must neither block nor keep b.
 	RelayPacket  func(to overlay.NodeID, device int, b []byte)
 	RelayMessage func(to overlay.NodeID, b []byte)
+
+	// Inband is run for as long as there are peers.
+	Inband func(context.Context, inband.Tunnels)
 }
 
 // Paths owns this node's paths to its WireGuard peers. It is safe for concurrent use. It has no
@@ -57,6 +62,7 @@ type Paths struct {
 
 	mu         sync.Mutex
 	nodes      map[overlay.NodeID]overlay.NodeRecord
+	routes     map[overlay.NodeID]route.Use
 	keys       map[overlay.NodeID]punch.Key
 	localAddrs []netip.Addr
 	discovery  [2]*punch.Discovery // nil unless this node is NATed and has peers
@@ -72,6 +78,7 @@ type peer struct {
 	id        overlay.NodeID
 	innerAddr netip.Addr
 	links     [2]*link
+	isDirect  atomic.Bool // the path in use is direct and responds
 }
 
 // New returns Paths without peers. The caller must call Close.
@@ -82,9 +89,9 @@ func New(c Config) *Paths {
 }
 
 // SetPeers sets the WireGuard peers that need a path, and returns the loopback endpoint of each on
-// both devices. It keeps nodes, which must include this node's record.
+// both devices. It keeps routes and nodes, which must include this node's record.
 func (p *Paths) SetPeers(
-	ids []overlay.NodeID, nodes map[overlay.NodeID]overlay.NodeRecord,
+	ids []overlay.NodeID, nodes map[overlay.NodeID]overlay.NodeRecord, routes map[overlay.NodeID]route.Use,
 ) map[overlay.NodeID][2]netip.AddrPort {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -112,7 +119,7 @@ func (p *Paths) SetPeers(
 		endpoints[id] = [2]netip.AddrPort{remote.links[0].addr, remote.links[1].addr}
 	}
 
-	p.nodes = nodes
+	p.nodes, p.routes = nodes, routes
 	p.replacePeers(peers)
 	return endpoints
 }
@@ -133,6 +140,9 @@ func (p *Paths) replacePeers(peers map[overlay.NodeID]*peer) {
 		p.stopLoops = cancel
 		p.tasks.Go(func() { p.probe(ctx) })
 		p.tasks.Go(func() { p.followEndpoints(ctx) })
+		if p.cfg.Inband != nil {
+			p.tasks.Go(func() { p.cfg.Inband(ctx, p) })
+		}
 	case len(peers) == 0 && p.stopLoops != nil:
 		p.stopLoops()
 		p.stopLoops = nil
@@ -167,7 +177,7 @@ func (p *Paths) Close() {
 	p.tasks.Wait()
 }
 
-// Describe sets the Path of each peer that has one.
+// Describe replaces the Path of each peer that has a link with what its probes show.
 func (p *Paths) Describe(peers []overlay.PeerStatus) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -180,11 +190,38 @@ func (p *Paths) Describe(peers []overlay.PeerStatus) {
 		}
 
 		status := remote.links[p.deviceInUse(remote.id)].path.Status(now)
-		if p.rawErr != nil && status.Kind == overlay.PathRelayed {
+		known := peers[i].Path
+		status.EncryptedOnly = known.EncryptedOnly
+		routeExplains := known.Kind == status.Kind && known.Reason != route.ReasonNAT && known.Loss < 1 &&
+			(status.Kind == overlay.PathRelayed || status.Loss < 1 && status.Addr.Addr() == known.Addr.Addr())
+		switch {
+		case routeExplains:
+			status.Reason = known.Reason
+		case p.rawErr != nil && status.Kind == overlay.PathRelayed:
 			status.Reason = p.rawErr.Error()
 		}
 		peers[i].Path = status
 	}
+}
+
+// Inner implements inband.Tunnels.
+func (p *Paths) Inner() (self netip.Addr, peers map[overlay.NodeID]netip.Addr) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	peers = map[overlay.NodeID]netip.Addr{}
+	for id, remote := range *p.peers.Load() {
+		if p.nodes[id].Hello.Level() >= overlay.RoutesLevel {
+			peers[id] = remote.innerAddr
+		}
+	}
+	return overlay.InnerAddr(p.cfg.State().Cluster, p.cfg.Self), peers
+}
+
+// IsDirect implements inband.Tunnels.
+func (p *Paths) IsDirect(id overlay.NodeID) bool {
+	remote := (*p.peers.Load())[id]
+	return remote != nil && remote.isDirect.Load()
 }
 
 // deviceInUse returns the device that carries the traffic to a peer. The caller must hold mu.

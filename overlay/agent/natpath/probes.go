@@ -107,9 +107,12 @@ func (p *Paths) tick(now time.Time, device int) {
 	punching := false
 	for id, remote := range *p.peers.Load() {
 		l := remote.links[device]
-		l.path.Configure(now, local, advertisedAddr(p.nodes[id], device))
+		l.path.Configure(now, local, p.knownAddr(id, device))
 		p.send(id, device, l.path.Tick(now))
 		p.notePath(now, id, device, l)
+		if device == p.deviceInUse(id) {
+			remote.isDirect.Store(l.path.Responds(now))
+		}
 		punching = punching || l.path.Punching(now)
 	}
 
@@ -119,19 +122,25 @@ func (p *Paths) tick(now time.Time, device int) {
 	}
 }
 
-// advertisedAddr returns the address of a node's device, or the zero value if the node is NATed.
-func advertisedAddr(r overlay.NodeRecord, device int) netip.AddrPort {
-	if r.NATed() || r.WireGuard == nil || !r.DataPath().IsValid() {
+// knownAddr returns the address of a node's device, or the zero value if only hole punching can find
+// it. The caller must hold mu.
+func (p *Paths) knownAddr(id overlay.NodeID, device int) netip.AddrPort {
+	r := p.nodes[id]
+	addr := r.DataPath()
+	if use, hasRoute := p.routes[id]; hasRoute || r.NATed() {
+		addr = use.Tunnel
+	}
+	if r.WireGuard == nil || !addr.IsValid() {
 		return netip.AddrPort{}
 	}
-	return netip.AddrPortFrom(r.DataPath(), r.WireGuard.Tunnels[device].Port)
+	return netip.AddrPortFrom(addr, r.WireGuard.Tunnels[device].Port)
 }
 
 // candidates returns the addresses of a local device, and starts discovery if this node is NATed.
 // The caller must hold mu.
 func (p *Paths) candidates(now time.Time, device int) punch.Candidates {
 	self := p.nodes[p.cfg.Self]
-	candidates := punch.Candidates{NAT: punch.NoNAT, Outside: advertisedAddr(self, device)}
+	candidates := punch.Candidates{NAT: punch.NoNAT, Outside: p.knownAddr(p.cfg.Self, device)}
 	if self.NATed() {
 		if p.discovery[device] == nil {
 			p.discovery[device] = punch.NewDiscovery(now, randomSeed())
@@ -150,7 +159,7 @@ func (p *Paths) candidates(now time.Time, device int) punch.Candidates {
 func (p *Paths) reflectors() (all []punch.Reflector) {
 	for _, id := range p.relays {
 		for device := range p.cfg.Ports {
-			if addr := advertisedAddr(p.nodes[id], device); addr.IsValid() {
+			if addr := p.knownAddr(id, device); addr.IsValid() {
 				all = append(all, punch.Reflector{Node: id, Addr: addr})
 			}
 		}

@@ -143,7 +143,7 @@ func (c *Client) workloadAddrs(z *Zone, name string) (ips []netip.Addr, known bo
 	for r := range z.recordsNamed(name) {
 		known = true
 		rank := engineRank(overlay.SplitHealth(r.Health))
-		if c.table.suspended[r.Owner] {
+		if c.IsLastResort(z, r) {
 			rank = max(rank, rankSuspended)
 		}
 		if c.table.excluded[r.Owner] {

@@ -31,8 +31,10 @@ func (z *Zone) HasProxy() bool {
 	return slices.ContainsFunc(z.local, isLocalProxy) || slices.ContainsFunc(z.claims, isRemoteProxy)
 }
 
-// IsLastResort reports whether a workload should be used only if there is no other.
-func (c *Client) IsLastResort(r *overlay.Record) bool { return c.table.suspended[r.Owner] }
+// IsLastResort reports whether a workload in z should be used only if there is no other.
+func (c *Client) IsLastResort(z *Zone, r *overlay.Record) bool {
+	return c.table.suspended[r.Owner] || z.unreached[r.Owner]
+}
 
 // HealthyRecords returns the workloads in z that may receive new connections.
 func (c *Client) HealthyRecords(z *Zone) (all []*overlay.Record) {

@@ -40,6 +40,8 @@ type Network struct {
 	Claims   []*overlay.Claim
 	Services []*services.Service // with their backends
 	Partial  bool                // records of other nodes may still be missing
+	// Unreached holds the nodes that count as suspended in this network only.
+	Unreached map[overlay.NodeID]bool
 }
 
 // Endpoint is a local endpoint.

@@ -13,9 +13,10 @@ import (
 // Zone holds the DNS data of one network.
 type Zone struct {
 	overlay.Network
-	Partial bool
-	claims  []*overlay.Claim
-	local   []*Endpoint
+	Partial   bool
+	claims    []*overlay.Claim
+	local     []*Endpoint
+	unreached map[overlay.NodeID]bool
 
 	services       []*services.Service
 	serviceByName  map[string]int // indexes into services, by lower-case name
@@ -35,6 +36,7 @@ func (z *Zone) next(self overlay.NodeID, n Network, local []*Endpoint) *Zone {
 		Network:        n.Network,
 		Partial:        n.Partial,
 		claims:         n.Claims,
+		unreached:      n.Unreached,
 		local:          local,
 		services:       n.Services,
 		serviceByName:  z.serviceByName,

@@ -100,6 +100,11 @@ func (p *Path) silentFor(now time.Time, d time.Duration) bool {
 	return p.direct.IsValid() && now.Sub(p.heard) > d+p.probes.rtt
 }
 
+// Responds reports whether the path is direct, and its probes are not overdue.
+func (p *Path) Responds(now time.Time) bool {
+	return p.direct.IsValid() && !p.silentFor(now, overdueAfter)
+}
+
 // Punching reports whether hole punching is in progress and no direct path works yet.
 func (p *Path) Punching(now time.Time) bool {
 	isAttempting := p.attempt.running && !p.direct.IsValid()

@@ -75,7 +75,7 @@ func sources(proxy *zone.Client) (all []source, problems []string) {
 				name:       r.Workload,
 				labels:     r.Labels,
 				servers:    r.IPs[:1],
-				lastResort: proxy.IsLastResort(r),
+				lastResort: proxy.IsLastResort(z, r),
 			})
 		}
 	}
