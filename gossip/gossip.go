@@ -7,8 +7,8 @@
 // would save the sender about 10 ms, but the owner could then no longer confirm by itself that
 // every node has acknowledged the change.
 //
-// memberlist's view is only a hint. Addresses come only from signed node records, and nothing is
-// trusted without a valid signature.
+// memberlist's view is only a hint. An address comes from a signed node record, or has been proven by
+// a TLS handshake (see package route), and nothing is trusted without a valid signature.
 package gossip
 
 import (
