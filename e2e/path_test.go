@@ -58,8 +58,8 @@ func TestLongRoundTrip(t *testing.T) {
 	}
 }
 
-// While two nodes cannot reach each other, the backends on one leave the other's rotation.
-// Doctor names the two nodes.
+// While two nodes cannot reach each other, an encrypted network works through a third. In an
+// unencrypted one, the backends on one node leave the other's rotation. All diagnostics agree.
 func TestOnePairIsPartitioned(t *testing.T) {
 	t.Parallel()
 	env := startCluster(t, cluster.Config{Managers: 1, Workers: 2})
@@ -80,19 +80,71 @@ func TestOnePairIsPartitioned(t *testing.T) {
 			return nil
 		})
 	}
+	sealed := env.createNetwork(a, "--encrypted")
+	env.attach(a, "vault", sealed)
+	env.serveIn(a, "vault")
+	env.attach(b, "safe", sealed)
 	awaitBackends("far", "near")
+	env.awaitServed(b, "safe", "vault")
+
 	if err := env.Partition([]*lab.Host{a}, []*lab.Host{b}); err != nil {
 		t.Fatal(err)
 	}
 	awaitBackends("near")
-	f := env.awaitFinding(b, "peers", "problem", "between n2 and n1")
-	if strings.Contains(f.Mend, "node rm") {
-		t.Errorf("doctor suggests %q", f.Mend)
+	env.awaitServed(b, "safe", "vault")
+	env.attach(a, "late", sealed)
+	env.serveIn(a, "late")
+	env.awaitServed(b, "safe", "late")
+
+	const relayed = "relayed through n3"
+	const paths = "{{range .Peers}}{{.Name}} {{.State}} {{.Path.Kind}} {{.Path.Relay}},{{end}}"
+	env.waitForOutput(a, []string{"status", "--format", paths}, "n2 alive relayed n3,n3 alive  ,")
+	env.waitForOutput(b, []string{"status", "--format", paths}, "n1 alive relayed n3,n3 alive  ,")
+	env.waitForOutput(b, []string{"trace", "safe", "vault"}, "path     "+relayed)
+	pair := "no direct path between n2 and n1: " + relayed
+	env.awaitFinding(b, "peers", "problem", pair)
+	findings := slices.DeleteFunc(env.doctor(b).Findings, func(f cluster.Finding) bool {
+		return f.Verdict == "ok" || !strings.Contains(f.Found, "n1")
+	})
+	if len(findings) != 1 {
+		t.Fatalf("doctor has %d findings about n1, want 1: %+v", len(findings), findings)
 	}
+	trace, err := env.Do(t.Context(), b, "trace", "client", "far")
+	if err == nil {
+		t.Errorf("the trace in the unencrypted network found no fault:\n%s", trace)
+	}
+	for _, want := range []string{pair, network, "--encrypted"} {
+		if !strings.Contains(findings[0].Found, want) || !strings.Contains(trace, want) {
+			t.Errorf("doctor or trace lacks %q:\n%s\n%s", want, findings[0].Found, trace)
+		}
+	}
+
+	env.restartDaemon(b)
+	env.attach(a, "later", sealed)
+	env.serveIn(a, "later")
+	env.awaitServed(b, "safe", "later")
+	awaitBackends("near")
+
 	if err := env.EndPartitions(); err != nil {
 		t.Fatal(err)
 	}
+	env.waitForOutput(a, []string{"status", "--format", paths}, "n2 alive  ,n3 alive  ,")
+	env.waitForOutput(b, []string{"status", "--format", paths}, "n1 alive  ,n3 alive  ,")
 	awaitBackends("far", "near")
+	env.awaitServed(b, "safe", "vault")
+	env.awaitFinding(b, "peers", "ok", "reachable: n1, n3")
+}
+
+// awaitServed waits until a workload on h gets the page of another, which serveIn serves, by name.
+func (env testEnv) awaitServed(h *lab.Host, client, server string) {
+	env.t.Helper()
+	env.waitFor(slowTimeout, client+" reaches "+server, func(context.Context) error {
+		out, err := env.httpGet(h, client, server)
+		if err == nil && !strings.HasPrefix(out, "from "+server+",") {
+			err = fmt.Errorf("got %q", out)
+		}
+		return err
+	})
 }
 
 // TCP works in every kind of network and both address families if the underlay's MTU is small,
