@@ -50,7 +50,7 @@ func pathMTUs(c Cluster) (out findings) {
 	const name = "path MTU"
 	var fullSize []string
 	for _, p := range c.Peers {
-		addrUnused := p.Path.Kind == overlay.PathRelayed || p.usesFallback()
+		addrUnused := p.Path.EncryptedOnly && (p.Path.Kind == overlay.PathRelayed || p.allPortsBlocked())
 		if p.unreachable() || p.LinkMTU == 0 || addrUnused {
 			continue
 		}

@@ -32,16 +32,31 @@ func paths(c Cluster) (out findings) {
 	return out
 }
 
-// isIndirect reports whether gossip does not use the peer's address.
+// isIndirect reports whether some traffic cannot use the peer's address.
 func (p Peer) isIndirect() bool { return p.Path.Kind == overlay.PathRelayed || p.Path.EncryptedOnly }
 
 // usesFallback reports whether the peer responds on an indirect path, although the two nodes should
 // have a direct one.
 func (p Peer) usesFallback() bool {
-	if p.ControlErr != "" || !p.isIndirect() {
+	switch {
+	case p.ControlErr != "" || !p.isIndirect():
+		return false
+	case p.allPortsBlocked():
+		return true
+	case p.EitherNATed:
 		return false
 	}
-	return !p.EitherNATed || p.allPortsBlocked()
+	return p.Path.Kind == overlay.PathRelayed || len(p.brokenNetworks()) > 0
+}
+
+// brokenNetworks returns the names of the shared networks that the path does not carry.
+func (p Peer) brokenNetworks() (names []string) {
+	for _, n := range p.Networks {
+		if p.Path.EncryptedOnly && !n.Encrypted {
+			names = append(names, n.Name)
+		}
+	}
+	return names
 }
 
 // allPortsBlocked reports whether no port responds at the address of a peer with an indirect path.
@@ -63,22 +78,17 @@ func (c Cluster) fallback(p Peer) findings {
 		found += "; both are managers, and Raft does not use relays"
 	}
 
-	var unencrypted []string
-	for _, n := range p.Networks {
-		if !n.Encrypted {
-			unencrypted = append(unencrypted, n.Name)
-		}
-	}
-	if len(unencrypted) == 0 || !p.Path.EncryptedOnly {
+	broken := p.brokenNetworks()
+	if len(broken) == 0 {
 		return finding("peers", overlay.Warning, FallbackFix(p.Name), "%s", found)
 	}
-	return finding("peers", overlay.Problem, FallbackFix(p.Name), "%s; %s", found, DescribeUnencrypted(unencrypted...))
+	return finding("peers", overlay.Problem, FallbackFix(p.Name), "%s; %s", found, DescribeUnencrypted(broken...))
 }
 
 // DescribeFallback describes a pair of nodes that has an indirect path.
 func DescribeFallback(self, peer string, path overlay.PeerPath) string {
 	if path.Kind == overlay.PathDirect {
-		return fmt.Sprintf("the path between %s and %s is limited to WireGuard: %s", self, peer, terms.PathOf(path))
+		return fmt.Sprintf("the path between %s and %s does not carry VXLAN: %s", self, peer, terms.PathOf(path))
 	}
 	return fmt.Sprintf("no direct path between %s and %s: %s", self, peer, terms.PathOf(path))
 }

@@ -51,6 +51,10 @@ func TestIndirectPairFindings(t *testing.T) {
 			blockAll(p)
 			p.Networks = append(p.Networks, SharedNetwork{Name: "plain"})
 		}, []string{"problem peers|unencrypted networks (plain) do not work between them: repair the path, or"}},
+		{"direct, but not for VXLAN", func(_ *Cluster, p *Peer) { p.Path.Kind, p.VXLAN = overlay.PathDirect, nil }, nil},
+		{"direct, but not for an unencrypted network", func(_ *Cluster, p *Peer) {
+			p.Path.Kind, p.VXLAN, p.Networks = overlay.PathDirect, &DataPathProbe{}, []SharedNetwork{{Name: "plain"}}
+		}, []string{"problem peers|the path between n1 and n2 does not carry VXLAN"}},
 		{"two managers", func(c *Cluster, p *Peer) {
 			blockAll(p)
 			c.Managers = []string{"n1", "n2", "n3"}
