@@ -57,7 +57,10 @@ func (env testEnv) checkPairSurvivesCut(cut *lab.Host) {
 	env.waitForOutput(b, states, "n1 dead,")
 
 	// A record with these labels does not fit in a packet, so it needs a stream.
-	large := []string{"--label", "a=" + strings.Repeat("x", 500), "--label", "b=" + strings.Repeat("y", 500)}
+	var large []string
+	for _, key := range []string{"a", "b", "c", "d", "e"} {
+		large = append(large, "--label", key+"="+strings.Repeat("x", 250))
+	}
 	for h, peer := range map[*lab.Host]*lab.Host{a: b, b: a} {
 		if got := env.heddle(h, states...); !strings.Contains(got, peer.Name()+" alive,") {
 			t.Errorf("the peers of %s are %s", h.Name(), got)
@@ -72,5 +75,5 @@ func (env testEnv) checkPairSurvivesCut(cut *lab.Host) {
 		env.waitForPath(h, peer, "direct")
 	}
 	env.waitForOutput(a, []string{"trace", "small-n2", "large-n3"}, "path     direct to ")
-	env.waitForDiagnosis(a, "-v", "reachable: n3", "n3: direct to ")
+	env.waitForDiagnosis(a, "-v", "control port: reachable on n3", "n3: direct to ")
 }

@@ -133,6 +133,13 @@ func TestOnePairIsPartitioned(t *testing.T) {
 	awaitBackends("far", "near")
 	env.awaitServed(b, "safe", "vault")
 	env.awaitFinding(b, "peers", "ok", "reachable: n1, n3")
+
+	// If only one port is blocked, doctor names it, and VXLAN stays in use.
+	env.must(env.ClosePort(5378, []*lab.Host{b}, []*lab.Host{a}))
+	env.waitForPath(b, a, "direct "+a.Addr().String()) // gossip has moved into WireGuard
+	env.awaitFinding(b, "port 5378/udp", "problem", "cannot reach n1")
+	awaitBackends("far", "near")
+	env.must(env.EndPartitions())
 }
 
 // awaitServed waits until a workload on h gets the page of another, which serveIn serves, by name.
