@@ -56,7 +56,7 @@ func (uk *unlockKeys) ChangeUnlockKey(ctx context.Context, r calls.LockRequest) 
 // awaitDisks waits for the managers to apply the current unlock key to their disks. It returns the
 // names of those that have not confirmed it in time.
 func (uk *unlockKeys) awaitDisks(ctx context.Context) (behind []string) {
-	ctx, cancel := context.WithTimeout(ctx, diskLockTimeout)
+	ctx, cancel := context.WithTimeout(ctx, uk.forNodes(diskLockTimeout))
 	defer cancel()
 
 	view := uk.state.View()

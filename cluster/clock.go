@@ -52,7 +52,7 @@ func (c *clockMonitor) clockOffsets(ctx context.Context, managers []overlay.Node
 			continue
 		}
 		wg.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
+			ctx, cancel := context.WithTimeout(ctx, c.forNodes(nodeTimeout))
 			defer cancel()
 			greeting, err := rpc.Greet(ctx, c.Credentials, manager.ID, addr)
 			if err != nil {

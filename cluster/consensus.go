@@ -28,6 +28,11 @@ type consensus struct {
 	commit func(ctx context.Context, entry []byte) (any, error) // commits through Raft; returns an outcome
 }
 
+// forNodes extends a timeout for requests to other nodes by their round trips.
+func (c *consensus) forNodes(timeout time.Duration) time.Duration {
+	return c.Latency.Extend(timeout, rpc.NodeTrips)
+}
+
 // stateMachine adapts state.State to raftnode.State.
 type stateMachine struct{ *state.State }
 

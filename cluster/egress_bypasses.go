@@ -31,7 +31,7 @@ func (es *egressIPs) bypassing(ctx context.Context, e overlay.EgressIP) (workloa
 		}
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, bypassTimeout)
+	ctx, cancel := context.WithTimeout(ctx, es.forNodes(bypassTimeout))
 	defer cancel()
 
 	var g errgroup.Group
@@ -62,7 +62,7 @@ func (es *egressIPs) bypassing(ctx context.Context, e overlay.EgressIP) (workloa
 
 // settledBypassing is like bypassing, but waits up to settleTimeout for the list to become empty.
 func (es *egressIPs) settledBypassing(ctx context.Context, e overlay.EgressIP) []string {
-	deadline := time.Now().Add(settleTimeout)
+	deadline := time.Now().Add(es.forNodes(settleTimeout))
 	for {
 		workloads := es.bypassing(ctx, e)
 		if len(workloads) == 0 || time.Now().After(deadline) {

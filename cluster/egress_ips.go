@@ -109,7 +109,7 @@ func (es *egressIPs) problem(
 // CreateEgressIP creates an egress IP, and then the floating IPs that it lacks. In that order, the
 // workloads' traffic is dropped until there is a gateway.
 func (es *egressIPs) CreateEgressIP(ctx context.Context, r overlay.EgressIPRequest) (overlay.EgressIPRow, error) {
-	deadline := time.Now().Add(activeNodeTimeout)
+	deadline := time.Now().Add(es.forNodes(activeNodeTimeout))
 	e, err := es.resolve(ctx, r)
 	if err != nil {
 		return overlay.EgressIPRow{}, err
@@ -175,7 +175,7 @@ func (es *egressIPs) createFloatingIPs(
 		created = append(created, floating)
 	}
 
-	deadline := time.Now().Add(activeNodeTimeout)
+	deadline := time.Now().Add(es.forNodes(activeNodeTimeout))
 	for _, floating := range created {
 		if _, err := es.floating.awaitActiveNode(ctx, floating, deadline); err != nil {
 			return created, err

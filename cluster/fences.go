@@ -73,7 +73,7 @@ func (fs *fences) removalApplied(ctx context.Context, fence state.Fence, applied
 	var mu sync.Mutex
 	for _, id := range pending {
 		g.Go(func() error {
-			ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
+			ctx, cancel := context.WithTimeout(ctx, fs.forNodes(nodeTimeout))
 			defer cancel()
 			if err := fs.nodeClient.Of(id).AwaitRemoval(ctx, fence.Node); err != nil {
 				return err

@@ -51,7 +51,7 @@ const activeNodeTimeout = 2 * time.Second
 // CreateAddress creates a floating IP. If another machine already uses the address, it is removed
 // again, because a node would otherwise take it over when that machine restarts.
 func (fs *floatingIPs) CreateAddress(ctx context.Context, f overlay.FloatingAddress) (overlay.FloatingRow, error) {
-	deadline := time.Now().Add(activeNodeTimeout)
+	deadline := time.Now().Add(fs.forNodes(activeNodeTimeout))
 	if err := fs.addAddress(ctx, f); err != nil {
 		return overlay.FloatingRow{}, err
 	}

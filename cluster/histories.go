@@ -114,7 +114,7 @@ func (h *histories) fetchDigests(
 			continue
 		}
 		wg.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
+			ctx, cancel := context.WithTimeout(ctx, h.forNodes(nodeTimeout))
 			defer cancel()
 			history, err := h.nodeClient.History(ctx, manager.ID, entry)
 			if err != nil {
@@ -160,7 +160,7 @@ func (h *histories) CheckHistory(ctx context.Context, node overlay.NodeID, their
 	own := h.History(theirs.Entry)
 	isSoleManager := len(v.Managers()) == 1
 	if isSoleManager && own.Entry < theirs.Entry { // the log may not be fully applied yet
-		ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
+		ctx, cancel := context.WithTimeout(ctx, h.forNodes(nodeTimeout))
 		defer cancel()
 		if err := h.AwaitLeadership(ctx); err != nil {
 			return err

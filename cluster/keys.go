@@ -222,7 +222,7 @@ func (ks *keys) hasKeys(ctx context.Context, id overlay.NodeID, revision uint64,
 		return waited > unconfirmedKeyDelay
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, ks.forNodes(nodeTimeout))
 	defer cancel()
 	err := ks.nodeClient.Of(id).ConfirmKeys(ctx, revision)
 	return err == nil || errors.Is(err, syscall.ECONNREFUSED) // its daemon is not running

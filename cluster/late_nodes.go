@@ -23,7 +23,7 @@ func (h *histories) mergeLateNode(ctx context.Context, node overlay.NodeID, node
 		return
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, mergeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, h.Latency.Extend(mergeTimeout, 2*rpc.NodeTrips))
 	defer cancel()
 	revision, err := h.forwardToLeader(ctx, node, end)
 	if err != nil {

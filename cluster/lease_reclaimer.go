@@ -135,7 +135,7 @@ func (lr *leaseReclaimer) reclaimFrom(ctx context.Context, id overlay.NodeID, re
 	ls := lr.leases
 	name := ls.state.View().Nodes[id].Name
 
-	nodeCtx, cancel := context.WithTimeout(ctx, nodeTimeout)
+	nodeCtx, cancel := context.WithTimeout(ctx, ls.forNodes(nodeTimeout))
 	defer cancel()
 	reply, err := ls.nodeClient.Of(id).Release(nodeCtx, request)
 	if err == nil && reply.Release != nil {

@@ -94,7 +94,7 @@ const (
 // awaitRecords waits briefly for the node records that gossip has not delivered yet, as happens
 // right after this manager has started or a node has joined.
 func (c *consensus) awaitRecords(ctx context.Context, nodes []overlay.Node) {
-	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.forNodes(recordTimeout))
 	defer cancel()
 
 	for slices.ContainsFunc(nodes, c.lacksRecord) {

@@ -36,7 +36,7 @@ type Observer interface {
 	Refresh(ctx context.Context, nodes []overlay.NodeID) error
 }
 
-// Config configures a Manager. All fields except Lock and Relay are required.
+// Config configures a Manager. All fields except Lock, Dial and Latency are required.
 type Config struct {
 	Self        overlay.NodeID
 	Dir         string         // for the Raft log and snapshots
@@ -45,6 +45,7 @@ type Config struct {
 	Port        *control.Port
 	Client      *rpc.Client // this node's client, for requests to the leader
 	Dial        rpc.Dialer
+	Latency     rpc.Latency
 	Observer    Observer
 	LocalNode   rpc.NodeBackend // this node
 	Hello       overlay.Hello
@@ -113,6 +114,7 @@ func open(c Config, adapt func(*state.State) raftnode.State) (*Manager, error) {
 func newManager(c *consensus, raft *raftnode.Node) *Manager {
 	nodeClient := rpc.NewNodeClient(c.Credentials, c.LocalNode, c.address)
 	nodeClient.Dial = c.Dial
+	nodeClient.Latency = c.Latency
 
 	m := &Manager{
 		consensus:   c,
@@ -174,6 +176,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		Backend:     m,
 		Address:     m.address,
 		Dial:        m.Dial,
+		Latency:     m.Latency,
 	})
 	defer handler.Close()
 	defer m.nodeClient.Close()
@@ -186,6 +189,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	g.Go(func() error { return m.announceReady(groupCtx) })
 	g.Go(func() error { return m.runLeaderTasks(groupCtx) })
 	g.Go(func() error { return m.watchDivergence(groupCtx) })
+	g.Go(func() error { return m.followElectionTimeout(groupCtx) })
 	err := g.Wait()
 
 	stopRaft() // last, so that leadership is transferred with no requests in flight
@@ -195,9 +199,9 @@ func (m *Manager) Run(ctx context.Context) error {
 // ServeWorker serves a worker's API on l until ctx is done or a manager takes over the listener.
 func ServeWorker(
 	ctx context.Context, l net.Listener, cred *pki.Credentials, hello overlay.Hello,
-	localNode rpc.NodeBackend, log *slog.Logger,
+	localNode rpc.NodeBackend, latency rpc.Latency, log *slog.Logger,
 ) error {
-	handler := rpc.NewHandler(rpc.HandlerConfig{Credentials: cred, Hello: hello, LocalNode: localNode})
+	handler := rpc.NewHandler(rpc.HandlerConfig{Credentials: cred, Hello: hello, LocalNode: localNode, Latency: latency})
 	defer handler.Close()
 	return rpc.Serve(ctx, l, handler, log)
 }

@@ -261,7 +261,7 @@ func (h *host) runWorker() {
 		h.stopRole()
 	}
 	l := h.port.Listener(pki.ALPNAPI)
-	h.runRole(func(ctx context.Context) { _ = ServeWorker(ctx, l, h.cred, hello, h.node, logger()) })
+	h.runRole(func(ctx context.Context) { _ = ServeWorker(ctx, l, h.cred, hello, h.node, nil, logger()) })
 }
 
 var params = overlay.Params{

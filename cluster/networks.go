@@ -238,6 +238,7 @@ func (ns *networks) UpdateCluster(ctx context.Context, u overlay.ClusterUpdate) 
 		RotateCA:        u.RotateCA,
 		TransitSubnet:   u.TransitSubnet,
 		ReadOnlyWorkers: u.ReadOnlyWorkers,
+		ElectionTimeout: u.ElectionTimeout,
 	})
 	return result.Params, err
 }
@@ -271,7 +272,7 @@ func (ns *networks) RemoveNetwork(ctx context.Context, ref string) error {
 func (ns *networks) checkUnused(ctx context.Context, n overlay.Network) error {
 	v := ns.state.View()
 	participants := slices.Collect(maps.Keys(v.Leases(n.ID)))
-	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, ns.Latency.Extend(nodeTimeout, 2*rpc.NodeTrips))
 	defer cancel()
 	if err := ns.Observer.Refresh(ctx, participants); err != nil {
 		return overlay.Errorf(overlay.InUse,

@@ -70,7 +70,7 @@ type stateCollector struct {
 
 // collect fetches the report of one node, if it responds.
 func (c *stateCollector) collect(ctx context.Context, node overlay.NodeID) {
-	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.client.Latency.Extend(nodeTimeout, rpc.NodeTrips))
 	defer cancel()
 	report, err := c.client.Held(ctx, node, c.since)
 	if err != nil {

@@ -89,7 +89,7 @@ func (ss *services) rowWithPortConflicts(
 func (ss *services) portConflicts(
 	ctx context.Context, ports []overlay.Publish, backends []overlay.BackendRow,
 ) (conflicts []overlay.KeptPort) {
-	ctx, cancel := context.WithTimeout(ctx, portCheckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, ss.forNodes(portCheckTimeout))
 	defer cancel()
 
 	var g errgroup.Group

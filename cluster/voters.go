@@ -9,6 +9,7 @@ import (
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/internal/failpoint"
+	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -52,6 +53,24 @@ func (vs *voters) AwaitLeadership(ctx context.Context) error {
 		case <-changed:
 		case <-ctx.Done():
 			return overlay.Errorf(overlay.Unavailable, "this manager is not the leader yet: %w", context.Cause(ctx))
+		}
+	}
+}
+
+// followElectionTimeout passes the cluster's election timeout to Raft until ctx is done.
+func (vs *voters) followElectionTimeout(ctx context.Context) error {
+	var pace wake.Pace
+	for {
+		pace.Wait(ctx)
+		v := vs.state.View()
+		if err := vs.raft.SetElectionTimeout(v.Params.ElectionTimeout, v.Revision); err != nil {
+			vs.Log.Warn("after a restart, this manager will use the previous election timeout until there is a leader", "err", err)
+		}
+
+		select {
+		case <-vs.state.Changed(v.Revision):
+		case <-ctx.Done():
+			return nil
 		}
 	}
 }

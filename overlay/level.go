@@ -65,6 +65,8 @@ const (
 	// RoutesLevel added routes that two nodes choose together. It applies to each pair of nodes that
 	// supports it, whatever the cluster's level is.
 	RoutesLevel = 11
+
+	ElectionTimeoutLevel = 11 // [Params].ElectionTimeout
 )
 
 // baseLevel is the feature level that every build supports.

@@ -3,6 +3,7 @@ package overlay
 import (
 	"crypto/ed25519"
 	"net/netip"
+	"time"
 )
 
 // Role is a node's role in the cluster. Managers replicate the cluster state, and workers receive it.
@@ -145,4 +146,8 @@ type Params struct {
 
 	// ReadOnlyWorkers reserves all changes to networks and services for managers. Level 10.
 	ReadOnlyWorkers bool `json:"readOnlyWorkers,omitempty"`
+
+	// ElectionTimeout is how long the managers wait for their leader, and the leader for a quorum. Zero
+	// means DefaultElectionTimeout. Level 11.
+	ElectionTimeout time.Duration `json:"electionTimeout,omitempty"`
 }

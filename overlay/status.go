@@ -25,6 +25,8 @@ type Status struct {
 	Counters  map[string]uint64 `json:",omitempty"` // rejected records and frames, and drift
 	// ReadOnlyWorkers is set if only managers may change networks and services.
 	ReadOnlyWorkers bool `json:",omitempty"`
+	// ElectionTimeout is the managers' election timeout, if it has been set.
+	ElectionTimeout time.Duration `json:",omitempty"`
 }
 
 // PortStatus is a port this node listens on.

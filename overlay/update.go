@@ -1,6 +1,9 @@
 package overlay
 
-import "net/netip"
+import (
+	"net/netip"
+	"time"
+)
 
 // NetworkUpdate changes the mutable settings of a network.
 type NetworkUpdate struct {
@@ -28,6 +31,8 @@ type ClusterUpdate struct {
 	TransitSubnet netip.Prefix `json:"transitSubnet,omitzero"`
 	// ReadOnlyWorkers replaces the setting of the same name, unless it is nil. Level 10.
 	ReadOnlyWorkers *bool `json:"readOnlyWorkers,omitempty"`
+	// ElectionTimeout replaces the setting of the same name, unless it is 0. Level 11.
+	ElectionTimeout time.Duration `json:"electionTimeout,omitempty"`
 }
 
 // NodeUpdate changes a node's settings.

@@ -27,8 +27,9 @@ type State interface {
 // fsm adapts a State to raft.FSM.
 type fsm struct {
 	state         State
-	applied       atomic.Uint64
-	appliedSignal *signal // after each Apply and Restore
+	applied       atomic.Uint64 // the last command since Restore, or 0
+	replaying     atomic.Bool   // the library is behind the state; see resume
+	appliedSignal *signal       // after each Apply and Restore
 
 	once   sync.Once
 	failed chan struct{} // closed on a fatal error
@@ -63,6 +64,12 @@ func (f *fsm) Apply(entry *raft.Log) any {
 		return applyFailure{f.err}
 	}
 
+	applied := f.applied.Load()
+	f.replaying.Store(entry.Index < applied)
+	if entry.Index <= applied {
+		return nil
+	}
+
 	result, err := f.apply(entry)
 	if err != nil {
 		f.fail(err)
@@ -89,6 +96,9 @@ func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 	if f.hasFailed() {
 		return nil, f.err
 	}
+	if f.replaying.Load() { // the snapshot would get the index of an earlier state
+		return nil, raft.ErrNothingNewToSnapshot
+	}
 	if err := failpoint.At("snapshot/take"); err != nil {
 		return nil, err
 	}
@@ -102,8 +112,19 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 		f.fail(err)
 		return err
 	}
+	f.applied.Store(0)
+	f.replaying.Store(false)
 	f.appliedSignal.broadcast()
 	return nil
+}
+
+// resume prepares for a new instance, which replays the log from the newest snapshot. The state is in
+// use and must not move backwards, so Apply skips the commands that it has. resume reports whether it
+// also has the snapshot, which the last instance may have stored without restoring it.
+func (f *fsm) resume(snaps raft.SnapshotStore) (hasSnapshot bool) {
+	f.replaying.Store(true)
+	list, err := snaps.List()
+	return err == nil && len(list) > 0 && list[0].Index <= f.applied.Load()
 }
 
 // SnapshotWriter writes a captured state.

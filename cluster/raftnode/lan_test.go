@@ -17,6 +17,25 @@ type lan struct {
 	mu    sync.Mutex
 	hosts map[raft.ServerID]*wire
 	cut   map[[2]raft.ServerID]bool // from, to
+	path  atomic.Pointer[path]      // nil for no delay
+}
+
+// path is a wide-area path between any two managers.
+type path struct {
+	roundTrip time.Duration
+	loss      float64 // of packets
+}
+
+// delay returns the time for one message. TCP doubles its retransmission timeout after each loss.
+func (p *path) delay() time.Duration {
+	if p == nil {
+		return 0
+	}
+	delay := p.roundTrip / 2
+	for timeout := p.roundTrip + 200*time.Millisecond; rand.Float64() < p.loss; timeout *= 2 {
+		delay += timeout
+	}
+	return delay
 }
 
 func newLAN() *lan {
@@ -67,7 +86,7 @@ var (
 
 // deliver waits until a message has been delivered.
 func (w *wire) deliver(from, to raft.ServerID, end time.Time) error {
-	time.Sleep(time.Duration(rand.Int64N(int64(time.Millisecond))))
+	time.Sleep(w.path.Load().delay() + time.Duration(rand.Int64N(int64(time.Millisecond))))
 	for !w.connected(from, to) {
 		if time.Now().After(end) {
 			return errTimeout

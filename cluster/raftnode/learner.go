@@ -46,11 +46,11 @@ func (n *Node) LearnAfter(entry uint64) error {
 }
 
 // awaitVote waits until this manager may vote again or ctx is done.
-func (n *Node) awaitVote(ctx context.Context, r *raft.Raft) {
+func (n *Node) awaitVote(ctx context.Context, r *instance) {
 	for n.voteAfter.Load() > 0 {
 		if n.regainVote(ctx) {
 			n.voteAfter.Store(0)
-			_ = n.applyTimeouts(r) // fails only for timeouts that would have been rejected at startup
+			_ = r.applyTimeouts() // fails only for timeouts that would have been rejected at startup
 			n.leaderChanged.broadcast()
 			return
 		}

@@ -12,7 +12,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -23,6 +22,7 @@ import (
 	"github.com/heddle-net/heddle/internal/disk/autolock"
 	"github.com/heddle-net/heddle/internal/failpoint"
 	"github.com/heddle-net/heddle/internal/histogram"
+	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -38,7 +38,7 @@ type Config struct {
 	// Address returns a manager's current control address. If it has none, the address in the Raft
 	// log is used.
 	Address func(overlay.NodeID) (netip.AddrPort, bool)
-	Timing  Timing // default DefaultTiming
+	Timing  Timing // default DefaultTiming; see also SetElectionTimeout
 	Log     *slog.Logger
 }
 
@@ -53,9 +53,9 @@ type Timing struct {
 
 // DefaultTiming replaces a failed leader within 3 s, even on loaded machines.
 var DefaultTiming = Timing{
-	Heartbeat: 750 * time.Millisecond,
-	Election:  750 * time.Millisecond,
-	Lease:     500 * time.Millisecond,
+	Heartbeat: overlay.DefaultElectionTimeout,
+	Election:  overlay.DefaultElectionTimeout,
+	Lease:     overlay.DefaultElectionTimeout,
 	Commit:    20 * time.Millisecond,
 	Write:     10 * time.Second,
 }
@@ -88,12 +88,14 @@ type Node struct {
 	fsm   *fsm
 	acks  acks
 
-	raft          atomic.Pointer[raft.Raft] // nil before Run
+	raft          atomic.Pointer[instance] // nil before Run
 	stream        atomic.Pointer[stream]
-	stopped       chan struct{} // closed when Run ends
 	leaderChanged *signal       // broadcast when the leader changes
 	readyTerm     atomic.Uint64 // the term in which this leader has applied all earlier entries
 	voteAfter     atomic.Uint64 // the entry after which it may become a voter again, or 0; see learner.go
+
+	timeout        atomic.Pointer[timeoutSetting]
+	timeoutChanged wake.Signal
 }
 
 // Times holds latency histograms.
@@ -145,14 +147,15 @@ func open(c Config, logs store) (*Node, error) {
 	log := &encryptedLog{path: filepath.Join(c.Dir, logFile), file: logs, lock: c.Lock}
 	times := &Times{}
 	n := &Node{
-		Config:        c,
-		Times:         times,
-		log:           log,
-		store:         newGuardedStore(log, c.Timing.Write, openRollbackGuard(c.Dir), &times.Writes),
-		snaps:         &encryptedSnapshots{SnapshotStore: snaps, dir: c.Dir, lock: c.Lock},
-		stopped:       make(chan struct{}),
-		leaderChanged: newSignal(),
+		Config:         c,
+		Times:          times,
+		log:            log,
+		store:          newGuardedStore(log, c.Timing.Write, openRollbackGuard(c.Dir), &times.Writes),
+		snaps:          &encryptedSnapshots{SnapshotStore: snaps, dir: c.Dir, lock: c.Lock},
+		leaderChanged:  newSignal(),
+		timeoutChanged: wake.New(),
 	}
+	n.timeout.Store(loadTimeout(c.Dir))
 	n.fsm = newFSM(c.State, newSignal())
 
 	if after, err := logs.GetUint64(keyVoteAfter); err == nil {
@@ -164,16 +167,16 @@ func open(c Config, logs store) (*Node, error) {
 // Close closes a node on which Run was not called.
 func (n *Node) Close() error { return n.store.Close() }
 
-func (n *Node) raftConfig() *raft.Config {
+func (n *Node) raftConfig(t Timing) *raft.Config {
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(n.Self)
 	c.ShutdownOnRemove = false
 	c.NoLegacyTelemetry = true
 	c.Logger = newLogger(n.Log)
 
-	c.HeartbeatTimeout = n.Timing.Heartbeat
-	c.ElectionTimeout = n.Timing.Election
-	c.LeaderLeaseTimeout = n.Timing.Lease
+	c.HeartbeatTimeout = t.Heartbeat
+	c.ElectionTimeout = t.Election
+	c.LeaderLeaseTimeout = t.Lease
 	c.CommitTimeout = idleReplication
 
 	c.SnapshotThreshold = snapshotThreshold
@@ -195,7 +198,7 @@ func (n *Node) Bootstrap(control netip.AddrPort) error {
 		},
 	}
 	logs := n.store.store // bypass guardedStore: a failed write is an ordinary error here
-	if err := raft.BootstrapCluster(n.raftConfig(), logs, logs, n.snaps, nil, onlySelf); err != nil {
+	if err := raft.BootstrapCluster(n.raftConfig(n.Timing), logs, logs, n.snaps, nil, onlySelf); err != nil {
 		return fmt.Errorf("failed to bootstrap Raft: %w", err)
 	}
 	return nil
@@ -241,39 +244,35 @@ type transport interface {
 }
 
 func (n *Node) run(ctx context.Context, trans transport) error {
-	defer close(n.stopped)
-	running, stop := context.WithCancel(context.Background())
-	defer stop()
-
-	r, leadership, err := n.start(n.wrapTransport(trans, running.Done()))
-	if err != nil {
-		stop()
-		trans.Close()
-		n.store.Close()
-		return err
+	for {
+		r, err := n.start(trans)
+		if err != nil {
+			trans.Close()
+			n.store.Close()
+			return err
+		}
+		if restart, err := n.waitForStop(ctx, r); !restart {
+			return n.finish(r, trans, err)
+		}
+		n.Log.Info("restarting Raft with a new election timeout", "timeout", n.timing().Election)
 	}
-	n.raft.Store(r)
-	n.leaderChanged.broadcast()
+}
 
-	var background sync.WaitGroup
-	background.Go(func() { n.awaitVote(running, r) })
-	background.Go(func() { n.watchLeadership(r, leadership, running.Done()) })
-	err = n.waitForStop(ctx, r)
-
-	stop()
-	shutdown := r.Shutdown()
+// finish stops the last instance, and closes the transport and the log. After a failure, it returns
+// that without waiting.
+func (n *Node) finish(r *instance, trans transport, failure error) error {
+	stopped := r.stop()
 	trans.Close()
 	trans.CloseStreams()
 	closed := make(chan struct{})
 	go func() { // outlives Run only when the disk hangs
-		_ = shutdown.Error()
-		background.Wait()
+		<-stopped
 		n.store.Close()
 		close(closed)
 	}()
 
-	if err != nil {
-		return err
+	if failure != nil {
+		return failure
 	}
 	select {
 	case <-closed:
@@ -284,33 +283,53 @@ func (n *Node) run(ctx context.Context, trans transport) error {
 }
 
 // waitForStop waits until the disk or the state machine fails, and returns the error. If ctx is done
-// first, it transfers leadership and returns nil.
-func (n *Node) waitForStop(ctx context.Context, r *raft.Raft) error {
-	select {
-	case <-ctx.Done():
-		n.transferLeadership(r)
-		return nil
-	case <-n.store.failed:
-		return fmt.Errorf("the manager on this node stopped: %w; it restarts when the disk accepts writes again",
-			n.store.err)
-	case <-n.fsm.failed:
-		return fmt.Errorf("the manager on this node stopped: %w", n.fsm.err)
+// first, it transfers leadership and returns nil. If the election timeout changes, it stops the
+// instance and asks for a restart.
+func (n *Node) waitForStop(ctx context.Context, r *instance) (restart bool, err error) {
+	var stopped <-chan struct{}
+	for {
+		select {
+		case <-n.timeoutChanged:
+			if stopped == nil && n.timing() != r.timing {
+				stopped = n.retire(r)
+			}
+		case <-stopped:
+			return true, nil
+		case <-ctx.Done():
+			n.transferLeadership(r)
+			return false, nil
+		case <-n.store.failed:
+			return false, fmt.Errorf(
+				"the manager on this node stopped: %w; it restarts when the disk accepts writes again", n.store.err)
+		case <-n.fsm.failed:
+			return false, fmt.Errorf("the manager on this node stopped: %w", n.fsm.err)
+		}
 	}
 }
 
+// retire begins to stop an instance that has outdated timeouts.
+func (n *Node) retire(r *instance) (stopped <-chan struct{}) {
+	if r.State() == raft.Leader {
+		time.Sleep(idleReplication) // the followers learn of the change and restart first
+		n.transferLeadership(r)
+	}
+	return r.stop()
+}
+
 // wrapTransport adds commit notices, read acknowledgements, stall detection and the vote filter to a
-// transport. The filter runs until done is closed.
-func (n *Node) wrapTransport(trans transport, done <-chan struct{}) stallAwareTransport {
+// transport, for one instance.
+func (n *Node) wrapTransport(trans transport, r *instance) stallAwareTransport {
 	notifier := &commitNotifier{
 		transport: trans,
 		delay:     n.Timing.Commit,
 		committed: n.committedIn,
 		pending:   map[raft.ServerID]*notice{},
 	}
+	borrowed := borrowedTransport{transport: notifier, heartbeats: &r.heartbeats}
 	return stallAwareTransport{
-		transport: ackingTransport{transport: notifier, acks: &n.acks},
+		transport: ackingTransport{transport: borrowed, acks: &n.acks},
 		disk:      n.store,
-		incoming:  n.filterVotes(trans.Consumer(), done),
+		incoming:  n.filterVotes(trans.Consumer(), r.stopped),
 	}
 }
 
@@ -335,47 +354,8 @@ func (t stallAwareTransport) AppendEntries(
 	return t.transport.AppendEntries(id, to, req, reply)
 }
 
-// start starts the library. The returned channel reports leadership gained and lost.
-func (n *Node) start(trans raft.Transport) (*raft.Raft, chan bool, error) {
-	c := n.raftConfig()
-	leadership := make(chan bool, 64) // the library blocks if it is full
-	c.NotifyCh = leadership
-	c.HeartbeatTimeout += time.Millisecond // so that the reload below shortens it
-	c.ElectionTimeout += time.Millisecond
-	if n.voteAfter.Load() > 0 {
-		c.HeartbeatTimeout, c.ElectionTimeout = never, never
-	}
-
-	cache, err := raft.NewLogCache(cachedLogs, n.store)
-	if err != nil {
-		return nil, nil, fmt.Errorf("failed to start Raft: %w", err)
-	}
-	r, err := raft.NewRaft(c, n.fsm, cache, n.store, n.snaps, trans)
-	if err != nil {
-		return nil, nil, fmt.Errorf("failed to start Raft: %w", err)
-	}
-
-	if n.voteAfter.Load() == 0 && n.isOnlyServer(r) {
-		// Shortening the heartbeat timeout makes the library check it immediately, so a sole voter
-		// does not wait for a leader that cannot exist.
-		if err := n.applyTimeouts(r); err != nil {
-			_ = r.Shutdown().Error()
-			return nil, nil, fmt.Errorf("failed to start Raft: %w", err)
-		}
-	}
-	return r, leadership, nil
-}
-
-// applyTimeouts makes the library use the configured timeouts.
-func (n *Node) applyTimeouts(r *raft.Raft) error {
-	config := r.ReloadableConfig()
-	config.HeartbeatTimeout = n.Timing.Heartbeat
-	config.ElectionTimeout = n.Timing.Election
-	return r.ReloadConfig(config)
-}
-
 // isOnlyServer reports whether this node is the only server.
-func (n *Node) isOnlyServer(r *raft.Raft) bool {
+func (n *Node) isOnlyServer(r *instance) bool {
 	future := r.GetConfiguration()
 	if future.Error() != nil {
 		return false
@@ -384,8 +364,8 @@ func (n *Node) isOnlyServer(r *raft.Raft) bool {
 	return len(servers) == 1 && servers[0].ID == raft.ServerID(n.Self)
 }
 
-// watchLeadership tracks leadership changes until done is closed.
-func (n *Node) watchLeadership(r *raft.Raft, leadership <-chan bool, done <-chan struct{}) {
+// watchLeadership tracks leadership changes until ctx is done.
+func (n *Node) watchLeadership(ctx context.Context, r *instance, leadership <-chan bool) {
 	observations := make(chan raft.Observation, 16)
 	observer := raft.NewObserver(observations, false, func(o *raft.Observation) bool {
 		_, ok := o.Data.(raft.LeaderObservation)
@@ -398,10 +378,10 @@ func (n *Node) watchLeadership(r *raft.Raft, leadership <-chan bool, done <-chan
 		select {
 		case isLeader := <-leadership:
 			if isLeader {
-				n.awaitBarrier(r, done)
+				n.awaitBarrier(ctx, r)
 			}
 		case <-observations:
-		case <-done:
+		case <-ctx.Done():
 			return
 		}
 		n.leaderChanged.broadcast()
@@ -411,15 +391,15 @@ func (n *Node) watchLeadership(r *raft.Raft, leadership <-chan bool, done <-chan
 // awaitBarrier waits until this leader has applied all entries of earlier terms. Leadership is
 // announced only once, sometimes before the first entry is on disk, so it retries for as long as
 // the node is the leader.
-func (n *Node) awaitBarrier(r *raft.Raft, done <-chan struct{}) {
+func (n *Node) awaitBarrier(ctx context.Context, r *instance) {
 	term := r.CurrentTerm()
 	for r.State() == raft.Leader && r.CurrentTerm() == term {
-		if r.Barrier(enqueueTimeout).Error() == nil {
+		if n.await(ctx, r, r.Barrier(enqueueTimeout)) == nil {
 			n.readyTerm.Store(term)
 			return
 		}
 		select {
-		case <-done:
+		case <-ctx.Done():
 			return
 		case <-time.After(n.Timing.Commit): // Barrier fails immediately during a transfer
 		}
@@ -428,14 +408,14 @@ func (n *Node) awaitBarrier(r *raft.Raft, done <-chan struct{}) {
 
 // transferLeadership transfers leadership before stopping, so that followers need not wait for a
 // timeout.
-func (n *Node) transferLeadership(r *raft.Raft) {
+func (n *Node) transferLeadership(r *instance) {
 	if r.State() != raft.Leader || n.isOnlyServer(r) {
 		return
 	}
 
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
-	if err := n.await(ctx, r.LeadershipTransfer()); err != nil {
+	if err := n.await(ctx, r, r.LeadershipTransfer()); err != nil {
 		n.Log.Warn("failed to transfer leadership", "err", err)
 	}
 }

@@ -16,24 +16,25 @@ import (
 var errStarting = overlay.Errorf(overlay.Unavailable,
 	"the manager on this node is starting or stopping: %w", ErrNotLeader)
 
-// running returns the library's instance, or errStarting before and after Run.
-func (n *Node) running() (*raft.Raft, error) {
+// running returns the current instance, or errStarting if there is none.
+func (n *Node) running() (*instance, error) {
+	r := n.raft.Load()
+	if r == nil {
+		return nil, errStarting
+	}
 	select {
-	case <-n.stopped:
+	case <-r.stopped:
 		return nil, errStarting
 	default:
-	}
-	if r := n.raft.Load(); r != nil {
 		return r, nil
 	}
-	return nil, errStarting
 }
 
-// await waits for a future, or until ctx is done.
-func (n *Node) await(ctx context.Context, future raft.Future) error {
-	failOnShutdown(future, n.stopped)
+// await waits for one of r's futures, or until ctx is done.
+func (n *Node) await(ctx context.Context, r *instance, future raft.Future) error {
+	failOnShutdown(future, r.stopped)
 	done := make(chan error, 1)
-	go func() { done <- future.Error() }() // returns at the latest when the node stops
+	go func() { done <- future.Error() }() // returns at the latest when its instance stops
 
 	select {
 	case err := <-done:
@@ -45,7 +46,7 @@ func (n *Node) await(ctx context.Context, future raft.Future) error {
 	}
 }
 
-// failOnShutdown makes a future fail when the node stops. Futures that are still queued at shutdown
+// failOnShutdown makes a future fail when its instance stops. Futures that are still queued at shutdown
 // never complete, and would keep the whole Raft instance in memory. The library has a field for
 // this but sets it on only some futures.
 func failOnShutdown(future raft.Future, stopped chan struct{}) {
@@ -71,7 +72,7 @@ func (n *Node) Propose(ctx context.Context, command []byte) (any, error) {
 
 	begun := time.Now()
 	future := r.Apply(command, enqueueTimeout)
-	if err := n.await(ctx, future); err != nil {
+	if err := n.await(ctx, r, future); err != nil {
 		return nil, proposeError(err)
 	}
 	n.Times.Commits.Add(time.Since(begun))
@@ -126,7 +127,7 @@ func (n *Node) VerifyLeader(ctx context.Context) error {
 			}
 		}
 
-		if err := n.await(ctx, r.VerifyLeader()); err != nil {
+		if err := n.await(ctx, r, r.VerifyLeader()); err != nil {
 			return overlay.Errorf(overlay.Unavailable, "failed to confirm leadership (%v): %w", err, ErrNotLeader)
 		}
 		servers := r.GetConfiguration().Configuration().Servers
@@ -166,6 +167,8 @@ type Stats struct {
 	Last   uint64 // index of the newest entry in the log
 	// Contact is the time since the last leader contact: 0 on the leader, and -1 if there was none.
 	Contact time.Duration
+	// ElectionTimeout is the one in use.
+	ElectionTimeout time.Duration
 }
 
 // Stats returns the node's status without blocking.
@@ -181,6 +184,8 @@ func (n *Node) Stats() Stats {
 		Commit:  r.CommitIndex(),
 		Last:    r.LastIndex(),
 		Contact: -1,
+
+		ElectionTimeout: r.timing.Election,
 	}
 	lastContact := r.LastContact()
 	if r.State() == raft.Leader {

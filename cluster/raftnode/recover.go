@@ -43,7 +43,7 @@ func (n *Node) recover(machine *fsm, at raft.ServerAddress, rewrite func() (uint
 	_, noTransport := raft.NewInmemTransport("")
 	logs := n.store.store // bypass guardedStore: a failed write is an ordinary error here
 
-	err := raft.RecoverCluster(n.raftConfig(), rec, logs, logs, rec, noTransport, onlySelf)
+	err := raft.RecoverCluster(n.raftConfig(n.Timing), rec, logs, logs, rec, noTransport, onlySelf)
 	if rec.err != nil { // the library does not wrap errors
 		return rec.err
 	}

@@ -46,7 +46,7 @@ func (n *Node) Configured(ctx context.Context) (servers []Server, entry uint64, 
 	entry = r.LastIndex()
 	// The library handles this request between two messages from the leader, even on a follower. By
 	// then, the message that delivered the entry has also updated the configuration.
-	_ = n.await(ctx, r.VerifyLeader())
+	_ = n.await(ctx, r, r.VerifyLeader())
 	if ctx.Err() != nil {
 		return nil, 0, context.Cause(ctx)
 	}
@@ -70,7 +70,7 @@ func (n *Node) reconfigure(ctx context.Context, action string, start func(*raft.
 	if err != nil {
 		return err
 	}
-	if err := n.await(ctx, start(r)); err != nil {
+	if err := n.await(ctx, r, start(r.Raft)); err != nil {
 		return fmt.Errorf("failed to %s: %w", action, proposeError(err))
 	}
 	return nil

@@ -182,6 +182,7 @@ func (m *manager) run(ctx context.Context, first bool) {
 	stopCtx, stop := context.WithCancel(ctx)
 	var all sync.WaitGroup
 	all.Go(func() { m.announce(stopCtx, n) })
+	all.Go(func() { m.followTimeout(stopCtx, n, s) })
 	all.Go(func() {
 		<-stopCtx.Done()
 		log.close()

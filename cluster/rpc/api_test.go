@@ -450,7 +450,7 @@ func TestOnlyManagersForwardRequests(t *testing.T) {
 func TestWorkerServesOnlyHello(t *testing.T) {
 	c := newCluster(t)
 	w := c.serve(overlay.Worker, nil)
-	tr := newTransport(c.node(overlay.Worker).ForManager, nil, new(Dialer))
+	tr := newTransport(c.node(overlay.Worker).ForManager, nil, new(Dialer), new(Latency).dialTime)
 	tr.DialTLSContext = func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&tls.Dialer{Config: c.node(overlay.Worker).ForNode(w.cred.Identity().Node)}).DialContext(ctx, "tcp", w.port.Addr().String())
 	}

@@ -59,6 +59,8 @@ type Client struct {
 	// IsLeader optionally reports whether this node is the leader, in which case it is tried first.
 	// Set it before first use.
 	IsLeader func() bool
+	// Latency optionally extends RequestTimeout. Set it before first use.
+	Latency Latency
 
 	self       overlay.NodeID
 	transport  *http.Transport
@@ -77,7 +79,7 @@ type Client struct {
 func NewClient(self overlay.NodeID, cred *pki.Credentials, managers []Manager) *Client {
 	c := &Client{self: self, waited: map[overlay.NodeID]time.Duration{}}
 	c.SetManagers(managers)
-	c.transport = newTransport(cred.ForManager, c.address, &c.Dial)
+	c.transport = newTransport(cred.ForManager, c.address, &c.Dial, c.Latency.dialTime)
 	return c
 }
 
@@ -114,6 +116,7 @@ func dialAddress(ctx context.Context, _ overlay.NodeID, at netip.AddrPort) (net.
 // *dial.
 func newTransport(
 	tlsConfig func(overlay.NodeID) *tls.Config, address func(overlay.NodeID) (netip.AddrPort, bool), dial *Dialer,
+	timeout func() time.Duration,
 ) *http.Transport {
 	return &http.Transport{
 		MaxIdleConnsPerHost: maxIdleConns,
@@ -125,7 +128,7 @@ func newTransport(
 				return nil, errors.New("no known address for node " + id.Short())
 			}
 
-			ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+			ctx, cancel := context.WithTimeout(ctx, timeout())
 			defer cancel()
 			return dial.dialTLS(ctx, id, at, tlsConfig(id))
 		},

@@ -22,7 +22,8 @@ const hedgeDelay = 200 * time.Millisecond
 // caller must close its body. All attempts share one request ID, so a write is applied once. Any
 // error has kind Unavailable.
 func (c *Client) Do(ctx context.Context, method, path string, body []byte) (*http.Response, error) {
-	ctx, cancel := context.WithTimeout(ctx, RequestTimeout)
+	timeout := c.Latency.Extend(RequestTimeout, RequestTrips)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	requestID := rand.Text()
 	send := func(ctx context.Context, manager overlay.NodeID) (*http.Response, error) {
 		return c.sendTo(ctx, manager, method, path, body, requestID)
@@ -40,7 +41,7 @@ func (c *Client) Do(ctx context.Context, method, path string, body []byte) (*htt
 		select {
 		case <-ctx.Done():
 			cancel()
-			return nil, unavailable(method, lastErr)
+			return nil, unavailable(method, timeout, lastErr)
 		case <-time.After(pause):
 		}
 	}
@@ -169,7 +170,7 @@ func (c *Client) sendTo(
 }
 
 // unavailable returns the error for a request that no manager could serve, with a hint.
-func unavailable(method string, cause error) error {
+func unavailable(method string, timeout time.Duration, cause error) error {
 	if isResponse(cause) {
 		return cause
 	}
@@ -182,5 +183,5 @@ func unavailable(method string, cause error) error {
 		return overlay.Errorf(overlay.Unavailable, "no manager is known; %s", hint)
 	}
 	return overlay.Errorf(overlay.Unavailable,
-		"no manager responded within %v (%w); %s", RequestTimeout, cause, hint)
+		"no manager responded within %v (%w); %s", timeout.Truncate(100*time.Millisecond), cause, hint)
 }

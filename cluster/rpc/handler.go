@@ -37,7 +37,8 @@ type HandlerConfig struct {
 	Backend     Backend // nil on a worker
 	// Address returns a manager's address, for forwarding. It is unused without Backend.
 	Address func(overlay.NodeID) (netip.AddrPort, bool)
-	Dial    Dialer // likewise; may be nil
+	Dial    Dialer  // likewise; may be nil
+	Latency Latency // optional
 }
 
 // Handler serves members and, on heddle-join/1, joining nodes.
@@ -67,7 +68,7 @@ func NewHandler(c HandlerConfig) *Handler {
 		return h
 	}
 
-	h.leaderTransport = newTransport(c.Credentials.ForManager, c.Address, &h.Dial)
+	h.leaderTransport = newTransport(c.Credentials.ForManager, c.Address, &h.Dial, h.Latency.dialTime)
 	h.addManagerRoutes()
 	return h
 }
@@ -179,7 +180,7 @@ func (h *Handler) serveLocal(w http.ResponseWriter, r *http.Request, route calls
 
 // serveInspection is like serveLocal, but within gatherTimeout.
 func (h *Handler) serveInspection(w http.ResponseWriter, r *http.Request, route calls.Served, caller Caller) {
-	ctx, cancel := context.WithTimeout(r.Context(), gatherTimeout)
+	ctx, cancel := context.WithTimeout(r.Context(), h.Latency.Extend(gatherTimeout, NodeTrips))
 	defer cancel()
 	h.serveLocal(w, r.WithContext(ctx), route, caller)
 }
@@ -197,7 +198,8 @@ func (h *Handler) serveManager(w http.ResponseWriter, r *http.Request, route cal
 		}
 	}
 
-	ctx, cancel := context.WithTimeout(WithRequest(r.Context(), requestID(caller, r)), leaderWait)
+	timeout := h.Latency.Extend(leaderWait, leaderTrips)
+	ctx, cancel := context.WithTimeout(WithRequest(r.Context(), requestID(caller, r)), timeout)
 	defer cancel()
 	h.serveOrForward(ctx, w, route, call{Request: r, body: body, caller: caller})
 }

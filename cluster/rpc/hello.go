@@ -40,7 +40,11 @@ func (d Dialer) Greet(
 	ctx context.Context, cred *pki.Credentials, node overlay.NodeID, at netip.AddrPort,
 ) (greeting Greeting, err error) {
 	address := func(overlay.NodeID) (netip.AddrPort, bool) { return at, true }
-	transport := newTransport(cred.ForNode, address, &d)
+	dialTime := func() time.Duration { // the caller's deadline allows for the round trip
+		deadline, _ := ctx.Deadline()
+		return max(dialTimeout, time.Until(deadline))
+	}
+	transport := newTransport(cred.ForNode, address, &d, dialTime)
 	defer transport.CloseIdleConnections()
 	req, err := newRequest(ctx, node, hello.Method, hello.Path, nil)
 	if err != nil {

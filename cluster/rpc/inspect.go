@@ -77,14 +77,20 @@ const (
 	maxInspectResponse = 16 << 20 // response size limit; fits a report of 10,000 kernel differences
 )
 
-// Read returns an inspector for another node. Each call takes at most ReadTimeout.
+// Read returns an inspector for another node. Each call takes at most ReadTimeout, extended by
+// the latency.
 func (c *NodeClient) Read(node overlay.NodeID) Inspector {
-	return remoteInspector{node: node, Client: calls.Client{Send: c.limitedSender(maxInspectResponse, node)}}
+	return remoteInspector{
+		node:    node,
+		latency: c.Latency,
+		Client:  calls.Client{Send: c.limitedSender(maxInspectResponse, node)},
+	}
 }
 
 // remoteInspector inspects another node.
 type remoteInspector struct {
-	node overlay.NodeID
+	node    overlay.NodeID
+	latency Latency
 	calls.Client
 }
 
@@ -116,7 +122,7 @@ func (r remoteInspector) Maintenance(ctx context.Context) (overlay.Maintenance, 
 func inspect[In, Out any](
 	ctx context.Context, r remoteInspector, route *calls.Call[Inspector, In, Out], in In,
 ) (out Out, err error) {
-	ctx, cancel := context.WithTimeout(ctx, ReadTimeout)
+	ctx, cancel := context.WithTimeout(ctx, r.latency.Extend(ReadTimeout, ReadTrips))
 	defer cancel()
 	out, err = route.Ask(ctx, r.Client, calls.To{}, in)
 	if err == nil {

@@ -54,7 +54,7 @@ func TestInspectionAuthorization(t *testing.T) {
 func TestInspectTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		begun := time.Now()
-		hangs := remoteInspector{"w", calls.Client{Send: func(ctx context.Context, _, _ string, _ []byte) (*http.Response, error) {
+		hangs := remoteInspector{node: "w", Client: calls.Client{Send: func(ctx context.Context, _, _ string, _ []byte) (*http.Response, error) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}}}

@@ -165,7 +165,7 @@ func (c *JoinConn) callClient() calls.Client { return calls.Client{Send: c.send}
 func (c *JoinConn) send(
 	ctx context.Context, method, target string, body []byte,
 ) (resp *http.Response, err error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*RequestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, Latency(c.RoundTrip).Extend(2*RequestTimeout, RequestTrips))
 	stop := context.AfterFunc(ctx, func() { c.conn.Close() })
 	release := func() {
 		stop()

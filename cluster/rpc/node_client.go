@@ -18,6 +18,8 @@ type NodeClient struct {
 	At netip.AddrPort
 	// Dial optionally connects by other routes than the address. Set it before first use.
 	Dial Dialer
+	// Latency optionally extends ReadTimeout. Set it before first use.
+	Latency Latency
 
 	self      overlay.NodeID
 	own       NodeBackend
@@ -30,7 +32,7 @@ func NewNodeClient(
 	cred *pki.Credentials, own NodeBackend, address func(overlay.NodeID) (netip.AddrPort, bool),
 ) *NodeClient {
 	c := &NodeClient{self: cred.Identity().Node, own: own}
-	c.transport = newTransport(cred.ForNode, address, &c.Dial)
+	c.transport = newTransport(cred.ForNode, address, &c.Dial, c.Latency.dialTime)
 	return c
 }
 

@@ -354,7 +354,7 @@ func (h *sourceHealth) check(heartbeat Heartbeat, state *overlay.ClusterState) e
 func (w *Watcher) follow(ctx context.Context, manager overlay.NodeID, switched <-chan struct{}) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	idle := time.AfterFunc(sourceTimeout, func() {
+	idle := time.AfterFunc(w.Client.Latency.Extend(sourceTimeout, NodeTrips), func() {
 		cancel(fmt.Errorf("manager has sent nothing for %v", sourceTimeout))
 	})
 	defer idle.Stop()

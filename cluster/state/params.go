@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -28,6 +29,8 @@ type UpdateParams struct {
 	TransitSubnet netip.Prefix `json:"transitSubnet,omitzero"`
 	// ReadOnlyWorkers replaces the current setting unless it is nil. Level 10.
 	ReadOnlyWorkers *bool `json:"readOnlyWorkers,omitempty"`
+	// ElectionTimeout replaces the current one unless it is 0. Level 11.
+	ElectionTimeout time.Duration `json:"electionTimeout,omitempty"`
 }
 
 func (c UpdateParams) requirements() []requirement {
@@ -36,6 +39,7 @@ func (c UpdateParams) requirements() []requirement {
 		{overlay.KeysLevel, c.RotateKeys != 0 || c.RotateCA != 0, "rotating keys on a schedule"},
 		{overlay.CoexistenceLevel, c.TransitSubnet.IsValid(), overlay.ChangingTransit},
 		{overlay.ReadOnlyWorkersLevel, c.ReadOnlyWorkers != nil, overlay.SettingReadOnlyWorkers},
+		{overlay.ElectionTimeoutLevel, c.ElectionTimeout != 0, overlay.SettingElectionTimeout},
 	}
 }
 
@@ -67,6 +71,11 @@ func (c UpdateParams) apply(t *tables, _ uint64) (ref, error) {
 		params.ReadOnlyWorkers = *c.ReadOnlyWorkers
 	}
 
+	if err := overlay.ValidateElectionTimeout(c.ElectionTimeout); err != nil {
+		return ref{}, err
+	}
+	params.ElectionTimeout = cmp.Or(c.ElectionTimeout, params.ElectionTimeout)
+
 	if !c.isEmpty() {
 		t.Params = params
 		t.markChanged(rowKey{kind: paramsRow})
@@ -77,7 +86,7 @@ func (c UpdateParams) apply(t *tables, _ uint64) (ref, error) {
 // isEmpty reports whether the command sets nothing.
 func (c UpdateParams) isEmpty() bool {
 	return len(c.AddPools) == 0 && c.Publishable == nil && c.RotateKeys == 0 && c.RotateCA == 0 &&
-		!c.TransitSubnet.IsValid() && c.ReadOnlyWorkers == nil
+		!c.TransitSubnet.IsValid() && c.ReadOnlyWorkers == nil && c.ElectionTimeout == 0
 }
 
 // addPools adds address pools to params without modifying its previous list, and checks the result.

@@ -102,7 +102,7 @@ func (d fakeCluster) UpdateCluster(
 	pools := []netip.Prefix{netip.MustParsePrefix("10.64.0.0/11")}
 	return overlay.Params{
 		Pools: append(pools, u.AddPools...), Publishable: u.Publishable,
-		RotateKeys: u.RotateKeys, RotateCA: u.RotateCA,
+		RotateKeys: u.RotateKeys, RotateCA: u.RotateCA, ElectionTimeout: u.ElectionTimeout,
 	}, nil
 }
 

@@ -69,6 +69,9 @@ func (c *cli) printSummary(s overlay.Status) {
 		c.printf("fast path  %s\n", terms.FastPath.Text(s.FastPath))
 	}
 	c.printf("cluster    %s, revision %d, %s\n", shortID(s.Cluster), s.Revision, managerConnection(s.Managers))
+	if s.ElectionTimeout != 0 {
+		c.printf("elections  after %v without a leader\n", s.ElectionTimeout)
+	}
 	if s.ReadOnlyWorkers {
 		c.printf("workers    read-only\n")
 	}

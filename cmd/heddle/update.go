@@ -1,6 +1,9 @@
 package main
 
 import (
+	"errors"
+	"time"
+
 	"github.com/spf13/cobra"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -26,6 +29,9 @@ func updateCmd(c *cli) *cobra.Command {
 	trimmedFlag(fs, &u.TransitSubnet, "transit-subnet", "cidr",
 		"unused IPv4 subnet for the nodes' transit addresses; changing it resets connections that use one",
 		overlay.ParsePrefix)
+	trimmedFlag(fs, &u.ElectionTimeout, "election-timeout", "time",
+		"how long managers wait for their leader before they elect another, up to 10s; raise it for distant managers (initially 750ms)",
+		overlay.ParseElectionTimeout)
 	fs.BoolVar(&readOnly, "read-only-workers", false,
 		"allow only managers to change networks and services; disable with --read-only-workers=false")
 	fs.BoolVar(&autolock, "autolock", false,
@@ -36,7 +42,7 @@ func updateCmd(c *cli) *cobra.Command {
 			u.ReadOnlyWorkers = &readOnly
 		}
 		if isEmptyClusterUpdate(u) && !fs.Changed("autolock") {
-			return usagef(cmd, "update requires at least one of --default-addr-pool, --publishable-ports, --rotate-keys, --rotate-ca, --transit-subnet, --read-only-workers or --autolock")
+			return usagef(cmd, "update requires at least one of --default-addr-pool, --publishable-ports, --rotate-keys, --rotate-ca, --transit-subnet, --election-timeout, --read-only-workers or --autolock")
 		}
 
 		if fs.Changed("autolock") {
@@ -48,7 +54,7 @@ func updateCmd(c *cli) *cobra.Command {
 			return nil
 		}
 
-		params, err := send(c, cmd, (*local.Client).UpdateCluster, u)
+		params, err := c.updateCluster(cmd, u)
 		if err != nil {
 			return err
 		}
@@ -57,9 +63,38 @@ func updateCmd(c *cli) *cobra.Command {
 	return cmd
 }
 
+// electionRetryTime is how long a new election timeout is sent again. Managers that need one have a
+// leader only now and then.
+const electionRetryTime = 2 * time.Minute
+
+// updateCluster sends an update, and repeats one that only sets the election timeout until the
+// managers have a leader.
+func (c *cli) updateCluster(cmd *cobra.Command, u overlay.ClusterUpdate) (overlay.Params, error) {
+	others := u
+	others.ElectionTimeout = 0
+	deadline := time.Now().Add(electionRetryTime)
+
+	for isFirst := true; ; isFirst = false {
+		params, err := send(c, cmd, (*local.Client).UpdateCluster, u)
+		mayPass := overlay.KindOf(err) == overlay.Unavailable && !errors.Is(err, local.ErrNoDaemon)
+		if !mayPass || !isEmptyClusterUpdate(others) || time.Now().After(deadline) {
+			return params, err
+		}
+
+		if isFirst {
+			c.note("trying again for up to 2 minutes: %v", err)
+		}
+		select {
+		case <-time.After(time.Second):
+		case <-cmd.Context().Done():
+			return params, err
+		}
+	}
+}
+
 func isEmptyClusterUpdate(u overlay.ClusterUpdate) bool {
 	return len(u.AddPools) == 0 && u.Publishable == nil && u.RotateKeys == 0 && u.RotateCA == 0 &&
-		!u.TransitSubnet.IsValid() && u.ReadOnlyWorkers == nil
+		!u.TransitSubnet.IsValid() && u.ReadOnlyWorkers == nil && u.ElectionTimeout == 0
 }
 
 // printUpdatedParams prints the settings that u changed. It returns an error if one of them had no
@@ -83,6 +118,13 @@ func (c *cli) printUpdatedParams(u overlay.ClusterUpdate, params overlay.Params)
 			return overlay.Errorf(overlay.Unsupported, "cannot change the transit subnet: the daemon does not support it; upgrade and restart heddle")
 		}
 		c.printf("the transit subnet is %s\n", params.TransitSubnet)
+	}
+
+	if u.ElectionTimeout != 0 {
+		if params.ElectionTimeout != u.ElectionTimeout {
+			return overlay.Errorf(overlay.Unsupported, "cannot set --election-timeout: the daemon does not support it; upgrade and restart heddle")
+		}
+		c.printf("the election timeout is %v\n", params.ElectionTimeout)
 	}
 
 	if u.ReadOnlyWorkers == nil {

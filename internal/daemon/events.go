@@ -21,7 +21,7 @@ func (d *Daemon) Events(ctx context.Context, r event.Request) (event.Page, error
 		return d.membership.localEvents(ctx, r)
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, eventsTimeout)
+	ctx, cancel := context.WithTimeout(ctx, m.latency().Extend(eventsTimeout, rpc.RequestTrips))
 	defer cancel()
 	page, err := m.events.query(ctx, r)
 	if err == nil || overlay.KindOf(err) == overlay.Invalid {

@@ -47,7 +47,7 @@ func (c managerControl) grant(ctx context.Context, r rpc.GrantRequest) (agent.Ne
 		return agent.NetworkLeases(reply), err
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, stateTimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.m.latency().Extend(stateTimeout, rpc.NodeTrips))
 	defer cancel()
 	lease := reply.Leases[c.m.nodeID()]
 	_ = c.m.watcher.Load().Await(ctx, func(state *overlay.ClusterState) bool {
@@ -61,7 +61,7 @@ func (c managerControl) grant(ctx context.Context, r rpc.GrantRequest) (agent.Ne
 // recognized as a backend. The attach proceeds after a timeout, which can occur if the manager that
 // streams the state lags behind the one that granted the lease.
 func (c managerControl) AwaitNetwork(ctx context.Context, id overlay.NetworkID) {
-	ctx, cancel := context.WithTimeout(ctx, stateTimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.m.latency().Extend(stateTimeout, rpc.NodeTrips))
 	defer cancel()
 
 	hasLease := func(state *overlay.ClusterState) bool { return state.Leases[id][c.m.nodeID()].Body != nil }

@@ -94,6 +94,7 @@ func (ms *membership) openMember(
 	m.paths = m.openPaths()
 
 	m.client = rpc.NewClient(id.Node, m.cred, managers)
+	m.client.Latency = m.latency()
 	m.client.Where = m.gossipedControlAddr
 	m.client.Dial = m.dialControl
 	m.client.IsLeader = m.role.isLeader

@@ -10,6 +10,7 @@ import (
 
 	"github.com/heddle-net/heddle/cluster"
 	"github.com/heddle-net/heddle/cluster/pki"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/internal/failpoint"
 	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
@@ -77,7 +78,7 @@ func (ms *membership) Recover(
 // checkNoQuorum returns an error if the managers have a quorum, or if the check fails.
 func (m *member) checkNoQuorum(ctx context.Context) error {
 	httpjson.Waiting(ctx, "the other managers")
-	ctx, cancel := context.WithTimeout(ctx, quorumTimeout)
+	ctx, cancel := context.WithTimeout(ctx, m.latency().Extend(quorumTimeout, rpc.RequestTrips))
 	defer cancel()
 
 	_, err := calls.Client{Send: m.client.Do}.Nodes(ctx)

@@ -75,6 +75,7 @@ func (m *member) updateRelays() {
 func (m *member) newNodeClient() *rpc.NodeClient {
 	client := rpc.NewNodeClient(m.cred, nil, m.controlAddr)
 	client.Dial = m.dialControl
+	client.Latency = m.latency()
 	return client
 }
 

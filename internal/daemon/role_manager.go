@@ -68,7 +68,7 @@ func (r *role) serveWorker(
 		})
 	}
 
-	err := cluster.ServeWorker(ctx, l, r.m.cred, r.m.core.hello(), r.m.nodeService(), r.m.log)
+	err := cluster.ServeWorker(ctx, l, r.m.cred, r.m.core.hello(), r.m.nodeService(), r.m.latency(), r.m.log)
 	if err != nil && ctx.Err() == nil {
 		r.m.log.Error("failed to serve the control port", "err", err)
 	}

@@ -63,6 +63,7 @@ func (d *Daemon) addMemberStatus(ctx context.Context, m *member, s *overlay.Stat
 	s.Revision = state.Revision
 	s.Level = state.Level
 	s.ReadOnlyWorkers = state.Params.ReadOnlyWorkers
+	s.ElectionTimeout = state.Params.ElectionTimeout
 	s.Ports = d.clusterPorts(state)
 	s.Managers = m.managers(state)
 	if state.Made != (overlay.KeyTimes{}) {

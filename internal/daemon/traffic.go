@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
@@ -37,7 +38,7 @@ func (d *Daemon) AllTraffic(ctx context.Context) ([]traffic.Reading, error) {
 		return []traffic.Reading{local}, nil
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, trafficTimeout)
+	ctx, cancel := context.WithTimeout(ctx, m.latency().Extend(trafficTimeout, rpc.NodeTrips))
 	defer cancel()
 
 	var mu sync.Mutex

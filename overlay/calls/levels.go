@@ -41,6 +41,8 @@ func updateNetworkLevel(u overlay.NetworkUpdate) (level int, operation string) {
 
 func updateClusterLevel(u overlay.ClusterUpdate) (level int, operation string) {
 	switch {
+	case u.ElectionTimeout != 0:
+		return overlay.ElectionTimeoutLevel, overlay.SettingElectionTimeout
 	case u.ReadOnlyWorkers != nil:
 		return overlay.ReadOnlyWorkersLevel, overlay.SettingReadOnlyWorkers
 	case u.TransitSubnet.IsValid():

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/heddle-net/heddle/internal/portspec"
 	"github.com/heddle-net/heddle/overlay"
@@ -32,6 +33,7 @@ var clusterKind = kind[settings]{
 		{name: "read-only-workers", shape: literal, set: setReadOnly, get: getReadOnly},
 		valueKey("rotate-keys", text, func(s *settings) *overlay.Cycle { return &s.RotateKeys }, overlay.ParseCycle),
 		valueKey("rotate-ca", text, func(s *settings) *overlay.Cycle { return &s.RotateCA }, overlay.ParseCycle),
+		valueKey("election-timeout", text, func(s *settings) *time.Duration { return &s.ElectionTimeout }, overlay.ParseElectionTimeout),
 	},
 	remedies: map[string]string{"autolock": "autolock creates a secret, so enable it with `heddle update --autolock`"},
 }
@@ -104,6 +106,7 @@ func settingsOf(params overlay.Params) settings {
 		RotateCA:        cmp.Or(params.RotateCA, overlay.Never),
 		TransitSubnet:   cmp.Or(params.TransitSubnet, overlay.LegacyTransitSubnet),
 		ReadOnlyWorkers: &params.ReadOnlyWorkers,
+		ElectionTimeout: cmp.Or(params.ElectionTimeout, overlay.DefaultElectionTimeout),
 	}
 	if s.Publishable == nil {
 		s.Publishable = overlay.DefaultPublishable
@@ -161,6 +164,9 @@ func updateSettings(have, want settings) (next settings, u overlay.ClusterUpdate
 	}
 	if want.RotateCA != 0 && want.RotateCA != have.RotateCA {
 		u.RotateCA, next.RotateCA = want.RotateCA, want.RotateCA
+	}
+	if want.ElectionTimeout != 0 && want.ElectionTimeout != have.ElectionTimeout {
+		u.ElectionTimeout, next.ElectionTimeout = want.ElectionTimeout, want.ElectionTimeout
 	}
 	return next, u
 }

@@ -45,7 +45,7 @@ func Findings(r Readings) []overlay.Finding {
 			multicast, bandwidth, resolvConfs)...)
 	}
 	out = append(out, fastPath(r.FastPath)...)
-	out = append(out, runChecks(r, engines, floatingIPs, defaultRoutes, policies, cleartext, hostDNS)...)
+	out = append(out, runChecks(r, engines, floatingIPs, defaultRoutes, policies, cleartext, hostDNS, electionTimeout)...)
 
 	rank := map[overlay.Verdict]int{overlay.Problem: 0, overlay.Warning: 1, overlay.Good: 2}
 	slices.SortStableFunc(out, func(a, b overlay.Finding) int { return rank[a.Verdict] - rank[b.Verdict] })
@@ -161,7 +161,8 @@ type Readings struct {
 	// Cleartext has a warning for each unencrypted network that spans public addresses.
 	Cleartext []string
 	// HostDNS has a result for each network to which the host is attached with --dns.
-	HostDNS []hostdns.Result
+	HostDNS   []hostdns.Result
+	Elections Elections
 
 	Kernel    *Kernel // nil without a daemon, like the fields below
 	FastPath  *fastpath.Status

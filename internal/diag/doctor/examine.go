@@ -131,6 +131,7 @@ func (n Node) read(ctx context.Context) Readings {
 
 	var ports []datapath.Port
 	if m := n.Cluster; m != nil {
+		wg.Go(func() { r.Elections = m.readElections(ctx) })
 		cluster := n.readCluster(ctx, m, kr)
 		r.Cluster = &cluster
 		r.Cleartext = m.cleartextNetworks()

@@ -3,10 +3,11 @@ package metrics
 import "math"
 
 var (
-	leader  = gauge("raft_leader", "Whether this manager is the Raft leader.")
-	term    = gauge("raft_term", "Current Raft term. It increases with each election.")
-	commit  = gauge("raft_commit_index", "Index of the latest committed entry in the Raft log.")
-	contact = gauge("raft_leader_contact_seconds",
+	leader   = gauge("raft_leader", "Whether this manager is the Raft leader.")
+	term     = gauge("raft_term", "Current Raft term. It increases with each election.")
+	election = gauge("raft_election_timeout_seconds", "Election timeout that this manager uses.")
+	commit   = gauge("raft_commit_index", "Index of the latest committed entry in the Raft log.")
+	contact  = gauge("raft_leader_contact_seconds",
 		"Time since this manager's last contact with the leader, or +Inf if there was none.")
 	commits = durations("raft_commit", "Time to commit a change that this manager proposed.")
 	writes  = durations("raft_write", "Duration of a disk write to the Raft log.")
@@ -21,6 +22,7 @@ func (r *scrape) readManager(m Manager) {
 	counts := m.Counts(maxSeries)
 	r.add(leader, boolValue(counts.IsLeader))
 	r.add(term, float64(counts.Raft.Term))
+	r.add(election, counts.Raft.ElectionTimeout.Seconds())
 	r.add(commit, float64(counts.Raft.Commit))
 	sinceContact := counts.Raft.Contact.Seconds()
 	if sinceContact < 0 {

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/tracing"
@@ -36,7 +37,7 @@ func (a announcements) add(from, to overlay.Endpoint, ipv6 bool, port overlay.Pr
 // announce tells the nodes about test packets, so that their policies do not log them. A failure
 // does not stop the trace, which reports an unreachable node itself.
 func (t Tracer) announce(ctx context.Context, view overlay.Copy, all announcements) {
-	ctx, cancel := context.WithTimeout(ctx, announceTimeout)
+	ctx, cancel := context.WithTimeout(ctx, t.Latency.Extend(announceTimeout, rpc.NodeTrips))
 	defer cancel()
 
 	anyPolicy := slices.ContainsFunc(view.Networks, func(n overlay.NetworkRow) bool { return n.Policy.Mode != "" })

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/fastpath"
 	"github.com/heddle-net/heddle/datapath/kernel"
@@ -33,6 +34,7 @@ type Node struct {
 	Nodes    map[overlay.NodeID]overlay.Node
 	Caller   *overlay.Node // the worker that sent the request, or nil
 	Transit  netip.Prefix  // holds the nodes' IPv4 transit addresses
+	Latency  rpc.Latency
 	Floating FloatingIPs
 	Peers    func() []overlay.PeerStatus // with their paths
 	Claims   func(overlay.NetworkID) []*overlay.Claim

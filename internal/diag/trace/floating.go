@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
@@ -56,7 +57,7 @@ func (t Tracer) locateFloating(ctx context.Context, p *path, nodes []overlay.Nod
 }
 
 func (t Tracer) askManager(ctx context.Context, a netip.Addr, nodes []overlay.NodeRow) (l location) {
-	ctx, cancel := context.WithTimeout(ctx, locateTimeout)
+	ctx, cancel := context.WithTimeout(ctx, t.Latency.Extend(locateTimeout, rpc.RequestTrips))
 	defer cancel()
 
 	var rows []overlay.FloatingRow
@@ -76,7 +77,7 @@ func (t Tracer) askManager(ctx context.Context, a netip.Addr, nodes []overlay.No
 // askNodes asks the eligible nodes which of them is active or, failing that, still accepts the
 // address.
 func (t Tracer) askNodes(ctx context.Context, f overlay.FloatingAddress, nodes []overlay.NodeRow, l *location) {
-	ctx, cancel := context.WithTimeout(ctx, locateTimeout)
+	ctx, cancel := context.WithTimeout(ctx, t.Latency.Extend(locateTimeout, rpc.NodeTrips))
 	defer cancel()
 
 	isIneligible := func(n overlay.NodeRow) bool { return !f.Selects(overlay.Node{Labels: n.Labels}) }

@@ -30,7 +30,7 @@ func (n Node) connectFromGateway(ctx context.Context, e overlay.Endpoint, port u
 
 // testBackend returns an error if a backend of a published port is unreachable or refuses the probe.
 func (n Node) testBackend(ctx context.Context, b Backend, proto string) error {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, n.probeTime())
 	defer cancel()
 	if proto == "tcp" {
 		return probe.TCP(ctx, b.Within, b.At)
@@ -56,7 +56,7 @@ func (n Node) testBackend(ctx context.Context, b Backend, proto string) error {
 // pingOtherGateway pings the transit address of the other end's node, and returns the result. It
 // returns "" if there is no such address.
 func (e inspector) pingOtherGateway(ctx context.Context) string {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, e.probeTime())
 	defer cancel()
 
 	subnet := e.Transit

@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
@@ -22,6 +23,10 @@ import (
 // probeTimeout bounds sending and capturing probes. It allows for one TCP retransmission, which
 // comes after a second.
 const probeTimeout = 1500 * time.Millisecond
+
+// probeTime returns the timeout for probes that cross to another node. That node begins its own probes
+// only after the request has reached it.
+func (n Node) probeTime() time.Duration { return n.Latency.Extend(probeTimeout, rpc.NodeTrips) }
 
 // compareTimeout bounds the wait for the reconciler, which may be busy repairing what another
 // process keeps changing.
@@ -85,7 +90,7 @@ func (e inspector) inspect(ctx context.Context) (out tracing.EndReply) {
 
 	if e.q.Service.IsValid() {
 		wg.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+			ctx, cancel := context.WithTimeout(ctx, e.probeTime())
 			defer cancel()
 			r.ServiceErr = e.connect(ctx, e.q.Service)
 		})
@@ -211,7 +216,7 @@ func (e inspector) capturePoints() []hostinfo.CapturePoint {
 
 // probe sends a probe, and captures it and the other end's probe at each capture point.
 func (e inspector) probe(ctx context.Context, out *tracing.EndReply) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, e.probeTime())
 	defer cancel()
 
 	r := e.r
@@ -339,7 +344,7 @@ func describeDifference(d datapath.Difference) string { return d.Found + ": hedd
 // inspectHost finds third-party firewall rules that block overlay traffic, and measures the path
 // MTU to the other node.
 func (e inspector) inspectHost(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, e.probeTime())
 	defer cancel()
 
 	r := e.r

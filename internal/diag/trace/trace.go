@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
+	"time"
 
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/overlay"
@@ -24,6 +25,8 @@ type Tracer struct {
 	Self  overlay.NodeID
 	Local rpc.Inspector                      // this node
 	Node  func(overlay.NodeID) rpc.Inspector // returns a client for another node
+
+	Latency rpc.Latency // optional
 
 	Floating     []overlay.FloatingAddress
 	FloatingRows func(context.Context) ([]overlay.FloatingRow, error) // asks a manager
@@ -162,8 +165,8 @@ type reply struct {
 	err  error
 }
 
-// queryEnd queries a node, which may be this one. The reply arrives within rpc.ReadTimeout even if
-// the node hangs.
+// queryEnd queries a node, which may be this one. The reply arrives within a timeout even if the
+// node hangs.
 func (t Tracer) queryEnd(
 	ctx context.Context, id overlay.NodeID, name string, q tracing.EndRequest,
 ) <-chan reply {
@@ -172,7 +175,8 @@ func (t Tracer) queryEnd(
 		node = t.Node(id)
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, rpc.ReadTimeout)
+	timeout := t.Latency.Extend(rpc.ReadTimeout, rpc.ReadTrips)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	response, out := make(chan reply, 1), make(chan reply, 1)
 	go func() {
 		end, err := node.TraceEnd(ctx, q)
@@ -184,7 +188,7 @@ func (t Tracer) queryEnd(
 		case r := <-response:
 			out <- r
 		case <-ctx.Done():
-			out <- reply{node: name, err: fmt.Errorf("no response within %v", rpc.ReadTimeout)}
+			out <- reply{node: name, err: fmt.Errorf("no response within %v", timeout.Truncate(100*time.Millisecond))}
 		}
 	}()
 	return out
