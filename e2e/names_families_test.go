@@ -3,7 +3,9 @@
 package e2e
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"net/netip"
 	"strings"
 	"testing"
@@ -65,4 +67,110 @@ func TestAdvertisedName(t *testing.T) {
 		t.Errorf("node update printed %q", out)
 	}
 	env.heddleFails(w, 1, []string{"failed to resolve", "typo.test"}, "node", "update", "n2", "--nodes", "typo.test")
+}
+
+// serveOnEach attaches a web server named on-HOST to a network on each host.
+func (env testEnv) serveOnEach(network string, hosts ...*lab.Host) {
+	env.t.Helper()
+	for _, h := range hosts {
+		env.attach(h, "on-"+h.Name(), network)
+		env.serveIn(h, "on-"+h.Name())
+	}
+}
+
+// waitForServers waits until the workloads of serveOnEach reach each other by name.
+func (env testEnv) waitForServers(hosts ...*lab.Host) {
+	env.t.Helper()
+	for _, from := range hosts {
+		for _, to := range hosts {
+			client, server := "on-"+from.Name(), "on-"+to.Name()
+			env.waitFor(slowTimeout, client+" reaches "+server, func(context.Context) error {
+				out, err := env.httpGet(from, client, server)
+				if err == nil && !strings.HasPrefix(out, "from "+server+", ") {
+					err = fmt.Errorf("got %q", out)
+				}
+				return err
+			})
+		}
+	}
+}
+
+// A manager's public address changes. Its worker finds it again through a DNS name, however it has
+// learned that name, and does not trust another cluster that the name points to in the meantime.
+func TestNameIsResolvedAgain(t *testing.T) {
+	t.Parallel()
+	for _, learned := range []string{"advertised", "joined", "nodes"} {
+		t.Run(learned, func(t *testing.T) {
+			t.Parallel()
+			env := startHosts(t, cluster.Config{Managers: 1, Workers: 1, Spare: 3})
+			m, w, stranger := env.Host(1), env.Host(2), env.Host(3)
+			homeRouter, officeRouter := env.Host(4), env.Host(5)
+			env.moveHome(m, homeRouter)
+			env.moveBehindNAT(lab.HomeNAT, officeRouter, w) // so that the manager cannot find the worker
+
+			advertised, joined := homeRouter.Addr().String(), homeRouter.Addr().String()
+			switch learned {
+			case "advertised":
+				advertised = homeName
+			case "joined":
+				joined = homeName
+			}
+			env.heddle(m, "init", "--advertise-addr", advertised)
+			env.heddle(w, "join", joined, "--token", env.heddle(m, "token", "create", "worker", "-q"))
+			if learned == "nodes" {
+				env.heddle(w, "node", "update", "n2", "--nodes", homeName)
+				env.restartDaemon(w)
+			}
+			env.heddle(m, "network", "create", "blue", "--encrypted")
+			env.serveOnEach("blue", m)
+			env.waitForGossip(m, w)
+
+			env.heddle(stranger, "init")
+			env.mustSetUp(env.SetName(homeName, stranger.Addr()), env.SetPublicAddr(m, netip.MustParseAddr("192.168.77.140")))
+			env.heddleFails(w, 1, []string{stranger.Addr().String()}, "node", "update", "n2", "--nodes", homeName)
+			if nodes := env.heddle(stranger, "node", "ls", "--format", "{{.Name}}"); nodes != "n3" {
+				t.Errorf("the other cluster has the nodes %q", nodes)
+			}
+
+			env.mustSetUp(env.SetName(homeName, homeRouter.Addr()))
+			env.waitForOutput(w, []string{"network", "create", "green", "--if-not-exists"}) // needs the manager
+			env.serveOnEach("blue", w)
+			env.waitForServers(m, w)
+		})
+	}
+}
+
+// Workers with only IPv4 and only IPv6 join a dual-stack manager by one name, and use each other's
+// workloads.
+func TestWorkersWithoutACommonFamily(t *testing.T) {
+	t.Parallel()
+	env := startHosts(t, cluster.Config{Managers: 1, Workers: 2})
+	m, only4, only6 := env.Host(1), env.Host(2), env.Host(3)
+	env.markModified(m)
+	env.markModified(only6)
+	env.mustSetUp(env.SetFamilies(m, lab.DualStack), env.SetFamilies(only6, lab.IPv6Only),
+		env.SetName(homeName, m.Addr(), m.Addr6()))
+	env.heddle(m, "init")
+
+	env.heddleFails(only6, 1, []string{"no global IPv4 address", "worker token"},
+		"join", homeName, "--token", env.heddle(m, "token", "create", "manager", "-q"))
+	token := env.heddle(m, "token", "create", "worker", "-q")
+	env.heddle(only4, "join", homeName, "--token", token)
+	warnings := env.heddleStderr(only6, "join", homeName, "--token", token)
+	if !strings.Contains(warnings, "no global IPv4 address") || strings.Contains(warnings, "no response") {
+		t.Errorf("join warned %q", warnings)
+	}
+	env.waitForOutput(m, []string{"node", "ls"}, "["+only6.Addr6().String()+"]:5377")
+
+	env.heddle(m, "network", "create", "plain")
+	env.heddleFails(only6, 1, []string{"address family", "--encrypted"}, "attach", "a", "--network", "plain")
+	env.heddleFails(m, 1, []string{"address family"}, "node", "promote", "n3")
+
+	env.heddle(m, "network", "create", "blue", "--encrypted")
+	env.serveOnEach("blue", m, only4, only6)
+	env.waitForServers(m, only4, only6)
+
+	env.restartDaemon(only6)
+	env.waitForGossip(m, only4, only6)
+	env.waitForServers(m, only4, only6)
 }

@@ -122,6 +122,12 @@ func (c *JoinConn) Remote() netip.Addr {
 // Manager returns the manager's HOST:PORT.
 func (c *JoinConn) Manager() string { return c.at }
 
+// ManagerID returns the node ID in the manager's certificate.
+func (c *JoinConn) ManagerID() overlay.NodeID {
+	id, _ := pki.Peer(c.conn.ConnectionState()) // the handshake has verified it
+	return id
+}
+
 // Close closes the connection.
 func (c *JoinConn) Close() error { return c.conn.Close() }
 

@@ -57,6 +57,8 @@ type member struct {
 	gossipKeyMu sync.Mutex // serializes gossip key changes
 	relaysMu    sync.Mutex // serializes changes of the relays
 	certMu      sync.Mutex // serializes certificate renewals
+
+	saveRoutesMu sync.Mutex // keeps older routes from overwriting newer ones
 }
 
 // trustCache is a Trust and the cluster state from which it was derived.

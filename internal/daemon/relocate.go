@@ -96,21 +96,21 @@ func (m *member) withAdvertise(ctx context.Context, advertised string) (store.Ad
 	return m.membership.chooseAddresses(ctx, r)
 }
 
-// contactHost contacts a node at an address or DNS name that the cluster does not know yet.
+// contactHost contacts a node at an address or DNS name that the cluster does not know yet, and
+// remembers that the node is there.
 func (m *member) contactHost(ctx context.Context, host string) error {
 	addrs, err := lookupHost(ctx, host)
 	if err != nil {
 		return overlay.Errorf(overlay.Unavailable,
 			"failed to resolve %q (%w); check the name, or give the node's IP address", host, err)
 	}
-	return m.contactPeers(ctx, addrs)
-}
 
-// contactPeers contacts nodes at addresses that the cluster does not know yet. It succeeds if any
-// of them responds.
-func (m *member) contactPeers(ctx context.Context, addrs []netip.Addr) error {
+	g := m.gossip.Load()
 	return anySucceeds(addrs, func(a netip.Addr) error {
-		_, err := m.gossip.Load().AnnounceTo(ctx, netip.AddrPortFrom(a, m.core.cfg.GossipPort))
+		id, err := g.AnnounceTo(ctx, netip.AddrPortFrom(a, m.core.cfg.GossipPort))
+		if record, ok := g.Record(id); err == nil && ok {
+			m.setHint(id, hostPort(host, record.Control.Port()))
+		}
 		return err
 	})
 }

@@ -41,10 +41,23 @@ func (m *member) followRoutes(ctx context.Context) error {
 		}
 
 		m.updateRelays()
-		if err := m.core.store.SaveRoutes(m.addrs.Local(), g.SavedRoutes()); err != nil {
-			m.log.Warn("failed to save the routes to other nodes", "err", err)
-		}
+		m.saveRoutes()
 	}
+}
+
+func (m *member) saveRoutes() {
+	m.saveRoutesMu.Lock()
+	defer m.saveRoutesMu.Unlock()
+	if err := m.core.store.SaveRoutes(m.addrs.Local(), m.gossip.Load().SavedRoutes()); err != nil {
+		m.log.Warn("failed to save the routes to other nodes", "err", err)
+	}
+}
+
+// setHint records where the user has said that a node's control port is. It saves that at once, because
+// no peer could supply it again after a crash.
+func (m *member) setHint(id overlay.NodeID, hostport string) {
+	m.gossip.Load().SetHint(id, hostport)
+	m.saveRoutes()
 }
 
 // dialControl opens a stream to a node's control port, by its route. It implements rpc.Dialer.
@@ -116,5 +129,6 @@ func (m *member) introduceBehindNAT(ctx context.Context, manager netip.Addr) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, introduceTimeout)
 	defer cancel()
-	_ = m.contactPeers(ctx, []netip.Addr{manager}) // awaitPeers warns if no node responds
+	// awaitPeers warns if no node responds.
+	_, _ = m.gossip.Load().AnnounceTo(ctx, netip.AddrPortFrom(manager, m.core.cfg.GossipPort))
 }
