@@ -73,7 +73,8 @@ func (r router) DialAddressTimeout(to memberlist.Address, timeout time.Duration)
 	}
 
 	outcome := make(chan error, 1)
-	if isPing := timeout < memberlistTCPTimeout; isPing {
+	// A ping's timeout grows past the fixed one of other streams while this node reaches no peer.
+	if isPing := timeout != memberlistTCPTimeout; isPing {
 		m.onLatePing(id, outcome)
 	}
 
