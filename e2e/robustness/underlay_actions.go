@@ -3,6 +3,8 @@
 package robustness
 
 import (
+	"context"
+	"fmt"
 	"net/netip"
 
 	"github.com/heddle-net/heddle/e2e/lab"
@@ -159,11 +161,23 @@ func (r *underlayRun) perform(s underlay.Step) {
 
 func (r *underlayRun) move(node *underlay.Node) {
 	b, addr := r.bed, r.newPublicAddr()
+	old := b.host(node.Name).PublicAddr()
 	b.must(b.lab.SetPublicAddr(b.host(node.Name), addr))
 	for _, n := range r.world.Moving(node) {
 		r.updateName(n)
 		if r.world.NeedsUpdate(n) {
 			b.heddle(n.Name, "node", "update", n.Name, "--advertise-addr", addr.String())
 		}
+	}
+
+	// A daemon refuses commands while it restarts at its host's new address.
+	if node.Site == nil {
+		b.await(node.Name+" has noticed its new address", func(ctx context.Context) error {
+			status, err := b.status(ctx, node.Name)
+			if err == nil && (!status.Member || status.DataPath == old.String()) {
+				return fmt.Errorf("its data path is at %q", status.DataPath)
+			}
+			return err
+		})
 	}
 }

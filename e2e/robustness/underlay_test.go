@@ -11,7 +11,7 @@ import (
 )
 
 // fixedUnderlaySeeds run in CI.
-var fixedUnderlaySeeds = []uint64{31}
+var fixedUnderlaySeeds = []uint64{38, 40}
 
 func TestUnderlays(t *testing.T) {
 	testenv.NeedRoot(t)
