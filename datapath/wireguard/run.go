@@ -11,7 +11,6 @@ import (
 	"sync/atomic"
 
 	"golang.org/x/sys/unix"
-	"golang.zx2c4.com/wireguard/conn"
 	"golang.zx2c4.com/wireguard/device"
 	"golang.zx2c4.com/wireguard/ipc"
 	"golang.zx2c4.com/wireguard/tun"
@@ -36,7 +35,7 @@ func Run(ctx context.Context, log *slog.Logger) error {
 }
 
 func runDevice(ctx context.Context, log *slog.Logger, ready *os.File) error {
-	bind := watchedBind{Bind: fragmentingBind{conn.NewDefaultBind()}, backlog: &backlog{}}
+	bind := watchedBind{Bind: fragmentingBind{newDualStackBind()}, backlog: &backlog{}}
 	link, err := openTunnel(bind.backlog)
 	if err != nil {
 		return err
