@@ -170,6 +170,12 @@ func TestWorkersWithoutACommonFamily(t *testing.T) {
 	env.serveOnEach("blue", m, only4, only6)
 	env.waitForServers(m, only4, only6)
 
+	// Each end of the direct path also sends to IPv4 addresses.
+	env.waitForPath(m, only6, "direct")
+	env.waitForPath(only6, m, "direct")
+	env.awaitFinding(only6, "port 5379/udp", "ok", "n1, n2")
+	env.awaitFinding(only4, "peers", "warning", "between n2 and n3: relayed through n1")
+
 	env.restartDaemon(only6)
 	env.waitForGossip(m, only4, only6)
 	env.waitForServers(m, only4, only6)

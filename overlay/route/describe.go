@@ -10,6 +10,9 @@ import (
 // ReasonNAT is the reason for a relayed path that says no more than the nodes' records do.
 const ReasonNAT = "one of the two nodes is behind NAT"
 
+// ReasonFamily is the reason for a relayed path between an IPv4-only and an IPv6-only node.
+const ReasonFamily = "the two nodes have no address family in common"
+
 // Describe returns the route for operators, or the zero value if it is direct to the advertise address.
 func (p Pair) Describe() overlay.PeerPath {
 	switch {
@@ -43,7 +46,7 @@ func (p Pair) whyDirect() string {
 func (p Pair) whyIndirect() string {
 	switch {
 	case !p.sharesFamily():
-		return "the two nodes have no address family in common"
+		return ReasonFamily
 	case p.HasNAT():
 		return ReasonNAT
 	case p.Unreached:

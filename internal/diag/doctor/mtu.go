@@ -50,7 +50,7 @@ func pathMTUs(c Cluster) (out findings) {
 	const name = "path MTU"
 	var fullSize []string
 	for _, p := range c.Peers {
-		addrUnused := p.Path.EncryptedOnly && (p.Path.Kind == overlay.PathRelayed || p.allPortsBlocked())
+		addrUnused := p.Path.EncryptedOnly && p.Path.Addr.Addr() != p.Record.DataPath()
 		if p.unreachable() || p.LinkMTU == 0 || addrUnused {
 			continue
 		}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/heddle-net/heddle/internal/terms"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/route"
 )
 
 // highLoss is the probe loss from which a path gets a warning.
@@ -41,7 +42,7 @@ func (p Peer) usesFallback() bool {
 	switch {
 	case p.ControlErr != "" || !p.isIndirect():
 		return false
-	case p.allPortsBlocked():
+	case p.allPortsBlocked() || p.Path.Reason == route.ReasonFamily:
 		return true
 	case p.EitherNATed:
 		return false
@@ -78,11 +79,11 @@ func (c Cluster) fallback(p Peer) findings {
 		found += "; both are managers, and Raft does not use relays"
 	}
 
-	broken := p.brokenNetworks()
+	broken, fix := p.brokenNetworks(), FallbackFix(p.Name, p.Path)
 	if len(broken) == 0 {
-		return finding("peers", overlay.Warning, FallbackFix(p.Name), "%s", found)
+		return finding("peers", overlay.Warning, fix, "%s", found)
 	}
-	return finding("peers", overlay.Problem, FallbackFix(p.Name), "%s; %s", found, DescribeUnencrypted(broken...))
+	return finding("peers", overlay.Problem, fix, "%s; %s", found, DescribeUnencrypted(broken...))
 }
 
 // DescribeFallback describes a pair of nodes that has an indirect path.
@@ -100,6 +101,9 @@ func DescribeUnencrypted(networks ...string) string {
 }
 
 // FallbackFix returns the fix for an indirect path to a peer.
-func FallbackFix(peer string) string {
+func FallbackFix(peer string, path overlay.PeerPath) string {
+	if path.Reason == route.ReasonFamily {
+		return fmt.Sprintf("ip addr add ADDRESS dev INTERFACE   # here or on %s, so that both have IPv4 or both have IPv6", peer)
+	}
 	return fmt.Sprintf("heddle doctor   # on %s, to find a rule that blocks the direct path; if there is none, check the routes and firewalls in between", peer)
 }

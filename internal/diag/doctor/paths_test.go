@@ -55,6 +55,10 @@ func TestIndirectPairFindings(t *testing.T) {
 		{"direct, but not for an unencrypted network", func(_ *Cluster, p *Peer) {
 			p.Path.Kind, p.VXLAN, p.Networks = overlay.PathDirect, &DataPathProbe{}, []SharedNetwork{{Name: "plain"}}
 		}, []string{"problem peers|the path between n1 and n2 does not carry VXLAN"}},
+		{"direct, in another family than the data path's", func(_ *Cluster, p *Peer) {
+			p.Path.Kind, p.Path.Addr = overlay.PathDirect, netip.MustParseAddrPort("[2001:db8::2]:5379")
+			p.VXLAN, p.PassedSizes, p.MTUProbeErr = nil, nil, "network is unreachable"
+		}, nil},
 		{"two managers", func(c *Cluster, p *Peer) {
 			blockAll(p)
 			c.Managers = []string{"n1", "n2", "n3"}

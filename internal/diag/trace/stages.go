@@ -244,7 +244,7 @@ func (r EndState) underlay() tracing.Stage {
 		return droppedByRoute(s, r.HostRoute, "")
 	case r.Path.EncryptedOnly && !r.Encrypted:
 		found := doctor.DescribeFallback(r.Node, r.Peer, r.Path) + "; " + doctor.DescribeUnencrypted(r.Network)
-		return faulty(s, found, doctor.FallbackFix(r.Peer))
+		return faulty(s, found, doctor.FallbackFix(r.Peer, r.Path))
 	case !r.VTEP.IsValid():
 		return faulty(s, "the data-path address of "+r.Peer+" is unknown", "heddle doctor   # on "+r.Peer)
 	case link == "":
