@@ -51,7 +51,7 @@ func TestDistantManagers(t *testing.T) {
 	}
 	env.sh(first, fix)
 
-	// The leader hands over once, to restart Raft with the new timeout.
+	// Restarting Raft with the new timeout takes one more election.
 	timeout := fix[strings.LastIndex(fix, " ")+1:]
 	for _, m := range env.Managers() {
 		env.waitFor(slowTimeout, m.Name()+" uses the timeout", func(ctx context.Context) error {
@@ -72,6 +72,7 @@ func TestDistantManagers(t *testing.T) {
 	env.heddle(worker, "trace", "b", "a")
 	env.heddle(worker, "node", "ls")
 	env.heddle(first, "node", "promote", "n4")
+	env.waitForOutput(first, []string{"node", "ls", "--format", "{{.Name}} {{.ManagerStatus}}"}, "n4 Reachable")
 	d := env.doctor(first)
 	for _, f := range d.Findings {
 		if f.Verdict == "problem" {

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/heddle-net/heddle/cluster/state"
 )
 
 // fault is injected into a manager for some time. It is over when do returns.
@@ -43,6 +45,15 @@ var faults = []fault{
 			ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 			defer cancel()
 			_ = n.Transfer(ctx)
+		}
+	}},
+	{"changes the election timeout", func(m *manager, d time.Duration) {
+		timeout := DefaultTiming.Election + d%(250*time.Millisecond)
+		entry, err := state.Encode(state.Level, "", state.UpdateParams{ElectionTimeout: timeout})
+		if leader := m.leader(); leader != nil && err == nil {
+			ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
+			defer cancel()
+			_, _ = leader.Propose(ctx, entry)
 		}
 	}},
 	{"takes a snapshot", func(m *manager, _ time.Duration) {

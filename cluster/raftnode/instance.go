@@ -15,6 +15,7 @@ type instance struct {
 	*raft.Raft
 	timing     Timing
 	stopped    chan struct{} // closed when it begins to stop
+	followed   bool          // another manager led when it was retired
 	heartbeats heartbeatGate
 	background sync.WaitGroup
 
@@ -35,7 +36,8 @@ func (n *Node) start(trans transport) (*instance, error) {
 	if n.voteAfter.Load() > 0 {
 		c.HeartbeatTimeout, c.ElectionTimeout = never, never
 	}
-	if isRestart := n.raft.Load() != nil; isRestart {
+	previous := n.raft.Load()
+	if previous != nil {
 		c.NoSnapshotRestoreOnStart = n.fsm.resume(n.snaps)
 	}
 
@@ -54,9 +56,10 @@ func (n *Node) start(trans transport) (*instance, error) {
 		return r.shutDown()
 	})
 
-	if n.voteAfter.Load() == 0 && n.isOnlyServer(r) {
-		// Shortening the heartbeat timeout makes the library check it immediately, so a sole voter
-		// does not wait for a leader that cannot exist.
+	hasNoLeader := n.isOnlyServer(r) || (previous != nil && !previous.followed)
+	if n.voteAfter.Load() == 0 && hasNoLeader {
+		// Shortening the heartbeat timeout makes the library check it immediately, so a sole voter or a
+		// restarted leader does not wait for a leader that cannot exist.
 		if err := r.applyTimeouts(); err != nil {
 			<-r.stop()
 			return nil, fmt.Errorf("failed to start Raft: %w", err)

@@ -310,9 +310,10 @@ func (n *Node) waitForStop(ctx context.Context, r *instance) (restart bool, err 
 // retire begins to stop an instance that has outdated timeouts.
 func (n *Node) retire(r *instance) (stopped <-chan struct{}) {
 	if r.State() == raft.Leader {
-		time.Sleep(idleReplication) // the followers learn of the change and restart first
-		n.transferLeadership(r)
+		time.Sleep(2 * idleReplication) // the followers learn of the change and restart first
 	}
+	_, leader := r.LeaderWithID()
+	r.followed = leader != "" && leader != raft.ServerID(n.Self)
 	return r.stop()
 }
 

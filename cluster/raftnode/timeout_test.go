@@ -102,6 +102,22 @@ func TestDefaultTimeoutLosesLeadersOnSlowPath(t *testing.T) {
 	})
 }
 
+func TestNewTimeoutNeedsOnlyAnImmediateElection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newSim(t, 1)
+		defer w.stop()
+		w.bootstrap()
+		w.lan.path.Store(&path{roundTrip: 450 * time.Millisecond})
+		leader, begun := w.managers[0].leader(), time.Now()
+
+		const timeout = 10 * time.Second
+		w.setTimeout(timeout)
+		if took := time.Since(begun); took >= timeout || !leader.IsLeader() {
+			t.Errorf("after %v, the same leader: %v; want it back before a timeout", took, leader.IsLeader())
+		}
+	})
+}
+
 // The default timeouts cannot elect a leader over this path, so the managers could not learn the
 // setting from their logs. Replaying the log does not bring back an earlier setting.
 func TestTimeoutAppliesBeforeReplay(t *testing.T) {
