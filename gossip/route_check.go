@@ -167,17 +167,17 @@ func (c *routeCheck) findDetour(ctx context.Context, pair route.Pair, reached bo
 	return "", false
 }
 
-// useDetour makes the route indirect, once the peer has agreed to the relay.
+// useDetour makes the route indirect, and then tells the peer which relay to connect to. In the other
+// order, the peer could still get a reply to a direct probe, and would drop the relay again.
 func (c *routeCheck) useDetour(ctx context.Context, pair route.Pair, relay overlay.NodeID, reached bool) checkResult {
-	isNew := relay != pair.Relay
-	if isNew && relay != "" && relay != c.peer && !c.node.agreeOnRelay(ctx, c.peer, relay) {
-		return unanswered
-	}
-	if isNew {
+	if relay != pair.Relay {
 		c.relayChosen = time.Now()
 	}
-
 	pair = c.change(func(p route.Pair) route.Route { return p.AsDetour(relay, reached) })
+
+	if isThirdNode := relay != "" && relay != c.peer; isThirdNode && !c.node.agreeOnRelay(ctx, c.peer, relay) {
+		return detoured
+	}
 	if pair.HasNAT() && !pair.Unreached { // no better route is to be expected
 		return c.settle(pair)
 	}

@@ -110,13 +110,16 @@ func (n *Node) handleProbe(f frame) {
 	ack.Way, ack.Through = f.Way, f.Through
 	replied := n.sendProbe(ack, f.From)
 
-	if _, isMember := nodes[f.Through]; f.Way == byChosen && replied && isMember {
+	pair := n.pair(f.From)
+	_, relayIsMember := nodes[f.Through]
+	hasNewRelay := f.Way == byChosen && replied && relayIsMember && pair.PeerRelay != f.Through
+	if hasNewRelay {
 		n.changeRoute(f.From, func(p route.Pair) route.Route {
 			p.PeerRelay = f.Through
 			return p.Route
 		})
 	}
-	if contradicts := (f.Way == byDirect) != n.pair(f.From).IsDirect(); contradicts || f.Way == byChosen {
+	if contradicts := (f.Way == byDirect) != pair.IsDirect(); contradicts || hasNewRelay {
 		n.doubt(f.From, news)
 	}
 }

@@ -27,6 +27,8 @@ const (
 	memberlistTCPTimeout = 2 * time.Second
 	// pingTrips is the number of round trips that are added to memberlist's timeouts for a stream.
 	pingTrips = dialTrips + 1
+
+	relayWait = 2 * time.Second // see dialByDetour
 )
 
 var errNoDetour = errors.New("the node is not reachable directly, and this node has no relay")
@@ -181,7 +183,7 @@ func (n *Node) DialRelay(ctx context.Context, id overlay.NodeID, at netip.AddrPo
 func (n *Node) dialControl(ctx context.Context, id overlay.NodeID, at netip.AddrPort, detour Detour) (net.Conn, error) {
 	conn, epoch, err := n.followRoute(ctx, id, func(ctx context.Context, pair route.Pair, _ bool) (net.Conn, error) {
 		if !pair.HasAddress() && detour != nil {
-			return detour.DialControl(ctx, id)
+			return dialByDetour(ctx, detour, pair)
 		}
 
 		to := at
@@ -205,4 +207,15 @@ func (n *Node) dialControl(ctx context.Context, id overlay.NodeID, at netip.Addr
 		return nil, err
 	}
 	return tcpconn.CloseWith(epoch, conn), nil
+}
+
+// dialByDetour opens a stream to a peer's control port. If the pair has chosen its own relay, it keeps
+// trying for a moment, because the two nodes may still be connecting to that.
+func dialByDetour(ctx context.Context, detour Detour, pair route.Pair) (net.Conn, error) {
+	for end := time.Now().Add(relayWait); ; {
+		conn, err := detour.DialControl(ctx, pair.Peer.Node)
+		if err == nil || !pair.Unreached || time.Now().After(end) || !sleep(ctx, minResend) {
+			return conn, err
+		}
+	}
 }
