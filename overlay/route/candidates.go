@@ -51,6 +51,10 @@ func (p Pair) Candidates(names Resolved) (all []Candidate) {
 		add(p.Peer.Gossip.Addr(), 0)
 	}
 	addNamed(names.Host, 0)
+	// A DNS outage must not move a working route, because the peer's VXLAN packets would not follow.
+	if isNamed := p.Peer.Host != "" && p.Addr.IsValid() && !p.isPublished(p.Addr); isNamed && len(names.Host) == 0 {
+		add(p.Addr, p.ControlPort)
+	}
 	if !p.Confined {
 		addNamed(names.Hint, names.HintPort)
 	}
@@ -80,6 +84,11 @@ func (p Pair) publishedAddrs() (all []netip.Addr) {
 		}
 	}
 	return all
+}
+
+// isPublished reports whether the peer's record lists an address beside the advertised one.
+func (p Pair) isPublished(a netip.Addr) bool {
+	return a == p.Peer.Private || slices.Contains(p.Peer.Addrs, a)
 }
 
 // ownAddrs returns this node's local addresses.

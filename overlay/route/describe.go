@@ -27,7 +27,7 @@ func (p Pair) Describe() overlay.PeerPath {
 }
 
 func (p Pair) whyDirect() string {
-	isPublished := p.Addr == p.Peer.Private || slices.Contains(p.Peer.Addrs, p.Addr)
+	isPublished := p.isPublished(p.Addr)
 	switch {
 	case !p.Addr.IsValid():
 		return "the peer is not behind NAT"

@@ -3,6 +3,7 @@ package route
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 
@@ -69,6 +70,16 @@ func TestCandidates(t *testing.T) {
 		if strings.Join(got, " ") != c.want || p.NeedsProbe() != c.needsProbe {
 			t.Errorf("%s: got %v and %v, want %s and %v", c.name, got, p.NeedsProbe(), c.want, c.needsProbe)
 		}
+	}
+}
+
+func TestLastAddressOfANameKeepsItsRank(t *testing.T) {
+	p := Pair{Self: record("203.0.113.1 private=10.0.0.1"), Peer: record("203.0.113.2 private=10.0.0.2")}
+	p.Peer.Host, p.Addr = "home.example", netip.MustParseAddr("203.0.113.9")
+
+	want := p.Candidates(Resolved{Host: []netip.Addr{p.Addr}})
+	if got := p.Candidates(Resolved{}); !slices.Equal(got, want) {
+		t.Errorf("without DNS, the candidates are %v, want %v", got, want)
 	}
 }
 
