@@ -10,8 +10,9 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// fixedUnderlaySeeds run in CI.
-var fixedUnderlaySeeds = []uint64{38, 40}
+// fixedUnderlaySeeds run in CI. The first has three managers, both address families and a name that
+// moves. In the second, NATed workers lose their only relay.
+var fixedUnderlaySeeds = []uint64{13, 40}
 
 func TestUnderlays(t *testing.T) {
 	testenv.NeedRoot(t)
