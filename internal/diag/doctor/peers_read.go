@@ -133,6 +133,7 @@ func (m *Membership) readPeer(
 		EitherNATed: node.NATed() || m.self().NATed(),
 		Networks:    m.sharedNetworks(id, record.DataPath()),
 	}
+	isIndirect := p.isIndirect() // it reads all of p, which the probes write
 
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -142,7 +143,7 @@ func (m *Membership) readPeer(
 	if !node.NATed() {
 		wg.Go(func() { p.GossipTCPErr = causeOf(tryTCP(ctx, record.Gossip)) })
 	}
-	if !node.NATed() && p.isIndirect() {
+	if !node.NATed() && isIndirect {
 		wg.Go(func() {
 			_, err := rpc.Greet(ctx, m.Credentials, id, record.Control)
 			p.DirectErr = causeOf(err)
