@@ -24,12 +24,29 @@ type RuleKey struct {
 	// only identifies the routes. If From is set too, they must have that source address.
 	In   string
 	From netip.Addr
+
+	// Level is the rule's level in a [RuleTree], or 0 if it is not in one. The rule selects packets by
+	// that many leading digits of Mark.
+	Level uint8
+	// EndsGroup marks the rule that takes the packets which no other rule of its group has selected.
+	EndsGroup bool
 }
 
 func (k RuleKey) text() string {
-	s := fmt.Sprintf("%s IPv4 mark %d", k.NS, k.Mark)
+	s := fmt.Sprintf("%s IPv4", k.NS)
 	if k.IPv6 {
-		s = fmt.Sprintf("%s IPv6 mark %d", k.NS, k.Mark)
+		s = fmt.Sprintf("%s IPv6", k.NS)
+	}
+
+	switch spec := k.Spec(); {
+	case k.Level == 0:
+		s += fmt.Sprintf(" mark %d", k.Mark)
+	case k.EndsGroup:
+		s += fmt.Sprintf(" priority %d goto %d", spec.Priority, spec.Goto)
+	case spec.Goto != 0:
+		s += fmt.Sprintf(" priority %d mark %#x/%#x goto %d", spec.Priority, spec.Mark, spec.Mask, spec.Goto)
+	default:
+		s += fmt.Sprintf(" priority %d mark %d", spec.Priority, k.Mark)
 	}
 	if k.In != "" {
 		s += " iif " + k.In

@@ -43,7 +43,7 @@ func TestClientAddress(t *testing.T) {
 	env.step("repair", func(env ingressEnv) {
 		for _, damage := range []string{
 			"nft delete table inet heddle-callers", "ip route flush table 100002; ip -6 route flush table 100003",
-			"ip rule del pref 101", "ip -6 rule del pref 101",
+			"ip rule del pref 4000", "ip -6 rule del pref 2000",
 			"sysctl -qw net.ipv4.conf.br0.rp_filter=1 net.ipv4.conf.all.rp_filter=1",
 		} {
 			env.t.Log(damage)
@@ -214,7 +214,7 @@ func (env ingressEnv) ingressNodeIsRemoved() {
 	defer conn.Close()
 	env.heddle(m, "node", "rm", "--force", b.Name())
 	env.waitFor(testenv.Timeout, "one return route in each network", func(ctx context.Context) error {
-		return m.Run(ctx, "sh", "-c", "for n in /run/netns/heddle-????????????; do [ $(nsenter --net=$n ip rule show pref 101 | wc -l) = 1 ] || exit; done")
+		return m.Run(ctx, "sh", "-c", "for n in /run/netns/heddle-????????????; do [ $(nsenter --net=$n ip rule show pref 4000 | wc -l) = 1 ] || exit; done")
 	})
 	if by, _, err := requestOn(conn); err == nil {
 		env.t.Errorf("%s still responds through the removed node", by)

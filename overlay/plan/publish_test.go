@@ -276,7 +276,7 @@ func TestBackendRoutesSurviveRestart(t *testing.T) {
 		}
 		return strings.Contains(have.String(), line)
 	}
-	const forwardRoute, returnRule = "vxlan0 10.20.0.9/32 via fe80:", "IPv4 mark 300"
+	const forwardRoute, returnRule = "vxlan0 10.20.0.9/32 via fe80:", "IPv4 priority 4036 mark 300"
 	if !appliedStateHas(forwardRoute) || !appliedStateHas(returnRule) {
 		t.Fatalf("the initial state lacks the forward or return route:\n%s", have)
 	}

@@ -26,15 +26,7 @@ func (v View) addReturnPaths(c *datapath.Config, ns datapath.NS, n Network) (nod
 		Gateway: n.isEgressGateway(v.Self),
 	}
 	owner := datapath.Owner(n.ID)
-	addRules := func(mark uint16) {
-		for _, a := range nodes.Self {
-			c.Rules = append(c.Rules, datapath.Rule{
-				RuleKey: datapath.RuleKey{NS: ns, IPv6: a.Is6(), Mark: mark}, Owner: owner,
-			})
-		}
-	}
-
-	addRules(0)
+	var marks []uint16
 	for _, id := range n.Participants {
 		mark := v.mark(id)
 		if id == v.Self || mark == 0 {
@@ -47,13 +39,18 @@ func (v View) addReturnPaths(c *datapath.Config, ns datapath.NS, n Network) (nod
 			NS: ns, Link: DeviceName, IP: nextHop(id), MAC: routerMAC(id), Owner: owner,
 		})
 
-		addRules(mark)
+		marks = append(marks, mark)
 		for _, a := range nodes.Self {
 			c.Routes = append(c.Routes, datapath.Route{
 				NS: ns, Link: DeviceName, Prefix: defaultPrefix(a), Via: nextHop(id), Mark: mark,
 				Metric: routeMetric, Owner: owner,
 			})
 		}
+	}
+
+	for _, a := range nodes.Self {
+		unmarked := datapath.Rule{RuleKey: datapath.RuleKey{NS: ns, IPv6: a.Is6()}, Owner: owner}
+		c.Rules = append(append(c.Rules, unmarked), datapath.RuleTree(unmarked, marks)...)
 	}
 	return nodes
 }

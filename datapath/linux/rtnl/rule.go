@@ -18,8 +18,9 @@ import (
 // markTables is the base number of the per-mark routing tables.
 const markTables = 100000
 
-// rulePriority is the priority of heddle's rules for unmarked packets. Those with a mark come next.
-const rulePriority = 100
+// protoRuleTree marks the rules of a [datapath.RuleTree]. After a downgrade, a version without trees
+// would take rules with protoHeddle for its own, and fail to delete them.
+const protoRuleTree = protoHeddle + 1
 
 // tableOf returns the routing table for packets with a mark. Unmarked packets use the main table.
 func tableOf(mark uint16) uint32 {
@@ -44,13 +45,17 @@ func (w *Writer) applyRule(apply func(*netlink.Handle, *netlink.Rule) error, r d
 		return err
 	}
 
+	spec := r.Spec()
 	rule := netlink.NewRule()
-	rule.Type = unix.FR_ACT_TO_TBL
+	rule.Priority = spec.Priority
 	rule.Protocol = protoHeddle
-	rule.Table = int(tableOf(r.Mark))
-	rule.Priority = rulePriority
-	if r.Mark != 0 {
-		rule.Priority++
+	if r.Level > 0 {
+		rule.Protocol = protoRuleTree
+	}
+	if spec.Goto != 0 {
+		rule.Type, rule.Goto = unix.FR_ACT_GOTO, spec.Goto
+	} else {
+		rule.Type, rule.Table = unix.FR_ACT_TO_TBL, int(tableOf(r.Mark))
 	}
 
 	rule.Family = unix.AF_INET
@@ -58,9 +63,8 @@ func (w *Writer) applyRule(apply func(*netlink.Handle, *netlink.Rule) error, r d
 		rule.Family = unix.AF_INET6
 	}
 	rule.IifName = r.In
-	if r.In == "" {
-		mask := uint32(math.MaxUint32)
-		rule.Mark, rule.Mask = uint32(r.Mark), &mask
+	if spec.Mask != 0 {
+		rule.Mark, rule.Mask = spec.Mark, &spec.Mask
 	}
 	if r.From.IsValid() {
 		rule.Src = ipNet(netip.PrefixFrom(r.From, r.From.BitLen()))
@@ -82,7 +86,10 @@ func ParseRule(ns datapath.NS, b []byte) (r datapath.RuleKey, ok bool) {
 	attr := func(typ uint16) []byte { return rawnl.Attribute(b[unix.SizeofRtMsg:], typ) }
 	return ruleKey(ns, netlink.Rule{
 		Family:   int(nl.DeserializeRtMsg(b).Family),
+		Priority: int(rawnl.U32(attr(unix.FRA_PRIORITY))),
 		Mark:     rawnl.U32(attr(unix.FRA_FWMARK)),
+		Mask:     new(rawnl.U32(attr(unix.FRA_FWMASK))),
+		Goto:     int(rawnl.U32(attr(unix.FRA_GOTO))),
 		Protocol: rawnl.U8(attr(unix.FRA_PROTOCOL)),
 		Table:    int(rawnl.U32(attr(unix.FRA_TABLE))),
 		IifName:  unix.ByteSliceToString(attr(unix.FRA_IIFNAME)),
@@ -92,6 +99,10 @@ func ParseRule(ns datapath.NS, b []byte) (r datapath.RuleKey, ok bool) {
 
 // ruleKey returns the key of a rule in ns, and reports whether the rule is heddle's.
 func ruleKey(ns datapath.NS, r netlink.Rule) (datapath.RuleKey, bool) {
+	if r.Protocol == protoRuleTree {
+		return treeRuleKey(ns, r)
+	}
+
 	key := datapath.RuleKey{NS: ns, IPv6: r.Family == unix.AF_INET6, Mark: uint16(r.Mark), In: r.IifName}
 	if key.In != "" {
 		key.Mark = markOf(uint32(r.Table))
@@ -100,6 +111,15 @@ func ruleKey(ns datapath.NS, r netlink.Rule) (datapath.RuleKey, bool) {
 		key.From, _ = netip.AddrFromSlice(r.Src.IP)
 	}
 	return key, r.Protocol == protoHeddle && r.Table == int(tableOf(key.Mark))
+}
+
+func treeRuleKey(ns datapath.NS, r netlink.Rule) (datapath.RuleKey, bool) {
+	spec := datapath.RuleSpec{Priority: r.Priority, Mark: r.Mark, Goto: max(r.Goto, 0)}
+	if r.Mask != nil {
+		spec.Mask = *r.Mask
+	}
+	key, inTree := datapath.TreeRuleKey(ns, r.Family == unix.AF_INET6, spec)
+	return key, inTree && (spec.Goto != 0 || r.Table == int(tableOf(key.Mark)))
 }
 
 // RoutingRules returns heddle's routing rules. ns identifies the namespace of h.
