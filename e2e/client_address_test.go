@@ -16,6 +16,7 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/e2e/released"
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
@@ -38,6 +39,7 @@ func TestClientAddress(t *testing.T) {
 	env.step("one client port through all nodes", ingressEnv.sameClientPortOnAllNodes)
 	env.step("errors", ingressEnv.icmpErrorsReachClient)
 	env.step("path MTU behind a NAT gateway", ingressEnv.pathMTUBehindNAT)
+	env.step("first workload on an ingress node", ingressEnv.firstWorkloadOnIngressNode)
 	env.step("source guard", ingressEnv.workloadCannotSpoofClient)
 	env.step("restarts", ingressEnv.connectionsSurviveRestarts)
 	env.step("repair", func(env ingressEnv) {
@@ -132,6 +134,23 @@ func (env ingressEnv) checkPathMTU(mtu int) {
 
 // A network carries packets from clients' addresses, but its workloads must not be able to spoof
 // them.
+// An ingress node has entries only for backends until it gets a workload.
+func (env ingressEnv) firstWorkloadOnIngressNode() {
+	m, a := env.Host(1), env.Host(2)
+	env.heddle(m, "attach", "db", "--network", "net")
+	db := env.endpoint(m, "db").IPv4.Addr()
+	env.waitFor(testenv.Timeout, "the ingress node has the record", func(ctx context.Context) error {
+		return a.Run(ctx, "heddle", "resolve", "db", "--network", "net")
+	})
+	env.runInAllNetworks(a, fmt.Sprintf(`test -z "$(ip neigh show to %s)"`, db))
+
+	checkAlive := env.establish(env.clientConns(8080, a)...)
+	env.heddle(a, "attach", "app", "--network", "net")
+	env.runInAllNetworks(a, fmt.Sprintf(`test -n "$(ip neigh show to %s)"`, db))
+	env.must(env.ping(a, "app", db))
+	checkAlive("after the attach")
+}
+
 func (env ingressEnv) workloadCannotSpoofClient() {
 	m, a := env.Host(1), env.Host(2)
 	env.heddle(a, "attach", "poser", "--network", "net")
@@ -272,4 +291,34 @@ func TestClientAddressDuringUpgrade(t *testing.T) {
 	install(b, current)
 	env.awaitSourceIP(true, env.clientConns(8080, m, a, b)...)
 	checkAlive("after upgrading all nodes")
+}
+
+// Connections survive when the backend's node replaces its flat routing rules with a tree, and back.
+func TestReturnPathsDuringUpgrade(t *testing.T) {
+	t.Parallel()
+	needRoot(t)
+	old := buildCommit(t, released.Level10)
+	env := startIngressCluster(t, filepath.Dir(old))
+	dir, err := cluster.Bin()
+	env.must(err)
+	m, a := env.Host(1), env.Host(2)
+	env.heddle(m, "network", "create", "net", "--ipv6")
+	env.heddle(m, "service", "create", "shop", "--network", "net", "--publish", "8080:80", "--publish", "8080:80/udp")
+	env.startEchoBackend(a, "web", "--network", "net", "--service", "shop")
+	env.awaitSourceIP(true, env.clientConns(8080, env.nodes()...)...)
+	checkAlive := env.establish(env.clientConns(8080, env.nodes()...)...)
+
+	current := filepath.Join(dir, "heddle")
+	for _, program := range []string{current, old, current} {
+		env.must(a.StopDaemon())
+		a.Install(program)
+		env.must(a.StartDaemon())
+		flatRules := map[string]int{old: 2, current: 0}[program]
+		env.waitFor(testenv.Timeout, "the rules of "+program, func(ctx context.Context) error {
+			checkAlive("while the rules change")
+			return a.Run(ctx, "sh", "-c", fmt.Sprintf(
+				"test $(nsenter --net=$(ls /run/netns/heddle-????????????) ip -6 rule show pref 101 | wc -l) = %d", flatRules))
+		})
+		checkAlive("with the rules of " + program)
+	}
 }

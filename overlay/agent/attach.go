@@ -68,7 +68,7 @@ type attachOp struct {
 
 	update         recordUpdate
 	gen            uint64          // the datapath generation that includes the endpoint
-	synced         <-chan struct{} // closed when remote records are fetched; nil if they already are
+	synced         <-chan struct{} // closed when remote records are fetched; nil if they are already planned
 	saved          <-chan struct{} // closed when a repeated request's changes are saved; nil if there are none
 	repeated       bool            // the request repeats an earlier attach
 	wasLost        bool            // the endpoint replaces a lost one of the same name
@@ -385,6 +385,8 @@ func (st *state) register(op *attachOp) (err error) {
 	st.endpoints[e.ID] = e
 	if !n.synced {
 		st.fetchRecords(n.def.ID)
+	}
+	if !n.synced || n.ingressOnly {
 		op.synced = n.syncDone
 	}
 

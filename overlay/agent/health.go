@@ -16,7 +16,7 @@ func (st *state) healthChecks(e *endpoint) []overlay.Health {
 	r := e.record()
 	r.Network = e.Network
 	services := &st.network(e.Network).services
-	services.update(st.Cluster.State(), e.Network)
+	services.update(st.Cluster.State(), e.Network, false)
 	return health.Checks(&r, e.Check, services.selecting(&r))
 }
 

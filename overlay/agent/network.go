@@ -26,6 +26,7 @@ type network struct {
 	created     time.Time       // when this entry was created
 	lingerUntil time.Time       // when its kernel objects may be removed, if it has no endpoints
 	excluded    bool            // the policy does not admit this node
+	ingressOnly bool            // it is set up only to forward ingress ports, as of the latest view
 
 	// Leases.
 	leases        map[overlay.NodeID]overlay.Signed
@@ -59,6 +60,8 @@ type network struct {
 	mtu      plan.MTUTracker
 	macs     conflicts.MACs
 	claims   access.ClaimFilter
+
+	ingressBackends backendFilter
 }
 
 // network returns the entry for id, creating it if necessary.

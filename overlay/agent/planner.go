@@ -144,7 +144,9 @@ func (st *state) addNetworks(
 
 	for id, n := range st.networks {
 		recentlyUsed := time.Now().Before(n.lingerUntil)
-		forwards := (hasIngress[id] || mayBeGateway(cluster, id, st.Self)) && n.carriesIngress(st.Self)
+		isGateway := mayBeGateway(cluster, id, st.Self)
+		forwards := (hasIngress[id] || isGateway) && n.carriesIngress(st.Self)
+		n.ingressOnly = forwards && !isGateway && !recentlyUsed && len(local[id]) == 0
 		linger := (recentlyUsed || forwards) && !st.isTornDown(n)
 		needed := len(local[id]) > 0 || linger
 		if n.def.ID == "" || !needed {

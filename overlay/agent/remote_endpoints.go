@@ -43,7 +43,7 @@ func (st *state) remoteEndpoints(n *network) remoteEndpoints {
 		owners = n.addressHolders(st.Self)
 	}
 
-	remote := remoteEndpoints{claims: st.remoteClaims(n), partial: !n.synced || len(owners) > 0}
+	remote := remoteEndpoints{claims: st.plannedClaims(n), partial: !n.synced || len(owners) > 0}
 	for _, id := range owners {
 		remote.unknown = append(remote.unknown, n.leasedTo(id)...)
 	}

@@ -86,11 +86,13 @@ func (st *state) dnsClientIn(ref string) (*zone.Client, error) {
 	}
 
 	id := n.def.ID
-	if client := st.planner.table.HostClient(id); client != nil {
+	if n.ingressOnly {
+		n = &network{def: n.def, synced: n.synced, syncAttempted: true} // the plan's state must stay as it is
+	} else if client := st.planner.table.HostClient(id); client != nil {
 		return client, nil
 	}
 
-	// The network is not set up on this node, so build a table for this query.
+	// This node's table lacks some or all of the network, so build a table for this query.
 	claims := st.remoteClaims(n)
 	input := st.nameInput()
 	input.Networks = []zone.Network{{

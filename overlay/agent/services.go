@@ -17,6 +17,7 @@ import (
 type serviceState struct {
 	input        services.Input
 	source       *overlay.ClusterState // the cluster state that input was built from
+	ingressOnly  bool                  // input omits the services without an ingress port
 	finder       services.Finder
 	current      []*services.Service // the finder's latest result
 	vipSet       plan.VIPSet
@@ -25,13 +26,16 @@ type serviceState struct {
 }
 
 // update loads the network's services from the cluster state.
-func (s *serviceState) update(cluster *overlay.ClusterState, id overlay.NetworkID) {
-	if s.source == cluster {
+func (s *serviceState) update(cluster *overlay.ClusterState, id overlay.NetworkID, ingressOnly bool) {
+	if s.source == cluster && s.ingressOnly == ingressOnly {
 		return
 	}
-	s.source = cluster
+	s.source, s.ingressOnly = cluster, ingressOnly
 
 	all := servicesOf(cluster, id, nil)
+	if ingressOnly {
+		all = slices.DeleteFunc(all, func(s overlay.Service) bool { return !s.Ingress() })
+	}
 	slices.SortFunc(all, func(x, y overlay.Service) int { return cmp.Compare(x.ID, y.ID) })
 	sameVersion := func(x, y overlay.Service) bool { return x.ID == y.ID && x.Updated == y.Updated }
 	if !slices.EqualFunc(all, s.input.Services, sameVersion) {
@@ -73,7 +77,7 @@ func (s *serviceState) vips(found []*services.Service, unknown datapath.Unknown)
 func (st *state) findBackends(
 	n *network, local []*endpoint, claims []*overlay.Claim,
 ) []*services.Service {
-	n.services.update(st.Cluster.State(), n.def.ID)
+	n.services.update(st.Cluster.State(), n.def.ID, n.ingressOnly)
 	if len(n.services.input.Services) == 0 {
 		n.services.current = nil
 		return nil

@@ -31,6 +31,11 @@ func NewIndex(services []overlay.Service) *Index {
 	return index
 }
 
+// HasBackend reports whether r belongs to one of the services.
+func (in Input) HasBackend(r *overlay.Record) bool {
+	return in.Index != nil && len(in.servicesOf(r)) > 0
+}
+
 // servicesOf returns the indexes of the services that r belongs to.
 func (in Input) servicesOf(r *overlay.Record) (indexes []int) {
 	if r.Deleted || len(r.IPs) == 0 {
