@@ -57,6 +57,7 @@ build: need-go ## build bin/heddle (static), bin/heddle-client (the same without
 	$(BUILD) -o bin/heddle ./cmd/heddle
 	$(BUILD) -tags client -o bin/heddle-client ./cmd/heddle
 	$(BUILD) -o bin/heddle-demo ./e2e/demo
+	$(BUILD) -o bin/heddle-peers ./internal/cmd/heddle-peers
 
 generate: need-go ## recompile the fast path's eBPF programs (clang 14)
 	$(GO) generate ./datapath/...

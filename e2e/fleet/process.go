@@ -87,3 +87,13 @@ func (f *Fleet) ReniceManagers(nice int) error {
 	}
 	return nil
 }
+
+// CPUClock returns a function that reads the CPU time of a host's running daemon, more precisely than
+// Host.CPU. It returns 0 once the daemon has exited.
+func CPUClock(h *lab.Host) (func() time.Duration, error) {
+	processes, err := findProcesses(DaemonPIDs([]*lab.Host{h}))
+	return func() time.Duration {
+		used, _ := processes[h].cpu()
+		return used
+	}, err
+}

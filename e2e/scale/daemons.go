@@ -19,6 +19,12 @@ const (
 	restartTarget = time.Minute
 )
 
+// selectsDaemons reports whether any step with real daemons is selected.
+func (o options) selectsDaemons() bool {
+	isSelected := func(s fleet.Step) bool { return o.steps.MatchString(s.Name) }
+	return o.steps.MatchString("idle") || slices.ContainsFunc(fleet.Disruptions(), isSelected)
+}
+
 // daemons runs the steps with real daemons. It stops at a step that fails, but not at one that
 // only misses a target.
 func (o options) daemons(ctx context.Context, f *fleet.Fleet) error {

@@ -23,6 +23,9 @@ import (
 )
 
 type options struct {
+	sizes       [2]size // small and large
+	heddle      string
+	profiles    string
 	nodes       int
 	workers     int
 	soak        time.Duration
@@ -35,11 +38,18 @@ type options struct {
 
 func main() {
 	lab.Main()
-	o := options{steps: regexp.MustCompile("")}
-	flag.IntVar(&o.nodes, "nodes", 80, "number of real daemons, including three managers; 0 skips their steps")
+	o := options{steps: regexp.MustCompile(""), sizes: [2]size{{24, 300}, {1000, 30000}}}
+	flag.Var(&o.sizes[0], "small", "the small cluster with simulated peers, as `NODESxENDPOINTS`; 0 skips it")
+	flag.Var(&o.sizes[1], "large", "the large cluster with simulated peers, as `NODESxENDPOINTS`; 0 skips it")
+	flag.Func("heddle", "the daemons' `binary` (default: bin/heddle)", func(path string) (err error) {
+		o.heddle, err = filepath.Abs(path)
+		return err
+	})
+	flag.StringVar(&o.profiles, "profile", "", "save the worker's CPU and heap profiles of each step with simulated peers in this `directory`")
+	flag.IntVar(&o.nodes, "nodes", 50, "number of real daemons, including three managers; 0 skips their steps")
 	flag.IntVar(&o.workers, "workers", 1000-fleet.Managers, "number of lightweight workers in the step workers")
 	flag.DurationVar(&o.soak, "soak", 0, "instead of the steps, run a soak test of this duration on six nodes")
-	flag.Func("run", "run only the steps that match this `regexp`: idle, churn, rolling-restart, restart-all, partition, rotate-keys, workers",
+	flag.Func("run", "run only the steps that match this `regexp`: change, burst, memory, attach, resume, policy, ingress; idle, churn, rolling-restart, restart-all, partition, rotate-keys, workers",
 		func(s string) (err error) {
 			o.steps, err = regexp.Compile(s)
 			return err
@@ -62,61 +72,76 @@ func main() {
 
 func (o options) run(ctx context.Context) error {
 	if o.soak > 0 {
-		return o.withFleet(ctx, fleet.MinNodes, o.soakTest)
+		return o.withFleet(ctx, "soak", fleet.MinNodes, o.soakTest)
 	}
 	if o.nodes != 0 && o.nodes < fleet.MinNodes {
 		return fmt.Errorf("invalid -nodes %d: use 0, or at least %d", o.nodes, fleet.MinNodes)
 	}
-	var err error
-	if o.nodes > 0 {
-		err = o.withFleet(ctx, o.nodes, o.daemons)
+
+	results, err := o.amongPeers(ctx)
+	if len(results.rows) > 0 {
+		fmt.Printf("\n%s\n", results.markdown())
+	}
+	if o.nodes > 0 && o.selectsDaemons() && ctx.Err() == nil {
+		err = errors.Join(err, o.withFleet(ctx, "daemons", o.nodes, o.daemons))
 	}
 	if o.workers > 0 && o.steps.MatchString("workers") && ctx.Err() == nil {
-		if o.logs != "" {
-			o.logs = filepath.Join(o.logs, "workers")
-		}
-		err = errors.Join(err, o.withFleet(ctx, fleet.Managers+1, o.lightweight))
+		err = errors.Join(err, o.withFleet(ctx, "workers", fleet.Managers+1, o.lightweight))
 	}
 	return err
 }
 
-// withFleet calls fn with new hosts, and removes them afterwards.
+// withFleet calls fn with new hosts, and removes them afterwards. name is the directory for their logs.
 func (o options) withFleet(
-	ctx context.Context, hosts int, fn func(context.Context, *fleet.Fleet) error,
+	ctx context.Context, name string, hosts int, fn func(context.Context, *fleet.Fleet) error,
 ) (err error) {
 	f, err := fleet.New(ctx, "scale", hosts)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, o.saveLogs(f), f.Close()) }()
+	defer func() { err = errors.Join(err, o.finish(ctx, f.Lab, name), f.Close()) }()
+
+	for _, h := range f.Hosts() {
+		h.Install(o.heddle)
+	}
 	if o.managerNice != 0 {
 		if err := f.ReniceManagers(o.managerNice); err != nil {
 			return err
 		}
 	}
-	for _, h := range f.Hosts() {
-		link := filepath.Join(f.Dir(), h.Name(), "heddle.sock")
+	if err := linkSockets(f.Lab); err != nil {
+		return err
+	}
+	return fn(ctx, f)
+}
+
+// linkSockets makes the daemons' sockets easy to find.
+func linkSockets(l *lab.Lab) error {
+	for _, h := range l.Hosts() {
+		link := filepath.Join(l.Dir(), h.Name(), "heddle.sock")
 		if err := os.Symlink(h.Path("/run/heddle/heddle.sock"), link); err != nil {
 			return err
 		}
 	}
-	fmt.Printf("%d hosts; each has its daemon.log and heddle.sock in %s/HOST\n", hosts, f.Dir())
-	err = fn(ctx, f)
+	fmt.Printf("%d hosts; each has its daemon.log and heddle.sock in %s/HOST\n", len(l.Hosts()), l.Dir())
+	return nil
+}
+
+// finish does what the flags -hold and -logs ask for before a lab is closed.
+func (o options) finish(ctx context.Context, l *lab.Lab, name string) error {
 	if o.hold && ctx.Err() == nil {
 		fmt.Println("the cluster keeps running until you press Ctrl-C")
 		<-ctx.Done()
 	}
-	return err
-}
-
-func (o options) saveLogs(f *fleet.Fleet) error {
 	if o.logs == "" {
 		return nil
 	}
-	err := os.MkdirAll(o.logs, 0o755)
-	for _, h := range f.Hosts() {
+
+	dir := filepath.Join(o.logs, name)
+	err := os.MkdirAll(dir, 0o755)
+	for _, h := range l.Hosts() {
 		if err == nil {
-			err = os.WriteFile(filepath.Join(o.logs, h.Name()+".log"), []byte(h.DaemonLog()), 0o644)
+			err = os.WriteFile(filepath.Join(dir, h.Name()+".log"), []byte(h.DaemonLog()), 0o644)
 		}
 	}
 	return err
