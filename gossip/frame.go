@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"io"
 
+	"github.com/heddle-net/heddle/gossip/chunk"
 	"github.com/heddle-net/heddle/gossip/table"
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -17,6 +18,7 @@ const frameVersion = 1
 const (
 	kindPush = "push" // one owner's records in one network; must be acknowledged
 	kindAck  = "ack"  // acknowledges a push
+	kindLack = "lack" // lists the chunks of a push that have not arrived
 	// kindNodes carries node records and removals. It is acknowledged if it has an ID, even if it
 	// is empty.
 	kindNodes = "nodes"
@@ -29,8 +31,8 @@ const (
 	largeFrame     = 256 << 10 // bytes; larger frames are read one at a time per peer
 	maxRecordBytes = 1 << 20   // bytes of endpoint records per frame
 	maxNodeBytes   = 4 << 20   // bytes of node records per frame
-	// maxPushPacket is the size of the largest push, excluding its ID, that is sent as a packet.
-	// Larger ones use a stream.
+	// maxPushPacket is the size of the largest push, excluding its ID, that is sent as a packet to
+	// a peer that does not support chunks.
 	maxPushPacket = 1300
 
 	// minElementSize is the minimum average number of bytes per JSON element in a frame, estimated
@@ -61,6 +63,8 @@ type frame struct {
 	// returns it in Sum, salted with ID.
 	Compare string `json:"compare,omitempty"`
 	Sum     uint64 `json:"sum,omitempty"`
+	// Lacks is the content of kindLack.
+	Lacks chunk.Set `json:"lacks,omitempty"`
 	// Way marks a route probe or its acknowledgement. If Through is set, that node passes it on to To.
 	Way     way            `json:"way,omitempty"`
 	Through overlay.NodeID `json:"through,omitempty"`

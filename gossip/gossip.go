@@ -24,6 +24,7 @@ import (
 	"github.com/hashicorp/memberlist"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/heddle-net/heddle/gossip/chunk"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -81,6 +82,7 @@ type Node struct {
 	announced    announcements
 	catchUps     catchUps
 	inbox        *inbox
+	assembler    chunk.Assembler
 	life         *lifetime
 	wire         wire
 }

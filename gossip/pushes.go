@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"bytes"
 	"context"
 	cryptorand "crypto/rand"
 	"crypto/sha256"
@@ -15,6 +16,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/heddle-net/heddle/gossip/chunk"
 	"github.com/heddle-net/heddle/gossip/table"
 	"github.com/heddle-net/heddle/internal/histogram"
 	"github.com/heddle-net/heddle/overlay"
@@ -25,9 +27,12 @@ const (
 	retryMax         = 250 * time.Millisecond
 	pushTimeout      = 2 * time.Second        // after this, delivery is left to an exchange
 	downWait         = 100 * time.Millisecond // for a peer that seems to be down, in case it is back
-	maxFirstAttempts = 8                      // pushes in their first attempt; the rest are queued
-	mergeThreshold   = 16                     // queue length above which pushes are merged and streamed
-	maxPushStreams   = 64                     // concurrent push streams
+	maxFirstAttempts = 8                      // slots for pushes in their first attempt; the rest are queued
+	chunksPerSlot    = chunk.MaxCount / maxFirstAttempts
+	mergeThreshold   = 16       // queue length above which pushes are merged
+	streamThreshold  = 128      // queue length above which a stream per peer is cheaper than chunks
+	maxMergedBytes   = 60 << 10 // of records in a merged push that is sent in chunks
+	maxPushStreams   = 64       // concurrent push streams
 	streamTimeout    = 5 * time.Second
 	ackWindow        = 1 << 20 // how many pushes back an acknowledgement is still valid
 )
@@ -59,8 +64,10 @@ type pushes struct {
 type push struct {
 	id        uint64
 	network   overlay.NetworkID
-	claims    []overlay.Claim
-	short     []byte  // short form for the first attempt, or nil; see shortPush
+	claims    []overlay.Claim // none in a push of node records or removals
+	encoded   []byte          // the frame, without an ID
+	chunks    [][]byte        // encoded in chunks; nil if it is too large
+	progress  map[overlay.NodeID]chunkProgress
 	merged    []*push // the pushes that were merged into this one
 	unacked   map[overlay.NodeID]bool
 	streams   map[overlay.NodeID]bool // peers with a stream in progress or queued
@@ -153,30 +160,19 @@ func (s *pushes) publishNodesTo(nodes map[overlay.NodeID]bool, f frame) {
 	s.mu.Lock()
 	p := s.add(nodes)
 	s.mu.Unlock()
-	s.life.begin(func() { s.deliverNodes(p, encoded) })
+	s.setFrame(p, encoded)
+
+	firstWait := retryFirst
+	if len(p.chunks) != 1 { // the second attempt may cost a stream
+		firstWait = retryMax
+	}
+	s.life.begin(func() { s.deliver(p, firstWait, func() {}) })
 }
 
-// deliverNodes is deliver for node records and removals. If they are too large for one packet, it
-// tries fragmented UDP first, which is cheaper than streams.
-func (s *pushes) deliverNodes(p *push, encoded []byte) {
-	if len(encoded) > maxPushPacket {
-		deadline := time.Now().Add(streamTimeout)
-		tries := 1
-		if s.nodes.IsLarge() {
-			tries = 3
-		}
-		for try := range tries {
-			s.sendPackets(p, encoded)
-			s.awaitRetry(p, s.backlog.retryAfter(retryMax)<<try, deadline, func() {})
-		}
-
-		peersOverloaded := s.backlog.retryAfter(retryMax) > retryMax
-		if peersOverloaded {
-			s.end(p) // the backlog catches them up a few at a time
-			return
-		}
-	}
-	s.deliver(p, encoded, func() {})
+// setFrame sets the content of a push, before its first attempt.
+func (s *pushes) setFrame(p *push, encoded []byte) {
+	p.encoded = encoded
+	p.chunks = chunk.Split(encoded, s.members.safePacket())
 }
 
 // add creates a push that the nodes must acknowledge, except those that are suspended. The caller
@@ -184,10 +180,11 @@ func (s *pushes) deliverNodes(p *push, encoded []byte) {
 func (s *pushes) add(nodes map[overlay.NodeID]bool) *push {
 	s.lastID++
 	p := &push{
-		id:      s.lastID,
-		unacked: map[overlay.NodeID]bool{},
-		streams: map[overlay.NodeID]bool{},
-		done:    make(chan struct{}),
+		id:       s.lastID,
+		unacked:  map[overlay.NodeID]bool{},
+		streams:  map[overlay.NodeID]bool{},
+		progress: map[overlay.NodeID]chunkProgress{},
+		done:     make(chan struct{}),
 	}
 
 	for id := range nodes {
@@ -208,37 +205,52 @@ func (s *pushes) add(nodes map[overlay.NodeID]bool) *push {
 
 // sendQueued sends the queued pushes, merging them if the queue grows faster than it drains.
 func (s *pushes) sendQueued() {
-	releaseSlot := func() { <-s.firstAttempts }
-	for {
-		select {
-		case s.firstAttempts <- struct{}{}:
-		case <-s.life.Done():
-			return
-		}
-
+	for s.takeSlots(1) {
 		s.mu.Lock()
 		p := s.dequeue()
 		s.draining = p != nil
 		s.mu.Unlock()
 		if p == nil {
-			releaseSlot()
+			s.releaseSlots(1)
 			return
 		}
 
-		trust := s.records.trust()
-		wireBatch := encodeBatch(table.Batch{Owner: s.self, Claims: p.claims}, trust)
-		p.short = shortPush(p.network, wireBatch, trust)
+		wireBatch := encodeBatch(table.Batch{Owner: s.self, Claims: p.claims}, s.records.trust())
 		encoded, err := json.Marshal(pushFrame(p.network, wireBatch))
 		if err != nil {
 			s.log.Error("failed to encode a push", "network", p.network, "err", err)
 		}
 		if err != nil || len(encoded) > maxFrame { // exchanges deliver it in parts
 			s.end(p)
-			releaseSlot()
+			s.releaseSlots(1)
 			continue
 		}
+		s.setFrame(p, encoded)
 
-		s.life.begin(func() { s.deliver(p, encoded, sync.OnceFunc(releaseSlot)) })
+		// A large push takes several slots, so that a burst fits in the receivers' socket buffers.
+		slots := max(1, (len(p.chunks)+chunksPerSlot-1)/chunksPerSlot)
+		if !s.takeSlots(slots - 1) {
+			return
+		}
+		s.life.begin(func() { s.deliver(p, retryFirst, sync.OnceFunc(func() { s.releaseSlots(slots) })) })
+	}
+}
+
+// takeSlots waits for n slots in firstAttempts. It reports false if the node stops.
+func (s *pushes) takeSlots(n int) bool {
+	for range n {
+		select {
+		case s.firstAttempts <- struct{}{}:
+		case <-s.life.Done():
+			return false
+		}
+	}
+	return true
+}
+
+func (s *pushes) releaseSlots(n int) {
+	for range n {
+		<-s.firstAttempts
 	}
 }
 
@@ -259,14 +271,25 @@ func (s *pushes) dequeue() *push {
 	}
 
 	oldest := s.queue[0]
-	budget := maxRecordBytes
+	budget := maxMergedBytes
+	if len(s.queue) > streamThreshold {
+		budget = maxRecordBytes
+	}
+
 	var mergeable, rest []*push
+	var lease []byte
 	for _, p := range s.queue {
 		if p.network == oldest.network && budget > 0 {
-			mergeable = append(mergeable, p)
 			for _, c := range p.claims {
 				budget -= wireSize(c.Signed)
+				if !bytes.Equal(c.Lease.Sig, lease) {
+					budget -= wireSize(c.Lease)
+				}
+				lease = c.Lease.Sig
 			}
+		}
+		if p.network == oldest.network && budget > 0 {
+			mergeable = append(mergeable, p)
 		} else {
 			rest = append(rest, p)
 		}
@@ -290,25 +313,27 @@ func (s *pushes) dequeue() *push {
 // deliver retries a push until all peers have acknowledged it, or until pushTimeout has passed and
 // the rest are left to an exchange. It calls sent once the first attempt is complete or due for a
 // retry.
-func (s *pushes) deliver(p *push, encoded []byte, sent func()) {
-	// An overloaded peer may collect changes for this much longer before it acknowledges them.
-	slack := 2 * s.nodes.batchInterval()
-	deadline := time.Now().Add(pushTimeout + slack)
-	longest := max(retryMax, slack/4)
+func (s *pushes) deliver(p *push, wait time.Duration, sent func()) {
 	defer s.end(p)
 	defer sent()
+	s.skipBehind(p)
+	s.send(p, firstAttempt)
 
-	for wait := retryFirst; ; wait = min(2*wait, longest) {
+	// The clock starts only now, so that peers are not blamed for the time that this node took. An
+	// overloaded peer may collect changes for as long as slack before it acknowledges them.
+	begun := time.Now()
+	slack := 2 * s.nodes.batchInterval()
+	deadline := begun.Add(pushTimeout + slack)
+	for s.awaitRetry(p, s.backlog.retryAfter(wait), deadline, sent) {
+		wait = min(2*wait, max(retryMax, slack/4))
+
+		stage := earlyRetry
+		peersOverloaded := s.backlog.retryAfter(retryMax) > retryMax
+		if time.Since(begun) >= retryMax+slack && !peersOverloaded {
+			stage = lateRetry
+		}
 		s.skipBehind(p)
-		s.send(p, encoded)
-		if !s.awaitRetry(p, s.backlog.retryAfter(wait), deadline, sent) {
-			return
-		}
-
-		// A peer that is only slow must not be sent a stream, least of all in a large cluster.
-		if !s.nodes.IsLarge() || time.Until(deadline) < pushTimeout/2 {
-			p.short = nil
-		}
+		s.send(p, stage)
 	}
 }
 
@@ -382,28 +407,58 @@ func (s *pushes) waitsFor(p *push, id overlay.NodeID) bool {
 	return p.unacked[id]
 }
 
-// send makes one attempt to deliver a push to the remaining peers. It uses a packet if the push
-// fits, and otherwise at most one stream per peer.
-func (s *pushes) send(p *push, encoded []byte) {
+// attempt is the stage of a push's delivery.
+type attempt int
+
+const (
+	firstAttempt attempt = iota
+	earlyRetry           // the remaining peers may only be slow
+	lateRetry            // the remaining peers probably cannot use what they were sent
+)
+
+// send makes one attempt to deliver a push to the remaining peers, to each in the cheapest form that
+// it understands.
+func (s *pushes) send(p *push, stage attempt) {
+	short := shortPush(p.network, p.claims, s.records.trust())
+	isNodes := len(p.claims) == 0
+
 	for _, to := range s.waiting(p) {
 		if !s.members.packetAddress(to).IsValid() {
 			continue
 		}
 
+		level := s.nodes.level(to)
 		limit := s.members.maxPacket(to)
+		tryShort := level >= shortPushLevel && stage != lateRetry
+		if level >= chunkLevel {
+			limit = s.members.safePacket() - maxIDSize
+			tryShort = stage == firstAttempt
+		}
+
 		switch {
-		case len(encoded) <= limit:
-			s.members.send(to, withID(encoded, s.peerPushID(p.id, to)))
-		case p.short != nil && len(p.short) <= limit && s.nodes.supportsShortPushes(to):
-			s.members.send(to, withID(p.short, s.peerPushID(p.id, to)))
+		case len(p.encoded) <= limit:
+			s.sendPacket(p, to, p.encoded)
+		case tryShort && short != nil && len(short) <= limit:
+			s.sendPacket(p, to, short)
+		case isNodes && stage == lateRetry: // the peer may have no route for its acknowledgement
+			s.startStream(to, p)
+		case level >= chunkLevel && p.chunks != nil:
+			s.sendChunks(p, to)
+		case isNodes: // IP fragments are cheaper than a stream
+			s.sendPacket(p, to, p.encoded)
 		default:
-			s.startStream(to, p, encoded)
+			s.startStream(to, p)
 		}
 	}
 }
 
+// sendPacket sends one of a push's forms to a peer as a single packet.
+func (s *pushes) sendPacket(p *push, to overlay.NodeID, encoded []byte) {
+	s.members.send(to, withID(encoded, s.peerPushID(p.id, to)))
+}
+
 // startStream runs sendStream in the background, unless it is already running for the peer.
-func (s *pushes) startStream(to overlay.NodeID, p *push, encoded []byte) {
+func (s *pushes) startStream(to overlay.NodeID, p *push) {
 	s.mu.Lock()
 	inProgress := p.streams[to]
 	p.streams[to] = true
@@ -413,22 +468,15 @@ func (s *pushes) startStream(to overlay.NodeID, p *push, encoded []byte) {
 	}
 
 	s.life.begin(func() {
-		s.sendStream(to, p, encoded)
+		s.sendStream(to, p)
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		delete(p.streams, to)
 	})
 }
 
-// sendPackets sends a push over UDP to the remaining peers whose address is known.
-func (s *pushes) sendPackets(p *push, encoded []byte) {
-	for _, to := range s.waiting(p) {
-		s.members.send(to, withID(encoded, s.peerPushID(p.id, to)))
-	}
-}
-
 // sendStream sends a push over a stream, which also carries the acknowledgement.
-func (s *pushes) sendStream(to overlay.NodeID, p *push, encoded []byte) {
+func (s *pushes) sendStream(to overlay.NodeID, p *push) {
 	select {
 	case s.streams <- struct{}{}:
 		defer func() { <-s.streams }()
@@ -444,7 +492,7 @@ func (s *pushes) sendStream(to overlay.NodeID, p *push, encoded []byte) {
 	// Errors are ignored, because deliver retries until the push is acknowledged.
 	_ = s.members.withStream(ctx, to, exchangeDialTimeout, func(conn net.Conn) error {
 		id := s.peerPushID(p.id, to)
-		if !s.waitsFor(p, to) || sendBytes(conn, withID(encoded, id)) != nil {
+		if !s.waitsFor(p, to) || sendBytes(conn, withID(p.encoded, id)) != nil {
 			return nil
 		}
 		if ack, err := receive(conn); err == nil && ack.Kind == kindAck && ack.ID == id {

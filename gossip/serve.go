@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/heddle-net/heddle/gossip/chunk"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -141,6 +142,11 @@ func (n *Node) readInbox(ctx context.Context) {
 		if !ok {
 			return
 		}
+		if chunk.Is(packet) {
+			n.handleChunk(packet)
+			continue
+		}
+
 		f, err := decode(packet)
 		if err != nil {
 			n.refused("frame", f.From, err)
@@ -169,6 +175,8 @@ func (n *Node) handlePacket(f frame) {
 			n.count("acknowledgements refused: of nothing that this node has sent to theirs")
 		}
 		n.pushes.respond(f)
+	case kindLack:
+		n.pushes.resendChunks(f)
 	case kindPush:
 		if !fillLeases(f.Networks, n.records.trust()) {
 			return

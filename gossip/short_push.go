@@ -4,23 +4,27 @@ import (
 	"bytes"
 	"encoding/json"
 
+	"github.com/heddle-net/heddle/gossip/table"
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// A dual-stack endpoint record and its lease are too large for one packet, and a stream costs a TLS
-// handshake per peer. A short push therefore refers to the lease by a prefix of its signature, and
-// the receiver looks it up in its cluster state. A receiver that does not find it does not
-// acknowledge, and gets the full push on the next attempt.
+// A dual-stack endpoint record and its lease are too large for one packet. A short push therefore
+// refers to the lease by a prefix of its signature, and the receiver looks it up in its cluster
+// state. A receiver that does not find it does not acknowledge, and gets the full push in a retry.
 const (
 	shortPushLevel = 9  // first feature level that supports short pushes
 	leaseRefSize   = 12 // bytes
 )
 
-// shortPush returns the short form of a batch. It returns nil if that is too large, or if the lease
-// is not in the cluster state.
-func shortPush(network overlay.NetworkID, b batch, trust overlay.Trust) []byte {
+// shortPush returns the short form of a push. It returns nil unless that has one record, which is
+// small enough and whose lease is in the cluster state.
+func shortPush(network overlay.NetworkID, claims []overlay.Claim, trust overlay.Trust) []byte {
+	if len(claims) != 1 {
+		return nil
+	}
+	b := encodeBatch(table.Batch{Owner: claims[0].Record.Owner, Claims: claims}, trust)
 	sig := trust.Leases[network][b.Owner].Sig
-	if len(b.Records) != 1 || !bytes.Equal(b.Leases[0].Sig, sig) {
+	if !bytes.Equal(b.Leases[0].Sig, sig) {
 		return nil
 	}
 
@@ -51,8 +55,9 @@ func fillLeases(parts []part, trust overlay.Trust) bool {
 	return true
 }
 
-func (d *directory) supportsShortPushes(id overlay.NodeID) bool {
+// level returns a node's feature level, or the lowest one if its record has not arrived.
+func (d *directory) level(id overlay.NodeID) int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.nodes[id].record.Hello.Level() >= shortPushLevel
+	return d.nodes[id].record.Hello.Level()
 }

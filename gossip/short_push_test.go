@@ -3,7 +3,6 @@
 package gossip
 
 import (
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -11,7 +10,17 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
+// assumeLevel makes the node take another for a build of a feature level.
+func (p *peer) assumeLevel(other *peer, level int) {
+	p.directory.nodes[other.Self].record.Hello.Reads["level"] = overlay.Range{Min: 1, Max: level}
+}
+
 func TestShortPush(t *testing.T) {
+	giveOtherLease := func(from, to *peer) {
+		behind := to.sim.trust
+		behind.Leases = map[overlay.NetworkID]map[overlay.NodeID]overlay.Signed{blue: {from.Self: to.lease}}
+		to.records.trust = func() overlay.Trust { return behind }
+	}
 	for _, c := range []struct {
 		name    string
 		change  func(from, to *peer)
@@ -19,16 +28,15 @@ func TestShortPush(t *testing.T) {
 		retried bool
 	}{
 		{"is sent without the lease", func(_, _ *peer) {}, 0, false},
-		{"uses a stream while the lease is new", func(from, _ *peer) {
+		{"is replaced by chunks while the lease is new", func(from, _ *peer) {
 			delete(from.sim.trust.Leases, blue)
-		}, 1, false},
-		{"uses a stream to an older build", func(from, to *peer) {
-			from.directory.nodes[to.Self].record.Hello.Reads["level"] = overlay.Range{Min: 1, Max: 8}
-		}, 1, false},
-		{"is retried over a stream if the receiver has another lease", func(from, to *peer) {
-			behind := to.sim.trust
-			behind.Leases = map[overlay.NetworkID]map[overlay.NodeID]overlay.Signed{blue: {from.Self: to.lease}}
-			to.records.trust = func() overlay.Trust { return behind }
+		}, 0, false},
+		{"is retried in chunks if the receiver has another lease", giveOtherLease, 0, true},
+		{"is sent to a build without chunks", func(from, to *peer) { from.assumeLevel(to, 10) }, 0, false},
+		{"uses a stream to a build without short pushes", func(from, to *peer) { from.assumeLevel(to, 8) }, 1, false},
+		{"is retried over a stream if a build without chunks has another lease", func(from, to *peer) {
+			from.assumeLevel(to, 10)
+			giveOtherLease(from, to)
 		}, 1, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -40,13 +48,8 @@ func TestShortPush(t *testing.T) {
 				from, to := w.peers[0], w.peers[1]
 				w.trust.Leases = map[overlay.NetworkID]map[overlay.NodeID]overlay.Signed{blue: {from.Self: from.lease}}
 				c.change(from, to)
-				var r overlay.Record
-				if err := from.record(0).Decode(overlay.DomainRecord, &r); err != nil {
-					t.Fatal(err)
-				}
-				r.Labels = map[string]string{"text": strings.Repeat("x", 250)}
 				dials, begun := w.lan.dials.Load(), time.Now()
-				unacked := from.publishRecords(100*time.Millisecond, mustSign(t, overlay.DomainRecord, keyFor(string(from.Self)), r))
+				unacked := from.publishRecords(time.Second, from.labelled(0, 200))
 				if len(unacked) > 0 || len(to.Claims(blue)) != 1 {
 					t.Errorf("unacknowledged by %v; claims: %v", unacked, to.Claims(blue))
 				}

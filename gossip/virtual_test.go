@@ -267,7 +267,7 @@ func TestSyncFailsWithoutPeers(t *testing.T) {
 func TestRunStopsBackgroundWork(t *testing.T) {
 	runJoined(t, 3, func(w *sim) {
 		w.split(1)
-		w.peers[0].attach(upTo(50)...)
+		w.peers[0].attach(upTo(tooManyForChunks)...)
 		w.peers[0].stop()
 		if n := w.peers[0].host.dialing.Load(); n != 0 {
 			t.Errorf("%d streams are being opened after Run has returned", n)
@@ -275,14 +275,14 @@ func TestRunStopsBackgroundWork(t *testing.T) {
 	})
 }
 
-// A large push is sent to each node once, however long it takes.
+// A push that is too large for chunks is sent to each node once, however long it takes.
 func TestLargePushIsSentOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newSim(t, 100)
 		defer w.stop()
 		w.startStatic()
 		w.lan.delay = 50 * time.Millisecond
-		if unacked := w.peers[0].attach(upTo(50)...); len(unacked) != 99 {
+		if unacked := w.peers[0].attach(upTo(tooManyForChunks)...); len(unacked) != 99 {
 			t.Errorf("%d nodes did not acknowledge, want all because of the latency", len(unacked))
 		}
 		time.Sleep(time.Second)
@@ -318,7 +318,7 @@ func TestPartitionHeals(t *testing.T) {
 	}
 }
 
-// Large pushes, which use streams, also converge quickly after a partition of any length.
+// Pushes of several packets also converge quickly after a partition of any length.
 func TestShortPartitionHeals(t *testing.T) {
 	runJoined(t, 3, func(w *sim) {
 		for cut := 50 * time.Millisecond; cut < 4*time.Second; cut += 150 * time.Millisecond {
@@ -429,7 +429,7 @@ func TestPushesDoNotPileUp(t *testing.T) {
 		p := w.peers[10]
 		w.split(10)
 		for range 100 {
-			if unacked := p.attach(upTo(10)...); len(unacked) != 10 { // too large for packets
+			if unacked := p.attach(upTo(10)...); len(unacked) != 10 { // too large for one packet
 				t.Fatalf("unacknowledged by %v, want all others", unacked)
 			}
 		}

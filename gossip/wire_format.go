@@ -21,6 +21,7 @@ const (
 
 	KindPush  = kindPush
 	KindAck   = kindAck
+	KindLack  = kindLack
 	KindNodes = kindNodes
 	KindAsk   = kindAsk
 	KindGive  = kindGive

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/gossip"
+	"github.com/heddle-net/heddle/gossip/chunk"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -25,6 +26,11 @@ const (
 
 // handlePacket answers a frame that arrived as a packet.
 func (s *Peers) handlePacket(p *peer, from netip.AddrPort, packet []byte) {
+	if c, err := chunk.Decode(packet); err == nil {
+		s.handleChunk(p, from, c)
+		return
+	}
+
 	f, err := gossip.DecodeFrame(packet)
 	switch {
 	case err != nil:
@@ -38,6 +44,27 @@ func (s *Peers) handlePacket(p *peer, from netip.AddrPort, packet []byte) {
 			s.sendPacket(p, from, s.acknowledgement(p, f))
 		}
 	}
+}
+
+// handleChunk answers a part of a large push. Each peer handles one packet at a time.
+func (s *Peers) handleChunk(p *peer, from netip.AddrPort, c chunk.Chunk) {
+	result := p.assembler.Add(c, true)
+	if result.Message != nil {
+		f, err := gossip.DecodeFrame(result.Message)
+		if err != nil {
+			slog.Warn("failed to decode a push", "from", from, "err", err)
+			return
+		}
+		s.merge(p, f, "")
+	} else if !c.Poll {
+		return
+	}
+
+	reply := gossip.Frame{Kind: gossip.KindAck, ID: c.ID, Lacks: result.Lacks}
+	if result.Lacks != 0 {
+		reply.Kind = gossip.KindLack
+	}
+	s.sendPacket(p, from, reply)
 }
 
 func (s *Peers) acknowledgement(p *peer, f gossip.Frame) gossip.Frame {

@@ -17,6 +17,7 @@ import (
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/gossip"
+	"github.com/heddle-net/heddle/gossip/chunk"
 	"github.com/heddle-net/heddle/gossip/table"
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -62,6 +63,7 @@ type peer struct {
 	credentials *pki.Credentials
 	at          netip.AddrPort
 	udp         *net.UDPConn
+	assembler   chunk.Assembler
 
 	incarnation uint32 // memberlist's
 	network     overlay.NetworkID
