@@ -6,9 +6,6 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"os"
-	"path/filepath"
-	"strings"
 
 	"github.com/heddle-net/heddle/e2e/lab"
 )
@@ -19,54 +16,13 @@ import (
 func plainVXLAN(ctx context.Context, a, b *lab.Host, mtu int) (netPath, error) {
 	for i, at := range []struct{ local, remote *lab.Host }{{a, b}, {b, a}} {
 		if err := at.local.Run(
-			ctx, "sh", "-ec", plainVXLANScript("", at.local.Addr(), at.remote.Addr(), 1+i, 2-i, mtu),
+			ctx, "sh", "-ec", plainVXLANScript(at.local.Addr(), at.remote.Addr(), 1+i, 2-i, mtu),
 		); err != nil {
 			return netPath{}, fmt.Errorf("failed to create plain VXLAN: %w", err)
 		}
 	}
 	return plainVXLANPath(a, b), nil
 }
-
-// plainEncryptedVXLAN is like plainVXLAN, but runs over a WireGuard device in a separate underlay
-// namespace. Like heddle, it uses kernel WireGuard if available and wireguard-go otherwise.
-func plainEncryptedVXLAN(ctx context.Context, a, b *lab.Host, mtu int) (netPath, error) {
-	self, err := os.Executable()
-	if err != nil {
-		return netPath{}, err
-	}
-	program, hosts := filepath.Join(filepath.Dir(self), "wireguard-go"), []*lab.Host{a, b}
-	var keys [2]string
-	for i, h := range hosts {
-		key, err := h.Output(ctx, "sh", "-ec", plainWireGuard, "sh", program)
-		if err != nil {
-			return netPath{}, fmt.Errorf("failed to create WireGuard device: %w", err)
-		}
-		keys[i] = strings.TrimSpace(key)
-	}
-	inner := []netip.Addr{netip.MustParseAddr("fd00:201::1"), netip.MustParseAddr("fd00:201::2")}
-	for i, h := range hosts {
-		lines := fmt.Sprintf("wg set hand0 peer %s endpoint %s:51820 allowed-ips %s/128\n",
-			keys[1-i], hosts[1-i].Addr(), inner[1-i]) +
-			fmt.Sprintf("ip link set hand0 netns hand-wg\nip -n hand-wg addr add %s/64 dev hand0 nodad\nip -n hand-wg link set hand0 mtu 1440 up\n", inner[i]) +
-			plainVXLANScript("-n hand-wg", inner[i], inner[1-i], 1+i, 2-i, mtu)
-		if err := h.Run(ctx, "sh", "-ec", lines); err != nil {
-			return netPath{}, fmt.Errorf("failed to create plain VXLAN over WireGuard: %w", err)
-		}
-	}
-	p := plainVXLANPath(a, b)
-	p.name += " over WireGuard"
-	return p, nil
-}
-
-// plainWireGuard starts wireguard-go in its own session, as heddle does, because the scheduler may
-// share CPU time by session.
-const plainWireGuard = `
-ip netns add hand-wg
-ip link add hand0 type wireguard 2>/dev/null || setsid -w "$1" hand0 >/dev/null 2>&1
-key=$(wg genkey)
-echo "$key" | wg set hand0 listen-port 51820 private-key /dev/stdin
-echo "$key" | wg pubkey
-`
 
 func plainVXLANPath(a, b *lab.Host) netPath {
 	return netPath{
@@ -78,14 +34,14 @@ func plainVXLANPath(a, b *lab.Host) netPath {
 	}
 }
 
-// plainVXLANScript returns the setup script for one host. under is the ip(8) option that selects
-// the underlay namespace; localID and remoteID number the local and remote workloads.
-func plainVXLANScript(under string, local, remote netip.Addr, localID, remoteID, mtu int) string {
+// plainVXLANScript returns the setup script for one host. localID and remoteID number the local
+// and remote workloads.
+func plainVXLANScript(local, remote netip.Addr, localID, remoteID, mtu int) string {
 	return fmt.Sprintf(`
 ip netns add hand
 ip netns add hand-w
 ip netns exec hand sh -c 'for f in /proc/sys/net/bridge/bridge-nf-call-*; do test ! -e $f || echo 0 >$f; done'
-ip %[6]s link add vx0 netns hand mtu %[5]d type vxlan id 4242 dstport 4789 local %[1]s nolearning
+ip link add vx0 netns hand mtu %[5]d type vxlan id 4242 dstport 4789 local %[1]s nolearning
 ip -n hand link add br0 mtu %[5]d type bridge forward_delay 0 mcast_snooping 0
 ip -n hand link add e1 mtu %[5]d type veth peer name eth0 mtu %[5]d address 02:42:00:00:00:0%[3]d netns hand-w
 ip -n hand link set e1 master br0 up
@@ -98,5 +54,5 @@ ip -n hand-w link set eth0 up
 ip -n hand-w neigh add 10.200.0.%[4]d lladdr 02:42:00:00:00:0%[4]d dev eth0
 ip -n hand-w neigh add fd00:200::%[4]d lladdr 02:42:00:00:00:0%[4]d dev eth0
 bridge -n hand fdb add 02:42:00:00:00:0%[4]d dev vx0 dst %[2]s self master static
-`, local, remote, localID, remoteID, mtu, under)
+`, local, remote, localID, remoteID, mtu)
 }

@@ -37,7 +37,7 @@ func (b *bench) nebula(ctx context.Context) (err error) {
 	if err != nil {
 		return fmt.Errorf("failed to start Nebula: %w", err)
 	}
-	baseline, err := plainEncryptedVXLAN(ctx, l.Host(3), l.Host(4), encryptedMTU)
+	baseline, err := routedWireGuard(ctx, l.Host(3), l.Host(4))
 	if err != nil {
 		return err
 	}

@@ -69,7 +69,7 @@ func (b *bench) awaitFastPath(ctx context.Context, stage string) error {
 	})
 }
 
-// encrypted compares an encrypted overlay with plain VXLAN over wireguard-go. It measures only TCP:
+// encrypted compares an encrypted overlay with a routed wireguard-go tunnel. It measures only TCP:
 // packets pass through userspace, so a UDP burst is still in flight after the last write.
 func (b *bench) encrypted(ctx context.Context) error {
 	if _, err := b.c.Do(
@@ -77,16 +77,16 @@ func (b *bench) encrypted(ctx context.Context) error {
 	); err != nil {
 		return err
 	}
-	ours, mtu, err := b.overlayPath(ctx, "sealed")
+	ours, _, err := b.overlayPath(ctx, "sealed")
 	if err != nil {
 		return err
 	}
-	baseline, err := plainEncryptedVXLAN(ctx, b.c.Host(3), b.c.Host(4), mtu)
+	baseline, err := routedWireGuard(ctx, b.c.Host(3), b.c.Host(4))
 	if err != nil {
 		return err
 	}
 	ours.userspace, baseline.userspace = true, true
-	return b.comparePaths(ctx, ours, baseline, "encrypted: ", map[string]float64{tcp: 0.95})
+	return b.comparePaths(ctx, ours, baseline, "encrypted: ", map[string]float64{tcp: leastEncryptedRatio})
 }
 
 // overlayPath attaches a workload on each of the first two hosts.
