@@ -2,6 +2,7 @@ package wireguard
 
 import (
 	"errors"
+	"log/slog"
 	"net"
 	"os"
 	"os/exec"
@@ -16,10 +17,13 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-const offset = device.MessageTransportHeaderSize
+const (
+	offset      = device.MessageTransportHeaderSize
+	vxlanOffset = 40 + 8 // IPv6 and UDP
+)
 
 // newLink moves the test into a new namespace and creates the device test0 there.
-func newLink(t *testing.T) tun.Device {
+func newLink(t *testing.T, offloads int) *batchedLink {
 	testenv.NeedRoot(t)
 	runtime.LockOSThread() // never unlocked, so the thread exits with the test
 	must(t, unix.Unshare(unix.CLONE_NEWNET))
@@ -28,7 +32,7 @@ func newLink(t *testing.T) tun.Device {
 	defer f.Close()
 	fd, err := unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	must(t, err)
-	link, err := openBatched(fd, &backlog{})
+	link, err := openBatched(fd, offloads, &backlog{}, slog.Default())
 	must(t, err)
 	t.Cleanup(func() { link.Close() })
 	shell(t, `ip link set test0 addrgenmode none multicast off; ip link set test0 up
@@ -63,11 +67,16 @@ func send(t *testing.T, vnis ...byte) {
 	}
 }
 
-func read(link tun.Device, most int) ([][]byte, error) {
-	bufs, sizes := make([][]byte, most), make([]int, most)
+func buffers(n int) [][]byte {
+	bufs := make([][]byte, n)
 	for i := range bufs {
 		bufs[i] = make([]byte, device.MaxMessageSize)
 	}
+	return bufs
+}
+
+func read(link tun.Device, most int) ([][]byte, error) {
+	bufs, sizes := buffers(most), make([]int, most)
 	n, err := link.Read(bufs, sizes, offset)
 	for i := range n {
 		bufs[i] = bufs[i][:offset+sizes[i]]
@@ -76,7 +85,7 @@ func read(link tun.Device, most int) ([][]byte, error) {
 }
 
 func TestReadReturnsReadyPackets(t *testing.T) {
-	link := newLink(t)
+	link := newLink(t, tunnelOffloads)
 	send(t, []byte("abcde")...)
 	for _, want := range []string{"abc", "de"} {
 		packets, err := read(link, 3)
@@ -98,7 +107,7 @@ func TestReadReturnsReadyPackets(t *testing.T) {
 }
 
 func TestRulesSeeEachVNI(t *testing.T) {
-	link := newLink(t)
+	link := newLink(t, tunnelOffloads)
 	shell(t, `nft 'add table inet t; add chain inet t c { type filter hook prerouting priority 0; }
 		add rule inet t c udp dport 5380 @th,96,24 2 counter'`)
 	send(t, 1, 1, 2, 1)

@@ -36,7 +36,7 @@ func Run(ctx context.Context, log *slog.Logger) error {
 
 func runDevice(ctx context.Context, log *slog.Logger, ready *os.File) error {
 	bind := watchedBind{Bind: fragmentingBind{newDualStackBind()}, backlog: &backlog{}}
-	link, err := openTunnel(bind.backlog)
+	link, err := openTunnel(bind.backlog, log)
 	if err != nil {
 		return err
 	}
@@ -114,7 +114,7 @@ type tunnel struct {
 	events   chan tun.Event
 }
 
-func openTunnel(b *backlog) (*tunnel, error) {
+func openTunnel(b *backlog, log *slog.Logger) (*tunnel, error) {
 	ns, err := unix.IoctlRetInt(tunFD, unix.SIOCGSKNS)
 	if err != nil {
 		return nil, datapath.Errorf(datapath.Unsupported,
@@ -129,7 +129,7 @@ func openTunnel(b *backlog) (*tunnel, error) {
 		return err
 	})
 	if err == nil {
-		t.Device, err = openBatched(tunFD, b)
+		t.Device, err = openBatched(tunFD, tunnelOffloads, b, log)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("failed to open the TUN device: %w", err)
