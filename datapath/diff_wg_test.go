@@ -32,6 +32,7 @@ func TestDiffOfWireGuardPeers(t *testing.T) {
 		{name: "roamed before a restart", observed: roamed, live: true, want: configured, address: inner, wantNoOp: true},
 		{name: "roamed, session expired", observed: roamed, written: configured, want: configured, address: inner, wantEndpoint: configured},
 		{name: "roamed, session expired before a restart", observed: roamed, want: configured, address: inner, wantEndpoint: configured},
+		{name: "roamed to a closed relay socket", observed: at("127.0.0.1:40000"), live: true, written: configured, want: configured, address: inner, wantEndpoint: configured},
 		{name: "moved, live", observed: configured, live: true, written: configured, want: roamed, address: inner, wantEndpoint: roamed},
 		{name: "moved, session expired", observed: configured, written: configured, want: roamed, address: inner, wantEndpoint: roamed},
 		{name: "moved to where it roamed", observed: roamed, live: true, written: configured, want: roamed, address: inner, wantNoOp: true},

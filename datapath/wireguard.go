@@ -142,7 +142,8 @@ func (d *differ) addWGPeers() {
 		have, ok := d.have.WGPeers[p.ID()]
 		written, known := d.have.WrittenEndpoints[p.ID()]
 		hasOtherEndpoint := !p.Roams && p.Endpoint.IsValid() && have.Endpoint != p.Endpoint
-		mayOverwrite := !have.Live || known && written != p.Endpoint
+		wasRelayed := have.Endpoint.Addr().IsLoopback() // nothing listens there once the peer is direct
+		mayOverwrite := !have.Live || known && written != p.Endpoint || wasRelayed
 
 		switch {
 		case !ok || d.isNewLink(p.At()) || hasOtherEndpoint && mayOverwrite:

@@ -54,7 +54,8 @@ type Config struct {
 type Paths struct {
 	cfg     Config
 	tasks   sync.WaitGroup
-	recheck wake.Signal // makes followEndpoints compare the devices with the paths
+	recheck wake.Signal   // makes followEndpoints compare the devices with the paths
+	done    chan struct{} // closed by Close
 
 	// These are read for each packet, without mu. The map is replaced, never modified.
 	peers atomic.Pointer[map[overlay.NodeID]*peer]
@@ -83,7 +84,7 @@ type peer struct {
 
 // New returns Paths without peers. The caller must call Close.
 func New(c Config) *Paths {
-	p := &Paths{cfg: c, recheck: wake.New(), keys: map[overlay.NodeID]punch.Key{}}
+	p := &Paths{cfg: c, recheck: wake.New(), done: make(chan struct{}), keys: map[overlay.NodeID]punch.Key{}}
 	p.peers.Store(&map[overlay.NodeID]*peer{})
 	return p
 }
@@ -127,11 +128,13 @@ func (p *Paths) SetPeers(
 // replacePeers switches to peers and closes the others. It runs the timers only while there are peers.
 // The caller must hold mu.
 func (p *Paths) replacePeers(peers map[overlay.NodeID]*peer) {
+	var released []*peer
 	for id, old := range *p.peers.Swap(&peers) {
 		if peers[id] == nil {
-			old.close()
+			released = append(released, old)
 		}
 	}
+	p.release(released)
 	p.openOrCloseRaw()
 
 	switch {
@@ -171,6 +174,9 @@ func isMember(cluster *overlay.ClusterState, id overlay.NodeID) bool {
 // Close closes all sockets and waits for the goroutines. Direct paths keep working without them.
 func (p *Paths) Close() {
 	p.mu.Lock()
+	if !p.closed {
+		close(p.done)
+	}
 	p.closed = true
 	p.replacePeers(map[overlay.NodeID]*peer{})
 	p.mu.Unlock()
