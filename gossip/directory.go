@@ -96,6 +96,9 @@ func (d *directory) Nodes() map[overlay.NodeID]overlay.NodeRecord {
 	return result
 }
 
+// NodesVersion changes whenever the result of Nodes or PeerRoutes does.
+func (d *directory) NodesVersion() uint64 { return d.version.Load() }
+
 // Record returns a node's latest record, filtered as in Nodes.
 func (d *directory) Record(id overlay.NodeID) (r overlay.NodeRecord, ok bool) {
 	d.mu.Lock()

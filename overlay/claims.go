@@ -12,14 +12,18 @@ func CompareClaims(a, b *Claim) int {
 // old is nil for an added claim, and cur is nil for a removed one. Claims are immutable, so
 // unchanged ones are recognized by pointer.
 func ClaimChanges(old, cur []*Claim, fn func(old, cur *Claim)) {
-	for len(old) > 0 || len(cur) > 0 {
+	if len(old) > 0 && len(old) == len(cur) && &old[0] == &cur[0] {
+		return
+	}
+
+	for old, cur = skipCommon(old, cur); len(old) > 0 || len(cur) > 0; old, cur = skipCommon(old, cur) {
 		order := 0 // negative if old[0] comes first, positive if cur[0] does
 		switch {
 		case len(cur) == 0:
 			order = -1
 		case len(old) == 0:
 			order = 1
-		case old[0] != cur[0]:
+		default:
 			order = CompareClaims(old[0], cur[0])
 		}
 
@@ -31,10 +35,20 @@ func ClaimChanges(old, cur []*Claim, fn func(old, cur *Claim)) {
 			fn(nil, cur[0])
 			cur = cur[1:]
 		default:
-			if old[0] != cur[0] {
-				fn(old[0], cur[0])
-			}
+			fn(old[0], cur[0])
 			old, cur = old[1:], cur[1:]
 		}
 	}
+}
+
+// skipCommon returns two lists without their common prefix.
+func skipCommon(a, b []*Claim) ([]*Claim, []*Claim) {
+	const block = 64 // arrays are compared as memory, which is several times faster than a loop
+	for len(a) >= block && len(b) >= block && *(*[block]*Claim)(a) == *(*[block]*Claim)(b) {
+		a, b = a[block:], b[block:]
+	}
+	for len(a) > 0 && len(b) > 0 && a[0] == b[0] {
+		a, b = a[1:], b[1:]
+	}
+	return a, b
 }

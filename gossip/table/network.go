@@ -16,6 +16,7 @@ type network struct {
 	// first.
 	byAddr map[netip.Addr][]*overlay.Claim
 	live   []*overlay.Claim       // sorted
+	shared bool                   // Live has returned live, so a change must copy it
 	sizes  map[overlay.NodeID]int // shared with the Table
 }
 
@@ -119,10 +120,16 @@ func (n *network) setLive(c *overlay.Claim, live bool) {
 			cmp.Compare(x.Record.Owner, y.Record.Owner))
 	})
 
-	switch {
-	case live && !wasLive:
+	if live == wasLive {
+		return
+	}
+	if n.shared {
+		n.live, n.shared = append(make([]*overlay.Claim, 0, len(n.live)+1), n.live...), false
+	}
+
+	if live {
 		n.live = slices.Insert(n.live, i, c)
-	case !live && wasLive:
+	} else {
 		n.live = slices.Delete(n.live, i, i+1)
 	}
 }

@@ -268,11 +268,12 @@ func (t *Table) Missing(networkID overlay.NetworkID, theirs Digest) []Batch {
 }
 
 // Live returns a network's live endpoints, sorted by ID. An endpoint is live if it is not deleted
-// and no other claim has a more recent right to one of its addresses. The caller must not modify
-// the claims.
+// and no other claim has a more recent right to one of its addresses. The list and the claims are
+// immutable, and the list is the same slice for as long as nothing changes.
 func (t *Table) Live(networkID overlay.NetworkID) []*overlay.Claim {
 	if n := t.networks[networkID]; n != nil {
-		return slices.Clone(n.live)
+		n.shared = true
+		return slices.Clip(n.live)
 	}
 	return nil
 }

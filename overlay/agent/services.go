@@ -54,12 +54,12 @@ func (s *serviceState) selecting(r *overlay.Record) (matches []overlay.Service) 
 	return matches
 }
 
-// next returns the services with their backends, given the records of live endpoints.
+// next returns the services with their backends, given the live endpoints.
 func (s *serviceState) next(
-	records []*overlay.Record, suspended map[overlay.NodeID]time.Time,
+	local []*overlay.Record, remote []*overlay.Claim, suspended map[overlay.NodeID]time.Time,
 ) []*services.Service {
 	input := s.input
-	input.Records = records
+	input.Records, input.Claims = local, remote
 	input.Nodes = s.source.Nodes
 	input.Suspended = suspended
 	s.current = s.finder.Next(input)
@@ -80,15 +80,11 @@ func (st *state) findBackends(
 	n.services.update(st.Cluster.State(), n.def.ID, n.ingressOnly)
 	if len(n.services.input.Services) == 0 {
 		n.services.current = nil
+		n.services.finder = services.Finder{} // it would keep old claims in memory
 		return nil
 	}
 
-	records := make([]*overlay.Record, 0, len(claims)+len(local))
-	for _, c := range claims {
-		if c.Record.Owner != st.Self {
-			records = append(records, &c.Record)
-		}
-	}
+	records := make([]*overlay.Record, 0, len(local))
 	for _, e := range local {
 		if e.state == overlay.EndpointReady {
 			records = append(records, e.backendRecord(st.Self))
@@ -102,7 +98,7 @@ func (st *state) findBackends(
 		input.Now = time.Time{}
 	}
 
-	found := n.services.next(records, st.suspendedIn(n.def))
+	found := n.services.next(records, claims, st.suspendedIn(n.def))
 	n.services.scheduleSlowStart(st)
 	return found
 }

@@ -1,18 +1,21 @@
 package services
 
 import (
+	"cmp"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/claims"
 )
 
 // Finder incrementally computes the backends of a network's services, at a cost that grows with the
 // changes. The zero value is ready to use. It is not safe for concurrent use.
 type Finder struct {
-	index         *Index
+	last          Input
 	members       map[overlay.EndpointID]*member
 	pass          uint64     // counts the calls of Next
 	hadAllRecords bool       // in the last Input
@@ -22,12 +25,11 @@ type Finder struct {
 	nextStep   map[int]time.Time                // of a slow start, by service index
 }
 
-// member is the last seen state of an endpoint.
+// member is the last seen state of an endpoint that belongs to a service.
 type member struct {
 	Backend
 	record    *overlay.Record
 	services  []int  // indexes of its services
-	seenIn    uint64 // the last pass in which it was present
 	changedIn uint64 // the last pass in which it changed
 }
 
@@ -44,20 +46,22 @@ func (t touchedServices) add(indexes ...int) {
 }
 
 // Next returns the services in input order, with their backends. An unchanged service keeps its
-// pointer, so callers can detect changes by comparing pointers. The result is immutable.
+// pointer, so callers can detect changes by comparing pointers. The result is immutable, and so
+// are the lists and maps of in.
 func (f *Finder) Next(in Input) []*Service {
 	if in.Index == nil {
 		in.Index = NewIndex(in.Services)
 	}
 
 	touched := touchedServices{}
-	if in.Index != f.index {
+	if in.Index != f.last.Index {
 		f.reset(in)
 		for i := range in.Services {
 			touched.add(i)
 		}
 	}
 	f.updateMembers(in, touched)
+	f.last = in
 	f.hadAllRecords = !in.Now.IsZero()
 	for i, due := range f.nextStep {
 		if in.Now.IsZero() || !in.Now.Before(due) {
@@ -85,15 +89,8 @@ func (f *Finder) Next(in Input) []*Service {
 
 // reset switches to a new list of services, reusing the results for unchanged ones.
 func (f *Finder) reset(in Input) {
-	readySince := map[overlay.EndpointID]time.Time{}
-	for _, r := range in.Records {
-		if since, ok := f.readySince[r.Endpoint]; ok {
-			readySince[r.Endpoint] = since
-		}
-	}
-	f.readySince = readySince
+	f.readySince = f.alreadyReady()
 	f.nextStep = map[int]time.Time{}
-	f.index = in.Index
 	f.members = map[overlay.EndpointID]*member{}
 
 	previous := make(map[overlay.ServiceID]*Service, len(f.services))
@@ -110,49 +107,107 @@ func (f *Finder) reset(in Input) {
 	}
 }
 
-// updateMembers compares all records with the known members, and adds the affected services to
-// touched.
-func (f *Finder) updateMembers(in Input, touched touchedServices) {
-	f.pass++
-	present := 0
-	for _, r := range in.Records {
-		m := f.members[r.Endpoint]
-		b := in.backend(r)
-		if m != nil && m.equal(b) && m.sameSelection(r) {
-			m.record = r
-		} else {
-			if m != nil {
-				touched.add(m.services...)
-			}
-			m = &member{Backend: b, record: r, services: in.servicesOf(r), changedIn: f.pass}
-			f.members[r.Endpoint] = m
-			f.noteReady(b, in.Now)
-			for _, i := range m.services {
-				touched[i] = append(touched[i], m)
-			}
+// alreadyReady returns readySince with the other endpoints that were ready in the last Input. They are
+// not new if a service selects them now.
+func (f *Finder) alreadyReady() map[overlay.EndpointID]time.Time {
+	ready := map[overlay.EndpointID]time.Time{}
+	add := func(r *overlay.Record) {
+		if f.last.backend(r).Reason == "" {
+			ready[r.Endpoint] = time.Time{}
 		}
-
-		if m.seenIn != f.pass {
-			m.seenIn = f.pass
-			present++
+	}
+	for _, r := range f.last.Records {
+		add(r)
+	}
+	for _, c := range f.last.Claims {
+		if c.Record.Owner != f.last.Self {
+			add(&c.Record)
 		}
 	}
 
-	if present != len(f.members) {
-		f.removeAbsentMembers(touched)
+	maps.Copy(ready, f.readySince)
+	return ready
+}
+
+// updateMembers examines the endpoints that may have changed, and adds the affected services to touched.
+func (f *Finder) updateMembers(in Input, touched touchedServices) {
+	f.pass++
+	records := make(map[overlay.EndpointID]*overlay.Record, len(in.Records))
+	for _, r := range in.Records {
+		records[r.Endpoint] = r
+	}
+
+	for id := range f.candidates(in) {
+		r := records[id]
+		if r == nil {
+			r = in.remoteRecord(id)
+		}
+		f.updateMember(in, id, r, touched)
 	}
 }
 
-// removeAbsentMembers forgets the members that this pass has not seen, and adds their services to
-// touched.
-func (f *Finder) removeAbsentMembers(touched touchedServices) {
-	for id, m := range f.members {
-		if m.seenIn != f.pass {
-			touched.add(m.services...)
-			delete(f.members, id)
-			delete(f.readySince, id)
+// candidates returns the endpoints that may have changed since the last Input.
+func (f *Finder) candidates(in Input) map[overlay.EndpointID]bool {
+	ids := map[overlay.EndpointID]bool{}
+	for _, r := range slices.Concat(f.last.Records, in.Records) {
+		ids[r.Endpoint] = true
+	}
+	overlay.ClaimChanges(f.last.Claims, in.Claims, func(before, after *overlay.Claim) {
+		ids[cmp.Or(before, after).Record.Endpoint] = true
+	})
+
+	sameNodes := in.Self == f.last.Self && maps.Equal(in.Suspended, f.last.Suspended) &&
+		reflect.DeepEqual(in.Nodes, f.last.Nodes) // quick for the same map
+	switch {
+	case in.Index != f.last.Index:
+		for _, c := range in.Claims {
+			ids[c.Record.Endpoint] = true
+		}
+	case !sameNodes:
+		for id := range f.members {
+			ids[id] = true
 		}
 	}
+	return ids
+}
+
+// updateMember compares an endpoint's record, which is nil if it is gone, with its last seen state.
+func (f *Finder) updateMember(in Input, id overlay.EndpointID, r *overlay.Record, touched touchedServices) {
+	m := f.members[id]
+	if m != nil && r != nil && m.sameSelection(r) && m.equal(in.backend(r)) {
+		m.record = r
+		return
+	}
+	if m != nil {
+		touched.add(m.services...)
+	}
+
+	var services []int
+	if r != nil {
+		services = in.servicesOf(r)
+	}
+	if len(services) == 0 {
+		delete(f.members, id)
+		delete(f.readySince, id)
+		return
+	}
+
+	m = &member{Backend: in.backend(r), record: r, services: services, changedIn: f.pass}
+	f.members[id] = m
+	f.noteReady(m.Backend, in.Now)
+	for _, i := range services {
+		touched[i] = append(touched[i], m)
+	}
+}
+
+// remoteRecord returns another node's record of an endpoint, or nil.
+func (in Input) remoteRecord(id overlay.EndpointID) *overlay.Record {
+	for _, c := range claims.Of(in.Claims, id) {
+		if c.Record.Owner != in.Self {
+			return &c.Record
+		}
+	}
+	return nil
 }
 
 // sameSelection reports whether r belongs to the same services as m.

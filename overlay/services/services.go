@@ -18,7 +18,8 @@ import (
 type Input struct {
 	Services  []overlay.Service
 	Index     *Index            // of Services; reuse it while they are unchanged; built if nil
-	Records   []*overlay.Record // one per live endpoint, including local ones
+	Records   []*overlay.Record // one per live endpoint; each is examined for every Input
+	Claims    []*overlay.Claim  // more endpoints, sorted; only changes are examined, and those of Self are ignored
 	Nodes     map[overlay.NodeID]overlay.Node
 	Suspended map[overlay.NodeID]time.Time // when each unreachable node was suspended
 	Self      overlay.NodeID

@@ -1,7 +1,9 @@
 package services
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -99,7 +101,19 @@ func TestIncrementalResultMatchesRebuild(t *testing.T) {
 	nodes := []overlay.NodeID{overlay.NodeID(id("a")), overlay.NodeID(id("b"))}
 	rapid.Check(t, func(t *rapid.T) {
 		var finder Finder
-		in := Input{Nodes: map[overlay.NodeID]overlay.Node{}, Suspended: map[overlay.NodeID]time.Time{}}
+		in := Input{Self: nodes[0], Nodes: map[overlay.NodeID]overlay.Node{}, Suspended: map[overlay.NodeID]time.Time{}}
+
+		// withClaims passes the endpoints as the agent does: all as claims, and local ones also as records.
+		claimOf := map[*overlay.Record]*overlay.Claim{}
+		withClaims := func(in Input) Input {
+			for _, r := range in.Records {
+				claimOf[r] = cmp.Or(claimOf[r], &overlay.Claim{Record: *r})
+				in.Claims = append(in.Claims, claimOf[r])
+			}
+			slices.SortFunc(in.Claims, overlay.CompareClaims)
+			in.Records = slices.DeleteFunc(slices.Clone(in.Records), func(r *overlay.Record) bool { return r.Owner != in.Self })
+			return in
+		}
 		t.Repeat(map[string]func(*rapid.T){
 			"endpoint": func(t *rapid.T) {
 				r := record(rapid.IntRange(0, 5).Draw(t, "endpoint"), func(r *overlay.Record) {
@@ -128,6 +142,7 @@ func TestIncrementalResultMatchesRebuild(t *testing.T) {
 			},
 			"nodes": func(t *rapid.T) {
 				n := rapid.SampledFrom(nodes).Draw(t, "node")
+				in.Nodes, in.Suspended = maps.Clone(in.Nodes), maps.Clone(in.Suspended)
 				in.Nodes[n] = overlay.Node{Availability: rapid.SampledFrom([]overlay.Availability{overlay.Active, overlay.Drain}).Draw(t, "availability")}
 				delete(in.Suspended, n)
 				if rapid.Bool().Draw(t, "suspended") {
@@ -136,7 +151,7 @@ func TestIncrementalResultMatchesRebuild(t *testing.T) {
 			},
 			"": func(t *rapid.T) {
 				want := new(Finder).Next(in)
-				got := finder.Next(in)
+				got := finder.Next(withClaims(in))
 				if len(got) != len(want) {
 					t.Fatalf("%d services, want %d", len(got), len(want))
 				}

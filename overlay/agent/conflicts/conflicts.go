@@ -12,6 +12,8 @@ import (
 	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/claims"
+	"github.com/heddle-net/heddle/overlay/immutable"
 )
 
 // Report has a line for each node that claims something already in use.
@@ -30,6 +32,11 @@ type claimant struct {
 // NewReport returns an empty report for node self.
 func NewReport(self overlay.NodeID, cluster *overlay.ClusterState) *Report {
 	return &Report{self: self, cluster: cluster, lines: map[claimant]string{}}
+}
+
+// Clone returns a copy of r, to which more conflicts can be added.
+func (r *Report) Clone() *Report {
+	return &Report{self: r.self, cluster: r.cluster, lines: maps.Clone(r.lines)}
 }
 
 // Lines returns the lines in sorted order.
@@ -62,6 +69,11 @@ func (r *Report) number(id overlay.NodeID) uint32 {
 type MACs struct {
 	holders holders[overlay.MAC]
 	claims  []*overlay.Claim // from the previous call
+
+	// These select the claims that lose their MAC address, and those that remain.
+	reserved      map[overlay.MAC]string
+	firstClaimant map[macClaim]overlay.NodeID // by later claim
+	losers, kept  claims.Filter
 }
 
 // macClaim is a node's claim to a MAC address.
@@ -70,46 +82,54 @@ type macClaim struct {
 	node overlay.NodeID
 }
 
-// Resolve returns claims without the remote ones whose MAC address was first claimed by another
+// Resolve returns the claims without the remote ones whose MAC address was first claimed by another
 // node or is in reserved, which maps heddle's own MAC addresses to their descriptions. It adds the
-// conflicts to r.
+// conflicts to r. all and reserved are immutable.
 func (m *MACs) Resolve(
-	r *Report, n overlay.Network, claims []*overlay.Claim, reserved map[overlay.MAC]string,
+	r *Report, n overlay.Network, all []*overlay.Claim, reserved map[overlay.MAC]string,
 ) []*overlay.Claim {
-	m.update(claims)
+	m.update(all)
 
-	firstClaimant := map[macClaim]overlay.NodeID{} // by later claim
+	firstClaimant := map[macClaim]overlay.NodeID{}
 	for _, c := range m.holders.resolve(r.number) {
 		firstClaimant[macClaim{mac: c.value, node: c.later}] = c.first
 	}
-
-	hasConflict := len(firstClaimant) > 0
-	for mac := range reserved {
-		hasConflict = hasConflict || m.holders.has(mac)
+	sameReserved := immutable.SameMap(reserved, m.reserved) || maps.Equal(reserved, m.reserved)
+	if !sameReserved || !maps.Equal(firstClaimant, m.firstClaimant) {
+		m.losers, m.kept = claims.Filter{}, claims.Filter{}
 	}
-	if !hasConflict {
-		return claims
+	m.reserved, m.firstClaimant = reserved, firstClaimant
+
+	losers := m.losers.Where(all, m.loses)
+	if len(losers) == 0 {
+		m.kept = claims.Filter{}
+		return all
 	}
 
-	return slices.DeleteFunc(slices.Clone(claims), func(c *overlay.Claim) bool {
-		record := &c.Record
-		owner := reserved[record.MAC]
-		if owner == "" {
-			node := firstClaimant[macClaim{mac: record.MAC, node: record.Owner}]
-			if node == "" {
-				return false
-			}
-			owner = workloadWith(claims, macClaim{mac: record.MAC, node: node}) + " on " + r.cluster.NodeName(node)
-		}
-
-		r.addMAC(n, record, owner)
-		return record.Owner != r.self
-	})
+	for _, c := range losers {
+		r.addMAC(n, &c.Record, func() string { return m.describeHolder(r, &c.Record) })
+	}
+	return m.kept.Where(all, func(c *overlay.Claim) bool { return c.Record.Owner == r.self || !m.loses(c) })
 }
 
-// update applies the differences between claims and those of the previous call.
-func (m *MACs) update(claims []*overlay.Claim) {
-	overlay.ClaimChanges(m.claims, claims, func(before, after *overlay.Claim) {
+// loses reports whether a claim's MAC address is reserved, or was first claimed by another node.
+func (m *MACs) loses(c *overlay.Claim) bool {
+	record := &c.Record
+	return m.reserved[record.MAC] != "" || m.firstClaimant[macClaim{mac: record.MAC, node: record.Owner}] != ""
+}
+
+// describeHolder names what has the MAC address that a record loses.
+func (m *MACs) describeHolder(r *Report, record *overlay.Record) string {
+	if holder := m.reserved[record.MAC]; holder != "" {
+		return holder
+	}
+	node := m.firstClaimant[macClaim{mac: record.MAC, node: record.Owner}]
+	return workloadWith(m.claims, macClaim{mac: record.MAC, node: node}) + " on " + r.cluster.NodeName(node)
+}
+
+// update applies the differences between all and the claims of the previous call.
+func (m *MACs) update(all []*overlay.Claim) {
+	overlay.ClaimChanges(m.claims, all, func(before, after *overlay.Claim) {
 		replaced := before != nil && after != nil
 		if replaced && before.Record.MAC == after.Record.MAC && before.Record.Owner == after.Record.Owner {
 			return
@@ -122,11 +142,11 @@ func (m *MACs) update(claims []*overlay.Claim) {
 			m.holders.remove(before.Record.MAC, before.Record.Owner)
 		}
 	})
-	m.claims = claims
+	m.claims = all
 }
 
 // addMAC reports a conflicting claim to a MAC address, at most once per node and network.
-func (r *Report) addMAC(n overlay.Network, record *overlay.Record, owner string) {
+func (r *Report) addMAC(n overlay.Network, record *overlay.Record, holder func() string) {
 	key := claimant{network: n.ID, node: record.Owner}
 	if r.lines[key] != "" {
 		return
@@ -135,11 +155,11 @@ func (r *Report) addMAC(n overlay.Network, record *overlay.Record, owner string)
 	node := r.cluster.NodeName(record.Owner)
 	r.lines[key] = fmt.Sprintf(
 		"%s on %s claims MAC address %s in network %s, which %s had first, so %s is unreachable; attach it again without --mac or, if the node is compromised, remove it with `heddle node rm %s`",
-		record.Workload, node, record.MAC, n.Name, owner, record.Workload, node)
+		record.Workload, node, record.MAC, n.Name, holder(), record.Workload, node)
 }
 
-func workloadWith(claims []*overlay.Claim, claim macClaim) string {
-	for _, c := range claims {
+func workloadWith(all []*overlay.Claim, claim macClaim) string {
+	for _, c := range all {
 		if c.Record.MAC == claim.mac && c.Record.Owner == claim.node {
 			return c.Record.Workload
 		}
