@@ -35,6 +35,7 @@ type Config struct {
 	Addresses    []Address
 	Neighbors    []Neighbor
 	FDB          []FDBEntry
+	Remote       []RemoteEntries // more FDB and neighbour entries, at most one item per namespace; see Flat
 	Routes       []Route
 	Rules        []Rule
 	WGPeers      []WGPeer

@@ -19,12 +19,12 @@ func Diff(have *State, want *Config) []Op {
 		}
 	}
 
-	if h, w, ok := narrow(have, want); ok {
-		if d := compare(h, w, have.Links, partial); !d.changesOtherRows() {
+	if n, ok := narrow(have, want); ok {
+		if d := compare(n.have, n.want, have.Links, partial); n.suffices(d) {
 			return d.ops
 		}
 	}
-	return compare(have, want, have.Links, partial).ops
+	return compare(have, want.Flat(), have.Links, partial).ops
 }
 
 // compare computes the operations for some or all of a node's objects.

@@ -9,17 +9,26 @@ import (
 // clears the record.
 func (s *State) NoteApplied(c *Config) { s.applied = c }
 
-// narrow returns have and want without the objects that are unchanged since the last applied Config.
-// ok is false if that Config is unknown, or if have may hold stale entries that are now due for
-// removal.
-func narrow(have *State, want *Config) (_ *State, _ *Config, ok bool) {
+// narrowed holds a State and a Config without the objects that are unchanged since the last applied
+// Config.
+type narrowed struct {
+	have *State
+	want *Config
+	// entriesMatch means that the kernel's FDB and neighbour entries correspond to that Config's one to
+	// one. They do not while a namespace is partial, or if the Config has a key twice.
+	entriesMatch bool
+}
+
+// narrow fails if the last applied Config is unknown, or if have may hold stale entries that are now
+// due for removal.
+func narrow(have *State, want *Config) (_ narrowed, ok bool) {
 	last := have.applied
 	if last == nil {
-		return nil, nil, false
+		return narrowed{}, false
 	}
-	before, _ := withoutCommon(last.Namespaces, want.Namespaces, equal)
-	if slices.ContainsFunc(before, func(n Namespace) bool { return n.Partial }) {
-		return nil, nil, false
+	before, after := WithoutCommon(last.Namespaces, want.Namespaces)
+	if slices.ContainsFunc(before, func(n Namespace) bool { return n.Partial && !slices.Contains(after, n) }) {
+		return narrowed{}, false
 	}
 
 	h, w := *have, *want
@@ -27,17 +36,38 @@ func narrow(have *State, want *Config) (_ *State, _ *Config, ok bool) {
 		func(n Namespace) string { return n.Name })
 	h.Links, w.Links = changedRows(h.Links, last.Links, w.Links, Link.Key)
 	h.Addresses, w.Addresses = changedRows(h.Addresses, last.Addresses, w.Addresses, Address.Key)
-	h.Neighbors, w.Neighbors = changedRows(h.Neighbors, last.Neighbors, w.Neighbors, Neighbor.Key)
-	h.FDB, w.FDB = changedRows(h.FDB, last.FDB, w.FDB, FDBEntry.Key)
 	h.Routes, w.Routes = changedRows(h.Routes, last.Routes, w.Routes, Route.Key)
 	h.Rules, w.Rules = changedRows(h.Rules, last.Rules, w.Rules, Rule.Key)
 	if len(h.SourceGuards) == len(last.SourceGuards) {
 		var old []SourceGuard
-		old, w.SourceGuards = withoutCommon(last.SourceGuards, w.SourceGuards,
+		old, w.SourceGuards = withoutCommonFunc(last.SourceGuards, w.SourceGuards,
 			func(a, b SourceGuard) bool { return a.Key() == b.Key() && a.same(b) })
 		h.SourceGuards = rowsOf(h.SourceGuards, SourceGuard.Key, old, w.SourceGuards)
 	}
-	return &h, &w, true
+	if len(h.WGPeers) == len(last.WGPeers) && SameRows(last.WGPeers, w.WGPeers) {
+		h.WGPeers, w.WGPeers = nil, nil
+	}
+
+	fdb, neighbors := changedEntries(last, want)
+	h.FDB, w.FDB = pickRows(h.FDB, FDBEntry.Key, fdb.before, fdb.after), fdb.after
+	h.Neighbors, w.Neighbors = pickRows(h.Neighbors, Neighbor.Key, neighbors.before, neighbors.after), neighbors.after
+	w.Remote = nil
+
+	fdbCount, neighborCount := last.CountEntries()
+	entriesMatch := fdbCount == len(have.FDB) && neighborCount == len(have.Neighbors)
+	return narrowed{have: &h, want: &w, entriesMatch: entriesMatch}, true
+}
+
+// suffices reports whether a narrowed comparison has found the same operations as a full one would.
+func (n narrowed) suffices(d *differ) bool {
+	removesEntry := func(op Op) bool {
+		switch op.(type) {
+		case DelFDB, DelNeighbor: // an unchanged row may have the same key
+			return true
+		}
+		return false
+	}
+	return !d.changesOtherRows() && (n.entriesMatch || !slices.ContainsFunc(d.ops, removesEntry))
 }
 
 // changesOtherRows reports whether the operations make the kernel flush rows that did not change in
@@ -65,18 +95,24 @@ func changedRows[K, R comparable, S any](
 	if len(have) != len(last) {
 		return have, want
 	}
-	if SameRows(last, want) {
+	last, want = WithoutCommon(last, want)
+	return rowsOf(have, key, last, want), want
+}
+
+// WithoutCommon returns two versions of an immutable list without their common prefix and suffix.
+func WithoutCommon[R comparable](a, b []R) ([]R, []R) {
+	if SameRows(a, b) {
 		return nil, nil
 	}
 
-	// Unlike withoutCommon, this copies no rows, of which there may be tens of thousands.
-	for len(last) > 0 && len(want) > 0 && last[0] == want[0] {
-		last, want = last[1:], want[1:]
+	// Unlike withoutCommonFunc, this copies no rows, of which there may be thousands.
+	for len(a) > 0 && len(b) > 0 && a[0] == b[0] {
+		a, b = a[1:], b[1:]
 	}
-	for len(last) > 0 && len(want) > 0 && last[len(last)-1] == want[len(want)-1] {
-		last, want = last[:len(last)-1], want[:len(want)-1]
+	for len(a) > 0 && len(b) > 0 && a[len(a)-1] == b[len(b)-1] {
+		a, b = a[:len(a)-1], b[:len(b)-1]
 	}
-	return rowsOf(have, key, last, want), want
+	return a, b
 }
 
 // SameRows reports whether two lists in a Config are the same slice. A Config is immutable, so they
@@ -88,7 +124,11 @@ func rowsOf[K comparable, R, S any](have map[K]S, key func(R) K, last, want []R)
 	if len(last) == len(have) {
 		return have
 	}
+	return pickRows(have, key, last, want)
+}
 
+// pickRows is like rowsOf, but last need not be part of have.
+func pickRows[K comparable, R, S any](have map[K]S, key func(R) K, last, want []R) map[K]S {
 	rows := make(map[K]S, len(last))
 	for _, list := range [][]R{last, want} {
 		for _, r := range list {
@@ -100,10 +140,8 @@ func rowsOf[K comparable, R, S any](have map[K]S, key func(R) K, last, want []R)
 	return rows
 }
 
-func equal[T comparable](a, b T) bool { return a == b }
-
-// withoutCommon returns two lists without their common prefix and suffix.
-func withoutCommon[R any](a, b []R, equal func(a, b R) bool) ([]R, []R) {
+// withoutCommonFunc is like WithoutCommon, but compares rows with a function.
+func withoutCommonFunc[R any](a, b []R, equal func(a, b R) bool) ([]R, []R) {
 	for len(a) > 0 && len(b) > 0 && equal(a[0], b[0]) {
 		a, b = a[1:], b[1:]
 	}

@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
+	"iter"
 	"net/netip"
 	"slices"
 	"time"
@@ -59,7 +60,7 @@ type Policy struct {
 	// Forwards means that the namespace routes packets, which must then be filtered too.
 	Forwards bool
 
-	rules, all [sha256.Size]byte // digests
+	rules, settings [sha256.Size]byte // digests of Rules and Audit, and of all but the members
 }
 
 // PolicySpec holds the inputs of a Policy.
@@ -69,6 +70,8 @@ type PolicySpec struct {
 	Audit   bool // log what no rule allows, but accept it
 	Rules   []PolicyRule
 	Members []PolicyMember
+	// Remote holds more members. Where two members have the same MAC or address, the first has it.
+	Remote Groups[PolicyMember]
 
 	Uplink  string
 	Gateway MAC
@@ -85,7 +88,7 @@ type PolicySpec struct {
 	// request and its reply may be routed by different nodes.
 	Asymmetric bool
 
-	// Partial means that Members, Routers and Hosts may be incomplete, so the installed ones are not
+	// Partial means that the members, Routers and Hosts may be incomplete, so the installed ones are not
 	// removed unless Rules change.
 	Partial bool
 }
@@ -153,11 +156,10 @@ func NameID(pattern string) uint32 {
 
 // NewPolicy returns the policy for s, which must not be modified afterwards.
 func NewPolicy(s PolicySpec) Policy {
-	// With 10,000 members this runs on every attach, and package fmt would take most of its time.
+	// This runs on every attach, and package fmt would take most of its time.
 	var b []byte
 	number := func(n int) { b = binary.AppendUvarint(b, uint64(n)) }
 	text := func(s string) { number(len(s)); b = append(b, s...) }
-	addr := func(a netip.Addr) { b = append(a.AppendTo(b), ' ') }
 
 	for _, r := range s.Rules {
 		for _, end := range [][]Selector{r.From, r.To} {
@@ -181,26 +183,48 @@ func NewPolicy(s PolicySpec) Policy {
 	// Earlier releases hash the same text, so an upgrade recognizes their rules as unchanged.
 	p := Policy{PolicySpec: s, rules: sha256.Sum256(fmt.Appendln(b, 1, s.Audit))}
 
-	b = fmt.Appendln(b[:0], p.rules, s.Uplink, s.Gateway, s.Routers, s.Transit, s.Hosts, s.Inside,
-		s.Subnets, s.Asymmetric, s.Partial)
-	for i := range s.Members {
-		m := &s.Members[i]
-		b = append(b, m.MAC[:]...)
-		text(m.Port)
-		if m.VM {
-			text("vm")
-		}
-		number(len(m.Tags))
-		for _, tag := range m.Tags {
-			text(tag)
-		}
-		number(len(m.Addrs))
-		for _, a := range m.Addrs {
-			addr(a)
+	b = fmt.Appendln(b[:0], p.rules, s.Uplink, s.Gateway, s.Transit, s.Inside, s.Subnets, s.Asymmetric, s.Partial)
+	number(len(s.Routers))
+	for _, mac := range s.Routers {
+		b = append(b, mac[:]...)
+	}
+	for _, a := range s.Hosts {
+		b = append(a.AppendTo(b), ' ')
+	}
+	p.settings = sha256.Sum256(b)
+	return p
+}
+
+// members returns Members as a group before those of Remote.
+func (s *PolicySpec) members() Groups[PolicyMember] {
+	return append(Groups[PolicyMember]{s.Members}, s.Remote...)
+}
+
+// AllMembers yields Members and then those of Remote.
+func (s *PolicySpec) AllMembers() iter.Seq[*PolicyMember] { return s.members().All() }
+
+// ChangedMembers returns the groups of members that differ from previous, as they were and as they are.
+func (p Policy) ChangedMembers(previous Policy) (before, after []PolicyMember) {
+	if SameRows(p.Members, previous.Members) && SameRows(p.Remote, previous.Remote) {
+		return nil, nil
+	}
+
+	old, now := previous.members(), p.members()
+	for i := range now.Changed(old) {
+		if !slices.EqualFunc(old.Group(i), now.Group(i), PolicyMember.equal) {
+			before, after = append(before, old.Group(i)...), append(after, now.Group(i)...)
 		}
 	}
-	p.all = sha256.Sum256(b)
-	return p
+	return before, after
+}
+
+func (m PolicyMember) equal(o PolicyMember) bool {
+	return m.MAC == o.MAC && m.Port == o.Port && m.VM == o.VM && slices.Equal(m.Tags, o.Tags) && slices.Equal(m.Addrs, o.Addrs)
+}
+
+// EqualExceptMembers reports whether two policies differ at most in Members and Remote.
+func (p Policy) EqualExceptMembers(o Policy) bool {
+	return p.Owner == o.Owner && p.Forwards == o.Forwards && p.settings == o.settings
 }
 
 // RulesDigest identifies the rules and the mode.
@@ -209,15 +233,16 @@ func (p Policy) RulesDigest() string { return fmt.Sprintf("%x", p.rules[:8]) }
 // Supersedes reports whether p may deny a connection between members that previous allowed, because the
 // rules or the tags of a member differ.
 func (p Policy) Supersedes(previous Policy) bool {
-	if p.rules != previous.rules || p.all == previous.all {
-		return p.rules != previous.rules
+	if p.rules != previous.rules {
+		return true
 	}
 
-	tags := make(map[MAC][]string, len(previous.Members))
-	for _, m := range slices.Backward(previous.Members) { // the first with a MAC takes precedence
+	old, now := p.ChangedMembers(previous)
+	tags := make(map[MAC][]string, len(old))
+	for _, m := range slices.Backward(old) { // the first with a MAC takes precedence
 		tags[m.MAC] = m.Tags
 	}
-	return slices.ContainsFunc(p.Members, func(m PolicyMember) bool {
+	return slices.ContainsFunc(now, func(m PolicyMember) bool {
 		before, existed := tags[m.MAC]
 		return existed && !slices.Equal(before, m.Tags)
 	})
@@ -229,5 +254,9 @@ func (Policy) Kind() TableKind { return TableKind{"network policy", "policy", Be
 
 func (p Policy) equal(other Table) bool {
 	o := other.(Policy)
-	return p.Owner == o.Owner && p.Forwards == o.Forwards && p.all == o.all
+	if !p.EqualExceptMembers(o) {
+		return false
+	}
+	before, after := p.ChangedMembers(o)
+	return len(before) == 0 && len(after) == 0
 }

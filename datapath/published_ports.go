@@ -152,7 +152,7 @@ func (p PortForwards) onlyAdds(prev PortForwards) bool {
 		return all
 	}
 
-	before, next := withoutCommon(prev.Ports, p.Ports, PortForward.Equal)
+	before, next := withoutCommonFunc(prev.Ports, p.Ports, PortForward.Equal)
 	old := mappings(before)
 	for m, takesNewUDP := range mappings(next) {
 		if takesNewUDP && !old[m] {

@@ -116,7 +116,7 @@ func (s source) folded() foldedSource {
 	return f
 }
 
-// destinations returns the map entries for the FDB.
+// destinations returns the map entries for the FDB, except for those in Config.Remote.
 func (v view) destinations(ports map[datapath.LinkKey]port) []entry[station, destination] {
 	bridged := v.guestPorts()
 	for i := range v.want.Links { // the programs deliver to a port's peer, past its qdisc
@@ -126,18 +126,12 @@ func (v view) destinations(ports map[datapath.LinkKey]port) []entry[station, des
 	}
 
 	all := make([]entry[station, destination], 0, len(v.want.FDB))
-	var d destination
-	var last *datapath.FDBEntry
 	for i := range v.want.FDB {
 		f := &v.want.FDB[i]
 		if f.IsFlood() || !f.VTEP.IsValid() && bridged[f.At()] {
 			continue
 		}
-		if last == nil || f.VTEP != last.VTEP || f.At() != last.At() { // most entries differ only by MAC
-			d, last = v.destination(f, ports), f
-		}
-		d.Station.MAC = f.MAC
-		if d.Link != 0 {
+		if d := v.destination(f, ports); d.Link != 0 {
 			all = append(all, entry[station, destination]{d.Station, d})
 		}
 	}
@@ -163,42 +157,36 @@ func (v view) guestPorts() map[datapath.LinkKey]bool {
 
 // destination returns the map value for f. Its Link is 0 if the link has no program.
 func (v view) destination(f *datapath.FDBEntry, ports map[datapath.LinkKey]port) (d destination) {
-	n, a := v.networks[f.NS], v.attached[f.NS]
+	if f.VTEP.IsValid() {
+		return v.tunnel(f.NS).destination(f)
+	}
+	a := v.attached[f.NS]
 	if a == nil {
 		return d
 	}
 
+	p := ports[f.At()]
+	d = v.common(f.NS, a)
+	d.Station.MAC, d.Link = f.MAC, p.index
+	d.Flags |= isLocal
+	if p.isolated {
+		d.Flags |= isIsolated
+	}
+	if v.onSecondStage(a) {
+		d.Uplink = a.hostEnd
+	}
+	return d
+}
+
+// common returns the fields that all destinations in a network have in common.
+func (v view) common(ns datapath.NS, a *attached) (d destination) {
+	n := v.networks[ns]
 	d.Station.VNI, d.MTU = n.vxlan.VNI, clamp(n.mtu)
 	if n.hasPolicy {
 		d.Flags = hasPolicy
 	}
 	if v.onSecondStage(a) {
 		d.Local, d.UDPPort = n.vxlan.Local.As4(), bigEndian(n.vxlan.Port)
-	}
-
-	if !f.VTEP.IsValid() {
-		p := ports[f.At()]
-		d.Link = p.index
-		d.Flags |= isLocal
-		if p.isolated {
-			d.Flags |= isIsolated
-		}
-		if v.onSecondStage(a) {
-			d.Uplink = a.hostEnd
-		}
-		return d
-	}
-
-	d.Link = a.device
-	if n.clamped { // a SYN must cross the bridge, so only GSO packets may bypass it
-		d.MTU = 0
-	}
-	if hop := v.underlay.hops[f.VTEP]; hop.Next.IsValid() && v.onSecondStage(a) {
-		d.Uplink = a.uplink
-		d.Underlay = v.underlay.Index
-		d.VTEP = f.VTEP.As4()
-		d.NextHop = hop.Next.As4()
-		d.PathMTU = clamp(hop.MTU)
 	}
 	return d
 }

@@ -19,6 +19,10 @@ type forwarding struct {
 	destinations table[station, destination]
 	senders      table[sender, member]
 	off          error // why the fast path is off, or nil
+
+	// These are the sources of destinations.
+	fixed  []entry[station, destination]
+	remote map[datapath.NS]remoteDestinations
 }
 
 // follow syncs with the current desired state and returns a copy of the view.
@@ -27,9 +31,14 @@ func (f *forwarding) follow(wanted func() *datapath.Config) view {
 	defer f.mu.Unlock()
 
 	v := &f.view
-	if want := wanted(); want == v.want || haveSameEntries(want, v.want) {
+	switch want := wanted(); {
+	case want == v.want:
+	case haveSameEntries(want, v.want):
 		v.want = want
-	} else {
+		if f.isOn() {
+			f.check(f.writeDestinations())
+		}
+	default:
 		before := v.networks
 		v.want, v.networks = want, networksOf(want, before)
 		for ns, a := range v.attached {
@@ -49,7 +58,7 @@ func (f *forwarding) follow(wanted func() *datapath.Config) view {
 }
 
 // haveSameEntries reports whether two Configs are known to have the same programs and map entries,
-// as after a change to a service or a published port.
+// apart from those of remote endpoints, as after a change to a service or a published port.
 func haveSameEntries(a, b *datapath.Config) bool {
 	return a != nil && b != nil && datapath.SameRows(a.Links, b.Links) &&
 		datapath.SameRows(a.FDB, b.FDB) && datapath.SameRows(a.SourceGuards, b.SourceGuards) &&
@@ -78,6 +87,7 @@ func (f *forwarding) use(o *objects, off error) {
 	}
 
 	f.objects, f.off = o, off
+	f.fixed, f.remote = nil, nil
 	f.view.attached, f.view.underlay = map[datapath.NS]*attached{}, underlay{}
 	if o != nil {
 		f.sources = table[foldedSource, source]{Map: o.maps["sources"]}
@@ -121,13 +131,34 @@ func (f *forwarding) setAttached(found []*attached) {
 
 // write syncs the maps with the view. The caller holds mu.
 func (f *forwarding) write() {
-	if f.objects == nil || f.off != nil {
+	if !f.isOn() {
 		return
 	}
 
 	ports := f.view.ports()
-	f.check(errors.Join(f.sources.set(f.view.sources(ports)), f.senders.set(f.view.senders()),
-		f.destinations.set(f.view.destinations(ports))))
+	f.fixed = f.view.destinations(ports)
+	for ns, r := range f.remote {
+		f.remote[ns] = r.over(f.view.tunnel(ns))
+	}
+	f.check(errors.Join(f.sources.set(oneList(f.view.sources(ports))), f.senders.set(oneList(f.view.senders())),
+		f.writeDestinations()))
+}
+
+func (f *forwarding) isOn() bool { return f.objects != nil && f.off == nil }
+
+// writeDestinations follows the view's remote endpoints, and writes them with fixed. The caller holds mu.
+func (f *forwarding) writeDestinations() error {
+	all, earlier := oneList(f.fixed), f.remote
+	f.remote = make(map[datapath.NS]remoteDestinations, len(f.view.want.Remote))
+	for _, want := range f.view.want.Remote {
+		r, known := earlier[want.NS]
+		if !known {
+			r.tunnel = f.view.tunnel(want.NS)
+		}
+		r = r.next(want.FDB)
+		f.remote[want.NS], all[want.NS] = r, r.entries
+	}
+	return f.destinations.set(all)
 }
 
 // check deactivates the programs after an error, because the maps may be wrong. The caller holds

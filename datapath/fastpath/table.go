@@ -1,10 +1,15 @@
 package fastpath
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/cilium/ebpf"
+
+	"github.com/heddle-net/heddle/datapath"
 )
 
 type entry[K, V comparable] struct {
@@ -12,32 +17,65 @@ type entry[K, V comparable] struct {
 	value V
 }
 
+// lists holds the entries of a map: those of each namespace's remote endpoints, and all others under the
+// zero NS. It is immutable.
+type lists[K, V comparable] map[datapath.NS]datapath.Groups[entry[K, V]]
+
+func oneList[K, V comparable](entries []entry[K, V]) lists[K, V] { return lists[K, V]{{}: {entries}} }
+
+func (l lists[K, V]) len() (n int) {
+	for _, groups := range l {
+		n += groups.Len()
+	}
+	return n
+}
+
+// flat returns all entries, in a stable order that starts with the zero NS.
+func (l lists[K, V]) flat() []entry[K, V] {
+	var all [][]entry[K, V]
+	for _, ns := range slices.SortedFunc(maps.Keys(l), func(a, b datapath.NS) int { return cmp.Compare(a.Path, b.Path) }) {
+		all = append(all, l[ns]...)
+	}
+	return slices.Concat(all...)
+}
+
 // table is an eBPF hash map and the entries last written to it.
 type table[K, V comparable] struct {
 	*ebpf.Map
-	entries []entry[K, V]
+	entries lists[K, V]
 	leftOut int // desired entries that do not fit
 }
 
-// set writes the entries that changed. It is fast if want shares a long prefix and suffix with the
+// set writes the entries that changed. It visits only the groups that want does not share with the
 // previous entries.
-func (t *table[K, V]) set(want []entry[K, V]) error {
-	t.leftOut = max(0, len(want)-int(t.MaxEntries()))
-	have, want := t.entries, want[:len(want)-t.leftOut]
+func (t *table[K, V]) set(want lists[K, V]) error {
+	t.leftOut = max(0, want.len()-int(t.MaxEntries()))
+	if t.leftOut > 0 {
+		want = oneList(want.flat()[:t.MaxEntries()])
+	}
+
+	have := map[K]V{}
+	var changed []entry[K, V]
+	compare := func(before, after datapath.Groups[entry[K, V]]) {
+		for i := range after.Changed(before) {
+			old, now := datapath.WithoutCommon(before.Group(i), after.Group(i))
+			for _, e := range old {
+				have[e.key] = e.value
+			}
+			changed = append(changed, now...)
+		}
+	}
+	for ns, groups := range want {
+		compare(t.entries[ns], groups)
+	}
+	for ns, groups := range t.entries {
+		if _, stays := want[ns]; !stays {
+			compare(groups, nil)
+		}
+	}
+
 	t.entries = want
-
-	for len(have) > 0 && len(want) > 0 && have[0] == want[0] {
-		have, want = have[1:], want[1:]
-	}
-	for len(have) > 0 && len(want) > 0 && have[len(have)-1] == want[len(want)-1] {
-		have, want = have[:len(have)-1], want[:len(want)-1]
-	}
-
-	byKey := make(map[K]V, len(have))
-	for _, e := range have {
-		byKey[e.key] = e.value
-	}
-	_, err := t.change(byKey, want)
+	_, err := t.change(have, changed)
 	return err
 }
 
@@ -45,7 +83,7 @@ func (t *table[K, V]) set(want []entry[K, V]) error {
 // number.
 func (t *table[K, V]) repair() (int, error) {
 	const batch = 256
-	have := make(map[K]V, len(t.entries))
+	have := make(map[K]V, t.entries.len())
 	keys, values := make([]K, batch), make([]V, batch)
 	for cursor := new(ebpf.MapBatchCursor); ; {
 		n, err := t.BatchLookup(cursor, keys, values, nil)
@@ -53,7 +91,7 @@ func (t *table[K, V]) repair() (int, error) {
 			have[keys[i]] = values[i]
 		}
 		if errors.Is(err, ebpf.ErrKeyNotExist) {
-			return t.change(have, t.entries)
+			return t.change(have, t.entries.flat())
 		}
 		if err != nil {
 			return 0, fmt.Errorf("failed to read %s: %w", t.Map, err)

@@ -35,7 +35,8 @@ type underlayCache struct {
 // refresh reads the host if it has changed, and otherwise looks up only new nodes. It reports
 // whether cached may have changed.
 func (c *underlayCache) refresh(host Host, v view) bool {
-	if c.hostRead && c.want == v.want {
+	if c.hostRead && (c.want == v.want || haveSameEntries(c.want, v.want)) {
+		c.want = v.want
 		return false
 	}
 

@@ -52,9 +52,9 @@ func indexDesired(config *datapath.Config) desiredState {
 	for _, a := range config.Addresses {
 		index.addresses[a.Key()] = true
 	}
-	for _, n := range config.Neighbors {
+	for n := range config.AllNeighbors() {
 		index.neighbors[n.Key()] = true
-		index.hasNeighbors[datapath.LinkKey{NS: n.NS, Name: n.Link}] = true
+		index.hasNeighbors[n.At()] = true
 	}
 	return index
 }

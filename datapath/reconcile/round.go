@@ -176,7 +176,8 @@ func (w *worker) refreshCache(ctx context.Context, want *datapath.Config, r *res
 	w.cache = observed
 	r.read = true
 
-	size := len(want.Links) + len(want.FDB)/2
+	fdb, _ := want.CountEntries()
+	size := len(want.Links) + fdb/2
 	w.nextRead = time.Now().Add(wake.ResyncDelay(wake.Backstop(w.cfg.Resync), size))
 	return nil
 }

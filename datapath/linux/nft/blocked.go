@@ -26,6 +26,7 @@ func (c *Conn) Block() error {
 	}
 
 	delete(c.installed, blockedTable)
+	delete(c.written, datapath.Policy{}.Kind()) // a change of members alone would not lift the block
 	_, err := c.install(t)
 	return err
 }
@@ -39,6 +40,10 @@ func (c *Conn) IsBlocked() (bool, error) {
 // SetPolicy is like SetTable, but uses several transactions if one is too large for a user namespace.
 // It then calls Block first, because part of a policy may allow more than the whole.
 func (c *Conn) SetPolicy(p datapath.Policy) error {
+	if c.updateMembers(p) {
+		return nil
+	}
+
 	_, err := c.SetTable(p)
 	if !isTooLarge(err) || c.Block() != nil {
 		return explainPolicy(err)

@@ -115,6 +115,7 @@ func (c *Conn) reconcile(t *table, ns datapath.NS) (changed bool, err error) {
 	if prev := c.installed[t.tableID]; prev != nil {
 		next := t.over(prev)
 		if next.equal(prev) {
+			prev.policyClasses = next.policyClasses // their counts may differ
 			return false, nil
 		}
 		if len(next.chains) > 0 && prev.exists {

@@ -55,7 +55,6 @@ const (
 // Unicast is filtered in prerouting, before guestReplyRules diverts it.
 func bridgedPolicy(empty *table, p *datapath.Policy, c *classes) {
 	t := newPolicyTable(empty, p, c)
-	t.addBridgedMembers()
 	t.addCallChains()
 	t.addGuestPorts()
 	t.addReplyChains()
@@ -120,29 +119,6 @@ func (t *policyTable) addUnicastChain() {
 		unicast = append(unicast, append(match, goTo("related")...))
 	}
 	t.addChain("unicast", append(unicast, goTo("deny"))...)
-}
-
-func (t *policyTable) addBridgedMembers() {
-	macs := namedSet{key: nftables.TypeEtherAddr}
-	members := namedSet{key: nftables.TypeEtherAddr, data: nftables.TypeMark}
-	ports := namedSet{key: nftables.TypeIFName, data: nftables.TypeMark}
-	t.named[membersSet] = members
-	t.named[portsSet] = ports
-	t.named[localSet] = macs
-	t.named[guestsSet] = macs
-
-	for i, m := range t.p.Members {
-		class := nativeEndian(t.ofMember[i].number)
-		t.put(membersSet, members, m.MAC[:], class)
-		if m.Port == "" {
-			continue
-		}
-		t.put(localSet, macs, m.MAC[:], nil)
-		t.put(portsSet, ports, []byte(ExactName(m.Port)), class)
-		if m.VM {
-			t.put(guestsSet, macs, m.MAC[:], nil)
-		}
-	}
 }
 
 func (t *policyTable) addCallChains() {

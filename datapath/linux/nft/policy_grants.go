@@ -120,11 +120,26 @@ type class struct {
 	number uint32
 	local  bool // this node may send or receive its traffic
 	routed bool // this node may route its traffic
+
+	members memberCounts
+}
+
+// memberCounts counts the members of a class.
+type memberCounts struct{ all, local, routed int }
+
+func (c *memberCounts) add(m *datapath.PolicyMember, n int) {
+	c.all += n
+	if m.Port != "" {
+		c.local += n
+	}
+	if len(m.Addrs) > 0 {
+		c.routed += n
+	}
 }
 
 // classes holds the classes of a policy.
 type classes struct {
-	ofMember   []*class // parallel to Members
+	byTags     map[string]*class // the classes of members, by tagsKey
 	bySelector map[datapath.Selector][]*class
 	prefixes   []netip.Prefix // sorted, each before those that it contains
 	names      []uint32       // sorted
@@ -160,7 +175,7 @@ func classify(p *datapath.Policy) *classes {
 	for _, s := range narrowed {
 		c.bySelector[s] = c.remainingClasses(s)
 	}
-	c.classifyMembers(p.Members)
+	c.classifyMembers(p)
 	return c
 }
 
@@ -198,31 +213,57 @@ func (c *classes) remainingClasses(s datapath.Selector) []*class {
 	})
 }
 
-func (c *classes) classifyMembers(members []datapath.PolicyMember) {
-	byTags := map[string]*class{}
-	c.ofMember = make([]*class, len(members))
+// tagsKey returns those of a member's tags that the rules name.
+func (c *classes) tagsKey(m *datapath.PolicyMember) string {
 	var key []byte
-	for i, m := range members {
-		key = key[:0]
-		for _, tag := range m.Tags {
-			if _, used := c.bySelector[datapath.Selector{Name: tag}]; used {
-				key = append(append(key, tag...), 0)
-			}
+	for _, tag := range m.Tags {
+		if _, used := c.bySelector[datapath.Selector{Name: tag}]; used {
+			key = append(append(key, tag...), 0)
 		}
+	}
+	return string(key)
+}
 
-		k := byTags[string(key)]
+// classOf returns the class of a member, or nil if no member had its tags.
+func (c *classes) classOf(m *datapath.PolicyMember) *class { return c.byTags[c.tagsKey(m)] }
+
+// replaceMembers replaces some members with others, and reports whether the grants stay the same. If
+// not, c must not be used again.
+func (c *classes) replaceMembers(before, after []datapath.PolicyMember) bool {
+	for i := range after {
+		k := c.classOf(&after[i])
 		if k == nil {
-			k = &class{}
-			byTags[string(key)] = k
+			return false
 		}
-		k.local = k.local || m.Port != ""
-		k.routed = k.routed || len(m.Addrs) > 0
-		c.ofMember[i] = k
+		k.members.add(&after[i], 1)
+	}
+	for i := range before {
+		c.classOf(&before[i]).members.add(&before[i], -1)
+	}
+
+	for _, m := range slices.Concat(before, after) {
+		k := c.classOf(&m)
+		if k.members.all == 0 || k.local != (k.members.local > 0) || k.routed != (k.members.routed > 0) {
+			return false
+		}
+	}
+	return true
+}
+
+func (c *classes) classifyMembers(p *datapath.Policy) {
+	c.byTags = map[string]*class{}
+	for m := range p.AllMembers() {
+		key := c.tagsKey(m)
+		if c.byTags[key] == nil {
+			c.byTags[key] = &class{}
+		}
+		c.byTags[key].members.add(m, 1)
 	}
 
 	taken := map[uint32]bool{}
-	for _, tags := range slices.Sorted(maps.Keys(byTags)) {
-		k, h := byTags[tags], fnv.New32a()
+	for _, tags := range slices.Sorted(maps.Keys(c.byTags)) {
+		k, h := c.byTags[tags], fnv.New32a()
+		k.local, k.routed = k.members.local > 0, k.members.routed > 0
 		h.Write([]byte(tags))
 		k.number = h.Sum32()
 		for taken[k.number] {

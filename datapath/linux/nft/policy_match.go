@@ -52,6 +52,7 @@ func newPolicyTable(empty *table, p *datapath.Policy, c *classes) *policyTable {
 	for _, mac := range p.Routers {
 		t.put(routersSet, t.named[routersSet], mac[:], nil)
 	}
+	t.addMembers()
 	return t
 }
 

@@ -35,7 +35,7 @@ import (
 // stops established connections without deleting their entries.
 func routedPolicy(empty *table, p *datapath.Policy, c *classes) {
 	t := newPolicyTable(empty, p, c)
-	t.addRoutedMembers()
+	t.addHosts()
 	t.addChain("pass", acceptIf())
 	t.addLogChains(datapath.PolicyAllowed)
 	t.addChain("call", t.skipLogOfProbes("allowed-probes", acceptIf()), jumpTo("log-"+datapath.PolicyAllowed), acceptIf())
@@ -90,36 +90,13 @@ func (t *policyTable) addForwardChains() {
 		filterChain("forward", nftables.ChainHookForward, forwardPriority+5, append(forward, goTo("deny"))...))
 }
 
-func (t *policyTable) addRoutedMembers() {
+func (t *policyTable) addHosts() {
 	for _, f := range families {
-		addrs := namedSet{key: f.addrType()}
-		t.named[hostsSet+f.suffix], t.named[localSet+f.suffix] = addrs, addrs
+		t.named[hostsSet+f.suffix] = namedSet{key: f.addrType()}
 	}
-
-	put := func(set string, key, data []byte) { t.put(set, t.named[set], key, data) }
 	for _, a := range t.p.Hosts {
-		put(hostsSet+familyOf(a).suffix, a.AsSlice(), nil)
-	}
-	for _, m := range t.p.Members {
-		for _, a := range m.Addrs {
-			if m.Port != "" {
-				put(localSet+familyOf(a).suffix, a.AsSlice(), nil)
-			}
-		}
-	}
-	t.addMemberAddrs()
-}
-
-// addMemberAddrs adds the maps from the members' addresses to their classes.
-func (t *policyTable) addMemberAddrs() {
-	for _, f := range families {
-		t.named[membersSet+f.suffix] = namedSet{key: f.addrType(), data: nftables.TypeMark}
-	}
-	for i, m := range t.p.Members {
-		for _, a := range m.Addrs {
-			set := membersSet + familyOf(a).suffix
-			t.put(set, t.named[set], a.AsSlice(), nativeEndian(t.ofMember[i].number))
-		}
+		set := hostsSet + familyOf(a).suffix
+		t.put(set, t.named[set], a.AsSlice(), nil)
 	}
 }
 

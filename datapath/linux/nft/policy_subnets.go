@@ -24,7 +24,6 @@ func (t *policyTable) crossSubnetRules() (rules [][]expr.Any) {
 	if !t.p.Asymmetric {
 		return nil
 	}
-	t.addMemberAddrs()
 	t.addRoutedFlowChains()
 
 	udp := protocolIs(unix.IPPROTO_UDP)

@@ -55,7 +55,8 @@ type table struct {
 	// the digest alone. See earlier_releases.go for the tables that need more.
 	commentText func(digest string, rules int) string
 
-	encodedRules []*netlink.Message // set by encode
+	encodedRules  []*netlink.Message // set by encode
+	policyClasses *classes           // of a policy's table whose members can be updated one by one
 
 	// These describe an installed table.
 	foreign bool // see isForeign

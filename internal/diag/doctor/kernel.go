@@ -116,8 +116,9 @@ func (n Node) readDrift(ctx context.Context, kr kernelReader, k *Kernel) {
 	for _, f := range datapath.TablesOf[datapath.Allowlist](desired) {
 		k.Objects += len(f.Allowed)
 	}
-	k.Objects += len(desired.Namespaces) + len(desired.Links) + len(desired.Addresses) + len(desired.Neighbors) +
-		len(desired.FDB) + len(desired.Routes) + len(desired.WGPeers)
+	fdb, neighbors := desired.CountEntries()
+	k.Objects += len(desired.Namespaces) + len(desired.Links) + len(desired.Addresses) + neighbors +
+		fdb + len(desired.Routes) + len(desired.WGPeers)
 }
 
 // overlays returns the namespaces that hold a network's bridge.

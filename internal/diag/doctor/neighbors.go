@@ -34,7 +34,7 @@ func (kr kernelReader) neighbors() (usage []Neighbors) {
 
 	for _, table := range tables {
 		var permanent, potential int
-		for _, n := range kr.desired.Neighbors {
+		for n := range kr.desired.AllNeighbors() {
 			if n.IP.Is6() == table.Six {
 				permanent++
 				potential += bridgePorts[n.NS]

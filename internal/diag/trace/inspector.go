@@ -157,7 +157,7 @@ func (e inspector) findUnderlay() {
 		return
 	}
 
-	for _, f := range desired.FDB {
+	for _, f := range desired.Flat().FDB {
 		if f.NS == e.network() && f.Link == plan.DeviceName && f.MAC == r.Remote.MAC {
 			r.VTEP = f.VTEP
 		}
