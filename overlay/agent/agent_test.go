@@ -5,6 +5,8 @@ import (
 	"context"
 	"crypto/ed25519"
 	"errors"
+	"fmt"
+	"hash/crc32"
 	"io"
 	"log/slog"
 	"maps"
@@ -295,6 +297,10 @@ func (env *fakeEnv) Nodes() map[overlay.NodeID]overlay.NodeRecord {
 	all := map[overlay.NodeID]overlay.NodeRecord{self: {Name: "node-a", DataPath4: netip.MustParseAddr("192.0.2.1"), MTU: 1500}, other: peer}
 	maps.Copy(all, env.nodes)
 	return all
+}
+
+func (env *fakeEnv) NodesVersion() uint64 {
+	return uint64(crc32.ChecksumIEEE(fmt.Append(nil, env.Nodes(), env.PeerRoutes())))
 }
 func (env *fakeEnv) Revision() uint64         { return 0 }
 func (env *fakeEnv) Applied(uint64)           {}

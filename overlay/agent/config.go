@@ -90,6 +90,8 @@ type Peers interface {
 
 	// Nodes returns the latest node record of each node.
 	Nodes() map[overlay.NodeID]overlay.NodeRecord
+	// NodesVersion changes whenever the result of Nodes or PeerRoutes does.
+	NodesVersion() uint64
 
 	// Revision identifies the current results of Claims and Nodes. Applied reports that a revision
 	// is programmed into the kernel, so that peers may rely on it.

@@ -55,16 +55,11 @@ func (st *state) updateNames(v plan.View) {
 func (st *state) nameInput() zone.Input {
 	input := zone.Input{
 		Self:      st.Self,
-		Excluded:  map[overlay.NodeID]bool{},
+		Excluded:  st.nodes().drained,
 		Suspended: map[overlay.NodeID]bool{},
 	}
 	for id := range st.Peers.Suspended() {
 		input.Suspended[id] = true
-	}
-	for id, node := range st.Cluster.State().Nodes {
-		if node.Availability == overlay.Drain {
-			input.Excluded[id] = true
-		}
 	}
 
 	input.Local = make([]zone.Endpoint, 0, len(st.endpoints))

@@ -60,6 +60,7 @@ type network struct {
 	mtu      plan.MTUTracker
 	macs     conflicts.MACs
 	claims   access.ClaimFilter
+	planned  participantList
 
 	ingressBackends backendFilter
 }

@@ -29,12 +29,13 @@ func (st *state) natEndpoints(v plan.View) map[overlay.NodeID][2]netip.AddrPort 
 
 // unreachedIn returns the nodes that a network cannot reach, even if they respond to gossip.
 func (st *state) unreachedIn(n overlay.Network) (nodes map[overlay.NodeID]bool) {
-	if n.Driver != overlay.DriverOverlay || n.Encrypted || len(st.planner.routes) == 0 {
+	routes := st.nodes().routes
+	if n.Driver != overlay.DriverOverlay || n.Encrypted || len(routes) == 0 {
 		return nil
 	}
 
 	nodes = map[overlay.NodeID]bool{}
-	for id, use := range st.planner.routes {
+	for id, use := range routes {
 		if use.EncryptedOnly {
 			nodes[id] = true
 		}

@@ -2,8 +2,6 @@ package agent
 
 import (
 	"context"
-	"maps"
-	"slices"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -11,7 +9,6 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/ports"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/plan"
-	"github.com/heddle-net/heddle/overlay/route"
 )
 
 // planner holds what the loop carries from one plan to the next.
@@ -19,7 +16,7 @@ type planner struct {
 	latest    planVersion
 	builder   plan.Planner
 	table     *zone.Table
-	routes    map[overlay.NodeID]route.Use // of the latest view
+	nodes     *nodeView
 	keys      conflicts.Keys
 	conflicts *conflicts.Report // found in the latest view
 	listening ports.Listening
@@ -80,29 +77,24 @@ func (a *Agent) confirmApplied(ctx context.Context) {
 
 // view returns the input for plan.Build.
 func (st *state) view() plan.View {
-	cluster := st.Cluster.State()
+	nodes := st.nodes()
 	oldConflicts := st.planner.conflicts
-	st.planner.conflicts = conflicts.NewReport(st.Self, cluster)
-	st.planner.routes = st.Peers.PeerRoutes()
+	st.planner.conflicts = nodes.conflicts.Clone()
 
 	view := plan.View{
-		Routes:       st.planner.routes,
-		Self:         st.Self,
-		DataPathPort: cluster.Params.DataPathPort,
-		Underlay:     st.Underlay,
-		Tunnels:      st.Tunnels.Tunnels(),
-		Devices:      st.Devices,
-		Nodes:        st.planner.keys.Resolve(st.planner.conflicts, st.Peers.Nodes()),
-		Numbers:      make(map[overlay.NodeID]uint32, len(cluster.Nodes)),
-		Networks:     map[overlay.NetworkID]plan.Network{},
+		Self:          st.Self,
+		DataPathPort:  nodes.cluster.Params.DataPathPort,
+		Underlay:      st.Underlay,
+		Tunnels:       st.Tunnels.Tunnels(),
+		Devices:       st.Devices,
+		Nodes:         nodes.records,
+		Numbers:       nodes.numbers,
+		Routes:        nodes.routes,
+		TransitSubnet: nodes.transitSubnet,
+		Networks:      map[overlay.NetworkID]plan.Network{},
 	}
-	view.TransitSubnet = cluster.Params.ActiveTransitSubnet(view.Nodes)
-	for id, node := range cluster.Nodes {
-		view.Numbers[id] = node.Number
-	}
-
 	local := st.addLocalEndpoints(&view)
-	st.addNetworks(&view, cluster, local)
+	st.addNetworks(&view, nodes, local)
 
 	for node, line := range st.planner.conflicts.NewSince(oldConflicts) {
 		st.Log.Warn("node claims a MAC address or WireGuard key that is already in use",
@@ -136,16 +128,12 @@ func (st *state) addLocalEndpoints(view *plan.View) map[overlay.NetworkID][]*end
 
 // addNetworks fills in view.Networks with the networks that have local endpoints, had one recently, or
 // need this node to forward their traffic.
-func (st *state) addNetworks(
-	view *plan.View, cluster *overlay.ClusterState, local map[overlay.NetworkID][]*endpoint,
-) {
-	reservedMACs := plan.ReservedMACs(view.Nodes)
-	hasIngress := ingressNetworks(cluster)
-
+func (st *state) addNetworks(view *plan.View, nodes *nodeView, local map[overlay.NetworkID][]*endpoint) {
+	cluster := nodes.cluster
 	for id, n := range st.networks {
 		recentlyUsed := time.Now().Before(n.lingerUntil)
 		isGateway := mayBeGateway(cluster, id, st.Self)
-		forwards := (hasIngress[id] || isGateway) && n.carriesIngress(st.Self)
+		forwards := (nodes.hasIngress[id] || isGateway) && n.carriesIngress(st.Self)
 		n.ingressOnly = forwards && !isGateway && !recentlyUsed && len(local[id]) == 0
 		linger := (recentlyUsed || forwards) && !st.isTornDown(n)
 		needed := len(local[id]) > 0 || linger
@@ -153,7 +141,7 @@ func (st *state) addNetworks(
 			continue
 		}
 
-		planned := st.planNetwork(n, local[id], *view, reservedMACs)
+		planned := st.planNetwork(n, local[id], *view, nodes.reservedMACs)
 		planned.Linger = linger
 		planned.EgressIPs = egressIPs(cluster, id, view.Nodes)
 		view.Networks[id] = planned
@@ -172,7 +160,7 @@ func (st *state) planNetwork(
 		Partial:   remote.partial,
 		Unsettled: n.isUnsettled(),
 	}
-	planned.Participants, planned.Excluded = st.splitParticipants(n, withOwners(n.participants(), claims))
+	planned.Participants, planned.Excluded = st.splitParticipants(n, n.planned.update(n.leases, claims))
 
 	if n.def.Driver == overlay.DriverOverlay {
 		planned.Remote = n.macs.Resolve(st.planner.conflicts, n.def, claims, reservedMACs)
@@ -184,24 +172,6 @@ func (st *state) planNetwork(
 	n.services.affinityVIPs = n.services.affinityVIPs.Update(planned.Services, view.Local, remote.unknown)
 	planned.AffinityVIPs = n.services.affinityVIPs
 	return planned
-}
-
-// withOwners adds the owners of claims to the participants, because a claim and its lease may
-// arrive before the cluster state that lists the lease.
-func withOwners(participants []overlay.NodeID, claims []*overlay.Claim) []overlay.NodeID {
-	nodes := map[overlay.NodeID]bool{}
-	for _, id := range participants {
-		nodes[id] = true
-	}
-
-	var last overlay.NodeID // saves a map access for consecutive claims of one owner
-	for _, c := range claims {
-		if c.Record.Owner != last {
-			last = c.Record.Owner
-			nodes[last] = true
-		}
-	}
-	return slices.Sorted(maps.Keys(nodes))
 }
 
 // WaitApplied waits until the kernel matches the current desired state.

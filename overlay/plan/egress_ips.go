@@ -34,16 +34,8 @@ func addEgressIPs(c *datapath.Config, v View, n Network, local []Endpoint) []dat
 		return nil
 	}
 
-	var tagged, servedHere []EgressIP
-	for _, ip := range n.EgressIPs {
-		if len(ip.Tags) == 0 {
-			continue
-		}
-		tagged = append(tagged, ip)
-		if slices.Contains(ip.Gateways[:], v.Self) {
-			servedHere = append(servedHere, ip)
-		}
-	}
+	tagged := slices.DeleteFunc(slices.Clone(n.EgressIPs), func(ip EgressIP) bool { return len(ip.Tags) == 0 })
+	servedHere := taggedEgressIPsOn(v.Self, n.EgressIPs)
 
 	table := datapath.EgressIPs{
 		NS:         datapath.Namespace{Name: n.NamespaceName()}.NS(),
@@ -65,6 +57,16 @@ func addEgressIPs(c *datapath.Config, v View, n Network, local []Endpoint) []dat
 	c.PutTable(table)
 
 	return routeEgressSources(c, v, n)
+}
+
+// taggedEgressIPsOn returns the egress IPs that select workloads by tags, and of which a node is a gateway.
+func taggedEgressIPsOn(node overlay.NodeID, all []EgressIP) (served []EgressIP) {
+	for _, ip := range all {
+		if len(ip.Tags) > 0 && slices.Contains(ip.Gateways[:], node) {
+			served = append(served, ip)
+		}
+	}
+	return served
 }
 
 // localEgressWorkloads returns the local endpoints that may send, each with the egress IPs that

@@ -39,7 +39,7 @@ type Network struct {
 	overlay.Network
 	Participants []overlay.NodeID
 	Excluded     []overlay.NodeID    // leaseholders whose frames the policy forbids
-	Remote       []*overlay.Claim    // other nodes' live endpoints
+	Remote       []*overlay.Claim    // the live endpoints, sorted; this node's are ignored
 	Services     []*services.Service // with their backends
 	VIPs         []*datapath.VIP     // from a VIPSet
 	AffinityVIPs AffinityVIPs

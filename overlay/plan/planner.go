@@ -8,13 +8,18 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/claims"
+	"github.com/heddle-net/heddle/overlay/immutable"
+	"github.com/heddle-net/heddle/overlay/services"
 )
 
 // Planner builds a series of configurations. It plans a network again only if the network's part of
-// the view has changed. The zero value is ready to use. It is not safe for concurrent use.
+// the view has changed, and its remote endpoints only as far as they have. The zero value is ready to
+// use. It is not safe for concurrent use.
 type Planner struct {
 	cluster  View // the last view, without the fields that no network's part depends on
-	parts    map[overlay.NetworkID]*part
+	networks map[overlay.NetworkID]*plannedNetwork
+	tunnels  plannedTunnels
 	policies policies
 
 	links     rows[datapath.Link]
@@ -26,9 +31,19 @@ type Planner struct {
 	rules     rows[datapath.Rule]
 }
 
-// part is one network's part of the configuration, with its inputs. It is immutable.
+// plannedNetwork holds the last plan of a network.
+type plannedNetwork struct {
+	part   *part
+	remote *remote // nil unless it is an overlay
+
+	notable   claims.Filter // the remote endpoints that part depends on
+	egressIPs []EgressIP    // those by which notable has selected
+}
+
+// part is one network's part of the configuration, with its inputs, but without the rows of its
+// remote endpoints. It is immutable.
 type part struct {
-	network Network
+	network Network    // see partInputs
 	local   []Endpoint // sorted by ID
 
 	// config has no workload namespaces or balancers. Its egress is the network's part of the host's.
@@ -36,7 +51,7 @@ type part struct {
 	host          datapath.PublishedPorts // the network's part of the host's ports
 	egressSources []datapath.UplinkSource // the network's part of the host's egress IPs
 	allowedVTEPs  []datapath.Allow        // the network's part of the host's VTEP allowlist
-	usesVXLAN     bool                    // the network receives VXLAN traffic from other nodes
+	remote        *remoteInputs           // nil unless the network receives VXLAN traffic from other nodes
 }
 
 // Build returns the complete desired configuration. A network has kernel objects on a node while it
@@ -44,21 +59,19 @@ type part struct {
 // 20 ms or more.
 func Build(v View) datapath.Config {
 	v.Local = slices.Clone(v.Local)
-	return new(Planner).Build(v)
+	c := new(Planner).Build(v)
+	return *c.Flat()
 }
 
-// Build is like the function [Build], but sets unexported fields in v.Local. Afterwards, the caller
-// must modify neither the result nor anything that v refers to, except for v.Local and v.Networks
-// themselves.
+// Build is like the function [Build], but leaves the entries of remote endpoints in groups, and sets
+// unexported fields in v.Local. Afterwards, the caller must modify neither the result nor anything that
+// v refers to, except for v.Local and v.Networks themselves.
 func (p *Planner) Build(v View) datapath.Config {
 	cluster := clusterView(v)
-	previous := p.parts
 	changed, sharedChanged := changedNodes(p.cluster, cluster)
-	if sharedChanged {
-		previous = nil
-	}
+	previous := p.networks
 	p.cluster = cluster
-	p.parts = make(map[overlay.NetworkID]*part, len(v.Networks))
+	p.networks = make(map[overlay.NetworkID]*plannedNetwork, len(v.Networks))
 
 	workloads := rankEndpoints(v)
 	pairs := uplinkPairs(v.Networks)
@@ -66,6 +79,7 @@ func (p *Planner) Build(v View) datapath.Config {
 
 	// Use a stable order, because the result is compared with the previous one.
 	var parts []*part
+	var entries []datapath.RemoteEntries
 	for _, id := range slices.Sorted(maps.Keys(local)) {
 		n, known := v.Networks[id]
 		lacksVTEP := n.Driver == overlay.DriverOverlay && !v.Nodes[v.Self].DataPath().IsValid()
@@ -75,18 +89,49 @@ func (p *Planner) Build(v View) datapath.Config {
 		n.uplink = pairs[id]
 		n.transit = v.transitSubnet()
 
-		next := previous[id]
-		if next == nil || !next.isFor(&n, local[id]) || n.involves(changed) {
-			next = newPart(cluster, n, local[id])
+		planned := cmp.Or(previous[id], new(plannedNetwork))
+		inputs := planned.partInputs(v.Self, n)
+		if planned.part == nil || sharedChanged || !planned.part.isFor(&inputs, local[id]) || inputs.involves(changed) {
+			planned.part = newPart(cluster, inputs, local[id])
 		}
-		p.parts[id] = next
-		parts = append(parts, next)
+		p.networks[id] = planned
+		parts = append(parts, planned.part)
+
+		if in := planned.part.remote; in != nil {
+			if planned.remote == nil {
+				planned.remote = newRemote()
+			}
+			planned.remote.update(in, &n)
+			entries = append(entries, datapath.RemoteEntries{NS: in.ns, FDB: planned.remote.fdb, Neighbors: planned.remote.neighbors})
+		}
 	}
 
 	c := p.join(v, parts)
+	c.Remote = entries
 	addBalancers(&c, v, workloads)
-	p.policies.add(&c, v, parts)
+	p.addPolicies(&c, v, parts, sharedChanged || len(changed) > 0)
 	return c
+}
+
+// partInputs returns n with only the remote endpoints and the services that its part depends on: the
+// holders of shared addresses, the users of this node's egress IPs, and the services that publish ports.
+func (p *plannedNetwork) partInputs(self overlay.NodeID, n Network) Network {
+	servedHere := taggedEgressIPsOn(self, n.EgressIPs)
+	if !reflect.DeepEqual(servedHere, p.egressIPs) {
+		p.notable, p.egressIPs = claims.Filter{}, servedHere
+	}
+	n.Remote = p.notable.Where(n.Remote, func(c *overlay.Claim) bool {
+		return len(c.Record.Taken) > 0 || len(selecting(servedHere, c.Record.Tags)) > 0
+	})
+
+	var published []*services.Service
+	for _, s := range n.Services {
+		if len(s.Publish) > 0 {
+			published = append(published, s)
+		}
+	}
+	n.Services = published
+	return n
 }
 
 // clusterView returns v without the fields that no network's part depends on.
@@ -104,6 +149,10 @@ func clusterView(v View) View {
 // in something that every network depends on.
 func changedNodes(a, b View) (nodes map[overlay.NodeID]bool, all bool) {
 	nodes = map[overlay.NodeID]bool{}
+	if immutable.SameMap(a.Nodes, b.Nodes) && immutable.SameMap(a.Numbers, b.Numbers) {
+		a.Nodes, a.Numbers, b.Nodes, b.Numbers = nil, nil, nil, nil
+	}
+
 	var before, after overlay.NodeRecord
 	for id := range a.Nodes {
 		before, after = a.Nodes[id], b.Nodes[id]
@@ -134,7 +183,7 @@ func changedNodes(a, b View) (nodes map[overlay.NodeID]bool, all bool) {
 	return nodes, nodes[b.Self] || !reflect.DeepEqual(a, b)
 }
 
-// involves reports whether one of the nodes participates in the network or has a backend in it.
+// involves reports whether one of the nodes participates in the network or has a backend of a published port.
 func (n *Network) involves(nodes map[overlay.NodeID]bool) bool {
 	if len(nodes) == 0 {
 		return false
@@ -161,9 +210,11 @@ func newPart(v View, n Network, local []*Endpoint) *part {
 	}
 
 	c := &p.config
-	p.usesVXLAN = addNetwork(c, v, n, p.local)
-	if p.usesVXLAN && !n.Encrypted {
-		p.allowedVTEPs = v.allowedVTEPs(n)
+	if usesVXLAN := addNetwork(c, v, n, p.local); usesVXLAN {
+		p.remote = newRemoteInputs(v, n, p.local)
+		if !n.Encrypted {
+			p.allowedVTEPs = v.allowedVTEPs(n)
+		}
 	}
 
 	for _, e := range p.local {
@@ -220,25 +271,20 @@ func (e *Endpoint) equal(o *Endpoint) bool {
 
 // join combines the networks' parts, and adds the objects that they share.
 func (p *Planner) join(v View, parts []*part) datapath.Config {
-	c := p.joinRows(v, parts)
+	tunnels := p.tunnels.update(v, parts)
+	c := p.joinRows(v, append(slices.Clip(parts), tunnels))
+	c.WGPeers = slices.Clip(tunnels.config.WGPeers)
+
+	c.Tables = concat(parts, func(p *part) []datapath.Table { return p.config.Tables })
 	addHostTables(&c, v, parts)
 	addHostEgressIPs(&c, parts)
-
-	var encrypted []Network
-	for _, part := range parts {
-		if part.hasLinks() && part.network.Encrypted {
-			encrypted = append(encrypted, part.network)
-		}
-	}
-	if len(encrypted) > 0 {
-		addTunnels(&c, v, encrypted)
-	}
+	c.Tables = append(c.Tables, tunnels.config.Tables...)
 
 	addDevices(&c, v, parts)
 	return c
 }
 
-// joinRows returns a configuration with the objects of all parts.
+// joinRows returns a configuration with the objects of all parts, except tables and WireGuard peers.
 func (p *Planner) joinRows(v View, parts []*part) datapath.Config {
 	type config = *datapath.Config
 	return datapath.Config{
@@ -258,7 +304,6 @@ func (p *Planner) joinRows(v View, parts []*part) datapath.Config {
 			func(c config) []datapath.Route { return c.Routes }),
 		Rules: p.rules.join(parts, slices.Equal,
 			func(c config) []datapath.Rule { return c.Rules }),
-		Tables: concat(parts, func(p *part) []datapath.Table { return p.config.Tables }),
 	}
 }
 
@@ -272,7 +317,7 @@ func addHostTables(c *datapath.Config, v View, parts []*part) {
 			continue
 		}
 
-		usesVXLAN = usesVXLAN || p.usesVXLAN
+		usesVXLAN = usesVXLAN || p.remote != nil
 		filter.Allowed = append(filter.Allowed, p.allowedVTEPs...)
 		filter.Partial = filter.Partial || p.network.Partial
 		if !p.network.Encrypted {

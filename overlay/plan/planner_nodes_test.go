@@ -2,7 +2,6 @@ package plan
 
 import (
 	"maps"
-	"reflect"
 	"testing"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -29,16 +28,16 @@ func TestPlannerPlansOnlyTheNetworksOfAChangedNode(t *testing.T) {
 		}
 		var p Planner
 		p.Build(v)
-		before, record := p.parts, v.Nodes[tc.node]
+		before, record := partsOf(&p), v.Nodes[tc.node]
 		tc.change(&record)
 		v.Nodes = maps.Clone(v.Nodes)
 		v.Nodes[tc.node] = record
-		if got, want := p.Build(v), Build(v); !reflect.DeepEqual(got, want) {
+		if got, want := p.Build(v), Build(v); !equalConfigs(got, want) {
 			t.Errorf("%s: got\n%+v\nwant\n%+v", name, got, want)
 		}
 		planned := 0
 		for id := range before {
-			if p.parts[id] != before[id] {
+			if partsOf(&p)[id] != before[id] {
 				planned++
 			}
 		}

@@ -95,7 +95,7 @@ func TestPlannerMatchesBuild(t *testing.T) {
 		for step := range 100 {
 			v = mutateView(r, v)
 			got, want := p.Build(v), Build(v)
-			if !reflect.DeepEqual(got, want) || !reflect.DeepEqual(lastGot, lastWant) {
+			if !equalConfigs(got, want) || !equalConfigs(lastGot, lastWant) {
 				t.Fatalf("step %d: got\n%+v\nwant\n%+v", step, got, want)
 			}
 			lastGot, lastWant = got, want
@@ -103,16 +103,39 @@ func TestPlannerMatchesBuild(t *testing.T) {
 	}
 }
 
+// equalConfigs compares two configurations without regard to how their rows are grouped.
+func equalConfigs(a, b datapath.Config) bool {
+	normalized := func(c datapath.Config) *datapath.Config {
+		c.Tables = slices.Clone(c.Tables)
+		for i, t := range c.Tables {
+			if p, is := t.(datapath.Policy); is {
+				p.Members, p.Remote = slices.Concat(p.Members, slices.Concat(p.Remote...)), nil
+				c.Tables[i] = p
+			}
+		}
+		return c.Flat()
+	}
+	return reflect.DeepEqual(normalized(a), normalized(b))
+}
+
+func partsOf(p *Planner) map[overlay.NetworkID]*part {
+	parts := map[overlay.NetworkID]*part{}
+	for id, n := range p.networks {
+		parts[id] = n.part
+	}
+	return parts
+}
+
 func TestPlannerPlansOnlyChangedNetworks(t *testing.T) {
 	var p Planner
 	v := denseView(10)
 	p.Build(v)
-	before := p.parts
+	before := partsOf(&p)
 	changed := v.Local[0].Network
 	v.Local = v.Local[1:]
 	p.Build(v)
 	for id := range v.Networks {
-		if planned := p.parts[id] != before[id]; planned != (id == changed) {
+		if planned := partsOf(&p)[id] != before[id]; planned != (id == changed) {
 			t.Errorf("network %s was planned again: %v", id, planned)
 		}
 	}

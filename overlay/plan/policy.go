@@ -16,43 +16,54 @@ var notOutside = []netip.Prefix{
 	netip.MustParsePrefix("fd68:6564:646c::/48"),
 }
 
-// policies holds the policies of the last configuration, by network.
-type policies map[overlay.NetworkID]plannedPolicy
+// policies holds the policies of the last configuration, without their remote members.
+type policies struct {
+	byNetwork map[overlay.NetworkID]plannedPolicy
+	hosts     []netip.Addr // see View.hostAddrs
+	ownAddrs  []netip.Addr // the View.HostAddrs that hosts includes
+}
 
 // plannedPolicy is a policy with its inputs.
 type plannedPolicy struct {
 	datapath.Policy
-	part  *part
-	hosts []netip.Addr
+	part *part
 }
 
-// add adds the policy of each network that has one. It must run after the namespaces are complete.
-func (last *policies) add(c *datapath.Config, v View, parts []*part) {
-	var next policies
-	var hosts []netip.Addr
-	for _, p := range parts {
-		n := &p.network
-		if n.Policy == nil || !p.hasLinks() || n.IsOnHostSegment() {
-			continue
-		}
-		if next == nil {
-			next = policies{}
-			hosts = v.hostAddrs()
-		}
+// addPolicies adds the policy of each network that has one. It must run after the namespaces are
+// complete.
+func (p *Planner) addPolicies(c *datapath.Config, v View, parts []*part, nodesChanged bool) {
+	parts = slices.DeleteFunc(slices.Clone(parts), func(part *part) bool {
+		return part.network.Policy == nil || !part.hasLinks() || part.network.IsOnHostSegment()
+	})
+	last := p.policies
+	p.policies = policies{}
+	if len(parts) == 0 {
+		return
+	}
 
-		planned := (*last)[n.ID]
-		if planned.part != p || !slices.Equal(planned.hosts, hosts) {
-			policy := datapath.NewPolicy(policySpec(v, n, p.local, hosts))
-			planned = plannedPolicy{Policy: policy, part: p, hosts: hosts}
+	next := policies{byNetwork: map[overlay.NetworkID]plannedPolicy{}, hosts: last.hosts, ownAddrs: v.HostAddrs}
+	if nodesChanged || last.byNetwork == nil || !slices.Equal(last.ownAddrs, v.HostAddrs) {
+		next.hosts = v.hostAddrs()
+	}
+	sameHosts := datapath.SameRows(last.hosts, next.hosts) || slices.Equal(last.hosts, next.hosts)
+
+	for _, part := range parts {
+		n := &part.network
+		planned := last.byNetwork[n.ID]
+		if planned.part != part || !sameHosts {
+			planned = plannedPolicy{Policy: datapath.NewPolicy(policySpec(v, n, part.local, next.hosts)), part: part}
 		}
+		next.byNetwork[n.ID] = planned
+
 		planned.Forwards = slices.ContainsFunc(c.Namespaces, func(s datapath.Namespace) bool {
 			return s.Name == n.NamespaceName() && s.Forwards
 		})
-
-		next[n.ID] = planned
+		if remote := p.networks[n.ID].remote; remote != nil {
+			planned.Remote = remote.members
+		}
 		c.Tables = append(c.Tables, planned.Policy)
 	}
-	*last = next
+	p.policies = next
 }
 
 // hostAddrs returns the known addresses of all nodes, sorted.
@@ -94,23 +105,30 @@ func policySpec(v View, n *Network, local []Endpoint, hosts []netip.Addr) datapa
 		}
 	}
 
-	var subnetsPerFamily [2]int
 	for _, subnet := range n.Subnets {
 		spec.Inside = append(spec.Inside, subnet.Prefix)
 		spec.Subnets = append(spec.Subnets, subnet.Prefix)
-		subnetsPerFamily[familyIndex(subnet.Prefix.Addr())]++
 	}
-	spec.Asymmetric = n.SpansNodes() && max(subnetsPerFamily[0], subnetsPerFamily[1]) > 1
-
-	hasVM := slices.ContainsFunc(local, func(e Endpoint) bool { return e.Namespace.IsVM() })
-	spec.Members = policyMembers(n, local, spec.Asymmetric || hasVM)
+	spec.Asymmetric = n.isAsymmetric()
+	spec.Members = localMembers(n, local)
 	return spec
 }
 
-// policyMembers returns the network's endpoints. Local ones come first, and so take precedence over
-// a stale claim to their MAC or address. Unless routeAll is set, this node routes to a remote
-// endpoint only if it is a backend.
-func policyMembers(n *Network, local []Endpoint, routeAll bool) []datapath.PolicyMember {
+// isAsymmetric returns the value of [datapath.PolicySpec.Asymmetric].
+func (n *Network) isAsymmetric() bool {
+	var subnetsPerFamily [2]int
+	for _, subnet := range n.Subnets {
+		subnetsPerFamily[familyIndex(subnet.Prefix.Addr())]++
+	}
+	return n.SpansNodes() && max(subnetsPerFamily[0], subnetsPerFamily[1]) > 1
+}
+
+func hasVM(local []Endpoint) bool {
+	return slices.ContainsFunc(local, func(e Endpoint) bool { return e.Namespace.IsVM() })
+}
+
+// sharedAddrs returns the shared addresses that each endpoint holds.
+func sharedAddrs(n *Network, local []Endpoint) map[overlay.EndpointID][]netip.Addr {
 	shared := map[overlay.EndpointID][]netip.Addr{}
 	owners := AddressOwners(n.Network, local, n.Remote)
 	for _, ip := range n.Allow.Addresses {
@@ -118,9 +136,13 @@ func policyMembers(n *Network, local []Endpoint, routeAll bool) []datapath.Polic
 			shared[owner.Endpoint] = append(shared[owner.Endpoint], ip)
 		}
 	}
+	return shared
+}
 
-	derived := newDerivedTags(n.Policy)
-	all := make([]datapath.PolicyMember, 0, len(local)+len(n.Remote))
+// localMembers returns the policy's members on this node.
+func localMembers(n *Network, local []Endpoint) []datapath.PolicyMember {
+	shared, derived := sharedAddrs(n, local), newDerivedTags(n.Policy)
+	all := make([]datapath.PolicyMember, 0, len(local))
 	for _, e := range local {
 		addrs := slices.Concat(e.IPs, shared[e.ID])
 		if n.Driver != overlay.DriverOverlay { // a bridge network does not track the current owner
@@ -131,24 +153,19 @@ func policyMembers(n *Network, local []Endpoint, routeAll bool) []datapath.Polic
 			MAC: datapath.MAC(e.MAC), Tags: tags, Port: PortName(e.ID), VM: e.Namespace.IsVM(), Addrs: addrs,
 		})
 	}
-
-	backends := map[netip.Addr]bool{}
-	for _, s := range n.Services {
-		for _, b := range s.Backends {
-			for _, ip := range b.IPs {
-				backends[ip] = true
-			}
-		}
-	}
-	for _, claim := range n.Remote {
-		record := &claim.Record
-		member := datapath.PolicyMember{MAC: datapath.MAC(record.MAC), Tags: derived.addTo(record.Tags, record.IgnoredTags)}
-		if routeAll || slices.ContainsFunc(record.IPs, func(ip netip.Addr) bool { return backends[ip] }) {
-			member.Addrs = slices.Concat(record.IPs, shared[record.Endpoint])
-		}
-		all = append(all, member)
-	}
 	return all
+}
+
+// policyMember returns a remote endpoint as a member of the policy.
+func (in *remoteInputs) policyMember(r *overlay.Record, isBackend bool) datapath.PolicyMember {
+	member := datapath.PolicyMember{MAC: datapath.MAC(r.MAC), Tags: in.tags.addTo(r.Tags, r.IgnoredTags)}
+	if in.routesAll || isBackend {
+		member.Addrs = r.IPs
+		if shared := in.shared[r.Endpoint]; len(shared) > 0 {
+			member.Addrs = slices.Concat(r.IPs, shared)
+		}
+	}
+	return member
 }
 
 func policyRules(p *overlay.NetworkPolicy) []datapath.PolicyRule {

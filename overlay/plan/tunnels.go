@@ -8,7 +8,9 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/immutable"
 	"github.com/heddle-net/heddle/overlay/plan/tunnel"
+	"github.com/heddle-net/heddle/overlay/route"
 )
 
 // These identify the objects that carry encrypted networks.
@@ -54,6 +56,41 @@ func (v View) vtep(n Network, id overlay.NodeID) netip.Addr {
 		return netip.Addr{}
 	}
 	return overlay.InnerAddr(r.Cluster, id)
+}
+
+// plannedTunnels holds the last plan of the WireGuard devices, with its inputs. A part is replaced
+// whenever the record of this node or of a participant changes.
+type plannedTunnels struct {
+	part      *part // only its config is set
+	encrypted []*part
+	tunnels   Tunnels
+	routes    map[overlay.NodeID]route.Use
+}
+
+// update returns the objects that the encrypted networks among parts share.
+func (t *plannedTunnels) update(v View, parts []*part) *part {
+	encrypted := slices.DeleteFunc(slices.Clone(parts), func(p *part) bool { return !p.hasLinks() || !p.network.Encrypted })
+	if t.part != nil && slices.Equal(encrypted, t.encrypted) && v.Tunnels.equal(t.tunnels) && equalMaps(v.Routes, t.routes) {
+		return t.part
+	}
+
+	*t = plannedTunnels{part: &part{}, encrypted: encrypted, tunnels: v.Tunnels, routes: v.Routes}
+	var networks []Network
+	for _, p := range encrypted {
+		networks = append(networks, p.network)
+	}
+	if len(networks) > 0 {
+		addTunnels(&t.part.config, v, networks)
+	}
+	return t.part
+}
+
+func (t Tunnels) equal(o Tunnels) bool {
+	return t.Keys == o.Keys && t.Published == o.Published && equalMaps(t.Seen, o.Seen) && equalMaps(t.Loopback, o.Loopback)
+}
+
+func equalMaps[V comparable](a, b map[overlay.NodeID]V) bool {
+	return immutable.SameMap(a, b) || maps.Equal(a, b)
 }
 
 // addTunnels adds the WireGuard devices, with the other participants of the local encrypted networks

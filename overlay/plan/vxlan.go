@@ -3,7 +3,6 @@ package plan
 import (
 	"cmp"
 	"net/netip"
-	"slices"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
@@ -23,8 +22,8 @@ var GatewayMAC = datapath.MAC{0x02, 0x68, 0x65, 0x64, 0x00, 0x01}
 // PortName returns the name of an endpoint's bridge port.
 func PortName(id overlay.EndpointID) string { return "ep-" + string(id)[:min(len(id), 12)] }
 
-// addOverlay adds an overlay network: everything in a bridge network, a VXLAN device, and FDB and
-// neighbor entries for each remote endpoint.
+// addOverlay adds an overlay network: everything in a bridge network, and a VXLAN device. The entries
+// of its remote endpoints are planned separately; see remote.
 func addOverlay(c *datapath.Config, v View, n Network, local []Endpoint) {
 	owner := datapath.Owner(n.ID)
 	ns, mtu := addBridge(c, v, n, local)
@@ -53,7 +52,9 @@ func addOverlay(c *datapath.Config, v View, n Network, local []Endpoint) {
 		VXLAN:  device,
 	})
 
-	addRemoteEndpoints(c, ns, owner, v, n, local)
+	if !n.Internal {
+		addTransitRoutes(c, ns, owner, v, v.vteps(n))
+	}
 }
 
 // vteps returns the known VTEP addresses of a network's other participants.
@@ -81,45 +82,6 @@ func (v View) allowedVTEPs(n Network) (all []datapath.Allow) {
 		}
 	}
 	return all
-}
-
-// addRemoteEndpoints adds the entries for remote endpoints. It skips claims that conflict with a local
-// endpoint, because the previous owner of an address may still claim it.
-func addRemoteEndpoints(
-	c *datapath.Config, ns datapath.NS, owner datapath.Owner, v View, n Network, local []Endpoint,
-) {
-	// Exclude the zero MAC, which would become the VXLAN device's default destination.
-	localIPs, localMACs := map[netip.Addr]bool{}, map[overlay.MAC]bool{{}: true}
-	for _, e := range local {
-		localMACs[e.MAC] = true
-		for _, ip := range e.IPs {
-			localIPs[ip] = true
-		}
-	}
-
-	vteps := v.vteps(n)
-	if !n.Internal {
-		addTransitRoutes(c, ns, owner, v, vteps)
-	}
-
-	c.FDB = slices.Grow(c.FDB, len(n.Remote))
-	c.Neighbors = slices.Grow(c.Neighbors, 2*len(n.Remote))
-	isLocal := func(ip netip.Addr) bool { return localIPs[ip] }
-	for _, claim := range n.Remote {
-		record := &claim.Record
-		vtep, known := vteps[record.Owner]
-		if !known || localMACs[record.MAC] || slices.ContainsFunc(record.IPs, isLocal) {
-			continue
-		}
-
-		mac, endpoint := datapath.MAC(record.MAC), datapath.Owner(record.Endpoint)
-		c.FDB = append(c.FDB, datapath.FDBEntry{NS: ns, Link: DeviceName, MAC: mac, VTEP: vtep, Owner: endpoint})
-		for _, ip := range record.IPs {
-			c.Neighbors = append(c.Neighbors, datapath.Neighbor{
-				NS: ns, Link: BridgeName, IP: ip, MAC: mac, Owner: endpoint,
-			})
-		}
-	}
 }
 
 // underlay returns the outer source address of this node's VXLAN packets, before any NAT.

@@ -125,5 +125,6 @@ func (NoPeers) RoundTrip() time.Duration                     { return 0 }
 func (NoPeers) Suspended() map[overlay.NodeID]time.Time      { return nil }
 func (NoPeers) Nodes() map[overlay.NodeID]overlay.NodeRecord { return nil }
 func (NoPeers) PeerRoutes() map[overlay.NodeID]route.Use     { return nil }
+func (NoPeers) NodesVersion() uint64                         { return 0 }
 func (NoPeers) Revision() uint64                             { return 0 }
 func (NoPeers) Changed() <-chan struct{}                     { return nil }
