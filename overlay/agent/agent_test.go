@@ -310,7 +310,7 @@ func (env *fakeEnv) Set(c datapath.Config) uint64 {
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	env.gen++
-	env.config = c
+	env.config = *c.Flat()
 	return env.gen
 }
 
