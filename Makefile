@@ -7,7 +7,7 @@ CLIENT  ?= $(PROGRAM)-client
 GO      ?= go
 RUN     ?= .
 ROUNDS  ?= 20
-NODES   ?= 80
+NODES   ?= 50
 FUZZTIME ?= 30s
 # Without -short, `make vm` repeats every kernel test under emulation.
 VMFLAGS ?= -short
@@ -46,14 +46,14 @@ VM_SEPARATE := TestDebianGuest|TestGuide|TestNodeLocalDrivers
 VM_SYSTEMD  := TestAttachedSystemdUnit|TestConnectivityUnderSystemd|TestContainerIsIsolated|TestContainersAfterReboot|TestFirewalld.*|TestHostDNS|TestNetworkd.*|TestPackageLifecycle|TestUnit.*
 VM_RELEASE  := TestDaemonInContainer
 
-.PHONY: help build generate check test test-all test-extended test-release race fuzz e2e slow vm mutants soak soak-leaks scale sim demo demo-shell bench figures
+.PHONY: help build generate check test test-all test-extended test-release race fuzz e2e slow vm mutants soak soak-leaks scale scale-figures sim demo demo-shell bench figures
 .PHONY: robustness robustness-ci unit unit-race core build-race third-party vm-groups vm-shared vm-separate vm-systemd
 .PHONY: install uninstall packages release clean fmt setup setup-all reporter need-go need-build need-root
 
 help: ## list the targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## /\1|/p' $(MAKEFILE_LIST) | while IFS='|' read -r t d; do printf '%-14s %s\n' "$$t" "$$d"; done
 
-build: need-go ## build bin/heddle (static), bin/heddle-client (the same without the daemon) and bin/heddle-demo
+build: need-go ## build bin/heddle (static), bin/heddle-client (the same without the daemon), bin/heddle-demo and bin/heddle-peers
 	$(BUILD) -o bin/heddle ./cmd/heddle
 	$(BUILD) -tags client -o bin/heddle-client ./cmd/heddle
 	$(BUILD) -o bin/heddle-demo ./e2e/demo
@@ -149,10 +149,12 @@ soak-leaks: need-root build ## run MINUTES (30) of churn and fail if a daemon's 
 	$(BUILD) -o bin/heddle-scale ./e2e/scale
 	bin/heddle-scale -soak $(or $(MINUTES),30)m
 
-scale: need-root build ## test NODES real daemons, then 997 lightweight workers; RUN=REGEXP selects steps (root)
+scale: need-root build ## test real daemons among 1,000 simulated peers, then NODES real daemons; RUN=REGEXP selects steps (root)
 	$(BUILD) -o bin/heddle-scale ./e2e/scale
-	$(BUILD) -o bin/heddle-workers ./internal/cmd/heddle-workers
-	bin/heddle-scale -nodes $(NODES) -run '$(RUN)'
+	bin/heddle-scale -nodes $(NODES) -run '$(RUN)' $(SCALEFLAGS)
+
+scale-figures: override SCALEFLAGS += -write docs/dev/benchmarks.md
+scale-figures: scale ## run the scale tests and update docs/dev/benchmarks.md
 
 sim: need-go ## measure gossip with 1,000 simulated nodes
 	$(GO) test -count=1 -v -timeout 10m -run TestFigures ./gossip -participants 1000 -endpoints 1000
@@ -166,7 +168,6 @@ demo-shell: need-root build ## run the demo and open a shell on one of its hosts
 bench: need-root build ## run the benchmarks and write bin/bench.json; RUN=REGEXP selects steps (root)
 	$(BUILD) -o bin/heddle-bench ./e2e/bench
 	$(BUILD) -o bin/wireguard-go golang.zx2c4.com/wireguard
-	$(BUILD) -o bin/heddle-crowd ./internal/cmd/heddle-crowd
 	$(GO) build -C tools -o ../bin/packages ./packages
 	bin/heddle-bench -run '$(RUN)' -json bin/bench.json $(BENCHFLAGS)
 

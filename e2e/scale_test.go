@@ -8,9 +8,10 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/e2e/fleet"
+	"github.com/heddle-net/heddle/e2e/simcluster"
 )
 
-// This is `make scale` with 12 nodes: after each step, all nodes are ready and every kernel has the
+// This is the part of `make scale` with real daemons, with 12 nodes: after each step, all nodes are ready and every kernel has the
 // expected FDB. Durations, elections and false reports depend on the machine's load, so they are
 // only logged.
 func TestScale(t *testing.T) {
@@ -46,5 +47,51 @@ func TestScale(t *testing.T) {
 	env.sh(h, `for ns in /run/netns/heddle-*; do bridge -n "${ns##*/}" fdb add 02:00:00:00:00:99 dev vxlan0 dst 192.168.77.1 self; done`)
 	if f.CheckFDB(h) == nil {
 		t.Error("the FDB check missed an extra entry")
+	}
+}
+
+// This is the part of `make scale` with simulated peers, at a small size. Each measurement checks the
+// kernel's entries; the test adds the counts that must not depend on the number of nodes.
+func TestAmongSimulatedPeers(t *testing.T) {
+	t.Parallel()
+	needRoot(t)
+	const nodes, endpoints = 100, 500
+	ctx := t.Context()
+	c, err := simcluster.New(ctx, t.Name(), simcluster.Config{Nodes: nodes, Endpoints: endpoints})
+	if err != nil {
+		t.Fatal(err)
+	}
+	env := testEnv{c.Cluster, t, newFinalChecks()}
+	t.Cleanup(func() {
+		env.dumpLogsOnFailure()
+		if err := c.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	if err := c.Populate(ctx); err != nil {
+		t.Fatal(err)
+	}
+
+	if err := c.WithPolicy(ctx, func() error {
+		_, _, err := c.Churn(ctx, 20, 10*time.Millisecond)
+		return err
+	}); err != nil {
+		t.Fatalf("remote changes: %v", err)
+	}
+
+	// Anti-entropy and memberlist open a few connections at any time, and more on a slow machine. An
+	// attach or a restart that needed them would open one for each peer.
+	const background = nodes / 2
+	attaches, err := c.Attach(ctx, []int{0, 400, 2048})
+	if err != nil || attaches.Connections > background {
+		t.Fatalf("three attaches opened %d connections, want at most %d: %v", attaches.Connections, background, err)
+	}
+	restart, err := c.Restart(ctx)
+	if err != nil || restart.Connections > background {
+		t.Fatalf("a restart opened %d connections, want at most %d: %v", restart.Connections, background, err)
+	}
+
+	if rules, err := c.Publish(ctx); err != nil || rules > 70 {
+		t.Fatalf("an ingress reply passes %d routing rules, want at most 70: %v", rules, err)
 	}
 }

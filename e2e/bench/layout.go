@@ -19,7 +19,7 @@ var sections = []section{
 	{title: "Source guard and bandwidth limits", steps: []string{"locks", "bandwidth"}},
 	{title: "NAT traversal", steps: []string{"nat-paths", "nat-soak"}},
 	{title: "Memory and idle load", steps: []string{"rss-idle", "rss-50", "idle", "idle-dense"}},
-	{title: "Cost of a change", steps: []string{"change-cost", "ports", "policy-change", "burst", "endpoints", "networks", "disk"}},
+	{title: "Cost of a change", steps: []string{"change-cost", "ports", "policy-change", "burst", "networks", "disk"}},
 }
 
 // baseline puts one result beside another, instead of in a row of its own. The names are prefixes:

@@ -140,7 +140,6 @@ func controlStages() []stage {
 		}},
 		{cluster.Config{Managers: 1, Workers: 1}, []step{
 			{"names", (*bench).dnsLoad},
-			{"endpoints", (*bench).manyEndpoints},
 		}},
 	}
 }
@@ -167,7 +166,7 @@ func trafficStages() []stage {
 			{"containers", (*bench).containers},
 			{"bridges", (*bench).bridges},
 		}},
-		{cluster.Config{Managers: 1, Workers: 1}, []step{{"policy", (*bench).policyTraffic}}},
+		{cluster.Config{Managers: 1, Workers: 1, Spare: 1}, []step{{"policy", (*bench).policyTraffic}}},
 		{cluster.Config{Managers: 1, Workers: 19}, []step{{"policy-change", (*bench).policyChange}}},
 		{cluster.Config{Managers: 1, Workers: 19, Spare: 1}, []step{{"ports", (*bench).ingressPortCost}}},
 		{cluster.Config{Managers: 3, Workers: 1, Spare: 1}, []step{{"address", (*bench).floatingFailover}}},

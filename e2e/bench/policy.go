@@ -16,6 +16,7 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/e2e/simcluster"
 )
 
 const policyRules = 1000
@@ -77,8 +78,8 @@ func (b *bench) policyTraffic(ctx context.Context) error {
 	if err := b.applyPolicy(ctx, "closed", fmt.Sprint(flowPort, "/tcp"), fmt.Sprint(flowPort, "/udp")); err != nil {
 		return err
 	}
-	macs, err := b.writeEndpointRecords(ctx, "closed", 10_000)
-	if err = errors.Join(err, b.c.Host(2).StartDaemon()); err != nil {
+	const endpoints = 10_000
+	if err := b.simulateEndpoints(ctx, "closed", endpoints); err != nil {
 		return err
 	}
 	var rows []cluster.Network
@@ -87,8 +88,8 @@ func (b *bench) policyTraffic(ctx context.Context) error {
 	}
 	if err := cluster.Eventually(ctx, time.Minute, func(ctx context.Context) error {
 		out, err := b.c.Host(1).Output(ctx, "ip", "netns", "exec", rows[0].Namespace, "nft", "list", "map", "bridge", "heddle-policy", "members")
-		if n := strings.Count(out, " : 0x"); err == nil && n < len(macs) {
-			err = fmt.Errorf("the policy has %d of %d endpoints", n, len(macs))
+		if n := strings.Count(out, " : 0x"); err == nil && n < endpoints {
+			err = fmt.Errorf("the policy has %d of %d endpoints", n, endpoints)
 		}
 		return err
 	}); err != nil {
@@ -98,6 +99,20 @@ func (b *bench) policyTraffic(ctx context.Context) error {
 		return err
 	}
 	return b.comparePaths(ctx, paths[0], paths[1], "with a policy: ", map[string]float64{tcp: 0.95, udp: 0.95, roundTrips: 0, newConnections: 0.9})
+}
+
+// simulateEndpoints adds endpoints to a network that are only records of simulated peers.
+func (b *bench) simulateEndpoints(ctx context.Context, network string, endpoints int) error {
+	const count = 10
+	peers, err := simcluster.StartPeers(ctx, b.c, b.c.Managers())
+	if err != nil {
+		return err
+	}
+	join := simcluster.Join{Count: count, Networks: []string{network}, Addresses: endpoints / count}
+	if err := peers.Join(ctx, join); err != nil {
+		return err
+	}
+	return errors.Join(peers.Announce(ctx), peers.Attach(ctx, endpoints, ""))
 }
 
 // policyChange measures the CPU time that nodes need to enforce a changed rule.

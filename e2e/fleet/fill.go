@@ -39,7 +39,7 @@ func (f *Fleet) fillChanges(ctx context.Context) error {
 	const clients = 32 // their changes share disk writes
 	return each(slices.Repeat(f.members[:1], clients), clients, func(h *lab.Host) error {
 		for range keptChanges/(2*clients) + 1 {
-			id, err := createNetwork(ctx, h, "fill-"+rand.Text())
+			id, err := CreateNetwork(ctx, h, "fill-"+rand.Text())
 			if err == nil {
 				err = remove(ctx, h, "/v1/networks/"+id)
 			}

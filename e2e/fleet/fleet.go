@@ -103,7 +103,7 @@ func (f *Fleet) form(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if f.placement.Network, err = createNetwork(ctx, first, network, "10.192.0.0/16"); err != nil {
+	if f.placement.Network, err = CreateNetwork(ctx, first, network, "10.192.0.0/16"); err != nil {
 		return err
 	}
 	if _, err := f.attach(ctx, first); err != nil {
@@ -123,8 +123,8 @@ func (f *Fleet) form(ctx context.Context) error {
 	return err
 }
 
-// createNetwork creates an IPv4 overlay network and returns its ID.
-func createNetwork(ctx context.Context, h *lab.Host, name string, subnets ...string) (string, error) {
+// CreateNetwork creates an IPv4 overlay network and returns its ID.
+func CreateNetwork(ctx context.Context, h *lab.Host, name string, subnets ...string) (string, error) {
 	var prefixes []map[string]string
 	for _, s := range subnets {
 		prefixes = append(prefixes, map[string]string{"prefix": s})

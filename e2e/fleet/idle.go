@@ -3,7 +3,6 @@
 package fleet
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -69,25 +68,4 @@ func Measure(pids map[*lab.Host]int, during func() error) (map[*lab.Host]Usage, 
 		usage[h] = Usage{100 * (b.cpu - a.cpu).Seconds() / seconds, float64(b.bytes-a.bytes) / seconds, rss}
 	}
 	return usage, failed
-}
-
-// Idle returns the mean usage of the workers and the usage of the leader over a period without
-// requests. It first waits for a quarter of that period, so that earlier work can finish.
-func (f *Fleet) Idle(ctx context.Context, period time.Duration) (worker, leader Usage, err error) {
-	h, err := f.awaitLeader(ctx)
-	if err != nil {
-		return worker, leader, err
-	}
-	if err := Sleep(ctx, period/4); err != nil {
-		return worker, leader, err
-	}
-	usage, err := Measure(DaemonPIDs(f.members), func() error { return Sleep(ctx, period) })
-	workers := f.members[Managers:]
-	for _, w := range workers {
-		n := float64(len(workers))
-		worker.CPU += usage[w].CPU / n
-		worker.Bytes += usage[w].Bytes / n
-		worker.RSS += usage[w].RSS / n
-	}
-	return worker, usage[h], err
 }

@@ -20,7 +20,7 @@ func (f *Fleet) Cycle(ctx context.Context, n int, pause time.Duration) error {
 	name, manager := fmt.Sprint("cycle", n), f.Host(1)
 	backends := []*lab.Host{f.members[n%len(f.members)], f.members[(n+1)%len(f.members)]}
 	changes := []func() error{
-		func() error { _, err := createNetwork(ctx, manager, name); return err },
+		func() error { _, err := CreateNetwork(ctx, manager, name); return err },
 		func() error {
 			_, err := cluster.Daemon(manager).Call(ctx, http.MethodPost, "/v1/services", map[string]any{
 				"network": name, "name": name, "mode": "vip",

@@ -14,9 +14,8 @@ import (
 
 // Step is a scenario after which the cluster must converge.
 type Step struct {
-	Name   string
-	Elects bool // it stops the leader, so elections are expected
-	Run    func(*Fleet, context.Context) error
+	Name string
+	Run  func(*Fleet, context.Context) error
 }
 
 // GrowTo returns the step that grows the cluster to n nodes.
@@ -27,11 +26,11 @@ func GrowTo(n int) Step {
 // Disruptions returns the steps for a cluster that has reached its size.
 func Disruptions() []Step {
 	return []Step{
-		{"churn", false, (*Fleet).churn},
-		{"rolling-restart", true, (*Fleet).rollingRestart},
-		{"restart-all", true, (*Fleet).restartAll},
-		{"partition", false, (*Fleet).partition},
-		{"rotate-keys", false, (*Fleet).rotateKeys},
+		{"churn", (*Fleet).churn},
+		{"rolling-restart", (*Fleet).rollingRestart},
+		{"restart-all", (*Fleet).restartAll},
+		{"partition", (*Fleet).partition},
+		{"rotate-keys", (*Fleet).rotateKeys},
 	}
 }
 

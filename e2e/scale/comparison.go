@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"strings"
 )
 
 // size is the size of a cluster with simulated peers. It is a flag.Value.
@@ -37,37 +36,39 @@ type comparison struct {
 type row struct {
 	step, name string
 	values     [2]float64 // NaN if not measured
+	want       target
 }
 
-func (c *comparison) add(step, name string, column int, value float64) {
+// target bounds a row's ratio, or its value in the large cluster. Zero means no bound.
+type target struct{ maxRatio, maxLarge float64 }
+
+func (c *comparison) add(step, name string, column int, value float64, want target) {
 	i := slices.IndexFunc(c.rows, func(r row) bool { return r.name == name })
 	if i < 0 {
 		i = len(c.rows)
 		c.rows = append(c.rows, row{step: step, name: name, values: [2]float64{math.NaN(), math.NaN()}})
 	}
-	c.rows[i].values[column] = value
+	c.rows[i].values[column], c.rows[i].want = value, want
 }
 
-func (c *comparison) markdown() string {
-	var b strings.Builder
-	fmt.Fprintf(&b, "| Step | Measurement | %s | %s | Ratio |\n|---|---|--:|--:|--:|\n", c.sizes[0], c.sizes[1])
+func (c *comparison) fill(t *table) {
+	t.start(fmt.Sprintf("| Step | Measurement | %s | %s | Ratio |\n|---|---|--:|--:|--:|", c.sizes[0], c.sizes[1]))
 	for _, r := range c.rows {
 		small, large := r.values[0], r.values[1]
-		fmt.Fprintf(&b, "| `%s` | %s | %s | %s | %s |\n",
-			r.step, r.name, formatValue(small), formatValue(large), formatValue(large/small))
+		t.addRow("`"+r.step+"`", r.name, formatValue(small), formatValue(large), formatValue(large/small))
 	}
-	return b.String()
 }
 
-// formatValue rounds a value to the digits that mean something. It returns "" for an undefined one.
-func formatValue(v float64) string {
-	switch {
-	case math.IsNaN(v) || math.IsInf(v, 0):
-		return ""
-	case v >= 10 || v == math.Trunc(v):
-		return fmt.Sprintf("%.0f", v)
-	case v >= 1:
-		return fmt.Sprintf("%.1f", v)
+// missed describes the targets that were measured and missed.
+func (c *comparison) missed() (lines []string) {
+	for _, r := range c.rows {
+		small, large := r.values[0], r.values[1]
+		if r.want.maxRatio > 0 && large/small > r.want.maxRatio {
+			lines = append(lines, fmt.Sprintf("%s: the ratio is %s, above %g", r.name, formatValue(large/small), r.want.maxRatio))
+		}
+		if r.want.maxLarge > 0 && large > r.want.maxLarge {
+			lines = append(lines, fmt.Sprintf("%s: %s, above %g", r.name, formatValue(large), r.want.maxLarge))
+		}
 	}
-	return fmt.Sprintf("%.2f", v)
+	return lines
 }

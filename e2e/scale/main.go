@@ -1,8 +1,8 @@
 //go:build linux
 
-// Command scale runs the scale tests of docs/dev/benchmarks.md. It grows a cluster of real daemons,
-// disrupts it, and checks every kernel's FDB after each step. It also loads real managers with
-// lightweight workers, and runs the soak test.
+// Command scale runs the scale tests of docs/dev/benchmarks.md. It measures real daemons among
+// simulated peers, checks that a cluster of real daemons converges after disruptions, and loads real
+// managers with simulated workers. It also runs the soak test.
 package main
 
 import (
@@ -14,23 +14,33 @@ import (
 	"os/signal"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/fleet"
 	"github.com/heddle-net/heddle/e2e/lab"
+)
+
+// The tables of the results.
+const (
+	peersTable    = "peers"
+	daemonsTable  = "daemons"
+	managersTable = "managers"
 )
 
 type options struct {
 	sizes       [2]size // small and large
 	heddle      string
+	page        string
 	profiles    string
 	nodes       int
 	workers     int
 	soak        time.Duration
 	steps       *regexp.Regexp
-	idle, limit time.Duration
+	limit       time.Duration
 	logs        string
 	hold        bool
 	managerNice int
@@ -47,18 +57,18 @@ func main() {
 	})
 	flag.StringVar(&o.profiles, "profile", "", "save the worker's CPU and heap profiles of each step with simulated peers in this `directory`")
 	flag.IntVar(&o.nodes, "nodes", 50, "number of real daemons, including three managers; 0 skips their steps")
-	flag.IntVar(&o.workers, "workers", 1000-fleet.Managers, "number of lightweight workers in the step workers")
+	flag.IntVar(&o.workers, "workers", 1000-fleet.Managers, "number of simulated workers in the step managers; 0 skips it")
 	flag.DurationVar(&o.soak, "soak", 0, "instead of the steps, run a soak test of this duration on six nodes")
-	flag.Func("run", "run only the steps that match this `regexp`: change, burst, memory, attach, resume, policy, ingress; idle, churn, rolling-restart, restart-all, partition, rotate-keys, workers",
+	flag.Func("run", "run only the steps that match this `regexp`: change, burst, idle, memory, attach, resume, policy, ingress; churn, rolling-restart, restart-all, partition, rotate-keys; managers",
 		func(s string) (err error) {
 			o.steps, err = regexp.Compile(s)
 			return err
 		})
-	flag.DurationVar(&o.idle, "idle", 20*time.Second, "how long to measure an idle cluster")
+	flag.StringVar(&o.page, "write", "", "write the results into this Markdown `page`, between its markers")
 	flag.DurationVar(&o.limit, "timeout", 5*time.Minute, "time limit of each step")
 	flag.StringVar(&o.logs, "logs", "", "copy the daemons' logs to this `directory` at the end")
 	flag.BoolVar(&o.hold, "hold", false, "keep the cluster running at the end, until interrupted")
-	flag.IntVar(&o.managerNice, "manager-nice", 0,
+	flag.IntVar(&o.managerNice, "manager-nice", -15,
 		"nice value of the managers; a negative one keeps the workers from taking their CPU time, as separate machines would")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, unix.SIGTERM, unix.SIGHUP, unix.SIGPIPE)
@@ -71,6 +81,13 @@ func main() {
 }
 
 func (o options) run(ctx context.Context) error {
+	if o.heddle == "" {
+		bin, err := cluster.Bin()
+		if err != nil {
+			return err
+		}
+		o.heddle = filepath.Join(bin, "heddle")
+	}
 	if o.soak > 0 {
 		return o.withFleet(ctx, "soak", fleet.MinNodes, o.soakTest)
 	}
@@ -78,17 +95,31 @@ func (o options) run(ctx context.Context) error {
 		return fmt.Errorf("invalid -nodes %d: use 0, or at least %d", o.nodes, fleet.MinNodes)
 	}
 
-	results, err := o.amongPeers(ctx)
-	if len(results.rows) > 0 {
-		fmt.Printf("\n%s\n", results.markdown())
+	if o.page != "" && !slices.Contains([]string{"", "."}, o.steps.String()) {
+		return errors.New("-write needs all steps of a table; skip whole tables with -small, -large, -nodes and -workers instead of -run")
 	}
-	if o.nodes > 0 && o.selectsDaemons() && ctx.Err() == nil {
-		err = errors.Join(err, o.withFleet(ctx, "daemons", o.nodes, o.daemons))
+
+	err := o.amongPeers(ctx)
+	if o.nodes > 0 && len(o.disruptions()) > 0 && ctx.Err() == nil {
+		err = errors.Join(err, o.measureFleet(ctx, daemonsTable, o.nodes, o.daemons))
 	}
-	if o.workers > 0 && o.steps.MatchString("workers") && ctx.Err() == nil {
-		err = errors.Join(err, o.withFleet(ctx, "workers", fleet.Managers+1, o.lightweight))
+	if o.workers > 0 && o.steps.MatchString("managers") && ctx.Err() == nil {
+		err = errors.Join(err, o.measureFleet(ctx, managersTable, fleet.Managers+1, o.managers))
 	}
 	return err
+}
+
+// measureFleet has measure fill a table on new hosts, and publishes it.
+func (o options) measureFleet(
+	ctx context.Context, name string, hosts int, measure func(context.Context, *fleet.Fleet, *table) error,
+) error {
+	results := &table{name: name}
+	if err := o.withFleet(ctx, name, hosts, func(ctx context.Context, f *fleet.Fleet) error {
+		return measure(ctx, f, results)
+	}); err != nil {
+		return fmt.Errorf("%s: %w", name, err)
+	}
+	return o.publish(ctx, results)
 }
 
 // withFleet calls fn with new hosts, and removes them afterwards. name is the directory for their logs.

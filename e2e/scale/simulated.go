@@ -10,12 +10,16 @@ import (
 	"slices"
 	"time"
 
+	"github.com/heddle-net/heddle/e2e/fleet"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/simcluster"
 )
 
 const (
 	changePairs = 15
+	idlePeriod  = 10 * time.Second
+	// quiet exceeds the longest time for which a daemon defers work.
+	quiet = 2500 * time.Millisecond
 	// ackWait is how long an attach waits for acknowledgements.
 	ackWait = 100 * time.Millisecond
 )
@@ -27,12 +31,13 @@ type simulatedStep struct {
 }
 
 // recorder records one measurement of a step.
-type recorder func(name string, value float64)
+type recorder func(name string, value float64, want target)
 
 // simulatedSteps can each run without the others. ingress is last, because its port stays.
 var simulatedSteps = []simulatedStep{
 	{"change", measureChange},
 	{"burst", measureBurst},
+	{"idle", measureIdle},
 	{"memory", measureMemory},
 	{"attach", measureAttach},
 	{"resume", measureRestart},
@@ -40,26 +45,35 @@ var simulatedSteps = []simulatedStep{
 	{"ingress", measureIngress},
 }
 
-// amongPeers runs the selected steps in a new cluster of each size, and returns the results.
-func (o options) amongPeers(ctx context.Context) (*comparison, error) {
+// amongPeers runs the selected steps in a new cluster of each size.
+func (o options) amongPeers(ctx context.Context) (err error) {
 	steps := slices.DeleteFunc(slices.Clone(simulatedSteps), func(s simulatedStep) bool {
 		return !o.steps.MatchString(s.name)
 	})
 	results := &comparison{sizes: o.sizes}
 	for i, size := range o.sizes {
-		if len(steps) == 0 || size.nodes == 0 {
-			continue
-		}
-		if err := o.runAtSize(ctx, results, i, steps); err != nil {
-			return results, fmt.Errorf("%s: %w", size, err)
+		if len(steps) > 0 && size.nodes > 0 && err == nil {
+			err = o.runAtSize(ctx, results, i, steps)
 		}
 	}
-	return results, nil
+	if len(results.rows) == 0 {
+		return err
+	}
+
+	t := &table{name: peersTable}
+	results.fill(t)
+	for _, line := range results.missed() {
+		fmt.Println("missed target:", line)
+	}
+	if err != nil || slices.Contains(o.sizes[:], size{}) {
+		return err
+	}
+	return o.publish(ctx, t)
 }
 
 func (o options) runAtSize(ctx context.Context, results *comparison, column int, steps []simulatedStep) (err error) {
 	size := o.sizes[column]
-	c, err := simcluster.New(ctx, "scale", simcluster.Config{Nodes: size.nodes, Endpoints: size.endpoints, Heddle: o.heddle})
+	c, err := simcluster.New(ctx, "scale", simcluster.Config{Nodes: size.nodes, Endpoints: size.endpoints, Heddle: o.heddle, Quiet: quiet})
 	if err != nil {
 		return err
 	}
@@ -70,8 +84,8 @@ func (o options) runAtSize(ctx context.Context, results *comparison, column int,
 
 	populate := func(ctx context.Context, c *simcluster.Cluster, _ recorder) error { return c.Populate(ctx) }
 	for i, s := range append([]simulatedStep{{"populate", populate}}, steps...) {
-		record := func(name string, value float64) {
-			results.add(s.name, name, column, value)
+		record := func(name string, value float64, want target) {
+			results.add(s.name, name, column, value, want)
 			fmt.Printf("  %s: %s\n", name, formatValue(value))
 		}
 		run := func() error {
@@ -87,18 +101,16 @@ func (o options) runAtSize(ctx context.Context, results *comparison, column int,
 			err = run()
 		}
 		if err != nil {
-			return fmt.Errorf("step %s failed: %w", s.name, err)
+			return fmt.Errorf("step %s failed with %s: %w", s.name, size, err)
 		}
 	}
 	return nil
 }
 
-func ms(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
-
 func measureChange(ctx context.Context, c *simcluster.Cluster, record recorder) error {
 	cost, err := c.ChangeCost(ctx, changePairs)
 	if err == nil {
-		record("CPU time per remote change, ms", ms(cost))
+		record("CPU time per remote change, ms", ms(cost), target{maxRatio: 2})
 	}
 	return err
 }
@@ -107,7 +119,7 @@ func measurePolicy(ctx context.Context, c *simcluster.Cluster, record recorder) 
 	return c.WithPolicy(ctx, func() error {
 		cost, err := c.ChangeCost(ctx, changePairs)
 		if err == nil {
-			record("CPU time per remote change with a service and a policy, ms", ms(cost))
+			record("CPU time per remote change with a service and a policy, ms", ms(cost), target{maxRatio: 3})
 		}
 		return err
 	})
@@ -120,23 +132,31 @@ func measureBurst(ctx context.Context, c *simcluster.Cluster, record recorder) e
 	}
 	slices.Sort(delays)
 	inTime, _ := slices.BinarySearch(delays, ackWait)
-	record("of 100 changes at 10 a second, acknowledged later than 100 ms", float64(len(delays)-inTime))
-	record("median time until acknowledged, ms", ms(simcluster.Median(delays)))
-	record("mean CPU time per change, ms", ms(cost))
+	record("of 100 changes at 10 a second, acknowledged later than 100 ms", float64(len(delays)-inTime), target{maxLarge: 5})
+	record("median time until acknowledged, ms", ms(simcluster.Median(delays)), target{})
+	record("mean CPU time per change, ms", ms(cost), target{})
 	return nil
+}
+
+func measureIdle(ctx context.Context, c *simcluster.Cluster, record recorder) error {
+	usage, err := fleet.Measure(fleet.DaemonPIDs([]*lab.Host{c.Worker}), func() error { return fleet.Sleep(ctx, idlePeriod) })
+	if err == nil {
+		record("idle worker's CPU, % of a core", usage[c.Worker].CPU, target{})
+	}
+	return err
 }
 
 func measureMemory(_ context.Context, c *simcluster.Cluster, record recorder) error {
 	return errors.Join(
-		recordRSS(record, "RSS of a participating worker, MiB", c.Worker),
-		recordRSS(record, "RSS of a worker outside the network, MiB", c.Bystander),
-		recordRSS(record, "RSS of the manager, MiB", c.Manager))
+		recordRSS(record, "RSS of a participating worker, MiB", c.Worker, target{maxLarge: 250}),
+		recordRSS(record, "RSS of a worker outside the network, MiB", c.Bystander, target{}),
+		recordRSS(record, "RSS of the manager, MiB", c.Manager, target{}))
 }
 
-func recordRSS(record recorder, name string, h *lab.Host) error {
+func recordRSS(record recorder, name string, h *lab.Host, want target) error {
 	rss, err := h.RSS()
 	if err == nil {
-		record(name, float64(rss>>20))
+		record(name, float64(rss>>20), want)
 	}
 	return err
 }
@@ -153,8 +173,8 @@ func measureAttach(ctx context.Context, c *simcluster.Cluster, record recorder) 
 		if err != nil {
 			return err
 		}
-		record(series.name+": connections opened", float64(a.Connections))
-		record(series.name+": CPU time per attach, ms", ms(a.CPU))
+		record(series.name+": connections opened", float64(a.Connections), target{maxLarge: 12})
+		record(series.name+": CPU time per attach, ms", ms(a.CPU), target{})
 	}
 	return nil
 }
@@ -164,10 +184,10 @@ func measureRestart(ctx context.Context, c *simcluster.Cluster, record recorder)
 	if err != nil {
 		return err
 	}
-	record("restart with nothing missed: connections opened", float64(r.Connections))
-	record("restart with nothing missed: endpoint records fetched", float64(r.Records))
-	record("restart with nothing missed: MB sent and received", float64(r.Bytes)/1e6)
-	record("restart with nothing missed: CPU time, ms", ms(r.CPU))
+	record("restart with nothing missed: connections opened", float64(r.Connections), target{maxLarge: 10})
+	record("restart with nothing missed: endpoint records fetched", float64(r.Records), target{maxLarge: float64(c.Endpoints) / 100})
+	record("restart with nothing missed: MB sent and received", float64(r.Bytes)/1e6, target{})
+	record("restart with nothing missed: CPU time, ms", ms(r.CPU), target{})
 	return nil
 }
 
@@ -176,6 +196,6 @@ func measureIngress(ctx context.Context, c *simcluster.Cluster, record recorder)
 	if err != nil {
 		return err
 	}
-	record("most routing rules that an ingress reply passes", float64(rules))
-	return recordRSS(record, "RSS of a worker that only forwards a published port, MiB", c.Bystander)
+	record("most routing rules that an ingress reply passes", float64(rules), target{maxLarge: 70})
+	return recordRSS(record, "RSS of a worker that only forwards a published port, MiB", c.Bystander, target{})
 }

@@ -198,7 +198,7 @@ func connectionsOpened(h *lab.Host) (int, error) {
 	return strconv.Atoi(rows[1][slices.Index(rows[0], "ActiveOpens")])
 }
 
-// Restart is what a restart cost the worker, until it was idle again.
+// Restart is what a restart cost the worker.
 type Restart struct {
 	Connections int   // TCP connections that it opened
 	Bytes       int64 // sent and received on the underlay
@@ -206,7 +206,7 @@ type Restart struct {
 	CPU         time.Duration
 }
 
-// Restart restarts the worker's daemon while nothing changes. It then checks that the daemon removes
+// Restart restarts the worker's daemon while nothing changes. The counts end when the daemon removes
 // entries again, which it does only once it has confirmed its records.
 func (c *Cluster) Restart(ctx context.Context) (Restart, error) {
 	if err := c.Worker.StopDaemon(); err != nil {
@@ -226,22 +226,26 @@ func (c *Cluster) Restart(ctx context.Context) (Restart, error) {
 		return Restart{}, err
 	}
 
-	after, err := c.workerTotals(ctx)
-	s, statusErr := status(ctx, c.Worker)
-	cpu, cpuErr := c.Worker.CPU()
-	if err := errors.Join(err, statusErr, cpuErr); err != nil {
+	cpu, err := c.Worker.CPU()
+	if err != nil {
 		return Restart{}, err
 	}
-	r := Restart{
-		Connections: after.Connections - before.Connections, Bytes: after.Bytes - before.Bytes, CPU: cpu,
-		// The peers do not know what the manager has sent, and the daemon does not count duplicates.
-		Records: max(after.Records-before.Records, int(s.Counters["records accepted"])),
+
+	const changes = 3 // at least one is a detach
+	if _, err := c.peers.churn(ctx, changes, 0); err != nil {
+		return Restart{}, err
+	}
+	if err := c.awaitKernel(ctx); err != nil {
+		return Restart{}, err
 	}
 
-	if _, err := c.peers.churn(ctx, 3, 0); err != nil { // at least one is a detach
-		return r, err
-	}
-	return r, c.awaitKernel(ctx)
+	after, err := c.workerTotals(ctx)
+	s, statusErr := status(ctx, c.Worker)
+	return Restart{
+		Connections: after.Connections - before.Connections, Bytes: after.Bytes - before.Bytes, CPU: cpu,
+		// The peers do not know what the manager has sent, and the daemon does not count duplicates.
+		Records: max(after.Records-before.Records, int(s.Counters["records accepted"])-changes),
+	}, errors.Join(err, statusErr)
 }
 
 // workerTotals returns the counts of Restart that outlast the worker's daemon.

@@ -107,9 +107,9 @@ func (p *Peers) AwaitNetwork(ctx context.Context, id string) error {
 	return p.post(ctx, "/await-network", id, nil)
 }
 
-// attach adds endpoints in bulk.
-func (p *Peers) attach(ctx context.Context, count int, service, tag string) error {
-	return p.post(ctx, "/attach", map[string]any{"count": count, "service": service, "tags": []string{tag}}, nil)
+// Attach spreads new endpoints over the peers, which must all be in one network.
+func (p *Peers) Attach(ctx context.Context, count int, service string, tags ...string) error {
+	return p.post(ctx, "/attach", map[string]any{"count": count, "service": service, "tags": tags}, nil)
 }
 
 // churn makes changes, and returns the delays of the acknowledgements by node ID.

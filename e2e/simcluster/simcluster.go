@@ -36,8 +36,8 @@ type Config struct {
 	Nodes     int    // including the real daemons
 	Endpoints int    // simulated ones, in one dual-stack network
 	Heddle    string // the daemons' binary; the default is the one that cluster.Bin finds
-	// Quiet is how long a daemon must be idle before it counts as having finished its work. The default
-	// exceeds the longest time for which a daemon defers any.
+	// Quiet is how long a daemon must be idle before it counts as having finished its work. It is for
+	// measurements; the checks wait for their own conditions.
 	Quiet time.Duration
 }
 
@@ -60,9 +60,6 @@ func New(ctx context.Context, name string, cfg Config) (*Cluster, error) {
 	if cfg.Nodes <= Daemons || cfg.Endpoints < backends {
 		return nil, fmt.Errorf("invalid size of %d nodes and %d endpoints; use at least %d and %d",
 			cfg.Nodes, cfg.Endpoints, Daemons+1, backends)
-	}
-	if cfg.Quiet == 0 {
-		cfg.Quiet = 2500 * time.Millisecond
 	}
 	bin, err := cluster.Bin()
 	if err != nil {
@@ -101,10 +98,10 @@ func (c *Cluster) Populate(ctx context.Context) (err error) {
 		return err
 	}
 
-	if err := c.peers.attach(ctx, backends, service, serverTag); err != nil {
+	if err := c.peers.Attach(ctx, backends, service, serverTag); err != nil {
 		return err
 	}
-	if err := c.peers.attach(ctx, c.Endpoints-backends, "", clientTag); err != nil {
+	if err := c.peers.Attach(ctx, c.Endpoints-backends, "", clientTag); err != nil {
 		return err
 	}
 	return c.awaitKernel(ctx)
@@ -198,6 +195,9 @@ func (c *Cluster) awaitKernel(ctx context.Context) error {
 // settle waits until a daemon has used less than a tenth of a core for the quiet period.
 func (c *Cluster) settle(ctx context.Context, h *lab.Host) error {
 	const window = 250 * time.Millisecond
+	if c.Quiet == 0 {
+		return nil
+	}
 	cpu, err := fleet.CPUClock(h)
 	if err != nil {
 		return err
