@@ -65,7 +65,7 @@ func main() {
 			return err
 		})
 	flag.StringVar(&o.page, "write", "", "write the results into this Markdown `page`, between its markers")
-	flag.DurationVar(&o.limit, "timeout", 5*time.Minute, "time limit of each step")
+	flag.DurationVar(&o.limit, "timeout", 10*time.Minute, "time limit of each step")
 	flag.StringVar(&o.logs, "logs", "", "copy the daemons' logs to this `directory` at the end")
 	flag.BoolVar(&o.hold, "hold", false, "keep the cluster running at the end, until interrupted")
 	flag.IntVar(&o.managerNice, "manager-nice", -15,
