@@ -91,6 +91,7 @@ func (n *Node) round(
 		n.mergeNodes(theirs)
 		unknownKey := n.records.merge(id, theirs.Networks)
 
+		n.pushUnsent(theirs.Networks)
 		give := n.missingFrame(theirs)
 		give.Kind = kindGive
 		if err := send(conn, give); err != nil {

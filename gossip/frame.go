@@ -90,6 +90,8 @@ type batch struct {
 	UpTo    overlay.Version  `json:"upTo,omitzero"`
 	Leases  []overlay.Signed `json:"leases"`
 	Records []record         `json:"records"`
+
+	wasVerified bool // the records are from the journal and intact; never set by a peer
 }
 
 // record is a signed endpoint record in a batch.

@@ -5,11 +5,11 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"hash/crc32"
 	"io"
 	"io/fs"
 	"log/slog"
 	"os"
-	"slices"
 	"sync"
 	"time"
 
@@ -29,7 +29,7 @@ const (
 //
 // Each change is appended as a line of JSON. The file is never synced: it has to be current only
 // while the kernel still has the entries that were derived from it, and then the page cache has
-// survived too. Its records are verified like those from a relay, so damage can only lose some.
+// survived too. Damage can only lose records, which peers then send again (decision 92).
 type recordJournal struct {
 	path    string // "" if nothing is kept
 	log     *slog.Logger
@@ -48,6 +48,24 @@ type recordJournal struct {
 type change struct {
 	network overlay.NetworkID
 	table.Batch
+	confirmed table.Confirmation // zero if the records imply the owner's mark
+}
+
+// journalLine is a change in the file. Earlier versions wrote only the part, with one batch.
+type journalLine struct {
+	part
+	Confirmed table.Confirmation `json:"confirmed,omitzero"`
+	CRC       uint32             `json:"crc,omitempty"` // see recordsCRC
+}
+
+// recordsCRC returns a checksum of signed records. If it matches after a restart, their signatures
+// need not be verified again.
+func recordsCRC(records []record) (crc uint32) {
+	for _, r := range records {
+		crc = crc32.Update(crc, crc32.IEEETable, r.Body)
+		crc = crc32.Update(crc, crc32.IEEETable, r.Sig)
+	}
+	return crc
 }
 
 // add queues a change. It does not block.
@@ -58,9 +76,7 @@ func (j *recordJournal) add(c change) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 
-	// A watermark takes effect only on its owner's word, so reading it back would delete nothing.
-	compacts := slices.ContainsFunc(c.Claims, func(c overlay.Claim) bool { return c.Record.Floor > 0 })
-	if compacts || len(j.unwritten) == maxUnwritten {
+	if len(j.unwritten) == maxUnwritten {
 		j.unwritten, j.outdated = nil, true
 	} else {
 		j.unwritten = append(j.unwritten, c)
@@ -145,7 +161,12 @@ func (j *recordJournal) write(changes []change, trust overlay.Trust) (err error)
 	w := bufio.NewWriter(j.file)
 	lines := json.NewEncoder(w)
 	for _, c := range changes {
-		line := part{Network: c.network, Batches: []batch{encodeBatch(c.Batch, trust)}}
+		b := encodeBatch(c.Batch, trust)
+		line := journalLine{
+			part:      part{Network: c.network, Batches: []batch{b}},
+			Confirmed: c.confirmed,
+			CRC:       recordsCRC(b.Records),
+		}
 		if err := lines.Encode(line); err != nil {
 			return err
 		}
@@ -166,7 +187,7 @@ func (j *recordJournal) close() {
 }
 
 // read calls restore for each batch in the file, up to the first damaged line.
-func (j *recordJournal) read(restore func(overlay.NetworkID, batch)) {
+func (j *recordJournal) read(restore func(overlay.NetworkID, batch, table.Confirmation)) {
 	err := j.readBatches(restore)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		j.log.Info("some saved endpoints of other nodes are unreadable; fetching them again",
@@ -174,7 +195,7 @@ func (j *recordJournal) read(restore func(overlay.NetworkID, batch)) {
 	}
 }
 
-func (j *recordJournal) readBatches(restore func(overlay.NetworkID, batch)) error {
+func (j *recordJournal) readBatches(restore func(overlay.NetworkID, batch, table.Confirmation)) error {
 	file, err := os.Open(j.path)
 	if err != nil {
 		return err
@@ -183,7 +204,7 @@ func (j *recordJournal) readBatches(restore func(overlay.NetworkID, batch)) erro
 
 	lines := json.NewDecoder(file)
 	for {
-		var line part
+		var line journalLine
 		err := lines.Decode(&line)
 		if errors.Is(err, io.EOF) {
 			return nil
@@ -192,7 +213,8 @@ func (j *recordJournal) readBatches(restore func(overlay.NetworkID, batch)) erro
 			return err
 		}
 		for _, b := range line.Batches {
-			restore(line.Network, b)
+			b.wasVerified = line.CRC != 0 && line.CRC == recordsCRC(b.Records)
+			restore(line.Network, b, line.Confirmed)
 		}
 	}
 }
@@ -204,7 +226,7 @@ func (r *records) ofOthers() (all []change) {
 	for _, network := range r.table.Networks() {
 		for _, b := range r.table.Missing(network, nil) {
 			if b.Owner != r.self {
-				all = append(all, change{network: network, Batch: b})
+				all = append(all, change{network: network, Batch: b, confirmed: r.table.Confirmation(network, b.Owner)})
 			}
 		}
 	}
@@ -213,7 +235,7 @@ func (r *records) ofOthers() (all []change) {
 
 // restore merges a saved batch. It does not start following the network, because peers would then
 // take this node's answers for complete before it has published its own records again.
-func (r *records) restore(network overlay.NetworkID, b batch) {
+func (r *records) restore(network overlay.NetworkID, b batch, confirmed table.Confirmation) {
 	trust := r.trust()
 	_, participates := trust.Leases[network][r.self]
 	observes := trust.Nodes[r.self].Role == overlay.Manager && len(trust.Leases[network]) > 0
@@ -229,4 +251,5 @@ func (r *records) restore(network overlay.NetworkID, b batch) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	_, _ = r.table.MergeBatch(network, "", verified)
+	r.table.Reconfirm(network, b.Owner, confirmed)
 }

@@ -23,7 +23,8 @@ type records struct {
 	revisions *revisions
 	journal   *recordJournal
 	verifier  verifier
-	bulkMu    sync.Mutex // serializes the verification of large batches
+	following chan struct{} // see Following
+	bulkMu    sync.Mutex    // serializes the verification of large batches
 
 	mu            sync.Mutex
 	table         *table.Table
@@ -32,6 +33,7 @@ type records struct {
 	managers      map[overlay.NodeID]bool
 	leases        map[overlay.NetworkID]overlay.Signed  // this node's leases
 	priorVersions map[overlay.NetworkID]overlay.Version // see PriorVersion
+	resumed       map[overlay.NetworkID]overlay.Version // see takeUnsent
 	// syncStarts holds, for each network whose Sync has not succeeded yet, the backlog time of the first
 	// attempt.
 	syncStarts map[overlay.NetworkID]uint64
@@ -48,6 +50,8 @@ func newRecords(c Config, nodes *directory, counters *counters, revisions *revis
 		counters:      counters,
 		revisions:     revisions,
 		journal:       &recordJournal{path: c.Journal, log: c.Log, changed: wake.New()},
+		following:     make(chan struct{}),
+		resumed:       map[overlay.NetworkID]overlay.Version{},
 		table:         table.New(),
 		complete:      map[overlay.NetworkID]map[overlay.NodeID]bool{},
 		participants:  map[overlay.NetworkID]map[overlay.NodeID]bool{},
@@ -82,6 +86,9 @@ func (r *records) SetParticipants(
 		}
 	}
 
+	if r.listed == nil {
+		close(r.following)
+	}
 	r.listed = map[overlay.NetworkID]bool{}
 	for id := range networks {
 		r.listed[id] = true
@@ -105,6 +112,7 @@ func (r *records) unfollow(network overlay.NetworkID) {
 	delete(r.leases, network)
 	delete(r.syncStarts, network)
 	delete(r.complete, network)
+	delete(r.resumed, network)
 	r.table.DropNetwork(network)
 	r.verifier.dropNetwork(network)
 }

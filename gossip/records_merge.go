@@ -160,12 +160,17 @@ func (r *records) mergeClaims(from overlay.NodeID, network overlay.NetworkID, b 
 		r.follow(network, b.Owner) // its lease is valid, so it is a participant
 	}
 	r.counters.add("records accepted", len(b.Claims))
-	before := r.table.UpTo(network, b.Owner)
+	upTo, mark := r.table.UpTo(network, b.Owner), r.table.Mark(network, b.Owner)
 	changed, err := r.table.MergeBatch(network, from, b)
 
-	b.UpTo = r.table.UpTo(network, b.Owner)
-	if changed || b.UpTo != before {
-		r.journal.add(change{network: network, Batch: b})
+	saved := change{network: network, Batch: b}
+	saved.UpTo = r.table.UpTo(network, b.Owner)
+	ownerConfirmed := from == b.Owner && b.UpTo.Compare(mark) > 0
+	if ownerConfirmed {
+		saved.confirmed = r.table.Confirmation(network, b.Owner)
+	}
+	if changed || ownerConfirmed || saved.UpTo != upTo {
+		r.journal.add(saved)
 	}
 	if changed {
 		r.revisions.markChanged()

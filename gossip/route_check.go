@@ -59,6 +59,12 @@ func (c *routeCheck) run(ctx context.Context, why doubts) checkResult {
 		return assumed
 	}
 
+	// A route that was saved before a restart has been proven already, and still works if the peer replies.
+	if !c.probed && why == news && pair.IsOnlyAddresses() && n.repliesDirectly(ctx, pair) {
+		c.best, c.probed = route.Proven, true
+		return settled
+	}
+
 	pair = c.probeAddresses(ctx, pair)
 	reached := c.best >= route.ProvenControl
 	if ctx.Err() != nil {

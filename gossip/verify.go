@@ -70,37 +70,25 @@ func (v *verifier) records(trust overlay.Trust, b batch) ([]overlay.Claim, []err
 		leases[i] = v.lease(trust, s)
 	}
 
-	claims, errs := make([]overlay.Claim, len(b.Records)), make([]error, len(b.Records))
-	inChunks(len(b.Records), func(i, end int) {
-		for i < end {
-			lease, ok := leases[b.Records[i].Lease]
-			if !ok {
-				lease.err = overlay.Errorf(overlay.Invalid, "record: missing lease")
-			}
-			if lease.err != nil {
-				errs[i] = lease.err
-				i++
-				continue
-			}
+	check := trust.CheckRecordUnder
+	if b.wasVerified {
+		check = trust.CheckOwnRecord // everything but the signature
+	}
 
-			run := leadingWithSameLease(b.Records[i:end])
-			verified, failures := trust.CheckRecordsUnder(run, lease.signed, lease.Lease)
-			copy(claims[i:], verified)
-			i += copy(errs[i:], failures)
+	claims, errs := make([]overlay.Claim, len(b.Records)), make([]error, len(b.Records))
+	inChunks(len(b.Records), func(from, to int) {
+		for i := from; i < to; i++ {
+			switch lease, ok := leases[b.Records[i].Lease]; {
+			case !ok:
+				errs[i] = overlay.Errorf(overlay.Invalid, "record: missing lease")
+			case lease.err != nil:
+				errs[i] = lease.err
+			default:
+				claims[i], errs[i] = check(b.Records[i].Signed, lease.signed, lease.Lease)
+			}
 		}
 	})
 	return claims, errs
-}
-
-// leadingWithSameLease returns the leading records that share the first record's lease.
-func leadingWithSameLease(all []record) (run []overlay.Signed) {
-	for _, r := range all {
-		if r.Lease != all[0].Lease {
-			break
-		}
-		run = append(run, r.Signed)
-	}
-	return run
 }
 
 // inChunks splits the work on n records across the CPUs.

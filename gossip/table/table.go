@@ -241,30 +241,37 @@ func (t *Table) Unconfirmed(networkID overlay.NetworkID) (ids []overlay.NodeID) 
 // Missing returns the claims that the holder of the digest lacks, sorted by owner.
 func (t *Table) Missing(networkID overlay.NetworkID, theirs Digest) []Batch {
 	var batches []Batch
-	owners := t.owners(networkID)
-	for _, id := range slices.Sorted(maps.Keys(owners)) {
-		o, theirVersion := owners[id], theirs[id]
-		b := Batch{Owner: id, UpTo: o.upTo()}
-		var newer []*overlay.Claim // claims are large, so sort pointers and copy once
-		for _, c := range o.claims {
-			if c.Record.Version().Compare(theirVersion) > 0 {
-				newer = append(newer, c)
-			}
+	for _, id := range slices.Sorted(maps.Keys(t.owners(networkID))) {
+		if b := t.After(networkID, id, theirs[id]); len(b.Claims) > 0 || b.UpTo.Compare(theirs[id]) > 0 {
+			batches = append(batches, b)
 		}
-		if len(newer) == 0 && b.UpTo.Compare(theirVersion) <= 0 {
-			continue
-		}
-
-		slices.SortFunc(newer, func(x, y *overlay.Claim) int { // all have the same incarnation
-			return cmp.Compare(x.Record.Number, y.Record.Number)
-		})
-		b.Claims = slices.Grow(b.Claims, len(newer))
-		for _, c := range newer {
-			b.Claims = append(b.Claims, *c)
-		}
-		batches = append(batches, b)
 	}
 	return batches
+}
+
+// After returns an owner's claims that are newer than a version.
+func (t *Table) After(networkID overlay.NetworkID, ownerID overlay.NodeID, v overlay.Version) Batch {
+	o := t.owners(networkID)[ownerID]
+	if o == nil {
+		return Batch{Owner: ownerID}
+	}
+
+	var newer []*overlay.Claim // claims are large, so sort pointers and copy once
+	for _, c := range o.claims {
+		if c.Record.Version().Compare(v) > 0 {
+			newer = append(newer, c)
+		}
+	}
+	slices.SortFunc(newer, func(x, y *overlay.Claim) int { // all have the same incarnation
+		return cmp.Compare(x.Record.Number, y.Record.Number)
+	})
+
+	b := Batch{Owner: ownerID, UpTo: o.upTo()}
+	b.Claims = slices.Grow(b.Claims, len(newer))
+	for _, c := range newer {
+		b.Claims = append(b.Claims, *c)
+	}
+	return b
 }
 
 // Live returns a network's live endpoints, sorted by ID. An endpoint is live if it is not deleted

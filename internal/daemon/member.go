@@ -260,7 +260,7 @@ func (m *member) serveControl(manager *cluster.Manager) {
 // supervisor restarts it.
 func (m *member) run() {
 	m.tasks.start("cluster state", m.watcher.Load().Run)
-	m.tasks.start("gossip", m.gossip.Load().Run)
+	m.tasks.start("gossip", m.runGossip)
 	m.tasks.start("agent", m.agent.Run)
 	m.tasks.start("WireGuard keys", m.tunnels.Run)
 	m.tasks.start("state changes", m.watchState)
@@ -277,6 +277,16 @@ func (m *member) run() {
 	m.tasks.start("egress gateway", m.record.followGatewayTerms)
 
 	m.role.sync(context.Background())
+}
+
+// runGossip runs gossip once the agent has passed it this node's records and networks.
+func (m *member) runGossip(ctx context.Context) error {
+	g := m.gossip.Load()
+	select {
+	case <-g.Following():
+	case <-ctx.Done():
+	}
+	return g.Run(ctx)
 }
 
 // stop stops all components and waits for them, leaving the kernel state in place.

@@ -238,6 +238,13 @@ func (env *fakeEnv) Publish(ctx context.Context, _ overlay.NetworkID, r []overla
 	return unacked, nil
 }
 
+func (env *fakeEnv) Resume(id overlay.NetworkID, r []overlay.Signed, lease overlay.Signed) error {
+	noWait, cancel := context.WithCancel(context.Background())
+	cancel()
+	_, err := env.Publish(noWait, id, r, lease)
+	return err
+}
+
 func (env *fakeEnv) Skip(_ overlay.NetworkID, from, to overlay.Version) {
 	env.mu.Lock()
 	defer env.mu.Unlock()

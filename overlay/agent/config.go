@@ -60,6 +60,9 @@ type Peers interface {
 	Publish(ctx context.Context, network overlay.NetworkID, records []overlay.Signed,
 		lease overlay.Signed) ([]overlay.NodeID, error)
 
+	// Resume is like Publish for records from before a restart, which only go to peers that lack them.
+	Resume(network overlay.NetworkID, records []overlay.Signed, lease overlay.Signed) error
+
 	// Skip declares that this node will publish no more records in the range of versions.
 	Skip(network overlay.NetworkID, from, to overlay.Version)
 

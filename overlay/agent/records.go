@@ -100,7 +100,13 @@ func (st *state) republishRecords() {
 			st.spawn(func(a *Agent) { a.records.saveUntilDone(a.runCtx, change) })
 		}
 
-		if err := st.publishWithoutWaiting(id, n.records.All(), lease); err != nil {
+		var err error
+		if interrupted {
+			err = st.publishWithoutWaiting(id, n.records.All(), lease)
+		} else {
+			err = st.Peers.Resume(id, records.Signed(n.records.All()), lease)
+		}
+		if err != nil {
 			st.Log.Error("failed to republish stored endpoint records", "network", id, "err", err)
 			continue
 		}

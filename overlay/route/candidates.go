@@ -151,6 +151,12 @@ func (p Pair) NeedsProbe() bool {
 // IsPlain reports whether the route is direct to the advertise address, with no reason to doubt that.
 func (p Pair) IsPlain() bool { return p.Route == Route{} && !p.HasNAT() && !p.NeedsProbe() }
 
+// IsOnlyAddresses reports whether the route is direct, and differs from the assumed one only by proven
+// addresses that do not depend on DNS.
+func (p Pair) IsOnlyAddresses() bool {
+	return p.Route != Route{} && p.Route == Route{Addr: p.Addr, Spare: p.Spare} && !p.HasNAT() && !p.HasNames()
+}
+
 // lacksFamily reports whether this node has no address in the family that the peer advertises.
 func (p Pair) lacksFamily() bool {
 	is4 := p.Peer.Gossip.Addr().Is4()

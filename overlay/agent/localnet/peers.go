@@ -29,6 +29,14 @@ func (p Peers) Publish(
 	return nil, p.Local.storeRecords(id, records, lease)
 }
 
+// Resume is like Publish.
+func (p Peers) Resume(id overlay.NetworkID, records []overlay.Signed, lease overlay.Signed) error {
+	if !p.Local.Has(string(id)) {
+		return p.Peers.Resume(id, records, lease)
+	}
+	return p.Local.storeRecords(id, records, lease)
+}
+
 func (n *Networks) storeRecords(
 	id overlay.NetworkID, records []overlay.Signed, lease overlay.Signed,
 ) error {
@@ -111,6 +119,8 @@ func (NoPeers) Publish(
 ) ([]overlay.NodeID, error) {
 	return nil, nil
 }
+
+func (NoPeers) Resume(overlay.NetworkID, []overlay.Signed, overlay.Signed) error { return nil }
 
 func (NoPeers) Skip(overlay.NetworkID, overlay.Version, overlay.Version)                 {}
 func (NoPeers) SetParticipants(map[overlay.NetworkID][]overlay.NodeID, []overlay.NodeID) {}
