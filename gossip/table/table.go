@@ -58,6 +58,7 @@ type owner struct {
 	newest    uint64                                // highest number seen in a signed record
 	ahead     map[uint64]bool                       // numbers held beyond the mark
 	claims    map[overlay.EndpointID]*overlay.Claim // immutable; replaced by newer ones
+	last      *overlay.Claim                        // the claim that was stored last; see shareMemory
 	floor     uint64                                // compaction watermark
 	nextFloor floorChange                           // a higher floor that is not in effect yet
 }
@@ -106,7 +107,10 @@ func (t *Table) Merge(c overlay.Claim) (changed bool) {
 	old := o.claims[r.Endpoint]
 	isNewer := old == nil || old.Record.Version().Compare(r.Version()) < 0
 	if isNewer && r.Number > o.floor {
-		o.claims[r.Endpoint] = &c
+		if o.last != nil {
+			shareMemory(&c, o.last)
+		}
+		o.claims[r.Endpoint], o.last = &c, &c
 		n.replace(old, &c)
 		changed = true
 	}
