@@ -74,7 +74,6 @@ func (o DelNamespace) apply(s *State) {
 	s.dropRoutes(LinkKey{ns, UnreachableLink}, false)
 	maps.DeleteFunc(s.Tables, func(k TableKey, _ Table) bool { return k.NS == ns })
 	maps.DeleteFunc(s.Rules, func(k RuleKey, _ Rule) bool { return k.NS == ns })
-	maps.DeleteFunc(s.LastMAC, func(k NeighborKey, _ MAC) bool { return k.NS == ns })
 	maps.DeleteFunc(s.SourceGuards, func(k LinkKey, _ SourceGuard) bool { return k.NS == ns })
 
 	for _, l := range s.Links {
@@ -83,6 +82,7 @@ func (o DelNamespace) apply(s *State) {
 			DelLink{l.Link}.apply(s)
 		}
 	}
+	maps.DeleteFunc(s.LastMAC, func(k NeighborKey, _ MAC) bool { return k.NS == ns })
 }
 
 func (DelNamespace) describeObserved(*State) string { return notWanted }

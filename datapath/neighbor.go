@@ -47,7 +47,7 @@ func (o SetNeighbor) String() string { return "set neighbor " + o.text() }
 
 func (o SetNeighbor) apply(s *State) {
 	s.Neighbors[o.Key()] = o.Neighbor
-	s.LastMAC[o.Key()] = o.MAC
+	delete(s.LastMAC, o.Key())
 }
 
 func (o SetNeighbor) describeObserved(s *State) string {
@@ -62,7 +62,7 @@ func (o DelNeighbor) String() string {
 	return fmt.Sprintf("delete neighbor %s/%s %s", o.NS, o.Link, o.IP)
 }
 
-func (o DelNeighbor) apply(s *State)               { delete(s.Neighbors, o.Key()) }
+func (o DelNeighbor) apply(s *State)               { s.dropNeighbor(o.Key()) }
 func (DelNeighbor) describeObserved(*State) string { return notWanted }
 
 // Announce advertises the entry's MAC to the workloads on its bridge, by gratuitous ARP (RFC 5227,
@@ -81,7 +81,10 @@ func (d *differ) addNeighbors() {
 		}
 		d.emit(SetNeighbor{n})
 
-		lastMAC, known := d.have.LastMAC[n.Key()]
+		lastMAC, known := have.MAC, ok
+		if !known {
+			lastMAC, known = d.have.LastMAC[n.Key()]
+		}
 		mayBeCached := n.Movable || d.have.Inherited[n.NS]
 		if known && lastMAC != n.MAC || !known && mayBeCached {
 			d.changed = append(d.changed, n)
@@ -139,7 +142,15 @@ func (n NeighborEvent) matches(b *indexedState) bool {
 func (s *State) dropNeighbors(l LinkKey, only4 bool) {
 	for k := range s.Neighbors {
 		if k.NS == l.NS && k.Link == l.Name && (!only4 || k.IP.Is4()) {
-			delete(s.Neighbors, k)
+			s.dropNeighbor(k)
 		}
+	}
+}
+
+// dropNeighbor removes an entry, and remembers its MAC.
+func (s *State) dropNeighbor(k NeighborKey) {
+	if n, exists := s.Neighbors[k]; exists {
+		s.LastMAC[k] = n.MAC
+		delete(s.Neighbors, k)
 	}
 }

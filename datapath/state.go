@@ -23,8 +23,8 @@ type State struct {
 	Egress       Egress             // also zero if only partly installed
 	Parents      map[LinkKey]Parent // parents of desired links, except those that only heddle creates
 
-	// LastMAC holds the last MAC of each address, even if its entry is gone, because workloads may
-	// have cached it. It cannot be read from the kernel; see KeepUnreadable.
+	// LastMAC holds the last MAC of each address whose entry is gone, because workloads may have
+	// cached it. It cannot be read from the kernel; see KeepUnreadable.
 	LastMAC map[NeighborKey]MAC
 	// Inherited holds the namespaces from a previous run of the daemon, for which LastMAC is
 	// incomplete. See MarkFirstRead.
@@ -49,11 +49,17 @@ func (s *State) KeepUnreadable(old *State) {
 		}
 	}
 
-	for k, mac := range old.LastMAC {
+	rememberIfGone := func(k NeighborKey, mac MAC) {
 		// The host's entries are on uplinks, which no workload is on. They would accumulate.
-		if _, known := s.LastMAC[k]; !known && k.NS != (NS{}) {
+		if _, exists := s.Neighbors[k]; !exists && k.NS != (NS{}) {
 			s.LastMAC[k] = mac
 		}
+	}
+	for k, mac := range old.LastMAC {
+		rememberIfGone(k, mac)
+	}
+	for k, n := range old.Neighbors {
+		rememberIfGone(k, n.MAC)
 	}
 
 	for k, l := range old.Links {

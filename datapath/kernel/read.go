@@ -3,6 +3,7 @@ package kernel
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net/netip"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -255,24 +256,26 @@ func (r *reader) readRoutes(
 func (r *reader) readNeighbors(
 	ns datapath.NS, conn *rtnl.Conn, linkNames map[int32]string, exclusive bool,
 ) error {
-	var found []datapath.Neighbor
-	restart := func() { found = found[:0] }
-	err := conn.EachNeighbor(restart, func(neighbor datapath.Neighbor, link int32, permanent bool) {
+	// There may be tens of thousands, so they go straight into the state.
+	filled := map[datapath.LinkKey]bool{}
+	restart := func() {
+		if len(filled) > 0 {
+			maps.DeleteFunc(r.state.Neighbors, func(_ datapath.NeighborKey, n datapath.Neighbor) bool {
+				return filled[n.At()]
+			})
+		}
+	}
+	return conn.EachNeighbor(restart, func(neighbor datapath.Neighbor, link int32, permanent bool) {
 		neighbor.NS = ns
 		neighbor.Link = linkNames[link]
 		if neighbor.Link == "" || !permanent {
 			return
 		}
 		if exclusive || r.want.neighbors[neighbor.Key()] {
-			found = append(found, neighbor)
+			r.state.Neighbors[neighbor.Key()] = neighbor
+			filled[neighbor.At()] = true
 		}
 	})
-
-	for _, neighbor := range found {
-		r.state.Neighbors[neighbor.Key()] = neighbor
-		r.state.LastMAC[neighbor.Key()] = neighbor.MAC
-	}
-	return err
 }
 
 // fdbParts are the two parts of a remote FDB entry: the bridge's (master) and the VXLAN device's

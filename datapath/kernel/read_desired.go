@@ -52,7 +52,7 @@ func indexDesired(config *datapath.Config) desiredState {
 	for _, a := range config.Addresses {
 		index.addresses[a.Key()] = true
 	}
-	for n := range config.AllNeighbors() {
+	for _, n := range config.Neighbors { // those in Remote are in exclusive namespaces, which are read whole
 		index.neighbors[n.Key()] = true
 		index.hasNeighbors[n.At()] = true
 	}
