@@ -15,6 +15,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/internal/diag/meter"
+	"github.com/heddle-net/heddle/internal/gctarget"
 	"github.com/heddle-net/heddle/internal/unixhttp"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
@@ -84,6 +85,7 @@ func Run(ctx context.Context, cfg Config, version string, log *slog.Logger) erro
 // run starts the daemon's tasks in dependency order; they stop in reverse order. The API socket is
 // created only once everything behind it works.
 func (d *Daemon) run(ctx context.Context) error {
+	d.tasks.start("garbage collection target", gctarget.Run)
 	d.tasks.start("kernel reconciler", d.core.reconciler.Run)
 	d.tasks.start("fast path", d.core.fastPath.Run)
 	d.tasks.start("load balancer", d.core.balancer.Run)
