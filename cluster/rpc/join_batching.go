@@ -10,11 +10,12 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// A worker in a large cluster does not have to act on another worker's join right away, because the
+// A worker does not have to act on another worker's join right away, because the
 // new node announces its record, its lease and its endpoints over gossip. It therefore signals and
 // saves such changes in batches.
 const (
-	joinBatchPerNode = 10 * time.Millisecond
+	joinBatchPerNode = 2 * time.Millisecond
+	joinSavePerNode  = 100 * time.Millisecond
 	maxJoinBatch     = 2 * time.Second
 )
 
@@ -42,9 +43,9 @@ func concernsOnlyOthers(delta overlay.Delta, self overlay.NodeID) bool {
 }
 
 // onlyAddsOthers reports whether a delta only adds other workers, and other nodes' first leases in a
-// network, to the state of a worker in a large cluster.
+// network, to the state of a worker.
 func onlyAddsOthers(delta overlay.Delta, state *overlay.ClusterState, self overlay.NodeID) bool {
-	if !isWorkerInLargeCluster(state, self) || !concernsOnlyOthers(delta, self) {
+	if state.Nodes[self].Role != overlay.Worker || !concernsOnlyOthers(delta, self) {
 		return false
 	}
 
@@ -57,10 +58,6 @@ func onlyAddsOthers(delta overlay.Delta, state *overlay.ClusterState, self overl
 		return exists
 	}
 	return !slices.ContainsFunc(delta.Nodes, nodeExists) && !slices.ContainsFunc(delta.Leases, leaseExists)
-}
-
-func isWorkerInLargeCluster(state *overlay.ClusterState, self overlay.NodeID) bool {
-	return len(state.Nodes) > largeCluster && state.Nodes[self].Role == overlay.Worker
 }
 
 // delayedSignal sends a signal after a delay. The zero value is ready to use.

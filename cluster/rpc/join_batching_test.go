@@ -9,7 +9,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// In a large cluster, a worker signals and saves the joins of others later, and all else at once.
+// A worker signals and saves the joins of others later, and all else at once.
 func TestJoinsAreBatched(t *testing.T) {
 	self, other, added := nodeID(0), nodeID(1), nodeID(999)
 	node := func(id overlay.NodeID, r overlay.Role) []overlay.Node { return []overlay.Node{{ID: id, Role: r}} }
@@ -21,7 +21,7 @@ func TestJoinsAreBatched(t *testing.T) {
 		batched bool
 	}{
 		{"new worker", 50, overlay.Delta{Nodes: node(added, overlay.Worker), Leases: lease(added)}, true},
-		{"small cluster", largeCluster, overlay.Delta{Nodes: node(added, overlay.Worker)}, false},
+		{"small cluster", 3, overlay.Delta{Nodes: node(added, overlay.Worker)}, true},
 		{"new manager", 50, overlay.Delta{Nodes: node(added, overlay.Manager)}, false},
 		{"changed node", 50, overlay.Delta{Nodes: node(other, overlay.Worker)}, false},
 		{"own lease", 50, overlay.Delta{Leases: lease(self)}, false},
@@ -54,5 +54,34 @@ func TestJoinsAreBatched(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+// Workers share the managers evenly, and a few workers all keep their first choice.
+func TestWorkersShareManagers(t *testing.T) {
+	state := &overlay.ClusterState{Nodes: map[overlay.NodeID]overlay.Node{}}
+	for i := range 6 * workersPerTurn {
+		node := overlay.Node{ID: nodeID(i), Number: uint32(i), Role: overlay.Worker}
+		if i < 3 {
+			node.Role = overlay.Manager
+		}
+		state.Nodes[node.ID] = node
+	}
+
+	streams := map[overlay.NodeID]int{}
+	for i := 3; i < len(state.Nodes); i++ {
+		client := NewClient("", nil, nil)
+		if _, err := NewWatcher(WatcherConfig{Self: nodeID(i), Client: client, Store: &disk{}, First: state}); err != nil {
+			t.Fatal(err)
+		}
+		streams[client.Managers()[0].ID]++
+		if i < workersPerTurn && len(streams) > 1 {
+			t.Fatalf("worker %d starts with another manager than the earlier ones", i)
+		}
+	}
+	for i := range 3 {
+		if n := streams[nodeID(i)]; n < 2*workersPerTurn-3 {
+			t.Errorf("manager %d has %d of %d streams", i, n, len(state.Nodes)-3)
+		}
 	}
 }

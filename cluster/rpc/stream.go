@@ -20,11 +20,11 @@ const (
 	lineWriteTimeout  = 10 * time.Second // for one line of a stream
 )
 
-// Every join changes every node's state. While a manager serves more than largeCluster streams, each
-// of them therefore pauses after a delta with nodes or leases, so that the next one covers several
-// joins. A delta that concerns only other workers is delayed by extraPauses more.
+// Every join changes every node's state. Each stream therefore pauses after a delta with nodes or leases,
+// for longer the more streams its manager serves, so that the next one covers several joins. A delta
+// that concerns only other workers is delayed by extraPauses more.
 const (
-	pausePerStream = 2 * time.Millisecond
+	pausePerStream = time.Millisecond
 	maxStreamPause = 500 * time.Millisecond // well below replicationDelay
 	extraPauses    = 3
 )
@@ -37,11 +37,10 @@ type streams struct {
 
 // pauseAfter returns how long a stream collects changes after it has sent a delta.
 func (s *streams) pauseAfter(delta overlay.Delta) time.Duration {
-	open := s.open.Load()
-	if open <= largeCluster || len(delta.Nodes)+len(delta.Leases) == 0 {
+	if len(delta.Nodes)+len(delta.Leases) == 0 {
 		return 0
 	}
-	return min(time.Duration(open)*pausePerStream, maxStreamPause)
+	return min(time.Duration(s.open.Load())*pausePerStream, maxStreamPause)
 }
 
 // watchLine is a line of a watch stream.
@@ -176,8 +175,8 @@ func (s *watchStream) run(ctx context.Context, done <-chan struct{}) {
 	}
 }
 
-// sendChanges sends the next delta, if there is one and it is not delayed, and then pauses if the
-// manager has many streams. It reports false if the stream has failed.
+// sendChanges sends the next delta, if there is one and it is not delayed, and then pauses. It
+// reports false if the stream has failed.
 func (s *watchStream) sendChanges(ctx context.Context) bool {
 	delta, ok := deltaSince(s.source, s.place, s.history, s.node)
 	if !ok {

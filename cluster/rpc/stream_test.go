@@ -36,7 +36,7 @@ func TestWatchBatchesChanges(t *testing.T) {
 func TestManyStreamsCollectJoins(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, out, all := newStub(), httptest.NewRecorder(), &streams{}
-		all.open.Store(300)
+		all.open.Store(500)
 		ctx, cancel := context.WithTimeout(t.Context(), 7500*time.Millisecond)
 		defer cancel()
 		go func() {

@@ -24,9 +24,9 @@ const (
 	partitionedAfter = 10 * time.Second // without manager contact, before the node counts as partitioned
 )
 
-// largeCluster is the number of nodes above which a worker starts with a random manager, so that the
-// managers share the streams.
-const largeCluster = 16
+// workersPerTurn is the number of consecutive workers that start with the same manager, so that the
+// managers share the streams. The first ones keep the manager that their client prefers.
+const workersPerTurn = 16
 
 // Store persists the latest cluster state on the node's disk.
 type Store interface {
@@ -88,10 +88,10 @@ func NewWatcher(c WatcherConfig) (*Watcher, error) {
 		newer:         make(chan struct{}),
 	}
 
-	managers := Managers(state)
-	w.Client.SetManagers(managers)
-	if isWorkerInLargeCluster(state, c.Self) && len(managers) > 0 {
-		w.Client.prefer(managers[rand.N(len(managers))].ID)
+	w.Client.SetManagers(Managers(state))
+	self, managers := state.Nodes[c.Self], w.Client.Managers()
+	if self.Role == overlay.Worker && len(managers) > 0 {
+		w.Client.prefer(managers[int(self.Number/workersPerTurn)%len(managers)].ID)
 	}
 	return w, nil
 }
@@ -121,8 +121,8 @@ func (w *Watcher) ClusterState() *overlay.ClusterState {
 	return w.clusterState
 }
 
-// Changed signals that the cluster state has changed. It supports only one reader. In a large
-// cluster, the signal for other nodes' joins comes up to maxJoinBatch late.
+// Changed signals that the cluster state has changed. It supports only one reader. The signal
+// for other nodes' joins comes up to maxJoinBatch late.
 func (w *Watcher) Changed() <-chan struct{} { return w.changed }
 
 // Newer returns a channel that is closed once state is no longer the latest cluster state.
@@ -501,7 +501,7 @@ func (w *Watcher) announceChange(delta overlay.Delta, old, next *overlay.Cluster
 
 	if onlyAddsOthers(delta, old, w.Self) {
 		w.changedLater.send(w.changed, min(time.Duration(len(old.Nodes))*joinBatchPerNode, maxJoinBatch))
-		w.unsavedLater.send(w.unsaved, saveMaxLarge)
+		w.unsavedLater.send(w.unsaved, min(time.Duration(len(old.Nodes))*joinSavePerNode, saveMaxLarge))
 		return
 	}
 	w.unsaved.Send()
