@@ -8,12 +8,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// recordGrace is the shortest wait for a node record that memberlist has announced. The longest is
-// twice that, unless peers are slow to respond.
-const recordGrace = 5 * time.Second
-
-// announcements holds the node records that memberlist has announced but that have not arrived. In
-// a large cluster, the announcement often overtakes the push. If every node then fetched the record,
+// announcements holds the node records that memberlist has announced but that have not arrived. The
+// announcement can overtake the push. If every node then fetched the record,
 // its owner would have to serve a TLS handshake and an exchange for each of them.
 type announcements struct {
 	mu      sync.Mutex
@@ -48,7 +44,8 @@ func (n *Node) awaitRecord(id overlay.NodeID, number uint64) {
 	}
 
 	n.life.begin(func() {
-		grace := recordGrace + rand.N(recordGrace) + 4*n.backlog.congestion.stretch(0)
+		shortest := n.paced(recordPace)
+		grace := shortest + rand.N(shortest+1) + 4*n.backlog.retryAfter(0)
 		select {
 		case <-n.life.Done():
 			return
@@ -62,13 +59,9 @@ func (n *Node) awaitRecord(id overlay.NodeID, number uint64) {
 	})
 }
 
-// earlyAudience returns the nodes that get this node's first record before it has theirs. In a large
-// cluster that is all of them, because fetching and verifying their records takes a while.
+// earlyAudience returns the nodes that get this node's first record before it has theirs. That is
+// all of them, because fetching and verifying their records can take a while.
 func (n *Node) earlyAudience() map[overlay.NodeID]bool {
-	if len(n.initialNodes) <= largeCluster {
-		return nil
-	}
-
 	audience := map[overlay.NodeID]bool{}
 	for id, node := range n.initialNodes {
 		if id != n.Self && node.Gossip.IsValid() {

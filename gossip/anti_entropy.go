@@ -45,12 +45,11 @@ func (n *Node) runAntiEntropy(ctx context.Context) {
 	}
 }
 
-// agreesWith reports whether a peer's checksum of all records matches this node's. In a large
-// cluster, some push is often under way, so a mismatch counts only if it is still there a moment
-// later.
+// agreesWith reports whether a peer's checksum of all records matches this node's. A push may
+// be under way, so a mismatch counts only if it is still there a moment later.
 func (n *Node) agreesWith(ctx context.Context, id overlay.NodeID) bool {
 	same, err := n.compare(ctx, id, scopeAll, nil)
-	if same || err != nil || !n.IsLarge() {
+	if same || err != nil {
 		return same
 	}
 
@@ -64,7 +63,7 @@ func (n *Node) agreesWith(ctx context.Context, id overlay.NodeID) bool {
 }
 
 // pickPartners chooses a live node from the whole cluster, and one from each of the record sources.
-// In a large cluster, one node may stand for several of them.
+// One node may stand for several of them.
 func (n *Node) pickPartners() []overlay.NodeID {
 	chosen := map[overlay.NodeID]bool{}
 	overlapsChosen := func(ids map[overlay.NodeID]bool) bool {
@@ -76,9 +75,8 @@ func (n *Node) pickPartners() []overlay.NodeID {
 		return false
 	}
 
-	large := n.IsLarge()
 	for _, ids := range slices.Insert(n.records.sources(), 0, n.directory.others()) {
-		if large && overlapsChosen(ids) {
+		if overlapsChosen(ids) {
 			continue
 		}
 		for id := range ids { // map order is random enough

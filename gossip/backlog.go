@@ -15,14 +15,11 @@ import (
 )
 
 const (
-	pingInterval = 250 * time.Millisecond
-	// pingsPerRound is the number of nodes that a round pings in turn, and also the number of the
-	// most recently lost nodes that it pings, if more than largeCluster nodes are unreachable.
-	pingsPerRound     = 4
+	pingInterval      = 250 * time.Millisecond
+	pingsPerRound     = 16
+	recentPings       = 4  // of which go to the most recently lost nodes; the other nodes take turns
 	maxCatchUps       = 16 // concurrent exchanges with nodes that have responded
 	maxBlindExchanges = 4  // concurrent exchanges with nodes that have not
-	// blindInterval is the mean interval between the latter in a large cluster.
-	blindInterval = 4 * time.Second
 )
 
 // backlog tracks the nodes that have missed updates, until an exchange brings them up to date. It
@@ -45,7 +42,7 @@ type backlog struct {
 	syncing           map[overlay.NodeID]bool   // exchange in progress after a response
 	syncingBlindly    map[overlay.NodeID]bool   // exchange in progress without a response
 	newlyAnswered     int                       // lagging nodes that have responded since the last round
-	nextBlindExchange time.Time                 // earliest exchange without a response, in a large cluster
+	nextBlindExchange time.Time                 // earliest exchange without a response
 }
 
 // lag is the state of a node that has missed updates. Its times are logical.
@@ -190,12 +187,9 @@ func (b *backlog) run(ctx context.Context) {
 }
 
 // retryAfter returns how long to wait for a response before sending a packet again. That is d,
-// unless the cluster is large and peers are slow to respond.
+// unless peers are slow to respond.
 func (b *backlog) retryAfter(d time.Duration) time.Duration {
-	if !b.nodes.IsLarge() {
-		return d
-	}
-	return b.congestion.stretch(d)
+	return max(d, min(b.congestion.stretch(0), b.nodes.paced(retryPace)))
 }
 
 // exchangeWithReachable starts exchanges with the nodes that have responded, up to maxCatchUps.
@@ -224,12 +218,7 @@ func tryGo(group *errgroup.Group, work func()) bool {
 
 // catchUp brings a node up to date, or returns it to the backlog.
 func (b *backlog) catchUp(ctx context.Context, id overlay.NodeID) {
-	update := b.exchange
-	if b.nodes.IsLarge() {
-		update = b.compare
-	}
-
-	if update(ctx, id) != nil {
+	if b.compare(ctx, id) != nil {
 		b.add(id)
 	}
 
@@ -253,14 +242,14 @@ func (b *backlog) nextPings() (ids []overlay.NodeID) {
 	}
 
 	// Put the most recently lost nodes first, and then those that have waited longest for a ping.
-	if len(ids) > largeCluster {
+	if len(ids) > pingsPerRound {
 		slices.SortFunc(ids, func(x, y overlay.NodeID) int {
 			return cmp.Compare(b.behind[y].firstMissed, b.behind[x].firstMissed)
 		})
-		slices.SortFunc(ids[pingsPerRound:], func(x, y overlay.NodeID) int {
+		slices.SortFunc(ids[recentPings:], func(x, y overlay.NodeID) int {
 			return cmp.Compare(b.behind[x].lastPinged, b.behind[y].lastPinged)
 		})
-		ids = ids[:min(len(ids), 2*pingsPerRound+2*b.newlyAnswered)]
+		ids = ids[:min(len(ids), pingsPerRound+2*b.newlyAnswered)]
 	}
 
 	b.clock++
@@ -272,15 +261,14 @@ func (b *backlog) nextPings() (ids []overlay.NodeID) {
 }
 
 // exchangeBlindly starts exchanges with nodes that do not respond to pings, since they may not
-// know this node's address. In a large cluster they are more likely to be overloaded, so it tries
-// only one every few seconds.
+// know this node's address. They may also be overloaded, so it pauses after each.
 func (b *backlog) exchangeBlindly(ctx context.Context, group *errgroup.Group) {
-	large := b.nodes.IsLarge()
+	interval := b.nodes.paced(blindPace)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
 	for id, l := range b.behind {
-		if large && time.Now().Before(b.nextBlindExchange) {
+		if time.Now().Before(b.nextBlindExchange) {
 			return
 		}
 		if l.answered || b.syncingBlindly[id] {
@@ -288,7 +276,7 @@ func (b *backlog) exchangeBlindly(ctx context.Context, group *errgroup.Group) {
 		}
 		if tryGo(group, func() { b.blindExchange(ctx, id) }) {
 			b.syncingBlindly[id] = true
-			pause := 8*b.congestion.stretch(0) + blindInterval/2 + rand.N(blindInterval)
+			pause := 8*b.retryAfter(0) + interval/2 + rand.N(interval+1)
 			b.nextBlindExchange = time.Now().Add(pause)
 		}
 	}

@@ -2,10 +2,21 @@ package gossip
 
 import (
 	"context"
+	"errors"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
+)
+
+// A peer that has not responded to a comparison after dialAfter is also dialed. That finds out at once
+// that its daemon has stopped, and works if only UDP is blocked. If many peers are silent, they are more
+// likely to be overloaded, so the dials have a budget.
+const (
+	dialAfter  = compareRetry + 50*time.Millisecond
+	dialBurst  = 8
+	dialRefill = time.Second
 )
 
 // catchUps holds the catch-ups in progress, at most one for each peer. The zero value is ready to
@@ -77,7 +88,7 @@ func (n *Node) catchUp(ctx context.Context, id overlay.NodeID, since uint64, lea
 
 // compareAndRepair runs an exchange with a peer, unless their checksums match.
 func (n *Node) compareAndRepair(id overlay.NodeID, leases []part) error {
-	if same, err := n.markCurrentIfSame(id, leases); same || err != nil {
+	if current, err := n.compareOrDial(id, leases); current || err != nil {
 		return err
 	}
 
@@ -89,20 +100,46 @@ func (n *Node) compareAndRepair(id overlay.NodeID, leases []part) error {
 	defer release()
 
 	if waited { // the exchanges that ran in the meantime may have relayed the peer's records
-		if same, err := n.markCurrentIfSame(id, leases); same || err != nil {
+		if same, err := n.markCurrentIfSame(n.life, id, leases); same || err != nil {
 			return err
 		}
 	}
 
-	stalled := time.AfterFunc(repairSlotTimeout+n.backlog.congestion.stretch(0), release)
+	stalled := time.AfterFunc(repairSlotTimeout+n.backlog.retryAfter(0), release)
 	defer stalled.Stop()
 	return n.exchange(n.life, id, handshakeTimeout)
 }
 
-// markCurrentIfSame compares checksums with a peer, and marks it current if they match.
-func (n *Node) markCurrentIfSame(id overlay.NodeID, leases []part) (same bool, err error) {
+// compareOrDial compares checksums with a peer, and also starts an exchange if the peer is silent. It
+// reports whether either has shown the peer to be current.
+func (n *Node) compareOrDial(id overlay.NodeID, leases []part) (current bool, err error) {
 	begun := n.backlog.now()
-	same, err = n.compare(n.life, id, scopePair, leases)
+	comparing, stopComparing := context.WithCancel(n.life)
+	defer stopComparing()
+
+	exchange := func() { // it outlives the comparison, because it also measures a distant peer's round trip
+		if err := n.exchange(n.life, id, handshakeTimeout); err == nil || errors.Is(err, syscall.ECONNREFUSED) {
+			stopComparing()
+		}
+	}
+	dial := time.AfterFunc(n.backlog.retryAfter(dialAfter)+n.trips.to(id), func() {
+		if n.silentDials.take() {
+			n.life.begin(exchange)
+		}
+	})
+	defer dial.Stop()
+
+	_, err = n.markCurrentIfSame(comparing, id, leases)
+	if n.backlog.isCurrent(id, begun) {
+		return true, nil
+	}
+	return false, err
+}
+
+// markCurrentIfSame compares checksums with a peer, and marks it current if they match.
+func (n *Node) markCurrentIfSame(ctx context.Context, id overlay.NodeID, leases []part) (same bool, err error) {
+	begun := n.backlog.now()
+	same, err = n.compare(ctx, id, scopePair, leases)
 	if same {
 		n.liveness.markAnswered(id)
 		n.backlog.markCurrent(id, begun)

@@ -20,10 +20,6 @@ const (
 )
 
 const (
-	// largeCluster is the number of nodes above which a node no longer runs an exchange with each
-	// peer that may have missed something. See docs/dev/decisions/0051-checksums-before-exchanges.md.
-	largeCluster = 16
-
 	maxComparisons = 32 // concurrent comparisons in one Sync
 	compareRetry   = 150 * time.Millisecond
 	compareTries   = 3 // the wait doubles after each
@@ -32,23 +28,7 @@ const (
 	// other nodes, so most of the comparisons that queue behind it will match.
 	maxRepairs        = 2
 	repairSlotTimeout = 3 * time.Second // after this, a stalled exchange no longer counts
-
-	// batchPerNode scales the interval at which a large cluster applies changes that no sender is
-	// waiting for, because the cost of a plan grows with the number of nodes.
-	batchPerNode = 10 * time.Millisecond
-	batchMax     = 2 * time.Second
 )
-
-// IsLarge reports whether the cluster has so many nodes that work for every pair must be avoided.
-func (d *directory) IsLarge() bool { return len(d.trust().Nodes) > largeCluster }
-
-// batchInterval returns the minimum time between signals of changes that no sender is waiting for.
-func (d *directory) batchInterval() time.Duration {
-	if !d.IsLarge() {
-		return 0
-	}
-	return min(time.Duration(len(d.trust().Nodes))*batchPerNode, batchMax)
-}
 
 // checksum summarizes what an exchange with a peer would compare. The peer computes the same value
 // if it holds the same data. It is never 0.
@@ -88,7 +68,10 @@ func (n *Node) sendChecksum(query frame) {
 	}
 
 	ack := n.ack(query)
-	ack.Sum = n.checksum(query.From, query.Compare, query.ID)
+	// Pushes can deliver all current records but skip superseded ones. Only an exchange closes the gaps.
+	if query.Compare != scopePair || !n.records.hasGaps(query.From) {
+		ack.Sum = n.checksum(query.From, query.Compare, query.ID)
+	}
 	if packet, err := json.Marshal(ack); err == nil {
 		n.membership.send(query.From, packet)
 	}

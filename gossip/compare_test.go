@@ -45,10 +45,10 @@ func TestIdleNodesOpenNoStreams(t *testing.T) {
 	})
 }
 
-// In a large cluster, Sync gets most records from the first few peers, and still gets one that only
+// Sync gets most records from the first few peers, and still gets one that only
 // its owner has.
-func TestSyncInLargeCluster(t *testing.T) {
-	runStatic(t, 2*largeCluster, func(w *sim) {
+func TestSyncUsesRelayedRecords(t *testing.T) {
+	runStatic(t, 32, func(w *sim) {
 		p := w.peers[0]
 		p.SetParticipants(nil, nil)
 		for i, other := range w.peers[1:] {
@@ -63,7 +63,7 @@ func TestSyncInLargeCluster(t *testing.T) {
 		if n := len(p.Claims(blue)); n != len(w.peers) {
 			t.Errorf("%d endpoints after Sync, want %d", n, len(w.peers))
 		}
-		if n := w.lan.dials.Load() - before; n > largeCluster {
+		if n := w.lan.dials.Load() - before; n > 16 {
 			t.Errorf("%d streams for %d peers", n, len(w.peers)-1)
 		}
 	})
@@ -71,7 +71,7 @@ func TestSyncInLargeCluster(t *testing.T) {
 
 // A peer that does not know a new participant yet learns of it from the comparison.
 func TestComparisonAddsParticipant(t *testing.T) {
-	runStatic(t, largeCluster+1, func(w *sim) {
+	runStatic(t, 12, func(w *sim) {
 		p, other := w.peers[0], w.peers[1]
 		other.SetParticipants(nil, nil)
 		other.SetParticipants(map[overlay.NetworkID][]overlay.NodeID{blue: w.all[1:]}, nil)
@@ -86,7 +86,7 @@ func TestComparisonAddsParticipant(t *testing.T) {
 
 // A Sync that fails keeps its progress, so it succeeds although no attempt reaches all peers.
 func TestSyncKeepsProgress(t *testing.T) {
-	runStatic(t, largeCluster+1, func(w *sim) {
+	runStatic(t, 12, func(w *sim) {
 		p := w.peers[0]
 		for attempt, away := range [][]overlay.NodeID{w.all[1:8], w.all[8:]} {
 			w.lan.partition(func(_, to overlay.NodeID) bool { return slices.Contains(away, to) })
@@ -136,7 +136,7 @@ func TestPartitionTrafficIsBounded(t *testing.T) {
 		})
 		time.Sleep(10 * time.Second)
 		w.lan.heal()
-		if packets > 500 {
+		if packets > 40*pingsPerRound+100 {
 			t.Errorf("%d packets in 10 s", packets)
 		}
 		w.waitFor(2*time.Second, "all peers are resumed", func() bool { return len(p.Suspended()) == 0 })

@@ -47,12 +47,12 @@ func (d delegate) NotifyJoin(m *memberlist.Node) {
 	// Managers do not wait, and a node that has just joined gets all records from one of them.
 	nodes := d.n.Trust().Nodes
 	neitherIsManager := nodes[id].Role != overlay.Manager && nodes[d.n.Self].Role != overlay.Manager
-	large, outdated := d.n.IsLarge(), d.isOutdated(m)
+	outdated := d.isOutdated(m)
 	switch {
-	case large && outdated && neitherIsManager:
+	case outdated && neitherIsManager:
 		d.n.backlog.markAnswered(id)
 		d.n.awaitRecord(id, recordNumber(m.Meta))
-	case large && !outdated && !d.n.neverCaughtUp(id):
+	case !outdated && !d.n.neverCaughtUp(id):
 		// A peer that has missed an update since it was last current is in the backlog already.
 		d.n.backlog.markAnswered(id)
 	default:

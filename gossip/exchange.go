@@ -30,9 +30,7 @@ func (n *Node) exchange(ctx context.Context, id overlay.NodeID, dialTimeout time
 		}
 
 		if !more {
-			if n.IsLarge() {
-				n.backlog.markCurrent(id, begun)
-			}
+			n.backlog.markCurrent(id, begun)
 			for network := range current.theirs.networks { // those that both nodes follow
 				n.records.markComplete(network, id)
 			}

@@ -17,6 +17,7 @@ import (
 	"crypto/tls"
 	"log/slog"
 	"maps"
+	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"strings"
@@ -81,6 +82,7 @@ type Node struct {
 	initialNodes map[overlay.NodeID]overlay.Node
 	announced    announcements
 	catchUps     catchUps
+	silentDials  budget // see compareOrDial
 	inbox        *inbox
 	assembler    chunk.Assembler
 	life         *lifetime
@@ -120,6 +122,7 @@ func newWithoutMembership(c Config, w wire) (*Node, error) {
 		counters:     newCounters(c.Log),
 		repairs:      make(chan struct{}, maxRepairs),
 		initialNodes: c.Trust().Nodes,
+		silentDials:  budget{burst: dialBurst, refill: dialRefill},
 	}
 
 	n.watches = newRouteWatches(n)
@@ -156,9 +159,7 @@ func (n *Node) setCallbacks() {
 	n.membership.onLatePing = n.checkLatePing
 	n.liveness.onMissed = func(id overlay.NodeID) {
 		// memberlist's next ping of this node may be minutes away, and it is suspect until then.
-		if n.IsLarge() {
-			n.backlog.add(id)
-		}
+		n.backlog.add(id)
 	}
 	n.liveness.onSuspended = func(id overlay.NodeID) {
 		// From now on the backlog pings it, which is cheaper and faster than dialing.
@@ -250,7 +251,7 @@ func (n *Node) SetSelf(signed overlay.SignedNode) error {
 	}
 	n.pushes.publishNodesTo(audience, frame{Nodes: []overlay.SignedNode{signed}})
 
-	if !hadRecord || !n.IsLarge() { // every member would relay it several times
+	if !hadRecord { // later ones are only pushed, because every member would relay them several times
 		n.membership.update()
 	}
 	return nil
@@ -283,17 +284,29 @@ func (n *Node) Introduce(ctx context.Context, to overlay.NodeID) error {
 // AddNodes adds other nodes' records from another source, such as this node's disk.
 func (n *Node) AddNodes(nodes []overlay.SignedNode) { n.mergeNodes(frame{Nodes: nodes}) }
 
-// AddRemoval applies a signed removal and relays it to all nodes. In a large cluster, only managers
-// relay it, because every node gets it from them at the same time.
+// RestoreRemovals applies the removals that this node knew before a restart, without relaying them. A
+// peer that lacks one finds out when the two next compare their records.
+func (n *Node) RestoreRemovals(removals []overlay.Signed) { n.mergeNodes(frame{Removals: removals}) }
+
+// removalFanOut is the number of nodes to which a worker relays a removal.
+const removalFanOut = 16
+
+// AddRemoval applies a signed removal and relays it, for the sake of nodes that reach no manager. A
+// manager relays it to all nodes. Workers get it at the same time, so each relays it only to a few.
 func (n *Node) AddRemoval(signed overlay.Signed) error {
 	isNew, err := n.mergeRemoval(signed)
 	if err != nil || !isNew {
 		return err
 	}
 
-	if !n.IsLarge() || n.records.isManager() {
-		n.pushes.publishNodes(frame{Removals: []overlay.Signed{signed}})
+	audience := n.directory.others()
+	if !n.records.isManager() {
+		ids := slices.Collect(maps.Keys(audience))
+		for _, i := range rand.Perm(len(ids))[min(removalFanOut, len(ids)):] {
+			delete(audience, ids[i])
+		}
 	}
+	n.pushes.publishNodesTo(audience, frame{Removals: []overlay.Signed{signed}})
 	return nil
 }
 

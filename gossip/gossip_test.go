@@ -246,9 +246,7 @@ func TestJoinNodeMarksUnreachableNodeDead(t *testing.T) {
 	if err := a.JoinNode(t.Context(), nodeB, []netip.AddrPort{at}); err == nil {
 		t.Error("JoinNode succeeded for a closed node")
 	}
-	if s := a.Peers()[0].State; s != "dead" {
-		t.Errorf("state is %s, want dead", s)
-	}
+	waitUntil(t, "the node has failed a probe and is dead", func() bool { return a.Peers()[0].State == "dead" })
 	unacked, err := a.Publish(t.Context(), blue, []overlay.Signed{endpoint(t, nodeA, 1, "10.0.0.2", nil)}, lease(t, nodeA))
 	if err != nil || len(unacked) > 0 {
 		t.Errorf("Publish: unacknowledged by %v, error %v; want neither", unacked, err)

@@ -110,7 +110,7 @@ func TestPublishWaitsOnlyForLivePeers(t *testing.T) {
 			w.t.Errorf("a push to prompt peers took %s", d)
 		}
 		w.peers[2].stop()
-		if d := took(); d != pushTimeout {
+		if d := took(); d <= 3*downWait || d > pushTimeout { // a missed ping ends the wait
 			w.t.Errorf("the first push without the peer took %s", d)
 		}
 		if d := took(); d > 3*downWait {

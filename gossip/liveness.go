@@ -181,9 +181,9 @@ func (l *liveness) clearSuspicion(id overlay.NodeID) {
 // probeSuspect probes a node until its suspicion is cleared.
 func (l *liveness) probeSuspect(ctx context.Context, id overlay.NodeID, s *suspicion) {
 	for {
-		// The backlog pings a suspended node. After a partition of a large cluster, probing each one
-		// as well would overload the nodes on both sides.
-		if !l.nodes.IsLarge() || !l.isSuspended(id) {
+		// The backlog pings a suspended node. After a partition, probing each one as well could
+		// overload the nodes on both sides.
+		if !l.isSuspended(id) {
 			l.probeOnce(ctx, id, s)
 		}
 
@@ -198,15 +198,12 @@ func (l *liveness) probeSuspect(ctx context.Context, id overlay.NodeID, s *suspi
 	}
 }
 
-// probeInterval returns the mean time between probes of one node. In a large cluster, it limits all
-// probes together to four a second.
+// probeInterval returns the mean time between probes of one node. It limits all probes together to
+// maxProbes a second.
 func (l *liveness) probeInterval() time.Duration {
-	if !l.nodes.IsLarge() {
-		return baseProbeInterval
-	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return max(baseProbeInterval, time.Duration(len(l.suspicions))*baseProbeInterval/4)
+	return max(baseProbeInterval, time.Duration(len(l.suspicions))*baseProbeInterval/maxProbes)
 }
 
 // probeOnce probes a node, and suspends or resumes it accordingly.
@@ -336,7 +333,7 @@ func (l *liveness) describe(status *overlay.PeerStatus) {
 		status.State = "suspect"
 	case member:
 		status.State = "alive"
-	case dead && !suspended && l.nodes.IsLarge():
+	case dead && !suspended:
 		// A refutation can take longer to spread than memberlist waits for it.
 		status.State = "suspect"
 		if s != nil && !s.answeredAt.IsZero() {
@@ -349,19 +346,37 @@ func (l *liveness) describe(status *overlay.PeerStatus) {
 	}
 }
 
-// probe returns nil if the node accepts a stream, which authenticates it, and responds on it. In a
-// large cluster, acknowledging a packet is enough; only the node can know the packet's ID.
+// probe returns nil if the node acknowledges a packet, whose ID only it can know, or else responds on a
+// stream. The packet gets a head start, because every node probes at once, and their handshakes would
+// finish off a node that is only overloaded.
 func (n *Node) probe(ctx context.Context, id overlay.NodeID) error {
-	if n.IsLarge() {
-		timeout := probeTimeout/2 + n.trips.to(id) + 4*n.backlog.congestion.stretch(0)
-		pingCtx, cancel := context.WithTimeout(ctx, timeout)
-		_, ok := n.pushes.request(pingCtx, id, n.emptyFrame())
-		cancel()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	replied := make(chan bool, 1)
+	go func() {
+		_, ok := n.pushes.request(ctx, id, n.emptyFrame())
+		replied <- ok
 		if ok {
-			return nil
+			cancel()
 		}
+	}()
+
+	queueing := max(0, n.backlog.retryAfter(0)-2*n.trips.longest())
+	sleep(ctx, n.paced(pingPace)+n.trips.to(id)+4*queueing)
+	err := ctx.Err()
+	if err == nil {
+		err = n.probeStream(ctx, id)
 	}
 
+	cancel()
+	if <-replied {
+		return nil
+	}
+	return err
+}
+
+// probeStream returns nil if the node accepts a stream, which authenticates it, and responds on it.
+func (n *Node) probeStream(ctx context.Context, id overlay.NodeID) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout+(dialTrips+1)*n.trips.to(id))
 	defer cancel()
 	return n.withStream(ctx, id, probeTimeout, func(conn net.Conn) error {

@@ -71,9 +71,6 @@ func (m *membership) config(c Config) *memberlist.Config {
 	// about half of an idle daemon's CPU time. At this interval, half of the ticks coincide with a
 	// probe. Records do not wait for the timer, because they are pushed directly.
 	conf.GossipInterval = conf.ProbeInterval / 2
-	if m.nodes.IsLarge() { // every node relays every announcement, so send fewer packets
-		conf.RetransmitMult = 3
-	}
 
 	conf.Logger = slog.NewLogLogger(c.Log.Handler(), slog.LevelDebug)
 	return conf
@@ -157,11 +154,11 @@ func (m *membership) send(to overlay.NodeID, packet []byte) {
 	}
 }
 
-// packetAddress returns a node's gossip address from its record. In a large cluster it falls back to
-// the cluster state, so that a new node can send and respond while it is still fetching the records.
+// packetAddress returns a node's gossip address from its record. It falls back to the cluster
+// state, so that a new node can send and respond while it is still fetching the records.
 func (m *membership) packetAddress(id overlay.NodeID) netip.AddrPort {
 	at := m.nodes.gossipAddress(id)
-	if !at.IsValid() && m.nodes.IsLarge() && !m.nodes.isRemoved(id) {
+	if !at.IsValid() && !m.nodes.isRemoved(id) {
 		at, _ = m.nodes.expectedAddress(id)
 	}
 	return at

@@ -13,11 +13,11 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// In a large cluster, a node waits for the push of a record that memberlist has announced, and
+// A node waits for the push of a record that memberlist has announced, and
 // catches up with its owner only if the push does not arrive.
 func TestAnnouncedRecordIsAwaited(t *testing.T) {
 	for _, pushed := range []bool{true, false} {
-		runStatic(t, largeCluster+1, func(w *sim) {
+		runStatic(t, 5, func(w *sim) {
 			p, owner := w.peers[0], w.peers[1]
 			p.backlog.markCurrent(owner.Self, p.backlog.now())
 			record := w.nodeRecordWithNumber(1, uint64(time.Now().UnixMilli())+1)
@@ -27,6 +27,7 @@ func TestAnnouncedRecordIsAwaited(t *testing.T) {
 			latest, _ := owner.Record(owner.Self)
 			meta := binary.BigEndian.AppendUint64([]byte{frameVersion}, latest.Number)
 			delegate{p.Node}.NotifyUpdate(&memberlist.Node{Name: string(owner.Self), Meta: meta})
+			recordGrace := p.paced(recordPace)
 			time.Sleep(recordGrace / 2)
 			if n := w.lan.dials.Load(); n != 0 || !p.lacksRecord(owner.Self, latest.Number) {
 				t.Fatalf("%d streams during the grace period", n)
@@ -50,7 +51,7 @@ func TestAnnouncedRecordIsAwaited(t *testing.T) {
 
 // Callers that give up leave the catch-up running, and later callers share it.
 func TestCatchUpIsShared(t *testing.T) {
-	runStatic(t, largeCluster+1, func(w *sim) {
+	runStatic(t, 5, func(w *sim) {
 		p, other := w.peers[0], w.peers[1]
 		other.store(1)
 		since := p.backlog.now()
@@ -101,10 +102,10 @@ func TestCongestion(t *testing.T) {
 	})
 }
 
-// A node that joins a large cluster pushes its record to the addresses in the cluster state, before
+// A node that joins pushes its record to the addresses in the cluster state, before
 // it has any other node's record.
 func TestFirstRecordIsPushedEarly(t *testing.T) {
-	runStatic(t, largeCluster+1, func(w *sim) {
+	runStatic(t, 5, func(w *sim) {
 		p := w.peers[0]
 		synctest.Wait()
 		w.lan.mtu = 9000 // a node record is sent in fragments, which the lan lacks

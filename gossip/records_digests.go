@@ -45,6 +45,19 @@ func (r *records) checksum(peer overlay.NodeID, all bool, salt uint64) (sum uint
 	return sum
 }
 
+// hasGaps reports whether this node may lack some of a peer's own records, in a network that they share.
+func (r *records) hasGaps(peer overlay.NodeID) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for id := range r.participants {
+		isShared := r.inAudience(id, peer) && r.inAudience(id, r.self)
+		if isShared && r.table.UpTo(id, peer).Number < r.table.Newest(id, peer).Number {
+			return true
+		}
+	}
+	return false
+}
+
 // missing returns the records that a peer lacks according to its digests, up to the size limit.
 func (r *records) missing(to overlay.NodeID, theirs []part) (parts []part, more bool) {
 	trust := r.trust()

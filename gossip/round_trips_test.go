@@ -24,6 +24,7 @@ func TestTimeoutsFollowRoundTrip(t *testing.T) {
 		if err := a.Sync(context.Background(), blue, a.lease); err != nil {
 			t.Fatal(err)
 		}
+		time.Sleep(2 * rtt) // the checksums have matched before the stream is open
 		if a.RoundTrip() != rtt || b.RoundTrip() != rtt {
 			t.Errorf("the round trips are %s and %s, want %s", a.RoundTrip(), b.RoundTrip(), rtt)
 		}

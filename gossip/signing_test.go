@@ -1,7 +1,6 @@
 package gossip
 
 import (
-	"context"
 	"maps"
 	"net/netip"
 	"sync/atomic"
@@ -14,10 +13,8 @@ import (
 // even to a new node, without being published again.
 func TestRecordsSurviveSigningKeyRotation(t *testing.T) {
 	a, b := node(t, nodeA, true), node(t, nodeB, true)
-	ended, cancel := context.WithCancel(t.Context())
-	cancel()
 	web := endpoint(t, nodeA, 1, "10.0.0.2", nil)
-	if _, err := a.Publish(ended, blue, []overlay.Signed{web}, lease(t, nodeA)); err != nil {
+	if _, err := a.addOwn(blue, []overlay.Signed{web}, lease(t, nodeA)); err != nil { // without a push
 		t.Fatal(err)
 	}
 	next := keyFor("next signing")

@@ -11,16 +11,12 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-const (
-	maxSyncExchanges = 8 // concurrent exchanges in one Sync
-	addressWait      = 500 * time.Millisecond
-)
+const addressWait = 500 * time.Millisecond
 
-// Sync exchanges digests with all participants of a network and fetches the missing records. Each
-// peer learns that this node is a participant before it responds, and pushes to it from then on.
-// Sync fails if a live peer does not respond. It also fails if no peer does, because the endpoints
-// of dead nodes would then be unknown. In a large cluster, the next attempt asks only the peers that
-// are left.
+// Sync catches up with all participants of a network. Each peer learns that this node is a participant
+// before it responds, and pushes to it from then on. Sync fails if a live peer does not respond. It also
+// fails if no peer does, because the endpoints of dead nodes would then be unknown. The next attempt asks
+// only the peers that are left.
 func (n *Node) Sync(ctx context.Context, network overlay.NetworkID, lease overlay.Signed) error {
 	since := n.records.beginSync(network, lease, n.backlog.now)
 	lease = n.Trust().CurrentLease(lease, network, n.Self)
@@ -34,7 +30,7 @@ func (n *Node) Sync(ctx context.Context, network overlay.NetworkID, lease overla
 	}
 
 	leases := []part{{Network: network, Lease: &lease}}
-	answered, err := n.exchangeAll(ctx, peers, since, leases, n.isGone)
+	answered, err := n.catchUpAll(ctx, peers, since, leases, n.isGone)
 	if err != nil {
 		return err
 	}
@@ -63,37 +59,25 @@ func (n *Node) Refresh(ctx context.Context, nodes []overlay.NodeID) error {
 	}
 
 	ignoreNone := func(overlay.NodeID) bool { return false }
-	_, err := n.exchangeAll(ctx, peers, n.backlog.now(), nil, ignoreNone)
+	_, err := n.catchUpAll(ctx, peers, n.backlog.now(), nil, ignoreNone)
 	return err
 }
 
-// exchangeAll exchanges with the nodes concurrently and returns how many exchanges succeeded. The
-// error is the first failure for which ignorable returned false. In a large cluster, it skips
-// the nodes that have been current since the given backlog time, and compares checksums with the
-// others first.
-func (n *Node) exchangeAll(
+// catchUpAll catches up with the nodes concurrently, except those that have been current since the given
+// backlog time, and returns how many are current. The error is the first failure for which ignorable
+// returned false.
+func (n *Node) catchUpAll(
 	ctx context.Context, peers []overlay.NodeID, since uint64, leases []part,
 	ignorable func(overlay.NodeID) bool,
 ) (answered int, err error) {
 	var g errgroup.Group // a failure does not cancel the others
-	large := n.IsLarge()
-	if large {
-		g.SetLimit(maxComparisons)
-	} else {
-		g.SetLimit(maxSyncExchanges)
-	}
+	g.SetLimit(maxComparisons)
 
 	var succeeded atomic.Int64
 	for _, id := range peers {
 		g.Go(func() error {
 			n.waitForRecord(ctx, id)
-			var err error
-			if large {
-				err = n.catchUpForSync(ctx, id, since, leases)
-			} else {
-				err = n.exchange(ctx, id, exchangeTimeout)
-			}
-
+			err := n.catchUpForSync(ctx, id, since, leases)
 			if err == nil {
 				succeeded.Add(1)
 				return nil
@@ -108,11 +92,11 @@ func (n *Node) exchangeAll(
 	return int(succeeded.Load()), err
 }
 
-// catchUpForSync takes the place of an exchange when exchangeAll runs in a large cluster.
+// catchUpForSync catches up with one node, and leaves it to the backlog if that fails.
 func (n *Node) catchUpForSync(ctx context.Context, id overlay.NodeID, since uint64, leases []part) error {
 	if err := n.catchUp(ctx, id, since, leases); err != nil {
 		if ctx.Err() == nil {
-			n.backlog.add(id) // it tries a stream, in case only UDP is blocked
+			n.backlog.add(id)
 		}
 		return err
 	}

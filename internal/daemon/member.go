@@ -5,7 +5,9 @@ package daemon
 import (
 	"context"
 	"log/slog"
+	"maps"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -206,6 +208,7 @@ func (m *member) restoreGossip(g *gossip.Node, state *overlay.ClusterState) erro
 	}
 	own := saved[m.nodeID()].Record
 	delete(saved, m.nodeID())
+	g.RestoreRemovals(slices.Collect(maps.Values(state.Removals)))
 	g.AddNodes(orderSavedNodes(saved, state.Nodes))
 	m.record.restorePathMTU(own)
 	m.record.restoreGatewayTerms(own)
@@ -216,9 +219,7 @@ func (m *member) restoreGossip(g *gossip.Node, state *overlay.ClusterState) erro
 	}
 	g.RestoreRoutes(routes)
 
-	if g.IsLarge() {
-		m.record.resume(own)
-	}
+	m.record.resume(own)
 	return nil
 }
 

@@ -21,10 +21,13 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/host"
 )
 
-// routesInterval is the minimum time between two records that differ only in their routes, in their
-// further addresses or, in a large cluster, in the fast path's status, which changes several times
-// at each start.
+// routesInterval is the minimum time between two records that differ only in their routes or in their
+// further addresses.
 const routesInterval = 30 * time.Second
+
+// fastPathIntervalPerNode scales the same for the fast path's status, up to routesInterval. The status
+// changes several times at each start, and every node has to verify each record.
+const fastPathIntervalPerNode = 100 * time.Millisecond
 
 // maxFastPathLength limits the fast path status, in characters, so that a record fits in a packet.
 const maxFastPathLength = 100
@@ -35,7 +38,7 @@ const fallbackMTU = 1500
 // nodeRecord publishes this node's signed description through gossip.
 type nodeRecord struct {
 	m            *member
-	deferred     wake.Signal  // sent when a change is held back for routesInterval
+	deferred     wake.Signal  // sent when a change is held back until heldUntil
 	stateChanged wake.Signal  // sent when the cluster state changes
 	pathMTU      atomic.Int64 // see smallestPathMTU
 
@@ -46,6 +49,7 @@ type nodeRecord struct {
 	last      overlay.NodeRecord // the last record published, without its number
 	number    uint64
 	published time.Time
+	heldUntil time.Time
 }
 
 func newNodeRecord(m *member) *nodeRecord {
@@ -173,9 +177,9 @@ func (r *nodeRecord) reassert(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-r.deferred:
-			if due == nil {
-				due = time.After(routesInterval)
-			}
+			r.mu.Lock()
+			due = time.After(time.Until(r.heldUntil))
+			r.mu.Unlock()
 		case <-due:
 			due = nil
 			r.republish()
@@ -217,20 +221,23 @@ func (r *nodeRecord) update(unrecognized uint64) error {
 	if reflect.DeepEqual(current, r.last) {
 		return nil
 	}
-	if r.isMinorChange(current) && time.Since(r.published) < routesInterval {
+	r.heldUntil = r.published.Add(publishInterval(r.last, current, len(r.m.state().Nodes)))
+	if time.Now().Before(r.heldUntil) {
 		r.deferred.Send()
 		return nil
 	}
 	return r.publish(current, row, 0)
 }
 
-// isMinorChange reports whether record differs from the last one only in fields that may wait for
-// routesInterval. The caller must hold r.mu.
-func (r *nodeRecord) isMinorChange(record overlay.NodeRecord) bool {
-	last := r.last
-	last.Routes, last.Addrs = record.Routes, record.Addrs
-	if r.m.gossip.Load().IsLarge() {
-		last.FastPath = record.FastPath
+// publishInterval returns the minimum time between two different records in a cluster of the given size.
+func publishInterval(last, next overlay.NodeRecord, nodes int) time.Duration {
+	fastPathChanged := last.FastPath != next.FastPath
+	last.Routes, last.Addrs, last.FastPath = next.Routes, next.Addrs, next.FastPath
+	switch {
+	case !reflect.DeepEqual(last, next):
+		return 0
+	case fastPathChanged:
+		return min(time.Duration(nodes)*fastPathIntervalPerNode, routesInterval)
 	}
-	return reflect.DeepEqual(record, last)
+	return routesInterval
 }

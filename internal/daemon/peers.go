@@ -52,16 +52,21 @@ const (
 	// reconnectInterval is how often a node retries missing peers and saves changed node records.
 	reconnectInterval = time.Second
 
-	// In a large cluster, all nodes miss the same peer, and one of them finding it is enough. Workers
-	// therefore retry less often, and a new node gets some time to announce itself.
-	workerSeekInterval = 10 * time.Second
-	joinGracePeriod    = 10 * time.Second
+	// All nodes miss the same peer, and one of them finding it is enough. The more there are, the less
+	// often workers retry, and the more time a new node gets to announce itself.
+	seekIntervalPerNode = 50 * time.Millisecond
+	maxSeekInterval     = 10 * time.Second
 
-	// Each save writes the records of all nodes, so in a large cluster the interval between saves
-	// grows with their number.
-	saveIntervalPerNode = 500 * time.Millisecond
+	// Each save writes the records of all nodes, so the interval between saves grows with their number.
+	saveIntervalPerNode = 60 * time.Millisecond
 	maxSaveInterval     = time.Minute
 )
+
+// seekInterval returns the mean pause after a worker has sought a missing peer, and the time that a new
+// node gets before it is sought. It is a number of whole rounds, which may be zero.
+func seekInterval(nodes int) time.Duration {
+	return min(time.Duration(nodes)*seekIntervalPerNode, maxSeekInterval).Truncate(reconnectInterval)
+}
 
 // run reconnects to missing peers and saves their node records until ctx is canceled.
 func (k *peerKeeper) run(ctx context.Context) error {
@@ -136,10 +141,11 @@ func (k *peerKeeper) reconnect(ctx context.Context) {
 	isIsolated := len(alive) == 0
 	if isIsolated {
 		managersFirst(missing, state)
-	} else if g.IsLarge() {
+	} else {
 		missing = k.withoutNewNodes(missing, state)
 		if state.Nodes[self].Role != overlay.Manager {
-			k.nextSeek = time.Now().Add(workerSeekInterval/2 + rand.N(workerSeekInterval))
+			interval := seekInterval(len(state.Nodes))
+			k.nextSeek = time.Now().Add(interval/2 + rand.N(interval+1))
 		}
 	}
 
@@ -164,14 +170,14 @@ func (k *peerKeeper) gossipAddrs(id overlay.NodeID, state *overlay.ClusterState)
 	return slices.DeleteFunc(addrs, func(a netip.AddrPort) bool { return !a.IsValid() })
 }
 
-// withoutNewNodes removes the nodes that joined less than joinGracePeriod ago.
+// withoutNewNodes removes the nodes that joined less than seekInterval ago.
 func (k *peerKeeper) withoutNewNodes(ids []overlay.NodeID, state *overlay.ClusterState) []overlay.NodeID {
 	maps.DeleteFunc(k.joined, func(id overlay.NodeID, _ time.Time) bool { return state.Removed(id) })
 	return slices.DeleteFunc(ids, func(id overlay.NodeID) bool {
 		if _, ok := k.joined[id]; !ok {
 			k.joined[id] = time.Now()
 		}
-		return time.Since(k.joined[id]) < joinGracePeriod
+		return time.Since(k.joined[id]) < seekInterval(len(state.Nodes))
 	})
 }
 
@@ -221,8 +227,6 @@ func (k *peerKeeper) saveRecords() error {
 		return nil
 	}
 
-	if g.IsLarge() {
-		k.nextSave = time.Now().Add(min(time.Duration(len(nodes))*saveIntervalPerNode, maxSaveInterval))
-	}
+	k.nextSave = time.Now().Add(min(time.Duration(len(nodes))*saveIntervalPerNode, maxSaveInterval))
 	return k.m.core.store.SaveNodes(nodes)
 }
