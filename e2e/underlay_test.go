@@ -227,6 +227,13 @@ func TestHostAddressChange(t *testing.T) {
 		}
 		return err
 	})
+
+	// An attach that meets the daemon's restart waits for it.
+	for i := range 3 {
+		env.must(env.SetAddr(b, netip.AddrFrom4([4]byte{192, 168, 77, byte(110 + i)})))
+		env.attach(b, fmt.Sprint("meanwhile", i), net)
+	}
+
 	move(m, "192.168.77.104") // the only manager
 	env.waitFor(testenv.Timeout, "a write after the manager has moved", func(ctx context.Context) error {
 		_, err := env.Do(ctx, a, "network", "create", "after")

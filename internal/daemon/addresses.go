@@ -11,6 +11,7 @@ import (
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/internal/daemon/advertise"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/agent"
 	"github.com/heddle-net/heddle/overlay/agent/host"
 	"github.com/heddle-net/heddle/overlay/agent/store"
 )
@@ -85,6 +86,12 @@ func (ms *membership) move(m *member, addrs store.Addresses) error {
 	ms.core.log.Info("host addresses changed; restarting on the new addresses",
 		"advertise", addrs.Advertise, "was", m.addrs.Advertise,
 		"data-path", addrs.Local(), "data-path-was", m.addrs.Local())
+	moved := make(chan struct{})
+	defer close(moved)
+	ms.mu.Lock()
+	ms.moved = moved
+	ms.mu.Unlock()
+
 	m.stop()
 	err := ms.startMember(m.cred.Identity())
 	if err == nil && ms.current() == nil {
@@ -94,6 +101,35 @@ func (ms *membership) move(m *member, addrs store.Addresses) error {
 		ms.core.fail("failed to move to "+addrs.Advertise.String(), err)
 	}
 	return nil
+}
+
+// acrossMove calls f with the agent. If f fails because a change of address has stopped that agent, it calls
+// f again with the next one, which continues from the saved state as after a crash.
+func (ms *membership) acrossMove(ctx context.Context, f func(*agent.Agent) error) error {
+	first, err := ms.agent()
+	if err != nil {
+		return err
+	}
+	if err = f(first); err == nil {
+		return nil
+	}
+
+	ms.mu.Lock()
+	moved := ms.moved
+	ms.mu.Unlock()
+	if moved == nil {
+		return err
+	}
+	select {
+	case <-moved:
+	case <-ctx.Done():
+		return err
+	}
+
+	if next, _ := ms.agent(); next != nil && next != first {
+		return f(next)
+	}
+	return err
 }
 
 // registerInterval is how often this node's addresses are sent until the cluster state has them.

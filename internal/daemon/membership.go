@@ -30,6 +30,7 @@ type membership struct {
 
 	mu          sync.Mutex
 	member      *member          // nil outside a cluster
+	moved       chan struct{}    // closed when the latest change of address has ended; nil before the first
 	standalone  *standaloneAgent // nil in a cluster, or if there are no node-local networks
 	excludedID  *pki.Identity    // set, instead of member, if the node is excluded from a cluster that it has not left
 	excludedErr error            // the reason for the exclusion

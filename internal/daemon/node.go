@@ -9,6 +9,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/internal/unixhttp"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/agent"
 	"github.com/heddle-net/heddle/overlay/calls"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/local"
@@ -56,13 +57,12 @@ func (d *Daemon) Attach(ctx context.Context, r overlay.AttachRequest) (reply ove
 	if err := d.resolveContainer(ctx, &r); err != nil {
 		return reply, err
 	}
-	a, err := d.membership.agent()
-	if err != nil {
-		return reply, err
-	}
 
 	d.expectContainerHealth(&r)
-	reply, err = a.Attach(ctx, r)
+	err = d.membership.acrossMove(ctx, func(a *agent.Agent) (err error) {
+		reply, err = a.Attach(ctx, r)
+		return err
+	})
 	d.containerAttached(r)
 	if reply.Endpoint.VM && !hostinfo.CanBalanceForVMs() {
 		reply.Warnings = append(reply.Warnings,
@@ -104,11 +104,11 @@ func settingsOf(network overlay.Network, e overlay.Endpoint) (s overlay.Settings
 
 // Detach disconnects a workload.
 func (d *Daemon) Detach(ctx context.Context, r overlay.DetachRequest) (reply overlay.DetachReply, err error) {
-	a, err := d.membership.agent()
-	if err != nil {
-		return reply, err
-	}
-	return a.Detach(ctx, r)
+	err = d.membership.acrossMove(ctx, func(a *agent.Agent) (err error) {
+		reply, err = a.Detach(ctx, r)
+		return err
+	})
+	return reply, err
 }
 
 // Resolve looks up a DNS name in this node's local state.
