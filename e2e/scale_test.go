@@ -11,13 +11,13 @@ import (
 	"github.com/heddle-net/heddle/e2e/simcluster"
 )
 
-// This is the part of `make scale` with real daemons, with 12 nodes: after each step, all nodes are ready and every kernel has the
-// expected FDB. Durations, elections and false reports depend on the machine's load, so they are
-// only logged.
+// This is the part of `make scale` with real daemons: after each step, all nodes are ready and every
+// kernel has the expected FDB. Durations, elections and false reports depend on the machine's load, so
+// they are only logged.
 func TestScale(t *testing.T) {
 	t.Parallel()
 	needRoot(t)
-	const nodes = 12
+	const nodes = 20 // more than gossip's budgets of 16 cover (decision 93)
 	f, err := fleet.New(t.Context(), t.Name(), nodes)
 	if err != nil {
 		t.Fatal(err)
