@@ -234,7 +234,9 @@ func TestDNSIsNeverStale(t *testing.T) {
 			return err
 		}
 		defer c.Close()
-		for churn.Err() == nil {
+		pace := time.NewTicker(time.Millisecond) // a fast machine would exceed a workload's limit of queries
+		defer pace.Stop()
+		for ; churn.Err() == nil; <-pace.C {
 			got := answer{sent: time.Now()}
 			r, _, err := (&dns.Client{Timeout: testenv.Timeout}).ExchangeWithConn(new(dns.Msg).SetQuestion("flat.", dns.TypeA), c)
 			if err != nil {
