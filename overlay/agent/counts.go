@@ -37,7 +37,7 @@ func (l *loop) Counts(ctx context.Context) (all []Counts, err error) {
 				Endpoints: byState[id],
 				Leased:    n.addrs.Size(),
 				Limited:   limited[id],
-				Services:  n.services.current,
+				Services:  st.allServices(n),
 			}
 			inUse := len(counts.Endpoints) > 0 || len(counts.Services) > 0 || counts.Leased > 0
 			if n.def.ID != "" && inUse {

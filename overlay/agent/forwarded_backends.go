@@ -33,3 +33,18 @@ func (st *state) plannedClaims(n *network) []*overlay.Claim {
 	n.services.update(st.Cluster.State(), n.def.ID, n.ingressOnly)
 	return n.ingressBackends.next(n.services.input, all)
 }
+
+// unfiltered returns a stand-in for a network that is planned only for its ingress ports. A query for the
+// whole network uses it, so that the plan's state stays as it is.
+func (n *network) unfiltered() *network {
+	return &network{def: n.def, synced: n.synced, syncAttempted: true}
+}
+
+// allServices returns a network's services with their backends, including those that this node does not plan.
+func (st *state) allServices(n *network) []*services.Service {
+	if !n.ingressOnly {
+		return n.services.current
+	}
+	n = n.unfiltered()
+	return st.findBackends(n, nil, st.remoteClaims(n))
+}

@@ -12,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/immutable"
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
@@ -97,5 +98,41 @@ func TestIngressNodePlansOnlyBackends(t *testing.T) {
 		check("just after the detach", 101, 102)
 		time.Sleep(lingerTime)
 		check("later", 101)
+	})
+}
+
+// The metrics of a node that only forwards also cover the services that it does not plan.
+func TestIngressNodeCountsAllBackends(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		env := newFakeEnv()
+		env.claims = []*overlay.Claim{serviceClaim(101, "shop"), serviceClaim(102, "db")}
+		a, stop := start(t, env)
+		defer stop()
+		env.setIngress(true)
+		synctest.Wait()
+
+		env.set(func() {
+			next := *env.cluster
+			next.Revision++
+			next.Services = immutable.Of(map[overlay.ServiceID]overlay.Service{
+				"s1": next.Services.At("s1"),
+				"s2": {ID: "s2", Network: blue, ServiceSpec: overlay.ServiceSpec{Name: "db"}},
+			})
+			env.cluster = &next
+		})
+		env.clusterCh <- struct{}{}
+		synctest.Wait()
+
+		counts, err := a.Counts(t.Context())
+		if err != nil || len(counts) != 1 {
+			t.Fatalf("got %d networks, %v", len(counts), err)
+		}
+		got := map[string]int{}
+		for _, s := range counts[0].Services {
+			got[s.Name] = len(s.Backends)
+		}
+		if want := map[string]int{"shop": 1, "db": 1}; !maps.Equal(got, want) {
+			t.Errorf("backends: %v, want %v", got, want)
+		}
 	})
 }

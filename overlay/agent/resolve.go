@@ -87,7 +87,7 @@ func (st *state) dnsClientIn(ref string) (*zone.Client, error) {
 
 	id := n.def.ID
 	if n.ingressOnly {
-		n = &network{def: n.def, synced: n.synced, syncAttempted: true} // the plan's state must stay as it is
+		n = n.unfiltered()
 	} else if client := st.planner.table.HostClient(id); client != nil {
 		return client, nil
 	}
