@@ -60,13 +60,13 @@ func Relays(nodes map[NodeID]Node) (relays []NodeID) {
 		}
 	}
 	slices.SortFunc(relays, func(a, b NodeID) int {
-		return cmp.Or(relayRank(nodes[a])-relayRank(nodes[b]), cmp.Compare(nodes[a].Number, nodes[b].Number))
+		return cmp.Or(RelayRank(nodes[a])-RelayRank(nodes[b]), cmp.Compare(nodes[a].Number, nodes[b].Number))
 	})
 	return relays[:min(len(relays), MaxRelays)]
 }
 
-// relayRank is lower for a node that is preferred as a relay.
-func relayRank(n Node) int {
+// RelayRank is lower for a node that is preferred as a relay. It is at most 2.
+func RelayRank(n Node) int {
 	switch {
 	case n.Labels[RelayLabel] == "true":
 		return 0

@@ -18,12 +18,8 @@ func RankRelays(nodes map[overlay.NodeID]overlay.Node) []overlay.NodeID {
 			return 4
 		case n.NATed():
 			return 3
-		case n.Labels[overlay.RelayLabel] == "true":
-			return 0
-		case n.Role == overlay.Manager:
-			return 1
 		}
-		return 2
+		return overlay.RelayRank(n)
 	}
 	return slices.SortedFunc(maps.Keys(nodes), func(a, b overlay.NodeID) int {
 		x, y := nodes[a], nodes[b]
