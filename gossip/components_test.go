@@ -104,6 +104,30 @@ func TestBacklogDrains(t *testing.T) {
 	})
 }
 
+// A node that memberlist reports dead is listed as alive only if it acknowledges packets.
+func TestStreamAloneDoesNotShowAliveness(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		life := newLifetime()
+		defer life.wait()
+		defer life.end()
+		l := newLiveness(directoryOf(t, nodeA, nodeB), newRevisions(), life)
+		l.probe = func(context.Context, overlay.NodeID) error { return nil }
+		expect := func(want string) {
+			t.Helper()
+			synctest.Wait()
+			status := overlay.PeerStatus{Node: nodeB}
+			if l.describe(&status); status.State != want {
+				t.Errorf("state is %s, want %s", status.State, want)
+			}
+		}
+
+		l.markDead(nodeB)
+		expect("suspect")
+		l.notePacketAck(nodeB)
+		expect("alive")
+	})
+}
+
 // A node that memberlist reports dead is probed. It is suspended only if the probe fails, and the
 // callback runs once.
 func TestDeadNodeIsProbed(t *testing.T) {

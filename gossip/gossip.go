@@ -249,7 +249,7 @@ func (n *Node) SetSelf(signed overlay.SignedNode) error {
 	if !hadRecord {
 		maps.Copy(audience, n.earlyAudience())
 	}
-	n.pushes.publishNodesTo(audience, frame{Nodes: []overlay.SignedNode{signed}})
+	n.pushes.publishNodes(audience, frame{Nodes: []overlay.SignedNode{signed}})
 
 	if !hadRecord { // later ones are only pushed, because every member would relay them several times
 		n.membership.update()
@@ -277,7 +277,7 @@ func (n *Node) Introduce(ctx context.Context, to overlay.NodeID) error {
 	rest := n.directory.others()
 	early := n.earlyAudience()
 	maps.DeleteFunc(rest, func(id overlay.NodeID, _ bool) bool { return early[id] })
-	n.pushes.publishNodesTo(rest, frame{Nodes: []overlay.SignedNode{n.SignedNodes()[n.Self]}})
+	n.pushes.publishNodes(rest, frame{Nodes: []overlay.SignedNode{n.SignedNodes()[n.Self]}})
 	return nil
 }
 
@@ -306,7 +306,7 @@ func (n *Node) AddRemoval(signed overlay.Signed) error {
 			delete(audience, ids[i])
 		}
 	}
-	n.pushes.publishNodesTo(audience, frame{Removals: []overlay.Signed{signed}})
+	n.pushes.publishNodes(audience, frame{Removals: []overlay.Signed{signed}})
 	return nil
 }
 

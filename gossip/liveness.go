@@ -43,6 +43,7 @@ type suspicion struct {
 	stopProbes  context.CancelFunc
 	answeredAt  time.Time // last authenticated response
 	suspendedAt time.Time // when it was suspended; zero if it is not
+	gossips     bool      // it has acknowledged a packet since it was suspected or suspended
 }
 
 // isSuspended reports whether the node is suspended. It is safe to call on a nil suspicion.
@@ -246,6 +247,9 @@ func (l *liveness) suspend(id overlay.NodeID, s *suspicion, begun time.Time) boo
 // setSuspended suspends a node, or resumes it if at is zero. The caller must hold mu.
 func (l *liveness) setSuspended(s *suspicion, at time.Time) {
 	s.suspendedAt = at
+	if s.isSuspended() {
+		s.gossips = false
+	}
 	l.version.Add(1)
 	l.revisions.markChanged()
 }
@@ -259,15 +263,22 @@ func (l *liveness) markAnswered(id overlay.NodeID) {
 		return
 	}
 
-	if s.answeredAt.IsZero() {
-		l.version.Add(1)
-	}
 	s.answeredAt = time.Now()
-
 	if !l.dead[id] {
 		l.clearSuspicion(id)
 	} else if s.isSuspended() {
 		l.setSuspended(s, time.Time{})
+	}
+}
+
+// notePacketAck records that a node has acknowledged a packet. Unlike a response on a stream, that shows
+// that it has the gossip key and that UDP passes.
+func (l *liveness) notePacketAck(id overlay.NodeID) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if s := l.suspicions[id]; s != nil && !s.gossips {
+		s.gossips = true
+		l.version.Add(1)
 	}
 }
 
@@ -336,7 +347,7 @@ func (l *liveness) describe(status *overlay.PeerStatus) {
 	case dead && !suspended:
 		// A refutation can take longer to spread than memberlist waits for it.
 		status.State = "suspect"
-		if s != nil && !s.answeredAt.IsZero() {
+		if s != nil && s.gossips {
 			status.State = "alive"
 		}
 	case dead:

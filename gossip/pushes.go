@@ -144,11 +144,8 @@ func (s *pushes) awaitLivePeers(ctx context.Context, p *push) {
 	}
 }
 
-// publishNodes pushes node records and removals to all nodes.
-func (s *pushes) publishNodes(f frame) { s.publishNodesTo(s.nodes.others(), f) }
-
-// publishNodesTo pushes node records and removals to the given nodes.
-func (s *pushes) publishNodesTo(nodes map[overlay.NodeID]bool, f frame) {
+// publishNodes pushes node records and removals to the given nodes.
+func (s *pushes) publishNodes(nodes map[overlay.NodeID]bool, f frame) {
 	f.V = frameVersion
 	f.Kind = kindNodes
 	f.From = s.self

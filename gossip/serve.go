@@ -171,7 +171,9 @@ func (n *Node) handlePacket(f frame) {
 
 	switch f.Kind {
 	case kindAck:
-		if !n.pushes.acknowledge(f.From, f.ID) {
+		if n.pushes.acknowledge(f.From, f.ID) {
+			n.liveness.notePacketAck(f.From)
+		} else {
 			n.count("acknowledgements refused: of nothing that this node has sent to theirs")
 		}
 		n.pushes.respond(f)
