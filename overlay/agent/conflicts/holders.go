@@ -59,12 +59,6 @@ func (h *holders[K]) remove(value K, node overlay.NodeID) {
 	}
 }
 
-// has reports whether any node claims the value.
-func (h *holders[K]) has(value K) bool {
-	_, held := h.first[value]
-	return held
-}
-
 // resolve applies withdrawals and returns the current conflicts. If claims arrive together, as after
 // a restart, the node with the lowest number wins because it joined first.
 func (h *holders[K]) resolve(number func(overlay.NodeID) uint32) (conflicts []conflict[K]) {
