@@ -136,8 +136,14 @@ func driverOptions(o model.Options) []string {
 	return options
 }
 
+// bulkyLabels makes an endpoint's record too large for one packet.
+var bulkyLabels = []string{"--label", "a=" + strings.Repeat("x", 250), "--label", "b=" + strings.Repeat("x", 250)}
+
 func (b *testbed) attach(s model.Step, args ...string) {
 	args = append([]string{"attach", "--network", s.Network}, args...)
+	if s.Service != "" {
+		args = append(args, bulkyLabels...)
+	}
 	b.heddle(s.Host, append(args, attachFlags(s.Options)...)...)
 }
 

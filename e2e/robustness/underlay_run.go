@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"strings"
 	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
@@ -135,6 +136,9 @@ func (r *underlayRun) renewWorkloads(step int) {
 			s := slot{n, network, step == 0}
 			names[s] = fmt.Sprintf("%s-%s-%d", n.Name, network, step)
 			script := fmt.Sprintf("heddle attach %s --network %s", names[s], network)
+			if step%2 == 1 {
+				script += " " + strings.Join(bulkyLabels, " ")
+			}
 			if old := r.workloads[s]; old != nil {
 				old.close()
 				delete(r.workloads, s)
