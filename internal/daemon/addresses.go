@@ -4,6 +4,7 @@ package daemon
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/netip"
 	"time"
@@ -47,7 +48,7 @@ func (ms *membership) syncAddresses() {
 	if m == nil {
 		return
 	}
-	if err := ms.applyHostAddresses(m); err != nil {
+	if err := ms.applyHostAddresses(m); err != nil && !errors.Is(err, errRemoved) {
 		ms.core.log.Error("failed to apply a host address change; retrying", "err", err)
 	}
 }
