@@ -24,7 +24,8 @@ func TestTimeoutsFollowRoundTrip(t *testing.T) {
 		if err := a.Sync(context.Background(), blue, a.lease); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(2 * rtt) // the checksums have matched before the stream is open
+		// The checksums match before the stream is open.
+		w.waitFor(dialTrips*rtt, "both have a measurement", func() bool { return a.RoundTrip() > 0 && b.RoundTrip() > 0 })
 		if a.RoundTrip() != rtt || b.RoundTrip() != rtt {
 			t.Errorf("the round trips are %s and %s, want %s", a.RoundTrip(), b.RoundTrip(), rtt)
 		}
