@@ -27,5 +27,16 @@ func TestChangesAreTimed(t *testing.T) {
 		if c = p.Acknowledged(); c.Count != 4 || c.Within[10*time.Second] != 3 {
 			t.Errorf("after an unacknowledged change: %+v", c)
 		}
+
+		// So does a change that is left to the backlog before its timeout.
+		w.lan.heal()
+		w.waitFor(time.Minute, "the nodes have converged", func() bool { return w.converged(w.peers...) && len(p.Suspended()) == 0 })
+		w.split(4)
+		p.backlog.add(w.all[4])
+		p.attach(4)
+		time.Sleep(5 * time.Second)
+		if c = p.Acknowledged(); c.Count != 5 || c.Within[10*time.Second] != 3 {
+			t.Errorf("after a change that skipped a lagging node: %+v", c)
+		}
 	})
 }

@@ -372,7 +372,14 @@ func (s *pushes) skipBehind(p *push) {
 	if hasCaller {
 		return
 	}
-	s.backlog.each(p.stopWaiting)
+	s.backlog.each(func(id overlay.NodeID) {
+		for _, q := range append(slices.Clip(p.merged), p) {
+			if q.unacked[id] {
+				q.recordUnfinished()
+			}
+		}
+		p.stopWaiting(id)
+	})
 }
 
 // end finishes a push and adds the peers that have not acknowledged it to the backlog.
@@ -381,8 +388,8 @@ func (s *pushes) end(p *push) {
 	defer s.mu.Unlock()
 	for _, q := range append(slices.Clip(p.merged), p) {
 		delete(s.pending, q.id)
-		if q.latencies != nil && len(q.unacked) > 0 {
-			q.latencies.AddUnfinished(time.Since(q.begun))
+		if len(q.unacked) > 0 {
+			q.recordUnfinished()
 		}
 	}
 
@@ -551,6 +558,14 @@ func (s *pushes) giveUp(id overlay.NodeID) {
 			s.backlog.add(id)
 		}
 		p.stopWaiting(id)
+	}
+}
+
+// recordUnfinished records, once, that a live peer is left to an exchange. The caller must hold pushes.mu.
+func (p *push) recordUnfinished() {
+	if p.latencies != nil {
+		p.latencies.AddUnfinished(time.Since(p.begun))
+		p.latencies = nil
 	}
 }
 
