@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/lab"
 )
 
 // traffic compares an overlay with plain VXLAN. The baseline runs on separate hosts outside the
@@ -54,14 +55,15 @@ func (b *bench) overlayAndPlainVXLAN(ctx context.Context) (ours, baseline netPat
 	return ours, baseline, b.awaitFastPath(ctx, "second stage")
 }
 
-// awaitFastPath waits until the fast path of every node is at the given stage, unless the kernel is
+// awaitFastPath waits until the fast path of every real node is at the given stage, unless the kernel is
 // too old for it.
 func (b *bench) awaitFastPath(ctx context.Context, stage string) error {
 	return cluster.Eventually(ctx, 10*time.Second, func(ctx context.Context) error {
 		var nodes []struct{ Name, FastPath string }
 		err := cluster.Daemon(b.c.Host(1)).Get(ctx, "/v1/nodes", &nodes)
 		for _, n := range nodes {
-			if !strings.HasPrefix(n.FastPath, stage) && !strings.Contains(n.FastPath, "Linux") {
+			isReal := slices.ContainsFunc(b.c.Hosts(), func(h *lab.Host) bool { return h.Name() == n.Name })
+			if isReal && !strings.HasPrefix(n.FastPath, stage) && !strings.Contains(n.FastPath, "Linux") {
 				return fmt.Errorf("fast path of %s is %q, want %s", n.Name, n.FastPath, stage)
 			}
 		}
