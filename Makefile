@@ -8,6 +8,7 @@ GO      ?= go
 RUN     ?= .
 ROUNDS  ?= 20
 NODES   ?= 50
+RESTARTED ?= 200
 FUZZTIME ?= 30s
 # Without -short, `make vm` repeats every kernel test under emulation.
 VMFLAGS ?= -short
@@ -158,6 +159,7 @@ scale-figures: scale ## run the scale tests and update docs/dev/benchmarks.md
 
 sim: need-go ## measure gossip with 1,000 simulated nodes
 	$(GO) test -count=1 -v -timeout 10m -run TestFigures ./gossip -participants 1000 -endpoints 1000
+	$(GO) test -count=1 -v -timeout 60m -run TestRestartOfAllNodes ./gossip -restarted $(RESTARTED)
 
 demo: need-root build ## run a demo cluster of five hosts in network namespaces (root)
 	bin/heddle-demo
