@@ -3,6 +3,7 @@
 package gossip
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"maps"
@@ -53,9 +54,12 @@ func TestRestartOfAllNodes(t *testing.T) {
 		for joined == 0 || fetched == 0 || time.Since(begun) < max(joined, fetched)+30*time.Second {
 			time.Sleep(100 * time.Millisecond)
 			for _, p := range w.peers {
-				for id := range p.Suspended() {
-					if time.Since(started[id]) > falseReportAfter {
-						falseReports[[2]overlay.NodeID{p.Self, id}] = true
+				for id, since := range p.Suspended() {
+					pair := [2]overlay.NodeID{p.Self, id}
+					if time.Since(started[id]) > falseReportAfter && !falseReports[pair] {
+						falseReports[pair] = true
+						t.Logf("%s has suspended %s since %s; that node started at %s",
+							p.Self, id, since.Sub(begun), started[id].Sub(begun))
 					}
 				}
 			}
@@ -155,6 +159,7 @@ func (p *peer) plan(ctx context.Context) {
 		revision := p.Revision()
 		for range cost / timeSlice {
 			time.Sleep(p.host.work(timeSlice, 0, 0))
+			p.host.yield()
 		}
 		p.Applied(revision)
 
@@ -163,6 +168,21 @@ func (p *peer) plan(ctx context.Context) {
 			return
 		case <-p.Changed():
 		}
+	}
+}
+
+// yield leaves the core to other work until there is none, or for a time slice. Like a real goroutine, one
+// that has waited for the core then handles its whole queue, and not only one packet.
+func (h *host) yield() {
+	for end := time.Now().Add(timeSlice); time.Now().Before(end); {
+		time.Sleep(time.Microsecond)
+		h.mu.Lock()
+		busy := time.Until(h.busyUntil)
+		h.mu.Unlock()
+		if busy <= 0 {
+			return
+		}
+		time.Sleep(busy)
 	}
 }
 
@@ -186,11 +206,11 @@ func (p *peer) seek(ctx context.Context) {
 	for {
 		missing := slices.DeleteFunc(slices.Clone(all), func(id overlay.NodeID) bool { return id == p.Self || p.IsMember(id) })
 		isIsolated := len(missing) == len(all)-1
-		shuffled := missing
+		rand.Shuffle(len(missing), func(i, j int) { missing[i], missing[j] = missing[j], missing[i] })
 		if isIsolated {
-			shuffled = missing[simManagers:] // managers first
+			nodes := p.Trust().Nodes
+			slices.SortStableFunc(missing, func(a, b overlay.NodeID) int { return cmp.Compare(nodes[a].Role, nodes[b].Role) }) // managers first
 		}
-		rand.Shuffle(len(shuffled), func(i, j int) { shuffled[i], shuffled[j] = shuffled[j], shuffled[i] })
 
 		for _, id := range missing {
 			if p.JoinNode(ctx, id, []netip.AddrPort{p.gossipAddress(id)}) == nil || !isIsolated {
