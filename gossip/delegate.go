@@ -42,6 +42,7 @@ func (d delegate) NotifyJoin(m *memberlist.Node) {
 	}
 	d.n.liveness.setMember(id, true)
 	d.n.liveness.markAlive(id)
+	d.n.pingIfSuspended(id)
 	d.n.doubt(id, newsIfWatched)
 
 	// Managers do not wait, and a node that has just joined gets all records from one of them.

@@ -271,9 +271,11 @@ func (l *liveness) markAnswered(id overlay.NodeID) {
 	}
 }
 
-// notePacketAck records that a node has acknowledged a packet. Unlike a response on a stream, that shows
-// that it has the gossip key and that UDP passes.
+// notePacketAck is markAnswered for the acknowledgement of a packet. Unlike a response on a stream, that
+// shows that the node has the gossip key and that UDP passes.
 func (l *liveness) notePacketAck(id overlay.NodeID) {
+	l.markAnswered(id)
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if s := l.suspicions[id]; s != nil && !s.gossips {
@@ -354,6 +356,14 @@ func (l *liveness) describe(status *overlay.PeerStatus) {
 		status.State = "dead"
 	default:
 		status.State = "unknown"
+	}
+}
+
+// pingIfSuspended checks a sign of life that any member could have forged. After a restart of all nodes,
+// the backlog would take many seconds to reach each suspended one.
+func (n *Node) pingIfSuspended(id overlay.NodeID) {
+	if n.isSuspended(id) {
+		n.life.begin(func() { n.pushes.ping([]overlay.NodeID{id}) }) // the caller may hold memberlist's lock
 	}
 }
 

@@ -116,3 +116,21 @@ func TestWorkerRelaysRemoval(t *testing.T) {
 		})
 	}
 }
+
+// A packet from a suspended node resumes it within a round trip, however many others wait for a ping.
+func TestSignOfLifeResumesNode(t *testing.T) {
+	runStatic(t, 3*pingsPerRound, func(w *sim) {
+		p := w.peers[0]
+		w.split(1)
+		for _, id := range w.all[1:] {
+			delegate{p.Node}.NotifyLeave(&memberlist.Node{Name: string(id)})
+		}
+		w.waitFor(time.Minute, "all others are suspended", func() bool { return len(p.Suspended()) == len(w.all)-1 })
+
+		w.lan.heal()
+		for _, other := range w.peers[1:] {
+			other.pushes.ping([]overlay.NodeID{p.Self})
+		}
+		w.waitFor(pingInterval/5, "all are resumed", func() bool { return len(p.Suspended()) == 0 })
+	})
+}

@@ -169,6 +169,10 @@ func (n *Node) handlePacket(f frame) {
 		return
 	}
 
+	if f.Kind != kindAck {
+		n.pingIfSuspended(f.From)
+	}
+
 	switch f.Kind {
 	case kindAck:
 		if n.pushes.acknowledge(f.From, f.ID) {
