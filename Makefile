@@ -157,7 +157,7 @@ scale: need-root build ## test real daemons among 1,000 simulated peers, then NO
 scale-figures: override SCALEFLAGS += -write docs/dev/benchmarks.md
 scale-figures: scale ## run the scale tests and update docs/dev/benchmarks.md
 
-sim: need-go ## measure gossip with 1,000 simulated nodes
+sim: need-go ## measure gossip with 1,000 simulated nodes, and restart RESTARTED of them at once
 	$(GO) test -count=1 -v -timeout 10m -run TestFigures ./gossip -participants 1000 -endpoints 1000
 	$(GO) test -count=1 -v -timeout 60m -run TestRestartOfAllNodes ./gossip -restarted $(RESTARTED)
 
