@@ -28,8 +28,8 @@ func (r Resolved) Equal(other Resolved) bool {
 	return slices.Equal(r.Host, other.Host) && slices.Equal(r.Hint, other.Hint)
 }
 
-// Candidates returns the addresses to probe, best first. The advertise address is preferred, because
-// firewalls are configured for it.
+// Candidates returns the addresses to probe, best first. The advertise address is usually preferred,
+// because firewalls are configured for it.
 func (p Pair) Candidates(names Resolved) (all []Candidate) {
 	add := func(a netip.Addr, controlPort uint16) {
 		i := slices.IndexFunc(all, func(c Candidate) bool { return c.Addr == a })
@@ -47,6 +47,9 @@ func (p Pair) Candidates(names Resolved) (all []Candidate) {
 		}
 	}
 
+	if p.avoidsHairpin() {
+		add(p.Peer.Private, 0)
+	}
 	if !p.Peer.NATed() {
 		add(p.Peer.Gossip.Addr(), 0)
 	}
@@ -65,6 +68,14 @@ func (p Pair) Candidates(names Resolved) (all []Candidate) {
 		add(p.Addr, p.ControlPort)
 	}
 	return all
+}
+
+// avoidsHairpin reports whether this node advertises its own address in what may be the site of a peer
+// behind NAT. The peer accepts VXLAN only from that address, which hairpin NAT would replace.
+func (p Pair) avoidsHairpin() bool {
+	own := p.Self.Gossip.Addr()
+	isTranslated := p.Self.NATed() || p.Self.Private.IsValid()
+	return !isTranslated && p.mayReach(p.Peer.Private) && siteOf(own).Contains(p.Peer.Private)
 }
 
 // publishedAddrs returns the peer's further addresses that this node may be able to reach, private

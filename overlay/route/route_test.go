@@ -54,6 +54,8 @@ func TestCandidates(t *testing.T) {
 		{"dual-stack LAN", "10.0.0.1 fd00::1", "10.0.0.2 fd00::2", false, false, "10.0.0.2 fd00::2"},
 		{"VPN", "100.64.0.1", "100.64.0.2 10.0.0.2", true, false, "100.64.0.2"},
 		{"one cloud", "203.0.113.1 private=10.0.0.1", "203.0.113.2 private=10.0.0.2", false, true, "203.0.113.2 10.0.0.2"},
+		{"behind the peer's router", "10.0.0.1", "203.0.113.2 private=10.0.0.2", false, true, "10.0.0.2 203.0.113.2"},
+		{"in another private network", "192.168.0.1", "203.0.113.2 private=10.0.0.2", false, true, "203.0.113.2 10.0.0.2"},
 		{"public host", "203.0.113.1", "203.0.113.2 private=10.0.0.2", false, false, "203.0.113.2"},
 		{"same private address", "203.0.113.1 private=10.0.0.1", "203.0.113.2 private=10.0.0.1", false, false, "203.0.113.2"},
 		{"loopback and multicast", "10.0.0.1", "203.0.113.2 private=127.0.0.1 224.0.0.1", false, false, "203.0.113.2"},
