@@ -49,7 +49,7 @@ func (ls *leases) Grant(ctx context.Context, r rpc.GrantRequest) (rpc.GrantReply
 			Now:     ls.Now().Unix(),
 		})
 		if err == nil {
-			return grantReply(result), nil
+			return ls.grantReply(result), nil
 		}
 		err = ls.explainFullRange(n, err)
 		if attempt == maxLeaseAttempts-1 || !shouldReclaim(r, err) {
@@ -94,8 +94,9 @@ func shouldReclaim(r rpc.GrantRequest, err error) bool {
 	return kind == overlay.Exhausted || kind == overlay.Exists
 }
 
-func grantReply(result state.GrantResult) rpc.GrantReply {
-	return rpc.GrantReply{Network: result.Network, Leases: result.Leases, Revision: result.Revision}
+func (ls *leases) grantReply(result state.GrantResult) rpc.GrantReply {
+	_, digest := ls.state.DigestAt(result.Revision)
+	return rpc.GrantReply{Network: result.Network, Leases: result.Leases, Revision: result.Revision, Digest: digest}
 }
 
 // checkSupported returns an error if the node's version would misinterpret the network.
@@ -149,5 +150,5 @@ func (ls *leases) Release(ctx context.Context, release overlay.Signed) (rpc.Gran
 		return rpc.GrantReply{}, overlay.Errorf(overlay.NotFound,
 			"node %s has no lease in network %s", node.Short(), result.Network.Name)
 	}
-	return grantReply(result), nil
+	return ls.grantReply(result), nil
 }

@@ -187,6 +187,7 @@ type GrantReply struct {
 	Network  overlay.Network                   `json:"network"`
 	Leases   map[overlay.NodeID]overlay.Signed `json:"leases"`
 	Revision uint64                            `json:"revision"`
+	Digest   string                            `json:"digest,omitempty"` // of the history up to Revision, if known
 }
 
 // Addresses holds a node's listen addresses. Unset fields are left unchanged.

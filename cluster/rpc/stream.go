@@ -106,7 +106,9 @@ func watch(
 	revision, _ := strconv.ParseUint(query.Get("since"), 10, 64)
 	epoch, _ := strconv.ParseUint(query.Get("epoch"), 10, 64)
 	history := History{Entry: revision, Digest: query.Get("digest")}
-	if err := source.CheckHistory(r.Context(), node, history); err != nil {
+	grantRevision, _ := strconv.ParseUint(query.Get("granted"), 10, 64)
+	granted := History{Entry: grantRevision, Digest: query.Get("granted_digest")}
+	if err := checkHistories(r.Context(), source, node, history, granted); err != nil {
 		httpjson.Write(w, nil, err)
 		return
 	}
@@ -124,6 +126,16 @@ func watch(
 		}
 	}
 	s.run(r.Context(), done)
+}
+
+// checkHistories checks the history of a node's cluster state, and that of a newer lease if it has
+// one. A node uses a lease before its cluster state includes it, so the lease may be all that is left
+// of a history that the manager has lost.
+func checkHistories(ctx context.Context, source Source, node overlay.NodeID, state, granted History) error {
+	if err := source.CheckHistory(ctx, node, state); err != nil || granted.Entry == 0 {
+		return err
+	}
+	return source.CheckHistory(ctx, node, granted)
 }
 
 // watchStream is the sending side of one node's watch stream.

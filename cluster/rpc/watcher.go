@@ -38,13 +38,15 @@ type Store interface {
 	JournalClusterChange(old, next *overlay.ClusterState, change overlay.Delta)
 }
 
-// WatcherConfig configures a Watcher. All fields except First are required.
+// WatcherConfig configures a Watcher. All fields except First and Granted are required.
 type WatcherConfig struct {
 	Self   overlay.NodeID
 	Client *Client // the watcher keeps its list of managers current
 	Store  Store
 	First  *overlay.ClusterState // from the join reply; if nil, the stored state is used
 	Log    *slog.Logger
+	// Granted returns the history of the node's newest lease, which can be ahead of the cluster state.
+	Granted func() History
 }
 
 // Watcher keeps a copy of the cluster state current by streaming it from any one manager, resuming
@@ -399,6 +401,12 @@ func (w *Watcher) requestStream(ctx context.Context, manager overlay.NodeID) (*h
 	state := w.ClusterState()
 	target := fmt.Sprintf("%s?since=%d&epoch=%d&digest=%s",
 		pathWatch, baseRevision(state), state.Epoch, state.Digest)
+	if w.Granted != nil {
+		if granted := w.Granted(); granted.Entry > state.Revision {
+			target += fmt.Sprintf("&granted=%d&granted_digest=%s", granted.Entry, granted.Digest)
+		}
+	}
+
 	req, err := newRequest(ctx, manager, http.MethodGet, target, nil)
 	if err != nil {
 		return nil, err

@@ -133,6 +133,10 @@ func (m *member) build(initial *overlay.ClusterState) error {
 		Store:  m.core.store,
 		First:  initial,
 		Log:    m.log,
+		Granted: func() rpc.History { // the watcher runs only once there is an agent
+			revision, digest := m.agent.NewestGrant()
+			return rpc.History{Entry: revision, Digest: digest}
+		},
 	})
 	if err != nil {
 		return err

@@ -45,6 +45,7 @@ type common struct {
 	planChanged  wake.Signal     // signals a change of planner.latest
 	tableChanged wake.Signal     // signals a change of planner.table
 	replanned    broadcast       // resumes the polls that had nothing to check
+	newestGrant  newestGrant
 
 	health    *probes.Health
 	processes *probes.Processes

@@ -51,6 +51,7 @@ type NetworkLeases struct {
 	Network  overlay.Network                   `json:"network"`
 	Leases   map[overlay.NodeID]overlay.Signed `json:"leases"`
 	Revision uint64                            `json:"revision"`
+	Digest   string                            `json:"digest,omitempty"` // of the history up to Revision, if known
 }
 
 // Peers distributes this node's records and collects those of other nodes.

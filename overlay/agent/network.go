@@ -31,6 +31,7 @@ type network struct {
 	// Leases.
 	leases        map[overlay.NodeID]overlay.Signed
 	revision      uint64           // revision of leases
+	digest        string           // of the history up to revision, if known
 	savedRevision uint64           // revision on disk
 	addrs         leases.Allocator // this node's addresses
 	refill        chan struct{}    // closed when the refill in progress ends; nil if there is none
@@ -93,7 +94,7 @@ func (n *network) changeWithRow(row Row) Change {
 }
 
 func (n *network) networkLeases() NetworkLeases {
-	return NetworkLeases{Network: n.def, Leases: n.leases, Revision: n.revision}
+	return NetworkLeases{Network: n.def, Leases: n.leases, Revision: n.revision, Digest: n.digest}
 }
 
 // isParticipant reports whether the node has a lease in the network.
@@ -124,6 +125,8 @@ func (st *state) updateNetwork(grant NetworkLeases) *network {
 	n.def = st.withLocalParent(grant.Network, n.def)
 	n.leases = grant.Leases
 	n.revision = grant.Revision
+	n.digest = grant.Digest
+	st.newestGrant.note(grant)
 
 	if signed, ok := grant.Leases[st.Self]; ok {
 		var lease overlay.Lease
@@ -147,7 +150,9 @@ func (st *state) applyClusterState() {
 	for id, nodeLeases := range cluster.Leases {
 		if _, participates := nodeLeases[st.Self]; participates {
 			def := cluster.Networks.At(id)
-			st.updateNetwork(NetworkLeases{Network: def, Leases: nodeLeases, Revision: cluster.Since(def)})
+			st.updateNetwork(NetworkLeases{
+				Network: def, Leases: nodeLeases, Revision: cluster.Since(def), Digest: cluster.Digest,
+			})
 		}
 	}
 	st.reconcileNetworks(cluster)
