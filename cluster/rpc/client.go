@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/cluster/pki"
+	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
 )
@@ -65,6 +66,7 @@ type Client struct {
 	self       overlay.NodeID
 	transport  *http.Transport
 	ownHandler atomic.Pointer[Handler] // see SetOwn
+	responded  wake.Signal             // sent when a manager responds; read by the Watcher
 
 	mu       sync.Mutex
 	managers []Manager // in order of preference
@@ -77,7 +79,7 @@ type Client struct {
 
 // NewClient returns a client with the credentials of node self. It does not connect.
 func NewClient(self overlay.NodeID, cred *pki.Credentials, managers []Manager) *Client {
-	c := &Client{self: self, waited: map[overlay.NodeID]time.Duration{}}
+	c := &Client{self: self, responded: wake.New(), waited: map[overlay.NodeID]time.Duration{}}
 	c.SetManagers(managers)
 	c.transport = newTransport(cred.ForManager, c.address, &c.Dial, c.Latency.dialTime)
 	return c

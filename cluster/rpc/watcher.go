@@ -230,14 +230,26 @@ func (w *Watcher) Run(ctx context.Context) error {
 			pause = saveEvery
 		}
 		w.setSource("", Heartbeat{Age: -1})
-		select {
-		case <-ctx.Done():
-		case <-switched:
-		case <-time.After(pause/2 + rand.N(pause)): // with jitter, so that nodes do not reconnect all at once
-		}
+		w.backOff(ctx, pause, switched)
 		pause = min(2*pause, retryMax)
 	}
 	return nil
+}
+
+// backOff waits before the next round over the managers. It ends early if one of them responds to a
+// request, because the node is about to act on that response and needs the matching state.
+func (w *Watcher) backOff(ctx context.Context, pause time.Duration, switched <-chan struct{}) {
+	select {
+	case <-w.Client.responded: // from before the failure
+	default:
+	}
+
+	select {
+	case <-ctx.Done():
+	case <-switched:
+	case <-w.Client.responded:
+	case <-time.After(pause/2 + rand.N(pause)): // with jitter, so that nodes do not reconnect all at once
+	}
 }
 
 // nextSourceSwitch returns a channel that the next switchSource closes.

@@ -6,9 +6,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -352,5 +355,47 @@ func TestLacks(t *testing.T) {
 		asks(11, true, 0)
 		w.setSource("m", Heartbeat{})
 		asks(11, false, replicationDelay)
+	})
+}
+
+// A request can reach a manager that has returned while the watcher is still backing off. The
+// watcher then reconnects at once, and not earlier because of a response from before the failure.
+func TestResponseEndsTheBackoff(t *testing.T) {
+	cred := newCluster(t).node(overlay.Manager)
+	self, remote := cred.Identity().Node, nodeID(1)
+	synctest.Test(t, func(t *testing.T) {
+		var dials atomic.Int64
+		client := NewClient(self, cred, nil)
+		client.SetOwn(NewHandler(HandlerConfig{Credentials: cred, Backend: grantBackend{fakeBackend: newStub()}}))
+		client.Dial = func(context.Context, overlay.NodeID, netip.AddrPort) (net.Conn, error) {
+			dials.Add(1)
+			return nil, errors.New("refused")
+		}
+		w, err := NewWatcher(WatcherConfig{Self: self, Client: client, Store: &disk{}, Log: quiet,
+			First: &overlay.ClusterState{V: 1, Level: 1, Place: place, Nodes: map[overlay.NodeID]overlay.Node{
+				self:   {ID: self, Role: overlay.Manager},
+				remote: {ID: remote, Role: overlay.Manager, Control: netip.MustParseAddrPort("192.0.2.1:1")},
+			}}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		client.prefer(self)
+		request := func() {
+			if _, err := client.Grant(t.Context(), GrantRequest{Network: "blue"}); err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		request()
+		go func() { _ = w.Run(t.Context()) }()
+		synctest.Wait()
+		if got := dials.Load(); got != 1 {
+			t.Fatalf("%d connection attempts before the first pause, want 1", got)
+		}
+		request()
+		synctest.Wait()
+		if got := dials.Load(); got != 2 {
+			t.Errorf("%d connection attempts after a response, want 2", got)
+		}
 	})
 }
