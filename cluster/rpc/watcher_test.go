@@ -371,11 +371,13 @@ func TestResponseEndsTheBackoff(t *testing.T) {
 			dials.Add(1)
 			return nil, errors.New("refused")
 		}
-		w, err := NewWatcher(WatcherConfig{Self: self, Client: client, Store: &disk{}, Log: quiet,
+		w, err := NewWatcher(WatcherConfig{
+			Self: self, Client: client, Store: &disk{}, Log: quiet,
 			First: &overlay.ClusterState{V: 1, Level: 1, Place: place, Nodes: map[overlay.NodeID]overlay.Node{
 				self:   {ID: self, Role: overlay.Manager},
 				remote: {ID: remote, Role: overlay.Manager, Control: netip.MustParseAddrPort("192.0.2.1:1")},
-			}}})
+			}},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
