@@ -42,6 +42,15 @@ func publicKey(k datapath.PrivateKey) datapath.PublicKey {
 }
 
 func startEncrypted(t *testing.T, hosts []*host) *encryptedLab {
+	s := newEncrypted(t, hosts)
+	for i := range s.nodes {
+		s.apply(t, i, s.config(i))
+	}
+	return s
+}
+
+// newEncrypted returns hosts to which no configuration has been applied yet.
+func newEncrypted(t *testing.T, hosts []*host) *encryptedLab {
 	s := &encryptedLab{}
 	for i, h := range hosts {
 		e := datapathtest.Endpoint{N: i + 1, NS: h.Workload(t, "w")}
@@ -54,9 +63,6 @@ func startEncrypted(t *testing.T, hosts []*host) *encryptedLab {
 		}
 		s.endpoints = append(s.endpoints, e)
 		s.nodes = append(s.nodes, startNode(t, h, o))
-	}
-	for i := range s.nodes {
-		s.apply(t, i, s.config(i))
 	}
 	return s
 }

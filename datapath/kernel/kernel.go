@@ -16,6 +16,7 @@ import (
 	"fmt"
 	"os"
 	"runtime/trace"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -27,6 +28,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/nft"
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 	"github.com/heddle-net/heddle/datapath/linux/sockdiag"
+	"github.com/heddle-net/heddle/internal/wake"
 )
 
 // hostNS refers to the host's network namespace.
@@ -71,6 +73,10 @@ type Kernel struct {
 	// underlays are the namespaces other than the host's that have a VTEP allowlist.
 	underlays atomic.Pointer[[]datapath.NS]
 
+	// wgPeers keeps RestartHandshake from restoring a peer that Apply has just changed or deleted.
+	wgPeers         sync.Mutex
+	handshakesBegun wake.Signal
+
 	settings *settingsWatch
 	names    *nameWatch // nil until heddle has a namespace
 	egress   egress
@@ -96,6 +102,7 @@ func New(cfg Config) *Kernel {
 		workloads:        map[datapath.NS]*namespace{},
 		foreign:          map[string]uint64{},
 		leftoverLinks:    map[datapath.LinkKey]bool{},
+		handshakesBegun:  wake.New(),
 
 		notifications: queue,
 		foreignNamespaces: &foreignNamespaces{
@@ -184,7 +191,15 @@ func (k *Kernel) apply(op datapath.Op) error {
 	case datapath.SetLink:
 		return k.writeLink(op.Link, k.links.SetLink)
 	case datapath.UpLink:
+		if op.Kind == datapath.WireGuard {
+			defer k.handshakesBegun.Send()
+		}
 		return k.explainPort(op.Link, k.links.UpLink(op.Link))
+	case datapath.SetWGPeer:
+		defer k.handshakesBegun.Send()
+		return k.applyToPeer(op)
+	case datapath.DelWGPeer:
+		return k.applyToPeer(op)
 	case datapath.SetSourceGuard:
 		return k.setSourceGuard(op.SourceGuard)
 	case datapath.DelSourceGuard:

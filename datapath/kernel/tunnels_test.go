@@ -35,7 +35,7 @@ func waitFor(t *testing.T, what string, holds func() bool) {
 // them.
 func TestEncryptedRestart(t *testing.T) {
 	s := startEncrypted(t, newUnderlayHosts(t, 2))
-	s.checkTraffic(t, 0, 1) // when both sides begin a session at the same time, WireGuard tries again after 5 s
+	s.checkTraffic(t, 0, 1)
 	n := s.nodes[0]
 	flows := []*flow{s.stream(t, 0, 1, time.Millisecond), s.stream(t, 1, 0, time.Millisecond)}
 	waitFor(t, "traffic", func() bool { return flows[0].got.Load() > 10 && flows[1].got.Load() > 10 })

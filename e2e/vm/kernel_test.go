@@ -21,6 +21,7 @@ var (
 		"TestHostLinkWithSameName", "TestPassthruParentIsExclusive", "TestRestart", "TestSocketsOutliveTheDaemon",
 		"TestSocketsSeeVIPs", "TestWireGuardPeerWithoutLeaseIsDropped",
 		"TestForgeriesOnLimitedPort", "TestPolicyMatchesReference", "TestRelayedAndDirectPaths",
+		"TestCrossedHandshakeIsRestarted",
 	}
 	// unsupportedTests have deadlines that an emulated CPU would miss, test userspace WireGuard, or
 	// need iptables or ethtool, which are not installed. They are matched as prefixes.

@@ -1,0 +1,58 @@
+package kernel
+
+import (
+	"net/netip"
+	"os"
+
+	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/rtnl"
+	"github.com/heddle-net/heddle/datapath/wireguard"
+)
+
+// SetEndpoints changes the endpoints of a WireGuard device's peers, outside the reconciler; see
+// datapath.WGPeer.Roams. choose returns a peer's new endpoint, or the zero value to keep it.
+func (k *Kernel) SetEndpoints(
+	ns datapath.NS, link string, choose func(datapath.WGPeer) netip.AddrPort,
+) error {
+	return k.withWireGuard(ns, func(c *wireguard.Client) error { return c.SetEndpoints(link, choose) })
+}
+
+// HandshakesBegun signals that Apply has made WireGuard send initiations. It supports one receiver.
+func (k *Kernel) HandshakesBegun() <-chan struct{} { return k.handshakesBegun }
+
+// RestartHandshake sends a new initiation to a peer that has never had a session, outside the reconciler.
+// The peer's settings stay the same.
+func (k *Kernel) RestartHandshake(peer datapath.WGPeerKey) error {
+	k.wgPeers.Lock()
+	defer k.wgPeers.Unlock()
+	return k.withWireGuard(peer.NS, func(c *wireguard.Client) error {
+		return c.RestartHandshake(peer.Link, wgtypes.Key(peer.Key))
+	})
+}
+
+// applyToPeer performs an operation on a WireGuard peer.
+func (k *Kernel) applyToPeer(op datapath.Op) error {
+	k.wgPeers.Lock()
+	defer k.wgPeers.Unlock()
+	return k.links.Apply(op)
+}
+
+// withWireGuard calls fn with a client of its own, so that any goroutine can use it.
+func (k *Kernel) withWireGuard(ns datapath.NS, fn func(*wireguard.Client) error) error {
+	conn, err := rtnl.Open(k.resolver.Path(ns), ns.Inode)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+
+	client, err := conn.WireGuard(k.wireGuardCommand)
+	if err != nil {
+		return err
+	}
+	return fn(client)
+}
+
+// OpenNamespace opens a namespace, so that the caller can create sockets in it.
+func (k *Kernel) OpenNamespace(ns datapath.NS) (*os.File, error) { return k.resolver.Open(ns) }

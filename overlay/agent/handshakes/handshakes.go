@@ -1,0 +1,125 @@
+// Package handshakes restarts WireGuard handshakes that have crossed.
+//
+// Two nodes each send an initiation when they learn of each other, because neither knows whether the
+// other is ready. If both are in flight at once, each end discards its own to answer the other, both
+// responses are invalid, and WireGuard waits 5 s before it tries again. See docs/dev/decisions/0097.
+package handshakes
+
+import (
+	"bytes"
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/hostinfo"
+)
+
+const (
+	// minPatience is the time that both ends get to process a handshake, on top of its round trips. It
+	// also exceeds the 20 ms in which WireGuard ignores a peer's second initiation.
+	minPatience = 100 * time.Millisecond
+	// pollsPerPatience sets how precisely the arrival of a peer's initiation is known.
+	pollsPerPatience = 4
+)
+
+// Kernel reads and restarts the sessions of WireGuard devices.
+type Kernel interface {
+	// HandshakesBegun signals that peers have been written, and were sent an initiation.
+	HandshakesBegun() <-chan struct{}
+	Sessions(datapath.NS) ([]hostinfo.Session, error)
+	RestartHandshake(datapath.WGPeerKey) error
+}
+
+// Watcher restarts the crossed handshakes of the devices in one namespace. All fields are required.
+type Watcher struct {
+	Kernel Kernel
+	NS     datapath.NS
+	// RoundTrip returns the longest round-trip time to any node.
+	RoundTrip func() time.Duration
+	Log       *slog.Logger
+}
+
+// Run watches new handshakes until ctx is done. Between them, it has no timer.
+func (w Watcher) Run(ctx context.Context) error {
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-w.Kernel.HandshakesBegun():
+			w.watch(ctx)
+		}
+	}
+}
+
+// watch polls the sessions for as long as an initiation can cross one that was just sent.
+func (w Watcher) watch(ctx context.Context) {
+	patience := minPatience + 2*w.RoundTrip() // a relayed path has two hops
+	lastBegun := time.Now()
+	stalls := stalls{}
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(patience / pollsPerPatience):
+		}
+		select {
+		case <-w.Kernel.HandshakesBegun():
+			lastBegun = time.Now()
+		default:
+		}
+
+		sessions, err := w.Kernel.Sessions(w.NS)
+		if err != nil { // WireGuard still retries by itself
+			w.Log.Debug("failed to check WireGuard handshakes", "err", err)
+			return
+		}
+
+		pending := unfinished(w.NS, sessions)
+		for _, peer := range stalls.update(pending, time.Now(), patience) {
+			err := w.Kernel.RestartHandshake(peer)
+			w.Log.Debug("restarted a crossed WireGuard handshake", "device", peer.Link, "peer", peer.Key, "err", err)
+		}
+
+		mayStillCross := len(pending) > 0 && time.Since(lastBegun) < patience
+		if !mayStillCross && len(stalls) == 0 {
+			return
+		}
+	}
+}
+
+// unfinished returns the peers that have never had a session, and whether each has sent an initiation.
+// Only the end with the lower key restarts a handshake, or the new ones would cross too.
+func unfinished(ns datapath.NS, sessions []hostinfo.Session) (initiated map[datapath.WGPeerKey]bool) {
+	initiated = map[datapath.WGPeerKey]bool{}
+	for _, s := range sessions {
+		if s.Handshake.IsZero() && bytes.Compare(s.Own[:], s.Key[:]) < 0 {
+			initiated[datapath.WGPeerKey{NS: ns, Link: s.Link, Key: s.Key}] = s.Received > 0
+		}
+	}
+	return initiated
+}
+
+// stalls holds since when each peer has been known to have a response that it has not confirmed.
+type stalls map[datapath.WGPeerKey]time.Time
+
+// update follows the result of unfinished. It returns and forgets the peers that have had enough time.
+func (s stalls) update(initiated map[datapath.WGPeerKey]bool, now time.Time, patience time.Duration) (crossed []datapath.WGPeerKey) {
+	for peer, since := range s {
+		if !initiated[peer] {
+			delete(s, peer)
+		} else if now.Sub(since) >= patience {
+			crossed = append(crossed, peer)
+		}
+	}
+
+	for peer, hasInitiated := range initiated {
+		if _, known := s[peer]; hasInitiated && !known {
+			s[peer] = now
+		}
+	}
+	for _, peer := range crossed {
+		delete(s, peer)
+	}
+	return crossed
+}
