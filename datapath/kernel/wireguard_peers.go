@@ -4,8 +4,6 @@ import (
 	"net/netip"
 	"os"
 
-	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
-
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 	"github.com/heddle-net/heddle/datapath/wireguard"
@@ -27,9 +25,7 @@ func (k *Kernel) HandshakesBegun() <-chan struct{} { return k.handshakesBegun }
 func (k *Kernel) RestartHandshake(peer datapath.WGPeerKey) error {
 	k.wgPeers.Lock()
 	defer k.wgPeers.Unlock()
-	return k.withWireGuard(peer.NS, func(c *wireguard.Client) error {
-		return c.RestartHandshake(peer.Link, wgtypes.Key(peer.Key))
-	})
+	return k.withWireGuard(peer.NS, func(c *wireguard.Client) error { return c.RestartHandshake(peer.Link, peer.Key) })
 }
 
 // applyToPeer performs an operation on a WireGuard peer.

@@ -4,6 +4,8 @@ import (
 	"slices"
 
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
+
+	"github.com/heddle-net/heddle/datapath"
 )
 
 // RestartHandshake sends a new initiation to a peer that has never had a session. It does nothing to
@@ -11,7 +13,8 @@ import (
 //
 // WireGuard sends at most one handshake message to a peer in 5 s, so the peer is replaced by a copy,
 // which loses the packets that wait for its session. One request does it all, so no reader sees the steps.
-func (t *Client) RestartHandshake(name string, key wgtypes.Key) error {
+func (t *Client) RestartHandshake(name string, peerKey datapath.PublicKey) error {
+	key := wgtypes.Key(peerKey)
 	dev, err := t.Device(name)
 	if err != nil {
 		return err
