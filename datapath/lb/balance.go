@@ -229,6 +229,7 @@ func (l *Loop) Wait(ctx context.Context, namespaces ...datapath.NS) error {
 	l.mu.Unlock()
 
 	awaited := map[*worker]uint64{} // each worker's version once it has been given that Set
+	retried := map[*worker]bool{}
 	for {
 		l.mu.Lock()
 		progress, dispatched := l.progress, l.syncedVersion >= target
@@ -243,6 +244,10 @@ func (l *Loop) Wait(ctx context.Context, namespaces ...datapath.NS) error {
 			version, done, err := w.status()
 			if awaited[w] == 0 {
 				awaited[w] = version
+			}
+			// The caller may have created the namespace since the worker missed it.
+			if datapath.FaultOf(err) == datapath.NoNamespace && !retried[w] {
+				awaited[w], retried[w] = w.retryNow(), true
 			}
 			busy = busy || done < awaited[w]
 			failed = cmp.Or(failed, err)

@@ -369,6 +369,28 @@ func TestNamespaceCreatedLate(t *testing.T) {
 	})
 }
 
+// An attach sets the balancer before the namespace is created, and then waits for it.
+func TestWaitIgnoresEarlierAbsence(t *testing.T) {
+	w := newFakeKernel()
+	all := vips(5, 2)
+	withLoop(t, w, func(t *testing.T, l *Loop) {
+		l.Set([]datapath.Balancer{balancer(a, all)})
+		synctest.Wait()
+		if err := l.Errs()[a]; datapath.FaultOf(err) != datapath.NoNamespace {
+			t.Errorf("before the namespace exists: got %v", err)
+		}
+
+		w.mu.Lock()
+		w.namespaces[a] = &fakeNS{fakeKernel: w, ns: a, inode: 1, generation: 1}
+		w.mu.Unlock()
+		l.wake.Send() // socket-level balancing finds it first
+		if err := l.Wait(t.Context(), a); err != nil {
+			t.Error(err)
+		}
+		w.expectVIPs(t, a, all)
+	})
+}
+
 // A namespace that is replaced gets its rules, whether the worker is idle, still has the old one
 // open, or is writing to it.
 func TestNamespaceReplaced(t *testing.T) {

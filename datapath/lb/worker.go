@@ -75,6 +75,15 @@ func (w *worker) set(vips, ruleVIPs []*datapath.VIP, unlisted bool) {
 	w.wake.Send()
 }
 
+// retryNow requests another pass, and returns the version that it will finish.
+func (w *worker) retryNow() uint64 {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.version++
+	w.wake.Send()
+	return w.version
+}
+
 // notify reports a new ruleset generation, or 0 if it is unknown.
 func (w *worker) notify(generation uint32) {
 	w.mu.Lock()
