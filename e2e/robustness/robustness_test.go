@@ -55,12 +55,24 @@ func TestRobustness(t *testing.T) {
 	}
 	forEachSeed(t, fixedSeeds, func(t *testing.T, seed uint64) {
 		plan := model.Generate(seed)
-		isFixed := *firstSeed == 0 && *minutes == 0
-		if isFixed && !plan.Features.Has(model.Load) { // that one already fills two cores
+		if runsFixedSeeds() && !plan.Features.Has(model.Load) { // that one already fills two cores
 			t.Parallel()
 		}
 		testPlan(t, plan)
 	})
+}
+
+func runsFixedSeeds() bool { return *firstSeed == 0 && *minutes == 0 && *planFile == "" }
+
+// progressLog returns the function that logs a run's steps. For the fixed seeds, it holds them back
+// until the test ends, because CI repeats only the first lines of a failure.
+func progressLog(t *testing.T) func(format string, args ...any) {
+	if !runsFixedSeeds() {
+		return t.Logf
+	}
+	var steps strings.Builder
+	t.Cleanup(func() { t.Logf("steps:\n%s", &steps) })
+	return func(format string, args ...any) { fmt.Fprintf(&steps, format+"\n", args...) }
 }
 
 // forEachSeed runs a subtest for each seed that the flags select, or else for the fixed ones.
@@ -99,7 +111,7 @@ func readPlan(t *testing.T, file string) model.Plan {
 
 func testPlan(t *testing.T, plan model.Plan) {
 	t.Log(plan.Header())
-	outcome, err := execute(t.Context(), plan, options{keepGoing: *keepGoing, progress: t.Logf})
+	outcome, err := execute(t.Context(), plan, options{keepGoing: *keepGoing, progress: progressLog(t)})
 	if err != nil {
 		t.Error(err)
 	}

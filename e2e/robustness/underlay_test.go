@@ -27,7 +27,7 @@ func TestUnderlays(t *testing.T) {
 	forEachSeed(t, fixedUnderlaySeeds, func(t *testing.T, seed uint64) {
 		plan := underlay.Generate(seed)
 		t.Logf("%ssteps: %v", plan.Layout, plan.Steps)
-		outcome, err := executeUnderlay(t.Context(), plan, t.Logf)
+		outcome, err := executeUnderlay(t.Context(), plan, progressLog(t))
 		if err != nil {
 			t.Error(err)
 		}
