@@ -24,6 +24,7 @@ type directory struct {
 	log        *slog.Logger
 	counters   *counters
 	revisions  *revisions
+	journal    *recordJournal
 	superseded chan uint64
 	version    atomic.Uint64 // counts changes to the node records
 
@@ -59,6 +60,7 @@ func newDirectory(c Config, counters *counters, revisions *revisions) *directory
 		log:           c.Log,
 		counters:      counters,
 		revisions:     revisions,
+		journal:       &recordJournal{path: c.Journal, log: c.Log, changed: wake.New()},
 		confined:      c.Confined,
 		doubt:         func(overlay.NodeID, doubts) {},
 		routesChanged: wake.New(),
@@ -275,6 +277,7 @@ func (d *directory) replace(old, next nodeEntry) {
 	id, addr := next.record.Node, claimedAddr(next.record)
 	d.addresses.changeAddress(id, claimedAddr(old.record), addr)
 	d.nodes[id] = next
+	d.journal.add(nodeChange(id, next.signed))
 	d.reviewRoutes(old.record, next.record)
 	delete(d.signatures, string(old.signed.Record.Sig))
 	d.signatures[string(next.signed.Record.Sig)] = id

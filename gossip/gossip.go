@@ -52,7 +52,7 @@ type Config struct {
 	// Admits reports whether a leaseholder may receive a network's records. If nil, all may. It must
 	// not block.
 	Admits func(overlay.NetworkID, overlay.NodeID) bool
-	// Journal is the file that keeps the other nodes' endpoint records across restarts.
+	// Journal is the file that keeps the node records and the other nodes' endpoint records across restarts.
 	Journal string
 
 	Hello overlay.Hello
@@ -80,13 +80,16 @@ type Node struct {
 	// initialNodes holds the nodes that were in the cluster when this one started. Later ones
 	// contact it.
 	initialNodes map[overlay.NodeID]overlay.Node
-	announced    announcements
-	catchUps     catchUps
-	silentDials  budget // see compareOrDial
-	inbox        *inbox
-	assembler    chunk.Assembler
-	life         *lifetime
-	wire         wire
+	// journaledNodes holds the node records from the journal until TakeJournaledNodes.
+	journaledNodes map[overlay.NodeID]overlay.SignedNode
+
+	announced   announcements
+	catchUps    catchUps
+	silentDials budget // see compareOrDial
+	inbox       *inbox
+	assembler   chunk.Assembler
+	life        *lifetime
+	wire        wire
 }
 
 // New opens the gossip port and initializes memberlist. It starts only the goroutines that read the
@@ -130,7 +133,7 @@ func newWithoutMembership(c Config, w wire) (*Node, error) {
 	n.directory.doubt = n.watches.doubt
 	n.revisions.interval = n.directory.batchInterval
 	n.records = newRecords(c, n.directory, n.counters, n.revisions)
-	n.journal.read(n.records.restore)
+	n.journaledNodes = n.journal.read(n.records.restore)
 
 	n.backlog = newBacklog(n.directory)
 	n.liveness = newLiveness(n.directory, n.revisions, n.life)
@@ -279,6 +282,14 @@ func (n *Node) Introduce(ctx context.Context, to overlay.NodeID) error {
 	maps.DeleteFunc(rest, func(id overlay.NodeID, _ bool) bool { return early[id] })
 	n.pushes.publishNodes(rest, frame{Nodes: []overlay.SignedNode{n.SignedNodes()[n.Self]}})
 	return nil
+}
+
+// TakeJournaledNodes returns the node records that this node had when it last stopped, including its own.
+// They are unverified, and after a power failure they may be outdated. Call it once, before Run.
+func (n *Node) TakeJournaledNodes() map[overlay.NodeID]overlay.SignedNode {
+	nodes := n.journaledNodes
+	n.journaledNodes = nil
+	return nodes
 }
 
 // AddNodes adds other nodes' records from another source, such as this node's disk.

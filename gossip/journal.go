@@ -9,6 +9,7 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
+	"maps"
 	"os"
 	"sync"
 	"time"
@@ -24,8 +25,8 @@ const (
 	journalRetry = 10 * time.Second
 )
 
-// recordJournal keeps the other nodes' endpoint records in a file, so that a restarted node knows
-// what it knew before, even if no peer responds (decision 67).
+// recordJournal keeps the node records and the other nodes' endpoint records in a file, so that a
+// restarted node knows what it knew before, even if no peer responds (decision 67).
 //
 // Each change is appended as a line of JSON. The file is never synced: it has to be current only
 // while the kernel still has the entries that were derived from it, and then the page cache has
@@ -44,11 +45,30 @@ type recordJournal struct {
 	size, limit int64
 }
 
-// change is a batch of one owner's records. Its UpTo is the version up to which this node has them.
+// change is the owner's node record, or else a batch of its endpoint records. The batch's UpTo is the
+// version up to which this node has them.
 type change struct {
+	node    *overlay.SignedNode
 	network overlay.NetworkID
 	table.Batch
 	confirmed table.Confirmation // zero if the records imply the owner's mark
+}
+
+func nodeChange(id overlay.NodeID, signed overlay.SignedNode) change {
+	return change{node: &signed, Batch: table.Batch{Owner: id}}
+}
+
+// line returns the change's form in the file.
+func (c change) line(trust overlay.Trust) journalLine {
+	if c.node != nil {
+		return journalLine{Nodes: map[overlay.NodeID]overlay.SignedNode{c.Owner: *c.node}}
+	}
+	b := encodeBatch(c.Batch, trust)
+	return journalLine{
+		part:      part{Network: c.network, Batches: []batch{b}},
+		Confirmed: c.confirmed,
+		CRC:       recordsCRC(b.Records),
+	}
 }
 
 // journalLine is a change in the file. Earlier versions wrote only the part, with one batch.
@@ -56,6 +76,8 @@ type journalLine struct {
 	part
 	Confirmed table.Confirmation `json:"confirmed,omitzero"`
 	CRC       uint32             `json:"crc,omitempty"` // see recordsCRC
+
+	Nodes map[overlay.NodeID]overlay.SignedNode `json:"nodes,omitempty"`
 }
 
 // recordsCRC returns a checksum of signed records. If it matches after a restart, their signatures
@@ -150,7 +172,11 @@ func (j *recordJournal) rewrite(source *records) error {
 		return err
 	}
 
-	if err := j.write(source.ofOthers(), source.trust()); err != nil {
+	all := source.ofOthers()
+	for id, signed := range source.nodes.SignedNodes() {
+		all = append(all, nodeChange(id, signed))
+	}
+	if err := j.write(all, source.trust()); err != nil {
 		return err
 	}
 	j.limit = 2*j.size + journalSlack
@@ -161,13 +187,7 @@ func (j *recordJournal) write(changes []change, trust overlay.Trust) (err error)
 	w := bufio.NewWriter(j.file)
 	lines := json.NewEncoder(w)
 	for _, c := range changes {
-		b := encodeBatch(c.Batch, trust)
-		line := journalLine{
-			part:      part{Network: c.network, Batches: []batch{b}},
-			Confirmed: c.confirmed,
-			CRC:       recordsCRC(b.Records),
-		}
-		if err := lines.Encode(line); err != nil {
+		if err := lines.Encode(c.line(trust)); err != nil {
 			return err
 		}
 	}
@@ -186,16 +206,27 @@ func (j *recordJournal) close() {
 	}
 }
 
-// read calls restore for each batch in the file, up to the first damaged line.
-func (j *recordJournal) read(restore func(overlay.NetworkID, batch, table.Confirmation)) {
-	err := j.readBatches(restore)
+// read calls restore for each batch in the file, up to the first damaged line. It returns the last
+// record of each node, unverified.
+func (j *recordJournal) read(
+	restore func(overlay.NetworkID, batch, table.Confirmation),
+) map[overlay.NodeID]overlay.SignedNode {
+	nodes := map[overlay.NodeID]overlay.SignedNode{}
+	err := j.readLines(func(line journalLine) {
+		maps.Copy(nodes, line.Nodes)
+		for _, b := range line.Batches {
+			b.wasVerified = line.CRC != 0 && line.CRC == recordsCRC(b.Records)
+			restore(line.Network, b, line.Confirmed)
+		}
+	})
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		j.log.Info("some saved endpoints of other nodes are unreadable; fetching them again",
 			"file", j.path, "err", err)
 	}
+	return nodes
 }
 
-func (j *recordJournal) readBatches(restore func(overlay.NetworkID, batch, table.Confirmation)) error {
+func (j *recordJournal) readLines(visit func(journalLine)) error {
 	file, err := os.Open(j.path)
 	if err != nil {
 		return err
@@ -212,10 +243,7 @@ func (j *recordJournal) readBatches(restore func(overlay.NetworkID, batch, table
 		if err != nil {
 			return err
 		}
-		for _, b := range line.Batches {
-			b.wasVerified = line.CRC != 0 && line.CRC == recordsCRC(b.Records)
-			restore(line.Network, b, line.Confirmed)
-		}
+		visit(line)
 	}
 }
 

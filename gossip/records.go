@@ -5,7 +5,6 @@ import (
 	"sync"
 
 	"github.com/heddle-net/heddle/gossip/table"
-	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -21,7 +20,6 @@ type records struct {
 	nodes     *directory
 	counters  *counters
 	revisions *revisions
-	journal   *recordJournal
 	verifier  verifier
 	following chan struct{} // see Following
 	bulkMu    sync.Mutex    // serializes the verification of large batches
@@ -49,7 +47,6 @@ func newRecords(c Config, nodes *directory, counters *counters, revisions *revis
 		nodes:         nodes,
 		counters:      counters,
 		revisions:     revisions,
-		journal:       &recordJournal{path: c.Journal, log: c.Log, changed: wake.New()},
 		following:     make(chan struct{}),
 		resumed:       map[overlay.NetworkID]overlay.Version{},
 		table:         table.New(),

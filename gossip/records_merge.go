@@ -170,7 +170,7 @@ func (r *records) mergeClaims(from overlay.NodeID, network overlay.NetworkID, b 
 		saved.confirmed = r.table.Confirmation(network, b.Owner)
 	}
 	if changed || ownerConfirmed || saved.UpTo != upTo {
-		r.journal.add(saved)
+		r.nodes.journal.add(saved)
 	}
 	if changed {
 		r.revisions.markChanged()

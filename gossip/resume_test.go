@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/heddle-net/heddle/gossip/table"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -136,6 +137,28 @@ func TestRestartKeepsProvenRoutes(t *testing.T) {
 	})
 }
 
+// The kernel's entries are derived from a node record at once, so a daemon that is killed must find it again.
+func TestJournalHasLatestNodeRecords(t *testing.T) {
+	runResumable(t, 3, func(w *resumeSim) {
+		p := w.peers[0]
+		next := w.nodeRecordWithNumber(1, p.Nodes()[w.all[1]].Number+1)
+		if err := w.peers[1].SetSelf(next); err != nil {
+			w.t.Fatal(err)
+		}
+		w.waitFor(time.Second, "the record arrives", func() bool {
+			return sameStatement(p.SignedNodes()[w.all[1]].Record, next.Record)
+		})
+		synctest.Wait()
+
+		got := p.journal.read(func(overlay.NetworkID, batch, table.Confirmation) {})
+		for id, want := range p.SignedNodes() {
+			if !sameStatement(got[id].Record, want.Record) {
+				w.t.Errorf("the journal has %s, want %s", got[id].Record.Body, want.Record.Body)
+			}
+		}
+	})
+}
+
 // Whatever a journal lacks, the records in it are authentic and the missing ones are fetched again.
 func TestDamagedJournalHidesNothing(t *testing.T) {
 	for name, damage := range map[string]func(*journalLine){
@@ -150,12 +173,12 @@ func TestDamagedJournalHidesNothing(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			runResumable(t, 2, func(w *resumeSim) {
 				w.peers[0].stop()
-				w.restartCost() // leaves one line
+				w.restartCost() // leaves one line with endpoint records, which is the first
 				w.peers[0].stop()
 
 				var line journalLine
 				saved, err := os.ReadFile(w.journal)
-				if err != nil || json.Unmarshal(saved, &line) != nil {
+				if err != nil || json.NewDecoder(bytes.NewReader(saved)).Decode(&line) != nil {
 					w.t.Fatalf("failed to read the journal: %v: %s", err, saved)
 				}
 				damage(&line)

@@ -208,10 +208,11 @@ func (m *member) openGossip(state *overlay.ClusterState) (*gossip.Node, error) {
 
 // restoreGossip loads the node records and routes that were saved before a restart.
 func (m *member) restoreGossip(g *gossip.Node, state *overlay.ClusterState) error {
-	saved, err := m.core.store.LoadNodes()
+	stored, err := m.core.store.LoadNodes()
 	if err != nil {
 		return err
 	}
+	saved := newestNodes(stored, g.TakeJournaledNodes(), m.trust())
 	own := saved[m.nodeID()].Record
 	delete(saved, m.nodeID())
 	g.RestoreRemovals(slices.Collect(maps.Values(state.Removals)))

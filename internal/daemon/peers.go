@@ -3,6 +3,7 @@
 package daemon
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"maps"
@@ -87,6 +88,28 @@ func (k *peerKeeper) run(ctx context.Context) error {
 		case <-wake.Tick(reconnectInterval):
 		}
 	}
+}
+
+// newestNodes returns the newer record of each node. The stored records survive a power failure, but
+// they are saved late, so only the journal has those that the kernel's entries were derived from.
+func newestNodes(
+	stored, journaled map[overlay.NodeID]overlay.SignedNode, trust overlay.Trust,
+) map[overlay.NodeID]overlay.SignedNode {
+	newest := map[overlay.NodeID]overlay.SignedNode{}
+	maps.Copy(newest, stored)
+
+	for id, signed := range journaled {
+		if bytes.Equal(signed.Record.Body, stored[id].Record.Body) {
+			continue
+		}
+		var old overlay.NodeRecord
+		_ = stored[id].Record.Decode(overlay.DomainNodeRecord, &old) // its number is 0 if there is none
+		record, _, err := trust.CheckNode(trust.CurrentNode(signed, id))
+		if err == nil && record.Node == id && record.Number > old.Number {
+			newest[id] = signed
+		}
+	}
+	return newest
 }
 
 // orderSavedNodes sorts saved node records so that those whose address matches the cluster state
