@@ -68,6 +68,13 @@ func (c *consensus) alreadyApplied(ctx context.Context, step string) (bool, erro
 	return c.state.RequestApplied(stepID(ctx, step))
 }
 
+// earlierResult returns the result of a step that has already succeeded. Updates check this first,
+// because a retry would be compared with the object as the update has left it.
+func earlierResult[R any](ctx context.Context, c *consensus, step string) (result R, ok bool) {
+	result, ok = c.state.RequestResult(stepID(ctx, step)).(R)
+	return result, ok
+}
+
 // propose commits a command and returns its result. step distinguishes the commands of one request,
 // and must be the same in every version for retries to be recognized.
 func propose[R any](ctx context.Context, c *consensus, step string, cmd state.Command) (R, error) {

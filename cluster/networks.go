@@ -146,6 +146,12 @@ func (ns *networks) resolveParents(parents overlay.Parents) (overlay.Parents, er
 func (ns *networks) UpdateNetwork(
 	ctx context.Context, ref string, u overlay.NetworkUpdate,
 ) (overlay.NetworkRow, error) {
+	for attempt := range maxLeaseAttempts {
+		if result, isRetry := earlierResult[state.NetworkResult](ctx, ns.consensus, updateStep(attempt)); isRetry {
+			return ns.rowWithNotes(ctx, result.Network), nil
+		}
+	}
+
 	// Otherwise any worker could let a workload spoof addresses in someone else's network.
 	if !u.Allow.IsZero() && rpc.CallerOf(ctx).Role != overlay.Manager {
 		return overlay.NetworkRow{}, overlay.Errorf(overlay.Denied,
@@ -189,6 +195,9 @@ func (ns *networks) checkUpdate(ctx context.Context, n overlay.Network, u overla
 	return ns.checkMulticastSupported(ctx, n.NetworkSpec, next)
 }
 
+// updateStep names a proposal of commitUpdate within its request.
+func updateStep(attempt int) string { return fmt.Sprint("network ", attempt) }
+
 // commitUpdate proposes an update. An address that it allows may be idle in a node's lease, in which
 // case it reclaims the address and tries again.
 func (ns *networks) commitUpdate(
@@ -207,7 +216,7 @@ func (ns *networks) commitUpdate(
 	}
 
 	for attempt := 0; ; attempt++ {
-		result, err := propose[state.NetworkResult](ctx, ns.consensus, fmt.Sprint("network ", attempt), cmd)
+		result, err := propose[state.NetworkResult](ctx, ns.consensus, updateStep(attempt), cmd)
 		if err == nil {
 			return result.Network, nil
 		}

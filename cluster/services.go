@@ -150,6 +150,10 @@ func (ss *services) resolveUpdate(
 func (ss *services) UpdateService(
 	ctx context.Context, ref string, u overlay.ServiceUpdate,
 ) (overlay.ServiceRow, error) {
+	if result, isRetry := earlierResult[state.ServiceResult](ctx, ss.consensus, "service"); isRetry {
+		return ss.rowWithPortConflicts(ctx, result.Service, u.Publish), nil
+	}
+
 	if err := ss.checkPublishable(ctx, u.Publish); err != nil {
 		return overlay.ServiceRow{}, err
 	}
@@ -178,7 +182,7 @@ func (ss *services) UpdateService(
 	}
 
 	cmd, warnings, err := groupOf(ss.state.View(), *s).plan(u)
-	if isRetry, _ := ss.alreadyApplied(ctx, "service"); err != nil && !isRetry {
+	if err != nil {
 		// A denial takes precedence, because the error may describe the service's settings.
 		return overlay.ServiceRow{}, cmp.Or(ss.authorize(ctx, cmd), err)
 	}

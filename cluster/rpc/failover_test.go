@@ -3,11 +3,13 @@ package rpc
 import (
 	"context"
 	"net"
+	"net/http"
 	"net/netip"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -43,6 +45,31 @@ func TestClientSkipsHungManager(t *testing.T) {
 			t.Errorf("with a timeout of %v: the hung manager is still tried first", timeout)
 		}
 		cl.Close()
+	}
+}
+
+// The leader makes a user's change once, however many managers the client has sent it to.
+func TestRepeatedChangeGetsFirstReply(t *testing.T) {
+	c := newCluster(t)
+	m := c.serve(overlay.Manager, newStub())
+	cl, done := m.client(c.node(overlay.Manager))
+	defer done()
+
+	for _, id := range []string{"a", "a", "b", "a", "", ""} {
+		resp, err := cl.sendTo(t.Context(), m.at().ID, http.MethodDelete, "/v1/nodes/n2", nil, id)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := httpjson.Decode(resp, nil); err != nil {
+			t.Errorf("request %q: %v", id, err)
+		}
+		resp.Body.Close()
+	}
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if len(m.asked) != 4 {
+		t.Errorf("%d requests were executed, want a, b and the two without an ID", len(m.asked))
 	}
 }
 

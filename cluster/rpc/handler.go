@@ -47,6 +47,8 @@ type Handler struct {
 	mux             http.ServeMux
 	leaderTransport *http.Transport
 	inFlight        keyedMutex
+	usersChanges    map[string]bool // patterns of the routes whose replies are kept
+	replies         recentReplies
 	streams         streams
 	endOnce         sync.Once
 	streamsEnded    chan struct{} // closed to end streams
@@ -115,6 +117,12 @@ func (h *Handler) addManagerRoutes() {
 	for _, route := range managerRoutes(h.Backend) {
 		h.handle(route, h.serveManager)
 	}
+
+	h.usersChanges = map[string]bool{}
+	for _, route := range calls.Of(h.Backend) {
+		h.usersChanges[route.Pattern()] = route.Where == calls.Leader
+	}
+
 	h.mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		httpjson.Write(w, nil, overlay.Errorf(overlay.NotFound,
 			"the managers do not support %s %s", r.Method, r.URL.Path))
@@ -312,6 +320,11 @@ func (h *Handler) run(ctx context.Context, route calls.Served, c call) (any, err
 	}
 	defer unlock()
 
+	isUsersChange := h.usersChanges[route.Pattern()]
+	if reply, isRepeated := h.replies.find(RequestOf(ctx)); isUsersChange && isRepeated {
+		return reply, nil
+	}
+
 	if route.Where == calls.Fresh && !route.Stale(c.Request) {
 		if err := h.Backend.Verify(ctx); err != nil {
 			return nil, err
@@ -324,6 +337,9 @@ func (h *Handler) run(ctx context.Context, route calls.Served, c call) (any, err
 	reply, err := invoke(ctx, route, c)
 	if err == nil {
 		err = failpoint.At("write/answer")
+	}
+	if err == nil && isUsersChange {
+		h.replies.add(RequestOf(ctx), reply)
 	}
 	return reply, err
 }

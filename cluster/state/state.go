@@ -95,6 +95,22 @@ func (s *State) RequestApplied(req string) (bool, error) {
 	return ok, nil
 }
 
+// RequestResult returns the result that a repetition of a request would get, or nil if the request has not
+// succeeded.
+func (s *State) RequestResult(req string) any {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	o, ok := s.tables.outcomes.find(req)
+	if !ok {
+		return nil
+	}
+	result, err := s.tables.result(o)
+	if err != nil {
+		return nil
+	}
+	return result
+}
+
 // advanceRevision publishes the pending changes as a new revision.
 func (s *State) advanceRevision() {
 	t := s.tables

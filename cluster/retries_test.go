@@ -1,0 +1,57 @@
+package cluster
+
+import (
+	"context"
+	"net/netip"
+	"testing"
+
+	"github.com/heddle-net/heddle/cluster/rpc"
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// A new leader may get a request that the previous one has applied. Each of these would fail its own
+// checks by then.
+func TestRetryOfAppliedRequestSucceeds(t *testing.T) {
+	a, _ := newCluster(t)
+	m := a.manager
+	for _, name := range []string{"blue", "green"} {
+		if _, err := m.CreateNetwork(ctx(t), spec(name)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := m.CreateService(ctx(t), web("blue")); err != nil {
+		t.Fatal(err)
+	}
+
+	updateService := func(ref string, u overlay.ServiceUpdate) func(context.Context) (string, error) {
+		return func(ctx context.Context) (string, error) {
+			row, err := m.UpdateService(ctx, ref, u)
+			return string(row.ID), err
+		}
+	}
+	updateNetwork := func(u overlay.NetworkUpdate) func(context.Context) (string, error) {
+		return func(ctx context.Context) (string, error) {
+			row, err := m.UpdateNetwork(ctx, "blue", u)
+			return string(row.ID), err
+		}
+	}
+	subnet := overlay.Subnet{Prefix: netip.MustParsePrefix("10.99.0.0/24")}
+
+	for _, request := range []struct {
+		name string
+		send func(context.Context) (id string, err error)
+	}{
+		{"add a service's network", updateService("web", overlay.ServiceUpdate{Networks: []overlay.NetworkID{"green"}})},
+		{"drop a service's network", updateService("blue/web", overlay.ServiceUpdate{DropNetworks: []overlay.NetworkID{"blue"}})},
+		{"add a subnet", updateNetwork(overlay.NetworkUpdate{Subnets: []overlay.Subnet{subnet}})},
+		{"rename a network", updateNetwork(overlay.NetworkUpdate{Name: "red"})},
+	} {
+		first, err := request.send(rpc.WithRequest(ctx(t), request.name))
+		if err != nil {
+			t.Fatalf("%s: %v", request.name, err)
+		}
+		if again, err := request.send(rpc.WithRequest(ctx(t), request.name)); err != nil || again != first {
+			t.Errorf("%s: the retry got %q, %v; want %q", request.name, again, err, first)
+		}
+	}
+}
