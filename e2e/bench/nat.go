@@ -44,8 +44,8 @@ func (b *bench) natTraversal(ctx context.Context) error {
 		if i > 0 {
 			runs = 1 // Nebula takes minutes
 		}
-		for range runs {
-			values, err := traverseNAT(ctx, system)
+		for run := range runs {
+			values, err := traverseNAT(ctx, system, probePeriod*time.Duration(run)/time.Duration(runs))
 			if err != nil {
 				return fmt.Errorf("%s: %w", system.name, err)
 			}
@@ -70,13 +70,21 @@ func (b *bench) natTraversal(ctx context.Context) error {
 	return nil
 }
 
-func traverseNAT(ctx context.Context, system natSystem) (values []float64, err error) {
+// probePeriod is the interval of the probes on a direct path. A silence depends on when in that period
+// the fault occurs, so the runs spread their faults over it.
+const probePeriod = 500 * time.Millisecond
+
+// traverseNAT returns the values of natRows. It delays each fault by phase.
+func traverseNAT(ctx context.Context, system natSystem, phase time.Duration) (values []float64, err error) {
 	s, err := system.start(ctx, natRoundTrip)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, s.close()) }()
 	run := func(untilDirect bool, event func() error) (e echoes) {
+		if err == nil && event != nil {
+			err = sleepUntil(ctx, time.After(phase))
+		}
 		if err == nil {
 			e, err = s.path.echo(ctx, untilDirect, event)
 		}
