@@ -56,7 +56,7 @@ type Rotator struct {
 	announced   [2]overlay.WireGuardKey // a new key is announced once its device has it
 	announcedAt [2]time.Time            // when each key was announced
 	sessions    map[overlay.NodeID]tunnel.Session
-	received    map[peerKey]uint64 // bytes received at the last poll
+	counters    map[peerKey]byteCounters // at the last poll
 	rotation    tunnel.Rotation
 	rotated     chan struct{} // closed and replaced when a rotation completes
 

@@ -24,12 +24,12 @@ func (r *Rotator) pollSessions() {
 
 	r.mu.Lock()
 	announced := r.noteNewKeys(sessions, time.Now())
-	byNode := sessionsByNode(sessions, r.advertised(), r.cfg.Nodes(), r.announcedAt, r.received, time.Now())
+	byNode := sessionsByNode(sessions, r.advertised(), r.cfg.Nodes(), r.announcedAt, r.counters, time.Now())
 	changed := !maps.EqualFunc(byNode, r.sessions, tunnel.Session.Equivalent)
 	r.sessions = byNode
-	r.received = map[peerKey]uint64{}
+	r.counters = map[peerKey]byteCounters{}
 	for _, s := range sessions {
-		r.received[peerKey{link: s.Link, key: s.Key}] = s.Received
+		r.counters[peerKey{link: s.Link, key: s.Key}] = byteCounters{received: s.Received, sent: s.Sent}
 	}
 	r.mu.Unlock()
 
@@ -71,12 +71,14 @@ type peerKey struct {
 	key  datapath.PublicKey
 }
 
+type byteCounters struct{ received, sent uint64 }
+
 // sessionsByNode groups the kernel's sessions by node. It ignores handshakes from before this
-// node's current key was announced. received holds the byte counters from the last poll.
+// node's current key was announced. counters are from the last poll.
 func sessionsByNode(
 	sessions []hostinfo.Session, advertised overlay.WireGuard,
 	nodes map[overlay.NodeID]overlay.NodeRecord,
-	announcedAt [2]time.Time, received map[peerKey]uint64, now time.Time,
+	announcedAt [2]time.Time, counters map[peerKey]byteCounters, now time.Time,
 ) map[overlay.NodeID]tunnel.Session {
 	type peer struct {
 		device int
@@ -105,7 +107,8 @@ func sessionsByNode(
 		if s.Handshake.After(announcedAt[device]) && now.Sub(s.Handshake) < sessionLife {
 			session.Keys[device] = tunnel.PairOf(advertised, *nodes[id].WireGuard, device)
 		}
-		session.Received[device] = s.Received > received[peerKey{link: s.Link, key: s.Key}]
+		last := counters[peerKey{link: s.Link, key: s.Key}]
+		session.Received[device], session.Unused[device] = s.Received > last.received, s.Sent == last.sent
 		if s.Routed {
 			session.Routed = true
 			session.Device = device

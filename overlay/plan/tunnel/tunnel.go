@@ -20,6 +20,7 @@ type Session struct {
 	Device   int     // the device that the route uses
 	Keys     [2]Pair // keys of the established session on each device; zero if there is none
 	Received [2]bool // each device received traffic since the previous poll
+	Unused   [2]bool // nothing was sent on each device since the previous poll
 }
 
 // Pair holds the public keys of a tunnel's two ends. A session belongs to one pair, so a node can
@@ -36,7 +37,7 @@ func (s Session) established(device int) bool { return s.Keys[device] != Pair{} 
 
 // Equivalent reports whether Choose treats the two sessions the same.
 func (s Session) Equivalent(o Session) bool {
-	s.Received, o.Received = [2]bool{}, [2]bool{}
+	s.Received, s.Unused = o.Received, o.Unused
 	return s == o
 }
 
@@ -149,7 +150,8 @@ func peersOn(device int, sessions map[overlay.NodeID]Session) []overlay.NodeID {
 	var out []overlay.NodeID
 	for _, id := range slices.Sorted(maps.Keys(sessions)) {
 		s := sessions[id]
-		sending := s.Routed && s.Device == device && s.established(device)
+		// The route stays on the device if the peer is gone, because the other one gets no session.
+		sending := s.Routed && s.Device == device && s.established(device) && !s.Unused[device]
 		if sending || s.Received[device] {
 			out = append(out, id)
 		}

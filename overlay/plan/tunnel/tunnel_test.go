@@ -161,6 +161,23 @@ func (n *node) receiveRecord(t *rapid.T) {
 	}
 }
 
+// A peer that has removed its devices, or is switched off, keeps its route and for a while its session.
+func TestRotationIgnoresDepartedPeer(t *testing.T) {
+	var r Rotation
+	generate := (&node{}).generateKey
+	k := New(start, generate)
+	k.Begin(start)
+	departed := map[overlay.NodeID]Session{"b": {
+		Routed: true, Keys: [2]Pair{{overlay.WireGuardKey{1}, overlay.WireGuardKey{2}}}, Unused: [2]bool{true, true},
+	}}
+
+	k, _, _ = r.Step(k, start, departed, generate) // marks the device as leaving
+	next, late, _ := r.Step(k, start.Add(idleTime), departed, generate)
+	if next.Private[0] == k.Private[0] || len(late) > 0 {
+		t.Errorf("the key was not replaced after idleTime; late peers: %v", late)
+	}
+}
+
 func TestRotationTimesOutOnStuckPeer(t *testing.T) {
 	var r Rotation
 	k := New(start, (&node{}).generateKey)
