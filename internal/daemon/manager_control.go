@@ -57,9 +57,9 @@ func (c managerControl) grant(ctx context.Context, r rpc.GrantRequest) (agent.Ne
 }
 
 // AwaitNetwork waits for the cluster state of a network in which this node has just obtained a lease. That
-// state includes the network's services, and a workload attached before it arrives would not be
-// recognized as a backend. The attach proceeds after a timeout, which can occur if the manager that
-// streams the state lags behind the one that granted the lease.
+// state includes the network's services, and a workload attached before it arrives would neither
+// find them nor be recognized as a backend. The attach proceeds after a timeout, which can occur if the
+// manager that streams the state lags behind the one that granted the lease.
 func (c managerControl) AwaitNetwork(ctx context.Context, id overlay.NetworkID) {
 	ctx, cancel := context.WithTimeout(ctx, c.m.latency().Extend(stateTimeout, rpc.NodeTrips))
 	defer cancel()

@@ -48,11 +48,9 @@ func (l *leaseClient) enter(
 		return "", err
 	}
 
-	// Wait for the network's services, which determine the workload's health checks, and for
-	// the node labels on which the grant was based.
-	if r.Service != "" || len(r.Labels) > 0 || grant.Network.Policy.RestrictsNodes() {
-		l.Control.AwaitNetwork(ctx, grant.Network.ID)
-	}
+	// Wait for the network's services, which the workload may look up at once and which determine its
+	// health checks, and for the node labels on which the grant was based.
+	l.Control.AwaitNetwork(ctx, grant.Network.ID)
 
 	err = l.do(ctx, func(st *state) {
 		id = st.updateNetwork(grant).def.ID
