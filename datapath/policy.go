@@ -98,7 +98,6 @@ type PolicyMember struct {
 	MAC  MAC
 	Tags []string
 	Port string // its bridge port; "" if it is on another node
-	VM   bool
 	// Addrs is needed only if this node routes packets from or to the member.
 	Addrs []netip.Addr
 }
@@ -219,7 +218,7 @@ func (p Policy) ChangedMembers(previous Policy) (before, after []PolicyMember) {
 }
 
 func (m PolicyMember) equal(o PolicyMember) bool {
-	return m.MAC == o.MAC && m.Port == o.Port && m.VM == o.VM && slices.Equal(m.Tags, o.Tags) && slices.Equal(m.Addrs, o.Addrs)
+	return m.MAC == o.MAC && m.Port == o.Port && slices.Equal(m.Tags, o.Tags) && slices.Equal(m.Addrs, o.Addrs)
 }
 
 // EqualExceptMembers reports whether two policies differ at most in Members and Remote.

@@ -39,7 +39,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-func TestRobustness(t *testing.T) {
+func needLab(t *testing.T) {
+	t.Helper()
 	testenv.NeedRoot(t)
 	testenv.NeedTools(t, "ip", "nft", "wg-quick", "wireguard-go", "busybox")
 	if err := dockerd.Missing(); err != nil {
@@ -48,7 +49,10 @@ func TestRobustness(t *testing.T) {
 	if _, err := cluster.Bin(); err != nil {
 		t.Skip(err)
 	}
+}
 
+func TestRobustness(t *testing.T) {
+	needLab(t)
 	if *planFile != "" {
 		testPlan(t, readPlan(t, *planFile))
 		return
@@ -60,6 +64,18 @@ func TestRobustness(t *testing.T) {
 		}
 		testPlan(t, plan)
 	})
+}
+
+// The plans in testdata are shortened failures of other seeds than the fixed ones.
+func TestShortenedPlans(t *testing.T) {
+	needLab(t)
+	files, err := filepath.Glob("testdata/*.plan")
+	if len(files) == 0 {
+		t.Fatalf("found no plans in testdata: %v", err)
+	}
+	for _, file := range files {
+		t.Run(filepath.Base(file), func(t *testing.T) { testPlan(t, readPlan(t, file)) })
+	}
 }
 
 func runsFixedSeeds() bool { return *firstSeed == 0 && *minutes == 0 && *planFile == "" }

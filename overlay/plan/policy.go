@@ -150,7 +150,7 @@ func localMembers(n *Network, local []Endpoint) []datapath.PolicyMember {
 		}
 		tags := derived.addTo(e.Tags, access.IgnoredTags(e.AttachedTags, e.Tags))
 		all = append(all, datapath.PolicyMember{
-			MAC: datapath.MAC(e.MAC), Tags: tags, Port: PortName(e.ID), VM: e.Namespace.IsVM(), Addrs: addrs,
+			MAC: datapath.MAC(e.MAC), Tags: tags, Port: PortName(e.ID), Addrs: addrs,
 		})
 	}
 	return all

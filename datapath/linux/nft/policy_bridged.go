@@ -19,7 +19,6 @@ const (
 	maxFlows, maxSockets = 1 << 17, 1 << 26
 	flowTimeout          = 2 * time.Minute
 
-	guestsSet  = "guests"
 	auditedSet = "audited-flows"
 
 	firstEphemeralPort = 32768
@@ -80,10 +79,8 @@ func (t *policyTable) preroutingRules() [][]expr.Any {
 	udp := protocolIs(unix.IPPROTO_UDP)
 	toGateway := payloadIs(atLink, 0, t.p.Gateway[:])
 	rules := [][]expr.Any{
-		// The replies to a guest's request to a virtual IP, or to a multicast request, come from a
-		// MAC that is not known yet.
-		slices.Concat(toGateway, udp, macIn(sender, guestsSet), socketKey(sender), []expr.Any{updateSet(socketsSet)}),
 		acceptIf(toGateway),
+		// The replies to a multicast request come from MACs that are not known yet.
 		slices.Concat(isGroup(), udp, macIn(sender, localSet), socketKey(sender), []expr.Any{updateSet(socketsSet)}),
 		acceptIf(isGroup()),
 		acceptIf(macIn(sender, routersSet)),

@@ -11,7 +11,7 @@ import (
 )
 
 // guestPortsSet holds the addresses and ports from which backends see the guests' UDP requests to
-// virtual IPs. socketsSet has only the ports from before moveSourcePort.
+// virtual IPs. It is filled after connection tracking, which tells them from a guest's replies.
 const guestPortsSet = "guest-ports"
 
 // beforeGuests is the priority of chains that must see a frame before guestReplyRules changes it.

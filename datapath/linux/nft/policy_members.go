@@ -22,7 +22,6 @@ func newMemberSets(t *table, p *datapath.Policy) *memberSets {
 		t.named[membersSet] = namedSet{key: nftables.TypeEtherAddr, data: nftables.TypeMark}
 		t.named[portsSet] = namedSet{key: nftables.TypeIFName, data: nftables.TypeMark}
 		t.named[localSet] = namedSet{key: nftables.TypeEtherAddr}
-		t.named[guestsSet] = namedSet{key: nftables.TypeEtherAddr}
 	}
 	for _, f := range families {
 		if s.byAddress {
@@ -59,9 +58,6 @@ func (s *memberSets) add(m *datapath.PolicyMember, of *class) {
 	if isLocal {
 		put(localSet, m.MAC[:], nil)
 		put(portsSet, []byte(ExactName(m.Port)), number)
-	}
-	if isLocal && m.VM {
-		put(guestsSet, m.MAC[:], nil)
 	}
 }
 

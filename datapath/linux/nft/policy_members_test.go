@@ -42,7 +42,7 @@ func TestUpdatedMembersMatchFullPolicy(t *testing.T) {
 			} else {
 				spec.Members = group(0)
 				for j := range spec.Members {
-					spec.Members[j].Port, spec.Members[j].VM = spec.Members[j].MAC.String()[12:], r.IntN(2) == 0
+					spec.Members[j].Port = spec.Members[j].MAC.String()[12:]
 				}
 			}
 			policy = datapath.NewPolicy(spec)
