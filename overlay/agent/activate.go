@@ -61,7 +61,7 @@ func (a *Agent) saveAndPublish(ctx context.Context, op attachOp) (unacked []stri
 // waitForRemoteEntries waits until the other participants' endpoints have been fetched and
 // programmed into the kernel.
 func (a *Agent) waitForRemoteEntries(ctx context.Context, op attachOp) error {
-	if err := await(ctx, op.synced, "the other participants"); err != nil {
+	if err := a.await(ctx, op.synced, "the other participants"); err != nil {
 		return err
 	}
 

@@ -45,6 +45,8 @@ var (
 
 // fakeEnv is an in-memory fake of all the agent's dependencies. It is safe for concurrent use.
 type fakeEnv struct {
+	syncHangs chan struct{} // if set, Sync sends on it and then waits for its context
+
 	log *slog.Logger // nil discards the log
 
 	mu               sync.Mutex
@@ -253,7 +255,12 @@ func (env *fakeEnv) Skip(_ overlay.NetworkID, from, to overlay.Version) {
 	}
 }
 
-func (env *fakeEnv) Sync(_ context.Context, id overlay.NetworkID, _ overlay.Signed) error {
+func (env *fakeEnv) Sync(ctx context.Context, id overlay.NetworkID, _ overlay.Signed) error {
+	if env.syncHangs != nil {
+		env.syncHangs <- struct{}{}
+		<-ctx.Done()
+		return ctx.Err()
+	}
 	env.mu.Lock()
 	defer env.mu.Unlock()
 	env.syncedTooEarly = env.syncedTooEarly || !env.tracked[id]
@@ -544,6 +551,31 @@ func TestAttachIsLocalAfterTheFirst(t *testing.T) {
 }
 
 // Only a network's first attach on a node warns about the host's firewall.
+// A change of the host's address replaces the agent, while the request's connection stays open.
+func TestAttachEndsWhenTheAgentStops(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		env := newFakeEnv()
+		env.syncHangs = make(chan struct{})
+		a, stop := start(t, env)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+
+		result := make(chan error)
+		go func() {
+			_, err := a.Attach(ctx, overlay.AttachRequest{Name: "web", Network: "blue"})
+			result <- err
+		}()
+		<-env.syncHangs
+		synctest.Wait()
+		stop()
+
+		// The loop may still have handled the end of the fetch, so any result will do.
+		if err := <-result; ctx.Err() != nil {
+			t.Errorf("the attach waited for its deadline: %v", err)
+		}
+	})
+}
+
 func TestFirstAttachWarnsAboutFirewall(t *testing.T) {
 	env := newFakeEnv()
 	env.firewallProblems = []string{"chain `inet other forward` drops egress traffic"}

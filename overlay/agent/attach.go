@@ -91,7 +91,7 @@ func (a *Agent) attachEndpoint(
 		httpjson.Waiting(ctx, "the kernel and the other participants")
 		if op.repeated {
 			if op.saved != nil {
-				if err := await(ctx, op.saved, "the changes to "+r.Name+" to be saved"); err != nil {
+				if err := a.await(ctx, op.saved, "the changes to "+r.Name+" to be saved"); err != nil {
 					return err
 				}
 			}
@@ -164,7 +164,7 @@ func (a *Agent) createEndpoint(
 		}
 
 		httpjson.Waiting(ctx, "a pending operation on "+r.Name)
-		if err := await(ctx, busy, "a pending operation on "+r.Name); err != nil {
+		if err := a.await(ctx, busy, "a pending operation on "+r.Name); err != nil {
 			return op, err
 		}
 	}

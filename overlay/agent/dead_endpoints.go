@@ -27,7 +27,7 @@ func (l *loop) detectDeadEndpoints(ctx context.Context, r overlay.AttachRequest)
 	for {
 		// A workload that ends fails its health check, so its record may be changing right now.
 		_, busy := l.checkNamespaces(ctx, workload)
-		if busy == nil || await(ctx, busy, "a pending operation on a workload") != nil {
+		if busy == nil || l.await(ctx, busy, "a pending operation on a workload") != nil {
 			return
 		}
 	}

@@ -119,7 +119,7 @@ func (a *Agent) removeEndpoint(
 			return nil, a.deleteEndpoint(ctx, e)
 		}
 
-		if err := await(ctx, busy, "a pending operation on "+e.Workload); err != nil {
+		if err := a.await(ctx, busy, "a pending operation on "+e.Workload); err != nil {
 			return nil, err
 		}
 	}

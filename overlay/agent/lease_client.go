@@ -81,7 +81,7 @@ func (l *leaseClient) withAddresses(
 		case errors.Is(err, leases.ErrNotLeased):
 			err = l.request(ctx, id, 0, requestedAddrs(r), r.MAC)
 		case errors.Is(err, leases.ErrFull) && refill != nil:
-			err = await(ctx, refill, "a manager") // the refill may provide an address
+			err = l.await(ctx, refill, "a manager") // the refill may provide an address
 		case errors.Is(err, leases.ErrFull):
 			err = l.request(ctx, id, 1, nil, r.MAC)
 		default:

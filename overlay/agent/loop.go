@@ -17,6 +17,8 @@ type loop struct {
 	tasks   sync.WaitGroup // goroutines that Run waits for
 }
 
+var errStopping = overlay.Errorf(overlay.Unavailable, "the daemon is stopping; try again after it has restarted")
+
 // do runs f in the loop and waits for it to return. f must not retain the state.
 func (l *loop) do(ctx context.Context, f func(*state)) error {
 	done := make(chan struct{})
@@ -30,8 +32,7 @@ func (l *loop) do(ctx context.Context, f func(*state)) error {
 		<-done
 		return nil
 	case <-l.stopped:
-		return overlay.Errorf(overlay.Unavailable,
-			"the daemon is stopping; try again after it has restarted")
+		return errStopping
 	case <-ctx.Done():
 		return overlay.Errorf(overlay.Unavailable, "gave up waiting for the agent: %w", ctx.Err())
 	}
@@ -61,7 +62,7 @@ func (l *loop) retryWhileBusy(
 			return err
 		}
 
-		if err := await(ctx, busy, what); err != nil {
+		if err := l.await(ctx, busy, what); err != nil {
 			return err
 		}
 	}
@@ -100,11 +101,14 @@ func sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// await waits for done to be closed. what describes the wait in the error if ctx ends first.
-func await(ctx context.Context, done <-chan struct{}, what string) error {
+// await waits for done to be closed, which a loop that has stopped never does. what describes the wait
+// in the error if ctx ends first.
+func (l *loop) await(ctx context.Context, done <-chan struct{}, what string) error {
 	select {
 	case <-done:
 		return nil
+	case <-l.stopped:
+		return errStopping
 	case <-ctx.Done():
 		return overlay.Errorf(overlay.Unavailable, "gave up waiting for %s: %w", what, ctx.Err())
 	}

@@ -87,7 +87,7 @@ func (a *Agent) awaitRecords(ctx context.Context, id overlay.NetworkID) error {
 	if err != nil || fetched == nil {
 		return err
 	}
-	return await(ctx, fetched, "the other participants")
+	return a.await(ctx, fetched, "the other participants")
 }
 
 // planMigration completes r from the VM's record on another node. It returns nil if the VM is
@@ -278,7 +278,7 @@ func (a *Agent) migrateAway(ctx context.Context, r overlay.ReleaseRequest) error
 			return err
 		}
 
-		if err := await(ctx, changed, "a pending operation on "+r.Move); err != nil {
+		if err := a.await(ctx, changed, "a pending operation on "+r.Move); err != nil {
 			return err
 		}
 	}

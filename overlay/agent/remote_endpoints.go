@@ -105,7 +105,7 @@ func (st *state) noteSyncAttempt(n *network) {
 func (st *state) awaitUnsavedRecords(ctx context.Context) {
 	for _, n := range st.networks {
 		if n.syncing && len(st.unknownOwners(n)) > 0 {
-			_ = await(ctx, n.syncAnswered, "the other participants")
+			_ = st.agent.await(ctx, n.syncAnswered, "the other participants")
 		}
 	}
 }
