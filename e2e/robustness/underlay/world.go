@@ -87,9 +87,10 @@ func (w *World) Apply(s Step) {
 
 // punch opens the UDP paths for which a member can introduce the two ends, and closes broken ones.
 func (w *World) punch() {
-	maps.DeleteFunc(w.punched, func(p Pair, _ bool) bool { return w.Separated(p[0], p[1]) })
+	isBroken := func(p Pair) bool { return w.Separated(p[0], p[1]) || w.dropped[p] || w.dropped[p.reversed()] }
+	maps.DeleteFunc(w.punched, func(p Pair, _ bool) bool { return isBroken(p) })
 	for _, p := range w.Pairs() {
-		if w.canPunch(p[0], p[1]) && !w.Separated(p[0], p[1]) && w.shareMember(p[0], p[1]) {
+		if w.canPunch(p[0], p[1]) && !isBroken(p) && w.shareMember(p[0], p[1]) {
 			w.punched[p] = true
 		}
 	}

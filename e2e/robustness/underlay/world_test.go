@@ -55,6 +55,21 @@ func TestWhichPairsWork(t *testing.T) {
 	}
 }
 
+// Hosts of the other address family count as NATed, and are the only such hosts that a step can block.
+func TestBlockEndsAPunchedPath(t *testing.T) {
+	a, b := &Node{Name: "2", Families: IPv4}, &Node{Name: "3", Families: IPv4}
+	w := NewWorld(&Layout{Family: IPv6, Nodes: []*Node{{Name: "1", Families: DualStack}, a, b}})
+	for _, step := range []struct {
+		event   Event
+		punched string
+	}{{Restart, "23"}, {BlockOneWay, ""}, {Unblock, "23"}} {
+		w.Apply(Step{step.event, b, a})
+		if got := pairsOf(w, w.Punched); got != step.punched {
+			t.Errorf("after %s, %q must be direct, want %q", step.event, got, step.punched)
+		}
+	}
+}
+
 func TestPlansAreConsistent(t *testing.T) {
 	for seed := range uint64(1000) {
 		plan, again := Generate(seed), Generate(seed)
