@@ -35,7 +35,7 @@ type WGPeer struct {
 	Owner Owner
 
 	// Endpoint is the peer's configured address. If the peer roams, its new address is kept until
-	// Endpoint changes or the session expires.
+	// Endpoint changes or the session expires. A restart keeps only a new port.
 	Endpoint netip.AddrPort
 	// Roams is set if another component changes the endpoint. Endpoint is then only its first value.
 	Roams bool
@@ -140,10 +140,9 @@ func (DelWGPeer) describeObserved(*State) string { return notWanted }
 func (d *differ) addWGPeers() {
 	for _, p := range d.want.WGPeers {
 		have, ok := d.have.WGPeers[p.ID()]
-		written, known := d.have.WrittenEndpoints[p.ID()]
 		hasOtherEndpoint := !p.Roams && p.Endpoint.IsValid() && have.Endpoint != p.Endpoint
 		wasRelayed := have.Endpoint.Addr().IsLoopback() // nothing listens there once the peer is direct
-		mayOverwrite := !have.Live || known && written != p.Endpoint || wasRelayed
+		mayOverwrite := !have.Live || d.hasMoved(p, have.Endpoint) || wasRelayed
 
 		switch {
 		case !ok || d.isNewLink(p.At()) || hasOtherEndpoint && mayOverwrite:
@@ -153,6 +152,16 @@ func (d *differ) addWGPeers() {
 			d.emit(SetWGPeer{p})
 		}
 	}
+}
+
+// hasMoved reports whether a peer's desired endpoint has changed since it was written. After a restart,
+// that is not known. Another address then counts as a move, because the desired one works in either case.
+// Another port is a NAT's mapping.
+func (d *differ) hasMoved(p WGPeer, current netip.AddrPort) bool {
+	if written, known := d.have.WrittenEndpoints[p.ID()]; known {
+		return written != p.Endpoint
+	}
+	return current.Addr() != p.Endpoint.Addr()
 }
 
 func (d *differ) delWGPeers() {

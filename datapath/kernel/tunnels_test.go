@@ -88,7 +88,7 @@ func generation(t *testing.T, path string) (id uint32) {
 	return id
 }
 
-// A peer that has roamed keeps its new endpoint, regardless of the configured one.
+// While the daemon runs, a peer that has roamed keeps its new endpoint, regardless of the configured one.
 func TestRoamedPeerKeepsEndpoint(t *testing.T) {
 	s := startEncrypted(t, newUnderlayHosts(t, 2))
 	s.checkTraffic(t, 0, 1)
@@ -107,10 +107,9 @@ func TestRoamedPeerKeepsEndpoint(t *testing.T) {
 		return st.WGPeers[c.WGPeers[0].ID()].Endpoint
 	}
 	waitFor(t, "the peer at its new address", func() bool { return at().Addr() == moved })
-	for what, ops := range map[string][]datapath.Op{"a starting daemon": n.pendingOps(t, &c), "a running daemon": nil} {
-		if len(ops) > 0 {
-			t.Errorf("%s would apply %v", what, ops)
-		}
+	// It cannot tell this from a peer that has moved the other way while it was down.
+	if ops := n.pendingOps(t, &c); len(ops) != 1 {
+		t.Errorf("a starting daemon would apply %v, want only the configured endpoint", ops)
 	}
 	done := n.loop.Status().Ops
 	n.loop.Resync()
