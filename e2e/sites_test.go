@@ -55,3 +55,32 @@ func TestCloudWithoutHairpinNAT(t *testing.T) {
 	done()
 	env.awaitBothKindsConnected(a, b, far)
 }
+
+// WireGuard answers a node at the port from which its router has sent. That is not the forwarded port if
+// the router chooses ports at random, or has given it to another host.
+func TestForwardedPortWithAnotherSourcePort(t *testing.T) {
+	t.Parallel()
+	env := startHosts(t, cluster.Config{Managers: 1, Workers: 1, Spare: 1})
+	far, home, router := env.Host(1), env.Host(2), env.Host(3)
+	env.moveBehindNAT(lab.SymmetricNAT, router, home)
+	env.mustSetUp(env.Forward(home))
+	env.heddle(far, "init")
+	env.heddle(home, "join", far.Addr().String(), "--advertise-addr", router.Addr().String(),
+		"--token", env.heddle(far, "token", "create", "worker", "-q"))
+	env.heddle(far, "network", "create", "secret", "--encrypted")
+	env.attach(far, "secret", "secret")
+	env.attach(home, "secret", "secret")
+	awaitPing := func(from, to *lab.Host, when string) {
+		at := env.endpoint(to, "secret").IPv4.Addr()
+		env.waitFor(testenv.Timeout, fmt.Sprintf("%s reaches %s %s", from.Name(), to.Name(), when),
+			func(context.Context) error { return env.ping(from, "secret", at) })
+	}
+	awaitPing(far, home, "at first")
+
+	env.mustSetUp(router.ForgetMappings())
+	awaitPing(home, far, "from a random port")
+	awaitPing(far, home, "at that port") // so that home owes no reply
+
+	env.mustSetUp(router.ForgetMappings())
+	awaitPing(far, home, "after the router has closed that port")
+}

@@ -92,5 +92,5 @@ func (h *Host) setAddr(a netip.Addr) error {
 	if err := h.translate(func(*translation) {}); err != nil {
 		return err
 	}
-	return h.forgetMappings()
+	return h.ForgetMappings()
 }

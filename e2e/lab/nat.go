@@ -168,7 +168,7 @@ func (l *Lab) SetPublicAddr(h *Host, a netip.Addr) error {
 	if err := router.translate(func(t *translation) { t.public[private] = a }); err != nil {
 		return err
 	}
-	return router.forgetMappings()
+	return router.ForgetMappings()
 }
 
 // PublicAddr returns the IPv4 address from which hosts in other sites see h.
@@ -269,9 +269,9 @@ table ip wan {
 	return b.String()
 }
 
-// forgetMappings empties a router's conntrack table. Otherwise forwarded connections would keep
-// using a public address that the router has lost.
-func (h *Host) forgetMappings() error {
+// ForgetMappings empties a router's conntrack table, as a reboot or a long silence does. After an address
+// change, forwarded connections would otherwise keep using a public address that the router has lost.
+func (h *Host) ForgetMappings() error {
 	const deleteEntries = unix.NFNL_SUBSYS_CTNETLINK<<8 | 2 // IPCTNL_MSG_CT_DELETE
 	request := make([]byte, unix.NLMSG_HDRLEN+4)            // with an nfgenmsg for all families
 	binary.NativeEndian.PutUint32(request, uint32(len(request)))

@@ -41,6 +41,18 @@ func (v View) wgEndpoint(id overlay.NodeID, device int) (at netip.AddrPort, roam
 	return netip.AddrPortFrom(cmp.Or(v.Routes[id].Tunnel, peer.DataPath()), peer.WireGuard.Tunnels[device].Port), false
 }
 
+// isForwarded reports whether a node is reached through port forwards or 1:1 NAT.
+func isForwarded(r overlay.NodeRecord) bool { return r.Private.IsValid() && !r.NATed() }
+
+// holdsMapping reports whether this node must keep its router's mapping for a peer open. The peer replies
+// to the port from which the router sends, and that need not be the forwarded one. See
+// docs/dev/decisions/0098-forwarded-nodes-send-keepalives.md.
+func (v View) holdsMapping(id overlay.NodeID) bool {
+	private := v.Nodes[id].Private
+	staysInSite := private.IsValid() && v.Routes[id].Tunnel == private
+	return isForwarded(v.Nodes[v.Self]) && !staysInSite && !v.needsPath(id)
+}
+
 // hasNATedNode reports whether this node or another participant of an encrypted network is behind NAT.
 func (v View) hasNATedNode(n Network) bool {
 	nated := func(id overlay.NodeID) bool { return v.Nodes[id].NATed() }

@@ -7,6 +7,8 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plan/tunnel"
+	"github.com/heddle-net/heddle/overlay/route"
 )
 
 func (v *View) setNATed(id overlay.NodeID) {
@@ -55,6 +57,47 @@ func TestAllPeersOfNATedNodeNeedPaths(t *testing.T) {
 	for _, p := range Build(v).WGPeers {
 		if !p.Roams || p.Endpoint.IsValid() {
 			t.Errorf("a peer without a loopback socket has the endpoint %v", p.Endpoint)
+		}
+	}
+}
+
+// setForwarded puts a node behind port forwards, and returns its private address.
+func (v *View) setForwarded(id overlay.NodeID) netip.Addr {
+	r := v.Nodes[id]
+	r.Private = netip.MustParseAddr("172.30.1.10")
+	v.Nodes[id] = r
+	return r.Private
+}
+
+func TestKeepalivesOfForwardedNodes(t *testing.T) {
+	switching := func(v *View, peerLevel int) {
+		r := v.Nodes[nodeB]
+		r.Hello.Reads = map[string]overlay.Range{"level": {Max: peerLevel}}
+		r.WireGuard.Tunnels[0].Leaving = true
+		v.Nodes[nodeB] = r
+		v.Tunnels.Seen = map[overlay.NodeID]tunnel.Session{nodeB: {Routed: true, Keys: sessionKeys(v, 0)}}
+	}
+	for _, tt := range []struct {
+		name   string
+		change func(v *View)
+		want   string // the device with keepalives to node B
+	}{
+		{"no router", func(*View) {}, ""},
+		{"this node is forwarded", func(v *View) { v.setForwarded(nodeA) }, "heddle-wg0"},
+		{"only the peer is forwarded", func(v *View) { v.setForwarded(nodeB) }, ""},
+		{"the peer is in the same site", func(v *View) {
+			v.setForwarded(nodeA)
+			v.Routes = map[overlay.NodeID]route.Use{nodeB: {Tunnel: v.setForwarded(nodeB)}}
+		}, ""},
+		{"the peer's path is probed anyway", func(v *View) { v.setForwarded(nodeA); v.setNATed(nodeB) }, ""},
+		{"a leaving device falls silent", func(v *View) { v.setForwarded(nodeA); switching(v, overlay.RoutesLevel) }, "heddle-wg1"},
+		{"a forwarded peer initiates a switch", func(v *View) { v.setForwarded(nodeB); switching(v, overlay.RoutesLevel) }, ""},
+		{"an older one does not", func(v *View) { v.setForwarded(nodeB); switching(v, overlay.RoutesLevel-1) }, "heddle-wg1"},
+	} {
+		v := encryptedView()
+		tt.change(&v)
+		if got := keepaliveOn(Build(v), nodeB); got != tt.want {
+			t.Errorf("%s: keepalives on %q, want %q", tt.name, got, tt.want)
 		}
 	}
 }

@@ -130,20 +130,22 @@ func addTunnels(c *datapath.Config, v View, encrypted []Network) {
 	}
 }
 
-// addWGPeer adds a node as a peer of both devices, with a route over one of them. Only one of two nodes
-// initiates the handshake for a switch: if both did, WireGuard might drop both handshakes, and
-// wireguard-go might report a session to one side.
+// addWGPeer adds a node as a peer of both devices, with a route over one of them.
 func (v View) addWGPeer(c *datapath.Config, ns datapath.NS, id overlay.NodeID) {
 	peer, session := v.Nodes[id], v.Tunnels.Seen[id]
 	inner := overlay.InnerAddr(peer.Cluster, id)
 	device, target := tunnel.Choose(v.Tunnels.Published, *peer.WireGuard, session)
+	keepalive := v.holdsMapping(id)
+	if device != target {
+		keepalive = v.initiatesSwitch(id)
+	}
 
 	for i, t := range peer.WireGuard.Tunnels {
 		endpoint, roams := v.wgEndpoint(id, i)
 		c.WGPeers = append(c.WGPeers, datapath.WGPeer{
 			NS: ns, Link: deviceNames[i], Key: datapath.PublicKey(t.Key), Owner: TunnelsOwner,
 			Endpoint: endpoint, Roams: roams, Address: inner,
-			Keepalive: i == target && device != target && v.Self < id,
+			Keepalive: keepalive && i == target,
 		})
 	}
 
@@ -151,6 +153,18 @@ func (v View) addWGPeer(c *datapath.Config, ns datapath.NS, id overlay.NodeID) {
 		NS: ns, Link: deviceNames[device],
 		Prefix: netip.PrefixFrom(inner, 128), Metric: tunnelRouteMetric, Owner: TunnelsOwner,
 	})
+}
+
+// initiatesSwitch reports whether this node starts the handshake on the device that a pair is switching
+// to. Only one node does, or WireGuard might drop both handshakes, and wireguard-go might report a session
+// to one side. A node behind port forwards is preferred, for the reason given at holdsMapping.
+func (v View) initiatesSwitch(id overlay.NodeID) bool {
+	self, peer := v.Nodes[v.Self], v.Nodes[id]
+	sameRule := peer.Hello.Level() >= overlay.RoutesLevel
+	if sameRule && isForwarded(self) != isForwarded(peer) {
+		return isForwarded(self)
+	}
+	return v.Self < id
 }
 
 // tunnelMTU returns the MTU of a node's WireGuard devices. Full-size frames of every network fit

@@ -107,14 +107,10 @@ func (w *Writer) DelWireGuard(h *Conn, name string) error {
 
 // setWGPeer adds or updates a peer, and starts a handshake if the device is up.
 func (w *Writer) setWGPeer(p datapath.WGPeer) error {
-	interval := time.Duration(0)
-	if p.Keepalive {
-		interval = wireguard.Keepalive
-	}
 	peer := wgtypes.PeerConfig{
 		PublicKey:                   wgtypes.Key(p.Key),
 		PresharedKey:                &wgtypes.Key{},
-		PersistentKeepaliveInterval: &interval,
+		PersistentKeepaliveInterval: new(time.Duration),
 		ReplaceAllowedIPs:           true,
 	}
 	for _, a := range []netip.Addr{p.Address, p.Address6} {
@@ -129,7 +125,10 @@ func (w *Writer) setWGPeer(p datapath.WGPeer) error {
 	if err := w.configurePeers(p.NS, p.Link, peer); err != nil {
 		return err
 	}
-	if p.Keepalive || p.Link == datapath.DeviceLink {
+	if p.Keepalive { // WireGuard sends one at once, because they were off
+		return w.setKeepalives(p.NS, p.Link, wireguard.Keepalive, peer.PublicKey)
+	}
+	if p.Link == datapath.DeviceLink {
 		return nil
 	}
 	return w.beginSessions(p.NS, p.Link, peer.PublicKey)
@@ -140,18 +139,18 @@ func (w *Writer) setWGPeer(p datapath.WGPeer) error {
 // learns of its peer last starts a new one. Briefly enabling the keepalive makes WireGuard send at
 // once.
 func (w *Writer) beginSessions(ns datapath.NS, link string, peers ...wgtypes.Key) error {
-	for _, interval := range []time.Duration{wireguard.Keepalive, 0} {
-		var configs []wgtypes.PeerConfig
-		for _, key := range peers {
-			configs = append(configs, wgtypes.PeerConfig{
-				PublicKey: key, UpdateOnly: true, PersistentKeepaliveInterval: &interval,
-			})
-		}
-		if err := w.configurePeers(ns, link, configs...); err != nil {
-			return err
-		}
+	if err := w.setKeepalives(ns, link, wireguard.Keepalive, peers...); err != nil {
+		return err
 	}
-	return nil
+	return w.setKeepalives(ns, link, 0, peers...)
+}
+
+func (w *Writer) setKeepalives(ns datapath.NS, link string, interval time.Duration, peers ...wgtypes.Key) error {
+	var configs []wgtypes.PeerConfig
+	for _, key := range peers {
+		configs = append(configs, wgtypes.PeerConfig{PublicKey: key, UpdateOnly: true, PersistentKeepaliveInterval: &interval})
+	}
+	return w.configurePeers(ns, link, configs...)
 }
 
 // upWireGuard starts handshakes with the peers of a device that has just come up.
