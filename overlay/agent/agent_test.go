@@ -45,7 +45,8 @@ var (
 
 // fakeEnv is an in-memory fake of all the agent's dependencies. It is safe for concurrent use.
 type fakeEnv struct {
-	syncHangs chan struct{} // if set, Sync sends on it and then waits for its context
+	syncHangs    chan struct{} // if set, Sync sends on it and then waits for its context
+	stateArrives chan struct{} // if set, AwaitNetwork waits until it is closed
 
 	log *slog.Logger // nil discards the log
 
@@ -187,7 +188,11 @@ func (env *fakeEnv) Enter(ctx context.Context, id overlay.NetworkID) (NetworkLea
 	return env.grant(overlay.Lease{V: 1, Place: place, Network: id, Node: self, Key: nodeKey.Public().(ed25519.PublicKey), Index: uint64(env.grants)})
 }
 
-func (env *fakeEnv) AwaitNetwork(context.Context, overlay.NetworkID) {}
+func (env *fakeEnv) AwaitNetwork(context.Context, overlay.NetworkID) {
+	if env.stateArrives != nil {
+		<-env.stateArrives
+	}
+}
 
 func (env *fakeEnv) Refill(ctx context.Context, id overlay.NetworkID) (NetworkLeases, error) {
 	return env.Grant(ctx, string(id), 0, nil, overlay.MAC{})
@@ -550,7 +555,29 @@ func TestAttachIsLocalAfterTheFirst(t *testing.T) {
 	}
 }
 
-// Only a network's first attach on a node warns about the host's firewall.
+// The cluster state has the network's services, which a workload may look up as soon as it is attached.
+func TestFirstAttachAwaitsTheClusterState(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		env := newFakeEnv()
+		env.stateArrives = make(chan struct{})
+		a, _ := start(t, env)
+		result := make(chan error, 1)
+		go func() {
+			_, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue"})
+			result <- err
+		}()
+
+		synctest.Wait()
+		if len(result) > 0 {
+			t.Error("the attach returned before the cluster state had arrived")
+		}
+		close(env.stateArrives)
+		if err := <-result; err != nil {
+			t.Error(err)
+		}
+	})
+}
+
 // A change of the host's address replaces the agent, while the request's connection stays open.
 func TestAttachEndsWhenTheAgentStops(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -576,6 +603,7 @@ func TestAttachEndsWhenTheAgentStops(t *testing.T) {
 	})
 }
 
+// Only a network's first attach on a node warns about the host's firewall.
 func TestFirstAttachWarnsAboutFirewall(t *testing.T) {
 	env := newFakeEnv()
 	env.firewallProblems = []string{"chain `inet other forward` drops egress traffic"}
