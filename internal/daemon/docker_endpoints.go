@@ -29,6 +29,24 @@ func (n dockerNode) Admit(ctx context.Context, id overlay.NetworkID) error {
 	return nil
 }
 
+// DroppedOptions returns the options that Docker dropped from a container when it recreated the network.
+func (n dockerNode) DroppedOptions(ctx context.Context, j docker.Joining) (map[string]string, error) {
+	for _, engine := range n.d.engines {
+		if options, err := engine.DroppedOptions(ctx, j); err != nil || options != nil {
+			return options, err
+		}
+	}
+	return nil, nil
+}
+
+// Connections returns the saved settings of Docker's containers.
+func (n dockerNode) Connections() []docker.Connection { return n.d.docker.Connections() }
+
+// SaveConnections replaces the saved settings of Docker's containers.
+func (n dockerNode) SaveConnections(connections []docker.Connection) error {
+	return n.d.docker.SaveConnections(connections)
+}
+
 // Detach detaches a container.
 func (n dockerNode) Detach(ctx context.Context, r overlay.DetachRequest) (overlay.DetachReply, error) {
 	return n.d.Detach(ctx, r)

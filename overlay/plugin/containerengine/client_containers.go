@@ -20,6 +20,8 @@ type Container struct {
 	Unhealthy bool   // the health check is failing or starting; set only by Client.Containers
 	PID       int    // if running; set only by Client.Container
 	Mode      string // network mode, such as "host" or "none"; set only by Client.Container
+	Hostname  string // set only by Client.Container
+	MAC       string // static address in the network named by Mode; set only by Client.Container
 	// DNS lists the servers given with --dns. Only Client.Container sets it.
 	DNS []string
 	// Failure is the error from the last start of a stopped container that has a restart policy. One
@@ -44,6 +46,14 @@ type NetworkAttachment struct {
 	Aliases    []string // set only by Client.Container
 	// DNSNames has the host name and the short ID, which Aliases has lacked since Docker 26.
 	DNSNames []string
+	// DriverOpts is set only by Client.Container.
+	DriverOpts map[string]string
+	MacAddress string // while the container runs
+	GwPriority int
+	IPAMConfig struct { // the static addresses
+		IPv4Address, IPv6Address string
+		LinkLocalIPs             []string
+	}
 }
 
 type networkSettings struct {
@@ -115,6 +125,8 @@ func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
 		}
 		Config struct {
 			Labels      map[string]string
+			Hostname    string
+			MacAddress  string
 			StopSignal  string
 			StopTimeout *int
 		}
@@ -133,6 +145,8 @@ func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
 		Running:  details.State.Running,
 		PID:      details.State.Pid,
 		Mode:     details.HostConfig.NetworkMode,
+		Hostname: details.Config.Hostname,
+		MAC:      details.Config.MacAddress,
 		DNS:      details.HostConfig.DNS,
 		Labels:   details.Config.Labels,
 		Networks: details.NetworkSettings.attachments(),

@@ -23,7 +23,7 @@ type Network struct {
 	}
 
 	// Containers is keyed by container ID. Only Client.Network sets it.
-	Containers map[string]struct{ EndpointID string }
+	Containers map[string]struct{ EndpointID, Name string }
 
 	mapsTo overlay.NetworkID // according to the driver; see Follower.engineNetworks
 }

@@ -22,7 +22,8 @@ type endpointInfo struct {
 	container string
 	aliases   []string
 	dns       []string
-	inspected bool // the container has been inspected for its aliases and DNS servers
+	restored  string // the value of docker.LabelRestored; set only by withRestored
+	inspected bool   // the container has been inspected for its aliases and DNS servers
 }
 
 // describe returns the name, aliases, labels and service for each container whose workload is out
@@ -57,6 +58,7 @@ func describe(
 				Labels:  workloadLabels(labels, dockerID),
 				Service: labels[LabelService],
 			}
+			addRestoredLabel(desired.Labels, infos[dockerID].restored)
 			d.Endpoints[e.ID] = desired
 			changed = changed || e.Name != d.Name || !matchesDescription(e, desired)
 		}

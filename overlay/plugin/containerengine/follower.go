@@ -37,6 +37,7 @@ const (
 // Networks provides access to heddle's networks.
 type Networks interface {
 	Mapping
+	ConnectionStore
 	// Networks returns the networks in the node's local state.
 	Networks() iter.Seq2[overlay.NetworkID, overlay.Network]
 	// FetchNetworks fetches all networks from the managers. Only their names and labels are set.
@@ -79,6 +80,7 @@ type Follower struct {
 	workloadLoop *syncLoop
 	usageLoop    *syncLoop
 	restartLoop  *syncLoop
+	recordLoop   *syncLoop
 	stateChanged wake.Signal // the cluster state has changed
 
 	lastDestroy atomic.Pointer[time.Time] // when the engine last reported a removal
@@ -90,12 +92,15 @@ type Follower struct {
 
 	restartFailures sync.Map // IDs of the containers that heddle failed to restart
 
+	connectionsMu sync.Mutex // held while the saved connections are changed
+
 	networksMu sync.Mutex // held while the engine's networks are changed
 	withdrawn  bool       // the engine must not get networks any more; guarded by networksMu
 
 	mirrors     map[overlay.NetworkID]mirror // owned by networkLoop
 	endpoints   map[string]endpointInfo      // by Docker endpoint ID; owned by workloadLoop
 	imageLabels map[string]map[string]string // by image ID; owned by workloadLoop
+	recorded    map[string]string            // fingerprints by container ID; owned by recordLoop
 }
 
 // NewFollower returns a follower of the engine at a Unix socket. It does not connect. If networks
@@ -110,6 +115,7 @@ func NewFollower(socket string, networks Networks, workloads Workloads, log *slo
 		workloadLoop: newSyncLoop(),
 		usageLoop:    newSyncLoop(),
 		restartLoop:  newSyncLoop(),
+		recordLoop:   newSyncLoop(),
 		stateChanged: wake.New(),
 		mirrors:      map[overlay.NetworkID]mirror{},
 		endpoints:    map[string]endpointInfo{},
@@ -179,7 +185,8 @@ func (f *Follower) summarizeNetworks() networkSummary {
 
 // Problems returns the current synchronization problems, one line each.
 func (f *Follower) Problems() []string {
-	return slices.Concat(f.networkLoop.currentProblems(), f.workloadLoop.currentProblems(), f.restartLoop.currentProblems())
+	return slices.Concat(f.networkLoop.currentProblems(), f.workloadLoop.currentProblems(), f.restartLoop.currentProblems(),
+		f.recordLoop.currentProblems())
 }
 
 // Run follows the engine until ctx is done. It keeps reconnecting if the engine is absent or stops.
@@ -201,6 +208,7 @@ func (f *Follower) Run(ctx context.Context) {
 		f.setProblems(f.networkLoop, problems)
 		f.setProblems(f.workloadLoop, nil)
 		f.setProblems(f.restartLoop, nil)
+		f.setProblems(f.recordLoop, nil)
 
 		if errors.Is(err, ErrAbsent) {
 			f.awaitSocket(ctx)
@@ -293,6 +301,7 @@ func (f *Follower) startLoops(ctx context.Context, loops *sync.WaitGroup, v Vers
 	loops.Go(func() { f.runLoop(ctx, f.usageLoop, f.recordUsage) })
 	loops.Go(func() { f.watchNetworks(ctx) })
 	loops.Go(func() { f.runLoop(ctx, f.restartLoop, f.restartStranded) })
+	loops.Go(func() { f.runLoop(ctx, f.recordLoop, f.recordConnections) })
 	loops.Go(func() { f.runLoop(ctx, f.workloadLoop, syncWorkloads) })
 }
 
@@ -311,6 +320,9 @@ func (f *Follower) handleEvent(action string) {
 		f.usageLoop.changed.Send()
 	}
 	f.workloadLoop.changed.Send()
+	if !strings.HasPrefix(action, "health_status") {
+		f.recordLoop.changed.Send()
+	}
 
 	// An active node strands no containers, so events need not cause an inspection of all stopped ones.
 	isDrainedOrPaused := f.networks != nil && f.networks.Availability() != overlay.Active

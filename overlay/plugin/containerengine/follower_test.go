@@ -135,6 +135,7 @@ type fakeNode struct {
 	reattachedPID int
 	detached      []string
 	availability  overlay.Availability
+	connections   []docker.Connection
 }
 
 func (h *fakeNode) Networks() iter.Seq2[overlay.NetworkID, overlay.Network] {

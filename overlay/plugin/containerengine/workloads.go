@@ -40,7 +40,8 @@ func (f *Follower) syncNames(ctx context.Context, report func(error)) {
 	f.checkLabels(containers, local, report)
 	f.checkDNSServers(containers, local, report)
 	ignored, containers := f.ignoredLabels(ctx, containers, local, report)
-	updates, problems := describe(containers, f.endpoints, local, ignored)
+	infos := withRestored(f.endpoints, containers, f.networks.Connections())
+	updates, problems := describe(containers, infos, local, ignored)
 	for _, p := range problems {
 		report(errors.New(p))
 	}

@@ -54,6 +54,9 @@ type Node interface {
 	CopyPolicy(ctx context.Context, from, to overlay.NetworkID) error
 	// Admit returns an error if containers must not start on a network. It may call Adopt.
 	Admit(context.Context, overlay.NetworkID) error
+	// DroppedOptions returns the endpoint options that the engine dropped from a joining container when
+	// it recreated the network.
+	DroppedOptions(context.Context, Joining) (map[string]string, error)
 	// CreateNetwork and RemoveNetwork need a manager.
 	CreateNetwork(context.Context, overlay.NetworkSpec) (overlay.NetworkID, error)
 	RemoveNetwork(context.Context, overlay.NetworkID) error

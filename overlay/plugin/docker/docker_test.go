@@ -33,6 +33,9 @@ type fakeNode struct {
 	reuseErr  error // returned by Reuse
 	last      int   // the last endpoint ID assigned
 	calls     []string
+
+	dropped    map[string]string // returned by DroppedOptions
+	droppedErr error
 }
 
 func newNode() *fakeNode {

@@ -18,6 +18,8 @@ import (
 type endpoint struct {
 	request overlay.AttachRequest // without the name and the namespace
 	prefix  string                // interface name prefix, if the endpoint requests one
+
+	hasOptions bool // the user gave it endpoint options, even if only empty ones
 }
 
 type endpointRequest struct {
@@ -94,6 +96,7 @@ func (d *Driver) createEndpoint(_ context.Context, r createEndpointRequest) (any
 		return nil, err
 	}
 	e.request.Network = string(id)
+	e.hasOptions = hasEndpointOptions(r.Options)
 	if err := e.setAddresses(r.Interface.Address, r.Interface.AddressIPv6); err != nil {
 		return nil, err
 	}
@@ -167,6 +170,9 @@ func (d *Driver) join(ctx context.Context, r endpointRequest) (any, error) {
 	if !path.IsAbs(r.SandboxKey) || strings.ContainsRune(r.SandboxKey, 0) {
 		return nil, overlay.Errorf(overlay.Invalid,
 			"invalid container namespace %.60q from Docker: not an absolute path", r.SandboxKey)
+	}
+	if err := d.restoreOptions(ctx, r, &e); err != nil {
+		return nil, err
 	}
 
 	e.request.Name = "docker-" + r.EndpointID[:12]

@@ -21,6 +21,8 @@ type State struct {
 	Static map[overlay.NetworkID][]netip.Addr `json:"named,omitempty"`
 	// Released lists the addresses that containers have released, oldest first.
 	Released []ReleasedAddress `json:"returned,omitempty"`
+	// Connections has an entry for each network in which an existing container has settings.
+	Connections []Connection `json:"connections,omitempty"`
 }
 
 // Store persists the state on the node's disk.
@@ -41,6 +43,8 @@ func (d *Driver) updateState(modify func(*State)) error {
 		Pending:  map[string]PendingNetwork{},
 		Static:   map[overlay.NetworkID][]netip.Addr{},
 		Released: slices.Clone(d.state.Released),
+
+		Connections: d.state.Connections,
 	}
 	maps.Copy(next.Networks, d.state.Networks)
 	maps.Copy(next.Pools, d.state.Pools)
