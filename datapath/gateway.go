@@ -1,6 +1,10 @@
 package datapath
 
-import "net/netip"
+import (
+	"encoding/hex"
+	"net/netip"
+	"strings"
+)
 
 // Gateway holds the rules by which a network's namespace serves as the gateway and DNS server of its
 // workloads.
@@ -35,8 +39,33 @@ func (g Gateway) Forwards() bool { return g.Uplink != "" || !g.Guests.Addrs.IsEm
 // namespace routes their requests to backends without changing the source address, and diverts the
 // replies from its bridge into its IP stack, where connection tracking restores the virtual IP.
 type Guests struct {
-	Addrs      List[netip.Addr]
+	Addrs      List[GuestAddr]
 	GatewayMAC MAC // of the bridge
+}
+
+// Add adds a virtual machine.
+func (g *Guests) Add(mac MAC, ips ...netip.Addr) {
+	for _, ip := range ips {
+		g.Addrs = g.Addrs.With(GuestAddr{IP: ip, MAC: mac})
+	}
+}
+
+// GuestAddr is an address of a virtual machine, with the MAC of its interface.
+type GuestAddr struct {
+	IP  netip.Addr
+	MAC MAC
+}
+
+func (a GuestAddr) String() string { return a.IP.String() + "=" + hex.EncodeToString(a.MAC[:]) }
+
+// mustParseGuestAddr is the inverse of GuestAddr.String.
+func mustParseGuestAddr(s string) GuestAddr {
+	ip, digits, _ := strings.Cut(s, "=")
+	mac, err := hex.DecodeString(digits)
+	if err != nil {
+		panic(err)
+	}
+	return GuestAddr{IP: netip.MustParseAddr(ip), MAC: MAC(mac)}
 }
 
 // GuestMark is the mark of the packets that guests send to virtual IPs, while the network's

@@ -12,7 +12,7 @@ type List[T Item] struct{ text string }
 
 // Item is the constraint for the elements of a List.
 type Item interface {
-	string | netip.Addr | netip.Prefix | UplinkSource
+	string | netip.Addr | netip.Prefix | UplinkSource | GuestAddr
 }
 
 // ListOf returns a list of the nonzero values.
@@ -67,6 +67,8 @@ func (l List[T]) All() []T {
 		case *UplinkSource:
 			inner, source, _ := strings.Cut(s, "=")
 			*v = UplinkSource{netip.MustParseAddr(inner), netip.MustParseAddr(source)}
+		case *GuestAddr:
+			*v = mustParseGuestAddr(s)
 		}
 	}
 	return all

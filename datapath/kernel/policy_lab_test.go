@@ -53,7 +53,7 @@ type policyLab struct {
 	hosts              [2]*party
 	outside, linkLocal *party
 	change             func(node int, n *plan.Network) // optionally edits a node's view
-	guests             datapath.Guests                 // the workloads whose replies the bridges divert
+	guests             []*party                        // the workloads whose replies the bridges divert
 }
 
 var policyNodes = [2]overlay.NodeID{"aa000000000000000000000000000000", "bb000000000000000000000000000000"}
@@ -167,7 +167,7 @@ func (l *policyLab) config(node int) datapath.Config {
 	v.Networks = map[overlay.NetworkID]plan.Network{n.ID: n}
 	c := plan.Build(v)
 	datapathtest.EditTables(&c, func(g *datapath.Gateway) {
-		g.Guests = l.guests
+		g.Guests = l.guestsOn(node)
 		c.Namespaces[0].Forwards = g.Forwards()
 	})
 	return c

@@ -5,7 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay/plan"
 	"github.com/heddle-net/heddle/overlay/services"
 )
@@ -42,11 +41,9 @@ func testOneWayBetweenSubnets(t *testing.T, backends string) {
 		}
 
 		// The bridge diverts the frames of a backend that a virtual machine has used.
-		l.guests = datapath.Guests{Addrs: datapath.ListOf(admin.addrs[:]...), GatewayMAC: plan.GatewayMAC}
+		l.guests = []*party{admin}
 		l.apply(t, allow(t, "tag:admin tag:web"))
-		for i, set := range []string{"pairs4", "pairs6"} {
-			l.nft(t, 0, "add element bridge heddle-guests", set, "{", callees[0].addrs[i].String(), ".", admin.addrs[i].String(), "}")
-		}
+		l.addPair(t, admin.node, callees[0], admin)
 		check(t, try(admin, callees[0], true, 80, "tcp", "udp"), try(callees[0], admin, false, 80, "udp"))
 	})
 }

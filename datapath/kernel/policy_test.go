@@ -135,12 +135,12 @@ func (l threeTiers) testThroughPublishedPorts(t *testing.T) {
 
 // Once a virtual machine has used a virtual IP, everything from its backend is routed to it.
 func (l threeTiers) testDivertedReplies(t *testing.T) {
-	defer func() { l.guests = datapath.Guests{} }()
-	l.guests = datapath.Guests{Addrs: datapath.ListOf(l.web2.addrs[:]...), GatewayMAC: plan.GatewayMAC}
+	defer func() { l.guests = nil }()
+	l.guests = []*party{l.web2}
 	l.apply(t, l.network.Policy)
-	for i, set := range []string{"pairs4", "pairs6"} {
-		l.nft(t, 1, fmt.Sprintf("add element bridge heddle-guests %s { %s . %s }", set, l.db.addrs[i], l.web2.addrs[i]))
-		route := []string{l.web2.addrs[i].String(), "via", l.network.Subnets[i].Gateway.String()}
+	l.addPair(t, l.web2.node, l.db, l.web2)
+	for i, addr := range l.web2.addrs {
+		route := []string{addr.String(), "via", l.network.Subnets[i].Gateway.String()}
 		check(t, try(l.web2, l.db, true, 5432, "tcp", "udp"))
 		ip(t, l.db.path, append([]string{"route", "add"}, route...)...)
 		check(t, l.control(), try(l.db, l.web2, false, 80, "udp"))

@@ -30,7 +30,7 @@ func addGuestBalancers(c *datapath.Config, v View) {
 		gateway, _ := datapath.TableIn[datapath.Gateway](c, namespace.NS())
 		gateway.Guests.GatewayMAC = GatewayMAC
 		for _, e := range guests[id] {
-			gateway.Guests.Addrs = gateway.Guests.Addrs.With(e.IPs...)
+			gateway.Guests.Add(datapath.MAC(e.MAC), e.IPs...)
 		}
 		c.PutTable(gateway)
 		namespace.Forwards = true

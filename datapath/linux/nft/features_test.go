@@ -62,13 +62,15 @@ func sampleAllowlist(members ...int) datapath.Allowlist {
 // sampleTables has one table of each kind.
 func sampleTables() []datapath.Table {
 	addrs := datapath.ListOf(testAddr(true, 1, 1), testAddr(false, 1, 1))
+	var guests datapath.Guests
+	guests.Add(datapath.MAC{2, 0, 0, 0, 0, 1}, addrs.All()...)
 	return []datapath.Table{
 		sampleAllowlist(1, 2), samplePolicy(2, false, 80), sampleEgressIPs(2, false), balancedPorts(2),
 		datapath.DeviceRouting{NS: network},
 		datapath.ClampMSS{NS: network, MTU: 1200},
 		datapath.Multicast{NS: network, Device: "vxlan0", Rate: 10},
 		datapath.GuardProof{NS: network, ShapedPorts: datapath.ListOf("e1")},
-		datapath.Gateway{NS: network, Uplink: "uplink", DNSAddrs: addrs, Guests: datapath.Guests{Addrs: addrs}},
+		datapath.Gateway{NS: network, Uplink: "uplink", DNSAddrs: addrs, Guests: guests},
 	}
 }
 

@@ -22,6 +22,9 @@ const (
 	pairTimeout = 6 * 24 * time.Hour
 	maxPairs    = 1 << 18
 
+	// pairsSet holds the backends that each guest has used, and localGuestsSet the guests on this node.
+	pairsSet, localGuestsSet = "pairs", "local"
+
 	icmpRedirect                         = 5
 	ndRouterSolicitation, ndRedirect     = 133, 137 // the range of neighbour discovery
 	bridgePriority                       = -200     // NF_BR_PRI_FILTER_BRIDGED
@@ -44,7 +47,8 @@ func guestChains(g datapath.Guests) []chain {
 	const dnatStatus = 1 << 5 // IPS_DST_NAT
 	requests := filterChain("guests", nftables.ChainHookPrerouting, afterDestinationNAT)
 	sources := natChain("guest-sources", nftables.ChainHookPostrouting, beforeSourceNAT)
-	for _, ip := range g.Addrs.All() {
+	for _, guest := range g.Addrs.All() {
+		ip := guest.IP
 		fromGuest := sourceIn(netip.PrefixFrom(ip, ip.BitLen()))
 		requests.rules = append(requests.rules, slices.Concat(fromGuest,
 			ctBits(expr.CtKeySTATUS, dnatStatus, expr.CmpOpNeq), directionIs(expr.CtDirOriginal),
@@ -92,11 +96,11 @@ func redirectsChain() chain {
 
 // guestReplyRules fills in the table that diverts replies. A backend sends them straight to the
 // guest's MAC, so the bridge would forward them untranslated. The table learns which guest uses
-// which backend, and does not depend on either, so that it is not rewritten while flows need it. It
-// matches addresses only, to include fragments and ICMP errors. As nft would print it, for one
-// family:
+// which backend, and matches addresses only, to include fragments and ICMP errors. As nft would print
+// it, for one family:
 //
 //	table bridge heddle-guests {
+//		set local4 { type ether_addr . ipv4_addr; elements = { GUEST_MAC . GUEST } }
 //		set pairs4 { type ipv4_addr . ipv4_addr; flags dynamic,timeout; timeout 6d }
 //		chain requests { type filter hook output priority filter
 //			meta mark GUEST_MARK update @pairs4 { ip daddr . ip saddr }
@@ -104,54 +108,30 @@ func redirectsChain() chain {
 //		}
 //		chain replies { type filter hook prerouting priority filter
 //			icmpv6 type 133-137 accept  # neighbour discovery cannot be routed
-//			ether daddr != GATEWAY ip saddr . ip daddr @pairs4
+//			ether daddr . ip daddr @local4 ip saddr . ip daddr @pairs4
 //				meta mark set DIVERTED meta pkttype set host ether daddr set GATEWAY
 //		}
 //	}
+//
+// A policy takes a diverted frame for one that the bridge has checked. That is true only if the frame
+// is addressed to the guest's own MAC, and the guest is on this node, which alone knows its UDP flows.
+// A pair does not show either: it stays when the guest migrates.
 func guestReplyRules(t *table, g datapath.Guests) {
 	requests := filterChain("requests", nftables.ChainHookOutput, bridgePriority)
 	replies := filterChain("replies", nftables.ChainHookPrerouting, bridgePriority,
-		slices.Concat(protocolIs(unix.IPPROTO_ICMPV6), []expr.Any{
-			&expr.Payload{DestRegister: 1, Base: atTransport, Len: 1},
-			&expr.Range{
-				Op: expr.CmpOpEq, Register: 1,
-				FromData: []byte{ndRouterSolicitation}, ToData: []byte{ndRedirect},
-			},
-		}, verdict(expr.VerdictAccept)))
-	// A frame for the gateway is routed anyway, and the mark would pass it off as a reply to a policy.
-	bridged := payloadIsNot(atLink, 0, g.GatewayMAC[:])
+		acceptIf(protocolIs(unix.IPPROTO_ICMPV6), icmpTypes(ndRouterSolicitation, ndRedirect)))
+	addGuestSets(t, g)
+
 	for _, f := range families {
-		set, etherType := "pairs"+f.suffix, uint16(unix.ETH_P_IPV6)
-		if f.is4() {
-			etherType = unix.ETH_P_IP
-		}
-		key := nftables.MustConcatSetType(f.addrType(), f.addrType())
-		t.named[set] = namedSet{key: key, flags: dynamic, timeout: pairTimeout, size: maxPairs}
-		pair := func(first, second uint32) []expr.Any {
-			return []expr.Any{
-				&expr.Meta{Key: expr.MetaKeyPROTOCOL, Register: 1},
-				&expr.Cmp{Register: 1, Data: bigEndian(etherType)},
-				&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: first, Len: f.addrLen},
-				&expr.Payload{DestRegister: f.nextReg, Base: atNetwork, Offset: second, Len: f.addrLen},
-			}
-		}
-		source, destination := f.dstOffset-f.addrLen, f.dstOffset
-		requests.rules = append(requests.rules, slices.Concat(hasPacketMark(datapath.GuestMark),
-			pair(destination, source), []expr.Any{&expr.Dynset{
-				SrcRegKey: 1, SetName: set, Operation: uint32(unix.NFT_DYNSET_OP_UPDATE),
-			}}))
-		replies.rules = append(replies.rules, slices.Concat(bridged, pair(source, destination),
-			[]expr.Any{&expr.Lookup{SourceRegister: 1, SetName: set}}, setPacketMark(divertedMark),
-			[]expr.Any{
-				&expr.Immediate{Register: 1, Data: []byte{unix.PACKET_HOST}},
-				&expr.Meta{Key: expr.MetaKeyPKTTYPE, SourceRegister: true, Register: 1},
-				&expr.Immediate{Register: 1, Data: g.GatewayMAC[:]},
-				&expr.Payload{
-					OperationType: expr.PayloadWrite, SourceRegister: 1, Base: atLink,
-					Len: uint32(len(g.GatewayMAC)),
-				},
-			}))
+		pairs, local := pairsSet+f.suffix, localGuestsSet+f.suffix
+		requests.rules = append(requests.rules, slices.Concat(hasPacketMark(datapath.GuestMark), f.isBridged(),
+			[]expr.Any{f.loadAddr(receiver, 1), f.loadAddr(sender, f.nextReg), updateSet(pairs)}))
+
+		toLocalGuest := []expr.Any{loadMAC(receiver, firstRegister), f.loadAddr(receiver, firstRegister+2), inSet(local)}
+		fromItsBackend := []expr.Any{f.loadAddr(sender, 1), f.loadAddr(receiver, f.nextReg), inSet(pairs)}
+		replies.rules = append(replies.rules, slices.Concat(f.isBridged(), toLocalGuest, fromItsBackend, divertTo(g.GatewayMAC)))
 	}
+
 	// Otherwise the host's routing rules would see the mark on the VXLAN packet.
 	requests.rules = append(requests.rules,
 		append(hasPacketMark(datapath.GuestMark), setPacketMark(0)...))
@@ -159,4 +139,37 @@ func guestReplyRules(t *table, g datapath.Guests) {
 	if !HasPayloadWrites() { // only the guests' connections to virtual IPs fail
 		t.chains = []chain{requests}
 	}
+}
+
+func addGuestSets(t *table, g datapath.Guests) {
+	for _, f := range families {
+		t.named[localGuestsSet+f.suffix] = namedSet{key: nftables.MustConcatSetType(nftables.TypeEtherAddr, f.addrType())}
+		t.named[pairsSet+f.suffix] = namedSet{
+			key: nftables.MustConcatSetType(f.addrType(), f.addrType()), flags: dynamic, timeout: pairTimeout, size: maxPairs,
+		}
+	}
+
+	padding := make([]byte, 2) // each field of a key fills whole registers
+	for _, guest := range g.Addrs.All() {
+		set := localGuestsSet + familyOf(guest.IP).suffix
+		t.put(set, t.named[set], slices.Concat(guest.MAC[:], padding, guest.IP.AsSlice()), nil)
+	}
+}
+
+// isBridged matches the family's frames in a table of the bridge family.
+func (f inetFamily) isBridged() []expr.Any {
+	etherType := uint16(unix.ETH_P_IPV6)
+	if f.is4() {
+		etherType = unix.ETH_P_IP
+	}
+	return []expr.Any{&expr.Meta{Key: expr.MetaKeyPROTOCOL, Register: 1}, &expr.Cmp{Register: 1, Data: bigEndian(etherType)}}
+}
+
+// divertTo marks a frame, and hands it to the IP stack of the bridge that has this MAC.
+func divertTo(gateway datapath.MAC) []expr.Any {
+	return append(setPacketMark(divertedMark),
+		&expr.Immediate{Register: 1, Data: []byte{unix.PACKET_HOST}},
+		&expr.Meta{Key: expr.MetaKeyPKTTYPE, SourceRegister: true, Register: 1},
+		&expr.Immediate{Register: 1, Data: gateway[:]},
+		&expr.Payload{OperationType: expr.PayloadWrite, SourceRegister: 1, Base: atLink, Len: uint32(len(gateway))})
 }

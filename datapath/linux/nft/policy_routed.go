@@ -62,8 +62,10 @@ func (t *policyTable) addForwardChains() {
 			compareLink(expr.MetaKeyOIFNAME, uplink, expr.CmpOpNeq)))
 	}
 
-	forward = append(forward, jumpTo("calls"), jumpTo("names"))
-	forward = append(forward, t.divertedReplyRules()...)
+	// The bridge also diverts the replies to a guest's direct connections. It diverts only frames that
+	// bridgedPolicy has accepted for that guest.
+	diverted := append(hasPacketMark(divertedMark), jumpTo("untracked")...)
+	forward = append(forward, jumpTo("calls"), jumpTo("names"), diverted)
 	for _, f := range families {
 		toRemote := append(familyIs(f.proto), f.loadAddr(receiver, 1), notInSet(localSet+f.suffix))
 		reply = append(reply, acceptIf(linkIs(expr.MetaKeyIIFNAME, uplink), toRemote))
@@ -87,18 +89,6 @@ func (t *policyTable) addForwardChains() {
 	t.addChain("reply", slices.Concat(reply, [][]expr.Any{jumpTo("replies")}, reversed, [][]expr.Any{t.refuse()})...)
 	t.chains = append(t.chains,
 		filterChain("forward", nftables.ChainHookForward, forwardPriority+5, append(forward, goTo("deny"))...))
-}
-
-// divertedReplyRules returns the rules for the replies to a guest's direct connections, which the bridge
-// diverts too. A frame that another node has routed from another subnet is not among them: this node would
-// have routed its request. If it was sent to this node's router, bridgedPolicy has not checked it either.
-func (t *policyTable) divertedReplyRules() [][]expr.Any {
-	diverted, untracked := hasPacketMark(divertedMark), jumpTo("untracked")
-	rules := [][]expr.Any{slices.Concat(diverted, []expr.Any{loadMAC(sender, 1), notInSet(routersSet)}, untracked)}
-	for _, subnet := range t.p.Subnets {
-		rules = append(rules, slices.Concat(diverted, sourceIn(subnet), destinationIn(subnet), untracked))
-	}
-	return rules
 }
 
 func (t *policyTable) addHosts() {
