@@ -23,6 +23,7 @@ type target struct {
 	model.Path
 	from    *station
 	source  netip.Addr // to bind, if valid
+	ports   *portCycle // to bind, or nil
 	to      netip.AddrPort
 	payload string
 
@@ -48,7 +49,7 @@ func (t target) open(ctx context.Context, patience time.Duration) (*os.File, []d
 	if t.Port == model.TCP {
 		kind = unix.SOCK_STREAM
 	}
-	conn, err := t.from.dial(kind, t.source, t.to)
+	conn, err := t.from.dial(kind, t.source, t.ports, t.to)
 	if err != nil {
 		return nil, nil, err
 	}

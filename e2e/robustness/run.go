@@ -100,7 +100,10 @@ func (r *run) startMonitors() (stop func(), err error) {
 	if err != nil {
 		return nil, err
 	}
-	r.directory = &directory{bed: r.bed, inbox: box, stations: map[string]*station{model.Outside: partner}, addrs: map[member]netip.Addr{}}
+	r.directory = &directory{
+		bed: r.bed, inbox: box, ports: newSourcePorts(),
+		stations: map[string]*station{model.Outside: partner}, addrs: map[member]netip.Addr{},
+	}
 
 	r.monitor = &monitor{
 		report: r.report, gatewayAddr: map[string]netip.Addr{model.Floating: egressFloating},

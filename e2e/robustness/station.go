@@ -130,7 +130,7 @@ func (s *station) record(message string, from net.Addr) {
 }
 
 // dial returns a socket that is connecting. Its first write waits for the result.
-func (s *station) dial(kind int, from netip.Addr, to netip.AddrPort) (*os.File, error) {
+func (s *station) dial(kind int, from netip.Addr, ports *portCycle, to netip.AddrPort) (*os.File, error) {
 	var fd int
 	if err := s.enter(func() (err error) {
 		fd, err = unix.Socket(unix.AF_INET, kind|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
@@ -140,8 +140,10 @@ func (s *station) dial(kind int, from netip.Addr, to netip.AddrPort) (*os.File, 
 	}
 
 	var err error
-	if from.IsValid() {
-		err = unix.Bind(fd, &unix.SockaddrInet4{Addr: from.As4()})
+	if ports != nil {
+		err = ports.bind(fd, from)
+	} else if from.IsValid() {
+		err = bind(fd, from, 0)
 	}
 	if err == nil {
 		err = unix.Connect(fd, &unix.SockaddrInet4{Addr: to.Addr().As4(), Port: int(to.Port())})

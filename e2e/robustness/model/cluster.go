@@ -246,6 +246,13 @@ func (c *Cluster) Upgraded() bool {
 	return len(names(c.Hosts, func(h Host) bool { return h.Old })) == 0
 }
 
+// MixesUpFlows reports whether a workload's direct connection to a backend may hang if it has the source
+// port of a flow to a virtual IP. The release has that fault for virtual machines; commit 29332389 fixed it.
+func (c *Cluster) MixesUpFlows(workload string) bool {
+	w := c.Workloads[workload]
+	return w.Kind == VM && c.Hosts[w.Host].Old
+}
+
 // Exists reports whether a network is certain to exist. Compose's may go with its last container.
 func (c *Cluster) Exists(network string) bool {
 	if network == Shop {
