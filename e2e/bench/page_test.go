@@ -5,6 +5,7 @@ package main
 import (
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -102,6 +103,8 @@ func TestPageShowsEveryBaseline(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	page = regexp.MustCompile(`\(measured at \w+\) `).ReplaceAll(page, nil) // see earlierRows
+
 	for _, b := range baselines {
 		if !slices.ContainsFunc(strings.Split(string(page), "\n"), func(row string) bool {
 			return strings.HasPrefix(row, "| `"+b.step+"` | "+b.name) && strings.Contains(row, b.label+": ")
