@@ -35,7 +35,7 @@ type WGPeer struct {
 	Owner Owner
 
 	// Endpoint is the peer's configured address. If the peer roams, its new address is kept until
-	// Endpoint changes or the session expires. A restart keeps only a new port.
+	// Endpoint changes or the session expires. A daemon that starts keeps it only if just the port differs.
 	Endpoint netip.AddrPort
 	// Roams is set if another component changes the endpoint. Endpoint is then only its first value.
 	Roams bool
