@@ -83,4 +83,13 @@ func TestForwardedPortWithAnotherSourcePort(t *testing.T) {
 
 	env.mustSetUp(router.ForgetMappings())
 	awaitPing(far, home, "after the router has closed that port")
+
+	// The keepalives must leave a device with the traffic, or a rotation would wait two minutes for it.
+	ctx, cancel := context.WithTimeout(t.Context(), 2*slowTimeout)
+	defer cancel()
+	done := env.startPing(far, "secret", env.endpoint(home, "secret").IPv4.Addr())
+	if _, err := env.Do(ctx, far, "key", "rotate"); err != nil {
+		t.Errorf("failed to rotate the keys of the peer: %v", err)
+	}
+	done()
 }
