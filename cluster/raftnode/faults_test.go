@@ -30,16 +30,16 @@ var faults = []fault{
 	{"partitioned", func(m *manager, d time.Duration) { m.partition(d, true, true) }},
 	{"cannot send", func(m *manager, d time.Duration) { m.partition(d, true, false) }},
 	{"cannot receive", func(m *manager, d time.Duration) { m.partition(d, false, true) }},
-	{"disk full", func(m *manager, d time.Duration) { m.disk.fail(d, func(k *memoryDisk, on bool) { k.full = on }) }},
-	{"disk hangs", func(m *manager, d time.Duration) { m.disk.fail(2*d, func(k *memoryDisk, on bool) { k.hangs = on }) }},
+	{"disk full", func(m *manager, d time.Duration) { m.disk.fail(d, setFull) }},
+	{"disk hangs", func(m *manager, d time.Duration) { m.disk.fail(2*d, setHung) }},
 	// A leader in this state does not notice that it has lost its followers.
 	{"disk hangs while partitioned", func(m *manager, d time.Duration) {
 		var both sync.WaitGroup
 		both.Go(func() { m.partition(d, true, true) })
-		m.disk.fail(d, func(k *memoryDisk, on bool) { k.hangs = on })
+		m.disk.fail(d, setHung)
 		both.Wait()
 	}},
-	{"disk slow", func(m *manager, d time.Duration) { m.disk.fail(d, func(k *memoryDisk, on bool) { k.slow = on }) }},
+	{"disk slow", func(m *manager, d time.Duration) { m.disk.fail(d, setSlow) }},
 	{"transfers leadership", func(m *manager, _ time.Duration) {
 		if n, _ := m.running(); n != nil && n.IsLeader() {
 			ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
@@ -128,15 +128,22 @@ type memoryDisk struct {
 
 func newMemoryDisk() *memoryDisk { return &memoryDisk{log: raft.NewInmemStore()} }
 
-func (d *memoryDisk) fail(long time.Duration, set func(d *memoryDisk, on bool)) {
-	for _, on := range []bool{true, false} {
-		d.mu.Lock()
-		set(d, on)
-		d.mu.Unlock()
-		if on {
-			time.Sleep(long)
-		}
-	}
+func setFull(d *memoryDisk, on bool) { d.full = on }
+func setHung(d *memoryDisk, on bool) { d.hangs = on }
+func setSlow(d *memoryDisk, on bool) { d.slow = on }
+
+// set begins or ends a fault.
+func (d *memoryDisk) set(fault func(d *memoryDisk, on bool), on bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	fault(d, on)
+}
+
+// fail injects a fault for some time.
+func (d *memoryDisk) fail(long time.Duration, fault func(d *memoryDisk, on bool)) {
+	d.set(fault, true)
+	time.Sleep(long)
+	d.set(fault, false)
 }
 
 // writable reports whether the disk accepts writes.

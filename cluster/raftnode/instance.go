@@ -12,8 +12,9 @@ import (
 // instance is one run of the library. The library cannot change its lease while it runs, so a new
 // election timeout needs a new instance. That one keeps the log, the state and the connections.
 type instance struct {
-	*raft.Raft
+	*raft.Raft // nil if it failed to start
 	timing     Timing
+	created    chan struct{} // closed when Raft has its final value
 	stopped    chan struct{} // closed when it begins to stop
 	followed   bool          // another manager led when it was retired
 	heartbeats heartbeatGate
@@ -24,9 +25,14 @@ type instance struct {
 	stop func() <-chan struct{}
 }
 
-// start starts an instance.
+// start starts an instance. It must be stopped even if start returns an error.
 func (n *Node) start(trans transport) (*instance, error) {
-	r := &instance{timing: n.timing(), stopped: make(chan struct{})}
+	r := &instance{timing: n.timing(), created: make(chan struct{}), stopped: make(chan struct{})}
+	ctx, cancel := context.WithCancel(context.Background())
+	r.stop = sync.OnceValue(func() <-chan struct{} {
+		cancel()
+		return r.shutDown()
+	})
 
 	c := n.raftConfig(r.timing)
 	leadership := make(chan bool, 64) // the library blocks if it is full
@@ -40,29 +46,16 @@ func (n *Node) start(trans transport) (*instance, error) {
 	if previous != nil {
 		c.NoSnapshotRestoreOnStart = n.fsm.resume(n.snaps)
 	}
-
-	cache, err := raft.NewLogCache(cachedLogs, n.store)
-	if err == nil {
-		r.Raft, err = raft.NewRaft(c, n.fsm, cache, n.store, n.snaps, n.wrapTransport(trans, r))
+	if err := n.create(r, c, trans); err != nil {
+		return r, err
 	}
-	if err != nil {
-		close(r.stopped)
-		return nil, fmt.Errorf("failed to start Raft: %w", err)
-	}
-
-	ctx, cancel := context.WithCancel(context.Background())
-	r.stop = sync.OnceValue(func() <-chan struct{} {
-		cancel()
-		return r.shutDown()
-	})
 
 	hasNoLeader := n.isOnlyServer(r) || (previous != nil && !previous.followed)
 	if n.voteAfter.Load() == 0 && hasNoLeader {
 		// Shortening the heartbeat timeout makes the library check it immediately, so a sole voter or a
 		// restarted leader does not wait for a leader that cannot exist.
 		if err := r.applyTimeouts(); err != nil {
-			<-r.stop()
-			return nil, fmt.Errorf("failed to start Raft: %w", err)
+			return r, fmt.Errorf("failed to set Raft timeouts: %w", err)
 		}
 	}
 
@@ -73,14 +66,41 @@ func (n *Node) start(trans transport) (*instance, error) {
 	return r, nil
 }
 
+// create sets r.Raft. NewRaft writes the term, so it runs on a goroutine of its own, which a hung
+// disk may block and guardedStore may end.
+func (n *Node) create(r *instance, c *raft.Config, trans transport) error {
+	result := make(chan error, 1)
+	go func() {
+		defer close(r.created)
+		cache, err := raft.NewLogCache(cachedLogs, n.store)
+		if err == nil {
+			r.Raft, err = raft.NewRaft(c, n.fsm, cache, n.store, n.snaps, n.wrapTransport(trans, r))
+		}
+		result <- err
+	}()
+
+	select {
+	case err := <-result:
+		if err != nil {
+			return fmt.Errorf("failed to start Raft: %w", err)
+		}
+		return nil
+	case <-n.store.failed:
+		return n.diskFailure()
+	}
+}
+
 // shutDown implements stop.
 func (r *instance) shutDown() <-chan struct{} {
 	close(r.stopped)
-	shutdown := r.Shutdown()
 
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+		if <-r.created; r.Raft == nil {
+			return
+		}
+		shutdown := r.Shutdown()
 		r.heartbeats.close()
 		_ = shutdown.Error()
 		r.background.Wait()

@@ -116,7 +116,7 @@ func (w *wire) call(id raft.ServerID, command any, data io.Reader) (any, error) 
 		case <-to.down:
 			return nil, errRefused
 		default:
-			(*heartbeat)(rpc)
+			go (*heartbeat)(rpc) // a failed disk must not end or block the sender's goroutine
 		}
 	} else {
 		select {

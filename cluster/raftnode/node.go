@@ -247,9 +247,7 @@ func (n *Node) run(ctx context.Context, trans transport) error {
 	for {
 		r, err := n.start(trans)
 		if err != nil {
-			trans.Close()
-			n.store.Close()
-			return err
+			return n.finish(r, trans, err)
 		}
 		if restart, err := n.waitForStop(ctx, r); !restart {
 			return n.finish(r, trans, err)
@@ -299,12 +297,16 @@ func (n *Node) waitForStop(ctx context.Context, r *instance) (restart bool, err 
 			n.transferLeadership(r)
 			return false, nil
 		case <-n.store.failed:
-			return false, fmt.Errorf(
-				"the manager on this node stopped: %w; it restarts when the disk accepts writes again", n.store.err)
+			return false, n.diskFailure()
 		case <-n.fsm.failed:
 			return false, fmt.Errorf("the manager on this node stopped: %w", n.fsm.err)
 		}
 	}
+}
+
+// diskFailure returns the error of Run once the store has failed.
+func (n *Node) diskFailure() error {
+	return fmt.Errorf("the manager on this node stopped: %w; it restarts when the disk accepts writes again", n.store.err)
 }
 
 // retire begins to stop an instance that has outdated timeouts.

@@ -132,7 +132,8 @@ func (g *guardedStore) DeleteRange(lo, hi uint64) error {
 }
 
 // The library panics if it cannot store its term or vote, which would also stop the agent. These
-// methods end its goroutine cleanly instead, and Run returns the error.
+// methods end the calling goroutine cleanly instead, and Run returns the error. Run's own goroutine
+// must therefore never call them.
 
 func (g *guardedStore) Set(k, v []byte) error {
 	return exitOnError(g.write("vote", func() error { return g.store.Set(k, v) }))
