@@ -2,12 +2,9 @@ package raftnode
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
-
-	"github.com/hashicorp/raft"
 
 	"github.com/heddle-net/heddle/internal/failpoint"
 )
@@ -22,8 +19,6 @@ var keyVoteAfter = []byte("heddle/learns-after")
 
 // never is the election timeout of a manager that must not become a candidate.
 const never = 365 * 24 * time.Hour
-
-var errNonVoter = errors.New("this manager has lost its Raft log and is a non-voter until it catches up")
 
 // HasNoLog reports whether this manager has no log. If so, call LearnAfter before Run, unless it is
 // bootstrapping a cluster or the other managers are too old to support that.
@@ -78,46 +73,4 @@ func (n *Node) regainVote(ctx context.Context) bool {
 		return false
 	}
 	return n.store.store.SetUint64(keyVoteAfter, 0) == nil
-}
-
-// filterVotes passes on incoming RPCs, but rejects election RPCs while this manager may not vote.
-func (n *Node) filterVotes(in <-chan raft.RPC, done <-chan struct{}) <-chan raft.RPC {
-	if n.voteAfter.Load() == 0 {
-		return in
-	}
-
-	out := make(chan raft.RPC)
-	go func() {
-		for {
-			select {
-			case <-done:
-				return
-			case rpc := <-in:
-				if n.voteAfter.Load() > 0 && rejectElection(rpc) {
-					continue
-				}
-				select {
-				case out <- rpc:
-				case <-done:
-					return
-				}
-			}
-		}
-	}()
-	return out
-}
-
-// rejectElection rejects a vote, pre-vote or timeout-now request, and reports whether rpc was one.
-func rejectElection(rpc raft.RPC) bool {
-	switch req := rpc.Command.(type) {
-	case *raft.RequestVoteRequest:
-		rpc.Respond(&raft.RequestVoteResponse{RPCHeader: req.RPCHeader, Term: req.Term}, nil)
-	case *raft.RequestPreVoteRequest:
-		rpc.Respond(&raft.RequestPreVoteResponse{RPCHeader: req.RPCHeader, Term: req.Term}, nil)
-	case *raft.TimeoutNowRequest:
-		rpc.Respond(&raft.TimeoutNowResponse{RPCHeader: req.RPCHeader}, errNonVoter)
-	default:
-		return false
-	}
-	return true
 }

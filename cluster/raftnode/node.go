@@ -244,6 +244,10 @@ type transport interface {
 }
 
 func (n *Node) run(ctx context.Context, trans transport) error {
+	done := make(chan struct{})
+	defer close(done)
+	trans = filteredTransport{transport: trans, incoming: n.filterVotes(trans.Consumer(), done)}
+
 	for {
 		r, err := n.start(trans)
 		if err != nil {
@@ -319,8 +323,8 @@ func (n *Node) retire(r *instance) (stopped <-chan struct{}) {
 	return r.stop()
 }
 
-// wrapTransport adds commit notices, read acknowledgements, stall detection and the vote filter to a
-// transport, for one instance.
+// wrapTransport adds commit notices, read acknowledgements and stall detection to a transport, for
+// one instance.
 func (n *Node) wrapTransport(trans transport, r *instance) stallAwareTransport {
 	notifier := &commitNotifier{
 		transport: trans,
@@ -332,7 +336,6 @@ func (n *Node) wrapTransport(trans transport, r *instance) stallAwareTransport {
 	return stallAwareTransport{
 		transport: ackingTransport{transport: borrowed, acks: &n.acks},
 		disk:      n.store,
-		incoming:  n.filterVotes(trans.Consumer(), r.stopped),
 	}
 }
 
@@ -340,11 +343,8 @@ func (n *Node) wrapTransport(trans transport, r *instance) stallAwareTransport {
 // followers elect a new leader. hashicorp/raft would otherwise keep sending them.
 type stallAwareTransport struct {
 	transport
-	disk     *guardedStore
-	incoming <-chan raft.RPC
+	disk *guardedStore
 }
-
-func (t stallAwareTransport) Consumer() <-chan raft.RPC { return t.incoming }
 
 func (t stallAwareTransport) AppendEntries(
 	id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest,
