@@ -1,8 +1,11 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"slices"
+	"strings"
+	"sync"
 	"time"
 
 	"github.com/heddle-net/heddle/cluster/raftnode"
@@ -22,7 +25,8 @@ const (
 // voters manages the Raft configuration: the leader, voters and non-voters.
 type voters struct {
 	*consensus
-	raft *raftnode.Node
+	raft     *raftnode.Node
+	demoting sync.Mutex // each of two demotions may keep the quorum, although both do not
 }
 
 // Leader, LeaderChanged and Verify implement rpc.Backend.
@@ -242,6 +246,9 @@ func (vs *voters) dropDemoted(ctx context.Context) error {
 // demote makes a manager a worker and removes it from Raft. A leader first transfers leadership,
 // and the next leader completes the request. step names the caller's step of the request.
 func (vs *voters) demote(ctx context.Context, row overlay.Node, step string) error {
+	vs.demoting.Lock()
+	defer vs.demoting.Unlock()
+
 	if row.Role == overlay.Manager && len(vs.state.View().Managers()) == 1 {
 		return overlay.Errorf(overlay.InUse,
 			"node %s is the last manager; promote another with `heddle node promote`, or dissolve the cluster by running `heddle leave --force` on it",
@@ -252,6 +259,12 @@ func (vs *voters) demote(ctx context.Context, row overlay.Node, step string) err
 	if err != nil {
 		return err
 	}
+	if row.Role == overlay.Manager && slices.Contains(servers, raftnode.Server{ID: row.ID, Voter: true}) {
+		if err := vs.checkQuorumWithout(ctx, row); err != nil {
+			return err
+		}
+	}
+
 	inRaft := slices.ContainsFunc(servers, func(s raftnode.Server) bool { return s.ID == row.ID })
 	if inRaft && row.ID == vs.Self {
 		if err := vs.raft.Transfer(ctx); err != nil {
@@ -271,6 +284,25 @@ func (vs *voters) demote(ctx context.Context, row overlay.Node, step string) err
 		return vs.raft.Remove(ctx, row.ID)
 	}
 	return nil
+}
+
+// checkQuorumWithout returns an error if the other voters could not commit a manager's removal. The
+// removal takes effect before it is committed, so they could not undo it either.
+func (vs *voters) checkQuorumWithout(ctx context.Context, row overlay.Node) error {
+	missing, err := vs.raft.MissingFromQuorum(ctx, row.ID)
+	if err != nil || len(missing) == 0 {
+		return err
+	}
+
+	nodes := vs.state.View().Nodes
+	var names []string
+	for _, id := range missing {
+		names = append(names, cmp.Or(nodes[id].Name, id.Short()))
+	}
+	slices.Sort(names)
+	return overlay.Errorf(overlay.InUse,
+		"the managers would have no quorum without %s (no response from %s); first start or demote those that are down, or promote another and wait until `heddle node ls` shows it as Reachable",
+		row.Name, strings.Join(names, ", "))
 }
 
 // voterStatus returns the servers in the Raft configuration and whether each is a voter.

@@ -212,14 +212,53 @@ func TestPromotionRetriesUnreachableManagers(t *testing.T) {
 		return nil
 	})
 	env.sh(b, "nft delete table inet silent")
-	env.waitFor(testenv.Timeout, "the node is a reachable manager", func(ctx context.Context) error {
+	env.awaitVoter(m, b.Name())
+}
+
+// awaitVoter waits until h lists a promoted node as a manager that can vote.
+func (env testEnv) awaitVoter(h *lab.Host, name string) {
+	env.t.Helper()
+	env.waitFor(testenv.Timeout, name+" as a reachable manager", func(ctx context.Context) error {
 		var rows []cluster.Node
-		err := env.JSON(ctx, m, &rows, "node", "inspect", b.Name())
+		err := env.JSON(ctx, h, &rows, "node", "inspect", name)
 		if err == nil && rows[0].ManagerStatus != "Reachable" {
 			err = fmt.Errorf("%+v", rows)
 		}
 		return err
 	})
+}
+
+// A manager is down while another is replaced, which is refused until the replacement can vote. When
+// the leader fails as well, the absent one returns and forms a quorum with the replacement, although
+// its own log does not list that one.
+func TestQuorumAfterMissedPromotion(t *testing.T) {
+	t.Parallel() // mostly idle
+	env := startCluster(t, cluster.Config{Managers: 3, Workers: 1})
+	first, absent, replaced, promoted := env.Host(1), env.Host(2), env.Host(3), env.Host(4)
+	if err := absent.StopDaemon(); err != nil {
+		t.Fatal(err)
+	}
+	env.heddleFails(first, 1, []string{"no quorum without n3", "no response from n2"}, "node", "demote", replaced.Name())
+	env.heddleFails(replaced, 1, []string{"no quorum without n3"}, "leave")
+
+	env.heddle(first, "node", "promote", promoted.Name())
+	env.awaitVoter(first, promoted.Name())
+	env.heddle(first, "node", "demote", replaced.Name())
+	env.awaitRole(first, replaced.Name(), "worker")
+	env.heddle(first, "network", "create", "before")
+
+	if err := errors.Join(first.KillDaemon(), absent.StartDaemon()); err != nil {
+		t.Fatal(err)
+	}
+	env.waitFor(slowTimeout, "a leader", func(ctx context.Context) error {
+		_, err := env.Do(ctx, absent, "token", "create", "worker", "-q")
+		return err
+	})
+	env.attach(absent, "a", "before")
+	env.checkReachable(absent, "a", env.attach(promoted, "b", "before"))
+	if err := first.StartDaemon(); err != nil {
+		t.Fatal(err)
+	}
 }
 
 func TestLastManagerCannotLeave(t *testing.T) {

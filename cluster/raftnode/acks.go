@@ -4,6 +4,8 @@ import (
 	"sync"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/heddle-net/heddle/overlay"
 )
 
 // acks records which servers have acknowledged this leader since a read began.
@@ -44,20 +46,27 @@ func (a *acks) record(server raft.ServerID, read uint64) {
 // confirm reports whether a majority of the voters, counting the leader, acknowledged a request
 // that was sent after the read began.
 func (a *acks) confirm(read uint64, leader raft.ServerID, servers []raft.Server) bool {
+	_, hasQuorum := a.silent(read, leader, servers)
+	return hasQuorum
+}
+
+// silent returns the voters that have acknowledged no request since the read began, and whether the
+// others are a majority.
+func (a *acks) silent(read uint64, leader raft.ServerID, servers []raft.Server) (ids []overlay.NodeID, hasQuorum bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
-	voters, confirmed := 0, 0
+	voters := 0
 	for _, s := range servers {
 		if s.Suffrage != raft.Voter {
 			continue
 		}
 		voters++
-		if s.ID == leader || a.latest[s.ID] >= read {
-			confirmed++
+		if s.ID != leader && a.latest[s.ID] < read {
+			ids = append(ids, overlay.NodeID(s.ID))
 		}
 	}
-	return confirmed > voters/2
+	return ids, voters-len(ids) > voters/2
 }
 
 // ackingTransport records the followers' replies in acks.

@@ -5,11 +5,16 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/heddle-net/heddle/overlay"
 )
+
+// responseTimeout is how long MissingFromQuorum waits. It covers two round trips to a distant manager,
+// and ends before the request that asks for it.
+const responseTimeout = 2 * time.Second
 
 // Server is a member of the Raft configuration.
 type Server struct {
@@ -105,7 +110,41 @@ func (n *Node) Remove(ctx context.Context, id overlay.NodeID) error {
 	})
 }
 
+// MissingFromQuorum returns the voters that do not respond now, if the others would have no quorum
+// after the removal of one manager. It must be called on the leader.
+func (n *Node) MissingFromQuorum(ctx context.Context, removed overlay.NodeID) ([]overlay.NodeID, error) {
+	r, err := n.running()
+	if err != nil {
+		return nil, err
+	}
+
+	timeout := time.After(responseTimeout)
+	read := n.acks.beginRead()
+	for {
+		if err := n.VerifyLeader(ctx); err != nil { // sends a heartbeat to every server
+			return nil, err
+		}
+		servers := slices.Clone(r.GetConfiguration().Configuration().Servers) // a joining manager may be a voter by now
+		remaining := slices.DeleteFunc(servers, func(s raft.Server) bool { return s.ID == raft.ServerID(removed) })
+		silent, hasQuorum := n.acks.silent(read, raft.ServerID(n.Self), remaining)
+		if hasQuorum || len(silent) == 0 {
+			return nil, nil
+		}
+
+		select {
+		case <-time.After(n.Timing.Commit):
+		case <-timeout:
+			return silent, nil
+		}
+	}
+}
+
 // Transfer transfers leadership to another voter.
 func (n *Node) Transfer(ctx context.Context) error {
+	// The library chooses the voter with the most entries. A new entry rules out those that are down.
+	barrier := func(r *raft.Raft) raft.Future { return r.Barrier(enqueueTimeout) }
+	if err := n.reconfigure(ctx, "transfer leadership", barrier); err != nil {
+		return err
+	}
 	return n.reconfigure(ctx, "transfer leadership", (*raft.Raft).LeadershipTransfer)
 }

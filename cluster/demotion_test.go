@@ -1,0 +1,82 @@
+package cluster
+
+import (
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// stopFollower stops a manager that is not the leader. It returns that one and the other followers.
+func stopFollower(hosts []*host, leader *host) (stopped *host, running []*host) {
+	followers := slices.DeleteFunc(slices.Clone(hosts), func(h *host) bool { return h == leader })
+	followers[0].stopRole()
+	followers[0].stopRole = nil
+	return followers[0], followers[1:]
+}
+
+func (h *host) demote(other *host) error {
+	return h.do("PATCH", "/v1/nodes/"+other.name, overlay.NodeUpdate{Role: overlay.Worker}, nil)
+}
+
+// One of three managers has just stopped. Without a second, the other could not even undo the change.
+func TestDemotionKeepsTheQuorum(t *testing.T) {
+	for name, remove := range map[string]func(leader, follower *host) error{
+		"demote":            func(l, f *host) error { return l.demote(f) },
+		"demote the leader": func(l, f *host) error { return f.demote(l) },
+		"leave":             func(_, f *host) error { return f.client.Leave(ctx(f.t)) },
+		"remove":            func(l, f *host) error { return l.do("DELETE", "/v1/nodes/"+f.name+"?force=1", nil, nil) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel() // mostly idle
+			hosts := threeManagers(t)
+			l := leader(t, hosts)
+			stopped, running := stopFollower(hosts, l)
+
+			err := remove(l, running[0])
+			if overlay.KindOf(err) != overlay.InUse || !strings.Contains(err.Error(), "no response from "+stopped.name) {
+				t.Fatalf("got %v, want a refusal that names %s", err, stopped.name)
+			}
+			if n := len(l.manager.state.View().Managers()); n != 3 || countVoters(l) != 3 {
+				t.Fatalf("%d managers and %d voters are left, want 3", n, countVoters(l))
+			}
+
+			if err := l.demote(stopped); err != nil {
+				t.Fatalf("the remedy failed: %v", err)
+			}
+			if err := remove(l, running[0]); err != nil {
+				t.Errorf("after the remedy: %v", err)
+			}
+		})
+	}
+}
+
+// With one of four managers down, either of two demotions is safe, but not both.
+func TestConcurrentDemotionsKeepTheQuorum(t *testing.T) {
+	hosts := threeManagers(t)
+	l := leader(t, hosts)
+	var token overlay.TokenReply
+	if err := l.do("POST", "/v1/tokens", overlay.TokenRequest{Role: overlay.Manager}, &token); err != nil {
+		t.Fatal(err)
+	}
+	hosts = append(hosts, join(t, l, "n4", token.Token))
+	eventually(t, "four voters", func() bool { return countVoters(l) == 4 })
+	_, running := stopFollower(hosts, l)
+
+	var demotions sync.WaitGroup
+	errs := make([]error, len(running))
+	for i, h := range running {
+		demotions.Go(func() { errs[i] = l.demote(h) })
+	}
+	demotions.Wait()
+
+	errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil })
+	if len(errs) != 1 || overlay.KindOf(errs[0]) != overlay.InUse {
+		t.Errorf("got the errors %v, want one refusal", errs)
+	}
+	if err := l.do("POST", "/v1/networks", spec("blue"), nil); err != nil {
+		t.Error(err)
+	}
+}
