@@ -22,7 +22,7 @@ var mutants = []mutant{
 		"./cluster/raftnode TestRestartAfterFullDisk",
 	},
 	{
-		"a manager that lost its log votes", "cluster/raftnode/learner.go",
+		"a manager that lost its log votes", "cluster/raftnode/votes.go",
 		[]string{"if n.voteAfter.Load() > 0 && rejectElection(rpc) {", "if false && rejectElection(rpc) {"},
 		"./cluster/raftnode TestLearnerRefusesVotes",
 	},
