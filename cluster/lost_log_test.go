@@ -31,12 +31,20 @@ func TestManagerWithLostLogIsNonVoter(t *testing.T) {
 	if n := countVoters(l); n != 2 {
 		t.Errorf("%d managers have a vote, want 2", n)
 	}
+	committed := l.manager.raft.Stats().Commit
+
 	f.runManager()
 	eventually(t, "vote again", f.manager.IsVoter)
 	if n := countVoters(l); n != 3 {
 		t.Errorf("%d managers have a vote, want 3", n)
 	}
-	if clusterState := f.manager.StateFor(f.id.Node); clusterState == nil || len(clusterState.Nodes) != 3 {
-		t.Errorf("became a voter without the cluster state: %+v", clusterState)
+	if last := f.manager.raft.Stats().Last; last < committed {
+		t.Errorf("became a voter with %d log entries, want at least the %d committed ones", last, committed)
 	}
+
+	// A vote depends on the log alone. Raft applies the entries afterwards.
+	eventually(t, "the cluster state", func() bool {
+		clusterState := f.manager.StateFor(f.id.Node)
+		return clusterState != nil && len(clusterState.Nodes) == 3
+	})
 }
