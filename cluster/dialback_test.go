@@ -112,7 +112,7 @@ func TestWrongTokensAreLogged(t *testing.T) {
 	a, tok := newCluster(t)
 	var log bytes.Buffer
 	own := *a.manager.consensus
-	m := &tokens{consensus: &own}
+	m := &tokens{consensus: &own, isLeader: a.manager.isLeader}
 	own.Log = slog.New(slog.NewTextHandler(&log, nil))
 	now := time.Now()
 	own.Now = func() time.Time { return now }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
+	"encoding/hex"
 	"net/netip"
 	"sync"
 	"time"
@@ -65,28 +66,61 @@ func (ts *tokens) logRefusal(source netip.Addr, reason error) {
 	}))
 }
 
-// checkToken returns an error unless the token is valid. It waits briefly, because a follower may
-// not have received a new token yet.
+// checkToken returns an error unless the token is valid.
 func (ts *tokens) checkToken(ctx context.Context, secret []byte) error {
 	token, err := tokenWithSecret(secret)
 	if err != nil {
 		return err
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, tokenWait)
-	defer cancel()
-	for ctx.Err() == nil {
-		changed := ts.state.Changed(ts.state.View().Revision)
-		if ts.roleOf(token) != "" {
-			return nil
+	// This wait usually spares the leader a request, which older leaders cannot answer.
+	if !ts.awaitToken(ctx, token, tokenWait) && !ts.isLeader() {
+		if err := ts.catchUpWithToken(ctx, token); err != nil {
+			return err
 		}
+	}
+	if ts.roleOf(token) == "" {
+		return overlay.Errorf(overlay.Denied,
+			"join token is unknown, used up, expired or revoked; create one with `heddle token create worker` on a manager")
+	}
+	return nil
+}
+
+// catchUpWithToken waits for a token that this manager lacks. It returns nil at once if the leader
+// lacks it too.
+func (ts *tokens) catchUpWithToken(ctx context.Context, token pki.Token) error {
+	deadline := time.Now().Add(ts.Latency.Extend(rpc.RequestTimeout, rpc.RequestTrips))
+	_, err := ts.Client.TokenRole(ctx, token)
+	if overlay.KindOf(err) == overlay.NotFound {
+		return nil
+	}
+
+	// The caller is not authenticated, so it does not get the leader's error.
+	if !ts.awaitToken(ctx, token, time.Until(deadline)) {
+		return overlay.Errorf(overlay.Unavailable,
+			"the manager cannot check the join token, because it is behind the leader or has none; run the same command again, or join through another manager")
+	}
+	return nil
+}
+
+// awaitToken reports whether this manager has the token, valid or not, within the timeout.
+func (ts *tokens) awaitToken(ctx context.Context, token pki.Token, timeout time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	hash := hex.EncodeToString(token.Hash())
+	for {
+		changed := ts.state.Changed(ts.state.View().Revision)
+		if _, err := ts.TokenRole(ctx, hash); err == nil {
+			return true
+		}
+
 		select {
 		case <-changed:
 		case <-ctx.Done():
+			return false
 		}
 	}
-	return overlay.Errorf(overlay.Denied,
-		"join token is unknown, used up, expired or revoked; create one with `heddle token create worker` on a manager")
 }
 
 // Terms returns the settings that a node with a valid token needs before it joins.

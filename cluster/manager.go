@@ -119,7 +119,7 @@ func newManager(c *consensus, raft *raftnode.Node) *Manager {
 	m := &Manager{
 		consensus:   c,
 		voters:      &voters{consensus: c, raft: raft},
-		tokens:      &tokens{consensus: c},
+		tokens:      &tokens{consensus: c, isLeader: raft.IsLeader},
 		leases:      &leases{consensus: c, nodeClient: nodeClient},
 		services:    &services{consensus: c, nodeClient: nodeClient},
 		keys:        &keys{consensus: c, nodeClient: nodeClient},

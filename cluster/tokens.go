@@ -27,6 +27,7 @@ const (
 // tokens creates, revokes and lists join tokens, and checks those that joining nodes present.
 type tokens struct {
 	*consensus
+	isLeader func() bool
 	attempts joinAttempts
 }
 

@@ -246,7 +246,10 @@ func (h *Handler) serveOrForward(ctx context.Context, w http.ResponseWriter, rou
 		case <-leaderChanged:
 		case <-time.After(minRetryDelay):
 		case <-ctx.Done():
-			httpjson.Write(w, nil, errNoLeader(route, lastErr))
+			if route.Where != calls.Here {
+				lastErr = errNoLeader(route, lastErr)
+			}
+			httpjson.Write(w, nil, lastErr)
 			return
 		}
 	}
