@@ -24,9 +24,12 @@ const (
 	headStart = 300 * time.Millisecond
 )
 
-// probeAddresses tries all candidate addresses of the peer, and moves the route to the best.
-func (c *routeCheck) probeAddresses(ctx context.Context, pair route.Pair) route.Pair {
+// probeAddresses tries all candidate addresses of the peer, and moves the route to the best. It starts
+// over when the peer's first record arrives, which may have the only address that works.
+func (c *routeCheck) probeAddresses(ctx context.Context) route.Pair {
 	n := c.node
+	_, hadRecord := n.Record(c.peer)
+	pair := n.pair(c.peer)
 	c.names = n.resolve(ctx, pair)
 	candidates := pair.Candidates(c.names)
 	attempts := make([]route.Attempt, len(candidates))
@@ -44,14 +47,16 @@ func (c *routeCheck) probeAddresses(ctx context.Context, pair route.Pair) route.
 		result route.Result
 	}
 	outcomes := make(chan outcome, len(candidates))
+	probing, cancel := context.WithCancel(ctx)
+	defer cancel()
 	gossipFailed := c.probed && c.best != route.Proven && c.best != route.Busy
 	for i, candidate := range candidates {
 		attempts[i].Candidate = candidate
 		alsoControl := candidate.ControlPort != 0 || pair.ControlOnly || gossipFailed && !pair.Peer.NATed()
-		go func() { outcomes <- outcome{i, n.probeAddress(ctx, pair, candidate, alsoControl)} }()
+		go func() { outcomes <- outcome{i, n.probeAddress(probing, pair, candidate, alsoControl)} }()
 	}
 
-	isNew := !c.probed && pair.Route == route.Route{} && pair.NeedsProbe()
+	isNew := !c.probedRecord && pair.Route == route.Route{} && pair.NeedsProbe()
 	var impatient <-chan time.Time
 	for left := len(candidates); left > 0; {
 		select {
@@ -63,10 +68,15 @@ func (c *routeCheck) probeAddresses(ctx context.Context, pair route.Pair) route.
 			}
 		case <-impatient:
 			apply()
+		case <-c.woken:
+			if _, hasRecord := n.Record(c.peer); hasRecord && !hadRecord {
+				cancel()
+				return c.probeAddresses(ctx)
+			}
 		}
 	}
 
-	c.best, c.probed = route.Best(attempts), true
+	c.best, c.probed, c.probedRecord = route.Best(attempts), true, hadRecord
 	if ctx.Err() != nil {
 		return pair
 	}

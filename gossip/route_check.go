@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/route"
 )
@@ -29,14 +30,16 @@ const (
 
 // routeCheck probes the route to one peer, and remembers what earlier checks have found.
 type routeCheck struct {
-	node *Node
-	peer overlay.NodeID
+	node  *Node
+	peer  overlay.NodeID
+	woken wake.Signal // by a new doubt
 
-	names       route.Resolved
-	best        route.Result // of the last address probes
-	probed      bool         // best is valid
-	confirming  bool         // the last check found a detour to a peer that fails the direct probes
-	silentSince time.Time    // since when no host has responded; zero if one has
+	names        route.Resolved
+	best         route.Result // of the last address probes
+	probed       bool         // best is valid
+	probedRecord bool         // those probes included the addresses in the peer's record
+	confirming   bool         // the last check found a detour to a peer that fails the direct probes
+	silentSince  time.Time    // since when no host has responded; zero if one has
 
 	relayChosen time.Time
 	badRelays   []overlay.NodeID // they pass gossip packets, but did not work as relays
@@ -61,11 +64,11 @@ func (c *routeCheck) run(ctx context.Context, why doubts) checkResult {
 
 	// A route that was saved before a restart has been proven already, and still works if the peer replies.
 	if !c.probed && why == news && pair.IsOnlyAddresses() && n.repliesDirectly(ctx, pair) {
-		c.best, c.probed = route.Proven, true
+		c.best, c.probed, c.probedRecord = route.Proven, true, true
 		return settled
 	}
 
-	pair = c.probeAddresses(ctx, pair)
+	pair = c.probeAddresses(ctx)
 	reached := c.best >= route.ProvenControl
 	if ctx.Err() != nil {
 		return unanswered

@@ -43,7 +43,6 @@ type routeWatches struct {
 
 // routeWatch is the state of one peer's goroutine.
 type routeWatch struct {
-	woken   wake.Signal
 	pending doubts // guarded by routeWatches.mu
 
 	routeCheck
@@ -67,7 +66,7 @@ func (ws *routeWatches) doubt(id overlay.NodeID, why doubts) {
 		if why == newsIfWatched || id == ws.node.Self {
 			return
 		}
-		w = &routeWatch{woken: wake.New(), routeCheck: routeCheck{node: ws.node, peer: id}}
+		w = &routeWatch{routeCheck: routeCheck{node: ws.node, peer: id, woken: wake.New()}}
 		ws.watches[id] = w
 		ws.node.life.begin(func() { ws.watch(ws.node.life, w) })
 	}
