@@ -36,7 +36,7 @@ type Observer interface {
 	Refresh(ctx context.Context, nodes []overlay.NodeID) error
 }
 
-// Config configures a Manager. All fields except Lock, Dial and Latency are required.
+// Config configures a Manager. All fields except Lock, Dial, DialRaft and Latency are required.
 type Config struct {
 	Self        overlay.NodeID
 	Dir         string         // for the Raft log and snapshots
@@ -45,6 +45,7 @@ type Config struct {
 	Port        *control.Port
 	Client      *rpc.Client // this node's client, for requests to the leader
 	Dial        rpc.Dialer
+	DialRaft    rpc.Dialer // like Dial, but never through a relay
 	Latency     rpc.Latency
 	Observer    Observer
 	LocalNode   rpc.NodeBackend // this node
@@ -101,6 +102,7 @@ func open(c Config, adapt func(*state.State) raftnode.State) (*Manager, error) {
 		Credentials: c.Credentials,
 		Listen:      func() net.Listener { return c.Port.Listener(pki.ALPNRaft) },
 		Address:     shared.address,
+		Dial:        c.DialRaft,
 		Log:         c.Log,
 	})
 	if err != nil {

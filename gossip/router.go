@@ -175,8 +175,8 @@ func (n *Node) DialControl(ctx context.Context, id overlay.NodeID, at netip.Addr
 	return n.dialControl(ctx, id, at, n.Detour)
 }
 
-// DialRelay is like DialControl, but never takes a detour.
-func (n *Node) DialRelay(ctx context.Context, id overlay.NodeID, at netip.AddrPort) (net.Conn, error) {
+// DialDirect is like DialControl, but never takes a detour.
+func (n *Node) DialDirect(ctx context.Context, id overlay.NodeID, at netip.AddrPort) (net.Conn, error) {
 	return n.dialControl(ctx, id, at, nil)
 }
 

@@ -38,8 +38,10 @@ type Config struct {
 	// Address returns a manager's current control address. If it has none, the address in the Raft
 	// log is used.
 	Address func(overlay.NodeID) (netip.AddrPort, bool)
-	Timing  Timing // default DefaultTiming; see also SetElectionTimeout
-	Log     *slog.Logger
+	// Dial opens a TCP connection to a manager, and may find a better address meanwhile. It is optional.
+	Dial   func(context.Context, overlay.NodeID, netip.AddrPort) (net.Conn, error)
+	Timing Timing // default DefaultTiming; see also SetElectionTimeout
+	Log    *slog.Logger
 }
 
 // Timing holds Raft's timeouts. See DESIGN.md before changing one.
@@ -220,6 +222,7 @@ func (n *Node) Run(ctx context.Context) error {
 		Listener: n.Listen(),
 		self:     n.Self,
 		cred:     n.Credentials,
+		dial:     n.Dial,
 		open:     map[*streamConn]bool{},
 	}
 	n.stream.Store(s)

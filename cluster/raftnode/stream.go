@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"maps"
 	"net"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -31,6 +32,7 @@ type stream struct {
 	net.Listener
 	self overlay.NodeID
 	cred *pki.Credentials
+	dial func(context.Context, overlay.NodeID, netip.AddrPort) (net.Conn, error) // see Config.Dial
 
 	mu     sync.Mutex
 	open   map[*streamConn]bool
@@ -99,12 +101,25 @@ func (s *stream) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn, e
 
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	dialer := tls.Dialer{Config: s.cred.ForRaft(overlay.NodeID(id))}
-	conn, err := dialer.DialContext(ctx, "tcp", hostport)
+	raw, err := s.connect(ctx, overlay.NodeID(id), hostport)
 	if err != nil {
 		return nil, err
 	}
-	return s.track(conn, conn.(*tls.Conn).ConnectionState())
+
+	conn := tls.Client(raw, s.cred.ForRaft(overlay.NodeID(id)))
+	if err := conn.HandshakeContext(ctx); err != nil {
+		raw.Close()
+		return nil, err
+	}
+	return s.track(conn, conn.ConnectionState())
+}
+
+func (s *stream) connect(ctx context.Context, id overlay.NodeID, hostport string) (net.Conn, error) {
+	at, err := netip.ParseAddrPort(hostport)
+	if err != nil || s.dial == nil {
+		return new(net.Dialer).DialContext(ctx, "tcp", hostport)
+	}
+	return s.dial(ctx, id, at)
 }
 
 func (s *stream) Addr() net.Addr {

@@ -3,6 +3,8 @@
 package robustness
 
 import (
+	"errors"
+	"strings"
 	"testing"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
@@ -14,12 +16,17 @@ import (
 // moves. In the second, NATed workers lose their only relay.
 var fixedUnderlaySeeds = []uint64{13, 40}
 
-func TestUnderlays(t *testing.T) {
+func needUnderlayLab(t *testing.T) {
+	t.Helper()
 	testenv.NeedRoot(t)
 	testenv.NeedTools(t, "ip", "nft", "wireguard-go")
 	if _, err := cluster.Bin(); err != nil {
 		t.Skip(err)
 	}
+}
+
+func TestUnderlays(t *testing.T) {
+	needUnderlayLab(t)
 	if *planFile != "" {
 		t.Skip("a plan file has no underlay")
 	}
@@ -39,4 +46,23 @@ func TestUnderlays(t *testing.T) {
 		reportLogs(t, outcome.logs)
 		t.Errorf("to replay, run `make robustness SEED=%d ROBUSTFLAGS='-run TestUnderlays'`:\n%s", seed, outcome.transcript)
 	})
+}
+
+// Managers that cannot use each other's advertised addresses become voters before their joins return.
+func TestManagersJoinWithoutHairpin(t *testing.T) {
+	needUnderlayLab(t)
+	plan := underlay.Generate(16835147)
+	plan.Steps = nil
+	layout := plan.Layout.String()
+	if !strings.Contains(layout, "n5: router, 1:1 NAT, hairpin=false") || strings.Count(layout, "manager, behind n5") != 3 {
+		t.Fatalf("choose a seed with three managers behind one router without hairpin; this one has\n%s", layout)
+	}
+
+	outcome, err := executeUnderlay(t.Context(), plan, t.Logf)
+	if err := errors.Join(err, outcome.failure); err != nil {
+		t.Fatalf("%v\n%s", err, outcome.transcript)
+	}
+	if strings.Contains(outcome.transcript, "no response yet") {
+		t.Errorf("a join timed out:\n%s", outcome.transcript)
+	}
 }

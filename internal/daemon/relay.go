@@ -35,7 +35,7 @@ func (m *member) newRelay() *relay.Node {
 // dialRelay opens a TLS connection to a relay's control port.
 func (m *member) dialRelay(ctx context.Context, id overlay.NodeID, alpn string) (net.Conn, error) {
 	addr, _ := m.controlAddr(id) // an unknown address fails below
-	raw, err := m.gossip.Load().DialRelay(ctx, id, addr)
+	raw, err := m.gossip.Load().DialDirect(ctx, id, addr)
 	if err != nil {
 		return nil, err
 	}

@@ -45,6 +45,7 @@ func (r *role) config() cluster.Config {
 		Hello:       m.core.hello(),
 		Host:        m.addrs.Host,
 		Dial:        m.dialControl,
+		DialRaft:    m.dialDirect,
 		Latency:     m.latency(),
 		Now:         time.Now,
 		Log:         m.log,

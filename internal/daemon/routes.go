@@ -68,6 +68,14 @@ func (m *member) dialControl(ctx context.Context, id overlay.NodeID, at netip.Ad
 	return tcpconn.Connect(ctx, at.String())
 }
 
+// dialDirect is like dialControl, but never takes a detour.
+func (m *member) dialDirect(ctx context.Context, id overlay.NodeID, at netip.AddrPort) (net.Conn, error) {
+	if g := m.gossip.Load(); g != nil && id != m.nodeID() {
+		return g.DialDirect(ctx, id, at)
+	}
+	return tcpconn.Connect(ctx, at.String())
+}
+
 // proveControl returns nil if a node proves its identity on its control port at an address.
 func (m *member) proveControl(ctx context.Context, id overlay.NodeID, at netip.AddrPort) error {
 	_, err := rpc.Greet(ctx, m.cred, id, at)
