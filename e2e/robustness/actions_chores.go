@@ -27,11 +27,8 @@ var chores = map[string]chore{
 		onManager("token create worker", "token rotate worker")(b, c)
 		b.manage(c, append([]string{"token", "revoke"}, strings.Fields(b.manage(c, "token", "ls", "-q"))...)...)
 	},
-	"scratch-network": onManager(
-		"network create scratch --label scratch=yes", "run --network scratch --name job -- true",
-		"network prune --force --filter label=scratch=yes", "network create here -d bridge", "network rm here",
-	),
-	"floating-ip": onManager("address create 192.168.77.101", "address rm 192.168.77.101"),
+	"scratch-network": useScratchNetworks,
+	"floating-ip":     onManager("address create 192.168.77.101", "address rm 192.168.77.101"),
 	"plugins": onManager(
 		"cni install --network blue --force --bin-dir /run/cni/bin --conf-dir /run/cni/conf",
 		"podman install --plugin-dir /run/netavark",
@@ -96,6 +93,21 @@ func repeatSetUp(b *testbed, c *model.Cluster) {
 	}
 	b.refuse(manager, "encrypted", "heddle", "network", "create", "again", "--encrypted", "--if-not-exists")
 	onManager("service rm again", "network rm again")(b, c)
+}
+
+// useScratchNetworks creates networks, runs a job in one of them, and removes them.
+func useScratchNetworks(b *testbed, c *model.Cluster) {
+	b.manage(c, "network", "create", "scratch", "--label", "scratch=yes")
+
+	manager := c.HealthyManagers()[0]
+	job := []string{"heddle", "run", "--network", "scratch", "--name", "job", "--", "true"}
+	if c.Hosts[manager].Drained {
+		b.refuse(manager, "does not accept new endpoints", job...)
+	} else {
+		b.run(manager, job...)
+	}
+
+	onManager("network prune --force --filter label=scratch=yes", "network create here -d bridge", "network rm here")(b, c)
 }
 
 // attachHost attaches a node itself, for as long as it takes to look up its name.
