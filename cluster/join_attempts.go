@@ -73,7 +73,7 @@ func (ts *tokens) checkToken(ctx context.Context, secret []byte) error {
 		return err
 	}
 
-	// This wait usually spares the leader a request, which older leaders cannot answer.
+	// A new token usually replicates within tokenWait. Wait first, because an older leader cannot look it up.
 	if !ts.awaitToken(ctx, token, tokenWait) && !ts.isLeader() {
 		if err := ts.catchUpWithToken(ctx, token); err != nil {
 			return err

@@ -33,7 +33,7 @@ func TestCreateTokenIsIdempotent(t *testing.T) {
 	join(t, a, "n2", again.Token)
 }
 
-// A manager that lags behind the leader does not take a token that it has yet to receive for invalid.
+// A manager that is behind the leader waits for a new token instead of refusing it.
 func TestLaggingManagerAcceptsNewToken(t *testing.T) {
 	hosts := threeManagers(t)
 	l := leader(t, hosts)

@@ -32,7 +32,7 @@ const (
 type routeCheck struct {
 	node  *Node
 	peer  overlay.NodeID
-	woken wake.Signal // by a new doubt
+	woken wake.Signal // signals a new doubt
 
 	names        route.Resolved
 	best         route.Result // of the last address probes
