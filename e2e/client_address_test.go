@@ -267,6 +267,7 @@ func TestClientAddressDuringUpgrade(t *testing.T) {
 	env.heddle(m, "service", "create", "shop", "--network", "net", "--publish", "8080:80", "--publish", "8080:80/udp")
 	env.startEchoBackend(a, "web", "--network", "net", "--service", "shop")
 	env.awaitSourceIP(false, env.clientConns(8080, m, b)...)
+	env.awaitSourceIP(true, env.clientConns(8080, a)...)
 	checkAlive := env.establish(env.clientConns(8080, m, a, b)...)
 
 	install(b, current)
