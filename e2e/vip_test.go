@@ -172,8 +172,10 @@ func TestBackendReplacement(t *testing.T) {
 	env.startBackend(b, "web2", net)
 	env.awaitBackends(a, "client", vips[0], time.Now(), "web1", "web2")
 
+	// A repeated source port would continue an earlier UDP flow, and a flow that moves loses the reply
+	// that it is waiting for. TestDetachLosesNoDatagram covers such flows.
 	var running []func(time.Duration) probe.GreetResult
-	for i, flags := range [][]string{nil, nil, {"-proto", "udp"}} {
+	for i, flags := range [][]string{nil, nil, {"-proto", "udp", "-from", "1024"}} {
 		running = append(running, env.startGreeting(a, "client", vips[i%2], flags...))
 	}
 	for i, h := range []*lab.Host{c, b} { // start the new backend, then detach the old one

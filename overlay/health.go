@@ -58,10 +58,19 @@ const (
 	HealthStarting  = "starting" // has not passed a check yet
 	HealthHealthy   = "healthy"
 	HealthUnhealthy = "unhealthy" // followed by a colon and the cause
-	// HealthLeaving means that the endpoint is being detached or, if a detail follows, that its
-	// container is stopping. It receives no new connections, but established ones continue.
+	// HealthLeaving means that the endpoint is being detached or, if its engine's detail follows, that
+	// its container is stopping. It receives no new connections, but established ones continue.
 	HealthLeaving = "leaving"
+	// HealthDrained is the last step of a detach: UDP flows move to other backends while the endpoint
+	// still receives their datagrams. Older nodes take it for HealthLeaving.
+	HealthDrained = HealthLeaving + ": " + DetailDrained
 )
+
+// DetailDrained is the detail of HealthDrained.
+const DetailDrained = "about to be removed"
+
+// IsDetaching reports whether a health is that of an endpoint that is being detached.
+func IsDetaching(health string) bool { return health == HealthLeaving || health == HealthDrained }
 
 // SplitHealth splits Record.Health into the state and its detail.
 func SplitHealth(health string) (state, detail string) {

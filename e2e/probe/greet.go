@@ -81,12 +81,9 @@ func greet(args []string) error {
 	keep := f.Bool("keep", false, "send all requests over one connection or flow")
 	timeout := f.Duration("timeout", 2*time.Second, "timeout for each reply")
 	until := f.String("until", "", "stop after a reply from the server with this name")
-	from := f.Int("from", 0, "source port, for UDP")
+	from := f.Int("from", 0, "source port of the first UDP flow; each further flow takes the next")
 	_ = f.Parse(args)
 	dialer := net.Dialer{Timeout: *timeout}
-	if *from != 0 {
-		dialer.LocalAddr = &net.UDPAddr{Port: *from}
-	}
 	stop, cancel := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer cancel()
 	out := GreetResult{By: map[string]int{}, From: map[string]int{}}
@@ -95,6 +92,9 @@ func greet(args []string) error {
 		begin := time.Now()
 		err := func() (err error) {
 			if c == nil {
+				if *from != 0 {
+					dialer.LocalAddr = &net.UDPAddr{Port: *from + i}
+				}
 				if c, err = dialer.Dial(*proto, f.Arg(0)); err != nil {
 					return err
 				}

@@ -21,6 +21,9 @@ const (
 	// udpReplyTime is the time to answer UDP requests that the workload has already read, which no
 	// socket shows.
 	udpReplyTime = 500 * time.Millisecond
+	// udpMoveTime is the time for nodes to move UDP flows to other backends. An acknowledgment does not
+	// include that, because conntrack entries are deleted in the background.
+	udpMoveTime = 250 * time.Millisecond
 
 	noDrain = -time.Second // skips draining, including its announcement
 )
@@ -89,7 +92,7 @@ func (st *state) startDrain(e *endpoint, grace time.Duration) *drain {
 			return
 		}
 
-		d.unacked, d.err = a.announceDrain(a.runCtx, update)
+		d.unacked, d.err = a.announceDrain(a.runCtx, update, drainAckTimeout)
 		if err := a.finishDrain(a.runCtx, e, d, end); err != nil {
 			d.err = err
 		}
@@ -99,13 +102,13 @@ func (st *state) startDrain(e *endpoint, grace time.Duration) *drain {
 
 // announceDrain publishes the record of a draining endpoint and waits for peers to apply it. It
 // returns the nodes that did not acknowledge it in time.
-func (a *Agent) announceDrain(runCtx context.Context, update recordUpdate) ([]string, error) {
+func (a *Agent) announceDrain(runCtx context.Context, update recordUpdate, timeout time.Duration) ([]string, error) {
 	gen, err := a.requestPlan(runCtx)
 	if err != nil {
 		return nil, err
 	}
 
-	ctx, cancel := context.WithTimeout(runCtx, a.ackWait(drainAckTimeout))
+	ctx, cancel := context.WithTimeout(runCtx, a.ackWait(timeout))
 	defer cancel()
 	unacked, err := a.records.publishUntil(ctx, update)
 
@@ -116,10 +119,12 @@ func (a *Agent) announceDrain(runCtx context.Context, update recordUpdate) ([]st
 
 // servesUDP reports whether a published port or a service forwards UDP to the endpoint.
 func (e *endpoint) servesUDP(cluster *overlay.ClusterState) bool {
-	if slices.ContainsFunc(e.Publish, func(p overlay.Publish) bool { return p.Proto == "udp" }) {
-		return true
-	}
+	publishesUDP := slices.ContainsFunc(e.Publish, func(p overlay.Publish) bool { return p.Proto == "udp" })
+	return publishesUDP || e.isUDPBackend(cluster)
+}
 
+// isUDPBackend reports whether a service forwards UDP to the endpoint.
+func (e *endpoint) isUDPBackend(cluster *overlay.ClusterState) bool {
 	isUDP := func(p overlay.ServicePort) bool { return p.Proto == "udp" }
 	for _, service := range servicesOf(cluster, e.Network, e) {
 		if slices.ContainsFunc(service.VirtualPorts(), isUDP) {
@@ -132,7 +137,11 @@ func (e *endpoint) servesUDP(cluster *overlay.ClusterState) bool {
 // finishDrain waits until the endpoint has no connections or the grace period ends, then deletes
 // it. If the agent stops first, draining resumes at the next start.
 func (a *Agent) finishDrain(runCtx context.Context, e *endpoint, d *drain, end time.Time) error {
+	begin := time.Now()
 	a.awaitIdle(runCtx, e, probes.Grace{End: end, Shortened: d.shortened})
+	if cutShort := time.Since(begin) < udpReplyTime; !cutShort {
+		a.moveUDPFlows(runCtx, e)
+	}
 
 	var exists bool
 	err := a.do(runCtx, func(st *state) {
@@ -177,6 +186,32 @@ func (a *Agent) awaitIdle(runCtx context.Context, e *endpoint, grace probes.Grac
 		a.Log.Warn("failed to list workload's connections; waiting for the full grace period",
 			"workload", e.Workload, "err", err)
 	})
+}
+
+// moveUDPFlows has all nodes move a backend's UDP flows to other backends. Otherwise the flows would
+// lose their datagrams from the removal of its interface until its tombstone has been applied.
+func (a *Agent) moveUDPFlows(runCtx context.Context, e *endpoint) {
+	var update recordUpdate
+	var isBackend bool
+	err := a.try(runCtx, func(st *state) (err error) {
+		isBackend = st.endpoints.contains(e) && e.isUDPBackend(st.Cluster.State())
+		if isBackend {
+			e.Health = overlay.HealthDrained
+			update, err = st.sign(e, e.record())
+		}
+		return err
+	})
+	if err != nil || !isBackend {
+		return // the removal meets the same error, and reports it
+	}
+
+	// Publish in any case, like republishEndpoint.
+	if err := a.save(update.change); err != nil {
+		a.Log.Error("failed to save endpoint", "endpoint", e.ID, "err", err)
+	}
+	if _, err := a.announceDrain(runCtx, update, removalAckTimeout); err == nil {
+		sleep(runCtx, udpMoveTime)
+	}
 }
 
 // resumeDrains resumes the drains that were in progress when the daemon stopped.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -23,13 +24,14 @@ type drainTest struct {
 	err      error // error from listing connections
 	done     chan error
 	reported []string // unresponsive nodes that Detach reported
+	records  string   // that the detach must publish
 }
 
 // testDrain runs prepare, starts detaching a backend, and runs f shortly afterwards.
 func testDrain(t *testing.T, grace string, prepare func(*drainTest), f func(*drainTest)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		d := &drainTest{fakeEnv: newFakeEnv(), t: t, busy: true}
+		d := &drainTest{fakeEnv: newFakeEnv(), t: t, busy: true, records: `"leaving" gone`}
 		d.grantSize = 8
 		d.connected = func(string) (bool, error) { return d.busy, d.err }
 		d.addService(tcp)
@@ -87,7 +89,7 @@ func (d *drainTest) wantGone(when string, from, to time.Duration) {
 	if err != nil || took < from || took > to || len(rows) != 1 || len(d.saved.Endpoints) != 1 { // the client stays
 		d.t.Errorf("%s: it took %s, want %s to %s: %v, %+v", when, took, from, to, err, rows)
 	}
-	if got := d.takePublished(d.t); got != `"leaving" gone` {
+	if got := d.takePublished(d.t); got != d.records {
 		d.t.Errorf("%s: published %s", when, got)
 	}
 }
@@ -109,19 +111,6 @@ func TestDetachDrainsConnections(t *testing.T) {
 	testDrain(t, "0s", noSetup, func(d *drainTest) { d.wantGone("no grace period", 0, time.Millisecond) })
 	idle := func(d *drainTest) { d.busy = false }
 	testDrain(t, "", idle, func(d *drainTest) { d.wantGone("without connections", 0, 50*time.Millisecond) })
-	udp := func(d *drainTest) {
-		d.set(func() {
-			f := *d.cluster
-			for id, s := range f.Services.All() {
-				s.Ports = []overlay.ServicePort{{Proto: "udp", Port: 53, Target: 53}}
-				f.Services = immutable.Of(map[overlay.ServiceID]overlay.Service{id: s})
-			}
-			d.cluster, d.busy = &f, false
-		})
-	}
-	testDrain(t, "", udp, func(d *drainTest) {
-		d.wantGone("with UDP replies outstanding", udpReplyTime-time.Millisecond, udpReplyTime+150*time.Millisecond)
-	})
 	listingFails := func(d *drainTest) { d.err = errors.New("no sock_diag") }
 	testDrain(t, "4s", listingFails, func(d *drainTest) { d.wantGone("connections cannot be listed", 3900*time.Millisecond, 4*time.Second) })
 	noNamespace := func(d *drainTest) { d.err = overlay.Errorf(overlay.NotFound, "no namespace") }
@@ -143,6 +132,39 @@ func TestDetachDrainsConnections(t *testing.T) {
 			t.Errorf("unresponsive nodes are %v, want [node-b]", d.reported)
 		}
 	})
+}
+
+// A UDP backend gets time to send its last replies, and then loses its flows while it is still attached.
+func TestDetachMovesUDPFlows(t *testing.T) {
+	udp := func(d *drainTest) {
+		d.set(func() {
+			f := *d.cluster
+			for id, s := range f.Services.All() {
+				s.Ports = []overlay.ServicePort{{Proto: "udp", Port: 53, Target: 53}}
+				f.Services = immutable.Of(map[overlay.ServiceID]overlay.Service{id: s})
+			}
+			d.cluster, d.busy = &f, false
+		})
+	}
+
+	testDrain(t, "", udp, func(d *drainTest) {
+		time.Sleep(udpReplyTime - 2*time.Millisecond)
+		if got := d.takePublished(d.t); got != `"leaving"` {
+			t.Errorf("published %s while replies were outstanding", got)
+		}
+
+		time.Sleep(150 * time.Millisecond)
+		if got := d.takePublished(d.t); got != strconv.Quote(overlay.HealthDrained) {
+			t.Errorf("published %s after the time for replies", got)
+		}
+		if e := d.endpoint(d.t, d.a, "w1"); len(d.plannedLinks(e)) == 0 {
+			t.Error("the interface was removed before the flows had moved")
+		}
+
+		d.records = "gone"
+		d.wantGone("the flows have moved", udpMoveTime-150*time.Millisecond, udpMoveTime)
+	})
+	testDrain(t, "0s", udp, func(d *drainTest) { d.wantGone("no grace period", 0, time.Millisecond) })
 }
 
 // A workload without a service or published ports is removed immediately, with a single record.

@@ -91,7 +91,7 @@ func (e *endpoint) nameEntry() zone.Endpoint {
 		Health:      e.Health,
 		Device:      e.isDevice(),
 		Priority:    e.Priority,
-		Published:   e.state == overlay.EndpointReady && e.Health != overlay.HealthLeaving,
+		Published:   e.state == overlay.EndpointReady && !overlay.IsDetaching(e.Health),
 		NIC:         zone.NIC{Tap: e.Tap.Name, MAC: e.MAC},
 	}
 	if e.DNS {

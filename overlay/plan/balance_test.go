@@ -29,6 +29,8 @@ var testPorts = []overlay.ServicePort{{Proto: "tcp", Port: 80, Target: 8080}, {P
 func TestVIPBackends(t *testing.T) {
 	last := backend(7, services.Suspended)
 	last.Active = true
+	drained := backend(3, services.Leaving)
+	drained.Detail = overlay.DetailDrained
 	for name, tc := range map[string]struct {
 		backends []services.Backend
 		tcp, udp string // backends by number; kept ones in parentheses
@@ -36,6 +38,7 @@ func TestVIPBackends(t *testing.T) {
 		"nobody":       {nil, "", ""},
 		"two":          {[]services.Backend{backend(3, ""), backend(2, "")}, "2 3", "2 3"},
 		"leaving":      {[]services.Backend{backend(2, ""), backend(3, services.Leaving)}, "2 (3)", "2 (3)"},
+		"drained":      {[]services.Backend{backend(2, ""), drained}, "2 (3)", "2"},
 		"draining":     {[]services.Backend{backend(2, services.Draining)}, "(2)", "(2)"},
 		"unhealthy":    {[]services.Backend{backend(2, services.Unhealthy), backend(3, "")}, "3 (2)", "3"},
 		"starting":     {[]services.Backend{backend(2, services.Starting)}, "(2)", ""},

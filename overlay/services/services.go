@@ -80,7 +80,8 @@ const (
 // for as long as it exists, because neither a failed check nor an unreachable daemon shows that they
 // are broken. A UDP flow has no end, so it moves to another backend instead.
 func (b Backend) KeepsFlows(proto string) bool {
-	return proto != "udp" || b.Active || b.Reason == Leaving || b.Reason == Draining
+	inGracePeriod := b.Reason == Leaving && b.Detail != overlay.DetailDrained
+	return proto != "udp" || b.Active || inGracePeriod || b.Reason == Draining
 }
 
 // backend returns the Backend for a record.

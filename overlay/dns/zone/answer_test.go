@@ -23,6 +23,7 @@ func TestNameKeepsItsLastAnswer(t *testing.T) {
 		{health.ContainerStopping, health.ContainerStarting, "[10.1.0.3]", "[10.1.0.3]"},
 		{health.ContainerStopping, health.ContainerStopping, "[10.1.0.2 10.1.0.3]", "[10.1.0.2 10.1.0.3]"},
 		{health.ContainerStopping, overlay.HealthLeaving, "[10.1.0.2]", "[10.1.0.2]"},
+		{health.ContainerStopping, overlay.HealthDrained, "[10.1.0.2]", "[10.1.0.2]"},
 		{"starting", "unhealthy: refused", "[10.1.0.2 10.1.0.3]", "[]"}, // heddle's own checks
 	} {
 		local, remote := localEndpoint("01", blue, "one", "10.1.0.2"), claim("02", "b2", "two", ips("10.1.0.3"), "db")

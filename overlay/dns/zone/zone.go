@@ -210,10 +210,10 @@ func (z *Zone) recordsAt(ip netip.Addr) iter.Seq[*overlay.Record] {
 	return z.addrs.find(key, hashOf(key[:]))
 }
 
-// isResolvable reports whether r belongs in DNS: it is neither detaching nor deleted. The health of a
-// container that is only stopping has a detail.
+// isResolvable reports whether r belongs in DNS: it is neither detaching nor deleted. A container that
+// is only stopping still does.
 func isResolvable(r *overlay.Record) bool {
-	return r.Health != overlay.HealthLeaving && !r.Deleted
+	return !overlay.IsDetaching(r.Health) && !r.Deleted
 }
 
 // record returns the part of the endpoint's record that DNS answers are built from.
