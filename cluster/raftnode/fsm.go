@@ -1,6 +1,7 @@
 package raftnode
 
 import (
+	"bytes"
 	"errors"
 	"io"
 	"sync"
@@ -31,18 +32,22 @@ type fsm struct {
 	replaying     atomic.Bool   // the library is behind the state; see resume
 	appliedSignal *signal       // after each Apply and Restore
 
-	once   sync.Once
-	failed chan struct{} // closed on a fatal error
-	err    error         // valid once failed is closed
+	once     sync.Once
+	failed   chan struct{} // closed on a fatal error
+	err      error         // valid once failed is closed
+	rejected []byte        // the command that caused err, if one did; valid like err
 }
 
 func newFSM(s State, appliedSignal *signal) *fsm {
 	return &fsm{state: s, appliedSignal: appliedSignal, failed: make(chan struct{})}
 }
 
-func (f *fsm) fail(err error) {
+func (f *fsm) fail(err error) { f.failOn(nil, err) }
+
+// failOn records a fatal error and the command that caused it.
+func (f *fsm) failOn(command []byte, err error) {
 	f.once.Do(func() {
-		f.err = err
+		f.rejected, f.err = command, err
 		close(f.failed)
 	})
 }
@@ -54,6 +59,11 @@ func (f *fsm) hasFailed() bool {
 	default:
 		return false
 	}
+}
+
+// hasFailedOn reports whether the command caused the fatal error.
+func (f *fsm) hasFailedOn(command []byte) bool {
+	return f.hasFailed() && f.rejected != nil && bytes.Equal(f.rejected, command)
 }
 
 // applyFailure is the result of Apply after a fatal error.
@@ -72,7 +82,7 @@ func (f *fsm) Apply(entry *raft.Log) any {
 
 	result, err := f.apply(entry)
 	if err != nil {
-		f.fail(err)
+		f.failOn(entry.Data, err)
 		return applyFailure{err}
 	}
 

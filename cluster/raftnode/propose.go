@@ -73,6 +73,9 @@ func (n *Node) Propose(ctx context.Context, command []byte) (any, error) {
 	begun := time.Now()
 	future := r.Apply(command, enqueueTimeout)
 	if err := n.await(ctx, r, future); err != nil {
+		if n.fsm.hasFailedOn(command) { // the shutdown that this causes can overtake the response
+			return nil, applyError(n.fsm.err)
+		}
 		return nil, proposeError(err)
 	}
 	n.Times.Commits.Add(time.Since(begun))
@@ -81,9 +84,13 @@ func (n *Node) Propose(ctx context.Context, command []byte) (any, error) {
 	}
 
 	if failure, ok := future.Response().(applyFailure); ok {
-		return nil, overlay.Errorf(overlay.Internal, "failed to apply the Raft log: %w", failure.err)
+		return nil, applyError(failure.err)
 	}
 	return future.Response(), nil
+}
+
+func applyError(err error) error {
+	return overlay.Errorf(overlay.Internal, "failed to apply the Raft log: %w", err)
 }
 
 // proposeError translates an error of the library into ErrNotLeader or ErrUnknown.
