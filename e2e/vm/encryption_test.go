@@ -68,15 +68,24 @@ func countCleartext(frames [][]byte, from, to cluster.Endpoint) (n int) {
 	return n
 }
 
-// countWireGuard counts IPv4 UDP datagrams to heddle's WireGuard ports.
+// countWireGuard counts UDP datagrams to heddle's WireGuard ports. A path may use either address family.
 func countWireGuard(frames [][]byte) (n int) {
 	for _, f := range frames {
-		if len(f) < 38 || binary.BigEndian.Uint16(f[12:]) != 0x0800 || f[23] != 17 {
-			continue
-		}
-		if port := binary.BigEndian.Uint16(f[36:]); port == 5379 || port == 5381 {
+		if port := udpDestinationPort(f); port == 5379 || port == 5381 {
 			n++
 		}
 	}
 	return n
+}
+
+// udpDestinationPort returns the destination port of an Ethernet frame, or 0 if it is not UDP.
+func udpDestinationPort(f []byte) uint16 {
+	const ipv4, ipv6, udp = 0x0800, 0x86dd, 17
+	switch {
+	case len(f) >= 38 && binary.BigEndian.Uint16(f[12:]) == ipv4 && f[23] == udp:
+		return binary.BigEndian.Uint16(f[36:])
+	case len(f) >= 58 && binary.BigEndian.Uint16(f[12:]) == ipv6 && f[20] == udp:
+		return binary.BigEndian.Uint16(f[56:])
+	}
+	return 0
 }
