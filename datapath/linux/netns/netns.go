@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/ownfile"
 )
 
 // Run is where `ip netns` keeps named namespaces.
@@ -218,7 +219,7 @@ func (d Dir) Make(name string, prepare func() error) error {
 
 func (d Dir) mount(ns, path string) error {
 	// An existing file has no namespace on it: it was left by a crash or an unmount.
-	if err := os.WriteFile(path, []byte(mountPoint), 0o444); err != nil {
+	if err := ownfile.Write(path, mountPoint, 0o444); err != nil {
 		return fmt.Errorf("failed to create namespace mount point: %w", err)
 	}
 	if err := unix.Mount(ns, path, "none", unix.MS_BIND, ""); err != nil {
@@ -308,7 +309,7 @@ func (d Dir) List() ([]string, error) {
 		}
 		if mounted {
 			names = append(names, e.Name())
-		} else if b, err := os.ReadFile(path); err == nil && string(b) == mountPoint {
+		} else if _, isOurs, _ := ownfile.Read(path, mountPoint); isOurs {
 			os.Remove(path)
 		}
 	}

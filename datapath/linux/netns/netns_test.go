@@ -170,3 +170,19 @@ func TestListRemovesStaleMountPoints(t *testing.T) {
 		t.Errorf("another application's file was removed: %v", err)
 	}
 }
+
+// A mount point is heddle's from the moment it exists, before anything is written to it.
+func TestListRemovesUnwrittenMountPoint(t *testing.T) {
+	dir, _ := testenv.FullDisk(t)
+	d := Dir(dir)
+	if err := d.mount(currentPath, d.Path("a")); !errors.Is(err, unix.ENOSPC) {
+		t.Fatalf("mount on a full disk returned %v, want ENOSPC", err)
+	}
+
+	if names, err := d.List(); err != nil || len(names) > 0 {
+		t.Fatalf("List: %v, %v", names, err)
+	}
+	if _, err := os.Stat(d.Path("a")); !os.IsNotExist(err) {
+		t.Errorf("the empty mount point was not removed: %v", err)
+	}
+}
