@@ -153,8 +153,10 @@ func TestDaemonKilledDuringAttach(t *testing.T) {
 		env.waitFor(testenv.Timeout, name+" is attached or gone", func(ctx context.Context) error {
 			e := env.endpoint(b, name)
 			if e.Name == "" {
-				if _, err := os.Stat(b.Path("/run/netns/" + name)); err == nil {
-					return fmt.Errorf("the endpoint was removed, but its namespace remains")
+				for _, path := range []string{"/run/netns/" + name, "/etc/netns/" + name} {
+					if _, err := os.Stat(b.Path(path)); err == nil {
+						return fmt.Errorf("the endpoint was removed, but %s remains", path)
+					}
 				}
 				return nil
 			}
@@ -165,6 +167,9 @@ func TestDaemonKilledDuringAttach(t *testing.T) {
 				if err := env.ping(a, "a", addr); err != nil {
 					return err
 				}
+			}
+			if conf, err := os.ReadFile(b.Path("/etc/netns/" + name + "/resolv.conf")); len(conf) == 0 {
+				return fmt.Errorf("the workload's resolv.conf is empty or missing (%v)", err)
 			}
 			completed++
 			return nil

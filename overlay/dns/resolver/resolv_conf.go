@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/ownfile"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
@@ -104,32 +105,36 @@ func searchLine(hostDomains []string) string {
 
 func (r *resolvFiles) path(name string) string { return filepath.Join(r.dir, name, "resolv.conf") }
 
-// isManaged reports whether heddle wrote a file with these contents.
-func isManaged(contents []byte) bool { return strings.HasPrefix(string(contents), resolvHeader) }
-
-// findExisting returns the files that a previous daemon wrote.
+// findExisting returns the files that a previous daemon wrote, and removes the directories that its
+// crash left empty.
 func (r *resolvFiles) findExisting() map[string]string {
 	all := map[string]string{}
-	paths, _ := filepath.Glob(r.path("*"))
-	for _, path := range paths {
-		if b, err := os.ReadFile(path); err == nil && isManaged(b) {
-			all[filepath.Base(filepath.Dir(path))] = string(b)
+	entries, _ := os.ReadDir(r.dir)
+	for _, e := range entries {
+		if text, isOurs, _ := ownfile.Read(r.path(e.Name()), resolvHeader); isOurs {
+			all[e.Name()] = text
+		} else {
+			ownfile.RemoveEmptyDir(filepath.Join(r.dir, e.Name()))
 		}
 	}
+	ownfile.RemoveEmptyDir(r.dir)
 	return all
 }
 
 // put writes a namespace's file, unless it exists and is not heddle's.
 func (r *resolvFiles) put(name, text string) error {
-	if b, err := os.ReadFile(r.path(name)); err == nil && !isManaged(b) {
+	if _, isOurs, err := ownfile.Read(r.path(name), resolvHeader); err == nil && !isOurs {
 		r.written[name] = text
 		return nil
 	}
 
-	if err := os.MkdirAll(filepath.Dir(r.path(name)), 0o755); err != nil {
+	if err := ownfile.MkdirAll(filepath.Dir(r.path(name))); err != nil {
 		return fmt.Errorf("failed to write a workload's resolv.conf: %w", err)
 	}
-	if err := os.WriteFile(r.path(name), []byte(text), 0o644); err != nil {
+	if err := ownfile.Write(r.path(name), text, 0o644); err != nil {
+		if _, statErr := os.Stat(r.path(name)); statErr == nil {
+			r.written[name] = "" // a later pass completes or removes it
+		}
 		return fmt.Errorf("failed to write a workload's resolv.conf: %w", err)
 	}
 	r.written[name] = text
@@ -138,7 +143,7 @@ func (r *resolvFiles) put(name, text string) error {
 
 // remove deletes a namespace's file, if it is heddle's.
 func (r *resolvFiles) remove(name string) error {
-	if b, err := os.ReadFile(r.path(name)); err == nil && isManaged(b) {
+	if _, isOurs, _ := ownfile.Read(r.path(name), resolvHeader); isOurs {
 		if err := os.Remove(r.path(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("failed to remove a workload's resolv.conf: %w", err)
 		}
