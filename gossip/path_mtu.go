@@ -20,7 +20,7 @@ const (
 	maxPathMTU = 65535
 
 	// A path is checked when the peer answers a memberlist ping, if the last check is older than both
-	// of these. A check of a path without a limit costs one packet.
+	// of these or than either node's record. A check of a path without a limit costs one packet.
 	recheckInterval = 15 * time.Second
 	recheckPerNode  = 3 * time.Second
 
@@ -54,10 +54,18 @@ type pathMTUs struct {
 
 // pathMTU is the state of discovery for one peer.
 type pathMTU struct {
-	limit   int // the path MTU if it is below ceiling, or else 0
-	ceiling int // the smaller of the two interface MTUs at the last check
+	limit   int      // the path MTU if it is below the ceiling, or else 0
+	ends    pathEnds // at the start of the last check
 	checked time.Time
 	running bool
+}
+
+// pathEnds is what the records of this node and a peer say about the path between them.
+type pathEnds struct {
+	ceiling int // the smaller of the two interface MTUs
+	// records are the numbers of the records. They also reveal a new address, and an interface that
+	// has changed and changed back.
+	records [2]uint64
 }
 
 func newPathMTUs(label string) *pathMTUs {
@@ -66,7 +74,7 @@ func newPathMTUs(label string) *pathMTUs {
 
 // begin reports whether a check is due, and returns the current limit. If it is, the caller must
 // call end.
-func (m *pathMTUs) begin(id overlay.NodeID, ceiling int, interval time.Duration) (limit int, due bool) {
+func (m *pathMTUs) begin(id overlay.NodeID, ends pathEnds, interval time.Duration) (limit int, due bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	p := m.paths[id]
@@ -75,12 +83,12 @@ func (m *pathMTUs) begin(id overlay.NodeID, ceiling int, interval time.Duration)
 		m.paths[id] = p
 	}
 
-	isFresh := p.ceiling == ceiling && time.Since(p.checked) < interval
+	isFresh := p.ends == ends && time.Since(p.checked) < interval
 	if p.running || isFresh {
 		return 0, false
 	}
 	p.running = true
-	p.ceiling = ceiling
+	p.ends = ends
 	return p.limit, true
 }
 
@@ -99,7 +107,7 @@ func (m *pathMTUs) end(id overlay.NodeID, mtu int) {
 		return
 	}
 
-	if mtu == p.ceiling {
+	if mtu == p.ends.ceiling {
 		mtu = 0
 	}
 	if p.limit != mtu {
@@ -163,42 +171,43 @@ func (n *Node) PathMTUs() map[overlay.NodeID]int {
 // PathMTUsChanged returns the signal for PathMTUs. It supports one receiver.
 func (n *Node) PathMTUsChanged() <-chan struct{} { return n.mtus.changed }
 
-// mtuCeiling returns the largest packet that the interfaces of this node and a peer allow. It
-// returns 0 if gossip may take another path between them than the workloads' traffic.
-func (n *Node) mtuCeiling(id overlay.NodeID) int {
+// pathEnds describes the path to a peer. It returns the zero value if gossip may take another path
+// than the workloads' traffic.
+func (n *Node) pathEnds(id overlay.NodeID) pathEnds {
 	if !n.pair(id).IsDirect() {
-		return 0
+		return pathEnds{}
 	}
-	ceiling := maxPathMTU
-	for _, node := range []overlay.NodeID{n.Self, id} {
+	ends := pathEnds{ceiling: maxPathMTU}
+	for i, node := range []overlay.NodeID{n.Self, id} {
 		r, ok := n.Record(node)
 		if !ok || r.Gossip.Addr() != r.DataPath() {
-			return 0
+			return pathEnds{}
 		}
-		ceiling = min(ceiling, r.InterfaceMTU())
+		ends.ceiling = min(ends.ceiling, r.InterfaceMTU())
+		ends.records[i] = r.Number
 	}
-	return ceiling
+	return ends
 }
 
 // checkPathMTU starts measuring the path to a peer that has just responded, if that is due.
 func (n *Node) checkPathMTU(id overlay.NodeID) {
-	ceiling := n.mtuCeiling(id)
-	if ceiling <= minPathMTU {
+	ends := n.pathEnds(id)
+	if ends.ceiling <= minPathMTU {
 		n.mtus.forget(id)
 		return
 	}
 
 	interval := max(recheckInterval, time.Duration(len(n.Trust().Nodes))*recheckPerNode)
-	limit, due := n.mtus.begin(id, ceiling, interval)
+	limit, due := n.mtus.begin(id, ends, interval)
 	if !due {
 		return
 	}
 
 	n.life.begin(func() {
-		mtu := searchMTU(limit, ceiling, func(size, confirm int) (fits, known bool) {
+		mtu := searchMTU(limit, ends.ceiling, func(size, confirm int) (fits, known bool) {
 			return n.probeSize(id, size, confirm)
 		})
-		if n.mtuCeiling(id) != ceiling { // an interface changed during the search
+		if n.pathEnds(id).ceiling != ends.ceiling { // an interface changed during the search
 			mtu = 0
 		}
 		n.mtus.end(id, mtu)

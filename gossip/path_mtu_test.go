@@ -85,3 +85,35 @@ func TestPathMTUIsKept(t *testing.T) {
 		}
 	})
 }
+
+// A new node record may mean a new path, even if it has the same MTU: the node has moved, or its
+// interface has changed and changed back. The next ping then starts a check, also if the record
+// arrived during the last one.
+func TestPathMTUIsCheckedAfterANewRecord(t *testing.T) {
+	for name, sinceCheck := range map[string]time.Duration{"after a check": time.Second, "during a check": 15 * time.Millisecond} {
+		synctest.Test(t, func(t *testing.T) {
+			w := newSim(t, 2)
+			defer w.stop()
+			w.lan.delay = 10 * time.Millisecond
+			w.startStatic()
+			a, b := w.peers[0], w.peers[1]
+			checkBoth := func() {
+				a.checkPathMTU(b.Self)
+				b.checkPathMTU(a.Self)
+			}
+			checkBoth()
+			time.Sleep(sinceCheck)
+
+			w.setMTU(1400)
+			if err := b.SetSelf(w.nodeRecord(1)); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Second)
+
+			checkBoth()
+			w.waitFor(recheckInterval/2, "both nodes find the MTU that changed "+name, func() bool {
+				return a.PathMTUs()[b.Self] == 1400 && b.PathMTUs()[a.Self] == 1400
+			})
+		})
+	}
+}
