@@ -13,8 +13,9 @@ import (
 )
 
 // fixedUnderlaySeeds run in CI. The first has three managers, both address families and a name that
-// moves. In the second, NATed workers lose their only relay.
-var fixedUnderlaySeeds = []uint64{13, 40}
+// moves. In the second, NATed workers lose their only relay. In the third, both dual-stack nodes of an
+// IPv6 cluster get new IPv4 addresses, one after the other.
+var fixedUnderlaySeeds = []uint64{13, 40, 890074971}
 
 func needUnderlayLab(t *testing.T) {
 	t.Helper()

@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"net/netip"
 	"reflect"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,8 +22,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/host"
 )
 
-// routesInterval is the minimum time between two records that differ only in their routes or in their
-// further addresses.
+// routesInterval is the minimum time between two records that differ only in their routes or by the
+// loss of further addresses. It also limits the records that a flapping interface causes.
 const routesInterval = 30 * time.Second
 
 // fastPathIntervalPerNode scales the same for the fast path's status, up to routesInterval. The status
@@ -231,10 +232,12 @@ func (r *nodeRecord) update(unrecognized uint64) error {
 
 // publishInterval returns the minimum time between two different records in a cluster of the given size.
 func publishInterval(last, next overlay.NodeRecord, nodes int) time.Duration {
+	// A new address may be the only one at which some peers can reach this node.
+	hasNewAddr := slices.ContainsFunc(next.Addrs, func(a netip.Addr) bool { return !slices.Contains(last.Addrs, a) })
 	fastPathChanged := last.FastPath != next.FastPath
 	last.Routes, last.Addrs, last.FastPath = next.Routes, next.Addrs, next.FastPath
 	switch {
-	case !reflect.DeepEqual(last, next):
+	case hasNewAddr, !reflect.DeepEqual(last, next):
 		return 0
 	case fastPathChanged:
 		return min(time.Duration(nodes)*fastPathIntervalPerNode, routesInterval)
