@@ -3,6 +3,7 @@
 package robustness
 
 import (
+	"errors"
 	"flag"
 	"fmt"
 	"maps"
@@ -161,7 +162,7 @@ func reportLogs(t *testing.T, logs map[string]string) {
 			continue
 		}
 		file := filepath.Join(*logDir, strings.ReplaceAll(t.Name(), "/", "-")+"-"+node+".log")
-		if err := os.WriteFile(file, []byte(logs[node]), 0o644); err != nil {
+		if err := errors.Join(os.MkdirAll(*logDir, 0o755), os.WriteFile(file, []byte(logs[node]), 0o644)); err != nil {
 			t.Error(err)
 		}
 	}
