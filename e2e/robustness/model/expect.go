@@ -217,6 +217,12 @@ func (c *Cluster) peer(from, to, network string, port Port) receiver {
 }
 
 func (c *Cluster) expectInNetwork(all Expectations, from, network string) {
+	// After its node's reboot, a device reconnects only once it has sent something. This lookup makes
+	// it do so even if it is alone in its network.
+	if c.Workloads[from].Kind == Device {
+		all[Path{Route: Lookup, From: from, To: from, Network: network}] = c.expectLookup(from, from, true)
+	}
+
 	for _, to := range c.Running() {
 		if to == from || !c.Workloads[to].in(network) {
 			continue
