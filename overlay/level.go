@@ -8,11 +8,11 @@ import (
 // Level is the highest feature level that this build supports. The cluster's level rises once all
 // managers support the next one. A feature is stored, and requested from other nodes, only after
 // the cluster has reached its level.
-const Level = 11
+const Level = 12
 
 // Features summarizes, for messages, what this build's level adds. docs/guide/upgrading.md has the
 // full list.
-const Features = "heddle apply, and policy selectors with several tags or with exclusions"
+const Features = "heddle apply as one transaction"
 
 // The feature level that added each feature, in order.
 const (
@@ -67,6 +67,9 @@ const (
 	RoutesLevel = 11
 
 	ElectionTimeoutLevel = 11 // [Params].ElectionTimeout
+
+	// TransactionLevel added the Raft command that makes all changes of `heddle apply` at once.
+	TransactionLevel = 12
 )
 
 // baseLevel is the feature level that every build supports.

@@ -4,8 +4,8 @@ package released
 
 // The latest release.
 const (
-	Commit = "d15435efb4a08dbfcd1a32076795cb9bc53b6682"
-	Level  = 10 // the highest feature level that it supports
+	Commit = "a636b521f8cc0694d60535a85291b6ce2d6feb55"
+	Level  = 11 // the highest feature level that it supports
 )
 
 // Level9 is the last release without network policies, egress IPs, devices and NATed nodes.
