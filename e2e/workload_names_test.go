@@ -20,7 +20,7 @@ networks:
   default: {external: true, name: shop}
 `
 
-// Commands accept every name of a workload, and refuse one that Compose replicas share.
+// Commands accept every name of a workload, but never change one that they know only by an alias.
 func TestWorkloadNames(t *testing.T) {
 	t.Parallel()
 	env := startDockerCluster(t)
@@ -36,26 +36,37 @@ func TestWorkloadNames(t *testing.T) {
 	}
 
 	candidates := []string{"ambiguous", "n2/shop-web-1, n3/shop-web-1"}
-	for _, command := range []string{
-		"trace shop-web-1 db", "trace db web.shop", "policy check web db:80", "endpoint inspect shop-web-1",
-	} {
-		env.heddleFails(m, 1, candidates, strings.Fields(command)...)
+	env.heddleFails(m, 1, candidates, "trace", "db", "web.shop")
+	env.checkContains(env.heddleStderr(m, "trace", "shop-web-1", "db"), "only one replica was traced")
+	for _, node := range []string{"n2", "n3"} {
+		env.checkContains(env.heddle(m, "policy", "check", "web", "db:80"), node+"/shop-web-1 to n1/pg1")
+		env.checkContains(env.heddle(m, "endpoint", "inspect", "shop-web-1", "--format", "{{.Node}}"), node)
 	}
+
+	env.attach(m, "db", "shop")
+	env.heddle(m, "detach", "db")
+	for _, command := range []string{
+		"detach db", "detach n1/db", "detach DB.shop.heddle.internal", "network disconnect shop db", "network connect admin db",
+		"endpoint update db --tag-add x", "endpoint update db --rate-in 1mbit",
+	} {
+		env.checkOutput(m, "heddle "+command+"; echo exit $?", "only an alias of pg1", "exit 1")
+	}
+	env.checkContains(env.heddleStderr(m, "network", "disconnect", "--force", "shop", "db"), "only an alias of pg1")
 
 	id := env.heddle(m, "endpoint", "inspect", "n3/web", "--format", "{{.ID}}")
 	for command, want := range map[string]string{
 		"trace " + id[:12] + " db.shop.heddle.internal.":      "shop-web-1 on n3",
 		"trace " + db.IPv4.Addr().String() + " n2/shop-web-1": "shop-web-1 on n2",
 		"policy check " + id + " DB.shop:80":                  "n3/shop-web-1 to n1/pg1:80/tcp",
-		"network connect admin n1/db":                         "pg1",
+		"network connect admin n1/pg1":                        "pg1",
 	} {
 		env.checkContains(env.heddle(m, strings.Fields(command)...), want)
 	}
-	env.checkContains(env.heddle(a, "endpoint", "update", "web", "--rate-in", "10mbit"), "shop-web-1 in shop")
+	env.checkContains(env.heddle(a, "endpoint", "update", "shop-web-1.shop", "--rate-in", "10mbit"), "shop-web-1 in shop")
 
 	env.heddleFails(a, 1, []string{"is on node n3"}, "network", "disconnect", "--force", "shop", b.Name()+"/shop-web-1")
 	env.heddle(m, "detach", "pg1.admin")
-	env.checkContains(env.heddle(m, "network", "disconnect", "shop", "db"), "pg1")
+	env.checkContains(env.heddle(m, "network", "disconnect", "shop", "n1/pg1"), "pg1")
 	env.heddleFails(m, 1, []string{"not attached"}, "detach", "pg1")
 	for _, h := range env.Workers() {
 		env.compose(h, "shop", "down")

@@ -39,7 +39,7 @@ period ends. To cut the wait short, run detach again with a shorter --grace.`,
 		ref := args[0]
 		for _, network := range unique(networks) {
 			err := c.onLocalWorkload(cmd, ref, func(w naming.Workload) error {
-				ref = w.Name // an alias disappears with its endpoint
+				ref = w.Name // an ID or address disappears with its endpoint
 				r.Name = w.Name
 				r.Network = cmp.Or(network, string(w.Network))
 				return c.detach(cmd, r)

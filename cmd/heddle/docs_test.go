@@ -19,8 +19,8 @@ func TestDocs(t *testing.T) {
 	b.WriteString("# CLI reference\n\n" +
 		"This page is generated from the help in `cmd/heddle` by `go test ./cmd/heddle -update`. Do not edit it.\n\n" +
 		"- Flags can come before or after arguments.\n- Refer to a network, node, endpoint or service by name, ID or ID prefix.\n" +
-		"- A workload can also be given as `NODE/NAME`, by its address, or by a DNS name such as an alias or `NAME.NETWORK`. A name\n" +
-		"  that matches several workloads is refused. Commands that change a workload look only on their own node.\n" +
+		"- A workload can also be given as `NODE/NAME`, by its address, or by a DNS name such as an alias or `NAME.NETWORK`.\n" +
+		"  Commands that change or remove a workload look only on their own node, and do not accept an alias.\n" +
 		"- If a single-value flag is repeated, the last value is used and a warning is printed.\n" +
 		"- `-f` is short for `--format`. In a command that has `--filter`, it is a filter if its value has the form `key=value`.\n" +
 		"  In commands that remove or overwrite something, it is short for `--force`.\n" +

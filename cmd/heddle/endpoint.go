@@ -37,7 +37,7 @@ var endpointColumns = []column[endpointRow]{
 func endpointCmd(c *cli) *cobra.Command {
 	ls := endpointLsCmd(c)
 	inspect := inspectCmd(c, "ENDPOINT", "Show details of endpoints as JSON, by ID, NAME or NODE/NAME",
-		findEndpoints)
+		c.findEndpoints)
 	addStaleFlag(ls, inspect)
 	return group("endpoint", "List, inspect and update endpoints (workloads attached to networks)",
 		ls, inspect, endpointUpdateCmd(c))
@@ -92,15 +92,20 @@ Published ports and bandwidth limits are shown only on the endpoint's own node.`
 }
 
 // findEndpoints returns the endpoints that ref names. If they belong to several workloads, it also
-// returns an error.
-func findEndpoints(ctx context.Context, cl *local.Client, ref string) ([]endpointRow, error) {
+// returns an error, or only warns if ref is the name of each.
+func (c *cli) findEndpoints(ctx context.Context, cl *local.Client, ref string) ([]endpointRow, error) {
 	all, err := cl.Endpoints(ctx, false)
 	if err != nil && len(all) == 0 {
 		return nil, err
 	}
 	listErr := err // the list may be incomplete
 	if matches := naming.Match(all, ref); len(matches) > 0 {
-		return endpointRows(matches), naming.CheckUnique(ref, matches)
+		err := naming.CheckUnique(ref, matches)
+		if err != nil && matches[0].Name == ref {
+			c.note("warning: %v", err)
+			err = nil
+		}
+		return endpointRows(matches), err
 	}
 
 	// This command changes nothing, so it accepts an ID prefix of any length.

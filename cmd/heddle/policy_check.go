@@ -19,9 +19,10 @@ func policyCheckCmd(c *cli) *cobra.Command {
 		Long: `Show whether a network's policy allows a connection, and by which rule. No
 packet is sent. The exit code is 1 if no rule allows it, in audit mode too.
 
-SOURCE and DEST are each one workload, tag:NAME, an IP address, host or outside.
+SOURCE and DEST are each a workload, tag:NAME, an IP address, host or outside.
 DEST may also be a service or an external DNS name. PORT is a number with an
-optional protocol, such as 5432 or 53/udp, or icmp.
+optional protocol, such as 5432 or 53/udp, or icmp. If several workloads share a
+name, each gets a verdict, and all must be allowed.
 
 A host that is attached to the network is a workload in it, so host also prints
 a verdict for each attached host.`,

@@ -66,6 +66,7 @@ has a fault.`,
 			return err
 		}
 
+		c.warnEach(t.Warnings)
 		if err := printObject(cmd, f, t, func() error { return c.printTrace(t, verbose) }); err != nil {
 			return err
 		}

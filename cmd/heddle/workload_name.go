@@ -24,7 +24,7 @@ func (c *cli) onLocalWorkload(cmd *cobra.Command, ref string, do func(naming.Wor
 	}
 
 	w, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (naming.Workload, error) {
-		return findLocalWorkload(ctx, cl, ref)
+		return c.findLocalWorkload(ctx, cl, ref)
 	})
 	switch {
 	case overlay.KindOf(err) == overlay.NotFound:
@@ -39,13 +39,20 @@ func (c *cli) onLocalWorkload(cmd *cobra.Command, ref string, do func(naming.Wor
 
 // findLocalWorkload returns the workload on this node that ref names. If ref is NODE/NAME of another
 // node, the error says where to run the command.
-func findLocalWorkload(ctx context.Context, cl *local.Client, ref string) (naming.Workload, error) {
+func (c *cli) findLocalWorkload(ctx context.Context, cl *local.Client, ref string) (naming.Workload, error) {
 	own, err := cl.Endpoints(ctx, true)
 	if err != nil {
 		return naming.Workload{}, err
 	}
 	w, err := naming.Find(own, ref)
-	if overlay.KindOf(err) != overlay.NotFound || !strings.Contains(ref, "/") {
+	if overlay.KindOf(err) != overlay.NotFound {
+		return w, err
+	}
+	if aliased := naming.Match(own, ref); len(aliased) > 0 {
+		c.note("note: %s is only an alias of %s; to change or remove a workload, use its name", ref, aliased[0].Name)
+		return w, err
+	}
+	if !strings.Contains(ref, "/") {
 		return w, err
 	}
 

@@ -13,7 +13,7 @@ import (
 // Workload is the workload that a reference names.
 type Workload struct {
 	Name      string
-	Endpoints []overlay.Endpoint // those that the reference matches
+	Endpoints []overlay.Endpoint // those that the reference matches, without their aliases
 	// Network is set if the reference names a single endpoint: by ID, by address or as NAME.NETWORK.
 	Network overlay.NetworkID
 }
@@ -95,8 +95,14 @@ func match(all []overlay.Endpoint, ref string) (matches []overlay.Endpoint, matc
 	return nil, form{}
 }
 
-// Find returns the only workload that ref matches.
+// Find returns the only workload that ref matches, for a command that changes or removes it. Aliases
+// do not count: once a workload is gone, its name must not select another that shares it in DNS.
 func Find(all []overlay.Endpoint, ref string) (Workload, error) {
+	all = slices.Clone(all)
+	for i := range all {
+		all[i].Aliases = nil
+	}
+
 	matches, matched := match(all, ref)
 	if len(matches) == 0 {
 		return Workload{}, overlay.Errorf(overlay.NotFound,

@@ -26,19 +26,18 @@ func TestFind(t *testing.T) {
 
 	for ref, want := range map[string]string{
 		"shop-db-1":                       "n2/shop-db-1 in all networks",
-		"PG":                              "n2/shop-db-1 in all networks",
-		"pg.heddle.internal":              "n2/shop-db-1 in all networks",
-		"pg.back.end":                     "n2/shop-db-1 in Back.End",
+		"SHOP-DB-1":                       "n2/shop-db-1 in all networks",
+		"shop-db-1.heddle.internal":       "n2/shop-db-1 in all networks",
+		"shop-db-1.back.end":              "n2/shop-db-1 in Back.End",
 		"shop-db-1.shop.heddle.internal.": "n2/shop-db-1 in shop",
 		"cccc1111":                        "n2/shop-db-1 in Back.End",
 		"db00":                            "n2/shop-db-1 in shop",
 		"10.0.0.3":                        "n2/shop-web-1 in shop",
 		"n1/shop-web-1":                   "n1/shop-web-1 in all networks",
-		"n2/web.shop":                     "n2/shop-web-1 in shop",
+		"n2/shop-web-1.shop":              "n2/shop-web-1 in shop",
 		"cache":                           "n1/cache in all networks",
-		"n2/cache":                        "n2/shop-web-1 in all networks",
 		"shop-web-1":                      replicas,
-		"web.shop":                        replicas,
+		"shop-web-1.shop":                 replicas,
 		"aaaa":                            replicas,
 		"db":                              "not found",
 		"n1/pg":                           "not found",
@@ -58,6 +57,15 @@ func TestFind(t *testing.T) {
 		}
 		if !strings.Contains(got, want) {
 			t.Errorf("%q: got %q, want %q", ref, got, want)
+		}
+	}
+
+	for _, alias := range []string{"pg", "PG", "pg.heddle.internal", "pg.back.end", "n2/web.shop", "n2/cache", "web"} {
+		if w, err := Find(all, alias); overlay.KindOf(err) != overlay.NotFound {
+			t.Errorf("Find(%q) = %q, %v; an alias must not select a workload", alias, w.Name, err)
+		}
+		if len(Match(all, alias)) == 0 {
+			t.Errorf("Match(%q) found nothing", alias)
 		}
 	}
 }

@@ -293,8 +293,8 @@ func TestQuery(t *testing.T) {
 		"outside front:9/sctp":           "outside n1/front:9/sctp allowed by rule 3",
 		"a pg.blue.heddle.internal:5432": "n1/front n2/pg:5432/tcp allowed by rule 1",
 		"n2/job pg:1":                    "n2/job n2/pg:1/tcp denied",
-		"job pg:1":                       "use one of n1/job, n2/job",
-		"front job.blue:1":               "use one of n1/job, n2/job",
+		"job pg:1":                       "n1/job n2/pg:1/tcp denied; n2/job n2/pg:1/tcp denied",
+		"front job.blue:1":               "n1/front n1/job:1/tcp denied; n1/front n2/job:1/tcp denied",
 		"front x.heddle.internal:1":      "not found",
 		"nosuch pg:1":                    `source "nosuch" not found`,
 		"front nosuch:1":                 `destination "nosuch" not found`,
@@ -311,7 +311,11 @@ func TestQuery(t *testing.T) {
 		}
 		if err != nil {
 			wantError(t, err, want)
-		} else if a := answers[0]; len(answers) != 1 || !strings.HasPrefix(a.From+" "+a.To+" "+a.Reason, want) {
+			continue
+		}
+
+		matches := func(a Answer, want string) bool { return strings.HasPrefix(a.From+" "+a.To+" "+a.Reason, want) }
+		if !slices.EqualFunc(answers, strings.Split(want, "; "), matches) {
 			t.Errorf("%s: got %+v, want %q", query, answers, want)
 		}
 	}

@@ -60,32 +60,20 @@ type end struct {
 	label string
 	addrs []netip.Addr // of a workload that exists
 	port  uint16
-	// named is the endpoint that the query names. It is nil for the backends of a service.
-	named *overlay.Endpoint
 	// attachedHost is the endpoint's ID if the workload is an attached host. isImplied is set if the
 	// query says only "host".
 	attachedHost overlay.EndpointID
 	isImplied    bool
 }
 
-// appendNamed appends the endpoint that e names, if any.
-func (e end) appendNamed(all []overlay.Endpoint) []overlay.Endpoint {
-	if e.named == nil {
-		return all
-	}
-	return append(all, *e.named)
-}
-
 // Check returns the verdict for each pair of ends that the query can mean. If it names only
-// selectors, networks without a policy are skipped, unless there is only one. A name must not
-// match several workloads.
+// selectors, networks without a policy are skipped, unless there is only one.
 func (q Query) Check(scopes []Scope) (answers []Answer, err error) {
 	if q.isToExternalName(scopes) {
 		q.to = "dns:" + q.to
 	}
 
 	var hasSource, hasDestination bool
-	var namedSources, namedDestinations []overlay.Endpoint
 	for _, s := range scopes {
 		sources := s.ends(q.from, 0)
 		destinations := s.destinations(q.to, q.port)
@@ -102,19 +90,11 @@ func (q Query) Check(scopes []Scope) (answers []Answer, err error) {
 				if from.isIrrelevantTo(to) || to.isIrrelevantTo(from) {
 					continue
 				}
-				namedSources = from.appendNamed(namedSources)
-				namedDestinations = to.appendNamed(namedDestinations)
 				answers = append(answers, s.answer(from, to, q.port.Proto))
 			}
 		}
 	}
 
-	if err := naming.CheckUnique(q.from, namedSources); err != nil {
-		return nil, err
-	}
-	if err := naming.CheckUnique(q.to, namedDestinations); err != nil {
-		return nil, err
-	}
 	if len(answers) == 0 {
 		return nil, q.errNoAnswer(hasSource, hasDestination)
 	}
@@ -189,7 +169,6 @@ func (s Scope) ends(ref string, port uint16) (out []end) {
 	if !isSelector {
 		for _, e := range naming.Match(s.Network.Endpoints, ref) {
 			workload := workloadEnd(e, port)
-			workload.named = &e
 			if addr.IsValid() {
 				workload.addrs = []netip.Addr{addr}
 			}
