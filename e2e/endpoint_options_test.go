@@ -90,7 +90,8 @@ func TestPodmanEndpointOptions(t *testing.T) {
 
 	env.checkOutput(h, "podman run --rm --network app:rate_out=1mbit busybox true", "did you mean rate-out?")
 	env.checkOutput(h, "podman run --rm --network app:tags=web,api busybox true", "with +")
-	env.sh(h, "podman run -d --name web --network app:alias=shop,allow-address=10.70.0.50,allow-source=192.168.50.0/24,tags=web busybox sleep 1000")
+	env.sh(h, "podman run -d --name web --network app:alias=shop,allow-address=10.70.0.50,allow-source=192.168.50.0/24,tags=web,foo=bar busybox sleep 1000")
+	env.checkOutput(h, "heddle status", "container web has endpoint options that heddle ignores in network app: foo;")
 	for range 2 {
 		env.awaitInspect(h, "web", "{{.AllowAddresses}} {{.AllowSources}} {{.Tags}}", "[10.70.0.50] [192.168.50.0/24] [web]")
 		env.sh(h, "podman stop -t 0 web && podman start web")

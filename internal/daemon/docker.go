@@ -144,6 +144,11 @@ func (n dockerNode) NetworkOf(dockerID string) (overlay.NetworkID, bool) {
 	return n.d.docker.NetworkOf(dockerID)
 }
 
+// IsFormerNetwork reports whether an ID is that of a removed Docker network with heddle's driver.
+func (n dockerNode) IsFormerNetwork(dockerID string) bool {
+	return n.d.docker.IsFormerNetwork(dockerID)
+}
+
 // Adopt maps a Docker network to an existing network, and removes its duplicate.
 func (n dockerNode) Adopt(ctx context.Context, dockerID string, existing overlay.NetworkID) error {
 	return n.d.docker.Adopt(ctx, dockerID, existing)

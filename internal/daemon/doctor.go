@@ -25,6 +25,7 @@ func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
 		HostDNS:    d.core.hostDNS,
 		Zones:      d.core.resolver.Zones(),
 		Engines:    d.engineProblems(),
+		Options:    d.optionWarnings(ctx),
 		FastPath:   d.core.fastPath.Status(),
 		Bypasses:   d.bypassWarnings(ctx, ""),
 		Inspect:    d.inspector,

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/internal/httpjson"
@@ -60,6 +61,12 @@ func (d *Daemon) engineProblems() (problems []string) {
 		problems = append(problems, engine.Problems()...)
 	}
 	return problems
+}
+
+// optionWarnings describes the endpoint options of local containers that heddle ignores.
+func (d *Daemon) optionWarnings(ctx context.Context) []string {
+	endpoints, _ := d.endpoints(ctx) // fails only if the node has no networks, or is stopping
+	return plugin.OptionWarnings(endpoints)
 }
 
 // resolveContainer completes r from the container that it names, using the first engine that has
@@ -165,6 +172,19 @@ func (d *Daemon) awaitEngines(ctx context.Context, network overlay.NetworkRow) {
 	}
 	for _, engine := range d.engines {
 		engine.Await(ctx, network.ID)
+	}
+}
+
+// awaitAllNetworks waits until this host's container engines have been offered the networks of a
+// cluster that the node has just entered, so that the next command can start containers on them.
+func (d *Daemon) awaitAllNetworks(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+
+	for id := range (dockerNode{d}).Networks() {
+		for _, engine := range d.engines {
+			engine.Await(ctx, id)
+		}
 	}
 }
 

@@ -34,6 +34,7 @@ func (d *Daemon) problems(ctx context.Context, m *member, s overlay.Status, isMe
 		m.agent.ServiceProblems(ctx),
 		d.policyWarnings(ctx),
 		d.engineProblems(),
+		d.optionWarnings(ctx),
 		m.floating.Problems(),
 		d.egressProblems(ctx, m),
 		d.core.kernelProblems(),

@@ -43,6 +43,7 @@ func (d *Daemon) Status(ctx context.Context) (s overlay.Status, err error) {
 	}
 	s.Problems = append(s.Problems, d.core.kernelProblems()...)
 	s.Problems = append(s.Problems, d.policyWarnings(ctx)...)
+	s.Problems = append(s.Problems, d.optionWarnings(ctx)...)
 	return s, err
 }
 

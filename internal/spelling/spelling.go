@@ -19,6 +19,11 @@ func Nearest(typed string, names []string) (best string) {
 	return best
 }
 
+// IsTypo reports whether typed differs from name by at most one edit.
+func IsTypo(typed, name string) bool {
+	return len(typed) <= len(name)+1 && distance(typed, name) <= 1
+}
+
 // distance returns the optimal string alignment distance between a and b: the number of insertions,
 // deletions, substitutions and transpositions.
 func distance(a, b string) int {

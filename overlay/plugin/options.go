@@ -17,16 +17,18 @@ type Option struct {
 	Key  string // without optionPrefix
 	Flag string // the equivalent flag of `heddle attach`
 	// IsSet reports whether an endpoint has the option.
-	IsSet func(overlay.Endpoint) bool
-	set   func(r *overlay.AttachRequest, key, value string) error
+	IsSet  func(overlay.Endpoint) bool
+	set    func(r *overlay.AttachRequest, key, value string) error
+	isList bool
 }
 
 // options lists the endpoint options of all runtimes.
 var options = []Option{
 	{
-		Key:   "tags",
-		Flag:  "--tag",
-		IsSet: func(e overlay.Endpoint) bool { return len(e.Tags) > 0 },
+		Key:    "tags",
+		Flag:   "--tag",
+		isList: true,
+		IsSet:  func(e overlay.Endpoint) bool { return len(e.Tags) > 0 },
 		set: func(r *overlay.AttachRequest, _, value string) (err error) {
 			r.Tags, err = overlay.ParseTags(value)
 			return err
@@ -60,18 +62,20 @@ var options = []Option{
 		},
 	},
 	{
-		Key:   "allow-address",
-		Flag:  "--allow-address",
-		IsSet: func(e overlay.Endpoint) bool { return len(e.Allow.Addresses) > 0 },
+		Key:    "allow-address",
+		Flag:   "--allow-address",
+		isList: true,
+		IsSet:  func(e overlay.Endpoint) bool { return len(e.Allow.Addresses) > 0 },
 		set: func(r *overlay.AttachRequest, key, value string) (err error) {
 			r.Allow.Addresses, err = parseList(key, value, overlay.ParseAddr)
 			return err
 		},
 	},
 	{
-		Key:   "allow-source",
-		Flag:  "--allow-source",
-		IsSet: func(e overlay.Endpoint) bool { return len(e.Allow.Sources) > 0 },
+		Key:    "allow-source",
+		Flag:   "--allow-source",
+		isList: true,
+		IsSet:  func(e overlay.Endpoint) bool { return len(e.Allow.Sources) > 0 },
 		set: func(r *overlay.AttachRequest, key, value string) (err error) {
 			r.Allow.Sources, err = parseList(key, value, overlay.ParsePrefix)
 			return err
@@ -91,15 +95,15 @@ func Variable(key string) string {
 }
 
 // SetOptions applies a runtime's endpoint options to r. An empty value leaves an option unchanged.
-// An unknown key is an error, so the caller must remove those that are meant for others.
-func SetOptions(r *overlay.AttachRequest, values map[string]string, syntax Syntax) error {
+// An unknown key is an error if it is clearly meant for heddle. The others are listed in LabelIgnored.
+func SetOptions(r *overlay.AttachRequest, values map[string]string, syntax Syntax) (err error) {
 	setBy := map[string]string{}
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		option, known := findOption(key, syntax)
-		if !known {
-			return unknownOption(key, values[key], syntax)
+		if !known && isMeantForHeddle(key) {
+			return unknownOption(key, syntax)
 		}
-		if values[key] == "" {
+		if !known || values[key] == "" {
 			continue
 		}
 
@@ -112,7 +116,11 @@ func SetOptions(r *overlay.AttachRequest, values map[string]string, syntax Synta
 			return err
 		}
 	}
-	return nil
+
+	if ignored := IgnoredOptions(values, syntax); ignored != "" {
+		r.Labels, err = overlay.Relabelled(r.Labels, nil, map[string]string{LabelIgnored: ignored})
+	}
+	return err
 }
 
 // OptionKeys returns the keys of all options.
@@ -140,12 +148,16 @@ func NearestOption(key string) (Option, bool) {
 		return Option{}, false
 	}
 
-	key = strings.NewReplacer("_", "-", ".", "-").Replace(strings.ToLower(key))
-	key = strings.TrimPrefix(strings.TrimLeft(key, "-"), "heddle-")
+	key = strings.TrimPrefix(hyphenated(key), "heddle-")
 	return findOption(spelling.Nearest(key, OptionKeys()), DriverOption)
 }
 
-func unknownOption(key, value string, syntax Syntax) error {
+// hyphenated returns a key of any syntax in lower case, with hyphens only between its words.
+func hyphenated(key string) string {
+	return strings.TrimLeft(strings.NewReplacer("_", "-", ".", "-").Replace(strings.ToLower(key)), "-")
+}
+
+func unknownOption(key string, syntax Syntax) error {
 	if o, found := NearestOption(key); found {
 		return overlay.Errorf(overlay.Invalid, "unknown endpoint option %.60q; did you mean %s?", key, syntax(o.Key))
 	}
@@ -153,11 +165,6 @@ func unknownOption(key, value string, syntax Syntax) error {
 	var valid []string
 	for _, key := range OptionKeys() {
 		valid = append(valid, syntax(key))
-	}
-	if value == "" { // Podman has split a list at its commas
-		return overlay.Errorf(overlay.Invalid,
-			"unknown endpoint option %.60q; separate the values of a list with +, or use one of %s",
-			key, strings.Join(valid, ", "))
 	}
 	return overlay.Errorf(overlay.Invalid,
 		"unknown endpoint option %.60q; use one of %s", key, strings.Join(valid, ", "))

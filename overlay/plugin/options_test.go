@@ -72,9 +72,11 @@ func TestSetOptions(t *testing.T) {
 		{map[string]string{"heddle.tag": "a"}, "did you mean tags?"},
 		{map[string]string{"--tag": "a"}, "did you mean tags?"},
 		{map[string]string{"allow-addresses": "10.0.0.5"}, "did you mean allow-address?"},
-		{map[string]string{"colour": "red"}, "use one of tags, service"},
-		{map[string]string{"tags": "web", "db": ""}, "separate the values of a list with +"},
-		{map[string]string{strings.Repeat("x", 1<<20): "1"}, "unknown endpoint option"},
+		{map[string]string{"heddle.colour": "red"}, "use one of tags, service"},
+		{map[string]string{"colour": "red", "a b\n": "c"}, `"runtime.ignored-options":"a%20b%0A colour"`},
+		{map[string]string{"device": "1", "rate": "1", "rate-burst": "1", "tag": "7"}, `"device rate rate-burst tag"`},
+		{map[string]string{"tags": "web", "db": ""}, `"runtime.ignored-options":"db"},"tags":["web"]`},
+		{map[string]string{strings.Repeat("x", 1<<20): "1"}, `"runtime.ignored-options":"xxx`},
 		{map[string]string{"allow-source": "10.0.0.0/8+nonsense"}, "nonsense"},
 	} {
 		var r overlay.AttachRequest
@@ -85,6 +87,48 @@ func TestSetOptions(t *testing.T) {
 		}
 		if !strings.Contains(string(got), tt.want) || len(got) > 300 {
 			t.Errorf("%.80q: got %.300s, want %q", fmt.Sprint(tt.options), got, tt.want)
+		}
+	}
+}
+
+func TestPodmanRefusesOnlySplitLists(t *testing.T) {
+	for _, value := range []string{"bar", ""} {
+		n := &fakeNode{}
+		run, line := optionCalls["netavark"]("foo", value)
+		out, code := n.call(t.Context(), run, line)
+		if code != 0 || !strings.Contains(fmt.Sprint(n.changes), `"runtime.ignored-options":"foo"`) {
+			t.Errorf("foo=%s: requested %s and replied %s", value, n.changes, out)
+		}
+	}
+
+	err := plugin.CheckSplitList(map[string]string{"tags": "web", "db": ""})
+	if !strings.Contains(fmt.Sprint(err), "separate the values of a list with +") {
+		t.Errorf("tags=web,db: got %v", err)
+	}
+}
+
+func TestManyForeignOptionsFitInALabel(t *testing.T) {
+	values := map[string]string{}
+	for i := range 1000 {
+		values[fmt.Sprint("org.example.", i)] = "1"
+	}
+
+	var r overlay.AttachRequest
+	err := plugin.SetOptions(&r, values, plugin.DriverOption)
+	if err != nil || !strings.HasSuffix(r.Labels[plugin.LabelIgnored], " ...") {
+		t.Errorf("got %v, %v", r.Labels, err)
+	}
+}
+
+func TestOptionWarnings(t *testing.T) {
+	for keys, want := range map[string]string{
+		"":         "[]",
+		"foo tag":  "foo, tag (did you mean tags?); correct or remove them]",
+		"rate_out": "its next start fails]",
+	} {
+		e := overlay.Endpoint{Labels: map[string]string{plugin.LabelIgnored: keys}}
+		if got := fmt.Sprint(plugin.OptionWarnings([]overlay.Endpoint{e})); !strings.HasSuffix(got, want) {
+			t.Errorf("%q: got %s, want %q", keys, got, want)
 		}
 	}
 }

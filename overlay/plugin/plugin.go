@@ -9,6 +9,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"io"
+	"maps"
 	"net/netip"
 	"path"
 	"slices"
@@ -87,7 +88,9 @@ func (a Attachment) Attach(
 	}
 	r.IfName = a.IfName
 	r.PortsReserved = true
-	r.Labels = map[string]string{LabelNetwork: a.Network, LabelContainer: a.Container}
+	labels := map[string]string{LabelNetwork: a.Network, LabelContainer: a.Container}
+	maps.Copy(labels, r.Labels)
+	r.Labels = labels
 	if err := r.Validate(); err != nil {
 		return reply, err
 	}

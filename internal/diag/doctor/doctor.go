@@ -63,6 +63,9 @@ func engines(r Readings) (out findings) {
 	for _, problem := range r.Engines {
 		out.add("container engine", overlay.Problem, "", "%s", problem)
 	}
+	for _, warning := range r.Options {
+		out.add("endpoint options", overlay.Warning, "", "%s", warning)
+	}
 	return out
 }
 
@@ -158,6 +161,7 @@ type Readings struct {
 	Bypasses    []string // settings that workloads route around
 	Policies    []string // backends that a policy cuts off, and tags that a restart resets
 	Engines     []string // problems with the host's container engines
+	Options     []string // endpoint options that heddle ignores
 	// Cleartext has a warning for each unencrypted network that spans public addresses.
 	Cleartext []string
 	// HostDNS has a result for each network to which the host is attached with --dns.

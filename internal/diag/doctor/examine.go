@@ -46,6 +46,7 @@ type Node struct {
 	Bypasses   []string                         // settings that workloads route around
 	Floating   []string                         // problems with floating IPs
 	Engines    []string                         // problems with the host's container engines
+	Options    []string                         // endpoint options that heddle ignores
 	Removed    string                           // why this node is no longer in its cluster, or ""
 	// FreeSubnet returns an unused subnet, or the zero value if there is none.
 	FreeSubnet func(v4 bool) netip.Prefix
@@ -113,6 +114,7 @@ func (n Node) read(ctx context.Context) Readings {
 	r := Readings{
 		Removed:     n.Removed,
 		Engines:     n.Engines,
+		Options:     n.Options,
 		FloatingIPs: n.Floating,
 		Bypasses:    n.Bypasses,
 		FastPath:    &n.FastPath,

@@ -19,6 +19,14 @@ func (f *Follower) setPass(p *syncPass) {
 	}
 }
 
+// resetPass makes Await wait for the next pass, if an engine is being followed.
+func (f *Follower) resetPass() {
+	old := f.pass.Load()
+	if old != nil && f.pass.CompareAndSwap(old, &syncPass{replaced: make(chan struct{})}) {
+		close(old.replaced)
+	}
+}
+
 // Await waits briefly until the engine has been offered a new network, so that the next Docker
 // command can use it. It returns at once if no engine is running.
 func (f *Follower) Await(ctx context.Context, id overlay.NetworkID) {

@@ -44,6 +44,7 @@ func (f *Follower) CleanUp(ctx context.Context, r overlay.DockerCleanupRequest) 
 			containerNames(running))
 	}
 
+	f.resetPass()
 	f.withdrawn = f.withdrawn || r.All
 	for _, n := range networks {
 		users := slices.DeleteFunc(slices.Clone(containers), func(c Container) bool { return !usesHeddle(c, []Network{n}) })
@@ -56,7 +57,7 @@ func (f *Follower) CleanUp(ctx context.Context, r overlay.DockerCleanupRequest) 
 		done.Removed = append(done.Removed, n.Name)
 		if len(users) > 0 {
 			done.Warnings = append(done.Warnings, fmt.Sprintf(
-				"network %s was removed from Docker, and from these containers: %s; if it returns, recreate them or use `docker network connect`",
+				"network %s was removed from Docker, and from these containers: %s; if it returns, heddle reconnects those that were stopped; recreate the others or use `docker network connect`",
 				n.Name, containerNames(users)))
 		}
 	}

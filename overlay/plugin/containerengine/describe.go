@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plugin"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 	"github.com/heddle-net/heddle/overlay/services/health"
 	"github.com/heddle-net/heddle/overlay/services/traefik"
@@ -22,6 +23,7 @@ type endpointInfo struct {
 	container string
 	aliases   []string
 	dns       []string
+	ignored   string // the value of plugin.LabelIgnored
 	restored  string // the value of docker.LabelRestored; set only by withRestored
 	inspected bool   // the container has been inspected for its aliases and DNS servers
 }
@@ -59,6 +61,9 @@ func describe(
 				Service: labels[LabelService],
 			}
 			addRestoredLabel(desired.Labels, infos[dockerID].restored)
+			if keys := infos[dockerID].ignored; keys != "" && len(desired.Labels) < overlay.MaxLabels {
+				desired.Labels[plugin.LabelIgnored] = keys
+			}
 			d.Endpoints[e.ID] = desired
 			changed = changed || e.Name != d.Name || !matchesDescription(e, desired)
 		}

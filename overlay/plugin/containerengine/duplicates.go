@@ -20,6 +20,8 @@ const adoptionWindow = 5 * time.Second
 type Mapping interface {
 	// NetworkOf returns the heddle network that an engine network maps to.
 	NetworkOf(engineID string) (overlay.NetworkID, bool)
+	// IsFormerNetwork reports whether an ID is that of a removed engine network with heddle's driver.
+	IsFormerNetwork(engineID string) bool
 	// Adopt maps an engine network to an existing heddle network, and removes its duplicate.
 	Adopt(ctx context.Context, engineID string, existing overlay.NetworkID) error
 	// SupersedeNetwork removes a network in favor of another, which inherits its policy. It fails if
@@ -169,7 +171,6 @@ func (f *Follower) replaceDuplicate(ctx context.Context, c Conflict) error {
 	if err := f.RemoveNetwork(ctx, c.Engine.ID); err != nil {
 		return fmt.Errorf("failed to replace this host's duplicate of network %s: %w", n.Name, err)
 	}
-	f.mirrors[n.ID] = mirror{ids: append(f.mirrors[n.ID].ids, c.Engine.ID)}
 	return f.createMirror(ctx, n)
 }
 

@@ -12,6 +12,8 @@ import (
 
 func (h *fakeNode) NetworkOf(string) (overlay.NetworkID, bool) { return "", false }
 
+func (h *fakeNode) IsFormerNetwork(id string) bool { return id == "former" }
+
 func (h *fakeNode) Adopt(context.Context, string, overlay.NetworkID) error {
 	return overlay.Errorf(overlay.Unsupported, "the fake has no driver")
 }

@@ -18,7 +18,6 @@ const restoreDelay = 50 * time.Millisecond
 
 // mirror is what the follower remembers of a network that its engine has or had.
 type mirror struct {
-	ids          []string  // its IDs in the engine, which stopped containers may still refer to
 	lastSeen     time.Time // when the engine last listed it
 	missingSince time.Time // since when the engine has not had it, or zero
 }
@@ -59,6 +58,11 @@ func (f *Follower) syncNetworks(ctx context.Context, ipv6Only bool, report func(
 		report(f.applyName(callCtx, cluster[id], steps.Name[id]))
 	}
 	f.updateMirrors(cluster, steps.EngineIDs)
+	for _, n := range engine {
+		if _, exists := heddleNetwork(n, cluster); exists && n.isMirror() {
+			report(f.reconnectStopped(callCtx, n, containers)) // if createMirror was interrupted
+		}
+	}
 	f.replaceDuplicates(ctx, cluster, engine, steps.Duplicates, report)
 	for _, n := range steps.Create {
 		if renamed := len(steps.EngineIDs[n.ID]) > 0; renamed || f.isCreateDue(n) {
@@ -93,7 +97,7 @@ func (f *Follower) confirmDeleted(ctx context.Context, deleted []Network) []Netw
 	})
 }
 
-// updateMirrors notes the engine's ID of each network, and forgets networks that no longer exist.
+// updateMirrors notes which networks the engine has, and forgets networks that no longer exist.
 func (f *Follower) updateMirrors(
 	cluster map[overlay.NetworkID]overlay.Network, engineIDs map[overlay.NetworkID][]string,
 ) {
@@ -101,8 +105,8 @@ func (f *Follower) updateMirrors(
 		_, exists := cluster[id]
 		return !exists
 	})
-	for id, ids := range engineIDs {
-		f.mirrors[id] = mirror{ids: ids, lastSeen: time.Now()}
+	for id := range engineIDs {
+		f.mirrors[id] = mirror{lastSeen: time.Now()}
 	}
 }
 
@@ -145,32 +149,39 @@ func (f *Follower) createMirror(ctx context.Context, n overlay.Network) error {
 	}
 	f.log.Info("created network in the container engine", "network", n.Name)
 
-	oldIDs := f.mirrors[n.ID].ids
-	f.mirrors[n.ID] = mirror{ids: []string{id}, lastSeen: time.Now()}
-	if len(oldIDs) == 0 {
-		return nil
-	}
-
-	if err := f.reconnectStopped(ctx, n.Name, oldIDs); err != nil {
-		f.log.Warn("failed to reconnect stopped containers to a restored network; use `docker network connect`",
-			"network", n.Name, "err", err)
-	}
-	return nil
-}
-
-// reconnectStopped reconnects the stopped containers that refer to a network by a former ID.
-func (f *Follower) reconnectStopped(ctx context.Context, network string, oldIDs []string) error {
-	isOutdated := func(a NetworkAttachment) bool {
-		return a.Network == network && slices.Contains(oldIDs, a.NetworkID)
-	}
+	f.mirrors[n.ID] = mirror{lastSeen: time.Now()}
 
 	containers, err := f.Containers(ctx)
+	if err != nil {
+		return err
+	}
+	return f.reconnectStopped(ctx, Network{ID: id, Name: n.Name}, containers)
+}
+
+// reconnectStopped connects to n the stopped containers that refer to it by a former ID.
+func (f *Follower) reconnectStopped(ctx context.Context, n Network, containers []Container) (failures error) {
 	for _, c := range containers {
-		if !c.Running && slices.ContainsFunc(c.Networks, isOutdated) {
-			err = errors.Join(err, f.Reconnect(ctx, c.ID, network))
+		if !needsReconnect(c, n, f.networks) {
+			continue
+		}
+		if err := f.Reconnect(ctx, c.ID, n.Name); err != nil && overlay.KindOf(err) != overlay.NotFound {
+			failures = errors.Join(failures, fmt.Errorf(
+				"failed to reconnect stopped container %s to network %s: %w; use `docker network connect`", c.Name, n.Name, err))
 		}
 	}
-	return err
+	return failures
+}
+
+// needsReconnect reports whether a stopped container refers to an earlier network with n's name. If
+// that had another driver, the container was never meant to be reachable through heddle.
+func needsReconnect(c Container, n Network, m Mapping) bool {
+	return !c.Running && slices.ContainsFunc(c.Networks, func(a NetworkAttachment) bool {
+		if a.Network != n.Name || a.NetworkID == n.ID {
+			return false
+		}
+		_, isStillMapped := m.NetworkOf(a.NetworkID) // the driver has missed its removal
+		return isStillMapped || m.IsFormerNetwork(a.NetworkID)
+	})
 }
 
 func (f *Follower) removeMirror(ctx context.Context, n Network) error {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plugin"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
@@ -108,6 +109,7 @@ func (f *Follower) readAliases(ctx context.Context, containers []Container) {
 					container: info.container,
 					aliases:   slices.Concat(attachment.Aliases, attachment.DNSNames),
 					dns:       c.DNS,
+					ignored:   plugin.IgnoredOptions(settingsOf(c, attachment).Options, plugin.DriverOption),
 					inspected: true,
 				}
 			}

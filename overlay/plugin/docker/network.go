@@ -262,6 +262,17 @@ func (d *Driver) NetworkOf(dockerID string) (overlay.NetworkID, bool) {
 	return id, known
 }
 
+// maxFormer limits State.Former.
+const maxFormer = 512
+
+// IsFormerNetwork reports whether an ID is that of a removed Docker network with heddle's driver.
+// Stopped containers may still refer to it.
+func (d *Driver) IsFormerNetwork(dockerID string) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return slices.Contains(d.state.Former, dockerID)
+}
+
 type deleteNetworkRequest struct{ NetworkID string }
 
 // deleteNetwork forgets a Docker network and, if no other one maps to the same heddle network,
@@ -300,6 +311,8 @@ func (d *Driver) deleteNetwork(ctx context.Context, r deleteNetworkRequest) (any
 
 	saveErr := d.updateState(func(s *State) {
 		delete(s.Networks, r.NetworkID)
+		former := append(slices.Clone(s.Former), r.NetworkID)
+		s.Former = former[max(0, len(former)-maxFormer):]
 		if isShared {
 			return
 		}

@@ -13,6 +13,8 @@ import (
 type State struct {
 	V        int                          `json:"v"`
 	Networks map[string]overlay.NetworkID `json:"networks"` // by Docker network ID
+	// Former lists the IDs of the Docker networks that were removed, oldest first.
+	Former []string `json:"former,omitempty"`
 	// Pools is keyed by the first part of the engine's pool ID.
 	Pools   map[string]overlay.NetworkID `json:"pools"`
 	Pending map[string]PendingNetwork    `json:"making,omitempty"`
@@ -39,6 +41,7 @@ func (d *Driver) updateState(modify func(*State)) error {
 	next := State{
 		V:        1,
 		Networks: map[string]overlay.NetworkID{},
+		Former:   d.state.Former,
 		Pools:    map[string]overlay.NetworkID{},
 		Pending:  map[string]PendingNetwork{},
 		Static:   map[overlay.NetworkID][]netip.Addr{},

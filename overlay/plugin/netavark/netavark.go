@@ -141,6 +141,9 @@ func setup(ctx context.Context, p plugin.Process) (any, error) {
 		Aliases: plugin.Aliases(c.Options.Aliases),
 		Publish: c.published(),
 	}
+	if err := plugin.CheckSplitList(c.Options.Driver); err != nil {
+		return nil, err
+	}
 	if err := plugin.SetOptions(&r, c.Options.Driver, plugin.DriverOption); err != nil {
 		return nil, err
 	}
