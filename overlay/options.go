@@ -233,7 +233,8 @@ func (s NetworkSpec) Opened(p Publish) Publish {
 // address.
 func (s NetworkSpec) Bound(ports []Publish) []Publish {
 	binding, err := netip.ParseAddr(s.Options["binding"])
-	if err != nil || binding.IsUnspecified() {
+	isIPv6Only := binding == netip.IPv6Unspecified() && s.IPv6 // as in Docker, 0.0.0.0 means both families
+	if err != nil || binding.IsUnspecified() && !isIPv6Only {
 		return ports
 	}
 

@@ -191,6 +191,7 @@ func (st *state) start(ctx context.Context) {
 
 	st.upgradeVMRecords()
 	st.upgradeHostRecords()
+	st.bindStoredPorts()
 	st.updateAllHealthChecks()
 	st.replan()
 }

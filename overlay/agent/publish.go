@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
@@ -150,4 +151,17 @@ func (st *state) choosePorts(
 		return nil, err
 	}
 	return requested.Choose()
+}
+
+// bindStoredPorts applies each network's binding address, which older versions ignored for Docker's
+// containers.
+func (st *state) bindStoredPorts() {
+	for _, e := range st.endpoints {
+		def := st.network(e.Network).def
+		if bound := def.Bound(e.Publish); !slices.Equal(bound, e.Publish) {
+			st.Log.Warn("restricting published ports to their network's host_binding_ipv4",
+				"workload", e.Workload, "network", def.Name, "ports", bound)
+			e.Publish = bound
+		}
+	}
 }

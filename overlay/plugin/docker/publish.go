@@ -40,6 +40,10 @@ func (d *Driver) publish(ctx context.Context, r endpointRequest) (any, error) {
 	}
 	e := endpoints[i]
 
+	// The binding comes first, because ofFamily gives a port without an address the wildcard.
+	network, _ := d.node.Network(e.NetworkID)
+	ports = network.Bound(ports)
+
 	siblings := publishingSiblings(e, endpoints)
 	if r.Options.SplitGateways == true {
 		v4 := e.IPv4.IsValid()
