@@ -118,38 +118,6 @@ func TestTagsChangeUnderPolicy(t *testing.T) {
 	env.awaitShell(w, "ping -c 1 -W 1 "+db.String())
 }
 
-// Docker assigns a container's tags at each start, and heddle says so. It keeps those of a container
-// that it has attached itself.
-func TestContainerTagsAcrossRestart(t *testing.T) {
-	t.Parallel()
-	needDocker(t)
-	base := startCluster(t, cluster.Config{Managers: 1})
-	env, h := base.startEngines(base.Hosts()), base.Host(1)
-	env.heddle(h, "network", "create", "app")
-	env.awaitDockerNetworks(h, "app")
-	env.runContainer(h, "box", "name=app,driver-opt=heddle.tags=web")
-	env.runContainer(h, "manual", "none")
-	env.heddle(h, "attach", "--container", "manual", "--network", "app", "--tag", "web")
-	list := []string{"endpoint", "ls", "--format", tagFormat + "{{.State}}"}
-	env.awaitLines(h, []string{"box[web]ready", "manual[web]ready"}, list...)
-
-	const reset = `container box in network app return to "web" when it restarts`
-	for name, want := range map[string]string{"box": reset, "manual": ""} {
-		got := env.heddleStderr(h, "endpoint", "update", name, "--tag-add", "api", "--tag-rm", "web")
-		if !strings.Contains(got, want) || (got == "") != (want == "") {
-			t.Errorf("%s: got the warning %q, want %q", name, got, want)
-		}
-	}
-	env.awaitLines(h, []string{"box[api]ready", "manual[api]ready"}, list...)
-	env.awaitProblem(h, reset, true)
-
-	env.docker(h, "restart", "box", "manual")
-	env.awaitShell(h, "docker exec manual ip address | grep 'inet 10'")
-	env.awaitLines(h, []string{"box[web]ready", "manual[api]ready"}, list...)
-	env.awaitProblem(h, reset, false)
-	env.awaitShell(h, "heddle events --since 1h --until 0s --filter kind=audit | grep 'box (added=web,.*operation=reset-tags, removed=api'")
-}
-
 // The release before conditions never runs with a policy that has them, and runs again once it is gone.
 func TestConditionsKeepOldNodesOut(t *testing.T) {
 	t.Parallel()

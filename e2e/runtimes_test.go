@@ -282,6 +282,18 @@ func testRootless(env testEnv, m, a *lab.Host) {
 func testContainerd(env testEnv, m, a *lab.Host) {
 	env.useContainerd(a)
 	env.sh(a, "ctr run --rm --cni --cgroup '' --rootfs /run/root job /bin/ping -c 1 -W 5 "+env.endpoint(m, "far").IPv4.Addr().String())
+
+	// A second container has the ID of the first, and must not get its updates.
+	for range 2 {
+		job, err := a.Start(lab.Command{Args: []string{"ctr", "run", "--rm", "--cni", "--cgroup", "", "--rootfs", "/run/root", "job", "/bin/sleep", "1000"}})
+		env.must(err)
+		env.awaitShell(a, "ctr task ls | grep RUNNING")
+		name := env.heddle(a, "endpoint", "ls", "--local", "--format", "{{.Name}}")
+		env.checkShapers(a, name, "", "")
+		env.heddle(a, "endpoint", "update", name, "--rate-in", "7mbit")
+		env.sh(a, "ctr task kill -s KILL job")
+		<-job.Done()
+	}
 }
 
 func testPodmanWithCNI(env testEnv, m, a *lab.Host) {
@@ -309,6 +321,7 @@ func testPodman(env testEnv, m, a *lab.Host, second string) {
 	env.checkOutput(a, "podman inspect web", `"IPAddress": "10.70.0.201"`)
 	env.checkOutput(m, "heddle resolve shop --network app", "10.70.0.201")
 	env.awaitIndexPage(m, a, 8080)
+	env.heddle(a, "endpoint", "update", "web", "--network", "app", "--tag-add", "quarantine", "--rate-in", "7mbit")
 	env.sh(a, "heddle network connect "+second+" web && podman exec web ip link show heddle0")
 	env.sh(a, "podman stop -t 0 web && podman start web && heddle network disconnect "+second+" web")
 	env.sh(a, "podman network connect "+second+" web && podman stop -t 0 web && podman start web")
@@ -319,6 +332,12 @@ func testPodman(env testEnv, m, a *lab.Host, second string) {
 	env.checkReachable(m, "far", env.endpoint(a, "web"))
 	env.sh(a, "podman network reload web") // the ports may have been published through the other network
 	env.awaitIndexPage(m, a, 8080)
+	env.checkOutput(a, "heddle endpoint ls --local --format '{{.Tags}}'", "[quarantine]")
+	env.checkShapers(a, "web", "7Mbit", "")
+	env.sh(a, "podman rm -f -t 0 web")
+
+	env.sh(a, "podman run -d --name web --network app --ip 10.70.0.201 busybox httpd -f")
+	env.checkShapers(a, "web", "", "")
 	env.sh(a, "podman rm -f -t 0 web")
 }
 

@@ -34,7 +34,7 @@ func formatLimit(l overlay.Limit) string {
 // It returns the endpoints that it has changed, even after an error.
 func updateBandwidth(
 	ctx context.Context, cl *local.Client, name, network string, update overlay.BandwidthUpdate,
-) (updated []overlay.Endpoint, err error) {
+) (updated []overlay.AttachReply, err error) {
 	all, err := cl.Endpoints(ctx, true)
 	if err != nil {
 		return nil, err
@@ -54,7 +54,7 @@ func updateBandwidth(
 		if err != nil {
 			return updated, err
 		}
-		updated = append(updated, reply.Endpoint)
+		updated = append(updated, reply)
 	}
 	return updated, nil
 }

@@ -11,8 +11,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 	"github.com/heddle-net/heddle/overlay/naming"
-	"github.com/heddle-net/heddle/overlay/plugin"
-	"github.com/heddle-net/heddle/overlay/plugin/docker"
+	"github.com/heddle-net/heddle/overlay/plugin/overrides"
 )
 
 func endpointUpdateCmd(c *cli) *cobra.Command {
@@ -25,7 +24,7 @@ func endpointUpdateCmd(c *cli) *cobra.Command {
 its addresses, and the tags and limits that you omit. Its connections stay open,
 unless the network's policy does not allow them with the new tags.
 
-If Docker, Podman or CNI attached a container, the change lasts until it restarts.`,
+A container keeps the change until it is removed, also when it restarts.`,
 		Example: `  heddle endpoint update web --tag-add prod --tag-rm canary
   heddle endpoint update web --rate-in 50mbit --rate-out 10mbit
   heddle endpoint update web --network blue --rate-out unlimited`,
@@ -79,16 +78,17 @@ func (c *cli) changeTags(cmd *cobra.Command, r overlay.TagRequest) error {
 
 // changeLimits changes a local workload's bandwidth limits, and prints the result.
 func (c *cli) changeLimits(cmd *cobra.Command, name, network string, update overlay.BandwidthUpdate) error {
-	updated, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) ([]overlay.Endpoint, error) {
+	updated, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) ([]overlay.AttachReply, error) {
 		return updateBandwidth(ctx, cl, name, network, update)
 	})
 
-	for _, e := range updated {
+	for _, reply := range updated {
+		e := reply.Endpoint
 		c.printf("%s in %s: %s\n", e.Name, e.NetworkName, e.Bandwidth)
-		byRuntime := e.Labels[docker.LabelEndpoint] != "" || e.Labels[plugin.LabelContainer] != ""
-		if byRuntime {
-			c.note("warning: this change lasts until container %s restarts, because its runtime attached it to %s; to keep it, set the limits in the runtime too",
-				e.Name, e.NetworkName)
+
+		// The other warnings are about the options that a repeated attach omits.
+		if unsaved := overrides.UnsavedWarning(e.Name); slices.Contains(reply.Warnings, unsaved) {
+			c.note("warning: %s", unsaved)
 		}
 	}
 	return err

@@ -21,6 +21,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 	"github.com/heddle-net/heddle/overlay/plugin/containerengine"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
+	"github.com/heddle-net/heddle/overlay/plugin/overrides"
 )
 
 // Daemon is a running heddle daemon. It implements the local API.
@@ -28,6 +29,7 @@ type Daemon struct {
 	core       *core
 	membership *membership
 	docker     *docker.Driver
+	overrides  *overrides.Keeper
 	engines    []*containerengine.Follower
 	heldPorts  heldPorts // ports published by Docker containers
 	meter      *meter.Meter
@@ -76,6 +78,7 @@ func Run(ctx context.Context, cfg Config, version string, log *slog.Logger) erro
 	if d.docker, err = docker.New(dockerNode{&d}, c.store, log); err != nil {
 		return err
 	}
+	d.overrides = overrides.NewKeeper(d.docker)
 	d.engines = d.newEngines()
 	d.meter = meter.New(d.core.kernel, d.endpoints)
 
@@ -96,6 +99,9 @@ func (d *Daemon) run(ctx context.Context) error {
 	d.tasks.atStop(d.membership.stop)
 	if err := d.membership.resume(); err != nil {
 		return err
+	}
+	if err := d.adoptChangedTags(); err != nil {
+		d.core.log.Error("failed to save the changed tags of containers; repeat `heddle endpoint update` before they restart", "err", err)
 	}
 	d.tasks.start("host address watcher", d.membership.watchHost)
 	d.tasks.start("fast path status", d.publishFastPath)

@@ -32,6 +32,9 @@ func (d *Daemon) newEngines() (engines []*containerengine.Follower) {
 	if d.core.cfg.PodmanSocket != "" {
 		engines = append(engines, containerengine.NewFollower(d.core.cfg.PodmanSocket, nil, node, d.core.log))
 	}
+	for _, engine := range engines {
+		engine.Overrides = d.overrides
+	}
 	return engines
 }
 

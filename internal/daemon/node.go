@@ -63,10 +63,7 @@ func (d *Daemon) Attach(ctx context.Context, r overlay.AttachRequest) (reply ove
 	}
 
 	d.expectContainerHealth(&r)
-	err = d.membership.acrossMove(ctx, func(a *agent.Agent) (err error) {
-		reply, err = a.Attach(ctx, r)
-		return err
-	})
+	reply, err = d.attachWithOverrides(ctx, r)
 	d.containerAttached(r)
 	if reply.Endpoint.VM && !hostinfo.CanBalanceForVMs() {
 		reply.Warnings = append(reply.Warnings,

@@ -11,6 +11,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
+	"github.com/heddle-net/heddle/overlay/plugin/overrides"
 )
 
 var _ local.Tagger = (*Daemon)(nil)
@@ -24,7 +25,14 @@ func (d *Daemon) UpdateTags(ctx context.Context, r overlay.TagRequest) (reply ov
 	if err != nil {
 		return reply, err
 	}
-	if reply, err = a.UpdateTags(ctx, r); err != nil {
+
+	change := overrides.Change{Add: r.Add, Remove: r.Remove}
+	warnings, err := d.updateWorkload(ctx, r.Name, change, func() (_ []overlay.Endpoint, err error) {
+		reply, err = a.UpdateTags(ctx, r)
+		return reply.Endpoints, err
+	})
+	reply.Warnings = append(reply.Warnings, warnings...)
+	if err != nil {
 		return reply, err
 	}
 
@@ -46,7 +54,7 @@ func (d *Daemon) UpdateTags(ctx context.Context, r overlay.TagRequest) (reply ov
 	return reply, nil
 }
 
-// policyWarnings describes the backends that a policy cuts off, and the tags that a restart resets.
+// policyWarnings describes the backends that a policy cuts off.
 func (d *Daemon) policyWarnings(ctx context.Context) []string {
 	a, err := d.membership.agent()
 	if err != nil {

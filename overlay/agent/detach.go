@@ -216,7 +216,6 @@ func (st *state) unregister(e *endpoint, n *network) {
 
 	if e.state != overlay.EndpointPending {
 		st.logRoutineEvent(e, "detached")
-		st.noteTagsReset(e)
 	}
 	if e.state == overlay.EndpointReady {
 		n.lingerUntil = time.Now().Add(lingerTime)

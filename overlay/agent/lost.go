@@ -99,7 +99,6 @@ func (st *state) markLost(e *endpoint) {
 		e.beginChange()
 	}
 
-	st.noteTagsReset(e)
 	e.state = overlay.EndpointLost
 	e.LostAt = time.Now().Unix()
 	e.Health = ""

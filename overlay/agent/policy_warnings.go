@@ -11,14 +11,11 @@ import (
 )
 
 // PolicyWarnings returns a line for each service in this node's networks that has backends which the
-// policy cuts off, and for each local container whose changed tags end with its next restart.
+// policy cuts off.
 func (a *Agent) PolicyWarnings(ctx context.Context) (lines []string) {
 	var table *zone.Table
 	_ = a.do(ctx, func(st *state) {
 		table = st.planner.table
-		for _, e := range st.endpoints {
-			lines = append(lines, st.runtimeTagWarnings(e)...)
-		}
 	})
 
 	if table != nil {

@@ -91,8 +91,8 @@ type Row struct {
 
 	Bandwidth overlay.Bandwidth `json:"bandwidth,omitzero"`
 
-	// RuntimeTags are the tags that a container runtime assigned. It is nil unless Tags differs, and may
-	// be empty.
+	// RuntimeTags are the tags that a container runtime assigned, if an older version has changed Tags. It
+	// may be empty without being nil. The daemon turns the difference into an override.
 	RuntimeTags []string `json:"runtimeTags,omitzero"`
 
 	// Given names the options that the request specified, as opposed to those that heddle chose or

@@ -14,7 +14,6 @@ import (
 	"github.com/heddle-net/heddle/overlay/access"
 	"github.com/heddle-net/heddle/overlay/event"
 	"github.com/heddle-net/heddle/overlay/event/journal"
-	"github.com/heddle-net/heddle/overlay/plugin"
 )
 
 // retagOp is a change of tags in progress: the records to save and publish.
@@ -55,7 +54,6 @@ func (a *Agent) UpdateTags(ctx context.Context, r overlay.TagRequest) (reply ove
 		op, err = st.retag(running, r, user)
 		for _, e := range op.endpoints {
 			reply.Endpoints = append(reply.Endpoints, st.apiEndpoint(e, st.network(e.Network)))
-			reply.Warnings = append(reply.Warnings, st.runtimeTagWarnings(e)...)
 		}
 		return nil, err
 	})
@@ -117,7 +115,7 @@ func (st *state) retag(running []*endpoint, r overlay.TagRequest, user localuser
 
 	for _, e := range running {
 		before := e.Row
-		e.setTags(r.Apply(e.Tags))
+		e.Tags = r.Apply(e.Tags)
 		var update recordUpdate
 		if update, err = st.sign(e, e.record()); err != nil {
 			e.Row = before
@@ -125,7 +123,7 @@ func (st *state) retag(running []*endpoint, r overlay.TagRequest, user localuser
 		}
 
 		if !slices.Equal(before.Tags, e.Tags) {
-			st.Log.Info("changed a workload's tags", journal.Event(st.tagEvent(e, "update-tags", before.Tags, e.Tags, user)))
+			st.Log.Info("changed a workload's tags", journal.Event(st.tagEvent(e, before.Tags, e.Tags, user)))
 		}
 		e.beginChange()
 		op.endpoints = append(op.endpoints, e)
@@ -160,44 +158,10 @@ func (a *Agent) commitRetag(ctx context.Context, op retagOp) (silent []string, e
 	return slices.Compact(silent), firstError(err, a.Datapath.Wait(ctx, op.gen, op.owners...))
 }
 
-// setTags replaces the tags, and remembers those that a container runtime will assign again.
-func (row *Row) setTags(tags []string) {
-	isFromRuntime := row.Container.ID == "" && (row.AddressesNotKept || row.Labels[plugin.LabelContainer] != "")
-	if isFromRuntime && row.RuntimeTags == nil {
-		row.RuntimeTags = append([]string{}, row.Tags...)
-	}
-
-	row.Tags = tags
-	if slices.Equal(row.Tags, row.RuntimeTags) {
-		row.RuntimeTags = nil
-	}
-}
-
-// runtimeTagWarnings returns a warning if an endpoint's tags end with its container's next restart.
-func (st *state) runtimeTagWarnings(e *endpoint) []string {
-	if e.RuntimeTags == nil {
-		return nil
-	}
-	return []string{fmt.Sprintf(
-		"the tags of container %s in network %s return to %q when it restarts, because its runtime assigns them; to keep the change, recreate it with the endpoint option %s=%s",
-		e.Workload, st.network(e.Network).def.Name, strings.Join(e.RuntimeTags, ","),
-		overlay.OptionTags, strings.Join(e.Tags, "+"))}
-}
-
-// noteTagsReset records that an endpoint has ended whose tags differed from its runtime's.
-func (st *state) noteTagsReset(e *endpoint) {
-	if e.RuntimeTags == nil {
-		return
-	}
-	st.Log.Warn("a container whose tags were changed has stopped; it starts with its runtime's tags again",
-		journal.Event(st.tagEvent(e, "reset-tags", e.Tags, e.RuntimeTags, localuser.User{})))
-	e.RuntimeTags = nil
-}
-
 // tagEvent returns the audit event for a change of an endpoint's tags.
-func (st *state) tagEvent(e *endpoint, operation string, before, after []string, user localuser.User) event.Event {
+func (st *state) tagEvent(e *endpoint, before, after []string, user localuser.User) event.Event {
 	attributes := map[string]string{
-		"operation": operation,
+		"operation": "update-tags",
 		"node":      st.Name,
 		"user":      user.Name,
 		"login":     user.Login,

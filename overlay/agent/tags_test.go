@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/plugin"
 )
 
 func TestUpdateTags(t *testing.T) {
@@ -57,28 +56,5 @@ func TestUpdateTags(t *testing.T) {
 	all, err := a.Endpoints(t.Context())
 	if err != nil || all[0].ID != before.ID || all[0].IPv4 != before.IPv4 || !slices.Equal(all[0].Tags, want) {
 		t.Errorf("after a restart, got %+v, %v", all, err)
-	}
-}
-
-func TestChangedTagsOfRuntimeAreReported(t *testing.T) {
-	env := newFakeEnv()
-	a, stop := start(t, env)
-	r := job()
-	r.Labels = map[string]string{plugin.LabelContainer: "c0ffee"}
-	attachReply(t, a, r)
-
-	reply, err := a.UpdateTags(t.Context(), overlay.TagRequest{Name: "job", Add: []string{"db", "web"}})
-	if err != nil || len(reply.Warnings) != 1 || !strings.Contains(reply.Warnings[0], "heddle.tags=db+web") {
-		t.Fatalf("got %+v, %v", reply, err)
-	}
-	stop()
-	a, _ = restartFromDisk(t, env, "b1")
-	if got := a.PolicyWarnings(t.Context()); !slices.Equal(got, reply.Warnings) {
-		t.Errorf("after a restart of the daemon, the warnings are %q", got)
-	}
-
-	reply, err = a.UpdateTags(t.Context(), overlay.TagRequest{Name: "job", Remove: []string{"db", "web"}})
-	if got := append(reply.Warnings, a.PolicyWarnings(t.Context())...); err != nil || len(got) > 0 {
-		t.Errorf("with the runtime's tags again, got %q, %v", got, err)
 	}
 }

@@ -51,6 +51,19 @@ func (s *Store) Load() (agent.Saved, error) {
 	return saved, nil
 }
 
+// LoadRetagged returns the local endpoints that have RuntimeTags.
+func (s *Store) LoadRetagged() (rows []agent.Row, err error) {
+	err = s.view(func(tx *bbolt.Tx) error {
+		return forEachJSON(tx, endpointsBucket, func(_ []byte, row agent.Row) error {
+			if row.RuntimeTags != nil {
+				rows = append(rows, row)
+			}
+			return nil
+		})
+	})
+	return rows, err
+}
+
 // forEachJSON decodes each value in a bucket and passes it to visit. It stops at the first error.
 func forEachJSON[T any](tx *bbolt.Tx, bucket []byte, visit func(key []byte, value T) error) error {
 	return tx.Bucket(bucket).ForEach(func(key, encoded []byte) error {

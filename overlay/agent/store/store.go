@@ -226,7 +226,8 @@ func (s *Store) Close() error {
 	return s.db.Close()
 }
 
-// Leave deletes the cluster state and everything in cluster networks. It keeps node-local networks.
+// Leave deletes the cluster state and everything in cluster networks. It keeps node-local networks,
+// and the settings of containers, which outlive the membership.
 func (s *Store) Leave() error {
 	localState, err := s.LoadLocalNetworks()
 	if err != nil {
@@ -238,7 +239,7 @@ func (s *Store) Leave() error {
 	}
 
 	keepValue := func(k, _ []byte) bool {
-		return bytes.Equal(k, keyVersion) || bytes.Equal(k, keyLocalNetworks)
+		return bytes.Equal(k, keyVersion) || bytes.Equal(k, keyLocalNetworks) || bytes.Equal(k, keyDocker)
 	}
 	keepEndpoint := func(_, v []byte) bool {
 		var row agent.Row

@@ -17,6 +17,7 @@ import (
 	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
+	"github.com/heddle-net/heddle/overlay/plugin/overrides"
 )
 
 const (
@@ -71,6 +72,8 @@ type Workloads interface {
 // Follower synchronizes one container engine with heddle whenever the engine is running.
 type Follower struct {
 	*Client
+	// Overrides, if set before Run, is kept in step with the engine's containers.
+	Overrides *overrides.Keeper
 
 	networks  Networks
 	workloads Workloads
@@ -278,6 +281,7 @@ func (f *Follower) startLoops(ctx context.Context, loops *sync.WaitGroup, v Vers
 		syncWorkloads := func(ctx context.Context, report func(error)) {
 			f.syncManual(ctx, report)
 			f.syncLifecycles(ctx, report)
+			report(f.syncOverrides(ctx))
 		}
 		loops.Go(func() { f.runLoop(ctx, f.workloadLoop, syncWorkloads) })
 		return
@@ -296,6 +300,7 @@ func (f *Follower) startLoops(ctx context.Context, loops *sync.WaitGroup, v Vers
 		f.syncManual(ctx, report)
 		f.syncNames(ctx, report)
 		f.syncLifecycles(ctx, report)
+		report(f.syncOverrides(ctx))
 	}
 	loops.Go(func() { f.runLoop(ctx, f.networkLoop, syncNetworks) })
 	loops.Go(func() { f.runLoop(ctx, f.usageLoop, f.recordUsage) })

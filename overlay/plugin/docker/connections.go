@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/overlay/plugin"
+	"github.com/heddle-net/heddle/overlay/plugin/overrides"
 )
 
 // LabelRestored lists, on an endpoint, the settings that Docker has dropped and heddle has restored.
@@ -64,6 +65,27 @@ func (d *Driver) SaveConnections(connections []Connection) error {
 	return d.updateState(func(s *State) { s.Connections = connections })
 }
 
+// Overrides returns the saved overrides.
+func (d *Driver) Overrides() overrides.List {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.state.Overrides
+}
+
+// SaveOverrides replaces the saved overrides.
+func (d *Driver) SaveOverrides(list overrides.List) error {
+	return d.updateState(func(s *State) { s.Overrides = list })
+}
+
+func (d *Driver) joining(r endpointRequest) Joining {
+	joining := Joining{NetworkID: r.NetworkID, EndpointID: r.EndpointID}
+	id, _ := d.NetworkOf(r.NetworkID)
+	if network, known := d.node.Network(id); known && !IsUnnamed(network) {
+		joining.NetworkName = network.Name
+	}
+	return joining
+}
+
 // restoreOptions gives an endpoint without options those that the engine has dropped. It has to wait
 // for the join, because the engine cannot be asked about an endpoint that is still being created.
 func (d *Driver) restoreOptions(ctx context.Context, r endpointRequest, e *endpoint) error {
@@ -71,13 +93,7 @@ func (d *Driver) restoreOptions(ctx context.Context, r endpointRequest, e *endpo
 		return nil
 	}
 
-	joining := Joining{NetworkID: r.NetworkID, EndpointID: r.EndpointID}
-	id, _ := d.NetworkOf(r.NetworkID)
-	if network, known := d.node.Network(id); known && !IsUnnamed(network) {
-		joining.NetworkName = network.Name
-	}
-
-	options, err := d.node.DroppedOptions(ctx, joining)
+	options, err := d.node.DroppedOptions(ctx, d.joining(r))
 	if err != nil {
 		return err
 	}

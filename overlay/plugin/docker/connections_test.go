@@ -7,11 +7,15 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/heddle-net/heddle/overlay"
 )
 
 func (n *fakeNode) DroppedOptions(context.Context, Joining) (map[string]string, error) {
 	return n.dropped, n.droppedErr
 }
+
+func (*fakeNode) ApplyOverride(context.Context, Joining, *overlay.AttachRequest) error { return nil }
 
 func createAndJoin(t *testing.T, d *Driver, options string) string {
 	t.Helper()

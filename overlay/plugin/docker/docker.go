@@ -57,6 +57,8 @@ type Node interface {
 	// DroppedOptions returns the endpoint options that the engine dropped from a joining container when
 	// it recreated the network.
 	DroppedOptions(context.Context, Joining) (map[string]string, error)
+	// ApplyOverride gives a joining container the tags and limits from `heddle endpoint update`.
+	ApplyOverride(context.Context, Joining, *overlay.AttachRequest) error
 	// CreateNetwork and RemoveNetwork need a manager.
 	CreateNetwork(context.Context, overlay.NetworkSpec) (overlay.NetworkID, error)
 	RemoveNetwork(context.Context, overlay.NetworkID) error

@@ -178,6 +178,9 @@ func (d *Driver) join(ctx context.Context, r endpointRequest) (any, error) {
 	e.request.Name = "docker-" + r.EndpointID[:12]
 	e.request.Sandbox = r.SandboxKey
 	e.request.Labels = map[string]string{LabelEndpoint: r.EndpointID}
+	if err := d.node.ApplyOverride(ctx, d.joining(r), &e.request); err != nil {
+		return nil, err
+	}
 	attached, err := d.node.Attach(ctx, e.request)
 	if err != nil {
 		return nil, err

@@ -120,3 +120,19 @@ func TestMissingEndpointIDMatchesNoEndpoint(t *testing.T) {
 		}
 	}
 }
+
+func TestPortsGetTheNetworksBinding(t *testing.T) {
+	const ports = `"com.docker.network.portmap":[{"Proto":6,"Port":80,"HostPort":8080},{"Proto":6,"Port":90,"HostPort":90,"HostIP":"0.0.0.0"}]`
+	for _, options := range []string{ports, ports + `,"com.docker.network.driver.private.no_proxy_6to4":true`} {
+		n := newNode()
+		n.networks["private"] = overlay.Network{NetworkSpec: overlay.NetworkSpec{Options: map[string]string{"binding": "127.0.0.1"}}}
+		n.attached["e1"] = overlay.Endpoint{
+			ID: "e1", NetworkID: "private", IPv4: netip.MustParsePrefix("10.1.0.2/24"), Labels: map[string]string{LabelEndpoint: "ep"},
+		}
+
+		post(t, newDriver(t, n), "NetworkDriver.ProgramExternalConnectivity", `{"EndpointID":"ep","Options":{`+options+`}}`)
+		if got, want := fmt.Sprint(n.attached["e1"].Publish), "[127.0.0.1:8080:80/tcp 0.0.0.0:90:90/tcp]"; got != want {
+			t.Errorf("%s: published %s, want %s", options, got, want)
+		}
+	}
+}

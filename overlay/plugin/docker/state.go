@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plugin/overrides"
 )
 
 // State is the driver's persistent state, mainly the mapping of Docker networks to heddle networks.
@@ -25,6 +26,8 @@ type State struct {
 	Released []ReleasedAddress `json:"returned,omitempty"`
 	// Connections has an entry for each network in which an existing container has settings.
 	Connections []Connection `json:"connections,omitempty"`
+	// Overrides has the changes that users have made to such settings, for containers of any runtime.
+	Overrides overrides.List `json:"overrides,omitempty"`
 }
 
 // Store persists the state on the node's disk.
@@ -48,6 +51,7 @@ func (d *Driver) updateState(modify func(*State)) error {
 		Released: slices.Clone(d.state.Released),
 
 		Connections: d.state.Connections,
+		Overrides:   d.state.Overrides,
 	}
 	maps.Copy(next.Networks, d.state.Networks)
 	maps.Copy(next.Pools, d.state.Pools)
