@@ -38,7 +38,6 @@ var appliedOptions = []appliedOption{
 	{driver: "bridge", options: ".container_iface_prefix=lan", only: "docker", check: optionEnv.checkPrefix},
 	{driver: "overlay", options: "encrypted=true", check: optionEnv.checkEncrypted},
 	{driver: "overlay", options: "multicast=true multicast-rate=1", check: optionEnv.checkMulticast},
-	{driver: "bridge", options: ".bridge.name=br-named", check: optionEnv.checkBridgeName},
 	{driver: "bridge", options: ".bridge.enable_icc=false", check: optionEnv.checkIsolated},
 	{driver: "bridge", options: ".host_ipv4=" + secondAddr4 + " .host_ipv6=" + secondAddr6, check: optionEnv.checkSources},
 	{driver: "bridge", options: ".bridge.host_binding_ipv4=127.0.0.1", check: openOnlyAt("127.0.0.1")},
@@ -211,16 +210,6 @@ func (env optionEnv) checkMulticast() {
 	env.awaitMarker("burst", web, peer)
 	if got := peer.received("burst", group); got > burst/2 {
 		env.t.Errorf("%d of %d datagrams passed a limit of one per second", got, burst)
-	}
-}
-
-// checkBridgeName checks that the host's firewall can select the network's packets by that name.
-func (env optionEnv) checkBridgeName() {
-	env.must(env.ping(env.host, "web", env.outside.Addr()))
-	env.sh(env.host, `nft 'table inet named { chain c { type filter hook forward priority -10; iifname "br-named" drop; }; }'`)
-	defer env.sh(env.host, "nft delete table inet named")
-	if got, err := env.httpGet(env.host, "web", env.outside.Addr().String()); err == nil {
-		env.t.Errorf("a rule for br-named does not stop the request: %q", got)
 	}
 }
 

@@ -49,6 +49,9 @@ func applyOptions(spec *overlay.NetworkSpec, options map[string]string) (ignored
 		switch action, remedy := classifyOption(*spec, name, value); action {
 		case optionPassed:
 			passed[key] = value
+		case optionOnlyStored:
+			passed[key] = value
+			ignored = append(ignored, name)
 		case optionPrefixesInterfaces:
 			spec.Labels[LabelInterfacePrefix] = value
 		case optionIgnored:
@@ -81,11 +84,15 @@ const (
 	optionSatisfied                     // the network behaves that way already
 	optionPrefixesInterfaces
 	optionIgnored
+	optionOnlyStored // ignored, but part of the definitions of existing networks
 	optionRefused
 )
 
 // classifyOption decides on the option com.docker.network.NAME. The remedy applies if it is refused.
 func classifyOption(spec overlay.NetworkSpec, name, value string) (_ optionAction, remedy string) {
+	if spec.Driver == overlay.DriverBridge && name == "bridge.name" { // the bridge is not in the host's namespace
+		return optionOnlyStored, ""
+	}
 	if spec.Driver == overlay.DriverBridge && slices.Contains(bridgeOptions, name) {
 		return optionPassed, ""
 	}
@@ -159,7 +166,7 @@ func classifyOption(spec overlay.NetworkSpec, name, value string) (_ optionActio
 
 // bridgeOptions are the options that only heddle's bridge driver implements.
 var bridgeOptions = []string{
-	"bridge.name", "bridge.enable_icc", "bridge.host_binding_ipv4", "host_ipv4", "host_ipv6",
+	"bridge.enable_icc", "bridge.host_binding_ipv4", "host_ipv4", "host_ipv6",
 }
 
 // satisfiedIf returns optionSatisfied if the condition holds, and otherwise the given action.

@@ -14,7 +14,7 @@ func TestApplyOptions(t *testing.T) {
 		want            string // the driver's options, the ignored ones and the labels; or part of the error
 	}{
 		{"overlay", "bridge.name=br-app", "map[] [bridge.name] map[]"},
-		{"bridge", "bridge.name=br-app", "map[name:br-app] [] map[]"},
+		{"bridge", "bridge.name=br-app", "map[name:br-app] [bridge.name] map[]"},
 		{"overlay", "enable_ipv6=false", "map[] [] map[]"},
 		{"bridge", "enable_ipv6=true", "map[] [enable_ipv6] map[]"},
 		{"overlay", "enable_ipv4=perhaps", "use true or false"},
