@@ -26,6 +26,7 @@ type consensus struct {
 	Config
 	state  *state.State
 	commit func(ctx context.Context, entry []byte) (any, error) // commits through Raft; returns an outcome
+	draft  *draft                                               // if set, state is its copy, and commit is unused
 }
 
 // forNodes extends a timeout for requests to other nodes by their round trips.
@@ -91,11 +92,7 @@ func propose[R any](ctx context.Context, c *consensus, step string, cmd state.Co
 		return zero, err
 	}
 
-	committed, err := c.commit(ctx, entry)
-	if err != nil {
-		return zero, err
-	}
-	applied := committed.(outcome)
+	applied := c.submit(ctx, cmd, entry)
 	if applied.err != nil {
 		return zero, applied.err
 	}
@@ -106,6 +103,18 @@ func propose[R any](ctx context.Context, c *consensus, step string, cmd state.Co
 			"step %s returned unexpected result type %T", step, applied.result)
 	}
 	return result, nil
+}
+
+// submit commits a command's log entry, or adds the command to the draft.
+func (c *consensus) submit(ctx context.Context, cmd state.Command, entry []byte) outcome {
+	if c.draft != nil {
+		return c.draft.add(ctx, cmd)
+	}
+	committed, err := c.commit(ctx, entry)
+	if err != nil {
+		return outcome{err: err}
+	}
+	return committed.(outcome)
 }
 
 // randomID returns the ID for a new object. The state machine cannot generate one, because it must

@@ -110,22 +110,30 @@ func (es *egressIPs) problem(
 // workloads' traffic is dropped until there is a gateway.
 func (es *egressIPs) CreateEgressIP(ctx context.Context, r overlay.EgressIPRequest) (overlay.EgressIPRow, error) {
 	deadline := time.Now().Add(es.forNodes(activeNodeTimeout))
-	e, err := es.resolve(ctx, r)
+	e, err := es.addEgressIP(ctx, r)
 	if err != nil {
-		return overlay.EgressIPRow{}, err
-	}
-
-	create := state.CreateEgressIP{EgressIP: e}
-	if _, err := propose[state.EgressIPResult](ctx, es.consensus, "create egress IP", create); err != nil {
 		return overlay.EgressIPRow{}, err
 	}
 	if created, err := es.createFloatingIPs(ctx, e); err != nil {
 		return overlay.EgressIPRow{}, es.undoCreate(ctx, e, created, err)
 	}
+	return es.settledRow(ctx, e, deadline), nil
+}
 
+func (es *egressIPs) addEgressIP(ctx context.Context, r overlay.EgressIPRequest) (overlay.EgressIP, error) {
+	e, err := es.resolve(ctx, r)
+	if err != nil {
+		return e, err
+	}
+	_, err = propose[state.EgressIPResult](ctx, es.consensus, "create egress IP", state.CreateEgressIP{EgressIP: e})
+	return e, err
+}
+
+// settledRow returns the row of a new egress IP once the nodes have had time to follow.
+func (es *egressIPs) settledRow(ctx context.Context, e overlay.EgressIP, deadline time.Time) overlay.EgressIPRow {
 	row := es.awaitGateway(ctx, e, deadline)
 	row.Bypassing = es.settledBypassing(ctx, e)
-	return row, nil
+	return row
 }
 
 // resolve checks a request and looks up its network and node.

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
@@ -10,6 +9,7 @@ import (
 
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
+	"github.com/heddle-net/heddle/internal/steps"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/floatingip/election"
 )
@@ -55,13 +55,21 @@ func (fs *floatingIPs) CreateAddress(ctx context.Context, f overlay.FloatingAddr
 	if err := fs.addAddress(ctx, f); err != nil {
 		return overlay.FloatingRow{}, err
 	}
+	return fs.confirmAddress(ctx, f, deadline)
+}
 
+// confirmAddress waits for a new floating IP's active node, and removes the IP if another machine uses it.
+func (fs *floatingIPs) confirmAddress(
+	ctx context.Context, f overlay.FloatingAddress, deadline time.Time,
+) (overlay.FloatingRow, error) {
 	row, err := fs.awaitActiveNode(ctx, f, deadline)
-	if err != nil {
-		removeErr := fs.RemoveAddress(ctx, f.Address.String())
-		return row, cmp.Or(removeErr, err)
+	if err == nil {
+		return row, nil
 	}
-	return row, nil
+	if removeErr := fs.RemoveAddress(ctx, f.Address.String()); removeErr != nil {
+		return row, fmt.Errorf("%v; also failed to remove the floating IP again: %w", err, removeErr)
+	}
+	return row, err
 }
 
 func (fs *floatingIPs) addAddress(ctx context.Context, f overlay.FloatingAddress) error {
@@ -82,9 +90,7 @@ func (fs *floatingIPs) awaitActiveNode(
 			return row, nil
 		}
 		if row.InUseBy != "" {
-			return row, overlay.Errorf(overlay.InUse,
-				"%s is in use by the machine with MAC address %s; remove it there or use another address",
-				f.Address, row.InUseBy)
+			return row, steps.AddressInUse(f.Address, row.InUseBy)
 		}
 	}
 }

@@ -19,6 +19,10 @@ type services struct {
 }
 
 func (ss *services) findService(ref string) (*overlay.Service, error) {
+	if s, ok := ss.state.ServiceNamed(ref); ok {
+		return s, nil
+	}
+
 	v := ss.state.View()
 	services := slices.Collect(maps.Values(v.Services()))
 	return overlay.FindService(ref, services, func(s *overlay.Service) overlay.ServiceName {

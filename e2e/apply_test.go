@@ -65,6 +65,8 @@ func TestApply(t *testing.T) {
 		{"failed change", applyCluster.checkFailedChange},
 		{"export", applyCluster.checkExport},
 		{"prune", applyCluster.checkPrune},
+		{"concurrent runs", applyCluster.checkConcurrentRuns},
+		{"owners", applyCluster.checkOwners},
 	} {
 		if !t.Run(step.name, func(t *testing.T) { c.t = t; step.run(c) }) {
 			return
@@ -138,13 +140,13 @@ func (c applyCluster) checkWorker() {
 	c.apply(c.worker, "owner = 'team'", 2, "--prune")
 }
 
-// A change that only the cluster can refuse stops the run, and the next run continues.
+// A change that only the cluster can refuse prevents the others too.
 func (c applyCluster) checkFailedChange() {
 	file := fmt.Sprintf("owner = 'edge'\n[[node]]\nname = '%s'\nlabel = 'edge=yes'\n", c.worker.Name())
 	inUse := fmt.Sprintf("[[address]]\naddress = '%s'\n", c.other.Addr())
-	c.heddleFails(c.manager, 1, []string{"failed to create floating IP", "in use", "1 of 2 changes"}, c.applyArgs(c.manager, file+inUse)...)
+	c.heddleFails(c.manager, 1, []string{"failed to create floating IP", "in use", "0 of 2 changes"}, c.applyArgs(c.manager, file+inUse)...)
 
-	c.apply(c.manager, file+"[[address]]\naddress = '192.168.77.201'\n", 1)
+	c.apply(c.manager, file+"[[address]]\naddress = '192.168.77.201'\n", 2)
 	c.apply(c.manager, "owner = 'edge'", 2, "--prune")
 }
 
@@ -174,4 +176,48 @@ func (c applyCluster) checkPrune() {
 	if left := c.heddle(c.manager, "export"); strings.Count(left, "[[") != 1 || !strings.Contains(left, "manual") {
 		c.t.Errorf("after pruning, the cluster has:\n%s", left)
 	}
+}
+
+// applyTogether applies two files at the same time. Both runs must succeed.
+func (c applyCluster) applyTogether(a, b string) (output string) {
+	c.t.Helper()
+	c.writeFile(c.manager, "/run/a.toml", a)
+	c.writeFile(c.manager, "/run/b.toml", b)
+	return c.stdout(c.manager, "heddle apply /run/a.toml & heddle apply /run/b.toml && wait $!")
+}
+
+func (c applyCluster) checkConcurrentRuns() {
+	const (
+		closed  = "[[network]]\nname = 'race'\n[[address]]\naddress = '192.168.77.203'\n[[service]]\nname = 'admin'\nnetwork = 'race'\n"
+		guarded = closed + "allow-from = '192.0.2.0/24'\n"
+		before  = guarded + "publish = '9100:80'"
+	)
+	if out := c.applyTogether(before, before); !strings.Contains(out, "Changes applied: 3") || !strings.Contains(out, "No changes.") {
+		c.t.Errorf("two runs of one file printed:\n%s", out)
+	}
+
+	for range 8 {
+		c.applyTogether(closed, guarded+"publish = ['9100:80', '9200:80']")
+		now := c.heddle(c.manager, "export")
+		if isGuarded := strings.Contains(now, "allow-from"); strings.Contains(now, "9200:80") != isGuarded || strings.Contains(now, "9100:80") != isGuarded {
+			c.t.Fatalf("the cluster matches neither file:\n%s", now)
+		}
+		c.apply(c.manager, before, 1)
+	}
+	c.apply(c.manager, "[cluster]", 3, "--prune")
+}
+
+func (c applyCluster) checkOwners() {
+	c.apply(c.manager, shopDefinitions, 5)
+	c.apply(c.manager, "owner = 'shop'\n"+shopDefinitions, 5)
+	c.heddle(c.manager, c.applyArgs(c.manager, "[cluster]", "--prune", "--dry-run")...)
+	c.apply(c.manager, "owner = 'shop'", 4, "--prune")
+
+	shortened := c.heddle(c.manager, "export")
+	c.heddle(c.manager, "service", "create", "old", "--network", "manual")
+	if got := c.heddleStderr(c.manager, c.applyArgs(c.manager, shortened, "--prune")...); !strings.Contains(got, "heddle service rm manual/old") {
+		c.t.Errorf("got the warnings %q", got)
+	}
+	c.apply(c.manager, c.heddle(c.manager, "export"), 2, "--adopt")
+	c.apply(c.manager, shortened, 1, "--prune")
 }

@@ -13,6 +13,12 @@ type Definitions struct {
 	Services  []Service         `json:"services,omitempty"` // sorted by network ID and name
 	Floating  []FloatingAddress `json:"floating,omitempty"`
 	EgressIPs []EgressIP        `json:"egressIPs,omitempty"`
+
+	// RemovedNodes has the names of the nodes that have left or were removed.
+	RemovedNodes map[NodeID]string `json:"removedNodes,omitempty"`
+	// Versions has an opaque value for each part of the definitions, for the condition of a [Transaction].
+	// It is empty if the managers or this node's daemon do not support transactions.
+	Versions map[string]string `json:"versions,omitempty"`
 }
 
 // NodeDefinition is the part of a node that definitions set or depend on.

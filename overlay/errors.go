@@ -26,6 +26,8 @@ const (
 	// Unread means that data is in a format version that this build cannot read. An upgrade fixes it.
 	Unread   Kind = "unread"
 	Internal Kind = "internal" // a bug, or a disk or kernel failure
+	// Conflict means that the condition of a [Transaction] no longer holds. Read the definitions again.
+	Conflict Kind = "conflict"
 )
 
 // Error is a user-facing error. Its message is one line that names the failure, the object and the

@@ -81,11 +81,14 @@ func (h *Handler) caller(r *http.Request, need calls.Who) (Caller, error) {
 	}
 
 	if need == calls.Operator && caller.Role != overlay.Manager {
-		return Caller{}, overlay.Errorf(overlay.Denied,
-			"this operation is not permitted on a worker; run the command on a manager")
+		return Caller{}, ErrManagersOnly
 	}
 	return caller, nil
 }
+
+// ErrManagersOnly is the error for a worker's request that requires calls.Operator.
+var ErrManagersOnly = overlay.Errorf(overlay.Denied,
+	"this operation is not permitted on a worker; run the command on a manager")
 
 // errCannotForward returns the error for a request that was forwarded by a node that is not a manager.
 func errCannotForward(forwarder pki.Subject) error {

@@ -11,3 +11,11 @@ func (s *fakeBackend) Definitions(context.Context) (d overlay.Definitions, _ err
 func (s *fakeBackend) CreateNetworkWithPolicy(context.Context, overlay.NetworkWithPolicy) (r overlay.NetworkRow, _ error) {
 	return r, nil
 }
+
+func (s *fakeBackend) Transact(context.Context, overlay.Transaction) ([]overlay.StepResult, error) {
+	return nil, nil
+}
+
+func (fakeNode) ProbeAddress(context.Context, overlay.FloatingAddress) (string, error) {
+	return "", nil
+}

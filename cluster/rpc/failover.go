@@ -22,7 +22,7 @@ const hedgeDelay = 200 * time.Millisecond
 // caller must close its body. All attempts share one request ID, so a write is applied once. Any
 // error has kind Unavailable.
 func (c *Client) Do(ctx context.Context, method, path string, body []byte) (*http.Response, error) {
-	timeout := c.Latency.Extend(RequestTimeout, RequestTrips)
+	timeout := c.Latency.Extend(RequestTimeout, RequestTrips) + extraTime(path, body)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	requestID := rand.Text()
 	send := func(ctx context.Context, manager overlay.NodeID) (*http.Response, error) {

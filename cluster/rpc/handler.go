@@ -206,7 +206,7 @@ func (h *Handler) serveManager(w http.ResponseWriter, r *http.Request, route cal
 		}
 	}
 
-	timeout := h.Latency.Extend(leaderWait, leaderTrips)
+	timeout := h.Latency.Extend(leaderWait, leaderTrips) + extraTime(route.Path, body)
 	ctx, cancel := context.WithTimeout(WithRequest(r.Context(), requestID(caller, r)), timeout)
 	defer cancel()
 	h.serveOrForward(ctx, w, route, call{Request: r, body: body, caller: caller})

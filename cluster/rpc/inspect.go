@@ -28,6 +28,8 @@ type Inspector interface {
 	AwaitPolicy(context.Context, PolicyQuery) (PolicyOutcome, error)
 	// Maintenance returns the progress of the node's drain or activation.
 	Maintenance(context.Context) (overlay.Maintenance, error)
+	// ProbeAddress returns the MAC of a machine that uses a proposed floating IP, or "".
+	ProbeAddress(context.Context, overlay.FloatingAddress) (string, error)
 }
 
 // PolicyQuery names a version of a network's policy, which may be its removal.
@@ -56,13 +58,15 @@ var (
 		"Waits until the node has tried to install a policy.", calls.With(Inspector.AwaitPolicy))
 	nodeMaintenance = calls.On(calls.Operator, calls.Here, "GET /v1/node/maintenance", // level 11
 		"Returns the progress of the node's drain or activation.", calls.List(Inspector.Maintenance))
+	probeAddress = calls.On(calls.Operator, calls.Here, "POST /v1/node/probe-address", // level 12
+		"Checks whether another machine uses a proposed floating IP.", calls.With(Inspector.ProbeAddress))
 )
 
 // inspectionRoutes returns the routes with which nodes inspect each other.
 func inspectionRoutes(node Inspector) []calls.Served {
 	return []calls.Served{
 		doctor.By(node), traceEnd.By(node), nodeTraffic.By(node), nodeFlows.By(node), nodePolicy.By(node),
-		nodeMaintenance.By(node),
+		nodeMaintenance.By(node), probeAddress.By(node),
 	}
 }
 
@@ -116,6 +120,10 @@ func (r remoteInspector) AwaitPolicy(ctx context.Context, q PolicyQuery) (Policy
 
 func (r remoteInspector) Maintenance(ctx context.Context) (overlay.Maintenance, error) {
 	return inspect(ctx, r, nodeMaintenance, calls.None{})
+}
+
+func (r remoteInspector) ProbeAddress(ctx context.Context, f overlay.FloatingAddress) (string, error) {
+	return inspect(ctx, r, probeAddress, f)
 }
 
 // inspect makes a call within ReadTimeout, and translates errors for the operator.

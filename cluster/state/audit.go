@@ -43,6 +43,8 @@ func (t *tables) removedBy(c Command) Object {
 		return t.object(ref{Network: c.ID})
 	case RemoveService:
 		return t.object(ref{Service: c.ID})
+	case RemoveEgressIP:
+		return Object{Name: c.Name}
 	case RemoveFloating:
 		return Object{Name: c.Address.String()}
 	}
@@ -69,19 +71,35 @@ func (t *tables) nodeName(id overlay.NodeID) string {
 	return cmp.Or(t.nodes.rows[id].Name, t.members.rows[id].Name, id.Short())
 }
 
-// describeChange describes a command that was just applied. removed is the result of removedBy.
-func (t *tables) describeChange(e envelope, c Command, r ref, removed Object) Change {
-	object := cmp.Or(removed, t.object(r))
-	if c, ok := c.(CreateFloating); ok {
-		object = Object{Name: c.Address.String()}
+// changedObject returns the object of a command that was just applied. removed is the result of removedBy.
+func (t *tables) changedObject(c Command, r ref, removed Object) Object {
+	switch c := c.(type) {
+	case CreateFloating:
+		return Object{Name: c.Address.String()}
+	case CreateEgressIP:
+		return Object{Name: c.Name}
+	case SetOwner:
+		return Object{Name: cmp.Or(c.EgressIP, c.Address.String())}
+	}
+	return cmp.Or(removed, t.object(r))
+}
+
+// reportChanges calls onChange for a command that was just applied, or for each command of a transaction.
+func (s *State) reportChanges(e envelope, c Command, r ref, removed Object) {
+	t := s.tables
+	effects := []effect{{e.Kind, t.changedObject(c, r, removed)}}
+	if transaction, ok := c.(Transaction); ok {
+		effects = transaction.effects
 	}
 
-	return Change{
-		Time:      e.By.Time,
-		Revision:  t.revision,
-		Operation: e.Kind,
-		Node:      t.nodeName(cmp.Or(e.By.Node, r.Node)),
-		User:      e.By.User,
-		Object:    object,
+	for _, effect := range effects {
+		s.onChange(Change{
+			Time:      e.By.Time,
+			Revision:  t.revision,
+			Operation: effect.operation,
+			Node:      t.nodeName(cmp.Or(e.By.Node, r.Node)),
+			User:      e.By.User,
+			Object:    effect.object,
+		})
 	}
 }

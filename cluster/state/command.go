@@ -70,6 +70,9 @@ var commands = []commandKind{
 	{"create-egress-ip", CreateEgressIP{}, egressIPResult, overlay.EgressIPLevel, overlay.CreatingEgressIP},
 	{"remove-egress-ip", RemoveEgressIP{}, egressIPResult, overlay.EgressIPLevel, "removing an egress IP"},
 
+	{"transaction", Transaction{}, transactionResult, overlay.TransactionLevel, "making several changes at once"},
+	{"set-owner", SetOwner{}, transactionResult, overlay.TransactionLevel, "changing the owner of a floating IP or egress IP"},
+
 	// The name "recover" is reserved.
 }
 

@@ -17,6 +17,10 @@ func (s *State) Definitions() overlay.Definitions {
 	slices.SortFunc(d.Services, func(a, b overlay.Service) int {
 		return cmp.Or(cmp.Compare(a.Network, b.Network), cmp.Compare(a.Name, b.Name))
 	})
+
+	if s.Level() >= overlay.TransactionLevel {
+		d.Versions = versionsOf(d)
+	}
 	return d
 }
 
@@ -41,6 +45,11 @@ func (s *State) unsortedDefinitions() overlay.Definitions {
 	}
 	for _, service := range t.services.rows {
 		d.Services = append(d.Services, *service)
+	}
+
+	d.RemovedNodes = map[overlay.NodeID]string{}
+	for id := range t.removals.rows {
+		d.RemovedNodes[id] = t.nodeName(id)
 	}
 	return d
 }

@@ -50,8 +50,7 @@ type RemoveFloating struct {
 func (c RemoveFloating) apply(t *tables, _ uint64) (ref, error) {
 	i, ok := findFloating(t.Floating, c.Address)
 	if !ok {
-		return ref{}, overlay.Errorf(overlay.NotFound,
-			"floating IP %s not found; see `heddle address ls`", c.Address)
+		return ref{}, noFloating(c.Address)
 	}
 	if err := t.checkNotEgressIP(c.Address); err != nil {
 		return ref{}, err
@@ -60,6 +59,10 @@ func (c RemoveFloating) apply(t *tables, _ uint64) (ref, error) {
 	t.Floating = slices.Concat(t.Floating[:i], t.Floating[i+1:])
 	t.markChanged(rowKey{kind: floatingRow})
 	return ref{}, nil
+}
+
+func noFloating(a netip.Addr) error {
+	return overlay.Errorf(overlay.NotFound, "floating IP %s not found; see `heddle address ls`", a)
 }
 
 // findFloating returns the position that an address has, or would have, in a sorted list.

@@ -128,6 +128,8 @@ func sampleLog() []Command {
 		CreateEgressIP{sampleEgressIP("green", "old", "192.0.2.51")},
 		RemoveEgressIP{"old"},
 		SetOwnAvailability{nid("w1"), overlay.Drain},
+		SetOwner{Address: addr("192.0.2.50"), Owner: "shop"},
+		Transaction{If: map[string]string{"network/shop": ""}, Commands: Batch{network4("shop"), SetOwner{EgressIP: "out", Owner: "shop"}}},
 		RemoveNetwork{netID("red")}, // refused
 	}
 }
@@ -161,10 +163,10 @@ func TestGolden(t *testing.T) {
 	if len(kinds) != len(commands) {
 		t.Errorf("sampleLog has only %d kinds of command", len(kinds))
 	}
-	golden(t, "commands-level11.jsonl", log.Bytes())
-	golden(t, "snapshot-level11.json", snapshot(t, s))
-	golden(t, "facts-level11.json", stateJSON(t, s.StateFor(nid("w1"))))
-	if got := snapshot(t, replay(t, "commands-level11.jsonl")); !bytes.Equal(got, snapshot(t, s)) {
+	golden(t, "commands-level12.jsonl", log.Bytes())
+	golden(t, "snapshot-level12.json", snapshot(t, s))
+	golden(t, "facts-level12.json", stateJSON(t, s.StateFor(nid("w1"))))
+	if got := snapshot(t, replay(t, "commands-level12.jsonl")); !bytes.Equal(got, snapshot(t, s)) {
 		t.Errorf("replaying the golden log gives %s", got)
 	}
 }

@@ -187,7 +187,7 @@ func TestAnyHistory(t *testing.T) {
 			if rapid.IntRange(0, 9).Draw(t, "with ID") == 0 {
 				req = fmt.Sprint("r", rapid.IntRange(0, 30).Draw(t, "req"))
 			}
-			before, c := w.s.View(), anyCommand(t)
+			before, c := w.s.View(), anyEntry(t, w.s)
 			if _, err := Encode(before.Level, req, c); err != nil {
 				continue // not at this level
 			}

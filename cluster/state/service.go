@@ -179,6 +179,10 @@ func isIngress(s *overlay.Service) bool { return s != nil && s.Ingress() }
 // dropBareLeases removes the participants that hold no addresses in a network. They joined it only
 // to serve an ingress port or an egress IP, so they stay while it has an egress IP.
 func (t *tables) dropBareLeases(id overlay.NetworkID) {
+	if t.maybeBare != nil {
+		t.maybeBare[id] = true
+		return
+	}
 	if t.egressIPOf(id) != "" {
 		return
 	}

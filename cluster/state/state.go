@@ -2,6 +2,7 @@ package state
 
 import (
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/heddle-net/heddle/internal/legacytext"
@@ -39,6 +40,9 @@ func (s *State) Apply(index uint64, entry []byte) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	if transaction, ok := command.(Transaction); ok {
+		command = transaction.stage(s, index)
+	}
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -69,7 +73,7 @@ func (s *State) Apply(index uint64, entry []byte) (any, error) {
 	if len(t.changes) > 0 {
 		s.advanceRevision()
 		if env.By != nil && s.onChange != nil {
-			s.onChange(t.describeChange(env, command, done.ref, removed))
+			s.reportChanges(env, command, done.ref, removed)
 		}
 	}
 	return t.result(done)
@@ -203,6 +207,19 @@ func (s *State) NetworkNamed(nameOrID string) (overlay.Network, bool) {
 		return overlay.Network{}, false
 	}
 	return n.def, true
+}
+
+// ServiceNamed looks up a service by NETWORK/NAME or full ID in constant time.
+func (s *State) ServiceNamed(nameOrID string) (*overlay.Service, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	t, id := s.tables, overlay.ServiceID(nameOrID)
+	if network, name, ok := strings.Cut(nameOrID, "/"); ok {
+		id = t.servicesByName[serviceName{network: t.networksByName[network], name: name}]
+	}
+	service, ok := t.services.rows[id]
+	return service, ok
 }
 
 // View returns an immutable view of the current revision. It is cheap to call.

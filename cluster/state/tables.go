@@ -43,6 +43,9 @@ type tables struct {
 	checkpoint overlay.Signed // cached; see signedCheckpoint
 
 	changes []rowKey // made by the command being applied
+	// maybeBare is set during a transaction, and collects the networks for dropBareLeases. Nodes must stay
+	// in a network whose only ingress port passes from one service to another.
+	maybeBare map[overlay.NetworkID]bool
 }
 
 // cluster holds the cluster-wide values.

@@ -5,13 +5,16 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/heddle-net/heddle/internal/steps"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 	"github.com/heddle-net/heddle/overlay/manifest"
@@ -24,10 +27,13 @@ type applyResult struct {
 	Changes  []manifest.Change // those that were made or, in a dry run, would be made
 	Warnings []string          `json:",omitempty"`
 	Error    string            `json:",omitempty"` // why the remaining changes were not made
+
+	Undeclared []manifest.Undeclared `json:",omitempty"`
 }
 
 func applyCmd(c *cli) *cobra.Command {
-	var dryRun, prune bool
+	var dryRun bool
+	var options manifest.Options
 	var f format
 	cmd := &cobra.Command{
 		Use: "apply FILE...", Args: someArgs("FILE"),
@@ -45,8 +51,8 @@ and values of flags, and "heddle export" prints a complete example:
     network = "shop"
     publish = ["8080:80"]
 
-Nothing changes unless all of the input is valid. If the command is interrupted,
-run it again. It prints "No changes." if the cluster already matches.`,
+All changes are made at once, or none. If the command is interrupted, run it
+again. It prints "No changes." if the cluster already matches.`,
 		Example: `  heddle apply cluster.toml
   heddle apply --prune cluster/
   heddle apply --dry-run --format json cluster/`,
@@ -54,7 +60,8 @@ run it again. It prints "No changes." if the cluster already matches.`,
 
 	fs := cmd.Flags()
 	fs.BoolVar(&dryRun, "dry-run", false, "print the changes without making them, and exit with 3 if there are any")
-	fs.BoolVar(&prune, "prune", false, "remove what an earlier apply created and the files no longer declare")
+	fs.BoolVar(&options.Adopt, "adopt", false, "take over declared objects that were created manually or by another owner")
+	fs.BoolVar(&options.Prune, "prune", false, "remove what an earlier apply created and the files no longer declare")
 	valueFlagP(fs, &f, "format", "f", "json|TEMPLATE",
 		"print the result as JSON, or with a Go template such as '{{.Changed}}'", parseApplyFormat)
 
@@ -63,13 +70,13 @@ run it again. It prints "No changes." if the cluster already matches.`,
 		if err != nil {
 			return err
 		}
-		plan, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (manifest.Plan, error) {
-			return planChanges(ctx, cl, m, prune, dryRun)
+		result, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (*applyResult, error) {
+			return applyManifest(ctx, cl, m, options, dryRun)
 		})
-		if err != nil {
+		if result == nil {
 			return err
 		}
-		return c.runPlan(cmd, plan, f, dryRun)
+		return c.printApplyResult(cmd, f, *result, err)
 	}
 	return cmd
 }
@@ -136,8 +143,49 @@ func expandPath(path string) (files []string, err error) {
 	return files, nil
 }
 
+const (
+	// maxPlans is how often apply plans while other writers keep changing the same definitions.
+	maxPlans = 20
+	// replanDelay, times the number of plans so far, is the longest pause before the next.
+	replanDelay = 100 * time.Millisecond
+)
+
+// applyManifest plans the changes and, unless it is a dry run, makes them. Once it has a plan, it returns a
+// result even with an error.
+func applyManifest(ctx context.Context, cl *local.Client, m *manifest.Manifest, o manifest.Options, dryRun bool) (*applyResult, error) {
+	for plans := 1; ; plans++ {
+		plan, err := planChanges(ctx, cl, m, o, dryRun)
+		if err != nil {
+			return nil, err
+		}
+
+		result := &applyResult{DryRun: dryRun, Changes: []manifest.Change{}, Warnings: plan.Warnings, Undeclared: plan.Undeclared}
+		if dryRun || len(plan.Changes) == 0 {
+			result.Changes = append(result.Changes, plan.Changes...)
+			return result, nil
+		}
+		transaction, isSupported := plan.Transaction()
+		if !isSupported {
+			return result, result.runSeparately(ctx, cl, plan.Changes)
+		}
+
+		outcomes, err := cl.Transact(ctx, transaction)
+		if err == nil {
+			return result, result.addCommitted(ctx, plan.Changes, outcomes)
+		}
+		if overlay.KindOf(err) != overlay.Conflict || plans == maxPlans {
+			return result, transactionFailure(ctx, len(plan.Changes), err)
+		}
+
+		select { // at random, so that the losers of a conflict do not meet again
+		case <-time.After(rand.N(time.Duration(plans) * replanDelay)):
+		case <-ctx.Done():
+		}
+	}
+}
+
 // planChanges compares the manifest with the cluster. A worker may make a dry run of any plan.
-func planChanges(ctx context.Context, cl *local.Client, m *manifest.Manifest, prune, dryRun bool) (plan manifest.Plan, err error) {
+func planChanges(ctx context.Context, cl *local.Client, m *manifest.Manifest, o manifest.Options, dryRun bool) (plan manifest.Plan, err error) {
 	var current manifest.Cluster
 	if current.Definitions, err = cl.Definitions(ctx); err != nil {
 		return plan, err
@@ -145,51 +193,99 @@ func planChanges(ctx context.Context, cl *local.Client, m *manifest.Manifest, pr
 	if current.Rows, err = cl.Networks(ctx); err != nil {
 		return plan, err
 	}
-	if plan, err = m.Plan(current, prune); err != nil || dryRun || len(plan.Changes) == 0 {
+	if plan, err = m.Plan(current, o); err != nil || dryRun || len(plan.Changes) == 0 {
 		return plan, err
 	}
 
 	status, err := cl.Status(ctx)
 	if err == nil && status.Role == overlay.Worker {
-		err = plan.CheckWorker()
+		o.OnWorker = true
+		return m.Plan(current, o)
 	}
 	return plan, err
 }
 
-// runPlan makes the changes, unless it is a dry run, and prints the result.
-func (c *cli) runPlan(cmd *cobra.Command, plan manifest.Plan, f format, dryRun bool) error {
-	result := applyResult{DryRun: dryRun, Changes: []manifest.Change{}, Warnings: plan.Warnings}
-	c.warnEach(plan.Warnings)
+// addCommitted records the changes of a transaction. It returns an error for those that the nodes could
+// not put into effect.
+func (r *applyResult) addCommitted(ctx context.Context, changes []manifest.Change, outcomes []overlay.StepResult) error {
+	var failed []manifest.Change
+	var causes []string
+	for _, change := range changes {
+		own := outcomes[:min(len(change.Steps()), len(outcomes))]
+		outcomes = outcomes[len(own):]
 
-	var failure error
-	for done, change := range plan.Changes {
-		if !dryRun {
-			warnings, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) ([]string, error) {
-				return change.Run(ctx, cl)
-			})
-			if err != nil {
-				failure = stoppedAt(cmd.Context(), change, done, len(plan.Changes), err)
-				result.Error = failure.Error()
-				break
-			}
-			c.warnEach(warnings)
-			result.Warnings = append(result.Warnings, warnings...)
+		cause := ""
+		for _, outcome := range own {
+			r.Warnings = append(r.Warnings, outcome.Warnings...)
+			cause += outcome.Error
 		}
-
-		result.Changed, result.Changes = true, append(result.Changes, change)
-		if f.isDefault() {
-			c.printChange(change)
+		if cause != "" {
+			failed, causes = append(failed, change), append(causes, cause)
+			continue
 		}
+		r.Changes = append(r.Changes, change)
 	}
 
+	if len(failed) == 0 {
+		return nil
+	}
+	return stoppedAt(ctx, failed[0], len(r.Changes), len(changes), errors.New(strings.Join(causes, "; ")))
+}
+
+// transactionFailure returns the error for a transaction that was refused, or whose reply did not arrive.
+func transactionFailure(ctx context.Context, total int, err error) error {
+	if ctx.Err() != nil {
+		err = errors.New("interrupted")
+	}
+
+	switch overlay.KindOf(err) {
+	case overlay.Unavailable, overlay.Internal:
+		return failedf("failed to apply the changes: %w; either all or none of them were made, so run the command again", err)
+	case overlay.Conflict:
+		return failedf("failed to apply the changes in %d attempts: %w; none were made, so run the command again when the other writer is done",
+			maxPlans, err)
+	}
+	return failedf("%w; 0 of %d changes were made", err, total)
+}
+
+// runSeparately makes the changes one by one, for managers or a daemon without transactions.
+func (r *applyResult) runSeparately(ctx context.Context, cl *local.Client, changes []manifest.Change) error {
+	r.Warnings = append(r.Warnings, fmt.Sprintf(
+		"this run is not atomic, which requires feature level %d; run one apply at a time until the managers and this node are upgraded",
+		overlay.TransactionLevel))
+
+	for done, change := range changes {
+		for _, step := range change.Steps() {
+			warnings, err := steps.Run(ctx, cl, step)
+			if err != nil {
+				return stoppedAt(ctx, change, done, len(changes), err)
+			}
+			r.Warnings = append(r.Warnings, warnings...)
+		}
+		r.Changes = append(r.Changes, change)
+	}
+	return nil
+}
+
+// printApplyResult prints the result of a run, and returns the command's error.
+func (c *cli) printApplyResult(cmd *cobra.Command, f format, result applyResult, failure error) error {
+	result.Changed = len(result.Changes) > 0
+	if failure != nil {
+		result.Error = failure.Error()
+	}
+	c.warnEach(result.Warnings)
+
 	err := printObject(cmd, f, result, func() error {
+		for _, change := range result.Changes {
+			c.printChange(change)
+		}
 		c.printApplySummary(result)
 		return nil
 	})
 	switch {
 	case failure != nil:
 		return failure
-	case err == nil && dryRun && result.Changed:
+	case err == nil && result.DryRun && result.Changed:
 		return &exitError{code: exitDrift}
 	}
 	return err

@@ -15,7 +15,8 @@ func exportCmd(c *cli) *cobra.Command {
 		Use: "export", Args: noArgs,
 		Short: "Print the cluster's definitions as a file for heddle apply",
 		Long: `Print the cluster's settings, node labels, networks, policies, services,
-floating IPs and egress IPs as a TOML file for "heddle apply".
+floating IPs and egress IPs as a TOML file for "heddle apply". Apply it once
+with --adopt, so that --prune removes what you later delete from it.
 
 The file contains no keys, tokens, devices, workloads or node-local networks. To
 restore a cluster with its identity, use "heddle backup" instead.`,

@@ -70,7 +70,7 @@ func (r router) confirmPolicy(ctx context.Context, change overlay.PolicyChange) 
 	if len(refusals) > 0 {
 		return change, overlay.Errorf(overlay.Unsupported,
 			"the policy change for network %s is stored, but failed on %d of %d nodes, which keep retrying; %s",
-			change.Network, len(refusals), len(outcomes), strings.Join(append(refusals, warnings...), "; "))
+			row.Network, len(refusals), len(outcomes), strings.Join(append(refusals, warnings...), "; "))
 	}
 	change.Warnings = append(change.Warnings, warnings...)
 	return change, nil

@@ -167,9 +167,7 @@ func (r router) createNetwork(
 	case spec.Scope() == overlay.ScopeNode:
 		return r.local.CreateNetwork(ctx, spec)
 	case r.d.core.localNets.Has(spec.Name):
-		return row, overlay.Errorf(overlay.Exists,
-			"node-local network %q already exists; choose another name for the cluster network, or run `heddle network rm %s`",
-			spec.Name, spec.Name)
+		return row, errNodeLocalExists(spec.Name)
 	case r.d.inNoCluster() && spec.Shared:
 		return row, overlay.Errorf(overlay.NotMember,
 			"--scope cluster requires a cluster, but this node is not in one; %s, or omit the flag", joinAdvice)
@@ -181,6 +179,12 @@ func (r router) createNetwork(
 		return r.Client.CreateNetworkWithPolicy(ctx, overlay.NetworkWithPolicy{Spec: spec, Policy: policy})
 	}
 	return r.Client.CreateNetwork(ctx, spec)
+}
+
+func errNodeLocalExists(name string) error {
+	return overlay.Errorf(overlay.Exists,
+		"node-local network %q already exists; choose another name for the cluster network, or run `heddle network rm %s`",
+		name, name)
 }
 
 // UpdateNetwork makes a user's update to a network, and records it in the network's labels.

@@ -26,6 +26,7 @@ var statusByKind = map[overlay.Kind]int{
 	overlay.NotFound:    http.StatusNotFound,
 	overlay.Exists:      http.StatusConflict,
 	overlay.InUse:       http.StatusConflict,
+	overlay.Conflict:    http.StatusConflict,
 	overlay.Denied:      http.StatusForbidden,
 	overlay.Exhausted:   http.StatusInsufficientStorage,
 	overlay.Unavailable: http.StatusServiceUnavailable,

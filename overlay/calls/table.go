@@ -98,7 +98,7 @@ func Of(c Cluster) []Served {
 		listTokens.By(c), createToken.By(c), rotateTokens.By(c), revokeToken.By(c),
 		getUnlockKey.By(c), changeUnlockKey.By(c), listKeys.By(c), replaceKeys.By(c), getBackup.By(c),
 	}
-	return slices.Concat(required, policyCalls(c), egressIPCalls(c), declarativeCalls(c))
+	return slices.Concat(required, policyCalls(c), egressIPCalls(c), declarativeCalls(c), transactionCalls(c))
 }
 
 func handleRemoveNode(ctx context.Context, c Cluster, to To, _ None) (None, error) {

@@ -1,7 +1,6 @@
 package manifest
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -84,7 +83,6 @@ func (p *planner) planAddresses() {
 	for _, name := range sortedKeys(wanted) {
 		d := wanted[name]
 		if have, exists := p.current.addresses[name]; exists {
-			p.warnIfForeign(d.table, have.Owner)
 			p.add(addressKind.checkReached(d.table, have, d.value,
 				fmt.Sprintf("run `heddle address rm %s`, which interrupts its traffic, and apply again", name)))
 			continue
@@ -107,14 +105,8 @@ func (p *planner) createAddress(d declaration[floatingIP], count int) error {
 	}
 
 	f.Owner = p.owner
-	p.schedule(addressKind.change(Create, f.Address.String(), addressKind.diff(floatingIP{}, f), step{
-		denial: errManagersOnly,
-		run: func(ctx context.Context, api API) ([]string, error) {
-			row, err := api.CreateAddress(ctx, f)
-			return valueIf(err == nil && row.Node == "",
-				fmt.Sprintf("floating IP %s has no active node yet; see `heddle address ls`", f.Address)), err
-		},
-	}))
+	p.schedule(addressKind.change(Create, f.Address.String(), addressKind.diff(floatingIP{}, f),
+		requests(errManagersOnly, overlay.Step{CreateAddress: &f})))
 	return nil
 }
 
@@ -123,7 +115,11 @@ func (p *planner) planEgressIPs() {
 	for _, name := range sortedKeys(p.egressIPs) {
 		d := p.egressIPs[name]
 		if have, exists := p.current.egressIPs[name]; exists {
-			p.warnIfForeign(d.table, have.Owner)
+			if slices.Contains(p.current.removedNodes[d.value.Node], have.Node) {
+				have.Node = d.value.Node
+				p.warnf("egress IP %s drops its traffic, because node %s was removed from the cluster; declare another node, run `heddle egress rm %[1]s`, and apply again",
+					name, have.Node)
+			}
 			p.add(egressKind.checkReached(d.table, have, d.value,
 				fmt.Sprintf("run `heddle egress rm %s` and apply again; in between, its workloads use their nodes' addresses", name)))
 			continue
@@ -162,17 +158,8 @@ func (p *planner) checkEgressIP(d declaration[egressIP], count int) error {
 
 func (p *planner) createEgressIP(e egressIP) {
 	e.Owner = p.owner
-	p.schedule(egressKind.change(Create, e.Name, egressKind.diff(egressIP{}, e), step{
-		denial: errManagersOnly,
-		run: func(ctx context.Context, api API) ([]string, error) {
-			row, err := api.CreateEgressIP(ctx, e)
-			return slices.Concat(
-				valueIf(row.Problem != "", fmt.Sprintf("egress IP %s drops its traffic for now: %s", e.Name, row.Problem)),
-				valueIf(len(row.Bypassing) > 0, fmt.Sprintf("egress IP %s is bypassed by %s; give network %s the highest --gw-priority there",
-					e.Name, overlay.Several(row.Bypassing), e.Network)),
-			), err
-		},
-	}))
+	p.schedule(egressKind.change(Create, e.Name, egressKind.diff(egressIP{}, e),
+		requests(errManagersOnly, overlay.Step{CreateEgressIP: &e})))
 }
 
 // remainingEgressIPs returns the egress IPs that pruning would not remove.
@@ -191,7 +178,7 @@ func (p *planner) remainingEgressIPs() (all []egressIP) {
 func (p *planner) pruneEgressIPs() {
 	for _, name := range sortedKeys(p.current.egressIPs) {
 		if p.current.egressIPs[name].Owner == p.owner && !p.egressIPs.has(name) {
-			p.scheduleRemoval(egressKind.change(Remove, name, nil, removal(API.RemoveEgressIP, name, errManagersOnly)))
+			p.scheduleRemoval(egressKind.change(Remove, name, nil, requests(errManagersOnly, overlay.Step{Ref: name, RemoveEgressIP: true})))
 		}
 	}
 }
@@ -211,7 +198,7 @@ func (p *planner) pruneAddresses() {
 			continue
 		}
 
-		c := addressKind.change(Remove, name, nil, removal(API.RemoveAddress, name, errManagersOnly))
+		c := addressKind.change(Remove, name, nil, requests(errManagersOnly, overlay.Step{Ref: name, RemoveAddress: true}))
 		if user := usedBy[name]; user != "" {
 			p.refuseRemoval(c, fmt.Sprintf("egress IP %s uses it; run `heddle egress rm %[1]s` first", user))
 			continue

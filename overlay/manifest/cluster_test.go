@@ -14,6 +14,7 @@ import (
 	"sync"
 
 	"github.com/heddle-net/heddle/cluster/state"
+	"github.com/heddle-net/heddle/internal/steps"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -30,6 +31,9 @@ type testCluster struct {
 	state *state.State
 	index uint64
 	rows  []overlay.NetworkRow
+
+	options Options
+	draft   *state.Draft // if set, it gets the changes
 	// afterCommit, if set, runs after each change. Its error is returned as if the reply were lost.
 	afterCommit func() error
 }
@@ -79,6 +83,12 @@ func (c *testCluster) must(err error) {
 }
 
 func (c *testCluster) commit(cmd state.Command) error {
+	if c.draft != nil {
+		c.index++
+		_, err := c.draft.Add(cmd)
+		return err
+	}
+
 	entry, err := state.Encode(c.state.Level(), "", cmd)
 	c.must(err)
 	c.index++
@@ -112,16 +122,51 @@ func (c *testCluster) plan(text string, prune bool) (Plan, error) {
 	if err != nil {
 		return Plan{}, err
 	}
-	return m.Plan(Cluster{Definitions: c.state.Definitions(), Rows: c.rows}, prune)
+	c.options.Prune = prune
+	return m.Plan(Cluster{Definitions: c.state.Definitions(), Rows: c.rows}, c.options)
 }
 
-func (c *testCluster) run(p Plan) error {
-	for _, change := range p.Changes {
-		if _, err := change.Run(c.Context(), c); err != nil {
-			return fmt.Errorf("%s: %w", change, err)
+// run makes the steps one by one.
+func (c *testCluster) run(t overlay.Transaction) (err error) {
+	for i, s := range t.Steps {
+		c.must(s.Validate())
+		switch {
+		case s.SetAddressOwner != "":
+			err = c.commit(state.SetOwner{Address: netip.MustParseAddr(s.Ref), Owner: s.SetAddressOwner})
+		case s.SetEgressIPOwner != "":
+			err = c.commit(state.SetOwner{EgressIP: s.Ref, Owner: s.SetEgressIPOwner})
+		default:
+			_, err = steps.Run(c.Context(), c, s)
+		}
+		if err != nil {
+			return steps.Failed(i, s, err)
 		}
 	}
 	return nil
+}
+
+// draftOf builds a transaction's command, as the leader does.
+func (c *testCluster) draftOf(t overlay.Transaction) (*state.Transaction, error) {
+	draft, err := c.state.Draft(t.If)
+	if err != nil {
+		return nil, err
+	}
+
+	leader := &testCluster{tb: c.tb, state: draft.State, draft: draft, index: c.index}
+	if err := leader.run(t); err != nil {
+		return nil, err
+	}
+	c.index = leader.index // IDs are derived from it
+	return &draft.Transaction, nil
+}
+
+func (c *testCluster) transact(p Plan) error {
+	t, _ := p.Transaction()
+	cmd, err := c.draftOf(t)
+	if err != nil {
+		return err
+	}
+	return c.commit(*cmd)
 }
 
 // apply applies a file, checks that it is then in force, and returns the changes.
@@ -129,7 +174,7 @@ func (c *testCluster) apply(text string, prune bool) string {
 	c.Helper()
 	p, err := c.plan(text, prune)
 	c.must(err)
-	c.must(c.run(p))
+	c.must(c.transact(p))
 	c.checkMatches(text, prune)
 	return describe(p)
 }

@@ -1,8 +1,8 @@
 // Package manifest implements `heddle apply` and `heddle export`.
 //
-// [Parse] reads the files, [Manifest.Plan] compares them with a cluster and returns the changes in a
-// safe order, and [Export] writes a file from a cluster. Each kind of object has one table of keys that
-// all three use. The package does no I/O of its own: the caller supplies the files and the API.
+// [Parse] reads the files, [Manifest.Plan] compares them with a cluster and returns the changes as a
+// transaction, and [Export] writes a file from a cluster. Each kind of object has one table of keys that
+// all three use. The package does no I/O of its own: the caller supplies the files and sends the changes.
 package manifest
 
 import (

@@ -181,7 +181,7 @@ func FuzzApply(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		c := newCluster(t)
 		p, err := c.plan(text, true)
-		if err != nil || c.run(p) != nil {
+		if err != nil || c.transact(p) != nil {
 			return
 		}
 		c.checkMatches(text, true)

@@ -1,7 +1,6 @@
 package manifest
 
 import (
-	"context"
 	"fmt"
 	"maps"
 	"net/url"
@@ -30,85 +29,112 @@ var nodeKind = kind[node]{
 	},
 }
 
-// planNodeLabels sets the declared labels, and records those that it adds.
+// planNodeLabels sets the declared labels, and records those that it adds or takes over.
 func (p *planner) planNodeLabels() {
 	for _, name := range sortedKeys(p.nodes) {
 		d := p.nodes[name]
-		if p.add(p.checkNode(d.table, "name", name)) {
+		if p.skipsNode(name, "its [[node]] table") || p.add(p.checkNode(d.table, "name", name)) {
 			continue
 		}
 
 		have := p.current.nodes[name].Labels
+		owned := ownedKeysByOwner(have)
+		transfers := p.claimLabels(d.value, have, owned)
 		set := changedValues(have, d.value.labels)
-		if len(set) == 0 {
+		if len(set)+len(transfers) == 0 {
 			continue
 		}
 
-		added := without(sortedKeys(set), sortedKeys(have))
-		c, err := p.relabelNode(name, overlay.NodeUpdate{Labels: set}, append(p.ownedKeys(have), added...))
+		c, err := p.relabelNode(name, overlay.NodeUpdate{Labels: set}, owned)
 		if err != nil {
 			p.add(d.errorf("label", "%w, including those in which apply records what it has created", err))
 			continue
 		}
+		c.Diff = append(c.Diff, transfers...)
 		p.schedule(c)
 	}
 }
 
+// claimLabels updates owned with the declared labels that are new or taken over, and returns the diff of the
+// latter.
+func (p *planner) claimLabels(want node, have map[string]string, owned map[string][]string) (diff []string) {
+	ownerOf := map[string]string{}
+	for _, owner := range append(sortedKeys(owned), p.owner) {
+		for _, key := range owned[owner] {
+			ownerOf[key] = owner
+		}
+	}
+
+	for _, key := range sortedKeys(want.labels) {
+		_, exists := have[key]
+		from := ownerOf[key]
+		if exists && !p.takesOver(fmt.Sprintf("label %s of node %s", key, want.name), from, errManagersOnly) {
+			continue
+		}
+
+		owned[p.owner] = append(owned[p.owner], key)
+		if from != "" {
+			owned[from] = without(owned[from], []string{key})
+			diff = append(diff, fmt.Sprintf("- owner %s of label %s", from, key))
+		}
+		if exists {
+			diff = append(diff, fmt.Sprintf("+ owner %s of label %s", p.owner, key))
+		}
+	}
+	return diff
+}
+
 func (p *planner) pruneNodeLabels() {
 	for _, name := range sortedKeys(p.current.nodes) {
-		owned := p.ownedKeys(p.current.nodes[name].Labels)
+		owned := ownedKeys(p.owner, p.current.nodes[name].Labels)
 		drop := without(owned, sortedKeys(p.nodes[name].value.labels))
 		if len(drop) == 0 {
 			continue
 		}
-		if !p.prune {
+		if !p.Prune {
 			p.orphans = append(p.orphans, "labels of node "+name)
 			continue
 		}
 
-		c, err := p.relabelNode(name, overlay.NodeUpdate{DropLabels: drop}, without(owned, drop))
+		c, err := p.relabelNode(name, overlay.NodeUpdate{DropLabels: drop}, map[string][]string{p.owner: without(owned, drop)})
 		p.add(err)
 		p.schedule(c)
 	}
 }
 
-// relabelNode returns the change that makes an update and, with it, records the owned keys.
-func (p *planner) relabelNode(name string, u overlay.NodeUpdate, owned []string) (Change, error) {
+// relabelNode returns the change that makes an update and, with it, records the keys of each owner in owned.
+func (p *planner) relabelNode(name string, u overlay.NodeUpdate, owned map[string][]string) (Change, error) {
 	n := p.current.nodes[name]
-	record := p.recordKeys(owned)
-	for i := len(record); n.Labels[p.recordLabel(i)] != ""; i++ {
-		u.DropLabels = append(u.DropLabels, p.recordLabel(i))
+	for _, owner := range sortedKeys(owned) {
+		record := recordKeys(owner, owned[owner])
+		for i := len(record); n.Labels[recordLabel(owner, i)] != ""; i++ {
+			u.DropLabels = append(u.DropLabels, recordLabel(owner, i))
+		}
+		maps.Copy(record, u.Labels)
+		u.Labels = record
 	}
-	maps.Copy(record, u.Labels)
-	u.Labels = record
 
 	next, err := overlay.Relabelled(n.Labels, u.DropLabels, u.Labels)
 	diff := nodeKind.diff(node{labels: n.Labels}, node{labels: next})
 	n.Labels = next
 	p.current.nodes[name] = n
 
-	return nodeKind.change(Update, name, diff, step{
-		denial: errManagersOnly,
-		run: func(ctx context.Context, api API) ([]string, error) {
-			_, err := api.UpdateNode(ctx, string(n.ID), u)
-			return nil, err
-		},
-	}), err
+	return nodeKind.change(Update, name, diff, requests(errManagersOnly, overlay.Step{Ref: string(n.ID), UpdateNode: &u})), err
 }
 
 // recordSize is the longest value of a label. A longer record continues in another label.
 const recordSize = 256
 
 // recordLabel returns the key of the label that holds a part of the owner's record.
-func (p *planner) recordLabel(part int) string {
+func recordLabel(owner string, part int) string {
 	if part == 0 {
-		return overlay.LabelOwnedKeys + p.owner
+		return overlay.LabelOwnedKeys + owner
 	}
-	return fmt.Sprintf("%s%s/%d", overlay.LabelOwnedKeys, p.owner, part+1)
+	return fmt.Sprintf("%s%s/%d", overlay.LabelOwnedKeys, owner, part+1)
 }
 
 // recordKeys returns the labels that list the owned keys.
-func (p *planner) recordKeys(owned []string) map[string]string {
+func recordKeys(owner string, owned []string) map[string]string {
 	var escaped []string
 	for _, key := range slices.Sorted(slices.Values(owned)) {
 		escaped = append(escaped, url.QueryEscape(key))
@@ -116,22 +142,33 @@ func (p *planner) recordKeys(owned []string) map[string]string {
 
 	record := map[string]string{}
 	for part := range slices.Chunk([]byte(strings.Join(escaped, ",")), recordSize) {
-		record[p.recordLabel(len(record))] = string(part)
+		record[recordLabel(owner, len(record))] = string(part)
 	}
 	return record
 }
 
 // ownedKeys returns the keys of the labels that the owner has added to a node, and that it still has.
-func (p *planner) ownedKeys(labels map[string]string) (owned []string) {
+func ownedKeys(owner string, labels map[string]string) (owned []string) {
 	record := ""
-	for i := 0; labels[p.recordLabel(i)] != ""; i++ {
-		record += labels[p.recordLabel(i)]
+	for i := 0; labels[recordLabel(owner, i)] != ""; i++ {
+		record += labels[recordLabel(owner, i)]
 	}
 
 	for escaped := range strings.SplitSeq(record, ",") {
 		key, _ := url.QueryUnescape(escaped) // empty if malformed
 		if _, exists := labels[key]; exists {
 			owned = append(owned, key)
+		}
+	}
+	return owned
+}
+
+// ownedKeysByOwner returns the ownedKeys of each owner that a node has a record of.
+func ownedKeysByOwner(labels map[string]string) map[string][]string {
+	owned := map[string][]string{}
+	for key := range labels {
+		if owner, ok := strings.CutPrefix(key, overlay.LabelOwnedKeys); ok && !strings.Contains(owner, "/") {
+			owned[owner] = ownedKeys(owner, labels)
 		}
 	}
 	return owned

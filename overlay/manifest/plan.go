@@ -2,34 +2,12 @@ package manifest
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"net/netip"
+	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
 )
-
-// API is the part of the daemon's client that makes changes.
-type API interface {
-	UpdateCluster(context.Context, overlay.ClusterUpdate) (overlay.Params, error)
-	UpdateNode(context.Context, string, overlay.NodeUpdate) (overlay.NodeRow, error)
-
-	CreateNetwork(context.Context, overlay.NetworkSpec) (overlay.NetworkRow, error)
-	CreateNetworkWithPolicy(context.Context, overlay.NetworkWithPolicy) (overlay.NetworkRow, error)
-	UpdateNetwork(context.Context, string, overlay.NetworkUpdate) (overlay.NetworkRow, error)
-	RemoveNetwork(context.Context, string) error
-	ApplyPolicy(context.Context, string, overlay.PolicyRequest) (overlay.PolicyChange, error)
-	RemovePolicy(context.Context, string) (overlay.PolicyChange, error)
-
-	CreateService(context.Context, overlay.ServiceRequest) (overlay.ServiceRow, error)
-	UpdateService(context.Context, string, overlay.ServiceUpdate) (overlay.ServiceRow, error)
-	RemoveService(context.Context, string) error
-
-	CreateAddress(context.Context, overlay.FloatingAddress) (overlay.FloatingRow, error)
-	RemoveAddress(context.Context, string) error
-	CreateEgressIP(context.Context, overlay.EgressIPRequest) (overlay.EgressIPRow, error)
-	RemoveEgressIP(context.Context, string) error
-}
 
 // Cluster is the state that a plan starts from.
 type Cluster struct {
@@ -38,12 +16,30 @@ type Cluster struct {
 	Rows []overlay.NetworkRow
 }
 
-// Plan lists the changes that make a cluster match a manifest. They must run in order. After any
-// prefix of them, every network has its old or its new policy, and every port its old or its new
-// allowlist.
+// Options select what a plan may do.
+type Options struct {
+	Prune    bool // remove the owner's objects that are no longer declared
+	Adopt    bool // take over every declared object, whoever has created it
+	OnWorker bool // fail if the managers would deny a worker one of the changes
+}
+
+// Plan lists the changes that make a cluster match a manifest. Each may depend on the earlier ones.
 type Plan struct {
-	Changes  []Change
-	Warnings []string
+	Changes    []Change
+	Warnings   []string
+	Undeclared []Undeclared
+
+	condition map[string]string // nil if the cluster has no transactions
+}
+
+// Transaction returns the steps of all changes, on the condition that the definitions that they were planned
+// from are unchanged. It reports false if the cluster does not support transactions yet.
+func (p Plan) Transaction() (overlay.Transaction, bool) {
+	t := overlay.Transaction{If: p.condition}
+	for _, c := range p.Changes {
+		t.Steps = append(t.Steps, c.Steps()...)
+	}
+	return t, p.condition != nil
 }
 
 // Action is what a change does to its object.
@@ -55,7 +51,7 @@ const (
 	Remove Action = "remove"
 )
 
-// Change is one step of a plan. Its fields are the JSON output of `heddle apply`.
+// Change is what a plan does to one object. Its fields are the JSON output of `heddle apply`.
 type Change struct {
 	Action Action
 	Kind   string   // the name of the object's table, such as network
@@ -63,14 +59,16 @@ type Change struct {
 	Diff   []string `json:",omitempty"` // a line for each value that is added ("+ ") or removed ("- ")
 
 	title string
-	step
+	means
 }
 
-// step is how a change is made.
-type step struct {
-	run    func(context.Context, API) (warnings []string, err error)
+// means is how a change is made.
+type means struct {
+	steps  []overlay.Step
 	denial error // why a worker may not make it, or nil
 }
+
+func requests(denial error, steps ...overlay.Step) means { return means{steps: steps, denial: denial} }
 
 // errManagersOnly is the denial of the steps that a worker may never make.
 var errManagersOnly = overlay.Errorf(overlay.Denied, "only a manager may make this change; run the command on a manager")
@@ -78,14 +76,17 @@ var errManagersOnly = overlay.Errorf(overlay.Denied, "only a manager may make th
 // String describes the change, as in "create network shop".
 func (c Change) String() string { return string(c.Action) + " " + c.title }
 
-// Run makes the change.
-func (c Change) Run(ctx context.Context, api API) (warnings []string, err error) {
-	return c.run(ctx, api)
+// Steps returns the requests that make the change.
+func (c Change) Steps() []overlay.Step {
+	steps := slices.Clone(c.steps)
+	for i := range steps {
+		steps[i].Title = c.String()
+	}
+	return steps
 }
 
-// CheckWorker returns an error if the managers would deny a worker any of the changes. It lets a worker
-// fail before the first change instead of halfway.
-func (p Plan) CheckWorker() error {
+// checkWorker returns an error for each change that the managers would deny a worker.
+func (p Plan) checkWorker() error {
 	var denials problems
 	for _, c := range p.Changes {
 		if c.denial != nil {
@@ -95,15 +96,16 @@ func (p Plan) CheckWorker() error {
 	return denials.err()
 }
 
-// Plan returns the changes that make the cluster match the manifest, or the reasons why it cannot. With
-// prune, it also removes what an earlier plan of the same owner has created and is no longer declared.
-func (m *Manifest) Plan(c Cluster, prune bool) (Plan, error) {
-	p := &planner{Manifest: m, current: indexCluster(c), prune: prune, specs: map[string]overlay.NetworkSpec{}}
+// Plan returns the changes that make the cluster match the manifest, or the reasons why it cannot.
+func (m *Manifest) Plan(c Cluster, o Options) (Plan, error) {
+	p := &planner{Manifest: m, current: indexCluster(c), Options: o, specs: map[string]overlay.NetworkSpec{}}
 	for name, n := range p.current.networks {
 		p.specs[name] = n.NetworkSpec
 	}
+	objects := p.objects()
 
-	// Each phase may depend on the earlier ones. Policies precede the ports that they protect.
+	// Each phase may depend on the earlier ones. A cluster without transactions also relies on policies
+	// preceding the ports that they protect, and on removals coming last.
 	p.planSettings()
 	p.planNodeLabels()
 	p.planNetworks()
@@ -111,8 +113,8 @@ func (m *Manifest) Plan(c Cluster, prune bool) (Plan, error) {
 	p.planAddresses()
 	p.planEgressIPs()
 	p.planServices()
+	p.planOwners(objects)
 
-	// Removals come last, so that a failure leaves too much rather than too little.
 	p.pruneServices()
 	p.pruneEgressIPs()
 	p.pruneAddresses()
@@ -126,7 +128,38 @@ func (m *Manifest) Plan(c Cluster, prune bool) (Plan, error) {
 	if len(p.orphans) > 0 {
 		p.warnf("no longer declared: %s; use --prune to remove what an earlier apply created", overlay.Several(p.orphans))
 	}
+	p.listUndeclared(objects)
+	p.plan.condition = p.condition(objects)
+
+	if o.OnWorker {
+		return p.plan, p.plan.checkWorker()
+	}
 	return p.plan, nil
+}
+
+// condition returns the versions of all that the plan has compared, including what needs no change.
+func (p *planner) condition(objects []object) map[string]string {
+	if p.current.versions == nil {
+		return nil
+	}
+
+	versions := map[string]string{}
+	require := func(key string) { versions[key] = p.current.versions[key] }
+	require(overlay.VersionOfCluster)
+	for name := range p.usedNetworks() {
+		require(overlay.VersionOfNetwork + name)
+	}
+	if !p.Prune {
+		return versions
+	}
+
+	require(overlay.VersionOfOwner + p.owner)
+	for _, o := range objects {
+		if o.owner == p.owner && o.network != "" {
+			require(overlay.VersionOfNetwork + o.network)
+		}
+	}
+	return versions
 }
 
 // planner builds a plan. Its current state follows the changes to nodes and services that later phases
@@ -134,8 +167,8 @@ func (m *Manifest) Plan(c Cluster, prune bool) (Plan, error) {
 type planner struct {
 	*Manifest
 	problems
+	Options
 	current index
-	prune   bool
 
 	specs   map[string]overlay.NetworkSpec // the networks as they will be, by name
 	orphans []string                       // what prune would remove
@@ -152,23 +185,32 @@ type index struct {
 	addresses map[string]overlay.FloatingAddress
 	egressIPs map[string]overlay.EgressIPRequest
 	nodeAddrs map[netip.Addr]bool
+
+	removedNodes map[string][]string // IDs by name, unless a member has that name now
+	versions     map[string]string
 }
 
 // existingService is a service in one network.
 type existingService struct {
 	overlay.ServiceRequest
-	id    string
-	owner string
+	id     string
+	owner  string
+	isCopy bool // made by `service update --network-add`, which copies the labels
 }
 
 func indexCluster(c Cluster) index {
-	x := index{params: c.Params, nodeAddrs: map[netip.Addr]bool{}}
+	x := index{params: c.Params, versions: c.Versions, nodeAddrs: map[netip.Addr]bool{}}
 	nodeNames := map[string]string{overlay.OtherNodes: overlay.OtherNodes} // by ID
 	for _, n := range c.Nodes {
 		x.nodes = with(x.nodes, n.Name, n)
 		nodeNames[string(n.ID)] = n.Name
 		for _, a := range n.Addrs {
 			x.nodeAddrs[a] = true
+		}
+	}
+	for id, name := range c.RemovedNodes {
+		if _, isMember := x.nodes[name]; !isMember {
+			x.removedNodes = with(x.removedNodes, name, append(x.removedNodes[name], string(id)))
 		}
 	}
 
@@ -189,9 +231,9 @@ func indexCluster(c Cluster) index {
 	}
 
 	for _, s := range c.Services {
-		existing := existingService{id: string(s.ID)}
+		existing := existingService{id: string(s.ID), isCopy: s.Origin != "" && s.Origin != s.ID}
 		existing.ServiceRequest = overlay.ServiceRequest{Network: networkNames[s.Network], ServiceSpec: s.ServiceSpec}
-		if s.Origin == "" || s.Origin == s.ID { // `service update --network-add` copies labels to its new row
+		if !existing.isCopy || s.Labels[labelAdoptedRow] == existing.id {
 			existing.owner = s.Labels[overlay.LabelOwner]
 		}
 		x.services = with(x.services, serviceKind.nameOf(&existing.ServiceRequest), existing)
@@ -211,12 +253,12 @@ func indexCluster(c Cluster) index {
 }
 
 // change returns a change to an object of this kind.
-func (k kind[T]) change(action Action, name string, diff []string, s step) Change {
+func (k kind[T]) change(action Action, name string, diff []string, how means) Change {
 	title := k.noun
 	if name != "" {
 		title += " " + name
 	}
-	return Change{Action: action, Kind: k.table, Name: name, Diff: diff, title: title, step: s}
+	return Change{Action: action, Kind: k.table, Name: name, Diff: diff, title: title, means: how}
 }
 
 func (p *planner) schedule(c Change) { p.plan.Changes = append(p.plan.Changes, c) }
@@ -225,16 +267,9 @@ func (p *planner) warnf(format string, args ...any) {
 	p.plan.Warnings = append(p.plan.Warnings, fmt.Sprintf(format, args...))
 }
 
-// warnIfForeign warns about a declared object that another owner's files have created.
-func (p *planner) warnIfForeign(t table, owner string) {
-	if owner != "" && owner != p.owner {
-		p.warnf("%s was created by owner %s, whose apply may change or prune it", t.title, owner)
-	}
-}
-
 // scheduleRemoval schedules the removal of an orphan or, without prune, lists it in a warning.
 func (p *planner) scheduleRemoval(c Change) {
-	if p.prune {
+	if p.Prune {
 		p.schedule(c)
 	} else {
 		p.orphans = append(p.orphans, c.title)
@@ -243,18 +278,11 @@ func (p *planner) scheduleRemoval(c Change) {
 
 // refuseRemoval records why an orphan cannot be pruned.
 func (p *planner) refuseRemoval(c Change, reason string) {
-	if p.prune {
+	if p.Prune {
 		p.add(overlay.Errorf(overlay.InUse, "cannot prune %s: %s, or declare it again", c.title, reason))
 	} else {
 		p.orphans = append(p.orphans, c.title)
 	}
-}
-
-// removal returns the step that calls remove with ref.
-func removal(remove func(API, context.Context, string) error, ref string, denial error) step {
-	return step{denial: denial, run: func(ctx context.Context, api API) ([]string, error) {
-		return nil, remove(api, ctx, ref)
-	}}
 }
 
 // networkOf returns the network that a table's key "network" names, as it will be.
@@ -270,6 +298,16 @@ func (p *planner) networkOf(t table, name string) (overlay.NetworkSpec, error) {
 	}
 	return spec, t.errorf("network", "network %q not found; %s", name,
 		suggest(name, sortedKeys(p.specs), "declare it in a [[network]] table"))
+}
+
+// skipsNode reports whether a node was removed from the cluster, and if so warns that its setting is skipped.
+// A name that the cluster has never had is more likely a mistake, which checkNode refuses.
+func (p *planner) skipsNode(name, setting string) bool {
+	if p.current.removedNodes[name] == nil {
+		return false
+	}
+	p.warnf("node %s was removed from the cluster, so %s is skipped; remove that from the files, or join the node again", name, setting)
+	return true
 }
 
 // checkNode returns an error if the cluster has no node with the name that a key gives.

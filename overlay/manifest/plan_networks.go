@@ -2,7 +2,6 @@ package manifest
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -21,6 +20,13 @@ func (p *planner) planNetworks() {
 	var automatic []declaration[network]
 	for _, name := range sortedKeys(p.networks) {
 		d := p.networks[name]
+		d.value.Parents = maps.Clone(d.value.Parents)
+		for _, node := range sortedKeys(d.value.Parents) {
+			if p.skipsNode(node, "its parent in network "+name) {
+				delete(d.value.Parents, node)
+			}
+		}
+
 		have, exists := p.current.networks[name]
 		if !exists {
 			p.specs[name] = d.value
@@ -99,20 +105,11 @@ func (p *planner) createNetwork(d declaration[network]) error {
 		return d.errorf("label", "%w, including those in which apply records what it has created", err)
 	}
 
-	p.schedule(networkKind.change(Create, spec.Name, networkKind.diff(networkKind.defaults, spec), step{
-		denial: access.CheckWorkerCreate(p.current.params),
-		run: func(ctx context.Context, api API) ([]string, error) {
-			if first == nil {
-				row, err := api.CreateNetwork(ctx, spec)
-				return row.Notes, err
-			}
-			row, err := api.CreateNetworkWithPolicy(ctx, overlay.NetworkWithPolicy{Spec: spec, Policy: first})
-			return row.Notes, err
-		},
-	}))
+	create := requests(access.CheckWorkerCreate(p.current.params),
+		overlay.Step{CreateNetwork: &overlay.NetworkWithPolicy{Spec: spec, Policy: first}})
+	p.schedule(networkKind.change(Create, spec.Name, networkKind.diff(networkKind.defaults, spec), create))
 	if first != nil {
-		alreadyDone := func(context.Context, API) ([]string, error) { return nil, nil }
-		p.schedule(policyKind.change(Create, spec.Name, policy.Diff(nil, first), step{denial: errManagersOnly, run: alreadyDone}))
+		p.schedule(policyKind.change(Create, spec.Name, policy.Diff(nil, first), requests(errManagersOnly)))
 	}
 	return nil
 }
@@ -127,7 +124,6 @@ func checkAllowed(spec network) error {
 }
 
 func (p *planner) updateNetwork(d declaration[network], have overlay.Network) error {
-	p.warnIfForeign(d.table, have.Labels[overlay.LabelOwner])
 	want := d.value
 	recreate := fmt.Sprintf("to recreate the network, detach its workloads, remove its services, run `heddle network rm %s`, and apply again", want.Name)
 	for _, s := range have.Subnets {
@@ -167,13 +163,7 @@ func (p *planner) updateNetwork(d declaration[network], have overlay.Network) er
 	if !u.Allow.IsZero() {
 		denial = errManagersOnly
 	}
-	p.schedule(networkKind.change(Update, want.Name, diff, step{
-		denial: denial,
-		run: func(ctx context.Context, api API) ([]string, error) {
-			row, err := api.UpdateNetwork(ctx, string(have.ID), u)
-			return row.Notes, err
-		},
-	}))
+	p.schedule(networkKind.change(Update, want.Name, diff, requests(denial, overlay.Step{Ref: string(have.ID), UpdateNetwork: &u})))
 	return nil
 }
 
@@ -227,7 +217,7 @@ func (p *planner) pruneNetworks() {
 			continue
 		}
 
-		remove := removal(API.RemoveNetwork, string(n.ID), access.CheckWorkerReplace(p.current.params, n))
+		remove := requests(access.CheckWorkerReplace(p.current.params, n), overlay.Step{Ref: string(n.ID), RemoveNetwork: true})
 		c := networkKind.change(Remove, name, nil, remove)
 		if err := checkUnused(p.current.rows[name], dependents[name]); err != nil {
 			p.refuseRemoval(c, err.Error())

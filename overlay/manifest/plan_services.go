@@ -2,7 +2,6 @@ package manifest
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -137,7 +136,7 @@ func (p *planner) displace(name string, d declaration[service], key, what string
 		return nil
 	case s.owner != p.owner:
 		return d.errorf(key, "service %s has %s; choose another, or run `heddle service rm %[1]s`", name, what)
-	case !p.prune:
+	case !p.Prune:
 		return d.errorf(key, "service %s has %s, and is no longer declared; use --prune to remove it", name, what)
 	}
 	p.removeService(name, s)
@@ -163,18 +162,12 @@ func (p *planner) createService(name string, d declaration[service]) error {
 	if err := s.Validate(); err != nil {
 		return d.errorf("label", "%w, including the one in which apply records what it has created", err)
 	}
-	p.schedule(serviceKind.change(Create, name, serviceKind.diff(serviceKind.defaults, s), step{
-		denial: p.serviceDenial(s.Network, s.Publish),
-		run: func(ctx context.Context, api API) ([]string, error) {
-			row, err := api.CreateService(ctx, s)
-			return serviceWarnings(row), err
-		},
-	}))
+	p.schedule(serviceKind.change(Create, name, serviceKind.diff(serviceKind.defaults, s),
+		requests(p.serviceDenial(s.Network, s.Publish), overlay.Step{CreateService: &s})))
 	return nil
 }
 
 func (p *planner) updateService(name string, d declaration[service], have existingService) error {
-	p.warnIfForeign(d.table, have.owner)
 	want := d.value
 	want.Publish = withAllocatedPorts(want.Publish, have.Publish)
 	for _, a := range have.VIPs {
@@ -210,13 +203,8 @@ func (p *planner) scheduleUpdate(name string, have existingService, u overlay.Se
 	updated.ServiceSpec = next
 	p.current.services[name] = updated
 
-	p.schedule(serviceKind.change(Update, name, serviceKind.diff(have.ServiceRequest, updated.ServiceRequest), step{
-		denial: p.serviceDenial(have.Network, u.Publish),
-		run: func(ctx context.Context, api API) ([]string, error) {
-			row, err := api.UpdateService(ctx, have.id, u)
-			return serviceWarnings(row), err
-		},
-	}))
+	p.schedule(serviceKind.change(Update, name, serviceKind.diff(have.ServiceRequest, updated.ServiceRequest),
+		requests(p.serviceDenial(have.Network, u.Publish), overlay.Step{Ref: have.id, UpdateService: &u})))
 }
 
 // serviceUpdate returns the update that comes closest to want.
@@ -291,7 +279,8 @@ func (p *planner) pruneServices() {
 }
 
 func (p *planner) removeService(name string, s existingService) {
-	p.scheduleRemoval(serviceKind.change(Remove, name, nil, removal(API.RemoveService, s.id, p.serviceDenial(s.Network, nil))))
+	p.scheduleRemoval(serviceKind.change(Remove, name, nil,
+		requests(p.serviceDenial(s.Network, nil), overlay.Step{Ref: s.id, RemoveService: true})))
 	delete(p.current.services, name)
 }
 
@@ -299,17 +288,4 @@ func (p *planner) removeService(name string, s existingService) {
 func (p *planner) serviceDenial(network string, published []overlay.Publish) error {
 	params := p.current.params
 	return cmp.Or(access.CheckWorkerChange(params, p.current.networks[network]), access.CheckWorkerPublish(params, published))
-}
-
-func serviceWarnings(row overlay.ServiceRow) []string {
-	warnings := row.Warnings
-	for _, k := range row.Kept {
-		warnings = append(warnings, fmt.Sprintf("port %d/%s remains in use by %s on node %s",
-			k.Port, k.Proto, cmp.Or(k.Program, "a process"), k.Node))
-	}
-	if row.Policy.ProxyProtocol && len(row.Policy.AllowFrom) == 0 {
-		warnings = append(warnings, fmt.Sprintf(
-			"any client of %s can spoof its address in a PROXY header; restrict access to the load balancer with allow-from", row.Name))
-	}
-	return warnings
 }

@@ -161,7 +161,7 @@ func TestWorkersFailBeforeTheFirstChange(t *testing.T) {
 	} {
 		p, err := c.plan(text, false)
 		c.must(err)
-		if err := p.CheckWorker(); want != "" {
+		if err := p.checkWorker(); want != "" {
 			checkContains(t, err, want)
 		} else if err != nil {
 			t.Error(err)
@@ -245,6 +245,7 @@ func (c *testCluster) checkProtected(manifests ...*Manifest) {
 	}
 }
 
+// A cluster without transactions gets the steps one by one.
 func TestEveryInterruptionIsSafeAndCompletes(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		before, after := drawFile(t, "before"), drawFile(t, "after")
@@ -258,7 +259,8 @@ func TestEveryInterruptionIsSafeAndCompletes(t *testing.T) {
 			c.must(err)
 
 			c.interruptAfter(n)
-			if err = c.run(p); !errors.Is(err, errInterrupted) {
+			separately, _ := p.Transaction()
+			if err = c.run(separately); !errors.Is(err, errInterrupted) {
 				c.must(err)
 				return
 			}

@@ -1,7 +1,6 @@
 package manifest
 
 import (
-	"context"
 	"maps"
 	"net/netip"
 	"path/filepath"
@@ -105,9 +104,7 @@ func policyFiles(docs []document) map[string]bool {
 // replaced manually is not pruned.
 func (p *planner) policyRecord(np *overlay.NetworkPolicy) string { return p.owner + " " + np.Digest() }
 
-func (p *planner) ownsPolicy(n overlay.Network) bool {
-	return n.Policy != nil && n.Labels[overlay.LabelPolicyOwner] == p.policyRecord(n.Policy)
-}
+func (p *planner) ownsPolicy(n overlay.Network) bool { return policyOwner(n) == p.owner }
 
 // planPolicies checks the policies that change, and sets those of existing networks.
 func (p *planner) planPolicies() {
@@ -151,23 +148,13 @@ func (p *planner) setPolicy(d declaration[networkPolicy], have overlay.Network) 
 	if have.Policy == nil {
 		action, owner = Create, p.owner
 	}
-	p.warnIfForeign(d.table, owner)
 
-	record := overlay.NetworkUpdate{Labels: map[string]string{overlay.LabelPolicyOwner: p.policyRecord(want)}}
-	p.schedule(policyKind.change(action, have.Name, diff, step{
-		denial: errManagersOnly,
-		run: func(ctx context.Context, api API) ([]string, error) {
-			// The record goes first. After an interruption the policy then still differs, and the next run
-			// repeats both.
-			if owner == p.owner {
-				if _, err := api.UpdateNetwork(ctx, string(have.ID), record); err != nil {
-					return nil, err
-				}
-			}
-			change, err := api.ApplyPolicy(ctx, string(have.ID), overlay.PolicyRequest{Policy: want})
-			return change.Warnings, err
-		},
-	}))
+	var steps []overlay.Step
+	if owner == p.owner {
+		steps = append(steps, labelNetwork(have, overlay.LabelPolicyOwner, p.policyRecord(want)))
+	}
+	steps = append(steps, overlay.Step{Ref: string(have.ID), ApplyPolicy: &overlay.PolicyRequest{Policy: want}})
+	p.schedule(policyKind.change(action, have.Name, diff, requests(errManagersOnly, steps...)))
 }
 
 // prunePolicies removes the policies of networks that stay.
@@ -178,19 +165,12 @@ func (p *planner) prunePolicies() {
 			continue
 		}
 
-		if p.prune {
+		if p.Prune {
 			p.warnf("without its policy, network %s allows all traffic", name)
 		}
-		p.scheduleRemoval(policyKind.change(Remove, name, nil, step{
-			denial: errManagersOnly,
-			run: func(ctx context.Context, api API) ([]string, error) {
-				change, err := api.RemovePolicy(ctx, string(n.ID))
-				if err != nil {
-					return nil, err
-				}
-				_, err = api.UpdateNetwork(ctx, string(n.ID), overlay.NetworkUpdate{DropLabels: []string{overlay.LabelPolicyOwner}})
-				return change.Warnings, err
-			},
-		}))
+		p.scheduleRemoval(policyKind.change(Remove, name, nil, requests(errManagersOnly,
+			overlay.Step{Ref: string(n.ID), RemovePolicy: true},
+			overlay.Step{Ref: string(n.ID), UpdateNetwork: &overlay.NetworkUpdate{DropLabels: []string{overlay.LabelPolicyOwner}}},
+		)))
 	}
 }

@@ -2,7 +2,6 @@ package manifest
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -132,13 +131,7 @@ func (p *planner) planSettings() {
 		"remove the key, or create the cluster with the flag of that name in `heddle init`"))
 
 	if diff := clusterKind.diff(have, next); len(diff) > 0 {
-		p.schedule(clusterKind.change(Update, "", diff, step{
-			denial: errManagersOnly,
-			run: func(ctx context.Context, api API) ([]string, error) {
-				_, err := api.UpdateCluster(ctx, u)
-				return nil, err
-			},
-		}))
+		p.schedule(clusterKind.change(Update, "", diff, requests(errManagersOnly, overlay.Step{UpdateCluster: &u})))
 	}
 	p.current.params.TransitSubnet = cmp.Or(u.TransitSubnet, p.current.params.TransitSubnet)
 }
