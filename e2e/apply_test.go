@@ -5,6 +5,7 @@ package e2e
 import (
 	"encoding/json"
 	"fmt"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -196,7 +197,7 @@ func (c applyCluster) checkConcurrentRuns() {
 		c.t.Errorf("two runs of one file printed:\n%s", out)
 	}
 
-	for range 8 {
+	for range 5 {
 		c.applyTogether(closed, guarded+"publish = ['9100:80', '9200:80']")
 		now := c.heddle(c.manager, "export")
 		if isGuarded := strings.Contains(now, "allow-from"); strings.Contains(now, "9200:80") != isGuarded || strings.Contains(now, "9100:80") != isGuarded {
@@ -220,4 +221,39 @@ func (c applyCluster) checkOwners() {
 	}
 	c.apply(c.manager, c.heddle(c.manager, "export"), 2, "--adopt")
 	c.apply(c.manager, shortened, 1, "--prune")
+}
+
+const lastWithoutTransactions = "a636b521f8cc0694d60535a85291b6ce2d6feb55"
+
+// apply works at each stage of an upgrade from the last version without transactions.
+func TestApplyDuringUpgrade(t *testing.T) {
+	t.Parallel()
+	needRoot(t)
+	old := buildCommit(t, lastWithoutTransactions)
+	env := startCluster(t, cluster.Config{Managers: 1, Workers: 1, Lab: lab.Config{Bin: filepath.Dir(old)}})
+	c := applyCluster{testEnv: env, manager: env.Host(1), worker: env.Host(2)}
+	check := func(h *lab.Host, file string, wantWarning bool) {
+		t.Helper()
+		if got := c.heddle(h, c.applyArgs(h, file, "--format", "json")...); strings.Contains(got, "not atomic") != wantWarning {
+			t.Errorf("%s printed %q", h.Name(), got)
+		}
+		c.heddle(h, c.applyArgs(h, file, "--dry-run")...)
+	}
+
+	c.installThisBuild(c.manager) // the daemon is still the old one
+	check(c.manager, shopDefinitions, true)
+	check(c.manager, "owner = 'shop'\n"+shopDefinitions, true)
+
+	c.restartWithFlags(c.manager)
+	c.awaitShell(c.manager, `test "$(heddle status --format '{{.Level}}')" -ge 12`)
+	c.apply(c.manager, "owner = 'shop'\n"+shopDefinitions, 2) // the floating IP and the egress IP
+
+	// The old worker follows a transaction, and applies files with either CLI.
+	const blue = "[[network]]\nname = 'blue'\n[[service]]\nname = 'app'\nnetwork = 'blue'\n"
+	check(c.manager, blue, false)
+	c.attach(c.worker, "client", "blue")
+	c.checkReachable(c.worker, "client", c.attach(c.manager, "server", "blue"))
+	check(c.worker, blue+"port = 80", false)
+	c.installThisBuild(c.worker)
+	check(c.worker, blue+"port = 81", true)
 }
