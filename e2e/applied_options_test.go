@@ -73,7 +73,7 @@ var optionRuntimes = []optionRuntime{
 	{
 		name:   "cni",
 		create: "heddle network create -d $driver $flags $net; heddle cni install --network $net",
-		start: `ip netns add web
+		start: `ip netns add web; ip -n web link set lo up
 			CAP_ARGS='{"portMappings": [{"hostPort": 8080, "containerPort": 80}, {"hostPort": 40000, "containerPort": 80}]}' ` +
 			cnitool("add", "$net", "web"), // a CNI runtime chooses random ports itself
 		remove: cnitool("del", "$net", "web") + "; ip netns del web; heddle network rm $net",

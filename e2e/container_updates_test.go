@@ -92,6 +92,7 @@ func TestHostBindingAfterUpgrade(t *testing.T) {
 	env.awaitShell(h, isPrivate)
 	env.docker(h, "restart", "web")
 	env.awaitShell(h, isPrivate)
+	env.sh(h, "docker rm -f web && docker network rm private")
 }
 
 // A container that the previous release quarantined sends no packet to the database, however it restarts.
@@ -101,11 +102,15 @@ func TestQuarantineLasts(t *testing.T) {
 	needDocker(t)
 	env, h, upgrade := startDockerOnLevel11(t)
 	engine := env.engines[h]
-	env.heddle(h, "network", "create", "app")
-	env.writeFile(h, "/run/policy.toml", "[[allow]]\nfrom = [\"tag:web,!tag:quarantine\"]\nto = [\"tag:db\"]\n")
-	env.heddle(h, "policy", "apply", "app", "/run/policy.toml")
-	db := env.attach(h, "db", "app", "--tag", "db").IPv4.Addr().String()
-	env.awaitDockerNetworks(h, "app")
+	const db = "10.90.0.200"
+	env.writeFile(h, "/run/policy.toml", "[[allow]]\nfrom = 'tag:web,!tag:quarantine'\nto = 'tag:db'\n")
+	createNetwork := func() {
+		env.heddle(h, "network", "create", "app", "--subnet", "10.90.0.0/24")
+		env.heddle(h, "policy", "apply", "app", "/run/policy.toml")
+		env.heddle(h, "attach", "db", "--network", "app", "--tag", "db", "--ip", db)
+		env.awaitDockerNetworks(h, "app")
+	}
+	createNetwork()
 
 	// Each run logs the fate of its first packet.
 	script := "rm -f /exit; ping -c 1 -W 1 " + db + " >/dev/null && echo open || echo closed; until [ -e /exit ]; do sleep 0.1; done"
@@ -132,6 +137,13 @@ func TestQuarantineLasts(t *testing.T) {
 		{"dockerd", func() {
 			env.must(engine.Stop())
 			env.must(engine.Start(t.Context()))
+		}},
+		{"recreated network", func() {
+			env.sh(h, `set -e; docker stop box other; docker network disconnect app box; docker network disconnect app other
+				heddle detach db; heddle network rm app`)
+			env.awaitShell(h, "! docker network inspect app")
+			createNetwork()
+			env.sh(h, "set -e; for c in box other; do docker network connect app $c; docker start $c; done")
 		}},
 		{"reboot", func() {
 			env.must(h.KillDaemon())
