@@ -75,7 +75,7 @@ func (env testEnv) installThisBuild(h *lab.Host) {
 func TestRestartsRemoveNothing(t *testing.T) {
 	t.Parallel()
 	needRoot(t)
-	old := filepath.Dir(buildCommit(t, released.Commit))
+	old := filepath.Dir(buildCommit(t, released.Level10))
 	hosts := startCluster(t, cluster.Config{Managers: 1, Workers: 1, Spare: 1, Lab: lab.Config{Bin: old}})
 	env, a, b := ingressEnv{hosts, hosts.Host(3)}, hosts.Host(1), hosts.Host(2)
 

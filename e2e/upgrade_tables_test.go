@@ -21,7 +21,7 @@ func TestTablesSurviveUpgradeAndDowngrade(t *testing.T) {
 	t.Parallel()
 	needRoot(t)
 	testenv.NeedTools(t, "nft", "ping")
-	old := buildCommit(t, released.Commit)
+	old := buildCommit(t, released.Level10)
 	env := startCluster(t, cluster.Config{Managers: 1, Workers: 1, Lab: lab.Config{Bin: filepath.Dir(old)}})
 	m, h := env.Host(1), env.Host(2)
 

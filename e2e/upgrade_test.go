@@ -30,7 +30,7 @@ type release struct {
 }
 
 // releases are the versions from which a rolling upgrade must work.
-var releases = []release{{format1, 5}, {released.Level9, 9}, {released.Commit, released.Level}}
+var releases = []release{{format1, 5}, {released.Level9, 9}, {released.Level10, 10}, {released.Commit, released.Level}}
 
 // buildCommit returns the path of heddle's binary at a commit.
 func buildCommit(t *testing.T, commit string) string {
