@@ -34,6 +34,8 @@ PACKAGES  = $(filter-out %/e2e %/e2e/vm %/e2e/robustness,$(shell $(GO) list ./..
 names       = $(shell grep '^Test' $(1) | paste -sd '|')
 CORE        = '^($(call names,tools/core-scenarios.txt))$$'
 THIRD_PARTY = '^($(call names,tools/third-party-tests.txt))$$'
+# These scenarios are in neither, but in `make test-release`.
+RELEASE     = '^($(call names,tools/release-scenarios.txt))$$'
 
 # matching returns the packages whose source matches a regular expression.
 matching      = $(filter $(patsubst ./%/,$(MODULE)/%,$(dir $(shell grep -rlE --include='*.go' $(1) .))),$(PACKAGES))
@@ -48,7 +50,7 @@ VM_SYSTEMD  := TestAttachedSystemdUnit|TestConnectivityUnderSystemd|TestContaine
 VM_RELEASE  := TestDaemonInContainer
 
 .PHONY: help build generate check test test-all test-extended test-release race fuzz e2e slow vm mutants soak soak-leaks scale scale-figures sim demo demo-shell bench figures
-.PHONY: robustness robustness-ci unit unit-race core build-race third-party vm-groups vm-shared vm-separate vm-systemd
+.PHONY: compat release-scenarios vm-release robustness robustness-ci unit unit-race core build-race third-party vm-groups vm-shared vm-separate vm-systemd
 .PHONY: install uninstall packages release clean fmt setup setup-all reporter need-go need-build need-root
 
 help: ## list the targets
@@ -82,7 +84,15 @@ test-all: need-root ## run race and test-extended; installs Docker, qemu and mor
 
 test-extended: third-party slow vm-groups robustness-ci ## run what `make test` omits: third-party software, upgrades, qemu (root)
 
-test-release: build setup-all reporter ## run the emulated test of the container image, which test-all omits (root)
+test-release: release-scenarios vm-release compat ## run what test-all omits: long scenarios, the container image and compat (root)
+
+compat: build setup-all reporter ## run the latest release's scenarios against this build; RUN=REGEXP selects tests (root)
+	tools/compat.sh -vet=off -count=1 -timeout 60m -parallel 3 -run '$(RUN)'
+
+release-scenarios: build setup-all reporter
+	$(TEST) -timeout 30m -parallel 3 -run $(RELEASE) ./e2e
+
+vm-release: build setup-all reporter
 	$(TEST) -timeout 30m -run '^($(VM_RELEASE))$$' ./e2e/vm
 
 race: setup-all ## run `make test` with the race detector (root)
@@ -114,7 +124,7 @@ e2e: build setup-all reporter ## run the cluster scenarios; RUN=REGEXP selects t
 	$(TEST) -timeout 45m -parallel 3 -run '$(RUN)' ./e2e
 
 slow: build setup-all reporter ## run the cluster scenarios that `make test` omits (root)
-	@$(TEST) -timeout 40m -parallel 3 -skip $(CORE) ./e2e
+	@$(TEST) -timeout 40m -parallel 3 -skip $(CORE)'|'$(RELEASE) ./e2e
 
 vm: build setup-all reporter ## run the scenarios on Debian's kernel and systemd; RUN=REGEXP selects tests (root)
 	$(TEST) $(VMFLAGS) -timeout 60m -run '$(RUN)' ./e2e/vm

@@ -1,6 +1,7 @@
 // Testreport runs `go test` once with its arguments and prints a summary: a line for each package,
 // the output of failed tests, the reason for each skip, the slowest tests, and a digest of the
 // failures. It fails if go test fails, if no test matched, or, with CI=true, if a test was skipped.
+// A first argument -differences=FILE lists the tests that are expected to fail.
 package main
 
 import (
@@ -34,6 +35,9 @@ type report struct {
 	counts map[string]int      // by result: pass, fail or skip
 	slow   []event             // tests of slowTime or more
 	digest []string            // abridged output of the failed tests
+
+	expected  differences
+	differing []string // the tests that have failed as expected
 }
 
 const slowTime = 30 // seconds after which a test is listed as slow
@@ -47,6 +51,12 @@ func main() {
 	err := r.run(os.Args[1:])
 	r.slowest()
 	fmt.Print(strings.Join(r.digest, "")) // last, because CI systems may keep only the end of a log
+	for _, test := range r.differing {
+		fmt.Println("differs as expected:", test)
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+	}
 	fmt.Printf("%d passed, %d failed, %d skipped\n", r.counts["pass"], r.counts["fail"], r.counts["skip"])
 	if why := r.verdict(os.Getenv("CI") == "true"); err != nil || why != "" {
 		fmt.Fprintln(os.Stderr, "FAIL", why)
@@ -56,6 +66,15 @@ func main() {
 
 // run runs go test and records its results.
 func (r *report) run(args []string) error {
+	const flag = "-differences="
+	if len(args) > 0 && strings.HasPrefix(args[0], flag) {
+		expected, err := readDifferences(args[0][len(flag):])
+		if err != nil {
+			return err
+		}
+		r.expected, args = expected, args[1:]
+	}
+
 	cmd := exec.Command("go", append([]string{"test", "-json"}, args...)...)
 	cmd.Stderr = os.Stderr
 	pipe, err := cmd.StdoutPipe()
@@ -65,7 +84,12 @@ func (r *report) run(args []string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(r.read(pipe), cmd.Wait())
+
+	readErr, exitErr := r.read(pipe), cmd.Wait()
+	if len(r.differing) > 0 && cmd.ProcessState.ExitCode() == 1 {
+		return readErr // the verdict covers the other failures
+	}
+	return errors.Join(readErr, exitErr)
 }
 
 // slowest lists the slow tests, slowest first.
@@ -80,7 +104,7 @@ func (r *report) verdict(ci bool) string {
 	switch {
 	case r.counts["fail"] > 0:
 		return "tests failed"
-	case r.counts["pass"]+r.counts["skip"] == 0:
+	case r.counts["pass"]+r.counts["skip"]+r.counts[differs] == 0:
 		return "no test ran"
 	case ci && r.counts["skip"] > 0:
 		return "tests were skipped, which CI does not allow"
@@ -128,6 +152,7 @@ func (r *report) take(e event) {
 		if e.Elapsed >= slowTime && !strings.Contains(e.Test, "/") {
 			r.slow = append(r.slow, e)
 		}
+		e.Action = r.compareWithExpected(e, key)
 		r.counts[e.Action]++
 		if e.Action != "pass" {
 			r.print(key)

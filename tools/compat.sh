@@ -1,0 +1,29 @@
+#!/bin/bash
+# Runs the latest release's scenarios, unedited, against this build. The arguments go to `go test`.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+root=$PWD
+
+commit=$(sed -n 's/^\tCommit = "\(.*\)"$/\1/p' e2e/released/released.go)
+if ! git cat-file -e "$commit^{commit}"; then
+	echo "the history lacks the latest release, commit $commit; run 'git fetch --unshallow'" >&2
+	exit 1
+fi
+
+tree=$(mktemp -d)
+trap 'rm -rf "$tree"' EXIT
+
+# Some scenarios compile heddle or its Go client themselves, so the tree has the current source. The
+# release supplies the scenarios, and the manual and the examples that they replay.
+released=(e2e internal/testenv README.md docs deploy/examples deploy/ansible)
+git clone --quiet --shared --no-checkout . "$tree"
+git ls-files -z --cached --others --exclude-standard -- "${released[@]/#/:!}" |
+	tar -c --null --ignore-failed-read -T - | tar -x -C "$tree"
+git archive "$commit" "${released[@]}" | tar -x -C "$tree"
+
+mkdir -p bin/released "$tree/bin"
+cp bin/heddle* "$tree/bin"
+ln -s "$root/bin/released" "$tree/bin/released"
+
+cd "$tree"
+"$root/bin/testreport" -differences="$root/tools/compat-differences.txt" "$@" ./e2e
